@@ -11,25 +11,24 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 )
 
-// model is a broker that keeps to source.go and holds the runtime to it. As its
-// dice say it loses sessions and leases, and fails or delays calls; it notes
-// each rule that the runtime breaks. A real broker does such things too seldom
-// to be tested with.
+// model is a randomized broker that follows the contract in source.go and checks that the runtime
+// does too. It loses sessions and leases, and fails or delays calls, far more often than a real
+// broker would. It records each rule that the runtime violates.
 type model struct {
-	traits Traits
-	cap    int         // Options.MaxAttempts
-	losses float64     // how likely a call loses the session
-	calm   atomic.Bool // no more faults: whatever is left must end now
+	traits      Traits
+	maxAttempts int         // Options.MaxAttempts
+	losses      float64     // probability that a call loses the session
+	faultsOff   atomic.Bool // set when fault injection ends, so that all messages can finish
 
-	mu       sync.Mutex // guards what follows, the sessions and the handouts
-	dice     *rand.Rand
-	total    int // messages
-	sessions int // opened so far
-	ready    []*modelMessage
-	ended    map[string]Action      // how each message left the broker
-	handed   map[*Delivery]*handout // what this Run was given
-	open     *modelSession
-	broken   []string // rules
+	mu        sync.Mutex // guards the fields below, the sessions and the delivery records
+	rng       *rand.Rand
+	total     int // messages
+	sessions  int // opened so far
+	ready     []*modelMessage
+	ended     map[string]Action             // how each message left the broker
+	delivered map[*Delivery]*deliveryRecord // deliveries of the current Run
+	open      *modelSession
+	broken    []string // descriptions of the violated rules
 }
 
 type modelMessage struct {
@@ -37,18 +36,18 @@ type modelMessage struct {
 	attempts int
 }
 
-// handout is what the model knows of one delivery.
-type handout struct {
+// deliveryRecord is the model's state for one delivery.
+type deliveryRecord struct {
 	message   *modelMessage
 	session   *modelSession
-	group     int // the Receive it came by
+	group     int // the Receive call that returned it
 	leaseLost bool
 	settling  bool
-	final     bool // Settle said its last word about it
-	said      Outcome
-	saidAt    time.Time // when its handler ended; zero: it has not
-	received  int       // what the observer was told
-	ends      int
+	final     bool // Settle has returned a final result
+	outcome   Outcome
+	outcomeAt time.Time // when its handler returned, or zero
+	received  int       // calls of Observer.Received
+	ends      int       // calls of Observer.Settled
 }
 
 // modelSession is one open session.
@@ -58,26 +57,28 @@ type modelSession struct {
 	number       int
 	lost, closed bool
 	stopped      bool
-	told         bool // the runtime was told of the loss
+	lossReported bool // the loss was reported to the runtime
 	receiving    int
 	settling     int
 	groups       int
-	out          map[*Delivery]*handout // what is not settled
-	change       chan struct{}          // closed when a Receive should look again
+	out          map[*Delivery]*deliveryRecord // unsettled deliveries
+	change       chan struct{}                 // closed to wake waiting Receive calls
 }
 
-// breaks notes a rule that the runtime broke. The caller holds mu.
-func (m *model) breaks(format string, args ...any) {
+// violate records a rule that the runtime broke. The caller holds mu.
+func (m *model) violate(format string, args ...any) {
 	if len(m.broken) < 10 {
 		m.broken = append(m.broken, fmt.Sprintf(format, args...))
 	}
 }
 
-// fault rolls the dice for a fault. The caller holds mu.
-func (m *model) fault(likely float64) bool { return !m.calm.Load() && m.dice.Float64() < likely }
+// fault reports whether to inject a fault of the given probability. The caller holds mu.
+func (m *model) fault(probability float64) bool {
+	return !m.faultsOff.Load() && m.rng.Float64() < probability
+}
 
 func (m *model) millis(most int) time.Duration {
-	return time.Duration(m.dice.IntN(most)) * time.Millisecond
+	return time.Duration(m.rng.IntN(most)) * time.Millisecond
 }
 
 func (m *model) Name() string             { return "model" }
@@ -88,48 +89,48 @@ func (m *model) Open(_ context.Context, r Registration) (Consumer, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.open != nil {
-		m.breaks("a second session opens beside one that has not closed")
+		m.violate("a second session opened before the first was closed")
 	}
 	if m.fault(0.2) {
 		return nil, errTest
 	}
 	m.sessions++
-	m.open = &modelSession{model: m, registration: r, number: m.sessions, out: map[*Delivery]*handout{}, change: make(chan struct{})}
+	m.open = &modelSession{model: m, registration: r, number: m.sessions, out: map[*Delivery]*deliveryRecord{}, change: make(chan struct{})}
 	return m.open, nil
 }
 
 func (s *modelSession) Traits() Traits { return s.traits }
 
-// changed has each Receive look again. The caller holds mu.
+// changed wakes all waiting Receive calls. The caller holds mu.
 func (s *modelSession) changed() {
 	close(s.change)
 	s.change = make(chan struct{})
 }
 
-// lose loses the session; every other time the broker tells of it at once. The
-// caller holds mu.
+// lose marks the session as lost. Half of the time, it also sends a NoticeLost within a few
+// milliseconds. The caller holds mu.
 func (s *modelSession) lose() {
 	if s.lost || s.closed {
 		return
 	}
 	s.lost = true
-	if s.dice.IntN(2) == 0 {
+	if s.rng.IntN(2) == 0 {
 		time.AfterFunc(s.millis(3), func() {
 			s.mu.Lock()
 			closed := s.closed
-			s.told = true
+			s.lossReported = true
 			s.mu.Unlock()
 			if !closed {
 				s.registration.Notify(Notice{Kind: NoticeLost, Err: errTest})
 			}
 		})
 	}
-	s.giveBack()
+	s.requeue()
 	s.changed()
 }
 
-// giveBack makes what is unsettled ready again. The caller holds mu.
-func (s *modelSession) giveBack() {
+// requeue makes the session's unsettled messages ready again. The caller holds mu.
+func (s *modelSession) requeue() {
 	for d, h := range s.out {
 		delete(s.out, d)
 		s.ready = append(s.ready, h.message)
@@ -142,13 +143,13 @@ func (s *modelSession) Receive(ctx context.Context, buf []*Delivery) (int, error
 	s.receiving++
 	defer func() { s.receiving-- }()
 	if s.receiving > max(1, s.traits.Receivers) {
-		s.breaks("%d receives at once", s.receiving)
+		s.violate("%d concurrent Receive calls", s.receiving)
 	}
 	if s.closed {
-		s.breaks("a receive on a closed session")
+		s.violate("a receive on a closed session")
 	}
 	if len(buf) == 0 {
-		s.breaks("a receive with no room")
+		s.violate("Receive was called with an empty buffer")
 	}
 	for {
 		if !s.lost && s.fault(s.losses) {
@@ -156,17 +157,17 @@ func (s *modelSession) Receive(ctx context.Context, buf []*Delivery) (int, error
 		}
 		switch {
 		case s.lost:
-			s.told = true
+			s.lossReported = true
 			return 0, fmt.Errorf("cut off: %w", ErrSessionLost)
 		case s.fault(0.02):
 			return 0, errTest
 		case ctx.Err() != nil || s.stopped:
 			return 0, ctx.Err()
 		case len(s.ready) > 0:
-			return s.hand(buf)
+			return s.deliverReady(buf)
 		}
-		idle := time.Millisecond + s.millis(20) // then another fault may come
-		if s.calm.Load() {
+		idle := time.Millisecond + s.millis(20) // wake up soon, for another chance of a fault
+		if s.faultsOff.Load() {
 			idle = time.Hour
 		}
 		change := s.change
@@ -182,21 +183,21 @@ func (s *modelSession) Receive(ctx context.Context, buf []*Delivery) (int, error
 	}
 }
 
-// hand hands out some of what is ready. The caller holds mu.
-func (s *modelSession) hand(buf []*Delivery) (int, error) {
-	n := 1 + s.dice.IntN(min(len(buf), len(s.ready)))
+// deliverReady delivers a random number of the ready messages. The caller holds mu.
+func (s *modelSession) deliverReady(buf []*Delivery) (int, error) {
+	n := 1 + s.rng.IntN(min(len(buf), len(s.ready)))
 	s.groups++
 	for i, message := range s.ready[:n] {
 		message.attempts++
 		d := &Delivery{ID: message.id, Attempt: message.attempts}
-		h := &handout{message: message, session: s, group: s.groups}
-		s.handed[d] = h
+		h := &deliveryRecord{message: message, session: s, group: s.groups}
+		s.delivered[d] = h
 		s.out[d] = h
 		buf[i] = d
 	}
 	s.ready = s.ready[n:]
 	if s.fault(0.05) && !s.traits.Whole {
-		d := buf[s.dice.IntN(n)]
+		d := buf[s.rng.IntN(n)]
 		time.AfterFunc(s.millis(20), func() { s.loseLease(d) })
 	}
 	switch {
@@ -204,7 +205,7 @@ func (s *modelSession) hand(buf []*Delivery) (int, error) {
 		return n, errTest
 	case s.fault(0.01):
 		s.lose()
-		s.told = true
+		s.lossReported = true
 		return n, ErrSessionLost
 	}
 	return n, nil
@@ -227,7 +228,7 @@ func (s *modelSession) Settle(ctx context.Context, batch []Settlement) {
 	s.mu.Lock()
 	s.check(batch)
 	var wait time.Duration
-	if s.dice.Float64() < 0.3 {
+	if s.rng.Float64() < 0.3 {
 		wait = s.millis(30)
 	}
 	s.mu.Unlock()
@@ -243,17 +244,17 @@ func (s *modelSession) Settle(ctx context.Context, batch []Settlement) {
 	failing := s.fault(0.1)
 	for i := range batch {
 		b := &batch[i]
-		if h := s.handed[b.Delivery]; h != nil {
+		if h := s.delivered[b.Delivery]; h != nil {
 			h.settling = false
-			b.Err = s.conclude(b, h, failing)
+			b.Err = s.applyVerdict(b, h, failing)
 			h.final = b.Err == nil || isOwnershipLost(b.Err) || IsPermanent(b.Err)
 		}
 	}
 	s.changed()
 }
 
-// conclude makes one verdict true, or fails to. The caller holds mu.
-func (s *modelSession) conclude(b *Settlement, h *handout, failing bool) error {
+// applyVerdict applies one verdict, or injects a failure. The caller holds mu.
+func (s *modelSession) applyVerdict(b *Settlement, h *deliveryRecord, failing bool) error {
 	message := h.message
 	switch {
 	case s.lost:
@@ -265,13 +266,13 @@ func (s *modelSession) conclude(b *Settlement, h *handout, failing bool) error {
 	case failing, s.fault(0.05):
 		return errTest
 	case s.fault(0.005):
-		return Permanent(errTest) // the broker has it until the session ends
+		return Permanent(errTest) // the message stays unsettled until the session ends
 	}
 	delete(s.out, b.Delivery)
 	switch action := b.Verdict.Action; action {
 	case ActionAck, ActionDrop, ActionDeadLetter:
 		if was, twice := s.ended[message.id]; twice {
-			s.breaks("%s is settled twice: %v, then %v", message.id, was, action)
+			s.violate("%s is settled twice: %v, then %v", message.id, was, action)
 		}
 		s.ended[message.id] = action
 	case ActionRelease:
@@ -287,10 +288,10 @@ func (s *modelSession) Stop(context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopped {
-		s.breaks("Stop is called twice")
+		s.violate("Stop is called twice")
 	}
-	if s.told {
-		s.breaks("Stop is called on a session that told of its loss")
+	if s.lossReported {
+		s.violate("Stop was called on a session that had reported its loss")
 	}
 	s.stopped = true
 	s.changed()
@@ -301,13 +302,13 @@ func (s *modelSession) Close(context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.receiving > 0 || s.settling > 0 {
-		s.breaks("Close is called with %d receives and %d settles under way", s.receiving, s.settling)
+		s.violate("Close is called with %d receives and %d settles under way", s.receiving, s.settling)
 	}
 	if s.closed {
-		s.breaks("Close is called twice")
+		s.violate("Close is called twice")
 	}
 	s.closed = true
-	s.giveBack()
+	s.requeue()
 	s.changed()
 	s.open = nil // of the model
 	return nil

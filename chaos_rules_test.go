@@ -7,35 +7,34 @@ import (
 	"time"
 )
 
-// This file is what the model checks: each Settle call, and what the observer
-// is told.
+// The methods below check each Settle call and each call of the observer.
 
-// check holds one Settle call, at its start, to the contract. The caller holds mu.
+// check verifies the arguments of a Settle call against the contract. The caller holds mu.
 func (s *modelSession) check(batch []Settlement) {
 	s.settling++
 	if s.settling > max(1, s.traits.Settlers) {
-		s.breaks("%d settles at once", s.settling)
+		s.violate("%d concurrent Settle calls", s.settling)
 	}
 	if s.closed {
-		s.breaks("a settle on a closed session")
+		s.violate("a settle on a closed session")
 	}
 	if most := s.traits.MaxSettle; most > 0 && !s.traits.Whole && len(batch) > most {
-		s.breaks("a settle of %d, MaxSettle is %d", len(batch), most)
+		s.violate("a settle of %d, MaxSettle is %d", len(batch), most)
 	}
 	inBatch := map[int]int{}
 	for i := range batch {
 		d := batch[i].Delivery
-		h := s.handed[d]
+		h := s.delivered[d]
 		switch {
 		case h == nil:
-			s.breaks("%s is settled and was never handed out to this Run", d.ID)
+			s.violate("%s is settled and was never handed out to this Run", d.ID)
 			continue
 		case h.session != s:
-			s.breaks("session %d is asked to settle %s of session %d", s.number, d.ID, h.session.number)
+			s.violate("session %d is asked to settle %s of session %d", s.number, d.ID, h.session.number)
 		case h.final:
-			s.breaks("%s is asked for again after its end", d.ID)
+			s.violate("%s is settled again after a final result", d.ID)
 		case h.settling:
-			s.breaks("%s is settled twice at once", d.ID)
+			s.violate("%s is in two concurrent Settle calls", d.ID)
 		}
 		h.settling = true
 		inBatch[h.group]++
@@ -52,7 +51,7 @@ func (s *modelSession) check(batch []Settlement) {
 	}
 	for group, n := range inBatch {
 		if out[group] != n {
-			s.breaks("of a whole group of %d, %d are settled", out[group], n)
+			s.violate("of a whole group of %d, %d are settled", out[group], n)
 		}
 	}
 }
@@ -62,61 +61,61 @@ var actionOf = map[outcomeKind]Action{
 	outcomeRetryAfter: ActionRetry, outcomePanic: ActionRetry, outcomeNone: ActionRetry,
 }
 
-// checkVerdict holds a verdict to what the handler said. The caller holds mu.
-func (s *modelSession) checkVerdict(d *Delivery, h *handout, v Verdict) {
-	capped := s.cap > 0 && d.Attempt >= s.cap
-	want := actionOf[h.said.kind]
+// checkVerdict verifies that a verdict matches the handler's outcome. The caller holds mu.
+func (s *modelSession) checkVerdict(d *Delivery, h *deliveryRecord, v Verdict) {
+	lastAttempt := s.maxAttempts > 0 && d.Attempt >= s.maxAttempts
+	want := actionOf[h.outcome.kind]
 	failure := ActionRetry
-	if capped {
+	if lastAttempt {
 		failure = ActionDeadLetter
 	}
 	if s.stopped && v.Action == failure && errors.Is(v.Cause, ErrTimeout) {
-		return // its handler hangs, or did until now
+		return // the handler ran past its timeout during the drain
 	}
 	switch {
 	case v.Action == ActionRelease:
-	case h.saidAt.IsZero():
-		past := s.cap > 0 && d.Attempt > s.cap && v.Action == ActionDeadLetter
-		lane := laneBreaks(d) && (v.Action == ActionRetry || capped)
+	case h.outcomeAt.IsZero():
+		past := s.maxAttempts > 0 && d.Attempt > s.maxAttempts && v.Action == ActionDeadLetter
+		lane := lanePanics(d) && (v.Action == ActionRetry || lastAttempt)
 		if !past && !lane {
-			s.breaks("%s: %v, and no handler has ended", d.ID, v.Action)
+			s.violate("%s: %v, and no handler has ended", d.ID, v.Action)
 		}
-	case want == ActionRetry && capped:
+	case want == ActionRetry && lastAttempt:
 		if v.Action != ActionDeadLetter {
-			s.breaks("%s: attempt %d of %d failed: %v", d.ID, d.Attempt, s.cap, v.Action)
+			s.violate("%s: attempt %d of %d failed: %v", d.ID, d.Attempt, s.maxAttempts, v.Action)
 		}
 	case v.Action != want:
-		s.breaks("%s: the handler said %v, the verdict is %v", d.ID, h.said, v.Action)
+		s.violate("%s: the handler returned %v, but the verdict is %v", d.ID, h.outcome, v.Action)
 	}
-	if v.Action != ActionRetry || h.said.kind != outcomeRetryAfter || s.traits.LongestDelay > 0 {
+	if v.Action != ActionRetry || h.outcome.kind != outcomeRetryAfter || s.traits.LongestDelay > 0 {
 		return
 	}
-	switch waited := time.Since(h.saidAt); {
-	case s.traits.Delay == DelayBySource && v.Delay != h.said.delay:
-		s.breaks("%s: the handler said %v, the source is asked to wait %v", d.ID, h.said, v.Delay)
-	case s.traits.Delay == DelayInProcess && !s.traits.Whole && waited < h.said.delay && !s.stopped:
-		s.breaks("%s: the handler said %v, it is retried after %v", d.ID, h.said, waited)
+	switch waited := time.Since(h.outcomeAt); {
+	case s.traits.Delay == DelayBySource && v.Delay != h.outcome.delay:
+		s.violate("%s: the handler returned %v, but the verdict's delay is %v", d.ID, h.outcome, v.Delay)
+	case s.traits.Delay == DelayInProcess && !s.traits.Whole && waited < h.outcome.delay && !s.stopped:
+		s.violate("%s: the handler returned %v, but the retry came after %v", d.ID, h.outcome, waited)
 	}
 }
 
-// laneBreaks reports whether the chaos test's Lane panics for d.
-func laneBreaks(d *Delivery) bool { return strings.HasSuffix(d.ID, "9") }
+// lanePanics reports whether the chaos test's Lane function panics for d.
+func lanePanics(d *Delivery) bool { return strings.HasSuffix(d.ID, "9") }
 
-// Received, Settled and Noticed make the model the observer.
+// Received, Settled and Noticed implement Observer.
 
 func (m *model) Received(ctx context.Context, d *Delivery) context.Context {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	h := m.handed[d]
+	h := m.delivered[d]
 	if h == nil {
-		m.breaks("%s is received after Run has returned", d.ID)
+		m.violate("%s is received after Run has returned", d.ID)
 		return ctx
 	}
 	if h.received++; h.received > 1 {
-		m.breaks("%s is received twice", d.ID)
+		m.violate("%s is received twice", d.ID)
 	}
 	if h.ends > 0 {
-		m.breaks("%s is received after its end", d.ID)
+		m.violate("%s is received after its end", d.ID)
 	}
 	return context.WithValue(ctx, contextKey{}, d)
 }
@@ -124,35 +123,35 @@ func (m *model) Received(ctx context.Context, d *Delivery) context.Context {
 func (m *model) Settled(ctx context.Context, s Settled) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	h := m.handed[s.Delivery]
+	h := m.delivered[s.Delivery]
 	if h == nil {
-		m.breaks("%s ends after Run has returned", s.Delivery.ID)
+		m.violate("%s ends after Run has returned", s.Delivery.ID)
 		return
 	}
-	h.ends++ // checkEnds counts
+	h.ends++ // verified by checkEnds
 	if s.Err == nil && !h.final {
-		m.breaks("%s is told as settled and is not", s.Delivery.ID)
+		m.violate("%s is reported as settled, but the broker has not settled it", s.Delivery.ID)
 	}
 	if h.received > 0 && ctx.Value(contextKey{}) != s.Delivery {
-		m.breaks("%s: Settled has another's context", s.Delivery.ID)
+		m.violate("%s: Settled received the context of another delivery", s.Delivery.ID)
 	}
 }
 
 func (m *model) Noticed(Notice) {}
 
-// checkEnds holds a Run that has returned to one end a delivery and no session
-// left, and forgets what it was given.
+// checkEnds verifies, after Run has returned, that no session is open and that each delivery was
+// reported exactly once. It then forgets the deliveries.
 func (m *model) checkEnds() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.open != nil {
-		m.breaks("session %d stays open", m.open.number)
+		m.violate("session %d stays open", m.open.number)
 		m.open = nil
 	}
-	for d, h := range m.handed {
+	for d, h := range m.delivered {
 		if h.ends != 1 {
-			m.breaks("%s of session %d has %d ends (received %d times)", d.ID, h.session.number, h.ends, h.received)
+			m.violate("%s of session %d has %d ends (received %d times)", d.ID, h.session.number, h.ends, h.received)
 		}
 	}
-	clear(m.handed)
+	clear(m.delivered)
 }

@@ -16,13 +16,13 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// Whatever a broker and its handlers do, the runtime keeps to source.go, no
-// message is settled twice, none is left, and each delivery has one end.
+// TestChaos runs the runtime against a faulty broker and faulty handlers. The runtime must follow
+// the contract in source.go, settle every message exactly once, and report each delivery once.
 //
-// Each round is another broker, other options and other faults, by its seed,
-// under a fake clock. Rounds go on for 3 s, a minute with SETTLE_TEST_ALL=1.
-// SETTLE_CHAOS_SEED sets the seed of the first round. Goroutines run as they
-// like, so a seed may have to be tried more than once.
+// Each round derives its broker, options and faults from a seed, and uses a fake clock. Rounds run
+// for 3 s, or for a minute with SETTLE_TEST_ALL=1. SETTLE_CHAOS_SEED sets the seed of the first
+// round. Goroutine scheduling is not deterministic, so reproducing a failure can take several
+// tries.
 func TestChaos(t *testing.T) {
 	first := rand.Uint64N(1_000_000_000)
 	if text := os.Getenv("SETTLE_CHAOS_SEED"); text != "" {
@@ -42,50 +42,50 @@ func TestChaos(t *testing.T) {
 	t.Logf("%d rounds, from seed %d", rounds, first)
 }
 
-// chaosRound is one broker with one set of options, through one Run or several.
+// chaosRound is one broker and one set of options, used by one or more calls of Run.
 type chaosRound struct {
 	*model
 	seed    uint64
-	dice    *rand.Rand // of play; the model's are another's
+	rng     *rand.Rand // used by play; the model has a separate generator
 	options Options
 	batch   bool
-	inLane  map[string]int // handlers at work; the model's mu guards it
+	inLane  map[string]int // running handlers per lane; guarded by the model's mu
 }
 
 func newChaosRound(seed uint64) *chaosRound {
-	dice := rand.New(rand.NewPCG(seed, 1))
-	r := &chaosRound{seed: seed, dice: dice, inLane: map[string]int{}}
+	rng := rand.New(rand.NewPCG(seed, 1))
+	r := &chaosRound{seed: seed, rng: rng, inLane: map[string]int{}}
 	r.options = Options{
-		Workers:     1 + dice.IntN(6),
-		Prefetch:    oneOf(dice, 0, 8, 20),
-		MaxAttempts: oneOf(dice, 0, 3, 30),
+		Workers:     1 + rng.IntN(6),
+		Prefetch:    oneOf(rng, 0, 8, 20),
+		MaxAttempts: oneOf(rng, 0, 3, 30),
 		DeadLetter:  "dead",
-		Timeout:     oneOf(dice, 0, 50*time.Millisecond),
+		Timeout:     oneOf(rng, 0, 50*time.Millisecond),
 	}
-	if r.batch = dice.IntN(2) == 0; r.batch {
-		r.options.BatchSize = 1 + dice.IntN(6)
-		r.options.BatchWait = oneOf(dice, 0, 20*time.Millisecond)
+	if r.batch = rng.IntN(2) == 0; r.batch {
+		r.options.BatchSize = 1 + rng.IntN(6)
+		r.options.BatchWait = oneOf(rng, 0, 20*time.Millisecond)
 	}
 	r.model = &model{
 		traits: Traits{
-			Receivers: 1 + dice.IntN(3), Settlers: 1 + dice.IntN(3),
-			MaxReceive: oneOf(dice, 0, 1, 2, 5), MaxSettle: oneOf(dice, 0, 1, 3),
-			Prefetch: oneOf(dice, 0, 0, 4, 9), MaxHeld: oneOf(dice, 0, 1, 3), Whole: dice.IntN(3) == 0,
-			Delay: DelayPlace(dice.IntN(3)), LongestDelay: oneOf(dice, 0, 0, 300*time.Millisecond),
+			Receivers: 1 + rng.IntN(3), Settlers: 1 + rng.IntN(3),
+			MaxReceive: oneOf(rng, 0, 1, 2, 5), MaxSettle: oneOf(rng, 0, 1, 3),
+			Prefetch: oneOf(rng, 0, 0, 4, 9), MaxHeld: oneOf(rng, 0, 1, 3), Whole: rng.IntN(3) == 0,
+			Delay: DelayPlace(rng.IntN(3)), LongestDelay: oneOf(rng, 0, 0, 300*time.Millisecond),
 		},
-		cap:    r.options.MaxAttempts,
-		losses: oneOf(dice, 0, 0.003, 0.02),
-		dice:   rand.New(rand.NewPCG(seed, 2)),
-		total:  100 + dice.IntN(200),
-		ended:  map[string]Action{},
-		handed: map[*Delivery]*handout{},
+		maxAttempts: r.options.MaxAttempts,
+		losses:      oneOf(rng, 0, 0.003, 0.02),
+		rng:         rand.New(rand.NewPCG(seed, 2)),
+		total:       100 + rng.IntN(200),
+		ended:       map[string]Action{},
+		delivered:   map[*Delivery]*deliveryRecord{},
 	}
 	for i := range r.total {
 		r.ready = append(r.ready, &modelMessage{id: strconv.Itoa(i)})
 	}
-	if dice.IntN(2) == 0 && !r.traits.Whole {
+	if rng.IntN(2) == 0 && !r.traits.Whole {
 		r.options.Lane = func(d *Delivery) string {
-			if laneBreaks(d) && !r.calm.Load() {
+			if lanePanics(d) && !r.faultsOff.Load() {
 				panic("a lane that panics")
 			}
 			return laneOf(d)
@@ -94,17 +94,17 @@ func newChaosRound(seed uint64) *chaosRound {
 	return r
 }
 
-func oneOf[T any](dice *rand.Rand, values ...T) T { return values[dice.IntN(len(values))] }
+func oneOf[T any](rng *rand.Rand, values ...T) T { return values[rng.IntN(len(values))] }
 
 func laneOf(d *Delivery) string { return d.ID[len(d.ID)-1:] }
 
-// play runs runtimes on the broker, one after another; the last one goes on
-// until every message has left the broker.
+// play runs up to five runtimes on the broker in turn. The last one runs until every message has
+// left the broker.
 func (r *chaosRound) play(t *testing.T) {
 	for run := 1; ; run++ {
 		last := run == 5 || r.seed%2 == 0
 		r.runOnce(last)
-		time.Sleep(10 * time.Minute) // until the handlers that hang are through
+		time.Sleep(10 * time.Minute) // let the stuck handlers finish
 		if last || len(r.violations()) > 0 {
 			break
 		}
@@ -129,7 +129,7 @@ func (r *chaosRound) violations() []string {
 func (r *chaosRound) runOnce(last bool) {
 	rt := &Runtime{
 		Logger: discard, Observer: r.model, StartTimeout: time.Hour,
-		DrainTimeout: oneOf(r.dice, time.Millisecond, 100*time.Millisecond, 3*time.Second),
+		DrainTimeout: oneOf(r.rng, time.Millisecond, 100*time.Millisecond, 3*time.Second),
 	}
 	if r.batch {
 		rt.HandleBatch(r, r.handleBatch, r.options)
@@ -140,36 +140,36 @@ func (r *chaosRound) runOnce(last bool) {
 	defer cancel()
 	result := make(chan error, 1)
 	go func() { result <- rt.Run(ctx) }()
-	faulty := time.Duration(r.dice.IntN(2000)) * time.Millisecond
+	faulty := time.Duration(r.rng.IntN(2000)) * time.Millisecond
 	if r.seed%2 == 0 {
-		faulty *= 10 // it is the only one
+		faulty *= 10 // this round has only one Run
 	}
 	time.Sleep(faulty)
 	if last {
-		r.calm.Store(true)
+		r.faultsOff.Store(true)
 		r.waitUntilAllEnded()
 	}
 	begin := time.Now()
 	cancel()
 	select {
-	case <-result: // a DrainError is no fault of the runtime here
+	case <-result: // a DrainError is expected with stuck handlers
 	case <-time.After(time.Hour):
-		r.breaksNow("Run does not return")
+		r.lockAndViolate("Run does not return")
 	}
 	if took := time.Since(begin); took > rt.DrainTimeout+4*time.Second {
-		r.breaksNow("a drain of %v took %v", rt.DrainTimeout, took)
+		r.lockAndViolate("a drain of %v took %v", rt.DrainTimeout, took)
 	}
 	r.checkEnds()
 }
 
-func (r *chaosRound) breaksNow(format string, args ...any) {
+func (r *chaosRound) lockAndViolate(format string, args ...any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.breaks(format, args...)
+	r.violate(format, args...)
 }
 
-// waitUntilAllEnded waits until every message has left the broker. What a
-// permanent error left with it comes back with the session's end.
+// waitUntilAllEnded waits until every message has left the broker. A message whose settlement
+// failed permanently is redelivered only after its session ends, so that session is dropped.
 func (r *chaosRound) waitUntilAllEnded() {
 	for begin := time.Now(); ; time.Sleep(time.Second) {
 		r.mu.Lock()
@@ -185,7 +185,7 @@ func (r *chaosRound) waitUntilAllEnded() {
 		}
 		stalled := time.Since(begin) > 3*time.Hour // longer than any hold
 		if left > 0 && stalled {
-			r.breaks("it stands still: %d of %d messages are left, %d of them ready", left, r.total, len(r.ready))
+			r.violate("no progress: %d of %d messages are left, %d of them ready", left, r.total, len(r.ready))
 		}
 		r.mu.Unlock()
 		if left == 0 || broken || stalled {
@@ -194,10 +194,10 @@ func (r *chaosRound) waitUntilAllEnded() {
 	}
 }
 
-// handle is the Handler: what it says is kept for the model to check.
+// handle is the Handler. It records its outcome for the model to check.
 func (r *chaosRound) handle(ctx context.Context, d *Delivery) (o Outcome) {
 	o = Outcome{kind: outcomePanic} // unless decide returns
-	defer func() { r.said(o, d) }()
+	defer func() { r.recordOutcome(o, d) }()
 	o = r.decide(ctx, d)
 	return o
 }
@@ -206,17 +206,17 @@ func (r *chaosRound) handle(ctx context.Context, d *Delivery) (o Outcome) {
 func (r *chaosRound) handleBatch(ctx context.Context, ds []*Delivery) (all []Outcome) {
 	defer func() {
 		if len(all) < len(ds) {
-			r.said(Outcome{kind: outcomePanic}, ds...)
+			r.recordOutcome(Outcome{kind: outcomePanic}, ds...)
 		}
 	}()
 	if len(ds) > r.options.BatchSize {
-		r.breaksNow("a batch of %d, BatchSize is %d", len(ds), r.options.BatchSize)
+		r.lockAndViolate("a batch of %d, BatchSize is %d", len(ds), r.options.BatchSize)
 	}
 	for _, d := range ds {
 		_ = d.Context().Err()
 		all = append(all, r.handle(ctx, d))
 	}
-	if !r.calm.Load() {
+	if !r.faultsOff.Load() {
 		switch ds[0].ID[0] {
 		case '3':
 			all = nil
@@ -228,23 +228,23 @@ func (r *chaosRound) handleBatch(ctx context.Context, ds []*Delivery) (all []Out
 	return all
 }
 
-func (r *chaosRound) said(o Outcome, ds ...*Delivery) {
+func (r *chaosRound) recordOutcome(o Outcome, ds ...*Delivery) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, d := range ds {
-		if h := r.handed[d]; h != nil { // else it outlived its Run
-			h.said = o
-			h.saidAt = time.Now()
+		if h := r.delivered[d]; h != nil { // nil if the handler outlived its Run
+			h.outcome = o
+			h.outcomeAt = time.Now()
 		}
 	}
 }
 
-// decide takes its time, or more, and comes to some outcome or to none.
+// decide waits for a random time, and then returns a random outcome, panics or calls Goexit.
 func (r *chaosRound) decide(ctx context.Context, d *Delivery) Outcome {
 	r.mu.Lock()
 	if lane := laneOf(d); r.options.Lane != nil {
 		if r.inLane[lane]++; r.inLane[lane] > 1 {
-			r.breaks("%d handlers of lane %s at once", r.inLane[lane], lane)
+			r.violate("%d concurrent handlers in lane %s", r.inLane[lane], lane)
 		}
 		defer func() {
 			r.mu.Lock()
@@ -252,42 +252,42 @@ func (r *chaosRound) decide(ctx context.Context, d *Delivery) Outcome {
 			r.mu.Unlock()
 		}()
 	}
-	if r.cap > 0 && d.Attempt > r.cap {
-		r.breaks("a handler saw attempt %d of %d", d.Attempt, r.cap)
+	if r.maxAttempts > 0 && d.Attempt > r.maxAttempts {
+		r.violate("a handler saw attempt %d of %d", d.Attempt, r.maxAttempts)
 	}
 	hangs := r.fault(0.01)
-	how := r.model.dice.Float64()
-	what := r.model.dice.Float64()
+	waitRoll := r.model.rng.Float64()
+	outcomeRoll := r.model.rng.Float64()
 	wait := r.millis(40)
 	r.mu.Unlock()
 
 	switch {
 	case hangs:
 		time.Sleep(20 * time.Second)
-	case how < 0.3:
-		time.Sleep(wait) // whatever becomes of ctx
-	case how < 0.65:
+	case waitRoll < 0.3:
+		time.Sleep(wait) // ignores ctx
+	case waitRoll < 0.65:
 		ctxtime.Sleep(ctx, wait)
 		if ctx.Err() != nil {
 			return Retry(context.Cause(ctx))
 		}
 	}
 	switch {
-	case r.calm.Load(), what < 0.6:
+	case r.faultsOff.Load(), outcomeRoll < 0.6:
 		return Ack()
-	case what < 0.7:
+	case outcomeRoll < 0.7:
 		return Retry(errTest)
-	case what < 0.8:
+	case outcomeRoll < 0.8:
 		return RetryAfter(3*wait, errTest)
-	case what < 0.83:
+	case outcomeRoll < 0.83:
 		return RetryAfter(time.Hour, errTest)
-	case what < 0.86:
+	case outcomeRoll < 0.86:
 		return DeadLetter(errTest)
-	case what < 0.89:
+	case outcomeRoll < 0.89:
 		panic("a handler that panics")
-	case what < 0.91 && !r.batch: // handleBatch has it for the whole batch
+	case outcomeRoll < 0.91 && !r.batch: // handleBatch injects Goexit for batches
 		runtime.Goexit()
-	case what < 0.94:
+	case outcomeRoll < 0.94:
 		return Outcome{}
 	}
 	return Drop(nil)

@@ -14,7 +14,7 @@ import (
 
 type contextKey struct{}
 
-func begun(t *testing.T, parent context.Context, timeout time.Duration) *lazyContext {
+func newLazyContext(t *testing.T, parent context.Context, timeout time.Duration) *lazyContext {
 	c := new(lazyContext)
 	parent, cancel := context.WithCancel(parent)
 	t.Cleanup(cancel)
@@ -22,7 +22,7 @@ func begun(t *testing.T, parent context.Context, timeout time.Duration) *lazyCon
 	return c
 }
 
-func TestLazyContextCostsNothingUnlooked(t *testing.T) {
+func TestLazyContext_DoesNotAllocateWhenUnused(t *testing.T) {
 	parent, cancel := newSessionContext(time.Now())
 	defer cancel(nil)
 	c := new(lazyContext)
@@ -34,13 +34,13 @@ func TestLazyContextCostsNothingUnlooked(t *testing.T) {
 	}))
 }
 
-// Looked at or not before it ends, a context says the same afterwards.
+// A context reports the same error and cause whether or not it was used before it ended.
 func TestLazyContextEnds(t *testing.T) {
 	cause := errors.New("cause")
-	for _, looked := range []bool{false, true} {
+	for _, used := range []bool{false, true} {
 		for _, with := range []error{nil, cause} {
-			c := begun(t, context.Background(), 0)
-			if looked {
+			c := newLazyContext(t, context.Background(), 0)
+			if used {
 				assert.NoError(t, c.Err())
 			}
 			c.end(with)
@@ -51,17 +51,17 @@ func TestLazyContextEnds(t *testing.T) {
 			if want == nil {
 				want = context.Canceled
 			}
-			assert.Equal(t, want, context.Cause(c), "looked %v", looked)
+			assert.Equal(t, want, context.Cause(c), "looked %v", used)
 		}
 	}
 }
 
-// The standard library treats it as one of its own.
+// Values, cancellation and causes propagate through the functions of package context.
 func TestLazyContextUnderTheStandardLibrary(t *testing.T) {
 	parent := context.WithValue(context.Background(), contextKey{}, "value")
 	parent, cancel := context.WithCancelCause(parent)
 	defer cancel(nil)
-	c := begun(t, parent, 0)
+	c := newLazyContext(t, parent, 0)
 	assert.Equal(t, "value", c.Value(contextKey{}))
 
 	child, stop := context.WithCancel(c)
@@ -75,17 +75,17 @@ func TestLazyContextUnderTheStandardLibrary(t *testing.T) {
 	assert.Equal(t, cause, context.Cause(child))
 	assert.NoError(t, detached.Err())
 
-	d := begun(t, parent, 0)
+	d := newLazyContext(t, parent, 0)
 	assert.NoError(t, d.Err())
 	cancel(cause)
-	assert.Equal(t, cause, context.Cause(d), "the parent's end is the child's")
-	assert.Equal(t, cause, context.Cause(begun(t, parent, 0)), "also where the parent had ended before")
+	assert.Equal(t, cause, context.Cause(d), "the cause propagates from the parent")
+	assert.Equal(t, cause, context.Cause(newLazyContext(t, parent, 0)), "the cause propagates from a parent that had already ended")
 }
 
 func TestLazyContextDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		at := time.Now().Add(time.Minute)
-		c := begun(t, context.Background(), time.Minute)
+		c := newLazyContext(t, context.Background(), time.Minute)
 		got, ok := c.Deadline()
 		assert.True(t, ok)
 		assert.Equal(t, at, got)
@@ -96,20 +96,20 @@ func TestLazyContextDeadline(t *testing.T) {
 		assert.Equal(t, context.DeadlineExceeded, c.Err())
 		assert.Equal(t, ErrTimeout, context.Cause(c))
 
-		late := begun(t, context.Background(), time.Nanosecond)
+		late := newLazyContext(t, context.Background(), time.Nanosecond)
 		time.Sleep(time.Nanosecond)
-		assert.Equal(t, context.DeadlineExceeded, late.Err(), "looked at for the first time after the deadline")
+		assert.Equal(t, context.DeadlineExceeded, late.Err(), "first used after the deadline")
 
 		parent, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
-		got, _ = begun(t, parent, time.Minute).Deadline()
+		got, _ = newLazyContext(t, parent, time.Minute).Deadline()
 		assert.Equal(t, time.Now().Add(time.Second), got, "the parent's deadline, if it is earlier")
 	})
 }
 
 func TestLazyContextRaces(t *testing.T) {
 	for range 200 {
-		c := begun(t, context.Background(), 0)
+		c := newLazyContext(t, context.Background(), 0)
 		var all sync.WaitGroup
 		all.Go(func() { <-c.Done() })
 		all.Go(func() { _ = c.Err() })
@@ -119,7 +119,7 @@ func TestLazyContextRaces(t *testing.T) {
 	}
 }
 
-// A timeout that is as long as can be is none that has passed.
+// The largest timeout must not overflow into a deadline in the past.
 func TestLazyContextWithTheLongestTimeout(t *testing.T) {
 	c := new(lazyContext)
 	c.init(&sessionContext{context.Background(), time.Now().Add(-time.Minute)}, math.MaxInt64)

@@ -12,33 +12,33 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// However many are held, intake goes on until MaxHeld, then holds take the
-// place of deliveries, then they give it back.
-func TestHoldsPushBack(t *testing.T) {
+// Up to MaxHeld delayed retries use no prefetch capacity. Further ones do, so receiving stops until
+// their delays end.
+func TestHolds_ApplyBackpressureAboveMaxHeld(t *testing.T) {
 	handler := func(context.Context, *Delivery) Outcome { return RetryAfter(time.Minute, errTest) }
 	traits := Traits{MaxHeld: 5}
-	bubble(t, traits, Options{Prefetch: 3}, handler, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
+	withRuntime(t, traits, Options{Prefetch: 3}, handler, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
 		c := f.session(1)
 		for i := range 20 {
 			c.incoming <- deliveries(strconv.Itoa(i))
 		}
 		synctest.Wait()
-		assert.Len(t, c.incoming, 20-5-3, "as many as may be held, and a prefetch")
-		assert.Len(t, seen.noticed(NoticeHoldsFull), 1)
+		assert.Len(t, c.incoming, 20-5-3, "MaxHeld plus Prefetch are received")
+		assert.Len(t, seen.noticesOf(NoticeHoldsFull), 1)
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		assert.Len(t, c.done(), 8)
+		assert.Len(t, c.settlements(), 8)
 		assert.Len(t, c.incoming, 20-16)
 		time.Sleep(time.Hour)
-		assert.Len(t, c.done(), 20)
+		assert.Len(t, c.settlements(), 20)
 	})
 }
 
-func TestPrefetchBoundsWhatIsInWork(t *testing.T) {
+func TestPrefetch_BoundsDeliveriesInFlight(t *testing.T) {
 	var release chan struct{}
 	handler := func(context.Context, *Delivery) Outcome { <-release; return Ack() }
 	for _, c := range []struct{ asked, trait, want int }{{5, 0, 5}, {5, 2, 2}, {5, 9, 5}} {
-		bubble(t, Traits{Prefetch: c.trait}, Options{Workers: 2, Prefetch: c.asked}, handler, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
+		withRuntime(t, Traits{Prefetch: c.trait}, Options{Workers: 2, Prefetch: c.asked}, handler, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
 			release = make(chan struct{})
 			for range 20 {
 				f.session(1).incoming <- deliveries("a")
@@ -47,14 +47,14 @@ func TestPrefetchBoundsWhatIsInWork(t *testing.T) {
 			assert.Len(t, f.session(1).incoming, 20-c.want)
 			close(release)
 			synctest.Wait()
-			assert.Len(t, f.session(1).done(), 20)
+			assert.Len(t, f.session(1).settlements(), 20)
 		})
 	}
 }
 
-// Deliveries past their cap need no worker; they count against the prefetch all
-// the same while they wait to be settled.
-func TestDeliveriesPastTheirCapAreBounded(t *testing.T) {
+// Deliveries that are past MaxAttempts need no worker. They still count against the prefetch while
+// they wait to be settled, so a blocked Settle stops the receiver.
+func TestPrefetch_BoundsDeliveriesPastMaxAttempts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		until := make(chan struct{})
 		var handed atomic.Int64
@@ -72,15 +72,15 @@ func TestDeliveriesPastTheirCapAreBounded(t *testing.T) {
 		rt.Handle(f, ackAll, Options{Prefetch: 10, MaxAttempts: 1, DeadLetter: "dead"})
 		r := start(t, rt)
 		time.Sleep(time.Minute)
-		assert.LessOrEqual(t, handed.Load(), int64(10+minSettleQueue+defaultMaxPerCall), "a prefetch, what waits for a settler, and one Settle")
+		assert.LessOrEqual(t, handed.Load(), int64(10+minSettleQueue+defaultMaxPerCall), "the limit is the prefetch, the settle queue and one Settle call")
 		close(until)
 		assert.NoError(t, r.stop())
 	})
 }
 
-// A worker that takes the last item leaves the others with nothing: any room is
-// worth a receive then.
-func TestAReceiverWakesWhenTheLastItemIsTaken(t *testing.T) {
+// When a worker takes the last queued delivery, a waiting receiver wakes even if only one slot is
+// free, because the other workers have nothing to do.
+func TestIntake_WakesReceiverWhenEmpty(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := newIntake(4)
 		require.Equal(t, 4, q.reserve(4, new(reservation), never))
@@ -95,15 +95,15 @@ func TestAReceiverWakesWhenTheLastItemIsTaken(t *testing.T) {
 		q.put(ds[2:], 0)
 		q.next(1, one[:])
 		synctest.Wait()
-		assert.Len(t, got, 1, "there is room for one, and nothing for the other workers")
+		assert.Len(t, got, 1, "the receiver wakes for the one free slot")
 		q.setLimit(100)
 		<-got
 	})
 }
 
-// Settlements of a lost session that are held to be tried again come after its
-// other holds have ended. They take no room from the next session.
-func TestALostSessionLeavesNoExcessBehind(t *testing.T) {
+// A failed settlement can be held for a retry after its session was lost and the other holds have
+// ended. Such holds must not reduce the prefetch capacity of the next session.
+func TestLostSession_FreesCapacityOfLateHolds(t *testing.T) {
 	f := newFake("queue", Traits{MaxHeld: 1})
 	sub := newSubscription(f, ackAll, nil, Options{})
 	require.NoError(t, sub.prepare(nil, discard, false))
@@ -131,9 +131,9 @@ func excessOf(sub *Subscription) int {
 	return sub.intake.excess
 }
 
-// A batch that cannot fill, because the source brings fewer than it takes or what
-// it brought waits in lanes, does not wait for what cannot come.
-func TestABatchDoesNotWaitForMoreThanThePrefetch(t *testing.T) {
+// A batch does not wait for BatchWait if it cannot fill. That happens when the source's prefetch is
+// below BatchSize, or when the prefetched deliveries all wait in one lane.
+func TestBatch_DoesNotWaitWhenPrefetchIsFull(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		prefetch int
@@ -141,7 +141,7 @@ func TestABatchDoesNotWaitForMoreThanThePrefetch(t *testing.T) {
 		done     int
 	}{
 		{"few are brought", 2, nil, 40},
-		{"all are of one lane", 8, func(*Delivery) string { return "one" }, 32}, // then there is room, and others could come
+		{"all are of one lane", 8, func(*Delivery) string { return "one" }, 32}, // after 32, capacity is free and batches wait again
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -158,9 +158,9 @@ func TestABatchDoesNotWaitForMoreThanThePrefetch(t *testing.T) {
 				for range 40 {
 					f.session(1).incoming <- deliveries("a")
 				}
-				time.Sleep(20 * time.Second) // twenty batches at BatchWait each would take 100 s, or 50 s by both workers
+				time.Sleep(20 * time.Second) // waiting for 20 batches would take 50 s with two workers
 				synctest.Wait()
-				assert.GreaterOrEqual(t, len(f.session(1).done()), c.done)
+				assert.GreaterOrEqual(t, len(f.session(1).settlements()), c.done)
 			})
 		})
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestADrainGivesBackWhatHasNotStarted(t *testing.T) {
+func TestDrain_ReleasesPrefetchedDeliveries(t *testing.T) {
 	var release chan struct{}
 	handler := func(_ context.Context, d *Delivery) Outcome {
 		if d.ID == "waits" {
@@ -23,28 +23,28 @@ func TestADrainGivesBackWhatHasNotStarted(t *testing.T) {
 		<-release
 		return Ack()
 	}
-	bubble(t, Traits{}, Options{Workers: 1}, handler, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
+	withRuntime(t, Traits{}, Options{Workers: 1}, handler, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
 		release = make(chan struct{})
 		c := f.session(1)
 		c.incoming <- deliveries("waits", "waits long", "works", "queued 1", "queued 2")
 		synctest.Wait()
 		r.cancel()
 		synctest.Wait()
-		assert.Equal(t, []string{"queued 1 release", "queued 2 release", "waits long retry"}, actions(c.done()), "at once")
-		assert.Len(t, seen.noticed(NoticeHoldsLost), 1)
+		assert.Equal(t, []string{"queued 1 release", "queued 2 release", "waits long retry"}, actions(c.settlements()), "these are settled as soon as the drain starts")
+		assert.Len(t, seen.noticesOf(NoticeHoldsLost), 1)
 		time.Sleep(5 * time.Second)
 		synctest.Wait()
-		assert.Equal(t, "waits retry", actions(c.done())[3], "a near hold is waited for")
+		assert.Equal(t, "waits retry", actions(c.settlements())[3], "the drain waits for a delay that ends before its deadline")
 		close(release)
 		assert.NoError(t, r.wait())
-		assert.Equal(t, "works ack", actions(c.done())[4])
-		assert.Len(t, seen.noticed(NoticeDrained), 1)
+		assert.Equal(t, "works ack", actions(c.settlements())[4])
+		assert.Len(t, seen.noticesOf(NoticeDrained), 1)
 	})
 }
 
-// What a handler does by the end of its context still counts; what it has not
-// done by then is given back.
-func TestTheDrainDeadline(t *testing.T) {
+// The handler returns only when the drain deadline cancels its context. An ack or a dead letter is
+// applied. A failure is attributed to the drain, and the message is released.
+func TestDrain_OutcomeAfterDeadline(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		outcome Outcome
@@ -60,13 +60,13 @@ func TestTheDrainDeadline(t *testing.T) {
 				<-ctx.Done()
 				return c.outcome
 			}
-			bubble(t, Traits{}, Options{MaxAttempts: 1, DeadLetter: "dead"}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+			withRuntime(t, Traits{}, Options{MaxAttempts: 1, DeadLetter: "dead"}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 				f.session(1).incoming <- deliveries("a")
 				synctest.Wait()
 				begin := time.Now()
 				assert.NoError(t, r.stop())
 				assert.Equal(t, 10*time.Second, time.Since(begin))
-				done := f.session(1).done()
+				done := f.session(1).settlements()
 				require.Len(t, done, 1)
 				assert.Equal(t, c.want, done[0].Verdict.Action)
 			})
@@ -74,13 +74,13 @@ func TestTheDrainDeadline(t *testing.T) {
 	}
 }
 
-func TestAHandlerThatOutlivesTheDrain(t *testing.T) {
+func TestDrain_ReleasesDeliveriesOfStuckHandlers(t *testing.T) {
 	var hang chan struct{}
 	handler := func(context.Context, *Delivery) Outcome {
 		<-hang
 		return Ack()
 	}
-	bubble(t, Traits{}, Options{Workers: 2}, handler, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
+	withRuntime(t, Traits{}, Options{Workers: 2}, handler, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
 		hang = make(chan struct{})
 		f.session(1).incoming <- deliveries("a", "b", "c")
 		synctest.Wait()
@@ -89,17 +89,17 @@ func TestAHandlerThatOutlivesTheDrain(t *testing.T) {
 		require.ErrorAs(t, err, &drain)
 		assert.Equal(t, 2, drain.Unfinished)
 		want := []string{"c release", "a release", "b release"}
-		assert.ElementsMatch(t, want, actions(f.session(1).done()))
+		assert.ElementsMatch(t, want, actions(f.session(1).settlements()))
 		close(hang)
 		synctest.Wait()
-		assert.ElementsMatch(t, want, actions(f.session(1).done()), "its outcome is void")
-		assert.Len(t, seen.ended(), 3)
+		assert.ElementsMatch(t, want, actions(f.session(1).settlements()), "late outcomes are ignored")
+		assert.Len(t, seen.results(), 3)
 	})
 }
 
-// A message that hangs would do so in each process that follows: what has not ended although its own Timeout was over before the
-// drain is its failure, and counts.
-func TestAHandlerThatOutlivesItsTimeoutAndTheDrain(t *testing.T) {
+// A handler that is stuck past Options.Timeout when the drain ends has failed its attempt. If the
+// message were released instead, it could hang every later process without reaching MaxAttempts.
+func TestDrain_CountsAttemptOfTimedOutHandler(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		timeout time.Duration
@@ -118,7 +118,7 @@ func TestAHandlerThatOutlivesItsTimeoutAndTheDrain(t *testing.T) {
 				synctest.Wait()
 				var drain *DrainError
 				require.ErrorAs(t, r.stop(), &drain)
-				done := f.session(1).done()
+				done := f.session(1).settlements()
 				assert.ElementsMatch(t, c.want, actions(done))
 				if done[0].Verdict.Action != ActionRelease {
 					assert.ErrorIs(t, done[0].Verdict.Cause, ErrTimeout)
@@ -127,82 +127,80 @@ func TestAHandlerThatOutlivesItsTimeoutAndTheDrain(t *testing.T) {
 			}
 			o := Options{Timeout: c.timeout, MaxAttempts: 2, DeadLetter: "dead"}
 			o.Workers = 2
-			bubble(t, Traits{}, o, func(context.Context, *Delivery) Outcome { <-hang; return Ack() }, test)
+			withRuntime(t, Traits{}, o, func(context.Context, *Delivery) Outcome { <-hang; return Ack() }, test)
 			o.Workers = 1
 			o.BatchSize = 2
-			batchBubble(t, o, func(context.Context, []*Delivery) []Outcome { <-hang; return nil }, test)
+			withBatchRuntime(t, o, func(context.Context, []*Delivery) []Outcome { <-hang; return nil }, test)
 		})
 	}
 }
 
-// A database that is away through the whole drain: what it could not settle is
-// reported, and Run returns.
-func TestADrainWithoutItsBroker(t *testing.T) {
-	bubble(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
+// Every settlement fails throughout the drain. Run returns, and reports the unsettled delivery.
+func TestDrain_ReportsUnsettledWhenBrokerIsUnavailable(t *testing.T) {
+	withRuntime(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
 		c := f.session(1)
-		c.scripted(failing(errTest))
+		c.onSettle(failWith(errTest))
 		c.incoming <- deliveries("a")
 		synctest.Wait()
 		err := r.stop()
 		var drain *DrainError
 		require.ErrorAs(t, err, &drain)
 		assert.Equal(t, 1, drain.Unfinished)
-		require.Len(t, seen.ended(), 1)
-		assert.ErrorIs(t, seen.ended()[0].Err, errTest)
-		for _, call := range c.asked() {
-			assert.Equal(t, ActionAck, call[0].Verdict.Action, "an ack is never turned into something else")
+		require.Len(t, seen.results(), 1)
+		assert.ErrorIs(t, seen.results()[0].Err, errTest)
+		for _, call := range c.settleCalls() {
+			assert.Equal(t, ActionAck, call[0].Verdict.Action, "a failed ack is retried as an ack")
 		}
 	})
 }
 
-func TestASessionLostInTheDrain(t *testing.T) {
+func TestDrain_EndsWhenSettleReportsSessionLoss(t *testing.T) {
 	handler := func(context.Context, *Delivery) Outcome { return RetryAfter(9*time.Second, errTest) }
-	bubble(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
+	withRuntime(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
 		f.session(1).incoming <- deliveries("a")
 		synctest.Wait()
-		// The loss is seen by a settlement, not by a receive: those have ended.
+		// The receivers have stopped, so only a settlement can detect the loss.
 		r.cancel()
 		synctest.Wait()
 		c := f.session(1)
-		c.scripted(func(batch []Settlement) { batch[0].Err = ErrSessionLost })
+		c.onSettle(func(batch []Settlement) { batch[0].Err = ErrSessionLost })
 		assert.NoError(t, r.wait())
-		require.Len(t, seen.ended(), 1)
-		assert.ErrorIs(t, seen.ended()[0].Err, ErrSessionLost)
+		require.Len(t, seen.results(), 1)
+		assert.ErrorIs(t, seen.results()[0].Err, ErrSessionLost)
 	})
 }
 
-// What goes back goes when the broker sends no more: it would come straight
-// back to this process, at the cost of an attempt on some brokers.
-func TestADrainStopsTheSourceBeforeItGivesBack(t *testing.T) {
+// Stop must precede the release of prefetched messages. Otherwise the broker would redeliver them
+// to this process, which costs an attempt on some brokers.
+func TestDrain_StopsSourceBeforeReleasing(t *testing.T) {
 	var release chan struct{}
 	handler := func(context.Context, *Delivery) Outcome { <-release; return Ack() }
 	f := newFake("queue", Traits{})
 	var before, handled int
 	f.stopping = func(context.Context) {
-		before = len(f.session(1).asked())
-		close(release) // a worker that is free now must not start one either
+		before = len(f.session(1).settleCalls())
+		close(release) // the freed worker must not start a prefetched delivery
 		synctest.Wait()
-		for _, s := range f.session(1).done() {
+		for _, s := range f.session(1).settlements() {
 			if s.Verdict.Action == ActionAck {
 				handled++
 			}
 		}
 	}
-	bubbleOf(t, f, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+	withSource(t, f, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 		release = make(chan struct{})
 		f.session(1).incoming <- deliveries("a", "b", "c")
 		synctest.Wait()
 		assert.NoError(t, r.stop())
-		assert.Zero(t, before, "nothing was given back before Stop")
+		assert.Zero(t, before, "nothing is released before Stop")
 		assert.Equal(t, 1, handled)
-		assert.ElementsMatch(t, []string{"a ack", "b release", "c release"}, actions(f.session(1).done()))
+		assert.ElementsMatch(t, []string{"a ack", "b release", "c release"}, actions(f.session(1).settlements()))
 	})
 }
 
-// A delivery that an older session left behind, with a handler that hangs, is
-// not the business of the session that drains: that is not asked to settle it,
-// waits for its own handlers, and Run does not wait for ever.
-func TestADrainSettlesEachDeliveryOnItsOwnSession(t *testing.T) {
+// A handler from a lost session is still stuck when the next session drains. The new session
+// settles only its own delivery, and Run returns on time.
+func TestDrain_SettlesEachDeliveryOnItsOwnSession(t *testing.T) {
 	var hang chan struct{}
 	handler := func(_ context.Context, d *Delivery) Outcome {
 		switch d.ID {
@@ -219,7 +217,7 @@ func TestADrainSettlesEachDeliveryOnItsOwnSession(t *testing.T) {
 		}
 		return "old"
 	}
-	bubble(t, Traits{}, Options{Workers: 2, Lane: lane}, handler, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
+	withRuntime(t, Traits{}, Options{Workers: 2, Lane: lane}, handler, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
 		hang = make(chan struct{})
 		f.session(1).incoming <- deliveries("hangs", "waits")
 		synctest.Wait()
@@ -230,22 +228,22 @@ func TestADrainSettlesEachDeliveryOnItsOwnSession(t *testing.T) {
 		second.incoming <- deliveries("new")
 		synctest.Wait()
 		_ = r.stopsWithin(t, 15*time.Second) // DrainTimeout is 10 s
-		assert.Equal(t, []string{"new ack"}, actions(second.done()))
-		require.Len(t, second.asked(), 1)
-		assert.Empty(t, f.session(1).asked())
+		assert.Equal(t, []string{"new ack"}, actions(second.settlements()))
+		require.Len(t, second.settleCalls(), 1)
+		assert.Empty(t, f.session(1).settleCalls())
 		close(hang)
 		synctest.Wait()
-		assert.ElementsMatch(t, []string{"hangs", "waits", "new"}, ids(seen.ended()))
+		assert.ElementsMatch(t, []string{"hangs", "waits", "new"}, ids(seen.results()))
 	})
 }
 
-func TestADrainDoesNotWaitForAHoldThatBeginsInItAndEndsAfterIt(t *testing.T) {
+func TestDrain_SkipsNewDelayThatOutlastsDeadline(t *testing.T) {
 	var release chan struct{}
 	handler := func(context.Context, *Delivery) Outcome {
 		<-release
 		return RetryAfter(time.Hour, errTest)
 	}
-	bubble(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
+	withRuntime(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
 		release = make(chan struct{})
 		f.session(1).incoming <- deliveries("a")
 		synctest.Wait()
@@ -255,18 +253,18 @@ func TestADrainDoesNotWaitForAHoldThatBeginsInItAndEndsAfterIt(t *testing.T) {
 		close(release)
 		assert.NoError(t, r.wait())
 		assert.Less(t, time.Since(begin), time.Second)
-		assert.Equal(t, []string{"a retry"}, actions(f.session(1).done()), "it has failed, and comes again early")
-		assert.Len(t, seen.noticed(NoticeHoldsLost), 1)
+		assert.Equal(t, []string{"a retry"}, actions(f.session(1).settlements()), "the attempt counts, and the retry is early")
+		assert.Len(t, seen.noticesOf(NoticeHoldsLost), 1)
 	})
 }
 
-// A delivery that is cut and cannot be given back either is one unfinished delivery.
-func TestADrainCountsEachUnfinishedDeliveryOnce(t *testing.T) {
+// A delivery whose handler is stuck and whose release also fails counts as one in DrainError.
+func TestDrain_CountsEachUnfinishedDeliveryOnce(t *testing.T) {
 	var hang chan struct{}
 	handler := func(context.Context, *Delivery) Outcome { <-hang; return Ack() }
-	bubble(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+	withRuntime(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 		hang = make(chan struct{})
-		f.session(1).scripted(failing(errTest))
+		f.session(1).onSettle(failWith(errTest))
 		f.session(1).incoming <- deliveries("a")
 		synctest.Wait()
 		var drain *DrainError
@@ -276,12 +274,12 @@ func TestADrainCountsEachUnfinishedDeliveryOnce(t *testing.T) {
 	})
 }
 
-// Receive may tell of the loss as the drain ends intake. Then nothing can be
-// settled any more: the drain waits for no hold, and Stop is not called.
-func TestALossThatReceiveTellsInTheDrain(t *testing.T) {
+// Receive reports a lost session just as the drain cancels it. Nothing can be settled any more, so
+// the drain neither waits for held retries nor calls Stop.
+func TestDrain_EndsWhenReceiveReportsSessionLoss(t *testing.T) {
 	f := newFake("queue", Traits{})
 	f.receive = func(ctx context.Context, c *fakeConsumer, buf []*Delivery) (int, error) {
-		n, err := c.take(ctx, buf)
+		n, err := c.defaultReceive(ctx, buf)
 		if ctx.Err() != nil {
 			return n, fmt.Errorf("cut off: %w", ErrSessionLost)
 		}
@@ -296,7 +294,7 @@ func TestALossThatReceiveTellsInTheDrain(t *testing.T) {
 		cause = context.Cause(ctx)
 		return Ack()
 	}
-	bubbleOf(t, f, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+	withSource(t, f, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 		f.session(1).incoming <- deliveries("held", "works")
 		synctest.Wait()
 		begin := time.Now()
@@ -308,37 +306,37 @@ func TestALossThatReceiveTellsInTheDrain(t *testing.T) {
 	})
 }
 
-// Each delivery has one end, also if the server refuses the source for good and its
-// handlers hang.
-func TestARefusedSourceEndsEachDelivery(t *testing.T) {
+// The queue is deleted while a handler is stuck. The observer still gets exactly one result for
+// each delivery, including the prefetched ones.
+func TestDrain_ReportsEachDeliveryOfFailedSource(t *testing.T) {
 	for name, lane := range map[string]func(*Delivery) string{"intake": nil, "lane": func(*Delivery) string { return "one" }} {
 		t.Run("one waits in its "+name, func(t *testing.T) {
 			var hang chan struct{}
 			handler := func(context.Context, *Delivery) Outcome { <-hang; return Ack() }
-			bubble(t, Traits{}, Options{Lane: lane}, handler, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
+			withRuntime(t, Traits{}, Options{Lane: lane}, handler, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
 				hang = make(chan struct{})
 				f.session(1).incoming <- deliveries("a", "b", "c")
 				synctest.Wait()
-				f.opensWith(func(int) error { return errGone })
+				f.onOpen(func(int) error { return errGone })
 				f.session(1).fail <- errGone
 				time.Sleep(time.Minute)
 				var left *DrainError
 				assert.ErrorAs(t, r.stopsWithin(t, 15*time.Second), &left)
-				assert.ElementsMatch(t, []string{"a", "b", "c"}, ids(seen.ended()))
+				assert.ElementsMatch(t, []string{"a", "b", "c"}, ids(seen.results()))
 				close(hang)
 				synctest.Wait()
-				assert.Len(t, seen.ended(), 3)
+				assert.Len(t, seen.results(), 3)
 			})
 		})
 	}
 }
 
-func TestADrainIsToldAlsoWhereTheSourceIsAway(t *testing.T) {
-	bubble(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
-		f.opensWith(func(int) error { return errTest })
+func TestDrain_SendsNoticeWhileSourceIsUnavailable(t *testing.T) {
+	withRuntime(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
+		f.onOpen(func(int) error { return errTest })
 		f.session(1).fail <- ErrSessionLost
 		time.Sleep(time.Minute)
 		assert.NoError(t, r.stop())
-		assert.Len(t, seen.noticed(NoticeDrained), 1)
+		assert.Len(t, seen.noticesOf(NoticeDrained), 1)
 	})
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// archives are the events of a source that wants a reason.
+// archives returns two custom events. "archived" requires the argument "reason".
 func archives() map[string]func(Args) error {
 	return map[string]func(Args) error{
 		"archived": func(a Args) error {
@@ -25,16 +25,17 @@ func archives() map[string]func(Args) error {
 	}
 }
 
-// What an event comes to depends on the place alone: itself, its stand-in, or a failure that says what is wrong.
-func TestWhatAnEventComesTo(t *testing.T) {
+// An event that the source defines is applied. A source without custom events uses the fallback
+// from Or. Every other case is a retry whose cause describes the mistake.
+func TestEvent_ResolvesToItselfFallbackOrRetry(t *testing.T) {
 	why := errors.New("why")
 	archived := Event("archived", Args{"reason": "r"})
 	for _, c := range []struct {
-		name    string
-		outcome Outcome
-		events  map[string]func(Args) error
-		want    Action
-		says    string // in the cause
+		name      string
+		outcome   Outcome
+		events    map[string]func(Args) error
+		want      Action
+		causeText string // in the cause
 	}{
 		{"known", archived, archives(), ActionEvent, ""},
 		{"known, with a stand-in", archived.Or(Ack()), archives(), ActionEvent, ""},
@@ -51,20 +52,20 @@ func TestWhatAnEventComesTo(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			got := c.outcome.resolveEvent(c.events)
 			assert.Equal(t, c.want, got.Action())
-			if c.says == "" {
+			if c.causeText == "" {
 				assert.NoError(t, got.Cause())
 				return
 			}
-			assert.ErrorContains(t, got.Cause(), c.says)
-			assert.Equal(t, c.want == ActionRetry && c.says != "why", errors.Is(got.Cause(), ErrNoEvent))
+			assert.ErrorContains(t, got.Cause(), c.causeText)
+			assert.Equal(t, c.want == ActionRetry && c.causeText != "why", errors.Is(got.Cause(), ErrNoEvent))
 		})
 	}
-	assert.Equal(t, NamedEvent{Name: "archived", Args: Args{"reason": "r"}}, *archived.Event(), "Or leaves the outcome that it is called on as it is")
+	assert.Equal(t, NamedEvent{Name: "archived", Args: Args{"reason": "r"}}, *archived.Event(), "Or does not modify its receiver")
 	assert.Equal(t, "event archived", archived.String())
 }
 
-// An event is an end, at the cap as below it; it is counted and told by its name.
-func TestEventsAreToldByTheirNames(t *testing.T) {
+// An event completes a message, even on its last attempt. Counts and logs use the event's name.
+func TestEvent_IsCountedAndLoggedByName(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		var seen recorder
@@ -80,7 +81,7 @@ func TestEventsAreToldByTheirNames(t *testing.T) {
 		}, Options{MaxAttempts: 2, DeadLetter: "dead"})
 		r := start(t, rt)
 		synctest.Wait()
-		assert.Equal(t, map[string]int64{"archived": 0, "forwarded": 0}, sub.Status().Counts.Events, "they are there before they occur")
+		assert.Equal(t, map[string]int64{"archived": 0, "forwarded": 0}, sub.Status().Counts.Events, "defined events start with a count of zero")
 		f.session(1).incoming <- []*Delivery{{ID: "good", Attempt: 2}}
 		f.session(1).incoming <- []*Delivery{{ID: "unknown", Attempt: 1}}
 		f.session(1).incoming <- []*Delivery{{ID: "unknown", Attempt: 2}}
@@ -88,7 +89,7 @@ func TestEventsAreToldByTheirNames(t *testing.T) {
 		require.NoError(t, r.stop())
 
 		verdicts := make(map[string]int)
-		for _, s := range seen.ended() {
+		for _, s := range seen.results() {
 			verdicts[s.Verdict.String()]++
 		}
 		assert.Equal(t, map[string]int{"archived": 1, "retry": 1, "dead-letter": 1}, verdicts)
@@ -99,8 +100,8 @@ func TestEventsAreToldByTheirNames(t *testing.T) {
 	})
 }
 
-// The arguments are the handler's, and so is a panic in them.
-func TestArgumentsThatPanic(t *testing.T) {
+// A panic while validating an event's arguments is a failed attempt, like a panic in the handler.
+func TestEvent_PanicInArgumentCheckIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("jobs", Traits{Events: map[string]func(Args) error{"archived": func(a Args) error { return a["reason"].(error) }}})
 		rt := &Runtime{Logger: discard}

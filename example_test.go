@@ -26,7 +26,7 @@ func deliver(_ context.Context, e email) error {
 	return nil
 }
 
-// A service with one queue. The broker in memory stands in for a real one.
+// This service consumes one queue. The in-memory broker replaces a real one.
 func Example() {
 	var broker settlemem.Broker
 	queue := broker.Queue("emails")
@@ -109,7 +109,7 @@ func ExampleMiddleware() {
 	_ = settle.Options{Middleware: []settle.Middleware{timed}}
 }
 
-// A signature on everything that is published, whatever publishes it.
+// This middleware adds a digest header to every message that the broker publishes.
 func ExamplePublishMiddleware() {
 	sign := func(next settle.PublishFunc) settle.PublishFunc {
 		return func(ctx context.Context, to settle.Place, msgs []settle.Message) error {
@@ -124,7 +124,7 @@ func ExamplePublishMiddleware() {
 			return next(ctx, to, msgs)
 		}
 	}
-	broker := &settlemem.Broker{Middleware: []settle.PublishMiddleware{sign}} // rabbit.Config, pulsar.Config and the Options of databases have it, too
+	broker := &settlemem.Broker{Middleware: []settle.PublishMiddleware{sign}} // every backend has this setting
 	orders := broker.Queue("orders")
 	if err := orders.Publish(context.Background(), settle.Message{Body: []byte("order 1")}); err != nil {
 		panic(err)
@@ -133,7 +133,7 @@ func ExamplePublishMiddleware() {
 	// Output: f3d6f0d5
 }
 
-// Several kinds of messages in one queue.
+// Message.Type distinguishes several kinds of messages in one queue.
 func ExampleMessage() {
 	var broker settlemem.Broker
 	queue := broker.Queue("orders")
@@ -157,13 +157,13 @@ func ExampleMessage() {
 	// Output: order.created for request 7
 }
 
-// A price is of no use after a while: who was away does not work through old ones.
+// Prices go stale quickly. With Expires, a consumer that was down skips the old ones.
 func ExampleMessage_expires() {
 	ctx, stop := context.WithCancel(context.Background())
 	var broker settlemem.Broker
 	prices := broker.Queue("prices")
 	_ = prices.Publish(ctx, settle.Message{Body: []byte("7.10"), Expires: time.Millisecond}, settle.Message{Body: []byte("7.20"), Expires: time.Hour})
-	time.Sleep(10 * time.Millisecond) // the consumer is away
+	time.Sleep(10 * time.Millisecond) // the consumer is down
 
 	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
 	rt.Handle(prices, func(_ context.Context, d *settle.Delivery) settle.Outcome {
@@ -178,7 +178,7 @@ func ExampleMessage_expires() {
 	// Output: 7.20
 }
 
-// A report is made once for a customer, however often it is asked for meanwhile.
+// A unique key keeps one pending report per customer, however often it is requested.
 func ExampleUnique() {
 	ctx := context.Background()
 	var broker settlemem.Broker // queue tables and the outbox do the same
@@ -187,7 +187,7 @@ func ExampleUnique() {
 	fmt.Println(reports.Publish(ctx, report))
 	fmt.Println(reports.Publish(ctx, report), reports.Len())
 
-	report.Unique.Tell = true // for who wants to know
+	report.Unique.Tell = true // report duplicates as ErrDuplicate
 	fmt.Println(errors.Is(reports.Publish(ctx, report), settle.ErrDuplicate))
 	// Output:
 	// <nil>
@@ -195,15 +195,16 @@ func ExampleUnique() {
 	// true
 }
 
-// A rate for each customer: a message beyond it waits for its turn, and others go on.
+// This middleware limits the rate per customer. A message over the limit is retried later, so it
+// does not block other customers.
 func ExampleMiddleware_rateOfAKey() {
 	var limits sync.Map
 	limited := func(next settle.Handler) settle.Handler {
 		return func(ctx context.Context, d *settle.Delivery) settle.Outcome {
-			found, _ := limits.LoadOrStore(d.Key, rate.NewLimiter(5, 1)) // a second, at once
+			found, _ := limits.LoadOrStore(d.Key, rate.NewLimiter(5, 1)) // 5 per second, in bursts of 1
 			turn := found.(*rate.Limiter).Reserve()
 			if wait := turn.Delay(); wait > 0 {
-				turn.Cancel() // it takes its turn when it comes again
+				turn.Cancel() // the redelivery makes a new reservation
 				return settle.RetryAfter(wait, errBusy)
 			}
 			return next(ctx, d)

@@ -10,11 +10,11 @@ import (
 
 func TestSubscriptionRemove_DuringTheStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		away := newFake("away", Traits{})
-		away.opensWith(func(int) error { return errTest })
+		down := newFake("away", Traits{})
+		down.onOpen(func(int) error { return errTest })
 		rt := &Runtime{}
 		good := rt.Handle(newFake("good", Traits{}), ackAll, Options{})
-		removed := rt.Handle(away, ackAll, Options{})
+		removed := rt.Handle(down, ackAll, Options{})
 		r := start(t, rt)
 		synctest.Wait()
 		require.NoError(t, removed.Remove(t.Context()))

@@ -34,7 +34,7 @@ func TestHandle_WhileRunning(t *testing.T) {
 			require.NoError(t, sub.Remove(t.Context()))
 			require.NoError(t, sub.Remove(t.Context()))
 			assert.Empty(t, r.Status())
-			assert.Len(t, seen.noticed(NoticeRemoved), round)
+			assert.Len(t, seen.noticesOf(NoticeRemoved), round)
 		}
 		opens, stops, closes := f.counts()
 		assert.Equal(t, []int{3, 3, 3, 3}, []int{opens, stops, closes, wrapped})
@@ -52,7 +52,7 @@ func TestHandle_FailureWhileRunningStopsNothingElse(t *testing.T) {
 		r := start(t, rt)
 		require.NoError(t, good.WaitOpen(t.Context()))
 		missing := newFake("missing", Traits{})
-		missing.opensWith(func(int) error { return errGone })
+		missing.onOpen(func(int) error { return errGone })
 		for _, bad := range []*Subscription{
 			rt.Handle(missing, ackAll, Options{}), rt.Handle(nil, ackAll, Options{}), rt.Handle(newFake("q", Traits{}), ackAll, Options{Workers: -1}),
 		} {
@@ -61,15 +61,15 @@ func TestHandle_FailureWhileRunningStopsNothingElse(t *testing.T) {
 			assert.NoError(t, bad.Remove(t.Context()))
 		}
 
-		away := newFake("away", Traits{})
-		away.opensWith(func(int) error { return errTest })
-		sub := rt.Handle(away, ackAll, Options{})
+		down := newFake("away", Traits{})
+		down.onOpen(func(int) error { return errTest })
+		sub := rt.Handle(down, ackAll, Options{})
 		assert.NoError(t, rt.Ready(), "opening is tolerated")
 		minute, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		assert.ErrorIs(t, sub.WaitOpen(minute), errTest)
 		assert.ErrorIs(t, rt.Ready(), errTest)
-		away.opensWith(nil)
+		down.onOpen(nil)
 		require.NoError(t, sub.WaitOpen(t.Context()))
 		assert.Equal(t, StateOpen, good.Status().State)
 		assert.NoError(t, r.stop())
@@ -151,7 +151,7 @@ func TestAdd_WhileRunning(t *testing.T) {
 		synctest.Wait()
 		f := newFake("queue", Traits{})
 		stopped := false
-		f.opensWith(func(n int) error { return map[int]error{1: errTest}[n] })
+		f.onOpen(func(n int) error { return map[int]error{1: errTest}[n] })
 		sub := r.Handle(f, ackAll, Options{})
 		works := serviceFunc(func(ctx context.Context, report func(error)) error {
 			assert.Equal(t, StateOpen, sub.Status().State, "it starts after its queue")

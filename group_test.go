@@ -11,8 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The rows of one transaction go to one worker, and settle and fail together.
-func TestAWholeGroup(t *testing.T) {
+// With Traits.Whole, the deliveries of one Receive, such as the rows of one transaction, go to one
+// worker. They are settled in one call, and a failed call is retried with the whole group.
+func TestWholeGroup_IsSettledAndRetriedTogether(t *testing.T) {
 	traits := Traits{Whole: true, Delay: DelayBySource, MaxReceive: 3}
 	for _, batch := range []bool{false, true} {
 		t.Run(fmt.Sprintf("batch %v", batch), func(t *testing.T) {
@@ -43,7 +44,7 @@ func TestAWholeGroup(t *testing.T) {
 				synctest.Wait()
 				c := f.session(1)
 				failures := 2
-				c.scripted(func(batch []Settlement) {
+				c.onSettle(func(batch []Settlement) {
 					if failures > 0 {
 						failures--
 						for i := range batch {
@@ -53,20 +54,20 @@ func TestAWholeGroup(t *testing.T) {
 				})
 				c.incoming <- deliveries("a", "b", "c")
 				time.Sleep(time.Minute)
-				assert.Len(t, c.asked(), 3)
-				for _, call := range c.asked() {
+				assert.Len(t, c.settleCalls(), 3)
+				for _, call := range c.settleCalls() {
 					assert.Equal(t, []string{"a ack", "b retry", "c dead-letter"}, actions(call))
 				}
-				assert.Equal(t, time.Second, c.asked()[2][1].Verdict.Delay)
+				assert.Equal(t, time.Second, c.settleCalls()[2][1].Verdict.Delay)
 				c.incoming <- deliveries("a", "a")
 				synctest.Wait()
-				assert.Equal(t, []string{"a ack", "a ack"}, actions(c.asked()[3]))
+				assert.Equal(t, []string{"a ack", "a ack"}, actions(c.settleCalls()[3]))
 			})
 		})
 	}
 }
 
-func TestAWholeGroupIsGivenBackAsOne(t *testing.T) {
+func TestWholeGroup_IsReleasedTogetherAtDrainDeadline(t *testing.T) {
 	var hang chan struct{}
 	handler := func(_ context.Context, d *Delivery) Outcome {
 		if d.ID == "b" {
@@ -74,23 +75,23 @@ func TestAWholeGroupIsGivenBackAsOne(t *testing.T) {
 		}
 		return Ack()
 	}
-	bubble(t, Traits{Whole: true, Delay: DelayBySource}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+	withRuntime(t, Traits{Whole: true, Delay: DelayBySource}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 		hang = make(chan struct{})
 		f.session(1).incoming <- deliveries("a", "b", "c")
 		synctest.Wait()
 		var drain *DrainError
 		require.ErrorAs(t, r.stop(), &drain)
 		assert.Equal(t, 3, drain.Unfinished)
-		require.Len(t, f.session(1).asked(), 1)
-		assert.Equal(t, []string{"a release", "b release", "c release"}, actions(f.session(1).asked()[0]))
+		require.Len(t, f.session(1).settleCalls(), 1)
+		assert.Equal(t, []string{"a release", "b release", "c release"}, actions(f.session(1).settleCalls()[0]))
 		close(hang)
 	})
 }
 
-func TestAWholeGroupThatHasNotStartedIsGivenBackWhole(t *testing.T) {
+func TestWholeGroup_IsReleasedTogetherWhenNotStarted(t *testing.T) {
 	var release chan struct{}
 	handler := func(context.Context, *Delivery) Outcome { <-release; return Ack() }
-	bubble(t, Traits{Whole: true, Delay: DelayBySource}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+	withRuntime(t, Traits{Whole: true, Delay: DelayBySource}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 		release = make(chan struct{})
 		c := f.session(1)
 		c.incoming <- deliveries("works")
@@ -99,18 +100,18 @@ func TestAWholeGroupThatHasNotStartedIsGivenBackWhole(t *testing.T) {
 		synctest.Wait()
 		r.cancel()
 		synctest.Wait()
-		require.Len(t, c.asked(), 1)
-		assert.Equal(t, []string{"a release", "b release", "c release"}, actions(c.asked()[0]))
+		require.Len(t, c.settleCalls(), 1)
+		assert.Equal(t, []string{"a release", "b release", "c release"}, actions(c.settleCalls()[0]))
 		close(release)
 		assert.NoError(t, r.wait())
 	})
 }
 
-// A group that is held at the drain goes at once, as its handlers decided.
-func TestAHeldWholeGroupKeepsWhatWasDecided(t *testing.T) {
+// A drain immediately settles a group that is held for a delay, with the outcomes of its handlers.
+func TestWholeGroup_KeepsOutcomesWhenHeldAtDrain(t *testing.T) {
 	handler := func(_ context.Context, d *Delivery) Outcome {
 		if d.ID == "b" {
-			return Outcome{} // a fault without a cap pauses the group
+			return Outcome{} // without MaxAttempts, an invalid outcome delays the group
 		}
 		return Ack()
 	}
@@ -122,20 +123,20 @@ func TestAHeldWholeGroupKeepsWhatWasDecided(t *testing.T) {
 		synctest.Wait()
 		f.session(1).incoming <- deliveries("a", "b", "c")
 		synctest.Wait()
-		assert.Empty(t, f.session(1).asked(), "it is held")
+		assert.Empty(t, f.session(1).settleCalls(), "it is held")
 		assert.NoError(t, r.stop())
-		require.Len(t, f.session(1).asked(), 1)
-		assert.Equal(t, []string{"a ack", "b retry", "c ack"}, actions(f.session(1).done()))
+		require.Len(t, f.session(1).settleCalls(), 1)
+		assert.Equal(t, []string{"a ack", "b retry", "c ack"}, actions(f.session(1).settlements()))
 	})
 }
 
-// A group is one batch, so it is no larger than one.
-func TestAWholeGroupIsNoLargerThanItsBatch(t *testing.T) {
+// A group is passed to the handler as one batch, so Receive is asked for at most BatchSize.
+func TestWholeGroup_IsLimitedToBatchSize(t *testing.T) {
 	f := newFake("queue", Traits{Whole: true, Delay: DelayBySource})
 	filled := false
 	f.receive = func(ctx context.Context, c *fakeConsumer, buf []*Delivery) (int, error) {
 		if filled {
-			return c.take(ctx, buf)
+			return c.defaultReceive(ctx, buf)
 		}
 		filled = true
 		return copy(buf, deliveries(make([]string, len(buf))...)), nil

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Errors whose text is sound and that panic, or never end, when errors.Is or errors.As ask them.
+// These errors have a working Error method, but make errors.Is or errors.As panic or loop.
 type (
 	unwrapPanics struct{}
 	isPanics     struct{}
@@ -33,7 +33,7 @@ func (joinPanics) Unwrap() []error { panic("Unwrap") }
 func (endless) Error() string      { return "sound" }
 func (e endless) Unwrap() error    { return e }
 
-func TestACauseWhoseMethodsPanicFailsItsDelivery(t *testing.T) {
+func TestCause_PanicInUnwrapIsOrAsFailsDelivery(t *testing.T) {
 	for name, cause := range map[string]error{
 		"Unwrap": unwrapPanics{}, "Is": isPanics{}, "As": asPanics{}, "Unwrap of many": joinPanics{},
 		"below another": errors.Join(errTest, unwrapPanics{}), "an endless chain": endless{},
@@ -48,10 +48,10 @@ func TestACauseWhoseMethodsPanicFailsItsDelivery(t *testing.T) {
 				}
 				return Ack()
 			}
-			bubble(t, Traits{Delay: DelayBySource}, Options{MaxAttempts: 2, DeadLetter: "dead"}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+			withRuntime(t, Traits{Delay: DelayBySource}, Options{MaxAttempts: 2, DeadLetter: "dead"}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 				f.session(1).incoming <- deliveries("a", "b", "c", "d")
 				synctest.Wait()
-				done := f.session(1).done()
+				done := f.session(1).settlements()
 				assert.Equal(t, []string{"a ack", "b retry", "c retry", "d ack"}, actions(done))
 				var p *PanicError
 				assert.ErrorAs(t, done[1].Verdict.Cause, &p)
@@ -92,8 +92,8 @@ func (o panickingObserver) Idle() bool {
 	return false
 }
 
-// An Observer only watches: what panics in it changes nothing and is told once.
-func TestAnObserverThatPanicsChangesNothing(t *testing.T) {
+// A panic in an Observer is logged once, and does not affect any delivery.
+func TestObserver_PanicIsLoggedOnceAndIgnored(t *testing.T) {
 	for _, in := range []string{"Received", "Settled", "Noticed", "Idle"} {
 		t.Run(in, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -105,7 +105,7 @@ func TestAnObserverThatPanicsChangesNothing(t *testing.T) {
 				synctest.Wait()
 				f.session(1).incoming <- deliveries("a", "b", "c")
 				synctest.Wait()
-				assert.Equal(t, []string{"a ack", "b ack", "c ack"}, actions(f.session(1).done()))
+				assert.Equal(t, []string{"a ack", "b ack", "c ack"}, actions(f.session(1).settlements()))
 				assert.NoError(t, r.stop())
 				assert.Equal(t, 1, lines.containing("callback panicked"))
 			})
@@ -113,7 +113,7 @@ func TestAnObserverThatPanicsChangesNothing(t *testing.T) {
 	}
 }
 
-func TestAMiddlewareThatPanicsAsItWrapsIsRefused(t *testing.T) {
+func TestMiddleware_PanicWhileWrappingIsConfigError(t *testing.T) {
 	rt := &Runtime{Logger: discard}
 	rt.Handle(newFake("queue", Traits{}), ackAll, Options{Middleware: []Middleware{func(Handler) Handler { panic("no tracer") }}})
 	var config *ConfigError
@@ -122,14 +122,14 @@ func TestAMiddlewareThatPanicsAsItWrapsIsRefused(t *testing.T) {
 	assert.ErrorContains(t, config, "no tracer")
 }
 
-// panickingLog is the handler of a log that panics.
+// panickingLog is a slog.Handler that panics.
 type panickingLog struct{ slog.Handler }
 
 func (panickingLog) Enabled(context.Context, slog.Level) bool  { return true }
 func (panickingLog) Handle(context.Context, slog.Record) error { panic("the log is closed") }
 func (l panickingLog) WithAttrs([]slog.Attr) slog.Handler      { return l }
 
-func TestALogThatPanicsChangesNothing(t *testing.T) {
+func TestLogger_PanicIsIgnored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("queue", Traits{})
 		rt := &Runtime{Logger: slog.New(panickingLog{discard.Handler()})}
@@ -138,7 +138,7 @@ func TestALogThatPanicsChangesNothing(t *testing.T) {
 		synctest.Wait()
 		f.session(1).incoming <- deliveries("a")
 		synctest.Wait()
-		assert.Len(t, f.session(1).done(), 1)
+		assert.Len(t, f.session(1).settlements(), 1)
 		assert.NoError(t, r.stop())
 	})
 }
@@ -162,10 +162,10 @@ func TestPanic_ValueThatCallsGoexitIsOneCountedFailure(t *testing.T) {
 				}
 				return Ack()
 			}
-			bubble(t, Traits{Delay: DelayBySource}, Options{MaxAttempts: 2, DeadLetter: "dead"}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+			withRuntime(t, Traits{Delay: DelayBySource}, Options{MaxAttempts: 2, DeadLetter: "dead"}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 				f.session(1).incoming <- deliveries("a", "b")
 				synctest.Wait()
-				done := f.session(1).done()
+				done := f.session(1).settlements()
 				require.Equal(t, []string{"a retry", "b ack"}, actions(done))
 				assert.ErrorContains(t, done[0].Verdict.Cause, fmt.Sprintf("%T", value))
 				assert.NoError(t, r.stop())

@@ -10,14 +10,15 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// A body that is no JSON has to go somewhere: if there is no place for it the start says so, once.
-func TestAStartTellsOfJSONWithoutADeadLetter(t *testing.T) {
+// JSON dead-letters bodies that it cannot decode, so Run warns once at startup if the handler has
+// no dead-letter queue.
+func TestJSON_WarnsWithoutDeadLetterQueue(t *testing.T) {
 	json := JSON(func(context.Context, int, *Delivery) Outcome { return Ack() })
 	wrapped := Options{Middleware: []Middleware{func(next Handler) Handler { return next }}}
 	for name, c := range map[string]struct {
-		handler Handler
-		options Options
-		told    int
+		handler  Handler
+		options  Options
+		warnings int
 	}{
 		"JSON":                    {json, wrapped, 1},
 		"JSON with a dead letter": {json, Options{DeadLetter: "dead"}, 0},
@@ -31,17 +32,17 @@ func TestAStartTellsOfJSONWithoutADeadLetter(t *testing.T) {
 				r := start(t, rt)
 				synctest.Wait()
 				assert.NoError(t, r.stop())
-				assert.Equal(t, c.told, bytes.Count(log.Bytes(), []byte("no dead-letter queue")))
+				assert.Equal(t, c.warnings, bytes.Count(log.Bytes(), []byte("no dead-letter queue")))
 			})
 		})
 	}
 }
 
-// What is wrong with the settings of several sources is told together, before any of them is opened.
-func TestAllSettingsAreCheckedBeforeAnythingOpens(t *testing.T) {
+// Run reports the invalid settings of all sources together, before it opens any of them.
+func TestRun_ChecksAllSourcesBeforeOpening(t *testing.T) {
 	refused := func(setting string) *fakeSource {
 		f := newFake(setting, Traits{})
-		f.refuses = &ConfigError{Source: setting, Setting: setting}
+		f.checkErr = &ConfigError{Source: setting, Setting: setting}
 		return f
 	}
 	good := newFake("good", Traits{})
@@ -52,7 +53,7 @@ func TestAllSettingsAreCheckedBeforeAnythingOpens(t *testing.T) {
 		rt.Handle(f, ackAll, Options{})
 	}
 	err := rt.Run(t.Context())
-	assert.ErrorIs(t, err, one.refuses)
-	assert.ErrorIs(t, err, two.refuses)
+	assert.ErrorIs(t, err, one.checkErr)
+	assert.ErrorIs(t, err, two.checkErr)
 	assert.Zero(t, good.opens+one.opens+two.opens)
 }

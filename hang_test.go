@@ -10,9 +10,9 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// A source whose calls do not return, or return late, breaks its contract. It
-// must not hang the service, and no delivery goes without an end.
-func TestRunReturnsWhateverCallHangs(t *testing.T) {
+// A source violates its contract by blocking in one of its methods. Run must still return, and each
+// delivery must be reported once.
+func TestRun_ReturnsWhenSourceCallHangs(t *testing.T) {
 	for _, call := range []string{"Open", "Receive", "Settle", "Stop", "Close"} {
 		t.Run(call, func(t *testing.T) {
 			var until chan struct{}
@@ -27,7 +27,7 @@ func TestRunReturnsWhateverCallHangs(t *testing.T) {
 				}
 			case "Receive":
 				f.receive = func(ctx context.Context, c *fakeConsumer, buf []*Delivery) (int, error) {
-					n, err := c.take(ctx, buf)
+					n, err := c.defaultReceive(ctx, buf)
 					if ctx.Err() != nil {
 						<-until
 					}
@@ -36,14 +36,14 @@ func TestRunReturnsWhateverCallHangs(t *testing.T) {
 			case "Settle":
 				f.settle = func(_ context.Context, c *fakeConsumer, batch []Settlement) {
 					<-until
-					c.keep(batch)
+					c.defaultSettle(batch)
 				}
 			case "Stop":
 				f.stopping = func(context.Context) { <-until }
 			case "Close":
 				f.closing = func(context.Context) { <-until }
 			}
-			bubbleOf(t, f, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
+			withSource(t, f, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
 				until = make(chan struct{})
 				f.session(1).incoming <- deliveries("a", "b")
 				synctest.Wait()
@@ -54,20 +54,21 @@ func TestRunReturnsWhateverCallHangs(t *testing.T) {
 				_ = r.stopsWithin(t, time.Minute)
 				close(until)
 				time.Sleep(time.Minute)
-				assert.ElementsMatch(t, []string{"a", "b"}, ids(seen.ended()), "one end a delivery")
+				assert.ElementsMatch(t, []string{"a", "b"}, ids(seen.results()), "each delivery is reported once")
 				opens, _, closes := f.counts()
-				assert.Equal(t, opens, closes, "what opened late is closed too")
+				assert.Equal(t, opens, closes, "a session that opened late is closed too")
 			})
 		})
 	}
 }
 
-// A Receive that does not return keeps no room from the next session, and what it brings late counts.
-func TestAReceiveThatHangsKeepsNoRoom(t *testing.T) {
+// A Receive of a lost session is stuck. The next session still gets the full prefetch capacity, and
+// a delivery that the stuck call returns later is reported.
+func TestReceive_StuckCallDoesNotBlockNextSession(t *testing.T) {
 	var until chan struct{}
 	f := newFake("queue", Traits{})
 	f.receive = func(ctx context.Context, c *fakeConsumer, buf []*Delivery) (int, error) {
-		n, err := c.take(ctx, buf)
+		n, err := c.defaultReceive(ctx, buf)
 		if ctx.Err() != nil && c == f.session(1) {
 			<-until
 			buf[0] = &Delivery{ID: "late", Attempt: 1}
@@ -75,23 +76,23 @@ func TestAReceiveThatHangsKeepsNoRoom(t *testing.T) {
 		}
 		return n, err
 	}
-	bubbleOf(t, f, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
+	withSource(t, f, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
 		until = make(chan struct{})
 		f.notify(Notice{Kind: NoticeLost, Err: errTest})
 		time.Sleep(time.Minute)
 		f.session(2).incoming <- deliveries("a")
 		synctest.Wait()
-		assert.Equal(t, []string{"a"}, ids(seen.ended()))
+		assert.Equal(t, []string{"a"}, ids(seen.results()))
 		close(until)
 		synctest.Wait()
-		assert.Equal(t, []string{"a", "late"}, ids(seen.ended()))
+		assert.Equal(t, []string{"a", "late"}, ids(seen.results()))
 		assert.NoError(t, r.stop())
 		assert.Zero(t, r.Subscriptions()[0].intake.inFlight)
 	})
 }
 
-// What a Receive brings when the drain is over has an end too.
-func TestADeliveryThatComesAfterTheDrain(t *testing.T) {
+// A delivery that Receive returns after the drain has ended is still reported to the observer.
+func TestDrain_ReportsDeliveryReceivedAfterIt(t *testing.T) {
 	f := newFake("queue", Traits{})
 	f.receive = func(ctx context.Context, _ *fakeConsumer, buf []*Delivery) (int, error) {
 		<-ctx.Done()
@@ -99,17 +100,16 @@ func TestADeliveryThatComesAfterTheDrain(t *testing.T) {
 		buf[0] = &Delivery{ID: "late", Attempt: 1}
 		return 1, nil
 	}
-	bubbleOf(t, f, Options{}, ackAll, func(t *testing.T, _ *fakeSource, r *running, seen *recorder) {
+	withSource(t, f, Options{}, ackAll, func(t *testing.T, _ *fakeSource, r *running, seen *recorder) {
 		_ = r.stopsWithin(t, time.Minute)
 		time.Sleep(time.Minute)
-		assert.Equal(t, []string{"late"}, ids(seen.ended()))
+		assert.Equal(t, []string{"late"}, ids(seen.results()))
 	})
 }
 
-// A database that does not answer: Settle keeps to its context, so the drain
-// ends that and need not wait out the whole of Settle's own deadline, and Close
-// comes after every Settle has returned.
-func TestADrainEndsASettleThatKeepsToItsContext(t *testing.T) {
+// Settle blocks until its context ends, as with an unresponsive database. The drain cancels it
+// instead of waiting for Settle's own deadline, and calls Close only after Settle has returned.
+func TestDrain_CancelsBlockedSettleBeforeClose(t *testing.T) {
 	var inSettle, overlaps atomic.Int32
 	lines := newLogLines()
 	f := newFake("queue", Traits{})
@@ -138,20 +138,20 @@ func TestADrainEndsASettleThatKeepsToItsContext(t *testing.T) {
 	})
 }
 
-// A Receive that brings nothing and says nothing is a source's mistake; it
-// does not spin.
-func TestAReceiveThatBringsNothingIsCalledWithPauses(t *testing.T) {
+// A Receive that returns no delivery and no error is a bug in the source. The runtime reports it
+// and backs off instead of spinning.
+func TestReceive_EmptyResultBacksOff(t *testing.T) {
 	f := newFake("queue", Traits{})
 	var calls atomic.Int64
 	f.receive = func(ctx context.Context, c *fakeConsumer, buf []*Delivery) (int, error) {
 		if calls.Add(1) < 1000 {
 			return 0, nil
 		}
-		return c.take(ctx, buf)
+		return c.defaultReceive(ctx, buf)
 	}
-	bubbleOf(t, f, Options{}, ackAll, func(t *testing.T, _ *fakeSource, _ *running, seen *recorder) {
+	withSource(t, f, Options{}, ackAll, func(t *testing.T, _ *fakeSource, _ *running, seen *recorder) {
 		time.Sleep(time.Minute)
 		assert.Less(t, calls.Load(), int64(100))
-		assert.NotEmpty(t, seen.noticed(NoticeReceiveFailed))
+		assert.NotEmpty(t, seen.noticesOf(NoticeReceiveFailed))
 	})
 }

@@ -23,7 +23,7 @@ func TestHoldsAreDueInOrderAndNeverEarly(t *testing.T) {
 			mu.Lock()
 			defer mu.Unlock()
 			for _, d := range ds {
-				assert.Equal(t, due[d], time.Now(), "a hold ended at another time than its own")
+				assert.Equal(t, due[d], time.Now(), "a hold must end exactly when it is due")
 				assert.False(t, due[d].Before(last))
 				last = due[d]
 				left--
@@ -46,7 +46,7 @@ func TestHoldsAreDueInOrderAndNeverEarly(t *testing.T) {
 	})
 }
 
-func TestHoldsAfter(t *testing.T) {
+func TestHoldQueue_CutOffReturnsLaterHolds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fired := make(chan []*Delivery, 1)
 		h := holdQueue{epoch: time.Now(), onDue: func(ds []*Delivery) { fired <- ds }}
@@ -59,7 +59,7 @@ func TestHoldsAfter(t *testing.T) {
 	})
 }
 
-func TestClosedHoldsKeepNothing(t *testing.T) {
+func TestHoldQueue_CloseReturnsHoldsAndRejectsNewOnes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := holdQueue{epoch: time.Now(), onDue: func([]*Delivery) { t.Error("a closed hold fired") }}
 		d := new(Delivery)
@@ -70,7 +70,7 @@ func TestClosedHoldsKeepNothing(t *testing.T) {
 	})
 }
 
-// A hold is to cost under 300 bytes beside its delivery.
+// A hold must cost at most 300 bytes in addition to its delivery.
 func TestHoldSize(t *testing.T) {
-	assert.LessOrEqual(t, 2*unsafe.Sizeof(hold{}), uintptr(300)) // a growing heap has twice what it needs at most
+	assert.LessOrEqual(t, 2*unsafe.Sizeof(hold{}), uintptr(300)) // a growing heap has up to twice the capacity it needs
 }

@@ -12,7 +12,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// A ring gives back what was pushed, in order, however it grows and wraps.
+// A ring stays first in, first out while it grows and wraps around.
 func TestRing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var r ring
@@ -46,13 +46,13 @@ func newIntake(limit int) *intake {
 	return q
 }
 
-// However many receivers and workers there are, no more is in work than the
-// limit, and nothing is lost or waits for ever.
+// With concurrent receivers and workers, the deliveries in flight never exceed the limit, and none
+// is lost or stuck.
 func TestIntakeUnderLoad(t *testing.T) {
 	const limit, total = 7, 20000
 	q := newIntake(limit)
 	var over atomic.Bool
-	var left, inWork atomic.Int64
+	var left, inFlight atomic.Int64
 	left.Store(total)
 	var all sync.WaitGroup
 	for range 3 {
@@ -62,18 +62,18 @@ func TestIntakeUnderLoad(t *testing.T) {
 				if room == 0 {
 					return
 				}
-				if n := inWork.Add(int64(room)); n > limit {
-					t.Errorf("%d in work under a limit of %d", n, limit)
+				if n := inFlight.Add(int64(room)); n > limit {
+					t.Errorf("%d in flight with a limit of %d", n, limit)
 				}
 				n := room
 				if room > 1 {
-					n-- // as a source that had less
+					n-- // the source returns fewer than requested
 				}
 				items := make([]*Delivery, n)
 				for i := range items {
 					items[i] = new(Delivery)
 				}
-				inWork.Add(int64(n - room))
+				inFlight.Add(int64(n - room))
 				q.put(items, room-n)
 			}
 		})
@@ -83,7 +83,7 @@ func TestIntakeUnderLoad(t *testing.T) {
 			into := make([]*Delivery, 1)
 			for finished := 0; ; finished = 1 {
 				if finished == 1 {
-					inWork.Add(-1)
+					inFlight.Add(-1)
 				}
 				if n, _ := q.next(finished, into); n == 0 {
 					return
@@ -112,7 +112,7 @@ func TestIntakeFill(t *testing.T) {
 		assert.Equal(t, 2, q.fill(into, 5*time.Second, never))
 		assert.Equal(t, 5*time.Second, time.Since(begin), "it waits for the third")
 		q.put(deliveries("a", "b", "c", "d"), 0)
-		assert.Equal(t, 3, q.fill(into, time.Hour, never), "full at once")
+		assert.Equal(t, 3, q.fill(into, time.Hour, never), "a full batch returns immediately")
 		assert.Equal(t, 1, q.fill(into, 0, never), "no wait")
 		go func() {
 			time.Sleep(time.Second)
@@ -122,9 +122,9 @@ func TestIntakeFill(t *testing.T) {
 	})
 }
 
-// Batches that share all the credit between them do not wait for each other:
-// the last to come goes, whatever the others hold.
-func TestBatchesThatShareTheCreditDoNotWaitForEachOther(t *testing.T) {
+// Two partial batches together hold all the prefetch capacity. The second returns immediately,
+// because nothing more can arrive while both wait.
+func TestIntakeFill_DoesNotWaitWhenBatchesHoldAllCapacity(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := newIntake(2)
 		require.Equal(t, 2, q.reserve(2, new(reservation), never))
@@ -141,7 +141,7 @@ func TestBatchesThatShareTheCreditDoNotWaitForEachOther(t *testing.T) {
 		assert.Zero(t, q.fill(other[1:], time.Hour, never))
 		assert.Zero(t, time.Since(begin), "nothing more can come")
 		q.setExcess(1)
-		assert.Zero(t, <-waiting, "what is held too much takes the rest of the credit")
+		assert.Zero(t, <-waiting, "an excess hold uses the remaining capacity")
 		assert.Zero(t, time.Since(begin))
 	})
 }

@@ -19,8 +19,8 @@ func TestRate(t *testing.T) {
 		at = append(at, time.Since(begin))
 		return Ack()
 	}
-	pauseBubble(t, Traits{}, Options{Rate: Rate{PerSecond: 10, Burst: 2}}, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
-		time.Sleep(time.Hour) // saves nothing up beyond Burst
+	withSubscription(t, Traits{}, Options{Rate: Rate{PerSecond: 10, Burst: 2}}, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
+		time.Sleep(time.Hour) // idle time accumulates at most Burst tokens
 		assert.False(t, sub.Status().Limited)
 		begin = time.Now()
 		for _, id := range []string{"a", "b", "c", "d", "e"} {
@@ -31,13 +31,13 @@ func TestRate(t *testing.T) {
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		const ms = time.Millisecond
-		assert.Equal(t, []time.Duration{0, 0, 0, 100 * ms, 200 * ms}, at, "one was allowed as the queue was empty, and two more")
+		assert.Equal(t, []time.Duration{0, 0, 0, 100 * ms, 200 * ms}, at, "one token was reserved while the queue was empty, plus Burst")
 		assert.NoError(t, r.stop())
 	})
 }
 
-// Receives that fail bring nothing, and so use nothing up of a rate.
-func TestAnOutageUsesUpNoRate(t *testing.T) {
+// Failed Receive calls use no tokens of the rate limit.
+func TestRate_FailedReceivesUseNoTokens(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("queue", Traits{})
 		rt := &Runtime{}
@@ -59,8 +59,8 @@ func TestAnOutageUsesUpNoRate(t *testing.T) {
 	})
 }
 
-// Where one Receive is the batch, a slow rate makes batches rare and not small.
-func TestARateLeavesBatchesWhole(t *testing.T) {
+// If each Receive forms one batch, a low rate spaces the batches out instead of shrinking them.
+func TestRate_KeepsBatchesFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("queue", Traits{Whole: true, MaxReceive: 100})
 		rt := &Runtime{}
@@ -77,13 +77,13 @@ func TestARateLeavesBatchesWhole(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		assert.Equal(t, map[time.Duration]int{0: 200, 10 * time.Second: 100}, got, "one was allowed as the queue was empty")
+		assert.Equal(t, map[time.Duration]int{0: 200, 10 * time.Second: 100}, got, "one batch was reserved while the queue was empty")
 		assert.NoError(t, r.stop())
 	})
 }
 
-// However much the source has, no more than Burst come at once.
-func TestABurstIsNoMore(t *testing.T) {
+// With an endless backlog, the subscription handles Burst messages and then follows the rate.
+func TestRate_LimitsBurst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("queue", Traits{})
 		rt := &Runtime{}
@@ -99,8 +99,9 @@ func TestABurstIsNoMore(t *testing.T) {
 	})
 }
 
-// After some failures in a row no handler begins for a while, then one, and all once that goes well. What has come meanwhile waits in the process.
-func TestBreaker(t *testing.T) {
+// After three consecutive failures the breaker opens, and prefetched deliveries wait in the
+// process. After each pause it runs one trial delivery, and closes when a trial succeeds.
+func TestBreaker_OpensTriesAndCloses(t *testing.T) {
 	var handled atomic.Int64
 	var works atomic.Bool
 	handler := func(_ context.Context, d *Delivery) Outcome {
@@ -109,18 +110,18 @@ func TestBreaker(t *testing.T) {
 		case works.Load():
 			return Ack()
 		case d.ID == "bad":
-			return DeadLetter(errTest) // the message is at fault, not what all need
+			return DeadLetter(errTest) // a bad message does not indicate an outage
 		}
 		return Retry(errTest)
 	}
 	o := Options{Workers: 2, Breaker: Breaker{After: 3, Pause: time.Second}, NoPacing: true}
-	pauseBubble(t, Traits{}, o, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
+	withSubscription(t, Traits{}, o, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
 		c := f.session(1)
 		for _, ids := range [][]string{{"a", "b"}, {"bad"}, {"c", "d"}} {
 			c.incoming <- deliveries(ids...)
 			synctest.Wait()
 		}
-		assert.Equal(t, StateOpen, sub.Status().State, "they were not three in a row")
+		assert.Equal(t, StateOpen, sub.Status().State, "the dead letter reset the count of failures")
 		c.incoming <- deliveries("e", "f", "g", "h", "i", "j")
 		synctest.Wait()
 		status := sub.Status()
@@ -128,9 +129,9 @@ func TestBreaker(t *testing.T) {
 		assert.False(t, status.PauseAsked)
 		assert.ErrorIs(t, status.Err, errTest)
 		begun := handled.Load()
-		require.LessOrEqual(t, begun, int64(7), "one may be under way as the other fails")
+		require.LessOrEqual(t, begun, int64(7), "the other worker may already have started a handler")
 
-		time.Sleep(time.Second) // one is tried
+		time.Sleep(time.Second) // the first trial fails
 		synctest.Wait()
 		assert.EqualValues(t, begun+1, handled.Load())
 		assert.Equal(t, StatePaused, sub.Status().State)
@@ -138,13 +139,13 @@ func TestBreaker(t *testing.T) {
 		works.Store(true)
 		time.Sleep(time.Second)
 		synctest.Wait()
-		assert.EqualValues(t, begun+1, handled.Load(), "it rests for longer each time")
+		assert.EqualValues(t, begun+1, handled.Load(), "the second pause is longer")
 		time.Sleep(time.Second)
 		synctest.Wait()
 		assert.EqualValues(t, 11, handled.Load())
 		assert.Equal(t, StateOpen, sub.Status().State)
-		for _, s := range c.done() {
-			assert.NotEqual(t, ActionRelease, s.Verdict.Action, "nothing went back")
+		for _, s := range c.settlements() {
+			assert.NotEqual(t, ActionRelease, s.Verdict.Action, "no delivery is released")
 		}
 		opens, _, _ := f.counts()
 		assert.Equal(t, 1, opens)
@@ -152,28 +153,29 @@ func TestBreaker(t *testing.T) {
 	})
 }
 
-// Once Run has ended nothing is tried any more.
-func TestABreakerEndsWithRun(t *testing.T) {
+func TestBreaker_StopsTimerWhenRunEnds(t *testing.T) {
 	o := Options{Breaker: Breaker{After: 1, Pause: time.Second}, NoPacing: true}
-	pauseBubble(t, Traits{}, o, func(context.Context, *Delivery) Outcome { return Retry(errTest) }, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
+	withSubscription(t, Traits{}, o, func(context.Context, *Delivery) Outcome { return Retry(errTest) }, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
 		f.session(1).incoming <- deliveries("a")
 		synctest.Wait()
 		assert.Equal(t, StatePaused, sub.Status().State)
 		assert.NoError(t, r.stop())
-		assert.False(t, sub.breaker.timer.Stop(), "it has a timer")
+		assert.False(t, sub.breaker.timer.Stop(), "the timer is still running")
 	})
 }
 
-// What a broker sends ahead must not lie here until the broker takes it back.
-func TestASlowRateTakesLittleAhead(t *testing.T) {
+// A low rate lowers the default prefetch, so that prefetched messages do not wait until the broker
+// times them out.
+func TestRate_LowRateReducesPrefetch(t *testing.T) {
 	for perSecond, prefetch := range map[float64]int{0: 32, 0.1: 32, 0.01: 6, 0.001: 4} {
 		o := Options{Workers: 4, Rate: Rate{PerSecond: perSecond}}
 		assert.Equal(t, prefetch, o.registration(false, discard).Prefetch, perSecond)
 	}
 }
 
-// A handler that hangs, and messages that no handler sees, keep no rest from ending.
-func TestNobodyKeepsTheBreakerFromTrying(t *testing.T) {
+// Neither a stuck handler nor a delivery past MaxAttempts, which skips the handler, prevents the
+// breaker's trial.
+func TestBreaker_TrialIsNotBlockedByOtherDeliveries(t *testing.T) {
 	var works atomic.Bool
 	handler := func(ctx context.Context, d *Delivery) Outcome {
 		switch {
@@ -185,7 +187,7 @@ func TestNobodyKeepsTheBreakerFromTrying(t *testing.T) {
 		return Ack()
 	}
 	o := Options{Workers: 2, MaxAttempts: 5, DeadLetter: "dead", Breaker: Breaker{After: 1, Pause: time.Second}, NoPacing: true}
-	pauseBubble(t, Traits{}, o, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
+	withSubscription(t, Traits{}, o, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
 		c := f.session(1)
 		c.incoming <- deliveries("hangs")
 		past := deliveries("past its cap")
@@ -197,14 +199,14 @@ func TestNobodyKeepsTheBreakerFromTrying(t *testing.T) {
 		works.Store(true)
 		time.Sleep(time.Second + firstPace)
 		synctest.Wait()
-		assert.Equal(t, []string{"past its cap dead-letter", "b ack", "c ack", "fails retry"}, actions(c.done()))
+		assert.Equal(t, []string{"past its cap dead-letter", "b ack", "c ack", "fails retry"}, actions(c.settlements()))
 		assert.Equal(t, StateOpen, sub.Status().State)
 		assert.NoError(t, r.stop())
 	})
 }
 
-// A handler that is tried and hangs costs its worker alone: another is tried after as long as the rest was.
-func TestATrialThatHangs(t *testing.T) {
+// A stuck trial blocks only its worker. Another trial starts after one more pause.
+func TestBreaker_StuckTrialIsFollowedByAnother(t *testing.T) {
 	var tries atomic.Int64
 	handler := func(ctx context.Context, d *Delivery) Outcome {
 		switch tries.Add(1) {
@@ -216,7 +218,7 @@ func TestATrialThatHangs(t *testing.T) {
 		return Ack()
 	}
 	o := Options{Workers: 2, Breaker: Breaker{After: 1, Pause: time.Second}, NoPacing: true}
-	pauseBubble(t, Traits{}, o, handler, func(t *testing.T, f *fakeSource, r *running, _ *Subscription) {
+	withSubscription(t, Traits{}, o, handler, func(t *testing.T, f *fakeSource, r *running, _ *Subscription) {
 		f.session(1).incoming <- deliveries("a")
 		time.Sleep(time.Second)
 		synctest.Wait()
@@ -225,19 +227,19 @@ func TestATrialThatHangs(t *testing.T) {
 		require.EqualValues(t, 2, tries.Load())
 		time.Sleep(time.Second)
 		synctest.Wait()
-		assert.Equal(t, []string{"a retry", "b ack", "c ack"}, actions(f.session(1).done()))
+		assert.Equal(t, []string{"a retry", "b ack", "c ack"}, actions(f.session(1).settlements()))
 		assert.NoError(t, r.stop())
 	})
 }
 
-// That handlers end with their session is no sign that what they need is away.
-func TestALostSessionIsNoFailure(t *testing.T) {
+// Handlers that fail because their session was lost do not open the breaker.
+func TestBreaker_IgnoresFailuresFromLostSession(t *testing.T) {
 	handler := func(ctx context.Context, _ *Delivery) Outcome {
 		<-ctx.Done()
 		return Retry(context.Cause(ctx))
 	}
 	o := Options{Workers: 3, Breaker: Breaker{After: 1, Pause: time.Hour}, NoPacing: true}
-	pauseBubble(t, Traits{}, o, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
+	withSubscription(t, Traits{}, o, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
 		f.session(1).incoming <- deliveries("a", "b", "c")
 		synctest.Wait()
 		f.notify(Notice{Kind: NoticeLost, Err: errTest})
@@ -248,9 +250,9 @@ func TestALostSessionIsNoFailure(t *testing.T) {
 	})
 }
 
-// A batch that fills as a rest begins waits, too.
-func TestABatchRestsAsItFills(t *testing.T) {
-	var batches, last atomic.Int64 // how many, and how long the last one was
+// A batch that is still filling when the breaker opens is not passed to the handler.
+func TestBreaker_HoldsBackPartialBatch(t *testing.T) {
+	var batches, last atomic.Int64 // the number of batches, and the size of the last
 	handler := func(_ context.Context, batch []*Delivery) []Outcome {
 		batches.Add(1)
 		last.Store(int64(len(batch)))
@@ -261,31 +263,31 @@ func TestABatchRestsAsItFills(t *testing.T) {
 		return outcomes
 	}
 	o := Options{Workers: 2, BatchSize: 3, BatchWait: time.Second, Breaker: Breaker{After: 1, Pause: time.Hour}, NoPacing: true}
-	batchBubble(t, o, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+	withBatchRuntime(t, o, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 		c := f.session(1)
 		c.incoming <- deliveries("a")
-		time.Sleep(o.BatchWait / 2) // one worker waits for its batch, which is over before that of the other
+		time.Sleep(o.BatchWait / 2) // so that the first batch runs while the second is filling
 		c.incoming <- deliveries("b", "c", "d")
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		assert.EqualValues(t, 1, batches.Load(), "what is in no full batch waits")
+		assert.EqualValues(t, 1, batches.Load(), "the partial batch waits")
 		time.Sleep(time.Hour)
 		synctest.Wait()
 		assert.EqualValues(t, 2, batches.Load())
-		assert.EqualValues(t, 1, last.Load(), "one is tried")
+		assert.EqualValues(t, 1, last.Load(), "the trial is a single delivery")
 		assert.NoError(t, r.stop())
 	})
 }
 
-// A session that is lost as the subscription rests does not end the rest.
-func TestABreakerOutlivesItsSession(t *testing.T) {
+// An open breaker stays open when the session is lost and reopened.
+func TestBreaker_StaysOpenAcrossSessions(t *testing.T) {
 	var handled atomic.Int64
 	handler := func(context.Context, *Delivery) Outcome {
 		handled.Add(1)
 		return Retry(errTest)
 	}
 	o := Options{Workers: 2, Breaker: Breaker{After: 1, Pause: time.Hour}, NoPacing: true}
-	pauseBubble(t, Traits{}, o, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
+	withSubscription(t, Traits{}, o, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
 		f.session(1).incoming <- deliveries("a")
 		synctest.Wait()
 		f.notify(Notice{Kind: NoticeLost, Err: errTest})
@@ -297,16 +299,16 @@ func TestABreakerOutlivesItsSession(t *testing.T) {
 		assert.Equal(t, StateOpen, sub.Status().State)
 		f.session(2).incoming <- deliveries("b", "c")
 		synctest.Wait()
-		assert.EqualValues(t, 2, handled.Load(), "one is tried")
+		assert.EqualValues(t, 2, handled.Load(), "only the trial delivery is handled")
 		assert.NoError(t, r.stop())
 	})
 }
 
-// Who resumes does not wait for the end of a rest; who pauses stays paused after it.
-func TestTheUserComesBeforeTheBreaker(t *testing.T) {
+// Resume closes an open breaker immediately. Pause stays in effect after the breaker's pause ends.
+func TestBreaker_IsOverriddenByPauseAndResume(t *testing.T) {
 	handler := func(context.Context, *Delivery) Outcome { return Retry(errTest) }
 	o := Options{Breaker: Breaker{After: 1, Pause: time.Minute}, NoPacing: true}
-	pauseBubble(t, Traits{}, o, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
+	withSubscription(t, Traits{}, o, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
 		f.session(1).incoming <- deliveries("a")
 		synctest.Wait()
 		require.Equal(t, StatePaused, sub.Status().State)

@@ -12,8 +12,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A lost session takes everything it delivered with it; the next one works.
-func TestALostSession(t *testing.T) {
+// When a session is lost, its running, held and prefetched deliveries all end with ErrSessionLost.
+// The next session works normally.
+func TestLostSession_EndsAllItsDeliveries(t *testing.T) {
 	var causes chan error
 	handled := make(chan string, 10)
 	handler := func(ctx context.Context, d *Delivery) Outcome {
@@ -27,44 +28,44 @@ func TestALostSession(t *testing.T) {
 		}
 		return Ack()
 	}
-	bubble(t, Traits{}, Options{Workers: 1}, handler, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
+	withRuntime(t, Traits{}, Options{Workers: 1}, handler, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
 		causes = make(chan error, 1)
 		first := f.session(1)
 		first.incoming <- deliveries("waits", "works", "queued")
 		synctest.Wait()
 		first.fail <- fmt.Errorf("cut off: %w", ErrSessionLost)
 		synctest.Wait()
-		assert.ErrorIs(t, <-causes, ErrSessionLost, "the handler's context tells why it ended")
-		ended := seen.ended()
+		assert.ErrorIs(t, <-causes, ErrSessionLost, "the handler's context has the loss as its cause")
+		ended := seen.results()
 		require.Len(t, ended, 3)
 		for _, s := range ended {
 			assert.ErrorIs(t, s.Err, ErrSessionLost, s.Delivery.ID)
 		}
-		assert.Empty(t, first.asked(), "nothing was settled on the lost session")
-		assert.Len(t, seen.noticed(NoticeLost), 1)
-		require.Len(t, seen.noticed(NoticeHoldsLost), 1, "a wait that ends early is told")
+		assert.Empty(t, first.settleCalls(), "nothing was settled on the lost session")
+		assert.Len(t, seen.noticesOf(NoticeLost), 1)
+		require.Len(t, seen.noticesOf(NoticeHoldsLost), 1, "the shortened retry delay is reported")
 
 		time.Sleep(time.Minute)
 		second := f.session(2)
 		require.NotNil(t, second)
 		second.incoming <- deliveries("again")
 		synctest.Wait()
-		assert.Equal(t, []string{"again ack"}, actions(second.done()))
+		assert.Equal(t, []string{"again ack"}, actions(second.settlements()))
 		assert.NoError(t, r.stop())
 		close(handled)
 		var all []string
 		for id := range handled {
 			all = append(all, id)
 		}
-		assert.Equal(t, []string{"waits", "works", "again"}, all, "what waited for a worker never reached one")
+		assert.Equal(t, []string{"waits", "works", "again"}, all, "the prefetched delivery is not handled")
 		opens, stops, closes := f.counts()
 		assert.Equal(t, []int{2, 1, 2}, []int{opens, stops, closes}, "a lost session is closed and not stopped")
 	})
 }
 
-// A handler that ignores its context keeps one worker and no more: the next
-// session opens meanwhile, and what the handler says is void.
-func TestALostSessionDoesNotWaitForItsHandlers(t *testing.T) {
+// A handler that ignores its context blocks only its worker. The next session opens without waiting
+// for it, and its late outcome is discarded.
+func TestLostSession_DoesNotWaitForHandlers(t *testing.T) {
 	var hang chan struct{}
 	handler := func(_ context.Context, d *Delivery) Outcome {
 		if d.ID == "hangs" {
@@ -72,7 +73,7 @@ func TestALostSessionDoesNotWaitForItsHandlers(t *testing.T) {
 		}
 		return Ack()
 	}
-	bubble(t, Traits{}, Options{Workers: 2}, handler, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
+	withRuntime(t, Traits{}, Options{Workers: 2}, handler, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
 		hang = make(chan struct{})
 		f.session(1).incoming <- deliveries("hangs")
 		synctest.Wait()
@@ -80,18 +81,18 @@ func TestALostSessionDoesNotWaitForItsHandlers(t *testing.T) {
 		time.Sleep(time.Minute)
 		f.session(2).incoming <- deliveries("next")
 		synctest.Wait()
-		assert.Equal(t, []string{"next ack"}, actions(f.session(2).done()))
+		assert.Equal(t, []string{"next ack"}, actions(f.session(2).settlements()))
 		close(hang)
 		synctest.Wait()
-		assert.Empty(t, f.session(1).asked())
-		ended := seen.ended()
+		assert.Empty(t, f.session(1).settleCalls())
+		ended := seen.results()
 		require.Len(t, ended, 2)
 		assert.ErrorIs(t, ended[1].Err, ErrSessionLost)
 	})
 }
 
-func TestReopeningTriesUntilItCan(t *testing.T) {
-	bubble(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
+func TestReopen_RetriesUntilItSucceeds(t *testing.T) {
+	withRuntime(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
 		f.mu.Lock()
 		f.open = func(n int) error {
 			if n < 20 {
@@ -110,21 +111,21 @@ func TestReopeningTriesUntilItCan(t *testing.T) {
 		}
 		f.mu.Unlock()
 		f.session(1).fail <- ErrSessionLost
-		time.Sleep(10 * time.Minute) // longer than StartTimeout: that is for the start alone
-		assert.LessOrEqual(t, time.Duration(reopened.Load()), 18*maxReopenBackoff, "a broker that is back is found soon")
+		time.Sleep(10 * time.Minute) // longer than StartTimeout, which applies only to the first Open
+		assert.LessOrEqual(t, time.Duration(reopened.Load()), 18*maxReopenBackoff, "the backoff between attempts is capped")
 		require.NotNil(t, f.session(2))
-		assert.Len(t, seen.noticed(NoticeReopening), 18)
+		assert.Len(t, seen.noticesOf(NoticeReopening), 18)
 	})
 }
 
-func TestALostLeaseEndsItsHandlersContext(t *testing.T) {
+func TestLostLease_CancelsHandlerContext(t *testing.T) {
 	var causes chan error
 	handler := func(ctx context.Context, _ *Delivery) Outcome {
 		<-ctx.Done()
 		causes <- context.Cause(ctx)
 		return Retry(ctx.Err())
 	}
-	bubble(t, Traits{}, Options{Workers: 1}, handler, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
+	withRuntime(t, Traits{}, Options{Workers: 1}, handler, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
 		causes = make(chan error, 2)
 		ds := deliveries("works", "waits")
 		f.session(1).incoming <- ds
@@ -135,13 +136,14 @@ func TestALostLeaseEndsItsHandlersContext(t *testing.T) {
 		cause := <-causes
 		assert.ErrorIs(t, cause, ErrLeaseLost)
 		assert.ErrorIs(t, cause, errTest)
-		assert.Equal(t, []string{"works retry", "waits release"}, actions(f.session(1).done()), "one that had not started does not start")
-		assert.Len(t, seen.noticed(NoticeLeaseLost), 2)
+		assert.Equal(t, []string{"works retry", "waits release"}, actions(f.session(1).settlements()), "the prefetched delivery is released without being handled")
+		assert.Len(t, seen.noticesOf(NoticeLeaseLost), 2)
 	})
 }
 
-// While the prefetch is full no Receive is under way that could tell of a loss.
-func TestALossIsSeenWhileThePrefetchIsFull(t *testing.T) {
+// While the prefetch is full, no Receive call is running to report a lost session. A notice or a
+// failed settlement must reveal the loss instead.
+func TestLostSession_IsDetectedWhilePrefetchIsFull(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		lose func(f *fakeSource, c *fakeConsumer, release chan struct{})
@@ -150,7 +152,7 @@ func TestALossIsSeenWhileThePrefetchIsFull(t *testing.T) {
 			f.notify(Notice{Kind: NoticeLost, Err: errTest})
 		}},
 		{"by a settlement", func(_ *fakeSource, c *fakeConsumer, release chan struct{}) {
-			c.scripted(failing(ErrSessionLost))
+			c.onSettle(failWith(ErrSessionLost))
 			release <- struct{}{}
 		}},
 	} {
@@ -168,7 +170,7 @@ func TestALossIsSeenWhileThePrefetchIsFull(t *testing.T) {
 				ended++
 				return Ack()
 			}
-			bubble(t, Traits{}, Options{Prefetch: 4}, handler, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
+			withRuntime(t, Traits{}, Options{Prefetch: 4}, handler, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
 				release = make(chan struct{})
 				f.session(1).incoming <- deliveries("1", "2", "3", "4")
 				synctest.Wait()
@@ -176,46 +178,46 @@ func TestALossIsSeenWhileThePrefetchIsFull(t *testing.T) {
 				time.Sleep(time.Minute)
 				synctest.Wait()
 				require.NotNil(t, f.session(2), "the next session is open")
-				assert.LessOrEqual(t, handled, 2, "what waited for a worker never reached one")
+				assert.LessOrEqual(t, handled, 2, "prefetched deliveries are not handled after the loss")
 				assert.Equal(t, handled, ended, "a handler's context ends with its session")
-				assert.Len(t, seen.ended(), 4)
+				assert.Len(t, seen.results(), 4)
 			})
 		})
 	}
 }
 
-// A source may tell of a loss before its Open has returned, and long after the
-// session has been followed by another.
-func TestALossIsThatOfItsOwnSession(t *testing.T) {
+// A source can report a loss before Open returns, or after the next session has opened. In both
+// cases the notice applies only to its own session.
+func TestLostSession_NoticeAppliesToItsOwnSession(t *testing.T) {
 	f := newFake("queue", Traits{})
 	var first func(Notice)
 	f.open = func(n int) error {
 		if n == 1 {
-			first = f.heard()
+			first = f.notifyFunc()
 			first(Notice{Kind: NoticeLost, Err: errTest})
 		}
 		return nil
 	}
-	bubbleOf(t, f, Options{}, ackAll, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
+	withSource(t, f, Options{}, ackAll, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
 		time.Sleep(time.Minute)
-		require.NotNil(t, f.session(2), "a loss that is told early is not forgotten")
+		require.NotNil(t, f.session(2), "a loss reported during Open ends the first session")
 		first(Notice{Kind: NoticeLost, Err: errTest})
 		time.Sleep(time.Minute)
-		assert.Nil(t, f.session(3), "a session's end is not the next one's")
+		assert.Nil(t, f.session(3), "a late notice does not end the second session")
 		f.session(2).incoming <- deliveries("a")
 		synctest.Wait()
-		assert.Equal(t, []string{"a ack"}, actions(f.session(2).done()))
-		assert.Len(t, seen.noticed(NoticeLost), 1)
+		assert.Equal(t, []string{"a ack"}, actions(f.session(2).settlements()))
+		assert.Len(t, seen.noticesOf(NoticeLost), 1)
 	})
 }
 
-func TestASessionThatIsLostAsItOpensIsOpenedAgainWithPauses(t *testing.T) {
+func TestReopen_BacksOffAfterShortLivedSessions(t *testing.T) {
 	f := newFake("queue", Traits{})
 	f.receive = func(context.Context, *fakeConsumer, []*Delivery) (int, error) {
 		time.Sleep(time.Millisecond)
 		return 0, ErrSessionLost
 	}
-	bubbleOf(t, f, Options{}, ackAll, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
+	withSource(t, f, Options{}, ackAll, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
 		time.Sleep(time.Minute)
 		opens, _, _ := f.counts()
 		assert.Greater(t, opens, 10)
@@ -223,9 +225,8 @@ func TestASessionThatIsLostAsItOpensIsOpenedAgainWithPauses(t *testing.T) {
 	})
 }
 
-// A pause is for sessions that do not last: one that worked is followed at once.
-func TestALostSessionThatWorkedIsFollowedAtOnce(t *testing.T) {
-	bubble(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
+func TestReopen_IsImmediateAfterLongLivedSession(t *testing.T) {
+	withRuntime(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
 		time.Sleep(time.Hour)
 		f.session(1).fail <- ErrSessionLost
 		synctest.Wait()

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A runtime keeps nothing of the messages that went through it.
+// The heap does not grow with the number of messages that a runtime has handled.
 func TestMemoryIsFlat(t *testing.T) {
 	total := 40_000
 	if services.All() {

@@ -22,14 +22,14 @@ func TestBatchMiddlewareIsOutermostFirst(t *testing.T) {
 	}
 	handler := func(context.Context, []*Delivery) []Outcome { return []Outcome{Ack()} }
 	o := Options{BatchMiddleware: []BatchMiddleware{named("outer"), named("inner")}}
-	batchBubble(t, o, handler, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
+	withBatchRuntime(t, o, handler, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
 		f.session(1).incoming <- deliveries("a")
 		synctest.Wait()
 		assert.Equal(t, []string{"outer", "inner"}, order)
 	})
 }
 
-// What the Runtime has wraps every handler, outside of what its Options have.
+// The Runtime's middleware wraps every handler, outside the middleware in its Options.
 func TestRuntimeMiddlewareWrapsAllHandlers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var order []string // one handler runs at a time
@@ -63,7 +63,7 @@ func TestRuntimeMiddlewareWrapsAllHandlers(t *testing.T) {
 	})
 }
 
-// What a middleware makes of the messages is published, and the caller's stay as they are.
+// The middleware's changes are published, but the caller's messages are not modified.
 func TestPublishMiddlewareMayChangeMessages(t *testing.T) {
 	tag := func(value string) PublishMiddleware {
 		return func(next PublishFunc) PublishFunc {
@@ -91,8 +91,9 @@ func TestPublishMiddlewareMayChangeMessages(t *testing.T) {
 	assert.Equal(t, []Message{{Headers: Headers{"tags": "0"}}, {}}, own)
 }
 
-// Errors name messages by their index, so none may be added or left out on the way.
-func TestPublishMiddlewarePassesOnAllMessages(t *testing.T) {
+// Errors identify messages by index, so a middleware must not add or remove any. Such a middleware
+// fails the call, as does one that returns nil or panics while wrapping.
+func TestPublishMiddleware_InvalidMiddlewareFailsCall(t *testing.T) {
 	none := func(context.Context, Place, []Message) error {
 		t.Error("something was published")
 		return nil
@@ -106,12 +107,12 @@ func TestPublishMiddlewarePassesOnAllMessages(t *testing.T) {
 	} {
 		err := PublishThrough(t.Context(), []PublishMiddleware{m}, Place{}, make([]Message, 2), none)
 		assert.ErrorContains(t, err, name)
-		var config *ConfigError // which is nobody's message's fault
+		var config *ConfigError // a ConfigError does not blame a message
 		assert.NotEqual(t, IsPermanent(err), errors.As(err, &config), name)
 	}
 }
 
-func TestAPublishMiddlewareThatPanicsFailsItsCall(t *testing.T) {
+func TestPublishMiddleware_PanicFailsCall(t *testing.T) {
 	counts := func(PublishFunc) PublishFunc {
 		return func(_ context.Context, to Place, _ []Message) error {
 			panic("no counter for " + to.Queue)
@@ -122,11 +123,12 @@ func TestAPublishMiddlewareThatPanicsFailsItsCall(t *testing.T) {
 	require.ErrorAs(t, err, &p)
 	assert.ErrorContains(t, err, "PublishMiddleware")
 	assert.Contains(t, string(p.Stack), "middleware_test.go")
-	assert.False(t, IsPermanent(err), "the next may fare better")
+	assert.False(t, IsPermanent(err), "the caller may retry")
 }
 
-// What the broker has answered stands, whatever panics behind that: a message that it has is not published again.
-func TestAPublishMiddlewareThatPanicsBehindTheBroker(t *testing.T) {
+// If a middleware panics after the broker has answered, the error keeps the broker's result for
+// each message. The caller therefore does not republish confirmed messages.
+func TestPublishMiddleware_PanicAfterPublishKeepsResults(t *testing.T) {
 	counts := func(next PublishFunc) PublishFunc {
 		return func(ctx context.Context, to Place, msgs []Message) error {
 			_ = next(ctx, to, msgs)

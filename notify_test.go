@@ -17,9 +17,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// logLines counts the lines of a log, those of Info and above, by their text.
+// logLines is a slog.Handler that counts records at Info level and above by their message.
 type logLines struct {
-	mu    sync.Mutex // guards what follows
+	mu    sync.Mutex // guards the fields below
 	lines map[string]int
 }
 
@@ -38,7 +38,7 @@ func (l *logLines) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// containing returns how many lines have the text in them.
+// containing returns the number of records whose message contains text.
 func (l *logLines) containing(text string) (n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -50,8 +50,8 @@ func (l *logLines) containing(text string) (n int) {
 	return n
 }
 
-// logBubble is bubble with a log to look at. One of h and batch is nil.
-func logBubble(t *testing.T, o Options, h Handler, batch BatchHandler, test func(t *testing.T, f *fakeSource, r *running, lines *logLines)) {
+// withLog is like withRuntime, but passes the log to the test. Exactly one of h and batch is nil.
+func withLog(t *testing.T, o Options, h Handler, batch BatchHandler, test func(t *testing.T, f *fakeSource, r *running, lines *logLines)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("queue", Traits{})
@@ -68,11 +68,11 @@ func logBubble(t *testing.T, o Options, h Handler, batch BatchHandler, test func
 	})
 }
 
-// One event is one line, however many deliveries meet it and however long it lasts.
-func TestABrokerThatCannotSettleIsLoggedOnce(t *testing.T) {
-	logBubble(t, Options{Prefetch: 64}, ackAll, nil, func(t *testing.T, f *fakeSource, _ *running, lines *logLines) {
+// A settlement outage is logged when it starts, not for each delivery or retry.
+func TestLog_SettleOutageIsLoggedOnce(t *testing.T) {
+	withLog(t, Options{Prefetch: 64}, ackAll, nil, func(t *testing.T, f *fakeSource, _ *running, lines *logLines) {
 		c := f.session(1)
-		c.scripted(failing(errTest))
+		c.onSettle(failWith(errTest))
 		for range 100 {
 			c.incoming <- deliveries("a")
 		}
@@ -81,22 +81,23 @@ func TestABrokerThatCannotSettleIsLoggedOnce(t *testing.T) {
 		assert.Positive(t, failures)
 		assert.LessOrEqual(t, failures, 3)
 
-		c.scripted(nil)
+		c.onSettle(nil)
 		time.Sleep(time.Minute)
-		c.scripted(failing(errTest))
+		c.onSettle(failWith(errTest))
 		c.incoming <- deliveries("b")
 		time.Sleep(time.Minute)
-		assert.Equal(t, failures+1, lines.containing("settle failed"), "a new event is told")
+		assert.Equal(t, failures+1, lines.containing("settle failed"), "a second outage is logged")
 
 		f.session(1).fail <- ErrSessionLost
 		time.Sleep(time.Minute)
 		assert.Equal(t, 1, lines.containing("lost"))
-		assert.Zero(t, lines.containing("not settled"), "the session's end has its one line")
+		assert.Zero(t, lines.containing("not settled"), "the lost session is logged instead of each delivery")
 	})
 }
 
-// What fails beside much that goes well is still one event.
-func TestADeadLetterThatCannotBeSettledIsLoggedOnce(t *testing.T) {
+// One dead letter keeps failing while acks succeed. The successes do not cause it to be logged
+// again.
+func TestLog_FailingDeadLetterIsLoggedOnce(t *testing.T) {
 	handler := func(_ context.Context, d *Delivery) Outcome {
 		if d.ID == "dead" {
 			return DeadLetter(errTest)
@@ -104,9 +105,9 @@ func TestADeadLetterThatCannotBeSettledIsLoggedOnce(t *testing.T) {
 		return Ack()
 	}
 	o := Options{Prefetch: 64, MaxAttempts: 3, DeadLetter: "dead"}
-	logBubble(t, o, handler, nil, func(t *testing.T, f *fakeSource, _ *running, lines *logLines) {
+	withLog(t, o, handler, nil, func(t *testing.T, f *fakeSource, _ *running, lines *logLines) {
 		c := f.session(1)
-		c.scripted(func(batch []Settlement) {
+		c.onSettle(func(batch []Settlement) {
 			for i := range batch {
 				if batch[i].Verdict.Action == ActionDeadLetter {
 					batch[i].Err = errTest
@@ -119,18 +120,17 @@ func TestADeadLetterThatCannotBeSettledIsLoggedOnce(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		assert.Equal(t, 1, lines.containing("settle failed"))
-		assert.Len(t, c.done(), 600)
+		assert.Len(t, c.settlements(), 600)
 	})
 }
 
-// Who retries without a cap is told once that nothing ends it.
-func TestARetryWithoutACapIsWarnedOfOnce(t *testing.T) {
+func TestLog_RetryWithoutMaxAttemptsWarnsOnce(t *testing.T) {
 	retry := func(context.Context, *Delivery) Outcome { return Retry(errTest) }
 	for _, c := range []struct {
 		o    Options
 		want int
 	}{{Options{}, 1}, {Options{MaxAttempts: 10, DeadLetter: "dead"}, 0}} {
-		logBubble(t, c.o, retry, nil, func(t *testing.T, f *fakeSource, _ *running, lines *logLines) {
+		withLog(t, c.o, retry, nil, func(t *testing.T, f *fakeSource, _ *running, lines *logLines) {
 			for range 5 {
 				f.session(1).incoming <- deliveries("a")
 			}
@@ -140,44 +140,45 @@ func TestARetryWithoutACapIsWarnedOfOnce(t *testing.T) {
 	}
 }
 
-func TestABrokerThatIsAwayIsLoggedOnce(t *testing.T) {
-	logBubble(t, Options{}, ackAll, nil, func(t *testing.T, f *fakeSource, _ *running, lines *logLines) {
-		f.opensWith(func(int) error { return errTest })
+func TestLog_BrokerOutageIsLoggedOnce(t *testing.T) {
+	withLog(t, Options{}, ackAll, nil, func(t *testing.T, f *fakeSource, _ *running, lines *logLines) {
+		f.onOpen(func(int) error { return errTest })
 		f.session(1).fail <- ErrSessionLost
 		time.Sleep(time.Hour)
 		assert.Equal(t, 1, lines.containing("lost"))
 		assert.Zero(t, lines.containing("reopening"))
-		f.opensWith(nil)
+		f.onOpen(nil)
 		time.Sleep(time.Minute)
-		assert.Equal(t, 2, lines.containing("opened"), "its end has a line, with its length")
+		assert.Equal(t, 2, lines.containing("opened"), "the first Open and the recovery are logged")
 	})
 }
 
-// A session that cannot receive for a while has one line for that, however many receivers meet it, and one for its end, which an idle source tells.
-func TestAnOutageOfReceivesIsLoggedOnce(t *testing.T) {
+// Eight receivers fail during each of two outages. Each outage is logged once when it starts and
+// once when it ends. The queue is empty, so the source reports the recovery with NoticeReceiving.
+func TestLog_ReceiveOutageIsLoggedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("queue", Traits{Receivers: 8})
 		lines := &traced{logLines: newLogLines()}
 		seen := &recorder{}
-		var away atomic.Bool
+		var down atomic.Bool
 		f.receive = func(ctx context.Context, c *fakeConsumer, buf []*Delivery) (int, error) {
-			if away.Load() {
+			if down.Load() {
 				return 0, errTest
 			}
 			f.notify(Notice{Kind: NoticeReceiving})
-			return c.take(ctx, buf)
+			return c.defaultReceive(ctx, buf)
 		}
 		rt := &Runtime{Logger: slog.New(lines), Observer: seen}
 		rt.Handle(f, ackAll, Options{Workers: 8, Prefetch: 8})
 		r := start(t, rt)
 		synctest.Wait()
 		for range 2 {
-			for range 8 { // a receiver begins when those before it have found all that there was room for
+			for range 8 { // each full Receive starts another receiver
 				f.session(1).incoming <- deliveries("a")
 			}
 			synctest.Wait()
-			away.Store(true)
-			for range 8 { // those that wait
+			down.Store(true)
+			for range 8 { // fail the Receive calls that are already waiting
 				f.session(1).fail <- errTest
 			}
 			synctest.Wait()
@@ -185,21 +186,21 @@ func TestAnOutageOfReceivesIsLoggedOnce(t *testing.T) {
 				<-f.session(1).fail
 			}
 			time.Sleep(time.Hour)
-			away.Store(false)
+			down.Store(false)
 			time.Sleep(8 * time.Hour)
 		}
 		assert.Equal(t, 2, lines.containing("receive failed"))
 		assert.Equal(t, 2, lines.containing("receiving recovered"))
 		attrs, _ := lines.attrs.Load("receiving recovered")
-		assert.InDelta(t, time.Hour, attrs.(map[string]any)["away"], float64(maxBackoff), "the outage, and not the time to the next message")
-		assert.Equal(t, 2, len(seen.noticed(NoticeReceiving)))
+		assert.InDelta(t, time.Hour, attrs.(map[string]any)["away"], float64(maxBackoff), "the duration ends at the recovery, not at the next message")
+		assert.Equal(t, 2, len(seen.noticesOf(NoticeReceiving)))
 		require.NoError(t, r.stop())
 	})
 }
 
-// Each session tells anew what its broker keeps less of; the log needs it once.
-func TestWhatIsWeakenedIsLoggedOnce(t *testing.T) {
-	logBubble(t, Options{}, ackAll, nil, func(t *testing.T, f *fakeSource, _ *running, lines *logLines) {
+// Every session repeats its NoticeWeakened, but each distinct text is logged only once.
+func TestLog_WeakenedGuaranteeIsLoggedOnce(t *testing.T) {
+	withLog(t, Options{}, ackAll, nil, func(t *testing.T, f *fakeSource, _ *running, lines *logLines) {
 		for range 5 {
 			f.notify(Notice{Kind: NoticeWeakened, Err: errTest})
 		}
@@ -209,18 +210,18 @@ func TestWhatIsWeakenedIsLoggedOnce(t *testing.T) {
 		for i := range 10 * maxOnceKeys {
 			f.notify(Notice{Kind: NoticeWeakened, Err: fmt.Errorf("message %d has a header we cannot read", i)})
 		}
-		assert.Equal(t, maxOnceKeys, lines.containing("weakened"), "texts without end are not kept without end")
+		assert.Equal(t, maxOnceKeys, lines.containing("weakened"), "the number of remembered texts is bounded")
 	})
 }
 
-// A mistake in the program is a line that a person sees, at the log's usual level.
-func TestAHandlersMistakeIsLogged(t *testing.T) {
+// A panic or an invalid outcome is a bug in the handler, so it is visible at the default log level.
+func TestLog_InvalidOutcomeIsLogged(t *testing.T) {
 	for name, handler := range map[string]Handler{
 		"panic":      func(context.Context, *Delivery) Outcome { panic("a value") },
 		"no outcome": func(context.Context, *Delivery) Outcome { return Outcome{} },
 	} {
 		t.Run(name, func(t *testing.T) {
-			logBubble(t, Options{}, handler, nil, func(t *testing.T, f *fakeSource, _ *running, lines *logLines) {
+			withLog(t, Options{}, handler, nil, func(t *testing.T, f *fakeSource, _ *running, lines *logLines) {
 				f.session(1).incoming <- deliveries("a")
 				time.Sleep(time.Minute)
 				assert.Equal(t, 1, lines.containing("invalid outcome"))
@@ -229,7 +230,7 @@ func TestAHandlersMistakeIsLogged(t *testing.T) {
 	}
 	t.Run("batch of the wrong length", func(t *testing.T) {
 		batch := func(context.Context, []*Delivery) []Outcome { return nil }
-		logBubble(t, Options{}, nil, batch, func(t *testing.T, f *fakeSource, _ *running, lines *logLines) {
+		withLog(t, Options{}, nil, batch, func(t *testing.T, f *fakeSource, _ *running, lines *logLines) {
 			f.session(1).incoming <- deliveries("a")
 			time.Sleep(time.Minute)
 			assert.Equal(t, 1, lines.containing("invalid outcome"))
@@ -237,13 +238,13 @@ func TestAHandlersMistakeIsLogged(t *testing.T) {
 	})
 }
 
-// leavingObserver ends the goroutine of one of its calls, as t.FailNow does.
-type leavingObserver struct {
+// goexitObserver calls Goexit in one of its methods, as t.FailNow does.
+type goexitObserver struct {
 	recorder
 	received, settled bool
 }
 
-func (o *leavingObserver) Received(ctx context.Context, d *Delivery) context.Context {
+func (o *goexitObserver) Received(ctx context.Context, d *Delivery) context.Context {
 	ctx = o.recorder.Received(ctx, d)
 	if o.received && d.ID == "a" {
 		runtime.Goexit()
@@ -251,25 +252,25 @@ func (o *leavingObserver) Received(ctx context.Context, d *Delivery) context.Con
 	return ctx
 }
 
-func (o *leavingObserver) Settled(ctx context.Context, s Settled) {
+func (o *goexitObserver) Settled(ctx context.Context, s Settled) {
 	o.recorder.Settled(ctx, s)
 	if o.settled && s.Delivery.ID == "a" {
 		runtime.Goexit()
 	}
 }
 
-func TestAnObserverThatLeavesItsGoroutine(t *testing.T) {
+func TestObserver_Goexit(t *testing.T) {
 	t.Run("in Received, it fails its delivery", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			f := newFake("queue", Traits{Delay: DelayBySource})
-			observer := &leavingObserver{received: true}
+			observer := &goexitObserver{received: true}
 			rt := &Runtime{Observer: observer}
 			rt.Handle(f, ackAll, Options{MaxAttempts: 2, DeadLetter: "dead"})
 			r := start(t, rt)
 			synctest.Wait()
 			f.session(1).incoming <- deliveries("a", "b")
 			synctest.Wait()
-			assert.Equal(t, []string{"a retry", "b ack"}, actions(f.session(1).done()))
+			assert.Equal(t, []string{"a retry", "b ack"}, actions(f.session(1).settlements()))
 			assert.Len(t, observer.got, 2, "each was received once")
 			assert.NoError(t, r.stop())
 		})
@@ -277,46 +278,46 @@ func TestAnObserverThatLeavesItsGoroutine(t *testing.T) {
 	t.Run("in Settled, it ends the session aloud", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			f := newFake("queue", Traits{Delay: DelayBySource})
-			observer := &leavingObserver{settled: true}
+			observer := &goexitObserver{settled: true}
 			rt := &Runtime{Observer: observer}
 			rt.Handle(f, ackAll, Options{})
 			r := start(t, rt)
 			synctest.Wait()
 			f.session(1).incoming <- deliveries("a")
 			time.Sleep(time.Minute)
-			require.Len(t, observer.noticed(NoticeLost), 1)
+			require.Len(t, observer.noticesOf(NoticeLost), 1)
 			var config *ConfigError
-			require.ErrorAs(t, observer.noticed(NoticeLost)[0].Err, &config)
+			require.ErrorAs(t, observer.noticesOf(NoticeLost)[0].Err, &config)
 			assert.Equal(t, "Observer", config.Setting)
 			f.session(2).incoming <- deliveries("b")
 			synctest.Wait()
-			assert.Len(t, f.session(2).done(), 1)
+			assert.Len(t, f.session(2).settlements(), 1)
 			_ = r.stop()
 		})
 	})
 }
 
-// A source may make its name anew at each call.
-func TestASourcesNameIsNotAskedForWithEachMessage(t *testing.T) {
-	bubble(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
+// Source.Name may be expensive, so the runtime caches it.
+func TestSourceName_IsNotCalledPerMessage(t *testing.T) {
+	withRuntime(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
 		before := f.named.Load()
 		for range 50 {
 			f.session(1).incoming <- deliveries("a")
 		}
 		synctest.Wait()
-		assert.Len(t, seen.ended(), 50)
+		assert.Len(t, seen.results(), 50)
 		assert.Equal(t, before, f.named.Load())
 	})
 }
 
-// A dead letter that has no place to go is lost, and each is told as what it is.
-func TestADeadLetterWithoutAPlaceIsToldEachTime(t *testing.T) {
-	bury := func(context.Context, *Delivery) Outcome { return DeadLetter(errTest) }
+// Without a dead-letter queue, a dead letter is lost. Each one is logged as dropped.
+func TestLog_EachDroppedDeadLetterIsLogged(t *testing.T) {
+	deadLetter := func(context.Context, *Delivery) Outcome { return DeadLetter(errTest) }
 	for _, c := range []struct {
 		o    Options
 		want int
 	}{{Options{}, 5}, {Options{DeadLetter: "dead"}, 0}} {
-		logBubble(t, c.o, bury, nil, func(t *testing.T, f *fakeSource, _ *running, lines *logLines) {
+		withLog(t, c.o, deadLetter, nil, func(t *testing.T, f *fakeSource, _ *running, lines *logLines) {
 			for range 5 {
 				f.session(1).incoming <- deliveries("a")
 			}
@@ -327,8 +328,8 @@ func TestADeadLetterWithoutAPlaceIsToldEachTime(t *testing.T) {
 	}
 }
 
-// Packages that watch for themselves leave the user's Observer alone, and each hears all, whatever the others do.
-func TestSeveralObservers(t *testing.T) {
+// Observe adds observers alongside Runtime.Observer. Each gets every call, even if another panics.
+func TestObserve_CallsEveryObserver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("queue", Traits{})
 		own := &recorder{}
@@ -358,13 +359,13 @@ func TestSeveralObservers(t *testing.T) {
 	})
 }
 
-// idle is an observer that nobody listens to.
+// idle is an observer that reports itself as idle.
 type idle struct{ *recorder }
 
 func (idle) Idle() bool { return true }
 
-// An observer that is idle as Run begins is told nothing, and nothing is done for it.
-func TestIdleObserver(t *testing.T) {
+// An observer that is idle when Run starts is never called.
+func TestObserver_IdleIsNeverCalled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("queue", Traits{})
 		o := idle{&recorder{}}
@@ -394,7 +395,7 @@ func (tracing) Received(ctx context.Context, d *Delivery) context.Context {
 func (tracing) Settled(context.Context, Settled) {}
 func (tracing) Noticed(Notice)                   {}
 
-// traced is a log that notes the attributes of each line, and the trace that it comes with.
+// traced is a slog.Handler that also records each line's attributes and the trace in its context.
 type traced struct {
 	*logLines
 	attrs, traces sync.Map // by the text of the line
@@ -413,8 +414,9 @@ func (l *traced) Handle(ctx context.Context, r slog.Record) error {
 	return l.logLines.Handle(ctx, r)
 }
 
-// A line about a delivery comes with the context that the observer made for it, whatever the line says.
-func TestALogFindsTheTrace(t *testing.T) {
+// Every log line about a delivery gets the context that Observer.Received returned for it. The ID
+// of each delivery is the log message that it triggers.
+func TestLog_UsesObserverContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		handler := func(ctx context.Context, d *Delivery) Outcome {
 			switch d.ID {
@@ -433,7 +435,7 @@ func TestALogFindsTheTrace(t *testing.T) {
 		rt.Handle(f, handler, Options{Workers: 5, MaxAttempts: 5, DeadLetter: "dead"})
 		r := start(t, rt)
 		synctest.Wait()
-		f.session(1).scripted(func(batch []Settlement) {
+		f.session(1).onSettle(func(batch []Settlement) {
 			for i := range batch {
 				switch batch[i].Delivery.ID {
 				case "settle failed":
@@ -443,22 +445,22 @@ func TestALogFindsTheTrace(t *testing.T) {
 				}
 			}
 		})
-		said := []string{"message dead-lettered", "retry delay too long", "lease lost", "settle failed", "server rejected a message"}
-		ds := deliveries(said...)
+		messages := []string{"message dead-lettered", "retry delay too long", "lease lost", "settle failed", "server rejected a message"}
+		ds := deliveries(messages...)
 		f.session(1).incoming <- ds
 		synctest.Wait()
 		f.notify(Notice{Kind: NoticeLeaseLost, Delivery: ds[2]})
 		synctest.Wait()
-		_ = r.stop() // what is never settled is given back
-		for _, line := range said {
+		_ = r.stop() // two deliveries are still unsettled
+		for _, line := range messages {
 			trace, _ := lines.traces.Load(line)
 			assert.Equal(t, "trace of "+line, trace)
 		}
 	})
 }
 
-// A message without an ID is told from others by what else it has.
-func TestALineAboutAMessageWithoutAnID(t *testing.T) {
+// A message without an ID is identified in the log by its key, correlation ID and publish time.
+func TestLog_IdentifiesMessageWithoutID(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("queue", Traits{})
 		lines := &traced{logLines: newLogLines()}
@@ -475,13 +477,14 @@ func TestALineAboutAMessageWithoutAnID(t *testing.T) {
 	})
 }
 
-// Who looks why a service does not start finds which source is at fault, and that the others are not.
-func TestAStartThatFailsClearsTheOthers(t *testing.T) {
+// When one source fails to start, the error names only that source. The log explains why the other
+// source was closed.
+func TestRun_StartErrorNamesOnlyFailedSource(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fine := newFake("fine", Traits{})
 		refused := newFake("refused", Traits{})
 		lines := newLogLines()
-		refused.opensWith(func(int) error {
+		refused.onOpen(func(int) error {
 			time.Sleep(time.Second) // the other is open by then
 			return &ConfigError{Source: "refused", Setting: "Queue", Reason: "there is none", Fix: "make it"}
 		})

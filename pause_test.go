@@ -10,8 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// pauseBubble runs a subscription under a fake clock.
-func pauseBubble(t *testing.T, traits Traits, o Options, h Handler, test func(t *testing.T, f *fakeSource, r *running, sub *Subscription)) {
+// withSubscription is like withRuntime, but passes the Subscription to the test and has no
+// observer.
+func withSubscription(t *testing.T, traits Traits, o Options, h Handler, test func(t *testing.T, f *fakeSource, r *running, sub *Subscription)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("queue", traits)
@@ -23,8 +24,9 @@ func pauseBubble(t *testing.T, traits Traits, o Options, h Handler, test func(t 
 	})
 }
 
-// What runs finishes and counts; what has not begun goes back; nothing comes until Resume.
-func TestAPauseLetsFinishWhatRuns(t *testing.T) {
+// Pause releases prefetched deliveries and waits for the running handler, whose outcome is applied.
+// Nothing is received until Resume.
+func TestPause_WaitsForHandlersAndReleasesPrefetched(t *testing.T) {
 	for name, lane := range map[string]func(*Delivery) string{"alone": nil, "in a lane": func(*Delivery) string { return "one" }} {
 		t.Run(name, func(t *testing.T) {
 			var finish chan struct{}
@@ -34,22 +36,22 @@ func TestAPauseLetsFinishWhatRuns(t *testing.T) {
 				}
 				return Ack()
 			}
-			pauseBubble(t, Traits{}, Options{Lane: lane}, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
+			withSubscription(t, Traits{}, Options{Lane: lane}, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
 				finish = make(chan struct{})
-				assert.Zero(t, sub.Status().InWork, "the room that a receiver has for more does not count")
+				assert.Zero(t, sub.Status().InWork, "capacity that a receiver has reserved is not counted")
 				f.session(1).incoming <- deliveries("a", "b", "c")
 				synctest.Wait()
 				assert.Equal(t, 3, sub.Status().InWork)
 				paused := make(chan error, 1)
 				go func() { paused <- sub.Pause(t.Context()) }()
 				synctest.Wait()
-				assert.ElementsMatch(t, []string{"b release", "c release"}, actions(f.session(1).done()))
+				assert.ElementsMatch(t, []string{"b release", "c release"}, actions(f.session(1).settlements()))
 				assert.Empty(t, paused, "a handler runs")
 				assert.Equal(t, StateOpen, sub.Status().State)
 				assert.True(t, sub.Status().PauseAsked)
 				close(finish)
 				require.NoError(t, <-paused)
-				assert.Contains(t, actions(f.session(1).done()), "a ack")
+				assert.Contains(t, actions(f.session(1).settlements()), "a ack")
 				assert.Equal(t, StatePaused, sub.Status().State)
 				time.Sleep(time.Hour)
 				assert.Nil(t, f.session(2))
@@ -63,7 +65,7 @@ func TestAPauseLetsFinishWhatRuns(t *testing.T) {
 				require.NotNil(t, f.session(2))
 				f.session(2).incoming <- deliveries("b", "c")
 				synctest.Wait()
-				assert.Len(t, f.session(2).done(), 2)
+				assert.Len(t, f.session(2).settlements(), 2)
 				assert.Equal(t, Counts{Ack: 3, Release: 2}, sub.Status().Counts)
 				assert.NoError(t, r.stop())
 			})
@@ -71,39 +73,40 @@ func TestAPauseLetsFinishWhatRuns(t *testing.T) {
 	}
 }
 
-// A wait in the process goes on in a pause, and ends early only by Resume.
-func TestAPauseKeepsWaits(t *testing.T) {
+// A retry delay that is held in the process continues during a pause. Resume ends it early.
+func TestPause_KeepsRetryDelays(t *testing.T) {
 	handler := func(context.Context, *Delivery) Outcome { return RetryAfter(time.Minute, errTest) }
 	for name, resumed := range map[string]bool{"in its time": false, "by Resume": true} {
 		t.Run(name, func(t *testing.T) {
-			pauseBubble(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
+			withSubscription(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
 				f.session(1).incoming <- deliveries("a")
 				synctest.Wait()
 				require.NoError(t, sub.Pause(t.Context()))
 				time.Sleep(30 * time.Second)
-				assert.Empty(t, f.session(1).done())
+				assert.Empty(t, f.session(1).settlements())
 				if resumed {
 					sub.Resume()
 				} else {
 					time.Sleep(30 * time.Second)
 				}
 				synctest.Wait()
-				assert.Equal(t, []string{"a retry"}, actions(f.session(1).done()))
+				assert.Equal(t, []string{"a retry"}, actions(f.session(1).settlements()))
 				assert.NoError(t, r.stop())
 			})
 		})
 	}
 }
 
-// If a session keeps messages back until it closes a pause ends its waits at once, and then the session.
-func TestAPauseKeepsNothingBack(t *testing.T) {
+// With Traits.UntilClose, the session withholds messages from other consumers until it closes. A
+// pause therefore ends held delays immediately and closes the session.
+func TestPause_ClosesSessionThatWithholdsMessages(t *testing.T) {
 	handler := func(context.Context, *Delivery) Outcome { return RetryAfter(time.Hour, errTest) }
-	pauseBubble(t, Traits{UntilClose: true}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
+	withSubscription(t, Traits{UntilClose: true}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
 		f.session(1).incoming <- deliveries("a")
 		synctest.Wait()
 		require.NoError(t, sub.Pause(t.Context()))
 		synctest.Wait()
-		assert.Equal(t, []string{"a retry"}, actions(f.session(1).done()))
+		assert.Equal(t, []string{"a retry"}, actions(f.session(1).settlements()))
 		_, _, closes := f.counts()
 		assert.Equal(t, 1, closes)
 		assert.Equal(t, StatePaused, sub.Status().State)
@@ -111,10 +114,11 @@ func TestAPauseKeepsNothingBack(t *testing.T) {
 	})
 }
 
-// A settlement that keeps failing does not keep a Resume from opening a session: its delivery is the broker's again.
-func TestResumeWaitsForNoSettlementThatFails(t *testing.T) {
-	pauseBubble(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
-		f.session(1).scripted(failing(errTest))
+// Resume opens a new session even though a settlement of the old one keeps failing. That message
+// returns to the broker.
+func TestResume_DoesNotWaitForFailingSettlement(t *testing.T) {
+	withSubscription(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
+		f.session(1).onSettle(failWith(errTest))
 		f.session(1).incoming <- deliveries("a")
 		synctest.Wait()
 		require.NoError(t, sub.Pause(t.Context()))
@@ -129,10 +133,10 @@ func TestResumeWaitsForNoSettlementThatFails(t *testing.T) {
 	})
 }
 
-// A pause outlives the server, and a server that is away does not hold it up.
-func TestAPauseOutlivesTheServer(t *testing.T) {
-	pauseBubble(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
-		f.opensWith(func(int) error { return errTest })
+// Pause succeeds while the server is unavailable, and stops reconnection until Resume.
+func TestPause_DuringOutageStopsReopening(t *testing.T) {
+	withSubscription(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
+		f.onOpen(func(int) error { return errTest })
 		f.session(1).fail <- ErrSessionLost
 		time.Sleep(time.Minute)
 		require.NoError(t, sub.Pause(t.Context()))
@@ -140,7 +144,7 @@ func TestAPauseOutlivesTheServer(t *testing.T) {
 		time.Sleep(time.Hour)
 		later, _, _ := f.counts()
 		assert.Equal(t, opens, later, "nothing is opened")
-		f.opensWith(nil)
+		f.onOpen(nil)
 		sub.Resume()
 		time.Sleep(time.Minute)
 		assert.Equal(t, StateOpen, sub.Status().State)
@@ -148,9 +152,9 @@ func TestAPauseOutlivesTheServer(t *testing.T) {
 	})
 }
 
-func TestALossInAPause(t *testing.T) {
+func TestPause_SurvivesSessionLoss(t *testing.T) {
 	handler := func(context.Context, *Delivery) Outcome { return RetryAfter(time.Hour, errTest) }
-	pauseBubble(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
+	withSubscription(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
 		f.session(1).incoming <- deliveries("a")
 		synctest.Wait()
 		require.NoError(t, sub.Pause(t.Context()))
@@ -163,7 +167,7 @@ func TestALossInAPause(t *testing.T) {
 	})
 }
 
-func TestASubscriptionMayStartPaused(t *testing.T) {
+func TestPause_BeforeRunStartsPaused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("queue", Traits{})
 		rt := &Runtime{}
@@ -177,18 +181,18 @@ func TestASubscriptionMayStartPaused(t *testing.T) {
 		synctest.Wait()
 		f.session(2).incoming <- deliveries("a")
 		synctest.Wait()
-		assert.Len(t, f.session(2).done(), 1)
+		assert.Len(t, f.session(2).settlements(), 1)
 		assert.NoError(t, r.stop())
 	})
 }
 
-// Whatever a pause waits for, the end of Run and that of its own context end it.
-func TestAPauseThatWaits(t *testing.T) {
+// A Pause that waits for a handler returns when its context ends or when Run ends.
+func TestPause_ReturnsWhenContextOrRunEnds(t *testing.T) {
 	handler := func(ctx context.Context, _ *Delivery) Outcome {
 		<-ctx.Done()
 		return Ack()
 	}
-	pauseBubble(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
+	withSubscription(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
 		f.session(1).incoming <- deliveries("a")
 		synctest.Wait()
 		within, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -199,15 +203,16 @@ func TestAPauseThatWaits(t *testing.T) {
 		synctest.Wait()
 		assert.NoError(t, r.stop())
 		assert.NoError(t, <-ended)
-		assert.Equal(t, []string{"a ack"}, actions(f.session(1).done()))
+		assert.Equal(t, []string{"a ack"}, actions(f.session(1).settlements()))
 		assert.NoError(t, sub.Pause(t.Context()), "after Run")
 		sub.Resume()
 		assert.NoError(t, sub.Pause(t.Context()))
 	})
 }
 
-// A Resume overtakes a pause that waits. The other deliveries come at once, and what still runs counts when it ends.
-func TestResumeWaitsForNoHandler(t *testing.T) {
+// Resume interrupts a waiting Pause and opens a new session immediately. The handler that is still
+// running is later settled on the old session.
+func TestResume_DoesNotWaitForHandlers(t *testing.T) {
 	var finish chan struct{}
 	handler := func(_ context.Context, d *Delivery) Outcome {
 		if d.ID == "a" {
@@ -215,7 +220,7 @@ func TestResumeWaitsForNoHandler(t *testing.T) {
 		}
 		return Ack()
 	}
-	pauseBubble(t, Traits{}, Options{Workers: 2}, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
+	withSubscription(t, Traits{}, Options{Workers: 2}, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
 		finish = make(chan struct{})
 		f.session(1).incoming <- deliveries("a")
 		synctest.Wait()
@@ -229,7 +234,7 @@ func TestResumeWaitsForNoHandler(t *testing.T) {
 		assert.Equal(t, StateOpen, sub.Status().State)
 		f.session(2).incoming <- deliveries("b")
 		synctest.Wait()
-		assert.Equal(t, []string{"b ack"}, actions(f.session(2).done()))
+		assert.Equal(t, []string{"b ack"}, actions(f.session(2).settlements()))
 
 		paused := make(chan error, 1)
 		go func() { paused <- sub.Pause(t.Context()) }()
@@ -237,7 +242,7 @@ func TestResumeWaitsForNoHandler(t *testing.T) {
 		assert.Empty(t, paused, "a handler of the first session runs")
 		close(finish)
 		require.NoError(t, <-paused)
-		assert.Equal(t, []string{"a ack"}, actions(f.session(1).done()))
+		assert.Equal(t, []string{"a ack"}, actions(f.session(1).settlements()))
 		synctest.Wait()
 		_, _, closes := f.counts()
 		assert.Equal(t, 2, closes)
@@ -245,16 +250,17 @@ func TestResumeWaitsForNoHandler(t *testing.T) {
 	})
 }
 
-// The end of Run is the same for a handler whatever session its delivery came from.
-func TestADrainAfterAResumeThatDidNotWait(t *testing.T) {
+// A handler from before a Pause and Resume is still running at shutdown. The drain treats it like a
+// handler of the current session.
+func TestDrain_CoversHandlerFromBeforeResume(t *testing.T) {
 	for name, c := range map[string]struct {
-		away, stubborn bool
+		down, stubborn bool
 		want           string
 	}{
 		"it obeys its context":             {want: "a ack"},
 		"it does not":                      {stubborn: true, want: "a release"},
-		"it obeys, and the server is away": {away: true, want: "a ack"},
-		"it does not, nor does the server": {away: true, stubborn: true, want: "a release"},
+		"it obeys, and the server is away": {down: true, want: "a ack"},
+		"it does not, nor does the server": {down: true, stubborn: true, want: "a release"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var finish chan struct{}
@@ -265,15 +271,15 @@ func TestADrainAfterAResumeThatDidNotWait(t *testing.T) {
 				}
 				return Ack()
 			}
-			pauseBubble(t, Traits{}, Options{Workers: 2}, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
+			withSubscription(t, Traits{}, Options{Workers: 2}, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
 				finish = make(chan struct{})
 				f.session(1).incoming <- deliveries("a")
 				synctest.Wait()
 				within, cancel := context.WithTimeout(t.Context(), time.Second)
 				defer cancel()
 				assert.ErrorIs(t, sub.Pause(within), context.DeadlineExceeded)
-				if c.away {
-					f.opensWith(func(int) error { return errTest })
+				if c.down {
+					f.onOpen(func(int) error { return errTest })
 				}
 				sub.Resume()
 				time.Sleep(time.Minute)
@@ -284,28 +290,27 @@ func TestADrainAfterAResumeThatDidNotWait(t *testing.T) {
 				} else {
 					assert.NoError(t, err)
 				}
-				assert.Equal(t, []string{c.want}, actions(f.session(1).done()))
+				assert.Equal(t, []string{c.want}, actions(f.session(1).settlements()))
 				close(finish)
 			})
 		})
 	}
 }
 
-// A pause waits for all handlers, also for those whose session was lost.
-func TestAPauseWaitsForHandlersOfALostSession(t *testing.T) {
-	for name, away := range map[string]bool{"with the next session": false, "without": true} {
+func TestPause_WaitsForHandlersOfLostSession(t *testing.T) {
+	for name, down := range map[string]bool{"with the next session": false, "without": true} {
 		t.Run(name, func(t *testing.T) {
 			var finish chan struct{}
 			handler := func(context.Context, *Delivery) Outcome {
 				<-finish
 				return Ack()
 			}
-			pauseBubble(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
+			withSubscription(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
 				finish = make(chan struct{})
 				f.session(1).incoming <- deliveries("a", "b")
 				synctest.Wait()
-				if away {
-					f.opensWith(func(int) error { return errTest })
+				if down {
+					f.onOpen(func(int) error { return errTest })
 				}
 				f.notify(Notice{Kind: NoticeLost})
 				time.Sleep(time.Minute)
@@ -324,8 +329,8 @@ func TestAPauseWaitsForHandlersOfALostSession(t *testing.T) {
 	}
 }
 
-// A batch fills no further when a pause begins: no more can come.
-func TestAPauseWaitsForNoBatchToFill(t *testing.T) {
+// A pause ends the wait for a partial batch, because no more deliveries can arrive.
+func TestPause_DoesNotWaitForBatchToFill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("queue", Traits{})
 		rt := &Runtime{}
@@ -337,14 +342,14 @@ func TestAPauseWaitsForNoBatchToFill(t *testing.T) {
 		within, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		assert.NoError(t, sub.Pause(within))
-		assert.Len(t, f.session(1).done(), 1)
+		assert.Len(t, f.session(1).settlements(), 1)
 		assert.NoError(t, r.stop())
 	})
 }
 
 // Pausing and resuming at any moment loses nothing and settles nothing twice.
 func TestPausesUnderLoad(t *testing.T) {
-	pauseBubble(t, Traits{Receivers: 2, Settlers: 2}, Options{Workers: 4, Prefetch: 16}, func(context.Context, *Delivery) Outcome {
+	withSubscription(t, Traits{Receivers: 2, Settlers: 2}, Options{Workers: 4, Prefetch: 16}, func(context.Context, *Delivery) Outcome {
 		time.Sleep(time.Millisecond)
 		return Ack()
 	}, func(t *testing.T, f *fakeSource, r *running, sub *Subscription) {
@@ -356,12 +361,12 @@ func TestPausesUnderLoad(t *testing.T) {
 			}
 			time.Sleep(time.Duration(n%7) * 300 * time.Microsecond)
 			require.NoError(t, sub.Pause(t.Context()))
-			resolved := len(s.done())
+			resolved := len(s.settlements())
 			assert.Equal(t, 10, resolved+len(s.incoming), "round %d", n)
 			sub.Resume()
 			synctest.Wait()
 		}
 		assert.NoError(t, r.stop())
-		assert.Zero(t, sub.intake.inFlight, "no room stays reserved")
+		assert.Zero(t, sub.intake.inFlight, "no capacity stays reserved")
 	})
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 )
 
-// claimLoad is what a subscription with 100 workers did in one second of a fake clock.
+// claimLoad counts the work of a subscription with 100 workers in one second of fake time.
 type claimLoad struct{ handled, claims, mostClaimed int64 }
 
 // runClaims consumes an endless queue whose claims take 0.5 ms, and 50 µs more for each row.
@@ -28,7 +28,7 @@ func runClaims(t *testing.T, handling time.Duration) (load claimLoad) {
 		}
 		return copy(buf, deliveries(make([]string, len(buf))...)), nil
 	}
-	bubbleOf(t, f, Options{Workers: workers}, func(ctx context.Context, _ *Delivery) Outcome {
+	withSource(t, f, Options{Workers: workers}, func(ctx context.Context, _ *Delivery) Outcome {
 		ctxtime.Sleep(ctx, handling)
 		handled.Add(1)
 		claimed.Add(-1)

@@ -10,7 +10,6 @@ import (
 	"pgregory.net/rapid"
 )
 
-// What an outcome asks for can be read back, by middleware and by tests of handlers.
 func TestOutcomeAction(t *testing.T) {
 	for _, c := range []struct {
 		outcome Outcome
@@ -28,7 +27,7 @@ func TestOutcomeAction(t *testing.T) {
 	}
 }
 
-// The table of the README, row by row and then its edges.
+// The cases cover each outcome below, at and past the attempt limit, and the limits of delays.
 func TestDecide(t *testing.T) {
 	cause := errors.New("cause")
 	inProcess := Traits{}
@@ -96,8 +95,9 @@ func TestDecide(t *testing.T) {
 	}
 }
 
-// Whatever comes in: a failure never passes the cap, and a delay is kept or reported.
-func TestDecideEndsWhatFails(t *testing.T) {
+// For random inputs, a failure is never retried past the attempt limit, and a requested delay is
+// either applied or reported.
+func TestDecide_RespectsAttemptLimitAndDelay(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		o := Outcome{
 			kind:  outcomeKind(rapid.IntRange(int(outcomeNone), int(outcomePanic)).Draw(t, "kind")),
@@ -124,10 +124,10 @@ func TestDecideEndsWhatFails(t *testing.T) {
 	})
 }
 
-func TestPastCap(t *testing.T) {
-	assert.False(t, overLimit(3, 3), "the attempt with the cap's number reaches its handler")
+func TestAttemptLimit_Boundaries(t *testing.T) {
+	assert.False(t, overLimit(3, 3), "attempt number MaxAttempts is handled")
 	assert.True(t, overLimit(4, 3), "the next one does not")
-	assert.False(t, overLimit(1000, 0), "without a cap every attempt does")
+	assert.False(t, overLimit(1000, 0), "without a limit, every attempt is handled")
 	assert.True(t, isLastAttempt(3, 3))
 	assert.False(t, isLastAttempt(2, 3))
 	assert.False(t, isLastAttempt(2, 0))

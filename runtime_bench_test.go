@@ -12,13 +12,12 @@ import (
 	"github.com/settlemq/settle/settlemem"
 )
 
-// BenchmarkRuntime measures a message from receive to settle on the broker in
-// memory, with no Timeout and no observer. BenchmarkChannels is the bare
-// pipeline of two channels that it is to be held against.
+// BenchmarkRuntime measures one message from receive to settle on the in-memory broker, without a
+// Timeout or an observer. BenchmarkChannels is its baseline.
 func BenchmarkRuntime(b *testing.B) {
 	for _, workers := range []int{1, 8} {
 		b.Run(fmt.Sprintf("workers=%d", workers), func(b *testing.B) {
-			const wave = 10_000 // what waits in memory at a time: with all of b.N there, most of the time is that of memory
+			const wave = 10_000 // publishing all of b.N up front would mostly measure memory access
 			var broker settlemem.Broker
 			queue := broker.Queue("bench")
 			ctx, cancel := context.WithCancel(context.Background())
@@ -70,8 +69,8 @@ func BenchmarkRuntime(b *testing.B) {
 	}
 }
 
-// BenchmarkChannels is what any design with a channel before and after the
-// workers pays for the channels alone.
+// BenchmarkChannels measures the minimum cost of a design with one channel before the workers and
+// one after them.
 func BenchmarkChannels(b *testing.B) {
 	for _, workers := range []int{1, 8} {
 		b.Run(fmt.Sprintf("workers=%d", workers), func(b *testing.B) {

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestRunRefusesBadRegistrations(t *testing.T) {
+func TestRun_RejectsInvalidRegistrations(t *testing.T) {
 	source := newFake("queue", Traits{})
 	batch := func(context.Context, []*Delivery) []Outcome { return nil }
 	for _, c := range []struct {
@@ -58,19 +58,19 @@ func TestRunRefusesBadRegistrations(t *testing.T) {
 			rt := Runtime{Logger: discard}
 			c.set(&rt)
 			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-			defer cancel() // a Run that refuses nothing ends
+			defer cancel() // the timeout ends a Run that wrongly accepts the registration
 			err := rt.Run(ctx)
 			var config *ConfigError
 			require.ErrorAs(t, err, &config)
 			assert.Equal(t, c.setting, config.Setting)
 			assert.NotEmpty(t, config.Fix)
 			opens, _, _ := source.counts()
-			assert.Zero(t, opens, "nothing opens when something is refused")
+			assert.Zero(t, opens, "no source is opened")
 		})
 	}
 }
 
-func TestRunReturnsEveryRefusal(t *testing.T) {
+func TestRun_ReturnsAllConfigErrors(t *testing.T) {
 	var rt Runtime
 	rt.Handle(newFake("a", Traits{}), nil, Options{Workers: -1})
 	rt.Handle(newFake("b", Traits{}), nil, Options{})
@@ -96,11 +96,11 @@ func TestStartIsAllOrNothing(t *testing.T) {
 		var config *ConfigError
 		require.ErrorAs(t, err, &config)
 		assert.ErrorIs(t, err, errTest, "the source that is down is named too")
-		assert.Less(t, time.Since(begin), time.Second, "a refusal is final at once")
+		assert.Less(t, time.Since(begin), time.Second, "a ConfigError ends the start immediately")
 		opens, _, closes := good.counts()
-		assert.Equal(t, opens, closes, "what had opened is closed")
+		assert.Equal(t, opens, closes, "opened sessions are closed")
 		opens, _, _ = refused.counts()
-		assert.Equal(t, 1, opens, "a refusal is not tried again")
+		assert.Equal(t, 1, opens, "a ConfigError is not retried")
 	})
 }
 
@@ -120,8 +120,9 @@ func TestStartTimeout(t *testing.T) {
 	})
 }
 
-// What is cut off may say only "context deadline exceeded". The error tells whose deadline that was.
-func TestAStartThatTakesTooLongNamesTheSetting(t *testing.T) {
+// Open may return only "context deadline exceeded". Run's error names the setting that set the
+// deadline.
+func TestStartTimeout_ErrorNamesSetting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow := newFake("slow", Traits{})
 		slow.open = func(int) error { return context.DeadlineExceeded }
@@ -134,8 +135,9 @@ func TestAStartThatTakesTooLongNamesTheSetting(t *testing.T) {
 	})
 }
 
-// The try that StartTimeout cuts off knows no more than that. The error has what the one before it said, too.
-func TestStartTimeoutHidesNoReason(t *testing.T) {
+// The Open call that StartTimeout interrupts returns only a deadline error. Run's error also
+// includes the error of the previous call.
+func TestStartTimeout_ErrorIncludesEarlierFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		down := newFake("down", Traits{})
 		rt := &Runtime{StartTimeout: 10 * time.Second}
@@ -154,8 +156,9 @@ func TestStartTimeoutHidesNoReason(t *testing.T) {
 	})
 }
 
-// A start that fails says so of each source, while it tries and afterwards, and keeps no Pause waiting.
-func TestAStartThatFailsEndsEverySubscription(t *testing.T) {
+// The status shows a source's error during and after a failed start. The failure ends every
+// subscription, and unblocks a waiting Pause.
+func TestRun_FailedStartEndsEverySubscription(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		down := newFake("down", Traits{})
 		down.open = func(int) error { return errTest }
@@ -203,7 +206,7 @@ func TestRunEndsWhileStarting(t *testing.T) {
 		rt.Handle(down, ackAll, Options{})
 		r := start(t, rt)
 		time.Sleep(time.Second)
-		assert.NoError(t, r.stop(), "asked to end before it had begun")
+		assert.NoError(t, r.stop(), "stopping during the start is not an error")
 	})
 }
 
@@ -243,7 +246,7 @@ func TestShutdownBeforeRun(t *testing.T) {
 	assert.Zero(t, opens)
 }
 
-// A Shutdown whose context ends cuts the drain short.
+// When the context of Shutdown ends, the drain ends early and handlers are cancelled.
 func TestShutdownCutsTheDrain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		source := newFake("queue", Traits{})
@@ -262,15 +265,16 @@ func TestShutdownCutsTheDrain(t *testing.T) {
 		assert.ErrorIs(t, rt.Shutdown(ctx), context.DeadlineExceeded)
 		assert.NoError(t, r.wait(), "the handler ended once its context had")
 		assert.Equal(t, time.Second, time.Since(begin))
-		done := source.session(1).done()
+		done := source.session(1).settlements()
 		require.Len(t, done, 1)
-		assert.Equal(t, ActionRelease, done[0].Verdict.Action, "a failure that the drain caused costs nothing")
+		assert.Equal(t, ActionRelease, done[0].Verdict.Action, "a failure caused by the drain costs no attempt")
 		assert.ErrorIs(t, done[0].Verdict.Cause, ErrDraining)
 	})
 }
 
-// What a server refuses once a source was open is never final: the source is opened again when it is cured, the others go on.
-func TestARefusedSourceIsOpenedAgain(t *testing.T) {
+// A ConfigError after a successful start is not fatal. The source is reopened until the problem is
+// fixed, and other sources keep running.
+func TestReopen_RetriesAfterConfigError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		bad := newFake("bad", Traits{})
 		good := newFake("good", Traits{})
@@ -281,10 +285,10 @@ func TestARefusedSourceIsOpenedAgain(t *testing.T) {
 		rt.Handle(good, ackAll, Options{})
 		r := start(t, rt)
 		synctest.Wait()
-		bad.opensWith(func(int) error { return errGone })
+		bad.onOpen(func(int) error { return errGone })
 		bad.session(1).fail <- errGone
 		time.Sleep(10 * time.Minute)
-		assert.Greater(t, len(observer.noticed(NoticeFailed)), 30, "it is tried on")
+		assert.Greater(t, len(observer.noticesOf(NoticeFailed)), 30, "Open is retried")
 		assert.InDelta(t, 10, lines.containing("failed"), 2, "a line a minute")
 		status := rt.Status()
 		assert.Equal(t, []State{StateRefused, StateOpen}, []State{status[0].State, status[1].State})
@@ -292,25 +296,25 @@ func TestARefusedSourceIsOpenedAgain(t *testing.T) {
 		assert.Greater(t, time.Since(status[0].Since), 9*time.Minute)
 		good.session(1).incoming <- deliveries("a")
 		synctest.Wait()
-		assert.Len(t, good.session(1).done(), 1, "the other works on")
+		assert.Len(t, good.session(1).settlements(), 1, "the other source keeps running")
 
-		bad.opensWith(nil)
+		bad.onOpen(nil)
 		time.Sleep(maxConfigBackoff)
 		require.NotNil(t, bad.session(2))
 		bad.session(2).incoming <- deliveries("b")
 		synctest.Wait()
-		assert.Len(t, bad.session(2).done(), 1)
+		assert.Len(t, bad.session(2).settlements(), 1)
 		assert.Equal(t, StateOpen, rt.Status()[0].State)
 		assert.NoError(t, r.stop())
 		assert.Equal(t, StateEnded, rt.Status()[0].State)
 	})
 }
 
-func TestFailFastEndsRunWithTheFirstRefusal(t *testing.T) {
+func TestFailFast_EndsRunOnConfigError(t *testing.T) {
 	for name, refuse := range map[string]func(f *fakeSource){
 		"in a session": func(f *fakeSource) { f.session(1).fail <- errGone },
 		"as it opens again": func(f *fakeSource) {
-			f.opensWith(func(int) error { return errGone })
+			f.onOpen(func(int) error { return errGone })
 			f.session(1).fail <- ErrSessionLost
 		},
 	} {
@@ -325,7 +329,7 @@ func TestFailFastEndsRunWithTheFirstRefusal(t *testing.T) {
 				synctest.Wait()
 				refuse(bad)
 				assert.ErrorIs(t, r.wait(), errGone)
-				assert.ErrorIs(t, rt.Shutdown(t.Context()), errGone, "Shutdown returns what Run did")
+				assert.ErrorIs(t, rt.Shutdown(t.Context()), errGone, "Shutdown returns the error of Run")
 				_, stops, closes := good.counts()
 				assert.Equal(t, []int{1, 1}, []int{stops, closes}, "the others drain")
 			})
@@ -333,8 +337,7 @@ func TestFailFastEndsRunWithTheFirstRefusal(t *testing.T) {
 	}
 }
 
-// A handler that hangs does not keep Run going without the source that is gone for good.
-func TestFailFastDoesNotWaitForAHandlerThatHangs(t *testing.T) {
+func TestFailFast_DoesNotWaitForStuckHandler(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("bad", Traits{})
 		hang := make(chan struct{})
@@ -352,8 +355,9 @@ func TestFailFastDoesNotWaitForAHandlerThatHangs(t *testing.T) {
 	})
 }
 
-// A limit that is reached may pass: the start tries on until its timeout, and an open source for ever.
-func TestARefusalThatMayPass(t *testing.T) {
+// A ConfigError with MayPass, such as a connection limit, is retried even with FailFast. At startup
+// the retries end at StartTimeout. Later they continue indefinitely.
+func TestOpen_RetriesConfigErrorThatMayPass(t *testing.T) {
 	full := &ConfigError{Source: "queue", Setting: "URL", Reason: "a limit of connections is reached", MayPass: true}
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("queue", Traits{})
@@ -368,7 +372,7 @@ func TestARefusalThatMayPass(t *testing.T) {
 		r := start(t, rt)
 		time.Sleep(20 * time.Second)
 		require.NotNil(t, f.session(1))
-		f.opensWith(func(n int) error {
+		f.onOpen(func(n int) error {
 			if n < 30 {
 				return fmt.Errorf("opening: %w", full)
 			}
@@ -390,8 +394,9 @@ func TestARefusalThatMayPass(t *testing.T) {
 	})
 }
 
-// A source whose Open says that something was canceled has not been asked to end.
-func TestAnOpenThatWasCanceledElsewhereIsAFailure(t *testing.T) {
+// Open can return context.Canceled although Run's context is alive. That is a failure, not a
+// shutdown.
+func TestOpen_UnrelatedCancellationIsFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("down", Traits{})
 		f.open = func(int) error { return fmt.Errorf("dial: the client is closed: %w", context.Canceled) }
@@ -401,7 +406,7 @@ func TestAnOpenThatWasCanceledElsewhereIsAFailure(t *testing.T) {
 	})
 }
 
-// openedObserver does something when a session opens.
+// openedObserver calls do when a session opens.
 type openedObserver struct {
 	recorder
 	do func()
@@ -413,8 +418,8 @@ func (o *openedObserver) Noticed(n Notice) {
 	}
 }
 
-// Run's context may end at any moment of its start: what opened is closed.
-func TestRunThatEndsAsItOpensClosesWhatItOpened(t *testing.T) {
+// Run's context is cancelled at varying moments of the start. Every opened session must be closed.
+func TestRun_CancelledDuringStartClosesSessions(t *testing.T) {
 	for i := range sized(400, 2000) {
 		f := newFake("queue", Traits{})
 		ctx, cancel := context.WithCancel(t.Context())
@@ -434,7 +439,7 @@ func TestRunThatEndsAsItOpensClosesWhatItOpened(t *testing.T) {
 	}
 }
 
-func TestSettingsAtTheirMost(t *testing.T) {
+func TestRun_AcceptsLargestSettings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("queue", Traits{})
 		rt := &Runtime{DrainTimeout: math.MaxInt64, StartTimeout: math.MaxInt64}
@@ -443,7 +448,7 @@ func TestSettingsAtTheirMost(t *testing.T) {
 		synctest.Wait()
 		f.session(1).incoming <- deliveries("a")
 		synctest.Wait()
-		assert.Equal(t, []string{"a ack"}, actions(f.session(1).done()))
+		assert.Equal(t, []string{"a ack"}, actions(f.session(1).settlements()))
 		assert.NoError(t, r.stop())
 	})
 }

@@ -32,20 +32,20 @@ func TestSnooze_WaitsWhereTheSourceCan(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, c.traits, Options{MaxAttempts: 1}, snoozeFor(time.Hour), func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
+			withRuntime(t, c.traits, Options{MaxAttempts: 1}, snoozeFor(time.Hour), func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
 				var settledAt time.Time
-				f.session(1).scripted(func([]Settlement) { settledAt = time.Now() })
+				f.session(1).onSettle(func([]Settlement) { settledAt = time.Now() })
 				began := time.Now()
 				f.session(1).incoming <- deliveries("a")
 				<-time.After(2 * time.Hour)
 				synctest.Wait()
-				done := f.session(1).done()
+				done := f.session(1).settlements()
 				require.Len(t, done, 1)
 				assert.Equal(t, c.want, done[0].Verdict)
 				assert.Equal(t, c.held, settledAt.Sub(began))
-				assert.Equal(t, ActionSnooze, seen.ended()[0].Verdict.Action, "observers see a snooze on every source")
+				assert.Equal(t, ActionSnooze, seen.results()[0].Verdict.Action, "observers see a snooze on every source")
 				assert.Equal(t, Counts{Snooze: 1}, r.Status()[0].Counts)
-				assert.Equal(t, c.shortened, len(seen.noticed(NoticeDelayTooLong)) == 1)
+				assert.Equal(t, c.shortened, len(seen.noticesOf(NoticeDelayTooLong)) == 1)
 			})
 		})
 	}
@@ -59,7 +59,7 @@ func TestSnooze_NeitherOpensNorResetsTheBreaker(t *testing.T) {
 		return Snooze(time.Minute)
 	}
 	options := Options{Breaker: Breaker{After: 2, Pause: time.Hour}}
-	bubble(t, Traits{Snoozes: true, Delay: DelayBySource}, options, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+	withRuntime(t, Traits{Snoozes: true, Delay: DelayBySource}, options, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 		f.session(1).incoming <- deliveries("fails", "a", "b", "c")
 		synctest.Wait()
 		assert.Equal(t, StateOpen, r.Status()[0].State)

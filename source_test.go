@@ -16,23 +16,23 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fakeSource is a source that a test scripts: what a real broker does seldom or
-// never. The broker in memory stands in if its behaviour is enough.
+// fakeSource is a scriptable Source for failures that a real broker rarely or never produces. Tests
+// that need only normal behaviour can use settlemem.
 type fakeSource struct {
 	name   string
 	traits Traits
-	open   func(n int) error // called at each Open, counted from 1; nil: no error
+	open   func(n int) error // if set, called by each Open with its number, from 1
 
-	// What a test has in the place of the fake's own calls; nil: those.
+	// If set, these replace the default Receive and Settle.
 	receive func(ctx context.Context, c *fakeConsumer, buf []*Delivery) (int, error)
 	settle  func(ctx context.Context, c *fakeConsumer, batch []Settlement)
-	// Called first in Stop and Close; nil: nothing.
+	// If set, these are called at the start of Stop and Close.
 	stopping, closing func(ctx context.Context)
 
-	named   atomic.Int64 // calls of Name
-	refuses error        // what Check returns
+	named    atomic.Int64 // calls of Name
+	checkErr error        // the result of Check
 
-	mu       sync.Mutex // guards what follows
+	mu       sync.Mutex // guards the fields below
 	opens    int
 	closes   int
 	stops    int
@@ -42,10 +42,10 @@ type fakeSource struct {
 
 type fakeConsumer struct {
 	source   *fakeSource
-	incoming chan []*Delivery // each is what one Receive returns
-	fail     chan error       // each is what one Receive fails with
+	incoming chan []*Delivery // each element is the result of one Receive
+	fail     chan error       // each element fails one Receive
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	settle  func(batch []Settlement)
 	settled []Settlement
 	calls   [][]Settlement
@@ -60,7 +60,7 @@ func (f *fakeSource) Name() string {
 
 func (f *fakeSource) Place() Place { return Place{Broker: "fake", Queue: f.name} }
 
-func (f *fakeSource) Check(Registration) error { return f.refuses }
+func (f *fakeSource) Check(Registration) error { return f.checkErr }
 
 func (f *fakeSource) Open(_ context.Context, r Registration) (Consumer, error) {
 	f.mu.Lock()
@@ -81,8 +81,8 @@ func (f *fakeSource) Open(_ context.Context, r Registration) (Consumer, error) {
 	return c, nil
 }
 
-// opensWith has open called at each Open from now on.
-func (f *fakeSource) opensWith(open func(n int) error) {
+// onOpen sets the hook that later Open calls run.
+func (f *fakeSource) onOpen(open func(n int) error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.open = open
@@ -104,14 +104,14 @@ func (f *fakeSource) session(n int) *fakeConsumer {
 	return f.sessions[n-1]
 }
 
-// heard returns the Notify of the last Open.
-func (f *fakeSource) heard() func(Notice) {
+// notifyFunc returns the Registration.Notify of the last Open.
+func (f *fakeSource) notifyFunc() func(Notice) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.r.Notify
 }
 
-func (f *fakeSource) notify(n Notice) { f.heard()(n) }
+func (f *fakeSource) notify(n Notice) { f.notifyFunc()(n) }
 
 func (c *fakeConsumer) Traits() Traits { return c.source.traits }
 
@@ -119,11 +119,11 @@ func (c *fakeConsumer) Receive(ctx context.Context, buf []*Delivery) (int, error
 	if c.source.receive != nil {
 		return c.source.receive(ctx, c, buf)
 	}
-	return c.take(ctx, buf)
+	return c.defaultReceive(ctx, buf)
 }
 
-// take is the fake's own Receive.
-func (c *fakeConsumer) take(ctx context.Context, buf []*Delivery) (int, error) {
+// defaultReceive returns the next element of incoming or fail.
+func (c *fakeConsumer) defaultReceive(ctx context.Context, buf []*Delivery) (int, error) {
 	select {
 	case <-ctx.Done():
 		return 0, ctx.Err()
@@ -132,7 +132,7 @@ func (c *fakeConsumer) take(ctx context.Context, buf []*Delivery) (int, error) {
 	case ds := <-c.incoming:
 		n := copy(buf, ds)
 		if n < len(ds) {
-			panic("the test sent more than the runtime had room for")
+			panic("the test sent more deliveries than fit in the Receive buffer")
 		}
 		return n, nil
 	}
@@ -143,11 +143,11 @@ func (c *fakeConsumer) Settle(ctx context.Context, batch []Settlement) {
 		c.source.settle(ctx, c, batch)
 		return
 	}
-	c.keep(batch)
+	c.defaultSettle(batch)
 }
 
-// keep is the fake's own Settle.
-func (c *fakeConsumer) keep(batch []Settlement) {
+// defaultSettle runs the onSettle hook and records the call.
+func (c *fakeConsumer) defaultSettle(batch []Settlement) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i := range batch {
@@ -164,29 +164,29 @@ func (c *fakeConsumer) keep(batch []Settlement) {
 	}
 }
 
-// done returns what is settled so far.
-func (c *fakeConsumer) done() []Settlement {
+// settlements returns the successful settlements so far.
+func (c *fakeConsumer) settlements() []Settlement {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return append([]Settlement(nil), c.settled...)
 }
 
-// asked returns the Settle calls so far.
-func (c *fakeConsumer) asked() [][]Settlement {
+// settleCalls returns the batch of each Settle call so far, including failed ones.
+func (c *fakeConsumer) settleCalls() [][]Settlement {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return append([][]Settlement(nil), c.calls...)
 }
 
-// scripted has settle called in each Settle from now on.
-func (c *fakeConsumer) scripted(settle func(batch []Settlement)) {
+// onSettle sets a hook that later Settle calls run. The hook fails a settlement by setting its Err.
+func (c *fakeConsumer) onSettle(settle func(batch []Settlement)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.settle = settle
 }
 
-// failing is a script by which each settlement fails with err.
-func failing(err error) func(batch []Settlement) {
+// failWith returns a Settle hook that fails every settlement with err.
+func failWith(err error) func(batch []Settlement) {
 	return func(batch []Settlement) {
 		for i := range batch {
 			batch[i].Err = err
@@ -214,14 +214,15 @@ func (c *fakeConsumer) Close(ctx context.Context) error {
 	return nil
 }
 
-// bubble runs a test under a fake clock, with one source that is open.
-func bubble(t *testing.T, traits Traits, o Options, h Handler, test func(t *testing.T, f *fakeSource, r *running, seen *recorder)) {
+// withRuntime runs test under a fake clock. It first starts a runtime that has one open fakeSource,
+// a recorder as its observer, and a DrainTimeout of 10 s.
+func withRuntime(t *testing.T, traits Traits, o Options, h Handler, test func(t *testing.T, f *fakeSource, r *running, seen *recorder)) {
 	t.Helper()
-	bubbleOf(t, newFake("queue", traits), o, h, test)
+	withSource(t, newFake("queue", traits), o, h, test)
 }
 
-// bubbleOf is bubble with a fake that the test has made.
-func bubbleOf(t *testing.T, f *fakeSource, o Options, h Handler, test func(t *testing.T, f *fakeSource, r *running, seen *recorder)) {
+// withSource is like withRuntime, but uses the given source.
+func withSource(t *testing.T, f *fakeSource, o Options, h Handler, test func(t *testing.T, f *fakeSource, r *running, seen *recorder)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		seen := &recorder{}
@@ -235,7 +236,7 @@ func bubbleOf(t *testing.T, f *fakeSource, o Options, h Handler, test func(t *te
 
 var discard = slog.New(slog.DiscardHandler)
 
-// running is a Run under way.
+// running is a Runtime whose Run has been started.
 type running struct {
 	*Runtime
 	cancel context.CancelFunc
@@ -283,9 +284,9 @@ func (r *running) stopsWithin(t *testing.T, most time.Duration) error {
 // wait waits for Run to return by itself and returns its result.
 func (r *running) wait() error { return <-r.result }
 
-// recorder is an Observer that keeps what it is told.
+// recorder is an Observer that records every call.
 type recorder struct {
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	got     []*Delivery
 	settled []Settled
 	notices []Notice
@@ -310,14 +311,14 @@ func (r *recorder) Noticed(n Notice) {
 	r.notices = append(r.notices, n)
 }
 
-func (r *recorder) ended() []Settled {
+func (r *recorder) results() []Settled {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return append([]Settled(nil), r.settled...)
 }
 
-// noticed returns the notices of a kind.
-func (r *recorder) noticed(kind NoticeKind) []Notice {
+// noticesOf returns the notices of one kind.
+func (r *recorder) noticesOf(kind NoticeKind) []Notice {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var of []Notice
@@ -336,7 +337,7 @@ func actions(settled []Settlement) (all []string) {
 	return all
 }
 
-// ids returns the deliveries that ended, in their order.
+// ids returns the ID of each result's delivery, in order.
 func ids(ended []Settled) (all []string) {
 	for _, s := range ended {
 		all = append(all, s.Delivery.ID)
@@ -356,5 +357,5 @@ func deliveries(ids ...string) []*Delivery {
 
 var errTest = errors.New("an error of the test")
 
-// errGone is a refusal that does not pass by itself.
+// errGone is a ConfigError that needs an operator to fix it.
 var errGone = &ConfigError{Source: "queue", Setting: "Queue", Reason: "it is gone", Fix: "declare it"}

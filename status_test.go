@@ -8,8 +8,9 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// A session that lives and gets nothing is seen in the state at once, until a delivery comes or its source only finds none.
-func TestTheStateOfASessionThatGetsNothing(t *testing.T) {
+// A session that stays open but cannot receive changes the state immediately. The state returns to
+// open with the next delivery, or when the source reports a successful empty poll.
+func TestStatus_ShowsReceiveFailureUntilRecovery(t *testing.T) {
 	for name, heals := range map[string]func(f *fakeSource){
 		"a delivery":  func(f *fakeSource) { f.session(1).incoming <- deliveries("a") },
 		"an idle one": func(f *fakeSource) { f.notify(Notice{Kind: NoticeReceiving}) },
@@ -23,7 +24,7 @@ func TestTheStateOfASessionThatGetsNothing(t *testing.T) {
 			{func(f *fakeSource) { f.notify(Notice{Kind: NoticeFailed, Err: errGone}) }, StateRefused, errGone},
 		} {
 			t.Run(c.state.String()+", "+name, func(t *testing.T) {
-				bubble(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+				withRuntime(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 					began := time.Now()
 					c.fails(f)
 					synctest.Wait()
@@ -43,23 +44,24 @@ func TestTheStateOfASessionThatGetsNothing(t *testing.T) {
 	}
 }
 
-// A server's restart makes no process unready; what lasts does, and so does a source that never worked.
-func TestReadyForgivesWhatIsShort(t *testing.T) {
+// Ready tolerates an outage shorter than unreadyAfter, such as a server restart. It does not
+// tolerate one of a source that has never worked.
+func TestReady_ToleratesShortOutage(t *testing.T) {
 	for name, fails := range map[string]func(f *fakeSource){
 		"a session that lives": func(f *fakeSource) { f.notify(Notice{Kind: NoticeFailed, Err: errTest}) },
 		"none": func(f *fakeSource) {
-			f.opensWith(func(int) error { return errTest })
+			f.onOpen(func(int) error { return errTest })
 			f.session(1).fail <- ErrSessionLost
 		},
 		"one, and then none": func(f *fakeSource) {
 			f.notify(Notice{Kind: NoticeFailed, Err: errTest})
 			time.Sleep(unreadyAfter / 2)
-			f.opensWith(func(int) error { return errTest })
+			f.onOpen(func(int) error { return errTest })
 			f.session(1).fail <- ErrSessionLost
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+			withRuntime(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 				time.Sleep(maxBackoff)
 				began := time.Now()
 				fails(f)
@@ -73,7 +75,7 @@ func TestReadyForgivesWhatIsShort(t *testing.T) {
 		})
 	}
 	t.Run("sessions that are lost as soon as they open", func(t *testing.T) {
-		bubble(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+		withRuntime(t, Traits{}, Options{}, ackAll, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 			f.session(1).fail <- ErrSessionLost
 			synctest.Wait()
 			assert.Error(t, r.Ready())

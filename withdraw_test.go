@@ -55,7 +55,7 @@ func TestWithdraw_ReleasesOnlyUnstartedDeliveries(t *testing.T) {
 				require.NoError(t, r.stop())
 
 				got := make(map[string]Action)
-				for _, s := range f.session(1).done() {
+				for _, s := range f.session(1).settlements() {
 					got[s.Delivery.ID] = s.Verdict.Action
 				}
 				assert.Equal(t, map[string]Action{"running": ActionAck, "withdrawn": ActionRelease, "past the limit": ActionRelease, "kept": ActionAck}, got)

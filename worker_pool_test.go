@@ -6,8 +6,9 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// However much comes, one worker is on its way at a time. It calls the next before its handler can keep it.
-func TestEachWorkerCallsTheNext(t *testing.T) {
+// Only one worker is being woken at a time, however many deliveries arrive. It wakes the next
+// before it runs its handler, which may block.
+func TestWorkerPool_EachWorkerWakesTheNext(t *testing.T) {
 	q := newIntake(10)
 	called := 0
 	for range 8 {
@@ -20,5 +21,5 @@ func TestEachWorkerCallsTheNext(t *testing.T) {
 		q.workerStarted()
 		q.next(0, make([]*Delivery, 1))
 	}
-	assert.Equal(t, 3, called, "nothing is left for another")
+	assert.Equal(t, 3, called, "no delivery is left for a fourth worker")
 }

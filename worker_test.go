@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// batchBubble is bubble for a batch handler.
-func batchBubble(t *testing.T, o Options, h BatchHandler, test func(t *testing.T, f *fakeSource, r *running, seen *recorder)) {
+// withBatchRuntime is like withRuntime, but for a batch handler.
+func withBatchRuntime(t *testing.T, o Options, h BatchHandler, test func(t *testing.T, f *fakeSource, r *running, seen *recorder)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake("queue", Traits{Delay: DelayBySource})
@@ -28,8 +28,7 @@ func batchBubble(t *testing.T, o Options, h BatchHandler, test func(t *testing.T
 	})
 }
 
-// A handler that panics or leaves its goroutine fails its delivery, and its
-// worker works on.
+// A handler that panics or calls Goexit fails its delivery, and its worker continues.
 func TestPanicAndGoexit(t *testing.T) {
 	handler := func(_ context.Context, d *Delivery) Outcome {
 		switch d.ID {
@@ -43,16 +42,16 @@ func TestPanicAndGoexit(t *testing.T) {
 		return Ack()
 	}
 	o := Options{Workers: 1, MaxAttempts: 2, DeadLetter: "dead"}
-	bubble(t, Traits{Delay: DelayBySource}, o, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+	withRuntime(t, Traits{Delay: DelayBySource}, o, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 		c := f.session(1)
 		c.incoming <- deliveries("panics", "leaves", "panics with an error", "leaves", "works")
 		synctest.Wait()
-		done := c.done()
+		done := c.settlements()
 		assert.Equal(t, []string{"panics retry", "leaves retry", "panics with an error retry", "leaves retry", "works ack"}, actions(done))
 		var p *PanicError
 		require.ErrorAs(t, done[0].Verdict.Cause, &p)
 		assert.Equal(t, "a value", p.Value)
-		assert.Contains(t, string(p.Stack), "worker_test.go", "the stack shows where")
+		assert.Contains(t, string(p.Stack), "worker_test.go", "the stack includes the handler")
 		require.ErrorAs(t, done[1].Verdict.Cause, &p)
 		assert.True(t, p.Goexit)
 		assert.Contains(t, string(p.Stack), "worker_test.go")
@@ -69,29 +68,29 @@ func TestPanicInAWholeGroup(t *testing.T) {
 		return Ack()
 	}
 	o := Options{MaxAttempts: 2, DeadLetter: "dead"}
-	bubble(t, Traits{Whole: true, Delay: DelayBySource}, o, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+	withRuntime(t, Traits{Whole: true, Delay: DelayBySource}, o, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 		f.session(1).incoming <- deliveries("a", "leaves", "b")
 		synctest.Wait()
-		require.Len(t, f.session(1).asked(), 1)
-		assert.Equal(t, []string{"a ack", "leaves retry", "b ack"}, actions(f.session(1).done()))
+		require.Len(t, f.session(1).settleCalls(), 1)
+		assert.Equal(t, []string{"a ack", "leaves retry", "b ack"}, actions(f.session(1).settlements()))
 		assert.NoError(t, r.stop())
 	})
 }
 
-func TestAFaultWithoutACapIsSlowedDown(t *testing.T) {
+func TestInvalidOutcome_IsDelayedWithoutMaxAttempts(t *testing.T) {
 	handler := func(_ context.Context, d *Delivery) Outcome {
 		if d.ID == "panics" {
 			panic("a value")
 		}
 		return Outcome{}
 	}
-	bubble(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
+	withRuntime(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
 		f.session(1).incoming <- deliveries("panics", "decides nothing")
 		time.Sleep(time.Second - 1)
-		assert.Empty(t, f.session(1).done())
+		assert.Empty(t, f.session(1).settlements())
 		time.Sleep(1 * time.Nanosecond)
 		synctest.Wait()
-		assert.ElementsMatch(t, []string{"panics retry", "decides nothing retry"}, actions(f.session(1).done()))
+		assert.ElementsMatch(t, []string{"panics retry", "decides nothing retry"}, actions(f.session(1).settlements()))
 	})
 }
 
@@ -103,36 +102,36 @@ func TestTimeout(t *testing.T) {
 		}
 		return Retry(context.Cause(ctx))
 	}
-	bubble(t, Traits{}, Options{Timeout: time.Second}, handler, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
+	withRuntime(t, Traits{}, Options{Timeout: time.Second}, handler, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
 		f.session(1).incoming <- deliveries("a", "b")
 		time.Sleep(time.Second + 1)
 		synctest.Wait()
-		require.Len(t, f.session(1).done(), 1, "each handler has its own time")
-		assert.Equal(t, ErrTimeout, f.session(1).done()[0].Verdict.Cause)
+		require.Len(t, f.session(1).settlements(), 1, "the timeout applies to each handler call")
+		assert.Equal(t, ErrTimeout, f.session(1).settlements()[0].Verdict.Cause)
 		time.Sleep(time.Second)
 		synctest.Wait()
-		assert.Len(t, f.session(1).done(), 2)
+		assert.Len(t, f.session(1).settlements(), 2)
 	})
 }
 
-// A context has ended once its handler has returned, whoever kept it.
-func TestAContextEndsWithItsHandler(t *testing.T) {
-	var kept, looked context.Context
+// A handler's context is cancelled when the handler returns, whether or not it was used.
+func TestHandlerContext_EndsWhenHandlerReturns(t *testing.T) {
+	var kept, used context.Context
 	handler := func(ctx context.Context, d *Delivery) Outcome {
 		if d.ID == "looked" {
-			looked = ctx
+			used = ctx
 			_ = ctx.Err()
 		} else {
 			kept = ctx
 		}
 		return Ack()
 	}
-	bubble(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+	withRuntime(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 		ds := deliveries("kept", "looked")
 		f.session(1).incoming <- ds
 		synctest.Wait()
 		assert.Equal(t, context.Canceled, kept.Err())
-		assert.Equal(t, context.Canceled, looked.Err())
+		assert.Equal(t, context.Canceled, used.Err())
 		assert.Error(t, ds[0].Context().Err())
 		assert.NoError(t, r.stop())
 	})
@@ -150,7 +149,7 @@ func TestMiddlewareIsOutermostFirst(t *testing.T) {
 		}
 	}
 	o := Options{Middleware: []Middleware{named("outer"), named("inner")}}
-	bubble(t, Traits{}, o, ackAll, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
+	withRuntime(t, Traits{}, o, ackAll, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
 		f.session(1).incoming <- deliveries("a")
 		synctest.Wait()
 		assert.Equal(t, []string{"outer", "inner"}, order)
@@ -164,40 +163,41 @@ func TestBatchOutcomes(t *testing.T) {
 		sizes = append(sizes, len(batch))
 		for i := range batch {
 			all = append(all, []Outcome{Ack(), Drop(errTest), Retry(errTest), DeadLetter(errTest), {}}[i])
-			batch[i] = nil // its slice is the handler's
+			batch[i] = nil // the handler may modify its slice
 		}
 		return all
 	}
 	o := Options{BatchSize: 5, BatchWait: time.Second, MaxAttempts: 2, DeadLetter: "dead"}
-	batchBubble(t, o, handler, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
+	withBatchRuntime(t, o, handler, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
 		f.session(1).incoming <- deliveries("a", "b")
 		time.Sleep(500 * time.Millisecond)
 		f.session(1).incoming <- deliveries("c", "d", "e", "f")
 		synctest.Wait()
-		assert.Equal(t, []string{"a ack", "b drop", "c retry", "d dead-letter", "e retry"}, actions(f.session(1).done()))
-		assert.ErrorIs(t, f.session(1).done()[4].Verdict.Cause, ErrNoOutcome)
+		assert.Equal(t, []string{"a ack", "b drop", "c retry", "d dead-letter", "e retry"}, actions(f.session(1).settlements()))
+		assert.ErrorIs(t, f.session(1).settlements()[4].Verdict.Cause, ErrNoOutcome)
 		time.Sleep(time.Second)
 		synctest.Wait()
-		assert.Equal(t, []int{5, 1}, sizes, "full at once, or after BatchWait with what there is")
+		assert.Equal(t, []int{5, 1}, sizes, "a full batch runs immediately, and a partial one after BatchWait")
 	})
 }
 
-func TestBatchOfTheWrongLength(t *testing.T) {
+func TestBatch_WrongNumberOfOutcomesFailsAll(t *testing.T) {
 	for _, outcomes := range [][]Outcome{nil, {Ack()}, {Ack(), Ack(), Ack()}} {
 		handler := func(context.Context, []*Delivery) []Outcome { return outcomes }
 		o := Options{BatchSize: 2, MaxAttempts: 2, DeadLetter: "dead"}
-		batchBubble(t, o, handler, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
+		withBatchRuntime(t, o, handler, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
 			f.session(1).incoming <- deliveries("a", "b")
 			synctest.Wait()
-			done := f.session(1).done()
+			done := f.session(1).settlements()
 			assert.Equal(t, []string{"a retry", "b retry"}, actions(done))
 			assert.ErrorContains(t, done[0].Verdict.Cause, fmt.Sprintf("%d outcomes for 2 deliveries", len(outcomes)))
 		})
 	}
 }
 
-// A handler that sorts its batch says one thing of another: no outcome counts, and the cause tells why.
-func TestABatchThatIsSorted(t *testing.T) {
+// Outcomes match deliveries by index. If the handler reorders its batch, all outcomes are discarded
+// and the cause explains the mistake.
+func TestBatch_ReorderingFailsAll(t *testing.T) {
 	handler := func(_ context.Context, batch []*Delivery) (all []Outcome) {
 		slices.SortFunc(batch, func(a, b *Delivery) int { return strings.Compare(a.ID, b.ID) })
 		for _, d := range batch {
@@ -209,10 +209,10 @@ func TestABatchThatIsSorted(t *testing.T) {
 		}
 		return all
 	}
-	batchBubble(t, Options{BatchSize: 2, MaxAttempts: 2, DeadLetter: "dead"}, handler, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
+	withBatchRuntime(t, Options{BatchSize: 2, MaxAttempts: 2, DeadLetter: "dead"}, handler, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
 		f.session(1).incoming <- deliveries("b", "a", "c")
 		synctest.Wait()
-		done := f.session(1).done()
+		done := f.session(1).settlements()
 		assert.Equal(t, []string{"b retry", "a retry", "c ack"}, actions(done))
 		assert.ErrorContains(t, done[0].Verdict.Cause, "sort a copy")
 		assert.ErrorIs(t, done[0].Verdict.Cause, ErrNoOutcome)
@@ -231,22 +231,21 @@ func TestBatchPanicAndGoexit(t *testing.T) {
 			panic(errTest)
 		}
 		o := Options{BatchSize: 2, MaxAttempts: 2, DeadLetter: "dead"}
-		batchBubble(t, o, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+		withBatchRuntime(t, o, handler, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 			f.session(1).incoming <- deliveries("a", "b", "c")
 			synctest.Wait()
-			assert.Equal(t, []string{"a retry", "b retry", "c ack"}, actions(f.session(1).done()))
+			assert.Equal(t, []string{"a retry", "b retry", "c ack"}, actions(f.session(1).settlements()))
 			assert.NoError(t, r.stop())
 		})
 	}
 }
 
-// nilError is Go's classic mistake when a nil *nilError is returned as an error:
-// its text panics.
+// nilError panics in Error when a nil *nilError is returned as an error.
 type nilError struct{ text string }
 
 func (e *nilError) Error() string { return e.text }
 
-func TestACauseThatPanicsFailsItsDelivery(t *testing.T) {
+func TestCause_PanicInErrorFailsDelivery(t *testing.T) {
 	decide := func(d *Delivery) Outcome {
 		if d.ID == "b" {
 			var err *nilError
@@ -258,14 +257,14 @@ func TestACauseThatPanicsFailsItsDelivery(t *testing.T) {
 	test := func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
 		f.session(1).incoming <- deliveries("a", "b", "c")
 		synctest.Wait()
-		done := f.session(1).done()
+		done := f.session(1).settlements()
 		assert.Equal(t, []string{"a ack", "b retry", "c ack"}, actions(done))
 		var p *PanicError
 		assert.ErrorAs(t, done[1].Verdict.Cause, &p)
 		assert.NoError(t, r.stop())
 	}
-	bubble(t, Traits{Delay: DelayBySource}, o, func(_ context.Context, d *Delivery) Outcome { return decide(d) }, test)
-	batchBubble(t, o, func(_ context.Context, batch []*Delivery) (all []Outcome) {
+	withRuntime(t, Traits{Delay: DelayBySource}, o, func(_ context.Context, d *Delivery) Outcome { return decide(d) }, test)
+	withBatchRuntime(t, o, func(_ context.Context, batch []*Delivery) (all []Outcome) {
 		for _, d := range batch {
 			all = append(all, decide(d))
 		}
@@ -273,24 +272,24 @@ func TestACauseThatPanicsFailsItsDelivery(t *testing.T) {
 	}, test)
 }
 
-func TestALostLeaseEndsItsBatchsContext(t *testing.T) {
+func TestLostLease_CancelsBatchContext(t *testing.T) {
 	handler := func(ctx context.Context, batch []*Delivery) []Outcome {
 		<-ctx.Done()
 		return []Outcome{Retry(context.Cause(ctx)), Retry(context.Cause(ctx))}
 	}
-	batchBubble(t, Options{BatchSize: 2}, handler, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
+	withBatchRuntime(t, Options{BatchSize: 2}, handler, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
 		ds := deliveries("a", "b")
 		f.session(1).incoming <- ds
 		synctest.Wait()
 		f.notify(Notice{Kind: NoticeLeaseLost, Delivery: ds[1]})
 		synctest.Wait()
-		require.Len(t, f.session(1).done(), 2)
-		assert.ErrorIs(t, f.session(1).done()[0].Verdict.Cause, ErrLeaseLost)
+		require.Len(t, f.session(1).settlements(), 2)
+		assert.ErrorIs(t, f.session(1).settlements()[0].Verdict.Cause, ErrLeaseLost)
 	})
 }
 
-// The observer hears of each delivery once before and once after its handler,
-// and its context goes all the way.
+// The observer is called once before the handler and once after the settlement. The context that
+// Received returns reaches the handler.
 func TestObserver(t *testing.T) {
 	var value any
 	handler := func(ctx context.Context, d *Delivery) Outcome {
@@ -298,20 +297,20 @@ func TestObserver(t *testing.T) {
 		time.Sleep(time.Second)
 		return Drop(errTest)
 	}
-	bubble(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
+	withRuntime(t, Traits{}, Options{}, handler, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
 		f.session(1).incoming <- deliveries("a")
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
 		assert.Equal(t, "a", value)
 		assert.Len(t, seen.got, 1)
-		require.Len(t, seen.ended(), 1)
-		s := seen.ended()[0]
+		require.Len(t, seen.results(), 1)
+		s := seen.results()[0]
 		assert.Equal(t, "queue", s.Source)
 		assert.Equal(t, Verdict{Action: ActionDrop, Cause: errTest}, s.Verdict)
 		assert.Equal(t, time.Second, s.Duration)
 		assert.NoError(t, s.Err)
-		require.Len(t, seen.noticed(NoticeOpened), 1)
-		assert.Equal(t, "queue", seen.noticed(NoticeOpened)[0].Source)
+		require.Len(t, seen.noticesOf(NoticeOpened), 1)
+		assert.Equal(t, "queue", seen.noticesOf(NoticeOpened)[0].Source)
 	})
 }
 
@@ -324,11 +323,11 @@ func TestBatchObserver(t *testing.T) {
 		}
 		return all
 	}
-	batchBubble(t, Options{BatchSize: 2}, handler, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
+	withBatchRuntime(t, Options{BatchSize: 2}, handler, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
 		f.session(1).incoming <- deliveries("a", "b")
 		synctest.Wait()
 		assert.Equal(t, []any{"a", "b"}, values, "each delivery has its own context")
-		assert.Len(t, seen.ended(), 2)
+		assert.Len(t, seen.results(), 2)
 	})
 }
 

@@ -12,8 +12,8 @@ import (
 	"github.com/settlemq/settle/settletest"
 )
 
-// The broker is held to the contract with both places that wait out a delay,
-// and with a delay that is too long.
+// The contract is tested with delays held in the process, with delays applied by the broker, and
+// with a maximum delay.
 func TestContract(t *testing.T) {
 	for i, c := range []struct {
 		name   string

@@ -18,28 +18,29 @@ import (
 	"github.com/settlemq/settle/settlemem"
 )
 
-// refusal is a server that refuses something for message 7 until it is cured.
+// refusal rejects an operation on message 7 until fixed is set.
 type refusal struct {
 	putOff bool
-	cured  atomic.Bool
+	fixed  atomic.Bool
 	asked  atomic.Int64
 }
 
 func (r *refusal) of(d *settle.Delivery) error {
-	if d.ID != "7" || r.cured.Load() {
+	if d.ID != "7" || r.fixed.Load() {
 		return nil
 	}
 	r.asked.Add(1)
 	return &settle.RefusedError{Reason: `constraint "paid"`, PutOff: r.putOff}
 }
 
-// A refused message never keeps the others, and ends as its handler said once the server takes it.
-func TestOneMessageIsRefused(t *testing.T) {
+// A rejected message does not block the others. Once the server accepts it, the handler's outcome
+// is applied.
+func TestRejectedMessage_DoesNotBlockOthers(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		putOff  bool
 		broker  func(*refusal) *settlemem.Broker
-		handled int // how often the handler has message 7
+		handled int // handler calls for message 7
 	}{
 		{"its ack", false, func(r *refusal) *settlemem.Broker {
 			return &settlemem.Broker{FailSettle: func(d *settle.Delivery, _ settle.Verdict) error { return r.of(d) }}
@@ -63,12 +64,12 @@ func TestOneMessageIsRefused(t *testing.T) {
 					require.NoError(t, queue.Publish(t.Context(), settle.Message{ID: strconv.Itoa(i)}))
 				}
 				synctest.Wait()
-				assert.Equal(t, 1, queue.Len(), "the others are done at once")
+				assert.Equal(t, 1, queue.Len(), "the other messages are acked immediately")
 
 				time.Sleep(time.Hour)
 				assert.Equal(t, 1, queue.Len())
-				assert.Less(t, r.asked.Load(), int64(80), "the pauses have grown")
-				r.cured.Store(true)
+				assert.Less(t, r.asked.Load(), int64(80), "the retries back off")
+				r.fixed.Store(true)
 				require.NoError(t, queue.WaitEmpty(t.Context()))
 				for id, n := range handled {
 					if id == "7" {
@@ -83,15 +84,16 @@ func TestOneMessageIsRefused(t *testing.T) {
 	}
 }
 
-// What the server answers to Open is final, passes, or says that it is away.
-func TestTheSetUpIsRefused(t *testing.T) {
-	noRight := &settle.ConfigError{Source: "broker", Setting: "User", Reason: "it may not read", Fix: "grant it"}
+// Open fails with a fatal ConfigError, a temporary one, or an outage. Only the first fails the
+// start. After a successful start, the subscription recovers from all three.
+func TestFailOpen_AtStartAndAfterSessionLoss(t *testing.T) {
+	noPermission := &settle.ConfigError{Source: "broker", Setting: "User", Reason: "it may not read", Fix: "grant it"}
 	for name, c := range map[string]struct {
 		err   error
 		final bool
 		later settle.State
 	}{
-		"a right":    {noRight, true, settle.StateRefused},
+		"a right":    {noPermission, true, settle.StateRefused},
 		"a limit":    {&settle.ConfigError{Source: "broker", Reason: "no more connections", MayPass: true}, false, settle.StateRefused},
 		"it is away": {errTest, false, settle.StateLost},
 	} {
@@ -139,8 +141,8 @@ func TestTheSetUpIsRefused(t *testing.T) {
 	}
 }
 
-// A server that is away while it hands out loses nothing, and costs no attempt.
-func TestTheServerIsAwayForAWhile(t *testing.T) {
+// Failed receives lose no message, keep the order and cost no attempt.
+func TestFailReceive_LosesNoMessage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		asked := 0
 		broker := &settlemem.Broker{FailReceive: func(*settle.Delivery) error {
@@ -167,8 +169,9 @@ func TestTheServerIsAwayForAWhile(t *testing.T) {
 	})
 }
 
-// An outage is over when the server answers, also for a consumer whose message another has taken meanwhile.
-func TestAnOutageEndsWithoutAMessage(t *testing.T) {
+// One of two consumers fails to receive, and the other takes the only message. The first must
+// recover without receiving a message.
+func TestFailReceive_RecoversOnEmptyQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		failed := false
 		broker := &settlemem.Broker{FailReceive: func(*settle.Delivery) error {
@@ -188,7 +191,7 @@ func TestAnOutageEndsWithoutAMessage(t *testing.T) {
 		synctest.Wait()
 		require.NoError(t, queue.Publish(t.Context(), settle.Message{}))
 		synctest.Wait()
-		assert.Zero(t, queue.Len(), "the other has it")
+		assert.Zero(t, queue.Len(), "the other consumer has handled the message")
 		assert.Contains(t, []settle.State{rt.Status()[0].State, rt.Status()[1].State}, settle.StateLost)
 		time.Sleep(time.Minute)
 		assert.NoError(t, rt.Ready())
@@ -197,7 +200,7 @@ func TestAnOutageEndsWithoutAMessage(t *testing.T) {
 	})
 }
 
-// The database does not take the ack of one order: the others are done, and it waits.
+// The server rejects the ack of one order. That order waits, and the others complete.
 func ExampleBroker_refused() {
 	var repaired atomic.Bool
 	broker := &settlemem.Broker{FailSettle: func(d *settle.Delivery, _ settle.Verdict) error {
@@ -227,7 +230,7 @@ func ExampleBroker_refused() {
 	// and so is order 2
 }
 
-// A queue that stands for a real one refuses the Options that the real one refuses.
+// A queue that imitates a real one rejects the same Options.
 func TestImitate(t *testing.T) {
 	broker, err := rabbit.New(rabbit.Config{URLs: []string{"amqp://nobody.invalid"}}) // it does not dial
 	require.NoError(t, err)
@@ -237,6 +240,6 @@ func TestImitate(t *testing.T) {
 	rt.Handle(orders, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{MaxAttempts: 3, DeadLetter: "dead"})
 	var config *settle.ConfigError
 	require.ErrorAs(t, rt.Run(t.Context()), &config)
-	assert.Equal(t, "MaxAttempts", config.Setting, "without DeclareTopology nobody keeps it")
+	assert.Equal(t, "MaxAttempts", config.Setting, "without DeclareTopology, nothing enforces MaxAttempts")
 	assert.NoError(t, orders.Check(settle.Registration{Workers: 1, Prefetch: 1}))
 }

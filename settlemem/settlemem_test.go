@@ -18,7 +18,7 @@ import (
 
 var errTest = errors.New("an error of the test")
 
-// run starts a runtime with one handler that ends with the test.
+// run runs a runtime with one handler until the test ends.
 func run(t *testing.T, queue *settlemem.Queue, h settle.Handler, o settle.Options) {
 	t.Helper()
 	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
@@ -32,7 +32,7 @@ func run(t *testing.T, queue *settlemem.Queue, h settle.Handler, o settle.Option
 	})
 }
 
-// Under a fake clock an hour of waiting takes no time, whoever waits.
+// Delays follow the fake clock, whether the process or the broker applies them.
 func TestDelaysUnderAFakeClock(t *testing.T) {
 	for _, place := range []settle.DelayPlace{settle.DelayInProcess, settle.DelayBySource} {
 		synctest.Test(t, func(t *testing.T) {
@@ -74,7 +74,7 @@ func TestPriorities(t *testing.T) {
 	assert.Equal(t, "bdeac", got)
 }
 
-func TestDeadLettersTellWhy(t *testing.T) {
+func TestDeadLetter_HasCauseAttemptAndSource(t *testing.T) {
 	var broker settlemem.Broker
 	queue := broker.Queue("queue")
 	run(t, queue, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Retry(errTest) },
@@ -90,7 +90,6 @@ func TestDeadLettersTellWhy(t *testing.T) {
 	}}, dead[0])
 }
 
-// What a drain gives back comes again in the order it had.
 func TestReleasedMessagesKeepTheirOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var broker settlemem.Broker
@@ -123,7 +122,7 @@ func TestPublishToAnotherQueue(t *testing.T) {
 	assert.Equal(t, 1, broker.Queue("b").Len())
 }
 
-func TestWaitEmptyTellsWhatIsLeft(t *testing.T) {
+func TestWaitEmpty_ErrorCountsRemainingMessages(t *testing.T) {
 	var broker settlemem.Broker
 	queue := broker.Queue("queue")
 	require.NoError(t, queue.Publish(t.Context(), settle.Message{}, settle.Message{}))
@@ -134,7 +133,7 @@ func TestWaitEmptyTellsWhatIsLeft(t *testing.T) {
 	assert.ErrorContains(t, err, `queue "queue" still has 2 messages`)
 }
 
-func TestItselfAsItsDeadLetterIsRefused(t *testing.T) {
+func TestDeadLetter_MustBeAnotherQueue(t *testing.T) {
 	var broker settlemem.Broker
 	rt := &settle.Runtime{}
 	rt.Handle(broker.Queue("queue"), func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() },
@@ -144,7 +143,7 @@ func TestItselfAsItsDeadLetterIsRefused(t *testing.T) {
 	assert.Equal(t, "DeadLetter", config.Setting)
 }
 
-// A test of a service: publish, wait, look.
+// A typical test publishes a message, waits until the queue is empty, and checks the result.
 func ExampleBroker() {
 	var broker settlemem.Broker
 	emails := broker.Queue("emails")
@@ -165,8 +164,8 @@ func ExampleBroker() {
 	// Output: hello: no such mailbox
 }
 
-// A wait that was asked for is none that consumers are behind.
-func TestAMessageIsAsOldAsItHasBeenDue(t *testing.T) {
+// A requested delay is not consumer lag, so it does not count towards the age.
+func TestDepth_AgeStartsWhenMessageIsDue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		q := new(settlemem.Broker).Queue("reminders")
 		require.NoError(t, q.Publish(t.Context(), settle.Message{Delay: time.Hour}))
@@ -177,7 +176,7 @@ func TestAMessageIsAsOldAsItHasBeenDue(t *testing.T) {
 	})
 }
 
-func TestASubscriptionTellsItsDepth(t *testing.T) {
+func TestSubscriptionDepth_CountsMessagesByState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var broker settlemem.Broker
 		var rt settle.Runtime
@@ -195,7 +194,7 @@ func TestASubscriptionTellsItsDepth(t *testing.T) {
 	})
 }
 
-// A key is taken as long as its message waits or is in work, or for the time that was asked for.
+// A key is held while its message is queued or in flight, or for the duration in Unique.For.
 func TestUniqueKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var broker settlemem.Broker
@@ -210,13 +209,13 @@ func TestUniqueKeys(t *testing.T) {
 			require.NoError(t, publish(u))
 			assert.ErrorIs(t, publish(u), settle.ErrDuplicate)
 			u.Tell = false
-			require.NoError(t, queue.Publish(t.Context(), settle.Message{Unique: u}), "one is there")
+			require.NoError(t, queue.Publish(t.Context(), settle.Message{Unique: u}), "a duplicate is skipped silently without Tell")
 		}
 		assert.Equal(t, 2, queue.Len())
 		attempts := 0
 		run(t, queue, func(context.Context, *settle.Delivery) settle.Outcome {
 			if attempts++; attempts == 1 {
-				assert.ErrorIs(t, publish(key), settle.ErrDuplicate, "it is in work")
+				assert.ErrorIs(t, publish(key), settle.ErrDuplicate, "the message is in flight")
 				return settle.Retry(errTest)
 			}
 			return settle.Ack()
@@ -229,7 +228,7 @@ func TestUniqueKeys(t *testing.T) {
 	})
 }
 
-// What PublishJSON publishes JSON reads.
+// A JSON handler decodes the value that PublishJSON encoded.
 func TestPublishJSON(t *testing.T) {
 	type order struct{ Number int }
 	queue := new(settlemem.Broker).Queue("orders")

@@ -13,7 +13,8 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// BenchmarkCalls measures what a delivery pays in this package alone, in time of the processor, which a busy machine changes little.
+// BenchmarkCalls measures this package's cost per delivery. It reports CPU time, which varies
+// little on a busy machine.
 func BenchmarkCalls(b *testing.B) {
 	provider := sdkmetric.NewMeterProvider(sdkmetric.WithReader(sdkmetric.NewManualReader()))
 	for _, c := range []struct {
@@ -30,19 +31,19 @@ func BenchmarkCalls(b *testing.B) {
 			d := &settle.Delivery{Attempt: 1, Published: time.Now(), Headers: settle.Headers{"a": "b"}}
 			s := settle.Settled{Delivery: d, Verdict: settle.Verdict{Action: settle.ActionAck}, Duration: time.Millisecond}
 			b.ReportAllocs()
-			began := processor()
+			began := cpuTime()
 			for b.Loop() {
 				ctx := o.Received(context.Background(), d)
 				handle(ctx, d)
 				o.Settled(ctx, s)
 			}
-			b.ReportMetric(float64(processor()-began)/float64(b.N), "cpu-ns/op")
+			b.ReportMetric(float64(cpuTime()-began)/float64(b.N), "cpu-ns/op")
 		})
 	}
 }
 
-// processor is the time that the processor has worked for this process.
-func processor() time.Duration {
+// cpuTime returns the CPU time that this process has used.
+func cpuTime() time.Duration {
 	var u syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())

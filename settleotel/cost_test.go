@@ -16,10 +16,10 @@ import (
 	"github.com/settlemq/settle/settleotel"
 )
 
-// BenchmarkDelivery measures a message from receive to settle on the broker in memory: without this package, with it and no SDK, and with metrics
-// alone. What counts is the difference.
+// BenchmarkDelivery measures one message from receive to settle on the in-memory broker. Compare
+// its three cases: without this package, with it but no SDK, and with metrics only.
 func BenchmarkDelivery(b *testing.B) {
-	for name, observe := range costs(b) {
+	for name, observe := range setups(b) {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
 			b.ResetTimer()
@@ -28,16 +28,16 @@ func BenchmarkDelivery(b *testing.B) {
 	}
 }
 
-// costs are the ways to run a runtime.
-func costs(t testing.TB) map[string]func(*settle.Runtime) {
-	asleep, err := settleotel.New(settleotel.Config{})
+// setups returns the telemetry configurations to compare, by name.
+func setups(t testing.TB) map[string]func(*settle.Runtime) {
+	noSDK, err := settleotel.New(settleotel.Config{})
 	require.NoError(t, err)
 	metrics, err := settleotel.New(settleotel.Config{MeterProvider: sdkmetric.NewMeterProvider(sdkmetric.WithReader(sdkmetric.NewManualReader()))})
 	require.NoError(t, err)
-	return map[string]func(*settle.Runtime){"without": func(*settle.Runtime) {}, "no-sdk": asleep.Observe, "metrics": metrics.Observe}
+	return map[string]func(*settle.Runtime){"without": func(*settle.Runtime) {}, "no-sdk": noSDK.Observe, "metrics": metrics.Observe}
 }
 
-// deliver has n messages handled.
+// deliver publishes n messages, calls begin, and runs a runtime until all are handled.
 func deliver(t testing.TB, n int, observe func(*settle.Runtime), begin func()) {
 	var broker settlemem.Broker
 	queue := broker.Queue("bench")
@@ -63,12 +63,12 @@ func deliver(t testing.TB, n int, observe func(*settle.Runtime), begin func()) {
 	require.NoError(t, <-ended)
 }
 
-// Without an SDK a delivery costs no allocation, and with metrics alone neither.
+// Telemetry adds no allocation per delivery without an SDK, or with metrics only.
 func TestNoAllocations(t *testing.T) {
 	const n = 20_000
-	ways := costs(t)
+	configs := setups(t)
 	allocated := func(way string) float64 {
-		return testing.AllocsPerRun(1, func() { deliver(t, n, ways[way], func() {}) }) / n
+		return testing.AllocsPerRun(1, func() { deliver(t, n, configs[way], func() {}) }) / n
 	}
 	without := allocated("without")
 	assert.InDelta(t, without, allocated("no-sdk"), 0.05)

@@ -12,7 +12,7 @@ import (
 	"github.com/settlemq/settle/settleotel"
 )
 
-// archive is a source with an event of its own.
+// archive is a source that defines the custom event "archived".
 type archive struct{ settle.Source }
 
 func (a archive) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
@@ -41,8 +41,9 @@ func (a archiving) Settle(ctx context.Context, batch []settle.Settlement) {
 	}
 }
 
-// An event of the service's own has its name in spans and metrics; where there are none, that of its stand-in.
-func TestEventsHaveTheirNames(t *testing.T) {
+// Spans and metrics use the name of a custom event. On a source without custom events, they use the
+// fallback outcome.
+func TestEvent_NameIsInSpansAndMetrics(t *testing.T) {
 	all := newTraced(t, settleotel.Config{})
 	m := newMeasured(t)
 	m.Observe(&all.rt)

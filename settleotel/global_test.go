@@ -18,7 +18,8 @@ import (
 	"github.com/settlemq/settle/settleotel"
 )
 
-// The global providers are used, also if they are set after New and Observe. They are those of a process, so this test has one to itself.
+// The global providers are used even if they are set after New and Observe. They are process-wide,
+// so the test runs in a child process.
 func TestGlobalProviders(t *testing.T) {
 	const inherited = "SETTLE_TEST_GLOBAL"
 	if os.Getenv(inherited) == "" {

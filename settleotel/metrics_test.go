@@ -23,7 +23,7 @@ import (
 	"github.com/settlemq/settle/settleotel"
 )
 
-// measured is a telemetry whose metrics can be read.
+// measured is a Telemetry whose metrics the test can read.
 type measured struct {
 	*settleotel.Telemetry
 	reader *sdkmetric.ManualReader
@@ -37,7 +37,8 @@ func newMeasured(t testing.TB) *measured {
 	return m
 }
 
-// points are the values by metric and attributes: the counts of histograms, the sums and gauges of others.
+// points collects the metrics, keyed by name and attribute values. The value of a histogram is its
+// count.
 func (m *measured) points(t testing.TB) map[string]float64 {
 	var all metricdata.ResourceMetrics
 	require.NoError(t, m.reader.Collect(context.Background(), &all))
@@ -122,8 +123,8 @@ func TestMetrics(t *testing.T) {
 	require.NoError(t, <-ended)
 
 	assert.Positive(t, got["settle.lag orders"])
-	assert.LessOrEqual(t, got["settle.lag orders"], 4.0, "of first attempts alone")
-	got["settle.lag orders"] = 1 // a millisecond is enough for several messages
+	assert.LessOrEqual(t, got["settle.lag orders"], 4.0, "only first attempts are measured")
+	got["settle.lag orders"] = 1 // the count varies, because several messages can share a millisecond
 	want := map[string]float64{
 		"messaging.client.sent.messages orders send":                      5,
 		"messaging.client.sent.messages unroutable orders send":           1,
@@ -173,7 +174,8 @@ func TestMetrics(t *testing.T) {
 	assert.Equal(t, measured, documented, "the table in docs/telemetry.md")
 }
 
-// However many messages there are, and whatever they bring, labels stay as few as places, outcomes and kinds of errors.
+// The number of series depends only on queues, outcomes and error types, and not on the number or
+// content of messages.
 func TestLabelsAreBounded(t *testing.T) {
 	series := func(n int) []string {
 		m := newMeasured(t)
@@ -205,7 +207,7 @@ func TestLabelsAreBounded(t *testing.T) {
 		go func() { ended <- rt.Run(ctx) }()
 		require.NoError(t, queue.WaitEmpty(ctx))
 		cancel()
-		require.NoError(t, <-ended) // with the last message counted
+		require.NoError(t, <-ended) // the last message is now counted
 		var names []string
 		for name := range m.points(t) {
 			assert.NotContains(t, name, "unique")
@@ -221,5 +223,5 @@ func TestLabelsAreBounded(t *testing.T) {
 	for i := range 3000 {
 		require.NoError(t, publish(t.Context(), settle.Place{Broker: "rabbitmq", Queue: fmt.Sprint("reply-", i)}, make([]settle.Message, 1)))
 	}
-	assert.LessOrEqual(t, len(m.points(t)), 2100, "two metrics of a thousand places")
+	assert.LessOrEqual(t, len(m.points(t)), 2100, "two metrics for at most 1,000 queues")
 }

@@ -29,7 +29,8 @@ import (
 	"github.com/settlemq/settle/settleotel"
 )
 
-// A service with all kinds of trouble is scraped by a real Prometheus: every query of the dashboard has data, and every alert fires.
+// A real Prometheus scrapes a service that has every kind of failure. Every dashboard query must
+// return data, and every alert must fire.
 func TestDashboardAndAlerts(t *testing.T) {
 	services.TestAll(t)
 	server := monitor{t: t, url: services.URL(t, services.Prometheus), files: services.PrometheusFiles(t), job: fmt.Sprintf("settleotel-%d", os.Getpid())}
@@ -41,9 +42,9 @@ func TestDashboardAndAlerts(t *testing.T) {
 	require.NoError(t, err)
 	metrics := httptest.NewServer(promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
 	t.Cleanup(metrics.Close)
-	trouble := troubled(t, tel)
+	injectFailures := startFaultyService(t, tel)
 
-	// An alert waits as long as it takes to be sure; here a moment is enough.
+	// Shorten each alert's "for" duration, so that it fires within the test.
 	rules, err := os.ReadFile("../docs/prometheus/settle.yaml")
 	require.NoError(t, err)
 	server.put("yaml", regexp.MustCompile(`(?m)^( +for:) .*$`).ReplaceAllString(string(rules), "$1 1s"))
@@ -52,7 +53,7 @@ func TestDashboardAndAlerts(t *testing.T) {
 	server.await("an increase is seen from the second scrape on", func() bool {
 		return server.value(fmt.Sprintf(`count_over_time(settle_handled_messages_total{job=%q, settle_outcome="dead-letter"}[1m]) >= 2`, server.job))
 	})
-	trouble()
+	injectFailures()
 
 	for _, query := range queries(t) {
 		query = strings.NewReplacer("$job", server.job, "$__rate_interval", "1m").Replace(query)
@@ -100,8 +101,9 @@ func TestMonitoring_CoversStoppedAndPublishOnlyServices(t *testing.T) {
 	server.await(listed, func() bool { return server.value(listed) })
 }
 
-// troubled runs a service until the test ends, and returns what brings the trouble.
-func troubled(t *testing.T, tel *settleotel.Telemetry) func() {
+// startFaultyService runs a service until the test ends. It returns a function that triggers the
+// failures.
+func startFaultyService(t *testing.T, tel *settleotel.Telemetry) func() {
 	refused := func(_ *settle.Delivery, v settle.Verdict) error {
 		if v.Action == settle.ActionDrop {
 			return &settle.RefusedError{Reason: "a limit"}
@@ -158,7 +160,7 @@ func troubled(t *testing.T, tel *settleotel.Telemetry) func() {
 	}
 }
 
-// queries are those of the dashboard.
+// queries returns the PromQL queries of the dashboard.
 func queries(t *testing.T) (all []string) {
 	text, err := os.ReadFile("../docs/grafana/settle.json")
 	require.NoError(t, err)
@@ -175,13 +177,13 @@ func queries(t *testing.T) (all []string) {
 	return all
 }
 
-// monitor is the Prometheus server, as one test uses it.
+// monitor is one test's client for the Prometheus server.
 type monitor struct {
 	t               *testing.T
 	url, files, job string
 }
 
-// put gives the server a file, until the test ends.
+// put writes a rule or target file for the server, and removes it when the test ends.
 func (m *monitor) put(kind, text string) {
 	file := filepath.Join(m.files, m.job+"."+kind)
 	require.NoError(m.t, os.WriteFile(file, []byte(text), 0o644))
@@ -195,7 +197,7 @@ func (m *monitor) reload() {
 	response, err := http.Post(m.url+"/-/reload", "", nil)
 	require.NoError(m.t, err)
 	defer response.Body.Close()
-	require.Equal(m.t, http.StatusOK, response.StatusCode, "the rules are refused: see the log of the server")
+	require.Equal(m.t, http.StatusOK, response.StatusCode, "Prometheus rejected the rules: see its log")
 }
 
 // value reports whether a query returns anything.

@@ -27,7 +27,7 @@ import (
 
 var errFlaky = errors.New("the mail server is busy")
 
-// traced is a telemetry whose spans are kept, with a broker and a runtime of its own.
+// traced is a Telemetry that records its spans, together with a broker and a runtime that use it.
 type traced struct {
 	*settleotel.Telemetry
 	broker settlemem.Broker
@@ -41,7 +41,7 @@ var w3c = propagation.NewCompositeTextMapPropagator(propagation.TraceContext{}, 
 func newTraced(t *testing.T, c settleotel.Config) *traced {
 	all := &traced{spans: tracetest.NewInMemoryExporter()}
 	provider := sdktrace.NewTracerProvider(sdktrace.WithSyncer(all.spans))
-	c.TracerProvider = provider // and no propagator: who has set none has that of W3C
+	c.TracerProvider = provider // the propagator is unset, so W3C is the default
 	var err error
 	all.Telemetry, err = settleotel.New(c)
 	require.NoError(t, err)
@@ -65,7 +65,7 @@ func (all *traced) run(t *testing.T, queues ...string) {
 	require.NoError(t, <-ended)
 }
 
-// tree is a line for each span below the given one: its name, indented by its depth, in the order they began.
+// tree returns the names of the spans below root, one per line and indented by depth.
 func (all *traced) tree(root trace.SpanContext) string {
 	var lines []string
 	var below func(parent trace.SpanID, indent string)
@@ -100,7 +100,7 @@ func attributes(s tracetest.SpanStub) map[string]string {
 	return all
 }
 
-// Retries are of the trace of what was published, and so is what their handlers publish.
+// Retries, and messages that the handler publishes, belong to the trace of the original publish.
 func TestTraceOfAMessage(t *testing.T) {
 	all := newTraced(t, settleotel.Config{})
 	orders := all.broker.Queue("orders")
@@ -160,20 +160,19 @@ send orders
 	assert.False(t, settled.StartTime.Before(all.named(t, "process mails")[0].EndTime))
 }
 
-// A dead letter that is sent back goes on in its old trace.
-func TestTraceOfWhatIsSentBack(t *testing.T) {
+func TestTrace_RedriveContinuesOriginalTrace(t *testing.T) {
 	all := newTraced(t, settleotel.Config{})
 	jobs := all.broker.Queue("jobs")
-	var died atomic.Bool
+	var deadLettered atomic.Bool
 	sub := all.rt.Handle(jobs, func(context.Context, *settle.Delivery) settle.Outcome {
-		if died.CompareAndSwap(false, true) {
+		if deadLettered.CompareAndSwap(false, true) {
 			return settle.DeadLetter(errFlaky)
 		}
 		return settle.Ack()
 	}, settle.Options{DeadLetter: "dead"})
 	ctx, root := all.tracer.Start(t.Context(), "root")
 	require.NoError(t, jobs.Publish(ctx, settle.Message{}))
-	sendBack(t, all, sub)
+	redrive(t, all, sub)
 	assert.Equal(t, strings.TrimSpace(`
 send jobs
   process jobs
@@ -182,7 +181,7 @@ send jobs
     ack jobs`), all.tree(root.SpanContext()))
 }
 
-// With Links each handling is a trace of its own, which leads to the message's.
+// With Config.Links, each attempt starts a new trace that links to the publish span.
 func TestLinks(t *testing.T) {
 	all := newTraced(t, settleotel.Config{Links: true})
 	queue := all.broker.Queue("q")
@@ -198,7 +197,8 @@ func TestLinks(t *testing.T) {
 	assert.Equal(t, processed.SpanContext.SpanID(), settled.Parent.SpanID())
 }
 
-// A batch has one span, which is that of its handler's context, and links with those of its deliveries, each of which stays in the trace of its message.
+// A batch has one span, which is in its handler's context. That span and the span of each delivery
+// link to each other, and each delivery's span stays in the trace of its message.
 func TestTraceOfABatch(t *testing.T) {
 	all := newTraced(t, settleotel.Config{})
 	queue := all.broker.Queue("q")
@@ -234,18 +234,19 @@ func TestTraceOfABatch(t *testing.T) {
 	assert.Equal(t, batch.SpanContext.SpanID(), all.named(t, "send next")[0].Parent.SpanID())
 }
 
-// oddError panics if it is nil, as many do.
-type oddError struct{ text string }
+// nilError panics in Error if its receiver is nil.
+type nilError struct{ text string }
 
-func (e *oddError) Error() string { return e.text }
+func (e *nilError) Error() string { return e.text }
 
-// An outcome that panics is that of its delivery alone, also if the handler has changed its list.
-func TestAnOddOutcomeOfABatch(t *testing.T) {
+// A cause whose Error method panics fails only its own delivery, even if the handler has cleared
+// the batch slice.
+func TestBatch_PanickingCauseFailsOnlyItsDelivery(t *testing.T) {
 	all := newTraced(t, settleotel.Config{})
 	queue := all.broker.Queue("q")
 	all.rt.HandleBatch(queue, func(_ context.Context, batch []*settle.Delivery) []settle.Outcome {
 		clear(batch)
-		var none *oddError
+		var none *nilError
 		return []settle.Outcome{settle.Event("archived", nil).Or(settle.Ack()), settle.DeadLetter(none)}
 	}, settle.Options{BatchSize: 2, BatchWait: time.Minute, MaxAttempts: 1, DeadLetter: "dead"})
 	for range 2 {
@@ -255,7 +256,8 @@ func TestAnOddOutcomeOfABatch(t *testing.T) {
 	assert.Equal(t, 1, all.broker.Queue("dead").Len())
 }
 
-// Who publishes without a span, as the relay of an outbox does, goes on with the traces that the messages bring.
+// If the context has no span, as in the outbox relay, each message continues the trace in its
+// headers.
 func TestPublishingWithoutASpan(t *testing.T) {
 	all := newTraced(t, settleotel.Config{})
 	queue := all.broker.Queue("q")
@@ -287,7 +289,7 @@ func TestPublishingWithoutASpan(t *testing.T) {
 			}
 		}
 	}
-	assert.Len(t, all.named(t, "send q"), 3, "those without a trace share one")
+	assert.Len(t, all.named(t, "send q"), 3, "messages without a trace share one span")
 	seen := make(map[string]int)
 	for _, m := range queue.Messages() {
 		seen[m.Headers.Get("traceparent")]++
@@ -301,8 +303,8 @@ func carried(ctx context.Context) propagation.MapCarrier {
 	return c
 }
 
-// A handler that panics, and a delivery that no handler sees, have their spans as well.
-func TestTraceOfWhatGoesWrong(t *testing.T) {
+// Spans are also recorded for a handler that panics, and for a delivery past MaxAttempts.
+func TestTrace_CoversPanicAndSkippedHandler(t *testing.T) {
 	all := newTraced(t, settleotel.Config{})
 	queue := all.broker.Queue("q")
 	all.rt.Handle(queue, func(context.Context, *settle.Delivery) settle.Outcome { panic("oh") }, settle.Options{MaxAttempts: 2, DeadLetter: "dead"})
@@ -320,7 +322,7 @@ func TestTraceOfWhatGoesWrong(t *testing.T) {
 	}
 }
 
-// Lines of the log that have a context with a span lead to its trace.
+// A log record whose context has a span gets the trace and span IDs.
 func TestLogHandler(t *testing.T) {
 	all := newTraced(t, settleotel.Config{})
 	var text strings.Builder
@@ -337,8 +339,8 @@ func TestLogHandler(t *testing.T) {
 	assert.Contains(t, text.String(), want)
 }
 
-// sendBack lets a message die and sends it back.
-func sendBack(t *testing.T, all *traced, sub *settle.Subscription) {
+// redrive runs the runtime until a message is dead-lettered, redrives it, and waits for its ack.
+func redrive(t *testing.T, all *traced, sub *settle.Subscription) {
 	dead := all.broker.Queue("dead")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

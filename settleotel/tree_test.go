@@ -36,11 +36,11 @@ import (
 	"github.com/settlemq/settle/sqlq/postgres"
 )
 
-// One request is one trace, from HTTP through an outbox, RabbitMQ, a retry, a job in PostgreSQL and a dead letter that is sent back: each span has the
-// one parent that it should, as a collector sees it.
-func TestOneRequestIsOneTree(t *testing.T) {
+// One HTTP request passes through an outbox, RabbitMQ, a retry, a PostgreSQL job and a redriven
+// dead letter. A collector must receive a single trace in which each span has the expected parent.
+func TestTrace_OneRequestAcrossBackends(t *testing.T) {
 	rabbitURL := services.URL(t, services.Rabbit)
-	dsn := ownSchema(t, services.URL(t, services.Postgres))
+	dsn := createSchema(t, services.URL(t, services.Postgres))
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	received := newReceiver(t)
@@ -74,9 +74,9 @@ func TestOneRequestIsOneTree(t *testing.T) {
 		}
 		return settle.Ack()
 	}, settle.Options{MaxAttempts: 3})
-	var died atomic.Bool
+	var deadLettered atomic.Bool
 	mails := rt.Handle(jobs, func(context.Context, *settle.Delivery) settle.Outcome {
-		if died.CompareAndSwap(false, true) {
+		if deadLettered.CompareAndSwap(false, true) {
 			return settle.DeadLetter(errFlaky)
 		}
 		return settle.Ack()
@@ -132,8 +132,8 @@ POST /orders (SERVER)
         ack orders (CLIENT)`), strings.ReplaceAll(received.tree(t), queue, "orders"))
 }
 
-// ownSchema makes a schema for one test, and returns the address that leads to it.
-func ownSchema(t *testing.T, dsn string) string {
+// createSchema creates a schema for one test, and returns a DSN that uses it.
+func createSchema(t *testing.T, dsn string) string {
 	admin, err := pgxpool.New(context.Background(), dsn)
 	require.NoError(t, err)
 	t.Cleanup(admin.Close)
@@ -150,7 +150,7 @@ func ownSchema(t *testing.T, dsn string) string {
 	return dsn + "?search_path=" + schema
 }
 
-// receiver takes spans by OTLP, as a collector does.
+// receiver accepts spans over OTLP, like a collector.
 type receiver struct {
 	*httptest.Server
 	mu    sync.Mutex // guards spans
@@ -177,7 +177,7 @@ func newReceiver(t *testing.T) *receiver {
 	return r
 }
 
-// tree writes all spans as a tree, which must be of one trace, those with the same parent in the order they began.
+// tree formats all spans as a tree, with siblings in start order. They must belong to one trace.
 func (r *receiver) tree(t *testing.T) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -1,5 +1,5 @@
-// Package panics is for the user's own code where it is called outside of a handler: a panic in it neither ends the
-// process nor is taken for the fault of a message.
+// Package panics recovers from panics in user code that is called outside a handler. Such a panic
+// must neither end the process nor be blamed on a message.
 package panics
 
 import (
@@ -13,22 +13,23 @@ import (
 	"sync"
 )
 
-// Watcher is somebody who is told things and has no say in them, such as an observer. What panics in it is logged once a
-// method, and changes nothing.
+// Watcher guards a callback that only receives notifications, such as an observer. A panic in the
+// callback is logged once per method and otherwise ignored.
 type Watcher struct {
-	Name   string // as the log has it
+	Name   string // the callback's name in the log
 	Logger *slog.Logger
 
-	told sync.Map // the methods that have panicked
+	reported sync.Map // the methods that have panicked
 }
 
-// Caught is deferred around a call of the method; the name is empty if there is but one. It recovers.
+// Caught recovers from a panic in the named method, and must be deferred directly. The name is
+// empty if the callback has only one method.
 func (w *Watcher) Caught(method string) {
 	v := recover()
 	if v == nil {
 		return
 	}
-	if _, again := w.told.LoadOrStore(method, true); again {
+	if _, again := w.reported.LoadOrStore(method, true); again {
 		return
 	}
 	attrs := []any{"panic", fmt.Sprint(v), "stack", string(debug.Stack())}
@@ -38,7 +39,8 @@ func (w *Watcher) Caught(method string) {
 	w.Logger.Error("callback panicked", append(attrs, "callback", w.Name)...)
 }
 
-// Call returns what call returns, or its panic as an error: the same one each time. The name says whose it is.
+// Call runs call and returns its error. A panic becomes an error that includes name and the panic's
+// location, so a repeated panic has the same text.
 func Call(name string, call func() error) (err error) {
 	defer func() {
 		if v := recover(); v != nil {
@@ -67,7 +69,7 @@ func Await[T any](ctx context.Context, name string, call func() (T, error)) (T, 
 	}
 }
 
-// place returns the line that panicked. It is called by what is deferred.
+// place returns the file and line that panicked. It must be called from a deferred function.
 func place() string {
 	calls := make([]uintptr, 16)
 	frames := runtime.CallersFrames(calls[:runtime.Callers(3, calls)])
@@ -85,12 +87,12 @@ func Logger(l *slog.Logger) *slog.Logger {
 	if _, guarded := l.Handler().(logHandler); guarded {
 		return l
 	}
-	return slog.New(logHandler{Handler: l.Handler(), told: new(sync.Once)})
+	return slog.New(logHandler{Handler: l.Handler(), reported: new(sync.Once)})
 }
 
 type logHandler struct {
 	slog.Handler
-	told *sync.Once
+	reported *sync.Once
 }
 
 func (h logHandler) Enabled(ctx context.Context, level slog.Level) (enabled bool) {
@@ -104,14 +106,15 @@ func (h logHandler) Handle(ctx context.Context, r slog.Record) (err error) {
 }
 
 func (h logHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return logHandler{Handler: h.Handler.WithAttrs(attrs), told: h.told}
+	return logHandler{Handler: h.Handler.WithAttrs(attrs), reported: h.reported}
 }
 
 func (h logHandler) WithGroup(name string) slog.Handler {
-	return logHandler{Handler: h.Handler.WithGroup(name), told: h.told}
+	return logHandler{Handler: h.Handler.WithGroup(name), reported: h.reported}
 }
 
-// caught is deferred: it recovers. There is no log left that could tell of it.
+// caught recovers from a panic in the handler, and must be deferred directly. It reports the first
+// panic on stderr, because the logger is unusable.
 func (h logHandler) caught(err *error) {
 	v := recover()
 	if v == nil {
@@ -120,7 +123,7 @@ func (h logHandler) caught(err *error) {
 	if err != nil {
 		*err = fmt.Errorf("settle: the handler of a Logger panicked: %v", v)
 	}
-	h.told.Do(func() {
+	h.reported.Do(func() {
 		fmt.Fprintf(os.Stderr, "settle: the handler of a Logger panicked, and its log records are lost: %v\n%s", v, debug.Stack())
 	})
 }

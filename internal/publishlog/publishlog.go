@@ -1,4 +1,5 @@
-// Package publishlog has a middleware that notes what passes it. Tests alone import it.
+// Package publishlog provides a publish middleware that records each message's destination. Only
+// tests import it.
 package publishlog
 
 import (
@@ -8,16 +9,16 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Header is what the middleware adds to each message.
+// Header is the name of the header that the middleware adds to each message.
 const Header = "passed"
 
-// Log is what has passed.
+// Log records the destinations of published messages.
 type Log struct {
 	mu     sync.Mutex // guards places
 	places []settle.Place
 }
 
-// Middleware is to be set where all of a broker's or database's messages should pass.
+// Middleware returns the middleware to set on a broker or database.
 func (l *Log) Middleware() []settle.PublishMiddleware {
 	return []settle.PublishMiddleware{func(next settle.PublishFunc) settle.PublishFunc {
 		return func(ctx context.Context, to settle.Place, msgs []settle.Message) error {
@@ -36,7 +37,7 @@ func (l *Log) Middleware() []settle.PublishMiddleware {
 	}}
 }
 
-// Places returns where the messages went that have passed so far, and forgets them.
+// Places returns the destination of each message since the previous call.
 func (l *Log) Places() []settle.Place {
 	l.mu.Lock()
 	defer l.mu.Unlock()

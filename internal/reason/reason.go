@@ -1,4 +1,4 @@
-// Package reason groups dead letters by what they died of, the same way wherever they are shown.
+// Package reason groups dead letters by cause, so that the command and the web UI group them alike.
 package reason
 
 import (
@@ -7,15 +7,15 @@ import (
 	"unicode"
 )
 
-// Gap stands in a reason for what differs from message to message.
+// Gap replaces the parts of a cause that differ between messages.
 const Gap = "…"
 
-// maxReason is how much of a cause counts for its reason: it has to fit into an address.
+// maxReason is the number of bytes of a cause that are used. A reason has to fit in a URL.
 const maxReason = 300
 
-// Of returns what a cause has in common with others of its kind: words with four digits or more, such as the number
-// of an order, are left out. `order 48151: no stock` and `order 48152: no stock` are one reason; the 404 and the 503 of a
-// server are two.
+// Of returns the reason for a cause. It replaces each word that has four or more digits, such as an
+// order number, with Gap. So `order 48151: no stock` and `order 48152: no stock` have the same
+// reason, but the HTTP statuses 404 and 503 stay distinct.
 func Of(cause string) string {
 	if len(cause) > maxReason {
 		cause = cause[:maxReason]
@@ -56,7 +56,8 @@ func digits(word string) (n int) {
 	return n
 }
 
-// Part returns the longest text that each cause of a reason has in it, for a filter.
+// Part returns the longest literal part of a reason, for use as a filter. Every cause with that
+// reason contains it.
 func Part(reason string) string {
 	return slices.MaxFunc(strings.Split(reason, Gap), func(a, b string) int { return len(a) - len(b) })
 }

@@ -5,10 +5,11 @@ import (
 	"unicode/utf8"
 )
 
-// MaxText bounds the text of a cause in a header, in bytes: on RabbitMQ headers share one frame.
+// MaxText is the maximum length in bytes of a cause in a header. On RabbitMQ, all headers must fit
+// in one frame.
 const MaxText = 1000
 
-// Text is the error's text as the header of a dead letter can carry it.
+// Text returns the error's text for a dead letter's header: valid UTF-8 of at most MaxText bytes.
 func Text(cause error) string {
 	text := strings.ToValidUTF8(cause.Error(), "\uFFFD")
 	if len(text) <= MaxText {

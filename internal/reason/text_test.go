@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// A cause is cut to what a header may hold, between characters.
+// A long cause is truncated at a character boundary.
 func TestText(t *testing.T) {
 	assert.Equal(t, "down", Text(errors.New("down")))
 	long := Text(errors.New(strings.Repeat("é", MaxText)))
