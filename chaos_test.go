@@ -242,7 +242,8 @@ func (r *chaosRound) recordOutcome(o Outcome, ds ...*Delivery) {
 // decide waits for a random time, and then returns a random outcome, panics or calls Goexit.
 func (r *chaosRound) decide(ctx context.Context, d *Delivery) Outcome {
 	r.mu.Lock()
-	if lane := laneOf(d); r.options.Lane != nil {
+	if r.options.Lane != nil {
+		lane := laneOf(d)
 		if r.inLane[lane]++; r.inLane[lane] > 1 {
 			r.violate("%d concurrent handlers in lane %s", r.inLane[lane], lane)
 		}

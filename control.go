@@ -82,7 +82,8 @@ func (sub *Subscription) load() (busy int, breaker bool) {
 
 // countSettled adds the final result of a delivery to the reports of Runtime.Control.
 func (sub *Subscription) countSettled(d *Delivery, err error) {
-	if s := &d.state; sub.gate != nil {
+	if sub.gate != nil {
+		s := &d.state
 		sub.gate.Count(gate.Settled{Type: d.Type, Action: uint8(s.verdict.Action), Failed: err != nil, Duration: s.duration, Policy: s.policy.Load()})
 	}
 }

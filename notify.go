@@ -213,7 +213,8 @@ func (sub *Subscription) notify(n Notice, log bool) {
 	attrs := make([]slog.Attr, 0, 5)
 	switch {
 	case n.Delivery != nil:
-		ctx, attrs = n.Delivery.observerContext(), n.Delivery.appendLogAttrs(attrs)
+		ctx = n.Delivery.observerContext()
+		attrs = n.Delivery.appendLogAttrs(attrs)
 	case n.ID != "":
 		attrs = append(attrs, slog.String("id", n.ID))
 	}

@@ -26,7 +26,8 @@ func (sub *Subscription) open(ctx context.Context, starting bool) (*session, err
 	for failures := 0; ; {
 		reg := sub.reg
 		sink := &noticeSink{sub: sub}
-		reg.Notify, reg.Withdraw = sink.notify, (*Delivery).withdraw
+		reg.Notify = sink.notify
+		reg.Withdraw = (*Delivery).withdraw
 		c, err := openBounded(ctx, sub.source, reg)
 		if err == nil {
 			s := newSession(sub, c)

@@ -135,10 +135,11 @@ func (o *Options) check(source string, batch bool) []error {
 		if len(o.Middleware) > 0 {
 			invalid("Middleware", "not valid with HandleBatch", "use BatchMiddleware, or Handle")
 		}
-		if size := o.batch(true); o.Prefetch > 0 && o.Prefetch < size {
+		size := o.batch(true)
+		if o.Prefetch > 0 && o.Prefetch < size {
 			invalid("Prefetch", fmt.Sprintf("%d is smaller than the batch size of %d", o.Prefetch, size), "raise Prefetch or lower BatchSize")
 		}
-		if size, burst := o.batch(true), o.Rate.Burst; burst > 0 && burst < size {
+		if burst := o.Rate.Burst; burst > 0 && burst < size {
 			invalid("Rate", fmt.Sprintf("Burst %d is smaller than the batch size of %d", burst, size), "remove or raise Burst, or lower BatchSize")
 		}
 	} else {

@@ -95,7 +95,8 @@ func (d decision) withPosition(o Outcome, of *Delivery) decision {
 	if d.verdict.Delay <= 0 || !of.state.sess.traits.KeepsPosition {
 		return d
 	}
-	if p := of.state.policy.Load(); o.kind == outcomeSnooze {
+	p := of.state.policy.Load()
+	if o.kind == outcomeSnooze {
 		d.verdict.KeepPosition = p != nil && p.Unknown
 	} else {
 		d.verdict.KeepPosition = p != nil || o.kind != outcomeRetryAfter || o.delay == 0

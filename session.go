@@ -113,7 +113,8 @@ func newSession(sub *Subscription, c Consumer) *session {
 	}
 	s.settleCtx, s.cancelSettle = newSessionContext(s.epoch)
 	s.settleQueue.init(max(2*t.Prefetch, minSettleQueue))
-	s.settleQueue.unstarted, s.settleQueue.startSettler = t.Settlers, func() { s.settlers.Go(s.runSettler) }
+	s.settleQueue.unstarted = t.Settlers
+	s.settleQueue.startSettler = func() { s.settlers.Go(s.runSettler) }
 	if sub.lanes.key == nil { // gathering would stall a lane, which waits for its settlement
 		s.settleQueue.gather = t.Gather
 	}

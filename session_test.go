@@ -97,7 +97,8 @@ func TestDelivery_PastMaxAttemptsSkipsHandler(t *testing.T) {
 		o := Options{MaxAttempts: 3, DeadLetter: "dead"}
 		withRuntime(t, Traits{Whole: whole, Delay: DelayBySource}, o, handler, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
 			ds := deliveries("past", "last", "first")
-			ds[0].Attempt, ds[1].Attempt = 4, 3
+			ds[0].Attempt = 4
+			ds[1].Attempt = 3
 			f.session(1).incoming <- ds
 			synctest.Wait()
 			done := f.session(1).settlements()

@@ -33,7 +33,9 @@ const (
 )
 
 func (s *settleQueue) init(limit int) {
-	s.ready.L, s.space.L, s.limit = &s.mu, &s.mu, limit
+	s.ready.L = &s.mu
+	s.space.L = &s.mu
+	s.limit = limit
 }
 
 // put adds a delivery, or the first of a Whole group, and waits for space. It returns false if the

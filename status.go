@@ -93,7 +93,8 @@ const unreadyAfter = 30 * time.Second
 func (rt *Runtime) Ready() error {
 	var errs []error
 	for _, sub := range rt.Subscriptions() {
-		if s := sub.Status(); sub.removed.Err() == nil {
+		s := sub.Status()
+		if sub.removed.Err() == nil {
 			errs = append(errs, s.ready(sub.unavailableSince(s.Since)))
 		}
 	}

@@ -76,7 +76,9 @@ func newSubscription(source Source, handler Handler, batch BatchHandler, o Optio
 	sub.unlisted = make(chan struct{})
 	sub.routes = typed.RoutesOf(handler)
 	if !isNil(source) {
-		sub.name, sub.place = source.Name(), source.Place() // cached, because a source may compute them
+		// Cached, because a source may compute them.
+		sub.name = source.Name()
+		sub.place = source.Place()
 	}
 	if known, ok := source.(ServerSource); ok && !isNil(source) {
 		sub.server = known.Server()
@@ -112,7 +114,8 @@ func (sub *Subscription) prepare(observing []Observer, logger *slog.Logger, fail
 	}
 	sub.lanes.key = sub.options.Lane
 	sub.intake.lanes = &sub.lanes
-	sub.breaker.Breaker, sub.limiter = sub.options.Breaker, sub.options.Rate.limiter(sub.reg.Batch)
+	sub.breaker.Breaker = sub.options.Breaker
+	sub.limiter = sub.options.Rate.limiter(sub.reg.Batch)
 	for range sub.reg.Workers {
 		sub.workers = append(sub.workers, &worker{sub: sub, buf: make([]*Delivery, sub.reg.Batch)})
 	}

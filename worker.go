@@ -101,7 +101,8 @@ func (w *worker) take() bool {
 	}
 	w.owner.Store(ownerWorker)
 	clear(w.buf)
-	w.handled, w.results = 0, slices.Grow(w.results[:0], len(w.active))[:len(w.active)] // submit has cleared them
+	w.handled = 0
+	w.results = slices.Grow(w.results[:0], len(w.active))[:len(w.active)] // submit has cleared them
 	return true
 }
 
@@ -307,7 +308,9 @@ func (w *worker) decide(d *Delivery, o Outcome) decision {
 	// A lost session cancels its handlers, so their failures do not count.
 	if w.sub.breaker.After > 0 && (o.isTerminal() || !s.isLost.Load()) {
 		if lasts, why := w.sub.recordOutcome(w.isTrial, !o.isTerminal(), o.Cause()); why != nil {
-			openFor, w.breakerErr = lasts, why // d opened the breaker
+			// d opened the breaker.
+			openFor = lasts
+			w.breakerErr = why
 		}
 	}
 	var age time.Duration

@@ -40,11 +40,13 @@ type links struct {
 func (l *links) insertBefore(at *links) {
 	l.prev = at.prev
 	l.next = at
-	l.prev.next, at.prev = l, l
+	l.prev.next = l
+	at.prev = l
 }
 
 func (l *links) remove() {
-	l.prev.next, l.next.prev = l.next, l.prev
+	l.prev.next = l.next
+	l.next.prev = l.prev
 	l.next = nil
 	l.prev = nil
 }
@@ -176,7 +178,9 @@ func (c *consumer) take(buf []*settle.Delivery) (int, error) {
 		}
 		d := &c.spare[0]
 		c.spare = c.spare[1:]
-		d.message, d.session, d.owner = m, c, d
+		d.message = m
+		d.session = c
+		d.owner = d
 		d.ID = m.ID
 		d.Key = m.Key
 		d.Body = m.Body
@@ -186,7 +190,10 @@ func (c *consumer) take(buf []*settle.Delivery) (int, error) {
 		d.ContentType = m.ContentType
 		d.ContentEncoding = m.ContentEncoding
 		d.ReplyTo = m.ReplyTo
-		d.Attempt, d.Published, d.Expires, d.Native = m.attempts, m.published, m.expires, d
+		d.Attempt = m.attempts
+		d.Published = m.published
+		d.Expires = m.expires
+		d.Native = d
 		d.Snoozes = m.snoozes
 		d.insertBefore(&c.unsettled)
 		buf[n] = &d.Delivery

@@ -52,7 +52,8 @@ func (q *Queue) claimKey(m *message) bool {
 	case owner == nil:
 	case lifetime.WhileWaiting(u) && !q.waits(owner):
 		if u.Replace {
-			owner.superseded, m.predecessor = true, owner
+			owner.superseded = true
+			m.predecessor = owner
 		}
 	case u.Replace:
 		q.replace(owner, m)

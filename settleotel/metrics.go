@@ -54,7 +54,10 @@ func (i *instruments) create(m metric.Meter) error {
 	errs = append(errs, err)
 	consumed, err := messagingconv.NewClientConsumedMessagesObservable(m)
 	errs = append(errs, err)
-	i.sendDuration, i.processed, i.sent, i.consumed = took.Inst(), processed.Inst(), sent.Inst(), consumed.Inst()
+	i.sendDuration = took.Inst()
+	i.processed = processed.Inst()
+	i.sent = sent.Inst()
+	i.consumed = consumed.Inst()
 
 	i.handled = counter("settle.handled.messages", "{message}", "Settled deliveries by outcome.")
 	i.lost = counter("settle.lost.sessions", "{session}", "Sessions with a broker or database that ended unexpectedly.")

@@ -32,7 +32,8 @@ func newText(r io.Reader, o Options) *text {
 	}
 	r = buffered
 	if name, e := detectEncoding(head, o.Format != Lines); e != nil {
-		t.encoding, r = name, e.NewDecoder().Reader(r)
+		t.encoding = name
+		r = e.NewDecoder().Reader(r)
 	}
 	if kind := archive(head); kind != "" && o.Format != Lines {
 		t.err = &Error{1, "input is a " + kind + " file, not text", "unpack or export it first"}

@@ -68,7 +68,8 @@ func (r *Runner) InterruptDuring(step string) {
 
 func (r *Runner) interrupt(m *memoryRecord) {
 	r.t.Helper()
-	if o := r.run(m); !m.crashed {
+	o := r.run(m)
+	if !m.crashed {
 		r.t.Fatalf("jobtest: the handler returned %v without storing the step %q; the stored steps are %q", o, m.crashAt, r.Steps())
 	}
 	r.attempt++
@@ -77,7 +78,9 @@ func (r *Runner) interrupt(m *memoryRecord) {
 func (r *Runner) run(m *memoryRecord) settle.Outcome {
 	ctx, cancel := context.WithCancelCause(r.t.Context())
 	defer cancel(nil)
-	m.log, m.cancel, r.last = r.last.log, cancel, m
+	m.log = r.last.log
+	m.cancel = cancel
+	r.last = m
 	d := r.deliver()
 	d.Native = m
 	d.Attempt = r.attempt
