@@ -3,17 +3,24 @@ package settle
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"sync"
 	"time"
 
 	"golang.org/x/time/rate"
 
 	"github.com/settlemq/settle/internal/backoff"
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/internal/typed"
 )
 
-// This file implements the rate limit and the circuit breaker of a subscription.
+// This file limits a subscription. The rate limit and the circuit breaker are local to the process.
+// Shared limits come from Runtime.Control, whose permits are acquired and released around each
+// handler call.
 
 // Rate is a rate limit for one subscription in one process. Messages beyond the limit stay in the
 // queue. Brokers still send up to Prefetch messages ahead, and held messages count too,
@@ -233,5 +240,222 @@ func (sub *Subscription) nextTrial() {
 	if b.openErr == nil && b.trips > 0 {
 		sub.intake.endTrial()
 		b.schedule(b.pauseLength(), sub.nextTrial)
+	}
+}
+
+// Control pauses and limits subscriptions across processes. Set [Runtime].Control to the result of
+// control.New in package sqlq/control, which is the only implementation.
+type Control interface {
+	// Join is called by Run for each subscription.
+	Join(ctx context.Context, m gate.Member[*Delivery]) (gate.Gate[*Delivery], error)
+}
+
+// Exclusion selects messages by the value of one field. See [Traits].Exclude.
+type Exclusion struct {
+	// Header names the header to compare, with [HeaderType] for Message.Type. If it is empty,
+	// Message.Key is compared.
+	Header string
+	// Values are the excluded values, as [Headers.Get] formats them. None of them is empty.
+	Values []string
+}
+
+// joinControl connects the subscription to control, retrying until ctx ends. control may be nil.
+func (sub *Subscription) joinControl(ctx context.Context, control Control) error {
+	if control == nil {
+		return nil
+	}
+	member := gate.Member[*Delivery]{
+		Queue: sub.place.ControlName(), Workers: sub.reg.Workers, Batch: sub.reg.Batch, Logger: sub.logger,
+		Pause:    sub.pause.setShared,
+		Throttle: sub.intake.setThrottle,
+		Revoke:   func(d *Delivery) { d.endContext(ErrPermitLost) },
+
+		Subscription: sub, Load: sub.load, Types: sub.routes.Types,
+	}
+	if source, ok := sub.source.(interface{ JobRoutes() typed.Routes }); ok {
+		member.Types = source.JobRoutes().Types
+	}
+	if sub.place.Control == "" {
+		member.Former = sub.place.spelledName()
+		member.IsSpelling = sub.place.isSpelling
+	}
+	for failures := 1; ; failures++ {
+		g, err := control.Join(ctx, member)
+		if err == nil {
+			for _, w := range sub.workers {
+				w.pass = g.Pass()
+			}
+			sub.mu.Lock()
+			defer sub.mu.Unlock()
+			sub.gate = g
+			return nil
+		}
+		if isFatalConfigError(err) {
+			return err
+		}
+		sub.setState(StateOpening, nil, err)
+		if !ctxtime.Sleep(ctx, sub.reportOpenFailure(ctx, err, failures, true)) {
+			return errors.Join(err, ctx.Err())
+		}
+	}
+}
+
+// load implements [gate.Member].Load.
+func (sub *Subscription) load() (busy int, breaker bool) {
+	for _, w := range sub.workers {
+		if w.owner.Load() != ownerNone {
+			busy++
+		}
+	}
+	sub.breaker.mu.Lock()
+	defer sub.breaker.mu.Unlock()
+	return busy, sub.breaker.trips > 0
+}
+
+// countSettled adds the final result of a delivery to the reports of Runtime.Control.
+func (sub *Subscription) countSettled(d *Delivery, err error) {
+	if sub.gate != nil {
+		s := &d.state
+		sub.gate.Count(gate.Settled{Type: d.Type, Action: uint8(s.verdict.Action), Failed: err != nil, Duration: s.duration, Policy: s.policy.Load()})
+	}
+}
+
+// describeToGate describes a session that is starting to the gate.
+func (s *session) describeToGate() {
+	if s.sub.gate == nil {
+		return
+	}
+	t := &s.traits
+	lanes := s.sub.lanes.key != nil
+	described := gate.Session{
+		Ordered:   lanes || t.Sequential && s.sub.reg.Workers == 1 || t.Ordered && (t.Sequential || !t.Snoozes),
+		Impatient: t.BlocksWriters,
+	}
+	// Skipping one message of a lane would let the next overtake it.
+	if exclude := t.Exclude; exclude != nil && t.Snoozes && (!described.Ordered || described.Impatient) {
+		described.Exclude = func(all []gate.Exclusion) {
+			public := make([]Exclusion, len(all))
+			for i, e := range all {
+				public[i] = Exclusion(e)
+			}
+			exclude(public)
+		}
+	}
+	s.sub.gate.Use(described)
+}
+
+// admission is the context under which the deliveries of a session wait for permits.
+type admission struct {
+	ctx  context.Context
+	stop context.CancelFunc
+}
+
+// admitUntil makes deliveries wait for permits until ctx or the session ends, or stop is called.
+func (s *session) admitUntil(ctx context.Context) (stop func()) {
+	a := new(admission)
+	a.ctx, a.stop = context.WithCancel(s.ctx.Context)
+	s.admission.Store(a)
+	unwatch := context.AfterFunc(ctx, a.stop)
+	return func() {
+		unwatch()
+		a.stop()
+	}
+}
+
+// admit acquires permits for the deliveries in active[from:to] that the handler should see. It
+// decides the others, so that skip reports them. The permits last until submit or the next call.
+func (w *worker) admit(from, to int) {
+	w.pass.Release()
+	w.requests = w.requests[:0]
+	at := make([]int, 0, 16)
+	for i := from; i < to; i++ {
+		r := &w.results[i]
+		if r.denied = w.skip(w.active[i], r); !r.denied {
+			w.requests = append(w.requests, w.active[i])
+			at = append(at, i)
+		}
+	}
+	if len(at) == 0 {
+		return
+	}
+	defer clear(w.requests)
+	first := &w.requests[0].state
+	for n, answer := range w.pass.Acquire(first.sess.admission.Load().ctx, w.requests, first.sess.epoch.Add(first.received)) {
+		d := w.requests[n]
+		r := &w.results[at[n]]
+		switch s := d.state.sess; answer.Kind {
+		case gate.Abandoned:
+			r.decision = decision{verdict: Verdict{Action: ActionRelease}}
+			r.denied = true
+		case gate.Deferred:
+			limited := Verdict{Action: ActionRelease, Cause: ErrLimited}
+			r.decision = postpone(limited, answer.Delay, d.age(), s.traits)
+			r.denied = true
+		}
+	}
+}
+
+// commitWait is a worker's wait for the settlements that must end before it releases its permits.
+type commitWait struct {
+	pending int
+	settled chan struct{} // receives one value for each
+}
+
+// wait returns when the settlements have ended, or their session has closed and abandoned them.
+func (c commitWait) wait(s *session) {
+	for range c.pending {
+		select {
+		case <-c.settled:
+		case <-s.settleCtx.Done():
+			return
+		}
+	}
+}
+
+// keepPermits returns the settlements for which the worker must keep its permits: those that end a
+// transaction or run an event with the handler's results. If the permits have expired, it turns a
+// commit into a rollback. It is called before the deliveries go to the settlers.
+func (w *worker) keepPermits(active []*Delivery) (commits commitWait) {
+	t := &active[0].state.sess.traits
+	event := func(r result) bool { return r.verdict.Action == ActionEvent }
+	if w.pass == nil || !t.Transactional && !t.Whole && !slices.ContainsFunc(w.results, event) {
+		return commits
+	}
+	permit, lost := w.pass.Holds()
+	if !permit || t.Whole && slices.ContainsFunc(w.results, func(r result) bool { return r.hold > 0 }) {
+		return commits
+	}
+	commits.settled = make(chan struct{}, len(active))
+	for i, d := range active {
+		r := &w.results[i]
+		// With a single writer, the transaction itself excludes other handlers and blocks the renewal.
+		if lost && t.Transactional && !t.BlocksWriters && r.verdict.commits(t) {
+			r.verdict = Verdict{Action: ActionRelease, Cause: ErrPermitLost}
+		}
+		if r.hold <= 0 {
+			commits.pending++
+			d.state.permitWaiter = commits.settled
+		}
+	}
+	return commits
+}
+
+// commits reports whether settling v stores the handler's results.
+func (v *Verdict) commits(t *Traits) bool {
+	return v.Action == ActionEvent || v.Action == ActionAck && t.Transactional
+}
+
+// freePermit notifies the worker that waits for d, if any, that d can no longer commit.
+func (d *Delivery) freePermit() {
+	if waiter := d.state.permitWaiter; waiter != nil {
+		d.state.permitWaiter = nil
+		waiter <- struct{}{}
+	}
+}
+
+// releasePermits returns the permits of the last handler call.
+func (w *worker) releasePermits() {
+	if w.pass != nil {
+		w.pass.Release()
 	}
 }

@@ -142,3 +142,30 @@ func TestPublishMiddleware_PanicAfterPublishKeepsResults(t *testing.T) {
 		assert.Equal(t, PublishErrors(answer, 2), PublishErrors(err, 2))
 	}
 }
+
+func TestMiddleware_PanicWhileWrappingIsConfigError(t *testing.T) {
+	rt := &Runtime{Logger: discard}
+	rt.Handle(newFake("queue", Traits{}), ackAll, Options{Middleware: []Middleware{func(Handler) Handler { panic("no tracer") }}})
+	var config *ConfigError
+	require.ErrorAs(t, rt.Run(t.Context()), &config)
+	assert.Equal(t, "Middleware", config.Setting)
+	assert.ErrorContains(t, config, "no tracer")
+}
+
+func TestMiddlewareIsOutermostFirst(t *testing.T) {
+	var order []string
+	named := func(name string) Middleware {
+		return func(next Handler) Handler {
+			return func(ctx context.Context, d *Delivery) Outcome {
+				order = append(order, name)
+				return next(ctx, d)
+			}
+		}
+	}
+	o := Options{Middleware: []Middleware{named("outer"), named("inner")}}
+	withRuntime(t, Traits{}, o, ackAll, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
+		f.session(1).incoming <- deliveries("a")
+		synctest.Wait()
+		assert.Equal(t, []string{"outer", "inner"}, order)
+	})
+}

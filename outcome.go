@@ -1,7 +1,10 @@
 package settle
 
 import (
+	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 )
 
@@ -135,4 +138,135 @@ func (o Outcome) String() string {
 		return word + ": " + o.Cause().Error()
 	}
 	return word
+}
+
+// Args are the named arguments of an [Event]. A value may be anything that database/sql accepts: a
+// string, bytes, a number, a bool, a time, nil or a driver.Valuer.
+type Args map[string]any
+
+// Event completes the message with a custom event. On a queue table, the event's SQL runs instead
+// of the ack; see Events in sqlq.Table. Like [Ack], it also applies on the last attempt. args may
+// be nil and must not be modified afterwards.
+//
+// An unknown name or invalid arguments count as a failed attempt with the cause [ErrNoEvent]. So
+// does any event on a backend without events, such as RabbitMQ or Pulsar, unless [Outcome.Or] sets
+// a fallback.
+func Event(name string, args Args) Outcome {
+	return Outcome{kind: outcomeEvent, payload: &NamedEvent{Name: name, Args: args}}
+}
+
+// Or sets the fallback of an [Event] for backends without custom events. It returns any other
+// outcome unchanged.
+//
+//	return settle.Event("archived", settle.Args{"reason": reason}).Or(settle.Ack())
+func (o Outcome) Or(standIn Outcome) Outcome {
+	if event := o.Event(); event != nil {
+		o.payload = &NamedEvent{Name: event.Name, Args: event.Args, fallback: standIn}
+	}
+	return o
+}
+
+// NamedEvent holds the name and arguments of an [Event].
+type NamedEvent struct {
+	Name string
+	Args Args
+
+	fallback Outcome // the zero Outcome if there is none
+}
+
+// Event returns the name and arguments if the outcome is an [Event], and otherwise nil. Use it in
+// middleware and in handler tests.
+func (o Outcome) Event() *NamedEvent {
+	event, _ := o.payload.(*NamedEvent)
+	return event
+}
+
+// At resolves the outcome for d. An [Event] that the source of d does not define becomes its
+// fallback or a failure. Any other outcome is returned unchanged. Use it in middleware that needs
+// the effective outcome.
+func (o Outcome) At(d *Delivery) Outcome {
+	if o.kind != outcomeEvent {
+		return o
+	}
+	var events map[string]func(Args) error
+	if d.state.sess != nil {
+		events = d.state.sess.traits.Events
+	}
+	return o.resolveEvent(events)
+}
+
+// resolveEvent returns the effective outcome on a source that defines the given events. events is
+// nil if the source does not support events.
+func (o Outcome) resolveEvent(events map[string]func(Args) error) Outcome {
+	if o.kind != outcomeEvent {
+		return o
+	}
+	event := o.Event()
+	check, known := events[event.Name]
+	var why error
+	switch {
+	case known:
+		if why = check(event.Args); why == nil {
+			return o
+		}
+	case events != nil:
+		why = fmt.Errorf("the defined events are %q", slices.Sorted(maps.Keys(events)))
+	case event.fallback.kind != outcomeNone:
+		return event.fallback.resolveEvent(nil)
+	default:
+		why = errors.New("only queue tables have events; set a fallback, such as Event(...).Or(Ack())")
+	}
+	return Outcome{payload: fmt.Errorf("%w: %q: %w", ErrNoEvent, event.Name, why)} // a zero outcome with a cause
+}
+
+// minSnooze keeps a handler that always snoozes from spinning.
+const minSnooze = 10 * time.Millisecond
+
+// Snooze asks for redelivery after d without reporting a failure. It spends no attempt, does not
+// affect the circuit breaker, and is counted separately from retries. A d below 10 ms counts as
+// 10 ms.
+//
+// The message waits wherever a [RetryAfter] would. If the queue cannot delay a message for that
+// long, the message is redelivered earlier. MaxAttempts does not limit snoozes; to limit them, read
+// [Delivery].Snoozes or set [Message].Expires.
+//
+// If the source does not set [Traits].Snoozes, the runtime holds the message in memory for d and
+// then releases it.
+func Snooze(d time.Duration) Outcome {
+	return Outcome{kind: outcomeSnooze, delay: max(d, minSnooze)}
+}
+
+// SnoozeError is the error form of [Snooze], for handlers that return an error. [Backoff.Outcome]
+// converts it, also when it is wrapped.
+type SnoozeError struct {
+	Delay time.Duration
+}
+
+func (e *SnoozeError) Error() string { return fmt.Sprintf("settle: snoozed for %v", e.Delay) }
+
+// postpone returns the decision that applies v after the given delay, or as late as the source
+// allows. age is how long ago the delivery was received.
+func postpone(v Verdict, delay, age time.Duration, t Traits) decision {
+	if !t.Snoozes { // the source gets a plain release, which has no delay
+		t.Delay = DelayInProcess
+		t.Paces = false
+	}
+	made := decision{verdict: v}.withDelay(delay, age, t)
+	if max(made.hold, made.verdict.Delay) < delay && v.Action == ActionSnooze {
+		made.tooLong = delay
+		made.delayErr = ErrDelayTooLong
+	}
+	return made
+}
+
+// forSource returns the verdict that a session with the given traits is asked to apply.
+func (v Verdict) forSource(t *Traits) Verdict {
+	switch {
+	case v.Action == ActionSnooze && !t.Snoozes:
+		v.Action = ActionRelease
+	case v.Action == ActionRelease && t.Snoozes && v.Cause == ErrLimited:
+		v.Action = ActionSnooze
+		v.Deferred = true
+	}
+	return v
 }

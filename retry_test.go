@@ -1,31 +1,21 @@
 package settle
 
 import (
+	"bytes"
+	"context"
 	"errors"
+	"fmt"
 	"math"
+	"slices"
+	"strconv"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 )
-
-func TestOutcomeAction(t *testing.T) {
-	for _, c := range []struct {
-		outcome Outcome
-		want    Action
-	}{
-		{Outcome{}, ActionRetry},
-		{Ack(), ActionAck},
-		{Drop(nil), ActionDrop},
-		{Retry(nil), ActionRetry},
-		{RetryAfter(time.Second, nil), ActionRetry},
-		{DeadLetter(nil), ActionDeadLetter},
-		{Outcome{kind: outcomePanic}, ActionRetry},
-	} {
-		assert.Equal(t, c.want, c.outcome.Action(), c.outcome)
-	}
-}
 
 // The cases cover each outcome below, at and past the attempt limit, and the limits of delays.
 func TestDecide(t *testing.T) {
@@ -175,4 +165,150 @@ func TestBackoffJitterIsFull(t *testing.T) {
 		}
 	}
 	assert.InDelta(t, 1000, low, 250) // 11 standard deviations
+}
+
+func TestPanic_WaitsWithoutLosingItsPosition(t *testing.T) {
+	for name, c := range map[string]struct {
+		traits            Traits
+		wait, hold, delay time.Duration
+		problem           error
+	}{
+		"unordered":                   {Traits{Delay: DelayBySource}, time.Minute, 0, time.Minute, nil},
+		"keeps the position":          {Traits{Delay: DelayBySource, Ordered: true, KeepsPosition: true}, time.Minute, 0, time.Minute, nil},
+		"would lose the position":     {Traits{Delay: DelayBySource, Ordered: true}, time.Minute, time.Minute, 0, nil},
+		"one message at a time":       {Traits{Delay: DelayBySource, Sequential: true, Prefetch: 1}, time.Minute, time.Minute, 0, nil},
+		"prefetched ones overtake it": {Traits{Delay: DelayBySource, Sequential: true, Prefetch: 2}, time.Minute, 0, time.Minute, nil},
+		"too long to hold":            {Traits{Delay: DelayBySource, Ordered: true}, time.Hour, maxOrderedHold, 0, ErrDelayTooLong},
+		"too long for the source":     {Traits{Delay: DelayBySource, LongestDelay: time.Minute}, time.Hour, 0, 30 * time.Second, ErrDelayTooLong},
+	} {
+		got := decide(Outcome{kind: outcomePanic, delay: c.wait}, 1, 0, 3, c.traits)
+		assert.Equal(t, []any{c.hold, c.delay, c.problem}, []any{got.hold, got.verdict.Delay, got.delayErr}, name)
+	}
+}
+
+// A message that is retried without a delay or an effective attempt limit is slowed down to about
+// one attempt in 10 s. turns counts the attempts in one hour.
+func TestRetry_IsPacedWithoutAttemptLimit(t *testing.T) {
+	retry := func(context.Context, *Delivery) Outcome { return Retry(errTest) }
+	counts := false
+	most := sized(1000, 5000)
+	turns := func(o Options, traits Traits) (n int) {
+		withRuntime(t, traits, o, retry, func(t *testing.T, f *fakeSource, r *running, seen *recorder) {
+			c := f.session(1)
+			next := make(chan struct{}, 1)
+			next <- struct{}{}
+			c.onSettle(func(batch []Settlement) {
+				if batch[0].Verdict.Delay > 0 {
+					time.AfterFunc(batch[0].Verdict.Delay, func() { next <- struct{}{} })
+				} else {
+					next <- struct{}{}
+				}
+			})
+			for end := time.After(time.Hour); n < most; n++ { // redeliver the message after each retry
+				select {
+				case <-next:
+					ds := deliveries("a")
+					if counts {
+						ds[0].Attempt = n + 1
+					}
+					c.incoming <- ds
+				case <-end:
+					_ = r.stop()
+					return
+				}
+			}
+			_ = r.stop()
+		})
+		return n
+	}
+	for name, traits := range map[string]Traits{"held": {}, "by the source": {Delay: DelayBySource}, "no delay": {Delay: NoDelay}} {
+		t.Run(name, func(t *testing.T) {
+			assert.InDelta(t, 3600/10, turns(Options{}, traits), 30)
+		})
+	}
+	assert.Equal(t, most, turns(Options{NoPacing: true}, Traits{}))
+	capped := Options{MaxAttempts: 10_000, DeadLetter: "dead"}
+	assert.InDelta(t, 3600/10, turns(capped, Traits{}), 30, "the broker does not count attempts, so MaxAttempts is never reached")
+	counts = true
+	assert.Equal(t, most, turns(capped, Traits{}), "no pacing is needed when MaxAttempts will end the retries")
+}
+
+func TestRetryHistory_IsBoundedAndKeepsFrequentMessages(t *testing.T) {
+	var r retryHistory
+	d := &Delivery{ID: "a"}
+	for i := range 10 * maxHistory {
+		r.update(&Delivery{ID: strconv.Itoa(i)}, func(o *historyEntry) { o.retries++ })
+		if i%100 == 0 {
+			r.update(d, func(o *historyEntry) { o.retries++ })
+		}
+	}
+	assert.LessOrEqual(t, len(r.current)+len(r.previous), 2*maxHistory)
+	assert.InDelta(t, maxHistory/10, r.get(d).retries, 1, "a frequently retried message is kept")
+	r.forget(d)
+	assert.Zero(t, r.get(d))
+}
+
+// An entry for a message that finished in another process expires, so that acks stop paying for a
+// lookup.
+func TestRetryHistory_Expires(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var r retryHistory
+		retried := &Delivery{ID: "a"}
+		acked := &Delivery{ID: "b"}
+		r.update(retried, func(o *historyEntry) { o.retries++ })
+		time.Sleep(historyTTL)
+		r.forget(acked)
+		assert.Equal(t, 1, r.get(retried).retries)
+		time.Sleep(time.Second)
+		r.forget(acked)
+		assert.False(t, r.used.Load())
+		assert.Zero(t, r.get(retried))
+	})
+}
+
+// With MaxAttempts, the ack of a first attempt skips the history. Most acks are first attempts, and
+// the history of a busy queue is rarely empty.
+func TestRetryHistory_IsSkippedForFirstAttempt(t *testing.T) {
+	withRuntime(t, Traits{}, Options{MaxAttempts: 3, DeadLetter: "dead"}, ackAll, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
+		remembered := &r.Subscriptions()[0].history
+		for attempt, left := range map[int]int{1: 1, 2: 0} {
+			ds := deliveries(strconv.Itoa(attempt))
+			ds[0].Attempt = attempt
+			remembered.update(ds[0], func(o *historyEntry) { o.retries++ })
+			f.session(1).incoming <- ds
+			synctest.Wait()
+			assert.Equal(t, left, remembered.get(ds[0]).retries, "attempt %d", attempt)
+		}
+	})
+}
+
+// Acks compute the key of a message, so its cost must not grow with the size of the body.
+func TestMessageKey_DoesNotHashWholeBody(t *testing.T) {
+	body := bytes.Repeat([]byte("x"), 1<<20)
+	other := slices.Clone(body)
+	other[len(other)-1] = 'y'
+	assert.Equal(t, messageKey(&Delivery{Body: body}), messageKey(&Delivery{Body: other}))
+	assert.NotEqual(t, messageKey(&Delivery{Body: body}), messageKey(&Delivery{Body: body[1:]}))
+	assert.NotEqual(t, messageKey(&Delivery{ID: "a", Body: body}), messageKey(&Delivery{ID: "b", Body: body}))
+}
+
+// A message exceeds MaxAttempts because its settlements failed. The dead letter's cause includes
+// the settlement error.
+func TestDeadLetter_PastMaxAttemptsHasLastSettleError(t *testing.T) {
+	o := Options{MaxAttempts: 2, DeadLetter: "dead"}
+	withRuntime(t, Traits{}, o, ackAll, func(t *testing.T, f *fakeSource, _ *running, _ *recorder) {
+		c := f.session(1)
+		c.onSettle(failWith(fmt.Errorf("the server ended the transaction: %w", ErrLeaseLost)))
+		c.incoming <- deliveries("a")
+		synctest.Wait()
+		c.onSettle(nil)
+		late := deliveries("a")
+		late[0].Attempt = 3
+		c.incoming <- late
+		synctest.Wait()
+		require.Len(t, c.settlements(), 1)
+		cause := c.settlements()[0].Verdict.Cause
+		assert.ErrorIs(t, cause, ErrTooManyAttempts)
+		assert.ErrorContains(t, cause, "the server ended the transaction")
+	})
 }

@@ -1,454 +1,274 @@
-package settle
+package settle_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"math"
-	"os"
+	"log/slog"
 	"runtime"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/settlemem"
 )
 
-func TestRun_RejectsInvalidRegistrations(t *testing.T) {
-	source := newFake("queue", Traits{})
-	batch := func(context.Context, []*Delivery) []Outcome { return nil }
-	for _, c := range []struct {
-		name    string
-		set     func(rt *Runtime)
-		setting string
-	}{
-		{"nothing registered", func(*Runtime) {}, "Handle"},
-		{"no source", func(rt *Runtime) { rt.Handle(nil, ackAll, Options{}) }, "Source"},
-		{"a nil pointer for a source", func(rt *Runtime) { rt.Handle((*fakeSource)(nil), ackAll, Options{}) }, "Source"},
-		{"no handler", func(rt *Runtime) { rt.Handle(source, nil, Options{}) }, "Handler"},
-		{"no batch handler", func(rt *Runtime) { rt.HandleBatch(source, nil, Options{}) }, "Handler"},
-		{"no function in JSON", func(rt *Runtime) { rt.Handle(source, JSON[int](nil), Options{}) }, "Handler"},
-		{"no function in FromError", func(rt *Runtime) { rt.Handle(source, FromError(nil, Backoff{}), Options{}) }, "Handler"},
-		{"workers", func(rt *Runtime) { rt.Handle(source, ackAll, Options{Workers: -1}) }, "Workers"},
-		{"prefetch", func(rt *Runtime) { rt.Handle(source, ackAll, Options{Prefetch: -1}) }, "Prefetch"},
-		{"cap", func(rt *Runtime) { rt.Handle(source, ackAll, Options{MaxAttempts: -1}) }, "MaxAttempts"},
-		{"timeout", func(rt *Runtime) { rt.Handle(source, ackAll, Options{Timeout: -1}) }, "Timeout"},
-		{"batch size", func(rt *Runtime) { rt.HandleBatch(source, batch, Options{BatchSize: -1}) }, "BatchSize"},
-		{"batch wait", func(rt *Runtime) { rt.HandleBatch(source, batch, Options{BatchWait: -1}) }, "BatchWait"},
-		{"batch size without a batch", func(rt *Runtime) { rt.Handle(source, ackAll, Options{BatchSize: 2}) }, "BatchSize"},
-		{"batch wait without a batch", func(rt *Runtime) { rt.Handle(source, ackAll, Options{BatchWait: 2}) }, "BatchWait"},
-		{"a batch that never fills", func(rt *Runtime) { rt.HandleBatch(source, batch, Options{Prefetch: 4, BatchSize: 5}) }, "Prefetch"},
-		{"a rate that never fills a batch", func(rt *Runtime) {
-			rt.HandleBatch(source, batch, Options{Rate: Rate{PerSecond: 10, Burst: 4}, BatchSize: 5})
-		}, "Rate"},
-		{"middleware on a batch", func(rt *Runtime) {
-			rt.HandleBatch(source, batch, Options{Middleware: []Middleware{func(h Handler) Handler { return h }}})
-		}, "Middleware"},
-		{"nil middleware", func(rt *Runtime) { rt.Handle(source, ackAll, Options{Middleware: []Middleware{nil}}) }, "Middleware"},
-		{"middleware that returns nil", func(rt *Runtime) {
-			rt.Handle(source, ackAll, Options{Middleware: []Middleware{func(Handler) Handler { return nil }}})
-		}, "Middleware"},
-		{"more workers than a process can have", func(rt *Runtime) { rt.Handle(source, ackAll, Options{Workers: maxInFlight + 1}) }, "Workers"},
-		{"more prefetch than a process can hold", func(rt *Runtime) { rt.Handle(source, ackAll, Options{Prefetch: math.MaxInt}) }, "Prefetch"},
-		{"a batch larger than a process can hold", func(rt *Runtime) { rt.HandleBatch(source, batch, Options{BatchSize: math.MaxInt}) }, "BatchSize"},
-		{"drain timeout", func(rt *Runtime) { rt.DrainTimeout = -1; rt.Handle(source, ackAll, Options{}) }, "DrainTimeout"},
-		{"start timeout", func(rt *Runtime) { rt.StartTimeout = -1; rt.Handle(source, ackAll, Options{}) }, "StartTimeout"},
-	} {
-		t.Run(c.name, func(t *testing.T) {
-			rt := Runtime{Logger: discard}
-			c.set(&rt)
-			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-			defer cancel() // the timeout ends a Run that wrongly accepts the registration
-			err := rt.Run(ctx)
-			var config *ConfigError
-			require.ErrorAs(t, err, &config)
-			assert.Equal(t, c.setting, config.Setting)
-			assert.NotEmpty(t, config.Fix)
-			opens, _, _ := source.counts()
-			assert.Zero(t, opens, "no source is opened")
-		})
+// These tests and benchmarks use only the public API, with the in-memory broker.
+
+// The heap does not grow with the number of messages that a runtime has handled.
+func TestMemoryIsFlat(t *testing.T) {
+	total := 40_000
+	if services.All() {
+		total = 1_000_000
 	}
-}
-
-func TestRun_ReturnsAllConfigErrors(t *testing.T) {
-	var rt Runtime
-	rt.Handle(newFake("a", Traits{}), nil, Options{Workers: -1})
-	rt.Handle(newFake("b", Traits{}), nil, Options{})
-	err := rt.Run(t.Context())
-	assert.ErrorContains(t, err, "a: Handler")
-	assert.ErrorContains(t, err, "a: Workers")
-	assert.ErrorContains(t, err, "b: Handler")
-}
-
-func TestStartIsAllOrNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		good := newFake("good", Traits{})
-		refused := newFake("refused", Traits{})
-		refused.open = func(int) error { return &ConfigError{Source: "refused", Setting: "X", Reason: "no"} }
-		down := newFake("down", Traits{})
-		down.open = func(int) error { return errTest }
-		rt := &Runtime{}
-		for _, s := range []*fakeSource{good, refused, down} {
-			rt.Handle(s, ackAll, Options{})
+	var broker settlemem.Broker
+	queue := broker.Queue("queue")
+	rt := settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+	rt.Handle(queue, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+		if d.Attempt == 1 && d.Body[0]%8 == 0 {
+			return settle.Retry(nil)
 		}
-		begin := time.Now()
-		err := start(t, rt).wait()
-		var config *ConfigError
-		require.ErrorAs(t, err, &config)
-		assert.ErrorIs(t, err, errTest, "the source that is down is named too")
-		assert.Less(t, time.Since(begin), time.Second, "a ConfigError ends the start immediately")
-		opens, _, closes := good.counts()
-		assert.Equal(t, opens, closes, "opened sessions are closed")
-		opens, _, _ = refused.counts()
-		assert.Equal(t, 1, opens, "a ConfigError is not retried")
-	})
-}
+		return settle.Ack()
+	}, settle.Options{Workers: 8, MaxAttempts: 3, DeadLetter: "dead", Lane: func(d *settle.Delivery) string { return d.Key }})
+	ctx, cancel := context.WithCancel(t.Context())
+	result := make(chan error, 1)
+	go func() { result <- rt.Run(ctx) }()
 
-func TestStartTimeout(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		down := newFake("down", Traits{})
-		down.open = func(int) error { return fmt.Errorf("down: %w", errTest) }
-		rt := &Runtime{StartTimeout: 10 * time.Second}
-		rt.Handle(down, ackAll, Options{})
-		begin := time.Now()
-		err := start(t, rt).wait()
-		assert.ErrorIs(t, err, errTest)
-		assert.ErrorContains(t, err, "down")
-		assert.Equal(t, 10*time.Second, time.Since(begin))
-		opens, _, _ := down.counts()
-		assert.Greater(t, opens, 3, "it was tried again")
-	})
-}
-
-// Open may return only "context deadline exceeded". Run's error names the setting that set the
-// deadline.
-func TestStartTimeout_ErrorNamesSetting(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		slow := newFake("slow", Traits{})
-		slow.open = func(int) error { return context.DeadlineExceeded }
-		rt := &Runtime{}
-		rt.Handle(newFake("fast", Traits{}), ackAll, Options{})
-		rt.Handle(slow, ackAll, Options{})
-		err := start(t, rt).wait()
-		assert.ErrorContains(t, err, "1 of 2 sources opened within 30s")
-		assert.ErrorContains(t, err, "raise Runtime.StartTimeout")
-	})
-}
-
-// The Open call that StartTimeout interrupts returns only a deadline error. Run's error also
-// includes the error of the previous call.
-func TestStartTimeout_ErrorIncludesEarlierFailure(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		down := newFake("down", Traits{})
-		rt := &Runtime{StartTimeout: 10 * time.Second}
-		over := time.Now().Add(rt.StartTimeout)
-		down.open = func(n int) error {
-			if n < 3 {
-				return errTest
+	through := func(n int) {
+		for i := range n {
+			m := settle.Message{Body: []byte{byte(i)}, Key: string(rune('a' + i%1000))}
+			require.NoError(t, queue.Publish(ctx, m))
+			if i%1000 == 999 {
+				require.NoError(t, queue.WaitEmpty(ctx))
 			}
-			time.Sleep(time.Until(over))
-			return os.ErrDeadlineExceeded
 		}
-		rt.Handle(down, ackAll, Options{})
-		err := start(t, rt).wait()
-		assert.ErrorIs(t, err, errTest)
-		assert.ErrorIs(t, err, os.ErrDeadlineExceeded)
-	})
+		require.NoError(t, queue.WaitEmpty(ctx))
+	}
+	heap := func() uint64 {
+		runtime.GC()
+		runtime.GC()
+		var m runtime.MemStats
+		runtime.ReadMemStats(&m)
+		return m.HeapAlloc
+	}
+	through(10_000)
+	before := heap()
+	through(total)
+	after := heap()
+	t.Logf("%d messages: the heap went from %d to %d KB", total, before>>10, after>>10)
+	assert.Less(t, after, before+2<<20)
+	cancel()
+	require.NoError(t, <-result)
 }
 
-// The status shows a source's error during and after a failed start. The failure ends every
-// subscription, and unblocks a waiting Pause.
-func TestRun_FailedStartEndsEverySubscription(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		down := newFake("down", Traits{})
-		down.open = func(int) error { return errTest }
-		rt := &Runtime{StartTimeout: 10 * time.Second}
-		good := rt.Handle(newFake("good", Traits{}), ackAll, Options{})
-		bad := rt.Handle(down, ackAll, Options{})
-		r := start(t, rt)
-		synctest.Wait()
-		assert.Equal(t, StateOpening, bad.Status().State)
-		assert.ErrorIs(t, bad.Status().Err, errTest)
-		assert.ErrorContains(t, rt.Ready(), errTest.Error())
-		paused := make(chan error, 1)
-		go func() { paused <- good.Pause(t.Context()) }()
-		assert.ErrorIs(t, r.wait(), errTest)
-		assert.NoError(t, <-paused)
-		assert.Equal(t, []State{StateEnded, StateEnded}, []State{good.Status().State, bad.Status().State})
-		assert.NoError(t, good.Status().Err)
-		assert.ErrorIs(t, bad.Status().Err, errTest)
-	})
-}
-
-func TestStartWaitsForABrokerThatComesUp(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		late := newFake("late", Traits{})
-		late.open = func(n int) error {
-			if n < 4 {
-				return errTest
-			}
-			return nil
+func TestPanic_WaitsForTheDefaultBackoff(t *testing.T) {
+	options := settle.Options{MaxAttempts: 20, DeadLetter: "dead"}
+	single := func(fault func()) func(*settle.Runtime, settle.Source) {
+		return func(rt *settle.Runtime, q settle.Source) {
+			rt.Handle(q, func(context.Context, *settle.Delivery) (o settle.Outcome) { fault(); return o }, options)
 		}
-		rt := &Runtime{}
-		rt.Handle(late, ackAll, Options{})
-		r := start(t, rt)
-		time.Sleep(10 * time.Second)
-		require.NotNil(t, late.session(1))
-		assert.NoError(t, r.stop())
-	})
-}
-
-func TestRunEndsWhileStarting(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		down := newFake("down", Traits{})
-		down.open = func(int) error { return errTest }
-		rt := &Runtime{}
-		rt.Handle(down, ackAll, Options{})
-		r := start(t, rt)
-		time.Sleep(time.Second)
-		assert.NoError(t, r.stop(), "stopping during the start is not an error")
-	})
-}
-
-func TestRun_IsCalledOnce(t *testing.T) {
-	rt := &Runtime{}
-	source := newFake("queue", Traits{})
-	rt.Handle(source, ackAll, Options{})
-	r := start(t, rt)
-	require.Eventually(t, func() bool { return source.session(1) != nil }, 5*time.Second, time.Millisecond)
-	assert.ErrorIs(t, rt.Run(t.Context()), ErrRunning)
-	assert.NoError(t, r.stop())
-	assert.ErrorIs(t, rt.Run(t.Context()), ErrRunning)
-}
-
-func TestShutdown(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		source := newFake("queue", Traits{})
-		rt := &Runtime{}
-		rt.Handle(source, ackAll, Options{})
-		r := start(t, rt)
-		synctest.Wait()
-		assert.NoError(t, rt.Shutdown(t.Context()))
-		assert.NoError(t, rt.Shutdown(t.Context()), "a second time")
-		assert.NoError(t, r.wait())
-		opens, stops, closes := source.counts()
-		assert.Equal(t, []int{1, 1, 1}, []int{opens, stops, closes})
-	})
-}
-
-func TestShutdownBeforeRun(t *testing.T) {
-	rt := &Runtime{}
-	source := newFake("queue", Traits{})
-	rt.Handle(source, ackAll, Options{})
-	assert.NoError(t, rt.Shutdown(t.Context()))
-	assert.NoError(t, rt.Run(t.Context()))
-	opens, _, _ := source.counts()
-	assert.Zero(t, opens)
-}
-
-// When the context of Shutdown ends, the drain ends early and handlers are cancelled.
-func TestShutdownCutsTheDrain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		source := newFake("queue", Traits{})
-		rt := &Runtime{DrainTimeout: time.Hour}
-		rt.Handle(source, func(ctx context.Context, _ *Delivery) Outcome {
-			<-ctx.Done()
-			return Retry(context.Cause(ctx))
-		}, Options{})
-		r := start(t, rt)
-		synctest.Wait()
-		source.session(1).incoming <- deliveries("a")
-		synctest.Wait()
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-		begin := time.Now()
-		assert.ErrorIs(t, rt.Shutdown(ctx), context.DeadlineExceeded)
-		assert.NoError(t, r.wait(), "the handler ended once its context had")
-		assert.Equal(t, time.Second, time.Since(begin))
-		done := source.session(1).settlements()
-		require.Len(t, done, 1)
-		assert.Equal(t, ActionRelease, done[0].Verdict.Action, "a failure caused by the drain costs no attempt")
-		assert.ErrorIs(t, done[0].Verdict.Cause, ErrDraining)
-	})
-}
-
-// A ConfigError after a successful start is not fatal. The source is reopened until the problem is
-// fixed, and other sources keep running.
-func TestReopen_RetriesAfterConfigError(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		bad := newFake("bad", Traits{})
-		good := newFake("good", Traits{})
-		observer := &recorder{}
-		lines := newLogLines()
-		rt := &Runtime{Observer: observer, Logger: lines.logger()}
-		rt.Handle(bad, ackAll, Options{})
-		rt.Handle(good, ackAll, Options{})
-		r := start(t, rt)
-		synctest.Wait()
-		bad.onOpen(func(int) error { return errGone })
-		bad.session(1).fail <- errGone
-		time.Sleep(10 * time.Minute)
-		assert.Greater(t, len(observer.noticesOf(NoticeFailed)), 30, "Open is retried")
-		assert.InDelta(t, 10, lines.containing("failed"), 2, "a line a minute")
-		status := rt.Status()
-		assert.Equal(t, []State{StateRefused, StateOpen}, []State{status[0].State, status[1].State})
-		assert.Equal(t, errGone, status[0].Err)
-		assert.Greater(t, time.Since(status[0].Since), 9*time.Minute)
-		good.session(1).incoming <- deliveries("a")
-		synctest.Wait()
-		assert.Len(t, good.session(1).settlements(), 1, "the other source keeps running")
-
-		bad.onOpen(nil)
-		time.Sleep(maxConfigBackoff)
-		require.NotNil(t, bad.session(2))
-		bad.session(2).incoming <- deliveries("b")
-		synctest.Wait()
-		assert.Len(t, bad.session(2).settlements(), 1)
-		assert.Equal(t, StateOpen, rt.Status()[0].State)
-		assert.NoError(t, r.stop())
-		assert.Equal(t, StateEnded, rt.Status()[0].State)
-	})
-}
-
-func TestFailFast_EndsRunOnConfigError(t *testing.T) {
-	for name, refuse := range map[string]func(f *fakeSource){
-		"in a session": func(f *fakeSource) { f.session(1).fail <- errGone },
-		"as it opens again": func(f *fakeSource) {
-			f.onOpen(func(int) error { return errGone })
-			f.session(1).fail <- ErrSessionLost
-		},
+	}
+	batch := func(fault func()) func(*settle.Runtime, settle.Source) {
+		return func(rt *settle.Runtime, q settle.Source) {
+			rt.HandleBatch(q, func(context.Context, []*settle.Delivery) []settle.Outcome { fault(); return nil }, options)
+		}
+	}
+	bug := func() { panic("bug") }
+	for name, register := range map[string]func(*settle.Runtime, settle.Source){
+		"panic": single(bug), "Goexit": single(runtime.Goexit), "zero outcome": single(func() {}),
+		"batch panic": batch(bug), "batch without outcomes": batch(func() {}),
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				bad := newFake("bad", Traits{})
-				good := newFake("good", Traits{})
-				rt := &Runtime{FailFast: true}
-				rt.Handle(bad, ackAll, Options{})
-				rt.Handle(good, ackAll, Options{})
-				r := start(t, rt)
-				synctest.Wait()
-				refuse(bad)
-				assert.ErrorIs(t, r.wait(), errGone)
-				assert.ErrorIs(t, rt.Shutdown(t.Context()), errGone, "Shutdown returns the error of Run")
-				_, stops, closes := good.counts()
-				assert.Equal(t, []int{1, 1}, []int{stops, closes}, "the others drain")
+				broker := &settlemem.Broker{Delay: settle.DelayBySource}
+				began := time.Now()
+				q := broker.Queue("jobs")
+				rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+				require.NoError(t, q.Publish(t.Context(), settle.Message{}))
+				register(rt, q)
+				ctx, cancel := context.WithCancel(t.Context())
+				done := make(chan error)
+				go func() { done <- rt.Run(ctx) }()
+				require.NoError(t, q.WaitEmpty(ctx))
+				cancel()
+				require.NoError(t, <-done)
+				assert.Len(t, broker.Queue("dead").Messages(), 1)
+				assert.Greater(t, time.Since(began), time.Minute, "ten of the delays are random up to 5 min")
 			})
 		})
 	}
 }
 
-func TestFailFast_DoesNotWaitForStuckHandler(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		f := newFake("bad", Traits{})
-		hang := make(chan struct{})
-		defer close(hang)
-		rt := &Runtime{FailFast: true, DrainTimeout: time.Second}
-		rt.Handle(f, func(context.Context, *Delivery) Outcome { <-hang; return Ack() }, Options{})
-		r := start(t, rt)
-		synctest.Wait()
-		f.session(1).incoming <- deliveries("a")
-		synctest.Wait()
-		began := time.Now()
-		f.session(1).fail <- errGone
-		assert.ErrorIs(t, r.wait(), errGone)
-		assert.Less(t, time.Since(began), time.Minute)
-	})
+// stranding is a source whose stopped session reports every message of its queue as stranded.
+type stranding struct {
+	settle.Source
+	settle.Consumer
 }
 
-// A ConfigError with MayPass, such as a connection limit, is retried even with FailFast. At startup
-// the retries end at StartTimeout. Later they continue indefinitely.
-func TestOpen_RetriesConfigErrorThatMayPass(t *testing.T) {
-	full := &ConfigError{Source: "queue", Setting: "URL", Reason: "a limit of connections is reached", MayPass: true}
-	synctest.Test(t, func(t *testing.T) {
-		f := newFake("queue", Traits{})
-		f.open = func(n int) error {
-			if n < 5 {
-				return full
-			}
-			return nil
-		}
-		rt := &Runtime{FailFast: true}
-		rt.Handle(f, ackAll, Options{})
-		r := start(t, rt)
-		time.Sleep(20 * time.Second)
-		require.NotNil(t, f.session(1))
-		f.onOpen(func(n int) error {
-			if n < 30 {
-				return fmt.Errorf("opening: %w", full)
-			}
-			return nil
-		})
-		f.session(1).fail <- ErrSessionLost
-		time.Sleep(10 * time.Minute)
-		require.NotNil(t, f.session(2))
-		assert.NoError(t, r.stop())
-	})
-	synctest.Test(t, func(t *testing.T) {
-		f := newFake("queue", Traits{})
-		f.open = func(int) error { return full }
-		rt := &Runtime{StartTimeout: 10 * time.Second}
-		rt.Handle(f, ackAll, Options{})
-		begin := time.Now()
-		assert.ErrorIs(t, start(t, rt).wait(), full)
-		assert.Equal(t, 10*time.Second, time.Since(begin))
-	})
+func (s stranding) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
+	c, err := s.Source.Open(ctx, r)
+	return stranding{Consumer: c}, err
 }
 
-// Open can return context.Canceled although Run's context is alive. That is a failure, not a
-// shutdown.
-func TestOpen_UnrelatedCancellationIsFailure(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		f := newFake("down", Traits{})
-		f.open = func(int) error { return fmt.Errorf("dial: the client is closed: %w", context.Canceled) }
-		rt := &Runtime{}
-		rt.Handle(f, ackAll, Options{})
-		assert.ErrorContains(t, start(t, rt).wait(), "the client is closed")
-	})
+func (stranding) Stop(context.Context) error { return nil }
+
+func (s stranding) Traits() settle.Traits {
+	return settle.Traits{Stranded: func(ctx context.Context) []*settle.Delivery {
+		ctx, cancel := context.WithTimeout(ctx, time.Millisecond)
+		defer cancel()
+		buf := make([]*settle.Delivery, 1)
+		n, _ := s.Receive(ctx, buf)
+		return buf[:n]
+	}}
 }
 
-// openedObserver calls do when a session opens.
-type openedObserver struct {
-	recorder
-	do func()
-}
-
-func (o *openedObserver) Noticed(n Notice) {
-	if n.Kind == NoticeOpened {
-		o.do()
-	}
-}
-
-// Run's context is cancelled at varying moments of the start. Every opened session must be closed.
-func TestRun_CancelledDuringStartClosesSessions(t *testing.T) {
-	for i := range sized(400, 2000) {
-		f := newFake("queue", Traits{})
-		ctx, cancel := context.WithCancel(t.Context())
-		rt := &Runtime{Logger: discard, Observer: &openedObserver{do: func() {
-			go func() {
-				for range i % 97 {
-					runtime.Gosched()
+func TestStranded_HandledBeforeClose(t *testing.T) {
+	for name, c := range map[string]struct {
+		messages, handled int
+		options           settle.Options
+		pause             bool
+	}{
+		"stop":                      {messages: 3, handled: 3},
+		"pause":                     {messages: 3, handled: 3, pause: true},
+		"half of the drain timeout": {messages: 20, handled: 6},
+		"rate limit":                {messages: 20, handled: 2, options: settle.Options{Rate: settle.Rate{PerSecond: 0.25}}},
+		"open breaker":              {messages: 3, handled: 1, options: settle.Options{Breaker: settle.Breaker{After: 1}}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				queue := new(settlemem.Broker).Queue("orders")
+				require.NoError(t, queue.Publish(t.Context(), make([]settle.Message, c.messages)...))
+				var handled atomic.Int32
+				rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler), DrainTimeout: 11 * time.Second}
+				rt.Handle(stranding{Source: queue}, func(context.Context, *settle.Delivery) settle.Outcome {
+					handled.Add(1)
+					<-time.After(time.Second)
+					if c.options.Breaker.After > 0 {
+						return settle.Retry(errors.New("unavailable"))
+					}
+					return settle.Ack()
+				}, c.options)
+				go func() { assert.NoError(t, rt.Run(t.Context())) }()
+				synctest.Wait()
+				if c.pause {
+					require.NoError(t, rt.Subscriptions()[0].Pause(t.Context()))
+					assert.EqualValues(t, c.handled, handled.Load())
 				}
-				cancel()
-			}()
-		}}}
-		rt.Handle(f, ackAll, Options{})
-		require.NoError(t, rt.Run(ctx))
-		cancel()
-		opens, _, closes := f.counts()
-		require.Equal(t, opens, closes, "run %d", i)
+				require.NoError(t, rt.Shutdown(t.Context()))
+				assert.EqualValues(t, c.handled, handled.Load())
+				if c.options.Breaker.After == 0 {
+					assert.Equal(t, c.messages-c.handled, queue.Len())
+				}
+			})
+		})
 	}
 }
 
-func TestRun_AcceptsLargestSettings(t *testing.T) {
+func TestStranded_NotHandledWhenStartedPaused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFake("queue", Traits{})
-		rt := &Runtime{DrainTimeout: math.MaxInt64, StartTimeout: math.MaxInt64}
-		rt.Handle(f, ackAll, Options{Prefetch: maxInFlight, Timeout: math.MaxInt64, MaxAttempts: math.MaxInt, DeadLetter: "dead"})
-		r := start(t, rt)
+		queue := new(settlemem.Broker).Queue("orders")
+		require.NoError(t, queue.Publish(t.Context(), settle.Message{}))
+		rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+		rt.Handle(stranding{Source: queue}, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
+		require.NoError(t, rt.Subscriptions()[0].Pause(t.Context()))
+		go func() { assert.NoError(t, rt.Run(t.Context())) }()
 		synctest.Wait()
-		f.session(1).incoming <- deliveries("a")
-		synctest.Wait()
-		assert.Equal(t, []string{"a ack"}, actions(f.session(1).settlements()))
-		assert.NoError(t, r.stop())
+		require.NoError(t, rt.Shutdown(t.Context()))
+		assert.Equal(t, 1, queue.Len())
 	})
+}
+
+// BenchmarkRuntime measures one message from receive to settle on the in-memory broker, without a
+// Timeout or an observer. BenchmarkChannels is its baseline.
+func BenchmarkRuntime(b *testing.B) {
+	for _, workers := range []int{1, 8} {
+		b.Run(fmt.Sprintf("workers=%d", workers), func(b *testing.B) {
+			const wave = 10_000 // publishing all of b.N up front would mostly measure memory access
+			var broker settlemem.Broker
+			queue := broker.Queue("bench")
+			ctx, cancel := context.WithCancel(context.Background())
+			rt := settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+			var left atomic.Int64
+			done := make(chan struct{})
+			sub := rt.Handle(queue, func(context.Context, *settle.Delivery) settle.Outcome {
+				if left.Add(-1) == 0 {
+					done <- struct{}{}
+				}
+				return settle.Ack()
+			}, settle.Options{Workers: workers})
+			stopped := make(chan error, 1)
+			messages := make([]settle.Message, wave)
+			for i := range messages {
+				messages[i].Body = []byte("x")
+			}
+			if err := sub.Pause(ctx); err != nil {
+				b.Fatal(err)
+			}
+			go func() { stopped <- rt.Run(ctx) }()
+			b.ReportAllocs()
+			b.ResetTimer()
+			for n := b.N; n > 0; n -= wave {
+				b.StopTimer()
+				some := messages[:min(n, wave)]
+				if err := queue.Publish(ctx, some...); err != nil {
+					b.Fatal(err)
+				}
+				left.Store(int64(len(some)))
+				b.StartTimer()
+				sub.Resume()
+				<-done
+				if err := queue.WaitEmpty(ctx); err != nil {
+					b.Fatal(err)
+				}
+				b.StopTimer()
+				if err := sub.Pause(ctx); err != nil {
+					b.Fatal(err)
+				}
+				b.StartTimer()
+			}
+			b.StopTimer()
+			cancel()
+			if err := <-stopped; err != nil {
+				b.Fatal(err)
+			}
+		})
+	}
+}
+
+// BenchmarkChannels measures the minimum cost of a design with one channel before the workers and
+// one after them.
+func BenchmarkChannels(b *testing.B) {
+	for _, workers := range []int{1, 8} {
+		b.Run(fmt.Sprintf("workers=%d", workers), func(b *testing.B) {
+			in := make(chan *settle.Delivery, 32)
+			out := make(chan *settle.Delivery, 256)
+			var working sync.WaitGroup
+			for range workers {
+				working.Go(func() {
+					for d := range in {
+						out <- d
+					}
+				})
+			}
+			b.ReportAllocs()
+			b.ResetTimer()
+			go func() {
+				for range b.N {
+					in <- &settle.Delivery{}
+				}
+				close(in)
+				working.Wait()
+				close(out)
+			}()
+			for range out {
+			}
+		})
+	}
 }

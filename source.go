@@ -2,8 +2,12 @@ package settle
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
+	"reflect"
+	"slices"
+	"strings"
 	"time"
 )
 
@@ -342,4 +346,146 @@ type Settlement struct {
 	Delivery *Delivery
 	Verdict  Verdict
 	Err      error // set by Settle
+}
+
+// Server is the network address of a broker or database, for telemetry. If a client is configured
+// with several hosts, it is the first one, so that it does not change on a failover. The zero Server
+// means that the address is unknown or that there is no server, as with SQLite.
+type Server struct {
+	Address string // host name, IP address or path of a Unix socket
+	Port    int    // 0 if there is none
+}
+
+// ServerSource is a [Source] that knows its server.
+type ServerSource interface {
+	Source
+	// Server returns the configured server without any I/O.
+	Server() Server
+}
+
+// Server returns the server of the subscription's source, or the zero Server.
+func (sub *Subscription) Server() Server { return sub.server }
+
+// Server returns the server that the delivery came from, or the zero Server.
+func (d *Delivery) Server() Server {
+	if d.state.sess == nil {
+		return Server{}
+	}
+	return d.state.sess.sub.server
+}
+
+type serverKey struct{}
+
+// WithServer returns a context that carries s. A [Publisher] passes it to [PublishThrough], so that
+// middleware can read the server with [ServerFrom].
+func WithServer(ctx context.Context, s Server) context.Context {
+	return context.WithValue(ctx, serverKey{}, s)
+}
+
+// ServerFrom returns the server that a [PublishMiddleware] is publishing to, or the zero Server.
+func ServerFrom(ctx context.Context) Server {
+	s, _ := ctx.Value(serverKey{}).(Server)
+	return s
+}
+
+// Depth is the backlog of a source. A field is nil if the server does not report it.
+type Depth struct {
+	Ready   *int           // messages that could be delivered now
+	Delayed *int           // messages that are not due yet
+	InWork  *int           // in-flight messages, in any process
+	Dead    *int           // dead letters; nil without a dead-letter queue
+	Age     *time.Duration // how long the next ready message has been due; 0 if there is none
+
+	// Unsettled is the sum of ready, delayed and in-flight messages. It is set only if the server
+	// does not report them separately.
+	Unsettled *int
+}
+
+// DepthSource is a [Source] that can report its backlog.
+type DepthSource interface {
+	Source
+	// Depth queries the server, at a cost that does not grow with the backlog. deadLetter is
+	// Options.DeadLetter and may be empty. Depth must be safe for concurrent use, with or without
+	// an open session.
+	Depth(ctx context.Context, deadLetter string) (Depth, error)
+}
+
+// Depth queries the server for the backlog of the subscription's source. The error is
+// [errors.ErrUnsupported] if the source cannot report it.
+func (sub *Subscription) Depth(ctx context.Context) (Depth, error) {
+	source, ok := sub.source.(DepthSource)
+	if !ok {
+		return Depth{}, fmt.Errorf("%s: the source does not report its depth: %w", sub.name, errors.ErrUnsupported)
+	}
+	return source.Depth(ctx, sub.options.DeadLetter)
+}
+
+// Source returns the source that was passed to Handle.
+func (sub *Subscription) Source() Source { return sub.source }
+
+// DeadLetter returns the name of the dead-letter queue from Options. Package deadletter lists its
+// messages.
+func (sub *Subscription) DeadLetter() string { return sub.options.DeadLetter }
+
+// ControlName returns the name under which package sqlq/control stores the pause and the limits of
+// this queue. It is Control if that is set. Otherwise it is Queue, preceded by Schema and a colon,
+// or followed by a slash and Subscription. Topics are sorted, and on Pulsar in their shortest
+// spelling, as in "orders,shop/eu/refunds/billing".
+func (p Place) ControlName() string {
+	switch {
+	case p.Control != "":
+		return p.Control
+	case p.Schema != "":
+		return schemaEscaper.Replace(p.Schema) + ":" + p.Queue
+	case p.Broker == "pulsar", p.Broker == "kafka":
+		p.Queue = shortTopics(p.Queue)
+	}
+	return p.spelledName()
+}
+
+var schemaEscaper = strings.NewReplacer("%", "%25", ":", "%3A", "/", "%2F")
+
+// spelledName returns the control name of release 6133a07, which has no schema and keeps the
+// spelling of topics.
+func (p Place) spelledName() string {
+	if p.Subscription != "" {
+		return p.Queue + "/" + p.Subscription
+	}
+	return p.Queue
+}
+
+// isSpelling reports whether name is a spelledName of p's Pulsar subscription.
+func (p Place) isSpelling(name string) bool {
+	topics, ok := strings.CutSuffix(name, "/"+p.Subscription)
+	return ok && p.Broker == "pulsar" && shortTopics(topics) == shortTopics(p.Queue)
+}
+
+// shortTopics normalizes a comma-separated list of topics, or a Pulsar topic pattern.
+func shortTopics(list string) string {
+	topics := []string{list}
+	if !strings.ContainsAny(list, "{[(") { // in a pattern, a comma separates nothing
+		topics = strings.Split(list, ",")
+	}
+	for i, topic := range topics {
+		topics[i] = strings.TrimPrefix(strings.TrimPrefix(topic, "persistent://"), "public/default/")
+	}
+	slices.Sort(topics)
+	return strings.Join(slices.Compact(topics), ",")
+}
+
+// warnOfSharedNames logs each default control name that several sources have. Only the program
+// knows whether they are one queue, or queues of different servers or tenants.
+func warnOfSharedNames(subs []*Subscription, logger *slog.Logger) {
+	first := make(map[string]Source)
+	warned := make(map[string]bool)
+	for _, sub := range subs {
+		switch name := sub.place.ControlName(); {
+		case first[name] == nil:
+			first[name] = sub.source
+		case sub.place.Control == "" && !warned[name] && reflect.ValueOf(sub.source).Comparable() && sub.source != first[name]:
+			warned[name] = true
+			logger.Warn("several sources have the same control name", "source", sub.name, "name", name,
+				"hint", "if they are different queues, set ControlName on each; pauses, limits and the web UI cannot tell them apart")
+		}
+	}
 }

@@ -12,7 +12,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
+
+	"github.com/settlemq/settle/internal/services"
 )
+
+// This file has the fake source and the helpers that the tests of this package share.
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
@@ -359,3 +363,11 @@ var errTest = errors.New("an error of the test")
 
 // errGone is a ConfigError that needs an operator to fix it.
 var errGone = &ConfigError{Source: "queue", Setting: "Queue", Reason: "it is gone", Fix: "declare it"}
+
+// sized returns the size of a test: short in make test, long in make test-all.
+func sized[T any](short, long T) T {
+	if services.All() {
+		return long
+	}
+	return short
+}
