@@ -17,8 +17,9 @@ import (
 	"github.com/settlemq/settle/settlemem"
 )
 
-// lying returns a broker whose queue "orders.dead" has letters that came from "orders", one a cause.
-func lying(t testing.TB, causes ...string) (*settlemem.Broker, *settle.Subscription) {
+// brokerWithDeadLetters returns a broker whose queue "orders.dead" has one dead letter from "orders"
+// for each cause.
+func brokerWithDeadLetters(t testing.TB, causes ...string) (*settlemem.Broker, *settle.Subscription) {
 	t.Helper()
 	broker, sub, err := bury(t.Context(), causes)
 	require.NoError(t, err)
@@ -50,7 +51,7 @@ func ids(letters []*deadletter.Letter) string {
 	return strings.Join(all, " ")
 }
 
-// forwards is a queue that cannot show the newest first.
+// forwards is a queue that can only list its dead letters oldest first.
 type forwards struct{ deadletter.Queue }
 
 func (f forwards) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
@@ -61,7 +62,7 @@ func (f forwards) Walk(ctx context.Context, query deadletter.Query, visit func(*
 }
 
 func TestNewestFirstOnABrokerThatShowsTheOldestFirst(t *testing.T) {
-	_, sub := lying(t, "a", "b", "a", "a", "b", "a", "a")
+	_, sub := brokerWithDeadLetters(t, "a", "b", "a", "a", "b", "a", "a")
 	q, err := deadletter.Of(sub)
 	require.NoError(t, err)
 	for _, q := range []deadletter.Queue{q, forwards{q}} {
@@ -79,7 +80,7 @@ func TestNewestFirstOnABrokerThatShowsTheOldestFirst(t *testing.T) {
 }
 
 func TestRefusalsAreCountedAndTheFirstAreKept(t *testing.T) {
-	broker, sub := lying(t, make([]string, 250)...)
+	broker, sub := brokerWithDeadLetters(t, make([]string, 250)...)
 	broker.FailPublish = func(string, settle.Message) error { return errors.New("full") }
 	q, err := deadletter.Of(sub)
 	require.NoError(t, err)
@@ -97,7 +98,7 @@ func TestRefusalsAreCountedAndTheFirstAreKept(t *testing.T) {
 }
 
 func TestNoIDsMeanNoLetters(t *testing.T) {
-	broker, sub := lying(t, "a")
+	broker, sub := brokerWithDeadLetters(t, "a")
 	q, err := deadletter.Of(sub)
 	require.NoError(t, err)
 	r, err := deadletter.Delete(t.Context(), q, deadletter.Filter{IDs: []string{}}, deadletter.Options{})
@@ -107,7 +108,7 @@ func TestNoIDsMeanNoLetters(t *testing.T) {
 }
 
 func TestOnlyThose(t *testing.T) {
-	broker, sub := lying(t, "a", "ab", "a", "ab")
+	broker, sub := brokerWithDeadLetters(t, "a", "ab", "a", "ab")
 	q, err := deadletter.Of(sub)
 	require.NoError(t, err)
 	exactly := deadletter.Filter{Cause: "a", Only: func(l *deadletter.Letter) bool { return l.Cause == "a" }}
@@ -118,7 +119,7 @@ func TestOnlyThose(t *testing.T) {
 }
 
 func TestToAnotherPlace(t *testing.T) {
-	broker, sub := lying(t, "a")
+	broker, sub := brokerWithDeadLetters(t, "a")
 	require.NoError(t, broker.Queue("orders.dead").Publish(t.Context(), settle.Message{ID: "other"}))
 	q, err := deadletter.Of(sub)
 	require.NoError(t, err)

@@ -58,7 +58,7 @@ type consumed struct{ deadletter.Queue }
 func (consumed) CheckLive(context.Context) (string, error) { return "it has consumers", nil }
 
 func TestGuard_AsksLiveChecker(t *testing.T) {
-	broker, _ := lying(t, "timeout")
+	broker, _ := brokerWithDeadLetters(t, "timeout")
 	q := deadletter.Guard(consumed{broker.Queue("orders").DeadLetters("orders.dead")}, "failed")
 	_, err := deadletter.Delete(t.Context(), q, deadletter.Filter{}, deadletter.Options{})
 	assert.ErrorContains(t, err, "it has consumers")
@@ -67,7 +67,7 @@ func TestGuard_AsksLiveChecker(t *testing.T) {
 
 func TestPreview_TruncatesListButNotRedrive(t *testing.T) {
 	body := strings.Repeat("x", 500)
-	broker, sub := lying(t, body, "short")
+	broker, sub := brokerWithDeadLetters(t, body, "short")
 	q, err := deadletter.Of(sub)
 	require.NoError(t, err)
 	for _, q := range []deadletter.Queue{q, forwards{q}} {
@@ -84,7 +84,7 @@ func TestPreview_TruncatesListButNotRedrive(t *testing.T) {
 }
 
 func TestDryRun_CountsAndChangesNothing(t *testing.T) {
-	broker, sub := lying(t, "timeout", "declined", "timeout")
+	broker, sub := brokerWithDeadLetters(t, "timeout", "declined", "timeout")
 	require.NoError(t, broker.Queue("orders.dead").Publish(t.Context(), settle.Message{Body: []byte("origin unknown")}))
 	q, err := deadletter.Of(sub)
 	require.NoError(t, err)

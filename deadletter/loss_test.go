@@ -45,7 +45,7 @@ func TestAllowLoss_ReachesEveryWalk(t *testing.T) {
 			return deadletter.SendBackEdited(ctx, q, "1", deadletter.Edit{AllowLoss: f.AllowLoss})
 		},
 	} {
-		broker, _ := lying(t, "timeout")
+		broker, _ := brokerWithDeadLetters(t, "timeout")
 		q := deadletter.Guard(lossyReads{broker.Queue("orders").DeadLetters("orders.dead")}, "orders.dead")
 		assert.ErrorIs(t, call(q, deadletter.Filter{}), deadletter.ErrMayLoseData, name)
 		assert.Equal(t, 1, broker.Queue("orders.dead").Len(), name)
@@ -67,7 +67,7 @@ func (q lossyRedrives) Walk(ctx context.Context, query deadletter.Query, visit f
 }
 
 func TestDryRun_ReportsRiskOfRedrive(t *testing.T) {
-	broker, _ := lying(t, "timeout")
+	broker, _ := brokerWithDeadLetters(t, "timeout")
 	q := deadletter.Guard(lossyRedrives{broker.Queue("orders").DeadLetters("orders.dead")}, "orders.dead")
 	_, err := deadletter.SendBack(t.Context(), q, deadletter.Filter{}, deadletter.Options{DryRun: true})
 	require.ErrorIs(t, err, deadletter.ErrMayLoseData)
@@ -102,7 +102,7 @@ func TestSendBack_AnnouncesDestination(t *testing.T) {
 }
 
 func TestList_RejectsNegativeLimit(t *testing.T) {
-	broker, _ := lying(t, "timeout")
+	broker, _ := brokerWithDeadLetters(t, "timeout")
 	_, _, err := deadletter.List(t.Context(), broker.Queue("orders").DeadLetters("orders.dead"), deadletter.Query{Limit: -1})
 	assert.ErrorContains(t, err, "limit -1 is negative")
 }

@@ -13,7 +13,7 @@ import (
 
 func TestSearch_ContinuesAfterItsTimeLimit(t *testing.T) {
 	t.Parallel()
-	_, sub := lying(t, "hay", "a Needle", "hay", "hay", "needles", "hay")
+	_, sub := brokerWithDeadLetters(t, "hay", "a Needle", "hay", "hay", "needles", "hay")
 	dead, err := deadletter.Of(sub)
 	require.NoError(t, err)
 	query := deadletter.Query{Filter: deadletter.Filter{Text: "NEEDLE"}, Preview: 1, Limit: 1}
@@ -42,7 +42,7 @@ func TestSearch_ContinuesAfterItsTimeLimit(t *testing.T) {
 
 func TestSendBackEdited_RejectsQueueThatWouldIgnoreTheBody(t *testing.T) {
 	t.Parallel()
-	_, sub := lying(t, "typo")
+	_, sub := brokerWithDeadLetters(t, "typo")
 	dead, err := deadletter.Of(sub)
 	require.NoError(t, err)
 	letters, _, err := deadletter.List(t.Context(), dead, deadletter.Query{})
