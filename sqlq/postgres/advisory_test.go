@@ -20,14 +20,14 @@ func byAccount(t *testing.T, db *DB) *Queue {
 	return newQueue(t, db, table)
 }
 
-func TestAnAdvisoryLockIsOfTheName(t *testing.T) {
+func TestAdvisoryLock_LocksByKeyName(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := byAccount(t, db)
 	for _, key := range []string{"7", "7", "8"} {
 		require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte(key), Key: key}))
 	}
-	// Others take part by the name.
+	// Another application takes the lock of account 8 by the same name.
 	other, err := db.Pool().Acquire(t.Context())
 	require.NoError(t, err)
 	defer other.Release()
@@ -36,7 +36,7 @@ func TestAnAdvisoryLockIsOfTheName(t *testing.T) {
 
 	c := sqltest.Open(t, q, settle.Registration{Workers: 8, Prefetch: 8})
 	ds := sqltest.Receive(t, c, 8)
-	require.Equal(t, []string{"7"}, sqltest.Bodies(ds), "one row of a key at a time, and none of a key that somebody has")
+	require.Equal(t, []string{"7"}, sqltest.Bodies(ds), "one row per key, and none of a key that another session holds")
 	sqltest.Nothing(t, c, "another row of the keys that are held")
 	_, err = other.Exec(t.Context(), "SELECT pg_advisory_unlock_all()")
 	require.NoError(t, err)
@@ -45,19 +45,18 @@ func TestAnAdvisoryLockIsOfTheName(t *testing.T) {
 	require.Equal(t, []string{"7"}, sqltest.Bodies(sqltest.Receive(t, c, 8)))
 }
 
-// TestALockOfColumnsWithCollationsOfTheirOwn: its name is made of bytes.
-func TestALockOfColumnsWithCollationsOfTheirOwn(t *testing.T) {
+// The lock name is built from bytes, so the collations of its columns do not conflict.
+func TestAdvisoryLock_KeyColumnsWithDifferentCollations(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	sqltest.Exec(t, &db.db, `CREATE TABLE own (id bigserial PRIMARY KEY, body text, a text COLLATE "C", b text COLLATE "POSIX")`)
 	sqltest.Exec(t, &db.db, "INSERT INTO own (body, a, b) VALUES ('x', 'a', 'b')")
 	c := sqltest.Open(t, db.Queue(sqlq.Table{Name: "own", ID: "id", Payload: "body", Form: sqlq.AdvisoryLock{Key: "{a}-{b}"}}), settle.Registration{})
 	assert.Equal(t, []string{"x"}, sqltest.Drain(t, c, 1))
-	assert.True(t, sqltest.One[bool](t, &db.db, "SELECT hashtextextended('jobs-7' COLLATE \"C\", 0) = hashtextextended('jobs-7', 0)"), "the number that others reckon")
+	assert.True(t, sqltest.One[bool](t, &db.db, "SELECT hashtextextended('jobs-7' COLLATE \"C\", 0) = hashtextextended('jobs-7', 0)"), "the hash equals the one that other applications compute")
 }
 
-// TestALockIsGivenBackWithItsRow: no lock stays behind in the pool, whatever the verdict.
-func TestALockIsGivenBackWithItsRow(t *testing.T) {
+func TestAdvisoryLock_IsReleasedForEveryVerdict(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.AdvisoryLock{}))
@@ -74,8 +73,7 @@ func TestALockIsGivenBackWithItsRow(t *testing.T) {
 	}
 }
 
-// TestACandidateThatWasSettledMeanwhile: the row is read again once it is locked.
-func TestARowIsCountedOnceItIsLocked(t *testing.T) {
+func TestAdvisoryLock_ClaimCountsAttempt(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.AdvisoryLock{}))
@@ -92,8 +90,7 @@ func TestARowIsCountedOnceItIsLocked(t *testing.T) {
 	require.Equal(t, 4, sqltest.One[int](t, &db.db, "SELECT attempt FROM jobs"), "a release costs no attempt")
 }
 
-// TestALockThatIsNotThereAnyMore: somebody gave it back behind our back, so the connection cannot be trusted.
-func TestALockThatIsNotThereAnyMore(t *testing.T) {
+func TestAdvisoryLock_LostConnectionLosesAllItsRows(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.AdvisoryLock{}))
@@ -119,16 +116,16 @@ func TestALockThatIsNotThereAnyMore(t *testing.T) {
 	require.Equal(t, 2, again[0].Attempt)
 }
 
-// cutAdvisory ends every connection that has an advisory lock of this schema's tests.
+// cutAdvisory terminates every connection that holds the advisory lock of a row in jobs.
 func cutAdvisory(t *testing.T, db *DB) {
 	t.Helper()
 	n := sqltest.One[int](t, &db.db, `SELECT count(pg_terminate_backend(pid, 5000)) FROM (SELECT DISTINCT l.pid FROM pg_locks AS l, jobs AS j
 		WHERE l.locktype = 'advisory' AND l.objsubid = 1 AND (l.classid::bigint << 32 | l.objid::bigint) = hashtextextended('jobs-' || j.id, 0) AND l.pid <> pg_backend_pid()) AS p`)
-	require.NotZero(t, n, "nobody had a lock")
+	require.NotZero(t, n, "no connection held a lock")
 }
 
-// TestOneAccountAtATime is the promise with two processes and eight workers each.
-func TestOneAccountAtATime(t *testing.T) {
+// Two pools run eight workers each. No account may have two rows in flight.
+func TestAdvisoryLock_SerializesKeyAcrossPools(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, "postgres")
 	db := h.open(t, Options{})
@@ -142,7 +139,7 @@ func TestOneAccountAtATime(t *testing.T) {
 		mu.Lock()
 		handled++
 		if busy[d.Key]++; busy[d.Key] > 1 {
-			t.Errorf("%d rows of account %s are in work", busy[d.Key], d.Key)
+			t.Errorf("%d rows of account %s are in flight", busy[d.Key], d.Key)
 		}
 		mu.Unlock()
 		time.Sleep(500 * time.Microsecond)
@@ -161,8 +158,7 @@ func TestOneAccountAtATime(t *testing.T) {
 	assert.Equal(t, accounts*each, handled)
 }
 
-// TestALongLineOfOneAccountDoesNotHideOthers.
-func TestALongLineOfOneAccountDoesNotHideOthers(t *testing.T) {
+func TestAdvisoryLock_BacklogOfOneKeyDoesNotHideOthers(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, "postgres")
 	db := h.open(t, Options{})
@@ -172,5 +168,5 @@ func TestALongLineOfOneAccountDoesNotHideOthers(t *testing.T) {
 	c := sqltest.Open(t, q, settle.Registration{Workers: 2})
 	require.Equal(t, []string{"busy"}, sqltest.Bodies(sqltest.Receive(t, c, 1)))
 	second := sqltest.Open(t, h.open(t, Options{}).Queue(q.Table()), settle.Registration{})
-	require.Equal(t, []string{"other"}, sqltest.Bodies(sqltest.Receive(t, second, 1)), "another process, which does not know what is held here")
+	require.Equal(t, []string{"other"}, sqltest.Bodies(sqltest.Receive(t, second, 1)), "a second pool must skip the locked key too")
 }

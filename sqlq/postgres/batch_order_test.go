@@ -17,7 +17,7 @@ import (
 // With the simple protocol, all statements of a call have the same statement_timestamp().
 func TestPublish_KeepsOrderWithSimpleProtocol(t *testing.T) {
 	t.Parallel()
-	db := openURL(t, with(newHome(t, services.Postgres).url, "default_query_exec_mode", "simple_protocol"), Options{})
+	db := openURL(t, withParam(newHome(t, services.Postgres).url, "default_query_exec_mode", "simple_protocol"), Options{})
 	table := sqlq.Standard("jobs", "main")
 	table.IDType, table.FIFO = "text", true
 	q := newQueue(t, db, table)

@@ -23,8 +23,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// metered opens the database of a test with a module of the server's that tells, after each
-// statement, how many pages it read. They add up in the counter.
+// metered opens the database with auto_explain enabled. The returned counter sums the pages that
+// its statements read.
 func metered(t *testing.T, url string) (*DB, *atomic.Int64) {
 	t.Helper()
 	var pages atomic.Int64
@@ -42,14 +42,14 @@ func metered(t *testing.T, url string) (*DB, *atomic.Int64) {
 			if text[i] != '{' {
 				continue
 			}
-			var told struct {
+			var explained struct {
 				Plan struct {
 					Hit  int64 `json:"Shared Hit Blocks"`
 					Read int64 `json:"Shared Read Blocks"`
 				}
 			}
-			if json.Unmarshal([]byte(text[i:]), &told) == nil {
-				pages.Add(told.Plan.Hit + told.Plan.Read)
+			if json.Unmarshal([]byte(text[i:]), &explained) == nil {
+				pages.Add(explained.Plan.Hit + explained.Plan.Read)
 			}
 			return
 		}
@@ -64,8 +64,8 @@ func metered(t *testing.T, url string) (*DB, *atomic.Int64) {
 	return db, &pages
 }
 
-// cost is how many pages the claim of one row and its settlement read, the median of some.
-func cost(t *testing.T, c settle.Consumer, pages *atomic.Int64) int64 {
+// medianPages returns the median number of pages read to claim and ack one row.
+func medianPages(t *testing.T, c settle.Consumer, pages *atomic.Int64) int64 {
 	t.Helper()
 	var all []int64
 	for range 21 {
@@ -74,27 +74,28 @@ func cost(t *testing.T, c settle.Consumer, pages *atomic.Int64) int64 {
 		all = append(all, pages.Load()-before)
 	}
 	slices.Sort(all)
-	require.NotZero(t, all[0], "nothing was told")
+	require.NotZero(t, all[0], "auto_explain reported nothing")
 	return all[len(all)/2]
 }
 
-// atMost checks that a cost is not more than half as much again, with room for a tree that
-// is a level deeper in each of its indexes.
-func atMost(t *testing.T, after, before int64, what string) {
+// assertSimilarCost asserts that after is at most 1.5 times before, plus an allowance for each
+// index growing one level deeper.
+func assertSimilarCost(t *testing.T, after, before int64, what string) {
 	t.Helper()
 	t.Logf("pages read: %d; %s: %d", before, what, after)
 	assert.LessOrEqual(t, float64(after), 1.5*float64(before)+12, what)
 }
 
-// many is a number of rows that make test-all has more of.
-func many(n, all int) int {
+// scaled returns n, or all in make test-all.
+func scaled(n, all int) int {
 	if services.All() {
 		return all
 	}
 	return n
 }
 
-// fill puts rows into jobs that wait, and others that are delayed or processed or of another group.
+// fill inserts due rows into jobs, and as many rows each that are delayed, processed or in another
+// group.
 func fill(t *testing.T, db *DB, table sqlq.Table, rows int) {
 	t.Helper()
 	insert := func(group, due, more, values string) {
@@ -111,8 +112,8 @@ func fill(t *testing.T, db *DB, table sqlq.Table, rows int) {
 	insert("main", "- interval '1 day' + i * interval '1 millisecond'", "", "")
 }
 
-// A claim reads as many pages whether a thousand rows wait or many more, whatever else is in the table.
-func TestClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
+// The cost is the number of pages read, with 1,000 due rows and with many more.
+func TestClaim_CostIsIndependentOfBacklog(t *testing.T) {
 	for name, change := range map[string]func(*sqlq.Table){
 		"plain": nil,
 		"full":  func(table *sqlq.Table) { table.Priority, table.ProcessedAt = "priority", "processed_at" },
@@ -124,20 +125,20 @@ func TestClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
 			t.Run(fmt.Sprintf("%s %T", name, f), func(t *testing.T) {
 				t.Parallel()
 				if _, lease := f.(sqlq.Lease); name == "FIFO" && !lease {
-					return // as it is for leases alone
+					return // FIFO requires a lease
 				}
 				var before int64
-				for _, rows := range []int{1_000, many(10_000, 300_000)} {
+				for _, rows := range []int{1_000, scaled(10_000, 300_000)} {
 					inForm(t, f, change, func(t *testing.T, db *DB, q *Queue) {
 						fill(t, db, q.Table(), rows)
 						theirs, pages := metered(t, db.Pool().Config().ConnString())
 						c := sqltest.Open(t, theirs.Queue(q.Table()), settle.Registration{})
-						after := cost(t, c, pages)
+						after := medianPages(t, c, pages)
 						if rows == 1_000 {
 							before = after
 							return
 						}
-						atMost(t, after, before, fmt.Sprintf("%d rows", rows))
+						assertSimilarCost(t, after, before, fmt.Sprintf("%d rows", rows))
 					})
 				}
 			})
@@ -145,8 +146,8 @@ func TestClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
 	}
 }
 
-// The server may have learnt what is in the table while all rows were delayed. It believes then that none is due.
-func TestAClaimReadsNoMoreIfNoRowWasDueAtTheLastAnalysis(t *testing.T) {
+// ANALYZE ran while all rows were delayed, so the planner believes that none is due.
+func TestClaim_CostIsIndependentOfStaleStatistics(t *testing.T) {
 	const insert = "INSERT INTO jobs (queue, payload, msg_key, retry_after) SELECT 'main', 'x', 'k' || i %% 50, now() %s + i * interval '1 millisecond' FROM generate_series(1, 50000) AS i"
 	for name, change := range map[string]func(*sqlq.Table){
 		"plain": nil,
@@ -159,7 +160,7 @@ func TestAClaimReadsNoMoreIfNoRowWasDueAtTheLastAnalysis(t *testing.T) {
 				measure := func() int64 {
 					theirs, pages := metered(t, db.Pool().Config().ConnString())
 					c := sqltest.Open(t, theirs.Queue(q.Table()), settle.Registration{})
-					return cost(t, c, pages)
+					return medianPages(t, c, pages)
 				}
 				sqltest.Exec(t, &db.db, "ALTER TABLE jobs SET (autovacuum_enabled = false)")
 				sqltest.Exec(t, &db.db, fmt.Sprintf(insert, "+ interval '1 day'"))
@@ -167,15 +168,15 @@ func TestAClaimReadsNoMoreIfNoRowWasDueAtTheLastAnalysis(t *testing.T) {
 				sqltest.Exec(t, &db.db, fmt.Sprintf(insert, "- interval '1 day'"))
 				stale := measure()
 				sqltest.Exec(t, &db.db, "ANALYZE jobs")
-				atMost(t, stale, measure(), "before the analysis")
+				assertSimilarCost(t, stale, measure(), "before the analysis")
 			})
 		})
 	}
 }
 
-// All rows of a claim have one lease. A settlement of many of them looks for each by its id, also where an index on the lease was
-// empty when the server learnt what is in the table.
-func TestASettlementLooksForItsRowsByTheirIDs(t *testing.T) {
+// All rows of a claim have the same lease time. A batch ack must find them by id, even if the
+// statistics say that the index on the lease is empty.
+func TestSettle_FindsRowsByID(t *testing.T) {
 	t.Parallel()
 	table := sqlq.Standard("jobs", "main")
 	table.IDType, table.FIFO, table.Runs, table.Form = "varchar(32)", true, true, sqlq.Lease{For: time.Minute}
@@ -187,7 +188,7 @@ func TestASettlementLooksForItsRowsByTheirIDs(t *testing.T) {
 	require.NoError(t, err)
 	theirs, pages := metered(t, db.Pool().Config().ConnString())
 	c := sqltest.Open(t, theirs.Queue(table), settle.Registration{Workers: 1, Batch: batch})
-	for range 10 { // the server keeps a plan after some
+	for range 10 { // the server switches to a generic plan after a few runs
 		ds := sqltest.Receive(t, c, batch)
 		before := pages.Load()
 		for _, err := range sqltest.SettleAll(c, ack, ds...) {
@@ -197,8 +198,9 @@ func TestASettlementLooksForItsRowsByTheirIDs(t *testing.T) {
 	}
 }
 
-// Whether a key has a row in work is looked up by the key, also if no row had one when the server learnt what is in the table.
-func TestAClaimLooksAtItsOwnKeys(t *testing.T) {
+// The check for in-flight rows of a key must search by key, even if the statistics say that no row
+// has a key.
+func TestClaim_LooksUpBusyKeysByIndex(t *testing.T) {
 	t.Parallel()
 	table := sqlq.Standard("jobs", "main")
 	table.FIFO, table.Runs, table.Form = true, true, sqlq.Lease{For: time.Minute}
@@ -208,19 +210,18 @@ func TestAClaimLooksAtItsOwnKeys(t *testing.T) {
 	sqltest.Exec(t, &db.db, "VACUUM ANALYZE jobs")
 	theirs, pages := metered(t, db.Pool().Config().ConnString())
 	c := sqltest.Open(t, theirs.Queue(table), settle.Registration{Workers: 1, Batch: 256})
-	for range 12 { // the server keeps a plan after some
+	for range 12 { // the server switches to a generic plan after a few runs
 		sqltest.SettleAll(c, ack, sqltest.Receive(t, c, 256)...)
 	}
 	sqltest.Exec(t, &db.db, "DELETE FROM jobs")
 	const keyed = "INSERT INTO jobs (queue, payload, msg_key) SELECT 'main', 'x', gen_random_uuid() FROM generate_series(1, %d)"
 	sqltest.Exec(t, &db.db, fmt.Sprintf(keyed, 500))
-	before := cost(t, c, pages)
+	before := medianPages(t, c, pages)
 	sqltest.Exec(t, &db.db, fmt.Sprintf(keyed, 3000))
-	atMost(t, cost(t, c, pages), before, "3,000 keys more")
+	assertSimilarCost(t, medianPages(t, c, pages), before, "3,000 keys more")
 }
 
-// The server plans the first claims and settlements, and keeps a plan for the others.
-func TestClaimsAndSettlementsAreNotPlannedEachTime(t *testing.T) {
+func TestClaimAndSettle_UseGenericPlans(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
@@ -240,14 +241,14 @@ func TestClaimsAndSettlementsAreNotPlannedEachTime(t *testing.T) {
 		conn.Release()
 	}
 	for like, n := range kept {
-		assert.Greater(t, n, 50, "%s by a plan that was kept", like)
+		assert.Greater(t, n, 50, "%s with a generic plan", like)
 	}
 }
 
-// Rows that are gone, and that an old snapshot keeps in the table, are not walked over; and
-// a row that comes in below those that were claimed is not left behind.
-func TestClaimsReadNoMoreWhereAnOldSnapshotPinsRows(t *testing.T) {
-	gone := many(6_000, 150_000)
+// Claims must not scan the deleted rows that an old snapshot keeps in the table. A row that is
+// inserted before the claim position must still be found.
+func TestClaim_SkipsDeadTuplesPinnedByOldSnapshot(t *testing.T) {
+	gone := scaled(6_000, 150_000)
 	eachForm(t, func(table *sqlq.Table) {
 		if sqltest.Leased(*table) {
 			table.Form = sqlq.Lease{For: time.Minute}
@@ -258,7 +259,7 @@ func TestClaimsReadNoMoreWhereAnOldSnapshotPinsRows(t *testing.T) {
 		const batch = 500
 		c := sqltest.Open(t, theirs.Queue(q.Table()), settle.Registration{Workers: 1, Batch: batch})
 		sqltest.Exec(t, &db.db, insert, 1000)
-		before := cost(t, c, pages)
+		before := medianPages(t, c, pages)
 
 		old, err := db.Pool().BeginTx(t.Context(), pgx.TxOptions{IsoLevel: pgx.RepeatableRead})
 		require.NoError(t, err)
@@ -272,14 +273,14 @@ func TestClaimsReadNoMoreWhereAnOldSnapshotPinsRows(t *testing.T) {
 			}
 		}
 		sqltest.Exec(t, &db.db, insert, 1000)
-		atMost(t, cost(t, c, pages), before, fmt.Sprintf("after %d rows that are gone", gone))
+		assertSimilarCost(t, medianPages(t, c, pages), before, fmt.Sprintf("after %d rows that are gone", gone))
 
 		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, retry_after) VALUES ('main', 'below', now() - interval '1 hour')")
 		require.Eventually(t, func() bool {
 			d := sqltest.Receive(t, c, 1)[0]
 			require.NoError(t, sqltest.Settle(c, d, ack))
 			return string(d.Body) == "below"
-		}, deadline, time.Millisecond, "it comes before the rest is worked off")
+		}, deadline, time.Millisecond, "the row arrives before the backlog is drained")
 		left := sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs")
 		assert.NotZero(t, left)
 		for left > 0 {
@@ -292,9 +293,9 @@ func TestClaimsReadNoMoreWhereAnOldSnapshotPinsRows(t *testing.T) {
 	})
 }
 
-// Claims of a pool of our own do without what reads all of a table, and handlers and
-// users of the database have their transactions as usual.
-func TestOnlyClaimsAreKeptToTheirIndex(t *testing.T) {
+// The pool that Open creates disables scans and sorts for claims. Handlers and DB.Pool keep the
+// default settings.
+func TestPlannerSettings_ApplyOnlyToClaims(t *testing.T) {
 	const set = "SELECT concat_ws(' ', current_setting('enable_seqscan'), current_setting('enable_bitmapscan'), current_setting('enable_sort'))"
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		assert.Equal(t, "off off off", sqltest.One[string](t, &db.db, set))
@@ -304,7 +305,7 @@ func TestOnlyClaimsAreKeptToTheirIndex(t *testing.T) {
 		for _, own := range []bool{true, false} {
 			theirs := q
 			if !own {
-				pool, err := pgxpool.New(t.Context(), with(db.Pool().Config().ConnString(), "pool_max_conns", "8"))
+				pool, err := pgxpool.New(t.Context(), withParam(db.Pool().Config().ConnString(), "pool_max_conns", "8"))
 				require.NoError(t, err)
 				defer pool.Close()
 				wrapped, err := Wrap(pool, Options{})
@@ -329,8 +330,8 @@ func TestOnlyClaimsAreKeptToTheirIndex(t *testing.T) {
 	})
 }
 
-// An index that a FIFO queue needs, or that holds processed rows as well, is told of.
-func TestMissingIndexesAreTold(t *testing.T) {
+// Running the SQL in the warnings must resolve them.
+func TestOpen_WarnsOfMissingIndexes(t *testing.T) {
 	for _, g := range goldens() {
 		if g.DDL != "" {
 			continue
@@ -342,13 +343,13 @@ func TestMissingIndexesAreTold(t *testing.T) {
 			require.Empty(t, sqltest.Weakened(t, q, g.Options()), "the recommended indexes serve")
 			drop := sqltest.One[string](t, &db.db, "SELECT coalesce(string_agg('DROP INDEX ' || indexname, ';'), 'SELECT 1') FROM pg_indexes WHERE schemaname = current_schema() AND tablename = 'jobs' AND indexname NOT LIKE '%pkey'")
 			sqltest.Exec(t, &db.db, drop)
-			said := sqltest.Weakened(t, q, g.Options())
+			warnings := sqltest.Weakened(t, q, g.Options())
 			if len((&engine.Table{Table: g.Table}).Indexes()) == 0 {
-				require.Empty(t, said, "the primary key is the order of claims")
+				require.Empty(t, warnings, "the primary key is the order of claims")
 				return
 			}
-			require.NotEmpty(t, said)
-			for _, s := range said {
+			require.NotEmpty(t, warnings)
+			for _, s := range warnings {
 				_, create, ok := strings.Cut(s, "; run: ")
 				require.True(t, ok, s)
 				sqltest.Exec(t, &db.db, create)
@@ -358,25 +359,24 @@ func TestMissingIndexesAreTold(t *testing.T) {
 	}
 }
 
-// A session that has a message in work looks for requests to cancel it by an index, whatever the table keeps.
-func TestRequestsToCancelAreFoundByAnIndex(t *testing.T) {
+// A session with a message in flight polls for cancel requests. That poll must not scan the table.
+func TestCancel_PollUsesIndex(t *testing.T) {
 	inForm(t, sqlq.RowLock{}, processed, func(t *testing.T, db *DB, q *Queue) {
 		fill(t, db, q.Table(), 10_000)
 		theirs, pages := metered(t, db.Pool().Config().ConnString())
 		queue := theirs.Queue(q.Table())
 		c := sqltest.Open(t, queue, settle.Registration{})
 		d := sqltest.Receive(t, c, 1)[0]
-		_, err := queue.Get(t.Context(), d.ID) // which reads the columns, as the first look does
+		_, err := queue.Get(t.Context(), d.ID) // loads the table layout, as the first poll would
 		require.NoError(t, err)
 		before := pages.Load()
-		require.Eventually(t, func() bool { return pages.Load() > before }, deadline, time.Millisecond, "it looks while a message is in work")
-		assert.Less(t, pages.Load()-before, int64(30), "pages read by a look")
+		require.Eventually(t, func() bool { return pages.Load() > before }, deadline, time.Millisecond, "the session polls while a message is in flight")
+		assert.Less(t, pages.Load()-before, int64(30), "pages read by one poll")
 		require.NoError(t, sqltest.Settle(c, d, ack))
 	})
 }
 
-// A plan leaves nothing prepared on its connection, which may be another's next.
-func TestAPlanLeavesNothingBehind(t *testing.T) {
+func TestExplain_LeavesNoPreparedStatement(t *testing.T) {
 	db := fresh(t, Options{})
 	c, err := db.pool.Acquire(t.Context())
 	require.NoError(t, err)
@@ -390,11 +390,12 @@ func TestAPlanLeavesNothingBehind(t *testing.T) {
 	assert.Zero(t, left)
 }
 
-// If a settlement has waited for rows that somebody else changed, the server runs its plan again for each of them. The fence still decides.
-func TestASettlementThatHasWaitedTellsItsRowsApart(t *testing.T) {
+// A batch ack waits for another transaction that updates all its rows. PostgreSQL then re-evaluates
+// each row, and only the row whose attempt changed loses its lease.
+func TestSettle_RechecksFenceAfterLockWait(t *testing.T) {
 	t.Parallel()
 	inForm(t, sqlq.Lease{For: time.Minute}, nil, func(t *testing.T, db *DB, q *Queue) {
-		arrive(t, db, 4)
+		insertDue(t, db, 4)
 		c := sqltest.Open(t, q, settle.Registration{Workers: 4})
 		ds := sqltest.Receive(t, c, 4)
 		other, err := db.Pool().Begin(t.Context())

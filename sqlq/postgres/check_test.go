@@ -27,15 +27,14 @@ func ownTable() sqlq.Table {
 	return sqlq.Table{Name: "own", ID: "id", Payload: "body", Attempt: "try", RetryAfter: "due", LockedUntil: "lock"}
 }
 
-// What a table cannot have is refused at Open, with the setting and what to do.
-func TestTablesThatAreRefused(t *testing.T) {
+func TestOpen_RejectsInvalidTable(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		name    string
-		before  string // SQL
-		change  func(*sqlq.Table)
-		setting string
-		says    string
+		name     string
+		before   string // SQL
+		change   func(*sqlq.Table)
+		setting  string
+		wantText string
 	}{
 		{"no such table", "", func(t *sqlq.Table) { t.Name = "nope" }, "Name", "no such table"},
 		{"no such schema", "", func(t *sqlq.Table) { t.Schema = "nope" }, "Name", "no such table"},
@@ -74,13 +73,13 @@ func TestTablesThatAreRefused(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			db := fresh(t, Options{})
 			sqltest.Exec(t, &db.db, ownDDL)
-			invalid := sqltest.InvalidTableCase{SetupSQL: c.before, Change: c.change, Setting: c.setting, Message: c.says}
+			invalid := sqltest.InvalidTableCase{SetupSQL: c.before, Change: c.change, Setting: c.setting, Message: c.wantText}
 			invalid.Check(t, &db.db, ownTable())
 		})
 	}
 }
 
-func TestPoolsThatAreTooSmallAreRefused(t *testing.T) {
+func TestOpen_RejectsTooSmallPool(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		small := openURL(t, db.Pool().Config().ConnString(), Options{MaxConns: 8})
@@ -88,30 +87,29 @@ func TestPoolsThatAreTooSmallAreRefused(t *testing.T) {
 	})
 }
 
-// A pool of the caller's that its handlers may use up is told of: leases need it too.
-func TestAPoolThatHandlersMayUseUpIsTold(t *testing.T) {
+// Lease renewals need connections from the same pool.
+func TestOpen_WarnsIfWorkersCanExhaustWrappedPool(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	table := sqlq.Standard("jobs", "main")
 	newQueue(t, db, table)
-	pool, err := pgxpool.New(t.Context(), with(db.Pool().Config().ConnString(), "pool_max_conns", "4"))
+	pool, err := pgxpool.New(t.Context(), withParam(db.Pool().Config().ConnString(), "pool_max_conns", "4"))
 	require.NoError(t, err)
 	defer pool.Close()
 	wrapped, err := Wrap(pool, Options{})
 	require.NoError(t, err)
 	defer wrapped.Close()
-	for workers, told := range map[int]int{2: 0, 4: 1} {
+	for workers, warnings := range map[int]int{2: 0, 4: 1} {
 		var all []settle.Notice
 		sqltest.Open(t, wrapped.Queue(table), settle.Registration{Workers: workers, Notify: func(n settle.Notice) { all = append(all, n) }})
-		require.Len(t, all, told)
-		if told > 0 {
+		require.Len(t, all, warnings)
+		if warnings > 0 {
 			assert.ErrorContains(t, all[0].Err, "raise its size to 6 or more")
 		}
 	}
 }
 
-// Privileges that are missing are told at the start, each with the table.
-func TestPrivilegesThatAreMissing(t *testing.T) {
+func TestOpen_ReportsMissingPrivileges(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, services.Postgres)
 	db := h.open(t, Options{})
@@ -125,12 +123,12 @@ func TestPrivilegesThatAreMissing(t *testing.T) {
 	r := settle.Registration{MaxAttempts: 3, DeadLetter: "dead"}
 
 	e := sqltest.Refusal(t, q, r)
-	assert.ErrorContains(t, e, "no such table", "a schema that it may not use shows nothing")
+	assert.ErrorContains(t, e, "no such table", "a schema without USAGE is invisible")
 	sqltest.Exec(t, &db.db, "GRANT USAGE ON SCHEMA "+role+" TO "+role)
 	e = sqltest.Refusal(t, q, r)
 	assert.Equal(t, "database", e.Setting)
-	for _, says := range []string{`SELECT on "own"`, `UPDATE on "own"`, `DELETE on "own"`, `INSERT on "dead"`, `SELECT on "dead"`} {
-		assert.ErrorContains(t, e, strings.Replace(says, " on ", ` on "`+role+`".`, 1))
+	for _, wantText := range []string{`SELECT on "own"`, `UPDATE on "own"`, `DELETE on "own"`, `INSERT on "dead"`, `SELECT on "dead"`} {
+		assert.ErrorContains(t, e, strings.Replace(wantText, " on ", ` on "`+role+`".`, 1))
 	}
 	sqltest.Exec(t, &db.db, "GRANT SELECT, UPDATE, DELETE ON own TO "+role+"; GRANT INSERT, SELECT (id) ON dead TO "+role)
 	sqltest.Open(t, q, r)
@@ -140,14 +138,14 @@ func TestPrivilegesThatAreMissing(t *testing.T) {
 	assert.ErrorContains(t, q.CreateTable(t.Context()), "grant")
 }
 
-// A database that takes no writes is refused if that is a setting, and waited for if it may pass.
-func TestADatabaseThatTakesNoWrites(t *testing.T) {
+// Publish fails too, but not permanently.
+func TestOpen_RejectsReadOnlySetting(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, services.Postgres)
 	db := h.open(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 	sqltest.Publish(t, q, "a")
-	readOnly := openURL(t, with(h.url, "default_transaction_read_only", "on"), Options{}).Queue(q.Table())
+	readOnly := openURL(t, withParam(h.url, "default_transaction_read_only", "on"), Options{}).Queue(q.Table())
 	e := sqltest.Refusal(t, readOnly, settle.Registration{})
 	assert.Equal(t, "default_transaction_read_only", e.Setting)
 	err := readOnly.Publish(t.Context(), settle.Message{Body: []byte("b")})
@@ -156,11 +154,11 @@ func TestADatabaseThatTakesNoWrites(t *testing.T) {
 	assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT attempt FROM jobs"))
 }
 
-// A connection whose session takes no writes, as after a failover, is not used again.
-func TestASessionThatTakesNoWritesIsGivenUp(t *testing.T) {
+// A connection can become read-only after a failover.
+func TestClaim_DiscardsReadOnlyConnection(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
-		theirs := openURL(t, with(db.Pool().Config().ConnString(), "pool_max_conns", "3"), Options{MaxConns: 3})
+		theirs := openURL(t, withParam(db.Pool().Config().ConnString(), "pool_max_conns", "3"), Options{MaxConns: 3})
 		c := sqltest.Open(t, theirs.Queue(q.Table()), settle.Registration{})
 		for _, idle := range theirs.pool.AcquireAllIdle(t.Context()) {
 			_, err := idle.Exec(t.Context(), "SET default_transaction_read_only = on")
@@ -177,8 +175,7 @@ func TestASessionThatTakesNoWritesIsGivenUp(t *testing.T) {
 	})
 }
 
-// What comes to be read-only under a running consumer loses nothing, and goes on when it can.
-func TestADatabaseThatBecomesReadOnly(t *testing.T) {
+func TestConsumer_SurvivesReadOnlyPeriod(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "a", "b")
@@ -191,7 +188,7 @@ func TestADatabaseThatBecomesReadOnly(t *testing.T) {
 		d := sqltest.Receive(t, c, 1)[0]
 		end := func(setting string) {
 			sqltest.Exec(t, &db.db, "ALTER ROLE "+role+" SET default_transaction_read_only = "+setting)
-			if sqltest.Leased(q.Table()) { // sessions that hold nothing have to connect again
+			if sqltest.Leased(q.Table()) { // these sessions hold no locks, so force them to reconnect
 				sqltest.Exec(t, &db.db, "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = $1", role)
 			}
 		}
@@ -206,7 +203,7 @@ func TestADatabaseThatBecomesReadOnly(t *testing.T) {
 	})
 }
 
-func TestOptionsAndDSNsThatAreRefused(t *testing.T) {
+func TestOpen_RejectsInvalidOptionsAndDSNs(t *testing.T) {
 	t.Parallel()
 	var config *settle.ConfigError
 	for _, o := range []Options{{Poll: -1}, {MaxConns: -1}, {NotifyEvery: -1}} {
@@ -226,8 +223,8 @@ func TestOptionsAndDSNsThatAreRefused(t *testing.T) {
 	require.ErrorAs(t, err, &config)
 }
 
-// Who cannot come in is told so at once; who reaches nobody tries again.
-func TestServersThatDoNotAnswerOrLetNobodyIn(t *testing.T) {
+// A wrong password or database is a ConfigError. An unreachable server is not, so it is retried.
+func TestOpen_LoginErrorsAreFinal(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Postgres)
 	for _, c := range []struct {
@@ -248,15 +245,15 @@ func TestServersThatDoNotAnswerOrLetNobodyIn(t *testing.T) {
 	}
 }
 
-// What is weaker than it should be is said once, at the start, with what to do.
-func TestWhatIsWeakenedIsTold(t *testing.T) {
+// Each problem gets one warning that includes the fix.
+func TestOpen_WarnsOfWeakenedGuarantees(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name     string
 		settings []string
 		ddl      string // of own; empty: as ownDDL with an index
 		change   func(*sqlq.Table)
-		says     string // empty: nothing
+		wantText string // empty: nothing
 	}{
 		{"nothing", nil, "", nil, ""},
 		{"no index", nil, ownDDL, nil, `run: CREATE INDEX CONCURRENTLY "own_claim" ON "own" ("due", "id")`},
@@ -276,7 +273,7 @@ func TestWhatIsWeakenedIsTold(t *testing.T) {
 			h := newHome(t, services.Postgres)
 			url := h.url
 			if c.settings != nil {
-				url = with(url, c.settings[0], c.settings[1])
+				url = withParam(url, c.settings[0], c.settings[1])
 			}
 			db := openURL(t, url, Options{})
 			if c.ddl == "" {
@@ -287,31 +284,31 @@ func TestWhatIsWeakenedIsTold(t *testing.T) {
 			if c.change != nil {
 				c.change(&table)
 			}
-			var told []string
+			var warnings []string
 			sqltest.Open(t, db.Queue(table), settle.Registration{Notify: func(n settle.Notice) {
 				if n.Kind == settle.NoticeWeakened {
-					told = append(told, n.Err.Error())
+					warnings = append(warnings, n.Err.Error())
 				}
 			}})
-			if c.says == "" {
-				assert.Empty(t, told)
+			if c.wantText == "" {
+				assert.Empty(t, warnings)
 				return
 			}
-			require.Len(t, told, 1)
-			assert.Contains(t, told[0], c.says)
-			if _, sql, ok := strings.Cut(told[0], "run: "); ok {
+			require.Len(t, warnings, 1)
+			assert.Contains(t, warnings[0], c.wantText)
+			if _, sql, ok := strings.Cut(warnings[0], "run: "); ok {
 				sqltest.Exec(t, &db.db, sql)
-				told = nil
-				sqltest.Open(t, db.Queue(table), settle.Registration{Notify: func(n settle.Notice) { told = append(told, fmt.Sprint(n.Err)) }})
-				assert.Empty(t, told, "the index it asked for serves")
+				warnings = nil
+				sqltest.Open(t, db.Queue(table), settle.Registration{Notify: func(n settle.Notice) { warnings = append(warnings, fmt.Sprint(n.Err)) }})
+				assert.Empty(t, warnings, "the suggested index resolves the warning")
 			}
 		})
 	}
 }
 
-// seeCommits has a table note in table seen how each transaction that inserts a row will commit. It takes a moment, so that those who publish at once
-// need a connection each.
-func seeCommits(t *testing.T, db *DB, table string) {
+// logCommitSettings adds a trigger that logs the commit mode and isolation level of each INSERT in
+// the table seen. The trigger sleeps, so that concurrent publishers each need a connection.
+func logCommitSettings(t *testing.T, db *DB, table string) {
 	t.Helper()
 	sqltest.Exec(t, &db.db, `CREATE TABLE seen (level text)`)
 	sqltest.Exec(t, &db.db, `CREATE FUNCTION see() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
@@ -319,29 +316,29 @@ func seeCommits(t *testing.T, db *DB, table string) {
 	sqltest.Exec(t, &db.db, `CREATE TRIGGER see BEFORE INSERT ON `+table+` FOR EACH ROW EXECUTE FUNCTION see()`)
 }
 
-// Publishing waits for the disk also if the session's commits do not, and is read committed whatever the role's transactions are.
+// Publish commits synchronously and at READ COMMITTED, regardless of the session's defaults.
 func TestPublishIsDurable(t *testing.T) {
 	t.Parallel()
 	for session, commits := range map[string]string{"off": "on", "on": "on", "local": "local"} {
 		t.Run(session, func(t *testing.T) {
 			h := newHome(t, services.Postgres)
-			db := openURL(t, with(with(h.url, "synchronous_commit", session), "default_transaction_isolation", "serializable"), Options{})
+			db := openURL(t, withParam(withParam(h.url, "synchronous_commit", session), "default_transaction_isolation", "serializable"), Options{})
 			q := newQueue(t, db, sqlq.Standard("jobs", "main"))
-			seeCommits(t, db, "jobs")
+			logCommitSettings(t, db, "jobs")
 			sqltest.Publish(t, q, "a")
 			assert.Equal(t, commits+", read committed", sqltest.One[string](t, &db.db, "SELECT level FROM seen"))
-			assert.Equal(t, session, sqltest.One[string](t, &db.db, "SHOW synchronous_commit"), "and only then")
+			assert.Equal(t, session, sqltest.One[string](t, &db.db, "SHOW synchronous_commit"), "the session's setting is unchanged")
 		})
 	}
 }
 
-// What a handler sets for its session stays when its connection publishes for others.
-func TestPublishIsDurableWhateverHandlersSet(t *testing.T) {
+// A handler's SET stays on its pooled connection, but must not weaken a later Publish.
+func TestPublish_IgnoresSessionSettingsOfHandlers(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, services.Postgres)
 	db := openURL(t, h.url, Options{MaxConns: 3})
 	q, other := newQueue(t, db, sqlq.Standard("jobs", "main")), newQueue(t, db, sqlq.Standard("others", "main"))
-	seeCommits(t, db, "others")
+	logCommitSettings(t, db, "others")
 	sqltest.Publish(t, q, "a", "b", "c")
 	handled := make(chan error)
 	stop := sqltest.Serve(t, func(rt *settle.Runtime) {
@@ -357,7 +354,7 @@ func TestPublishIsDurableWhateverHandlersSet(t *testing.T) {
 	sqltest.Eventually(t, &db.db, 0, "SELECT count(*) FROM jobs")
 	require.NoError(t, stop())
 	var publishing sync.WaitGroup
-	for range 3 { // so that each connection of the pool has one
+	for range 3 { // one for each connection of the pool
 		publishing.Go(func() { assert.NoError(t, other.Publish(t.Context(), settle.Message{})) })
 	}
 	publishing.Wait()

@@ -12,13 +12,13 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// TestContract runs the suite on each form: on the recommended table every day, in make test-all
-// on others too, of which some are the user's own.
+// TestContract runs the shared suite for each claim form. make test uses the recommended table, and
+// make test-all adds other layouts, including custom tables.
 func TestContract(t *testing.T) {
 	own := sqlq.Table{
 		Name: `my "jobs"; --`, ID: "uuid", Payload: "Body", Attempt: "try", RetryAfter: "run at", LockedUntil: "lock'd", Headers: "meta", Cause: "why",
 	}
-	// Ids that ascend: where RetryAfter may be NULL they are the order of dead letters.
+	// The ids ascend, because they order the dead letters if RetryAfter is nullable.
 	const uuid = `CAST(lpad(to_hex(CAST(extract(epoch FROM clock_timestamp()) * 1e6 AS bigint)), 16, '0') || left(md5(random()::text), 16) AS uuid)`
 	const ownColumns = `(uuid uuid PRIMARY KEY DEFAULT ` + uuid + `, "Body" text NOT NULL, try smallint, "run at" timestamp(3), "lock'd" timestamptz(0), meta json, why varchar(2000), extra int DEFAULT 7)`
 	structured := sqlq.Standard("jobs", "main")
@@ -59,12 +59,12 @@ func TestContract(t *testing.T) {
 	broker.Contract(t, shapes)
 }
 
-// sever ends the connections that have rows of the table locked, or advisory locks and work on the table.
+// sever terminates the connections that hold a lock on the table or an advisory lock of this test.
 func sever(ctx context.Context, db *engine.Database, table string) error {
 	_, err := db.DB.Exec(ctx, fmt.Sprintf(`SELECT pg_terminate_backend(l.pid, 5000) FROM (SELECT DISTINCT pid FROM pg_locks
 		WHERE pid <> pg_backend_pid() AND (relation = to_regclass(%s) OR locktype = 'advisory'
 			AND pid IN (SELECT pid FROM pg_stat_activity WHERE application_name = current_schema()))) AS l`, db.Dialect.Literal(db.Dialect.Quote(table))))
-	// Those that were back in the pool by then are not for the suite to stumble over.
+	// Remove terminated connections from the pool, so that the suite does not get one.
 	for _, c := range db.DB.(*pool).p.AcquireAllIdle(ctx) {
 		_ = c.Ping(ctx)
 		c.Release()

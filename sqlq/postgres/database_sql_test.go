@@ -15,16 +15,17 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// This file is about what a *sql.Tx does otherwise than a pgx.Tx. What both do is tested for both, see eachKind.
+// This file tests where *sql.Tx differs from pgx.Tx. For their common behaviour, see eachKind.
 
-// onceSQL runs a handler that writes, does something to its transaction at the first attempt, and acknowledges.
+// onceSQL runs a handler that writes to the ledger and acks. On the first attempt it also calls
+// first with its transaction. want is the expected ledger.
 func onceSQL(t *testing.T, want string, first func(context.Context, *sql.Tx) error) {
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Exec(t, &db.db, "CREATE TABLE ledger (entry text)")
 		sqltest.Publish(t, q, "a")
 		stop := sqltest.Serve(t, func(rt *settle.Runtime) {
 			HandleSQLTx(rt, q, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
-				out := write(ackIt)(ctx, &standIn{tx: tx}, d)
+				out := write(ackIt)(ctx, &sqlTxAdapter{tx: tx}, d)
 				if d.Attempt == 1 {
 					if err := first(ctx, tx); err != nil {
 						return settle.DeadLetter(err)
@@ -40,8 +41,7 @@ func onceSQL(t *testing.T, want string, first func(context.Context, *sql.Tx) err
 	})
 }
 
-// What a handler has rolled back is not committed by its Ack: its message comes again.
-func TestAHandlerThatRollsBackAndAcknowledges(t *testing.T) {
+func TestHandleSQLTx_RetriesAckAfterRollback(t *testing.T) {
 	t.Parallel()
 	onceSQL(t, "a/2", func(_ context.Context, tx *sql.Tx) error {
 		assert.ErrorContains(t, tx.Rollback(), "return settle.Ack()")
@@ -49,8 +49,7 @@ func TestAHandlerThatRollsBackAndAcknowledges(t *testing.T) {
 	})
 }
 
-// Rows and statements that a handler leaves open are in nobody's way.
-func TestAHandlerThatLeavesRowsOpen(t *testing.T) {
+func TestHandleSQLTx_ToleratesUnclosedRows(t *testing.T) {
 	t.Parallel()
 	onceSQL(t, "a/1", func(ctx context.Context, tx *sql.Tx) error {
 		statement, err := tx.PrepareContext(ctx, "SELECT generate_series(1, $1)")
@@ -65,8 +64,8 @@ func TestAHandlerThatLeavesRowsOpen(t *testing.T) {
 	})
 }
 
-// What is published in a transaction of database/sql is there once that commits, and not before, wherever the transaction is from.
-func TestPublishInATransactionOfDatabaseSQL(t *testing.T) {
+// The transaction comes from DB.SQL or from the caller's own sql.DB.
+func TestPublishSQLTx_IsVisibleOnlyAfterCommit(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, services.Postgres)
 	theirs, err := sql.Open("pgx", h.url)
@@ -96,8 +95,8 @@ func TestPublishInATransactionOfDatabaseSQL(t *testing.T) {
 	require.ErrorContains(t, h.open(t, Options{}).Queue(sqlq.Standard("jobs", "main")).PublishSQLTx(t.Context(), nil, settle.Message{}), "is nil")
 }
 
-// Once the DB is closed, a pool that the user keeps open lends no transaction, and says so.
-func TestAClosedDBLendsNothing(t *testing.T) {
+// The caller's pool stays open, but the closed DB starts no transaction on it.
+func TestClose_DisablesWrappedPoolTransactions(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, services.Postgres)
 	pool, err := pgxpool.New(t.Context(), h.url)

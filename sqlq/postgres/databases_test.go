@@ -20,7 +20,7 @@ var databases struct {
 	borrowers []testing.TB // by the number of the database; nil: it is free
 }
 
-// borrowDatabase returns the URL of the database that the test has to itself until it ends.
+// borrowDatabase returns the URL of a database that is private to the test until it ends.
 func borrowDatabase(t testing.TB, server string) string {
 	t.Helper()
 	u, err := url.Parse(server)

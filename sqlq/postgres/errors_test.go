@@ -11,8 +11,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// What a trigger's own statement fails with means what it does elsewhere; what it raises is about the row, whatever its code.
-func TestAnswersFromATrigger(t *testing.T) {
+// An error of a statement inside a trigger keeps its usual meaning. An error that the trigger
+// raises itself is blamed on the row, regardless of its code.
+func TestAnswer_ClassifiesTriggerErrors(t *testing.T) {
 	t.Parallel()
 	const in = "PL/pgSQL function count_jobs() line 3 at "
 	for _, c := range []struct {
@@ -25,7 +26,7 @@ func TestAnswersFromATrigger(t *testing.T) {
 		{"42501", "SQL statement \"INSERT INTO audit VALUES (1)\"\n" + in + "SQL statement", "", engine.SetUp, false},
 		{"40P01", in + "RAISE", "exec_stmt_raise", engine.Refused, false},
 		{"P0004", in + "ASSERT", "exec_stmt_assert", engine.Refused, false},
-		// Servers say where in their own language.
+		// Servers localize the Where field.
 		{"40P01", "PL/pgSQL-Funktion count_jobs() Zeile 3 bei RAISE", "exec_stmt_raise", engine.Refused, false},
 		{"25006", "app.count_jobs() PL/pgSQL fonksiyonu, 3. satır, RAISE içinde", "exec_stmt_raise", engine.Refused, false},
 		{"42501", "在RAISE的第3行的PL/pgSQL函数count_jobs()", "exec_stmt_raise", engine.Refused, false},
@@ -39,12 +40,11 @@ func TestAnswersFromATrigger(t *testing.T) {
 	}
 }
 
-// An answer that ends a connection, or lets none come about, is about no row, whatever its code and whoever sends it.
-func TestAnswersThatEndAConnection(t *testing.T) {
+func TestAnswer_FatalErrorsNeverBlameRow(t *testing.T) {
 	t.Parallel()
 	for code, want := range map[string]engine.Answer{
 		"28P01": engine.SetUp, "28000": engine.SetUp, "3D000": engine.SetUp, "42501": engine.SetUp, // a login, a database, CONNECT
-		"53300": engine.SetUp, "55000": engine.SetUp, // a limit; a database that is closed
+		"53300": engine.SetUp, "55000": engine.SetUp, // a connection limit; a database that allows no connections
 		"57P01": engine.Away, "57P03": engine.Away, "25P03": engine.Away, "53200": engine.Away, "58000": engine.Away,
 		"08P01": engine.Away, "XX000": engine.Away, "22023": engine.Away, // poolers
 	} {
@@ -59,11 +59,11 @@ func TestAnswersThatEndAConnection(t *testing.T) {
 		}
 	}
 	answer, _ := dialect{}.Answer(&pgconn.PgError{Code: "55000", Severity: "ERROR"})
-	assert.Equal(t, engine.Refused, answer, "of a statement")
+	assert.Equal(t, engine.Refused, answer, "the same code from a statement blames the row")
 }
 
-// Behind a pooler that does not follow prepared statements no message is at fault, and the error says what to set.
-func TestAPoolerWithoutPreparedStatements(t *testing.T) {
+// The error names the pooler setting to change, and blames no message.
+func TestExplain_PoolerWithoutPreparedStatements(t *testing.T) {
 	t.Parallel()
 	for _, code := range []string{"42P05", "26000"} {
 		err := &pgconn.PgError{Code: code, Severity: "ERROR"}
@@ -75,8 +75,8 @@ func TestAPoolerWithoutPreparedStatements(t *testing.T) {
 	}
 }
 
-// What the server does not support it never will for this table, but for a plan that is out of date, which is made anew.
-func TestWhatTheServerDoesNotSupport(t *testing.T) {
+// SQLSTATE 0A000 is a set-up error, except for an outdated cached plan, which is transient.
+func TestAnswer_FeatureNotSupported(t *testing.T) {
 	t.Parallel()
 	for routine, want := range map[string]engine.Answer{"RevalidateCachedQuery": engine.Away, "RewriteQuery": engine.SetUp, "CheckSelectLocking": engine.SetUp} {
 		answer, _ := dialect{}.Answer(&pgconn.PgError{Code: "0A000", Severity: "ERROR", Routine: routine})

@@ -36,8 +36,7 @@ func TestEvents(t *testing.T) {
 	}
 }
 
-// An argument is the same in a column of text and in one of its own type.
-func TestArgumentsSuitAnyColumn(t *testing.T) {
+func TestEvents_ArgumentBindsToTextAndTypedColumns(t *testing.T) {
 	t.Parallel()
 	db, table := fresh(t, Options{}), sqlq.Standard("jobs", "main")
 	table.Events = map[string][]string{"noted": {"UPDATE jobs SET queue = 'done', cause = :text, retry_after = :time WHERE id = :id"}}

@@ -16,10 +16,9 @@ import (
 	"github.com/settlemq/settle/internal/sqltest"
 )
 
-// work runs consumers of a queue whose handlers write down what they acknowledge, each
-// in its transaction, while fault does its worst. In the end each row is
-// acknowledged exactly once.
-func work(t *testing.T, db *DB, q *Queue, rows int, fault func(done func() int)) {
+// consumeUnderFault consumes rows with transactional handlers while fault runs. It asserts that
+// each row is acked exactly once.
+func consumeUnderFault(t *testing.T, db *DB, q *Queue, rows int, fault func(done func() int)) {
 	t.Helper()
 	sqltest.CreateAcked(t, &db.db)
 	sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload) SELECT 'main', '' FROM generate_series(1, $1)", rows)
@@ -34,8 +33,8 @@ func work(t *testing.T, db *DB, q *Queue, rows int, fault func(done func() int))
 	sqltest.AckedOnce(t, &db.db, rows)
 }
 
-// through opens the queue over a network that can fail.
-func through(t *testing.T, db *DB, q *Queue) (theirs *Queue, line interface {
+// viaProxy opens the queue through a proxy that can inject network faults.
+func viaProxy(t *testing.T, db *DB, q *Queue) (theirs *Queue, line interface {
 	Sever() int
 	Blackhole()
 	Restore()
@@ -49,29 +48,29 @@ func through(t *testing.T, db *DB, q *Queue) (theirs *Queue, line interface {
 
 func TestConnectionsAreSevered(t *testing.T) {
 	t.Parallel()
-	cuts := many(2, 8)
+	cuts := scaled(2, 8)
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
-		theirs, line := through(t, db, q)
-		work(t, db, theirs, 100*(cuts+2), sqltest.SeverRepeatedly(t, line, cuts, 100))
+		theirs, line := viaProxy(t, db, q)
+		consumeUnderFault(t, db, theirs, 100*(cuts+2), sqltest.SeverRepeatedly(t, line, cuts, 100))
 	})
 }
 
-func TestTheNetworkIsPartedForAWhile(t *testing.T) {
+func TestFault_NetworkPartition(t *testing.T) {
 	t.Parallel()
 	services.TestAll(t)
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
-		theirs, line := through(t, db, q)
-		work(t, db, theirs, 500, func(done func() int) {
+		theirs, line := viaProxy(t, db, q)
+		consumeUnderFault(t, db, theirs, 500, func(done func() int) {
 			for i := range 2 {
 				sqltest.WaitForHandled(t, done, 100*(i+1))
 				line.Blackhole()
-				time.Sleep(2 * time.Second) // as long as the leases hold, and longer
+				time.Sleep(2 * time.Second) // longer than a lease
 				line.Restore()
 			}
 			sqltest.WaitForHandled(t, done, 300)
 			line.Blackhole()
 			line.Refuse()
-			line.Sever() // what was on its way is gone for good
+			line.Sever() // discards the data in transit
 			line.Restore()
 		})
 	})
@@ -79,11 +78,11 @@ func TestTheNetworkIsPartedForAWhile(t *testing.T) {
 
 func TestBackendsAreTerminated(t *testing.T) {
 	t.Parallel()
-	cuts := many(2, 8)
+	cuts := scaled(2, 8)
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
 		victim := "victim_" + sqltest.One[string](t, &db.db, "SELECT current_schema()")
-		theirs := openURL(t, with(db.Pool().Config().ConnString(), "application_name", victim), Options{}).Queue(q.Table())
-		work(t, db, theirs, 100*(cuts+2), func(done func() int) {
+		theirs := openURL(t, withParam(db.Pool().Config().ConnString(), "application_name", victim), Options{}).Queue(q.Table())
+		consumeUnderFault(t, db, theirs, 100*(cuts+2), func(done func() int) {
 			for i := range cuts {
 				sqltest.WaitForHandled(t, done, 100*(i+1))
 				sqltest.Exec(t, &db.db, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = $1", victim)
@@ -94,11 +93,11 @@ func TestBackendsAreTerminated(t *testing.T) {
 
 func TestStatementsTimeOut(t *testing.T) {
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
-		theirs := openURL(t, with(db.Pool().Config().ConnString(), "statement_timeout", "150"), Options{}).Queue(q.Table())
-		work(t, db, theirs, 300, func(done func() int) {
+		theirs := openURL(t, withParam(db.Pool().Config().ConnString(), "statement_timeout", "150"), Options{}).Queue(q.Table())
+		consumeUnderFault(t, db, theirs, 300, func(done func() int) {
 			for i := range 2 {
 				sqltest.WaitForHandled(t, done, 100*(i+1))
-				// Whoever keeps the table locked has every statement on it time out.
+				// The table lock makes every statement on the table time out.
 				tx, err := db.Pool().Begin(t.Context())
 				require.NoError(t, err)
 				_, err = tx.Exec(t.Context(), "LOCK TABLE jobs IN ACCESS EXCLUSIVE MODE")
@@ -110,13 +109,14 @@ func TestStatementsTimeOut(t *testing.T) {
 	})
 }
 
-// If sessions are SERIALIZABLE by default, ours are not, and others' are in nobody's way.
-func TestOthersAreSerializable(t *testing.T) {
+// Sessions default to SERIALIZABLE. The consumer must override that, and must not be disturbed by
+// other serializable transactions.
+func TestFault_SerializableByDefault(t *testing.T) {
 	t.Parallel()
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
-		theirs := openURL(t, with(db.Pool().Config().ConnString(), "default_transaction_isolation", "serializable"), Options{}).Queue(q.Table())
-		work(t, db, theirs, 400, func(done func() int) {
-			for done() < 300 { // a transaction that reads all and writes some: it may fail, and ours may not
+		theirs := openURL(t, withParam(db.Pool().Config().ConnString(), "default_transaction_isolation", "serializable"), Options{}).Queue(q.Table())
+		consumeUnderFault(t, db, theirs, 400, func(done func() int) {
+			for done() < 300 { // this transaction may fail to serialize, but the consumer's must not
 				tx, err := db.Pool().BeginTx(t.Context(), pgx.TxOptions{IsoLevel: pgx.Serializable})
 				require.NoError(t, err)
 				_, err = tx.Exec(t.Context(), "SELECT count(*) FROM jobs; UPDATE jobs SET msg_key = 'seen' WHERE id = (SELECT max(id) FROM jobs)")
@@ -130,12 +130,12 @@ func TestOthersAreSerializable(t *testing.T) {
 	})
 }
 
-// Deadlocks with transactions of others', that lock rows in another order, are tried again.
-func TestDeadlocksWithOthers(t *testing.T) {
+// Other transactions lock the same rows in a different order.
+func TestFault_DeadlocksAreRetried(t *testing.T) {
 	t.Parallel()
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
-		theirs := openURL(t, with(db.Pool().Config().ConnString(), "deadlock_timeout", "20"), Options{}).Queue(q.Table())
-		work(t, db, theirs, 400, func(done func() int) {
+		theirs := openURL(t, withParam(db.Pool().Config().ConnString(), "deadlock_timeout", "20"), Options{}).Queue(q.Table())
+		consumeUnderFault(t, db, theirs, 400, func(done func() int) {
 			for done() < 300 {
 				tx, err := db.Pool().Begin(t.Context())
 				require.NoError(t, err)
@@ -149,8 +149,7 @@ func TestDeadlocksWithOthers(t *testing.T) {
 	})
 }
 
-// A server that is restarted in the middle, by force too.
-func TestTheServerIsRestarted(t *testing.T) {
+func TestFault_ServerRestartOrCrash(t *testing.T) {
 	services.TestAll(t)
 	for _, how := range []string{"restart", "kill"} {
 		for _, f := range forms() {
@@ -159,7 +158,7 @@ func TestTheServerIsRestarted(t *testing.T) {
 				faults.Exclusive(t, string(services.PostgresFault))
 				db := newHome(t, services.PostgresFault).open(t, Options{MaxConns: 20})
 				q := newQueue(t, db, sqltest.KillTable(f))
-				work(t, db, q, 600, func(done func() int) {
+				consumeUnderFault(t, db, q, 600, func(done func() int) {
 					sqltest.WaitForHandled(t, done, 200)
 					if how == "restart" {
 						services.Restart(t, services.PostgresFault)
@@ -173,11 +172,10 @@ func TestTheServerIsRestarted(t *testing.T) {
 	}
 }
 
-// The address moves to another place, as a failover behind a proxy does, and back.
-func TestTheAddressMoves(t *testing.T) {
+func TestFault_FailoverBehindProxy(t *testing.T) {
 	t.Parallel()
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
-		theirs, line := through(t, db, q)
-		work(t, db, theirs, 400, sqltest.FailOverTwice(t, line, 100))
+		theirs, line := viaProxy(t, db, q)
+		consumeUnderFault(t, db, theirs, 400, sqltest.FailOverTwice(t, line, 100))
 	})
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// Each part of the fence counts: a row with the same id, and with the same attempt or the same
-// token, is not the delivery's, for any verdict, alone or with others, nor for its renewal. Who deletes the row has cancelled its message.
-func TestTheFence(t *testing.T) {
+// Another session changes the attempt or the lease token, or deletes the row. Every settlement and
+// renewal must then fail without touching the row. A deleted row counts as cancelled.
+func TestFence_RejectsStaleDelivery(t *testing.T) {
 	for _, change := range []string{
 		"UPDATE jobs SET attempt = attempt + 1",
 		"UPDATE jobs SET locked_until = locked_until + interval '1 microsecond'",
@@ -28,13 +28,13 @@ func TestTheFence(t *testing.T) {
 			q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second}))
 			verdicts := []settle.Verdict{ack, drop, retry, sqltest.RetryAfter(time.Hour), toDead, release}
 			sqltest.Publish(t, q, make([]string, len(verdicts)+3)...)
-			is, told := settle.ErrLeaseLost, settle.NoticeLeaseLost
+			wantErr, wantNotice := settle.ErrLeaseLost, settle.NoticeLeaseLost
 			if change == "DELETE FROM jobs" {
-				is, told = settle.ErrCancelled, settle.NoticeCancelled
+				wantErr, wantNotice = settle.ErrCancelled, settle.NoticeCancelled
 			}
 			var lost atomic.Int64
 			c := sqltest.Open(t, q, settle.Registration{Workers: 9, MaxAttempts: 5, DeadLetter: "main.dead", Notify: func(n settle.Notice) {
-				if n.Kind == told {
+				if n.Kind == wantNotice {
 					lost.Add(1)
 				}
 			}})
@@ -44,12 +44,12 @@ func TestTheFence(t *testing.T) {
 			const rows = "SELECT coalesce(string_agg(concat_ws(' ', id, queue, attempt, locked_until, retry_after), ',' ORDER BY id), '') FROM jobs"
 			before := sqltest.One[string](t, &db.db, rows)
 			for i, v := range verdicts {
-				require.ErrorIs(t, sqltest.Settle(c, ds[i], v), is, "%v", v)
+				require.ErrorIs(t, sqltest.Settle(c, ds[i], v), wantErr, "%v", v)
 			}
 			for _, err := range sqltest.SettleAll(c, ack, ds[6:8]...) {
-				require.ErrorIs(t, err, is)
+				require.ErrorIs(t, err, wantErr)
 			}
-			require.Eventually(t, func() bool { return lost.Load() > 0 }, deadline, time.Millisecond, "the one in work is told of")
+			require.Eventually(t, func() bool { return lost.Load() > 0 }, deadline, time.Millisecond, "the remaining in-flight row gets a notice")
 			assert.Equal(t, before, sqltest.One[string](t, &db.db, rows), "nothing was touched")
 		})
 	}

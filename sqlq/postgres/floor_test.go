@@ -15,11 +15,10 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// Claims begin where earlier ones ended. These tests are about the rows that
-// stand before that all the same.
+// Claims resume at the floor, the position where earlier claims ended. This file tests rows that
+// sort before the floor.
 
-// What somebody put below the floor is found, also after a claim that was held up.
-func TestARowBelowTheFloorIsFoundAfterAClaimThatWaited(t *testing.T) {
+func TestFloor_RowBelowIsFoundAfterBlockedClaim(t *testing.T) {
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: 20 * time.Second}))
 	sqltest.Publish(t, q, "a")
@@ -33,7 +32,7 @@ func TestARowBelowTheFloorIsFoundAfterAClaimThatWaited(t *testing.T) {
 	require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], ack))
 	require.NoError(t, <-unlocked)
 	sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, retry_after) VALUES ('main', 'late', now() - interval '1 minute')")
-	within, cancel := context.WithTimeout(context.Background(), 15*time.Second) // it took forty before the bound
+	within, cancel := context.WithTimeout(context.Background(), 15*time.Second) // without the bound on the scan cost, this took 40 s
 	defer cancel()
 	buf := make([]*settle.Delivery, 1)
 	n, err := c.Receive(within, buf)
@@ -42,9 +41,9 @@ func TestARowBelowTheFloorIsFoundAfterAClaimThatWaited(t *testing.T) {
 	assert.Equal(t, "late", string(buf[0].Body))
 }
 
-// The next row of a line is found as soon as the one before it is settled, however many rows
-// of other lines claims have come past since.
-func TestTheNextOfALineDoesNotWaitForOthers(t *testing.T) {
+// The next row of a key is claimed as soon as its predecessor is settled, however far claims of
+// other keys have advanced.
+func TestFloor_NextRowOfKeyIsClaimedPromptly(t *testing.T) {
 	for name, form := range map[string]func(*sqlq.Table){
 		"advisory lock": func(t *sqlq.Table) { t.Form, t.LockedUntil = sqlq.AdvisoryLock{Key: "key-{msg_key}"}, "" },
 		"FIFO":          func(t *sqlq.Table) { t.Form, t.FIFO = sqlq.Lease{For: 20 * time.Second}, true },
@@ -75,14 +74,13 @@ func TestTheNextOfALineDoesNotWaitForOthers(t *testing.T) {
 			case <-time.After(time.Minute):
 			}
 			assert.Zero(t, left.Load())
-			assert.Less(t, passed.Load(), int64(others/4), "rows of other lines that went first")
+			assert.Less(t, passed.Load(), int64(others/4), "rows of other keys that ran first")
 			require.NoError(t, stop())
 		})
 	}
 }
 
-// Rows that are due since ever are taken like others.
-func TestRowsDueSinceEverAreTaken(t *testing.T) {
+func TestFloor_HandlesMinusInfinity(t *testing.T) {
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: 20 * time.Second}))
 	sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, retry_after) SELECT 'main', '', '-infinity' FROM generate_series(1, 100)")
@@ -91,11 +89,10 @@ func TestRowsDueSinceEverAreTaken(t *testing.T) {
 	for range 100 {
 		require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], ack))
 	}
-	assert.Less(t, time.Since(started), services.Patience(25*time.Second), "claims go on from the last and do not wait for a look at all rows each")
+	assert.Less(t, time.Since(started), services.Patience(25*time.Second), "each claim resumes at the floor without waiting for a full scan")
 }
 
-// A row of a priority higher than all before goes first while others are in work.
-func TestAHigherPriorityGoesFirstAtOnce(t *testing.T) {
+func TestFloor_NewHigherPriorityIsClaimedNext(t *testing.T) {
 	table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: 20 * time.Second})
 	table.Priority = "priority"
 	db := fresh(t, Options{})
@@ -107,8 +104,7 @@ func TestAHigherPriorityGoesFirstAtOnce(t *testing.T) {
 	assert.Equal(t, "high", string(sqltest.Receive(t, c, 1)[0].Body))
 }
 
-// A queue in which each row has a priority of its own is worked off like any other.
-func TestEachRowAPriorityOfItsOwn(t *testing.T) {
+func TestFloor_HandlesDistinctPriorityPerRow(t *testing.T) {
 	table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: 20 * time.Second})
 	table.Priority = "priority"
 	db := fresh(t, Options{})

@@ -7,7 +7,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// goldens are the tables whose SQL is held fast.
+// goldens returns the tables whose SQL is pinned in golden files.
 func goldens() []sqltest.Golden {
 	standard := sqlq.Standard("jobs", "main")
 	full := standard
@@ -43,7 +43,7 @@ func goldens() []sqltest.Golden {
 	}
 }
 
-// TestSQL holds the text of every statement against its golden file.
+// TestSQL compares every generated statement with its golden file.
 func TestSQL(t *testing.T) {
 	for _, g := range goldens() {
 		t.Run(g.Name, func(t *testing.T) {

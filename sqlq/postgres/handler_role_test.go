@@ -15,8 +15,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// roleless makes a role that may do nothing, and returns its name.
-func roleless(t testing.TB, db *DB) string {
+// unprivilegedRole creates a role without privileges and returns its name.
+func unprivilegedRole(t testing.TB, db *DB) string {
 	t.Helper()
 	name := sqltest.One[string](t, &db.db, "SELECT current_schema()") + "_tenant"
 	sqltest.Exec(t, &db.db, "CREATE ROLE "+name)
@@ -24,15 +24,16 @@ func roleless(t testing.TB, db *DB) string {
 	return name
 }
 
-// A handler may go on as a role that has no business with the queue: what it did counts, and the next claim is the session's own again.
-func TestAHandlerThatTakesAnotherRole(t *testing.T) {
+// The handler switches to a role that cannot access the queue table. Its writes still commit, and
+// the next claim runs as the session's own role.
+func TestHandleTx_HandlerMaySetRole(t *testing.T) {
 	t.Parallel()
 	events := func(table *sqlq.Table) {
 		table.Events = map[string][]string{"gone": {"DELETE FROM jobs WHERE id = :id"}}
 	}
 	eachTx(t, events, func(t *testing.T, db *DB, q *Queue, handle register) {
 		withLedger(t, db)
-		tenant := roleless(t, db)
+		tenant := unprivilegedRole(t, db)
 		sqltest.Publish(t, q, "SET LOCAL ROLE "+tenant, "SET LOCAL ROLE "+tenant, "SET ROLE "+tenant, "SET ROLE "+tenant)
 		stop := handle.serve(t, q, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
 			if _, err := tx.Exec(ctx, "INSERT INTO ledger VALUES ('"+d.ID+"'); "+string(d.Body)); err != nil {
@@ -49,14 +50,13 @@ func TestAHandlerThatTakesAnotherRole(t *testing.T) {
 	})
 }
 
-// The role that a session has by a hook of the caller's pool it has after a handler as well.
-func TestARoleOfTheCallersPoolStays(t *testing.T) {
+func TestHandleTx_RestoresRoleSetByPoolHook(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, services.Postgres)
 	db := h.open(t, Options{})
 	newQueue(t, db, sqlq.Standard("jobs", "main"))
 	h.role(t, db, "")
-	tenant := roleless(t, db)
+	tenant := unprivilegedRole(t, db)
 	config, err := pgxpool.ParseConfig(h.url)
 	require.NoError(t, err)
 	config.AfterConnect = func(ctx context.Context, c *pgx.Conn) error {

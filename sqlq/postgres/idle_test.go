@@ -17,7 +17,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// counter counts what is sent to the server, a batch as one, and the single statements that fail.
+// counter counts the round trips (a batch is one) and the single statements that fail.
 type counter struct{ sent, failed atomic.Int64 }
 
 func (c *counter) TraceQueryStart(ctx context.Context, _ *pgx.Conn, _ pgx.TraceQueryStartData) context.Context {
@@ -55,30 +55,29 @@ func traced(t *testing.T, url string, o Options) (*DB, *counter) {
 	return db, &c
 }
 
-// An idle queue costs two queries a second, with half a second a Poll.
-func TestAnIdleQueueCostsOneLookAPoll(t *testing.T) {
+func TestIdle_CostsOneQueryPerPoll(t *testing.T) {
 	assert.Equal(t, 500*time.Millisecond, defaultPoll)
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.IdleCost(t, &db.db, q.Queue) })
 }
 
-// With a poll of an hour, what happens in this process wakes the consumer.
-func TestAConsumerIsWokenByThisProcess(t *testing.T) {
+// The poll interval is an hour, so only a wake-up can deliver the message in time.
+func TestIdle_LocalChangesWakeConsumer(t *testing.T) {
 	for name, do := range sqltest.Wakes() {
 		t.Run(name, func(t *testing.T) {
 			eachForm(t, func(table *sqlq.Table) {
 				if sqltest.Leased(*table) {
-					table.Form = sqlq.Lease{For: time.Minute} // whose end would wake it too
+					table.Form = sqlq.Lease{For: time.Minute} // a lease expiry would also wake the consumer
 				}
 			}, func(t *testing.T, db *DB, q *Queue) { sqltest.Woken(t, &db.db, q.Queue, do) })
 		})
 	}
 }
 
-func TestTheIdleQueuesOfATableShareALook(t *testing.T) {
+func TestIdle_QueuesOfTableSharePoll(t *testing.T) {
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.IdleTable(t, &db.db, q.Table()) })
 }
 
-func TestIdleQueuesShareALookIfTheirGroupIsNotText(t *testing.T) {
+func TestIdle_QueuesSharePollWithNonTextGroup(t *testing.T) {
 	words := []string{"mail", "main", "größe"}
 	for as, groups := range map[string][]string{"bigint": sqltest.NumberGroups, "numeric(20)": sqltest.NumberGroups, "uuid": sqltest.UUIDGroups, "kind": words, "char(8)": words, "bytea": words} {
 		t.Run(as, func(t *testing.T) {
@@ -90,8 +89,9 @@ func TestIdleQueuesShareALookIfTheirGroupIsNotText(t *testing.T) {
 	}
 }
 
-// Each 120 Polls an idle queue looks for rows that held its keys. A column of numbers cannot have their group, and asking for it is an error.
-func TestARoundAsksForNoGroupThatTheColumnRefuses(t *testing.T) {
+// Every 120 polls, an idle queue checks the group of the rows that hold unique keys. That group is
+// not a valid value for a numeric column, so the query would fail.
+func TestIdle_PollSkipsGroupsThatColumnRejects(t *testing.T) {
 	home := fresh(t, Options{})
 	table := groupedBy(t, home, "bigint")
 	table.GroupValue = "7"
@@ -104,19 +104,18 @@ func TestARoundAsksForNoGroupThatTheColumnRefuses(t *testing.T) {
 	assert.Zero(t, calls.failed.Load())
 }
 
-// groupedBy makes the standard table with another type of group.
+// groupedBy creates the standard table with the given type for its group column.
 func groupedBy(t *testing.T, db *DB, as string) sqlq.Table {
 	table := newQueue(t, db, sqlq.Standard("jobs", "main")).Table()
 	sqltest.Exec(t, &db.db, "ALTER TABLE jobs ALTER queue TYPE "+as+" USING NULL")
 	return table
 }
 
-func TestIdleQueuesWithDelayedRowsShareALook(t *testing.T) {
+func TestIdle_QueuesWithDelayedRowsSharePoll(t *testing.T) {
 	eachShape(t, func(t *testing.T, db *DB, shape sqltest.IdleShape) { sqltest.IdleDelayed(t, &db.db, shape) })
 }
 
-// A round reads as many pages whether few or many rows are delayed.
-func TestARoundDoesNotWalkOverDelayedRows(t *testing.T) {
+func TestIdle_PollCostIsIndependentOfDelayedRows(t *testing.T) {
 	eachShape(t, func(t *testing.T, db *DB, shape sqltest.IdleShape) {
 		theirs, pages := metered(t, db.Pool().Config().ConnString())
 		text, err := theirs.Queue(shape.Table).SQL(t.Context(), settle.Options{})
@@ -130,7 +129,7 @@ func TestARoundDoesNotWalkOverDelayedRows(t *testing.T) {
 			sqltest.Exec(t, &theirs.db, query, args...)
 			read = append(read, pages.Load()-before)
 		}
-		atMost(t, read[1], read[0], "20,000 more")
+		assertSimilarCost(t, read[1], read[0], "20,000 more")
 	})
 }
 
@@ -152,12 +151,12 @@ func eachShape(t *testing.T, test func(*testing.T, *DB, sqltest.IdleShape)) {
 	}
 }
 
-// What a transaction of the caller's publishes is seen soon after its commit, though nobody tells of that.
-func TestWhatATransactionPublishesIsLookedFor(t *testing.T) {
+// The consumer is not notified of the commit, but must find the row soon after it.
+func TestIdle_PollsSoonAfterPublishTx(t *testing.T) {
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.Uncommitted(t, &db.db, q.Queue) })
 }
 
-// TestRoundTrips is what a message costs: the fewest that its form can do with.
+// TestRoundTrips pins the number of round trips per message for each claim form.
 func TestRoundTrips(t *testing.T) {
 	for _, f := range forms() {
 		db := fresh(t, Options{})
@@ -176,7 +175,7 @@ func TestRoundTrips(t *testing.T) {
 	}
 }
 
-func TestARowBehindManyInWorkIsFound(t *testing.T) {
+func TestClaim_FindsRowBehindManyInFlight(t *testing.T) {
 	db := fresh(t, Options{})
 	sqltest.BehindMany(t, &db.db, newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Minute})).Queue)
 }

@@ -23,7 +23,7 @@ func TestSets_WithoutPreparedStatements(t *testing.T) {
 	h := newHome(t, services.Postgres)
 	const odd = "ä \"{NULL,}\\ '$1"
 	for _, mode := range []string{"exec", "simple_protocol"} {
-		db := openURL(t, with(h.url, "default_query_exec_mode", mode), Options{})
+		db := openURL(t, withParam(h.url, "default_query_exec_mode", mode), Options{})
 		q := newQueue(t, db, sqlq.Standard("jobs", mode))
 		msgs := []settle.Message{
 			{Body: []byte("\x00\xff" + odd), Key: odd, Type: odd},

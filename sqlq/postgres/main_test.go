@@ -30,15 +30,16 @@ var deadline = sqltest.Deadline
 
 var ack, drop, retry, release, toDead = sqltest.Ack, sqltest.Drop, sqltest.Retry, sqltest.Release, sqltest.Bury
 
-// home is a schema that a test has to itself, on one server; its connections have the name of the schema.
+// home is a schema that is private to one test. Its connections use the schema's name as their
+// application_name.
 type home struct {
-	url    string // of connections that look there first
+	url    string // sets search_path to the schema
 	schema string
 }
 
 var homes atomic.Int64
 
-// newHome makes a schema, which goes with the test.
+// newHome creates a schema that is dropped when the test ends.
 func newHome(t testing.TB, service services.Service) home {
 	t.Helper()
 	server := services.URL(t, service)
@@ -46,7 +47,7 @@ func newHome(t testing.TB, service services.Service) home {
 		server = borrowDatabase(t, server)
 	}
 	h := home{schema: fmt.Sprintf("settle_%d_%d", os.Getpid(), homes.Add(1))}
-	h.url = with(with(server, "search_path", h.schema), "application_name", h.schema)
+	h.url = withParam(withParam(server, "search_path", h.schema), "application_name", h.schema)
 	admin := func(sql string) {
 		c, err := pgx.Connect(context.Background(), server)
 		require.NoError(t, err)
@@ -59,8 +60,8 @@ func newHome(t testing.TB, service services.Service) home {
 	return h
 }
 
-// with sets a parameter of a URL.
-func with(address, name, value string) string {
+// withParam sets a query parameter of a URL.
+func withParam(address, name, value string) string {
 	u, err := url.Parse(address)
 	if err != nil {
 		panic(err)
@@ -71,13 +72,14 @@ func with(address, name, value string) string {
 	return u.String()
 }
 
-// open opens a database at home.
+// open opens a DB that uses the schema.
 func (h home) open(t testing.TB, o Options) *DB {
 	t.Helper()
 	return openURL(t, h.url, o)
 }
 
-// role makes a role with the schema's name that may use the table jobs, and returns the address that it connects by. options are more of CREATE ROLE.
+// role creates a role, named after the schema, with all privileges on the table jobs. It returns
+// the URL that logs in as that role. options are appended to CREATE ROLE.
 func (h home) role(t testing.TB, db *DB, options string) (url string) {
 	t.Helper()
 	sqltest.Exec(t, &db.db, fmt.Sprintf("CREATE ROLE %[1]s LOGIN PASSWORD 'settle' %[2]s; GRANT USAGE ON SCHEMA %[1]s TO %[1]s; GRANT ALL ON jobs TO %[1]s", h.schema, options))
@@ -93,7 +95,7 @@ func openURL(t testing.TB, url string, o Options) *DB {
 	return db
 }
 
-// fresh opens a database in a schema of its own.
+// fresh opens a DB in a new schema.
 func fresh(t testing.TB, o Options) *DB {
 	t.Helper()
 	return newHome(t, services.Postgres).open(t, o)
@@ -107,7 +109,7 @@ func newQueue(t testing.TB, db *DB, table sqlq.Table) *Queue {
 	return q
 }
 
-// forms are the three, on the table that this package recommends.
+// forms returns the three claim forms.
 func forms() []sqlq.Form {
 	return []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"}}
 }

@@ -35,7 +35,7 @@ func TestDiff(t *testing.T) {
 		"ALTER TABLE jobs ALTER COLUMN id TYPE integer", "ALTER TABLE jobs ALTER COLUMN unique_key TYPE varchar(20)", "ALTER TABLE jobs ALTER COLUMN created_at TYPE timestamptz(3)")
 }
 
-// An index that could not be finished has its name, and serves nobody.
+// A failed CREATE INDEX CONCURRENTLY leaves an invalid index that occupies the name.
 func TestDiffReplacesAnInvalidIndex(t *testing.T) {
 	t.Parallel()
 	db := database(t)

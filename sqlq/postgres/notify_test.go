@@ -19,11 +19,12 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// waiting opens a consumer with a poll of an hour and waits until it listens and waits.
-func waiting(t *testing.T, h home, db *DB, table sqlq.Table, poll time.Duration) (got chan string) {
+// startListener opens a consumer with Notify and the given poll interval, and waits until it is
+// idle. The bodies that it receives are sent to got.
+func startListener(t *testing.T, h home, db *DB, table sqlq.Table, poll time.Duration) (got chan string) {
 	t.Helper()
-	listener := openURL(t, with(h.url, "application_name", "listener_"+sqltest.One[string](t, &db.db, "SELECT current_schema()")), Options{Notify: true, Poll: poll})
-	c := sqltest.Open(t, listener.Queue(table), settle.Registration{Workers: 4}) // what it has received stays in work
+	listener := openURL(t, withParam(h.url, "application_name", "listener_"+sqltest.One[string](t, &db.db, "SELECT current_schema()")), Options{Notify: true, Poll: poll})
+	c := sqltest.Open(t, listener.Queue(table), settle.Registration{Workers: 4}) // received messages stay in flight
 	got = make(chan string, 10)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
@@ -41,64 +42,63 @@ func waiting(t *testing.T, h home, db *DB, table sqlq.Table, poll time.Duration)
 		}
 	}()
 	t.Cleanup(func() { cancel(); <-done })
-	listens(t, db)
+	awaitListening(t, db)
 	return got
 }
 
-// listens waits until somebody listens and has nothing else to do: the last look was the consumer's own, or that for all queues of the table.
-func listens(t *testing.T, db *DB) {
+// awaitListening waits until the listener has run LISTEN, has polled and has no active query. The
+// poll is either the consumer's own or the shared poll of the table.
+func awaitListening(t *testing.T, db *DB) {
 	t.Helper()
 	sqltest.Eventually(t, &db.db, true, `SELECT count(*) FILTER (WHERE query LIKE 'LISTEN%') > 0 AND count(*) FILTER (WHERE state = 'active') = 0
 		AND count(*) FILTER (WHERE query LIKE '%settle_a%' OR query LIKE '%json%') > 0 FROM pg_stat_activity WHERE application_name = 'listener_' || current_schema()`)
 }
 
-func hears(t *testing.T, got chan string, want string) {
+func requireReceived(t *testing.T, got chan string, want string) {
 	t.Helper()
 	select {
 	case body := <-got:
 		require.Equal(t, want, body)
 	case <-time.After(deadline):
-		t.Fatal("nobody was woken")
+		t.Fatal("the consumer was not woken")
 	}
 }
 
-// With a poll of an hour, what other processes publish wakes a consumer that listens.
-func TestAConsumerIsWokenByOtherProcesses(t *testing.T) {
+// The poll interval is an hour, so only a notification can deliver the messages in time.
+func TestNotify_WakesConsumerInOtherProcess(t *testing.T) {
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		h := home{url: db.Pool().Config().ConnString()}
 		publisher := h.open(t, Options{Notify: true}).Queue(q.Table())
-		got := waiting(t, h, db, q.Table(), time.Hour)
+		got := startListener(t, h, db, q.Table(), time.Hour)
 		sqltest.Publish(t, publisher, "a")
-		hears(t, got, "a")
+		requireReceived(t, got, "a")
 
 		tx, err := db.Pool().Begin(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, publisher.PublishTx(t.Context(), tx, settle.Message{Body: []byte("b")}))
 		require.NoError(t, tx.Commit(t.Context()))
-		hears(t, got, "b")
+		requireReceived(t, got, "b")
 
 		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload) VALUES ('main', 'c')")
 		sqltest.Exec(t, &db.db, "SELECT pg_notify($1, 'main')", q.Channel())
-		hears(t, got, "c")
+		requireReceived(t, got, "c")
 	})
 }
 
-// After its connection was lost a listener listens again, and looks for what it did not hear of.
-func TestAListenerComesBack(t *testing.T) {
+func TestNotify_ListenerReconnectsAndPolls(t *testing.T) {
 	h := newHome(t, "postgres")
 	db := h.open(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
-	got := waiting(t, h, db, q.Table(), time.Hour)
+	got := startListener(t, h, db, q.Table(), time.Hour)
 	sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload) VALUES ('main', 'unheard')")
 	sqltest.Exec(t, &db.db, "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE application_name = 'listener_' || current_schema() AND query LIKE 'LISTEN%'")
-	hears(t, got, "unheard")
-	listens(t, db)
+	requireReceived(t, got, "unheard")
+	awaitListening(t, db)
 	sqltest.Publish(t, h.open(t, Options{Notify: true}).Queue(q.Table()), "heard")
-	hears(t, got, "heard")
+	requireReceived(t, got, "heard")
 }
 
-// Notifications are bounded: those of one queue go together for as long as NotifyEvery.
-func TestNotificationsAreBounded(t *testing.T) {
+func TestNotify_SendsOnePerNotifyEvery(t *testing.T) {
 	h := newHome(t, "postgres")
 	publisher := h.open(t, Options{Notify: true, NotifyEvery: time.Hour})
 	q := newQueue(t, publisher, sqlq.Standard("jobs", "main"))
@@ -120,12 +120,12 @@ func TestNotificationsAreBounded(t *testing.T) {
 	if _, err := listener.Conn().WaitForNotification(ctx); err == nil {
 		heard.Add(1)
 	}
-	assert.Zero(t, heard.Load(), "the next may come in an hour")
+	assert.Zero(t, heard.Load(), "the next notification is due in an hour")
 }
 
-// A transaction that publishes tells others at its commit. Of those that come at once one does: commits with a notification go one at a time. For the
-// others together one goes by itself.
-func TestATransactionTellsOthersAtItsCommit(t *testing.T) {
+// PostgreSQL serializes commits that notify, so only one of several transactions in an interval
+// carries the notification. The others share one that is sent separately.
+func TestNotify_OnlyOneTransactionNotifiesPerInterval(t *testing.T) {
 	h := newHome(t, "postgres")
 	publisher := h.open(t, Options{Notify: true, NotifyEvery: time.Hour})
 	q := newQueue(t, publisher, sqlq.Standard("jobs", "main"))
@@ -141,23 +141,22 @@ func TestATransactionTellsOthersAtItsCommit(t *testing.T) {
 		require.NoError(t, tx.Commit(t.Context()))
 	}
 	sqltest.Exec(t, &publisher.db, "SELECT pg_notify($1, 'the last')", q.Channel())
-	var told []string
-	for len(told) == 0 || told[len(told)-1] != "the last" {
+	var payloads []string
+	for len(payloads) == 0 || payloads[len(payloads)-1] != "the last" {
 		n, err := listener.Conn().WaitForNotification(t.Context())
 		require.NoError(t, err)
-		told = append(told, n.Payload)
+		payloads = append(payloads, n.Payload)
 	}
-	require.LessOrEqual(t, len(told), 5)
-	slices.Sort(told)
-	assert.Equal(t, []string{morePrefix + "main", morePrefix + "other", "the last"}, slices.Compact(told))
+	require.LessOrEqual(t, len(payloads), 5)
+	slices.Sort(payloads)
+	assert.Equal(t, []string{morePrefix + "main", morePrefix + "other", "the last"}, slices.Compact(payloads))
 }
 
-// Who hears of one transaction finds those as well that commit a little later without telling.
-func TestTheTransactionsBehindOneThatTells(t *testing.T) {
+func TestNotify_ListenerFindsLaterSilentCommits(t *testing.T) {
 	h := newHome(t, "postgres")
 	db := h.open(t, Options{Notify: true, NotifyEvery: time.Hour})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
-	got := waiting(t, h, db, q.Table(), time.Hour)
+	got := startListener(t, h, db, q.Table(), time.Hour)
 	var txs []pgx.Tx
 	for _, body := range []string{"tells", "does not"} {
 		tx, err := db.Pool().Begin(t.Context())
@@ -166,13 +165,12 @@ func TestTheTransactionsBehindOneThatTells(t *testing.T) {
 		txs = append(txs, tx)
 	}
 	require.NoError(t, txs[0].Commit(t.Context()))
-	hears(t, got, "tells")
+	requireReceived(t, got, "tells")
 	require.NoError(t, txs[1].Commit(t.Context()))
-	hears(t, got, "does not")
+	requireReceived(t, got, "does not")
 }
 
-// Nobody listens, and nobody is told, if that was not asked for.
-func TestWithoutNotifyNobodyListens(t *testing.T) {
+func TestNotify_IsOffByDefault(t *testing.T) {
 	h := newHome(t, "postgres")
 	db := openURL(t, h.url, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
@@ -182,7 +180,7 @@ func TestWithoutNotifyNobodyListens(t *testing.T) {
 	assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM pg_stat_activity WHERE application_name = current_schema() AND query ILIKE 'LISTEN%'"))
 }
 
-func TestChannelsAreNotCut(t *testing.T) {
+func TestChannel_FitsIdentifierLimit(t *testing.T) {
 	db := fresh(t, Options{})
 	long := sqlq.Standard("a_table_with_a_name_that_is_as_long_as_the_server_keeps_1234567", "main")
 	a, b := db.Queue(long), db.Queue(sqlq.Standard(long.Name[:62]+"8", "main"))
@@ -191,8 +189,7 @@ func TestChannelsAreNotCut(t *testing.T) {
 	assert.Equal(t, "settle:jobs", db.Queue(sqlq.Standard("jobs", "main")).Channel())
 }
 
-// What a consumer gives back as it closes is free for others at once.
-func TestWhatAClosingConsumerGivesBackIsHeardOf(t *testing.T) {
+func TestNotify_AnnouncesRowsReleasedAtClose(t *testing.T) {
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		h := home{url: db.Pool().Config().ConnString()}
 		sqltest.Publish(t, q, "a")
@@ -202,20 +199,19 @@ func TestWhatAClosingConsumerGivesBackIsHeardOf(t *testing.T) {
 		require.NoError(t, err)
 		sqltest.Receive(t, c, 1)
 		poll := time.Hour
-		if !sqltest.Leased(q.Table()) { // the server may see a moment after the notification that the connection with the lock has gone
+		if !sqltest.Leased(q.Table()) { // the server may release the lock slightly after the notification
 			poll = time.Second
 		}
-		got := waiting(t, h, db, q.Table(), poll)
+		got := startListener(t, h, db, q.Table(), poll)
 		require.NoError(t, c.Close(t.Context()))
 		require.NoError(t, theirs.Close())
-		hears(t, got, "a")
+		requireReceived(t, got, "a")
 	})
 }
 
-// Looks at the table may be rare while a connection listens, unless the user has said how often they come.
-func TestWhoListensHears(t *testing.T) {
+func TestNotify_SlowsPollingOnlyWithDefaultPoll(t *testing.T) {
 	h := newHome(t, "postgres")
-	config, err := pgxpool.ParseConfig(with(h.url, "application_name", "hearing"))
+	config, err := pgxpool.ParseConfig(withParam(h.url, "application_name", "hearing"))
 	require.NoError(t, err)
 	var away atomic.Bool
 	config.BeforeConnect = func(context.Context, *pgx.ConnConfig) error {
@@ -244,12 +240,11 @@ func TestWhoListensHears(t *testing.T) {
 	}
 }
 
-// A transaction is told of although the one that took the notification with it is rolled back.
-func TestATransactionIsToldOfThoughTheOneBeforeItIsRolledBack(t *testing.T) {
+func TestNotify_SurvivesRollbackOfNotifyingTransaction(t *testing.T) {
 	h := newHome(t, "postgres")
 	publisher := h.open(t, Options{Notify: true, NotifyEvery: time.Minute})
 	q := newQueue(t, publisher, sqlq.Standard("jobs", "main"))
-	got := waiting(t, h, publisher, q.Table(), time.Hour)
+	got := startListener(t, h, publisher, q.Table(), time.Hour)
 	first, err := publisher.Pool().Begin(t.Context())
 	require.NoError(t, err)
 	require.NoError(t, q.PublishTx(t.Context(), first, settle.Message{Body: []byte("a")}))
@@ -258,11 +253,12 @@ func TestATransactionIsToldOfThoughTheOneBeforeItIsRolledBack(t *testing.T) {
 	require.NoError(t, q.PublishTx(t.Context(), second, settle.Message{Body: []byte("b")}))
 	require.NoError(t, second.Commit(t.Context()))
 	require.NoError(t, first.Rollback(t.Context()))
-	hears(t, got, "b")
+	requireReceived(t, got, "b")
 }
 
-// Who listens looks so seldom that the pool would ping before each look, and so double what an idle table costs.
-func TestALookIsNotPingedFor(t *testing.T) {
+// A listening consumer polls so rarely that the pool would ping before every poll, which would
+// double the cost of an idle table.
+func TestNotify_PollSkipsPoolPing(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	table := newQueue(t, db, sqlq.Standard("jobs", "main")).Table()
@@ -273,7 +269,7 @@ func TestALookIsNotPingedFor(t *testing.T) {
 		pings := should(ctx, p)
 		if !pings && p.IdleDuration > time.Second {
 			spared.Add(1)
-			_ = p.Conn.PgConn().Conn().Close() // as if it had broken meanwhile
+			_ = p.Conn.PgConn().Conn().Close() // simulate a connection that broke while idle
 		}
 		return pings
 	}
@@ -298,5 +294,5 @@ func TestALookIsNotPingedFor(t *testing.T) {
 	for i := range queues {
 		sqltest.Publish(t, db.Queue(named(i)), "of which nobody tells")
 	}
-	require.Eventually(t, func() bool { return handled.Load() == queues }, deadline, 10*time.Millisecond, "a look over a broken connection is made again")
+	require.Eventually(t, func() bool { return handled.Load() == queues }, deadline, 10*time.Millisecond, "a poll on a broken connection is repeated")
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-func TestOrderIsOfTimeThenID(t *testing.T) {
+func TestOrder_IsByDueTimeThenID(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "b", "c")
@@ -33,15 +33,14 @@ func TestPriorityGoesBeforeAge(t *testing.T) {
 		require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("low")}, settle.Message{Body: []byte("mid"), Priority: 5}, settle.Message{Body: []byte("high"), Priority: 9}, settle.Message{Body: []byte("mid2"), Priority: 5}))
 		c := sqltest.Open(t, q, settle.Registration{})
 		first := sqltest.Drain(t, c, 3)
-		// A level that is new, and a row before the place that claims have come to.
+		// Add a new priority level, and a row that sorts before the current claim position.
 		sqltest.Exec(t, &db.db, `INSERT INTO jobs (queue, payload, priority, retry_after) VALUES ('main', 'top', 100, now()), ('main', 'lowest', -7, now() - interval '1 day')`)
 		assert.Equal(t, []string{"high", "mid", "mid2"}, first)
 		assert.ElementsMatch(t, []string{"top", "low", "lowest"}, sqltest.Drain(t, c, 3))
 	})
 }
 
-// TestOwnColumnsThatMayBeNull claims rows without a time or a priority, in a table with such columns.
-func TestOwnColumnsThatMayBeNull(t *testing.T) {
+func TestOrder_WithNullTimesAndPriorities(t *testing.T) {
 	t.Parallel()
 	for _, priority := range []string{"", "level"} {
 		for _, f := range forms() {
@@ -69,7 +68,7 @@ func fifoQueue(t *testing.T, db *DB, key string) *Queue {
 	return newQueue(t, db, table)
 }
 
-func TestFIFOKeepsOneRowOfAKeyInWork(t *testing.T) {
+func TestFIFO_KeepsOneRowPerKeyInFlight(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := fifoQueue(t, db, "msg_key")
@@ -80,7 +79,7 @@ func TestFIFOKeepsOneRowOfAKeyInWork(t *testing.T) {
 	c := sqltest.Open(t, q, settle.Registration{Workers: 8, Prefetch: 8})
 	ds := sqltest.Receive(t, c, 8)
 	assert.ElementsMatch(t, []string{"a1", "b1", "free1", "free2"}, sqltest.Bodies(ds))
-	sqltest.Nothing(t, c, "the second row of a key while the first is in work")
+	sqltest.Nothing(t, c, "the second row of a key while the first is in flight")
 	byBody := make(map[string]*settle.Delivery)
 	for _, d := range ds {
 		byBody[string(d.Body)] = d
@@ -99,7 +98,7 @@ func TestFIFOKeepsOneRowOfAKeyInWork(t *testing.T) {
 	require.Equal(t, []string{"a3"}, sqltest.Bodies(sqltest.Receive(t, c, 8)))
 }
 
-func TestFIFOWithoutKeysIsOneLine(t *testing.T) {
+func TestFIFO_WithoutKeysRunsOneRowAtATime(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := fifoQueue(t, db, "")
@@ -107,13 +106,13 @@ func TestFIFOWithoutKeysIsOneLine(t *testing.T) {
 	c := sqltest.Open(t, q, settle.Registration{Workers: 8, Prefetch: 8})
 	d := sqltest.Receive(t, c, 8)
 	require.Equal(t, []string{"1"}, sqltest.Bodies(d))
-	sqltest.Nothing(t, c, "a second row of the line")
+	sqltest.Nothing(t, c, "a second row while the first is in flight")
 	require.NoError(t, sqltest.Settle(c, d[0], ack))
 	require.Equal(t, []string{"2"}, sqltest.Bodies(sqltest.Receive(t, c, 8)))
 }
 
-// TestFIFOFindsKeysBehindABusyOne has more due rows of one key that is in work than a claim looks at first.
-func TestFIFOFindsKeysBehindABusyOne(t *testing.T) {
+// The busy key has more due rows than a claim initially examines.
+func TestFIFO_FindsKeysBehindBusyKey(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := fifoQueue(t, db, "msg_key")
@@ -124,9 +123,9 @@ func TestFIFOFindsKeysBehindABusyOne(t *testing.T) {
 	require.Equal(t, []string{"other"}, sqltest.Bodies(sqltest.Receive(t, c, 1)))
 }
 
-// TestFIFOOverProcesses claims from two consumers at once, with rows that are
-// inserted out of order meanwhile: no key has two rows in work at any time.
-func TestFIFOOverProcesses(t *testing.T) {
+// Two consumers claim concurrently while rows are inserted out of order. No key may have two rows
+// in flight.
+func TestFIFO_SerializesKeysAcrossPools(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, "postgres")
 	db := h.open(t, Options{})
@@ -134,7 +133,7 @@ func TestFIFOOverProcesses(t *testing.T) {
 	const keys, each = 5, 40
 	for i := range each {
 		for k := range keys {
-			// Each row comes before those that are there already.
+			// Each row sorts before the existing rows.
 			sqltest.Exec(t, &db.db, `INSERT INTO jobs (queue, msg_key, payload, retry_after) VALUES ('main', $1, 'x', now() - $2 * interval '1 second')`, fmt.Sprint("k", k), i)
 		}
 	}
@@ -145,7 +144,7 @@ func TestFIFOOverProcesses(t *testing.T) {
 		mu.Lock()
 		busy[d.Key]++
 		if busy[d.Key] > 1 {
-			t.Errorf("%d rows of key %s are in work", busy[d.Key], d.Key)
+			t.Errorf("%d rows of key %s are in flight", busy[d.Key], d.Key)
 		}
 		handled++
 		mu.Unlock()

@@ -16,8 +16,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// behindPooler opens a database behind PgBouncer, which does not let search_path through, and returns
-// a table in a schema of the test's own.
+// behindPooler opens the database through PgBouncer and returns a table in a new schema. The table
+// is schema-qualified, because PgBouncer does not forward search_path.
 func behindPooler(t *testing.T, sessions bool, f sqlq.Form) (*DB, sqlq.Table) {
 	t.Helper()
 	url := services.URL(t, services.PgBouncer)
@@ -32,8 +32,8 @@ func behindPooler(t *testing.T, sessions bool, f sqlq.Form) (*DB, sqlq.Table) {
 	return db, table
 }
 
-// Leases and row locks work behind a pooler of transactions: neither outlives one on the server.
-func TestBehindAPoolerOfTransactions(t *testing.T) {
+// Neither form keeps server state beyond a transaction.
+func TestPooler_TransactionModeSupportsLeasesAndRowLocks(t *testing.T) {
 	for _, f := range []sqlq.Form{sqlq.Lease{For: time.Second}, sqlq.RowLock{}} {
 		t.Run(fmt.Sprintf("%T", f), func(t *testing.T) {
 			db, table := behindPooler(t, false, f)
@@ -53,8 +53,8 @@ func TestBehindAPoolerOfTransactions(t *testing.T) {
 	}
 }
 
-// The advisory locks of a session would stay with a connection that the pooler gives to others.
-func TestAdvisoryLocksBehindAPooler(t *testing.T) {
+// In transaction mode, a session lock would stay on a connection that other clients get.
+func TestPooler_AdvisoryLocksNeedSessionMode(t *testing.T) {
 	db, table := behindPooler(t, false, sqlq.AdvisoryLock{})
 	q := newQueue(t, db, table)
 	e := sqltest.Refusal(t, q, settle.Registration{})
@@ -65,5 +65,5 @@ func TestAdvisoryLocksBehindAPooler(t *testing.T) {
 	q = newQueue(t, db, table)
 	sqltest.Publish(t, q, "a", "b")
 	c := sqltest.Open(t, q, settle.Registration{Workers: 2})
-	assert.Equal(t, []string{"a", "b"}, sqltest.Drain(t, c, 2), "one of sessions is as good as the server")
+	assert.Equal(t, []string{"a", "b"}, sqltest.Drain(t, c, 2), "session mode works like a direct connection")
 }

@@ -60,7 +60,7 @@ func TestPublishTx_UniqueKeyWithoutUpdatePrivilege(t *testing.T) {
 	}
 }
 
-// If the caller holds the pool's last connection, nobody else can look the table up.
+// The caller holds the pool's only connection, so the table cannot be resolved on another one.
 func TestPublishTx_AmbiguousTableWithoutFreeConnection(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, services.Postgres)
@@ -68,7 +68,7 @@ func TestPublishTx_AmbiguousTableWithoutFreeConnection(t *testing.T) {
 	table := sqlq.Standard("jobs", "main")
 	newQueue(t, owner, table)
 	enter := sqltest.Shadow(t, &owner.db, "jobs")
-	pool, err := pgxpool.New(t.Context(), with(h.url, "pool_max_conns", "1"))
+	pool, err := pgxpool.New(t.Context(), withParam(h.url, "pool_max_conns", "1"))
 	require.NoError(t, err)
 	defer pool.Close()
 	db, err := Wrap(pool, Options{})

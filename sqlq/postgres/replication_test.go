@@ -11,9 +11,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// What is committed on the primary alone, because the wait for its synchronous standby was ended, is not told as published. No test can have a server wait,
-// so this one says what a server says then.
-func TestACommitThatDidNotWaitForItsStandby(t *testing.T) {
+// If the wait for a synchronous standby is cancelled, the commit exists only on the primary. A test
+// cannot make the server wait, so this one injects the server's warning.
+func TestPublish_CancelledStandbyWaitIsUnconfirmed(t *testing.T) {
 	db := fresh(t, Options{})
 	steps := func(routine string) []engine.Step {
 		return []engine.Step{{SQL: "SELECT 1", Rows: func(r engine.Rows) error {
@@ -25,6 +25,6 @@ func TestACommitThatDidNotWaitForItsStandby(t *testing.T) {
 	require.ErrorIs(t, err, settle.ErrUnconfirmed)
 	assert.True(t, engine.IsUnsure(err))
 	require.NoError(t, db.db.Durable.Batch(t.Context(), steps("exec_stmt_raise")), "another notice, on the same connection")
-	require.NoError(t, db.db.DB.Batch(t.Context(), steps("SyncRepWaitForLSN")), "a settlement that is lost with the primary comes again")
+	require.NoError(t, db.db.DB.Batch(t.Context(), steps("SyncRepWaitForLSN")), "a settlement that is lost with the primary only causes a redelivery")
 	require.NoError(t, db.db.Durable.Batch(t.Context(), steps("")))
 }

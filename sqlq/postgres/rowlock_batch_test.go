@@ -12,7 +12,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// lockerOfA is the transaction that has locked or changed the row "a" last.
+// lockerOfA selects the id of the last transaction that locked or changed the row "a".
 const lockerOfA = "SELECT xmax::text FROM jobs WHERE payload = 'a'"
 
 func processed(table *sqlq.Table) { table.ProcessedAt = "processed_at" }
@@ -26,8 +26,9 @@ func threeLocked(t *testing.T, q *Queue) (settle.Consumer, []*settle.Delivery) {
 	return c, ds
 }
 
-// endBesideBad settles a batch of three, of which the second is refused, and reports whether the others were locked all the time.
-func endBesideBad(t *testing.T, db *DB, c settle.Consumer, v settle.Verdict, ds []*settle.Delivery) (kept bool) {
+// settleAroundBad settles a batch of three whose second row is rejected. It reports whether the
+// other rows stayed locked throughout.
+func settleAroundBad(t *testing.T, db *DB, c settle.Consumer, v settle.Verdict, ds []*settle.Delivery) (kept bool) {
 	t.Helper()
 	claim := sqltest.One[string](t, &db.db, lockerOfA)
 	errs := sqltest.SettleAll(c, v, ds...)
@@ -37,8 +38,8 @@ func endBesideBad(t *testing.T, db *DB, c settle.Consumer, v settle.Verdict, ds 
 	return sqltest.One[string](t, &db.db, "SELECT pg_xact_status($1::text::xid8)", claim) == "committed"
 }
 
-// Whatever a table has that refuses the ack of one row, the others of its batch are nobody else's meanwhile.
-func TestTheNeighboursOfARefusedAckStayLocked(t *testing.T) {
+// Each case rejects the ack of one row. No other session may get the rest of the batch meanwhile.
+func TestRowLock_RejectedAckKeepsBatchLocked(t *testing.T) {
 	t.Parallel()
 	const (
 		refuse = `CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
@@ -47,7 +48,7 @@ func TestTheNeighboursOfARefusedAckStayLocked(t *testing.T) {
 		below = "CREATE TRIGGER refuse BEFORE DELETE ON part FOR EACH ROW EXECUTE FUNCTION refuse()"
 		own   = "DELETE FROM jobs WHERE id = :id AND 1 / (octet_length(payload) - 3) < 1"
 	)
-	for name, with := range map[string]struct {
+	for name, tc := range map[string]struct {
 		change func(*sqlq.Table)
 		ddl    []string
 	}{
@@ -72,9 +73,9 @@ func TestTheNeighboursOfARefusedAckStayLocked(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			inForm(t, sqlq.RowLock{}, with.change, func(t *testing.T, db *DB, q *Queue) {
+			inForm(t, sqlq.RowLock{}, tc.change, func(t *testing.T, db *DB, q *Queue) {
 				sqltest.Publish(t, q, "a", "bad", "c")
-				for _, ddl := range with.ddl {
+				for _, ddl := range tc.ddl {
 					sqltest.Exec(t, &db.db, ddl)
 				}
 				c, ds := threeLocked(t, q)
@@ -82,14 +83,14 @@ func TestTheNeighboursOfARefusedAckStayLocked(t *testing.T) {
 				if q.Table().Events != nil {
 					verdict = settle.Verdict{Action: settle.ActionEvent, Event: &settle.NamedEvent{Name: "done"}}
 				}
-				require.True(t, endBesideBad(t, db, c, verdict, ds))
+				require.True(t, settleAroundBad(t, db, c, verdict, ds))
 			})
 		})
 	}
 }
 
-// The same holds for a policy, which does not apply to the table's owner.
-func TestTheNeighboursOfAnAckThatAPolicyRefusesStayLocked(t *testing.T) {
+// Policies do not apply to the table's owner, so the consumer uses another role.
+func TestRowLock_AckRejectedByPolicyKeepsBatchLocked(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, services.Postgres)
 	db := h.open(t, Options{})
@@ -98,27 +99,29 @@ func TestTheNeighboursOfAnAckThatAPolicyRefusesStayLocked(t *testing.T) {
 	sqltest.Exec(t, &db.db, `ALTER TABLE jobs ENABLE ROW LEVEL SECURITY; CREATE POLICY every ON jobs USING (true);
 		CREATE POLICY not_bad ON jobs AS RESTRICTIVE FOR DELETE USING (1 / (octet_length(payload) - 3) < 1)`)
 	c, ds := threeLocked(t, openURL(t, h.role(t, db, ""), Options{}).Queue(q.Table()))
-	require.True(t, endBesideBad(t, db, c, ack, ds))
+	require.True(t, settleAroundBad(t, db, c, ack, ds))
 }
 
-// A table that begins to refuse acks while a session runs has the neighbours locked again once, and no more.
-func TestATableThatBeginsToRefuseAcks(t *testing.T) {
+// A trigger is added while a session runs. Only the first affected batch may have to lock its other
+// rows again.
+func TestRowLock_AdaptsWhenTableStartsRejectingAcks(t *testing.T) {
 	t.Parallel()
 	db, q := rowLock(t, Options{})
 	sqltest.Publish(t, q, "a", "bad", "c")
 	c, ds := threeLocked(t, q)
 	refuseBad(t, db)
-	endBesideBad(t, db, c, ack, ds)
+	settleAroundBad(t, db, c, ack, ds)
 
 	sqltest.Exec(t, &db.db, "TRUNCATE jobs")
 	sqltest.Publish(t, q, "a", "bad", "c")
 	ds = sqltest.Receive(t, c, 3)
 	require.Len(t, ds, 3)
-	require.True(t, endBesideBad(t, db, c, ack, ds))
+	require.True(t, settleAroundBad(t, db, c, ack, ds))
 }
 
-// If nothing in a table refuses an ack, a batch is settled by the transaction that locked it, and not by a part of it. The two would make a multixact.
-func TestABatchOnAPlainTableMakesNoMultixact(t *testing.T) {
+// If no ack can be rejected, the locking transaction settles the batch without a savepoint. A
+// subtransaction would create a multixact.
+func TestRowLock_PlainTableCreatesNoMultixact(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func(*sqlq.Table){"deleted": nil, "kept": processed} {
 		t.Run(name, func(t *testing.T) {
@@ -126,7 +129,7 @@ func TestABatchOnAPlainTableMakesNoMultixact(t *testing.T) {
 			inForm(t, sqlq.RowLock{}, change, func(t *testing.T, db *DB, q *Queue) {
 				sqltest.Publish(t, q, "a", "bad", "c")
 				c, ds := threeLocked(t, q)
-				before, err := db.Pool().BeginTx(t.Context(), pgx.TxOptions{IsoLevel: pgx.RepeatableRead}) // it goes on seeing the row
+				before, err := db.Pool().BeginTx(t.Context(), pgx.TxOptions{IsoLevel: pgx.RepeatableRead}) // its snapshot keeps the row visible
 				require.NoError(t, err)
 				defer func() { require.NoError(t, before.Rollback(t.Context())) }()
 				var locked, settled string

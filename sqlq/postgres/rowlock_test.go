@@ -25,13 +25,12 @@ func rowLock(t *testing.T, o Options) (*DB, *Queue) {
 	return db, newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.RowLock{}))
 }
 
-// cut ends every connection that has rows of the table locked, as a crash of the
-// network or an administrator does.
-func cut(t *testing.T, db *DB) {
+// terminateLockHolders terminates every connection that has rows of jobs locked.
+func terminateLockHolders(t *testing.T, db *DB) {
 	t.Helper()
 	n := sqltest.One[int](t, &db.db, `SELECT count(pg_terminate_backend(pid, 5000)) FROM (SELECT DISTINCT pid FROM pg_locks
 		WHERE pid <> pg_backend_pid() AND relation = 'jobs'::regclass AND mode <> 'AccessShareLock') AS l`)
-	require.NotZero(t, n, "nobody had a row locked")
+	require.NotZero(t, n, "no connection had a row locked")
 }
 
 func TestARowLockWritesNothingUntilItIsSettled(t *testing.T) {
@@ -58,7 +57,7 @@ func TestARowLockWritesNothingUntilItIsSettled(t *testing.T) {
 	}
 }
 
-func TestARowThatIsLockedLetsOthersReferToIt(t *testing.T) {
+func TestRowLock_AllowsForeignKeyInserts(t *testing.T) {
 	t.Parallel()
 	db, q := rowLock(t, Options{})
 	sqltest.Exec(t, &db.db, "CREATE TABLE results (job bigint REFERENCES jobs)")
@@ -70,20 +69,20 @@ func TestARowThatIsLockedLetsOthersReferToIt(t *testing.T) {
 	require.NoError(t, sqltest.Settle(c, d, ack))
 }
 
-// TestALostConnectionCountsTheAttempt: what the transaction could not count is counted afterwards.
-func TestALostConnectionCountsTheAttempt(t *testing.T) {
+// The lost transaction cannot record its attempt, so the consumer records it afterwards.
+func TestRowLock_LostConnectionCountsAttempt(t *testing.T) {
 	t.Parallel()
 	db, q := rowLock(t, Options{})
 	sqltest.Publish(t, q, "a")
 	c := sqltest.Open(t, q, settle.Registration{Workers: 2})
 	d := sqltest.Receive(t, c, 1)[0]
-	cut(t, db)
+	terminateLockHolders(t, db)
 	require.ErrorIs(t, sqltest.Settle(c, d, retry), settle.ErrLeaseLost)
 	require.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT attempt FROM jobs"))
 
-	// Who has the row by then counts both by his settlement.
+	// If the row is claimed again first, the settlement of that claim records both attempts.
 	d = sqltest.Receive(t, c, 1)[0]
-	cut(t, db)
+	terminateLockHolders(t, db)
 	again := sqltest.Receive(t, c, 1)[0]
 	require.Equal(t, 3, again.Attempt)
 	require.NoError(t, sqltest.Settle(c, again, retry))
@@ -91,9 +90,9 @@ func TestALostConnectionCountsTheAttempt(t *testing.T) {
 	require.Equal(t, 4, sqltest.One[int](t, &db.db, "SELECT attempt FROM jobs"))
 }
 
-// TestAttemptsLostWhileOthersHaveTheRow: what cannot be counted because somebody has the row
-// locked again is counted by him, or by the next.
-func TestAttemptsLostWhileOthersHaveTheRow(t *testing.T) {
+// A lost attempt cannot be recorded while another worker has the row locked. That worker, or a
+// later one, records it.
+func TestRowLock_NextClaimRecordsLostAttempts(t *testing.T) {
 	t.Parallel()
 	const attempts = "SELECT coalesce(string_agg(concat_ws(' ', queue, attempt), ','), '') FROM jobs"
 	for _, c := range []struct {
@@ -111,16 +110,16 @@ func TestAttemptsLostWhileOthersHaveTheRow(t *testing.T) {
 			sqltest.Publish(t, q, "a")
 			consumer := sqltest.Open(t, q, settle.Registration{Workers: 4, MaxAttempts: 9, DeadLetter: "main.dead"})
 			first := sqltest.Receive(t, consumer, 1)[0]
-			cut(t, db)
+			terminateLockHolders(t, db)
 			second := sqltest.Receive(t, consumer, 1)[0]
-			require.Equal(t, 2, second.Attempt, "the first is owed")
+			require.Equal(t, 2, second.Attempt, "the lost first attempt counts")
 			require.ErrorIs(t, sqltest.Settle(consumer, first, retry), settle.ErrLeaseLost)
-			cut(t, db)
+			terminateLockHolders(t, db)
 			third := sqltest.Receive(t, consumer, 1)[0]
 			require.Equal(t, 3, third.Attempt)
 			require.ErrorIs(t, sqltest.Settle(consumer, second, retry), settle.ErrLeaseLost)
 			require.NoError(t, sqltest.Settle(consumer, third, release))
-			require.Equal(t, "main 1", sqltest.One[string](t, &db.db, attempts), "given back at no cost, and what is owed is still owed")
+			require.Equal(t, "main 1", sqltest.One[string](t, &db.db, attempts), "a release writes nothing, and the lost attempts stay pending")
 			third = sqltest.Receive(t, consumer, 1)[0]
 			require.Equal(t, 3, third.Attempt)
 			require.NoError(t, sqltest.Settle(consumer, third, c.verdict))
@@ -129,8 +128,7 @@ func TestAttemptsLostWhileOthersHaveTheRow(t *testing.T) {
 	}
 }
 
-// TestAHandlerThatCostsItsConnectionEnds: it comes to its cap, however many workers take the row at once.
-func TestAHandlerThatCostsItsConnectionEnds(t *testing.T) {
+func TestRowLock_HandlerThatKillsConnectionReachesMaxAttempts(t *testing.T) {
 	t.Parallel()
 	db, q := rowLock(t, Options{})
 	sqltest.Publish(t, q, "poison")
@@ -141,11 +139,11 @@ func TestAHandlerThatCostsItsConnectionEnds(t *testing.T) {
 		return settle.Retry(err)
 	}, settle.Options{Workers: 6, MaxAttempts: 3, DeadLetter: "main.dead"})
 	sqltest.Eventually(t, &db.db, "main.dead", "SELECT queue FROM jobs")
-	assert.Less(t, calls.Load(), int64(50), "workers take it before others have counted, but not for ever")
+	assert.Less(t, calls.Load(), int64(50), "workers may claim the row before an attempt is recorded, but not indefinitely")
 }
 
-// TestALockIsLostWhereNothingIsCounted: the row comes again while the handler that has lost it is still at work.
-func TestALockIsLostWhereNothingIsCounted(t *testing.T) {
+// The row is redelivered while the handler that lost its lock is still running.
+func TestRowLock_LostLockWithoutAttemptColumn(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.RowLock{})
@@ -165,7 +163,8 @@ func TestALockIsLostWhereNothingIsCounted(t *testing.T) {
 	require.NoError(t, stop())
 }
 
-// refuseBad has the database delete no row whose payload is "bad", until allow is called.
+// refuseBad adds a trigger that rejects deleting the row with the payload "bad", until allow is
+// called.
 func refuseBad(t *testing.T, db *DB) (allow func()) {
 	t.Helper()
 	sqltest.Exec(t, &db.db, "CREATE TABLE refusing AS SELECT 1")
@@ -176,9 +175,9 @@ func refuseBad(t *testing.T, db *DB) (allow func()) {
 	return func() { sqltest.Exec(t, &db.db, "DELETE FROM refusing") }
 }
 
-// TestARefusedSettlement: a lease keeps its row until the database settles it. A lock goes, and the row comes again later, as
-// it was, to whoever has room for it. The others of its claim are settled at once.
-func TestARefusedSettlement(t *testing.T) {
+// With a lease, the consumer keeps the row until the ack succeeds. With a lock, it releases and
+// defers the row. The other rows of the batch are settled immediately.
+func TestSettle_RejectedAckKeepsLeaseOrDefersRow(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "a", "bad", "c")
@@ -194,9 +193,9 @@ func TestARefusedSettlement(t *testing.T) {
 		assert.Equal(t, "function refuse (SQLSTATE P0001)", refused.Reason)
 		assert.ErrorContains(t, refused, "not this one")
 		require.Equal(t, "bad", sqltest.One[string](t, &db.db, "SELECT string_agg(convert_from(payload, 'UTF8'), ' ') FROM jobs"))
-		sqltest.Nothing(t, c, "a row that is still in work, or put off")
+		sqltest.Nothing(t, c, "a row that is still in flight or deferred")
 		sqltest.Publish(t, q, "good")
-		require.Equal(t, []string{"good"}, sqltest.Drain(t, c, 1), "there is room for its neighbour")
+		require.Equal(t, []string{"good"}, sqltest.Drain(t, c, 1), "the rejected row does not occupy the worker")
 		_, lease := q.Table().Form.(sqlq.Lease)
 		require.Equal(t, !lease, refused.PutOff)
 		if refused.PutOff {
@@ -215,7 +214,8 @@ func TestARefusedSettlement(t *testing.T) {
 	})
 }
 
-// standby asks of a transaction as if it had been another server's, which has had more of them.
+// standby simulates a failover: it asks pg_xact_status for a transaction id that this server has
+// not reached.
 type standby struct{ engine.DB }
 
 func (s standby) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
@@ -225,8 +225,9 @@ func (s standby) Query(ctx context.Context, sql string, args ...any) (engine.Row
 	return s.DB.Query(ctx, sql, args...)
 }
 
-// TestACommitThatIsNotAnswered: what the server says of the transaction is what counts. One that was a standby then may never have had it.
-func TestACommitThatIsNotAnswered(t *testing.T) {
+// The transaction's status on the server decides the result. After a failover, the new primary may
+// never have seen the transaction.
+func TestRowLock_ResolvesLostCommitReply(t *testing.T) {
 	t.Parallel()
 	for name, fails := range map[string]struct{ arrives, over bool }{"arrives": {arrives: true}, "is lost": {}, "is lost in a failover": {over: true}} {
 		t.Run(name, func(t *testing.T) {
@@ -242,13 +243,13 @@ func TestACommitThatIsNotAnswered(t *testing.T) {
 			c := sqltest.Open(t, theirs.Queue(table), settle.Registration{})
 			d := sqltest.Receive(t, c, 1)[0]
 
-			line.Blackhole() // what is sent now is kept, and goes on its way later
+			line.Blackhole() // holds the data until Restore
 			ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 			defer cancel()
 			batch := []settle.Settlement{{Delivery: d, Verdict: ack}}
 			c.Settle(ctx, batch)
 			require.Error(t, batch[0].Err)
-			require.NotErrorIs(t, batch[0].Err, settle.ErrLeaseLost, "nobody knows yet")
+			require.NotErrorIs(t, batch[0].Err, settle.ErrLeaseLost, "the result is still unknown")
 			if !fails.arrives {
 				line.Sever()
 			}
@@ -260,9 +261,9 @@ func TestACommitThatIsNotAnswered(t *testing.T) {
 			}, deadline, 20*time.Millisecond, "%v", err)
 			left := sqltest.One[int](t, &direct.db, "SELECT count(*) FROM jobs")
 			if err == nil {
-				assert.Zero(t, left, "it is settled, and the row is there")
+				assert.Zero(t, left, "the ack succeeded, but the row still exists")
 			} else {
-				assert.Equal(t, 1, left, "it is lost, and the row is not there")
+				assert.Equal(t, 1, left, "the ack was lost, but the row is gone")
 				assert.Equal(t, 2, sqltest.One[int](t, &direct.db, "SELECT attempt FROM jobs"))
 			}
 		})

@@ -17,8 +17,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// own makes a queue of the test's own table in a form.
-func own(t *testing.T, db *DB, ddl string, f sqlq.Form) *Queue {
+// customQueue runs ddl and returns a queue on the table named own.
+func customQueue(t *testing.T, db *DB, ddl string, f sqlq.Form) *Queue {
 	t.Helper()
 	sqltest.Exec(t, &db.db, ddl)
 	return db.Queue(sqltest.In(sqlq.Table{
@@ -28,8 +28,8 @@ func own(t *testing.T, db *DB, ddl string, f sqlq.Form) *Queue {
 
 const oddDDL = `CREATE TABLE own (id bigserial PRIMARY KEY, body bytea, try %s, due timestamptz, lock timestamptz, head text, key int)`
 
-// What may stand in a table of the user's. Every row is delivered and can be settled; none keeps the others from going on.
-func TestOddRows(t *testing.T) {
+// Every row is delivered and can be settled, and none blocks the others.
+func TestCustomTable_DeliversUnusualRows(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name    string
@@ -59,7 +59,7 @@ func TestOddRows(t *testing.T) {
 			t.Run(fmt.Sprintf("%s %T", c.name, f), func(t *testing.T) {
 				t.Parallel()
 				db := fresh(t, Options{})
-				q := own(t, db, fmt.Sprintf(oddDDL, c.try), f)
+				q := customQueue(t, db, fmt.Sprintf(oddDDL, c.try), f)
 				sqltest.Exec(t, &db.db, "INSERT INTO own (body, try, due, head, key) VALUES ("+c.values+"), ('good', 1, now(), NULL, NULL), ('never', 1, 'infinity', NULL, NULL)")
 				want := sqltest.UnusualRow{
 					Body:              c.body,
@@ -106,15 +106,15 @@ func TestIDsOfEveryType(t *testing.T) {
 	}
 }
 
-// TestTimesOfEveryPrecision holds leases and delays in columns that round: a lease is known by what
-// the column keeps, and no delay comes out shorter.
+// TestTimesOfEveryPrecision uses time columns that round. The rounded lease must still match, and a
+// delay must not become shorter.
 func TestTimesOfEveryPrecision(t *testing.T) {
 	t.Parallel()
 	for _, typ := range []string{"timestamptz", "timestamp", "timestamptz(3)", "timestamptz(0)", "timestamp(1)"} {
 		t.Run(typ, func(t *testing.T) {
 			t.Parallel()
 			h := newHome(t, "postgres")
-			db := openURL(t, with(h.url, "timezone", "America/St_Johns"), Options{})
+			db := openURL(t, withParam(h.url, "timezone", "America/St_Johns"), Options{})
 			sqltest.Exec(t, &db.db, "CREATE TABLE own (id bigserial PRIMARY KEY, body text, try int, due "+typ+", lock "+typ+", done "+typ+")")
 			table := sqlq.Table{Name: "own", ID: "id", Payload: "body", Attempt: "try", RetryAfter: "due", LockedUntil: "lock", ProcessedAt: "done", Form: sqlq.Lease{For: 2 * time.Second}}
 			q := db.Queue(table)
@@ -128,14 +128,14 @@ func TestTimesOfEveryPrecision(t *testing.T) {
 				var d *settle.Delivery
 				require.Eventually(t, func() bool { d = sqltest.Receive(t, c, 1)[0]; return true }, deadline, time.Millisecond)
 				const delay = 1500 * time.Millisecond
-				require.NoError(t, sqltest.Settle(c, d, settle.Verdict{Action: settle.ActionRetry, Delay: delay}), "the lease is known again")
+				require.NoError(t, sqltest.Settle(c, d, settle.Verdict{Action: settle.ActionRetry, Delay: delay}), "the rounded lease token still matches")
 				left := sqltest.One[float64](t, &db.db, "SELECT extract(epoch FROM due"+zone+" - statement_timestamp()) FROM own WHERE done IS NULL")
-				assert.Greater(t, left, delay.Seconds()-0.5, "the delay is not shorter, but for the time since")
+				assert.Greater(t, left, delay.Seconds()-0.5, "the delay is not shortened, apart from the elapsed time")
 				assert.GreaterOrEqual(t, sqltest.One[float64](t, &db.db, "SELECT extract(epoch FROM due"+zone+") FROM own WHERE done IS NULL"), 0.0)
 				sqltest.Exec(t, &db.db, "UPDATE own SET due = NULL WHERE done IS NULL")
 				require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], ack))
 			}
-			// Over several renewals.
+			// The lease must also match after a renewal.
 			require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("x")}))
 			d := sqltest.Receive(t, c, 1)[0]
 			first := sqltest.One[string](t, &db.db, "SELECT lock::text FROM own WHERE done IS NULL")
@@ -149,7 +149,7 @@ func TestTimesOfEveryPrecision(t *testing.T) {
 	}
 }
 
-func TestPublishKeepsWhatTheTableCanHold(t *testing.T) {
+func TestPublish_RejectsOnlyMessagesThatDoNotFit(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	sqltest.Exec(t, &db.db, `CREATE TABLE own (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), kind varchar(5), body jsonb NOT NULL, level smallint, key int, head jsonb)`)
@@ -181,8 +181,7 @@ func TestPublishKeepsWhatTheTableCanHold(t *testing.T) {
 	assert.JSONEq(t, `{"a":1}`, string(sqltest.Receive(t, c, 1)[0].Body))
 }
 
-// A column that gets more room has it for publishers that run already.
-func TestColumnsThatGrow(t *testing.T) {
+func TestPublish_NoticesWidenedColumns(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
@@ -191,8 +190,9 @@ func TestColumnsThatGrow(t *testing.T) {
 	sqltest.Grows(t, q.Publish, settle.Message{To: "refunds"}, func() { sqltest.Exec(t, &db.db, "ALTER TYPE queues ADD VALUE 'refunds'") })
 }
 
-// A table with a rule takes no message with a unique key. That one is refused by the rule's name, also by who publishes since before, and the others go.
-func TestARuleThatRefusesUniqueKeys(t *testing.T) {
+// A table with an INSERT rule cannot take a message with a unique key. The error names the rule,
+// even for a publisher that started before the rule was created.
+func TestPublish_InsertRuleRejectsOnlyUniqueMessages(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
@@ -201,7 +201,7 @@ func TestARuleThatRefusesUniqueKeys(t *testing.T) {
 	}
 	require.NoError(t, publish("a"))
 	sqltest.Exec(t, &db.db, "CREATE TABLE log (id bigint); CREATE RULE log AS ON INSERT TO jobs DO ALSO INSERT INTO log VALUES (1)")
-	require.Error(t, publish("b"), "which has the table read again")
+	require.Error(t, publish("b"), "this failure reloads the table layout")
 	for _, key := range []string{"b", "c"} {
 		var refused *settle.PublishError
 		require.ErrorAs(t, publish(key), &refused)
@@ -214,8 +214,7 @@ func TestARuleThatRefusesUniqueKeys(t *testing.T) {
 	assert.Contains(t, strings.Join(sqltest.Weakened(t, q, settle.Options{}), ""), `rule "log" ON INSERT of table jobs`)
 }
 
-// Names are quoted, and groups are data, however long.
-func TestNamesAndGroupsOfAnyKind(t *testing.T) {
+func TestNames_AreQuotedAndGroupsAreBound(t *testing.T) {
 	t.Parallel()
 	for _, group := range []string{strings.Repeat("g", 10_000), `'; DROP TABLE jobs; --`, `$1 :group ?`, `\`} {
 		eachForm(t, func(table *sqlq.Table) {
@@ -232,7 +231,7 @@ func TestNamesAndGroupsOfAnyKind(t *testing.T) {
 	}
 }
 
-// A partitioned table works if its ids are unique, and so does an inherited one.
+// A partitioned table works if its ids are unique.
 func TestAPartitionedTable(t *testing.T) {
 	t.Parallel()
 	for _, f := range forms() {
@@ -251,18 +250,19 @@ func TestAPartitionedTable(t *testing.T) {
 	}
 }
 
-// What is told of a table in partitions can be done: the server takes no CONCURRENTLY there, and no unique index without the column that they go by.
-func TestWhatATableInPartitionsLacks(t *testing.T) {
+// A partitioned table supports neither CONCURRENTLY nor a unique index without the partition key.
+// Warnings and Diff must not suggest them.
+func TestDiff_IsRunnableOnPartitionedTable(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	sqltest.Exec(t, &db.db, `CREATE TABLE jobs (id bigint GENERATED BY DEFAULT AS IDENTITY PRIMARY KEY, queue text NOT NULL, payload bytea NOT NULL, headers jsonb, msg_key text, attempt int NOT NULL DEFAULT 1,
 		retry_after timestamptz NOT NULL DEFAULT now(), locked_until timestamptz, created_at timestamptz DEFAULT now(), expires_at timestamptz, unique_key text, cause text) PARTITION BY HASH (id)`)
 	sqltest.Exec(t, &db.db, "CREATE TABLE jobs_0 PARTITION OF jobs FOR VALUES WITH (MODULUS 1, REMAINDER 0)")
 	q := db.Queue(sqlq.Standard("jobs", "main"))
-	var told []string
-	sqltest.Open(t, q, settle.Registration{Notify: func(n settle.Notice) { told = append(told, n.Err.Error()) }})
-	assert.Contains(t, strings.Join(told, "\n"), "remove Table.Unique")
-	assert.NotContains(t, strings.Join(told, "\n"), "CONCURRENTLY")
+	var warnings []string
+	sqltest.Open(t, q, settle.Registration{Notify: func(n settle.Notice) { warnings = append(warnings, n.Err.Error()) }})
+	assert.Contains(t, strings.Join(warnings, "\n"), "remove Table.Unique")
+	assert.NotContains(t, strings.Join(warnings, "\n"), "CONCURRENTLY")
 	lacks, err := q.Diff(t.Context())
 	require.NoError(t, err)
 	require.Contains(t, lacks, "CREATE INDEX")
@@ -272,8 +272,8 @@ func TestWhatATableInPartitionsLacks(t *testing.T) {
 	assert.Empty(t, lacks)
 }
 
-// A column that the table computes gets no value: messages go without one, and one that has a value for it is told why not.
-func TestAKeyThatTheTableComputes(t *testing.T) {
+// A message without a key is accepted. A message with a key fails with an explanation.
+func TestPublish_WithGeneratedKeyColumn(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	sqltest.Exec(t, &db.db, `CREATE TABLE orders (id bigint GENERATED BY DEFAULT AS IDENTITY PRIMARY KEY, body jsonb, due timestamptz NOT NULL DEFAULT now(), lock timestamptz, try int NOT NULL,
@@ -289,8 +289,8 @@ func TestAKeyThatTheTableComputes(t *testing.T) {
 	require.Len(t, sqltest.Drain(t, c, 1), 1)
 }
 
-// A trigger that puts rows into tables which inherit reports none of them as inserted. They are there.
-func TestATableWhoseRowsLieInOthers(t *testing.T) {
+// The routing trigger makes the INSERT report no rows, although the rows are stored.
+func TestPublish_ToInheritancePartitions(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
@@ -301,9 +301,9 @@ func TestATableWhoseRowsLieInOthers(t *testing.T) {
 	assert.Equal(t, []string{"a", "b"}, sqltest.Drain(t, sqltest.Open(t, q, settle.Registration{}), 2))
 }
 
-// The database's clock rules: a host whose clock is hours ahead claims nothing early. The process's clock
-// appears in no statement, so a test need not turn it.
-func TestTheProcesssClockIsInNoStatement(t *testing.T) {
+// No statement has a parameter for the current time, so a host with a wrong clock cannot claim rows
+// early.
+func TestSQL_NeverUsesProcessClock(t *testing.T) {
 	t.Parallel()
 	for _, g := range goldens() {
 		db := fresh(t, Options{})
@@ -329,8 +329,7 @@ func TestUniqueKeys(t *testing.T) {
 	sqltest.Unique(t, func(t testing.TB) *engine.Database { return &fresh(t, Options{}).db }, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"})
 }
 
-// What is in a column that both tables got while a consumer runs goes with a dead letter.
-func TestADeadLetterTakesNewColumnsAlong(t *testing.T) {
+func TestDeadLetter_CopiesColumnsAddedAtRuntime(t *testing.T) {
 	t.Parallel()
 	sqltest.BuriesNewColumns(t, func(t testing.TB) *engine.Database { return &fresh(t, Options{}).db }, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"})
 }
@@ -340,13 +339,14 @@ func TestExpires(t *testing.T) {
 	sqltest.Expires(t, &fresh(t, Options{}).db, "timestamptz")
 }
 
-// Two that publish the same keys in another order wait for each other. The server ends the one that waited first, and its messages are published all the same.
-func TestKeysInAnotherOrder(t *testing.T) {
+// Two publishers insert the same keys in opposite order. The server aborts the one that waited
+// first, and its messages must still be published.
+func TestPublish_RetriesUniqueKeyDeadlock(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := sqltest.Create(t, &db.db, sqlq.Standard("jobs", "main"))
 	keyed := func(key string) settle.Message { return settle.Message{Unique: settle.Unique{Key: key}} }
-	other := func() error { // fails if this one is ended, where the machine was slow
+	other := func() error { // fails if a slow machine makes this transaction the deadlock victim
 		tx, err := db.Pool().Begin(t.Context())
 		require.NoError(t, err)
 		defer tx.Rollback(t.Context())

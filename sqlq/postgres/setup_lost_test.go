@@ -17,11 +17,10 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// brief ends soon if the answer to a claim was lost with its connection.
-var brief = sqlq.Lease{For: 2 * time.Second}
+// shortLease expires soon if the reply to a claim is lost with its connection.
+var shortLease = sqlq.Lease{For: 2 * time.Second}
 
-// What a role loses while its consumer runs costs nothing but time: work goes on once it has that back.
-func TestARoleThatLosesWhatItNeeds(t *testing.T) {
+func TestConsumer_RecoversWhenRoleIsRestored(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ take, give string }{
 		"its password":    {"ALTER ROLE %s PASSWORD 'another'", "ALTER ROLE %s PASSWORD 'settle'"},
@@ -38,7 +37,7 @@ func TestARoleThatLosesWhatItNeeds(t *testing.T) {
 			db := h.open(t, Options{})
 			q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 			role := h.schema
-			theirs := openURL(t, h.role(t, db, ""), Options{}).Queue(sqltest.In(q.Table(), brief))
+			theirs := openURL(t, h.role(t, db, ""), Options{}).Queue(sqltest.In(q.Table(), shortLease))
 			change := func(text string) func() {
 				return func() {
 					sqltest.Exec(t, &db.db, fmt.Sprintf(text, role))
@@ -50,8 +49,7 @@ func TestARoleThatLosesWhatItNeeds(t *testing.T) {
 	}
 }
 
-// Handlers lose nothing of what they have in hand while claims are refused.
-func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
+func TestConsumer_KeepsInFlightWorkWhileClaimsFail(t *testing.T) {
 	t.Parallel()
 	rights := [2]string{"REVOKE ALL ON jobs FROM %s", "GRANT ALL ON jobs TO %s"}
 	for name, c := range map[string]struct {
@@ -77,7 +75,8 @@ func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
 	}
 }
 
-// limited is a queue of a role that may have so many connections at a time; -1: any number.
+// limited returns a queue whose role has a connection limit of most, where -1 means no limit.
+// Calling limit changes it and terminates the role's connections.
 func limited(t *testing.T, f sqlq.Form, most int) (db *DB, q *Queue, limit func(int)) {
 	t.Helper()
 	h := newHome(t, services.Postgres)
@@ -90,8 +89,7 @@ func limited(t *testing.T, f sqlq.Form, most int) (db *DB, q *Queue, limit func(
 	}
 }
 
-// A limit that leaves a consumer no connection is told by its state, with the remedy.
-func TestALimitOfConnectionsIsInTheState(t *testing.T) {
+func TestConnectionLimit_IsReportedInStatus(t *testing.T) {
 	t.Parallel()
 	_, q, limit := limited(t, sqlq.Lease{}, -1)
 	var sub *settle.Subscription
@@ -108,8 +106,7 @@ func TestALimitOfConnectionsIsInTheState(t *testing.T) {
 	require.NoError(t, stop())
 }
 
-// A limit that leaves a consumer fewer connections than it has workers costs it nothing but those workers.
-func TestALimitBelowTheWorkers(t *testing.T) {
+func TestConnectionLimit_BelowWorkersOnlyReducesConcurrency(t *testing.T) {
 	t.Parallel()
 	for name, form := range map[string]sqlq.Form{"lease": sqlq.Lease{}, "row lock": sqlq.RowLock{}} {
 		t.Run(name, func(t *testing.T) {
@@ -120,8 +117,8 @@ func TestALimitBelowTheWorkers(t *testing.T) {
 	}
 }
 
-// A limit that leaves a consumer no connection refuses no acknowledgement: it is tried on as one, also while the consumer ends.
-func TestALimitRefusesNoAck(t *testing.T) {
+// The limit does not count as a rejection of the ack, which is retried even during shutdown.
+func TestConnectionLimit_AckIsRetried(t *testing.T) {
 	t.Parallel()
 	db, q, limit := limited(t, sqlq.Lease{}, -1)
 	begun, end := make(chan struct{}, 2), make(chan struct{})
@@ -159,8 +156,8 @@ func TestALimitRefusesNoAck(t *testing.T) {
 	assert.Zero(t, sqltest.One[int](t, &db.db, sqltest.Queued), "it was acknowledged")
 }
 
-// A right that only acknowledgements need stops the consumer, and not the handlers' work from counting.
-func TestARoleThatMayClaimAndNotAcknowledge(t *testing.T) {
+// The work that handlers have already finished must still count.
+func TestConsumer_StopsClaimingWithoutAckPrivilege(t *testing.T) {
 	t.Parallel()
 	for name, form := range map[string]sqlq.Form{"lease": sqlq.Lease{For: 2 * time.Second}, "row lock": sqlq.RowLock{}, "advisory lock": sqlq.AdvisoryLock{}} {
 		t.Run(name, func(t *testing.T) {
@@ -176,8 +173,9 @@ func TestARoleThatMayClaimAndNotAcknowledge(t *testing.T) {
 	}
 }
 
-// Row level security that is switched on under a consumer hides its rows in silence. That is told, and work goes on once they are seen again.
-func TestRowLevelSecurityThatIsSwitchedOn(t *testing.T) {
+// Row level security silently hides the rows of a running consumer. The consumer reports that, and
+// resumes when the rows are visible again.
+func TestRowLevelSecurity_EnabledAtRuntime(t *testing.T) {
 	t.Parallel()
 	const on, off = "ALTER TABLE jobs ENABLE ROW LEVEL SECURITY", "ALTER TABLE jobs DISABLE ROW LEVEL SECURITY"
 	open := func(t *testing.T, change func(*sqlq.Table)) (db *DB, q, theirs *Queue) {
@@ -211,12 +209,12 @@ func TestRowLevelSecurityThatIsSwitchedOn(t *testing.T) {
 		case err := <-lost:
 			require.ErrorContains(t, err, "row level security")
 		case <-time.After(deadline):
-			require.Fail(t, "it is not told")
+			require.Fail(t, "the hidden rows were not reported")
 		}
 		require.NoError(t, c.Stop(t.Context()))
 		<-ended
 	})
-	for _, form := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.AdvisoryLock{}} { // nobody can switch it on while rows are locked
+	for _, form := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.AdvisoryLock{}} { // row locks would block the ALTER TABLE
 		t.Run(fmt.Sprintf("while there is work, %T", form), func(t *testing.T) {
 			db, q, theirs := open(t, func(t *sqlq.Table) { *t = sqltest.In(*t, form) })
 			sqltest.Publish(t, q, "a")
@@ -227,7 +225,7 @@ func TestRowLevelSecurityThatIsSwitchedOn(t *testing.T) {
 			require.Error(t, err)
 			require.NotErrorIs(t, err, settle.ErrCancelled, "the message is there")
 			sqltest.Exec(t, &db.db, off)
-			if !sqltest.Leased(q.Table()) { // its lock went with the settlement
+			if !sqltest.Leased(q.Table()) { // the failed settlement released the lock
 				d = sqltest.Receive(t, c, 1)[0]
 			}
 			require.NoError(t, sqltest.Settle(c, d, ack))
@@ -236,10 +234,11 @@ func TestRowLevelSecurityThatIsSwitchedOn(t *testing.T) {
 	}
 }
 
-// An archive that is gone, and that a trigger writes to, stops the consumer like a right that it lacks, though an acknowledgement of no row goes.
-func TestATriggerThatRefusesEveryAck(t *testing.T) {
+// A trigger writes to an archive table that is missing. This stops the consumer like a missing
+// privilege, although an ack that matches no row succeeds.
+func TestConsumer_StopsClaimingWhenTriggerRejectsEveryAck(t *testing.T) {
 	t.Parallel()
-	for name, form := range map[string]sqlq.Form{"row lock": sqlq.RowLock{}, "advisory lock": sqlq.AdvisoryLock{}} { // under a lease no handler runs again for that
+	for name, form := range map[string]sqlq.Form{"row lock": sqlq.RowLock{}, "advisory lock": sqlq.AdvisoryLock{}} { // with a lease, no handler would run again
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			db := fresh(t, Options{})
@@ -253,18 +252,18 @@ func TestATriggerThatRefusesEveryAck(t *testing.T) {
 	}
 }
 
-// A table whose ids get another type refuses the acknowledgements of those that had it before, and all claims: it is read anew.
-func TestATableWhoseIDsChangeTheirType(t *testing.T) {
+// The change breaks pending acks and all claims until the consumer reads the table layout again.
+func TestConsumer_ReloadsLayoutWhenIDTypeChanges(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
-	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), brief))
+	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), shortLease))
 	begun, end := make(chan struct{}, 10), make(chan struct{})
 	stop := sqltest.Serve(t, func(rt *settle.Runtime) {
 		rt.Handle(q, func(context.Context, *settle.Delivery) settle.Outcome {
 			begun <- struct{}{}
 			<-end
 			return settle.Ack()
-		}, settle.Options{Rate: settle.Rate{PerSecond: 2}}) // so that no claim comes before the acknowledgement
+		}, settle.Options{Rate: settle.Rate{PerSecond: 2}}) // so that no claim runs before the ack
 	})
 	sqltest.Publish(t, q, "a")
 	<-begun
@@ -274,12 +273,12 @@ func TestATableWhoseIDsChangeTheirType(t *testing.T) {
 	require.NoError(t, stop())
 }
 
-// A server that is away is seen in the state of its consumers, and so is that it is back, though no message comes.
-func TestAServerThatIsAwayIsSeenInTheState(t *testing.T) {
+// The recovery is reported even if no message arrives.
+func TestStatus_ReportsOutageAndRecovery(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
-	theirs, line := through(t, db, q)
+	theirs, line := viaProxy(t, db, q)
 	var rt *settle.Runtime
 	stop := sqltest.Serve(t, func(r *settle.Runtime) {
 		rt = r
@@ -299,8 +298,7 @@ func TestAServerThatIsAwayIsSeenInTheState(t *testing.T) {
 	require.NoError(t, stop())
 }
 
-// A dead table that is dropped keeps its dead letters waiting, and nothing else.
-func TestADeadTableThatIsGoneIsInNobodysWay(t *testing.T) {
+func TestDeadTable_MissingTableBlocksOnlyDeadLetters(t *testing.T) {
 	t.Parallel()
 	for _, form := range forms() {
 		t.Run(fmt.Sprintf("%T", form), func(t *testing.T) {

@@ -8,8 +8,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// What sessions and tables are set to elsewhere changes nothing for a queue.
-func TestTablesAndSessionsThatPeopleHave(t *testing.T) {
+func TestQueue_WorksWithCommonTableAndSessionSetups(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ setting, value, ddl string }{
 		"old strings":          {"standard_conforming_strings", "off", ""},
@@ -47,7 +46,7 @@ func TestTablesAndSessionsThatPeopleHave(t *testing.T) {
 			}
 			db := q.db
 			if c.setting != "" {
-				db = openURL(t, with(h.url, c.setting, c.value), Options{})
+				db = openURL(t, withParam(h.url, c.setting, c.value), Options{})
 			}
 			sqltest.Lives(t, &db.db, db.Queue(q.Table()).Queue)
 		})

@@ -20,14 +20,14 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// startCase is a set-up that is told or refused at start.
+// startCase is a set-up that Open accepts, warns about or rejects.
 type startCase struct {
-	name    string
-	ddl     string // after ownDDL with its index
-	change  func(*sqlq.Table)
-	dead    string // with a cap of 3
-	says    string // a part of the warning, or of the refusal; empty: nothing is told
-	refused string // the setting; empty: a warning
+	name     string
+	ddl      string // after ownDDL with its index
+	change   func(*sqlq.Table)
+	dead     string // the dead-letter destination, with MaxAttempts 3
+	wantText string // part of the warning or error; empty if none is expected
+	refused  string // the Setting of the ConfigError; empty for a warning
 }
 
 func grouped(t *sqlq.Table) {
@@ -103,8 +103,9 @@ var startCases = []startCase{
 	{"a dead table whose cause is shorter", "ALTER TABLE dead ALTER key TYPE varchar(10)", func(t *sqlq.Table) { t.Cause = "key" }, "table:dead", "", ""},
 }
 
-// What the server shows at start of what it will refuse or swallow is refused or told, with the thing and the way out.
-func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
+// Constraints, triggers and rules that would reject or discard writes cause a warning or an error
+// that names the object and the fix.
+func TestOpen_DetectsObstaclesInSchema(t *testing.T) {
 	t.Parallel()
 	for _, service := range []services.Service{services.Postgres, services.Postgres15} {
 		t.Run(string(service), func(t *testing.T) {
@@ -113,7 +114,7 @@ func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 					t.Parallel()
 					h := newHome(t, service)
 					if strings.Contains(c.ddl, "%[1]s") {
-						c.ddl, c.says = fmt.Sprintf(c.ddl, h.schema), strings.ReplaceAll(c.says, "%[1]s", h.schema)
+						c.ddl, c.wantText = fmt.Sprintf(c.ddl, h.schema), strings.ReplaceAll(c.wantText, "%[1]s", h.schema)
 					}
 					db := h.open(t, Options{})
 					sqltest.Exec(t, &db.db, ownDDL+"; CREATE INDEX ON own (due, id); CREATE TABLE dead (LIKE own INCLUDING ALL)")
@@ -122,15 +123,14 @@ func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 					if c.change != nil {
 						c.change(&table)
 					}
-					sqltest.AtStart(t, db.Queue(table), c.dead, c.says, c.refused)
+					sqltest.AtStart(t, db.Queue(table), c.dead, c.wantText, c.refused)
 				})
 			}
 		})
 	}
 }
 
-// A constraint that the server has and does not enforce refuses nothing.
-func TestAConstraintThatIsNotEnforcedRefusesNothing(t *testing.T) {
+func TestOpen_IgnoresNotEnforcedConstraints(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	sqltest.Exec(t, &db.db, ownDDL+groupIndex+`; CREATE TABLE names (name text PRIMARY KEY); CREATE TABLE refers (job bigint REFERENCES own NOT ENFORCED);
@@ -140,12 +140,12 @@ func TestAConstraintThatIsNotEnforcedRefusesNothing(t *testing.T) {
 	sqltest.AtStart(t, db.Queue(table), "main.dead", "", "")
 }
 
-// A user whom row level security applies to is told so; what no policy allows is refused.
-func TestRowLevelSecurityIsToldAtStart(t *testing.T) {
+// Open warns a role that policies apply to, and fails if no policy allows a required operation.
+func TestOpen_ChecksRowLevelSecurity(t *testing.T) {
 	t.Parallel()
 	const see = "CREATE POLICY see ON jobs FOR SELECT USING (true); CREATE POLICY change ON jobs FOR UPDATE USING (true);"
 	const every = "CREATE POLICY every ON jobs USING (true);"
-	for _, c := range []struct{ name, policies, says, refused string }{
+	for _, c := range []struct{ name, policies, wantText, refused string }{
 		{"no policy at all", "", "no policy allows SELECT", "database"},
 		{"none for a change", "CREATE POLICY see ON jobs FOR SELECT USING (true)", "no policy allows UPDATE", "database"},
 		{"none for a deletion", see, "no policy allows DELETE", "database"},
@@ -166,13 +166,12 @@ func TestRowLevelSecurityIsToldAtStart(t *testing.T) {
 			address := h.role(t, db, "")
 			sqltest.Exec(t, &db.db, "ALTER TABLE jobs ENABLE ROW LEVEL SECURITY; "+c.policies)
 			assert.Empty(t, sqltest.Weakened(t, q, settle.Options{MaxAttempts: 3, DeadLetter: "main.dead"}), "it does not apply to the owner")
-			sqltest.AtStart(t, openURL(t, address, Options{}).Queue(q.Table()), "main.dead", c.says, c.refused)
+			sqltest.AtStart(t, openURL(t, address, Options{}).Queue(q.Table()), "main.dead", c.wantText, c.refused)
 		})
 	}
 }
 
-// A policy of the dead table that takes no dead letter of the queue's is refused.
-func TestRowLevelSecurityOfTheDeadTable(t *testing.T) {
+func TestOpen_ChecksPoliciesOfDeadTable(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, services.Postgres)
 	db := h.open(t, Options{})
@@ -186,24 +185,25 @@ func TestRowLevelSecurityOfTheDeadTable(t *testing.T) {
 	sqltest.AtStart(t, theirs, "table:dead", `a policy ("ours", "theirs") hides`, "")
 }
 
-// A setting that a policy reads is named, and whether sessions have it.
-func TestAPolicyThatReadsASettingIsTold(t *testing.T) {
+// The warning names the setting and its value in this session.
+func TestOpen_WarnsOfPolicyThatReadsSetting(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, services.Postgres)
 	db := h.open(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 	address := h.role(t, db, "")
 	sqltest.Exec(t, &db.db, "ALTER TABLE jobs ENABLE ROW LEVEL SECURITY, ADD tenant text; CREATE POLICY tenant ON jobs USING (tenant = current_setting('app.tenant', true))")
-	told := sqltest.Weakened(t, openURL(t, address, Options{}).Queue(q.Table()), settle.Options{})
-	require.Len(t, told, 2, "an index is not missing")
-	assert.Contains(t, told[1], "app.tenant, which is not set")
-	told = sqltest.Weakened(t, openURL(t, with(address, "app.tenant", "seven"), Options{}).Queue(q.Table()), settle.Options{})
-	require.Len(t, told, 2)
-	assert.Contains(t, told[1], `which is "seven" in this session`)
+	warned := sqltest.Weakened(t, openURL(t, address, Options{}).Queue(q.Table()), settle.Options{})
+	require.Len(t, warned, 2, "an index is not missing")
+	assert.Contains(t, warned[1], "app.tenant, which is not set")
+	warned = sqltest.Weakened(t, openURL(t, withParam(address, "app.tenant", "seven"), Options{}).Queue(q.Table()), settle.Options{})
+	require.Len(t, warned, 2)
+	assert.Contains(t, warned[1], `which is "seven" in this session`)
 }
 
-// Timeouts that end what a handler's delivery needs are told in each form that needs it, unless the handler's own is shorter.
-func TestTimeoutsOfTheServerAreToldAtStart(t *testing.T) {
+// A timeout is reported only for the claim forms that it can break, and only if the handler's
+// timeout is not shorter.
+func TestOpen_WarnsOfServerTimeouts(t *testing.T) {
 	t.Parallel()
 	lease, row, advisory := forms()[0], forms()[1], forms()[2]
 	for _, c := range []struct {
@@ -211,7 +211,7 @@ func TestTimeoutsOfTheServerAreToldAtStart(t *testing.T) {
 		form          sqlq.Form
 		transactional bool
 		handler       time.Duration
-		told          bool
+		warned        bool
 	}{
 		{"idle_in_transaction_session_timeout", "5s", lease, true, 0, true},
 		{"idle_in_transaction_session_timeout", "5s", advisory, true, time.Minute, true},
@@ -229,44 +229,43 @@ func TestTimeoutsOfTheServerAreToldAtStart(t *testing.T) {
 	} {
 		t.Run(fmt.Sprintf("%s=%s %T %v %v", c.name, c.value, c.form, c.transactional, c.handler), func(t *testing.T) {
 			h := newHome(t, services.Postgres)
-			db := openURL(t, with(h.url, c.name, c.value), Options{})
+			db := openURL(t, withParam(h.url, c.name, c.value), Options{})
 			q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), c.form))
-			var told []string
-			r := settle.Registration{Timeout: c.handler, Notify: func(n settle.Notice) { told = append(told, n.Err.Error()) }}
+			var warned []string
+			r := settle.Registration{Timeout: c.handler, Notify: func(n settle.Notice) { warned = append(warned, n.Err.Error()) }}
 			if c.transactional {
 				source, _ := engine.Transactional(q.Queue, engine.TxRules{}, nil, func(_ context.Context, _ pgx.Tx, _ *settle.Delivery) settle.Outcome { return settle.Ack() })
 				sqltest.Open(t, source, r)
 			} else {
 				sqltest.Open(t, q, r)
 			}
-			if !c.told {
-				assert.Empty(t, told)
+			if !c.warned {
+				assert.Empty(t, warned)
 				return
 			}
-			require.Len(t, told, 1)
-			assert.Contains(t, told[0], c.name)
+			require.Len(t, warned, 1)
+			assert.Contains(t, warned[0], c.name)
 		})
 	}
 }
 
-// A zone that is at UTC today and not in half a year is told of as one that is off today.
-func TestAZoneWithSummerTimeIsToldAtAnyDate(t *testing.T) {
+func TestOpen_WarnsOfDaylightSavingZoneAllYear(t *testing.T) {
 	t.Parallel()
-	for zone, told := range map[string]int{"Europe/London": 1, "Africa/Abidjan": 0, "Antarctica/Troll": 1, "UTC": 0} {
+	for zone, warned := range map[string]int{"Europe/London": 1, "Africa/Abidjan": 0, "Antarctica/Troll": 1, "UTC": 0} {
 		h := newHome(t, services.Postgres)
-		db := openURL(t, with(h.url, "timezone", zone), Options{})
+		db := openURL(t, withParam(h.url, "timezone", zone), Options{})
 		sqltest.Exec(t, &db.db, ownDDL+"; ALTER TABLE own ALTER stamp TYPE timestamp; CREATE INDEX ON own (stamp, id)")
 		table := ownTable()
 		table.RetryAfter = "stamp"
 		all := sqltest.Weakened(t, db.Queue(table), settle.Options{})
-		require.Len(t, all, told, "%s: %v", zone, all)
-		if told > 0 {
+		require.Len(t, all, warned, "%s: %v", zone, all)
+		if warned > 0 {
 			assert.Contains(t, all[0], "use timestamptz")
 		}
 	}
 }
 
-// encoded opens a database of its own that keeps its text in an encoding.
+// encoded creates and opens a database with the given encoding.
 func encoded(t *testing.T, encoding string) *DB {
 	t.Helper()
 	h := newHome(t, services.Postgres)
@@ -280,8 +279,7 @@ func encoded(t *testing.T, encoding string) *DB {
 	return openURL(t, u.String(), Options{})
 }
 
-// A character that the encoding lacks costs its message, and not the transaction that it is published in.
-func TestACharacterThatTheDatabaseLacks(t *testing.T) {
+func TestPublishTx_UnencodableMessageKeepsTransactionUsable(t *testing.T) {
 	t.Parallel()
 	for encoding, m := range map[string]settle.Message{
 		"LATIN1": {Headers: settle.Headers{"name": "Łódź"}},
@@ -300,8 +298,7 @@ func TestACharacterThatTheDatabaseLacks(t *testing.T) {
 	}
 }
 
-// A database in another encoding than the driver speaks works, whatever the DSN says.
-func TestADatabaseInAnotherEncoding(t *testing.T) {
+func TestEncoding_NonUTF8DatabaseWorks(t *testing.T) {
 	t.Parallel()
 	for _, encoding := range []string{"LATIN1", "SQL_ASCII", "WIN1252"} {
 		t.Run(encoding, func(t *testing.T) {
@@ -312,7 +309,7 @@ func TestADatabaseInAnotherEncoding(t *testing.T) {
 			d := sqltest.Receive(t, c, 1)[0]
 			assert.Equal(t, "Müller", d.Key)
 			require.NoError(t, sqltest.Settle(c, d, ack))
-			if encoding == "SQL_ASCII" { // which takes anything
+			if encoding == "SQL_ASCII" { // accepts any bytes
 				return
 			}
 			e := sqltest.Refusal(t, q, settle.Registration{MaxAttempts: 3, DeadLetter: "мертвый"})
@@ -321,8 +318,9 @@ func TestADatabaseInAnotherEncoding(t *testing.T) {
 	}
 }
 
-// A pool of the caller's that would damage text publishes none, nor does an ASCII one to a server that keeps bytes as they are.
-func TestAPoolThatDamagesTextPublishesNothing(t *testing.T) {
+// A wrapped pool without client_encoding would corrupt text in LATIN1. SQL_ASCII stores the bytes
+// unchanged, so it is accepted.
+func TestWrap_RejectsClientEncodingThatCorruptsText(t *testing.T) {
 	t.Parallel()
 	for encoding, damages := range map[string]bool{"LATIN1": true, "SQL_ASCII": false} {
 		t.Run(encoding, func(t *testing.T) {
@@ -346,8 +344,8 @@ func TestAPoolThatDamagesTextPublishesNothing(t *testing.T) {
 	}
 }
 
-// The index that serves claims is found also if the server would do without it.
-func TestAnIndexIsFoundOnATableThatWasNeverAnalysed(t *testing.T) {
+// The check must find the index even if the planner would not use it.
+func TestOpen_FindsClaimIndexWithoutStatistics(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name   string
@@ -369,8 +367,8 @@ func TestAnIndexIsFoundOnATableThatWasNeverAnalysed(t *testing.T) {
 	}
 }
 
-// A limit of connections may pass; who is not let in is told what to do.
-func TestALimitOfConnectionsMayPass(t *testing.T) {
+// A connection limit sets MayPass, and NOLOGIN does not.
+func TestOpen_ConnectionLimitIsTransient(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, services.Postgres)
 	db := h.open(t, Options{})
@@ -387,7 +385,8 @@ func TestALimitOfConnectionsMayPass(t *testing.T) {
 	assert.False(t, e.MayPass)
 }
 
-// A grant of columns alone is enough if it is of all that are needed; what is missing is named.
+// Column privileges are enough if they cover all required columns. The error names the missing
+// ones.
 func TestPrivilegesOnColumns(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, services.Postgres)

@@ -17,7 +17,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// ownStatements is table own with a statement of the user's for every event, in a form.
+// ownStatements returns the table named own with a custom statement for every operation.
 func ownStatements(f sqlq.Form) sqlq.Table {
 	table := sqltest.In(ownTable(), f)
 	fence, count := " WHERE id = :id", "try"
@@ -26,7 +26,7 @@ func ownStatements(f sqlq.Form) sqlq.Table {
 		fence += " AND try = :attempt AND lock = :token"
 	case sqlq.AdvisoryLock:
 		fence += " AND try = :attempt"
-	case sqlq.RowLock: // whose claim counts nothing
+	case sqlq.RowLock: // its claim does not count the attempt
 		count = "try + 1"
 	}
 	free := ""
@@ -62,9 +62,8 @@ func openOwn(t *testing.T) *DB {
 	return db
 }
 
-// The user's own statements run in the place of the library's, with their
-// parameters, in one transaction, and are fenced by their first.
-func TestStatementsOfTheUsers(t *testing.T) {
+// The statements of a verdict run in one transaction, and the first of them is the fence.
+func TestCustomStatements_ReplaceGeneratedSQL(t *testing.T) {
 	t.Parallel()
 	why := errors.New("why")
 	for _, c := range []struct {
@@ -95,14 +94,14 @@ func TestStatementsOfTheUsers(t *testing.T) {
 				}
 				assert.Equal(t, c.log, sqltest.One[string](t, &db.db, "SELECT coalesce(string_agg(line, ','), '') FROM log"))
 				if c.verdict.Action == settle.ActionRetry && c.verdict.Delay == 0 {
-					require.NoError(t, sqltest.Settle(consumer, sqltest.Receive(t, consumer, 1)[0], ack), "and it comes again")
+					require.NoError(t, sqltest.Settle(consumer, sqltest.Receive(t, consumer, 1)[0], ack), "the message is redelivered")
 				}
 			})
 		}
 	}
 }
 
-func TestALostLeaseUndoesTheUsersStatements(t *testing.T) {
+func TestCustomStatements_RollBackOnLostLease(t *testing.T) {
 	t.Parallel()
 	db := openOwn(t)
 	consumer := sqltest.Open(t, db.Queue(ownStatements(sqlq.Lease{For: time.Minute})), settle.Registration{})
@@ -110,10 +109,10 @@ func TestALostLeaseUndoesTheUsersStatements(t *testing.T) {
 	assert.Equal(t, "claimed", sqltest.One[string](t, &db.db, "SELECT grp FROM own"))
 	sqltest.Exec(t, &db.db, "UPDATE own SET lock = lock + interval '1 microsecond'")
 	require.ErrorIs(t, sqltest.Settle(consumer, d, ack), settle.ErrLeaseLost)
-	assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM log"), "none of the statements counts then")
+	assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM log"), "no statement was committed")
 }
 
-func TestALeaseIsRenewedByTheUsersStatement(t *testing.T) {
+func TestCustomStatements_RenewLease(t *testing.T) {
 	db := openOwn(t)
 	consumer := sqltest.Open(t, db.Queue(ownStatements(sqlq.Lease{For: 300 * time.Millisecond})), settle.Registration{})
 	d := sqltest.Receive(t, consumer, 1)[0]
@@ -122,8 +121,8 @@ func TestALeaseIsRenewedByTheUsersStatement(t *testing.T) {
 	require.NoError(t, sqltest.Settle(consumer, d, ack))
 }
 
-// A claim that returns more than it was asked for, or not what it has to, claims nothing.
-func TestAClaimOfTheUsersThatTakesTooMuch(t *testing.T) {
+// The claim returns too many rows or the wrong columns.
+func TestCustomClaim_InvalidResultClaimsNothing(t *testing.T) {
 	t.Parallel()
 	db := openOwn(t)
 	sqltest.Exec(t, &db.db, "INSERT INTO own (body, due) VALUES ('y', now())")
@@ -131,8 +130,8 @@ func TestAClaimOfTheUsersThatTakesTooMuch(t *testing.T) {
 	sqltest.CheckInvalidCustomClaim(t, &db.db, ownTable(), claim, "id, CAST(body AS bytea), CAST(2 AS bigint), lock, CAST(0 AS bigint)")
 }
 
-// A row that the database refuses to the user's claim keeps no other: those before it come, then it is put off and named.
-func TestAClaimOfTheUsersThatIsRefused(t *testing.T) {
+// The earlier rows are delivered first. Then the rejected row is deferred and reported.
+func TestCustomClaim_RejectedRowDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	db := openOwn(t)
 	sqltest.Exec(t, &db.db, "INSERT INTO own (body, due, try) SELECT 'y', now() + i * interval '1 microsecond', 1 FROM generate_series(1, 19) AS i")
@@ -150,11 +149,10 @@ func TestAClaimOfTheUsersThatIsRefused(t *testing.T) {
 	require.NotNil(t, watch.Refused(6))
 	assert.Contains(t, watch.Refused(6).Reason, "own_odd")
 	sqltest.Exec(t, &db.db, "ALTER TABLE own DROP CONSTRAINT own_odd")
-	assert.Equal(t, "6", sqltest.Receive(t, consumer, 8)[0].ID, "it comes when that is mended")
+	assert.Equal(t, "6", sqltest.Receive(t, consumer, 8)[0].ID, "the row is delivered once the constraint is gone")
 }
 
-// The user's statements run in the transaction of the handler if it has one.
-func TestStatementsOfTheUsersInATransaction(t *testing.T) {
+func TestCustomStatements_RunInHandlerTransaction(t *testing.T) {
 	t.Parallel()
 	for _, f := range forms() {
 		t.Run(fmt.Sprintf("%T", f), func(t *testing.T) {
@@ -174,8 +172,8 @@ func TestStatementsOfTheUsersInATransaction(t *testing.T) {
 	}
 }
 
-// A claim of the user's that finds a row again and again, as a trigger leaves it as it was, is not made all the time.
-func TestAClaimOfTheUsersRestsWhereItChangesNothing(t *testing.T) {
+// The trigger returns OLD, so the claim would find the same row in a busy loop.
+func TestCustomClaim_BacksOffWhenTriggerUndoesIt(t *testing.T) {
 	t.Parallel()
 	db := openOwn(t)
 	sqltest.Exec(t, &db.db, "CREATE FUNCTION odd() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN OLD; END'")

@@ -20,19 +20,20 @@ import (
 
 const burst = 20_000
 
-// arrive puts n rows into jobs, each with a time of its own.
-func arrive(t *testing.T, db *DB, n int) {
+// insertDue inserts n due rows with distinct times into jobs.
+func insertDue(t *testing.T, db *DB, n int) {
 	t.Helper()
 	sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, retry_after) SELECT 'main', 'x', clock_timestamp() FROM generate_series(1, $1)", n)
 }
 
-// keptUp leaves jobs as a consumer does that keeps up: rows came and went, and the server has counted those that are left.
-func keptUp(t *testing.T, db *DB, left int) {
+// analyzeSmall leaves jobs as a consumer that keeps up would: some rows were deleted, and the
+// statistics show only left rows.
+func analyzeSmall(t *testing.T, db *DB, left int) {
 	t.Helper()
 	sqltest.Exec(t, &db.db, "ALTER TABLE jobs SET (autovacuum_enabled = off)")
-	arrive(t, db, 20)
+	insertDue(t, db, 20)
 	sqltest.Exec(t, &db.db, "DELETE FROM jobs")
-	arrive(t, db, left)
+	insertDue(t, db, left)
 	sqltest.Exec(t, &db.db, "ANALYZE jobs")
 }
 
@@ -41,13 +42,14 @@ func ackAll(t *testing.T, c settle.Consumer, ds ...*settle.Delivery) {
 	require.NoError(t, errors.Join(sqltest.SettleAll(c, ack, ds...)...))
 }
 
-// The plan that was made for a small table serves a large one. Too few rows are taken here to have it analyzed, and the pool is not set for claims.
-func TestSettlementsReadNoMoreOnceASmallTableHasGrown(t *testing.T) {
+// The plan was made for a small table. The test claims too few rows to trigger ANALYZE, and its
+// wrapped pool has the default planner settings.
+func TestSettle_CachedPlanScalesAfterBurst(t *testing.T) {
 	for _, together := range []int{1, 4} {
 		t.Run(fmt.Sprint(together), func(t *testing.T) {
 			t.Parallel()
 			inForm(t, sqlq.Lease{For: time.Minute}, nil, func(t *testing.T, db *DB, q *Queue) {
-				keptUp(t, db, 60)
+				analyzeSmall(t, db, 60)
 				theirs, pages := metered(t, db.Pool().Config().ConnString())
 				c := sqltest.Open(t, theirs.Queue(q.Table()), settle.Registration{Workers: together})
 				read := func() int64 {
@@ -56,24 +58,25 @@ func TestSettlementsReadNoMoreOnceASmallTableHasGrown(t *testing.T) {
 					ackAll(t, c, ds...)
 					return pages.Load() - before
 				}
-				for range 12 { // the server keeps a plan after some
+				for range 12 { // the server switches to a generic plan after a few runs
 					read()
 				}
 				before := read()
-				arrive(t, db, burst)
-				atMost(t, read(), before, "after a burst")
+				insertDue(t, db, burst)
+				assertSimilarCost(t, read(), before, "after a burst")
 			})
 		})
 	}
 }
 
-// Until the table is analyzed the server may take any index for the ids. It reads that once, and not once for each row.
-func TestASettlementReadsAnIndexOnceAtMost(t *testing.T) {
+// Without current statistics, the planner may pick any index to find the ids. It must scan that
+// index once per batch, not once per row.
+func TestSettle_ScansIndexAtMostOnce(t *testing.T) {
 	t.Parallel()
 	const together = 50
 	inForm(t, sqlq.Lease{For: time.Minute}, nil, func(t *testing.T, db *DB, q *Queue) {
-		keptUp(t, db, 0)
-		arrive(t, db, burst)
+		analyzeSmall(t, db, 0)
+		insertDue(t, db, burst)
 		indexes := sqltest.One[int64](t, &db.db, "SELECT pg_indexes_size('jobs') / 8192")
 		theirs, pages := metered(t, db.Pool().Config().ConnString())
 		c := sqltest.Open(t, theirs.Queue(q.Table()), settle.Registration{Workers: together})
@@ -84,35 +87,35 @@ func TestASettlementReadsAnIndexOnceAtMost(t *testing.T) {
 	})
 }
 
-func TestABacklogIsReadNoMoreIfTheTableWasEmptyAtTheLastAnalysis(t *testing.T) {
+func TestClaim_CostRecoversAfterBurstOnEmptyTable(t *testing.T) {
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
-		keptUp(t, db, 0)
+		analyzeSmall(t, db, 0)
 		theirs, pages := metered(t, db.Pool().Config().ConnString())
 		c := sqltest.Open(t, theirs.Queue(q.Table()), settle.Registration{})
-		arrive(t, db, 21)
-		before := cost(t, c, pages)
-		arrive(t, db, burst)
+		insertDue(t, db, 21)
+		before := medianPages(t, c, pages)
+		insertDue(t, db, burst)
 		for range 64 {
 			ackAll(t, c, sqltest.Receive(t, c, 1)...)
 		}
-		atMost(t, cost(t, c, pages), before, "after a burst")
+		assertSimilarCost(t, medianPages(t, c, pages), before, "after a burst")
 	})
 }
 
-func TestWhenABacklogHasItsTableAnalyzed(t *testing.T) {
+func TestAnalyze_RunsWhenBacklogOutgrowsStatistics(t *testing.T) {
 	for _, c := range []struct {
 		name        string
 		known, more int
 		rights      string // of a user who does not own the table; empty: the owner consumes
 		partitioned bool
 		want        int // rows in the statistics, about
-		told        int32
+		warnings    int32
 	}{
 		{name: "grown", more: 5000, want: 5000},
 		{name: "partitioned", more: 5000, partitioned: true, want: 5000},
 		{name: "still small", more: 1000, want: 0},
 		{name: "known to be large", known: 3000, more: 5000, want: 3000},
-		{name: "no right", more: 5000, rights: "SELECT, INSERT, UPDATE, DELETE", want: 0, told: 1},
+		{name: "no right", more: 5000, rights: "SELECT, INSERT, UPDATE, DELETE", want: 0, warnings: 1},
 		{name: "the right", more: 5000, rights: "SELECT, INSERT, UPDATE, DELETE, MAINTAIN", want: 5000},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -121,13 +124,13 @@ func TestWhenABacklogHasItsTableAnalyzed(t *testing.T) {
 			db := h.open(t, Options{})
 			version := sqltest.One[int](t, &db.db, "SELECT CAST(current_setting('server_version_num') AS integer)")
 			if version < 170000 && strings.Contains(c.rights, "MAINTAIN") {
-				t.Skip("the server has no such right before version 17")
+				t.Skip("the MAINTAIN privilege requires PostgreSQL 17")
 			}
 			table := sqlq.Standard("jobs", "main")
 			table.Unique = ""
 			newQueue(t, db, table)
-			keptUp(t, db, c.known)
-			arrive(t, db, c.more)
+			analyzeSmall(t, db, c.known)
+			insertDue(t, db, c.more)
 			consumer := db
 			if c.rights != "" {
 				consumer = openURL(t, h.role(t, db, ""), Options{})
@@ -137,11 +140,11 @@ func TestWhenABacklogHasItsTableAnalyzed(t *testing.T) {
 				table.Name = "parted"
 				sqltest.Exec(t, &db.db, "ALTER TABLE jobs ALTER id DROP IDENTITY; CREATE TABLE parted (LIKE jobs INCLUDING ALL) PARTITION BY RANGE (id); ALTER TABLE parted ATTACH PARTITION jobs DEFAULT")
 			}
-			var told atomic.Int32
+			var warnings atomic.Int32
 			open := sqltest.Open(t, consumer.Queue(table), settle.Registration{Workers: 64, Notify: func(n settle.Notice) {
 				if n.Kind == settle.NoticeWeakened && errors.Is(n.Err, engine.ErrStaleStatistics) {
 					assert.ErrorContains(t, n.Err, "GRANT MAINTAIN")
-					told.Add(1)
+					warnings.Add(1)
 				}
 			}})
 			for range 2 {
@@ -149,7 +152,7 @@ func TestWhenABacklogHasItsTableAnalyzed(t *testing.T) {
 			}
 			believed := sqltest.One[float64](t, &db.db, "SELECT reltuples FROM pg_class WHERE oid = to_regclass('jobs')")
 			assert.InDelta(t, c.want, believed, 128)
-			assert.Equal(t, c.told, told.Load())
+			assert.Equal(t, c.warnings, warnings.Load())
 		})
 	}
 }

@@ -53,7 +53,8 @@ func TestSuppressedAck_IsDeferredUnderItsLock(t *testing.T) {
 				ds := sqltest.Receive(t, c, batch)
 				require.Len(t, ds, batch)
 
-				// A rival worker looks for the row whenever the settlement turns to the pool.
+				// Simulate a rival worker that tries to claim the row whenever the settlement uses
+				// the pool.
 				var exposed atomic.Bool
 				db.db.DB = hookedDB{db.db.DB, func(_ string, run func() error) error {
 					var free bool
@@ -86,7 +87,7 @@ func TestClaim_DoesNotMistakeABriefLockForATrigger(t *testing.T) {
 		sqltest.Publish(t, q, "a")
 		var watch sqltest.Watch
 		c := sqltest.Open(t, q, settle.Registration{Notify: watch.See})
-		var checked atomic.Int32 // looks for rows that a claim has missed
+		var checked atomic.Int32 // counts the queries for rows that a claim has missed
 		db.db.DB = hookedDB{db.db.DB, func(sql string, run func() error) error {
 			if !strings.HasPrefix(sql, "UPDATE") && strings.Contains(sql, "SKIP LOCKED") {
 				checked.Add(1)

@@ -16,8 +16,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// lockWriters keeps everybody from writing to the table until the returned function is called, and lets rows be read and locked, as the building of an
-// index does.
+// lockWriters blocks all writes to jobs until unlock is called, as CREATE INDEX does. Rows can
+// still be read and locked.
 func lockWriters(t *testing.T, db *DB) (unlock func()) {
 	t.Helper()
 	tx, err := db.Pool().Begin(t.Context())
@@ -28,8 +28,8 @@ func lockWriters(t *testing.T, db *DB) (unlock func()) {
 	return func() { require.NoError(t, tx.Rollback(t.Context())) }
 }
 
-// waitsInVain settles deliveries in less time than the table is locked for.
-func waitsInVain(t *testing.T, c settle.Consumer, ds ...*settle.Delivery) {
+// requireAckTimesOut acks the deliveries while the table is locked, and requires retryable errors.
+func requireAckTimesOut(t *testing.T, c settle.Consumer, ds ...*settle.Delivery) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 900*time.Millisecond)
 	defer cancel()
@@ -41,13 +41,13 @@ func waitsInVain(t *testing.T, c settle.Consumer, ds ...*settle.Delivery) {
 	for _, one := range batch {
 		require.Error(t, one.Err)
 		require.NotErrorIs(t, one.Err, settle.ErrLeaseLost)
-		require.False(t, settle.IsRefused(one.Err) || settle.IsPermanent(one.Err), "it is asked for again: %v", one.Err)
+		require.False(t, settle.IsRefused(one.Err) || settle.IsPermanent(one.Err), "the error must be retryable: %v", one.Err)
 	}
 }
 
-// A table that is locked for longer than a settlement waits costs no delivery its row: nobody else gets it, no attempt is spent, and the acknowledgement
-// goes when the lock is gone.
-func TestATableThatStaysLockedCostsNoRow(t *testing.T) {
+// The table stays locked for longer than a settlement waits. No other consumer gets the rows, no
+// attempt is used, and the acks succeed after the lock is released.
+func TestTableLock_DeliveriesKeepTheirRows(t *testing.T) {
 	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"}} {
 		for _, n := range []int{1, 5} {
@@ -69,10 +69,10 @@ func TestATableThatStaysLockedCostsNoRow(t *testing.T) {
 					before := sqltest.One[int](t, &db.db, attempts)
 					unlock := lockWriters(t, db)
 					for range 2 {
-						waitsInVain(t, c, ds...)
+						requireAckTimesOut(t, c, ds...)
 					}
 					unlock()
-					sqltest.Nothing(t, sqltest.Open(t, q, settle.Registration{}), "the rows are still their deliveries'")
+					sqltest.Nothing(t, sqltest.Open(t, q, settle.Registration{}), "the first consumer still holds the rows")
 					require.Equal(t, before, sqltest.One[int](t, &db.db, attempts))
 					for _, err := range sqltest.SettleAll(c, ack, ds...) {
 						require.NoError(t, err)
@@ -85,9 +85,9 @@ func TestATableThatStaysLockedCostsNoRow(t *testing.T) {
 	}
 }
 
-// What a handler wrote in its transaction is undone if the acknowledgement cannot wait any longer. Its message comes again once the table takes that it is put
-// off, and not before, at no cost in attempts.
-func TestATableThatStaysLockedCostsNoAttempt(t *testing.T) {
+// The ack times out, so the handler's writes are rolled back. The message is redelivered only after
+// the table is unlocked and the row can be deferred.
+func TestTableLock_RollsBackHandlerWithoutUsingAttempt(t *testing.T) {
 	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"}} {
 		t.Run(fmt.Sprintf("%T", f), func(t *testing.T) {
@@ -101,11 +101,11 @@ func TestATableThatStaysLockedCostsNoAttempt(t *testing.T) {
 				handle(t.Context(), d)
 				unlock := lockWriters(t, db)
 				for range 2 {
-					waitsInVain(t, c, d)
+					requireAckTimesOut(t, c, d)
 				}
 				unlock()
-				sqltest.Nothing(t, sqltest.Open(t, q, settle.Registration{}), "the row is still its delivery's")
-				require.True(t, settle.IsRefused(sqltest.Settle(c, d, ack)), "it is put off")
+				sqltest.Nothing(t, sqltest.Open(t, q, settle.Registration{}), "the first consumer still holds the row")
+				require.True(t, settle.IsRefused(sqltest.Settle(c, d, ack)), "the row is deferred")
 				d = sqltest.Receive(t, c, 1)[0]
 				require.Equal(t, 1, d.Attempt)
 				handle(t.Context(), d)
@@ -116,11 +116,12 @@ func TestATableThatStaysLockedCostsNoAttempt(t *testing.T) {
 	}
 }
 
-// Who has the table locked may then want the rows of deliveries, as a migration does that builds an index and changes all rows. It gets them.
-func TestAMigrationThatWantsTheRowsGetsThem(t *testing.T) {
+// A migration builds an index and then updates all rows, including one in flight. The consumer must
+// give up its row lock.
+func TestTableLock_MigrationWinsDeadlock(t *testing.T) {
 	t.Parallel()
 	db, q := rowLock(t, Options{})
-	theirs := openURL(t, with(db.Pool().Config().ConnString(), "deadlock_timeout", "20"), Options{}).Queue(q.Table())
+	theirs := openURL(t, withParam(db.Pool().Config().ConnString(), "deadlock_timeout", "20"), Options{}).Queue(q.Table())
 	sqltest.Publish(t, q, "a")
 	c := sqltest.Open(t, theirs, settle.Registration{})
 	d := sqltest.Receive(t, c, 1)[0]
@@ -128,7 +129,7 @@ func TestAMigrationThatWantsTheRowsGetsThem(t *testing.T) {
 	require.NoError(t, err)
 	_, err = tx.Exec(t.Context(), "SET LOCAL deadlock_timeout = '1min'; CREATE INDEX ON jobs (created_at)")
 	require.NoError(t, err)
-	waitsInVain(t, c, d)
+	requireAckTimesOut(t, c, d)
 	changed := make(chan error, 1)
 	go func() {
 		_, err := tx.Exec(t.Context(), "UPDATE jobs SET msg_key = 'new'")

@@ -18,7 +18,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// eachLedger runs a test in each form, on a queue whose handlers write to a table beside it.
+// eachLedger runs a test for each claim form and transaction type, with a table ledger for the
+// handlers' writes.
 func eachLedger(t *testing.T, test func(t *testing.T, db *DB, q *Queue, handle register)) {
 	eachTx(t, nil, func(t *testing.T, db *DB, q *Queue, handle register) {
 		withLedger(t, db)
@@ -28,7 +29,7 @@ func eachLedger(t *testing.T, test func(t *testing.T, db *DB, q *Queue, handle r
 
 func withLedger(t *testing.T, db *DB) { sqltest.Exec(t, &db.db, "CREATE TABLE ledger (entry text)") }
 
-// write is a handler that writes its body and returns what outcome says.
+// write returns a handler that logs the body and attempt in the ledger, then calls outcome.
 func write(outcome func(d *settle.Delivery) settle.Outcome) txHandler {
 	return func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
 		if _, err := tx.Exec(ctx, "INSERT INTO ledger VALUES ($1)", fmt.Sprintf("%s/%d", d.Body, d.Attempt)); err != nil {
@@ -46,7 +47,8 @@ func handleTx(t testing.TB, q *Queue, h txHandler, o settle.Options) (stop func(
 
 const entries = "SELECT coalesce(string_agg(entry, ' ' ORDER BY entry), '') FROM ledger"
 
-// An ack commits what its handler wrote together with the settlement; everything else undoes it, and still settles.
+// An ack commits the handler's writes with the settlement. Every other outcome rolls them back and
+// still settles the message.
 func TestTransactionalOutcomes(t *testing.T) {
 	t.Parallel()
 	boom := errors.New("boom")
@@ -86,7 +88,7 @@ func TestTransactionalOutcomes(t *testing.T) {
 		{"an ack in a transaction that has failed", func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
 			if d.Attempt == 1 {
 				_, _ = tx.Exec(ctx, "SELECT 1/0")
-				return settle.Ack() // which cannot commit what the handler wrote
+				return settle.Ack() // the aborted transaction cannot commit
 			}
 			return write(ackIt)(ctx, tx, d)
 		}, "a/2", ""},
@@ -98,7 +100,7 @@ func TestTransactionalOutcomes(t *testing.T) {
 			return write(ackIt)(ctx, tx, d)
 		}, "a/1", ""},
 		{"a commit that fails, then ack", func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
-			if d.Attempt == 1 { // the key is looked at when the transaction commits
+			if d.Attempt == 1 { // the deferred foreign key is checked at commit
 				_, err := tx.Exec(ctx, "INSERT INTO child VALUES (99)")
 				if err != nil {
 					return settle.DeadLetter(err)
@@ -122,8 +124,7 @@ func TestTransactionalOutcomes(t *testing.T) {
 	}
 }
 
-// The outcome ends the transaction, and nobody else.
-func TestAHandlerDoesNotEndItsTransaction(t *testing.T) {
+func TestHandleTx_RejectsCommitAndRollbackByHandler(t *testing.T) {
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
 		sqltest.Publish(t, q, "a")
@@ -141,7 +142,7 @@ func TestAHandlerDoesNotEndItsTransaction(t *testing.T) {
 		require.NoError(t, stop())
 		assert.Equal(t, "a/1", sqltest.One[string](t, &db.db, entries))
 		_, err := (<-kept).Exec(t.Context(), "INSERT INTO ledger VALUES ('late')")
-		require.ErrorIs(t, err, pgx.ErrTxClosed, "a transaction that somebody kept is over")
+		require.ErrorIs(t, err, pgx.ErrTxClosed, "the transaction is closed after the handler returns")
 	})
 }
 
@@ -170,8 +171,8 @@ func TestATimeoutCancelsTheQueryOnly(t *testing.T) {
 	})
 }
 
-// Consumers look at once for what a handler has published in its transaction: it cannot call Wake after the commit.
-func TestWhatAHandlerPublishesIsLookedForAtItsCommit(t *testing.T) {
+// A handler cannot call Wake after its commit, so the library must.
+func TestHandleTx_CommitWakesLocalConsumers(t *testing.T) {
 	t.Parallel()
 	eachKind(t, func(t *testing.T, handle register) {
 		for _, form := range forms() {
@@ -190,13 +191,13 @@ func TestWhatAHandlerPublishesIsLookedForAtItsCommit(t *testing.T) {
 						return settle.Ack()
 					}, settle.Options{})
 				})
-				for _, body := range []string{"a", "b", "c", "d", "e"} { // the first may come before anybody sleeps
+				for _, body := range []string{"a", "b", "c", "d", "e"} { // the first may arrive before the consumer is idle
 					sqltest.Publish(t, q, body)
 					select {
 					case got := <-came:
 						assert.Equal(t, body, got)
 					case <-time.After(sqltest.Deadline):
-						require.Fail(t, "nobody has looked for "+body)
+						require.Fail(t, "no consumer was woken for "+body)
 					}
 				}
 				require.NoError(t, stop())
@@ -205,19 +206,18 @@ func TestWhatAHandlerPublishesIsLookedForAtItsCommit(t *testing.T) {
 	})
 }
 
-// Who has lost the row by the time the handler returns has written nothing.
-func TestAHandlerThatHasLostItsRowIsUndone(t *testing.T) {
+func TestHandleTx_RollsBackAfterLostClaim(t *testing.T) {
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
 		sqltest.Publish(t, q, "a")
 		settled := make(chan error, 10)
-		started, goOn, next := make(chan struct{}, 10), make(chan struct{}), make(chan struct{})
+		started, proceed, next := make(chan struct{}, 10), make(chan struct{}), make(chan struct{})
 		rt := &settle.Runtime{Logger: sqltest.Quiet, Observer: observerFunc(func(s settle.Settled) { settled <- s.Err })}
 		handle(rt, q, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
 			out := write(ackIt)(ctx, tx, d)
 			started <- struct{}{}
 			if d.Attempt == 1 {
-				<-goOn
+				<-proceed
 			} else {
 				<-next
 			}
@@ -230,15 +230,15 @@ func TestAHandlerThatHasLostItsRowIsUndone(t *testing.T) {
 		if sqltest.Leased(q.Table()) {
 			sqltest.Exec(t, &db.db, "UPDATE jobs SET locked_until = NULL")
 			q.Wake()
-			<-started // somebody else has it
-			close(goOn)
+			<-started // a second worker has claimed the row
+			close(proceed)
 			require.ErrorIs(t, <-settled, settle.ErrLeaseLost)
 			close(next)
 			require.NoError(t, <-settled)
 		} else {
 			close(next)
 			sqltest.Exec(t, &db.db, `SELECT pg_terminate_backend(pid, 5000) FROM pg_locks WHERE relation = 'ledger'::regclass AND pid <> pg_backend_pid()`)
-			close(goOn)
+			close(proceed)
 			var lost error
 			for range 2 { // in whatever order
 				lost = errors.Join(lost, <-settled)
@@ -281,9 +281,9 @@ func TestALeaseIsRenewedDuringATransaction(t *testing.T) {
 	})
 }
 
-// At the drain deadline a handler that goes on loses its transaction, and with it
-// what it wrote; the row comes again at no cost in attempts.
-func TestADrainTakesTheTransactionAway(t *testing.T) {
+// A handler that outlives the drain deadline loses its transaction. Its row is released without
+// using an attempt.
+func TestHandleTx_DrainDeadlineRollsBack(t *testing.T) {
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
 		_ = sqltest.CheckDrainRollsBack(t, q, sharedTx(q, handle), settle.Options{}, func() {
@@ -293,7 +293,7 @@ func TestADrainTakesTheTransactionAway(t *testing.T) {
 	})
 }
 
-// isHeld is the condition that somebody has the row of jobs.
+// isHeld returns an SQL condition that is true while a consumer holds the row in jobs.
 func isHeld(q *Queue) string {
 	if sqltest.Leased(q.Table()) {
 		return "locked_until IS NOT NULL"
@@ -301,7 +301,7 @@ func isHeld(q *Queue) string {
 	return "EXISTS (SELECT FROM pg_stat_activity WHERE state = 'idle in transaction' AND pid IN (SELECT pid FROM pg_locks WHERE relation = 'ledger'::regclass))"
 }
 
-// Publishing in the handler's transaction is part of it.
+// A message that a handler publishes commits or rolls back with its transaction.
 func TestPublishInTheHandlersTransaction(t *testing.T) {
 	t.Parallel()
 	eachTx(t, nil, func(t *testing.T, db *DB, q *Queue, handle register) {
@@ -314,8 +314,8 @@ func TestPublishInTheHandlersTransaction(t *testing.T) {
 	})
 }
 
-// A delivery past its cap has no handler, and its transaction does not stay open.
-func TestPastTheCapWithTransactions(t *testing.T) {
+// A delivery beyond MaxAttempts is not handled, and its transaction must not stay open.
+func TestHandleTx_ExhaustedDeliveryClosesTransaction(t *testing.T) {
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
 		sqltest.CheckAttemptLimitInTx(t, q.Queue, entries, func(o settle.Options) func() error {
@@ -324,12 +324,12 @@ func TestPastTheCapWithTransactions(t *testing.T) {
 	})
 }
 
-// What a handler reads is READ COMMITTED, whatever the database's default.
+// Handler transactions are READ COMMITTED, regardless of the database's default.
 func TestTransactionsAreReadCommitted(t *testing.T) {
 	t.Parallel()
 	eachKind(t, func(t *testing.T, handle register) {
 		h := newHome(t, "postgres")
-		db := openURL(t, with(h.url, "default_transaction_isolation", "serializable"), Options{})
+		db := openURL(t, withParam(h.url, "default_transaction_isolation", "serializable"), Options{})
 		levels := make(chan string, 1)
 		for i, f := range forms() {
 			q := newQueue(t, db, sqltest.In(sqlq.Standard(fmt.Sprint("jobs", i), "main"), f))
@@ -348,7 +348,7 @@ func TestTransactionsAreReadCommitted(t *testing.T) {
 	})
 }
 
-func TestTransactionalRegistrationsThatAreRefused(t *testing.T) {
+func TestHandleTx_ValidatesRegistration(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{MaxConns: 6})
 	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{}))
@@ -368,12 +368,11 @@ func TestTransactionalRegistrationsThatAreRefused(t *testing.T) {
 	assert.Equal(t, "Handler", config.Setting)
 }
 
-// A lease that is lost while its handler has a transaction gives its connection back, so that the
-// worker goes on, and nothing is left behind at the end.
-func TestALostLeaseGivesItsConnectionBack(t *testing.T) {
+// The only worker must continue with the next message, and Close must not wait for a connection.
+func TestHandleTx_LostLeaseReleasesConnection(t *testing.T) {
 	eachKind(t, func(t *testing.T, handle register) {
-		look := fresh(t, Options{})
-		db, err := Open(look.Pool().Config().ConnString(), Options{})
+		admin := fresh(t, Options{})
+		db, err := Open(admin.Pool().Config().ConnString(), Options{})
 		require.NoError(t, err)
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second}))
 		sqltest.Publish(t, q, "a", "b")
@@ -390,7 +389,7 @@ func TestALostLeaseGivesItsConnectionBack(t *testing.T) {
 			}, settle.Options{Workers: 1})
 		})
 		<-working
-		sqltest.Exec(t, &look.db, "DELETE FROM jobs WHERE payload = 'a'")
+		sqltest.Exec(t, &admin.db, "DELETE FROM jobs WHERE payload = 'a'")
 		select {
 		case body := <-handled:
 			assert.Equal(t, "b", body)
@@ -409,8 +408,8 @@ func TestALostLeaseGivesItsConnectionBack(t *testing.T) {
 	})
 }
 
-// Whatever search path a handler sets, its own message is acknowledged, and no row of another table of that name.
-func TestAHandlerThatSetsASearchPath(t *testing.T) {
+// The ack must reach the queue's table, not a table of the same name in another schema.
+func TestHandleTx_IgnoresSearchPathSetByHandler(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		other := sqltest.One[string](t, &db.db, "SELECT current_schema() || '_other'")
@@ -425,10 +424,10 @@ func TestAHandlerThatSetsASearchPath(t *testing.T) {
 			}
 			return settle.Ack()
 		}, settle.Options{Workers: 1})
-		look := openURL(t, db.Pool().Config().ConnString(), Options{})
-		sqltest.Eventually(t, &look.db, 0, sqltest.Queued)
+		admin := openURL(t, db.Pool().Config().ConnString(), Options{})
+		sqltest.Eventually(t, &admin.db, 0, sqltest.Queued)
 		require.NoError(t, stop())
-		assert.Equal(t, 2, sqltest.One[int](t, &look.db, "SELECT count(*) FROM "+other+".jobs"))
+		assert.Equal(t, 2, sqltest.One[int](t, &admin.db, "SELECT count(*) FROM "+other+".jobs"))
 	})
 }
 

@@ -19,14 +19,14 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// inWork has rows in work on leases, whose ends are counted, and a transaction of somebody else's
-// that has the row 3 locked.
-func inWork(t *testing.T, rows int, span time.Duration) (db *DB, c settle.Consumer, ds []*settle.Delivery, lost *atomic.Int64, foreign pgx.Tx) {
+// claimWithForeignLock claims rows under leases and counts the lost leases. It also returns another
+// transaction that has locked row 3.
+func claimWithForeignLock(t *testing.T, rows int, span time.Duration) (db *DB, c settle.Consumer, ds []*settle.Delivery, lost *atomic.Int64, foreign pgx.Tx) {
 	t.Helper()
-	return inWorkOn(t, rows, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: span}))
+	return claimWithForeignLockOn(t, rows, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: span}))
 }
 
-func inWorkOn(t *testing.T, rows int, table sqlq.Table) (db *DB, c settle.Consumer, ds []*settle.Delivery, lost *atomic.Int64, foreign pgx.Tx) {
+func claimWithForeignLockOn(t *testing.T, rows int, table sqlq.Table) (db *DB, c settle.Consumer, ds []*settle.Delivery, lost *atomic.Int64, foreign pgx.Tx) {
 	t.Helper()
 	db = fresh(t, Options{})
 	q := newQueue(t, db, table)
@@ -49,10 +49,9 @@ func inWorkOn(t *testing.T, rows int, table sqlq.Table) (db *DB, c settle.Consum
 	return db, c, ds, lost, foreign
 }
 
-// A row that somebody else has locked keeps no other from being settled, and is settled once it is free.
-func TestARowThatSomebodyElseHasLockedWaitsAlone(t *testing.T) {
+func TestForeignLock_DelaysOnlyItsRow(t *testing.T) {
 	t.Parallel()
-	db, c, ds, _, foreign := inWork(t, 8, time.Minute)
+	db, c, ds, _, foreign := claimWithForeignLock(t, 8, time.Minute)
 	for i, err := range sqltest.SettleOnce(c, ack, ds...) {
 		if i == 2 {
 			require.ErrorContains(t, err, "another session")
@@ -61,13 +60,14 @@ func TestARowThatSomebodyElseHasLockedWaitsAlone(t *testing.T) {
 		}
 		require.NoError(t, err, i)
 	}
-	require.Error(t, sqltest.SettleOnce(c, ack, ds[2])[0], "alone it does not wait for ever either")
+	require.Error(t, sqltest.SettleOnce(c, ack, ds[2])[0], "settling the row alone times out too")
 	require.NoError(t, foreign.Rollback(t.Context()))
 	require.NoError(t, sqltest.Settle(c, ds[2], ack))
 	assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
 }
 
-// childLocked gives the row 3 a child, which goes with it, and locks that in a transaction of somebody else's.
+// childLocked gives row 3 a child row with ON DELETE CASCADE, and locks the child in another
+// transaction.
 func childLocked(t *testing.T, db *DB) (foreign pgx.Tx) {
 	t.Helper()
 	sqltest.Exec(t, &db.db, "CREATE TABLE results (job bigint REFERENCES jobs ON DELETE CASCADE, note text)")
@@ -80,7 +80,7 @@ func childLocked(t *testing.T, db *DB) (foreign pgx.Tx) {
 	return foreign
 }
 
-// settleWithin is [sqltest.SettleAll] with so much time.
+// settleWithin acks the deliveries with a timeout.
 func settleWithin(c settle.Consumer, within time.Duration, ds ...*settle.Delivery) []settle.Settlement {
 	ctx, cancel := context.WithTimeout(context.Background(), within)
 	defer cancel()
@@ -92,8 +92,7 @@ func settleWithin(c settle.Consumer, within time.Duration, ds ...*settle.Deliver
 	return batch
 }
 
-// An ack that has to wait for a lock on something else than its row keeps no other from being settled.
-func TestAnAckThatWaitsForALockWaitsAlone(t *testing.T) {
+func TestForeignLock_OnChildRowDelaysOnlyOneAck(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "1", "2", "3", "4", "5", "6", "7", "8")
@@ -115,14 +114,15 @@ func TestAnAckThatWaitsForALockWaitsAlone(t *testing.T) {
 			require.NoError(t, sqltest.Settle(c, ds[2], ack))
 		} else {
 			again := sqltest.Receive(t, c, 1)[0]
-			require.Equal(t, "3 1", fmt.Sprint(string(again.Body), " ", again.Attempt), "it was put off")
+			require.Equal(t, "3 1", fmt.Sprint(string(again.Body), " ", again.Attempt), "the row was deferred")
 			require.NoError(t, sqltest.Settle(c, again, ack))
 		}
 	})
 }
 
-// Nor does it cost an attempt if it was to commit what a handler wrote, which is undone.
-func TestAnAckThatWaitsForALockCostsNoAttempt(t *testing.T) {
+// The ack of a transactional handler times out. Its transaction is rolled back and the row is
+// deferred.
+func TestForeignLock_OnChildRowUsesNoAttempt(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "1", "2", "3")
@@ -141,8 +141,7 @@ func TestAnAckThatWaitsForALockCostsNoAttempt(t *testing.T) {
 	})
 }
 
-// Nor does it keep the leases of the others from being renewed.
-func TestARowThatSomebodyElseHasLockedLosesItsLeaseAlone(t *testing.T) {
+func TestForeignLock_LosesOnlyItsRowsLease(t *testing.T) {
 	const own = "UPDATE jobs SET locked_until = CAST(:next_token AS timestamptz) WHERE id = :id AND attempt = :attempt AND locked_until = CAST(:token AS timestamptz)"
 	for name, c := range map[string]struct {
 		span time.Duration
@@ -156,13 +155,13 @@ func TestARowThatSomebodyElseHasLockedLosesItsLeaseAlone(t *testing.T) {
 			t.Parallel()
 			table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: c.span})
 			table.Statements = c.own
-			db, c, ds, lost, _ := inWorkOn(t, 8, table)
-			losesAlone(t, db, c, ds, lost)
+			db, c, ds, lost, _ := claimWithForeignLockOn(t, 8, table)
+			assertOnlyLockedRowLost(t, db, c, ds, lost)
 		})
 	}
 }
 
-func losesAlone(t *testing.T, db *DB, c settle.Consumer, ds []*settle.Delivery, lost *atomic.Int64) {
+func assertOnlyLockedRowLost(t *testing.T, db *DB, c settle.Consumer, ds []*settle.Delivery, lost *atomic.Int64) {
 	require.Eventually(t, func() bool { return lost.Load() > 0 }, deadline, 10*time.Millisecond)
 	assert.Equal(t, 7, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs WHERE locked_until > now()"))
 	for i, d := range ds {
@@ -173,14 +172,15 @@ func losesAlone(t *testing.T, db *DB, c settle.Consumer, ds []*settle.Delivery, 
 	assert.EqualValues(t, 1, lost.Load())
 }
 
-// slow is a database whose next transaction commits when the test says so, while nobody hears of that: who waits for it gives up.
-type slow struct {
+// lateCommitDB holds back the commit of one transaction until the test runs it. The caller gets no
+// reply and times out.
+type lateCommitDB struct {
 	engine.DB
 	next    atomic.Bool
 	commits chan func() error
 }
 
-func (s *slow) Batch(ctx context.Context, steps []engine.Step) error {
+func (s *lateCommitDB) Batch(ctx context.Context, steps []engine.Step) error {
 	if !s.next.CompareAndSwap(true, false) {
 		return s.DB.Batch(ctx, steps)
 	}
@@ -197,13 +197,13 @@ func (s *slow) Batch(ctx context.Context, steps []engine.Step) error {
 	return engine.Unsure(ctx.Err())
 }
 
-// slowly has rows in work on leases, in a database that is slow.
-func slowly(t *testing.T, span time.Duration) (s *slow, c settle.Consumer, ds []*settle.Delivery, lost *atomic.Int64) {
+// claimWithLateCommit claims three rows under leases, in a lateCommitDB.
+func claimWithLateCommit(t *testing.T, span time.Duration) (s *lateCommitDB, c settle.Consumer, ds []*settle.Delivery, lost *atomic.Int64) {
 	t.Helper()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: span}))
 	sqltest.Publish(t, q, "a", "b", "c")
-	s, lost = &slow{DB: db.db.DB, commits: make(chan func() error, 1)}, &atomic.Int64{}
+	s, lost = &lateCommitDB{DB: db.db.DB, commits: make(chan func() error, 1)}, &atomic.Int64{}
 	db.db.DB = s
 	c = sqltest.Open(t, q, settle.Registration{Workers: 3, Notify: func(n settle.Notice) {
 		if n.Kind == settle.NoticeLeaseLost {
@@ -215,21 +215,20 @@ func slowly(t *testing.T, span time.Duration) (s *slow, c settle.Consumer, ds []
 	return s, c, ds, lost
 }
 
-// A renewal that commits and is given up all the same loses no lease: the rows are found by what it wrote.
-func TestASlowRenewalLosesNoLease(t *testing.T) {
-	s, c, ds, lost := slowly(t, 2*time.Second)
+// A renewal commits, but its caller times out. The acks must find the rows by the new tokens.
+func TestRenewal_LostReplyKeepsLeases(t *testing.T) {
+	s, c, ds, lost := claimWithLateCommit(t, 2*time.Second)
 	s.next.Store(true)
 	require.NoError(t, (<-s.commits)())
-	time.Sleep(time.Second) // it is given up after a quarter of that
+	time.Sleep(time.Second) // the renewal times out after a quarter of the lease
 	for _, err := range sqltest.SettleAll(c, ack, ds...) {
 		require.NoError(t, err)
 	}
 	assert.Zero(t, lost.Load())
 }
 
-// A settlement that commits after it was given up is what it was.
-func TestASlowSettlementIsNoLostLease(t *testing.T) {
-	s, c, ds, lost := slowly(t, time.Minute)
+func TestSettle_LateCommitIsNoLostLease(t *testing.T) {
+	s, c, ds, lost := claimWithLateCommit(t, time.Minute)
 	s.next.Store(true)
 	for _, err := range sqltest.SettleOnce(c, ack, ds...) {
 		require.ErrorContains(t, err, "another session")
@@ -241,10 +240,10 @@ func TestASlowSettlementIsNoLostLease(t *testing.T) {
 	assert.Zero(t, lost.Load())
 }
 
-// A database that is slow for a while, with no lock anywhere, has a settlement cut off. It goes through when it is asked for again.
-func TestASettlementThatWasCutOffGoesThroughLater(t *testing.T) {
+// A slow trigger, not a lock, makes the first tries time out.
+func TestSettle_RetriesAfterTimeout(t *testing.T) {
 	t.Parallel()
-	db, c, ds, lost, foreign := inWork(t, 4, time.Minute)
+	db, c, ds, lost, foreign := claimWithForeignLock(t, 4, time.Minute)
 	require.NoError(t, foreign.Rollback(t.Context()))
 	sqltest.Exec(t, &db.db, `CREATE SEQUENCE tries;
 		CREATE FUNCTION linger() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN IF nextval('tries') <= 3 THEN PERFORM pg_sleep(60); END IF; RETURN OLD; END $$;
@@ -254,9 +253,8 @@ func TestASettlementThatWasCutOffGoesThroughLater(t *testing.T) {
 	assert.Zero(t, lost.Load())
 }
 
-// A row whose renewal the database refuses loses its lease alone.
-func TestARowThatCannotBeRenewedLosesItsLeaseAlone(t *testing.T) {
-	db, c, ds, lost, foreign := inWork(t, 4, time.Second)
+func TestRenewal_RejectionLosesOnlyOneLease(t *testing.T) {
+	db, c, ds, lost, foreign := claimWithForeignLock(t, 4, time.Second)
 	require.NoError(t, foreign.Rollback(t.Context()))
 	sqltest.Exec(t, &db.db, `CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN IF OLD.id = 3 THEN RAISE EXCEPTION 'not this one'; END IF; RETURN NEW; END $$`)
 	sqltest.Exec(t, &db.db, "CREATE TRIGGER refuse BEFORE UPDATE ON jobs FOR EACH ROW EXECUTE FUNCTION refuse()")
@@ -268,12 +266,12 @@ func TestARowThatCannotBeRenewedLosesItsLeaseAlone(t *testing.T) {
 	}
 	assert.EqualValues(t, 1, lost.Load())
 	sqltest.Exec(t, &db.db, "DROP TRIGGER refuse ON jobs")
-	require.NoError(t, sqltest.Settle(c, ds[2], ack), "nobody has taken it meanwhile")
+	require.NoError(t, sqltest.Settle(c, ds[2], ack), "no other consumer has claimed the row")
 }
 
-// What waits for a lock of somebody else's goes with all that belongs to it once that is free: a dead letter with its whole cause, a release with
-// its attempt given back.
-func TestWhatWaitsForALockLosesNothing(t *testing.T) {
+// After a lock conflict, a dead letter still stores its full cause, and a release still refunds its
+// attempt.
+func TestSettle_RetryAfterLockKeepsVerdictDetails(t *testing.T) {
 	why := errors.New(strings.Repeat("why ", 50))
 	for _, c := range []struct {
 		verdict    settle.Verdict

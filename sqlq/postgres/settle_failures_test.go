@@ -22,12 +22,13 @@ import (
 
 var errLong = errors.New(strings.Repeat("Łódź 😀 ", 60))
 
-// A cause never keeps a verdict from being made: it is cut in characters to what the column takes, and left out where that does not show.
-func TestACauseThatDoesNotFit(t *testing.T) {
+// A cause must never make a settlement fail. It is truncated by characters, or omitted if no length
+// is accepted.
+func TestCause_IsTruncatedToFitColumn(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name, before, column string
-		length               int // in characters; 0: there is none
+		length               int // in characters; 0 if the cause is omitted
 	}{
 		{"varchar", "", "varchar(255)", 255},
 		{"a domain over a domain", "CREATE DOMAIN short AS varchar(100); CREATE DOMAIN shorter AS short", "shorter", 100},
@@ -47,8 +48,9 @@ func TestACauseThatDoesNotFit(t *testing.T) {
 	}
 }
 
-// In a database of another encoding, what that lacks is replaced, and what counts bytes is cut to bytes.
-func TestACauseInAnotherEncoding(t *testing.T) {
+// Unencodable characters are replaced. SQL_ASCII counts bytes, so there the cause is truncated by
+// bytes.
+func TestCause_IsConvertedToDatabaseEncoding(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ encoding, cause string }{
 		{"LATIN1", "?ód? ? ?ód"}, {"LATIN2", "Łódź ? Łód"}, {"SQL_ASCII", "Łódź "},
@@ -82,8 +84,9 @@ func TestACauseInAnotherEncoding(t *testing.T) {
 	}
 }
 
-// A foreign key to the row that is looked at by the commit refuses the ack, and not what the handler did: the message is no dead letter, and comes again.
-func TestAnAckThatTheCommitRefuses(t *testing.T) {
+// The commit fails because of the ack, not the handler's writes. The message is therefore
+// redelivered, not dead-lettered.
+func TestHandleTx_DeferredForeignKeyRejectsAck(t *testing.T) {
 	t.Parallel()
 	eachKind(t, func(t *testing.T, handle register) {
 		eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
@@ -110,8 +113,8 @@ func TestAnAckThatTheCommitRefuses(t *testing.T) {
 			assert.True(t, r.PutOff)
 			assert.Contains(t, r.Reason, `constraint "results_job_fkey"`)
 			sqltest.Eventually(t, &db.db, 1, "SELECT count(*) FROM jobs")
-			require.Eventually(t, func() bool { return calls.Load() > 1 }, deadline, time.Millisecond, "it comes again")
-			assert.Equal(t, 1, sqltest.One[int](t, &db.db, sqltest.Queued), "and is no dead letter")
+			require.Eventually(t, func() bool { return calls.Load() > 1 }, deadline, time.Millisecond, "the message is redelivered")
+			assert.Equal(t, 1, sqltest.One[int](t, &db.db, sqltest.Queued), "the message is not dead-lettered")
 			sqltest.Exec(t, &db.db, "DELETE FROM results")
 			sqltest.Eventually(t, &db.db, 0, "SELECT count(*) FROM jobs")
 			require.NoError(t, stop())
@@ -119,12 +122,11 @@ func TestAnAckThatTheCommitRefuses(t *testing.T) {
 	})
 }
 
-// A row whose lease cannot be renewed takes no other's lease with it.
-func TestARefusedRenewal(t *testing.T) {
+func TestRenewal_RejectedRowIsReportedAlone(t *testing.T) {
 	inForm(t, sqlq.Lease{For: time.Second}, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "a", "b", "c", "d")
 		sqltest.Refuse(t, &db.db, sqltest.Moment{Event: "UPDATE", When: "OLD.locked_until < NEW.locked_until"}, sqltest.Raises(&db.db)[2])
-		sqltest.Exec(t, &db.db, "UPDATE jobs SET id = 7 WHERE id = 2") // which is refused
+		sqltest.Exec(t, &db.db, "UPDATE jobs SET id = 7 WHERE id = 2") // the trigger rejects this id
 		notices := make(chan settle.Notice, 100)
 		c := sqltest.Open(t, q, settle.Registration{Workers: 4, Notify: func(n settle.Notice) { notices <- n }})
 		ds := sqltest.Receive(t, c, 4)
@@ -137,7 +139,7 @@ func TestARefusedRenewal(t *testing.T) {
 				break
 			}
 		}
-		assert.True(t, named, "it is named")
+		assert.True(t, named, "a notice names the row")
 		for _, d := range ds {
 			if d.ID != "7" {
 				assert.NoError(t, sqltest.Settle(c, d, ack))
@@ -146,8 +148,7 @@ func TestARefusedRenewal(t *testing.T) {
 	})
 }
 
-// A row that cannot be given back at the end of a session does not keep the others.
-func TestARefusedGivingBack(t *testing.T) {
+func TestClose_RejectedReleaseDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	inForm(t, sqlq.Lease{For: time.Minute}, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, make([]string, 10)...)
@@ -160,8 +161,7 @@ func TestARefusedGivingBack(t *testing.T) {
 	})
 }
 
-// A row whose lock is known to be lost has its next attempt, also while the handler of the one before goes on.
-func TestALostLockCountsBeforeItsHandlerEnds(t *testing.T) {
+func TestRowLock_LostLockCountsBeforeHandlerEnds(t *testing.T) {
 	t.Parallel()
 	inForm(t, sqlq.RowLock{}, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "a")
@@ -182,20 +182,21 @@ func TestALostLockCountsBeforeItsHandlerEnds(t *testing.T) {
 	})
 }
 
-// A handler whose transaction the server ends is called as often as its cap says, and the dead letter has the reason.
-func TestATransactionThatTheServerEndsCounts(t *testing.T) {
+// The server ends the transaction each time. The handler runs MaxAttempts times, and the dead
+// letter names the timeout.
+func TestHandleTx_ServerTimeoutUsesAttempt(t *testing.T) {
 	t.Parallel()
 	ends := func(t *testing.T, f sqlq.Form, setting, reason string, register func(*settle.Runtime, *Queue, settle.Handler, settle.Options)) {
 		t.Parallel()
 		h := newHome(t, services.Postgres)
-		db := openURL(t, with(h.url, setting, "300"), Options{})
+		db := openURL(t, withParam(h.url, setting, "300"), Options{})
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), f))
 		sqltest.Publish(t, q, "a")
 		var calls atomic.Int64
 		stop := sqltest.Serve(t, func(rt *settle.Runtime) {
 			register(rt, q, func(context.Context, *settle.Delivery) settle.Outcome {
 				calls.Add(1)
-				time.Sleep(time.Second) // longer than the server lets it, and than a Poll
+				time.Sleep(time.Second) // longer than the server's timeout and the poll interval
 				return settle.Ack()
 			}, settle.Options{Workers: 2, MaxAttempts: 3, DeadLetter: "main.dead"})
 		})

@@ -22,7 +22,7 @@ func TestPublish_LostCommitReplyIsUnconfirmed(t *testing.T) {
 	for _, mode := range []string{"cache_statement", "simple_protocol"} {
 		t.Run(mode, func(t *testing.T) {
 			h := newHome(t, services.Postgres)
-			sqltest.LostCommitReply(t, &h.open(t, Options{}).db, with(h.url, "default_query_exec_mode", mode),
+			sqltest.LostCommitReply(t, &h.open(t, Options{}).db, withParam(h.url, "default_query_exec_mode", mode),
 				func(url string) *engine.Database { return &openURL(t, url, Options{}).db })
 		})
 	}

@@ -11,8 +11,9 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// raising makes a trigger that runs the statements for the row with the id 3.
-func raising(when, text string) []string {
+// updateTrigger returns the DDL of a trigger that runs text when row 3 is updated and the condition
+// when holds.
+func updateTrigger(when, text string) []string {
 	return []string{
 		"CREATE FUNCTION odd() RETURNS trigger LANGUAGE plpgsql AS $f$ BEGIN IF OLD.id = 3 AND " + when + " THEN " + text + "; END IF; RETURN NEW; END $f$",
 		"CREATE TRIGGER odd BEFORE UPDATE ON jobs FOR EACH ROW EXECUTE FUNCTION odd()",
@@ -20,12 +21,12 @@ func raising(when, text string) []string {
 }
 
 const (
-	counts = "NEW.attempt > OLD.attempt"
-	cured  = "DROP TRIGGER odd ON jobs"
+	onClaim     = "NEW.attempt > OLD.attempt"
+	dropTrigger = "DROP TRIGGER odd ON jobs"
 )
 
-// What keeps one row from being claimed keeps no other: the row is named, and comes when that is mended.
-func TestRefusedClaims(t *testing.T) {
+// The rejected row is reported, and is delivered once the obstacle is removed.
+func TestClaim_RejectedRowDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	for _, o := range []sqltest.Obstacle{
 		{
@@ -34,19 +35,19 @@ func TestRefusedClaims(t *testing.T) {
 			Cure: []string{"UPDATE jobs SET most = 9"}, Reason: `constraint "jobs_most"`,
 			IDs: []int64{1},
 		},
-		{Name: "a trigger that raises", Make: raising(counts, "RAISE EXCEPTION 'no'"), Cure: []string{cured}, Reason: "function odd", IDs: []int64{3}},
-		{Name: "a trigger that raises for any update", Make: raising("true", "RAISE EXCEPTION 'no'"), Cure: []string{cured}, Reason: "function odd", IDs: []int64{3}},
-		{Name: "a trigger that raises as a deadlock does", Make: raising(counts, "RAISE EXCEPTION 'no' USING ERRCODE = '40P01'"), Cure: []string{cured}, Reason: "function odd", IDs: []int64{3}},
-		{Name: "a trigger that takes long", Make: raising(counts, "PERFORM pg_sleep(60)"), Cure: []string{cured}, Reason: "slow trigger", IDs: []int64{3}},
-		{Name: "a trigger that lets nothing pass", Make: raising("true", "RETURN NULL"), Cure: []string{cured}, Reason: "trigger", IDs: []int64{3}},
-		{Name: "a trigger that leaves the row as it was", Make: raising("true", "RETURN OLD"), Cure: []string{cured}, Reason: "trigger", IDs: []int64{3}},
+		{Name: "a trigger that raises", Make: updateTrigger(onClaim, "RAISE EXCEPTION 'no'"), Cure: []string{dropTrigger}, Reason: "function odd", IDs: []int64{3}},
+		{Name: "a trigger that raises for any update", Make: updateTrigger("true", "RAISE EXCEPTION 'no'"), Cure: []string{dropTrigger}, Reason: "function odd", IDs: []int64{3}},
+		{Name: "a trigger that raises as a deadlock does", Make: updateTrigger(onClaim, "RAISE EXCEPTION 'no' USING ERRCODE = '40P01'"), Cure: []string{dropTrigger}, Reason: "function odd", IDs: []int64{3}},
+		{Name: "a trigger that takes long", Make: updateTrigger(onClaim, "PERFORM pg_sleep(60)"), Cure: []string{dropTrigger}, Reason: "slow trigger", IDs: []int64{3}},
+		{Name: "a trigger that lets nothing pass", Make: updateTrigger("true", "RETURN NULL"), Cure: []string{dropTrigger}, Reason: "trigger", IDs: []int64{3}},
+		{Name: "a trigger that leaves the row as it was", Make: updateTrigger("true", "RETURN OLD"), Cure: []string{dropTrigger}, Reason: "trigger", IDs: []int64{3}},
 		{
 			Name: "a trigger that raises at the commit",
 			Make: []string{
 				"CREATE FUNCTION odd() RETURNS trigger LANGUAGE plpgsql AS $f$ BEGIN RAISE EXCEPTION 'no'; END $f$",
 				"CREATE CONSTRAINT TRIGGER odd AFTER UPDATE ON jobs DEFERRABLE INITIALLY DEFERRED FOR EACH ROW WHEN (OLD.id = 3) EXECUTE FUNCTION odd()",
 			},
-			Cure: []string{cured}, Reason: "function odd",
+			Cure: []string{dropTrigger}, Reason: "function odd",
 			IDs: []int64{3},
 		},
 		{
@@ -82,29 +83,27 @@ func TestRefusedClaims(t *testing.T) {
 	}
 }
 
-// A row that claims get nothing of is named, also if there is always another behind it.
-func TestASwallowedClaimIsNamedWhateverElseThereIs(t *testing.T) {
+func TestClaim_ReportsSuppressedRowDespiteNewerRows(t *testing.T) {
 	t.Parallel()
 	inForm(t, sqlq.Lease{}, nil, func(t *testing.T, db *DB, q *Queue) {
 		w, stop := sqltest.ServeAcked(t, q.Queue, 2)
 		sqltest.Publish(t, q, "1", "2")
 		sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
-		for _, text := range raising("true", "RETURN NULL") {
+		for _, text := range updateTrigger("true", "RETURN NULL") {
 			sqltest.Exec(t, &db.db, text)
 		}
-		sqltest.Publish(t, q, "3", "4") // claims begin behind both from now on
+		sqltest.Publish(t, q, "3", "4") // claims now start after both rows
 		require.Eventually(t, func() bool {
 			sqltest.Publish(t, q, "another")
 			return w.Refused(3) != nil
 		}, sqltest.Deadline, 20*time.Millisecond)
-		sqltest.Exec(t, &db.db, cured)
+		sqltest.Exec(t, &db.db, dropTrigger)
 		sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
 		require.NoError(t, stop())
 	})
 }
 
-// TestSweepOfClaims: whatever code a trigger raises for a row, it is that row's.
-func TestSweepOfClaims(t *testing.T) {
+func TestClaim_BlamesRowForAnyTriggerErrorCode(t *testing.T) {
 	t.Parallel()
 	for _, f := range sqltest.Writing {
 		t.Run(sqltest.FormName(f), func(t *testing.T) {
@@ -114,24 +113,25 @@ func TestSweepOfClaims(t *testing.T) {
 	}
 }
 
-// TestALineWaitsBehindWhatIsRefused: its order is kept, and other lines go on.
-func TestALineWaitsBehindWhatIsRefused(t *testing.T) {
+// The key keeps its order, and other keys continue.
+func TestFIFO_KeyWaitsBehindRejectedRow(t *testing.T) {
 	t.Parallel()
 	for name, odd := range map[string][]string{
-		"its time can be written": raising(counts, "RAISE EXCEPTION 'no'"),
-		"nothing can be":          raising("true", "RAISE EXCEPTION 'no'"),
-		"its claim is swallowed":  raising(counts, "RETURN NULL"),
+		"its time can be written": updateTrigger(onClaim, "RAISE EXCEPTION 'no'"),
+		"nothing can be":          updateTrigger("true", "RAISE EXCEPTION 'no'"),
+		"its claim is swallowed":  updateTrigger(onClaim, "RETURN NULL"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			o := sqltest.Obstacle{Make: odd, Cure: []string{cured}}
+			o := sqltest.Obstacle{Make: odd, Cure: []string{dropTrigger}}
 			inForm(t, sqlq.Lease{}, func(table *sqlq.Table) { table.FIFO = true }, func(t *testing.T, db *DB, q *Queue) { o.LineWaits(t, &db.db, q.Queue) })
 		})
 	}
 }
 
-// A payload that the server cannot compute is that row's, also for row locks, whose claims write nothing.
-func TestRowsThatCannotBeRead(t *testing.T) {
+// A generated payload fails to compute for some rows. This also affects row locks, whose claims
+// write nothing.
+func TestClaim_IsolatesUnreadableRows(t *testing.T) {
 	t.Parallel()
 	o := sqltest.Obstacle{
 		Make:   []string{"UPDATE jobs SET weight = 0 WHERE id IN (1, 7, 8, 100)"},
@@ -152,10 +152,9 @@ func TestRowsThatCannotBeRead(t *testing.T) {
 	}
 }
 
-// TestRefusedClaimsWithTransactions: as for other handlers.
-func TestRefusedClaimsWithTransactions(t *testing.T) {
+func TestHandleTx_RejectedClaimDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
-	o := sqltest.Obstacle{Make: raising(counts, "RAISE EXCEPTION 'no'"), Cure: []string{cured}}
+	o := sqltest.Obstacle{Make: updateTrigger(onClaim, "RAISE EXCEPTION 'no'"), Cure: []string{dropTrigger}}
 	for _, f := range sqltest.Writing {
 		t.Run(sqltest.FormName(f), func(t *testing.T) {
 			t.Parallel()

@@ -11,7 +11,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// A message that is retried for ever on a table that cannot put it off keeps no connection, and nobody waiting.
+// The table has no RetryAfter column, so it cannot defer a message. An endlessly retried message
+// must not hold a connection or block other messages.
 func TestRetriesArePacedWithoutATimeColumn(t *testing.T) {
 	t.Parallel()
 	plain := func(q *Queue) sqltest.Register {
@@ -36,8 +37,8 @@ func TestRetriesArePacedWithoutATimeColumn(t *testing.T) {
 	}
 }
 
-// So is one that a claim of the user's own finds, which knows nothing of what this process puts off.
-func TestRetriesArePacedWithAClaimOfTheUsers(t *testing.T) {
+// A custom claim does not exclude the rows that this process has deferred.
+func TestRetriesArePacedWithCustomClaim(t *testing.T) {
 	t.Parallel()
 	table := sqltest.Untimed(sqlq.Lease{})
 	table.Headers, table.Key, table.CreatedAt, table.ExpiresAt = "", "", "", ""

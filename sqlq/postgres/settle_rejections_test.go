@@ -16,13 +16,13 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// ways are those in which a trigger refuses: with any code, or in silence.
-func ways(db *DB) []sqltest.Raise {
+// rejections returns the ways for a trigger to reject a change: with any error code, or silently.
+func rejections(db *DB) []sqltest.Raise {
 	return append(sqltest.Swept(&db.db), sqltest.Raise{Name: "in silence", Do: "RETURN NULL"})
 }
 
-// What is refused its settlement is in nobody's way, whatever the code. If it would keep a connection or a lock it is put off, and handled again.
-func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
+// A rejected row that would hold a connection or a lock is deferred and handled again.
+func TestSettle_RejectedRowDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"}} {
 		_, lease := f.(sqlq.Lease)
@@ -30,7 +30,7 @@ func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
 			t.Run(fmt.Sprintf("%s %s", strings.TrimPrefix(fmt.Sprintf("%T", f), "sqlq."), s.Name), func(t *testing.T) {
 				t.Parallel()
 				inForm(t, f, nil, func(t *testing.T, db *DB, q *Queue) {
-					sqltest.Around(t, &db.db, q.Queue, s, nil, settle.Options{Workers: 8}, !lease, ways(db)...)
+					sqltest.Around(t, &db.db, q.Queue, s, nil, settle.Options{Workers: 8}, !lease, rejections(db)...)
 				})
 			})
 			t.Run(fmt.Sprintf("%s %s, a transaction", strings.TrimPrefix(fmt.Sprintf("%T", f), "sqlq."), s.Name), func(t *testing.T) {
@@ -42,15 +42,14 @@ func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
 					register := func(rt *settle.Runtime, h settle.Handler, o settle.Options) {
 						HandleTx(rt, q, func(ctx context.Context, _ pgx.Tx, d *settle.Delivery) settle.Outcome { return h(ctx, d) }, o)
 					}
-					sqltest.Around(t, &db.db, q.Queue, s, register, settle.Options{Workers: 8}, !lease || s.Name == sqltest.OnAck.Name, ways(db)...)
+					sqltest.Around(t, &db.db, q.Queue, s, register, settle.Options{Workers: 8}, !lease || s.Name == sqltest.OnAck.Name, rejections(db)...)
 				})
 			})
 		}
 	}
 }
 
-// Nor is a row that another table refers to.
-func TestAnAckThatAForeignKeyRefuses(t *testing.T) {
+func TestSettle_ForeignKeyRejectionDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		_, lease := q.Table().Form.(sqlq.Lease)
@@ -63,8 +62,8 @@ func TestAnAckThatAForeignKeyRefuses(t *testing.T) {
 	})
 }
 
-// A row that a trigger leaves as it was is not claimed, so that no handler with a transaction has it either.
-func TestARowThatStaysAsItWasGetsNoTransaction(t *testing.T) {
+// A trigger returns OLD for the claim of one row, so that row must not reach the handler.
+func TestHandleTx_SkipsRowWhoseClaimIsUndone(t *testing.T) {
 	t.Parallel()
 	inForm(t, sqlq.Lease{}, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q.Queue, make([]string, sqltest.Every)...)

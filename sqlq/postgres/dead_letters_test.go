@@ -20,9 +20,9 @@ func plainTable(f sqlq.Form) sqlq.Table {
 	return sqltest.In(sqlq.Table{Name: "jobs", ID: "id", Payload: "payload", Attempt: "attempt", LockedUntil: "locked_until", RetryAfter: "retry_after"}, f)
 }
 
-// One dead table takes the dead letters of two, also those that have the same ids, several in
-// one settlement: what is taken there gets a new one.
-func TestADeadTableOfTwo(t *testing.T) {
+// Two queue tables with overlapping ids share a dead-letter table. A dead letter whose id is taken
+// gets a new id, also within a batch.
+func TestDeadTable_SharedByTwoQueues(t *testing.T) {
 	t.Parallel()
 	for _, id := range []string{"bigint", "uuid", "text"} {
 		for _, f := range forms() {
@@ -43,7 +43,7 @@ func TestADeadTableOfTwo(t *testing.T) {
 						sqltest.Exec(t, &db.db, "INSERT INTO "+name+" (id, payload) VALUES ("+number(n)+", $1)", fmt.Sprint(name, n))
 					}
 				}
-				sqltest.Exec(t, &db.db, "INSERT INTO others (id, payload) VALUES ("+number(8)+", 'others8')") // beside what 1 would get
+				sqltest.Exec(t, &db.db, "INSERT INTO others (id, payload) VALUES ("+number(8)+", 'others8')") // next to the id that row 1 would get
 				for name, n := range map[string]int{"jobs": 3, "others": 4} {
 					table := plainTable(f)
 					table.Name = name
@@ -61,8 +61,9 @@ func TestADeadTableOfTwo(t *testing.T) {
 	}
 }
 
-// What moves to another table and is not taken there stays where it is, and takes no other with it.
-func TestALetterIsNeverInNoTable(t *testing.T) {
+// A trigger on the target table discards one row. That row stays in its source table, and the other
+// rows move.
+func TestDeadTable_MoveNeverLosesRow(t *testing.T) {
 	t.Parallel()
 	const left = "SELECT concat((SELECT string_agg(payload, ',' ORDER BY payload) FROM jobs), ' ', (SELECT string_agg(payload, ',' ORDER BY payload) FROM dead))"
 	begin := func(t *testing.T, into string) *DB {
@@ -103,8 +104,7 @@ func TestALetterIsNeverInNoTable(t *testing.T) {
 	})
 }
 
-// Of letters that are sent back together, one that something keeps where it is does not count as sent.
-func TestALetterThatIsKeptIsNotSentBack(t *testing.T) {
+func TestSendBack_DoesNotCountSuppressedUpdate(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
@@ -117,8 +117,8 @@ func TestALetterThatIsKeptIsNotSentBack(t *testing.T) {
 	assert.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs WHERE queue = 'main'"))
 }
 
-// A dead letter keeps what the user's own columns hold, and generated ones make theirs anew.
-func TestADeadLetterKeepsTheUsersColumns(t *testing.T) {
+// Generated columns are computed again.
+func TestDeadTable_KeepsCustomColumns(t *testing.T) {
 	t.Parallel()
 	for _, f := range forms() {
 		db := fresh(t, Options{})
@@ -128,11 +128,11 @@ func TestADeadLetterKeepsTheUsersColumns(t *testing.T) {
 	}
 }
 
-// A dead table that would refuse dead letters, or lose what is in them, is refused at the start.
-func TestDeadTablesThatAreRefused(t *testing.T) {
+// These tables would reject dead letters or lose their data.
+func TestDeadTable_InvalidLayoutFailsAtStart(t *testing.T) {
 	t.Parallel()
 	jobs := fmt.Sprintf(deadDDL, "bigint")
-	for _, c := range []struct{ name, jobs, dead, says string }{
+	for _, c := range []struct{ name, jobs, dead, wantText string }{
 		{"a lock that is NOT NULL", jobs + ")", strings.Replace(jobs, "locked_until timestamptz", "locked_until timestamptz NOT NULL", 1) + ")", "NOT NULL"},
 		{"a column that nobody fills in", jobs + ")", jobs + ", why text NOT NULL)", `"why"`},
 		{"a column of the user's that is not there", jobs + ", amount int)", jobs + ")", `"amount"`},
@@ -140,13 +140,12 @@ func TestDeadTablesThatAreRefused(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			db := fresh(t, Options{})
-			sqltest.CheckInvalidDeadTable(t, db.Queue(plainTable(sqlq.Lease{})).Queue, c.jobs, c.dead, c.says)
+			sqltest.CheckInvalidDeadTable(t, db.Queue(plainTable(sqlq.Lease{})).Queue, c.jobs, c.dead, c.wantText)
 		})
 	}
 }
 
-// A dead letter is found by its id, whatever the type of that.
-func TestADeadLetterIsFoundByItsID(t *testing.T) {
+func TestDeadTable_FindsLetterByAnyIDType(t *testing.T) {
 	t.Parallel()
 	for _, id := range []string{"bigint", "uuid", "text", "bytea"} {
 		t.Run(id, func(t *testing.T) {
@@ -175,8 +174,9 @@ func TestADeadLetterIsFoundByItsID(t *testing.T) {
 	}
 }
 
-// Letters come back to a table that makes all ids by itself, also if theirs is taken, and no message gets the id that they get.
-func TestLettersComeBackToATableThatMakesItsIDs(t *testing.T) {
+// One dead letter's id is taken in the queue table. Both are redriven, and their ids do not collide
+// with those of later messages.
+func TestSendBack_ToGeneratedAlwaysIdentity(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	sqltest.Exec(t, &db.db, "CREATE TABLE jobs "+fmt.Sprintf(deadDDL, "bigint GENERATED ALWAYS AS IDENTITY")+")")

@@ -17,11 +17,11 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// What the columns would refuse is refused before anything is written, so that the caller's transaction lives on.
-func TestATransactionOutlivesWhatItsTableCannotKeep(t *testing.T) {
+// A message that the columns cannot store is rejected before anything is written.
+func TestPublishTx_InvalidMessageKeepsTransactionUsable(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("é", 21)
-	var random strings.Builder // nothing of it comes twice
+	var random strings.Builder // no repeats, so it does not compress
 	for n := range 500 {
 		fmt.Fprintf(&random, "%c%c%c", 0x4E00+n, 0x5E00+n, 0x6E00+n)
 	}
@@ -65,8 +65,7 @@ func TestATransactionOutlivesWhatItsTableCannotKeep(t *testing.T) {
 	}
 }
 
-// A message that a trigger keeps out in silence is not published.
-func TestAMessageThatIsKeptOut(t *testing.T) {
+func TestPublish_FailsWhenTriggerDiscardsInsert(t *testing.T) {
 	t.Parallel()
 	for kind, begin := range map[string]func(*DB) sqltest.Begin{"pgx": beginPGX, "sql": beginSQL} {
 		t.Run(kind, func(t *testing.T) {
@@ -76,44 +75,43 @@ func TestAMessageThatIsKeptOut(t *testing.T) {
 	}
 }
 
-// A message that a trigger puts elsewhere is published.
-func TestAMessageThatATriggerPutsElsewhere(t *testing.T) {
+func TestPublish_SucceedsWhenTriggerReroutesRow(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	sqltest.PutElsewhere(t, &db.db, beginPGX(db))
 }
 
-// What is committed has no error because of another message of the same call, which is tried once more and finds the database away.
-func TestACommittedMessageHasNoErrorOfAnother(t *testing.T) {
+// The first message commits. The second is retried and finds the database unavailable. Only the
+// second may report that error.
+func TestPublish_RetryErrorDoesNotAffectCommittedMessage(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 	require.NoError(t, q.Publish(t.Context(), settle.Message{Unique: settle.Unique{Key: "learnt"}}))
 	sqltest.KeepOut(t, &db.db, "jobs", "msg_key")
-	db.db.DB, db.db.Durable = &fading{DB: db.db.DB}, &fading{DB: db.db.Durable}
+	db.db.DB, db.db.Durable = &failingDB{DB: db.db.DB}, &failingDB{DB: db.db.Durable}
 	errs := settle.PublishErrors(q.Publish(t.Context(), settle.Message{}, settle.Message{Key: "odd", Unique: settle.Unique{Key: "k"}}), 2)
 	assert.NoError(t, errs[0])
-	assert.ErrorIs(t, errs[1], errAway)
+	assert.ErrorIs(t, errs[1], errUnavailable)
 }
 
-// fading is a database that goes away after the first transaction.
-type fading struct {
+// failingDB fails every transaction after the first.
+type failingDB struct {
 	engine.DB
 	gone bool
 }
 
-var errAway = errors.New("the database is away")
+var errUnavailable = errors.New("the database is away")
 
-func (f *fading) Batch(ctx context.Context, steps []engine.Step) error {
+func (f *failingDB) Batch(ctx context.Context, steps []engine.Step) error {
 	if f.gone {
-		return errAway
+		return errUnavailable
 	}
 	f.gone = true
 	return f.DB.Batch(ctx, steps)
 }
 
-// What only the server can refuse costs the caller's transaction that message alone.
-func TestATransactionOutlivesWhatTheServerRefuses(t *testing.T) {
+func TestPublishTx_RejectedInsertKeepsTransactionUsable(t *testing.T) {
 	t.Parallel()
 	for kind, begin := range map[string]func(*DB) sqltest.Begin{"pgx": beginPGX, "sql": beginSQL} {
 		for name, rule := range sqltest.Within {

@@ -14,11 +14,11 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// This file has the tests of handlers with transactions run for both kinds of those: they are written for a pgx.Tx.
+// This file has adapters that run a test written for pgx.Tx with *sql.Tx too.
 
 type txHandler = func(context.Context, pgx.Tx, *settle.Delivery) settle.Outcome
 
-// register is HandleTx, or what stands in for it.
+// register is HandleTx or handleSQLTx.
 type register func(*settle.Runtime, *Queue, txHandler, settle.Options) *settle.Subscription
 
 // eachKind runs a test for handlers with a pgx.Tx and for those with a *sql.Tx.
@@ -38,10 +38,10 @@ func handleSQLTx(rt *settle.Runtime, q *Queue, h txHandler, o settle.Options) *s
 	return HandleSQLTx(rt, q, bySQL(h), o)
 }
 
-// bySQL is h as a handler with a *sql.Tx.
+// bySQL adapts h to a handler that takes a *sql.Tx.
 func bySQL(h txHandler) func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome {
 	return func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
-		return h(ctx, &standIn{tx: tx}, d)
+		return h(ctx, &sqlTxAdapter{tx: tx}, d)
 	}
 }
 
@@ -50,13 +50,13 @@ func (handle register) serve(t testing.TB, q *Queue, h txHandler, o settle.Optio
 	return sqltest.Serve(t, func(rt *settle.Runtime) { handle(rt, q, h, o) })
 }
 
-// standIn is what tests use of a pgx.Tx, by a *sql.Tx.
-type standIn struct {
+// sqlTxAdapter implements the methods of pgx.Tx that the tests use, on top of a *sql.Tx.
+type sqlTxAdapter struct {
 	pgx.Tx
 	tx *sql.Tx
 }
 
-func (s *standIn) Exec(ctx context.Context, query string, args ...any) (pgconn.CommandTag, error) {
+func (s *sqlTxAdapter) Exec(ctx context.Context, query string, args ...any) (pgconn.CommandTag, error) {
 	_, err := s.tx.ExecContext(ctx, query, args...)
 	if errors.Is(err, sql.ErrTxDone) {
 		err = errors.Join(err, pgx.ErrTxClosed)
@@ -64,20 +64,20 @@ func (s *standIn) Exec(ctx context.Context, query string, args ...any) (pgconn.C
 	return pgconn.CommandTag{}, err
 }
 
-func (s *standIn) QueryRow(ctx context.Context, query string, args ...any) pgx.Row {
+func (s *sqlTxAdapter) QueryRow(ctx context.Context, query string, args ...any) pgx.Row {
 	return s.tx.QueryRowContext(ctx, query, args...)
 }
 
-func (s *standIn) Commit(context.Context) error   { return s.tx.Commit() }
-func (s *standIn) Rollback(context.Context) error { return s.tx.Rollback() }
+func (s *sqlTxAdapter) Commit(context.Context) error   { return s.tx.Commit() }
+func (s *sqlTxAdapter) Rollback(context.Context) error { return s.tx.Rollback() }
 
-func (s *standIn) Begin(ctx context.Context) (pgx.Tx, error) {
+func (s *sqlTxAdapter) Begin(ctx context.Context) (pgx.Tx, error) {
 	_, err := s.Exec(ctx, "SAVEPOINT own")
 	return savepoint{s}, err
 }
 
-// savepoint is one of the handler's own.
-type savepoint struct{ *standIn }
+// savepoint is a nested transaction that a handler begins.
+type savepoint struct{ *sqlTxAdapter }
 
 func (s savepoint) Commit(ctx context.Context) error {
 	_, err := s.Exec(ctx, "RELEASE SAVEPOINT own")
@@ -91,7 +91,7 @@ func (s savepoint) Rollback(ctx context.Context) error {
 
 // publishTx publishes in a handler's transaction of either kind.
 func publishTx(ctx context.Context, q *Queue, tx pgx.Tx, m settle.Message) error {
-	if s, ok := tx.(*standIn); ok {
+	if s, ok := tx.(*sqlTxAdapter); ok {
 		return q.PublishSQLTx(ctx, s.tx, m)
 	}
 	return q.PublishTx(ctx, tx, m)

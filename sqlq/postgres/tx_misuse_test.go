@@ -17,11 +17,11 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// This file is about handlers that do to their transaction what they should not: each comes to its end all the same.
+// This file tests handlers that misuse their transaction. Each message must still reach a final
+// state.
 
-// A handler that ends the transaction by SQL has its message again: what it wrote and its
-// settlement were not one.
-func TestAHandlerThatEndsItsTransactionBySQL(t *testing.T) {
+// The handler runs COMMIT itself, so its writes and the ack are not atomic.
+func TestHandleTx_RedeliversAfterRawCommit(t *testing.T) {
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
 		sqltest.Publish(t, q, "a")
@@ -32,20 +32,20 @@ func TestAHandlerThatEndsItsTransactionBySQL(t *testing.T) {
 				assert.NoError(t, err)
 			}
 			return out
-		}, settle.Options{Workers: 1}) // with its COMMIT a lock is gone, and another worker could be there before the attempt is counted
+		}, settle.Options{Workers: 1}) // COMMIT releases the lock, so a second worker could claim the row before the attempt is recorded
 		sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
 		require.NoError(t, stop())
 		assert.Equal(t, "a/1 a/2", sqltest.One[string](t, &db.db, entries))
 	})
 }
 
-// On a pool of the caller's a timeout may cost the connection; the attempt counts all the
-// same. A delivery whose lock is gone with that cannot be buried: the next one is, past the cap.
-func TestATimeoutThatCostsTheConnectionCounts(t *testing.T) {
+// On a wrapped pool, a timeout may close the connection. A delivery that loses its lock this way
+// cannot be dead-lettered, so the next delivery, beyond MaxAttempts, is.
+func TestHandleTx_TimeoutThatClosesConnectionUsesAttempt(t *testing.T) {
 	t.Parallel()
 	eachKind(t, func(t *testing.T, handle register) {
 		h := newHome(t, "postgres")
-		pool, err := pgxpool.New(t.Context(), with(h.url, "pool_max_conns", "8"))
+		pool, err := pgxpool.New(t.Context(), withParam(h.url, "pool_max_conns", "8"))
 		require.NoError(t, err)
 		defer pool.Close()
 		db, err := Wrap(pool, Options{})
@@ -75,9 +75,8 @@ func TestATimeoutThatCostsTheConnectionCounts(t *testing.T) {
 	})
 }
 
-// A handler whose statement fails has its attempt counted by the settlement, on whatever
-// connection, so that it is called as often as its cap says.
-func TestAStatementThatFailsIsCountedOnce(t *testing.T) {
+// The handler runs exactly MaxAttempts times, whichever connection records the attempt.
+func TestHandleTx_FailedStatementUsesOneAttempt(t *testing.T) {
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
 		const rows = 20
@@ -109,8 +108,7 @@ func TestAStatementThatFailsIsCountedOnce(t *testing.T) {
 	})
 }
 
-// A handler that acknowledges although a statement of its failed comes to its end as well.
-func TestAnAckBehindAFailedStatementIsCountedOnce(t *testing.T) {
+func TestHandleTx_AckAfterFailedStatementUsesOneAttempt(t *testing.T) {
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
 		const rows = 10
@@ -127,9 +125,9 @@ func TestAnAckBehindAFailedStatementIsCountedOnce(t *testing.T) {
 	})
 }
 
-// A handler that takes its own row away and acknowledges it has settled nothing. What it wrote
-// is undone, and it comes to its end as any that fails: under a lease, once that ends.
-func TestAHandlerThatDeletesItsOwnRowEnds(t *testing.T) {
+// The ack finds no row, so the transaction is rolled back and the attempt fails. With a lease, the
+// retry waits for the lease to expire.
+func TestHandleTx_HandlerThatDeletesItsRowFails(t *testing.T) {
 	t.Parallel()
 	eachTx(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue, handle register) {
 		withLedger(t, db)
@@ -149,19 +147,18 @@ func TestAHandlerThatDeletesItsOwnRowEnds(t *testing.T) {
 	})
 }
 
-// A handler that never returns keeps neither its connection nor the end of the database.
-func TestAHandlerThatNeverReturnsKeepsNothing(t *testing.T) {
+func TestHandleTx_HungHandlerDoesNotBlockClose(t *testing.T) {
 	t.Parallel()
 	eachTx(t, nil, func(t *testing.T, db *DB, q *Queue, handle register) {
 		theirs, err := Open(db.Pool().Config().ConnString(), Options{})
 		require.NoError(t, err)
 		sqltest.Publish(t, q, "a")
-		started, goOn, returned := make(chan struct{}), make(chan struct{}), make(chan struct{})
+		started, proceed, returned := make(chan struct{}), make(chan struct{}), make(chan struct{})
 		rt := &settle.Runtime{Logger: sqltest.Quiet, DrainTimeout: 50 * time.Millisecond}
 		handle(rt, theirs.Queue(q.Table()), func(context.Context, pgx.Tx, *settle.Delivery) settle.Outcome {
 			defer close(returned)
 			close(started)
-			<-goOn
+			<-proceed
 			return settle.Ack()
 		}, settle.Options{})
 		ctx, cancel := context.WithCancel(t.Context())
@@ -178,7 +175,7 @@ func TestAHandlerThatNeverReturnsKeepsNothing(t *testing.T) {
 		case <-time.After(deadline):
 			t.Error("Close waits for the handler")
 		}
-		close(goOn)
+		close(proceed)
 		<-returned
 		c := sqltest.Open(t, q, settle.Registration{})
 		require.Equal(t, []string{"a"}, sqltest.Bodies(sqltest.Receive(t, c, 1)))

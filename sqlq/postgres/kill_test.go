@@ -12,9 +12,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file kills other processes that work off a table.
+// This file kills child processes that consume a table.
 
-// roles are what another process can be.
+// roles are the programs that a child process can run.
 var roles = sqltest.KillRoles(forms(), func(dsn string, table sqlq.Table) (*engine.Queue, sqltest.Handle, error) {
 	db, err := Open(dsn, Options{MaxConns: 30})
 	if err != nil {
@@ -24,7 +24,7 @@ var roles = sqltest.KillRoles(forms(), func(dsn string, table sqlq.Table) (*engi
 	return q.Queue, handleKilled(q), nil
 })
 
-// acknowledge writes down that it saw the row, in its transaction, so that a row which is acknowledged twice shows.
+// acknowledge logs the row's id in its transaction and acks, so that a double ack is visible.
 func acknowledge(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
 	if _, err := tx.Exec(ctx, "INSERT INTO acked VALUES ($1::text::bigint)", d.ID); err != nil {
 		return settle.Retry(err)
@@ -33,9 +33,9 @@ func acknowledge(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outc
 }
 
 func handleKilled(q *Queue) sqltest.Handle {
-	return func(rt *settle.Runtime, told func(*settle.Delivery), o settle.Options) {
+	return func(rt *settle.Runtime, report func(*settle.Delivery), o settle.Options) {
 		HandleTx(rt, q, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
-			defer told(d)
+			defer report(d)
 			return acknowledge(ctx, tx, d)
 		}, o)
 	}

@@ -14,16 +14,17 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// A claim that has to wait for a lock on something else than its rows keeps no other row waiting.
-func TestAClaimThatWaitsStopsNoQueue(t *testing.T) {
+func TestClaim_LockWaitInTriggerDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
-	odd := append(raising(counts, "UPDATE customers SET seen = seen + 1"), "CREATE TABLE customers (seen int)", "INSERT INTO customers VALUES (0)")
+	odd := append(updateTrigger(onClaim, "UPDATE customers SET seen = seen + 1"), "CREATE TABLE customers (seen int)", "INSERT INTO customers VALUES (0)")
 	for _, c := range []struct {
 		name string
 		open func(testing.TB, home) *DB
 	}{
 		{"a lease", func(t testing.TB, h home) *DB { return h.open(t, Options{}) }},
-		{"a time for statements", func(t testing.TB, h home) *DB { return openURL(t, with(h.url, "statement_timeout", "300"), Options{}) }},
+		{"a time for statements", func(t testing.TB, h home) *DB {
+			return openURL(t, withParam(h.url, "statement_timeout", "300"), Options{})
+		}},
 		{"a pool of the caller's", func(t testing.TB, h home) *DB { return h.wrap(t) }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -36,7 +37,7 @@ func TestAClaimThatWaitsStopsNoQueue(t *testing.T) {
 	}
 }
 
-// wrap opens a database at home by a pool of the caller's.
+// wrap opens a DB on a pool that the test created.
 func (h home) wrap(t testing.TB) *DB {
 	t.Helper()
 	pool, err := pgxpool.New(t.Context(), h.url)
@@ -48,23 +49,22 @@ func (h home) wrap(t testing.TB) *DB {
 	return db
 }
 
-// A session does not claim anew what it has in work.
-func TestASessionKeepsWhatItHasInWork(t *testing.T) {
+func TestClaim_SkipsOwnInFlightRows(t *testing.T) {
 	inForm(t, sqlq.Lease{For: time.Second}, nil, func(t *testing.T, db *DB, q *Queue) {
-		sqltest.KeepsItsOwn(t, &db.db, q.Queue, raising("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "RAISE EXCEPTION 'no'"))
+		sqltest.KeepsItsOwn(t, &db.db, q.Queue, updateTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "RAISE EXCEPTION 'no'"))
 	})
 }
 
-// The line of a FIFO queue without keys keeps its order when the lease of its head is over before it is settled.
-func TestALineKeepsItsOrderAfterAnOutage(t *testing.T) {
+func TestFIFO_KeepsOrderWhenHeadLeaseExpires(t *testing.T) {
 	line := func(t *sqlq.Table) { t.FIFO, t.Key = true, "" }
 	inForm(t, sqlq.Lease{For: time.Second}, line, func(t *testing.T, db *DB, q *Queue) {
-		sqltest.KeepsItsPlace(t, &db.db, q.Queue, raising("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "RAISE EXCEPTION 'no'"))
+		sqltest.KeepsItsPlace(t, &db.db, q.Queue, updateTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "RAISE EXCEPTION 'no'"))
 	})
 }
 
-// A claim whose commit is answered late has its rows all the same: they are not left to nobody, an attempt older.
-func TestAClaimThatIsAnsweredLateHasItsRows(t *testing.T) {
+// The claim commits, but its reply is late. Its rows must be delivered, not left leased with an
+// attempt used.
+func TestClaim_LateReplyStillDeliversRows(t *testing.T) {
 	t.Parallel()
 	for _, whose := range []string{"ours", "the caller's"} {
 		t.Run(whose, func(t *testing.T) {
@@ -80,13 +80,13 @@ func TestAClaimThatIsAnsweredLateHasItsRows(t *testing.T) {
 				theirs = far.wrap(t)
 			}
 			c := sqltest.Open(t, theirs.Queue(q.Table()), settle.Registration{})
-			ds := sqltest.Receive(t, c, 1)      // the server knows the statement now
-			line.Delay(2600 * time.Millisecond) // either way: when the server is asked to end the claim it is committed
+			ds := sqltest.Receive(t, c, 1)      // prepares the statement
+			line.Delay(2600 * time.Millisecond) // in each direction, so the claim commits before its cancel request arrives
 			ds = append(ds, sqltest.Receive(t, c, 1)...)
 			line.Restore()
 			require.Equal(t, []string{"1", "2"}, sqltest.Bodies(ds))
 			require.Equal(t, 1, ds[1].Attempt)
-			for _, d := range ds { // on a line as slow as that one the request may come after the claim, and end what comes next
+			for _, d := range ds { // the late cancel request may hit the next statement
 				require.Eventually(t, func() bool { return sqltest.Settle(c, d, ack) == nil }, deadline, time.Millisecond)
 			}
 		})
