@@ -16,7 +16,8 @@ import (
 
 func byAccount(t *testing.T, db *DB) *Queue {
 	table := sqlq.Standard("jobs", "main")
-	table.LockedUntil, table.Form = "", sqlq.AdvisoryLock{Key: "account-{msg_key}"}
+	table.LockedUntil = ""
+	table.Form = sqlq.AdvisoryLock{Key: "account-{msg_key}"}
 	return newQueue(t, db, table)
 }
 

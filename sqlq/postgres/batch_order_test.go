@@ -19,7 +19,8 @@ func TestPublish_KeepsOrderWithSimpleProtocol(t *testing.T) {
 	t.Parallel()
 	db := openURL(t, withParam(newHome(t, services.Postgres).url, "default_query_exec_mode", "simple_protocol"), Options{})
 	table := sqlq.Standard("jobs", "main")
-	table.IDType, table.FIFO = "text", true
+	table.IDType = "text"
+	table.FIFO = true
 	q := newQueue(t, db, table)
 	msgs := make([]settle.Message, 2400)
 	for i := range msgs {

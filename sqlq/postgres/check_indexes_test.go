@@ -116,9 +116,13 @@ func fill(t *testing.T, db *DB, table sqlq.Table, rows int) {
 func TestClaim_CostIsIndependentOfBacklog(t *testing.T) {
 	for name, change := range map[string]func(*sqlq.Table){
 		"plain": nil,
-		"full":  func(table *sqlq.Table) { table.Priority, table.ProcessedAt = "priority", "processed_at" },
+		"full": func(table *sqlq.Table) {
+			table.Priority = "priority"
+			table.ProcessedAt = "processed_at"
+		},
 		"FIFO": func(table *sqlq.Table) {
-			table.FIFO, table.Form = true, sqlq.Lease{For: time.Minute}
+			table.FIFO = true
+			table.Form = sqlq.Lease{For: time.Minute}
 		},
 	} {
 		for _, f := range forms() {
@@ -152,7 +156,10 @@ func TestClaim_CostIsIndependentOfStaleStatistics(t *testing.T) {
 	for name, change := range map[string]func(*sqlq.Table){
 		"plain": nil,
 		"FIFO":  func(table *sqlq.Table) { table.FIFO = true },
-		"runs":  func(table *sqlq.Table) { table.FIFO, table.Runs = true, true },
+		"runs": func(table *sqlq.Table) {
+			table.FIFO = true
+			table.Runs = true
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -179,7 +186,10 @@ func TestClaim_CostIsIndependentOfStaleStatistics(t *testing.T) {
 func TestSettle_FindsRowsByID(t *testing.T) {
 	t.Parallel()
 	table := sqlq.Standard("jobs", "main")
-	table.IDType, table.FIFO, table.Runs, table.Form = "varchar(32)", true, true, sqlq.Lease{For: time.Minute}
+	table.IDType = "varchar(32)"
+	table.FIFO = true
+	table.Runs = true
+	table.Form = sqlq.Lease{For: time.Minute}
 	db := fresh(t, Options{})
 	newQueue(t, db, table)
 	const batch = 256
@@ -203,7 +213,9 @@ func TestSettle_FindsRowsByID(t *testing.T) {
 func TestClaim_LooksUpBusyKeysByIndex(t *testing.T) {
 	t.Parallel()
 	table := sqlq.Standard("jobs", "main")
-	table.FIFO, table.Runs, table.Form = true, true, sqlq.Lease{For: time.Minute}
+	table.FIFO = true
+	table.Runs = true
+	table.Form = sqlq.Lease{For: time.Minute}
 	db := fresh(t, Options{})
 	newQueue(t, db, table)
 	sqltest.Exec(t, &db.db, "ALTER TABLE jobs SET (autovacuum_enabled = off); INSERT INTO jobs (queue, payload) SELECT 'main', 'x' FROM generate_series(1, 10000)")

@@ -55,9 +55,16 @@ func TestOpen_RejectsInvalidTable(t *testing.T) {
 		{"a payload that is XML", "", func(t *sqlq.Table) { t.Payload = "doc" }, "Payload", "type xml"},
 		{"headers that are a number", "", func(t *sqlq.Table) { t.Headers = "prio" }, "Headers", "type integer"},
 		{"a cause that is JSON", "", func(t *sqlq.Table) { t.Cause = "head" }, "Cause", "type jsonb"},
-		{"a lock's name of another column", "", func(t *sqlq.Table) { t.LockedUntil, t.Form = "", sqlq.AdvisoryLock{Key: "{nope}"} }, "AdvisoryLock.Key", `"nope"`},
+		{"a lock's name of another column", "", func(t *sqlq.Table) {
+			t.LockedUntil = ""
+			t.Form = sqlq.AdvisoryLock{Key: "{nope}"}
+		}, "AdvisoryLock.Key", `"nope"`},
 		{"FIFO with a RetryAfter that may be NULL", "", func(t *sqlq.Table) { t.FIFO = true }, "RetryAfter", "NULL"},
-		{"FIFO with row locks", "", func(t *sqlq.Table) { t.FIFO, t.LockedUntil, t.Form = true, "", sqlq.RowLock{} }, "FIFO", "Lease"},
+		{"FIFO with row locks", "", func(t *sqlq.Table) {
+			t.FIFO = true
+			t.LockedUntil = ""
+			t.Form = sqlq.RowLock{}
+		}, "FIFO", "Lease"},
 		{"a statement with another name", "", func(t *sqlq.Table) { t.Statements.Ack = []string{"DELETE FROM own WHERE id = :nope"} }, "Statements.Ack", ":nope"},
 		{"a statement without a fence", "", func(t *sqlq.Table) {
 			t.Statements.Ack = []string{"DELETE FROM own WHERE id = :id AND try = :attempt"}
@@ -66,7 +73,8 @@ func TestOpen_RejectsInvalidTable(t *testing.T) {
 			t.Statements.Retry = []string{"UPDATE own SET nope = 1 WHERE id = :id AND try = :attempt AND lock = :token"}
 		}, "Statements.Retry", "rejected by the database"},
 		{"a claim with row locks", "", func(t *sqlq.Table) {
-			t.LockedUntil, t.Form = "", sqlq.RowLock{}
+			t.LockedUntil = ""
+			t.Form = sqlq.RowLock{}
 			t.Statements.Claim = "SELECT 1"
 		}, "Statements", "require Lease"},
 	} {
@@ -257,14 +265,26 @@ func TestOpen_WarnsOfWeakenedGuarantees(t *testing.T) {
 	}{
 		{"nothing", nil, "", nil, ""},
 		{"no index", nil, ownDDL, nil, `run: CREATE INDEX CONCURRENTLY "own_claim" ON "own" ("due", "id")`},
-		{"no index by priority", nil, "", func(t *sqlq.Table) { t.Priority, t.RetryAfter = "prio", "strict" }, `("prio" DESC, "strict", "id")`},
-		{"an index by priority", nil, ownDDL + "; CREATE INDEX ON own (prio DESC, strict, id)", func(t *sqlq.Table) { t.Priority, t.RetryAfter = "prio", "strict" }, ""},
+		{"no index by priority", nil, "", func(t *sqlq.Table) {
+			t.Priority = "prio"
+			t.RetryAfter = "strict"
+		}, `("prio" DESC, "strict", "id")`},
+		{"an index by priority", nil, ownDDL + "; CREATE INDEX ON own (prio DESC, strict, id)", func(t *sqlq.Table) {
+			t.Priority = "prio"
+			t.RetryAfter = "strict"
+		}, ""},
 		{"priorities where RetryAfter may be NULL", nil, ownDDL + "; CREATE INDEX ON own (prio DESC, due NULLS FIRST, id)", func(t *sqlq.Table) { t.Priority = "prio" }, "declare it NOT NULL"},
-		{"no index of the group", nil, "", func(t *sqlq.Table) { t.Group, t.GroupValue = "grp", "x" }, `("grp", "due", "id")`},
+		{"no index of the group", nil, "", func(t *sqlq.Table) {
+			t.Group = "grp"
+			t.GroupValue = "x"
+		}, `("grp", "due", "id")`},
 		{"an index over processed rows", nil, "", func(t *sqlq.Table) { t.ProcessedAt = "done" }, `("due", "id") WHERE "done" IS NULL`},
 		{"nothing to index but the id", nil, ownDDL, func(t *sqlq.Table) { t.RetryAfter = "" }, ""},
 		{"commits that do not wait for the disk", []string{"synchronous_commit", "off"}, "", nil, "synchronous_commit"},
-		{"a timeout in transactions", []string{"idle_in_transaction_session_timeout", "10s"}, "", func(t *sqlq.Table) { t.LockedUntil, t.Form = "", sqlq.RowLock{} }, "10s"},
+		{"a timeout in transactions", []string{"idle_in_transaction_session_timeout", "10s"}, "", func(t *sqlq.Table) {
+			t.LockedUntil = ""
+			t.Form = sqlq.RowLock{}
+		}, "10s"},
 		{"a timeout in transactions that leases do not have", []string{"idle_in_transaction_session_timeout", "10s"}, "", nil, ""},
 		{"a time without zone beside another zone", []string{"timezone", "Asia/Tokyo"}, ownDDL + "; CREATE INDEX ON own (stamp, id)", func(t *sqlq.Table) { t.RetryAfter = "stamp" }, "use timestamptz"},
 		{"a time without zone in UTC", []string{"timezone", "UTC"}, ownDDL + "; CREATE INDEX ON own (stamp NULLS FIRST, id); CREATE INDEX ON own (stamp, id)", func(t *sqlq.Table) { t.RetryAfter = "stamp" }, ""},
@@ -337,7 +357,8 @@ func TestPublish_IgnoresSessionSettingsOfHandlers(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, services.Postgres)
 	db := openURL(t, h.url, Options{MaxConns: 3})
-	q, other := newQueue(t, db, sqlq.Standard("jobs", "main")), newQueue(t, db, sqlq.Standard("others", "main"))
+	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
+	other := newQueue(t, db, sqlq.Standard("others", "main"))
 	logCommitSettings(t, db, "others")
 	sqltest.Publish(t, q, "a", "b", "c")
 	handled := make(chan error)

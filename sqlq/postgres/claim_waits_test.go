@@ -56,7 +56,10 @@ func TestClaim_SkipsOwnInFlightRows(t *testing.T) {
 }
 
 func TestFIFO_KeepsOrderWhenHeadLeaseExpires(t *testing.T) {
-	line := func(t *sqlq.Table) { t.FIFO, t.Key = true, "" }
+	line := func(t *sqlq.Table) {
+		t.FIFO = true
+		t.Key = ""
+	}
 	inForm(t, sqlq.Lease{For: time.Second}, line, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.KeepsItsPlace(t, &db.db, q.Queue, updateTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "RAISE EXCEPTION 'no'"))
 	})

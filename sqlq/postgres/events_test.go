@@ -38,9 +38,11 @@ func TestEvents(t *testing.T) {
 
 func TestEvents_ArgumentBindsToTextAndTypedColumns(t *testing.T) {
 	t.Parallel()
-	db, table := fresh(t, Options{}), sqlq.Standard("jobs", "main")
+	db := fresh(t, Options{})
+	table := sqlq.Standard("jobs", "main")
 	table.Events = map[string][]string{"noted": {"UPDATE jobs SET queue = 'done', cause = :text, retry_after = :time WHERE id = :id"}}
-	q, at := newQueue(t, db, table), time.Date(2026, 2, 3, 4, 5, 6, 7000, time.FixedZone("", 3600))
+	q := newQueue(t, db, table)
+	at := time.Date(2026, 2, 3, 4, 5, 6, 7000, time.FixedZone("", 3600))
 	sqltest.Publish(t, q.Queue, "a")
 	c := sqltest.Open(t, q, settle.Registration{})
 	noted := settle.Verdict{Action: settle.ActionEvent, Event: &settle.NamedEvent{Name: "noted", Args: settle.Args{"text": at, "time": at}}}

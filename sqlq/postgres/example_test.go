@@ -20,7 +20,8 @@ func ExampleHandleSQLTx() {
 		log.Fatal(err)
 	}
 	defer db.Close()
-	orders, invoices := db.Queue(sqlq.Standard("jobs", "orders")), db.Queue(sqlq.Standard("jobs", "invoices"))
+	orders := db.Queue(sqlq.Standard("jobs", "orders"))
+	invoices := db.Queue(sqlq.Standard("jobs", "invoices"))
 
 	rt := &settle.Runtime{}
 	postgres.HandleSQLTx(rt, orders, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {

@@ -28,9 +28,11 @@ func TestFence_RejectsStaleDelivery(t *testing.T) {
 			q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second}))
 			verdicts := []settle.Verdict{ack, drop, retry, sqltest.RetryAfter(time.Hour), toDead, release}
 			sqltest.Publish(t, q, make([]string, len(verdicts)+3)...)
-			wantErr, wantNotice := settle.ErrLeaseLost, settle.NoticeLeaseLost
+			wantErr := settle.ErrLeaseLost
+			wantNotice := settle.NoticeLeaseLost
 			if change == "DELETE FROM jobs" {
-				wantErr, wantNotice = settle.ErrCancelled, settle.NoticeCancelled
+				wantErr = settle.ErrCancelled
+				wantNotice = settle.NoticeCancelled
 			}
 			var lost atomic.Int64
 			c := sqltest.Open(t, q, settle.Registration{Workers: 9, MaxAttempts: 5, DeadLetter: "main.dead", Notify: func(n settle.Notice) {

@@ -13,7 +13,8 @@ import (
 
 func TestFIFOClaims_ExcludeEachOtherWithAndWithoutSchema(t *testing.T) {
 	t.Parallel()
-	db, table := fresh(t, Options{}), sqlq.Standard("spelled", "main")
+	db := fresh(t, Options{})
+	table := sqlq.Standard("spelled", "main")
 	table.FIFO = true
 	newQueue(t, db, table)
 	conn, err := db.Database().DB.Conn(t.Context())

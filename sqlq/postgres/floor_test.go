@@ -45,8 +45,14 @@ func TestFloor_RowBelowIsFoundAfterBlockedClaim(t *testing.T) {
 // other keys have advanced.
 func TestFloor_NextRowOfKeyIsClaimedPromptly(t *testing.T) {
 	for name, form := range map[string]func(*sqlq.Table){
-		"advisory lock": func(t *sqlq.Table) { t.Form, t.LockedUntil = sqlq.AdvisoryLock{Key: "key-{msg_key}"}, "" },
-		"FIFO":          func(t *sqlq.Table) { t.Form, t.FIFO = sqlq.Lease{For: 20 * time.Second}, true },
+		"advisory lock": func(t *sqlq.Table) {
+			t.Form = sqlq.AdvisoryLock{Key: "key-{msg_key}"}
+			t.LockedUntil = ""
+		},
+		"FIFO": func(t *sqlq.Table) {
+			t.Form = sqlq.Lease{For: 20 * time.Second}
+			t.FIFO = true
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			table := sqlq.Standard("jobs", "main")

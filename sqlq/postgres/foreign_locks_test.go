@@ -203,7 +203,8 @@ func claimWithLateCommit(t *testing.T, span time.Duration) (s *lateCommitDB, c s
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: span}))
 	sqltest.Publish(t, q, "a", "b", "c")
-	s, lost = &lateCommitDB{DB: db.db.DB, commits: make(chan func() error, 1)}, &atomic.Int64{}
+	s = &lateCommitDB{DB: db.db.DB, commits: make(chan func() error, 1)}
+	lost = &atomic.Int64{}
 	db.db.DB = s
 	c = sqltest.Open(t, q, settle.Registration{Workers: 3, Notify: func(n settle.Notice) {
 		if n.Kind == settle.NoticeLeaseLost {

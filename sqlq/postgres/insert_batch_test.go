@@ -61,7 +61,8 @@ func TestSets_TriggerOnOnePartition(t *testing.T) {
 func TestSharedCommit_NotAcrossTenantsOfAPool(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, services.Postgres)
-	owner, table := h.open(t, Options{}), sqlq.Standard("jobs", "main")
+	owner := h.open(t, Options{})
+	table := sqlq.Standard("jobs", "main")
 	newQueue(t, owner, table)
 	sqltest.Exec(t, &owner.db, "ALTER TABLE jobs ADD tenant text DEFAULT current_setting('app.tenant', true)")
 	type tenantKey struct{}

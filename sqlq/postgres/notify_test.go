@@ -183,7 +183,8 @@ func TestNotify_IsOffByDefault(t *testing.T) {
 func TestChannel_FitsIdentifierLimit(t *testing.T) {
 	db := fresh(t, Options{})
 	long := sqlq.Standard("a_table_with_a_name_that_is_as_long_as_the_server_keeps_1234567", "main")
-	a, b := db.Queue(long), db.Queue(sqlq.Standard(long.Name[:62]+"8", "main"))
+	a := db.Queue(long)
+	b := db.Queue(sqlq.Standard(long.Name[:62]+"8", "main"))
 	assert.LessOrEqual(t, len(a.Channel()), 63)
 	assert.NotEqual(t, a.Channel(), b.Channel())
 	assert.Equal(t, "settle:jobs", db.Queue(sqlq.Standard("jobs", "main")).Channel())

@@ -64,7 +64,8 @@ func TestOrder_WithNullTimesAndPriorities(t *testing.T) {
 
 func fifoQueue(t *testing.T, db *DB, key string) *Queue {
 	table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: 2 * time.Second})
-	table.FIFO, table.Key = true, key
+	table.FIFO = true
+	table.Key = key
 	return newQueue(t, db, table)
 }
 

@@ -48,7 +48,9 @@ func TestOutage_IsLoggedOnce(t *testing.T) {
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), shortLease))
 	theirs, line := viaProxy(t, db, q)
-	log, begun, end := new(logBuffer), make(chan struct{}, 10), make(chan struct{})
+	log := new(logBuffer)
+	begun := make(chan struct{}, 10)
+	end := make(chan struct{})
 	stop := sqltest.Serve(t, func(rt *settle.Runtime) {
 		rt.Logger = slog.New(slog.NewTextHandler(log, nil))
 		rt.Handle(theirs, func(context.Context, *settle.Delivery) settle.Outcome {

@@ -89,7 +89,8 @@ func TestPublish_RetryErrorDoesNotAffectCommittedMessage(t *testing.T) {
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 	require.NoError(t, q.Publish(t.Context(), settle.Message{Unique: settle.Unique{Key: "learnt"}}))
 	sqltest.KeepOut(t, &db.db, "jobs", "msg_key")
-	db.db.DB, db.db.Durable = &failingDB{DB: db.db.DB}, &failingDB{DB: db.db.Durable}
+	db.db.DB = &failingDB{DB: db.db.DB}
+	db.db.Durable = &failingDB{DB: db.db.Durable}
 	errs := settle.PublishErrors(q.Publish(t.Context(), settle.Message{}, settle.Message{Key: "odd", Unique: settle.Unique{Key: "k"}}), 2)
 	assert.NoError(t, errs[0])
 	assert.ErrorIs(t, errs[1], errUnavailable)

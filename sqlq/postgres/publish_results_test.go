@@ -55,7 +55,8 @@ func TestPublish_ReportsRowsThatATriggerDiscards(t *testing.T) {
 
 func TestEnqueue_ReportsTheIDThatATriggerSets(t *testing.T) {
 	t.Parallel()
-	db, table := fresh(t, Options{}), sqlq.Standard("jobs", "main")
+	db := fresh(t, Options{})
+	table := sqlq.Standard("jobs", "main")
 	table.IDType = "text"
 	q := newQueue(t, db, table)
 	sqltest.Exec(t, &db.db, `CREATE FUNCTION rename() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN NEW.id := 'x' || NEW.id; RETURN NEW; END $$;
@@ -120,7 +121,8 @@ func (d otherDriver) Batch(ctx context.Context, steps []engine.Step) error {
 
 func TestPublishSQLTx_IsolatesRejectedRowsWithOtherDrivers(t *testing.T) {
 	t.Parallel()
-	db, table := fresh(t, Options{}), sqlq.Standard("jobs", "main")
+	db := fresh(t, Options{})
+	table := sqlq.Standard("jobs", "main")
 	newQueue(t, db, table)
 	sqltest.Exec(t, &db.db, "ALTER TABLE jobs ADD CHECK (msg_key <> 'odd')")
 	for name, newError := range map[string]func(map[byte]string) error{

@@ -80,7 +80,8 @@ func TestPublishTx_AmbiguousTableWithoutFreeConnection(t *testing.T) {
 		if tenant {
 			enter(Tx(tx))
 		}
-		if _, err = db.Queue(table).EnqueueTx(t.Context(), tx, settle.Message{}); i == 0 {
+		_, err = db.Queue(table).EnqueueTx(t.Context(), tx, settle.Message{})
+		if i == 0 {
 			assert.ErrorContains(t, err, "exists in several schemas")
 		} else {
 			assert.NoError(t, err)

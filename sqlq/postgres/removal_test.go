@@ -22,7 +22,8 @@ func TestHandleTx_IsAddedAgainAfterItsRemoval(t *testing.T) {
 	var rt *settle.Runtime
 	var idle *settle.Subscription
 	stop := sqltest.Serve(t, func(r *settle.Runtime) {
-		rt, idle = r, r.Handle(db.Queue(sqlq.Jobs("jobs", "idle")), func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
+		rt = r
+		idle = r.Handle(db.Queue(sqlq.Jobs("jobs", "idle")), func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
 	})
 	require.NoError(t, idle.WaitOpen(t.Context()))
 	for range 3 {

@@ -41,7 +41,10 @@ func TestRetriesArePacedWithoutATimeColumn(t *testing.T) {
 func TestRetriesArePacedWithCustomClaim(t *testing.T) {
 	t.Parallel()
 	table := sqltest.Untimed(sqlq.Lease{})
-	table.Headers, table.Key, table.CreatedAt, table.ExpiresAt = "", "", "", ""
+	table.Headers = ""
+	table.Key = ""
+	table.CreatedAt = ""
+	table.ExpiresAt = ""
 	table.Statements.Claim = `UPDATE jobs SET attempt = attempt + 1, locked_until = now() + CAST(:lease AS bigint) * interval '1 microsecond' WHERE id IN (
 		SELECT id FROM jobs WHERE queue = :group AND (locked_until IS NULL OR locked_until <= now()) ORDER BY id DESC LIMIT CAST(:limit AS bigint) FOR UPDATE SKIP LOCKED)
 		RETURNING id, payload, CAST(attempt AS bigint), locked_until`

@@ -121,7 +121,8 @@ func TestConnectionLimit_BelowWorkersOnlyReducesConcurrency(t *testing.T) {
 func TestConnectionLimit_AckIsRetried(t *testing.T) {
 	t.Parallel()
 	db, q, limit := limited(t, sqlq.Lease{}, -1)
-	begun, end := make(chan struct{}, 2), make(chan struct{})
+	begun := make(chan struct{}, 2)
+	end := make(chan struct{})
 	var failed atomic.Int64
 	var sub *settle.Subscription
 	stop := sqltest.Serve(t, func(rt *settle.Runtime) {
@@ -192,7 +193,10 @@ func TestRowLevelSecurity_EnabledAtRuntime(t *testing.T) {
 		sqltest.Regains(t, &db.db, q, theirs, func() { sqltest.Exec(t, &db.db, on) }, func() { sqltest.Exec(t, &db.db, off) })
 	})
 	t.Run("in a table of one queue", func(t *testing.T) {
-		db, _, theirs := open(t, func(t *sqlq.Table) { t.Group, t.GroupValue = "", "" })
+		db, _, theirs := open(t, func(t *sqlq.Table) {
+			t.Group = ""
+			t.GroupValue = ""
+		})
 		lost := make(chan error, 10)
 		c := sqltest.Open(t, theirs, settle.Registration{Notify: func(n settle.Notice) {
 			if n.Kind == settle.NoticeLost {
@@ -257,7 +261,8 @@ func TestConsumer_ReloadsLayoutWhenIDTypeChanges(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), shortLease))
-	begun, end := make(chan struct{}, 10), make(chan struct{})
+	begun := make(chan struct{}, 10)
+	end := make(chan struct{})
 	stop := sqltest.Serve(t, func(rt *settle.Runtime) {
 		rt.Handle(q, func(context.Context, *settle.Delivery) settle.Outcome {
 			begun <- struct{}{}

@@ -31,7 +31,9 @@ type startCase struct {
 }
 
 func grouped(t *sqlq.Table) {
-	t.Group, t.GroupValue, t.Cause = "grp", "main", "key"
+	t.Group = "grp"
+	t.GroupValue = "main"
+	t.Cause = "key"
 }
 
 func kept(t *sqlq.Table) { t.ProcessedAt = "done" }
@@ -114,7 +116,8 @@ func TestOpen_DetectsObstaclesInSchema(t *testing.T) {
 					t.Parallel()
 					h := newHome(t, service)
 					if strings.Contains(c.ddl, "%[1]s") {
-						c.ddl, c.wantText = fmt.Sprintf(c.ddl, h.schema), strings.ReplaceAll(c.wantText, "%[1]s", h.schema)
+						c.ddl = fmt.Sprintf(c.ddl, h.schema)
+						c.wantText = strings.ReplaceAll(c.wantText, "%[1]s", h.schema)
 					}
 					db := h.open(t, Options{})
 					sqltest.Exec(t, &db.db, ownDDL+"; CREATE INDEX ON own (due, id); CREATE TABLE dead (LIKE own INCLUDING ALL)")
@@ -205,7 +208,9 @@ func TestOpen_WarnsOfPolicyThatReadsSetting(t *testing.T) {
 // timeout is not shorter.
 func TestOpen_WarnsOfServerTimeouts(t *testing.T) {
 	t.Parallel()
-	lease, row, advisory := forms()[0], forms()[1], forms()[2]
+	lease := forms()[0]
+	row := forms()[1]
+	advisory := forms()[2]
 	for _, c := range []struct {
 		name, value   string
 		form          sqlq.Form
@@ -353,8 +358,14 @@ func TestOpen_FindsClaimIndexWithoutStatistics(t *testing.T) {
 	}{
 		{"plain", func(*sqlq.Table) {}},
 		{"lines", func(t *sqlq.Table) { t.FIFO = true }},
-		{"runs", func(t *sqlq.Table) { t.FIFO, t.Runs = true, true }},
-		{"priorities and processed rows", func(t *sqlq.Table) { t.Priority, t.ProcessedAt = "priority", "processed_at" }},
+		{"runs", func(t *sqlq.Table) {
+			t.FIFO = true
+			t.Runs = true
+		}},
+		{"priorities and processed rows", func(t *sqlq.Table) {
+			t.Priority = "priority"
+			t.ProcessedAt = "processed_at"
+		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			db := fresh(t, Options{})

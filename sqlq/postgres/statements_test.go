@@ -20,7 +20,8 @@ import (
 // ownStatements returns the table named own with a custom statement for every operation.
 func ownStatements(f sqlq.Form) sqlq.Table {
 	table := sqltest.In(ownTable(), f)
-	fence, count := " WHERE id = :id", "try"
+	fence := " WHERE id = :id"
+	count := "try"
 	switch f.(type) {
 	case sqlq.Lease:
 		fence += " AND try = :attempt AND lock = :token"

@@ -41,7 +41,8 @@ func TestSuppressedAck_IsDeferredUnderItsLock(t *testing.T) {
 	for _, form := range []sqlq.Form{sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "suppressed-{id}"}} {
 		for _, batch := range []int{1, 3} {
 			t.Run(fmt.Sprintf("%T, batch of %d", form, batch), func(t *testing.T) {
-				db, table := fresh(t, Options{}), sqlq.Standard("jobs", "main")
+				db := fresh(t, Options{})
+				table := sqlq.Standard("jobs", "main")
 				table.Form = form
 				q := newQueue(t, db, table)
 				sqltest.Exec(t, &db.db, `CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
@@ -81,8 +82,10 @@ func TestSuppressedAck_IsDeferredUnderItsLock(t *testing.T) {
 func TestClaim_DoesNotMistakeABriefLockForATrigger(t *testing.T) {
 	t.Parallel()
 	for _, fifo := range []bool{false, true} {
-		db, table := fresh(t, Options{}), sqlq.Standard("jobs", "main")
-		table.FIFO, table.Runs = fifo, fifo
+		db := fresh(t, Options{})
+		table := sqlq.Standard("jobs", "main")
+		table.FIFO = fifo
+		table.Runs = fifo
 		q := newQueue(t, db, table)
 		sqltest.Publish(t, q, "a")
 		var watch sqltest.Watch

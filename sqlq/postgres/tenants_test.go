@@ -55,7 +55,8 @@ func TestTenantPool_EachCallFindsItsOwnTable(t *testing.T) {
 	box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Logger: sqltest.Quiet})
 	marks := inbox.New(db, inbox.Options{Table: "inbox", Consumer: "test"})
 	for schema, ctx := range tenants {
-		own, pauses := db.Queue(table), control.New(db, control.Options{Table: "control"})
+		own := db.Queue(table)
+		pauses := control.New(db, control.Options{Table: "control"})
 		for _, create := range []func(context.Context) error{own.CreateTable, box.CreateTable, marks.CreateTable, pauses.CreateTable} {
 			require.NoError(t, create(ctx))
 		}

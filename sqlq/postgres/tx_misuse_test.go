@@ -153,7 +153,9 @@ func TestHandleTx_HungHandlerDoesNotBlockClose(t *testing.T) {
 		theirs, err := Open(db.Pool().Config().ConnString(), Options{})
 		require.NoError(t, err)
 		sqltest.Publish(t, q, "a")
-		started, proceed, returned := make(chan struct{}), make(chan struct{}), make(chan struct{})
+		started := make(chan struct{})
+		proceed := make(chan struct{})
+		returned := make(chan struct{})
 		rt := &settle.Runtime{Logger: sqltest.Quiet, DrainTimeout: 50 * time.Millisecond}
 		handle(rt, theirs.Queue(q.Table()), func(context.Context, pgx.Tx, *settle.Delivery) settle.Outcome {
 			defer close(returned)

@@ -181,7 +181,8 @@ func TestHandleTx_CommitWakesLocalConsumers(t *testing.T) {
 				table := sqltest.In(sqlq.Standard("jobs", "main"), form)
 				q := newQueue(t, db, table)
 				table.GroupValue = "next"
-				next, came := db.Queue(table), make(chan string, 1)
+				next := db.Queue(table)
+				came := make(chan string, 1)
 				stop := sqltest.Serve(t, func(rt *settle.Runtime) {
 					handle(rt, q, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
 						return settle.Backoff{}.Outcome(d.Attempt, publishTx(ctx, next, tx, settle.Message{Body: d.Body}))
@@ -211,7 +212,9 @@ func TestHandleTx_RollsBackAfterLostClaim(t *testing.T) {
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
 		sqltest.Publish(t, q, "a")
 		settled := make(chan error, 10)
-		started, proceed, next := make(chan struct{}, 10), make(chan struct{}), make(chan struct{})
+		started := make(chan struct{}, 10)
+		proceed := make(chan struct{})
+		next := make(chan struct{})
 		rt := &settle.Runtime{Logger: sqltest.Quiet, Observer: observerFunc(func(s settle.Settled) { settled <- s.Err })}
 		handle(rt, q, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
 			out := write(ackIt)(ctx, tx, d)
@@ -376,7 +379,8 @@ func TestHandleTx_LostLeaseReleasesConnection(t *testing.T) {
 		require.NoError(t, err)
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second}))
 		sqltest.Publish(t, q, "a", "b")
-		working, handled := make(chan struct{}, 2), make(chan string, 2)
+		working := make(chan struct{}, 2)
+		handled := make(chan string, 2)
 		stop := sqltest.Serve(t, func(rt *settle.Runtime) {
 			handle(rt, q, func(ctx context.Context, _ pgx.Tx, d *settle.Delivery) settle.Outcome {
 				if string(d.Body) == "a" {
