@@ -56,7 +56,8 @@ func (m *Migration) hasOriginalDown() bool {
 // Alone. On SQLite, a step that adds or drops a column relies on that transaction, so record the
 // step in it.
 func (m *Migration) Resumable() (up, down []string) {
-	up, down = m.Up, m.Down
+	up = m.Up
+	down = m.Down
 	if m.hasOriginalUp() {
 		up = m.step.Resumable().Up
 	}

@@ -141,7 +141,8 @@ func Standard(name, group string) Table {
 		Snoozes: "snoozes", Form: Lease{},
 	}
 	if group != "" {
-		t.Group, t.GroupValue = "queue", group
+		t.Group = "queue"
+		t.GroupValue = group
 	}
 	return t
 }
@@ -155,8 +156,13 @@ func Standard(name, group string) Table {
 // a FIFO queue, clear Priority.
 func Jobs(name, group string) Table {
 	t := Standard(name, group)
-	t.Priority, t.ProcessedAt = "priority", "processed_at"
-	t.FinalState, t.History, t.Result, t.Progress = "final_state", "history", "result", "progress"
-	t.Steps, t.Batch = "steps", "batch_id"
+	t.Priority = "priority"
+	t.ProcessedAt = "processed_at"
+	t.FinalState = "final_state"
+	t.History = "history"
+	t.Result = "result"
+	t.Progress = "progress"
+	t.Steps = "steps"
+	t.Batch = "batch_id"
 	return t
 }

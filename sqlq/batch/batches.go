@@ -78,7 +78,8 @@ type Batches struct {
 func New(jobs Queue, o Options) *Batches {
 	bs := &Batches{db: jobs.Database(), jobs: engine.NewQueue(jobs.Database(), jobs.Table()), options: o}
 	bs.options.DeadTable = schema.DeadName(o.DeadTable)
-	bs.options.Keep, bs.options.Every = cmp.Or(o.Keep, 7*24*time.Hour), cmp.Or(o.Every, 500*time.Millisecond)
+	bs.options.Keep = cmp.Or(o.Keep, 7*24*time.Hour)
+	bs.options.Every = cmp.Or(o.Every, 500*time.Millisecond)
 	switch {
 	case jobs.Table().Batch == "":
 		bs.invalid = bs.reject("Table.Batch", "the job table has no column for the batch of a job", "describe the table with sqlq.Jobs")

@@ -66,7 +66,8 @@ func (s *store) cancelJobs(ctx context.Context, id string) error {
 		if err != nil {
 			return err
 		}
-		progress, failed := false, error(nil)
+		progress := false
+		failed := error(nil)
 		for queue, rows := range byQueue {
 			result, err := s.jobs.WithQueue(queue).ChangeJobs(ctx, rows, sqlq.JobChange{Action: sqlq.JobCancel})
 			if err != nil {
@@ -74,7 +75,8 @@ func (s *store) cancelJobs(ctx context.Context, id string) error {
 			}
 			progress = progress || result.Done > 0
 			for _, e := range result.Errors {
-				if progress = progress || errors.Is(e.Err, sqlq.ErrNotFound); !e.Skipped {
+				progress = progress || errors.Is(e.Err, sqlq.ErrNotFound)
+				if !e.Skipped {
 					failed = e.Err
 				}
 			}

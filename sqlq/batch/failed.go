@@ -41,7 +41,8 @@ func (b *Batch) Failed(ctx context.Context, after string, limit int) (page []sql
 			return err
 		}
 		dead, more, err := s.failed(ctx, b.id, r.deadTable, after, limit-len(page))
-		page, next = append(page, dead...), more
+		page = append(page, dead...)
+		next = more
 		return err
 	})
 	if err != nil {
@@ -52,13 +53,18 @@ func (b *Batch) Failed(ctx context.Context, after string, limit int) (page []sql
 
 // failed returns up to limit failed members from the job table or a dead-letter table.
 func (s *store) failed(ctx context.Context, id, deadTable, after string, limit int) (page []sqlq.Info, next string, err error) {
-	cursor, queue, category := inJobTable, s.jobs, s.category()
+	cursor := inJobTable
+	queue := s.jobs
+	category := s.category()
 	if deadTable != "" {
 		t := s.Table()
 		t.Name = deadTable
-		cursor, queue, category = inDeadTable, engine.NewQueue(s.db, t), fmt.Sprint(isDead)
+		cursor = inDeadTable
+		queue = engine.NewQueue(s.db, t)
+		category = fmt.Sprint(isDead)
 	}
-	where, args := fmt.Sprintf("%s BETWEEN %d AND %d", category, isDropped, isCancelled), schema.Args{"id": id}
+	where := fmt.Sprintf("%s BETWEEN %d AND %d", category, isDropped, isCancelled)
+	args := schema.Args{"id": id}
 	rowID := fmt.Sprintf("COALESCE(%s, %[1]s)", s.column(schema.RoleID)) // the primary key would scan the whole table
 	if last, ok := strings.CutPrefix(after, cursor); after != "" && after != cursor {
 		if args["after"], err = s.layout.Column(schema.RoleID).ParseID(last); err != nil || !ok {
@@ -73,11 +79,14 @@ func (s *store) failed(ctx context.Context, id, deadTable, after string, limit i
 		var row any
 		var category int
 		err := rows.Scan(&row, &category)
-		ids, categories = append(ids, schema.IDText(row)), append(categories, category)
+		ids = append(ids, schema.IDText(row))
+		categories = append(categories, category)
 		return err
 	})
 	if len(ids) > limit {
-		if ids, next = ids[:limit], cursor; limit > 0 {
+		ids = ids[:limit]
+		next = cursor
+		if limit > 0 {
 			next += ids[limit-1]
 		}
 	}
@@ -87,7 +96,9 @@ func (s *store) failed(ctx context.Context, id, deadTable, after string, limit i
 			err = nil
 			continue
 		}
-		if info.Final, info.State = finalStates[categories[i]], sqlq.StateProcessed; categories[i] == isDead {
+		info.Final = finalStates[categories[i]]
+		info.State = sqlq.StateProcessed
+		if categories[i] == isDead {
 			info.State = sqlq.StateDead
 		}
 		page = append(page, info)

@@ -102,7 +102,8 @@ func (s *store) verdict(ctx context.Context, tx engine.Execer, id string) (*Stat
 	if err != nil || len(rows) == 0 || rows[0].State != Closed && rows[0].State != Cancelling {
 		return nil, err
 	}
-	r, locked := rows[0], 0
+	r := rows[0]
+	locked := 0
 	for _, table := range slices.Compact([]string{"", r.deadTable}) {
 		// InnoDB locks the row itself only if the query reads a column that is not in the index.
 		text := s.unlocked(fmt.Sprintf("SELECT %s FROM %s", s.column(schema.RoleAttempt), s.unprocessed(table, ":id")))

@@ -61,7 +61,8 @@ func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
 				report(errors.Join(errs[:]...))
 				mu.Unlock()
 				if err != nil {
-					if pause = min(pause, maxRest); failing.Begins() {
+					pause = min(pause, maxRest)
+					if failing.Begins() {
 						logger.Error("batch service failed; retrying", "error", err, "hint", "no completion job is lost; it is enqueued once the error is fixed")
 					}
 				} else if lasted := failing.Ends(); lasted > 0 {
@@ -144,7 +145,8 @@ func (s *store) purge(ctx context.Context, age time.Duration) (deleted int64, er
 			total = 0
 			for _, id := range ids {
 				n, err := s.exec(ctx, tx, "DELETE FROM "+s.batches+" WHERE id = :id", schema.Args{"id": id})
-				if total += n; err == nil {
+				total += n
+				if err == nil {
 					_, err = s.exec(ctx, tx, "DELETE FROM "+s.parts+" WHERE batch_id = :id", schema.Args{"id": id})
 				}
 				if err != nil {

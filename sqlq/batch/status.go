@@ -92,7 +92,8 @@ func (bs *Batches) List(ctx context.Context, q Query) (page []Status, next strin
 	if q.State != "" && !slices.Contains(States(), q.State) {
 		return nil, "", bs.reject("State", fmt.Sprintf("%q is not a state of a batch", q.State), fmt.Sprintf("use one of %v", States()))
 	}
-	where, limit := "1 = 1", pageSize(q.Limit)
+	where := "1 = 1"
+	limit := pageSize(q.Limit)
 	for _, c := range [][2]string{{string(q.State), "state = :state"}, {q.Parent, "parent_id = :parent"}, {q.After, "id < :after"}} {
 		if c[0] != "" {
 			where += " AND " + c[1]
@@ -134,7 +135,8 @@ func (s *store) rows(ctx context.Context, ex driver.Execer, text string, args sc
 		var created, finished sql.NullInt64
 		var counts string
 		err := rows.Scan(&r.ID, &r.Parent, &r.Name, (*string)(&r.State), &created, &finished, &r.deadTable, &counts)
-		if r.Created = time.UnixMicro(created.Int64).UTC(); finished.Valid {
+		r.Created = time.UnixMicro(created.Int64).UTC()
+		if finished.Valid {
 			r.Finished = time.UnixMicro(finished.Int64).UTC()
 		}
 		err = cmp.Or(err, json.Unmarshal([]byte(counts), &r.Counts))

@@ -146,9 +146,11 @@ func (s *store) group() string {
 
 // members selects the rows t of a batch from the job table, or from a dead-letter table.
 func (s *store) members(deadTable, batch string) string {
-	from, hint := s.layout.Ref(), s.hint
+	from := s.layout.Ref()
+	hint := s.hint
 	if deadTable != "" {
-		from, hint = schema.QuotedName(s.db.Dialect, s.layout.Place(), deadTable), ""
+		from = schema.QuotedName(s.db.Dialect, s.layout.Place(), deadTable)
+		hint = ""
 	}
 	return fmt.Sprintf("%s AS t%s WHERE %s = %s", from, hint, s.column(schema.RoleBatch), batch)
 }

@@ -31,10 +31,16 @@ type sideTable struct {
 // tables returns both tables in the given schema. The UNIQUE constraints are there for their
 // indexes, which no other syntax creates with the table on every database.
 func (bs *Batches) tables(home string) [2]sideTable {
-	id, name, text, engine := "text", "text", "text", ""
+	id := "text"
+	name := "text"
+	text := "text"
+	engine := ""
 	if bs.db.Dialect.Name() == "mysql" { // an index serves a join only if the collations match those of the job table
 		const charset = " CHARACTER SET utf8mb4 COLLATE utf8mb4_bin"
-		id, name, text, engine = "VARCHAR(64)"+charset, "VARCHAR(255)"+charset, "LONGTEXT"+charset, " ENGINE = InnoDB"
+		id = "VARCHAR(64)" + charset
+		name = "VARCHAR(255)" + charset
+		text = "LONGTEXT" + charset
+		engine = " ENGINE = InnoDB"
 	}
 	define := func(tableName string, lines ...string) sideTable {
 		t := table.Table{DB: bs.db, Schema: home, Name: tableName, Source: bs.Name(), Kind: "batch"}

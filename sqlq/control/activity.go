@@ -37,11 +37,13 @@ func (g *queueGate) Count(s gate.Settled) {
 	default:
 		c.Completed = 1
 	}
-	a, name := &g.activity, storable(s.Type)
+	a := &g.activity
+	name := storable(s.Type)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if s.Duration > 0 {
-		c.Calls, c.Time = 1, s.Duration
+		c.Calls = 1
+		c.Time = s.Duration
 		a.tally.countTime(timeClass(s.Duration), 1)
 	}
 	a.tally.count(name, c)
@@ -71,7 +73,8 @@ func (g *queueGate) subscription() *settle.Subscription {
 func (g *queueGate) describe() WorkerQueue {
 	status := g.subscription().Status()
 	q := WorkerQueue{Name: g.member.Queue, Workers: g.member.Workers, State: status.State.String(), Paused: status.PauseAsked}
-	if q.Busy, q.Breaker = g.member.Load(); status.Err != nil {
+	q.Busy, q.Breaker = g.member.Load()
+	if status.Err != nil {
 		q.Err = storable(status.Err.Error())
 	}
 	q.Covers = slices.DeleteFunc(covers(status.Place, g.subscription().DeadLetter()), func(name string) bool { return name == q.Name })

@@ -53,9 +53,12 @@ type evidence struct {
 }
 
 func (e *evidence) addWorker(state WorkerState, q WorkerQueue, sameProcess bool) {
-	e.lost, e.stopped = e.lost || state == WorkerLost, e.stopped || state == WorkerStopped
+	e.lost = e.lost || state == WorkerLost
+	e.stopped = e.stopped || state == WorkerStopped
 	if state == WorkerLive {
-		e.live, e.Busy, e.Workers = append(e.live, q), e.Busy+q.Busy, e.Workers+q.Workers
+		e.live = append(e.live, q)
+		e.Busy = e.Busy + q.Busy
+		e.Workers = e.Workers + q.Workers
 		if !sameProcess {
 			e.Processes++
 		}
@@ -79,7 +82,10 @@ func (e *evidence) addStep(t *tally, recent bool) {
 
 func (e *evidence) addSample(s sample) {
 	if s.Backlog != nil {
-		e.samples, e.Backlog, e.Age, e.Sampled = append(e.samples, s), s.Backlog, s.Age, s.At
+		e.samples = append(e.samples, s)
+		e.Backlog = s.Backlog
+		e.Age = s.Age
+		e.Sampled = s.At
 	}
 }
 

@@ -57,7 +57,8 @@ func (r *reporter) sample(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
 	defer cancel()
 	r.reports.mu.Lock()
-	gates, holders := slices.Clone(r.reports.gates), slices.Clone(r.reports.holders)
+	gates := slices.Clone(r.reports.gates)
+	holders := slices.Clone(r.reports.holders)
 	r.reports.mu.Unlock()
 	sources := make(map[string]depthSource)
 	for _, w := range slices.DeleteFunc(holders, func(w *watcher) bool { return w == nil }) {
@@ -83,13 +84,15 @@ func (r *reporter) sample(ctx context.Context) {
 	began := time.Now()
 	maps.DeleteFunc(r.due, func(name string, _ time.Time) bool { return sources[name].Source == nil })
 	for _, name := range slices.SortedFunc(maps.Keys(sources), func(a, b string) int { return r.due[a].Compare(r.due[b]) }) {
-		last, q := cmp.Or(steps[0][name], new(tally)).Last, sources[name]
+		last := cmp.Or(steps[0][name], new(tally)).Last
+		q := sources[name]
 		taken := last.By != "" && last.By != q.by && r.store.now().Sub(last.At) < takeOverAfter
 		if taken || began.Before(r.due[name]) || time.Since(began) > sampleBudget {
 			continue
 		}
 		d, err := callWith(ctx, q.values, func(ctx context.Context) (settle.Depth, error) { return q.Source.Depth(ctx, q.DeadLetter) })
-		if r.due[name] = time.Now(); err != nil {
+		r.due[name] = time.Now()
+		if err != nil {
 			r.due[name] = time.Now().Add(sampleBackoff)
 			r.logger.Debug("control: reading the backlog failed", "queue", name, "error", err)
 			continue

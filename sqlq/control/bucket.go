@@ -68,7 +68,9 @@ func (s slot) load(snap snapshot) tallies {
 
 // recent returns the last n steps of a span up to now, oldest first.
 func (s *store) recent(ctx context.Context, span Span, n int, now time.Time) ([]slot, []tallies, error) {
-	slots, ids, all := make([]slot, n), make([]string, n), make([]tallies, n)
+	slots := make([]slot, n)
+	ids := make([]string, n)
+	all := make([]tallies, n)
 	for i := range slots {
 		slots[i] = slotAt(span, now.Add(time.Duration(i+1-n)*rings[span].step))
 		ids[i] = slots[i].id()

@@ -113,7 +113,8 @@ func New(db DB, o Options) *Control {
 		lease:  cmp.Or(o.Lease, defaultLease),
 		logger: logs.OrInherited(o.Logger),
 	}
-	c.reports.disabled, c.reports.version = o.DisableReports, o.Version
+	c.reports.disabled = o.DisableReports
+	c.reports.version = o.Version
 	c.store.Source = fmt.Sprintf("control: table %q", c.store.Name)
 	switch {
 	case db == nil || db.Database() == nil:

@@ -87,7 +87,8 @@ func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (ga
 	if err := c.load(ctx, []*queueGate{g}); err != nil {
 		return nil, err
 	}
-	g.activity.unhandled, g.values = make(map[string]time.Time), context.WithoutCancel(ctx)
+	g.activity.unhandled = make(map[string]time.Time)
+	g.values = context.WithoutCancel(ctx)
 	c.reports.track(g, true)
 	running, stop := context.WithCancel(context.Background())
 	g.stop = stop
@@ -99,7 +100,8 @@ func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (ga
 func (g *queueGate) Use(s gate.Session) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.session, g.announce = s, true
+	g.session = s
+	g.announce = true
 	g.dispatch(time.Now())
 }
 
@@ -175,7 +177,10 @@ func (p *pass) Acquire(ctx context.Context, batch []*settle.Delivery, received t
 		return p.decisions
 	}
 	now := time.Now()
-	p.batch, p.received, p.since, p.used = append(p.batch[:0], batch...), received, now, true
+	p.batch = append(p.batch[:0], batch...)
+	p.received = received
+	p.since = now
+	p.used = true
 	p.findNeeds()
 	if p.start(now) {
 		g.adjustThrottle(now)
@@ -246,7 +251,11 @@ func (p *pass) Release() {
 	}
 	clear(p.batch)
 	clear(p.needs)
-	p.batch, p.needs, p.holding, p.lost, p.used = p.batch[:0], p.needs[:0], false, false, false
+	p.batch = p.batch[:0]
+	p.needs = p.needs[:0]
+	p.holding = false
+	p.lost = false
+	p.used = false
 	if len(g.waiting) > 0 || len(g.excluded) > 0 || g.throttle != gate.NoThrottle {
 		g.dispatch(time.Now())
 	}
@@ -259,7 +268,8 @@ func (g *queueGate) release(s *scope) {
 	case s.running >= s.allowed: // another process waits for it
 		g.syncNow(s)
 	case s.by != ByQueue && s.running+s.waiters+s.morePermits == 0 && g.competes(time.Now()):
-		s.peak, s.returning = 0, true
+		s.peak = 0
+		s.returning = true
 		g.syncBy(s, time.Now().Add(returnAfter))
 	}
 }
@@ -326,8 +336,10 @@ func (p *pass) start(now time.Time) bool {
 	}
 	for _, n := range p.needs {
 		s := n.scope
-		s.running, s.expectedUntil = s.running+1, time.Time{}
-		s.peak, s.started = max(s.peak, s.running), s.started+n.messages
+		s.running = s.running + 1
+		s.expectedUntil = time.Time{}
+		s.peak = max(s.peak, s.running)
+		s.started = s.started + n.messages
 		if s.limit.Rate > 0 {
 			s.tokens -= n.messages
 		}
@@ -391,7 +403,8 @@ func (g *queueGate) decide(p *pass, patient *int, now time.Time) bool {
 		if s == nil || g.err() != nil {
 			return g.request(p, now)
 		}
-		keyed, late := s.by != ByQueue, now.Sub(p.since) >= maxWait
+		keyed := s.by != ByQueue
+		late := now.Sub(p.since) >= maxWait
 		s.markFull(now)
 		if keyed {
 			g.exclude(s, now)

@@ -25,8 +25,10 @@ func (g *queueGate) exclude(s *scope, now time.Time) {
 	switch {
 	case s.excluded:
 	case len(g.excluded) < maxExcluded:
-		s.excluded, s.deferredAfterwards = true, 0
-		g.excluded, g.announce = append(g.excluded, s), true
+		s.excluded = true
+		s.deferredAfterwards = 0
+		g.excluded = append(g.excluded, s)
+		g.announce = true
 	case g.session.Exclude != nil:
 		g.overflow = now
 	}
@@ -53,7 +55,8 @@ func (g *queueGate) announceExclusions() {
 		header := s.by.header()
 		i := slices.IndexFunc(all, func(e gate.Exclusion) bool { return e.Header == header })
 		if i < 0 {
-			i, all = len(all), append(all, gate.Exclusion{Header: header})
+			i = len(all)
+			all = append(all, gate.Exclusion{Header: header})
 		}
 		all[i].Values = append(all[i].Values, s.key)
 	}

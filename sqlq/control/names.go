@@ -49,7 +49,8 @@ func (q *queueState) shares(other queueState) bool {
 // absorb adds the pause and the limits of other. The longer pause and the lower limit apply.
 func (q *queueState) absorb(other queueState) {
 	if other.Paused && !q.Paused {
-		q.Paused, q.Until = true, other.Until
+		q.Paused = true
+		q.Until = other.Until
 	} else if other.Paused && q.Until != 0 && (other.Until == 0 || other.Until > q.Until) {
 		q.Until = other.Until
 	}
@@ -61,7 +62,8 @@ func (q *queueState) absorb(other queueState) {
 		own := &q.Limits[i]
 		own.Concurrency = min(cmp.Or(own.Concurrency, l.Concurrency), cmp.Or(l.Concurrency, own.Concurrency))
 		if l.Rate > 0 && (own.Rate == 0 || l.Rate < own.Rate) {
-			own.Rate, own.Burst = l.Rate, l.Burst
+			own.Rate = l.Rate
+			own.Burst = l.Burst
 		}
 	}
 }
@@ -73,7 +75,8 @@ func (c *Control) states(ctx context.Context, ids ...string) (all []queueState, 
 	for id, r := range snap.rows {
 		var state queueState
 		if invalid := c.store.decode(id, r, &state); invalid == nil {
-			all, revision = append(all, state), revision+r.revision
+			all = append(all, state)
+			revision = revision + r.revision
 		} else if len(ids) > 0 {
 			return nil, 0, invalid
 		}
@@ -118,7 +121,8 @@ func (c *Control) register(ctx context.Context, m gate.Member[*settle.Delivery])
 	}
 	writeErr := c.update(ctx, m.Queue, func(q *queueState) error {
 		q.addFormer(former...)
-		q.Known, q.Current = true, true
+		q.Known = true
+		q.Current = true
 		own = *q
 		return nil
 	})
@@ -152,7 +156,8 @@ var errHasFormer = errors.New("control: the queue has former names")
 func (c *Control) change(ctx context.Context, queue string, edit func(*queueState) error) error {
 	var own queueState
 	err := c.update(ctx, queue, func(q *queueState) error {
-		if own = *q; len(q.Former) > 0 {
+		own = *q
+		if len(q.Former) > 0 {
 			return errHasFormer
 		}
 		return edit(q)
@@ -187,7 +192,8 @@ func (c *Control) change(ctx context.Context, queue string, edit func(*queueStat
 			q.absorb(own)
 			return edit(q)
 		})
-		if applied = applied || err == nil; err != nil && !errors.Is(err, ErrNoLimit) {
+		applied = applied || err == nil
+		if err != nil && !errors.Is(err, ErrNoLimit) {
 			return err
 		}
 	}
@@ -195,7 +201,9 @@ func (c *Control) change(ctx context.Context, queue string, edit func(*queueStat
 		return err
 	}
 	return c.update(ctx, queue, func(q *queueState) error {
-		q.Paused, q.Until, q.Limits = false, 0, nil
+		q.Paused = false
+		q.Until = 0
+		q.Limits = nil
 		return nil
 	})
 }

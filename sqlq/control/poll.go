@@ -39,7 +39,8 @@ func (p *poller) add(c *Control, g *queueGate) {
 func (p *poller) remove(g *queueGate) {
 	p.mu.Lock()
 	p.gates = slices.DeleteFunc(p.gates, func(other *queueGate) bool { return other == g })
-	last, stop := len(p.gates) == 0, p.stop
+	last := len(p.gates) == 0
+	stop := p.stop
 	p.mu.Unlock()
 	if last {
 		stop()
@@ -129,7 +130,8 @@ func (c *Control) load(ctx context.Context, gates []*queueGate) error {
 		return err
 	}
 	for i, g := range gates {
-		state, r := queueState{Name: text(g.member.Queue)}, snap.rows[ids[i]]
+		state := queueState{Name: text(g.member.Queue)}
+		r := snap.rows[ids[i]]
 		if err := c.store.decode(ids[i], r, &state); err != nil {
 			return err
 		}
@@ -150,11 +152,16 @@ func (g *queueGate) configure(revision int64, usageID string, state queueState, 
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	moved := usageID != g.queueID
-	g.revision, g.queueID, g.state, g.rules = revision, usageID, state, rules
+	g.revision = revision
+	g.queueID = usageID
+	g.state = state
+	g.rules = rules
 	g.member.Pause(state.pausedAt(dbNow))
 	for k, s := range g.scopes {
 		if limit := rules.of(k); limit != s.limit || moved {
-			s.limit, s.tokens, s.synced = limit, 0, false
+			s.limit = limit
+			s.tokens = 0
+			s.synced = false
 			g.syncNow(s)
 		}
 	}

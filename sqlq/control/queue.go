@@ -124,7 +124,8 @@ func (c *Control) update(ctx context.Context, queue string, edit func(*queueStat
 		if err != nil {
 			return err
 		}
-		state, was := queueState{Name: text(queue)}, snap.rows[id]
+		state := queueState{Name: text(queue)}
+		was := snap.rows[id]
 		if err := c.store.decode(id, was, &state); err != nil {
 			return err
 		}
@@ -164,7 +165,8 @@ func (c *Control) Pause(ctx context.Context, queue string) error {
 // It replaces any earlier pause. The zero time means until Resume; a past time is an error.
 func (c *Control) PauseUntil(ctx context.Context, queue string, until time.Time) error {
 	return c.change(ctx, queue, func(q *queueState) error {
-		q.Paused, q.Until = true, 0
+		q.Paused = true
+		q.Until = 0
 		if until.IsZero() {
 			return nil
 		}
@@ -180,7 +182,9 @@ func (c *Control) PauseUntil(ctx context.Context, queue string, until time.Time)
 // of [settle.Subscription.Pause].
 func (c *Control) Resume(ctx context.Context, queue string) error {
 	return c.change(ctx, queue, func(q *queueState) error {
-		q.Paused, q.Until, q.Resumed = false, 0, q.formerRevision
+		q.Paused = false
+		q.Until = 0
+		q.Resumed = q.formerRevision
 		return nil
 	})
 }
@@ -256,7 +260,8 @@ func (c *Control) Queues(ctx context.Context) ([]Queue, error) {
 // Queue returns the state of one queue. For an unknown name, only Name and Closest are set.
 func (c *Control) Queue(ctx context.Context, name string) (Queue, error) {
 	found, err := c.describe(ctx, digest(name))
-	if found = append(found, Queue{Name: name}); err == nil {
+	found = append(found, Queue{Name: name})
+	if err == nil {
 		err = c.identify(ctx, found[:1])
 	}
 	return found[0], err

@@ -54,7 +54,8 @@ func (c *Control) hold(w *watcher) (release func()) {
 	change := func(edit func([]*watcher) []*watcher) {
 		r := &c.reports
 		r.mu.Lock()
-		stop, consumed := r.stop, slices.Contains(r.holders, nil)
+		stop := r.stop
+		consumed := slices.Contains(r.holders, nil)
 		r.holders = edit(r.holders)
 		if consumes := slices.Contains(r.holders, nil); len(r.holders) == 0 || r.disabled || c.invalid != nil {
 			r.stop = nil
@@ -81,7 +82,8 @@ func (c *Control) hold(w *watcher) (release func()) {
 func (r *reports) track(g *queueGate, joined bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if g.closed = !joined; joined {
+	g.closed = !joined
+	if joined {
 		r.gates = append(r.gates, g)
 	} else if r.disabled || !slices.Contains(r.holders, nil) {
 		r.gates = slices.DeleteFunc(r.gates, func(other *queueGate) bool { return other == g })
@@ -190,7 +192,8 @@ func (r *reporter) keep(s slot, queues tallies) {
 func (r *reporter) write(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	now, w := r.store.now(), &r.worker
+	now := r.store.now()
+	w := &r.worker
 	if open := r.collect(now); w.State == WorkerLive { // a stopped process keeps its last list
 		w.Queues = make([]WorkerQueue, len(open))
 		for i, g := range open {
@@ -208,7 +211,8 @@ func (r *reporter) write(ctx context.Context) error {
 			r.keep(s, queues)
 		}
 	}
-	r.unsure, r.revision = nil, rows.rows[w.ID].revision
+	r.unsure = nil
+	r.revision = rows.rows[w.ID].revision
 
 	var changes []*change
 	for id, row := range rows.rows {
@@ -241,7 +245,8 @@ func (r *reporter) write(ctx context.Context) error {
 		changes = append(changes, sent[s])
 	}
 	if err := r.store.swap(ctx, changes); err != nil {
-		r.unsure, r.pending = r.pending, make(map[slot]tallies)
+		r.unsure = r.pending
+		r.pending = make(map[slot]tallies)
 		return err
 	}
 	maps.DeleteFunc(r.pending, func(s slot, _ tallies) bool { return sent[s].applied })

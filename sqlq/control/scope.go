@@ -166,7 +166,8 @@ func (s *scope) plan(u *usageState, g *queueGate, need demand, yield bool, now t
 		p.morePermits = max(0, most-max(p.allowed, s.running))
 		startable = min(startable, max(0, p.allowed-s.running))
 	}
-	s.allowed, s.returning = min(s.allowed, p.allowed), false
+	s.allowed = min(s.allowed, p.allowed)
+	s.returning = false
 	if s.limit.Rate > 0 {
 		store = s.planTokens(u, &p, need[:startable], yield, now, dbNow)
 	} else {
@@ -195,27 +196,35 @@ func (s *scope) plan(u *usageState, g *queueGate, need demand, yield bool, now t
 	if u.Holders == nil {
 		u.Holders = make(map[string]holder)
 	}
-	u.Holders[g.id], p.stored = next, next
+	u.Holders[g.id] = next
+	p.stored = next
 	return p, true
 }
 
 // planTokens is the part of plan for the rate limit. Unused tokens count as returned and taken
 // again, so a process cannot save them up.
 func (s *scope) planTokens(u *usageState, p *plan, need demand, yield bool, now time.Time, dbNow int64) (store bool) {
-	burst, had, was := s.limit.burst(), s.tokens, *u
-	credit, leave := time.Duration(0), (burst+1)/2
+	burst := s.limit.burst()
+	had := s.tokens
+	was := *u
+	credit := time.Duration(0)
+	leave := (burst + 1) / 2
 	if s.limit.Burst == 0 && s.recentlyFull(now) {
-		credit, leave = maxCredit, burst/2
+		credit = maxCredit
+		leave = burst / 2
 	}
 	available := u.available(&s.limit, had, credit, dbNow)
 	if yield {
 		available = 0
 	}
 	p.credit = time.Duration(max(0, float64(dbNow)-u.Full)) * time.Microsecond
-	take, next, short := 0, 1, false
+	take := 0
+	next := 1
+	short := false
 	for _, n := range need {
 		if take+n > available && (take > 0 || available < burst) { // a full bucket serves a batch of any size
-			next, short = min(n, burst), true
+			next = min(n, burst)
+			short = true
 			break
 		}
 		take += n
@@ -245,17 +254,22 @@ func (s *scope) apply(p *plan, lease time.Duration, began, now time.Time) {
 	if s.allowed == 0 {
 		s.turn = now
 	}
-	s.allowed, s.stored = p.allowed, p.stored
+	s.allowed = p.allowed
+	s.stored = p.stored
 	s.tokens, s.tokensUntil = s.tokens+p.tokens, now.Add(tokenTTL-p.credit)
 	if !p.starved {
 		s.blockedSince = 0
 	}
-	s.synced, s.morePermits, s.moreTokens = true, p.morePermits, p.moreTokens
+	s.synced = true
+	s.morePermits = p.morePermits
+	s.moreTokens = p.moreTokens
 	wait := min(slowTick, lease/8)
 	if s.waiters > 0 || s.allowed > s.running || s.tokens > 0 || s.started > 0 || s.reserved || s.excluded && p.morePermits == 0 {
 		wait = min(wait, tick)
 	}
-	s.due, s.peak, s.started = onTick(now.Add(wait)), s.running, 0
+	s.due = onTick(now.Add(wait))
+	s.peak = s.running
+	s.started = 0
 	if p.refill > 0 && p.refill < s.due.Sub(began) {
 		s.due = began.Add(p.refill)
 	}

@@ -124,13 +124,15 @@ const maxIDs = 256
 
 // read returns the rows of parent with the given ids, or all of them if there are no ids.
 func (s *store) read(ctx context.Context, parent string, ids ...string) (snapshot, error) {
-	args, condition := schema.Args{"parent": parent}, ""
+	args := schema.Args{"parent": parent}
+	condition := ""
 	if len(ids) > 0 {
 		// The list is padded to a power of two, which bounds the number of prepared statements.
 		names := make([]string, 1<<bits.Len(uint(len(ids)-1)))
 		for i := range names {
 			name := "id" + strconv.Itoa(i)
-			names[i], args[name] = ":"+name, ids[min(i, len(ids)-1)]
+			names[i] = ":" + name
+			args[name] = ids[min(i, len(ids)-1)]
 		}
 		condition = " AND id IN (" + strings.Join(names, ", ") + ")"
 	}
@@ -211,7 +213,8 @@ func (s *store) sweep(ctx context.Context, queueID string) error {
 	for part := range slices.Chunk(changes, maxIDs) {
 		if err == nil {
 			began := time.Now()
-			if err = s.swap(ctx, part); s.DB.OneWriter { // other processes need the write lock for their renewals
+			err = s.swap(ctx, part)
+			if s.DB.OneWriter { // other processes need the write lock for their renewals
 				ctxtime.Sleep(ctx, time.Since(began))
 			}
 		}

@@ -149,7 +149,8 @@ func (g *queueGate) sync(ctx context.Context, scopes []*scope) (complete bool, e
 	ids := make([]string, 0, 2*len(scopes))
 	g.mu.Lock()
 	for _, s := range scopes {
-		if ids = append(ids, s.id); s.takesTurns() {
+		ids = append(ids, s.id)
+		if s.takesTurns() {
 			ids = append(ids, s.turnID())
 		}
 	}
@@ -270,7 +271,9 @@ func (g *queueGate) revokeExpired(now time.Time) {
 		if !s.leased() || now.Before(s.validUntil) {
 			continue
 		}
-		s.allowed, s.validUntil, s.written = 0, time.Time{}, time.Time{}
+		s.allowed = 0
+		s.validUntil = time.Time{}
+		s.written = time.Time{}
 		if s.running > 0 {
 			g.member.Logger.Warn("concurrency permits lost: cancelling handlers", "limit", s.limit.String(), "handlers", s.running,
 				"hint", "check the control database and its connection pool, or raise control.Options.Lease")
@@ -295,7 +298,9 @@ func (g *queueGate) report(last *error, err error) {
 	g.mu.Lock()
 	before := g.err()
 	*last = err
-	after, now, began := g.err(), time.Now(), g.failing
+	after := g.err()
+	now := time.Now()
+	began := g.failing
 	if before == nil && after != nil {
 		g.failing = now
 	}
@@ -321,7 +326,9 @@ func (g *queueGate) leave() {
 	g.mu.Lock()
 	var scopes []*scope
 	for _, s := range g.scopes {
-		s.peak, s.started, s.expectedUntil = 0, 0, time.Time{}
+		s.peak = 0
+		s.started = 0
+		s.expectedUntil = time.Time{}
 		scopes = append(scopes, s)
 	}
 	g.mu.Unlock()

@@ -65,7 +65,8 @@ func trendOf(samples []sample, recent Counts, now time.Time) Trend {
 			from = s
 		}
 	}
-	backlog, change := *last.Backlog, *last.Backlog-*from.Backlog
+	backlog := *last.Backlog
+	change := *last.Backlog - *from.Backlog
 	t := Trend{Known: true, PerMinute: float64(change) / last.At.Sub(from.At).Minutes()}
 	t.Growing = change >= max(minChange, backlog/50) && float64(backlog) > 10*float64(recent.settled())/trendWindow.Seconds()
 	if change < 0 {

@@ -97,21 +97,25 @@ func (u *usageState) share(me string, limit int, yield bool, now int64) (most in
 // available brings the bucket up to date, returns refund unused tokens to it, and returns the
 // number of tokens in it. That includes the tokens which overflowed during the last credit.
 func (u *usageState) available(l *Limit, refund int, credit time.Duration, now int64) int {
-	interval, at := 1e6/l.Rate, float64(now)
+	interval := 1e6 / l.Rate
+	at := float64(now)
 	missing := 0.0
 	if u.Interval > 0 { // the rate may have changed
 		missing = max(-credit.Seconds()*l.Rate, (u.Full-at)/u.Interval-float64(refund))
 	}
 	switch burst := l.burst(); {
 	case burst >= u.Burst:
-		u.Burst, u.Lowered = burst, 0
+		u.Burst = burst
+		u.Lowered = 0
 	case u.Lowered == 0:
 		u.Lowered = now
 	case now-u.Lowered >= shrinkAfter: // at worst, the smaller bucket was empty when the limit changed
 		missing = min(missing, max(0, float64(burst)-float64(now-u.Lowered)/interval))
-		u.Burst, u.Lowered = burst, 0
+		u.Burst = burst
+		u.Lowered = 0
 	}
-	u.Full, u.Interval = at+missing*interval, interval
+	u.Full = at + missing*interval
+	u.Interval = interval
 	return max(0, int(float64(l.burst())-missing+1e-3)) // the margin absorbs rounding
 }
 

@@ -70,14 +70,16 @@ func identifyRow(l *Layout, v *schema.Values) {
 func (o *outgoing) returned(in *inserts, steps []Step) []Step {
 	all, _ := in.returning() // insert has checked the error
 	texts := all.plain[index(o.ID != nil)][index(o.Expires != nil)]
-	o.found, o.rowID = OnceDone, nil
+	o.found = OnceDone
+	o.rowID = nil
 	d, replies := schema.DialectOf(in.layout).(schema.IDReplier)
 	switch {
 	case replies && !in.rules.IDs && o.Unique == nil && o.ID == nil: // a trigger may set the id
 		st := in.plain[0][index(o.Expires != nil)]
 		return append(steps, d.StepsWithID(Step{SQL: st.SQL, Args: st.Args(&o.Values)}, func(id any) { o.rowID = id })...)
 	case o.Unique != nil:
-		texts, o.found = all.once.of(o), schema.OnceUnseen
+		texts = all.once.of(o)
+		o.found = schema.OnceUnseen
 	case in.lacks:
 		o.found = OnceKeptOut
 	}

@@ -23,7 +23,8 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 	keyed := false
 	for i := range todo {
 		if o := &todo[i]; o.Unique != nil {
-			o.probes, keyed = true, true
+			o.probes = true
+			keyed = true
 		}
 	}
 	for len(todo) > 0 {
@@ -111,7 +112,8 @@ func (in *inserts) insertions(rows []outgoing) (steps []Step, of []int, sets boo
 		case o.Unique != nil && o.Unique.Waiting:
 			steps = o.whileWaiting(in, steps)
 		case n > 1:
-			steps, sets = in.setSteps(steps, rows[i:i+n]), true
+			steps = in.setSteps(steps, rows[i:i+n])
+			sets = true
 		case o.receipt != nil:
 			steps = o.returned(in, steps)
 		case o.Unique != nil:

@@ -25,14 +25,17 @@ func dueTime(l *Layout) string {
 // stamp sets each row's time, for a dialect that uses the process clock. That clock may not have
 // advanced since the previous call.
 func (in *inserts) stamp(rows []outgoing) {
-	now, step := time.Now().UnixMicro(), int64(0)
+	now := time.Now().UnixMicro()
+	step := int64(0)
 	for spacesRows(in.layout) && step == 0 {
-		first, next := now, in.nextNow.Load()
+		first := now
+		next := in.nextNow.Load()
 		if next-now < time.Second.Microseconds() { // otherwise the clock was set back
 			first = max(now, next)
 		}
 		if in.nextNow.CompareAndSwap(next, first+int64(len(rows))) {
-			now, step = first, 1
+			now = first
+			step = 1
 		}
 	}
 	for i := range rows {

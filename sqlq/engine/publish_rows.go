@@ -42,7 +42,8 @@ func (in *inserts) rows(q *Queue, msgs []settle.Message, errs []error, receipts 
 			continue
 		}
 		v, err := in.row(q, &msgs[i], &checked)
-		if errs[i] = nil; err != nil {
+		errs[i] = nil
+		if err != nil {
 			errs[i] = settle.Permanent(fmt.Errorf("%s: message %d: %w", q.name, i, err))
 			continue
 		}

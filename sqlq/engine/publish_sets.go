@@ -101,7 +101,8 @@ func (in *inserts) setSteps(steps []Step, rows []outgoing) []Step {
 	s, _ := in.shapeOf(&rows[0])
 	set := in.setFor(s)
 	for i := range rows {
-		rows[i].found, rows[i].rowID = OnceDone, nil
+		rows[i].found = OnceDone
+		rows[i].rowID = nil
 	}
 	return append(steps, set.Steps(schema.SetRows{
 		Len: len(rows),
@@ -111,7 +112,10 @@ func (in *inserts) setSteps(steps []Step, rows []outgoing) []Step {
 			}
 			return set.getters[param](&rows[row].Values)
 		},
-		Report: func(row, result int, id any) { rows[row].found, rows[row].rowID = result, id },
+		Report: func(row, result int, id any) {
+			rows[row].found = result
+			rows[row].rowID = id
+		},
 	})...)
 }
 

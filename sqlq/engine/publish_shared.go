@@ -47,7 +47,8 @@ func (q *Queue) insertShared(ctx context.Context, in *inserts, rows []outgoing, 
 	})
 	if shared {
 		for i := range rows {
-			rows[i].found, rows[i].rowID = mine.rows[i].found, mine.rows[i].rowID
+			rows[i].found = mine.rows[i].found
+			rows[i].rowID = mine.rows[i].rowID
 		}
 	}
 	return err

@@ -46,7 +46,8 @@ func compileUniqueInserts(l *Layout, once schema.UniqueInsertFunc) (*uniqueInser
 
 // key copies a message's unique key into its row's values.
 func (in *inserts) key(v *schema.Values, m *settle.Message) error {
-	l, u := in.layout, &m.Unique
+	l := in.layout
+	u := &m.Unique
 	if err := schema.CheckUnique(m); err != nil {
 		return err
 	}
@@ -68,7 +69,9 @@ func (in *inserts) key(v *schema.Values, m *settle.Message) error {
 	if u.For == 0 {
 		return nil
 	}
-	v.Unique.HoldFor, v.Unique.Group, v.Unique.ID = schema.Micros(u.For), schema.HoldGroup(v.Group), schema.NewID()
+	v.Unique.HoldFor = schema.Micros(u.For)
+	v.Unique.Group = schema.HoldGroup(v.Group)
+	v.Unique.ID = schema.NewID()
 	if err := l.Misfit(RoleGroup, v.Unique.Group); err != nil {
 		return fmt.Errorf("cannot store the group %q that Unique.For needs: %w", v.Unique.Group, err)
 	}
@@ -180,7 +183,8 @@ func (in *inserts) peek(ctx context.Context, tx Execer, rows []outgoing) error {
 	}
 	err := tx.Batch(ctx, steps)
 	for _, o := range same {
-		o.Unique.Absent, o.pins = same[0].Unique.Absent, same[0].pins
+		o.Unique.Absent = same[0].Unique.Absent
+		o.pins = same[0].pins
 	}
 	return err
 }

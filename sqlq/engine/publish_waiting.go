@@ -103,11 +103,14 @@ func waitingCondition(l *Layout, prefix string, replaces bool) string {
 // A row that is due keeps its due time. With Unique.MaxWait, a row keeps its creation time, and is
 // not postponed if it was created before :cutoff from now.
 func replacement(l *Layout) string {
-	d, row := schema.DialectOf(l), newInsertion(l, false, true)
+	d := schema.DialectOf(l)
+	row := newInsertion(l, false, true)
 	if i := slices.Index(row.Columns, l.Q(RoleBatch)); i >= 0 { // the row stays in its batch
-		row.Columns, row.Values = slices.Delete(row.Columns, i, i+1), slices.Delete(row.Values, i, i+1)
+		row.Columns = slices.Delete(row.Columns, i, i+1)
+		row.Values = slices.Delete(row.Values, i, i+1)
 	}
-	created, due := l.Column(RoleCreatedAt), l.Column(RoleRetryAfter)
+	created := l.Column(RoleCreatedAt)
+	due := l.Column(RoleRetryAfter)
 	if l.Has(RoleCreatedAt) && created.Default && !created.ReadOnly {
 		row.Add(l.Q(RoleCreatedAt), d.Now(created))
 	}
@@ -158,7 +161,8 @@ func (in *inserts) scope(v *schema.Values, u *settle.Unique) error {
 	case u.MaxWait > 0:
 		v.Unique.Cutoff = v.Delay - schema.Micros(u.MaxWait)
 	}
-	v.Unique.Waiting, v.Unique.Replace = true, u.Replace
+	v.Unique.Waiting = true
+	v.Unique.Replace = u.Replace
 	if u.Replace && schema.MarksPredecessors(in.layout) {
 		v.Unique.Superseded = schema.PredecessorKey(u.Key, schema.NewID())
 	}
@@ -187,7 +191,9 @@ func (q *Queue) skipDuplicate(ctx context.Context, in *inserts, rows []outgoing)
 	if len(rows) != 1 || rows[0].Unique == nil || !rows[0].Unique.Waiting || rows[0].Unique.Replace || in.waiting.look == nil {
 		return false
 	}
-	o, pin, holder := &rows[0], in.waiting.look[0], in.waiting.look[1]
+	o := &rows[0]
+	pin := in.waiting.look[0]
+	holder := in.waiting.look[1]
 	for range maxLooks {
 		var pinned bool
 		var key string // of the waiting row; a collation may match another key

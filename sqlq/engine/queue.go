@@ -207,7 +207,8 @@ func (q *Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, erro
 
 // consumable returns the consumer's view of the queue.
 func (q *Queue) consumable() *consume.Queue {
-	table, requests := q.table, admin.CancelRequests{Queue: q.admin}
+	table := q.table
+	requests := admin.CancelRequests{Queue: q.admin}
 	if q.db.SessionsVary {
 		table = consume.PinTable(q.db, q.table.Table)
 		requests.Queue = admin.NewQueue(q.db, table, q.name, q.key, q.invalid, nil)

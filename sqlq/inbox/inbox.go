@@ -112,7 +112,8 @@ func New[T any](db DB[T], o Options) *Box[T] {
 	}
 	o.Logger = logs.OrInherited(o.Logger)
 	b := &Box[T]{native: db, o: o, store: table.Table{Schema: o.Schema, Name: o.Table, Source: fmt.Sprintf("inbox %q", o.Table)}}
-	b.watcher.Name, b.watcher.Logger = "inbox: Options.Skipped", o.Logger
+	b.watcher.Name = "inbox: Options.Skipped"
+	b.watcher.Logger = o.Logger
 	if db == nil {
 		b.invalid = b.store.Reject("db", "it is nil", "pass an open database")
 		return b

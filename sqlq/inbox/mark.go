@@ -18,12 +18,15 @@ type mark struct {
 
 // markOf returns a delivery's mark. It fails if the message id is missing or cannot be stored.
 func (b *Box[T]) markOf(t *layout, d *settle.Delivery) (mark, error) {
-	id, from := d.ID, "set Message.ID when publishing, or set the inbox's Options.Header or Options.ID"
+	id := d.ID
+	from := "set Message.ID when publishing, or set the inbox's Options.Header or Options.ID"
 	switch {
 	case b.o.ID != nil:
-		id, from = b.o.ID(d), "Options.ID returned an empty string"
+		id = b.o.ID(d)
+		from = "Options.ID returned an empty string"
 	case b.o.Header != "":
-		id, from = d.Headers.Get(b.o.Header), fmt.Sprintf("header %q is missing", b.o.Header)
+		id = d.Headers.Get(b.o.Header)
+		from = fmt.Sprintf("header %q is missing", b.o.Header)
 	}
 	if id == "" {
 		return mark{}, fmt.Errorf("%s: the message has no id, so it cannot be deduplicated: %s", b.store.Source, from)

@@ -136,8 +136,10 @@ type purged struct {
 // purge deletes the oldest marks that are later than after, which may be nil. It finds the time of
 // the last one and deletes up to that time. An index serves both, and no list of ids is sent.
 func (b *Box[T]) purge(ctx context.Context, t *layout, olderThan time.Duration, after any) (batch purged, err error) {
-	d, at := b.db.Dialect, t.Column(schema.RoleCreatedAt)
-	column, mine := t.Q(schema.RoleCreatedAt), t.Q(schema.RoleGroup)+" = "+t.In(schema.RoleGroup, ":consumer")
+	d := b.db.Dialect
+	at := t.Column(schema.RoleCreatedAt)
+	column := t.Q(schema.RoleCreatedAt)
+	mine := t.Q(schema.RoleGroup) + " = " + t.In(schema.RoleGroup, ":consumer")
 	if after != nil {
 		mine += " AND " + column + " > " + d.In(schema.RoleLockedUntil, at, ":after")
 	}

@@ -145,7 +145,9 @@ var errProbeDone = errors.New("tried")
 // probe inserts test marks and rolls them back. It rejects a table that accepts a message twice, or
 // that treats different messages as equal and would lose one.
 func (b *Box[T]) probe(ctx context.Context, t *layout) error {
-	id, free, other := "settle-"+schema.NewID(), "settle-"+schema.NewID(), "settle-trial"
+	id := "settle-" + schema.NewID()
+	free := "settle-" + schema.NewID()
+	other := "settle-trial"
 	if b.o.Consumer == other {
 		other += "-2"
 	}

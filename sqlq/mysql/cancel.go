@@ -43,7 +43,8 @@ func runKillable[T any](ctx context.Context, l *cancelConn, run func(context.Con
 	if ctx.Done() == nil {
 		return run(ctx)
 	}
-	ended, killed := make(chan struct{}), make(chan struct{})
+	ended := make(chan struct{})
+	killed := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
 		defer close(killed)
 		call, cancel := context.WithTimeout(context.WithoutCancel(ctx), cmp.Or(l.killer.cancelTimeout, cancelTimeout))

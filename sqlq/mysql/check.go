@@ -232,7 +232,8 @@ func (k *checker) checkPrivileges(ctx context.Context) error {
 	if dead, columns := l.Dead(); dead != "" {
 		names := make([]string, len(columns))
 		for i, c := range columns {
-			if names[i] = quote(c.Name); c.Name == l.ID && renumbers(c) {
+			names[i] = quote(c.Name)
+			if c.Name == l.ID && renumbers(c) {
 				tries = append(tries, struct{ privilege, sql string }{fmt.Sprintf("SELECT (%s) on %s", names[i], dead), fmt.Sprintf("SELECT %s FROM %s WHERE 1 = 0", names[i], dead)})
 			}
 		}
@@ -250,7 +251,8 @@ func (k *checker) checkPrivileges(ctx context.Context) error {
 		switch n := errorNumber(err); {
 		case err == nil:
 		case n == erCommandDenied || n == erColumnDenied:
-			missing, denied = append(missing, t.privilege), err
+			missing = append(missing, t.privilege)
+			denied = err
 		default:
 			return errors.Join(err, tx.Rollback(ctx))
 		}

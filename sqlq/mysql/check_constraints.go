@@ -53,7 +53,8 @@ func (k *checker) checkConstraints(ctx context.Context) error {
 // parseChecks returns the enforced CHECK constraints in the output of SHOW CREATE TABLE.
 func parseChecks(declared string) []engine.Check {
 	var all []engine.Check
-	column, name := "", ""
+	column := ""
+	name := ""
 	for i := 0; i < len(declared); {
 		switch rest := declared[i:]; {
 		case rest[0] == '\'':
@@ -73,7 +74,8 @@ func parseChecks(declared string) []engine.Check {
 			if !strings.HasPrefix(declared[to:], " /*!80016 NOT ENFORCED") {
 				all = append(all, engine.Check{Name: name, Condition: declared[from:to], Columns: columnsIn(declared[from:to])})
 			}
-			name, i = column, to
+			name = column
+			i = to
 		default:
 			i++
 		}

@@ -75,9 +75,11 @@ func (k *checker) checkForeignKeys(ctx context.Context) error {
 	if !k.l.Deletes() {
 		return nil
 	}
-	before, of := "", ""
+	before := ""
+	of := ""
 	if k.vars.mariadb() {
-		before, of = "SET STATEMENT max_statement_time = 1 FOR ", "CONSTRAINT_SCHEMA = COALESCE(?, DATABASE()) AND "
+		before = "SET STATEMENT max_statement_time = 1 FOR "
+		of = "CONSTRAINT_SCHEMA = COALESCE(?, DATABASE()) AND "
 	}
 	args := []any{k.schema(), k.schema()}
 	if of != "" {

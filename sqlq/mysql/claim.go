@@ -73,7 +73,8 @@ func due(l *engine.Layout, alias string) string {
 	if !l.Has(engine.RoleRetryAfter) {
 		return ""
 	}
-	c, by := alias+"."+l.Q(engine.RoleRetryAfter), now(l.Column(engine.RoleRetryAfter))
+	c := alias + "." + l.Q(engine.RoleRetryAfter)
+	by := now(l.Column(engine.RoleRetryAfter))
 	if l.Early() {
 		by += " + INTERVAL :delay MICROSECOND"
 	}
@@ -162,7 +163,8 @@ func floorCondition(l *engine.Layout, alias string) string {
 		return "(:floor_id IS NULL OR " + id + ")"
 	}
 	c := l.Column(engine.RoleRetryAfter)
-	at, floor := alias+"."+l.Q(engine.RoleRetryAfter), fmt.Sprintf("TIMESTAMPADD(MICROSECOND, :floor, %s)", epoch)
+	at := alias + "." + l.Q(engine.RoleRetryAfter)
+	floor := fmt.Sprintf("TIMESTAMPADD(MICROSECOND, :floor, %s)", epoch)
 	if isTimestamp(c) {
 		floor = "FROM_UNIXTIME(:floor * 0.000001)"
 	}
@@ -211,7 +213,8 @@ func microsUntil(l *engine.Layout, r engine.Role) string {
 // nextDueByPriority returns queries for the next due time. No index orders times across priorities,
 // so each priority in :levels gets its own search. For other priorities, all delayed rows are read.
 func nextDueByPriority(l *engine.Layout, later string) []string {
-	p, next := "t."+l.Q(engine.RolePriority), microsUntil(l, engine.RoleRetryAfter)
+	p := "t." + l.Q(engine.RolePriority)
+	next := microsUntil(l, engine.RoleRetryAfter)
 	first := func(level, by string) string {
 		return fmt.Sprintf("(SELECT %s FROM %s WHERE %s ORDER BY %s LIMIT 1)", next, byClaimIndex(l), where(l.Mine("t"), p+level, later), by)
 	}
@@ -232,7 +235,8 @@ func (dialect) LockRows(l *engine.Layout, limit string) string {
 
 // Peek implements engine.Dialect.
 func (dialect) Peek(l *engine.Layout, hold bool) []string {
-	id, locking := l.Out(engine.RoleID, "t"), ""
+	id := l.Out(engine.RoleID, "t")
+	locking := ""
 	switch {
 	case !l.FIFO:
 		if hold {
@@ -280,7 +284,8 @@ func (dialect) TryLocks(l *engine.Layout, name string) string {
 	for _, r := range []engine.Role{engine.RolePriority, engine.RoleRetryAfter, engine.RoleID} {
 		if l.Has(r) {
 			as := fmt.Sprintf("settle_by%d", len(by))
-			exprs, by = append(exprs, "t."+l.Q(r)+" AS "+as), append(by, as+map[engine.Role]string{engine.RolePriority: " DESC"}[r])
+			exprs = append(exprs, "t."+l.Q(r)+" AS "+as)
+			by = append(by, as+map[engine.Role]string{engine.RolePriority: " DESC"}[r])
 		}
 	}
 	order := strings.Join(by, ", ")

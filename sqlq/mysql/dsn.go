@@ -72,7 +72,8 @@ func checkStructure(dsn string) (params string, err error) {
 	if slash < 0 {
 		return "", dsnError(noSlash, fixForm)
 	}
-	head, tail := dsn[:slash], dsn[slash+1:]
+	head := dsn[:slash]
+	tail := dsn[slash+1:]
 	at := head[strings.LastIndexByte(head, '@')+1:]
 	switch explicit := strings.HasSuffix(at, ")"); {
 	case addressAfterAt.MatchString(tail), !explicit && strings.Contains(systemVariable.ReplaceAllString(tail, ""), "@"):

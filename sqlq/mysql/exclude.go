@@ -11,7 +11,8 @@ var _ engine.Excluder = dialect{}
 
 // ScanWindow implements engine.Excluder.
 func (dialect) ScanWindow(l *engine.Layout, w engine.Window, columns string) string {
-	start, by := "", claimOrder(l, "t")
+	start := ""
+	by := claimOrder(l, "t")
 	switch {
 	case w.From && w.Timed(l):
 		start = floorCondition(l, "t")

@@ -228,9 +228,11 @@ func (c *conn) sendChunks(ctx context.Context, head []string, steps []engine.Ste
 		}
 		if wants {
 			now.reads = s.Rows != nil
-			now.steps, now.at = append(now.steps, s), append(now.at, len(now.texts))
+			now.steps = append(now.steps, s)
+			now.at = append(now.at, len(now.texts))
 		}
-		now.texts, now.size = append(now.texts, texts...), now.size+size
+		now.texts = append(now.texts, texts...)
+		now.size = now.size + size
 	}
 	return c.sendChunk(ctx, &now)
 }
@@ -286,7 +288,8 @@ func (c *conn) countChunk(ctx context.Context, text string, of *chunk) error {
 		if !ok {
 			return errNoCounts
 		}
-		counts, ids := all.AllRowsAffected(), all.AllLastInsertIds()
+		counts := all.AllRowsAffected()
+		ids := all.AllLastInsertIds()
 		for i, s := range of.steps {
 			if of.at[i] >= len(counts) {
 				return errNoCounts

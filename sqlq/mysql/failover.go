@@ -60,7 +60,8 @@ func (f *failover) reset() {
 	f.timer = time.AfterFunc(discardInterval, func() {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		if f.timer = nil; !f.closed {
+		f.timer = nil
+		if !f.closed {
 			f.discardIdle()
 		}
 	})
@@ -87,7 +88,8 @@ func discard(c *sql.Conn) { _ = c.Raw(func(any) error { return driver.ErrBadConn
 func (f *failover) close() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.closed = true; f.timer != nil {
+	f.closed = true
+	if f.timer != nil {
 		f.timer.Stop()
 	}
 }

@@ -103,7 +103,8 @@ func pickLine(l *engine.Layout) string {
 
 // pickHeads selects, from the first :scan due rows, those that head an idle line or have no key.
 func pickHeads(l *engine.Layout) string {
-	id, key := l.Q(engine.RoleID), l.Q(engine.RoleKey)
+	id := l.Q(engine.RoleID)
+	key := l.Q(engine.RoleKey)
 	first := fmt.Sprintf("SELECT t.%s AS id, t.%s AS line FROM %s WHERE %s ORDER BY %s LIMIT :scan",
 		id, key, byClaimIndex(l), where(l.Mine("t"), due(l, "t"), aboveFloor(l, "t"), unleased(l, "t")), claimOrder(l, "t"))
 	if l.Runs {
@@ -117,7 +118,9 @@ func pickHeads(l *engine.Layout) string {
 // pickRuns selects, from the first :scan due rows, the leading rows of each idle line whose head is
 // among them. A run ends before a row that another transaction has locked.
 func pickRuns(l *engine.Layout) string {
-	id, key, at := l.Q(engine.RoleID), l.Q(engine.RoleKey), "0"
+	id := l.Q(engine.RoleID)
+	key := l.Q(engine.RoleKey)
+	at := "0"
 	if l.Has(engine.RoleRetryAfter) {
 		at = "t." + l.Q(engine.RoleRetryAfter)
 	}
@@ -135,7 +138,8 @@ func pickRuns(l *engine.Layout) string {
 // pickKeys examines the head of every line. It is the fallback when the first due rows all belong to
 // keys with a row in flight.
 func pickKeys(l *engine.Layout) string {
-	id, key := l.Q(engine.RoleID), l.Q(engine.RoleKey)
+	id := l.Q(engine.RoleID)
+	key := l.Q(engine.RoleKey)
 	// With GROUP BY on a prefix of the index, the servers jump from key to key. With DISTINCT they
 	// read every row.
 	lines := fmt.Sprintf("SELECT t.%s AS line FROM %s AS t WHERE %s GROUP BY %s", key, l.Ref(), where(l.Mine("t"), "t."+key+" IS NOT NULL"),

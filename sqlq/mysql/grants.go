@@ -50,7 +50,8 @@ func grantsTrigger(lines []string, database, table string) bool {
 				return true
 			}
 		case matchesPattern(inName, database): // the server applies only one of several matching patterns
-			inDatabase, denied = true, denied || !has
+			inDatabase = true
+			denied = denied || !has
 		}
 	}
 	return global && !revoked || inDatabase && !denied

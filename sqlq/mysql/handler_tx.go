@@ -66,7 +66,8 @@ func (c *conn) beginHandlerTx(ctx context.Context, first []engine.Step) (engine.
 }
 
 func (t *handlerTx) Native() any {
-	t.unverified, t.handedOut = true, true
+	t.unverified = true
+	t.handedOut = true
 	t.c.inHandler.Store(true)
 	return t.native
 }

@@ -96,7 +96,8 @@ func inline(text string, args []any) ([]string, error) {
 		return nil, fmt.Errorf("mysql: the statement takes %d arguments, got %d", want, len(args))
 	}
 	all := make([]string, 0, len(t.ends))
-	at, n := 0, 0
+	at := 0
+	n := 0
 	var err error
 	for _, end := range t.ends {
 		out := make([]byte, 0, len(text)+32*len(args))

@@ -51,15 +51,19 @@ func (dialect) Indexed(ctx context.Context, db engine.DB, l *engine.Layout, i *e
 
 // Widen implements engine.Dialect.
 func (d dialect) Widen(t *engine.Table, r engine.Role, c engine.Column) []string {
-	as, filled := "", ""
+	as := ""
+	filled := ""
 	switch {
 	case c.ReadOnly: // MODIFY would drop the generating expression
 	case r == engine.RoleID && c.Kind == engine.KindInteger && c.Max < math.MaxInt32+1 && c.Max > 0:
-		as, filled = "BIGINT", " AUTO_INCREMENT"
+		as = "BIGINT"
+		filled = " AUTO_INCREMENT"
 	case c.Kind == engine.KindTime && c.Digits < 6 && isTimestamp(c):
-		as, filled = "TIMESTAMP(6)", " DEFAULT CURRENT_TIMESTAMP(6)"
+		as = "TIMESTAMP(6)"
+		filled = " DEFAULT CURRENT_TIMESTAMP(6)"
 	case c.Kind == engine.KindTime && c.Digits < 6:
-		as, filled = "DATETIME(6)", " DEFAULT (UTC_TIMESTAMP(6))"
+		as = "DATETIME(6)"
+		filled = " DEFAULT (UTC_TIMESTAMP(6))"
 	case c.Default: // MODIFY would drop the default, which is unknown
 	case r == engine.RolePayload && c.Kind == engine.KindBytes && c.Bytes < math.MaxInt32:
 		as = "LONGBLOB"

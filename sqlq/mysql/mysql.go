@@ -143,7 +143,8 @@ func Open(dsn string, o Options) (*DB, error) {
 		zone = ", time_zone = '+00:00'"
 	}
 	own := config.Clone()
-	own.MultiStatements, own.InterpolateParams = true, true
+	own.MultiStatements = true
+	own.InterpolateParams = true
 	own.RejectReadOnly = false // it would retry on every connection; see failover instead
 	if err := own.Apply(mysqldriver.TinyInt1IsBool(false)); err != nil {
 		return nil, err
@@ -231,9 +232,18 @@ func (d *DB) setUp(o Options, claims *sql.DB, multi bool, database string) {
 	d.killer.pool = claims
 	lent := &pool{db: d.pool, forHandlers: true, killer: &d.killer}
 	for at, p := range map[*engine.Database]*pool{&d.db: own, &d.tx: lent} {
-		at.Dialect, at.DB, at.Durable, at.Poll, at.Middleware = dialect{database: database}, p, p, o.Poll, o.Middleware
-		at.Home, at.OnError, at.SessionsVary, at.Logger = database, d.failover.observe, o.IsolateCallers, o.Logger
-		p.failover, p.wrapped, p.overridden = &d.failover, !multi, d.overridden
+		at.Dialect = dialect{database: database}
+		at.DB = p
+		at.Durable = p
+		at.Poll = o.Poll
+		at.Middleware = o.Middleware
+		at.Home = database
+		at.OnError = d.failover.observe
+		at.SessionsVary = o.IsolateCallers
+		at.Logger = o.Logger
+		p.failover = &d.failover
+		p.wrapped = !multi
+		p.overridden = d.overridden
 		at.Room = &engine.Room{Most: func() int { return p.db.Stats().MaxOpenConnections }}
 		at.Shared = func(context.Context) (*engine.Shared, error) { return d.shared, nil }
 	}

@@ -32,7 +32,9 @@ func (dialect) Stirring(l *engine.Layout) string {
 	has := func(condition, limit string) string {
 		return fmt.Sprintf("(SELECT 1 FROM %s WHERE %s LIMIT %s) IS NOT NULL", byClaimIndex(l), where(inGroup(l), condition), limit)
 	}
-	table, deep, hasDue := groupTable, has("", fmt.Sprint(maxWalk, ", 1")), has(due(l, "t"), "1")
+	table := groupTable
+	deep := has("", fmt.Sprint(maxWalk, ", 1"))
+	hasDue := has(due(l, "t"), "1")
 	switch {
 	case !l.Has(engine.RoleRetryAfter): // every row is due
 	case !l.Has(engine.RolePriority):

@@ -96,7 +96,8 @@ func copyToDead(l *engine.Layout) string {
 		case c.Name == l.Attempt && l.Locked():
 			value = dialect{}.NextAttempt(c, value)
 		}
-		into, values = append(into, quote(c.Name)), append(values, value)
+		into = append(into, quote(c.Name))
+		values = append(values, value)
 	}
 	return fmt.Sprintf("INSERT INTO %s (%s) SELECT %s FROM %s", dead, strings.Join(into, ", "), strings.Join(values, ", "), fenced(l))
 }
@@ -131,7 +132,8 @@ func (dialect) Count(l *engine.Layout) string {
 	if !l.Has(engine.RoleAttempt) {
 		return ""
 	}
-	id, attempt := l.Q(engine.RoleID), "o."+l.Q(engine.RoleAttempt)
+	id := l.Q(engine.RoleID)
+	attempt := "o." + l.Q(engine.RoleAttempt)
 	return fmt.Sprintf("UPDATE %s AS o JOIN (SELECT t.%s AS settle_id FROM %s AS t WHERE %s LIMIT 1%s) AS s ON o.%s = s.settle_id SET %s = %s",
 		l.Ref(), id, l.Ref(), unchanged(l), skipLocked, id, attempt, dialect{}.NextAttempt(l.Column(engine.RoleAttempt), attempt))
 }

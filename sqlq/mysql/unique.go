@@ -110,7 +110,8 @@ func sameKey(l *engine.Layout) (exact, same string) {
 // OnceWaiting inserts a row whose key is held only while it waits. Its INSERT meets the key only if
 // the transaction cannot see the row that has it.
 func (d dialect) OnceWaiting(l *engine.Layout, row *engine.Insertion, waits func(string) string, replace string) []string {
-	key, superseded := l.Q(engine.RoleUnique), l.In(engine.RoleUnique, ":superseded")
+	key := l.Q(engine.RoleUnique)
+	superseded := l.In(engine.RoleUnique, ":superseded")
 	_, same := sameKey(l)
 	marker := fmt.Sprintf("IF(%s, IF(%s, %s, %s), %s)", same, waits(""), markerDuplicate, markerFreed, markerConflict)
 	// Once the key is freed, only a plain INSERT may follow. Its conflict with another index is an
@@ -144,8 +145,10 @@ func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, more string) []s
 		}
 	} else {
 		until := l.Column(engine.RoleRetryAfter)
-		over, later := quote(until.Name)+" <= "+now(until), dialect{}.Later(until, ":hold_for")
-		held, key := fmt.Sprintf("IF(%s, %s, %s)", exact, markerDuplicate, markerConflict), l.In(engine.RoleUnique, ":unique")
+		over := quote(until.Name) + " <= " + now(until)
+		later := dialect{}.Later(until, ":hold_for")
+		held := fmt.Sprintf("IF(%s, %s, %s)", exact, markerDuplicate, markerConflict)
+		key := l.In(engine.RoleUnique, ":unique")
 		all = append(lockHolder(l, ":hold_group", fmt.Sprintf("IF(%s, %s, %s)", over, markerFreed, held), fmt.Sprintf("%s = %s, %s = %s", unique, key, quote(until.Name), later)),
 			insertIf("@settle_word IS NULL", hold, // the assignments run in order
 				fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(%s, %s, %[1]s), %[4]s = IF(%[2]s, %[5]s, IF(LAST_INSERT_ID(%[6]s) = 0, NULL, %[4]s))", unique, over, key, quote(until.Name), later, held)),

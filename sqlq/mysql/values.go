@@ -69,7 +69,8 @@ func (dialect) Narrows(from, to engine.Column) string {
 	a, _, _ := strings.Cut(from.Type, " ")
 	b, _, _ := strings.Cut(to.Type, " ")
 	has := fmt.Sprintf("has the type %s", to.Exact)
-	k, into := from.Kind, to.Kind
+	k := from.Kind
+	into := to.Kind
 	switch {
 	case from.Exact == to.Exact && from.Charset == to.Charset:
 		return ""

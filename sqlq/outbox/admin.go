@@ -118,7 +118,8 @@ func (b *Box) SendAgain(ctx context.Context, ids ...string) (n int64, err error)
 			return 0, fmt.Errorf("%s: invalid record id %q: %w", b.name, id, err)
 		}
 	}
-	side, args := t.side, schema.Args{}
+	side := t.side
+	args := schema.Args{}
 	which := t.in(":aside")
 	if len(ids) > 0 {
 		which = b.among(side, "", values, args) + andUnindexed(t.in(":aside", ":dead"))
@@ -147,7 +148,9 @@ func (b *Box) unmarkDead(ctx context.Context, t *tables, ids []any) error {
 	if t.marksInSide {
 		return nil
 	}
-	side, records, args := t.side, t.records, schema.Args{}
+	side := t.side
+	records := t.records
+	args := schema.Args{}
 	at := records.Q(schema.RoleProcessedAt)
 	which := fmt.Sprintf("%s IS NOT NULL AND %s IN (SELECT %s FROM %s WHERE %s)", at, records.Q(schema.RoleID),
 		side.Q(schema.RoleID), side.Ref(), b.among(side, "", ids, args)+andUnindexed(t.in(":dead")))
@@ -191,7 +194,8 @@ func (b *Box) Purge(ctx context.Context, olderThan time.Duration) (int64, error)
 		for more := true; more; {
 			var n int64
 			n, more, err = p.deletePage(ctx)
-			if all += n; err != nil {
+			all += n
+			if err != nil {
 				return all, b.explain("purging marked records", err)
 			}
 		}
@@ -225,8 +229,12 @@ type purge struct {
 // deletePage deletes one page of records, and skips those that the database rejects. It reports whether
 // there may be more.
 func (p *purge) deletePage(ctx context.Context) (n int64, more bool, err error) {
-	b, of, which := p.Box, p.of, p.which
-	at, id, args := "t."+of.Q(p.at), "t."+of.Q(schema.RoleID), schema.Args{"ago": -p.olderThan.Microseconds()}
+	b := p.Box
+	of := p.of
+	which := p.which
+	at := "t." + of.Q(p.at)
+	id := "t." + of.Q(schema.RoleID)
+	args := schema.Args{"ago": -p.olderThan.Microseconds()}
 	if p.after != nil { // continue after that record
 		this := of.In(schema.RoleID, ":stays")
 		args["stays"] = p.after

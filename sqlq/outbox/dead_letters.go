@@ -40,7 +40,8 @@ func (d deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fun
 	if err != nil {
 		return d.explain("listing dead letters", err)
 	}
-	shown, wanted := 0, math.MaxInt
+	shown := 0
+	wanted := math.MaxInt
 	if query.Preview > 0 {
 		wanted = query.Preview
 	}
@@ -120,11 +121,13 @@ func (d deadLetters) changed(n int64, err error, id string) error {
 // ids returns the ids of the dead letters that match query, as far as the side table shows, in the
 // query's order.
 func (d deadLetters) ids(ctx context.Context, t *tables, query *deadletter.Query) (all []any, err error) {
-	side, way := t.side, ""
+	side := t.side
+	way := ""
 	if query.Newest {
 		way = " DESC"
 	}
-	which, args := t.in(":aside", ":dead"), schema.Args{}
+	which := t.in(":aside", ":dead")
+	args := schema.Args{}
 	if query.IDs != nil && len(query.IDs) <= deadPage && query.After == "" {
 		ids := side.ParseIDs(query.IDs)
 		if len(ids) == 0 {
@@ -134,7 +137,8 @@ func (d deadLetters) ids(ctx context.Context, t *tables, query *deadletter.Query
 	}
 	text := fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s ORDER BY t.%s%s, t.%s%s", side.Out(schema.RoleID, "t"), side.Out(schema.RoleRetryAfter, "t"), side.Ref(),
 		which, side.Q(schema.RoleRetryAfter), way, side.Q(schema.RoleID), way)
-	after, known := query.After, deadletter.Filter{IDs: query.IDs, Since: query.Since, Until: query.Until}
+	after := query.After
+	known := deadletter.Filter{IDs: query.IDs, Since: query.Since, Until: query.Until}
 	err = d.store.Query(ctx, d.db.DB, text, args, func(rows driver.Rows) error {
 		var id any
 		var due int64
@@ -166,9 +170,11 @@ func (d deadLetters) letters(ctx context.Context, t *tables, ids []any, limit in
 		payload, headers []byte
 	)
 	read := func(l *schema.Layout, roles []schema.Role, dest []any, visit func(id string)) error {
-		roles, dest = append(roles, schema.RoleID), append(dest, &id)
+		roles = append(roles, schema.RoleID)
+		dest = append(dest, &id)
 		if l.Has(schema.RoleHeaders) {
-			roles, dest = append(roles, schema.RoleHeaders), append(dest, &headers)
+			roles = append(roles, schema.RoleHeaders)
+			dest = append(dest, &headers)
 		}
 		columns := make([]string, len(roles))
 		for i, r := range roles {
@@ -176,12 +182,14 @@ func (d deadLetters) letters(ctx context.Context, t *tables, ids []any, limit in
 		}
 		if l == t.records {
 			prefix, length := l.PayloadPrefix(limit)
-			columns, dest = append(columns, prefix, length), append(dest, &payload, &size)
+			columns = append(columns, prefix, length)
+			dest = append(dest, &payload, &size)
 		}
 		args := schema.Args{}
 		text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", strings.Join(columns, ", "), l.Ref(), d.among(l, "t", ids, args))
 		return d.store.Query(ctx, d.db.DB, text, args, func(rows driver.Rows) error {
-			payload, headers = nil, nil
+			payload = nil
+			headers = nil
 			if err := rows.Scan(dest...); err != nil {
 				return err
 			}
@@ -213,7 +221,9 @@ func (d deadLetters) letters(ctx context.Context, t *tables, ids []any, limit in
 	all := make(map[string]*deadletter.Letter, len(ended))
 	err = read(t.records, []schema.Role{schema.RoleCause}, []any{&to}, func(id string) {
 		if l := ended[id]; l != nil {
-			l.To, l.Message.Body, l.Size = to.String, payload, size
+			l.To = to.String
+			l.Message.Body = payload
+			l.Size = size
 			unpack(&l.Message)
 			all[id] = l
 		}

@@ -220,7 +220,8 @@ func (b *Box) MarkIn(ctx context.Context, tx engine.Execer, d *settle.Delivery) 
 		case err != nil:
 			return false, b.explain("marking a record", err)
 		case i == 0 && n == 0:
-			exists, ended := false, 0
+			exists := false
+			ended := 0
 			err := b.store.Query(ctx, tx, t.latest, schema.Args{"id": value}, func(rows driver.Rows) error { exists = true; return rows.Scan(&ended) })
 			if err == nil && exists && ended == 0 {
 				err = errSuppressed

@@ -14,7 +14,8 @@ func (b *Box) Migrations() sqlq.Migrations {
 	if b.invalid != nil {
 		return nil
 	}
-	records, side := schema.Table{Table: b.recordsTable()}, schema.Table{Table: b.sideTable(defaultIDType, 0)}
+	records := schema.Table{Table: b.recordsTable()}
+	side := schema.Table{Table: b.sideTable(defaultIDType, 0)}
 	records.IDType = defaultIDType
 	d := b.db.Dialect
 	return append(sqlq.Migrations{records.First(d, 1)}, schema.SideMigrations(&side, d)...)

@@ -152,14 +152,17 @@ func New(db DB, t Table, o Options) *Box {
 	o.Logger = logs.OrInherited(o.Logger)
 	b := &Box{table: t, o: o, name: fmt.Sprintf("outbox %q", t.Name), log: throttledLog{logger: o.Logger}}
 	b.store = table.Table{Schema: t.Schema, Name: t.Name, Source: b.name, Params: stateParams}
-	b.watcher.Name, b.watcher.Logger = "outbox: Options.Observe", o.Logger
+	b.watcher.Name = "outbox: Options.Observe"
+	b.watcher.Logger = o.Logger
 	if db == nil {
 		b.invalid = b.store.Reject("db", "must not be nil", "pass the database you opened")
 		return b
 	}
 	b.db = db.Database()
 	b.name = fmt.Sprintf("%s: outbox %q", b.db.Dialect.Name(), t.Name)
-	b.store.DB, b.store.Source, b.log.name = b.db, b.name, b.name
+	b.store.DB = b.db
+	b.store.Source = b.name
+	b.log.name = b.name
 	b.sideQueue = engine.NewQueue(b.db, b.sideTable("", 0))
 	b.invalid = b.check()
 	return b

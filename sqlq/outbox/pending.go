@@ -49,7 +49,8 @@ func (b *Box) pending(ctx context.Context, ex driver.Execer) (all []settle.Messa
 	if err != nil {
 		return nil, err
 	}
-	records, side := t.records, t.side
+	records := t.records
+	side := t.side
 	var headers string
 	if records.Has(schema.RoleHeaders) {
 		headers = records.Out(schema.RoleHeaders, "t")
@@ -76,7 +77,9 @@ func (b *Box) pending(ctx context.Context, ex driver.Execer) (all []settle.Messa
 				return err
 			}
 		}
-		m.To, m.Key, m.Delay = to.String, key.String, max(time.Until(time.UnixMicro(max(due, 0))), 0)
+		m.To = to.String
+		m.Key = key.String
+		m.Delay = max(time.Until(time.UnixMicro(max(due, 0))), 0)
 		unpack(&m)
 		all = append(all, m)
 		return nil

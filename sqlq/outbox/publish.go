@@ -188,7 +188,8 @@ func (o *publishRun) postpone(r *record, a publishResult, err error, othersAccep
 	case a == resultBusy:
 		o.deferRecord(r, err)
 	default:
-		if o.blocked = err; o.history.outage() > outageBackoffs*o.MaxBackoff {
+		o.blocked = err
+		if o.history.outage() > outageBackoffs*o.MaxBackoff {
 			o.deferRecord(r, err) // later records may have another destination
 		}
 	}

@@ -39,8 +39,11 @@ func (st *publishHistory) recordSuccess() (outage time.Duration) {
 		outage = time.Since(st.failingSince)
 	}
 	st.successes++
-	st.failingSince, st.logged = time.Time{}, false
-	st.firstRejected, st.rejections, st.several = "", 0, false
+	st.failingSince = time.Time{}
+	st.logged = false
+	st.firstRejected = ""
+	st.rejections = 0
+	st.several = false
 	return outage
 }
 
@@ -88,7 +91,8 @@ func (st *publishHistory) recordRejection(id string, before bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	t := st.failureOf(id)
-	if t.successes = st.successes; before {
+	t.successes = st.successes
+	if before {
 		t.successes--
 		return
 	}

@@ -25,7 +25,8 @@ func (s *session) logFailures(records []*record) {
 		t := known[key]
 		if t == nil {
 			t = &group{level: level, what: what, first: r}
-			known[key], all = t, append(all, t)
+			known[key] = t
+			all = append(all, t)
 		}
 		t.n++
 	}

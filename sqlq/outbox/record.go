@@ -165,7 +165,8 @@ func (b *Box) insertionsInto(t *tables, msgs []settle.Message) (all []*pendingIn
 	for i := range msgs {
 		m := &msgs[i]
 		args, err := b.args(t, m)
-		texts, answer := t.insert, -1
+		texts := t.insert
+		answer := -1
 		if err == nil && m.Expires != 0 {
 			texts, err = b.expiring(t, m)
 		}
@@ -196,7 +197,8 @@ func (b *Box) stepsOf(t *tables, all []*pendingInsert) (steps []driver.Step, of 
 				return nil, nil, err
 			}
 			if s.SQL != "" {
-				steps, of = append(steps, s), append(of, a.index)
+				steps = append(steps, s)
+				of = append(of, a.index)
 			}
 		}
 	}

@@ -128,7 +128,8 @@ func (b *Box) commitSets(ctx context.Context, t *tables, all []*pendingInsert, s
 	}
 	ran := false
 	alone := func() error {
-		if ran = true; len(all) > 1 {
+		ran = true
+		if len(all) > 1 {
 			switch err := b.db.Insert(ctx, false, func() []driver.Step { return t.sets.steps(all) }); {
 			case err == nil:
 				return finish()

@@ -171,8 +171,10 @@ func (r *Relay) Serve(ctx context.Context, report func(error)) error {
 		return err
 	}
 	logs.Inherit(ctx, own.Box.o.Logger)
-	own.history, own.health = new(publishHistory), &health{report: report}
-	began, started := time.Now(), false
+	own.history = new(publishHistory)
+	own.health = &health{report: report}
+	began := time.Now()
+	started := false
 	for try := 1; ; try++ {
 		s, err := own.open(ctx)
 		if ctx.Err() == nil {
@@ -182,7 +184,8 @@ func (r *Relay) Serve(ctx context.Context, report func(error)) error {
 		final := errors.As(err, &config) && !config.MayPass
 		switch {
 		case err == nil:
-			started, try = true, 0
+			started = true
+			try = 0
 			s.run(ctx)
 		case ctx.Err() != nil:
 		case !started && (final || time.Since(began) >= own.StartTimeout):
@@ -288,7 +291,8 @@ func (s *session) checkPrivileges(ctx context.Context) error {
 // too. Otherwise it waits for :delay and the try does not count.
 func parkSQL(l *schema.Layout, d schema.Dialect, atFault bool) string {
 	attempt := l.In(schema.RoleAttempt, ":attempt")
-	until, count := ":delay", fmt.Sprintf("%s = %s - 1, ", l.Q(schema.RoleAttempt), attempt)
+	until := ":delay"
+	count := fmt.Sprintf("%s = %s - 1, ", l.Q(schema.RoleAttempt), attempt)
 	if atFault {
 		until = fmt.Sprintf("%s * CASE WHEN %s IS NULL THEN 1 ELSE %s - 1 END", l.In(schema.RoleAttempt, ":lease"), l.Q(schema.RoleCause), attempt)
 		count = ""
@@ -323,7 +327,8 @@ func (s *session) notify(n settle.Notice) {
 func (s *session) run(ctx context.Context) {
 	inner, cancel := context.WithCancel(ctx)
 	defer cancel()
-	n, receivers := lanes, max(1, s.c.Traits().Receivers)
+	n := lanes
+	receivers := max(1, s.c.Traits().Receivers)
 	if s.Box.db.OneWriter {
 		n = 1
 	}

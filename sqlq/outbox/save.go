@@ -39,7 +39,8 @@ func (s *session) settleAll(ctx context.Context, records []*record) {
 	for try := 1; len(records) > 0; try++ {
 		refused, left, err := s.settle(ctx, records)
 		if s.keepsFailing(try, err) {
-			refused, left = append(refused, left...), nil
+			refused = append(refused, left...)
+			left = nil
 		}
 		records = append(left, s.unsaved.put(refused)...)
 		switch {
@@ -81,12 +82,15 @@ func (s *session) settle(ctx context.Context, records []*record) (refused, left 
 		case err == nil, errors.Is(err, settle.ErrLeaseLost), errors.Is(err, settle.ErrSessionLost), errors.Is(err, settle.ErrCancelled), settle.IsPermanent(err):
 		case errors.As(err, &refusal) && refusal.PutOff: // the record will be claimed again
 		case r.locked: // usually by its handler; see [Box.MarkIn]
-			refused, failed = append(refused, r), err
+			refused = append(refused, r)
+			failed = err
 		case refusal != nil, s.Box.db.Refuses(err):
 			s.Box.log.report(slog.LevelError, "database rejected a send result; retrying", 1, r.idText, err)
-			refused, failed = append(refused, r), err
+			refused = append(refused, r)
+			failed = err
 		default:
-			left, failed = append(left, r), err
+			left = append(left, r)
+			failed = err
 		}
 	}
 	return refused, left, failed
@@ -232,7 +236,9 @@ func (b *Box) asRefused(err error) error {
 
 // unmarked returns the ids of the given records that exist and have no mark.
 func (s *session) unmarked(ctx context.Context, records []*record) (map[string]bool, error) {
-	t, args, left := s.t.records, schema.Args{}, make(map[string]bool)
+	t := s.t.records
+	args := schema.Args{}
+	left := make(map[string]bool)
 	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND NOT (%s)", t.Out(schema.RoleID, "t"), t.Ref(), s.Box.among(t, "t", idsOf(records), args), s.t.isMarked())
 	err := s.Box.store.Query(ctx, s.Box.db.DB, text, args, func(rows driver.Rows) error {
 		var id any

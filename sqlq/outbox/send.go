@@ -59,7 +59,8 @@ func (s *session) send(ctx context.Context, ds []*settle.Delivery) (moved bool, 
 		return false, blocked
 	}
 	for len(records) > 0 && blocked == nil && ctx.Err() == nil {
-		n, some := chunkLen(records), false
+		n := chunkLen(records)
+		some := false
 		some, blocked = s.sendChunk(ctx, records[:n])
 		moved = moved || some
 		clear(records[:n]) // frees their bodies
@@ -80,7 +81,8 @@ const (
 
 // chunkLen returns how many leading records fit into maxBodies, and at least 1.
 func chunkLen(records []*record) int {
-	n, size := 1, records[0].size
+	n := 1
+	size := records[0].size
 	for ; n < len(records); n++ {
 		if size += records[n].size; size > maxBodies {
 			break
@@ -166,7 +168,8 @@ func (s *session) readAll(ctx context.Context, records []*record, whole bool) er
 		return s.dropOrphans(call, missing)
 	}
 	for _, r := range missing {
-		r.found, r.unreadable = true, why
+		r.found = true
+		r.unreadable = why
 	}
 	return nil
 }
@@ -203,7 +206,8 @@ func (s *session) dropOrphans(ctx context.Context, missing []*record) error {
 
 // read reads records with one query.
 func (s *session) read(ctx context.Context, records []*record, whole bool, byID map[string]*record) error {
-	b, t := s.Box, s.t.records
+	b := s.Box
+	t := s.t.records
 	payload := t.Out(schema.RolePayload, "t")
 	size := fmt.Sprintf("coalesce(octet_length(%s), 0)", payload)
 	if !whole {
@@ -219,15 +223,18 @@ func (s *session) read(ctx context.Context, records []*record, whole bool, byID 
 	)
 	dest := []any{&id, &to, &body, &length}
 	if t.Has(schema.RoleHeaders) {
-		columns, dest = append(columns, t.Out(schema.RoleHeaders, "t")), append(dest, &headers)
+		columns = append(columns, t.Out(schema.RoleHeaders, "t"))
+		dest = append(dest, &headers)
 	}
 	if !s.t.marksInSide { // a record with a mark in the side table is never claimed
-		columns, dest = append(columns, "CASE WHEN "+s.t.isMarked()+" THEN 1 ELSE 0 END"), append(dest, &marked)
+		columns = append(columns, "CASE WHEN "+s.t.isMarked()+" THEN 1 ELSE 0 END")
+		dest = append(dest, &marked)
 	}
 	args := schema.Args{}
 	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", strings.Join(columns, ", "), t.Ref(), b.among(t, "t", idsOf(records), args))
 	err := b.store.Query(ctx, b.db.DB, text, args, func(rows driver.Rows) error {
-		body, headers = nil, nil
+		body = nil
+		headers = nil
 		if err := rows.Scan(dest...); err != nil {
 			return err
 		}
@@ -235,7 +242,9 @@ func (s *session) read(ctx context.Context, records []*record, whole bool, byID 
 		if r == nil {
 			return fmt.Errorf("unexpected row %s", schema.IDText(id))
 		}
-		r.found, r.marked, r.size = true, marked > 0, length
+		r.found = true
+		r.marked = marked > 0
+		r.size = length
 		r.message = settle.Message{
 			To: to.String, Key: r.d.Key, Body: body, Headers: r.d.Headers, CorrelationID: r.d.CorrelationID, Type: r.d.Type, ContentType: r.d.ContentType,
 			ContentEncoding: r.d.ContentEncoding, ReplyTo: r.d.ReplyTo,
@@ -334,7 +343,8 @@ func (s *session) limitError(ctx context.Context, r *record, sends int) error {
 // lastError returns the stored error of a record's last try. It returns "" if that try succeeded or
 // the error cannot be read.
 func (s *session) lastError(ctx context.Context, r *record) (refusal string) {
-	side, args := s.t.side, schema.Args{}
+	side := s.t.side
+	args := schema.Args{}
 	text := fmt.Sprintf("SELECT coalesce(%s, '') FROM %s AS t WHERE %s", side.Out(schema.RoleCause, "t"), side.Ref(), s.Box.among(side, "t", []any{r.id}, args))
 	call, done := detached(ctx, defaultTimeout)
 	defer done()

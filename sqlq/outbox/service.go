@@ -38,7 +38,8 @@ func (h *health) setDatabase(err error) {
 func (h *health) setPublisher(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.publisher, h.published = err, time.Now()
+	h.publisher = err
+	h.published = time.Now()
 	h.report(errors.Join(h.database, h.publisher))
 }
 
@@ -47,7 +48,8 @@ func (h *health) setPublisher(err error) {
 func (h *health) idle(stale time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.database = nil; time.Since(h.published) > stale {
+	h.database = nil
+	if time.Since(h.published) > stale {
 		h.publisher = nil
 	}
 	h.report(h.publisher)

@@ -60,7 +60,8 @@ const (
 // buildMarks builds the statements that read and set the final state of the record :id. Selected columns
 // are qualified, because SQLite treats an unknown quoted name as a string.
 func (t *tables) buildMarks(d schema.Dialect) {
-	side, records := t.side, t.records
+	side := t.side
+	records := t.records
 	isSide := func(alias string) string {
 		return alias + side.Q(schema.RoleID) + " = " + side.In(schema.RoleID, ":id")
 	}

@@ -248,7 +248,8 @@ func asSideError(err error, side string) error {
 	if !errors.As(err, &config) {
 		return err
 	}
-	config.Setting, config.Reason = "Side", fmt.Sprintf("table %q: %s", side, config.Reason)
+	config.Setting = "Side"
+	config.Reason = fmt.Sprintf("table %q: %s", side, config.Reason)
 	config.Fix = "create it with CreateTable or the SQL from Schema"
 	return config
 }

@@ -97,7 +97,8 @@ func (b *Box) freeKey(ctx context.Context, t *tables, a *pendingInsert) error {
 		if err != nil {
 			return err
 		}
-		if steps = append(steps, s); a.For == 0 {
+		steps = append(steps, s)
+		if a.For == 0 {
 			break
 		}
 	}
@@ -124,7 +125,9 @@ func (b *Box) key(t *tables, m *settle.Message, args schema.Args) ([]string, err
 	if err := t.side.Misfit(schema.RoleUnique, key); err != nil {
 		return nil, fmt.Errorf("cannot store Unique.Key together with its destination: %w", err)
 	}
-	args["group"], args["unique"], args["absent"] = stateWaiting, key, int64(0)
+	args["group"] = stateWaiting
+	args["unique"] = key
+	args["absent"] = int64(0)
 	if u.For == 0 {
 		return t.keyed.waiting, nil
 	}
@@ -168,7 +171,8 @@ func (b *Box) pin(ctx context.Context, tx driver.Execer, t *tables, all []*pendi
 			if rows.Next() {
 				err = rows.Scan(&absent, &pins)
 			}
-			if a.args["absent"] = absent; pins == 1 {
+			a.args["absent"] = absent
+			if pins == 1 {
 				a.guards[1] = t.keyed.Pin
 			}
 			return err

@@ -83,7 +83,8 @@ func (d dialect) missingIndexes(ctx context.Context, c *pgx.Conn, l *engine.Layo
 // hasIndex reports whether the table has a valid B-tree index that starts with the columns of i in
 // the same order, and has an equivalent predicate or none.
 func hasIndex(ctx context.Context, c *pgx.Conn, l *engine.Layout, i *engine.Index) (there bool, err error) {
-	columns, options := make([]string, len(i.Columns)), make([]int16, len(i.Columns))
+	columns := make([]string, len(i.Columns))
+	options := make([]int16, len(i.Columns))
 	for n, r := range i.Columns {
 		columns[n] = l.ColumnName(r)
 		switch {

@@ -112,9 +112,13 @@ func (k *checker) privileges(ctx context.Context) error {
 			}
 		}
 	}
-	tables, privileges, columns := make([]string, len(needs)), make([]string, len(needs)), make([]string, len(needs))
+	tables := make([]string, len(needs))
+	privileges := make([]string, len(needs))
+	columns := make([]string, len(needs))
 	for i, n := range needs {
-		tables[i], privileges[i], columns[i] = n.table, n.privilege, n.column
+		tables[i] = n.table
+		privileges[i] = n.privilege
+		columns[i] = n.column
 	}
 	missing, err := queryAll(ctx, k.c, pgx.RowTo[string], `SELECT p || CASE WHEN by_column THEN ' (' || string_agg(quote_ident(c), ', ') || ')' ELSE '' END || ' on ' || t
 		FROM (SELECT t, p, c, CASE WHEN p = 'DELETE' THEN false ELSE has_any_column_privilege(t, p) END AS by_column FROM unnest($1::text[], $2::text[], $3::text[]) AS n(t, p, c)

@@ -54,7 +54,8 @@ func (dialect) Misfit(c engine.Column, text string) string {
 // compressedSize estimates a lower bound for the size of text in an index. A repeated sequence of
 // three or more bytes counts as three.
 func compressedSize(text string) int {
-	n, seen := 0, make(map[string]int, len(text))
+	n := 0
+	seen := make(map[string]int, len(text))
 	for i := 0; i < len(text); n++ {
 		if i+3 > len(text) {
 			i++
@@ -70,7 +71,8 @@ func compressedSize(text string) int {
 		for i+length < len(text) && length < 273 && text[from+length] == text[i+length] {
 			length++
 		}
-		n, i = n+2, i+length
+		n = n + 2
+		i = i + length
 	}
 	return n
 }

@@ -133,7 +133,8 @@ func pickLevels(l *engine.Layout, limit, filter, locking string, exprs []string)
 // are its entries, preceded by the highest priority in the table if that is above them. Otherwise
 // it finds all priorities, with one index lookup each.
 func priorityLevels(l *engine.Layout) string {
-	p, floors := l.Q(engine.RolePriority), cast(cast(":floors", "text"), "jsonb")
+	p := l.Q(engine.RolePriority)
+	floors := cast(cast(":floors", "text"), "jsonb")
 	at := func(n int) string {
 		return fmt.Sprintf("CAST(e ->> %d AS %s)", n, [...]string{"bigint", "bigint", "text"}[n])
 	}
@@ -307,7 +308,8 @@ func pickQueueHead(l *engine.Layout) string {
 // pickHeads scans the first :scan due rows, and selects those that have no key or are the first of
 // a key with no row in flight.
 func pickHeads(l *engine.Layout) string {
-	id, key := l.Q(engine.RoleID), l.Q(engine.RoleKey)
+	id := l.Q(engine.RoleID)
+	key := l.Q(engine.RoleKey)
 	first := fmt.Sprintf("SELECT t.%s AS id, t.%s AS line FROM %s AS t WHERE %s ORDER BY %s LIMIT %s",
 		id, key, l.Ref(), where(l.Mine("t"), due(l, "t"), fromFloor(l, "t"), unleased(l, "t")), order(l, "t"), cast(":scan", "bigint"))
 	if l.Runs {
@@ -345,7 +347,8 @@ func lockIDs(l *engine.Layout, ids string) string {
 // pickKeyHeads examines the first row of every key. It is the fallback for when every row that
 // pickHeads scans has a key with a row in flight.
 func pickKeyHeads(l *engine.Layout) string {
-	id, key := l.Q(engine.RoleID), l.Q(engine.RoleKey)
+	id := l.Q(engine.RoleID)
+	key := l.Q(engine.RoleKey)
 	next := func(more string) string {
 		return fmt.Sprintf("(SELECT t.%s FROM %s AS t WHERE %s ORDER BY t.%s LIMIT 1)", key, l.Ref(), where(l.Mine("t"), more), key)
 	}
@@ -420,7 +423,8 @@ func (dialect) LockRows(l *engine.Layout, limit string) string {
 
 // Peek implements engine.Dialect.
 func (dialect) Peek(l *engine.Layout, hold bool) []string {
-	id, locking := l.Out(engine.RoleID, "t"), ""
+	id := l.Out(engine.RoleID, "t")
+	locking := ""
 	if hold {
 		locking = claimLock
 	}

@@ -10,8 +10,10 @@ var _ engine.Excluder = dialect{}
 
 // ScanWindow implements engine.Excluder.
 func (dialect) ScanWindow(l *engine.Layout, w engine.Window, columns string) string {
-	id, floorID := "t."+l.Q(engine.RoleID), l.In(engine.RoleID, ":floor_id")
-	start, by := "", order(l, "t")
+	id := "t." + l.Q(engine.RoleID)
+	floorID := l.In(engine.RoleID, ":floor_id")
+	start := ""
+	by := order(l, "t")
 	switch {
 	case w.From && w.Timed(l):
 		start = fmt.Sprintf("(t.%s, %s) >= (%s, %s)", l.Q(engine.RoleRetryAfter), id, floorTime(l, cast(":floor", "bigint")), floorID)

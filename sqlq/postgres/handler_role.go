@@ -35,7 +35,8 @@ func (t *tx) withOwnRole(ctx context.Context, first string, do func(head []engin
 		return do(nil)
 	}
 	head := []engine.Step{{SQL: restoreRole}}
-	connection, key := t.c.native.PgConn().CustomData(), sentKey+first
+	connection := t.c.native.PgConn().CustomData()
+	key := sentKey + first
 	if connection[key] == nil {
 		if err := pipeline(ctx, t.c.native, head); err != nil {
 			return err

@@ -103,16 +103,20 @@ func (dialect) CompileSet(l *engine.Layout, row *engine.Insertion, form engine.S
 //   - 0 for each inserted row, in order, unless the set is complete and no ids are wanted.
 func compileKeyedSet(l *engine.Layout, row *engine.Insertion, form engine.SetForm) *engine.Set {
 	var p setParams
-	id, group, complete := "0", "''", "(SELECT count(*) FROM settle_new) = cardinality(array_positions(ids, NULL))"
+	id := "0"
+	group := "''"
+	complete := "(SELECT count(*) FROM settle_new) = cardinality(array_positions(ids, NULL))"
 	if form.IDs {
-		id, complete = l.Out(engine.RoleID, ""), "false"
+		id = l.Out(engine.RoleID, "")
+		complete = "false"
 	}
 	if l.Has(engine.RoleGroup) {
 		group = cast(l.Q(engine.RoleGroup), "text")
 	}
 	// The key comes first among the parameters, and then the group.
 	holder := p.bind(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", id, l.Ref(), l.HasKey(":group")))
-	keyParams, keys := len(p.names), p.rows()
+	keyParams := len(p.names)
+	keys := p.rows()
 	row.Add(l.Q(engine.RoleUnique), l.In(engine.RoleUnique, ":unique"))
 	insert := p.bind(row.Select(""))
 	text := fmt.Sprintf("WITH settle_held AS MATERIALIZED (SELECT %s AS ok, ARRAY(SELECT (%s) FROM %s) AS ids), ", form.Guard, holder, keys) +
@@ -151,7 +155,9 @@ func readKeyedSet(found engine.Rows, rows engine.SetRows, grouped bool) error {
 		key, group string
 		id         any
 	)
-	reported, rest, next := make([]bool, rows.Len), engine.OnceUnseen, 0
+	reported := make([]bool, rows.Len)
+	rest := engine.OnceUnseen
+	next := 0
 	for into := []any{&first, &key, &group, &id}; found.Next(); {
 		if err := found.Scan(into...); err != nil {
 			return err

@@ -116,7 +116,8 @@ const maxBlockingRebuild = 32 << 20
 // VerifyIndex rebuilds an invalid index of a small table. For a large table it fails, because a
 // transaction cannot rebuild an index online.
 func (d dialect) VerifyIndex(t *engine.Table, i *engine.Index) string {
-	table, index := engine.QuotedName(d, t.Schema, t.Name), qualifiedIndex(t, i)
+	table := engine.QuotedName(d, t.Schema, t.Name)
+	index := qualifiedIndex(t, i)
 	message := fmt.Sprintf("index %s is invalid because its build was interrupted: run REINDEX INDEX CONCURRENTLY %[1]s and repeat this migration", index)
 	return ifInvalid(t, i, fmt.Sprintf("IF pg_relation_size(%s) > %d THEN RAISE USING MESSAGE = %s; END IF; REINDEX INDEX %s",
 		literal(table), maxBlockingRebuild, literal(message), index))

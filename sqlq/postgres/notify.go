@@ -121,7 +121,8 @@ const (
 // transaction per interval gets one. That transaction may roll back or stay open for long, so the
 // others schedule a separate notification.
 func (b *notifier) Within(schema, table, group string) []engine.Step {
-	n, now := notification{channel(schema, table), payload(group)}, time.Now()
+	n := notification{channel(schema, table), payload(group)}
+	now := time.Now()
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if now.Sub(b.lastInTx[n]) < b.interval {

@@ -179,7 +179,8 @@ func Open(dsn string, o Options) (*DB, error) {
 		appPool.Close()
 		return nil, fmt.Errorf("postgres: %w", err)
 	}
-	d.pool, d.appPool = pool, appPool
+	d.pool = pool
+	d.appPool = appPool
 	d.failover.watch(pool, appPool)
 	d.setUp(o)
 	d.room = roomOf(appPool)
@@ -206,7 +207,8 @@ func Wrap(pool *pgxpool.Pool, o Options) (*DB, error) {
 	d := &DB{pool: pool, appPool: pool, failover: new(failover)}
 	d.failover.watch(pool)
 	d.setUp(o)
-	d.db.Lent, d.room = true, d.db.Room
+	d.db.Lent = true
+	d.room = d.db.Room
 	return d, nil
 }
 

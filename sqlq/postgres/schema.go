@@ -212,12 +212,15 @@ func (d dialect) Found(ctx context.Context, db engine.Execer, schema, table stri
 		if c.Charset == sqlASCII { // lengths are in bytes
 			c.Bytes = c.Length
 		}
-		c.Kind, c.Parted = kindOf(c), relation == "p"
+		c.Kind = kindOf(c)
+		c.Parted = relation == "p"
 		switch c.Type {
 		case "smallint":
-			c.Min, c.Max = math.MinInt16, math.MaxInt16
+			c.Min = math.MinInt16
+			c.Max = math.MaxInt16
 		case "integer":
-			c.Min, c.Max = math.MinInt32, math.MaxInt32
+			c.Min = math.MinInt32
+			c.Max = math.MaxInt32
 		case "bytea":
 			c.AsText = true
 		}

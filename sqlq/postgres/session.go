@@ -51,7 +51,8 @@ func tuneSession(ctx context.Context, c *pgx.Conn) error {
 		return err
 	}
 	known := c.PgConn().CustomData()
-	known[tunedKey], known[fixedKey] = true, len(results[len(results)-1].Rows) > 0
+	known[tunedKey] = true
+	known[fixedKey] = len(results[len(results)-1].Rows) > 0
 	return nil
 }
 

@@ -92,7 +92,8 @@ func moveToDeadTable(l *engine.Layout, from, where string) string {
 	var into, kept, moved []string
 	for _, c := range columns {
 		name := quote(c.Name)
-		into, kept = append(into, name), append(kept, name)
+		into = append(into, name)
+		kept = append(kept, name)
 		switch {
 		case c.Name == l.ID:
 			moved = append(moved, "t."+name)

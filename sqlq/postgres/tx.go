@@ -71,7 +71,8 @@ func (t *tx) Batch(ctx context.Context, steps []engine.Step) error {
 		if err := pipeline(ctx, t.c.native, steps[:1]); err != nil {
 			return err
 		}
-		steps, t.afterHandler = steps[1:], false
+		steps = steps[1:]
+		t.afterHandler = false
 	}
 	if len(steps) == 0 {
 		return nil
@@ -130,7 +131,8 @@ func (t *tx) Rollback(ctx context.Context) error {
 }
 
 func (t *tx) Native() any {
-	t.shared, t.afterHandler = true, true
+	t.shared = true
+	t.afterHandler = true
 	delete(t.c.native.PgConn().CustomData(), fixedKey) // a handler's SET can outlive its transaction
 	if t.c.lent != nil {
 		return t.c.lend()

@@ -42,9 +42,15 @@ func (dialect) RowReturning(l *engine.Layout, row *engine.Insertion) []string {
 func (dialect) ReturnsID(engine.Column) bool { return true }
 
 func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, withID bool) []string {
-	field, id, newID, noID := "1", "", "", ""
+	field := "1"
+	id := ""
+	newID := ""
+	noID := ""
 	if withID {
-		field, id, newID, noID = l.Out(engine.RoleID, "")+" AS settle_id", ", settle_id", ", (SELECT settle_id FROM settle_new)", ", NULL"
+		field = l.Out(engine.RoleID, "") + " AS settle_id"
+		id = ", settle_id"
+		newID = ", (SELECT settle_id FROM settle_new)"
+		noID = ", NULL"
 	}
 	if hold == nil {
 		return []string{fmt.Sprintf("WITH settle_there AS MATERIALIZED (SELECT %s FROM %s AS t WHERE %s), settle_new AS (%s %s DO NOTHING RETURNING %[1]s) "+
@@ -65,7 +71,9 @@ func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, withID bool) []s
 // OnceWaiting inserts a row whose key is held only while it waits. ON CONFLICT locks the existing
 // row even if it does not update it, and sees a row that is newer than the statement.
 func (dialect) OnceWaiting(l *engine.Layout, row *engine.Insertion, waits func(string) string, replace string) []string {
-	key, id, hasKey := l.Q(engine.RoleUnique), l.Out(engine.RoleID, "t"), l.HasKey(":group")
+	key := l.Q(engine.RoleUnique)
+	id := l.Out(engine.RoleID, "t")
+	hasKey := l.HasKey(":group")
 	into := *row
 	into.Into += " AS t"
 	existing := fmt.Sprintf("SELECT %d, %s FROM %s AS t WHERE %s", engine.OnceThere, id, l.Ref(), hasKey)

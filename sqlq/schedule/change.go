@@ -29,7 +29,8 @@ func (s *Scheduler) Add(entries ...Entry) error {
 			return checked.table.Reject("Add", fmt.Sprintf("duplicate entry name %q", e.Name), "use another name, or call Remove first")
 		}
 	}
-	s.Entries, s.changed = slices.Concat(s.Entries, entries), true
+	s.Entries = slices.Concat(s.Entries, entries)
+	s.changed = true
 	for _, r := range s.runners {
 		for _, p := range checked.entries {
 			r.entries = append(r.entries, &entryState{Entry: p.Entry, id: p.id})
@@ -52,7 +53,8 @@ func (s *Scheduler) Remove(ctx context.Context, name string) error {
 	var removed []*entryState
 	s.mu.Lock()
 	if i := s.index(name); i >= 0 {
-		s.Entries, s.changed = slices.Delete(slices.Clone(s.Entries), i, i+1), true
+		s.Entries = slices.Delete(slices.Clone(s.Entries), i, i+1)
+		s.changed = true
 		for _, r := range s.runners {
 			r.entries[i].removed.Store(true)
 			removed = append(removed, r.entries[i])

@@ -88,7 +88,8 @@ var backoff = settle.Backoff{Base: 2 * firstWait, Max: 5 * time.Second, Min: fir
 
 func (r *runner) run(ctx context.Context) error {
 	defer r.goroutines.Wait()
-	began, started := time.Now(), false
+	began := time.Now()
+	started := false
 	var readOutage outage.Memory
 	var configErrors errorThrottle
 	for try := 1; ; try++ {
@@ -110,7 +111,8 @@ func (r *runner) run(ctx context.Context) error {
 			if !started {
 				r.warnAtStart(ctx)
 			}
-			started, try = true, 0
+			started = true
+			try = 0
 			configErrors.lastErr = nil
 			if after := readOutage.Ends(); after > 0 {
 				r.Logger.InfoContext(ctx, "schedule: database recovered", "after", after)
@@ -194,13 +196,15 @@ func (r *runner) poll(ctx context.Context) (time.Duration, error) {
 			waits <- wait
 		})
 	}
-	wait, timeout := maxPollInterval, time.After(r.pollWait)
+	wait := maxPollInterval
+	timeout := time.After(r.pollWait)
 	for left := len(entries); left > 0; left-- {
 		select {
 		case next := <-waits:
 			wait = min(wait, next)
 		case <-timeout:
-			wait, left = min(wait, busyWait), 0
+			wait = min(wait, busyWait)
+			left = 0
 		}
 	}
 	return max(wait-time.Since(began), 0), ctx.Err()
@@ -226,7 +230,8 @@ func (r *runner) pollEntry(ctx context.Context, p *entryState, known map[string]
 		p.failure.Store(&err)
 		return backoff.Delay(p.failed)
 	}
-	p.failed, p.lastErr = 0, nil
+	p.failed = 0
+	p.lastErr = nil
 	p.failure.Store(nil)
 	if next.IsZero() {
 		return maxPollInterval
@@ -248,7 +253,8 @@ func (r *runner) read(ctx context.Context) (now time.Time, known map[string]stam
 // advance publishes an entry's due messages, unless another process does so first. It returns when
 // to poll the entry again, or zero if it has no further instant.
 func (r *runner) advance(ctx context.Context, p *entryState, rows map[string]stamp, now time.Time) (next time.Time, err error) {
-	known, siblings := rows[p.id], p.siblings(rows, now)
+	known := rows[p.id]
+	siblings := p.siblings(rows, now)
 	if known == "" {
 		start := p.start(siblings, now)
 		return p.When.Next(start), r.insertRow(ctx, p, start)

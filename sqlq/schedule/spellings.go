@@ -162,7 +162,8 @@ func sameTimes(a, b When, after time.Time) bool {
 		if !next.Equal(b.Next(after)) {
 			return false
 		}
-		if after = next; next.IsZero() {
+		after = next
+		if next.IsZero() {
 			break
 		}
 	}

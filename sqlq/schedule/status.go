@@ -63,9 +63,11 @@ func (s *Scheduler) Status(ctx context.Context) ([]Status, error) {
 		return all, nil
 	}
 	for _, id := range slices.Sorted(maps.Keys(rows)) {
-		name, spelling := id, ""
+		name := id
+		spelling := ""
 		if at := strings.LastIndex(id, separator); at >= 0 {
-			name, spelling = id[:at], id[at+len(separator):]
+			name = id[:at]
+			spelling = id[at+len(separator):]
 		}
 		st := Status{Name: unescape(name), When: unescape(spelling)}
 		st.fill(new(entryState).parse(spelling), rows[id], now)
@@ -79,7 +81,8 @@ func (st *Status) fill(w When, row stamp, now time.Time) {
 	last, err := row.time()
 	switch {
 	case err != nil: // the scheduler logs that, and publishes nothing
-		st.Next, st.Overdue = time.Time{}, true
+		st.Next = time.Time{}
+		st.Overdue = true
 	case w == nil:
 		st.Last = last
 	default:

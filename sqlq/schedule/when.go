@@ -71,7 +71,8 @@ func due(w When, missed Missed, last, now time.Time) (slots []time.Time, until t
 	}
 	if missed == MissedAll {
 		for ; !next.IsZero() && !next.After(now) && len(slots) < maxSlots; next = w.Next(next) {
-			slots, until = append(slots, next), next
+			slots = append(slots, next)
+			until = next
 		}
 		return slots, until
 	}

@@ -62,7 +62,8 @@ func (k *checker) checkDurability(ctx context.Context) error {
 	configError := func(setting, reason, fix string) error {
 		return &settle.ConfigError{Source: k.source, Setting: setting, Reason: reason, Fix: fix}
 	}
-	found, file := 0, ""
+	found := 0
+	file := ""
 	err := k.eachRow(ctx, []any{&found}, func() {}, "SELECT count(*) FROM sqlite_temp_master WHERE type = 'table' AND name = ? COLLATE NOCASE", k.l.Name)
 	switch {
 	case err != nil:
@@ -104,7 +105,8 @@ var (
 func (k *checker) checkTriggers(ctx context.Context) error {
 	var name, table, ddl string
 	report := func() {
-		named, ours := fmt.Sprintf("%q of table %s", name, table), strings.EqualFold(table, k.l.Name)
+		named := fmt.Sprintf("%q of table %s", name, table)
+		ours := strings.EqualFold(table, k.l.Name)
 		if declared := triggerEvent.FindStringSubmatch(ddl); declared != nil {
 			switch after, event, columns := declared[1] != "", strings.ToLower(declared[2]), declared[3]; {
 			case ours && event == "insert":

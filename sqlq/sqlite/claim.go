@@ -100,15 +100,20 @@ func selectDue(l *engine.Layout, also string, exprs ...string) string {
 	var columns, names []string
 	for i, e := range exprs {
 		name := string(rune('a' + i))
-		columns, names = append(columns, e+" AS "+name), append(names, name)
+		columns = append(columns, e+" AS "+name)
+		names = append(names, name)
 	}
-	from, end := l.Ref()+" AS t", " ORDER BY "+claimOrder(l, "t")+" LIMIT +:limit"
-	level, with := "", ""
+	from := l.Ref() + " AS t"
+	end := " ORDER BY " + claimOrder(l, "t") + " LIMIT +:limit"
+	level := ""
+	with := ""
 	if l.Has(engine.RolePriority) {
-		with, from = levels(l), "settle_levels AS v CROSS JOIN "+from
+		with = levels(l)
+		from = "settle_levels AS v CROSS JOIN " + from
 		// The index provides the order. Without the likelihood, SQLite would ignore the index if
 		// statistics say that most rows have the same priority.
-		level, end = "likelihood(t."+l.Q(engine.RolePriority)+" IS v.p, 0.001)", " LIMIT +:limit"
+		level = "likelihood(t." + l.Q(engine.RolePriority) + " IS v.p, 0.001)"
+		end = " LIMIT +:limit"
 	}
 	query := func(when string, more ...string) string {
 		return fmt.Sprintf("%sSELECT %s FROM %s WHERE %s%s", with, strings.Join(append(columns, more...), ", "), from,
@@ -118,7 +123,8 @@ func selectDue(l *engine.Layout, also string, exprs ...string) string {
 		return query(due(l, "t"))
 	}
 	c := "t." + l.Q(engine.RoleRetryAfter)
-	both, last := "SELECT %s FROM (SELECT * FROM (%s) UNION ALL SELECT * FROM (%s)%s LIMIT +:limit)", ""
+	both := "SELECT %s FROM (SELECT * FROM (%s) UNION ALL SELECT * FROM (%s)%s LIMIT +:limit)"
+	last := ""
 	var more []string
 	if level != "" { // each query is in order, but their union must be sorted
 		more = []string{"v.p AS settle_level", c + " AS settle_due", "t." + l.Q(engine.RoleID) + " AS settle_id"}
@@ -183,7 +189,8 @@ func lineHead(l *engine.Layout, sameLine string) string {
 
 // pickHeads selects, from the first :scan due rows, those that head an idle line or have no key.
 func pickHeads(l *engine.Layout) string {
-	id, key := l.Q(engine.RoleID), l.Q(engine.RoleKey)
+	id := l.Q(engine.RoleID)
+	key := l.Q(engine.RoleKey)
 	first := fmt.Sprintf("SELECT t.%s AS id, t.%s AS line FROM %s AS t WHERE %s ORDER BY %s LIMIT +:scan",
 		id, key, l.Ref(), where(l.Mine("t"), due(l, "t"), unleased(l, "t")), claimOrder(l, "t"))
 	if l.Runs {
@@ -207,7 +214,8 @@ func pickRuns(l *engine.Layout, first string) string {
 // pickKeys examines the head of every line. It is the fallback when the first due rows all belong to
 // keys with a row in flight.
 func pickKeys(l *engine.Layout) string {
-	id, key := l.Q(engine.RoleID), l.Q(engine.RoleKey)
+	id := l.Q(engine.RoleID)
+	key := l.Q(engine.RoleKey)
 	next := func(more string) string {
 		return fmt.Sprintf("(SELECT t.%s FROM %s AS t WHERE %s ORDER BY t.%s LIMIT 1)", key, l.Ref(), where(l.Mine("t"), more), key)
 	}

@@ -13,7 +13,8 @@ func (dialect) ScanWindow(l *engine.Layout, w engine.Window, columns string) str
 	query := func(start string) string {
 		return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY %s LIMIT +:limit", columns, l.Ref(), where(start, w.Where(l)), claimOrder(l, "t"))
 	}
-	id, at := "t."+l.Q(engine.RoleID)+" >= :floor_id", "t."+l.Q(engine.RoleRetryAfter)
+	id := "t." + l.Q(engine.RoleID) + " >= :floor_id"
+	at := "t." + l.Q(engine.RoleRetryAfter)
 	switch {
 	case !w.From:
 		return query("")

@@ -45,7 +45,8 @@ func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout)
 // CompileSet implements engine.SetDialect.
 func (dialect) CompileSet(l *engine.Layout, row *engine.Insertion, form engine.SetForm) *engine.Set {
 	tuple, names := engine.ReplaceParams("("+strings.Join(row.Values, ", ")+")", func(string) string { return "?" })
-	head, tail := row.Head()+" SELECT * FROM (VALUES "+tuple, ") WHERE "+form.Guard
+	head := row.Head() + " SELECT * FROM (VALUES " + tuple
+	tail := ") WHERE " + form.Guard
 	if form.IDs {
 		tail += " RETURNING " + l.Q(engine.RoleID)
 	}

@@ -55,7 +55,8 @@ func (dialect) Indexed(ctx context.Context, db engine.DB, l *engine.Layout, i *e
 // one text, so that they run on one connection.
 func (d dialect) EnsureColumn(t *engine.Table, r engine.Role) []string {
 	const placeholder = `"settle_new_column"`
-	schema, added := cmp.Or(t.Schema, "main"), placeholder+" "+engine.DefinitionOf(definitions, r)
+	schema := cmp.Or(t.Schema, "main")
+	added := placeholder + " " + engine.DefinitionOf(definitions, r)
 	return []string{strings.Join([]string{
 		"SAVEPOINT settle_column",
 		fmt.Sprintf("ALTER TABLE %s ADD COLUMN %s", engine.QuotedName(d, t.Schema, t.Name), added),

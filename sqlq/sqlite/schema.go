@@ -112,7 +112,8 @@ func (d dialect) Found(ctx context.Context, db engine.Execer, schema, table stri
 		return nil, err
 	}
 	var all []engine.Column
-	keys, key := 0, -1
+	keys := 0
+	key := -1
 	for rows.Next() {
 		var c engine.Column
 		var pk, hidden int
@@ -135,7 +136,8 @@ func (d dialect) Found(ctx context.Context, db engine.Execer, schema, table stri
 	if keys == 1 {
 		all[key].Unique = true
 		if strings.EqualFold(all[key].Type, "INTEGER") { // an alias of the rowid
-			all[key].NotNull, all[key].Default = true, true
+			all[key].NotNull = true
+			all[key].Default = true
 		}
 	}
 	return all, rows.Close()

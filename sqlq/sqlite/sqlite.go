@@ -157,7 +157,8 @@ func Wrap(pool *sql.DB, o Options) (*DB, error) {
 	if !o.Durable {
 		d.db.Durable = durable{d.db.Durable}
 	} else {
-		d.db.DB, d.db.Durable = durable{d.db.DB}, durable{d.db.Durable}
+		d.db.DB = durable{d.db.DB}
+		d.db.Durable = durable{d.db.Durable}
 	}
 	return d, nil
 }
@@ -335,7 +336,8 @@ func (d *DB) beginDurable(ctx context.Context) (tx engine.HandlerTx[*sql.Tx], er
 	tx.Ended = func(err error) bool { // by a method, or by a statement that removed the savepoint
 		return errors.Is(err, sql.ErrTxDone) || strings.Contains(err.Error(), "no such savepoint")
 	}
-	commit, rollback := tx.Commit, tx.Rollback
+	commit := tx.Commit
+	rollback := tx.Rollback
 	tx.Commit = func() error {
 		err := commit()
 		if err != nil { // a failed deferred constraint leaves the transaction open

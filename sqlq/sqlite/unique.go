@@ -54,7 +54,8 @@ func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, withID bool) []s
 // OnceWaiting inserts a row whose key is held only while it waits. The first statement takes the
 // write lock.
 func (dialect) OnceWaiting(l *engine.Layout, row *engine.Insertion, waits func(string) string, replace string) []string {
-	id, holder := l.Q(engine.RoleID), selectHolder(l, ":group")
+	id := l.Q(engine.RoleID)
+	holder := selectHolder(l, ":group")
 	existing := fmt.Sprintf("SELECT %d, %s FROM (%s)", engine.OnceThere, id, holder)
 	if replace != "" {
 		existing = fmt.Sprintf("UPDATE %s AS t SET %s WHERE %s = (%s) RETURNING %d, %[3]s", l.Ref(), replace, id, holder, engine.OnceThere)

@@ -57,7 +57,8 @@ func (d *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 	if query.Preview > 0 {
 		wanted = query.Preview
 	}
-	shown, more := 0, query.Newest && len(ids) == deadStep
+	shown := 0
+	more := query.Newest && len(ids) == deadStep
 	for stop := false; len(ids) > 0 && !stop; {
 		if err := ctx.Err(); err != nil {
 			return at.failed("listing", err)
@@ -85,13 +86,15 @@ func (d *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 				continue
 			}
 			if b.action = visit(b.letter); b.action == deadletter.ActionSendBack || b.action == deadletter.ActionDelete {
-				todo, held = append(todo, b), held+len(b.letter.Message.Body)
+				todo = append(todo, b)
+				held = held + len(b.letter.Message.Body)
 			}
 			if held > maxHeld {
 				if err := at.change(ctx, todo, &query); err != nil {
 					return at.failed("redriving or deleting", err)
 				}
-				todo, held = nil, 0
+				todo = nil
+				held = 0
 			}
 			if shown++; b.action == deadletter.ActionStop || shown == query.Limit {
 				stop = true
@@ -191,7 +194,8 @@ func (at *deadStore) run(ctx context.Context, text string, vs *schema.Values, sc
 // ids returns the ids of the dead letters that may match, in the requested order: all of them, or
 // the newest deadStep.
 func (at *deadStore) ids(ctx context.Context, query *deadletter.Query) ([]any, error) {
-	l, vs := *at.l, schema.Values{}
+	l := *at.l
+	vs := schema.Values{}
 	where := l.Mine("t")
 	if query.IDs != nil {
 		wanted := l.ParseIDs(query.IDs)
@@ -216,9 +220,11 @@ func (at *deadStore) ids(ctx context.Context, query *deadletter.Query) ([]any, e
 			vs.Until = query.Until.UnixMicro()
 		}
 	}
-	than, way := ">", ""
+	than := ">"
+	way := ""
 	if query.Newest {
-		than, way = "<", " DESC"
+		than = "<"
+		way = " DESC"
 	}
 	if query.After != "" {
 		after, err := at.after(ctx, query.After, than)
@@ -283,7 +289,9 @@ func (at *deadStore) after(ctx context.Context, id, than string) (string, error)
 // readLarge reads a letter again with up to limit bytes of its body. It returns nil if the letter is
 // gone, or if the filter excludes it whatever its body.
 func (at *deadStore) readLarge(ctx context.Context, b *deadRow, filter deadletter.Filter, limit int) (*deadRow, error) {
-	if filter.Only, filter.Text = nil, ""; !filter.Match(b.letter) {
+	filter.Only = nil
+	filter.Text = ""
+	if !filter.Match(b.letter) {
 		return nil, nil
 	}
 	again, err := at.read(ctx, []any{b.id}, limit)
@@ -311,7 +319,8 @@ func (at *deadStore) read(ctx context.Context, ids []any, limit int) ([]*deadRow
 	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", fields, l.Ref(), schema.ListedRows(&l))
 	byID := make(map[any]*deadRow, len(ids))
 	err := at.run(ctx, text, &schema.Values{Among: schema.DialectOf(&l).List(ids)}, func(rows driver.Rows) error {
-		*scan, cause = schema.Scanner{Dest: scan.Dest, Roles: scan.Roles}, sql.NullString{}
+		*scan = schema.Scanner{Dest: scan.Dest, Roles: scan.Roles}
+		cause = sql.NullString{}
 		if err := rows.Scan(scan.Dest...); err != nil {
 			return err
 		}

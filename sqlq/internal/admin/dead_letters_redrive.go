@@ -26,7 +26,8 @@ func (at *deadStore) build(isTable bool) (err error) {
 	l := at.l
 	free := fmt.Sprintf("%s = %s AND %s", l.Q(schema.RoleID), l.In(schema.RoleID, ":id"), l.Mine("")) + at.unheld("") + at.notFailedAgain("")
 	texts := []string{fmt.Sprintf("UPDATE %s SET %s WHERE %s", l.Ref(), strings.Join(at.fresh(), ", "), free)}
-	if at.moves = isTable; isTable {
+	at.moves = isTable
+	if isTable {
 		into, from := at.copied()
 		texts = []string{
 			schema.TouchSQL(l, free), // prevents a concurrent redrive
@@ -46,7 +47,8 @@ func (at *deadStore) build(isTable bool) (err error) {
 		return at.failed("preparing", err)
 	}
 	last := len(all) - 1
-	at.back, at.remove = all[:last], all[last]
+	at.back = all[:last]
+	at.remove = all[last]
 	return nil
 }
 
@@ -122,7 +124,8 @@ func (at *deadStore) copied() (into, from []string) {
 				expr = new
 			}
 		}
-		into, from = append(into, quoted), append(from, expr)
+		into = append(into, quoted)
+		from = append(from, expr)
 	}
 	return into, from
 }
@@ -220,7 +223,8 @@ func (at *deadStore) steps(todo []*deadRow) []driver.Step {
 	var all []driver.Step
 	for _, b := range todo {
 		vs := schema.Values{ID: b.id, Until: b.due, Group: at.l.GroupValue, Dead: b.letter.To, Payload: at.body, Now: time.Now().UnixMicro()}
-		b.copied, b.gone = false, false
+		b.copied = false
+		b.gone = false
 		texts := at.back
 		if b.action == deadletter.ActionDelete {
 			texts = []*schema.Statement{at.remove}
@@ -247,7 +251,8 @@ func (at *deadStore) stepsTogether(todo []*deadRow) []driver.Step {
 	for i, b := range todo {
 		latest = max(latest, b.due)
 		b.gone = false
-		ids[i], byID[schema.MapKey(b.id)] = b.id, b
+		ids[i] = b.id
+		byID[schema.MapKey(b.id)] = b
 	}
 	vs := schema.Values{Among: schema.DialectOf(at.l).List(ids), Until: latest, Group: at.l.GroupValue, Dead: todo[0].letter.To, Payload: at.body, Now: time.Now().UnixMicro()}
 	here := func(gone bool) driver.Step {

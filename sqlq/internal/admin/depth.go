@@ -148,7 +148,8 @@ func (c *depthCounter) leased(ctx context.Context, due []indexRange, condition s
 // age returns the longest time that the first row of a range has been due, measured from its
 // RetryAfter or its insertion, whichever is later. It is nil if the table has no such column.
 func (c *depthCounter) age(ctx context.Context, due []indexRange, where string) *time.Duration {
-	l, since := c.l, ""
+	l := c.l
+	since := ""
 	switch created, retry := l.Has(schema.RoleCreatedAt), l.Has(schema.RoleRetryAfter); {
 	case created && retry:
 		since = fmt.Sprintf("CASE WHEN %[1]s > %[2]s THEN %[1]s ELSE %[2]s END", l.Out(schema.RoleRetryAfter, "t"), l.Out(schema.RoleCreatedAt, "t"))
@@ -162,7 +163,8 @@ func (c *depthCounter) age(ctx context.Context, due []indexRange, where string) 
 	var age time.Duration
 	for _, s := range due {
 		var at int64
-		if c.one(ctx, c.first(1, since, s.where+where+c.order()), s.level, &at); at > 0 {
+		c.one(ctx, c.first(1, since, s.where+where+c.order()), s.level, &at)
+		if at > 0 {
 			age = max(age, time.Since(time.UnixMicro(at)))
 		}
 	}

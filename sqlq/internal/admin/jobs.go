@@ -171,7 +171,8 @@ func (j *jobs) byIDs(ctx context.Context, ids []any, preview int) ([]sqlq.Job, e
 	if preview <= 0 {
 		preview = math.MaxInt
 	}
-	l, d := j.l, j.q.db.Dialect
+	l := j.l
+	d := j.q.db.Dialect
 	prefix, size := l.PayloadPrefix(preview)
 	unique := "NULL"
 	if l.Has(schema.RoleUnique) {
@@ -187,7 +188,8 @@ func (j *jobs) byIDs(ctx context.Context, ids []any, preview int) ([]sqlq.Job, e
 		if job.Info, err = j.info(rows, scan, &job.Size, &unique); err != nil {
 			return err
 		}
-		job.Status, job.UniqueKey = j.status(job.State, scan.Attempt), unique.String
+		job.Status = j.status(job.State, scan.Attempt)
+		job.UniqueKey = unique.String
 		if expires := timeOf(schema.ExpiryBeforeCompletion(scan.Expires)); !j.dead && !expires.Equal(job.Processed) { // as bac4fa6 sets it
 			job.Expires = expires
 		}
@@ -288,7 +290,8 @@ const minCount = 1000
 // count adds the rows of the streams to rest. If condition is not empty, the rows that meet it are
 // added to part instead.
 func (j *jobs) count(ctx context.Context, streams []*stream, rest, part *sqlq.JobCount, condition string) error {
-	field, limit := "1", maxDepth
+	field := "1"
+	limit := maxDepth
 	if condition != "" {
 		field = "CASE WHEN " + condition + " THEN 1 END"
 	}
@@ -299,7 +302,8 @@ func (j *jobs) count(ctx context.Context, streams []*stream, rest, part *sqlq.Jo
 		if err := j.query(ctx, text, args, func(rows driver.Rows) error { return rows.Scan(&n, &meeting) }); err != nil {
 			return err
 		}
-		rest.N, rest.AtLeast = rest.N+n, rest.AtLeast || n == limit
+		rest.N = rest.N + n
+		rest.AtLeast = rest.AtLeast || n == limit
 		if condition != "" {
 			rest.N, part.N, part.AtLeast = rest.N-meeting, part.N+meeting, rest.AtLeast
 		}

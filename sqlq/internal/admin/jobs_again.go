@@ -24,7 +24,8 @@ func (q *Queue) RunAgain(ctx context.Context, ids []string, c sqlq.JobChange, to
 		if err != nil && b.fatal(ctx, err) {
 			return b.result, err
 		}
-		if b.record(id, err); c.Progress != nil {
+		b.record(id, err)
+		if c.Progress != nil {
 			c.Progress(b.result)
 		}
 	}

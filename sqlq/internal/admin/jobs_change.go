@@ -123,20 +123,23 @@ func (b *bulkChange) notify(s *consume.Shared, row any) {
 
 // together changes jobs in one transaction, and returns the ids that it has not dealt with.
 func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string, err error) {
-	db, keys := b.q.db, b.l.ParseIDs(ids)
+	db := b.q.db
+	keys := b.l.ParseIDs(ids)
 	if len(keys) < 2 {
 		return ids, nil
 	}
 	var changed []any
 	var outcomes map[string]error // by id; a job without an entry is gone
 	change := func(ctx context.Context, ex driver.Execer) error {
-		changed, outcomes = nil, make(map[string]error, len(ids))
+		changed = nil
+		outcomes = make(map[string]error, len(ids))
 		rows, err := b.lockAll(ctx, ex, keys)
 		if err != nil {
 			return err
 		}
 		for _, row := range rows {
-			id, state := schema.IDText(row.ID), sqlq.State(row.state)
+			id := schema.IDText(row.ID)
+			state := sqlq.State(row.state)
 			a := b.alteration(id)
 			if !slices.Contains(ids, id) { // the caller spelled it differently
 				return errOneByOne
@@ -186,7 +189,8 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 
 // lockAll locks the unfinished jobs among the ids, and fails if one is already locked.
 func (b *bulkChange) lockAll(ctx context.Context, ex driver.Execer, ids []any) (all []*candidate, err error) {
-	l, db := b.l, b.q.db
+	l := b.l
+	db := b.q.db
 	text := fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s AND %s", l.Out(schema.RoleID, "t"), b.statusFields(), l.Ref(), l.Among("t"), schema.ListedRows(l))
 	text, args, err := schema.Bind(db.Dialect, db.Dialect.NoWait(text), schema.Args{"among": db.Dialect.List(ids), "group": l.GroupValue, "now": time.Now().UnixMicro()})
 	if err != nil {
@@ -207,7 +211,8 @@ func (b *bulkChange) lockAll(ctx context.Context, ex driver.Execer, ids []any) (
 
 // alone changes one job in its own transaction.
 func (b *bulkChange) alone(ctx context.Context, id string) error {
-	l, a := b.l, b.alteration(id)
+	l := b.l
+	a := b.alteration(id)
 	status, err := schema.CompileStatement(b.q.db.Dialect, fmt.Sprintf("SELECT %s FROM %s AS t WHERE t.%s = %s", b.statusFields(), l.Ref(), l.Q(schema.RoleID), l.In(schema.RoleID, ":id")))
 	if err != nil {
 		return err

@@ -50,7 +50,8 @@ func (q *Queue) Queues(ctx context.Context) ([]sqlq.TableQueue, error) {
 // groups returns the sorted groups that hold messages, and the queues that have held keys or cancel
 // requests.
 func (j *jobs) groups(ctx context.Context) (all, holding []string, err error) {
-	l, group := j.l, "t."+j.l.Q(schema.RoleGroup)
+	l := j.l
+	group := "t." + j.l.Q(schema.RoleGroup)
 	parts := []string{""}
 	if l.Has(schema.RoleProcessedAt) { // each part has its own index
 		parts = []string{" AND t." + l.Q(schema.RoleProcessedAt) + " IS NULL", " AND t." + l.Q(schema.RoleProcessedAt) + " IS NOT NULL"}

@@ -111,7 +111,8 @@ func (j *jobs) levels(ctx context.Context) (all []int64, err error) {
 		text := fmt.Sprintf("SELECT %s FROM %s WHERE %s AND %s %s ORDER BY %[4]s DESC", l.Out(schema.RolePriority, "t"), j.q.db.Dialect.Walked(l), l.Mine("t"), priority, below)
 		err = j.query(ctx, j.q.db.Dialect.First(text, 1), schema.Args{"level": level}, func(rows driver.Rows) error {
 			err := rows.Scan(&level)
-			all, found = append(all, level), true
+			all = append(all, level)
+			found = true
 			return err
 		})
 	}
@@ -121,17 +122,20 @@ func (j *jobs) levels(ctx context.Context) (all []int64, err error) {
 // streams returns the ranges that contain the jobs of a state, in claim order. Each of the levels has
 // its own range. If there may be lower priorities, they share one.
 func (j *jobs) streams(state sqlq.JobState, levels []int64) (all []*stream) {
-	l, d := j.l, j.q.db.Dialect
+	l := j.l
+	d := j.q.db.Dialect
 	if state == sqlq.JobCompleted {
 		processed := sortKey{role: schema.RoleProcessedAt, descending: true, to: "t." + l.Q(schema.RoleProcessedAt) + " IS NOT NULL"}
 		where := j.inGroup() + " AND t." + l.Q(schema.RoleID) + " IS NOT NULL"
 		s := &stream{table: l.Ref() + " AS t", where: where, keys: []sortKey{processed, {role: schema.RoleID, descending: true}}}
 		if heap, ok := d.(schema.HeapDialect); ok && heap.IndexesOmitID() {
-			s.keys, s.byOffset = s.keys[:1], true
+			s.keys = s.keys[:1]
+			s.byOffset = true
 		}
 		return []*stream{s}
 	}
-	newest, delayed := state == sqlq.JobDead, state == sqlq.JobScheduled || state == sqlq.JobRetrying
+	newest := state == sqlq.JobDead
+	delayed := state == sqlq.JobScheduled || state == sqlq.JobRetrying
 	add := func(where string, level int64, first ...sortKey) {
 		with := func(and string, keys ...sortKey) {
 			keys = slices.Concat(first, keys, []sortKey{{role: schema.RoleID, descending: newest}})
@@ -141,7 +145,8 @@ func (j *jobs) streams(state sqlq.JobState, levels []int64) (all []*stream) {
 			with("")
 			return
 		}
-		due, now := "t."+l.Q(schema.RoleRetryAfter), d.Now(l.Column(schema.RoleRetryAfter))
+		due := "t." + l.Q(schema.RoleRetryAfter)
+		now := d.Now(l.Column(schema.RoleRetryAfter))
 		if !delayed && !l.Column(schema.RoleRetryAfter).NotNull {
 			with(" AND " + due + " IS NULL")
 		}
@@ -158,7 +163,8 @@ func (j *jobs) streams(state sqlq.JobState, levels []int64) (all []*stream) {
 		add("", 0)
 		return all
 	}
-	priority, param := "t."+l.Q(schema.RolePriority), l.In(schema.RolePriority, ":level")
+	priority := "t." + l.Q(schema.RolePriority)
+	param := l.In(schema.RolePriority, ":level")
 	for _, level := range levels {
 		add(" AND "+priority+" = "+param, level)
 	}
@@ -179,13 +185,17 @@ func (j *jobs) streams(state sqlq.JobState, levels []int64) (all []*stream) {
 // in the keys before depth, and follow it in the key at depth. One query per depth keeps each a plain
 // index range on every database, even if a million rows have the same due time.
 func (s *stream) selection(l *schema.Layout, fields string, depth int, after []any, sorted bool) (string, schema.Args) {
-	where, args := []string{s.where}, schema.Args{"level": s.level}
+	where := []string{s.where}
+	args := schema.Args{"level": s.level}
 	var order []string
 	for i, k := range s.keys {
-		column, name := "t."+l.Q(k.role), "key"+strconv.Itoa(i)
-		than, way := " >", ""
+		column := "t." + l.Q(k.role)
+		name := "key" + strconv.Itoa(i)
+		than := " >"
+		way := ""
 		if k.descending {
-			than, way = " <", " DESC"
+			than = " <"
+			way = " DESC"
 		}
 		if s.byOffset {
 			than += "="
@@ -198,7 +208,8 @@ func (s *stream) selection(l *schema.Layout, fields string, depth int, after []a
 			}
 			k.from = column + than + " " + l.In(k.role, ":"+name)
 		}
-		where, order = append(where, k.from, k.to), append(order, column+way)
+		where = append(where, k.from, k.to)
+		order = append(order, column+way)
 	}
 	where = slices.DeleteFunc(where, func(c string) bool { return c == "" })
 	text := fmt.Sprintf("SELECT %s FROM %s WHERE %s", fields, s.table, strings.Join(where, " AND "))

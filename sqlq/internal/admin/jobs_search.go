@@ -141,7 +141,8 @@ func (q *Queue) newSearch(ctx context.Context, f sqlq.JobFilter, after string) (
 
 // asOf returns the highest id of the table, or the database's time if ids do not increase.
 func (j *jobs) asOf(ctx context.Context) (asOf string, err error) {
-	l, d := j.l, j.q.db.Dialect
+	l := j.l
+	d := j.q.db.Dialect
 	var text string
 	switch id := "t." + l.Q(schema.RoleID); {
 	case l.Column(schema.RoleID).Kind == schema.KindInteger:
@@ -206,7 +207,8 @@ func (s *jobSearch) page(ctx context.Context, query sqlq.JobQuery) (page sqlq.Jo
 	if slices.ContainsFunc(next.Positions, func(p position) bool { return !p.Done }) {
 		page.Next = next.String()
 	}
-	page.Stopped, page.Scanned = s.stopped, s.scanned
+	page.Stopped = s.stopped
+	page.Scanned = s.scanned
 	return page, nil
 }
 
@@ -225,7 +227,8 @@ func (s *jobSearch) byRowID(ctx context.Context) ([]any, error) {
 	if err != nil || len(found) == 0 {
 		return nil, err
 	}
-	job, f := &found[0], &s.filter
+	job := &found[0]
+	f := &s.filter
 	if job.Status != f.State || job.ID != f.ID && !strings.EqualFold(job.ID, f.ID) || !s.existed(ids[0], job.Published.UnixMicro()) || !s.selects(job) {
 		return nil, nil
 	}
@@ -234,7 +237,8 @@ func (s *jobSearch) byRowID(ctx context.Context) ([]any, error) {
 
 // selects applies the filter's Type, Key, Text and Final.
 func (s *jobSearch) selects(job *sqlq.Job) bool {
-	f, m := &s.filter, &job.Message
+	f := &s.filter
+	m := &job.Message
 	return (f.Type == "" || f.Type == m.Type) && (f.Final == "" || f.Final == job.Final) &&
 		(f.Key == "" || f.Key == m.Key || f.Key == job.UniqueKey) &&
 		(f.Text == "" || s.text.InMessage(m, job.Cause))
@@ -299,9 +303,11 @@ func (s *jobSearch) advance(ctx context.Context, st *stream, mayRead bool) (foun
 			if err != nil {
 				return false, err
 			}
-			if c.size = 0; len(whole) > 0 {
+			c.size = 0
+			if len(whole) > 0 {
 				c.Payload = whole[0].Message.Body
-				c.matches, c.Payload = s.match(c), nil
+				c.matches = s.match(c)
+				c.Payload = nil
 			}
 		}
 		if c.matches {
@@ -329,7 +335,8 @@ func (s *jobSearch) consume(st *stream) {
 		}
 		st.Skip++
 	}
-	st.rows, st.After = st.rows[1:], st.After[:0]
+	st.rows = st.rows[1:]
+	st.After = st.After[:0]
 	for _, k := range st.keys {
 		switch k.role {
 		case schema.RoleID:
@@ -381,8 +388,10 @@ func (s *jobSearch) read(ctx context.Context, st *stream) error {
 	fields, dest := s.columns(st, &row)
 	for depth := len(after) - 1; ; depth-- {
 		text, args := st.selection(s.l, fields, depth, after, true)
-		if text = s.q.db.Dialect.First(text, st.step); st.byOffset {
-			text, args["skip"] = text+" OFFSET :skip", st.Skip
+		text = s.q.db.Dialect.First(text, st.step)
+		if st.byOffset {
+			text = text + " OFFSET :skip"
+			args["skip"] = st.Skip
 		}
 		before := len(st.rows)
 		err := s.query(ctx, text, args, func(rows driver.Rows) error {
@@ -404,11 +413,14 @@ func (s *jobSearch) read(ctx context.Context, st *stream) error {
 
 // columns returns the select list of a stream, and the destinations in c.
 func (s *jobSearch) columns(st *stream, c *candidate) (fields string, dest []any) {
-	l, f := s.l, &s.filter
-	all, dest := []string{l.Out(schema.RoleID, "t"), s.statusFields()}, []any{&c.ID, &c.state, &c.Attempt}
+	l := s.l
+	f := &s.filter
+	all := []string{l.Out(schema.RoleID, "t"), s.statusFields()}
+	dest = []any{&c.ID, &c.state, &c.Attempt}
 	add := func(needed bool, r schema.Role, into any) {
 		if needed && l.Has(r) {
-			all, dest = append(all, l.Out(r, "t")), append(dest, into)
+			all = append(all, l.Out(r, "t"))
+			dest = append(dest, into)
 		}
 	}
 	for _, k := range st.keys {
@@ -420,7 +432,8 @@ func (s *jobSearch) columns(st *stream, c *candidate) (fields string, dest []any
 			into = &c.priority
 		}
 		// A key is read as text, which a time column takes back unchanged.
-		all, dest = append(all, s.q.db.Dialect.Out(schema.RoleKey, l.Column(k.role), "t."+l.Q(k.role))), append(dest, into)
+		all = append(all, s.q.db.Dialect.Out(schema.RoleKey, l.Column(k.role), "t."+l.Q(k.role)))
+		dest = append(dest, into)
 	}
 	add(len(s.streams) > 1 && f.State != sqlq.JobReady, schema.RoleRetryAfter, &c.Due)
 	add(l.Column(schema.RoleID).Kind != schema.KindInteger, schema.RoleCreatedAt, &c.Created)
@@ -431,7 +444,8 @@ func (s *jobSearch) columns(st *stream, c *candidate) (fields string, dest []any
 	add(f.Final != "", schema.RoleFinalState, &c.final)
 	if f.Text != "" {
 		prefix, size := l.PayloadPrefix(inlineText)
-		all, dest = append(all, prefix, size), append(dest, &c.Payload, &c.size)
+		all = append(all, prefix, size)
+		dest = append(dest, &c.Payload, &c.size)
 	}
 	return strings.Join(all, ", "), dest
 }

@@ -144,7 +144,8 @@ func (c *changes) prepare(l *schema.Layout, form sqlq.Form) (err error) {
 		}
 	}
 	if schema.CanMark(l) {
-		to, marked := l.Q(schema.RoleLockedUntil)+" = "+schema.DialectOf(l).Later(l.Column(schema.RoleLockedUntil), ":delay"), this+" AND "+schema.Marked(l, "")
+		to := l.Q(schema.RoleLockedUntil) + " = " + schema.DialectOf(l).Later(l.Column(schema.RoleLockedUntil), ":delay")
+		marked := this + " AND " + schema.Marked(l, "")
 		c.laterInPlace = &setting{has: text("SELECT 1 FROM %s WHERE %s AND %s", l.Ref(), marked, to), write: text("UPDATE %s SET %s WHERE %s", l.Ref(), to, marked)}
 	}
 	if l.Has(schema.RolePriority) {
@@ -282,7 +283,8 @@ func (m *messages) end(ctx context.Context, ex driver.Execer, vs *schema.Values)
 		if found, err := driver.QueryOne(ctx, ex, m.taken.SQL, m.taken.Args(vs), scan.Dest...); err != nil || !found {
 			return 0, err
 		}
-		vs.Attempt, vs.Token = scan.Attempt, scan.Token
+		vs.Attempt = scan.Attempt
+		vs.Token = scan.Token
 	}
 	for i, st := range m.cancel {
 		touched, err := st.Exec(ctx, ex, vs)

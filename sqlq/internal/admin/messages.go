@@ -282,7 +282,8 @@ func (m *messages) info(rows driver.Rows, scan *schema.Scanner, extra ...any) (i
 	info.ID, info.Group, info.Cause, info.Message = schema.IDText(scan.ID), group.String, schema.Unmarked(cause.String), scan.Message(m.l)
 	info.Due, info.Published, info.Processed = timeOf(scan.Due), timeOf(scan.Created), timeOf(processed)
 	info.Attempts = int(max(0, scan.Attempt-1)) // the column holds the next attempt's number
-	info.Snoozes, info.Batch = scan.SnoozeCount(), scan.Batch.String
+	info.Snoozes = scan.SnoozeCount()
+	info.Batch = scan.Batch.String
 	if info.State == sqlq.StateProcessed || processed > 0 {
 		info.Due = schema.DueBeforeCompletion(info.Due)
 	}
@@ -334,12 +335,16 @@ func wanted(asked, is sqlq.State) bool { return asked == is || asked == 0 && is 
 // step scans the next rows and returns up to n ids, and the id to continue after. The latter is
 // empty at the end of the table.
 func (m *messages) step(ctx context.Context, ex driver.Execer, s sqlq.Selection, n int) (ids []any, last string, err error) {
-	l, id := m.l, m.l.Q(schema.RoleID)
-	than, way := ">", ""
+	l := m.l
+	id := m.l.Q(schema.RoleID)
+	than := ">"
+	way := ""
 	if s.Newest {
-		than, way = "<", " DESC"
+		than = "<"
+		way = " DESC"
 	}
-	where, vs := "", schema.Values{}
+	where := ""
+	vs := schema.Values{}
 	if s.After != "" {
 		if vs.ID, err = m.key(s.After); err != nil {
 			return nil, "", schema.ConfigError(m.q.name, "After", fmt.Sprintf("%q is not a valid row id", s.After), "pass the next value that the previous page returned")
@@ -364,12 +369,14 @@ func (m *messages) step(ctx context.Context, ex driver.Execer, s sqlq.Selection,
 		if m.dead && state < sqlq.StateProcessed {
 			state = sqlq.StateDead
 		}
-		if seen++; wanted(s.State, state) {
+		seen++
+		if wanted(s.State, state) {
 			ids = append(ids, key)
 		}
 		last = schema.IDText(key)
 	}
-	if err = errors.Join(err, rows.Err(), rows.Close()); seen < listStep && len(ids) < n {
+	err = errors.Join(err, rows.Err(), rows.Close())
+	if seen < listStep && len(ids) < n {
 		last = ""
 	}
 	return ids, last, err

@@ -51,7 +51,11 @@ func (s *storedRecord) appendDest(dest []any, l *schema.Layout) []any {
 
 // fill sets the record of a message whose other fields are set.
 func (s *storedRecord) fill(info *sqlq.Info, l *schema.Layout) {
-	final, progress, history, result, steps := sqlq.FinalState(s[0].String), s[1], s[2], s[3], s[4]
+	final := sqlq.FinalState(s[0].String)
+	progress := s[1]
+	history := s[2]
+	result := s[3]
+	steps := s[4]
 	switch completed := !info.Processed.IsZero(); { // a process without the record neither sets nor clears the state
 	case info.State == sqlq.StateDead && l.Has(schema.RoleFinalState):
 		info.Final = sqlq.FinalDead

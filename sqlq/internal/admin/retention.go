@@ -135,7 +135,8 @@ func (r *retention) prepare(ctx context.Context, first bool) (all []*purge, err 
 	}
 	if r.KeepProcessed > 0 {
 		processed, failed := r.q.processedPurge(ctx, r.KeepProcessed)
-		if err = errors.Join(err, failed); failed == nil {
+		err = errors.Join(err, failed)
+		if failed == nil {
 			all = append(all, processed)
 		}
 	}

@@ -81,7 +81,8 @@ func (q *Queue) processedPurge(ctx context.Context, age time.Duration) (*purge, 
 		return nil, err
 	}
 	p := &purge{db: q.db, l: l, kind: "processed rows", age: age, time: schema.RoleProcessedAt, index: "processed", from: l.Ref() + " AS t", ranges: []indexRange{{}}}
-	if p.where = p.old(); l.Has(schema.RoleGroup) {
+	p.where = p.old()
+	if l.Has(schema.RoleGroup) {
 		p.where += fmt.Sprintf(" AND t.%s = %s", l.Q(schema.RoleGroup), l.In(schema.RoleGroup, ":group"))
 	}
 	return q.spareBatches(ctx, l, p)
@@ -125,7 +126,8 @@ func recordsDeadTime(t *schema.Table) bool {
 		return t.RetryAfter != ""
 	}
 	column := `(?is)(^|[^\pL\pN_])` + regexp.QuoteMeta(t.RetryAfter)
-	named, assigned := regexp.MustCompile(column+`[^\pL\pN_]`), regexp.MustCompile(column+"[\"`]?\\s*=[^,=]*"+sqlClock)
+	named := regexp.MustCompile(column + `[^\pL\pN_]`)
+	assigned := regexp.MustCompile(column + "[\"`]?\\s*=[^,=]*" + sqlClock)
 	inserted := regexp.MustCompile(`(?is)\binsert\b.*` + sqlClock)
 	return slices.ContainsFunc(t.Statements.DeadLetter, func(text string) bool {
 		return assigned.MatchString(text) || inserted.MatchString(text) && len(named.FindAllStringIndex(text+" ", 2)) == 1
@@ -161,7 +163,8 @@ func (p *purge) run(ctx context.Context) (deleted int64, err error) {
 				return deleted, err
 			}
 			n, err := p.deleteEach(ctx, ids)
-			if deleted += n; err != nil {
+			deleted += n
+			if err != nil {
 				return deleted, err
 			}
 			if len(ids) < purgeRows {
@@ -188,7 +191,9 @@ type purgeCursor struct {
 
 // find returns the ids of the oldest rows in a range from a position on, and the time of the last.
 func (p *purge) find(ctx context.Context, r indexRange, at purgeCursor) (ids []any, last any, err error) {
-	d, column, ref := p.db.Dialect, p.l.Column(p.time), "t."+p.l.Q(p.time)
+	d := p.db.Dialect
+	column := p.l.Column(p.time)
+	ref := "t." + p.l.Q(p.time)
 	if at.time != nil {
 		r.where += fmt.Sprintf(" AND %s >= %s", ref, d.In(schema.RoleLockedUntil, column, ":from"))
 	}
@@ -251,7 +256,8 @@ func (p *purge) delete(ctx context.Context, ids []any) (n int64, err error) {
 			texts = slices.Insert(texts, 0, d.SelectUnlocked(l, condition))
 		}
 	}
-	steps, args := make([]driver.Step, len(texts)), p.args(schema.Args{"among": p.db.Dialect.List(ids)})
+	steps := make([]driver.Step, len(texts))
+	args := p.args(schema.Args{"among": p.db.Dialect.List(ids)})
 	for i, text := range texts {
 		steps[i].ByID = true
 		if steps[i].SQL, steps[i].Args, err = schema.Bind(p.db.Dialect, text, args); err != nil {

@@ -73,7 +73,8 @@ func (m *messages) findHolds(ctx context.Context, ex driver.Execer, key string) 
 // findHold returns the id of the row t that holds a stored key and meets a further condition, or nil.
 // ends is the end of the hold in microseconds.
 func (m *messages) findHold(ctx context.Context, ex driver.Execer, key, condition string) (id any, ends int64, err error) {
-	l, group := m.l, schema.HoldGroup(m.l.GroupValue)
+	l := m.l
+	group := schema.HoldGroup(m.l.GroupValue)
 	if l.Misfit(schema.RoleUnique, key) != nil || l.Misfit(schema.RoleGroup, group) != nil {
 		return nil, 0, nil
 	}

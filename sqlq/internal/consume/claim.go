@@ -227,7 +227,8 @@ func (s *claims) aside() []any {
 
 // scope returns the current scope.
 func (s *claims) scope() scope {
-	aside, by := s.aside(), s.variants.Load()
+	aside := s.aside()
+	by := s.variants.Load()
 	if len(aside) > 0 {
 		if t, err := by.around(); err == nil {
 			return scope{Statements: t, ids: s.queue.DB.Dialect.List(aside), fresh: s.current}
@@ -253,7 +254,9 @@ func (s *claims) peek(ctx context.Context, in scope, n int, hold bool) (ids []an
 	}
 	for _, st := range all {
 		vs := s.values()
-		vs.Limit, vs.Scan, vs.Among = int64(n), int64(64+4*n), in.ids
+		vs.Limit = int64(n)
+		vs.Scan = int64(64 + 4*n)
+		vs.Among = in.ids
 		err = s.run.batch(ctx, func() []driver.Step {
 			return append(in.first, driver.Step{SQL: st.SQL, Args: st.Args(&vs), Walk: !in.alone, Rows: func(rows driver.Rows) error {
 				ids = ids[:0]

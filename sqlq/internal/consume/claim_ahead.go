@@ -61,7 +61,8 @@ func (g *aheadGuard) reserve(ctx context.Context, stopped <-chan struct{}, most 
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	err = g.await(ctx, stopped, func() bool {
-		if n = most; g.cautious || g.retries > 0 {
+		n = most
+		if g.cautious || g.retries > 0 {
 			n = min(most, g.slots-g.busy-g.claiming)
 		}
 		return n > 0
@@ -78,7 +79,8 @@ func (g *aheadGuard) handled(d *settle.Delivery) {
 	defer g.mu.Unlock()
 	if r, ok := d.Native.(*row); ok && r.sess.ahead == g && r.occupies {
 		r.occupies = false
-		if g.busy--; r.Attempt > 1 {
+		g.busy--
+		if r.Attempt > 1 {
 			g.retries--
 		}
 		g.signal()
@@ -97,7 +99,8 @@ func (s *consumer) admit(ctx context.Context, reserved int, rows []*row) []*row 
 	n := 0
 	for g.cautious = false; n < len(rows); n++ {
 		if rows[n].Attempt > 1 {
-			if g.cautious = true; g.busy >= g.slots {
+			g.cautious = true
+			if g.busy >= g.slots {
 				break
 			}
 			g.retries++

@@ -109,13 +109,16 @@ func (f *cursor) idlePause() time.Duration { return idleShare * min(f.cost, maxC
 // bind sets the cursor parameters: :floor and :floor_id, or :floors for tables with priorities.
 // :floors is a JSON list of [level, floor, id], highest level first.
 func (l *cursorScan) bind(vs *schema.Values) {
-	vs.Floor, vs.FloorID, vs.Floors = nil, nil, nil
+	vs.Floor = nil
+	vs.FloorID = nil
+	vs.Floors = nil
 	if len(l.from) == 0 {
 		return
 	}
 	if !l.text.Names(schema.ParamFloors) {
 		p := l.from[0]
-		vs.Floor, vs.FloorID = p.due, p.id
+		vs.Floor = p.due
+		vs.FloorID = p.id
 		return
 	}
 	levels := slices.Collect(maps.Keys(l.from))
@@ -141,7 +144,9 @@ func (l *cursorScan) again() bool {
 		l.f.denied = true
 		return false
 	}
-	l.from, l.began, l.at = nil, now, l.f.at
+	l.from = nil
+	l.began = now
+	l.at = l.f.at
 	return true
 }
 
@@ -178,7 +183,8 @@ func (l *cursorScan) found(rows []*row) {
 	defer f.mu.Unlock()
 	all := l.from == nil
 	if all {
-		f.looked, f.denied = time.Now(), false
+		f.looked = time.Now()
+		f.denied = false
 		f.cost = min(f.looked.Sub(l.began), max(maxCost, 2*f.cost))
 	}
 	if f.off {
@@ -189,7 +195,8 @@ func (l *cursorScan) found(rows []*row) {
 		before = maps.Clone(f.levels)
 	}
 	for _, r := range rows {
-		level, at := l.level(r), position{r.due, r.id}
+		level := l.level(r)
+		at := position{r.due, r.id}
 		if known, ok := f.levels[level]; ok && !all && at.before(known) {
 			continue
 		}
@@ -212,7 +219,9 @@ func (l *cursorScan) found(rows []*row) {
 		}
 	}
 	if len(f.levels) > schema.MaxLevels {
-		f.levels, f.lows, f.off = nil, nil, true
+		f.levels = nil
+		f.lows = nil
+		f.off = true
 	}
 }
 

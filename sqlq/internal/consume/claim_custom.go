@@ -18,7 +18,9 @@ var errDryRun = errors.New("dry run")
 // checkClaimShape runs a custom claim with a limit of zero, in a transaction that it rolls back. It
 // rejects an unknown shape and warns of the short one.
 func (s *core) checkClaimShape(ctx context.Context) error {
-	q, l, claim := s.queue, s.layout, s.stmts.Claim
+	q := s.queue
+	l := s.layout
+	claim := s.stmts.Claim
 	if l.Statements.Claim == "" {
 		return nil
 	}
@@ -98,7 +100,9 @@ func (s *claims) blocks(ctx context.Context, id any) bool {
 	errGoes := errors.New("the claim goes without the row")
 	err := s.queue.DB.Transact(call, s.queue.DB.DB, func(ex driver.Execer) error {
 		vs := s.values()
-		vs.ID, vs.Limit, vs.Delay = id, 1, schema.Micros(maxPause)
+		vs.ID = id
+		vs.Limit = 1
+		vs.Delay = schema.Micros(maxPause)
 		if n, err := s.stmts.DeferUnclaimed.Exec(s.statementContext(call), ex, &vs); err != nil || n == 0 {
 			return cmp.Or[error](err, errClaimSuppressed)
 		}

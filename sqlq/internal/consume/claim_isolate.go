@@ -41,7 +41,8 @@ func (s *claims) isolate(ctx context.Context, n int, in scope, cause error) ([]*
 		part := rest[:min(n, len(rest))]
 		if v.doubtful() { // sample other rows, near and far, to decide
 			at := min(jump, len(rest))
-			part, jump = rest[at-1:at], 2*jump
+			part = rest[at-1 : at]
+			jump = 2 * jump
 			rest = rest[at-1:]
 			v.waits = time.Time{}
 		}
@@ -200,16 +201,23 @@ func (s *claims) skipRow(ctx context.Context, id any, why error, mustWrite bool)
 	if s.quarantine.isOff(id) {
 		return true // another claim has just done so
 	}
-	began, pause := time.Now(), s.quarantine.pause(id)
-	there, done := true, false
+	began := time.Now()
+	pause := s.quarantine.pause(id)
+	there := true
+	done := false
 	call, cancel := s.callContext(driver.WithTimeLimit(ctx, claimTime))
 	defer cancel()
 	in, err := s.these([]any{id})
 	if waited := errors.Is(why, ErrWaited); err == nil && (mustWrite || !waited) { // otherwise it would block again
 		err = s.run.run(call, func(ex driver.Execer) (err error) {
 			vs := s.values()
-			vs.ID, vs.Limit, vs.Scan, vs.Among, vs.Delay = id, 1, 64, in.ids, schema.Micros(pause)
-			there, done = false, false
+			vs.ID = id
+			vs.Limit = 1
+			vs.Scan = 64
+			vs.Among = in.ids
+			vs.Delay = schema.Micros(pause)
+			there = false
+			done = false
 			for _, st := range in.PeekLocked {
 				if !there && err == nil {
 					there, err = finds(s.statementContext(call), ex, st, &vs)
@@ -332,8 +340,12 @@ func (s *claims) claimSuppressed(ctx context.Context, id any) (suppressed bool, 
 	}
 	err = s.run.run(ctx, func(ex driver.Execer) error {
 		suppressed = false
-		call, vs := s.statementContext(ctx), s.values()
-		vs.Limit, vs.Scan, vs.Among, vs.Lists = 1, 64, in.ids, &schema.RowLists{IDs: in.ids}
+		call := s.statementContext(ctx)
+		vs := s.values()
+		vs.Limit = 1
+		vs.Scan = 64
+		vs.Among = in.ids
+		vs.Lists = &schema.RowLists{IDs: in.ids}
 		lock := func() (there bool, err error) {
 			for _, st := range in.PeekLocked {
 				if there, err = finds(call, ex, st, &vs); there || err != nil {

@@ -162,7 +162,8 @@ func (s *consumer) pace(jobs []job) {
 
 // wake notifies idle consumers of rows that settlements released or that handlers published.
 func (s *consumer) wake(jobs []job) {
-	free, dead := never, false
+	free := never
+	dead := false
 	for i := range jobs {
 		if err := jobs[i].s.Err; err != nil {
 			if s.rules.unblocks && !s.layout.FIFO && isDeferred(err) { // other rows with the same lock name are now claimable

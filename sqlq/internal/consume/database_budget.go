@@ -62,7 +62,8 @@ func (r *Room) Reserve(source, setting, what, fix string, n int) (release func()
 // starvationWarning returns a warning if a session's handlers can exhaust the connections needed
 // for lease renewal, or nil.
 func (s *Database) starvationWarning(source string, r settle.Registration) error {
-	room, need := s.Room.most(), r.Workers+spare
+	room := s.Room.most()
+	need := r.Workers + spare
 	if !s.Lent || room == 0 || room >= need {
 		return nil
 	}

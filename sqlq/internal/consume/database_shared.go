@@ -46,9 +46,11 @@ func InsertShared[K comparable, T any](ctx context.Context, db *Database, groups
 	if in.Size > maxSharedCall {
 		return false, in.Alone()
 	}
-	parallel, hint := parallelCommits, ""
+	parallel := parallelCommits
+	hint := ""
 	if db.OneWriter {
-		parallel, hint = 1, "; if your own transaction is the writer, use PublishTx or another method that takes the transaction"
+		parallel = 1
+		hint = "; if your own transaction is the writer, use PublishTx or another method that takes the transaction"
 	}
 	shared, err = groups.do(ctx, key, groupCall[T]{
 		Parallel: parallel, Hint: hint, Size: in.Size, MaxSize: maxSharedSize, Alone: in.Alone, Join: in.Join,

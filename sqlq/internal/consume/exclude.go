@@ -35,7 +35,8 @@ func newExclusions(all []settle.Exclusion) *exclusions {
 		if !slices.Contains(set.fields, e.Header) {
 			set.fields = append(set.fields, e.Header)
 		}
-		set.key, set.headers = set.key || e.Header == "", set.headers || e.Header != ""
+		set.key = set.key || e.Header == ""
+		set.headers = set.headers || e.Header != ""
 		for _, v := range e.Values {
 			set.values[limitKey{e.Header, v}] = limitKey{e.Header, v}
 		}
@@ -111,7 +112,8 @@ const (
 
 // exclude implements settle.Traits.Exclude.
 func (s *consumer) exclude(all []settle.Exclusion) {
-	x, set := &s.claims.excluder, newExclusions(all)
+	x := &s.claims.excluder
+	set := newExclusions(all)
 	if set != nil {
 		x.used.Store(true)
 	}

@@ -173,7 +173,9 @@ func (g *segment) search(ctx context.Context, f *search) error {
 	}
 	if !g.freshAt.IsZero() {
 		if !g.recent.running && time.Since(g.freshAt) >= trailAge {
-			g.trail, g.fresh, g.freshAt = g.fresh, g.frontier, time.Now()
+			g.trail = g.fresh
+			g.fresh = g.frontier
+			g.freshAt = time.Now()
 		}
 		if err := g.sweep(ctx, f, &g.recent, g.trail, idleShare, excludingPoll); err != nil {
 			return err
@@ -216,7 +218,9 @@ func (g *segment) advance(set *exclusions, to bound, end bool) {
 		}
 	}
 	if end && g.freshAt.IsZero() {
-		g.trail, g.fresh, g.freshAt = g.frontier, g.frontier, time.Now()
+		g.trail = g.frontier
+		g.fresh = g.frontier
+		g.freshAt = time.Now()
 	}
 }
 
@@ -253,7 +257,10 @@ func (g *segment) read(ctx context.Context, f *search, at *bound, size int) (end
 	q := schema.WindowQuery{Window: g.window, Key: f.set.key, Headers: f.set.headers}
 	q.From = from.id != nil
 	vs := f.s.values()
-	vs.Priority, vs.Floor, vs.FloorID, vs.Limit = g.priority, from.due, from.id, int64(size)
+	vs.Priority = g.priority
+	vs.Floor = from.due
+	vs.FloorID = from.id
+	vs.Limit = int64(size)
 	err = f.query(ctx, q, q.Compile, &vs, func(rows driver.Rows) error {
 		var (
 			p       position
@@ -262,7 +269,8 @@ func (g *segment) read(ctx context.Context, f *search, at *bound, size int) (end
 			marked  limitKey // the value of the last mark; later rows cannot lower it
 			hasMark bool
 		)
-		dest, n := []any{&p.id, &p.due, &key, &headers}, 0
+		dest := []any{&p.id, &p.due, &key, &headers}
+		n := 0
 		for end = false; rows.Next(); n++ {
 			if f.full() {
 				return nil
@@ -277,7 +285,8 @@ func (g *segment) read(ctx context.Context, f *search, at *bound, size int) (end
 				f.add(p.id)
 			} else if !hasMark || value != marked {
 				g.mark(value, p)
-				marked, hasMark = value, true
+				marked = value
+				hasMark = true
 			}
 			*at = bound{p, true}
 		}

@@ -96,7 +96,9 @@ func (f *advisoryLock) lock(ctx context.Context, pin *pinned, n int, in scope) (
 	s := f.s
 	look := in.scan(&s.cursor, in.TryLocks)
 	vs := s.values()
-	vs.Limit, vs.Scan, vs.Among = int64(n), int64(n+minTries), in.ids
+	vs.Limit = int64(n)
+	vs.Scan = int64(n + minTries)
+	vs.Among = in.ids
 	vs.Held = f.heldList(nil)
 	look.bind(&vs)
 	ids, locks, err := f.tryLocks(ctx, pin, &vs, in)
@@ -140,13 +142,15 @@ func (f *advisoryLock) lock(ctx context.Context, pin *pinned, n int, in scope) (
 func (f *advisoryLock) tryLocks(ctx context.Context, pin *pinned, vs *schema.Values, in scope) (ids, locks []any, err error) {
 	text := in.TryLocks
 	step := driver.Step{SQL: text.SQL, Args: text.Args(vs), Walk: true, Rows: func(rows driver.Rows) error {
-		ids, locks = ids[:0], locks[:0]
+		ids = ids[:0]
+		locks = locks[:0]
 		for rows.Next() {
 			var id, lock any
 			if err := rows.Scan(&id, &lock); err != nil {
 				return err
 			}
-			ids, locks = append(ids, id), append(locks, lock)
+			ids = append(ids, id)
+			locks = append(locks, lock)
 		}
 		return nil
 	}}
@@ -202,7 +206,8 @@ var errNotLocked = errors.New("advisory lock no longer held: a connection pooler
 func (f *advisoryLock) unlocks(locks []any, unlocked *int) (steps []driver.Step) {
 	for some := range slices.Chunk(locks, schema.MaxUnlocks) {
 		steps = append(steps, driver.Step{SQL: f.s.stmts.Unlocks[len(some)-1], Args: some, Rows: func(rows driver.Rows) error {
-			held, dest := make([]*bool, len(some)), make([]any, len(some))
+			held := make([]*bool, len(some))
+			dest := make([]any, len(some))
 			for i := range dest {
 				dest[i] = &held[i]
 			}
@@ -430,14 +435,16 @@ func (f *advisoryLock) lives(ctx context.Context, pin *pinned) bool {
 // the server accepts no writes, for example while the table is locked, the row stays locked and the
 // runtime retries.
 func (f *advisoryLock) deferRow(ctx context.Context, pin *pinned, j *job, why error) {
-	s, r := f.s, j.row
+	s := f.s
+	r := j.row
 	undone := s.transactional && s.event(j) == schema.EventAck // the handler's writes
 	var told error
 	failed := s.withDeadlineShare(ctx, func(ctx context.Context) (err error) {
 		told, err = s.tryDeferRow(ctx, s.run.run, r, why)
 		return err
 	})
-	r.owed, j.s.Err = nil, told
+	r.owed = nil
+	j.s.Err = told
 	if j.unlocked || pin.dead != nil {
 		return // released by the commit that changed nothing
 	}
@@ -463,12 +470,16 @@ func (f *advisoryLock) settleAck(ctx context.Context, pin *pinned, j *job) {
 		f.deferRow(ctx, pin, j, why)
 		return
 	}
-	s, one, tx, unlocked := f.s, []*job{j}, pin.tx, 0
+	s := f.s
+	one := []*job{j}
+	tx := pin.tx
+	unlocked := 0
 	pin.tx = nil
 	open, refused, err := s.ackTx(ctx, tx, j, false, f.unlocks(f.locksOf(j), &unlocked)...)
 	if open {
 		if broken := tx.Rollback(ctx); broken != nil {
-			refused, err = false, errors.Join(err, broken)
+			refused = false
+			err = errors.Join(err, broken)
 		}
 	}
 	var after *driver.AfterError

@@ -131,7 +131,9 @@ func (l *lease) claimBy(ctx context.Context, in scope, second bool, look *cursor
 			st = in.Single
 		}
 		vs := s.values()
-		vs.Limit, vs.Scan, vs.Among = int64(n), int64(64+4*n), in.ids
+		vs.Limit = int64(n)
+		vs.Scan = int64(64 + 4*n)
+		vs.Among = in.ids
 		look.bind(&vs)
 		all := in.first
 		if s.stmts.Guard != nil {
@@ -234,7 +236,8 @@ func (l *lease) renewRows(ctx context.Context, rows []*row) {
 	s := l.s
 	within, cancel := context.WithTimeout(ctx, l.span/2)
 	defer cancel()
-	kept, next := make([]bool, len(rows)), make([]any, len(rows))
+	kept := make([]bool, len(rows))
+	next := make([]any, len(rows))
 	var at time.Duration
 	// Try all rows together first. Times are computed from the claim's token, so rounding errors do
 	// not accumulate.
@@ -362,7 +365,8 @@ func renewals(rows []*row, next []any) (e *entries, of []int) {
 	for i, r := range rows {
 		e.addRow(nil, r)
 		for len(of) < e.len() {
-			of, e.nextTokens = append(of, i), append(e.nextTokens, next[i])
+			of = append(of, i)
+			e.nextTokens = append(e.nextTokens, next[i])
 		}
 	}
 	return e, of
@@ -400,7 +404,10 @@ func (l *lease) renewedRows(rows []*row, kept []bool, late []error, next []any, 
 		r.state = rowIdle
 		switch err := late[i]; {
 		case err == nil && kept[i]:
-			r.token, r.proposed, r.claimed, r.expired = next[i], nil, at, false
+			r.token = next[i]
+			r.proposed = nil
+			r.claimed = at
+			r.expired = false
 			w.unlink(r)
 			w.push(r)
 		case err == nil && r.unsure:
@@ -545,7 +552,9 @@ func (l *lease) renewUnlocked(ctx context.Context, rows []*row, next []any, kept
 		var tokens []any
 		for n, ours := range h.mine {
 			if i := of[n]; ours {
-				free, at, tokens = append(free, rows[i]), append(at, i), append(tokens, next[i])
+				free = append(free, rows[i])
+				at = append(at, i)
+				tokens = append(tokens, next[i])
 			} else {
 				late[i] = ErrForeign
 			}

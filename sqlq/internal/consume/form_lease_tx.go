@@ -68,7 +68,8 @@ func (f *leaseTx) settle(ctx context.Context, jobs []job) {
 // settleTx ends a delivery's transaction. An ack commits it with the settlement, and any other
 // verdict rolls it back. It reports whether the row still needs a normal settlement.
 func (f *leaseTx) settleTx(ctx context.Context, j *job) bool {
-	s, pin := f.s, j.row.pinned
+	s := f.s
+	pin := j.row.pinned
 	if !pin.reclaim() {
 		return true
 	}
@@ -100,7 +101,8 @@ func (f *leaseTx) settleTx(ctx context.Context, j *job) bool {
 	open, refused, err := s.ackTx(ctx, tx, j, false)
 	if open {
 		if broken := tx.Rollback(ctx); broken != nil { // the connection failed, not the settlement
-			refused, err = false, errors.Join(err, broken)
+			refused = false
+			err = errors.Join(err, broken)
 			pin.conn.Kill()
 		}
 	}
@@ -122,11 +124,13 @@ func (f *leaseTx) settleTx(ctx context.Context, j *job) bool {
 // deferRow defers a row after its ack was rejected and its transaction rolled back. If the server
 // accepts no writes, the row stays in flight and its next settlement defers it.
 func (f *leaseTx) deferRow(ctx context.Context, j *job, why error) {
-	s, r := f.s, j.row
+	s := f.s
+	r := j.row
 	r.owed = nil
 	told, failed := s.tryDeferRow(ctx, s.run.run, r, why)
 	if failed != nil {
-		if s.setRejection(j, failed); !settle.IsRefused(j.s.Err) {
+		s.setRejection(j, failed)
+		if !settle.IsRefused(j.s.Err) {
 			r.owed = why
 			s.quarantine.forget(r.id)
 			return

@@ -50,7 +50,8 @@ func (a *processLock) claim(ctx context.Context, n int, in scope) ([]*row, error
 	scan := schema.NewScanner(s.layout)
 	err := s.run.run(ctx, func(ex driver.Execer) error {
 		a.unlock(rows) // left by a failed try
-		rows, kept = rows[:0], nil
+		rows = rows[:0]
+		kept = nil
 		ids, names, err := a.candidates(ex, n, in)
 		if err != nil {
 			return err
@@ -95,7 +96,9 @@ func (a *processLock) candidates(ex driver.Execer, n int, in scope) (ids []any, 
 		return nil, nil, fmt.Errorf("encoding the held lock names: %w", err)
 	}
 	vs := s.values()
-	vs.Limit, vs.Held, vs.Among = int64(n+moreCandidates), string(held), in.ids
+	vs.Limit = int64(n + moreCandidates)
+	vs.Held = string(held)
+	vs.Among = in.ids
 	st := in.Candidates
 	rows, err := ex.Query(context.Background(), st.SQL, st.Args(&vs)...)
 	if err != nil {
@@ -108,7 +111,8 @@ func (a *processLock) candidates(ex driver.Execer, n int, in scope) (ids []any, 
 			_ = rows.Close()
 			return nil, nil, err
 		}
-		ids, names = append(ids, id), append(names, name)
+		ids = append(ids, id)
+		names = append(names, name)
 	}
 	err = rows.Err()
 	if closed := rows.Close(); err == nil {

@@ -94,7 +94,8 @@ func (f *rowLock) lock(ctx context.Context, pin *pinned, n int, in scope) (rows 
 	}
 	look := in.scan(&s.cursor, claim)
 	vs := s.values()
-	vs.Limit, vs.Among = int64(n), in.ids
+	vs.Limit = int64(n)
+	vs.Among = in.ids
 	steps := func() []driver.Step {
 		look.bind(&vs)
 		all := append(in.first, s.claimStep(claim, &vs, &rows, scan))
@@ -200,7 +201,8 @@ func (f *rowLock) commit(ctx context.Context, pin *pinned, todo []*job) (open bo
 	pipelined := s.pipelines(todo)
 	// Most refusals are of other events than acks, which are few.
 	if !pin.savepoint && (!pipelined && len(todo) > 1 || slices.ContainsFunc(todo, func(j *job) bool { return s.event(j) != schema.EventAck })) {
-		first, pin.savepoint = append(first, driver.Step{SQL: s.stmts.Savepoint}), true
+		first = append(first, driver.Step{SQL: s.stmts.Savepoint})
+		pin.savepoint = true
 	}
 	first = append(first, f.countSteps(todo)...)
 	if pipelined {
@@ -293,7 +295,8 @@ func (f *rowLock) relock(ctx context.Context, pin *pinned, todo []*job) (held []
 		}})
 	}
 	steps = append(steps, driver.Step{SQL: s.stmts.Savepoint})
-	pin.tx, pin.savepoint = nil, true
+	pin.tx = nil
+	pin.savepoint = true
 	tx, err := pin.conn.Begin(ctx, steps...)
 	if err != nil {
 		return nil, err
@@ -366,7 +369,8 @@ var _ holder = (*rowLock)(nil)
 func (f *rowLock) settleRejected(ctx context.Context, pin *pinned, todo []*job, open bool, cause error) {
 	s := f.s
 	s.hadRejection.Store(true)
-	held, first := todo, cause
+	held := todo
+	first := cause
 	if !open {
 		var err error
 		if held, err = f.relock(ctx, pin, todo); err != nil {
@@ -490,7 +494,8 @@ func (f *rowLock) settleAck(ctx context.Context, pin *pinned, j *job) {
 		f.deferRolledBack(ctx, pin, j, why)
 		return
 	}
-	s, one := f.s, []*job{j}
+	s := f.s
+	one := []*job{j}
 	open, refused, err := s.ackTx(ctx, pin.tx, j, f.deferred)
 	switch {
 	case err == nil:
@@ -522,7 +527,8 @@ func (f *rowLock) settleAck(ctx context.Context, pin *pinned, j *job) {
 // ends the transaction. If that also times out, the row stays locked and its next settlement defers
 // it.
 func (f *rowLock) deferRolledBack(ctx context.Context, pin *pinned, j *job, why error) {
-	s, one := f.s, []*job{j}
+	s := f.s
+	one := []*job{j}
 	told, failed := f.deferRow(ctx, pin, j, why)
 	if errors.Is(failed, ErrWaited) && !errors.Is(failed, ErrTxAborted) {
 		j.row.owed = why

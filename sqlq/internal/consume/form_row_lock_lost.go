@@ -114,7 +114,8 @@ const maxAsks = 5
 
 // counted counts the attempt of a row that was rolled back, and returns the delivery's error.
 func (f *rowLock) counted(ctx context.Context, j *job, why error) error {
-	s, r := f.s, j.row
+	s := f.s
+	r := j.row
 	switch e := s.event(j); {
 	case e == schema.EventRelease:
 		return nil
@@ -233,7 +234,8 @@ func (d *uncounted) pay(of attemptKey) {
 	defer d.mu.Unlock()
 	rest := d.byKey[of] - 1
 	delete(d.byKey, of)
-	if of.attempt++; rest > 0 {
+	of.attempt++
+	if rest > 0 {
 		d.byKey[of] += rest
 	}
 }

@@ -136,7 +136,8 @@ func (c *GroupCommit[K, T]) lane(key K) *commitLane[T] {
 // start runs the lane's waiting group. The caller holds mu.
 func (c *GroupCommit[K, T]) start(key K, l *commitLane[T]) {
 	g := l.waiting
-	l.waiting, l.last = nil, len(g.members)
+	l.waiting = nil
+	l.last = len(g.members)
 	l.running++
 	g.timer.Stop()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -154,7 +155,8 @@ func (c *GroupCommit[K, T]) parts(g *commitGroup[T]) []T {
 	defer c.mu.Unlock()
 	parts := make([]T, len(g.members))
 	for i, m := range g.members {
-		parts[i], m.sent = m.part, true
+		parts[i] = m.part
+		m.sent = true
 	}
 	return parts
 }

@@ -132,7 +132,8 @@ func LendOne[T any](ctx context.Context, db *Database, begin func(context.Contex
 		return HandlerTx[T]{}, err
 	}
 	next := sync.OnceFunc(func() { driver.UnlockGate(shared.Gate) })
-	commit, rollback := tx.Commit, tx.Rollback
+	commit := tx.Commit
+	rollback := tx.Rollback
 	tx.Commit = func() error {
 		defer next()
 		return commit()
@@ -287,7 +288,9 @@ func (s *handlerTxs) openTx(ctx context.Context, r *row) (*openTx, error) {
 	}
 	tx.gate = gate
 	vs := s.values()
-	vs.ID, vs.Attempt, vs.Token = r.id, r.attempt, r.token
+	vs.ID = r.id
+	vs.Attempt = r.attempt
+	vs.Token = r.token
 	n, err := s.stmts.Confirm.Exec(s.statementContext(ctx), tx.exec, &vs)
 	if err == nil && n == 0 {
 		err = s.lossReason(ctx, r)
@@ -297,7 +300,8 @@ func (s *handlerTxs) openTx(ctx context.Context, r *row) (*openTx, error) {
 		tx.over()
 		return nil, err
 	}
-	tx.since, tx.row = time.Since(s.epoch), r
+	tx.since = time.Since(s.epoch)
+	tx.row = r
 	return tx, nil
 }
 

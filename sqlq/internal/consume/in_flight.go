@@ -37,7 +37,8 @@ func (w *inFlight) add(rows []*row, at time.Duration) {
 			}
 		}
 		w.byID[key] = r
-		r.claimed, r.firstAt = at, at
+		r.claimed = at
+		r.firstAt = at
 		w.push(r)
 	}
 }
@@ -51,7 +52,8 @@ func (w *inFlight) empty() bool {
 
 // push appends r. The caller holds mu.
 func (w *inFlight) push(r *row) {
-	r.prev, r.next = w.tail, nil
+	r.prev = w.tail
+	r.next = nil
 	if w.tail == nil {
 		w.head = r
 	} else {
@@ -80,7 +82,8 @@ func (w *inFlight) unlink(r *row) {
 	} else {
 		r.next.prev = r.prev
 	}
-	r.next, r.prev = nil, nil
+	r.next = nil
+	r.prev = nil
 }
 
 // job is one settlement of a batch that is cleared to run.
@@ -126,7 +129,8 @@ func (w *inFlight) begin(ctx context.Context, sess *core, batch []settle.Settlem
 			lost = append(lost, r)
 			fallthrough
 		default:
-			if s.Err = lostRow(sess.source, r.id); r.cancelled {
+			s.Err = lostRow(sess.source, r.id)
+			if r.cancelled {
 				s.Err = cancelledRow(sess.source, r.id)
 			}
 		}

@@ -116,7 +116,8 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: w})
 	}
 	out := &consumer{session: s, traits: q.traits(r, rules, transactional), sleeper: newSleeper(), settled: make(chan struct{}, 1), recovering: make(chan struct{}, 1)}
-	out.traits.BlocksWriters, out.traits.Sequential = s.txs != nil, l.Runs
+	out.traits.BlocksWriters = s.txs != nil
+	out.traits.Sequential = l.Runs
 	if l.ClaimAhead > 0 {
 		c.ahead = &aheadGuard{slots: r.Workers * r.Batch}
 		out.traits.Held = c.ahead.handled
@@ -124,7 +125,8 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	if schema.CanExclude(l) {
 		out.traits.Exclude = out.exclude
 	}
-	out.sleeper.of, out.sleeper.expectFor = c, q.DB.Poll
+	out.sleeper.of = c
+	out.sleeper.expectFor = q.DB.Poll
 	if shared.Bell != nil {
 		out.sleeper.expectFor = max(q.DB.Poll, notifiedPoll)
 	}
@@ -253,7 +255,8 @@ func (q *Queue) traits(r settle.Registration, own rules, transactional bool) set
 	}
 	t.Receivers = cmp.Or(own.traits.Receivers, min(r.Workers, concurrentCalls))
 	t.Settlers = cmp.Or(own.traits.Settlers, min(r.Workers, concurrentCalls))
-	t.MaxReceive, t.Whole = own.traits.MaxReceive, own.traits.Whole
+	t.MaxReceive = own.traits.MaxReceive
+	t.Whole = own.traits.Whole
 	return t
 }
 

@@ -164,7 +164,8 @@ func (f *pinnedSet) assign(pin *pinned, rows []*row, at time.Duration) {
 // finishes.
 func (f *pinnedSet) release(pin *pinned) {
 	f.mu.Lock()
-	busy, gone := pin.handler, pin.gone
+	busy := pin.handler
+	gone := pin.gone
 	pin.killed = pin.killed || busy
 	pin.gone = !busy
 	if !busy {
@@ -195,7 +196,8 @@ func (f *pinnedSet) releaseDead(pin *pinned, why error) {
 
 // markDead records that a connection no longer holds its rows.
 func (f *pinnedSet) markDead(pin *pinned, why error) {
-	pin.dead, pin.tx = why, nil
+	pin.dead = why
+	pin.tx = nil
 	f.mu.Lock()
 	rows := pin.rows
 	f.mu.Unlock()

@@ -54,18 +54,22 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 			}
 			return pollDue, nil
 		}
-		wait, timely := never, false
+		wait := never
+		timely := false
 		if s.poller == nil {
 			wait = s.queue.DB.pollInterval(s.shared)
 		}
 		if later < wait {
-			wait, timely = later, true
+			wait = later
+			timely = true
 		}
 		if blind := s.cursor.untilFullScan(); blind < wait {
-			wait, timely = blind, true
+			wait = blind
+			timely = true
 		}
 		if again := s.quarantine.next(); again < wait {
-			wait, timely = again, true
+			wait = again
+			timely = true
 		}
 		until := time.Now().Add(wait)
 		if time.Since(began) >= slowPoll {
@@ -82,7 +86,8 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 // due returns when the next row is claimable, and when the next delayed row is, or never. With all,
 // it ignores the cursor.
 func (s *consumer) due(ctx context.Context, all bool) (next, later time.Duration, err error) {
-	v, in := s.values(), s.claims.scope()
+	v := s.values()
+	in := s.claims.scope()
 	v.Among = in.ids
 	look := in.scan(&s.cursor, in.Due)
 	if s.cursor.checks() || all || s.sleeper.expects(s.queue.DB.Poll) {
@@ -285,7 +290,8 @@ func (r *tablePoller) idle() (all []*consumer) {
 func (r *tablePoller) run(ctx context.Context) {
 	ticker := time.NewTicker(r.db.Poll)
 	defer ticker.Stop()
-	looked, tidied := time.Now(), time.Now()
+	looked := time.Now()
+	tidied := time.Now()
 	missed := r.shared.missed.next()
 	for {
 		select {
@@ -298,7 +304,8 @@ func (r *tablePoller) run(ctx context.Context) {
 		case <-missed:
 			missed = r.shared.missed.next() // subscribe before polling
 		}
-		idle, rest := r.idle(), r.db.pollInterval(r.shared)
+		idle := r.idle()
+		rest := r.db.pollInterval(r.shared)
 		stirring := r.dueConsumers(idle, rest, func(group string) string { return group })
 		if time.Since(tidied) >= expireAfter*r.db.Poll { // consumers delete expired key holds before they poll
 			tidied = time.Now()
@@ -369,14 +376,16 @@ func (s *core) expire(ctx context.Context) {
 	if s.stmts.Expire == nil {
 		return
 	}
-	last, now := s.expired.Load(), int64(time.Since(s.epoch))
+	last := s.expired.Load()
+	now := int64(time.Since(s.epoch))
 	if now-last < int64(s.queue.DB.Poll)*expireAfter || !s.expired.CompareAndSwap(last, now) {
 		return
 	}
 	ctx, cancel := s.callContext(ctx)
 	defer cancel()
 	vs := s.values()
-	vs.Unique, vs.Limit = &schema.UniqueKey{Group: schema.HoldGroup(s.queue.Table.GroupValue)}, expireRows
+	vs.Unique = &schema.UniqueKey{Group: schema.HoldGroup(s.queue.Table.GroupValue)}
+	vs.Limit = expireRows
 	var n int64
 	err := s.run.run(ctx, func(ex driver.Execer) (err error) {
 		n, err = s.stmts.Expire.Exec(s.statementContext(ctx), ex, &vs)

@@ -89,7 +89,9 @@ func (o *quarantine) deferRow(id any, from time.Time, pause time.Duration, hidde
 	o.count.Add(1)
 	r := o.get(id)
 	r.times++
-	r.state, r.hidden, r.doubts = stateDeferred, hidden, 0
+	r.state = stateDeferred
+	r.hidden = hidden
+	r.doubts = 0
 	r.from, r.until = from.Add(pause), time.Now().Add(pause)
 	return o.bound(r, most)
 }
@@ -187,7 +189,8 @@ func (o *quarantine) free(ids []any) {
 	defer o.mu.Unlock()
 	for _, id := range ids {
 		if r := o.rows[schema.MapKey(id)]; r != nil && r.state != stateDeferred {
-			r.state, r.hidden = stateFree, false
+			r.state = stateFree
+			r.hidden = false
 		}
 	}
 }
@@ -341,7 +344,8 @@ func (s *settler) tryDeferRow(ctx context.Context, run driver.Run, r *row, why e
 func (s *settler) postpone(r *row, why error, by func(*schema.Statement, *schema.Values) (done bool, err error)) (told, failed error) {
 	refused := s.refusal(why)
 	refused.PutOff = true
-	began, pause := time.Now(), s.quarantine.pause(r.id)
+	began := time.Now()
+	pause := s.quarantine.pause(r.id)
 	vs := s.valuesOf(r)
 	vs.Delay, vs.Record = schema.Micros(pause), r.recorder.values(schema.EventRelease, settle.Verdict{Cause: why})
 	done := false

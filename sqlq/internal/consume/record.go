@@ -73,7 +73,8 @@ func (c *recorder) SetProgress(p record.Progress) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	changed := !c.reported || p != c.progress
-	c.progress, c.reported = p, true
+	c.progress = p
+	c.reported = true
 	if blocked := s.transactional && s.queue.DB.OneWriter; changed && c.timer == nil && c.returned.IsZero() && !blocked {
 		c.timer = time.AfterFunc(progressInterval, c.flush)
 	}
@@ -103,7 +104,8 @@ func (c *recorder) flush() {
 func (s *core) writeProgress(r *row, p record.Progress) (failed, held bool) {
 	s.inFlight.mu.Lock()
 	held = r.state == rowIdle || r.state == rowRenewing
-	vs, tokens := s.valuesOf(r), slices.Collect(r.tokens)
+	vs := s.valuesOf(r)
+	tokens := slices.Collect(r.tokens)
 	s.inFlight.mu.Unlock()
 	if !held {
 		return false, false
@@ -158,7 +160,8 @@ func (c *recorder) values(e schema.Event, v settle.Verdict) *schema.RecordValues
 	if returned.IsZero() {
 		returned = time.Now()
 	}
-	if end.End = returned.UnixMicro(); !c.started.IsZero() {
+	end.End = returned.UnixMicro()
+	if !c.started.IsZero() {
 		end.Start = c.started.UnixMicro()
 		end.End = end.Start + returned.Sub(c.started).Microseconds() // on the monotonic clock
 	}

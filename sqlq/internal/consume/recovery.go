@@ -169,7 +169,8 @@ func (s *settler) tryAcks(ctx context.Context) error {
 // detectAckOutage keeps deliveries for a retry, like rejected ones, if the database rejects all
 // acks.
 func (s *consumer) detectAckOutage(ctx context.Context, jobs []job) {
-	asked, all := false, false
+	asked := false
+	all := false
 	for i := range jobs {
 		j := &jobs[i]
 		if a := j.s.Verdict.Action; a != settle.ActionAck && a != settle.ActionDrop {

@@ -168,8 +168,11 @@ func (s *core) newRow(scan *schema.Scanner) *row {
 		if id, ok := h[sqlq.MessageIDHeader].(string); ok && id != "" {
 			r.ID = id
 		}
-		r.CorrelationID, r.Type, r.ContentType = schema.TakeHeader(h, settle.HeaderCorrelationID), schema.TakeHeader(h, settle.HeaderType), schema.TakeHeader(h, settle.HeaderContentType)
-		r.ContentEncoding, r.ReplyTo = schema.TakeHeader(h, settle.HeaderContentEncoding), schema.TakeHeader(h, settle.HeaderReplyTo)
+		r.CorrelationID = schema.TakeHeader(h, settle.HeaderCorrelationID)
+		r.Type = schema.TakeHeader(h, settle.HeaderType)
+		r.ContentType = schema.TakeHeader(h, settle.HeaderContentType)
+		r.ContentEncoding = schema.TakeHeader(h, settle.HeaderContentEncoding)
+		r.ReplyTo = schema.TakeHeader(h, settle.HeaderReplyTo)
 		if len(h) > 0 {
 			r.Headers = h
 		}

@@ -80,7 +80,9 @@ func (s *core) values() schema.Values {
 // valuesOf returns the parameters for a statement about r.
 func (s *core) valuesOf(r *row) schema.Values {
 	vs := s.values()
-	vs.ID, vs.Attempt, vs.Token = r.id, r.attempt, r.token
+	vs.ID = r.id
+	vs.Attempt = r.attempt
+	vs.Token = r.token
 	return vs
 }
 
@@ -123,7 +125,8 @@ type cadence struct {
 
 // do calls ask if the task is due and no other receiver is running it.
 func (c *periodicTask) do(ctx context.Context, s *core, by cadence, ask func(context.Context)) {
-	next, began := c.next.Load(), time.Since(s.epoch)
+	next := c.next.Load()
+	began := time.Since(s.epoch)
 	if int64(began) < next || !c.next.CompareAndSwap(next, math.MaxInt64) {
 		return
 	}

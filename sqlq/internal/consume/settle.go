@@ -158,7 +158,8 @@ func (s *settler) apply(ctx context.Context, ex driver.Execer, j *job) (err erro
 	if j.s.Verdict.Event != nil {
 		return s.applyCustomEvent(ctx, ex, j)
 	}
-	r, e := j.row, s.event(j)
+	r := j.row
+	e := s.event(j)
 	vs := s.valuesOf(r)
 	vs.Delay, vs.Cause = schema.Micros(j.s.Verdict.Delay), s.causeOf(r, s.markedCause(j))
 	vs.Record = r.recorder.values(e, j.s.Verdict)
@@ -249,7 +250,8 @@ var (
 // applyCustomEvent applies a custom event to a row and records whether the delivery still owned the
 // row.
 func (s *settler) applyCustomEvent(ctx context.Context, ex driver.Execer, j *job) (err error) {
-	e, d := j.s.Verdict.Event, s.queue.DB.Dialect
+	e := j.s.Verdict.Event
+	d := s.queue.DB.Dialect
 	texts, known := s.layout.Events[e.Name]
 	if !known { // the runtime validates events first
 		return fmt.Errorf("%q: %w", e.Name, settle.ErrNoEvent)

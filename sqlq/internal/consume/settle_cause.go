@@ -22,7 +22,8 @@ const shortBytes = 50
 
 // markedCause returns the cause of a verdict, after the mark of a row that waits in place.
 func (s *core) markedCause(j *job) error {
-	e, cause := s.event(j), j.s.Verdict.Cause
+	e := s.event(j)
+	cause := j.s.Verdict.Cause
 	if !e.InPlace() {
 		return cause
 	}

@@ -70,7 +70,8 @@ func (s *settler) reduce(j *job) bool {
 // setRejection sets the error of a row that failed alone. An error code that usually concerns the
 // whole database is trusted until another write succeeds while this row still fails.
 func (s *settler) setRejection(j *job, err error) {
-	r, passed := j.row, s.accepted.Load()+1
+	r := j.row
+	passed := s.accepted.Load() + 1
 	answer, reason := Classify(s.queue.DB, err)
 	if a := j.s.Verdict.Action; (a == settle.ActionAck || a == settle.ActionDrop) && s.isSetupError(err) {
 		s.unacked.add(r.id, err) // record early, because claims continue meanwhile
@@ -374,7 +375,8 @@ func (s *settler) settleUnlocked(ctx context.Context, todo []*job) {
 	var free, locked []*job
 	err := s.withLockTimeout(ctx, s.lockTimeout(), func(ctx context.Context) error {
 		return s.run.run(ctx, func(ex driver.Execer) error {
-			free, locked = free[:0], locked[:0]
+			free = free[:0]
+			locked = locked[:0]
 			step, h := s.lockFreeStep(s.stmts.LockFree, e)
 			if err := ex.Batch(ctx, []driver.Step{step}); err != nil {
 				return err
@@ -419,7 +421,8 @@ const maxWaits = 3
 // settleEach settles rows one by one, so that a row that waits for a lock does not block the
 // others.
 func (s *settler) settleEach(ctx context.Context, todo []*job) {
-	by, waits := s.alone(ctx), 0
+	by := s.alone(ctx)
+	waits := 0
 	for i, j := range todo {
 		err := by([]*job{j})
 		if err == nil {

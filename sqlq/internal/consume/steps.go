@@ -28,7 +28,8 @@ func (r *row) StepStore() steplog.Store {
 
 // Load implements [steplog.Store].
 func (st stepStore) Load(ctx context.Context) (column []byte, err error) {
-	s, l := st.r.sess, st.r.sess.layout
+	s := st.r.sess
+	l := st.r.sess.layout
 	if s.transactional && s.queue.DB.OneWriter {
 		return nil, fmt.Errorf("%s: steps cannot commit while HandleTx holds the database's only write lock (%w); use Handle, and job.StepTx for transactions", s.source, errors.ErrUnsupported)
 	}
@@ -40,7 +41,8 @@ func (st stepStore) Load(ctx context.Context) (column []byte, err error) {
 
 // Replace implements [steplog.Store].
 func (st stepStore) Replace(ctx context.Context, tx any, column []byte) error {
-	s, l := st.r.sess, st.r.sess.layout
+	s := st.r.sess
+	l := st.r.sess.layout
 	text, err := record.Encode(column, steplog.MaxSize)
 	if err != nil {
 		return err
@@ -57,13 +59,17 @@ func (st stepStore) Replace(ctx context.Context, tx any, column []byte) error {
 // tx is nil. run reports whether the statement found the row. A renewal can change the token at any
 // time, so a miss means a lost lease only if no renewal has produced another token to try.
 func (st stepStore) fenced(ctx context.Context, tx driver.Execer, text string, payload any, run func(ex driver.Execer, sql string, args []any) (bool, error)) error {
-	r, s, db := st.r, st.r.sess, st.r.sess.queue.DB
+	r := st.r
+	s := st.r.sess
+	db := st.r.sess.queue.DB
 	statement, err := schema.CompileStatement(db.Dialect, text+" WHERE "+s.layout.FencedOne()+" AND "+s.layout.Mine(""))
 	if err != nil {
 		return err
 	}
 	vs := s.values()
-	vs.ID, vs.Attempt, vs.Payload = r.id, r.attempt, payload
+	vs.ID = r.id
+	vs.Attempt = r.attempt
+	vs.Payload = payload
 	found := false
 	try := func(ex driver.Execer) (err error) {
 		found, err = run(ex, statement.SQL, statement.Args(&vs))

@@ -381,7 +381,9 @@ func (s *sleeper) sleep(ctx context.Context, stop <-chan struct{}, until time.Ti
 	for {
 		s.mu.Lock()
 		until = s.next(began, until) // never extend the sleep, or successive transactions would postpone it indefinitely
-		at, end, stirs := s.at, until, s.pollRequested
+		at := s.at
+		end := until
+		stirs := s.pollRequested
 		s.pollRequested = false
 		s.mu.Unlock()
 		if stirs { // possible before every sleep if polls take longer than Poll

@@ -114,9 +114,11 @@ func (l *Layout) Collides(source, index string, columns []string, dead bool) []e
 // Unfit returns the error for a Group column that cannot store the queue's group, or the
 // dead-letter group if dead is true.
 func (l *Layout) Unfit(source string, dead bool, why string, err error) error {
-	setting, value := "GroupValue", l.GroupValue
+	setting := "GroupValue"
+	value := l.GroupValue
 	if dead {
-		setting, value = "DeadLetter", l.Use.Dead
+		setting = "DeadLetter"
+		value = l.Use.Dead
 	}
 	c := l.Column(RoleGroup)
 	return &settle.ConfigError{
@@ -215,9 +217,11 @@ const maxLooked = 100
 // those of the dead-letter table. Waiting rows are sampled only if indexed is true. A constraint
 // that cannot be evaluated outside its table is skipped.
 func (l *Layout) Meets(ctx context.Context, db driver.Execer, source string, all []Check, dead, indexed bool) (weak []error, err error) {
-	states, written := l.States(), l.Writes()
+	states := l.States()
+	written := l.Writes()
 	if dead {
-		states, written = []State{l.deadLetterState()}, []Role{RoleLockedUntil, RoleCause}
+		states = []State{l.deadLetterState()}
+		written = []Role{RoleLockedUntil, RoleCause}
 	}
 	for _, c := range all {
 		unknown := slices.ContainsFunc(c.Columns, func(name string) bool { return !l.known(name) })

@@ -24,7 +24,8 @@ type Inspector struct {
 
 // Lacks returns the statements that add what a table lacks.
 func (db Inspector) Lacks(ctx context.Context, table sqlq.Table, source string) ([]string, error) {
-	d, t := db.Dialect, &Table{Table: table}
+	d := db.Dialect
+	t := &Table{Table: table}
 	columns, err := d.Found(ctx, db.DB, t.Schema, t.Name)
 	if err != nil {
 		return nil, err
@@ -84,7 +85,8 @@ func (db Inspector) Made(ctx context.Context, t Table) (bool, error) {
 // unindexed returns the statements that create a table's missing indexes. l describes the existing
 // columns.
 func (db Inspector) unindexed(ctx context.Context, t *Table, l *Layout, source string) (all []string, err error) {
-	d, whole := db.Dialect, t.assumed(db.Dialect)
+	d := db.Dialect
+	whole := t.assumed(db.Dialect)
 	for name, c := range l.found {
 		whole.found[name] = c
 	}

@@ -19,14 +19,18 @@ import (
 // checkEvents rejects ambiguous event names and SQL that does not refer to the row.
 func (t *Table) checkEvents(source string) error {
 	for _, name := range slices.Sorted(maps.Keys(t.Events)) {
-		reason, fix := "", ""
+		reason := ""
+		fix := ""
 		switch texts := t.Events[name]; {
 		case name == "" || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) && r != '_' && r != '-' }):
-			reason, fix = "invalid name for logs and metrics", "use letters, digits, _ and -"
+			reason = "invalid name for logs and metrics"
+			fix = "use letters, digits, _ and -"
 		case isBuiltinOutcome(name):
-			reason, fix = "the name is reserved for a built-in outcome", "use another name, or override the built-in SQL with Table.Statements"
+			reason = "the name is reserved for a built-in outcome"
+			fix = "use another name, or override the built-in SQL with Table.Statements"
 		case len(texts) == 0:
-			reason, fix = "has no statements", "add SQL that removes the row from the queue"
+			reason = "has no statements"
+			fix = "add SQL that removes the row from the queue"
 		case !slices.Contains(namesIn(texts[0]), "id"):
 			reason, fix = "the first statement does not use :id", "add WHERE "+FirstOf(t.ID, "id")+" = :id"
 		}

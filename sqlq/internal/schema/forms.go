@@ -48,7 +48,8 @@ func (b *builder) form() {
 }
 
 func (b *builder) lease() {
-	l, own := b.l, &b.l.Statements
+	l := b.l
+	own := &b.l.Statements
 	c := l.d.Claim(l)
 	if own.Claim != "" {
 		c = Claim{Rows: own.Claim}

@@ -168,7 +168,8 @@ func decodePlainHeaders(text string) settle.Headers {
 		if h == nil {
 			h = make(settle.Headers)
 		}
-		h[name], text = value, rest
+		h[name] = value
+		text = rest
 	}
 	return h
 }

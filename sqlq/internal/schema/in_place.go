@@ -53,7 +53,8 @@ func Marked(l *Layout, prefix string) string {
 // immediate retry or a release run first. They lock the row, so the last statement needs no fence.
 func (l *Layout) inPlace(e Event) []string {
 	set := append(l.recordChange(e, NamedParam).Set, l.Q(RoleLockedUntil)+" = "+l.d.Later(l.Column(RoleLockedUntil), ":delay"))
-	custom, cause := l.Statements.Retry, l.In(RoleCause, ":cause")
+	custom := l.Statements.Retry
+	cause := l.In(RoleCause, ":cause")
 	if e == EventSnoozeInPlace {
 		custom, set = l.Statements.Release, append(set, l.snoozeCount()...)
 		if len(custom) == 0 && l.Has(RoleAttempt) {

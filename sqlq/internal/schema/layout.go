@@ -343,7 +343,10 @@ func LoadLayout(ctx context.Context, db driver.Execer, d Dialect, t Table, sourc
 		}
 	}
 	if slices.ContainsFunc(recordRoles, func(r Role) bool { return !l.Has(r) }) {
-		l.FinalState, l.History, l.Result, l.Progress = "", "", "", ""
+		l.FinalState = ""
+		l.History = ""
+		l.Result = ""
+		l.Progress = ""
 	}
 	if l.unnamed.name, err = l.findProcessedAt(ctx, db); err != nil {
 		return nil, d.Explain(source, fmt.Errorf("reading the table's indexes: %w", err))

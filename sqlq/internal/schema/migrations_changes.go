@@ -79,7 +79,8 @@ func (p *plan) requireColumns() string {
 
 // addColumn returns the change that adds the column of a role.
 func (p *plan) addColumn(r Role) migration.Change {
-	t, d := p.table, p.dialect
+	t := p.table
+	d := p.dialect
 	drop := fmt.Sprintf("ALTER TABLE %s DROP COLUMN %s", p.quotedTable(), d.Quote(t.ColumnName(r)))
 	plain := migration.Script{Up: d.AddColumn(t, r), Down: []string{drop}}
 	c := migration.Change{Object: columnObject(t, r), Plain: plain, Resumable: plain}
@@ -131,7 +132,8 @@ func (p *plan) addIndex(i *Index) indexChange {
 // ensureIndex returns a change that builds an index unless it exists. Its Down drops only the remains
 // of an interrupted build.
 func (p *plan) ensureIndex(i *Index) indexChange {
-	t, d := p.table, p.dialect
+	t := p.table
+	d := p.dialect
 	build, alone := d.(ConditionalDDL).EnsureIndex(t.assumed(d), i)
 	script := migration.Script{Up: build}
 	c := migration.Change{Object: indexObject(i), Plain: script, Resumable: script, Undo: []string{d.DropIndex(t, i)}}

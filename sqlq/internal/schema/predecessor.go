@@ -87,11 +87,13 @@ type PredecessorStatements struct {
 }
 
 func (b *builder) predecessors() {
-	l, p := b.l, &b.Predecessors
+	l := b.l
+	p := &b.Predecessors
 	if !l.claims(RoleUnique) || !l.Has(RoleRetryAfter) || l.Locked() || !MarksPredecessors(l) {
 		return
 	}
-	key, until := l.Q(RoleUnique), l.Column(RoleRetryAfter)
+	key := l.Q(RoleUnique)
+	until := l.Column(RoleRetryAfter)
 	marked := fmt.Sprintf("SELECT %s FROM %s WHERE %s IS NOT NULL AND %[3]s BETWEEN '%[4]s0' AND '%[4]s9' AND ", l.Out(RoleUnique, ""), l.Ref(), key, predecessorPrefix)
 	running := marked + l.Mine("") + " AND " + MayRun(l, LeaseOf(&l.Table) > 0)
 	if StoresHolds(l) {

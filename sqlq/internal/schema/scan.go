@@ -36,7 +36,8 @@ func NewScanner(l *Layout) *Scanner {
 	into := [len(claimRoles)]any{&s.ID, &s.Payload, &s.Attempt, &s.Token, &s.Due, &s.Priority, &s.Headers, &s.Key, &s.Created, &s.Expires, &s.Snoozes, &s.Batch, &s.Unique}
 	for i, r := range claimRoles {
 		if l.claims(r) {
-			s.Dest, s.Roles = append(s.Dest, into[i]), append(s.Roles, r)
+			s.Dest = append(s.Dest, into[i])
+			s.Roles = append(s.Roles, r)
 		}
 	}
 	if server, ok := l.d.(Server); ok && l.Locked() && server.Committed() != "" {

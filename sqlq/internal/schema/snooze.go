@@ -24,7 +24,8 @@ func (l *Layout) postponement(e Event, per func(string) string) (c Change) {
 		until = RoleLockedUntil
 	}
 	if l.Has(until) {
-		c.Set, c.Lists = []string{l.Q(until) + " = " + l.d.Later(l.Column(until), per("delay"))}, []string{"delay"}
+		c.Set = []string{l.Q(until) + " = " + l.d.Later(l.Column(until), per("delay"))}
+		c.Lists = []string{"delay"}
 	}
 	if e == EventSnooze {
 		c.Set = append(c.Set, l.snoozeCount()...)

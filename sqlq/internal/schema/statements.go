@@ -191,7 +191,8 @@ func Build(l *Layout, batch int, source string) (*Statements, error) {
 		b.settlement(Event(e), mine)
 	}
 	if len(t.Events[EventRetryAfter]) == 0 {
-		t.Events[EventRetryAfter], t.Many[EventRetryAfter] = t.Events[EventRetry], t.Many[EventRetry]
+		t.Events[EventRetryAfter] = t.Events[EventRetry]
+		t.Many[EventRetryAfter] = t.Many[EventRetry]
 	}
 	for _, back := range []bool{true, false} {
 		if c, ok := l.deferral(back); ok {
@@ -348,7 +349,8 @@ func ChangeFor(l *Layout, e Event, per func(string) string) (Change, bool) {
 	case EventRelease, EventSnooze, EventDefer:
 		if e != EventRelease {
 			later := l.postponement(e, per)
-			c.Set, c.Lists = append(c.Set, later.Set...), append(c.Lists, later.Lists...)
+			c.Set = append(c.Set, later.Set...)
+			c.Lists = append(c.Lists, later.Lists...)
 		}
 		if l.Has(RoleAttempt) && !l.Locked() {
 			set(RoleAttempt, per("attempt")+" - 1", "")

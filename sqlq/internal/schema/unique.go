@@ -25,7 +25,8 @@ type Insertion struct {
 
 // Add adds a quoted column and the expression of its value.
 func (i *Insertion) Add(column, value string) {
-	i.Columns, i.Values = append(i.Columns, column), append(i.Values, value)
+	i.Columns = append(i.Columns, column)
+	i.Values = append(i.Values, value)
 }
 
 // Head returns the statement up to and including the column list.

@@ -27,7 +27,8 @@ func (l *Layout) Misfit(r Role, value any) error {
 	if value == nil || !l.Has(r) {
 		return nil
 	}
-	c, why := l.Column(r), ""
+	c := l.Column(r)
+	why := ""
 	switch v := value.(type) {
 	case []byte:
 		if c.Bytes > 0 && len(v) > c.Bytes {
@@ -346,7 +347,8 @@ func EmptyValue(c Column) any {
 // unlimited. It replaces characters that the column cannot encode with a question mark.
 func TruncateText(text string, characters, bytes int, width func(rune) int) string {
 	var kept strings.Builder
-	n, size := 0, 0
+	n := 0
+	size := 0
 	for _, c := range text { // invalid UTF-8 yields U+FFFD
 		if c == 0 {
 			c = utf8.RuneError
@@ -356,7 +358,8 @@ func TruncateText(text string, characters, bytes int, width func(rune) int) stri
 			c = '?'
 			w = max(width(c), 1)
 		}
-		n, size = n+1, size+w
+		n = n + 1
+		size = size + w
 		if characters > 0 && n > characters || bytes > 0 && size > bytes || kept.Len()+utf8.RuneLen(c) > causeBytes {
 			break
 		}

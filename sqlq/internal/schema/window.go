@@ -71,7 +71,8 @@ func (q WindowQuery) Compile(l *Layout) (*Statement, error) {
 // NextLevel returns a query for the highest priority of the queue's rows, or with below, for the
 // highest below :priority.
 func NextLevel(l *Layout, below bool) (*Statement, error) {
-	priority, bound := "t."+l.Q(RolePriority), "IS NOT NULL"
+	priority := "t." + l.Q(RolePriority)
+	bound := "IS NOT NULL"
 	if below {
 		bound = "< " + l.In(RolePriority, ":priority")
 	}

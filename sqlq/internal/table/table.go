@@ -79,7 +79,8 @@ func (t *Table) check(found []schema.Column) error {
 	if len(found) == 0 {
 		err := t.Reject("Table", "table does not exist", "create it with CreateTable or the SQL from Schema, or correct the name")
 		if t.ErrMissing != nil {
-			err.Reason, err.Err = "cannot be read", t.ErrMissing
+			err.Reason = "cannot be read"
+			err.Err = t.ErrMissing
 		}
 		return err
 	}
