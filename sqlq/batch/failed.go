@@ -53,55 +53,87 @@ func (b *Batch) Failed(ctx context.Context, after string, limit int) (page []sql
 
 // failed returns up to limit failed members from the job table or a dead-letter table.
 func (s *store) failed(ctx context.Context, id, deadTable, after string, limit int) (page []sqlq.Info, next string, err error) {
-	cursor := inJobTable
+	rows, err := s.failedRows(ctx, id, deadTable, after, limit+1)
+	if err != nil {
+		return nil, "", err
+	}
+	if len(rows) > limit {
+		rows = rows[:limit]
+		next = cursorPrefix(deadTable)
+		if limit > 0 {
+			next += rows[limit-1].id
+		}
+	}
+
 	queue := s.jobs
-	category := s.category()
 	if deadTable != "" {
 		t := s.Table()
 		t.Name = deadTable
-		cursor = inDeadTable
 		queue = engine.NewQueue(s.db, t)
+	}
+	for _, row := range rows {
+		info, err := queue.Get(ctx, row.id)
+		if errors.Is(err, sqlq.ErrNotFound) {
+			continue
+		}
+		if err != nil {
+			return nil, "", err
+		}
+		info.Final = finalStates[row.category]
+		info.State = sqlq.StateProcessed
+		if row.category == isDead {
+			info.State = sqlq.StateDead
+		}
+		page = append(page, info)
+	}
+	return page, next, nil
+}
+
+// cursorPrefix returns the start of a cursor into the dead-letter table, or into the job table if
+// deadTable is empty.
+func cursorPrefix(deadTable string) string {
+	if deadTable != "" {
+		return inDeadTable
+	}
+	return inJobTable
+}
+
+// failedRow identifies a failed member and how it ended.
+type failedRow struct {
+	id       string
+	category int
+}
+
+// failedRows returns up to limit failed members after a cursor, in the order of their ids.
+func (s *store) failedRows(ctx context.Context, id, deadTable, after string, limit int) (found []failedRow, err error) {
+	category := s.category()
+	if deadTable != "" {
 		category = fmt.Sprint(isDead)
 	}
 	where := fmt.Sprintf("%s BETWEEN %d AND %d", category, isDropped, isCancelled)
 	args := schema.Args{"id": id}
 	rowID := fmt.Sprintf("COALESCE(%s, %[1]s)", s.column(schema.RoleID)) // the primary key would scan the whole table
-	if last, ok := strings.CutPrefix(after, cursor); after != "" && after != cursor {
-		if args["after"], err = s.layout.Column(schema.RoleID).ParseID(last); err != nil || !ok {
-			return nil, "", settle.Permanent(fmt.Errorf("invalid position %q; pass the next value of the previous page", after))
+
+	prefix := cursorPrefix(deadTable)
+	if after != "" && after != prefix {
+		last, hasPrefix := strings.CutPrefix(after, prefix)
+		lastID, err := s.layout.Column(schema.RoleID).ParseID(last)
+		if err != nil || !hasPrefix {
+			return nil, settle.Permanent(fmt.Errorf("invalid position %q; pass the next value of the previous page", after))
 		}
+		args["after"] = lastID
 		where += fmt.Sprintf(" AND %s > %s", rowID, s.layout.In(schema.RoleID, ":after"))
 	}
-	var ids []string
-	var categories []int
-	text := fmt.Sprintf("SELECT %s, %s FROM %s AND %s ORDER BY %s LIMIT %d", s.layout.Out(schema.RoleID, "t"), category, s.members(deadTable, ":id"), where, rowID, limit+1)
+
+	text := fmt.Sprintf("SELECT %s, %s FROM %s AND %s ORDER BY %s LIMIT %d",
+		s.layout.Out(schema.RoleID, "t"), category, s.members(deadTable, ":id"), where, rowID, limit)
 	err = s.query(ctx, s.db.DB, text, args, func(rows driver.Rows) error {
-		var row any
-		var category int
-		err := rows.Scan(&row, &category)
-		ids = append(ids, schema.IDText(row))
-		categories = append(categories, category)
+		var value any
+		var row failedRow
+		err := rows.Scan(&value, &row.category)
+		row.id = schema.IDText(value)
+		found = append(found, row)
 		return err
 	})
-	if len(ids) > limit {
-		ids = ids[:limit]
-		next = cursor
-		if limit > 0 {
-			next += ids[limit-1]
-		}
-	}
-	for i := 0; i < len(ids) && err == nil; i++ {
-		var info sqlq.Info
-		if info, err = queue.Get(ctx, ids[i]); errors.Is(err, sqlq.ErrNotFound) {
-			err = nil
-			continue
-		}
-		info.Final = finalStates[categories[i]]
-		info.State = sqlq.StateProcessed
-		if categories[i] == isDead {
-			info.State = sqlq.StateDead
-		}
-		page = append(page, info)
-	}
-	return page, next, err
+	return found, err
 }

@@ -103,7 +103,8 @@ func (bs *Batches) List(ctx context.Context, q Query) (page []Status, next strin
 		rows, err := s.rows(ctx, bs.db.DB, fmt.Sprintf("%s ORDER BY id DESC LIMIT %d", s.selectRows(where), limit+1),
 			schema.Args{"state": string(q.State), "parent": q.Parent, "after": q.After})
 		if len(rows) > limit {
-			rows, next = rows[:limit], rows[limit-1].ID
+			rows = rows[:limit]
+			next = rows[limit-1].ID
 		}
 		page = make([]Status, len(rows))
 		for i := 0; i < len(rows) && err == nil; i++ {

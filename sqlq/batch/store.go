@@ -85,7 +85,8 @@ func (s *store) query(ctx context.Context, ex driver.Execer, text string, args s
 	if err != nil {
 		return err
 	}
-	step.Walk, step.Rows = true, func(rows driver.Rows) (err error) {
+	step.Walk = true
+	step.Rows = func(rows driver.Rows) (err error) {
 		for err == nil && rows.Next() {
 			err = scan(rows)
 		}

@@ -74,7 +74,10 @@ func (e *evidence) addStep(t *tally, recent bool) {
 		if e.previous.Dead != nil && e.previous.By == t.Last.By {
 			e.arrived += max(*dead-*e.previous.Dead, 0)
 		}
-		e.counted, e.arrived, e.previous = min(e.counted, *dead), min(e.arrived, *dead), t.Last // redriven or deleted
+		// The counts fall when dead letters are redriven or deleted.
+		e.counted = min(e.counted, *dead)
+		e.arrived = min(e.arrived, *dead)
+		e.previous = t.Last
 	}
 	e.counted += int(total.DeadLettered)
 	e.addSample(t.Last)

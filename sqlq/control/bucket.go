@@ -124,7 +124,8 @@ func (t *tally) add(other *tally) {
 	for class, n := range other.Times {
 		t.countTime(class, n)
 	}
-	t.Backlog, t.Age = peak(t.Backlog, other.Backlog), peak(t.Age, other.Age)
+	t.Backlog = peak(t.Backlog, other.Backlog)
+	t.Age = peak(t.Age, other.Age)
 	if other.Last.At.After(t.Last.At) {
 		t.Last = other.Last
 	}

@@ -162,7 +162,8 @@ func (c *Control) Fleet(ctx context.Context, o FleetOptions) (Fleet, error) {
 			continue
 		}
 		e.Trend = trendOf(e.samples, e.Recent, f.Now)
-		f.Queues, f.Attention = append(f.Queues, e.QueueHealth), append(f.Attention, e.attention(&f)...)
+		f.Attention = append(f.Attention, e.attention(&f)...)
+		f.Queues = append(f.Queues, e.QueueHealth)
 	}
 	for _, name := range o.Overdue {
 		f.Attention = append(f.Attention, Attention{AttentionOverdue, "", name, "The schedule " + name + " is overdue: no scheduler runs it, or publishing fails. If it was removed, delete its row from the schedule table."})

@@ -228,7 +228,8 @@ func (p *pass) Holds() (permit, lost bool) {
 	for _, n := range p.needs {
 		if s := n.scope; p.holding && s.limit.Concurrency > 0 {
 			// After the process was frozen, the watchdog may not have run yet.
-			permit, lost = true, lost || p.lost || s.leased() && time.Now().After(s.validUntil)
+			permit = true
+			lost = lost || p.lost || s.leased() && time.Now().After(s.validUntil)
 		}
 	}
 	return permit, lost
@@ -242,8 +243,8 @@ func (p *pass) Release() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, n := range p.needs {
-		if s := n.scope; p.holding {
-			g.release(s)
+		if p.holding {
+			g.release(n.scope)
 		}
 	}
 	if p.holding {
@@ -435,7 +436,8 @@ func (g *queueGate) decide(p *pass, patient *int, now time.Time) bool {
 func (g *queueGate) request(p *pass, now time.Time) bool {
 	for _, n := range p.needs {
 		if g.session.Impatient {
-			n.scope.expected, n.scope.expectedUntil = n.messages, now.Add(time.Second)
+			n.scope.expected = n.messages
+			n.scope.expectedUntil = now.Add(time.Second)
 		}
 		if !n.scope.admits(n.messages, now) {
 			g.syncNow(n.scope)

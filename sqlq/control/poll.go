@@ -30,7 +30,8 @@ func (p *poller) add(c *Control, g *queueGate) {
 	kick := make(chan struct{}, 1)
 	var running sync.WaitGroup
 	running.Go(func() { p.run(ctx, c, kick) })
-	p.kick, p.stop = kick, func() {
+	p.kick = kick
+	p.stop = func() {
 		cancel()
 		running.Wait()
 	}

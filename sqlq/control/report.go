@@ -57,7 +57,8 @@ func (c *Control) hold(w *watcher) (release func()) {
 		stop := r.stop
 		consumed := slices.Contains(r.holders, nil)
 		r.holders = edit(r.holders)
-		if consumes := slices.Contains(r.holders, nil); len(r.holders) == 0 || r.disabled || c.invalid != nil {
+		consumes := slices.Contains(r.holders, nil)
+		if len(r.holders) == 0 || r.disabled || c.invalid != nil {
 			r.stop = nil
 		} else if stop == nil || consumes != consumed {
 			r.stop = c.startReporter(consumes)
@@ -194,7 +195,8 @@ func (r *reporter) write(ctx context.Context) error {
 	defer cancel()
 	now := r.store.now()
 	w := &r.worker
-	if open := r.collect(now); w.State == WorkerLive { // a stopped process keeps its last list
+	open := r.collect(now)
+	if w.State == WorkerLive { // a stopped process keeps its last list
 		w.Queues = make([]WorkerQueue, len(open))
 		for i, g := range open {
 			w.Queues[i] = g.describe()

@@ -192,7 +192,8 @@ func (s *scope) plan(u *usageState, g *queueGate, need demand, yield bool, now t
 		p.stored = was
 		return p, false
 	}
-	next.Updated, next.Expires = dbNow, dbNow+g.control.lease.Microseconds()
+	next.Updated = dbNow
+	next.Expires = dbNow + g.control.lease.Microseconds()
 	if u.Holders == nil {
 		u.Holders = make(map[string]holder)
 	}
@@ -249,14 +250,16 @@ func (s *scope) planTokens(u *usageState, p *plan, need demand, yield bool, now 
 func (s *scope) apply(p *plan, lease time.Duration, began, now time.Time) {
 	if p.change != nil {
 		// The last fifth of the lease is for handlers to stop after their contexts are cancelled.
-		s.written, s.validUntil = began, began.Add(lease-lease/5)
+		s.written = began
+		s.validUntil = began.Add(lease - lease/5)
 	}
 	if s.allowed == 0 {
 		s.turn = now
 	}
 	s.allowed = p.allowed
 	s.stored = p.stored
-	s.tokens, s.tokensUntil = s.tokens+p.tokens, now.Add(tokenTTL-p.credit)
+	s.tokens = s.tokens + p.tokens
+	s.tokensUntil = now.Add(tokenTTL - p.credit)
 	if !p.starved {
 		s.blockedSince = 0
 	}

@@ -333,7 +333,9 @@ func (g *queueGate) leave() {
 	}
 	g.mu.Unlock()
 	for part := range slices.Chunk(scopes, maxIDs) {
-		for complete, err := false, error(nil); !complete && err == nil; {
+		var complete bool
+		var err error
+		for !complete && err == nil {
 			complete, err = g.sync(ctx, part)
 		}
 	}

@@ -108,7 +108,8 @@ func (in *inserts) row(q *Queue, m *settle.Message, checked *checkedValues) (sch
 	switch {
 	case id.ReadOnly:
 	case takesID && m.ID != "":
-		v.ID, kept.ID = m.ID, ""
+		v.ID = m.ID
+		kept.ID = ""
 	case !id.Default && (takesID || id.Kind == KindUUID || id.Kind == KindBytes):
 		v.ID = schema.GenerateID(id)
 	}

@@ -163,7 +163,9 @@ func (in *inserts) peek(ctx context.Context, tx Execer, rows []outgoing) error {
 	var same []*outgoing // a Peek without parameters has one answer for all rows
 	seen := make(map[[2]string]bool)
 	for i := range rows {
-		if o, st := &rows[i], in.guards.peek; st != nil && o.Unique != nil && o.Unique.HoldFor == 0 && !o.Unique.Waiting {
+		o := &rows[i]
+		st := in.guards.peek
+		if st != nil && o.Unique != nil && o.Unique.HoldFor == 0 && !o.Unique.Waiting {
 			if len(st.Params) == 0 {
 				if same = append(same, o); len(same) > 1 {
 					continue

@@ -171,7 +171,8 @@ func (in *inserts) scope(v *schema.Values, u *settle.Unique) error {
 
 // whileWaiting adds the steps that publish a message which holds its key only while it waits.
 func (o *outgoing) whileWaiting(in *inserts, steps []Step) []Step {
-	o.found, o.rowID = OnceKeptOut, nil // unless a statement reports another result
+	o.found = OnceKeptOut // unless a statement reports another result
+	o.rowID = nil
 	read := func(rows Rows) error {
 		if o.found != OnceKeptOut {
 			return nil

@@ -159,7 +159,9 @@ func (q *Queue) fitting(ctx context.Context, ex Execer) (*Table, error) {
 		return nil, schema.ConfigError(q.name, "Group", fmt.Sprintf("the table already exists, and inserts would fail: required column %q has no role", name),
 			"set Group and GroupValue if it holds a queue name; otherwise give it a default")
 	}
-	table.Unique, table.Batch = l.Unique, l.Batch // skip the indexes on missing columns
+	// Skip the indexes on missing columns.
+	table.Unique = l.Unique
+	table.Batch = l.Batch
 	return &table, nil
 }
 

@@ -56,7 +56,9 @@ func (w *registration[T]) handle(ctx context.Context, d *settle.Delivery) settle
 	}
 	wait := &deliveryWait{status: w.status, d: d}
 	defer wait.end()
-	for run, waited := 1, 0; ; {
+	run := 1
+	waited := 0
+	for {
 		tx, first, err := w.begin(ctx, &m, wait)
 		if err != nil {
 			return settle.Retry(err)

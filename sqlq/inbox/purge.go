@@ -62,7 +62,8 @@ func (b *Box[T]) purgeByTime(ctx context.Context) (stop func()) {
 		defer ticker.Stop()
 		for due := batch.deleted >= purgeRows || batch.skipped > 0; ; due = true {
 			if due {
-				if _, err := b.Purge(ctx, b.o.Keep); ctx.Err() == nil {
+				_, err := b.Purge(ctx, b.o.Keep)
+				if ctx.Err() == nil {
 					b.purgeFailed(err)
 				}
 			}

@@ -65,7 +65,8 @@ func parseChecks(declared string) []engine.Check {
 			case strings.HasSuffix(before, "CONSTRAINT "):
 				name = word
 			case strings.HasSuffix(before, "\n  "):
-				column, name = word, word // MariaDB names a column's constraint after the column
+				column = word
+				name = word // MariaDB names a column's constraint after the column
 			}
 			i += n
 		case strings.HasPrefix(rest, " CHECK ("):

@@ -98,7 +98,8 @@ func (k *checker) checkForeignKeys(ctx context.Context) error {
 		return nil
 	}
 	var blockers []string
-	for deleted, i := []string{k.l.Name}, 0; i < len(deleted); i++ {
+	deleted := []string{k.l.Name}
+	for i := 0; i < len(deleted); i++ {
 		for _, f := range all {
 			switch {
 			case !strings.EqualFold(f.parent, deleted[i]):

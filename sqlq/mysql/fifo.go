@@ -29,7 +29,8 @@ func addFIFO(l *engine.Layout, c *engine.Claim) {
 		c.Rows = lockListed(l, pickLine(l))
 		return
 	}
-	c.Rows, c.Second = lockListed(l, pickHeads(l)), lockListed(l, pickKeys(l))
+	c.Rows = lockListed(l, pickHeads(l))
+	c.Second = lockListed(l, pickKeys(l))
 }
 
 // lockListed locks the rows whose ids a query returns as settle_id, if they are still due and

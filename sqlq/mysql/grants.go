@@ -40,7 +40,9 @@ func grantsTrigger(lines []string, database, table string) bool {
 			continue
 		}
 		has := m[2] == "ALL PRIVILEGES" || slices.Contains(strings.Split(m[2], ", "), "TRIGGER")
-		switch inName, onName := strings.Trim(m[3], "`\""), strings.Trim(m[4], "`\""); {
+		inName := strings.Trim(m[3], "`\"")
+		onName := strings.Trim(m[4], "`\"")
+		switch {
 		case m[1] == "REVOKE":
 			revoked = revoked || has && inName == database
 		case m[3] == "*":

@@ -163,7 +163,8 @@ func Open(dsn string, o Options) (*DB, error) {
 	}
 	d.setUp(o, claims, true, config.DBName)
 	d.db.Dialect = dialect{database: config.DBName, shortLockWaits: true}
-	d.db.Server, d.tx.Server = serverOf(config), serverOf(config)
+	d.db.Server = serverOf(config)
+	d.tx.Server = serverOf(config)
 	return d, nil
 }
 

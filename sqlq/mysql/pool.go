@@ -107,7 +107,9 @@ func (c *conn) connect(ctx context.Context) error {
 	if err != nil {
 		return &connectError{err}
 	}
-	c.c, c.driverConn, c.sessionInfo = native, nil, sessionInfo{}
+	c.c = native
+	c.driverConn = nil
+	c.sessionInfo = sessionInfo{}
 	return native.Raw(func(dc any) error {
 		switch dc := dc.(type) {
 		case *driverConn:

@@ -167,7 +167,11 @@ func (dialect) Found(ctx context.Context, db engine.Execer, schema, table string
 		if err := rows.Scan(&relation, &storage, &c.Name, &c.Type, &declared, &extra, &c.NotNull, &c.Default, &c.Digits, &c.Collation, &length, &bytes, &c.Charset); err != nil {
 			return nil, errors.Join(err, rows.Close())
 		}
-		c.Type, c.Length, c.Bytes, c.Exact, c.Labels = strings.ToLower(c.Type), int(min(length, 1<<31-1)), int(min(bytes, 1<<31-1)), declared, labels(declared)
+		c.Type = strings.ToLower(c.Type)
+		c.Length = int(min(length, 1<<31-1))
+		c.Bytes = int(min(bytes, 1<<31-1))
+		c.Exact = declared
+		c.Labels = labels(declared)
 		if strings.Contains(strings.ToLower(declared), unsigned) {
 			c.Type += unsigned
 		}

@@ -94,7 +94,8 @@ func (b *Box) SetAside(ctx context.Context, limit int) ([]Aside, error) {
 		if err := rows.Scan(&id, &a.Key, &next, &a.Reason); err != nil {
 			return err
 		}
-		a.ID, a.Sends = schema.IDText(id), int(max(next-2, 0)) // the dead-lettering claim counted but sent nothing
+		a.ID = schema.IDText(id)
+		a.Sends = int(max(next-2, 0)) // the dead-lettering claim counted but sent nothing
 		all = append(all, a)
 		return nil
 	})
@@ -261,7 +262,8 @@ func (p *purge) deletePage(ctx context.Context) (n int64, more bool, err error) 
 		case !b.db.Answered(err):
 			return n, false, err
 		default:
-			p.after, p.rejection = ids[i], b.asRefused(err)
+			p.after = ids[i]
+			p.rejection = b.asRefused(err)
 		}
 	}
 	return n, len(ids) == purgeRows, nil

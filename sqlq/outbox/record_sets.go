@@ -82,7 +82,8 @@ func (s *sets) steps(all []*pendingInsert) (steps []driver.Step) {
 					}
 				},
 				Report: func(row, result int, _ any) {
-					if a := chunk[row]; set == s.records {
+					a := chunk[row]
+					if set == s.records {
 						a.found = result
 					} else if a.found != result {
 						a.found = schema.SetPartial

@@ -262,7 +262,9 @@ func (r *Relay) open(ctx context.Context) (*session, error) {
 func (s *session) checkPrivileges(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, tryTimeout)
 	defer cancel()
-	none, b, t := []*record{{}}, s.Box, s.t // its id is NULL
+	none := []*record{{}} // its id is NULL
+	b := s.Box
+	t := s.t
 	if err := s.read(ctx, none, true, nil); isConfigError(err) {
 		return err
 	}
@@ -359,7 +361,9 @@ func (s *session) run(ctx context.Context) {
 // lane claims and sends one batch after another.
 func (s *session) lane(ctx context.Context) {
 	buf := make([]*settle.Delivery, s.Batch)
-	claims, sends := 0, 0 // consecutive failures
+	// These count consecutive failures.
+	claims := 0
+	sends := 0
 	for ctx.Err() == nil {
 		n, err := s.claim(ctx, buf)
 		if n > 0 {

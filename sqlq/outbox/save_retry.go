@@ -41,7 +41,8 @@ func (h *unsavedQueue) put(records []*record) (over []*record) {
 		if len(h.all) >= maxUnsaved {
 			return records[i:]
 		}
-		r.unsaved, r.message = true, settle.Message{} // the message is no longer needed and may be large
+		r.unsaved = true
+		r.message = settle.Message{} // the message is no longer needed and may be large
 		h.all = append(h.all, &unsavedRecord{r, now, now.Add(2 * minWait)})
 	}
 	select {

@@ -146,7 +146,8 @@ func (s *session) readAll(ctx context.Context, records []*record, whole bool) er
 		switch {
 		case err == nil:
 		case othersSucceeded && db.Answered(err):
-			records[i].found, records[i].unreadable = true, s.Box.asRefused(err)
+			records[i].found = true
+			records[i].unreadable = s.Box.asRefused(err)
 		default:
 			return err
 		}
@@ -196,7 +197,8 @@ func (s *session) dropOrphans(ctx context.Context, missing []*record) error {
 		case err != nil && !db.Answered(err):
 			return s.Box.explain("deleting orphaned relay rows", err)
 		case err != nil:
-			r.found, r.unreadable = true, s.Box.asRefused(err)
+			r.found = true
+			r.unreadable = s.Box.asRefused(err)
 		case !r.deleted:
 			s.Box.log.report(slog.LevelWarn, "record not visible yet; retrying", 1, r.idText, errReplicaLag)
 		}

@@ -10,7 +10,8 @@ import (
 // insertion builds the statements that record a message. Their parameters are :to, :payload,
 // :headers, :key, :delay, :id unless the database generates it, and :expires if expires is true.
 func (t *tables) insertion(d schema.Dialect, expires bool) (all []string, record, sideRow *schema.Insertion) {
-	record, sideRow = &schema.Insertion{Into: t.records.Ref()}, &schema.Insertion{Into: t.side.Ref()}
+	record = &schema.Insertion{Into: t.records.Ref()}
+	sideRow = &schema.Insertion{Into: t.side.Ref()}
 	for _, p := range []struct {
 		role schema.Role
 		name string

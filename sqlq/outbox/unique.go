@@ -132,7 +132,8 @@ func (b *Box) key(t *tables, m *settle.Message, args schema.Args) ([]string, err
 		return t.keyed.waiting, nil
 	}
 	var err error
-	args["hold_group"], args["hold_for"] = schema.HoldGroup(stateWaiting), micros(u.For)
+	args["hold_group"] = schema.HoldGroup(stateWaiting)
+	args["hold_for"] = micros(u.For)
 	args["hold_id"], err = t.side.Column(schema.RoleID).NewID()
 	return t.keyed.timed, err
 }

@@ -37,7 +37,8 @@ func (d dialect) Unsafe(ctx context.Context, db engine.Execer, schema, table str
 	if rows.Next() {
 		err = rows.Scan(&kind)
 	}
-	if closed := rows.Close(); err == nil {
+	closed := rows.Close()
+	if err == nil {
 		err = closed
 	}
 	switch kind {

@@ -22,7 +22,10 @@ type sqlPools struct {
 }
 
 func (d *DB) sqlPools() *sqlPools {
-	d.std.once.Do(func() { d.std.app, d.std.lender = stdlib.OpenDBFromPool(d.appPool), newLender() })
+	d.std.once.Do(func() {
+		d.std.app = stdlib.OpenDBFromPool(d.appPool)
+		d.std.lender = newLender()
+	})
 	return &d.std
 }
 

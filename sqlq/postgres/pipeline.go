@@ -31,7 +31,8 @@ func pipeline(ctx context.Context, q querier, steps []engine.Step, head ...engin
 	if err == nil {
 		err = readResults(results, steps, 0)
 	}
-	if closed := results.Close(); err == nil {
+	closed := results.Close()
+	if err == nil {
 		err = closed
 	}
 	return err
@@ -121,7 +122,8 @@ func tryCommit(ctx context.Context, c *pgx.Conn, head, steps, after []engine.Ste
 	if err == nil {
 		err = readResults(results, after, 0)
 	}
-	if closed := results.Close(); err == nil {
+	closed := results.Close()
+	if err == nil {
 		err = closed
 	}
 	return committed, err

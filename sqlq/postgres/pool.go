@@ -148,7 +148,8 @@ func (c *conn) Begin(ctx context.Context, first ...engine.Step) (engine.Tx, erro
 	if err == nil {
 		err = readResults(results, first, 0)
 	}
-	if closed := results.Close(); err == nil {
+	closed := results.Close()
+	if err == nil {
 		err = closed
 	}
 	if err != nil {

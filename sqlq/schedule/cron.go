@@ -43,7 +43,8 @@ func Cron(expression, zone string) When {
 	case times.Next(time.Unix(0, 0).UTC()).IsZero():
 		c.err = errors.New("no such day exists")
 	default:
-		c.times, c.hourly = times, times.Hour&allHours == allHours
+		c.times = times
+		c.hourly = times.Hour&allHours == allHours
 		c.oddStep = oddStep(expression)
 	}
 	return c

@@ -108,7 +108,10 @@ func (k *checker) checkTriggers(ctx context.Context) error {
 		named := fmt.Sprintf("%q of table %s", name, table)
 		ours := strings.EqualFold(table, k.l.Name)
 		if declared := triggerEvent.FindStringSubmatch(ddl); declared != nil {
-			switch after, event, columns := declared[1] != "", strings.ToLower(declared[2]), declared[3]; {
+			after := declared[1] != ""
+			event := strings.ToLower(declared[2])
+			columns := declared[3]
+			switch {
 			case ours && event == "insert":
 				if !after && !k.l.Reroutes {
 					k.warnings = append(k.warnings, k.l.Swallows(k.source, "trigger "+named+" may discard new rows"))

@@ -121,7 +121,8 @@ func (d dialect) Found(ctx context.Context, db engine.Execer, schema, table stri
 			_ = rows.Close()
 			return nil, err
 		}
-		c.ReadOnly, c.Kind = hidden > 1, kindOf(c.Type)
+		c.ReadOnly = hidden > 1
+		c.Kind = kindOf(c.Type)
 		c.Unique = unique[c.Name]
 		if pk > 0 {
 			keys++

@@ -38,7 +38,9 @@ func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, withID bool) []s
 	}
 	var id, newID, noID string
 	if withID {
-		id, newID, noID = ", ("+selectHolder(l, ":group")+")", " RETURNING NULL, "+l.Q(engine.RoleID), ", NULL"
+		id = ", (" + selectHolder(l, ":group") + ")"
+		newID = " RETURNING NULL, " + l.Q(engine.RoleID)
+		noID = ", NULL"
 	}
 	if hold == nil {
 		return []string{row.Select("WHERE NOT EXISTS (" + selectHolder(l, ":group") + ")"), result(":group") + id}

@@ -37,7 +37,9 @@ func newRequests(l *schema.Layout) (*requests, error) {
 	if !schema.SupportsHolds(l) || l.Misfit(schema.RoleGroup, requestGroup(l.GroupValue)) != nil {
 		return nil, nil
 	}
-	group, until := fmt.Sprintf("%s = %s AND %s IS NOT NULL", l.Q(schema.RoleGroup), l.In(schema.RoleGroup, ":hold_group"), l.Q(schema.RoleUnique)), l.Q(schema.RoleRetryAfter) // matches the unique key index
+	// This condition matches the unique key index.
+	group := fmt.Sprintf("%s = %s AND %s IS NOT NULL", l.Q(schema.RoleGroup), l.In(schema.RoleGroup, ":hold_group"), l.Q(schema.RoleUnique))
+	until := l.Q(schema.RoleRetryAfter)
 	now := schema.DialectOf(l).Now(l.Column(schema.RoleRetryAfter))
 	all, err := schema.CompileAll(l, []string{
 		fmt.Sprintf("DELETE FROM %s WHERE %s AND %s <= %s", l.Ref(), group, until, now),
@@ -95,7 +97,9 @@ func (q *Queue) cancelByRequest(ctx context.Context, id string, busy error) erro
 	if shared, err := q.db.Shared(ctx); err == nil {
 		consume.NotifyCancelRequested(shared, q.key)
 	}
-	for until, accepted := time.Now().Add(cancelWait), false; ; {
+	until := time.Now().Add(cancelWait)
+	accepted := false
+	for {
 		err := q.cancelNow(ctx, id)
 		if err != nil && ctx.Err() != nil && !errors.Is(err, sqlq.ErrNotFound) {
 			err = errors.Join(busy, context.Cause(ctx))
@@ -114,7 +118,8 @@ func (q *Queue) cancelByRequest(ctx context.Context, id string, busy error) erro
 			}
 			accepted = true
 			if errors.Is(err, sqlq.ErrInWork) { // its consumer is about to drop it; a crash now would free it
-				ctx, until = context.WithoutCancel(ctx), time.Now().Add(cancelWait)
+				ctx = context.WithoutCancel(ctx)
+				until = time.Now().Add(cancelWait)
 				continue
 			}
 		}

@@ -141,7 +141,10 @@ func (d *deadLetters) open(ctx context.Context, body []byte) (*deadStore, error)
 	}
 	db := d.q.db
 	t := d.q.table
-	t.Form, t.FIFO, t.Runs = nil, false, false // dead letters are never claimed
+	// Dead letters are never claimed.
+	t.Form = nil
+	t.FIFO = false
+	t.Runs = false
 	home, err := schema.LoadLayout(ctx, db.DB, db.Dialect, t, d.q.name)
 	if err != nil {
 		return nil, err
@@ -180,7 +183,8 @@ func (at *deadStore) run(ctx context.Context, text string, vs *schema.Values, sc
 	if err != nil {
 		return err
 	}
-	vs.Group, vs.Now = schema.FirstOf(vs.Group, at.l.GroupValue), time.Now().UnixMicro()
+	vs.Group = schema.FirstOf(vs.Group, at.l.GroupValue)
+	vs.Now = time.Now().UnixMicro()
 	rows, err := at.q.db.DB.Query(ctx, st.SQL, st.Args(vs)...)
 	if err != nil {
 		return err

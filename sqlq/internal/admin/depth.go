@@ -56,7 +56,9 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 			running += " AND NOT " + schema.Marked(l, "t.")
 			*d.Delayed = min(*d.Delayed+*c.leased(ctx, due, waitsInPlace(l)), maxDepth)
 		}
-		d.InWork, d.Ready, d.Age = c.leased(ctx, due, running), c.count(ctx, due, free), c.age(ctx, due, free)
+		d.InWork = c.leased(ctx, due, running)
+		d.Ready = c.count(ctx, due, free)
+		d.Age = c.age(ctx, due, free)
 	} else {
 		d.Unsettled = c.count(ctx, []indexRange{{}}, "")
 	}
@@ -150,7 +152,9 @@ func (c *depthCounter) leased(ctx context.Context, due []indexRange, condition s
 func (c *depthCounter) age(ctx context.Context, due []indexRange, where string) *time.Duration {
 	l := c.l
 	since := ""
-	switch created, retry := l.Has(schema.RoleCreatedAt), l.Has(schema.RoleRetryAfter); {
+	created := l.Has(schema.RoleCreatedAt)
+	retry := l.Has(schema.RoleRetryAfter)
+	switch {
 	case created && retry:
 		since = fmt.Sprintf("CASE WHEN %[1]s > %[2]s THEN %[1]s ELSE %[2]s END", l.Out(schema.RoleRetryAfter, "t"), l.Out(schema.RoleCreatedAt, "t"))
 	case created:

@@ -305,7 +305,9 @@ func (j *jobs) count(ctx context.Context, streams []*stream, rest, part *sqlq.Jo
 		rest.N = rest.N + n
 		rest.AtLeast = rest.AtLeast || n == limit
 		if condition != "" {
-			rest.N, part.N, part.AtLeast = rest.N-meeting, part.N+meeting, rest.AtLeast
+			rest.N = rest.N - meeting
+			part.N = part.N + meeting
+			part.AtLeast = rest.AtLeast
 		}
 		if rest.N >= maxDepth || n == limit {
 			limit = minCount

@@ -58,7 +58,8 @@ func (j *jobs) groups(ctx context.Context) (all, holding []string, err error) {
 	}
 	for _, part := range parts {
 		var last string
-		for after, found := "IS NOT NULL", true; found; after = "> " + l.In(schema.RoleGroup, ":group") {
+		found := true
+		for after := "IS NOT NULL"; found; after = "> " + l.In(schema.RoleGroup, ":group") {
 			found = false
 			text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s %s%s ORDER BY %[3]s", l.Out(schema.RoleGroup, "t"), l.Ref(), group, after, part)
 			err := j.query(ctx, j.q.db.Dialect.First(text, 1), schema.Args{"group": last}, func(rows driver.Rows) error {

@@ -106,7 +106,8 @@ func (j *jobs) levels(ctx context.Context) (all []int64, err error) {
 	}
 	priority := "t." + l.Q(schema.RolePriority)
 	var level int64
-	for below, found := "IS NOT NULL", true; found && err == nil && len(all) < schema.MaxLevels; below = "< " + l.In(schema.RolePriority, ":level") {
+	found := true
+	for below := "IS NOT NULL"; found && err == nil && len(all) < schema.MaxLevels; below = "< " + l.In(schema.RolePriority, ":level") {
 		found = false
 		text := fmt.Sprintf("SELECT %s FROM %s WHERE %s AND %s %s ORDER BY %[4]s DESC", l.Out(schema.RolePriority, "t"), j.q.db.Dialect.Walked(l), l.Mine("t"), priority, below)
 		err = j.query(ctx, j.q.db.Dialect.First(text, 1), schema.Args{"level": level}, func(rows driver.Rows) error {

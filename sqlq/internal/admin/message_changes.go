@@ -131,7 +131,8 @@ func (c *changes) prepare(l *schema.Layout, form sqlq.Form) (err error) {
 		_, leased := form.(sqlq.Lease)
 		c.runningKey = text("%s", schema.DialectOf(l).Latest(fmt.Sprintf("SELECT %s, %s FROM %s WHERE %s AND %s", l.Out(schema.RoleID, ""), l.Out(schema.RoleUnique, ""), l.Ref(), this, schema.MayRun(l, leased))))
 		c.hasHold = text("SELECT 1 FROM %s AS t WHERE %s", l.Ref(), l.HasKey(":hold_group"))
-		c.addHold, c.extendHold = text("%s", schema.HoldRow(l).Row()), text("%s", schema.ExtendHold(l))
+		c.addHold = text("%s", schema.HoldRow(l).Row())
+		c.extendHold = text("%s", schema.ExtendHold(l))
 	}
 	set := func(r schema.Role, expr string) *setting {
 		to := l.Q(r) + " = " + expr

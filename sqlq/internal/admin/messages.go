@@ -131,7 +131,10 @@ func (q *Queue) messages(ctx context.Context, ex driver.Execer, deadLetter strin
 		return known, nil
 	}
 	t := q.table
-	t.Form, t.FIFO, t.Runs = nil, false, false // lookups never claim
+	// Lookups never claim.
+	t.Form = nil
+	t.FIFO = false
+	t.Runs = false
 	if name, isTable := schema.DeadTarget(&q.table, deadLetter); deadLetter != "" && isTable {
 		t.Name = name
 	} else if deadLetter != "" {
@@ -240,7 +243,8 @@ func (m *messages) failed(what string, err error) error {
 
 // values returns the common parameters together with the given ones.
 func (m *messages) values(more schema.Values) *schema.Values {
-	more.Group, more.Now = m.l.GroupValue, time.Now().UnixMicro()
+	more.Group = m.l.GroupValue
+	more.Now = time.Now().UnixMicro()
 	return &more
 }
 
@@ -279,8 +283,13 @@ func (m *messages) info(rows driver.Rows, scan *schema.Scanner, extra ...any) (i
 	if m.dead && info.State < sqlq.StateProcessed {
 		info.State = sqlq.StateDead
 	}
-	info.ID, info.Group, info.Cause, info.Message = schema.IDText(scan.ID), group.String, schema.Unmarked(cause.String), scan.Message(m.l)
-	info.Due, info.Published, info.Processed = timeOf(scan.Due), timeOf(scan.Created), timeOf(processed)
+	info.ID = schema.IDText(scan.ID)
+	info.Group = group.String
+	info.Cause = schema.Unmarked(cause.String)
+	info.Message = scan.Message(m.l)
+	info.Due = timeOf(scan.Due)
+	info.Published = timeOf(scan.Created)
+	info.Processed = timeOf(processed)
 	info.Attempts = int(max(0, scan.Attempt-1)) // the column holds the next attempt's number
 	info.Snoozes = scan.SnoozeCount()
 	info.Batch = scan.Batch.String

@@ -105,7 +105,8 @@ func (q *Queue) deadPurge(ctx context.Context, name string, age time.Duration) (
 		return nil, at.failed("reading the priorities", counter.err)
 	}
 	// A time that is not after the epoch is a column's default, so the age is unknown.
-	p.own, p.where = q.table.GroupValue, fmt.Sprintf("%s AND %s AND %s > 0%s", l.Mine("t"), p.old(), l.Out(schema.RoleRetryAfter, "t"), at.unheld("t."))
+	p.where = fmt.Sprintf("%s AND %s AND %s > 0%s", l.Mine("t"), p.old(), l.Out(schema.RoleRetryAfter, "t"), at.unheld("t."))
+	p.own = q.table.GroupValue
 	if signs := liveConditions(l); len(signs) > 0 {
 		p.where += " AND (" + strings.Join(signs, " OR ") + ") IS NOT TRUE"
 	}
@@ -147,7 +148,9 @@ func (p *purge) indexed(ctx context.Context) bool {
 }
 
 func (p *purge) args(more schema.Args) schema.Args {
-	more["group"], more["delay"], more["now"] = p.l.GroupValue, -schema.Micros(p.age), time.Now().UnixMicro()
+	more["group"] = p.l.GroupValue
+	more["delay"] = -schema.Micros(p.age)
+	more["now"] = time.Now().UnixMicro()
 	more["own"] = p.own
 	return more
 }
@@ -170,7 +173,8 @@ func (p *purge) run(ctx context.Context) (deleted int64, err error) {
 			if len(ids) < purgeRows {
 				break
 			}
-			if left := len(ids) - int(n); reflect.DeepEqual(last, at.time) {
+			left := len(ids) - int(n)
+			if reflect.DeepEqual(last, at.time) {
 				at.skip += left
 			} else if left > 0 {
 				at = purgeCursor{time: last}
@@ -247,7 +251,8 @@ func (p *purge) deleteEach(ctx context.Context, ids []any) (deleted int64, err e
 
 // delete deletes the rows that still qualify, in one transaction.
 func (p *purge) delete(ctx context.Context, ids []any) (n int64, err error) {
-	l, condition := p.l, "("+p.where+") IS TRUE" // which no index serves, so the rows are found by id
+	l := p.l
+	condition := "(" + p.where + ") IS TRUE" // which no index serves, so the rows are found by id
 	rows := fmt.Sprintf("FROM %s AS t WHERE %s AND %s", l.Ref(), l.Among("t"), condition)
 	texts := []string{"SELECT 1 " + rows, "DELETE " + rows} // the query counts the rows that should go
 	if d, ok := p.db.Dialect.(schema.LockSkipper); ok {

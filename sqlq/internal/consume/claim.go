@@ -61,7 +61,8 @@ func (s *claims) claim(ctx context.Context, n int) ([]*row, error) {
 
 func (s *claims) claimOnce(ctx context.Context, n int) ([]*row, error) {
 	own := s.layout.Statements.Claim != ""
-	if ids := s.quarantine.due(n); own {
+	ids := s.quarantine.due(n)
+	if own {
 		s.quarantine.free(ids) // the statement finds them without help
 	} else if len(ids) > 0 {
 		v := isolation{s: s, n: n, known: true}

@@ -37,7 +37,8 @@ func (s *claims) isolate(ctx context.Context, n int, in scope, cause error) ([]*
 	v := isolation{s: s, n: n, left: len(ids)}
 	first := min(n, len(ids))
 	v.claimParts(ctx, ids[:first], cause)
-	for rest, jump := ids[first:], 1; len(rest) > 0 && len(v.rows) == 0 && v.lost == nil && len(v.bad) < max(n, 64); {
+	jump := 1
+	for rest := ids[first:]; len(rest) > 0 && len(v.rows) == 0 && v.lost == nil && len(v.bad) < max(n, 64); {
 		part := rest[:min(n, len(rest))]
 		if v.doubtful() { // sample other rows, near and far, to decide
 			at := min(jump, len(rest))
@@ -144,7 +145,8 @@ func (v *isolation) end(ctx context.Context, cause error) ([]*row, error) {
 	if v.lost != nil && len(v.rows) == 0 {
 		return nil, v.lost
 	}
-	found, written := false, len(v.rows) > 0 // a successful write shows that the server is healthy
+	found := false
+	written := len(v.rows) > 0 // a successful write shows that the server is healthy
 	var last error
 	for _, b := range v.bad {
 		switch {

@@ -551,7 +551,8 @@ func (l *lease) renewUnlocked(ctx context.Context, rows []*row, next []any, kept
 		var at []int
 		var tokens []any
 		for n, ours := range h.mine {
-			if i := of[n]; ours {
+			i := of[n]
+			if ours {
 				free = append(free, rows[i])
 				at = append(at, i)
 				tokens = append(tokens, next[i])

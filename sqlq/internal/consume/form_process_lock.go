@@ -115,7 +115,8 @@ func (a *processLock) candidates(ex driver.Execer, n int, in scope) (ids []any, 
 		names = append(names, name)
 	}
 	err = rows.Err()
-	if closed := rows.Close(); err == nil {
+	closed := rows.Close()
+	if err == nil {
 		err = closed
 	}
 	return ids, names, err

@@ -436,7 +436,8 @@ func (s *handlerTxs) commitTx(ctx context.Context, j *job, tx *openTx) {
 			j.s.Err = errors.Join(lostRow(s.source, r.id), unclear, tx.rollback())
 			return
 		}
-		refused, err = true, s.suppressedError(j)
+		refused = true
+		err = s.suppressedError(j)
 	}
 	if err == nil {
 		if err = tx.commit(); err == nil {

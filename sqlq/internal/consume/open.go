@@ -179,7 +179,9 @@ func (q *Queue) reserve(deliveries int) (giveBack func() error, err error) {
 
 // checkClaimAhead rejects a ClaimAhead setting that the registration cannot support.
 func (q *Queue) checkClaimAhead(r settle.Registration, transactional bool) error {
-	switch ahead, running := q.Table.ClaimAhead, r.Workers*r.Batch; {
+	ahead := q.Table.ClaimAhead
+	running := r.Workers * r.Batch
+	switch {
 	case ahead == 0:
 	case transactional:
 		return schema.ConfigError(q.Name, "ClaimAhead", "each waiting row would hold a transaction", "remove ClaimAhead, or use Handle instead of HandleTx")

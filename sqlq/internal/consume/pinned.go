@@ -153,7 +153,9 @@ func (f *pinnedSet) assign(pin *pinned, rows []*row, at time.Duration) {
 		r.pinned = pin
 	}
 	f.mu.Lock()
-	pin.rows, pin.inWork, pin.since = rows, len(rows), time.Now()
+	pin.rows = rows
+	pin.inWork = len(rows)
+	pin.since = time.Now()
 	f.open[pin] = struct{}{}
 	f.mu.Unlock()
 	f.s.inFlight.add(rows, at)

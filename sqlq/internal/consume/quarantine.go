@@ -92,7 +92,8 @@ func (o *quarantine) deferRow(id any, from time.Time, pause time.Duration, hidde
 	r.state = stateDeferred
 	r.hidden = hidden
 	r.doubts = 0
-	r.from, r.until = from.Add(pause), time.Now().Add(pause)
+	r.from = from.Add(pause)
+	r.until = time.Now().Add(pause)
 	return o.bound(r, most)
 }
 
@@ -102,7 +103,9 @@ func (o *quarantine) delay(id any, pause time.Duration, most int) (full bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	r := o.get(id)
-	r.state, r.hidden, r.until = stateDeferred, true, time.Now().Add(pause)
+	r.state = stateDeferred
+	r.hidden = true
+	r.until = time.Now().Add(pause)
 	return o.bound(r, most)
 }
 
@@ -221,7 +224,8 @@ func (o *quarantine) retryLater(ids []any) {
 	defer o.mu.Unlock()
 	for _, id := range ids {
 		if r := o.rows[schema.MapKey(id)]; r != nil && r.state == stateRetried {
-			r.state, r.until = stateDeferred, time.Now().Add(minPause)
+			r.state = stateDeferred
+			r.until = time.Now().Add(minPause)
 		}
 	}
 }
@@ -347,7 +351,8 @@ func (s *settler) postpone(r *row, why error, by func(*schema.Statement, *schema
 	began := time.Now()
 	pause := s.quarantine.pause(r.id)
 	vs := s.valuesOf(r)
-	vs.Delay, vs.Record = schema.Micros(pause), r.recorder.values(schema.EventRelease, settle.Verdict{Cause: why})
+	vs.Delay = schema.Micros(pause)
+	vs.Record = r.recorder.values(schema.EventRelease, settle.Verdict{Cause: why})
 	done := false
 	for _, st := range s.stmts.DeferClaimed {
 		var ok bool

@@ -183,7 +183,8 @@ func (s *consumer) detectAckOutage(ctx context.Context, jobs []job) {
 			continue
 		}
 		if !asked {
-			asked, all = true, s.rejectsAllAcks(ctx, j.s.Err)
+			asked = true
+			all = s.rejectsAllAcks(ctx, j.s.Err)
 		}
 		if !all {
 			if !isGone(j.s.Err) {

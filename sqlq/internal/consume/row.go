@@ -127,7 +127,8 @@ func (s *core) collect(into []*row, rows driver.Rows, scan *schema.Scanner) ([]*
 		into = append(into, s.newRow(scan))
 	}
 	err := rows.Err()
-	if closed := rows.Close(); err == nil {
+	closed := rows.Close()
+	if err == nil {
 		err = closed
 	}
 	return into, err

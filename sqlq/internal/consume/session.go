@@ -73,7 +73,8 @@ func (s *core) statementContext(ctx context.Context) context.Context {
 // values returns the current parameters common to all statements.
 func (s *core) values() schema.Values {
 	vs := s.fixed
-	vs.Now, vs.Levels = time.Now().UnixMicro(), s.levels.list.Load()
+	vs.Now = time.Now().UnixMicro()
+	vs.Levels = s.levels.list.Load()
 	return vs
 }
 

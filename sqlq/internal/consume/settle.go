@@ -161,7 +161,8 @@ func (s *settler) apply(ctx context.Context, ex driver.Execer, j *job) (err erro
 	r := j.row
 	e := s.event(j)
 	vs := s.valuesOf(r)
-	vs.Delay, vs.Cause = schema.Micros(j.s.Verdict.Delay), s.causeOf(r, s.markedCause(j))
+	vs.Delay = schema.Micros(j.s.Verdict.Delay)
+	vs.Cause = s.causeOf(r, s.markedCause(j))
 	vs.Record = r.recorder.values(e, j.s.Verdict)
 	j.touched, err = s.exec(ctx, ex, e, r, &vs)
 	if errors.Is(err, ErrSuppressed) {
@@ -197,7 +198,9 @@ tokens:
 // effect, or another consumer settled the row.
 func (s *core) rowGone(ctx context.Context, r *row) (bool, error) {
 	vs := s.values()
-	vs.ID, vs.Attempt = r.id, r.attempt // not the token, which a renewal may be changing
+	// Leave out the token, which a renewal may be changing.
+	vs.ID = r.id
+	vs.Attempt = r.attempt
 	var n int
 	_, err := driver.QueryOne(s.statementContext(ctx), s.queue.DB.DB, s.stmts.Present.SQL, s.stmts.Present.Args(&vs), &n)
 	if err == nil && n == 0 {

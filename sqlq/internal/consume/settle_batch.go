@@ -85,7 +85,8 @@ func (e *entries) recordLists(server schema.Server, st *schema.Statement) *schem
 func (s *settler) step(st *schema.Statement, e *entries, touched func(int)) driver.Step {
 	server := s.queue.DB.Dialect.(schema.Server)
 	vs := s.values()
-	vs.Lists, vs.Record = &schema.RowLists{}, e.recordLists(server, st)
+	vs.Lists = &schema.RowLists{}
+	vs.Record = e.recordLists(server, st)
 	for _, l := range []struct {
 		of    *any
 		param schema.Param
@@ -127,7 +128,8 @@ func (s *settler) singly(st *schema.Statement, in *entries) driver.Step {
 	if len(in.records) > 0 {
 		vs.Record = in.records[0]
 	}
-	vs.Delay, vs.Cause = schema.Micros(j.s.Verdict.Delay), s.causeOf(j.row, j.s.Verdict.Cause)
+	vs.Delay = schema.Micros(j.s.Verdict.Delay)
+	vs.Cause = s.causeOf(j.row, j.s.Verdict.Cause)
 	return driver.Step{SQL: st.SQL, Args: st.Args(&vs), ByID: true, Touched: func(n int64) { j.touched = n > 0 }}
 }
 

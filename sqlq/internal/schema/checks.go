@@ -310,7 +310,8 @@ func (l *Layout) refused(ctx context.Context, db driver.Execer, c Check, states 
 	var names []string
 	for _, r := range settled {
 		if l.Has(r) && (c.Columns == nil || slices.Contains(c.Columns, l.ColumnName(r))) { // the user may lack the privilege to read other columns
-			roles, names = append(roles, r), append(names, l.Q(r))
+			roles = append(roles, r)
+			names = append(names, l.Q(r))
 		}
 	}
 	if len(roles) == 0 || len(states) == 0 {

@@ -32,7 +32,8 @@ func (t *Table) checkEvents(source string) error {
 			reason = "has no statements"
 			fix = "add SQL that removes the row from the queue"
 		case !slices.Contains(namesIn(texts[0]), "id"):
-			reason, fix = "the first statement does not use :id", "add WHERE "+FirstOf(t.ID, "id")+" = :id"
+			reason = "the first statement does not use :id"
+			fix = "add WHERE " + FirstOf(t.ID, "id") + " = :id"
 		}
 		if reason != "" {
 			return ConfigError(source, EventSetting(name), reason, fix)

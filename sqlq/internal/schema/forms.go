@@ -54,20 +54,27 @@ func (b *builder) lease() {
 	if own.Claim != "" {
 		c = Claim{Rows: own.Claim}
 	}
-	b.Guard, b.Claim, b.Second, b.ClaimWrite = b.make("", c.Guard), b.make("Statements.Claim", c.Rows), b.make("", c.Second), b.make("", c.Write)
-	b.Single, b.WriteSingle, b.Unguard = b.make("", c.Single), b.make("", c.WriteSingle), b.make("", c.Unguard)
+	b.Guard = b.make("", c.Guard)
+	b.Claim = b.make("Statements.Claim", c.Rows)
+	b.Second = b.make("", c.Second)
+	b.ClaimWrite = b.make("", c.Write)
+	b.Single = b.make("", c.Single)
+	b.WriteSingle = b.make("", c.WriteSingle)
+	b.Unguard = b.make("", c.Unguard)
 	b.Renew = b.make("Statements.Renew", FirstOf(own.Renew, l.update(l.renewal(NamedParam))))
 	if b.server != nil {
 		if own.Renew == "" {
 			b.RenewMany = b.make("", b.server.Many(l, l.renewal(PerRow)))
 		}
-		b.LockFree, b.LockFreeToRenew = b.make("", b.server.LockFree(l, false)), b.make("", b.server.LockFree(l, true))
+		b.LockFree = b.make("", b.server.LockFree(l, false))
+		b.LockFreeToRenew = b.make("", b.server.LockFree(l, true))
 	}
 }
 
 func (b *builder) advisoryLock(f sqlq.AdvisoryLock) {
 	b.rejectLeaseStatements()
-	b.TryLocks, b.ClaimMany = b.make("", b.server.TryLocks(b.l, b.l.lockNameSQL(f.Key))), b.make("", b.server.ClaimMany(b.l))
+	b.TryLocks = b.make("", b.server.TryLocks(b.l, b.l.lockNameSQL(f.Key)))
+	b.ClaimMany = b.make("", b.server.ClaimMany(b.l))
 	var all []string
 	for n := range MaxUnlocks {
 		all = append(all, b.server.Unlock(b.l.d.Placeholder(n+1)))
@@ -78,7 +85,8 @@ func (b *builder) advisoryLock(f sqlq.AdvisoryLock) {
 
 func (b *builder) processLock(f sqlq.AdvisoryLock) {
 	b.rejectLeaseStatements()
-	b.Candidates, b.ClaimOne = b.make("", b.l.d.Candidates(b.l, b.l.lockNameSQL(f.Key))), b.make("", b.l.d.ClaimOne(b.l))
+	b.Candidates = b.make("", b.l.d.Candidates(b.l, b.l.lockNameSQL(f.Key)))
+	b.ClaimOne = b.make("", b.l.d.ClaimOne(b.l))
 }
 
 func (b *builder) rowLock() {
@@ -87,8 +95,10 @@ func (b *builder) rowLock() {
 		return
 	}
 	l := b.l
-	b.Claim, b.ClaimFull = b.make("", b.server.LockRows(l, ":limit")), b.make("", b.server.LockRows(l, strconv.Itoa(b.batch)))
-	b.Relock, b.Count = b.make("", b.server.Relock(l)), b.make("", b.server.Count(l))
+	b.Claim = b.make("", b.server.LockRows(l, ":limit"))
+	b.ClaimFull = b.make("", b.server.LockRows(l, strconv.Itoa(b.batch)))
+	b.Relock = b.make("", b.server.Relock(l))
+	b.Count = b.make("", b.server.Count(l))
 	if l.Has(RoleAttempt) {
 		b.CountHeld = b.make("", l.update(NextAttempt(l)))
 	}

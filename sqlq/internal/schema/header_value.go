@@ -11,7 +11,8 @@ import (
 // It is many times faster than [DecodeHeaders], because it does not validate the other members.
 func HeaderValue(text []byte, name string) []byte {
 	var key, value []byte
-	depth, start := 0, -1 // start is where the value of the current member begins
+	depth := 0
+	start := -1 // start is where the value of the current member begins
 	for i := 0; i < len(text); i++ {
 		switch c := text[i]; c {
 		case '"':

@@ -56,7 +56,8 @@ func (l *Layout) inPlace(e Event) []string {
 	custom := l.Statements.Retry
 	cause := l.In(RoleCause, ":cause")
 	if e == EventSnoozeInPlace {
-		custom, set = l.Statements.Release, append(set, l.snoozeCount()...)
+		custom = l.Statements.Release
+		set = append(set, l.snoozeCount()...)
 		if len(custom) == 0 && l.Has(RoleAttempt) {
 			set = append(set, l.Q(RoleAttempt)+" = :attempt - 1")
 		}

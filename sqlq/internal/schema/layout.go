@@ -83,7 +83,8 @@ func (c Column) ParseID(text string) (any, error) {
 func (c Column) NewID() (any, error) {
 	id := NewID()
 	if c.Kind == KindUUID {
-		at, random := id[3:16], id[16:] // the time has three zeros before it, for some thousand years
+		at := id[3:16] // the time has three zeros before it, for some thousand years
+		random := id[16:]
 		id = fmt.Sprintf("%s-%s-7%s%s-8%s-%s0", at[:8], at[8:12], at[12:], random[:2], random[2:5], random[5:])
 	}
 	return c.ParseID(id)
@@ -373,7 +374,8 @@ func LoadLayout(ctx context.Context, db driver.Execer, d Dialect, t Table, sourc
 		}
 	}
 	if t.Form != nil && LeaseOf(&l.Table) == 0 {
-		l.leased, l.LockedUntil = t.LockedUntil, "" // other forms never write this column
+		l.leased = t.LockedUntil
+		l.LockedUntil = "" // other forms never write this column
 	}
 	return l, nil
 }
@@ -493,7 +495,8 @@ func narrower(c, d Column) Column {
 		}
 		return min(a, b)
 	}
-	c.Length, c.Bytes = least(c.Length, d.Length), least(c.Bytes, d.Bytes)
+	c.Length = least(c.Length, d.Length)
+	c.Bytes = least(c.Bytes, d.Bytes)
 	if d.Charset != "" && !strings.HasPrefix(strings.ToLower(d.Charset), "utf8mb4") {
 		c.Charset = d.Charset
 	}

@@ -112,7 +112,8 @@ func MigrationWarnings(ctx context.Context, t *Table, db driver.Execer, l *Layou
 			var names, add []string
 			for _, same := range addedColumns {
 				if _, found := l.found[t.ColumnName(same.role)]; same.version == came.version && !found {
-					names, add = append(names, strconv.Quote(t.ColumnName(same.role))), append(add, d.AddColumn(t, same.role)...)
+					names = append(names, strconv.Quote(t.ColumnName(same.role)))
+					add = append(add, d.AddColumn(t, same.role)...)
 				}
 			}
 			weak = append(weak, fmt.Errorf("%s: the table has no column %s, so %s: migration %d adds it; run: %s",

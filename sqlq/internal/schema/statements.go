@@ -269,7 +269,8 @@ func (l *Layout) presence() string {
 // presenceOf selects the ids in :among that are still in the queue, whoever holds them.
 func (l *Layout) presenceOf() string {
 	of := *l
-	of.leased, of.among = "", l.Among("t")
+	of.among = l.Among("t")
+	of.leased = ""
 	return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", l.Out(RoleID, "t"), l.Ref(), ListedRows(&of))
 }
 
