@@ -184,7 +184,8 @@ func caseRefuse(c *testCase) {
 	}
 	source, options := c.fixture.Refused(c)
 	c.journal = newJournal()
-	c.queue, c.spec = &Queue{Source: source, DeadLetter: options.DeadLetter}, Spec{MaxAttempts: options.MaxAttempts}
+	c.queue = &Queue{Source: source, DeadLetter: options.DeadLetter}
+	c.spec = Spec{MaxAttempts: options.MaxAttempts}
 	s := c.serve(serviceConfig{options: options, handler: ack})
 	c.expectConfigError(s.wait())
 }

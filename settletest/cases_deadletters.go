@@ -71,7 +71,8 @@ func (c *testCase) listDead(q deadletter.Queue, query deadletter.Query) []string
 		if len(got) > 1000 {
 			c.fatal("the pages do not end")
 		}
-		more, query.After = next != "", next
+		more = next != ""
+		query.After = next
 	}
 	return got
 }
@@ -250,7 +251,8 @@ func caseDeadStopped(c *testCase) {
 				cancel()
 			}
 		}})
-		if cancel(); err != nil && !errors.Is(err, context.Canceled) {
+		cancel()
+		if err != nil && !errors.Is(err, context.Canceled) {
 			c.fatal("a walk whose context was cancelled returned %v", err)
 		}
 	}

@@ -85,9 +85,11 @@ func caseDelayTooLong(c *testCase) {
 	var want error
 	switch {
 	case traits.Delay == settle.NoDelay, traits.Whole && traits.Delay == settle.DelayInProcess:
-		delay, want = longDelay, settle.ErrNoDelay
+		delay = longDelay
+		want = settle.ErrNoDelay
 	case traits.LongestDelay > 0:
-		delay, want = traits.LongestDelay, settle.ErrDelayTooLong
+		delay = traits.LongestDelay
+		want = settle.ErrDelayTooLong
 	default:
 		c.Logf("every delay can be waited here, so that none is too long")
 		s.stop()

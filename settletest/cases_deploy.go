@@ -76,7 +76,8 @@ func (c *testCase) handover() {
 	}
 	c.send(msgs...)
 
-	stopAt, pauseAt := c.gate(), c.gate()
+	stopAt := c.gate()
+	pauseAt := c.gate()
 	gates := map[string]*gate{all[2]: stopAt, all[5]: pauseAt}
 	sources := [2]settle.Source{c.queue.Source, c.queue.Second}
 	var services [2]*service

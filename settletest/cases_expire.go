@@ -71,7 +71,8 @@ func (c *testCase) publishExpiring() (name string) {
 		name = "for " + lasts.String()
 		over := time.Now().Add(2 * lasts)
 		c.send(settle.Message{Body: body(name), Expires: lasts})
-		if c.eventually(func() bool { return c.journal.handled(name) > 0 || time.Now().After(over) }); c.journal.handled(name) > 0 {
+		c.eventually(func() bool { return c.journal.handled(name) > 0 || time.Now().After(over) })
+		if c.journal.handled(name) > 0 {
 			return name
 		}
 	}

@@ -129,7 +129,8 @@ func caseBodies(c *testCase) {
 	var once, twice []string
 	for i, b := range bodies {
 		msgs[i].Body = slices.Clone(b)
-		once, twice = append(once, string(b)), append(twice, string(b), string(b))
+		once = append(once, string(b))
+		twice = append(twice, string(b), string(b))
 	}
 	c.send(msgs...)
 	s := c.serve(serviceConfig{handler: c.scripted(func(_ string, nth int) settle.Outcome {

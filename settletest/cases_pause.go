@@ -50,7 +50,8 @@ func (c *testCase) checkPauseReleases() settle.Traits {
 		wait.pass()
 		return settle.Ack()
 	}})
-	t, most := s.traits(), len(all)
+	t := s.traits()
+	most := len(all)
 	if t.Prefetch > 0 {
 		most = min(most, t.Prefetch)
 	}

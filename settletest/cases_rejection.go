@@ -97,7 +97,8 @@ func (c *testCase) expectNoDeadLetters() {
 func (c *testCase) checkRejection(workers int, spec Spec, action settle.Action, outcome func(*journal) settle.Outcome) {
 	c.Helper()
 	c.open(spec)
-	seen, all := c.journal, names(20)
+	seen := c.journal
+	all := names(20)
 	others := slices.DeleteFunc(slices.Clone(all), func(name string) bool { return name == rejectedName })
 	c.publish(all...)
 	end := c.reject(action, rejectedName)

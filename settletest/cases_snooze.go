@@ -77,7 +77,8 @@ func caseSnoozeCount(c *testCase) {
 		{Action: settle.ActionAck},
 	} {
 		d := s.receive(1)[0]
-		counts, attempts = append(counts, d.Snoozes), append(attempts, d.Attempt)
+		counts = append(counts, d.Snoozes)
+		attempts = append(attempts, d.Attempt)
 		if _, leaked := d.Headers[settle.HeaderSnoozes]; leaked {
 			c.fail("the delivery has the header %s, which belongs in Delivery.Snoozes only", settle.HeaderSnoozes)
 		}

@@ -17,7 +17,8 @@ func ExampleRun() {
 		settletest.Run(t, settletest.Fixture{
 			New: func(_ testing.TB, spec settletest.Spec) *settletest.Queue {
 				broker := new(settlemem.Broker)
-				orders, dead := broker.Queue("orders"), broker.Queue("orders.dead")
+				orders := broker.Queue("orders")
+				dead := broker.Queue("orders.dead")
 				queue := &settletest.Queue{
 					Source:    orders,
 					Publish:   orders.Publish,

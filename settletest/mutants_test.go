@@ -340,7 +340,8 @@ var mutants = []struct {
 		tell := query.Tell
 		other := query
 		other.Done = func(l *deadletter.Letter, err error) {
-			if tell(l, err); err != nil {
+			tell(l, err)
+			if err != nil {
 				cancel()
 			}
 		}

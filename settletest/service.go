@@ -47,7 +47,8 @@ func (c *testCase) serve(with serviceConfig) *service {
 	o := with.options
 	if o.MaxAttempts == 0 && o.DeadLetter == "" {
 		base := c.options(o.Workers)
-		o.MaxAttempts, o.DeadLetter = base.MaxAttempts, base.DeadLetter
+		o.MaxAttempts = base.MaxAttempts
+		o.DeadLetter = base.DeadLetter
 		if with.batch != nil && o.BatchSize == 0 {
 			o.BatchSize = base.BatchSize
 		}

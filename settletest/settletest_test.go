@@ -131,14 +131,20 @@ func TestGoodSourcesOfEveryShapePass(t *testing.T) {
 		{
 			name: "many receivers and settlers",
 			mutant: mutant{traits: func(_ *mutated, t *settle.Traits) {
-				t.Receivers, t.Settlers, t.MaxReceive, t.MaxSettle = 4, 4, 3, 2
+				t.Receivers = 4
+				t.Settlers = 4
+				t.MaxReceive = 3
+				t.MaxSettle = 2
 			}},
 			unordered: true,
 		},
 		{
 			name: "a transaction a batch",
 			mutant: mutant{delay: settle.DelayBySource, traits: func(m *mutated, t *settle.Traits) {
-				t.Whole, t.MaxReceive, t.Receivers, t.Settlers = true, m.registration.Batch, 4, 4
+				t.Whole = true
+				t.MaxReceive = m.registration.Batch
+				t.Receivers = 4
+				t.Settlers = 4
 			}},
 			unordered: true,
 		},
@@ -311,7 +317,8 @@ func TestEchoesAreBorneWithTwice(t *testing.T) {
 			}
 			both.Wait()
 		}}.fixture(t, patient)
-		q, other := f.New(t, spec), f.New(t, spec)
+		q := f.New(t, spec)
+		other := f.New(t, spec)
 		q.Second = other.Source
 		q.Publish = func(ctx context.Context, msgs ...settle.Message) (err error) {
 			for _, m := range msgs {
@@ -326,7 +333,8 @@ func TestEchoesAreBorneWithTwice(t *testing.T) {
 		echoes int // in so many queues
 		broken bool
 	}{{false, 1, true}, {true, 2, false}, {true, 3, true}} {
-		good, made := mutant{}.fixture(t, patient), 0
+		good := mutant{}.fixture(t, patient)
+		made := 0
 		f := good
 		f.Echoes = c.said
 		f.New = func(t testing.TB, spec Spec) *Queue {
@@ -348,7 +356,8 @@ func TestGaps_CountedReleasesImplyRestarts(t *testing.T) {
 	assert.Contains(t, all[""].logs[0], `gap "restarts"`)
 	assert.Len(t, f.Gaps, 1)
 
-	f.Gaps[RuleAttempt], f.Gaps[RuleCap] = "nothing counts", "nothing counts"
+	f.Gaps[RuleAttempt] = "nothing counts"
+	f.Gaps[RuleCap] = "nothing counts"
 	r := recordRun(t, f, RuleRestarts)[RuleRestarts]
 	assert.Empty(t, r.skips)
 	assert.False(t, r.Failed(), r.failures())

@@ -17,7 +17,8 @@ func TestRun_ConcurrencyBoundsRulesAndSerialRunsAlone(t *testing.T) {
 		f := Fixture{New: func(testing.TB, Spec) *Queue { return nil }, Concurrency: 4, Serial: []Rule{RuleCap}}
 		subtest := func(name string, _ func(testing.TB)) {
 			mu.Lock()
-			running, ran = append(running, name), append(ran, name)
+			running = append(running, name)
+			ran = append(ran, name)
 			mu.Unlock()
 			<-step
 			mu.Lock()

@@ -246,7 +246,8 @@ func (c *testCase) expectDeadLetters(want ...string) map[string]DeadLetter {
 	var got []string
 	var all []DeadLetter
 	c.eventually(func() bool {
-		all, got = c.readDeadLetters(), nil
+		all = c.readDeadLetters()
+		got = nil
 		for _, d := range all {
 			got = append(got, nameOf(d.Body))
 		}

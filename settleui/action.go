@@ -97,7 +97,8 @@ func (h *handler) letterTask(r *http.Request, q queue, at address, a *action) (t
 		return nil, inputError{err}
 	}
 	filter := at.letterFilter()
-	if filter.IDs = r.PostForm["pick"]; at.Letter != "" {
+	filter.IDs = r.PostForm["pick"]
+	if at.Letter != "" {
 		filter = deadletter.Filter{IDs: []string{at.Letter}}
 	}
 	filter.AllowLoss = allowsLoss(r)
@@ -151,7 +152,8 @@ func letterTally(r deadletter.Result, missing int) tally {
 // jobTask returns the task that changes the jobs that a confirmation selected: by their ids, or by
 // the filter as of the time of the confirmation. It never changes more jobs than were confirmed.
 func jobTask(r *http.Request, q queue, at address, a *action) (task, error) {
-	ids, filter := r.PostForm["pick"], at.jobFilter()
+	ids := r.PostForm["pick"]
+	filter := at.jobFilter()
 	if filter.AsOf = r.PostFormValue("before"); len(ids) == 0 && filter.AsOf == "" {
 		return nil, inputError{errors.New("no jobs are selected")}
 	}

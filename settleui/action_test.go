@@ -23,7 +23,8 @@ func TestActions_ChangeOnlyTheSelectedJobs(t *testing.T) {
 	t.Parallel()
 	d := newDatabase(t)
 	d.publish(5, settle.Message{Type: "welcome", Delay: time.Hour})
-	v, list := d.standalone(settleui.Options{}), d.at("state", "scheduled")
+	v := d.standalone(settleui.Options{})
+	list := d.at("state", "scheduled")
 
 	page := v.post(list, "ask", "run", "pick", "1", "pick", "2")
 	assert.Contains(t, page.text(), "Run 2 scheduled jobs now?")
@@ -190,7 +191,8 @@ func TestProgress_BehindALoadBalancer(t *testing.T) {
 	t.Parallel()
 	s := serve(t, settleui.Options{}, "a", "a", "a")
 	other := idle(t, s.Queue("orders"), "orders.dead", settleui.Options{}).page
-	reached, proceed := make(chan struct{}), make(chan struct{})
+	reached := make(chan struct{})
+	proceed := make(chan struct{})
 	s.FailPublish = func(_ string, m settle.Message) error {
 		if m.ID == "m1" {
 			close(reached)

@@ -90,7 +90,8 @@ func readAddress(q url.Values) address {
 		a.Final = ""
 	}
 	if !a.isDead() {
-		a.Reason, a.Known = "", false
+		a.Reason = ""
+		a.Known = false
 	}
 	return a
 }
@@ -117,7 +118,8 @@ func (a address) list() address {
 // selection is like list, but keeps the cause.
 func (a address) selection() address {
 	s := a.list()
-	s.Reason, s.Known = a.Reason, a.Known
+	s.Reason = a.Reason
+	s.Known = a.Known
 	return s
 }
 

@@ -86,7 +86,9 @@ func (h *handler) listBatches(w http.ResponseWriter, r *http.Request, bs *batch.
 	for _, st := range page {
 		view.Rows = append(view.Rows, batchRow{st, address{View: at.View, Queue: list.Queue, ID: st.ID}.String()})
 	}
-	if list.State, list.After = at.State, next; next != "" {
+	list.State = at.State
+	list.After = next
+	if next != "" {
 		view.Next = list.String()
 	}
 	h.render(w, http.StatusOK, "batches", view)

@@ -26,11 +26,14 @@ func readBody(b []byte) body {
 	shown := body{Size: size(len(b)), Cut: len(b) > maxShown}
 	switch indented, isJSON := display.Indent(b); {
 	case isJSON:
-		shown.Kind, shown.Text = "JSON", string(indented)
+		shown.Kind = "JSON"
+		shown.Text = string(indented)
 	case isText(b[:min(len(b), maxShown)]):
-		shown.Kind, shown.Text = "text", strings.ToValidUTF8(string(b[:min(len(b), maxShown)]), "")
+		shown.Kind = "text"
+		shown.Text = strings.ToValidUTF8(string(b[:min(len(b), maxShown)]), "")
 	default:
-		shown.Kind, shown.Text = "bytes", hex.Dump(b[:min(len(b), maxHex)])
+		shown.Kind = "bytes"
+		shown.Text = hex.Dump(b[:min(len(b), maxHex)])
 		shown.Cut = len(b) > maxHex
 	}
 	shown.Text = escapeBidi(shown.Text)

@@ -40,10 +40,12 @@ func newChart(columns []column, length time.Duration, durations bool, text strin
 	for _, c := range columns {
 		most = max(most, c.sum())
 	}
-	size, format := 1.0, func(n float64) string { return number(int(n)) }
+	size := 1.0
+	format := func(n float64) string { return number(int(n)) }
 	if durations {
 		u := unitOf(time.Duration(most))
-		size, format = float64(u.size), func(n float64) string { return fmt.Sprintf("%g %s", n, u.name) }
+		size = float64(u.size)
+		format = func(n float64) string { return fmt.Sprintf("%g %s", n, u.name) }
 	}
 	step := math.Pow(10, math.Floor(math.Log10(max(most/size/2, 1))))
 	step = max(step/2, 1)
@@ -58,11 +60,14 @@ func newChart(columns []column, length time.Duration, durations bool, text strin
 			if p := &c.Parts[j]; p.value > 0 {
 				p.H = math.Ceil(p.value / (2 * half * size) * chartHeight) // one in a thousand is visible too
 				top = max(top-p.H, 0)
-				p.X, p.Y, p.W = (float64(i)+0.1)*width, top, 0.8*width
+				p.X = (float64(i) + 0.1) * width
+				p.Y = top
+				p.W = 0.8 * width
 			}
 		}
 		if c.Gap {
-			c.Text, c.Parts = "not recorded", []part{{Kind: "gap", X: float64(i) * width, W: width, H: chartHeight}}
+			c.Text = "not recorded"
+			c.Parts = []part{{Kind: "gap", X: float64(i) * width, W: width, H: chartHeight}}
 		}
 		if c.Gap || c.sum() > 0 {
 			drawn.Columns = append(drawn.Columns, c)

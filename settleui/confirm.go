@@ -43,7 +43,8 @@ type confirmation struct {
 // ask redirects a submitted selection to its confirmation, which can then be reloaded safely.
 func (h *handler) ask(w http.ResponseWriter, r *http.Request, at address, do string) {
 	to := at.selection()
-	if to.Ask = do; r.PostFormValue("all") == "" {
+	to.Ask = do
+	if r.PostFormValue("all") == "" {
 		if to.Picks = r.PostForm["pick"]; len(to.Picks) == 0 {
 			h.refuse(w, r, http.StatusBadRequest, "Nothing is selected. Go back and tick at least one row.")
 			return
@@ -110,7 +111,8 @@ func (c *confirmation) finish(ctx context.Context, q queue, at address) {
 		c.ids, c.Note = nil, "At least "+many(c.Count, noun)+" matched; counting stopped there."
 		objects = "all matching " + noun + "s"
 		if total := totalOf(ctx, q, at); total != "" {
-			objects, c.Note = "all "+total+" "+noun+"s", ""
+			objects = "all " + total + " " + noun + "s"
+			c.Note = ""
 		}
 	}
 	for _, id := range c.ids {
@@ -153,7 +155,8 @@ func (c *confirmation) pickJobs(ctx context.Context, q queue, at address) error 
 func (c *confirmation) selectJobs(ctx context.Context, q queue, at address) error {
 	page, err := q.jobs.Jobs(ctx, sqlq.JobQuery{JobFilter: at.jobFilter(), Limit: maxPicks, Preview: previewSize, Timeout: listTimeout / 2})
 	for i := range page.Jobs {
-		if c.ids = append(c.ids, page.Jobs[i].ID); i < sampleSize {
+		c.ids = append(c.ids, page.Jobs[i].ID)
+		if i < sampleSize {
 			c.Rows = append(c.Rows, jobRow(at, &page.Jobs[i]))
 		}
 	}
@@ -168,7 +171,8 @@ func (c *confirmation) selectJobs(ctx context.Context, q queue, at address) erro
 		return err
 	}
 	if err == nil && len(all) > 0 { // otherwise only the jobs found so far are offered
-		c.before, c.total = page.AsOf, len(all)
+		c.before = page.AsOf
+		c.total = len(all)
 	}
 	return nil
 }
@@ -191,16 +195,19 @@ func (h *handler) selectLetters(ctx context.Context, q queue, at address, c *con
 		if c.more = len(c.ids) == maxPicks; c.more {
 			return deadletter.ActionStop
 		}
-		if c.ids = append(c.ids, l.ID); len(c.Rows) < max(sampleSize, len(at.Picks)) {
+		c.ids = append(c.ids, l.ID)
+		if len(c.Rows) < max(sampleSize, len(at.Picks)) {
 			c.Rows = append(c.Rows, letterRow(at, l))
 		}
-		if timed = timed && !l.At.IsZero(); l.At.After(latest) {
+		timed = timed && !l.At.IsZero()
+		if l.At.After(latest) {
 			latest = l.At
 		}
 		return deadletter.ActionKeep
 	})
 	if errors.Is(err, context.DeadlineExceeded) && len(c.ids) > 0 && len(at.Picks) == 0 {
-		c.more, err = true, nil
+		c.more = true
+		err = nil
 	}
 	// The newest match gives a bound by the backend's own clock. A broker shows that match last.
 	if c.more && !newest {

@@ -39,7 +39,8 @@ func ExampleNew() {
 	})
 
 	for _, method := range []string{http.MethodGet, http.MethodPost} {
-		w, r := httptest.NewRecorder(), httptest.NewRequest(method, "/settle", nil)
+		w := httptest.NewRecorder()
+		r := httptest.NewRequest(method, "/settle", nil)
 		r.Header.Set("X-User", "support")
 		mux.ServeHTTP(w, r)
 		fmt.Println(method, w.Code)

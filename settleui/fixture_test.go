@@ -38,7 +38,8 @@ func newDatabase(t *testing.T) *database {
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, db.Close()) })
 	table := sqlq.Standard("jobs", "emails")
-	table.Priority, table.ProcessedAt = "priority", "processed_at"
+	table.Priority = "priority"
+	table.ProcessedAt = "processed_at"
 	d := &database{DB: db, t: t, emails: db.Queue(table)}
 	require.NoError(t, d.emails.CreateTable(t.Context()))
 	return d
@@ -46,7 +47,8 @@ func newDatabase(t *testing.T) *database {
 
 // standalone serves the database without a runtime.
 func (d *database) standalone(o settleui.Options) *visitor {
-	if o.Logger = d.log.logger(); o.Tables == nil {
+	o.Logger = d.log.logger()
+	if o.Tables == nil {
 		o.Tables = []sqlq.Browser{d.emails}
 	}
 	return &visitor{t: d.t, page: settleui.NewStandalone(o)}
@@ -222,7 +224,8 @@ func (p view) ids() (all []string) {
 // submit submits the page's first form with its hidden fields and its first button.
 func (p view) submit(more ...string) view {
 	p.visitor.t.Helper()
-	action, button := postForm.FindStringSubmatch(p.html), doButton.FindStringSubmatch(p.html)
+	action := postForm.FindStringSubmatch(p.html)
+	button := doButton.FindStringSubmatch(p.html)
 	require.NotNil(p.visitor.t, button, p.text())
 	more = append(more, "do", button[1])
 	for _, field := range hiddenField.FindAllStringSubmatch(p.html, -1) {

@@ -34,7 +34,8 @@ func (h *handler) readFleet(ctx context.Context, counted []summary, overdue []st
 	o := control.FleetOptions{Depths: make(map[string]settle.Depth), Overdue: overdue}
 	queues := make(map[string]queue)
 	for _, s := range counted {
-		if queues[s.Label] = s.queue; s.depth != (settle.Depth{}) {
+		queues[s.Label] = s.queue
+		if s.depth != (settle.Depth{}) {
 			o.Depths[s.Label] = s.depth
 		}
 	}
@@ -81,11 +82,14 @@ func (f fleet) status(q control.Queue) *sharedPause {
 	switch {
 	case !f.Known:
 	case slices.ContainsFunc(f.Workers, consumes):
-		s.Class, s.Text = "open", "active"
+		s.Class = "open"
+		s.Text = "active"
 	case f.health(q.Name).Processes > 0:
-		s.Class, s.Text = "paused", "not consuming"
+		s.Class = "paused"
+		s.Text = "not consuming"
 	case slices.ContainsFunc(f.Alerts, func(a alert) bool { return a.Queue == q.Name && a.Kind == control.AttentionNoWorkers }):
-		s.Class, s.Text = "lost", "no live worker"
+		s.Class = "lost"
+		s.Text = "no live worker"
 	default: // the queue is empty, or a process that does not report is consuming it
 		s.Text = "no worker reports"
 	}

@@ -53,7 +53,8 @@ func TestHistory_ShowsOtherProcessesByTypeAndPeriod(t *testing.T) {
 		orders := new(settlemem.Broker).Queue("orders")
 		rt := &settle.Runtime{Logger: d.log.logger(), Control: newControl(d)}
 		rt.Handle(orders, func(_ context.Context, job *settle.Delivery) settle.Outcome {
-			if time.Sleep(time.Second); job.Type == "refund" {
+			time.Sleep(time.Second)
+			if job.Type == "refund" {
 				return settle.DeadLetter(errors.New("declined"))
 			}
 			return settle.Ack()

@@ -32,7 +32,8 @@ func (h *handler) showHistory(w http.ResponseWriter, r *http.Request, at address
 	}
 	counted, _ := h.summaries(r.Context(), at.Queue, summarizeDepth) // the overview reports unreadable tables
 	var err error
-	if view.fleet, err = h.readFleet(r.Context(), counted, nil); at.Queue == "" && len(view.Queues) > 0 {
+	view.fleet, err = h.readFleet(r.Context(), counted, nil)
+	if at.Queue == "" && len(view.Queues) > 0 {
 		at.Queue = view.Queues[0].Name
 	}
 	if err == nil && at.Queue != "" {
@@ -65,7 +66,8 @@ func (p *historyPage) load(ctx context.Context, ctl *control.Control, name strin
 		throughput = append(throughput, outcomeColumn(when, at.Counts))
 		times = append(times, timeColumn(when, at.P50, at.P95))
 	}
-	length, last := time.Duration(len(p.Points))*p.Step, " in the last "+string(p.Span)
+	length := time.Duration(len(p.Points)) * p.Step
+	last := " in the last " + string(p.Span)
 	p.Backlog = newChart(backlog, length, false, "Backlog"+last+". Now "+cmp.Or(optional(p.Health.Backlog), "unknown")+", "+p.Health.Trend.String()+".")
 	p.Age = newChart(age, length, true, "Age of the oldest ready job"+last+".")
 	p.Throughput = newChart(throughput, length, false, outcomeColumn("Jobs"+last, p.Total).Text+".")

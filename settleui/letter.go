@@ -85,7 +85,8 @@ func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, q queue, at
 			view.Confirm = address{Source: at.Source, State: at.State, Ask: redrive.Do, Picks: []string{l.ID}}.String()
 		}
 		view.frame, view.Name = h.frame("Dead letter", r), cut(l.Message.ID, excerptSize)
-		view.Back, view.BackText = at.list().String(), q.Label+": dead letters"
+		view.Back = at.list().String()
+		view.BackText = q.Label + ": dead letters"
 		if l.Attempts > 0 {
 			view.fact("Attempts", number(l.Attempts))
 		}

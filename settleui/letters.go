@@ -54,11 +54,14 @@ func (h *handler) showLetters(w http.ResponseWriter, r *http.Request, q queue, a
 	}
 	view := letters{Place: cmp.Or(q.deadLetter, "the outbox")}
 	view.At = address{Source: q.Key, Reason: at.Reason, Known: at.Known, After: at.After}
-	view.frame, view.State, view.Grouped = h.frame("Dead letters", r), string(sqlq.JobDead), true
+	view.frame = h.frame("Dead letters", r)
+	view.State = string(sqlq.JobDead)
+	view.Grouped = true
 	view.Work = h.latestReport(q, at)
 	wait := h.loadTabs(r.Context(), &view.tabs, q)
 	view.Err = view.load(r.Context(), dead)
-	if wait(); !at.Known {
+	wait()
+	if !at.Known {
 		view.Total = view.Summary.dead
 	}
 	h.render(w, statusOf(view.Err), "letters", view)
@@ -89,7 +92,8 @@ func (v *letters) load(ctx context.Context, q deadletter.Queue) error {
 		return deadletter.ActionKeep
 	})
 	if errors.Is(err, context.DeadlineExceeded) && last != "" {
-		more, err = true, nil
+		more = true
+		err = nil
 	}
 	if err != nil {
 		return err
@@ -133,7 +137,8 @@ func (v *letters) group(rows []causedRow) {
 		if g.Text != r.cause {
 			g.Text = why
 		}
-		if g.Count++; v.At.Known || len(g.Rows) < shownOfReason {
+		g.Count++
+		if v.At.Known || len(g.Rows) < shownOfReason {
 			r.Cause = "" // it is in the heading
 			g.Rows = append(g.Rows, r.row)
 		}

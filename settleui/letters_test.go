@@ -91,7 +91,8 @@ func TestLettersThatStay(t *testing.T) {
 func TestProgress(t *testing.T) {
 	t.Parallel()
 	s := serve(t, settleui.Options{}, "a", "a", "a")
-	reached, goOn := make(chan struct{}), make(chan struct{})
+	reached := make(chan struct{})
+	goOn := make(chan struct{})
 	s.FailPublish = func(_ string, m settle.Message) error {
 		if m.ID == "m1" {
 			close(reached)

@@ -68,7 +68,9 @@ func newLimitedQueue(q control.Queue, mayChange bool) limitedQueue {
 	at := address{View: "limits", Queue: q.Name}
 	view := limitedQueue{Name: q.Name, Address: at.String(), Known: q.Known, Closest: q.Closest, Pause: pauseOf(q), MayChange: mayChange}
 	for _, limit := range q.Limits {
-		at.Limit, at.By, at.Key = true, string(limit.By), limit.Key
+		at.Limit = true
+		at.By = string(limit.By)
+		at.Key = limit.Key
 		row := limitRow{Limit: limit, Address: at.String()}
 		for _, use := range q.Usage {
 			own := func(l control.Limit) bool { return l.By == use.By && l.Key == use.Key }
@@ -120,7 +122,8 @@ func inputOf(l control.Limit) limitInput {
 	}
 	in := limitInput{By: string(l.By), Key: l.Key, Concurrency: text(float64(l.Concurrency)), Rate: text(l.Rate), Burst: text(float64(l.Burst))}
 	if name, ok := headerOf(l.By); ok {
-		in.By, in.Header = "header", name
+		in.By = "header"
+		in.Header = name
 	}
 	return in
 }

@@ -26,7 +26,8 @@ func TestPause_AppliesToAllReplicas(t *testing.T) {
 	t.Parallel()
 	d := newDatabase(t)
 	ctl := newControl(d)
-	first, second := d.consume(ctl), d.consume(newControl(d))
+	first := d.consume(ctl)
+	second := d.consume(newControl(d))
 	first.await("", "active Pause")
 	assert.Contains(t, first.open("").text(), "Pause and Resume apply to all processes")
 

@@ -48,13 +48,15 @@ func (h *handler) showList(w http.ResponseWriter, r *http.Request, q queue, at a
 	wait := h.loadTabs(ctx, &view.tabs, q)
 	var next string
 	if at.isDead() {
-		view.Heading, view.Empty = "Dead letters", "No dead letters."
+		view.Heading = "Dead letters"
+		view.Empty = "No dead letters."
 		next, view.Err = h.searchLetters(ctx, q, &view)
 	} else {
 		next, view.Err = searchJobs(ctx, q, &view)
 	}
 	wait()
-	if view.Work = h.latestReport(q, at); view.MayChange {
+	view.Work = h.latestReport(q, at)
+	if view.MayChange {
 		view.Actions = q.actions(at.State)
 	}
 	page := at.list()
@@ -114,7 +116,9 @@ func (h *handler) searchLetters(ctx context.Context, q queue, view *list) (next 
 	for _, l := range page.Letters {
 		view.Rows = append(view.Rows, letterRow(view.At, l))
 	}
-	if view.StoppedEarly, view.Order = page.Stopped, "oldest first"; page.Newest {
+	view.StoppedEarly = page.Stopped
+	view.Order = "oldest first"
+	if page.Newest {
 		view.Order = "newest first"
 	}
 	return page.Next, err

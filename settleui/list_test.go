@@ -93,7 +93,8 @@ func (h hurried) Jobs(ctx context.Context, q sqlq.JobQuery) (sqlq.JobPage, error
 	}
 	q.Limit = 1
 	page, err := h.Browser.Jobs(ctx, q)
-	page.Jobs, page.Stopped = nil, true
+	page.Jobs = nil
+	page.Stopped = true
 	return page, err
 }
 
@@ -122,7 +123,8 @@ func TestPages_RejectBadInput(t *testing.T) {
 	t.Parallel()
 	d := newDatabase(t)
 	d.publish(1, settle.Message{Delay: time.Hour})
-	v, list := d.standalone(settleui.Options{}), d.at("state", "scheduled")
+	v := d.standalone(settleui.Options{})
+	list := d.at("state", "scheduled")
 	for want, page := range map[string]view{
 		"unknown state":                  v.open(d.at("state", "lost")),
 		"no longer in the queue":         v.open(d.at("job", "999")),

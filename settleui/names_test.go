@@ -60,7 +60,8 @@ func TestAddress_IdentifiesTheSchema(t *testing.T) {
 	var queues []*engine.Queue
 	var boxes []*outbox.Box
 	for range 2 {
-		table, box := sqlq.Standard("jobs", "emails"), outbox.Standard("outbox")
+		table := sqlq.Standard("jobs", "emails")
+		box := outbox.Standard("outbox")
 		table.Schema = "ui_" + strings.ToLower(strings.ReplaceAll(engine.NewID(), "-", ""))
 		box.Schema = table.Schema
 		_, err := db.Database().DB.Exec(t.Context(), "CREATE SCHEMA "+table.Schema)
@@ -69,7 +70,8 @@ func TestAddress_IdentifiesTheSchema(t *testing.T) {
 			_, err := db.Database().DB.Exec(context.Background(), "DROP SCHEMA "+table.Schema+" CASCADE")
 			assert.NoError(t, err)
 		})
-		queues, boxes = append(queues, engine.NewQueue(db.Database(), table)), append(boxes, outbox.New(db, box, outbox.Options{}))
+		queues = append(queues, engine.NewQueue(db.Database(), table))
+		boxes = append(boxes, outbox.New(db, box, outbox.Options{}))
 	}
 	cancelsOnlyItsOwn(t, queues[0], queues[1])
 

@@ -94,7 +94,8 @@ func (h *handler) summaries(ctx context.Context, label string, read func(context
 	defer cancel()
 	queues, errs := h.queues(ctx)
 	queues = slices.DeleteFunc(queues, func(q queue) bool { return label != "" && q.Label != label })
-	all, slots := make([]summary, len(queues)), make(chan struct{}, parallelCounts)
+	all := make([]summary, len(queues))
+	slots := make(chan struct{}, parallelCounts)
 	var asking sync.WaitGroup
 	for i, q := range queues {
 		asking.Go(func() {

@@ -116,7 +116,8 @@ func (q queue) covers(other queue) bool {
 // group it assumes the usual name, so that the dead-letter pages still exist once they are empty.
 func tableQueue(jobs sqlq.Browser, deadLetter string) queue {
 	q := newQueue(jobs.Name(), jobs.Place())
-	q.jobs, q.deadLetter = jobs, deadLetter
+	q.jobs = jobs
+	q.deadLetter = deadLetter
 	if group := jobs.Table().GroupValue; deadLetter == "" && group != "" {
 		q.deadLetter = group + ".dead"
 	}

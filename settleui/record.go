@@ -50,7 +50,8 @@ func newRecord(j *sqlq.Job) jobRecord {
 		r.Attempts = append(r.Attempts, attempt{a, ended})
 	}
 	log, err := steplog.Parse(j.Steps)
-	r.StepsOmitted, r.StepsErr = max(len(log.Entries)-maxSteps, 0), err
+	r.StepsOmitted = max(len(log.Entries)-maxSteps, 0)
+	r.StepsErr = err
 	for _, e := range log.Entries[r.StepsOmitted:] {
 		e.Name = cut(e.Name, excerptSize)
 		r.Steps = append(r.Steps, step{e, cut(string(display.Unescape(e.Value)), 4*excerptSize)})
@@ -87,8 +88,10 @@ func (l list) Finals() (links []section) {
 		return nil
 	}
 	for _, final := range []sqlq.FinalState{"", sqlq.FinalSucceeded, sqlq.FinalDropped, sqlq.FinalCancelled, sqlq.FinalExpired} {
-		to, text := l.At.list(), "All"
-		if to.Final = string(final); final != "" {
+		to := l.At.list()
+		text := "All"
+		to.Final = string(final)
+		if final != "" {
 			text = title(to.Final)
 		}
 		links = append(links, section{text, to.String(), to.Final == l.At.Final})

@@ -21,7 +21,9 @@ func TestJobPages_ShowTheRecord(t *testing.T) {
 	d := newDatabase(t)
 	d.emails = d.Queue(sqlq.Jobs("recorded", "emails"))
 	require.NoError(t, d.emails.CreateTable(t.Context()))
-	export, router, release := job.Define[string]("export"), job.NewRouter(), make(chan struct{})
+	export := job.Define[string]("export")
+	router := job.NewRouter()
+	release := make(chan struct{})
 	export.Work(router, func(ctx context.Context, plan string, delivery *settle.Delivery) error {
 		_, err := job.Step(ctx, "query "+markup, func(context.Context) (string, error) { return "rows " + markup, nil })
 		err = errors.Join(err, job.SetProgress(ctx, 3, 10, markup), job.SetResult(ctx, "url "+markup))

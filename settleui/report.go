@@ -32,7 +32,9 @@ type refusal struct {
 
 func (w *work) report() report {
 	w.mu.Lock()
-	t, err, ended := w.tally, w.err, w.ended
+	t := w.tally
+	err := w.err
+	ended := w.ended
 	w.mu.Unlock()
 	r := report{id: w.id, Action: w.action, Total: cmp.Or(t.total, w.total), Done: t.done, Refused: t.refused, Running: ended.IsZero(), Ended: ended}
 	switch {
@@ -45,7 +47,8 @@ func (w *work) report() report {
 		why := reason.Error()
 		i := slices.IndexFunc(r.Refusals, func(known refusal) bool { return known.Why == why })
 		if i < 0 {
-			i, r.Refusals = len(r.Refusals), append(r.Refusals, refusal{Why: why})
+			i = len(r.Refusals)
+			r.Refusals = append(r.Refusals, refusal{Why: why})
 		}
 		r.Refusals[i].Count++
 	}

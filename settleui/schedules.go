@@ -30,7 +30,8 @@ func (h *handler) schedules(ctx context.Context) (rows []scheduleRow, errs []err
 			errs = append(errs, err)
 		}
 		for _, entry := range entries {
-			if rows = append(rows, scheduleRow{Status: entry}); entry.Defined {
+			rows = append(rows, scheduleRow{Status: entry})
+			if entry.Defined {
 				rows[len(rows)-1].Scheduler = schedulerKey(scheduler)
 			}
 		}

@@ -78,7 +78,8 @@ func summarize(ctx context.Context, q queue) summary {
 		s.Err = err.Error()
 	}
 	for _, state := range sqlq.JobStates() {
-		c, listed := count{State: string(state)}, q.jobs != nil
+		c := count{State: string(state)}
+		listed := q.jobs != nil
 		if state == sqlq.JobDead {
 			listed = q.deadLetter != "" || q.box != nil
 		}
@@ -89,11 +90,13 @@ func summarize(ctx context.Context, q queue) summary {
 			switch {
 			case n.State != state:
 			case n.Unknown != "":
-				listed, c.Unknown = false, n.Unknown
+				listed = false
+				c.Unknown = n.Unknown
 			case n.AtLeast:
 				c.Text = number(n.N) + "+"
 			default:
-				if c.Text = number(n.N); state == sqlq.JobDead {
+				c.Text = number(n.N)
+				if state == sqlq.JobDead {
 					s.dead = n.N
 				}
 			}

@@ -197,7 +197,8 @@ func (h *handler) serveWork(w http.ResponseWriter, r *http.Request, q queue, at 
 		w.WriteHeader(http.StatusTemporaryRedirect)
 		return
 	case made == nil:
-		view.Heading, page.Work = "Progress unavailable", at.Work
+		view.Heading = "Progress unavailable"
+		page.Work = at.Work
 	case made.hasEnded():
 		redirect(w, made.address(at))
 		return
@@ -207,7 +208,8 @@ func (h *handler) serveWork(w http.ResponseWriter, r *http.Request, q queue, at 
 		showEnd(w, r, at, made)
 		return
 	default:
-		view.Report, page.Work = new(made.report()), made.id
+		view.Report = new(made.report())
+		page.Work = made.id
 	}
 	view.Working, view.Form = true, page.String()
 	h.render(w, http.StatusOK, "work", view)
@@ -221,7 +223,8 @@ func (w *work) update(t tally) {
 
 func (w *work) end(err error) report {
 	w.mu.Lock()
-	w.err, w.ended = err, time.Now()
+	w.err = err
+	w.ended = time.Now()
 	w.mu.Unlock()
 	return w.report()
 }

@@ -30,7 +30,8 @@ func TestHelp_IsACommand(t *testing.T) {
 func TestTable_WithUnknownTimeColumnIsNotChanged(t *testing.T) {
 	t.Parallel()
 	eachDatabase(t, func(t *testing.T, flags []string, queue string, standard source) {
-		db, table := standard.(interface{ Database() *engine.Database }).Database(), sqlq.Standard(unused(), queue)
+		db := standard.(interface{ Database() *engine.Database }).Database()
+		table := sqlq.Standard(unused(), queue)
 		table.ProcessedAt = "done_at"
 		q := engine.NewQueue(db, table)
 		require.NoError(t, q.CreateTable(t.Context()))

@@ -117,7 +117,8 @@ func (s *shell) batchesShow(ctx context.Context, cmd *cli.Command, bs *batch.Bat
 	if err != nil {
 		return err
 	}
-	members, rows := []any{}, []table.Row{}
+	members := []any{}
+	rows := []table.Row{}
 	for _, m := range failed {
 		out := letterOf(&deadletter.Letter{Message: m.Message, Cause: m.Cause, Attempts: m.Attempts})
 		members = append(members, map[string]any{"job": m.ID, "queue": m.Group, "ending": m.Final, "message": out})
@@ -174,7 +175,8 @@ func (s *shell) batchesCancel(ctx context.Context, cmd *cli.Command, bs *batch.B
 	if err != nil {
 		return err
 	}
-	object, done := fmt.Sprintf("batch %s with %s", b.ID, count(b.Pending, "pending member", "pending members")), "dry run: %s would be cancelled\n"
+	object := fmt.Sprintf("batch %s with %s", b.ID, count(b.Pending, "pending member", "pending members"))
+	done := "dry run: %s would be cancelled\n"
 	if !cmd.Bool("dry-run") {
 		if err := s.confirm(cmd, "permanently cancel "+object+"?"); err != nil {
 			return err

@@ -15,7 +15,8 @@ import (
 )
 
 func TestBatches_AreListedShownAndCancelled(t *testing.T) {
-	ctx, path := t.Context(), filepath.Join(t.TempDir(), "app.db")
+	ctx := t.Context()
+	path := filepath.Join(t.TempDir(), "app.db")
 	t.Setenv("SETTLE_URL", "sqlite:"+path)
 	db, err := sqlite.Open(path, sqlite.Options{})
 	require.NoError(t, err)

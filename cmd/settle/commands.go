@@ -151,7 +151,8 @@ func onUsageError(_ context.Context, cmd *cli.Command, err error, _ bool) error 
 
 // group is the action of a command that only has subcommands. It also implements "help COMMAND".
 func (s *shell) group(_ context.Context, cmd *cli.Command) error {
-	path, names := cmd.Path(), cmd.Args().Slice()
+	path := cmd.Path()
+	names := cmd.Args().Slice()
 	if cmd.Args().First() == "help" {
 		names = names[1:]
 	}

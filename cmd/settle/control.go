@@ -101,7 +101,8 @@ func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Que
 	switch schema, table := splitName(cmd.String("table")); {
 	case isTable:
 		unqualified = table + "/" + name
-		place.Schema, place.Queue = schema, unqualified
+		place.Schema = schema
+		place.Queue = unqualified
 	case broker.subscriptions:
 		place.Broker, place.Subscription = kind, cmd.String("subscription")
 		unqualified += "/" + place.Subscription
@@ -188,7 +189,8 @@ func (s *shell) pause(ctx context.Context, cmd *cli.Command) error {
 		if cmd.IsSet("for") {
 			until = time.Now().Add(cmd.Duration("for"))
 		}
-		q.Paused, q.PausedUntil = true, until
+		q.Paused = true
+		q.PausedUntil = until
 		return s.applyControl(cmd, q, "paused "+pauseText(q), func() error { return ctl.PauseUntil(ctx, q.Name, until) })
 	})
 }
@@ -200,16 +202,19 @@ func (s *shell) resume(ctx context.Context, cmd *cli.Command) error {
 		if !q.Paused {
 			done = "not paused"
 		}
-		q.Paused, q.PausedUntil = false, time.Time{}
+		q.Paused = false
+		q.PausedUntil = time.Time{}
 		return s.applyControl(cmd, q, done, func() error { return ctl.Resume(ctx, q.Name) })
 	})
 }
 
 // applyControl makes a change unless this is a dry run, and prints it. q is the state after the change.
 func (s *shell) applyControl(cmd *cli.Command, q control.Queue, done string, change func() error) error {
-	value, prefix := controlJSON(q), ""
+	value := controlJSON(q)
+	prefix := ""
 	if cmd.Bool("dry-run") {
-		value["dry_run"], prefix = true, "dry run: "
+		value["dry_run"] = true
+		prefix = "dry run: "
 	} else if err := change(); err != nil {
 		return err
 	}

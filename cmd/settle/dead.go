@@ -83,7 +83,8 @@ func (s *shell) listCauses(ctx context.Context, cmd *cli.Command, c *deadSelecti
 		return len(all), err
 	}
 	s.printCauses(all)
-	again, target := "settle"+repeatedFlags(cmd)+" dead", ""
+	again := "settle" + repeatedFlags(cmd) + " dead"
+	target := ""
 	if from := cmd.String("from"); from != "" {
 		target += " -from " + shellQuote(from)
 	}
@@ -141,7 +142,8 @@ func (s *shell) listEach(ctx context.Context, cmd *cli.Command, c *deadSelection
 
 // search prints a page of the dead letters that it finds within -timeout.
 func (s *shell) search(ctx context.Context, cmd *cli.Command, q deadletter.Queue, query deadletter.Query) (listed int, err error) {
-	if query.Preview = previewBytes; cmd.Bool("json") {
+	query.Preview = previewBytes
+	if cmd.Bool("json") {
 		query.Preview = display.Limit
 	}
 	page, err := deadletter.Search(ctx, q, query, cmd.Duration("timeout"))

@@ -67,7 +67,8 @@ func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange)
 			return err
 		}
 	}
-	total, dryRun := cmp.Or(len(ids), s.progressTotal(ctx, srv, args[0], c)), cmd.Bool("dry-run")
+	total := cmp.Or(len(ids), s.progressTotal(ctx, srv, args[0], c))
+	dryRun := cmd.Bool("dry-run")
 	asked := len(ids)
 	if dryRun {
 		to.doing = "counting"
@@ -175,7 +176,9 @@ func (s *shell) report(cmd *cli.Command, dlq, done string, r deadletter.Result, 
 		}
 		result := map[string]any{"done": r.Done, "refused": r.Refused, "refusals": refusals}
 		if cmd.Bool("dry-run") {
-			result["done"], result["dry_run"], result["matched"] = 0, true, r.Done
+			result["done"] = 0
+			result["dry_run"] = true
+			result["matched"] = r.Done
 		}
 		if err := s.printJSON(result); err != nil {
 			return err

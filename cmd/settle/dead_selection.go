@@ -36,7 +36,8 @@ func selectDead(ctx context.Context, srv server, cmd *cli.Command, dlq string, i
 	if c.queue, err = deadQueue(ctx, srv, cmd, dlq); err != nil {
 		return nil, err
 	}
-	cause, id := cmd.String("cause"), strings.ToLower(cmd.String("cause-id"))
+	cause := cmd.String("cause")
+	id := strings.ToLower(cmd.String("cause-id"))
 	if id != "" && !causeIDForm.MatchString(id) {
 		return nil, usageErrorf("invalid -cause-id %q; copy it from the CAUSE ID column of settle dead list", id)
 	}

@@ -119,7 +119,8 @@ func (t *sqlBackend) browser(ctx context.Context) (sqlq.Browser, error) {
 // a running job there must wait for its handler, or the next job of its key would start early.
 func (t *sqlBackend) isFIFO(ctx context.Context) bool {
 	fifo := t.table
-	if fifo.FIFO = true; fifo.Priority != "" || fifo.LockedUntil == "" {
+	fifo.FIFO = true
+	if fifo.Priority != "" || fifo.LockedUntil == "" {
 		return false
 	}
 	l, err := t.db.Layout(ctx, t.db.DB, fifo, "")

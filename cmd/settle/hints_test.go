@@ -41,7 +41,8 @@ func TestInit_PointsFromStandardTableToJobs(t *testing.T) {
 }
 
 func TestBatches_NameTheFixForSetupMistakes(t *testing.T) {
-	ctx, path := t.Context(), filepath.Join(t.TempDir(), "app.db")
+	ctx := t.Context()
+	path := filepath.Join(t.TempDir(), "app.db")
 	t.Setenv("SETTLE_URL", "sqlite:"+path)
 	db, err := sqlite.Open(path, sqlite.Options{})
 	require.NoError(t, err)

@@ -85,7 +85,8 @@ func (in *input) messages(r io.Reader) iter.Seq2[inputMessage, error] {
 				yield(inputMessage{}, &records.Error{Line: record.Line, Reason: err.Error()})
 				return
 			}
-			if first = false; !yield(inputMessage{m, record.Line, record.Position}, nil) {
+			first = false
+			if !yield(inputMessage{m, record.Line, record.Position}, nil) {
 				return
 			}
 		}
@@ -94,7 +95,9 @@ func (in *input) messages(r io.Reader) iter.Seq2[inputMessage, error] {
 
 func (in *input) message(record []byte, first bool) (m settle.Message, err error) {
 	m = in.template
-	m.ID, m.Unique.Key, m.Body = "", "", record
+	m.ID = ""
+	m.Unique.Key = ""
+	m.Body = record
 	if in.encoded {
 		if m, err = messageOf(record, m); err != nil {
 			return m, err
@@ -162,7 +165,8 @@ func expand(flag, pattern string, body []byte, first bool) (value string, err er
 
 // validate reads r ahead, and returns a reader of the same input. It reports whether it saw all of it.
 func (in *input) validate(ctx context.Context, r io.Reader) (again io.Reader, whole bool, err error) {
-	ahead, seen := r, new(bytes.Buffer)
+	ahead := r
+	seen := new(bytes.Buffer)
 	var start int64
 	file, seekable := r.(io.Seeker)
 	if seekable {
@@ -172,7 +176,8 @@ func (in *input) validate(ctx context.Context, r io.Reader) (again io.Reader, wh
 	if !seekable {
 		ahead = io.TeeReader(r, seen)
 	}
-	began, n := time.Now(), 0
+	began := time.Now()
+	n := 0
 	for _, err := range in.messages(ahead) {
 		if err = errors.Join(err, ctx.Err()); err != nil {
 			return nil, false, err

@@ -127,7 +127,8 @@ func (s *shell) openJobs(ctx context.Context, cmd *cli.Command, name string) (_ 
 	for _, tq := range all {
 		switch {
 		case tq.Name == queue.Table().GroupValue:
-			known, q.deadLetter = true, cmp.Or(q.deadLetter, tq.DeadLetter)
+			known = true
+			q.deadLetter = cmp.Or(q.deadLetter, tq.DeadLetter)
 		case tq.DeadLetter == name:
 			return nil, usageErrorf("%q is the dead-letter queue of %q; use settle dead, or settle jobs list -state dead %s", name, tq.Name, shellQuote(tq.Name))
 		}
@@ -149,7 +150,8 @@ func (q *jobQueue) filter(cmd *cli.Command) (sqlq.JobFilter, error) {
 	}
 	switch final := sqlq.FinalState(f.State); final {
 	case sqlq.FinalSucceeded, sqlq.FinalDropped, sqlq.FinalCancelled, sqlq.FinalExpired:
-		f.State, f.Final = sqlq.JobCompleted, final
+		f.State = sqlq.JobCompleted
+		f.Final = final
 	}
 	if f.State != "" && !slices.Contains(sqlq.JobStates(), f.State) {
 		return f, usageErrorf("invalid -state %q; use %s", cmd.String("state"), stateNames)
@@ -228,10 +230,15 @@ func (q *jobQueue) list(ctx context.Context, cmd *cli.Command, visit func(*sqlq.
 		}
 		states = states[at:]
 	}
-	limit, listed, scanned := cmd.Int("limit"), 0, 0
-	deadline, timed := time.Now().Add(cmd.Duration("timeout")), limit > 0 || cmd.IsSet("timeout")
+	limit := cmd.Int("limit")
+	listed := 0
+	scanned := 0
+	deadline := time.Now().Add(cmd.Duration("timeout"))
+	timed := limit > 0 || cmd.IsSet("timeout")
 	for len(states) > 0 {
-		query.State, query.Limit, query.Timeout = states[0], jobsPerCall, searchTime
+		query.State = states[0]
+		query.Limit = jobsPerCall
+		query.Timeout = searchTime
 		full := limit > 0 && listed == limit // one more job shows whether there is another page
 		if limit > 0 {
 			query.Limit = min(max(limit-listed, 1), jobsPerCall)
@@ -254,7 +261,9 @@ func (q *jobQueue) list(ctx context.Context, cmd *cli.Command, visit func(*sqlq.
 				return "", err
 			}
 		}
-		listed, scanned, query.After = listed+len(page.Jobs), scanned+page.Scanned, page.Next
+		listed = listed + len(page.Jobs)
+		scanned = scanned + page.Scanned
+		query.After = page.Next
 		switch next := string(states[0]) + "." + page.Next; {
 		case page.Next == "":
 			states = states[1:]
@@ -285,8 +294,10 @@ func (s *shell) printJob(job *sqlq.Job) error {
 	out := letterOf(&deadletter.Letter{Message: job.Message, Cause: job.Cause, Attempts: job.Attempts, Snoozes: job.Snoozes})
 	out.Job, out.State, out.UniqueKey, out.jobRecord = job.ID, job.Status, job.UniqueKey, recordOf(job)
 	out.Enqueued, out.LeasedUntil, out.Completed, out.Expires = utc(job.Published), utc(job.Held), utc(job.Processed), utc(job.Expires)
-	if out.Due = utc(job.Due); job.Status == sqlq.JobDead {
-		out.Died, out.Due = out.Due, nil
+	out.Due = utc(job.Due)
+	if job.Status == sqlq.JobDead {
+		out.Died = out.Due
+		out.Due = nil
 	}
 	return s.printJSON(out)
 }

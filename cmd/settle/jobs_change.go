@@ -107,7 +107,8 @@ func checkJobSelection(cmd *cli.Command, ids []string) error {
 			return usageErrorf("-%s is empty; give it a value or remove it", flag)
 		}
 	}
-	filters, all := searches(cmd), cmd.Bool("all")
+	filters := searches(cmd)
+	all := cmd.Bool("all")
 	if len(ids) > 0 && (filters || all) || filters && all || len(ids) == 0 && !filters && !all && cmd.String("state") == "" {
 		return usageErrorf("select jobs either by ID, or with -state, -type, -key, -id or -text, or with -all")
 	}
@@ -180,7 +181,9 @@ func (s *shell) applyChange(ctx context.Context, q *jobQueue, c sqlq.JobChange, 
 			}
 		}
 		r, err := q.ChangeJobs(ctx, part.ids, c)
-		sum.Done, sum.Skipped, sum.Failed = sum.Done+r.Done, sum.Skipped+r.Skipped, sum.Failed+r.Failed
+		sum.Done = sum.Done + r.Done
+		sum.Skipped = sum.Skipped + r.Skipped
+		sum.Failed = sum.Failed + r.Failed
 		sum.Errors = append(sum.Errors, r.Errors...)
 		left -= r.Done + r.Skipped + r.Failed
 		if err != nil {
@@ -201,7 +204,9 @@ func (s *shell) reportJobs(cmd *cli.Command, done string, r sqlq.JobResult, name
 		}
 		result := map[string]any{"done": r.Done, "skipped": r.Skipped, "refused": r.Failed, "refusals": refusals}
 		if dryRun {
-			result["done"], result["dry_run"], result["matched"] = 0, true, r.Done
+			result["done"] = 0
+			result["dry_run"] = true
+			result["matched"] = r.Done
 		}
 		if err := s.printJSON(result); err != nil {
 			return err

@@ -58,7 +58,8 @@ func TestJobs_AreListedAndChangedOnEveryDatabase(t *testing.T) {
 			require.NoError(t, err)
 			assert.Contains(t, found.queues, flags[3])
 
-			db, fifo := at.(*sqlBackend).db, sqlq.Standard(unused(), queue)
+			db := at.(*sqlBackend).db
+			fifo := sqlq.Standard(unused(), queue)
 			fifo.FIFO = true
 			require.NoError(t, engine.NewQueue(db, fifo).CreateTable(t.Context()))
 			defer func() {

@@ -43,7 +43,9 @@ func openKafka(address string, with settings, logger *slog.Logger) (server, erro
 			return nil, usageErrorf("kafka: the URL has an unknown parameter; it takes sasl, and with kafka+ssl:// also ca, cert and key")
 		}
 	}
-	config.Brokers, config.Username, config.Password = strings.Split(strings.TrimSuffix(hosts, "/"), ","), user, password
+	config.Brokers = strings.Split(strings.TrimSuffix(hosts, "/"), ",")
+	config.Username = user
+	config.Password = password
 	switch config.SASL = kafka.Mechanism(strings.ToUpper(query.Get("sasl"))); {
 	case config.SASL == "" && (login != "" || with.token != os.Getenv("SETTLE_TOKEN")):
 		return nil, usageErrorf("kafka: credentials need a mechanism; add ?sasl=PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER to the URL")

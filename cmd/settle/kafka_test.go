@@ -21,7 +21,8 @@ import (
 
 // onKafka creates a topic and its dead-letter topic. The source's group has the topic's name.
 func onKafka(t *testing.T) (address, topic string, q source) {
-	address, topic = services.URL(t, services.Kafka), "cli-"+rand.Text()
+	address = services.URL(t, services.Kafka)
+	topic = "cli-" + rand.Text()
 	admin, err := kadm.NewOptClient(kgo.SeedBrokers(address))
 	require.NoError(t, err)
 	broker, err := kafka.New(kafka.Config{Brokers: []string{address}})

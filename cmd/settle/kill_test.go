@@ -29,9 +29,11 @@ func TestMain(m *testing.M) {
 // message is there once. Package rabbit and package pulsar have the same for their copies.
 func TestSendingBackIsKilled(t *testing.T) {
 	t.Parallel()
-	n, kills := 1_000, 1
+	n := 1_000
+	kills := 1
 	if services.All() {
-		n, kills = 100_000, 2
+		n = 100_000
+		kills = 2
 	}
 	eachDatabase(t, func(t *testing.T, flags []string, queue string, q source) {
 		dead := queue + deadSuffix

@@ -144,7 +144,9 @@ func limitRows(q control.Queue) (rows []table.Row) {
 			row[5] = fmt.Sprintf("%g/s", l.Rate)
 		}
 		if use != nil {
-			if row[7], row[8] = fmt.Sprint(use.Running), fmt.Sprint(use.Waiting); use.AtLimit {
+			row[7] = fmt.Sprint(use.Running)
+			row[8] = fmt.Sprint(use.Waiting)
+			if use.AtLimit {
 				row[9] = "at the limit"
 			}
 		}
@@ -174,7 +176,8 @@ func limitRows(q control.Queue) (rows []table.Row) {
 
 // controlJSON returns the JSON form of a queue's shared state.
 func controlJSON(q control.Queue) map[string]any {
-	limits, usage := make([]map[string]any, len(q.Limits)), make([]map[string]any, len(q.Usage))
+	limits := make([]map[string]any, len(q.Limits))
+	usage := make([]map[string]any, len(q.Usage))
 	for i, l := range q.Limits {
 		limits[i] = map[string]any{"by": l.By, "key": l.Key, "concurrency": l.Concurrency, "rate": l.Rate, "burst": l.Burst}
 	}

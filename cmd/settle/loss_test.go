@@ -83,7 +83,8 @@ func TestRedrive_ToCompactedTopicNeedsAllowLoss(t *testing.T) {
 func TestRedrive_ToNewPulsarTopicNeedsOnlyAllowUnknown(t *testing.T) {
 	t.Parallel()
 	onPulsar(t, services.URL(t, services.Pulsar), services.PulsarToken(t), func(t *testing.T, flags []string, topic string, q source) {
-		dead, replays := topic+deadSuffix, unused()
+		dead := topic + deadSuffix
+		replays := unused()
 		bury(t, q, dead, "timeout")
 		out := must(t, slices.Concat(flags, []string{"dead", "redrive", "-all", "-to", replays, "-allow-unknown", dead})...)
 		assert.Equal(t, "1 dead letter redriven\n", out)

@@ -60,7 +60,8 @@ func TestThePageShowsWhatIsPrinted(t *testing.T) {
 	night(t)
 
 	var now strings.Builder
-	calls, inside := 0, false
+	calls := 0
+	inside := false
 	for text := range strings.Lines(string(page)) {
 		command, isCall := strings.CutPrefix(text, "$ ")
 		switch {

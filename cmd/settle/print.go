@@ -38,7 +38,8 @@ func (s *shell) print(header table.Row, rows []table.Row) {
 	w.SuppressEmptyColumns()
 	style := table.StyleDefault
 	style.Options = table.OptionsNoBordersAndSeparators
-	style.Box.PaddingLeft, style.Box.PaddingRight = "", "  "
+	style.Box.PaddingLeft = ""
+	style.Box.PaddingRight = "  "
 	w.SetStyle(style)
 	w.AppendHeader(header)
 	w.AppendRows(rows)

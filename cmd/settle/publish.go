@@ -161,7 +161,9 @@ func (p *publishRun) read(ctx context.Context, r io.Reader) error {
 			}
 			return fmt.Errorf("%w; then resume with -skip %d", err, p.position)
 		}
-		p.batch, p.bytes, p.position = append(p.batch, m), p.bytes+len(m.Body), m.position
+		p.batch = append(p.batch, m)
+		p.bytes = p.bytes + len(m.Body)
+		p.position = m.position
 		if len(p.batch) == batchMessages || p.bytes >= batchBytes {
 			if err := p.send(ctx); err != nil {
 				return err
@@ -203,6 +205,7 @@ func (p *publishRun) send(ctx context.Context) error {
 		p.step()
 	}
 	clear(p.batch)
-	p.batch, p.bytes = p.batch[:0], 0
+	p.batch = p.batch[:0]
+	p.bytes = 0
 	return failed
 }

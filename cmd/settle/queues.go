@@ -46,7 +46,8 @@ func (s *shell) queues(ctx context.Context, cmd *cli.Command) error {
 	var rows []table.Row
 	var notes []string
 	for _, tq := range queues {
-		q, name := b.WithQueue(tq.Name), cmp.Or(tq.Name, t.table.Name)
+		q := b.WithQueue(tq.Name)
+		name := cmp.Or(tq.Name, t.table.Name)
 		counts, err := q.CountJobs(ctx, tq.DeadLetter)
 		if err != nil {
 			return err
@@ -58,17 +59,22 @@ func (s *shell) queues(ctx context.Context, cmd *cli.Command) error {
 		for _, c := range counts {
 			switch value[string(c.State)] = c.N; {
 			case c.Unknown != "":
-				row, value[string(c.State)] = append(row, "-"), nil
+				row = append(row, "-")
+				value[string(c.State)] = nil
 				if c.State != sqlq.JobDead && !slices.Contains(notes, c.Unknown) {
 					notes = append(notes, c.Unknown)
 				}
 			case c.AtLeast:
-				row, atLeast = append(row, fmt.Sprintf("%d+", c.N)), append(atLeast, c.State)
+				row = append(row, fmt.Sprintf("%d+", c.N))
+				atLeast = append(atLeast, c.State)
 			default:
 				row = append(row, fmt.Sprint(c.N))
 			}
 			if c.State == sqlq.JobCompleted && t.table.FinalState != "" {
-				value["succeeded"], value["dropped"], value["cancelled"], value["expired"] = c.Succeeded, c.Dropped, c.Cancelled, c.Expired
+				value["succeeded"] = c.Succeeded
+				value["dropped"] = c.Dropped
+				value["cancelled"] = c.Cancelled
+				value["expired"] = c.Expired
 			}
 			if except := display.Unsuccessful(c.Dropped, c.Cancelled, c.Expired); except != "" {
 				row[len(row)-1] = fmt.Sprintf("%s (%s)", row[len(row)-1], except)
@@ -191,7 +197,8 @@ func (s *shell) schedules(ctx context.Context, cmd *cli.Command) error {
 				row[0] = line(name, narrow)
 			}
 			if e.Overdue {
-				row[len(row)-1], overdue = "overdue", true
+				row[len(row)-1] = "overdue"
+				overdue = true
 			}
 			rows = append(rows, row)
 			if cmd.Bool("json") {

@@ -19,7 +19,8 @@ import (
 func TestJobs_ShowTheRecord(t *testing.T) {
 	q := file(t, sqlq.Jobs("jobs", "orders"), "orders.dead")
 	const hostile = "é\x1b[2J"
-	export, router := job.Define[string]("export"), job.NewRouter()
+	export := job.Define[string]("export")
+	router := job.NewRouter()
 	export.Work(router, func(ctx context.Context, plan string, d *settle.Delivery) error {
 		_, err := job.Step(ctx, "query"+hostile, func(context.Context) (int, error) { return 42, nil })
 		if plan == "fail" || d.Attempt == 1 {
@@ -32,7 +33,8 @@ func TestJobs_ShowTheRecord(t *testing.T) {
 	must(t, "jobs", "cancel", "-yes", "orders", ids[2])
 	ctx, stop := context.WithTimeout(t.Context(), services.Patience(time.Minute))
 	defer stop()
-	rt, done := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}, make(chan error, 1)
+	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+	done := make(chan error, 1)
 	rt.Handle(q, router.Handler(), settle.Options{MaxAttempts: 2, DeadLetter: "orders.dead", Backoff: settle.Backoff{Base: time.Millisecond, Max: time.Millisecond}})
 	go func() { done <- rt.Run(ctx) }()
 	for _, id := range ids {

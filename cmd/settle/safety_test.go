@@ -193,7 +193,8 @@ func TestIsTypo_SparesSiblingQueues(t *testing.T) {
 
 func TestDeadShow_OutputIsBounded(t *testing.T) {
 	q := file(t, sqlq.Standard("jobs", "orders"), "orders.dead")
-	deep, large := strings.Repeat("[", 10_000)+strings.Repeat("]", 10_000), "x"+strings.Repeat("é", display.Limit)
+	deep := strings.Repeat("[", 10_000) + strings.Repeat("]", 10_000)
+	large := "x" + strings.Repeat("é", display.Limit)
 	require.NoError(t, q.Publish(t.Context(),
 		settle.Message{To: "orders.dead", Body: []byte(deep)},
 		settle.Message{To: "orders.dead", Body: []byte(large), Headers: settle.Headers{"a": large, "b": large}}))

@@ -22,7 +22,9 @@ import (
 // schema is `settle init`. The SQL of the queue table and the control table needs no server. That of
 // an outbox depends on the existing tables.
 func (s *shell) schema(ctx context.Context, cmd *cli.Command) error {
-	name, up, down := cmd.String("outbox"), "", ""
+	name := cmd.String("outbox")
+	up := ""
+	down := ""
 	var err error
 	switch {
 	case cmd.IsSet("tables"):
@@ -148,11 +150,13 @@ func (s *shell) writeMigration(dir string, migration []sqlq.File) error {
 	if err != nil {
 		return usageErrorf("%w; -dir must be the migrations directory", err)
 	}
-	last, width := 0, 6
+	last := 0
+	width := 6
 	for _, f := range files {
 		if n := migrationNumber.FindStringSubmatch(f.Name()); n != nil {
 			if at, err := strconv.Atoi(n[1]); err == nil && at >= last {
-				last, width = at, len(n[1])
+				last = at
+				width = len(n[1])
 			}
 		}
 	}

@@ -92,7 +92,8 @@ func parseTableItem(cmd *cli.Command, db *engine.Database, item string) (*tableI
 			return nil, err
 		}
 		queue := engine.NewQueue(db, t)
-		if steps = queue.Migrations(); kind == "batch" {
+		steps = queue.Migrations()
+		if kind == "batch" {
 			steps = batch.New(queue, batch.Options{}).Migrations()
 		}
 	case "outbox":

@@ -26,7 +26,8 @@ func TestInitTables_AppendsOnlyWhatTheDirectoryLacks(t *testing.T) {
 				require.Greater(t, filepath.Base(path), last)
 				_, err := db.SQL().Exec(string(text))
 				require.NoError(t, err, path)
-				last, applied = filepath.Base(path), applied+1
+				last = filepath.Base(path)
+				applied = applied + 1
 			}
 		}
 		return applied

@@ -117,7 +117,8 @@ func (s *site) openMySQL(address string) {
 	s.url = config.FormatDSN()
 	s.db, err = mysql.Open(s.url, mysql.Options{MaxConns: maxConns})
 	require.NoError(s.t, err)
-	config.User, config.Passwd = s.name, "settle"
+	config.User = s.name
+	config.Passwd = "settle"
 	s.operatorURL = config.FormatDSN()
 }
 

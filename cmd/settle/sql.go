@@ -99,7 +99,8 @@ func (t *sqlBackend) loadColumns(ctx context.Context) error {
 	case len(columns) == 0:
 		return &settle.ConfigError{Source: source, Reason: tableNotFound, Fix: "name it with -table, or create it with the SQL from settle init -tables queue"}
 	}
-	all, preset := roles(&t.table), roles(new(sqlq.Jobs("", "")))
+	all := roles(&t.table)
+	preset := roles(new(sqlq.Jobs("", "")))
 	for _, role := range slices.Sorted(maps.Keys(all)) {
 		column := all[role]
 		if _, asked := t.columnNames[role]; !asked {
@@ -116,7 +117,12 @@ func (t *sqlBackend) loadColumns(ctx context.Context) error {
 	}
 	if slices.Contains([]string{t.table.LockedUntil, t.table.Attempt, t.table.ProcessedAt, t.table.FinalState, t.table.History, t.table.Result, t.table.Progress}, "") {
 		// The table has no job record, so a column such as result is the application's own.
-		t.table.FinalState, t.table.History, t.table.Result, t.table.Progress, t.table.Steps, t.table.Batch = "", "", "", "", "", ""
+		t.table.FinalState = ""
+		t.table.History = ""
+		t.table.Result = ""
+		t.table.Progress = ""
+		t.table.Steps = ""
+		t.table.Batch = ""
 	}
 	if t.table.LockedUntil == "" {
 		// A lease needs that column, and the command claims nothing.
@@ -135,7 +141,8 @@ func (t *sqlBackend) queue(ctx context.Context, name string) (*engine.Queue, err
 	table := t.table
 	table.GroupValue = name
 	if table.Group == "" {
-		if table.GroupValue = ""; name != table.Name {
+		table.GroupValue = ""
+		if name != table.Name {
 			return nil, usageErrorf("unknown queue %q: table %q has no Group column, so it holds one queue with the name of the table; if it has one, add -column Group=NAME", name, table.Name)
 		}
 	}
@@ -241,7 +248,8 @@ func (h *originlessQueue) CanEdit() bool { return deadletter.CanEdit(h.Queue) }
 // Walk implements [deadletter.Queue].
 func (h *originlessQueue) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
 	return h.Queue.Walk(ctx, query, func(l *deadletter.Letter) deadletter.Action {
-		l.Source, l.To = "", ""
+		l.Source = ""
+		l.To = ""
 		action := visit(l)
 		if action == deadletter.ActionSendBack && l.To == "" {
 			query.Tell(l, errors.New("original queue unknown; add -from QUEUE"))

@@ -120,7 +120,8 @@ func (s *shell) readServer(ctx context.Context, cmd *cli.Command, ctl *control.C
 	for _, q := range queues {
 		if name := currentName(known, control.NameOf(q.Source), q.Source.Place().Queue); !recorded(name) {
 			d, failed := q.Source.Depth(ctx, "")
-			o.Depths[name], err = d, cmp.Or(err, failed)
+			o.Depths[name] = d
+			err = cmp.Or(err, failed)
 		}
 	}
 	for _, scheduler := range found.Schedulers {
@@ -170,7 +171,8 @@ func (s *shell) printStatus(cmd *cli.Command, f control.Fleet) error {
 			"completed": q.Recent.Completed, "dropped": q.Recent.Dropped, "snoozed": q.Recent.Snoozed, "retried": q.Recent.Retried,
 			"dead_lettered": q.Recent.DeadLettered, "mean_handler_seconds": q.Recent.Mean().Seconds(),
 		}
-		if values = append(values, value); q.Trend.Known {
+		values = append(values, value)
+		if q.Trend.Known {
 			value["change_per_minute"] = q.Trend.PerMinute
 		}
 		if q.Trend.EmptyIn > 0 {

@@ -140,6 +140,7 @@ func (s *shell) printMessages(ctx context.Context, cmd *cli.Command, queue deadl
 // liveLetterOf is letterOf for a message whose time is when it is due.
 func liveLetterOf(l *deadletter.Letter) *letter {
 	m := letterOf(l)
-	m.Due, m.Died = m.Died, nil
+	m.Due = m.Died
+	m.Died = nil
 	return m
 }

@@ -120,7 +120,8 @@ func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, t *sqlBackend, 
 		}
 		switch {
 		case err == nil:
-			o.Tables, shown = append(o.Tables, b), append(shown, fmt.Sprintf("queue table %q", name))
+			o.Tables = append(o.Tables, b)
+			shown = append(shown, fmt.Sprintf("queue table %q", name))
 			o.Batches = append(o.Batches, s.uiBatches(ctx, one)...)
 		case named:
 			return o, nil, err
@@ -129,10 +130,12 @@ func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, t *sqlBackend, 
 		}
 	}
 	for _, name := range sortedSet(found.outboxes, cmd.StringSlice("outbox")) {
-		o.Outboxes, shown = append(o.Outboxes, t.outbox(name)), append(shown, fmt.Sprintf("outbox %q", name))
+		o.Outboxes = append(o.Outboxes, t.outbox(name))
+		shown = append(shown, fmt.Sprintf("outbox %q", name))
 	}
 	for _, name := range sortedSet(found.schedules, cmd.StringSlice("schedules")) {
-		o.Schedulers, shown = append(o.Schedulers, t.scheduler(name)), append(shown, fmt.Sprintf("schedule table %q", name))
+		o.Schedulers = append(o.Schedulers, t.scheduler(name))
+		shown = append(shown, fmt.Sprintf("schedule table %q", name))
 	}
 	switch _, err := ctl.Queues(ctx); {
 	case err == nil:

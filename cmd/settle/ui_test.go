@@ -48,7 +48,8 @@ func TestUI_ServesDiscoveredTablesOnlyToLocalNames(t *testing.T) {
 	request := func(method, host string) (int, string) {
 		r, err := http.NewRequestWithContext(ctx, method, strings.TrimSpace(link), nil)
 		require.NoError(t, err)
-		r.Host, r.Close = host, true
+		r.Host = host
+		r.Close = true
 		response, err := http.DefaultClient.Do(r)
 		require.NoError(t, err)
 		defer response.Body.Close()
