@@ -42,7 +42,8 @@ var batchCrew = crew{
 		if err != nil {
 			return nil, err
 		}
-		rt, queue := settle.Runtime{Logger: slog.New(slog.DiscardHandler)}, db.Queue(batchTable)
+		rt := settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+		queue := db.Queue(batchTable)
 		rt.Handle(queue, func(context.Context, *settle.Delivery) settle.Outcome {
 			count.handle()
 			return settle.Ack()
@@ -76,9 +77,11 @@ func jobBatch(ctx context.Context, w *sheet, scale int) error {
 		}
 		runs[kind] = append(runs[kind], r)
 	}
-	rows, plain := [][]string{{"jobs", "enqueued/s", "consumed/s", "ratio to plain", "finish delay, ms"}}, 0.0
+	rows := [][]string{{"jobs", "enqueued/s", "consumed/s", "ratio to plain", "finish delay, ms"}}
+	plain := 0.0
 	for kind, name := range []string{"plain", "one batch"} {
-		consumed, delay := each(runs[kind], func(r batchRun) float64 { return r.consumed }), ""
+		consumed := each(runs[kind], func(r batchRun) float64 { return r.consumed })
+		delay := ""
 		w.keep(name, "jobs/s", consumed...)
 		if kind == 0 {
 			plain = median(consumed)
@@ -135,7 +138,9 @@ func runBatch(ctx context.Context, dsn string, n int, batched bool) (r batchRun,
 		_, err = io.WriteString(children[i].in, "go\n")
 	}
 	const first = "SELECT (SELECT 1 FROM bench_batched WHERE queue = $1 AND processed_at IS NULL ORDER BY priority DESC, retry_after, id LIMIT 1) IS NOT NULL"
-	for waiting, done := true, !batched; err == nil && (waiting || !done); {
+	waiting := true
+	done := !batched
+	for err == nil && (waiting || !done) {
 		wait(ctx, 200*time.Millisecond)
 		if err = pool.QueryRow(ctx, first, "bench").Scan(&waiting); err == nil && !waiting && !done {
 			err = pool.QueryRow(ctx, first, "done").Scan(&done)
@@ -145,7 +150,8 @@ func runBatch(ctx context.Context, dsn string, n int, batched bool) (r batchRun,
 	if err == nil {
 		err = pool.QueryRow(ctx, "SELECT max(processed_at), max(created_at) FROM bench_batched").Scan(&last, &finished)
 	}
-	r.consumed, r.delay = float64(n)/last.Sub(began).Seconds(), finished.Sub(last).Seconds()*1000
+	r.consumed = float64(n) / last.Sub(began).Seconds()
+	r.delay = finished.Sub(last).Seconds() * 1000
 	return r, err
 }
 

@@ -162,7 +162,9 @@ func (take taking) inUse(ctx context.Context, body []byte) (most int64, err erro
 		defer runtime.KeepAlive(got)
 		mu.Lock()
 		begun++
-		over, last, until := begun > bodyLooks*bodyWorkers, begun%bodyWorkers == 0, looked
+		over := begun > bodyLooks*bodyWorkers
+		last := begun%bodyWorkers == 0
+		until := looked
 		if last && !over {
 			wait(ctx, bodyDwell)
 			most = max(most, inUse())

@@ -69,7 +69,9 @@ func (p *page) chart() string {
 		drawText(&svg, x+18, 50, "small", key[1])
 	}
 	for power := chartLowest; power <= chartHighest; power++ {
-		x, class, label := chartOne+power*chartDouble, "grid", fmt.Sprintf("%g×", math.Exp2(float64(power)))
+		x := chartOne + power*chartDouble
+		class := "grid"
+		label := fmt.Sprintf("%g×", math.Exp2(float64(power)))
 		if power == 0 {
 			class = "one"
 		}
@@ -88,7 +90,8 @@ func startChart(w *strings.Builder, height int, title string) {
 // drawBar draws a bar from 1× to ratio, with its label on the right.
 func drawBar(w *strings.Builder, y int, ratio float64, r reference) {
 	end := chartOne + int(math.Round(chartDouble*min(max(math.Log2(ratio), chartLowest), chartHighest)))
-	left, right := min(end, chartOne), max(end, chartOne)
+	left := min(end, chartOne)
+	right := max(end, chartOne)
 	class := "raw"
 	if r.role == rolePeer {
 		class = "peer"

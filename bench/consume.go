@@ -32,7 +32,8 @@ func consumeParts() []part {
 	}
 	ahead := keptTable()
 	ahead.ClaimAhead = workers
-	r, p := configuredRabbit, configuredPulsar
+	r := configuredRabbit
+	p := configuredPulsar
 	return []part{
 		headlinePart(consumeSet, "postgres", pg.about, comparison{
 			name: "PostgreSQL, 2,000 workers, rows kept", messages: 20_000, span: 2, base: loopName,

@@ -211,7 +211,8 @@ func (r reading) String() string {
 
 // readPage reads one page several times, and returns the ID to go on after. It is the zero reading if the broker does not show letters so.
 func readPage(ctx context.Context, dead deadletter.Queue, query deadletter.Query) (reading, string, error) {
-	query.Limit, query.AllowLive = letterPage, true // bury publishes the messages directly
+	query.Limit = letterPage
+	query.AllowLive = true // bury publishes the messages directly
 	var all []time.Duration
 	var after string
 	for range pageReadings {
@@ -226,7 +227,8 @@ func readPage(ctx context.Context, dead deadletter.Queue, query deadletter.Query
 		if len(page) != letterPage {
 			return reading{}, "", fmt.Errorf("a page has %d letters", len(page))
 		}
-		all, after = append(all, time.Since(start)), next
+		all = append(all, time.Since(start))
+		after = next
 	}
 	median := medianOf(all) // sorts them
 	return reading{median, all[0], all[len(all)-1]}, after, nil

@@ -81,7 +81,9 @@ func watermillRabbitSink(context.Context) (sink, error) {
 		return sink{}, err
 	}
 	config := wmamqp.NewDurableQueueConfig(configuredRabbit.url)
-	config.Publish.ConfirmDelivery, config.Publish.Mandatory, config.Publish.ChannelPoolSize = true, true, channels
+	config.Publish.ConfirmDelivery = true
+	config.Publish.Mandatory = true
+	config.Publish.ChannelPoolSize = channels
 	p, err := wmamqp.NewPublisher(config, watermill.NopLogger{})
 	if err != nil {
 		s.end()

@@ -176,7 +176,8 @@ func (one contestant) measure(ctx context.Context, n int) (sample, error) {
 	stopPeak := watchHeap()
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	cpu, start := cpuTime(), time.Now()
+	cpu := cpuTime()
+	start := time.Now()
 	pprof.Do(ctx, pprof.Labels("contestant", one.name), func(ctx context.Context) { err = r.do(ctx) })
 	if first := clockOf(ctx); first != nil && first.Load() != nil {
 		start = *first.Load()
@@ -225,7 +226,8 @@ func (count counter) between(low, high int) func(context.Context) error {
 
 // watchHeap samples the heap until the returned function is called, which returns the peak.
 func watchHeap() func() uint64 {
-	stop, peak := make(chan struct{}), make(chan uint64)
+	stop := make(chan struct{})
+	peak := make(chan uint64)
 	go func() {
 		tick := time.NewTicker(50 * time.Millisecond)
 		defer tick.Stop()

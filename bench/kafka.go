@@ -149,7 +149,8 @@ func watermillKafkaSink(ctx context.Context) (sink, error) {
 		return sink{}, err
 	}
 	config := wmkafka.DefaultSaramaSyncPublisherConfig()
-	config.Version, config.Producer.RequiredAcks = saramaVersion, sarama.WaitForAll
+	config.Version = saramaVersion
+	config.Producer.RequiredAcks = sarama.WaitForAll
 	p, err := wmkafka.NewPublisher(wmkafka.PublisherConfig{Brokers: kafkaBrokers, Marshaler: wmkafka.DefaultMarshaler{}, OverwriteSaramaConfig: config}, watermill.NopLogger{})
 	if err != nil {
 		s.end()
@@ -210,7 +211,8 @@ func rawKafka(workers int, takes time.Duration) kafkaConsumer {
 			fetches := client.PollFetches(ctx)
 			received()
 			fetches.EachRecord(func(r *kgo.Record) {
-				if n--; workers > 0 {
+				n--
+				if workers > 0 {
 					work <- r
 				}
 			})
@@ -225,7 +227,8 @@ func rawKafka(workers int, takes time.Duration) kafkaConsumer {
 func watermillKafka(takes time.Duration) kafkaConsumer {
 	return func(ctx context.Context, topic string, n int) error {
 		config := wmkafka.DefaultSaramaSubscriberConfig()
-		config.Version, config.Consumer.Offsets.Initial = saramaVersion, sarama.OffsetOldest
+		config.Version = saramaVersion
+		config.Consumer.Offsets.Initial = sarama.OffsetOldest
 		config.Consumer.MaxWaitTime = 10 * time.Millisecond // Close waits for the last fetch, and is timed
 		sub, err := wmkafka.NewSubscriber(wmkafka.SubscriberConfig{
 			Brokers: kafkaBrokers, Unmarshaler: wmkafka.DefaultMarshaler{}, ConsumerGroup: topic, OverwriteSaramaConfig: config,

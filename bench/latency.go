@@ -230,13 +230,15 @@ func (p post) compare(ctx context.Context, w *sheet, name string, scale int) (ro
 			rounds[i] = append(rounds[i], took)
 		}
 		for i, who := range names {
-			row, ratios := []string{name, fmt.Sprintf("%.0f", rate), who}, []string{}
+			row := []string{name, fmt.Sprintf("%.0f", rate), who}
+			ratios := []string{}
 			for q := range quantiles {
 				at := func(one waits) float64 { return one[q] }
 				base, _, _ := of(slices.Concat(rounds[0], rounds[1]), at)
 				took, _, _ := of(rounds[i], at)
 				w.keep(fmt.Sprintf("%s, %s load, %s", name, [...]string{"low", "high"}[load], who), quantiles[q].name+", ms", each(rounds[i], at)...)
-				row, ratios = append(row, spreadText(each(rounds[i], at), 2)), append(ratios, fmt.Sprintf("%.2f", took/base))
+				row = append(row, spreadText(each(rounds[i], at), 2))
+				ratios = append(ratios, fmt.Sprintf("%.2f", took/base))
 			}
 			rows = append(rows, append(row, strings.Join(ratios, ", ")))
 		}
@@ -294,8 +296,11 @@ func (p post) run(ctx context.Context, consume func(context.Context, func([]byte
 	ctx, cancel := context.WithTimeout(ctx, runLimit)
 	defer cancel()
 	n := int(rate * length.Seconds())
-	took, zero, run := make([]time.Duration, 0, n), time.Now(), latencyRuns.Add(1)
-	ended, ready := make(chan error, 1), make(chan struct{})
+	took := make([]time.Duration, 0, n)
+	zero := time.Now()
+	run := latencyRuns.Add(1)
+	ended := make(chan error, 1)
+	ready := make(chan struct{})
 	go func() {
 		ended <- consume(ctx, func(body []byte) { // one goroutine
 			sent := time.Duration(binary.BigEndian.Uint64(body))

@@ -119,7 +119,9 @@ func (l *load) watch(ctx context.Context, w *sheet, window time.Duration, due fu
 
 // offer publishes for a while whenever more is due, and returns how many messages a second were handled meanwhile.
 func (l *load) offer(ctx context.Context, length time.Duration, due func(after time.Duration, sent int64) bool) (float64, error) {
-	began, published, handled := time.Now(), l.published.Load(), l.handled.Load()
+	began := time.Now()
+	published := l.published.Load()
+	handled := l.handled.Load()
 	err := loop(longPublishers, func() (bool, error) {
 		after := time.Since(began)
 		if !due(after, l.published.Load()-published) {

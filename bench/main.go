@@ -171,8 +171,10 @@ func (c config) runIsolated(ctx context.Context, p part) error {
 		}
 		cmd := exec.CommandContext(ctx, program, os.Args[1:]...)
 		cmd.Env = append(os.Environ(), partVariable+"="+p.name, commitVariable+"="+commit())
-		cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
-		cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(os.Interrupt) }, 5*time.Second
+		cmd.Stdout = os.Stdout
+		cmd.Stderr = os.Stderr
+		cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
+		cmd.WaitDelay = 5 * time.Second
 		return cmd.Run()
 	}
 	start := time.Now()

@@ -43,7 +43,8 @@ func (s mysqlServer) open() (*sql.DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	config.InterpolateParams, config.MultiStatements = true, true
+	config.InterpolateParams = true
+	config.MultiStatements = true
 	if config.Params == nil {
 		config.Params = make(map[string]string)
 	}
@@ -51,7 +52,8 @@ func (s mysqlServer) open() (*sql.DB, error) {
 	if s.name == "mariadb" {
 		isolation = "tx_isolation"
 	}
-	config.Params[isolation], config.Params["time_zone"] = "'READ-COMMITTED'", "'+00:00'"
+	config.Params[isolation] = "'READ-COMMITTED'"
+	config.Params["time_zone"] = "'+00:00'"
 	connector, err := mysqldriver.NewConnector(config)
 	if err != nil {
 		return nil, err
@@ -295,7 +297,8 @@ func rowLoops(batch int) func(context.Context, *sql.DB) error {
 			if err != nil || len(rows) == 0 {
 				return false, err
 			}
-			ids, marks := make([]any, len(rows)), ""
+			ids := make([]any, len(rows))
+			marks := ""
 			for i, r := range rows {
 				ids[i] = r.id
 				marks += ",?"

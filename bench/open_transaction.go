@@ -109,7 +109,8 @@ func (q openQueueRun) run(ctx context.Context, steps int, step time.Duration) (r
 	}()
 	watch := func(steps int) {
 		for range steps {
-			began, before := time.Now(), handled.Load()
+			began := time.Now()
+			before := handled.Load()
 			wait(ctx, step)
 			rates = append(rates, float64(handled.Load()-before)/time.Since(began).Seconds())
 		}
@@ -146,7 +147,8 @@ func reportOpenTransaction(w *sheet, rates []float64) {
 	before, _ := openRates(rates)
 	rows := [][]string{{"open for", "messages/s", "ratio"}, {"before", thousands(before), "1.00"}}
 	open := rates[openWindow:]
-	for from, length := 0, len(open)/5; from < len(open); from += length {
+	length := len(open) / 5
+	for from := 0; from < len(open); from += length {
 		after := mean(open[from : from+length])
 		rows = append(rows, []string{fmt.Sprintf("%d to %d s", from, from+length), thousands(after), fmt.Sprintf("%.2f", after/before)})
 	}
@@ -164,14 +166,16 @@ func settleUnderLoad(ctx context.Context, tenants bool) (openQueueRun, error) {
 	if err != nil {
 		return openQueueRun{}, err
 	}
-	rt, end := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}, t.end
+	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+	end := t.end
 	if tenants {
 		l, closeControl, err := newSharedLimit(ctx, control.Limit{By: control.ByHeader("tenant"), Concurrency: tenantLimit})
 		if err != nil {
 			t.end()
 			return openQueueRun{}, err
 		}
-		rt.Control, end = l.control, func() { closeControl(); t.end() }
+		rt.Control = l.control
+		end = func() { closeControl(); t.end() }
 		if err := l.set(ctx, tableQueue); err != nil {
 			end()
 			return openQueueRun{}, err

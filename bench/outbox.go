@@ -196,7 +196,8 @@ func relayBatch(ctx context.Context, pool *pgxpool.Pool, ch *amqp.Channel) (sent
 		if err != nil {
 			return 0, err
 		}
-		ids, confirms = append(ids, id), append(confirms, c)
+		ids = append(ids, id)
+		confirms = append(confirms, c)
 	}
 	if err := rows.Err(); err != nil {
 		return 0, err

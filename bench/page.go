@@ -69,14 +69,16 @@ func newPage(f *figures.File) *page {
 			continue
 		}
 		if one.set == openSet {
-			p.timelines, open = append(p.timelines, measured.Series[0]), append(open, openRow(measured.Series[0]))
+			p.timelines = append(p.timelines, measured.Series[0])
+			open = append(open, openRow(measured.Series[0]))
 			continue
 		}
 		c := one.comparisons()[0]
 		for _, result := range measured.Comparisons {
 			p.lines[one.set] = append(p.lines[one.set], c.lines(&result)...)
 			if p.Rounds == 0 && measured.Commit == p.Commit {
-				p.Rounds, p.Round = len(result.Contestants[0].PerSecond), time.Duration(measured.RoundSeconds*1000+0.5)*time.Millisecond
+				p.Rounds = len(result.Contestants[0].PerSecond)
+				p.Round = time.Duration(measured.RoundSeconds*1000+0.5) * time.Millisecond
 			}
 		}
 		if c.work != "" {
@@ -140,7 +142,8 @@ func (p *page) addLines(set string, header ...string) {
 	var rows [][]string
 	for _, l := range p.lines[set] {
 		row := make([]string, len(header))
-		row[0], row[1] = l.work, rateText(l.settle)
+		row[0] = l.work
+		row[1] = rateText(l.settle)
 		for _, r := range l.references {
 			cell := &row[1+r.role]
 			if *cell != "" {

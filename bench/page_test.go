@@ -75,7 +75,8 @@ func TestDetails_RerunReplacesOnlyItsSection(t *testing.T) {
 	storePart(t, dir, "sqlite", "## sqlite\n\nuntouched", measuredAt("older", "goqite"))
 	storePart(t, dir, "rabbit", "## rabbit\n\nsecond", measuredAt("newer", "raw"))
 
-	if got, want := readFile(t, dir, detailsFile), detailsHead+"## sqlite\n\nuntouched\n\n## rabbit\n\nsecond\n"; got != want {
+	want := detailsHead + "## sqlite\n\nuntouched\n\n## rabbit\n\nsecond\n"
+	if got := readFile(t, dir, detailsFile); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}
 }
@@ -85,7 +86,8 @@ func TestPage_ShowsTheOpenTransaction(t *testing.T) {
 	rates := slices.Concat(slices.Repeat([]float64{4000}, openWindow), slices.Repeat([]float64{3500}, openFor-openWindow), slices.Repeat([]float64{3000}, openWindow))
 	storePart(t, dir, "open-transaction-river", "", figures.Part{Series: []figures.Series{{Measurement: "River", Values: rates}}})
 
-	if page, want := readFile(t, dir, "RESULTS.md"), "| River | 4,000 | 3,000 | **0.75×** |"; !strings.Contains(page, want) {
+	want := "| River | 4,000 | 3,000 | **0.75×** |"
+	if page := readFile(t, dir, "RESULTS.md"); !strings.Contains(page, want) {
 		t.Errorf("the page lacks %q:\n%s", want, page)
 	}
 	var chart struct {

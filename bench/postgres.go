@@ -173,7 +173,8 @@ func postgresPool(ctx context.Context, conns int32) (*pgxpool.Pool, *counting, e
 		return nil, nil, err
 	}
 	count := &counting{}
-	config.MaxConns, config.ConnConfig.Tracer = conns, count
+	config.MaxConns = conns
+	config.ConnConfig.Tracer = count
 	pool, err := pgxpool.NewWithConfig(ctx, config)
 	return pool, count, err
 }

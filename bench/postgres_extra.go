@@ -162,8 +162,9 @@ func plainClaim(ctx context.Context, pool *pgxpool.Pool) (time.Duration, error) 
 		}
 		_, err = lockRows(ctx, tx, 1)
 		took := time.Since(start)
-		if rolled := tx.Rollback(ctx); err == nil {
-			err = rolled
+		rollbackErr := tx.Rollback(ctx)
+		if err == nil {
+			err = rollbackErr
 		}
 		if err != nil {
 			return 0, err
@@ -188,7 +189,8 @@ func postgresTrips(ctx context.Context, w *sheet, _ int) error {
 				if o.BatchSize > 0 {
 					workers += fmt.Sprintf(", batches of %d", o.BatchSize)
 				}
-				statements, trips := float64(on.statements.Load())/messages, float64(on.trips.Load())/messages
+				statements := float64(on.statements.Load()) / messages
+				trips := float64(on.trips.Load()) / messages
 				w.keep(f.name+", "+workers, "statements a message", statements)
 				w.keep(f.name+", "+workers, "round trips a message", trips)
 				rows = append(rows, []string{f.name, workers, fmt.Sprintf("%.2f", statements), fmt.Sprintf("%.2f", trips)})
@@ -321,7 +323,8 @@ func wakeUps(ctx context.Context, notify bool, delay time.Duration, times int) (
 	table := sqlq.Standard("bench_jobs", "bench")
 	running, cancel := context.WithCancel(ctx)
 	defer cancel()
-	handled, ended := make(chan time.Time, 1), make(chan error, 1)
+	handled := make(chan time.Time, 1)
+	ended := make(chan error, 1)
 	rt := settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
 	rt.Handle(consumer.Queue(table), func(context.Context, *settle.Delivery) settle.Outcome {
 		handled <- time.Now()

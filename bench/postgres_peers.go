@@ -168,7 +168,8 @@ func watermillRun(ctx context.Context, n, loops int, schema watermillsql.SchemaA
 	if _, err := pool.Exec(ctx, "DROP TABLE IF EXISTS watermill_bench, watermill_offsets_bench"); err != nil {
 		return run{}, err
 	}
-	db, logger := watermillsql.BeginnerFromPgx(pool), watermill.NopLogger{}
+	db := watermillsql.BeginnerFromPgx(pool)
+	logger := watermill.NopLogger{}
 	var subscribers []*watermillsql.Subscriber
 	for range loops {
 		s, err := watermillsql.NewSubscriber(db, watermillsql.SubscriberConfig{

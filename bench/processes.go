@@ -214,13 +214,15 @@ func reportProcesses(w *sheet, measured map[string][]teamRun) {
 				rows = append(rows, []string{fmt.Sprint(t.n), t.through, library.name, t.variable + " names no server", "", "", "", ""})
 				continue
 			}
-			rates, transactions := each(all, func(r teamRun) float64 { return r.perSecond }), each(all, func(r teamRun) float64 { return r.transactions })
+			rates := each(all, func(r teamRun) float64 { return r.perSecond })
+			transactions := each(all, func(r teamRun) float64 { return r.transactions })
 			w.keep(t.of(library), "rows/s", rates...)
 			w.keep(t.of(library), "transactions a row", transactions...)
 			rate := figures.SpreadOf(rates).Median
 			_, _, twice := of(all, func(r teamRun) float64 { return float64(r.twice) })
 			best[library.name] = max(best[library.name], rate)
-			share, empty := rate/best[library.name], "unknown"
+			share := rate / best[library.name]
+			empty := "unknown"
 			if library.name == "settle" {
 				empty = spreadText(each(all, func(r teamRun) float64 { return float64(r.empty) }), 0)
 			}
@@ -290,7 +292,8 @@ func (c crew) measure(ctx context.Context, dsn string, processes, n int) (r team
 		r.empty += empty
 	}
 	after, err := commits(ctx, pool)
-	r.transactions, r.twice = float64(after-before-int64(looks))/float64(n), handled-n
+	r.transactions = float64(after-before-int64(looks)) / float64(n)
+	r.twice = handled - n
 	return r, err
 }
 
@@ -313,7 +316,8 @@ func (c crew) start(ctx context.Context, dsn string) (*child, error) {
 		return nil, err
 	}
 	cmd := exec.CommandContext(ctx, program)
-	cmd.Env, cmd.Stderr = append(os.Environ(), childVariable+"="+c.name, childDSN+"="+dsn), os.Stderr
+	cmd.Env = append(os.Environ(), childVariable+"="+c.name, childDSN+"="+dsn)
+	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		return nil, err

@@ -48,7 +48,8 @@ func (d database) publishMemory(ctx context.Context, n int) (peak, allocated flo
 		return 0, 0, err
 	}
 	runtime.GC()
-	heapBefore, totalBefore := runtimeBytes(heap), runtimeBytes(total)
+	heapBefore := runtimeBytes(heap)
+	totalBefore := runtimeBytes(total)
 	published := make(chan error, 1)
 	go func() { published <- t.queue.Publish(ctx, messages...) }()
 	most := heapBefore
@@ -59,7 +60,8 @@ func (d database) publishMemory(ctx context.Context, n int) (peak, allocated flo
 		case <-time.After(time.Millisecond):
 		}
 	}
-	peak, allocated = float64(most-heapBefore)/float64(n), float64(runtimeBytes(total)-totalBefore)/float64(n)
+	peak = float64(most-heapBefore) / float64(n)
+	allocated = float64(runtimeBytes(total)-totalBefore) / float64(n)
 	runtime.KeepAlive(messages)
 	if err == nil {
 		err = sqlCount(t.sql, "bench_jobs").is(n + 1)(ctx)

@@ -236,7 +236,9 @@ func (c crowd) measure(ctx context.Context, w *sheet, n int) (cells []string, er
 	if err != nil {
 		return nil, err
 	}
-	all, ours, heap := runtime.NumGoroutine(), ourGoroutines(), inUse()
+	all := runtime.NumGoroutine()
+	ours := ourGoroutines()
+	heap := inUse()
 	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler), StartTimeout: 5 * time.Minute} // the start is measured, also on a slow day
 	for i := range n {
 		rt.Handle(h.queue(i), func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{Workers: queueWorkers})
@@ -259,7 +261,8 @@ func (c crowd) measure(ctx context.Context, w *sheet, n int) (cells []string, er
 	}
 	took := time.Since(began)
 	wait(ctx, calming)
-	before, used := int64(0), cpuTime()
+	before := int64(0)
+	used := cpuTime()
 	if h.statements != nil {
 		if before, err = h.statements(ctx); err != nil {
 			return nil, err
@@ -270,7 +273,8 @@ func (c crowd) measure(ctx context.Context, w *sheet, n int) (cells []string, er
 	cpu := cpuTime() - used
 	row := fmt.Sprintf("%s, %d", c.name, n)
 	ours = ourGoroutines() - ours
-	goroutines, clients := float64(ours)/float64(n), float64(runtime.NumGoroutine()-all-ours)/float64(n)
+	goroutines := float64(ours) / float64(n)
+	clients := float64(runtime.NumGoroutine()-all-ours) / float64(n)
 	kB := float64(inUse()-heap) / float64(n) / 1000
 	w.keep(row, "started in, s", took.Seconds())
 	w.keep(row, "goroutines a queue", goroutines)

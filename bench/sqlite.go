@@ -318,7 +318,8 @@ func (h *sqliteHand) takeClaimed(ctx context.Context, n int) error {
 		}
 		if i < n && err == nil {
 			id, attempt, err = h.next(ctx, tx)
-			attempt, until = attempt+1, time.Now().Add(30*time.Second).UnixMicro()
+			attempt = attempt + 1
+			until = time.Now().Add(30 * time.Second).UnixMicro()
 			if err == nil {
 				_, err = tx.StmtContext(ctx, h.claim).ExecContext(ctx, until, id)
 			}

@@ -68,7 +68,8 @@ func telemetryCost(ctx context.Context, w *sheet, scale int) error {
 		})), 1})
 	}
 
-	times, allocs := make([][]time.Duration, len(all)), make([]float64, len(all))
+	times := make([][]time.Duration, len(all))
+	allocs := make([]float64, len(all))
 	for round := range telemetryRounds + 1 { // the first warms up
 		for i, one := range all {
 			run, err := one.prepare(ctx, n)

@@ -29,7 +29,8 @@ func TestProduction_MigratesRunsAJobAndStops(t *testing.T) {
 	env := append(os.Environ(), "INTERNAL_ADDR=127.0.0.1:0", "DATABASE_URL="+url)
 	dir := t.TempDir()
 	for _, block := range fenced.FindAllStringSubmatch(read(t, "production.md"), -1) {
-		if first, _, _ := strings.Cut(block[2], "\n"); block[1] == "go" {
+		if block[1] == "go" {
+			first, _, _ := strings.Cut(block[2], "\n")
 			require.NoError(t, os.WriteFile(filepath.Join(dir, first[3:]), []byte(block[2]), 0o600))
 		}
 	}

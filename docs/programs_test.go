@@ -23,9 +23,12 @@ func TestPrograms_BuildAndPrintTheirOutput(t *testing.T) {
 	for _, page := range []string{"../README.md", "tutorial.md"} {
 		t.Run(filepath.Base(page), func(t *testing.T) {
 			t.Parallel()
-			dir, built := t.TempDir(), false
+			dir := t.TempDir()
+			built := false
 			for _, block := range fenced.FindAllStringSubmatch(read(t, page), -1) {
-				switch language, text := block[1], block[2]; language {
+				language := block[1]
+				text := block[2]
+				switch language {
 				case "go":
 					first, _, _ := strings.Cut(text, "\n")
 					require.Regexp(t, `^// \w+\.go$`, first, "a Go block starts with its file name")
@@ -56,7 +59,8 @@ func expectOutput(t *testing.T, dir string, want []string) {
 	defer cancel()
 	var log strings.Builder
 	program := exec.CommandContext(ctx, filepath.Join(dir, "program"))
-	program.Dir, program.Stderr = dir, &log
+	program.Dir = dir
+	program.Stderr = &log
 	if strings.Contains(read(t, filepath.Join(dir, "main.go")), "AMQP_URL") {
 		program.Env = append(os.Environ(), "AMQP_URL="+rabbitWithoutQueues(t, "emails", "emails.dead"))
 	}

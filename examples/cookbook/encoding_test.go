@@ -17,7 +17,8 @@ func TestMessage_CompressedWithReplyTo(t *testing.T) {
 	broker, err := rabbit.New(rabbit.Config{URLs: []string{amqpURL(t)}}) // your amqp:// URL
 	require.NoError(t, err)
 	defer broker.Close(context.Background())
-	got, rt := make(chan string, 1), &settle.Runtime{}
+	got := make(chan string, 1)
+	rt := &settle.Runtime{}
 	rt.Handle(&rabbit.BroadcastQueue{Broker: broker, Bindings: []rabbit.Binding{{Exchange: "amq.direct", Key: "quote"}}}, // or any queue
 		settle.JSON(func(_ context.Context, sku string, d *settle.Delivery) settle.Outcome { // JSON decompresses the body
 			got <- sku + ", reply to " + d.ReplyTo // broker.Reply(ctx, d, answer) publishes there

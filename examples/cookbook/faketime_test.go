@@ -14,7 +14,8 @@ import (
 func TestMailer_SurvivesAnHourOfOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // an hour passes in a millisecond
 		var broker settlemem.Broker
-		emails, began := broker.Queue("emails"), time.Now()
+		emails := broker.Queue("emails")
+		began := time.Now()
 		send := func(context.Context, *settle.Delivery) error {
 			if time.Since(began) < time.Hour {
 				return errors.New("the mail server is unavailable")

@@ -25,7 +25,8 @@ func TestInbox_ExactlyOnce(t *testing.T) {
 	payments := new(settlemem.Broker).Queue("payments") // in your service: RabbitMQ or Pulsar
 	payment := settle.Message{ID: "payment-7", Body: []byte("30 EUR")}
 	require.NoError(t, errors.Join(err, booked.CreateTable(ctx), payments.Publish(ctx, payment, payment))) // twice
-	rt, calls := &settle.Runtime{}, 0
+	rt := &settle.Runtime{}
+	calls := 0
 	booked.Handle(rt, payments, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
 		_, err := tx.ExecContext(ctx, "INSERT INTO payment VALUES (?, ?)", d.ID, string(d.Body))
 		calls++

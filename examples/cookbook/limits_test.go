@@ -19,13 +19,16 @@ func TestLimit_RatePerCustomer(t *testing.T) {
 	db, err := sqlite.Open(t.TempDir()+"/limits.db", sqlite.Options{})
 	require.NoError(t, err)
 	defer db.Close()
-	calls, ctl := db.Queue(sqlq.Jobs("jobs", "calls")), control.New(db, control.Options{})
+	calls := db.Queue(sqlq.Jobs("jobs", "calls"))
+	ctl := control.New(db, control.Options{})
 	backlog := append(slices.Repeat([]settle.Message{{Key: "ann"}}, 1000), settle.Message{Key: "bob"})
 	hourly := control.Limit{By: control.ByKey, Rate: 1.0 / 3600}
 	require.NoError(t, errors.Join(calls.CreateTable(ctx), ctl.CreateTable(ctx), ctl.SetDefaultLimit(ctx, "jobs/calls", hourly), calls.Publish(ctx, backlog...)))
-	rt, called := &settle.Runtime{Control: ctl}, []string{}
+	rt := &settle.Runtime{Control: ctl}
+	called := []string{}
 	rt.Handle(calls, func(_ context.Context, d *settle.Delivery) settle.Outcome {
-		if called = append(called, d.Key); d.Key == "bob" {
+		called = append(called, d.Key)
+		if d.Key == "bob" {
 			stop()
 		}
 		return settle.Ack()

@@ -19,8 +19,8 @@ func Example_inOrder() {
 	table := sqlq.Standard("jobs", "moves")
 	table.FIFO = true // by Message.Key
 	moves := db.Queue(table)
-	rome, oslo := settle.Message{Key: "ann", Body: []byte("Rome")}, settle.Message{Key: "ann", Body: []byte("Oslo")}
-	if err := errors.Join(moves.CreateTable(ctx), moves.Publish(ctx, rome, oslo)); err != nil {
+	messages := []settle.Message{{Key: "ann", Body: []byte("Rome")}, {Key: "ann", Body: []byte("Oslo")}}
+	if err := errors.Join(moves.CreateTable(ctx), moves.Publish(ctx, messages...)); err != nil {
 		panic(err)
 	}
 	rt := &settle.Runtime{}

@@ -20,7 +20,9 @@ var greet = job.DefineWith("greet", job.Codec[*pb.StringValue]{
 
 func Example_protobufJob() {
 	ctx, stop := context.WithCancel(context.Background())
-	queue, router, rt := new(settlemem.Broker).Queue("greetings"), job.NewRouter(), &settle.Runtime{}
+	queue := new(settlemem.Broker).Queue("greetings")
+	router := job.NewRouter()
+	rt := &settle.Runtime{}
 	if _, err := greet.Enqueue(ctx, queue, pb.String("ann")); err != nil {
 		panic(err)
 	}

@@ -22,7 +22,8 @@ func TestLimit_PerTenantOnRabbitMQ(t *testing.T) {
 	ctl := control.New(db, control.Options{})
 	require.NoError(t, ctl.CreateTable(t.Context()))
 	require.NoError(t, ctl.SetDefaultLimit(t.Context(), "exports", control.Limit{By: control.ByKey, Concurrency: 1}))
-	started, rt := make(chan string, 1), &settle.Runtime{Control: ctl}
+	started := make(chan string, 1)
+	rt := &settle.Runtime{Control: ctl}
 	exports := &rabbit.QuorumQueue{Broker: broker, Queue: "exports", DeclareTopology: true, Delay: rabbit.WaitQueue{}}
 	rt.Handle(exports, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		started <- d.Key
@@ -31,7 +32,8 @@ func TestLimit_PerTenantOnRabbitMQ(t *testing.T) {
 	}, settle.Options{Workers: 2, MaxAttempts: 5, DeadLetter: "exports.dead"})
 	go rt.Run(t.Context())
 	require.Eventually(t, func() bool { return rt.Ready() == nil }, time.Minute, 10*time.Millisecond)
-	ann, bob := settle.Message{Key: "ann"}, settle.Message{Key: "bob"}
+	ann := settle.Message{Key: "ann"}
+	bob := settle.Message{Key: "bob"}
 	require.NoError(t, (&rabbit.Publisher{Broker: broker, RoutingKey: "exports"}).Publish(t.Context(), ann, ann, ann, bob))
 	require.ElementsMatch(t, []string{"ann", "bob"}, []string{<-started, <-started}) // ann's backlog does not delay bob
 }

@@ -39,7 +39,8 @@ func TestAPI_ShowsProgressAndResult(t *testing.T) {
 	require.NoError(t, err)
 	defer db.Close()
 	ctx, stop := context.WithCancel(t.Context())
-	proceed, done := make(chan struct{}, shards), make(chan error)
+	proceed := make(chan struct{}, shards)
+	done := make(chan error)
 	rebuildShard = func(string, int64) {
 		select {
 		case <-proceed:

@@ -87,7 +87,9 @@ func billing(orm ORM, next *postgres.Queue) func(context.Context, *sql.Tx, *sett
 // What an ORM writes in a handler's transaction is committed with the end of the message, or with its mark in an inbox, and else undone.
 func TestAHandlerThatWritesByTheORM(t *testing.T) {
 	each(t, func(t *testing.T, db *postgres.DB, orm ORM) {
-		orders, copies, next := newQueue(t, db, "orders"), newQueue(t, db, "copies"), newQueue(t, db, "next")
+		orders := newQueue(t, db, "orders")
+		copies := newQueue(t, db, "copies")
+		next := newQueue(t, db, "next")
 		box := inbox.New(db.WithSQLTx(), inbox.Options{Consumer: "billing"})
 		require.NoError(t, box.CreateTable(t.Context()))
 		sqltest.Publish(t, orders, "ann", "bob")

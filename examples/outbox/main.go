@@ -81,7 +81,8 @@ func run(ctx context.Context, broker *rabbit.Broker, out io.Writer, at gap) (err
 func (w work) killed(ctx context.Context, out io.Writer) error {
 	self := exec.CommandContext(ctx, os.Args[0], os.Args[1:]...)
 	self.Env = append(os.Environ(), inherited+"="+strings.Join([]string{w.db, w.queue, string(w.at)}, "\n"))
-	self.Stdout, self.Stderr = out, os.Stderr
+	self.Stdout = out
+	self.Stderr = os.Stderr
 	var exit *exec.ExitError
 	switch err := self.Run(); {
 	case errors.As(err, &exit) && !exit.Exited():

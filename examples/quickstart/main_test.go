@@ -42,7 +42,8 @@ func command(args ...string) (*exec.Cmd, *bytes.Buffer) {
 	cmd := exec.Command(os.Args[0], args...)
 	cmd.Env = append(os.Environ(), "QUICKSTART_RUN=1")
 	var out bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &out
+	cmd.Stdout = &out
+	cmd.Stderr = &out
 	return cmd, &out
 }
 
@@ -204,7 +205,8 @@ func TestEvents_MalformedFileEnqueuesNothing(t *testing.T) {
 func TestKilledAndRunAgain(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	path, file := filepath.Join(dir, "webhooks.db"), filepath.Join(dir, "events.jsonl")
+	path := filepath.Join(dir, "webhooks.db")
+	file := filepath.Join(dir, "events.jsonl")
 	var lines strings.Builder
 	const total = 400
 	for i := range total {

@@ -45,8 +45,10 @@ func (t *tally) Noticed(settle.Notice) {}
 // or ctx ends. On what is no terminal it writes a line now and then.
 func watch(ctx context.Context, queue *sqlite.Queue, t *tally, lease time.Duration, out io.Writer) {
 	live := isTerminal(out)
-	every, looks := 200*time.Millisecond, 0
-	ended, still := int64(-1), 0 // how many looks have seen nothing end
+	every := 200 * time.Millisecond
+	looks := 0
+	ended := int64(-1)
+	still := 0 // how many looks have seen nothing end
 	tick := time.NewTicker(every)
 	defer tick.Stop()
 	for {
@@ -54,7 +56,8 @@ func watch(ctx context.Context, queue *sqlite.Queue, t *tally, lease time.Durati
 		if err == nil {
 			line := fmt.Sprintf("%4d waiting  %4d delivered  %4d retries  %4d dead letters", left, t.delivered.Load(), t.retried.Load(), t.dead.Load())
 			if n := t.delivered.Load() + t.retried.Load() + t.dead.Load(); n != ended {
-				ended, still = n, 0
+				ended = n
+				still = 0
 			} else if still++; still > 5 {
 				line += fmt.Sprintf("  (jobs of a killed process are redelivered within %v)", lease)
 			}

@@ -78,9 +78,13 @@ func (s *shop) fill(ctx context.Context) error {
 	}
 
 	var jobs, receipts []settle.Message
-	add := func(m settle.Message, encodeErr error) { jobs, err = append(jobs, m), errors.Join(err, encodeErr) }
+	add := func(m settle.Message, encodeErr error) {
+		jobs = append(jobs, m)
+		err = errors.Join(err, encodeErr)
+	}
 	for i := range 60 {
-		tenant, order := job.Key([]string{"acme", "globex", "initech"}[i%3]), 1000+i
+		tenant := job.Key([]string{"acme", "globex", "initech"}[i%3])
+		order := 1000 + i
 		to := fmt.Sprintf("customer%d@example.com", i)
 		add(buildReport.Message(report{Name: "stock", Day: time.Now().AddDate(0, 0, -i).Format(time.DateOnly)}, tenant))
 		switch i % 5 {
@@ -94,7 +98,8 @@ func (s *shop) fill(ctx context.Context) error {
 			add(trackParcel.Message(parcel{Order: order}, tenant))
 		case 4: // waits in the outbox, then completes
 			m, encodeErr := sendEmail.Message(email{To: to, Template: "receipt"}, tenant, job.To("shop"), job.Delay(time.Duration(i-4)*time.Minute))
-			receipts, err = append(receipts, m), errors.Join(err, encodeErr)
+			receipts = append(receipts, m)
+			err = errors.Join(err, encodeErr)
 		}
 	}
 	if err != nil {

@@ -14,7 +14,9 @@ import (
 // add the dead letters.
 func (s *shop) startTrouble(ctx context.Context, rt *settle.Runtime) error {
 	ack := func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }
-	newsletters, texts, exports := s.queue("newsletters"), s.queue("sms"), s.queue("exports")
+	newsletters := s.queue("newsletters")
+	texts := s.queue("sms")
+	exports := s.queue("exports")
 
 	// A paused queue.
 	rt.Handle(newsletters, ack, settle.JobOptions(2, "newsletters.dead"))

@@ -32,7 +32,8 @@ type program struct {
 func (p *program) start(t *testing.T) {
 	t.Helper()
 	p.process = exec.Command(p.path, p.arguments...)
-	p.process.Env, p.process.Stderr = p.environment, p
+	p.process.Env = p.environment
+	p.process.Stderr = p
 	require.NoError(t, p.process.Start())
 }
 

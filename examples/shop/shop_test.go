@@ -60,7 +60,8 @@ func (s *system) measured(t *testing.T) {
 		assert.Regexp(t, `settle_job_duration_seconds_count{[^}]*`+want+`[^}]*settle_type="order\.\w+"} [1-9]`, body)
 	}
 	services.TestAll(t)
-	server, file := services.URL(t, services.Prometheus), fmt.Sprintf("%s/shop-%d.json", services.PrometheusFiles(t), os.Getpid())
+	server := services.URL(t, services.Prometheus)
+	file := fmt.Sprintf("%s/shop-%d.json", services.PrometheusFiles(t), os.Getpid())
 	target := strings.TrimPrefix(s.shop.url("operators"), "http://")
 	require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, `[{"targets": [%q]}]`, target), 0o644))
 	defer os.Remove(file)
@@ -76,9 +77,11 @@ func (s *system) measured(t *testing.T) {
 
 func (s *system) killed(t *testing.T) {
 	const customers = 8
-	orders, kills := 120, 1
+	orders := 120
+	kills := 1
 	if services.All() {
-		orders, kills = 400, 3
+		orders = 400
+		kills = 3
 	}
 	s.stock(t, "pen", 5*orders)
 	ids := make([]string, orders)

@@ -34,7 +34,8 @@ type system struct {
 
 func newSystem(t *testing.T) *system {
 	name := fmt.Sprintf("settle_shop_%d", os.Getpid())
-	dsn, url := services.URL(t, services.Postgres), services.URL(t, services.Rabbit)
+	dsn := services.URL(t, services.Postgres)
+	url := services.URL(t, services.Rabbit)
 	services.Ctl(t, services.Rabbit, "add_vhost", name)
 	t.Cleanup(func() { services.Ctl(t, services.Rabbit, "delete_vhost", name) })
 	services.Ctl(t, services.Rabbit, "set_permissions", "-p", name, "guest", ".*", ".*", ".*")
@@ -107,7 +108,8 @@ func (s *system) shipped(t *testing.T, prefix string, ids ...string) {
 	rows, err := s.db.Query(t.Context(), "SELECT order_id, count(*) FROM mails WHERE starts_with(order_id, $1) GROUP BY order_id", prefix)
 	require.NoError(t, err)
 	defer rows.Close()
-	mails, once := make(map[string]int), make(map[string]int)
+	mails := make(map[string]int)
+	once := make(map[string]int)
 	for rows.Next() {
 		var id string
 		var n int

@@ -50,7 +50,8 @@ func main() {
 // payments is the standard table with the account as its key. Advisory locks need no lease column.
 func payments() sqlq.Table {
 	table := sqlq.Standard("settle_example_payments", "")
-	table.Key, table.LockedUntil = "account_id", ""
+	table.Key = "account_id"
+	table.LockedUntil = ""
 	table.Form = sqlq.AdvisoryLock{Key: "account-{account_id}"}
 	return table
 }

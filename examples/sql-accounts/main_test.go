@@ -33,7 +33,8 @@ func TestRun(t *testing.T) {
 				_, err := fmt.Sscanf(line, "%d payments by Ada, %d by Ben", &ada, &ben)
 				require.NoError(t, err, out)
 				assert.Equal(t, each, ada+ben, "each payment is booked once")
-				done["Ada"], done["Ben"] = done["Ada"]+ada, done["Ben"]+ben
+				done["Ada"] += ada
+				done["Ben"] += ben
 			}
 			assert.Positive(t, done["Ada"], "both services take part")
 			assert.Positive(t, done["Ben"], "both services take part")

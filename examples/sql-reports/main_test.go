@@ -22,12 +22,14 @@ func TestRun(t *testing.T) {
 		assert.Contains(t, out, line)
 	}
 	assert.NotContains(t, out, "year, attempt 1: written", "who has lost the lease is told in time to stop")
-	written, renewals := 0, 0
+	written := 0
+	renewals := 0
 	for _, line := range strings.Split(out, "\n") {
 		name, _, _ := strings.Cut(line, ", ")
 		var attempt, renewed int
 		if _, err := fmt.Sscanf(strings.TrimPrefix(line, name), ", attempt %d: written in 2.5s, 1s lease renewed %d times", &attempt, &renewed); err == nil {
-			written, renewals = written+1, renewals+renewed
+			written = written + 1
+			renewals = renewals + renewed
 		}
 	}
 	assert.GreaterOrEqual(t, written, 2, out)

@@ -50,7 +50,8 @@ func run(ctx context.Context, db *postgres.DB, out io.Writer) error {
 		return err
 	}
 	table := sqlq.Standard("transfers", "transfers")
-	table.Form, table.LockedUntil = sqlq.RowLock{}, "" // a row lock needs no lease column
+	table.Form = sqlq.RowLock{}
+	table.LockedUntil = "" // a row lock needs no lease column
 	queue := db.Queue(table)
 	if err := queue.CreateTable(ctx); err != nil {
 		return err

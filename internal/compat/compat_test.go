@@ -161,11 +161,13 @@ func TestReleasedTables_Open(t *testing.T) {
 }
 
 func (f fixture) testQueue(t *testing.T) {
-	ctx, q := t.Context(), f.queue("main")
+	ctx := t.Context()
+	q := f.queue("main")
 	require.NoError(t, q.CreateTable(ctx))
 	attempts := map[string][]int{"ready": {1}, "\x00\xffbinary": {1}, "retried": {2}, "crashed": {2}, "dead": {1}, "new": {1}}
 	if f.version >= 4 {
-		attempts["unique"], attempts["unique-window"] = []int{1}, []int{1}
+		attempts["unique"] = []int{1}
+		attempts["unique-window"] = []int{1}
 		for _, key := range []settle.Unique{{Key: "order-1", Tell: true}, {Key: "order-2", For: time.Hour, Tell: true}} {
 			assert.ErrorIs(t, q.Publish(ctx, settle.Message{Body: []byte("duplicate"), Unique: key}), settle.ErrDuplicate)
 		}
@@ -220,7 +222,8 @@ func (p publisher) Publish(_ context.Context, msgs ...settle.Message) error {
 }
 
 func (f fixture) testOutbox(t *testing.T) {
-	ctx, box := t.Context(), f.outbox()
+	ctx := t.Context()
+	box := f.outbox()
 	require.NoError(t, box.CreateTable(ctx))
 	counts, err := box.Count(ctx)
 	require.NoError(t, err)
@@ -229,7 +232,8 @@ func (f fixture) testOutbox(t *testing.T) {
 	require.NoError(t, err)
 	var ids, bodies []string
 	for _, letter := range letters {
-		ids, bodies = append(ids, letter.ID), append(bodies, string(letter.Message.Body))
+		ids = append(ids, letter.ID)
+		bodies = append(bodies, string(letter.Message.Body))
 	}
 	require.ElementsMatch(t, []string{"set-aside", "dead"}, bodies)
 	_, err = box.SendAgain(ctx, ids...)

@@ -20,8 +20,10 @@ import (
 
 // Stored unique keys still deduplicate, and stored jobs reach their types with their snooze count.
 func (f fixture) testTypedJobs(t *testing.T) {
-	ctx, q := t.Context(), f.queue("typed")
-	index, indexOrder := job.Define[string]("index"), job.Define[string]("index:order")
+	ctx := t.Context()
+	q := f.queue("typed")
+	index := job.Define[string]("index")
+	indexOrder := job.Define[string]("index:order")
 	for i, key := range []job.Option{job.Unique("user:1"), job.UniqueFor("2", time.Hour), job.UniqueWhileWaiting("3")} {
 		_, err := index.Enqueue(ctx, q, "duplicate", key, job.ReportDuplicate())
 		assert.ErrorIs(t, err, settle.ErrDuplicate, "key %d", i)
@@ -73,7 +75,8 @@ func testControlState(t *testing.T, ctl *control.Control) {
 	assert.Contains(t, queues, "pause-ended")
 	assert.False(t, queues["pause-ended"].Paused)
 
-	byTenant, limited := control.ByHeader("tenant"), queues["jobs/limited"]
+	byTenant := control.ByHeader("tenant")
+	limited := queues["jobs/limited"]
 	assert.True(t, limited.Known)
 	assert.Equal(t, []control.Limit{
 		{Concurrency: 20},
@@ -92,7 +95,9 @@ func testControlState(t *testing.T, ctl *control.Control) {
 
 // The release's pause applies, and a process of the release still holds the permit of "key-held".
 func (f fixture) testPauseAndPermits(t *testing.T, ctl *control.Control) {
-	ctx, paused, limited := t.Context(), f.queue("paused"), f.queue("limited")
+	ctx := t.Context()
+	paused := f.queue("paused")
+	limited := f.queue("limited")
 	require.NoError(t, paused.Publish(ctx, settle.Message{Body: []byte("paused")}))
 	require.NoError(t, limited.Publish(ctx, settle.Message{Key: "key-held", Body: []byte("blocked")}))
 	require.NoError(t, limited.Publish(ctx, settle.Message{Key: "other", Body: []byte("free")}))

@@ -36,7 +36,8 @@ func SpreadOf(values []float64) Spread {
 
 // over returns the spread of values, each over the median of the base.
 func over(values, base []float64) Spread {
-	s, by := SpreadOf(values), SpreadOf(base).Median
+	s := SpreadOf(values)
+	by := SpreadOf(base).Median
 	if by == 0 {
 		return Spread{}
 	}
@@ -53,7 +54,8 @@ type Difference struct {
 // Compare compares two files. Speed and processor time are taken relative to the median of the comparison's base, so that another machine is
 // no move. Series are taken as they are.
 func Compare(old, now *File) (d Difference) {
-	before, after := old.spreads(), now.spreads()
+	before := old.spreads()
+	after := now.spreads()
 	for _, name := range slices.Sorted(maps.Keys(before)) {
 		if after[name] == nil {
 			d.Alone = append(d.Alone, name)
@@ -97,10 +99,12 @@ func (f *File) spreads() map[string][]figure {
 			}
 		}
 		for _, s := range p.Series {
-			name, spread := part+": "+s.Measurement, SpreadOf(s.Values)
+			name := part + ": " + s.Measurement
+			spread := SpreadOf(s.Values)
 			if len(s.Values) == 1 {
 				by := onceWithin * math.Abs(spread.Median)
-				spread.Low, spread.High = spread.Median-by, spread.Median+by
+				spread.Low = spread.Median - by
+				spread.High = spread.Median + by
 			}
 			all[name] = append(all[name], figure{s.Row, s.Figure, spread})
 		}

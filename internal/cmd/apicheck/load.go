@@ -57,7 +57,8 @@ func loadWorkspace(dir string) (*workspace, error) {
 // goList runs go list with a format that prints "KEY VALUE" lines.
 func goList(dir string, args ...string) (map[string]string, error) {
 	cmd := exec.Command("go", append([]string{"list"}, args...)...)
-	cmd.Dir, cmd.Stderr = dir, os.Stderr
+	cmd.Dir = dir
+	cmd.Stderr = os.Stderr
 	cmd.Env = append(cmd.Environ(), "GOWORK=") // apicheck itself is built outside the workspace
 	out, err := cmd.Output()
 	if err != nil {

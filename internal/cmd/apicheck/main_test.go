@@ -35,7 +35,8 @@ func First(all func(func(int) bool)) int {
 `
 
 func TestRun_FailsOnIncompatibleChangesOnly(t *testing.T) {
-	source, snapshot := t.TempDir(), t.TempDir()
+	source := t.TempDir()
+	snapshot := t.TempDir()
 	write := func(name, text string) {
 		if err := os.MkdirAll(filepath.Dir(filepath.Join(source, name)), 0o755); err != nil {
 			t.Fatal(err)

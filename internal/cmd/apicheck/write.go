@@ -70,7 +70,8 @@ func (w *writer) declare(object types.Object) {
 	if w.files[pkg] == nil {
 		w.files[pkg] = &file{pkg, map[string]string{}, map[string]string{}}
 	}
-	f, name := w.files[pkg], object.Name()
+	f := w.files[pkg]
+	name := object.Name()
 	if _, seen := f.declarations[name]; seen {
 		return
 	}

@@ -34,8 +34,10 @@ func readAccepted(path, release string) (map[string]exceptions, error) {
 		if match[1] != release {
 			continue
 		}
-		pkg, name := match[2], match[3]
-		kind, value := match[4], match[5]
+		pkg := match[2]
+		name := match[3]
+		kind := match[4]
+		value := match[5]
 		if _, ok := all[pkg]; !ok {
 			all[pkg] = exceptions{reasons: map[string]string{}, renamed: map[string]string{}}
 		}

@@ -168,7 +168,9 @@ func forward(f *ast.FuncDecl) (signature, call string) {
 // summary returns the first sentence of a method's documentation, and a link to the rest. For a
 // method that "implements" an interface, the sentence comes from the interface.
 func (s source) summary(name string) string {
-	text, pkg, link := cmp.Or(summaries[name], s.methods[name].Doc.Text()), "engine", "engine.Queue."+name
+	text := cmp.Or(summaries[name], s.methods[name].Doc.Text())
+	pkg := "engine"
+	link := "engine.Queue." + name
 	if m := implements.FindStringSubmatch(text); m != nil && s.interfaces[m[1]+"."+name] != "" {
 		if strings.TrimSpace(text) == m[0]+"." {
 			link = m[1]

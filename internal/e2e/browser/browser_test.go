@@ -140,7 +140,8 @@ func press(value string) chromedp.Action[chromedp.Void] {
 }
 
 func TestPauseAndResume(t *testing.T) {
-	tab, s := newTab(t), open(t)
+	tab := newTab(t)
+	s := open(t)
 	tab.do(chromedp.Navigate(s.url))
 	tab.reads("h3", "orders")
 	tab.do(press("pause"))
@@ -155,7 +156,8 @@ func TestPauseAndResume(t *testing.T) {
 }
 
 func TestADeadLetterIsSentBackAndDelivered(t *testing.T) {
-	tab, s := newTab(t), open(t)
+	tab := newTab(t)
+	s := open(t)
 	close(s.mended)
 	tab.do(chromedp.Navigate(s.url), chromedp.Click(".figures a"))
 	tab.reads(".reason h2", "12 no stock for order …")
@@ -178,7 +180,8 @@ func TestADeadLetterIsSentBackAndDelivered(t *testing.T) {
 
 // Work that takes long shows how far it is, and its page leads to the letters once it has ended.
 func TestProgress(t *testing.T) {
-	tab, s := newTab(t), open(t)
+	tab := newTab(t)
+	s := open(t)
 	goOn := make(chan struct{})
 	s.FailPublish = func(string, settle.Message) error {
 		<-goOn
@@ -247,7 +250,8 @@ func TestEverybodyCanUseIt(t *testing.T) {
 }
 
 func TestWithoutJavaScript(t *testing.T) {
-	tab, s := newTab(t), open(t)
+	tab := newTab(t)
+	s := open(t)
 	_, err := chromedp.Call(tab, emulation.SetScriptExecutionDisabled, emulation.SetScriptExecutionDisabledParams{Value: true})
 	require.NoError(t, err)
 	tab.do(chromedp.Navigate(s.url), press("pause"))

@@ -52,7 +52,8 @@ func TestFleet_KilledWorkersShowAsAWarningAndARisingBacklog(t *testing.T) {
 	db, err := sqlite.Open(path, sqlite.Options{})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, db.Close()) })
-	queue, ctl := db.Queue(payments), control.New(db, control.Options{Logger: slog.New(slog.DiscardHandler)})
+	queue := db.Queue(payments)
+	ctl := control.New(db, control.Options{Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(t, errors.Join(queue.CreateTable(t.Context()), ctl.CreateTable(t.Context())))
 	var kills []func()
 	for range 2 {

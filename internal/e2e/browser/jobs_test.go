@@ -38,12 +38,14 @@ type office struct {
 
 func openOffice(t *testing.T) *office {
 	t.Helper()
-	ctx, quiet := t.Context(), slog.New(slog.DiscardHandler)
+	ctx := t.Context()
+	quiet := slog.New(slog.DiscardHandler)
 	db, err := sqlite.Open(filepath.Join(t.TempDir(), "app.db"), sqlite.Options{})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, db.Close()) })
 	table := sqlq.Standard("jobs", "emails")
-	table.Priority, table.ProcessedAt = "priority", "processed_at"
+	table.Priority = "priority"
+	table.ProcessedAt = "processed_at"
 	o := &office{emails: db.Queue(table), control: control.New(db, control.Options{Logger: quiet})}
 	box := outbox.New(db, outbox.Standard("events"), outbox.Options{Logger: quiet})
 	scheduler := &schedule.Scheduler{DB: db, Logger: quiet, Entries: []schedule.Entry{{
@@ -54,7 +56,8 @@ func openOffice(t *testing.T) *office {
 	require.NoError(t, o.control.SetLimit(ctx, "jobs/emails", control.Limit{By: control.ByKey, Concurrency: 8}))
 	require.NoError(t, o.control.SetLimit(ctx, "jobs/emails", control.Limit{Concurrency: 8}))
 	jobs := emails()
-	finite, hanging := jobs[:len(jobs)-3], jobs[len(jobs)-3:]
+	finite := jobs[:len(jobs)-3]
+	hanging := jobs[len(jobs)-3:]
 	require.NoError(t, o.emails.Publish(ctx, finite...))
 	require.NoError(t, o.emails.WithQueue("reports").Publish(ctx, slices.Repeat([]settle.Message{{Type: "report.build"}}, 37)...))
 
@@ -86,7 +89,8 @@ func openOffice(t *testing.T) *office {
 // emails returns jobs whose header "outcome" tells mailer what to do. Job 1 is retrying, job 10
 // is dead, and the last three hang.
 func emails() (all []settle.Message) {
-	types, tenants := []string{"email.receipt", "email.welcome", "email.password_reset", "invoice.send"}, []string{"acme", "globex", "initech"}
+	types := []string{"email.receipt", "email.welcome", "email.password_reset", "invoice.send"}
+	tenants := []string{"acme", "globex", "initech"}
 	for _, group := range []struct {
 		outcome string
 		n       int
@@ -163,8 +167,10 @@ func (tab *tab) emulate(scheme string, width int64) {
 func (tab *tab) run(script string) { ask(tab, chromedp.Evaluate[int](script+";0")) }
 
 func TestJobBrowser_PassesAxe(t *testing.T) {
-	tab, o := newTab(t), openOffice(t)
-	views, long := o.views(), strings.Repeat("W", 200)
+	tab := newTab(t)
+	o := openOffice(t)
+	views := o.views()
+	long := strings.Repeat("W", 200)
 	require.NoError(t, o.emails.Publish(t.Context(), settle.Message{Type: long, Key: long, Body: []byte(markup + long), Delay: 30 * time.Minute}))
 	require.NoError(t, o.emails.WithQueue(long[:60]).Publish(t.Context(), settle.Message{}))
 	for i, name := range slices.Sorted(maps.Keys(views)) {
@@ -188,7 +194,8 @@ func TestJobBrowser_PassesAxe(t *testing.T) {
 const overflowing = `[...document.querySelectorAll("html, .panel")].filter(e => e.scrollWidth > e.clientWidth).map(e => e.tagName)`
 
 func TestJobBrowser_ChangesJobs(t *testing.T) {
-	tab, o := newTab(t), openOffice(t)
+	tab := newTab(t)
+	o := openOffice(t)
 	tab.emulate("light", 1200)
 
 	// Select a range with the shift key, and cancel it.

@@ -40,7 +40,9 @@ func TestPictures(t *testing.T) {
 	}))
 	defer server.Close()
 	views := openOffice(t).views()
-	views["queues"], views["workers"], views["history"] = server.URL, server.URL+"?view=workers", server.URL+"?view=history"
+	views["queues"] = server.URL
+	views["workers"] = server.URL + "?view=workers"
+	views["history"] = server.URL + "?view=history"
 	require.NoError(t, os.MkdirAll(folder, 0o755))
 	tab := newTab(t)
 	tab.emulate("light", 1100)
@@ -64,13 +66,15 @@ func badHour(t *testing.T) map[string]*httptest.ResponseRecorder {
 	synctest.Test(t, func(t *testing.T) {
 		time.Sleep(time.Until(time.Date(2026, 12, 1, 9, 0, 0, 0, time.UTC)))
 		ctx, cancel := context.WithCancel(t.Context())
-		quiet, path := slog.New(slog.DiscardHandler), filepath.Join(t.TempDir(), "app.db")
+		quiet := slog.New(slog.DiscardHandler)
+		path := filepath.Join(t.TempDir(), "app.db")
 		var running sync.WaitGroup
 		process := func(version, group string, workers int) (*sqlite.DB, *control.Control, *settle.Runtime) {
 			db, err := sqlite.Open(path, sqlite.Options{})
 			require.NoError(t, err)
 			t.Cleanup(func() { _ = db.Close() }) // one is closed already
-			ctl, queue := control.New(db, control.Options{Logger: quiet, Version: version}), db.Queue(sqlq.Jobs("jobs", group))
+			ctl := control.New(db, control.Options{Logger: quiet, Version: version})
+			queue := db.Queue(sqlq.Jobs("jobs", group))
 			require.NoError(t, errors.Join(ctl.CreateTable(ctx), queue.CreateTable(ctx)))
 			rt := &settle.Runtime{Logger: quiet, Control: ctl}
 			rt.Handle(queue, warehouse(group), settle.JobOptions(workers, group+".dead"))

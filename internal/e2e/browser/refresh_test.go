@@ -12,7 +12,8 @@ import (
 )
 
 func TestJobList_RefreshKeepsSelectionAndScroll(t *testing.T) {
-	tab, o := newTab(t), openOffice(t)
+	tab := newTab(t)
+	o := openOffice(t)
 	tab.do(chromedp.EmulateViewport(1200, 400), chromedp.Navigate(o.views()["jobs"]), chromedp.Click(`.tabs a[href$="scheduled"]`))
 	tab.reads(".paging", "12 shown")
 	const ticked = `[...document.querySelectorAll("[name=pick]:checked")].map(e => e.value)`

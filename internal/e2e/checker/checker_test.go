@@ -50,7 +50,8 @@ func TestHistory(t *testing.T) {
 	if text := os.Getenv("SETTLE_EXPLORE"); text != "" {
 		length, err := time.ParseDuration(text)
 		require.NoError(t, err, "SETTLE_EXPLORE must be a duration, such as 30m")
-		seed, deadline = uint64(rand.Uint32()), time.Now().Add(length)
+		seed = uint64(rand.Uint32())
+		deadline = time.Now().Add(length)
 	}
 	var runs sync.WaitGroup
 	defer runs.Wait()

@@ -66,7 +66,8 @@ func newCluster(t *testing.T, c config, random *rand.Rand) *cluster {
 	}
 	switch {
 	case c.has(onPulsar):
-		s.BrokerURL, s.BrokerToken = services.URL(t, services.Pulsar), services.PulsarToken(t)
+		s.BrokerURL = services.URL(t, services.Pulsar)
+		s.BrokerToken = services.PulsarToken(t)
 	case c.has(onKafka):
 		s.BrokerURL = services.URLs(t, services.Kafka)[0]
 	case c.has(rabbitMQ...):
@@ -218,10 +219,12 @@ func (cl *cluster) read() {
 func (cl *cluster) await(done func() bool) {
 	ticker := time.NewTicker(25 * time.Millisecond)
 	defer ticker.Stop()
-	rounds, since := cl.history.Rounds(), time.Now()
+	rounds := cl.history.Rounds()
+	since := time.Now()
 	for cl.read(); !done(); cl.read() {
 		if cl.history.Rounds() > rounds {
-			rounds, since = cl.history.Rounds(), time.Now()
+			rounds = cl.history.Rounds()
+			since = time.Now()
 		}
 		if waited := time.Since(since); waited > time.Minute && waited > services.Patience(time.Minute) {
 			cl.t.Fatalf("a worker has not been ready for %v", waited)

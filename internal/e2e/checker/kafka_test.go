@@ -18,7 +18,8 @@ func (cl *cluster) createTopics() {
 	client, err := kgo.NewClient(kgo.SeedBrokers(cl.BrokerURL), kgo.MetadataMinAge(20*time.Millisecond))
 	require.NoError(cl.t, err)
 	cl.kafka = client
-	admin, topics := kadm.NewClient(client), []string{cl.Name, cl.Name + "-retry", cl.deadLetter()}
+	admin := kadm.NewClient(client)
+	topics := []string{cl.Name, cl.Name + "-retry", cl.deadLetter()}
 	cl.t.Cleanup(func() {
 		_, _ = admin.DeleteTopics(context.Background(), append(topics, cl.deadLetter()+".removed")...) // a topic that remains breaks no rule
 		client.Close()

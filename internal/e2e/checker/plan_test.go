@@ -79,20 +79,23 @@ func complete(c config, p pair, wanted map[pair]bool, random *rand.Rand) config 
 func plan(seed uint64) []config {
 	const candidates = 8
 	random := rand.New(rand.NewPCG(seed, 0))
-	pairs, wanted := allPairs(), map[pair]bool{}
+	pairs := allPairs()
+	wanted := map[pair]bool{}
 	for _, p := range pairs {
 		wanted[p] = true
 	}
 	var configs []config
 	for _, p := range pairs {
 		var best config
-		for most, try := 0, 0; wanted[p] && try < candidates; try++ {
+		most := 0
+		for try := 0; wanted[p] && try < candidates; try++ {
 			c := complete(nil, p, wanted, random)
 			if c == nil {
 				break
 			}
 			if gain := len(slices.DeleteFunc(pairsOf(c), func(q pair) bool { return !wanted[q] })); gain > most {
-				best, most = c, gain
+				best = c
+				most = gain
 			}
 		}
 		if best != nil {
@@ -124,7 +127,8 @@ func TestPlan_CoversEveryPair(t *testing.T) {
 		}
 	}
 	// Configurations that are drawn at random do not depend on the planner's search.
-	random, valid := rand.New(rand.NewPCG(fixedSeed, 1)), 0
+	random := rand.New(rand.NewPCG(fixedSeed, 1))
+	valid := 0
 	for range 150_000 {
 		var c config
 		for _, d := range dimensions {

@@ -67,12 +67,15 @@ func (s setup) workers() int {
 func (s setup) deadLetter() string { return s.Name + "-dead" }
 
 func (s setup) table() sqlq.Table {
-	c, t := s.Config, sqlq.Standard("jobs", s.Name)
+	c := s.Config
+	t := sqlq.Standard("jobs", s.Name)
 	if c.recorded() {
 		t = sqlq.Jobs("jobs", s.Name)
 		t.Priority = ""
 	}
-	t.Form, t.FIFO, t.StrictOrder = sqlq.Lease{For: rowLease}, c.has(fifo, strictOrder), c.has(strictOrder)
+	t.Form = sqlq.Lease{For: rowLease}
+	t.FIFO = c.has(fifo, strictOrder)
+	t.StrictOrder = c.has(strictOrder)
 	switch {
 	case t.FIFO && c.has(onMySQL, onMariaDB):
 		t.Form = sqlq.Lease{For: longRowLease}
@@ -97,7 +100,8 @@ func (s setup) options() settle.Options {
 	o := settle.Options{Workers: s.workers(), MaxAttempts: maxAttempts, DeadLetter: s.deadLetter()}
 	if s.Config.recorded() {
 		o = settle.JobOptions(s.workers(), s.deadLetter())
-		o.MaxAttempts, o.Backoff = maxAttempts, settle.Backoff{Min: retryDelay, Max: retryDelay}
+		o.MaxAttempts = maxAttempts
+		o.Backoff = settle.Backoff{Min: retryDelay, Max: retryDelay}
 	}
 	if s.Config.has(batches) {
 		o.BatchSize = batchSize
@@ -251,7 +255,8 @@ func (s setup) openBackend(db *database) (backend, error) {
 		broker, err := kafka.New(kafka.Config{Brokers: []string{s.BrokerURL}, Logger: silent, OperationTimeout: time.Minute})
 		source := &kafka.Subscription{Broker: broker, Topic: s.Name, Group: s.Name, OrderByKey: c.has(orderByKey), SessionTimeout: groupSession}
 		if c.has(retryTopic) {
-			source.RetryTopic, source.LongDelay = s.Name+"-retry", retryDelay
+			source.RetryTopic = s.Name + "-retry"
+			source.LongDelay = retryDelay
 		}
 		return backend{source, &kafka.Publisher{Broker: broker, Topic: s.Name}, broker.Close}, err
 	case c.has(onPulsar):
@@ -264,7 +269,8 @@ func (s setup) openBackend(db *database) (backend, error) {
 	case c.has(rabbitMQ...):
 		broker, err := rabbit.New(rabbit.Config{URLs: []string{s.BrokerURL}, Logger: silent})
 		delays := map[feature]rabbit.Delay{waitQueue: rabbit.WaitQueue{}, queuePerDelay: rabbit.WaitQueue{PerDelay: true}, noDelay: rabbit.NoDelay{}}
-		delay, settings := delays[c[1]], rabbit.Queue{SingleActiveConsumer: c.has(singleActive)}
+		delay := delays[c[1]]
+		settings := rabbit.Queue{SingleActiveConsumer: c.has(singleActive)}
 		var source settle.Source = &rabbit.QuorumQueue{Broker: broker, Queue: s.Name, DeclareTopology: true, Delay: delay, Settings: settings}
 		if c.has(onClassic) {
 			source = &rabbit.ClassicQueue{Broker: broker, Queue: s.Name, DeclareTopology: true, Delay: delay, Settings: settings}

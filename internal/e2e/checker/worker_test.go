@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/e2e/history"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/e2e/history"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -96,7 +96,8 @@ func (w *worker) run(ctx context.Context) error {
 	go func() {
 		for range signals {
 			w.journal.Record(history.Event{Kind: history.Remove})
-			if err := w.sub.Load().Remove(ctx); ctx.Err() == nil {
+			err := w.sub.Load().Remove(ctx)
+			if ctx.Err() == nil {
 				must(err)
 				w.sub.Store(w.register(rt, db, queue.source))
 			}
@@ -209,7 +210,8 @@ func (w *worker) perform(ctx context.Context, tx engine.Execer, batch ...*settle
 				return []settle.Outcome{settle.Retry(err)} // route returns the cause
 			}
 		}
-		steps[i], work = s.Steps[min(w.nextStep(s.ID), len(s.Steps)-1)], max(work, s.Work)
+		steps[i] = s.Steps[min(w.nextStep(s.ID), len(s.Steps)-1)]
+		work = max(work, s.Work)
 	}
 	if tx != nil && err == nil {
 		err = w.write(ctx, tx, batch[0])
@@ -219,7 +221,8 @@ func (w *worker) perform(ctx context.Context, tx engine.Execer, batch ...*settle
 	}
 	panics := false
 	for _, step := range steps {
-		if panics = panics || step == history.Panic; step == crash {
+		panics = panics || step == history.Panic
+		if step == crash {
 			w.journal.Record(history.Event{Kind: history.Crash})
 			must(syscall.Kill(os.Getpid(), syscall.SIGKILL))
 			select {}
@@ -230,7 +233,8 @@ func (w *worker) perform(ctx context.Context, tx engine.Execer, batch ...*settle
 		e := history.Event{Kind: history.Return, Outcome: steps[i]}
 		switch {
 		case err != nil:
-			e.Outcome, e.Err = history.Retry, err.Error()
+			e.Outcome = history.Retry
+			e.Err = err.Error()
 		case panics:
 			e.Outcome = history.Panic
 		}

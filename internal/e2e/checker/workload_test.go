@@ -42,7 +42,8 @@ const backlog = 30
 
 func (w *workload) run() {
 	c := w.Config
-	w.rowIDs, w.effects = map[int]string{}, map[int]int{}
+	w.rowIDs = map[int]string{}
+	w.effects = map[int]int{}
 	if w.chance(2) {
 		w.poison = 1 + w.random.IntN(backlog)
 	}
@@ -128,7 +129,9 @@ func (w *workload) limits() (loose, tight history.Limit) {
 }
 
 func (w *workload) change(to history.Limit) {
-	ctx, ctl, queue := w.t.Context(), w.db.control(), w.backend.source.Place().ControlName()
+	ctx := w.t.Context()
+	ctl := w.db.control()
+	queue := w.backend.source.Place().ControlName()
 	w.journal.Record(history.Event{Kind: history.Change, Limit: &to})
 	switch {
 	case to.Paused:
@@ -151,7 +154,8 @@ func (w *workload) tighten(to history.Limit) {
 	w.change(to)
 	w.awaitRounds(history.Propagation)
 	w.publish(backlog/3, direct)
-	known, deadline := len(w.history.Events), w.history.Rounds()+history.Starvation
+	known := len(w.history.Events)
+	deadline := w.history.Rounds() + history.Starvation
 	w.await(func() bool {
 		return w.history.Rounds() > deadline || len(w.history.Pending()) == 0 ||
 			slices.ContainsFunc(w.history.Events[known:], func(e history.Event) bool { return e.Kind == history.Start || e.Kind == history.Refuse })
@@ -181,7 +185,8 @@ func (w *workload) upgrade() {
 // cancel cancels a running message if there is one, and otherwise a waiting one.
 func (w *workload) cancel() {
 	w.read()
-	choice, ids := w.random.IntN(1000), w.history.Running()
+	choice := w.random.IntN(1000)
+	ids := w.history.Running()
 	if len(ids) == 0 {
 		ids = w.history.Pending()
 	}
@@ -229,7 +234,8 @@ func (w *workload) recordEffects() {
 // drain waits until every message has ended. It reports false if they stop making progress, which the
 // rules then explain.
 func (w *workload) drain() bool {
-	pending, progressed := -1, 0
+	pending := -1
+	progressed := 0
 	for round := 0; round-progressed <= 2*history.Starvation; round++ {
 		w.recordEffects()
 		if round%5 == 0 {
@@ -246,7 +252,8 @@ func (w *workload) drain() bool {
 			return true
 		}
 		if left != pending {
-			pending, progressed = left, round
+			pending = left
+			progressed = round
 		}
 		w.awaitRounds(1)
 	}
@@ -286,7 +293,8 @@ var errRollBack = errors.New("roll back")
 
 // publish publishes n new messages in one call.
 func (w *workload) publish(n int, mode publishMode) {
-	ctx, first := w.t.Context(), w.published+1
+	ctx := w.t.Context()
+	first := w.published + 1
 	queue, onTable := w.backend.source.(*engine.Queue)
 	msgs := make([]settle.Message, n)
 	for i := range msgs {
@@ -338,8 +346,12 @@ func (w *workload) publish(n int, mode publishMode) {
 // newMessage returns a random message, and records that it is about to be published.
 func (w *workload) newMessage(relayed bool) settle.Message {
 	w.published++
-	c, r, s := w.Config, w.random, w.newScript(w.published)
-	jobType, key, tenant := pick(r, oldType, oldType, newType), pick(r, "a", "a", "b", "c", "d"), pick(r, "big", "big", "big", "small")
+	c := w.Config
+	r := w.random
+	s := w.newScript(w.published)
+	jobType := pick(r, oldType, oldType, newType)
+	key := pick(r, "a", "a", "b", "c", "d")
+	tenant := pick(r, "big", "big", "big", "small")
 	// Random ids show whether the order depends on them.
 	options := []job.Option{job.ID(fmt.Sprintf("%08x-%d", r.Uint32(), s.ID)), job.Key(key), job.Header("tenant", tenant)}
 	if c.has(priorities) {
@@ -348,7 +360,8 @@ func (w *workload) newMessage(relayed bool) settle.Message {
 	if c.has(tables...) && w.chance(12) {
 		options = append(options, job.Delay(2*retryDelay))
 	}
-	if uniqueKey := pick(r, "x", "y"); w.chance(3) && s.ID != w.poison {
+	uniqueKey := pick(r, "x", "y")
+	if w.chance(3) && s.ID != w.poison {
 		scopes := map[feature]job.Option{
 			uniqueUntilDone: job.Unique(uniqueKey), uniqueWhileWaiting: job.UniqueWhileWaiting(uniqueKey),
 			uniqueFor: job.UniqueFor(uniqueKey, time.Hour), debounce: job.DebounceUpTo(uniqueKey, 20*time.Millisecond, pick(r, 0, retryDelay)),

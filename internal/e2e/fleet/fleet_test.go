@@ -68,7 +68,8 @@ func onRabbit(t *testing.T, server services.Service, delay rabbit.Delay, setting
 }
 
 func onPulsar(t *testing.T, kind pulsar.Type) *fleet {
-	url, token := services.URL(t, services.Pulsar), services.PulsarToken(t)
+	url := services.URL(t, services.Pulsar)
+	token := services.PulsarToken(t)
 	f, topic := newFleet(t)
 	t.Cleanup(func() {
 		for _, name := range []string{topic, f.deadLetter} {
@@ -203,8 +204,10 @@ func limitsTenants(t *testing.T, f *fleet) {
 		case <-r.stopping:
 		}
 	}
-	a, b := f.start(workers, handle), f.start(workers, handle)
-	ctx, ctl := t.Context(), a.control
+	a := f.start(workers, handle)
+	b := f.start(workers, handle)
+	ctx := t.Context()
+	ctl := a.control
 	require.NoError(t, ctl.SetLimit(ctx, a.queue, control.Limit{By: control.ByHeader("tenant"), Concurrency: limit}))
 	require.NoError(t, ctl.Pause(ctx, a.queue))
 	for _, r := range []*replica{a, b} {

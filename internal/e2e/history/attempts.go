@@ -43,7 +43,8 @@ func (h *History) lifeStart(m *message, at int) int {
 
 // deadOnPurpose reports whether a handler dead-lettered m, or a router did after the grace period.
 func (h *History) deadOnPurpose(m *message, at int) bool {
-	refused, from := h.first(m, Refuse), h.lifeStart(m, at)
+	refused := h.first(m, Refuse)
+	from := h.lifeStart(m, at)
 	return slices.ContainsFunc(m.events, func(i int) bool {
 		e := &h.Events[i]
 		return i > from && i < at && (e.Kind == Return && (e.Outcome == DeadLetter || e.Outcome == Drop && h.KeepsDrops) ||
@@ -53,7 +54,8 @@ func (h *History) deadOnPurpose(m *message, at int) bool {
 
 // chargeable returns the most attempts that m may have spent before a position.
 func (h *History) chargeable(m *message, at int) int {
-	from, n := h.lifeStart(m, at), 0
+	from := h.lifeStart(m, at)
+	n := 0
 	for _, i := range m.events {
 		// A lease can end before its row reaches a handler.
 		if e := &h.Events[i]; i > from && e.Kind == Settled && e.Err != "" {
@@ -82,7 +84,8 @@ func (h *History) chargeable(m *message, at int) int {
 		case h.limitedBefore(f.from): // messages wait in the process for a shared limit
 			n++
 		case h.CrashCost == CrashCostsAhead && !waitedAhead:
-			n, waitedAhead = n+1, true
+			n = n + 1
+			waitedAhead = true
 		}
 	}
 	return n

@@ -95,7 +95,8 @@ func groupBy[T any](items []T, key func(T) string) [][]T {
 	for _, item := range items {
 		k := key(item)
 		if _, known := index[k]; !known {
-			index[k], groups = len(groups), append(groups, nil)
+			index[k] = len(groups)
+			groups = append(groups, nil)
 		}
 		if i := index[k]; i >= 0 {
 			groups[i] = append(groups[i], item)

@@ -25,8 +25,11 @@ import (
 //	wait DURATION
 func parse(t *testing.T, m Model, text string) *History {
 	shorthands := map[string][]Kind{"put": {Publish, Accepted}, "run": {Start, Return, Settled}, "end": {Return, Settled}, "limit": {Change, Changed}}
-	m.MaxAttempts, m.Capacity, m.OutageCost = 3, 1, 1
-	h, now := New(m), time.Unix(0, 0)
+	m.MaxAttempts = 3
+	m.Capacity = 1
+	m.OutageCost = 1
+	h := New(m)
+	now := time.Unix(0, 0)
 	for statement := range strings.SplitSeq(text, ";") {
 		words := strings.Fields(statement)
 		if words[0] != "limit" && h.processes[1] == nil {
@@ -38,14 +41,16 @@ func parse(t *testing.T, m Model, text string) *History {
 		case words[0] == "wait":
 			now = now.Add(e.Delay)
 		case words[0] == "rounds":
-			kinds, e.ID = slices.Repeat([]Kind{Tick}, e.ID), 0
+			kinds = slices.Repeat([]Kind{Tick}, e.ID)
+			e.ID = 0
 		case kinds == nil:
 			kinds = []Kind{Kind(words[0])}
 		}
 		for _, kind := range kinds {
 			now = now.Add(time.Millisecond)
 			e := e
-			e.Kind, e.At = kind, now
+			e.Kind = kind
+			e.At = now
 			if kind == Settled && e.Outcome.failure() {
 				e.Outcome = Retry
 			}
@@ -60,7 +65,8 @@ func parse(t *testing.T, m Model, text string) *History {
 
 func parseFields(t *testing.T, words []string) Event {
 	e := Event{Process: 1, Attempt: 1, Outcome: Ack, Count: 1, Message: &Message{Scope: "queue"}, Limit: new(Limit)}
-	e.Record, e.Finish = &Record{State: "succeeded", Attempts: 1, Result: "1/1", Progress: "1/1"}, &Finish{Total: 1, Succeeded: 1}
+	e.Record = &Record{State: "succeeded", Attempts: 1, Result: "1/1", Progress: "1/1"}
+	e.Finish = &Finish{Total: 1, Succeeded: 1}
 	for _, word := range words {
 		name, value, _ := strings.Cut(word, "=")
 		n, _ := strconv.Atoi(value)
@@ -98,7 +104,8 @@ func parseFields(t *testing.T, words []string) Event {
 		case "unended":
 			e.Record.Unended = n
 		case "result":
-			e.Record.Result, e.Record.Progress = value, value
+			e.Record.Result = value
+			e.Record.Progress = value
 		case "member":
 			e.Message.JobBatch = 1
 		case "job":
@@ -111,7 +118,8 @@ func parseFields(t *testing.T, words []string) Event {
 			var err error
 			if e.ID == 0 && strings.Trim(word, "0123456789") == "" {
 				e.ID, err = strconv.Atoi(word)
-				e.Delivery, e.Batch = int64(e.ID), int64(e.ID)
+				e.Delivery = int64(e.ID)
+				e.Batch = int64(e.ID)
 			} else {
 				e.Delay, err = time.ParseDuration(word)
 			}

@@ -18,7 +18,8 @@ func (h *History) Pending() []int {
 // ended returns the position at which m ended after its last redrive, or never. A handler's ack or
 // drop counts even if its process then died, because the settlement may have succeeded.
 func (h *History) ended(m *message) int {
-	end, cancelling := never, false
+	end := never
+	cancelling := false
 	for _, at := range m.events {
 		ends := false
 		switch e := &h.Events[at]; e.Kind {

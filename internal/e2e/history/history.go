@@ -93,7 +93,8 @@ func (h *History) Append(e Event) {
 	case Stop:
 		p.ticking = false
 	case Kill, Crash:
-		p.ticking, p.died = false, min(p.died, at)
+		p.ticking = false
+		p.died = min(p.died, at)
 		h.faults = append(h.faults, fault{kind: e.Kind, from: at, to: never, process: e.Process, busy: p.running >= h.Capacity})
 	case Cut:
 		h.faults = append(h.faults, fault{kind: Cut, from: at, to: never, process: e.Process})
@@ -121,7 +122,8 @@ func (h *History) appendToMessage(e Event, p *process, at int) {
 	m := h.byID[e.ID]
 	if m == nil {
 		m = &message{id: e.ID, published: never, answered: never}
-		h.byID[e.ID], h.messages = m, append(h.messages, m)
+		h.byID[e.ID] = m
+		h.messages = append(h.messages, m)
 	}
 	m.events = append(m.events, at)
 	key := deliveryKey{e.Process, e.Delivery}
@@ -132,10 +134,13 @@ func (h *History) appendToMessage(e Event, p *process, at int) {
 			m.Message = *e.Message
 		}
 	case e.Kind == Accepted, e.Kind == Duplicate, e.Kind == Aborted:
-		m.result, m.answered = e.Kind, at
+		m.result = e.Kind
+		m.answered = at
 	case e.Kind == Start:
 		r = &run{message: m, process: p, start: at, read: never, returned: never, settled: never}
-		h.unsettled[key], h.runs, m.runs = r, append(h.runs, r), append(m.runs, r)
+		h.unsettled[key] = r
+		h.runs = append(h.runs, r)
+		m.runs = append(m.runs, r)
 		p.running++
 	case r == nil:
 	case e.Kind == Read:

@@ -34,7 +34,9 @@ func (h *History) recordProblem(m *message, record *Record) string {
 		if r.returned == never {
 			interrupted++
 		}
-		switch name, acked := h.runName(r), h.verdict(r) == Ack; {
+		name := h.runName(r)
+		acked := h.verdict(r) == Ack
+		switch {
 		case acked && (record.State != "succeeded" || record.Result != name || record.Progress != name):
 			return "lacks the state, the result or the progress of the run that succeeded"
 		case record.Result == name && (h.outcome(r) != Ack || record.State != "succeeded"):
@@ -100,7 +102,9 @@ func checkJobBatches(h *History, report report) {
 		if e.Kind != Finished {
 			continue
 		}
-		switch closed, first := h.batchEvents(Close, e.Count), h.batchEvents(Finished, e.Count)[0]; {
+		closed := h.batchEvents(Close, e.Count)
+		first := h.batchEvents(Finished, e.Count)[0]
+		switch {
 		case len(closed) == 0 || closed[0] > at:
 			report(append(closed, at), "job batch %d finished before it was closed", e.Count)
 		case e.Finish.Job != h.Events[first].Finish.Job:

@@ -60,7 +60,9 @@ func (j *Journal) Record(e Event) {
 // RecordDelivery is like Record for an event about d. The body of d must be a JSON object with the
 // message's id in the field ID.
 func (j *Journal) RecordDelivery(d *settle.Delivery, e Event) {
-	e.ID, e.Delivery, e.Attempt = BodyID(d.Body), j.Number(d), d.Attempt
+	e.ID = BodyID(d.Body)
+	e.Delivery = j.Number(d)
+	e.Attempt = d.Attempt
 	j.Record(e)
 }
 

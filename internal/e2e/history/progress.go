@@ -15,7 +15,8 @@ func checkProgress(h *History, report report) {
 		if m.result != Accepted {
 			continue
 		}
-		since, paused := m.answered, false
+		since := m.answered
+		paused := false
 		for at, e := range h.Events[:min(h.ended(m), len(h.Events))] {
 			if e.Kind == Change {
 				paused = e.Limit.Paused

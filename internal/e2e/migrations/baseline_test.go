@@ -14,8 +14,10 @@ import (
 
 func TestBaseline_EqualsTheStepsWithoutTheSupersededIndex(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, kind string) {
-		stepwise, fresh := newHome(t, kind), newHome(t, kind)
-		jobs, box := fresh.queue(jobsTable).Migrations(), fresh.outbox().Migrations()
+		stepwise := newHome(t, kind)
+		fresh := newHome(t, kind)
+		jobs := fresh.queue(jobsTable).Migrations()
+		box := fresh.outbox().Migrations()
 		baseline := combine(t, jobs.Baseline(16), box.Baseline(5))
 		require.Len(t, baseline, 3, "one step for each table")
 		require.NoError(t, stepwise.up(sqlq.Goose, stepwise.db, combine(t, jobs, box)))

@@ -20,7 +20,8 @@ import (
 // equal that of a database that ran the step once.
 func TestSteps_ResumeAfterEveryStatement(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, kind string) {
-		interrupted, reference := newHome(t, kind), newHome(t, kind)
+		interrupted := newHome(t, kind)
+		reference := newHome(t, kind)
 		all := combine(t, interrupted.allTables()...)
 		check := func(step sqlq.Migration, plain, statements []string) {
 			for n := range statements {
@@ -80,7 +81,8 @@ func (h *home) holdTable() (release func()) {
 
 // withLockTimeout returns a pool whose statements wait only briefly for locks.
 func (h *home) withLockTimeout() *sql.DB {
-	name, dsn := "mysql", h.at+"?multiStatements=true&parseTime=true&lock_wait_timeout=1"
+	name := "mysql"
+	dsn := h.at + "?multiStatements=true&parseTime=true&lock_wait_timeout=1"
 	if h.kind == sqltest.Postgres {
 		name = "pgx"
 		dsn = h.at + "&lock_timeout=50"
@@ -96,7 +98,8 @@ func TestGoose_ResumesAfterLockTimeoutsOnPostgres(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, sqltest.Postgres)
 	all := h.queue(jobsTable).Migrations()
-	patient, impatient := h.goose(h.db, all), h.goose(h.withLockTimeout(), all)
+	patient := h.goose(h.db, all)
+	impatient := h.goose(h.withLockTimeout(), all)
 	// interrupt runs one step while a transaction is open, and again afterwards if it has failed.
 	interrupt := func(step, again func(context.Context) error) (failed bool) {
 		release := h.holdTable()
@@ -164,7 +167,8 @@ func TestGolangMigrate_ResumesAfterLockTimeoutsOnPostgres(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, sqltest.Postgres)
 	all := h.queue(jobsTable).Migrations()
-	patient, impatient := newMigrate(t, h.kind, h.db, all), newMigrate(t, h.kind, h.withLockTimeout(), all)
+	patient := newMigrate(t, h.kind, h.db, all)
+	impatient := newMigrate(t, h.kind, h.withLockTimeout(), all)
 	require.NoError(t, patient.Steps(1))
 	for _, step := range all[1:] {
 		if step.Version != 12 { // it repeats step 8, and waits for nothing
@@ -182,7 +186,8 @@ func TestGolangMigrate_NeverAcceptsAnInvalidIndex(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, sqltest.Postgres)
 	all := h.queue(jobsTable).Migrations()
-	patient, impatient := newMigrate(t, h.kind, h.db, all), newMigrate(t, h.kind, h.withLockTimeout(), all)
+	patient := newMigrate(t, h.kind, h.db, all)
+	impatient := newMigrate(t, h.kind, h.withLockTimeout(), all)
 	for _, version := range []int{4, 8, 10, 16} {
 		require.NoError(t, patient.Migrate(uint(version-1)))
 		assert.Zero(t, h.invalidIndexes(), "before step %d", version)

@@ -28,7 +28,8 @@ func TestJobsPreset_MigratesUnderBothTools(t *testing.T) {
 		for name, format := range map[string]sqlq.Tool{"goose": sqlq.Goose, "golang-migrate": sqlq.GolangMigrate} {
 			t.Run(kind+"/"+name, func(t *testing.T) {
 				t.Parallel()
-				ctx, at := t.Context(), sqltest.Home(t, kind)
+				ctx := t.Context()
+				at := sqltest.Home(t, kind)
 				db, standard := open(t, kind, at)
 				if kind == sqltest.SQLite { // as the sqlite3 shell opens a file
 					var err error

@@ -48,23 +48,29 @@ func each(t *testing.T, with func(t *testing.T, kind string, db *sql.DB, queue *
 
 // open opens a database for a tool, and a queue in it.
 func open(t *testing.T, kind, at string) (*sql.DB, *engine.Queue) {
-	table, driver := sqlq.Standard("jobs", "main"), "mysql"
+	table := sqlq.Standard("jobs", "main")
+	driver := "mysql"
 	var queue *engine.Queue
 	var closes func() error
 	switch kind {
 	case sqltest.Postgres:
 		db, err := postgres.Open(at, postgres.Options{})
 		require.NoError(t, err)
-		driver, queue, closes = "pgx", db.Queue(table).Queue, db.Close
+		driver = "pgx"
+		queue = db.Queue(table).Queue
+		closes = db.Close
 	case sqltest.SQLite:
 		db, err := sqlite.Open(at, sqlite.Options{})
 		require.NoError(t, err)
-		driver, queue, closes = "sqlite", db.Queue(table).Queue, db.Close
+		driver = "sqlite"
+		queue = db.Queue(table).Queue
+		closes = db.Close
 	default:
 		db, err := mysql.Open(at, mysql.Options{})
 		require.NoError(t, err)
 		at += "?multiStatements=true&parseTime=true"
-		queue, closes = db.Queue(table).Queue, db.Close
+		queue = db.Queue(table).Queue
+		closes = db.Close
 	}
 	t.Cleanup(func() { require.NoError(t, closes()) })
 	pool, err := sql.Open(driver, at)

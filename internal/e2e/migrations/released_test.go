@@ -17,7 +17,10 @@ func TestOptionalSteps_OnlyAddAnIndexToAReleasedTable(t *testing.T) {
 	table.Priority = "priority"
 	table.ProcessedAt = "processed_at"
 	first := table
-	first.CreatedAt, first.Unique, first.ExpiresAt, first.Snoozes = "", "", "", ""
+	first.CreatedAt = ""
+	first.Unique = ""
+	first.ExpiresAt = ""
+	first.Snoozes = ""
 	eachDatabase(t, func(t *testing.T, kind string) {
 		h := newHome(t, kind)
 		queue := h.queue(table)

@@ -56,10 +56,12 @@ func TestCombine_GrowsUnderBothTools(t *testing.T) {
 					return last
 				}
 
-				ctl, box := control.New(standard, control.Options{}), outbox.New(standard, outbox.Standard("outbox"), outbox.Options{})
+				ctl := control.New(standard, control.Options{})
+				box := outbox.New(standard, outbox.Standard("outbox"), outbox.Options{})
 				require.NoError(t, errors.Join(standard.CreateTable(ctx), ctl.CreateTable(ctx)))
 				last := apply(true, standard.Migrations(), ctl.Migrations())
-				jobs, scheduler := engine.NewQueue(standard.Database(), sqlq.Jobs("jobs", "main")), &schedule.Scheduler{DB: standard}
+				jobs := engine.NewQueue(standard.Database(), sqlq.Jobs("jobs", "main"))
+				scheduler := &schedule.Scheduler{DB: standard}
 				last = apply(false, jobs.Migrations().AddedAfter(last))
 				apply(false, box.Migrations().AddedAfter(last), scheduler.Migrations().AddedAfter(last))
 				tables[1] = append(tables[1], sqlq.Migration{Version: 50, Name: "later", Up: []string{"CREATE TABLE later (n integer)"}, Down: []string{"DROP TABLE later"}})

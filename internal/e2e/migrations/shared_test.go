@@ -32,7 +32,8 @@ func TestCombine_RevertsOnlyTheAddedQueue(t *testing.T) {
 		} {
 			t.Run(name, func(t *testing.T) {
 				h := newHome(t, kind)
-				first, added := h.queue(c.first), h.queue(c.added)
+				first := h.queue(c.first)
+				added := h.queue(c.added)
 				before := combine(t, first.Migrations())
 				require.NoError(t, h.up(c.format, h.db, before))
 				sqltest.Publish(t, first, "waiting")

@@ -107,7 +107,8 @@ func openRabbit(t *testing.T, kind string) *place {
 		return p
 	}
 	ctl := func(arguments ...string) func() { return func() { services.Ctl(t, s, arguments...) } }
-	permit, unlimit := ctl("set_permissions", "-p", "/", "guest", ".*", ".*", ".*"), ctl("set_vhost_limits", "-p", "/", `{"max-connections": -1}`)
+	permit := ctl("set_permissions", "-p", "/", "guest", ".*", ".*", ".*")
+	unlimit := ctl("set_vhost_limits", "-p", "/", `{"max-connections": -1}`)
 	permit() // the server keeps rights and limits, and the last run may have been killed in a fault
 	unlimit()
 	p.faults = append(append(p.faults, process(t, s)...),
@@ -254,7 +255,9 @@ type queue interface {
 func (p *place) table(t *testing.T, name string, of func(sqlq.Table) queue) {
 	q := of(sqlq.Standard(name, p.name))
 	require.NoError(t, q.CreateTable(t.Context()))
-	p.source, p.publisher, p.dead = q, q, of(sqlq.Standard(name, p.deadLetter))
+	p.source = q
+	p.publisher = q
+	p.dead = of(sqlq.Standard(name, p.deadLetter))
 }
 
 // closing gives a broker a minute to close. Pulsar's gives up sooner, and is asked again: the last fault may have been a restart.

@@ -80,8 +80,11 @@ func (w *workload) countRun(id int) uint8 {
 func (w *workload) handle(_ context.Context, d *settle.Delivery) settle.Outcome {
 	w.journal.RecordDelivery(d, history.Event{Kind: history.Start})
 	id := history.BodyID(d.Body)
-	outcome, cause := settle.Ack(), fmt.Errorf("message %d fails as it should: Łódź, %s", id, time.Now())
-	switch kind, before := id%10, w.countRun(id); {
+	outcome := settle.Ack()
+	cause := fmt.Errorf("message %d fails as it should: Łódź, %s", id, time.Now())
+	kind := id % 10
+	before := w.countRun(id)
+	switch {
 	case (kind == 1 || kind == 2) && before < 2:
 		outcome = settle.Retry(cause)
 	case kind == 3 && before < 1:
