@@ -146,7 +146,10 @@ func rawPulsarBodies(ctx context.Context, n int, body []byte, handle func([]byte
 	if err != nil {
 		return run{}, err
 	}
-	return run{end: func() { c.Close(); s.drop(topic) }, do: func(ctx context.Context) error {
+	return run{end: func() {
+		c.Close()
+		s.drop(topic)
+	}, do: func(ctx context.Context) error {
 		consumer, err := c.Subscribe(client.ConsumerOptions{
 			Topic: topic, SubscriptionName: pulsarSubscription, Type: client.Shared, ReceiverQueueSize: 1, MessageChannel: make(chan client.ConsumerMessage),
 		})
@@ -175,5 +178,8 @@ func ourPulsarBodies(ctx context.Context, n int, body []byte, handle func([]byte
 		return run{}, err
 	}
 	source := &pulsar.Subscription{Broker: broker, Topic: topic, SubscriptionName: pulsarSubscription, ReceiverQueue: 1}
-	return ourBodies(n, source, handle, func() { broker.Close(context.Background()); s.drop(topic) }), nil
+	return ourBodies(n, source, handle, func() {
+		broker.Close(context.Background())
+		s.drop(topic)
+	}), nil
 }

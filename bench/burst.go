@@ -58,7 +58,10 @@ func burstOnPostgres(ctx context.Context) (burstTable, error) {
 	if err != nil {
 		return burstTable{}, err
 	}
-	return burstTable{db.Database(), queue.Queue, "ANALYZE bench_jobs", func() { db.Close(); pool.Close() }}, nil
+	return burstTable{db.Database(), queue.Queue, "ANALYZE bench_jobs", func() {
+		db.Close()
+		pool.Close()
+	}}, nil
 }
 
 func burstOnSQLite(ctx context.Context) (burstTable, error) {
@@ -72,5 +75,8 @@ func burstOnSQLite(ctx context.Context) (burstTable, error) {
 	}
 	queue := db.Queue(sqlq.Standard("bench_jobs", "bench"))
 	const analyze = "PRAGMA analysis_limit = 1000; ANALYZE bench_jobs" // without the limit each claim of the base would be prepared anew
-	return burstTable{db.Database(), queue.Queue, analyze, func() { db.Close(); remove() }}, queue.CreateTable(ctx)
+	return burstTable{db.Database(), queue.Queue, analyze, func() {
+		db.Close()
+		remove()
+	}}, queue.CreateTable(ctx)
 }

@@ -125,7 +125,11 @@ func connectPostgres(ctx context.Context, table sqlq.Table) (*queueTable, error)
 		return nil, err
 	}
 	raw := stdlib.OpenDBFromPool(pool)
-	return &queueTable{queue: db.Queue(table), sql: raw, pgx: pool, end: func() { db.Close(); raw.Close(); pool.Close() }}, nil
+	return &queueTable{queue: db.Queue(table), sql: raw, pgx: pool, end: func() {
+		db.Close()
+		raw.Close()
+		pool.Close()
+	}}, nil
 }
 
 func (s mysqlServer) database(title string) database {
@@ -137,7 +141,10 @@ func (s mysqlServer) database(title string) database {
 			if err != nil {
 				return nil, err
 			}
-			return &queueTable{queue: db.Queue(table), sql: raw, end: func() { db.Close(); raw.Close() }}, nil
+			return &queueTable{queue: db.Queue(table), sql: raw, end: func() {
+				db.Close()
+				raw.Close()
+			}}, nil
 		},
 	}
 }
@@ -158,7 +165,11 @@ func connectSQLite(_ context.Context, table sqlq.Table) (*queueTable, error) {
 		remove()
 		return nil, err
 	}
-	return &queueTable{queue: db.Queue(table), sql: raw, end: func() { db.Close(); raw.Close(); remove() }}, nil
+	return &queueTable{queue: db.Queue(table), sql: raw, end: func() {
+		db.Close()
+		raw.Close()
+		remove()
+	}}, nil
 }
 
 func aboutSQLite(ctx context.Context) (string, error) {

@@ -43,7 +43,10 @@ var graveyards = []graveyard{
 		if err != nil {
 			return nil, "", nil, err
 		}
-		return deadRows(ctx, db.Queue(deadTable), n, func() { db.Close(); remove() })
+		return deadRows(ctx, db.Queue(deadTable), n, func() {
+			db.Close()
+			remove()
+		})
 	}},
 	{"PostgreSQL", func(ctx context.Context, n int) (deadletter.Queue, string, func(), error) {
 		db, err := postgresWithout(ctx, deadTable.Name, postgres.Options{})
@@ -105,7 +108,11 @@ func rabbitLetters(ctx context.Context, kind string, n int) (deadletter.Queue, s
 	if err == nil {
 		err = bury(ctx, &rabbit.Publisher{Broker: broker}, dead, n)
 	}
-	return broker.DeadLetters(dead), home, func() { broker.Close(context.Background()); endHome(); endDead() }, err
+	return broker.DeadLetters(dead), home, func() {
+		broker.Close(context.Background())
+		endHome()
+		endDead()
+	}, err
 }
 
 func pulsarLetters(ctx context.Context, n int) (deadletter.Queue, string, func(), error) {

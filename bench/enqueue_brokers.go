@@ -53,7 +53,10 @@ func quorumSink() (queue string, s sink, err error) {
 
 // replace returns a sink for the same queue with another client, which closeClient closes.
 func (s sink) replace(send func(context.Context, int) error, closeClient func()) sink {
-	return sink{send: send, count: s.count, end: func() { closeClient(); s.end() }}
+	return sink{send: send, count: s.count, end: func() {
+		closeClient()
+		s.end()
+	}}
 }
 
 func rawRabbitSink(context.Context) (sink, error) {
@@ -156,5 +159,8 @@ func rawPulsarSink(ctx context.Context) (sink, error) {
 			err = <-results
 		}
 		return err
-	}, func() { producer.Close(); c.Close() }), nil
+	}, func() {
+		producer.Close()
+		c.Close()
+	}), nil
 }

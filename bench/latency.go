@@ -126,7 +126,11 @@ func pulsarPost(ctx context.Context) (post, error) {
 			}
 			return errors.Join(hear(ctx, pulsarSource(broker, topic), got), broker.Close(context.WithoutCancel(ctx)))
 		},
-		end: func() { producer.Close(); c.Close(); s.drop(topic) },
+		end: func() {
+			producer.Close()
+			c.Close()
+			s.drop(topic)
+		},
 	}, err
 }
 

@@ -102,7 +102,10 @@ func limited(limit control.Limit, prepare func(*sharedLimit) func(context.Contex
 		return run{
 			do:    r.do,
 			check: func(ctx context.Context) error { return errors.Join(r.check(ctx), l.check(ctx)) },
-			end:   func() { r.end(); end() },
+			end: func() {
+				r.end()
+				end()
+			},
 		}, nil
 	}
 }

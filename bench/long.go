@@ -56,7 +56,10 @@ func (l *load) run(ctx context.Context, w *sheet, window time.Duration) (err err
 	}, settle.Options{Workers: longWorkers})
 	ctx, stop := context.WithCancel(ctx)
 	ended := make(chan error, 1)
-	go func() { ended <- rt.Run(ctx); stop() }()
+	go func() {
+		ended <- rt.Run(ctx)
+		stop()
+	}()
 	defer func() {
 		stop()
 		err = errors.Join(<-ended, err)

@@ -60,7 +60,10 @@ func longSQLite(ctx context.Context) (longQueue, error) {
 		}
 		return fmt.Sprintf("file %s, WAL %s", megabytes(data.Size()), megabytes(wal.Size())), nil
 	}
-	return longQueue{queue, queue, size, func() { db.Close(); remove() }}, queue.CreateTable(ctx)
+	return longQueue{queue, queue, size, func() {
+		db.Close()
+		remove()
+	}}, queue.CreateTable(ctx)
 }
 
 func longPostgres(ctx context.Context) (longQueue, error) {
@@ -73,7 +76,10 @@ func longPostgres(ctx context.Context) (longQueue, error) {
 		err := pool.QueryRow(ctx, "SELECT pg_table_size(relid), pg_indexes_size(relid), n_dead_tup FROM pg_stat_user_tables WHERE relid = 'bench_jobs'::regclass").Scan(&rows, &indexes, &dead)
 		return fmt.Sprintf("table %s, indexes %s, dead tuples %d", megabytes(rows), megabytes(indexes), dead), err
 	}
-	return longQueue{queue, queue, size, func() { db.Close(); pool.Close() }}, nil
+	return longQueue{queue, queue, size, func() {
+		db.Close()
+		pool.Close()
+	}}, nil
 }
 
 func (s mysqlServer) long(ctx context.Context) (longQueue, error) {
@@ -105,7 +111,10 @@ func longRabbit(kind string) func(context.Context) (longQueue, error) {
 		if err != nil {
 			return longQueue{end: end}, err
 		}
-		return longQueue{rabbitSource(b, kind, queue, false), &rabbit.Publisher{Broker: b, RoutingKey: queue}, rabbitMemory, func() { b.Close(context.Background()); end() }}, nil
+		return longQueue{rabbitSource(b, kind, queue, false), &rabbit.Publisher{Broker: b, RoutingKey: queue}, rabbitMemory, func() {
+			b.Close(context.Background())
+			end()
+		}}, nil
 	}
 }
 
@@ -143,5 +152,8 @@ func longPulsar(ctx context.Context) (longQueue, error) {
 		}
 		return "storage " + megabytes(stats.StorageSize), err
 	}
-	return longQueue{pulsarSource(b, topic), &pulsar.Publisher{Broker: b, Topic: topic}, size, func() { b.Close(context.Background()); s.drop(topic) }}, nil
+	return longQueue{pulsarSource(b, topic), &pulsar.Publisher{Broker: b, Topic: topic}, size, func() {
+		b.Close(context.Background())
+		s.drop(topic)
+	}}, nil
 }

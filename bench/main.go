@@ -167,7 +167,10 @@ func (c config) runIsolated(ctx context.Context, p part) error {
 		defer cancel()
 		if p.headline() {
 			limit := 90*time.Second + 20*time.Duration(c.rounds+1)*c.duration
-			defer time.AfterFunc(limit, func() { log.Printf("%s did not finish in %v", p.name, limit); cancel() }).Stop()
+			defer time.AfterFunc(limit, func() {
+				log.Printf("%s did not finish in %v", p.name, limit)
+				cancel()
+			}).Stop()
 		}
 		cmd := exec.CommandContext(ctx, program, os.Args[1:]...)
 		cmd.Env = append(os.Environ(), partVariable+"="+p.name, commitVariable+"="+commit())

@@ -175,7 +175,10 @@ func settleUnderLoad(ctx context.Context, tenants bool) (openQueueRun, error) {
 			return openQueueRun{}, err
 		}
 		rt.Control = l.control
-		end = func() { closeControl(); t.end() }
+		end = func() {
+			closeControl()
+			t.end()
+		}
 		if err := l.set(ctx, tableQueue); err != nil {
 			end()
 			return openQueueRun{}, err

@@ -160,7 +160,10 @@ func (s pulsarServer) consume(batched bool, contestant func(topic string, n int)
 		}
 		r, err := contestant(topic, n)
 		end := r.end
-		r.end = func() { end(); s.drop(topic) }
+		r.end = func() {
+			end()
+			s.drop(topic)
+		}
 		return r, err
 	}
 }

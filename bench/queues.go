@@ -85,7 +85,10 @@ func postgresCrowd(o postgres.Options) func(context.Context, int) (hall, error) 
 		return hall{
 			queue:      func(i int) settle.Source { return db.Queue(crowdQueue(i)) },
 			statements: func(context.Context) (int64, error) { return w.statements.Load(), nil },
-			end:        func() { db.Close(); w.close() },
+			end: func() {
+				db.Close()
+				w.close()
+			},
 		}, db.Queue(crowdQueue(0)).CreateTable(ctx)
 	}
 }
@@ -135,7 +138,10 @@ func sqliteCrowd(ctx context.Context, _ int) (hall, error) {
 	}
 	return hall{
 		queue: func(i int) settle.Source { return db.Queue(crowdQueue(i)) },
-		end:   func() { db.Close(); remove() },
+		end: func() {
+			db.Close()
+			remove()
+		},
 	}, db.Queue(crowdQueue(0)).CreateTable(ctx)
 }
 

@@ -138,7 +138,10 @@ func goqiteQueue(ctx context.Context) (q *goqite.Queue, db *sql.DB, end func(), 
 		remove()
 		return nil, nil, nil, err
 	}
-	return goqite.New(goqite.NewOpts{DB: db, Name: "bench"}), db, func() { db.Close(); remove() }, nil
+	return goqite.New(goqite.NewOpts{DB: db, Name: "bench"}), db, func() {
+		db.Close()
+		remove()
+	}, nil
 }
 
 // rawSQLite opens a file with one connection, as goqite's documentation recommends.

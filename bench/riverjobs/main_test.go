@@ -49,7 +49,10 @@ func TestAPI_ShowsProgressAndResult(t *testing.T) {
 		}
 	}
 	go func() { done <- work(ctx, client) }()
-	defer func() { stop(); require.NoError(t, <-done) }()
+	defer func() {
+		stop()
+		require.NoError(t, <-done)
+	}()
 	call := func(method, path string) string {
 		w := httptest.NewRecorder()
 		api(pool, client).ServeHTTP(w, httptest.NewRequest(method, path, nil))

@@ -48,7 +48,10 @@ func TestAPI_ShowsProgressAndResult(t *testing.T) {
 		}
 	}
 	go func() { done <- work(ctx, db, queue) }()
-	defer func() { stop(); require.NoError(t, <-done) }()
+	defer func() {
+		stop()
+		require.NoError(t, <-done)
+	}()
 	call := func(method, path string) string {
 		w := httptest.NewRecorder()
 		api(db, queue).ServeHTTP(w, httptest.NewRequest(method, path, nil))

@@ -108,7 +108,10 @@ func (w *workload) operations(tight history.Limit) []func() {
 		all = append(all, w.upgrade)
 	}
 	if w.Config.has(jobBatches) {
-		next := func() { w.closeBatch(); w.openBatch() }
+		next := func() {
+			w.closeBatch()
+			w.openBatch()
+		}
 		all = append(all, next, next, next)
 	}
 	w.random.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })

@@ -211,7 +211,10 @@ func limitsTenants(t *testing.T, f *fleet) {
 	require.NoError(t, ctl.SetLimit(ctx, a.queue, control.Limit{By: control.ByHeader("tenant"), Concurrency: limit}))
 	require.NoError(t, ctl.Pause(ctx, a.queue))
 	for _, r := range []*replica{a, b} {
-		f.await("the shared pause", func() bool { s := r.Status(); return s.SharedPause && s.State == settle.StatePaused })
+		f.await("the shared pause", func() bool {
+			s := r.Status()
+			return s.SharedPause && s.State == settle.StatePaused
+		})
 	}
 	all := append(f.publish("big", backlog), f.publish("small", 1)...)
 	require.True(t, j.holds(func() bool { return j.peak == 0 && len(j.done) == 0 })(), "a handler ran during the pause")

@@ -84,7 +84,13 @@ func toolFor(t *testing.T, kind string, format sqlq.Tool, db *sql.DB, all sqlq.M
 	provider, err := goose.NewProvider("", db, all.FS(format), goose.WithStore(store))
 	require.NoError(t, err)
 	downTo := func(version int) func() error {
-		return func() error { _, err := provider.DownTo(t.Context(), int64(version)); return err }
+		return func() error {
+			_, err := provider.DownTo(t.Context(), int64(version))
+			return err
+		}
 	}
-	return tool{up: func() error { _, err := provider.Up(t.Context()); return err }, down: downTo(0)}, downTo(version)
+	return tool{up: func() error {
+		_, err := provider.Up(t.Context())
+		return err
+	}, down: downTo(0)}, downTo(version)
 }

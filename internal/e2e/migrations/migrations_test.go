@@ -91,8 +91,14 @@ func TestGoose(t *testing.T) {
 		provider, err := goose.NewProvider("", db, files, goose.WithStore(store))
 		require.NoError(t, err)
 		return tool{
-			up:   func() error { _, err := provider.Up(t.Context()); return err },
-			down: func() error { _, err := provider.DownTo(t.Context(), 0); return err },
+			up: func() error {
+				_, err := provider.Up(t.Context())
+				return err
+			},
+			down: func() error {
+				_, err := provider.DownTo(t.Context(), 0)
+				return err
+			},
 		}
 	})
 }

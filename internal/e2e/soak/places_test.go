@@ -57,8 +57,14 @@ func open(t *testing.T) []*place {
 func network(l *faults.Line) []fault {
 	return []fault{
 		{"severed", func() { l.Sever() }, func() {}},
-		{"refused", func() { l.Refuse(); l.Sever() }, l.Restore},
-		{"parted", l.Blackhole, func() { l.Restore(); l.Sever() }},
+		{"refused", func() {
+			l.Refuse()
+			l.Sever()
+		}, l.Restore},
+		{"parted", l.Blackhole, func() {
+			l.Restore()
+			l.Sever()
+		}},
 		{"slow", func() { l.Delay(50 * time.Millisecond) }, l.Restore},
 	}
 }
@@ -173,8 +179,14 @@ func openPostgres(t *testing.T) *place {
 		name: "postgres", deadLetter: "dead", line: line, close: func() { _ = db.Close() },
 		faults: append(append(network(line), process(t, s)...),
 			fault{"no rights", func() { do("ALTER TABLE " + table + " OWNER TO settle") }, func() { do("ALTER TABLE " + table + " OWNER TO " + name) }},
-			fault{"a limit of connections", func() { do("ALTER ROLE " + name + " CONNECTION LIMIT 1"); line.Sever() }, func() { do("ALTER ROLE " + name + " CONNECTION LIMIT -1") }},
-			fault{"read-only", func() { do("ALTER ROLE " + name + " SET default_transaction_read_only = on"); line.Sever() }, func() {
+			fault{"a limit of connections", func() {
+				do("ALTER ROLE " + name + " CONNECTION LIMIT 1")
+				line.Sever()
+			}, func() { do("ALTER ROLE " + name + " CONNECTION LIMIT -1") }},
+			fault{"read-only", func() {
+				do("ALTER ROLE " + name + " SET default_transaction_read_only = on")
+				line.Sever()
+			}, func() {
 				do("ALTER ROLE " + name + " RESET default_transaction_read_only")
 				line.Sever()
 			}},
@@ -210,7 +222,13 @@ func openMySQL(t *testing.T, s services.Service) *place {
 	p := &place{
 		name: string(s), deadLetter: "dead", line: line, close: func() { _ = db.Close() },
 		faults: append(append(network(line), process(t, s)...),
-			fault{"no rights", func() { do("REVOKE ALL ON " + name + ".* FROM " + name); line.Sever() }, func() { do(grant); line.Sever() }},
+			fault{"no rights", func() {
+				do("REVOKE ALL ON " + name + ".* FROM " + name)
+				line.Sever()
+			}, func() {
+				do(grant)
+				line.Sever()
+			}},
 			fault{"refused rows", func() {
 				do("CREATE TRIGGER " + name + ".odd BEFORE DELETE ON " + name + ".jobs FOR EACH ROW BEGIN IF OLD.id % 20 = 0 THEN SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'odd'; END IF; END")
 			}, func() { do("DROP TRIGGER " + name + ".odd") }},
@@ -234,7 +252,10 @@ func openSQLite(t *testing.T) *place {
 		}
 	}
 	p := &place{
-		name: "sqlite", deadLetter: "dead", close: func() { _ = other.Close(); _ = db.Close() },
+		name: "sqlite", deadLetter: "dead", close: func() {
+			_ = other.Close()
+			_ = db.Close()
+		},
 		faults: []fault{
 			{"locked", do("BEGIN IMMEDIATE"), do("ROLLBACK")},
 			{"refused rows", do("CREATE TRIGGER odd BEFORE DELETE ON jobs WHEN OLD.id % 20 = 0 BEGIN SELECT RAISE(ABORT, 'odd'); END"), do("DROP TRIGGER odd")},
