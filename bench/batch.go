@@ -64,13 +64,13 @@ func jobBatch(ctx context.Context, w *sheet, scale int) error {
 	if dsn == "" {
 		return noServiceError{"SETTLE_POSTGRES_DSN is not set"}
 	}
-	n := max(batchJobs/scale, 8*batchProcesses*batchWorkers) // each process gets some
+	n := max(batchJobs/scale, 8*batchProcesses*batchWorkers) // so that every process gets jobs
 	fmt.Fprintf(w, "%d processes with %d workers each consume %s jobs from a sqlq.Jobs table on PostgreSQL, and run the batch service. "+
 		"The delay is the time from the last member's ack to the insert of the completion job, by the database's clock. Rounds: %d.\n\n",
 		batchProcesses, batchWorkers, thousands(float64(n)), batchRounds)
 	var runs [2][]batchRun // plain, batched
 	for i := range 2 * batchRounds {
-		kind := (i + i/2) % 2 // each kind goes first in turn
+		kind := (i + i/2) % 2 // alternate which kind runs first
 		r, err := runBatch(ctx, dsn, n, kind == 1)
 		if err != nil {
 			return err

@@ -12,29 +12,31 @@ import (
 	"time"
 )
 
-// This file measures what large bodies cost in time and in memory. bodies_places.go has the places.
+// This file measures the time and memory that large bodies cost. bodies_backends.go has the backends.
 
 var bodiesPart = part{name: "bodies", extras: []extra{{"large bodies", largeBodies}}}
 
 const (
 	bodyWorkers = 4
 	bodyRounds  = 5
-	bodyBytes   = 256 << 20 // of one run
+	bodyBytes   = 256 << 20 // total body size of one run
 	bodyLimit   = 3         // the memory limit, as a multiple of workers × body
-	bodyLooks   = 3         // at memory, in one run
-	// bodyDwell is how long handlers keep their bodies before a look, so that all has come that is fetched ahead.
+	bodySamples = 3         // memory samples per run
+	// bodyDwell is how long handlers hold their bodies before a memory sample, so that prefetching
+	// has finished.
 	bodyDwell = 500 * time.Millisecond
 )
 
 var bodySizes = []int{64 << 10, 1 << 20, 16 << 20}
 
-// taking prepares a new queue of n copies of a body, and the run in which bodyWorkers empty it. They call handle for each.
-type taking func(ctx context.Context, n int, body []byte, handle func([]byte)) (run, error)
+// bodyConsumer prepares a new queue with n copies of body, and a run in which bodyWorkers consume it.
+// The workers call handle for each message.
+type bodyConsumer func(ctx context.Context, n int, body []byte, handle func([]byte)) (run, error)
 
-// warehouse is a place that has large bodies.
-type warehouse struct {
+// bodyBackend is a backend on which large bodies are measured.
+type bodyBackend struct {
 	name     string
-	raw, our taking
+	raw, our bodyConsumer
 }
 
 func largeBodies(ctx context.Context, w *sheet, scale int) error {
@@ -43,7 +45,7 @@ func largeBodies(ctx context.Context, w *sheet, scale int) error {
 		"The limit is a GOMEMLIMIT of %[4]d such multiples above the initial memory. The live heap is measured after a collection, while all handlers hold their bodies for %[5]v.\n\n",
 		bodyWorkers, bodyBytes>>20, bodyRounds, bodyLimit, bodyDwell)
 	rows := [][]string{{"backend", "body", "consumer", "MiB/s", "ratio to raw", "peak heap", "live heap"}}
-	for _, h := range warehouses {
+	for _, h := range bodyBackends {
 		for _, size := range bodySizes {
 			more, err := h.compare(ctx, w, size, max(bodyBytes/scale/size, bodyWorkers))
 			var none noServiceError
@@ -61,12 +63,12 @@ func largeBodies(ctx context.Context, w *sheet, scale int) error {
 	return nil
 }
 
-func (h warehouse) compare(ctx context.Context, w *sheet, size, n int) (rows [][]string, err error) {
+func (h bodyBackend) compare(ctx context.Context, w *sheet, size, n int) (rows [][]string, err error) {
 	body := make([]byte, size)
 	rand.Read(body) // a database would compress zeros
 	field := []struct {
 		name    string
-		take    taking
+		take    bodyConsumer
 		limited bool
 		samples []sample
 	}{
@@ -91,7 +93,7 @@ func (h warehouse) compare(ctx context.Context, w *sheet, size, n int) (rows [][
 		w.keep(row, "MiB/s", each(one.samples, speed)...)
 		w.keep(row, "peak over workers × body", each(one.samples, peak)...)
 		used := ""
-		if !one.limited { // a limit changes nothing of what is in use
+		if !one.limited { // a memory limit does not change the live heap
 			empty, err := one.take.inUse(ctx, body[:1])
 			if err != nil {
 				return nil, err
@@ -100,7 +102,7 @@ func (h warehouse) compare(ctx context.Context, w *sheet, size, n int) (rows [][
 			if err != nil {
 				return nil, err
 			}
-			runtime.KeepAlive(body) // it is in both
+			runtime.KeepAlive(body) // keep it in both heap measurements
 			over := float64(full-empty) / float64(bodyWorkers*size)
 			w.keep(row, "in use over workers × body", over)
 			used = fmt.Sprintf("%.1f", over)
@@ -112,15 +114,15 @@ func (h warehouse) compare(ctx context.Context, w *sheet, size, n int) (rows [][
 	return rows, nil
 }
 
-// measure is one run with n bodies. Its peak is what the heap has grown by at most. The handlers look for it: the heap
-// may be collected many times between two looks by the clock.
-func (take taking) measure(ctx context.Context, n int, body []byte, limited bool) (sample, error) {
+// measure performs one run with n bodies. Its peak is the largest growth of the heap. The handlers
+// sample the heap, because it may be collected many times between two ticks of a timer.
+func (take bodyConsumer) measure(ctx context.Context, n int, body []byte, limited bool) (sample, error) {
 	const heap = "/memory/classes/heap/objects:bytes"
 	var (
 		mu           sync.Mutex // guards most
 		before, most uint64
 	)
-	defer debug.SetMemoryLimit(debug.SetMemoryLimit(-1)) // -1 only reads it
+	defer debug.SetMemoryLimit(debug.SetMemoryLimit(-1)) // -1 only reads the limit
 	s, err := contestant{prepare: func(ctx context.Context, n int) (run, error) {
 		r, err := take(ctx, n, body, func([]byte) {
 			mu.Lock()
@@ -130,7 +132,7 @@ func (take taking) measure(ctx context.Context, n int, body []byte, limited bool
 		if err != nil {
 			return r, err
 		}
-		runtime.GC() // the pools of the publisher are empty after two collections
+		runtime.GC() // the publisher's pools are empty after two collections
 		debug.FreeOSMemory()
 		before = runtimeBytes(heap)
 		if limited {
@@ -142,27 +144,27 @@ func (take taking) measure(ctx context.Context, n int, body []byte, limited bool
 	return s, err
 }
 
-// runtimeBytes returns a figure of Go's runtime that counts bytes.
+// runtimeBytes returns a Go runtime metric that is measured in bytes.
 func runtimeBytes(name string) uint64 {
 	one := []metrics.Sample{{Name: name}}
 	metrics.Read(one)
 	return one[0].Value.Uint64()
 }
 
-// inUse is the most that a collection leaves while each worker has a body in hand, and more wait in the queue.
-func (take taking) inUse(ctx context.Context, body []byte) (most int64, err error) {
+// inUse returns the largest live heap while every worker holds a body and more wait in the queue.
+func (take bodyConsumer) inUse(ctx context.Context, body []byte) (most int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, runLimit)
 	defer cancel()
 	var (
-		mu     sync.Mutex // guards what follows, and most
+		mu     sync.Mutex // guards most and the variables below
 		begun  int
 		looked = make(chan struct{})
 	)
-	r, err := take(ctx, (bodyLooks+bodyLimit+1)*bodyWorkers, body, func(got []byte) {
+	r, err := take(ctx, (bodySamples+bodyLimit+1)*bodyWorkers, body, func(got []byte) {
 		defer runtime.KeepAlive(got)
 		mu.Lock()
 		begun++
-		over := begun > bodyLooks*bodyWorkers
+		over := begun > bodySamples*bodyWorkers
 		last := begun%bodyWorkers == 0
 		until := looked
 		if last && !over {

@@ -14,11 +14,12 @@ import (
 type burstTable struct {
 	db      *engine.Database
 	queue   *engine.Queue
-	analyze string // the statement
+	analyze string // the statement that updates the statistics
 	end     func()
 }
 
-// burst compares a backlog of which the database's statistics know with one of which they do not: they were taken when left rows were there.
+// burst compares consuming a backlog with current and with stale table statistics. The stale ones
+// were collected before the backlog arrived, and left is the number of rows at that time.
 func burst(left int, open func(context.Context) (burstTable, error)) comparison {
 	const known, unknown = "analyzed when full", "analyzed before"
 	one := func(name string) contestant {
@@ -40,7 +41,8 @@ func burst(left int, open func(context.Context) (burstTable, error)) comparison 
 	}
 }
 
-// quietThen has a few rows come and go, and the table analyzed with those that are left. Then n come.
+// quietThen inserts and deletes a few rows, and analyzes the table with the rows that are left.
+// It then inserts n rows.
 func (t burstTable) quietThen(ctx context.Context, left, n int) error {
 	if err := fill(ctx, t.queue, 20); err != nil {
 		return err
@@ -74,7 +76,7 @@ func burstOnSQLite(ctx context.Context) (burstTable, error) {
 		return burstTable{}, err
 	}
 	queue := db.Queue(sqlq.Standard("bench_jobs", "bench"))
-	const analyze = "PRAGMA analysis_limit = 1000; ANALYZE bench_jobs" // without the limit each claim of the base would be prepared anew
+	const analyze = "PRAGMA analysis_limit = 1000; ANALYZE bench_jobs" // without the limit, every claim of the base would be prepared again
 	return burstTable{db.Database(), queue.Queue, analyze, func() {
 		db.Close()
 		remove()

@@ -26,14 +26,15 @@ const (
 	pageReadings = 5
 )
 
-// graveyard is a place with dead letters.
-type graveyard struct {
+// deadBackend is a backend on which dead-letter operations are measured.
+type deadBackend struct {
 	name string
-	// fill makes it anew with n letters, and returns where they are to be sent.
+	// fill creates a dead-letter queue with n messages, and returns it with the queue to redrive them
+	// to.
 	fill func(ctx context.Context, n int) (dead deadletter.Queue, home string, end func(), err error)
 }
 
-var graveyards = []graveyard{
+var deadBackends = []deadBackend{
 	{"SQLite", func(ctx context.Context, n int) (deadletter.Queue, string, func(), error) {
 		path, remove, err := file()
 		if err != nil {
@@ -68,7 +69,7 @@ var graveyards = []graveyard{
 
 var deadTable = sqlq.Standard("bench_dead", "orders")
 
-// deadRows fills a group of dead letters beside a queue.
+// deadRows fills a dead-letter group in the table of a queue.
 func deadRows(ctx context.Context, queue interface {
 	sqlq.Queue
 	deadletter.Source
@@ -77,7 +78,7 @@ func deadRows(ctx context.Context, queue interface {
 ) (deadletter.Queue, string, func(), error) {
 	err := queue.CreateTable(ctx)
 	if err == nil {
-		err = bury(ctx, queue, "orders.dead", n)
+		err = publishDead(ctx, queue, "orders.dead", n)
 	}
 	return queue.DeadLetters("orders.dead"), "orders", end, err
 }
@@ -106,7 +107,7 @@ func rabbitLetters(ctx context.Context, kind string, n int) (deadletter.Queue, s
 	}
 	broker, err := rabbit.New(rabbit.Config{URLs: []string{s.url}, Logger: slog.New(slog.DiscardHandler)})
 	if err == nil {
-		err = bury(ctx, &rabbit.Publisher{Broker: broker}, dead, n)
+		err = publishDead(ctx, &rabbit.Publisher{Broker: broker}, dead, n)
 	}
 	return broker.DeadLetters(dead), home, func() {
 		broker.Close(context.Background())
@@ -141,8 +142,8 @@ func pulsarLetters(ctx context.Context, n int) (deadletter.Queue, string, func()
 	return source.DeadLetters(dead), home, func() { broker.Close(context.Background()) }, nil
 }
 
-// bury publishes n letters to a place.
-func bury(ctx context.Context, to settle.Publisher, place string, n int) error {
+// publishDead publishes n dead letters to a destination.
+func publishDead(ctx context.Context, to settle.Publisher, place string, n int) error {
 	for first := 0; first < n; first += 1000 {
 		batch := make([]settle.Message, min(1000, n-first))
 		for i := range batch {
@@ -159,7 +160,7 @@ func manyLetters(ctx context.Context, w *sheet, scale int) error {
 	n := letters / scale
 	fmt.Fprintf(w, "List pages of %d from %s dead letters, %d times each. Then redrive all of them.\n\n", letterPage, thousands(float64(n)), pageReadings)
 	rows := [][]string{{"backend", "first page", "second page", "newest page", "redrive", "redriven/s"}}
-	for _, g := range graveyards {
+	for _, g := range deadBackends {
 		cells, err := g.measure(ctx, w, n)
 		var none noServiceError
 		switch {
@@ -174,7 +175,7 @@ func manyLetters(ctx context.Context, w *sheet, scale int) error {
 	return nil
 }
 
-func (g graveyard) measure(ctx context.Context, w *sheet, n int) ([]string, error) {
+func (g deadBackend) measure(ctx context.Context, w *sheet, n int) ([]string, error) {
 	dead, home, end, err := g.fill(ctx, n)
 	if end != nil {
 		defer end()
@@ -205,7 +206,7 @@ func (g graveyard) measure(ctx context.Context, w *sheet, n int) ([]string, erro
 	return []string{first.String(), next.String(), newest.String(), took.Round(100 * time.Millisecond).String(), fmt.Sprintf("%.0f", float64(n)/took.Seconds())}, err
 }
 
-// reading is how long a page took, several times over.
+// reading is the median and the range of the time to read one page.
 type reading struct{ median, low, high time.Duration }
 
 func (r reading) String() string {
@@ -216,10 +217,11 @@ func (r reading) String() string {
 	return fmt.Sprintf("%v (%v–%v)", round(r.median), round(r.low), round(r.high))
 }
 
-// readPage reads one page several times, and returns the ID to go on after. It is the zero reading if the broker does not show letters so.
+// readPage reads one page several times, and returns the ID after which the next page starts. The
+// reading is zero if the broker does not support the query.
 func readPage(ctx context.Context, dead deadletter.Queue, query deadletter.Query) (reading, string, error) {
 	query.Limit = letterPage
-	query.AllowLive = true // bury publishes the messages directly
+	query.AllowLive = true // publishDead publishes the messages directly
 	var all []time.Duration
 	var after string
 	for range pageReadings {
@@ -237,6 +239,6 @@ func readPage(ctx context.Context, dead deadletter.Queue, query deadletter.Query
 		all = append(all, time.Since(start))
 		after = next
 	}
-	median := medianOf(all) // sorts them
+	median := medianOf(all) // also sorts all
 	return reading{median, all[0], all[len(all)-1]}, after, nil
 }

@@ -18,7 +18,7 @@ import (
 // shuffled order, so that none always inherits the server from the same predecessor.
 type comparison struct {
 	name string
-	work string // what every contestant does
+	work string // the task of every contestant
 	// messages is the size of a run. With span, it is the size of the first warm-up run only.
 	messages int
 	// span bounds the rounds by time, in multiples of -duration: the warm-up measures each

@@ -21,31 +21,32 @@ import (
 var latencyPart = part{name: "latency", extras: []extra{{"from publish to handler", latencies}}}
 
 const (
-	lowLoad        = 500 // messages a second
-	highLoad       = 0.7 // of the highest rate
+	lowLoad        = 500 // messages per second
+	highLoad       = 0.7 // as a fraction of the highest rate
 	latencyRun     = 4 * time.Second
 	latencyRounds  = 15
-	latencyWarm    = 10 // one part in so many at the beginning does not count
+	latencyWarm    = 10 // the first 1/latencyWarm of a run is discarded
 	rateMessages   = 50_000
 	latencyWorkers = 1
 )
 
-// post is a queue with a raw publisher and the consumers to compare: each calls got for each message, until ctx ends.
-type post struct {
+// latencyQueue is a queue with a raw publisher and the consumers to compare. Each consumer calls got
+// for every message until ctx is done.
+type latencyQueue struct {
 	publish  func(ctx context.Context, body []byte) error
 	raw, our func(ctx context.Context, got func(body []byte)) error
-	receipts *post // its raw calls got when the publisher hears that a message is stored; nil: not measured
+	receipts *latencyQueue // its raw consumer calls got at each publish confirmation; nil if that is not measured
 	end      func()
 }
 
-func rabbitPost(kind string) func(context.Context) (post, error) {
-	return func(context.Context) (post, error) {
+func rabbitLatencyQueue(kind string) func(context.Context) (latencyQueue, error) {
+	return func(context.Context) (latencyQueue, error) {
 		s, err := findRabbit()
 		if err != nil {
-			return post{}, err
+			return latencyQueue{}, err
 		}
 		queue, ch, end, err := s.declare(kind)
-		return post{
+		return latencyQueue{
 			publish: func(ctx context.Context, body []byte) error {
 				return ch.PublishWithContext(ctx, "", queue, false, false, amqp.Publishing{Body: body, DeliveryMode: amqp.Persistent})
 			},
@@ -72,28 +73,28 @@ func rabbitPost(kind string) func(context.Context) (post, error) {
 				if err != nil {
 					return err
 				}
-				return errors.Join(hear(ctx, rabbitSource(b, kind, queue, false), got), b.Close(context.WithoutCancel(ctx)))
+				return errors.Join(consumeWithRuntime(ctx, rabbitSource(b, kind, queue, false), got), b.Close(context.WithoutCancel(ctx)))
 			},
 			end: end,
 		}, err
 	}
 }
 
-func pulsarPost(ctx context.Context) (post, error) {
+func pulsarLatencyQueue(ctx context.Context) (latencyQueue, error) {
 	s, err := findPulsar()
 	if err != nil {
-		return post{}, err
+		return latencyQueue{}, err
 	}
 	c, err := s.client()
 	if err != nil {
-		return post{}, err
+		return latencyQueue{}, err
 	}
 	topic, err := s.topic(ctx, c, 0, false)
 	if err != nil {
-		return post{}, err
+		return latencyQueue{}, err
 	}
 	producer, err := c.CreateProducer(client.ProducerOptions{Topic: topic, DisableBatching: true, MaxPendingMessages: 10_000, SendTimeout: -1})
-	return post{
+	return latencyQueue{
 		publish: func(ctx context.Context, body []byte) error {
 			producer.SendAsync(ctx, &client.ProducerMessage{Payload: body}, func(client.MessageID, *client.ProducerMessage, error) {})
 			return nil
@@ -124,7 +125,7 @@ func pulsarPost(ctx context.Context) (post, error) {
 			if err != nil {
 				return err
 			}
-			return errors.Join(hear(ctx, pulsarSource(broker, topic), got), broker.Close(context.WithoutCancel(ctx)))
+			return errors.Join(consumeWithRuntime(ctx, pulsarSource(broker, topic), got), broker.Close(context.WithoutCancel(ctx)))
 		},
 		end: func() {
 			producer.Close()
@@ -134,9 +135,9 @@ func pulsarPost(ctx context.Context) (post, error) {
 	}, err
 }
 
-func pulsarReceipts(producer client.Producer) *post {
-	stored := make(chan []byte, lowLoad*latencyRun/time.Second+1) // all of a run
-	return &post{
+func pulsarReceipts(producer client.Producer) *latencyQueue {
+	stored := make(chan []byte, lowLoad*latencyRun/time.Second+1) // holds a whole run
+	return &latencyQueue{
 		publish: func(ctx context.Context, body []byte) error {
 			producer.SendAsync(ctx, &client.ProducerMessage{Payload: body}, func(_ client.MessageID, _ *client.ProducerMessage, err error) {
 				if err == nil {
@@ -158,8 +159,8 @@ func pulsarReceipts(producer client.Producer) *post {
 	}
 }
 
-// hear is a settle.Runtime until ctx ends.
-func hear(ctx context.Context, source settle.Source, got func([]byte)) error {
+// consumeWithRuntime runs a settle.Runtime until ctx is done.
+func consumeWithRuntime(ctx context.Context, source settle.Source, got func([]byte)) error {
 	rt := settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
 	rt.Handle(source, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		got(d.Body)
@@ -174,11 +175,11 @@ func latencies(ctx context.Context, w *sheet, scale int) error {
 	rows := [][]string{{"backend", "messages/s", "consumer", "p50", "p99", "p99.9", "ratios to raw"}}
 	posts := []struct {
 		name string
-		open func(context.Context) (post, error)
+		open func(context.Context) (latencyQueue, error)
 	}{
-		{"RabbitMQ, classic", rabbitPost("classic")},
-		{"RabbitMQ, quorum", rabbitPost("quorum")},
-		{"Pulsar", pulsarPost},
+		{"RabbitMQ, classic", rabbitLatencyQueue("classic")},
+		{"RabbitMQ, quorum", rabbitLatencyQueue("quorum")},
+		{"Pulsar", pulsarLatencyQueue},
 	}
 	for _, one := range posts {
 		p, err := one.open(ctx)
@@ -214,7 +215,7 @@ var quantiles = [...]struct {
 // waits are the quantiles of one run, in ms.
 type waits [len(quantiles)]float64
 
-func (p post) compare(ctx context.Context, w *sheet, name string, scale int) (rows [][]string, err error) {
+func (p latencyQueue) compare(ctx context.Context, w *sheet, name string, scale int) (rows [][]string, err error) {
 	var highest float64
 	for range 2 { // the first warms up
 		if highest, err = p.highest(ctx, rateMessages/scale); err != nil {
@@ -226,7 +227,7 @@ func (p post) compare(ctx context.Context, w *sheet, name string, scale int) (ro
 	for load, rate := range [...]float64{lowLoad, highLoad * highest} {
 		var rounds [len(names)][]waits
 		for round := range len(names) * latencyRounds {
-			i := (round + round/len(names)) % len(names) // another begins each round
+			i := (round + round/len(names)) % len(names) // a different consumer starts each round
 			took, err := p.run(ctx, consumers[i], rate, max(time.Second, latencyRun/time.Duration(scale)))
 			if err != nil {
 				return nil, err
@@ -250,8 +251,9 @@ func (p post) compare(ctx context.Context, w *sheet, name string, scale int) (ro
 	return rows, nil
 }
 
-// alone is the row of the time from a publish to its receipt, at low load: the part of the way in which no consumer has a hand.
-func (p post) alone(ctx context.Context, w *sheet, name string, scale int) ([]string, error) {
+// alone returns the report row for the time from a publish to its confirmation, at low load. No
+// consumer contributes to that part of the latency.
+func (p latencyQueue) alone(ctx context.Context, w *sheet, name string, scale int) ([]string, error) {
 	const who = "none (publish receipt)"
 	rounds := make([]waits, latencyRounds)
 	for i := range rounds {
@@ -269,8 +271,9 @@ func (p post) alone(ctx context.Context, w *sheet, name string, scale int) ([]st
 	return append(row, ""), nil
 }
 
-// highest is the rate at which the raw loop gets messages that are sent as fast as that goes.
-func (p post) highest(ctx context.Context, n int) (float64, error) {
+// highest returns the rate at which the raw consumer receives messages that are published at full
+// speed.
+func (p latencyQueue) highest(ctx context.Context, n int) (float64, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var left atomic.Int64
@@ -295,8 +298,9 @@ func (p post) highest(ctx context.Context, n int) (float64, error) {
 
 var latencyRuns atomic.Uint64
 
-// run publishes at an even rate, whatever the consumer does, and returns p50, p99 and p99.9 of what it takes.
-func (p post) run(ctx context.Context, consume func(context.Context, func([]byte)) error, rate float64, length time.Duration) (q waits, err error) {
+// run publishes at a constant rate, independent of the consumer, and returns the p50, p99 and p99.9
+// latency.
+func (p latencyQueue) run(ctx context.Context, consume func(context.Context, func([]byte)) error, rate float64, length time.Duration) (q waits, err error) {
 	ctx, cancel := context.WithTimeout(ctx, runLimit)
 	defer cancel()
 	n := int(rate * length.Seconds())
@@ -306,10 +310,10 @@ func (p post) run(ctx context.Context, consume func(context.Context, func([]byte
 	ended := make(chan error, 1)
 	ready := make(chan struct{})
 	go func() {
-		ended <- consume(ctx, func(body []byte) { // one goroutine
+		ended <- consume(ctx, func(body []byte) { // called from one goroutine
 			sent := time.Duration(binary.BigEndian.Uint64(body))
 			switch {
-			case binary.BigEndian.Uint64(body[8:]) != run: // whose acknowledgement came too late
+			case binary.BigEndian.Uint64(body[8:]) != run: // left over from an earlier run, which acked it too late
 				return
 			case sent == 0:
 				close(ready)

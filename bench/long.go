@@ -11,7 +11,8 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// This file keeps a source at work for an hour, and looks for what grows or slows down. long_places.go has the sources.
+// This file keeps a source under load for an hour, to detect growth and slowdowns. long_backends.go
+// has the sources.
 
 const (
 	longRun        = time.Hour
@@ -19,10 +20,10 @@ const (
 	longWorkers    = 8
 	longPublishers = 4
 	longBatch      = 50   // messages in one Publish
-	longAhead      = 2000 // messages that may wait while the highest rate is looked for
+	longAhead      = 2000 // the largest backlog while the highest rate is measured
 )
 
-// longParts has a part for each source, so that one can be measured and kept without the others.
+// longParts returns one part per source, so that each can be measured and stored separately.
 func longParts() (all []part) {
 	for _, p := range longPlaces {
 		measure := func(ctx context.Context, w *sheet, scale int) error {
@@ -64,7 +65,8 @@ func (l *load) run(ctx context.Context, w *sheet, window time.Duration) (err err
 		stop()
 		err = errors.Join(<-ended, err)
 	}()
-	// The highest rate is that of a server that has worked for a while: a JVM gets faster, and a table slower.
+	// Measure the highest rate on a server that has run for a while: a JVM gets faster, and a table
+	// slower.
 	keepsUp := func(time.Duration, int64) bool { return l.waiting() < longAhead }
 	if _, err := l.offer(ctx, window*2/5, keepsUp); err != nil {
 		return err
@@ -75,7 +77,7 @@ func (l *load) run(ctx context.Context, w *sheet, window time.Duration) (err err
 	}
 	rate := highLoad * highest
 	due := func(after time.Duration, sent int64) bool { return float64(sent) < rate*after.Seconds() }
-	// What the warm-up has left waiting would raise the first window above the rate that is offered.
+	// A backlog from the warm-up would raise the first window above the offered rate.
 	for end := time.Now().Add(window); l.waiting() > longBatch && time.Now().Before(end) && ctx.Err() == nil; {
 		wait(ctx, 10*time.Millisecond)
 	}
@@ -84,7 +86,7 @@ func (l *load) run(ctx context.Context, w *sheet, window time.Duration) (err err
 	return l.watch(ctx, w, window, due)
 }
 
-// watch offers messages window after window, and reports each.
+// watch publishes messages for one window after another, and reports each window.
 func (l *load) watch(ctx context.Context, w *sheet, window time.Duration, due func(time.Duration, int64) bool) error {
 	rows := [][]string{{"after", "messages/s", "CPU/message", "waiting", "heap", "server"}}
 	var heaps []float64
@@ -120,7 +122,7 @@ func (l *load) watch(ctx context.Context, w *sheet, window time.Duration, due fu
 	return nil
 }
 
-// offer publishes for a while whenever more is due, and returns how many messages a second were handled meanwhile.
+// offer publishes for length, whenever due allows it, and returns the messages handled per second.
 func (l *load) offer(ctx context.Context, length time.Duration, due func(after time.Duration, sent int64) bool) (float64, error) {
 	began := time.Now()
 	published := l.published.Load()

@@ -60,7 +60,7 @@ func (c config) run() error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 	if library := os.Getenv(childVariable); library != "" {
-		return beChild(ctx, library)
+		return runChild(ctx, library)
 	}
 	if c.rounds < 1 || c.scale < 1 || c.duration <= 0 {
 		return errors.New("-rounds, -scale and -duration must be positive")

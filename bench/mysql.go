@@ -32,8 +32,8 @@ func (s mysqlServer) part() part {
 
 const mysqlConns = 16
 
-// open is a pool for loops by hand: READ COMMITTED, and arguments in the text, which saves
-// a round trip a statement.
+// open returns a pool for hand-written loops. It uses READ COMMITTED and interpolates arguments,
+// which saves one round trip per statement.
 func (s mysqlServer) open() (*sql.DB, error) {
 	dsn := os.Getenv(s.variable)
 	if dsn == "" {
@@ -64,7 +64,7 @@ func (s mysqlServer) open() (*sql.DB, error) {
 	return db, nil
 }
 
-// about says which server it is, with the settings that decide what a commit costs.
+// about describes the server and the settings that determine the cost of a commit.
 func (s mysqlServer) about(ctx context.Context) (string, error) {
 	db, err := s.open()
 	if err != nil {
@@ -161,21 +161,24 @@ func (s mysqlServer) comparisons() []comparison {
 	}
 }
 
-// backlog has workers begin with 50,000 rows, whose keys take turns; without keys the queue is no FIFO.
+// backlog prepares runs on 50,000 rows that cycle through the given number of keys. Without keys, the
+// queue is not FIFO.
 func (s mysqlServer) backlog(keys int) func(context.Context, int) (run, error) {
 	table := sqlq.Standard("bench_jobs", "bench")
 	table.FIFO = keys > 0
 	return s.filled(table, "msg_key", fmt.Sprint("b.i % ", max(keys, 1)))
 }
 
-// behind has workers begin with 50,000 rows, of which so many thousand have a higher priority and are due tomorrow.
+// behind prepares runs on 50,000 rows. The given thousands of them have a higher priority and are due
+// tomorrow.
 func (s mysqlServer) behind(thousands int) func(context.Context, int) (run, error) {
 	table := sqlq.Standard("bench_jobs", "bench")
 	table.Priority = "priority"
 	return s.filled(table, "priority, retry_after", fmt.Sprintf("a.i < %d, UTC_TIMESTAMP(6) + INTERVAL (a.i < %[1]d) DAY", thousands))
 }
 
-// filled has 8 workers begin with 50,000 rows. The values of their further columns may name a.i, the thousands of a row's number, and b.i, the rest.
+// filled prepares runs of 8 workers on 50,000 rows. values are the SQL expressions for the further
+// columns. They may use a.i, the thousands of a row's number, and b.i, the remainder.
 func (s mysqlServer) filled(table sqlq.Table, columns, values string) func(context.Context, int) (run, error) {
 	return func(ctx context.Context, n int) (run, error) {
 		pool, db, err := s.without(ctx, "bench_jobs", mysql.Options{MaxConns: mysqlConns})
@@ -193,7 +196,8 @@ func (s mysqlServer) filled(table sqlq.Table, columns, values string) func(conte
 	}
 }
 
-// counted adds what the server counted of statements to a run. Those of transactions are among them.
+// counted adds the server's statement count to the notes of a run. It includes transaction
+// statements.
 func (s mysqlServer) counted(ctx context.Context, n int, r run) (run, error) {
 	before, err := s.questions(ctx)
 	if err != nil {
@@ -209,10 +213,10 @@ func (s mysqlServer) counted(ctx context.Context, n int, r run) (run, error) {
 	return r, nil
 }
 
-// questions is how many statements the server has had from clients.
+// questions returns the number of statements that the server has received from clients.
 func (s mysqlServer) questions(ctx context.Context) (int64, error) { return s.status(ctx, "Questions") }
 
-// status is what the server has counted by a name.
+// status returns one of the server's status counters.
 func (s mysqlServer) status(ctx context.Context, of string) (n int64, err error) {
 	db, err := s.open()
 	if err != nil {
@@ -224,7 +228,7 @@ func (s mysqlServer) status(ctx context.Context, of string) (n int64, err error)
 	return n, err
 }
 
-// without drops a table, and opens the server for loops by hand and as users do.
+// without drops a table, and opens both a pool for hand-written loops and a settle database.
 func (s mysqlServer) without(ctx context.Context, table string, o mysql.Options) (*sql.DB, *mysql.DB, error) {
 	plain, err := s.open()
 	if err != nil {
@@ -237,7 +241,7 @@ func (s mysqlServer) without(ctx context.Context, table string, o mysql.Options)
 	return plain, db, err
 }
 
-// queue makes a table anew and fills it.
+// queue recreates a table and fills it.
 func (s mysqlServer) queue(ctx context.Context, n int, form sqlq.Form) (*mysql.DB, *mysql.Queue, error) {
 	db, opened, err := s.without(ctx, "bench_jobs", mysql.Options{MaxConns: mysqlConns})
 	if err != nil {
@@ -259,7 +263,7 @@ func (s mysqlServer) queue(ctx context.Context, n int, form sqlq.Form) (*mysql.D
 
 const byHandLoops = 8
 
-// handRow is what a loop by hand reads of a row.
+// handRow holds the columns that a hand-written loop reads.
 type handRow struct {
 	id, attempt int64
 	headers     sql.NullString
@@ -311,7 +315,7 @@ func rowLoops(batch int) func(context.Context, *sql.DB) error {
 	}
 }
 
-// leaseLoops are what one writes by hand for rows on lease.
+// leaseLoops runs hand-written loops that claim rows with leases.
 func leaseLoops(ctx context.Context, db *sql.DB) error {
 	return loop(byHandLoops, func() (bool, error) {
 		tx, err := db.BeginTx(ctx, nil)
@@ -342,7 +346,7 @@ func leaseLoops(ctx context.Context, db *sql.DB) error {
 	})
 }
 
-// namedLoops take rows by GET_LOCK.
+// namedLoops runs hand-written loops that claim rows with GET_LOCK.
 func namedLoops(ctx context.Context, db *sql.DB) error {
 	conns := make(chan *sql.Conn, byHandLoops)
 	for range byHandLoops {
@@ -431,7 +435,7 @@ func (s mysqlServer) depths(ctx context.Context, w *sheet, scale int) error {
 	return nil
 }
 
-// doubleRows brings the table from so many rows to as many as are wanted.
+// doubleRows grows the table from have to want rows.
 func doubleRows(ctx context.Context, db *sql.DB, have, want int) error {
 	for have < want {
 		var err error
@@ -450,7 +454,7 @@ func doubleRows(ctx context.Context, db *sql.DB, have, want int) error {
 	return nil
 }
 
-// idle counts what an empty queue costs.
+// idle measures the cost of an empty queue.
 func (s mysqlServer) idle(ctx context.Context, w *sheet, _ int) error {
 	const span = 10 * time.Second
 	fmt.Fprintf(w, "Statements per second for one empty queue with default settings, over %v.\n\n", span)
@@ -471,7 +475,7 @@ func (s mysqlServer) idle(ctx context.Context, w *sheet, _ int) error {
 			return err
 		}
 		db.Close()
-		const ofOurs = 3 // what the second look itself sends: the settings of its connection and the question
+		const ofOurs = 3 // statements of the second measurement itself: its connection's settings and its query
 		rate := float64(after-before-ofOurs) / span.Seconds()
 		w.keep(f.name, "statements a second", rate)
 		rows = append(rows, []string{f.name, "8", fmt.Sprintf("%.1f", rate)})

@@ -22,7 +22,7 @@ var oncePart = part{name: "once", about: aboutPostgres, comparisons: onceCompari
 
 const (
 	onceCallers = 8
-	seenBefore  = 10 // the last of so many parts of the messages was handled before
+	seenBefore  = 10 // the last 1/seenBefore of the messages are duplicates
 )
 
 func onceComparisons() []comparison {
@@ -49,14 +49,14 @@ func onceComparisons() []comparison {
 	}
 }
 
-// keyPublisher publishes a message for each key. count says how many there are.
+// keyPublisher publishes one message per key. count returns the number of stored messages.
 type keyPublisher struct {
 	publish func(ctx context.Context, keys []string) error
 	count   counter
 	end     func()
 }
 
-// keyed has callers publish n messages, so many at a time, whose keys are there twice.
+// keyed prepares runs that publish n messages in batches, with each key used twice.
 func keyed(open func(context.Context) (keyPublisher, error), batch int) func(context.Context, int) (run, error) {
 	return func(ctx context.Context, n int) (run, error) {
 		p, err := open(ctx)
@@ -64,7 +64,7 @@ func keyed(open func(context.Context) (keyPublisher, error), batch int) func(con
 			return run{}, err
 		}
 		different := min(n, max(1, n/2/batch)*batch) // whole batches, so that two with the same keys have them in the same order
-		const calls = 4 * onceCallers                // that open connections and prepare statements, before it counts
+		const calls = 4 * onceCallers                // untimed calls that open connections and prepare statements
 		var first atomic.Int64
 		if err := loop(onceCallers, func() (bool, error) {
 			call := first.Add(1)
@@ -166,7 +166,7 @@ func riverKeys(ctx context.Context) (keyPublisher, error) {
 	return keyPublisher{
 		publish: func(ctx context.Context, keys []string) error {
 			if len(keys) == 1 {
-				_, err := client.Insert(ctx, riverKeyed{keys[0], payload[:150]}, options) // base64 makes 200 bytes of it
+				_, err := client.Insert(ctx, riverKeyed{keys[0], payload[:150]}, options) // 200 bytes in base64
 				return err
 			}
 			jobs := make([]river.InsertManyParams, len(keys))
@@ -180,7 +180,7 @@ func riverKeys(ctx context.Context) (keyPublisher, error) {
 	}, nil
 }
 
-// booked makes the tables of an inbox and of what its handlers write.
+// booked creates an inbox table and the table that its handlers write to.
 func booked(ctx context.Context) (*postgres.DB, *inbox.Box[pgx.Tx], error) {
 	dsn, err := postgresDSN()
 	if err != nil {

@@ -54,7 +54,7 @@ func outboxComparisons() []comparison {
 	}}
 }
 
-// records makes the tables of an outbox anew and fills them.
+// records recreates the tables of an outbox and fills them.
 func records(ctx context.Context, n int, to string) (db *postgres.DB, box *outbox.Box, sent *tally, err error) {
 	dsn, err := postgresDSN()
 	if err != nil {
@@ -133,7 +133,8 @@ func (s rabbitServer) relay(done outbox.Done) func(context.Context, int) (run, e
 	}
 }
 
-// relayByHand is the loop that one writes oneself, on the same table: in the order of ids, one batch a transaction.
+// relayByHand is a hand-written relay on the same table. It sends records in id order, one batch per
+// transaction.
 func (s rabbitServer) relayByHand(ctx context.Context, n int) (run, error) {
 	queue, ch, end, err := s.declare("classic")
 	if err != nil {

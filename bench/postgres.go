@@ -24,7 +24,7 @@ var postgresPart = part{name: "postgres", about: aboutPostgres, comparisons: pos
 
 const (
 	postgresConns = 16
-	manyWorkers   = 2000 // what river's own benchmark uses
+	manyWorkers   = 2000 // as in River's own benchmark
 )
 
 func postgresDSN() (string, error) {
@@ -34,7 +34,7 @@ func postgresDSN() (string, error) {
 	return "", noServiceError{"SETTLE_POSTGRES_DSN names no server"}
 }
 
-// postgresWithout drops a table, and opens the server as users do.
+// postgresWithout drops a table and opens a settle database.
 func postgresWithout(ctx context.Context, table string, o postgres.Options) (*postgres.DB, error) {
 	dsn, err := postgresDSN()
 	if err != nil {
@@ -47,7 +47,7 @@ func postgresWithout(ctx context.Context, table string, o postgres.Options) (*po
 	return db, err
 }
 
-// aboutPostgres says which server it is, with the settings that decide what a commit costs.
+// aboutPostgres describes the server and the settings that determine the cost of a commit.
 func aboutPostgres(ctx context.Context) (string, error) {
 	pool, _, err := postgresPool(ctx, 1)
 	if err != nil {
@@ -129,7 +129,7 @@ func postgresComparisons() []comparison {
 	}
 }
 
-// counting counts what a pool sends.
+// counting counts the statements and round trips of a pool.
 type counting struct{ statements, trips atomic.Int64 }
 
 func (c *counting) TraceQueryStart(ctx context.Context, _ *pgx.Conn, _ pgx.TraceQueryStartData) context.Context {
@@ -149,7 +149,7 @@ func (c *counting) TraceBatchQuery(context.Context, *pgx.Conn, pgx.TraceBatchQue
 }
 func (c *counting) TraceBatchEnd(context.Context, *pgx.Conn, pgx.TraceBatchEndData) {}
 
-// notes are the statements and round trips a message, n of them since the last call.
+// notes returns the statements and round trips per message, for the n messages since the last call.
 func (c *counting) notes(n int) map[string]float64 {
 	return map[string]float64{
 		"statements":  float64(c.statements.Swap(0)) / float64(n),
@@ -162,7 +162,7 @@ func (c *counting) reset() {
 	c.trips.Store(0)
 }
 
-// postgresPool is a pool that counts.
+// postgresPool returns a pool and the counter of its statements and round trips.
 func postgresPool(ctx context.Context, conns int32) (*pgxpool.Pool, *counting, error) {
 	dsn, err := postgresDSN()
 	if err != nil {
@@ -179,8 +179,8 @@ func postgresPool(ctx context.Context, conns int32) (*pgxpool.Pool, *counting, e
 	return pool, count, err
 }
 
-// postgresQueue makes a table anew and fills it. It returns the queue, opened as users do,
-// and a pool for what else there is to do.
+// postgresQueue recreates a table and fills it. It returns the queue and a separate pool for other
+// statements.
 func postgresQueue(ctx context.Context, n int, form sqlq.Form) (*postgres.DB, *postgres.Queue, *pgxpool.Pool, *counting, error) {
 	pool, count, err := postgresPool(ctx, postgresConns)
 	if err != nil {
@@ -228,7 +228,7 @@ func settlePostgres(ctx context.Context, n int, form sqlq.Form, o settle.Options
 	return runtimeRun(n, queue, o, func() { db.Close() }), nil
 }
 
-// atAttempt has many workers take rows that are all at one attempt.
+// atAttempt prepares runs in which many workers consume rows that all have the given attempt number.
 func atAttempt(attempt int) func(context.Context, int) (run, error) {
 	return func(ctx context.Context, n int) (run, error) {
 		db, queue, pool, _, err := postgresQueue(ctx, n, sqlq.Lease{})
@@ -245,7 +245,7 @@ func atAttempt(attempt int) func(context.Context, int) (run, error) {
 	}
 }
 
-// rowsByHand is the loop that one writes oneself: a transaction for each batch of rows.
+// rowsByHand prepares a run of hand-written loops with one transaction per batch of rows.
 func rowsByHand(ctx context.Context, n, loops, batch int) (run, error) {
 	db, _, pool, count, err := postgresQueue(ctx, n, sqlq.RowLock{})
 	if err != nil {
@@ -255,7 +255,7 @@ func rowsByHand(ctx context.Context, n, loops, batch int) (run, error) {
 	return takeRows(pool, count, n, loops, batch), nil
 }
 
-// takeRows takes all rows there are.
+// takeRows consumes every row of the table.
 func takeRows(pool *pgxpool.Pool, count *counting, n, loops, batch int) run {
 	return run{
 		do: func(ctx context.Context) error {
@@ -285,8 +285,8 @@ func takeRows(pool *pgxpool.Pool, count *counting, n, loops, batch int) run {
 	}
 }
 
-// lockRows locks rows. The limit is written out: with a parameter in its place
-// the server would plan the statement anew each time.
+// lockRows locks a batch of rows. The limit is a literal, because with a parameter the server would
+// plan the statement on every call.
 func lockRows(ctx context.Context, tx pgx.Tx, batch int) (ids []int64, err error) {
 	rows, err := tx.Query(ctx, fmt.Sprintf("SELECT id, attempt, headers, payload FROM bench_jobs WHERE queue = $1 AND retry_after <= now() ORDER BY retry_after, id LIMIT %d FOR UPDATE SKIP LOCKED", batch), "bench")
 	if err != nil {
@@ -306,8 +306,8 @@ func lockRows(ctx context.Context, tx pgx.Tx, batch int) (ids []int64, err error
 	return ids, rows.Err()
 }
 
-// locksByHand takes a row by an advisory lock, as one would by hand: try the
-// first few that are due, look at the row again under its lock, delete it, unlock.
+// locksByHand prepares a run of hand-written loops that use advisory locks. Each loop tries to lock
+// one of the first due rows, reads it again under the lock, deletes it and unlocks it.
 func locksByHand(ctx context.Context, n, loops int) (run, error) {
 	db, _, pool, count, err := postgresQueue(ctx, n, sqlq.RowLock{})
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 	"github.com/settlemq/settle/sqlq/postgres"
 )
 
-// forms are the claim forms by name, with options that take many rows quickly.
+// forms are the claim forms by name, with options tuned for throughput.
 var forms = []struct {
 	name  string
 	form  sqlq.Form
@@ -39,14 +39,14 @@ func postgresDepths(ctx context.Context, w *sheet, scale int) error {
 	return nil
 }
 
-// atHead is how many messages at the head of a queue one measurement takes. The
-// first of them warm up: a session begins with a look at all rows.
+// atHead is the number of messages that one measurement consumes from the head of a queue. The first
+// of them are a warm-up, because a session starts by scanning all rows.
 const (
 	atHead = 4000
 	warmUp = 1000
 )
 
-// steadily is the time a message, once a session is under way.
+// steadily returns the time per message after a session has warmed up.
 func steadily(ctx context.Context, queue settle.Source) (time.Duration, error) {
 	var handled atomic.Int64
 	var began atomic.Int64
@@ -59,8 +59,8 @@ func steadily(ctx context.Context, queue settle.Source) (time.Duration, error) {
 	return time.Since(time.Unix(0, began.Load())) / (atHead - warmUp), err
 }
 
-// postgresDepth measures claims at the head of queues of several depths, and
-// with dead rows before the head that an old snapshot has the server keep.
+// postgresDepth measures claims at the head of queues of several depths, also behind dead rows that
+// an old snapshot keeps from being vacuumed.
 func postgresDepth(ctx context.Context, w *sheet, name string, form sqlq.Form, quick settle.Options, scale int) error {
 	db, queue, pool, _, err := postgresQueue(ctx, 0, form)
 	if err != nil {
@@ -151,7 +151,7 @@ func insertRows(ctx context.Context, pool *pgxpool.Pool, n int) error {
 	return err
 }
 
-// plainClaim is the time of a claim that begins at the start of the index.
+// plainClaim returns the time of a claim that scans the index from its start.
 func plainClaim(ctx context.Context, pool *pgxpool.Pool) (time.Duration, error) {
 	var all []time.Duration
 	for range 20 {
@@ -174,7 +174,7 @@ func plainClaim(ctx context.Context, pool *pgxpool.Pool) (time.Duration, error) 
 	return medianOf(all), nil
 }
 
-// postgresTrips counts what a message costs in statements and round trips.
+// postgresTrips counts the statements and round trips per message.
 func postgresTrips(ctx context.Context, w *sheet, _ int) error {
 	const messages = 2000
 	fmt.Fprintf(w, "The traffic of one process for %d messages, counted on the wire. BEGIN and COMMIT count as statements.\n\n", messages)
@@ -205,7 +205,8 @@ func postgresTrips(ctx context.Context, w *sheet, _ int) error {
 	return nil
 }
 
-// throughWire has a queue with so many messages used through a wire that counts.
+// throughWire fills a queue and calls use with it, through a proxy that counts statements and round
+// trips.
 func throughWire(ctx context.Context, messages int, form sqlq.Form, use func(*postgres.Queue, *wire) error) error {
 	db, _, pool, _, err := postgresQueue(ctx, messages, form)
 	if err != nil {
@@ -226,7 +227,7 @@ func throughWire(ctx context.Context, messages int, form sqlq.Form, use func(*po
 	return use(queue, on)
 }
 
-// postgresIdle counts what an empty queue costs.
+// postgresIdle measures the cost of an empty queue.
 func postgresIdle(ctx context.Context, w *sheet, _ int) error {
 	const span = 10 * time.Second
 	fmt.Fprintf(w, "Statements per second for one empty queue with 8 workers and default settings, over %v.\n\n", span)
@@ -249,7 +250,7 @@ func postgresIdle(ctx context.Context, w *sheet, _ int) error {
 	return nil
 }
 
-// idleRun calls measure while a runtime has nothing to do.
+// idleRun calls measure while a runtime is idle.
 func idleRun(ctx context.Context, queue settle.Source, measure func()) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -257,13 +258,13 @@ func idleRun(ctx context.Context, queue settle.Source, measure func()) error {
 	rt.Handle(queue, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{Workers: 8})
 	ended := make(chan error, 1)
 	go func() { ended <- rt.Run(ctx) }()
-	wait(ctx, 2*time.Second) // the start is over
+	wait(ctx, 2*time.Second) // let the runtime finish starting
 	measure()
 	cancel()
 	return <-ended
 }
 
-// wait lets time pass that is measured.
+// wait sleeps for d, or until ctx is done.
 func wait(ctx context.Context, d time.Duration) {
 	select {
 	case <-time.After(d):
@@ -271,8 +272,8 @@ func wait(ctx context.Context, d time.Duration) {
 	}
 }
 
-// postgresWakeUp measures how long a row waits for a handler of another process that
-// is idle: without and with NOTIFY, and after its delay.
+// postgresWakeUp measures how long a row waits for an idle consumer in another process: without
+// NOTIFY, with it, and after the row's delay.
 func postgresWakeUp(ctx context.Context, w *sheet, _ int) error {
 	fmt.Fprintf(w, "An idle lease queue with 8 workers. The publisher has a separate DB, as in another process. A delay is not counted.\n\n")
 	rows := [][]string{{"message", "settings", "p50 (p95)"}}
@@ -334,14 +335,14 @@ func wakeUps(ctx context.Context, notify bool, delay time.Duration, times int) (
 	to := publisher.Queue(table)
 	var all []time.Duration
 	for i := range times + 1 {
-		wait(ctx, 100*time.Millisecond) // for the queue to be idle
+		wait(ctx, 100*time.Millisecond) // let the queue become idle
 		before := time.Now()
 		if err := to.Publish(ctx, settle.Message{Body: payload, Delay: delay}); err != nil {
 			return nil, err
 		}
 		select {
 		case at := <-handled:
-			if i > 0 { // the first is the start
+			if i > 0 { // the first includes the start
 				all = append(all, at.Sub(before)-delay)
 			}
 		case err := <-ended:

@@ -21,7 +21,8 @@ import (
 
 // This file has the libraries that PostgreSQL's queues are compared with.
 
-// denied reports whether the user may not do what only makes runs more even.
+// denied reports whether err is a missing privilege. The statements that need one only make runs more
+// uniform.
 func denied(err error) bool {
 	var refused *pgconn.PgError
 	return errors.As(err, &refused) && refused.Code == "42501"
@@ -51,7 +52,7 @@ func (w *riverWorker) Work(context.Context, *river.Job[riverArgs]) error {
 	return nil
 }
 
-// riverTable makes its table, and empties it.
+// riverTable creates River's table and empties it.
 func riverTable(ctx context.Context) (*pgxpool.Pool, *counting, *riverpgxv5.Driver, error) {
 	pool, count, err := postgresPool(ctx, postgresConns)
 	if err != nil {
@@ -74,7 +75,7 @@ func insertJobs(ctx context.Context, client *river.Client[pgx.Tx], n int) error 
 	for left := n; left > 0; left -= batch {
 		jobs := make([]river.InsertManyParams, min(left, batch))
 		for i := range jobs {
-			jobs[i].Args = riverArgs{Body: payload[:150]} // base64 makes 200 bytes of it
+			jobs[i].Args = riverArgs{Body: payload[:150]} // 200 bytes in base64
 		}
 		if _, err := client.InsertManyFast(ctx, jobs); err != nil {
 			return err
@@ -133,7 +134,7 @@ func riverRun(ctx context.Context, n, workers int, takes time.Duration) (run, er
 
 const watermillLoops = 8
 
-// watermillSQL is its queue schema, with so many rows a transaction.
+// watermillSQL is Watermill with its queue schema and batch rows per transaction.
 func watermillSQL(batch, times int) contestant {
 	done := "the DELETE of its row is committed"
 	if batch > 1 {
@@ -149,7 +150,8 @@ func watermillSQL(batch, times int) contestant {
 	}
 }
 
-// watermillTopic is its default schema, where a consumer group has a position in a log.
+// watermillTopic is Watermill with its default schema, where a consumer group has a position in a
+// log.
 func watermillTopic(times int) contestant {
 	return contestant{
 		name: "watermill-sql, log", settings: fmt.Sprintf("DefaultPostgreSQLSchema, one subscriber because a group is ordered, pgx, pool of %d", postgresConns),

@@ -32,18 +32,19 @@ const (
 	processRounds  = 5
 	processWorkers = 8
 	processConns   = 4
-	// childVariable has this program be one of many consumers: it says which library, and childDSN where the table is.
+	// childVariable makes this program a consumer process and names its library. childDSN is its
+	// database.
 	childVariable, childDSN = "SETTLE_BENCH_CHILD", "SETTLE_BENCH_DSN"
 )
 
-// team is how many processes there are, and which server they work on.
+// team is a number of processes and the server that they connect to.
 type team struct {
 	n        int
 	variable string
 	through  string
 }
 
-// teams has 4 processes twice, which shows what the pooler costs by itself.
+// teams has 4 processes twice, to show the overhead of the pooler.
 var teams = []team{
 	{1, "SETTLE_POSTGRES_DSN", ""},
 	{4, "SETTLE_POSTGRES_DSN", ""},
@@ -56,17 +57,18 @@ var teams = []team{
 type crew struct {
 	name string
 	fill func(ctx context.Context, pool *pgxpool.Pool, n int) error
-	busy string                                                                          // whether there is something left
-	work func(ctx context.Context, dsn string, count *childCounts) (func() error, error) // readies a consumer, and returns what runs it until ctx ends
+	busy string                                                                          // a query for whether any rows remain
+	work func(ctx context.Context, dsn string, count *childCounts) (func() error, error) // prepares a consumer, and returns a function that runs it until ctx is done
 }
 
-// childCounts are those of one process.
+// childCounts holds the counters of one consumer process.
 type childCounts struct {
 	handled, empty atomic.Int64
-	begin          chan struct{} // closed by the word
+	begin          chan struct{} // closed when the parent gives the start signal
 }
 
-// handle is what a handler does. The first says that its process has started, and all wait until the others have.
+// handle is the body of every handler. The first call reports that the process has started, and all
+// calls wait for the start signal.
 func (c *childCounts) handle() {
 	if c.handled.Add(1) == 1 {
 		fmt.Println("ready")
@@ -74,7 +76,7 @@ func (c *childCounts) handle() {
 	<-c.begin
 }
 
-// watchedSource counts the claims that find nothing: a queue table tells the runtime of each.
+// watchedSource counts empty claims, each of which a queue table reports to the runtime.
 type watchedSource struct {
 	settle.Source
 	count *childCounts
@@ -177,7 +179,7 @@ var processCrews = []crew{
 }
 
 func manyProcesses(ctx context.Context, w *sheet, scale int) error {
-	n := max(processRows/scale, 2*processWorkers*teams[len(teams)-1].n) // each process gets some
+	n := max(processRows/scale, 2*processWorkers*teams[len(teams)-1].n) // so that every process gets rows
 	fmt.Fprintf(w, "Processes with %d workers and %d connections each consume %s rows. Both libraries poll. settle deletes completed rows and River keeps them, "+
 		"so compare how each scales, not one with the other. Timing starts when every process has its first row. Rounds: %d.\n\n",
 		processWorkers, processConns, thousands(float64(n)), processRounds)
@@ -234,10 +236,10 @@ func reportProcesses(w *sheet, measured map[string][]teamRun) {
 	table(w, rows)
 }
 
-// teamRun is what one run of many processes came to.
+// teamRun is the result of one run with many processes.
 type teamRun struct {
 	perSecond    float64 // rows
-	transactions float64 // a row
+	transactions float64 // per row
 	empty        int     // claims that found nothing
 	twice        int     // rows handled more than once
 }
@@ -297,13 +299,14 @@ func (c crew) measure(ctx context.Context, dsn string, processes, n int) (r team
 	return r, err
 }
 
-// commits is how many transactions the server has counted. What a connection did is in it at the latest when it has closed.
+// commits returns the server's transaction count. A connection's transactions are included at the
+// latest when it has closed.
 func commits(ctx context.Context, pool *pgxpool.Pool) (n int64, err error) {
 	err = pool.QueryRow(ctx, "SELECT xact_commit FROM pg_stat_database WHERE datname = current_database()", pgx.QueryExecModeExec).Scan(&n)
 	return n, err
 }
 
-// child is one process of many.
+// child is a consumer process.
 type child struct {
 	cmd *exec.Cmd
 	in  io.WriteCloser
@@ -337,15 +340,16 @@ func (c *child) hears(word string) error {
 	return err
 }
 
-// finish ends the process, and returns how many rows it handled, and how many of its claims found none.
+// finish ends the process, and returns the number of rows that it handled and of its empty claims.
 func (c *child) finish() (n, empty int, err error) {
 	c.in.Close()
 	_, err = fmt.Fscanln(c.out, &n, &empty)
 	return n, empty, errors.Join(err, c.cmd.Wait())
 }
 
-// beChild is what such a process does: it works from the word until its standard input ends.
-func beChild(ctx context.Context, library string) error {
+// runChild is the main function of a consumer process. It consumes from the start signal until its
+// standard input ends.
+func runChild(ctx context.Context, library string) error {
 	for _, c := range append(processCrews, batchCrew, keyCrew(1), keyCrew(3)) {
 		if c.name != library {
 			continue

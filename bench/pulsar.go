@@ -24,7 +24,8 @@ var pulsarPart = part{name: "pulsar", about: aboutPulsar, comparisons: pulsarCom
 // pulsarPrefetch is the receiver queue of every contestant, and the client's default.
 const pulsarPrefetch = 1000
 
-// pulsarUnsettled is how many messages may wait for the answer to their acknowledgment here, beside that queue.
+// pulsarUnsettled is the number of messages, in addition to the receiver queue, that may wait for the
+// response to their ack.
 const pulsarUnsettled = 4000
 
 func pulsarComparisons() []comparison {
@@ -43,7 +44,7 @@ func pulsarComparisons() []comparison {
 	}
 }
 
-// aboutPulsar asks the server's administration for its version.
+// aboutPulsar reads the server's version from the admin API.
 func aboutPulsar(ctx context.Context) (string, error) {
 	s, err := findPulsar()
 	if err != nil || s.admin == "" {
@@ -55,7 +56,7 @@ func aboutPulsar(ctx context.Context) (string, error) {
 
 type pulsarServer struct{ url, token, admin string }
 
-// ask asks the server's administration.
+// ask sends a request to the admin API.
 func (s pulsarServer) ask(ctx context.Context, method, path string) ([]byte, error) {
 	request, err := http.NewRequestWithContext(ctx, method, s.admin+"/admin/v2/"+path, nil)
 	if err != nil {
@@ -99,12 +100,12 @@ func pulsarSource(b *pulsar.Broker, topic string) settle.Source {
 	return &pulsar.Subscription{Broker: b, Topic: topic, SubscriptionName: pulsarSubscription}
 }
 
-// drop deletes a topic, so that what is measured later does not find the broker busy with it.
+// drop deletes a topic, so that it does not load the broker during later measurements.
 func (s pulsarServer) drop(topic string) {
 	_, _ = s.ask(context.Background(), http.MethodDelete, "persistent/public/default/"+topic+"?force=true")
 }
 
-// emptyTopic makes a new topic with a subscription.
+// emptyTopic creates a topic with a subscription.
 func (s pulsarServer) emptyTopic(ctx context.Context) (string, error) {
 	c, err := s.client()
 	if err != nil {
@@ -116,7 +117,7 @@ func (s pulsarServer) emptyTopic(ctx context.Context) (string, error) {
 
 var pulsarTopics atomic.Int64
 
-// topic makes a new topic with a subscription that has n messages.
+// topic creates a topic with a subscription that has n messages.
 func (s pulsarServer) topic(ctx context.Context, c client.Client, n int, batched bool) (string, error) {
 	name := fmt.Sprintf("bench-%d-%d", time.Now().UnixNano(), pulsarTopics.Add(1))
 	sub, err := c.Subscribe(client.ConsumerOptions{Topic: name, SubscriptionName: pulsarSubscription, Type: client.Shared})
@@ -191,7 +192,7 @@ func (s pulsarServer) raw(confirmed bool) func(string, int) (run, error) {
 	}
 }
 
-// receiveRaw is the run in which the client alone receives and acks n messages. It ends with c closed.
+// receiveRaw returns a run in which the raw client receives and acks n messages. The run closes c.
 func receiveRaw(c client.Client, n int, options client.ConsumerOptions) run {
 	return run{end: c.Close, do: func(ctx context.Context) error {
 		consumer, err := c.Subscribe(options)

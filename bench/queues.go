@@ -22,30 +22,30 @@ var queuesPart = part{name: "queues", extras: []extra{{"many idle queues in a pr
 
 const (
 	queueWorkers = 8
-	calming      = 5 * time.Second // before that, for the first claims
+	calming      = 5 * time.Second // the wait before that, for the first claims to finish
 	idleFor      = 20 * time.Second
 )
 
-// crowd is where a process has many queues.
-type crowd struct {
+// manyQueuesBackend is a backend on which one process consumes many queues.
+type manyQueuesBackend struct {
 	name string
 	n    int
-	open func(ctx context.Context, n int) (hall, error)
+	open func(ctx context.Context, n int) (queueSet, error)
 }
 
-// hall is such a place, opened.
-type hall struct {
-	queue      func(i int) settle.Source            // by its number
-	statements func(context.Context) (int64, error) // that the server was sent; nil: there is no telling
-	end        func()                               // nil: nothing to end
+// queueSet is the open queues of a manyQueuesBackend.
+type queueSet struct {
+	queue      func(i int) settle.Source            // returns the queue with that number
+	statements func(context.Context) (int64, error) // counts the statements sent to the server; nil if unknown
+	end        func()                               // optional cleanup
 }
 
-var crowds = []crowd{
+var manyQueuesBackends = []manyQueuesBackend{
 	{"PostgreSQL", 500, postgresCrowd(postgres.Options{})},
 	{"PostgreSQL", 5000, postgresCrowd(postgres.Options{})},
 	{"PostgreSQL with Notify", 500, postgresCrowd(postgres.Options{Notify: true})},
-	{"MySQL", 500, configuredMySQL.crowd},
-	{"MariaDB", 500, configuredMariaDB.crowd},
+	{"MySQL", 500, configuredMySQL.manyQueues},
+	{"MariaDB", 500, configuredMariaDB.manyQueues},
 	{"MySQL, delayed rows", 500, configuredMySQL.delayedCrowd},
 	{"MariaDB, delayed rows", 500, configuredMariaDB.delayedCrowd},
 	{"SQLite", 500, sqliteCrowd},
@@ -56,33 +56,33 @@ var crowds = []crowd{
 
 const (
 	crowdTable      = "bench_queues"
-	crowdDelayed    = 200 // rows a queue
+	crowdDelayed    = 200 // rows per queue
 	crowdPriorities = 10
 )
 
 func crowdQueue(i int) sqlq.Table { return sqlq.Standard(crowdTable, fmt.Sprint("queue-", i)) }
 
-func postgresCrowd(o postgres.Options) func(context.Context, int) (hall, error) {
-	return func(ctx context.Context, _ int) (hall, error) {
+func postgresCrowd(o postgres.Options) func(context.Context, int) (queueSet, error) {
+	return func(ctx context.Context, _ int) (queueSet, error) {
 		plain, err := postgresWithout(ctx, crowdTable, postgres.Options{})
 		if err != nil {
-			return hall{}, err
+			return queueSet{}, err
 		}
 		plain.Close()
 		dsn, err := postgresDSN()
 		if err != nil {
-			return hall{}, err
+			return queueSet{}, err
 		}
 		w, dsn, err := newWire(dsn)
 		if err != nil {
-			return hall{}, err
+			return queueSet{}, err
 		}
 		db, err := postgres.Open(dsn, o)
 		if err != nil {
 			w.close()
-			return hall{}, err
+			return queueSet{}, err
 		}
-		return hall{
+		return queueSet{
 			queue:      func(i int) settle.Source { return db.Queue(crowdQueue(i)) },
 			statements: func(context.Context) (int64, error) { return w.statements.Load(), nil },
 			end: func() {
@@ -93,13 +93,13 @@ func postgresCrowd(o postgres.Options) func(context.Context, int) (hall, error) 
 	}
 }
 
-func (s mysqlServer) crowd(ctx context.Context, _ int) (hall, error) {
-	return s.hall(ctx, crowdQueue)
+func (s mysqlServer) manyQueues(ctx context.Context, _ int) (queueSet, error) {
+	return s.openQueueSet(ctx, crowdQueue)
 }
 
-// delayedCrowd has rows of several priorities in each queue, none of which is due.
-func (s mysqlServer) delayedCrowd(ctx context.Context, n int) (hall, error) {
-	h, err := s.hall(ctx, func(i int) sqlq.Table {
+// delayedCrowd fills each queue with delayed rows of several priorities.
+func (s mysqlServer) delayedCrowd(ctx context.Context, n int) (queueSet, error) {
+	h, err := s.openQueueSet(ctx, func(i int) sqlq.Table {
 		t := crowdQueue(i)
 		t.Priority = "priority"
 		return t
@@ -114,29 +114,29 @@ func (s mysqlServer) delayedCrowd(ctx context.Context, n int) (hall, error) {
 	return h, err
 }
 
-func (s mysqlServer) hall(ctx context.Context, table func(int) sqlq.Table) (hall, error) {
+func (s mysqlServer) openQueueSet(ctx context.Context, table func(int) sqlq.Table) (queueSet, error) {
 	plain, db, err := s.without(ctx, crowdTable, mysql.Options{})
 	if err != nil {
-		return hall{}, err
+		return queueSet{}, err
 	}
 	defer plain.Close()
-	return hall{
+	return queueSet{
 		queue:      func(i int) settle.Source { return db.Queue(table(i)) },
 		statements: func(ctx context.Context) (int64, error) { return s.status(ctx, "Com_select") },
 		end:        func() { db.Close() },
 	}, db.Queue(table(0)).CreateTable(ctx)
 }
 
-func sqliteCrowd(ctx context.Context, _ int) (hall, error) {
+func sqliteCrowd(ctx context.Context, _ int) (queueSet, error) {
 	path, remove, err := file()
 	if err != nil {
-		return hall{}, err
+		return queueSet{}, err
 	}
 	db, err := sqlite.Open(path, sqlite.Options{})
 	if err != nil {
-		return hall{}, err
+		return queueSet{}, err
 	}
-	return hall{
+	return queueSet{
 		queue: func(i int) settle.Source { return db.Queue(crowdQueue(i)) },
 		end: func() {
 			db.Close()
@@ -145,17 +145,17 @@ func sqliteCrowd(ctx context.Context, _ int) (hall, error) {
 	}, db.Queue(crowdQueue(0)).CreateTable(ctx)
 }
 
-// aBroker is how many queues share a connection: a server lets one have 2,047 channels.
+// aBroker is the number of queues per connection. The server allows 2,047 channels on one.
 const aBroker = 1000
 
-func rabbitCrowd(_ context.Context, n int) (h hall, err error) {
+func rabbitCrowd(_ context.Context, n int) (h queueSet, err error) {
 	s, err := findRabbit()
 	if err != nil {
-		return hall{}, err
+		return queueSet{}, err
 	}
 	_, ch, end, err := s.declare("classic")
 	if err != nil {
-		return hall{}, err
+		return queueSet{}, err
 	}
 	name := func(i int) string { return fmt.Sprint("bench-queue-", i) }
 	var brokers []*rabbit.Broker
@@ -184,18 +184,18 @@ func rabbitCrowd(_ context.Context, n int) (h hall, err error) {
 	return h, nil
 }
 
-func pulsarCrowd(_ context.Context, n int) (hall, error) {
+func pulsarCrowd(_ context.Context, n int) (queueSet, error) {
 	s, err := findPulsar()
 	if err != nil {
-		return hall{}, err
+		return queueSet{}, err
 	}
 	b, err := s.broker()
 	if err != nil {
-		return hall{}, err
+		return queueSet{}, err
 	}
 	run := time.Now().UnixNano()
 	name := func(i int) string { return fmt.Sprintf("bench-queue-%d-%d", run, i) }
-	return hall{
+	return queueSet{
 		queue: func(i int) settle.Source { return pulsarSource(b, name(i)) },
 		end: func() {
 			b.Close(context.Background())
@@ -211,7 +211,7 @@ func manyQueues(ctx context.Context, w *sheet, scale int) error {
 		"Goroutines and heap are per queue. CPU and statements are for all queues together.\n\n",
 		queueWorkers, idleFor, crowdDelayed, crowdPriorities)
 	rows := [][]string{{"backend", "queues", "start time", "goroutines", "client goroutines", "heap", "CPU", "statements/s"}}
-	for _, c := range crowds {
+	for _, c := range manyQueuesBackends {
 		cells, err := c.measure(ctx, w, max(c.n/scale, 1))
 		var none noServiceError
 		switch {
@@ -226,7 +226,7 @@ func manyQueues(ctx context.Context, w *sheet, scale int) error {
 	return nil
 }
 
-// inUse is the heap after a collection.
+// inUse returns the size of the heap after a collection.
 func inUse() int64 {
 	runtime.GC()
 	var m runtime.MemStats
@@ -234,7 +234,7 @@ func inUse() int64 {
 	return int64(m.HeapAlloc)
 }
 
-func (c crowd) measure(ctx context.Context, w *sheet, n int) (cells []string, err error) {
+func (c manyQueuesBackend) measure(ctx context.Context, w *sheet, n int) (cells []string, err error) {
 	h, err := c.open(ctx, n)
 	if h.end != nil {
 		defer h.end()
@@ -245,7 +245,7 @@ func (c crowd) measure(ctx context.Context, w *sheet, n int) (cells []string, er
 	all := runtime.NumGoroutine()
 	ours := ourGoroutines()
 	heap := inUse()
-	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler), StartTimeout: 5 * time.Minute} // the start is measured, also on a slow day
+	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler), StartTimeout: 5 * time.Minute} // the start is measured, however slow it is
 	for i := range n {
 		rt.Handle(h.queue(i), func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{Workers: queueWorkers})
 	}
@@ -301,10 +301,10 @@ func (c crowd) measure(ctx context.Context, w *sheet, n int) (cells []string, er
 	}, nil
 }
 
-// ourGoroutines counts those that run code of this library.
+// ourGoroutines counts the goroutines that run code of this library.
 func ourGoroutines() (n int) {
 	var stacks strings.Builder
-	_ = pprof.Lookup("goroutine").WriteTo(&stacks, 1) // which writes each stack once, behind how many have it
+	_ = pprof.Lookup("goroutine").WriteTo(&stacks, 1) // writes each distinct stack once, after its count
 	_, all, _ := strings.Cut(stacks.String(), "\n")
 	for stack := range strings.SplitSeq(all, "\n\n") {
 		var many int

@@ -18,14 +18,14 @@ import (
 	"github.com/settlemq/settle/rabbit"
 )
 
-// The body every contestant moves: 512 bytes of JSON.
+// json512 is the body of every message: 512 bytes of JSON.
 var json512 = []byte(`{"order":1000,"amount":"12.50","note":"` + strings.Repeat("x", 512-41) + `"}`)
 
 const rabbitPrefetch = 256
 
 var rabbitPart = part{name: "rabbit", about: aboutRabbit, comparisons: rabbitComparisons}
 
-// aboutRabbit says which server it is, as it presents itself to clients.
+// aboutRabbit describes the server from the properties that it sends to clients.
 func aboutRabbit(context.Context) (string, error) {
 	s, err := findRabbit()
 	if err != nil {
@@ -75,7 +75,7 @@ func rabbitComparisons() []comparison {
 	}
 }
 
-// rabbitServer is where the contestants work, each on a queue of its own.
+// rabbitServer is the RabbitMQ server. Each contestant uses a separate queue.
 type rabbitServer struct{ url string }
 
 var configuredRabbit = rabbitServer{url: os.Getenv("SETTLE_RABBIT_URL")}
@@ -90,7 +90,7 @@ func findRabbit() (rabbitServer, error) {
 
 var rabbitQueues atomic.Int64
 
-// declare makes a new queue and returns a channel and what takes both away.
+// declare creates a queue, and returns a channel and a function that removes both.
 func (s rabbitServer) declare(kind string) (queue string, ch *amqp.Channel, end func(), err error) {
 	conn, err := amqp.Dial(s.url)
 	if err != nil {
@@ -119,7 +119,7 @@ func (s rabbitServer) declare(kind string) (queue string, ch *amqp.Channel, end 
 	}, nil
 }
 
-// rabbitSource is the source of a queue that declare has made.
+// rabbitSource returns the source for a queue that declare created.
 func rabbitSource(b *rabbit.Broker, kind, queue string, ackEach bool) settle.Source {
 	if kind == "quorum" {
 		return &rabbit.QuorumQueue{Broker: b, Queue: queue, AckEach: ackEach}
@@ -144,7 +144,8 @@ func (s rabbitServer) consume(kind string, contestant func(queue string, n int) 
 	}
 }
 
-// settle has the same prefetch on the server as the others: that is Prefetch, and as much again for holds.
+// settle consumes with the same server-side prefetch as the other contestants. That is Prefetch, plus
+// the same number for held messages.
 func (s rabbitServer) settle(kind string, ackEach bool) func(queue string, n int) run {
 	return func(queue string, n int) run {
 		return s.withBroker(func(b *rabbit.Broker) run {
@@ -153,7 +154,7 @@ func (s rabbitServer) settle(kind string, ackEach bool) func(queue string, n int
 	}
 }
 
-// withBroker has a run use a broker that is closed at its end.
+// withBroker returns a run with a new broker, which is closed at the end of the run.
 func (s rabbitServer) withBroker(make func(*rabbit.Broker) run) run {
 	return run{do: func(ctx context.Context) error {
 		b, err := rabbit.New(rabbit.Config{URLs: []string{s.url}, Logger: slog.New(slog.DiscardHandler)})
@@ -165,7 +166,7 @@ func (s rabbitServer) withBroker(make func(*rabbit.Broker) run) run {
 	}}
 }
 
-// raw is the loop one writes oneself: it acknowledges so many at once.
+// raw is a hand-written consumer loop. Each ack covers the given multiple of messages.
 func (s rabbitServer) raw(multiple int) func(queue string, n int) run {
 	return func(queue string, n int) run {
 		return run{do: func(ctx context.Context) error {
@@ -238,7 +239,7 @@ func (s rabbitServer) watermill(queue string, n int) run {
 	}}
 }
 
-// existing has watermill use the queue as it is.
+// existing makes Watermill use the queue without declaring it.
 type existing struct{ wmamqp.DefaultTopologyBuilder }
 
 func (existing) BuildTopology(*amqp.Channel, wmamqp.BuildTopologyParams, wmamqp.Config, watermill.LoggerAdapter) error {

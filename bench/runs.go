@@ -10,7 +10,7 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// This file is the runs of a settle.Runtime that every part measures.
+// This file has the settle.Runtime runs that the parts share.
 
 // runtimeRun is a run of a settle.Runtime that acknowledges n messages.
 func runtimeRun(n int, source settle.Source, options settle.Options, end func()) run {
@@ -92,7 +92,7 @@ func drain(ctx context.Context, rt *settle.Runtime, n int, source settle.Source,
 	return nil
 }
 
-// acknowledged counts settled deliveries: a contestant is done when all are.
+// acknowledged counts settled deliveries. A run ends when all are settled.
 type acknowledged struct {
 	left int64
 	all  chan struct{}

@@ -13,8 +13,8 @@ var runtimePart = part{name: "runtime", extras: []extra{{"a message in memory", 
 
 const runtimeRounds = 7
 
-// runtimeBenchmarks runs the benchmarks of the root package: what the runtime itself costs
-// a message, beside the two channels that any design with workers has.
+// runtimeBenchmarks runs the benchmarks of the root package. They compare the runtime's cost per
+// message with that of the two channels that any worker pool needs.
 func runtimeBenchmarks(ctx context.Context, w *sheet, _ int) error {
 	fmt.Fprintf(w, "The runtime's time per message from receive to settlement, on the in-memory broker, without Timeout and Observer. "+
 		"BenchmarkChannels is a baseline of two channels with the workers between them. Rounds: %d.\n\n", runtimeRounds)
@@ -52,7 +52,7 @@ func runtimeBenchmarks(ctx context.Context, w *sheet, _ int) error {
 	return nil
 }
 
-// goResult is what a benchmark of package testing says of one operation.
+// goResult is the cost of one operation, as a Go benchmark reports it.
 type goResult struct{ ns, bytes, allocations float64 }
 
 // goBenchmark runs one benchmark of a program that go test has built.
@@ -60,7 +60,7 @@ func goBenchmark(ctx context.Context, program, name string) (r goResult, err err
 	text, err := exec.CommandContext(ctx, program, "-test.run", "^$", "-test.bench", "^"+name+"$", "-test.benchmem").CombinedOutput()
 	if err == nil {
 		_, line, _ := strings.Cut(string(text), name)
-		_, line, _ = strings.Cut(line, "\t") // behind the number of processors
+		_, line, _ = strings.Cut(line, "\t") // skip the number of processors
 		_, err = fmt.Sscanf(strings.Join(strings.Fields(line), " "), "%d %f ns/op %f B/op %f allocs/op", new(int), &r.ns, &r.bytes, &r.allocations)
 	}
 	if err != nil {

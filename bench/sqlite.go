@@ -20,8 +20,7 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// Everybody works on the same driver, a file of its own on the same disk, and
-// the same pragmas.
+// pragmas apply to every contestant. All use the same driver, and separate files on the same disk.
 const pragmas = "_pragma=busy_timeout(5000)&_pragma=journal_mode(WAL)&_pragma=synchronous(NORMAL)&_txlock=immediate"
 
 // payload is the 200-byte body of every message.
@@ -74,7 +73,7 @@ func sqliteComparisons() []comparison {
 	}
 }
 
-// file returns the path of a new database and what deletes it.
+// file returns the path of a new database and a function that deletes it.
 func file() (path string, remove func(), err error) {
 	dir, err := os.MkdirTemp("", "bench")
 	if err != nil {
@@ -195,7 +194,7 @@ var goqiteSchema = sync.OnceValues(func() ([]byte, error) {
 	return os.ReadFile(filepath.Join(strings.TrimSpace(string(dir)), "schema_sqlite.sql"))
 })
 
-// loop runs step in several goroutines until it says that there is no more.
+// loop calls step in several goroutines until it reports that no work remains.
 func loop(loops int, step func() (more bool, err error)) error {
 	var all sync.WaitGroup
 	errs := make(chan error, loops)
@@ -221,9 +220,9 @@ func loop(loops int, step func() (more bool, err error)) error {
 	}
 }
 
-// sqliteByHand is the loop one writes oneself: a row a transaction, held by the
-// transaction while it is in work, on the same table with the same index. Attempts are not counted, unless it claims: then it writes what a lease does,
-// in as few commits as there can be, which is the least that the promise of a lease costs.
+// sqliteByHand prepares a run of a hand-written loop on the same table and index. It handles each row
+// inside its own transaction, and does not count attempts. With claims, it instead writes the same
+// columns as a lease, in as few commits as possible. That is the lowest cost of a lease's guarantee.
 func sqliteByHand(ctx context.Context, n int, claims bool) (run, error) {
 	path, remove, err := file()
 	if err != nil {
@@ -274,7 +273,7 @@ func sqliteByHand(ctx context.Context, n int, claims bool) (run, error) {
 	}, nil
 }
 
-// sqliteHand is what such a loop has.
+// sqliteHand holds the state of the hand-written loop.
 type sqliteHand struct {
 	db                        *sql.DB
 	pick, claim, done, fenced *sql.Stmt
@@ -310,7 +309,7 @@ func (h *sqliteHand) take(ctx context.Context, n int) error {
 
 // takeClaimed settles a row and claims the next in one transaction.
 func (h *sqliteHand) takeClaimed(ctx context.Context, n int) error {
-	var id, attempt, until int64 // of the row in work
+	var id, attempt, until int64 // of the claimed row
 	for i := range n + 1 {
 		tx, err := h.db.BeginTx(ctx, nil)
 		if err != nil {
@@ -337,8 +336,8 @@ func (h *sqliteHand) takeClaimed(ctx context.Context, n int) error {
 	return nil
 }
 
-// sqliteDepth measures claims at the head of queues of several depths, and
-// after many rows came and went.
+// sqliteDepth measures claims at the head of queues of several depths, and after many rows were
+// inserted and deleted.
 func sqliteDepth(ctx context.Context, w *sheet, scale int) error {
 	fmt.Fprintf(w, "Time per message for 8 workers to consume the first 2,000 messages of a queue.\n\n")
 	rows := [][]string{{"waiting rows", "time/message", "ratio to first row"}}

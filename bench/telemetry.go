@@ -24,18 +24,18 @@ import (
 var telemetryPart = part{name: "telemetry", extras: []extra{{"a message in memory", telemetryCost}}}
 
 const (
-	observed        = 200_000 // messages a run
+	observed        = 200_000 // messages per run
 	telemetryRounds = 5
 )
 
-// providers are what a service has set up of OpenTelemetry.
+// providers are the OpenTelemetry providers of a service.
 type providers struct {
 	name   string
 	meters metric.MeterProvider
 	traces trace.TracerProvider
 }
 
-// telemetryCost measures what OpenTelemetry adds to a message whose handler does nothing.
+// telemetryCost measures the overhead of OpenTelemetry per message, with an empty handler.
 func telemetryCost(ctx context.Context, w *sheet, scale int) error {
 	n := observed / scale
 	fmt.Fprintf(w, "The cost of OpenTelemetry per message: settleotel around the runtime on the in-memory broker, and otelriver's middleware around an empty function. "+
@@ -50,9 +50,9 @@ func telemetryCost(ctx context.Context, w *sheet, scale int) error {
 	}
 	type contender struct {
 		name string
-		// prepare makes ready what is not measured, for n messages.
+		// prepare sets up a run of n messages. It is not timed.
 		prepare func(ctx context.Context, n int) (run func() error, err error)
-		base    int // what its cost is over
+		base    int // the index of the row that this one is compared with
 	}
 	all := []contender{{"settle without telemetry", observedRun(nil), 0}, {"an empty function", workedRun(nil), 1}}
 	for _, p := range ways {
@@ -101,7 +101,7 @@ func telemetryCost(ctx context.Context, w *sheet, scale int) error {
 	return nil
 }
 
-// observedRun has messages handled by a runtime.
+// observedRun prepares runs in which a runtime handles the messages.
 func observedRun(tel *settleotel.Telemetry) func(context.Context, int) (func() error, error) {
 	return func(ctx context.Context, n int) (func() error, error) {
 		queue := new(settlemem.Broker).Queue("bench")
@@ -127,7 +127,7 @@ func observedRun(tel *settleotel.Telemetry) func(context.Context, int) (func() e
 	}
 }
 
-// workedRun has river's middleware called for jobs.
+// workedRun prepares runs that call River's middleware for each job.
 func workedRun(m *otelriver.Middleware) func(context.Context, int) (func() error, error) {
 	job := &rivertype.JobRow{Kind: "bench", Queue: "default", Attempt: 1}
 	work := func(context.Context) error { return nil }

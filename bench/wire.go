@@ -9,16 +9,16 @@ import (
 	"sync/atomic"
 )
 
-// wire leads to a PostgreSQL server and counts what its clients send: statements,
-// each of which is an Execute or a simple Query, and round trips, each of which ends with a Sync
-// or is a simple Query. See "Message Formats" in the documentation of PostgreSQL.
+// wire is a proxy for a PostgreSQL server that counts its clients' statements and round trips. A
+// statement is an Execute or a simple Query. A round trip ends with a Sync or is a simple Query. See
+// "Message Formats" in the PostgreSQL documentation.
 type wire struct {
 	statements, trips atomic.Int64
 	listener          net.Listener
 	all               sync.WaitGroup
 }
 
-// newWire returns a wire to the server of a DSN, and the DSN that leads through it.
+// newWire starts a proxy for the server in dsn, and returns it with a DSN that connects through it.
 func newWire(dsn string) (*wire, string, error) {
 	to, err := url.Parse(dsn)
 	if err != nil {
@@ -36,7 +36,7 @@ func newWire(dsn string) (*wire, string, error) {
 			if err != nil {
 				return
 			}
-			w.all.Go(func() { w.lead(client, server) })
+			w.all.Go(func() { w.forward(client, server) })
 		}
 	})
 	return w, to.String(), nil
@@ -47,8 +47,8 @@ func (w *wire) close() {
 	w.all.Wait()
 }
 
-// lead carries one connection until an end of it closes.
-func (w *wire) lead(client net.Conn, address string) {
+// forward proxies one connection until either side closes it.
+func (w *wire) forward(client net.Conn, address string) {
 	defer client.Close()
 	server, err := net.Dial("tcp", address)
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 )
 
 // versions.md lists every published module: those in go.work, except under internal/.
-func TestVersionsNamesEachModule(t *testing.T) {
+func TestVersions_ListsEveryPublishedModule(t *testing.T) {
 	work, err := os.ReadFile("../go.work")
 	require.NoError(t, err)
 	page, err := os.ReadFile("versions.md")

@@ -89,7 +89,8 @@ func TestProduction_MigratesRunsAJobAndStops(t *testing.T) {
 	assert.NoError(t, service.Wait())
 }
 
-// appendBatchTables gives Combine a last argument, which has the batch tables if WITH_BATCHES is set.
+// appendBatchTables adds a last argument to Combine, which holds the batch tables if WITH_BATCHES is
+// set.
 func appendBatchTables(t *testing.T, dir string) {
 	path := filepath.Join(dir, "tables.go")
 	const last = "t.control.Migrations()"

@@ -1,4 +1,4 @@
-// Package docs holds what the pages say against the code.
+// Package docs checks the manual against the code.
 package docs
 
 import (
@@ -18,11 +18,11 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// The schemas that the pages show are those that CreateTable creates.
-func TestSchemas(t *testing.T) {
+// The schemas in the manual must match those that CreateTable creates.
+func TestSchemas_MatchCreateTable(t *testing.T) {
 	table := sqlq.Standard("jobs", "emails")
 
-	pg, err := postgres.Open("postgres://localhost/app", postgres.Options{}) // none of them does any I/O
+	pg, err := postgres.Open("postgres://localhost/app", postgres.Options{}) // opening a database does no I/O
 	require.NoError(t, err)
 	defer pg.Close()
 	my, err := mysql.Open("user:password@tcp(localhost)/app", mysql.Options{})
@@ -40,7 +40,7 @@ func TestSchemas(t *testing.T) {
 	}
 }
 
-// plain is SQL without its comments and empty lines.
+// plain returns sql without comments and empty lines.
 func plain(sql string) string {
 	sql = regexp.MustCompile(`(?m) +-- .*$`).ReplaceAllString(sql, "")
 	return strings.TrimSpace(regexp.MustCompile(`\n+`).ReplaceAllString(sql, "\n"))

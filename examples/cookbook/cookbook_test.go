@@ -16,7 +16,7 @@ import (
 
 var update = flag.Bool("update", false, "write the programs into the page")
 
-// TestMain has the programs make their databases in a folder that is deleted.
+// TestMain runs the programs in a temporary directory, where they create their databases.
 func TestMain(m *testing.M) { os.Exit(inFolder(m)) }
 
 // amqpURL returns the URL of the test server. The page shows a literal URL instead; see recipe.
@@ -48,7 +48,7 @@ func recipe(t *testing.T, name string) string {
 	return strings.ReplaceAll(string(program), "amqpURL(t)", `"amqp://guest:guest@localhost:5672/"`)
 }
 
-// The page has every program as it is run here, and each has less than 40 lines.
+// docs/cookbook.md must show every program unchanged, and each program must have fewer than 40 lines.
 func TestPage(t *testing.T) {
 	page := filepath.Join(here, "../../docs/cookbook.md")
 	text, err := os.ReadFile(page)

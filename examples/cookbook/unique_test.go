@@ -12,7 +12,7 @@ import (
 func Example_uniqueJob() {
 	ctx, stop := context.WithCancel(context.Background())
 	reports := new(settlemem.Broker).Queue("reports") // in your service: a queue table or an outbox
-	for range 3 {                                     // impatient people press the button again
+	for range 3 {                                     // a user presses the button three times
 		report := settle.Message{Body: []byte("ann"), Unique: settle.Unique{Key: "ann", Tell: true}}
 		switch err := reports.Publish(ctx, report); {
 		case errors.Is(err, settle.ErrDuplicate): // without Tell there is no error

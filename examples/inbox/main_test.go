@@ -9,7 +9,7 @@ import (
 	"github.com/settlemq/settle/examples/internal/exampletest"
 )
 
-// Each payment is booked once and has one receipt, though it is delivered twice.
+// Each payment is delivered twice, but must be booked once and have one receipt.
 func TestRun(t *testing.T) {
 	out := exampletest.Rabbit(t, run)
 	assert.Contains(t, out, "6 deliveries, 3 payments, balance 100\n")

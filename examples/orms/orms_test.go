@@ -17,8 +17,8 @@ import (
 	"github.com/settlemq/settle/sqlq/postgres"
 )
 
-// each runs a test for each of them, in a schema of its own.
-func each(t *testing.T, test func(t *testing.T, db *postgres.DB, orm ORM)) {
+// forEachORM runs test once per ORM, each time in a new schema.
+func forEachORM(t *testing.T, test func(t *testing.T, db *postgres.DB, orm ORM)) {
 	for name, open := range map[string]func(*sql.DB) (ORM, error){
 		"gorm": func(pool *sql.DB) (ORM, error) { return NewGORM(pool) },
 		"sqlx": func(pool *sql.DB) (ORM, error) { return NewSQLX(pool), nil },
@@ -45,14 +45,15 @@ func newQueue(t *testing.T, db *postgres.DB, name string) *postgres.Queue {
 	return q
 }
 
-// customers are those of all invoices, in the order of their names.
+// customers selects the customers of all invoices, sorted by name.
 const customers = "SELECT coalesce(string_agg(customer, ',' ORDER BY customer), '') FROM invoices"
 
 var errUndo = errors.New("undo it")
 
-// What an ORM writes and what is published in its transaction are there together, or neither is.
-func TestPublishingInATransactionOfTheORM(t *testing.T) {
-	each(t, func(t *testing.T, db *postgres.DB, orm ORM) {
+// The ORM inserts an invoice and publishes to a queue and an outbox in one transaction. Ann's
+// transaction commits and Bob's rolls back, so all three tables must hold only Ann's row.
+func TestPublish_CommitsWithTheORMTransaction(t *testing.T) {
+	forEachORM(t, func(t *testing.T, db *postgres.DB, orm ORM) {
 		orders := newQueue(t, db, "orders")
 		box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{})
 		require.NoError(t, box.CreateTable(t.Context()))
@@ -68,7 +69,8 @@ func TestPublishingInATransactionOfTheORM(t *testing.T) {
 	})
 }
 
-// billing fails once for each message after it has written, and then publishes what follows.
+// billing returns a handler that inserts an invoice and then fails the first attempt. The second
+// attempt inserts it again and publishes to next.
 func billing(orm ORM, next *postgres.Queue) func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome {
 	return func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
 		if err := orm.Bill(ctx, tx, string(d.Body)); err != nil {
@@ -84,9 +86,10 @@ func billing(orm ORM, next *postgres.Queue) func(context.Context, *sql.Tx, *sett
 	}
 }
 
-// What an ORM writes in a handler's transaction is committed with the end of the message, or with its mark in an inbox, and else undone.
-func TestAHandlerThatWritesByTheORM(t *testing.T) {
-	each(t, func(t *testing.T, db *postgres.DB, orm ORM) {
+// A handler writes through the ORM, once under HandleSQLTx and once under an inbox. The writes of the
+// failed first attempts must roll back, leaving one invoice per distinct message.
+func TestHandler_ORMWritesCommitWithTheAck(t *testing.T) {
+	forEachORM(t, func(t *testing.T, db *postgres.DB, orm ORM) {
 		orders := newQueue(t, db, "orders")
 		copies := newQueue(t, db, "copies")
 		next := newQueue(t, db, "next")

@@ -15,7 +15,7 @@ import (
 	"github.com/settlemq/settle/rabbit"
 )
 
-// TestMain plays the first process where the test has started it as one.
+// TestMain runs the crashing process if a test started this binary for that purpose.
 func TestMain(m *testing.M) {
 	if os.Getenv(inherited) == "" {
 		os.Exit(m.Run())
@@ -28,8 +28,8 @@ func TestMain(m *testing.M) {
 	os.Exit(1)
 }
 
-// Wherever a process is killed, every order is shipped and every event marked. What was handled and not
-// marked is handled once more.
+// At every crash point, each order must be shipped and each event marked. An event that was handled
+// but not yet marked is handled again.
 func TestRun(t *testing.T) {
 	for _, at := range []gap{nowhere, recorded, sent, handled} {
 		t.Run("killed at "+string(at), func(t *testing.T) {
@@ -60,6 +60,6 @@ func TestRun(t *testing.T) {
 	}
 }
 
-func TestAnUnknownGapIsRefused(t *testing.T) {
+func TestRun_RejectsUnknownCrashPoint(t *testing.T) {
 	assert.ErrorContains(t, run(context.Background(), nil, io.Discard, "elsewhere"), "recorded, sent or handled")
 }

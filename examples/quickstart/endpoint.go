@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// flaky is an endpoint that behaves as endpoints do: most events it takes, some
-// it refuses, some it fails once or twice, some it fails five times, some it keeps waiting.
-// In the end it takes each, so that a dead letter that is sent back arrives.
+// flaky is an unreliable webhook endpoint. It accepts most events. It rejects some, fails some once,
+// twice or five times, and lets some time out. It eventually accepts every event, so a redriven dead
+// letter is delivered.
 type flaky struct {
 	url    string
 	server *http.Server
@@ -23,8 +23,8 @@ type flaky struct {
 	tries map[string]int
 }
 
-// startFlaky starts one on a free port of the loopback interface. It is slower
-// than a client that waits for patience.
+// startFlaky starts the endpoint on a free loopback port. Its slow responses take longer than
+// patience, the client's timeout.
 func startFlaky(patience time.Duration) (*flaky, error) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -38,13 +38,13 @@ func startFlaky(patience time.Duration) (*flaky, error) {
 	go func() {
 		defer close(f.ended)
 		if err := f.server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
-			panic(err) // a listener on the loopback interface does not break
+			panic(err) // a loopback listener does not fail
 		}
 	}()
 	return f, nil
 }
 
-// ServeHTTP answers by the event's identity, so that a run can be repeated.
+// ServeHTTP chooses the response from the event's ID, so that runs are repeatable.
 func (f *flaky) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	id := r.Header.Get(eventHeader)
 	f.mu.Lock()
@@ -72,7 +72,7 @@ func (f *flaky) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// close ends the endpoint and what it has in work.
+// close stops the endpoint and aborts its in-flight requests.
 func (f *flaky) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()

@@ -12,7 +12,7 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// eventHeader carries an event's identity, in the queue and over HTTP.
+// eventHeader carries an event's ID, in the queue and over HTTP.
 const eventHeader = "Webhook-Id"
 
 // event is one webhook to deliver.
@@ -21,7 +21,7 @@ type event struct {
 	body []byte
 }
 
-// added counts what enqueue found.
+// added counts the new and the already known events of a call to enqueue.
 type added struct{ fresh, known int }
 
 // enqueue publishes the events that this database has not seen. Recording an event and publishing it
@@ -83,8 +83,7 @@ func read(path, formatName string) ([]event, error) {
 	return all, nil
 }
 
-// identity names an event by its content. A body that stands in the file twice
-// is two events.
+// identity derives an event's ID from its body. A body that occurs twice in the file gets two IDs.
 func identity(body []byte, seen map[string]int) string {
 	sum := sha256.Sum256(body)
 	id := hex.EncodeToString(sum[:12])
@@ -92,7 +91,7 @@ func identity(body []byte, seen map[string]int) string {
 	return fmt.Sprintf("%s-%d", id, seen[id])
 }
 
-// sample is what there is to deliver when nobody brings a file.
+// sample returns the events to deliver when no file is given.
 func sample() []event {
 	kinds := []string{"order.created", "order.paid", "order.shipped", "order.returned"}
 	var all []event

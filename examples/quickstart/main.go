@@ -34,7 +34,7 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// settings are what the command line says.
+// settings holds the command-line flags.
 type settings struct {
 	db, events, format, url string
 	workers                 int
@@ -45,7 +45,7 @@ type settings struct {
 
 const deadGroup = "webhooks.dead"
 
-// lease is how long a process that was killed keeps what it had in work.
+// lease is how long the in-flight messages of a killed process stay claimed.
 const lease = 5 * time.Second
 
 func main() {
@@ -72,7 +72,7 @@ func main() {
 	}
 }
 
-// redacted is an address without its password.
+// redacted returns an address without its password.
 func redacted(address string) string {
 	u, err := url.Parse(address)
 	if err != nil {

@@ -28,7 +28,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// TestMain runs the command itself where a test started this binary for that.
+// TestMain runs the command instead of the tests if QUICKSTART_RUN is set.
 func TestMain(m *testing.M) {
 	if os.Getenv("QUICKSTART_RUN") != "" {
 		main()
@@ -37,7 +37,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// command is the quickstart as a process of its own.
+// command returns a subprocess that runs the quickstart, and the buffer that receives its output.
 func command(args ...string) (*exec.Cmd, *bytes.Buffer) {
 	cmd := exec.Command(os.Args[0], args...)
 	cmd.Env = append(os.Environ(), "QUICKSTART_RUN=1")
@@ -47,12 +47,12 @@ func command(args ...string) (*exec.Cmd, *bytes.Buffer) {
 	return cmd, &out
 }
 
-// receiver is an endpoint that counts what it took, by event.
+// receiver is a webhook endpoint that counts requests by event ID and by body.
 type receiver struct {
 	*httptest.Server
 	answer func(body string) int
 
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the fields below
 	taken  map[string]int
 	bodies map[string]int
 }
@@ -82,7 +82,7 @@ func (r *receiver) counts() map[string]int {
 	return all
 }
 
-func TestItEndsWithAnEmptyQueue(t *testing.T) {
+func TestRun_EndsWithEmptyQueue(t *testing.T) {
 	t.Parallel()
 	cmd, out := command()
 	require.NoError(t, cmd.Run(), out.String())
@@ -91,14 +91,15 @@ func TestItEndsWithAnEmptyQueue(t *testing.T) {
 	assert.Contains(t, out.String(), "still queued      0")
 }
 
-// With -ui it goes on, and a dead letter that is sent back from the page arrives.
-func TestSentBackFromThePage(t *testing.T) {
+// With -ui the command keeps running. A dead letter that is redriven in the web UI must be delivered,
+// and every page must show the sample shop's data.
+func TestUI_RedrivesDeadLetter(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "events.jsonl")
 	require.NoError(t, os.WriteFile(file, []byte("1\n2\n"), 0o600))
-	var mended atomic.Bool
+	var fixed atomic.Bool
 	to := newReceiver(t, func(body string) int {
-		if body == "2" && !mended.Load() {
+		if body == "2" && !fixed.Load() {
 			return http.StatusNotFound
 		}
 		return http.StatusOK
@@ -115,7 +116,7 @@ func TestSentBackFromThePage(t *testing.T) {
 	}
 	require.NotEmpty(t, address)
 	address, _, _ = strings.Cut(address, ",")
-	mended.Store(true)
+	fixed.Store(true)
 	defer http.DefaultClient.CloseIdleConnections()
 	view := func(answer *http.Response, err error) string {
 		require.NoError(t, err)
@@ -153,12 +154,12 @@ func TestSentBackFromThePage(t *testing.T) {
 	assert.NoError(t, cmd.Wait())
 }
 
-func TestEventsOfAFile(t *testing.T) {
+func TestEvents_DeliversEachLineOfAFile(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "events.jsonl")
 	long := `"` + strings.Repeat("x", 200_000) + `"`
 	lines := []string{"\ufeff" + `{"a":1}`, ``, `7`, `"text"`, `null`, `{"a":1}`, long}
-	require.NoError(t, os.WriteFile(file, []byte(strings.Join(lines, "\n")), 0o600)) // the last line has no end
+	require.NoError(t, os.WriteFile(file, []byte(strings.Join(lines, "\n")), 0o600)) // no final newline
 	to := newReceiver(t, func(body string) int {
 		switch body {
 		case "7":
@@ -172,7 +173,7 @@ func TestEventsOfAFile(t *testing.T) {
 	require.NoError(t, cmd.Run(), out.String())
 	assert.Contains(t, out.String(), "6 webhooks enqueued")
 	assert.Equal(t, map[string]int{`{"a":1}`: 2, "7": 1, `"text"`: 1, "null": 2, long: 1}, to.bodies,
-		"each line is an event, a refused one goes once, a failing one up to the cap")
+		"each line is an event, a rejected one is sent once, and a failing one until the attempt limit")
 	assert.Contains(t, out.String(), "endpoint failed: 502")
 	assert.Contains(t, out.String(), "endpoint rejected the event: 404")
 }
@@ -200,9 +201,9 @@ func TestEvents_MalformedFileEnqueuesNothing(t *testing.T) {
 	assert.Len(t, to.counts(), 2)
 }
 
-// Killed in mid-work and run again: everything arrives, and what was
-// acknowledged does not arrive a second time.
-func TestKilledAndRunAgain(t *testing.T) {
+// The process is killed partway through the events and started again. Every event must be delivered,
+// and none that was acknowledged before the kill may be delivered again.
+func TestRun_ResumesAfterKill(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	path := filepath.Join(dir, "webhooks.db")
@@ -214,7 +215,7 @@ func TestKilledAndRunAgain(t *testing.T) {
 	}
 	require.NoError(t, os.WriteFile(file, []byte(lines.String()), 0o600))
 	to := newReceiver(t, func(string) int {
-		time.Sleep(5 * time.Millisecond) // an endpoint's work, so that there is a middle to be killed in
+		time.Sleep(5 * time.Millisecond) // slow enough to kill the process partway
 		return http.StatusOK
 	})
 	args := []string{"-db", path, "-events", file, "-url", to.URL, "-timeout", "1m"}
@@ -225,7 +226,7 @@ func TestKilledAndRunAgain(t *testing.T) {
 	require.NoError(t, first.Process.Kill())
 	_ = first.Wait()
 	before := to.counts()
-	require.Less(t, len(before), total, "it was killed in mid-work")
+	require.Less(t, len(before), total, "the process must be killed before it finishes")
 	left := queued(t, path)
 
 	second, out := command(args...)
@@ -235,13 +236,13 @@ func TestKilledAndRunAgain(t *testing.T) {
 	assert.Len(t, after, total, "nothing is lost")
 	for id, n := range after {
 		if !left[id] {
-			assert.Equal(t, before[id], n, "%s was acknowledged and came again", id)
+			assert.Equal(t, before[id], n, "%s was delivered again after its ack", id)
 		}
 	}
 	assert.Empty(t, queued(t, path))
 }
 
-// queued returns the identities of the events that are in the queue.
+// queued returns the IDs of the events in the queue.
 func queued(t *testing.T, path string) map[string]bool {
 	t.Helper()
 	db, err := sql.Open("sqlite", path)
@@ -260,8 +261,8 @@ func queued(t *testing.T, path string) map[string]bool {
 	return all
 }
 
-// A redirect that is followed would deliver nothing and look like a success.
-func TestARedirectIsNoDelivery(t *testing.T) {
+// Following a redirect would drop the body and look like a successful delivery.
+func TestDeliver_DoesNotFollowRedirects(t *testing.T) {
 	t.Parallel()
 	elsewhere := newReceiver(t, func(string) int { return http.StatusOK })
 	redirecting := httptest.NewServer(http.RedirectHandler(elsewhere.URL, http.StatusFound))
@@ -274,7 +275,7 @@ func TestARedirectIsNoDelivery(t *testing.T) {
 	assert.Empty(t, elsewhere.counts())
 }
 
-func TestBadInput(t *testing.T) {
+func TestRun_RejectsInvalidArguments(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	for _, c := range []struct {

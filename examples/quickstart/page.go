@@ -28,7 +28,7 @@ func servePage(ui http.Handler) (*page, error) {
 	go func() {
 		defer close(p.ended)
 		if err := p.server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
-			panic(err) // a listener on the loopback interface does not break
+			panic(err) // a loopback listener does not fail
 		}
 	}()
 	return p, nil

@@ -41,14 +41,14 @@ func (t *tally) Settled(_ context.Context, s settle.Settled) {
 // Noticed implements settle.Observer.
 func (t *tally) Noticed(settle.Notice) {}
 
-// watch shows the counts on a line that renews itself, until the queue is empty
-// or ctx ends. On what is no terminal it writes a line now and then.
+// watch updates a status line with the counts until the queue is empty or ctx is done. If the output
+// is not a terminal, it prints a new line periodically instead.
 func watch(ctx context.Context, queue *sqlite.Queue, t *tally, lease time.Duration, out io.Writer) {
 	live := isTerminal(out)
 	every := 200 * time.Millisecond
-	looks := 0
+	polls := 0
 	ended := int64(-1)
-	still := 0 // how many looks have seen nothing end
+	idlePolls := 0 // consecutive polls in which no message finished
 	tick := time.NewTicker(every)
 	defer tick.Stop()
 	for {
@@ -57,17 +57,17 @@ func watch(ctx context.Context, queue *sqlite.Queue, t *tally, lease time.Durati
 			line := fmt.Sprintf("%4d waiting  %4d delivered  %4d retries  %4d dead letters", left, t.delivered.Load(), t.retried.Load(), t.dead.Load())
 			if n := t.delivered.Load() + t.retried.Load() + t.dead.Load(); n != ended {
 				ended = n
-				still = 0
-			} else if still++; still > 5 {
+				idlePolls = 0
+			} else if idlePolls++; idlePolls > 5 {
 				line += fmt.Sprintf("  (jobs of a killed process are redelivered within %v)", lease)
 			}
 			switch {
 			case live:
 				fmt.Fprintf(out, "\r%s\x1b[K", line)
-			case looks%10 == 0 || left == 0:
+			case polls%10 == 0 || left == 0:
 				fmt.Fprintln(out, line)
 			}
-			looks++
+			polls++
 			if left == 0 {
 				break
 			}
@@ -93,8 +93,8 @@ func isTerminal(out io.Writer) bool {
 	return err == nil && info.Mode()&os.ModeCharDevice != 0
 }
 
-// summary prints what became of the webhooks, where each dead letter is and
-// why, and how to deliver it again. It returns an error if some webhooks are left.
+// summary prints the outcomes of the webhooks, the cause of each dead letter, and how to redrive
+// them. It returns an error if webhooks remain in the queue.
 func (t *tally) summary(ctx context.Context, db *sqlite.DB, queue *sqlite.Queue, path, again string, out io.Writer) error {
 	left, err := queue.Len(ctx)
 	if err != nil {
@@ -141,7 +141,7 @@ func (t *tally) summary(ctx context.Context, db *sqlite.DB, queue *sqlite.Queue,
 	return nil
 }
 
-// cut shortens text to one line of so many characters.
+// cut shortens text to one line of limited length.
 func cut(text string, most int) string {
 	text = strings.Join(strings.Fields(text), " ")
 	if r := []rune(text); len(r) > most {

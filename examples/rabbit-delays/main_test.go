@@ -24,6 +24,6 @@ func TestRun(t *testing.T) {
 	}
 	require.Len(t, at, 3)
 	for i := 1; i < len(at); i++ {
-		assert.GreaterOrEqual(t, at[i]-at[i-1], delay-time.Millisecond, "never earlier, but for what the print rounds")
+		assert.GreaterOrEqual(t, at[i]-at[i-1], delay-time.Millisecond, "a retry must not be early, apart from rounding in the output")
 	}
 }

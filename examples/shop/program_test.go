@@ -19,7 +19,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// program is one of the two, as a process that can be killed and started again.
+// program is the shop or the warehouse, as a process that can be killed and restarted.
 type program struct {
 	path                   string
 	arguments, environment []string
@@ -37,31 +37,31 @@ func (p *program) start(t *testing.T) {
 	require.NoError(t, p.process.Start())
 }
 
-// kill is kill -9, and another start.
-func (p *program) kill(t *testing.T) {
+// killAndRestart sends SIGKILL to the process and starts a new one.
+func (p *program) killAndRestart(t *testing.T) {
 	t.Helper()
 	require.NoError(t, p.process.Process.Kill())
 	_ = p.process.Wait()
 	p.start(t)
 }
 
-// stop ends the process as Kubernetes does: it drains and ends well.
+// stop sends SIGTERM, as Kubernetes does, and expects the process to drain and exit with status 0.
 func (p *program) stop(t *testing.T) {
 	assert.NoError(t, p.process.Process.Signal(syscall.SIGTERM))
 	assert.NoError(t, p.process.Wait(), p.path)
 	if t.Failed() {
-		t.Logf("%s:\n%s", p.path, p.said())
+		t.Logf("%s:\n%s", p.path, p.output())
 	}
 }
 
-// Write takes the log of the process.
+// Write collects the process's log.
 func (p *program) Write(text []byte) (int, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.log.Write(text)
 }
 
-func (p *program) said() string {
+func (p *program) output() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.log.String()
@@ -73,31 +73,33 @@ var client = &http.Client{
 	CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 }
 
-// url is where the program listens for those people since its last start; empty: nowhere yet.
-func (p *program) url(whom string) string {
-	urls := regexp.MustCompile("listening for="+whom+` url=(\S+)\n`).FindAllStringSubmatch(p.said(), -1)
+// url returns the last address that the program logged for an audience, "customers" or "operators".
+// It returns "" if there is none yet.
+func (p *program) url(audience string) string {
+	urls := regexp.MustCompile("listening for="+audience+` url=(\S+)\n`).FindAllStringSubmatch(p.output(), -1)
 	if urls == nil {
 		return ""
 	}
 	return urls[len(urls)-1][1]
 }
 
-// ask sends a request to where the program listens for those people. The code is 0 if there is no answer.
-func (p *program) ask(t *testing.T, method, whom, path, body string) (code int, answer string) {
+// request sends an HTTP request to the program's address for an audience. The code is 0 if there is
+// no response.
+func (p *program) request(t *testing.T, method, audience, path, body string) (code int, answer string) {
 	t.Helper()
-	url := p.url(whom)
+	url := p.url(audience)
 	if url == "" {
-		return 0, "it does not listen yet"
+		return 0, "the program is not listening yet"
 	}
-	request, err := http.NewRequestWithContext(context.Background(), method, url+path, strings.NewReader(body))
+	req, err := http.NewRequestWithContext(context.Background(), method, url+path, strings.NewReader(body))
 	if !assert.NoError(t, err) {
 		return 0, ""
 	}
-	if strings.HasPrefix(body, "do=") { // a button of the page
-		request.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-		request.Header.Set("Origin", url)
+	if strings.HasPrefix(body, "do=") { // a form of the web UI
+		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+		req.Header.Set("Origin", url)
 	}
-	response, err := client.Do(request)
+	response, err := client.Do(req)
 	if err != nil {
 		return 0, err.Error()
 	}

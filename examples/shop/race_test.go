@@ -2,5 +2,6 @@
 
 package shop
 
-// With the race detector the programs have it too: one that finds a race does not end well.
+// Under the race detector, the programs are built with it too. A race then makes them exit with an
+// error.
 func init() { build = append(build, "-race") }

@@ -22,40 +22,40 @@ import (
 
 func TestShop(t *testing.T) {
 	s := newSystem(t)
-	t.Run("readyz tells whether the queues can be reached", s.readiness)
-	t.Run("each order is shipped once", s.plain)
-	t.Run("Prometheus reads what was done", s.measured)
-	t.Run("each order is shipped once though the programs are killed", s.killed)
-	t.Run("an order that failed is sent back by package deadletter", s.unknownItem)
-	t.Run("a job that failed is sent back from the page", s.outOfStock)
+	t.Run("readyz tells whether the queues can be reached", s.testReadiness)
+	t.Run("each order is shipped once", s.testShipsOnce)
+	t.Run("Prometheus reads what was done", s.testMetrics)
+	t.Run("each order is shipped once though the programs are killed", s.testSurvivesKills)
+	t.Run("an order that failed is sent back by package deadletter", s.testRedriveUnknownItem)
+	t.Run("a job that failed is sent back from the page", s.testRedriveOutOfStock)
 }
 
-func (s *system) readiness(t *testing.T) {
+func (s *system) testReadiness(t *testing.T) {
 	s.line.Refuse()
 	s.line.Sever()
-	s.warehouse.ready(t, http.StatusServiceUnavailable, `rabbit: queue "orders"`)
-	code, _ := s.warehouse.ask(t, http.MethodGet, "operators", "/livez", "")
-	assert.Equal(t, http.StatusOK, code, "a broker that is away is no reason to start the program anew")
+	s.warehouse.awaitReadyz(t, http.StatusServiceUnavailable, `rabbit: queue "orders"`)
+	code, _ := s.warehouse.request(t, http.MethodGet, "operators", "/livez", "")
+	assert.Equal(t, http.StatusOK, code, "/livez must not fail while the broker is unavailable")
 	s.line.Restore()
-	s.warehouse.ready(t, http.StatusOK, "ok")
+	s.warehouse.awaitReadyz(t, http.StatusOK, "ok")
 }
 
-func (s *system) plain(t *testing.T) {
-	s.stock(t, "book", 100)
+func (s *system) testShipsOnce(t *testing.T) {
+	s.setStock(t, "book", 100)
 	var ids []string
 	for i := range 20 {
 		id := fmt.Sprintf("plain-%d", i)
 		ids = append(ids, id)
 		s.order(t, id, "book", 3)
-		s.order(t, id, "book", 3) // the customer is impatient
+		s.order(t, id, "book", 3) // a repeated request must not create a second order
 	}
-	s.shipped(t, "plain-", ids...)
+	s.awaitShipped(t, "plain-", ids...)
 	assert.Equal(t, 100-20*3, s.inStock(t, "book"))
 }
 
-func (s *system) measured(t *testing.T) {
+func (s *system) testMetrics(t *testing.T) {
 	for _, want := range []string{`name="orders"`, `name="jobs/parcels"`} {
-		_, body := s.warehouse.ask(t, http.MethodGet, "operators", "/metrics", "")
+		_, body := s.warehouse.request(t, http.MethodGet, "operators", "/metrics", "")
 		assert.Regexp(t, `settle_handled_messages_total{[^}]*`+want+`[^}]*outcome="ack"} [1-9]`, body)
 		assert.Regexp(t, `settle_job_duration_seconds_count{[^}]*`+want+`[^}]*settle_type="order\.\w+"} [1-9]`, body)
 	}
@@ -66,7 +66,7 @@ func (s *system) measured(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, `[{"targets": [%q]}]`, target), 0o644))
 	defer os.Remove(file)
 	query := fmt.Sprintf(`settle_handled_messages_total{instance=%q, messaging_destination_name="shipments", settle_outcome="ack"} > 0`, target)
-	await(t, "Prometheus has the shop's numbers", func() bool {
+	await(t, "Prometheus has scraped the shop's metrics", func() bool {
 		response, err := client.Get(server + "/api/v1/query?query=" + url.QueryEscape(query))
 		require.NoError(t, err)
 		defer response.Body.Close()
@@ -75,7 +75,7 @@ func (s *system) measured(t *testing.T) {
 	})
 }
 
-func (s *system) killed(t *testing.T) {
+func (s *system) testSurvivesKills(t *testing.T) {
 	const customers = 8
 	orders := 120
 	kills := 1
@@ -83,7 +83,7 @@ func (s *system) killed(t *testing.T) {
 		orders = 400
 		kills = 3
 	}
-	s.stock(t, "pen", 5*orders)
+	s.setStock(t, "pen", 5*orders)
 	ids := make([]string, orders)
 	for i := range ids {
 		ids[i] = fmt.Sprintf("killed-%d", i)
@@ -98,24 +98,24 @@ func (s *system) killed(t *testing.T) {
 			}
 		})
 	}
-	for i := range kills { // each in the middle of its work
-		await(t, "more orders are taken", func() bool { return placed.Load() >= int64((i+1)*orders/(kills+1)) })
-		s.shop.kill(t)
-		for range 2 { // the second time with what has come meanwhile
+	for i := range kills { // kill both programs while they are busy
+		await(t, "more orders are accepted", func() bool { return placed.Load() >= int64((i+1)*orders/(kills+1)) })
+		s.shop.killAndRestart(t)
+		for range 2 { // the second kill interrupts the orders that arrived in the meantime
 			before := s.inStock(t, "pen")
-			await(t, "more orders are packed, or all", func() bool {
+			await(t, "more orders are packed, or none remain", func() bool {
 				left := s.inStock(t, "pen")
 				return left < before || left == 3*orders
 			})
-			s.warehouse.kill(t)
+			s.warehouse.killAndRestart(t)
 		}
 	}
 	all.Wait()
-	s.shipped(t, "killed-", ids...)
+	s.awaitShipped(t, "killed-", ids...)
 	assert.Equal(t, 3*orders, s.inStock(t, "pen"))
 }
 
-func (s *system) unknownItem(t *testing.T) {
+func (s *system) testRedriveUnknownItem(t *testing.T) {
 	broker, err := rabbit.New(rabbit.Config{URLs: []string{s.rabbit}})
 	require.NoError(t, err)
 	defer func() { assert.NoError(t, broker.Close(t.Context())) }()
@@ -130,23 +130,23 @@ func (s *system) unknownItem(t *testing.T) {
 	assert.Equal(t, "odd", letters[0].Message.ID)
 	assert.Equal(t, "unknown item: unicorn", letters[0].Cause)
 
-	s.stock(t, "unicorn", 1)
+	s.setStock(t, "unicorn", 1)
 	result, err := deadletter.SendBack(t.Context(), dead, deadletter.Filter{Cause: "unicorn"}, deadletter.Options{})
 	require.NoError(t, err)
 	assert.Equal(t, deadletter.Result{Done: 1}, result)
-	s.shipped(t, "odd", "odd")
+	s.awaitShipped(t, "odd", "odd")
 }
 
-func (s *system) outOfStock(t *testing.T) {
+func (s *system) testRedriveOutOfStock(t *testing.T) {
 	s.order(t, "dark", "lamp", 2)
 	page := "/settle?source=" + url.QueryEscape(`postgres: table "jobs", group "parcels"`)
 	await(t, "the page shows the job with its reason", func() bool {
-		_, body := s.warehouse.ask(t, http.MethodGet, "operators", page, "")
+		_, body := s.warehouse.request(t, http.MethodGet, "operators", page, "")
 		return strings.Contains(body, "out of stock: lamp")
 	})
-	s.stock(t, "lamp", 2)
-	code, body := s.warehouse.ask(t, http.MethodPost, "operators", page, "do=send+back")
+	s.setStock(t, "lamp", 2)
+	code, body := s.warehouse.request(t, http.MethodPost, "operators", page, "do=send+back")
 	require.Equal(t, http.StatusSeeOther, code, body)
-	s.shipped(t, "dark", "dark")
+	s.awaitShipped(t, "dark", "dark")
 	assert.Zero(t, s.inStock(t, "lamp"))
 }

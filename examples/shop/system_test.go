@@ -21,14 +21,14 @@ import (
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
-// build makes the two programs as a user does.
+// build holds the arguments of the go command that builds the two programs.
 var build = []string{"build"}
 
-// system is the two programs, with a virtual host and a schema that they have to themselves.
+// system is the two programs, with their own virtual host and schema.
 type system struct {
-	rabbit          string        // the address of the virtual host
-	line            *faults.Line  // the warehouse's way to RabbitMQ
-	db              *pgxpool.Pool // to look at what the programs wrote
+	rabbit          string        // the URL of the virtual host
+	line            *faults.Line  // the proxy between the warehouse and RabbitMQ
+	db              *pgxpool.Pool // for reading the programs' tables
 	shop, warehouse *program
 }
 
@@ -65,46 +65,47 @@ func newSystem(t *testing.T) *system {
 		p.start(t)
 		t.Cleanup(func() { p.stop(t) })
 	}
-	s.shop.ready(t, http.StatusOK, "ok")
-	s.warehouse.ready(t, http.StatusOK, "ok")
+	s.shop.awaitReadyz(t, http.StatusOK, "ok")
+	s.warehouse.awaitReadyz(t, http.StatusOK, "ok")
 	return s
 }
 
-// order is a customer, who asks until the shop has taken the order. It reports whether it has.
+// order repeats an order until the shop accepts it, and reports whether it did.
 func (s *system) order(t *testing.T, id, item string, quantity int) bool {
 	t.Helper()
 	body := fmt.Sprintf(`{"customer": "%s@example.com", "item": %q, "quantity": %d}`, id, item, quantity)
-	return eventually(t, "order "+id+" is taken", func() bool {
-		code, _ := s.shop.ask(t, http.MethodPut, "customers", "/orders/"+id, body)
+	return eventually(t, "order "+id+" is accepted", func() bool {
+		code, _ := s.shop.request(t, http.MethodPut, "customers", "/orders/"+id, body)
 		return code == http.StatusAccepted
 	})
 }
 
-// stock says how many of an item the warehouse has.
-func (s *system) stock(t *testing.T, item string, quantity int) {
+// setStock sets the warehouse's quantity of an item.
+func (s *system) setStock(t *testing.T, item string, quantity int) {
 	t.Helper()
-	code, body := s.warehouse.ask(t, http.MethodPut, "operators", fmt.Sprintf("/stock/%s/%d", item, quantity), "")
+	code, body := s.warehouse.request(t, http.MethodPut, "operators", fmt.Sprintf("/stock/%s/%d", item, quantity), "")
 	require.Equal(t, http.StatusOK, code, body)
 }
 
-// inStock looks how many are left.
+// inStock returns the remaining quantity of an item.
 func (s *system) inStock(t *testing.T, item string) (n int) {
 	t.Helper()
 	require.NoError(t, s.db.QueryRow(t.Context(), "SELECT quantity FROM stock WHERE item = $1", item).Scan(&n))
 	return n
 }
 
-// shipped waits until the shop says of each order that it is shipped and nobody has anything left to do. Then each of them, and nobody else whose
-// order's ID begins with the prefix, has had one mail.
-func (s *system) shipped(t *testing.T, prefix string, ids ...string) {
+// awaitShipped waits until the shop reports every order as shipped and both programs are idle. It
+// then checks that each order got exactly one email, and that no other order with the ID prefix got
+// any.
+func (s *system) awaitShipped(t *testing.T, prefix string, ids ...string) {
 	t.Helper()
 	for _, id := range ids {
 		await(t, "order "+id+" is shipped", func() bool {
-			code, body := s.shop.ask(t, http.MethodGet, "customers", "/orders/"+id, "")
+			code, body := s.shop.request(t, http.MethodGet, "customers", "/orders/"+id, "")
 			return code == http.StatusOK && strings.Contains(body, "true")
 		})
 	}
-	await(t, "nothing is left to do", func() bool { return s.shop.left(t) == 0 && s.warehouse.left(t) == 0 })
+	await(t, "both programs are idle", func() bool { return s.shop.pending(t) == 0 && s.warehouse.pending(t) == 0 })
 	rows, err := s.db.Query(t.Context(), "SELECT order_id, count(*) FROM mails WHERE starts_with(order_id, $1) GROUP BY order_id", prefix)
 	require.NoError(t, err)
 	defer rows.Close()
@@ -123,19 +124,20 @@ func (s *system) shipped(t *testing.T, prefix string, ids ...string) {
 	assert.Equal(t, once, mails, "mails by order")
 }
 
-// ready waits until /readyz answers so.
-func (p *program) ready(t *testing.T, want int, says string) {
+// awaitReadyz waits until /readyz responds with the given status and text.
+func (p *program) awaitReadyz(t *testing.T, want int, text string) {
 	t.Helper()
-	await(t, fmt.Sprintf("/readyz says %d, %s", want, says), func() bool {
-		code, body := p.ask(t, http.MethodGet, "operators", "/readyz", "")
-		return code == want && strings.Contains(body, says)
+	await(t, fmt.Sprintf("/readyz returns %d, %s", want, text), func() bool {
+		code, body := p.request(t, http.MethodGet, "operators", "/readyz", "")
+		return code == want && strings.Contains(body, text)
 	})
 }
 
-// left is what the program's /status says is still to be done, dead letters included; -1 while it does not answer.
-func (p *program) left(t *testing.T) int {
+// pending returns the number of unfinished messages in the program's /status, including dead letters.
+// It returns -1 if the request fails.
+func (p *program) pending(t *testing.T) int {
 	t.Helper()
-	code, body := p.ask(t, http.MethodGet, "operators", "/status", "")
+	code, body := p.request(t, http.MethodGet, "operators", "/status", "")
 	if code != http.StatusOK {
 		return -1
 	}
@@ -148,34 +150,34 @@ func (p *program) left(t *testing.T) int {
 	}
 	require.NoError(t, json.Unmarshal([]byte(body), &status), body)
 	require.NotEmpty(t, status.Sources)
-	left := status.Outbox.Waiting + status.Outbox.SetAside
+	pending := status.Outbox.Waiting + status.Outbox.SetAside
 	for _, source := range status.Sources {
 		require.NotNil(t, source.Depth.Ready, body)
-		left += source.InWork
+		pending += source.InWork
 		for _, n := range []*int{source.Depth.Ready, source.Depth.Delayed, source.Depth.InWork, source.Depth.Dead} {
 			if n != nil {
-				left += *n
+				pending += *n
 			}
 		}
 	}
-	return left
+	return pending
 }
 
-// eventually waits for what must come, for as long as a slow machine may take, and reports whether it came.
-func eventually(t *testing.T, what string, came func() bool) bool {
+// eventually polls condition until it holds, and reports whether it did. A timeout fails the test.
+func eventually(t *testing.T, what string, condition func() bool) bool {
 	t.Helper()
-	for deadline := time.Now().Add(services.Patience(time.Minute)); !came(); time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(services.Patience(time.Minute)); !condition(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
-			return assert.Fail(t, "in vain: "+what)
+			return assert.Fail(t, "timed out waiting until "+what)
 		}
 	}
 	return true
 }
 
-// await is eventually for what the rest of the test needs.
-func await(t *testing.T, what string, came func() bool) {
+// await is like eventually, but stops the test on a timeout.
+func await(t *testing.T, what string, condition func() bool) {
 	t.Helper()
-	if !eventually(t, what, came) {
+	if !eventually(t, what, condition) {
 		t.FailNow()
 	}
 }

@@ -147,7 +147,7 @@ func publish(ctx context.Context, queue *engine.Queue) error {
 type ledger struct {
 	together chan struct{} // closed when both services have started
 
-	mu           sync.Mutex // guards what follows
+	mu           sync.Mutex // guards the fields below
 	began        map[string]bool
 	inWork       map[string]int
 	by           map[string]map[string]int // payments by account and service

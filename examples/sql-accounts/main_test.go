@@ -24,8 +24,8 @@ func TestRun(t *testing.T) {
 			require.True(t, found, out)
 			_, err := fmt.Sscanf(last, "%d per account, %d overall", &most, &beside)
 			require.NoError(t, err, out)
-			assert.Equal(t, 1, most, "payments of one account go one at a time, over both services")
-			assert.Greater(t, beside, 1, "those of others go side by side")
+			assert.Equal(t, 1, most, "payments of one account run one at a time, across both services")
+			assert.Greater(t, beside, 1, "different accounts run concurrently")
 			done := make(map[string]int)
 			for _, account := range accounts {
 				var ada, ben int

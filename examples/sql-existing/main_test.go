@@ -23,7 +23,7 @@ func TestRun(t *testing.T) {
 		"to late, attempt 1: ack\n",
 		"to down, attempt 3: retry_after(200ms): the server is busy\n",
 		"ann is sent\n",
-		"busy is sent the server is busy\n", // what made the attempt before fail stays
+		"busy is sent the server is busy\n", // the error of the failed attempt is kept
 		"late is sent\n",
 		"nobody is failed there is no such address\n",
 		"down is failed the server is busy\n",
@@ -34,19 +34,20 @@ func TestRun(t *testing.T) {
 	assert.NotContains(t, out, "attempt 4")
 }
 
-// What the library says of the table is all that is to be done to it.
-func TestTheAdvice(t *testing.T) {
+// The table gets one startup warning, which contains a statement. After running that statement, no
+// warning may remain.
+func TestStartupWarning_IsFixedByItsStatement(t *testing.T) {
 	exampletest.Postgres(t, func(ctx context.Context, db *postgres.DB, _ io.Writer) error {
 		_, err := db.Pool().Exec(ctx, old)
 		require.NoError(t, err)
 		options := settle.Options{MaxAttempts: attempts, DeadLetter: "failed"}
-		says := sqltest.Weakened(t, db.Queue(tasks), options)
-		require.Len(t, says, 1)
-		_, remedy, found := strings.Cut(says[0], "run: ")
-		require.True(t, found, says[0])
+		warnings := sqltest.Weakened(t, db.Queue(tasks), options)
+		require.Len(t, warnings, 1)
+		_, remedy, found := strings.Cut(warnings[0], "run: ")
+		require.True(t, found, warnings[0])
 		_, err = db.Pool().Exec(ctx, remedy)
 		require.NoError(t, err)
-		assert.Empty(t, sqltest.Weakened(t, db.Queue(tasks), options), "with the index there is nothing to say")
+		assert.Empty(t, sqltest.Weakened(t, db.Queue(tasks), options), "no warning remains once the index exists")
 		return nil
 	})
 }

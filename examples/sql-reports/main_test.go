@@ -21,7 +21,7 @@ func TestRun(t *testing.T) {
 	} {
 		assert.Contains(t, out, line)
 	}
-	assert.NotContains(t, out, "year, attempt 1: written", "who has lost the lease is told in time to stop")
+	assert.NotContains(t, out, "year, attempt 1: written", "the handler that lost its lease is cancelled in time")
 	written := 0
 	renewals := 0
 	for _, line := range strings.Split(out, "\n") {
@@ -33,5 +33,5 @@ func TestRun(t *testing.T) {
 		}
 	}
 	assert.GreaterOrEqual(t, written, 2, out)
-	assert.Positive(t, renewals, "each takes longer than a lease")
+	assert.Positive(t, renewals, "each report takes longer than a lease")
 }

@@ -21,5 +21,5 @@ func TestRun(t *testing.T) {
 	} {
 		assert.Contains(t, out, line)
 	}
-	assert.Equal(t, 3, strings.Count(out, `"Amount":500}, attempt `), "what fails is tried up to the cap")
+	assert.Equal(t, 3, strings.Count(out, `"Amount":500}, attempt `), "a failing transfer is retried until the attempt limit")
 }

@@ -1,6 +1,6 @@
-// Package faults puts a faulty network between a test and a server: a proxy in the process that cuts, holds up, delays
-// and refuses connections on demand. It is our own because the one proxy we know as a library leaves goroutines behind
-// each time it cuts a connection under load, which every test here would then report.
+// Package faults provides an in-process TCP proxy that resets, stalls, delays and refuses connections
+// on demand. The one proxy library that we know leaks goroutines whenever it cuts a connection under
+// load, which would fail every test's leak check.
 package faults
 
 import (
@@ -12,36 +12,37 @@ import (
 	"time"
 )
 
-// Line is a proxy in front of one server. It starts as a good network. Its methods may be called at any time, from any
-// goroutine, and work on the connections that are open as well as on those to come.
+// Line is a proxy in front of one server. It starts without faults. Its methods are safe for
+// concurrent use, and apply to both open and future connections.
 type Line struct {
-	given    string // as the caller gave it: an address or a URL that holds one
+	given    string // the caller's argument: an address, or a URL that contains one
 	upstream string // host:port
 	listener net.Listener
 	running  sync.WaitGroup // every goroutine of the line
 
-	mu      sync.Mutex // guards what follows
-	weather weather
-	changed chan struct{} // closed and replaced when the weather changes
-	links   map[*link]struct{}
-	closed  bool
+	mu         sync.Mutex // guards the fields below
+	conditions conditions
+	changed    chan struct{} // closed and replaced when the conditions change
+	links      map[*link]struct{}
+	closed     bool
 }
 
-// weather is what a line does to the bytes that pass.
-type weather struct {
+// conditions are the faults that a line currently injects.
+type conditions struct {
 	hole   bool
 	refuse bool
 	delay  time.Duration
 }
 
-// Proxy opens a line to upstream, which is host:port or a URL or DSN that holds it. The line ends with the test, all of
-// its goroutines with it.
+// Proxy starts a proxy for upstream, which is host:port, or a URL or DSN that contains it. The proxy
+// and all its goroutines stop when the test ends.
 func Proxy(t testing.TB, upstream string) *Line {
 	t.Helper()
 	return ProxyAt(t, "127.0.0.1:0", upstream)
 }
 
-// ProxyAt is Proxy on an address of the caller's choice, for a server that tells its clients which address to take.
+// ProxyAt is like Proxy, but listens on the given address. Use it for a server that advertises an
+// address to its clients.
 func ProxyAt(t testing.TB, listen, upstream string) *Line {
 	t.Helper()
 	server, ok := address(upstream)
@@ -61,13 +62,13 @@ func ProxyAt(t testing.TB, listen, upstream string) *Line {
 	return l
 }
 
-// Addr is the host:port that the line listens on.
+// Addr returns the host:port that the line listens on.
 func (l *Line) Addr() string { return l.listener.Addr().String() }
 
-// URL is what was given to Proxy with the line's address in place of the server's.
+// URL returns the argument of Proxy, with the line's address in place of the server's.
 func (l *Line) URL() string { return strings.Replace(l.given, l.upstream, l.Addr(), 1) }
 
-// Sever resets every connection that is open and returns how many those were. New ones are accepted.
+// Sever resets every open connection and returns their number. New connections are still accepted.
 func (l *Line) Sever() int {
 	l.mu.Lock()
 	cut := make([]*link, 0, len(l.links))
@@ -81,39 +82,40 @@ func (l *Line) Sever() int {
 	return len(cut)
 }
 
-// Refuse resets new connections as they come; those that are open go on.
-func (l *Line) Refuse() { l.change(func(w *weather) { w.refuse = true }) }
+// Refuse resets every new connection. Open connections are not affected.
+func (l *Line) Refuse() { l.change(func(w *conditions) { w.refuse = true }) }
 
-// Blackhole lets nothing through while connections stay open and new ones are accepted: a network that is parted. The
-// bytes are kept, within bounds, and go on their way after Restore, as TCP would send them again.
-func (l *Line) Blackhole() { l.change(func(w *weather) { w.hole = true }) }
+// Blackhole simulates a network partition: connections stay open and new ones are accepted, but no
+// data passes. A bounded amount of data is buffered and delivered after Restore, as TCP would
+// retransmit it.
+func (l *Line) Blackhole() { l.change(func(w *conditions) { w.hole = true }) }
 
-// Delay makes every byte arrive d later, in each direction. It does not bound how much is on its way.
-func (l *Line) Delay(d time.Duration) { l.change(func(w *weather) { w.delay = d }) }
+// Delay adds a latency of d in each direction. It does not limit the bandwidth.
+func (l *Line) Delay(d time.Duration) { l.change(func(w *conditions) { w.delay = d }) }
 
-// Restore makes it a good network again.
-func (l *Line) Restore() { l.change(func(w *weather) { *w = weather{} }) }
+// Restore removes all faults.
+func (l *Line) Restore() { l.change(func(w *conditions) { *w = conditions{} }) }
 
-// Connections is the number of connections that are open through the line.
+// Connections returns the number of open connections.
 func (l *Line) Connections() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.links)
 }
 
-func (l *Line) change(to func(*weather)) {
+func (l *Line) change(to func(*conditions)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	to(&l.weather)
+	to(&l.conditions)
 	close(l.changed)
 	l.changed = make(chan struct{})
 }
 
-// now is the weather and a channel that closes when it changes.
-func (l *Line) now() (weather, <-chan struct{}) {
+// now returns the current conditions and a channel that is closed when they change.
+func (l *Line) now() (conditions, <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.weather, l.changed
+	return l.conditions, l.changed
 }
 
 func (l *Line) accept() {
@@ -126,7 +128,7 @@ func (l *Line) accept() {
 	}
 }
 
-// connect opens the way to the server for a new client and carries bytes until either side is done.
+// connect dials the server for a new client, and forwards data until either side is done.
 func (l *Line) connect(client net.Conn) {
 	k := &link{client: client, done: make(chan struct{})}
 	if w, _ := l.now(); w.refuse {
@@ -176,7 +178,8 @@ func (l *Line) close() {
 	l.running.Wait()
 }
 
-// hosts finds what may be the address in a URL or a DSN: host:port after "//", "@" or "(", or at the start.
+// hosts matches the candidates for the address in a URL or DSN: host:port after "//", "@" or "(", or
+// at the start.
 var hosts = regexp.MustCompile(`(?:^|//|@|\()([^@/()\s]+:\d+)(?:[/)?,]|$)`)
 
 func address(given string) (string, bool) {

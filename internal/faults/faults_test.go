@@ -16,7 +16,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// echo is a server that sends back what it gets.
+// echo starts an echo server and returns its address.
 func echo(t *testing.T) string {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -46,21 +46,21 @@ func dial(t *testing.T, l *Line) net.Conn {
 	return c
 }
 
-func say(t *testing.T, c net.Conn, words string) {
+func send(t *testing.T, c net.Conn, text string) {
 	t.Helper()
-	_, err := c.Write([]byte(words))
+	_, err := c.Write([]byte(text))
 	require.NoError(t, err)
 }
 
-func hear(t *testing.T, c net.Conn, words string) {
+func expectEcho(t *testing.T, c net.Conn, text string) {
 	t.Helper()
-	got := make([]byte, len(words))
+	got := make([]byte, len(text))
 	_, err := io.ReadFull(c, got)
 	require.NoError(t, err)
-	require.Equal(t, words, string(got))
+	require.Equal(t, text, string(got))
 }
 
-func TestGoodNetworkCarriesEveryByte(t *testing.T) {
+func TestProxy_ForwardsEveryByte(t *testing.T) {
 	c := dial(t, Proxy(t, echo(t)))
 	sent := bytes.Repeat([]byte("0123456789abcdef"), 64<<10) // 1 MiB: many chunks
 	go func() {
@@ -72,11 +72,11 @@ func TestGoodNetworkCarriesEveryByte(t *testing.T) {
 	assert.True(t, bytes.Equal(sent, got), "sent %d bytes, got %d back", len(sent), len(got))
 }
 
-func TestSeverCutsWhatIsOpenAndAcceptsWhatComes(t *testing.T) {
+func TestSever_ResetsOpenConnectionsOnly(t *testing.T) {
 	l := Proxy(t, echo(t))
 	old := dial(t, l)
-	say(t, old, "a")
-	hear(t, old, "a")
+	send(t, old, "a")
+	expectEcho(t, old, "a")
 
 	assert.Equal(t, 1, l.Sever())
 	_, err := old.Read(make([]byte, 1))
@@ -84,12 +84,13 @@ func TestSeverCutsWhatIsOpenAndAcceptsWhatComes(t *testing.T) {
 	assert.False(t, errors.Is(err, os.ErrDeadlineExceeded), "the connection was not cut")
 
 	fresh := dial(t, l)
-	say(t, fresh, "b")
-	hear(t, fresh, "b")
+	send(t, fresh, "b")
+	expectEcho(t, fresh, "b")
 }
 
-// Under load a cut meets goroutines at every line of code; none may stay behind (goleak), none may hang.
-func TestSeverUnderLoadLeavesNothingBehind(t *testing.T) {
+// Connections are severed during heavy traffic, to interrupt the proxy's goroutines at many points.
+// No goroutine may hang or leak; goleak checks that in TestMain.
+func TestSever_LeaksNoGoroutinesUnderLoad(t *testing.T) {
 	l := Proxy(t, echo(t))
 	for range 50 {
 		c := dial(t, l)
@@ -112,38 +113,38 @@ func TestSeverUnderLoadLeavesNothingBehind(t *testing.T) {
 	}
 }
 
-func TestBlackholeHoldsUntilRestore(t *testing.T) {
+func TestBlackhole_BuffersUntilRestore(t *testing.T) {
 	l := Proxy(t, echo(t))
 	c := dial(t, l)
 	l.Blackhole()
-	say(t, c, "held")
+	send(t, c, "held")
 	require.NoError(t, c.SetReadDeadline(time.Now().Add(100*time.Millisecond)))
 	_, err := c.Read(make([]byte, 1))
-	require.ErrorIs(t, err, os.ErrDeadlineExceeded, "a byte came through a black hole, or the connection broke")
+	require.ErrorIs(t, err, os.ErrDeadlineExceeded, "data passed during Blackhole, or the connection was closed")
 
 	l.Restore()
 	require.NoError(t, c.SetReadDeadline(time.Now().Add(20*time.Second)))
-	hear(t, c, "held")
+	expectEcho(t, c, "held")
 }
 
-func TestDelayIsAtLeastThatLong(t *testing.T) {
+func TestDelay_AppliesInBothDirections(t *testing.T) {
 	l := Proxy(t, echo(t))
 	c := dial(t, l)
 	l.Delay(50 * time.Millisecond)
 	start := time.Now()
-	say(t, c, "x")
-	hear(t, c, "x")
-	assert.GreaterOrEqual(t, time.Since(start), 100*time.Millisecond, "there and back")
+	send(t, c, "x")
+	expectEcho(t, c, "x")
+	assert.GreaterOrEqual(t, time.Since(start), 100*time.Millisecond, "a round trip is delayed twice")
 }
 
-func TestRefuseResetsNewConnectionsOnly(t *testing.T) {
+func TestRefuse_ResetsNewConnectionsOnly(t *testing.T) {
 	l := Proxy(t, echo(t))
 	open := dial(t, l)
-	say(t, open, "a")
-	hear(t, open, "a")
+	send(t, open, "a")
+	expectEcho(t, open, "a")
 
 	l.Refuse()
-	// The reset may come while the dial is under way or after it.
+	// The reset can arrive during the dial or after it.
 	refused, err := net.Dial("tcp", l.Addr())
 	if err == nil {
 		require.NoError(t, refused.SetDeadline(time.Now().Add(20*time.Second)))
@@ -151,17 +152,17 @@ func TestRefuseResetsNewConnectionsOnly(t *testing.T) {
 		refused.Close()
 	}
 	require.Error(t, err)
-	assert.False(t, errors.Is(err, os.ErrDeadlineExceeded), "the connection was taken")
-	say(t, open, "b")
-	hear(t, open, "b")
+	assert.False(t, errors.Is(err, os.ErrDeadlineExceeded), "the connection was accepted")
+	send(t, open, "b")
+	expectEcho(t, open, "b")
 
 	l.Restore()
 	c := dial(t, l)
-	say(t, c, "c")
-	hear(t, c, "c")
+	send(t, c, "c")
+	expectEcho(t, c, "c")
 }
 
-func TestURLLeadsThroughTheLine(t *testing.T) {
+func TestURL_PointsToTheProxy(t *testing.T) {
 	for given, server := range map[string]string{
 		"127.0.0.1:5672":                        "127.0.0.1:5672",
 		"amqp://guest:guest@127.0.0.1:5672/":    "127.0.0.1:5672",

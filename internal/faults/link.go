@@ -6,36 +6,36 @@ import (
 	"time"
 )
 
-// link is one connection through a line: the client's half and the server's.
+// link is one proxied connection: its client side and its server side.
 type link struct {
 	client, server net.Conn // server is nil until it is dialled
 	once           sync.Once
 	done           chan struct{} // closed when the link ends
 }
 
-// chunk is what one read returned, and when.
+// chunk is the data of one read, and the time of that read.
 type chunk struct {
 	bytes []byte
 	at    time.Time
 }
 
-// onTheWay bounds how many chunks one direction keeps while they are delayed or held up.
-const onTheWay = 1024
+// maxBuffered is the number of delayed or stalled chunks that one direction buffers.
+const maxBuffered = 1024
 
-// reset ends the link as a broken network does: both halves get a reset and what was on its way is gone.
+// reset sends a TCP reset to both sides and discards the buffered data.
 func (k *link) reset() {
 	k.once.Do(func() {
 		close(k.done)
 		for _, half := range []net.Conn{k.client, k.server} {
 			if tcp, ok := half.(*net.TCPConn); ok {
-				tcp.SetLinger(0) // on error the close is only more polite
+				tcp.SetLinger(0) // if this fails, the close is graceful instead
 				tcp.Close()
 			}
 		}
 	})
 }
 
-// end closes both halves in good order.
+// end closes both sides gracefully.
 func (k *link) end() {
 	k.once.Do(func() {
 		close(k.done)
@@ -44,10 +44,10 @@ func (k *link) end() {
 	})
 }
 
-// carry takes bytes from one half to the other, through the weather. It returns when the source has no more and all
-// of it was delivered, or when the link has ended.
+// carry copies data from one side to the other under the line's conditions. It returns when the
+// source is exhausted and all its data is delivered, or when the link has ended.
 func (l *Line) carry(k *link, from, to net.Conn) {
-	way := make(chan chunk, onTheWay)
+	way := make(chan chunk, maxBuffered)
 	var reader sync.WaitGroup
 	reader.Go(func() {
 		defer close(way)
@@ -75,14 +75,15 @@ func (l *Line) carry(k *link, from, to net.Conn) {
 			break
 		}
 	}
-	// The other direction may go on: only the writing half is done.
+	// Close only the writing half, because the other direction may continue.
 	if tcp, ok := to.(*net.TCPConn); ok {
-		tcp.CloseWrite() // fails only on a half that is gone already
+		tcp.CloseWrite() // fails only if the connection is already closed
 	}
 	reader.Wait()
 }
 
-// pass waits until a chunk that was read at that time may go on; false: the link has ended.
+// pass waits until a chunk that was read at the given time may be forwarded. It returns false if the
+// link has ended.
 func (l *Line) pass(k *link, at time.Time) bool {
 	for {
 		w, changed := l.now()

@@ -6,25 +6,26 @@ import (
 	"slices"
 )
 
-// This file finds what has moved between two files.
+// This file compares two result files.
 
-// Move is a figure that is not what it was.
+// Move is a figure that changed significantly.
 type Move struct {
-	Comparison string // or the measurement of a series; with its part
-	Contestant string // or the row
+	Comparison string // the part and the comparison, or the part and the measurement of a series
+	Contestant string // or the row of a series
 	Figure     string
 	Old, New   Spread
 }
 
-// Spread is the median of a figure, the lowest and the highest.
+// Spread is the median, the minimum and the maximum of a figure.
 type Spread struct{ Median, Low, High float64 }
 
-// apart reports whether two spreads tell of different things: the median of each is outside the other.
+// apart reports whether two spreads differ significantly: the median of each is outside the other's
+// range.
 func apart(a, b Spread) bool { return outside(a.Median, b) && outside(b.Median, a) }
 
 func outside(x float64, s Spread) bool { return x < s.Low || x > s.High }
 
-// SpreadOf returns the spread of some values; that of none is zero.
+// SpreadOf returns the spread of values. It returns the zero Spread if there are none.
 func SpreadOf(values []float64) Spread {
 	n := len(values)
 	if n == 0 {
@@ -34,7 +35,7 @@ func SpreadOf(values []float64) Spread {
 	return Spread{Median: (all[(n-1)/2] + all[n/2]) / 2, Low: all[0], High: all[n-1]}
 }
 
-// over returns the spread of values, each over the median of the base.
+// over returns the spread of values, each divided by the median of base.
 func over(values, base []float64) Spread {
 	s := SpreadOf(values)
 	by := SpreadOf(base).Median
@@ -44,15 +45,16 @@ func over(values, base []float64) Spread {
 	return Spread{Median: s.Median / by, Low: s.Low / by, High: s.High / by}
 }
 
-// Difference is what two files say of the same.
+// Difference is the result of comparing two files.
 type Difference struct {
-	Moves    []Move   // what moved beyond its spread
-	Compared int      // figures that are in both
-	Alone    []string // comparisons and measurements that are in one of them
+	Moves    []Move   // the figures that changed by more than their spread
+	Compared int      // the number of figures that are in both files
+	Alone    []string // comparisons and measurements that are in only one file
 }
 
-// Compare compares two files. Speed and processor time are taken relative to the median of the comparison's base, so that another machine is
-// no move. Series are taken as they are.
+// Compare compares two files. Throughput and CPU time are relative to the median of each comparison's
+// base, so that a different machine does not count as a change. Series are compared by their absolute
+// values.
 func Compare(old, now *File) (d Difference) {
 	before := old.spreads()
 	after := now.spreads()
@@ -79,16 +81,16 @@ func Compare(old, now *File) (d Difference) {
 	return d
 }
 
-// figure is what is compared.
+// figure is one value to compare.
 type figure struct {
 	row, name string
 	Spread
 }
 
-// onceWithin is taken for the spread of a series that was measured once, to either side.
+// onceWithin is the relative spread, in each direction, that is assumed for a series with one value.
 const onceWithin = 0.1
 
-// spreads are the figures of each comparison and measurement, by its name and that of its part.
+// spreads returns the figures of each comparison and measurement, keyed by its part and name.
 func (f *File) spreads() map[string][]figure {
 	all := make(map[string][]figure)
 	for part, p := range f.Parts {
@@ -119,7 +121,8 @@ func find[T any](all []T, is func(T) bool) *T {
 	return nil
 }
 
-// base is the contestant that the others are compared with; without one the figures stand for themselves.
+// base returns the contestant that the others are compared with. Without a base, the figures are
+// absolute.
 func (c *Comparison) base() *Contestant {
 	if base := find(c.Contestants, func(one Contestant) bool { return one.Name == c.Base }); base != nil {
 		return base

@@ -1,4 +1,4 @@
-// Package figures is what benchmarks have measured, as a file that programs read, and what has moved between two such files.
+// Package figures reads, writes and compares the JSON files that hold benchmark results.
 package figures
 
 import (
@@ -10,12 +10,12 @@ import (
 	"time"
 )
 
-// File is the figures of each part that was measured, by the part's name.
+// File holds the results of each measured part, by the part's name.
 type File struct {
 	Parts map[string]Part `json:"parts"`
 }
 
-// Part is what was measured in one run of the benchmarks.
+// Part holds the results of one part from one benchmark run.
 type Part struct {
 	Conditions
 	RoundSeconds float64      `json:"round_seconds,omitempty"` // the target length of time-bounded rounds
@@ -23,15 +23,15 @@ type Part struct {
 	Series       []Series     `json:"series,omitempty"`
 }
 
-// Series is one figure of a measurement that is no comparison of speeds, with a value for each round.
+// Series is one figure of a measurement other than a throughput comparison, with one value per round.
 type Series struct {
 	Measurement string    `json:"measurement"`
-	Row         string    `json:"row"`    // of the measurement's table in the report
+	Row         string    `json:"row"`    // in the measurement's table in the report
 	Figure      string    `json:"figure"` // with its unit
 	Values      []float64 `json:"values"`
 }
 
-// Conditions are what figures were measured on, and by which command.
+// Conditions describes the machine, the software and the command of a measurement.
 type Conditions struct {
 	Measured time.Time `json:"measured"`
 	Commit   string    `json:"commit,omitempty"`
@@ -42,30 +42,30 @@ type Conditions struct {
 	Memory   int64     `json:"memory_bytes,omitempty"`
 	Go       string    `json:"go"`
 	Server   string    `json:"server,omitempty"`
-	Versions []string  `json:"versions,omitempty"` // of the libraries beside ours
+	Versions []string  `json:"versions,omitempty"` // of the other libraries
 }
 
-// Comparison is contestants on the same work in one run.
+// Comparison holds the results of several contestants that did the same work in one run.
 type Comparison struct {
 	Name        string       `json:"name"`
-	Base        string       `json:"base"` // the contestant that ratios are against
+	Base        string       `json:"base"` // the contestant that ratios refer to
 	Messages    int          `json:"messages"`
 	Contestants []Contestant `json:"contestants"`
 }
 
-// Contestant is what one of them needed, in each round.
+// Contestant holds the results of one contestant, with one value per round.
 type Contestant struct {
 	Name        string               `json:"name"`
 	Messages    int                  `json:"messages,omitempty"` // per run, if the rounds are time-bounded
 	PerSecond   []float64            `json:"messages_per_second"`
-	CPU         []float64            `json:"cpu_microseconds"` // a message
-	Allocations []float64            `json:"allocations"`      // a message
-	Bytes       []float64            `json:"bytes_allocated"`  // a message
+	CPU         []float64            `json:"cpu_microseconds"` // per message
+	Allocations []float64            `json:"allocations"`      // per message
+	Bytes       []float64            `json:"bytes_allocated"`  // per message
 	PeakHeap    []float64            `json:"peak_heap_bytes"`
-	Notes       map[string][]float64 `json:"notes,omitempty"` // figures of its own
+	Notes       map[string][]float64 `json:"notes,omitempty"` // further figures, by name
 }
 
-// Read reads a file. One that does not exist has no figures.
+// Read reads a file. If it does not exist, Read returns an empty File.
 func Read(path string) (*File, error) {
 	f := &File{Parts: make(map[string]Part)}
 	text, err := os.ReadFile(path)

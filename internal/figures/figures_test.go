@@ -10,7 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// measured is a file with one comparison: ours against a base that makes so many messages a second.
+// measured returns a file with one comparison: ours against a contestant that handles base messages
+// per second.
 func measured(base float64, ours Contestant) *File {
 	ours.Name = "settle"
 	raw := Contestant{Name: "raw", PerSecond: []float64{base * 0.9, base, base * 1.1}, CPU: []float64{1e6 / base}, Allocations: []float64{3}, Bytes: []float64{200}}
@@ -20,8 +21,9 @@ func measured(base float64, ours Contestant) *File {
 	}}}
 }
 
-// What is told is what lies outside the spread of both runs, on whatever machines they were.
-func TestOnlyWhatMovedBeyondItsSpreadIsTold(t *testing.T) {
+// A figure is reported only if it is outside the spread of both runs. A faster machine, which speeds
+// up the base as well, is not a change.
+func TestCompare_ReportsOnlyChangesBeyondTheSpread(t *testing.T) {
 	old := measured(1000, Contestant{PerSecond: []float64{900, 800, 1000}, CPU: []float64{900, 1000, 1100}, Allocations: []float64{7}, Bytes: []float64{500}})
 	for name, c := range map[string]struct {
 		now  *File
@@ -37,12 +39,12 @@ func TestOnlyWhatMovedBeyondItsSpreadIsTold(t *testing.T) {
 			d := Compare(old, c.now)
 			assert.Equal(t, 8, d.Compared)
 			assert.Empty(t, d.Alone)
-			var told []string
+			var reported []string
 			for _, m := range d.Moves {
 				assert.Equal(t, "settle", m.Contestant)
-				told = append(told, m.Figure)
+				reported = append(reported, m.Figure)
 			}
-			assert.Equal(t, c.want, told)
+			assert.Equal(t, c.want, reported)
 		})
 	}
 	moves := Compare(old, measured(1000, Contestant{PerSecond: []float64{500}, CPU: []float64{1000}, Allocations: []float64{7}, Bytes: []float64{500}})).Moves
@@ -51,8 +53,9 @@ func TestOnlyWhatMovedBeyondItsSpreadIsTold(t *testing.T) {
 	assert.Equal(t, Spread{Median: 0.5, Low: 0.5, High: 0.5}, moves[0].New)
 }
 
-// A series moves as other figures do. One that was measured once has no spread, and moves by more than a tenth.
-func TestASeriesMoves(t *testing.T) {
+// A series with several values is compared by its spread. A series with one value must change by more
+// than a tenth.
+func TestCompare_ReportsChangedSeries(t *testing.T) {
 	series := func(values ...float64) *File {
 		return &File{Parts: map[string]Part{"queues": {Series: []Series{{Measurement: "idle", Row: "SQLite", Figure: "heap, kB", Values: values}}}}}
 	}
@@ -63,14 +66,13 @@ func TestASeriesMoves(t *testing.T) {
 	assert.Equal(t, Difference{Alone: []string{"queues: idle"}}, Compare(series(30), &File{}))
 }
 
-// What is in one of the files alone is no move, and named.
-func TestWhatWasNotMeasuredTwiceIsNotCompared(t *testing.T) {
+func TestCompare_ListsResultsThatAreInOnlyOneFile(t *testing.T) {
 	one := measured(1000, Contestant{})
 	assert.Equal(t, Difference{Alone: []string{"rabbit: ack"}}, Compare(one, &File{}))
 	assert.Equal(t, Difference{Alone: []string{"rabbit: ack"}}, Compare(&File{}, one))
 }
 
-func TestAFileIsReadAsItWasWritten(t *testing.T) {
+func TestFile_RoundTrips(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "results.json")
 	none, err := Read(path)
 	require.NoError(t, err)

@@ -10,38 +10,39 @@ import (
 	"time"
 )
 
-// patience bounds one command on a service: the slowest is the start of a broker.
+// patience is the timeout of one command on a service. The slowest command starts a broker.
 const patience = 5 * time.Minute
 
-// Kill ends the server as a crash does (kill -9) and returns when its process is gone.
+// Kill sends SIGKILL to the server and waits until its process has exited.
 func Kill(t testing.TB, s Service) {
 	t.Helper()
 	control(t, "kill", s)
 }
 
-// Start starts the server, if it does not run, and returns when it is ready.
+// Start starts the server if it is not running, and waits until it is ready.
 func Start(t testing.TB, s Service) {
 	t.Helper()
 	control(t, "start", s)
 }
 
-// Restart stops the server in good order, starts it, and returns when it is ready.
+// Restart stops the server gracefully, starts it, and waits until it is ready.
 func Restart(t testing.TB, s Service) {
 	t.Helper()
 	control(t, "restart", s)
 }
 
-// Ctl runs the server's own command and returns what it printed: rabbitmqctl on RabbitMQ (add_vhost, set_vm_memory_high_watermark, ...).
+// Ctl runs the server's admin command and returns its output. On RabbitMQ that is rabbitmqctl, with
+// arguments such as add_vhost or set_vm_memory_high_watermark.
 func Ctl(t testing.TB, s Service, arguments ...string) string {
 	t.Helper()
 	return control(t, "ctl", s, arguments...)
 }
 
-// control runs scripts/services.sh. It works on servers that the script started; for one that a variable in the
-// environment leads to elsewhere it fails the test, as the script says.
+// control runs scripts/services.sh. It works only on servers that the script started. For an external
+// server, it fails the test with the script's message.
 func control(t testing.TB, verb string, s Service, arguments ...string) string {
 	t.Helper()
-	// Not the test's context: cleanups put a server back in order after it has ended.
+	// Do not use the test's context: cleanups restore servers after it is cancelled.
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "bash", append([]string{script(t), verb, string(s)}, arguments...)...)
@@ -54,7 +55,7 @@ func control(t testing.TB, verb string, s Service, arguments ...string) string {
 	return string(printed)
 }
 
-// script finds scripts/services.sh above the folder that the test runs in.
+// script finds scripts/services.sh in a parent of the test's working directory.
 func script(t testing.TB) string {
 	t.Helper()
 	folder, err := os.Getwd()

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// answers reports whether the broker at this URL sends its first frame to a client that says hello.
+// answers reports whether the broker at address responds to the AMQP protocol header with a frame.
 func answers(t *testing.T, address string) bool {
 	t.Helper()
 	parsed, err := url.Parse(address)
@@ -29,31 +29,32 @@ func answers(t *testing.T, address string) bool {
 	return n == 1 && frame[0] == 1
 }
 
-// Kill returns when the server is gone, Start and Restart when it answers: no test needs to wait after them.
-func TestAServerIsKilledAndComesBack(t *testing.T) {
+// Kill must return only when the server is down, and Start and Restart only when it responds, so that
+// tests need not wait after them.
+func TestControl_KillsAndRestartsAServer(t *testing.T) {
 	TestAll(t)
 	address := URL(t, RabbitFault)
 	t.Cleanup(func() { Start(t, RabbitFault) })
 
 	Kill(t, RabbitFault)
-	assert.False(t, answers(t, address), "it answers after Kill")
+	assert.False(t, answers(t, address), "the server responds after Kill")
 	Start(t, RabbitFault)
-	assert.True(t, answers(t, address), "it does not answer after Start")
+	assert.True(t, answers(t, address), "the server does not respond after Start")
 	Restart(t, RabbitFault)
-	assert.True(t, answers(t, address), "it does not answer after Restart")
+	assert.True(t, answers(t, address), "the server does not respond after Restart")
 	assert.Contains(t, Ctl(t, RabbitFault, "status"), "RabbitMQ version")
 }
 
-func TestANodeOfTheClusterIsKilledAndComesBack(t *testing.T) {
+func TestControl_KillsAndRestartsOneClusterNode(t *testing.T) {
 	TestAll(t)
 	nodes := URLs(t, RabbitCluster)
 	require.Len(t, nodes, 3)
 	t.Cleanup(func() { Start(t, RabbitB) })
 
 	Kill(t, RabbitB)
-	assert.True(t, answers(t, nodes[0]) && answers(t, nodes[2]), "another node went with it")
-	assert.False(t, answers(t, nodes[1]), "it answers after Kill")
+	assert.True(t, answers(t, nodes[0]) && answers(t, nodes[2]), "killing one node stopped another")
+	assert.False(t, answers(t, nodes[1]), "the server responds after Kill")
 	Start(t, RabbitB)
-	assert.True(t, answers(t, nodes[1]), "it does not answer after Start")
+	assert.True(t, answers(t, nodes[1]), "the server does not respond after Start")
 	Ctl(t, RabbitCluster, "await_online_nodes", "3", "--timeout", "60")
 }

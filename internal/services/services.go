@@ -22,12 +22,12 @@ const (
 	Rabbit40  Service = "rabbit-40"
 	Rabbit42  Service = "rabbit-42"
 
-	// RabbitFault is a second server of the newest version: for tests that stop, kill or block it. Such tests do not run
-	// in parallel with others that use it.
+	// RabbitFault is a second server of the newest version, for tests that stop, kill or block it.
+	// Such tests do not run in parallel with others that use it.
 	RabbitFault Service = "rabbit-fault"
 
-	// RabbitCluster is three nodes, RabbitA, RabbitB and RabbitC: URLs gives their addresses in that order; the verbs
-	// work on one node or on all.
+	// RabbitCluster has three nodes: RabbitA, RabbitB and RabbitC. URLs returns their addresses in
+	// that order. Kill, Start and Restart accept one node or the whole cluster.
 	RabbitCluster Service = "rabbit-cluster"
 	RabbitA       Service = "rabbit-a"
 	RabbitB       Service = "rabbit-b"
@@ -40,22 +40,23 @@ const (
 	MariaDB    Service = "mariadb"
 	MariaDB118 Service = "mariadb-118"
 
-	// These are to the others what RabbitFault is to Rabbit.
+	// Like RabbitFault, these servers are for tests that stop or kill them.
 	PostgresFault Service = "postgres-fault"
 	MySQLFault    Service = "mysql-fault"
 	MariaDBFault  Service = "mariadb-fault"
 
-	// These are the soak's own, whose faults last for as long as other tests run.
+	// These servers are reserved for the soak test, which injects faults while other tests run.
 	RabbitSoak   Service = "rabbit-soak"
 	PostgresSoak Service = "postgres-soak"
 	MySQLSoak    Service = "mysql-soak"
 	MariaDBSoak  Service = "mariadb-soak"
 	PulsarSoak   Service = "pulsar-soak"
 
-	// PgBouncer pools transactions before a PostgreSQL server of its own, and sessions in its database "sessions".
+	// PgBouncer runs in front of its own PostgreSQL server. It pools transactions, except in the
+	// database "sessions", where it pools sessions.
 	PgBouncer Service = "pgbouncer"
 
-	Pulsar   Service = "pulsar" // asks for a token: see PulsarToken
+	Pulsar   Service = "pulsar" // requires a token: see PulsarToken
 	Pulsar30 Service = "pulsar-30"
 
 	// Kafka has further listeners: see KafkaAddr. KafkaCluster is three nodes, as RabbitCluster is.
@@ -66,17 +67,18 @@ const (
 	KafkaB       Service = "kafka-b"
 	KafkaC       Service = "kafka-c"
 
-	// Chromium is a browser without a window: the address is that of its debugging port.
+	// Chromium is a headless browser. Its address is that of its debugging port.
 	Chromium Service = "chromium"
 
-	// Prometheus collects metrics and watches alert rules: see PrometheusFiles.
+	// Prometheus scrapes metrics and evaluates alert rules: see PrometheusFiles.
 	Prometheus Service = "prometheus"
 
-	// PulsarFault is to Pulsar what RabbitFault is to Rabbit. It asks for no token.
+	// PulsarFault is a Pulsar server for tests that stop or kill it. It requires no token.
 	PulsarFault Service = "pulsar-fault"
 )
 
-// variables carry the addresses. The files in scripts/services name the same ones; a test holds them together.
+// variables names the environment variable with each server's address. A test checks it against the
+// files in scripts/services.
 var variables = map[Service]string{
 	Rabbit:        "SETTLE_RABBIT_URL",
 	Rabbit310:     "SETTLE_RABBIT_310_URL",
@@ -116,14 +118,16 @@ var variables = map[Service]string{
 	Prometheus:    "SETTLE_PROMETHEUS_URL",
 }
 
-// missing begins the reason of every test that is skipped because its server is not there; the service's name and a
-// colon follow.
+// missing is the prefix of the skip message for a missing server. The service's name and a colon
+// follow it.
 const missing = "no service "
 
-// required is the variable that says which services must be there: 1 for all, or names divided by spaces.
+// required is the variable that lists the mandatory services: 1 for all, or names separated by
+// spaces.
 const required = "SETTLE_REQUIRE_SERVICES"
 
-// Required reports whether SETTLE_REQUIRE_SERVICES asks for the service: a test must then not be skipped for want of it.
+// Required reports whether SETTLE_REQUIRE_SERVICES names the service. If it is missing, a test must
+// then fail instead of being skipped.
 func Required(s Service) bool {
 	asked := os.Getenv(required)
 	return unavailable(s) == "" && (asked == "1" || slices.Contains(strings.Fields(asked), string(s)))
@@ -133,15 +137,15 @@ func Required(s Service) bool {
 // this machine, or "" if it can.
 func unavailable(s Service) string { return os.Getenv(variables[s] + "_UNAVAILABLE") }
 
-// Wanted finds in the reason of a skipped test the service that was not there.
+// Wanted extracts the missing service from the message of a skipped test.
 func Wanted(reason string) (Service, bool) {
 	_, after, found := strings.Cut(reason, missing)
 	name, _, colon := strings.Cut(after, ":")
 	return Service(name), found && colon
 }
 
-// URL is the address of a server, in the form that its Go driver takes. If there is none it ends the test: skipped
-// with the reason, or failed if the service is Required.
+// URL returns the address of a server, in the form that its Go driver takes. If the server is
+// missing, URL skips the test, or fails it if the service is Required.
 func URL(t testing.TB, s Service) string {
 	t.Helper()
 	variable, known := variables[s]
@@ -151,44 +155,45 @@ func URL(t testing.TB, s Service) string {
 	return lookup(t, s, variable)
 }
 
-// URLs are the addresses of the nodes of a cluster.
+// URLs returns the addresses of a cluster's nodes.
 func URLs(t testing.TB, s Service) []string {
 	t.Helper()
 	return strings.Split(URL(t, s), ",")
 }
 
-// PulsarToken is the token of the role that may do everything on the Pulsar service.
+// PulsarToken returns the token of a role with all permissions on the Pulsar service.
 func PulsarToken(t testing.TB) string {
 	t.Helper()
 	return lookup(t, Pulsar, "SETTLE_PULSAR_TOKEN")
 }
 
-// PulsarGuestToken is a valid token of a role with no rights on the Pulsar service.
+// PulsarGuestToken returns a valid token of a role with no permissions on the Pulsar service.
 func PulsarGuestToken(t testing.TB) string {
 	t.Helper()
 	return lookup(t, Pulsar, "SETTLE_PULSAR_GUEST_TOKEN")
 }
 
-// PulsarAdmin is the address of a Pulsar server's HTTP interface.
+// PulsarAdmin returns the address of a Pulsar server's HTTP API.
 func PulsarAdmin(t testing.TB, s Service) string {
 	t.Helper()
 	return lookup(t, s, strings.Replace(variables[s], "_URL", "_ADMIN_URL", 1))
 }
 
-// PulsarProxy is the host:port that a Pulsar server tells those clients to take that ask for its listener "proxied".
-// Nothing listens there: a test puts a proxy in that place (faults.ProxyAt).
+// PulsarProxy returns the host:port that a Pulsar server advertises for its listener "proxied".
+// Nothing listens there until a test starts a proxy with faults.ProxyAt.
 func PulsarProxy(t testing.TB, s Service) string {
 	t.Helper()
 	return lookup(t, s, strings.Replace(variables[s], "_URL", "_PROXY_ADDR", 1))
 }
 
-// Axe is the file of axe-core that a browser is given to look at a page.
+// Axe returns the path of the axe-core script, which checks the accessibility of a page.
 func Axe(t testing.TB) string {
 	t.Helper()
 	return lookup(t, Chromium, "SETTLE_CHROMIUM_AXE")
 }
 
-// PrometheusFiles is the folder that the Prometheus service reads: what it scrapes from NAME.json, and rules from NAME.yaml after a POST to /-/reload.
+// PrometheusFiles returns the directory that the Prometheus service reads. It takes scrape targets
+// from NAME.json, and rules from NAME.yaml after a POST to /-/reload.
 func PrometheusFiles(t testing.TB) string {
 	t.Helper()
 	return lookup(t, Prometheus, "SETTLE_PROMETHEUS_FILES")
@@ -197,7 +202,8 @@ func PrometheusFiles(t testing.TB) string {
 // All reports whether this is `make test-all`.
 func All() bool { return os.Getenv("SETTLE_TEST_ALL") == "1" }
 
-// TestAll skips a test that only `make test-all` runs: a long one, or one of a version or a pair that CI leaves out.
+// TestAll skips the test unless `make test-all` runs it. Use it for long tests, and for versions and
+// combinations that CI omits.
 func TestAll(t testing.TB) {
 	t.Helper()
 	if !All() {

@@ -14,26 +14,26 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// spy is a testing.TB that notes how a test was ended.
+// spy is a testing.TB that records a failure or a skip.
 type spy struct {
 	testing.TB
-	ended string
+	message string
 }
 
 func (s *spy) Helper() {}
 
 func (s *spy) Fatalf(format string, args ...any) {
-	s.ended = "failed: " + fmt.Sprintf(format, args...)
+	s.message = "failed: " + fmt.Sprintf(format, args...)
 	runtime.Goexit()
 }
 
 func (s *spy) Skipf(format string, args ...any) {
-	s.ended = "skipped: " + fmt.Sprintf(format, args...)
+	s.message = "skipped: " + fmt.Sprintf(format, args...)
 	runtime.Goexit()
 }
 
-// ended runs what a test would do and returns how it was ended: "" if it was not.
-func ended(t *testing.T, test func(testing.TB)) string {
+// failureOrSkip runs test with a spy and returns its failure or skip message, or "" if there is none.
+func failureOrSkip(t *testing.T, test func(testing.TB)) string {
 	s := &spy{TB: t}
 	done := make(chan struct{})
 	go func() {
@@ -41,10 +41,10 @@ func ended(t *testing.T, test func(testing.TB)) string {
 		test(s)
 	}()
 	<-done
-	return s.ended
+	return s.message
 }
 
-func TestAMissingServiceSkipsOrFails(t *testing.T) {
+func TestURL_SkipsOrFailsWithoutTheService(t *testing.T) {
 	t.Setenv("SETTLE_MYSQL_DSN", "")
 	for asked, want := range map[string]string{
 		"":               "skipped: ",
@@ -53,10 +53,10 @@ func TestAMissingServiceSkipsOrFails(t *testing.T) {
 		"1":              "failed: ",
 	} {
 		t.Setenv("SETTLE_REQUIRE_SERVICES", asked)
-		got := ended(t, func(t testing.TB) { URL(t, MySQL) })
+		got := failureOrSkip(t, func(t testing.TB) { URL(t, MySQL) })
 		require.True(t, strings.HasPrefix(got, want), "SETTLE_REQUIRE_SERVICES=%q: %q", asked, got)
 		wanted, ok := Wanted(got)
-		assert.True(t, ok && wanted == MySQL, "the reason does not say what is missing: %q", got)
+		assert.True(t, ok && wanted == MySQL, "the message does not name the missing service: %q", got)
 	}
 }
 
@@ -64,23 +64,22 @@ func TestURL_SkipsAServiceThatCannotBeInstalled(t *testing.T) {
 	t.Setenv("SETTLE_REQUIRE_SERVICES", "mysql-84")
 	t.Setenv("SETTLE_MYSQL_84_DSN", "")
 	t.Setenv("SETTLE_MYSQL_84_DSN_UNAVAILABLE", "micromamba is not installed")
-	assert.Equal(t, "skipped: no service mysql-84: micromamba is not installed", ended(t, func(t testing.TB) { URL(t, MySQL84) }))
+	assert.Equal(t, "skipped: no service mysql-84: micromamba is not installed", failureOrSkip(t, func(t testing.TB) { URL(t, MySQL84) }))
 	assert.False(t, Required(MySQL84))
 }
 
-func TestAVariableIsTheAddress(t *testing.T) {
+func TestAddresses_ComeFromTheEnvironment(t *testing.T) {
 	t.Setenv("SETTLE_RABBIT_CLUSTER", "amqp://a,amqp://b,amqp://c")
 	t.Setenv("SETTLE_PULSAR_30_ADMIN_URL", "http://admin")
 	assert.Equal(t, []string{"amqp://a", "amqp://b", "amqp://c"}, URLs(t, RabbitCluster))
 	assert.Equal(t, "http://admin", PulsarAdmin(t, Pulsar30))
 }
 
-func TestAnUnknownServiceFails(t *testing.T) {
-	assert.Equal(t, `failed: services: "redis" is not a service`, ended(t, func(t testing.TB) { URL(t, "redis") }))
+func TestURL_FailsForAnUnknownService(t *testing.T) {
+	assert.Equal(t, `failed: services: "redis" is not a service`, failureOrSkip(t, func(t testing.TB) { URL(t, "redis") }))
 }
 
-// The script and this package name the same services and variables.
-func TestTheScriptNamesTheSameServices(t *testing.T) {
+func TestVariables_MatchTheScript(t *testing.T) {
 	listed, err := exec.CommandContext(t.Context(), "bash", script(t), "list").Output()
 	require.NoError(t, err)
 	got := map[Service]string{}
@@ -91,11 +90,12 @@ func TestTheScriptNamesTheSameServices(t *testing.T) {
 	assert.Equal(t, variables, got)
 }
 
-// A server that somebody else runs is used, never stopped.
-func TestAServerFromElsewhereIsNotTouched(t *testing.T) {
+// When an environment variable points to an external server, Kill, Restart and Start must fail the
+// test.
+func TestControl_RejectsAnExternalServer(t *testing.T) {
 	t.Setenv("SETTLE_RABBIT_URL", "amqp://elsewhere.example/")
 	for _, verb := range []func(testing.TB, Service){Kill, Restart, Start} {
-		got := ended(t, func(t testing.TB) { verb(t, Rabbit) })
+		got := failureOrSkip(t, func(t testing.TB) { verb(t, Rabbit) })
 		assert.Contains(t, got, "rabbit is an external server (SETTLE_RABBIT_URL is set)")
 	}
 }

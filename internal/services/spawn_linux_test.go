@@ -8,8 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A server that nobody can find cannot be stopped, and keeps its port from the next start.
-func TestAProcessIsFoundAfterItsStartWasInterrupted(t *testing.T) {
+// The script exits while it spawns a process. A later call must still find the process. Otherwise the
+// server could not be stopped, and would block its port at the next start.
+func TestSpawn_RecordsTheProcessWhenInterrupted(t *testing.T) {
 	home := t.TempDir()
 	shell := func(commands string) error {
 		return exec.Command("bash", "-c", "home=$1; source ../../scripts/services/lib/process.sh; "+commands, "bash", home).Run()

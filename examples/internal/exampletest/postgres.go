@@ -11,7 +11,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// Postgres runs an example on the real server and returns what it printed.
+// Postgres runs an example on the test server and returns its output.
 func Postgres(t *testing.T, example dbserver.Example) string {
 	t.Helper()
 	dsn := services.URL(t, services.Postgres)

@@ -13,7 +13,7 @@ import (
 	"github.com/settlemq/settle/rabbit"
 )
 
-// Rabbit runs an example on the real server and returns what it printed.
+// Rabbit runs an example on the test server and returns its output.
 func Rabbit(t *testing.T, run func(context.Context, *rabbit.Broker, io.Writer) error) string {
 	t.Helper()
 	return RabbitOn(t, services.Rabbit, run)

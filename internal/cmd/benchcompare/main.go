@@ -1,4 +1,5 @@
-// Command benchcompare prints what moved beyond its spread between two files of figures that `make bench` has written.
+// Command benchcompare compares two result files of `make bench`, and prints the figures that changed
+// by more than their spread.
 package main
 
 import (

@@ -19,7 +19,7 @@ func write(t *testing.T, allocations float64) string {
 	return path
 }
 
-func TestItPrintsWhatMoved(t *testing.T) {
+func TestRun_PrintsChangedFigures(t *testing.T) {
 	var out bytes.Buffer
 	require.NoError(t, run([]string{write(t, 4), write(t, 5)}, &out))
 	assert.Contains(t, out.String(), "rabbit: ack  settle      allocations  4 (4–4)  5 (5–5)  +25 %")
@@ -30,7 +30,7 @@ func TestItPrintsWhatMoved(t *testing.T) {
 	assert.Equal(t, "0 of 4 figures moved beyond their spread.\n", out.String())
 }
 
-func TestItSaysWhichFileIsMissing(t *testing.T) {
+func TestRun_NamesTheMissingFile(t *testing.T) {
 	require.ErrorContains(t, run([]string{write(t, 1)}, &bytes.Buffer{}), "two files")
 	require.ErrorContains(t, run([]string{write(t, 1), "nowhere.json"}, &bytes.Buffer{}), "nowhere.json")
 }

@@ -57,7 +57,7 @@ func TestReport_CountsSkipsByCause(t *testing.T) {
 		"1 passed, 0 failed, 1 skipped\n", out.String())
 }
 
-func TestASkippedServiceFailsARunThatRequiresServices(t *testing.T) {
+func TestReport_FailsOnSkipForARequiredService(t *testing.T) {
 	run := events(
 		t,
 		output("TestA", "    a_test.go:4: no service rabbit: not set\n"),
@@ -72,7 +72,7 @@ func TestASkippedServiceFailsARunThatRequiresServices(t *testing.T) {
 	}
 }
 
-func TestOutputOfFailuresIsPrinted(t *testing.T) {
+func TestReport_PrintsOutputOfFailures(t *testing.T) {
 	var out strings.Builder
 	r := report{out: &out}
 	require.NoError(t, r.read(strings.NewReader(events(
@@ -92,8 +92,9 @@ func TestOutputOfFailuresIsPrinted(t *testing.T) {
 	assert.NotContains(t, out.String(), "quiet")
 }
 
-// Packages run side by side; what belongs to one test stands together, and does not wait for the end of its package.
-func TestAFailureIsPrintedWholeAndAtOnce(t *testing.T) {
+// The events of two packages are interleaved. The output of each failed test must be printed in one
+// piece, before its package ends.
+func TestReport_PrintsEachFailureImmediately(t *testing.T) {
 	var out strings.Builder
 	r := report{out: &out}
 	require.NoError(t, r.read(strings.NewReader(events(

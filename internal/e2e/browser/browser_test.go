@@ -1,4 +1,4 @@
-// Package browser tries the page of settleui in a real browser, and takes the pictures of it in the docs.
+// Package browser tests settleui in a real browser, and takes the screenshots for the manual.
 package browser
 
 import (
@@ -28,25 +28,26 @@ import (
 
 var timeout = services.Patience(time.Minute)
 
-// markup would be seen in the title, were it run.
+// markup is a message body whose scripts would change the page's title if the UI failed to escape
+// them.
 const markup = `{"name":"<script>document.title='run'</script><img src=x onerror=\"document.title='run'\">"}`
 
-// shop is a service whose messages die until it is mended, and its page.
+// shop is a service with a web UI. It dead-letters every message until fixed is closed.
 type shop struct {
 	settlemem.Broker
-	url    string
-	sub    *settle.Subscription
-	mended chan struct{}
+	url   string
+	sub   *settle.Subscription
+	fixed chan struct{}
 }
 
 func open(t *testing.T) *shop {
 	t.Helper()
-	s := &shop{mended: make(chan struct{})}
+	s := &shop{fixed: make(chan struct{})}
 	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
 	orders := s.Queue("orders")
 	s.sub = rt.Handle(orders, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		select {
-		case <-s.mended:
+		case <-s.fixed:
 			return settle.Ack()
 		default:
 			return settle.DeadLetter(errors.New("no stock for order " + d.ID))
@@ -69,13 +70,13 @@ func open(t *testing.T) *shop {
 	return s
 }
 
-// tab is a tab of the browser. What its console has to complain about fails the test.
+// tab is a browser tab. Any error or warning in its console fails the test.
 type tab struct {
 	context.Context
 	t *testing.T
 
-	complaints []string // of its console; to read once the tab is closed
-	missing    bool     // the page is a 404, of which the console tells
+	consoleErrors []string // read only after the tab is closed
+	missing       bool     // the test expects a 404, which the console logs as an error
 }
 
 func newTab(t *testing.T) *tab {
@@ -93,7 +94,7 @@ func newTab(t *testing.T) *tab {
 				return
 			}
 			if m.Type == "error" || m.Type == "warning" || m.Type == chromedp.ConsoleException {
-				tab.complaints = append(tab.complaints, m.Text+" "+m.URL)
+				tab.consoleErrors = append(tab.consoleErrors, m.Text+" "+m.URL)
 			}
 		}
 	}()
@@ -101,13 +102,13 @@ func newTab(t *testing.T) *tab {
 		closeTab()
 		<-read
 		if !tab.missing {
-			assert.Empty(t, tab.complaints, "the console complains")
+			assert.Empty(t, tab.consoleErrors, "the browser console has errors or warnings")
 		}
 	})
 	return tab
 }
 
-// do runs actions; each waits until it can be done.
+// do runs actions in order. Each waits for its element.
 func (tab *tab) do(actions ...chromedp.Action[chromedp.Void]) {
 	tab.t.Helper()
 	ctx, cancel := context.WithTimeout(tab, timeout)
@@ -115,8 +116,8 @@ func (tab *tab) do(actions ...chromedp.Action[chromedp.Void]) {
 	require.NoError(tab.t, chromedp.Do(ctx, actions...))
 }
 
-// ask runs an action that answers.
-func ask[T any](tab *tab, action chromedp.Action[T]) T {
+// evaluate runs an action and returns its result.
+func evaluate[T any](tab *tab, action chromedp.Action[T]) T {
 	tab.t.Helper()
 	ctx, cancel := context.WithTimeout(tab, timeout)
 	defer cancel()
@@ -125,88 +126,89 @@ func ask[T any](tab *tab, action chromedp.Action[T]) T {
 	return answer
 }
 
-// reads waits until an element has a text, on whatever page the browser comes to.
-func (tab *tab) reads(selector, text string) {
+// awaitText waits until an element contains text. The browser may navigate in the meantime.
+func (tab *tab) awaitText(selector, text string) {
 	tab.t.Helper()
 	var last string
 	require.Eventually(tab.t, func() bool {
 		last, _ = chromedp.Run(tab, chromedp.Evaluate[string](fmt.Sprintf(`document.querySelector(%q)?.textContent.replace(/\s+/g, " ") ?? ""`, selector)))
 		return strings.Contains(last, text)
-	}, timeout, 20*time.Millisecond, "%s has to read %q", selector, text)
+	}, timeout, 20*time.Millisecond, "%s never contained %q", selector, text)
 }
 
 func press(value string) chromedp.Action[chromedp.Void] {
 	return chromedp.Click(`main > .heading button[value="` + value + `"], .card button[value="` + value + `"]`)
 }
 
-func TestPauseAndResume(t *testing.T) {
+func TestSubscription_PausesAndResumes(t *testing.T) {
 	tab := newTab(t)
 	s := open(t)
 	tab.do(chromedp.Navigate(s.url))
-	tab.reads("h3", "orders")
+	tab.awaitText("h3", "orders")
 	tab.do(press("pause"))
-	tab.reads(".state", "paused")
+	tab.awaitText(".state", "paused")
 	assert.Equal(t, settle.StatePaused, s.sub.Status().State)
 	s.sub.Resume()
-	tab.reads(".state", "open") // the page renews itself
+	tab.awaitText(".state", "open") // the page refreshes automatically
 	tab.do(press("pause"))
-	tab.reads(".state", "paused")
+	tab.awaitText(".state", "paused")
 	tab.do(press("resume"))
 	require.Eventually(t, func() bool { return s.sub.Status().State == settle.StateOpen }, timeout, time.Millisecond)
 }
 
-func TestADeadLetterIsSentBackAndDelivered(t *testing.T) {
+func TestDeadLetters_RedriveAndDelete(t *testing.T) {
 	tab := newTab(t)
 	s := open(t)
-	close(s.mended)
+	close(s.fixed)
 	tab.do(chromedp.Navigate(s.url), chromedp.Click(".figures a"))
-	tab.reads(".reason h2", "12 no stock for order …")
+	tab.awaitText(".reason h2", "12 no stock for order …")
 	tab.do(chromedp.Click("td a"))
-	tab.reads("h1", "Dead letter 48161")
-	assert.Contains(t, ask(tab, chromedp.TextContent("pre")), `"name": "<script>document.title='run'</script>`, "markup is text")
-	assert.Equal(t, "Dead letter · Shop", ask(tab, chromedp.Title()))
+	tab.awaitText("h1", "Dead letter 48161")
+	assert.Contains(t, evaluate(tab, chromedp.TextContent("pre")), `"name": "<script>document.title='run'</script>`, "markup must be escaped")
+	assert.Equal(t, "Dead letter · Shop", evaluate(tab, chromedp.Title()))
 	tab.do(press("send back"))
-	tab.reads(".report", "1 dead letter redriven")
-	tab.reads(".reason h2", "11 no stock")
+	tab.awaitText(".report", "1 dead letter redriven")
+	tab.awaitText(".reason h2", "11 no stock")
 	tab.do(chromedp.Click(".back a"))
-	tab.reads(".key.handled", "1 completed")
+	tab.awaitText(".key.handled", "1 completed")
 
 	tab.do(chromedp.Click(".figures a"), chromedp.Click(".reason button.danger"))
-	tab.reads("h1", "Delete 11 dead letters?")
+	tab.awaitText("h1", "Delete 11 dead letters?")
 	tab.do(press("delete"))
-	tab.reads(".report", "11 dead letters deleted")
+	tab.awaitText(".report", "11 dead letters deleted")
 	assert.Zero(t, s.Queue("orders.dead").Len())
 }
 
-// Work that takes long shows how far it is, and its page leads to the letters once it has ended.
-func TestProgress(t *testing.T) {
+// A redrive is blocked in its first publish. The UI must show its progress, and return to the dead
+// letters when it has finished.
+func TestRedrive_ShowsProgress(t *testing.T) {
 	tab := newTab(t)
 	s := open(t)
-	goOn := make(chan struct{})
+	unblock := make(chan struct{})
 	s.FailPublish = func(string, settle.Message) error {
-		<-goOn
+		<-unblock
 		return nil
 	}
-	close(s.mended)
+	close(s.fixed)
 	tab.do(chromedp.Navigate(s.url+s.views()["letters"]), chromedp.Click(`button[name="ask"]`))
-	tab.reads("h1", "Redrive 12 dead letters?")
+	tab.awaitText("h1", "Redrive 12 dead letters?")
 	tab.do(press("send back"))
-	tab.reads("h1", "In progress")
-	tab.reads(".report", "0 dead letters redriven so far")
-	tab.axe()
-	close(goOn)
-	tab.reads("h1", "Dead letters")
-	tab.reads(".report", "12 dead letters redriven")
+	tab.awaitText("h1", "In progress")
+	tab.awaitText(".report", "0 dead letters redriven so far")
+	tab.checkAccessibility()
+	close(unblock)
+	tab.awaitText("h1", "Dead letters")
+	tab.awaitText(".report", "12 dead letters redriven")
 }
 
-// views are all there are, by their query.
+// views returns the query string of each kind of page.
 func (s *shop) views() map[string]string {
 	source := "?source=" + strings.ReplaceAll(s.sub.Source().Name(), " ", "+")
 	return map[string]string{"registrations": "", "letters": source, "letter": source + "&letter=1", "nothing": "?source=absent"}
 }
 
-// broken is a rule of axe and where it is broken.
-type broken struct {
+// violation is an axe-core accessibility rule and the elements that violate it.
+type violation struct {
 	ID    string `json:"id"`
 	Help  string `json:"help"`
 	Nodes []struct {
@@ -215,20 +217,21 @@ type broken struct {
 	} `json:"nodes"`
 }
 
-// axe fails the test for each rule of axe that the page breaks.
-func (tab *tab) axe() {
+// checkAccessibility runs axe-core on the page, and fails the test for each violation.
+func (tab *tab) checkAccessibility() {
 	tab.t.Helper()
 	script, err := os.ReadFile(services.Axe(tab.t))
 	require.NoError(tab.t, err)
-	ask(tab, chromedp.Evaluate[int](string(script)+`;0`))
-	for _, rule := range ask(tab, chromedp.Evaluate[[]broken](`axe.run().then(r => r.violations)`, chromedp.EvalAwaitPromise)) {
+	evaluate(tab, chromedp.Evaluate[int](string(script)+`;0`))
+	for _, rule := range evaluate(tab, chromedp.Evaluate[[]violation](`axe.run().then(r => r.violations)`, chromedp.EvalAwaitPromise)) {
 		nodes, _ := json.MarshalIndent(rule.Nodes, "", " ")
 		tab.t.Errorf("%s: %s\n%s", rule.ID, rule.Help, nodes)
 	}
 }
 
-// None of axe's rules may be broken, by day and by night; and a narrow screen needs no scrolling to the side.
-func TestEverybodyCanUseIt(t *testing.T) {
+// Each view must pass axe-core in the light and the dark scheme, and fit a narrow screen without
+// horizontal scrolling.
+func TestViews_PassAxeAndFitNarrowScreens(t *testing.T) {
 	s := open(t)
 	for name, query := range s.views() {
 		for _, scheme := range []string{"light", "dark"} {
@@ -241,15 +244,15 @@ func TestEverybodyCanUseIt(t *testing.T) {
 					tab.missing = name == "nothing"
 					tab.emulate(scheme, width)
 					tab.do(chromedp.Navigate(s.url + query))
-					assert.LessOrEqual(t, ask(tab, chromedp.Evaluate[int64](`document.documentElement.scrollWidth`)), width)
-					tab.axe()
+					assert.LessOrEqual(t, evaluate(tab, chromedp.Evaluate[int64](`document.documentElement.scrollWidth`)), width)
+					tab.checkAccessibility()
 				})
 			}
 		}
 	}
 }
 
-func TestWithoutJavaScript(t *testing.T) {
+func TestPause_WorksWithoutJavaScript(t *testing.T) {
 	tab := newTab(t)
 	s := open(t)
 	_, err := chromedp.Call(tab, emulation.SetScriptExecutionDisabled, emulation.SetScriptExecutionDisabledParams{Value: true})

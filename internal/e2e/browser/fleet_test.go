@@ -78,11 +78,11 @@ func TestFleet_KilledWorkersShowAsAWarningAndARisingBacklog(t *testing.T) {
 	tab := newTab(t)
 	tab.emulate("light", 1200)
 	tab.do(chromedp.Navigate(server.URL + "?view=workers"))
-	tab.reads("tbody tr:nth-child(2)", "live v1.2.3")
-	tab.reads("tbody tr:nth-child(2)", "jobs/payments 0 of 4 busy")
+	tab.awaitText("tbody tr:nth-child(2)", "live v1.2.3")
+	tab.awaitText("tbody tr:nth-child(2)", "jobs/payments 0 of 4 busy")
 	tab.do(chromedp.Navigate(server.URL))
-	tab.reads(".queues .state", "active")
-	tab.reads(".report", "Nothing needs attention")
+	tab.awaitText(".queues .state", "active")
+	tab.awaitText(".report", "Nothing needs attention")
 
 	for _, kill := range kills {
 		kill()
@@ -92,21 +92,21 @@ func TestFleet_KilledWorkersShowAsAWarningAndARisingBacklog(t *testing.T) {
 			_ = queue.Publish(t.Context(), settle.Message{}) // the backlog below shows that it works
 		}
 	})
-	tab.reads(".alerts .no-workers", "jobs/payments No live worker") // without a reload
-	tab.reads(".queues .state", "no live worker")
-	tab.reads(".alerts .growing", "growing by")
-	tab.axe()
+	tab.awaitText(".alerts .no-workers", "jobs/payments No live worker") // without a reload
+	tab.awaitText(".queues .state", "no live worker")
+	tab.awaitText(".alerts .growing", "growing by")
+	tab.checkAccessibility()
 
 	tab.do(chromedp.Click(".alerts .no-workers a"))
-	tab.reads("h1", "Workers of jobs/payments")
-	assert.Equal(t, 2, strings.Count(ask(tab, chromedp.TextContent("tbody")), "lost last seen"))
-	tab.axe()
+	tab.awaitText("h1", "Workers of jobs/payments")
+	assert.Equal(t, 2, strings.Count(evaluate(tab, chromedp.TextContent("tbody")), "lost last seen"))
+	tab.checkAccessibility()
 
 	tab.do(chromedp.Click(".alerts .growing a"))
-	tab.reads("h1", "History of jobs/payments")
-	tab.reads(".figures", "growing by")
+	tab.awaitText("h1", "History of jobs/payments")
+	tab.awaitText(".figures", "growing by")
 	const rises = `(h => h.length > 1 && h.at(-1) > h[0])([...document.querySelector(".chart").querySelectorAll("rect.half")].map(r => r.height.baseVal.value))`
-	require.Eventually(t, func() bool { return ask(tab, chromedp.Evaluate[bool](rises)) }, timeout, 100*time.Millisecond, "the chart rises")
+	require.Eventually(t, func() bool { return evaluate(tab, chromedp.Evaluate[bool](rises)) }, timeout, 100*time.Millisecond, "the chart rises")
 	tab.do(chromedp.Click("#points summary"))
-	tab.axe()
+	tab.checkAccessibility()
 }

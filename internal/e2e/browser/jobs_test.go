@@ -29,14 +29,14 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// office is a service on SQLite with jobs in every state, and its UI.
-type office struct {
+// jobService is a service on SQLite with jobs in every state, and its UI.
+type jobService struct {
 	url     string
 	emails  *sqlite.Queue
 	control *control.Control
 }
 
-func openOffice(t *testing.T) *office {
+func openJobService(t *testing.T) *jobService {
 	t.Helper()
 	ctx := t.Context()
 	quiet := slog.New(slog.DiscardHandler)
@@ -46,7 +46,7 @@ func openOffice(t *testing.T) *office {
 	table := sqlq.Standard("jobs", "emails")
 	table.Priority = "priority"
 	table.ProcessedAt = "processed_at"
-	o := &office{emails: db.Queue(table), control: control.New(db, control.Options{Logger: quiet})}
+	o := &jobService{emails: db.Queue(table), control: control.New(db, control.Options{Logger: quiet})}
 	box := outbox.New(db, outbox.Standard("events"), outbox.Options{Logger: quiet})
 	scheduler := &schedule.Scheduler{DB: db, Logger: quiet, Entries: []schedule.Entry{{
 		Name: "weekly digest", When: schedule.Cron("30 6 * * mon", "UTC"), To: box,
@@ -86,7 +86,7 @@ func openOffice(t *testing.T) *office {
 	return o
 }
 
-// emails returns jobs whose header "outcome" tells mailer what to do. Job 1 is retrying, job 10
+// emails returns jobs whose header "outcome" selects the result of mailer. Job 1 is retrying, job 10
 // is dead, and the last three hang.
 func emails() (all []settle.Message) {
 	types := []string{"email.receipt", "email.welcome", "email.password_reset", "invoice.send"}
@@ -133,7 +133,7 @@ func mailer(release <-chan struct{}) settle.Handler {
 	}
 }
 
-func (o *office) await(t *testing.T, state sqlq.JobState, n int) {
+func (o *jobService) await(t *testing.T, state sqlq.JobState, n int) {
 	t.Helper()
 	require.Eventually(t, func() bool {
 		ids, err := o.emails.SelectJobs(t.Context(), sqlq.JobFilter{State: state, DeadLetter: "emails.dead"})
@@ -142,7 +142,7 @@ func (o *office) await(t *testing.T, state sqlq.JobState, n int) {
 }
 
 // views returns the address of each kind of page.
-func (o *office) views() map[string]string {
+func (o *jobService) views() map[string]string {
 	source := o.url + "?source=" + url.QueryEscape(o.emails.Name())
 	return map[string]string{
 		"queues": o.url, "jobs": source + "&state=retrying", "job": source + "&job=1", "confirm": source + "&state=scheduled&ask=priority",
@@ -164,11 +164,11 @@ func (tab *tab) emulate(scheme string, width int64) {
 }
 
 // run evaluates a statement in the page.
-func (tab *tab) run(script string) { ask(tab, chromedp.Evaluate[int](script+";0")) }
+func (tab *tab) run(script string) { evaluate(tab, chromedp.Evaluate[int](script+";0")) }
 
 func TestJobBrowser_PassesAxe(t *testing.T) {
 	tab := newTab(t)
-	o := openOffice(t)
+	o := openJobService(t)
 	views := o.views()
 	long := strings.Repeat("W", 200)
 	require.NoError(t, o.emails.Publish(t.Context(), settle.Message{Type: long, Key: long, Body: []byte(markup + long), Delay: 30 * time.Minute}))
@@ -184,8 +184,8 @@ func TestJobBrowser_PassesAxe(t *testing.T) {
 			t.Log(name, screen)
 			tab.emulate(screen.scheme, screen.width)
 			tab.do(chromedp.Navigate(views[name]))
-			assert.Empty(t, ask(tab, chromedp.Evaluate[[]string](overflowing)), "content is cut off")
-			tab.axe()
+			assert.Empty(t, evaluate(tab, chromedp.Evaluate[[]string](overflowing)), "content is cut off")
+			tab.checkAccessibility()
 		}
 	}
 }
@@ -195,41 +195,41 @@ const overflowing = `[...document.querySelectorAll("html, .panel")].filter(e => 
 
 func TestJobBrowser_ChangesJobs(t *testing.T) {
 	tab := newTab(t)
-	o := openOffice(t)
+	o := openJobService(t)
 	tab.emulate("light", 1200)
 
 	// Select a range with the shift key, and cancel it.
 	tab.do(chromedp.Navigate(o.url), chromedp.Click(`.queues [data-label="Scheduled"] a`))
-	tab.reads(".picked", "0 selected")
-	assert.True(t, ask(tab, chromedp.Evaluate[bool](`document.querySelector(".actions button").disabled`)))
+	tab.awaitText(".picked", "0 selected")
+	assert.True(t, evaluate(tab, chromedp.Evaluate[bool](`document.querySelector(".actions button").disabled`)))
 	tab.do(chromedp.Click(`input[name="all"]`))
-	tab.reads(".picked", "All selected")
+	tab.awaitText(".picked", "All selected")
 	tab.do(chromedp.Click(`input[name="pick"]`))
-	tab.reads(".picked", "11 selected") // unticking a row ends "all"
+	tab.awaitText(".picked", "11 selected") // unticking a row ends "all"
 	tab.do(chromedp.Click(`thead input`), chromedp.Click(`thead input`), chromedp.Click(`input[name="pick"]`))
 	tab.run(`document.querySelectorAll("[name=pick]")[2].dispatchEvent(new MouseEvent("click", {shiftKey: true}))`)
-	tab.reads(".picked", "3 selected")
+	tab.awaitText(".picked", "3 selected")
 	tab.do(chromedp.Click(`button[value="cancel"]`))
-	tab.reads("h1", "Cancel 3 scheduled jobs?")
+	tab.awaitText("h1", "Cancel 3 scheduled jobs?")
 	tab.do(chromedp.Click(`button.primary`))
-	tab.reads(".report", "3 jobs cancelled")
+	tab.awaitText(".report", "3 jobs cancelled")
 	o.await(t, sqlq.JobScheduled, 9)
 
 	// Search the dead letters, correct one and redrive it.
 	tab.do(chromedp.Navigate(o.views()["dead"]), chromedp.SendKeys(`input[name="text"]`, "48159"), chromedp.Click(`.filters [type="submit"]`))
-	tab.reads(".paging", "1 shown")
+	tab.awaitText(".paging", "1 shown")
 	tab.do(chromedp.Click("td.id a"), chromedp.Click("a.button"), chromedp.WaitVisible("textarea"))
 	tab.run(`document.querySelector("textarea").value = '{\n"fixed":true}'`)
 	tab.do(chromedp.Click("button.primary"))
-	tab.reads(".report", "1 dead letter redriven")
+	tab.awaitText(".report", "1 dead letter redriven")
 	edited, err := o.emails.Get(t.Context(), "10")
 	require.NoError(t, err)
 	assert.Equal(t, "{\n\"fixed\":true}", string(edited.Message.Body))
 
-	// The automatic refresh shows another process's pause, and keeps what the user has typed.
+	// The automatic refresh shows another process's pause, and keeps the user's input.
 	tab.do(chromedp.Navigate(o.views()["control"]), chromedp.SendKeys(`input[name="concurrency"]`, "4"))
 	require.NoError(t, o.control.Pause(t.Context(), "jobs/emails"))
-	tab.reads(".state", "paused")
+	tab.awaitText(".state", "paused")
 	tab.do(chromedp.Click(`button[value="set limit"]`))
-	tab.reads("tbody", "whole queue 4")
+	tab.awaitText("tbody", "whole queue 4")
 }

@@ -26,7 +26,8 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// TestPictures takes the pictures of docs/ui.md: make screenshots runs it, with the folder in SETTLE_SCREENSHOTS.
+// TestPictures takes the screenshots of docs/ui.md. make screenshots runs it, with the output
+// directory in SETTLE_SCREENSHOTS.
 func TestPictures(t *testing.T) {
 	folder := os.Getenv("SETTLE_SCREENSHOTS")
 	if folder == "" {
@@ -39,7 +40,7 @@ func TestPictures(t *testing.T) {
 		_, _ = w.Write(view.Body.Bytes())
 	}))
 	defer server.Close()
-	views := openOffice(t).views()
+	views := openJobService(t).views()
 	views["queues"] = server.URL
 	views["workers"] = server.URL + "?view=workers"
 	views["history"] = server.URL + "?view=history"
@@ -55,7 +56,7 @@ func TestPictures(t *testing.T) {
 		case "workers": // all of them ran in this process
 			tab.run(`document.querySelectorAll("tbody .name").forEach((e, i) => e.firstChild.textContent = "shop-" + (i + 1) + " ")`)
 		}
-		require.NoError(t, os.WriteFile(filepath.Join(folder, name+".png"), ask(tab, chromedp.FullScreenshot(100)), 0o644))
+		require.NoError(t, os.WriteFile(filepath.Join(folder, name+".png"), evaluate(tab, chromedp.FullScreenshot(100)), 0o644))
 	}
 }
 
@@ -87,7 +88,7 @@ func badHour(t *testing.T) map[string]*httptest.ResponseRecorder {
 		page := settleui.New(web, settleui.Options{Title: "Shop", Tables: []sqlq.Browser{orders}})
 		alive, kill := context.WithCancel(ctx)
 		defer kill()
-		running.Go(func() { _ = worker.Run(alive) }) // it fails
+		running.Go(func() { _ = worker.Run(alive) }) // fails when its database is closed below
 		running.Go(func() { assert.NoError(t, web.Run(ctx)) })
 		running.Go(func() { assert.NoError(t, reports.Run(ctx)) })
 		running.Go(func() {

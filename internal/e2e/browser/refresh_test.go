@@ -13,26 +13,26 @@ import (
 
 func TestJobList_RefreshKeepsSelectionAndScroll(t *testing.T) {
 	tab := newTab(t)
-	o := openOffice(t)
+	o := openJobService(t)
 	tab.do(chromedp.EmulateViewport(1200, 400), chromedp.Navigate(o.views()["jobs"]), chromedp.Click(`.tabs a[href$="scheduled"]`))
-	tab.reads(".paging", "12 shown")
+	tab.awaitText(".paging", "12 shown")
 	const ticked = `[...document.querySelectorAll("[name=pick]:checked")].map(e => e.value)`
 	tab.run(`[2, 5].forEach(i => document.querySelectorAll("[name=pick]")[i].click()); document.querySelectorAll("[name=pick]")[5].focus(); scrollTo(0, 250)`)
-	before := ask(tab, chromedp.Evaluate[[]string](ticked))
+	before := evaluate(tab, chromedp.Evaluate[[]string](ticked))
 	require.Len(t, before, 2)
 
 	// One ticked job leaves the list, and two new ones arrive at its top.
 	require.NoError(t, o.emails.Cancel(t.Context(), before[0]))
 	soon := settle.Message{Type: "newcomer", Delay: 30 * time.Minute}
 	require.NoError(t, o.emails.Publish(t.Context(), soon, soon))
-	tab.reads(".paging", "13 shown")
-	tab.reads(".tabs [aria-current]", "13")
-	tab.reads(".picked", "2 selected")
-	tab.reads(".left .id", before[0])
-	assert.Equal(t, before, ask(tab, chromedp.Evaluate[[]string](ticked)))
-	assert.Equal(t, before[1], ask(tab, chromedp.Evaluate[string](`document.activeElement.value`)))
-	assert.Equal(t, 250, ask(tab, chromedp.Evaluate[int](`scrollY`)))
+	tab.awaitText(".paging", "13 shown")
+	tab.awaitText(".tabs [aria-current]", "13")
+	tab.awaitText(".picked", "2 selected")
+	tab.awaitText(".left .id", before[0])
+	assert.Equal(t, before, evaluate(tab, chromedp.Evaluate[[]string](ticked)))
+	assert.Equal(t, before[1], evaluate(tab, chromedp.Evaluate[string](`document.activeElement.value`)))
+	assert.Equal(t, 250, evaluate(tab, chromedp.Evaluate[int](`scrollY`)))
 
 	tab.run(`document.querySelector('button[value="cancel"]').click()`)
-	tab.reads("h1", "Cancel 1 scheduled job?")
+	tab.awaitText("h1", "Cancel 1 scheduled job?")
 }

@@ -272,8 +272,9 @@ func (cl *cluster) resubscribe() {
 	cl.awaitRounds(2)
 }
 
-// cut resets the workers' connections. Pulsar and Kafka tell their clients which address to dial, so
-// they have no proxy. Unloading the topic, or emptying the group, ends their sessions instead.
+// cut resets the workers' connections. Pulsar and Kafka advertise the address that their clients
+// dial, so they have no proxy. Unloading the topic, or emptying the group, ends their sessions
+// instead.
 func (cl *cluster) cut() {
 	cl.record(history.Cut, 0)
 	for _, line := range []*faults.Line{cl.databaseLine, cl.brokerLine} {

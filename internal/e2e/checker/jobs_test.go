@@ -81,7 +81,7 @@ func (w *workload) closeBatch() {
 	require.NoError(w.t, w.jobBatch.Close(w.t.Context()))
 }
 
-// readRecords records what the table has stored about each job.
+// readRecords records the stored job record of each job.
 func (w *workload) readRecords() {
 	queue := w.db.queue(w.table())
 	for _, id := range slices.Sorted(maps.Keys(w.rowIDs)) {

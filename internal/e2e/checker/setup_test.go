@@ -126,7 +126,7 @@ func (s setup) limitBy() control.By {
 	return control.ByQueue
 }
 
-// model returns what the manual promises for the configuration.
+// model returns the guarantees that the manual gives for the configuration.
 func (s setup) model() history.Model {
 	c := s.Config
 	m := history.Model{

@@ -22,7 +22,7 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// script is the body of a message. It tells the handler what to do.
+// script is the body of a message. It determines the handler's behaviour.
 type script struct {
 	ID    int
 	Work  time.Duration     // how long each run takes

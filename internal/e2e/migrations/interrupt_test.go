@@ -70,7 +70,8 @@ func (h *home) session(statements []string, rollBack bool) error {
 	return nil
 }
 
-// holdTable opens a transaction that has written to the job table, and returns what ends it.
+// holdTable opens a transaction that has written to the job table, and returns a function that ends
+// it.
 func (h *home) holdTable() (release func()) {
 	tx, err := h.db.BeginTx(h.t.Context(), nil)
 	require.NoError(h.t, err)

@@ -1,4 +1,5 @@
-// Package migrations runs the migrations of a table by the tools that docs/migrations.md names, in its words.
+// Package migrations runs settle's migrations with goose and golang-migrate, as docs/migrations.md
+// describes.
 package migrations
 
 import (
@@ -25,20 +26,21 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// tool brings a table to its newest version, and takes all of that back.
+// tool applies all migrations of a table, or reverts them.
 type tool struct{ up, down func() error }
 
-// each has a tool make a table on each database: it lacks nothing then, and can be taken back.
-func each(t *testing.T, with func(t *testing.T, kind string, db *sql.DB, queue *engine.Queue) tool) {
+// testUpAndDown migrates a table with a tool on each database. After up the table must be complete
+// and usable, and after down it must be gone.
+func testUpAndDown(t *testing.T, with func(t *testing.T, kind string, db *sql.DB, queue *engine.Queue) tool) {
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB, sqltest.SQLite} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
 			pool, queue := open(t, kind, sqltest.Home(t, kind))
 			tool := with(t, kind, pool, queue)
 			require.NoError(t, tool.up())
-			lacks, err := queue.Diff(t.Context())
+			missing, err := queue.Diff(t.Context())
 			require.NoError(t, err)
-			assert.Empty(t, lacks)
+			assert.Empty(t, missing)
 			require.NoError(t, queue.Publish(t.Context(), settle.Message{Unique: settle.Unique{Key: "one"}}))
 			require.NoError(t, tool.down())
 			assert.Error(t, queue.Publish(t.Context(), settle.Message{}), "the table is gone")
@@ -46,33 +48,33 @@ func each(t *testing.T, with func(t *testing.T, kind string, db *sql.DB, queue *
 	}
 }
 
-// open opens a database for a tool, and a queue in it.
+// open returns a pool for a migration tool, and a queue in the same database.
 func open(t *testing.T, kind, at string) (*sql.DB, *engine.Queue) {
 	table := sqlq.Standard("jobs", "main")
 	driver := "mysql"
 	var queue *engine.Queue
-	var closes func() error
+	var closeDB func() error
 	switch kind {
 	case sqltest.Postgres:
 		db, err := postgres.Open(at, postgres.Options{})
 		require.NoError(t, err)
 		driver = "pgx"
 		queue = db.Queue(table).Queue
-		closes = db.Close
+		closeDB = db.Close
 	case sqltest.SQLite:
 		db, err := sqlite.Open(at, sqlite.Options{})
 		require.NoError(t, err)
 		driver = "sqlite"
 		queue = db.Queue(table).Queue
-		closes = db.Close
+		closeDB = db.Close
 	default:
 		db, err := mysql.Open(at, mysql.Options{})
 		require.NoError(t, err)
 		at += "?multiStatements=true&parseTime=true"
 		queue = db.Queue(table).Queue
-		closes = db.Close
+		closeDB = db.Close
 	}
-	t.Cleanup(func() { require.NoError(t, closes()) })
+	t.Cleanup(func() { require.NoError(t, closeDB()) })
 	pool, err := sql.Open(driver, at)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = pool.Close() })
@@ -84,7 +86,7 @@ var gooseDialects = map[string]database.Dialect{
 }
 
 func TestGoose(t *testing.T) {
-	each(t, func(t *testing.T, kind string, db *sql.DB, queue *engine.Queue) tool {
+	testUpAndDown(t, func(t *testing.T, kind string, db *sql.DB, queue *engine.Queue) tool {
 		files := queue.Migrations().FS(sqlq.Goose)
 		store, err := database.NewStore(gooseDialects[kind], "jobs_migrations")
 		require.NoError(t, err)
@@ -104,7 +106,7 @@ func TestGoose(t *testing.T) {
 }
 
 func TestGolangMigrate(t *testing.T) {
-	each(t, func(t *testing.T, kind string, db *sql.DB, queue *engine.Queue) tool {
+	testUpAndDown(t, func(t *testing.T, kind string, db *sql.DB, queue *engine.Queue) tool {
 		m := newMigrate(t, kind, db, queue.Migrations())
 		return tool{up: m.Up, down: m.Down}
 	})

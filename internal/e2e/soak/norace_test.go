@@ -2,4 +2,4 @@
 
 package soak
 
-const raced = false
+const raceEnabled = false

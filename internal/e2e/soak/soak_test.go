@@ -32,11 +32,11 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// TestMain says the seed before anything else, so that also a run that passes, or never ends, has told it.
+// TestMain prints the seed first, so that it is known even if the run passes or hangs.
 func TestMain(m *testing.M) {
 	if services.All() {
 		if os.Getenv(seedVariable) == "" {
-			os.Setenv(seedVariable, strconv.FormatUint(rand.Uint64(), 10)) // for the run without the race detector as well
+			os.Setenv(seedVariable, strconv.FormatUint(rand.Uint64(), 10)) // inherited by the run without the race detector
 		}
 		fmt.Fprintf(os.Stderr, "soak: %s=%s\n", seedVariable, os.Getenv(seedVariable))
 	}
@@ -47,15 +47,15 @@ const seedVariable = "SETTLE_SOAK_SEED"
 
 const (
 	defaultLength = 30 * time.Minute
-	publishEvery  = 50 * time.Millisecond // on each place
-	calm          = 2 * time.Second       // at least, between two faults
-	recovery      = 5 * time.Minute       // for all that is left, once the faults are over
+	publishEvery  = 50 * time.Millisecond // per backend
+	faultInterval = 2 * time.Second       // the shortest time between two faults
+	recovery      = 5 * time.Minute       // the time to finish the backlog after the last fault
 	maxGrowth     = 16 << 20              // bytes of heap between the first fifth and the end
 )
 
 func TestSoak(t *testing.T) {
 	services.TestAll(t)
-	if raced {
+	if raceEnabled {
 		withoutRace(t)
 		return
 	}
@@ -69,10 +69,10 @@ func TestSoak(t *testing.T) {
 	require.NoError(t, err, seedVariable)
 	t.Logf("%v with %s=%d", length, seedVariable, seed)
 
-	places := open(t)
+	backends := open(t)
 	observer := journals{}
 	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler), Observer: observer, StartTimeout: time.Minute, DrainTimeout: 10 * time.Second}
-	for _, p := range places {
+	for _, p := range backends {
 		p.workload = newWorkload(t, p.source.Place().Broker)
 		observer[p.source.Name()] = p.workload.journal
 		rt.Handle(p.source, p.workload.handle, settle.Options{Workers: workers, MaxAttempts: maxAttempts, DeadLetter: p.deadLetter})
@@ -86,20 +86,20 @@ func TestSoak(t *testing.T) {
 	require.Eventually(t, func() bool {
 		status := rt.Status()
 		return len(status) > 0 && !slices.ContainsFunc(status, func(s settle.Status) bool { return s.State != settle.StateOpen })
-	}, time.Minute, 10*time.Millisecond, "all is open")
+	}, time.Minute, 10*time.Millisecond, "not every subscription opened")
 
-	publishing, enough := context.WithTimeout(ctx, length)
-	defer enough()
+	publishing, stopPublishing := context.WithTimeout(ctx, length)
+	defer stopPublishing()
 	var publishers sync.WaitGroup
-	for _, p := range places {
+	for _, p := range backends {
 		publishers.Go(func() { p.workload.publish(publishing, p.publisher) })
 	}
 	early := heapAfter(publishing, length/5)
-	spoil(t, publishing, rand.New(rand.NewPCG(seed, 0)), places)
+	injectFaults(t, publishing, rand.New(rand.NewPCG(seed, 0)), backends)
 	publishers.Wait()
 
 	deadline := time.Now().Add(recovery)
-	for _, p := range places {
+	for _, p := range backends {
 		p.workload.check(t, p.name, func() bool {
 			select {
 			case err := <-result:
@@ -111,33 +111,33 @@ func TestSoak(t *testing.T) {
 	}
 	if t.Failed() {
 		for _, s := range rt.Status() {
-			t.Logf("%s: %v since %v, in work %d, held %d, parked %d: %v", s.Source, s.State, s.Since.Format(time.TimeOnly), s.InWork, s.Held, s.Parked, s.Err)
+			t.Logf("%s: %v since %v, in flight %d, held %d, parked %d: %v", s.Source, s.State, s.Since.Format(time.TimeOnly), s.InWork, s.Held, s.Parked, s.Err)
 		}
 	}
 	late := heap()
 	stop()
-	assert.NoError(t, <-result, "the drain is clean")
+	assert.NoError(t, <-result, "the drain failed")
 	if first := <-early; first > 0 {
 		t.Logf("heap in use: %d KiB after a fifth of the time, %d KiB at the end", first>>10, late>>10)
-		assert.Less(t, late, first+maxGrowth, "memory is flat")
+		assert.Less(t, late, first+maxGrowth, "the heap grew too much")
 	}
-	for _, p := range places {
+	for _, p := range backends {
 		p.close()
 		if p.line != nil {
-			assert.Eventually(t, func() bool { return p.line.Connections() == 0 }, time.Minute, 10*time.Millisecond, "%s: a connection is left", p.name)
+			assert.Eventually(t, func() bool { return p.line.Connections() == 0 }, time.Minute, 10*time.Millisecond, "%s: a connection leaked", p.name)
 		}
 	}
 }
 
-// withoutRace runs the test once more, without the race detector: that finds a race within the Pulsar client of 0.21.0, between
-// a producer that is being made and the end of its connection.
+// withoutRace runs the test in a subprocess without the race detector. The detector finds a race
+// inside version 0.21.0 of the Pulsar client, between creating a producer and closing its connection.
 func withoutRace(t *testing.T) {
 	cmd := exec.CommandContext(t.Context(), "go", "test", "-v", "-count=1", "-timeout=0", "-run", "^"+t.Name()+"$", ".")
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	cmd.Stderr = cmd.Stdout
 	require.NoError(t, cmd.Start())
-	for lines := bufio.NewReader(out); err == nil; { // as they come: it may never end
+	for lines := bufio.NewReader(out); err == nil; { // log each line immediately, in case the run hangs
 		var line string
 		line, err = lines.ReadString('\n')
 		t.Log(strings.TrimSuffix(line, "\n"))
@@ -145,7 +145,7 @@ func withoutRace(t *testing.T) {
 	require.NoError(t, cmd.Wait(), "without the race detector")
 }
 
-// heap is how much memory is in use, after a collection.
+// heap returns the bytes in use after a collection.
 func heap() uint64 {
 	runtime.GC()
 	var m runtime.MemStats
@@ -153,7 +153,7 @@ func heap() uint64 {
 	return m.HeapInuse
 }
 
-// heapAfter measures the heap once the given time has passed; 0 if ctx ends before.
+// heapAfter measures the heap after wait. It sends 0 if ctx is done first.
 func heapAfter(ctx context.Context, wait time.Duration) <-chan uint64 {
 	measured := make(chan uint64, 1)
 	go func() {
@@ -167,19 +167,20 @@ func heapAfter(ctx context.Context, wait time.Duration) <-chan uint64 {
 	return measured
 }
 
-// spoil has one fault after another until ctx ends, each for a while, some of them at the same time, and cures them all.
-func spoil(t *testing.T, ctx context.Context, r *rand.Rand, places []*place) {
-	var under sync.WaitGroup
+// injectFaults starts random faults of random length until ctx is done, and waits until all have
+// ended. Faults on different backends can overlap.
+func injectFaults(t *testing.T, ctx context.Context, r *rand.Rand, backends []*backend) {
+	var active sync.WaitGroup
 	counts := make(map[string]int)
-	busy := make([]atomic.Bool, len(places))
+	busy := make([]atomic.Bool, len(backends))
 	for ctx.Err() == nil {
-		at := r.IntN(len(places))
-		p := places[at]
+		at := r.IntN(len(backends))
+		p := backends[at]
 		f := p.faults[r.IntN(len(p.faults))]
 		length := time.Duration(r.Int64N(int64(8 * time.Second)))
-		if busy[at].CompareAndSwap(false, true) { // one fault a place: a server that is down takes no orders
+		if busy[at].CompareAndSwap(false, true) { // one fault per backend, because a stopped server accepts no commands
 			counts[p.name+": "+f.name]++
-			under.Go(func() {
+			active.Go(func() {
 				defer busy[at].Store(false)
 				p.workload.journal.Record(history.Event{Kind: history.Cut, Note: f.name})
 				f.begin()
@@ -188,9 +189,9 @@ func spoil(t *testing.T, ctx context.Context, r *rand.Rand, places []*place) {
 				p.workload.journal.Record(history.Event{Kind: history.Heal})
 			})
 		}
-		wait(ctx, calm)
+		wait(ctx, faultInterval)
 	}
-	under.Wait()
+	active.Wait()
 	t.Logf("faults: %v", counts)
 }
 

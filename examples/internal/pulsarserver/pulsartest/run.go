@@ -17,12 +17,12 @@ import (
 	"github.com/settlemq/settle/pulsar"
 )
 
-// Run runs an example on the real server and returns what it printed.
+// Run runs an example on the test server and returns its output.
 func Run(t *testing.T, example pulsarserver.Example) string {
 	t.Helper()
 	broker, err := pulsar.New(pulsar.Config{
 		URL: services.URL(t, services.Pulsar), Token: services.PulsarToken(t), Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
-		OperationTimeout: time.Minute, // the server may have begun a moment ago
+		OperationTimeout: time.Minute, // the server may have just started
 	})
 	require.NoError(t, err)
 	return exampletest.Run(t, func(ctx context.Context, out io.Writer) error {

@@ -28,20 +28,21 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// place is a queue, its dead letters and what can happen to its server.
-type place struct {
+// backend is a queue, its dead-letter queue and the faults that can be injected into its server.
+type backend struct {
 	name       string
 	source     settle.Source
 	deadLetter string
-	dead       settle.Source // of the dead letters
+	dead       settle.Source // the dead-letter queue
 	publisher  settle.Publisher
-	line       *faults.Line // all connections of the service; nil: there are none
+	line       *faults.Line // proxies all connections of the service; nil if there are none
 	faults     []fault
 	close      func()
 	workload   *workload
 }
 
-// fault begins and ends. Both return when that is done, and end leaves a server that works.
+// fault is a failure to inject. begin and end block until they have taken effect. After end, the
+// server works again.
 type fault struct {
 	name       string
 	begin, end func()
@@ -49,12 +50,12 @@ type fault struct {
 
 var quiet = slog.New(slog.DiscardHandler)
 
-func open(t *testing.T) []*place {
-	return []*place{openRabbit(t, "classic"), openRabbit(t, "quorum"), openPulsar(t), openPostgres(t), openMySQL(t, services.MySQLSoak), openMySQL(t, services.MariaDBSoak), openSQLite(t)}
+func open(t *testing.T) []*backend {
+	return []*backend{openRabbit(t, "classic"), openRabbit(t, "quorum"), openPulsar(t), openPostgres(t), openMySQL(t, services.MySQLSoak), openMySQL(t, services.MariaDBSoak), openSQLite(t)}
 }
 
-// network is what can happen between the service and a server.
-func network(l *faults.Line) []fault {
+// networkFaults returns the faults of the network between the service and a server.
+func networkFaults(l *faults.Line) []fault {
 	return []fault{
 		{"severed", func() { l.Sever() }, func() {}},
 		{"refused", func() {
@@ -69,15 +70,15 @@ func network(l *faults.Line) []fault {
 	}
 }
 
-// process is what can happen to a server's process.
-func process(t *testing.T, s services.Service) []fault {
+// processFaults returns the faults that kill or restart a server.
+func processFaults(t *testing.T, s services.Service) []fault {
 	return []fault{
 		{"killed", func() { services.Kill(t, s) }, func() { services.Start(t, s) }},
 		{"restarted", func() { services.Restart(t, s) }, func() {}},
 	}
 }
 
-func openRabbit(t *testing.T, kind string) *place {
+func openRabbit(t *testing.T, kind string) *backend {
 	const s = services.RabbitSoak
 	services.Start(t, s)
 	url := services.URL(t, s)
@@ -85,10 +86,10 @@ func openRabbit(t *testing.T, kind string) *place {
 	broker, err := rabbit.New(rabbit.Config{URLs: []string{line.URL()}, Heartbeat: 2 * time.Second, Logger: quiet})
 	require.NoError(t, err)
 	name := fmt.Sprintf("soak.%s.%d", kind, time.Now().UnixNano())
-	p := &place{
+	p := &backend{
 		name: "rabbit, " + kind, deadLetter: name + ".dead", line: line,
 		publisher: &rabbit.Publisher{Broker: broker, RoutingKey: name},
-		close:     func() { closing(t, broker.Close) },
+		close:     func() { closeBroker(t, broker.Close) },
 	}
 	if kind == "quorum" {
 		p.source = &rabbit.QuorumQueue{Broker: broker, Queue: name, DeclareTopology: true}
@@ -108,16 +109,16 @@ func openRabbit(t *testing.T, kind string) *place {
 			_, _ = ch.QueueDelete(name+".dead", false, false, false)
 		}
 	})
-	p.faults = network(line)
-	if kind == "quorum" { // the two share a server, and one of them has it killed
+	p.faults = networkFaults(line)
+	if kind == "quorum" { // both queue kinds share a server, so only one of them kills it
 		return p
 	}
 	ctl := func(arguments ...string) func() { return func() { services.Ctl(t, s, arguments...) } }
 	permit := ctl("set_permissions", "-p", "/", "guest", ".*", ".*", ".*")
 	unlimit := ctl("set_vhost_limits", "-p", "/", `{"max-connections": -1}`)
-	permit() // the server keeps rights and limits, and the last run may have been killed in a fault
+	permit() // permissions and limits persist, and the last run may have been killed during a fault
 	unlimit()
-	p.faults = append(append(p.faults, process(t, s)...),
+	p.faults = append(append(p.faults, processFaults(t, s)...),
 		fault{"an alarm", ctl("set_vm_memory_high_watermark", "0.00001"), ctl("set_vm_memory_high_watermark", "0.6")},
 		fault{"no rights", ctl("clear_permissions", "-p", "/", "guest"), permit},
 		fault{"a limit of connections", func() {
@@ -128,7 +129,7 @@ func openRabbit(t *testing.T, kind string) *place {
 	return p
 }
 
-func openPulsar(t *testing.T) *place {
+func openPulsar(t *testing.T) *backend {
 	const s = services.PulsarSoak
 	services.Start(t, s)
 	line := faults.ProxyAt(t, services.PulsarProxy(t, s), services.URL(t, s))
@@ -143,17 +144,17 @@ func openPulsar(t *testing.T) *place {
 			response.Body.Close()
 		}
 	}
-	return &place{
+	return &backend{
 		name: "pulsar", deadLetter: name + "-dead", line: line,
 		source:    &pulsar.Subscription{Broker: broker, Topic: name, SubscriptionName: "soak"},
 		dead:      &pulsar.Subscription{Broker: broker, Topic: name + "-dead", SubscriptionName: "soak"},
 		publisher: &pulsar.Publisher{Broker: broker, Topic: name},
-		close:     func() { closing(t, broker.Close) },
-		faults:    append(append(network(line), process(t, s)...), fault{"unloaded", unload, func() {}}),
+		close:     func() { closeBroker(t, broker.Close) },
+		faults:    append(append(networkFaults(line), processFaults(t, s)...), fault{"unloaded", unload, func() {}}),
 	}
 }
 
-func openPostgres(t *testing.T) *place {
+func openPostgres(t *testing.T) *backend {
 	const s = services.PostgresSoak
 	services.Start(t, s)
 	admin := services.URL(t, s)
@@ -175,9 +176,9 @@ func openPostgres(t *testing.T) *place {
 	db, err := postgres.Open(line.URL(), postgres.Options{MaxConns: 12})
 	require.NoError(t, err)
 	table := name + ".jobs"
-	p := &place{
+	p := &backend{
 		name: "postgres", deadLetter: "dead", line: line, close: func() { _ = db.Close() },
-		faults: append(append(network(line), process(t, s)...),
+		faults: append(append(networkFaults(line), processFaults(t, s)...),
 			fault{"no rights", func() { do("ALTER TABLE " + table + " OWNER TO settle") }, func() { do("ALTER TABLE " + table + " OWNER TO " + name) }},
 			fault{"a limit of connections", func() {
 				do("ALTER ROLE " + name + " CONNECTION LIMIT 1")
@@ -200,7 +201,7 @@ func openPostgres(t *testing.T) *place {
 	return p
 }
 
-func openMySQL(t *testing.T, s services.Service) *place {
+func openMySQL(t *testing.T, s services.Service) *backend {
 	services.Start(t, s)
 	admin := services.URL(t, s)
 	name := fmt.Sprintf("soak_%d", time.Now().UnixNano())
@@ -219,9 +220,9 @@ func openMySQL(t *testing.T, s services.Service) *place {
 	line := faults.Proxy(t, strings.Replace(strings.Replace(admin, "settle:settle@", name+":soak@", 1), ")/settle", ")/"+name, 1))
 	db, err := mysql.Open(line.URL(), mysql.Options{MaxConns: 12})
 	require.NoError(t, err)
-	p := &place{
+	p := &backend{
 		name: string(s), deadLetter: "dead", line: line, close: func() { _ = db.Close() },
-		faults: append(append(network(line), process(t, s)...),
+		faults: append(append(networkFaults(line), processFaults(t, s)...),
 			fault{"no rights", func() {
 				do("REVOKE ALL ON " + name + ".* FROM " + name)
 				line.Sever()
@@ -238,7 +239,7 @@ func openMySQL(t *testing.T, s services.Service) *place {
 	return p
 }
 
-func openSQLite(t *testing.T) *place {
+func openSQLite(t *testing.T) *backend {
 	file := filepath.Join(t.TempDir(), "soak.db")
 	db, err := sqlite.Open(file, sqlite.Options{BusyTimeout: time.Second})
 	require.NoError(t, err)
@@ -251,7 +252,7 @@ func openSQLite(t *testing.T) *place {
 			require.NoError(t, err, one)
 		}
 	}
-	p := &place{
+	p := &backend{
 		name: "sqlite", deadLetter: "dead", close: func() {
 			_ = other.Close()
 			_ = db.Close()
@@ -265,15 +266,15 @@ func openSQLite(t *testing.T) *place {
 	return p
 }
 
-// queue is what the queues of all databases can do.
+// queue is the methods that the queues of all databases share.
 type queue interface {
 	settle.Source
 	settle.Publisher
 	CreateTable(ctx context.Context) error
 }
 
-// table makes the queue and its dead letters, two groups of one table.
-func (p *place) table(t *testing.T, name string, of func(sqlq.Table) queue) {
+// table creates the queue and its dead-letter queue as two groups of one table.
+func (p *backend) table(t *testing.T, name string, of func(sqlq.Table) queue) {
 	q := of(sqlq.Standard(name, p.name))
 	require.NoError(t, q.CreateTable(t.Context()))
 	p.source = q
@@ -281,8 +282,9 @@ func (p *place) table(t *testing.T, name string, of func(sqlq.Table) queue) {
 	p.dead = of(sqlq.Standard(name, p.deadLetter))
 }
 
-// closing gives a broker a minute to close. Pulsar's gives up sooner, and is asked again: the last fault may have been a restart.
-func closing(t *testing.T, end func(context.Context) error) {
+// closeBroker allows a minute for closing a broker, because the last fault may have been a restart.
+// Pulsar's Close times out sooner, so it is retried.
+func closeBroker(t *testing.T, end func(context.Context) error) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	err := end(ctx)
@@ -291,6 +293,6 @@ func closing(t *testing.T, end func(context.Context) error) {
 		err = end(ctx)
 	}
 	if err != nil {
-		t.Fatalf("%v; what is left: %v", err, goleak.Find())
+		t.Fatalf("%v; remaining goroutines: %v", err, goleak.Find())
 	}
 }

@@ -15,13 +15,13 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-var warehouses = []warehouse{
+var bodyBackends = []bodyBackend{
 	{"RabbitMQ, classic", rawRabbitBodies, ourRabbitBodies},
 	{"PostgreSQL", rawRowBodies, ourRowBodies},
 	{"Pulsar", rawPulsarBodies, ourPulsarBodies},
 }
 
-// ourBodies is the run in which a runtime takes n bodies.
+// ourBodies returns a run in which a settle.Runtime consumes n bodies.
 func ourBodies(n int, source settle.Source, handle func([]byte), end func()) run {
 	return handlerRun(n, source, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		handle(d.Body)
@@ -49,7 +49,7 @@ func publishBodies(ctx context.Context, to settle.Publisher, n int, body []byte)
 	return nil
 }
 
-// rabbitBodies makes a queue with n bodies.
+// rabbitBodies creates a queue with n bodies.
 func rabbitBodies(ctx context.Context, n int, body []byte) (s rabbitServer, queue string, end func(), err error) {
 	if s, err = findRabbit(); err != nil {
 		return s, "", nil, err
@@ -122,7 +122,8 @@ func ourRowBodies(ctx context.Context, n int, body []byte, handle func([]byte)) 
 	return ourBodies(n, queue, handle, func() { db.Close() }), err
 }
 
-// pulsarBodies makes a topic with n bodies: in chunks, if the broker takes none so large.
+// pulsarBodies creates a topic with n bodies. It uses chunking if they exceed the broker's size
+// limit.
 func pulsarBodies(ctx context.Context, n int, body []byte) (s pulsarServer, topic string, err error) {
 	if s, err = findPulsar(); err != nil {
 		return s, "", err

@@ -22,8 +22,8 @@ import (
 type longQueue struct {
 	source    settle.Source
 	publisher settle.Publisher
-	size      func(context.Context) (string, error) // what may grow on the server
-	end       func()                                // nil: nothing to end
+	size      func(context.Context) (string, error) // describes the storage used on the server
+	end       func()                                // optional cleanup
 }
 
 var longPlaces = []struct {
@@ -118,7 +118,8 @@ func longRabbit(kind string) func(context.Context) (longQueue, error) {
 	}
 }
 
-// rabbitMemory asks the node, which AMQP cannot: so only one that the scripts have started tells.
+// rabbitMemory returns the node's memory use. AMQP does not expose it, so it is known only for a node
+// that the scripts started.
 func rabbitMemory(ctx context.Context) (string, error) {
 	out, err := exec.CommandContext(ctx, "bash", "../scripts/services.sh", "ctl", "rabbit", "eval", "erlang:memory(total).").Output()
 	if err != nil {
