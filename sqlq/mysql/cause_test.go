@@ -10,8 +10,9 @@ import (
 	"github.com/settlemq/settle/internal/sqltest"
 )
 
-// A cause never keeps a verdict from being made: what its column's character set lacks is replaced, and it is cut to the
-// characters, or the bytes, that the column counts.
+// A cause that does not fit its column never fails a settlement. Characters that the column's
+// character set lacks are replaced, and the text is truncated to the column's length in characters
+// or bytes.
 func TestACauseThatDoesNotFit(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
@@ -24,7 +25,7 @@ func TestACauseThatDoesNotFit(t *testing.T) {
 			{"varchar(50) CHARACTER SET utf8mb3", "Łódź ? ", 50},
 			{"varchar(50) CHARACTER SET utf8mb4", "Łódź 😀 ", 50},
 			{"tinytext CHARACTER SET utf8mb4", "Łódź 😀 ", 137}, // of 255 bytes
-			{"varchar(50) CHARACTER SET gbk", "", 0},           // what that lacks is not known here
+			{"varchar(50) CHARACTER SET gbk", "", 0},           // the library does not know which characters gbk lacks
 		} {
 			sqltest.Exec(t, &db.db, "ALTER TABLE jobs MODIFY cause "+c.column)
 			sqltest.CauseAmongAcks(t, &db.db, q.Queue, errors.New(strings.Repeat("Łódź 😀 ", 60)))

@@ -18,14 +18,15 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// lockless is a connection to a server that has no GET_LOCK.
+// lockless is a connection to a server that rejects GET_LOCK.
 type lockless struct{ engine.Conn }
 
 func (lockless) Exec(context.Context, string, ...any) (int64, error) {
 	return 0, &mysqldriver.MySQLError{Number: 1105, Message: "Percona-XtraDB-Cluster prohibits use of GET_LOCK with pxc_strict_mode = ENFORCING"}
 }
 
-// A cluster that takes writes on several nodes is told of where the locks of one node matter, and refused where it has none.
+// On a multi-primary cluster, tables that depend on node-local locks get a warning. Tables that
+// need GET_LOCK fail validation if the server rejects it.
 func TestAClusterOfSeveralWriters(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -58,7 +59,7 @@ func TestAClusterOfSeveralWriters(t *testing.T) {
 	})
 }
 
-// colliding is a pool whose next transaction fails at its commit, once it is armed.
+// colliding wraps a pool. After armed is set, the next commit fails with a cluster conflict.
 type colliding struct {
 	engine.DB
 	armed *atomic.Bool
@@ -100,7 +101,8 @@ func (tx collidingTx) Commit(ctx context.Context, steps, after []engine.Step) er
 	return tx.Tx.Commit(ctx, steps, after)
 }
 
-// A handler's transaction that the nodes of a cluster do not agree on costs no attempt.
+// A handler's commit fails with a cluster conflict. The message is redelivered without using an
+// attempt, although MaxAttempts is 1.
 func TestAConflictAtTheCommit(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {

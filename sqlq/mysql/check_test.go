@@ -18,13 +18,14 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// asUser is the DSN for another user, whose password is settle.
+// asUser returns dsn for another user, whose password is "settle".
 func asUser(dsn, user string) string {
 	_, at, _ := strings.Cut(dsn, "@")
 	return user + ":settle@" + at
 }
 
-// user makes a user with the database's name, and returns the DSN that it connects by. options are more of CREATE USER.
+// user creates a user named after the database and returns its DSN. options is appended to CREATE
+// USER.
 func (h home) user(t testing.TB, db *DB, options string) (dsn string) {
 	t.Helper()
 	sqltest.Exec(t, &db.db, fmt.Sprintf("CREATE USER %s IDENTIFIED BY 'settle' %s", h.name, options))
@@ -39,7 +40,7 @@ func ownTable() sqlq.Table {
 	return sqlq.Table{Name: "own", ID: "id", Payload: "body", Attempt: "try", RetryAfter: "due", LockedUntil: "until"}
 }
 
-// What a table cannot have is refused at Open, with the setting and what to do.
+// Open rejects an unusable table with an error that names the setting and the problem.
 func TestTablesThatAreRefused(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -95,7 +96,7 @@ func TestPoolsThatAreTooSmallAreRefused(t *testing.T) {
 	})
 }
 
-// Privileges that are missing are told at the start, each with the table.
+// Open reports each missing privilege together with its table.
 func TestPrivilegesThatAreMissing(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -129,7 +130,7 @@ func TestPrivilegesThatAreMissing(t *testing.T) {
 	})
 }
 
-// What the session cannot keep is refused, with the setting.
+// Open rejects a wrapped pool with unsafe session settings, and names the setting.
 func TestSessionsThatAreRefused(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ name, value, setting string }{
@@ -161,7 +162,8 @@ func TestSessionsThatAreRefused(t *testing.T) {
 	}
 }
 
-// A pool of the caller's does all, one statement a round trip.
+// A pool passed to Wrap, which sends one statement per round trip, supports transactional handlers,
+// acks, drops, releases and dead letters.
 func TestAPoolOfTheCallers(t *testing.T) {
 	t.Parallel()
 	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
@@ -196,19 +198,20 @@ func TestOptionsAndDSNsThatAreRefused(t *testing.T) {
 	require.ErrorAs(t, err, &config)
 }
 
-// Who cannot come in is told so at once; who reaches nobody tries again.
+// A rejected login is a configuration error. An unreachable server is not, so the runtime retries
+// it. Neither error contains the password.
 func TestServersThatDoNotAnswerOrLetNobodyIn(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newHome(t, s)
 		for _, c := range []struct {
 			dsn     string
-			setting string // empty: it is tried again
+			setting string // empty if the error is retryable
 		}{
 			{strings.Replace(h.dsn, ":settle@", ":wrong@", 1), "database"},
 			{h.dsn + "_nowhere", "database"},
 			{strings.TrimSuffix(h.dsn, h.name), "database"},
-			{with(h.dsn, "tls", "true"), "database"}, // of a certificate that nobody knows, or none
+			{with(h.dsn, "tls", "true"), "database"}, // the server's certificate is untrusted or missing
 			{"settle:secret@tcp(127.0.0.1:1)/settle", ""},
 		} {
 			db := openDSN(t, c.dsn, Options{})
@@ -225,7 +228,8 @@ func TestServersThatDoNotAnswerOrLetNobodyIn(t *testing.T) {
 	})
 }
 
-// Statements of the user's own count the rows that they find, which the driver has to be told.
+// Custom statements and events need the count of matched rows, so a wrapped pool must set
+// clientFoundRows.
 func TestAPoolOfTheCallersWithStatementsCountsFoundRows(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -253,7 +257,8 @@ func TestAPoolOfTheCallersWithStatementsCountsFoundRows(t *testing.T) {
 	})
 }
 
-// Who may not make temporary tables can use statements of its own all the same, and is told what could not be looked at.
+// A user who cannot create temporary tables can still use custom statements. Open warns that it
+// could not verify clientFoundRows.
 func TestAUserWithoutTemporaryTables(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -272,7 +277,8 @@ func TestAUserWithoutTemporaryTables(t *testing.T) {
 	})
 }
 
-// A limit on how much a SELECT may look at stops no queue because it is long; a pool of the caller's is told.
+// A low max_join_size does not stop claims on a long queue. With a wrapped pool, Open warns about
+// sql_big_selects.
 func TestALongQueueUnderALimitOfRows(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -291,7 +297,8 @@ func TestALongQueueUnderALimitOfRows(t *testing.T) {
 	})
 }
 
-// A message that fails with the same words each time ends at its cap, whatever a pool of the caller's counts.
+// A message that fails with the same error every time is dead-lettered at MaxAttempts, with or
+// without clientFoundRows.
 func TestTheSameFailureInAPoolOfTheCallers(t *testing.T) {
 	t.Parallel()
 	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
@@ -313,7 +320,8 @@ func TestTheSameFailureInAPoolOfTheCallers(t *testing.T) {
 	})
 }
 
-// To write what a message has already is no failure, whatever a pool of the caller's counts.
+// SetPriority and Reschedule succeed when they write the value that the row already has, although
+// the wrapped pool then reports no affected rows.
 func TestChangesThatChangeNothing(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {

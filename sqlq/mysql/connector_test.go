@@ -23,7 +23,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// dials counts the connections that are made by way of a network of the user's own.
+// dials counts the connections made through the custom network "counted".
 var dials atomic.Int64
 
 func init() {
@@ -34,11 +34,11 @@ func init() {
 	})
 }
 
-// A network that is registered with the driver is as good as TCP. A server that takes no writes is asked on few connections, also
-// where the DSN has the driver give up each on which it finds that out.
+// A network registered with the driver works like TCP. Publishing to a read-only server dials only
+// a few times, even though rejectReadOnly makes the driver discard each connection.
 func TestARegisteredNetworkAndAServerThatTakesNoWrites(t *testing.T) {
 	t.Parallel()
-	for _, s := range both { // one after the other: they share the count
+	for _, s := range both { // sequential, because they share dials
 		t.Run(string(s), func(t *testing.T) {
 			h := newHome(t, s)
 			newQueue(t, h.open(t, Options{}), sqlq.Standard("jobs", "main"))
@@ -69,7 +69,8 @@ func TestARegisteredNetworkAndAServerThatTakesNoWrites(t *testing.T) {
 	}
 }
 
-// A message that is larger than the server takes is refused alone, and once, whatever the driver would let go.
+// A message larger than max_allowed_packet fails permanently, even if the driver's own limit is
+// higher. The other messages of the call are stored.
 func TestAMessageThatIsLargerThanTheServerTakes(t *testing.T) {
 	t.Parallel()
 	services.TestAll(t) // it builds statements of tens of megabytes; TestPublish_RejectsOversizedMessage is its short form
@@ -87,7 +88,7 @@ func TestAMessageThatIsLargerThanTheServerTakes(t *testing.T) {
 		sqltest.Exec(t, &db.db, "DELETE FROM jobs")
 		err := by.Queue(sqlq.Standard("jobs", "main")).Publish(t.Context(), body(1), body(most/4*3+1), body(2))
 		assert.True(t, settle.IsPermanent(err), "%v", err)
-		assert.ErrorIs(t, err, mysqldriver.ErrPktTooLarge, "it is not sent: the server would close the connection, at times without an answer")
+		assert.ErrorIs(t, err, mysqldriver.ErrPktTooLarge, "it must not be sent: the server would close the connection, sometimes without a reply")
 		assert.Equal(t, "1,2", sqltest.One[string](t, &db.db, "SELECT GROUP_CONCAT(LENGTH(payload) ORDER BY id) FROM jobs"))
 	}
 }
@@ -104,7 +105,7 @@ func TestPublish_RejectsOversizedMessage(t *testing.T) {
 	assert.Equal(t, "1,2", sqltest.One[string](t, &db.db, "SELECT GROUP_CONCAT(LENGTH(payload) ORDER BY id) FROM jobs"))
 }
 
-// A connection of the caller's that its pool has closed does not stay in memory because its id is known.
+// The session cache does not keep closed connections from being garbage collected.
 func TestAClosedConnectionIsNotKept(t *testing.T) {
 	var theirs sessionCache
 	gone := make(chan int64, 2)
@@ -123,11 +124,11 @@ func TestAClosedConnectionIsNotKept(t *testing.T) {
 	assert.Len(t, theirs.known, 2)
 }
 
-// numbered is a driver's connection that tells its id.
+// numbered is a fake driver connection that answers every query with its ID.
 type numbered struct {
 	id    int64
 	asked int
-	_     *int // small values without a pointer share their memory
+	_     *int // avoids the tiny allocator, which packs small pointer-free values together
 }
 
 func (c *numbered) QueryContext(context.Context, string, []driver.NamedValue) (driver.Rows, error) {
@@ -135,7 +136,7 @@ func (c *numbered) QueryContext(context.Context, string, []driver.NamedValue) (d
 	return &oneNumber{n: c.id}, nil
 }
 
-// oneNumber is a row with a number.
+// oneNumber is a result set that returns the number n.
 type oneNumber struct {
 	driver.Rows
 	n int64
@@ -148,11 +149,12 @@ func (r *oneNumber) Next(to []driver.Value) error {
 
 func (r *oneNumber) Close() error { return nil }
 
-// Connections are made anew every few minutes, so that who only waits for messages leaves a server that is not the primary any more.
+// Connections expire after a few minutes, so that an idle consumer leaves a server that is no
+// longer the primary.
 func TestConnectionsAreNotKeptForEver(t *testing.T) {
 	db := openDSN(t, "settle:settle@tcp(127.0.0.1:1)/settle", Options{})
 	for _, p := range db.owned {
-		life := reflect.ValueOf(p).Elem().FieldByName("maxLifetime").Int() // there is nothing to ask for it
+		life := reflect.ValueOf(p).Elem().FieldByName("maxLifetime").Int() // database/sql has no getter
 		assert.Equal(t, connLifetime, time.Duration(life))
 	}
 }

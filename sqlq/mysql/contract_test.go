@@ -14,7 +14,7 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// forms are the three, by name.
+// forms returns the three claim forms by name.
 func forms() map[string]sqlq.Form {
 	return map[string]sqlq.Form{
 		"lease": sqlq.Lease{For: time.Minute}, "row lock": sqlq.RowLock{}, "advisory lock": sqlq.AdvisoryLock{Key: "jobs-{id}"},
@@ -30,7 +30,7 @@ func TestContract_OtherVersions(t *testing.T) {
 	contract(t, false, services.MySQL84, services.MariaDB118)
 }
 
-// TestContractAll runs it on other tables, of which some are the user's own.
+// TestContractAll runs the suite on less common tables, including custom ones.
 func TestContractAll(t *testing.T) {
 	services.TestAll(t)
 	contract(t, true, both...)
@@ -73,7 +73,7 @@ func contract(t *testing.T, rare bool, servers ...services.Service) {
 			Sever: sever,
 		}
 		t.Run(string(s), func(t *testing.T) {
-			if rare { // else the suite counts every goroutine of the process that is left behind
+			if rare { // otherwise the suite checks the whole process for leaked goroutines
 				t.Parallel()
 			}
 			broker.Contract(t, slices.DeleteFunc(shapes, func(shape sqltest.Shape) bool {
@@ -83,20 +83,20 @@ func contract(t *testing.T, rare bool, servers ...services.Service) {
 	}
 }
 
-// sever ends the other connections to the database, and returns when what they held is free.
+// sever kills all other connections to the database and waits until their locks are released.
 func sever(ctx context.Context, db *engine.Database, _ string) error {
-	conn, err := db.DB.Conn(ctx) // which stays
+	conn, err := db.DB.Conn(ctx) // the only connection that survives
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
 	ids, err := numbers(ctx, conn, "SELECT ID FROM information_schema.PROCESSLIST WHERE DB = DATABASE() AND ID <> CONNECTION_ID()")
 	for _, id := range ids {
-		if _, kill := conn.Exec(ctx, fmt.Sprintf("KILL %d", id)); errorNumber(kill) != erNoThread { // gone by itself
+		if _, kill := conn.Exec(ctx, fmt.Sprintf("KILL %d", id)); errorNumber(kill) != erNoThread { // it may have ended already
 			err = errors.Join(err, kill)
 		}
 	}
-	for err == nil { // KILL does not wait; a thread outlives its place in MySQL's list of processes
+	for err == nil { // KILL is asynchronous, and a MySQL thread outlives its PROCESSLIST entry
 		var left []any
 		left, err = numbers(ctx, conn, "SELECT PROCESSLIST_ID FROM performance_schema.threads WHERE PROCESSLIST_ID IN ? UNION ALL SELECT ID FROM information_schema.PROCESSLIST WHERE ID IN ?", list(ids), list(ids))
 		if len(left) == 0 {
@@ -107,10 +107,10 @@ func sever(ctx context.Context, db *engine.Database, _ string) error {
 	return err
 }
 
-// erNoThread is the number of the error of a KILL that comes too late.
+// erNoThread is the error number of a KILL whose connection has already ended.
 const erNoThread = 1094
 
-// numbers returns what a query finds.
+// numbers returns the results of a query for one integer column.
 func numbers(ctx context.Context, db engine.Execer, text string, args ...any) ([]any, error) {
 	rows, err := db.Query(ctx, text, args...)
 	if err != nil {

@@ -14,7 +14,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// What a cluster, an idle connection or a server under load answers is about no row.
+// Errors caused by a cluster, an idle timeout or overload mean that the server is unavailable. They
+// are not blamed on a row.
 func TestAnswersOfAServerThatIsAway(t *testing.T) {
 	for _, n := range []uint16{
 		erReadOnly, erNotPrepared, erCommitHook, erCommitRolledBack, erInactive, erTimeout, erStatementTimeout, erLocksFull, erTableChanged, erTooManyTransactions, erOffline,
@@ -24,10 +25,11 @@ func TestAnswersOfAServerThatIsAway(t *testing.T) {
 		assert.Equal(t, engine.Away, a, n)
 	}
 	_, reason := dialect{}.Answer(&mysqldriver.MySQLError{Number: erInactive})
-	assert.Empty(t, reason, "the connection is over: that was no answer to a statement")
+	assert.Empty(t, reason, "a closed connection is not a reply to a statement")
 }
 
-// A full disk has many names, none of which is about a row. What a trigger raises may be, whatever number it has.
+// All error numbers for a full disk mean that the server is unavailable. The same number raised by
+// a trigger rejects the row.
 func TestAnswersOfAFullDisk(t *testing.T) {
 	file := [5]byte([]byte("HY000"))
 	for _, n := range []uint16{1, 3, 5, 20, 23, erDiskFull, erCannotWrite, erEngine, erDamagedFile, erTableFull} {
@@ -38,7 +40,7 @@ func TestAnswersOfAFullDisk(t *testing.T) {
 	assert.Equal(t, engine.Refused, a)
 }
 
-// What lets no connection come about is about no row, also if nobody knows its number.
+// A login error is never blamed on a row, even if its number is unknown.
 func TestAnswersToALogin(t *testing.T) {
 	for n, want := range map[uint16]engine.Answer{
 		erAccessDenied: engine.SetUp, erHostBlocked: engine.SetUp, erAccountLocked: engine.SetUp, erAccountBlocked: engine.SetUp, erUserIsBlocked: engine.SetUp, 3159: engine.SetUp,
@@ -51,7 +53,8 @@ func TestAnswersToALogin(t *testing.T) {
 	}
 }
 
-// Who gets no connection for how the server, the user or the DSN is set up is told so, also if nobody knows the reason.
+// A login that fails because of server, user or DSN settings is a ConfigError, even if the error
+// number is unknown.
 func TestALoginThatTheSetUpPrevents(t *testing.T) {
 	for _, err := range []error{
 		&mysqldriver.MySQLError{Number: 3159}, &mysqldriver.MySQLError{Number: 1524}, &mysqldriver.MySQLError{Number: 1193}, &mysqldriver.MySQLError{Number: 9006},
@@ -63,10 +66,10 @@ func TestALoginThatTheSetUpPrevents(t *testing.T) {
 		require.ErrorAs(t, dialect{}.Explain("jobs", &connectError{err}), &config, err)
 	}
 	var config *settle.ConfigError
-	assert.NotErrorAs(t, dialect{}.Explain("jobs", &connectError{&mysqldriver.MySQLError{Number: 2003}}), &config, "it is away")
+	assert.NotErrorAs(t, dialect{}.Explain("jobs", &connectError{&mysqldriver.MySQLError{Number: 2003}}), &config, "an unavailable server is not a configuration error")
 }
 
-// A database that was wrapped has one pool, for whatever takes connections of it.
+// Wrap has only one pool, so consumers and handlers share one connection budget.
 func TestAWrappedPoolHasOneRoom(t *testing.T) {
 	pool, err := sql.Open("mysql", "/")
 	require.NoError(t, err)
@@ -76,7 +79,6 @@ func TestAWrappedPoolHasOneRoom(t *testing.T) {
 	assert.Same(t, db.Database().Room, db.HandlerRoom())
 }
 
-// A column that the database generates is left as it is.
 func TestAGeneratedColumnIsNotWidened(t *testing.T) {
 	c := engine.Column{Name: "msg_key", Kind: engine.KindText, Length: 20, ReadOnly: true}
 	assert.Empty(t, dialect{}.Widen(&engine.Table{}, engine.RoleKey, c))

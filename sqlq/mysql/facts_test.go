@@ -19,7 +19,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// Side by side claims get rows of their own: none locks what it does not take. A sort would lock all.
+// Successive claims return successive rows, because a claim locks only the rows it takes. A claim
+// that sorted would lock all of them.
 func TestClaimsLeaveTheOtherRowsToOthers(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
@@ -31,7 +32,8 @@ func TestClaimsLeaveTheOtherRowsToOthers(t *testing.T) {
 	})
 }
 
-// A table without the index of claims works, and is told of with the index to make; with it the warning is gone.
+// A table without the claim index still works. Open warns with the CREATE INDEX statement, and
+// running that statement removes the warning.
 func TestAMissingIndexIsNamed(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
@@ -49,7 +51,7 @@ func TestAMissingIndexIsNamed(t *testing.T) {
 	})
 }
 
-// The index of the claims may be made anew under another name while a consumer runs.
+// A running consumer continues when the claim index is replaced by one with another name.
 func TestTheIndexOfClaimsIsReplaced(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
@@ -67,7 +69,8 @@ func TestTheIndexOfClaimsIsReplaced(t *testing.T) {
 	})
 }
 
-// While rows are in work, others can be inserted anywhere: there are no gap locks, whatever the server's default is.
+// An in-flight row does not block inserts: claims take no gap locks, whatever the server's default
+// isolation level.
 func TestRowsInWorkDoNotKeepInsertsWaiting(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
@@ -84,7 +87,7 @@ func TestRowsInWorkDoNotKeepInsertsWaiting(t *testing.T) {
 	})
 }
 
-// A lease is renewed and settled whatever its column keeps of a second.
+// Leases are renewed and settled at every fractional-second precision of the time columns.
 func TestLeasesInColumnsOfAnyPrecision(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -105,13 +108,14 @@ func TestLeasesInColumnsOfAnyPrecision(t *testing.T) {
 				sqltest.Eventually(t, &db.db, 1, "SELECT MIN(until) > ? FROM own", before)
 				assert.Equal(t, make([]error, 2), sqltest.SettleAll(c, sqltest.RetryAfter(time.Hour), ds[:2]...))
 				assert.Equal(t, make([]error, 2), sqltest.SettleAll(c, ack, ds[2:]...))
-				assert.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT COUNT(*) FROM own WHERE due >= NOW(6) + INTERVAL 3590 SECOND"), "no sooner than it should")
+				assert.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT COUNT(*) FROM own WHERE due >= NOW(6) + INTERVAL 3590 SECOND"), "the retry must not be due early")
 			})
 		}
 	})
 }
 
-// Ids beyond an int64, of bytes, of MariaDB's UUIDs, and text in another character set.
+// Rows can be retried and acked with IDs beyond int64, binary IDs, MariaDB UUIDs and text IDs in
+// other character sets.
 func TestIDsOfAllTypes(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -143,7 +147,7 @@ func TestIDsOfAllTypes(t *testing.T) {
 					}
 					ids := map[string]bool{ds[0].ID: true, ds[1].ID: true, ds[2].ID: true}
 					assert.Len(t, ids, 3)
-					for _, d := range ds[:2] { // one by one, in the row lock each has a connection
+					for _, d := range ds[:2] { // one at a time: with RowLock each has its own connection
 						require.NoError(t, sqltest.Settle(consumer, d, retry))
 					}
 					require.NoError(t, sqltest.Settle(consumer, ds[2], ack))
@@ -159,14 +163,14 @@ func TestIDsOfAllTypes(t *testing.T) {
 	}
 }
 
-// Names of locks are the server's own, fold case and end at 64 characters: two databases, or two
-// keys that differ in case or far behind, have locks of their own.
+// MySQL lock names are server-wide, case-insensitive and limited to 64 characters. Even so, two
+// databases get separate locks, as do keys that differ only in case or after a long prefix.
 func TestAdvisoryLocksAreOfOneDatabaseAndOneKey(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		long := strings.Repeat("x", 200)
 		keys := []string{"a", "A", "ä", long + "1", long + "2", "it's"}
-		for range 2 { // two databases at once
+		for range 2 { // both databases hold their locks concurrently
 			db := fresh(t, s, Options{})
 			q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.AdvisoryLock{}))
 			table := q.Table()
@@ -183,12 +187,12 @@ func TestAdvisoryLocksAreOfOneDatabaseAndOneKey(t *testing.T) {
 				got = append(got, sqltest.Bodies(sqltest.Receive(t, c, 1))...)
 			}
 			assert.ElementsMatch(t, keys, got, "one of each key")
-			sqltest.Nothing(t, c, "the others wait")
+			sqltest.Nothing(t, c, "the second row of each key must wait")
 		}
 	})
 }
 
-// Rows that somebody has read in an old snapshot stay in the index until he is done. Claims do not walk over them.
+// Deleted rows stay in the index while an old snapshot is open. Claims must not scan them.
 func TestClaimsDoNotWalkOverRowsThatAnOldSnapshotKeeps(t *testing.T) {
 	t.Parallel()
 	for name, f := range forms() {
@@ -212,7 +216,8 @@ func TestClaimsDoNotWalkOverRowsThatAnOldSnapshotKeeps(t *testing.T) {
 				}
 				left := sqltest.One[int](t, &db.db, sqltest.Queued)
 				require.Equal(t, n-2000, left)
-				// A claim above the floor reads about as many rows as it takes.
+				// A claim that starts at the floor (the oldest remaining row) reads about as many
+				// rows as it takes.
 				text, err := q.SQL(t.Context(), settle.Options{})
 				require.NoError(t, err)
 				statement := map[string]string{"lease": "claim", "row lock": "claim", "advisory lock": "candidates"}[name]
@@ -227,7 +232,8 @@ func TestClaimsDoNotWalkOverRowsThatAnOldSnapshotKeeps(t *testing.T) {
 	}
 }
 
-// beginsAt checks that a statement begins its walk at the id: by its plan on MySQL, by the pages it reads on MariaDB.
+// beginsAt checks that a statement starts its index scan at id. It uses the plan on MySQL and the
+// number of pages read on MariaDB.
 func beginsAt(t *testing.T, db *DB, s services.Service, id int64, query string, args []any) {
 	t.Helper()
 	conn, err := db.db.DB.Conn(t.Context())
@@ -257,7 +263,8 @@ func beginsAt(t *testing.T, db *DB, s services.Service, id int64, query string, 
 	}
 }
 
-// What an idle consumer asks begins where the delayed rows begin, and does not walk over the others.
+// An idle consumer's query for the next due time seeks to its queue's first delayed row and scans
+// no others.
 func TestALookForTheNextRowBeginsWhereItIs(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {

@@ -15,9 +15,9 @@ import (
 	"github.com/settlemq/settle/internal/sqltest"
 )
 
-// work runs consumers of a queue whose handlers write down what they acknowledge, each
-// in its transaction, while fault does its worst. In the end each row is
-// acknowledged exactly once.
+// work publishes the given number of rows and consumes them while fault runs. Each handler records
+// its row in its transaction, and every row must be acked exactly once. done returns the number of
+// handler calls so far.
 func work(t *testing.T, db *DB, q *Queue, rows int, fault func(done func() int)) {
 	t.Helper()
 	sqltest.CreateAcked(t, &db.db)
@@ -32,7 +32,7 @@ func work(t *testing.T, db *DB, q *Queue, rows int, fault func(done func() int))
 	sqltest.AckedOnce(t, &db.db, rows)
 }
 
-// through opens the queue over a network that can fail.
+// through opens the queue through a proxy that can inject network faults.
 func through(t *testing.T, h home, q *Queue) (*Queue, *faults.Line) {
 	t.Helper()
 	l := faults.Proxy(t, h.dsn)
@@ -47,7 +47,7 @@ func TestConnectionsAreSevered(t *testing.T) {
 	}, sqltest.EndSoon)
 }
 
-// A server that is restarted in the middle, by force too.
+// The server is restarted or killed while messages are being handled.
 func TestTheServerIsRestarted(t *testing.T) {
 	services.TestAll(t)
 	t.Parallel()
@@ -75,7 +75,6 @@ func TestTheServerIsRestarted(t *testing.T) {
 	}
 }
 
-// The address moves to another place, as a failover behind a proxy does, and back.
 func TestTheAddressMoves(t *testing.T) {
 	services.TestAll(t)
 	t.Parallel()
@@ -98,7 +97,7 @@ func TestConnectionsAreKilled(t *testing.T) {
 	})
 }
 
-// Statements that take too long, because somebody keeps the table locked, are ended by the server.
+// Another session locks the table for longer than the lock wait timeouts. The consumer recovers.
 func TestStatementsTimeOut(t *testing.T) {
 	services.TestAll(t)
 	t.Parallel()
@@ -119,7 +118,8 @@ func TestStatementsTimeOut(t *testing.T) {
 	}, sqltest.EndSoon)
 }
 
-// Deadlocks with transactions of others', that lock rows in another order, are tried again.
+// Another transaction locks rows in the opposite order. Statements that deadlock with it are
+// retried.
 func TestDeadlocksWithOthers(t *testing.T) {
 	t.Parallel()
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
@@ -139,7 +139,7 @@ func TestDeadlocksWithOthers(t *testing.T) {
 	})
 }
 
-// A server that becomes read-only and comes back: nothing is lost, and work goes on.
+// Writes are rejected for 300 ms. The consumer then resumes and loses nothing.
 func TestTheServerTakesNoWritesForAWhile(t *testing.T) {
 	services.TestAll(t)
 	t.Parallel()
@@ -160,7 +160,7 @@ func TestTheServerTakesNoWritesForAWhile(t *testing.T) {
 			handleKilled(theirs)(rt, func(*settle.Delivery) { done.Add(1) }, settle.Options{Workers: 4, MaxAttempts: 1000, DeadLetter: "main.dead"})
 		})
 		sqltest.WaitForHandled(t, func() int { return int(done.Load()) }, 50)
-		grant("REVOKE UPDATE, DELETE", "FROM") // read_only is the whole server's: this is the same for one user
+		grant("REVOKE UPDATE, DELETE", "FROM") // imitates read_only, which would affect the whole server
 		time.Sleep(300 * time.Millisecond)
 		grant("GRANT UPDATE, DELETE", "TO")
 		sqltest.Eventually(t, &db.db, 0, sqltest.Queued)

@@ -8,7 +8,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// goldens are the tables whose SQL is held fast. It is the same on both servers.
+// goldens returns the tables whose SQL is compared with golden files. Both servers get the same
+// SQL.
 func goldens() []sqltest.Golden {
 	standard := sqlq.Standard("jobs", "main")
 	full := standard
@@ -43,7 +44,7 @@ func goldens() []sqltest.Golden {
 	)
 }
 
-// TestSQL holds the text of every statement against its golden file.
+// TestSQL compares every generated statement with its golden file.
 func TestSQL(t *testing.T) {
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for _, g := range goldens() {

@@ -16,7 +16,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// An idle queue costs two queries a second, with half a second a Poll.
+// With the poll interval of half a second, an idle queue costs two queries per second.
 func TestAnIdleQueueCostsOneLookAPoll(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.IdleCost(t, &db.db, q.Queue) })
@@ -45,7 +45,8 @@ func TestARoundUsesTheIndexIfTheGroupIsNotText(t *testing.T) {
 	}
 }
 
-// eachGroupType runs a test on tables whose group is not text, with some groups that each takes. The table names the first.
+// eachGroupType runs a test on tables whose group column is not text. It passes some valid groups,
+// and the table uses the first.
 func eachGroupType(t *testing.T, o Options, priority string, test func(*testing.T, *DB, sqlq.Table, []string)) {
 	words := []string{"main", "1", "größe"}
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -95,11 +96,12 @@ func TestARoundDoesNotWalkOverAnIndexWithDescendingGroups(t *testing.T) {
 	})
 }
 
-// assertRoundDoesNotWalk checks that a round reads as many rows whether few or many of the table's group are delayed. The group due gets a row that is due.
+// assertRoundDoesNotWalk checks that the shared poll reads about as many rows whether the table's
+// group has few or many delayed rows. It inserts one due row into the group named due.
 func assertRoundDoesNotWalk(t *testing.T, db *DB, table sqlq.Table, due string) {
 	const few, many = 300, 3_000
 	query, args := roundOver(t, db, table, table.GroupValue, due)
-	query = strings.ReplaceAll(query, "(SELECT ", "(SELECT /*+ NO_ICP(t) */ ") // MySQL does not count what its engine passes over
+	query = strings.ReplaceAll(query, "(SELECT ", "(SELECT /*+ NO_ICP(t) */ ") // MySQL does not count rows that index condition pushdown skips
 	insertRows(t, db, 1, "queue, payload", "'"+due+"', ''")
 	var read []int
 	for _, rows := range []int{few, many} {
@@ -112,7 +114,8 @@ func assertRoundDoesNotWalk(t *testing.T, db *DB, table sqlq.Table, due string) 
 	assert.Less(t, read[1]-read[0], few, "rows read with few and with many: %v", read)
 }
 
-// A round names a queue with many delayed rows if one is due, whatever its priority. If none is, only if it has too many priorities to try.
+// The shared poll returns a queue with many delayed rows if one row is due, at any priority. If no
+// row is due, it returns the queue only if the range of priorities is too wide to probe.
 func TestWhichQueuesWithPrioritiesARoundNames(t *testing.T) {
 	t.Parallel()
 	const top, bottom = "9223372036854775807", "-9223372036854775808"
@@ -164,7 +167,7 @@ func TestARoundTellsSimilarNamesApart(t *testing.T) {
 	})
 }
 
-// namedByRound returns those of some queues that a round would have look closer.
+// namedByRound runs the shared poll over queues and returns those that may have due rows.
 func namedByRound(t *testing.T, db *DB, table sqlq.Table, queues ...string) (named []string) {
 	query, args := roundOver(t, db, table, queues...)
 	rows, err := db.db.DB.Query(t.Context(), query, args...)
@@ -178,7 +181,7 @@ func namedByRound(t *testing.T, db *DB, table sqlq.Table, queues ...string) (nam
 	return named
 }
 
-// roundOver returns the statement of a round over some queues of a table.
+// roundOver returns the statement that polls several queues of a table together.
 func roundOver(t *testing.T, db *DB, table sqlq.Table, queues ...string) (query string, args []any) {
 	text, err := db.Queue(table).SQL(t.Context(), settle.Options{})
 	require.NoError(t, err)
@@ -203,7 +206,8 @@ func eachShape(t *testing.T, o Options, test func(*testing.T, *DB, sqltest.IdleS
 	})
 }
 
-// What a transaction of the caller's publishes is seen soon after its commit, though nobody tells of that.
+// A message published in an application's transaction is delivered soon after the commit, although
+// nothing notifies the consumer.
 func TestWhatATransactionPublishesIsLookedFor(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.Uncommitted(t, &db.db, q.Queue) })

@@ -15,7 +15,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// What the columns would refuse, or cut off in a session that is not strict, is refused before anything is written.
+// Values that a column would reject, or truncate outside strict mode, fail validation before
+// anything is written. The caller's transaction can still commit.
 func TestATransactionOutlivesWhatItsTableCannotKeep(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("é", 21)
@@ -61,7 +62,7 @@ func TestATransactionOutlivesWhatItsTableCannotKeep(t *testing.T) {
 	}
 }
 
-// What only the server can refuse costs the caller's transaction that message alone.
+// If the server rejects a message in the caller's transaction, only that message fails.
 func TestATransactionOutlivesWhatTheServerRefuses(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {

@@ -13,9 +13,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file kills other processes that work off a table.
+// This file tests consumers in child processes that get killed.
 
-// roles are what another process can be.
+// roles are the programs that a child process can run.
 var roles = sqltest.KillRoles(slices.Collect(maps.Values(forms())), func(dsn string, table sqlq.Table) (*engine.Queue, sqltest.Handle, error) {
 	db, err := Open(dsn, Options{MaxConns: 30})
 	if err != nil {
@@ -25,7 +25,8 @@ var roles = sqltest.KillRoles(slices.Collect(maps.Values(forms())), func(dsn str
 	return q.Queue, handleKilled(q), nil
 })
 
-// handleKilled writes down that it saw the row, in its transaction, so that a row which is acknowledged twice shows.
+// handleKilled registers a handler that inserts its row's ID into the table acked in its
+// transaction, so that a double ack is visible.
 func handleKilled(q *Queue) sqltest.Handle {
 	return func(rt *settle.Runtime, told func(*settle.Delivery), o settle.Options) {
 		HandleTx(rt, q, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {

@@ -16,7 +16,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// After a restart, or behind a proxy, the id of a lost connection belongs to another session.
+// After a restart, or behind a proxy, a lost connection's ID can belong to another session. That
+// session must not be killed.
 func TestKill_SparesTheSessionThatHasTheIDNow(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {

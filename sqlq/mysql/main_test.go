@@ -29,10 +29,10 @@ var deadline = sqltest.Deadline
 
 var ack, drop, retry, release, toDead = sqltest.Ack, sqltest.Drop, sqltest.Retry, sqltest.Release, sqltest.Bury
 
-// both are the servers that each test runs on, unless it is about one of them.
+// both lists the servers that a test runs on by default.
 var both = []services.Service{services.MySQL, services.MariaDB}
 
-// eachServer runs a test on both, side by side: most of a test is waiting.
+// eachServer runs a test on both servers in parallel.
 func eachServer(t *testing.T, test func(t *testing.T, s services.Service)) {
 	for _, s := range both {
 		t.Run(string(s), func(t *testing.T) {
@@ -78,12 +78,12 @@ func inSample(parent string, s services.Service, f sqlq.Form) bool {
 	return services.All() || s == both[turn%2]
 }
 
-// home is a database that a test has to itself, on one server.
+// home is a database that belongs to one test.
 type home struct{ dsn, name string }
 
 var homes atomic.Int64
 
-// newHome makes a database, which goes with the test.
+// newHome creates a database and drops it when the test ends.
 func newHome(t testing.TB, service services.Service) home {
 	t.Helper()
 	dsn := services.URL(t, service)
@@ -111,7 +111,7 @@ func with(dsn, name, value string) string {
 	return dsn + sep + name + "=" + value
 }
 
-// open opens a database at home.
+// open connects to the database until the test ends.
 func (h home) open(t testing.TB, o Options) *DB {
 	t.Helper()
 	return openDSN(t, h.dsn, o)
@@ -126,13 +126,13 @@ func openDSN(t testing.TB, dsn string, o Options) *DB {
 	return db
 }
 
-// fresh opens a database of its own on the server.
+// fresh creates and opens an empty database on the server.
 func fresh(t testing.TB, s services.Service, o Options) *DB {
 	t.Helper()
 	return newHome(t, s).open(t, o)
 }
 
-// newQueue makes the table and returns its queue.
+// newQueue creates the table and returns its queue.
 func newQueue(t testing.TB, db *DB, table sqlq.Table) *Queue {
 	t.Helper()
 	q := db.Queue(table)
@@ -145,7 +145,7 @@ func eachForm(t *testing.T, change func(*sqlq.Table), test func(t *testing.T, db
 	eachHome(t, func(t *testing.T, _ home, db *DB, q *Queue) { test(t, db, q) }, change)
 }
 
-// eachHome is eachForm for a test that opens the database again.
+// eachHome is like eachForm, but also passes the database, for tests that open more connections.
 func eachHome(t *testing.T, test func(t *testing.T, h home, db *DB, q *Queue), change ...func(*sqlq.Table)) {
 	parent := t.Name()
 	eachServer(t, func(t *testing.T, s services.Service) {

@@ -13,7 +13,7 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// An id that no int64 holds, as UUID_SHORT makes them on some servers, is as good as any.
+// List, Reschedule and Cancel work with IDs beyond int64, which UUID_SHORT returns on some servers.
 func TestSingleMessagesWithHugeIDs(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {

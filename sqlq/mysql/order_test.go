@@ -11,7 +11,7 @@ import (
 	"github.com/settlemq/settle/internal/sqltest"
 )
 
-// The higher priority comes first, then what has been due for longer, then what was there first: in every form, on both servers.
+// Rows are claimed by highest priority, then earliest due time, then insertion order.
 func TestOrder(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -43,13 +43,13 @@ func TestOrder(t *testing.T) {
 				assert.Equal(t, c.want, sqltest.Drain(t, consumer, len(c.want)))
 				sqltest.Exec(t, &db.db, c.insert)
 				all := sqltest.Receive(t, sqltest.Open(t, q, settle.Registration{Batch: 8}), 8)
-				require.Equal(t, c.want, sqltest.Bodies(all), "of one claim")
+				require.Equal(t, c.want, sqltest.Bodies(all), "a single claim must keep the order too")
 			})
 		})
 	}
 }
 
-// A claim that takes several rows of a key takes them without a gap.
+// A claim that takes several rows of one key takes consecutive rows.
 func TestRunsKeepTheirOrder(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) { sqltest.Runs(t, fresh(t, s, Options{}).Database()) })

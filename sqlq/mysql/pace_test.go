@@ -9,7 +9,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// A message that is retried for ever on a table that cannot put it off keeps no connection, and nobody waiting.
+// On a table without RetryAfter, a message that is retried indefinitely neither holds a connection
+// nor blocks other messages.
 func TestRetriesArePacedWithoutATimeColumn(t *testing.T) {
 	t.Parallel()
 	plain := func(q *Queue) sqltest.Register {

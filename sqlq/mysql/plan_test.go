@@ -17,7 +17,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// A claim of a FIFO queue reads as many rows whether the lines of its keys are short or long, whatever else is in the table.
+// The number of rows that a FIFO claim reads does not grow with the backlog per key, or with other
+// rows in the table.
 func TestFIFOClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
 	t.Parallel()
 	const few, many = 500, 5_000
@@ -44,13 +45,13 @@ func TestFIFOClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
 					text, err := newQueue(t, db, table).SQL(t.Context(), settle.Options{})
 					require.NoError(t, err)
 					claims := []string{"claim"}
-					if table.Key != "" && keys < few { // the second looks at every key
+					if table.Key != "" && keys < few { // the second claim visits every key
 						claims = append(claims, "claim again")
 					}
 					read := make(map[string][]int)
 					for _, rows := range []int{few, many} {
 						fillLines(t, db, table, rows, keys)
-						for _, first := range []string{"DO 0", "ANALYZE TABLE jobs"} { // the server's figures of a queue are mostly old
+						for _, first := range []string{"DO 0", "ANALYZE TABLE jobs"} { // a queue's statistics are usually stale
 							sqltest.Exec(t, &db.db, first)
 							for _, claim := range claims {
 								query, args := sqltest.Statement(t, text, claim, map[string]any{"group": "main", "lease": int64(1e6), "limit": int64(8), "scan": int64(96)})
@@ -67,7 +68,8 @@ func TestFIFOClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
 	})
 }
 
-// The lease that a processed row still has keeps no line waiting, and hides no row that is in work.
+// A leftover lease on a processed row does not block its key, and does not hide an in-flight row of
+// that key.
 func TestALeaseOfAProcessedRowIsOfNoLine(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -82,7 +84,8 @@ func TestALeaseOfAProcessedRowIsOfNoLine(t *testing.T) {
 	})
 }
 
-// The indexes that the lines of a FIFO queue lack are told, each with its statement. Without them the order holds all the same.
+// Open warns about each missing FIFO index and gives its CREATE statement. The order is kept
+// without the indexes.
 func TestMissingIndexesOfLinesAreTold(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -105,12 +108,12 @@ func TestMissingIndexesOfLinesAreTold(t *testing.T) {
 		}
 		assert.Empty(t, sqltest.Weakened(t, q, settle.Options{}))
 
-		// One of the user's own serves under any name, and need not name the primary key.
+		// A custom index counts under any name, and need not include the primary key.
 		sqltest.Exec(t, &db.db, "ALTER TABLE jobs DROP INDEX jobs_line, ADD INDEX own (queue, msg_key, retry_after)")
 		assert.Empty(t, sqltest.Weakened(t, q, settle.Options{}))
 		assert.Empty(t, sqltest.Lacks(t, q.Queue))
 
-		// None is asked for that the server would refuse to make.
+		// No index is suggested if the key column is too long to be indexed.
 		sqltest.Exec(t, &db.db, "ALTER TABLE jobs DROP INDEX own, DROP INDEX jobs_held")
 		for _, long := range []string{"TINYTEXT", "VARCHAR(600)"} {
 			sqltest.Exec(t, &db.db, "ALTER TABLE jobs MODIFY msg_key "+long+" CHARACTER SET utf8mb4 COLLATE utf8mb4_bin")
@@ -119,8 +122,8 @@ func TestMissingIndexesOfLinesAreTold(t *testing.T) {
 	})
 }
 
-// fillLines leaves so many rows waiting, whose keys take turns. As many of another queue come before them, and as many that
-// are processed, by somebody who has left their leases.
+// fillLines replaces the table's contents with the given number of waiting rows, spread over keys.
+// It first inserts as many rows of another queue, and as many processed rows with leftover leases.
 func fillLines(t *testing.T, db *DB, table sqlq.Table, rows, keys int) {
 	t.Helper()
 	sqltest.Exec(t, &db.db, "TRUNCATE jobs")
@@ -142,7 +145,8 @@ func fillLines(t *testing.T, db *DB, table sqlq.Table, rows, keys int) {
 	insert("'main'", "NULL")
 }
 
-// A claim, and the look of an idle consumer, read as many rows whether few or many are delayed, of whatever priority.
+// The number of rows that claims and idle polls read does not grow with the number of delayed rows,
+// at any priority.
 func TestClaimsWithPriorityLeapOverDelayedRows(t *testing.T) {
 	t.Parallel()
 	const few, many = 300, 3_000
@@ -190,7 +194,8 @@ func TestClaimsWithPriorityLeapOverDelayedRows(t *testing.T) {
 	})
 }
 
-// A consumer that has nothing to do comes to leap over delayed rows that another process has put there meanwhile.
+// Many delayed rows appear while a consumer is idle. Its polls must eventually skip them instead of
+// scanning them.
 func TestLooksLeapOverDelayedRowsThatCameLater(t *testing.T) {
 	t.Parallel()
 	const many = 100_000
@@ -209,7 +214,7 @@ func TestLooksLeapOverDelayedRowsThatCameLater(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		idle.Go(func() { _, _ = c.Receive(ctx, make([]*settle.Delivery, 1)) })
-		// nextLook returns what the next statements read, and false if there were none.
+		// nextLook waits for the next poll and returns the rows it read, or false if none ran.
 		nextLook := func() (read int, looked bool) {
 			before, selects := readSoFar(t, db), status(t, db, "Variable_name = 'Com_select'")
 			for deadline := time.Now().Add(services.Patience(5 * time.Second)); !looked && time.Now().Before(deadline); {
@@ -230,7 +235,8 @@ func TestLooksLeapOverDelayedRowsThatCameLater(t *testing.T) {
 	})
 }
 
-// A priority that a session has not seen is claimed in its turn, and when it is due.
+// Rows with a priority that the session has not seen yet are claimed in priority order, and when
+// they become due.
 func TestAPriorityThatIsNewTakesItsPlace(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -244,13 +250,13 @@ func TestAPriorityThatIsNewTakesItsPlace(t *testing.T) {
 		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, priority, retry_after) VALUES ('main', 'c', 5, DEFAULT), ('main', 'e', -3, UTC_TIMESTAMP(6) + INTERVAL 500000 MICROSECOND)")
 		assert.Equal(t, []string{"b", "c", "d", "e"}, sqltest.Drain(t, c, 4))
 
-		// So is one that it has seen.
+		// The same holds for a delayed row with a known priority.
 		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, priority, retry_after) VALUES ('main', 'f', 9, UTC_TIMESTAMP(6) + INTERVAL 500000 MICROSECOND)")
 		assert.Equal(t, []string{"f"}, sqltest.Drain(t, c, 1))
 	})
 }
 
-// What Depth reads does not grow with a backlog that is longer than it counts.
+// Depth stops counting at a limit, so a larger backlog does not make it read more rows.
 func TestDepthReadsNoMoreWhereMoreRowsWait(t *testing.T) {
 	t.Parallel()
 	const counted = 100_000
@@ -274,14 +280,15 @@ func TestDepthReadsNoMoreWhereMoreRowsWait(t *testing.T) {
 	})
 }
 
-// insertRows inserts up to a million rows, whose values may name their number n.i.
+// insertRows inserts up to a million rows. values may refer to the row number as n.i.
 func insertRows(t *testing.T, db *DB, rows int, columns, values string) {
 	t.Helper()
 	sqltest.Exec(t, &db.db, fmt.Sprintf("INSERT INTO jobs (%s) WITH RECURSIVE d (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM d WHERE i < 999) "+
 		"SELECT %s FROM (SELECT 1000 * a.i + b.i AS i FROM d AS a, d AS b WHERE a.i <= %[3]d / 1000) AS n WHERE n.i < %[3]d ORDER BY n.i", columns, values, rows))
 }
 
-// rowsRead runs a query, which has to find something, and returns how many rows it has read. Nothing else uses db meanwhile.
+// rowsRead runs a query that must return a row, and returns how many rows the server read. Nothing
+// else may use db meanwhile.
 func rowsRead(t *testing.T, db *DB, query string, args []any) int {
 	t.Helper()
 	before := readSoFar(t, db)
@@ -293,17 +300,17 @@ func rowsRead(t *testing.T, db *DB, query string, args []any) int {
 	return readSoFar(t, db) - before
 }
 
-// readSoFar returns how many rows and entries of indexes the server says it has read for the connections of claims.
+// readSoFar returns how many rows and index entries the server has read for the claim connections.
 func readSoFar(t *testing.T, db *DB) int {
 	t.Helper()
 	return status(t, db, "Variable_name LIKE 'Handler_read%' OR Variable_name = 'Handler_icp_attempts'")
 }
 
-// status adds up some counters of the connections of claims, of which db has three at most.
+// status sums session counters over the claim connections. db must have at most three.
 func status(t *testing.T, db *DB, which string) (sum int) {
 	t.Helper()
 	for _, p := range db.owned {
-		p.SetConnMaxLifetime(0) // the counters of a connection end with it
+		p.SetConnMaxLifetime(0) // a connection's counters are lost when it closes
 	}
 	for range 3 {
 		conn, err := db.db.DB.Conn(t.Context())

@@ -14,7 +14,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// raising makes a trigger that runs a statement for the row with the id 3.
+// raising returns a trigger that runs text when the row with ID 3 is updated and the condition when
+// holds.
 func raising(when, text string) []string {
 	return []string{"CREATE TRIGGER odd BEFORE UPDATE ON jobs FOR EACH ROW BEGIN IF OLD.id = 3 AND " + when + " THEN " + text + "; END IF; END"}
 }
@@ -25,7 +26,8 @@ const (
 	signal = "SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'no'"
 )
 
-// What keeps one row from being claimed keeps no other: the row is named, and comes when that is mended.
+// A row whose claim the database rejects does not block other rows. It is reported, and delivered
+// once the cause is fixed.
 func TestRefusedClaims(t *testing.T) {
 	t.Parallel()
 	for _, o := range []sqltest.Obstacle{
@@ -59,7 +61,8 @@ func TestRefusedClaims(t *testing.T) {
 	}
 }
 
-// If all rows are refused with an answer that may be about the server, they are named as soon as the server shows that it takes other writes.
+// Every claim fails with an error that could also mean a server problem. The rows are reported as
+// soon as the server accepts other writes.
 func TestClaimsThatAreAllRefused(t *testing.T) {
 	t.Parallel()
 	o := sqltest.Obstacle{
@@ -94,13 +97,14 @@ func eachWriting(t *testing.T, test func(t *testing.T, db *DB, q *Queue)) {
 	})
 }
 
-// TestSweepOfClaims: whatever code a trigger raises for a row, it is that row's.
+// Every error code that a trigger raises during a claim is attributed to that row.
 func TestSweepOfClaims(t *testing.T) {
 	t.Parallel()
 	eachWriting(t, func(t *testing.T, db *DB, q *Queue) { sqltest.SweepClaims(t, &db.db, q.Queue, sqltest.Swept(&db.db)) })
 }
 
-// TestALineWaitsBehindWhatIsRefused: its order is kept, and other lines go on.
+// In a FIFO queue, a row whose claim is rejected blocks the later rows of its key, but no other
+// key.
 func TestALineWaitsBehindWhatIsRefused(t *testing.T) {
 	t.Parallel()
 	for name, when := range map[string]string{"its time can be written": counts, "nothing can be": "true"} {
@@ -116,7 +120,6 @@ func TestALineWaitsBehindWhatIsRefused(t *testing.T) {
 	}
 }
 
-// TestRefusedClaimsWithTransactions: as for other handlers.
 func TestRefusedClaimsWithTransactions(t *testing.T) {
 	t.Parallel()
 	o := sqltest.Obstacle{Make: raising(counts, signal), Cure: []string{cured}}
@@ -125,7 +128,7 @@ func TestRefusedClaimsWithTransactions(t *testing.T) {
 	})
 }
 
-// A claim that has to wait for a lock on something else than its rows keeps no other row waiting.
+// A claim that waits for a lock on another table does not block the other rows.
 func TestAClaimThatWaitsStopsNoQueue(t *testing.T) {
 	t.Parallel()
 	odd := append(raising(counts, "UPDATE customers SET seen = seen + 1"), "INSERT INTO customers VALUES (0)")
@@ -148,7 +151,7 @@ func TestAClaimThatWaitsStopsNoQueue(t *testing.T) {
 	})
 }
 
-// wrap opens the database by a pool of the caller's.
+// wrap opens the database with Wrap.
 func (h home) wrap(t testing.TB) *DB {
 	t.Helper()
 	pool, err := sql.Open("mysql", h.dsn)
@@ -160,7 +163,7 @@ func (h home) wrap(t testing.TB) *DB {
 	return db
 }
 
-// A session does not claim anew what it has in work.
+// A trigger rejects lease renewals. The session must not claim its own in-flight rows again.
 func TestASessionKeepsWhatItHasInWork(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -170,7 +173,8 @@ func TestASessionKeepsWhatItHasInWork(t *testing.T) {
 	})
 }
 
-// The line of a FIFO queue without keys keeps its order when the lease of its head is over before it is settled.
+// A FIFO queue without keys keeps its order when the first row's lease expires before it is
+// settled.
 func TestALineKeepsItsOrderAfterAnOutage(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {

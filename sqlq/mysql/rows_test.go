@@ -17,7 +17,7 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// What may stand in a table of the user's. Every row is delivered and can be settled; none keeps the others from going on.
+// Rows with unusual values are delivered and can be settled, and do not block other rows.
 func TestOddRows(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -69,7 +69,7 @@ func TestOddRows(t *testing.T) {
 	}
 }
 
-// A message that the table does not take is refused for itself, for good; the others go.
+// Messages that do not fit the table fail permanently. The other messages of the call are stored.
 func TestMessagesThatTheTableDoesNotTake(t *testing.T) {
 	t.Parallel()
 	eachForm(t, func(table *sqlq.Table) { table.Payload = "payload" }, func(t *testing.T, db *DB, q *Queue) {
@@ -93,7 +93,7 @@ func TestMessagesThatTheTableDoesNotTake(t *testing.T) {
 	})
 }
 
-// A cause that is longer than its column is cut, and the row settles.
+// A cause longer than its column is truncated, and the row is settled.
 func TestACauseIsCutToItsColumn(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
@@ -108,7 +108,7 @@ func TestACauseIsCutToItsColumn(t *testing.T) {
 	})
 }
 
-// A body of some megabytes comes back as it went, byte by byte, at once or in a transaction of its own.
+// Bodies from empty to several megabytes are delivered unchanged.
 func TestLargeBodies(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -128,7 +128,7 @@ func TestLargeBodies(t *testing.T) {
 	})
 }
 
-// A row that somebody else has locked keeps no other from being settled.
+// A row locked by another session does not prevent the other rows from being settled.
 func TestARowThatSomebodyElseHasLocked(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -146,7 +146,7 @@ func TestARowThatSomebodyElseHasLocked(t *testing.T) {
 		require.NoError(t, tx.QueryRowContext(t.Context(), "SELECT id FROM jobs WHERE id = ? FOR UPDATE", ds[1].ID).Scan(&id))
 		errs := sqltest.SettleOnce(c, ack, ds...)
 		require.ErrorContains(t, errs[1], "locked by another session")
-		for i, d := range ds { // a statement that was cut off may still be at its end
+		for i, d := range ds { // a cancelled statement may still be finishing
 			if i != 1 && errs[i] != nil {
 				require.NoError(t, sqltest.Settle(c, d, ack), "after %v", errs[i])
 			}
@@ -158,7 +158,7 @@ func TestARowThatSomebodyElseHasLocked(t *testing.T) {
 	})
 }
 
-// The clock of the process plays no part: no statement asks for it.
+// No statement uses the process's clock.
 func TestTimesAreTheServers(t *testing.T) {
 	t.Parallel()
 	for _, g := range goldens() {
@@ -171,7 +171,7 @@ func TestTimesAreTheServers(t *testing.T) {
 	}
 }
 
-// The dead letters of two tables may have the same id in one dead table.
+// Two tables can share a dead-letter table, even if their rows have the same IDs.
 func TestDeadLettersOfTwoTablesInOne(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
@@ -208,7 +208,7 @@ func TestUniqueKeys(t *testing.T) {
 	})
 }
 
-// What is in a column that both tables got while a consumer runs goes with a dead letter.
+// A column is added to both tables while a consumer runs. Dead letters keep its value.
 func TestADeadLetterTakesNewColumnsAlong(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {

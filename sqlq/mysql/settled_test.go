@@ -19,7 +19,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// What is refused its settlement is in nobody's way, whatever the code. If it would keep a connection or a lock it is put off, and handled again.
+// A row whose settlement is rejected does not block other rows, whatever the error code. If it
+// would hold a connection or a lock, it is deferred and handled again.
 func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server services.Service) {
@@ -58,7 +59,7 @@ func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
 	})
 }
 
-// Nor is a row that another table refers to.
+// A row that cannot be deleted because of a foreign key does not block other rows.
 func TestAnAckThatAForeignKeyRefuses(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
@@ -73,7 +74,8 @@ func TestAnAckThatAForeignKeyRefuses(t *testing.T) {
 	})
 }
 
-// deadlocked is a database that ends a transaction, as at a deadlock, when it is to put a row off.
+// deadlocked wraps a database. While now is set, the UPDATE that defers a row rolls back the
+// transaction and fails with a deadlock error.
 type deadlocked struct {
 	engine.DB
 	now *atomic.Bool
@@ -110,7 +112,8 @@ func (t deadlockedTx) Exec(ctx context.Context, text string, args ...any) (int64
 	return 0, errors.Join(err, &mysqldriver.MySQLError{Number: erDeadlock})
 }
 
-// What was settled in a transaction that the server has ended is not told as settled.
+// One ack of a batch is rejected, and deferring that row deadlocks. The server rolls back the whole
+// transaction, so no row of the batch may be reported as settled.
 func TestADeadlockWhileARowIsPutOff(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server services.Service) {

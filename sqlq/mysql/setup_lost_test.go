@@ -13,10 +13,11 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// brief ends soon if the answer to a claim was lost with its connection.
+// brief is a short lease, so that rows are soon redelivered if a claim's reply is lost.
 var brief = sqlq.Lease{For: 2 * time.Second}
 
-// What a user loses while its consumer runs costs nothing but time: work goes on once it has that back.
+// The user loses its password, login or privileges while a consumer runs. The consumer resumes when
+// they are restored.
 func TestAUserThatLosesWhatItNeeds(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ take, give string }{
@@ -41,7 +42,7 @@ func TestAUserThatLosesWhatItNeeds(t *testing.T) {
 						ids, err := numbers(t.Context(), db.db.DB, "SELECT ID FROM information_schema.PROCESSLIST WHERE USER = ?", user)
 						require.NoError(t, err)
 						for _, id := range ids {
-							_, _ = db.SQL().ExecContext(t.Context(), fmt.Sprintf("KILL %d", id)) // it may be gone by itself
+							_, _ = db.SQL().ExecContext(t.Context(), fmt.Sprintf("KILL %d", id)) // it may have ended already
 						}
 					}
 				}
@@ -51,7 +52,7 @@ func TestAUserThatLosesWhatItNeeds(t *testing.T) {
 	}
 }
 
-// Handlers lose nothing of what they have in hand while claims are refused, or go by another index.
+// In-flight messages survive when claims start to fail or have to use another index.
 func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ take, give string }{
@@ -83,7 +84,8 @@ func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
 	}
 }
 
-// A right that only acknowledgements need stops the consumer, and not the handlers' work from counting.
+// The user may claim rows but not delete them. The consumer stops claiming, and the results of its
+// handlers are not lost.
 func TestAUserThatMayClaimAndNotAcknowledge(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -99,7 +101,7 @@ func TestAUserThatMayClaimAndNotAcknowledge(t *testing.T) {
 	})
 }
 
-// A limit that leaves a consumer fewer connections than it has workers costs it nothing but those workers.
+// A connection limit below the number of workers only reduces concurrency.
 func TestALimitBelowTheWorkers(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {

@@ -10,7 +10,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// What sessions and tables are set to elsewhere changes nothing for a queue.
+// A queue works with common SQL modes and table customizations.
 func TestTablesAndSessionsThatPeopleHave(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ mode, ddl, only string }{
@@ -31,7 +31,7 @@ func TestTablesAndSessionsThatPeopleHave(t *testing.T) {
 			t.Parallel()
 			eachServer(t, func(t *testing.T, s services.Service) {
 				if c.only != "" && !strings.HasPrefix(string(s), c.only) {
-					t.Skip("the other server has no such thing")
+					t.Skip("this server does not have the feature")
 				}
 				h := newHome(t, s)
 				db := h.open(t, Options{})

@@ -26,14 +26,15 @@ func kept(t *sqlq.Table) { t.ProcessedAt = "done" }
 
 const groupIndex = "; CREATE INDEX g ON own (grp, due, id)"
 
-// startCases are set-ups that are told or refused at start. The statements run after ownDDL with its index, and a dead table like it.
+// startCases are schemas that Open accepts, warns about or rejects. Each ddl runs after the tables
+// own and dead have been created with the same columns and indexes.
 var startCases = []struct {
 	name    string
 	ddl     string
 	change  func(*sqlq.Table)
-	dead    string // with a cap of 3
-	says    string // a part of the warning, or of the refusal; empty: nothing is told
-	refused string // the setting; empty: a warning
+	dead    string // the dead-letter queue, used with MaxAttempts 3
+	says    string // part of the warning or error; empty if there is none
+	refused string // the setting that the error names; empty for a warning
 }{
 	{"an enum without the dead group", "ALTER TABLE own MODIFY grp ENUM ('main', 'it''s')" + groupIndex, grouped, "main.dead", `cannot store "main.dead"`, "DeadLetter"},
 	{"an enum without the group", "ALTER TABLE own MODIFY grp ENUM ('other')" + groupIndex, grouped, "other", `cannot store "main"`, "GroupValue"},
@@ -75,7 +76,8 @@ var startCases = []struct {
 	{"a dead table whose cause is shorter", "ALTER TABLE dead MODIFY k VARCHAR(10)", func(t *sqlq.Table) { t.Cause = "k" }, "dead", "", ""},
 }
 
-// What the server shows at start of what it will refuse or undo is refused or told, with the thing and the way out.
+// Open rejects, or warns about, schema objects that would reject or undo the queue's writes. The
+// message names the object and the fix.
 func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 	t.Parallel()
 	for _, c := range startCases {
@@ -105,13 +107,14 @@ func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 	}
 }
 
-// Settings of a session, whoever made them, that a delivery does not survive are told in each form that needs it.
+// Open warns about session settings that would break a delivery, but only for the claim forms and
+// handlers that they affect.
 func TestSettingsOfTheSessionAreToldAtStart(t *testing.T) {
 	t.Parallel()
 	lease, row := sqlq.Lease{}, sqlq.RowLock{}
 	for _, c := range []struct {
 		name, value   string
-		maria         int // 1: MariaDB's alone; -1: MySQL's
+		maria         int // 1: MariaDB only; -1: MySQL only
 		form          sqlq.Form
 		transactional bool
 		handler       time.Duration
@@ -158,7 +161,8 @@ func TestSettingsOfTheSessionAreToldAtStart(t *testing.T) {
 	}
 }
 
-// What can be set for the whole server alone is told by what it says.
+// Open warns about harmful server-wide settings. The test passes their values to the checker
+// instead of changing the server.
 func TestSettingsOfTheServerAreTold(t *testing.T) {
 	t.Parallel()
 	table := sqlq.Standard("jobs", "main")
@@ -179,7 +183,7 @@ func TestSettingsOfTheServerAreTold(t *testing.T) {
 	}
 }
 
-// summer makes a time zone that is at UTC but for a summer time, which begins in half a year from now.
+// summer creates a time zone that is at UTC now and starts daylight saving time in six months.
 func summer(t *testing.T, db *DB) string {
 	const name, id = "Settle/Summer", 1_999_999
 	begins := time.Now().AddDate(0, 6, 0).Unix()
@@ -194,7 +198,8 @@ func summer(t *testing.T, db *DB) string {
 	return name
 }
 
-// A zone that is at UTC today and not in half a year is told of, for columns that hold UTC and for those that are points in time.
+// Open warns about a time zone that is at UTC today but not in six months, for both TIMESTAMP and
+// DATETIME columns.
 func TestAZoneWithSummerTimeIsToldAtAnyDate(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -212,14 +217,15 @@ func TestAZoneWithSummerTimeIsToldAtAnyDate(t *testing.T) {
 	})
 }
 
-// elsewhere is a connection to a server that has another time zone.
+// elsewhere is a connection that reports the server's global time zone as -05:00.
 type elsewhere struct{ engine.Conn }
 
 func (e elsewhere) Query(ctx context.Context, text string, args ...any) (engine.Rows, error) {
 	return e.Conn.Query(ctx, strings.ReplaceAll(text, "@@GLOBAL.time_zone", "'-05:00'"), args...)
 }
 
-// A column that is filled with the server's local time is told of, though our own sessions are in UTC.
+// Open warns about a column that defaults to the server's local time, although the library's
+// sessions use UTC.
 func TestADefaultInLocalTimeIsTold(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -248,7 +254,7 @@ func TestADefaultInLocalTimeIsTold(t *testing.T) {
 	})
 }
 
-// A limit of connections may pass; who is locked out is told what to do.
+// Reaching the connection limit is a temporary error (MayPass). A locked account is not.
 func TestALimitOfConnectionsMayPass(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {

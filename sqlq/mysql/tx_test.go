@@ -23,7 +23,7 @@ import (
 
 type txHandler = func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome
 
-// eachLedger runs a test in each form, on a queue whose handlers write to a table beside it.
+// eachLedger runs a test in each form, with a table ledger for handlers to write to.
 func eachLedger(t *testing.T, test func(t *testing.T, db *DB, q *Queue)) {
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Exec(t, &db.db, "CREATE TABLE ledger (entry VARCHAR(40) PRIMARY KEY)")
@@ -31,7 +31,7 @@ func eachLedger(t *testing.T, test func(t *testing.T, db *DB, q *Queue)) {
 	})
 }
 
-// write is a handler that writes its body and returns what outcome says.
+// write returns a handler that inserts "body/attempt" into the ledger and returns outcome(d).
 func write(outcome func(d *settle.Delivery) settle.Outcome) txHandler {
 	return func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
 		if _, err := tx.ExecContext(ctx, "INSERT INTO ledger VALUES (?)", fmt.Sprintf("%s/%d", d.Body, d.Attempt)); err != nil {
@@ -52,7 +52,7 @@ const (
 	rest    = "SELECT COALESCE(GROUP_CONCAT(CONCAT_WS(' ', queue, attempt, cause)), '') FROM jobs"
 )
 
-// once returns an outcome at the first attempt, and an ack afterwards.
+// once returns o on the first attempt and an ack on later ones.
 func once(o settle.Outcome) func(*settle.Delivery) settle.Outcome {
 	return func(d *settle.Delivery) settle.Outcome {
 		if d.Attempt == 1 {
@@ -62,7 +62,8 @@ func once(o settle.Outcome) func(*settle.Delivery) settle.Outcome {
 	}
 }
 
-// An ack commits what its handler wrote together with the settlement; everything else undoes it, and still settles.
+// An ack commits the handler's writes together with the settlement. Every other outcome rolls them
+// back and is still applied.
 func TestTransactionalOutcomes(t *testing.T) {
 	t.Parallel()
 	boom := errors.New("boom")
@@ -116,8 +117,8 @@ func TestTransactionalOutcomes(t *testing.T) {
 	}
 }
 
-// A transaction that the server ended by itself is not committed statement by statement, and its message comes again: after a
-// deadlock that the handler passes over, what it writes then is undone too.
+// A deadlock rolls back the handler's transaction. The handler ignores the error, writes again and
+// acks. That write must not be autocommitted, and the message is redelivered.
 func TestAHandlerWhoseTransactionEndedByADeadlock(t *testing.T) {
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue) {
@@ -138,7 +139,7 @@ func TestAHandlerWhoseTransactionEndedByADeadlock(t *testing.T) {
 				return settle.DeadLetter(err)
 			}
 			defer other.Rollback()
-			for range 20 { // the server undoes the transaction that wrote less
+			for range 20 { // the server rolls back the transaction that wrote less
 				if _, err := other.ExecContext(ctx, "INSERT INTO ledger VALUES (UUID())"); err != nil {
 					return settle.DeadLetter(err)
 				}
@@ -172,7 +173,8 @@ func TestAHandlerWhoseTransactionEndedByADeadlock(t *testing.T) {
 	})
 }
 
-// A query that is cut off by its handler's timeout ends at the server too, so that the row does not wait for it.
+// When a handler times out, its running query is killed on the server, so that the retry does not
+// wait for it.
 func TestAHandlersQueryThatIsCutOffEndsAtTheServer(t *testing.T) {
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue) {
@@ -186,7 +188,7 @@ func TestAHandlersQueryThatIsCutOffEndsAtTheServer(t *testing.T) {
 		}, settle.Options{MaxAttempts: 3, DeadLetter: "main.dead", Timeout: services.Patience(500 * time.Millisecond)})
 		sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
 		require.NoError(t, stop())
-		assert.Regexp(t, "^a/[23]$", sqltest.One[string](t, &db.db, entries), "with a row lock it may be here again before its attempt is counted")
+		assert.Regexp(t, "^a/[23]$", sqltest.One[string](t, &db.db, entries), "with RowLock, the row may be redelivered before its attempt is counted")
 		sqltest.Eventually(t, &db.db, 0, "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE DB = DATABASE() AND INFO LIKE 'DO SLEEP%'")
 	})
 }
@@ -202,7 +204,8 @@ func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
 	})
 }
 
-// A handler that outlives its lease is undone, and told so; its worker goes on to the next message.
+// A handler that loses its lease is cancelled with ErrLeaseLost and rolled back. Its worker
+// continues with the next message.
 func TestAHandlerThatLosesItsLease(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -225,12 +228,12 @@ func TestAHandlerThatLosesItsLease(t *testing.T) {
 		sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
 		require.NoError(t, stop())
 		assert.EqualValues(t, 3, lost.Load())
-		assert.Equal(t, "a/3 b/3 c/3", sqltest.One[string](t, &db.db, entries), "what they wrote before is undone")
+		assert.Equal(t, "a/3 b/3 c/3", sqltest.One[string](t, &db.db, entries), "the writes of the first attempts must be rolled back")
 		assert.Zero(t, db.SQL().Stats().InUse, "no connection is left behind")
 	})
 }
 
-// What is published in a transaction is there once that commits, and not before.
+// A message published in a transaction is visible only after the commit.
 func TestPublishInATransaction(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
@@ -255,7 +258,8 @@ func TestPublishInATransaction(t *testing.T) {
 	})
 }
 
-// The transaction of a handler goes on after a query of it was cut off, so that it may still be acknowledged.
+// A handler's transaction stays usable after one of its queries times out, so the handler can still
+// ack.
 func TestTheTransactionGoesOnAfterAQueryThatWasCutOff(t *testing.T) {
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue) {
@@ -283,7 +287,8 @@ func TestTheTransactionGoesOnAfterAQueryThatWasCutOff(t *testing.T) {
 	})
 }
 
-// A server that takes no writes for a while costs a message no attempt: neither its ack nor what puts it off is taken then.
+// The server rejects both the ack and the deferral for a while. The message must not use up an
+// attempt.
 func TestAnAckWhileTheServerTakesNoWrites(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -295,7 +300,7 @@ func TestAnAckWhileTheServerTakesNoWrites(t *testing.T) {
 		var calls atomic.Int64
 		stop := handleTx(t, q, write(func(*settle.Delivery) settle.Outcome {
 			if calls.Add(1) == 1 {
-				for _, event := range events { // read_only is the whole server's: this is the same for one table
+				for _, event := range events { // imitates read_only, which would affect the whole server
 					sqltest.Exec(t, &db.db, fmt.Sprintf("CREATE TRIGGER no_%s BEFORE %[1]s ON jobs FOR EACH ROW SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = %d, MESSAGE_TEXT = 'read-only'", event, erReadOnly))
 				}
 			}
@@ -303,7 +308,7 @@ func TestAnAckWhileTheServerTakesNoWrites(t *testing.T) {
 		}), settle.Options{MaxAttempts: 3, DeadLetter: "main.dead"})
 		require.Eventually(t, func() bool { return calls.Load() == 1 }, deadline, time.Millisecond)
 		time.Sleep(500 * time.Millisecond)
-		for _, event := range slices.Backward(events) { // so that at no time only the ack is refused
+		for _, event := range slices.Backward(events) { // in this order, so that the ack is never the only rejected write
 			sqltest.Exec(t, &db.db, "DROP TRIGGER no_"+event)
 		}
 		sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
@@ -312,7 +317,8 @@ func TestAnAckWhileTheServerTakesNoWrites(t *testing.T) {
 	})
 }
 
-// A handler that is idle for longer than the server allows comes to its cap.
+// A handler stays idle past wait_timeout on every attempt. Its message is dead-lettered at
+// MaxAttempts.
 func TestAHandlerThatIsIdleForTooLong(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -330,14 +336,15 @@ func TestAHandlerThatIsIdleForTooLong(t *testing.T) {
 	})
 }
 
-// What is set in a transaction before its handler has it, such as the savepoint behind a claim that had to look twice, is there afterwards.
+// A savepoint set before the handler gets the transaction, as after a repeated claim, still exists
+// afterwards.
 func TestSavepointsOutliveTheHandler(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := fresh(t, s, Options{})
 		conn, err := db.tx.DB.Conn(t.Context())
 		require.NoError(t, err)
-		defer conn.Close() //nolint:errcheck // the database goes with the test
+		defer conn.Close() //nolint:errcheck // the database is dropped after the test
 		tx, err := conn.Begin(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, tx.Batch(t.Context(), []engine.Step{{SQL: "SAVEPOINT settle_handler"}}))
@@ -349,8 +356,9 @@ func TestSavepointsOutliveTheHandler(t *testing.T) {
 	})
 }
 
-// Whatever database a handler leaves its connection with, its own message is acknowledged, and no row of another table of that name is taken. What is
-// published in a transaction of another pool is the queue's.
+// Another database has a table with the same name. A handler that switches to it with USE still
+// acks its own message, and no row of the other table is claimed. PublishTx on a transaction of the
+// other database writes to the queue's table.
 func TestAnotherDatabaseWithATableOfThatName(t *testing.T) {
 	t.Parallel()
 	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
@@ -382,7 +390,7 @@ func TestAnotherDatabaseWithATableOfThatName(t *testing.T) {
 	})
 }
 
-// Names of locks are those that older versions give them, which may run beside this one.
+// Lock names must not change, because older versions may run alongside this one.
 func TestNamesOfLocksStay(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {

@@ -16,8 +16,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// restarting is a fake around a real server, which cannot be restarted just between a commit and its answer. Its
-// commits take effect and are not answered. It numbers its connections anew, so the number of each lost one is in use.
+// restarting imitates a server restart between a commit and its reply, which cannot be timed on a
+// real server. Commits take effect but return an error. Connection IDs are reused after a restart,
+// so the ID of each lost connection appears to be in use.
 type restarting struct{ engine.DB }
 
 type restartingConn struct{ engine.Conn }
@@ -59,7 +60,8 @@ func unanswered(err error) error {
 	return engine.Unsure(io.ErrUnexpectedEOF)
 }
 
-// After an outage the runtime asks again only every few seconds. An ack that is committed must not wait for several of those: a drain would call it unfinished.
+// After an outage the runtime retries only every few seconds. A committed ack must be recognized
+// without several such retries, or a drain would report it as unfinished.
 func TestACommitBeforeARestartIsKnownAtOnce(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {

@@ -18,7 +18,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// keyedTable is a new table, with a unique scope and an isolation level to publish in.
+// keyedTable is a queue with the unique scope and the isolation level to publish with.
 type keyedTable struct {
 	*Queue
 	db     *DB
@@ -62,7 +62,8 @@ func (k keyedTable) begin(t *testing.T, lockWait int) *sql.Tx {
 	return tx
 }
 
-// othersPublish checks that other queues and the given keys of a queue wait for no lock.
+// othersPublish checks that publishing to other queues, and with the given keys to queue, waits for
+// no lock.
 func (k keyedTable) othersPublish(t *testing.T, queue string, keys ...string) {
 	t.Helper()
 	msgs := []settle.Message{k.message("a", ""), k.message("z", ""), k.message("z", "k")}
@@ -161,7 +162,8 @@ func TestUniqueKey_DistinctKeysAbortNoTransaction(t *testing.T) {
 	})
 }
 
-// The id of a key's row passes through a session variable, also if the snapshot predates the row.
+// The ID of a key's row is returned through a session variable. This must work for every ID type,
+// even if the transaction's snapshot is older than the row.
 func TestUniqueReplace_FindsAnyTypeOfID(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {

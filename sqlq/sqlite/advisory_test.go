@@ -11,7 +11,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// advisory is the standard table with locks of the given pattern.
+// advisory returns the standard table with advisory locks of the given key pattern.
 func advisory(key string) sqlq.Table {
 	t := sqlq.Standard("jobs", "main")
 	t.LockedUntil, t.Form = "", sqlq.AdvisoryLock{Key: key}
@@ -43,13 +43,14 @@ func TestVerdictsOnALockedRow(t *testing.T) {
 			assert.Equal(t, c.want, sqltest.One[string](t, &db.db, "SELECT coalesce(group_concat(queue || ' ' || attempt || ' ' || coalesce(cause, '-')), '') FROM jobs"))
 			require.ErrorIs(t, sqltest.Settle(consumer, d, c.verdict), settle.ErrLeaseLost)
 			if c.name == "retry" || c.name == "release" {
-				assert.Equal(t, "a", string(sqltest.Receive(t, sqltest.Open(t, q, settle.Registration{}), 1)[0].Body), "its lock is free again")
+				assert.Equal(t, "a", string(sqltest.Receive(t, sqltest.Open(t, q, settle.Registration{}), 1)[0].Body), "the lock must be released")
 			}
 		})
 	}
 }
 
-// Rows whose locks have the same name go one at a time, in order; others beside them.
+// Rows with the same lock name are delivered one at a time, in order. Rows with other lock names
+// are delivered concurrently.
 func TestRowsOfOneLockGoOneAtATime(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -66,7 +67,7 @@ func TestRowsOfOneLockGoOneAtATime(t *testing.T) {
 	assert.Equal(t, []string{"a-2"}, sqltest.Bodies(sqltest.Receive(t, c, 9)))
 }
 
-// A lock with more rows than a claim looks at must not hide the others.
+// One lock name has more rows than a claim scans. Rows with other names are still delivered.
 func TestALockWithManyRowsDoesNotHideOthers(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -82,7 +83,8 @@ func TestALockWithManyRowsDoesNotHideOthers(t *testing.T) {
 	assert.Equal(t, []string{"b-1"}, sqltest.Bodies(sqltest.Receive(t, c, 9)))
 }
 
-// A NULL in the pattern counts as empty, so such rows share a lock; other parts tell them apart.
+// A NULL column counts as empty in the lock name. The pattern's other columns still give each row
+// its own lock.
 func TestALockOverNULL(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -91,8 +93,8 @@ func TestALockOverNULL(t *testing.T) {
 	assert.Len(t, sqltest.Receive(t, sqltest.Open(t, q, settle.Registration{Workers: 9}), 9), 2)
 }
 
-// A row that is settled by somebody who knows nothing of locks is lost to its
-// delivery, and its lock is free.
+// An UPDATE that ignores the lock changes an in-flight row. The ack fails with ErrLeaseLost and the
+// lock is released.
 func TestALockedRowThatChangesIsLost(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -105,7 +107,8 @@ func TestALockedRowThatChangesIsLost(t *testing.T) {
 	assert.Equal(t, 7, sqltest.Receive(t, c, 1)[0].Attempt)
 }
 
-// A settlement that is refused gives the lock back, so that others of its name have their turn, and the row comes again later, as it was.
+// A rejected ack releases the lock, so the next row with that lock name is delivered. The rejected
+// row is redelivered later, unchanged.
 func TestARefusedSettlementGivesItsLockBack(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -120,10 +123,11 @@ func TestARefusedSettlementGivesItsLockBack(t *testing.T) {
 	assert.Equal(t, []string{"good"}, sqltest.Drain(t, c, 1))
 	d := sqltest.Receive(t, c, 1)[0]
 	assert.Equal(t, "bad", string(d.Body))
-	assert.Equal(t, 1, d.Attempt, "at no cost in attempts")
+	assert.Equal(t, 1, d.Attempt, "the rejected ack must not use an attempt")
 }
 
-// A claim that fails keeps no lock: the row that it is refused for comes when it can, and the other at once.
+// A rejected claim keeps no lock. The other row is delivered immediately, and the rejected row once
+// the trigger is dropped.
 func TestAFailedClaimKeepsNoLock(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -135,10 +139,10 @@ func TestAFailedClaimKeepsNoLock(t *testing.T) {
 	sqltest.Exec(t, &db.db, "DROP TRIGGER fail")
 	ds := sqltest.Receive(t, c, 9)
 	require.Equal(t, []string{"b"}, sqltest.Bodies(ds))
-	assert.Equal(t, 1, ds[0].Attempt, "and counted nothing")
+	assert.Equal(t, 1, ds[0].Attempt, "the rejected claim must not use an attempt")
 }
 
-// The lock on the table goes with the last session that needs it.
+// The table's lock is released when its last session closes, so new sessions can open.
 func TestTheTablesLockIsGivenBack(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})

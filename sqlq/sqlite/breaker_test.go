@@ -13,8 +13,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// After a rest another message is tried than the one it began with, so that one bad message does not stand for all. Where a queue keeps the order
-// of a key the same one is tried: none behind it may go first.
+// After its pause, the breaker probes with a different message, so that one bad message cannot keep
+// it open. A FIFO queue retries the same message to keep the key's order.
 func TestABreakerTriesAnotherMessage(t *testing.T) {
 	t.Parallel()
 	fifo := sqlq.Standard("jobs", "main")

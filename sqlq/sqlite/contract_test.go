@@ -9,7 +9,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// TestContract runs the suite on both forms. Nothing can take a lock of this process away.
+// TestContract runs the suite on both forms. It sets no Sever, because SQLite's advisory locks are
+// held by the process and cannot be lost.
 func TestContract(t *testing.T) {
 	own := sqlq.Table{
 		Name: `my "jobs"; --`, ID: "uuid", Payload: "Body", Attempt: "try", RetryAfter: "run at", LockedUntil: "lock'd", Headers: "meta", Cause: "why",

@@ -21,8 +21,8 @@ func plainTable() sqlq.Table {
 	return sqlq.Table{Name: "jobs", ID: "id", Payload: "payload", Attempt: "attempt", LockedUntil: "locked_until", RetryAfter: "retry_after"}
 }
 
-// A table without AUTOINCREMENT uses the ids of deleted rows again. Its dead table takes
-// each dead letter all the same: one whose id is taken there gets a new one.
+// A table without AUTOINCREMENT reuses the IDs of deleted rows. A dead letter whose ID already
+// exists in the dead-letter table gets a new one.
 func TestADeadTableTakesIDsThatAreUsedAgain(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -39,8 +39,7 @@ func TestADeadTableTakesIDsThatAreUsedAgain(t *testing.T) {
 	assert.Equal(t, "1=0,2=1,3=2", sqltest.One[string](t, &db.db, "SELECT group_concat(id || '=' || payload ORDER BY id) FROM dead"))
 }
 
-// A dead table that would refuse dead letters, or lose what is in them, is
-// refused at the start.
+// Open rejects a dead-letter table that could not store dead letters completely.
 func TestDeadTablesThatAreRefused(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ name, jobs, dead, says string }{
@@ -55,7 +54,7 @@ func TestDeadTablesThatAreRefused(t *testing.T) {
 	}
 }
 
-// A dead letter keeps what the user's own columns hold.
+// A dead letter keeps the values of custom columns.
 func TestADeadLetterKeepsTheUsersColumns(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -64,7 +63,8 @@ func TestADeadLetterKeepsTheUsersColumns(t *testing.T) {
 	assert.Equal(t, "x 7 14", sqltest.One[string](t, &db.db, "SELECT payload || ' ' || amount || ' ' || twice FROM dead"))
 }
 
-// What moves to another table and is not taken there, or does not go from here, stays where it is, and takes no other with it.
+// A trigger silently skips the INSERT or the DELETE that moves one row between tables. That row
+// stays where it was, and the other rows move.
 func TestALetterIsNeverInNoTableNorInTwo(t *testing.T) {
 	t.Parallel()
 	const left = "SELECT (SELECT group_concat(payload ORDER BY payload) FROM jobs) || ' ' || (SELECT group_concat(payload ORDER BY payload) FROM dead)"
@@ -101,7 +101,8 @@ func TestALetterIsNeverInNoTableNorInTwo(t *testing.T) {
 	}
 }
 
-// Queues with one group of dead letters would send each other's back to themselves. A dead table keeps them apart.
+// Queues that share a dead-letter group would redrive each other's messages, so Open warns. A
+// shared dead-letter table keeps them apart.
 func TestQueuesThatShareTheirDeadLettersAreTold(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -132,7 +133,8 @@ func TestQueuesThatShareTheirDeadLettersAreTold(t *testing.T) {
 	assert.Equal(t, "emails an email", sqltest.One[string](t, &db.db, "SELECT group_concat(queue || ' ' || payload) FROM jobs"))
 }
 
-// A look at the newest letters keeps no more in memory if there are many, and shows each once, also if it sends some back.
+// Walking dead letters newest first reads them in pages, so allocations do not grow with their
+// number. Each is visited once, even if one is redriven during the walk.
 func TestTheNewestLettersAreNotedInSteps(t *testing.T) {
 	const total, step = 30_000, 10_000
 	db := openFile(t, Options{})
@@ -146,14 +148,14 @@ func TestTheNewestLettersAreNotedInSteps(t *testing.T) {
 		})
 	}
 	few := query
-	few.After = fmt.Sprint(step + 1) // so many are left
+	few.After = fmt.Sprint(step + 1) // leaves about one page
 	assert.Less(t, memory(query), 1.5*memory(few))
 
 	next := total
 	query.Limit = step + 10
 	require.NoError(t, dead.Walk(t.Context(), query, func(l *deadletter.Letter) deadletter.Action {
 		require.Equal(t, fmt.Sprint(next), l.ID)
-		if next--; next == total-step { // the last of a step
+		if next--; next == total-step { // the last entry of a page
 			return deadletter.ActionSendBack
 		}
 		return deadletter.ActionKeep
@@ -162,7 +164,7 @@ func TestTheNewestLettersAreNotedInSteps(t *testing.T) {
 	assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT COUNT(*) FROM jobs WHERE queue = 'orders'"))
 }
 
-// Advisory locks are those of the table, under whatever name it is called.
+// Advisory locks apply to the table however its name is spelled.
 func TestOneTableUnderSeveralNamesHasOneLock(t *testing.T) {
 	t.Parallel()
 	for _, other := range []sqlq.Table{{Name: "JOBS"}, {Schema: "main", Name: "jobs"}, {Schema: "MAIN", Name: "Jobs"}} {
@@ -175,17 +177,17 @@ func TestOneTableUnderSeveralNamesHasOneLock(t *testing.T) {
 			d := sqltest.Receive(t, c, 1)[0]
 			table.Schema, table.Name = other.Schema, other.Name
 			renamed := sqltest.Open(t, db.Queue(table), settle.Registration{})
-			sqltest.Nothing(t, renamed, "the row is in work")
+			sqltest.Nothing(t, renamed, "the row is in flight")
 			got := make(chan []*settle.Delivery, 1)
 			go func() { got <- sqltest.Receive(t, renamed, 1) }()
 			require.NoError(t, sqltest.Settle(c, d, release))
-			assert.Equal(t, "x", string((<-got)[0].Body), "and its consumer is woken under every name")
+			assert.Equal(t, "x", string((<-got)[0].Body), "a release must wake the consumer that uses the other spelling")
 		})
 	}
 }
 
-// Text is later than any time in SQLite, so a row with text for a time never
-// comes. That is told at the start.
+// SQLite sorts text after all numbers, so a row with text in a time column is never due. Open warns
+// about it.
 func TestTimesThatAreTextAreTold(t *testing.T) {
 	t.Parallel()
 	for _, priority := range []string{"", "priority"} {
@@ -202,7 +204,7 @@ func TestTimesThatAreTextAreTold(t *testing.T) {
 				require.Len(t, said, 1)
 				assert.Contains(t, said[0], `"`+column+`" contains text`)
 				c := sqltest.Open(t, q, settle.Registration{})
-				assert.Equal(t, "x", string(sqltest.Receive(t, c, 1)[0].Body), "it keeps no other row from coming")
+				assert.Equal(t, "x", string(sqltest.Receive(t, c, 1)[0].Body), "other rows must still be delivered")
 			})
 		}
 	}

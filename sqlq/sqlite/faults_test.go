@@ -18,8 +18,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// lossy is a database whose commits answer with an error when told so: SQLite
-// itself cannot be brought to that. The commit took effect, or it did not.
+// lossy wraps a database so that commits lose their reply, which real SQLite cannot be made to do.
+// mode decides whether the commit takes effect.
 type lossy struct {
 	engine.DB
 	mode *atomic.Int32
@@ -27,8 +27,8 @@ type lossy struct {
 
 const (
 	answers     int32 = iota
-	committed         // the commit takes effect, and its answer is lost
-	uncommitted       // it does not, and the answer is lost too
+	committed         // the commit takes effect and its reply is lost
+	uncommitted       // the commit is rolled back and its reply is lost
 )
 
 var errAnswerLost = errors.New("the answer is lost")
@@ -67,8 +67,8 @@ func (l lossyTx) Commit(ctx context.Context, last, after []engine.Step) error {
 	}
 }
 
-// A settlement whose commit had no answer is asked for again, and then says how
-// it went, whichever it was.
+// A settlement whose commit reply was lost succeeds when it is repeated, whether or not the first
+// commit took effect.
 func TestALostAnswerIsResolvedWhenAskedAgain(t *testing.T) {
 	for name, mode := range map[string]int32{"committed": committed, "not committed": uncommitted} {
 		for _, v := range []settle.Verdict{ack, drop, retry, release, bury, {Action: settle.ActionRetry, Delay: time.Hour}} {
@@ -93,15 +93,15 @@ func TestALostAnswerIsResolvedWhenAskedAgain(t *testing.T) {
 					want := map[settle.Action]string{
 						settle.ActionAck: "", settle.ActionDrop: "", settle.ActionRetry: "main 2", settle.ActionRelease: "main 1", settle.ActionDeadLetter: "main.dead 2",
 					}[v.Action]
-					assert.Equal(t, want, sqltest.One[string](t, &db.db, "SELECT coalesce(group_concat(queue || ' ' || attempt), '') FROM jobs"), "once and no more")
+					assert.Equal(t, want, sqltest.One[string](t, &db.db, "SELECT coalesce(group_concat(queue || ' ' || attempt), '') FROM jobs"), "the verdict must be applied exactly once")
 				})
 			}
 		}
 	}
 }
 
-// If the answer was lost and the lease has ended meanwhile, somebody else may
-// have done what the row shows: then it is lost.
+// The ack's reply is lost, the lease expires, and another consumer claims the row. Repeating the
+// ack fails with ErrLeaseLost.
 func TestALostAnswerAfterTheLeaseIsALostLease(t *testing.T) {
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(200*time.Millisecond))
@@ -110,7 +110,7 @@ func TestALostAnswerAfterTheLeaseIsALostLease(t *testing.T) {
 	sqltest.Publish(t, q, "a")
 	c := sqltest.Open(t, q, settle.Registration{})
 	d := sqltest.Receive(t, c, 1)[0]
-	lose.Store(uncommitted) // renewals get no answer either
+	lose.Store(uncommitted) // renewals fail too
 	require.ErrorIs(t, sqltest.Settle(c, d, ack), errAnswerLost)
 	ended := func() bool {
 		return sqltest.One[int](t, &db.db, "SELECT locked_until < ? FROM jobs", time.Now().UnixMicro()) == 1
@@ -122,8 +122,8 @@ func TestALostAnswerAfterTheLeaseIsALostLease(t *testing.T) {
 	assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
 }
 
-// A renewal without an answer leaves two tokens that may be true. Neither a
-// settlement nor the next renewal takes the lease for lost.
+// After a renewal loses its reply, the row may have either of two tokens. Neither a settlement nor
+// the next renewal may treat the lease as lost.
 func TestALostAnswerOfARenewal(t *testing.T) {
 	for name, mode := range map[string]int32{"committed": committed, "not committed": uncommitted} {
 		t.Run(name, func(t *testing.T) {
@@ -140,19 +140,20 @@ func TestALostAnswerOfARenewal(t *testing.T) {
 			if mode == committed {
 				require.Eventually(t, func() bool { return sqltest.One[int64](t, &db.db, "SELECT max(locked_until) FROM jobs") > token }, deadline, time.Millisecond)
 			} else {
-				time.Sleep(250 * time.Millisecond) // a renewal falls into it; if none did, the rest must hold all the same
+				time.Sleep(250 * time.Millisecond) // long enough for a renewal; the test also holds if none ran
 			}
 			lose.Store(answers)
 			require.NoError(t, sqltest.Settle(c, ds[0], ack))
 			now := sqltest.One[int64](t, &db.db, "SELECT max(locked_until) FROM jobs")
-			require.Eventually(t, func() bool { return sqltest.One[int64](t, &db.db, "SELECT max(locked_until) FROM jobs") > now }, deadline, time.Millisecond, "renewal goes on")
+			require.Eventually(t, func() bool { return sqltest.One[int64](t, &db.db, "SELECT max(locked_until) FROM jobs") > now }, deadline, time.Millisecond, "renewals must continue")
 			require.NoError(t, sqltest.Settle(c, ds[1], ack))
 			assert.Empty(t, lost)
 		})
 	}
 }
 
-// Several renewals without an answer, one after the other, leave as many tokens: the one that is true may be the first of them.
+// Several renewals in a row lose their replies, and only the first took effect. The ack still
+// succeeds.
 func TestLostAnswersOfRenewals(t *testing.T) {
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(2*time.Second))
@@ -166,13 +167,13 @@ func TestLostAnswersOfRenewals(t *testing.T) {
 	lose.Store(committed)
 	require.Eventually(t, func() bool { return sqltest.One[int64](t, &db.db, token) > claimed }, deadline, time.Millisecond)
 	lose.Store(uncommitted)
-	time.Sleep(500 * time.Millisecond) // two more renewals fall into it
+	time.Sleep(500 * time.Millisecond) // long enough for two more renewals
 	lose.Store(answers)
 	require.NoError(t, sqltest.Settle(c, d, ack))
 }
 
-// A claim without an answer may have counted an attempt; the row comes again
-// when its lease ends, and is not lost.
+// A claim that loses its reply may have used an attempt. The row is delivered once its lease
+// expires.
 func TestALostAnswerOfAClaim(t *testing.T) {
 	for name, mode := range map[string]int32{"committed": committed, "not committed": uncommitted} {
 		t.Run(name, func(t *testing.T) {
@@ -194,7 +195,8 @@ func TestALostAnswerOfAClaim(t *testing.T) {
 	}
 }
 
-// An event whose commit had no answer is not made true a second time, however its row has left the queue.
+// An event whose commit reply was lost is not applied twice, however it removed the row from the
+// queue.
 func TestALostAnswerOfAnEvent(t *testing.T) {
 	for name, leave := range map[string]string{
 		"deleted": "DELETE FROM jobs WHERE id = :id", "another group": "UPDATE jobs SET queue = 'archive' WHERE id = :id", "processed": "UPDATE jobs SET processed_at = 1 WHERE id = :id",
@@ -224,7 +226,8 @@ func TestALostAnswerOfAnEvent(t *testing.T) {
 	}
 }
 
-// The same in a handler's transaction: what is told of it is what became of it.
+// An event's commit loses its reply in a handler's transaction. Settle succeeds only if the commit
+// took effect.
 func TestALostAnswerOfAnEventInATransaction(t *testing.T) {
 	for took, want := range map[bool]string{true: "archive 1", false: "main 0"} {
 		db := openFile(t, Options{})

@@ -7,7 +7,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// plans are the tables whose SQL and whose query plans are held fast.
+// plans returns the tables whose SQL and query plans are tested.
 func plans() []sqltest.Golden {
 	standard := sqlq.Standard("jobs", "main")
 	grouped := sqltest.Needed(standard, sqlq.Lease{})
@@ -43,7 +43,7 @@ func plans() []sqltest.Golden {
 	}
 }
 
-// TestSQL holds the text of every statement against its golden file.
+// TestSQL compares every generated statement with its golden file.
 func TestSQL(t *testing.T) {
 	for _, p := range plans() {
 		t.Run(p.Name, func(t *testing.T) { p.Compare(t, &openFile(t, Options{}).db) })

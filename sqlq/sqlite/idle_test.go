@@ -15,7 +15,7 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// With half a second a Poll that is two queries a second.
+// With the default poll interval of half a second, an idle queue costs two queries per second.
 func TestAnIdleConsumerReadsOnceAPoll(t *testing.T) {
 	assert.Equal(t, 500*time.Millisecond, defaultPoll)
 	db := openFile(t, Options{})
@@ -31,7 +31,7 @@ func TestIdleQueuesWithDelayedRowsShareALook(t *testing.T) {
 	eachShape(t, func(t *testing.T, db *DB, shape sqltest.IdleShape) { sqltest.IdleDelayed(t, &db.db, shape) })
 }
 
-// A round reads as many pages whether few or many rows are delayed.
+// The shared poll reads about as many pages whether few or many rows are delayed.
 func TestARoundDoesNotWalkOverDelayedRows(t *testing.T) {
 	eachShape(t, func(t *testing.T, db *DB, shape sqltest.IdleShape) {
 		text, err := db.Queue(shape.Table).SQL(t.Context(), settle.Options{})
@@ -68,7 +68,7 @@ func eachShape(t *testing.T, test func(*testing.T, *DB, sqltest.IdleShape)) {
 	}
 }
 
-// With a poll of an hour, what happens in this process wakes the consumer.
+// Activity in the same process wakes a consumer whose poll interval is an hour.
 func TestAConsumerIsWokenByThisProcess(t *testing.T) {
 	wakes := sqltest.Wakes()
 	wakes["publish through another handle"] = func(t *testing.T, db *engine.Database, q *engine.Queue, _ settle.Consumer, _ *settle.Delivery) {
@@ -83,13 +83,14 @@ func TestAConsumerIsWokenByThisProcess(t *testing.T) {
 	}
 }
 
-// What a transaction of the caller's publishes is seen soon after its commit, though nobody tells of that.
+// A message published in an application's transaction is delivered soon after the commit, although
+// nothing notifies the consumer.
 func TestWhatATransactionPublishesIsLookedFor(t *testing.T) {
 	db := openFile(t, Options{})
 	sqltest.Uncommitted(t, &db.db, newQueue(t, db, leased(time.Minute)).Queue)
 }
 
-// A dead group is a queue like any other: its consumer is woken by a dead letter.
+// A dead-letter group is an ordinary queue: a new dead letter wakes its consumer.
 func TestAConsumerOfDeadLettersIsWoken(t *testing.T) {
 	db := openFile(t, Options{Poll: time.Hour})
 	q := newQueue(t, db, leased(time.Minute))
@@ -103,7 +104,7 @@ func TestAConsumerOfDeadLettersIsWoken(t *testing.T) {
 	require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], bury))
 	d := (<-got)[0]
 	assert.Equal(t, "x", string(d.Body))
-	assert.Equal(t, 2, d.Attempt, "a dead letter keeps its count")
+	assert.Equal(t, 2, d.Attempt, "a dead letter keeps its attempt count")
 }
 
 func TestStopEndsAReceiveThatWaits(t *testing.T) {

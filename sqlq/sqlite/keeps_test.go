@@ -11,7 +11,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// What is no text is refused before anything is written, as on every database.
+// Invalid text fails validation before anything is written, as on the other databases. The caller's
+// transaction can still commit.
 func TestATransactionOutlivesWhatItsTableCannotKeep(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -26,7 +27,7 @@ func TestATransactionOutlivesWhatItsTableCannotKeep(t *testing.T) {
 	assert.Equal(t, good, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
 }
 
-// begins returns what begins a transaction of the pool.
+// begins returns a function that starts a transaction on the application's pool.
 func begins(db *DB) sqltest.Begin {
 	return func(t testing.TB) (engine.Execer, func() error) {
 		tx, err := db.SQL().BeginTx(t.Context(), nil)
@@ -36,21 +37,21 @@ func begins(db *DB) sqltest.Begin {
 	}
 }
 
-// A message that a trigger keeps out in silence is not published.
+// Publishing fails for a message whose INSERT a trigger silently skips.
 func TestAMessageThatIsKeptOut(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	sqltest.KeptOut(t, &db.db, begins(db))
 }
 
-// A message that a trigger puts elsewhere is published.
+// Publishing succeeds for a message that a trigger redirects to another table.
 func TestAMessageThatATriggerPutsElsewhere(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	sqltest.PutElsewhere(t, &db.db, begins(db))
 }
 
-// What only the database can refuse costs the caller's transaction that message alone.
+// If the database rejects a message in the caller's transaction, only that message fails.
 func TestATransactionOutlivesWhatTheDatabaseRefuses(t *testing.T) {
 	t.Parallel()
 	for name, rule := range sqltest.Within {

@@ -16,9 +16,9 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// This file kills other processes that work off the queue in a file.
+// This file tests consumers in child processes that get killed.
 
-// roles are what another process can be; the file is its argument.
+// roles are the programs that a child process can run. Each takes the database path.
 var roles = map[string]func(args []string) error{
 	"worker":   role(func(db *DB) error { return sqltest.Worker(handleKilled(db.Queue(killTable()))) }),
 	"suicide":  role(func(db *DB) error { return sqltest.Suicide(db.Queue(leased(200 * time.Millisecond)).Queue) }),
@@ -46,7 +46,8 @@ func handleKilled(q *Queue) sqltest.Handle {
 	}
 }
 
-// childAdvisory opens an advisory queue, says so, and goes on until it is killed.
+// childAdvisory consumes with advisory locks. Its handler prints "working" and blocks until the
+// process is killed.
 func childAdvisory(db *DB) error {
 	rt := &settle.Runtime{Logger: sqltest.Quiet, StartTimeout: deadline}
 	rt.Handle(db.Queue(advisory("{id}")), func(context.Context, *settle.Delivery) settle.Outcome {
@@ -77,8 +78,8 @@ func TestTwoProcessesShareAFile(t *testing.T) {
 	sqltest.SharedTable(t, &db.db, q.Queue, func() *sqltest.Process { return sqltest.Spawn(t, "worker", path) })
 }
 
-// Advisory locks live in one process: another one on the same table is refused,
-// until the first has ended, however that was.
+// Advisory locks are held in memory, so a second process cannot consume the table until the first
+// has exited or been killed.
 func TestAnAdvisoryTableIsOneProcesss(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	db := openPath(t, path, Options{})
@@ -91,13 +92,13 @@ func TestAnAdvisoryTableIsOneProcesss(t *testing.T) {
 	assert.ErrorContains(t, config, "another process")
 	other := advisory("{id}")
 	other.Name = "elsewhere"
-	sqltest.Open(t, newQueue(t, db, other), settle.Registration{}) // another table is another matter
+	sqltest.Open(t, newQueue(t, db, other), settle.Registration{}) // other tables are not affected
 	p.Kill()
 	c := sqltest.Open(t, q, settle.Registration{})
 	d := sqltest.Receive(t, c, 1)[0]
-	assert.Equal(t, 2, d.Attempt, "the crash spent one, and its lock went with it")
+	assert.Equal(t, 2, d.Attempt, "the crash must use an attempt and release the lock")
 
 	second := sqltest.Spawn(t, "advisory", path)
 	out := strings.Join(second.Lines(3), "\n")
-	assert.Contains(t, out, "another process", "and the other way round")
+	assert.Contains(t, out, "another process", "this process must lock out the child too")
 }

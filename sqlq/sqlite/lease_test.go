@@ -16,7 +16,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// leased is the standard table with the given lease.
+// leased returns the standard table with the given lease duration.
 func leased(d time.Duration) sqlq.Table {
 	t := sqlq.Standard("jobs", "main")
 	t.Form = sqlq.Lease{For: d}
@@ -28,11 +28,11 @@ func TestClaimCountsTheAttemptAndTakesTheLease(t *testing.T) {
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(time.Minute))
 	sqltest.Publish(t, q, "a")
-	require.EqualValues(t, 1, sqltest.One[int](t, &db.db, "SELECT attempt FROM jobs"), "a new row's next delivery is its first")
+	require.EqualValues(t, 1, sqltest.One[int](t, &db.db, "SELECT attempt FROM jobs"), "a new row starts at attempt 1")
 	before := time.Now()
 	d := sqltest.Receive(t, sqltest.Open(t, q, settle.Registration{}), 1)[0]
 	assert.Equal(t, 1, d.Attempt)
-	assert.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT attempt FROM jobs"), "a crash now must have spent the attempt")
+	assert.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT attempt FROM jobs"), "the claim must count the attempt, in case of a crash")
 	until := time.UnixMicro(sqltest.One[int64](t, &db.db, "SELECT locked_until FROM jobs"))
 	assert.WithinRange(t, until, before.Add(time.Minute), time.Now().Add(time.Minute))
 }
@@ -42,7 +42,7 @@ func TestVerdictsOnALeasedRow(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		verdict settle.Verdict
-		want    string // group, attempt, free, cause of the row; empty: no row
+		want    string // the row's group, attempt, lease state and cause; empty if it is deleted
 	}{
 		{"ack", ack, ""},
 		{"drop", drop, ""},
@@ -70,7 +70,7 @@ func TestVerdictsOnALeasedRow(t *testing.T) {
 				assert.WithinRange(t, time.UnixMicro(after), before, time.Now(), "the time of dead-lettering")
 				return
 			}
-			assert.Equal(t, due, after, "it keeps its place")
+			assert.Equal(t, due, after, "the due time must not change")
 		})
 	}
 }
@@ -85,11 +85,10 @@ func TestADelayedRetryIsDueThatMuchLater(t *testing.T) {
 	require.NoError(t, sqltest.Settle(c, d, settle.Verdict{Action: settle.ActionRetry, Delay: time.Hour + time.Nanosecond}))
 	due := time.UnixMicro(sqltest.One[int64](t, &db.db, "SELECT retry_after FROM jobs"))
 	assert.WithinRange(t, due, before.Add(time.Hour+time.Nanosecond).Truncate(time.Microsecond), time.Now().Add(time.Hour+time.Microsecond))
-	sqltest.Nothing(t, c, "a row that is not due is nobody's")
+	sqltest.Nothing(t, c, "the row is not due yet")
 }
 
-// A settlement whose lease was taken over settles nothing, and does not stand in the
-// way of the others in its batch.
+// One row of a batch has lost its lease. Its ack fails and the others succeed.
 func TestALostLeaseIsLostForItsRowAlone(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -98,7 +97,7 @@ func TestALostLeaseIsLostForItsRowAlone(t *testing.T) {
 	c := sqltest.Open(t, q, settle.Registration{Workers: 3})
 	ds := sqltest.Receive(t, c, 3)
 	require.Len(t, ds, 3)
-	// Another process has b now: a later token.
+	// Imitate another process claiming b by changing its token.
 	sqltest.Exec(t, &db.db, "UPDATE jobs SET locked_until = locked_until + 1 WHERE payload = 'b'")
 	batch := []settle.Settlement{{Delivery: ds[0], Verdict: ack}, {Delivery: ds[1], Verdict: ack}, {Delivery: ds[2], Verdict: ack}}
 	c.Settle(t.Context(), batch)
@@ -107,11 +106,11 @@ func TestALostLeaseIsLostForItsRowAlone(t *testing.T) {
 	assert.Contains(t, batch[1].Err.Error(), "row 2")
 	assert.NoError(t, batch[2].Err)
 	assert.Equal(t, "b", sqltest.One[string](t, &db.db, "SELECT group_concat(payload) FROM jobs"))
-	require.ErrorIs(t, sqltest.Settle(c, ds[1], ack), settle.ErrLeaseLost, "and it stays lost")
+	require.ErrorIs(t, sqltest.Settle(c, ds[1], ack), settle.ErrLeaseLost, "a second ack must fail too")
 }
 
-// Each part of the fence counts: the row that comes back with the same id, with
-// the same attempt or with the same token is not the delivery's. Who deletes the row has cancelled its message.
+// If a row's attempt or lease token changes, every verdict fails with ErrLeaseLost. If the row is
+// deleted, it fails with ErrCancelled.
 func TestTheFence(t *testing.T) {
 	t.Parallel()
 	for change, is := range map[string]error{
@@ -131,13 +130,14 @@ func TestTheFence(t *testing.T) {
 				rows := "SELECT coalesce(group_concat(queue || attempt || coalesce(locked_until, '-') || retry_after), 'none') FROM jobs"
 				was := sqltest.One[string](t, &db.db, rows)
 				require.ErrorIs(t, sqltest.Settle(c, d, v), is)
-				assert.Equal(t, was, sqltest.One[string](t, &db.db, rows), "a settlement that is lost changes nothing")
+				assert.Equal(t, was, sqltest.One[string](t, &db.db, rows), "a failed settlement must not change the row")
 			})
 		}
 	}
 }
 
-// A lease that ended and that nobody took is still good: the message need not come twice.
+// An ack depends on the lease token. It fails if locked_until was changed, and succeeds under a
+// short lease that no other consumer has taken over.
 func TestALeaseThatEndedUntakenStillSettles(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -147,7 +147,7 @@ func TestALeaseThatEndedUntakenStillSettles(t *testing.T) {
 	d := sqltest.Receive(t, c, 1)[0]
 	past := time.Now().Add(-time.Hour).UnixMicro()
 	sqltest.Exec(t, &db.db, "UPDATE jobs SET locked_until = ?", past)
-	require.ErrorIs(t, sqltest.Settle(c, d, ack), settle.ErrLeaseLost, "with another token it is not ours")
+	require.ErrorIs(t, sqltest.Settle(c, d, ack), settle.ErrLeaseLost, "the token has changed")
 
 	sqltest.Publish(t, q, "b")
 	short := sqltest.Open(t, db.Queue(leased(100*time.Millisecond)), settle.Registration{})
@@ -160,7 +160,7 @@ func TestAnEndedLeaseComesAgainAsTheNextAttempt(t *testing.T) {
 	db := openFile(t, Options{Poll: time.Hour}) // the end of the lease must wake the consumer, not the poll
 	q := newQueue(t, db, leased(time.Minute))
 	sqltest.Publish(t, q, "a")
-	// What a process leaves that was killed: an attempt counted and a lease.
+	// Imitate a killed process, which leaves a counted attempt and a lease.
 	sqltest.Exec(t, &db.db, "UPDATE jobs SET attempt = 2, locked_until = ?", time.Now().Add(150*time.Millisecond).UnixMicro())
 	d := sqltest.Receive(t, sqltest.Open(t, q, settle.Registration{}), 1)[0]
 	assert.Equal(t, 2, d.Attempt)
@@ -173,12 +173,12 @@ func TestALeaseIsRenewedAsLongAsItsHandlerWorks(t *testing.T) {
 	c, other := sqltest.Open(t, q, settle.Registration{}), sqltest.Open(t, q, settle.Registration{})
 	d := sqltest.Receive(t, c, 1)[0]
 	first := sqltest.One[int64](t, &db.db, "SELECT locked_until FROM jobs")
-	// Five leases later it is still ours.
+	// Wait until renewals have extended the lease by five times its duration.
 	require.Eventually(t, func() bool {
 		return sqltest.One[int64](t, &db.db, "SELECT locked_until FROM jobs") > first+time.Second.Microseconds()
 	}, deadline, 10*time.Millisecond)
-	sqltest.Nothing(t, other, "nobody else may have it")
-	require.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT attempt FROM jobs"), "a renewal counts nothing")
+	sqltest.Nothing(t, other, "the row is still leased")
+	require.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT attempt FROM jobs"), "a renewal must not use an attempt")
 	require.NoError(t, sqltest.Settle(c, d, ack))
 }
 
@@ -201,17 +201,17 @@ func TestARenewalThatFindsTheRowGoneTellsTheHandler(t *testing.T) {
 				assert.Same(t, ds[0], n.Delivery)
 				assert.ErrorIs(t, n.Err, want.Err)
 			case <-time.After(deadline):
-				require.Fail(t, "nobody was told")
+				require.Fail(t, "no notice was reported")
 			}
 			require.ErrorIs(t, sqltest.Settle(c, ds[0], ack), want.Err)
-			require.NoError(t, sqltest.Settle(c, ds[1], ack), "the other row's renewal goes on")
-			assert.Empty(t, lost, "each loss is told once")
+			require.NoError(t, sqltest.Settle(c, ds[1], ack), "the other row must keep its lease")
+			assert.Empty(t, lost, "each loss must be reported once")
 		})
 	}
 }
 
-// While the database read-only, leases end. Their handlers are told
-// when that is so, and what nobody took meanwhile settles all the same.
+// Another writer blocks renewals until the lease expires, which is reported. No other consumer
+// claimed the row, so the ack succeeds once the writer is gone.
 func TestALeaseThatCannotBeRenewedIsTold(t *testing.T) {
 	db := openFile(t, Options{BusyTimeout: 50 * time.Millisecond})
 	q := newQueue(t, db, leased(200*time.Millisecond))
@@ -219,24 +219,23 @@ func TestALeaseThatCannotBeRenewedIsTold(t *testing.T) {
 	lost := make(chan settle.Notice, 8)
 	c := sqltest.Open(t, q, settle.Registration{Notify: func(n settle.Notice) { lost <- n }})
 	d := sqltest.Receive(t, c, 1)[0]
-	tx, err := db.SQL().Begin() // a writer that stays
+	tx, err := db.SQL().Begin() // holds the write lock
 	require.NoError(t, err)
 	select {
 	case n := <-lost:
 		assert.Equal(t, settle.NoticeLeaseLost, n.Kind)
 		assert.ErrorIs(t, n.Err, settle.ErrLeaseLost)
 	case <-time.After(deadline):
-		require.Fail(t, "nobody was told")
+		require.Fail(t, "no notice was reported")
 	}
 	err = sqltest.Settle(c, d, ack)
 	require.Error(t, err)
-	require.NotErrorIs(t, err, settle.ErrLeaseLost, "the database was busy: that can be tried again")
+	require.NotErrorIs(t, err, settle.ErrLeaseLost, "a busy database is a retryable error")
 	require.NoError(t, tx.Rollback())
 	require.NoError(t, sqltest.Settle(c, d, ack))
 }
 
-// Renewals and settlements of the same rows, as fast as they go: no lease is
-// lost, because neither sees the other half done.
+// Renewals race with settlements of the same rows. No lease may be reported as lost.
 func TestRenewalAndSettlementKeepOutOfEachOthersWay(t *testing.T) {
 	const rows = 400
 	db := openFile(t, Options{})
@@ -299,7 +298,7 @@ func TestCloseGivesBackWhatWasNeverSettled(t *testing.T) {
 	require.NoError(t, c.Close(t.Context()))
 	require.ErrorIs(t, sqltest.Settle(c, d, ack), settle.ErrLeaseLost)
 	again := sqltest.Receive(t, sqltest.Open(t, q, settle.Registration{}), 1)[0]
-	assert.Equal(t, 2, again.Attempt, "its handler may have begun")
+	assert.Equal(t, 2, again.Attempt, "the attempt counts, because the handler may have started")
 }
 
 func TestAShutdownReturnsPromptlyWhileAnotherProcessWrites(t *testing.T) {

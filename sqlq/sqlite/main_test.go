@@ -37,7 +37,7 @@ func openPath(t testing.TB, path string, o Options) *DB {
 	return db
 }
 
-// newQueue makes the table and returns its queue.
+// newQueue creates the table and returns its queue.
 func newQueue(t testing.TB, db *DB, table sqlq.Table) *Queue {
 	t.Helper()
 	q := db.Queue(table)

@@ -25,7 +25,7 @@ func ownTable() sqlq.Table {
 	return sqlq.Table{Name: "own", ID: "id", Payload: "body", Attempt: "try", RetryAfter: "due", LockedUntil: "lock"}
 }
 
-// What a table cannot have is refused at Open, with the setting and what to do.
+// Open rejects an unusable table with an error that names the setting and the problem.
 func TestTablesThatAreRefused(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -78,7 +78,7 @@ func TestTablesThatAreRefused(t *testing.T) {
 			q := invalid.Check(t, &db.db, ownTable())
 			if !strings.HasPrefix(c.setting, "Statements") && c.setting != "AdvisoryLock.Key" {
 				var config *settle.ConfigError
-				require.ErrorAs(t, q.Publish(t.Context(), settle.Message{}), &config, "Publish says the same")
+				require.ErrorAs(t, q.Publish(t.Context(), settle.Message{}), &config, "Publish must return the same error")
 				assert.Equal(t, c.setting, config.Setting)
 			}
 		})
@@ -136,8 +136,8 @@ func TestPathsAndOptionsThatAreRefused(t *testing.T) {
 	require.ErrorContains(t, err, "nil")
 }
 
-// What is wrong with the file comes back from the first call that needs it, and
-// from Open of the queue, with what to do.
+// An unusable database file is reported by the queue's Open, and by any other call that needs the
+// file.
 func TestFilesThatAreWrong(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -152,7 +152,7 @@ func TestFilesThatAreWrong(t *testing.T) {
 		q := db.Queue(leased(time.Minute))
 		err := sqltest.Refusal(t, q, settle.Registration{})
 		assert.ErrorContains(t, err, c.says)
-		assert.ErrorContains(t, err, c.path, "it names the file")
+		assert.ErrorContains(t, err, c.path, "the error must name the file")
 		assert.ErrorContains(t, q.Publish(t.Context(), settle.Message{}), c.says)
 		assert.ErrorContains(t, q.CreateTable(t.Context()), c.says)
 	}
@@ -174,8 +174,7 @@ func TestAReadOnlyDatabaseIsRefused(t *testing.T) {
 	assert.Equal(t, 1, sqltest.One[int](t, &q.db.db, "SELECT attempt FROM jobs"))
 }
 
-// A database that another process keeps locked is an error that may pass: the
-// runtime tries again until its StartTimeout.
+// A locked database is a temporary error, so the runtime retries until its StartTimeout.
 func TestALockedDatabaseIsAnErrorThatMayPass(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "q.db")
@@ -195,7 +194,7 @@ func TestALockedDatabaseIsAnErrorThatMayPass(t *testing.T) {
 	sqltest.Open(t, q, settle.Registration{})
 }
 
-// A database that may not grow takes no more messages and loses none.
+// A database at its size limit rejects new messages and loses none.
 func TestAFullDiskLosesNothing(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	roomy := newQueue(t, openPath(t, path, Options{}), leased(time.Minute))
@@ -215,16 +214,16 @@ func TestAFullDiskLosesNothing(t *testing.T) {
 		}
 		require.ErrorContains(t, err, "full")
 		require.ErrorContains(t, err, "free some space")
-		require.False(t, settle.IsPermanent(err), "there may be room later")
+		require.False(t, settle.IsPermanent(err), "space may be freed later")
 		break
 	}
 	require.NotZero(t, sent)
-	// A claim may need a page too. If it gets none it fails, and claims nothing.
+	// A claim may need a new page too. If it gets none, it fails and claims nothing.
 	c := sqltest.Open(t, q, settle.Registration{Workers: 100})
 	if _, err := c.Receive(t.Context(), make([]*settle.Delivery, 100)); err != nil {
 		require.ErrorContains(t, err, "full")
 		var config *settle.ConfigError
-		require.NotErrorAs(t, err, &config, "it may pass")
+		require.NotErrorAs(t, err, &config, "the error must be retryable")
 		require.Equal(t, sent, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs WHERE attempt = 1 AND locked_until IS NULL"))
 	}
 	c = sqltest.Open(t, roomy, settle.Registration{Workers: 100})
@@ -236,10 +235,10 @@ func TestAFullDiskLosesNothing(t *testing.T) {
 			require.NoError(t, sqltest.Settle(c, d, ack))
 		}
 	}
-	require.NoError(t, q.Publish(t.Context(), settle.Message{Body: body}), "there is room again")
+	require.NoError(t, q.Publish(t.Context(), settle.Message{Body: body}), "the acks freed space")
 }
 
-// While a reader stays the WAL takes all that is written. Afterwards the disk gets its room back.
+// The WAL grows while a reader is open, and is truncated after the reader closes.
 func TestTheWALIsCutBack(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -260,7 +259,7 @@ func TestTheWALIsCutBack(t *testing.T) {
 	require.Greater(t, size(), int64(maxWAL))
 
 	require.NoError(t, reader.Close())
-	for range 2 { // the first ends with a checkpoint, and the second begins the WAL anew
+	for range 2 { // the first ends with a checkpoint, and the second restarts the WAL
 		require.NoError(t, q.Publish(t.Context(), settle.Message{}))
 	}
 	assert.LessOrEqual(t, size(), int64(maxWAL))
@@ -289,7 +288,7 @@ func TestWrap(t *testing.T) {
 	pool.SetMaxOpenConns(3)
 	narrow, err := Wrap(pool, Options{})
 	require.NoError(t, err)
-	sqltest.Open(t, narrow.Queue(leased(time.Minute)), settle.Registration{}) // with room for one consumer
+	sqltest.Open(t, narrow.Queue(leased(time.Minute)), settle.Registration{}) // the pool is large enough for one consumer
 	assert.Equal(t, "SetMaxOpenConns", sqltest.Refusal(t, narrow.Queue(leased(time.Minute)), settle.Registration{}).Setting)
 
 	memory, err := sql.Open("sqlite", ":memory:")
@@ -300,9 +299,9 @@ func TestWrap(t *testing.T) {
 	assert.ErrorContains(t, sqltest.Refusal(t, inMemory.Queue(leased(time.Minute)), settle.Registration{}), "in-memory")
 }
 
-// A table that is there without the columns is refused before anything is made: an
-// index on names that are no columns would be one on text constants, and wrong
-// once the columns come.
+// CreateTable rejects an existing table that lacks columns, before it creates any index. SQLite
+// would treat the unknown column names as text constants, and the index would be wrong once the
+// columns were added.
 func TestCreateTableRefusesATableWithoutItsColumns(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "q.db")
@@ -315,11 +314,11 @@ func TestCreateTableRefusesATableWithoutItsColumns(t *testing.T) {
 	var config *settle.ConfigError
 	require.ErrorAs(t, q.CreateTable(t.Context()), &config)
 	assert.Equal(t, "Group", config.Setting)
-	_, err = db.SQL().Exec(q.Schema()) // by other means
+	_, err = db.SQL().Exec(q.Schema()) // the exported schema must fail too
 	assert.ErrorContains(t, err, "no such column")
 	var made int
 	require.NoError(t, db.SQL().QueryRow(`SELECT count(*) FROM sqlite_schema WHERE tbl_name = 'jobs' AND type = 'index'`).Scan(&made))
-	assert.Zero(t, made, "nothing was made")
+	assert.Zero(t, made, "no index may be created")
 }
 
 func TestHandleTxWithoutItsQueueOrHandler(t *testing.T) {
@@ -341,7 +340,8 @@ func TestHandleTxWithoutItsQueueOrHandler(t *testing.T) {
 	}
 }
 
-// Who forgets the group of a table that has several queues would take the rows of all of them.
+// A queue without a group on a table with several queues would claim the rows of all of them.
+// CreateTable fails and Open warns.
 func TestAForgottenGroupIsTold(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -367,7 +367,7 @@ func TestCreateTableAndSchema(t *testing.T) {
 			q := db.Queue(p.Table)
 			require.NoError(t, q.CreateTable(t.Context()))
 			sqltest.Publish(t, q, "kept")
-			require.NoError(t, q.CreateTable(t.Context()), "a table that is there is left alone")
+			require.NoError(t, q.CreateTable(t.Context()), "an existing table must be left unchanged")
 			n, err := q.Len(t.Context())
 			require.NoError(t, err)
 			assert.Equal(t, 1, n)
@@ -378,7 +378,7 @@ func TestCreateTableAndSchema(t *testing.T) {
 			assert.Equal(t, sqltest.One[string](t, &db.db, all), sqltest.One[string](t, &byText.db, all))
 			sqltest.Exec(t, &byText.db, "INSERT INTO jobs (payload"+group(p, ", queue")+") VALUES ('by hand'"+group(p, ", 'main'")+")")
 			c := sqltest.Open(t, byText.Queue(p.Table), settle.Registration{})
-			assert.Equal(t, []string{"by hand"}, sqltest.Bodies(sqltest.Receive(t, c, 1)), "the defaults make a row that is due")
+			assert.Equal(t, []string{"by hand"}, sqltest.Bodies(sqltest.Receive(t, c, 1)), "a row with default values must be due")
 		})
 	}
 }
@@ -390,7 +390,7 @@ func group(p sqltest.Golden, s string) string {
 	return s
 }
 
-// Several processes may make one file at the same time.
+// Several processes can create the same database file concurrently.
 func TestOneFileMadeByManyAtOnce(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "q.db")
@@ -416,8 +416,7 @@ func TestPathsHoldAnything(t *testing.T) {
 	}
 }
 
-// A relative path is that of the directory where Open was called, also for
-// connections that are made later.
+// A relative path is resolved when Open is called, and applies to later connections too.
 func TestARelativePathStaysWhereItWas(t *testing.T) {
 	here, there := t.TempDir(), t.TempDir()
 	t.Chdir(here)
@@ -439,7 +438,7 @@ func TestARelativePathStaysWhereItWas(t *testing.T) {
 	}
 }
 
-// An attached database is a schema.
+// Table.Schema can name an attached database.
 func TestATableInAnAttachedDatabase(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

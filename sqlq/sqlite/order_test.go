@@ -16,7 +16,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// drainAll receives and acknowledges everything, n at a time, and returns it in order.
+// drainAll receives and acks up to n rows at a time until the query left returns 0. It returns the
+// bodies in delivery order.
 func drainAll(t testing.TB, db *DB, c settle.Consumer, n int, left string) []string {
 	t.Helper()
 	var got []string
@@ -43,8 +44,8 @@ func TestPriorityGoesBeforeAge(t *testing.T) {
 	assert.Equal(t, []string{"9/5", "5/1", "5/4", "0/0", "0/2", "-3/3"}, drainAll(t, db, c, 4, "SELECT count(*) FROM jobs"))
 }
 
-// A table of the user's, whose RetryAfter and Priority may be NULL: the first is
-// due since ever, the second is the lowest.
+// In a custom table, a NULL RetryAfter is the earliest due time and a NULL Priority is the lowest
+// priority.
 func TestNullsAreDueAndLast(t *testing.T) {
 	t.Parallel()
 	for _, priority := range []string{"", "p"} {
@@ -67,12 +68,12 @@ func TestNullsAreDueAndLast(t *testing.T) {
 				want = "high null null2 early late low"
 			}
 			assert.Equal(t, want, strings.Join(drainAll(t, db, c, 2, "SELECT count(*) - 1 FROM own"), " "))
-			sqltest.Nothing(t, c, "what is left is not due")
+			sqltest.Nothing(t, c, "the remaining row is not due")
 		})
 	}
 }
 
-// A million rows of a high priority that are not due must not hide the one that is.
+// Delayed rows of higher priorities do not hide a due row of a lower priority.
 func TestDelayedRowsOfAHighPriorityDoNotHideOthers(t *testing.T) {
 	t.Parallel()
 	table := leased(time.Minute)
@@ -112,17 +113,17 @@ func TestFIFOHasOneRowOfAKeyInWork(t *testing.T) {
 	publishKeyed(t, q, "a-1", "a-2", "b-1", "a-3", "b-2", "-1", "-2")
 	c, other := sqltest.Open(t, q, settle.Registration{Workers: 9}), sqltest.Open(t, q, settle.Registration{Workers: 9})
 	first := sqltest.Receive(t, c, 9)
-	assert.Equal(t, []string{"a-1", "b-1", "-1", "-2"}, sqltest.Bodies(first), "the head of each key, and what has none")
-	sqltest.Nothing(t, other, "every key has one in work")
+	assert.Equal(t, []string{"a-1", "b-1", "-1", "-2"}, sqltest.Bodies(first), "the first row of each key, and all rows without a key")
+	sqltest.Nothing(t, other, "every key has a row in flight")
 
 	require.NoError(t, sqltest.Settle(c, first[1], ack))
 	second := sqltest.Receive(t, other, 9)
 	assert.Equal(t, []string{"b-2"}, sqltest.Bodies(second))
 	require.NoError(t, sqltest.Settle(c, first[0], retry))
 	again := sqltest.Receive(t, other, 9)
-	assert.Equal(t, []string{"a-1"}, sqltest.Bodies(again), "one that is retried stays the head")
+	assert.Equal(t, []string{"a-1"}, sqltest.Bodies(again), "a retried row stays first in its key")
 	require.NoError(t, sqltest.Settle(other, again[0], settle.Verdict{Action: settle.ActionRetry, Delay: time.Hour}))
-	assert.Equal(t, []string{"a-2"}, sqltest.Bodies(sqltest.Receive(t, c, 9)), "one that is delayed goes behind what is due before it")
+	assert.Equal(t, []string{"a-2"}, sqltest.Bodies(sqltest.Receive(t, c, 9)), "a delayed row goes behind rows that are due earlier")
 }
 
 func TestFIFOWithoutKeysIsOneLine(t *testing.T) {
@@ -133,7 +134,7 @@ func TestFIFOWithoutKeysIsOneLine(t *testing.T) {
 	c, other := sqltest.Open(t, q, settle.Registration{Workers: 9}), sqltest.Open(t, q, settle.Registration{Workers: 9})
 	first := sqltest.Receive(t, c, 9)
 	require.Equal(t, []string{"1"}, sqltest.Bodies(first))
-	sqltest.Nothing(t, other, "one is in work")
+	sqltest.Nothing(t, other, "a row is in flight")
 	require.NoError(t, sqltest.Settle(c, first[0], retry))
 	first = sqltest.Receive(t, other, 9)
 	require.Equal(t, []string{"1"}, sqltest.Bodies(first))
@@ -141,7 +142,7 @@ func TestFIFOWithoutKeysIsOneLine(t *testing.T) {
 	assert.Equal(t, []string{"2"}, sqltest.Bodies(sqltest.Receive(t, c, 9)))
 }
 
-// A key with more rows than a claim looks at must not hide the others.
+// One key has more rows than a claim scans. Other keys are still delivered.
 func TestAFIFOKeyWithALongLineDoesNotHideOthers(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -154,11 +155,12 @@ func TestAFIFOKeyWithALongLineDoesNotHideOthers(t *testing.T) {
 	publishKeyed(t, q, "z-1", "z-2", "y-1")
 	c := sqltest.Open(t, q, settle.Registration{Workers: 9})
 	assert.Equal(t, []string{"0"}, sqltest.Bodies(sqltest.Receive(t, c, 9)))
-	assert.Equal(t, []string{"z-1", "y-1"}, sqltest.Bodies(sqltest.Receive(t, c, 9)), "in the order of their age")
-	sqltest.Nothing(t, c, "every key has one in work")
+	assert.Equal(t, []string{"z-1", "y-1"}, sqltest.Bodies(sqltest.Receive(t, c, 9)), "oldest first")
+	sqltest.Nothing(t, c, "every key has a row in flight")
 }
 
-// An ended lease in a FIFO line: its row comes again, and only then the next.
+// The first row of a key has an abandoned lease. It is redelivered when the lease expires, before
+// the key's next row.
 func TestFIFOWaitsForTheEndOfALease(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{Poll: 20 * time.Millisecond})
@@ -169,8 +171,8 @@ func TestFIFOWaitsForTheEndOfALease(t *testing.T) {
 	assert.Equal(t, []string{"a-1"}, sqltest.Bodies(sqltest.Receive(t, c, 9)))
 }
 
-// Whatever is published, settled and claimed by two consumers, a key's rows are
-// handled in order: no row is handed out while one before it is there.
+// Two consumers publish, claim and settle at random. A row is never delivered while an earlier row
+// of its key remains.
 func TestFIFOKeepsItsOrder(t *testing.T) {
 	db := openFile(t, Options{})
 	newQueue(t, db, fifo(true))
@@ -191,8 +193,8 @@ func TestFIFOKeepsItsOrder(t *testing.T) {
 			c settle.Consumer
 			d *settle.Delivery
 		}
-		work := map[string]held{}      // by key
-		lines := map[string][]string{} // what each key has, in order
+		work := map[string]held{}      // the in-flight delivery of each key
+		lines := map[string][]string{} // the remaining messages of each key, in order
 		next := 0
 		rt.Repeat(map[string]func(*rapid.T){
 			"publish": func(rt *rapid.T) {

@@ -9,7 +9,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// A message that is retried for ever on a table that cannot put it off does not keep its transaction, which every writer would wait for.
+// On a table without RetryAfter, a message that is retried indefinitely must not keep its
+// transaction open, because that would block every writer.
 func TestRetriesArePacedWithoutATimeColumn(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})

@@ -14,14 +14,14 @@ import (
 	"github.com/settlemq/settle/internal/sqltest"
 )
 
-// A table without the index of its claims is told so, with the statement that makes it; and
-// with that there is nothing left to say.
+// Open warns about a missing claim index and gives its CREATE statement. Running the statement
+// removes the warning.
 func TestAMissingIndexIsTold(t *testing.T) {
 	for _, p := range plans() {
 		t.Run(p.Name, func(t *testing.T) {
 			db := openFile(t, Options{})
 			q := p.Create(t, &db.db)
-			require.Empty(t, sqltest.Weakened(t, q, p.Options()), "the recommended indexes serve")
+			require.Empty(t, sqltest.Weakened(t, q, p.Options()), "the recommended indexes must be sufficient")
 			rows, err := db.SQL().Query("SELECT name FROM sqlite_schema WHERE type = 'index' AND sql IS NOT NULL AND tbl_name = ?", p.Table.Name)
 			require.NoError(t, err)
 			var names []string
@@ -36,7 +36,7 @@ func TestAMissingIndexIsTold(t *testing.T) {
 			}
 			said := sqltest.Weakened(t, q, p.Options())
 			if p.Name == "bare" || p.Name == "advisory-bare" {
-				require.Empty(t, said, "the primary key is the order of claims")
+				require.Empty(t, said, "claims use the primary key")
 				return
 			}
 			require.NotEmpty(t, said)
@@ -50,7 +50,7 @@ func TestAMissingIndexIsTold(t *testing.T) {
 	}
 }
 
-// An index that holds the processed rows too has a claim walk over all of them.
+// Open warns about a claim index that includes processed rows, because claims would scan them all.
 func TestAnIndexOverProcessedRowsIsTold(t *testing.T) {
 	db := openFile(t, Options{})
 	table := leased(time.Minute)
@@ -61,10 +61,11 @@ func TestAnIndexOverProcessedRowsIsTold(t *testing.T) {
 	assert.Len(t, sqltest.Weakened(t, q, settle.Options{}), 1)
 	sqltest.Exec(t, &db.db, "CREATE INDEX jobs_other ON jobs (queue, processed_at, retry_after, id)")
 	sqltest.Exec(t, &db.db, "DROP INDEX jobs_claim")
-	assert.Empty(t, sqltest.Weakened(t, q, settle.Options{}), "one that has processed_at before the order serves")
+	assert.Empty(t, sqltest.Weakened(t, q, settle.Options{}), "an index with processed_at before the sort columns is sufficient")
 }
 
-// A claim asks for as many rows as workers are free. If that number is part of its program, SQLite makes a new one each time it changes.
+// A claim's limit is the number of free workers. It must not be compiled into the query program, or
+// SQLite would recompile the statement whenever the limit changes.
 func TestAClaimIsOneProgramForAllLimits(t *testing.T) {
 	for _, p := range plans() {
 		t.Run(p.Name, func(t *testing.T) {
@@ -94,7 +95,7 @@ func TestAClaimIsOneProgramForAllLimits(t *testing.T) {
 	}
 }
 
-// pages returns how many pages a function reads on a connection.
+// pages returns how many database pages run reads on conn.
 func pages(t testing.TB, conn *sql.Conn, run func()) int {
 	t.Helper()
 	count := func() (n int) {
@@ -115,8 +116,8 @@ func pages(t testing.TB, conn *sql.Conn, run func()) int {
 	return count() - before
 }
 
-// A claim, and a look for the next row, read as many pages whether a thousand
-// rows wait or a hundred thousand, whatever else is in the table.
+// Claims and polls read about as many pages with 1,000 waiting rows as with 100,000, whatever else
+// is in the table.
 func TestClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
 	now := time.Now().UnixMicro()
 	few, many := 1_000, 100_000
@@ -157,15 +158,15 @@ func TestClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
 			}
 			t.Logf("pages read with %d rows: %v; with %d: %v", few, cost[0], many, cost[1])
 			for name, was := range cost[0] {
-				// A tree of a hundred times as many rows is one or two levels deeper.
+				// A B-tree with 100 times as many rows is one or two levels deeper.
 				assert.LessOrEqual(t, float64(cost[1][name]), 1.5*float64(was)+12, name)
 			}
 		})
 	}
 }
 
-// fill puts rows into a table: those that wait, as many that are not due, of a higher priority if
-// there is one, and, if they stay, as many that are processed.
+// fill inserts the given number of due rows. Where the table supports them, it adds as many delayed
+// rows of a higher priority, and as many processed rows.
 func fill(t testing.TB, db *DB, p sqltest.Golden, rows int, now int64) {
 	t.Helper()
 	table := p.Table
@@ -200,7 +201,7 @@ func fill(t testing.TB, db *DB, p sqltest.Golden, rows int, now int64) {
 	insert(now-2*long, 0, 5, 2*rows)
 }
 
-// What has come and gone leaves nothing behind that a claim has to walk over.
+// Deleted rows leave nothing behind that a claim has to scan.
 func TestClaimsReadNoMoreAfterManyRowsCameAndWent(t *testing.T) {
 	db := openFile(t, Options{})
 	p := plans()[0]
@@ -237,7 +238,8 @@ func TestClaimsReadNoMoreAfterManyRowsCameAndWent(t *testing.T) {
 	assert.LessOrEqual(t, float64(after), 1.5*float64(fresh)+12)
 }
 
-// A list of ids finds its rows by the primary key, whatever types they have. Its negation finds all others.
+// The condition for a list of IDs uses the primary key, whatever the IDs' types. Its negation
+// matches all other rows.
 func TestRowsOfAListAreFoundByTheirIDs(t *testing.T) {
 	db := openFile(t, Options{})
 	sqltest.Exec(t, &db.db, "CREATE TABLE mixed (id PRIMARY KEY NOT NULL, name)")

@@ -29,7 +29,7 @@ func TestPublishKeepsTheWholeMessage(t *testing.T) {
 		ID: "order-7", Key: "customer-1", Body: []byte(`{"n":1}`), Priority: 4,
 		Headers: settle.Headers{"text": "héé<&>", "bytes": []byte("b"), "n": 7, "f": 1.5, "yes": true, "list": []any{1, "x"}},
 	}))
-	assert.Equal(t, "text", sqltest.One[string](t, &db.db, "SELECT typeof(payload) FROM jobs"), "SQL can look into it")
+	assert.Equal(t, "text", sqltest.One[string](t, &db.db, "SELECT typeof(payload) FROM jobs"), "the payload must be text, so that SQL can query it")
 	assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT payload ->> 'n' FROM jobs"))
 	d := sqltest.Receive(t, sqltest.Open(t, q, settle.Registration{}), 1)[0]
 	assert.Equal(t, "order-7", d.ID)
@@ -62,7 +62,7 @@ func TestPublishInAnotherGroup(t *testing.T) {
 	got := make(chan []*settle.Delivery, 1)
 	go func() { got <- sqltest.Receive(t, c, 1) }()
 	require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("x"), To: "other"}))
-	assert.Equal(t, "x", string((<-got)[0].Body), "its consumer is woken")
+	assert.Equal(t, "x", string((<-got)[0].Body), "the other group's consumer must be woken")
 	sqltest.Nothing(t, sqltest.Open(t, q, settle.Registration{}), "it is not in this queue")
 }
 
@@ -94,7 +94,7 @@ func TestPublishTxWithoutATransactionSaysSo(t *testing.T) {
 	assert.ErrorContains(t, q.PublishTx(t.Context(), nil, settle.Message{}), "the transaction is nil")
 }
 
-// What a table cannot carry is refused for good, message by message; the others go.
+// Messages that need a column that the table lacks fail permanently. The others are stored.
 func TestPublishRefusesWhatTheTableCannotCarry(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -129,8 +129,8 @@ func TestPublishRefusesWhatTheTableCannotCarry(t *testing.T) {
 	}
 }
 
-// A message that the database refuses, such as one whose id is taken, does not
-// keep the others from going.
+// A message that the database rejects, for example for a duplicate ID, does not prevent the others
+// from being stored.
 func TestPublishGoesOnWithoutWhatTheDatabaseRefuses(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -148,14 +148,14 @@ func TestPublishGoesOnWithoutWhatTheDatabaseRefuses(t *testing.T) {
 	assert.Len(t, id, 32, "a message without an id gets one")
 }
 
-// hooked is a database whose commits are refused, whatever is in them.
+// hooked wraps a database and rejects the commit of every batch.
 type hooked struct{ engine.DB }
 
 func (hooked) Batch(_ context.Context, steps []engine.Step) error {
 	return &engine.StepError{Index: len(steps), Err: &settle.RefusedError{Reason: "a hook"}}
 }
 
-// A commit that is refused is about no message of its own.
+// A rejected commit is not blamed on any one message, so no error is permanent.
 func TestPublishWhenTheCommitIsRefused(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -174,12 +174,12 @@ func TestIDsThatAreMadeSortByTime(t *testing.T) {
 	q := db.Queue(sqlq.Table{Name: "own", ID: "id", Payload: "body", LockedUntil: "lock"})
 	for _, b := range []string{"1", "2", "3"} {
 		sqltest.Publish(t, q, b)
-		time.Sleep(2 * time.Millisecond) // ids count milliseconds
+		time.Sleep(2 * time.Millisecond) // IDs have millisecond resolution
 	}
 	assert.Equal(t, "1,2,3", sqltest.One[string](t, &db.db, "SELECT group_concat(body ORDER BY id) FROM own"))
 }
 
-// What Publish commits is on the disk: its connections have synchronous=FULL.
+// Publish commits to disk: its connections use synchronous=FULL.
 func TestPublishIsDurable(t *testing.T) {
 	t.Parallel()
 	full, normal := "2", "1"
@@ -190,7 +190,7 @@ func TestPublishIsDurable(t *testing.T) {
 			assert.Equal(t, "wal", pragma(t, db.pools[i], "journal_mode"))
 		}
 	}
-	// A wrapped database's connections are made so for as long as they publish.
+	// A wrapped pool's connection uses FULL only while it publishes.
 	pool, err := sql.Open("sqlite", dsn(filepath.Join(t.TempDir(), "q.db"), time.Second, "NORMAL"))
 	require.NoError(t, err)
 	defer pool.Close()
@@ -203,7 +203,7 @@ func TestPublishIsDurable(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, full, got)
 	require.NoError(t, conn.Close())
-	assert.Equal(t, normal, pragma(t, pool, "synchronous"), "and put back")
+	assert.Equal(t, normal, pragma(t, pool, "synchronous"), "the setting must be restored")
 }
 
 func pragma(t testing.TB, pool *sql.DB, name string) string {
@@ -261,7 +261,7 @@ func TestProcessedRowsStayAndAreNotHandedOut(t *testing.T) {
 	n, err := q.Len(t.Context())
 	require.NoError(t, err)
 	assert.Zero(t, n)
-	require.ErrorIs(t, sqltest.Settle(c, ds[0], retry), settle.ErrLeaseLost, "a processed row is nobody's any more")
+	require.ErrorIs(t, sqltest.Settle(c, ds[0], retry), settle.ErrLeaseLost, "a processed row cannot be settled again")
 }
 
 func TestACauseIsCutAndCleaned(t *testing.T) {
@@ -288,7 +288,7 @@ func TestPublishOfNothingAndAfterTheEnd(t *testing.T) {
 	assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
 }
 
-// All that is published passes the database's middleware.
+// Publish and PublishTx both call the database's middleware.
 func TestPublishMiddleware(t *testing.T) {
 	t.Parallel()
 	var log publishlog.Log

@@ -2,5 +2,5 @@
 
 package sqlite
 
-// raced says that the race detector is on, which makes SQLite, as Go code, some 30 times slower.
+// raced reports whether the race detector is on. It slows the pure-Go SQLite about 30 times.
 const raced = true

@@ -9,7 +9,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// raising makes a trigger that raises for the row with the id 3.
+// raising returns a trigger that calls RAISE(how) when the row with ID 3 is updated and the
+// condition when holds.
 func raising(when, how string) []string {
 	return []string{"CREATE TRIGGER odd BEFORE UPDATE ON jobs WHEN OLD.id = 3 AND " + when + " BEGIN SELECT RAISE(" + how + "); END"}
 }
@@ -19,7 +20,8 @@ const (
 	cured  = "DROP TRIGGER odd"
 )
 
-// What keeps one row from being claimed keeps no other: the row is named, and comes when that is mended.
+// A row whose claim the database rejects does not block other rows. It is reported, and delivered
+// once the cause is fixed.
 func TestRefusedClaims(t *testing.T) {
 	t.Parallel()
 	for _, o := range []sqltest.Obstacle{
@@ -54,7 +56,7 @@ func TestRefusedClaims(t *testing.T) {
 	}
 }
 
-// TestSweepOfClaims: however a trigger raises for a row, it is that row's.
+// Every kind of RAISE during a claim is attributed to the row that caused it.
 func TestSweepOfClaims(t *testing.T) {
 	t.Parallel()
 	for _, f := range sqltest.Writing {
@@ -65,7 +67,8 @@ func TestSweepOfClaims(t *testing.T) {
 	}
 }
 
-// TestALineWaitsBehindWhatIsRefused: its order is kept, and other lines go on.
+// In a FIFO queue, a row whose claim is rejected blocks the later rows of its key, but no other
+// key.
 func TestALineWaitsBehindWhatIsRefused(t *testing.T) {
 	t.Parallel()
 	for name, odd := range map[string][]string{
@@ -83,7 +86,7 @@ func TestALineWaitsBehindWhatIsRefused(t *testing.T) {
 	}
 }
 
-// TestRefusedClaimsWithTransactions: as for other handlers, also if it shows when the transaction begins.
+// The trigger rejects either the claim or the write that begins the handler's transaction.
 func TestRefusedClaimsWithTransactions(t *testing.T) {
 	t.Parallel()
 	for name, when := range map[string]string{"claim": counts, "begin": "NEW.locked_until = OLD.locked_until"} {
@@ -96,14 +99,15 @@ func TestRefusedClaimsWithTransactions(t *testing.T) {
 	}
 }
 
-// A session does not claim anew what it has in work.
+// A trigger rejects lease renewals. The session must not claim its own in-flight rows again.
 func TestASessionKeepsWhatItHasInWork(t *testing.T) {
 	db := openFile(t, Options{})
 	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second}))
 	sqltest.KeepsItsOwn(t, &db.db, q.Queue, raising("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "ABORT, 'no'"))
 }
 
-// The line of a FIFO queue without keys keeps its order when the lease of its head is over before it is settled.
+// A FIFO queue without keys keeps its order when the first row's lease expires before it is
+// settled.
 func TestALineKeepsItsOrderAfterAnOutage(t *testing.T) {
 	db := openFile(t, Options{})
 	table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second})
@@ -111,7 +115,8 @@ func TestALineKeepsItsOrderAfterAnOutage(t *testing.T) {
 	sqltest.KeepsItsPlace(t, &db.db, newQueue(t, db, table).Queue, raising("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "ABORT, 'no'"))
 }
 
-// A trigger that cannot run any more keeps every message from being acknowledged: none is claimed until it can.
+// A trigger whose table was dropped makes every ack fail. The consumer stops claiming until the
+// table is restored.
 func TestATriggerThatLosesItsTable(t *testing.T) {
 	t.Parallel()
 	const audit = "CREATE TABLE audit (id)"

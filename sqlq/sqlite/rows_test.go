@@ -16,8 +16,7 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// What may stand in a table of the user's. Every row is delivered and can be settled, or is left alone;
-// none keeps the others from going on.
+// Rows with unusual values are delivered and can be settled, and do not block other rows.
 func TestOddRows(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
@@ -64,8 +63,7 @@ func TestOddRows(t *testing.T) {
 	}
 }
 
-// SQLite lets a text primary key be NULL. Such a row cannot be settled; it must
-// not stand before the others either.
+// SQLite allows NULL in a text primary key. Such rows cannot be settled, so claims skip them.
 func TestRowsWithoutAnIDAreLeftAlone(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -121,7 +119,7 @@ func TestAsFindsTheRow(t *testing.T) {
 	assert.False(t, d.As(&other))
 }
 
-// Names are quoted and group values are data, whatever they hold.
+// Identifiers are quoted and group values are passed as data, so SQL in them has no effect.
 func TestNamesHoldAnything(t *testing.T) {
 	t.Parallel()
 	const evil = `x"; DROP TABLE "victim"; --' [:id] ?1 $1 %s`
@@ -168,7 +166,7 @@ func TestUniqueKeys(t *testing.T) {
 	sqltest.Unique(t, func(t testing.TB) *engine.Database { return &openFile(t, Options{}).db }, sqlq.Lease{}, sqlq.AdvisoryLock{Key: "jobs-{id}"})
 }
 
-// What is in a column that both tables got while a consumer runs goes with a dead letter.
+// A column is added to both tables while a consumer runs. Dead letters keep its value.
 func TestADeadLetterTakesNewColumnsAlong(t *testing.T) {
 	t.Parallel()
 	sqltest.BuriesNewColumns(t, func(t testing.TB) *engine.Database { return &openFile(t, Options{}).db }, sqlq.Lease{}, sqlq.AdvisoryLock{Key: "jobs-{id}"})

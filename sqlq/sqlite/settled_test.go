@@ -16,7 +16,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// What is refused its settlement is in nobody's way, however a trigger refuses it.
+// A row whose settlement a trigger rejects does not block other rows, for every kind of RAISE.
 func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
 	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.AdvisoryLock{Key: "jobs-{id}"}} {
@@ -51,7 +51,7 @@ func withForeignKeys(t *testing.T) *DB {
 	return db
 }
 
-// Nor is a row that another table refers to.
+// A row that cannot be deleted because of a foreign key does not block other rows.
 func TestAnAckThatAForeignKeyRefuses(t *testing.T) {
 	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.AdvisoryLock{Key: "jobs-{id}"}} {
@@ -71,7 +71,8 @@ func TestAnAckThatAForeignKeyRefuses(t *testing.T) {
 	}
 }
 
-// Nor is what the database refuses when it commits, with all that was settled together.
+// A deferred foreign key fails the commit of a batch of acks. Only the referenced row's ack is
+// reported as rejected.
 func TestACommitThatIsRefusedForOneRow(t *testing.T) {
 	t.Parallel()
 	db := withForeignKeys(t)

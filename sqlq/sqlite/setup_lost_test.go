@@ -14,7 +14,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// Handlers lose nothing of what they have in hand while claims are refused.
+// In-flight messages survive while the table is renamed and claims fail.
 func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "q.db")
@@ -25,7 +25,8 @@ func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
 		change("ALTER TABLE jobs RENAME TO jobs_old"), change("ALTER TABLE jobs_old RENAME TO jobs"))
 }
 
-// A session that gets no more rows is over once it has settled those that it has, and not before; and it can be ended at any time.
+// A session whose claims fail ends only after its in-flight rows are settled. It can be stopped at
+// any time.
 func TestASessionWhoseClaimsAreRefused(t *testing.T) {
 	t.Parallel()
 	for name, stops := range map[string]bool{"works on": false, "is ended": true} {
@@ -41,7 +42,7 @@ func TestASessionWhoseClaimsAreRefused(t *testing.T) {
 			}})
 			d := sqltest.Receive(t, c, 1)[0]
 			sqltest.Exec(t, &db.db, "DROP INDEX jobs_claim")
-			sqltest.Exec(t, &db.db, "ALTER TABLE jobs DROP COLUMN retry_after") // acknowledgements do without it
+			sqltest.Exec(t, &db.db, "ALTER TABLE jobs DROP COLUMN retry_after") // acks do not need this column
 			received := make(chan error, 1)
 			ctx, cancel := context.WithTimeout(t.Context(), deadline)
 			defer cancel()
@@ -52,7 +53,7 @@ func TestASessionWhoseClaimsAreRefused(t *testing.T) {
 			var config *settle.ConfigError
 			select {
 			case err := <-refused:
-				require.ErrorAs(t, err, &config, "it says what to do")
+				require.ErrorAs(t, err, &config, "the notice must carry a ConfigError")
 			case err := <-received:
 				require.Fail(t, "it ends", "%v", err)
 			}

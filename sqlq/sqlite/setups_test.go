@@ -8,7 +8,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// What tables are made of elsewhere changes nothing for a queue.
+// A queue works with common table customizations.
 func TestTablesThatPeopleHave(t *testing.T) {
 	t.Parallel()
 	const columns = `(id INTEGER PRIMARY KEY, queue TEXT NOT NULL, attempt INTEGER NOT NULL DEFAULT 1, priority INTEGER NOT NULL DEFAULT 0, retry_after INTEGER NOT NULL DEFAULT 0,

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// Each first connection to a new file puts it into WAL mode. Whoever loses that race tries again.
+// The first connections to a new file race to switch it to WAL mode. Those that lose retry.
 func TestSeveralBeginOnANewFileAtOnce(t *testing.T) {
 	t.Parallel()
 	for i := 0; i < 100 && !t.Failed(); i++ {

@@ -21,17 +21,18 @@ func grouped(t *sqlq.Table) {
 
 func kept(t *sqlq.Table) { t.ProcessedAt = "done" }
 
-// What the database shows at start of what it will refuse, swallow or undo is refused or told, with the thing and the way out.
+// Open rejects, or warns about, schema objects that would reject, skip or undo the queue's writes.
+// The message names the object and the fix.
 func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name    string
-		columns [3]string // more of the columns try and grp, and behind the last
+		columns [3]string // SQL appended to the column try, the column grp and the column list
 		ddl     string
 		change  func(*sqlq.Table)
-		dead    string // with a cap of 3
-		says    string // a part of the warning, or of the refusal; empty: nothing is told
-		refused string // the setting; empty: a warning
+		dead    string // the dead-letter queue, used with MaxAttempts 3
+		says    string // part of the warning or error; empty if there is none
+		refused string // the setting that the error names; empty for a warning
 	}{
 		{"nothing", [3]string{}, "", nil, "table:dead", "", ""},
 		{
@@ -88,7 +89,7 @@ func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 	}
 }
 
-// How a pool of the caller's keeps what is written, and whether it enforces foreign keys, is told.
+// Open checks a wrapped pool's journal mode, and the foreign keys that the pool enforces.
 func TestSettingsOfACallersPool(t *testing.T) {
 	t.Parallel()
 	const named = `DROP TABLE jobs; CREATE TABLE names (name TEXT PRIMARY KEY); CREATE TABLE jobs (id INTEGER PRIMARY KEY, queue TEXT NOT NULL REFERENCES %s,
@@ -119,7 +120,7 @@ func TestSettingsOfACallersPool(t *testing.T) {
 	}
 }
 
-// The index that serves claims is found also if the database would do without it.
+// The claim index is recognized even if statistics of a tiny table make the planner ignore it.
 func TestAnIndexIsFoundOnATableThatWasAnalysedWhenItWasSmall(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {

@@ -13,8 +13,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// The user's own statements run in the place of the library's, with their
-// parameters, in one transaction, and are fenced by their first.
+// Custom statements replace the generated ones and get the same parameters. The statements of a
+// verdict run in one transaction, and the first is the fence for all.
 func TestStatementsOfTheUsers(t *testing.T) {
 	const fence = " WHERE id = :id AND try = :attempt AND lock = :token"
 	table := ownTable()
@@ -66,7 +66,7 @@ func TestStatementsOfTheUsers(t *testing.T) {
 		d := sqltest.Receive(t, consumer, 1)[0]
 		sqltest.Exec(t, &db.db, "UPDATE own SET lock = lock + 1")
 		require.ErrorIs(t, sqltest.Settle(consumer, d, ack), settle.ErrLeaseLost)
-		assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM log"), "none of the statements counts then")
+		assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM log"), "none of the statements may take effect")
 	})
 
 	t.Run("renewed", func(t *testing.T) {
@@ -84,7 +84,7 @@ func TestStatementsOfTheUsers(t *testing.T) {
 	})
 }
 
-// A claim that returns more than it was asked for claims nothing.
+// A custom claim that returns too many rows or too few columns fails and claims nothing.
 func TestAClaimOfTheUsersThatTakesTooMuch(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
@@ -94,8 +94,7 @@ func TestAClaimOfTheUsersThatTakesTooMuch(t *testing.T) {
 	sqltest.CheckInvalidCustomClaim(t, &db.db, ownTable(), claim, "id, body, 2, lock, 0")
 }
 
-// A settlement that the database refuses does not keep those beside it from
-// going through, and can be asked for again.
+// One rejected settlement does not fail the rest of its batch, and can be repeated.
 func TestASettlementThatFailsIsAloneInThat(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})

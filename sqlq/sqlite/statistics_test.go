@@ -12,14 +12,14 @@ import (
 	"github.com/settlemq/settle/internal/sqltest"
 )
 
-// arrive puts n rows into jobs, each due before the last.
+// arrive inserts n rows into jobs, each due earlier than the one before.
 func arrive(t *testing.T, db *DB, n int) {
 	t.Helper()
 	sqltest.Exec(t, &db.db, "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?1) "+
 		"INSERT INTO jobs (queue, payload, retry_after) SELECT 'main', zeroblob(200), 1000000 - i FROM n", n)
 }
 
-// workOff takes enough rows for a consumer to look at the statistics.
+// workOff acks enough rows to make the consumer check the table's statistics.
 func workOff(t *testing.T, c settle.Consumer) {
 	t.Helper()
 	for range 2 {
@@ -27,12 +27,13 @@ func workOff(t *testing.T, c settle.Consumer) {
 	}
 }
 
-// That holds on every connection, not on the consumer's alone.
+// Statistics from when the table was small cause full scans of a backlog. The consumer refreshes
+// them, and other connections benefit too.
 func TestABacklogIsReadNoMoreIfTheTableWasSmallAtTheLastAnalysis(t *testing.T) {
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(time.Minute))
 	arrive(t, db, 3)
-	sqltest.Exec(t, &db.db, "ANALYZE; CREATE TABLE later (a)") // as after a restart: all connections have read them
+	sqltest.Exec(t, &db.db, "ANALYZE; CREATE TABLE later (a)") // the schema change makes all connections load the statistics
 	arrive(t, db, 5000)
 	all, err := q.SQL(t.Context(), settle.Options{})
 	require.NoError(t, err)
@@ -44,7 +45,7 @@ func TestABacklogIsReadNoMoreIfTheTableWasSmallAtTheLastAnalysis(t *testing.T) {
 		_, err := other.ExecContext(t.Context(), query, values...)
 		require.NoError(t, err)
 	}
-	require.Greater(t, pages(t, other, claim), 250, "SQLite reads all of the table")
+	require.Greater(t, pages(t, other, claim), 250, "stale statistics must cause a full scan")
 	workOff(t, sqltest.Open(t, q, settle.Registration{Workers: 64}))
 	assert.Less(t, pages(t, other, claim), 50)
 }
@@ -66,7 +67,8 @@ func TestATableWithoutStatisticsGetsNone(t *testing.T) {
 	}
 }
 
-// The statistics say that all rows have one priority, so that the index seems of no use.
+// The statistics show a single priority, which makes the index look useless. Rows are still claimed
+// by due time.
 func TestRowsOfAPriorityKeepTheirOrderAfterAnAnalysis(t *testing.T) {
 	for _, rows := range []int{1, 2, 5, 200} {
 		db := openFile(t, Options{})
@@ -81,7 +83,7 @@ func TestRowsOfAPriorityKeepTheirOrderAfterAnAnalysis(t *testing.T) {
 	}
 }
 
-// A consumer's connection lives long, and may get such statistics at any time.
+// Stale statistics that appear while a consumer is running are refreshed too.
 func TestStatisticsThatComeLaterAreRenewed(t *testing.T) {
 	db := openFile(t, Options{})
 	c := sqltest.Open(t, newQueue(t, db, leased(time.Minute)), settle.Registration{Workers: 64})

@@ -15,7 +15,7 @@ import (
 	"github.com/settlemq/settle/internal/sqltest"
 )
 
-// ledger is a queue whose handlers write to a table beside it.
+// ledger returns a queue, and creates a table ledger for its handlers to write to.
 func ledger(t testing.TB, o Options, lease time.Duration) (*DB, *Queue) {
 	db := openFile(t, o)
 	q := newQueue(t, db, leased(lease))
@@ -25,7 +25,7 @@ func ledger(t testing.TB, o Options, lease time.Duration) (*DB, *Queue) {
 
 type txHandler = func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome
 
-// write is a handler that writes its body and returns what outcome says.
+// write returns a handler that inserts "body/attempt" into the ledger and returns outcome(d).
 func write(outcome func(d *settle.Delivery) settle.Outcome) txHandler {
 	return func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
 		if _, err := tx.ExecContext(ctx, "INSERT INTO ledger VALUES (?)", fmt.Sprintf("%s/%d", d.Body, d.Attempt)); err != nil {
@@ -44,8 +44,8 @@ func handleTx(t testing.TB, q *Queue, h txHandler, o settle.Options) (stop func(
 
 const entries = "SELECT coalesce(group_concat(entry), '') FROM ledger"
 
-// An ack commits what its handler wrote together with the settlement; everything
-// else undoes it, and still settles.
+// An ack commits the handler's writes together with the settlement. Every other outcome rolls them
+// back and is still applied.
 func TestTransactionalOutcomes(t *testing.T) {
 	t.Parallel()
 	boom := errors.New("boom")
@@ -103,8 +103,8 @@ func txSource(q *Queue) settle.Source {
 	return source
 }
 
-// A handler that outlives its lease is undone, though nobody can have taken the
-// row while its transaction was open.
+// A handler that outlives its lease is rolled back, although its open transaction kept other
+// consumers from claiming the row.
 func TestAHandlerThatOutlivesItsLeaseIsUndone(t *testing.T) {
 	db, q := ledger(t, Options{}, 200*time.Millisecond)
 	sqltest.Publish(t, q, "a")
@@ -113,7 +113,7 @@ func TestAHandlerThatOutlivesItsLeaseIsUndone(t *testing.T) {
 	rt := &settle.Runtime{Logger: sqltest.Quiet, Observer: observer}
 	HandleTx(rt, q, write(func(d *settle.Delivery) settle.Outcome {
 		if d.Attempt == 1 {
-			time.Sleep(300 * time.Millisecond) // whatever its context says
+			time.Sleep(300 * time.Millisecond) // ignores its context
 		}
 		return settle.Ack()
 	}), settle.Options{Timeout: 50 * time.Millisecond})
@@ -121,7 +121,7 @@ func TestAHandlerThatOutlivesItsLeaseIsUndone(t *testing.T) {
 	ran := make(chan error, 1)
 	go func() { ran <- rt.Run(ctx) }()
 	require.ErrorIs(t, <-done, settle.ErrLeaseLost)
-	require.NoError(t, <-done, "it comes again")
+	require.NoError(t, <-done, "the redelivery must be acked")
 	cancel()
 	require.NoError(t, <-ran)
 	assert.Equal(t, "a/2", sqltest.One[string](t, &db.db, entries))
@@ -134,8 +134,8 @@ func (f observerFunc) Received(ctx context.Context, _ *settle.Delivery) context.
 func (f observerFunc) Settled(_ context.Context, s settle.Settled)                      { f(s) }
 func (f observerFunc) Noticed(settle.Notice)                                            {}
 
-// A commit that fails undoes what the handler wrote, so the message must come
-// again: it is not acknowledged by a second try.
+// A failed commit rolls back the handler's writes. The message must be redelivered, not acked by a
+// second try.
 func TestACommitThatFailsBringsTheMessageAgain(t *testing.T) {
 	t.Parallel()
 	db, q := ledger(t, Options{}, time.Minute)
@@ -145,7 +145,7 @@ func TestACommitThatFailsBringsTheMessageAgain(t *testing.T) {
 	results := make(chan error, 10)
 	rt := &settle.Runtime{Logger: sqltest.Quiet, Observer: observerFunc(func(s settle.Settled) { results <- s.Err })}
 	HandleTx(rt, q, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
-		if d.Attempt == 1 { // the foreign key is looked at when the transaction commits
+		if d.Attempt == 1 { // the foreign key is checked at commit
 			for _, query := range []string{"PRAGMA defer_foreign_keys = ON", "INSERT INTO child VALUES (99)"} {
 				if _, err := tx.ExecContext(ctx, query); err != nil {
 					return settle.DeadLetter(err)
@@ -171,7 +171,7 @@ func TestACommitThatFailsBringsTheMessageAgain(t *testing.T) {
 	assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM child"))
 }
 
-// A handler that ends the transaction itself is settled as it said, on its own.
+// If a handler commits or rolls back by itself, its outcome is applied separately.
 func TestAHandlerThatEndsItsTransactionItself(t *testing.T) {
 	t.Parallel()
 	for _, end := range []string{"commit", "rollback"} {
@@ -218,8 +218,8 @@ func TestTransactionalRegistrationsThatAreRefused(t *testing.T) {
 	assert.Equal(t, "Handler", config.Setting)
 }
 
-// A settlement behind a transaction that is over, while another handler has its own, does not
-// wait for that, which the runtime could then never settle: it says so and is asked again.
+// A late settlement arrives while another handler's transaction is open. Waiting would block the
+// runtime from settling that transaction, so the settlement fails and can be repeated.
 func TestASettlementBesideAnOpenTransactionDoesNotWait(t *testing.T) {
 	t.Parallel()
 	_, q := ledger(t, Options{}, 300*time.Millisecond)
@@ -230,7 +230,7 @@ func TestASettlementBesideAnOpenTransactionDoesNotWait(t *testing.T) {
 	late := sqltest.Receive(t, c, 1)[0]
 	for n := range lost {
 		if n.Kind == settle.NoticeLeaseLost {
-			break // and with it its transaction
+			break // its transaction has been rolled back too
 		}
 	}
 	again := sqltest.Receive(t, c, 1)[0]
@@ -239,7 +239,8 @@ func TestASettlementBesideAnOpenTransactionDoesNotWait(t *testing.T) {
 	require.ErrorIs(t, sqltest.Settle(c, late, retry), settle.ErrLeaseLost)
 }
 
-// What is refused in a handler's transaction is put off, and its neighbour comes at once. What the handler wrote is undone.
+// A row whose settlement is rejected in a handler's transaction is rolled back and deferred. The
+// next row is delivered immediately.
 func TestARefusedSettlementInATransaction(t *testing.T) {
 	t.Parallel()
 	for _, verdict := range []settle.Verdict{ack, retry} {
@@ -252,12 +253,12 @@ func TestARefusedSettlementInATransaction(t *testing.T) {
 		require.ErrorAs(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], verdict), &refused)
 		assert.True(t, refused.PutOff)
 		assert.Equal(t, []string{"good"}, sqltest.Drain(t, c, 1))
-		assert.Equal(t, "1 free", sqltest.One[string](t, &db.db, "SELECT attempt || iif(locked_until IS NULL, ' free', ' held') FROM jobs"), "as it was")
+		assert.Equal(t, "1 free", sqltest.One[string](t, &db.db, "SELECT attempt || iif(locked_until IS NULL, ' free', ' held') FROM jobs"), "the row must keep its attempt and lose its lease")
 	}
 }
 
-// At the drain deadline a handler that goes on loses its transaction, and with it
-// what it wrote; the row comes again at no cost.
+// A handler that runs past the drain deadline is rolled back. Its row is released without using an
+// attempt.
 func TestADrainTakesTheTransactionAway(t *testing.T) {
 	t.Parallel()
 	db, q := ledger(t, Options{}, time.Minute)
@@ -267,7 +268,6 @@ func TestADrainTakesTheTransactionAway(t *testing.T) {
 	assert.Equal(t, "1 free", sqltest.One[string](t, &db.db, "SELECT attempt || iif(locked_until IS NULL, ' free', ' held') FROM jobs"))
 }
 
-// Publishing in the handler's transaction is part of it.
 func TestPublishInTheHandlersTransaction(t *testing.T) {
 	t.Parallel()
 	_, q := ledger(t, Options{}, time.Minute)
@@ -276,7 +276,8 @@ func TestPublishInTheHandlersTransaction(t *testing.T) {
 	})
 }
 
-// A past cap delivery has no handler, and its transaction does not stay open.
+// A row past MaxAttempts is dead-lettered without a handler call, and its transaction does not stay
+// open.
 func TestPastTheCapWithTransactions(t *testing.T) {
 	t.Parallel()
 	_, q := ledger(t, Options{}, time.Minute)
@@ -285,8 +286,8 @@ func TestPastTheCapWithTransactions(t *testing.T) {
 	})
 }
 
-// A wrapped database whose transactions begin as readers: the handler's takes the right to
-// write before it reads anything, so that it cannot fail by that later.
+// A wrapped pool begins deferred transactions. The handler's transaction takes the write lock
+// before it reads, so that it cannot fail to upgrade later.
 func TestTransactionsOfAWrappedDatabase(t *testing.T) {
 	t.Parallel()
 	inner := openFile(t, Options{BusyTimeout: 20 * time.Millisecond})
@@ -301,7 +302,7 @@ func TestTransactionsOfAWrappedDatabase(t *testing.T) {
 	c := txConsumer(t, q, settle.Registration{Timeout: time.Second})
 	d := sqltest.Receive(t, c, 1)[0]
 	_, err = inner.db.DB.Exec(context.Background(), "DELETE FROM jobs WHERE 0") // through a pool that waits 100 ms at a time
-	require.Error(t, err, "nobody else may write now")
+	require.Error(t, err, "the handler's transaction must hold the write lock")
 	require.NoError(t, sqltest.Settle(c, d, ack))
 }
 

@@ -17,12 +17,12 @@ import (
 	"github.com/settlemq/settle/internal/sqltest"
 )
 
-// This file is about handlers' transactions that end in other ways than by a
-// settlement: rolled back by SQLite itself, too long, or in each other's way.
+// This file tests handler transactions that SQLite rolls back, that run too long, or that block
+// each other.
 
-// SQLite rolls the whole transaction back when a writing statement is
-// interrupted, and if a conflict says so. A handler that bears such an error
-// and acknowledges must not be acknowledged without what it wrote before.
+// SQLite rolls back the whole transaction when a write is interrupted, or on an OR ROLLBACK
+// conflict. A handler that ignores the error and acks has lost its writes, so its message must be
+// redelivered.
 func TestATransactionThatSQLiteEndedSettlesNothing(t *testing.T) {
 	for name, fail := range map[string]func(context.Context, *sql.Tx) error{
 		"an interrupted statement": func(ctx context.Context, tx *sql.Tx) error {
@@ -49,13 +49,13 @@ func TestATransactionThatSQLiteEndedSettlesNothing(t *testing.T) {
 			}, settle.Options{Timeout: 5 * time.Second})
 			sqltest.Eventually(t, &db.db, 0, "SELECT count(*) FROM jobs")
 			require.NoError(t, stop())
-			assert.Equal(t, "a/2", sqltest.One[string](t, &db.db, entries), "it is acknowledged with what its handler wrote")
+			assert.Equal(t, "a/2", sqltest.One[string](t, &db.db, entries), "the ack must commit together with the handler's write")
 		})
 	}
 }
 
-// Queues with transactions on one file wait for each other's handlers. That
-// costs none of them its lease: the time of a row counts from its own transaction.
+// Transactional handlers of several queues in one file wait for each other. None loses its lease,
+// because a lease is measured from the start of the row's own transaction.
 func TestTransactionsOfSeveralQueuesWaitForEachOther(t *testing.T) {
 	const queues = 6
 	db := openFile(t, Options{})
@@ -90,8 +90,8 @@ func TestTransactionsOfSeveralQueuesWaitForEachOther(t *testing.T) {
 	assert.Empty(t, failed)
 }
 
-// Two consumers of a queue, as in a deploy, take no message from each other while they wait for the handlers of other queues: that would
-// spend its attempts.
+// Two consumers share each queue, as during a deploy. While they wait for other queues' handlers,
+// they must not take over each other's messages, which would use up attempts.
 func TestAWaitForOtherHandlersSpendsNoAttempt(t *testing.T) {
 	const queues = 8
 	db := openFile(t, Options{})
@@ -120,8 +120,8 @@ func TestAWaitForOtherHandlersSpendsNoAttempt(t *testing.T) {
 	assert.Equal(t, int64(4*queues), attempts.Load(), "each was handled once, at its first attempt")
 }
 
-// A handler that hangs in its transaction keeps all writers of the file waiting
-// no longer than its lease. Publish in place of PublishTx is the usual way to hang.
+// A stuck handler blocks the file's other writers for no longer than its lease. The usual cause is
+// calling Publish instead of PublishTx.
 func TestAStuckHandlerKeepsOthersWaitingNoLongerThanItsLease(t *testing.T) {
 	db, q := ledger(t, Options{}, 500*time.Millisecond)
 	elsewhere := leased(time.Minute)
@@ -146,13 +146,13 @@ func TestAStuckHandlerKeepsOthersWaitingNoLongerThanItsLease(t *testing.T) {
 	<-inside
 	within, stop := context.WithTimeout(t.Context(), deadline/2)
 	defer stop()
-	require.NoError(t, other.Publish(within, settle.Message{Body: []byte("from outside")}), "it waits for the handler for ever")
+	require.NoError(t, other.Publish(within, settle.Message{Body: []byte("from outside")}), "the publish must not wait for the stuck handler indefinitely")
 	require.ErrorIs(t, <-lost, settle.ErrLeaseLost)
 	cancel()
 	<-ran
 }
 
-// What a caller has open is its own: publishing in it takes no second connection.
+// PublishTx uses only the caller's transaction, so it works on a pool of one connection.
 func TestPublishTxNeedsNoSecondConnection(t *testing.T) {
 	db, q := ledger(t, Options{}, time.Minute)
 	pool, err := sql.Open("sqlite", "file:"+sqltest.One[string](t, &db.db, "SELECT file FROM pragma_database_list"))
