@@ -67,7 +67,10 @@ func TestTablesThatAreRefused(t *testing.T) {
 		{"a lock that is NOT NULL", "", func(t *sqlq.Table) { t.LockedUntil = "strict" }, "LockedUntil", "NOT NULL"},
 		{"a payload that is no payload", "", func(t *sqlq.Table) { t.Payload = "doc" }, "Payload", "cannot store a payload"},
 		{"headers that are a number", "", func(t *sqlq.Table) { t.Headers = "prio" }, "Headers", "int"},
-		{"a lock's name of another column", "", func(t *sqlq.Table) { t.LockedUntil, t.Form = "", sqlq.AdvisoryLock{Key: "{nope}"} }, "AdvisoryLock.Key", `"nope"`},
+		{"a lock's name of another column", "", func(t *sqlq.Table) {
+			t.LockedUntil = ""
+			t.Form = sqlq.AdvisoryLock{Key: "{nope}"}
+		}, "AdvisoryLock.Key", `"nope"`},
 		{"FIFO with a RetryAfter that may be NULL", "", func(t *sqlq.Table) { t.FIFO = true }, "RetryAfter", "NULL"},
 		{"a statement with another name", "", func(t *sqlq.Table) { t.Statements.Ack = []string{"DELETE FROM own WHERE id = :nope"} }, "Statements.Ack", ":nope"},
 		{"a statement without a fence", "", func(t *sqlq.Table) {

@@ -102,7 +102,8 @@ func TestStatementsTimeOut(t *testing.T) {
 	services.TestAll(t)
 	t.Parallel()
 	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
-		setting, value := "lock_wait_timeout", "1"
+		setting := "lock_wait_timeout"
+		value := "1"
 		theirs := openDSN(t, with(with(h.dsn, setting, value), "innodb_lock_wait_timeout", "1"), Options{}).Queue(q.Table())
 		work(t, db, theirs, 300, func(done func() int) {
 			sqltest.WaitForHandled(t, done, 100)

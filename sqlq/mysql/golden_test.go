@@ -13,11 +13,14 @@ import (
 func goldens() []sqltest.Golden {
 	standard := sqlq.Standard("jobs", "main")
 	full := standard
-	full.Priority, full.ProcessedAt = "priority", "processed_at"
+	full.Priority = "priority"
+	full.ProcessedAt = "processed_at"
 	line := standard
-	line.FIFO, line.Key = true, ""
+	line.FIFO = true
+	line.Key = ""
 	lines := standard
-	lines.FIFO, lines.ProcessedAt = true, "processed_at"
+	lines.FIFO = true
+	lines.ProcessedAt = "processed_at"
 	bare := sqlq.Table{Name: "jobs", ID: "id", Payload: "payload", LockedUntil: "locked_until"}
 	own := sqlq.Table{
 		Name: "own `jobs`", ID: "uuid", Payload: "body", RetryAfter: "due", LockedUntil: "lock", Attempt: "try", Priority: "level", Group: "kind", GroupValue: "it's", Cause: "why",

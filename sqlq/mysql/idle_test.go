@@ -64,7 +64,8 @@ func eachGroupType(t *testing.T, o Options, priority string, test func(*testing.
 		for as, groups := range types {
 			t.Run(as, func(t *testing.T) {
 				t.Parallel()
-				db, table := fresh(t, s, o), sqlq.Standard("jobs", groups[0])
+				db := fresh(t, s, o)
+				table := sqlq.Standard("jobs", groups[0])
 				table.Priority = priority
 				newQueue(t, db, table)
 				sqltest.Exec(t, &db.db, "ALTER TABLE jobs MODIFY queue "+as+" NOT NULL")
@@ -139,7 +140,8 @@ func TestWhichQueuesWithPrioritiesARoundNames(t *testing.T) {
 		{"too wide", top + " " + bottom, "", true},
 	}
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db, table := fresh(t, s, Options{}), sqlq.Standard("jobs", "main")
+		db := fresh(t, s, Options{})
+		table := sqlq.Standard("jobs", "main")
 		table.Priority = "priority"
 		newQueue(t, db, table)
 		sqltest.Exec(t, &db.db, "ALTER TABLE jobs MODIFY priority BIGINT NULL")
@@ -151,7 +153,8 @@ func TestWhichQueuesWithPrioritiesARoundNames(t *testing.T) {
 			if q.due != "" {
 				insertRows(t, db, 1, "queue, payload, priority", "'"+q.name+"', '', "+q.due)
 			}
-			if all = append(all, q.name); q.named {
+			all = append(all, q.name)
+			if q.named {
 				want = append(want, q.name)
 			}
 		}

@@ -55,7 +55,8 @@ func TestKill_SparesApplicationTransactionsAfterARestart(t *testing.T) {
 			db := h.open(t, Options{})
 			q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.RowLock{}))
 			sqltest.Publish(t, q, make([]string, workers)...)
-			running, proceed := make(chan struct{}, 100), make(chan struct{})
+			running := make(chan struct{}, 100)
+			proceed := make(chan struct{})
 			release := sync.OnceFunc(func() { close(proceed) })
 			defer release()
 			stop := handleTx(t, q, func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome {

@@ -26,10 +26,16 @@ func TestFIFOClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
 		"standard":       func(*sqlq.Table) {},
 		"runs":           func(t *sqlq.Table) { t.Runs = true },
 		"processed rows": func(t *sqlq.Table) { t.ProcessedAt = "processed_at" },
-		"no group":       func(t *sqlq.Table) { t.Group, t.GroupValue = "", "" },
-		"no due times":   func(t *sqlq.Table) { t.RetryAfter = "" },
-		"one line":       func(t *sqlq.Table) { t.Key = "" },
-		"one old line":   func(t *sqlq.Table) { t.Key, t.ProcessedAt = "", "processed_at" },
+		"no group": func(t *sqlq.Table) {
+			t.Group = ""
+			t.GroupValue = ""
+		},
+		"no due times": func(t *sqlq.Table) { t.RetryAfter = "" },
+		"one line":     func(t *sqlq.Table) { t.Key = "" },
+		"one old line": func(t *sqlq.Table) {
+			t.Key = ""
+			t.ProcessedAt = "processed_at"
+		},
 	}
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for name, change := range tables {
@@ -74,7 +80,8 @@ func TestALeaseOfAProcessedRowIsOfNoLine(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		table := sqlq.Standard("jobs", "main")
-		table.FIFO, table.ProcessedAt = true, "processed_at"
+		table.FIFO = true
+		table.ProcessedAt = "processed_at"
 		db := fresh(t, s, Options{})
 		q := newQueue(t, db, table)
 		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, msg_key, payload, processed_at, locked_until) VALUES "+
@@ -128,10 +135,12 @@ func fillLines(t *testing.T, db *DB, table sqlq.Table, rows, keys int) {
 	t.Helper()
 	sqltest.Exec(t, &db.db, "TRUNCATE jobs")
 	insert := func(group, processed string) {
-		columns, values := []string{"payload"}, []string{"''"}
+		columns := []string{"payload"}
+		values := []string{"''"}
 		for column, value := range map[string]string{table.Group: group, table.ProcessedAt: processed, table.LockedUntil: processed, table.Key: fmt.Sprint("n.i % ", keys)} {
 			if column != "" {
-				columns, values = append(columns, column), append(values, value)
+				columns = append(columns, column)
+				values = append(values, value)
 			}
 		}
 		insertRows(t, db, rows, strings.Join(columns, ", "), strings.Join(values, ", "))
@@ -155,8 +164,11 @@ func TestClaimsWithPriorityLeapOverDelayedRows(t *testing.T) {
 		"row lock":       func(t *sqlq.Table) { t.Form = sqlq.RowLock{} },
 		"advisory lock":  func(t *sqlq.Table) { *t = sqltest.In(*t, sqlq.AdvisoryLock{}) },
 		"processed rows": func(t *sqlq.Table) { t.ProcessedAt = "processed_at" },
-		"no group":       func(t *sqlq.Table) { t.Group, t.GroupValue = "", "" },
-		"NULL":           func(*sqlq.Table) {},
+		"no group": func(t *sqlq.Table) {
+			t.Group = ""
+			t.GroupValue = ""
+		},
+		"NULL": func(*sqlq.Table) {},
 	}
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for name, change := range tables {
@@ -166,9 +178,12 @@ func TestClaimsWithPriorityLeapOverDelayedRows(t *testing.T) {
 				change(&table)
 				db := fresh(t, s, Options{MaxConns: 3, Poll: time.Hour})
 				q := newQueue(t, db, table)
-				columns, values, levels := "payload, priority", "", []string{"1000", "7", "0", "-5"}
+				columns := "payload, priority"
+				values := ""
+				levels := []string{"1000", "7", "0", "-5"}
 				if table.Group != "" {
-					columns, values = "queue, "+columns, "'main', "
+					columns = "queue, " + columns
+					values = "'main', "
 				}
 				if name == "NULL" {
 					sqltest.Exec(t, &db.db, "ALTER TABLE jobs MODIFY priority INT")
@@ -216,7 +231,8 @@ func TestLooksLeapOverDelayedRowsThatCameLater(t *testing.T) {
 		idle.Go(func() { _, _ = c.Receive(ctx, make([]*settle.Delivery, 1)) })
 		// nextLook waits for the next poll and returns the rows it read, or false if none ran.
 		nextLook := func() (read int, looked bool) {
-			before, selects := readSoFar(t, db), status(t, db, "Variable_name = 'Com_select'")
+			before := readSoFar(t, db)
+			selects := status(t, db, "Variable_name = 'Com_select'")
 			for deadline := time.Now().Add(services.Patience(5 * time.Second)); !looked && time.Now().Before(deadline); {
 				looked = status(t, db, "Variable_name = 'Com_select'") >= selects+4
 			}

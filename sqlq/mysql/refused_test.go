@@ -112,7 +112,8 @@ func TestALineWaitsBehindWhatIsRefused(t *testing.T) {
 			t.Parallel()
 			o := sqltest.Obstacle{Make: raising(when, signal), Cure: []string{cured}}
 			eachServer(t, func(t *testing.T, s services.Service) {
-				db, table := fresh(t, s, Options{}), sqlq.Standard("jobs", "main")
+				db := fresh(t, s, Options{})
+				table := sqlq.Standard("jobs", "main")
 				table.FIFO = true
 				o.LineWaits(t, &db.db, newQueue(t, db, table).Queue)
 			})
@@ -180,7 +181,8 @@ func TestALineKeepsItsOrderAfterAnOutage(t *testing.T) {
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := fresh(t, s, Options{})
 		table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second})
-		table.FIFO, table.Key = true, ""
+		table.FIFO = true
+		table.Key = ""
 		sqltest.KeepsItsPlace(t, &db.db, newQueue(t, db, table).Queue, raising("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", signal))
 	})
 }

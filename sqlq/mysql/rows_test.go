@@ -175,7 +175,8 @@ func TestTimesAreTheServers(t *testing.T) {
 func TestDeadLettersOfTwoTablesInOne(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
-		other, dead := q.Table(), q.Table()
+		other := q.Table()
+		dead := q.Table()
 		other.Name, dead.Name = "other", "dead"
 		newQueue(t, db, dead)
 		for _, q := range []*Queue{q, newQueue(t, db, other)} {

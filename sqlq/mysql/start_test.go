@@ -19,7 +19,9 @@ import (
 )
 
 func grouped(t *sqlq.Table) {
-	t.Group, t.GroupValue, t.Cause = "grp", "main", "k"
+	t.Group = "grp"
+	t.GroupValue = "main"
+	t.Cause = "k"
 }
 
 func kept(t *sqlq.Table) { t.ProcessedAt = "done" }
@@ -111,7 +113,8 @@ func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 // handlers that they affect.
 func TestSettingsOfTheSessionAreToldAtStart(t *testing.T) {
 	t.Parallel()
-	lease, row := sqlq.Lease{}, sqlq.RowLock{}
+	lease := sqlq.Lease{}
+	row := sqlq.RowLock{}
 	for _, c := range []struct {
 		name, value   string
 		maria         int // 1: MariaDB only; -1: MySQL only

@@ -400,9 +400,11 @@ func TestNamesOfLocksStay(t *testing.T) {
 		t.Cleanup(func() { sqltest.Exec(t, &h.open(t, Options{}).db, "DROP DATABASE "+large.name) })
 		for _, h := range []home{h, large} {
 			db := h.open(t, Options{})
-			advisory, fifo := sqlq.Standard("jobs", "main"), sqlq.Standard("jobs", "main")
+			advisory := sqlq.Standard("jobs", "main")
+			fifo := sqlq.Standard("jobs", "main")
 			advisory.Form = sqlq.AdvisoryLock{Key: "jobs-{queue}"}
-			fifo.FIFO, fifo.Priority = true, ""
+			fifo.FIFO = true
+			fifo.Priority = ""
 			for name, table := range map[string]sqlq.Table{
 				"key/jobs-main":  advisory,
 				"fifo/jobs/main": fifo,

@@ -27,7 +27,8 @@ type restartingTx struct{ engine.Tx }
 
 func (d restarting) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
 	if strings.Contains(sql, "PROCESSLIST") {
-		sql, args = strings.Replace(sql, "?", "CONNECTION_ID()", 1), nil
+		sql = strings.Replace(sql, "?", "CONNECTION_ID()", 1)
+		args = nil
 	}
 	return d.DB.Query(ctx, sql, args...)
 }

@@ -115,7 +115,8 @@ func TestUniqueKey_OpenTransactionBlocksNoOtherKey(t *testing.T) {
 func TestUniqueKey_WaitingTransactionBlocksNoOtherKey(t *testing.T) {
 	eachScope(t, func(t *testing.T, k keyedTable) {
 		require.NoError(t, k.Publish(t.Context(), k.message("m", "e"), k.message("m", "p")))
-		holder, waiter := k.begin(t, 1), k.begin(t, 3600)
+		holder := k.begin(t, 1)
+		waiter := k.begin(t, 3600)
 		first, err := k.EnqueueTx(t.Context(), holder, k.message("m", "k"))
 		require.NoError(t, err)
 		var session int

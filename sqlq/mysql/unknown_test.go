@@ -26,7 +26,10 @@ func wrapWith(t *testing.T, dsn string, o Options) *DB {
 	require.NoError(t, err)
 	db, err := Wrap(pool, o)
 	require.NoError(t, err)
-	t.Cleanup(func() { _, _ = db.Close(), pool.Close() })
+	t.Cleanup(func() {
+		_ = db.Close()
+		_ = pool.Close()
+	})
 	return db
 }
 
@@ -52,14 +55,16 @@ func accountWith(t *testing.T, h home, owner *DB, privileges string) string {
 	sqltest.Exec(t, &owner.db, fmt.Sprintf("GRANT %s ON %s.* TO %[2]s", privileges, h.name))
 	config, err := mysqldriver.ParseDSN(h.dsn)
 	require.NoError(t, err)
-	config.User, config.Passwd = h.name, "settle"
+	config.User = h.name
+	config.Passwd = "settle"
 	return config.FormatDSN()
 }
 
 func TestEnqueue_ReportsIDsThatAHiddenTriggerSets(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		h, table := newHome(t, s), sqlq.Standard("jobs", "main")
+		h := newHome(t, s)
+		table := sqlq.Standard("jobs", "main")
 		owner := h.open(t, Options{})
 		newQueue(t, owner, table)
 		dsn := accountWith(t, h, owner, "SELECT, INSERT, UPDATE, DELETE")
@@ -90,7 +95,8 @@ func TestEnqueue_ReportsIDsThatAHiddenTriggerSets(t *testing.T) {
 func TestSetRules_ShareCommitsOnlyIfTriggersAreVisible(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		h, table := newHome(t, s), sqlq.Standard("jobs", "main")
+		h := newHome(t, s)
+		table := sqlq.Standard("jobs", "main")
 		owner := h.open(t, Options{})
 		newQueue(t, owner, table)
 		dsn := accountWith(t, h, owner, "SELECT, INSERT")

@@ -14,7 +14,8 @@ import (
 // advisory returns the standard table with advisory locks of the given key pattern.
 func advisory(key string) sqlq.Table {
 	t := sqlq.Standard("jobs", "main")
-	t.LockedUntil, t.Form = "", sqlq.AdvisoryLock{Key: key}
+	t.LockedUntil = ""
+	t.Form = sqlq.AdvisoryLock{Key: key}
 	return t
 }
 
@@ -56,7 +57,8 @@ func TestRowsOfOneLockGoOneAtATime(t *testing.T) {
 	db := openFile(t, Options{})
 	q := newQueue(t, db, advisory("customer-{msg_key}"))
 	publishKeyed(t, q, "a-1", "a-2", "b-1", "a-3", "b-2")
-	c, other := sqltest.Open(t, q, settle.Registration{Workers: 9}), sqltest.Open(t, q, settle.Registration{Workers: 9})
+	c := sqltest.Open(t, q, settle.Registration{Workers: 9})
+	other := sqltest.Open(t, q, settle.Registration{Workers: 9})
 	first := sqltest.Receive(t, c, 9)
 	assert.Equal(t, []string{"a-1", "b-1"}, sqltest.Bodies(first))
 	sqltest.Nothing(t, other, "both locks are held in this process")

@@ -18,7 +18,8 @@ import (
 func TestABreakerTriesAnotherMessage(t *testing.T) {
 	t.Parallel()
 	fifo := sqlq.Standard("jobs", "main")
-	fifo.FIFO, fifo.Priority = true, ""
+	fifo.FIFO = true
+	fifo.Priority = ""
 	for _, c := range []struct {
 		name  string
 		table sqlq.Table

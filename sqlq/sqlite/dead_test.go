@@ -106,7 +106,8 @@ func TestALetterIsNeverInNoTableNorInTwo(t *testing.T) {
 func TestQueuesThatShareTheirDeadLettersAreTold(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
-	emails, payments := newQueue(t, db, sqlq.Standard("jobs", "emails")), db.Queue(sqlq.Standard("jobs", "payments"))
+	emails := newQueue(t, db, sqlq.Standard("jobs", "emails"))
+	payments := db.Queue(sqlq.Standard("jobs", "payments"))
 	newQueue(t, db, sqlq.Standard("graves", "any"))
 	for _, c := range []struct{ emails, payments, says string }{
 		{"dead", "dead", `group "emails"`}, {"emails.dead", "payments.dead", ""}, {"table:graves", "table:graves", ""},
@@ -175,7 +176,8 @@ func TestOneTableUnderSeveralNamesHasOneLock(t *testing.T) {
 			sqltest.Publish(t, q, "x")
 			c := sqltest.Open(t, q, settle.Registration{})
 			d := sqltest.Receive(t, c, 1)[0]
-			table.Schema, table.Name = other.Schema, other.Name
+			table.Schema = other.Schema
+			table.Name = other.Name
 			renamed := sqltest.Open(t, db.Queue(table), settle.Registration{})
 			sqltest.Nothing(t, renamed, "the row is in flight")
 			got := make(chan []*settle.Delivery, 1)

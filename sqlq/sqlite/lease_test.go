@@ -170,7 +170,8 @@ func TestALeaseIsRenewedAsLongAsItsHandlerWorks(t *testing.T) {
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(200*time.Millisecond))
 	sqltest.Publish(t, q, "a")
-	c, other := sqltest.Open(t, q, settle.Registration{}), sqltest.Open(t, q, settle.Registration{})
+	c := sqltest.Open(t, q, settle.Registration{})
+	other := sqltest.Open(t, q, settle.Registration{})
 	d := sqltest.Receive(t, c, 1)[0]
 	first := sqltest.One[int64](t, &db.db, "SELECT locked_until FROM jobs")
 	// Wait until renewals have extended the lease by five times its duration.

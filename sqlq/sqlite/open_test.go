@@ -49,19 +49,44 @@ func TestTablesThatAreRefused(t *testing.T) {
 		{"a time that is text", func(t *sqlq.Table) { t.RetryAfter = "text" }, "RetryAfter", "microseconds"},
 		{"a time that is DATETIME", func(t *sqlq.Table) { t.LockedUntil = "stamp" }, "LockedUntil", "microseconds"},
 		{"a priority that is REAL", func(t *sqlq.Table) { t.Priority = "real" }, "Priority", `"REAL"`},
-		{"a group that is a number", func(t *sqlq.Table) { t.Group, t.GroupValue = "prio", "x" }, "Group", "text"},
+		{"a group that is a number", func(t *sqlq.Table) {
+			t.Group = "prio"
+			t.GroupValue = "x"
+		}, "Group", "text"},
 		{"a lock that is NOT NULL", func(t *sqlq.Table) { t.LockedUntil = "strict_lock" }, "LockedUntil", "NOT NULL"},
 		{"a generated attempt", func(t *sqlq.Table) { t.Attempt = "gen" }, "Attempt", "generated"},
 		{"a lease without a lock column", func(t *sqlq.Table) { t.LockedUntil = "" }, "LockedUntil", "Lease"},
 		{"a lease that is too short", func(t *sqlq.Table) { t.Form = sqlq.Lease{For: time.Millisecond} }, "Lease.For", "too short"},
 		{"a negative lease", func(t *sqlq.Table) { t.Form = sqlq.Lease{For: -1} }, "Lease.For", "too short"},
-		{"row locks", func(t *sqlq.Table) { t.LockedUntil, t.Form = "", sqlq.RowLock{} }, "Form", "no row locks"},
-		{"a lock pattern without a column", func(t *sqlq.Table) { t.LockedUntil, t.Form = "", sqlq.AdvisoryLock{Key: "jobs"} }, "AdvisoryLock.Key", "names no column"},
-		{"a lock pattern that does not close", func(t *sqlq.Table) { t.LockedUntil, t.Form = "", sqlq.AdvisoryLock{Key: "{id"} }, "AdvisoryLock.Key", "close"},
-		{"a lock pattern with empty braces", func(t *sqlq.Table) { t.LockedUntil, t.Form = "", sqlq.AdvisoryLock{Key: "{}"} }, "AdvisoryLock.Key", "empty braces"},
-		{"a lock pattern with another column", func(t *sqlq.Table) { t.LockedUntil, t.Form = "", sqlq.AdvisoryLock{Key: "{nope}"} }, "AdvisoryLock.Key", `"nope"`},
-		{"FIFO without a lease", func(t *sqlq.Table) { t.FIFO, t.LockedUntil, t.Form = true, "", sqlq.AdvisoryLock{Key: "{id}"} }, "FIFO", "Lease"},
-		{"FIFO with priorities", func(t *sqlq.Table) { t.FIFO, t.Priority = true, "prio" }, "FIFO", "Priority"},
+		{"row locks", func(t *sqlq.Table) {
+			t.LockedUntil = ""
+			t.Form = sqlq.RowLock{}
+		}, "Form", "no row locks"},
+		{"a lock pattern without a column", func(t *sqlq.Table) {
+			t.LockedUntil = ""
+			t.Form = sqlq.AdvisoryLock{Key: "jobs"}
+		}, "AdvisoryLock.Key", "names no column"},
+		{"a lock pattern that does not close", func(t *sqlq.Table) {
+			t.LockedUntil = ""
+			t.Form = sqlq.AdvisoryLock{Key: "{id"}
+		}, "AdvisoryLock.Key", "close"},
+		{"a lock pattern with empty braces", func(t *sqlq.Table) {
+			t.LockedUntil = ""
+			t.Form = sqlq.AdvisoryLock{Key: "{}"}
+		}, "AdvisoryLock.Key", "empty braces"},
+		{"a lock pattern with another column", func(t *sqlq.Table) {
+			t.LockedUntil = ""
+			t.Form = sqlq.AdvisoryLock{Key: "{nope}"}
+		}, "AdvisoryLock.Key", `"nope"`},
+		{"FIFO without a lease", func(t *sqlq.Table) {
+			t.FIFO = true
+			t.LockedUntil = ""
+			t.Form = sqlq.AdvisoryLock{Key: "{id}"}
+		}, "FIFO", "Lease"},
+		{"FIFO with priorities", func(t *sqlq.Table) {
+			t.FIFO = true
+			t.Priority = "prio"
+		}, "FIFO", "Priority"},
 		{"FIFO with a RetryAfter that may be NULL", func(t *sqlq.Table) { t.FIFO = true }, "RetryAfter", "NULL"},
 		{"a statement with another name", func(t *sqlq.Table) { t.Statements.Ack = []string{"DELETE FROM own WHERE id = :nope"} }, "Statements.Ack", ":nope"},
 		{"a statement without a fence", func(t *sqlq.Table) {
@@ -100,8 +125,14 @@ func TestCapsThatAreRefused(t *testing.T) {
 		{"the queue itself, as a table", nil, settle.Registration{MaxAttempts: 3, DeadLetter: "own"}, "DeadLetter", "itself"},
 		{"the queue itself, as a table by its prefix", nil, settle.Registration{MaxAttempts: 3, DeadLetter: "table:own"}, "DeadLetter", "itself"},
 		{"the queue itself, in another case", nil, settle.Registration{MaxAttempts: 3, DeadLetter: "OWN"}, "DeadLetter", "itself"},
-		{"the queue itself, as a group", func(t *sqlq.Table) { t.Group, t.GroupValue = "grp", "main" }, settle.Registration{MaxAttempts: 3, DeadLetter: "main"}, "DeadLetter", "itself"},
-		{"the table itself, beside groups", func(t *sqlq.Table) { t.Group, t.GroupValue = "grp", "main" }, settle.Registration{MaxAttempts: 3, DeadLetter: "table:own"}, "DeadLetter", "itself"},
+		{"the queue itself, as a group", func(t *sqlq.Table) {
+			t.Group = "grp"
+			t.GroupValue = "main"
+		}, settle.Registration{MaxAttempts: 3, DeadLetter: "main"}, "DeadLetter", "itself"},
+		{"the table itself, beside groups", func(t *sqlq.Table) {
+			t.Group = "grp"
+			t.GroupValue = "main"
+		}, settle.Registration{MaxAttempts: 3, DeadLetter: "table:own"}, "DeadLetter", "itself"},
 		{"nothing", nil, settle.Registration{MaxAttempts: 3, DeadLetter: "table:"}, "DeadLetter", "not a valid name"},
 		{"no such table", nil, settle.Registration{MaxAttempts: 3, DeadLetter: "nope"}, "DeadLetter", "no table"},
 		{"a table without a role's column", nil, settle.Registration{MaxAttempts: 3, DeadLetter: "poor"}, "DeadLetter", `"lock"`},
@@ -418,7 +449,8 @@ func TestPathsHoldAnything(t *testing.T) {
 
 // A relative path is resolved when Open is called, and applies to later connections too.
 func TestARelativePathStaysWhereItWas(t *testing.T) {
-	here, there := t.TempDir(), t.TempDir()
+	here := t.TempDir()
+	there := t.TempDir()
 	t.Chdir(here)
 	db := openPath(t, "q.db", Options{})
 	q := newQueue(t, db, leased(time.Minute))

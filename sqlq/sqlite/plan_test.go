@@ -120,9 +120,11 @@ func pages(t testing.TB, conn *sql.Conn, run func()) int {
 // is in the table.
 func TestClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
 	now := time.Now().UnixMicro()
-	few, many := 1_000, 100_000
+	few := 1_000
+	many := 100_000
 	if raced {
-		few, many = 100, 5_000
+		few = 100
+		many = 5_000
 	}
 	for _, p := range plans() {
 		t.Run(p.Name, func(t *testing.T) {
@@ -171,10 +173,12 @@ func fill(t testing.TB, db *DB, p sqltest.Golden, rows int, now int64) {
 	t.Helper()
 	table := p.Table
 	insert := func(due, processed int64, priority, from int) {
-		columns, values := []string{quote(table.Payload)}, []string{"'{}'"}
+		columns := []string{quote(table.Payload)}
+		values := []string{"'{}'"}
 		add := func(name, value string) {
 			if name != "" {
-				columns, values = append(columns, quote(name)), append(values, value)
+				columns = append(columns, quote(name))
+				values = append(values, value)
 			}
 		}
 		if p.DDL != "" {

@@ -160,7 +160,8 @@ func TestPublishWhenTheCommitIsRefused(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(time.Minute))
-	db.db.Durable, db.db.OneWriter = hooked{db.db.Durable}, false
+	db.db.Durable = hooked{db.db.Durable}
+	db.db.OneWriter = false
 	err := q.Publish(t.Context(), settle.Message{}, settle.Message{})
 	for _, err := range settle.PublishErrors(err, 2) {
 		require.ErrorContains(t, err, "a hook")
@@ -182,7 +183,8 @@ func TestIDsThatAreMadeSortByTime(t *testing.T) {
 // Publish commits to disk: its connections use synchronous=FULL.
 func TestPublishIsDurable(t *testing.T) {
 	t.Parallel()
-	full, normal := "2", "1"
+	full := "2"
+	normal := "1"
 	for _, durable := range []bool{false, true} {
 		db := openFile(t, Options{Durable: durable})
 		for i, want := range []string{map[bool]string{false: normal, true: full}[durable], map[bool]string{false: normal, true: full}[durable], full} {

@@ -79,7 +79,8 @@ func TestALineWaitsBehindWhatIsRefused(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			o := sqltest.Obstacle{Make: odd, Cure: []string{cured}}
-			db, table := openFile(t, Options{}), sqlq.Standard("jobs", "main")
+			db := openFile(t, Options{})
+			table := sqlq.Standard("jobs", "main")
 			table.FIFO = true
 			o.LineWaits(t, &db.db, newQueue(t, db, table).Queue)
 		})
@@ -111,7 +112,8 @@ func TestASessionKeepsWhatItHasInWork(t *testing.T) {
 func TestALineKeepsItsOrderAfterAnOutage(t *testing.T) {
 	db := openFile(t, Options{})
 	table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second})
-	table.FIFO, table.Key = true, ""
+	table.FIFO = true
+	table.Key = ""
 	sqltest.KeepsItsPlace(t, &db.db, newQueue(t, db, table).Queue, raising("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "ABORT, 'no'"))
 }
 

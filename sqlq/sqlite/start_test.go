@@ -16,7 +16,9 @@ const startDDL = `CREATE TABLE own (id INTEGER PRIMARY KEY, body TEXT, try INT%s
 	CREATE INDEX d ON own (due, id) WHERE done IS NULL; CREATE TABLE dead (id INTEGER PRIMARY KEY, body TEXT, try INT, due INT, until INT, prio INT, grp TEXT, k TEXT, done INT)`
 
 func grouped(t *sqlq.Table) {
-	t.Group, t.GroupValue, t.Cause = "grp", "main", "k"
+	t.Group = "grp"
+	t.GroupValue = "main"
+	t.Cause = "k"
 }
 
 func kept(t *sqlq.Table) { t.ProcessedAt = "done" }
@@ -129,7 +131,10 @@ func TestAnIndexIsFoundOnATableThatWasAnalysedWhenItWasSmall(t *testing.T) {
 	}{
 		{"plain", func(*sqlq.Table) {}},
 		{"lines", func(t *sqlq.Table) { t.FIFO = true }},
-		{"priorities and processed rows", func(t *sqlq.Table) { t.Priority, t.ProcessedAt = "priority", "processed_at" }},
+		{"priorities and processed rows", func(t *sqlq.Table) {
+			t.Priority = "priority"
+			t.ProcessedAt = "processed_at"
+		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			db := openFile(t, Options{})

@@ -114,7 +114,8 @@ func TestAWaitForOtherHandlersSpendsNoAttempt(t *testing.T) {
 			}
 		})
 	}
-	stop, also := serve(), serve()
+	stop := serve()
+	also := serve()
 	sqltest.Eventually(t, &db.db, 0, "SELECT count(*) FROM jobs WHERE queue <> 'dead'")
 	require.NoError(t, errors.Join(stop(), also()))
 	assert.Equal(t, int64(4*queues), attempts.Load(), "each was handled once, at its first attempt")
