@@ -11,6 +11,6 @@ import (
 func TestBrowser_ListsAndChangesJobs(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		sqltest.Browser(t, newHome(t, s).open(t, Options{MaxConns: 30}).Database(), "VARCHAR(64)", sqlq.RowLock{})
+		sqltest.Browser(t, newTestDB(t, s).open(t, Options{MaxConns: 30}).Database(), "VARCHAR(64)", sqlq.RowLock{})
 	})
 }

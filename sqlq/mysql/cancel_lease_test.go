@@ -12,7 +12,7 @@ import (
 
 func TestCancel_ReachesAnotherProcessBeforeRenewal(t *testing.T) {
 	eachServer(t, func(t *testing.T, s services.Service) {
-		q := newHome(t, s).open(t, Options{}).Queue(sqltest.LongLease())
+		q := newTestDB(t, s).open(t, Options{}).Queue(sqltest.LongLease())
 		sqltest.CancelBeforeRenewal(t, q.Queue, func(rt *settle.Runtime, h settle.Handler, o settle.Options) {
 			HandleTx(rt, q, func(ctx context.Context, _ *sql.Tx, d *settle.Delivery) settle.Outcome { return h(ctx, d) }, o)
 		})

@@ -17,7 +17,7 @@ import (
 func TestCancel_RetriesAfterALockTimeout(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := fresh(t, s, Options{})
+		db := openFresh(t, s, Options{})
 		q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 		sqltest.Publish(t, q.Queue, "a")
 		sqltest.Exec(t, &db.db, "CREATE TABLE tries (n INT AUTO_INCREMENT PRIMARY KEY)")

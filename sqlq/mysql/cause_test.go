@@ -13,7 +13,7 @@ import (
 // A cause that does not fit its column never fails a settlement. Characters that the column's
 // character set lacks are replaced, and the text is truncated to the column's length in characters
 // or bytes.
-func TestACauseThatDoesNotFit(t *testing.T) {
+func TestCause_IsAdaptedToItsColumn(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		for _, c := range []struct {

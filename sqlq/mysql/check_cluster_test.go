@@ -18,19 +18,19 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// lockless is a connection to a server that rejects GET_LOCK.
-type lockless struct{ engine.Conn }
+// noLockConn is a connection to a server that rejects GET_LOCK.
+type noLockConn struct{ engine.Conn }
 
-func (lockless) Exec(context.Context, string, ...any) (int64, error) {
+func (noLockConn) Exec(context.Context, string, ...any) (int64, error) {
 	return 0, &mysqldriver.MySQLError{Number: 1105, Message: "Percona-XtraDB-Cluster prohibits use of GET_LOCK with pxc_strict_mode = ENFORCING"}
 }
 
 // On a multi-primary cluster, tables that depend on node-local locks get a warning. Tables that
 // need GET_LOCK fail validation if the server rejects it.
-func TestAClusterOfSeveralWriters(t *testing.T) {
+func TestOpen_ChecksLocksOnMultiPrimaryCluster(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := fresh(t, s, Options{})
+		db := openFresh(t, s, Options{})
 		fifo := sqlq.Standard("jobs", "main")
 		fifo.FIFO = true
 		newQueue(t, db, fifo)
@@ -38,8 +38,8 @@ func TestAClusterOfSeveralWriters(t *testing.T) {
 		require.NoError(t, err)
 		defer c.Close()
 		for name, of := range map[string]struct {
-			table       sqlq.Table
-			told, needs bool
+			table        sqlq.Table
+			warns, needs bool
 		}{
 			"lease":         {sqlq.Standard("jobs", "main"), false, false},
 			"row lock":      {sqltest.In(fifo, sqlq.RowLock{}), true, false},
@@ -51,47 +51,47 @@ func TestAClusterOfSeveralWriters(t *testing.T) {
 			for _, on := range []variables{{"wsrep_on": "ON"}, {"group_replication_single_primary_mode": "OFF"}, {"wsrep_on": "OFF", "group_replication_single_primary_mode": "ON"}} {
 				k := &checker{c: c, l: l, vars: on}
 				require.NoError(t, k.checkLocks(t.Context()))
-				assert.Equal(t, of.told && on.multiPrimary(), len(k.warnings) > 0, name)
+				assert.Equal(t, of.warns && on.multiPrimary(), len(k.warnings) > 0, name)
 			}
-			refused := (&checker{c: lockless{c}, l: l}).checkLocks(t.Context())
+			refused := (&checker{c: noLockConn{c}, l: l}).checkLocks(t.Context())
 			assert.Equal(t, of.needs, errors.As(refused, new(*settle.ConfigError)), name)
 		}
 	})
 }
 
-// colliding wraps a pool. After armed is set, the next commit fails with a cluster conflict.
-type colliding struct {
+// conflictDB wraps a pool. After armed is set, the next commit fails with a cluster conflict.
+type conflictDB struct {
 	engine.DB
 	armed *atomic.Bool
 }
 
-type collidingConn struct {
+type conflictConn struct {
 	engine.Conn
 	armed *atomic.Bool
 }
 
-type collidingTx struct {
+type conflictTx struct {
 	engine.Tx
 	armed *atomic.Bool
 }
 
-func (d colliding) Conn(ctx context.Context) (engine.Conn, error) {
+func (d conflictDB) Conn(ctx context.Context) (engine.Conn, error) {
 	c, err := d.DB.Conn(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return collidingConn{c, d.armed}, nil
+	return conflictConn{c, d.armed}, nil
 }
 
-func (c collidingConn) Begin(ctx context.Context, first ...engine.Step) (engine.Tx, error) {
+func (c conflictConn) Begin(ctx context.Context, first ...engine.Step) (engine.Tx, error) {
 	tx, err := c.Conn.Begin(ctx, first...)
 	if err != nil {
 		return nil, err
 	}
-	return collidingTx{tx, c.armed}, nil
+	return conflictTx{tx, c.armed}, nil
 }
 
-func (tx collidingTx) Commit(ctx context.Context, steps, after []engine.Step) error {
+func (tx conflictTx) Commit(ctx context.Context, steps, after []engine.Step) error {
 	if tx.armed.CompareAndSwap(true, false) {
 		if err := tx.Rollback(ctx); err != nil {
 			return err
@@ -103,11 +103,11 @@ func (tx collidingTx) Commit(ctx context.Context, steps, after []engine.Step) er
 
 // A handler's commit fails with a cluster conflict. The message is redelivered without using an
 // attempt, although MaxAttempts is 1.
-func TestAConflictAtTheCommit(t *testing.T) {
+func TestHandleTx_CommitConflictUsesNoAttempt(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		var armed atomic.Bool
-		db.tx.DB = colliding{db.tx.DB, &armed}
+		db.tx.DB = conflictDB{db.tx.DB, &armed}
 		sqltest.Publish(t, q, "a")
 		var calls atomic.Int64
 		stop := handleTx(t, q, func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome {

@@ -26,7 +26,7 @@ func asUser(dsn, user string) string {
 
 // user creates a user named after the database and returns its DSN. options is appended to CREATE
 // USER.
-func (h home) user(t testing.TB, db *DB, options string) (dsn string) {
+func (h testDB) user(t testing.TB, db *DB, options string) (dsn string) {
 	t.Helper()
 	sqltest.Exec(t, &db.db, fmt.Sprintf("CREATE USER %s IDENTIFIED BY 'settle' %s", h.name, options))
 	t.Cleanup(func() { sqltest.Exec(t, &db.db, "DROP USER "+h.name) })
@@ -41,14 +41,14 @@ func ownTable() sqlq.Table {
 }
 
 // Open rejects an unusable table with an error that names the setting and the problem.
-func TestTablesThatAreRefused(t *testing.T) {
+func TestOpen_RejectsInvalidTables(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		name    string
-		before  string // SQL
-		change  func(*sqlq.Table)
-		setting string
-		says    string
+		name     string
+		before   string // SQL
+		change   func(*sqlq.Table)
+		setting  string
+		wantText string
 	}{
 		{"no such table", "", func(t *sqlq.Table) { t.Name = "nope" }, "Name", "no such table"},
 		{"no such database", "", func(t *sqlq.Table) { t.Schema = "nope" }, "Name", "no such table"},
@@ -82,28 +82,28 @@ func TestTablesThatAreRefused(t *testing.T) {
 	} {
 		eitherServer(t, c.name, func(t *testing.T, s services.Service) {
 			t.Run(c.name, func(t *testing.T) {
-				db := fresh(t, s, Options{})
+				db := openFresh(t, s, Options{})
 				sqltest.Exec(t, &db.db, ownDDL)
-				invalid := sqltest.InvalidTableCase{SetupSQL: c.before, Change: c.change, Setting: c.setting, Message: c.says}
+				invalid := sqltest.InvalidTableCase{SetupSQL: c.before, Change: c.change, Setting: c.setting, Message: c.wantText}
 				invalid.Check(t, &db.db, ownTable())
 			})
 		})
 	}
 }
 
-func TestPoolsThatAreTooSmallAreRefused(t *testing.T) {
+func TestOpen_RejectsTooSmallPool(t *testing.T) {
 	t.Parallel()
-	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
+	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
 		small := h.open(t, Options{MaxConns: 8})
 		sqltest.CheckPoolTooSmall(t, small.Queue(q.Table()).Queue, 5, "10")
 	})
 }
 
 // Open reports each missing privilege together with its table.
-func TestPrivilegesThatAreMissing(t *testing.T) {
+func TestOpen_ReportsMissingPrivileges(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		h := newHome(t, s)
+		h := newTestDB(t, s)
 		db := h.open(t, Options{})
 		sqltest.Exec(t, &db.db, ownDDL)
 		sqltest.Exec(t, &db.db, "CREATE TABLE dead LIKE own")
@@ -121,8 +121,8 @@ func TestPrivilegesThatAreMissing(t *testing.T) {
 		grant("SELECT", "own")
 		grant("SELECT", "dead")
 		e = sqltest.Refusal(t, q, r)
-		for _, says := range []string{"UPDATE on `%s`.`own`", "DELETE on `%s`.`own`", "INSERT on `%s`.`dead`"} {
-			assert.ErrorContains(t, e, fmt.Sprintf(says, h.name))
+		for _, wantText := range []string{"UPDATE on `%s`.`own`", "DELETE on `%s`.`own`", "INSERT on `%s`.`dead`"} {
+			assert.ErrorContains(t, e, fmt.Sprintf(wantText, h.name))
 		}
 		grant("SELECT, UPDATE, DELETE", "own")
 		grant("INSERT", "dead")
@@ -134,7 +134,7 @@ func TestPrivilegesThatAreMissing(t *testing.T) {
 }
 
 // Open rejects a wrapped pool with unsafe session settings, and names the setting.
-func TestSessionsThatAreRefused(t *testing.T) {
+func TestOpen_RejectsUnsafeSessionSettings(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ name, value, setting string }{
 		{"sql_mode", "%27%27", "sql_mode"},
@@ -147,7 +147,7 @@ func TestSessionsThatAreRefused(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			eachServer(t, func(t *testing.T, s services.Service) {
-				h := newHome(t, s)
+				h := newTestDB(t, s)
 				newQueue(t, h.open(t, Options{}), sqlq.Standard("jobs", "main"))
 				name := c.name
 				if s == services.MariaDB && name == "transaction_read_only" {
@@ -167,27 +167,27 @@ func TestSessionsThatAreRefused(t *testing.T) {
 
 // A pool passed to Wrap, which sends one statement per round trip, supports transactional handlers,
 // acks, drops, releases and dead letters.
-func TestAPoolOfTheCallers(t *testing.T) {
+func TestWrap_SupportsVerdicts(t *testing.T) {
 	t.Parallel()
-	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
+	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
 		pool, err := sql.Open("mysql", h.dsn)
 		require.NoError(t, err)
 		defer pool.Close()
 		pool.SetMaxOpenConns(20)
 		wrapped, err := Wrap(pool, Options{})
 		require.NoError(t, err)
-		work(t, db, wrapped.Queue(q.Table()), 60, func(func() int) {})
+		consumeDuringFault(t, db, wrapped.Queue(q.Table()), 60, func(func() int) {})
 		sqltest.Publish(t, q.Queue, "a", "b", "c")
 		c := sqltest.Open(t, wrapped.Queue(q.Table()), settle.Registration{Workers: 3, MaxAttempts: 2, DeadLetter: "main.dead"})
 		for _, v := range []settle.Verdict{ack, drop, release} {
 			require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], v))
 		}
-		require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], toDead))
+		require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], deadLetterVerdict))
 		assert.Equal(t, "main.dead", sqltest.One[string](t, &db.db, "SELECT queue FROM jobs"))
 	})
 }
 
-func TestOptionsAndDSNsThatAreRefused(t *testing.T) {
+func TestOpen_RejectsInvalidOptionsAndDSNs(t *testing.T) {
 	var config *settle.ConfigError
 	for _, o := range []Options{{Poll: -1}, {MaxConns: -1}} {
 		_, err := Open("tcp(127.0.0.1:1)/x", o)
@@ -203,10 +203,10 @@ func TestOptionsAndDSNsThatAreRefused(t *testing.T) {
 
 // A rejected login is a configuration error. An unreachable server is not, so the runtime retries
 // it. Neither error contains the password.
-func TestServersThatDoNotAnswerOrLetNobodyIn(t *testing.T) {
+func TestOpen_ClassifiesConnectionErrors(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		h := newHome(t, s)
+		h := newTestDB(t, s)
 		for _, c := range []struct {
 			dsn     string
 			setting string // empty if the error is retryable
@@ -233,10 +233,10 @@ func TestServersThatDoNotAnswerOrLetNobodyIn(t *testing.T) {
 
 // Custom statements and events need the count of matched rows, so a wrapped pool must set
 // clientFoundRows.
-func TestAPoolOfTheCallersWithStatementsCountsFoundRows(t *testing.T) {
+func TestWrap_CustomStatementsNeedClientFoundRows(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		h := newHome(t, s)
+		h := newTestDB(t, s)
 		table := sqlq.Standard("jobs", "main")
 		table.Statements.Retry = []string{"UPDATE jobs SET locked_until = locked_until WHERE id = :id AND attempt = :attempt AND locked_until = :token"}
 		newQueue(t, h.open(t, Options{}), sqlq.Standard("jobs", "main"))
@@ -262,10 +262,10 @@ func TestAPoolOfTheCallersWithStatementsCountsFoundRows(t *testing.T) {
 
 // A user who cannot create temporary tables can still use custom statements. Open warns that it
 // could not verify clientFoundRows.
-func TestAUserWithoutTemporaryTables(t *testing.T) {
+func TestWrap_WarnsWithoutTemporaryTablePrivilege(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		h := newHome(t, s)
+		h := newTestDB(t, s)
 		db := h.open(t, Options{})
 		table := newQueue(t, db, sqlq.Standard("jobs", "main")).Table()
 		table.Events = map[string][]string{"archived": {"UPDATE jobs SET queue = 'archive' WHERE id = :id"}}
@@ -282,10 +282,10 @@ func TestAUserWithoutTemporaryTables(t *testing.T) {
 
 // A low max_join_size does not stop claims on a long queue. With a wrapped pool, Open warns about
 // sql_big_selects.
-func TestALongQueueUnderALimitOfRows(t *testing.T) {
+func TestClaim_WorksUnderMaxJoinSize(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		h := newHome(t, s)
+		h := newTestDB(t, s)
 		q := newQueue(t, h.open(t, Options{}), sqlq.Standard("jobs", "main"))
 		sqltest.Publish(t, q.Queue, make([]string, 500)...)
 		dsn := with(h.dsn, "max_join_size", "100")
@@ -302,9 +302,9 @@ func TestALongQueueUnderALimitOfRows(t *testing.T) {
 
 // A message that fails with the same error every time is dead-lettered at MaxAttempts, with or
 // without clientFoundRows.
-func TestTheSameFailureInAPoolOfTheCallers(t *testing.T) {
+func TestWrap_DeadLettersRepeatedFailure(t *testing.T) {
 	t.Parallel()
-	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
+	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
 		for _, found := range []bool{false, true} {
 			pool, err := sql.Open("mysql", with(h.dsn, "clientFoundRows", fmt.Sprint(found)))
 			require.NoError(t, err)
@@ -325,10 +325,10 @@ func TestTheSameFailureInAPoolOfTheCallers(t *testing.T) {
 
 // SetPriority and Reschedule succeed when they write the value that the row already has, although
 // the wrapped pool then reports no affected rows.
-func TestChangesThatChangeNothing(t *testing.T) {
+func TestWrap_UnchangedUpdateSucceeds(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		h := newHome(t, s)
+		h := newTestDB(t, s)
 		table := sqlq.Standard("jobs", "main")
 		table.Priority = "priority"
 		newQueue(t, h.open(t, Options{}), table)

@@ -36,11 +36,11 @@ func init() {
 
 // A network registered with the driver works like TCP. Publishing to a read-only server dials only
 // a few times, even though rejectReadOnly makes the driver discard each connection.
-func TestARegisteredNetworkAndAServerThatTakesNoWrites(t *testing.T) {
+func TestCustomNetwork_WorksAndLimitsReadOnlyRedials(t *testing.T) {
 	t.Parallel()
-	for _, s := range both { // sequential, because they share dials
+	for _, s := range bothServers { // sequential, because they share dials
 		t.Run(string(s), func(t *testing.T) {
-			h := newHome(t, s)
+			h := newTestDB(t, s)
 			newQueue(t, h.open(t, Options{}), sqlq.Standard("jobs", "main"))
 			dsn := strings.Replace(h.dsn, "@tcp(", "@counted(", 1)
 			before := dials.Load()
@@ -71,10 +71,10 @@ func TestARegisteredNetworkAndAServerThatTakesNoWrites(t *testing.T) {
 
 // A message larger than max_allowed_packet fails permanently, even if the driver's own limit is
 // higher. The other messages of the call are stored.
-func TestAMessageThatIsLargerThanTheServerTakes(t *testing.T) {
+func TestPublish_RejectsMessageOverMaxAllowedPacket(t *testing.T) {
 	t.Parallel()
 	services.TestAll(t) // it builds statements of tens of megabytes; TestPublish_RejectsOversizedMessage is its short form
-	h := newHome(t, services.MariaDB)
+	h := newTestDB(t, services.MariaDB)
 	db := h.open(t, Options{})
 	newQueue(t, db, sqlq.Standard("jobs", "main"))
 	most := sqltest.One[int](t, &db.db, "SELECT @@max_allowed_packet")
@@ -96,7 +96,7 @@ func TestAMessageThatIsLargerThanTheServerTakes(t *testing.T) {
 func TestPublish_RejectsOversizedMessage(t *testing.T) {
 	t.Parallel()
 	const most = 1 << 16
-	db := openDSN(t, with(newHome(t, services.MariaDB).dsn, "maxAllowedPacket", strconv.Itoa(most)), Options{})
+	db := openDSN(t, with(newTestDB(t, services.MariaDB).dsn, "maxAllowedPacket", strconv.Itoa(most)), Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 	body := func(n int) settle.Message { return settle.Message{Body: make([]byte, n)} }
 	err := q.Publish(t.Context(), body(1), body(most), body(2))
@@ -106,11 +106,11 @@ func TestPublish_RejectsOversizedMessage(t *testing.T) {
 }
 
 // The session cache does not keep closed connections from being garbage collected.
-func TestAClosedConnectionIsNotKept(t *testing.T) {
+func TestSessionCache_ReleasesClosedConnections(t *testing.T) {
 	var theirs sessionCache
 	gone := make(chan int64, 2)
 	for id := range int64(2) {
-		c := &numbered{id: id + 1}
+		c := &fakeIDConn{id: id + 1}
 		for range 2 {
 			assert.Equal(t, c.id, theirs.get(t.Context(), c).id)
 		}
@@ -124,14 +124,14 @@ func TestAClosedConnectionIsNotKept(t *testing.T) {
 	assert.Len(t, theirs.known, 2)
 }
 
-// numbered is a fake driver connection that answers every query with its ID.
-type numbered struct {
+// fakeIDConn is a fake driver connection that answers every query with its ID.
+type fakeIDConn struct {
 	id    int64
 	asked int
 	_     *int // avoids the tiny allocator, which packs small pointer-free values together
 }
 
-func (c *numbered) QueryContext(context.Context, string, []driver.NamedValue) (driver.Rows, error) {
+func (c *fakeIDConn) QueryContext(context.Context, string, []driver.NamedValue) (driver.Rows, error) {
 	c.asked++
 	return &oneNumber{n: c.id}, nil
 }
@@ -151,7 +151,7 @@ func (r *oneNumber) Close() error { return nil }
 
 // Connections expire after a few minutes, so that an idle consumer leaves a server that is no
 // longer the primary.
-func TestConnectionsAreNotKeptForEver(t *testing.T) {
+func TestOpen_LimitsConnectionLifetime(t *testing.T) {
 	db := openDSN(t, "settle:settle@tcp(127.0.0.1:1)/settle", Options{})
 	for _, p := range db.owned {
 		life := reflect.ValueOf(p).Elem().FieldByName("maxLifetime").Int() // database/sql has no getter

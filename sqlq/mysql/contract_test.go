@@ -22,7 +22,7 @@ func forms() map[string]sqlq.Form {
 }
 
 // TestContract runs the suite on the recommended table, for the forms and servers of inSample.
-func TestContract(t *testing.T) { contract(t, false, both...) }
+func TestContract(t *testing.T) { contract(t, false, bothServers...) }
 
 // TestContract_OtherVersions runs the same on the other supported versions.
 func TestContract_OtherVersions(t *testing.T) {
@@ -33,7 +33,7 @@ func TestContract_OtherVersions(t *testing.T) {
 // TestContractAll runs the suite on less common tables, including custom ones.
 func TestContractAll(t *testing.T) {
 	services.TestAll(t)
-	contract(t, true, both...)
+	contract(t, true, bothServers...)
 }
 
 func contract(t *testing.T, rare bool, servers ...services.Service) {
@@ -60,11 +60,11 @@ func contract(t *testing.T, rare bool, servers ...services.Service) {
 		}
 		broker := sqltest.Broker{
 			Home: func(t testing.TB) func() *engine.Database {
-				h := newHome(t, s)
+				h := newTestDB(t, s)
 				return func() *engine.Database { return &h.open(t, Options{MaxConns: 40}).db }
 			},
 			Restricted: func(t testing.TB) (*engine.Database, func() *engine.Database) {
-				h := newHome(t, s)
+				h := newTestDB(t, s)
 				owner := h.open(t, Options{})
 				dsn := h.user(t, owner, "")
 				sqltest.Exec(t, &owner.db, fmt.Sprintf("GRANT SELECT, INSERT, UPDATE, DELETE ON %s.* TO %[1]s", h.name))
@@ -90,7 +90,7 @@ func sever(ctx context.Context, db *engine.Database, _ string) error {
 		return err
 	}
 	defer conn.Close()
-	ids, err := numbers(ctx, conn, "SELECT ID FROM information_schema.PROCESSLIST WHERE DB = DATABASE() AND ID <> CONNECTION_ID()")
+	ids, err := queryInts(ctx, conn, "SELECT ID FROM information_schema.PROCESSLIST WHERE DB = DATABASE() AND ID <> CONNECTION_ID()")
 	for _, id := range ids {
 		if _, kill := conn.Exec(ctx, fmt.Sprintf("KILL %d", id)); errorNumber(kill) != erNoThread { // it may have ended already
 			err = errors.Join(err, kill)
@@ -98,7 +98,7 @@ func sever(ctx context.Context, db *engine.Database, _ string) error {
 	}
 	for err == nil { // KILL is asynchronous, and a MySQL thread outlives its PROCESSLIST entry
 		var left []any
-		left, err = numbers(ctx, conn, "SELECT PROCESSLIST_ID FROM performance_schema.threads WHERE PROCESSLIST_ID IN ? UNION ALL SELECT ID FROM information_schema.PROCESSLIST WHERE ID IN ?", list(ids), list(ids))
+		left, err = queryInts(ctx, conn, "SELECT PROCESSLIST_ID FROM performance_schema.threads WHERE PROCESSLIST_ID IN ? UNION ALL SELECT ID FROM information_schema.PROCESSLIST WHERE ID IN ?", list(ids), list(ids))
 		if len(left) == 0 {
 			break
 		}
@@ -110,8 +110,8 @@ func sever(ctx context.Context, db *engine.Database, _ string) error {
 // erNoThread is the error number of a KILL whose connection has already ended.
 const erNoThread = 1094
 
-// numbers returns the results of a query for one integer column.
-func numbers(ctx context.Context, db engine.Execer, text string, args ...any) ([]any, error) {
+// queryInts returns the results of a query for one integer column.
+func queryInts(ctx context.Context, db engine.Execer, text string, args ...any) ([]any, error) {
 	rows, err := db.Query(ctx, text, args...)
 	if err != nil {
 		return nil, err

@@ -66,7 +66,7 @@ func TestDSN_RejectedWithItsCause(t *testing.T) {
 
 func TestDSN_OverriddenSettingIsReported(t *testing.T) {
 	t.Parallel()
-	h := newHome(t, services.MariaDB)
+	h := newTestDB(t, services.MariaDB)
 	table := newQueue(t, h.open(t, Options{}), sqlq.Standard("jobs", "main")).Table()
 	for name, off := range map[string]string{"clientFoundRows": "false", "autocommit": "0"} {
 		sqltest.AtStart(t, openDSN(t, with(h.dsn, name, off), Options{}).Queue(table), "", "turns "+name+" off", "")
@@ -78,7 +78,7 @@ func TestDSN_OverriddenSettingIsReported(t *testing.T) {
 func TestDSN_ResultSettingsAreHarmless(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		dsn := newHome(t, s).dsn + "?columnsWithAlias=true&parseTime=true&loc=Asia%2FTokyo&tinyInt1IsBool=true&rejectReadOnly=true"
+		dsn := newTestDB(t, s).dsn + "?columnsWithAlias=true&parseTime=true&loc=Asia%2FTokyo&tinyInt1IsBool=true&rejectReadOnly=true"
 		for _, db := range []*DB{openDSN(t, dsn, Options{}), wrapDSN(t, dsn)} {
 			q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 			sqltest.AtStart(t, q, "", "", "")
@@ -104,7 +104,7 @@ func wrapDSN(t *testing.T, dsn string) *DB {
 func TestWrap_WarnsAboutAPoolThatPreventsRecovery(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		h := newHome(t, s)
+		h := newTestDB(t, s)
 		sqltest.AtStart(t, newQueue(t, wrapDSN(t, h.dsn), sqlq.Standard("jobs", "main")), "", "rejectReadOnly=true", "")
 		small := wrapDSN(t, with(h.dsn, "rejectReadOnly", "true"))
 		small.SQL().SetMaxOpenConns(2)

@@ -16,7 +16,7 @@ import (
 
 // Errors caused by a cluster, an idle timeout or overload mean that the server is unavailable. They
 // are not blamed on a row.
-func TestAnswersOfAServerThatIsAway(t *testing.T) {
+func TestAnswer_ServerUnavailable(t *testing.T) {
 	for _, n := range []uint16{
 		erReadOnly, erNotPrepared, erCommitHook, erCommitRolledBack, erInactive, erTimeout, erStatementTimeout, erLocksFull, erTableChanged, erTooManyTransactions, erOffline,
 		erTooManyPrepared, erHoldTimeout, erGroupStops, erSchemaReadOnly, 2013, 9001, 9501,
@@ -30,7 +30,7 @@ func TestAnswersOfAServerThatIsAway(t *testing.T) {
 
 // All error numbers for a full disk mean that the server is unavailable. The same number raised by
 // a trigger rejects the row.
-func TestAnswersOfAFullDisk(t *testing.T) {
+func TestAnswer_FullDisk(t *testing.T) {
 	file := [5]byte([]byte("HY000"))
 	for _, n := range []uint16{1, 3, 5, 20, 23, erDiskFull, erCannotWrite, erEngine, erDamagedFile, erTableFull} {
 		a, _ := dialect{}.Answer(&mysqldriver.MySQLError{Number: n, SQLState: file})
@@ -41,7 +41,7 @@ func TestAnswersOfAFullDisk(t *testing.T) {
 }
 
 // A login error is never blamed on a row, even if its number is unknown.
-func TestAnswersToALogin(t *testing.T) {
+func TestAnswer_LoginErrors(t *testing.T) {
 	for n, want := range map[uint16]engine.Answer{
 		erAccessDenied: engine.SetUp, erHostBlocked: engine.SetUp, erAccountLocked: engine.SetUp, erAccountBlocked: engine.SetUp, erUserIsBlocked: engine.SetUp, 3159: engine.SetUp,
 		erTooManyConns: engine.SetUp, erUserConnections: engine.SetUp, erUserLimit: engine.SetUp,
@@ -55,7 +55,7 @@ func TestAnswersToALogin(t *testing.T) {
 
 // A login that fails because of server, user or DSN settings is a ConfigError, even if the error
 // number is unknown.
-func TestALoginThatTheSetUpPrevents(t *testing.T) {
+func TestExplain_LoginSettingsAreConfigErrors(t *testing.T) {
 	for _, err := range []error{
 		&mysqldriver.MySQLError{Number: 3159}, &mysqldriver.MySQLError{Number: 1524}, &mysqldriver.MySQLError{Number: 1193}, &mysqldriver.MySQLError{Number: 9006},
 		&tls.CertificateVerificationError{Err: x509.UnknownAuthorityError{}}, mysqldriver.ErrNoTLS, mysqldriver.ErrCleartextPassword, mysqldriver.ErrUnknownPlugin,
@@ -70,7 +70,7 @@ func TestALoginThatTheSetUpPrevents(t *testing.T) {
 }
 
 // Wrap has only one pool, so consumers and handlers share one connection budget.
-func TestAWrappedPoolHasOneRoom(t *testing.T) {
+func TestWrap_SharesOneConnectionBudget(t *testing.T) {
 	pool, err := sql.Open("mysql", "/")
 	require.NoError(t, err)
 	defer pool.Close()

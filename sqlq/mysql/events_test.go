@@ -16,20 +16,20 @@ func TestEvents(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for _, f := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.RowLock{}, sqlq.AdvisoryLock{}} {
-			t.Run(sqltest.FormName(f), func(t *testing.T) { sqltest.Events(t, &fresh(t, s, Options{}).db, f, nil) })
+			t.Run(sqltest.FormName(f), func(t *testing.T) { sqltest.Events(t, &openFresh(t, s, Options{}).db, f, nil) })
 			t.Run(sqltest.FormName(f)+", a transaction", func(t *testing.T) {
-				db := fresh(t, s, Options{})
+				db := openFresh(t, s, Options{})
 				sqltest.Events(t, &db.db, f, func(rt *settle.Runtime, table sqlq.Table, h sqltest.TxHandler) *settle.Subscription {
 					return HandleTx(rt, db.Queue(table), func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome { return h(ctx, Tx(tx), d) },
 						settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "main.dead"})
 				})
 			})
-			t.Run(sqltest.FormName(f)+", another's", func(t *testing.T) { sqltest.EventsOfOthers(t, &fresh(t, s, Options{}).db, f) })
+			t.Run(sqltest.FormName(f)+", another's", func(t *testing.T) { sqltest.EventsOfOthers(t, &openFresh(t, s, Options{}).db, f) })
 		}
 	})
 }
 
 func TestEventsAtStart(t *testing.T) {
 	t.Parallel()
-	eachServer(t, func(t *testing.T, s services.Service) { sqltest.EventsAtStart(t, &fresh(t, s, Options{}).db) })
+	eachServer(t, func(t *testing.T, s services.Service) { sqltest.EventsAtStart(t, &openFresh(t, s, Options{}).db) })
 }

@@ -15,16 +15,16 @@ import (
 	"github.com/settlemq/settle/internal/sqltest"
 )
 
-// work publishes the given number of rows and consumes them while fault runs. Each handler records
+// consumeDuringFault publishes the given number of rows and consumes them while fault runs. Each handler records
 // its row in its transaction, and every row must be acked exactly once. done returns the number of
 // handler calls so far.
-func work(t *testing.T, db *DB, q *Queue, rows int, fault func(done func() int)) {
+func consumeDuringFault(t *testing.T, db *DB, q *Queue, rows int, fault func(done func() int)) {
 	t.Helper()
 	sqltest.CreateAcked(t, &db.db)
 	sqltest.Publish(t, q.Queue, make([]string, rows)...)
 	var done atomic.Int64
 	stop := sqltest.Serve(t, func(rt *settle.Runtime) {
-		handleKilled(q)(rt, func(*settle.Delivery) { done.Add(1) }, settle.Options{Workers: 6, MaxAttempts: 1000, DeadLetter: "main.dead"})
+		recordingHandler(q)(rt, func(*settle.Delivery) { done.Add(1) }, settle.Options{Workers: 6, MaxAttempts: 1000, DeadLetter: "main.dead"})
 	})
 	fault(func() int { return int(done.Load()) })
 	sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
@@ -32,8 +32,8 @@ func work(t *testing.T, db *DB, q *Queue, rows int, fault func(done func() int))
 	sqltest.AckedOnce(t, &db.db, rows)
 }
 
-// through opens the queue through a proxy that can inject network faults.
-func through(t *testing.T, h home, q *Queue) (*Queue, *faults.Line) {
+// openViaProxy opens the queue through a proxy that can inject network faults.
+func openViaProxy(t *testing.T, h testDB, q *Queue) (*Queue, *faults.Line) {
 	t.Helper()
 	l := faults.Proxy(t, h.dsn)
 	return openDSN(t, l.URL(), Options{}).Queue(q.Table()), l
@@ -41,9 +41,9 @@ func through(t *testing.T, h home, q *Queue) (*Queue, *faults.Line) {
 
 func TestConnectionsAreSevered(t *testing.T) {
 	t.Parallel()
-	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
-		theirs, line := through(t, h, q)
-		work(t, db, theirs, 400, sqltest.SeverRepeatedly(t, line, 4, 60))
+	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
+		theirs, line := openViaProxy(t, h, q)
+		consumeDuringFault(t, db, theirs, 400, sqltest.SeverRepeatedly(t, line, 4, 60))
 	}, sqltest.EndSoon)
 }
 
@@ -63,9 +63,9 @@ func TestTheServerIsRestarted(t *testing.T) {
 				t.Run(fmt.Sprintf("%s %s %s", s, how, name), func(t *testing.T) {
 					services.URL(t, s)
 					faults.Exclusive(t, string(s))
-					db := fresh(t, s, Options{})
+					db := openFresh(t, s, Options{})
 					q := newQueue(t, db, sqltest.KillTable(f))
-					work(t, db, q, 400, func(done func() int) {
+					consumeDuringFault(t, db, q, 400, func(done func() int) {
 						sqltest.WaitForHandled(t, done, 150)
 						again(t, s)
 					})
@@ -75,12 +75,12 @@ func TestTheServerIsRestarted(t *testing.T) {
 	}
 }
 
-func TestTheAddressMoves(t *testing.T) {
+func TestConsumer_SurvivesFailover(t *testing.T) {
 	services.TestAll(t)
 	t.Parallel()
-	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
-		theirs, line := through(t, h, q)
-		work(t, db, theirs, 300, sqltest.FailOverTwice(t, line, 60))
+	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
+		theirs, line := openViaProxy(t, h, q)
+		consumeDuringFault(t, db, theirs, 300, sqltest.FailOverTwice(t, line, 60))
 	}, sqltest.EndSoon)
 }
 
@@ -88,7 +88,7 @@ func TestConnectionsAreKilled(t *testing.T) {
 	services.TestAll(t)
 	t.Parallel()
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
-		work(t, db, q, 400, func(done func() int) {
+		consumeDuringFault(t, db, q, 400, func(done func() int) {
 			for i := range 4 {
 				sqltest.WaitForHandled(t, done, 60*(i+1))
 				require.NoError(t, sever(t.Context(), &db.db, ""))
@@ -101,11 +101,11 @@ func TestConnectionsAreKilled(t *testing.T) {
 func TestStatementsTimeOut(t *testing.T) {
 	services.TestAll(t)
 	t.Parallel()
-	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
+	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
 		setting := "lock_wait_timeout"
 		value := "1"
 		theirs := openDSN(t, with(with(h.dsn, setting, value), "innodb_lock_wait_timeout", "1"), Options{}).Queue(q.Table())
-		work(t, db, theirs, 300, func(done func() int) {
+		consumeDuringFault(t, db, theirs, 300, func(done func() int) {
 			sqltest.WaitForHandled(t, done, 100)
 			conn, err := db.SQL().Conn(t.Context())
 			require.NoError(t, err)
@@ -124,7 +124,7 @@ func TestStatementsTimeOut(t *testing.T) {
 func TestDeadlocksWithOthers(t *testing.T) {
 	t.Parallel()
 	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
-		work(t, db, q, 400, func(done func() int) {
+		consumeDuringFault(t, db, q, 400, func(done func() int) {
 			for done() < 300 {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				tx, err := db.SQL().BeginTx(ctx, nil)
@@ -141,10 +141,10 @@ func TestDeadlocksWithOthers(t *testing.T) {
 }
 
 // Writes are rejected for 300 ms. The consumer then resumes and loses nothing.
-func TestTheServerTakesNoWritesForAWhile(t *testing.T) {
+func TestConsumer_ResumesAfterRejectedWrites(t *testing.T) {
 	services.TestAll(t)
 	t.Parallel()
-	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
+	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
 		user := h.name
 		sqltest.Exec(t, &db.db, fmt.Sprintf("CREATE USER %s IDENTIFIED BY 'settle'", user))
 		t.Cleanup(func() { sqltest.Exec(t, &db.db, "DROP USER "+user) })
@@ -158,7 +158,7 @@ func TestTheServerTakesNoWritesForAWhile(t *testing.T) {
 		var done atomic.Int64
 		sqltest.Publish(t, q.Queue, make([]string, 200)...)
 		stop := sqltest.Serve(t, func(rt *settle.Runtime) {
-			handleKilled(theirs)(rt, func(*settle.Delivery) { done.Add(1) }, settle.Options{Workers: 4, MaxAttempts: 1000, DeadLetter: "main.dead"})
+			recordingHandler(theirs)(rt, func(*settle.Delivery) { done.Add(1) }, settle.Options{Workers: 4, MaxAttempts: 1000, DeadLetter: "main.dead"})
 		})
 		sqltest.WaitForHandled(t, func() int { return int(done.Load()) }, 50)
 		grant("REVOKE UPDATE, DELETE", "FROM") // imitates read_only, which would affect the whole server

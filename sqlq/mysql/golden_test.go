@@ -51,7 +51,7 @@ func goldens() []sqltest.Golden {
 func TestSQL(t *testing.T) {
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for _, g := range goldens() {
-			t.Run(g.Name, func(t *testing.T) { g.Compare(t, &fresh(t, s, Options{}).db) })
+			t.Run(g.Name, func(t *testing.T) { g.Compare(t, &openFresh(t, s, Options{}).db) })
 		}
 	})
 }

@@ -17,30 +17,30 @@ import (
 )
 
 // With the poll interval of half a second, an idle queue costs two queries per second.
-func TestAnIdleQueueCostsOneLookAPoll(t *testing.T) {
+func TestIdleQueue_CostsOneQueryPerPoll(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.IdleCost(t, &db.db, q.Queue) })
 }
 
-func TestTheIdleQueuesOfATableShareALook(t *testing.T) {
+func TestIdleQueues_ShareOnePoll(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.IdleTable(t, &db.db, q.Table()) })
 }
 
-func TestIdleQueuesShareALookIfTheirGroupIsNotText(t *testing.T) {
+func TestIdleQueues_SharePollWithNonTextGroup(t *testing.T) {
 	t.Parallel()
 	eachGroupType(t, Options{}, "", func(t *testing.T, db *DB, table sqlq.Table, groups []string) {
 		sqltest.IdleGroups(t, &db.db, table, groups)
 	})
 }
 
-func TestARoundUsesTheIndexIfTheGroupIsNotText(t *testing.T) {
+func TestSharedPoll_UsesIndexWithNonTextGroup(t *testing.T) {
 	t.Parallel()
 	for _, priority := range []string{"", "priority"} {
 		eachGroupType(t, Options{MaxConns: 3}, priority, func(t *testing.T, db *DB, table sqlq.Table, groups []string) {
 			due := groups[len(groups)-1]
-			assertRoundDoesNotWalk(t, db, table, due)
-			assert.Equal(t, []string{due}, namedByRound(t, db, table, groups...))
+			assertPollSkipsDelayed(t, db, table, due)
+			assert.Equal(t, []string{due}, dueQueues(t, db, table, groups...))
 		})
 	}
 }
@@ -64,7 +64,7 @@ func eachGroupType(t *testing.T, o Options, priority string, test func(*testing.
 		for as, groups := range types {
 			t.Run(as, func(t *testing.T) {
 				t.Parallel()
-				db := fresh(t, s, o)
+				db := openFresh(t, s, o)
 				table := sqlq.Standard("jobs", groups[0])
 				table.Priority = priority
 				newQueue(t, db, table)
@@ -75,17 +75,17 @@ func eachGroupType(t *testing.T, o Options, priority string, test func(*testing.
 	})
 }
 
-func TestIdleQueuesWithDelayedRowsShareALook(t *testing.T) {
+func TestIdleQueues_SharePollWithDelayedRows(t *testing.T) {
 	t.Parallel()
 	eachShape(t, Options{}, func(t *testing.T, db *DB, shape sqltest.IdleShape) { sqltest.IdleDelayed(t, &db.db, shape) })
 }
 
-func TestARoundDoesNotWalkOverDelayedRows(t *testing.T) {
+func TestSharedPoll_SkipsDelayedRows(t *testing.T) {
 	t.Parallel()
-	eachShape(t, Options{MaxConns: 3}, func(t *testing.T, db *DB, shape sqltest.IdleShape) { assertRoundDoesNotWalk(t, db, shape.Table, "due") })
+	eachShape(t, Options{MaxConns: 3}, func(t *testing.T, db *DB, shape sqltest.IdleShape) { assertPollSkipsDelayed(t, db, shape.Table, "due") })
 }
 
-func TestARoundDoesNotWalkOverAnIndexWithDescendingGroups(t *testing.T) {
+func TestSharedPoll_SkipsDelayedRowsWithDescendingIndex(t *testing.T) {
 	t.Parallel()
 	eachShape(t, Options{MaxConns: 3}, func(t *testing.T, db *DB, shape sqltest.IdleShape) {
 		declared, err := showCreateTable(t.Context(), db.db.DB, "", "jobs")
@@ -93,15 +93,15 @@ func TestARoundDoesNotWalkOverAnIndexWithDescendingGroups(t *testing.T) {
 		rest := regexp.MustCompile("`jobs_claim` \\(`queue`,(.*)\\)").FindStringSubmatch(declared)
 		require.NotNil(t, rest, declared)
 		sqltest.Exec(t, &db.db, "ALTER TABLE jobs DROP KEY jobs_claim, ADD KEY own (queue DESC, "+rest[1]+")")
-		assertRoundDoesNotWalk(t, db, shape.Table, "due")
+		assertPollSkipsDelayed(t, db, shape.Table, "due")
 	})
 }
 
-// assertRoundDoesNotWalk checks that the shared poll reads about as many rows whether the table's
+// assertPollSkipsDelayed checks that the shared poll reads about as many rows whether the table's
 // group has few or many delayed rows. It inserts one due row into the group named due.
-func assertRoundDoesNotWalk(t *testing.T, db *DB, table sqlq.Table, due string) {
+func assertPollSkipsDelayed(t *testing.T, db *DB, table sqlq.Table, due string) {
 	const few, many = 300, 3_000
-	query, args := roundOver(t, db, table, table.GroupValue, due)
+	query, args := sharedPollQuery(t, db, table, table.GroupValue, due)
 	query = strings.ReplaceAll(query, "(SELECT ", "(SELECT /*+ NO_ICP(t) */ ") // MySQL does not count rows that index condition pushdown skips
 	insertRows(t, db, 1, "queue, payload", "'"+due+"', ''")
 	var read []int
@@ -117,7 +117,7 @@ func assertRoundDoesNotWalk(t *testing.T, db *DB, table sqlq.Table, due string) 
 
 // The shared poll returns a queue with many delayed rows if one row is due, at any priority. If no
 // row is due, it returns the queue only if the range of priorities is too wide to probe.
-func TestWhichQueuesWithPrioritiesARoundNames(t *testing.T) {
+func TestSharedPoll_FindsDueRowsAtAnyPriority(t *testing.T) {
 	t.Parallel()
 	const top, bottom = "9223372036854775807", "-9223372036854775808"
 	queues := []struct {
@@ -140,7 +140,7 @@ func TestWhichQueuesWithPrioritiesARoundNames(t *testing.T) {
 		{"too wide", top + " " + bottom, "", true},
 	}
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := fresh(t, s, Options{})
+		db := openFresh(t, s, Options{})
 		table := sqlq.Standard("jobs", "main")
 		table.Priority = "priority"
 		newQueue(t, db, table)
@@ -158,21 +158,21 @@ func TestWhichQueuesWithPrioritiesARoundNames(t *testing.T) {
 				want = append(want, q.name)
 			}
 		}
-		assert.ElementsMatch(t, want, namedByRound(t, db, table, all...))
+		assert.ElementsMatch(t, want, dueQueues(t, db, table, all...))
 	})
 }
 
-func TestARoundTellsSimilarNamesApart(t *testing.T) {
+func TestSharedPoll_DistinguishesSimilarNames(t *testing.T) {
 	t.Parallel()
 	eachShape(t, Options{}, func(t *testing.T, db *DB, shape sqltest.IdleShape) {
 		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload) VALUES ('a', ''), ('😀', '')")
-		assert.ElementsMatch(t, []string{"a", "😀"}, namedByRound(t, db, shape.Table, "A", "a", "ä", "😁", "😀"))
+		assert.ElementsMatch(t, []string{"a", "😀"}, dueQueues(t, db, shape.Table, "A", "a", "ä", "😁", "😀"))
 	})
 }
 
-// namedByRound runs the shared poll over queues and returns those that may have due rows.
-func namedByRound(t *testing.T, db *DB, table sqlq.Table, queues ...string) (named []string) {
-	query, args := roundOver(t, db, table, queues...)
+// dueQueues runs the shared poll over queues and returns those that may have due rows.
+func dueQueues(t *testing.T, db *DB, table sqlq.Table, queues ...string) (named []string) {
+	query, args := sharedPollQuery(t, db, table, queues...)
 	rows, err := db.db.DB.Query(t.Context(), query, args...)
 	require.NoError(t, err)
 	for rows.Next() {
@@ -184,8 +184,8 @@ func namedByRound(t *testing.T, db *DB, table sqlq.Table, queues ...string) (nam
 	return named
 }
 
-// roundOver returns the statement that polls several queues of a table together.
-func roundOver(t *testing.T, db *DB, table sqlq.Table, queues ...string) (query string, args []any) {
+// sharedPollQuery returns the statement that polls several queues of a table together.
+func sharedPollQuery(t *testing.T, db *DB, table sqlq.Table, queues ...string) (query string, args []any) {
 	text, err := db.Queue(table).SQL(t.Context(), settle.Options{})
 	require.NoError(t, err)
 	return sqltest.Statement(t, text, "due in which groups", map[string]any{"groups": `["` + strings.Join(queues, `", "`) + `"]`, "delay": int64(1e6)})
@@ -198,7 +198,7 @@ func eachShape(t *testing.T, o Options, test func(*testing.T, *DB, sqltest.IdleS
 		for _, shape := range sqltest.IdleShapes() {
 			t.Run(shape.Name, func(t *testing.T) {
 				t.Parallel()
-				db := fresh(t, s, o)
+				db := openFresh(t, s, o)
 				newQueue(t, db, shape.Table)
 				for _, column := range shape.Nullable {
 					sqltest.Exec(t, &db.db, "ALTER TABLE jobs MODIFY "+column+" "+types[column])
@@ -211,15 +211,15 @@ func eachShape(t *testing.T, o Options, test func(*testing.T, *DB, sqltest.IdleS
 
 // A message published in an application's transaction is delivered soon after the commit, although
 // nothing notifies the consumer.
-func TestWhatATransactionPublishesIsLookedFor(t *testing.T) {
+func TestPublishTx_IsDeliveredSoonAfterCommit(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.Uncommitted(t, &db.db, q.Queue) })
 }
 
-func TestARowBehindManyInWorkIsFound(t *testing.T) {
+func TestClaim_FindsRowBehindManyInFlight(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := fresh(t, s, Options{})
+		db := openFresh(t, s, Options{})
 		sqltest.BehindMany(t, &db.db, newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Minute})).Queue)
 	})
 }

@@ -14,7 +14,7 @@ import (
 func TestSetRules_FollowTheTable(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := &newHome(t, s).open(t, Options{}).db
+		db := &newTestDB(t, s).open(t, Options{}).db
 		table := sqlq.Standard("jobs", "main")
 		sqltest.Create(t, db, table)
 		for _, c := range []struct {

@@ -22,15 +22,15 @@ var roles = sqltest.KillRoles(slices.Collect(maps.Values(forms())), func(dsn str
 		return nil, nil, err
 	}
 	q := db.Queue(table)
-	return q.Queue, handleKilled(q), nil
+	return q.Queue, recordingHandler(q), nil
 })
 
-// handleKilled registers a handler that inserts its row's ID into the table acked in its
+// recordingHandler registers a handler that inserts its row's ID into the table acked in its
 // transaction, so that a double ack is visible.
-func handleKilled(q *Queue) sqltest.Handle {
-	return func(rt *settle.Runtime, told func(*settle.Delivery), o settle.Options) {
+func recordingHandler(q *Queue) sqltest.Handle {
+	return func(rt *settle.Runtime, record func(*settle.Delivery), o settle.Options) {
 		HandleTx(rt, q, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
-			defer told(d)
+			defer record(d)
 			if _, err := tx.ExecContext(ctx, "INSERT INTO acked VALUES (?)", d.ID); err != nil {
 				return settle.Retry(err)
 			}
@@ -41,21 +41,21 @@ func handleKilled(q *Queue) sqltest.Handle {
 
 func TestKilledWorkersLoseNothingAndSettleNothingTwice(t *testing.T) {
 	t.Parallel()
-	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
-		sqltest.KilledWorkers(t, &db.db, q.Queue, handleKilled(q), sqltest.Spawner(t, "worker", h.dsn, q.Queue))
+	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
+		sqltest.KilledWorkers(t, &db.db, q.Queue, recordingHandler(q), sqltest.Spawner(t, "worker", h.dsn, q.Queue))
 	})
 }
 
 func TestARowThatKillsItsProcess(t *testing.T) {
 	t.Parallel()
-	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
+	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
 		sqltest.Poison(t, &db.db, q.Queue, sqltest.Spawner(t, "suicide", h.dsn, q.Queue))
 	})
 }
 
 func TestTwoProcessesShareATable(t *testing.T) {
 	t.Parallel()
-	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
+	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
 		sqltest.SharedTable(t, &db.db, q.Queue, sqltest.Spawner(t, "worker", h.dsn, q.Queue))
 	})
 }

@@ -21,7 +21,7 @@ import (
 func TestKill_SparesTheSessionThatHasTheIDNow(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		h := newHome(t, s)
+		h := newTestDB(t, s)
 		for _, db := range []*DB{h.open(t, Options{}), wrapDSN(t, h.dsn)} {
 			other, err := db.SQL().BeginTx(t.Context(), nil)
 			require.NoError(t, err)
@@ -51,7 +51,7 @@ func TestKill_SparesApplicationTransactionsAfterARestart(t *testing.T) {
 			services.URL(t, s)
 			faults.Exclusive(t, string(s))
 			services.Restart(t, s) // so that the handlers have low connection ids
-			h := newHome(t, s)
+			h := newTestDB(t, s)
 			db := h.open(t, Options{})
 			q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.RowLock{}))
 			sqltest.Publish(t, q, make([]string, workers)...)

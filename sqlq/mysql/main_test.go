@@ -27,14 +27,14 @@ func TestMain(m *testing.M) {
 
 var deadline = sqltest.Deadline
 
-var ack, drop, retry, release, toDead = sqltest.Ack, sqltest.Drop, sqltest.Retry, sqltest.Release, sqltest.Bury
+var ack, drop, retry, release, deadLetterVerdict = sqltest.Ack, sqltest.Drop, sqltest.Retry, sqltest.Release, sqltest.Bury
 
-// both lists the servers that a test runs on by default.
-var both = []services.Service{services.MySQL, services.MariaDB}
+// bothServers lists the servers that a test runs on by default.
+var bothServers = []services.Service{services.MySQL, services.MariaDB}
 
 // eachServer runs a test on both servers in parallel.
 func eachServer(t *testing.T, test func(t *testing.T, s services.Service)) {
-	for _, s := range both {
+	for _, s := range bothServers {
 		t.Run(string(s), func(t *testing.T) {
 			t.Parallel()
 			test(t, s)
@@ -45,7 +45,7 @@ func eachServer(t *testing.T, test func(t *testing.T, s services.Service)) {
 // eitherServer runs a case of a table-driven test on one server, chosen by the case's name. The
 // long suite runs it on both.
 func eitherServer(t *testing.T, name string, test func(t *testing.T, s services.Service)) {
-	for i, s := range both {
+	for i, s := range bothServers {
 		if services.All() || i == len(name)%2 {
 			t.Run(string(s), func(t *testing.T) {
 				t.Parallel()
@@ -75,19 +75,19 @@ func inSample(parent string, s services.Service, f sqlq.Form) bool {
 			return true
 		}
 	}
-	return services.All() || s == both[turn%2]
+	return services.All() || s == bothServers[turn%2]
 }
 
-// home is a database that belongs to one test.
-type home struct{ dsn, name string }
+// testDB is a database that belongs to one test.
+type testDB struct{ dsn, name string }
 
-var homes atomic.Int64
+var testDBCount atomic.Int64
 
-// newHome creates a database and drops it when the test ends.
-func newHome(t testing.TB, service services.Service) home {
+// newTestDB creates a database and drops it when the test ends.
+func newTestDB(t testing.TB, service services.Service) testDB {
 	t.Helper()
 	dsn := services.URL(t, service)
-	h := home{name: fmt.Sprintf("settle_%d_%d", os.Getpid(), homes.Add(1))}
+	h := testDB{name: fmt.Sprintf("settle_%d_%d", os.Getpid(), testDBCount.Add(1))}
 	at := strings.LastIndexByte(dsn, '/')
 	h.dsn = dsn[:at+1] + h.name
 	admin := func(text string) {
@@ -112,7 +112,7 @@ func with(dsn, name, value string) string {
 }
 
 // open connects to the database until the test ends.
-func (h home) open(t testing.TB, o Options) *DB {
+func (h testDB) open(t testing.TB, o Options) *DB {
 	t.Helper()
 	return openDSN(t, h.dsn, o)
 }
@@ -126,10 +126,10 @@ func openDSN(t testing.TB, dsn string, o Options) *DB {
 	return db
 }
 
-// fresh creates and opens an empty database on the server.
-func fresh(t testing.TB, s services.Service, o Options) *DB {
+// openFresh creates and opens an empty database on the server.
+func openFresh(t testing.TB, s services.Service, o Options) *DB {
 	t.Helper()
-	return newHome(t, s).open(t, o)
+	return newTestDB(t, s).open(t, o)
 }
 
 // newQueue creates the table and returns its queue.
@@ -142,11 +142,11 @@ func newQueue(t testing.TB, db *DB, table sqlq.Table) *Queue {
 
 // eachForm runs a test on the recommended table in each form, on both servers.
 func eachForm(t *testing.T, change func(*sqlq.Table), test func(t *testing.T, db *DB, q *Queue)) {
-	eachHome(t, func(t *testing.T, _ home, db *DB, q *Queue) { test(t, db, q) }, change)
+	eachFormWithDB(t, func(t *testing.T, _ testDB, db *DB, q *Queue) { test(t, db, q) }, change)
 }
 
-// eachHome is like eachForm, but also passes the database, for tests that open more connections.
-func eachHome(t *testing.T, test func(t *testing.T, h home, db *DB, q *Queue), change ...func(*sqlq.Table)) {
+// eachFormWithDB is like eachForm, but also passes the database, for tests that open more connections.
+func eachFormWithDB(t *testing.T, test func(t *testing.T, h testDB, db *DB, q *Queue), change ...func(*sqlq.Table)) {
 	parent := t.Name()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for name, f := range forms() {
@@ -161,7 +161,7 @@ func eachHome(t *testing.T, test func(t *testing.T, h home, db *DB, q *Queue), c
 						c(&table)
 					}
 				}
-				h := newHome(t, s)
+				h := newTestDB(t, s)
 				db := h.open(t, Options{})
 				test(t, h, db, newQueue(t, db, table))
 			})

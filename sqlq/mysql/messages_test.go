@@ -17,7 +17,7 @@ import (
 func TestSingleMessagesWithHugeIDs(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := fresh(t, s, Options{})
+		db := openFresh(t, s, Options{})
 		table := sqlq.Standard("jobs", "main")
 		q := newQueue(t, db, table)
 		sqltest.Exec(t, &db.db, "ALTER TABLE jobs MODIFY id BIGINT UNSIGNED NOT NULL")
@@ -38,6 +38,6 @@ func TestSingleMessagesWithHugeIDs(t *testing.T) {
 func TestSingleMessages(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		sqltest.Messages(t, func(t testing.TB) *engine.Database { return newHome(t, s).open(t, Options{MaxConns: 30}).Database() }, sampleForms(s)...)
+		sqltest.Messages(t, func(t testing.TB) *engine.Database { return newTestDB(t, s).open(t, Options{MaxConns: 30}).Database() }, sampleForms(s)...)
 	})
 }

@@ -17,21 +17,21 @@ var (
 func TestMigrations(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		sqltest.Migrations(t, func(t testing.TB) *engine.Database { return &fresh(t, s, Options{}).db })
+		sqltest.Migrations(t, func(t testing.TB) *engine.Database { return &openFresh(t, s, Options{}).db })
 	})
 }
 
 func TestUpgradeUnderLoad(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		sqltest.Upgrade(t, func(t testing.TB) *engine.Database { return &fresh(t, s, Options{}).db })
+		sqltest.Upgrade(t, func(t testing.TB) *engine.Database { return &openFresh(t, s, Options{}).db })
 	})
 }
 
 func TestDiff(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		sqltest.Diff(t, func(t testing.TB) *engine.Database { return &fresh(t, s, Options{}).db },
+		sqltest.Diff(t, func(t testing.TB) *engine.Database { return &openFresh(t, s, Options{}).db },
 			"ALTER TABLE jobs MODIFY id INT NOT NULL AUTO_INCREMENT", "ALTER TABLE jobs MODIFY payload BLOB NOT NULL",
 			"ALTER TABLE jobs MODIFY created_at DATETIME(3) DEFAULT (UTC_TIMESTAMP(3))", "ALTER TABLE jobs MODIFY unique_key VARCHAR(20) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin")
 	})

@@ -33,7 +33,7 @@ func TestOrder(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			eachHome(t, func(t *testing.T, _ home, db *DB, q *Queue) {
+			eachFormWithDB(t, func(t *testing.T, _ testDB, db *DB, q *Queue) {
 				table := q.Table()
 				table.Priority = c.priority
 				sqltest.Exec(t, &db.db, "DROP TABLE jobs")
@@ -52,5 +52,5 @@ func TestOrder(t *testing.T) {
 // A claim that takes several rows of one key takes consecutive rows.
 func TestRunsKeepTheirOrder(t *testing.T) {
 	t.Parallel()
-	eachServer(t, func(t *testing.T, s services.Service) { sqltest.Runs(t, fresh(t, s, Options{}).Database()) })
+	eachServer(t, func(t *testing.T, s services.Service) { sqltest.Runs(t, openFresh(t, s, Options{}).Database()) })
 }

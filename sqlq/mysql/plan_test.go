@@ -19,7 +19,7 @@ import (
 
 // The number of rows that a FIFO claim reads does not grow with the backlog per key, or with other
 // rows in the table.
-func TestFIFOClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
+func TestFIFOClaim_CostIsIndependentOfBacklog(t *testing.T) {
 	t.Parallel()
 	const few, many = 500, 5_000
 	tables := map[string]func(*sqlq.Table){
@@ -47,7 +47,7 @@ func TestFIFOClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
 					continue
 				}
 				t.Run(fmt.Sprintf("%s, %d keys", name, keys), func(t *testing.T) {
-					db := fresh(t, s, Options{})
+					db := openFresh(t, s, Options{})
 					text, err := newQueue(t, db, table).SQL(t.Context(), settle.Options{})
 					require.NoError(t, err)
 					claims := []string{"claim"}
@@ -56,7 +56,7 @@ func TestFIFOClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
 					}
 					read := make(map[string][]int)
 					for _, rows := range []int{few, many} {
-						fillLines(t, db, table, rows, keys)
+						fillFIFO(t, db, table, rows, keys)
 						for _, first := range []string{"DO 0", "ANALYZE TABLE jobs"} { // a queue's statistics are usually stale
 							sqltest.Exec(t, &db.db, first)
 							for _, claim := range claims {
@@ -76,13 +76,13 @@ func TestFIFOClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
 
 // A leftover lease on a processed row does not block its key, and does not hide an in-flight row of
 // that key.
-func TestALeaseOfAProcessedRowIsOfNoLine(t *testing.T) {
+func TestFIFO_IgnoresLeaseOfProcessedRow(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		table := sqlq.Standard("jobs", "main")
 		table.FIFO = true
 		table.ProcessedAt = "processed_at"
-		db := fresh(t, s, Options{})
+		db := openFresh(t, s, Options{})
 		q := newQueue(t, db, table)
 		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, msg_key, payload, processed_at, locked_until) VALUES "+
 			"('main', 'a', 'done', '2020-01-01', '2100-01-01'), ('main', 'a', 'head of a', NULL, NULL), ('main', 'a', 'in work', NULL, '2099-01-01'), "+
@@ -93,22 +93,22 @@ func TestALeaseOfAProcessedRowIsOfNoLine(t *testing.T) {
 
 // Open warns about each missing FIFO index and gives its CREATE statement. The order is kept
 // without the indexes.
-func TestMissingIndexesOfLinesAreTold(t *testing.T) {
+func TestOpen_WarnsAboutMissingFIFOIndexes(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		table := sqlq.Standard("jobs", "main")
 		table.FIFO = true
-		db := fresh(t, s, Options{})
+		db := openFresh(t, s, Options{})
 		q := newQueue(t, db, table)
 		require.Empty(t, sqltest.Weakened(t, q, settle.Options{}))
 
 		sqltest.Exec(t, &db.db, "ALTER TABLE jobs DROP INDEX jobs_line, DROP INDEX jobs_held")
 		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, msg_key, payload) VALUES ('main', 'a', 'a1'), ('main', 'a', 'a2'), ('main', 'b', 'b1')")
 		assert.Equal(t, []string{"a1", "b1"}, sqltest.Bodies(sqltest.Receive(t, sqltest.Open(t, q, settle.Registration{Batch: 8}), 8)))
-		said := sqltest.Weakened(t, q, settle.Options{})
-		require.Len(t, said, 2)
+		warnings := sqltest.Weakened(t, q, settle.Options{})
+		require.Len(t, warnings, 2)
 		assert.Len(t, sqltest.Lacks(t, q.Queue), 2)
-		for _, one := range said {
+		for _, one := range warnings {
 			_, create, ok := strings.Cut(one, "; run: ")
 			require.True(t, ok, one)
 			sqltest.Exec(t, &db.db, create)
@@ -129,9 +129,9 @@ func TestMissingIndexesOfLinesAreTold(t *testing.T) {
 	})
 }
 
-// fillLines replaces the table's contents with the given number of waiting rows, spread over keys.
+// fillFIFO replaces the table's contents with the given number of waiting rows, spread over keys.
 // It first inserts as many rows of another queue, and as many processed rows with leftover leases.
-func fillLines(t *testing.T, db *DB, table sqlq.Table, rows, keys int) {
+func fillFIFO(t *testing.T, db *DB, table sqlq.Table, rows, keys int) {
 	t.Helper()
 	sqltest.Exec(t, &db.db, "TRUNCATE jobs")
 	insert := func(group, processed string) {
@@ -156,7 +156,7 @@ func fillLines(t *testing.T, db *DB, table sqlq.Table, rows, keys int) {
 
 // The number of rows that claims and idle polls read does not grow with the number of delayed rows,
 // at any priority.
-func TestClaimsWithPriorityLeapOverDelayedRows(t *testing.T) {
+func TestPriorityClaim_SkipsDelayedRows(t *testing.T) {
 	t.Parallel()
 	const few, many = 300, 3_000
 	tables := map[string]func(*sqlq.Table){
@@ -176,7 +176,7 @@ func TestClaimsWithPriorityLeapOverDelayedRows(t *testing.T) {
 				table := sqlq.Standard("jobs", "main")
 				table.Priority = "priority"
 				change(&table)
-				db := fresh(t, s, Options{MaxConns: 3, Poll: time.Hour})
+				db := openFresh(t, s, Options{MaxConns: 3, Poll: time.Hour})
 				q := newQueue(t, db, table)
 				columns := "payload, priority"
 				values := ""
@@ -211,13 +211,13 @@ func TestClaimsWithPriorityLeapOverDelayedRows(t *testing.T) {
 
 // Many delayed rows appear while a consumer is idle. Its polls must eventually skip them instead of
 // scanning them.
-func TestLooksLeapOverDelayedRowsThatCameLater(t *testing.T) {
+func TestPoll_SkipsDelayedRowsAddedLater(t *testing.T) {
 	t.Parallel()
 	const many = 100_000
 	eachServer(t, func(t *testing.T, s services.Service) {
 		table := sqlq.Standard("jobs", "main")
 		table.Priority = "priority"
-		db := fresh(t, s, Options{MaxConns: 3, Poll: 20 * time.Millisecond})
+		db := openFresh(t, s, Options{MaxConns: 3, Poll: 20 * time.Millisecond})
 		q := newQueue(t, db, table)
 		// The rows are prepared in another table. Inserting them under a polling consumer can take minutes.
 		insertRows(t, db, many, "queue, payload, priority, retry_after", "'main', '', 7, UTC_TIMESTAMP(6) + INTERVAL 1 DAY")
@@ -230,35 +230,35 @@ func TestLooksLeapOverDelayedRowsThatCameLater(t *testing.T) {
 		defer stop()
 		idle.Go(func() { _, _ = c.Receive(ctx, make([]*settle.Delivery, 1)) })
 		// nextLook waits for the next poll and returns the rows it read, or false if none ran.
-		nextLook := func() (read int, looked bool) {
+		nextPoll := func() (read int, polled bool) {
 			before := readSoFar(t, db)
 			selects := status(t, db, "Variable_name = 'Com_select'")
-			for deadline := time.Now().Add(services.Patience(5 * time.Second)); !looked && time.Now().Before(deadline); {
-				looked = status(t, db, "Variable_name = 'Com_select'") >= selects+4
+			for deadline := time.Now().Add(services.Patience(5 * time.Second)); !polled && time.Now().Before(deadline); {
+				polled = status(t, db, "Variable_name = 'Com_select'") >= selects+4
 			}
-			return readSoFar(t, db) - before, looked
+			return readSoFar(t, db) - before, polled
 		}
-		_, looked := nextLook()
-		require.True(t, looked)
+		_, polled := nextPoll()
+		require.True(t, polled)
 		sqltest.Exec(t, &db.db, "RENAME TABLE jobs TO earlier, later TO jobs")
 		for deadline := time.Now().Add(services.Patience(30 * time.Second)); ; {
-			read, looked := nextLook()
-			if looked && read < many {
+			read, polled := nextPoll()
+			if polled && read < many {
 				return
 			}
-			require.True(t, time.Now().Before(deadline), "a look still reads %d rows", read)
+			require.True(t, time.Now().Before(deadline), "a poll still reads %d rows", read)
 		}
 	})
 }
 
 // Rows with a priority that the session has not seen yet are claimed in priority order, and when
 // they become due.
-func TestAPriorityThatIsNewTakesItsPlace(t *testing.T) {
+func TestPriorityClaim_OrdersNewPriorities(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		table := sqlq.Standard("jobs", "main")
 		table.Priority = "priority"
-		db := fresh(t, s, Options{Poll: time.Hour})
+		db := openFresh(t, s, Options{Poll: time.Hour})
 		q := newQueue(t, db, table)
 		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, priority) VALUES ('main', 'a', 9), ('main', 'b', 9), ('main', 'd', 1)")
 		c := sqltest.Open(t, q, settle.Registration{})
@@ -273,13 +273,13 @@ func TestAPriorityThatIsNewTakesItsPlace(t *testing.T) {
 }
 
 // Depth stops counting at a limit, so a larger backlog does not make it read more rows.
-func TestDepthReadsNoMoreWhereMoreRowsWait(t *testing.T) {
+func TestDepth_CostIsBounded(t *testing.T) {
 	t.Parallel()
 	const counted = 100_000
 	eachServer(t, func(t *testing.T, s services.Service) {
 		table := sqlq.Standard("jobs", "main")
 		table.Priority = "priority"
-		db := fresh(t, s, Options{MaxConns: 3})
+		db := openFresh(t, s, Options{MaxConns: 3})
 		q := newQueue(t, db, table)
 		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, priority, locked_until) VALUES ('main', '', 0, UTC_TIMESTAMP(6) + INTERVAL 1 DAY)")
 		var read []int

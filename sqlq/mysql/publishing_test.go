@@ -12,11 +12,11 @@ import (
 )
 
 func TestPublishing_Open(t *testing.T) {
-	publishing(t, func(t testing.TB, h home) *DB { return h.open(t, Options{MaxConns: 4, Poll: 50 * time.Millisecond}) })
+	publishing(t, func(t testing.TB, h testDB) *DB { return h.open(t, Options{MaxConns: 4, Poll: 50 * time.Millisecond}) })
 }
 
 func TestPublishing_Wrap(t *testing.T) {
-	publishing(t, func(t testing.TB, h home) *DB {
+	publishing(t, func(t testing.TB, h testDB) *DB {
 		pool, err := sql.Open("mysql", h.dsn)
 		require.NoError(t, err)
 		pool.SetMaxOpenConns(4)
@@ -31,11 +31,11 @@ func TestPublishing_Wrap(t *testing.T) {
 	})
 }
 
-func publishing(t *testing.T, open func(testing.TB, home) *DB) {
+func publishing(t *testing.T, open func(testing.TB, testDB) *DB) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.Publishing(t, func(t testing.TB) func() sqltest.Client {
-			h := newHome(t, s)
+			h := newTestDB(t, s)
 			return func() sqltest.Client {
 				db := open(t, h)
 				return sqltest.SQLClient(&db.db, db.SQL(), Tx)

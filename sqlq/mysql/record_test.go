@@ -15,7 +15,7 @@ import (
 func TestCompletedRows_NeverRunAgain(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		sqltest.Completed(t, func(t testing.TB) *engine.Database { return &fresh(t, s, Options{}).db }, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{})
+		sqltest.Completed(t, func(t testing.TB) *engine.Database { return &openFresh(t, s, Options{}).db }, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{})
 	})
 }
 
@@ -23,7 +23,7 @@ func TestJobRecord_KeepsWhatHappened(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.Record(t, func(t testing.TB) (*engine.Database, sqltest.RegisterTx) {
-			db := fresh(t, s, Options{})
+			db := openFresh(t, s, Options{})
 			return &db.db, func(rt *settle.Runtime, table sqlq.Table, h sqltest.TxHandler) *settle.Subscription {
 				return HandleTx(rt, db.Queue(table), func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome { return h(ctx, Tx(tx), d) },
 					settle.Options{Workers: 2, MaxAttempts: 2, DeadLetter: "main.dead"})

@@ -10,6 +10,6 @@ import (
 func TestRetention_DeletesOnlyOldFinishedRows(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		sqltest.Retention(t, &fresh(t, s, Options{}).db)
+		sqltest.Retention(t, &openFresh(t, s, Options{}).db)
 	})
 }

@@ -18,7 +18,7 @@ import (
 )
 
 // Rows with unusual values are delivered and can be settled, and do not block other rows.
-func TestOddRows(t *testing.T) {
+func TestUnusualRows_AreDeliveredAndSettled(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name    string
@@ -49,7 +49,7 @@ func TestOddRows(t *testing.T) {
 			eachServer(t, func(t *testing.T, s services.Service) {
 				for name, f := range forms() {
 					t.Run(name, func(t *testing.T) {
-						db := fresh(t, s, Options{})
+						db := openFresh(t, s, Options{})
 						sqltest.Exec(t, &db.db, fmt.Sprintf("CREATE TABLE own (id INT AUTO_INCREMENT PRIMARY KEY, body BLOB, try %s, due DATETIME(6), until DATETIME(6), head TEXT, k INT, KEY (due))", c.try))
 						sqltest.Exec(t, &db.db, "INSERT INTO own (body, try, due, head, k) VALUES ("+c.values+"), ('good', 1, UTC_TIMESTAMP(6), NULL, NULL), ('never', 1, '9999-12-31', NULL, NULL)")
 						q := db.Queue(sqltest.In(sqlq.Table{Name: "own", ID: "id", Payload: "body", Attempt: "try", RetryAfter: "due", LockedUntil: "until", Headers: "head", Key: "k"}, f))
@@ -70,7 +70,7 @@ func TestOddRows(t *testing.T) {
 }
 
 // Messages that do not fit the table fail permanently. The other messages of the call are stored.
-func TestMessagesThatTheTableDoesNotTake(t *testing.T) {
+func TestPublish_RejectsOnlyMessagesThatDoNotFit(t *testing.T) {
 	t.Parallel()
 	eachForm(t, func(table *sqlq.Table) { table.Payload = "payload" }, func(t *testing.T, db *DB, q *Queue) {
 		long := strings.Repeat("x", 10_000)
@@ -112,7 +112,7 @@ func TestACauseIsCutToItsColumn(t *testing.T) {
 func TestLargeBodies(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := fresh(t, s, Options{})
+		db := openFresh(t, s, Options{})
 		q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 		body := make([]byte, 3<<20)
 		for i := range body {
@@ -129,10 +129,10 @@ func TestLargeBodies(t *testing.T) {
 }
 
 // A row locked by another session does not prevent the other rows from being settled.
-func TestARowThatSomebodyElseHasLocked(t *testing.T) {
+func TestSettle_LockedRowBlocksNoOtherRow(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := fresh(t, s, Options{})
+		db := openFresh(t, s, Options{})
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: 2 * time.Second}))
 		sqltest.Publish(t, q.Queue, "a", "b", "c", "d")
 		c := sqltest.Open(t, q, settle.Registration{Workers: 4})
@@ -163,7 +163,7 @@ func TestTimesAreTheServers(t *testing.T) {
 	t.Parallel()
 	for _, g := range goldens() {
 		t.Run(g.Name, func(t *testing.T) {
-			db := fresh(t, services.MariaDB, Options{})
+			db := openFresh(t, services.MariaDB, Options{})
 			text, err := g.Create(t, &db.db).SQL(t.Context(), g.Options())
 			require.NoError(t, err)
 			assert.NotContains(t, text, " :now")
@@ -177,7 +177,8 @@ func TestDeadLettersOfTwoTablesInOne(t *testing.T) {
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		other := q.Table()
 		dead := q.Table()
-		other.Name, dead.Name = "other", "dead"
+		other.Name = "other"
+		dead.Name = "dead"
 		newQueue(t, db, dead)
 		for _, q := range []*Queue{q, newQueue(t, db, other)} {
 			sqltest.Publish(t, q.Queue, q.Table().Name+"1", q.Table().Name+"2")
@@ -186,7 +187,7 @@ func TestDeadLettersOfTwoTablesInOne(t *testing.T) {
 			for len(ds) < 2 {
 				ds = append(ds, sqltest.Receive(t, c, 1)...)
 			}
-			for _, err := range sqltest.SettleAll(c, toDead, ds...) {
+			for _, err := range sqltest.SettleAll(c, deadLetterVerdict, ds...) {
 				require.NoError(t, err)
 			}
 		}
@@ -198,26 +199,28 @@ func TestDeadLettersOfTwoTablesInOne(t *testing.T) {
 func TestTheRecommendedTable(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		sqltest.Standard(t, func(t testing.TB) *engine.Database { return &fresh(t, s, Options{}).db }, sampleForms(s)...)
+		sqltest.Standard(t, func(t testing.TB) *engine.Database { return &openFresh(t, s, Options{}).db }, sampleForms(s)...)
 	})
 }
 
 func TestUniqueKeys(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		sqltest.Unique(t, func(t testing.TB) *engine.Database { return &fresh(t, s, Options{}).db }, sampleForms(s)...)
+		sqltest.Unique(t, func(t testing.TB) *engine.Database { return &openFresh(t, s, Options{}).db }, sampleForms(s)...)
 	})
 }
 
 // A column is added to both tables while a consumer runs. Dead letters keep its value.
-func TestADeadLetterTakesNewColumnsAlong(t *testing.T) {
+func TestDeadLetter_KeepsNewColumns(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		sqltest.BuriesNewColumns(t, func(t testing.TB) *engine.Database { return &fresh(t, s, Options{}).db }, sampleForms(s)...)
+		sqltest.BuriesNewColumns(t, func(t testing.TB) *engine.Database { return &openFresh(t, s, Options{}).db }, sampleForms(s)...)
 	})
 }
 
 func TestExpires(t *testing.T) {
 	t.Parallel()
-	eachServer(t, func(t *testing.T, s services.Service) { sqltest.Expires(t, &fresh(t, s, Options{}).db, "DATETIME(6)") })
+	eachServer(t, func(t *testing.T, s services.Service) {
+		sqltest.Expires(t, &openFresh(t, s, Options{}).db, "DATETIME(6)")
+	})
 }

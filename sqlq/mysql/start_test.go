@@ -24,19 +24,19 @@ func grouped(t *sqlq.Table) {
 	t.Cause = "k"
 }
 
-func kept(t *sqlq.Table) { t.ProcessedAt = "done" }
+func keepProcessed(t *sqlq.Table) { t.ProcessedAt = "done" }
 
 const groupIndex = "; CREATE INDEX g ON own (grp, due, id)"
 
 // startCases are schemas that Open accepts, warns about or rejects. Each ddl runs after the tables
 // own and dead have been created with the same columns and indexes.
 var startCases = []struct {
-	name    string
-	ddl     string
-	change  func(*sqlq.Table)
-	dead    string // the dead-letter queue, used with MaxAttempts 3
-	says    string // part of the warning or error; empty if there is none
-	refused string // the setting that the error names; empty for a warning
+	name     string
+	ddl      string
+	change   func(*sqlq.Table)
+	dead     string // the dead-letter queue, used with MaxAttempts 3
+	wantText string // part of the warning or error; empty if there is none
+	refused  string // the setting that the error names; empty for a warning
 }{
 	{"an enum without the dead group", "ALTER TABLE own MODIFY grp ENUM ('main', 'it''s')" + groupIndex, grouped, "main.dead", `cannot store "main.dead"`, "DeadLetter"},
 	{"an enum without the group", "ALTER TABLE own MODIFY grp ENUM ('other')" + groupIndex, grouped, "other", `cannot store "main"`, "GroupValue"},
@@ -54,7 +54,7 @@ var startCases = []struct {
 	{"a constraint of the dead table", "ALTER TABLE dead ADD CONSTRAINT few CHECK (try < 3)", nil, "dead", `constraint "few" of table "dead"`, "DeadLetter"},
 
 	{"a trigger that raises", "CREATE TRIGGER stop BEFORE DELETE ON own FOR EACH ROW BEGIN IF OLD.prio > 3 THEN SIGNAL SQLSTATE '45000'; END IF; END", nil, "", `trigger "stop" of table own may reject or undo a change`, ""},
-	{"a trigger that raises for rows which stay anyway", "CREATE INDEX d ON own (done, due, id); CREATE TRIGGER stop BEFORE DELETE ON own FOR EACH ROW SIGNAL SQLSTATE '45000'", kept, "", "", ""},
+	{"a trigger that raises for rows which stay anyway", "CREATE INDEX d ON own (done, due, id); CREATE TRIGGER stop BEFORE DELETE ON own FOR EACH ROW SIGNAL SQLSTATE '45000'", keepProcessed, "", "", ""},
 	{"a trigger that writes a column of the queue's", "CREATE TRIGGER stop BEFORE UPDATE ON own FOR EACH ROW SET NEW.`try` = OLD.try", nil, "", "may reject or undo a change", ""},
 	{"a trigger that refuses dead letters", "CREATE TRIGGER stop BEFORE INSERT ON dead FOR EACH ROW SIGNAL SQLSTATE '45000'", nil, "dead", `trigger "stop" of table dead`, ""},
 	{"a trigger whose text hides its effect", "CREATE TRIGGER stop BEFORE UPDATE ON own FOR EACH ROW CALL check_row()", nil, "", "may reject or undo a change", ""},
@@ -62,7 +62,7 @@ var startCases = []struct {
 	{"a foreign key to the table", "CREATE TABLE refers (job BIGINT, CONSTRAINT theirs FOREIGN KEY (job) REFERENCES own (id))", nil, "", "foreign key theirs of table refers", ""},
 	{"a foreign key that follows", "CREATE TABLE refers (job BIGINT, other BIGINT, FOREIGN KEY (job) REFERENCES own (id) ON DELETE CASCADE, FOREIGN KEY (other) REFERENCES own (id) ON DELETE SET NULL)", nil, "", "", ""},
 	{"a foreign key behind one that follows", "CREATE TABLE runs (id BIGINT PRIMARY KEY, job BIGINT, FOREIGN KEY (job) REFERENCES own (id) ON DELETE CASCADE); CREATE TABLE logs (run BIGINT, CONSTRAINT theirs FOREIGN KEY (run) REFERENCES runs (id))", nil, "", "foreign key theirs of table logs", ""},
-	{"a foreign key to rows that stay", "CREATE INDEX d ON own (done, due, id); CREATE TABLE refers (job BIGINT, FOREIGN KEY (job) REFERENCES own (id))", kept, "", "", ""},
+	{"a foreign key to rows that stay", "CREATE INDEX d ON own (done, due, id); CREATE TABLE refers (job BIGINT, FOREIGN KEY (job) REFERENCES own (id))", keepProcessed, "", "", ""},
 
 	{"a unique index that dead letters share", "CREATE UNIQUE INDEX once ON own (grp, k)" + groupIndex, grouped, "main.dead", `unique index "once" (grp, k)`, ""},
 	{"a unique index of the dead table", "CREATE UNIQUE INDEX once ON dead (k)", nil, "dead", `unique index "once" of table "dead"`, ""},
@@ -80,12 +80,12 @@ var startCases = []struct {
 
 // Open rejects, or warns about, schema objects that would reject or undo the queue's writes. The
 // message names the object and the fix.
-func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
+func TestOpen_ReportsSchemaProblems(t *testing.T) {
 	t.Parallel()
 	for _, c := range startCases {
 		eitherServer(t, c.name, func(t *testing.T, s services.Service) {
 			t.Run(c.name, func(t *testing.T) {
-				db := fresh(t, s, Options{})
+				db := openFresh(t, s, Options{})
 				sqltest.Exec(t, &db.db, ownDDL)
 				sqltest.Exec(t, &db.db, "ALTER TABLE own ADD done DATETIME(6), MODIFY try INT, ADD INDEX c (due, id)")
 				sqltest.Exec(t, &db.db, "CREATE TABLE dead LIKE own")
@@ -103,7 +103,7 @@ func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 				if c.change != nil {
 					c.change(&table)
 				}
-				sqltest.AtStart(t, db.Queue(table), c.dead, c.says, c.refused)
+				sqltest.AtStart(t, db.Queue(table), c.dead, c.wantText, c.refused)
 			})
 		})
 	}
@@ -111,7 +111,7 @@ func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 
 // Open warns about session settings that would break a delivery, but only for the claim forms and
 // handlers that they affect.
-func TestSettingsOfTheSessionAreToldAtStart(t *testing.T) {
+func TestOpen_WarnsAboutSessionSettings(t *testing.T) {
 	t.Parallel()
 	lease := sqlq.Lease{}
 	row := sqlq.RowLock{}
@@ -121,7 +121,7 @@ func TestSettingsOfTheSessionAreToldAtStart(t *testing.T) {
 		form          sqlq.Form
 		transactional bool
 		handler       time.Duration
-		told          bool
+		warns         bool
 	}{
 		{"wait_timeout", "5", 0, row, true, 0, true},
 		{"wait_timeout", "5", 0, row, true, time.Second, false},
@@ -142,23 +142,23 @@ func TestSettingsOfTheSessionAreToldAtStart(t *testing.T) {
 				return
 			}
 			t.Run(fmt.Sprintf("%s=%s %T %v %v", c.name, c.value, c.form, c.transactional, c.handler), func(t *testing.T) {
-				h := newHome(t, s)
+				h := newTestDB(t, s)
 				q := newQueue(t, h.open(t, Options{}), sqltest.In(sqlq.Standard("jobs", "main"), c.form))
 				q = openDSN(t, with(h.dsn, c.name, c.value), Options{}).Queue(q.Table())
-				var told []string
-				r := settle.Registration{Timeout: c.handler, Notify: func(n settle.Notice) { told = append(told, n.Err.Error()) }}
+				var warnings []string
+				r := settle.Registration{Timeout: c.handler, Notify: func(n settle.Notice) { warnings = append(warnings, n.Err.Error()) }}
 				if c.transactional {
 					source, _ := transactional(q, func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome { return settle.Ack() })
 					sqltest.Open(t, source, r)
 				} else {
 					sqltest.Open(t, q, r)
 				}
-				if !c.told {
-					assert.Empty(t, told)
+				if !c.warns {
+					assert.Empty(t, warnings)
 					return
 				}
-				require.Len(t, told, 1)
-				assert.Contains(t, told[0], c.name)
+				require.Len(t, warnings, 1)
+				assert.Contains(t, warnings[0], c.name)
 			})
 		})
 	}
@@ -166,28 +166,28 @@ func TestSettingsOfTheSessionAreToldAtStart(t *testing.T) {
 
 // Open warns about harmful server-wide settings. The test passes their values to the checker
 // instead of changing the server.
-func TestSettingsOfTheServerAreTold(t *testing.T) {
+func TestOpen_WarnsAboutServerSettings(t *testing.T) {
 	t.Parallel()
 	table := sqlq.Standard("jobs", "main")
 	table.Form = sqlq.RowLock{}
-	for says, s := range map[string]variables{
+	for wantText, s := range map[string]variables{
 		"innodb_rollback_on_timeout is on": {"innodb_rollback_on_timeout": "ON"},
 		"lock_wait_timeout is 0":           {"lock_wait_timeout": "0"},
 		"":                                 {"lock_wait_timeout": "1", "innodb_rollback_on_timeout": "OFF", "wait_timeout": "28800"},
 	} {
 		k := &checker{l: &engine.Layout{Table: engine.Table{Table: table}}, vars: s}
 		require.NoError(t, k.checkTimeouts(t.Context()))
-		if says == "" {
+		if wantText == "" {
 			assert.Empty(t, k.warnings)
 			continue
 		}
 		require.Len(t, k.warnings, 1)
-		assert.ErrorContains(t, k.warnings[0], says)
+		assert.ErrorContains(t, k.warnings[0], wantText)
 	}
 }
 
-// summer creates a time zone that is at UTC now and starts daylight saving time in six months.
-func summer(t *testing.T, db *DB) string {
+// createDSTZone creates a time zone that is at UTC now and starts daylight saving time in six months.
+func createDSTZone(t *testing.T, db *DB) string {
 	const name, id = "Settle/Summer", 1_999_999
 	begins := time.Now().AddDate(0, 6, 0).Unix()
 	for _, text := range []string{
@@ -203,12 +203,12 @@ func summer(t *testing.T, db *DB) string {
 
 // Open warns about a time zone that is at UTC today but not in six months, for both TIMESTAMP and
 // DATETIME columns.
-func TestAZoneWithSummerTimeIsToldAtAnyDate(t *testing.T) {
+func TestOpen_WarnsAboutDaylightSavingTime(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		h := newHome(t, s)
+		h := newTestDB(t, s)
 		db := h.open(t, Options{})
-		zone := summer(t, db)
+		zone := createDSTZone(t, db)
 		sqltest.Exec(t, &db.db, strings.Replace(ownDDL, "due DATETIME(6)", "due TIMESTAMP(6) NULL", 1))
 		sqltest.Exec(t, &db.db, "ALTER TABLE own ADD INDEX c (due, id), ADD INDEX d (strict, id)")
 		theirs := openDSN(t, with(h.dsn, "time_zone", "%27"+strings.ReplaceAll(zone, "/", "%2F")+"%27"), Options{})
@@ -220,61 +220,61 @@ func TestAZoneWithSummerTimeIsToldAtAnyDate(t *testing.T) {
 	})
 }
 
-// elsewhere is a connection that reports the server's global time zone as -05:00.
-type elsewhere struct{ engine.Conn }
+// otherZoneConn is a connection that reports the server's global time zone as -05:00.
+type otherZoneConn struct{ engine.Conn }
 
-func (e elsewhere) Query(ctx context.Context, text string, args ...any) (engine.Rows, error) {
+func (e otherZoneConn) Query(ctx context.Context, text string, args ...any) (engine.Rows, error) {
 	return e.Conn.Query(ctx, strings.ReplaceAll(text, "@@GLOBAL.time_zone", "'-05:00'"), args...)
 }
 
 // Open warns about a column that defaults to the server's local time, although the library's
 // sessions use UTC.
-func TestADefaultInLocalTimeIsTold(t *testing.T) {
+func TestOpen_WarnsAboutLocalTimeDefault(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		for column, says := range map[string]string{
+		for column, wantText := range map[string]string{
 			"DATETIME NOT NULL DEFAULT CURRENT_TIMESTAMP":         "5h0m0s",
 			"DATETIME(6) NOT NULL DEFAULT (UTC_TIMESTAMP(6))":     "",
 			"TIMESTAMP NOT NULL DEFAULT CURRENT_TIMESTAMP":        "",
 			"DATETIME NOT NULL DEFAULT (NOW() + INTERVAL 1 HOUR)": "5h0m0s",
 		} {
-			db := fresh(t, s, Options{})
+			db := openFresh(t, s, Options{})
 			sqltest.Exec(t, &db.db, "CREATE TABLE own (id INT PRIMARY KEY, due "+column+")")
 			c, err := db.db.DB.Conn(t.Context())
 			require.NoError(t, err)
 			l, err := db.db.Layout(t.Context(), c, sqlq.Table{Name: "own", ID: "id", RetryAfter: "due"}, "own")
 			require.NoError(t, err)
-			k := &checker{c: elsewhere{c}, l: l, vars: variables{"time_zone": "+00:00"}}
+			k := &checker{c: otherZoneConn{c}, l: l, vars: variables{"time_zone": "+00:00"}}
 			require.NoError(t, k.checkTimeZone(t.Context()))
 			require.NoError(t, c.Close())
-			if says == "" {
+			if wantText == "" {
 				assert.Empty(t, k.warnings, column)
 				continue
 			}
 			require.Len(t, k.warnings, 1, column)
-			assert.ErrorContains(t, k.warnings[0], says)
+			assert.ErrorContains(t, k.warnings[0], wantText)
 		}
 	})
 }
 
 // Reaching the connection limit is a temporary error (MayPass). A locked account is not.
-func TestALimitOfConnectionsMayPass(t *testing.T) {
+func TestOpen_ConnectionLimitIsTemporary(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		h := newHome(t, s)
+		h := newTestDB(t, s)
 		db := h.open(t, Options{})
 		q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 		user := h.name
 		dsn := h.user(t, db, "WITH MAX_USER_CONNECTIONS 1")
 		sqltest.Exec(t, &db.db, fmt.Sprintf("GRANT ALL ON %s.* TO %s", h.name, user))
 		first := openDSN(t, dsn, Options{})
-		kept, err := first.SQL().Conn(t.Context())
+		held, err := first.SQL().Conn(t.Context())
 		require.NoError(t, err)
 		theirs := openDSN(t, dsn, Options{}).Queue(q.Table())
 		e := sqltest.Refusal(t, theirs, settle.Registration{})
 		assert.True(t, e.MayPass, "%v", e)
 		assert.ErrorContains(t, e, "MAX_USER_CONNECTIONS")
-		require.NoError(t, kept.Close())
+		require.NoError(t, held.Close())
 		require.NoError(t, first.Close())
 		sqltest.Exec(t, &db.db, fmt.Sprintf("ALTER USER %s ACCOUNT LOCK", user))
 		e = sqltest.Refusal(t, theirs, settle.Registration{})

@@ -175,7 +175,7 @@ func TestAHandlerWhoseTransactionEndedByADeadlock(t *testing.T) {
 
 // When a handler times out, its running query is killed on the server, so that the retry does not
 // wait for it.
-func TestAHandlersQueryThatIsCutOffEndsAtTheServer(t *testing.T) {
+func TestHandleTx_TimeoutKillsRunningQuery(t *testing.T) {
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q.Queue, "a")
@@ -209,7 +209,7 @@ func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
 func TestAHandlerThatLosesItsLease(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := fresh(t, s, Options{})
+		db := openFresh(t, s, Options{})
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: services.Patience(time.Second)}))
 		sqltest.Exec(t, &db.db, "CREATE TABLE ledger (entry VARCHAR(40) PRIMARY KEY)")
 		sqltest.Publish(t, q.Queue, "a", "b", "c")
@@ -260,7 +260,7 @@ func TestPublishInATransaction(t *testing.T) {
 
 // A handler's transaction stays usable after one of its queries times out, so the handler can still
 // ack.
-func TestTheTransactionGoesOnAfterAQueryThatWasCutOff(t *testing.T) {
+func TestHandleTx_SurvivesAQueryTimeout(t *testing.T) {
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q.Queue, "a")
@@ -289,10 +289,10 @@ func TestTheTransactionGoesOnAfterAQueryThatWasCutOff(t *testing.T) {
 
 // The server rejects both the ack and the deferral for a while. The message must not use up an
 // attempt.
-func TestAnAckWhileTheServerTakesNoWrites(t *testing.T) {
+func TestHandleTx_ReadOnlyServerUsesNoAttempt(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := fresh(t, s, Options{})
+		db := openFresh(t, s, Options{})
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: services.Patience(3 * time.Second)}))
 		sqltest.Exec(t, &db.db, "CREATE TABLE ledger (entry VARCHAR(40) PRIMARY KEY)")
 		sqltest.Publish(t, q.Queue, "a")
@@ -322,7 +322,7 @@ func TestAnAckWhileTheServerTakesNoWrites(t *testing.T) {
 func TestAHandlerThatIsIdleForTooLong(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := fresh(t, s, Options{})
+		db := openFresh(t, s, Options{})
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Minute}))
 		sqltest.Publish(t, q.Queue, "a")
 		stop := handleTx(t, q, func(ctx context.Context, tx *sql.Tx, _ *settle.Delivery) settle.Outcome {
@@ -341,7 +341,7 @@ func TestAHandlerThatIsIdleForTooLong(t *testing.T) {
 func TestSavepointsOutliveTheHandler(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := fresh(t, s, Options{})
+		db := openFresh(t, s, Options{})
 		conn, err := db.tx.DB.Conn(t.Context())
 		require.NoError(t, err)
 		defer conn.Close() //nolint:errcheck // the database is dropped after the test
@@ -361,8 +361,8 @@ func TestSavepointsOutliveTheHandler(t *testing.T) {
 // other database writes to the queue's table.
 func TestAnotherDatabaseWithATableOfThatName(t *testing.T) {
 	t.Parallel()
-	eachHome(t, func(t *testing.T, h home, db *DB, q *Queue) {
-		other := home{dsn: strings.Replace(h.dsn, h.name, h.name+"_other", 1), name: h.name + "_other"}
+	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
+		other := testDB{dsn: strings.Replace(h.dsn, h.name, h.name+"_other", 1), name: h.name + "_other"}
 		sqltest.Exec(t, &db.db, "CREATE DATABASE "+other.name)
 		t.Cleanup(func() { sqltest.Exec(t, &db.db, "DROP DATABASE "+other.name) })
 		theirs := other.open(t, Options{})
@@ -391,14 +391,14 @@ func TestAnotherDatabaseWithATableOfThatName(t *testing.T) {
 }
 
 // Lock names must not change, because older versions may run alongside this one.
-func TestNamesOfLocksStay(t *testing.T) {
+func TestLockNames_AreStableAcrossVersions(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		h := newHome(t, s)
-		large := home{dsn: strings.Replace(h.dsn, h.name, h.name+"_Other", 1), name: h.name + "_Other"}
+		h := newTestDB(t, s)
+		large := testDB{dsn: strings.Replace(h.dsn, h.name, h.name+"_Other", 1), name: h.name + "_Other"}
 		sqltest.Exec(t, &h.open(t, Options{}).db, "CREATE DATABASE "+large.name)
 		t.Cleanup(func() { sqltest.Exec(t, &h.open(t, Options{}).db, "DROP DATABASE "+large.name) })
-		for _, h := range []home{h, large} {
+		for _, h := range []testDB{h, large} {
 			db := h.open(t, Options{})
 			advisory := sqlq.Standard("jobs", "main")
 			fifo := sqlq.Standard("jobs", "main")

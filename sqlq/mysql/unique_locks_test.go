@@ -32,7 +32,7 @@ func eachScope(t *testing.T, test func(*testing.T, keyedTable)) {
 	t.Parallel()
 	scopes := map[string]settle.Unique{"default": {}, "waiting": {Scope: settle.UniqueWhileWaiting}, "replace": {Replace: true}, "for": {For: time.Hour}}
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := fresh(t, s, Options{})
+		db := openFresh(t, s, Options{})
 		for _, level := range []sql.IsolationLevel{sql.LevelReadCommitted, sql.LevelRepeatableRead} {
 			for name, scope := range scopes {
 				t.Run(fmt.Sprint(level, "/", name), func(t *testing.T) {
@@ -72,7 +72,7 @@ func (k keyedTable) othersPublish(t *testing.T, queue string, keys ...string) {
 	}
 	for _, m := range msgs {
 		tx := k.begin(t, 1)
-		require.NoError(t, k.PublishTx(t.Context(), tx, m), "the key %q in queue %q, beside %q", m.Unique.Key, m.To, queue)
+		require.NoError(t, k.PublishTx(t.Context(), tx, m), "the key %q in queue %q, alongside %q", m.Unique.Key, m.To, queue)
 		require.NoError(t, tx.Rollback())
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
@@ -95,7 +95,8 @@ func TestUniqueKey_OpenTransactionBlocksNoOtherKey(t *testing.T) {
 			}
 			if state == "running" || state == "finished" {
 				c := sqltest.Open(t, k.db.Queue(sqlq.Standard(k.Table().Name, state)), settle.Registration{})
-				if d := sqltest.Receive(t, c, 1)[0]; state == "finished" {
+				d := sqltest.Receive(t, c, 1)[0]
+				if state == "finished" {
 					require.NoError(t, sqltest.Settle(c, d, sqltest.Ack))
 				}
 			}
@@ -168,7 +169,7 @@ func TestUniqueKey_DistinctKeysAbortNoTransaction(t *testing.T) {
 func TestUniqueReplace_FindsAnyTypeOfID(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := fresh(t, s, Options{})
+		db := openFresh(t, s, Options{})
 		for i, idType := range []string{"bigint unsigned AUTO_INCREMENT", "varchar(40) CHARACTER SET latin1", "binary(16)"} {
 			table := sqlq.Standard(fmt.Sprint("jobs", i), "main")
 			table.IDType = idType

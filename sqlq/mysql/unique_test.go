@@ -10,13 +10,13 @@ import (
 func TestUniqueWhileWaiting_MissesNoChange(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		sqltest.UniqueWhileWaiting(t, &fresh(t, s, Options{}).db)
+		sqltest.UniqueWhileWaiting(t, &openFresh(t, s, Options{}).db)
 	})
 }
 
 func TestUniqueKey_OrdersItsMessages(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		sqltest.UniqueOrder(t, &fresh(t, s, Options{}).db)
+		sqltest.UniqueOrder(t, &openFresh(t, s, Options{}).db)
 	})
 }

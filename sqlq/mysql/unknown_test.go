@@ -41,7 +41,7 @@ func TestPublish_LostCommitReplyIsUnconfirmed(t *testing.T) {
 			"Wrap": func(t *testing.T, dsn string) *DB { return wrapWith(t, dsn, Options{}) },
 		} {
 			t.Run(name, func(t *testing.T) {
-				h := newHome(t, s)
+				h := newTestDB(t, s)
 				sqltest.LostCommitReply(t, &h.open(t, Options{}).db, h.dsn, func(dsn string) *engine.Database { return &open(t, dsn).db })
 			})
 		}
@@ -49,7 +49,7 @@ func TestPublish_LostCommitReplyIsUnconfirmed(t *testing.T) {
 }
 
 // accountWith creates an account that has privileges on the home's database, and returns its DSN.
-func accountWith(t *testing.T, h home, owner *DB, privileges string) string {
+func accountWith(t *testing.T, h testDB, owner *DB, privileges string) string {
 	sqltest.Exec(t, &owner.db, "CREATE USER "+h.name+" IDENTIFIED BY 'settle'")
 	t.Cleanup(func() { sqltest.Exec(t, &owner.db, "DROP USER "+h.name) })
 	sqltest.Exec(t, &owner.db, fmt.Sprintf("GRANT %s ON %s.* TO %[2]s", privileges, h.name))
@@ -63,7 +63,7 @@ func accountWith(t *testing.T, h home, owner *DB, privileges string) string {
 func TestEnqueue_ReportsIDsThatAHiddenTriggerSets(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		h := newHome(t, s)
+		h := newTestDB(t, s)
 		table := sqlq.Standard("jobs", "main")
 		owner := h.open(t, Options{})
 		newQueue(t, owner, table)
@@ -95,7 +95,7 @@ func TestEnqueue_ReportsIDsThatAHiddenTriggerSets(t *testing.T) {
 func TestSetRules_ShareCommitsOnlyIfTriggersAreVisible(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		h := newHome(t, s)
+		h := newTestDB(t, s)
 		table := sqlq.Standard("jobs", "main")
 		owner := h.open(t, Options{})
 		newQueue(t, owner, table)

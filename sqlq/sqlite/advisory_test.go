@@ -87,7 +87,7 @@ func TestALockWithManyRowsDoesNotHideOthers(t *testing.T) {
 
 // A NULL column counts as empty in the lock name. The pattern's other columns still give each row
 // its own lock.
-func TestALockOverNULL(t *testing.T) {
+func TestAdvisoryLock_KeyWithNULLColumn(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, advisory("{msg_key}/{id}"))
@@ -111,7 +111,7 @@ func TestALockedRowThatChangesIsLost(t *testing.T) {
 
 // A rejected ack releases the lock, so the next row with that lock name is delivered. The rejected
 // row is redelivered later, unchanged.
-func TestARefusedSettlementGivesItsLockBack(t *testing.T) {
+func TestAdvisoryLock_ReleasedAfterRejectedAck(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, advisory("one-{msg_key}"))
@@ -145,7 +145,7 @@ func TestAFailedClaimKeepsNoLock(t *testing.T) {
 }
 
 // The table's lock is released when its last session closes, so new sessions can open.
-func TestTheTablesLockIsGivenBack(t *testing.T) {
+func TestAdvisoryLock_TableLockIsReleasedOnClose(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, advisory("{id}"))
@@ -162,7 +162,7 @@ func TestTheTablesLockIsGivenBack(t *testing.T) {
 	}
 }
 
-func TestWhatAnAdvisoryLockRefuses(t *testing.T) {
+func TestAdvisoryLock_RejectsCustomClaim(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	table := advisory("{id}")

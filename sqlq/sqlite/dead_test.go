@@ -34,22 +34,22 @@ func TestADeadTableTakesIDsThatAreUsedAgain(t *testing.T) {
 		sqltest.Publish(t, q, fmt.Sprint(i))
 		d := sqltest.Receive(t, c, 1)[0]
 		require.Equal(t, "1", d.ID, "the id is used again")
-		require.NoError(t, sqltest.Settle(c, d, bury))
+		require.NoError(t, sqltest.Settle(c, d, deadLetterVerdict))
 	}
 	assert.Equal(t, "1=0,2=1,3=2", sqltest.One[string](t, &db.db, "SELECT group_concat(id || '=' || payload ORDER BY id) FROM dead"))
 }
 
 // Open rejects a dead-letter table that could not store dead letters completely.
-func TestDeadTablesThatAreRefused(t *testing.T) {
+func TestOpen_RejectsInvalidDeadTables(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct{ name, jobs, dead, says string }{
+	for _, c := range []struct{ name, jobs, dead, wantText string }{
 		{"a lock that is NOT NULL", deadDDL + ")", "(id INTEGER PRIMARY KEY, payload TEXT, attempt INTEGER, locked_until INTEGER NOT NULL, retry_after INTEGER)", "NOT NULL"},
 		{"a column that nobody fills in", deadDDL + ")", deadDDL + ", why TEXT NOT NULL)", `"why"`},
 		{"a column of the user's that is not there", deadDDL + ", amount INTEGER)", deadDDL + ")", `"amount"`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			db := openFile(t, Options{})
-			sqltest.CheckInvalidDeadTable(t, db.Queue(plainTable()).Queue, c.jobs, c.dead, c.says)
+			sqltest.CheckInvalidDeadTable(t, db.Queue(plainTable()).Queue, c.jobs, c.dead, c.wantText)
 		})
 	}
 }
@@ -65,7 +65,7 @@ func TestADeadLetterKeepsTheUsersColumns(t *testing.T) {
 
 // A trigger silently skips the INSERT or the DELETE that moves one row between tables. That row
 // stays where it was, and the other rows move.
-func TestALetterIsNeverInNoTableNorInTwo(t *testing.T) {
+func TestDeadLetter_MoveIsAtomic(t *testing.T) {
 	t.Parallel()
 	const left = "SELECT (SELECT group_concat(payload ORDER BY payload) FROM jobs) || ' ' || (SELECT group_concat(payload ORDER BY payload) FROM dead)"
 	ignore := func(t *testing.T, db *DB, event, table, row string) {
@@ -80,7 +80,7 @@ func TestALetterIsNeverInNoTableNorInTwo(t *testing.T) {
 			q := db.Queue(plainTable())
 			sqltest.Publish(t, q, "a", "odd", "b")
 			c := sqltest.Open(t, q, settle.Registration{Batch: 3, MaxAttempts: 1, DeadLetter: "dead"})
-			errs := sqltest.SettleAll(c, bury, sqltest.Receive(t, c, 3)...)
+			errs := sqltest.SettleAll(c, deadLetterVerdict, sqltest.Receive(t, c, 3)...)
 			require.NoError(t, errors.Join(errs[0], errs[2]))
 			require.True(t, settle.IsRefused(errs[1]), "%v", errs[1])
 			assert.Equal(t, "odd a,b", sqltest.One[string](t, &db.db, left))
@@ -103,19 +103,19 @@ func TestALetterIsNeverInNoTableNorInTwo(t *testing.T) {
 
 // Queues that share a dead-letter group would redrive each other's messages, so Open warns. A
 // shared dead-letter table keeps them apart.
-func TestQueuesThatShareTheirDeadLettersAreTold(t *testing.T) {
+func TestOpen_WarnsAboutSharedDeadLetterGroup(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	emails := newQueue(t, db, sqlq.Standard("jobs", "emails"))
 	payments := db.Queue(sqlq.Standard("jobs", "payments"))
 	newQueue(t, db, sqlq.Standard("graves", "any"))
-	for _, c := range []struct{ emails, payments, says string }{
+	for _, c := range []struct{ emails, payments, wantText string }{
 		{"dead", "dead", `group "emails"`}, {"emails.dead", "payments.dead", ""}, {"table:graves", "table:graves", ""},
 	} {
 		t.Run(c.payments, func(t *testing.T) {
 			sqltest.Open(t, emails, settle.Registration{MaxAttempts: 1, DeadLetter: c.emails})
 			sqltest.AtStart(t, emails, c.emails, "", "") // one queue with two consumers
-			sqltest.AtStart(t, payments, c.payments, c.says, "")
+			sqltest.AtStart(t, payments, c.payments, c.wantText, "")
 		})
 	}
 
@@ -126,7 +126,7 @@ func TestQueuesThatShareTheirDeadLettersAreTold(t *testing.T) {
 	sqltest.Publish(t, payments, "a payment")
 	for _, q := range []*Queue{emails, payments} {
 		c := sqltest.Open(t, q, settle.Registration{MaxAttempts: 1, DeadLetter: "table:graves"})
-		require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], bury))
+		require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], deadLetterVerdict))
 	}
 	result, err := deadletter.SendBack(t.Context(), emails.DeadLetters("table:graves"), deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
@@ -136,7 +136,7 @@ func TestQueuesThatShareTheirDeadLettersAreTold(t *testing.T) {
 
 // Walking dead letters newest first reads them in pages, so allocations do not grow with their
 // number. Each is visited once, even if one is redriven during the walk.
-func TestTheNewestLettersAreNotedInSteps(t *testing.T) {
+func TestDeadLetters_NewestFirstWalkIsPaged(t *testing.T) {
 	const total, step = 30_000, 10_000
 	db := openFile(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "orders"))
@@ -156,7 +156,8 @@ func TestTheNewestLettersAreNotedInSteps(t *testing.T) {
 	query.Limit = step + 10
 	require.NoError(t, dead.Walk(t.Context(), query, func(l *deadletter.Letter) deadletter.Action {
 		require.Equal(t, fmt.Sprint(next), l.ID)
-		if next--; next == total-step { // the last entry of a page
+		next--
+		if next == total-step { // the last entry of a page
 			return deadletter.ActionSendBack
 		}
 		return deadletter.ActionKeep
@@ -190,7 +191,7 @@ func TestOneTableUnderSeveralNamesHasOneLock(t *testing.T) {
 
 // SQLite sorts text after all numbers, so a row with text in a time column is never due. Open warns
 // about it.
-func TestTimesThatAreTextAreTold(t *testing.T) {
+func TestOpen_WarnsAboutTextInTimeColumns(t *testing.T) {
 	t.Parallel()
 	for _, priority := range []string{"", "priority"} {
 		for _, column := range []string{"retry_after", "locked_until"} {
@@ -202,9 +203,9 @@ func TestTimesThatAreTextAreTold(t *testing.T) {
 				sqltest.Publish(t, q, "x")
 				require.Empty(t, sqltest.Weakened(t, q, settle.Options{}))
 				sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, "+column+") VALUES ('main', 'y', datetime('now', '-1 day'))")
-				said := sqltest.Weakened(t, q, settle.Options{})
-				require.Len(t, said, 1)
-				assert.Contains(t, said[0], `"`+column+`" contains text`)
+				warnings := sqltest.Weakened(t, q, settle.Options{})
+				require.Len(t, warnings, 1)
+				assert.Contains(t, warnings[0], `"`+column+`" contains text`)
 				c := sqltest.Open(t, q, settle.Registration{})
 				assert.Equal(t, "x", string(sqltest.Receive(t, c, 1)[0].Body), "other rows must still be delivered")
 			})

@@ -26,12 +26,12 @@ type lossy struct {
 }
 
 const (
-	answers     int32 = iota
+	replies     int32 = iota
 	committed         // the commit takes effect and its reply is lost
 	uncommitted       // the commit is rolled back and its reply is lost
 )
 
-var errAnswerLost = errors.New("the answer is lost")
+var errReplyLost = errors.New("the answer is lost")
 
 func (l lossy) Conn(ctx context.Context) (engine.Conn, error) {
 	conn, err := l.DB.Conn(ctx)
@@ -59,9 +59,9 @@ func (l lossyTx) Commit(ctx context.Context, last, after []engine.Step) error {
 		if err := l.Tx.Commit(ctx, last, after); err != nil {
 			return err
 		}
-		return engine.Unsure(errAnswerLost)
+		return engine.Unsure(errReplyLost)
 	case uncommitted:
-		return errors.Join(engine.Unsure(errAnswerLost), l.Tx.Rollback(ctx))
+		return errors.Join(engine.Unsure(errReplyLost), l.Tx.Rollback(ctx))
 	default:
 		return l.Tx.Commit(ctx, last, after)
 	}
@@ -69,9 +69,9 @@ func (l lossyTx) Commit(ctx context.Context, last, after []engine.Step) error {
 
 // A settlement whose commit reply was lost succeeds when it is repeated, whether or not the first
 // commit took effect.
-func TestALostAnswerIsResolvedWhenAskedAgain(t *testing.T) {
+func TestLostReply_RepeatedSettlementSucceeds(t *testing.T) {
 	for name, mode := range map[string]int32{"committed": committed, "not committed": uncommitted} {
-		for _, v := range []settle.Verdict{ack, drop, retry, release, bury, {Action: settle.ActionRetry, Delay: time.Hour}} {
+		for _, v := range []settle.Verdict{ack, drop, retry, release, deadLetterVerdict, {Action: settle.ActionRetry, Delay: time.Hour}} {
 			for _, table := range []sqlq.Table{leased(time.Minute), advisory("{id}")} {
 				t.Run(name+"/"+v.Action.String()+v.Delay.String(), func(t *testing.T) {
 					db := openFile(t, Options{})
@@ -86,9 +86,9 @@ func TestALostAnswerIsResolvedWhenAskedAgain(t *testing.T) {
 					if !sqltest.Leased(table) && v == retry && err == nil {
 						t.Skip("an advisory retry may need no statement")
 					}
-					require.ErrorIs(t, err, errAnswerLost)
+					require.ErrorIs(t, err, errReplyLost)
 					require.NotErrorIs(t, err, settle.ErrLeaseLost)
-					lose.Store(answers)
+					lose.Store(replies)
 					require.NoError(t, sqltest.Settle(c, d, v))
 					want := map[settle.Action]string{
 						settle.ActionAck: "", settle.ActionDrop: "", settle.ActionRetry: "main 2", settle.ActionRelease: "main 1", settle.ActionDeadLetter: "main.dead 2",
@@ -102,7 +102,7 @@ func TestALostAnswerIsResolvedWhenAskedAgain(t *testing.T) {
 
 // The ack's reply is lost, the lease expires, and another consumer claims the row. Repeating the
 // ack fails with ErrLeaseLost.
-func TestALostAnswerAfterTheLeaseIsALostLease(t *testing.T) {
+func TestLostReply_ReclaimedRowIsLeaseLost(t *testing.T) {
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(200*time.Millisecond))
 	var lose atomic.Int32
@@ -111,20 +111,20 @@ func TestALostAnswerAfterTheLeaseIsALostLease(t *testing.T) {
 	c := sqltest.Open(t, q, settle.Registration{})
 	d := sqltest.Receive(t, c, 1)[0]
 	lose.Store(uncommitted) // renewals fail too
-	require.ErrorIs(t, sqltest.Settle(c, d, ack), errAnswerLost)
+	require.ErrorIs(t, sqltest.Settle(c, d, ack), errReplyLost)
 	ended := func() bool {
 		return sqltest.One[int](t, &db.db, "SELECT locked_until < ? FROM jobs", time.Now().UnixMicro()) == 1
 	}
 	require.Eventually(t, ended, deadline, time.Millisecond)
 	sqltest.Exec(t, &db.db, "UPDATE jobs SET attempt = attempt + 1, locked_until = locked_until + 60000000")
-	lose.Store(answers)
+	lose.Store(replies)
 	require.ErrorIs(t, sqltest.Settle(c, d, ack), settle.ErrLeaseLost)
 	assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
 }
 
 // After a renewal loses its reply, the row may have either of two tokens. Neither a settlement nor
 // the next renewal may treat the lease as lost.
-func TestALostAnswerOfARenewal(t *testing.T) {
+func TestLostReply_RenewalKeepsLease(t *testing.T) {
 	for name, mode := range map[string]int32{"committed": committed, "not committed": uncommitted} {
 		t.Run(name, func(t *testing.T) {
 			db := openFile(t, Options{})
@@ -142,7 +142,7 @@ func TestALostAnswerOfARenewal(t *testing.T) {
 			} else {
 				time.Sleep(250 * time.Millisecond) // long enough for a renewal; the test also holds if none ran
 			}
-			lose.Store(answers)
+			lose.Store(replies)
 			require.NoError(t, sqltest.Settle(c, ds[0], ack))
 			now := sqltest.One[int64](t, &db.db, "SELECT max(locked_until) FROM jobs")
 			require.Eventually(t, func() bool { return sqltest.One[int64](t, &db.db, "SELECT max(locked_until) FROM jobs") > now }, deadline, time.Millisecond, "renewals must continue")
@@ -154,7 +154,7 @@ func TestALostAnswerOfARenewal(t *testing.T) {
 
 // Several renewals in a row lose their replies, and only the first took effect. The ack still
 // succeeds.
-func TestLostAnswersOfRenewals(t *testing.T) {
+func TestLostReply_SeveralRenewalsKeepLease(t *testing.T) {
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(2*time.Second))
 	var lose atomic.Int32
@@ -168,13 +168,13 @@ func TestLostAnswersOfRenewals(t *testing.T) {
 	require.Eventually(t, func() bool { return sqltest.One[int64](t, &db.db, token) > claimed }, deadline, time.Millisecond)
 	lose.Store(uncommitted)
 	time.Sleep(500 * time.Millisecond) // long enough for two more renewals
-	lose.Store(answers)
+	lose.Store(replies)
 	require.NoError(t, sqltest.Settle(c, d, ack))
 }
 
 // A claim that loses its reply may have used an attempt. The row is delivered once its lease
 // expires.
-func TestALostAnswerOfAClaim(t *testing.T) {
+func TestLostReply_ClaimedRowIsRedelivered(t *testing.T) {
 	for name, mode := range map[string]int32{"committed": committed, "not committed": uncommitted} {
 		t.Run(name, func(t *testing.T) {
 			db := openFile(t, Options{})
@@ -185,9 +185,9 @@ func TestALostAnswerOfAClaim(t *testing.T) {
 			c := sqltest.Open(t, q, settle.Registration{})
 			lose.Store(mode)
 			n, err := c.Receive(t.Context(), make([]*settle.Delivery, 1))
-			require.ErrorIs(t, err, errAnswerLost)
+			require.ErrorIs(t, err, errReplyLost)
 			require.Zero(t, n)
-			lose.Store(answers)
+			lose.Store(replies)
 			d := sqltest.Receive(t, c, 1)[0]
 			assert.Equal(t, map[int32]int{committed: 2, uncommitted: 1}[mode], d.Attempt)
 			require.NoError(t, sqltest.Settle(c, d, ack))
@@ -197,7 +197,7 @@ func TestALostAnswerOfAClaim(t *testing.T) {
 
 // An event whose commit reply was lost is not applied twice, however it removed the row from the
 // queue.
-func TestALostAnswerOfAnEvent(t *testing.T) {
+func TestLostReply_EventIsAppliedOnce(t *testing.T) {
 	for name, leave := range map[string]string{
 		"deleted": "DELETE FROM jobs WHERE id = :id", "another group": "UPDATE jobs SET queue = 'archive' WHERE id = :id", "processed": "UPDATE jobs SET processed_at = 1 WHERE id = :id",
 	} {
@@ -216,8 +216,8 @@ func TestALostAnswerOfAnEvent(t *testing.T) {
 					d := sqltest.Receive(t, c, 1)[0]
 					paid := settle.Verdict{Action: settle.ActionEvent, Event: &settle.NamedEvent{Name: "paid"}}
 					lose.Store(mode)
-					require.ErrorIs(t, sqltest.Settle(c, d, paid), errAnswerLost)
-					lose.Store(answers)
+					require.ErrorIs(t, sqltest.Settle(c, d, paid), errReplyLost)
+					lose.Store(replies)
 					require.NoError(t, sqltest.Settle(c, d, paid))
 					assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT count(*) FROM ledger"))
 				})
@@ -228,7 +228,7 @@ func TestALostAnswerOfAnEvent(t *testing.T) {
 
 // An event's commit loses its reply in a handler's transaction. Settle succeeds only if the commit
 // took effect.
-func TestALostAnswerOfAnEventInATransaction(t *testing.T) {
+func TestLostReply_EventInTxReportsItsResult(t *testing.T) {
 	for took, want := range map[bool]string{true: "archive 1", false: "main 0"} {
 		db := openFile(t, Options{})
 		sqltest.Exec(t, &db.db, "CREATE TABLE ledger (entry)")
@@ -242,7 +242,7 @@ func TestALostAnswerOfAnEventInATransaction(t *testing.T) {
 				if took {
 					end = tx.Native.Commit
 				}
-				return errors.Join(engine.Unsure(errAnswerLost), end())
+				return errors.Join(engine.Unsure(errReplyLost), end())
 			}
 			return tx, err
 		}, nil)

@@ -22,17 +22,17 @@ func TestAnIdleConsumerReadsOnceAPoll(t *testing.T) {
 	sqltest.IdleCost(t, &db.db, newQueue(t, db, leased(time.Minute)).Queue)
 }
 
-func TestTheIdleQueuesOfATableShareALook(t *testing.T) {
+func TestIdleQueues_ShareOnePoll(t *testing.T) {
 	db := openFile(t, Options{})
 	sqltest.IdleTable(t, &db.db, newQueue(t, db, leased(time.Minute)).Table())
 }
 
-func TestIdleQueuesWithDelayedRowsShareALook(t *testing.T) {
+func TestIdleQueues_SharePollWithDelayedRows(t *testing.T) {
 	eachShape(t, func(t *testing.T, db *DB, shape sqltest.IdleShape) { sqltest.IdleDelayed(t, &db.db, shape) })
 }
 
 // The shared poll reads about as many pages whether few or many rows are delayed.
-func TestARoundDoesNotWalkOverDelayedRows(t *testing.T) {
+func TestSharedPoll_SkipsDelayedRows(t *testing.T) {
 	eachShape(t, func(t *testing.T, db *DB, shape sqltest.IdleShape) {
 		text, err := db.Queue(shape.Table).SQL(t.Context(), settle.Options{})
 		require.NoError(t, err)
@@ -85,7 +85,7 @@ func TestAConsumerIsWokenByThisProcess(t *testing.T) {
 
 // A message published in an application's transaction is delivered soon after the commit, although
 // nothing notifies the consumer.
-func TestWhatATransactionPublishesIsLookedFor(t *testing.T) {
+func TestPublishTx_IsDeliveredSoonAfterCommit(t *testing.T) {
 	db := openFile(t, Options{})
 	sqltest.Uncommitted(t, &db.db, newQueue(t, db, leased(time.Minute)).Queue)
 }
@@ -101,7 +101,7 @@ func TestAConsumerOfDeadLettersIsWoken(t *testing.T) {
 	go func() { got <- sqltest.Receive(t, waiter, 1) }()
 	sqltest.Publish(t, q, "x")
 	c := sqltest.Open(t, q, settle.Registration{MaxAttempts: 2, DeadLetter: "main.dead"})
-	require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], bury))
+	require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], deadLetterVerdict))
 	d := (<-got)[0]
 	assert.Equal(t, "x", string(d.Body))
 	assert.Equal(t, 2, d.Attempt, "a dead letter keeps its attempt count")
@@ -125,7 +125,7 @@ func TestStopEndsAReceiveThatWaits(t *testing.T) {
 	assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT attempt FROM jobs"))
 }
 
-func TestARowBehindManyInWorkIsFound(t *testing.T) {
+func TestClaim_FindsRowBehindManyInFlight(t *testing.T) {
 	db := openFile(t, Options{})
 	sqltest.BehindMany(t, &db.db, newQueue(t, db, leased(time.Minute)).Queue)
 }

@@ -20,7 +20,7 @@ import (
 
 // roles are the programs that a child process can run. Each takes the database path.
 var roles = map[string]func(args []string) error{
-	"worker":   role(func(db *DB) error { return sqltest.Worker(handleKilled(db.Queue(killTable()))) }),
+	"worker":   role(func(db *DB) error { return sqltest.Worker(recordingHandler(db.Queue(killTable()))) }),
 	"suicide":  role(func(db *DB) error { return sqltest.Suicide(db.Queue(leased(200 * time.Millisecond)).Queue) }),
 	"advisory": role(childAdvisory),
 }
@@ -37,10 +37,10 @@ func role(play func(*DB) error) func(args []string) error {
 
 func killTable() sqlq.Table { return sqltest.Acked(leased(500 * time.Millisecond)) }
 
-func handleKilled(q *Queue) sqltest.Handle {
-	return func(rt *settle.Runtime, told func(*settle.Delivery), o settle.Options) {
+func recordingHandler(q *Queue) sqltest.Handle {
+	return func(rt *settle.Runtime, record func(*settle.Delivery), o settle.Options) {
 		rt.Handle(q, func(_ context.Context, d *settle.Delivery) settle.Outcome {
-			told(d)
+			record(d)
 			return settle.Ack()
 		}, o)
 	}
@@ -57,30 +57,30 @@ func childAdvisory(db *DB) error {
 	return rt.Run(context.Background())
 }
 
-func killed(t *testing.T, table sqlq.Table) (path string, db *DB, q *Queue) {
+func newSharedFile(t *testing.T, table sqlq.Table) (path string, db *DB, q *Queue) {
 	path = filepath.Join(t.TempDir(), "q.db")
 	db = openPath(t, path, Options{})
 	return path, db, newQueue(t, db, table)
 }
 
 func TestKilledWorkersLoseNothingAndSettleNothingTwice(t *testing.T) {
-	path, db, q := killed(t, killTable())
-	sqltest.KilledWorkers(t, &db.db, q.Queue, handleKilled(q), func() *sqltest.Process { return sqltest.Spawn(t, "worker", path) })
+	path, db, q := newSharedFile(t, killTable())
+	sqltest.KilledWorkers(t, &db.db, q.Queue, recordingHandler(q), func() *sqltest.Process { return sqltest.Spawn(t, "worker", path) })
 }
 
-func TestARowThatKillsItsProcessEndsAtItsCap(t *testing.T) {
-	path, db, q := killed(t, leased(200*time.Millisecond))
+func TestPoisonMessage_IsDeadLetteredAtMaxAttempts(t *testing.T) {
+	path, db, q := newSharedFile(t, leased(200*time.Millisecond))
 	sqltest.Poison(t, &db.db, q.Queue, func() *sqltest.Process { return sqltest.Spawn(t, "suicide", path) })
 }
 
 func TestTwoProcessesShareAFile(t *testing.T) {
-	path, db, q := killed(t, killTable())
+	path, db, q := newSharedFile(t, killTable())
 	sqltest.SharedTable(t, &db.db, q.Queue, func() *sqltest.Process { return sqltest.Spawn(t, "worker", path) })
 }
 
 // Advisory locks are held in memory, so a second process cannot consume the table until the first
 // has exited or been killed.
-func TestAnAdvisoryTableIsOneProcesss(t *testing.T) {
+func TestAdvisoryLock_ExcludesOtherProcesses(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
 	db := openPath(t, path, Options{})
 	q := newQueue(t, db, advisory("{id}"))

@@ -111,7 +111,7 @@ func TestALostLeaseIsLostForItsRowAlone(t *testing.T) {
 
 // If a row's attempt or lease token changes, every verdict fails with ErrLeaseLost. If the row is
 // deleted, it fails with ErrCancelled.
-func TestTheFence(t *testing.T) {
+func TestFence_RejectsStaleSettlements(t *testing.T) {
 	t.Parallel()
 	for change, is := range map[string]error{
 		"UPDATE jobs SET attempt = attempt + 1":           settle.ErrLeaseLost,
@@ -119,7 +119,7 @@ func TestTheFence(t *testing.T) {
 		"UPDATE jobs SET locked_until = NULL":             settle.ErrLeaseLost,
 		"DELETE FROM jobs":                                settle.ErrCancelled,
 	} {
-		for _, v := range []settle.Verdict{ack, drop, retry, release, bury, {Action: settle.ActionRetry, Delay: time.Hour}} {
+		for _, v := range []settle.Verdict{ack, drop, retry, release, deadLetterVerdict, {Action: settle.ActionRetry, Delay: time.Hour}} {
 			t.Run(fmt.Sprintf("%s/%s%v", change, v.Action, v.Delay), func(t *testing.T) {
 				db := openFile(t, Options{})
 				q := newQueue(t, db, leased(time.Minute))
@@ -155,7 +155,7 @@ func TestALeaseThatEndedUntakenStillSettles(t *testing.T) {
 	require.NoError(t, sqltest.Settle(short, got, ack))
 }
 
-func TestAnEndedLeaseComesAgainAsTheNextAttempt(t *testing.T) {
+func TestExpiredLease_IsRedeliveredAsNextAttempt(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{Poll: time.Hour}) // the end of the lease must wake the consumer, not the poll
 	q := newQueue(t, db, leased(time.Minute))
@@ -183,7 +183,7 @@ func TestALeaseIsRenewedAsLongAsItsHandlerWorks(t *testing.T) {
 	require.NoError(t, sqltest.Settle(c, d, ack))
 }
 
-func TestARenewalThatFindsTheRowGoneTellsTheHandler(t *testing.T) {
+func TestLeaseRenewal_ReportsLostRow(t *testing.T) {
 	for gone, want := range map[string]settle.Notice{
 		"DELETE FROM jobs WHERE payload = 'a'":                    {Kind: settle.NoticeCancelled, Err: settle.ErrCancelled},
 		"UPDATE jobs SET locked_until = NULL WHERE payload = 'a'": {Kind: settle.NoticeLeaseLost, Err: settle.ErrLeaseLost},
@@ -213,7 +213,7 @@ func TestARenewalThatFindsTheRowGoneTellsTheHandler(t *testing.T) {
 
 // Another writer blocks renewals until the lease expires, which is reported. No other consumer
 // claimed the row, so the ack succeeds once the writer is gone.
-func TestALeaseThatCannotBeRenewedIsTold(t *testing.T) {
+func TestLeaseRenewal_ReportsExpiry(t *testing.T) {
 	db := openFile(t, Options{BusyTimeout: 50 * time.Millisecond})
 	q := newQueue(t, db, leased(200*time.Millisecond))
 	sqltest.Publish(t, q, "a")
@@ -288,7 +288,7 @@ func TestClaimsComeInOrderAndNoMoreThanAsked(t *testing.T) {
 	assert.Equal(t, 50, c.Traits().Prefetch, "a claim takes no more than the free workers")
 }
 
-func TestCloseGivesBackWhatWasNeverSettled(t *testing.T) {
+func TestClose_ReleasesUnsettledRows(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(time.Hour))

@@ -2,4 +2,4 @@
 
 package sqlite
 
-const raced = false
+const raceEnabled = false

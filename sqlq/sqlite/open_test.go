@@ -26,13 +26,13 @@ func ownTable() sqlq.Table {
 }
 
 // Open rejects an unusable table with an error that names the setting and the problem.
-func TestTablesThatAreRefused(t *testing.T) {
+func TestOpen_RejectsInvalidTables(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		name    string
-		change  func(*sqlq.Table)
-		setting string
-		says    string
+		name     string
+		change   func(*sqlq.Table)
+		setting  string
+		wantText string
 	}{
 		{"no name", func(t *sqlq.Table) { t.Name = "" }, "Name", "empty"},
 		{"no such table", func(t *sqlq.Table) { t.Name = "nope" }, "Name", "no such table"},
@@ -99,7 +99,7 @@ func TestTablesThatAreRefused(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			db := openFile(t, Options{})
 			sqltest.Exec(t, &db.db, ownDDL)
-			invalid := sqltest.InvalidTableCase{Change: c.change, Setting: c.setting, Message: c.says}
+			invalid := sqltest.InvalidTableCase{Change: c.change, Setting: c.setting, Message: c.wantText}
 			q := invalid.Check(t, &db.db, ownTable())
 			if !strings.HasPrefix(c.setting, "Statements") && c.setting != "AdvisoryLock.Key" {
 				var config *settle.ConfigError
@@ -110,14 +110,14 @@ func TestTablesThatAreRefused(t *testing.T) {
 	}
 }
 
-func TestCapsThatAreRefused(t *testing.T) {
+func TestOpen_RejectsInvalidDeadLetterSettings(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		name    string
-		change  func(*sqlq.Table)
-		r       settle.Registration
-		setting string
-		says    string
+		name     string
+		change   func(*sqlq.Table)
+		r        settle.Registration
+		setting  string
+		wantText string
 	}{
 		{"a cap without a dead letter", nil, settle.Registration{MaxAttempts: 3}, "DeadLetter", "MaxAttempts and DeadLetter"},
 		{"a dead letter without a cap", nil, settle.Registration{DeadLetter: "table:dead"}, "MaxAttempts", "MaxAttempts and DeadLetter"},
@@ -147,12 +147,12 @@ func TestCapsThatAreRefused(t *testing.T) {
 			}
 			err := sqltest.Refusal(t, db.Queue(table), c.r)
 			assert.Equal(t, c.setting, err.Setting, "%v", err)
-			assert.ErrorContains(t, err, c.says)
+			assert.ErrorContains(t, err, c.wantText)
 		})
 	}
 }
 
-func TestPathsAndOptionsThatAreRefused(t *testing.T) {
+func TestOpen_RejectsInvalidPathsAndOptions(t *testing.T) {
 	t.Parallel()
 	for _, path := range []string{"", ":memory:", "file:x.db?mode=memory", "a.db\x00b"} {
 		_, err := Open(path, Options{})
@@ -169,12 +169,12 @@ func TestPathsAndOptionsThatAreRefused(t *testing.T) {
 
 // An unusable database file is reported by the queue's Open, and by any other call that needs the
 // file.
-func TestFilesThatAreWrong(t *testing.T) {
+func TestOpen_ReportsUnusableFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	noDB := filepath.Join(dir, "text.db")
 	require.NoError(t, os.WriteFile(noDB, []byte(strings.Repeat("this is no database. ", 500)), 0o600))
-	for _, c := range []struct{ path, says string }{
+	for _, c := range []struct{ path, wantText string }{
 		{filepath.Join(dir, "no", "such", "dir.db"), "cannot be opened"},
 		{dir, "cannot be opened"},
 		{noDB, "not a SQLite database"},
@@ -182,10 +182,10 @@ func TestFilesThatAreWrong(t *testing.T) {
 		db := openPath(t, c.path, Options{})
 		q := db.Queue(leased(time.Minute))
 		err := sqltest.Refusal(t, q, settle.Registration{})
-		assert.ErrorContains(t, err, c.says)
+		assert.ErrorContains(t, err, c.wantText)
 		assert.ErrorContains(t, err, c.path, "the error must name the file")
-		assert.ErrorContains(t, q.Publish(t.Context(), settle.Message{}), c.says)
-		assert.ErrorContains(t, q.CreateTable(t.Context()), c.says)
+		assert.ErrorContains(t, q.Publish(t.Context(), settle.Message{}), c.wantText)
+		assert.ErrorContains(t, q.CreateTable(t.Context()), c.wantText)
 	}
 }
 
@@ -206,7 +206,7 @@ func TestAReadOnlyDatabaseIsRefused(t *testing.T) {
 }
 
 // A locked database is a temporary error, so the runtime retries until its StartTimeout.
-func TestALockedDatabaseIsAnErrorThatMayPass(t *testing.T) {
+func TestOpen_LockedDatabaseIsTemporary(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "q.db")
 	db := openPath(t, path, Options{BusyTimeout: 50 * time.Millisecond})
@@ -228,7 +228,7 @@ func TestALockedDatabaseIsAnErrorThatMayPass(t *testing.T) {
 // A database at its size limit rejects new messages and loses none.
 func TestAFullDiskLosesNothing(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "q.db")
-	roomy := newQueue(t, openPath(t, path, Options{}), leased(time.Minute))
+	unlimited := newQueue(t, openPath(t, path, Options{}), leased(time.Minute))
 	pool, err := sql.Open("sqlite", dsn(path, time.Second, "NORMAL")+"&_pragma=max_page_count(40)")
 	require.NoError(t, err)
 	defer pool.Close()
@@ -257,8 +257,8 @@ func TestAFullDiskLosesNothing(t *testing.T) {
 		require.NotErrorAs(t, err, &config, "the error must be retryable")
 		require.Equal(t, sent, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs WHERE attempt = 1 AND locked_until IS NULL"))
 	}
-	c = sqltest.Open(t, roomy, settle.Registration{Workers: 100})
-	sqltest.Exec(t, &roomy.db.db, "UPDATE jobs SET locked_until = NULL")
+	c = sqltest.Open(t, unlimited, settle.Registration{Workers: 100})
+	sqltest.Exec(t, &unlimited.db.db, "UPDATE jobs SET locked_until = NULL")
 	for n := sent; n > 0; {
 		ds := sqltest.Receive(t, c, 3)
 		n -= len(ds)
@@ -305,9 +305,9 @@ func TestWrap(t *testing.T) {
 	db, err := Wrap(pool, Options{})
 	require.NoError(t, err)
 	q := newQueue(t, db, leased(time.Minute))
-	said := sqltest.Weakened(t, q, settle.Options{})
-	require.Len(t, said, 1)
-	assert.Contains(t, said[0], "PRAGMA journal_mode = WAL")
+	warnings := sqltest.Weakened(t, q, settle.Options{})
+	require.Len(t, warnings, 1)
+	assert.Contains(t, warnings[0], "PRAGMA journal_mode = WAL")
 	sqltest.Publish(t, q, "a")
 	c, err := q.Open(t.Context(), sqltest.Registration(settle.Registration{}))
 	require.NoError(t, err)
@@ -373,7 +373,7 @@ func TestHandleTxWithoutItsQueueOrHandler(t *testing.T) {
 
 // A queue without a group on a table with several queues would claim the rows of all of them.
 // CreateTable fails and Open warns.
-func TestAForgottenGroupIsTold(t *testing.T) {
+func TestOpen_WarnsAboutMissingGroup(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	newQueue(t, db, sqlq.Standard("jobs", "emails"))
@@ -382,8 +382,8 @@ func TestAForgottenGroupIsTold(t *testing.T) {
 	require.ErrorAs(t, q.CreateTable(t.Context()), &config)
 	assert.Equal(t, "Group", config.Setting)
 	assert.Contains(t, config.Reason, `required column "queue"`)
-	const told = `required column "queue" has no role`
-	assert.Contains(t, strings.Join(sqltest.Weakened(t, q, settle.Options{}), "\n"), told)
+	const warning = `required column "queue" has no role`
+	assert.Contains(t, strings.Join(sqltest.Weakened(t, q, settle.Options{}), "\n"), warning)
 	assert.Empty(t, sqltest.Weakened(t, db.Queue(sqlq.Standard("jobs", "emails")), settle.Options{}))
 }
 
@@ -422,7 +422,7 @@ func group(p sqltest.Golden, s string) string {
 }
 
 // Several processes can create the same database file concurrently.
-func TestOneFileMadeByManyAtOnce(t *testing.T) {
+func TestCreateTable_ConcurrentlyOnNewFile(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "q.db")
 	errs := make(chan error, 8)

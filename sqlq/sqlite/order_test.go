@@ -106,7 +106,7 @@ func publishKeyed(t testing.TB, q *Queue, messages ...string) {
 	}
 }
 
-func TestFIFOHasOneRowOfAKeyInWork(t *testing.T) {
+func TestFIFO_OneRowInFlightPerKey(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, fifo(true))
@@ -127,7 +127,7 @@ func TestFIFOHasOneRowOfAKeyInWork(t *testing.T) {
 	assert.Equal(t, []string{"a-2"}, sqltest.Bodies(sqltest.Receive(t, c, 9)), "a delayed row goes behind rows that are due earlier")
 }
 
-func TestFIFOWithoutKeysIsOneLine(t *testing.T) {
+func TestFIFO_WithoutKeysOrdersWholeQueue(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, fifo(false))
@@ -220,11 +220,11 @@ func TestFIFOKeepsItsOrder(t *testing.T) {
 				n := rapid.IntRange(1, 5).Draw(rt, "n")
 				ds := sqltest.Receive(t, from, n)
 				if len(ds) != min(n, ready) {
-					rt.Fatalf("%d rows came of %d that are ready, where %d were asked for", len(ds), ready, n)
+					rt.Fatalf("received %d rows, with %d ready and %d requested", len(ds), ready, n)
 				}
 				for _, d := range ds {
 					if _, busy := work[d.Key]; busy || lines[d.Key][0] != string(d.Body) {
-						rt.Fatalf("%s came out of order: the line is %v, in work %v", d.Body, lines[d.Key], busy)
+						rt.Fatalf("%s came out of order: the key's messages are %v, in flight %v", d.Body, lines[d.Key], busy)
 					}
 					work[d.Key] = held{from, d}
 				}

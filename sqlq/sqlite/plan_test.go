@@ -16,7 +16,7 @@ import (
 
 // Open warns about a missing claim index and gives its CREATE statement. Running the statement
 // removes the warning.
-func TestAMissingIndexIsTold(t *testing.T) {
+func TestOpen_WarnsAboutMissingClaimIndex(t *testing.T) {
 	for _, p := range plans() {
 		t.Run(p.Name, func(t *testing.T) {
 			db := openFile(t, Options{})
@@ -34,13 +34,13 @@ func TestAMissingIndexIsTold(t *testing.T) {
 			for _, name := range names {
 				sqltest.Exec(t, &db.db, "DROP INDEX "+quote(name))
 			}
-			said := sqltest.Weakened(t, q, p.Options())
+			warnings := sqltest.Weakened(t, q, p.Options())
 			if p.Name == "bare" || p.Name == "advisory-bare" {
-				require.Empty(t, said, "claims use the primary key")
+				require.Empty(t, warnings, "claims use the primary key")
 				return
 			}
-			require.NotEmpty(t, said)
-			for _, s := range said {
+			require.NotEmpty(t, warnings)
+			for _, s := range warnings {
 				_, create, ok := strings.Cut(s, "; run: ")
 				require.True(t, ok, s)
 				sqltest.Exec(t, &db.db, create)
@@ -51,7 +51,7 @@ func TestAMissingIndexIsTold(t *testing.T) {
 }
 
 // Open warns about a claim index that includes processed rows, because claims would scan them all.
-func TestAnIndexOverProcessedRowsIsTold(t *testing.T) {
+func TestOpen_WarnsAboutIndexWithProcessedRows(t *testing.T) {
 	db := openFile(t, Options{})
 	table := leased(time.Minute)
 	table.ProcessedAt = "processed_at"
@@ -118,11 +118,11 @@ func pages(t testing.TB, conn *sql.Conn, run func()) int {
 
 // Claims and polls read about as many pages with 1,000 waiting rows as with 100,000, whatever else
 // is in the table.
-func TestClaimsReadNoMoreWhereMoreRowsWait(t *testing.T) {
+func TestClaim_CostIsIndependentOfBacklog(t *testing.T) {
 	now := time.Now().UnixMicro()
 	few := 1_000
 	many := 100_000
-	if raced {
+	if raceEnabled {
 		few = 100
 		many = 5_000
 	}
@@ -229,7 +229,7 @@ func TestClaimsReadNoMoreAfterManyRowsCameAndWent(t *testing.T) {
 	fill(t, db, p, 1000, now)
 	fresh := claim()
 	gone := 20_000
-	if raced {
+	if raceEnabled {
 		gone = 1_000
 	}
 	for range 5 {

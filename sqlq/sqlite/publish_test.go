@@ -131,7 +131,7 @@ func TestPublishRefusesWhatTheTableCannotCarry(t *testing.T) {
 
 // A message that the database rejects, for example for a duplicate ID, does not prevent the others
 // from being stored.
-func TestPublishGoesOnWithoutWhatTheDatabaseRefuses(t *testing.T) {
+func TestPublish_FailsOnlyRejectedMessages(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	sqltest.Exec(t, &db.db, "CREATE TABLE own (id TEXT PRIMARY KEY, body TEXT CHECK (body <> 'no'), lock INTEGER)")
@@ -148,10 +148,10 @@ func TestPublishGoesOnWithoutWhatTheDatabaseRefuses(t *testing.T) {
 	assert.Len(t, id, 32, "a message without an id gets one")
 }
 
-// hooked wraps a database and rejects the commit of every batch.
-type hooked struct{ engine.DB }
+// commitRejectingDB wraps a database and rejects the commit of every batch.
+type commitRejectingDB struct{ engine.DB }
 
-func (hooked) Batch(_ context.Context, steps []engine.Step) error {
+func (commitRejectingDB) Batch(_ context.Context, steps []engine.Step) error {
 	return &engine.StepError{Index: len(steps), Err: &settle.RefusedError{Reason: "a hook"}}
 }
 
@@ -160,7 +160,7 @@ func TestPublishWhenTheCommitIsRefused(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(time.Minute))
-	db.db.Durable = hooked{db.db.Durable}
+	db.db.Durable = commitRejectingDB{db.db.Durable}
 	db.db.OneWriter = false
 	err := q.Publish(t.Context(), settle.Message{}, settle.Message{})
 	for _, err := range settle.PublishErrors(err, 2) {
@@ -279,7 +279,7 @@ func TestACauseIsCutAndCleaned(t *testing.T) {
 	assert.InDelta(t, 2000, len(cause), 10)
 }
 
-func TestPublishOfNothingAndAfterTheEnd(t *testing.T) {
+func TestPublish_NoMessagesOrCancelledContext(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(time.Minute))

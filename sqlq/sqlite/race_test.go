@@ -2,5 +2,5 @@
 
 package sqlite
 
-// raced reports whether the race detector is on. It slows the pure-Go SQLite about 30 times.
-const raced = true
+// raceEnabled reports whether the race detector is on. It slows the pure-Go SQLite about 30 times.
+const raceEnabled = true

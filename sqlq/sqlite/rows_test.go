@@ -17,7 +17,7 @@ import (
 )
 
 // Rows with unusual values are delivered and can be settled, and do not block other rows.
-func TestOddRows(t *testing.T) {
+func TestUnusualRows_AreDeliveredAndSettled(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name    string
@@ -147,7 +147,7 @@ func TestNamesHoldAnything(t *testing.T) {
 			assert.Equal(t, evil, ds[0].Key)
 			assert.Equal(t, settle.Headers{evil: evil}, ds[0].Headers)
 			require.NoError(t, sqltest.Settle(c, ds[0], retry))
-			require.NoError(t, sqltest.Settle(c, ds[1], bury))
+			require.NoError(t, sqltest.Settle(c, ds[1], deadLetterVerdict))
 			require.NoError(t, sqltest.Settle(c, ds[2], ack))
 			n, err := db.Queue(deadTable).Len(t.Context())
 			require.NoError(t, err)
@@ -167,7 +167,7 @@ func TestUniqueKeys(t *testing.T) {
 }
 
 // A column is added to both tables while a consumer runs. Dead letters keep its value.
-func TestADeadLetterTakesNewColumnsAlong(t *testing.T) {
+func TestDeadLetter_KeepsNewColumns(t *testing.T) {
 	t.Parallel()
 	sqltest.BuriesNewColumns(t, func(t testing.TB) *engine.Database { return &openFile(t, Options{}).db }, sqlq.Lease{}, sqlq.AdvisoryLock{Key: "jobs-{id}"})
 }

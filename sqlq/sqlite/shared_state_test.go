@@ -8,7 +8,7 @@ import (
 )
 
 // The first connections to a new file race to switch it to WAL mode. Those that lose retry.
-func TestSeveralBeginOnANewFileAtOnce(t *testing.T) {
+func TestNewFile_AllowsConcurrentFirstConnections(t *testing.T) {
 	t.Parallel()
 	for i := 0; i < 100 && !t.Failed(); i++ {
 		db := openFile(t, Options{})

@@ -21,20 +21,20 @@ func grouped(t *sqlq.Table) {
 	t.Cause = "k"
 }
 
-func kept(t *sqlq.Table) { t.ProcessedAt = "done" }
+func keepProcessed(t *sqlq.Table) { t.ProcessedAt = "done" }
 
 // Open rejects, or warns about, schema objects that would reject, skip or undo the queue's writes.
 // The message names the object and the fix.
-func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
+func TestOpen_ReportsSchemaProblems(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
-		name    string
-		columns [3]string // SQL appended to the column try, the column grp and the column list
-		ddl     string
-		change  func(*sqlq.Table)
-		dead    string // the dead-letter queue, used with MaxAttempts 3
-		says    string // part of the warning or error; empty if there is none
-		refused string // the setting that the error names; empty for a warning
+		name     string
+		columns  [3]string // SQL appended to the column try, the column grp and the column list
+		ddl      string
+		change   func(*sqlq.Table)
+		dead     string // the dead-letter queue, used with MaxAttempts 3
+		wantText string // part of the warning or error; empty if there is none
+		refused  string // the setting that the error names; empty for a warning
 	}{
 		{"nothing", [3]string{}, "", nil, "table:dead", "", ""},
 		{
@@ -59,7 +59,7 @@ func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 		{"a constraint of the dead table", [3]string{}, "DROP TABLE dead; CREATE TABLE dead (id INTEGER PRIMARY KEY, body TEXT, try INT CHECK (try < 3), due INT, until INT, prio INT, grp TEXT, k TEXT, done INT)", nil, "table:dead", `of table "dead"`, "DeadLetter"},
 
 		{"a trigger that keeps rows", [3]string{}, "CREATE TRIGGER keep BEFORE DELETE ON own BEGIN SELECT RAISE(IGNORE); END", nil, "", `trigger "keep" of table own may reject, skip or undo a change`, ""},
-		{"a trigger that keeps rows which stay anyway", [3]string{}, "CREATE TRIGGER keep BEFORE DELETE ON own BEGIN SELECT RAISE(IGNORE); END", kept, "", "", ""},
+		{"a trigger that keeps rows which stay anyway", [3]string{}, "CREATE TRIGGER keep BEFORE DELETE ON own BEGIN SELECT RAISE(IGNORE); END", keepProcessed, "", "", ""},
 		{"a trigger that raises", [3]string{}, "CREATE TRIGGER keep AFTER UPDATE OF try, k ON own WHEN new.prio > 3 BEGIN SELECT raise (abort, 'no'); END", nil, "", "may reject, skip or undo a change", ""},
 		{"a trigger that raises for other columns", [3]string{}, "CREATE TRIGGER keep AFTER UPDATE OF prio, k ON own BEGIN SELECT RAISE(ABORT, 'no'); END", nil, "", "", ""},
 		{"a trigger that undoes changes", [3]string{}, "CREATE TRIGGER keep AFTER UPDATE ON own BEGIN UPDATE own SET prio = 1, try = old.try WHERE id = old.id; END", nil, "", "may reject, skip or undo a change", ""},
@@ -71,7 +71,7 @@ func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 		{"a message that takes another's place", [3]string{2: ", UNIQUE (k) ON CONFLICT REPLACE"}, "", nil, "", "deletes the earlier message", ""},
 
 		{"a foreign key to the table", [3]string{}, "CREATE TABLE refers (job INT REFERENCES own)", nil, "", `column "job" of table "refers"`, ""},
-		{"a foreign key to rows that stay", [3]string{}, "CREATE TABLE refers (job INT REFERENCES own)", kept, "", "", ""},
+		{"a foreign key to rows that stay", [3]string{}, "CREATE TABLE refers (job INT REFERENCES own)", keepProcessed, "", "", ""},
 		{"a unique index that dead letters share", [3]string{}, "CREATE UNIQUE INDEX once ON own (grp, k)", grouped, "main.dead", `unique index "once" (grp, k)`, ""},
 		{"a unique index of the dead table", [3]string{}, "CREATE UNIQUE INDEX once ON dead (k)", nil, "table:dead", `unique index "once" of table "dead"`, ""},
 
@@ -86,17 +86,17 @@ func TestWhatStandsInTheWayIsToldAtStart(t *testing.T) {
 			if c.change != nil {
 				c.change(&table)
 			}
-			sqltest.AtStart(t, db.Queue(table), c.dead, c.says, c.refused)
+			sqltest.AtStart(t, db.Queue(table), c.dead, c.wantText, c.refused)
 		})
 	}
 }
 
 // Open checks a wrapped pool's journal mode, and the foreign keys that the pool enforces.
-func TestSettingsOfACallersPool(t *testing.T) {
+func TestWrap_ChecksJournalModeAndForeignKeys(t *testing.T) {
 	t.Parallel()
 	const named = `DROP TABLE jobs; CREATE TABLE names (name TEXT PRIMARY KEY); CREATE TABLE jobs (id INTEGER PRIMARY KEY, queue TEXT NOT NULL REFERENCES %s,
 		attempt INTEGER, retry_after INTEGER NOT NULL, locked_until INTEGER, created_at INTEGER, msg_key TEXT, unique_key TEXT, headers TEXT, cause TEXT, payload TEXT)`
-	for _, c := range []struct{ pragma, more, says, refused string }{
+	for _, c := range []struct{ pragma, more, wantText, refused string }{
 		{"journal_mode(WAL)", "", "", ""},
 		{"journal_mode(MEMORY)", "", "MEMORY", ""},
 		{"journal_mode(OFF)", "", "OFF", "journal_mode"},
@@ -117,7 +117,7 @@ func TestSettingsOfACallersPool(t *testing.T) {
 			if c.more != "" {
 				sqltest.Exec(t, &db.db, c.more)
 			}
-			sqltest.AtStart(t, q, "", c.says, c.refused)
+			sqltest.AtStart(t, q, "", c.wantText, c.refused)
 		})
 	}
 }

@@ -15,7 +15,7 @@ import (
 
 // Custom statements replace the generated ones and get the same parameters. The statements of a
 // verdict run in one transaction, and the first is the fence for all.
-func TestStatementsOfTheUsers(t *testing.T) {
+func TestCustomStatements_ReplaceGeneratedOnes(t *testing.T) {
 	const fence = " WHERE id = :id AND try = :attempt AND lock = :token"
 	table := ownTable()
 	table.Statements = sqlq.Statements{
@@ -85,7 +85,7 @@ func TestStatementsOfTheUsers(t *testing.T) {
 }
 
 // A custom claim that returns too many rows or too few columns fails and claims nothing.
-func TestAClaimOfTheUsersThatTakesTooMuch(t *testing.T) {
+func TestCustomClaim_InvalidResultClaimsNothing(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	sqltest.Exec(t, &db.db, ownDDL)
@@ -95,7 +95,7 @@ func TestAClaimOfTheUsersThatTakesTooMuch(t *testing.T) {
 }
 
 // One rejected settlement does not fail the rest of its batch, and can be repeated.
-func TestASettlementThatFailsIsAloneInThat(t *testing.T) {
+func TestSettle_RejectedRowDoesNotFailBatch(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	table := leased(time.Minute)
@@ -107,7 +107,7 @@ func TestASettlementThatFailsIsAloneInThat(t *testing.T) {
 	sqltest.Exec(t, &db.db, "CREATE TRIGGER no BEFORE INSERT ON jobs_dead WHEN NEW.payload = 'b' BEGIN SELECT RAISE(ABORT, 'no b here'); END")
 	c := sqltest.Open(t, q, settle.Registration{Workers: 4, MaxAttempts: 2, DeadLetter: "table:jobs_dead"})
 	ds := sqltest.Receive(t, c, 4)
-	batch := []settle.Settlement{{Delivery: ds[0], Verdict: bury}, {Delivery: ds[1], Verdict: bury}, {Delivery: ds[2], Verdict: ack}, {Delivery: ds[3], Verdict: retry}}
+	batch := []settle.Settlement{{Delivery: ds[0], Verdict: deadLetterVerdict}, {Delivery: ds[1], Verdict: deadLetterVerdict}, {Delivery: ds[2], Verdict: ack}, {Delivery: ds[3], Verdict: retry}}
 	c.Settle(t.Context(), batch)
 	assert.NoError(t, batch[0].Err)
 	require.Error(t, batch[1].Err)
@@ -118,6 +118,6 @@ func TestASettlementThatFailsIsAloneInThat(t *testing.T) {
 	assert.NoError(t, batch[3].Err)
 	assert.Equal(t, "b,d", sqltest.One[string](t, &db.db, "SELECT group_concat(payload ORDER BY id) FROM jobs"), "nothing is lost")
 	sqltest.Exec(t, &db.db, "DROP TRIGGER no")
-	require.NoError(t, sqltest.Settle(c, ds[1], bury))
+	require.NoError(t, sqltest.Settle(c, ds[1], deadLetterVerdict))
 	assert.Equal(t, "a,b", sqltest.One[string](t, &db.db, "SELECT group_concat(payload ORDER BY id) FROM jobs_dead"))
 }

@@ -12,15 +12,15 @@ import (
 	"github.com/settlemq/settle/internal/sqltest"
 )
 
-// arrive inserts n rows into jobs, each due earlier than the one before.
-func arrive(t *testing.T, db *DB, n int) {
+// insertBacklog inserts n rows into jobs, each due earlier than the one before.
+func insertBacklog(t *testing.T, db *DB, n int) {
 	t.Helper()
 	sqltest.Exec(t, &db.db, "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?1) "+
 		"INSERT INTO jobs (queue, payload, retry_after) SELECT 'main', zeroblob(200), 1000000 - i FROM n", n)
 }
 
-// workOff acks enough rows to make the consumer check the table's statistics.
-func workOff(t *testing.T, c settle.Consumer) {
+// ackBatches acks enough rows to make the consumer check the table's statistics.
+func ackBatches(t *testing.T, c settle.Consumer) {
 	t.Helper()
 	for range 2 {
 		require.NoError(t, errors.Join(sqltest.SettleAll(c, settle.Verdict{Action: settle.ActionAck}, sqltest.Receive(t, c, 64)...)...))
@@ -29,12 +29,12 @@ func workOff(t *testing.T, c settle.Consumer) {
 
 // Statistics from when the table was small cause full scans of a backlog. The consumer refreshes
 // them, and other connections benefit too.
-func TestABacklogIsReadNoMoreIfTheTableWasSmallAtTheLastAnalysis(t *testing.T) {
+func TestStatistics_AreRefreshedForBacklog(t *testing.T) {
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(time.Minute))
-	arrive(t, db, 3)
+	insertBacklog(t, db, 3)
 	sqltest.Exec(t, &db.db, "ANALYZE; CREATE TABLE later (a)") // the schema change makes all connections load the statistics
-	arrive(t, db, 5000)
+	insertBacklog(t, db, 5000)
 	all, err := q.SQL(t.Context(), settle.Options{})
 	require.NoError(t, err)
 	query, values := sqltest.Statement(t, all, "claim", map[string]any{"now": time.Now().UnixMicro(), "lease": int64(60e6), "group": "main", "limit": 2})
@@ -46,7 +46,7 @@ func TestABacklogIsReadNoMoreIfTheTableWasSmallAtTheLastAnalysis(t *testing.T) {
 		require.NoError(t, err)
 	}
 	require.Greater(t, pages(t, other, claim), 250, "stale statistics must cause a full scan")
-	workOff(t, sqltest.Open(t, q, settle.Registration{Workers: 64}))
+	ackBatches(t, sqltest.Open(t, q, settle.Registration{Workers: 64}))
 	assert.Less(t, pages(t, other, claim), 50)
 }
 
@@ -58,9 +58,9 @@ func TestATableWithoutStatisticsGetsNone(t *testing.T) {
 	} {
 		db := openFile(t, Options{})
 		q := newQueue(t, db, leased(time.Minute))
-		arrive(t, db, 2*manyRows)
+		insertBacklog(t, db, 2*manyRows)
 		sqltest.Exec(t, &db.db, change)
-		workOff(t, sqltest.Open(t, q, settle.Registration{Workers: 64}))
+		ackBatches(t, sqltest.Open(t, q, settle.Registration{Workers: 64}))
 		n, err := queryString(t.Context(), db.db.DB, "SELECT count(*) FROM sqlite_schema WHERE name = 'sqlite_stat1'")
 		require.NoError(t, err)
 		assert.Equal(t, "0", n, name)
@@ -75,7 +75,7 @@ func TestRowsOfAPriorityKeepTheirOrderAfterAnAnalysis(t *testing.T) {
 		table := leased(time.Minute)
 		table.Priority = "priority"
 		q := newQueue(t, db, table)
-		arrive(t, db, rows)
+		insertBacklog(t, db, rows)
 		sqltest.Exec(t, &db.db, "ANALYZE; CREATE TABLE later (a)")
 		sqltest.Exec(t, &db.db, "INSERT INTO jobs (id, queue, payload, retry_after) VALUES (999, 'main', '', 1)")
 		c := sqltest.Open(t, q, settle.Registration{})
@@ -87,13 +87,13 @@ func TestRowsOfAPriorityKeepTheirOrderAfterAnAnalysis(t *testing.T) {
 func TestStatisticsThatComeLaterAreRenewed(t *testing.T) {
 	db := openFile(t, Options{})
 	c := sqltest.Open(t, newQueue(t, db, leased(time.Minute)), settle.Registration{Workers: 64})
-	arrive(t, db, 130)
-	workOff(t, c)
+	insertBacklog(t, db, 130)
+	ackBatches(t, c)
 	sqltest.Exec(t, &db.db, "ANALYZE")
-	arrive(t, db, 3000)
+	insertBacklog(t, db, 3000)
 	for deadline := time.Now().Add(sqltest.Deadline); ; {
-		arrive(t, db, 128)
-		workOff(t, c)
+		insertBacklog(t, db, 128)
+		ackBatches(t, c)
 		known, err := queryString(t.Context(), db.db.DB, "SELECT max(CAST(stat AS INTEGER)) FROM sqlite_stat1 WHERE tbl = 'jobs'")
 		require.NoError(t, err)
 		if known != "2" {

@@ -259,7 +259,7 @@ func TestARefusedSettlementInATransaction(t *testing.T) {
 
 // A handler that runs past the drain deadline is rolled back. Its row is released without using an
 // attempt.
-func TestADrainTakesTheTransactionAway(t *testing.T) {
+func TestHandleTx_DrainTimeoutRollsBack(t *testing.T) {
 	t.Parallel()
 	db, q := ledger(t, Options{}, time.Minute)
 	err := sqltest.CheckDrainRollsBack(t, q, sharedTx(q), settle.Options{Timeout: 10 * time.Second}, func() {})
@@ -278,7 +278,7 @@ func TestPublishInTheHandlersTransaction(t *testing.T) {
 
 // A row past MaxAttempts is dead-lettered without a handler call, and its transaction does not stay
 // open.
-func TestPastTheCapWithTransactions(t *testing.T) {
+func TestHandleTx_SkipsRowPastMaxAttempts(t *testing.T) {
 	t.Parallel()
 	_, q := ledger(t, Options{}, time.Minute)
 	sqltest.CheckAttemptLimitInTx(t, q.Queue, entries, func(o settle.Options) func() error {

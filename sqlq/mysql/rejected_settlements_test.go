@@ -21,7 +21,7 @@ import (
 
 // A row whose settlement is rejected does not block other rows, whatever the error code. If it
 // would hold a connection or a lock, it is deferred and handled again.
-func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
+func TestRejectedSettlement_BlocksNoOtherRow(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server services.Service) {
 		for name, f := range forms() {
@@ -38,7 +38,7 @@ func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
 						services.TestAll(t)
 					}
 					t.Parallel()
-					db := fresh(t, server, Options{})
+					db := openFresh(t, server, Options{})
 					q := newQueue(t, db, table)
 					sqltest.Around(t, &db.db, q.Queue, s, nil, settle.Options{Workers: 8}, name != "lease", sqltest.Swept(&db.db)...)
 				})
@@ -47,7 +47,7 @@ func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
 						services.TestAll(t)
 					}
 					t.Parallel()
-					db := fresh(t, server, Options{})
+					db := openFresh(t, server, Options{})
 					q := newQueue(t, db, table)
 					register := func(rt *settle.Runtime, h settle.Handler, o settle.Options) {
 						HandleTx(rt, q, func(ctx context.Context, _ *sql.Tx, d *settle.Delivery) settle.Outcome { return h(ctx, d) }, o)
@@ -60,7 +60,7 @@ func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
 }
 
 // A row that cannot be deleted because of a foreign key does not block other rows.
-func TestAnAckThatAForeignKeyRefuses(t *testing.T) {
+func TestForeignKey_RejectedAckBlocksNoOtherRows(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		_, lease := q.Table().Form.(sqlq.Lease)
@@ -114,10 +114,10 @@ func (t deadlockedTx) Exec(ctx context.Context, text string, args ...any) (int64
 
 // One ack of a batch is rejected, and deferring that row deadlocks. The server rolls back the whole
 // transaction, so no row of the batch may be reported as settled.
-func TestADeadlockWhileARowIsPutOff(t *testing.T) {
+func TestSettle_DeadlockWhileDeferringFailsBatch(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server services.Service) {
-		db := fresh(t, server, Options{})
+		db := openFresh(t, server, Options{})
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.RowLock{}))
 		sqltest.Exec(t, &db.db, "CREATE TRIGGER odd BEFORE DELETE ON jobs FOR EACH ROW BEGIN IF OLD.id = 2 THEN "+signal+"; END IF; END")
 		sqltest.Publish(t, q, "a", "b", "c")

@@ -9,7 +9,7 @@ import (
 )
 
 // A queue works with common table customizations.
-func TestTablesThatPeopleHave(t *testing.T) {
+func TestQueue_WorksWithCommonTables(t *testing.T) {
 	t.Parallel()
 	const columns = `(id INTEGER PRIMARY KEY, queue TEXT NOT NULL, attempt INTEGER NOT NULL DEFAULT 1, priority INTEGER NOT NULL DEFAULT 0, retry_after INTEGER NOT NULL DEFAULT 0,
 		locked_until INTEGER, created_at INTEGER NOT NULL DEFAULT 0, msg_key TEXT, unique_key TEXT, headers TEXT, cause TEXT, payload TEXT NOT NULL)`

@@ -11,7 +11,7 @@ import (
 )
 
 // A queue works with common SQL modes and table customizations.
-func TestTablesAndSessionsThatPeopleHave(t *testing.T) {
+func TestQueue_WorksWithCommonTablesAndSessions(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ mode, ddl, only string }{
 		"ANSI":                  {"ANSI,STRICT_ALL_TABLES", "", ""},
@@ -33,7 +33,7 @@ func TestTablesAndSessionsThatPeopleHave(t *testing.T) {
 				if c.only != "" && !strings.HasPrefix(string(s), c.only) {
 					t.Skip("this server does not have the feature")
 				}
-				h := newHome(t, s)
+				h := newTestDB(t, s)
 				db := h.open(t, Options{})
 				q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 				sqltest.Exec(t, &db.db, "CREATE TABLE audit (id bigint)")

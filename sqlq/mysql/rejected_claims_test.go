@@ -14,21 +14,21 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// raising returns a trigger that runs text when the row with ID 3 is updated and the condition when
+// rejectTrigger returns a trigger that runs text when the row with ID 3 is updated and the condition when
 // holds.
-func raising(when, text string) []string {
+func rejectTrigger(when, text string) []string {
 	return []string{"CREATE TRIGGER odd BEFORE UPDATE ON jobs FOR EACH ROW BEGIN IF OLD.id = 3 AND " + when + " THEN " + text + "; END IF; END"}
 }
 
 const (
-	counts = "NEW.attempt > OLD.attempt"
-	cured  = "DROP TRIGGER odd"
-	signal = "SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'no'"
+	onClaim     = "NEW.attempt > OLD.attempt"
+	dropTrigger = "DROP TRIGGER odd"
+	signal      = "SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'no'"
 )
 
 // A row whose claim the database rejects does not block other rows. It is reported, and delivered
 // once the cause is fixed.
-func TestRefusedClaims(t *testing.T) {
+func TestRejectedClaim_BlocksNoOtherRows(t *testing.T) {
 	t.Parallel()
 	for _, o := range []sqltest.Obstacle{
 		{
@@ -36,10 +36,10 @@ func TestRefusedClaims(t *testing.T) {
 			Make: []string{"ALTER TABLE jobs ADD most int DEFAULT 9, ADD CONSTRAINT jobs_most CHECK (attempt <= most)", "UPDATE jobs SET most = 1 WHERE id = 1"},
 			Cure: []string{"UPDATE jobs SET most = 9"}, Reason: "jobs_most", IDs: []int64{1},
 		},
-		{Name: "a trigger that raises", Make: raising(counts, signal), Cure: []string{cured}, Reason: "1644", IDs: []int64{3}},
-		{Name: "a trigger that raises for any update", Make: raising("true", signal), Cure: []string{cured}, Reason: "1644", IDs: []int64{3}},
-		{Name: "a trigger that raises as a lock wait does", Make: raising(counts, signal+", MYSQL_ERRNO = 1205"), Cure: []string{cured}, Reason: "1205", IDs: []int64{3}},
-		{Name: "a trigger that takes long", Make: raising(counts, "SET @slept = SLEEP(60)"), Cure: []string{cured}, Reason: "slow trigger", IDs: []int64{3}},
+		{Name: "a trigger that raises", Make: rejectTrigger(onClaim, signal), Cure: []string{dropTrigger}, Reason: "1644", IDs: []int64{3}},
+		{Name: "a trigger that raises for any update", Make: rejectTrigger("true", signal), Cure: []string{dropTrigger}, Reason: "1644", IDs: []int64{3}},
+		{Name: "a trigger that raises as a lock wait does", Make: rejectTrigger(onClaim, signal+", MYSQL_ERRNO = 1205"), Cure: []string{dropTrigger}, Reason: "1205", IDs: []int64{3}},
+		{Name: "a trigger that takes long", Make: rejectTrigger(onClaim, "SET @slept = SLEEP(60)"), Cure: []string{dropTrigger}, Reason: "slow trigger", IDs: []int64{3}},
 		{
 			Name: "a generated column that overflows",
 			Make: []string{"ALTER TABLE jobs ADD weight int DEFAULT 1, ADD worth smallint GENERATED ALWAYS AS (weight * attempt) STORED", "UPDATE jobs SET weight = 20000 WHERE id IN (1, 2, 50)"},
@@ -56,32 +56,32 @@ func TestRefusedClaims(t *testing.T) {
 	} {
 		t.Run(o.Name, func(t *testing.T) {
 			t.Parallel()
-			eachWriting(t, func(t *testing.T, db *DB, q *Queue) { o.Stands(t, &db.db, q.Queue, 4) })
+			eachWritingForm(t, func(t *testing.T, db *DB, q *Queue) { o.Stands(t, &db.db, q.Queue, 4) })
 		})
 	}
 }
 
 // Every claim fails with an error that could also mean a server problem. The rows are reported as
 // soon as the server accepts other writes.
-func TestClaimsThatAreAllRefused(t *testing.T) {
+func TestRejectedClaims_AllRowsAreReported(t *testing.T) {
 	t.Parallel()
 	o := sqltest.Obstacle{
-		Make: []string{"CREATE TRIGGER odd BEFORE UPDATE ON jobs FOR EACH ROW BEGIN IF " + counts + " THEN SIGNAL SQLSTATE '42S02' SET MYSQL_ERRNO = 1146, MESSAGE_TEXT = 'no'; END IF; END"},
-		Cure: []string{cured}, Reason: "1146",
+		Make: []string{"CREATE TRIGGER odd BEFORE UPDATE ON jobs FOR EACH ROW BEGIN IF " + onClaim + " THEN SIGNAL SQLSTATE '42S02' SET MYSQL_ERRNO = 1146, MESSAGE_TEXT = 'no'; END IF; END"},
+		Cure: []string{dropTrigger}, Reason: "1146",
 	}
 	bodies := make([]string, 20)
 	for i := range bodies {
 		bodies[i] = fmt.Sprint(i)
 		o.IDs = append(o.IDs, int64(i+1))
 	}
-	eachWriting(t, func(t *testing.T, db *DB, q *Queue) {
+	eachWritingForm(t, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, bodies...)
 		o.StandsIn(t, &db.db, q.Queue, 4, len(bodies))
 	})
 }
 
-// eachWriting runs a test on both servers, in the forms whose claims write to rows.
-func eachWriting(t *testing.T, test func(t *testing.T, db *DB, q *Queue)) {
+// eachWritingForm runs a test on both servers, in the forms whose claims write to rows.
+func eachWritingForm(t *testing.T, test func(t *testing.T, db *DB, q *Queue)) {
 	parent := t.Name()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for _, f := range sqltest.Writing {
@@ -90,7 +90,7 @@ func eachWriting(t *testing.T, test func(t *testing.T, db *DB, q *Queue)) {
 			}
 			t.Run(sqltest.FormName(f), func(t *testing.T) {
 				t.Parallel()
-				db := fresh(t, s, Options{})
+				db := openFresh(t, s, Options{})
 				test(t, db, newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), f)))
 			})
 		}
@@ -98,21 +98,21 @@ func eachWriting(t *testing.T, test func(t *testing.T, db *DB, q *Queue)) {
 }
 
 // Every error code that a trigger raises during a claim is attributed to that row.
-func TestSweepOfClaims(t *testing.T) {
+func TestRejectedClaim_IsAlwaysBlamedOnItsOwnRow(t *testing.T) {
 	t.Parallel()
-	eachWriting(t, func(t *testing.T, db *DB, q *Queue) { sqltest.SweepClaims(t, &db.db, q.Queue, sqltest.Swept(&db.db)) })
+	eachWritingForm(t, func(t *testing.T, db *DB, q *Queue) { sqltest.SweepClaims(t, &db.db, q.Queue, sqltest.Swept(&db.db)) })
 }
 
 // In a FIFO queue, a row whose claim is rejected blocks the later rows of its key, but no other
 // key.
-func TestALineWaitsBehindWhatIsRefused(t *testing.T) {
+func TestRejectedClaim_BlocksOnlyItsFIFOKey(t *testing.T) {
 	t.Parallel()
-	for name, when := range map[string]string{"its time can be written": counts, "nothing can be": "true"} {
+	for name, when := range map[string]string{"its time can be written": onClaim, "nothing can be": "true"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			o := sqltest.Obstacle{Make: raising(when, signal), Cure: []string{cured}}
+			o := sqltest.Obstacle{Make: rejectTrigger(when, signal), Cure: []string{dropTrigger}}
 			eachServer(t, func(t *testing.T, s services.Service) {
-				db := fresh(t, s, Options{})
+				db := openFresh(t, s, Options{})
 				table := sqlq.Standard("jobs", "main")
 				table.FIFO = true
 				o.LineWaits(t, &db.db, newQueue(t, db, table).Queue)
@@ -121,24 +121,24 @@ func TestALineWaitsBehindWhatIsRefused(t *testing.T) {
 	}
 }
 
-func TestRefusedClaimsWithTransactions(t *testing.T) {
+func TestRejectedClaim_BlocksNoTxHandler(t *testing.T) {
 	t.Parallel()
-	o := sqltest.Obstacle{Make: raising(counts, signal), Cure: []string{cured}}
-	eachWriting(t, func(t *testing.T, db *DB, q *Queue) {
+	o := sqltest.Obstacle{Make: rejectTrigger(onClaim, signal), Cure: []string{dropTrigger}}
+	eachWritingForm(t, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.CheckRejectedClaimsInTx(t, q.Queue, &o, sharedTx(q), settle.Options{Workers: 2})
 	})
 }
 
 // A claim that waits for a lock on another table does not block the other rows.
-func TestAClaimThatWaitsStopsNoQueue(t *testing.T) {
+func TestBlockedClaim_BlocksNoOtherRow(t *testing.T) {
 	t.Parallel()
-	odd := append(raising(counts, "UPDATE customers SET seen = seen + 1"), "INSERT INTO customers VALUES (0)")
+	odd := append(rejectTrigger(onClaim, "UPDATE customers SET seen = seen + 1"), "INSERT INTO customers VALUES (0)")
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for _, f := range sqltest.Writing {
 			for _, whose := range []string{"ours", "the caller's"} {
 				t.Run(sqltest.FormName(f)+"/"+whose, func(t *testing.T) {
 					t.Parallel()
-					h := newHome(t, s)
+					h := newTestDB(t, s)
 					db := h.open(t, Options{})
 					q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), f))
 					sqltest.Exec(t, &db.db, "CREATE TABLE customers (seen int)")
@@ -153,7 +153,7 @@ func TestAClaimThatWaitsStopsNoQueue(t *testing.T) {
 }
 
 // wrap opens the database with Wrap.
-func (h home) wrap(t testing.TB) *DB {
+func (h testDB) wrap(t testing.TB) *DB {
 	t.Helper()
 	pool, err := sql.Open("mysql", h.dsn)
 	require.NoError(t, err)
@@ -165,24 +165,24 @@ func (h home) wrap(t testing.TB) *DB {
 }
 
 // A trigger rejects lease renewals. The session must not claim its own in-flight rows again.
-func TestASessionKeepsWhatItHasInWork(t *testing.T) {
+func TestSession_DoesNotReclaimInFlightRows(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := fresh(t, s, Options{})
+		db := openFresh(t, s, Options{})
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second}))
-		sqltest.KeepsItsOwn(t, &db.db, q.Queue, raising("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", signal))
+		sqltest.KeepsItsOwn(t, &db.db, q.Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", signal))
 	})
 }
 
 // A FIFO queue without keys keeps its order when the first row's lease expires before it is
 // settled.
-func TestALineKeepsItsOrderAfterAnOutage(t *testing.T) {
+func TestFIFO_KeepsOrderAfterLeaseExpiry(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := fresh(t, s, Options{})
+		db := openFresh(t, s, Options{})
 		table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second})
 		table.FIFO = true
 		table.Key = ""
-		sqltest.KeepsItsPlace(t, &db.db, newQueue(t, db, table).Queue, raising("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", signal))
+		sqltest.KeepsItsPlace(t, &db.db, newQueue(t, db, table).Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", signal))
 	})
 }

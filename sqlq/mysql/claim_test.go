@@ -21,7 +21,7 @@ import (
 
 // Successive claims return successive rows, because a claim locks only the rows it takes. A claim
 // that sorted would lock all of them.
-func TestClaimsLeaveTheOtherRowsToOthers(t *testing.T) {
+func TestClaim_LocksOnlyItsOwnRows(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q.Queue, "a", "b", "c", "d", "e", "f")
@@ -34,15 +34,15 @@ func TestClaimsLeaveTheOtherRowsToOthers(t *testing.T) {
 
 // A table without the claim index still works. Open warns with the CREATE INDEX statement, and
 // running that statement removes the warning.
-func TestAMissingIndexIsNamed(t *testing.T) {
+func TestOpen_WarnsAboutMissingClaimIndex(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Exec(t, &db.db, "DROP INDEX jobs_claim ON jobs")
 		sqltest.Publish(t, q.Queue, "a", "b")
-		said := sqltest.Weakened(t, q, settle.Options{})
-		require.Len(t, said, 1)
-		_, fix, ok := strings.Cut(said[0], "run: ")
-		require.True(t, ok, said[0])
+		warnings := sqltest.Weakened(t, q, settle.Options{})
+		require.Len(t, warnings, 1)
+		_, fix, ok := strings.Cut(warnings[0], "run: ")
+		require.True(t, ok, warnings[0])
 		assert.Equal(t, fmt.Sprintf("CREATE INDEX `jobs_claim` ON `%s`.`jobs` (`queue`, `retry_after`, `id`) ALGORITHM=INPLACE LOCK=NONE", db.db.Home), fix)
 		c := sqltest.Open(t, q, settle.Registration{})
 		assert.Equal(t, []string{"a", "b"}, sqltest.Drain(t, c, 2))
@@ -71,7 +71,7 @@ func TestTheIndexOfClaimsIsReplaced(t *testing.T) {
 
 // An in-flight row does not block inserts: claims take no gap locks, whatever the server's default
 // isolation level.
-func TestRowsInWorkDoNotKeepInsertsWaiting(t *testing.T) {
+func TestInFlightRows_BlockNoInserts(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q.Queue, "a", "b")
@@ -93,7 +93,7 @@ func TestLeasesInColumnsOfAnyPrecision(t *testing.T) {
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for _, kind := range []string{"DATETIME", "DATETIME(1)", "DATETIME(3)", "DATETIME(6)", "TIMESTAMP NULL", "TIMESTAMP(3) NULL", "TIMESTAMP(6) NULL"} {
 			t.Run(kind, func(t *testing.T) {
-				db := fresh(t, s, Options{})
+				db := openFresh(t, s, Options{})
 				sqltest.Exec(t, &db.db, fmt.Sprintf("CREATE TABLE own (id INT AUTO_INCREMENT PRIMARY KEY, body TEXT, try INT DEFAULT 1, due %s, until %s)", kind, kind))
 				q := db.Queue(sqlq.Table{Name: "own", ID: "id", Payload: "body", Attempt: "try", RetryAfter: "due", LockedUntil: "until", Form: sqlq.Lease{For: 2 * time.Second}})
 				sqltest.Publish(t, q.Queue, "a", "b", "c", "d")
@@ -136,7 +136,7 @@ func TestIDsOfAllTypes(t *testing.T) {
 			}
 			for name, f := range forms() {
 				t.Run(c.kind+" "+name, func(t *testing.T) {
-					db := fresh(t, s, Options{})
+					db := openFresh(t, s, Options{})
 					sqltest.Exec(t, &db.db, "CREATE TABLE own (id "+c.kind+" PRIMARY KEY, body TEXT, try INT DEFAULT 1, due DATETIME(6), until DATETIME(6), KEY (due))")
 					sqltest.Exec(t, &db.db, "INSERT INTO own (id) VALUES "+c.values)
 					table := sqltest.In(sqlq.Table{Name: "own", ID: "id", Payload: "body", Attempt: "try", RetryAfter: "due", LockedUntil: "until"}, f)
@@ -165,13 +165,13 @@ func TestIDsOfAllTypes(t *testing.T) {
 
 // MySQL lock names are server-wide, case-insensitive and limited to 64 characters. Even so, two
 // databases get separate locks, as do keys that differ only in case or after a long prefix.
-func TestAdvisoryLocksAreOfOneDatabaseAndOneKey(t *testing.T) {
+func TestAdvisoryLock_IsScopedToDatabaseAndKey(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		long := strings.Repeat("x", 200)
 		keys := []string{"a", "A", "ä", long + "1", long + "2", "it's"}
 		for range 2 { // both databases hold their locks concurrently
-			db := fresh(t, s, Options{})
+			db := openFresh(t, s, Options{})
 			q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.AdvisoryLock{}))
 			table := q.Table()
 			table.Form = sqlq.AdvisoryLock{Key: "account-{msg_key}"}
@@ -193,13 +193,13 @@ func TestAdvisoryLocksAreOfOneDatabaseAndOneKey(t *testing.T) {
 }
 
 // Deleted rows stay in the index while an old snapshot is open. Claims must not scan them.
-func TestClaimsDoNotWalkOverRowsThatAnOldSnapshotKeeps(t *testing.T) {
+func TestClaim_SkipsRowsKeptByOldSnapshot(t *testing.T) {
 	t.Parallel()
 	for name, f := range forms() {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			eachServer(t, func(t *testing.T, s services.Service) {
-				db := fresh(t, s, Options{})
+				db := openFresh(t, s, Options{})
 				q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), f))
 				sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload) WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 900) SELECT 'main', '' FROM n AS a JOIN (SELECT 1 UNION ALL SELECT 2 UNION ALL SELECT 3) AS b")
 				old, err := db.SQL().BeginTx(t.Context(), &sql.TxOptions{Isolation: sql.LevelRepeatableRead})
@@ -226,15 +226,15 @@ func TestClaimsDoNotWalkOverRowsThatAnOldSnapshotKeeps(t *testing.T) {
 				query, args := sqltest.Statement(t, text, statement, map[string]any{
 					"group": "main", "lease": int64(1e6), "limit": int64(5), "scan": int64(5), "held": list{}, "floor": due, "floor_id": first,
 				})
-				beginsAt(t, db, s, first, query, args)
+				assertScanStartsAt(t, db, s, first, query, args)
 			})
 		})
 	}
 }
 
-// beginsAt checks that a statement starts its index scan at id. It uses the plan on MySQL and the
+// assertScanStartsAt checks that a statement starts its index scan at id. It uses the plan on MySQL and the
 // number of pages read on MariaDB.
-func beginsAt(t *testing.T, db *DB, s services.Service, id int64, query string, args []any) {
+func assertScanStartsAt(t *testing.T, db *DB, s services.Service, id int64, query string, args []any) {
 	t.Helper()
 	conn, err := db.db.DB.Conn(t.Context())
 	require.NoError(t, err)
@@ -265,7 +265,7 @@ func beginsAt(t *testing.T, db *DB, s services.Service, id int64, query string, 
 
 // An idle consumer's query for the next due time seeks to its queue's first delayed row and scans
 // no others.
-func TestALookForTheNextRowBeginsWhereItIs(t *testing.T) {
+func TestPoll_SeeksToFirstDelayedRow(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, retry_after) WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 900) SELECT 'other', '', UTC_TIMESTAMP(6) + INTERVAL i HOUR FROM n")

@@ -13,7 +13,7 @@ import (
 
 // Invalid text fails validation before anything is written, as on the other databases. The caller's
 // transaction can still commit.
-func TestATransactionOutlivesWhatItsTableCannotKeep(t *testing.T) {
+func TestPublishTx_InvalidMessageKeepsTxUsable(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	table := sqlq.Standard("jobs", "main")
@@ -27,8 +27,8 @@ func TestATransactionOutlivesWhatItsTableCannotKeep(t *testing.T) {
 	assert.Equal(t, good, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
 }
 
-// begins returns a function that starts a transaction on the application's pool.
-func begins(db *DB) sqltest.Begin {
+// beginFunc returns a function that starts a transaction on the application's pool.
+func beginFunc(db *DB) sqltest.Begin {
 	return func(t testing.TB) (engine.Execer, func() error) {
 		tx, err := db.SQL().BeginTx(t.Context(), nil)
 		require.NoError(t, err)
@@ -38,26 +38,26 @@ func begins(db *DB) sqltest.Begin {
 }
 
 // Publishing fails for a message whose INSERT a trigger silently skips.
-func TestAMessageThatIsKeptOut(t *testing.T) {
+func TestPublish_FailsIfTriggerSkipsInsert(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
-	sqltest.KeptOut(t, &db.db, begins(db))
+	sqltest.KeptOut(t, &db.db, beginFunc(db))
 }
 
 // Publishing succeeds for a message that a trigger redirects to another table.
-func TestAMessageThatATriggerPutsElsewhere(t *testing.T) {
+func TestPublish_SucceedsIfTriggerRedirects(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
-	sqltest.PutElsewhere(t, &db.db, begins(db))
+	sqltest.PutElsewhere(t, &db.db, beginFunc(db))
 }
 
 // If the database rejects a message in the caller's transaction, only that message fails.
-func TestATransactionOutlivesWhatTheDatabaseRefuses(t *testing.T) {
+func TestPublishTx_RejectedMessageKeepsTxUsable(t *testing.T) {
 	t.Parallel()
 	for name, rule := range sqltest.Within {
 		t.Run(name, func(t *testing.T) {
 			db := openFile(t, Options{})
-			rule(t, &db.db, begins(db))
+			rule(t, &db.db, beginFunc(db))
 		})
 	}
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // In-flight messages survive while the table is renamed and claims fail.
-func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
+func TestInFlightMessages_SurviveClaimFailures(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "q.db")
 	db := openPath(t, path, Options{})
@@ -27,7 +27,7 @@ func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
 
 // A session whose claims fail ends only after its in-flight rows are settled. It can be stopped at
 // any time.
-func TestASessionWhoseClaimsAreRefused(t *testing.T) {
+func TestSession_EndsAfterSettlingWhenClaimsFail(t *testing.T) {
 	t.Parallel()
 	for name, stops := range map[string]bool{"works on": false, "is ended": true} {
 		t.Run(name, func(t *testing.T) {
@@ -55,7 +55,7 @@ func TestASessionWhoseClaimsAreRefused(t *testing.T) {
 			case err := <-refused:
 				require.ErrorAs(t, err, &config, "the notice must carry a ConfigError")
 			case err := <-received:
-				require.Fail(t, "it ends", "%v", err)
+				require.Fail(t, "Receive returned early", "%v", err)
 			}
 			if stops {
 				require.NoError(t, c.Stop(t.Context()))

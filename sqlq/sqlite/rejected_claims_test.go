@@ -9,20 +9,20 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// raising returns a trigger that calls RAISE(how) when the row with ID 3 is updated and the
+// rejectTrigger returns a trigger that calls RAISE(how) when the row with ID 3 is updated and the
 // condition when holds.
-func raising(when, how string) []string {
+func rejectTrigger(when, how string) []string {
 	return []string{"CREATE TRIGGER odd BEFORE UPDATE ON jobs WHEN OLD.id = 3 AND " + when + " BEGIN SELECT RAISE(" + how + "); END"}
 }
 
 const (
-	counts = "NEW.attempt > OLD.attempt"
-	cured  = "DROP TRIGGER odd"
+	onClaim     = "NEW.attempt > OLD.attempt"
+	dropTrigger = "DROP TRIGGER odd"
 )
 
 // A row whose claim the database rejects does not block other rows. It is reported, and delivered
 // once the cause is fixed.
-func TestRefusedClaims(t *testing.T) {
+func TestRejectedClaim_BlocksNoOtherRows(t *testing.T) {
 	t.Parallel()
 	for _, o := range []sqltest.Obstacle{
 		{
@@ -30,10 +30,10 @@ func TestRefusedClaims(t *testing.T) {
 			Make: []string{"ALTER TABLE jobs ADD most int DEFAULT 9 CONSTRAINT jobs_most CHECK (attempt <= most)", "UPDATE jobs SET most = 1 WHERE id = 1"},
 			Cure: []string{"UPDATE jobs SET most = 9"}, Reason: "jobs_most", IDs: []int64{1},
 		},
-		{Name: "a trigger that raises", Make: raising(counts, "ABORT, 'no'"), Cure: []string{cured}, Reason: "1811", IDs: []int64{3}},
-		{Name: "a trigger that raises for any update", Make: raising("true", "ABORT, 'no'"), Cure: []string{cured}, Reason: "1811", IDs: []int64{3}},
-		{Name: "a trigger that ends the transaction", Make: raising(counts, "ROLLBACK, 'no'"), Cure: []string{cured}, Reason: "1811", IDs: []int64{3}},
-		{Name: "a trigger that lets nothing pass", Make: raising("true", "IGNORE"), Cure: []string{cured}, Reason: "trigger", IDs: []int64{3}},
+		{Name: "a trigger that raises", Make: rejectTrigger(onClaim, "ABORT, 'no'"), Cure: []string{dropTrigger}, Reason: "1811", IDs: []int64{3}},
+		{Name: "a trigger that raises for any update", Make: rejectTrigger("true", "ABORT, 'no'"), Cure: []string{dropTrigger}, Reason: "1811", IDs: []int64{3}},
+		{Name: "a trigger that ends the transaction", Make: rejectTrigger(onClaim, "ROLLBACK, 'no'"), Cure: []string{dropTrigger}, Reason: "1811", IDs: []int64{3}},
+		{Name: "a trigger that lets nothing pass", Make: rejectTrigger("true", "IGNORE"), Cure: []string{dropTrigger}, Reason: "trigger", IDs: []int64{3}},
 		{
 			Name: "a partial unique index",
 			Make: []string{
@@ -57,7 +57,7 @@ func TestRefusedClaims(t *testing.T) {
 }
 
 // Every kind of RAISE during a claim is attributed to the row that caused it.
-func TestSweepOfClaims(t *testing.T) {
+func TestRejectedClaim_IsAlwaysBlamedOnItsOwnRow(t *testing.T) {
 	t.Parallel()
 	for _, f := range sqltest.Writing {
 		t.Run(sqltest.FormName(f), func(t *testing.T) {
@@ -69,16 +69,16 @@ func TestSweepOfClaims(t *testing.T) {
 
 // In a FIFO queue, a row whose claim is rejected blocks the later rows of its key, but no other
 // key.
-func TestALineWaitsBehindWhatIsRefused(t *testing.T) {
+func TestRejectedClaim_BlocksOnlyItsFIFOKey(t *testing.T) {
 	t.Parallel()
 	for name, odd := range map[string][]string{
-		"its time can be written": raising(counts, "ABORT, 'no'"),
-		"nothing can be":          raising("true", "ABORT, 'no'"),
-		"its claim is swallowed":  raising(counts, "IGNORE"),
+		"its time can be written": rejectTrigger(onClaim, "ABORT, 'no'"),
+		"nothing can be":          rejectTrigger("true", "ABORT, 'no'"),
+		"its claim is swallowed":  rejectTrigger(onClaim, "IGNORE"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			o := sqltest.Obstacle{Make: odd, Cure: []string{cured}}
+			o := sqltest.Obstacle{Make: odd, Cure: []string{dropTrigger}}
 			db := openFile(t, Options{})
 			table := sqlq.Standard("jobs", "main")
 			table.FIFO = true
@@ -88,33 +88,33 @@ func TestALineWaitsBehindWhatIsRefused(t *testing.T) {
 }
 
 // The trigger rejects either the claim or the write that begins the handler's transaction.
-func TestRefusedClaimsWithTransactions(t *testing.T) {
+func TestRejectedClaim_BlocksNoTxHandler(t *testing.T) {
 	t.Parallel()
-	for name, when := range map[string]string{"claim": counts, "begin": "NEW.locked_until = OLD.locked_until"} {
+	for name, when := range map[string]string{"claim": onClaim, "begin": "NEW.locked_until = OLD.locked_until"} {
 		t.Run(name, func(t *testing.T) {
 			db := openFile(t, Options{})
 			q := newQueue(t, db, sqlq.Standard("jobs", "main"))
-			o := sqltest.Obstacle{Make: raising(when, "ABORT, 'no'"), Cure: []string{cured}}
+			o := sqltest.Obstacle{Make: rejectTrigger(when, "ABORT, 'no'"), Cure: []string{dropTrigger}}
 			sqltest.CheckRejectedClaimsInTx(t, q.Queue, &o, sharedTx(q), settle.Options{Timeout: time.Second})
 		})
 	}
 }
 
 // A trigger rejects lease renewals. The session must not claim its own in-flight rows again.
-func TestASessionKeepsWhatItHasInWork(t *testing.T) {
+func TestSession_DoesNotReclaimInFlightRows(t *testing.T) {
 	db := openFile(t, Options{})
 	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second}))
-	sqltest.KeepsItsOwn(t, &db.db, q.Queue, raising("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "ABORT, 'no'"))
+	sqltest.KeepsItsOwn(t, &db.db, q.Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "ABORT, 'no'"))
 }
 
 // A FIFO queue without keys keeps its order when the first row's lease expires before it is
 // settled.
-func TestALineKeepsItsOrderAfterAnOutage(t *testing.T) {
+func TestFIFO_KeepsOrderAfterLeaseExpiry(t *testing.T) {
 	db := openFile(t, Options{})
 	table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second})
 	table.FIFO = true
 	table.Key = ""
-	sqltest.KeepsItsPlace(t, &db.db, newQueue(t, db, table).Queue, raising("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "ABORT, 'no'"))
+	sqltest.KeepsItsPlace(t, &db.db, newQueue(t, db, table).Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "ABORT, 'no'"))
 }
 
 // A trigger whose table was dropped makes every ack fail. The consumer stops claiming until the

@@ -17,7 +17,7 @@ import (
 
 // Values that a column would reject, or truncate outside strict mode, fail validation before
 // anything is written. The caller's transaction can still commit.
-func TestATransactionOutlivesWhatItsTableCannotKeep(t *testing.T) {
+func TestPublishTx_InvalidMessageKeepsTxUsable(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("é", 21)
 	for _, c := range []struct {
@@ -46,7 +46,7 @@ func TestATransactionOutlivesWhatItsTableCannotKeep(t *testing.T) {
 	} {
 		eachServer(t, func(t *testing.T, s services.Service) {
 			t.Run(c.name, func(t *testing.T) {
-				db := fresh(t, s, Options{})
+				db := openFresh(t, s, Options{})
 				sqltest.Exec(t, &db.db, "CREATE TABLE own ("+c.ddl+") CHARACTER SET utf8mb4")
 				q := db.Queue(sqlq.Table{Name: "own", ID: "id", Payload: "body", Group: "kind", GroupValue: "calm", Priority: "level", Key: "k", Headers: "head", Form: sqlq.RowLock{}})
 				all := sqltest.NoText()
@@ -63,12 +63,12 @@ func TestATransactionOutlivesWhatItsTableCannotKeep(t *testing.T) {
 }
 
 // If the server rejects a message in the caller's transaction, only that message fails.
-func TestATransactionOutlivesWhatTheServerRefuses(t *testing.T) {
+func TestPublishTx_RejectedMessageKeepsTxUsable(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for name, rule := range sqltest.Within {
 			t.Run(name, func(t *testing.T) {
-				db := fresh(t, s, Options{})
+				db := openFresh(t, s, Options{})
 				rule(t, &db.db, func(t testing.TB) (engine.Execer, func() error) {
 					tx, err := db.SQL().BeginTx(t.Context(), nil)
 					require.NoError(t, err)

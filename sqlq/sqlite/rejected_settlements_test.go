@@ -17,7 +17,7 @@ import (
 )
 
 // A row whose settlement a trigger rejects does not block other rows, for every kind of RAISE.
-func TestASettlementThatIsRefusedIsInNobodysWay(t *testing.T) {
+func TestRejectedSettlement_BlocksNoOtherRow(t *testing.T) {
 	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.AdvisoryLock{Key: "jobs-{id}"}} {
 		_, lease := f.(sqlq.Lease)
@@ -52,7 +52,7 @@ func withForeignKeys(t *testing.T) *DB {
 }
 
 // A row that cannot be deleted because of a foreign key does not block other rows.
-func TestAnAckThatAForeignKeyRefuses(t *testing.T) {
+func TestForeignKey_RejectedAckBlocksNoOtherRows(t *testing.T) {
 	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.AdvisoryLock{Key: "jobs-{id}"}} {
 		_, lease := f.(sqlq.Lease)

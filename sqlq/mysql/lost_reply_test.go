@@ -63,12 +63,12 @@ func unanswered(err error) error {
 
 // After an outage the runtime retries only every few seconds. A committed ack must be recognized
 // without several such retries, or a drain would report it as unfinished.
-func TestACommitBeforeARestartIsKnownAtOnce(t *testing.T) {
+func TestAck_CommittedBeforeRestartIsRecognized(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for _, name := range []string{"row lock", "advisory lock"} {
 			t.Run(name, func(t *testing.T) {
-				db := fresh(t, s, Options{})
+				db := openFresh(t, s, Options{})
 				q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), forms()[name]))
 				sqltest.Publish(t, q.Queue, "a")
 				db.db.DB = restarting{db.db.DB}

@@ -13,12 +13,12 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// brief is a short lease, so that rows are soon redelivered if a claim's reply is lost.
-var brief = sqlq.Lease{For: 2 * time.Second}
+// shortLease is a short lease, so that rows are soon redelivered if a claim's reply is lost.
+var shortLease = sqlq.Lease{For: 2 * time.Second}
 
 // The user loses its password, login or privileges while a consumer runs. The consumer resumes when
 // they are restored.
-func TestAUserThatLosesWhatItNeeds(t *testing.T) {
+func TestConsumer_ResumesWhenAccessIsRestored(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ take, give string }{
 		"its password": {"ALTER USER %s IDENTIFIED BY 'another'", "ALTER USER %s IDENTIFIED BY 'settle'"},
@@ -29,17 +29,17 @@ func TestAUserThatLosesWhatItNeeds(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			eitherServer(t, name, func(t *testing.T, s services.Service) {
-				h := newHome(t, s)
+				h := newTestDB(t, s)
 				db := h.open(t, Options{})
 				q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 				user := h.name
 				dsn := h.user(t, db, "")
 				sqltest.Exec(t, &db.db, fmt.Sprintf("GRANT ALL ON %[1]s.* TO %[1]s", user))
-				theirs := openDSN(t, dsn, Options{}).Queue(sqltest.In(q.Table(), brief))
+				theirs := openDSN(t, dsn, Options{}).Queue(sqltest.In(q.Table(), shortLease))
 				change := func(text string) func() {
 					return func() {
 						sqltest.Exec(t, &db.db, fmt.Sprintf(text, user))
-						ids, err := numbers(t.Context(), db.db.DB, "SELECT ID FROM information_schema.PROCESSLIST WHERE USER = ?", user)
+						ids, err := queryInts(t.Context(), db.db.DB, "SELECT ID FROM information_schema.PROCESSLIST WHERE USER = ?", user)
 						require.NoError(t, err)
 						for _, id := range ids {
 							_, _ = db.SQL().ExecContext(t.Context(), fmt.Sprintf("KILL %d", id)) // it may have ended already
@@ -53,7 +53,7 @@ func TestAUserThatLosesWhatItNeeds(t *testing.T) {
 }
 
 // In-flight messages survive when claims start to fail or have to use another index.
-func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
+func TestInFlightMessages_SurviveClaimFailures(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ take, give string }{
 		"rights":          {"REVOKE ALL ON %s.jobs FROM %s", "GRANT SELECT, INSERT, UPDATE, DELETE ON %s.jobs TO %s"},
@@ -65,7 +65,7 @@ func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			eachServer(t, func(t *testing.T, s services.Service) {
-				h := newHome(t, s)
+				h := newTestDB(t, s)
 				db := h.open(t, Options{})
 				table := sqlq.Standard("jobs", "main")
 				table.FIFO = strings.Contains(name, "FIFO")
@@ -86,29 +86,29 @@ func TestWorkOutlivesWhatClaimsNeed(t *testing.T) {
 
 // The user may claim rows but not delete them. The consumer stops claiming, and the results of its
 // handlers are not lost.
-func TestAUserThatMayClaimAndNotAcknowledge(t *testing.T) {
+func TestConsumer_StopsClaimingWithoutDeletePrivilege(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		h := newHome(t, s)
+		h := newTestDB(t, s)
 		db := h.open(t, Options{})
 		q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 		user := h.name
 		dsn := h.user(t, db, "")
 		grant := func(text string) { sqltest.Exec(t, &db.db, fmt.Sprintf(text, h.name, user)) }
 		grant("GRANT SELECT, INSERT, UPDATE, DELETE ON %s.jobs TO %s")
-		theirs := openDSN(t, dsn, Options{}).Queue(sqltest.In(q.Table(), brief))
+		theirs := openDSN(t, dsn, Options{}).Queue(sqltest.In(q.Table(), shortLease))
 		sqltest.TakesNoAcks(t, &db.db, q, theirs.Queue, func() { grant("REVOKE DELETE ON %s.jobs FROM %s") }, func() { grant("GRANT DELETE ON %s.jobs TO %s") })
 	})
 }
 
 // A connection limit below the number of workers only reduces concurrency.
-func TestALimitBelowTheWorkers(t *testing.T) {
+func TestConsumer_WorksWithFewerConnectionsThanWorkers(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for name, form := range map[string]sqlq.Form{"lease": sqlq.Lease{}, "row lock": sqlq.RowLock{}} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				h := newHome(t, s)
+				h := newTestDB(t, s)
 				db := h.open(t, Options{})
 				q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), form))
 				user := h.name
