@@ -32,6 +32,7 @@ func charge() int     { return 3 }
 const releasedTests = `package shop
 
 import (
+	"os"
 	"strconv"
 	"testing"
 )
@@ -45,6 +46,7 @@ func expect(t *testing.T, ok bool) {
 func discountText() string { return strconv.Itoa(discount()) }
 
 func TestStock(t *testing.T)    { expect(t, Stock()[0] == 1) }
+func TestExit(t *testing.T)     { if Stock() == nil { os.Exit(1) } }
 func TestPrice(t *testing.T)    { expect(t, Price() == 10) }
 func TestTax(t *testing.T)      { t.Run("rate", func(t *testing.T) { expect(t, Tax() == 1) }) }
 func TestLabel(t *testing.T)    { expect(t, Label() == "cost") }
@@ -77,10 +79,11 @@ func TestCompare_ListsChangedResults(t *testing.T) {
 	c := check{repository: dir, release: "HEAD", accepted: filepath.Join(dir, "accepted"), out: &out}
 	require.ErrorContains(t, c.compare(), "results differ from HEAD")
 	assert.Contains(t, out.String(), "DIFFERENT: . TestStock passed in HEAD; now: fail")
+	assert.Contains(t, out.String(), "DIFFERENT: . TestExit passed in HEAD; now: crash")
 	assert.Contains(t, out.String(), "DIFFERENT: . TestTax passed in HEAD; now: fail")
-	assert.Contains(t, out.String(), "shop_test.go:10: unexpected value")
+	assert.Contains(t, out.String(), "shop_test.go:11: unexpected value")
 	assert.Contains(t, out.String(), "accepted: . TestLabel (wording: clearer)")
-	assert.Contains(t, out.String(), "2 same, 1 accepted, 2 different, 1 not passing in the release, 1 not run")
+	assert.Contains(t, out.String(), "2 same, 1 accepted, 3 different, 1 not passing in the release, 1 not run")
 }
 
 func TestReadAccepted_RejectsOtherReasons(t *testing.T) {

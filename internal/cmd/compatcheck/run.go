@@ -36,7 +36,7 @@ func testNames(dir string, selected *regexp.Regexp) ([]string, error) {
 
 // result is how a top-level test ended.
 type result struct {
-	action string // "pass", "fail", "skip" or "unfinished"
+	action string // "pass", "fail", "skip" or "crash"
 	output string // of the test and those of its subtests that did not pass
 }
 
@@ -48,14 +48,9 @@ func runTests(tree, pkg string, names []string) (map[string]result, error) {
 		pattern := "^(" + strings.Join(remaining, "|") + ")$"
 		events, err := output(tree, "go", "test", "-json", "-count=1", "-vet=off", "-parallel=6", "-timeout=30m",
 			allErrors, "-run", pattern, "./"+pkg)
-		if events == "" || strings.Contains(events, `"Action":"build-fail"`) {
-			return nil, fmt.Errorf("the tests did not start: %w%s", err, events)
-		}
 		ended := readResults(events)
 		if len(ended) == 0 {
-			for _, name := range remaining {
-				ended[name] = result{action: "unfinished"}
-			}
+			return nil, fmt.Errorf("the tests did not start: %w\n%s", err, events)
 		}
 		remaining = slices.DeleteFunc(remaining, func(name string) bool {
 			r, ok := ended[name]
@@ -68,15 +63,18 @@ func runTests(tree, pkg string, names []string) (map[string]result, error) {
 	return results, nil
 }
 
-// readResults returns the top-level tests that ended in the output of go test -json.
+// readResults returns the top-level tests that ended in the output of go test -json. If none did,
+// the binary crashed, and the test with the last event is blamed.
 func readResults(events string) map[string]result {
 	results := map[string]result{}
 	printed := map[string]string{}
+	var last string
 	for line := range strings.Lines(events) {
 		var e struct{ Action, Test, Output string }
 		if json.Unmarshal([]byte(line), &e) != nil || e.Test == "" {
 			continue
 		}
+		last = e.Test
 		top, _, isSubtest := strings.Cut(e.Test, "/")
 		switch {
 		case e.Action == "output" && !strings.HasPrefix(e.Output, "=== "):
@@ -86,6 +84,10 @@ func readResults(events string) map[string]result {
 		case !isSubtest && slices.Contains([]string{"pass", "fail", "skip"}, e.Action):
 			results[top] = result{action: e.Action, output: printed[top]}
 		}
+	}
+	if len(results) == 0 && last != "" {
+		top, _, _ := strings.Cut(last, "/")
+		results[top] = result{action: "crash", output: printed[last]}
 	}
 	return results
 }
