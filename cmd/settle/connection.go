@@ -103,7 +103,9 @@ func mysqlDSN(rest string) (string, error) {
 		}
 	}
 	c := mysqldriver.NewConfig()
-	c.User, c.Net, c.Addr = u.User.Username(), "tcp", net.JoinHostPort(cmp.Or(u.Hostname(), "localhost"), cmp.Or(u.Port(), "3306"))
+	c.User = u.User.Username()
+	c.Net = "tcp"
+	c.Addr = net.JoinHostPort(cmp.Or(u.Hostname(), "localhost"), cmp.Or(u.Port(), "3306"))
 	c.Passwd, _ = u.User.Password()
 	c.DBName = strings.TrimPrefix(u.Path, "/")
 	dsn = c.FormatDSN()

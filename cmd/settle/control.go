@@ -104,10 +104,12 @@ func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Que
 		place.Schema = schema
 		place.Queue = unqualified
 	case broker.subscriptions:
-		place.Broker, place.Subscription = kind, cmd.String("subscription")
+		place.Broker = kind
+		place.Subscription = cmd.String("subscription")
 		unqualified += "/" + place.Subscription
 	}
-	name, full := currentName(all, name, name), currentName(all, place.ControlName(), unqualified)
+	name = currentName(all, name, name)
+	full := currentName(all, place.ControlName(), unqualified)
 	found := slices.DeleteFunc(slices.Clone(all), func(q control.Queue) bool { return q.Name != name && q.Name != full })
 	if len(found) == 2 && found[0].Known != found[1].Known {
 		found = slices.DeleteFunc(found, func(q control.Queue) bool { return !q.Known })

@@ -176,7 +176,8 @@ func (s *shell) printLetters(letters []*deadletter.Letter) {
 // export prints messages as JSON with their whole bodies, holding one body at a time.
 func (s *shell) export(ctx context.Context, q deadletter.Queue, query deadletter.Query, encode func(*deadletter.Letter) *letter) (n int, err error) {
 	walked := q.Walk(ctx, query, func(l *deadletter.Letter) deadletter.Action {
-		if n, err = n+1, s.printJSON(encode(l)); err != nil { // the output is closed
+		n++
+		if err = s.printJSON(encode(l)); err != nil { // the output is closed
 			return deadletter.ActionStop
 		}
 		return deadletter.ActionKeep

@@ -58,7 +58,8 @@ func groupByCause(ctx context.Context, c *deadSelection, step func()) ([]*causeG
 		if t := l.Message.Type; t != "" && len(g.Types) < maxTypes && !slices.Contains(g.Types, t) {
 			g.Types = append(g.Types, t)
 		}
-		if at := l.At.UTC(); !l.At.IsZero() {
+		if !l.At.IsZero() {
+			at := l.At.UTC()
 			if g.First == nil || at.Before(*g.First) {
 				g.First = &at
 			}

@@ -97,7 +97,9 @@ func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange)
 
 // checkDestination rejects a redrive to a queue that nobody reads.
 func (s *shell) checkDestination(ctx context.Context, cmd *cli.Command, srv server, dlq string) error {
-	switch to, from := cmd.String("to"), cmd.String("from"); {
+	to := cmd.String("to")
+	from := cmd.String("from")
+	switch {
 	case to == "" && cmd.IsSet("to"): // an unset shell variable must not select the original queue
 		return usageErrorf("-to is empty; give it a value or remove it")
 	case strings.HasPrefix(dlq, outboxPrefix): // its records go to a broker

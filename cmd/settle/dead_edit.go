@@ -127,7 +127,9 @@ func (s *shell) inEditor(old []byte) ([]byte, error) {
 		return nil, err
 	}
 	run := exec.Command(editor[0], append(editor[1:], f.Name())...)
-	run.Stdin, run.Stdout, run.Stderr = os.Stdin, s.errs, s.errs // the terminal, even if the output is redirected
+	run.Stdin = os.Stdin
+	run.Stdout = s.errs // the terminal, even if the output is redirected
+	run.Stderr = s.errs
 	if err := run.Run(); err != nil {
 		return nil, fmt.Errorf("editor %q: %w; nothing was changed", editor[0], err)
 	}

@@ -292,8 +292,14 @@ func (s *shell) printListed(ctx context.Context, q *jobQueue, job *sqlq.Job) err
 
 func (s *shell) printJob(job *sqlq.Job) error {
 	out := letterOf(&deadletter.Letter{Message: job.Message, Cause: job.Cause, Attempts: job.Attempts, Snoozes: job.Snoozes})
-	out.Job, out.State, out.UniqueKey, out.jobRecord = job.ID, job.Status, job.UniqueKey, recordOf(job)
-	out.Enqueued, out.LeasedUntil, out.Completed, out.Expires = utc(job.Published), utc(job.Held), utc(job.Processed), utc(job.Expires)
+	out.Job = job.ID
+	out.State = job.Status
+	out.UniqueKey = job.UniqueKey
+	out.jobRecord = recordOf(job)
+	out.Enqueued = utc(job.Published)
+	out.LeasedUntil = utc(job.Held)
+	out.Completed = utc(job.Processed)
+	out.Expires = utc(job.Expires)
 	out.Due = utc(job.Due)
 	if job.Status == sqlq.JobDead {
 		out.Died = out.Due

@@ -146,7 +146,8 @@ func (q *jobQueue) selectJobs(ctx context.Context, cmd *cli.Command, to jobChang
 			default:
 				err = fmt.Errorf("it is %s", job.Status)
 			}
-			r.Skipped, r.Errors = r.Skipped+1, append(r.Errors, sqlq.JobError{ID: id, Skipped: true, Err: err})
+			r.Skipped++
+			r.Errors = append(r.Errors, sqlq.JobError{ID: id, Skipped: true, Err: err})
 		}
 		named.ids = slices.Compact(slices.Sorted(slices.Values(named.ids))) // "7" and "07" are one job
 		return []selectedJobs{named}, r, nil
@@ -175,15 +176,16 @@ func (s *shell) applyChange(ctx context.Context, q *jobQueue, c sqlq.JobChange, 
 	left := total
 	for _, part := range selected {
 		shown := 0
-		c.IfState, c.Progress = part.state, func(r sqlq.JobResult) {
+		c.IfState = part.state
+		c.Progress = func(r sqlq.JobResult) {
 			for ; shown < r.Done+r.Skipped+r.Failed; shown++ {
 				step()
 			}
 		}
 		r, err := q.ChangeJobs(ctx, part.ids, c)
-		sum.Done = sum.Done + r.Done
-		sum.Skipped = sum.Skipped + r.Skipped
-		sum.Failed = sum.Failed + r.Failed
+		sum.Done += r.Done
+		sum.Skipped += r.Skipped
+		sum.Failed += r.Failed
 		sum.Errors = append(sum.Errors, r.Errors...)
 		left -= r.Done + r.Skipped + r.Failed
 		if err != nil {

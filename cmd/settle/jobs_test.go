@@ -81,7 +81,8 @@ func TestJobsList_PagesAcrossStatesAndSaysWhenItStops(t *testing.T) {
 		require.NoError(t, q.Publish(t.Context(), settle.Message{Body: fmt.Append(nil, "job ", i), Delay: time.Duration(i/200) * time.Hour}))
 	}
 	follow := func(code int, args ...string) (ids []string, calls int) {
-		for after, more := "", true; more; calls++ {
+		after := ""
+		for more := true; more; calls++ {
 			a := call(t, "", append([]string{"jobs", "list", "-json", "-after", after, "orders"}, args...)...)
 			for _, job := range read[letter](t, a.out) {
 				ids = append(ids, job.Job)

@@ -57,7 +57,9 @@ func sameLimit(l control.Limit) func(control.Limit) bool {
 // limitsSet is `settle limits set`.
 func (s *shell) limitsSet(ctx context.Context, cmd *cli.Command) error {
 	l, err := limitOf(cmd)
-	l.Concurrency, l.Rate, l.Burst = cmd.Int("concurrency"), cmd.Float("rate"), cmd.Int("burst")
+	l.Concurrency = cmd.Int("concurrency")
+	l.Rate = cmd.Float("rate")
+	l.Burst = cmd.Int("burst")
 	switch unlimited := l.Concurrency == 0 && l.Rate == 0; {
 	case err != nil:
 		return err

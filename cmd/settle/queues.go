@@ -80,7 +80,8 @@ func (s *shell) queues(ctx context.Context, cmd *cli.Command) error {
 				row[len(row)-1] = fmt.Sprintf("%s (%s)", row[len(row)-1], except)
 			}
 		}
-		value["at_least"], rows = atLeast, append(rows, append(row, pauseText(state)))
+		value["at_least"] = atLeast
+		rows = append(rows, append(row, pauseText(state)))
 		if cmd.Bool("json") {
 			if err := s.printJSON(value); err != nil {
 				return err

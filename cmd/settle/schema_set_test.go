@@ -22,12 +22,13 @@ func TestInitTables_AppendsOnlyWhatTheDirectoryLacks(t *testing.T) {
 	last := ""
 	migrate := func(args ...string) (applied int) {
 		for path := range strings.FieldsSeq(must(t, append([]string{"init", "-dir", ".", "sqlite"}, args...)...)) {
-			if text, _ := os.ReadFile(path); strings.HasSuffix(path, ".up.sql") {
+			if strings.HasSuffix(path, ".up.sql") {
+				text, _ := os.ReadFile(path)
 				require.Greater(t, filepath.Base(path), last)
 				_, err := db.SQL().Exec(string(text))
 				require.NoError(t, err, path)
 				last = filepath.Base(path)
-				applied = applied + 1
+				applied++
 			}
 		}
 		return applied

@@ -67,7 +67,8 @@ func (s *shell) head(ctx context.Context, cmd *cli.Command, queue deadletter.Que
 	} else {
 		var next []*deadletter.Letter
 		if next, err = collect(ctx, queue, deadletter.Query{Limit: limit, Preview: previewBytes}); err == nil {
-			n, err = len(next), s.printMessages(ctx, cmd, queue, next)
+			n = len(next)
+			err = s.printMessages(ctx, cmd, queue, next)
 		}
 	}
 	if n > 0 {

@@ -53,7 +53,8 @@ func (s *shell) ui(ctx context.Context, cmd *cli.Command) error {
 	}
 	server := &http.Server{Handler: localOnly(settleui.NewStandalone(o)), ReadHeaderTimeout: requestTimeout}
 	s.note("showing %s; press Ctrl-C to stop", strings.Join(shown, ", "))
-	if link := "http://" + listener.Addr().String() + "/"; cmd.Bool("json") {
+	link := "http://" + listener.Addr().String() + "/"
+	if cmd.Bool("json") {
 		_ = s.printJSON(map[string]any{"url": link, "read_only": o.ReadOnly})
 	} else {
 		fmt.Fprintln(s.out, link)
@@ -139,7 +140,8 @@ func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, t *sqlBackend, 
 	}
 	switch _, err := ctl.Queues(ctx); {
 	case err == nil:
-		o.Control, shown = ctl, append(shown, fmt.Sprintf("control table %q", cmd.String("control-table")))
+		o.Control = ctl
+		shown = append(shown, fmt.Sprintf("control table %q", cmd.String("control-table")))
 	case !errors.Is(err, control.ErrNoTable) || cmd.IsSet("control-table") || cmd.IsSet("control-url"):
 		s.note("warning: pauses and limits are not shown: %v", err)
 	}
