@@ -84,10 +84,10 @@ func TestURL_PostgresKeywordFormWorks(t *testing.T) {
 		})
 }
 
-// secretPart is in every piece of a generated password, so that a leaked fragment is found too.
+// secretPart occurs in every generated password, so that searching for it also finds partial leaks.
 const secretPart = "Zq9"
 
-// passwords generates pieces of secretPart between characters that are special in some syntax.
+// passwords generates passwords that mix secretPart with characters that are special in URLs or DSNs.
 func passwords(t *testing.T) *rapid.Generator[string] {
 	if seed := flag.Lookup("rapid.seed"); seed.Value.String() == "0" {
 		require.NoError(t, seed.Value.Set("1"))
@@ -98,7 +98,8 @@ func passwords(t *testing.T) *rapid.Generator[string] {
 	})
 }
 
-// A password pasted without escaping may be taken for a host, so this test only opens: it never dials.
+// Part of an unescaped password may be parsed as a host name, so this test creates the clients but
+// never dials.
 func TestURL_UnescapedPasswordNeverReachesAnError(t *testing.T) {
 	generator := passwords(t)
 	rapid.Check(t, func(t *rapid.T) {

@@ -12,19 +12,19 @@ import (
 	"github.com/settlemq/settle/sqlq/control"
 )
 
-// placed is an in-memory queue with the Place of another source.
-type placed struct {
+// queueWithPlace is an in-memory queue that reports the Place of another backend.
+type queueWithPlace struct {
 	*settlemem.Queue
 	place settle.Place
 }
 
-func (p placed) Place() settle.Place { return p.place }
+func (p queueWithPlace) Place() settle.Place { return p.place }
 
 func TestPause_FindsEverySpellingOfAQueue(t *testing.T) {
-	ctl := control.New(file(t, sqlq.Standard("jobs", "orders"), "orders.dead"), control.Options{})
+	ctl := control.New(newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead"), control.Options{})
 	require.NoError(t, ctl.CreateTable(t.Context()))
 	for _, p := range []settle.Place{{Schema: "a", Queue: "jobs/emails"}, {Queue: "jobs/sms"}, {Broker: "pulsar", Queue: "public/default/t", Subscription: "s"}} {
-		consumed(t, ctl, placed{new(settlemem.Broker).Queue("q"), p})
+		registerSources(t, ctl, queueWithPlace{new(settlemem.Broker).Queue("q"), p})
 	}
 	onPulsar := []string{"-url", "pulsar://localhost", "-control-url", "sqlite:app.db", "-subscription", "s"} // the broker is not contacted
 	for want, all := range map[string][][]string{
@@ -33,7 +33,7 @@ func TestPause_FindsEverySpellingOfAQueue(t *testing.T) {
 		"t/s":           {append(onPulsar, "t"), append(onPulsar, "persistent://public/default/t"), {"public/default/t/s"}},
 	} {
 		for _, args := range all {
-			assert.Equal(t, want+": paused until resumed\n", must(t, append([]string{"pause"}, args...)...), args)
+			assert.Equal(t, want+": paused until resumed\n", mustCall(t, append([]string{"pause"}, args...)...), args)
 		}
 	}
 	assert.Equal(t, exitUsage, call(t, "", "pause", "-table", "b.jobs", "emails").code, "another schema")

@@ -16,8 +16,9 @@ import (
 	"github.com/settlemq/settle/sqlq/control"
 )
 
-// consumed makes the control table know the sources, as a service would.
-func consumed(t *testing.T, ctl *control.Control, sources ...settle.Source) {
+// registerSources records the sources in the control table by starting and stopping a runtime that
+// consumes them.
+func registerSources(t *testing.T, ctl *control.Control, sources ...settle.Source) {
 	t.Helper()
 	rt := &settle.Runtime{Control: ctl, Logger: slog.New(slog.DiscardHandler)}
 	for _, source := range sources {
@@ -31,12 +32,12 @@ func consumed(t *testing.T, ctl *control.Control, sources ...settle.Source) {
 }
 
 func TestControl_PausesAndLimitsByTheUsualNames(t *testing.T) {
-	q := file(t, sqlq.Standard("jobs", "orders"), "orders.dead")
+	q := newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead")
 	assert.Contains(t, call(t, "", "pause", "orders").errs, "settle init -control")
-	_, err := q.Database().DB.Exec(t.Context(), must(t, "schema", "-control"))
+	_, err := q.Database().DB.Exec(t.Context(), mustCall(t, "schema", "-control"))
 	require.NoError(t, err)
 	ctl := control.New(q, control.Options{})
-	consumed(t, ctl, q, new(settlemem.Broker).Queue("payments"))
+	registerSources(t, ctl, q, new(settlemem.Broker).Queue("payments"))
 	state := func(name string) control.Queue {
 		t.Helper()
 		s, err := ctl.Queue(t.Context(), name)
@@ -44,15 +45,15 @@ func TestControl_PausesAndLimitsByTheUsualNames(t *testing.T) {
 		return s
 	}
 
-	must(t, "pause", "-dry-run", "orders")
+	mustCall(t, "pause", "-dry-run", "orders")
 	assert.False(t, state("jobs/orders").Paused)
-	assert.Equal(t, "jobs/orders: paused until resumed\n", must(t, "pause", "orders"))
+	assert.Equal(t, "jobs/orders: paused until resumed\n", mustCall(t, "pause", "orders"))
 	assert.True(t, state("jobs/orders").Paused)
-	assert.Equal(t, "jobs/orders: resumed\n", must(t, "resume", "jobs/orders"))
+	assert.Equal(t, "jobs/orders: resumed\n", mustCall(t, "resume", "jobs/orders"))
 	assert.False(t, state("jobs/orders").Paused)
 
 	broker := []string{"-url", "amqp://localhost/", "-control-url", "sqlite:app.db"} // the broker is not contacted
-	must(t, append(broker, "pause", "-for", "2h", "payments")...)
+	mustCall(t, append(broker, "pause", "-for", "2h", "payments")...)
 	assert.True(t, state("payments").PausedUntil.After(time.Now().Add(time.Hour)))
 
 	typo := call(t, "", "pause", "ordres")
@@ -61,9 +62,9 @@ func TestControl_PausesAndLimitsByTheUsualNames(t *testing.T) {
 	assert.Contains(t, call(t, "", "pause", "-allow-unknown", "jobs/new").errs, "warning: no consumer")
 	assert.True(t, state("jobs/new").Paused)
 
-	must(t, "limits", "set", "-by", "header:tenant", "-concurrency", "2", "-rate", "0.5", "orders")
-	must(t, "limits", "set", "-by", "header:tenant", "-key", "acme", "-concurrency", "9", "orders")
-	must(t, "limits", "remove", "-by", "header:tenant", "orders")
+	mustCall(t, "limits", "set", "-by", "header:tenant", "-concurrency", "2", "-rate", "0.5", "orders")
+	mustCall(t, "limits", "set", "-by", "header:tenant", "-key", "acme", "-concurrency", "9", "orders")
+	mustCall(t, "limits", "remove", "-by", "header:tenant", "orders")
 	for args, code := range map[string]int{
 		"limits remove orders":                            exitNotFound,
 		"limits set orders":                               exitUsage,

@@ -17,8 +17,9 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// file is a database with letters, which the environment names.
-func file(t *testing.T, table sqlq.Table, dead string, reasons ...string) *sqlite.Queue {
+// newQueueFile creates the SQLite database app.db in a temporary working directory and points
+// SETTLE_URL at it. It creates the table, and adds one dead letter per reason to the queue dead.
+func newQueueFile(t *testing.T, table sqlq.Table, dead string, reasons ...string) *sqlite.Queue {
 	t.Helper()
 	t.Chdir(t.TempDir())
 	t.Setenv("SETTLE_URL", "sqlite:app.db")
@@ -27,30 +28,32 @@ func file(t *testing.T, table sqlq.Table, dead string, reasons ...string) *sqlit
 	t.Cleanup(func() { assert.NoError(t, db.Close()) })
 	q := db.Queue(table)
 	require.NoError(t, q.CreateTable(t.Context()))
-	bury(t, q, dead, reasons...)
+	seedDeadLetters(t, q, dead, reasons...)
 	return q
 }
 
-// person answers a question, and does something before.
-type person struct {
+// terminalInput simulates a user at a prompt. It calls before, if set, ahead of the first read.
+type terminalInput struct {
 	before func()
-	says   io.Reader
+	reply  io.Reader
 }
 
-func (p *person) Read(b []byte) (int, error) {
+func (p *terminalInput) Read(b []byte) (int, error) {
 	if p.before != nil {
 		p.before()
 		p.before = nil
 	}
-	return p.says.Read(b)
+	return p.reply.Read(b)
 }
 
-func TestDeleteAsksFirstAndDeletesNoMoreThanItAskedAbout(t *testing.T) {
-	q := file(t, sqlq.Standard("jobs", "orders"), "orders.dead", "timeout", "timeout")
-	left := func() int { return len(read[letter](t, must(t, "dead", "list", "-each", "-json", "orders.dead"))) }
+func TestDeadDelete_AsksFirstAndDeletesOnlyWhatWasConfirmed(t *testing.T) {
+	q := newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead", "timeout", "timeout")
+	left := func() int {
+		return len(decodeAll[letter](t, mustCall(t, "dead", "list", "-each", "-json", "orders.dead")))
+	}
 
 	a := call(t, "y\n", "dead", "delete", "-all", "orders.dead")
-	assert.Equal(t, exitUsage, a.code, "nobody was asked")
+	assert.Equal(t, exitUsage, a.code, "cannot confirm without a terminal")
 	assert.Contains(t, a.errs, "add -yes")
 	assert.Equal(t, 2, left())
 
@@ -62,13 +65,14 @@ func TestDeleteAsksFirstAndDeletesNoMoreThanItAskedAbout(t *testing.T) {
 		assert.Equal(t, exitFailed, ask(strings.NewReader(answer)))
 		assert.Equal(t, 2, left())
 	}
-	assert.Zero(t, ask(&person{before: func() { bury(t, q, "orders.dead", "another") }, says: strings.NewReader("yes\n")}))
-	assert.Equal(t, 1, left(), "what died after the question")
+	assert.Zero(t, ask(&terminalInput{before: func() { seedDeadLetters(t, q, "orders.dead", "another") }, reply: strings.NewReader("yes\n")}))
+	assert.Equal(t, 1, left(), "the dead letter added after the prompt must remain")
 }
 
-// If there was no letter to ask about, none that dies meanwhile is deleted.
-func TestNothingToAskAboutIsNothingToDelete(t *testing.T) {
-	q := file(t, sqlq.Standard("jobs", "orders"), "orders.dead")
+// If the queue is empty when the confirmation is prepared, a message that is dead-lettered afterwards
+// must not be deleted.
+func TestConfirmDelete_EmptyQueueSelectsNothing(t *testing.T) {
+	q := newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead")
 	c := &deadSelection{queue: q.DeadLetters("orders.dead")}
 	n, err := (&shell{errs: io.Discard, interactive: true}).confirmDelete(t.Context(), c, 0)
 	require.NoError(t, err)
@@ -76,52 +80,55 @@ func TestNothingToAskAboutIsNothingToDelete(t *testing.T) {
 	assert.False(t, c.filter.Only(&deadletter.Letter{ID: "1"}))
 }
 
-// A slip of the fingers must not move all there is.
-func TestChangesSayWhichLettersAreMeant(t *testing.T) {
-	file(t, sqlq.Standard("jobs", "orders"), "orders.dead", "timeout")
+// A mistyped command must not redrive or delete the whole queue. A missing or contradictory selection
+// is a usage error, and a selection that matches nothing changes nothing.
+func TestDeadChange_RequiresExplicitSelection(t *testing.T) {
+	newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead", "timeout")
 	for _, change := range [][]string{{"send-back"}, {"delete", "-yes"}} {
 		args := append([]string{"dead"}, change...)
 		assert.Equal(t, exitUsage, call(t, "", append(args, "orders.dead")...).code)
 		assert.Equal(t, exitUsage, call(t, "", append(args, "-all", "-cause", "other", "orders.dead")...).code)
-		assert.Equal(t, "0 dead letters", must(t, append(args, "-cause", "other", "orders.dead")...)[:14])
+		assert.Equal(t, "0 dead letters", mustCall(t, append(args, "-cause", "other", "orders.dead")...)[:14])
 		assert.Equal(t, exitNotFound, call(t, "", append(args, "orders.dead", "4711")...).code)
 	}
-	assert.Len(t, read[letter](t, must(t, "dead", "list", "-json", "-each", "orders.dead")), 1)
+	assert.Len(t, decodeAll[letter](t, mustCall(t, "dead", "list", "-json", "-each", "orders.dead")), 1)
 }
 
-// A row does not say where it came from: nobody guesses.
-func TestAPlaceWithAnotherName(t *testing.T) {
-	file(t, sqlq.Standard("jobs", "orders"), "failed", "timeout", "timeout")
-	assert.Empty(t, read[causeGroup](t, must(t, "dead", "list", "-json", "failed"))[0].From)
+// A row does not record its original queue, and the name "failed" does not imply one. The command
+// must ask for the destination instead of guessing it.
+func TestRedrive_UnknownOriginNeedsFromOrTo(t *testing.T) {
+	newQueueFile(t, sqlq.Standard("jobs", "orders"), "failed", "timeout", "timeout")
+	assert.Empty(t, decodeAll[causeGroup](t, mustCall(t, "dead", "list", "-json", "failed"))[0].From)
 	a := call(t, "", "dead", "send-back", "-all", "failed")
 	assert.Equal(t, exitPartial, a.code)
 	assert.Contains(t, a.errs, "add -from QUEUE")
-	assert.Equal(t, "1 dead letter redriven\n", must(t, "dead", "send-back", "-to", "elsewhere", "-allow-unknown", "failed", "1"))
-	assert.Equal(t, "1 dead letter redriven\n", must(t, "dead", "send-back", "-all", "-from", "orders", "failed"))
+	assert.Equal(t, "1 dead letter redriven\n", mustCall(t, "dead", "send-back", "-to", "elsewhere", "-allow-unknown", "failed", "1"))
+	assert.Equal(t, "1 dead letter redriven\n", mustCall(t, "dead", "send-back", "-all", "-from", "orders", "failed"))
 	for _, queue := range []string{"elsewhere", "orders"} {
-		assert.Len(t, read[letter](t, must(t, "tail", "-json", queue)), 1, queue)
+		assert.Len(t, decodeAll[letter](t, mustCall(t, "tail", "-json", queue)), 1, queue)
 	}
 }
 
-// Where letters do not say which queue they came from, -from leaves none out: it must not pass for a choice.
-func TestFromIsNoChoiceInAGroup(t *testing.T) {
-	q := file(t, sqlq.Standard("jobs", "orders"), "failed", "timeout")
+// Dead letters in the queue's own table do not record their origin, so -from filters nothing there
+// and must not count as a selection. In a separate dead-letter table, -from does select.
+func TestDeadDelete_FromIsNoSelectionWithoutRecordedOrigin(t *testing.T) {
+	q := newQueueFile(t, sqlq.Standard("jobs", "orders"), "failed", "timeout")
 	db, err := sqlite.Open("app.db", sqlite.Options{})
 	require.NoError(t, err)
 	defer db.Close()
 	require.NoError(t, db.Queue(sqlq.Standard("jobs_dead", "orders")).CreateTable(t.Context()))
-	bury(t, q, "table:jobs_dead", "timeout")
+	seedDeadLetters(t, q, "table:jobs_dead", "timeout")
 
 	a := call(t, "", "dead", "delete", "-yes", "-from", "emails", "failed")
 	assert.Equal(t, exitUsage, a.code)
 	assert.Contains(t, a.errs, "add -all")
-	assert.Len(t, read[letter](t, must(t, "dead", "list", "-each", "-json", "failed")), 1)
-	assert.Equal(t, "1 dead letter deleted\n", must(t, "dead", "delete", "-yes", "-from", "orders", "table:jobs_dead"), "a row of another table keeps its group")
+	assert.Len(t, decodeAll[letter](t, mustCall(t, "dead", "list", "-each", "-json", "failed")), 1)
+	assert.Equal(t, "1 dead letter deleted\n", mustCall(t, "dead", "delete", "-yes", "-from", "orders", "table:jobs_dead"), "a row in a dead-letter table keeps its queue name")
 }
 
-func TestATableWithNamesOfItsOwn(t *testing.T) {
-	own := sqlq.Table{Name: "mail", ID: "nr", Payload: "body", Attempt: "attempt", RetryAfter: "retry_after", LockedUntil: "locked_until", Cause: "why", Headers: "headers", Key: "msg_key", ProcessedAt: "processed_at"}
-	dead := own
+func TestColumnFlag_MapsCustomColumnNames(t *testing.T) {
+	custom := sqlq.Table{Name: "mail", ID: "nr", Payload: "body", Attempt: "attempt", RetryAfter: "retry_after", LockedUntil: "locked_until", Cause: "why", Headers: "headers", Key: "msg_key", ProcessedAt: "processed_at"}
+	dead := custom
 	dead.Name = "mail_dead"
 	t.Chdir(t.TempDir())
 	t.Setenv("SETTLE_URL", "sqlite:app.db")
@@ -129,23 +136,23 @@ func TestATableWithNamesOfItsOwn(t *testing.T) {
 	db, err := sqlite.Open("app.db", sqlite.Options{})
 	require.NoError(t, err)
 	defer db.Close()
-	q := db.Queue(own)
+	q := db.Queue(custom)
 	require.NoError(t, q.CreateTable(t.Context()))
 	require.NoError(t, db.Queue(dead).CreateTable(t.Context()))
-	bury(t, q, "mail_dead", "timeout")
+	seedDeadLetters(t, q, "mail_dead", "timeout")
 
 	a := call(t, "", "dead", "list", "mail_dead")
 	assert.Equal(t, exitUsage, a.code)
 	assert.Contains(t, a.errs, "-column ID=")
 	named := []string{"-column", "ID=nr", "-column", "Payload=body", "-column", "Cause=why"}
-	assert.Equal(t, "timeout", read[causeGroup](t, must(t, append(named, "dead", "list", "-json", "mail_dead")...))[0].Cause)
-	assert.Equal(t, "1 dead letter redriven\n", must(t, append(named, "dead", "send-back", "-all", "mail_dead")...))
-	assert.Len(t, read[letter](t, must(t, append(named, "tail", "-json", "mail")...)), 1)
+	assert.Equal(t, "timeout", decodeAll[causeGroup](t, mustCall(t, append(named, "dead", "list", "-json", "mail_dead")...))[0].Cause)
+	assert.Equal(t, "1 dead letter redriven\n", mustCall(t, append(named, "dead", "send-back", "-all", "mail_dead")...))
+	assert.Len(t, decodeAll[letter](t, mustCall(t, append(named, "tail", "-json", "mail")...)), 1)
 }
 
-// What a stranger wrote into a message must not reach the terminal as commands.
-func TestNothingOfAMessageIsInterpreted(t *testing.T) {
-	q := file(t, sqlq.Standard("jobs", "orders"), "orders.dead", "\x1b[2Jtimeout\u202e\u009b31m\nsecond line")
+// Bodies and causes are untrusted, so their control characters must not reach the terminal.
+func TestOutput_OmitsTerminalControlCharacters(t *testing.T) {
+	q := newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead", "\x1b[2Jtimeout\u202e\u009b31m\nsecond line")
 	require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("\x1b]0;title\a")}))
 	for _, args := range [][]string{{"dead", "list", "orders.dead"}, {"dead", "list", "-each", "orders.dead"}, {"dead", "show", "orders.dead", "1"}, {"tail", "orders"}} {
 		a := call(t, "", args...)
@@ -157,9 +164,10 @@ func TestNothingOfAMessageIsInterpreted(t *testing.T) {
 	}
 }
 
-// A pattern means what it says in all its parts, and a limit counts what is meant.
-func TestAPatternMeansNoOthers(t *testing.T) {
-	file(t, sqlq.Standard("jobs", "orders"), "orders.dead",
+// Three of four causes match every part of the pattern. Only those are selected, and Limit counts
+// matching dead letters instead of scanned ones.
+func TestCausePattern_SelectsOnlyFullMatches(t *testing.T) {
+	newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead",
 		"order 10031 by mail: timeout", "order 10032 by shop: timeout", "order 10033 by shop: timeout", "order 10034 by shop: timeout")
 	const pattern = "order … shop…: timeout"
 	db, err := openSQL("sqlite", "app.db", "jobs", nil)
@@ -174,12 +182,13 @@ func TestAPatternMeansNoOthers(t *testing.T) {
 		return deadletter.ActionKeep
 	}))
 	assert.Equal(t, 2, shown)
-	assert.Equal(t, "3 dead letters redriven\n", must(t, "dead", "send-back", "-cause", pattern, "orders.dead"))
+	assert.Equal(t, "3 dead letters redriven\n", mustCall(t, "dead", "send-back", "-cause", pattern, "orders.dead"))
 }
 
-// A call that ended early does not know what became of the letters that it had not reached: they are not told as gone.
-func TestACallThatEndsEarlySaysOnlyThat(t *testing.T) {
-	file(t, sqlq.Standard("jobs", "orders"), "orders.dead")
+// A redrive of four ids fails after two. The command reports the count and the error. It must not
+// report the other ids as not found, because it never reached them.
+func TestDeadChange_EarlyFailureDoesNotReportMissingIDs(t *testing.T) {
+	newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead")
 	for _, refused := range []int{0, 1} {
 		var out strings.Builder
 		s := &shell{out: &out, errs: io.Discard}
@@ -196,9 +205,10 @@ func TestACallThatEndsEarlySaysOnlyThat(t *testing.T) {
 	}
 }
 
-// What the command says to type next is about the same queues, and has no password in it.
-func TestWhatToTypeNextLeadsToTheSameLetters(t *testing.T) {
-	file(t, sqlq.Standard("jobs", "orders"), "orders.dead", "timeout")
+// The suggested redrive command must address the same queue, so it repeats the flags that differ from
+// the environment. Placeholders stand in for the URL and the token.
+func TestDeadList_HintRepeatsFlagsWithoutSecrets(t *testing.T) {
+	newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead", "timeout")
 	next := func(flags ...string) string { return call(t, "", append(flags, "dead", "list", "orders.dead")...).errs }
 	assert.Contains(t, next(), ": settle dead redrive")
 	assert.Contains(t, next("-url", "sqlite:app.db", "-table", "jobs"), ": settle dead redrive")
@@ -212,13 +222,14 @@ func TestWhatToTypeNextLeadsToTheSameLetters(t *testing.T) {
 	assert.NotContains(t, typed, "secret")
 }
 
-// The cause that is shown finds its letters, also if it cannot be shown as it is.
-func TestACauseOfSeveralLinesIsFound(t *testing.T) {
+// The list shows line breaks and unusual white space in a cause as "…". Passing the displayed text to
+// -cause must select the same dead letters.
+func TestCausePattern_MatchesDisplayedMultilineCause(t *testing.T) {
 	const cause = "query failed:\n\tno  such table\u00a0x"
-	file(t, sqlq.Standard("jobs", "orders"), "orders.dead", cause, cause, "query failed: timeout")
+	newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead", cause, cause, "query failed: timeout")
 	a := call(t, "", "dead", "list", "orders.dead")
 	shown := "query failed:…no…such table…x"
 	assert.Contains(t, a.out, shown)
-	assert.Equal(t, "2 dead letters redriven\n", must(t, "dead", "send-back", "-cause", shown, "orders.dead"))
-	assert.Equal(t, exitUsage, call(t, "", "dead", "send-back", "-cause", "…", "orders.dead").code, "that is all there are")
+	assert.Equal(t, "2 dead letters redriven\n", mustCall(t, "dead", "send-back", "-cause", shown, "orders.dead"))
+	assert.Equal(t, exitUsage, call(t, "", "dead", "send-back", "-cause", "…", "orders.dead").code, "a pattern that matches every cause must be rejected")
 }

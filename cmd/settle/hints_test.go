@@ -16,7 +16,7 @@ import (
 
 // settle status prints control names, and users paste them into the other commands.
 func TestControlName_IsRejectedInPlaceOfItsQueue(t *testing.T) {
-	file(t, sqlq.Standard("jobs", "default"), "default.dead", "timeout")
+	newQueueFile(t, sqlq.Standard("jobs", "default"), "default.dead", "timeout")
 	for want, commands := range map[string][][]string{
 		`write "default"`:      {{"publish", "jobs/default"}, {"depth", "jobs/default"}, {"jobs", "list", "jobs/default"}},
 		`write "default.dead"`: {{"dead", "list", "jobs/default.dead"}},

@@ -17,18 +17,18 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// publishBothWays publishes content from a file and from a pipe, each to a queue of its own.
-func publishBothWays(t *testing.T, content string, flags []string, check func(a answer, queue string)) {
+// publishBothWays publishes content from a file and from a pipe, each to a new queue.
+func publishBothWays(t *testing.T, content string, flags []string, check func(a callResult, queue string)) {
 	t.Helper()
 	require.NoError(t, os.WriteFile("input", []byte(content), 0o600))
-	queue := unused()
+	queue := uniqueName()
 	check(call(t, "", append([]string{"publish", queue, "input"}, flags...)...), queue)
-	queue = unused()
+	queue = uniqueName()
 	check(call(t, content, append([]string{"publish", queue}, flags...)...), queue)
 }
 
 func TestPublish_ReadsFilesAsPeopleSaveThem(t *testing.T) {
-	file(t, sqlq.Standard("jobs", "orders"), "orders.dead")
+	newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead")
 	powerShell, _ := binary.Append(nil, binary.LittleEndian, utf16.Encode([]rune("\uFEFF{\"a\":\"é\"}\r\n{\"a\":2}\r\n")))
 	for content, flags := range map[string][]string{
 		"\uFEFF{\"a\":\"é\"}\n{\"a\":2}\n":             nil,
@@ -39,7 +39,7 @@ func TestPublish_ReadsFilesAsPeopleSaveThem(t *testing.T) {
 		`[0,{"a":"é"},{"a":2}]`:                        {"-format", "json", "-skip", "1"},
 		`[{"body":"{\"a\":\"é\"}"},{"body":{"a": 2}}]`: {"-format", "json", "-messages"},
 	} {
-		publishBothWays(t, content, flags, func(a answer, queue string) {
+		publishBothWays(t, content, flags, func(a callResult, queue string) {
 			assert.Equal(t, "2 messages published\n", a.out, a.errs)
 			assert.Equal(t, []string{`{"a":"é"}`, `{"a":2}`}, bodies(t, "tail", "-json", queue))
 		})
@@ -47,7 +47,7 @@ func TestPublish_ReadsFilesAsPeopleSaveThem(t *testing.T) {
 }
 
 func TestPublish_InvalidInputQueuesNothing(t *testing.T) {
-	file(t, sqlq.Standard("jobs", "orders"), "orders.dead")
+	newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead")
 	messages := []string{"-messages"}
 	for _, c := range []struct {
 		content string
@@ -69,21 +69,21 @@ func TestPublish_InvalidInputQueuesNothing(t *testing.T) {
 		{"{\"n\":1}\n{\"m\":2}", []string{"-id", "{.n}"}, "line 2: -id: the body has no string or number at {.n}"},
 		{"a", []string{"-format", "csv"}, `unknown -format "csv"`},
 	} {
-		publishBothWays(t, c.content, c.flags, func(a answer, queue string) {
+		publishBothWays(t, c.content, c.flags, func(a callResult, queue string) {
 			assert.Equal(t, exitUsage, a.code, c.want)
 			assert.Contains(t, a.errs, c.want)
-			assert.Empty(t, must(t, "tail", "-json", queue), c.want)
+			assert.Empty(t, mustCall(t, "tail", "-json", queue), c.want)
 		})
 	}
 }
 
 func TestPublish_AppliesTypeIDAndUnique(t *testing.T) {
-	q := file(t, sqlq.Standard("jobs", "orders"), "orders.dead")
+	q := newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead")
 	a := call(t, `{"order":{"id":12345678901234567890}}`+"\n"+`{"order":{"id":"b"}}`+"\n"+`{"order":{"id":"b"}}`,
 		"publish", "orders", "-type", "order.created", "-id", "order-{.order.id}", "-unique", "{.order.id}")
 	require.Zero(t, a.code, a.errs)
 	assert.Equal(t, "2 messages published, 1 duplicate skipped\n", a.out)
-	sent := read[letter](t, must(t, "tail", "-json", "orders"))
+	sent := decodeAll[letter](t, mustCall(t, "tail", "-json", "orders"))
 	require.Len(t, sent, 2)
 	assert.Equal(t, []string{"order-12345678901234567890", "order-b", "order.created"}, []string{sent[0].MessageID, sent[1].MessageID, sent[1].Type})
 
@@ -96,10 +96,10 @@ func TestPublish_AppliesTypeIDAndUnique(t *testing.T) {
 }
 
 func TestPublish_DryRunPublishesNothing(t *testing.T) {
-	file(t, sqlq.Standard("jobs", "orders"), "orders.dead")
+	newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead")
 	a := call(t, "one\n\ntwo\n", "publish", "-dry-run", "orders")
 	assert.Equal(t, "LINE  BODY\n   1  one\n   3  two\ndry run: 2 messages would be published\n", a.out, a.errs)
-	assert.Empty(t, must(t, "tail", "-json", "orders"))
+	assert.Empty(t, mustCall(t, "tail", "-json", "orders"))
 	assert.Contains(t, call(t, " \n", "publish", "orders").errs, "the input has no messages")
 	t.Setenv("SETTLE_URL", "")
 	assert.Zero(t, call(t, "one", "publish", "-dry-run", "orders").code, "no server is needed")

@@ -19,7 +19,7 @@ import (
 // jobIDs returns the row ids that settle jobs list prints.
 func jobIDs(t *testing.T, args ...string) (ids []string) {
 	t.Helper()
-	for _, job := range read[letter](t, must(t, append(args, "-json")...)) {
+	for _, job := range decodeAll[letter](t, mustCall(t, append(args, "-json")...)) {
 		ids = append(ids, job.Job)
 	}
 	return ids
@@ -34,17 +34,17 @@ func TestJobs_AreListedAndChangedOnEveryDatabase(t *testing.T) {
 			settle.Message{Type: "email", Body: []byte("second \x1b[2J"), Delay: time.Hour},
 			settle.Message{Type: "sms", Body: []byte("third"), Delay: time.Hour, Unique: settle.Unique{Key: "k", For: time.Hour}}))
 
-		counts := read[map[string]any](t, must(t, with("queues", "-json")...))
-		require.Len(t, counts, 1, "the held key is not a queue")
+		counts := decodeAll[map[string]any](t, mustCall(t, with("queues", "-json")...))
+		require.Len(t, counts, 1, "the row that reserves a unique key must not be listed as a queue")
 		assert.Equal(t, []any{queue, 1.0, 2.0, nil}, []any{counts[0]["queue"], counts[0]["ready"], counts[0]["scheduled"], counts[0]["completed"]})
 
 		ids := jobIDs(t, with("jobs", "list", queue)...)
 		require.Len(t, ids, 3)
 		assert.Equal(t, ids[:2], jobIDs(t, with("jobs", "list", "-type", "email", queue)...))
-		assert.NotContains(t, must(t, with("jobs", "list", queue)...)+must(t, with("jobs", "show", queue, ids[1])...), "\x1b")
+		assert.NotContains(t, mustCall(t, with("jobs", "list", queue)...)+mustCall(t, with("jobs", "show", queue, ids[1])...), "\x1b")
 
-		assert.Equal(t, "1 job made due now\n", must(t, with("jobs", "run", "-yes", "-text", "THIRD", queue)...))
-		assert.Equal(t, "2 jobs cancelled\n", must(t, with("jobs", "cancel", "-yes", "-state", "ready", queue)...))
+		assert.Equal(t, "1 job made due now\n", mustCall(t, with("jobs", "run", "-yes", "-text", "THIRD", queue)...))
+		assert.Equal(t, "2 jobs cancelled\n", mustCall(t, with("jobs", "cancel", "-yes", "-state", "ready", queue)...))
 		assert.Equal(t, ids[1:2], jobIDs(t, with("jobs", "list", queue)...))
 		assert.Equal(t, exitNotFound, call(t, "", with("jobs", "show", queue, ids[0])...).code)
 
@@ -59,7 +59,7 @@ func TestJobs_AreListedAndChangedOnEveryDatabase(t *testing.T) {
 			assert.Contains(t, found.queues, flags[3])
 
 			db := at.(*sqlBackend).db
-			fifo := sqlq.Standard(unused(), queue)
+			fifo := sqlq.Standard(uniqueName(), queue)
 			fifo.FIFO = true
 			require.NoError(t, engine.NewQueue(db, fifo).CreateTable(t.Context()))
 			defer func() {
@@ -76,7 +76,7 @@ func TestJobs_AreListedAndChangedOnEveryDatabase(t *testing.T) {
 }
 
 func TestJobsList_PagesAcrossStatesAndSaysWhenItStops(t *testing.T) {
-	q := file(t, sqlq.Standard("jobs", "orders"), "orders.dead", "boom")
+	q := newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead", "boom")
 	for i := range 300 {
 		require.NoError(t, q.Publish(t.Context(), settle.Message{Body: fmt.Append(nil, "job ", i), Delay: time.Duration(i/200) * time.Hour}))
 	}
@@ -84,7 +84,7 @@ func TestJobsList_PagesAcrossStatesAndSaysWhenItStops(t *testing.T) {
 		after := ""
 		for more := true; more; calls++ {
 			a := call(t, "", append([]string{"jobs", "list", "-json", "-after", after, "orders"}, args...)...)
-			for _, job := range read[letter](t, a.out) {
+			for _, job := range decodeAll[letter](t, a.out) {
 				ids = append(ids, job.Job)
 			}
 			if _, after, more = strings.Cut(strings.TrimSpace(a.errs), "-after "); more {
@@ -106,7 +106,7 @@ func TestJobsList_PagesAcrossStatesAndSaysWhenItStops(t *testing.T) {
 func TestJobsCancel_ChangesOnlyWhatWasConfirmed(t *testing.T) {
 	table := sqlq.Standard("jobs", "orders")
 	table.Priority = "priority"
-	q := file(t, table, "orders.dead", "boom")
+	q := newQueueFile(t, table, "orders.dead", "boom")
 	publish := func() { require.NoError(t, q.Publish(t.Context(), settle.Message{Type: "email"})) }
 	publish()
 	for args, code := range map[string]int{
@@ -118,7 +118,7 @@ func TestJobsCancel_ChangesOnlyWhatWasConfirmed(t *testing.T) {
 		"cancel ordres -yes -all":            exitUsage,
 		"cancel orders.dead -yes -all":       exitUsage,
 		"cancel orders -yes 99":              exitNotFound,
-		"cancel orders -yes 1":               exitPartial, // it is dead
+		"cancel orders -yes 1":               exitPartial, // job 1 is a dead letter
 		"cancel orders -dry-run -all":        exitOK,
 		"priority orders -yes 2":             exitUsage,
 		"priority orders -yes -to -3 2":      exitOK,
@@ -128,11 +128,11 @@ func TestJobsCancel_ChangesOnlyWhatWasConfirmed(t *testing.T) {
 		a := call(t, "", append([]string{"jobs"}, strings.Fields(args)...)...)
 		assert.Equal(t, code, a.code, "%s: %s", args, a.errs)
 	}
-	assert.Equal(t, -3, read[letter](t, must(t, "jobs", "show", "-json", "orders", "2"))[0].Priority)
+	assert.Equal(t, -3, decodeAll[letter](t, mustCall(t, "jobs", "show", "-json", "orders", "2"))[0].Priority)
 
-	answer := func(says string, before func()) int {
+	answer := func(reply string, before func()) int {
 		var out bytes.Buffer
-		s := &shell{in: &person{before, strings.NewReader(says)}, out: &out, errs: &out, interactive: true}
+		s := &shell{in: &terminalInput{before, strings.NewReader(reply)}, out: &out, errs: &out, interactive: true}
 		code := s.run(t.Context(), []string{"settle", "jobs", "cancel", "-type", "email", "orders"})
 		assert.Contains(t, out.String(), "permanently cancel 1 job?")
 		return code
@@ -143,13 +143,13 @@ func TestJobsCancel_ChangesOnlyWhatWasConfirmed(t *testing.T) {
 }
 
 func TestQueues_CountsTheDeadLetterTable(t *testing.T) {
-	q := file(t, sqlq.Standard("jobs_dead", "orders"), "unused.dead")
+	q := newQueueFile(t, sqlq.Standard("jobs_dead", "orders"), "unused.dead")
 	require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("boom")}))
 	a := call(t, "", "queues")
 	assert.Contains(t, a.errs, "set -table to one of: jobs_dead")
-	_, err := q.Database().DB.Exec(t.Context(), must(t, "init"))
+	_, err := q.Database().DB.Exec(t.Context(), mustCall(t, "init"))
 	require.NoError(t, err)
-	counts := read[map[string]any](t, must(t, "queues", "-json"))
+	counts := decodeAll[map[string]any](t, mustCall(t, "queues", "-json"))
 	require.Len(t, counts, 1)
 	assert.Equal(t, []any{"table:jobs_dead", 0.0, 1.0}, []any{counts[0]["dead_letter"], counts[0]["ready"], counts[0]["dead"]})
 }
@@ -159,18 +159,18 @@ func TestDeadEdit_RedrivesTheNewBodyOnEveryServer(t *testing.T) {
 	eachServer(t, func(t *testing.T, flags []string, queue string, q source) {
 		dead := queue + deadSuffix
 		with := func(args ...string) []string { return slices.Concat(flags, args) }
-		bury(t, q, dead, `{"to":"other"}`, `{"to":"Tpyo"}`)
-		found := read[letter](t, must(t, with("dead", "list", "-json", "-newest", "-text", "tpyo", "-type", "order.created", dead)...))
+		seedDeadLetters(t, q, dead, `{"to":"other"}`, `{"to":"Tpyo"}`)
+		found := decodeAll[letter](t, mustCall(t, with("dead", "list", "-json", "-newest", "-text", "tpyo", "-type", "order.created", dead)...))
 		require.Len(t, found, 1)
 
 		assert.Equal(t, exitUsage, call(t, "", with("dead", "edit", "-yes", "-body", `{"to":`, dead, found[0].ID)...).code)
 		a := call(t, `{"to":"fixed"}`, with("dead", "edit", "-yes", dead, found[0].ID, "-")...)
 		assert.Equal(t, "1 dead letter edited and redriven\n", a.out, a.errs)
 
-		live := read[letter](t, must(t, with("tail", "-json", queue)...))
+		live := decodeAll[letter](t, mustCall(t, with("tail", "-json", queue)...))
 		require.Len(t, live, 1)
 		assert.Equal(t, []any{`{"to":"fixed"}`, "order.created", "customer-7", "eu"}, []any{*live[0].Body, live[0].Type, live[0].Key, live[0].Headers["tenant"]})
-		left := read[letter](t, must(t, with("dead", "list", "-json", "-each", dead)...))
+		left := decodeAll[letter](t, mustCall(t, with("dead", "list", "-json", "-each", dead)...))
 		require.Len(t, left, 1)
 		assert.JSONEq(t, `{"to":"other"}`, *left[0].Body)
 	})

@@ -6,8 +6,9 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// What is shown for many causes finds each of them, and what is cut off finds the whole.
-func TestFits(t *testing.T) {
+// The list shows "…" for the variable part of a cause and for a truncated end. Both forms must match
+// the original cause.
+func TestMatchesPattern_TreatsEllipsisAsWildcard(t *testing.T) {
 	assert.True(t, matchesPattern("order 10031: timeout", "order …: timeout"))
 	assert.True(t, matchesPattern("a long cause, and more", "a long c…"))
 	assert.True(t, matchesPattern("", ""))
@@ -15,7 +16,7 @@ func TestFits(t *testing.T) {
 	assert.False(t, matchesPattern("timeout of order 10031", "order … timeout"))
 }
 
-func TestMySQLAddresses(t *testing.T) {
+func TestMySQLDSN_ConvertsURLs(t *testing.T) {
 	for url, want := range map[string]string{
 		"//app:a%40b%2Fc@db.example/shop":           "app:a@b/c@tcp(db.example:3306)/shop",
 		"//app@[::1]:3307/shop?tls=true&timeout=5s": "app@tcp([::1]:3307)/shop?tls=true&timeout=5s",
@@ -30,7 +31,7 @@ func TestMySQLAddresses(t *testing.T) {
 	assert.NotContains(t, err.Error(), "sec%ret")
 }
 
-func TestWordsForAShell(t *testing.T) {
+func TestShellQuote_QuotesOnlyWhenNeeded(t *testing.T) {
 	assert.Equal(t, "orders.dead", shellQuote("orders.dead"))
 	assert.Equal(t, `'it'\''s; rm -rf $HOME'`, shellQuote("it's; rm -rf $HOME"))
 	assert.Equal(t, "''", shellQuote(""))

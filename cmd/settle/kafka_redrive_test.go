@@ -14,6 +14,8 @@ import (
 	"github.com/settlemq/settle/kafka"
 )
 
+// Three dead letters come from a compacted topic. They may go to a separate redrive topic, named by a
+// header or by -to, but redriving to the compacted topic itself needs -allow-loss.
 func TestKafka_RedriveSparesACompactedTopic(t *testing.T) {
 	t.Parallel()
 	address, redrives, _ := onKafka(t)
@@ -35,17 +37,17 @@ func TestKafka_RedriveSparesACompactedTopic(t *testing.T) {
 			{Key: "x-settle-redrive-topic", Value: []byte(redriveTopic)},
 		}}).FirstErr())
 	}
-	count := func(topic string) int { return len(read[letter](t, must(t, args("tail", "-json", topic)...))) }
+	count := func(topic string) int { return len(decodeAll[letter](t, mustCall(t, args("tail", "-json", topic)...))) }
 
 	rejected := call(t, "", args("dead", "redrive", "-all", dead)...)
 	assert.NotZero(t, rejected.code)
 	assert.Contains(t, rejected.errs, "-allow-loss")
 	assert.Zero(t, count(redrives))
 
-	must(t, args("dead", "redrive", "-key", "ann", dead)...)
-	must(t, args("dead", "redrive", "-key", "bob", "-to", redrives, dead)...)
+	mustCall(t, args("dead", "redrive", "-key", "ann", dead)...)
+	mustCall(t, args("dead", "redrive", "-key", "bob", "-to", redrives, dead)...)
 	assert.Equal(t, 2, count(redrives))
 	assert.Zero(t, count(accounts))
-	must(t, args("dead", "redrive", "-all", "-allow-loss", dead)...)
+	mustCall(t, args("dead", "redrive", "-all", "-allow-loss", dead)...)
 	assert.Equal(t, 1, count(accounts))
 }

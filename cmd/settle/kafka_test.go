@@ -49,23 +49,23 @@ func TestKafka_ListsRedrivesTailsAndPublishes(t *testing.T) {
 	address, topic, q := onKafka(t)
 	dead := topic + deadSuffix
 	args := func(args ...string) []string { return slices.Concat([]string{"-url", "kafka://" + address}, args) }
-	bury(t, q, dead, "!order 10031: timeout", "order 10032: the customer is unknown", "!order 10033: timeout")
+	seedDeadLetters(t, q, dead, "!order 10031: timeout", "order 10032: the customer is unknown", "!order 10033: timeout")
 
-	groups := read[causeGroup](t, must(t, args("dead", "list", "-json", dead)...))
+	groups := decodeAll[causeGroup](t, mustCall(t, args("dead", "list", "-json", dead)...))
 	require.Len(t, groups, 2)
 	assert.Equal(t, []any{"order …: timeout", 2}, []any{groups[0].Cause, groups[0].Letters})
-	copied := must(t, args("dead", "show", "-json", dead, groups[1].Example)...)
-	assert.Equal(t, "eu", read[letter](t, copied)[0].Headers["tenant"])
+	copied := mustCall(t, args("dead", "show", "-json", dead, groups[1].Example)...)
+	assert.Equal(t, "eu", decodeAll[letter](t, copied)[0].Headers["tenant"])
 
-	assert.Equal(t, "2 dead letters redriven\n", must(t, args("dead", "redrive", "-cause", "order …: timeout", dead)...))
-	depth := read[map[string]any](t, must(t, args("-subscription", topic, "depth", "-json", topic)...))[0]
+	assert.Equal(t, "2 dead letters redriven\n", mustCall(t, args("dead", "redrive", "-cause", "order …: timeout", dead)...))
+	depth := decodeAll[map[string]any](t, mustCall(t, args("-subscription", topic, "depth", "-json", topic)...))[0]
 	assert.Equal(t, []any{2.0, 1.0}, []any{depth["unsettled"], depth["dead"]})
 	assert.Contains(t, call(t, "", args("depth", topic)...).errs, "add -subscription GROUP")
 
-	assert.Equal(t, "1 dead letter deleted\n", must(t, args("dead", "delete", "-yes", dead, groups[1].Example)...))
-	assert.Empty(t, must(t, args("dead", "list", dead)...))
+	assert.Equal(t, "1 dead letter deleted\n", mustCall(t, args("dead", "delete", "-yes", dead, groups[1].Example)...))
+	assert.Empty(t, mustCall(t, args("dead", "list", dead)...))
 	assert.Equal(t, "1 message published\n", call(t, copied, args("publish", "-messages", topic)...).out)
-	assert.Equal(t, "order 10032: the customer is unknown", *read[letter](t, must(t, args("tail", "-json", "-limit", "1", topic)...))[0].Body)
+	assert.Equal(t, "order 10032: the customer is unknown", *decodeAll[letter](t, mustCall(t, args("tail", "-json", "-limit", "1", topic)...))[0].Body)
 
 	assert.Contains(t, call(t, "", args("dead", "delete", "-all", "-yes", topic)...).errs, "live queue")
 	assert.Contains(t, call(t, "x", args("publish", topic+"-typo")...).errs, "does not exist")

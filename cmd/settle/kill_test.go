@@ -15,7 +15,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// asProgram tells the test binary that it is the command.
+// asProgram is the environment variable that makes the test binary run main instead of the tests.
 const asProgram = "SETTLE_TEST_AS_PROGRAM"
 
 func TestMain(m *testing.M) {
@@ -25,9 +25,10 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// Sending back is killed in the middle, by kill -9, and called once more: a row is in one place at any time, so that each
-// message is there once. Package rabbit and package pulsar have the same for their copies.
-func TestSendingBackIsKilled(t *testing.T) {
+// A child process is killed with SIGKILL during a redrive, and the redrive is then repeated. A row is
+// in exactly one queue at any time, so no message may be lost or duplicated. Packages rabbit and
+// pulsar, which redrive by copying, have their own versions of this test.
+func TestRedrive_SurvivesKill(t *testing.T) {
 	t.Parallel()
 	n := 1_000
 	kills := 1
@@ -54,14 +55,14 @@ func TestSendingBackIsKilled(t *testing.T) {
 			assert.NoError(t, err)
 			return d
 		}
-		sendBack := append(flags[:len(flags):len(flags)], "dead", "send-back", "-all", dead)
+		redrive := append(flags[:len(flags):len(flags)], "dead", "send-back", "-all", dead)
 		for killed := 0; killed < kills; {
 			before := *depth().Ready
-			child := exec.Command(os.Args[0], sendBack...)
+			child := exec.Command(os.Args[0], redrive...)
 			child.Env = append(os.Environ(), asProgram+"=yes")
 			child.Stderr = os.Stderr
 			require.NoError(t, child.Start())
-			assert.Eventually(t, func() bool { return *depth().Ready >= min(before+n/10, total) }, deadline, time.Duration(n)*2*time.Microsecond, "the process sends back")
+			assert.Eventually(t, func() bool { return *depth().Ready >= min(before+n/10, total) }, deadline, time.Duration(n)*2*time.Microsecond, "the child process made no progress")
 			require.NoError(t, child.Process.Kill())
 			_ = child.Wait()
 			if *depth().Ready < total {
@@ -69,15 +70,16 @@ func TestSendingBackIsKilled(t *testing.T) {
 				continue
 			}
 			// On a busy machine the process can finish before the kill arrives.
-			require.Less(t, total, 20*n, "it was never killed in the middle")
+			require.Less(t, total, 20*n, "the child process always finished before the kill")
 			fill()
 		}
-		// MySQL may still be making true what the process had sent it: those letters are told as somebody else's.
-		last := call(t, "", sendBack...)
+		// MySQL may still be executing statements from the killed process. The second redrive reports
+		// those rows as changed by another client, so a partial result is acceptable.
+		last := call(t, "", redrive...)
 		assert.Contains(t, []int{exitOK, exitPartial}, last.code, last.errs)
 		assert.Eventually(t, func() bool {
 			now := depth()
 			return *now.Ready == total && *now.Dead == 0
-		}, deadline, time.Millisecond, "none is lost, and none is there twice")
+		}, deadline, time.Millisecond, "every message must be redriven exactly once")
 	})
 }

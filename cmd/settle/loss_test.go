@@ -15,8 +15,9 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// assertNeedsAllowLoss checks that a command was rejected with the command's own override.
-func assertNeedsAllowLoss(t *testing.T, a answer) {
+// assertNeedsAllowLoss checks that a command was rejected, and that the error suggests the
+// -allow-loss flag instead of the library's Filter.AllowLoss field.
+func assertNeedsAllowLoss(t *testing.T, a callResult) {
 	t.Helper()
 	assert.Equal(t, exitUsage, a.code, a.errs)
 	assert.Contains(t, a.errs, "add -allow-loss")
@@ -31,7 +32,7 @@ func TestDead_ReadingLossyQuorumQueueNeedsAllowLoss(t *testing.T) {
 	defer conn.Close()
 	ch, err := conn.Channel()
 	require.NoError(t, err)
-	dead := unused() + deadSuffix
+	dead := uniqueName() + deadSuffix
 	_, err = ch.QueueDeclare(dead, true, false, false, false, amqp.Table{"x-queue-type": "quorum", "x-max-length-bytes": 1000})
 	require.NoError(t, err)
 	defer func() {
@@ -52,7 +53,7 @@ func TestDead_ReadingLossyQuorumQueueNeedsAllowLoss(t *testing.T) {
 	}
 	assert.Equal(t, []string{"order"}, bodies(t, "-url", url, "tail", "-json", "-allow-loss", dead))
 	assert.Equal(t, []string{"order"}, bodies(t, "-url", url, "dead", "list", "-json", "-text", "order", "-allow-loss", dead))
-	assert.Equal(t, "1 dead letter deleted\n", must(t, "-url", url, "dead", "delete", "-all", "-yes", "-allow-loss", dead))
+	assert.Equal(t, "1 dead letter deleted\n", mustCall(t, "-url", url, "dead", "delete", "-all", "-yes", "-allow-loss", dead))
 }
 
 func TestRedrive_ToCompactedTopicNeedsAllowLoss(t *testing.T) {
@@ -62,7 +63,7 @@ func TestRedrive_ToCompactedTopicNeedsAllowLoss(t *testing.T) {
 	args := func(args ...string) []string {
 		return slices.Concat([]string{"-url", "kafka://" + address, "dead"}, args)
 	}
-	bury(t, q, dead, "first", "second")
+	seedDeadLetters(t, q, dead, "first", "second")
 	admin, err := kadm.NewOptClient(kgo.SeedBrokers(address))
 	require.NoError(t, err)
 	defer admin.Close()
@@ -72,21 +73,21 @@ func TestRedrive_ToCompactedTopicNeedsAllowLoss(t *testing.T) {
 		return call(t, "", args("redrive", "-dry-run", "-all", dead)...).code == exitUsage
 	}, services.Patience(time.Minute), 50*time.Millisecond)
 
-	id := read[letter](t, must(t, args("list", "-each", "-json", dead)...))[0].ID
+	id := decodeAll[letter](t, mustCall(t, args("list", "-each", "-json", dead)...))[0].ID
 	assertNeedsAllowLoss(t, call(t, "", args("redrive", "-all", dead)...))
 	assertNeedsAllowLoss(t, call(t, "", args("edit", "-dry-run", "-body", "new", dead, id)...))
 	assertNeedsAllowLoss(t, call(t, "", args("edit", "-yes", "-body", "new", dead, id)...))
-	assert.Equal(t, "1 dead letter edited and redriven\n", must(t, args("edit", "-allow-loss", "-yes", "-body", "new", dead, id)...))
-	assert.Equal(t, "1 dead letter redriven\n", must(t, args("redrive", "-allow-loss", "-all", dead)...))
+	assert.Equal(t, "1 dead letter edited and redriven\n", mustCall(t, args("edit", "-allow-loss", "-yes", "-body", "new", dead, id)...))
+	assert.Equal(t, "1 dead letter redriven\n", mustCall(t, args("redrive", "-allow-loss", "-all", dead)...))
 }
 
 func TestRedrive_ToNewPulsarTopicNeedsOnlyAllowUnknown(t *testing.T) {
 	t.Parallel()
 	onPulsar(t, services.URL(t, services.Pulsar), services.PulsarToken(t), func(t *testing.T, flags []string, topic string, q source) {
 		dead := topic + deadSuffix
-		replays := unused()
-		bury(t, q, dead, "timeout")
-		out := must(t, slices.Concat(flags, []string{"dead", "redrive", "-all", "-to", replays, "-allow-unknown", dead})...)
+		replays := uniqueName()
+		seedDeadLetters(t, q, dead, "timeout")
+		out := mustCall(t, slices.Concat(flags, []string{"dead", "redrive", "-all", "-to", replays, "-allow-unknown", dead})...)
 		assert.Equal(t, "1 dead letter redriven\n", out)
 		_, err := services.CallPulsar(t, services.Pulsar, http.MethodDelete, "persistent/public/default/"+replays+"?force=true", nil)
 		assert.NoError(t, err)

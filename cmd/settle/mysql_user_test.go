@@ -22,7 +22,8 @@ func TestParseURL_AcceptsSchemeBeforeDSN(t *testing.T) {
 	}
 }
 
-// The DSN of a user named mysql starts like a scheme, so the server takes the password for a user name.
+// The DSN of a user named mysql starts with "mysql:", which is parsed as a scheme. The password is
+// then sent as the user name, and the server's error must not reveal it.
 func TestURL_PasswordTakenForUserIsNotPrinted(t *testing.T) {
 	t.Parallel()
 	for _, s := range []services.Service{services.MySQL, services.MariaDB} {

@@ -31,8 +31,9 @@ import (
 // seeded holds the ids of some of the rows that seed stores.
 type seeded struct{ dead, ready, completed, batch string }
 
-// seed stores two rows of each kind that a command can select. Each has look-alikes in another queue,
-// and with a type that differs only in case, in padding or under a wildcard.
+// seed stores two rows of each kind that a command can select. It adds similar rows that must not be
+// selected: in other queues, and with types that differ only in case, in trailing space, or where SQL
+// LIKE would treat "_" as a wildcard.
 func (s *site) seed() (ids seeded) {
 	job := func(queue, jobType string, delay time.Duration) settle.Message {
 		return settle.Message{To: queue, Type: jobType, Body: []byte("body"), Delay: delay}
@@ -43,7 +44,7 @@ func (s *site) seed() (ids seeded) {
 			jobs = append(jobs, job(queue, jobType, time.Hour), job(queue+deadSuffix, jobType, 0))
 			dead = append(dead, job(queue, jobType, 0))
 		}
-		s.setAside(2, jobType)
+		s.addOutboxDeadLetters(2, jobType)
 	}
 	require.NoError(s.t, s.orders.Publish(s.t.Context(), slices.Repeat(jobs, 2)...))
 	require.NoError(s.t, s.deadTable().Publish(s.t.Context(), slices.Repeat(dead, 2)...))
@@ -74,7 +75,7 @@ func selectOn(tables ...string) map[string]string {
 }
 
 // operate runs a command as the operator, with two lines of input.
-func (s *site) operate(command string) answer {
+func (s *site) operate(command string) callResult {
 	return call(s.t, "one\ntwo\n", append([]string{"-url", s.operatorURL}, strings.Fields(command)...)...)
 }
 
@@ -153,7 +154,7 @@ func TestReading_LeavesSQLiteFileUnchanged(t *testing.T) {
 	before, err := os.ReadFile(path)
 	require.NoError(t, err)
 	for _, command := range []string{"queues", "status", "dead list orders.dead", "jobs cancel -dry-run -all orders"} {
-		must(t, append([]string{"-url", "sqlite:" + path}, strings.Fields(command)...)...)
+		mustCall(t, append([]string{"-url", "sqlite:" + path}, strings.Fields(command)...)...)
 	}
 	after, err := os.ReadFile(path)
 	require.NoError(t, err)
@@ -161,7 +162,7 @@ func TestReading_LeavesSQLiteFileUnchanged(t *testing.T) {
 	files, err := os.ReadDir(dir)
 	require.NoError(t, err)
 	assert.Len(t, files, 1)
-	assert.Equal(t, "2 dead letters redriven\n", must(t, "-url", "sqlite:"+path, "dead", "redrive", "-type", "a_1", "orders.dead"))
+	assert.Equal(t, "2 dead letters redriven\n", mustCall(t, "-url", "sqlite:"+path, "dead", "redrive", "-type", "a_1", "orders.dead"))
 }
 
 // Each change first runs with SELECT only, and then with the privileges that the manual lists.
@@ -265,12 +266,12 @@ func (s *site) count(query string) (n int) {
 
 func TestChange_InterruptedReportsItsCountAndCanBeRepeated(t *testing.T) {
 	t.Parallel()
-	const total = 110 // more than one transaction changes
+	const total = 110 // more rows than one transaction changes
 	eachSite(t, func(t *testing.T, s *site) {
 		s.enqueue(s.orders, total, settle.Message{To: "orders.dead"})
 		s.enqueue(s.orders, total, settle.Message{To: "refunds.dead"})
 		s.enqueue(s.orders, total, settle.Message{To: "emails", Delay: time.Hour})
-		s.setAside(3, "event")
+		s.addOutboxDeadLetters(3, "event")
 		id := s.newBatch(total)
 		for _, c := range []struct {
 			command string
@@ -291,7 +292,7 @@ func TestChange_InterruptedReportsItsCountAndCanBeRepeated(t *testing.T) {
 			assert.NotZero(t, left(), c.command)
 			assert.Contains(t, a.out+a.errs, fmt.Sprintf(c.report, selected-left()), c.command)
 
-			must(t, append([]string{"-url", s.url}, strings.Fields(c.command)...)...)
+			mustCall(t, append([]string{"-url", s.url}, strings.Fields(c.command)...)...)
 			assert.Zero(t, left(), c.command)
 		}
 
@@ -306,13 +307,13 @@ func TestChange_InterruptedReportsItsCountAndCanBeRepeated(t *testing.T) {
 }
 
 // interrupt runs a command, and interrupts it once changed reports true.
-func (s *site) interrupt(command, input string, changed func() bool) answer {
+func (s *site) interrupt(command, input string, changed func() bool) callResult {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	defer cancel()
 	var out, errs bytes.Buffer
 	sh := &shell{in: strings.NewReader(input), out: &out, errs: &errs}
 	code := sh.run(interruptedContext{ctx, cancel, changed}, append([]string{"settle", "-url", s.url}, strings.Fields(command)...))
-	return answer{out.String(), errs.String(), code}
+	return callResult{out.String(), errs.String(), code}
 }
 
 // The server commits a transaction that it has received, even if the client stops waiting.

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestABarAppearsOnATerminalIfItTakesLong(t *testing.T) {
+func TestProgress_AppearsOnlyForSlowWorkOnTerminal(t *testing.T) {
 	for _, c := range []struct {
 		terminal bool
 		each     time.Duration

@@ -18,16 +18,17 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// What will never be taken is told and left out. What may be taken later ends it, with the line to go on with.
-func TestPublishSaysWhereToGoOn(t *testing.T) {
+// Line 3 fails permanently, so it is reported and skipped. Line 402 fails temporarily, which stops
+// the run with a -skip value. Resuming with that value publishes the remaining lines.
+func TestPublish_ReportsLineToResumeFrom(t *testing.T) {
 	broker := &settlemem.Broker{}
-	away := true
+	unavailable := true
 	broker.FailPublish = func(_ string, m settle.Message) error {
 		switch string(m.Body) {
 		case "3":
 			return settle.Permanent(errors.New("too large"))
 		case "402":
-			if away {
+			if unavailable {
 				return errors.New("away")
 			}
 		}
@@ -46,7 +47,7 @@ func TestPublishSaysWhereToGoOn(t *testing.T) {
 	assert.ErrorContains(t, err, "-skip 401")
 	assert.Equal(t, []refusedLine{{3, "too large"}}, p.refused)
 
-	away = false
+	unavailable = false
 	_, err = publish(401)
 	assert.NoError(t, err)
 	arrived := make(map[string]bool)
@@ -56,11 +57,11 @@ func TestPublishSaysWhereToGoOn(t *testing.T) {
 	assert.Len(t, arrived, 499)
 }
 
-func TestEachMessageHasWhatTheFlagsSay(t *testing.T) {
-	file(t, sqlq.Standard("jobs", "orders"), "orders.dead")
+func TestPublish_AppliesHeaderAndKeyFlags(t *testing.T) {
+	newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead")
 	a := call(t, "one\n\r\ntwo", "publish", "orders", "-header", "tenant=eu,us", "-header", "from=a=b", "-key", "k")
 	require.Zero(t, a.code, a.errs)
-	sent := read[letter](t, must(t, "tail", "-json", "orders"))
+	sent := decodeAll[letter](t, mustCall(t, "tail", "-json", "orders"))
 	require.Len(t, sent, 2)
 	for i, body := range []string{"one", "two"} {
 		assert.Equal(t, body, *sent[i].Body)
@@ -69,19 +70,19 @@ func TestEachMessageHasWhatTheFlagsSay(t *testing.T) {
 	}
 	a = call(t, `{"id":"7","key":"own","headers":{"n":5},"body":"three"}`, "publish", "orders", "-messages", "-header", "tenant=eu", "-key", "k")
 	require.Zero(t, a.code, a.errs)
-	last := read[letter](t, must(t, "tail", "-n", "1", "-json", "orders"))[0]
+	last := decodeAll[letter](t, mustCall(t, "tail", "-n", "1", "-json", "orders"))[0]
 	assert.Equal(t, "7", last.MessageID)
 	assert.Equal(t, "own", last.Key)
 	assert.Equal(t, settle.Headers{"tenant": "eu", "n": 5.0}, last.Headers)
 }
 
-// On RabbitMQ a message with a delay waits where retries of its queue wait.
-func TestADelayOnRabbitMQ(t *testing.T) {
+// On RabbitMQ, a delayed message goes to the wait queue that also holds the queue's retries.
+func TestPublish_DelayUsesRabbitWaitQueue(t *testing.T) {
 	url := services.URL(t, services.Rabbit)
 	broker, err := rabbit.New(rabbit.Config{URLs: []string{url}})
 	require.NoError(t, err)
 	defer broker.Close(t.Context())
-	orders := &rabbit.QuorumQueue{Broker: broker, Queue: unused(), DeclareTopology: true, Delay: rabbit.WaitQueue{}}
+	orders := &rabbit.QuorumQueue{Broker: broker, Queue: uniqueName(), DeclareTopology: true, Delay: rabbit.WaitQueue{}}
 	topology, err := orders.Topology(settle.Options{})
 	require.NoError(t, err)
 	require.NoError(t, broker.Declare(t.Context(), topology))

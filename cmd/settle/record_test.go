@@ -17,7 +17,7 @@ import (
 )
 
 func TestJobs_ShowTheRecord(t *testing.T) {
-	q := file(t, sqlq.Jobs("jobs", "orders"), "orders.dead")
+	q := newQueueFile(t, sqlq.Jobs("jobs", "orders"), "orders.dead")
 	const hostile = "é\x1b[2J"
 	export := job.Define[string]("export")
 	router := job.NewRouter()
@@ -30,7 +30,7 @@ func TestJobs_ShowTheRecord(t *testing.T) {
 	})
 	ids, err := export.EnqueueMany(t.Context(), q, []string{"succeed", "fail", "cancel"})
 	require.NoError(t, err)
-	must(t, "jobs", "cancel", "-yes", "orders", ids[2])
+	mustCall(t, "jobs", "cancel", "-yes", "orders", ids[2])
 	ctx, stop := context.WithTimeout(t.Context(), services.Patience(time.Minute))
 	defer stop()
 	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
@@ -54,22 +54,22 @@ func TestJobs_ShowTheRecord(t *testing.T) {
 		{[]string{"jobs", "list", "orders"}, ids[2] + ` +cancelled`},
 		{[]string{"queues"}, `2 \(1 cancelled\)`},
 	} {
-		out := must(t, c.args...)
+		out := mustCall(t, c.args...)
 		assert.Regexp(t, c.want, out)
 		assert.NotContains(t, out, "\x1b")
 	}
 	assert.Equal(t, ids[2:], jobIDs(t, "jobs", "list", "-state", "cancelled", "orders"))
 
-	listed := must(t, "jobs", "list", "-json", "-state", "succeeded", "orders")
-	assert.Equal(t, must(t, "jobs", "show", "-json", "orders", ids[0]), listed)
-	got := read[letter](t, listed)[0]
+	listed := mustCall(t, "jobs", "list", "-json", "-state", "succeeded", "orders")
+	assert.Equal(t, mustCall(t, "jobs", "show", "-json", "orders", ids[0]), listed)
+	got := decodeAll[letter](t, listed)[0]
 	assert.Equal(t, []any{sqlq.JobCompleted, sqlq.FinalSucceeded, jobProgress{3, 10, hostile}}, []any{got.State, got.Final, got.Progress})
 	assert.JSONEq(t, `{"url": "é\u001b[2J"}`, string(got.Result))
 	require.Equal(t, []int{2, 1}, []int{len(got.History), len(got.Steps)})
 	assert.Contains(t, got.History[0].Stack, "record_test.go")
 	assert.Equal(t, exitOK, call(t, listed, "publish", "-messages", "orders").code, "listed jobs can be published again")
 
-	// Its worker crashed before the last attempt had an end.
+	// An attempt without an end time means that its worker crashed.
 	crashed := &sqlq.Job{Status: sqlq.JobReady, Info: sqlq.Info{History: []sqlq.Attempt{{Number: 1}}}}
 	assert.Contains(t, recordText(crashed), "no end: the worker crashed")
 	assert.Nil(t, recordOf(crashed).History[0].Seconds)

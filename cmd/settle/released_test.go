@@ -70,7 +70,7 @@ func TestReleased_Environment(t *testing.T) {
 }
 
 func TestReleased_ExitCodes(t *testing.T) {
-	file(t, sqlq.Standard("jobs", "orders"), "failed", "timeout")
+	newQueueFile(t, sqlq.Standard("jobs", "orders"), "failed", "timeout")
 	assert.Equal(t, 0, call(t, "", "depth", "failed").code)
 	declined := &shell{in: strings.NewReader("n\n"), out: io.Discard, errs: io.Discard, interactive: true}
 	assert.Equal(t, 1, declined.run(t.Context(), []string{"settle", "dead", "delete", "-all", "failed"}))
@@ -86,7 +86,7 @@ func TestReleased_ExitCodes(t *testing.T) {
 // fieldsOf returns the fields of the JSON objects in out as name:type, with those of nested arrays.
 func fieldsOf(t *testing.T, out string) (fields []string) {
 	t.Helper()
-	for _, object := range read[map[string]any](t, out) {
+	for _, object := range decodeAll[map[string]any](t, out) {
 		for name, value := range object {
 			fields = append(fields, name+":"+map[string]string{
 				"string": "string", "float64": "number", "<nil>": "null", "[]interface {}": "array", "map[string]interface {}": "object",
@@ -108,8 +108,8 @@ func fieldsOf(t *testing.T, out string) (fields []string) {
 func TestReleased_JSONFields(t *testing.T) {
 	table := sqlq.Standard("jobs", "orders")
 	table.Priority = "priority"
-	q := file(t, table, "orders.dead", "timeout", "\xff")
-	bury(t, q, "failed", "timeout")
+	q := newQueueFile(t, table, "orders.dead", "timeout", "\xff")
+	seedDeadLetters(t, q, "failed", "timeout")
 	const message = "letter:string id:string key:string priority:number correlation_id:string type:string content_type:string headers:object body:string "
 	for _, to := range []string{"orders", "orders.dead"} {
 		require.NoError(t, q.Publish(t.Context(), settle.Message{

@@ -15,7 +15,7 @@ import (
 
 // initFiles runs settle init for SQLite in the current directory, and returns the new files.
 func initFiles(t *testing.T, args ...string) []string {
-	return strings.Fields(must(t, append([]string{"init", "-dir", ".", "sqlite"}, args...)...))
+	return strings.Fields(mustCall(t, append([]string{"init", "-dir", ".", "sqlite"}, args...)...))
 }
 
 func migrationText(t *testing.T, pattern string) string {
@@ -40,9 +40,9 @@ func TestInitBaseline_WritesOneStepPerTable(t *testing.T) {
 			require.NoError(t, err, path)
 		}
 	}
-	lacks, err := db.Queue(sqlq.Jobs("jobs", "emails")).Diff(t.Context())
+	missing, err := db.Queue(sqlq.Jobs("jobs", "emails")).Diff(t.Context())
 	require.NoError(t, err)
-	assert.Empty(t, lacks)
+	assert.Empty(t, missing)
 	assert.NotContains(t, migrationText(t, "*_jobs_baseline_v16.up.sql"), `"jobs_claim"`)
 
 	assert.Empty(t, initFiles(t, "-tables", "all", "-baseline"))
@@ -94,6 +94,6 @@ func TestInitOutbox_DownFileKeepsAnExistingTable(t *testing.T) {
 	defer db.Close()
 	_, err = db.SQL().Exec("CREATE TABLE events (id varchar(32) PRIMARY KEY, destination text, payload text)")
 	require.NoError(t, err)
-	must(t, "init", "-outbox", "events", "-dir", ".")
+	mustCall(t, "init", "-outbox", "events", "-dir", ".")
 	assert.Equal(t, "DROP TABLE IF EXISTS \"events_relay\";\n", migrationText(t, "*_events.down.sql"))
 }

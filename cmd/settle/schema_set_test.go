@@ -21,7 +21,7 @@ func TestInitTables_AppendsOnlyWhatTheDirectoryLacks(t *testing.T) {
 	defer db.Close()
 	last := ""
 	migrate := func(args ...string) (applied int) {
-		for path := range strings.FieldsSeq(must(t, append([]string{"init", "-dir", ".", "sqlite"}, args...)...)) {
+		for path := range strings.FieldsSeq(mustCall(t, append([]string{"init", "-dir", ".", "sqlite"}, args...)...)) {
 			if strings.HasSuffix(path, ".up.sql") {
 				text, _ := os.ReadFile(path)
 				require.Greater(t, filepath.Base(path), last)
@@ -39,9 +39,9 @@ func TestInitTables_AppendsOnlyWhatTheDirectoryLacks(t *testing.T) {
 	assert.Positive(t, migrate("-tables", "all"))
 	assert.Zero(t, migrate("-tables", "all"))
 
-	lacks, err := db.Queue(sqlq.Jobs("jobs", "emails")).Diff(t.Context())
+	missing, err := db.Queue(sqlq.Jobs("jobs", "emails")).Diff(t.Context())
 	require.NoError(t, err)
-	assert.Empty(t, lacks)
+	assert.Empty(t, missing)
 	for _, table := range []string{"jobs_batches", "outbox", "outbox_relay", "inbox", "schedules", "settle_control"} {
 		assert.ErrorIs(t, db.SQL().QueryRow("SELECT 1 FROM "+table).Scan(new(int)), sql.ErrNoRows)
 	}
@@ -50,13 +50,13 @@ func TestInitTables_AppendsOnlyWhatTheDirectoryLacks(t *testing.T) {
 func TestInitTables_WritesGooseFilesAfterTimestamps(t *testing.T) {
 	t.Chdir(t.TempDir())
 	require.NoError(t, os.WriteFile("20260102150405_users.sql", nil, 0o600))
-	files := strings.Fields(must(t, "init", "-tables", "all", "-tool", "goose", "-dir", ".", "postgres"))
+	files := strings.Fields(mustCall(t, "init", "-tables", "all", "-tool", "goose", "-dir", ".", "postgres"))
 	assert.IsIncreasing(t, files)
 	assert.Regexp(t, `^\d{14}_jobs_v1\.sql$`, files[0])
 	text, err := os.ReadFile(files[0])
 	require.NoError(t, err)
 	assert.Contains(t, string(text), "-- +goose Up\nCREATE TABLE")
-	assert.Contains(t, must(t, "init", "-tables", "inbox=app.seen", "postgres"), `"app"."seen"`)
+	assert.Contains(t, mustCall(t, "init", "-tables", "inbox=app.seen", "postgres"), `"app"."seen"`)
 	for _, bad := range []string{"-tables=queues", "-tables=queue@new", "-tables=control=app.", "-tool=flyway"} {
 		assert.Equal(t, exitUsage, call(t, "", "init", bad, "postgres").code, bad)
 	}

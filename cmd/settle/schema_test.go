@@ -13,9 +13,10 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// Migrations run in the order of their numbers: a new one must be the last, whoever counts.
-func TestAMigrationIsTheNext(t *testing.T) {
-	for there, want := range map[string]string{
+// Migrations run in numeric order, so the new file must come last, whether the directory uses
+// counters or timestamps. If no later timestamp is possible, the command fails.
+func TestInit_NumbersMigrationAfterExistingFiles(t *testing.T) {
+	for existing, want := range map[string]string{
 		"":                               "000001_jobs",
 		"0009_users.up.sql":              "0010_jobs",
 		"3_users.sql":                    "4_jobs",
@@ -23,8 +24,8 @@ func TestAMigrationIsTheNext(t *testing.T) {
 		"99991231235959_far_away.up.sql": "",
 	} {
 		t.Chdir(t.TempDir())
-		if there != "" {
-			require.NoError(t, os.WriteFile(there, nil, 0o600))
+		if existing != "" {
+			require.NoError(t, os.WriteFile(existing, nil, 0o600))
 		}
 		a := call(t, "", "init", "-dir", ".", "postgres")
 		if want == "" {
@@ -32,21 +33,22 @@ func TestAMigrationIsTheNext(t *testing.T) {
 			continue
 		}
 		require.Zero(t, a.code, a.errs)
-		for _, way := range []string{".up.sql", ".down.sql"} {
-			found, err := filepath.Glob(want + way)
+		for _, suffix := range []string{".up.sql", ".down.sql"} {
+			found, err := filepath.Glob(want + suffix)
 			require.NoError(t, err)
-			assert.Len(t, found, 1, "%s: %s", there, a.out)
+			assert.Len(t, found, 1, "%s: %s", existing, a.out)
 		}
 	}
 }
 
-// The SQL that is printed makes what the library works with, and takes it away again.
-func TestTheTablesOfAnOutbox(t *testing.T) {
+// The printed SQL creates tables that package outbox and the dead commands can use. The SQL from
+// -down drops them all.
+func TestInitOutbox_CreatesAndDropsUsableTables(t *testing.T) {
 	t.Chdir(t.TempDir())
 	require.NoError(t, os.WriteFile("app.db", nil, 0o600))
 	t.Setenv("SETTLE_URL", "sqlite:app.db")
-	up := must(t, "init", "-outbox", "events")
-	down := must(t, "init", "-outbox", "events", "-down")
+	up := mustCall(t, "init", "-outbox", "events")
+	down := mustCall(t, "init", "-outbox", "events", "-down")
 	db, err := sqlite.Open("app.db", sqlite.Options{})
 	require.NoError(t, err)
 	defer db.Close()
@@ -60,9 +62,9 @@ func TestTheTablesOfAnOutbox(t *testing.T) {
 	require.NoError(t, tx.Commit())
 	_, err = db.SQL().Exec("UPDATE events_relay SET state = 'set aside', reason = 'no such exchange'")
 	require.NoError(t, err)
-	assert.Equal(t, "no such exchange", read[causeGroup](t, must(t, "dead", "list", "-json", "outbox:events"))[0].Cause)
-	assert.Equal(t, "1 dead letter redriven\n", must(t, "dead", "send-back", "-all", "outbox:events"))
-	assert.Empty(t, must(t, "dead", "list", "-json", "outbox:events"))
+	assert.Equal(t, "no such exchange", decodeAll[causeGroup](t, mustCall(t, "dead", "list", "-json", "outbox:events"))[0].Cause)
+	assert.Equal(t, "1 dead letter redriven\n", mustCall(t, "dead", "send-back", "-all", "outbox:events"))
+	assert.Empty(t, mustCall(t, "dead", "list", "-json", "outbox:events"))
 
 	_, err = db.SQL().Exec(down)
 	require.NoError(t, err)

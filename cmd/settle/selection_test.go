@@ -22,13 +22,14 @@ func (s *site) postpone(table, column string) {
 	s.exec("UPDATE %s SET %s = %[2]s + %s", table, column, second)
 }
 
-// A row keeps its id when it is redriven and fails again, but it is another dead letter then.
+// A row keeps its id when it is redriven and fails again, but it is then a new dead letter. A redrive
+// or delete that read the row before that failure must leave it unchanged.
 func TestWalk_SparesRowThatFailedAgainSinceItWasRead(t *testing.T) {
 	t.Parallel()
 	eachSite(t, func(t *testing.T, s *site) {
 		s.enqueue(s.orders, 2, settle.Message{To: "orders.dead"})
 		s.enqueue(s.deadTable(), 2, settle.Message{})
-		s.setAside(2, "event")
+		s.addOutboxDeadLetters(2, "event")
 		for _, c := range []struct {
 			queue         deadletter.Queue
 			table, column string
@@ -54,12 +55,12 @@ func TestWalk_SparesRowThatFailedAgainSinceItWasRead(t *testing.T) {
 	})
 }
 
-// confirmAfter runs a command on a terminal. It calls meanwhile before it answers yes.
-func (s *site) confirmAfter(command string, meanwhile func()) answer {
+// confirmAfter runs a command interactively. At the prompt it calls meanwhile, then answers yes.
+func (s *site) confirmAfter(command string, meanwhile func()) callResult {
 	var out, errs bytes.Buffer
-	sh := &shell{in: &person{meanwhile, strings.NewReader("y\n")}, out: &out, errs: &errs, interactive: true}
+	sh := &shell{in: &terminalInput{meanwhile, strings.NewReader("y\n")}, out: &out, errs: &errs, interactive: true}
 	code := sh.run(s.t.Context(), append([]string{"settle", "-url", s.url}, strings.Fields(command)...))
-	return answer{out.String(), errs.String(), code}
+	return callResult{out.String(), errs.String(), code}
 }
 
 func TestDeadDelete_SparesAndReportsRowsThatChangedSinceConfirmation(t *testing.T) {
@@ -95,14 +96,14 @@ func TestJobsChange_CountsEachJobOnce(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, kindSQLite)
 	s.enqueue(s.orders, 1, settle.Message{})
-	assert.Equal(t, "1 job cancelled\n", must(t, "-url", s.url, "jobs", "cancel", "-yes", "orders", "1", "01"))
+	assert.Equal(t, "1 job cancelled\n", mustCall(t, "-url", s.url, "jobs", "cancel", "-yes", "orders", "1", "01"))
 }
 
 func TestDeadChange_RejectsValuesThatWouldBeIgnored(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, kindSQLite)
 	id := s.enqueue(s.orders, 1, settle.Message{To: "orders.dead", Type: "email"})[0]
-	s.setAside(1, "email")
+	s.addOutboxDeadLetters(1, "email")
 	before := s.snapshot()
 	for _, args := range [][]string{
 		{"delete", "-yes", "-type", "email", "-from", "", "outbox:outbox"},
@@ -120,7 +121,7 @@ func TestDeadChange_RejectsValuesThatWouldBeIgnored(t *testing.T) {
 func TestDryRun_CountsOutboxRecordWithoutDestination(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, kindSQLite)
-	s.setAside(1, "event")
+	s.addOutboxDeadLetters(1, "event")
 	s.exec("UPDATE outbox SET name = ''")
 	assert.Equal(t, "dry run: 1 dead letter would be redriven\n", s.operate("dead redrive -dry-run -all outbox:outbox").out)
 	assert.Equal(t, "1 dead letter redriven\n", s.operate("dead redrive -all outbox:outbox").out)

@@ -32,14 +32,15 @@ type source interface {
 
 var names atomic.Int64
 
-// unused is a name that no other test has.
-func unused() string { return fmt.Sprintf("cli_%d_%d", os.Getpid(), names.Add(1)) }
+// uniqueName returns a queue or table name that no other test uses.
+func uniqueName() string { return fmt.Sprintf("cli_%d_%d", os.Getpid(), names.Add(1)) }
 
-// eachServer runs a test on every kind of server. flags lead the command there; queue is the name of the source.
+// eachServer runs a test on every database, on RabbitMQ and on Pulsar. The test receives the flags
+// that connect the command to the server, and a new queue with its name.
 func eachServer(t *testing.T, test func(t *testing.T, flags []string, queue string, q source)) {
 	eachDatabase(t, test)
 	rabbits := []services.Service{services.Rabbit}
-	if services.All() { // the command has no code for versions, and package rabbit tests them
+	if services.All() { // the command has no version-specific code; package rabbit tests each version
 		rabbits = append(rabbits, services.Rabbit310)
 	}
 	for _, s := range rabbits {
@@ -54,7 +55,7 @@ func eachServer(t *testing.T, test func(t *testing.T, flags []string, queue stri
 	})
 }
 
-// eachDatabase is eachServer for those that have tables.
+// eachDatabase is like eachServer, but runs the test only on the SQL databases.
 func eachDatabase(t *testing.T, test func(t *testing.T, flags []string, queue string, q source)) {
 	t.Run("sqlite", func(t *testing.T) {
 		t.Parallel()
@@ -82,11 +83,11 @@ func onTable(t *testing.T, url string, test func(*testing.T, []string, string, s
 	db, end, err := openEngine(kind, address)
 	require.NoError(t, err)
 	defer func() { assert.NoError(t, end()) }()
-	table := unused()
+	table := uniqueName()
 	q := engine.NewQueue(db, sqlq.Standard(table, "orders"))
 	require.NoError(t, q.CreateTable(t.Context()))
 	defer func() {
-		down := must(t, "-url", url, "-table", table, "init", "-down")
+		down := mustCall(t, "-url", url, "-table", table, "init", "-down")
 		_, err := db.DB.Exec(t.Context(), strings.TrimSuffix(down, ";\n"))
 		assert.NoError(t, err)
 	}()
@@ -97,7 +98,7 @@ func onRabbit(t *testing.T, url string, test func(*testing.T, []string, string, 
 	broker, err := rabbit.New(rabbit.Config{URLs: []string{url}})
 	require.NoError(t, err)
 	defer broker.Close(t.Context())
-	queue := unused()
+	queue := uniqueName()
 	defer func() {
 		c, err := amqp.Dial(url)
 		require.NoError(t, err)
@@ -122,7 +123,7 @@ func onPulsar(t *testing.T, url, token string, test func(*testing.T, []string, s
 	broker, err := pulsar.New(pulsar.Config{URL: url, Token: token})
 	require.NoError(t, err)
 	defer broker.Close(t.Context())
-	topic := unused()
+	topic := uniqueName()
 	defer func() {
 		for _, name := range []string{topic, topic + deadSuffix} {
 			_, err := services.CallPulsar(t, services.Pulsar, http.MethodDelete, "persistent/public/default/"+name+"?force=true", nil)
@@ -138,8 +139,8 @@ func onPulsar(t *testing.T, url, token string, test func(*testing.T, []string, s
 	})
 }
 
-// read returns the values that a call with -json printed.
-func read[T any](t *testing.T, out string) (all []T) {
+// decodeAll decodes the sequence of values that a command printed with -json.
+func decodeAll[T any](t *testing.T, out string) (all []T) {
 	t.Helper()
 	for d := json.NewDecoder(strings.NewReader(out)); d.More(); {
 		var v T
@@ -149,21 +150,22 @@ func read[T any](t *testing.T, out string) (all []T) {
 	return all
 }
 
-// The person on call: what died of what, one letter, back with those that can work again, away with the rest.
-func TestANightOnEveryServer(t *testing.T) {
+// Follows an operator through an incident: group the dead letters by cause, inspect one, redrive
+// those that timed out, and delete the remaining one.
+func TestDead_ListsRedrivesAndDeletesOnEveryServer(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, flags []string, queue string, q source) {
 		dead := queue + deadSuffix
-		settle := func(args ...string) string { return must(t, append(flags[:len(flags):len(flags)], args...)...) }
-		bury(t, q, dead, "!order 10031: timeout", "order 10032: the customer is unknown", "!order 10033: timeout")
+		settle := func(args ...string) string { return mustCall(t, append(flags[:len(flags):len(flags)], args...)...) }
+		seedDeadLetters(t, q, dead, "!order 10031: timeout", "order 10032: the customer is unknown", "!order 10033: timeout")
 
-		groups := read[causeGroup](t, settle("dead", "list", "-json", dead))
+		groups := decodeAll[causeGroup](t, settle("dead", "list", "-json", dead))
 		require.Len(t, groups, 2)
 		assert.Equal(t, "order …: timeout", groups[0].Cause)
 		assert.Equal(t, 2, groups[0].Letters)
 		assert.Contains(t, groups[0].From, queue)
 
-		one := read[letter](t, settle("dead", "show", "-json", dead, groups[1].Example))[0]
+		one := decodeAll[letter](t, settle("dead", "show", "-json", dead, groups[1].Example))[0]
 		assert.Equal(t, "order 10032: the customer is unknown", one.Cause)
 		assert.Equal(t, one.Cause, *one.Body)
 		assert.Equal(t, "customer-7", one.Key)
@@ -173,20 +175,20 @@ func TestANightOnEveryServer(t *testing.T) {
 		assert.Equal(t, 3, strings.Count(first.out, "\n"), first.out)
 		_, after, more := strings.Cut(first.errs, "-after ")
 		require.True(t, more, first.errs)
-		rest := read[letter](t, settle("dead", "list", "-each", "-json", "-after", strings.TrimSpace(after), dead))
+		rest := decodeAll[letter](t, settle("dead", "list", "-each", "-json", "-after", strings.TrimSpace(after), dead))
 		require.Len(t, rest, 1)
 		assert.NotContains(t, first.out, rest[0].Cause)
 
 		assert.Equal(t, "2 dead letters redriven\n", settle("dead", "send-back", "-cause", "order …: timeout", dead))
-		depth := read[map[string]any](t, settle("depth", "-json", queue))[0]
+		depth := decodeAll[map[string]any](t, settle("depth", "-json", queue))[0]
 		ready := depth["ready"]
-		if ready == nil { // the server tells the sum alone
+		if ready == nil { // this server reports only the total of unsettled messages
 			ready = depth["unsettled"]
 		}
 		assert.EqualValues(t, 2, ready)
 		assert.EqualValues(t, 1, depth["dead"])
 		var bodies []string
-		for _, m := range read[letter](t, settle("tail", "-json", queue)) {
+		for _, m := range decodeAll[letter](t, settle("tail", "-json", queue)) {
 			bodies = append(bodies, *m.Body)
 		}
 		assert.ElementsMatch(t, []string{"!order 10031: timeout", "!order 10033: timeout"}, bodies)
@@ -196,21 +198,22 @@ func TestANightOnEveryServer(t *testing.T) {
 	})
 }
 
-// What was listed can be published again as it was, which is how one keeps a copy of what one deletes.
-func TestACopyComesBackOnEveryServer(t *testing.T) {
+// The output of `dead list -json` serves as a backup. After the dead letters are deleted, publishing
+// that output restores their bodies and metadata.
+func TestPublish_RestoresExportedDeadLettersOnEveryServer(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, flags []string, queue string, q source) {
 		dead := queue + deadSuffix
-		bury(t, q, dead, "a reason", "\xff\x00")
+		seedDeadLetters(t, q, dead, "a reason", "\xff\x00")
 		args := func(args ...string) []string { return append(flags[:len(flags):len(flags)], args...) }
-		copies := must(t, args("dead", "list", "-each", "-limit", "0", "-json", dead)...)
-		assert.Equal(t, "2 dead letters deleted\n", must(t, args("dead", "delete", "-all", "-yes", dead)...))
+		copies := mustCall(t, args("dead", "list", "-each", "-limit", "0", "-json", dead)...)
+		assert.Equal(t, "2 dead letters deleted\n", mustCall(t, args("dead", "delete", "-all", "-yes", dead)...))
 		a := call(t, copies, args("publish", "-messages", queue)...)
 		require.Zero(t, a.code, a.errs)
 		assert.Equal(t, "2 messages published\n", a.out)
-		back := read[letter](t, must(t, args("tail", "-json", queue)...))
+		back := decodeAll[letter](t, mustCall(t, args("tail", "-json", queue)...))
 		require.Len(t, back, 2)
-		for i, l := range read[letter](t, copies) {
+		for i, l := range decodeAll[letter](t, copies) {
 			assert.Equal(t, l.Body, back[i].Body)
 			assert.Equal(t, l.Bytes, back[i].Bytes)
 			assert.Equal(t, l.Key, back[i].Key)

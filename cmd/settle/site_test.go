@@ -59,7 +59,7 @@ func eachSite(t *testing.T, test func(*testing.T, *site)) {
 }
 
 func newSite(t *testing.T, service services.Service) *site {
-	s := &site{t: t, name: unused()}
+	s := &site{t: t, name: uniqueName()}
 	switch service {
 	case kindSQLite:
 		s.openSQLite()
@@ -174,8 +174,9 @@ func (s *site) enqueue(q *engine.Queue, n int, m settle.Message) (ids []string) 
 	return ids
 }
 
-// setAside stores n dead letters of a type in the outbox.
-func (s *site) setAside(n int, messageType string) {
+// addOutboxDeadLetters stores n messages of a type in the outbox, and marks every outbox record as a
+// dead letter.
+func (s *site) addOutboxDeadLetters(n int, messageType string) {
 	s.t.Helper()
 	m := settle.Message{To: "events", Type: messageType, Body: []byte("event")}
 	require.NoError(s.t, s.box.Publisher().Publish(s.t.Context(), slices.Repeat([]settle.Message{m}, n)...))

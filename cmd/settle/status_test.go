@@ -39,7 +39,7 @@ func TestStatus_ShowsABacklogAfterTheWorkersStop(t *testing.T) {
 		defer db.Close()
 		ctl := control.New(db, control.Options{Version: "v7"})
 		require.NoError(t, ctl.CreateTable(t.Context()))
-		run := func(args ...string) answer {
+		run := func(args ...string) callResult {
 			return call(t, "", slices.Concat(flags, []string{"-control-url", "sqlite:" + path}, args)...)
 		}
 		assert.Contains(t, run("workers").errs, "no process has reported")
@@ -57,13 +57,13 @@ func TestStatus_ShowsABacklogAfterTheWorkersStop(t *testing.T) {
 		go func() { done <- rt.Run(t.Context()) }()
 		require.Eventually(t, func() bool { return len(done) > 0 || run("-json", "workers").out != "" }, deadline, 10*time.Millisecond)
 		require.Empty(t, done)
-		w := read[control.Worker](t, run("-json", "workers").out)[0]
+		w := decodeAll[control.Worker](t, run("-json", "workers").out)[0]
 		assert.Equal(t, []any{"v7", control.WorkerLive, control.NameOf(q), 3}, []any{w.Version, w.State, w.Queues[0].Name, w.Queues[0].Workers})
 		assert.Regexp(t, `v7 +live .* 0/3`, run("workers").out)
 		healthy := run("status", "-check")
 		assert.Zero(t, healthy.code, healthy)
 		assert.Contains(t, healthy.out, "nothing needs attention")
-		assert.Equal(t, new(0), read[printedStatus](t, run("-json", "status").out)[0].Queues[0].Backlog, "recorded by the worker")
+		assert.Equal(t, new(0), decodeAll[printedStatus](t, run("-json", "status").out)[0].Queues[0].Backlog, "recorded by the worker")
 
 		require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("1")}))
 		require.Eventually(t, func() bool { return sub.Status().Counts.Ack == 1 }, deadline, time.Millisecond)
@@ -76,7 +76,7 @@ func TestStatus_ShowsABacklogAfterTheWorkersStop(t *testing.T) {
 		require.Eventually(t, func() bool { return run("status", "-check").code == exitAttention }, deadline, 10*time.Millisecond)
 		status := run("-json", "status")
 		assert.Zero(t, status.code, status.errs)
-		printed := read[printedStatus](t, status.out)[0]
+		printed := decodeAll[printedStatus](t, status.out)[0]
 		assert.Equal(t, control.AttentionNoWorkers, printed.Attention[0].Kind)
 		assert.Equal(t, 1, printed.Queues[0].Completed)
 		assert.NotZero(t, *printed.Queues[0].Backlog)
@@ -88,7 +88,7 @@ func TestStatus_ShowsABacklogAfterTheWorkersStop(t *testing.T) {
 }
 
 func TestStatus_ReportsOverdueSchedules(t *testing.T) {
-	q := file(t, sqlq.Standard("jobs", "orders"), "orders.dead")
+	q := newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead")
 	assert.Contains(t, call(t, "", "status").errs, "settle init -control")
 	require.NoError(t, control.New(q, control.Options{}).CreateTable(t.Context()))
 	require.NoError(t, (&schedule.Scheduler{DB: q}).CreateTable(t.Context()))
@@ -108,7 +108,7 @@ func TestStatus_ReportsOverdueSchedules(t *testing.T) {
 }
 
 func TestUI_RecordsTheBacklogWithoutWorkers(t *testing.T) {
-	q := file(t, sqlq.Standard("jobs", "orders"), "orders.dead")
+	q := newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead")
 	ctl := control.New(q, control.Options{})
 	require.NoError(t, ctl.CreateTable(t.Context()))
 	require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("1")}))

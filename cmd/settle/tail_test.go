@@ -13,9 +13,8 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// Each message is shown once, in the order they came, however many looks it takes.
-func TestTailFollows(t *testing.T) {
-	q := file(t, sqlq.Standard("jobs", "orders"), "orders.dead")
+func TestTail_FollowPrintsEachMessageOnceInOrder(t *testing.T) {
+	q := newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead")
 	publish := func(bodies ...string) {
 		for _, body := range bodies {
 			require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte(body)}))

@@ -12,6 +12,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
+// An unknown time column may mark completed jobs, so it always causes a hint. It blocks changes only
+// if settle's index uses it, or if it has a typical name and holds a value.
 func TestTable_TimeColumnBlocksChangesOnlyWithEvidence(t *testing.T) {
 	t.Parallel()
 	eachDatabase(t, func(t *testing.T, flags []string, queue string, standard source) {
@@ -32,7 +34,7 @@ func TestTable_TimeColumnBlocksChangesOnlyWithEvidence(t *testing.T) {
 			"settle's index":             {column: "fertig", indexed: true, changesAreDenied: true},
 		} {
 			t.Run(name, func(t *testing.T) {
-				table := sqlq.Standard(unused(), queue)
+				table := sqlq.Standard(uniqueName(), queue)
 				if c.indexed {
 					table.ProcessedAt = c.column
 				}

@@ -30,7 +30,7 @@ func TestLoopbackAddress_RejectsOtherInterfaces(t *testing.T) {
 }
 
 func TestUI_ServesDiscoveredTablesOnlyToLocalNames(t *testing.T) {
-	q := file(t, sqlq.Standard("tasks", "invoices"), "invoices.dead", "boom")
+	q := newQueueFile(t, sqlq.Standard("tasks", "invoices"), "invoices.dead", "boom")
 	require.NoError(t, outbox.New(q, outbox.Standard("events"), outbox.Options{}).CreateTable(t.Context()))
 	require.NoError(t, (&schedule.Scheduler{DB: q}).CreateTable(t.Context()))
 

@@ -20,8 +20,8 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// night is a database as somebody finds it who is called at night.
-func night(t *testing.T) {
+// setUpManualDatabase creates the database and the input file that the manual's examples use.
+func setUpManualDatabase(t *testing.T) {
 	t.Helper()
 	t.Chdir(t.TempDir())
 	t.Setenv("SETTLE_URL", "sqlite:app.db")
@@ -32,14 +32,14 @@ func night(t *testing.T) {
 	require.NoError(t, orders.CreateTable(t.Context()))
 	ctl := control.New(db, control.Options{})
 	require.NoError(t, ctl.CreateTable(t.Context()))
-	consumed(t, ctl, orders, db.Queue(sqlq.Standard("jobs", "emails")))
-	bury(t, orders, "orders.dead",
+	registerSources(t, ctl, orders, db.Queue(sqlq.Standard("jobs", "emails")))
+	seedDeadLetters(t, orders, "orders.dead",
 		"!charge order 10031: bank.example: timeout", "!charge order 10032: bank.example: timeout", "order 10033: the customer is unknown",
 		"!charge order 10034: bank.example: timeout", "!charge order 10035: bank.example: timeout")
 	for _, body := range []string{`{"to":"a@example.com","order":10028}`, `{"to":"b@example.com","order":10029}`, `{"to":"c@example.com","order":10030}`} {
 		require.NoError(t, orders.Publish(t.Context(), settle.Message{To: "emails", Type: "email.send", Body: []byte(body)}))
 	}
-	// Times that a page can show.
+	// Set the times so that the output is the same on every run.
 	three := time.Date(2026, 12, 17, 3, 0, 0, 0, time.UTC).UnixMicro()
 	created := time.Now().Add(-42*time.Minute - 5*time.Second).UnixMicro()
 	_, err = db.SQL().Exec("UPDATE jobs SET retry_after = ? + id * 7000000, created_at = ?, payload = CASE WHEN queue = 'emails' THEN payload ELSE '{\"order\":' || (10030 + id) || ',\"amount\":\"31.00\"}' END", three, created)
@@ -51,15 +51,16 @@ func night(t *testing.T) {
 	require.NoError(t, os.WriteFile("refunds.txt", []byte("{\"order\":10031}\n{\"order\":10032}\n"), 0o644))
 }
 
-// What the page shows is what the commands print. SETTLE_GOLDEN=write writes it anew.
-func TestThePageShowsWhatIsPrinted(t *testing.T) {
+// Runs the commands in the console blocks of docs/command-line.md, and compares their output with the
+// page. Set SETTLE_GOLDEN=write to update the page instead.
+func TestManual_ExamplesMatchOutput(t *testing.T) {
 	path, err := filepath.Abs("../../docs/command-line.md")
 	require.NoError(t, err)
 	page, err := os.ReadFile(path)
 	require.NoError(t, err)
-	night(t)
+	setUpManualDatabase(t)
 
-	var now strings.Builder
+	var rendered strings.Builder
 	calls := 0
 	inside := false
 	for text := range strings.Lines(string(page)) {
@@ -68,25 +69,26 @@ func TestThePageShowsWhatIsPrinted(t *testing.T) {
 		case strings.HasPrefix(text, "```"):
 			inside = strings.HasPrefix(text, "```console")
 		case inside && isCall:
-			now.WriteString(text)
-			typed(t, &now, strings.TrimSpace(command))
+			rendered.WriteString(text)
+			runManualCommand(t, &rendered, strings.TrimSpace(command))
 			calls++
 			continue
 		case inside:
-			continue // output, which is written anew
+			continue // skip the old output; runManualCommand has written the new output
 		}
-		now.WriteString(text)
+		rendered.WriteString(text)
 	}
 	assert.Greater(t, calls, 8)
 	if os.Getenv("SETTLE_GOLDEN") == "write" {
-		require.NoError(t, os.WriteFile(path, []byte(now.String()), 0o644))
+		require.NoError(t, os.WriteFile(path, []byte(rendered.String()), 0o644))
 		return
 	}
-	assert.Equal(t, string(page), now.String())
+	assert.Equal(t, string(page), rendered.String())
 }
 
-// later has what was sent back wait for so long that a page can show it.
-func later(t *testing.T) {
+// backdateOrders makes the redriven orders due since their creation, so that `settle depth` prints a
+// stable age.
+func backdateOrders(t *testing.T) {
 	t.Helper()
 	db, err := sqlite.Open("app.db", sqlite.Options{})
 	require.NoError(t, err)
@@ -95,8 +97,9 @@ func later(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// typed runs a line of the page as a terminal does: all that is printed, and typed in answer, is in one place.
-func typed(t *testing.T, screen io.Writer, command string) {
+// runManualCommand runs one command from the manual and answers "y" to its prompt. As on a terminal,
+// the output, the errors and the answer all go to screen.
+func runManualCommand(t *testing.T, screen io.Writer, command string) {
 	t.Helper()
 	if file, ok := strings.CutPrefix(command, "cat "); ok {
 		text, err := os.ReadFile(file)
@@ -107,7 +110,7 @@ func typed(t *testing.T, screen io.Writer, command string) {
 	args := shellWords(t, command)
 	require.Equal(t, "settle", args[0], command)
 	if args[1] == "depth" {
-		later(t)
+		backdateOrders(t)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), deadline)
 	defer cancel()
