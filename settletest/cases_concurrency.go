@@ -122,7 +122,9 @@ func caseLanes(c *testCase) {
 			}
 		}
 		for i := 1; i < len(calls); i++ {
-			switch before, now := calls[i-1], calls[i]; {
+			before := calls[i-1]
+			now := calls[i]
+			switch {
 			case now.began.Before(before.began):
 				c.fail("message %q arrived before %q and was handled after it", before.name, now.name)
 			case now.began.Before(before.ended):

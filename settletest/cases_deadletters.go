@@ -161,8 +161,9 @@ func caseDeadFilter(c *testCase) {
 		left = []string{"m02", "m04", "m05"}
 		change(deadletter.Filter{Cause: "no such customer"}, 2, deadletter.SendBack)
 	}
-	if back := 5 - len(left); c.queue.Remaining != nil {
-		c.expectRemaining(back)
+	if c.queue.Remaining != nil {
+		redriven := 5 - len(left)
+		c.expectRemaining(redriven)
 	}
 }
 

@@ -187,7 +187,8 @@ type retry struct {
 // track wraps the handler of the given consumer.
 func (r *retryTracker) track(consumer int, h settle.Handler) settle.Handler {
 	return func(ctx context.Context, d *settle.Delivery) settle.Outcome {
-		if name := nameOf(d.Body); d.Attempt > 1 {
+		name := nameOf(d.Body)
+		if d.Attempt > 1 {
 			if first, _ := r.first.LoadOrStore(retry{name, d.Attempt}, consumer); first != consumer {
 				r.echo.Store(&name)
 			}

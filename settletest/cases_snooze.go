@@ -46,7 +46,9 @@ func caseSnooze(c *testCase) {
 		c.expectAttempts("m00", slices.Repeat([]int{1}, snoozes+1)...)
 	}
 	calls := c.journal.callsOf("m00")
-	if first, last := calls[0].delivery, calls[len(calls)-1].delivery; first.ID != last.ID {
+	first := calls[0].delivery
+	last := calls[len(calls)-1].delivery
+	if first.ID != last.ID {
 		c.fail("the ID was %q before the snoozes and %q after them", first.ID, last.ID)
 	}
 	if got := s.runtime.Status()[0].Counts; got.Snooze != snoozes || got.Retry != 0 || got.Ack != 2 {

@@ -60,8 +60,8 @@ var mutants = []struct {
 	{RuleDeadLetter, "dead letters are made twice", `["first" "first" "second" "second"]`, deadCopies(2, whole)},
 	{RuleDeadLetter, "the original stays", "messages are in the queue, and 0 should be", mutant{settle: func(m *mutated, ctx context.Context, batch []settle.Settlement) {
 		for i := range batch {
-			if d := batch[i].Delivery; batch[i].Verdict.Action == settle.ActionDeadLetter {
-				m.publish(mutantDead, whole(d))
+			if batch[i].Verdict.Action == settle.ActionDeadLetter {
+				m.publish(mutantDead, whole(batch[i].Delivery))
 				continue
 			}
 			m.Consumer.Settle(ctx, batch[i:i+1])

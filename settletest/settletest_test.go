@@ -338,7 +338,8 @@ func TestEchoesAreBorneWithTwice(t *testing.T) {
 		f := good
 		f.Echoes = c.said
 		f.New = func(t testing.TB, spec Spec) *Queue {
-			if made++; made <= c.echoes {
+			made++
+			if made <= c.echoes {
 				return echoing(t, spec)
 			}
 			return good.New(t, spec)

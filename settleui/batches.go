@@ -113,7 +113,8 @@ func (h *handler) showBatch(w http.ResponseWriter, r *http.Request, bs *batch.Ba
 		return err
 	}
 	to := func(a address) string {
-		a.View, a.Queue = at.View, batchTable(bs)
+		a.View = at.View
+		a.Queue = batchTable(bs)
 		return a.String()
 	}
 	view := struct {

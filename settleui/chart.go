@@ -127,7 +127,8 @@ func newTraffic(slots []slot) traffic {
 		throughput = append(throughput, outcomeColumn(stamp(s.begin()), n))
 		times = append(times, timeColumn(stamp(s.begin()), s.took.under(0.5), s.took.under(0.95)))
 	}
-	t.P50, t.P95 = took.under(0.5), took.under(0.95)
+	t.P50 = took.under(0.5)
+	t.P95 = took.under(0.95)
 	const length = slotCount * slotLength
 	t.Throughput = newChart(throughput, length, false, outcomeColumn("Jobs in the last "+span(length), t.Total).Text+".")
 	t.Time = newChart(times, length, true, timeColumn("Handler time in the last "+span(length), t.P50, t.P95).Text+".")

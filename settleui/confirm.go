@@ -106,9 +106,12 @@ func (c *confirmation) finish(ctx context.Context, q queue, at address) {
 	case c.more && c.before == "":
 		c.Note = "More may match, but only these can be selected at one time; repeat the action for the rest."
 	case c.total > 0:
-		c.Count, c.ids, objects = c.total, nil, many(c.total, noun)
+		c.Count = c.total
+		c.ids = nil
+		objects = many(c.total, noun)
 	case c.more:
-		c.ids, c.Note = nil, "At least "+many(c.Count, noun)+" matched; counting stopped there."
+		c.ids = nil
+		c.Note = "At least " + many(c.Count, noun) + " matched; counting stopped there."
 		objects = "all matching " + noun + "s"
 		if total := totalOf(ctx, q, at); total != "" {
 			objects = "all " + total + " " + noun + "s"
@@ -145,7 +148,8 @@ func (c *confirmation) pickJobs(ctx context.Context, q queue, at address) error 
 		case err != nil || string(j.Status) != at.State:
 			c.Note = fmt.Sprintf("Jobs that are no longer %s were left out.", at.State)
 		default:
-			c.ids, c.Rows = append(c.ids, j.ID), append(c.Rows, jobRow(at, &j))
+			c.ids = append(c.ids, j.ID)
+			c.Rows = append(c.Rows, jobRow(at, &j))
 		}
 	}
 	return nil

@@ -39,7 +39,10 @@ type moment struct {
 // describe adds the cause and the message's own fields.
 func (d *details) describe(at address, m *settle.Message, cause string) {
 	at.Body = true
-	d.Type, d.Body, d.Raw, d.Cause = cut(m.Type, excerptSize), readBody(m.Body), at.String(), d.take(cause)
+	d.Type = cut(m.Type, excerptSize)
+	d.Body = readBody(m.Body)
+	d.Raw = at.String()
+	d.Cause = d.take(cause)
 	d.fact("Type", m.Type)
 	d.fact("Key", m.Key)
 	d.fact("Message ID", m.ID)

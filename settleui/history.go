@@ -55,14 +55,18 @@ func (p *historyPage) load(ctx context.Context, ctl *control.Control, name strin
 		return err
 	}
 	p.only(name)
-	p.History, p.Health = all[0], p.health(name)
+	p.History = all[0]
+	p.Health = p.health(name)
 	if last := &p.Points[len(p.Points)-1]; last.Backlog == nil && !p.Health.Sampled.Before(last.Start) {
-		last.Backlog, last.Age = p.Health.Backlog, p.Health.Age // this request's own count
+		// Use the sample that this request has just taken.
+		last.Backlog = p.Health.Backlog
+		last.Age = p.Health.Age
 	}
 	var backlog, age, throughput, times []column
 	for _, at := range p.Points {
 		when := stamp(at.Start)
-		backlog, age = append(backlog, sampleColumn(when, "half", at.Backlog, number)), append(age, sampleColumn(when, "retried", at.Age, span))
+		backlog = append(backlog, sampleColumn(when, "half", at.Backlog, number))
+		age = append(age, sampleColumn(when, "retried", at.Age, span))
 		throughput = append(throughput, outcomeColumn(when, at.Counts))
 		times = append(times, timeColumn(when, at.P50, at.P95))
 	}

@@ -39,12 +39,15 @@ func (h *handler) showJob(w http.ResponseWriter, r *http.Request, q queue, at ad
 		return
 	}
 	view := job{ID: j.ID, State: string(j.Status)}
-	view.frame, view.Back, view.BackText = h.frame("Job", r), q.listOf(j.Status), q.Label+": "+view.State+" jobs"
+	view.frame = h.frame("Job", r)
+	view.Back = q.listOf(j.Status)
+	view.BackText = q.Label + ": " + view.State + " jobs"
 	if view.MayChange {
 		view.Actions = q.actions(view.State)
 	}
 	view.fact("Running", runningText(&j))
-	view.State, view.Record = cmp.Or(cut(string(j.Final), excerptSize), view.State), newRecord(&j)
+	view.State = cmp.Or(cut(string(j.Final), excerptSize), view.State)
+	view.Record = newRecord(&j)
 	view.fact("Attempts", number(j.Attempts))
 	view.fact("Snoozes", number(j.Snoozes))
 	view.fact("Unique key", j.UniqueKey)

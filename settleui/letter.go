@@ -84,7 +84,8 @@ func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, q queue, at
 		if l.risk != nil {
 			view.Confirm = address{Source: at.Source, State: at.State, Ask: redrive.Do, Picks: []string{l.ID}}.String()
 		}
-		view.frame, view.Name = h.frame("Dead letter", r), cut(l.Message.ID, excerptSize)
+		view.frame = h.frame("Dead letter", r)
+		view.Name = cut(l.Message.ID, excerptSize)
 		view.Back = at.list().String()
 		view.BackText = q.Label + ": dead letters"
 		if l.Attempts > 0 {
@@ -141,7 +142,8 @@ func (h *handler) editLetter(w http.ResponseWriter, r *http.Request, q queue, at
 	view := h.editor(r, at, l, r.PostFormValue("body"))
 	body := editedBody(l.Message.Body, view.Text)
 	if err := json.Unmarshal(body, new(json.RawMessage)); err != nil && json.Valid(l.Message.Body) && r.PostFormValue("anyway") == "" {
-		view.NotJSON, view.Err = true, inputError{errors.New("nothing was redriven: the original is JSON, but the edited text is not: " + err.Error())}
+		view.NotJSON = true
+		view.Err = inputError{errors.New("nothing was redriven: the original is JSON, but the edited text is not: " + err.Error())}
 	} else {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), 6*listTimeout)
 		defer cancel()

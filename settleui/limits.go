@@ -80,7 +80,8 @@ func newLimitedQueue(q control.Queue, mayChange bool) limitedQueue {
 			}
 		}
 		if len(row.Use) > keysShown {
-			row.Use, row.MoreKeys = row.Use[:keysShown], len(row.Use)-keysShown
+			row.MoreKeys = len(row.Use) - keysShown
+			row.Use = row.Use[:keysShown]
 		}
 		view.Limits = append(view.Limits, row)
 	}

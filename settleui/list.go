@@ -42,7 +42,9 @@ func (h *handler) showList(w http.ResponseWriter, r *http.Request, q queue, at a
 	}
 	view := list{Form: at.list().String(), Empty: "No " + at.State + " jobs."}
 	view.At = at
-	view.frame, view.State, view.TimeTitle = h.frame(title(at.State)+" jobs", r), at.State, timeTitle(at.State)
+	view.frame = h.frame(title(at.State)+" jobs", r)
+	view.State = at.State
+	view.TimeTitle = timeTitle(at.State)
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
 	wait := h.loadTabs(ctx, &view.tabs, q)

@@ -81,7 +81,9 @@ func (h *handler) showOverview(w http.ResponseWriter, r *http.Request) {
 			if i := slices.IndexFunc(shared, func(c control.Queue) bool { return c.Name == s.Label }); i >= 0 {
 				q = shared[i]
 			}
-			s.Pause, s.Limits, s.Health = view.status(q), len(q.Limits), view.health(s.Label)
+			s.Pause = view.status(q)
+			s.Limits = len(q.Limits)
+			s.Health = view.health(s.Label)
 		}
 		view.HasBrokers = view.HasBrokers || s.Key != "" && s.IsBroker()
 	}
@@ -135,7 +137,8 @@ func (h *handler) card(s summary, view *overview) card {
 		c.Button = "pause"
 	}
 	if s.deadLetter != "" {
-		c.Letters, c.Dead = s.Form(), optional(s.depth.Dead)
+		c.Letters = s.Form()
+		c.Dead = optional(s.depth.Dead)
 	}
 	switch d := s.depth; {
 	case d == settle.Depth{}:

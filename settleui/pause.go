@@ -71,7 +71,9 @@ func (h *handler) pauseShared(r *http.Request, name, do string) error {
 
 // pauseEnd returns the end of the pause that the form asks for, or zero if it has none.
 func pauseEnd(r *http.Request) (time.Time, error) {
-	switch until, length := r.PostFormValue("until"), r.PostFormValue("for"); {
+	until := r.PostFormValue("until")
+	length := r.PostFormValue("for")
+	switch {
 	case until != "":
 		end, err := time.Parse("2006-01-02T15:04", until)
 		if err != nil || !end.After(time.Now()) {

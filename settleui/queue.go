@@ -71,7 +71,9 @@ func (h *handler) subscribed() (all []queue) {
 		q := newQueue(status.Source, status.Place)
 		times[q.Key]++
 		q.Key = numbered(q.Key, times[q.Key])
-		q.Anchor, q.sub, q.deadLetter = "registration-"+strconv.Itoa(i+1), sub, sub.DeadLetter()
+		q.Anchor = "registration-" + strconv.Itoa(i+1)
+		q.sub = sub
+		q.deadLetter = sub.DeadLetter()
 		if q.jobs, _ = sub.Source().(sqlq.Browser); q.jobs == nil {
 			q.jobs = h.tableQueueNamed(q.Name + q.suffix) // the source may wrap a queue table
 		}

@@ -46,7 +46,9 @@ func newRecord(j *sqlq.Job) jobRecord {
 	for i, a := range j.History {
 		ended := a.Outcome != ""
 		a.Outcome = cut(display.Outcome(a.Outcome, j.Status == sqlq.JobRunning && i == len(j.History)-1), excerptSize)
-		a.Worker, a.Error, a.Stack = cut(a.Worker, excerptSize), escapeBidi(a.Error), escapeBidi(a.Stack)
+		a.Worker = cut(a.Worker, excerptSize)
+		a.Error = escapeBidi(a.Error)
+		a.Stack = escapeBidi(a.Stack)
 		r.Attempts = append(r.Attempts, attempt{a, ended})
 	}
 	log, err := steplog.Parse(j.Steps)

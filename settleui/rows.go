@@ -75,11 +75,13 @@ func newRow(at address, m *settle.Message, cause string) row {
 	}
 	at = at.list()
 	at.State = cmp.Or(at.State, string(sqlq.JobDead))
-	if byType := at; fitsFilter(m.Type) {
+	if fitsFilter(m.Type) {
+		byType := at
 		byType.Type = m.Type
 		r.SameType = byType.String()
 	}
-	if byKey := at; fitsFilter(m.Key) {
+	if fitsFilter(m.Key) {
+		byKey := at
 		byKey.Key = m.Key
 		r.SameKey = byKey.String()
 	}
@@ -93,14 +95,20 @@ func fitsFilter(value string) bool {
 
 func jobRow(at address, j *sqlq.Job) row {
 	r := newRow(at, &j.Message, j.Cause)
-	r.ID, r.Name, r.Attempts, r.Snoozes, r.At = j.ID, cut(j.ID, excerptSize), j.Attempts, j.Snoozes, j.Due
+	r.ID = j.ID
+	r.Name = cut(j.ID, excerptSize)
+	r.Attempts = j.Attempts
+	r.Snoozes = j.Snoozes
+	r.At = j.Due
 	switch j.Status {
 	case sqlq.JobCompleted:
 		r.At = j.Processed
 	case sqlq.JobRunning:
-		r.At, r.Running = j.Held, runningText(j)
+		r.At = j.Held
+		r.Running = runningText(j)
 	}
-	if r.Final = cut(string(j.Final), excerptSize); j.Final != sqlq.FinalSucceeded {
+	r.Final = cut(string(j.Final), excerptSize)
+	if j.Final != sqlq.FinalSucceeded {
 		r.Progress = newProgress(j.Progress)
 	}
 	r.Address = address{Source: at.Source, Job: j.ID}.String()
@@ -122,7 +130,10 @@ func runningText(j *sqlq.Job) string {
 
 func letterRow(at address, l *deadletter.Letter) row {
 	r := newRow(at, &l.Message, l.Cause)
-	r.ID, r.Name, r.Attempts, r.At = l.ID, cut(cmp.Or(l.Message.ID, l.ID), excerptSize), l.Attempts, l.At
+	r.ID = l.ID
+	r.Name = cut(cmp.Or(l.Message.ID, l.ID), excerptSize)
+	r.Attempts = l.Attempts
+	r.At = l.At
 	at = at.list()
 	at.Letter = l.ID
 	r.Address = at.String()

@@ -72,7 +72,8 @@ func summarize(ctx context.Context, q queue) summary {
 	if q.jobs != nil {
 		known, err = q.jobs.CountJobs(ctx, q.deadLetter)
 	} else if s.depth, err = q.depth(ctx); err == nil {
-		known, s.Backlog = countsOf(s.depth), optional(s.depth.Unsettled)
+		known = countsOf(s.depth)
+		s.Backlog = optional(s.depth.Unsettled)
 	}
 	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		s.Err = err.Error()

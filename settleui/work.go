@@ -211,7 +211,8 @@ func (h *handler) serveWork(w http.ResponseWriter, r *http.Request, q queue, at 
 		view.Report = new(made.report())
 		page.Work = made.id
 	}
-	view.Working, view.Form = true, page.String()
+	view.Working = true
+	view.Form = page.String()
 	h.render(w, http.StatusOK, "work", view)
 }
 
