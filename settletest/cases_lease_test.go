@@ -15,7 +15,7 @@ import (
 // change, if set, adjusts the fixture. It returns the failures and the suite's summary.
 func recordInBubble(t *testing.T, m mutant, rule Rule, change func(*Fixture)) (failures, summary string) {
 	synctest.Test(t, func(t *testing.T) {
-		f := m.fixture(t, patient)
+		f := m.fixture(t, longDeadline)
 		f.Parallel = true
 		if change != nil {
 			change(&f)

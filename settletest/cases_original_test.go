@@ -28,7 +28,7 @@ func (r removesFirst) mutant() mutant {
 		close: func(m *mutated, ctx context.Context) error {
 			if r.restoreOnClose && !m.severed.Load() {
 				for d := range m.held.Range {
-					m.publish(mutantQueue, whole(d.(*settle.Delivery)))
+					m.publish(mutantQueue, copyMessage(d.(*settle.Delivery)))
 				}
 			}
 			return m.Consumer.Close(ctx)
@@ -46,7 +46,7 @@ func (r removesFirst) settle(ctx context.Context, m *mutated, d *settle.Delivery
 	switch {
 	case v.Action == settle.ActionRelease && removed:
 		if r.restoreOnRelease {
-			m.publish(mutantQueue, whole(d))
+			m.publish(mutantQueue, copyMessage(d))
 		}
 		return nil
 	case v.Action != r.action:
@@ -61,7 +61,7 @@ func (r removesFirst) settle(ctx context.Context, m *mutated, d *settle.Delivery
 		return err
 	}
 	if v.Action == settle.ActionDeadLetter {
-		m.publish(mutantDead, whole(d))
+		m.publish(mutantDead, copyMessage(d))
 	} else {
 		m.queue.PublishAttempt(d.Attempt+1, settle.Message{ID: d.ID, Body: d.Body})
 	}

@@ -10,8 +10,9 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// A broker that is slow breaks no rule, as long as its messages go on ending.
-func TestTheDeadlineCountsFromTheLastMessageThatEnded(t *testing.T) {
+// Ten messages are acknowledged 50 s apart, with a deadline of one minute. The wait succeeds,
+// because the deadline restarts whenever a message finishes.
+func TestDeadline_RestartsWhenMessageFinishes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &testCase{TB: t, fixture: Fixture{Deadline: time.Minute}, journal: newJournal()}
 		all := names(10)
@@ -20,11 +21,12 @@ func TestTheDeadlineCountsFromTheLastMessageThatEnded(t *testing.T) {
 				c.journal.Settled(t.Context(), settle.Settled{Delivery: &settle.Delivery{Body: body(name)}, Verdict: settle.Verdict{Action: settle.ActionAck}})
 			})
 		}
-		c.awaitEnded(all, len(all), "not every message has ended")
+		c.awaitEnded(all, len(all), "not every message has finished")
 		assert.Equal(t, len(all), c.countEnded(all))
 	})
 }
 
+// An echo is one retry that the broker delivers to both consumers.
 func TestRetries_DetectsEchoes(t *testing.T) {
 	type delivery struct{ consumer, attempt int }
 	for name, c := range map[string]struct {

@@ -10,8 +10,8 @@ import (
 	"github.com/settlemq/settle/settletest"
 )
 
-// What a test of a source looks like. It stands in a _test file as
-// func TestContract(t *testing.T); the source here is that of settlemem.
+// This example runs the suite against settlemem. To test a custom source, put the same code in a
+// _test.go file as func TestContract(t *testing.T).
 func ExampleRun() {
 	TestContract := func(t *testing.T) {
 		settletest.Run(t, settletest.Fixture{

@@ -14,30 +14,30 @@ import (
 	"github.com/settlemq/settle/settlemem"
 )
 
-// mutant is a settlemem source that is changed, mostly for the worse: a hook that
-// is set stands in for the method of its name, or changes what passes. For the
-// rest it has the real consumer's methods.
+// mutant describes changes to a settlemem source, usually a deliberate bug that the suite must
+// detect. A hook either replaces the method of the same name or modifies its arguments or results.
+// The zero value is a correct source.
 type mutant struct {
-	delay   settle.DelayPlace // the broker's
-	longest time.Duration     // its LongestDelay
+	delay   settle.DelayPlace // sets Broker.Delay
+	longest time.Duration     // sets Broker.LongestDelay
 
-	traits  func(m *mutated, t *settle.Traits) // changes what Traits returns
+	traits  func(m *mutated, t *settle.Traits) // modifies the result of Traits
 	open    func(m *mutated, ctx context.Context, r settle.Registration) (settle.Consumer, error)
 	receive func(m *mutated, ctx context.Context, buf []*settle.Delivery) (int, error)
-	arrive  func(m *mutated, d *settle.Delivery) // changes what Receive returns
+	arrive  func(m *mutated, d *settle.Delivery) // modifies each received delivery
 	settle  func(m *mutated, ctx context.Context, batch []settle.Settlement)
-	verdict func(m *mutated, s *settle.Settlement) // changes what Settle is asked
-	settled func(m *mutated, s *settle.Settlement) // changes how it went
+	verdict func(m *mutated, s *settle.Settlement) // changes a settlement before Settle
+	settled func(m *mutated, s *settle.Settlement) // changes its result after Settle
 	stop    func(m *mutated, ctx context.Context) error
 	close   func(m *mutated, ctx context.Context) error
 	walk    walk
-	depth   func(d *settle.Depth) // changes what Depth returns
+	depth   func(d *settle.Depth) // modifies the result of Depth
 }
 
-// walk stands in for the Walk of the dead letters that it is given.
+// walk replaces the Walk method of the dead-letter queue q.
 type walk func(ctx context.Context, q deadletter.Queue, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error
 
-// mutatedLetters are dead letters with another walk.
+// mutatedLetters is a dead-letter queue whose Walk is replaced.
 type mutatedLetters struct {
 	deadletter.Queue
 	walk walk
@@ -63,7 +63,7 @@ func (m *mutated) Depth(ctx context.Context, deadLetter string) (settle.Depth, e
 	return d, err
 }
 
-// mutated is a source or one session of it, made wrong.
+// mutated is a source, or one of its sessions, with a mutant's hooks applied.
 type mutated struct {
 	settle.Source
 	settle.Consumer
@@ -72,7 +72,7 @@ type mutated struct {
 	registration settle.Registration
 	first        atomic.Pointer[settle.Delivery] // for mutants that remember the first delivery
 	stopped      atomic.Bool                     // Stop was called
-	held         sync.Map                        // what a mutant keeps for each *settle.Delivery of this session
+	held         sync.Map                        // hook state for each *settle.Delivery of this session
 	active       atomic.Bool                     // this session holds the token of shared.single
 }
 
@@ -83,24 +83,24 @@ func (m *mutated) resign() {
 	}
 }
 
-// shared is what a source and its sessions have together.
+// shared is the state that a source shares with its sessions.
 type shared struct {
 	broker    *settlemem.Broker
 	server    *memtest.Server
 	queue     *settlemem.Queue
-	over      context.Context // ends with the case at the latest: what hangs, hangs until then
-	after     context.Context // ends after that
+	over      context.Context // unblocks hanging calls; ends with the case at the latest
+	after     context.Context // outlives the case; ends with the enclosing test
 	sessions  atomic.Int32    // opened so far
 	unsettled atomic.Int64
 	single    chan struct{} // the active session holds its token; nil: all sessions receive
-	once      atomic.Bool   // for what goes wrong once
+	once      atomic.Bool   // for faults that occur only once
 	severed   atomic.Bool   // set by Queue.Sever
 	lease     time.Duration // Spec.Lease
 }
 
 func (m *mutated) Check(r settle.Registration) error {
 	if m.open != nil {
-		return nil // it is for that to say
+		return nil // the open hook validates the registration
 	}
 	return m.Source.Check(r)
 }
@@ -203,8 +203,8 @@ const (
 	mutantDead  = "orders.dead"
 )
 
-// fixture makes queues of mutants. What hangs does so for longer than the suite
-// waits at the deadline.
+// fixture returns a Fixture whose queues have the mutant's changes. A hanging call blocks for up to
+// three times the deadline, so the suite times out first.
 func (b mutant) fixture(t testing.TB, deadline time.Duration) Fixture {
 	after, end := context.WithCancel(context.Background())
 	t.Cleanup(end)

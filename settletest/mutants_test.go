@@ -14,12 +14,12 @@ import (
 	"github.com/settlemq/settle/internal/memtest"
 )
 
-// mutants are sources with one thing wrong each, and the rule that must fail
-// for it, with a part of what must be seen.
+// mutants lists sources with one bug each. A row has the rule that must fail, a description of the
+// bug, which names the subtest, and a substring that the failure message must contain.
 var mutants = []struct {
 	rule   Rule
-	wrong  string
-	seen   string
+	bug    string
+	want   string
 	mutant mutant
 }{
 	{RuleAck, "acks are forgotten", "20 messages are in the queue, and 0 should be", ignores(settle.ActionAck)},
@@ -57,11 +57,11 @@ var mutants = []struct {
 		}
 	}}},
 	{RuleDeadLetter, "dead letters are lost", "the dead letters are []", losesDeadLetters},
-	{RuleDeadLetter, "dead letters are made twice", `["first" "first" "second" "second"]`, deadCopies(2, whole)},
+	{RuleDeadLetter, "dead letters are made twice", `["first" "first" "second" "second"]`, deadCopies(2, copyMessage)},
 	{RuleDeadLetter, "the original stays", "messages are in the queue, and 0 should be", mutant{settle: func(m *mutated, ctx context.Context, batch []settle.Settlement) {
 		for i := range batch {
 			if batch[i].Verdict.Action == settle.ActionDeadLetter {
-				m.publish(mutantDead, whole(batch[i].Delivery))
+				m.publish(mutantDead, copyMessage(batch[i].Delivery))
 				continue
 			}
 			m.Consumer.Settle(ctx, batch[i:i+1])
@@ -70,7 +70,7 @@ var mutants = []struct {
 	{RuleDeadLetterHeaders, "dead letters have no headers", "lacks the header", deadCopies(1, func(d *settle.Delivery) settle.Message {
 		return settle.Message{Body: d.Body}
 	})},
-	{RuleDeadLetterNowhere, "without a dead letter it is released", "times, and should be 1 time", neverEnds},
+	{RuleDeadLetterNowhere, "without a dead letter it is released", "times, and should be 1 time", releasesDeadLetters},
 	{RuleAttempt, "retries are not counted", "with the attempts [1 1 1 1 1]", neverCounts},
 	{RuleAttempt, "the first attempt is 0", "and the first is 1", countsFromZero},
 	{RuleFinal, "the attempt is one too high", "delivery 2 has Final true", countsFromTwo},
@@ -78,10 +78,10 @@ var mutants = []struct {
 	{RuleCap, "the attempt is one too high", "handled 2 times, and should be 3 times", countsFromTwo},
 	{RuleCap, "dead letters are lost", "the dead letters are []", losesDeadLetters},
 	{RuleCapOne, "the first delivery is not counted", "handled 2 times, and should be 1 time", countsFromZero},
-	{RulePastCap, "the attempt never passes the cap", "handled 1 time, and should be 0 times", attempts(func(m *mutated, n int) int {
+	{RulePastCap, "the attempt never passes the cap", "handled 1 time, and should be 0 times", changeAttempt(func(m *mutated, n int) int {
 		return min(n, max(m.registration.MaxAttempts, 1))
 	})},
-	{RuleCapNowhere, "without a dead letter it is released", "times, and should be 2 times", neverEnds},
+	{RuleCapNowhere, "without a dead letter it is released", "times, and should be 2 times", releasesDeadLetters},
 	{RuleRefuse, "the refusal has no fix", "has no Fix", mutant{open: func(m *mutated, _ context.Context, _ settle.Registration) (settle.Consumer, error) {
 		return nil, &settle.ConfigError{Source: m.Name(), Setting: "MaxAttempts", Reason: "no"}
 	}}},
@@ -163,15 +163,15 @@ var mutants = []struct {
 	{RuleHandover, "released messages go to the end", "handled in the order", mutant{verdict: func(m *mutated, s *settle.Settlement) {
 		if s.Verdict.Action == settle.ActionRelease {
 			s.Verdict.Action = settle.ActionAck
-			m.publish(mutantQueue, whole(s.Delivery))
+			m.publish(mutantQueue, copyMessage(s.Delivery))
 		}
 	}}},
 	{RuleShutdownTwice, "Close hangs", "Shutdown returned context deadline exceeded", hangsOnClose},
 	{RuleSever, "what is lost settles with nil", "the source settled a delivery that was lost", settlesStale},
-	{RuleSever, "a lost session is not told", "not every message was acknowledged after the session was lost", mutant{open: deaf.open, receive: deaf.receive, settled: settlesStale.settled}},
-	{RuleSeverContext, "a lost session is not told", "(with room for more)", deaf},
-	{RuleSeverContext, "a lost session is told by Receive alone", "(with a full prefetch)", mute},
-	{RuleSeverAttempt, "a new session counts from 1", "the attempts of the message were [1 2 3 1]", attempts(func(m *mutated, n int) int {
+	{RuleSever, "a lost session is not told", "not every message was acknowledged after the session was lost", mutant{open: hidesSessionLoss.open, receive: hidesSessionLoss.receive, settled: settlesStale.settled}},
+	{RuleSeverContext, "a lost session is not told", "(with room for more)", hidesSessionLoss},
+	{RuleSeverContext, "a lost session is told by Receive alone", "(with a full prefetch)", omitsLossNotice},
+	{RuleSeverAttempt, "a new session counts from 1", "the attempts of the message were [1 2 3 1]", changeAttempt(func(m *mutated, n int) int {
 		if m.sessions.Load() > 1 {
 			return 1
 		}
@@ -182,14 +182,14 @@ var mutants = []struct {
 		s.Err = errors.New("busy")
 	})},
 	{RuleRefusedAck, "a refusal is told as a lost lease", "and yet it was settled", onRefusal(func(m *mutated, s *settle.Settlement) {
-		m.instead(s, settle.ActionRetry)
+		m.settleInstead(s, settle.ActionRetry)
 		s.Err = settle.ErrLeaseLost
 	})},
-	{RuleRefusedAck, "it is put off without a pause", "and it was handled", turns},
-	{RuleRefusedRetry, "it is put off without a pause", "and it was handled", turns},
-	{RuleRefusedRetry, "what is refused is dropped", "and it does not end", drops},
-	{RuleRefusedDeadLetter, "what is refused is dropped", "and yet it was settled", drops},
-	{RuleRefusedReceive, "it stops the queue", "not every other message was acknowledged", mutant{open: hears(func(m *mutated, n settle.Notice) {
+	{RuleRefusedAck, "it is put off without a pause", "and it was handled", requeuesRejected},
+	{RuleRefusedRetry, "it is put off without a pause", "and it was handled", requeuesRejected},
+	{RuleRefusedRetry, "what is refused is dropped", "and it does not end", dropsRejected},
+	{RuleRefusedDeadLetter, "what is refused is dropped", "and yet it was settled", dropsRejected},
+	{RuleRefusedReceive, "it stops the queue", "not every other message was acknowledged", mutant{open: interceptRefusals(func(m *mutated, n settle.Notice) {
 		m.once.Store(true)
 	}).open, receive: func(m *mutated, ctx context.Context, buf []*settle.Delivery) (int, error) {
 		if m.once.Load() {
@@ -197,7 +197,7 @@ var mutants = []struct {
 		}
 		return m.Consumer.Receive(ctx, buf[:1])
 	}}},
-	{RuleRefusedReceive, "it is not told", "no NoticeRefused reports it", hears(func(*mutated, settle.Notice) {})},
+	{RuleRefusedReceive, "it is not told", "no NoticeRefused reports it", interceptRefusals(func(*mutated, settle.Notice) {})},
 	{RuleRefusedSettle, "one refusal is that of the whole call", "and that of", mutant{settle: func(m *mutated, ctx context.Context, batch []settle.Settlement) {
 		m.Consumer.Settle(ctx, batch)
 		for _, one := range batch {
@@ -209,13 +209,13 @@ var mutants = []struct {
 	{RuleRefusedSettle, "the reason has the message in it", "the Reasons are", onRefusal(func(_ *mutated, s *settle.Settlement) {
 		s.Err = &settle.RefusedError{Reason: "row " + nameOf(s.Delivery.Body)}
 	})},
-	{RuleCause, "a long cause is left out", "it should begin with", causes(func(text string) string {
+	{RuleCause, "a long cause is left out", "it should begin with", changeCause(func(text string) string {
 		if len(text) > 1000 {
 			return ""
 		}
 		return text
 	})},
-	{RuleCause, "a cause is cut in a character", "is cut in a character", causes(func(text string) string {
+	{RuleCause, "a cause is cut in a character", "is cut in a character", changeCause(func(text string) string {
 		return text[:min(len(text), len(causePrefix)+len(" wide \U0001F69A")-1)]
 	})},
 	{RuleSetUp, "it is told as an outage", "its state is lost", mutant{open: func(m *mutated, ctx context.Context, r settle.Registration) (settle.Consumer, error) {
@@ -256,10 +256,10 @@ var mutants = []struct {
 		return 1, nil
 	}}},
 	{RuleReceiveNone, "an empty queue is not told of", "no NoticeReceiving", mutant{open: func(m *mutated, ctx context.Context, r settle.Registration) (settle.Consumer, error) {
-		tell := r.Notify
+		notify := r.Notify
 		r.Notify = func(n settle.Notice) {
 			if n.Kind != settle.NoticeReceiving {
-				tell(n)
+				notify(n)
 			}
 		}
 		return m.openReal(ctx, r)
@@ -288,11 +288,11 @@ var mutants = []struct {
 		arrive: func(m *mutated, d *settle.Delivery) { m.first.CompareAndSwap(nil, d) },
 		verdict: func(m *mutated, s *settle.Settlement) {
 			if first := m.first.Load(); first != s.Delivery && s.Verdict.Action == settle.ActionAck {
-				m.instead(&settle.Settlement{Delivery: first}, settle.ActionAck)
+				m.settleInstead(&settle.Settlement{Delivery: first}, settle.ActionAck)
 			}
 		},
 	}},
-	{RuleDeadList, "looking takes the letters out", "the dead letters are", mutant{walk: changed(func(l *deadletter.Letter, a deadletter.Action) deadletter.Action {
+	{RuleDeadList, "looking takes the letters out", "the dead letters are", mutant{walk: changeAction(func(l *deadletter.Letter, a deadletter.Action) deadletter.Action {
 		return deadletter.ActionDelete
 	})}},
 	{RuleDeadList, "a page begins with the last letter of the one before", "and should be", mutant{walk: func(ctx context.Context, q deadletter.Queue, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
@@ -305,7 +305,7 @@ var mutants = []struct {
 		query.Filter = deadletter.Filter{IDs: query.IDs}
 		return q.Walk(ctx, query, visit)
 	}}},
-	{RuleDeadSendBack, "the headers of its death stay", `still has the header "x-settle-cause"`, mutant{walk: changed(func(l *deadletter.Letter, a deadletter.Action) deadletter.Action {
+	{RuleDeadSendBack, "the headers of its death stay", `still has the header "x-settle-cause"`, mutant{walk: changeAction(func(l *deadletter.Letter, a deadletter.Action) deadletter.Action {
 		l.Message.Headers = l.Message.Headers.Clone()
 		l.Message.Headers[settle.HeaderDeadCause] = l.Cause
 		return a
@@ -328,7 +328,7 @@ var mutants = []struct {
 			return a
 		})
 	}}},
-	{RuleDeadRefused, "what is refused is gone", "and [] stay", mutant{walk: changed(func(l *deadletter.Letter, a deadletter.Action) deadletter.Action {
+	{RuleDeadRefused, "what is refused is gone", "and [] stay", mutant{walk: changeAction(func(l *deadletter.Letter, a deadletter.Action) deadletter.Action {
 		if l.To == memtest.Nowhere {
 			return deadletter.ActionDelete
 		}
@@ -337,10 +337,10 @@ var mutants = []struct {
 	{RuleDeadRefused, "one that is refused ends the walk", "the server rejects 2 of 6", mutant{walk: func(ctx context.Context, q deadletter.Queue, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		tell := query.Tell
+		notify := query.Tell
 		other := query
 		other.Done = func(l *deadletter.Letter, err error) {
-			tell(l, err)
+			notify(l, err)
 			if err != nil {
 				cancel()
 			}
@@ -355,27 +355,28 @@ var mutants = []struct {
 	}}},
 }
 
-// changed changes what becomes of each letter that is looked at.
-func changed(change func(*deadletter.Letter, deadletter.Action) deadletter.Action) walk {
+// changeAction returns a walk that lets change modify each visited dead letter and replace its
+// action.
+func changeAction(change func(*deadletter.Letter, deadletter.Action) deadletter.Action) walk {
 	return func(ctx context.Context, q deadletter.Queue, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
 		query.Preview = 0 // a preview is a copy
 		return q.Walk(ctx, query, func(l *deadletter.Letter) deadletter.Action { return change(l, visit(l)) })
 	}
 }
 
-// unbreakable are the rules that no source can break: the runtime alone keeps them.
+// unbreakable lists the rules that no source can break, because they depend only on the runtime.
 var unbreakable = map[Rule]bool{RuleRunOnce: true}
 
-// instead asks for another action than the one that was asked.
-func instead(of, do settle.Action) mutant {
+// replaceAction returns a mutant that settles with the action to whenever from is requested.
+func replaceAction(from, to settle.Action) mutant {
 	return mutant{verdict: func(_ *mutated, s *settle.Settlement) {
-		if s.Verdict.Action == of {
-			s.Verdict.Action = do
+		if s.Verdict.Action == from {
+			s.Verdict.Action = to
 		}
 	}}
 }
 
-// ignores answers one action with nil and does nothing.
+// ignores returns a mutant that reports success for the action a without applying it.
 func ignores(a settle.Action) mutant {
 	return mutant{settle: func(m *mutated, ctx context.Context, batch []settle.Settlement) {
 		for i := range batch {
@@ -387,7 +388,8 @@ func ignores(a settle.Action) mutant {
 	}}
 }
 
-// deadCopies makes the dead letters itself, n of each.
+// deadCopies returns a mutant that dead-letters a message by publishing n copies, built by letter,
+// and acknowledging the original.
 func deadCopies(n int, letter func(*settle.Delivery) settle.Message) mutant {
 	return mutant{verdict: func(m *mutated, s *settle.Settlement) {
 		if s.Verdict.Action != settle.ActionDeadLetter {
@@ -400,7 +402,7 @@ func deadCopies(n int, letter func(*settle.Delivery) settle.Message) mutant {
 	}}
 }
 
-// onRefusal changes what becomes of a settlement that the server refuses.
+// onRefusal returns a mutant that calls change for each settlement that the server rejects.
 func onRefusal(change func(*mutated, *settle.Settlement)) mutant {
 	return mutant{settled: func(m *mutated, s *settle.Settlement) {
 		if settle.IsRefused(s.Err) {
@@ -409,29 +411,31 @@ func onRefusal(change func(*mutated, *settle.Settlement)) mutant {
 	}}
 }
 
-// instead tells of a refusal and settles by another action than the one that was refused.
-func (m *mutated) instead(s *settle.Settlement, a settle.Action) {
+// settleInstead reports a NoticeRefused for s and settles its delivery with the action a.
+func (m *mutated) settleInstead(s *settle.Settlement, a settle.Action) {
 	m.registration.Notify(settle.Notice{Kind: settle.NoticeRefused, Delivery: s.Delivery, Err: s.Err})
 	m.Consumer.Settle(context.Background(), []settle.Settlement{{Delivery: s.Delivery, Verdict: settle.Verdict{Action: a}}})
 }
 
-// hears keeps each NoticeRefused from the runtime, and does something else.
-func hears(told func(*mutated, settle.Notice)) mutant {
+// interceptRefusals returns a mutant that passes each NoticeRefused to intercept instead of the
+// runtime.
+func interceptRefusals(intercept func(*mutated, settle.Notice)) mutant {
 	return mutant{open: func(m *mutated, ctx context.Context, r settle.Registration) (settle.Consumer, error) {
-		tell := r.Notify
+		notify := r.Notify
 		r.Notify = func(n settle.Notice) {
 			if n.Kind == settle.NoticeRefused {
-				told(m, n)
+				intercept(m, n)
 			} else {
-				tell(n)
+				notify(n)
 			}
 		}
 		return m.openReal(ctx, r)
 	}}
 }
 
-// causes changes the text of each cause; none is left of an empty one.
-func causes(change func(string) string) mutant {
+// changeCause returns a mutant that rewrites the text of each cause. An empty result removes the
+// cause.
+func changeCause(change func(string) string) mutant {
 	return mutant{verdict: func(_ *mutated, s *settle.Settlement) {
 		if s.Verdict.Cause == nil {
 			return
@@ -444,36 +448,36 @@ func causes(change func(string) string) mutant {
 	}}
 }
 
-// whole is a copy of a delivery's message.
-func whole(d *settle.Delivery) settle.Message {
+// copyMessage returns a message with the body and headers of d.
+func copyMessage(d *settle.Delivery) settle.Message {
 	return settle.Message{Body: d.Body, Headers: d.Headers}
 }
 
-// attempts changes the attempt of each delivery.
-func attempts(change func(m *mutated, attempt int) int) mutant {
+// changeAttempt returns a mutant that rewrites the attempt number of each delivery.
+func changeAttempt(change func(m *mutated, attempt int) int) mutant {
 	return mutant{arrive: func(m *mutated, d *settle.Delivery) { d.Attempt = change(m, d.Attempt) }}
 }
 
 var (
-	losesRetries     = instead(settle.ActionRetry, settle.ActionAck)
-	countsReleases   = instead(settle.ActionRelease, settle.ActionRetry)
-	losesReleases    = instead(settle.ActionRelease, settle.ActionAck)
-	losesDeadLetters = instead(settle.ActionDeadLetter, settle.ActionAck)
-	neverEnds        = instead(settle.ActionDeadLetter, settle.ActionRelease)
+	losesRetries        = replaceAction(settle.ActionRetry, settle.ActionAck)
+	countsReleases      = replaceAction(settle.ActionRelease, settle.ActionRetry)
+	losesReleases       = replaceAction(settle.ActionRelease, settle.ActionAck)
+	losesDeadLetters    = replaceAction(settle.ActionDeadLetter, settle.ActionAck)
+	releasesDeadLetters = replaceAction(settle.ActionDeadLetter, settle.ActionRelease)
 
-	neverCounts = attempts(func(*mutated, int) int {
-		time.Sleep(time.Millisecond) // it turns for ever: not too fast
+	neverCounts = changeAttempt(func(*mutated, int) int {
+		time.Sleep(time.Millisecond) // slow down the endless retry loop
 		return 1
 	})
-	countsFromZero = attempts(func(_ *mutated, n int) int { return n - 1 })
-	countsFromTwo  = attempts(func(_ *mutated, n int) int { return n + 1 })
+	countsFromZero = changeAttempt(func(_ *mutated, n int) int { return n - 1 })
+	countsFromTwo  = changeAttempt(func(_ *mutated, n int) int { return n + 1 })
 
-	turns = onRefusal(func(m *mutated, s *settle.Settlement) {
-		m.instead(s, settle.ActionRelease)
+	requeuesRejected = onRefusal(func(m *mutated, s *settle.Settlement) {
+		m.settleInstead(s, settle.ActionRelease)
 		s.Err = &settle.RefusedError{Reason: "a rule", PutOff: true}
 	})
-	drops = onRefusal(func(m *mutated, s *settle.Settlement) {
-		m.instead(s, settle.ActionDrop)
+	dropsRejected = onRefusal(func(m *mutated, s *settle.Settlement) {
+		m.settleInstead(s, settle.ActionDrop)
 		s.Err = nil
 	})
 
@@ -484,12 +488,12 @@ var (
 	}}
 	copiesRetries = mutant{verdict: func(m *mutated, s *settle.Settlement) {
 		if s.Verdict.Action == settle.ActionRetry && s.Delivery.Attempt == 1 {
-			m.publish(mutantQueue, whole(s.Delivery))
+			m.publish(mutantQueue, copyMessage(s.Delivery))
 		}
 	}}
 	copiesOneAck = mutant{verdict: func(m *mutated, s *settle.Settlement) {
 		if s.Verdict.Action == settle.ActionAck && m.once.CompareAndSwap(false, true) {
-			m.publish(mutantQueue, whole(s.Delivery))
+			m.publish(mutantQueue, copyMessage(s.Delivery))
 		}
 	}}
 	settlesStale = mutant{settled: func(_ *mutated, s *settle.Settlement) {
@@ -506,13 +510,13 @@ var (
 		}
 		return 0, ctx.Err()
 	}}
-	// deaf does not say that its session is lost.
-	deaf = mutant{
+	// hidesSessionLoss reports a lost session neither by a notice nor by an error from Receive.
+	hidesSessionLoss = mutant{
 		open: func(m *mutated, ctx context.Context, r settle.Registration) (settle.Consumer, error) {
-			tell := r.Notify
+			notify := r.Notify
 			r.Notify = func(n settle.Notice) {
 				if n.Kind != settle.NoticeLost {
-					tell(n)
+					notify(n)
 				}
 			}
 			return m.openReal(ctx, r)
@@ -532,9 +536,9 @@ var (
 		}
 		return m.openReal(ctx, r)
 	}}
-	// mute says it by Receive alone.
-	mute         = mutant{open: deaf.open}
-	hangsOnClose = mutant{close: func(m *mutated, _ context.Context) error {
+	// omitsLossNotice reports a lost session only by an error from Receive.
+	omitsLossNotice = mutant{open: hidesSessionLoss.open}
+	hangsOnClose    = mutant{close: func(m *mutated, _ context.Context) error {
 		m.hang()
 		return m.Consumer.Close(context.Background())
 	}}

@@ -9,21 +9,21 @@ import (
 	"testing"
 )
 
-// recorder is a testing.TB whose failures fail nothing: the suite's own test
-// looks at them instead.
+// recorder is a testing.TB that records failures, skips and logs instead of reporting them, so that
+// a test can assert on what the suite reported.
 type recorder struct {
-	testing.TB // the real test's, for what a case only reads
+	testing.TB // the real test, for the methods that are not overridden
 
-	mu       sync.Mutex // guards what follows
-	texts    []string   // of failures
+	mu       sync.Mutex // guards the fields below
+	texts    []string   // failure messages
 	skips    []string
 	logs     []string
 	failed   bool
 	cleanups []func()
 }
 
-// recordRun runs the whole suite, or those of its rules that are named, on
-// recorders and returns these by rule. The recorder of the empty rule is that of the suite.
+// recordRun runs the named rules, or the whole suite if none is named, and returns one recorder per
+// rule. The suite's own recorder has the empty key.
 func recordRun(t testing.TB, f Fixture, only ...Rule) map[Rule]*recorder {
 	suite := &recorder{TB: t}
 	all := map[Rule]*recorder{"": suite}
@@ -39,7 +39,7 @@ func recordRun(t testing.TB, f Fixture, only ...Rule) map[Rule]*recorder {
 	return all
 }
 
-// do calls fn on a goroutine of its own, which FailNow may end.
+// do calls fn in a separate goroutine, because FailNow exits the goroutine that calls it.
 func (r *recorder) do(fn func()) {
 	done := make(chan struct{})
 	go func() {
@@ -117,7 +117,7 @@ func (r *recorder) Skipf(format string, args ...any) {
 	runtime.Goexit()
 }
 
-// failures are all failures as one text.
+// failures returns all failure messages, separated by newlines.
 func (r *recorder) failures() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()

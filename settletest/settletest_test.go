@@ -18,58 +18,62 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// sideBySide is how many recorded runs go on at once: they mostly wait.
-const sideBySide = 12
+// maxConcurrentRuns limits how many fixtures run concurrently. The runs spend most of their time
+// waiting.
+const maxConcurrentRuns = 12
 
-// record runs rules of several fixtures side by side.
+// record calls recordRun for the fixtures concurrently. only returns the rules to run for fixture
+// i.
 func record(t *testing.T, fixtures []Fixture, only func(i int) []Rule) []map[Rule]*recorder {
 	results := make([]map[Rule]*recorder, len(fixtures))
 	var all sync.WaitGroup
-	room := make(chan struct{}, sideBySide)
+	slots := make(chan struct{}, maxConcurrentRuns)
 	for i, f := range fixtures {
 		f.Parallel = true
 		all.Go(func() {
-			room <- struct{}{}
+			slots <- struct{}{}
 			results[i] = recordRun(t, f, only(i)...)
-			<-room
+			<-slots
 		})
 	}
 	all.Wait()
 	return results
 }
 
-// How long the suite waits for what a mutant never does. On a machine that is
-// so busy that a mutant fails for another reason it gets the patient one.
+// Deadlines for the suite. A mutant first runs with the short one. If it does not fail in the
+// expected way, as can happen on a busy machine, it runs again with the long one.
 const (
-	quick   = 2 * time.Second
-	patient = 30 * time.Second
+	shortDeadline = 2 * time.Second
+	longDeadline  = 30 * time.Second
 )
 
-// Every rule's case can fail: a source with one thing wrong breaks it by name.
-func TestABrokenSourceBreaksTheRule(t *testing.T) {
+// Each mutant has one bug. The suite must report the mutant's rule by name, with the expected
+// detail.
+func TestRules_FailBrokenSources(t *testing.T) {
 	fixtures := make([]Fixture, len(mutants))
 	for i, m := range mutants {
-		fixtures[i] = m.mutant.fixture(t, quick)
+		fixtures[i] = m.mutant.fixture(t, shortDeadline)
 	}
 	results := record(t, fixtures, func(i int) []Rule { return []Rule{mutants[i].rule} })
 	for i, m := range mutants {
-		t.Run(string(m.rule)+"/"+m.wrong, func(t *testing.T) {
+		t.Run(string(m.rule)+"/"+m.bug, func(t *testing.T) {
 			rule := fmt.Sprintf("broken rule %q: %s", m.rule, m.rule.Sentence())
 			failures := results[i][m.rule].failures()
-			if m.rule == RuleGoroutines { // which are found in another way if nothing runs beside
-				assert.Contains(t, failures, m.seen)
-				failures = recordRun(t, m.mutant.fixture(t, quick), m.rule)[m.rule].failures()
+			if m.rule == RuleGoroutines {
+				// Leaks are detected differently without Fixture.Parallel, so check both modes.
+				assert.Contains(t, failures, m.want)
+				failures = recordRun(t, m.mutant.fixture(t, shortDeadline), m.rule)[m.rule].failures()
 			}
-			if !strings.Contains(failures, rule) || !strings.Contains(failures, m.seen) {
-				failures = recordRun(t, m.mutant.fixture(t, patient), m.rule)[m.rule].failures()
+			if !strings.Contains(failures, rule) || !strings.Contains(failures, m.want) {
+				failures = recordRun(t, m.mutant.fixture(t, longDeadline), m.rule)[m.rule].failures()
 			}
 			assert.Contains(t, failures, rule)
-			assert.Contains(t, failures, m.seen)
+			assert.Contains(t, failures, m.want)
 		})
 	}
 }
 
-func TestEveryRuleIsProvedByABrokenSource(t *testing.T) {
+func TestRules_EachHasABrokenSource(t *testing.T) {
 	proved := make(map[Rule]bool)
 	for _, m := range mutants {
 		proved[m.rule] = true
@@ -79,30 +83,29 @@ func TestEveryRuleIsProvedByABrokenSource(t *testing.T) {
 	}
 }
 
-func TestEveryRuleHasACaseAndASentence(t *testing.T) {
+func TestRules_EachHasACaseAndASentence(t *testing.T) {
 	cases := cases()
 	seen := make(map[Rule]bool)
 	for _, r := range Rules() {
 		assert.NotNil(t, cases[r], "rule %q has no case", r)
 		assert.NotEmpty(t, r.Sentence(), "rule %q", r)
-		assert.False(t, seen[r], "rule %q stands twice", r)
+		assert.False(t, seen[r], "rule %q is listed twice", r)
 		seen[r] = true
 	}
 	assert.Len(t, cases, len(seen))
 	assert.Empty(t, Rule("of thumb").Sentence())
 }
 
-// A source that is right passes on the recorder as it would without.
-func TestAGoodSourcePasses(t *testing.T) {
-	f := mutant{}.fixture(t, patient)
+func TestRules_PassCorrectSource(t *testing.T) {
+	f := mutant{}.fixture(t, longDeadline)
 	for rule, r := range recordRun(t, f) {
 		assert.False(t, r.Failed(), "rule %q: %s", rule, r.failures())
 	}
 }
 
-// Sources of every shape pass, whatever their traits: the suite asks for
-// nothing that the contract does not.
-func TestGoodSourcesOfEveryShapePass(t *testing.T) {
+// Correct sources pass whatever their traits, because the suite requires nothing beyond the Source
+// contract.
+func TestRules_PassCorrectSourcesWithAnyTraits(t *testing.T) {
 	gap := func(reason string, rules ...Rule) map[Rule]string {
 		gaps := make(map[Rule]string)
 		for _, r := range rules {
@@ -170,7 +173,7 @@ func TestGoodSourcesOfEveryShapePass(t *testing.T) {
 	}
 	fixtures := make([]Fixture, len(shapes))
 	for i, c := range shapes {
-		fixtures[i] = c.mutant.fixture(t, patient)
+		fixtures[i] = c.mutant.fixture(t, longDeadline)
 		fixtures[i].Gaps = c.gaps
 		if c.unordered {
 			fixtures[i].Ordered = nil
@@ -185,8 +188,8 @@ func TestGoodSourcesOfEveryShapePass(t *testing.T) {
 	}
 }
 
-func TestGapsAreToldNotRun(t *testing.T) {
-	f := mutant{}.fixture(t, patient)
+func TestGaps_AreSkippedAndLogged(t *testing.T) {
+	f := mutant{}.fixture(t, longDeadline)
 	f.Gaps = map[Rule]string{RuleAck: "it forgets", RuleSever: "it cannot be severed"}
 	all := recordRun(t, f, RuleAck, RuleDrop)
 	assert.False(t, all[""].Failed())
@@ -199,7 +202,7 @@ func TestGapsAreToldNotRun(t *testing.T) {
 	assert.Contains(t, all[""].logs[0], "it cannot be severed")
 }
 
-func TestAFixtureThatIsWrongRunsNothing(t *testing.T) {
+func TestRun_InvalidFixtureRunsNoRule(t *testing.T) {
 	for _, c := range []struct {
 		change func(*Fixture)
 		want   string
@@ -211,7 +214,7 @@ func TestAFixtureThatIsWrongRunsNothing(t *testing.T) {
 		{func(f *Fixture) { f.Gaps = map[Rule]string{"of thumb": "why not"} }, `"of thumb", which does not exist`},
 		{func(f *Fixture) { f.Gaps = map[Rule]string{RuleAck: " "} }, `"ack" without a reason`},
 	} {
-		f := mutant{}.fixture(t, patient)
+		f := mutant{}.fixture(t, longDeadline)
 		c.change(&f)
 		all := recordRun(t, f, RuleAck)
 		assert.Contains(t, all[""].failures(), c.want)
@@ -219,31 +222,32 @@ func TestAFixtureThatIsWrongRunsNothing(t *testing.T) {
 	}
 }
 
-// What the queue lacks and the fixture does not name as a gap is a failure.
-func TestAQueueThatLacksSomethingFails(t *testing.T) {
-	for rule, lack := range map[Rule]func(*Queue){
+// A rule fails if it needs a field that the fixture leaves nil and the rule is not listed in Gaps.
+func TestRules_FailIfRequiredFieldIsNil(t *testing.T) {
+	for rule, unset := range map[Rule]func(*Queue){
 		RuleSever:        func(q *Queue) { q.Sever = nil },
 		RulePastCap:      func(q *Queue) { q.PublishAttempt = nil },
 		RuleTwoConsumers: func(q *Queue) { q.Second = nil },
 		RuleDeadLetter:   func(q *Queue) { q.DeadLetters = nil },
 	} {
-		f := mutant{}.fixture(t, patient)
-		whole := f.New
+		f := mutant{}.fixture(t, longDeadline)
+		newQueue := f.New
 		f.New = func(t testing.TB, spec Spec) *Queue {
-			q := whole(t, spec)
-			lack(q)
+			q := newQueue(t, spec)
+			unset(q)
 			return q
 		}
 		result := recordRun(t, f, rule)[rule]
 		assert.Contains(t, result.failures(), fmt.Sprintf("the rule %q needs Queue.", rule))
 	}
-	f := mutant{}.fixture(t, patient)
+	f := mutant{}.fixture(t, longDeadline)
 	f.Refused = nil
 	assert.Contains(t, recordRun(t, f, RuleRefuse)[RuleRefuse].failures(), "needs Fixture.Refused")
 }
 
-// A queue that cannot count is looked into with a last message.
-func TestAQueueThatCannotCount(t *testing.T) {
+// Without Queue.Remaining, the suite publishes a final message to check that the queue is empty.
+// That check must pass a correct source and fail one that ignores acks.
+func TestAckRule_WorksWithoutRemaining(t *testing.T) {
 	for name, c := range map[string]struct {
 		mutant mutant
 		broken bool
@@ -251,10 +255,10 @@ func TestAQueueThatCannotCount(t *testing.T) {
 		"right":            {mutant: mutant{}},
 		"acks are ignored": {mutant: mutants[0].mutant, broken: true},
 	} {
-		f := c.mutant.fixture(t, quick)
-		whole := f.New
+		f := c.mutant.fixture(t, shortDeadline)
+		newQueue := f.New
 		f.New = func(t testing.TB, spec Spec) *Queue {
-			q := whole(t, spec)
+			q := newQueue(t, spec)
 			q.Remaining = nil
 			return q
 		}
@@ -263,19 +267,20 @@ func TestAQueueThatCannotCount(t *testing.T) {
 	}
 }
 
-// A source may be so slow that a delay is over before the drain begins that was to meet it. That breaks no rule.
-func TestADelayThatIsOverBeforeTheDrainBreaksNoRule(t *testing.T) {
+// The source holds back an ack until the delayed retry has been redelivered, so the delay ends
+// before the drain starts. A source that is merely this slow must pass.
+func TestDrainRule_PassesIfDelayEndsBeforeDrain(t *testing.T) {
 	again := make(chan struct{})
-	cameAgain := sync.OnceFunc(func() { close(again) })
+	markRedelivered := sync.OnceFunc(func() { close(again) })
 	slow := mutant{
 		delay: settle.DelayBySource,
 		arrive: func(_ *mutated, d *settle.Delivery) {
 			if d.Attempt == 2 {
-				cameAgain()
+				markRedelivered()
 			}
 		},
 		settled: func(m *mutated, s *settle.Settlement) {
-			if s.Verdict.Action == settle.ActionAck { // which the case waits for
+			if s.Verdict.Action == settle.ActionAck { // the case waits for this ack before it drains
 				select {
 				case <-again:
 				case <-m.over.Done():
@@ -283,12 +288,13 @@ func TestADelayThatIsOverBeforeTheDrainBreaksNoRule(t *testing.T) {
 			}
 		},
 	}
-	r := recordRun(t, slow.fixture(t, patient), RuleDrainHolds)[RuleDrainHolds]
+	r := recordRun(t, slow.fixture(t, longDeadline), RuleDrainHolds)[RuleDrainHolds]
 	assert.False(t, r.Failed(), r.failures())
 }
 
-// The contract lets a settlement fail and be asked for again. A source that does so with each breaks no rule.
-func TestASettlementThatTakesTwoTriesBreaksNoRule(t *testing.T) {
+// The source fails the first try of every settlement. The contract allows that, so the suite must
+// try again and pass.
+func TestRules_PassSourceThatSettlesOnSecondTry(t *testing.T) {
 	var tried sync.Map
 	slow := mutant{settle: func(m *mutated, ctx context.Context, batch []settle.Settlement) {
 		for i := range batch {
@@ -300,23 +306,24 @@ func TestASettlementThatTakesTwoTriesBreaksNoRule(t *testing.T) {
 		}
 	}}
 	for _, rule := range []Rule{RuleSettleEach, RuleReceiveRoom} {
-		r := recordRun(t, slow.fixture(t, patient), rule)[rule]
+		r := recordRun(t, slow.fixture(t, longDeadline), rule)[rule]
 		assert.False(t, r.Failed(), r.failures())
 	}
 }
 
-// A broker that sends one retry to two consumers is borne with if its fixture says so, and not for ever.
-func TestEchoesAreBorneWithTwice(t *testing.T) {
+// An echo is one retry that the broker delivers to both consumers. The suite tolerates echoes only
+// if Fixture.Echoes is set, and then at most twice.
+func TestTwoConsumersRule_ToleratesTwoDeclaredEchoes(t *testing.T) {
 	// echoing makes a queue whose two consumers each get every message, as a second attempt.
 	echoing := func(t testing.TB, spec Spec) *Queue {
 		var both sync.WaitGroup
 		both.Add(2)
-		f := mutant{verdict: func(m *mutated, _ *settle.Settlement) { // neither is done before the other has begun
+		f := mutant{verdict: func(m *mutated, _ *settle.Settlement) { // wait until both consumers are settling
 			if !m.once.Swap(true) {
 				both.Done()
 			}
 			both.Wait()
-		}}.fixture(t, patient)
+		}}.fixture(t, longDeadline)
 		q := f.New(t, spec)
 		other := f.New(t, spec)
 		q.Second = other.Source
@@ -329,14 +336,14 @@ func TestEchoesAreBorneWithTwice(t *testing.T) {
 		return q
 	}
 	for _, c := range []struct {
-		said   bool
-		echoes int // in so many queues
-		broken bool
+		declared bool // Fixture.Echoes
+		echoes   int  // the number of queues that echo
+		broken   bool
 	}{{false, 1, true}, {true, 2, false}, {true, 3, true}} {
-		good := mutant{}.fixture(t, patient)
+		good := mutant{}.fixture(t, longDeadline)
 		made := 0
 		f := good
-		f.Echoes = c.said
+		f.Echoes = c.declared
 		f.New = func(t testing.TB, spec Spec) *Queue {
 			made++
 			if made <= c.echoes {
@@ -350,7 +357,7 @@ func TestEchoesAreBorneWithTwice(t *testing.T) {
 }
 
 func TestGaps_CountedReleasesImplyRestarts(t *testing.T) {
-	f := countsReleases.fixture(t, patient)
+	f := countsReleases.fixture(t, longDeadline)
 	f.Gaps = map[Rule]string{RuleReleaseFree: "every return counts"}
 	all := recordRun(t, f, RuleRestarts)
 	require.Len(t, all[RuleRestarts].skips, 1)

@@ -50,7 +50,8 @@ func TestActions_ChangeOnlyTheSelectedJobs(t *testing.T) {
 	}
 }
 
-// More than 1,000 matches are bounded by their arrival instead of their ids.
+// selectionSizes covers both kinds of bulk selection: up to 1,000 matches are selected by ID, and
+// more than that by arrival time.
 var selectionSizes = []int{3, 1010}
 
 func TestBulkAction_LeavesLaterJobs(t *testing.T) {
@@ -187,6 +188,8 @@ func TestReadOnly_IsEnforcedOnTheServer(t *testing.T) {
 	assert.Equal(t, 1, d.count(sqlq.JobScheduled))
 }
 
+// Only one of two replicas runs the redrive. Behind a load balancer, the progress page and Stop must
+// still reach that replica. The other replica cannot stop the redrive, but can show its result.
 func TestProgress_BehindALoadBalancer(t *testing.T) {
 	t.Parallel()
 	s := serve(t, settleui.Options{}, "a", "a", "a")
@@ -200,7 +203,7 @@ func TestProgress_BehindALoadBalancer(t *testing.T) {
 		}
 		return nil
 	}
-	close(s.ill)
+	close(s.healthy)
 	var requests atomic.Int64
 	balanced := &visitor{t: t, page: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		[]http.Handler{s.page, other, other}[(requests.Add(1)-1)%3].ServeHTTP(w, r)

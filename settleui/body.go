@@ -11,15 +11,15 @@ import (
 
 const (
 	maxShown = display.Limit // bytes of a body that are shown
-	maxHex   = 4 << 10       // of one that is no text
+	maxHex   = 4 << 10       // bytes of a binary body that are shown
 )
 
-// body is a body to read. Nothing in it is interpreted.
+// body is a message body prepared for display. Its content is never interpreted as markup.
 type body struct {
 	Kind string // JSON, text, bytes
 	Text string
 	Size string
-	Cut  bool // there is more
+	Cut  bool // the body is longer than Text shows
 }
 
 func readBody(b []byte) body {
@@ -40,7 +40,7 @@ func readBody(b []byte) body {
 	return shown
 }
 
-// isText reports whether b is text, but for a character that was cut off at its end.
+// isText reports whether b is text. It ignores a character that was truncated at the end of b.
 func isText(b []byte) bool {
 	for len(b) > 0 {
 		r, n := utf8.DecodeRune(b)

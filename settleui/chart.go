@@ -8,7 +8,7 @@ import (
 	"github.com/settlemq/settle/sqlq/control"
 )
 
-// A chart is drawn on a field of this size, which the browser stretches.
+// Charts are drawn in a coordinate system of this size, which the browser scales.
 const (
 	chartWidth  = 600
 	chartHeight = 100

@@ -15,7 +15,7 @@ import (
 )
 
 // Mount the UI behind your own authentication, before the runtime runs. Here every user who is
-// logged in may look, and only "admin" may pause, redrive and delete.
+// logged in can view the pages, and only "admin" may pause, redrive and delete.
 func ExampleNew() {
 	var broker settlemem.Broker
 	rt := &settle.Runtime{}

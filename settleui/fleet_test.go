@@ -68,7 +68,7 @@ func TestHistory_ShowsOtherProcessesByTypeAndPeriod(t *testing.T) {
 
 		overview := v.open("")
 		assert.Regexp(t, `orders Backlog of \d+, reported .* empty in about 5 min of orders active`, overview.text())
-		page := overview.follow("History of orders") // the evidence of the new dead letters
+		page := overview.follow("History of orders") // the link in the alert about new dead letters
 		assert.Regexp(t, `Trend empty in about 5 min .* Busy workers 1 of 1`, page.text())
 		assert.Regexp(t, `Mean time <b>charge \d\d 0 0 0 1 s refund 0 0 0 2 1 s`, page.text())
 		assert.Regexp(t, `aria-label="Jobs in the last hour: \d\d completed, 0 snoozed, 0 retried, 2 dead."`, page.html)

@@ -22,7 +22,8 @@ import (
 	"github.com/settlemq/settle/settleui"
 )
 
-func TestLettersStandByTheirReason(t *testing.T) {
+// Causes that differ only in an order number form one group. Different status codes do not.
+func TestDeadLetters_AreGroupedByCause(t *testing.T) {
 	t.Parallel()
 	s := serve(t, settleui.Options{}, "order 48151: no stock", "order 48152: no stock", "the endpoint refuses it: 404", "the endpoint refuses it: 422", "same", "same")
 	_, view := s.get(dead())
@@ -33,13 +34,13 @@ func TestLettersStandByTheirReason(t *testing.T) {
 	} {
 		assert.Contains(t, view, want)
 	}
-	assert.Less(t, strings.Index(view, "same"), strings.Index(view, "no stock"), "the last to die come first")
+	assert.Less(t, strings.Index(view, "same"), strings.Index(view, "no stock"), "the newest dead letters must come first")
 }
 
-func TestLettersAreSentBack(t *testing.T) {
+func TestRedrive_ByCauseByIDOrAll(t *testing.T) {
 	t.Parallel()
 	s := serve(t, settleui.Options{}, "order 48151: no stock", "order 48152: no stock", "no stock", "b", "c")
-	close(s.ill)
+	close(s.healthy)
 	left := func() (ids []string) {
 		for _, m := range s.Queue("orders.dead").Messages() {
 			ids = append(ids, m.ID)
@@ -47,7 +48,7 @@ func TestLettersAreSentBack(t *testing.T) {
 		return ids
 	}
 	assert.Contains(t, s.finish(dead("reason", "no stock"), "send back"), "1 dead letter redriven")
-	assert.Equal(t, []string{"m0", "m1", "m3", "m4"}, left(), "a reason is no part of another")
+	assert.Equal(t, []string{"m0", "m1", "m3", "m4"}, left(), "a cause must match in full, not as a substring")
 	assert.Contains(t, s.finish(dead("reason", "order …: no stock"), "send back"), "2 dead letters redriven")
 	assert.Equal(t, []string{"m3", "m4"}, left())
 
@@ -58,10 +59,10 @@ func TestLettersAreSentBack(t *testing.T) {
 	assert.Contains(t, view, "no longer a dead letter")
 
 	assert.Contains(t, s.finish(dead(), "send back"), "No dead letters")
-	s.shows("", "5 completed")
+	s.awaitText("", "5 completed")
 }
 
-func TestLettersAreDeleted(t *testing.T) {
+func TestDelete_ByCause(t *testing.T) {
 	t.Parallel()
 	s := serve(t, settleui.Options{}, "a", "a", "b")
 	assert.Contains(t, s.finish(dead("reason", "a"), "delete"), "2 dead letters deleted")
@@ -69,8 +70,8 @@ func TestLettersAreDeleted(t *testing.T) {
 	assert.Zero(t, s.Queue("orders").Len())
 }
 
-// What cannot be sent stays, and the page says why.
-func TestLettersThatStay(t *testing.T) {
+// Publishing fails for two of three dead letters. Those two stay, and the page shows the error.
+func TestRedrive_KeepsAndReportsFailures(t *testing.T) {
 	t.Parallel()
 	s := serve(t, settleui.Options{}, "a", "a", "b")
 	s.FailPublish = func(_ string, m settle.Message) error {
@@ -79,7 +80,7 @@ func TestLettersThatStay(t *testing.T) {
 		}
 		return nil
 	}
-	close(s.ill)
+	close(s.healthy)
 	view := s.finish(dead(), "send back")
 	assert.Contains(t, view, "1 dead letter redriven")
 	assert.Contains(t, view, "2 dead letters could not be redriven:")
@@ -87,27 +88,28 @@ func TestLettersThatStay(t *testing.T) {
 	assert.Equal(t, 2, s.Queue("orders.dead").Len())
 }
 
-// Long work goes on by itself: the page shows how far it is, and stops it.
-func TestProgress(t *testing.T) {
+// A redrive of three dead letters blocks on the second. Meanwhile the page shows its progress and
+// rejects another operation. After Stop, the third dead letter is not redriven.
+func TestProgress_ShowsAndStopsRunningOperation(t *testing.T) {
 	t.Parallel()
 	s := serve(t, settleui.Options{}, "a", "a", "a")
 	reached := make(chan struct{})
-	goOn := make(chan struct{})
+	proceed := make(chan struct{})
 	s.FailPublish = func(_ string, m settle.Message) error {
 		if m.ID == "m1" {
 			close(reached)
-			<-goOn
+			<-proceed
 		}
 		return nil
 	}
-	close(s.ill)
+	close(s.healthy)
 	s.press(dead(), "send back")
 	<-reached
 	_, view := s.get(dead("work", ""))
 	assert.Contains(t, view, "1 dead letter redriven so far")
 	assert.Equal(t, http.StatusConflict, s.do(post(dead(), "delete")).Code)
-	assert.Contains(t, s.press(dead(), "stop"), "In progress", "it ends as soon as it can")
-	close(goOn)
+	assert.Contains(t, s.press(dead(), "stop"), "In progress", "the operation runs until the blocked publish returns")
+	close(proceed)
 	require.Eventually(t, func() bool {
 		code, _ := s.get(dead("work", ""))
 		return code == http.StatusSeeOther
@@ -120,8 +122,7 @@ func TestProgress(t *testing.T) {
 
 const markup = `<script>alert(1)</script><img src=x onerror=alert(2)>"'` + "`{{.}}"
 
-// Who decides about a letter sees what kind of message it is, and what it belongs to.
-func TestALetterIsShownWithAllItHas(t *testing.T) {
+func TestDeadLetter_PageShowsAllMessageFields(t *testing.T) {
 	t.Parallel()
 	s := serve(t, settleui.Options{}, "a")
 	require.NoError(t, s.Queue("orders.dead").Publish(t.Context(), settle.Message{
@@ -133,8 +134,8 @@ func TestALetterIsShownWithAllItHas(t *testing.T) {
 	}
 }
 
-// Nothing that comes with a message is interpreted: not in a body, a header, a key, an ID or a cause.
-func TestMarkupIsText(t *testing.T) {
+// HTML in a body, header, key, ID or cause is escaped. The raw body is served only as a download.
+func TestDeadLetters_MarkupIsEscaped(t *testing.T) {
 	t.Parallel()
 	s := serve(t, settleui.Options{}, "a")
 	require.NoError(t, s.Queue("orders.dead").Publish(t.Context(), settle.Message{
@@ -153,7 +154,7 @@ func TestMarkupIsText(t *testing.T) {
 	assert.Contains(t, w.Header().Get("Content-Disposition"), "attachment")
 }
 
-func TestManyLettersComeInPages(t *testing.T) {
+func TestDeadLetters_ArePaginated(t *testing.T) {
 	t.Parallel()
 	const total = 1203
 	s := serve(t, settleui.Options{})
@@ -163,7 +164,7 @@ func TestManyLettersComeInPages(t *testing.T) {
 			ID: fmt.Sprint("m", i), Headers: settle.Headers{settle.HeaderDeadCause: cause},
 		}))
 	}
-	further := regexp.MustCompile(`<a href="([^"]*)">Older`)
+	olderLink := regexp.MustCompile(`<a href="([^"]*)">Older`)
 	for query, want := range map[string][]string{
 		dead():                {"500 dead letters of 1,203", "500 dead letters of 1,203", "203 dead letters of 1,203"},
 		dead("reason", "odd"): {"500 dead letters. ", "101 dead letters. "},
@@ -171,7 +172,7 @@ func TestManyLettersComeInPages(t *testing.T) {
 		for i, text := range want {
 			_, view := s.get(query)
 			assert.Contains(t, view, text)
-			next := further.FindStringSubmatch(view)
+			next := olderLink.FindStringSubmatch(view)
 			if i == len(want)-1 {
 				assert.Nil(t, next)
 				break
@@ -183,25 +184,26 @@ func TestManyLettersComeInPages(t *testing.T) {
 	assert.Contains(t, s.finish(dead("reason", "odd"), "delete"), "601 dead letters deleted")
 }
 
-// slow is a source whose server does not answer a look at its dead letters.
-type slow struct{ *settlemem.Queue }
+// unresponsiveSource is a source whose dead-letter reads block until their context ends.
+type unresponsiveSource struct{ *settlemem.Queue }
 
-func (s slow) DeadLetters(name string) deadletter.Queue { return silent{s.Queue.DeadLetters(name)} }
+func (s unresponsiveSource) DeadLetters(name string) deadletter.Queue {
+	return unresponsiveLetters{s.Queue.DeadLetters(name)}
+}
 
-type silent struct{ deadletter.Queue }
+type unresponsiveLetters struct{ deadletter.Queue }
 
-func (silent) Walk(ctx context.Context, _ deadletter.Query, _ func(*deadletter.Letter) deadletter.Action) error {
+func (unresponsiveLetters) Walk(ctx context.Context, _ deadletter.Query, _ func(*deadletter.Letter) deadletter.Action) error {
 	<-ctx.Done()
 	return ctx.Err()
 }
 
-// No view waits for ever for a server.
-func TestAViewEndsWithoutAnAnswer(t *testing.T) {
+func TestDeadLetters_PagesTimeOutIfBrokerHangs(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var broker settlemem.Broker
 		rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
-		rt.Handle(slow{broker.Queue("orders")}, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{DeadLetter: "orders.dead"})
+		rt.Handle(unresponsiveSource{broker.Queue("orders")}, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{DeadLetter: "orders.dead"})
 		s := &service{t: t, page: settleui.New(rt, settleui.Options{})}
 		for _, query := range []string{dead(), dead("reason", "a"), dead("letter", "1")} {
 			code, _ := s.get(query)

@@ -82,12 +82,14 @@ func TestList_FiltersAndPages(t *testing.T) {
 	check("dead")
 }
 
-// hurried is a table whose searches run out of time on their first page.
-type hurried struct{ sqlq.Browser }
+// timingOutTable is a table whose searches time out on their first page.
+type timingOutTable struct{ sqlq.Browser }
 
-func (h hurried) WithQueue(name string) sqlq.Browser { return hurried{h.Browser.WithQueue(name)} }
+func (h timingOutTable) WithQueue(name string) sqlq.Browser {
+	return timingOutTable{h.Browser.WithQueue(name)}
+}
 
-func (h hurried) Jobs(ctx context.Context, q sqlq.JobQuery) (sqlq.JobPage, error) {
+func (h timingOutTable) Jobs(ctx context.Context, q sqlq.JobQuery) (sqlq.JobPage, error) {
 	if q.After != "" {
 		return h.Browser.Jobs(ctx, q)
 	}
@@ -102,7 +104,7 @@ func TestList_SearchThatStoppedEarlyCanContinue(t *testing.T) {
 	t.Parallel()
 	d := newDatabase(t)
 	d.publish(3, settle.Message{Body: []byte("needle")})
-	page := d.standalone(settleui.Options{Tables: []sqlq.Browser{hurried{d.emails}}}).open(d.at("state", "ready", "text", "needle"))
+	page := d.standalone(settleui.Options{Tables: []sqlq.Browser{timingOutTable{d.emails}}}).open(d.at("state", "ready", "text", "needle"))
 	assert.Contains(t, page.text(), "The search stopped early")
 	assert.NotContains(t, page.text(), "Nothing matches")
 	assert.Len(t, page.follow("Continue the search").ids(), 2)

@@ -28,8 +28,11 @@ func replicaOf(t *testing.T, queues ...*engine.Queue) *visitor {
 	return &visitor{t: t, page: settleui.New(rt, settleui.Options{Logger: new(logBuffer).logger()})}
 }
 
-// cancelsOnlyItsOwn cancels a's job with a link of one replica, on a replica that has another order.
-func cancelsOnlyItsOwn(t *testing.T, a, b *engine.Queue) {
+// checkLinksIdentifyQueue takes two queues with the same Name. It follows the link to a on one
+// replica, and cancels the job on a replica that registered the queues in reverse order. Only the
+// job in a may be cancelled. It then checks that an older link, which has only the Name, works
+// unless it is ambiguous.
+func checkLinksIdentifyQueue(t *testing.T, a, b *engine.Queue) {
 	for _, q := range []*engine.Queue{a, b} {
 		require.NoError(t, q.CreateTable(t.Context()))
 		require.NoError(t, q.Publish(t.Context(), settle.Message{}))
@@ -73,7 +76,7 @@ func TestAddress_IdentifiesTheSchema(t *testing.T) {
 		queues = append(queues, engine.NewQueue(db.Database(), table))
 		boxes = append(boxes, outbox.New(db, box, outbox.Options{}))
 	}
-	cancelsOnlyItsOwn(t, queues[0], queues[1])
+	checkLinksIdentifyQueue(t, queues[0], queues[1])
 
 	ctl := control.New(db, control.Options{})
 	require.NoError(t, ctl.CreateTable(t.Context()))
@@ -99,5 +102,5 @@ func TestAddress_IdentifiesTheControlName(t *testing.T) {
 		table.ControlName = name
 		queues = append(queues, engine.NewQueue(d.Database(), table))
 	}
-	cancelsOnlyItsOwn(t, queues[0], queues[1])
+	checkLinksIdentifyQueue(t, queues[0], queues[1])
 }

@@ -14,6 +14,8 @@ import (
 	"github.com/settlemq/settle/sqlq/schedule"
 )
 
+// Changing an entry's interval leaves its old row in the table. That row must not be reported as
+// overdue.
 func TestOverview_IgnoresTheFormerTimesOfASchedule(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

@@ -9,13 +9,14 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// The page remembers the last minutes in slots of time.
+// The charts cover the last few minutes, divided into time slots of equal length.
 const (
 	slotLength = 10 * time.Second
 	slotCount  = 60
 )
 
-// recorder is the observer that counts for the charts. It needs no goroutine: a slot is made anew when its time comes.
+// recorder is the observer that collects the data for the charts. It needs no goroutine, because an
+// outdated slot is reset when it is next used.
 type recorder struct {
 	sources sync.Map // of *history, by the source's name
 }
@@ -47,13 +48,13 @@ func (r *recorder) last(source string, now time.Time) []slot {
 	return new(history).last(now)
 }
 
-// history is what became of the deliveries of one source.
+// history holds the recent outcomes and handler durations of one source.
 type history struct {
 	mu    sync.Mutex // guards slots
 	slots [slotCount]slot
 }
 
-// slot is a stretch of time of the length slotLength.
+// slot holds the measurements of one interval of slotLength.
 type slot struct {
 	number                   int64 // since 1970
 	handled, retried, failed int
@@ -73,7 +74,7 @@ func (h *history) add(now time.Time, s settle.Settled) {
 	}
 	switch {
 	case s.Verdict.Action == settle.ActionRelease:
-	case s.Err != nil, s.Verdict.Action == settle.ActionRetry: // both come again
+	case s.Err != nil, s.Verdict.Action == settle.ActionRetry: // the message is redelivered in both cases
 		in.retried++
 	case s.Verdict.Action == settle.ActionSnooze:
 		in.snoozed++
@@ -101,7 +102,8 @@ func (h *history) last(now time.Time) []slot {
 	return all
 }
 
-// spread counts durations by classes, four to each doubling, from 16 µs to more than an hour.
+// spread is a histogram of durations from 16 µs to more than an hour, with four buckets per
+// doubling.
 type spread [4 * 29]uint32
 
 func (s *spread) add(d time.Duration) { s[classOf(d)]++ }
@@ -112,7 +114,8 @@ func (s *spread) merge(other *spread) {
 	}
 }
 
-// under returns the time that the given part of the durations stays under; 0 if there are none.
+// under returns a quantile of the durations, such as the median for 0.5. It returns 0 if the
+// histogram is empty.
 func (s *spread) under(part float64) time.Duration {
 	total := 0
 	for _, n := range s {
@@ -127,14 +130,15 @@ func (s *spread) under(part float64) time.Duration {
 	return 0
 }
 
-// classOf returns the class of a duration: its highest bit, and the two that follow it.
+// classOf returns the bucket of a duration, which is given by its highest bit and the next two
+// bits.
 func classOf(d time.Duration) int {
 	us := max(uint64(d.Microseconds()), 16)
 	top := bits.Len64(us) - 1
 	return min(4*(top-4)+int(us>>(top-2)&3), len(spread{})-1)
 }
 
-// endOf returns where a class ends.
+// endOf returns the upper bound of a bucket.
 func endOf(class int) time.Duration {
 	return time.Duration((4+class%4+1)<<(class/4+2)) * time.Microsecond
 }

@@ -39,7 +39,7 @@ func TestReleased_Routes(t *testing.T) {
 	}
 	assert.Equal(t, http.StatusOK, s.do(httptest.NewRequest(http.MethodHead, "/", nil)).Code)
 
-	close(s.ill)
+	close(s.healthy)
 	s.press(source, "pause")
 	assert.True(t, s.sub.Status().PauseAsked)
 	s.press(source, "resume")

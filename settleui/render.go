@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// The page is made here, by html/template, from files that the program has in it.
+// Pages are rendered on the server by html/template, from embedded files.
 //
 //go:embed page
 var files embed.FS
@@ -24,14 +24,14 @@ var views = template.Must(template.New("").Funcs(template.FuncMap{
 	"version": func() string { return version },
 }).ParseFS(files, "page/*.html"))
 
-// assets are what the page loads, by name, and their types.
+// assets maps the name of each static file to its content type.
 var assets = map[string]string{
 	"style.css": "text/css; charset=utf-8",
 	"script.js": "text/javascript; charset=utf-8",
 	"icon.svg":  "image/svg+xml",
 }
 
-// version changes with the assets: a browser keeps them under it.
+// version changes whenever the assets do. It is their cache key in the browser.
 var version = func() string {
 	sum := sha256.New()
 	for _, name := range []string{"style.css", "script.js", "icon.svg"} {
@@ -57,7 +57,7 @@ func serveAsset(w http.ResponseWriter, r *http.Request, name string) {
 	_, _ = w.Write(data)
 }
 
-// frame is what is the same around every view.
+// frame holds the data of the layout that all pages share.
 type frame struct {
 	Title, Heading string
 	Host           string
@@ -84,7 +84,7 @@ func (h *handler) frame(heading string, r *http.Request) frame {
 	return f
 }
 
-// render writes a view, whole or not at all.
+// render writes a page. It never sends a partly rendered page.
 func (h *handler) render(w http.ResponseWriter, status int, name string, view any) {
 	var page bytes.Buffer
 	if err := views.ExecuteTemplate(&page, name, view); err != nil {
@@ -97,7 +97,7 @@ func (h *handler) render(w http.ResponseWriter, status int, name string, view an
 	_, _ = page.WriteTo(w)
 }
 
-// message is the view of something that cannot be.
+// message is a page that shows an error.
 type message struct {
 	frame
 	Text string

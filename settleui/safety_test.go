@@ -18,7 +18,7 @@ import (
 	"github.com/settlemq/settle/settleui"
 )
 
-// idle serves the UI of a runtime that does not run.
+// idle returns the UI of a runtime that has one subscription and is never started.
 func idle(t *testing.T, source settle.Source, deadLetter string, o settleui.Options) *service {
 	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
 	rt.Handle(source, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{DeadLetter: deadLetter})
@@ -41,22 +41,22 @@ func TestDeadLetters_LiveQueueIsNotDeleted(t *testing.T) {
 	assert.Contains(t, s.finish(dead(), "delete"), "1 dead letter deleted")
 }
 
-// previewed is a source that fails the test if whole bodies are requested.
-type previewed struct {
+// previewOnlySource is a source that fails the test if whole bodies are requested.
+type previewOnlySource struct {
 	*settlemem.Queue
 	t *testing.T
 }
 
-func (p previewed) DeadLetters(name string) deadletter.Queue {
-	return previewedLetters{p.Queue.DeadLetters(name), p.t}
+func (p previewOnlySource) DeadLetters(name string) deadletter.Queue {
+	return previewOnlyLetters{p.Queue.DeadLetters(name), p.t}
 }
 
-type previewedLetters struct {
+type previewOnlyLetters struct {
 	deadletter.Queue
 	t *testing.T
 }
 
-func (p previewedLetters) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
+func (p previewOnlyLetters) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
 	assert.Positive(p.t, query.Preview)
 	return p.Queue.Walk(ctx, query, visit)
 }
@@ -65,8 +65,8 @@ func TestDeadLetters_ListAsksOnlyForPreviews(t *testing.T) {
 	t.Parallel()
 	var broker settlemem.Broker
 	require.NoError(t, broker.Queue("orders.dead").Publish(t.Context(), settle.Message{Body: []byte(strings.Repeat("é", 1<<20))}))
-	s := idle(t, previewed{broker.Queue("orders"), t}, "orders.dead", settleui.Options{})
-	s.shows(dead(), "ééé…")
+	s := idle(t, previewOnlySource{broker.Queue("orders"), t}, "orders.dead", settleui.Options{})
+	s.awaitText(dead(), "ééé…")
 	assert.Contains(t, s.finish(dead("reason", ""), "delete"), "1 dead letter deleted")
 }
 
@@ -107,7 +107,7 @@ func TestPost_BehindProxyThatDropsThePort(t *testing.T) {
 func TestQueues_ShowsPercentiles(t *testing.T) {
 	t.Parallel()
 	s := serve(t, settleui.Options{}, "a")
-	s.shows("", ">1 dead</span>")
+	s.awaitText("", ">1 dead</span>")
 	_, view := s.get("")
 	assert.Regexp(t, `>p50 <?[\d.]+ m?s<`, html.UnescapeString(view))
 	assert.Contains(t, view, "<h1>Queues</h1>")

@@ -32,22 +32,24 @@ const tick = time.Millisecond
 
 var timeout = services.Patience(30 * time.Second)
 
-// service is a runtime with one registration, whose messages die with their body as the cause while it is ill, and its page.
+// service is a runtime with one subscription to the queue "orders", and its UI. The handler
+// dead-letters each message, with the body as the cause, until healthy is closed.
 type service struct {
 	settlemem.Broker
-	t    *testing.T
-	sub  *settle.Subscription
-	page http.Handler
-	ill  chan struct{} // closed: it is well
+	t       *testing.T
+	sub     *settle.Subscription
+	page    http.Handler
+	healthy chan struct{} // close it to make the handler ack
 }
 
+// serve starts a service with one dead letter per cause. The message IDs are m0, m1 and so on.
 func serve(t *testing.T, o settleui.Options, causes ...string) *service {
 	t.Helper()
-	s := &service{t: t, ill: make(chan struct{})}
+	s := &service{t: t, healthy: make(chan struct{})}
 	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
 	s.sub = rt.Handle(s.Queue("orders"), func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		select {
-		case <-s.ill:
+		case <-s.healthy:
 			return settle.Ack()
 		default:
 			return settle.DeadLetter(errors.New(string(d.Body)))
@@ -69,7 +71,7 @@ func serve(t *testing.T, o settleui.Options, causes ...string) *service {
 	return s
 }
 
-// get returns a view by its query, and what it answers.
+// get requests the page with the given query and returns its status code and HTML.
 func (s *service) get(query string) (int, string) {
 	s.t.Helper()
 	w := s.do(httptest.NewRequest(http.MethodGet, "/settle"+query, nil))
@@ -82,6 +84,7 @@ func (s *service) do(r *http.Request) *httptest.ResponseRecorder {
 	return w
 }
 
+// post returns a same-origin form submission of the action do.
 func post(query, do string) *http.Request {
 	r := httptest.NewRequest(http.MethodPost, "/settle"+query, strings.NewReader(url.Values{"do": {do}}.Encode()))
 	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
@@ -89,8 +92,9 @@ func post(query, do string) *http.Request {
 	return r
 }
 
-// shows waits until a view has a text: what was settled is counted a moment later.
-func (s *service) shows(query, text string) {
+// awaitText waits until a page contains text. The counts are updated shortly after a message is
+// settled.
+func (s *service) awaitText(query, text string) {
 	s.t.Helper()
 	require.Eventually(s.t, func() bool {
 		_, view := s.get(query)
@@ -98,7 +102,7 @@ func (s *service) shows(query, text string) {
 	}, timeout, tick, "%q in %q", text, query)
 }
 
-// press sends a form and returns the view that it leads to.
+// press submits the action do, follows the redirect and returns the HTML of that page.
 func (s *service) press(query, do string) string {
 	s.t.Helper()
 	w := s.do(post(query, do))
@@ -109,7 +113,8 @@ func (s *service) press(query, do string) string {
 	return view
 }
 
-// finish is press for work on dead letters: it waits for the end of the work, and returns the list.
+// finish submits an action on dead letters, waits for the operation to end and returns the HTML of
+// the dead-letter list.
 func (s *service) finish(query, do string) string {
 	s.t.Helper()
 	s.press(query, do)
@@ -121,7 +126,8 @@ func (s *service) finish(query, do string) string {
 	return view
 }
 
-// dead is the address of the dead letters, with more of a query.
+// dead returns the query of the dead-letter page of "orders", extended by pairs of parameters and
+// values.
 func dead(more ...string) string {
 	q := url.Values{"source": {orders}}
 	for i := 0; i < len(more); i += 2 {
@@ -130,10 +136,10 @@ func dead(more ...string) string {
 	return "?" + q.Encode()
 }
 
-func TestTheFirstView(t *testing.T) {
+func TestOverview_ShowsQueueAndCounts(t *testing.T) {
 	t.Parallel()
 	s := serve(t, settleui.Options{Title: "Shop"}, "a", "b")
-	s.shows("", ">2 dead</span>")
+	s.awaitText("", ">2 dead</span>")
 	code, view := s.get("")
 	assert.Equal(t, http.StatusOK, code)
 	for _, want := range []string{"Shop", `>orders <span class="chip">`, "open", "0 completed", "<dt>In flight here</dt><dd>0<", ">Ready<", ">2<span class=\"unseen\"> dead letters of"} {
@@ -143,19 +149,20 @@ func TestTheFirstView(t *testing.T) {
 	assert.Equal(t, http.StatusNotFound, code)
 }
 
-// partly is a source that tells no more than Pulsar does.
-type partly struct{ *settlemem.Queue }
+// backlogOnly is a source that reports only the size of its backlog, as Pulsar does.
+type backlogOnly struct{ *settlemem.Queue }
 
-func (partly) Depth(context.Context, string) (settle.Depth, error) {
+func (backlogOnly) Depth(context.Context, string) (settle.Depth, error) {
 	return settle.Depth{Unsettled: new(1234)}, nil
 }
 
-// What a server does not tell is not shown as 0.
-func TestDepthsThatAreNotTold(t *testing.T) {
+// Queue a reports only its backlog, and queue b reports no depth. The overview must not show the
+// unknown figures as 0.
+func TestOverview_OmitsUnreportedDepths(t *testing.T) {
 	t.Parallel()
 	var broker settlemem.Broker
 	var rt settle.Runtime
-	rt.Handle(partly{broker.Queue("a")}, nil, settle.Options{})
+	rt.Handle(backlogOnly{broker.Queue("a")}, nil, settle.Options{})
 	rt.Handle(struct{ settle.Source }{broker.Queue("b")}, nil, settle.Options{})
 	w := httptest.NewRecorder()
 	settleui.New(&rt, settleui.Options{}).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/", nil))
@@ -165,8 +172,9 @@ func TestDepthsThatAreNotTold(t *testing.T) {
 	assert.NotContains(t, w.Body.String(), "<dt>Ready")
 }
 
-// Whoever mounts the page strips a prefix or does not, and a proxy before it may have another: only the query counts.
-func TestAddressesHoldUnderAnyPath(t *testing.T) {
+// The UI may be mounted with or without http.StripPrefix, and a proxy may change the path. Links
+// and redirects must therefore consist of a query alone.
+func TestLinks_WorkUnderAnyMountPath(t *testing.T) {
 	t.Parallel()
 	s := serve(t, settleui.Options{}, "a")
 	mux := http.NewServeMux()
@@ -176,27 +184,27 @@ func TestAddressesHoldUnderAnyPath(t *testing.T) {
 	defer server.Close()
 	for _, path := range []string{"/plain", "/stripped/", "/stripped/below/it"} {
 		for _, query := range []string{"", dead(), dead("letter", "1")} {
-			answer, err := server.Client().Get(server.URL + path + query)
+			resp, err := server.Client().Get(server.URL + path + query)
 			require.NoError(t, err)
-			view, err := io.ReadAll(answer.Body)
+			view, err := io.ReadAll(resp.Body)
 			require.NoError(t, err)
-			require.NoError(t, answer.Body.Close())
-			require.Equal(t, http.StatusOK, answer.StatusCode)
+			require.NoError(t, resp.Body.Close())
+			require.Equal(t, http.StatusOK, resp.StatusCode)
 			links := regexp.MustCompile(`(?:href|src|action)="([^"]*)"`).FindAllStringSubmatch(string(view), -1)
 			require.NotEmpty(t, links)
 			for _, link := range links {
 				assert.True(t, strings.HasPrefix(link[1], "?"), link[1])
 			}
 		}
-		answer, err := server.Client().Do(formTo(t, server.URL+path+dead(), "pause"))
+		resp, err := server.Client().Do(newFormRequest(t, server.URL+path+dead(), "pause"))
 		require.NoError(t, err)
-		require.NoError(t, answer.Body.Close())
-		assert.Equal(t, path, answer.Request.URL.Path, "it leads back to where it is mounted")
-		assert.Equal(t, http.StatusOK, answer.StatusCode)
+		require.NoError(t, resp.Body.Close())
+		assert.Equal(t, path, resp.Request.URL.Path, "the redirect must keep the mount path")
+		assert.Equal(t, http.StatusOK, resp.StatusCode)
 	}
 }
 
-func formTo(t *testing.T, address, do string) *http.Request {
+func newFormRequest(t *testing.T, address, do string) *http.Request {
 	t.Helper()
 	r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, address, strings.NewReader("do="+do))
 	require.NoError(t, err)
@@ -213,8 +221,9 @@ func TestPauseAndResume(t *testing.T) {
 	require.Eventually(t, func() bool { return s.sub.Status().State == settle.StateOpen }, timeout, tick)
 }
 
-// A browser that another site drives sends the user's login with it: none of its requests may change anything.
-func TestAnotherSiteChangesNothing(t *testing.T) {
+// A cross-site request carries the user's credentials, so it must not change anything. Neither may
+// a GET, HEAD or OPTIONS request. A same-origin POST is accepted.
+func TestCrossSiteRequests_ChangeNothing(t *testing.T) {
 	t.Parallel()
 	s := serve(t, settleui.Options{}, "a")
 	for name, headers := range map[string]http.Header{
@@ -246,7 +255,7 @@ func TestAnotherSiteChangesNothing(t *testing.T) {
 	assert.Equal(t, http.StatusSeeOther, s.do(r).Code)
 }
 
-func TestWhoMayOnlyLook(t *testing.T) {
+func TestMayChange_RestrictsChangesPerRequest(t *testing.T) {
 	t.Parallel()
 	s := serve(t, settleui.Options{MayChange: func(r *http.Request) bool { return r.Header.Get("Role") == "admin" }}, "a")
 	for _, query := range []string{"", dead(), dead("letter", "1")} {
@@ -262,8 +271,9 @@ func TestWhoMayOnlyLook(t *testing.T) {
 	assert.Zero(t, s.Queue("orders.dead").Len())
 }
 
-// What a browser is told about each answer.
-func TestHeaders(t *testing.T) {
+// Pages and assets have their content type and the security headers. Unknown assets, methods and
+// actions are rejected.
+func TestResponses_HaveContentTypeAndSecurityHeaders(t *testing.T) {
 	t.Parallel()
 	s := serve(t, settleui.Options{})
 	for query, kind := range map[string]string{"": "text/html", "?asset=style.css": "text/css", "?asset=script.js": "text/javascript", "?asset=icon.svg": "image/svg+xml"} {

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// This file says numbers, times and sizes as people do.
+// This file formats numbers, times and sizes for display.
 
 // number puts a comma between thousands.
 func number(n int) string {
@@ -58,7 +58,7 @@ func total(counts ...int64) string {
 	return number(int(sum))
 }
 
-// size says how much a body is.
+// size formats a size in bytes.
 func size(bytes int) string {
 	switch {
 	case bytes < 1000:
@@ -70,7 +70,7 @@ func size(bytes int) string {
 	}
 }
 
-// many is a count with its word: 1 letter, 2 letters.
+// many formats a count with its noun, such as "1 job" or "2 jobs".
 func many(n int, word string) string {
 	if n != 1 {
 		word += "s"
@@ -78,7 +78,7 @@ func many(n int, word string) string {
 	return number(n) + " " + word
 }
 
-// ago says how long a time has passed.
+// ago formats the time that has passed since a given time.
 func ago(t time.Time) string { return span(time.Since(t)) + " ago" }
 
 // relative formats a past or future time, to the second.
@@ -95,9 +95,9 @@ func relative(t time.Time) string {
 // stamp formats a time in UTC, so that all replicas agree.
 func stamp(t time.Time) string { return t.UTC().Format(time.DateTime + " MST") }
 
-// cut shortens text to one line of so many characters.
+// cut shortens text to one line of a limited number of characters.
 func cut(text string, most int) string {
-	if len(text) > 8*most { // enough, whatever its characters are
+	if len(text) > 8*most { // enough bytes, however wide the characters are
 		text = text[:8*most]
 	}
 	text = strings.Join(strings.Fields(strings.ToValidUTF8(text, "�")), " ")

@@ -11,7 +11,7 @@ import (
 	"github.com/settlemq/settle/sqlq/control"
 )
 
-func TestWords(t *testing.T) {
+func TestFormat_NumbersDurationsAndExcerpts(t *testing.T) {
 	for n, want := range map[int]string{0: "0", 999: "999", 1000: "1,000", -1234567: "-1,234,567"} {
 		assert.Equal(t, want, number(n))
 	}
@@ -37,11 +37,11 @@ func TestReadBody(t *testing.T) {
 		assert.Equal(t, want, readBody([]byte(text)))
 	}
 	deep := strings.Repeat("[", 9000) + strings.Repeat("]", 9000)
-	assert.Equal(t, deep, readBody([]byte(deep)).Text, "set apart it would be 80 MB")
+	assert.Equal(t, deep, readBody([]byte(deep)).Text, "deeply nested JSON must not be indented: it would take 80 MB")
 }
 
-// What is shown is of the last minutes, and times are known to a fifth.
-func TestRecorder(t *testing.T) {
+// The recorder counts outcomes, estimates percentiles to within 20%, and forgets old slots.
+func TestRecorder_SummarizesRecentOutcomes(t *testing.T) {
 	var h history
 	begin := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 	for i := range 100 {
