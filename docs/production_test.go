@@ -25,7 +25,7 @@ import (
 
 func TestProduction_MigratesRunsAJobAndStops(t *testing.T) {
 	t.Parallel()
-	url := sqltest.Home(t, sqltest.Postgres)
+	url := sqltest.NewDatabase(t, sqltest.Postgres)
 	env := append(os.Environ(), "INTERNAL_ADDR=127.0.0.1:0", "DATABASE_URL="+url)
 	dir := t.TempDir()
 	for _, block := range fenced.FindAllStringSubmatch(read(t, "production.md"), -1) {

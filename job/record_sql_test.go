@@ -398,7 +398,7 @@ func TestStepTx_RunsOnceAfterALostCommitReply(t *testing.T) {
 }
 
 func TestStepTx_TakesAPgxTransaction(t *testing.T) {
-	db, err := postgres.Open(sqltest.Home(t, sqltest.Postgres), postgres.Options{})
+	db, err := postgres.Open(sqltest.NewDatabase(t, sqltest.Postgres), postgres.Options{})
 	require.NoError(t, err)
 	defer db.Close()
 	queue := db.Queue(sqlq.Jobs("jobs", "default"))

@@ -44,7 +44,7 @@ func open(t *testing.T, kind string) database {
 }
 
 func openTable(t *testing.T, kind string, table sqlq.Table) (d database) {
-	url := sqltest.Home(t, kind)
+	url := sqltest.NewDatabase(t, kind)
 	var closeDB func() error
 	switch kind {
 	case sqltest.SQLite:

@@ -121,7 +121,7 @@ func TestSleep_KeepsItsPositionOnlyWithStrictOrder(t *testing.T) {
 // Every worker holds a connection, and the steps share the two that remain.
 func TestStepTx_RunsUnderHandleTxOnTheSmallestPool(t *testing.T) {
 	const workers = 4
-	config, err := pgxpool.ParseConfig(sqltest.Home(t, sqltest.Postgres))
+	config, err := pgxpool.ParseConfig(sqltest.NewDatabase(t, sqltest.Postgres))
 	require.NoError(t, err)
 	config.MaxConns = workers + 2
 	pool, err := pgxpool.NewWithConfig(t.Context(), config)

@@ -57,7 +57,7 @@ func checkLinksIdentifyQueue(t *testing.T, a, b *engine.Queue) {
 
 func TestAddress_IdentifiesTheSchema(t *testing.T) {
 	t.Parallel()
-	db, err := postgres.Open(sqltest.Home(t, sqltest.Postgres), postgres.Options{})
+	db, err := postgres.Open(sqltest.NewDatabase(t, sqltest.Postgres), postgres.Options{})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, db.Close()) })
 	var queues []*engine.Queue

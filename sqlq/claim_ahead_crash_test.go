@@ -28,7 +28,7 @@ func TestClaimAhead_CrashesCostWaitingRowsOneAttempt(t *testing.T) {
 			ds := sqltest.Receive(t, c, 5)
 			require.Equal(t, "poison", string(ds[0].Body))
 			if crash > 0 {
-				sqltest.Nothing(t, c, "nothing is claimed ahead while a later attempt runs")
+				sqltest.RequireNoDelivery(t, c, "nothing is claimed ahead while a later attempt runs")
 			}
 			sqltest.Exec(t, db, "UPDATE jobs SET locked_until = created_at WHERE locked_until IS NOT NULL") // as a crash leaves them
 		}

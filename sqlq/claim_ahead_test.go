@@ -55,7 +55,7 @@ func TestClaimAhead_RejectsUnsupportedSettings(t *testing.T) {
 	for reason, source := range map[string]settle.Source{
 		"negative": queue(-1, sqlq.Lease{}), "Lease form": queue(1, sqlq.AdvisoryLock{}), "prefetch of 8": queue(5, sqlq.Lease{}), "transaction": inTx,
 	} {
-		err := sqltest.Refusal(t, source, settle.Registration{Workers: 4, Prefetch: 8})
+		err := sqltest.OpenError(t, source, settle.Registration{Workers: 4, Prefetch: 8})
 		assert.Equal(t, "ClaimAhead", err.Setting)
 		assert.ErrorContains(t, err, reason)
 	}

@@ -35,7 +35,7 @@ func deadLetterBatches(t *testing.T, q *engine.Queue, dead string, sizes ...int)
 	for _, n := range sizes {
 		ds := sqltest.Receive(t, c, n)
 		require.Len(t, ds, n)
-		for _, err := range sqltest.SettleAll(c, sqltest.Bury, ds...) {
+		for _, err := range sqltest.SettleAll(c, sqltest.DeadLetter, ds...) {
 			require.NoError(t, err)
 		}
 	}

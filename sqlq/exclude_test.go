@@ -49,7 +49,7 @@ func TestExclude_OtherKeysOvertakeBacklog(t *testing.T) {
 				settle.Message{Key: "big ", Type: "mail ", Headers: settle.Headers{"x": 42}, Body: []byte("space")}))
 			assert.Equal(t, []string{"bare", "case", "space"}, sqltest.Drain(t, c, 3), e.Header)
 		}
-		sqltest.Nothing(t, c, "only excluded rows remain")
+		sqltest.RequireNoDelivery(t, c, "only excluded rows remain")
 		assert.Equal(t, 1<<11, sqltest.One[int](t, db, "SELECT count(*) FROM jobs WHERE attempt = 1 AND locked_until IS NULL"))
 
 		first := sqltest.One[string](t, db, "SELECT min(id) FROM jobs")
@@ -69,7 +69,7 @@ func TestExclude_FindsRowsBehindTheScan(t *testing.T) {
 		c := sqltest.Open(t, q, settle.Registration{})
 		exclude(c, byKey("big"))
 		d := sqltest.Receive(t, c, 1)[0]
-		sqltest.Nothing(t, c, "the scan has reached the end")
+		sqltest.RequireNoDelivery(t, c, "the scan has reached the end")
 		settleAll(t, c, sqltest.Retry, d)
 
 		d = sqltest.Receive(t, c, 1)[0]
@@ -105,7 +105,7 @@ func TestExclude_CustomTableShapes(t *testing.T) {
 		c := sqltest.Open(t, engine.NewQueue(db, table), settle.Registration{})
 		exclude(c, settle.Exclusion{Header: "tenant", Values: []string{"big"}}, byKey("no such column"))
 		assert.Equal(t, want, sqltest.Drain(t, c, len(want)))
-		sqltest.Nothing(t, c, "only excluded rows remain")
+		sqltest.RequireNoDelivery(t, c, "only excluded rows remain")
 
 		table.Priority = ""
 		table.RetryAfter = ""
@@ -160,7 +160,7 @@ func TestExclude_ReadsBacklogOnce(t *testing.T) {
 
 	before := counter.queries.Load()
 	began := time.Now()
-	sqltest.Nothing(t, c, "only excluded rows remain")
+	sqltest.RequireNoDelivery(t, c, "only excluded rows remain")
 	assert.Less(t, counter.queries.Load()-before, 10+time.Since(began).Milliseconds()/2, "an idle consumer does not spin")
 }
 
@@ -173,7 +173,7 @@ func TestExclude_SkipsRejectedRow(t *testing.T) {
 	c := sqltest.Open(t, q, settle.Registration{Batch: 3})
 	exclude(c, byKey("big"))
 	assert.Equal(t, []string{"good", "fine"}, sqltest.Bodies(receiveAll(t, c, 2)))
-	sqltest.Nothing(t, c, "the rejected row is deferred")
+	sqltest.RequireNoDelivery(t, c, "the rejected row is deferred")
 	sqltest.Exec(t, db, "DROP TRIGGER reject")
 	assert.Equal(t, []string{"bad"}, sqltest.Drain(t, c, 1))
 }

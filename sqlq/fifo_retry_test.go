@@ -220,7 +220,7 @@ func TestFIFO_WaitingRowIsDelayedAndCanBeChanged(t *testing.T) {
 		}
 		runNow := func() *settle.Delivery {
 			t.Helper()
-			sqltest.Nothing(t, c, "the key waits")
+			sqltest.RequireNoDelivery(t, c, "the key waits")
 			result, err := q.ChangeJobs(ctx, []string{"1"}, sqlq.JobChange{Action: sqlq.JobRunNow})
 			require.NoError(t, err)
 			require.Equal(t, 1, result.Done)
@@ -298,6 +298,6 @@ func TestStrictOrder_RequiresFIFO(t *testing.T) {
 	t.Parallel()
 	table := sqlq.Standard("jobs", "main")
 	table.StrictOrder = true
-	err := sqltest.Refusal(t, engine.NewQueue(open(t, sqltest.SQLite), table), settle.Registration{})
+	err := sqltest.OpenError(t, engine.NewQueue(open(t, sqltest.SQLite), table), settle.Registration{})
 	assert.Equal(t, "StrictOrder", err.Setting)
 }

@@ -34,7 +34,7 @@ func open(t *testing.T, kind string) *engine.Database {
 		Close() error
 	}
 	var err error
-	switch url := sqltest.Home(t, kind); kind {
+	switch url := sqltest.NewDatabase(t, kind); kind {
 	case sqltest.SQLite:
 		db, err = sqlite.Open(url, sqlite.Options{Poll: poll})
 	case sqltest.Postgres:

@@ -149,7 +149,7 @@ func TestSnooze_DeadLetterTablesAndRedrive(t *testing.T) {
 			sqltest.Publish(t, q, "a")
 			c := sqltest.Open(t, q, settle.Registration{MaxAttempts: 3, DeadLetter: dead})
 			settleAll(t, c, snooze(0), sqltest.Receive(t, c, 1)...)
-			settleAll(t, c, sqltest.Bury, sqltest.Receive(t, c, 1)...)
+			settleAll(t, c, sqltest.DeadLetter, sqltest.Receive(t, c, 1)...)
 			page, _, err := q.List(t.Context(), sqlq.Selection{State: sqlq.StateDead, DeadLetter: dead})
 			require.NoError(t, err)
 			require.Len(t, page, 1, dead)
@@ -206,7 +206,7 @@ type txHandler func(context.Context, engine.Execer, *settle.Delivery) settle.Out
 // openTx opens a database and returns its HandleTx.
 func openTx(t *testing.T, kind string) (*engine.Database, func(*settle.Runtime, sqlq.Table, txHandler, settle.Options)) {
 	const poll = 20 * time.Millisecond
-	switch url := sqltest.Home(t, kind); kind {
+	switch url := sqltest.NewDatabase(t, kind); kind {
 	case sqltest.SQLite:
 		db, err := sqlite.Open(url, sqlite.Options{Poll: poll})
 		require.NoError(t, err)

@@ -53,7 +53,7 @@ func TestCustomClaim_AcceptsBothShapes(t *testing.T) {
 		for _, n := range []int{7, 9} {
 			q := sqltest.Create(t, db, customClaim(t, db, n))
 			require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("a"), Key: "k"}, settle.Message{Body: []byte("b"), Expires: time.Hour}))
-			warned := strings.Contains(strings.Join(sqltest.Weakened(t, q, settle.Options{}), ""), "Statements.Claim")
+			warned := strings.Contains(strings.Join(sqltest.OpenWarnings(t, q, settle.Options{}), ""), "Statements.Claim")
 			assert.Equal(t, n == 7, warned, "the short shape cannot enforce expiry")
 
 			c := sqltest.Open(t, q, settle.Registration{})
@@ -76,14 +76,14 @@ func TestCustomClaim_RejectsOtherShapesAtStart(t *testing.T) {
 		for _, n := range []int{2, 6, 8, 10} {
 			q := sqltest.Create(t, db, customClaim(t, db, n))
 			sqltest.Publish(t, q, "a")
-			err := sqltest.Refusal(t, q, settle.Registration{})
+			err := sqltest.OpenError(t, q, settle.Registration{})
 			assert.Equal(t, "Statements.Claim", err.Setting)
 			assert.ErrorContains(t, err, fmt.Sprintf("returns %d columns", n))
 			assert.ErrorContains(t, err, "msg_key, created_at, expires_at")
 		}
 		table := sqlq.Standard("jobs", "main")
 		table.Statements.Claim = "UPDATE jobs SET attempt = attempt + 1"
-		assert.ErrorContains(t, sqltest.Refusal(t, engine.NewQueue(db, table), settle.Registration{}), "returns 0 columns")
+		assert.ErrorContains(t, sqltest.OpenError(t, engine.NewQueue(db, table), settle.Registration{}), "returns 0 columns")
 		assert.Equal(t, 4, sqltest.One[int](t, db, "SELECT count(*) FROM jobs WHERE attempt = 1"), "the check claims nothing")
 	})
 }

@@ -80,7 +80,7 @@ func TestDebounce_KeepsTheOrderOfARun(t *testing.T) {
 // The claim's rows also belong to its connection, which goes through them when it is lost.
 func TestDebounce_SurvivesALostConnectionAfterDroppingARow(t *testing.T) {
 	t.Parallel()
-	line := faults.Proxy(t, sqltest.Home(t, sqltest.Postgres))
+	line := faults.Proxy(t, sqltest.NewDatabase(t, sqltest.Postgres))
 	db, err := postgres.Open(line.URL(), postgres.Options{})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, db.Close()) })

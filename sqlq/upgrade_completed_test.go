@@ -111,7 +111,7 @@ func TestRevivedRow_RunsAtTheNextStart(t *testing.T) {
 			require.Equal(t, revived.Due, got.Due, table.Name)
 			assert.Zero(t, got.Expires, table.Name)
 			assert.Equal(t, []string{"revived"}, sqltest.Drain(t, c, 1), table.Name)
-			sqltest.Nothing(t, c, "a completed row was claimed")
+			sqltest.RequireNoDelivery(t, c, "a completed row was claimed")
 			require.NoError(t, c.Close(t.Context()))
 		}
 	})
@@ -120,7 +120,7 @@ func TestRevivedRow_RunsAtTheNextStart(t *testing.T) {
 func TestRevivedRow_RunsWithinAMinute(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		file, err := sqlite.Open(sqltest.Home(t, sqltest.SQLite), sqlite.Options{})
+		file, err := sqlite.Open(sqltest.NewDatabase(t, sqltest.SQLite), sqlite.Options{})
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, file.Close()) })
 		db := file.Database()
@@ -171,7 +171,7 @@ func TestRevivedRow_IsNotConfusedWithALongDelay(t *testing.T) {
 		for _, years := range []time.Duration{100, 150, 200, 250} {
 			require.NoError(t, q.Publish(t.Context(), settle.Message{Delay: years * year}))
 		}
-		sqltest.Nothing(t, sqltest.Open(t, q, settle.Registration{}), "a delayed row was claimed")
+		sqltest.RequireNoDelivery(t, sqltest.Open(t, q, settle.Registration{}), "a delayed row was claimed")
 	})
 }
 
@@ -190,7 +190,7 @@ func TestCompletion_LeavesConstrainedColumnsUnchanged(t *testing.T) {
 			receipts, err := q.Enqueue(t.Context(), settle.Message{Expires: time.Hour})
 			require.NoError(t, err)
 			require.NoError(t, q.Cancel(t.Context(), receipts[0].ID), column)
-			warnings := sqltest.Weakened(t, q, settle.Options{})
+			warnings := sqltest.OpenWarnings(t, q, settle.Options{})
 			require.Len(t, warnings, 1, column)
 			assert.Contains(t, warnings[0], "completed rows are not hidden")
 		}
@@ -200,8 +200,8 @@ func TestCompletion_LeavesConstrainedColumnsUnchanged(t *testing.T) {
 func TestCompletion_LeavesColumnsThatATriggerGuardsUnchanged(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
 		sqltest.Create(t, db, keeping("jobs"))
-		changesExpiry := sqltest.Moment{Event: "UPDATE", When: "NEW.expires_at IS NOT NULL"}
-		sqltest.Refuse(t, db, changesExpiry, sqltest.Raises(db)[0])
+		changesExpiry := sqltest.Operation{Event: "UPDATE", When: "NEW.expires_at IS NOT NULL"}
+		sqltest.RejectRows(t, db, changesExpiry, sqltest.TriggerErrors(db)[0])
 		q := engine.NewQueue(db, keeping("jobs"))
 		sqltest.Publish(t, q, make([]string, 7)...) // the trigger guards the seventh row
 		sqltest.Drain(t, sqltest.Open(t, q, settle.Registration{}), 7)

@@ -26,7 +26,7 @@ func eachAccount(t *testing.T, test func(t *testing.T, owner *engine.Database, a
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			dsn := sqltest.Home(t, kind)
+			dsn := sqltest.NewDatabase(t, kind)
 			owner := connect(t, kind, dsn)
 			test(t, owner, func(privileges string) *engine.Database {
 				user, userDSN := createUser(t, kind, owner, dsn)

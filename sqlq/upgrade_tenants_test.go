@@ -20,7 +20,7 @@ type tenantKey struct{}
 
 // newTenant creates a schema, and returns a context that selects it.
 func newTenant(t *testing.T) (ctx context.Context, dsn string) {
-	dsn = sqltest.Home(t, sqltest.Postgres)
+	dsn = sqltest.NewDatabase(t, sqltest.Postgres)
 	u, err := url.Parse(dsn)
 	require.NoError(t, err)
 	return context.WithValue(t.Context(), tenantKey{}, u.Query().Get("search_path")), dsn

@@ -64,7 +64,7 @@ func TestEnqueue_ReroutedByATriggerThatIsCreatedLater(t *testing.T) {
 			q := sqltest.Create(t, db, table)
 			sqltest.Publish(t, q, "before the trigger")
 			sqltest.Exec(t, db, "CREATE TABLE elsewhere (k text)")
-			sqltest.KeepOut(t, db, "jobs", "msg_key", "INSERT INTO elsewhere VALUES (NEW.id);")
+			sqltest.DiscardInserts(t, db, "jobs", "msg_key", "INSERT INTO elsewhere VALUES (NEW.id);")
 
 			for _, id := range []string{"first", "second"} {
 				receipts, err := q.Enqueue(t.Context(), settle.Message{ID: id, Key: "odd"})

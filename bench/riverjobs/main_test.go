@@ -17,7 +17,7 @@ import (
 )
 
 func TestSignUp_EnqueuesItsJobs(t *testing.T) {
-	pool, client, err := open(t.Context(), sqltest.Home(t, sqltest.Postgres))
+	pool, client, err := open(t.Context(), sqltest.NewDatabase(t, sqltest.Postgres))
 	require.NoError(t, err)
 	defer pool.Close()
 	tx, err := pool.Begin(t.Context())
@@ -36,7 +36,7 @@ func TestSignUp_EnqueuesItsJobs(t *testing.T) {
 }
 
 func TestAPI_ShowsProgressAndResult(t *testing.T) {
-	pool, client, err := open(t.Context(), sqltest.Home(t, sqltest.Postgres))
+	pool, client, err := open(t.Context(), sqltest.NewDatabase(t, sqltest.Postgres))
 	require.NoError(t, err)
 	defer pool.Close()
 	ctx, stop := context.WithCancel(t.Context())

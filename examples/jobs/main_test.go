@@ -16,7 +16,7 @@ import (
 )
 
 func TestSignUp_EnqueuesItsJobs(t *testing.T) {
-	db, queue, err := open(t.Context(), sqltest.Home(t, sqltest.Postgres))
+	db, queue, err := open(t.Context(), sqltest.NewDatabase(t, sqltest.Postgres))
 	require.NoError(t, err)
 	defer db.Close()
 	tx, err := db.Pool().Begin(t.Context())
@@ -35,7 +35,7 @@ func TestSignUp_EnqueuesItsJobs(t *testing.T) {
 }
 
 func TestAPI_ShowsProgressAndResult(t *testing.T) {
-	db, queue, err := open(t.Context(), sqltest.Home(t, sqltest.Postgres))
+	db, queue, err := open(t.Context(), sqltest.NewDatabase(t, sqltest.Postgres))
 	require.NoError(t, err)
 	defer db.Close()
 	ctx, stop := context.WithCancel(t.Context())

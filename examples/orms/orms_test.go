@@ -27,7 +27,7 @@ func forEachORM(t *testing.T, test func(t *testing.T, db *postgres.DB, orm ORM))
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			db, err := postgres.Open(sqltest.Home(t, sqltest.Postgres), postgres.Options{})
+			db, err := postgres.Open(sqltest.NewDatabase(t, sqltest.Postgres), postgres.Options{})
 			require.NoError(t, err)
 			t.Cleanup(func() { require.NoError(t, db.Close()) })
 			_, err = db.Pool().Exec(t.Context(), Schema)

@@ -41,13 +41,13 @@ func TestStartupWarning_IsFixedByItsStatement(t *testing.T) {
 		_, err := db.Pool().Exec(ctx, old)
 		require.NoError(t, err)
 		options := settle.Options{MaxAttempts: attempts, DeadLetter: "failed"}
-		warnings := sqltest.Weakened(t, db.Queue(tasks), options)
+		warnings := sqltest.OpenWarnings(t, db.Queue(tasks), options)
 		require.Len(t, warnings, 1)
 		_, remedy, found := strings.Cut(warnings[0], "run: ")
 		require.True(t, found, warnings[0])
 		_, err = db.Pool().Exec(ctx, remedy)
 		require.NoError(t, err)
-		assert.Empty(t, sqltest.Weakened(t, db.Queue(tasks), options), "no warning remains once the index exists")
+		assert.Empty(t, sqltest.OpenWarnings(t, db.Queue(tasks), options), "no warning remains once the index exists")
 		return nil
 	})
 }

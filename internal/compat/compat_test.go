@@ -46,7 +46,7 @@ type fixture struct {
 }
 
 func load(t *testing.T, kind string, version int) fixture {
-	dsn := sqltest.Home(t, kind)
+	dsn := sqltest.NewDatabase(t, kind)
 	dump, err := os.ReadFile(fmt.Sprintf("testdata/v%d-%s.sql", version, kind))
 	require.NoError(t, err)
 	restore := func(driver, dsn string) {

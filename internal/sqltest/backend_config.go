@@ -30,7 +30,7 @@ func (c InvalidTableCase) Check(t *testing.T, db *engine.Database, table sqlq.Ta
 	}
 	c.Change(&table)
 	q := engine.NewQueue(db, table)
-	err := Refusal(t, q, settle.Registration{})
+	err := OpenError(t, q, settle.Registration{})
 	assert.Equal(t, c.Setting, err.Setting, "%v", err)
 	assert.ErrorContains(t, err, c.Message)
 	return q
@@ -44,7 +44,7 @@ func CheckInvalidDeadTable(t *testing.T, q *engine.Queue, jobsColumns, deadColum
 	if deadColumns != "" {
 		Exec(t, q.Database(), "CREATE TABLE dead "+deadColumns)
 	}
-	err := Refusal(t, q, settle.Registration{MaxAttempts: 1, DeadLetter: "dead"})
+	err := OpenError(t, q, settle.Registration{MaxAttempts: 1, DeadLetter: "dead"})
 	assert.Equal(t, "DeadLetter", err.Setting)
 	assert.ErrorContains(t, err, message)
 }
@@ -57,7 +57,7 @@ func CheckPoolTooSmall(t *testing.T, q *engine.Queue, leaseWorkers int, message 
 		Open(t, q, settle.Registration{Workers: leaseWorkers})
 		return
 	}
-	err := Refusal(t, q, settle.Registration{Workers: 8})
+	err := OpenError(t, q, settle.Registration{Workers: 8})
 	assert.Equal(t, "Workers", err.Setting)
 	assert.ErrorContains(t, err, message)
 	Open(t, q, settle.Registration{Workers: 6})
@@ -76,7 +76,7 @@ func CheckInvalidCustomClaim(t *testing.T, db *engine.Database, table sqlq.Table
 	assert.Equal(t, 2, One[int](t, db, unlocked))
 
 	table.Statements.Claim = claim + "id, body"
-	err = Refusal(t, engine.NewQueue(db, table), settle.Registration{})
+	err = OpenError(t, engine.NewQueue(db, table), settle.Registration{})
 	require.ErrorContains(t, err, "returns 2 columns, expected 5")
 	assert.Equal(t, 2, One[int](t, db, unlocked))
 }
@@ -84,9 +84,9 @@ func CheckInvalidCustomClaim(t *testing.T, db *engine.Database, table sqlq.Table
 // CheckClaimIndexWarning expects no startup warning until the index jobs_claim is dropped.
 func CheckClaimIndexWarning(t *testing.T, q *engine.Queue) {
 	t.Helper()
-	assert.Empty(t, Weakened(t, q, settle.Options{}))
+	assert.Empty(t, OpenWarnings(t, q, settle.Options{}))
 	Exec(t, q.Database(), "DROP INDEX jobs_claim")
-	assert.NotEmpty(t, Weakened(t, q, settle.Options{}), "a missing index must be reported")
+	assert.NotEmpty(t, OpenWarnings(t, q, settle.Options{}), "a missing index must be reported")
 }
 
 // CheckServerAddress expects a queue and its publish middleware to report the server want. open

@@ -78,5 +78,5 @@ func DeadLetterCustomRow(t *testing.T, q *engine.Queue, columns string) {
 	}
 	Exec(t, q.Database(), "INSERT INTO jobs (payload, amount) VALUES ('x', 7)")
 	c := Open(t, q, settle.Registration{MaxAttempts: 1, DeadLetter: "dead"})
-	require.NoError(t, Settle(c, Receive(t, c, 1)[0], Bury))
+	require.NoError(t, Settle(c, Receive(t, c, 1)[0], DeadLetter))
 }

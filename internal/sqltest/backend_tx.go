@@ -99,21 +99,21 @@ func CheckPublishInHandlerTx[T any](t *testing.T, q *engine.Queue,
 	assert.Equal(t, "of attempt 2", string(One[[]byte](t, db, "SELECT payload FROM jobs WHERE queue = 'next'")))
 }
 
-// CheckRetryPacing runs Paced with a handler that register adds with the options o.
+// CheckRetryPacing runs [HotRetryBacksOff] with a handler that register adds with the options o.
 func CheckRetryPacing(t *testing.T, q settle.Publisher, register Register, o settle.Options) {
 	t.Helper()
-	Paced(t, q, func(rt *settle.Runtime, h func(*settle.Delivery) settle.Outcome) {
+	HotRetryBacksOff(t, q, func(rt *settle.Runtime, h func(*settle.Delivery) settle.Outcome) {
 		register(rt, func(_ context.Context, d *settle.Delivery) settle.Outcome { return h(d) }, o)
 	})
 }
 
 // CheckRejectedClaimsInTx checks that a row whose claim the obstacle rejects does not block a
 // transactional handler from processing the other rows.
-func CheckRejectedClaimsInTx(t *testing.T, q *engine.Queue, obstacle *Obstacle, handle HandleInTx, o settle.Options) {
+func CheckRejectedClaimsInTx(t *testing.T, q *engine.Queue, obstacle *ClaimFault, handle HandleInTx, o settle.Options) {
 	t.Helper()
 	o.MaxAttempts = 3
 	o.DeadLetter = "main.dead"
-	obstacle.StandsBeforeTx(t, q.Database(), q, func(rt *settle.Runtime, record func(*settle.Delivery)) {
+	obstacle.CheckTx(t, q.Database(), q, func(rt *settle.Runtime, record func(*settle.Delivery)) {
 		handle(rt, func(_ context.Context, _ engine.Execer, d *settle.Delivery) settle.Outcome {
 			record(d)
 			return settle.Ack()

@@ -215,8 +215,8 @@ func batchMeetsNewTrigger(t *testing.T, open func() Client) {
 	box := createOutbox(t, c)
 	recorder := newOutbox(c)
 	require.NoError(t, errors.Join(box.Publisher().Publish(t.Context(), numbered(2)...), recorder.Publisher().Publish(t.Context(), numbered(2)...)))
-	KeepOut(t, c.DB, "jobs", "msg_key")
-	KeepOut(t, c.DB, "outbox", "msg_key")
+	DiscardInserts(t, c.DB, "jobs", "msg_key")
+	DiscardInserts(t, c.DB, "outbox", "msg_key")
 
 	assertLost := func(name string, err error) {
 		for i, err := range settle.PublishErrors(err, 3) {

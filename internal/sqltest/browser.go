@@ -308,7 +308,7 @@ func browseEdit(t *testing.T, db *engine.Database, table sqlq.Table) {
 		c := Open(t, q, settle.Registration{MaxAttempts: 5, DeadLetter: name})
 		enqueue(t, q, settle.Message{Body: []byte(strings.Repeat("x", 70_000) + "typo"), Type: "email.send", ID: "m1"}, settle.Message{Body: []byte("other")})
 		for range 2 {
-			require.NoError(t, Settle(c, Receive(t, c, 1)[0], Bury))
+			require.NoError(t, Settle(c, Receive(t, c, 1)[0], DeadLetter))
 		}
 		dead := q.DeadLetters(name)
 		page, err := deadletter.Search(t.Context(), dead, deadletter.Query{Filter: deadletter.Filter{Text: "TYPO"}, Preview: 5, Newest: true}, Deadline)

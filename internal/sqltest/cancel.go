@@ -50,7 +50,7 @@ func cancelWaiting(t *testing.T, db *engine.Database, table sqlq.Table) {
 		require.NoError(t, err)
 		require.NoError(t, q.Cancel(t.Context(), m.ID))
 		assertCancelled(t, q, m.ID, key)
-		Nothing(t, c, "a cancelled message was delivered")
+		RequireNoDelivery(t, c, "a cancelled message was delivered")
 	}
 }
 
@@ -85,8 +85,8 @@ func cancelInFlight(t *testing.T, db *engine.Database, table sqlq.Table, kept bo
 	}
 	q := Create(t, db, table)
 	here := q
-	elsewhere := engine.NewQueue(Elsewhere(db), table)
-	verdicts := []settle.Verdict{Ack, Drop, Retry, RetryAfter(time.Hour), Bury, Release}
+	elsewhere := engine.NewQueue(OtherProcess(db), table)
+	verdicts := []settle.Verdict{Ack, Drop, Retry, RetryAfter(time.Hour), DeadLetter, Release}
 	var n noticeLog
 	c := Open(t, q, settle.Registration{Workers: 4 * len(verdicts), MaxAttempts: 9, DeadLetter: "main.dead", Notify: n.add})
 	type cancelled struct {
@@ -130,7 +130,7 @@ func cancelInFlight(t *testing.T, db *engine.Database, table sqlq.Table, kept bo
 		assert.Equal(t, []settle.NoticeKind{settle.NoticeCancelled}, n.kinds(one.d))
 		assert.ErrorIs(t, Settle(c, one.d, one.v), settle.ErrCancelled, "%v", one.v)
 	}
-	Nothing(t, c, "a cancelled message was redelivered")
+	RequireNoDelivery(t, c, "a cancelled message was redelivered")
 	left, err := q.Len(t.Context())
 	require.NoError(t, err)
 	assert.Zero(t, left)
@@ -160,7 +160,7 @@ func cancelLocked(t *testing.T, db *engine.Database, table sqlq.Table) {
 	c := Open(t, q, settle.Registration{})
 	Publish(t, q, "a")
 	a := Receive(t, c, 1)[0]
-	elsewhere := engine.NewQueue(Elsewhere(db), table)
+	elsewhere := engine.NewQueue(OtherProcess(db), table)
 	for _, err := range []error{cancelBriefly(t, elsewhere, a.ID), elsewhere.Reschedule(t.Context(), a.ID, 0), elsewhere.SetPriority(t.Context(), a.ID, 1)} {
 		assert.ErrorIs(t, err, sqlq.ErrInWork)
 	}
@@ -237,7 +237,7 @@ func cancelEndsHandlerContext(t *testing.T, db *engine.Database, table sqlq.Tabl
 			return settle.Retry(ctx.Err())
 		}, settle.Options{Workers: 1, MaxAttempts: 1, DeadLetter: "main.dead", Lane: func(d *settle.Delivery) string { return d.Key }})
 	})
-	for _, by := range []*engine.Queue{q, engine.NewQueue(Elsewhere(db), table)} {
+	for _, by := range []*engine.Queue{q, engine.NewQueue(OtherProcess(db), table)} {
 		require.NoError(t, q.Publish(t.Context(), settle.Message{Key: "k"}))
 		id := <-ids
 		require.NoError(t, by.Cancel(t.Context(), id))
@@ -306,7 +306,7 @@ func cancelMany(t *testing.T, db *engine.Database, table sqlq.Table) {
 			}
 		}, settle.Options{Workers: min(workers, max(1, poolSize(db)-4)), MaxAttempts: 3, DeadLetter: "main.dead"})
 	})
-	by := []*engine.Queue{q, engine.NewQueue(Elsewhere(db), table)}
+	by := []*engine.Queue{q, engine.NewQueue(OtherProcess(db), table)}
 	var all sync.WaitGroup
 	for i := range 4 {
 		all.Go(func() {
@@ -355,7 +355,7 @@ func cancelInFIFO(t *testing.T, db *engine.Database) {
 	c := Open(t, q, settle.Registration{Workers: 2})
 	a := Receive(t, c, 1)[0]
 	assert.ErrorIs(t, cancelBriefly(t, q, a.ID), sqlq.ErrInWork)
-	Nothing(t, c, "b started while a was in flight")
+	RequireNoDelivery(t, c, "b started while a was in flight")
 	require.NoError(t, q.Cancel(t.Context(), findByBody(t, q, "b").ID))
 	require.NoError(t, Settle(c, a, Ack))
 	assert.Equal(t, []string{"c"}, Drain(t, c, 1))

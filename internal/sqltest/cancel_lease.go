@@ -39,7 +39,7 @@ func CancelBeforeRenewal(t *testing.T, q *engine.Queue, ways ...func(*settle.Run
 		other := await(t, started)
 		// A handler may change its own row, such as a status column that serves as the Group.
 		Exec(t, q.Database(), "UPDATE jobs SET queue = 'moved' WHERE id = "+other)
-		require.NoError(t, engine.NewQueue(Elsewhere(q.Database()), q.Table()).Cancel(t.Context(), id))
+		require.NoError(t, engine.NewQueue(OtherProcess(q.Database()), q.Table()).Cancel(t.Context(), id))
 		assert.ErrorIs(t, await(t, causes, "the handler is not cancelled"), settle.ErrCancelled)
 		assert.Never(t, func() bool { return len(causes) > 0 }, 100*time.Millisecond, 10*time.Millisecond)
 		close(finish)

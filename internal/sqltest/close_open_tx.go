@@ -10,10 +10,10 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// ClosesOverATransaction checks that Close does not block on a delivery's open transaction, both
+// CloseWithOpenTx checks that Close does not block on a delivery's open transaction, both
 // inside the handler and after it returns. transactional returns a source for q, and a handler
 // that writes in the transaction and returns the outcome of then.
-func ClosesOverATransaction(t *testing.T, q *engine.Queue, transactional func(then func(*settle.Delivery) settle.Outcome) (settle.Source, settle.Handler)) {
+func CloseWithOpenTx(t *testing.T, q *engine.Queue, transactional func(then func(*settle.Delivery) settle.Outcome) (settle.Source, settle.Handler)) {
 	t.Helper()
 	Publish(t, q, "a", "b")
 	for _, inHandler := range []bool{true, false} {

@@ -134,7 +134,7 @@ func runsOnlyNewRows(t *testing.T, db *engine.Database, q *engine.Queue, complet
 	enqueueRow(t, q, settle.Message{Key: "k", Body: []byte("new")})
 	c := Open(t, q, settle.Registration{})
 	assert.Equal(t, []string{"new"}, Drain(t, c, 1))
-	Nothing(t, c, "a completed row was claimed")
+	RequireNoDelivery(t, c, "a completed row was claimed")
 	assert.Equal(t, completed, One[int](t, db, "SELECT count(*) FROM jobs"))
 }
 

@@ -29,11 +29,11 @@ var Quiet = slog.New(slog.DiscardHandler)
 
 // The verdicts without a delay or a cause.
 var (
-	Ack     = settle.Verdict{Action: settle.ActionAck}
-	Drop    = settle.Verdict{Action: settle.ActionDrop}
-	Retry   = settle.Verdict{Action: settle.ActionRetry}
-	Release = settle.Verdict{Action: settle.ActionRelease}
-	Bury    = settle.Verdict{Action: settle.ActionDeadLetter}
+	Ack        = settle.Verdict{Action: settle.ActionAck}
+	Drop       = settle.Verdict{Action: settle.ActionDrop}
+	Retry      = settle.Verdict{Action: settle.ActionRetry}
+	Release    = settle.Verdict{Action: settle.ActionRelease}
+	DeadLetter = settle.Verdict{Action: settle.ActionDeadLetter}
 )
 
 // RetryAfter is a retry with a delay.
@@ -71,9 +71,9 @@ func Open(t testing.TB, q settle.Source, r settle.Registration) settle.Consumer 
 	return c
 }
 
-// Refusal opens a source that must fail validation, and returns the error. It checks that the
+// OpenError opens a source that must fail validation, and returns the error. It checks that the
 // error names the source, the setting, the reason and the fix.
-func Refusal(t testing.TB, q settle.Source, r settle.Registration) *settle.ConfigError {
+func OpenError(t testing.TB, q settle.Source, r settle.Registration) *settle.ConfigError {
 	t.Helper()
 	c, err := q.Open(t.Context(), Registration(r))
 	if err == nil {
@@ -90,9 +90,9 @@ func Refusal(t testing.TB, q settle.Source, r settle.Registration) *settle.Confi
 	return config
 }
 
-// Weakened opens the source with the MaxAttempts and DeadLetter of o, and returns the warnings
+// OpenWarnings opens the source with the MaxAttempts and DeadLetter of o, and returns the warnings
 // that it reports as NoticeWeakened.
-func Weakened(t testing.TB, q settle.Source, o settle.Options) []string {
+func OpenWarnings(t testing.TB, q settle.Source, o settle.Options) []string {
 	t.Helper()
 	var all []string
 	c, err := q.Open(t.Context(), Registration(settle.Registration{MaxAttempts: o.MaxAttempts, DeadLetter: o.DeadLetter, Notify: func(n settle.Notice) {
@@ -128,8 +128,8 @@ func await[T any](t testing.TB, ch <-chan T, msgAndArgs ...any) (got T) {
 	return got
 }
 
-// Nothing checks that the consumer delivers no message within 100 milliseconds.
-func Nothing(t testing.TB, c settle.Consumer, why string) {
+// RequireNoDelivery checks that the consumer delivers no message within 100 milliseconds.
+func RequireNoDelivery(t testing.TB, c settle.Consumer, why string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
@@ -223,10 +223,10 @@ func Serve(t testing.TB, register func(*settle.Runtime)) (stop func() error) {
 	return stop
 }
 
-// AtStart opens a queue and checks what it reports. If dead is set, MaxAttempts is 3. If refused
+// CheckOpen opens a queue and checks what it reports. If dead is set, MaxAttempts is 3. If refused
 // is set, that setting must fail validation with an error that contains says. Otherwise there must
 // be exactly one warning, which contains says, or none if says is empty.
-func AtStart(t testing.TB, q settle.Source, dead, says, refused string) {
+func CheckOpen(t testing.TB, q settle.Source, dead, says, refused string) {
 	t.Helper()
 	var o settle.Options
 	if dead != "" {
@@ -234,12 +234,12 @@ func AtStart(t testing.TB, q settle.Source, dead, says, refused string) {
 		o.DeadLetter = dead
 	}
 	if refused != "" {
-		e := Refusal(t, q, settle.Registration{MaxAttempts: o.MaxAttempts, DeadLetter: dead})
+		e := OpenError(t, q, settle.Registration{MaxAttempts: o.MaxAttempts, DeadLetter: dead})
 		assert.Equal(t, refused, e.Setting, "%v", e)
 		assert.ErrorContains(t, e, says)
 		return
 	}
-	warnings := Weakened(t, q, o)
+	warnings := OpenWarnings(t, q, o)
 	if says == "" {
 		assert.Empty(t, warnings)
 		return

@@ -51,7 +51,7 @@ func (r *faultInjector) refuse(ctx context.Context, action settle.Action, body [
 // trigger returns the statements that create a trigger. The trigger rejects an UPDATE or a DELETE
 // of each row that matches when.
 func (r *faultInjector) trigger(name, event, table, when string) []string {
-	do := Raises(r.db)[0].Do
+	do := TriggerErrors(r.db)[0].SQL
 	switch r.db.Dialect.Name() {
 	case "postgres":
 		return []string{

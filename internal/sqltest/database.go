@@ -94,9 +94,9 @@ func In(t sqlq.Table, f sqlq.Form) sqlq.Table {
 	return t
 }
 
-// EndSoon shortens the table's lease to one second, for tests that wait for a lease to expire.
+// ShortenLease shortens the table's lease to one second, for tests that wait for a lease to expire.
 // Other tests use leases that are long enough for a slow machine.
-func EndSoon(t *sqlq.Table) {
+func ShortenLease(t *sqlq.Table) {
 	if Leased(*t) {
 		t.Form = sqlq.Lease{For: time.Second}
 	}

@@ -12,9 +12,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// BuriesNewColumns adds columns to a queue table and its dead-letter table while a consumer is
-// open. Dead-lettering must copy the values of the new columns.
-func BuriesNewColumns(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq.Form) {
+// DeadLetterCopiesNewColumns adds columns to a queue table and its dead-letter table while a
+// consumer is open. Dead-lettering must copy the values of the new columns.
+func DeadLetterCopiesNewColumns(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq.Form) {
 	for _, f := range forms {
 		t.Run(FormName(f), func(t *testing.T) {
 			db := fresh(t)
@@ -28,7 +28,7 @@ func BuriesNewColumns(t *testing.T, fresh func(testing.TB) *engine.Database, for
 				Publish(t, q, "a", "b")
 				Exec(t, db, "UPDATE jobs SET "+column+" = 7")
 				for range 2 {
-					require.NoError(t, Settle(c, Receive(t, c, 1)[0], Bury))
+					require.NoError(t, Settle(c, Receive(t, c, 1)[0], DeadLetter))
 				}
 				assert.Equal(t, 2, One[int](t, db, "SELECT count(*) FROM buried WHERE "+column+" = 7"))
 			}

@@ -11,8 +11,8 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Lacks returns the statements that Queue.Diff reports as missing from the table.
-func Lacks(t testing.TB, q *engine.Queue) []string {
+// DiffStatements returns the statements that Queue.Diff reports as missing from the table.
+func DiffStatements(t testing.TB, q *engine.Queue) []string {
 	t.Helper()
 	text, err := q.Diff(t.Context())
 	require.NoError(t, err)
@@ -26,12 +26,12 @@ func Diff(t *testing.T, fresh func(testing.TB) *engine.Database, narrow ...strin
 	t.Run("columns with less room get it back", func(t *testing.T) {
 		db := fresh(t)
 		q := Create(t, db, jobs)
-		before := anatomy(t, db, "jobs")
+		before := describeTable(t, db, "jobs")
 		run(t, db, narrow)
-		lacks := Lacks(t, q)
+		lacks := DiffStatements(t, q)
 		require.Len(t, lacks, len(narrow))
 		run(t, db, lacks)
-		assert.Equal(t, before, anatomy(t, db, "jobs"))
+		assert.Equal(t, before, describeTable(t, db, "jobs"))
 	})
 
 	t.Run("an index of the user's own that does as well", func(t *testing.T) {
@@ -39,17 +39,17 @@ func Diff(t *testing.T, fresh func(testing.TB) *engine.Database, narrow ...strin
 		q := Create(t, db, jobs)
 		table := engine.Table{Table: jobs}
 		Exec(t, db, db.Dialect.DropIndex(&table, table.KeyIndex()))
-		require.Len(t, Lacks(t, q), 1)
+		require.Len(t, DiffStatements(t, q), 1)
 		Exec(t, db, "CREATE UNIQUE INDEX mine ON jobs (unique_key, queue)")
-		assert.Empty(t, Lacks(t, q))
+		assert.Empty(t, DiffStatements(t, q))
 	})
 
 	t.Run("a table of a later release works", func(t *testing.T) {
 		db := fresh(t)
 		q := Create(t, db, jobs)
 		Exec(t, db, "ALTER TABLE jobs ADD COLUMN came_later varchar(10)")
-		assert.Empty(t, Lacks(t, q))
-		assert.Empty(t, Weakened(t, q, settle.Options{}))
+		assert.Empty(t, DiffStatements(t, q))
+		assert.Empty(t, OpenWarnings(t, q, settle.Options{}))
 		Publish(t, q, "a")
 		assert.Equal(t, []string{"a"}, Drain(t, Open(t, q, settle.Registration{}), 1))
 	})

@@ -64,7 +64,7 @@ func Events(t *testing.T, db *engine.Database, f sqlq.Form, register RegisterTx)
 		}
 		return settle.Ack()
 	}
-	var b Books
+	var b SettlementLog
 	var sub *settle.Subscription
 	stop := Serve(t, func(rt *settle.Runtime) {
 		rt.Observer = &b
@@ -81,8 +81,8 @@ func Events(t *testing.T, db *engine.Database, f sqlq.Form, register RegisterTx)
 		}, settle.Options{Workers: 2, BatchSize: 7, MaxAttempts: 5, DeadLetter: "main.dead"})
 	})
 	b.wait(t, db, 1, "SELECT count(*) FROM jobs")
-	require.Eventually(t, func() bool { return b.Refused(odd) != nil }, Deadline, time.Millisecond, "the rejected row was not reported")
-	assert.Contains(t, b.Refused(odd).Error(), "archived of row 8")
+	require.Eventually(t, func() bool { return b.Rejection(odd) != nil }, Deadline, time.Millisecond, "the rejected row was not reported")
+	assert.Contains(t, b.Rejection(odd).Error(), "archived of row 8")
 	assert.Equal(t, 1, One[int](t, db, "SELECT count(*) FROM jobs WHERE queue = 'main' AND id = 8"))
 	assert.Zero(t, One[int](t, db, "SELECT count(*) FROM ledger WHERE line = '8'"), "the handler's write should be rolled back with the event")
 	Exec(t, db, "DELETE FROM archive WHERE reason = 'in the way'")
@@ -92,17 +92,17 @@ func Events(t *testing.T, db *engine.Database, f sqlq.Form, register RegisterTx)
 
 	assert.Equal(t, rows/2, One[int](t, db, "SELECT count(*) FROM archive WHERE reason = concat('r', id) AND pages = id AND label = concat('', id)"))
 	assert.Equal(t, map[string]int64{"archived": rows / 2, "nothing": 0, "stays": 0}, sub.Status().Counts.Events)
-	assert.Empty(t, b.Others())
+	assert.Empty(t, b.OtherErrors())
 	if register != nil {
 		assert.Equal(t, rows, One[int](t, db, "SELECT count(*) FROM ledger"))
 		assert.Equal(t, rows, One[int](t, db, "SELECT count(DISTINCT line) FROM ledger"))
 	}
 }
 
-// EventsOfOthers checks that an event fails and changes nothing in three cases: its first
+// EventsRollBack checks that an event fails and changes nothing in three cases: its first
 // statement matches no row, it leaves the row in the queue, or another consumer has claimed the
 // row.
-func EventsOfOthers(t *testing.T, db *engine.Database, f sqlq.Form) {
+func EventsRollBack(t *testing.T, db *engine.Database, f sqlq.Form) {
 	t.Helper()
 	_, q := withArchive(t, db, f)
 	Publish(t, q, "a", "b", "c")
@@ -126,8 +126,8 @@ func EventsOfOthers(t *testing.T, db *engine.Database, f sqlq.Form) {
 	assert.Equal(t, 3, One[int](t, db, "SELECT count(*) FROM jobs"))
 }
 
-// EventsAtStart checks that invalid events fail validation when the queue is opened.
-func EventsAtStart(t *testing.T, db *engine.Database) {
+// EventValidation checks that invalid events fail validation when the queue is opened.
+func EventValidation(t *testing.T, db *engine.Database) {
 	t.Helper()
 	table := sqlq.Standard("jobs", "main")
 	Create(t, db, table)
@@ -145,7 +145,7 @@ func EventsAtStart(t *testing.T, db *engine.Database) {
 		{"Dead_Letter", []string{remove}, "reserved"},
 	} {
 		table.Events = map[string][]string{c.name: c.sql}
-		e := Refusal(t, engine.NewQueue(db, table), settle.Registration{})
+		e := OpenError(t, engine.NewQueue(db, table), settle.Registration{})
 		assert.Equal(t, fmt.Sprintf("Events[%q]", c.name), e.Setting)
 		assert.ErrorContains(t, e, c.says)
 	}

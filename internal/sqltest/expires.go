@@ -38,7 +38,7 @@ func Expires(t *testing.T, db *engine.Database, columnType string) {
 	all := Receive(t, c, 3)
 	assert.True(t, all[0].Expires.IsZero(), "the message was published without an expiry")
 	assert.WithinDuration(t, time.Now().Add(time.Hour), all[1].Expires, time.Minute)
-	require.NoError(t, Settle(c, all[1], Bury))
+	require.NoError(t, Settle(c, all[1], DeadLetter))
 	assert.Equal(t, 1, One[int](t, db, "SELECT count(*) FROM jobs WHERE queue = 'main.dead' AND expires_at IS NULL"), "a dead letter does not expire")
 	assert.Equal(t, 1, One[int](t, db, "SELECT count(*) FROM jobs WHERE expires_at IS NOT NULL"))
 }

@@ -26,9 +26,9 @@ type Golden struct {
 	Dead  string // Options.DeadLetter
 }
 
-// Needed returns the table in the form f, without the columns that only other forms need and
+// MinimalTable returns the table in the form f, without the columns that only other forms need and
 // without those that later migrations added.
-func Needed(t sqlq.Table, f sqlq.Form) sqlq.Table {
+func MinimalTable(t sqlq.Table, f sqlq.Form) sqlq.Table {
 	if _, lease := f.(sqlq.Lease); !lease {
 		t.LockedUntil = ""
 	}

@@ -15,9 +15,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Rest waits until a consumer of an empty queue has finished its initial claims and polls, and has
-// sent nothing for about 50 milliseconds.
-func Rest(t testing.TB, c *Counter) {
+// WaitIdle waits until a consumer of an empty queue has finished its initial claims and polls, and
+// has sent nothing for about 50 milliseconds.
+func WaitIdle(t testing.TB, c *Counter) {
 	t.Helper()
 	last := int64(-1)
 	still := 0
@@ -62,8 +62,8 @@ func awaitIdlePolling(t *testing.T, sent *Counter, poll time.Duration) {
 	}
 }
 
-// Wakes returns the actions that must wake the idle consumers of the same process.
-func Wakes() map[string]func(t *testing.T, db *engine.Database, q *engine.Queue, holder settle.Consumer, held *settle.Delivery) {
+// WakeActions returns the actions that must wake the idle consumers of the same process.
+func WakeActions() map[string]func(t *testing.T, db *engine.Database, q *engine.Queue, holder settle.Consumer, held *settle.Delivery) {
 	type wake = func(t *testing.T, db *engine.Database, q *engine.Queue, holder settle.Consumer, held *settle.Delivery)
 	settled := func(v settle.Verdict) wake {
 		return func(t *testing.T, _ *engine.Database, _ *engine.Queue, holder settle.Consumer, held *settle.Delivery) {
@@ -88,10 +88,10 @@ func Wakes() map[string]func(t *testing.T, db *engine.Database, q *engine.Queue,
 	}
 }
 
-// Uncommitted publishes in a transaction, whose commit sends no notification. A consumer with a
-// poll interval of an hour must still find the row. While the transaction is open, it may only
-// send read-only polls, with exponential backoff.
-func Uncommitted(t *testing.T, db *engine.Database, q *engine.Queue) {
+// FindsRowAfterCommit publishes in a transaction, whose commit sends no notification. A consumer
+// with a poll interval of an hour must still find the row. While the transaction is open, it may
+// only send read-only polls, with exponential backoff.
+func FindsRowAfterCommit(t *testing.T, db *engine.Database, q *engine.Queue) {
 	db.Poll = time.Hour
 	plain := db.DB
 	sent := Count(db)
@@ -103,7 +103,7 @@ func Uncommitted(t *testing.T, db *engine.Database, q *engine.Queue) {
 		n, _ := c.Receive(ctx, make([]*settle.Delivery, 1))
 		got <- n
 	}()
-	Rest(t, sent)
+	WaitIdle(t, sent)
 	polls := sent.Queries.Load()
 	claims := sent.Begins.Load()
 	began := time.Now()
@@ -118,9 +118,9 @@ func Uncommitted(t *testing.T, db *engine.Database, q *engine.Queue) {
 	require.Equal(t, 1, <-got, "the new row was not delivered")
 }
 
-// BehindMany checks that an idle consumer finds a row that another process inserts behind a
-// thousand in-flight rows. The table must use leases.
-func BehindMany(t *testing.T, db *engine.Database, q *engine.Queue) {
+// FindsRowBehindInFlight checks that an idle consumer finds a row that another process inserts
+// behind a thousand in-flight rows. The table must use leases.
+func FindsRowBehindInFlight(t *testing.T, db *engine.Database, q *engine.Queue) {
 	const many = 1000
 	db.Poll = 20 * time.Millisecond
 	require.NoError(t, q.Publish(t.Context(), make([]settle.Message, many)...))
@@ -142,9 +142,9 @@ func BehindMany(t *testing.T, db *engine.Database, q *engine.Queue) {
 	require.Equal(t, 1, <-got, "the new row was not delivered")
 }
 
-// Woken checks that do wakes a consumer whose poll interval is an hour. q must be the empty queue
-// "main" of the standard table jobs.
-func Woken(t *testing.T, db *engine.Database, q *engine.Queue, do func(*testing.T, *engine.Database, *engine.Queue, settle.Consumer, *settle.Delivery)) {
+// WakesConsumer checks that do wakes a consumer whose poll interval is an hour. q must be the empty
+// queue "main" of the standard table jobs.
+func WakesConsumer(t *testing.T, db *engine.Database, q *engine.Queue, do func(*testing.T, *engine.Database, *engine.Queue, settle.Consumer, *settle.Delivery)) {
 	db.Poll = time.Hour
 	Publish(t, q, "held")
 	holder := Open(t, q, settle.Registration{})
@@ -158,7 +158,7 @@ func Woken(t *testing.T, db *engine.Database, q *engine.Queue, do func(*testing.
 		n, _ := waiter.Receive(ctx, make([]*settle.Delivery, 1))
 		got <- n
 	}()
-	Rest(t, sent)
+	WaitIdle(t, sent)
 	do(t, db, q, holder, held)
 	require.Equal(t, 1, <-got, "the consumer was not woken")
 }

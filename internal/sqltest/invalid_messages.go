@@ -14,9 +14,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// NoText returns messages that every database must reject, such as those with NUL bytes or invalid
-// UTF-8 in their metadata.
-func NoText() map[string]settle.Message {
+// InvalidMessages returns messages that every database must reject, such as those with NUL bytes or
+// invalid UTF-8 in their metadata.
+func InvalidMessages() map[string]settle.Message {
 	header := func(v any) settle.Message { return settle.Message{Headers: settle.Headers{"h": v}} }
 	return map[string]settle.Message{
 		"a NUL in a header":              header("a\x00"),
@@ -38,10 +38,11 @@ func NoText() map[string]settle.Message {
 	}
 }
 
-// Unkept publishes each message in the caller's transaction, together with a valid one. Only the
-// invalid message must fail, with a permanent error and before it reaches the database, so that
-// the transaction stays usable. It returns the number of valid messages published.
-func Unkept(t *testing.T, q *engine.Queue, tx engine.Execer, messages map[string]settle.Message) (good int) {
+// RejectsInvalidMessages publishes each message in the caller's transaction, together with a valid
+// one. Only the invalid message must fail, with a permanent error and before it reaches the
+// database, so that the transaction stays usable. It returns the number of valid messages
+// published.
+func RejectsInvalidMessages(t *testing.T, q *engine.Queue, tx engine.Execer, messages map[string]settle.Message) (good int) {
 	t.Helper()
 	for name, m := range messages {
 		if m.Body == nil {
@@ -59,9 +60,9 @@ func Unkept(t *testing.T, q *engine.Queue, tx engine.Execer, messages map[string
 	return good
 }
 
-// Grows checks that a publisher rejects m permanently, and accepts it after grow has changed the
-// column.
-func Grows(t *testing.T, publish func(context.Context, ...settle.Message) error, m settle.Message, grow func()) {
+// AcceptsAfterColumnChange checks that a publisher rejects m permanently, and accepts it after grow
+// has changed the column.
+func AcceptsAfterColumnChange(t *testing.T, publish func(context.Context, ...settle.Message) error, m settle.Message, grow func()) {
 	t.Helper()
 	err := publish(t.Context(), m)
 	require.Error(t, err)

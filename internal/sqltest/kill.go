@@ -64,9 +64,9 @@ func Worker(handle Handle) error {
 	return rt.Run(context.Background())
 }
 
-// Suicide runs in a child process. On the message "poison", it prints the attempt number and kills
-// its own process. It returns when the queue is empty.
-func Suicide(q *engine.Queue) error {
+// CrashingWorker runs in a child process. On the message "poison", it prints the attempt number and
+// kills its own process. It returns when the queue is empty.
+func CrashingWorker(q *engine.Queue) error {
 	rt := &settle.Runtime{Logger: Quiet}
 	ctx, cancel := context.WithCancel(context.Background())
 	rt.Handle(q, func(_ context.Context, d *settle.Delivery) settle.Outcome {
@@ -93,11 +93,11 @@ func Suicide(q *engine.Queue) error {
 // KillTable returns the standard table in the form f, with a short lease.
 func KillTable(f sqlq.Form) sqlq.Table {
 	t := In(sqlq.Standard("jobs", "main"), f)
-	EndSoon(&t)
+	ShortenLease(&t)
 	return t
 }
 
-// KillRoles returns the child process roles that run [Worker] and [Suicide] against a database
+// KillRoles returns the child process roles that run [Worker] and [CrashingWorker] against a database
 // server. Their arguments are the DSN and the form, as [Spawner] passes them. open returns the
 // table's queue and the function that registers its handler.
 func KillRoles(forms []sqlq.Form, open func(dsn string, table sqlq.Table) (*engine.Queue, Handle, error)) map[string]func(args []string) error {
@@ -118,7 +118,7 @@ func KillRoles(forms []sqlq.Form, open func(dsn string, table sqlq.Table) (*engi
 	}
 	return map[string]func(args []string) error{
 		"worker":  role(func(_ *engine.Queue, handle Handle) error { return Worker(handle) }),
-		"suicide": role(func(q *engine.Queue, _ Handle) error { return Suicide(q) }),
+		"suicide": role(func(q *engine.Queue, _ Handle) error { return CrashingWorker(q) }),
 	}
 }
 
@@ -154,7 +154,7 @@ func KilledWorkers(t *testing.T, db *engine.Database, q *engine.Queue, handle Ha
 
 // Poison tests a message whose handler kills its process. With a lease or an advisory lock, each
 // crash counts as an attempt, so the message is dead-lettered at MaxAttempts. With a row lock, the
-// attempt is rolled back and stays 1. spawn starts a [Suicide] on the queue.
+// attempt is rolled back and stays 1. spawn starts a [CrashingWorker] on the queue.
 func Poison(t *testing.T, db *engine.Database, q *engine.Queue, spawn func() *Process) {
 	Publish(t, q, "poison", "good", "good")
 	var attempts []string

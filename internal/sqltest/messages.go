@@ -15,9 +15,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Elsewhere returns the database as another process sees it. It shares db's connections, but not
+// OtherProcess returns the database as another process sees it. It shares db's connections, but not
 // its in-process notifications.
-func Elsewhere(db *engine.Database) *engine.Database {
+func OtherProcess(db *engine.Database) *engine.Database {
 	shared := &engine.Shared{}
 	if db.OneWriter {
 		shared.Gate = engine.NewGate()
@@ -168,7 +168,7 @@ func reportsEachState(t *testing.T, db *engine.Database, table sqlq.Table) {
 func reschedulesAndSetsPriority(t *testing.T, db *engine.Database, table sqlq.Table) {
 	db.Poll = 10 * time.Millisecond
 	q := Create(t, db, table)
-	elsewhere := engine.NewQueue(Elsewhere(db), table)
+	elsewhere := engine.NewQueue(OtherProcess(db), table)
 	c := Open(t, q, settle.Registration{})
 	Publish(t, q, "before") // so that claims have a floor
 	require.NoError(t, Settle(c, Receive(t, c, 1)[0], Ack))
@@ -176,7 +176,7 @@ func reschedulesAndSetsPriority(t *testing.T, db *engine.Database, table sqlq.Ta
 		require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("a"), Delay: time.Hour}, settle.Message{Body: []byte("b"), Delay: time.Hour}))
 		a := findByBody(t, q, "a")
 		b := findByBody(t, q, "b")
-		Nothing(t, c, "a delayed message was delivered early")
+		RequireNoDelivery(t, c, "a delayed message was delivered early")
 		require.NoError(t, by.SetPriority(t.Context(), b.ID, 7))
 		require.NoError(t, by.Reschedule(t.Context(), a.ID, 2*time.Hour))
 		assert.WithinDuration(t, time.Now().Add(2*time.Hour), findByBody(t, q, "a").Due, time.Minute)

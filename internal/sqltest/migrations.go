@@ -17,9 +17,9 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// anatomy describes a table with one line for each column, index and option. The lines are sorted,
-// so the order of columns does not matter.
-func anatomy(t testing.TB, db *engine.Database, table string) []string {
+// describeTable describes a table with one line for each column, index and option. The lines are
+// sorted, so the order of columns does not matter.
+func describeTable(t testing.TB, db *engine.Database, table string) []string {
 	t.Helper()
 	query := ""
 	switch db.Dialect.Name() {
@@ -51,8 +51,10 @@ func anatomy(t testing.TB, db *engine.Database, table string) []string {
 	return all
 }
 
-// Anatomy describes a table in sorted lines, one for each column, index and option.
-func Anatomy(t testing.TB, db *engine.Database, table string) []string { return anatomy(t, db, table) }
+// DescribeTable describes a table in sorted lines, one for each column, index and option.
+func DescribeTable(t testing.TB, db *engine.Database, table string) []string {
+	return describeTable(t, db, table)
+}
 
 func run(t testing.TB, db *engine.Database, statements []string) {
 	t.Helper()
@@ -61,21 +63,21 @@ func run(t testing.TB, db *engine.Database, statements []string) {
 	}
 }
 
-// Made describes how a package creates and migrates its tables.
-type Made struct {
+// MigrationSuite describes how a package creates and migrates its tables.
+type MigrationSuite struct {
 	Tables     []string
 	Create     func() error
 	Migrations sqlq.Migrations
 	Diff       func() (string, error) // nil if the package has no Diff
 }
 
-// Steps tests the migrations in a database that does not have the tables yet. They must produce
+// Run tests the migrations in a database that does not have the tables yet. They must produce
 // the same schema as Create, and each must be reversible. From every version, the statements of
 // Diff must produce the newest schema.
-func (m *Made) Steps(t *testing.T, db *engine.Database) {
+func (m *MigrationSuite) Run(t *testing.T, db *engine.Database) {
 	shape := func() (all [][]string) {
 		for _, name := range m.Tables {
-			all = append(all, anatomy(t, db, name))
+			all = append(all, describeTable(t, db, name))
 		}
 		return all
 	}
@@ -108,7 +110,7 @@ func (m *Made) Steps(t *testing.T, db *engine.Database) {
 
 // start calls Create concurrently, as processes that start together do. It then checks that a
 // later call runs no CREATE statement.
-func (m *Made) start(t *testing.T, db *engine.Database) {
+func (m *MigrationSuite) start(t *testing.T, db *engine.Database) {
 	errs := make(chan error, 3)
 	for range cap(errs) {
 		go func() { errs <- m.Create() }()
@@ -146,7 +148,7 @@ func (x noCreateTx) Exec(ctx context.Context, sql string, args ...any) (int64, e
 	return x.Tx.Exec(ctx, sql, args...)
 }
 
-func (m *Made) diff(t *testing.T) []string {
+func (m *MigrationSuite) diff(t *testing.T) []string {
 	text, err := m.Diff()
 	require.NoError(t, err)
 	return Statements(text)
@@ -160,9 +162,10 @@ func Statements(text string) []string {
 	return strings.Split(strings.TrimSuffix(text, ";\n"), ";\n\n")
 }
 
-// Held compares migrations with the files in dir. The numbered files hold the released Up and Down,
-// and resumable.sql holds what tools run. -update writes new numbered files and resumable.sql.
-func Held(t *testing.T, dir string, all sqlq.Migrations) {
+// CompareMigrations compares migrations with the files in dir. The numbered files hold the released
+// Up and Down, and resumable.sql holds what tools run. -update writes new numbered files and
+// resumable.sql.
+func CompareMigrations(t *testing.T, dir string, all sqlq.Migrations) {
 	var plain sqlq.Migrations
 	var resumable strings.Builder
 	for _, m := range all {
@@ -199,8 +202,8 @@ func compareMigration(t *testing.T, file, text string, write bool) {
 	assert.Equal(t, string(held), text, "%s: a released migration must not change. For a new column, add its role to addedColumns in sqlq/internal/schema/migrations.go", file)
 }
 
-// Migrations runs [Made.Steps] on the standard table and its variants, and compares the migrations
-// with their golden files using [Held].
+// Migrations runs [MigrationSuite.Run] on the standard table and its variants, and compares the
+// migrations with their golden files using [CompareMigrations].
 func Migrations(t *testing.T, fresh func(testing.TB) *engine.Database) {
 	standard := sqlq.Standard("jobs", "main")
 	lines := standard
@@ -218,14 +221,14 @@ func Migrations(t *testing.T, fresh func(testing.TB) *engine.Database) {
 			q := engine.NewQueue(db, table)
 			if name == "standard" {
 				preset := engine.NewQueue(db, sqlq.Jobs("jobs", "main")).Migrations()
-				Held(t, "testdata/migrations", preset)
+				CompareMigrations(t, "testdata/migrations", preset)
 				assert.Equal(t, q.Migrations(), preset[:len(q.Migrations())])
 			}
-			made := Made{
+			made := MigrationSuite{
 				Tables: []string{table.Name}, Migrations: q.Migrations(),
 				Create: func() error { return q.CreateTable(t.Context()) }, Diff: func() (string, error) { return q.Diff(t.Context()) },
 			}
-			made.Steps(t, db)
+			made.Run(t, db)
 		})
 	}
 	optionalColumns(t, fresh)

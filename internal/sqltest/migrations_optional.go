@@ -65,7 +65,7 @@ func optionalColumns(t *testing.T, fresh func(testing.TB) *engine.Database) {
 				q = engine.NewQueue(db, table)
 				diff := (c.diff || adopted) && table.History != ""
 				if diff {
-					run(t, db, Lacks(t, q))
+					run(t, db, DiffStatements(t, q))
 				}
 				for _, s := range q.Migrations().After(version) {
 					if !diff {
@@ -73,11 +73,11 @@ func optionalColumns(t *testing.T, fresh func(testing.TB) *engine.Database) {
 					}
 					version = s.Version
 				}
-				assert.Empty(t, Lacks(t, q), "table %d", i)
-				assert.Empty(t, Weakened(t, q, settle.Options{}), "table %d", i)
+				assert.Empty(t, DiffStatements(t, q), "table %d", i)
+				assert.Empty(t, OpenWarnings(t, q, settle.Options{}), "table %d", i)
 				Publish(t, q, "a")
 			}
-			assert.Empty(t, Lacks(t, first), "the first table's consumers keep their indexes")
+			assert.Empty(t, DiffStatements(t, first), "the first table's consumers keep their indexes")
 			assert.Len(t, Drain(t, Open(t, q, settle.Registration{}), len(c.tables)), len(c.tables))
 
 			table := c.tables[len(c.tables)-1]

@@ -29,9 +29,9 @@ const (
 
 var homes atomic.Int64
 
-// Home creates a database for one test, or a schema on PostgreSQL. It returns the DSN, or the file
-// path for SQLite.
-func Home(t testing.TB, kind string) string {
+// NewDatabase creates a database for one test, or a schema on PostgreSQL. It returns the DSN, or
+// the file path for SQLite.
+func NewDatabase(t testing.TB, kind string) string {
 	t.Helper()
 	name := fmt.Sprintf("home_%d_%d", os.Getpid(), homes.Add(1))
 	switch kind {

@@ -15,10 +15,10 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// RefuseInserts creates an AFTER INSERT trigger that raises r for rows whose column is 'odd'.
-func RefuseInserts(t testing.TB, db *engine.Database, table, column string, r Raise) {
+// RejectInserts creates an AFTER INSERT trigger that raises r for rows whose column is 'odd'.
+func RejectInserts(t testing.TB, db *engine.Database, table, column string, r TriggerError) {
 	t.Helper()
-	do := r.Do
+	do := r.SQL
 	when := "NEW." + db.Dialect.Quote(column) + " = 'odd'"
 	name := "odd_" + table
 	switch db.Dialect.Name() {
@@ -35,8 +35,8 @@ func RefuseInserts(t testing.TB, db *engine.Database, table, column string, r Ra
 // Begin begins a transaction of a database's driver.
 type Begin func(testing.TB) (tx engine.Execer, commit func() error)
 
-// Within holds the tests of publishing in a caller's transaction, by subtest name.
-var Within = map[string]func(*testing.T, *engine.Database, Begin){
+// PublishInTxTests holds the tests of publishing in a caller's transaction, by subtest name.
+var PublishInTxTests = map[string]func(*testing.T, *engine.Database, Begin){
 	"a table that refuses some": isolatesRejectedMessages,
 	"a table that refuses none": publishesWithOneStatement,
 }
@@ -47,7 +47,7 @@ func isolatesRejectedMessages(t *testing.T, db *engine.Database, begin Begin) {
 	table := sqlq.Standard("jobs", "main")
 	table.IDType = "varchar(40)"
 	q := Create(t, db, table)
-	RefuseInserts(t, db, "jobs", "msg_key", Raises(db)[1]) // SQLite's FAIL leaves the row there
+	RejectInserts(t, db, "jobs", "msg_key", TriggerErrors(db)[1]) // SQLite's FAIL leaves the row there
 	Exec(t, db, "CREATE TABLE ledger (entry varchar(40))")
 	held := settle.Unique{Key: "held", For: time.Hour}
 	bad := map[int]settle.Message{
@@ -91,9 +91,9 @@ func isolatesRejectedMessages(t *testing.T, db *engine.Database, begin Begin) {
 	}
 }
 
-// KeepOut creates a trigger that silently discards inserted rows whose column is 'odd'. The
+// DiscardInserts creates a trigger that silently discards inserted rows whose column is 'odd'. The
 // trigger first runs the statements in instead.
-func KeepOut(t testing.TB, db *engine.Database, table, column string, instead ...string) {
+func DiscardInserts(t testing.TB, db *engine.Database, table, column string, instead ...string) {
 	t.Helper()
 	do := strings.Join(instead, " ")
 	name := "keeps_" + table
@@ -106,15 +106,15 @@ func KeepOut(t testing.TB, db *engine.Database, table, column string, instead ..
 	Exec(t, db, fmt.Sprintf("CREATE TRIGGER %s BEFORE INSERT ON %s WHEN %s BEGIN %s SELECT RAISE(IGNORE); END", name, table, when, do))
 }
 
-// KeptOut checks that a message that a trigger silently discards fails permanently, with both
-// Publish and PublishIn. The other messages must be stored, and a duplicate of a unique key must
-// not be mistaken for a discarded message.
-func KeptOut(t *testing.T, db *engine.Database, begin Begin) {
+// DiscardedInsertsFail checks that a message that a trigger silently discards fails permanently,
+// with both Publish and PublishIn. The other messages must be stored, and a duplicate of a unique
+// key must not be mistaken for a discarded message.
+func DiscardedInsertsFail(t *testing.T, db *engine.Database, begin Begin) {
 	q := Create(t, db, sqlq.Standard("jobs", "main"))
 	held := settle.Unique{Key: "held", For: time.Hour}
 	good := []settle.Message{{}, {Unique: settle.Unique{Key: "taken"}}, {Unique: settle.Unique{Key: "taken", For: time.Hour}}}
 	require.NoError(t, q.Publish(t.Context(), good...)) // the publisher inspects the table before the trigger exists
-	KeepOut(t, db, "jobs", "msg_key")
+	DiscardInserts(t, db, "jobs", "msg_key")
 	odd := []settle.Message{{Key: "odd"}, {Key: "odd", Unique: settle.Unique{Key: "k"}}, {Key: "odd", Unique: held}}
 	msgs := append(append([]settle.Message{}, good...), odd...)
 	there := len(good)
@@ -149,16 +149,16 @@ func publishFuncs(t *testing.T, q *engine.Queue, begin Begin) map[string]func(..
 	}
 }
 
-// PutElsewhere checks that a message that a trigger reroutes to another table counts as published
-// and is stored once. This must hold whether or not the trigger predates the first publish, and
-// with or without Table.Reroutes.
-func PutElsewhere(t *testing.T, db *engine.Database, begin Begin) {
+// ReroutedInsertsSucceed checks that a message that a trigger reroutes to another table counts as
+// published and is stored once. This must hold whether or not the trigger predates the first
+// publish, and with or without Table.Reroutes.
+func ReroutedInsertsSucceed(t *testing.T, db *engine.Database, begin Begin) {
 	declared := sqlq.Standard("jobs", "main")
 	declared.Reroutes = true
 	early := Create(t, db, declared)
 	require.NoError(t, early.Publish(t.Context(), settle.Message{Unique: settle.Unique{Key: "learnt"}}))
 	Exec(t, db, "CREATE TABLE elsewhere (k text)")
-	KeepOut(t, db, "jobs", "msg_key", "INSERT INTO elsewhere VALUES (NEW.msg_key);")
+	DiscardInserts(t, db, "jobs", "msg_key", "INSERT INTO elsewhere VALUES (NEW.msg_key);")
 	there := 0
 	for _, q := range []*engine.Queue{early, engine.NewQueue(db, declared)} {
 		for name, publish := range publishFuncs(t, q, begin) {
@@ -199,7 +199,7 @@ func publishesWithOneStatement(t *testing.T, db *engine.Database, begin Begin) {
 	}
 	require.NoError(t, commit())
 
-	RefuseInserts(t, db, "jobs", "msg_key", Raises(db)[0])
+	RejectInserts(t, db, "jobs", "msg_key", TriggerErrors(db)[0])
 	tx, commit = begin(t)
 	err := q.PublishIn(t.Context(), tx, settle.Message{Key: "odd"})
 	require.Error(t, err)

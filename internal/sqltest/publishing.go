@@ -311,7 +311,7 @@ func holdsBackWaitingJob(t *testing.T, open func() Client) {
 			require.NoError(t, q.PublishIn(t.Context(), last.Execer, keyed))
 			require.NoError(t, first.Commit())
 		}
-		Nothing(t, consumer, fmt.Sprintf("%T: the transaction is open", f))
+		RequireNoDelivery(t, consumer, fmt.Sprintf("%T: the transaction is open", f))
 		require.NoError(t, last.Commit())
 		assert.Equal(t, []string{"job"}, Drain(t, consumer, 1))
 	}
@@ -403,7 +403,7 @@ func createsAfterRename(t *testing.T, open func() Client) {
 	c := open()
 	q := Create(t, c.DB, mainQueue)
 	box := createOutbox(t, c)
-	want := len(anatomy(t, c.DB, "jobs")) + len(anatomy(t, c.DB, "outbox_relay"))
+	want := len(describeTable(t, c.DB, "jobs")) + len(describeTable(t, c.DB, "outbox_relay"))
 	for n, byDiff := range []bool{false, true, false} {
 		for _, name := range []string{"jobs", "outbox", "outbox_relay"} {
 			Exec(t, c.DB, fmt.Sprintf("ALTER TABLE %s RENAME TO %[1]s_old%d", name, n))
@@ -411,12 +411,12 @@ func createsAfterRename(t *testing.T, open func() Client) {
 		if byDiff {
 			text, err := box.Diff(t.Context())
 			require.NoError(t, err)
-			run(t, c.DB, append(Lacks(t, q), Statements(text)...))
+			run(t, c.DB, append(DiffStatements(t, q), Statements(text)...))
 		} else {
 			require.NoError(t, errors.Join(q.CreateTable(t.Context()), box.CreateTable(t.Context())))
 		}
-		assert.Equal(t, want, len(anatomy(t, c.DB, "jobs"))+len(anatomy(t, c.DB, "outbox_relay")), "columns and indexes")
-		assert.Empty(t, Lacks(t, q))
+		assert.Equal(t, want, len(describeTable(t, c.DB, "jobs"))+len(describeTable(t, c.DB, "outbox_relay")), "columns and indexes")
+		assert.Empty(t, DiffStatements(t, q))
 		assert.True(t, publishUnique(t, q, settle.Unique{Key: "k"}))
 		assert.False(t, publishUnique(t, q, settle.Unique{Key: "k"}))
 	}

@@ -369,7 +369,7 @@ func ignoresStaleState(t *testing.T, db *engine.Database) {
 	q := Create(t, db, sqlq.Jobs("jobs", "main"))
 	id := enqueueRow(t, q, settle.Message{})
 	c := Open(t, q, settle.Registration{MaxAttempts: 3, DeadLetter: "main.dead"})
-	require.NoError(t, Settle(c, Receive(t, c, 1)[0], Bury))
+	require.NoError(t, Settle(c, Receive(t, c, 1)[0], DeadLetter))
 	assert.Equal(t, sqlq.FinalDead, getRow(t, q, id).Final)
 
 	table := sqlq.Standard("jobs", "main")
@@ -397,11 +397,11 @@ func checksRecordScope(t *testing.T, db *engine.Database) {
 	} {
 		table := sqlq.Jobs("jobs", "main")
 		change(&table)
-		assert.ErrorContains(t, Refusal(t, engine.NewQueue(db, table), settle.Registration{}), reason)
+		assert.ErrorContains(t, OpenError(t, engine.NewQueue(db, table), settle.Registration{}), reason)
 	}
 
 	q := Create(t, db, sqlq.Jobs("jobs", "main")) // the table lacks the columns
-	warnings := Weakened(t, q, settle.Options{})
+	warnings := OpenWarnings(t, q, settle.Options{})
 	require.Len(t, warnings, 3)
 	assert.Contains(t, warnings[0], "jobs have no record: migration 13 adds it")
 	Publish(t, q, "a")

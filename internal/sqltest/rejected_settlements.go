@@ -22,8 +22,8 @@ import (
 
 // This file tests what happens when the database rejects the settlement of a row.
 
-// Books records the handler calls and settlement errors of each message id.
-type Books struct {
+// SettlementLog records the handler calls and settlement errors of each message id.
+type SettlementLog struct {
 	faultRemoved atomic.Bool // set when the rejections end
 
 	mu      sync.Mutex // guards what follows
@@ -33,7 +33,7 @@ type Books struct {
 }
 
 // Handle records a handler call and returns the number of calls for the message so far.
-func (b *Books) Handle(d *settle.Delivery) int {
+func (b *SettlementLog) Handle(d *settle.Delivery) int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.handled == nil {
@@ -44,7 +44,7 @@ func (b *Books) Handle(d *settle.Delivery) int {
 }
 
 // Settle records the result of a settlement.
-func (b *Books) Settle(d *settle.Delivery, err error) {
+func (b *SettlementLog) Settle(d *settle.Delivery, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.refused == nil {
@@ -64,34 +64,34 @@ func (b *Books) Settle(d *settle.Delivery, err error) {
 	}
 }
 
-// Refused returns the last rejection of a message, or nil.
-func (b *Books) Refused(id any) *settle.RefusedError {
+// Rejection returns the last rejection of a message, or nil.
+func (b *SettlementLog) Rejection(id any) *settle.RefusedError {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.refused[fmt.Sprint(id)]
 }
 
 // Handled returns the number of handler calls for each message.
-func (b *Books) Handled() map[string]int {
+func (b *SettlementLog) Handled() map[string]int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return maps.Clone(b.handled)
 }
 
-// Others returns the errors other than rejections, by message id. It omits a lock timeout if the
+// OtherErrors returns the errors other than rejections, by message id. It omits a lock timeout if the
 // settlement succeeded later.
-func (b *Books) Others() map[string]error {
+func (b *SettlementLog) OtherErrors() map[string]error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return maps.Clone(b.other)
 }
 
 // Audit wraps a source so that b records all of its settlements.
-func (b *Books) Audit(s settle.Source) settle.Source { return audited{s, b} }
+func (b *SettlementLog) Audit(s settle.Source) settle.Source { return audited{s, b} }
 
 type audited struct {
 	settle.Source
-	b *Books
+	b *SettlementLog
 }
 
 func (a audited) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
@@ -104,7 +104,7 @@ func (a audited) Open(ctx context.Context, r settle.Registration) (settle.Consum
 
 type auditedConsumer struct {
 	settle.Consumer
-	b *Books
+	b *SettlementLog
 }
 
 // Settle replaces the runtime's fixed deadline with one that scales with load: bisecting a full batch
@@ -123,9 +123,9 @@ func (c auditedConsumer) Settle(ctx context.Context, batch []settle.Settlement) 
 	}
 }
 
-// Settling is a settlement for [Refuse] to reject, with the handler logic that leads to it.
-type Settling struct {
-	Moment
+// SettlementCase is a settlement for [RejectRows] to reject, with the handler logic that leads to it.
+type SettlementCase struct {
+	Operation
 	// Decide returns the outcome of the nth call for a message. rejected reports whether the
 	// database currently rejects the row.
 	Decide func(id int64, nth int, rejected bool) settle.Outcome
@@ -135,19 +135,19 @@ type Settling struct {
 
 var errOfHandler = errors.New("the handler says so")
 
-// SettlingsIn returns the settlements that a trigger can reject in the form f.
-func SettlingsIn(f sqlq.Form) []Settling {
+// SettlementCases returns the settlements that a trigger can reject in the form f.
+func SettlementCases(f sqlq.Form) []SettlementCase {
 	all := slices.Clone(settlementCases)
 	switch f.(type) {
 	case sqlq.RowLock:
-		all[1].Moment = OnCounted
+		all[1].Operation = OnRowLockRetry
 	case sqlq.AdvisoryLock: // a retry writes only its cause, which is optional
 		all = slices.Delete(all, 1, 2)
 	}
 	return all
 }
 
-var settlementCases = []Settling{
+var settlementCases = []SettlementCase{
 	{OnAck, func(int64, int, bool) settle.Outcome { return settle.Ack() }, "SELECT count(*) FROM jobs", 0},
 	{OnRetry, func(_ int64, nth int, rejected bool) settle.Outcome {
 		if nth == 1 || rejected {
@@ -163,28 +163,28 @@ var settlementCases = []Settling{
 	}, Queued, 2},
 }
 
-// AroundReferred is [Around] for acks that a foreign key of another table rejects.
-func AroundReferred(t *testing.T, db *engine.Database, q *engine.Queue, register Register, o settle.Options, again bool) {
+// RejectedByForeignKey is [RejectedSettlements] for acks that a foreign key of another table rejects.
+func RejectedByForeignKey(t *testing.T, db *engine.Database, q *engine.Queue, register Register, o settle.Options, again bool) {
 	t.Helper()
 	ack := settlementCases[0]
-	ack.Moment = OnReference
-	key := Raise{Name: "a foreign key"}
-	Around(t, db, q, ack, register, o, again, key, key)
+	ack.Operation = OnReference
+	key := TriggerError{Name: "a foreign key"}
+	RejectedSettlements(t, db, q, ack, register, o, again, key, key)
 }
 
 // Register registers a handler of a test, in a transaction or without one.
 type Register func(*settle.Runtime, settle.Handler, settle.Options)
 
-// Around publishes to the standard table jobs, and makes the database reject the settlement of one
-// row in twenty, each with a different error. The other rows must be settled normally. The
-// rejected rows must be reported, must not be dead-lettered by mistake, and must be settled once
-// the rejections end. again allows them to be redelivered meanwhile. If register is nil,
-// Runtime.Handle is used.
-func Around(t *testing.T, db *engine.Database, q *engine.Queue, s Settling, register Register, o settle.Options, again bool, raises ...Raise) {
+// RejectedSettlements publishes to the standard table jobs, and makes the database reject the
+// settlement of one row in twenty, each with a different error. The other rows must be settled
+// normally. The rejected rows must be reported, must not be dead-lettered by mistake, and must be
+// settled once the rejections end. again allows them to be redelivered meanwhile. If register is
+// nil, Runtime.Handle is used.
+func RejectedSettlements(t *testing.T, db *engine.Database, q *engine.Queue, s SettlementCase, register Register, o settle.Options, again bool, raises ...TriggerError) {
 	t.Helper()
-	Publish(t, q, make([]string, Every*len(raises))...)
-	Refuse(t, db, s.Moment, raises...)
-	var b Books
+	Publish(t, q, make([]string, RejectEvery*len(raises))...)
+	RejectRows(t, db, s.Operation, raises...)
+	var b SettlementLog
 	if register == nil {
 		register = func(rt *settle.Runtime, h settle.Handler, o settle.Options) { rt.Handle(b.Audit(q), h, o) }
 	}
@@ -194,7 +194,7 @@ func Around(t *testing.T, db *engine.Database, q *engine.Queue, s Settling, regi
 		rt.Observer = &b
 		register(rt, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			id, _ := strconv.ParseInt(d.ID, 10, 64)
-			return s.Decide(id, b.Handle(d), Odd(id) && !b.faultRemoved.Load())
+			return s.Decide(id, b.Handle(d), IsRejectedRow(id) && !b.faultRemoved.Load())
 		}, o)
 	})
 	b.checkRejections(t, db, s, again, raises)
@@ -202,62 +202,62 @@ func Around(t *testing.T, db *engine.Database, q *engine.Queue, s Settling, regi
 }
 
 // Received implements settle.Observer.
-func (b *Books) Received(ctx context.Context, _ *settle.Delivery) context.Context { return ctx }
+func (b *SettlementLog) Received(ctx context.Context, _ *settle.Delivery) context.Context { return ctx }
 
 // Settled implements settle.Observer.
-func (b *Books) Settled(_ context.Context, s settle.Settled) { b.Settle(s.Delivery, s.Err) }
+func (b *SettlementLog) Settled(_ context.Context, s settle.Settled) { b.Settle(s.Delivery, s.Err) }
 
 // Noticed implements settle.Observer.
-func (b *Books) Noticed(n settle.Notice) {
+func (b *SettlementLog) Noticed(n settle.Notice) {
 	if n.Kind == settle.NoticeRefused && n.Delivery != nil {
 		b.Settle(n.Delivery, n.Err)
 	}
 }
 
-func (b *Books) checkRejections(t *testing.T, db *engine.Database, s Settling, again bool, raises []Raise) {
+func (b *SettlementLog) checkRejections(t *testing.T, db *engine.Database, s SettlementCase, again bool, raises []TriggerError) {
 	t.Helper()
 	began := time.Now()
 	codes := make(map[string]string, len(raises)) // id and code
 	ids := make([]int64, 0, len(raises))
 	for i := range raises {
-		id := int64(i*Every + 7)
+		id := int64(i*RejectEvery + 7)
 		codes[strconv.FormatInt(id, 10)] = raises[i].Name
 		ids = append(ids, id)
 	}
 	b.wait(t, db, len(ids), s.Left)
 	for _, id := range ids {
-		require.Eventually(t, func() bool { return b.Refused(id) != nil }, Deadline, time.Millisecond, "%s: row %d was not reported as rejected: %v", codes[fmt.Sprint(id)], id, b.Others()[fmt.Sprint(id)])
+		require.Eventually(t, func() bool { return b.Rejection(id) != nil }, Deadline, time.Millisecond, "%s: row %d was not reported as rejected: %v", codes[fmt.Sprint(id)], id, b.OtherErrors()[fmt.Sprint(id)])
 	}
 	if s.Dead == 0 {
 		assert.Equal(t, len(ids), One[int](t, db, Queued), "the rejected rows should not be dead-lettered")
 	}
 	b.faultRemoved.Store(true) // before the trigger is dropped, since redelivery can be immediate
-	Allow(t, db, s.Moment, len(raises))
+	StopRejecting(t, db, s.Operation, len(raises))
 	b.waitFor(t, db, 0, s.Left, Deadline+2*time.Since(began)) // allow for the exponential backoff
 	if s.Dead > 0 {
-		assert.Equal(t, Every*len(raises)/s.Dead, One[int](t, db, "SELECT count(*) FROM jobs WHERE queue = 'main.dead'"))
-		assert.Zero(t, One[int](t, db, fmt.Sprintf("SELECT count(*) FROM jobs WHERE id %% %d <> 7 AND (cause IS NULL OR cause <> '%v')", Every, errOfHandler)), "each dead letter should have the handler's cause")
+		assert.Equal(t, RejectEvery*len(raises)/s.Dead, One[int](t, db, "SELECT count(*) FROM jobs WHERE queue = 'main.dead'"))
+		assert.Zero(t, One[int](t, db, fmt.Sprintf("SELECT count(*) FROM jobs WHERE id %% %d <> 7 AND (cause IS NULL OR cause <> '%v')", RejectEvery, errOfHandler)), "each dead letter should have the handler's cause")
 	}
 	calls := 1
 	if s.Name == OnRetry.Name {
 		calls = 2
 	}
 	all := b.Handled()
-	assert.Len(t, all, Every*len(raises))
+	assert.Len(t, all, RejectEvery*len(raises))
 	for _, id := range slices.Sorted(maps.Keys(all)) {
 		if _, bad := codes[id]; !bad || !again {
 			assert.Equal(t, calls, all[id], "row %s, %s: calls of its handler", id, codes[id])
 		}
 		if _, bad := codes[id]; !bad {
-			assert.Nil(t, b.Refused(id), "row %s should be unaffected", id)
-			assert.NoError(t, b.Others()[id], "row %s should be unaffected", id)
+			assert.Nil(t, b.Rejection(id), "row %s should be unaffected", id)
+			assert.NoError(t, b.OtherErrors()[id], "row %s should be unaffected", id)
 		}
 	}
 }
 
-// CauseAmongAcks dead-letters one message in five with the given cause and acks the others. Each
-// message must be handled once and settled without an error.
-func CauseAmongAcks(t *testing.T, db *engine.Database, q *engine.Queue, cause error) {
+// DeadLettersAmongAcks dead-letters one message in five with the given cause and acks the others.
+// Each message must be handled once and settled without an error.
+func DeadLettersAmongAcks(t *testing.T, db *engine.Database, q *engine.Queue, cause error) {
 	t.Helper()
 	const fives = 4
 	bodies := make([]string, 0, 5*fives)
@@ -265,7 +265,7 @@ func CauseAmongAcks(t *testing.T, db *engine.Database, q *engine.Queue, cause er
 		bodies = append(bodies, "odd", "a", "b", "c", "d")
 	}
 	Publish(t, q, bodies...)
-	var b Books
+	var b SettlementLog
 	stop := Serve(t, func(rt *settle.Runtime) {
 		rt.Handle(b.Audit(q), func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			b.Handle(d)
@@ -281,23 +281,23 @@ func CauseAmongAcks(t *testing.T, db *engine.Database, q *engine.Queue, cause er
 	assert.Len(t, b.Handled(), len(bodies))
 	for id, calls := range b.Handled() {
 		assert.Equal(t, 1, calls, "row %s: calls of its handler", id)
-		assert.Nil(t, b.Refused(id), "row %s", id)
+		assert.Nil(t, b.Rejection(id), "row %s", id)
 	}
-	assert.Empty(t, b.Others())
+	assert.Empty(t, b.OtherErrors())
 }
 
 // wait waits until a count query returns want. It fails if the count is unchanged for Deadline.
-func (b *Books) wait(t *testing.T, db *engine.Database, want int, query string) {
+func (b *SettlementLog) wait(t *testing.T, db *engine.Database, want int, query string) {
 	t.Helper()
 	b.waitFor(t, db, want, query, Deadline)
 }
 
 // waitFor is wait with a custom timeout.
-func (b *Books) waitFor(t *testing.T, db *engine.Database, want int, query string, patience time.Duration) {
+func (b *SettlementLog) waitFor(t *testing.T, db *engine.Database, want int, query string, patience time.Duration) {
 	t.Helper()
 	last := -1
 	since := time.Now()
-	for ; ; time.Sleep(Recount(last - want)) {
+	for ; ; time.Sleep(RecountDelay(last - want)) {
 		n := One[int](t, db, query)
 		if n == want {
 			return
@@ -306,6 +306,6 @@ func (b *Books) waitFor(t *testing.T, db *engine.Database, want int, query strin
 			last = n
 			since = time.Now()
 		}
-		require.Less(t, time.Since(since), patience, "%d rows are left, want %d; errors other than rejections: %v", n, want, b.Others())
+		require.Less(t, time.Since(since), patience, "%d rows are left, want %d; errors other than rejections: %v", n, want, b.OtherErrors())
 	}
 }

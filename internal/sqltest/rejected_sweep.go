@@ -12,11 +12,12 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Swept returns the errors to test: all of [Raises] in make test-all, and a sample otherwise.
-func Swept(db *engine.Database) []Raise {
-	all := Raises(db)
+// SweepErrors returns the errors to test: all of [TriggerErrors] in make test-all, and a sample
+// otherwise.
+func SweepErrors(db *engine.Database) []TriggerError {
+	all := TriggerErrors(db)
 	if !services.All() {
-		all = all[:min(Sample, len(all))]
+		all = all[:min(SampleSize, len(all))]
 	}
 	return all
 }
@@ -24,33 +25,33 @@ func Swept(db *engine.Database) []Raise {
 // SweepClaims rejects the claim of one row in twenty of the table jobs, each with a different
 // error. The other rows must be handled once and deleted. Each rejected row must be reported and
 // stay in the queue.
-func SweepClaims(t *testing.T, db *engine.Database, q *engine.Queue, raises []Raise) {
-	bodies := make([]string, Every*len(raises))
+func SweepClaims(t *testing.T, db *engine.Database, q *engine.Queue, raises []TriggerError) {
+	bodies := make([]string, RejectEvery*len(raises))
 	for i := range bodies {
 		bodies[i] = fmt.Sprint(i)
 	}
 	Publish(t, q, bodies...)
-	Refuse(t, db, OnClaim, raises...)
+	RejectRows(t, db, OnClaim, raises...)
 	w, stop := ServeAcked(t, q, 4)
-	Settled(t, db, w, len(raises))
+	WaitQueued(t, db, w, len(raises))
 	for i, r := range raises {
-		id := int64(Every*i + 7)
-		require.Eventually(t, func() bool { return w.Refused(id) != nil }, Deadline, time.Millisecond, "row %d, %s, was not reported as rejected", id, r.Name)
+		id := int64(RejectEvery*i + 7)
+		require.Eventually(t, func() bool { return w.Rejection(id) != nil }, Deadline, time.Millisecond, "row %d, %s, was not reported as rejected", id, r.Name)
 	}
 	require.NoError(t, stop())
-	assert.Len(t, w.Named(), len(raises), "only the rejected rows should be reported")
+	assert.Len(t, w.RejectedIDs(), len(raises), "only the rejected rows should be reported")
 	assert.Empty(t, w.Lost(), "the session should stay open")
 	assert.Equal(t, len(raises), One[int](t, db, Queued), "no row should be dead-lettered")
 	handled := w.Handled()
-	assert.Len(t, handled, (Every-1)*len(raises))
+	assert.Len(t, handled, (RejectEvery-1)*len(raises))
 	for id, n := range handled {
 		assert.Equal(t, 1, n, "row %s", id)
 	}
 }
 
-// Settled waits until exactly left rows are in the queue. It fails if the count is unchanged for
+// WaitQueued waits until exactly left rows are in the queue. It fails if the count is unchanged for
 // Deadline.
-func Settled(t *testing.T, db *engine.Database, w *Watch, left int) {
+func WaitQueued(t *testing.T, db *engine.Database, w *ClaimObserver, left int) {
 	t.Helper()
 	last := -1
 	since := time.Now()
@@ -63,12 +64,12 @@ func Settled(t *testing.T, db *engine.Database, w *Watch, left int) {
 			last = n
 			since = time.Now()
 		}
-		require.Less(t, time.Since(since), Deadline, "%d rows are left, want %d; %d were reported as rejected", n, left, len(w.Named()))
-		time.Sleep(Recount(n - left))
+		require.Less(t, time.Since(since), Deadline, "%d rows are left, want %d; %d were reported as rejected", n, left, len(w.RejectedIDs()))
+		time.Sleep(RecountDelay(n - left))
 	}
 }
 
-// Recount returns the pause between two counts of a table, which grows with the remaining rows.
-func Recount(rows int) time.Duration {
+// RecountDelay returns the pause between two counts of a table, which grows with the remaining rows.
+func RecountDelay(rows int) time.Duration {
 	return 10*time.Millisecond + time.Duration(max(rows, 0))*100*time.Microsecond
 }

@@ -16,10 +16,10 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// Lives is a smoke test of the table jobs, for unusual database and session settings. Messages
+// SmokeTest is a smoke test of the table jobs, for unusual database and session settings. Messages
 // with quotes and backslashes must arrive unchanged, acks, retries and dead-lettering must work,
 // and the queue must end up empty.
-func Lives(t *testing.T, db *engine.Database, q *engine.Queue) {
+func SmokeTest(t *testing.T, db *engine.Database, q *engine.Queue) {
 	const each = 4
 	var msgs []settle.Message
 	for i := range each {
@@ -57,9 +57,9 @@ func Lives(t *testing.T, db *engine.Database, q *engine.Queue) {
 	}
 }
 
-// Regains checks that a consumer of restricted survives the loss of a privilege. It must report an
-// error after revoke, and resume after grant. db and q use another account.
-func Regains(t *testing.T, db *engine.Database, q settle.Publisher, restricted settle.Source, revoke, grant func()) {
+// RecoversAfterRevoke checks that a consumer of restricted survives the loss of a privilege. It
+// must report an error after revoke, and resume after grant. db and q use another account.
+func RecoversAfterRevoke(t *testing.T, db *engine.Database, q settle.Publisher, restricted settle.Source, revoke, grant func()) {
 	var refused atomic.Bool
 	stop := Serve(t, func(rt *settle.Runtime) {
 		rt.Observer = Notices(func(n settle.Notice) { refused.Store(refused.Load() || n.Err != nil) })
@@ -76,10 +76,10 @@ func Regains(t *testing.T, db *engine.Database, q settle.Publisher, restricted s
 	require.NoError(t, stop())
 }
 
-// KeepsWork checks that running handlers of restricted are not interrupted while the database
+// KeepsInFlightWork checks that running handlers of restricted are not interrupted while the database
 // rejects claims, between revoke and grant. Each message must be handled once, with a MaxAttempts
 // of 1. If grant is nil, claims must recover without help. db and q use another account.
-func KeepsWork(t *testing.T, db *engine.Database, q settle.Publisher, restricted *engine.Queue, revoke, grant func()) {
+func KeepsInFlightWork(t *testing.T, db *engine.Database, q settle.Publisher, restricted *engine.Queue, revoke, grant func()) {
 	t.Helper()
 	begun := make(chan string, 10)
 	ends := make(map[string]context.Context)
@@ -142,10 +142,10 @@ func (Notices) Received(ctx context.Context, _ *settle.Delivery) context.Context
 func (Notices) Settled(context.Context, settle.Settled)                          {}
 func (f Notices) Noticed(n settle.Notice)                                        { f(n) }
 
-// TakesNoAcks checks that a consumer of restricted stops claiming when the database allows claims
-// but rejects every ack. Its status must suggest a fix. After grant, every message must be acked.
-// db and q use another account.
-func TakesNoAcks(t *testing.T, db *engine.Database, q settle.Publisher, restricted *engine.Queue, revoke, grant func()) {
+// StopsClaimingWhenAcksFail checks that a consumer of restricted stops claiming when the database
+// allows claims but rejects every ack. Its status must suggest a fix. After grant, every message
+// must be acked. db and q use another account.
+func StopsClaimingWhenAcksFail(t *testing.T, db *engine.Database, q settle.Publisher, restricted *engine.Queue, revoke, grant func()) {
 	const all = 300
 	var begun, failures atomic.Int64
 	var rt *settle.Runtime
@@ -182,10 +182,10 @@ func TakesNoAcks(t *testing.T, db *engine.Database, q settle.Publisher, restrict
 	}
 }
 
-// HasFewConnections runs a consumer of restricted, whose account is limited to maxConns connections,
-// with twice as many workers. The subscription must stay open, handle each message once, and
-// report no problem except the limit. db and q use another account.
-func HasFewConnections(t *testing.T, db *engine.Database, q settle.Publisher, restricted *engine.Queue, maxConns int) {
+// WorksWithConnectionLimit runs a consumer of restricted, whose account is limited to maxConns
+// connections, with twice as many workers. The subscription must stay open, handle each message
+// once, and report no problem except the limit. db and q use another account.
+func WorksWithConnectionLimit(t *testing.T, db *engine.Database, q settle.Publisher, restricted *engine.Queue, maxConns int) {
 	const all = 100
 	Publish(t, q, make([]string, all)...)
 	var begun, limited atomic.Int64

@@ -12,18 +12,18 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// Untimed returns the standard table without RetryAfter, so that it cannot delay a row.
-func Untimed(f sqlq.Form) sqlq.Table {
+// TableWithoutDelay returns the standard table without RetryAfter, so that it cannot delay a row.
+func TableWithoutDelay(f sqlq.Form) sqlq.Table {
 	table := In(sqlq.Standard("jobs", "main"), f)
 	table.RetryAfter = ""
 	table.Unique = ""
 	return table
 }
 
-// Paced retries the first message of a queue indefinitely and without a delay. The retries must be
-// slowed by exponential backoff, and the only worker must still handle the other messages.
-// register registers a handler with one worker and no MaxAttempts.
-func Paced(t *testing.T, q settle.Publisher, register func(*settle.Runtime, func(*settle.Delivery) settle.Outcome)) {
+// HotRetryBacksOff retries the first message of a queue indefinitely and without a delay. The
+// retries must be slowed by exponential backoff, and the only worker must still handle the other
+// messages. register registers a handler with one worker and no MaxAttempts.
+func HotRetryBacksOff(t *testing.T, q settle.Publisher, register func(*settle.Runtime, func(*settle.Delivery) settle.Outcome)) {
 	const good, turns = 30, 12
 	Publish(t, q, "odd")
 	for range good {

@@ -90,7 +90,7 @@ func sharedCommitIsolatesCallers(t *testing.T, open func() Client) {
 	box := createOutbox(t, c)
 	for table, p := range map[string]settle.Publisher{"jobs": q, "outbox": box.Publisher()} {
 		if c.DB.OneWriter {
-			RefuseInserts(t, c.DB, table, "msg_key", Raises(c.DB)[0])
+			RejectInserts(t, c.DB, table, "msg_key", TriggerErrors(c.DB)[0])
 		} else {
 			Exec(t, c.DB, "ALTER TABLE "+table+" ADD CHECK (msg_key <> 'odd')")
 		}

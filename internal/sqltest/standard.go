@@ -82,7 +82,7 @@ func Standard(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sq
 		db := fresh(t)
 		q := Create(t, db, standard)
 		Exec(t, db, "ALTER TABLE jobs DROP COLUMN created_at")
-		said := Weakened(t, q, settle.Options{})
+		said := OpenWarnings(t, q, settle.Options{})
 		require.Len(t, said, 1)
 		assert.Contains(t, said[0], `no column "created_at"`)
 		Publish(t, q, "a")

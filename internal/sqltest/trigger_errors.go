@@ -12,15 +12,15 @@ import (
 // This file creates triggers that reject changes to some rows, with any error code that the server
 // can raise.
 
-// Raise is an error that a trigger can raise.
-type Raise struct {
+// TriggerError is an error that a trigger can raise.
+type TriggerError struct {
 	Name string // the error code, for failure messages
-	Do   string // the trigger statement that raises it
+	SQL  string // the trigger statement that raises it
 }
 
-// Moment is a queue operation on the standard table, described as a trigger sees it. Its condition
+// Operation is a queue operation on the standard table, described as a trigger sees it. Its condition
 // may use OLD, and NEW except in a DELETE. It must be valid in all SQL dialects.
-type Moment struct {
+type Operation struct {
 	Name  string
 	Event string // UPDATE or DELETE
 	When  string // empty: always
@@ -29,39 +29,40 @@ type Moment struct {
 // The operations that a trigger can reject.
 var (
 	// OnClaim is a claim. It does not match the claim of a row lock, which writes nothing.
-	OnClaim = Moment{"claim", "UPDATE", "NEW.attempt > OLD.attempt AND NEW.cause IS NULL"}
+	OnClaim = Operation{"claim", "UPDATE", "NEW.attempt > OLD.attempt AND NEW.cause IS NULL"}
 	// OnAck is the settlement of a row in a table without ProcessedAt.
-	OnAck = Moment{"ack", "DELETE", ""}
+	OnAck = Operation{"ack", "DELETE", ""}
 	// OnCause is any update that stores a cause in the row.
-	OnCause = Moment{"cause", "UPDATE", "NEW.cause IS NOT NULL"}
-	// OnRetry is an immediate retry under a lease. OnCounted is a retry under a row lock.
-	OnRetry   = Moment{"retry", "UPDATE", "NEW.locked_until IS NULL AND NEW.attempt = OLD.attempt AND NEW.queue = OLD.queue AND NEW.retry_after = OLD.retry_after"}
-	OnCounted = Moment{"retry", "UPDATE", "NEW.attempt > OLD.attempt AND NEW.queue = OLD.queue"}
+	OnCause = Operation{"cause", "UPDATE", "NEW.cause IS NOT NULL"}
+	// OnRetry is an immediate retry under a lease. OnRowLockRetry is a retry under a row lock.
+	OnRetry        = Operation{"retry", "UPDATE", "NEW.locked_until IS NULL AND NEW.attempt = OLD.attempt AND NEW.queue = OLD.queue AND NEW.retry_after = OLD.retry_after"}
+	OnRowLockRetry = Operation{"retry", "UPDATE", "NEW.attempt > OLD.attempt AND NEW.queue = OLD.queue"}
 	// OnDeadLetter is a dead letter that goes to another group.
-	OnDeadLetter = Moment{"dead letter", "UPDATE", "NEW.queue <> OLD.queue"}
+	OnDeadLetter = Operation{"dead letter", "UPDATE", "NEW.queue <> OLD.queue"}
 	// OnReference is the ack of a row that another table references. A foreign key rejects it,
 	// instead of a trigger.
-	OnReference = Moment{Name: "ack of what is referred to"}
+	OnReference = Operation{Name: "ack of what is referred to"}
 	// OnUpdate is any update, including one that changes only time columns.
-	OnUpdate = Moment{"update", "UPDATE", ""}
+	OnUpdate = Operation{"update", "UPDATE", ""}
 )
 
-// Every is the size of a block of rows. [Refuse] rejects one row in each block.
-const Every = 20
+// RejectEvery is the size of a block of rows. [RejectRows] rejects one row in each block.
+const RejectEvery = 20
 
-// Odd reports whether [Refuse] rejects the row with this id: the seventh of every twenty.
-func Odd(id int64) bool { return id%Every == 7 }
+// IsRejectedRow reports whether [RejectRows] rejects the row with this id: the seventh of every
+// twenty.
+func IsRejectedRow(id int64) bool { return id%RejectEvery == 7 }
 
-// Refuse creates a trigger on the table jobs that rejects the operation m for one row in twenty.
+// RejectRows creates a trigger on the table jobs that rejects the operation m for one row in twenty.
 // Successive rejected rows cycle through raises.
-func Refuse(t testing.TB, db *engine.Database, m Moment, raises ...Raise) {
+func RejectRows(t testing.TB, db *engine.Database, m Operation, raises ...TriggerError) {
 	t.Helper()
 	if m == OnReference {
 		Exec(t, db, "CREATE TABLE refers (job BIGINT, FOREIGN KEY (job) REFERENCES jobs (id))")
-		Exec(t, db, fmt.Sprintf("INSERT INTO refers SELECT id FROM jobs WHERE id %% %d = 7", Every))
+		Exec(t, db, fmt.Sprintf("INSERT INTO refers SELECT id FROM jobs WHERE id %% %d = 7", RejectEvery))
 		return
 	}
-	odd := fmt.Sprintf("OLD.id %% %d = 7", Every)
+	odd := fmt.Sprintf("OLD.id %% %d = 7", RejectEvery)
 	if m.When != "" {
 		odd += " AND " + m.When
 	}
@@ -70,13 +71,13 @@ func Refuse(t testing.TB, db *engine.Database, m Moment, raises ...Raise) {
 		if div == "" {
 			div = "/"
 		}
-		return fmt.Sprintf("(OLD.id %s %d) %% %d = %d", div, Every, len(raises), i)
+		return fmt.Sprintf("(OLD.id %s %d) %% %d = %d", div, RejectEvery, len(raises), i)
 	}
 	var body strings.Builder
 	switch db.Dialect.Name() {
 	case "postgres":
 		for i, r := range raises {
-			fmt.Fprintf(&body, "IF %s THEN %s; END IF; ", nth(i), r.Do)
+			fmt.Fprintf(&body, "IF %s THEN %s; END IF; ", nth(i), r.SQL)
 		}
 		result := map[string]string{"DELETE": "OLD"}[m.Event]
 		if result == "" {
@@ -86,18 +87,18 @@ func Refuse(t testing.TB, db *engine.Database, m Moment, raises ...Raise) {
 		Exec(t, db, fmt.Sprintf("CREATE TRIGGER refuse_jobs BEFORE %s ON jobs FOR EACH ROW EXECUTE FUNCTION refuse_jobs()", m.Event))
 	case "mysql":
 		for i, r := range raises {
-			fmt.Fprintf(&body, "IF %s THEN %s; END IF; ", nth(i), r.Do)
+			fmt.Fprintf(&body, "IF %s THEN %s; END IF; ", nth(i), r.SQL)
 		}
 		Exec(t, db, fmt.Sprintf("CREATE TRIGGER refuse_jobs BEFORE %s ON jobs FOR EACH ROW BEGIN IF %s THEN %s END IF; END", m.Event, odd, body.String()))
 	default:
 		for i, r := range raises {
-			Exec(t, db, fmt.Sprintf("CREATE TRIGGER refuse_jobs_%d BEFORE %s ON jobs WHEN %s AND %s BEGIN SELECT %s; END", i, m.Event, odd, nth(i), r.Do))
+			Exec(t, db, fmt.Sprintf("CREATE TRIGGER refuse_jobs_%d BEFORE %s ON jobs WHEN %s AND %s BEGIN SELECT %s; END", i, m.Event, odd, nth(i), r.SQL))
 		}
 	}
 }
 
-// Allow undoes [Refuse]. raises is the number of errors that were passed to it.
-func Allow(t testing.TB, db *engine.Database, m Moment, raises int) {
+// StopRejecting undoes [RejectRows]. raises is the number of errors that were passed to it.
+func StopRejecting(t testing.TB, db *engine.Database, m Operation, raises int) {
 	t.Helper()
 	if m == OnReference {
 		Exec(t, db, "DELETE FROM refers")
@@ -115,33 +116,33 @@ func Allow(t testing.TB, db *engine.Database, m Moment, raises int) {
 	}
 }
 
-// Raises returns the errors that a trigger can raise in the database. The first [Sample] are the
-// most diverse, and make test uses only those.
-func Raises(db *engine.Database) []Raise {
-	var all []Raise
+// TriggerErrors returns the errors that a trigger can raise in the database. The first [SampleSize]
+// are the most diverse, and make test uses only those.
+func TriggerErrors(db *engine.Database) []TriggerError {
+	var all []TriggerError
 	switch db.Dialect.Name() {
 	case "postgres":
 		for _, state := range slices.Concat(sampleStates, strings.Fields(postgresStates)) {
-			if !slices.ContainsFunc(all, func(r Raise) bool { return r.Name == state }) {
-				all = append(all, Raise{state, "RAISE EXCEPTION 'not this one' USING ERRCODE = '" + state + "'"})
+			if !slices.ContainsFunc(all, func(r TriggerError) bool { return r.Name == state }) {
+				all = append(all, TriggerError{state, "RAISE EXCEPTION 'not this one' USING ERRCODE = '" + state + "'"})
 			}
 		}
 	case "mysql":
 		for _, pair := range strings.Fields(mysqlErrors) {
 			number, state, _ := strings.Cut(pair, "/")
-			all = append(all, Raise{pair, fmt.Sprintf("SIGNAL SQLSTATE '%s' SET MYSQL_ERRNO = %s, MESSAGE_TEXT = 'not this one'", state, number)})
+			all = append(all, TriggerError{pair, fmt.Sprintf("SIGNAL SQLSTATE '%s' SET MYSQL_ERRNO = %s, MESSAGE_TEXT = 'not this one'", state, number)})
 		}
 	default:
 		for _, how := range []string{"ABORT", "FAIL", "ROLLBACK"} {
-			all = append(all, Raise{how, "RAISE(" + how + ", 'not this one')"})
+			all = append(all, TriggerError{how, "RAISE(" + how + ", 'not this one')"})
 		}
-		all = append(all, Raise{"IGNORE", "RAISE(IGNORE)"})
+		all = append(all, TriggerError{"IGNORE", "RAISE(IGNORE)"})
 	}
 	return all
 }
 
-// Sample is how many of the errors from [Raises] make test uses.
-const Sample = 12
+// SampleSize is how many of the errors from [TriggerErrors] make test uses.
+const SampleSize = 12
 
 // sampleStates has one SQLSTATE for each kind of failure.
 var sampleStates = []string{"P0001", "23514", "40001", "42501", "42P01", "53300", "55P03", "22003", "0A000", "25006", "XX000", "3D000"}

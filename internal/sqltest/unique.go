@@ -32,9 +32,9 @@ func publishUnique(t testing.TB, p settle.Publisher, u settle.Unique) bool {
 	return true
 }
 
-// OneOfMany calls publish, which must use one unique key, from fifty goroutines. Exactly one call
-// must succeed, and the others must return ErrDuplicate.
-func OneOfMany(t testing.TB, publish func() error) {
+// OnePublisherWins calls publish, which must use one unique key, from fifty goroutines. Exactly one
+// call must succeed, and the others must return ErrDuplicate.
+func OnePublisherWins(t testing.TB, publish func() error) {
 	t.Helper()
 	errs := make([]error, 50)
 	var all sync.WaitGroup
@@ -140,7 +140,7 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 		assert.False(t, publishUnique(t, q, held), "the message is done, and the hour is not over")
 		assert.True(t, publishUnique(t, q, key), "keys with and without For should not conflict")
 		require.NoError(t, Settle(c, Receive(t, c, 1)[0], Ack))
-		Nothing(t, c, "the row that holds a key was delivered")
+		RequireNoDelivery(t, c, "the row that holds a key was delivered")
 		over := "UPDATE jobs SET retry_after = '2020-01-01 00:00:00'"
 		if db.OneWriter {
 			over = "UPDATE jobs SET retry_after = 0"
@@ -166,7 +166,7 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 		q := Create(t, db, standard)
 		for _, u := range []settle.Unique{key, {Key: "k", For: time.Hour}} {
 			u.Tell = true
-			OneOfMany(t, func() error { return q.Publish(t.Context(), settle.Message{Unique: u}) })
+			OnePublisherWins(t, func() error { return q.Publish(t.Context(), settle.Message{Unique: u}) })
 		}
 		assert.Equal(t, 2, One[int](t, db, "SELECT count(*) FROM jobs WHERE queue = 'main'"))
 	})
@@ -177,7 +177,7 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 		before.Unique = ""
 		Create(t, db, before)
 		q := Create(t, db, standard)
-		said := Weakened(t, q, settle.Options{MaxAttempts: 2, DeadLetter: "main.dead"})
+		said := OpenWarnings(t, q, settle.Options{MaxAttempts: 2, DeadLetter: "main.dead"})
 		require.Len(t, said, 1)
 		assert.Contains(t, said[0], "migration 3 adds it")
 		refused := func(why string) {
@@ -240,7 +240,7 @@ func uniqueKeyLifetime(t *testing.T, db *engine.Database, table sqlq.Table, dead
 		r.MaxAttempts = 100
 		r.DeadLetter = dead
 	}
-	require.Empty(t, Weakened(t, q, settle.Options{MaxAttempts: r.MaxAttempts, DeadLetter: dead}))
+	require.Empty(t, OpenWarnings(t, q, settle.Options{MaxAttempts: r.MaxAttempts, DeadLetter: dead}))
 	key := settle.Unique{Key: "customer-7"}
 	require.True(t, publishUnique(t, q, key))
 	assert.False(t, publishUnique(t, q, key), "a waiting message should hold its key")
@@ -259,7 +259,7 @@ func uniqueKeyLifetime(t *testing.T, db *engine.Database, table sqlq.Table, dead
 		return
 	}
 	for range 2 { // two dead letters with one key do not conflict
-		require.NoError(t, Settle(c, Receive(t, c, 1)[0], Bury))
+		require.NoError(t, Settle(c, Receive(t, c, 1)[0], DeadLetter))
 		assert.True(t, publishUnique(t, q, key), "a dead letter should release its key")
 	}
 	back, err := deadletter.SendBack(t.Context(), q.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
@@ -268,5 +268,5 @@ func uniqueKeyLifetime(t *testing.T, db *engine.Database, table sqlq.Table, dead
 	for range 3 {
 		require.NoError(t, Settle(c, Receive(t, c, 1)[0], Ack))
 	}
-	Nothing(t, c, "only three messages should be delivered")
+	RequireNoDelivery(t, c, "only three messages should be delivered")
 }

@@ -72,7 +72,7 @@ func supersededEnds(t *testing.T, q *engine.Queue) {
 		nothingStarts(t, q, second, "the superseded message has ended")
 	}
 	require.Eventually(t, func() bool {
-		Nothing(t, second, "only superseded messages are left")
+		RequireNoDelivery(t, second, "only superseded messages are left")
 		n, err := q.Len(t.Context())
 		return err == nil && n == 0
 	}, Deadline, time.Millisecond)
@@ -94,7 +94,7 @@ func supersededAfterClose(t *testing.T, q *engine.Queue) {
 // cancelRunning cancels a running message from another process, and publishes its key again.
 func cancelRunning(t *testing.T, q *engine.Queue, id string) {
 	t.Helper()
-	elsewhere := engine.NewQueue(Elsewhere(q.Database()), q.Table())
+	elsewhere := engine.NewQueue(OtherProcess(q.Database()), q.Table())
 	require.NoError(t, elsewhere.Cancel(t.Context(), id))
 	require.False(t, enqueueKeyed(t, elsewhere, "next", settle.Unique{Key: "k"}).Duplicate)
 }

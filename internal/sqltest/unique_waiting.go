@@ -208,7 +208,7 @@ func waitingInTransaction(t *testing.T, q *engine.Queue) {
 	c := Open(t, q, settle.Registration{})
 	require.NoError(t, within("skipped", whileWaiting, true, func() error {
 		if !db.OneWriter { // where the claim would wait for this transaction
-			Nothing(t, c, "the job would miss the changes of the transaction")
+			RequireNoDelivery(t, c, "the job would miss the changes of the transaction")
 		}
 		return nil
 	}))
@@ -229,10 +229,10 @@ func waitingInTransaction(t *testing.T, q *engine.Queue) {
 func concurrentWaiting(t *testing.T, q *engine.Queue) {
 	m := settle.Message{Unique: whileWaiting}
 	m.Unique.Tell = true
-	OneOfMany(t, func() error { return q.Publish(t.Context(), m) })
+	OnePublisherWins(t, func() error { return q.Publish(t.Context(), m) })
 	c := Open(t, q, settle.Registration{})
 	running := Receive(t, c, 1)[0]
-	OneOfMany(t, func() error { return q.Publish(t.Context(), m) })
+	OnePublisherWins(t, func() error { return q.Publish(t.Context(), m) })
 	requireLen(t, q, 2)
 	require.NoError(t, Settle(c, running, Ack))
 }

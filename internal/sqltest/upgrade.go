@@ -98,7 +98,7 @@ func upgrade(t *testing.T, db *engine.Database, version int, before string) {
 	again := settle.Message{Body: []byte("once"), Unique: settle.Unique{Key: "k", Tell: true}}
 	require.NoError(t, q.Publish(t.Context(), again), "a queue opened before the migration should use the new columns")
 	require.ErrorIs(t, q.Publish(t.Context(), again), settle.ErrDuplicate)
-	assert.Empty(t, Weakened(t, q, settle.Options{}))
+	assert.Empty(t, OpenWarnings(t, q, settle.Options{}))
 }
 
 // upgradeWorkload handles each message twice: a retry, which may go to the other version, and an ack.

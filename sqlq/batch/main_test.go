@@ -103,7 +103,7 @@ func each(t *testing.T, test func(*testing.T, *fixture), kinds ...string) {
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			f := &fixture{t: t, kind: kind, url: sqltest.Home(t, kind)}
+			f := &fixture{t: t, kind: kind, url: sqltest.NewDatabase(t, kind)}
 			var err error
 			f.database, err = openDatabase(kind, f.url)
 			require.NoError(t, err)

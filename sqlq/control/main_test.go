@@ -53,7 +53,7 @@ type fleet struct {
 }
 
 func newFleet(t *testing.T, kind string) *fleet {
-	f := &fleet{t: t, kind: kind, url: sqltest.Home(t, kind), broker: &settlemem.Broker{Delay: settle.DelayBySource}}
+	f := &fleet{t: t, kind: kind, url: sqltest.NewDatabase(t, kind), broker: &settlemem.Broker{Delay: settle.DelayBySource}}
 	f.db = f.open(f.url)
 	f.queue = f.broker.Queue("jobs")
 	f.ctl = New(f.db, Options{Logger: silent})

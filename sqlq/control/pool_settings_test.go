@@ -186,7 +186,7 @@ func TestStart_SideTablesWarnOfPoolSettings(t *testing.T) {
 
 	journal := sideTables[*sql.Tx]{"journal_mode", func(t *testing.T) (*fleet, inbox.DB[*sql.Tx]) {
 		// A second pool could not use WAL mode, so this one also creates the tables.
-		db := wrapSQLite(t, sqltest.Home(t, sqltest.SQLite)+"?_pragma=busy_timeout(30000)&_pragma=journal_mode(OFF)")
+		db := wrapSQLite(t, sqltest.NewDatabase(t, sqltest.SQLite)+"?_pragma=busy_timeout(30000)&_pragma=journal_mode(OFF)")
 		f := &fleet{t: t, db: db, ctl: New(db, Options{Logger: silent}), broker: new(settlemem.Broker)}
 		f.queue = f.broker.Queue("jobs")
 		require.NoError(t, f.ctl.CreateTable(t.Context()))

@@ -20,16 +20,16 @@ func TestStart_QueuesRejectUnsafePools(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
-			dsn := sqltest.Home(t, kind)
+			dsn := sqltest.NewDatabase(t, kind)
 			queuesReject(t, wrapMySQL(t, dsn), wrapMySQL(t, dsn+"?sql_mode=%27%27"), "sql_mode")
 		})
 	}
 	t.Run(sqltest.Postgres, func(t *testing.T) {
-		dsn := sqltest.Home(t, sqltest.Postgres)
+		dsn := sqltest.NewDatabase(t, sqltest.Postgres)
 		queuesReject(t, wrapPostgres(t, dsn), wrapPostgres(t, dsn+"&client_encoding=LATIN1"), "client_encoding")
 	})
 	t.Run(sqltest.SQLite, func(t *testing.T) {
-		db := wrapSQLite(t, sqltest.Home(t, sqltest.SQLite)+"?_pragma=journal_mode(OFF)")
+		db := wrapSQLite(t, sqltest.NewDatabase(t, sqltest.SQLite)+"?_pragma=journal_mode(OFF)")
 		queuesReject(t, db, db, "journal_mode")
 	})
 }

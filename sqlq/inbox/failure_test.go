@@ -97,7 +97,7 @@ func TestHandle_WaitsWhileLoginsAreDenied(t *testing.T) {
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			admin, err := open(kind, sqltest.Home(t, kind))
+			admin, err := open(kind, sqltest.NewDatabase(t, kind))
 			require.NoError(t, err)
 			t.Cleanup(func() { require.NoError(t, admin.close()) })
 			url, shut, unlock := lockableDatabase(t, admin)
@@ -262,7 +262,7 @@ func (diskFullError) Code() int     { return 13 }
 
 func TestHandle_WaitsWhileDiskIsFull(t *testing.T) {
 	t.Parallel()
-	url := sqltest.Home(t, sqltest.SQLite)
+	url := sqltest.NewDatabase(t, sqltest.SQLite)
 	on, err := sqlite.Open(url, sqlite.Options{})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, on.Close()) })

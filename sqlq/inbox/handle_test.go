@@ -232,7 +232,7 @@ func TestHandle_ForcesSynchronousCommit(t *testing.T) {
 		sqltest.SQLite: {"PRAGMA synchronous", "2"}, sqltest.Postgres: {"SHOW synchronous_commit", "on"},
 	} {
 		t.Run(kind, func(t *testing.T) {
-			url := sqltest.Home(t, kind)
+			url := sqltest.NewDatabase(t, kind)
 			if kind == sqltest.Postgres {
 				url += "&synchronous_commit=off"
 			}
@@ -328,7 +328,7 @@ func TestHandle_RetriesDeadlockWithoutUsingAttempt(t *testing.T) {
 // The handler ignores an SQL error that aborted its transaction. The message must not be marked.
 func TestHandle_AckOfAbortedTransactionFails(t *testing.T) {
 	t.Parallel()
-	db, err := open(sqltest.Postgres, sqltest.Home(t, sqltest.Postgres))
+	db, err := open(sqltest.Postgres, sqltest.NewDatabase(t, sqltest.Postgres))
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.close()) })
 	b := db.newInbox(t, billing())
@@ -371,7 +371,7 @@ func TestTimeout(t *testing.T) {
 // outcome therefore fails with an error that recommends HandleTx.
 func TestHandle_RejectsQueueTableEvent(t *testing.T) {
 	t.Parallel()
-	db, err := sqlite.Open(sqltest.Home(t, sqltest.SQLite), sqlite.Options{})
+	db, err := sqlite.Open(sqltest.NewDatabase(t, sqltest.SQLite), sqlite.Options{})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	table := sqlq.Standard("jobs", "orders")
@@ -394,7 +394,7 @@ func TestHandle_RejectsQueueTableEvent(t *testing.T) {
 
 // The poll interval is an hour, so only a wake-up can deliver the published message in time.
 func TestHandle_CommitWakesLocalConsumers(t *testing.T) {
-	url := sqltest.Home(t, sqltest.SQLite)
+	url := sqltest.NewDatabase(t, sqltest.SQLite)
 	db, err := sqlite.Open(url, sqlite.Options{Poll: time.Hour})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })

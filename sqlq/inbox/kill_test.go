@@ -186,7 +186,7 @@ func (l *pipeline) finish(t *testing.T, n int) {
 			}
 			return *depth.Ready
 		}
-		for now := -1; now != 0 || sub.Status().InWork > 0; time.Sleep(sqltest.Recount(now)) {
+		for now := -1; now != 0 || sub.Status().InWork > 0; time.Sleep(sqltest.RecountDelay(now)) {
 			if now = left(); now != before {
 				since = time.Now()
 				before = now
@@ -236,7 +236,7 @@ func TestKill_AtRandomTimesTakesEffectOnce(t *testing.T) {
 			two := l.spawn(t, "consumer", nowhere, "0")
 			was := db.count(t, "effects")
 			for since := time.Now(); db.count(t, "effects") < min(was+n/kills/3, n) && time.Since(since) < 5*time.Second; {
-				time.Sleep(sqltest.Recount(n/kills) + time.Duration(i%7)*time.Millisecond)
+				time.Sleep(sqltest.RecountDelay(n/kills) + time.Duration(i%7)*time.Millisecond)
 			}
 			one.Kill()
 			two.Kill()

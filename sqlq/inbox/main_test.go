@@ -29,7 +29,7 @@ func everyKind(t *testing.T, test func(t *testing.T, db *database)) {
 	for _, variant := range []string{sqltest.SQLite, sqltest.Postgres, postgresSQL, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(variant, func(t *testing.T) {
 			t.Parallel() // most of a test is waiting
-			db, err := open(variant, sqltest.Home(t, kindOf(variant)))
+			db, err := open(variant, sqltest.NewDatabase(t, kindOf(variant)))
 			require.NoError(t, err)
 			t.Cleanup(func() { require.NoError(t, db.close()) })
 			test(t, db)

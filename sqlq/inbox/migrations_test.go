@@ -10,8 +10,8 @@ func TestMigrations(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		box := db.inbox(billing())
-		made := sqltest.Made{Tables: []string{"inbox"}, Migrations: box.Migrations(), Create: func() error { return box.CreateTable(t.Context()) }}
-		made.Steps(t, db.Database)
-		sqltest.Held(t, "testdata/migrations/"+db.Dialect.Name(), box.Migrations())
+		made := sqltest.MigrationSuite{Tables: []string{"inbox"}, Migrations: box.Migrations(), Create: func() error { return box.CreateTable(t.Context()) }}
+		made.Run(t, db.Database)
+		sqltest.CompareMigrations(t, "testdata/migrations/"+db.Dialect.Name(), box.Migrations())
 	})
 }

@@ -104,7 +104,7 @@ func TestOpen_WarnsOfServerTransactionTimeout(t *testing.T) {
 		b := short.inbox(billing())
 		for timeout, warnings := range map[time.Duration]int{0: 1, 8 * time.Second: 1, time.Second: 0} {
 			sub := b.handle(new(settle.Runtime), new(settlemem.Broker).Queue("orders"), db.writer(ack), settle.Options{Timeout: timeout})
-			all := sqltest.Weakened(t, sub.Source(), settle.Options{})
+			all := sqltest.OpenWarnings(t, sub.Source(), settle.Options{})
 			require.Len(t, all, warnings, "%v", timeout)
 			if warnings > 0 {
 				name, _, _ := strings.Cut(setting, "=")

@@ -46,7 +46,7 @@ func TestConsumer_ResumesWhenAccessIsRestored(t *testing.T) {
 						}
 					}
 				}
-				sqltest.Regains(t, &db.db, q, theirs, change(c.take), change(c.give))
+				sqltest.RecoversAfterRevoke(t, &db.db, q, theirs, change(c.take), change(c.give))
 			})
 		})
 	}
@@ -78,7 +78,7 @@ func TestInFlightMessages_SurviveClaimFailures(t *testing.T) {
 					return func() { sqltest.Exec(t, &db.db, strings.ReplaceAll(text, "%s", h.name)) }
 				}
 				change("GRANT SELECT, INSERT, UPDATE, DELETE ON %s.jobs TO %s")()
-				sqltest.KeepsWork(t, &db.db, q, openDSN(t, dsn, Options{}).Queue(q.Table()).Queue, change(c.take), change(c.give))
+				sqltest.KeepsInFlightWork(t, &db.db, q, openDSN(t, dsn, Options{}).Queue(q.Table()).Queue, change(c.take), change(c.give))
 			})
 		})
 	}
@@ -97,7 +97,7 @@ func TestConsumer_StopsClaimingWithoutDeletePrivilege(t *testing.T) {
 		grant := func(text string) { sqltest.Exec(t, &db.db, fmt.Sprintf(text, h.name, user)) }
 		grant("GRANT SELECT, INSERT, UPDATE, DELETE ON %s.jobs TO %s")
 		theirs := openDSN(t, dsn, Options{}).Queue(sqltest.In(q.Table(), shortLease))
-		sqltest.TakesNoAcks(t, &db.db, q, theirs.Queue, func() { grant("REVOKE DELETE ON %s.jobs FROM %s") }, func() { grant("GRANT DELETE ON %s.jobs TO %s") })
+		sqltest.StopsClaimingWhenAcksFail(t, &db.db, q, theirs.Queue, func() { grant("REVOKE DELETE ON %s.jobs FROM %s") }, func() { grant("GRANT DELETE ON %s.jobs TO %s") })
 	})
 }
 
@@ -115,7 +115,7 @@ func TestConsumer_WorksWithFewerConnectionsThanWorkers(t *testing.T) {
 				dsn := h.user(t, db, "WITH MAX_USER_CONNECTIONS 4")
 				sqltest.Exec(t, &db.db, fmt.Sprintf("GRANT ALL ON %s.* TO %s", h.name, user))
 				theirs := openDSN(t, dsn, Options{}).Queue(q.Table())
-				sqltest.HasFewConnections(t, &db.db, q, theirs.Queue, 4)
+				sqltest.WorksWithConnectionLimit(t, &db.db, q, theirs.Queue, 4)
 			})
 		}
 	})

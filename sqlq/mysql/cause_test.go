@@ -28,7 +28,7 @@ func TestCause_IsAdaptedToItsColumn(t *testing.T) {
 			{"varchar(50) CHARACTER SET gbk", "", 0},           // the library does not know which characters gbk lacks
 		} {
 			sqltest.Exec(t, &db.db, "ALTER TABLE jobs MODIFY cause "+c.column)
-			sqltest.CauseAmongAcks(t, &db.db, q.Queue, errors.New(strings.Repeat("Łódź 😀 ", 60)))
+			sqltest.DeadLettersAmongAcks(t, &db.db, q.Queue, errors.New(strings.Repeat("Łódź 😀 ", 60)))
 			got := sqltest.One[string](t, &db.db, "SELECT CONVERT(min(cause) USING utf8mb4) FROM jobs")
 			if c.length > 0 {
 				assert.True(t, strings.HasPrefix(got, c.cause), "%s: %q", c.column, got)

@@ -116,11 +116,11 @@ func TestOpen_ReportsMissingPrivileges(t *testing.T) {
 			sqltest.Exec(t, &db.db, fmt.Sprintf("GRANT %s ON %s.%s TO %s", what, h.name, on, user))
 		}
 
-		e := sqltest.Refusal(t, q, r)
+		e := sqltest.OpenError(t, q, r)
 		assert.Equal(t, "database", e.Setting)
 		grant("SELECT", "own")
 		grant("SELECT", "dead")
-		e = sqltest.Refusal(t, q, r)
+		e = sqltest.OpenError(t, q, r)
 		for _, wantText := range []string{"UPDATE on `%s`.`own`", "DELETE on `%s`.`own`", "INSERT on `%s`.`dead`"} {
 			assert.ErrorContains(t, e, fmt.Sprintf(wantText, h.name))
 		}
@@ -158,7 +158,7 @@ func TestOpen_RejectsUnsafeSessionSettings(t *testing.T) {
 				defer pool.Close()
 				db, err := Wrap(pool, Options{})
 				require.NoError(t, err)
-				e := sqltest.Refusal(t, db.Queue(sqlq.Standard("jobs", "main")), settle.Registration{})
+				e := sqltest.OpenError(t, db.Queue(sqlq.Standard("jobs", "main")), settle.Registration{})
 				assert.Equal(t, c.setting, e.Setting, "%v", e)
 			})
 		})
@@ -252,10 +252,10 @@ func TestWrap_CustomStatementsNeedClientFoundRows(t *testing.T) {
 				require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], retry))
 				continue
 			}
-			assert.Equal(t, "clientFoundRows", sqltest.Refusal(t, db.Queue(table), settle.Registration{}).Setting)
+			assert.Equal(t, "clientFoundRows", sqltest.OpenError(t, db.Queue(table), settle.Registration{}).Setting)
 			events := sqlq.Standard("jobs", "main")
 			events.Events = map[string][]string{"archived": {"UPDATE jobs SET queue = 'archive' WHERE id = :id"}}
-			assert.Equal(t, "clientFoundRows", sqltest.Refusal(t, db.Queue(events), settle.Registration{}).Setting)
+			assert.Equal(t, "clientFoundRows", sqltest.OpenError(t, db.Queue(events), settle.Registration{}).Setting)
 		}
 	})
 }
@@ -276,7 +276,7 @@ func TestWrap_WarnsWithoutTemporaryTablePrivilege(t *testing.T) {
 		defer pool.Close()
 		theirs, err := Wrap(pool, Options{})
 		require.NoError(t, err)
-		sqltest.AtStart(t, theirs.Queue(table), "", "clientFoundRows", "")
+		sqltest.CheckOpen(t, theirs.Queue(table), "", "clientFoundRows", "")
 	})
 }
 
@@ -296,7 +296,7 @@ func TestClaim_WorksUnderMaxJoinSize(t *testing.T) {
 		defer pool.Close()
 		theirs, err := Wrap(pool, Options{})
 		require.NoError(t, err)
-		sqltest.AtStart(t, theirs.Queue(q.Table()), "", "sql_big_selects", "")
+		sqltest.CheckOpen(t, theirs.Queue(q.Table()), "", "sql_big_selects", "")
 	})
 }
 

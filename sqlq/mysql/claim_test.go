@@ -39,7 +39,7 @@ func TestOpen_WarnsAboutMissingClaimIndex(t *testing.T) {
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Exec(t, &db.db, "DROP INDEX jobs_claim ON jobs")
 		sqltest.Publish(t, q.Queue, "a", "b")
-		warnings := sqltest.Weakened(t, q, settle.Options{})
+		warnings := sqltest.OpenWarnings(t, q, settle.Options{})
 		require.Len(t, warnings, 1)
 		_, fix, ok := strings.Cut(warnings[0], "run: ")
 		require.True(t, ok, warnings[0])
@@ -47,7 +47,7 @@ func TestOpen_WarnsAboutMissingClaimIndex(t *testing.T) {
 		c := sqltest.Open(t, q, settle.Registration{})
 		assert.Equal(t, []string{"a", "b"}, sqltest.Drain(t, c, 2))
 		sqltest.Exec(t, &db.db, fix)
-		assert.Empty(t, sqltest.Weakened(t, q, settle.Options{}))
+		assert.Empty(t, sqltest.OpenWarnings(t, q, settle.Options{}))
 	})
 }
 
@@ -187,7 +187,7 @@ func TestAdvisoryLock_IsScopedToDatabaseAndKey(t *testing.T) {
 				got = append(got, sqltest.Bodies(sqltest.Receive(t, c, 1))...)
 			}
 			assert.ElementsMatch(t, keys, got, "one of each key")
-			sqltest.Nothing(t, c, "the second row of each key must wait")
+			sqltest.RequireNoDelivery(t, c, "the second row of each key must wait")
 		}
 	})
 }

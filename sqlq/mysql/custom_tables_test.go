@@ -43,7 +43,7 @@ func TestQueue_WorksWithCommonTablesAndSessions(t *testing.T) {
 				if c.mode != "" {
 					db = openDSN(t, with(h.dsn, "sql_mode", url.QueryEscape("'"+c.mode+"'")), Options{})
 				}
-				sqltest.Lives(t, &db.db, db.Queue(q.Table()).Queue)
+				sqltest.SmokeTest(t, &db.db, db.Queue(q.Table()).Queue)
 			})
 		})
 	}

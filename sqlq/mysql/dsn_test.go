@@ -69,9 +69,9 @@ func TestDSN_OverriddenSettingIsReported(t *testing.T) {
 	h := newTestDB(t, services.MariaDB)
 	table := newQueue(t, h.open(t, Options{}), sqlq.Standard("jobs", "main")).Table()
 	for name, off := range map[string]string{"clientFoundRows": "false", "autocommit": "0"} {
-		sqltest.AtStart(t, openDSN(t, with(h.dsn, name, off), Options{}).Queue(table), "", "turns "+name+" off", "")
+		sqltest.CheckOpen(t, openDSN(t, with(h.dsn, name, off), Options{}).Queue(table), "", "turns "+name+" off", "")
 	}
-	sqltest.AtStart(t, openDSN(t, h.dsn+"?parseTime", Options{}).Queue(table), "", `"parseTime" has no value`, "")
+	sqltest.CheckOpen(t, openDSN(t, h.dsn+"?parseTime", Options{}).Queue(table), "", `"parseTime" has no value`, "")
 }
 
 // Driver settings that change how results are returned must not change how a queue works.
@@ -81,7 +81,7 @@ func TestDSN_ResultSettingsAreHarmless(t *testing.T) {
 		dsn := newTestDB(t, s).dsn + "?columnsWithAlias=true&parseTime=true&loc=Asia%2FTokyo&tinyInt1IsBool=true&rejectReadOnly=true"
 		for _, db := range []*DB{openDSN(t, dsn, Options{}), wrapDSN(t, dsn)} {
 			q := newQueue(t, db, sqlq.Standard("jobs", "main"))
-			sqltest.AtStart(t, q, "", "", "")
+			sqltest.CheckOpen(t, q, "", "", "")
 			require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("a"), Unique: settle.Unique{Key: "k"}}))
 			c := sqltest.Open(t, q, settle.Registration{})
 			assert.Equal(t, []string{"a"}, sqltest.Drain(t, c, 1))
@@ -105,10 +105,10 @@ func TestWrap_WarnsAboutAPoolThatPreventsRecovery(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newTestDB(t, s)
-		sqltest.AtStart(t, newQueue(t, wrapDSN(t, h.dsn), sqlq.Standard("jobs", "main")), "", "rejectReadOnly=true", "")
+		sqltest.CheckOpen(t, newQueue(t, wrapDSN(t, h.dsn), sqlq.Standard("jobs", "main")), "", "rejectReadOnly=true", "")
 		small := wrapDSN(t, with(h.dsn, "rejectReadOnly", "true"))
 		small.SQL().SetMaxOpenConns(2)
-		sqltest.AtStart(t, small.Queue(sqlq.Standard("jobs", "main")), "", "2 connections", "")
+		sqltest.CheckOpen(t, small.Queue(sqlq.Standard("jobs", "main")), "", "2 connections", "")
 	})
 }
 

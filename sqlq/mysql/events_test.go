@@ -24,12 +24,12 @@ func TestEvents(t *testing.T) {
 						settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "main.dead"})
 				})
 			})
-			t.Run(sqltest.FormName(f)+", another's", func(t *testing.T) { sqltest.EventsOfOthers(t, &openFresh(t, s, Options{}).db, f) })
+			t.Run(sqltest.FormName(f)+", another's", func(t *testing.T) { sqltest.EventsRollBack(t, &openFresh(t, s, Options{}).db, f) })
 		}
 	})
 }
 
 func TestEventsAtStart(t *testing.T) {
 	t.Parallel()
-	eachServer(t, func(t *testing.T, s services.Service) { sqltest.EventsAtStart(t, &openFresh(t, s, Options{}).db) })
+	eachServer(t, func(t *testing.T, s services.Service) { sqltest.EventValidation(t, &openFresh(t, s, Options{}).db) })
 }

@@ -44,7 +44,7 @@ func TestConnectionsAreSevered(t *testing.T) {
 	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
 		theirs, line := openViaProxy(t, h, q)
 		consumeDuringFault(t, db, theirs, 400, sqltest.SeverRepeatedly(t, line, 4, 60))
-	}, sqltest.EndSoon)
+	}, sqltest.ShortenLease)
 }
 
 // The server is restarted or killed while messages are being handled.
@@ -81,13 +81,13 @@ func TestConsumer_SurvivesFailover(t *testing.T) {
 	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
 		theirs, line := openViaProxy(t, h, q)
 		consumeDuringFault(t, db, theirs, 300, sqltest.FailOverTwice(t, line, 60))
-	}, sqltest.EndSoon)
+	}, sqltest.ShortenLease)
 }
 
 func TestConnectionsAreKilled(t *testing.T) {
 	services.TestAll(t)
 	t.Parallel()
-	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
+	eachForm(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue) {
 		consumeDuringFault(t, db, q, 400, func(done func() int) {
 			for i := range 4 {
 				sqltest.WaitForHandled(t, done, 60*(i+1))
@@ -116,14 +116,14 @@ func TestStatementsTimeOut(t *testing.T) {
 			_, err = conn.ExecContext(t.Context(), "UNLOCK TABLES")
 			require.NoError(t, err)
 		})
-	}, sqltest.EndSoon)
+	}, sqltest.ShortenLease)
 }
 
 // Another transaction locks rows in the opposite order. Statements that deadlock with it are
 // retried.
 func TestDeadlocksWithOthers(t *testing.T) {
 	t.Parallel()
-	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
+	eachForm(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue) {
 		consumeDuringFault(t, db, q, 400, func(done func() int) {
 			for done() < 300 {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -167,5 +167,5 @@ func TestConsumer_ResumesAfterRejectedWrites(t *testing.T) {
 		sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
 		require.NoError(t, stop())
 		sqltest.AckedOnce(t, &db.db, 200)
-	}, sqltest.EndSoon)
+	}, sqltest.ShortenLease)
 }

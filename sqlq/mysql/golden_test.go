@@ -30,16 +30,16 @@ func goldens() []sqltest.Golden {
 	for name, f := range map[string]sqlq.Form{"lease": sqlq.Lease{}, "row-lock": sqlq.RowLock{}, "advisory": sqlq.AdvisoryLock{}} {
 		all = append(
 			all,
-			sqltest.Golden{Name: name, Table: sqltest.Needed(standard, f), Dead: "main.dead"},
-			sqltest.Golden{Name: name + "-full", Table: sqltest.Needed(full, f), Dead: "table:jobs_dead"},
-			sqltest.Golden{Name: name + "-bare", Table: sqltest.Needed(bare, f)},
-			sqltest.Golden{Name: name + "-own", Table: sqltest.Needed(own, f), DDL: ddl, Dead: "old"},
+			sqltest.Golden{Name: name, Table: sqltest.MinimalTable(standard, f), Dead: "main.dead"},
+			sqltest.Golden{Name: name + "-full", Table: sqltest.MinimalTable(full, f), Dead: "table:jobs_dead"},
+			sqltest.Golden{Name: name + "-bare", Table: sqltest.MinimalTable(bare, f)},
+			sqltest.Golden{Name: name + "-own", Table: sqltest.MinimalTable(own, f), DDL: ddl, Dead: "old"},
 		)
 	}
 	return append(
 		all,
-		sqltest.Golden{Name: "lease-line", Table: sqltest.Needed(line, sqlq.Lease{}), Dead: "main.dead"},
-		sqltest.Golden{Name: "lease-lines", Table: sqltest.Needed(lines, sqlq.Lease{}), Dead: "main.dead"},
+		sqltest.Golden{Name: "lease-line", Table: sqltest.MinimalTable(line, sqlq.Lease{}), Dead: "main.dead"},
+		sqltest.Golden{Name: "lease-lines", Table: sqltest.MinimalTable(lines, sqlq.Lease{}), Dead: "main.dead"},
 		sqltest.Golden{Name: "standard", Table: standard, Dead: "main.dead"},
 		sqltest.Golden{Name: "jobs", Table: sqlq.Jobs("jobs", "main"), Dead: "main.dead"},
 		sqltest.Golden{Name: "standard-row-lock", Table: sqltest.In(standard, sqlq.RowLock{}), Dead: "main.dead"},

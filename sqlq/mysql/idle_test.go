@@ -213,13 +213,13 @@ func eachShape(t *testing.T, o Options, test func(*testing.T, *DB, sqltest.IdleS
 // nothing notifies the consumer.
 func TestPublishTx_IsDeliveredSoonAfterCommit(t *testing.T) {
 	t.Parallel()
-	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.Uncommitted(t, &db.db, q.Queue) })
+	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.FindsRowAfterCommit(t, &db.db, q.Queue) })
 }
 
 func TestClaim_FindsRowBehindManyInFlight(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := openFresh(t, s, Options{})
-		sqltest.BehindMany(t, &db.db, newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Minute})).Queue)
+		sqltest.FindsRowBehindInFlight(t, &db.db, newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Minute})).Queue)
 	})
 }

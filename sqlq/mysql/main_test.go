@@ -27,7 +27,7 @@ func TestMain(m *testing.M) {
 
 var deadline = sqltest.Deadline
 
-var ack, drop, retry, release, deadLetterVerdict = sqltest.Ack, sqltest.Drop, sqltest.Retry, sqltest.Release, sqltest.Bury
+var ack, drop, retry, release, deadLetterVerdict = sqltest.Ack, sqltest.Drop, sqltest.Retry, sqltest.Release, sqltest.DeadLetter
 
 // bothServers lists the servers that a test runs on by default.
 var bothServers = []services.Service{services.MySQL, services.MariaDB}

@@ -100,31 +100,31 @@ func TestOpen_WarnsAboutMissingFIFOIndexes(t *testing.T) {
 		table.FIFO = true
 		db := openFresh(t, s, Options{})
 		q := newQueue(t, db, table)
-		require.Empty(t, sqltest.Weakened(t, q, settle.Options{}))
+		require.Empty(t, sqltest.OpenWarnings(t, q, settle.Options{}))
 
 		sqltest.Exec(t, &db.db, "ALTER TABLE jobs DROP INDEX jobs_line, DROP INDEX jobs_held")
 		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, msg_key, payload) VALUES ('main', 'a', 'a1'), ('main', 'a', 'a2'), ('main', 'b', 'b1')")
 		assert.Equal(t, []string{"a1", "b1"}, sqltest.Bodies(sqltest.Receive(t, sqltest.Open(t, q, settle.Registration{Batch: 8}), 8)))
-		warnings := sqltest.Weakened(t, q, settle.Options{})
+		warnings := sqltest.OpenWarnings(t, q, settle.Options{})
 		require.Len(t, warnings, 2)
-		assert.Len(t, sqltest.Lacks(t, q.Queue), 2)
+		assert.Len(t, sqltest.DiffStatements(t, q.Queue), 2)
 		for _, one := range warnings {
 			_, create, ok := strings.Cut(one, "; run: ")
 			require.True(t, ok, one)
 			sqltest.Exec(t, &db.db, create)
 		}
-		assert.Empty(t, sqltest.Weakened(t, q, settle.Options{}))
+		assert.Empty(t, sqltest.OpenWarnings(t, q, settle.Options{}))
 
 		// A custom index counts under any name, and need not include the primary key.
 		sqltest.Exec(t, &db.db, "ALTER TABLE jobs DROP INDEX jobs_line, ADD INDEX own (queue, msg_key, retry_after)")
-		assert.Empty(t, sqltest.Weakened(t, q, settle.Options{}))
-		assert.Empty(t, sqltest.Lacks(t, q.Queue))
+		assert.Empty(t, sqltest.OpenWarnings(t, q, settle.Options{}))
+		assert.Empty(t, sqltest.DiffStatements(t, q.Queue))
 
 		// No index is suggested if the key column is too long to be indexed.
 		sqltest.Exec(t, &db.db, "ALTER TABLE jobs DROP INDEX own, DROP INDEX jobs_held")
 		for _, long := range []string{"TINYTEXT", "VARCHAR(600)"} {
 			sqltest.Exec(t, &db.db, "ALTER TABLE jobs MODIFY msg_key "+long+" CHARACTER SET utf8mb4 COLLATE utf8mb4_bin")
-			assert.Empty(t, sqltest.Weakened(t, q, settle.Options{}), long)
+			assert.Empty(t, sqltest.OpenWarnings(t, q, settle.Options{}), long)
 		}
 	})
 }
@@ -199,7 +199,7 @@ func TestPriorityClaim_SkipsDelayedRows(t *testing.T) {
 					c := sqltest.Open(t, q, settle.Registration{})
 					before := readSoFar(t, db)
 					assert.Equal(t, []string{"first", "last"}, sqltest.Drain(t, c, 2))
-					sqltest.Nothing(t, c, "the others are delayed")
+					sqltest.RequireNoDelivery(t, c, "the others are delayed")
 					require.NoError(t, c.Close(t.Context()))
 					read = append(read, readSoFar(t, db)-before)
 				}

@@ -49,12 +49,12 @@ func TestPublishTx_InvalidMessageKeepsTxUsable(t *testing.T) {
 				db := openFresh(t, s, Options{})
 				sqltest.Exec(t, &db.db, "CREATE TABLE own ("+c.ddl+") CHARACTER SET utf8mb4")
 				q := db.Queue(sqlq.Table{Name: "own", ID: "id", Payload: "body", Group: "kind", GroupValue: "calm", Priority: "level", Key: "k", Headers: "head", Form: sqlq.RowLock{}})
-				all := sqltest.NoText()
+				all := sqltest.InvalidMessages()
 				maps.Copy(all, c.more)
 				tx, err := db.SQL().BeginTx(t.Context(), nil)
 				require.NoError(t, err)
 				defer func() { _ = tx.Rollback() }()
-				good := sqltest.Unkept(t, q.Queue, Tx(tx), all)
+				good := sqltest.RejectsInvalidMessages(t, q.Queue, Tx(tx), all)
 				require.NoError(t, tx.Commit())
 				assert.Equal(t, good, sqltest.One[int](t, &db.db, "SELECT count(*) FROM own"))
 			})
@@ -66,7 +66,7 @@ func TestPublishTx_InvalidMessageKeepsTxUsable(t *testing.T) {
 func TestPublishTx_RejectedMessageKeepsTxUsable(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		for name, rule := range sqltest.Within {
+		for name, rule := range sqltest.PublishInTxTests {
 			t.Run(name, func(t *testing.T) {
 				db := openFresh(t, s, Options{})
 				rule(t, &db.db, func(t testing.TB) (engine.Execer, func() error) {

@@ -30,33 +30,33 @@ const (
 // once the cause is fixed.
 func TestRejectedClaim_BlocksNoOtherRows(t *testing.T) {
 	t.Parallel()
-	for _, o := range []sqltest.Obstacle{
+	for _, o := range []sqltest.ClaimFault{
 		{
-			Name: "a CHECK on the attempt",
-			Make: []string{"ALTER TABLE jobs ADD most int DEFAULT 9, ADD CONSTRAINT jobs_most CHECK (attempt <= most)", "UPDATE jobs SET most = 1 WHERE id = 1"},
-			Cure: []string{"UPDATE jobs SET most = 9"}, Reason: "jobs_most", IDs: []int64{1},
+			Name:     "a CHECK on the attempt",
+			Setup:    []string{"ALTER TABLE jobs ADD most int DEFAULT 9, ADD CONSTRAINT jobs_most CHECK (attempt <= most)", "UPDATE jobs SET most = 1 WHERE id = 1"},
+			Teardown: []string{"UPDATE jobs SET most = 9"}, Reason: "jobs_most", IDs: []int64{1},
 		},
-		{Name: "a trigger that raises", Make: rejectTrigger(onClaim, signal), Cure: []string{dropTrigger}, Reason: "1644", IDs: []int64{3}},
-		{Name: "a trigger that raises for any update", Make: rejectTrigger("true", signal), Cure: []string{dropTrigger}, Reason: "1644", IDs: []int64{3}},
-		{Name: "a trigger that raises as a lock wait does", Make: rejectTrigger(onClaim, signal+", MYSQL_ERRNO = 1205"), Cure: []string{dropTrigger}, Reason: "1205", IDs: []int64{3}},
-		{Name: "a trigger that takes long", Make: rejectTrigger(onClaim, "SET @slept = SLEEP(60)"), Cure: []string{dropTrigger}, Reason: "slow trigger", IDs: []int64{3}},
+		{Name: "a trigger that raises", Setup: rejectTrigger(onClaim, signal), Teardown: []string{dropTrigger}, Reason: "1644", IDs: []int64{3}},
+		{Name: "a trigger that raises for any update", Setup: rejectTrigger("true", signal), Teardown: []string{dropTrigger}, Reason: "1644", IDs: []int64{3}},
+		{Name: "a trigger that raises as a lock wait does", Setup: rejectTrigger(onClaim, signal+", MYSQL_ERRNO = 1205"), Teardown: []string{dropTrigger}, Reason: "1205", IDs: []int64{3}},
+		{Name: "a trigger that takes long", Setup: rejectTrigger(onClaim, "SET @slept = SLEEP(60)"), Teardown: []string{dropTrigger}, Reason: "slow trigger", IDs: []int64{3}},
 		{
-			Name: "a generated column that overflows",
-			Make: []string{"ALTER TABLE jobs ADD weight int DEFAULT 1, ADD worth smallint GENERATED ALWAYS AS (weight * attempt) STORED", "UPDATE jobs SET weight = 20000 WHERE id IN (1, 2, 50)"},
-			Cure: []string{"UPDATE jobs SET weight = 1"}, Reason: "1264", IDs: []int64{1, 2, 50},
+			Name:     "a generated column that overflows",
+			Setup:    []string{"ALTER TABLE jobs ADD weight int DEFAULT 1, ADD worth smallint GENERATED ALWAYS AS (weight * attempt) STORED", "UPDATE jobs SET weight = 20000 WHERE id IN (1, 2, 50)"},
+			Teardown: []string{"UPDATE jobs SET weight = 1"}, Reason: "1264", IDs: []int64{1, 2, 50},
 		},
 		{
 			Name: "a unique index",
-			Make: []string{
+			Setup: []string{
 				"ALTER TABLE jobs ADD once varchar(90) GENERATED ALWAYS AS (CASE WHEN attempt > 1 THEN msg_key END) STORED, ADD UNIQUE KEY jobs_once (once)",
 				"UPDATE jobs SET msg_key = 'k' WHERE id = 3", "INSERT INTO jobs (queue, payload, attempt, msg_key) VALUES ('other', '', 2, 'k')",
 			},
-			Cure: []string{"DELETE FROM jobs WHERE queue = 'other'"}, Reason: "jobs_once", IDs: []int64{3},
+			Teardown: []string{"DELETE FROM jobs WHERE queue = 'other'"}, Reason: "jobs_once", IDs: []int64{3},
 		},
 	} {
 		t.Run(o.Name, func(t *testing.T) {
 			t.Parallel()
-			eachWritingForm(t, func(t *testing.T, db *DB, q *Queue) { o.Stands(t, &db.db, q.Queue, 4) })
+			eachWritingForm(t, func(t *testing.T, db *DB, q *Queue) { o.Check(t, &db.db, q.Queue, 4) })
 		})
 	}
 }
@@ -65,9 +65,9 @@ func TestRejectedClaim_BlocksNoOtherRows(t *testing.T) {
 // soon as the server accepts other writes.
 func TestRejectedClaims_AllRowsAreReported(t *testing.T) {
 	t.Parallel()
-	o := sqltest.Obstacle{
-		Make: []string{"CREATE TRIGGER odd BEFORE UPDATE ON jobs FOR EACH ROW BEGIN IF " + onClaim + " THEN SIGNAL SQLSTATE '42S02' SET MYSQL_ERRNO = 1146, MESSAGE_TEXT = 'no'; END IF; END"},
-		Cure: []string{dropTrigger}, Reason: "1146",
+	o := sqltest.ClaimFault{
+		Setup:    []string{"CREATE TRIGGER odd BEFORE UPDATE ON jobs FOR EACH ROW BEGIN IF " + onClaim + " THEN SIGNAL SQLSTATE '42S02' SET MYSQL_ERRNO = 1146, MESSAGE_TEXT = 'no'; END IF; END"},
+		Teardown: []string{dropTrigger}, Reason: "1146",
 	}
 	bodies := make([]string, 20)
 	for i := range bodies {
@@ -76,7 +76,7 @@ func TestRejectedClaims_AllRowsAreReported(t *testing.T) {
 	}
 	eachWritingForm(t, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, bodies...)
-		o.StandsIn(t, &db.db, q.Queue, 4, len(bodies))
+		o.CheckExistingRows(t, &db.db, q.Queue, 4, len(bodies))
 	})
 }
 
@@ -84,7 +84,7 @@ func TestRejectedClaims_AllRowsAreReported(t *testing.T) {
 func eachWritingForm(t *testing.T, test func(t *testing.T, db *DB, q *Queue)) {
 	parent := t.Name()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		for _, f := range sqltest.Writing {
+		for _, f := range sqltest.WritingForms {
 			if !inSample(parent, s, f) {
 				continue
 			}
@@ -100,7 +100,9 @@ func eachWritingForm(t *testing.T, test func(t *testing.T, db *DB, q *Queue)) {
 // Every error code that a trigger raises during a claim is attributed to that row.
 func TestRejectedClaim_IsAlwaysBlamedOnItsOwnRow(t *testing.T) {
 	t.Parallel()
-	eachWritingForm(t, func(t *testing.T, db *DB, q *Queue) { sqltest.SweepClaims(t, &db.db, q.Queue, sqltest.Swept(&db.db)) })
+	eachWritingForm(t, func(t *testing.T, db *DB, q *Queue) {
+		sqltest.SweepClaims(t, &db.db, q.Queue, sqltest.SweepErrors(&db.db))
+	})
 }
 
 // In a FIFO queue, a row whose claim is rejected blocks the later rows of its key, but no other
@@ -110,12 +112,12 @@ func TestRejectedClaim_BlocksOnlyItsFIFOKey(t *testing.T) {
 	for name, when := range map[string]string{"its time can be written": onClaim, "nothing can be": "true"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			o := sqltest.Obstacle{Make: rejectTrigger(when, signal), Cure: []string{dropTrigger}}
+			o := sqltest.ClaimFault{Setup: rejectTrigger(when, signal), Teardown: []string{dropTrigger}}
 			eachServer(t, func(t *testing.T, s services.Service) {
 				db := openFresh(t, s, Options{})
 				table := sqlq.Standard("jobs", "main")
 				table.FIFO = true
-				o.LineWaits(t, &db.db, newQueue(t, db, table).Queue)
+				o.CheckFIFO(t, &db.db, newQueue(t, db, table).Queue)
 			})
 		})
 	}
@@ -123,7 +125,7 @@ func TestRejectedClaim_BlocksOnlyItsFIFOKey(t *testing.T) {
 
 func TestRejectedClaim_BlocksNoTxHandler(t *testing.T) {
 	t.Parallel()
-	o := sqltest.Obstacle{Make: rejectTrigger(onClaim, signal), Cure: []string{dropTrigger}}
+	o := sqltest.ClaimFault{Setup: rejectTrigger(onClaim, signal), Teardown: []string{dropTrigger}}
 	eachWritingForm(t, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.CheckRejectedClaimsInTx(t, q.Queue, &o, sharedTx(q), settle.Options{Workers: 2})
 	})
@@ -134,7 +136,7 @@ func TestBlockedClaim_BlocksNoOtherRow(t *testing.T) {
 	t.Parallel()
 	odd := append(rejectTrigger(onClaim, "UPDATE customers SET seen = seen + 1"), "INSERT INTO customers VALUES (0)")
 	eachServer(t, func(t *testing.T, s services.Service) {
-		for _, f := range sqltest.Writing {
+		for _, f := range sqltest.WritingForms {
 			for _, whose := range []string{"ours", "the caller's"} {
 				t.Run(sqltest.FormName(f)+"/"+whose, func(t *testing.T) {
 					t.Parallel()
@@ -145,7 +147,7 @@ func TestBlockedClaim_BlocksNoOtherRow(t *testing.T) {
 					if whose != "ours" {
 						q = h.wrap(t).Queue(q.Table())
 					}
-					sqltest.WaitsAlone(t, &db.db, q.Queue, odd, "UPDATE customers SET seen = 7")
+					sqltest.BlockedClaimIsIsolated(t, &db.db, q.Queue, odd, "UPDATE customers SET seen = 7")
 				})
 			}
 		}
@@ -170,7 +172,7 @@ func TestSession_DoesNotReclaimInFlightRows(t *testing.T) {
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := openFresh(t, s, Options{})
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second}))
-		sqltest.KeepsItsOwn(t, &db.db, q.Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", signal))
+		sqltest.DoesNotReclaimInFlight(t, &db.db, q.Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", signal))
 	})
 }
 
@@ -183,6 +185,6 @@ func TestFIFO_KeepsOrderAfterLeaseExpiry(t *testing.T) {
 		table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second})
 		table.FIFO = true
 		table.Key = ""
-		sqltest.KeepsItsPlace(t, &db.db, newQueue(t, db, table).Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", signal))
+		sqltest.ExpiredLeaseKeepsOrder(t, &db.db, newQueue(t, db, table).Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", signal))
 	})
 }

@@ -29,7 +29,7 @@ func TestRejectedSettlement_BlocksNoOtherRow(t *testing.T) {
 				f = sqlq.Lease{For: time.Minute}
 			}
 			table := sqltest.In(sqlq.Standard("jobs", "main"), f)
-			for _, s := range sqltest.SettlingsIn(f) {
+			for _, s := range sqltest.SettlementCases(f) {
 				if !inSample("settling/"+s.Name, server, f) {
 					continue
 				}
@@ -40,7 +40,7 @@ func TestRejectedSettlement_BlocksNoOtherRow(t *testing.T) {
 					t.Parallel()
 					db := openFresh(t, server, Options{})
 					q := newQueue(t, db, table)
-					sqltest.Around(t, &db.db, q.Queue, s, nil, settle.Options{Workers: 8}, name != "lease", sqltest.Swept(&db.db)...)
+					sqltest.RejectedSettlements(t, &db.db, q.Queue, s, nil, settle.Options{Workers: 8}, name != "lease", sqltest.SweepErrors(&db.db)...)
 				})
 				t.Run(name+" "+s.Name+", a transaction", func(t *testing.T) {
 					if s.Name != sqltest.OnAck.Name {
@@ -52,7 +52,7 @@ func TestRejectedSettlement_BlocksNoOtherRow(t *testing.T) {
 					register := func(rt *settle.Runtime, h settle.Handler, o settle.Options) {
 						HandleTx(rt, q, func(ctx context.Context, _ *sql.Tx, d *settle.Delivery) settle.Outcome { return h(ctx, d) }, o)
 					}
-					sqltest.Around(t, &db.db, q.Queue, s, register, settle.Options{Workers: 8}, name != "lease" || s.Name == sqltest.OnAck.Name, sqltest.Swept(&db.db)...)
+					sqltest.RejectedSettlements(t, &db.db, q.Queue, s, register, settle.Options{Workers: 8}, name != "lease" || s.Name == sqltest.OnAck.Name, sqltest.SweepErrors(&db.db)...)
 				})
 			}
 		}
@@ -64,12 +64,12 @@ func TestForeignKey_RejectedAckBlocksNoOtherRows(t *testing.T) {
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		_, lease := q.Table().Form.(sqlq.Lease)
-		sqltest.AroundReferred(t, &db.db, q.Queue, nil, settle.Options{Workers: 8}, !lease)
+		sqltest.RejectedByForeignKey(t, &db.db, q.Queue, nil, settle.Options{Workers: 8}, !lease)
 	})
 	t.Run("a transaction", func(t *testing.T) {
 		services.TestAll(t)
 		eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
-			sqltest.AroundReferred(t, &db.db, q.Queue, sharedTx(q).WithoutTx, settle.Options{Workers: 8}, true)
+			sqltest.RejectedByForeignKey(t, &db.db, q.Queue, sharedTx(q).WithoutTx, settle.Options{Workers: 8}, true)
 		})
 	})
 }

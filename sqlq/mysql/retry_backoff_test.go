@@ -27,7 +27,7 @@ func TestRetriesArePacedWithoutATimeColumn(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			eachServer(t, func(t *testing.T, s services.Service) {
-				q := newQueue(t, openFresh(t, s, Options{}), sqltest.Untimed(c.form))
+				q := newQueue(t, openFresh(t, s, Options{}), sqltest.TableWithoutDelay(c.form))
 				sqltest.CheckRetryPacing(t, q, c.handle(q), settle.Options{Workers: 1})
 			})
 		})

@@ -214,7 +214,7 @@ func TestUniqueKeys(t *testing.T) {
 func TestDeadLetter_KeepsNewColumns(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		sqltest.BuriesNewColumns(t, func(t testing.TB) *engine.Database { return &openFresh(t, s, Options{}).db }, sampleForms(s)...)
+		sqltest.DeadLetterCopiesNewColumns(t, func(t testing.TB) *engine.Database { return &openFresh(t, s, Options{}).db }, sampleForms(s)...)
 	})
 }
 

@@ -103,7 +103,7 @@ func TestOpen_ReportsSchemaProblems(t *testing.T) {
 				if c.change != nil {
 					c.change(&table)
 				}
-				sqltest.AtStart(t, db.Queue(table), c.dead, c.wantText, c.refused)
+				sqltest.CheckOpen(t, db.Queue(table), c.dead, c.wantText, c.refused)
 			})
 		})
 	}
@@ -212,11 +212,11 @@ func TestOpen_WarnsAboutDaylightSavingTime(t *testing.T) {
 		sqltest.Exec(t, &db.db, strings.Replace(ownDDL, "due DATETIME(6)", "due TIMESTAMP(6) NULL", 1))
 		sqltest.Exec(t, &db.db, "ALTER TABLE own ADD INDEX c (due, id), ADD INDEX d (strict, id)")
 		theirs := openDSN(t, with(h.dsn, "time_zone", "%27"+strings.ReplaceAll(zone, "/", "%2F")+"%27"), Options{})
-		sqltest.AtStart(t, theirs.Queue(ownTable()), "", `"due" is a TIMESTAMP`, "")
-		sqltest.AtStart(t, db.Queue(ownTable()), "", "", "")
+		sqltest.CheckOpen(t, theirs.Queue(ownTable()), "", `"due" is a TIMESTAMP`, "")
+		sqltest.CheckOpen(t, db.Queue(ownTable()), "", "", "")
 		table := ownTable()
 		table.RetryAfter = "strict"
-		sqltest.AtStart(t, theirs.Queue(table), "", `"strict" is a DATETIME`, "")
+		sqltest.CheckOpen(t, theirs.Queue(table), "", `"strict" is a DATETIME`, "")
 	})
 }
 
@@ -271,13 +271,13 @@ func TestOpen_ConnectionLimitIsTemporary(t *testing.T) {
 		held, err := first.SQL().Conn(t.Context())
 		require.NoError(t, err)
 		theirs := openDSN(t, dsn, Options{}).Queue(q.Table())
-		e := sqltest.Refusal(t, theirs, settle.Registration{})
+		e := sqltest.OpenError(t, theirs, settle.Registration{})
 		assert.True(t, e.MayPass, "%v", e)
 		assert.ErrorContains(t, e, "MAX_USER_CONNECTIONS")
 		require.NoError(t, held.Close())
 		require.NoError(t, first.Close())
 		sqltest.Exec(t, &db.db, fmt.Sprintf("ALTER USER %s ACCOUNT LOCK", user))
-		e = sqltest.Refusal(t, theirs, settle.Registration{})
+		e = sqltest.OpenError(t, theirs, settle.Registration{})
 		assert.False(t, e.MayPass)
 		assert.Equal(t, "database", e.Setting)
 	})

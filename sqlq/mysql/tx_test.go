@@ -196,7 +196,7 @@ func TestHandleTx_TimeoutKillsRunningQuery(t *testing.T) {
 func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue) {
-		sqltest.ClosesOverATransaction(t, q.Queue, func(then func(*settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
+		sqltest.CloseWithOpenTx(t, q.Queue, func(then func(*settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
 			return transactional(q, write(then))
 		})
 		assert.Empty(t, sqltest.One[string](t, &db.db, entries))
@@ -419,7 +419,7 @@ func TestLockNames_AreStableAcrossVersions(t *testing.T) {
 				}
 				lock("GET_LOCK(CONCAT('settle:', SHA2(CONCAT(DATABASE(), ?), 224)), 0)")
 				c := sqltest.Open(t, q, settle.Registration{})
-				sqltest.Nothing(t, c, h.name+" "+name)
+				sqltest.RequireNoDelivery(t, c, h.name+" "+name)
 				lock("RELEASE_LOCK(CONCAT('settle:', SHA2(CONCAT(DATABASE(), ?), 224)))")
 				require.NoError(t, holder.Close())
 				require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], ack))

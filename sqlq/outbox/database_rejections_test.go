@@ -20,7 +20,7 @@ import (
 
 // addRejectTrigger creates a trigger that raises r for rows that match when, a condition on OLD and
 // NEW. Calling allow drops the trigger.
-func (db *database) addRejectTrigger(t testing.TB, table, event, when string, r sqltest.Raise) (allow func()) {
+func (db *database) addRejectTrigger(t testing.TB, table, event, when string, r sqltest.TriggerError) (allow func()) {
 	t.Helper()
 	name := fmt.Sprintf("odd_%d", queues.Add(1))
 	switch db.kind {
@@ -29,38 +29,38 @@ func (db *database) addRejectTrigger(t testing.TB, table, event, when string, r 
 		if result == "" {
 			result = "NEW"
 		}
-		db.exec(t, fmt.Sprintf("CREATE FUNCTION %s() RETURNS trigger LANGUAGE plpgsql AS $f$ BEGIN IF %s THEN %s; END IF; RETURN %s; END $f$", name, when, r.Do, result))
+		db.exec(t, fmt.Sprintf("CREATE FUNCTION %s() RETURNS trigger LANGUAGE plpgsql AS $f$ BEGIN IF %s THEN %s; END IF; RETURN %s; END $f$", name, when, r.SQL, result))
 		db.exec(t, fmt.Sprintf("CREATE TRIGGER %s BEFORE %s ON %s FOR EACH ROW EXECUTE FUNCTION %s()", name, event, table, name))
 		return func() { db.exec(t, fmt.Sprintf("DROP TRIGGER %s ON %s", name, table)) }
 	case inSQLite:
-		db.exec(t, fmt.Sprintf("CREATE TRIGGER %s BEFORE %s ON %s WHEN %s BEGIN SELECT %s; END", name, event, table, when, r.Do))
+		db.exec(t, fmt.Sprintf("CREATE TRIGGER %s BEFORE %s ON %s WHEN %s BEGIN SELECT %s; END", name, event, table, when, r.SQL))
 	default:
-		db.exec(t, fmt.Sprintf("CREATE TRIGGER %s BEFORE %s ON %s FOR EACH ROW BEGIN IF %s THEN %s; END IF; END", name, event, table, when, r.Do))
+		db.exec(t, fmt.Sprintf("CREATE TRIGGER %s BEFORE %s ON %s FOR EACH ROW BEGIN IF %s THEN %s; END IF; END", name, event, table, when, r.SQL))
 	}
 	return func() { db.exec(t, "DROP TRIGGER "+name) }
 }
 
 // raises returns ways for a trigger to reject a change: an error code that blames the row, one that
 // does not, and on PostgreSQL a silent skip. make test-all uses a larger sample of the codes.
-func (db *database) raises() []sqltest.Raise {
-	all := sqltest.Raises(db.Database())
+func (db *database) raises() []sqltest.TriggerError {
+	all := sqltest.TriggerErrors(db.Database())
 	if services.All() {
-		all = all[:min(len(all), sqltest.Sample)]
+		all = all[:min(len(all), sqltest.SampleSize)]
 	} else {
 		all = append(all[:1], all[min(len(all)-1, 2)])
 	}
 	if db.kind == inPostgres {
-		all = append(all, sqltest.Raise{Name: "NULL", Do: "RETURN NULL"})
+		all = append(all, sqltest.TriggerError{Name: "NULL", SQL: "RETURN NULL"})
 	}
 	return all
 }
 
 // isPermanent reports whether the error of r blames the row, so that a retry would fail too.
-func (db *database) isPermanent(r sqltest.Raise) bool {
+func (db *database) isPermanent(r sqltest.TriggerError) bool {
 	if db.kind == inSQLite || db.kind == inPostgres { // these distinguish a trigger's errors from their own
 		return true
 	}
-	_, err := db.Database().DB.Exec(context.Background(), r.Do)
+	_, err := db.Database().DB.Exec(context.Background(), r.SQL)
 	return db.Database().Refuses(err)
 }
 
@@ -105,7 +105,7 @@ func TestRelay_KeepsRejectedMarkInSideTable(t *testing.T) {
 func TestRelay_RetriesMarkAfterLockTimeout(t *testing.T) {
 	t.Parallel()
 	db, box, log := standard(t, newStore(t, inMySQL))
-	allow := db.addRejectTrigger(t, "outbox", "UPDATE", "OLD.name = 'odd'", sqltest.Raise{Do: "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1205, MESSAGE_TEXT = 'locked'"})
+	allow := db.addRejectTrigger(t, "outbox", "UPDATE", "OLD.name = 'odd'", sqltest.TriggerError{SQL: "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1205, MESSAGE_TEXT = 'locked'"})
 	p := &fakePublisher{}
 	start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm, Pause: time.Millisecond})
 	msgs := texts(5, "m")
@@ -169,7 +169,7 @@ func TestMiddleware_RetriesMarkAfterSideTableLockTimeout(t *testing.T) {
 	t.Parallel()
 	db, box, log := standard(t, newStore(t, inMySQL))
 	d := sentOne(t, db, box)
-	db.addRejectTrigger(t, "outbox_relay", "DELETE", "OLD.state <> 'done'", sqltest.Raise{Do: "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1205, MESSAGE_TEXT = 'locked'"})
+	db.addRejectTrigger(t, "outbox_relay", "DELETE", "OLD.state <> 'done'", sqltest.TriggerError{SQL: "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1205, MESSAGE_TEXT = 'locked'"})
 	handler := box.Middleware()(func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() })
 	assert.Equal(t, settle.Ack(), handler(context.Background(), d))
 	assert.Zero(t, sqltest.One[int](t, db.Database(), "SELECT count(*) FROM outbox WHERE processed_at IS NULL"))
@@ -180,7 +180,7 @@ func TestMiddleware_RetriesMarkAfterSideTableLockTimeout(t *testing.T) {
 // An update that a trigger skips must not be mistaken for a duplicate delivery.
 func TestMarkIn_FailsWhenTriggerSkipsUpdate(t *testing.T) {
 	t.Parallel()
-	for kind, raise := range map[string]sqltest.Raise{inSQLite: {Do: "RAISE(IGNORE)"}, inPostgres: {Do: "RETURN NULL"}} {
+	for kind, raise := range map[string]sqltest.TriggerError{inSQLite: {SQL: "RAISE(IGNORE)"}, inPostgres: {SQL: "RETURN NULL"}} {
 		t.Run(kind, func(t *testing.T) {
 			db, box, _ := standard(t, newStore(t, kind))
 			d := sentOne(t, db, box)
@@ -246,7 +246,7 @@ func TestPurge_SkipsUndeletableRecord(t *testing.T) {
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
 		confirmed(t, db, box, 600)
-		db.addRejectTrigger(t, "outbox", "DELETE", "OLD.payload = 'm7'", sqltest.Raises(db.Database())[0])
+		db.addRejectTrigger(t, "outbox", "DELETE", "OLD.payload = 'm7'", sqltest.TriggerErrors(db.Database())[0])
 		n, err := box.Purge(context.Background(), 0)
 		assert.Error(t, err)
 		assert.EqualValues(t, 599, n)
@@ -258,8 +258,8 @@ func TestPurge_SkipsUndeletableRecord(t *testing.T) {
 func TestPurge_ContinuesPastManyUndeletableRecords(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
-		for _, raise := range []sqltest.Raise{sqltest.Raises(s.open(t).Database())[0], {Name: "swallowed", Do: map[string]string{inSQLite: "RAISE(IGNORE)", inPostgres: "RETURN NULL"}[s.kind]}} {
-			if raise.Do == "" {
+		for _, raise := range []sqltest.TriggerError{sqltest.TriggerErrors(s.open(t).Database())[0], {Name: "swallowed", SQL: map[string]string{inSQLite: "RAISE(IGNORE)", inPostgres: "RETURN NULL"}[s.kind]}} {
+			if raise.SQL == "" {
 				continue // MySQL triggers cannot skip a row silently
 			}
 			t.Run(raise.Name, func(t *testing.T) {
@@ -307,7 +307,7 @@ func TestRecord_FailsWhenTriggerDiscardsInsert(t *testing.T) {
 					}
 					box := newBox(t, db, outbox.Standard("outbox"), log)
 					db.record(t, box, text("before"))
-					sqltest.KeepOut(t, db.Database(), c.table, c.column)
+					sqltest.DiscardInserts(t, db.Database(), c.table, c.column)
 					odd := settle.Message{To: "odd", Key: "odd", Body: []byte("odd")}
 					msgs := []settle.Message{text("m"), odd}
 					if ids == "text" {
@@ -351,7 +351,7 @@ func TestRecord_AcceptsRowWrittenByTrigger(t *testing.T) {
 	} {
 		t.Run(kind, func(t *testing.T) {
 			db, box, _ := standard(t, newStore(t, kind))
-			sqltest.KeepOut(t, db.Database(), "outbox", "name", write)
+			sqltest.DiscardInserts(t, db.Database(), "outbox", "name", write)
 			db.record(t, box, settle.Message{To: "odd", Body: []byte("a")})
 			require.NoError(t, box.Publisher().Publish(t.Context(), settle.Message{To: "odd", Body: []byte("b")}, settle.Message{To: "odd", Body: []byte("c"), Unique: settle.Unique{Key: "k"}}))
 			p := &fakePublisher{}

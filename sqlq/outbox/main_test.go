@@ -89,7 +89,7 @@ func (s store) some(n int) int {
 // newStore creates an empty database of the given kind.
 func newStore(t testing.TB, kind string) store {
 	t.Helper()
-	return store{kind, sqltest.Home(t, kind)}
+	return store{kind, sqltest.NewDatabase(t, kind)}
 }
 
 // connect opens a store.

@@ -15,12 +15,12 @@ func TestMigrations(t *testing.T) {
 	everyStore(t, func(t *testing.T, s store) {
 		db := s.open(t)
 		box := outbox.New(db, outbox.Standard("outbox"), new(events).options())
-		made := sqltest.Made{
+		made := sqltest.MigrationSuite{
 			Tables: []string{"outbox", "outbox_relay"}, Migrations: box.Migrations(),
 			Create: func() error { return box.CreateTable(t.Context()) }, Diff: func() (string, error) { return box.Diff(t.Context()) },
 		}
-		made.Steps(t, db.Database())
-		sqltest.Held(t, "testdata/migrations/"+db.Database().Dialect.Name(), box.Migrations())
+		made.Run(t, db.Database())
+		sqltest.CompareMigrations(t, "testdata/migrations/"+db.Database().Dialect.Name(), box.Migrations())
 	})
 }
 

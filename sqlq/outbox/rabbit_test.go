@@ -137,7 +137,7 @@ func (l *pipeline) awaitAllMarked(t *testing.T, n int) {
 	// table.
 	const beside = "(SELECT count(*) FROM outbox_relay WHERE state = 'done')"
 	marked := 0
-	for since := time.Now(); marked < n; time.Sleep(sqltest.Recount(n - marked)) {
+	for since := time.Now(); marked < n; time.Sleep(sqltest.RecountDelay(n - marked)) {
 		if now := count("SELECT count(*) + " + beside + " FROM outbox WHERE processed_at IS NOT NULL"); now > marked {
 			marked = now
 			since = time.Now()

@@ -26,7 +26,7 @@ func TestRecord_InvalidMessageKeepsTransactionUsable(t *testing.T) {
 		db.exec(t, fmt.Sprintf("CREATE TABLE narrow (id varchar(32) PRIMARY KEY, name varchar(10), payload %s, headers %s, k varchar(10))", types[s.kind], types[s.kind]))
 		narrow := newBox(t, db, outbox.Table{Name: "narrow", ID: "id", To: "name", Payload: "payload", Headers: "headers", Key: "k"}, log)
 
-		all := sqltest.NoText()
+		all := sqltest.InvalidMessages()
 		all["a priority in a header that is none"] = settle.Message{Headers: settle.Headers{"h": math.Inf(1)}}
 		strict := maps.Clone(all)
 		if s.kind != inSQLite {
@@ -63,7 +63,7 @@ func TestRecord_NoticesWidenedColumn(t *testing.T) {
 		db, _, log := standard(t, s)
 		db.exec(t, "CREATE TABLE narrow (id varchar(32) PRIMARY KEY, name varchar(10), payload varchar(10))")
 		box := newBox(t, db, outbox.Table{Name: "narrow", ID: "id", To: "name", Payload: "payload"}, log)
-		sqltest.Grows(t, box.Publisher().Publish, settle.Message{To: "more than ten", Body: []byte("1")}, func() {
+		sqltest.AcceptsAfterColumnChange(t, box.Publisher().Publish, settle.Message{To: "more than ten", Body: []byte("1")}, func() {
 			db.exec(t, map[string]string{inPostgres: "ALTER TABLE narrow ALTER name TYPE varchar(50)", inMySQL: "ALTER TABLE narrow MODIFY name varchar(50)"}[s.kind])
 		})
 	})
@@ -94,8 +94,8 @@ func TestRecord_RejectedInsertKeepsTransactionUsable(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
-		sqltest.RefuseInserts(t, db.Database(), "outbox", "msg_key", sqltest.Raises(db.Database())[1])
-		sqltest.RefuseInserts(t, db.Database(), "outbox_relay", "msg_key", sqltest.Raises(db.Database())[1]) // a message with a unique key is inserted here first
+		sqltest.RejectInserts(t, db.Database(), "outbox", "msg_key", sqltest.TriggerErrors(db.Database())[1])
+		sqltest.RejectInserts(t, db.Database(), "outbox_relay", "msg_key", sqltest.TriggerErrors(db.Database())[1]) // a message with a unique key is inserted here first
 		fine := text("fine")
 		odd := text("odd")
 		odd.Key = "odd"

@@ -43,11 +43,11 @@ func TestRuns_ClaimTakesPrefixOfKey(t *testing.T) {
 		require.Equal(t, []string{"a0", "b0", "0", "a1", "b1"}, sqltest.Bodies(first))
 		rest := receive(theirs, 10)
 		assert.Equal(t, []string{"1", "2", "3"}, sqltest.Bodies(rest), "both keys have rows in flight, so only rows without a key are claimed")
-		sqltest.Nothing(t, theirs, "all waiting rows are behind rows in flight")
+		sqltest.RequireNoDelivery(t, theirs, "all waiting rows are behind rows in flight")
 
 		require.NoError(t, sqltest.Settle(mine, first[0], sqltest.Ack))
 		require.NoError(t, sqltest.Settle(mine, first[4], sqltest.Ack))
-		sqltest.Nothing(t, theirs, "each key still has a row in flight")
+		sqltest.RequireNoDelivery(t, theirs, "each key still has a row in flight")
 		require.NoError(t, sqltest.Settle(mine, first[3], sqltest.Retry))
 		require.NoError(t, sqltest.Settle(mine, first[1], sqltest.Release))
 		byKey := make(map[string][]string)

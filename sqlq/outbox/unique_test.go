@@ -53,7 +53,7 @@ func TestUniqueKeys(t *testing.T) {
 		require.NoError(t, publish(key), "it is processed")
 		assert.ErrorIs(t, publish(hour), settle.ErrDuplicate, "the hour is not over")
 
-		sqltest.OneOfMany(t, func() error { return publish(settle.Unique{Key: "of fifty"}) })
+		sqltest.OnePublisherWins(t, func() error { return publish(settle.Unique{Key: "of fifty"}) })
 	})
 }
 

@@ -38,7 +38,7 @@ func TestAdvisoryLock_LocksByKeyName(t *testing.T) {
 	c := sqltest.Open(t, q, settle.Registration{Workers: 8, Prefetch: 8})
 	ds := sqltest.Receive(t, c, 8)
 	require.Equal(t, []string{"7"}, sqltest.Bodies(ds), "one row per key, and none of a key that another session holds")
-	sqltest.Nothing(t, c, "another row of the keys that are held")
+	sqltest.RequireNoDelivery(t, c, "another row of the keys that are held")
 	_, err = other.Exec(t.Context(), "SELECT pg_advisory_unlock_all()")
 	require.NoError(t, err)
 	require.Equal(t, []string{"8"}, sqltest.Bodies(sqltest.Receive(t, c, 8)))

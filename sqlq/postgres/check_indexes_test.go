@@ -352,10 +352,10 @@ func TestOpen_WarnsOfMissingIndexes(t *testing.T) {
 		t.Run(g.Name, func(t *testing.T) {
 			db := newHome(t, services.Postgres).open(t, Options{})
 			q := g.Create(t, &db.db)
-			require.Empty(t, sqltest.Weakened(t, q, g.Options()), "the recommended indexes serve")
+			require.Empty(t, sqltest.OpenWarnings(t, q, g.Options()), "the recommended indexes serve")
 			drop := sqltest.One[string](t, &db.db, "SELECT coalesce(string_agg('DROP INDEX ' || indexname, ';'), 'SELECT 1') FROM pg_indexes WHERE schemaname = current_schema() AND tablename = 'jobs' AND indexname NOT LIKE '%pkey'")
 			sqltest.Exec(t, &db.db, drop)
-			warnings := sqltest.Weakened(t, q, g.Options())
+			warnings := sqltest.OpenWarnings(t, q, g.Options())
 			if len((&engine.Table{Table: g.Table}).Indexes()) == 0 {
 				require.Empty(t, warnings, "the primary key is the order of claims")
 				return
@@ -366,7 +366,7 @@ func TestOpen_WarnsOfMissingIndexes(t *testing.T) {
 				require.True(t, ok, s)
 				sqltest.Exec(t, &db.db, create)
 			}
-			assert.Empty(t, sqltest.Weakened(t, q, g.Options()))
+			assert.Empty(t, sqltest.OpenWarnings(t, q, g.Options()))
 		})
 	}
 }

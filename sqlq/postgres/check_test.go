@@ -130,10 +130,10 @@ func TestOpen_ReportsMissingPrivileges(t *testing.T) {
 	q := poor.Queue(ownTable())
 	r := settle.Registration{MaxAttempts: 3, DeadLetter: "dead"}
 
-	e := sqltest.Refusal(t, q, r)
+	e := sqltest.OpenError(t, q, r)
 	assert.ErrorContains(t, e, "no such table", "a schema without USAGE is invisible")
 	sqltest.Exec(t, &db.db, "GRANT USAGE ON SCHEMA "+role+" TO "+role)
-	e = sqltest.Refusal(t, q, r)
+	e = sqltest.OpenError(t, q, r)
 	assert.Equal(t, "database", e.Setting)
 	for _, wantText := range []string{`SELECT on "own"`, `UPDATE on "own"`, `DELETE on "own"`, `INSERT on "dead"`, `SELECT on "dead"`} {
 		assert.ErrorContains(t, e, strings.Replace(wantText, " on ", ` on "`+role+`".`, 1))
@@ -154,7 +154,7 @@ func TestOpen_RejectsReadOnlySetting(t *testing.T) {
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 	sqltest.Publish(t, q, "a")
 	readOnly := openURL(t, withParam(h.url, "default_transaction_read_only", "on"), Options{}).Queue(q.Table())
-	e := sqltest.Refusal(t, readOnly, settle.Registration{})
+	e := sqltest.OpenError(t, readOnly, settle.Registration{})
 	assert.Equal(t, "default_transaction_read_only", e.Setting)
 	err := readOnly.Publish(t.Context(), settle.Message{Body: []byte("b")})
 	require.ErrorContains(t, err, "is read-only")

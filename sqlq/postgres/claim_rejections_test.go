@@ -28,55 +28,55 @@ const (
 // The rejected row is reported, and is delivered once the obstacle is removed.
 func TestClaim_RejectedRowDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
-	for _, o := range []sqltest.Obstacle{
+	for _, o := range []sqltest.ClaimFault{
 		{
-			Name: "a CHECK on the attempt",
-			Make: []string{"ALTER TABLE jobs ADD most int DEFAULT 9, ADD CONSTRAINT jobs_most CHECK (attempt <= most)", "UPDATE jobs SET most = 1 WHERE id = 1"},
-			Cure: []string{"UPDATE jobs SET most = 9"}, Reason: `constraint "jobs_most"`,
+			Name:     "a CHECK on the attempt",
+			Setup:    []string{"ALTER TABLE jobs ADD most int DEFAULT 9, ADD CONSTRAINT jobs_most CHECK (attempt <= most)", "UPDATE jobs SET most = 1 WHERE id = 1"},
+			Teardown: []string{"UPDATE jobs SET most = 9"}, Reason: `constraint "jobs_most"`,
 			IDs: []int64{1},
 		},
-		{Name: "a trigger that raises", Make: updateTrigger(onClaim, "RAISE EXCEPTION 'no'"), Cure: []string{dropTrigger}, Reason: "function odd", IDs: []int64{3}},
-		{Name: "a trigger that raises for any update", Make: updateTrigger("true", "RAISE EXCEPTION 'no'"), Cure: []string{dropTrigger}, Reason: "function odd", IDs: []int64{3}},
-		{Name: "a trigger that raises as a deadlock does", Make: updateTrigger(onClaim, "RAISE EXCEPTION 'no' USING ERRCODE = '40P01'"), Cure: []string{dropTrigger}, Reason: "function odd", IDs: []int64{3}},
-		{Name: "a trigger that takes long", Make: updateTrigger(onClaim, "PERFORM pg_sleep(60)"), Cure: []string{dropTrigger}, Reason: "slow trigger", IDs: []int64{3}},
-		{Name: "a trigger that lets nothing pass", Make: updateTrigger("true", "RETURN NULL"), Cure: []string{dropTrigger}, Reason: "trigger", IDs: []int64{3}},
-		{Name: "a trigger that leaves the row as it was", Make: updateTrigger("true", "RETURN OLD"), Cure: []string{dropTrigger}, Reason: "trigger", IDs: []int64{3}},
+		{Name: "a trigger that raises", Setup: updateTrigger(onClaim, "RAISE EXCEPTION 'no'"), Teardown: []string{dropTrigger}, Reason: "function odd", IDs: []int64{3}},
+		{Name: "a trigger that raises for any update", Setup: updateTrigger("true", "RAISE EXCEPTION 'no'"), Teardown: []string{dropTrigger}, Reason: "function odd", IDs: []int64{3}},
+		{Name: "a trigger that raises as a deadlock does", Setup: updateTrigger(onClaim, "RAISE EXCEPTION 'no' USING ERRCODE = '40P01'"), Teardown: []string{dropTrigger}, Reason: "function odd", IDs: []int64{3}},
+		{Name: "a trigger that takes long", Setup: updateTrigger(onClaim, "PERFORM pg_sleep(60)"), Teardown: []string{dropTrigger}, Reason: "slow trigger", IDs: []int64{3}},
+		{Name: "a trigger that lets nothing pass", Setup: updateTrigger("true", "RETURN NULL"), Teardown: []string{dropTrigger}, Reason: "trigger", IDs: []int64{3}},
+		{Name: "a trigger that leaves the row as it was", Setup: updateTrigger("true", "RETURN OLD"), Teardown: []string{dropTrigger}, Reason: "trigger", IDs: []int64{3}},
 		{
 			Name: "a trigger that raises at the commit",
-			Make: []string{
+			Setup: []string{
 				"CREATE FUNCTION odd() RETURNS trigger LANGUAGE plpgsql AS $f$ BEGIN RAISE EXCEPTION 'no'; END $f$",
 				"CREATE CONSTRAINT TRIGGER odd AFTER UPDATE ON jobs DEFERRABLE INITIALLY DEFERRED FOR EACH ROW WHEN (OLD.id = 3) EXECUTE FUNCTION odd()",
 			},
-			Cure: []string{dropTrigger}, Reason: "function odd",
+			Teardown: []string{dropTrigger}, Reason: "function odd",
 			IDs: []int64{3},
 		},
 		{
-			Name: "a generated column that overflows",
-			Make: []string{"ALTER TABLE jobs ADD weight smallint DEFAULT 1, ADD worth smallint GENERATED ALWAYS AS (weight * CAST(attempt AS smallint)) STORED", "UPDATE jobs SET weight = 20000 WHERE id IN (1, 2, 50)"},
-			Cure: []string{"UPDATE jobs SET weight = 1"}, Reason: "22003",
+			Name:     "a generated column that overflows",
+			Setup:    []string{"ALTER TABLE jobs ADD weight smallint DEFAULT 1, ADD worth smallint GENERATED ALWAYS AS (weight * CAST(attempt AS smallint)) STORED", "UPDATE jobs SET weight = 20000 WHERE id IN (1, 2, 50)"},
+			Teardown: []string{"UPDATE jobs SET weight = 1"}, Reason: "22003",
 			IDs: []int64{1, 2, 50},
 		},
 		{
-			Name: "a domain",
-			Make: []string{"CREATE DOMAIN tries AS int CONSTRAINT tries_few CHECK (VALUE < 1000)", "ALTER TABLE jobs ALTER attempt TYPE tries", "UPDATE jobs SET attempt = 999 WHERE id = 100"},
-			Cure: []string{"UPDATE jobs SET attempt = 1 WHERE id = 100"}, Reason: "tries_few",
+			Name:     "a domain",
+			Setup:    []string{"CREATE DOMAIN tries AS int CONSTRAINT tries_few CHECK (VALUE < 1000)", "ALTER TABLE jobs ALTER attempt TYPE tries", "UPDATE jobs SET attempt = 999 WHERE id = 100"},
+			Teardown: []string{"UPDATE jobs SET attempt = 1 WHERE id = 100"}, Reason: "tries_few",
 			IDs: []int64{100},
 		},
 		{
 			Name: "a partial unique index",
-			Make: []string{
+			Setup: []string{
 				"CREATE UNIQUE INDEX jobs_once ON jobs (msg_key) WHERE attempt > 1", "UPDATE jobs SET msg_key = 'k' WHERE id = 3",
 				"INSERT INTO jobs (queue, payload, attempt, msg_key) VALUES ('other', '', 2, 'k')",
 			},
-			Cure: []string{"DELETE FROM jobs WHERE queue = 'other'"}, Reason: `constraint "jobs_once"`,
+			Teardown: []string{"DELETE FROM jobs WHERE queue = 'other'"}, Reason: `constraint "jobs_once"`,
 			IDs: []int64{3},
 		},
 	} {
 		t.Run(o.Name, func(t *testing.T) {
-			for _, f := range sqltest.Writing {
+			for _, f := range sqltest.WritingForms {
 				t.Run(sqltest.FormName(f), func(t *testing.T) {
 					t.Parallel()
-					inForm(t, f, nil, func(t *testing.T, db *DB, q *Queue) { o.Stands(t, &db.db, q.Queue, 4) })
+					inForm(t, f, nil, func(t *testing.T, db *DB, q *Queue) { o.Check(t, &db.db, q.Queue, 4) })
 				})
 			}
 		})
@@ -95,7 +95,7 @@ func TestClaim_ReportsSuppressedRowDespiteNewerRows(t *testing.T) {
 		sqltest.Publish(t, q, "3", "4") // claims now start after both rows
 		require.Eventually(t, func() bool {
 			sqltest.Publish(t, q, "another")
-			return w.Refused(3) != nil
+			return w.Rejection(3) != nil
 		}, sqltest.Deadline, 20*time.Millisecond)
 		sqltest.Exec(t, &db.db, dropTrigger)
 		sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
@@ -105,10 +105,12 @@ func TestClaim_ReportsSuppressedRowDespiteNewerRows(t *testing.T) {
 
 func TestClaim_BlamesRowForAnyTriggerErrorCode(t *testing.T) {
 	t.Parallel()
-	for _, f := range sqltest.Writing {
+	for _, f := range sqltest.WritingForms {
 		t.Run(sqltest.FormName(f), func(t *testing.T) {
 			t.Parallel()
-			inForm(t, f, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.SweepClaims(t, &db.db, q.Queue, sqltest.Swept(&db.db)) })
+			inForm(t, f, nil, func(t *testing.T, db *DB, q *Queue) {
+				sqltest.SweepClaims(t, &db.db, q.Queue, sqltest.SweepErrors(&db.db))
+			})
 		})
 	}
 }
@@ -123,8 +125,8 @@ func TestFIFO_KeyWaitsBehindRejectedRow(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			o := sqltest.Obstacle{Make: odd, Cure: []string{dropTrigger}}
-			inForm(t, sqlq.Lease{}, func(table *sqlq.Table) { table.FIFO = true }, func(t *testing.T, db *DB, q *Queue) { o.LineWaits(t, &db.db, q.Queue) })
+			o := sqltest.ClaimFault{Setup: odd, Teardown: []string{dropTrigger}}
+			inForm(t, sqlq.Lease{}, func(table *sqlq.Table) { table.FIFO = true }, func(t *testing.T, db *DB, q *Queue) { o.CheckFIFO(t, &db.db, q.Queue) })
 		})
 	}
 }
@@ -133,12 +135,12 @@ func TestFIFO_KeyWaitsBehindRejectedRow(t *testing.T) {
 // write nothing.
 func TestClaim_IsolatesUnreadableRows(t *testing.T) {
 	t.Parallel()
-	o := sqltest.Obstacle{
-		Make:   []string{"UPDATE jobs SET weight = 0 WHERE id IN (1, 7, 8, 100)"},
-		Cure:   []string{"UPDATE jobs SET weight = 1"},
-		Reason: "22012", IDs: []int64{1, 7, 8, 100},
+	o := sqltest.ClaimFault{
+		Setup:    []string{"UPDATE jobs SET weight = 0 WHERE id IN (1, 7, 8, 100)"},
+		Teardown: []string{"UPDATE jobs SET weight = 1"},
+		Reason:   "22012", IDs: []int64{1, 7, 8, 100},
 	}
-	for _, f := range append(sqltest.Writing, sqlq.RowLock{}) {
+	for _, f := range append(sqltest.WritingForms, sqlq.RowLock{}) {
 		t.Run(sqltest.FormName(f), func(t *testing.T) {
 			t.Parallel()
 			inForm(t, f, nil, func(t *testing.T, db *DB, q *Queue) {
@@ -146,7 +148,7 @@ func TestClaim_IsolatesUnreadableRows(t *testing.T) {
 				table := q.Table()
 				table.Payload = "body"
 				sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue) SELECT 'main' FROM generate_series(1, 100)")
-				o.StandsIn(t, &db.db, db.Queue(table).Queue, 4, 100)
+				o.CheckExistingRows(t, &db.db, db.Queue(table).Queue, 4, 100)
 			})
 		})
 	}
@@ -154,8 +156,8 @@ func TestClaim_IsolatesUnreadableRows(t *testing.T) {
 
 func TestHandleTx_RejectedClaimDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
-	o := sqltest.Obstacle{Make: updateTrigger(onClaim, "RAISE EXCEPTION 'no'"), Cure: []string{dropTrigger}}
-	for _, f := range sqltest.Writing {
+	o := sqltest.ClaimFault{Setup: updateTrigger(onClaim, "RAISE EXCEPTION 'no'"), Teardown: []string{dropTrigger}}
+	for _, f := range sqltest.WritingForms {
 		t.Run(sqltest.FormName(f), func(t *testing.T) {
 			t.Parallel()
 			inForm(t, f, nil, func(t *testing.T, db *DB, q *Queue) {

@@ -32,7 +32,7 @@ func TestClaim_LockWaitInTriggerDoesNotBlockOthers(t *testing.T) {
 			h := newHome(t, services.Postgres)
 			db := h.open(t, Options{})
 			table := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{})).Table()
-			sqltest.WaitsAlone(t, &db.db, c.open(t, h).Queue(table).Queue, odd, "UPDATE customers SET seen = 7")
+			sqltest.BlockedClaimIsIsolated(t, &db.db, c.open(t, h).Queue(table).Queue, odd, "UPDATE customers SET seen = 7")
 		})
 	}
 }
@@ -51,7 +51,7 @@ func (h home) wrap(t testing.TB) *DB {
 
 func TestClaim_SkipsOwnInFlightRows(t *testing.T) {
 	inForm(t, sqlq.Lease{For: time.Second}, nil, func(t *testing.T, db *DB, q *Queue) {
-		sqltest.KeepsItsOwn(t, &db.db, q.Queue, updateTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "RAISE EXCEPTION 'no'"))
+		sqltest.DoesNotReclaimInFlight(t, &db.db, q.Queue, updateTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "RAISE EXCEPTION 'no'"))
 	})
 }
 
@@ -61,7 +61,7 @@ func TestFIFO_KeepsOrderWhenHeadLeaseExpires(t *testing.T) {
 		t.Key = ""
 	}
 	inForm(t, sqlq.Lease{For: time.Second}, line, func(t *testing.T, db *DB, q *Queue) {
-		sqltest.KeepsItsPlace(t, &db.db, q.Queue, updateTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "RAISE EXCEPTION 'no'"))
+		sqltest.ExpiredLeaseKeepsOrder(t, &db.db, q.Queue, updateTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "RAISE EXCEPTION 'no'"))
 	})
 }
 

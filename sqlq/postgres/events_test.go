@@ -31,7 +31,7 @@ func TestEvents(t *testing.T) {
 		})
 		t.Run(sqltest.FormName(f)+", another's", func(t *testing.T) {
 			t.Parallel()
-			sqltest.EventsOfOthers(t, &fresh(t, Options{}).db, f)
+			sqltest.EventsRollBack(t, &fresh(t, Options{}).db, f)
 		})
 	}
 }
@@ -52,5 +52,5 @@ func TestEvents_ArgumentBindsToTextAndTypedColumns(t *testing.T) {
 
 func TestEventsAtStart(t *testing.T) {
 	t.Parallel()
-	sqltest.EventsAtStart(t, &fresh(t, Options{}).db)
+	sqltest.EventValidation(t, &fresh(t, Options{}).db)
 }

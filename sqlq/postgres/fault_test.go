@@ -49,7 +49,7 @@ func viaProxy(t *testing.T, db *DB, q *Queue) (theirs *Queue, line interface {
 func TestConnectionsAreSevered(t *testing.T) {
 	t.Parallel()
 	cuts := scaled(2, 8)
-	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
+	eachForm(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue) {
 		theirs, line := viaProxy(t, db, q)
 		consumeUnderFault(t, db, theirs, 100*(cuts+2), sqltest.SeverRepeatedly(t, line, cuts, 100))
 	})
@@ -58,7 +58,7 @@ func TestConnectionsAreSevered(t *testing.T) {
 func TestFault_NetworkPartition(t *testing.T) {
 	t.Parallel()
 	services.TestAll(t)
-	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
+	eachForm(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue) {
 		theirs, line := viaProxy(t, db, q)
 		consumeUnderFault(t, db, theirs, 500, func(done func() int) {
 			for i := range 2 {
@@ -79,7 +79,7 @@ func TestFault_NetworkPartition(t *testing.T) {
 func TestBackendsAreTerminated(t *testing.T) {
 	t.Parallel()
 	cuts := scaled(2, 8)
-	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
+	eachForm(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue) {
 		victim := "victim_" + sqltest.One[string](t, &db.db, "SELECT current_schema()")
 		theirs := openURL(t, withParam(db.Pool().Config().ConnString(), "application_name", victim), Options{}).Queue(q.Table())
 		consumeUnderFault(t, db, theirs, 100*(cuts+2), func(done func() int) {
@@ -92,7 +92,7 @@ func TestBackendsAreTerminated(t *testing.T) {
 }
 
 func TestStatementsTimeOut(t *testing.T) {
-	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
+	eachForm(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue) {
 		theirs := openURL(t, withParam(db.Pool().Config().ConnString(), "statement_timeout", "150"), Options{}).Queue(q.Table())
 		consumeUnderFault(t, db, theirs, 300, func(done func() int) {
 			for i := range 2 {
@@ -113,7 +113,7 @@ func TestStatementsTimeOut(t *testing.T) {
 // other serializable transactions.
 func TestFault_SerializableByDefault(t *testing.T) {
 	t.Parallel()
-	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
+	eachForm(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue) {
 		theirs := openURL(t, withParam(db.Pool().Config().ConnString(), "default_transaction_isolation", "serializable"), Options{}).Queue(q.Table())
 		consumeUnderFault(t, db, theirs, 400, func(done func() int) {
 			for done() < 300 { // this transaction may fail to serialize, but the consumer's must not
@@ -133,7 +133,7 @@ func TestFault_SerializableByDefault(t *testing.T) {
 // Other transactions lock the same rows in a different order.
 func TestFault_DeadlocksAreRetried(t *testing.T) {
 	t.Parallel()
-	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
+	eachForm(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue) {
 		theirs := openURL(t, withParam(db.Pool().Config().ConnString(), "deadlock_timeout", "20"), Options{}).Queue(q.Table())
 		consumeUnderFault(t, db, theirs, 400, func(done func() int) {
 			for done() < 300 {
@@ -174,7 +174,7 @@ func TestFault_ServerRestartOrCrash(t *testing.T) {
 
 func TestFault_FailoverBehindProxy(t *testing.T) {
 	t.Parallel()
-	eachForm(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue) {
+	eachForm(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue) {
 		theirs, line := viaProxy(t, db, q)
 		consumeUnderFault(t, db, theirs, 400, sqltest.FailOverTwice(t, line, 100))
 	})

@@ -62,13 +62,13 @@ func TestIdle_CostsOneQueryPerPoll(t *testing.T) {
 
 // The poll interval is an hour, so only a wake-up can deliver the message in time.
 func TestIdle_LocalChangesWakeConsumer(t *testing.T) {
-	for name, do := range sqltest.Wakes() {
+	for name, do := range sqltest.WakeActions() {
 		t.Run(name, func(t *testing.T) {
 			eachForm(t, func(table *sqlq.Table) {
 				if sqltest.Leased(*table) {
 					table.Form = sqlq.Lease{For: time.Minute} // a lease expiry would also wake the consumer
 				}
-			}, func(t *testing.T, db *DB, q *Queue) { sqltest.Woken(t, &db.db, q.Queue, do) })
+			}, func(t *testing.T, db *DB, q *Queue) { sqltest.WakesConsumer(t, &db.db, q.Queue, do) })
 		})
 	}
 }
@@ -143,7 +143,7 @@ func eachShape(t *testing.T, test func(*testing.T, *DB, sqltest.IdleShape)) {
 			for _, column := range shape.Nullable {
 				sqltest.Exec(t, &db.db, "ALTER TABLE jobs ALTER "+column+" DROP NOT NULL")
 			}
-			for _, statement := range sqltest.Lacks(t, db.Queue(shape.Table).Queue) {
+			for _, statement := range sqltest.DiffStatements(t, db.Queue(shape.Table).Queue) {
 				sqltest.Exec(t, &db.db, statement)
 			}
 			test(t, db, shape)
@@ -153,7 +153,7 @@ func eachShape(t *testing.T, test func(*testing.T, *DB, sqltest.IdleShape)) {
 
 // The consumer is not notified of the commit, but must find the row soon after it.
 func TestIdle_PollsSoonAfterPublishTx(t *testing.T) {
-	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.Uncommitted(t, &db.db, q.Queue) })
+	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.FindsRowAfterCommit(t, &db.db, q.Queue) })
 }
 
 // TestRoundTrips pins the number of round trips per message for each claim form.
@@ -177,5 +177,5 @@ func TestRoundTrips(t *testing.T) {
 
 func TestClaim_FindsRowBehindManyInFlight(t *testing.T) {
 	db := fresh(t, Options{})
-	sqltest.BehindMany(t, &db.db, newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Minute})).Queue)
+	sqltest.FindsRowBehindInFlight(t, &db.db, newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Minute})).Queue)
 }

@@ -52,7 +52,7 @@ func TestSets_TriggerOnOnePartition(t *testing.T) {
 	msgs := []settle.Message{{}, {Key: "odd"}}
 	require.NoError(t, q.Publish(t.Context(), msgs...))
 	assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT count(DISTINCT cmin::text) FROM jobs"))
-	sqltest.KeepOut(t, &db.db, "rest", "msg_key")
+	sqltest.DiscardInserts(t, &db.db, "rest", "msg_key")
 	errs := settle.PublishErrors(q.Publish(t.Context(), msgs...), len(msgs))
 	assert.NoError(t, errs[0])
 	assert.True(t, settle.IsPermanent(errs[1]), "%v", errs[1])

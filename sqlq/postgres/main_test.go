@@ -28,7 +28,7 @@ func TestMain(m *testing.M) {
 
 var deadline = sqltest.Deadline
 
-var ack, drop, retry, release, toDead = sqltest.Ack, sqltest.Drop, sqltest.Retry, sqltest.Release, sqltest.Bury
+var ack, drop, retry, release, toDead = sqltest.Ack, sqltest.Drop, sqltest.Retry, sqltest.Release, sqltest.DeadLetter
 
 // home is a schema that is private to one test. Its connections use the schema's name as their
 // application_name.

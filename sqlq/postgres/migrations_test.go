@@ -54,10 +54,10 @@ func TestDiffReplacesAnInvalidIndex(t *testing.T) {
 	_, err := db.DB.Exec(t.Context(), index)
 	require.ErrorContains(t, err, "23505")
 	sqltest.Exec(t, db, "DELETE FROM jobs")
-	lacks := sqltest.Lacks(t, q)
+	lacks := sqltest.DiffStatements(t, q)
 	require.Len(t, lacks, 2)
 	for _, text := range lacks {
 		sqltest.Exec(t, db, text)
 	}
-	assert.Empty(t, sqltest.Lacks(t, q))
+	assert.Empty(t, sqltest.DiffStatements(t, q))
 }

@@ -22,7 +22,7 @@ func TestOrder_IsByDueTimeThenID(t *testing.T) {
 		sqltest.Exec(t, &db.db, `INSERT INTO jobs (queue, payload, retry_after) VALUES ('main', 'a', '-infinity'), ('main', 'never', 'infinity'), ('main', 'old', '1962-01-01'), ('other', 'x', now())`)
 		c := sqltest.Open(t, q, settle.Registration{})
 		assert.Equal(t, []string{"a", "old", "b", "c"}, sqltest.Drain(t, c, 4))
-		sqltest.Nothing(t, c, "a row that is never due, or of another group")
+		sqltest.RequireNoDelivery(t, c, "a row that is never due, or of another group")
 	})
 }
 
@@ -56,7 +56,7 @@ func TestOrder_WithNullTimesAndPriorities(t *testing.T) {
 					want = []string{"high null", "high due", "null1", "null2", "due1", "due2"}
 				}
 				assert.Equal(t, want, sqltest.Drain(t, c, len(want)))
-				sqltest.Nothing(t, c, "a row that is not due")
+				sqltest.RequireNoDelivery(t, c, "a row that is not due")
 			})
 		}
 	}
@@ -80,7 +80,7 @@ func TestFIFO_KeepsOneRowPerKeyInFlight(t *testing.T) {
 	c := sqltest.Open(t, q, settle.Registration{Workers: 8, Prefetch: 8})
 	ds := sqltest.Receive(t, c, 8)
 	assert.ElementsMatch(t, []string{"a1", "b1", "free1", "free2"}, sqltest.Bodies(ds))
-	sqltest.Nothing(t, c, "the second row of a key while the first is in flight")
+	sqltest.RequireNoDelivery(t, c, "the second row of a key while the first is in flight")
 	byBody := make(map[string]*settle.Delivery)
 	for _, d := range ds {
 		byBody[string(d.Body)] = d
@@ -107,7 +107,7 @@ func TestFIFO_WithoutKeysRunsOneRowAtATime(t *testing.T) {
 	c := sqltest.Open(t, q, settle.Registration{Workers: 8, Prefetch: 8})
 	d := sqltest.Receive(t, c, 8)
 	require.Equal(t, []string{"1"}, sqltest.Bodies(d))
-	sqltest.Nothing(t, c, "a second row while the first is in flight")
+	sqltest.RequireNoDelivery(t, c, "a second row while the first is in flight")
 	require.NoError(t, sqltest.Settle(c, d[0], ack))
 	require.Equal(t, []string{"2"}, sqltest.Bodies(sqltest.Receive(t, c, 8)))
 }

@@ -57,7 +57,7 @@ func TestPooler_TransactionModeSupportsLeasesAndRowLocks(t *testing.T) {
 func TestPooler_AdvisoryLocksNeedSessionMode(t *testing.T) {
 	db, table := behindPooler(t, false, sqlq.AdvisoryLock{})
 	q := newQueue(t, db, table)
-	e := sqltest.Refusal(t, q, settle.Registration{})
+	e := sqltest.OpenError(t, q, settle.Registration{})
 	assert.Equal(t, "AdvisoryLock", e.Setting)
 	assert.ErrorContains(t, e, "pooler")
 

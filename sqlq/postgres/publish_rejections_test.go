@@ -53,12 +53,12 @@ func TestPublishTx_InvalidMessageKeepsTransactionUsable(t *testing.T) {
 			db := fresh(t, Options{})
 			sqltest.Exec(t, &db.db, "CREATE TYPE mood AS ENUM ('calm'); CREATE TABLE own ("+c.ddl+")")
 			q := db.Queue(sqlq.Table{Name: "own", ID: "id", Payload: "body", Group: "kind", GroupValue: "calm", Priority: "level", Key: "k", Headers: "head", Form: sqlq.RowLock{}})
-			all := sqltest.NoText()
+			all := sqltest.InvalidMessages()
 			maps.Copy(all, c.more)
 			tx, err := db.Pool().Begin(t.Context())
 			require.NoError(t, err)
 			defer func() { _ = tx.Rollback(context.Background()) }()
-			good := sqltest.Unkept(t, q.Queue, Tx(tx), all)
+			good := sqltest.RejectsInvalidMessages(t, q.Queue, Tx(tx), all)
 			require.NoError(t, tx.Commit(t.Context()))
 			assert.Equal(t, good, sqltest.One[int](t, &db.db, "SELECT count(*) FROM own"))
 		})
@@ -70,7 +70,7 @@ func TestPublish_FailsWhenTriggerDiscardsInsert(t *testing.T) {
 	for kind, begin := range map[string]func(*DB) sqltest.Begin{"pgx": beginPGX, "sql": beginSQL} {
 		t.Run(kind, func(t *testing.T) {
 			db := fresh(t, Options{})
-			sqltest.KeptOut(t, &db.db, begin(db))
+			sqltest.DiscardedInsertsFail(t, &db.db, begin(db))
 		})
 	}
 }
@@ -78,7 +78,7 @@ func TestPublish_FailsWhenTriggerDiscardsInsert(t *testing.T) {
 func TestPublish_SucceedsWhenTriggerReroutesRow(t *testing.T) {
 	t.Parallel()
 	db := fresh(t, Options{})
-	sqltest.PutElsewhere(t, &db.db, beginPGX(db))
+	sqltest.ReroutedInsertsSucceed(t, &db.db, beginPGX(db))
 }
 
 // The first message commits. The second is retried and finds the database unavailable. Only the
@@ -88,7 +88,7 @@ func TestPublish_RetryErrorDoesNotAffectCommittedMessage(t *testing.T) {
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 	require.NoError(t, q.Publish(t.Context(), settle.Message{Unique: settle.Unique{Key: "learnt"}}))
-	sqltest.KeepOut(t, &db.db, "jobs", "msg_key")
+	sqltest.DiscardInserts(t, &db.db, "jobs", "msg_key")
 	db.db.DB = &failingDB{DB: db.db.DB}
 	db.db.Durable = &failingDB{DB: db.db.Durable}
 	errs := settle.PublishErrors(q.Publish(t.Context(), settle.Message{}, settle.Message{Key: "odd", Unique: settle.Unique{Key: "k"}}), 2)
@@ -115,7 +115,7 @@ func (f *failingDB) Batch(ctx context.Context, steps []engine.Step) error {
 func TestPublishTx_RejectedInsertKeepsTransactionUsable(t *testing.T) {
 	t.Parallel()
 	for kind, begin := range map[string]func(*DB) sqltest.Begin{"pgx": beginPGX, "sql": beginSQL} {
-		for name, rule := range sqltest.Within {
+		for name, rule := range sqltest.PublishInTxTests {
 			t.Run(kind+", "+name, func(t *testing.T) {
 				db := fresh(t, Options{})
 				rule(t, &db.db, begin(db))

@@ -31,7 +31,7 @@ func TestRetriesArePacedWithoutATimeColumn(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			q := newQueue(t, fresh(t, Options{}), sqltest.Untimed(c.form))
+			q := newQueue(t, fresh(t, Options{}), sqltest.TableWithoutDelay(c.form))
 			sqltest.CheckRetryPacing(t, q, c.handle(q), settle.Options{Workers: 1})
 		})
 	}
@@ -40,7 +40,7 @@ func TestRetriesArePacedWithoutATimeColumn(t *testing.T) {
 // A custom claim does not exclude the rows that this process has deferred.
 func TestRetriesArePacedWithCustomClaim(t *testing.T) {
 	t.Parallel()
-	table := sqltest.Untimed(sqlq.Lease{})
+	table := sqltest.TableWithoutDelay(sqlq.Lease{})
 	table.Headers = ""
 	table.Key = ""
 	table.CreatedAt = ""
@@ -49,7 +49,7 @@ func TestRetriesArePacedWithCustomClaim(t *testing.T) {
 		SELECT id FROM jobs WHERE queue = :group AND (locked_until IS NULL OR locked_until <= now()) ORDER BY id DESC LIMIT CAST(:limit AS bigint) FOR UPDATE SKIP LOCKED)
 		RETURNING id, payload, CAST(attempt AS bigint), locked_until`
 	q := newQueue(t, fresh(t, Options{}), table)
-	sqltest.Paced(t, q, func(rt *settle.Runtime, h func(*settle.Delivery) settle.Outcome) {
+	sqltest.HotRetryBacksOff(t, q, func(rt *settle.Runtime, h func(*settle.Delivery) settle.Outcome) {
 		HandleTx(rt, q, func(_ context.Context, _ pgx.Tx, d *settle.Delivery) settle.Outcome { return h(d) }, settle.Options{Workers: 1})
 	})
 }

@@ -193,7 +193,7 @@ func TestSettle_RejectedAckKeepsLeaseOrDefersRow(t *testing.T) {
 		assert.Equal(t, "function refuse (SQLSTATE P0001)", refused.Reason)
 		assert.ErrorContains(t, refused, "not this one")
 		require.Equal(t, "bad", sqltest.One[string](t, &db.db, "SELECT string_agg(convert_from(payload, 'UTF8'), ' ') FROM jobs"))
-		sqltest.Nothing(t, c, "a row that is still in flight or deferred")
+		sqltest.RequireNoDelivery(t, c, "a row that is still in flight or deferred")
 		sqltest.Publish(t, q, "good")
 		require.Equal(t, []string{"good"}, sqltest.Drain(t, c, 1), "the rejected row does not occupy the worker")
 		_, lease := q.Table().Form.(sqlq.Lease)

@@ -186,8 +186,8 @@ func TestPublish_NoticesWidenedColumns(t *testing.T) {
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 	sqltest.Exec(t, &db.db, "CREATE TYPE queues AS ENUM ('main'); ALTER TABLE jobs ALTER queue TYPE queues USING queue::queues, ALTER msg_key TYPE varchar(5)")
-	sqltest.Grows(t, q.Publish, settle.Message{Key: "more than five"}, func() { sqltest.Exec(t, &db.db, "ALTER TABLE jobs ALTER msg_key TYPE varchar(50)") })
-	sqltest.Grows(t, q.Publish, settle.Message{To: "refunds"}, func() { sqltest.Exec(t, &db.db, "ALTER TYPE queues ADD VALUE 'refunds'") })
+	sqltest.AcceptsAfterColumnChange(t, q.Publish, settle.Message{Key: "more than five"}, func() { sqltest.Exec(t, &db.db, "ALTER TABLE jobs ALTER msg_key TYPE varchar(50)") })
+	sqltest.AcceptsAfterColumnChange(t, q.Publish, settle.Message{To: "refunds"}, func() { sqltest.Exec(t, &db.db, "ALTER TYPE queues ADD VALUE 'refunds'") })
 }
 
 // A table with an INSERT rule cannot take a message with a unique key. The error names the rule,
@@ -211,7 +211,7 @@ func TestPublish_InsertRuleRejectsOnlyUniqueMessages(t *testing.T) {
 		assert.ErrorContains(t, refused.Failed[0].Err, `rule "log" ON INSERT`)
 	}
 	assert.Equal(t, 3+4, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
-	assert.Contains(t, strings.Join(sqltest.Weakened(t, q, settle.Options{}), ""), `rule "log" ON INSERT of table jobs`)
+	assert.Contains(t, strings.Join(sqltest.OpenWarnings(t, q, settle.Options{}), ""), `rule "log" ON INSERT of table jobs`)
 }
 
 func TestNames_AreQuotedAndGroupsAreBound(t *testing.T) {
@@ -332,7 +332,7 @@ func TestUniqueKeys(t *testing.T) {
 
 func TestDeadLetter_CopiesColumnsAddedAtRuntime(t *testing.T) {
 	t.Parallel()
-	sqltest.BuriesNewColumns(t, func(t testing.TB) *engine.Database { return &fresh(t, Options{}).db }, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"})
+	sqltest.DeadLetterCopiesNewColumns(t, func(t testing.TB) *engine.Database { return &fresh(t, Options{}).db }, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"})
 }
 
 func TestExpires(t *testing.T) {

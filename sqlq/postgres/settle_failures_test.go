@@ -41,7 +41,7 @@ func TestCause_IsTruncatedToFitColumn(t *testing.T) {
 					sqltest.Exec(t, &db.db, c.before)
 				}
 				sqltest.Exec(t, &db.db, "ALTER TABLE jobs DROP COLUMN cause; ALTER TABLE jobs ADD COLUMN cause "+c.column)
-				sqltest.CauseAmongAcks(t, &db.db, q.Queue, errLong)
+				sqltest.DeadLettersAmongAcks(t, &db.db, q.Queue, errLong)
 				assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs WHERE coalesce(length(cause), 0) <> $1", c.length))
 			})
 		})
@@ -125,7 +125,7 @@ func TestHandleTx_DeferredForeignKeyRejectsAck(t *testing.T) {
 func TestRenewal_RejectedRowIsReportedAlone(t *testing.T) {
 	inForm(t, sqlq.Lease{For: time.Second}, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "a", "b", "c", "d")
-		sqltest.Refuse(t, &db.db, sqltest.Moment{Event: "UPDATE", When: "OLD.locked_until < NEW.locked_until"}, sqltest.Raises(&db.db)[2])
+		sqltest.RejectRows(t, &db.db, sqltest.Operation{Event: "UPDATE", When: "OLD.locked_until < NEW.locked_until"}, sqltest.TriggerErrors(&db.db)[2])
 		sqltest.Exec(t, &db.db, "UPDATE jobs SET id = 7 WHERE id = 2") // the trigger rejects this id
 		notices := make(chan settle.Notice, 100)
 		c := sqltest.Open(t, q, settle.Registration{Workers: 4, Notify: func(n settle.Notice) { notices <- n }})
@@ -152,7 +152,7 @@ func TestClose_RejectedReleaseDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	inForm(t, sqlq.Lease{For: time.Minute}, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, make([]string, 10)...)
-		sqltest.Refuse(t, &db.db, sqltest.Moment{Event: "UPDATE", When: "NEW.locked_until IS NULL"}, sqltest.Raises(&db.db)[0])
+		sqltest.RejectRows(t, &db.db, sqltest.Operation{Event: "UPDATE", When: "NEW.locked_until IS NULL"}, sqltest.TriggerErrors(&db.db)[0])
 		c, err := q.Open(t.Context(), sqltest.Registration(settle.Registration{Workers: 10}))
 		require.NoError(t, err)
 		require.Len(t, sqltest.Receive(t, c, 10), 10)

@@ -44,7 +44,7 @@ func TestConsumer_RecoversWhenRoleIsRestored(t *testing.T) {
 					sqltest.Exec(t, &db.db, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = $1::text", role)
 				}
 			}
-			sqltest.Regains(t, &db.db, q, theirs, change(c.take), change(c.give))
+			sqltest.RecoversAfterRevoke(t, &db.db, q, theirs, change(c.take), change(c.give))
 		})
 	}
 }
@@ -70,7 +70,7 @@ func TestConsumer_KeepsInFlightWorkWhileClaimsFail(t *testing.T) {
 			change := func(text string) func() {
 				return func() { sqltest.Exec(t, &db.db, strings.ReplaceAll(text, "%s", h.schema)) }
 			}
-			sqltest.KeepsWork(t, &db.db, q, theirs.Queue, change(c.take), change(c.give))
+			sqltest.KeepsInFlightWork(t, &db.db, q, theirs.Queue, change(c.take), change(c.give))
 		})
 	}
 }
@@ -112,7 +112,7 @@ func TestConnectionLimit_BelowWorkersOnlyReducesConcurrency(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			db, q, _ := limited(t, form, 4)
-			sqltest.HasFewConnections(t, &db.db, db.Queue(q.Table()), q.Queue, 4)
+			sqltest.WorksWithConnectionLimit(t, &db.db, db.Queue(q.Table()), q.Queue, 4)
 		})
 	}
 }
@@ -168,7 +168,7 @@ func TestConsumer_StopsClaimingWithoutAckPrivilege(t *testing.T) {
 			q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 			role := h.schema
 			theirs := openURL(t, h.role(t, db, ""), Options{}).Queue(sqltest.In(q.Table(), form))
-			sqltest.TakesNoAcks(t, &db.db, q, theirs.Queue,
+			sqltest.StopsClaimingWhenAcksFail(t, &db.db, q, theirs.Queue,
 				func() { sqltest.Exec(t, &db.db, "REVOKE DELETE ON jobs FROM "+role) }, func() { sqltest.Exec(t, &db.db, "GRANT DELETE ON jobs TO "+role) })
 		})
 	}
@@ -190,7 +190,7 @@ func TestRowLevelSecurity_EnabledAtRuntime(t *testing.T) {
 	}
 	t.Run("while there is nothing to do", func(t *testing.T) {
 		db, q, theirs := open(t, func(*sqlq.Table) {})
-		sqltest.Regains(t, &db.db, q, theirs, func() { sqltest.Exec(t, &db.db, on) }, func() { sqltest.Exec(t, &db.db, off) })
+		sqltest.RecoversAfterRevoke(t, &db.db, q, theirs, func() { sqltest.Exec(t, &db.db, on) }, func() { sqltest.Exec(t, &db.db, off) })
 	})
 	t.Run("in a table of one queue", func(t *testing.T) {
 		db, _, theirs := open(t, func(t *sqlq.Table) {
@@ -250,7 +250,7 @@ func TestConsumer_StopsClaimingWhenTriggerRejectsEveryAck(t *testing.T) {
 			sqltest.Exec(t, &db.db, "CREATE TABLE archive (LIKE jobs)")
 			sqltest.Exec(t, &db.db, "CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN INSERT INTO archive SELECT OLD.*; RETURN NULL; END $$")
 			sqltest.Exec(t, &db.db, "CREATE TRIGGER keep AFTER DELETE ON jobs FOR EACH ROW EXECUTE FUNCTION keep()")
-			sqltest.TakesNoAcks(t, &db.db, q, q.Queue,
+			sqltest.StopsClaimingWhenAcksFail(t, &db.db, q, q.Queue,
 				func() { sqltest.Exec(t, &db.db, "ALTER TABLE archive RENAME TO elsewhere") }, func() { sqltest.Exec(t, &db.db, "ALTER TABLE elsewhere RENAME TO archive") })
 		})
 	}

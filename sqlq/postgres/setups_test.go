@@ -48,7 +48,7 @@ func TestQueue_WorksWithCommonTableAndSessionSetups(t *testing.T) {
 			if c.setting != "" {
 				db = openURL(t, withParam(h.url, c.setting, c.value), Options{})
 			}
-			sqltest.Lives(t, &db.db, db.Queue(q.Table()).Queue)
+			sqltest.SmokeTest(t, &db.db, db.Queue(q.Table()).Queue)
 		})
 	}
 }

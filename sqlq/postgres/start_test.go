@@ -126,7 +126,7 @@ func TestOpen_DetectsObstaclesInSchema(t *testing.T) {
 					if c.change != nil {
 						c.change(&table)
 					}
-					sqltest.AtStart(t, db.Queue(table), c.dead, c.wantText, c.refused)
+					sqltest.CheckOpen(t, db.Queue(table), c.dead, c.wantText, c.refused)
 				})
 			}
 		})
@@ -140,7 +140,7 @@ func TestOpen_IgnoresNotEnforcedConstraints(t *testing.T) {
 		ALTER TABLE own ADD CHECK (grp = 'main') NOT ENFORCED, ADD FOREIGN KEY (grp) REFERENCES names NOT ENFORCED`)
 	table := ownTable()
 	grouped(&table)
-	sqltest.AtStart(t, db.Queue(table), "main.dead", "", "")
+	sqltest.CheckOpen(t, db.Queue(table), "main.dead", "", "")
 }
 
 // Open warns a role that policies apply to, and fails if no policy allows a required operation.
@@ -168,8 +168,8 @@ func TestOpen_ChecksRowLevelSecurity(t *testing.T) {
 			q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 			address := h.role(t, db, "")
 			sqltest.Exec(t, &db.db, "ALTER TABLE jobs ENABLE ROW LEVEL SECURITY; "+c.policies)
-			assert.Empty(t, sqltest.Weakened(t, q, settle.Options{MaxAttempts: 3, DeadLetter: "main.dead"}), "it does not apply to the owner")
-			sqltest.AtStart(t, openURL(t, address, Options{}).Queue(q.Table()), "main.dead", c.wantText, c.refused)
+			assert.Empty(t, sqltest.OpenWarnings(t, q, settle.Options{MaxAttempts: 3, DeadLetter: "main.dead"}), "it does not apply to the owner")
+			sqltest.CheckOpen(t, openURL(t, address, Options{}).Queue(q.Table()), "main.dead", c.wantText, c.refused)
 		})
 	}
 }
@@ -183,9 +183,9 @@ func TestOpen_ChecksPoliciesOfDeadTable(t *testing.T) {
 	sqltest.Exec(t, &db.db, fmt.Sprintf(`CREATE TABLE dead (LIKE jobs INCLUDING ALL); GRANT ALL ON dead TO %s;
 		ALTER TABLE dead ENABLE ROW LEVEL SECURITY; CREATE POLICY theirs ON dead FOR INSERT WITH CHECK (queue <> 'main')`, h.schema))
 	theirs := openURL(t, address, Options{}).Queue(q.Table())
-	sqltest.AtStart(t, theirs, "table:dead", "row level security of table", "DeadLetter")
+	sqltest.CheckOpen(t, theirs, "table:dead", "row level security of table", "DeadLetter")
 	sqltest.Exec(t, &db.db, "CREATE POLICY ours ON dead FOR INSERT WITH CHECK (queue = 'main')")
-	sqltest.AtStart(t, theirs, "table:dead", `a policy ("ours", "theirs") hides`, "")
+	sqltest.CheckOpen(t, theirs, "table:dead", `a policy ("ours", "theirs") hides`, "")
 }
 
 // The warning names the setting and its value in this session.
@@ -196,10 +196,10 @@ func TestOpen_WarnsOfPolicyThatReadsSetting(t *testing.T) {
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 	address := h.role(t, db, "")
 	sqltest.Exec(t, &db.db, "ALTER TABLE jobs ENABLE ROW LEVEL SECURITY, ADD tenant text; CREATE POLICY tenant ON jobs USING (tenant = current_setting('app.tenant', true))")
-	warned := sqltest.Weakened(t, openURL(t, address, Options{}).Queue(q.Table()), settle.Options{})
+	warned := sqltest.OpenWarnings(t, openURL(t, address, Options{}).Queue(q.Table()), settle.Options{})
 	require.Len(t, warned, 2, "an index is not missing")
 	assert.Contains(t, warned[1], "app.tenant, which is not set")
-	warned = sqltest.Weakened(t, openURL(t, withParam(address, "app.tenant", "seven"), Options{}).Queue(q.Table()), settle.Options{})
+	warned = sqltest.OpenWarnings(t, openURL(t, withParam(address, "app.tenant", "seven"), Options{}).Queue(q.Table()), settle.Options{})
 	require.Len(t, warned, 2)
 	assert.Contains(t, warned[1], `which is "seven" in this session`)
 }
@@ -262,7 +262,7 @@ func TestOpen_WarnsOfDaylightSavingZoneAllYear(t *testing.T) {
 		sqltest.Exec(t, &db.db, ownDDL+"; ALTER TABLE own ALTER stamp TYPE timestamp; CREATE INDEX ON own (stamp, id)")
 		table := ownTable()
 		table.RetryAfter = "stamp"
-		all := sqltest.Weakened(t, db.Queue(table), settle.Options{})
+		all := sqltest.OpenWarnings(t, db.Queue(table), settle.Options{})
 		require.Len(t, all, warned, "%s: %v", zone, all)
 		if warned > 0 {
 			assert.Contains(t, all[0], "use timestamptz")
@@ -317,7 +317,7 @@ func TestEncoding_NonUTF8DatabaseWorks(t *testing.T) {
 			if encoding == "SQL_ASCII" { // accepts any bytes
 				return
 			}
-			e := sqltest.Refusal(t, q, settle.Registration{MaxAttempts: 3, DeadLetter: "мертвый"})
+			e := sqltest.OpenError(t, q, settle.Registration{MaxAttempts: 3, DeadLetter: "мертвый"})
 			assert.Equal(t, "DeadLetter", e.Setting)
 		})
 	}
@@ -388,11 +388,11 @@ func TestOpen_ConnectionLimitIsTransient(t *testing.T) {
 	sqltest.Exec(t, &db.db, fmt.Sprintf("CREATE ROLE %[1]s LOGIN PASSWORD 'settle' CONNECTION LIMIT 0", role))
 	t.Cleanup(func() { sqltest.Exec(t, &db.db, "DROP OWNED BY "+role+"; DROP ROLE "+role) })
 	theirs := openURL(t, strings.Replace(h.url, "://settle:settle@", "://"+role+":settle@", 1), Options{})
-	e := sqltest.Refusal(t, theirs.Queue(q.Table()), settle.Registration{})
+	e := sqltest.OpenError(t, theirs.Queue(q.Table()), settle.Registration{})
 	assert.True(t, e.MayPass)
 	assert.ErrorContains(t, e, "CONNECTION LIMIT")
 	sqltest.Exec(t, &db.db, "ALTER ROLE "+role+" NOLOGIN CONNECTION LIMIT 5")
-	e = sqltest.Refusal(t, theirs.Queue(q.Table()), settle.Registration{})
+	e = sqltest.OpenError(t, theirs.Queue(q.Table()), settle.Registration{})
 	assert.False(t, e.MayPass)
 }
 
@@ -407,10 +407,10 @@ func TestPrivilegesOnColumns(t *testing.T) {
 	sqltest.Exec(t, &db.db, fmt.Sprintf("CREATE ROLE %[1]s LOGIN PASSWORD 'settle'; GRANT USAGE ON SCHEMA %[1]s TO %[1]s; GRANT SELECT, DELETE ON jobs TO %[1]s; GRANT UPDATE (attempt, cause) ON jobs TO %[1]s", role))
 	t.Cleanup(func() { sqltest.Exec(t, &db.db, "DROP OWNED BY "+role+"; DROP ROLE "+role) })
 	theirs := openURL(t, strings.Replace(h.url, "://settle:settle@", "://"+role+":settle@", 1), Options{}).Queue(q.Table())
-	e := sqltest.Refusal(t, theirs, settle.Registration{})
+	e := sqltest.OpenError(t, theirs, settle.Registration{})
 	assert.ErrorContains(t, e, "the user lacks UPDATE (retry_after, locked_until) on")
 	sqltest.Exec(t, &db.db, "GRANT UPDATE (retry_after, locked_until) ON jobs TO "+role)
-	assert.Empty(t, sqltest.Weakened(t, theirs, settle.Options{}))
+	assert.Empty(t, sqltest.OpenWarnings(t, theirs, settle.Options{}))
 	sqltest.Publish(t, q, "a")
 	c := sqltest.Open(t, theirs, settle.Registration{})
 	require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], ack))

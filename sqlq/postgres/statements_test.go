@@ -137,8 +137,8 @@ func TestCustomClaim_RejectedRowDoesNotBlockOthers(t *testing.T) {
 	db := openOwn(t)
 	sqltest.Exec(t, &db.db, "INSERT INTO own (body, due, try) SELECT 'y', now() + i * interval '1 microsecond', 1 FROM generate_series(1, 19) AS i")
 	sqltest.Exec(t, &db.db, "ALTER TABLE own ADD CONSTRAINT own_odd CHECK (id <> 6 OR try < 2)")
-	var watch sqltest.Watch
-	consumer := sqltest.Open(t, db.Queue(ownStatements(sqlq.Lease{For: time.Minute})), settle.Registration{Batch: 8, Notify: watch.See})
+	var watch sqltest.ClaimObserver
+	consumer := sqltest.Open(t, db.Queue(ownStatements(sqlq.Lease{For: time.Minute})), settle.Registration{Batch: 8, Notify: watch.RecordNotice})
 	for left := 19; left > 0; {
 		ds := sqltest.Receive(t, consumer, 8)
 		for i, err := range sqltest.SettleAll(consumer, ack, ds...) {
@@ -147,8 +147,8 @@ func TestCustomClaim_RejectedRowDoesNotBlockOthers(t *testing.T) {
 		}
 		left -= len(ds)
 	}
-	require.NotNil(t, watch.Refused(6))
-	assert.Contains(t, watch.Refused(6).Reason, "own_odd")
+	require.NotNil(t, watch.Rejection(6))
+	assert.Contains(t, watch.Rejection(6).Reason, "own_odd")
 	sqltest.Exec(t, &db.db, "ALTER TABLE own DROP CONSTRAINT own_odd")
 	assert.Equal(t, "6", sqltest.Receive(t, consumer, 8)[0].ID, "the row is delivered once the constraint is gone")
 }
@@ -185,6 +185,6 @@ func TestCustomClaim_BacksOffWhenTriggerUndoesIt(t *testing.T) {
 			named.Add(1)
 		}
 	}})
-	sqltest.Nothing(t, c, "the row is as it was")
+	sqltest.RequireNoDelivery(t, c, "the row is as it was")
 	require.EqualValues(t, 1, named.Load())
 }

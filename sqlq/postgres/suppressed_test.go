@@ -88,8 +88,8 @@ func TestClaim_DoesNotMistakeABriefLockForATrigger(t *testing.T) {
 		table.Runs = fifo
 		q := newQueue(t, db, table)
 		sqltest.Publish(t, q, "a")
-		var watch sqltest.Watch
-		c := sqltest.Open(t, q, settle.Registration{Notify: watch.See})
+		var watch sqltest.ClaimObserver
+		c := sqltest.Open(t, q, settle.Registration{Notify: watch.RecordNotice})
 		var checked atomic.Int32 // counts the queries for rows that a claim has missed
 		db.db.DB = hookedDB{db.db.DB, func(sql string, run func() error) error {
 			if !strings.HasPrefix(sql, "UPDATE") && strings.Contains(sql, "SKIP LOCKED") {
@@ -106,6 +106,6 @@ func TestClaim_DoesNotMistakeABriefLockForATrigger(t *testing.T) {
 			return errors.Join(err, run(), tx.Rollback(t.Context()))
 		}}
 		require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], ack))
-		assert.Nil(t, watch.Refused(1))
+		assert.Nil(t, watch.Rejection(1))
 	}
 }

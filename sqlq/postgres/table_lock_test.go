@@ -72,7 +72,7 @@ func TestTableLock_DeliveriesKeepTheirRows(t *testing.T) {
 						requireAckTimesOut(t, c, ds...)
 					}
 					unlock()
-					sqltest.Nothing(t, sqltest.Open(t, q, settle.Registration{}), "the first consumer still holds the rows")
+					sqltest.RequireNoDelivery(t, sqltest.Open(t, q, settle.Registration{}), "the first consumer still holds the rows")
 					require.Equal(t, before, sqltest.One[int](t, &db.db, attempts))
 					for _, err := range sqltest.SettleAll(c, ack, ds...) {
 						require.NoError(t, err)
@@ -104,7 +104,7 @@ func TestTableLock_RollsBackHandlerWithoutUsingAttempt(t *testing.T) {
 					requireAckTimesOut(t, c, d)
 				}
 				unlock()
-				sqltest.Nothing(t, sqltest.Open(t, q, settle.Registration{}), "the first consumer still holds the row")
+				sqltest.RequireNoDelivery(t, sqltest.Open(t, q, settle.Registration{}), "the first consumer still holds the row")
 				require.True(t, settle.IsRefused(sqltest.Settle(c, d, ack)), "the row is deferred")
 				d = sqltest.Receive(t, c, 1)[0]
 				require.Equal(t, 1, d.Attempt)

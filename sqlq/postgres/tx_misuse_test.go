@@ -129,7 +129,7 @@ func TestHandleTx_AckAfterFailedStatementUsesOneAttempt(t *testing.T) {
 // retry waits for the lease to expire.
 func TestHandleTx_HandlerThatDeletesItsRowFails(t *testing.T) {
 	t.Parallel()
-	eachTx(t, sqltest.EndSoon, func(t *testing.T, db *DB, q *Queue, handle register) {
+	eachTx(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue, handle register) {
 		withLedger(t, db)
 		sqltest.Publish(t, q, "a")
 		var calls atomic.Int64

@@ -356,10 +356,10 @@ func TestHandleTx_ValidatesRegistration(t *testing.T) {
 	db := fresh(t, Options{MaxConns: 6})
 	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{}))
 	source, _ := engine.Transactional(q.Queue, engine.TxRules{}, nil, write(ackIt))
-	assert.Equal(t, "BatchSize", sqltest.Refusal(t, source, settle.Registration{Batch: 2}).Setting)
-	assert.Equal(t, "Workers", sqltest.Refusal(t, source, settle.Registration{Workers: 5}).Setting)
+	assert.Equal(t, "BatchSize", sqltest.OpenError(t, source, settle.Registration{Batch: 2}).Setting)
+	assert.Equal(t, "Workers", sqltest.OpenError(t, source, settle.Registration{Workers: 5}).Setting)
 	first := sqltest.Open(t, source, settle.Registration{Workers: 4})
-	e := sqltest.Refusal(t, source, settle.Registration{Workers: 1})
+	e := sqltest.OpenError(t, source, settle.Registration{Workers: 1})
 	assert.ErrorContains(t, e, "in addition to 4 for other queues")
 	require.NoError(t, first.Close(t.Context()))
 	sqltest.Open(t, source, settle.Registration{Workers: 1})
@@ -446,7 +446,7 @@ func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
 		t.Run(kind, func(t *testing.T) {
 			eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 				withLedger(t, db)
-				sqltest.ClosesOverATransaction(t, q.Queue, func(then func(*settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
+				sqltest.CloseWithOpenTx(t, q.Queue, func(then func(*settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
 					return transactional(q, write(then))
 				})
 				assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM ledger"))

@@ -81,7 +81,7 @@ func TestScheduler_RetriesWhenTriggerDiscardsInsert(t *testing.T) {
 		{Name: "odd", When: Every(time.Hour), To: jobs, Message: func(time.Time) settle.Message { return settle.Message{Key: "odd", Body: []byte("a")} }},
 	}}
 	require.NoError(t, s.CreateTable(t.Context()))
-	sqltest.KeepOut(t, db.Database(), "jobs", "msg_key")
+	sqltest.DiscardInserts(t, db.Database(), "jobs", "msg_key")
 	sqltest.Exec(t, db.Database(), "CREATE TRIGGER never BEFORE INSERT ON schedules BEGIN SELECT RAISE(IGNORE); END")
 	r := prepare(t, s, &now)
 	pollOnce(t, r)

@@ -18,7 +18,7 @@ func eachDatabase(t *testing.T, test func(t *testing.T, open func() DB)) {
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel() // most of a test is waiting
-			url := sqltest.Home(t, kind)
+			url := sqltest.NewDatabase(t, kind)
 			test(t, func() DB { return open(t, kind, url) })
 		})
 	}
@@ -47,5 +47,5 @@ func open(t testing.TB, kind, url string) DB {
 // openFile opens a fresh SQLite database, for tests that do not depend on the dialect.
 func openFile(t testing.TB) DB {
 	t.Helper()
-	return open(t, sqltest.SQLite, sqltest.Home(t, sqltest.SQLite))
+	return open(t, sqltest.SQLite, sqltest.NewDatabase(t, sqltest.SQLite))
 }

@@ -261,7 +261,7 @@ func TestScheduler_PublishesMissedFinalRun(t *testing.T) {
 
 func TestScheduler_LockedEntryDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
-	db := open(t, sqltest.Postgres, sqltest.Home(t, sqltest.Postgres))
+	db := open(t, sqltest.Postgres, sqltest.NewDatabase(t, sqltest.Postgres))
 	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
 	now := noon
 	var entries []Entry

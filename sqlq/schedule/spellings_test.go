@@ -194,8 +194,8 @@ func TestCron_WarnsOfStepsThatAreNoInterval(t *testing.T) {
 // A transaction's search path must not redirect the scheduler to another schema's table.
 func TestScheduler_StaysBoundToItsTable(t *testing.T) {
 	t.Parallel()
-	url := sqltest.Home(t, sqltest.Postgres)
-	tenant := open(t, sqltest.Postgres, sqltest.Home(t, sqltest.Postgres))
+	url := sqltest.NewDatabase(t, sqltest.Postgres)
+	tenant := open(t, sqltest.Postgres, sqltest.NewDatabase(t, sqltest.Postgres))
 	first := sqltest.One[string](t, tenant.Database(), "SELECT current_schema()::text")
 	d := deploy(t, open(t, sqltest.Postgres, url))
 	d.db = open(t, sqltest.Postgres, strings.Replace(url, "search_path=", "search_path="+first+",", 1))

@@ -63,7 +63,7 @@ func TestScheduler_ReadsManuallyEditedLastTime(t *testing.T) {
 
 func TestRun_WarnsOfUnloggedTable(t *testing.T) {
 	t.Parallel()
-	db := open(t, sqltest.Postgres, sqltest.Home(t, sqltest.Postgres))
+	db := open(t, sqltest.Postgres, sqltest.NewDatabase(t, sqltest.Postgres))
 	ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
 	defer cancel()
 	said := ""
@@ -94,7 +94,7 @@ func TestRun_RejectsUnusableTable(t *testing.T) {
 		refused(t, s.Run(t.Context()), `no column "entry"`)
 	})
 	t.Run("a right", func(t *testing.T) {
-		url := sqltest.Home(t, sqltest.Postgres)
+		url := sqltest.NewDatabase(t, sqltest.Postgres)
 		db := open(t, sqltest.Postgres, url)
 		require.NoError(t, (&Scheduler{DB: db}).CreateTable(t.Context()))
 		role := sqltest.One[string](t, db.Database(), "SELECT current_schema()::text")
@@ -110,7 +110,7 @@ func TestRun_RejectsUnusableTable(t *testing.T) {
 // minute. A last_at in the future is reported too.
 func TestScheduler_ReportsStuckOrFutureLastTime(t *testing.T) {
 	t.Parallel()
-	db := open(t, sqltest.Postgres, sqltest.Home(t, sqltest.Postgres))
+	db := open(t, sqltest.Postgres, sqltest.NewDatabase(t, sqltest.Postgres))
 	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
 	now := noon
 	s := &Scheduler{DB: db, Entries: []Entry{{Name: "hourly", When: Every(time.Hour), To: jobs, Message: stamped}}}

@@ -21,7 +21,7 @@ func TestInFlightMessages_SurviveClaimFailures(t *testing.T) {
 	db := openPath(t, path, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
 	change := func(text string) func() { return func() { sqltest.Exec(t, &db.db, text) } }
-	sqltest.KeepsWork(t, &db.db, q, openPath(t, path, Options{}).Queue(q.Table()).Queue,
+	sqltest.KeepsInFlightWork(t, &db.db, q, openPath(t, path, Options{}).Queue(q.Table()).Queue,
 		change("ALTER TABLE jobs RENAME TO jobs_old"), change("ALTER TABLE jobs_old RENAME TO jobs"))
 }
 

@@ -39,7 +39,7 @@ func TestVerdictsOnALockedRow(t *testing.T) {
 			consumer := sqltest.Open(t, q, settle.Registration{MaxAttempts: 5, DeadLetter: "main.dead"})
 			d := sqltest.Receive(t, consumer, 1)[0]
 			assert.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT attempt FROM jobs"))
-			sqltest.Nothing(t, sqltest.Open(t, q, settle.Registration{}), "it is locked")
+			sqltest.RequireNoDelivery(t, sqltest.Open(t, q, settle.Registration{}), "it is locked")
 			require.NoError(t, sqltest.Settle(consumer, d, c.verdict))
 			assert.Equal(t, c.want, sqltest.One[string](t, &db.db, "SELECT coalesce(group_concat(queue || ' ' || attempt || ' ' || coalesce(cause, '-')), '') FROM jobs"))
 			require.ErrorIs(t, sqltest.Settle(consumer, d, c.verdict), settle.ErrLeaseLost)
@@ -61,7 +61,7 @@ func TestRowsOfOneLockGoOneAtATime(t *testing.T) {
 	other := sqltest.Open(t, q, settle.Registration{Workers: 9})
 	first := sqltest.Receive(t, c, 9)
 	assert.Equal(t, []string{"a-1", "b-1"}, sqltest.Bodies(first))
-	sqltest.Nothing(t, other, "both locks are held in this process")
+	sqltest.RequireNoDelivery(t, other, "both locks are held in this process")
 	require.NoError(t, sqltest.Settle(c, first[0], ack))
 	second := sqltest.Receive(t, other, 9)
 	assert.Equal(t, []string{"a-2"}, sqltest.Bodies(second))
@@ -168,5 +168,5 @@ func TestAdvisoryLock_RejectsCustomClaim(t *testing.T) {
 	table := advisory("{id}")
 	table.Statements.Claim = "SELECT 1"
 	q := newQueue(t, db, table)
-	assert.Equal(t, "Statements", sqltest.Refusal(t, q, settle.Registration{}).Setting)
+	assert.Equal(t, "Statements", sqltest.OpenError(t, q, settle.Registration{}).Setting)
 }

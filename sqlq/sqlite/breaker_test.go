@@ -26,7 +26,7 @@ func TestABreakerTriesAnotherMessage(t *testing.T) {
 		want  []string
 	}{
 		{"recommended", sqlq.Standard("jobs", "main"), []string{"bad", "b"}},
-		{"no RetryAfter", sqltest.Untimed(sqlq.Lease{}), []string{"bad", "b"}},
+		{"no RetryAfter", sqltest.TableWithoutDelay(sqlq.Lease{}), []string{"bad", "b"}},
 		{"FIFO", fifo, []string{"bad", "bad", "b"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {

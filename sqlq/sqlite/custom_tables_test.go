@@ -30,7 +30,7 @@ func TestQueue_WorksWithCommonTables(t *testing.T) {
 			t.Parallel()
 			db := openFile(t, Options{})
 			sqltest.Exec(t, &db.db, ddl)
-			sqltest.Lives(t, &db.db, db.Queue(sqlq.Standard("jobs", "main")).Queue)
+			sqltest.SmokeTest(t, &db.db, db.Queue(sqlq.Standard("jobs", "main")).Queue)
 		})
 	}
 }

@@ -114,13 +114,13 @@ func TestOpen_WarnsAboutSharedDeadLetterGroup(t *testing.T) {
 	} {
 		t.Run(c.payments, func(t *testing.T) {
 			sqltest.Open(t, emails, settle.Registration{MaxAttempts: 1, DeadLetter: c.emails})
-			sqltest.AtStart(t, emails, c.emails, "", "") // one queue with two consumers
-			sqltest.AtStart(t, payments, c.payments, c.wantText, "")
+			sqltest.CheckOpen(t, emails, c.emails, "", "") // one queue with two consumers
+			sqltest.CheckOpen(t, payments, c.payments, c.wantText, "")
 		})
 	}
 
 	sqltest.Open(t, newQueue(t, db, sqlq.Standard("others", "emails")), settle.Registration{MaxAttempts: 1, DeadLetter: "table:graves"})
-	sqltest.AtStart(t, emails, "table:graves", `table "others"`, "")
+	sqltest.CheckOpen(t, emails, "table:graves", `table "others"`, "")
 
 	sqltest.Publish(t, emails, "an email")
 	sqltest.Publish(t, payments, "a payment")
@@ -180,7 +180,7 @@ func TestOneTableUnderSeveralNamesHasOneLock(t *testing.T) {
 			table.Schema = other.Schema
 			table.Name = other.Name
 			renamed := sqltest.Open(t, db.Queue(table), settle.Registration{})
-			sqltest.Nothing(t, renamed, "the row is in flight")
+			sqltest.RequireNoDelivery(t, renamed, "the row is in flight")
 			got := make(chan []*settle.Delivery, 1)
 			go func() { got <- sqltest.Receive(t, renamed, 1) }()
 			require.NoError(t, sqltest.Settle(c, d, release))
@@ -201,9 +201,9 @@ func TestOpen_WarnsAboutTextInTimeColumns(t *testing.T) {
 				table.Priority = priority
 				q := newQueue(t, db, table)
 				sqltest.Publish(t, q, "x")
-				require.Empty(t, sqltest.Weakened(t, q, settle.Options{}))
+				require.Empty(t, sqltest.OpenWarnings(t, q, settle.Options{}))
 				sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, "+column+") VALUES ('main', 'y', datetime('now', '-1 day'))")
-				warnings := sqltest.Weakened(t, q, settle.Options{})
+				warnings := sqltest.OpenWarnings(t, q, settle.Options{})
 				require.Len(t, warnings, 1)
 				assert.Contains(t, warnings[0], `"`+column+`" contains text`)
 				c := sqltest.Open(t, q, settle.Registration{})

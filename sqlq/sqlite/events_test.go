@@ -22,11 +22,11 @@ func TestEvents(t *testing.T) {
 					settle.Options{Timeout: 10 * time.Second, MaxAttempts: 5, DeadLetter: "main.dead"})
 			})
 		})
-		t.Run(sqltest.FormName(f)+", another's", func(t *testing.T) { sqltest.EventsOfOthers(t, &openFile(t, Options{}).db, f) })
+		t.Run(sqltest.FormName(f)+", another's", func(t *testing.T) { sqltest.EventsRollBack(t, &openFile(t, Options{}).db, f) })
 	}
 }
 
 func TestEventsAtStart(t *testing.T) {
 	t.Parallel()
-	sqltest.EventsAtStart(t, &openFile(t, Options{}).db)
+	sqltest.EventValidation(t, &openFile(t, Options{}).db)
 }

@@ -10,8 +10,8 @@ import (
 // plans returns the tables whose SQL and query plans are tested.
 func plans() []sqltest.Golden {
 	standard := sqlq.Standard("jobs", "main")
-	grouped := sqltest.Needed(standard, sqlq.Lease{})
-	alone := sqltest.Needed(sqlq.Standard("jobs", ""), sqlq.Lease{})
+	grouped := sqltest.MinimalTable(standard, sqlq.Lease{})
+	alone := sqltest.MinimalTable(sqlq.Standard("jobs", ""), sqlq.Lease{})
 	full := grouped
 	full.Priority = "priority"
 	full.ProcessedAt = "processed_at"

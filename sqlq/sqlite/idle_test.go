@@ -70,7 +70,7 @@ func eachShape(t *testing.T, test func(*testing.T, *DB, sqltest.IdleShape)) {
 
 // Activity in the same process wakes a consumer whose poll interval is an hour.
 func TestAConsumerIsWokenByThisProcess(t *testing.T) {
-	wakes := sqltest.Wakes()
+	wakes := sqltest.WakeActions()
 	wakes["publish through another handle"] = func(t *testing.T, db *engine.Database, q *engine.Queue, _ settle.Consumer, _ *settle.Delivery) {
 		path := sqltest.One[string](t, db, "SELECT file FROM pragma_database_list")
 		sqltest.Publish(t, openPath(t, path, Options{}).Queue(q.Table()), "x")
@@ -78,7 +78,7 @@ func TestAConsumerIsWokenByThisProcess(t *testing.T) {
 	for name, do := range wakes {
 		t.Run(name, func(t *testing.T) {
 			db := openFile(t, Options{})
-			sqltest.Woken(t, &db.db, newQueue(t, db, leased(time.Minute)).Queue, do)
+			sqltest.WakesConsumer(t, &db.db, newQueue(t, db, leased(time.Minute)).Queue, do)
 		})
 	}
 }
@@ -87,7 +87,7 @@ func TestAConsumerIsWokenByThisProcess(t *testing.T) {
 // nothing notifies the consumer.
 func TestPublishTx_IsDeliveredSoonAfterCommit(t *testing.T) {
 	db := openFile(t, Options{})
-	sqltest.Uncommitted(t, &db.db, newQueue(t, db, leased(time.Minute)).Queue)
+	sqltest.FindsRowAfterCommit(t, &db.db, newQueue(t, db, leased(time.Minute)).Queue)
 }
 
 // A dead-letter group is an ordinary queue: a new dead letter wakes its consumer.
@@ -127,5 +127,5 @@ func TestStopEndsAReceiveThatWaits(t *testing.T) {
 
 func TestClaim_FindsRowBehindManyInFlight(t *testing.T) {
 	db := openFile(t, Options{})
-	sqltest.BehindMany(t, &db.db, newQueue(t, db, leased(time.Minute)).Queue)
+	sqltest.FindsRowBehindInFlight(t, &db.db, newQueue(t, db, leased(time.Minute)).Queue)
 }

@@ -21,7 +21,7 @@ import (
 // roles are the programs that a child process can run. Each takes the database path.
 var roles = map[string]func(args []string) error{
 	"worker":   role(func(db *DB) error { return sqltest.Worker(recordingHandler(db.Queue(killTable()))) }),
-	"suicide":  role(func(db *DB) error { return sqltest.Suicide(db.Queue(leased(200 * time.Millisecond)).Queue) }),
+	"suicide":  role(func(db *DB) error { return sqltest.CrashingWorker(db.Queue(leased(200 * time.Millisecond)).Queue) }),
 	"advisory": role(childAdvisory),
 }
 
@@ -87,7 +87,7 @@ func TestAdvisoryLock_ExcludesOtherProcesses(t *testing.T) {
 	sqltest.Publish(t, q, "a")
 	p := sqltest.Spawn(t, "advisory", path)
 	require.Equal(t, []string{"working"}, p.Lines(1))
-	config := sqltest.Refusal(t, q, settle.Registration{})
+	config := sqltest.OpenError(t, q, settle.Registration{})
 	assert.Equal(t, "AdvisoryLock", config.Setting)
 	assert.ErrorContains(t, config, "another process")
 	other := advisory("{id}")

@@ -85,7 +85,7 @@ func TestADelayedRetryIsDueThatMuchLater(t *testing.T) {
 	require.NoError(t, sqltest.Settle(c, d, settle.Verdict{Action: settle.ActionRetry, Delay: time.Hour + time.Nanosecond}))
 	due := time.UnixMicro(sqltest.One[int64](t, &db.db, "SELECT retry_after FROM jobs"))
 	assert.WithinRange(t, due, before.Add(time.Hour+time.Nanosecond).Truncate(time.Microsecond), time.Now().Add(time.Hour+time.Microsecond))
-	sqltest.Nothing(t, c, "the row is not due yet")
+	sqltest.RequireNoDelivery(t, c, "the row is not due yet")
 }
 
 // One row of a batch has lost its lease. Its ack fails and the others succeed.
@@ -178,7 +178,7 @@ func TestALeaseIsRenewedAsLongAsItsHandlerWorks(t *testing.T) {
 	require.Eventually(t, func() bool {
 		return sqltest.One[int64](t, &db.db, "SELECT locked_until FROM jobs") > first+time.Second.Microseconds()
 	}, deadline, 10*time.Millisecond)
-	sqltest.Nothing(t, other, "the row is still leased")
+	sqltest.RequireNoDelivery(t, other, "the row is still leased")
 	require.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT attempt FROM jobs"), "a renewal must not use an attempt")
 	require.NoError(t, sqltest.Settle(c, d, ack))
 }

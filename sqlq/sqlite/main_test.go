@@ -21,7 +21,7 @@ func TestMain(m *testing.M) {
 
 var deadline = sqltest.Deadline
 
-var ack, drop, retry, release, deadLetterVerdict = sqltest.Ack, sqltest.Drop, sqltest.Retry, sqltest.Release, sqltest.Bury
+var ack, drop, retry, release, deadLetterVerdict = sqltest.Ack, sqltest.Drop, sqltest.Retry, sqltest.Release, sqltest.DeadLetter
 
 // openFile opens a fresh database for a test.
 func openFile(t testing.TB, o Options) *DB {

@@ -145,7 +145,7 @@ func TestOpen_RejectsInvalidDeadLetterSettings(t *testing.T) {
 			if c.change != nil {
 				c.change(&table)
 			}
-			err := sqltest.Refusal(t, db.Queue(table), c.r)
+			err := sqltest.OpenError(t, db.Queue(table), c.r)
 			assert.Equal(t, c.setting, err.Setting, "%v", err)
 			assert.ErrorContains(t, err, c.wantText)
 		})
@@ -181,7 +181,7 @@ func TestOpen_ReportsUnusableFile(t *testing.T) {
 	} {
 		db := openPath(t, c.path, Options{})
 		q := db.Queue(leased(time.Minute))
-		err := sqltest.Refusal(t, q, settle.Registration{})
+		err := sqltest.OpenError(t, q, settle.Registration{})
 		assert.ErrorContains(t, err, c.wantText)
 		assert.ErrorContains(t, err, c.path, "the error must name the file")
 		assert.ErrorContains(t, q.Publish(t.Context(), settle.Message{}), c.wantText)
@@ -200,7 +200,7 @@ func TestAReadOnlyDatabaseIsRefused(t *testing.T) {
 	db, err := Wrap(pool, Options{})
 	require.NoError(t, err)
 	read := db.Queue(leased(time.Minute))
-	assert.ErrorContains(t, sqltest.Refusal(t, read, settle.Registration{}), "read-only")
+	assert.ErrorContains(t, sqltest.OpenError(t, read, settle.Registration{}), "read-only")
 	assert.ErrorContains(t, read.Publish(t.Context(), settle.Message{}), "read-only")
 	assert.Equal(t, 1, sqltest.One[int](t, &q.db.db, "SELECT attempt FROM jobs"))
 }
@@ -305,7 +305,7 @@ func TestWrap(t *testing.T) {
 	db, err := Wrap(pool, Options{})
 	require.NoError(t, err)
 	q := newQueue(t, db, leased(time.Minute))
-	warnings := sqltest.Weakened(t, q, settle.Options{})
+	warnings := sqltest.OpenWarnings(t, q, settle.Options{})
 	require.Len(t, warnings, 1)
 	assert.Contains(t, warnings[0], "PRAGMA journal_mode = WAL")
 	sqltest.Publish(t, q, "a")
@@ -320,14 +320,14 @@ func TestWrap(t *testing.T) {
 	narrow, err := Wrap(pool, Options{})
 	require.NoError(t, err)
 	sqltest.Open(t, narrow.Queue(leased(time.Minute)), settle.Registration{}) // the pool is large enough for one consumer
-	assert.Equal(t, "SetMaxOpenConns", sqltest.Refusal(t, narrow.Queue(leased(time.Minute)), settle.Registration{}).Setting)
+	assert.Equal(t, "SetMaxOpenConns", sqltest.OpenError(t, narrow.Queue(leased(time.Minute)), settle.Registration{}).Setting)
 
 	memory, err := sql.Open("sqlite", ":memory:")
 	require.NoError(t, err)
 	defer memory.Close()
 	inMemory, err := Wrap(memory, Options{})
 	require.NoError(t, err)
-	assert.ErrorContains(t, sqltest.Refusal(t, inMemory.Queue(leased(time.Minute)), settle.Registration{}), "in-memory")
+	assert.ErrorContains(t, sqltest.OpenError(t, inMemory.Queue(leased(time.Minute)), settle.Registration{}), "in-memory")
 }
 
 // CreateTable rejects an existing table that lacks columns, before it creates any index. SQLite
@@ -383,8 +383,8 @@ func TestOpen_WarnsAboutMissingGroup(t *testing.T) {
 	assert.Equal(t, "Group", config.Setting)
 	assert.Contains(t, config.Reason, `required column "queue"`)
 	const warning = `required column "queue" has no role`
-	assert.Contains(t, strings.Join(sqltest.Weakened(t, q, settle.Options{}), "\n"), warning)
-	assert.Empty(t, sqltest.Weakened(t, db.Queue(sqlq.Standard("jobs", "emails")), settle.Options{}))
+	assert.Contains(t, strings.Join(sqltest.OpenWarnings(t, q, settle.Options{}), "\n"), warning)
+	assert.Empty(t, sqltest.OpenWarnings(t, db.Queue(sqlq.Standard("jobs", "emails")), settle.Options{}))
 }
 
 func TestCreateTableAndSchema(t *testing.T) {
@@ -485,7 +485,7 @@ func TestATableInAnAttachedDatabase(t *testing.T) {
 	q := newQueue(t, db, table)
 	require.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT count(*) FROM side.sqlite_schema WHERE name = 'jobs'"))
 	sqltest.Publish(t, q, "a")
-	require.Len(t, sqltest.Weakened(t, q, settle.Options{}), 0)
+	require.Len(t, sqltest.OpenWarnings(t, q, settle.Options{}), 0)
 	c := sqltest.Open(t, q, settle.Registration{})
 	require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], ack))
 }

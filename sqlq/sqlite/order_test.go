@@ -68,7 +68,7 @@ func TestNullsAreDueAndLast(t *testing.T) {
 				want = "high null null2 early late low"
 			}
 			assert.Equal(t, want, strings.Join(drainAll(t, db, c, 2, "SELECT count(*) - 1 FROM own"), " "))
-			sqltest.Nothing(t, c, "the remaining row is not due")
+			sqltest.RequireNoDelivery(t, c, "the remaining row is not due")
 		})
 	}
 }
@@ -115,7 +115,7 @@ func TestFIFO_OneRowInFlightPerKey(t *testing.T) {
 	other := sqltest.Open(t, q, settle.Registration{Workers: 9})
 	first := sqltest.Receive(t, c, 9)
 	assert.Equal(t, []string{"a-1", "b-1", "-1", "-2"}, sqltest.Bodies(first), "the first row of each key, and all rows without a key")
-	sqltest.Nothing(t, other, "every key has a row in flight")
+	sqltest.RequireNoDelivery(t, other, "every key has a row in flight")
 
 	require.NoError(t, sqltest.Settle(c, first[1], ack))
 	second := sqltest.Receive(t, other, 9)
@@ -136,7 +136,7 @@ func TestFIFO_WithoutKeysOrdersWholeQueue(t *testing.T) {
 	other := sqltest.Open(t, q, settle.Registration{Workers: 9})
 	first := sqltest.Receive(t, c, 9)
 	require.Equal(t, []string{"1"}, sqltest.Bodies(first))
-	sqltest.Nothing(t, other, "a row is in flight")
+	sqltest.RequireNoDelivery(t, other, "a row is in flight")
 	require.NoError(t, sqltest.Settle(c, first[0], retry))
 	first = sqltest.Receive(t, other, 9)
 	require.Equal(t, []string{"1"}, sqltest.Bodies(first))
@@ -158,7 +158,7 @@ func TestAFIFOKeyWithALongLineDoesNotHideOthers(t *testing.T) {
 	c := sqltest.Open(t, q, settle.Registration{Workers: 9})
 	assert.Equal(t, []string{"0"}, sqltest.Bodies(sqltest.Receive(t, c, 9)))
 	assert.Equal(t, []string{"z-1", "y-1"}, sqltest.Bodies(sqltest.Receive(t, c, 9)), "oldest first")
-	sqltest.Nothing(t, c, "every key has a row in flight")
+	sqltest.RequireNoDelivery(t, c, "every key has a row in flight")
 }
 
 // The first row of a key has an abandoned lease. It is redelivered when the lease expires, before

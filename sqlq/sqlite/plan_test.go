@@ -21,7 +21,7 @@ func TestOpen_WarnsAboutMissingClaimIndex(t *testing.T) {
 		t.Run(p.Name, func(t *testing.T) {
 			db := openFile(t, Options{})
 			q := p.Create(t, &db.db)
-			require.Empty(t, sqltest.Weakened(t, q, p.Options()), "the recommended indexes must be sufficient")
+			require.Empty(t, sqltest.OpenWarnings(t, q, p.Options()), "the recommended indexes must be sufficient")
 			rows, err := db.SQL().Query("SELECT name FROM sqlite_schema WHERE type = 'index' AND sql IS NOT NULL AND tbl_name = ?", p.Table.Name)
 			require.NoError(t, err)
 			var names []string
@@ -34,7 +34,7 @@ func TestOpen_WarnsAboutMissingClaimIndex(t *testing.T) {
 			for _, name := range names {
 				sqltest.Exec(t, &db.db, "DROP INDEX "+quote(name))
 			}
-			warnings := sqltest.Weakened(t, q, p.Options())
+			warnings := sqltest.OpenWarnings(t, q, p.Options())
 			if p.Name == "bare" || p.Name == "advisory-bare" {
 				require.Empty(t, warnings, "claims use the primary key")
 				return
@@ -45,7 +45,7 @@ func TestOpen_WarnsAboutMissingClaimIndex(t *testing.T) {
 				require.True(t, ok, s)
 				sqltest.Exec(t, &db.db, create)
 			}
-			assert.Empty(t, sqltest.Weakened(t, q, p.Options()))
+			assert.Empty(t, sqltest.OpenWarnings(t, q, p.Options()))
 		})
 	}
 }
@@ -58,10 +58,10 @@ func TestOpen_WarnsAboutIndexWithProcessedRows(t *testing.T) {
 	q := newQueue(t, db, table)
 	sqltest.Exec(t, &db.db, "DROP INDEX jobs_claim")
 	sqltest.Exec(t, &db.db, "CREATE INDEX jobs_claim ON jobs (queue, retry_after, id)")
-	assert.Len(t, sqltest.Weakened(t, q, settle.Options{}), 1)
+	assert.Len(t, sqltest.OpenWarnings(t, q, settle.Options{}), 1)
 	sqltest.Exec(t, &db.db, "CREATE INDEX jobs_other ON jobs (queue, processed_at, retry_after, id)")
 	sqltest.Exec(t, &db.db, "DROP INDEX jobs_claim")
-	assert.Empty(t, sqltest.Weakened(t, q, settle.Options{}), "an index with processed_at before the sort columns is sufficient")
+	assert.Empty(t, sqltest.OpenWarnings(t, q, settle.Options{}), "an index with processed_at before the sort columns is sufficient")
 }
 
 // A claim's limit is the number of free workers. It must not be compiled into the query program, or

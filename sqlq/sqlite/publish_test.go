@@ -44,7 +44,7 @@ func TestADelayedMessageIsNotDueBefore(t *testing.T) {
 	db := openFile(t, Options{Poll: time.Hour})
 	q := newQueue(t, db, leased(time.Minute))
 	c := sqltest.Open(t, q, settle.Registration{})
-	sqltest.Nothing(t, c, "the queue is empty")
+	sqltest.RequireNoDelivery(t, c, "the queue is empty")
 	const delay = 150 * time.Millisecond
 	published := time.Now()
 	require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("x"), Delay: delay}))
@@ -63,7 +63,7 @@ func TestPublishInAnotherGroup(t *testing.T) {
 	go func() { got <- sqltest.Receive(t, c, 1) }()
 	require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("x"), To: "other"}))
 	assert.Equal(t, "x", string((<-got)[0].Body), "the other group's consumer must be woken")
-	sqltest.Nothing(t, sqltest.Open(t, q, settle.Registration{}), "it is not in this queue")
+	sqltest.RequireNoDelivery(t, sqltest.Open(t, q, settle.Registration{}), "it is not in this queue")
 }
 
 func TestPublishTxIsTheCallersTransaction(t *testing.T) {
@@ -76,7 +76,7 @@ func TestPublishTxIsTheCallersTransaction(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, q.PublishTx(t.Context(), tx, settle.Message{Body: []byte("undone")}))
 	require.NoError(t, tx.Rollback())
-	sqltest.Nothing(t, c, "it was rolled back")
+	sqltest.RequireNoDelivery(t, c, "it was rolled back")
 
 	got := make(chan []*settle.Delivery, 1)
 	go func() { got <- sqltest.Receive(t, c, 1) }()
@@ -254,7 +254,7 @@ func TestProcessedRowsStayAndAreNotHandedOut(t *testing.T) {
 	before := time.Now()
 	require.NoError(t, sqltest.Settle(c, ds[0], ack))
 	require.NoError(t, sqltest.Settle(c, ds[1], settle.Verdict{Action: settle.ActionDrop, Cause: errors.New("not wanted")}))
-	sqltest.Nothing(t, c, "both are processed")
+	sqltest.RequireNoDelivery(t, c, "both are processed")
 	for _, b := range []string{"a", "b"} {
 		at := time.UnixMicro(sqltest.One[int64](t, &db.db, "SELECT processed_at FROM jobs WHERE payload = ? AND locked_until IS NULL", b))
 		assert.WithinRange(t, at, before.Add(-time.Microsecond), time.Now())

@@ -22,7 +22,7 @@ func TestPublishTx_InvalidMessageKeepsTxUsable(t *testing.T) {
 	tx, err := db.SQL().BeginTx(t.Context(), nil)
 	require.NoError(t, err)
 	defer func() { _ = tx.Rollback() }()
-	good := sqltest.Unkept(t, q.Queue, Tx(tx), sqltest.NoText())
+	good := sqltest.RejectsInvalidMessages(t, q.Queue, Tx(tx), sqltest.InvalidMessages())
 	require.NoError(t, tx.Commit())
 	assert.Equal(t, good, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
 }
@@ -41,20 +41,20 @@ func beginFunc(db *DB) sqltest.Begin {
 func TestPublish_FailsIfTriggerSkipsInsert(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
-	sqltest.KeptOut(t, &db.db, beginFunc(db))
+	sqltest.DiscardedInsertsFail(t, &db.db, beginFunc(db))
 }
 
 // Publishing succeeds for a message that a trigger redirects to another table.
 func TestPublish_SucceedsIfTriggerRedirects(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
-	sqltest.PutElsewhere(t, &db.db, beginFunc(db))
+	sqltest.ReroutedInsertsSucceed(t, &db.db, beginFunc(db))
 }
 
 // If the database rejects a message in the caller's transaction, only that message fails.
 func TestPublishTx_RejectedMessageKeepsTxUsable(t *testing.T) {
 	t.Parallel()
-	for name, rule := range sqltest.Within {
+	for name, rule := range sqltest.PublishInTxTests {
 		t.Run(name, func(t *testing.T) {
 			db := openFile(t, Options{})
 			rule(t, &db.db, beginFunc(db))

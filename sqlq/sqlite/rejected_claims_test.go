@@ -24,33 +24,33 @@ const (
 // once the cause is fixed.
 func TestRejectedClaim_BlocksNoOtherRows(t *testing.T) {
 	t.Parallel()
-	for _, o := range []sqltest.Obstacle{
+	for _, o := range []sqltest.ClaimFault{
 		{
-			Name: "a CHECK on the attempt",
-			Make: []string{"ALTER TABLE jobs ADD most int DEFAULT 9 CONSTRAINT jobs_most CHECK (attempt <= most)", "UPDATE jobs SET most = 1 WHERE id = 1"},
-			Cure: []string{"UPDATE jobs SET most = 9"}, Reason: "jobs_most", IDs: []int64{1},
+			Name:     "a CHECK on the attempt",
+			Setup:    []string{"ALTER TABLE jobs ADD most int DEFAULT 9 CONSTRAINT jobs_most CHECK (attempt <= most)", "UPDATE jobs SET most = 1 WHERE id = 1"},
+			Teardown: []string{"UPDATE jobs SET most = 9"}, Reason: "jobs_most", IDs: []int64{1},
 		},
-		{Name: "a trigger that raises", Make: rejectTrigger(onClaim, "ABORT, 'no'"), Cure: []string{dropTrigger}, Reason: "1811", IDs: []int64{3}},
-		{Name: "a trigger that raises for any update", Make: rejectTrigger("true", "ABORT, 'no'"), Cure: []string{dropTrigger}, Reason: "1811", IDs: []int64{3}},
-		{Name: "a trigger that ends the transaction", Make: rejectTrigger(onClaim, "ROLLBACK, 'no'"), Cure: []string{dropTrigger}, Reason: "1811", IDs: []int64{3}},
-		{Name: "a trigger that lets nothing pass", Make: rejectTrigger("true", "IGNORE"), Cure: []string{dropTrigger}, Reason: "trigger", IDs: []int64{3}},
+		{Name: "a trigger that raises", Setup: rejectTrigger(onClaim, "ABORT, 'no'"), Teardown: []string{dropTrigger}, Reason: "1811", IDs: []int64{3}},
+		{Name: "a trigger that raises for any update", Setup: rejectTrigger("true", "ABORT, 'no'"), Teardown: []string{dropTrigger}, Reason: "1811", IDs: []int64{3}},
+		{Name: "a trigger that ends the transaction", Setup: rejectTrigger(onClaim, "ROLLBACK, 'no'"), Teardown: []string{dropTrigger}, Reason: "1811", IDs: []int64{3}},
+		{Name: "a trigger that lets nothing pass", Setup: rejectTrigger("true", "IGNORE"), Teardown: []string{dropTrigger}, Reason: "trigger", IDs: []int64{3}},
 		{
 			Name: "a partial unique index",
-			Make: []string{
+			Setup: []string{
 				"CREATE UNIQUE INDEX jobs_once ON jobs (msg_key) WHERE attempt > 1", "UPDATE jobs SET msg_key = 'k' WHERE id = 3",
 				"INSERT INTO jobs (queue, payload, attempt, msg_key) VALUES ('other', '', 2, 'k')",
 			},
-			Cure: []string{"DELETE FROM jobs WHERE queue = 'other'"}, Reason: "jobs.msg_key", IDs: []int64{3},
+			Teardown: []string{"DELETE FROM jobs WHERE queue = 'other'"}, Reason: "jobs.msg_key", IDs: []int64{3},
 		},
 		{
-			Name: "a time that is a fraction", Make: []string{"UPDATE jobs SET retry_after = 1.5 WHERE id IN (3, 50)"},
-			Cure: []string{"SELECT 1"}, Reason: `column "retry_after"`, IDs: []int64{3, 50},
+			Name: "a time that is a fraction", Setup: []string{"UPDATE jobs SET retry_after = 1.5 WHERE id IN (3, 50)"},
+			Teardown: []string{"SELECT 1"}, Reason: `column "retry_after"`, IDs: []int64{3, 50},
 		},
 	} {
-		for _, f := range sqltest.Writing {
+		for _, f := range sqltest.WritingForms {
 			t.Run(o.Name+", "+sqltest.FormName(f), func(t *testing.T) {
 				db := openFile(t, Options{})
-				o.Stands(t, &db.db, newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), f)).Queue, 4)
+				o.Check(t, &db.db, newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), f)).Queue, 4)
 			})
 		}
 	}
@@ -59,10 +59,10 @@ func TestRejectedClaim_BlocksNoOtherRows(t *testing.T) {
 // Every kind of RAISE during a claim is attributed to the row that caused it.
 func TestRejectedClaim_IsAlwaysBlamedOnItsOwnRow(t *testing.T) {
 	t.Parallel()
-	for _, f := range sqltest.Writing {
+	for _, f := range sqltest.WritingForms {
 		t.Run(sqltest.FormName(f), func(t *testing.T) {
 			db := openFile(t, Options{})
-			sqltest.SweepClaims(t, &db.db, newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), f)).Queue, sqltest.Swept(&db.db))
+			sqltest.SweepClaims(t, &db.db, newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), f)).Queue, sqltest.SweepErrors(&db.db))
 		})
 	}
 }
@@ -78,11 +78,11 @@ func TestRejectedClaim_BlocksOnlyItsFIFOKey(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			o := sqltest.Obstacle{Make: odd, Cure: []string{dropTrigger}}
+			o := sqltest.ClaimFault{Setup: odd, Teardown: []string{dropTrigger}}
 			db := openFile(t, Options{})
 			table := sqlq.Standard("jobs", "main")
 			table.FIFO = true
-			o.LineWaits(t, &db.db, newQueue(t, db, table).Queue)
+			o.CheckFIFO(t, &db.db, newQueue(t, db, table).Queue)
 		})
 	}
 }
@@ -94,7 +94,7 @@ func TestRejectedClaim_BlocksNoTxHandler(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			db := openFile(t, Options{})
 			q := newQueue(t, db, sqlq.Standard("jobs", "main"))
-			o := sqltest.Obstacle{Make: rejectTrigger(when, "ABORT, 'no'"), Cure: []string{dropTrigger}}
+			o := sqltest.ClaimFault{Setup: rejectTrigger(when, "ABORT, 'no'"), Teardown: []string{dropTrigger}}
 			sqltest.CheckRejectedClaimsInTx(t, q.Queue, &o, sharedTx(q), settle.Options{Timeout: time.Second})
 		})
 	}
@@ -104,7 +104,7 @@ func TestRejectedClaim_BlocksNoTxHandler(t *testing.T) {
 func TestSession_DoesNotReclaimInFlightRows(t *testing.T) {
 	db := openFile(t, Options{})
 	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second}))
-	sqltest.KeepsItsOwn(t, &db.db, q.Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "ABORT, 'no'"))
+	sqltest.DoesNotReclaimInFlight(t, &db.db, q.Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "ABORT, 'no'"))
 }
 
 // A FIFO queue without keys keeps its order when the first row's lease expires before it is
@@ -114,7 +114,7 @@ func TestFIFO_KeepsOrderAfterLeaseExpiry(t *testing.T) {
 	table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second})
 	table.FIFO = true
 	table.Key = ""
-	sqltest.KeepsItsPlace(t, &db.db, newQueue(t, db, table).Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "ABORT, 'no'"))
+	sqltest.ExpiredLeaseKeepsOrder(t, &db.db, newQueue(t, db, table).Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "ABORT, 'no'"))
 }
 
 // A trigger whose table was dropped makes every ack fail. The consumer stops claiming until the
@@ -122,12 +122,12 @@ func TestFIFO_KeepsOrderAfterLeaseExpiry(t *testing.T) {
 func TestATriggerThatLosesItsTable(t *testing.T) {
 	t.Parallel()
 	const audit = "CREATE TABLE audit (id)"
-	for _, f := range sqltest.Writing {
+	for _, f := range sqltest.WritingForms {
 		t.Run(sqltest.FormName(f), func(t *testing.T) {
 			db := openFile(t, Options{})
 			q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), f))
 			sqltest.Exec(t, &db.db, audit+"; CREATE TRIGGER log AFTER DELETE ON jobs BEGIN INSERT INTO audit VALUES (OLD.id); END")
-			sqltest.TakesNoAcks(t, &db.db, q, q.Queue, func() { sqltest.Exec(t, &db.db, "DROP TABLE audit") }, func() { sqltest.Exec(t, &db.db, audit) })
+			sqltest.StopsClaimingWhenAcksFail(t, &db.db, q, q.Queue, func() { sqltest.Exec(t, &db.db, "DROP TABLE audit") }, func() { sqltest.Exec(t, &db.db, audit) })
 		})
 	}
 }

@@ -21,12 +21,12 @@ func TestRejectedSettlement_BlocksNoOtherRow(t *testing.T) {
 	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.AdvisoryLock{Key: "jobs-{id}"}} {
 		_, lease := f.(sqlq.Lease)
-		for _, s := range sqltest.SettlingsIn(f) {
+		for _, s := range sqltest.SettlementCases(f) {
 			name := fmt.Sprintf("%T %s", f, s.Name)
 			t.Run(name, func(t *testing.T) {
 				db := openFile(t, Options{})
 				q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), f))
-				sqltest.Around(t, &db.db, q.Queue, s, nil, settle.Options{Workers: 8}, !lease, sqltest.Raises(&db.db)...)
+				sqltest.RejectedSettlements(t, &db.db, q.Queue, s, nil, settle.Options{Workers: 8}, !lease, sqltest.TriggerErrors(&db.db)...)
 			})
 			t.Run(name+", a transaction", func(t *testing.T) {
 				db := openFile(t, Options{})
@@ -34,7 +34,7 @@ func TestRejectedSettlement_BlocksNoOtherRow(t *testing.T) {
 				register := func(rt *settle.Runtime, h settle.Handler, o settle.Options) {
 					HandleTx(rt, q, func(ctx context.Context, _ *sql.Tx, d *settle.Delivery) settle.Outcome { return h(ctx, d) }, o)
 				}
-				sqltest.Around(t, &db.db, q.Queue, s, register, settle.Options{Timeout: 10 * time.Second}, true, sqltest.Raises(&db.db)...)
+				sqltest.RejectedSettlements(t, &db.db, q.Queue, s, register, settle.Options{Timeout: 10 * time.Second}, true, sqltest.TriggerErrors(&db.db)...)
 			})
 		}
 	}
@@ -60,13 +60,13 @@ func TestForeignKey_RejectedAckBlocksNoOtherRows(t *testing.T) {
 			t.Parallel()
 			db := withForeignKeys(t)
 			q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), f))
-			sqltest.AroundReferred(t, &db.db, q.Queue, nil, settle.Options{Workers: 8}, !lease)
+			sqltest.RejectedByForeignKey(t, &db.db, q.Queue, nil, settle.Options{Workers: 8}, !lease)
 		})
 		t.Run(fmt.Sprintf("%T, a transaction", f), func(t *testing.T) {
 			t.Parallel()
 			db := withForeignKeys(t)
 			q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), f))
-			sqltest.AroundReferred(t, &db.db, q.Queue, sharedTx(q).WithoutTx, settle.Options{Timeout: 10 * time.Second}, true)
+			sqltest.RejectedByForeignKey(t, &db.db, q.Queue, sharedTx(q).WithoutTx, settle.Options{Timeout: 10 * time.Second}, true)
 		})
 	}
 }

@@ -14,6 +14,6 @@ import (
 func TestRetriesArePacedWithoutATimeColumn(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
-	q := newQueue(t, db, sqltest.Untimed(sqlq.Lease{}))
+	q := newQueue(t, db, sqltest.TableWithoutDelay(sqlq.Lease{}))
 	sqltest.CheckRetryPacing(t, q, sharedTx(q).WithoutTx, settle.Options{Timeout: 10 * time.Second})
 }

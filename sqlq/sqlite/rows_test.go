@@ -74,7 +74,7 @@ func TestRowsWithoutAnIDAreLeftAlone(t *testing.T) {
 	d := sqltest.Receive(t, c, 1)[0]
 	assert.Equal(t, "good", string(d.Body))
 	require.NoError(t, sqltest.Settle(c, d, ack))
-	sqltest.Nothing(t, c, "the others have no id")
+	sqltest.RequireNoDelivery(t, c, "the others have no id")
 	assert.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT count(*) FROM own"))
 }
 
@@ -169,7 +169,7 @@ func TestUniqueKeys(t *testing.T) {
 // A column is added to both tables while a consumer runs. Dead letters keep its value.
 func TestDeadLetter_KeepsNewColumns(t *testing.T) {
 	t.Parallel()
-	sqltest.BuriesNewColumns(t, func(t testing.TB) *engine.Database { return &openFile(t, Options{}).db }, sqlq.Lease{}, sqlq.AdvisoryLock{Key: "jobs-{id}"})
+	sqltest.DeadLetterCopiesNewColumns(t, func(t testing.TB) *engine.Database { return &openFile(t, Options{}).db }, sqlq.Lease{}, sqlq.AdvisoryLock{Key: "jobs-{id}"})
 }
 
 func TestExpires(t *testing.T) {

@@ -86,7 +86,7 @@ func TestOpen_ReportsSchemaProblems(t *testing.T) {
 			if c.change != nil {
 				c.change(&table)
 			}
-			sqltest.AtStart(t, db.Queue(table), c.dead, c.wantText, c.refused)
+			sqltest.CheckOpen(t, db.Queue(table), c.dead, c.wantText, c.refused)
 		})
 	}
 }
@@ -117,7 +117,7 @@ func TestWrap_ChecksJournalModeAndForeignKeys(t *testing.T) {
 			if c.more != "" {
 				sqltest.Exec(t, &db.db, c.more)
 			}
-			sqltest.AtStart(t, q, "", c.wantText, c.refused)
+			sqltest.CheckOpen(t, q, "", c.wantText, c.refused)
 		})
 	}
 }

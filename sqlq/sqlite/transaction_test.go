@@ -207,7 +207,7 @@ func TestTransactionalRegistrationsThatAreRefused(t *testing.T) {
 		{settle.Registration{Timeout: 100 * time.Millisecond, Workers: 2}, "Workers"},
 		{settle.Registration{Timeout: 100 * time.Millisecond, Batch: 2}, "BatchSize"},
 	} {
-		assert.Equal(t, c.setting, sqltest.Refusal(t, txSource(q), c.r).Setting)
+		assert.Equal(t, c.setting, sqltest.OpenError(t, txSource(q), c.r).Setting)
 	}
 	sqltest.Open(t, txSource(q), settle.Registration{Timeout: 499 * time.Millisecond})
 
@@ -309,7 +309,7 @@ func TestTransactionsOfAWrappedDatabase(t *testing.T) {
 func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
 	t.Parallel()
 	db, q := ledger(t, Options{}, time.Hour)
-	sqltest.ClosesOverATransaction(t, q.Queue, func(then func(*settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
+	sqltest.CloseWithOpenTx(t, q.Queue, func(then func(*settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
 		return transactional(q, write(then))
 	})
 	assert.Empty(t, sqltest.One[string](t, &db.db, entries))

@@ -73,7 +73,7 @@ func newCluster(t *testing.T, c config, random *rand.Rand) *cluster {
 	case c.has(rabbitMQ...):
 		s.BrokerURL = services.URL(t, services.Rabbit)
 	}
-	s.DatabaseURL = sqltest.Home(t, s.Database)
+	s.DatabaseURL = sqltest.NewDatabase(t, s.Database)
 	cl := &cluster{setup: s, proxied: s, t: t, random: random, history: history.New(s.model())}
 	if s.Database != sqltest.SQLite {
 		cl.databaseLine = faults.Proxy(t, s.DatabaseURL)

@@ -49,7 +49,7 @@ func TestBaseline_TakesLaterStepsAndQueues(t *testing.T) {
 				require.NoError(t, h.up(format, h.db, combine(t, first[:1])), "a release that ends at step 14")
 				before := combine(t, first)
 				require.NoError(t, h.up(format, h.db, before))
-				assert.Empty(t, sqltest.Lacks(t, h.queue(jobsTable)))
+				assert.Empty(t, sqltest.DiffStatements(t, h.queue(jobsTable)))
 				schema := h.schema()
 
 				last := lastVersion(before)
@@ -57,8 +57,8 @@ func TestBaseline_TakesLaterStepsAndQueues(t *testing.T) {
 					h.queue(fifo(jobsTable)).Migrations().Baseline(16).AddedAfter(last), h.standard.Migrations().AddedAfter(last))
 				tool, revertAdditions := toolFor(t, kind, format, h.db, all, last)
 				require.NoError(t, tool.up())
-				assert.Empty(t, sqltest.Lacks(t, h.queue(fifo(jobsTable))))
-				assert.Empty(t, sqltest.Lacks(t, h.standard))
+				assert.Empty(t, sqltest.DiffStatements(t, h.queue(fifo(jobsTable))))
+				assert.Empty(t, sqltest.DiffStatements(t, h.standard))
 				require.NoError(t, revertAdditions())
 				assert.Equal(t, schema, h.schema())
 				require.NoError(t, tool.down())
@@ -73,7 +73,7 @@ func TestBaseline_PrecedesTheOtherQueuesOfItsTable(t *testing.T) {
 	h := newHome(t, sqltest.Postgres)
 	all := combine(t, h.queue(jobsTable).Migrations().Baseline(16), h.queue(fifo(jobsTable)).Migrations())
 	require.NoError(t, h.up(sqlq.GolangMigrate, h.db, all))
-	assert.Empty(t, sqltest.Lacks(t, h.queue(fifo(jobsTable))))
+	assert.Empty(t, sqltest.DiffStatements(t, h.queue(fifo(jobsTable))))
 }
 
 func TestBaseline_FailsOnAnOlderTable(t *testing.T) {

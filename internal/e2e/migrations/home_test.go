@@ -56,7 +56,7 @@ type home struct {
 }
 
 func newHome(t *testing.T, kind string) *home {
-	h := &home{t: t, kind: kind, at: sqltest.Home(t, kind)}
+	h := &home{t: t, kind: kind, at: sqltest.NewDatabase(t, kind)}
 	h.db, h.standard = open(t, kind, h.at)
 	return h
 }
@@ -97,7 +97,7 @@ var schemaPrefix = regexp.MustCompile(` ON \w+\.`)
 func (h *home) schema() map[string][]string {
 	all := map[string][]string{}
 	for _, table := range []string{"jobs", "jobs_batches", "jobs_batch_parts", "outbox", "outbox_relay", "inbox", "schedules", "settle_control"} {
-		for _, line := range sqltest.Anatomy(h.t, h.standard.Database(), table) {
+		for _, line := range sqltest.DescribeTable(h.t, h.standard.Database(), table) {
 			all[table] = append(all[table], schemaPrefix.ReplaceAllString(line, " ON "))
 		}
 	}

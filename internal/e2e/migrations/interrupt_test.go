@@ -119,7 +119,7 @@ func TestGoose_ResumesAfterLockTimeoutsOnPostgres(t *testing.T) {
 		assert.True(t, failed || step.Version == 12, "step %d did not time out", step.Version) // 12 repeats 8
 		assert.Zero(t, h.invalidIndexes(), "after step %d", step.Version)
 	}
-	assert.Empty(t, sqltest.Lacks(t, h.queue(jobsTable)))
+	assert.Empty(t, sqltest.DiffStatements(t, h.queue(jobsTable)))
 	for _, step := range slices.Backward(all) {
 		interrupt(withoutResult(impatient.Down), withoutResult(patient.Down))
 		assert.Zero(t, h.invalidIndexes(), "after reverting step %d", step.Version)
@@ -179,7 +179,7 @@ func TestGolangMigrate_ResumesAfterLockTimeoutsOnPostgres(t *testing.T) {
 		require.NoError(t, patient.Steps(1))
 		assert.Zero(t, h.invalidIndexes(), "after step %d", step.Version)
 	}
-	assert.Empty(t, sqltest.Lacks(t, h.queue(jobsTable)))
+	assert.Empty(t, sqltest.DiffStatements(t, h.queue(jobsTable)))
 }
 
 // The operator forces the previous version without reverting the failed index step.
@@ -198,7 +198,7 @@ func TestGolangMigrate_NeverAcceptsAnInvalidIndex(t *testing.T) {
 	assert.ErrorContains(t, patient.Up(), "already exists", "no later step can rebuild the last index")
 	require.NoError(t, clearDirty(patient, all))
 	require.NoError(t, patient.Up())
-	assert.Empty(t, sqltest.Lacks(t, h.queue(jobsTable)))
+	assert.Empty(t, sqltest.DiffStatements(t, h.queue(jobsTable)))
 }
 
 // An earlier run has added the first column of step 13. The next run times out, and the third finishes.
@@ -221,7 +221,7 @@ func TestTools_ResumeAPartialStepOnMySQL(t *testing.T) {
 					require.NoError(t, clearDirty(newMigrate(t, kind, h.db, all), all))
 				}
 				require.NoError(t, h.up(format, h.db, all))
-				assert.Empty(t, sqltest.Lacks(t, h.queue(jobsTable)))
+				assert.Empty(t, sqltest.DiffStatements(t, h.queue(jobsTable)))
 			})
 		}
 	}
@@ -233,7 +233,7 @@ func TestGolangMigrate_RunsInMultiStatementMode(t *testing.T) {
 	h := newHome(t, sqltest.Postgres)
 	m := newMultiStatementMigrate(t, h.db, h.queue(jobsTable).Migrations())
 	require.NoError(t, m.Up())
-	assert.Empty(t, sqltest.Lacks(t, h.queue(jobsTable)))
+	assert.Empty(t, sqltest.DiffStatements(t, h.queue(jobsTable)))
 	require.NoError(t, m.Down())
 }
 
@@ -257,5 +257,5 @@ func TestVerification_RefusesToLockALargeTable(t *testing.T) {
 
 	require.NoError(t, h.session([]string{"DELETE FROM " + quoted}, false))
 	require.NoError(t, h.up(sqlq.Goose, h.db, steps))
-	assert.Empty(t, sqltest.Lacks(t, h.queue(table)))
+	assert.Empty(t, sqltest.DiffStatements(t, h.queue(table)))
 }

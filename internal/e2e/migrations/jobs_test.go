@@ -29,7 +29,7 @@ func TestJobsPreset_MigratesUnderBothTools(t *testing.T) {
 			t.Run(kind+"/"+name, func(t *testing.T) {
 				t.Parallel()
 				ctx := t.Context()
-				at := sqltest.Home(t, kind)
+				at := sqltest.NewDatabase(t, kind)
 				db, standard := open(t, kind, at)
 				if kind == sqltest.SQLite { // as the sqlite3 shell opens a file
 					var err error
@@ -46,17 +46,17 @@ func TestJobsPreset_MigratesUnderBothTools(t *testing.T) {
 				tool, toVersion6 := toolFor(t, kind, format, db, all, version6)
 
 				require.NoError(t, tool.up())
-				assert.Empty(t, sqltest.Lacks(t, preset()))
+				assert.Empty(t, sqltest.DiffStatements(t, preset()))
 
 				require.NoError(t, toVersion6())
-				assert.Empty(t, sqltest.Lacks(t, standard))
-				assert.Contains(t, sqlq.SQL(sqltest.Lacks(t, preset())), "final_state")
+				assert.Empty(t, sqltest.DiffStatements(t, standard))
+				assert.Contains(t, sqlq.SQL(sqltest.DiffStatements(t, preset())), "final_state")
 				waiting, err := standard.Enqueue(ctx, settle.Message{})
 				require.NoError(t, err)
 
 				require.NoError(t, tool.up())
 				jobs := preset()
-				assert.Empty(t, sqltest.Lacks(t, jobs))
+				assert.Empty(t, sqltest.DiffStatements(t, jobs))
 				stop := sqltest.Serve(t, func(rt *settle.Runtime) {
 					rt.Handle(jobs, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
 				})

@@ -35,7 +35,7 @@ func testUpAndDown(t *testing.T, with func(t *testing.T, kind string, db *sql.DB
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB, sqltest.SQLite} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			pool, queue := open(t, kind, sqltest.Home(t, kind))
+			pool, queue := open(t, kind, sqltest.NewDatabase(t, kind))
 			tool := with(t, kind, pool, queue)
 			require.NoError(t, tool.up())
 			missing, err := queue.Diff(t.Context())

@@ -25,7 +25,7 @@ func TestCombine_GrowsUnderBothTools(t *testing.T) {
 			t.Run(kind+"/"+name, func(t *testing.T) {
 				t.Parallel()
 				ctx := t.Context()
-				db, standard := open(t, kind, sqltest.Home(t, kind))
+				db, standard := open(t, kind, sqltest.NewDatabase(t, kind))
 				store, err := database.NewStore(gooseDialects[kind], "settle_migrations")
 				require.NoError(t, err)
 				var tables []sqlq.Migrations

@@ -43,7 +43,7 @@ func TestCombine_RevertsOnlyTheAddedQueue(t *testing.T) {
 				assertOnline(t, kind, all.After(lastVersion(before)))
 				tool, revertAddition := toolFor(t, kind, c.format, h.db, all, lastVersion(before))
 				require.NoError(t, tool.up())
-				assert.Empty(t, sqltest.Lacks(t, added))
+				assert.Empty(t, sqltest.DiffStatements(t, added))
 
 				require.NoError(t, revertAddition())
 				require.Equal(t, schema, h.schema())
@@ -77,7 +77,7 @@ func TestCombine_BuildsAndDropsATableOfSeveralQueues(t *testing.T) {
 		tool, _ := toolFor(t, kind, sqlq.GolangMigrate, h.db, combine(t, steps...), 0)
 		require.NoError(t, tool.up())
 		for i, table := range tables {
-			assert.Empty(t, sqltest.Lacks(t, h.queue(table)), "queue %d", i)
+			assert.Empty(t, sqltest.DiffStatements(t, h.queue(table)), "queue %d", i)
 		}
 		require.NoError(t, tool.down())
 		assert.Empty(t, h.schema())
@@ -111,7 +111,7 @@ func TestGoose_MigratesFromSeveralReplicasWithItsLocker(t *testing.T) {
 	}
 	replicas.Wait()
 	require.NoError(t, errors.Join(errs...))
-	assert.Empty(t, sqltest.Lacks(t, h.queue(jobsTable)))
+	assert.Empty(t, sqltest.DiffStatements(t, h.queue(jobsTable)))
 	assert.Zero(t, h.invalidIndexes())
 }
 
@@ -123,9 +123,9 @@ func TestCombine_KeepsAnAdoptedTable(t *testing.T) {
 	all := combine(t, h.queue(jobsTable).Migrations().After(6), h.queue(fifo(jobsTable)).Migrations().AddedAfter(11600116))
 	tool, _ := toolFor(t, h.kind, sqlq.Goose, h.db, all, 0)
 	require.NoError(t, tool.up())
-	assert.Empty(t, sqltest.Lacks(t, h.queue(fifo(jobsTable))))
+	assert.Empty(t, sqltest.DiffStatements(t, h.queue(fifo(jobsTable))))
 	require.NoError(t, tool.down())
-	assert.Empty(t, sqltest.Lacks(t, h.standard))
+	assert.Empty(t, sqltest.DiffStatements(t, h.standard))
 }
 
 func TestFiles_UseEditedStatements(t *testing.T) {

@@ -38,7 +38,7 @@ func TestPublishError_PermanentOnlyIfAboutTheRow(t *testing.T) {
 			for code, permanent := range codes {
 				for _, table := range []string{"jobs", "outbox"} {
 					if kind.isPostgres() {
-						sqltest.RefuseInserts(t, db, table, "msg_key", sqltest.Raise{Do: raise(code)})
+						sqltest.RejectInserts(t, db, table, "msg_key", sqltest.TriggerError{SQL: raise(code)})
 					} else { // with a binary log, only an administrator may create a trigger
 						s.exec(t, fmt.Sprintf("CREATE TRIGGER NAME.odd_%s AFTER INSERT ON NAME.%[1]s FOR EACH ROW %s", table, raise(code)))
 					}
