@@ -64,7 +64,7 @@ func Search(ctx context.Context, q Queue, query Query, timeout time.Duration) (P
 			}
 			page.Letters = append(page.Letters, truncated(l, query.Preview))
 		}
-		page.Scanned = page.Scanned + 1
+		page.Scanned++
 		last = l.ID
 		return ActionKeep
 	}

@@ -167,7 +167,7 @@ func (c *consumer) applyCommit(s *snapshot, err error, sent time.Time) error {
 	case err == nil:
 		c.contact = sent
 		p.saved = s.changes
-		p.uncommitted = p.uncommitted - s.uncommitted
+		p.uncommitted -= s.uncommitted
 		p.markSaved(s.unsaved)
 		if !s.whole {
 			c.notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("kafka: a ledger of topic %q does not fit into a commit, "+

@@ -163,7 +163,7 @@ func (w *walk) run(ctx context.Context, skipping bool, visit func(*deadletter.Le
 			continue
 		}
 		w.pending = append(w.pending, action)
-		w.pendingBytes = w.pendingBytes + len(r.Value)
+		w.pendingBytes += len(r.Value)
 		if len(w.pending) == walkBatch || w.pendingBytes >= walkBatchBytes {
 			if err := w.flush(ctx); err != nil {
 				return err

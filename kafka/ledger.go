@@ -152,7 +152,7 @@ func decodeLedger(offset int64, metadata string) (l ledger, ok bool) {
 		if head>>flagBits >= l.mark-1-p.offset {
 			return plain, false
 		}
-		p.offset = p.offset + 1 + head>>flagBits
+		p.offset += 1 + head>>flagBits
 		p.due = 0
 		if head&hasFailures != 0 {
 			p.failures = int32(r.number(math.MaxInt32))

@@ -262,7 +262,7 @@ func (c *consumer) options(topic string, from client.SubscriptionInitialPosition
 	name := s.SubscriptionName
 	mode := client.Durable
 	if s.Broadcast {
-		name = name + "-" + c.name
+		name += "-" + c.name
 		mode = client.NonDurable
 	}
 	return client.ConsumerOptions{

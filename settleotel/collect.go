@@ -131,19 +131,19 @@ func (s *totals) add(now settle.Status) {
 	if now.State == settle.StateOpen {
 		s.open++
 	}
-	s.inFlight = s.inFlight + now.InWork
-	s.held = s.held + now.Held
-	s.parked = s.parked + now.Parked
+	s.inFlight += now.InWork
+	s.held += now.Held
+	s.parked += now.Parked
 	addCounts(&s.Counts, now.Counts)
 }
 
 func addCounts(all *settle.Counts, c settle.Counts) {
-	all.Ack = all.Ack + c.Ack
-	all.Drop = all.Drop + c.Drop
-	all.Retry = all.Retry + c.Retry
-	all.DeadLetter = all.DeadLetter + c.DeadLetter
-	all.Release = all.Release + c.Release
-	all.Failed = all.Failed + c.Failed
+	all.Ack += c.Ack
+	all.Drop += c.Drop
+	all.Retry += c.Retry
+	all.DeadLetter += c.DeadLetter
+	all.Release += c.Release
+	all.Failed += c.Failed
 	all.Snooze += c.Snooze
 	for name, n := range c.Events {
 		if all.Events == nil {

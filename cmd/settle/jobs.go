@@ -261,8 +261,8 @@ func (q *jobQueue) list(ctx context.Context, cmd *cli.Command, visit func(*sqlq.
 				return "", err
 			}
 		}
-		listed = listed + len(page.Jobs)
-		scanned = scanned + page.Scanned
+		listed += len(page.Jobs)
+		scanned += page.Scanned
 		query.After = page.Next
 		switch next := string(states[0]) + "." + page.Next; {
 		case page.Next == "":

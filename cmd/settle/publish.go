@@ -162,7 +162,7 @@ func (p *publishRun) read(ctx context.Context, r io.Reader) error {
 			return fmt.Errorf("%w; then resume with -skip %d", err, p.position)
 		}
 		p.batch = append(p.batch, m)
-		p.bytes = p.bytes + len(m.Body)
+		p.bytes += len(m.Body)
 		p.position = m.position
 		if len(p.batch) == batchMessages || p.bytes >= batchBytes {
 			if err := p.send(ctx); err != nil {

@@ -28,8 +28,8 @@ func TestRun(t *testing.T) {
 		name, _, _ := strings.Cut(line, ", ")
 		var attempt, renewed int
 		if _, err := fmt.Sscanf(strings.TrimPrefix(line, name), ", attempt %d: written in 2.5s, 1s lease renewed %d times", &attempt, &renewed); err == nil {
-			written = written + 1
-			renewals = renewals + renewed
+			written++
+			renewals += renewed
 		}
 	}
 	assert.GreaterOrEqual(t, written, 2, out)

@@ -373,7 +373,7 @@ func (b *Broker) deadLetters(t testing.TB, s *Shape, db *engine.Database) func(c
 	query := fmt.Sprintf("SELECT %s, %s, %s - 1, %s FROM %s", quote(table.Payload), headers, quote(table.Attempt), cause, quote(from))
 	var args []any
 	if table.Group != "" {
-		query = query + " WHERE " + quote(table.Group) + " = " + db.Dialect.Placeholder(1)
+		query += " WHERE " + quote(table.Group) + " = " + db.Dialect.Placeholder(1)
 		args = append(args, group)
 	}
 	return func(ctx context.Context) ([]settletest.DeadLetter, error) {

@@ -57,8 +57,8 @@ func (e *evidence) addWorker(state WorkerState, q WorkerQueue, sameProcess bool)
 	e.stopped = e.stopped || state == WorkerStopped
 	if state == WorkerLive {
 		e.live = append(e.live, q)
-		e.Busy = e.Busy + q.Busy
-		e.Workers = e.Workers + q.Workers
+		e.Busy += q.Busy
+		e.Workers += q.Workers
 		if !sameProcess {
 			e.Processes++
 		}

@@ -337,10 +337,10 @@ func (p *pass) start(now time.Time) bool {
 	}
 	for _, n := range p.needs {
 		s := n.scope
-		s.running = s.running + 1
+		s.running++
 		s.expectedUntil = time.Time{}
 		s.peak = max(s.peak, s.running)
-		s.started = s.started + n.messages
+		s.started += n.messages
 		if s.limit.Rate > 0 {
 			s.tokens -= n.messages
 		}

@@ -76,7 +76,7 @@ func (c *Control) states(ctx context.Context, ids ...string) (all []queueState, 
 		var state queueState
 		if invalid := c.store.decode(id, r, &state); invalid == nil {
 			all = append(all, state)
-			revision = revision + r.revision
+			revision += r.revision
 		} else if len(ids) > 0 {
 			return nil, 0, invalid
 		}

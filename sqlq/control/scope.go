@@ -258,7 +258,7 @@ func (s *scope) apply(p *plan, lease time.Duration, began, now time.Time) {
 	}
 	s.allowed = p.allowed
 	s.stored = p.stored
-	s.tokens = s.tokens + p.tokens
+	s.tokens += p.tokens
 	s.tokensUntil = now.Add(tokenTTL - p.credit)
 	if !p.starved {
 		s.blockedSince = 0

@@ -232,7 +232,7 @@ func (c *conn) sendChunks(ctx context.Context, head []string, steps []engine.Ste
 			now.at = append(now.at, len(now.texts))
 		}
 		now.texts = append(now.texts, texts...)
-		now.size = now.size + size
+		now.size += size
 	}
 	return c.sendChunk(ctx, &now)
 }

@@ -71,8 +71,8 @@ func compressedSize(text string) int {
 		for i+length < len(text) && length < 273 && text[from+length] == text[i+length] {
 			length++
 		}
-		n = n + 2
-		i = i + length
+		n += 2
+		i += length
 	}
 	return n
 }

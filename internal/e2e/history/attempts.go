@@ -84,7 +84,7 @@ func (h *History) chargeable(m *message, at int) int {
 		case h.limitedBefore(f.from): // messages wait in the process for a shared limit
 			n++
 		case h.CrashCost == CrashCostsAhead && !waitedAhead:
-			n = n + 1
+			n++
 			waitedAhead = true
 		}
 	}

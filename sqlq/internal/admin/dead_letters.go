@@ -87,7 +87,7 @@ func (d *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 			}
 			if b.action = visit(b.letter); b.action == deadletter.ActionSendBack || b.action == deadletter.ActionDelete {
 				todo = append(todo, b)
-				held = held + len(b.letter.Message.Body)
+				held += len(b.letter.Message.Body)
 			}
 			if held > maxHeld {
 				if err := at.change(ctx, todo, &query); err != nil {

@@ -302,11 +302,11 @@ func (j *jobs) count(ctx context.Context, streams []*stream, rest, part *sqlq.Jo
 		if err := j.query(ctx, text, args, func(rows driver.Rows) error { return rows.Scan(&n, &meeting) }); err != nil {
 			return err
 		}
-		rest.N = rest.N + n
+		rest.N += n
 		rest.AtLeast = rest.AtLeast || n == limit
 		if condition != "" {
-			rest.N = rest.N - meeting
-			part.N = part.N + meeting
+			rest.N -= meeting
+			part.N += meeting
 			part.AtLeast = rest.AtLeast
 		}
 		if rest.N >= maxDepth || n == limit {

@@ -390,7 +390,7 @@ func (s *jobSearch) read(ctx context.Context, st *stream) error {
 		text, args := st.selection(s.l, fields, depth, after, true)
 		text = s.q.db.Dialect.First(text, st.step)
 		if st.byOffset {
-			text = text + " OFFSET :skip"
+			text += " OFFSET :skip"
 			args["skip"] = st.Skip
 		}
 		before := len(st.rows)

@@ -358,8 +358,8 @@ func TruncateText(text string, characters, bytes int, width func(rune) int) stri
 			c = '?'
 			w = max(width(c), 1)
 		}
-		n = n + 1
-		size = size + w
+		n++
+		size += w
 		if characters > 0 && n > characters || bytes > 0 && size > bytes || kept.Len()+utf8.RuneLen(c) > causeBytes {
 			break
 		}
