@@ -99,14 +99,14 @@ func incompressible(n int) string {
 	return text.String()[:n]
 }
 
-// profile is one configuration that is held to the contract.
+// profile is a configuration that the contract suite runs against.
 type profile struct {
 	service    services.Service
 	protocol   Protocol
 	partitions int
 	orderByKey bool
 	retryTopic bool
-	only       []settletest.Rule // outside the long suite; nil means all
+	only       []settletest.Rule // the rules that run in CI, or nil for all; make test-all runs the others too
 }
 
 func (p profile) fixture(t *testing.T) settletest.Fixture {
@@ -129,7 +129,7 @@ func (p profile) fixture(t *testing.T) settletest.Fixture {
 			settletest.RuleReceiveNone:    "a Receive that fails ends its session",
 		},
 		CountsSnoozes: true,
-		Lease:         250 * time.Millisecond, // deliveries have no lease
+		Lease:         250 * time.Millisecond, // Kafka has no leases; a short value keeps RuleLease fast
 		Concurrency:   6,
 		Parallel:      true,
 		Deadline:      patience,

@@ -14,7 +14,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// A source that needs to publish copies fails at startup if the user lacks the write permission,
+// A source that must republish messages fails at startup if the user lacks the write permission,
 // and the error names that permission. A source that makes no copies starts without it.
 func TestOpen_NeedsWritePermission(t *testing.T) {
 	t.Parallel()

@@ -250,7 +250,7 @@ func TestRedrive_SurvivesKill(t *testing.T) {
 			for range 2 {
 				before := ready(t, ch, source)
 				child := exec.Command(os.Args[0])
-				child.Env = append(os.Environ(), killedQueue+"="+dead, killedURL+"="+url)
+				child.Env = append(os.Environ(), envRedriveQueue+"="+dead, killedURL+"="+url)
 				child.Stderr = os.Stderr
 				require.NoError(t, child.Start())
 				require.Eventually(t, func() bool { return ready(t, ch, source) > before+n/5 }, 6*patience, 10*time.Millisecond, "the child process is redriving")
@@ -326,8 +326,8 @@ func TestDeadLetters_ListWaitsForSlowRequeue(t *testing.T) {
 
 // These environment variables make the test binary run as the child of TestRedrive_SurvivesKill.
 const (
-	killedQueue = "SETTLE_TEST_SEND_BACK"
-	killedURL   = "SETTLE_TEST_SEND_BACK_URL"
+	envRedriveQueue = "SETTLE_TEST_SEND_BACK"
+	killedURL       = "SETTLE_TEST_SEND_BACK_URL"
 )
 
 // redriveUntilKilled is the main function of that child process.
@@ -336,7 +336,7 @@ func redriveUntilKilled() error {
 	if err != nil {
 		return err
 	}
-	_, err = deadletter.SendBack(context.Background(), b.DeadLetters(os.Getenv(killedQueue)), deadletter.Filter{}, deadletter.Options{})
+	_, err = deadletter.SendBack(context.Background(), b.DeadLetters(os.Getenv(envRedriveQueue)), deadletter.Filter{}, deadletter.Options{})
 	return err
 }
 

@@ -9,7 +9,8 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if os.Getenv(killedQueue) != "" {
+	// A crash test starts this binary again as the process to kill.
+	if os.Getenv(envRedriveQueue) != "" {
 		if err := redriveUntilKilled(); err != nil {
 			log.Fatal(err)
 		}

@@ -32,25 +32,25 @@ func TestUniqueKeys(t *testing.T) {
 		require.NoError(t, box.Record(ctx, tx, message(key), message(hour), text("plain")))
 		err = box.Record(ctx, tx, text("beside"), message(key), message(hour))
 		require.ErrorIs(t, err, settle.ErrDuplicate)
-		var some *settle.PublishError
-		require.ErrorAs(t, err, &some)
-		require.Len(t, some.Failed, 2, "the others are there")
+		var publishErr *settle.PublishError
+		require.ErrorAs(t, err, &publishErr)
+		require.Len(t, publishErr.Failed, 2, "only the two duplicates fail")
 		require.NoError(t, tx.commit(), "the transaction is still usable")
 		assert.ErrorIs(t, publish(key), settle.ErrDuplicate)
 		require.NoError(t, box.Publisher().Publish(ctx, settle.Message{To: "orders", Unique: key}), "without Tell, a duplicate is no error")
-		require.NoError(t, box.Publisher().Publish(ctx, settle.Message{To: "elsewhere", Unique: key}), "another destination has keys of its own")
+		require.NoError(t, box.Publisher().Publish(ctx, settle.Message{To: "elsewhere", Unique: key}), "another destination has separate keys")
 		assert.Equal(t, 5, sqltest.One[int](t, db.Database(), "SELECT count(*) FROM outbox"))
 
 		p := &fakePublisher{}
 		start(t, &outbox.Relay{Box: box, Publisher: p, Pause: time.Minute})
 		sent := p.await(t, 5)
-		assert.ErrorIs(t, publish(key), settle.ErrDuplicate, "it is sent and not processed")
+		assert.ErrorIs(t, publish(key), settle.ErrDuplicate, "the key is held until the message is processed")
 		for _, c := range sent {
 			d := &settle.Delivery{Headers: c.Headers, Attempt: 1}
 			ack := func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }
 			require.Equal(t, settle.Ack(), box.Middleware()(ack)(ctx, d))
 		}
-		require.NoError(t, publish(key), "it is processed")
+		require.NoError(t, publish(key), "processing releases the key")
 		assert.ErrorIs(t, publish(hour), settle.ErrDuplicate, "the hour is not over")
 
 		sqltest.OnePublisherWins(t, func() error { return publish(settle.Unique{Key: "of fifty"}) })
@@ -98,7 +98,8 @@ func TestUniqueKeys_TrailingSpaceIsNoDuplicate(t *testing.T) {
 	})
 }
 
-// Publish returns ErrDuplicate without waiting for the handler's transaction.
+// The key is held until MarkIn's transaction commits. Meanwhile Publish returns ErrDuplicate
+// without waiting for that transaction.
 func TestUniqueKeys_HeldUntilMarkInCommits(t *testing.T) {
 	onStores(t, []string{inPostgres, inMySQL, inMariaDB}, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
