@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -122,8 +123,8 @@ func (w *walk) destination(ctx context.Context, r *kgo.Record, l *deadletter.Let
 // substitute returns the topic that takes a redrive in place of the origin, or the origin itself. The
 // subscription's current setting overrides the one that the dead letter recorded.
 func (w *walk) substitute(ctx context.Context, r *kgo.Record, origin string) (string, error) {
-	if w.redriveTopic != "" && slices.Contains(w.origins, origin) && lastHeader(r, HeaderFor) == targetOf(w.group, origin) {
-		return w.redriveTopic, nil
+	if slices.Contains(w.origins, origin) && lastHeader(r, HeaderFor) == targetOf(w.group, origin) {
+		return cmp.Or(w.redriveTopic, origin), nil
 	}
 	recorded := lastHeader(r, headerRedriveTopic)
 	if checkTopicName(recorded) != "" {

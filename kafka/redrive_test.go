@@ -244,14 +244,17 @@ func TestRedriveTopic_FollowsTheCurrentSetting(t *testing.T) {
 	s := Subscription{Broker: c.broker(), Topic: c.topic(1), Group: "billing", RedriveTopic: c.topic(1)}
 	former := c.topic(1)
 	dead := c.topic(1)
-	for key, recorded := range map[string]string{"renamed": former, "deleted": uniqueName()} {
+	for key, recorded := range map[string]string{"renamed": former, "unset": former, "deleted": uniqueName()} {
 		r := keyedLetter(dead, s.Topic, key, []byte(key))
 		addText(r, headerRedriveTopic, recorded)
 		c.produce(r)
 	}
 	c.sendBack(s.DeadLetters(dead), deadletter.Filter{Key: "renamed"}, deadletter.Options{})
 	c.sendBack(s.Broker.DeadLetters(dead), deadletter.Filter{Key: "deleted"}, deadletter.Options{})
+	unset := s
+	unset.RedriveTopic = ""
+	c.sendBack(unset.DeadLetters(dead), deadletter.Filter{Key: "unset"}, deadletter.Options{})
 	assert.Equal(t, []string{"renamed"}, valuesOf(c.records(s.RedriveTopic)))
-	assert.Equal(t, []string{"deleted"}, valuesOf(c.records(s.Topic)))
+	assert.Equal(t, []string{"deleted", "unset"}, valuesOf(c.records(s.Topic)))
 	assert.Empty(t, c.records(former))
 }

@@ -61,13 +61,14 @@ func (w *deadWalk) reportRisk(ctx context.Context, d *delivery, l *deadletter.Le
 }
 
 // target returns the address of the subscription that dead-lettered l on its original topic. It is
-// empty if that subscription is unknown or gone, because no other would accept the copy.
+// empty if that subscription is unknown, gone or cannot be checked, because no other
+// would accept the copy.
 func (w *deadWalk) target(ctx context.Context, l *deadletter.Letter, origin string) (copyTarget, error) {
 	name := subscriptionOf(l.Source)
 	if name == "" {
 		return "", nil
 	}
-	q := question{topic: origin, subscription: name, assumed: true, warning: "pulsar: cannot check whether the original subscription exists"}
+	q := question{topic: origin, subscription: name, warning: "pulsar: redrive reaches every subscription: cannot check whether the original one exists"}
 	exists, err := w.ask(q, func() (bool, error) { return w.broker.subscribed(ctx, origin, name) })
 	if !exists {
 		return "", err

@@ -136,15 +136,17 @@ func TestDeadLetters_WorkWithDocumentedPermissions(t *testing.T) {
 
 	g.grantGuest(g.topic, "produce")
 	require.NoError(t, deadletter.SendBackEdited(testContext(t), g.letters, all[1].ID, deadletter.Edit{Body: []byte("fixed")}))
-	assert.Equal(t, 1, g.redrive(deadletter.Filter{}))
 	assert.Contains(t, log.String(), "cannot check whether the topic is compacted")
+	assert.Contains(t, log.String(), "redrive reaches every subscription")
+
+	g.grantGuest(g.topic, "produce", "consume")
+	assert.Equal(t, 1, g.redrive(deadletter.Filter{}))
 	copies, err := g.readAll(g.topic)
 	require.NoError(t, err)
 	require.Len(t, copies, 2)
 	origin, _ := fullName(g.topic)
-	for _, m := range copies {
-		assert.True(t, targetOf(subscriptionName, origin).matches(m.Properties()), "every subscription would receive %s", m.Payload())
-	}
+	assert.Empty(t, copies[0].Properties()[PropertyFor], "a copy for a subscription that may be gone would be lost")
+	assert.True(t, targetOf(subscriptionName, origin).matches(copies[1].Properties()), "only the original subscription receives it")
 }
 
 func TestDeadLetters_ReadingCreatesNoSubscriptionOnOtherPartitions(t *testing.T) {
