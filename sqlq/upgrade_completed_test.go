@@ -77,6 +77,27 @@ func TestProcessedAt_MigratedColumnIsRecognized(t *testing.T) {
 	})
 }
 
+func TestProcessedAt_ColumnAddedByHandIsRecognized(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, db *engine.Database) {
+		table := sqlq.Standard("jobs", "main")
+		sqltest.Create(t, db, table)
+		kind := map[string]string{"postgres": "timestamptz", "mysql": "DATETIME(6)", "sqlite": "INTEGER"}[db.Dialect.Name()]
+		sqltest.Exec(t, db, "ALTER TABLE jobs ADD COLUMN processed_at "+kind)
+		if db.Dialect.Name() == "mysql" {
+			sqltest.Exec(t, db, "CREATE INDEX by_hand ON jobs (queue, processed_at, retry_after)")
+		} else {
+			sqltest.Create(t, db, keeping("jobs"))
+		}
+		unaware := engine.NewQueue(db, table)
+		sqltest.Publish(t, unaware, "a")
+		sqltest.Exec(t, db, "UPDATE jobs SET processed_at = retry_after")
+
+		n, err := unaware.Len(t.Context())
+		require.NoError(t, err)
+		assert.Zero(t, n)
+	})
+}
+
 // applyStep runs a migration on one connection.
 func applyStep(t *testing.T, db *engine.Database, step sqlq.Migration) error {
 	conn, err := db.DB.Conn(t.Context())

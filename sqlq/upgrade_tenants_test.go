@@ -2,7 +2,9 @@ package sqlq_test
 
 import (
 	"context"
+	"crypto/rand"
 	"net/url"
+	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -43,7 +45,8 @@ func TestTenantPool_CallWithoutATenantUsesTheOnlyKnownTable(t *testing.T) {
 	db, err := postgres.Wrap(pool, postgres.Options{Logger: sqltest.Quiet})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
-	q := db.Queue(sqlq.Standard("jobs", "main"))
+	name := "jobs_" + strings.ToLower(rand.Text()) // other tests share the catalog
+	q := db.Queue(sqlq.Standard(name, "main"))
 	require.NoError(t, q.CreateTable(first))
 
 	sqltest.Publish(t, q, "a")
@@ -51,6 +54,12 @@ func TestTenantPool_CallWithoutATenantUsesTheOnlyKnownTable(t *testing.T) {
 	assert.Equal(t, []string{"a"}, sqltest.Drain(t, c, 1))
 	require.NoError(t, c.Close(t.Context()))
 	assert.ErrorContains(t, q.Publish(second, settle.Message{}), "no such table", "a tenant without the table")
+
+	_, err = pool.Exec(second, "CREATE TABLE "+name+" ()")
+	require.NoError(t, err)
+	assert.ErrorContains(t, q.Publish(t.Context(), settle.Message{}), "no such table", "no tenant, and a table that the pool has not used")
+	_, err = pool.Exec(second, "DROP TABLE "+name)
+	require.NoError(t, err)
 
 	require.NoError(t, q.CreateTable(second))
 	assert.ErrorContains(t, q.Publish(t.Context(), settle.Message{}), "no such table", "no tenant, and two tables")

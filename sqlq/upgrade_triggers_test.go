@@ -25,15 +25,27 @@ func TestPublish_TellsReroutedRowsFromDiscardedOnes(t *testing.T) {
 		CREATE TRIGGER route BEFORE INSERT ON jobs FOR EACH ROW EXECUTE FUNCTION route()`
 	trigger := func(store string) string { return strings.Replace(function, "STORE", store, 1) }
 	const insert = "INSERT INTO elsewhere VALUES (NEW.msg_key)"
+	const helper = "CREATE FUNCTION store(text) RETURNS void LANGUAGE sql AS 'INSERT INTO elsewhere VALUES ($1)'; "
+	audit := func(write string) string {
+		return `CREATE TABLE audit (k text);
+			CREATE FUNCTION note() RETURNS void LANGUAGE sql AS 'INSERT INTO audit VALUES (NULL)';
+			CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN ` + write + `; RETURN NEW; END $$;
+			CREATE TRIGGER audit BEFORE INSERT ON jobs FOR EACH ROW EXECUTE FUNCTION audit(); `
+	}
+	const sqliteTrigger = `CREATE TRIGGER route BEFORE INSERT ON jobs WHEN NEW.msg_key IN ('moved', 'odd') BEGIN
+		INSERT INTO elsewhere SELECT NEW.msg_key WHERE NEW.msg_key = 'moved'; SELECT RAISE(IGNORE); END`
 	for name, c := range map[string]struct{ kind, ddl string }{
-		"trigger":      {sqltest.Postgres, trigger(insert)},
-		"child tables": {sqltest.Postgres, "CREATE TABLE child () INHERITS (jobs); " + trigger(insert)},
-		"helper function": {sqltest.Postgres, "CREATE FUNCTION store(text) RETURNS void LANGUAGE sql AS 'INSERT INTO elsewhere VALUES ($1)'; " +
-			trigger("PERFORM store(NEW.msg_key)")},
+		"trigger":                           {sqltest.Postgres, trigger(insert)},
+		"child tables":                      {sqltest.Postgres, "CREATE TABLE child () INHERITS (jobs); " + trigger(insert)},
+		"helper function":                   {sqltest.Postgres, helper + trigger("PERFORM store(NEW.msg_key)")},
+		"view":                              {sqltest.Postgres, "CREATE VIEW front AS TABLE elsewhere; " + trigger("INSERT INTO front VALUES (NEW.msg_key)")},
+		"audit trigger":                     {sqltest.Postgres, audit("PERFORM note()") + trigger(insert)},
+		"audit trigger and helper function": {sqltest.Postgres, audit("INSERT INTO audit VALUES (NULL)") + helper + trigger("PERFORM store(NEW.msg_key)")},
 		"rules": {sqltest.Postgres, "CREATE RULE move AS ON INSERT TO jobs WHERE NEW.msg_key = 'moved' DO INSTEAD " + insert +
 			"; CREATE RULE discard AS ON INSERT TO jobs WHERE NEW.msg_key = 'odd' DO INSTEAD NOTHING"},
-		"sqlite": {sqltest.SQLite, `CREATE TRIGGER route BEFORE INSERT ON jobs WHEN NEW.msg_key IN ('moved', 'odd') BEGIN
-			INSERT INTO elsewhere SELECT NEW.msg_key WHERE NEW.msg_key = 'moved'; SELECT RAISE(IGNORE); END`},
+		"sqlite": {sqltest.SQLite, sqliteTrigger},
+		"sqlite with an audit trigger": {sqltest.SQLite, sqliteTrigger + `; CREATE TABLE audit (k text);
+			CREATE TRIGGER audit BEFORE INSERT ON jobs BEGIN INSERT INTO audit VALUES (NULL); END`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			db := open(t, c.kind)
@@ -66,14 +78,58 @@ func TestEnqueue_ReroutedByATriggerThatIsCreatedLater(t *testing.T) {
 			sqltest.Exec(t, db, "CREATE TABLE elsewhere (k text)")
 			sqltest.DiscardInserts(t, db, "jobs", "msg_key", "INSERT INTO elsewhere VALUES (NEW.id);")
 
-			for _, id := range []string{"first", "second"} {
-				receipts, err := q.Enqueue(t.Context(), settle.Message{ID: id, Key: "odd"})
-				require.NoError(t, err)
-				assert.Equal(t, []sqlq.Receipt{{ID: id}}, receipts)
-			}
+			_, err := q.Enqueue(t.Context(), settle.Message{ID: "first", Key: "odd"})
+			require.ErrorIs(t, err, settle.ErrUnconfirmed)
+			receipts, err := q.Enqueue(t.Context(), settle.Message{ID: "second", Key: "odd"})
+			require.NoError(t, err)
+			assert.Equal(t, []sqlq.Receipt{{ID: "second"}}, receipts)
 			assert.Equal(t, 2, sqltest.One[int](t, db, "SELECT count(*) FROM elsewhere"))
 		})
 	}
+}
+
+func TestPublish_DiscardedByATriggerThatIsCreatedLater(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ kind, table, instead string }{
+		"perform":     {sqltest.Postgres, "CREATE TABLE other (k text)", "PERFORM 1;"},
+		"child table": {sqltest.Postgres, "CREATE TABLE child () INHERITS (jobs)", ""},
+		"sqlite":      {sqltest.SQLite, "CREATE TABLE other (k text)", "INSERT INTO other SELECT 1 WHERE false;"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			db := open(t, c.kind)
+			db.Logger = sqltest.Quiet
+			q := sqltest.Create(t, db, sqlq.Standard("jobs", "main"))
+			sqltest.Exec(t, db, c.table)
+			sqltest.Publish(t, q, "before the trigger")
+			sqltest.DiscardInserts(t, db, "jobs", "msg_key", c.instead)
+
+			require.ErrorIs(t, q.Publish(t.Context(), settle.Message{Key: "odd"}), settle.ErrUnconfirmed)
+			err := q.Publish(t.Context(), settle.Message{Key: "odd"})
+			assert.True(t, settle.IsPermanent(err), "%v", err)
+		})
+	}
+}
+
+func TestPublish_IgnoresWritesThatATriggerRollsBack(t *testing.T) {
+	t.Parallel()
+	db := open(t, sqltest.Postgres)
+	db.Logger = sqltest.Quiet
+	q := sqltest.Create(t, db, sqlq.Standard("jobs", "main"))
+	sqltest.Exec(t, db, `CREATE TABLE elsewhere (k text UNIQUE);
+		CREATE FUNCTION route() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+			INSERT INTO elsewhere VALUES (NEW.msg_key);
+			RETURN NULL;
+		EXCEPTION WHEN unique_violation THEN RETURN NULL; END $$;
+		CREATE TRIGGER route BEFORE INSERT ON jobs FOR EACH ROW EXECUTE FUNCTION route()`)
+
+	require.NoError(t, q.Publish(t.Context(), settle.Message{Key: "a"}))
+	err := q.Publish(t.Context(), settle.Message{Key: "a"})
+	assert.True(t, settle.IsPermanent(err), "%v", err)
+
+	errs := settle.PublishErrors(q.Publish(t.Context(), settle.Message{Key: "b"}, settle.Message{Key: "b"}), 2)
+	assert.NoError(t, errs[0])
+	assert.ErrorIs(t, errs[1], settle.ErrUnconfirmed)
+	assert.Equal(t, 2, sqltest.One[int](t, db, "SELECT count(*) FROM elsewhere"))
 }
 
 // countingTx counts the statements of a transaction's batches.

@@ -212,15 +212,19 @@ const longTexts = 2000
 // An INSERT can succeed without inserting: the unique key may be taken, or a trigger, rule or
 // conflict clause may silently suppress the row.
 
+var (
+	errNewTrigger = fmt.Errorf("%w: a newly created trigger or rule has either discarded the row or stored it elsewhere; "+
+		"roll back if possible, and retry", settle.ErrUnconfirmed)
+	errMaybeRolledBack = fmt.Errorf("%w: the exception handler of a trigger may have discarded the row; "+
+		"publish one message per transaction, or set Table.Reroutes", settle.ErrUnconfirmed)
+)
+
 // reportResults sets the results of messages that were not inserted although nothing failed. It
 // returns those that must be inserted again.
 func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows []outgoing) (again []outgoing) {
 	var asked, reroutes, discarded bool
-	rerouted := func(o *outgoing) bool {
-		if in.rules.ChildInserts != "" {
-			return o.written > 0
-		}
-		if !asked { // the trigger is new, or its rows cannot be counted
+	hasNewTrigger := func() bool {
+		if !asked && in.rules.ChildInserts == "" {
 			asked = true
 			reroutes = q.warnIfReroutes(ctx, ex, in.layout)
 		}
@@ -243,7 +247,7 @@ func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows 
 			o.fail(settle.Permanent(fmt.Errorf("%s: Message.ID or another unique value conflicts with an existing row", q.name)))
 		case o.found == OnceKeptOut && o.Unique != nil && o.Unique.Waiting: // a trigger may have discarded the update
 			o.fail(settle.Permanent(fmt.Errorf("%s: publishing: %w", q.name, schema.KeptOut(in.layout.Name))))
-		case o.found == OnceThere || !in.lacks || rerouted(o):
+		case o.found == OnceThere || !in.lacks || in.uncounted || o.written > 0 && !o.unsure:
 			if o.Unique == nil {
 				o.found = OnceDone
 			}
@@ -251,6 +255,11 @@ func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows 
 			if o.tell {
 				o.fail(fmt.Errorf("%s: key %q: %w", q.name, o.Unique.Key, settle.ErrDuplicate))
 			}
+		case o.unsure:
+			o.fail(fmt.Errorf("%s: publishing: %w", q.name, errMaybeRolledBack))
+		case hasNewTrigger():
+			q.forget()
+			o.fail(fmt.Errorf("%s: publishing: %w", q.name, errNewTrigger))
 		case o.found == schema.OnceUnseen && o.runs < MaxOnce:
 			again = append(again, *o)
 		default:
@@ -258,7 +267,7 @@ func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows 
 			o.fail(settle.Permanent(fmt.Errorf("%s: publishing: %w; if it stores the row elsewhere, set Table.Reroutes", q.name, schema.KeptOut(in.layout.Name))))
 		}
 	}
-	if (reroutes || discarded) && (in.rules.Rows > 0 || in.layout.Old()) { // the table may have gained a trigger or child tables
+	if discarded && (in.rules.Rows > 0 || in.layout.Old()) { // the table may have gained a trigger or child tables
 		q.forget()
 	}
 	return again
@@ -289,15 +298,33 @@ func (o *outgoing) noted(s Step, lacks bool) Step {
 }
 
 // countWritten adds a step that adds the counter of [SetRules].ChildInserts, times sign, to
-// o.written.
+// o.written. It runs before the INSERT with the sign -1, and after it with 1.
 func (o *outgoing) countWritten(in *inserts, steps []Step, sign int64) []Step {
 	if in.rules.ChildInserts == "" || !in.lacks {
 		return steps
 	}
-	return append(steps, Step{SQL: in.rules.ChildInserts, Rows: func(rows Rows) error {
+	steps = append(steps, Step{SQL: in.rules.ChildInserts, Rows: func(rows Rows) error {
 		var n int64
 		err := driver.ScanOne(rows, &n)
 		o.written += sign * n
 		return err
 	}})
+	switch {
+	case in.rules.ChildLocks == "":
+		return steps
+	case sign < 0:
+		return append(steps, Step{SQL: in.rules.ChildLocks, Rows: func(rows Rows) error { return driver.ScanOne(rows, &o.locks) }})
+	}
+	return append(steps, Step{SQL: in.rules.ChildLocks, Rows: o.checkRollback})
+}
+
+// checkRollback reads [SetRules].ChildLocks after the INSERT, and finds out whether its writes were kept.
+func (o *outgoing) checkRollback(rows Rows) error {
+	var locks int64
+	err := driver.ScanOne(rows, &locks)
+	if locks == 0 {
+		o.written = 0
+	}
+	o.unsure = o.written > 0 && locks == o.locks
+	return err
 }

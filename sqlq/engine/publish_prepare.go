@@ -21,6 +21,7 @@ type inserts struct {
 	keyless   error                   // why unique keys are unsupported
 	fragility Fragility               // of a caller's transaction
 	lacks     bool                    // an INSERT that reports no row has lost its message
+	uncounted bool                    // a trigger or rule may reroute rows, and they cannot be counted
 	guards    guards                  // of once
 
 	columns [schema.RoleCount]Column // the zero value where the table has none
@@ -87,8 +88,9 @@ func (q *Queue) readInserts(ctx context.Context, db Execer) (*inserts, error) {
 	if in.rules, err = consume.ReadSetRules(ctx, q.db, db, l); err != nil {
 		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the table's triggers and rules: %w", err))
 	}
-	if in.lacks && in.rules.ChildInserts != "" {
-		q.warnIfReroutes(ctx, db, l)
+	if in.lacks && in.rules.Rows == 0 {
+		reroutes := q.warnIfReroutes(ctx, db, l)
+		in.uncounted = reroutes && in.rules.ChildInserts == ""
 	}
 	if in.fragility != Fragile { // no trigger, constraint or custom index can make a row wait
 		in.rules.LockTimeout = ""

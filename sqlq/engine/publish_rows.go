@@ -21,6 +21,8 @@ type outgoing struct {
 	runs  int    // number of insert attempts
 
 	written int64 // the rows that its INSERT has written; see [SetRules].ChildInserts
+	locks   int64 // [SetRules].ChildLocks before its INSERT
+	unsure  bool  // a trigger may have rolled the written rows back
 
 	single bool  // the row must not be part of a set
 	probes bool  // see [KeyGuards]

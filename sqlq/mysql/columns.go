@@ -10,17 +10,28 @@ import (
 
 // This file reads the indexes, constraints, triggers and privileges that involve a column.
 
-// HasIndexOn reports whether one index has all the columns.
+// HasIndexOn reports whether one index has all the columns. Every index implies the primary key.
 func (dialect) HasIndexOn(ctx context.Context, ex engine.Execer, l *engine.Layout, columns ...string) (bool, error) {
 	all, err := indexesOf(ctx, ex, l.Place(), l.Name)
+	var primary []foundColumn
+	if len(all) > 0 && all[0].name == "PRIMARY" {
+		primary = all[0].columns
+	}
 	return slices.ContainsFunc(all, func(x foundIndex) bool {
+		has := slices.Concat(x.columns, primary)
 		for _, name := range columns {
-			if !slices.ContainsFunc(x.columns, func(c foundColumn) bool { return c.name == name }) {
+			if !slices.ContainsFunc(has, func(c foundColumn) bool { return c.name == name }) {
 				return false
 			}
 		}
 		return true
 	}), err
+}
+
+// HasPurgeIndex returns false. CreateTable adds no index to an existing table, and an index without a
+// condition may be the application's own.
+func (dialect) HasPurgeIndex(context.Context, engine.Execer, *engine.Layout, string) (bool, error) {
+	return false, nil
 }
 
 // restrictedSQL returns a row if the user may not update a column, or if a trigger that signals errors

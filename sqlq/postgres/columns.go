@@ -21,6 +21,18 @@ func (dialect) HasIndexOn(ctx context.Context, ex engine.Execer, l *engine.Layou
 	return n > 0, err
 }
 
+// purgeIndexSQL counts the indexes of table $1 with the name $2 that hold the rows in which column $3 is set.
+const purgeIndexSQL = `
+	SELECT count(*) FROM pg_index AS i JOIN pg_class AS x ON x.oid = i.indexrelid
+	WHERE i.indrelid = to_regclass($1::text) AND x.relname = $2::text::name
+		AND pg_get_expr(i.indpred, i.indrelid) = format('(%I IS NOT NULL)', $3::text)`
+
+// HasPurgeIndex reports whether the table has the index that CreateTable adds for the column.
+func (dialect) HasPurgeIndex(ctx context.Context, ex engine.Execer, l *engine.Layout, column string) (bool, error) {
+	n, err := queryCount(ctx, ex, purgeIndexSQL, l.Ref(), indexName(l.Name, "processed"), column)
+	return n > 0, err
+}
+
 // restrictedSQL returns 1 if an update of column $2 of table $1 may be rejected.
 const restrictedSQL = `
 	SELECT count(*) FROM pg_attribute AS a WHERE a.attrelid = to_regclass($1::text) AND a.attname = $2::text AND (

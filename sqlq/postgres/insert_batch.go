@@ -43,7 +43,7 @@ func (d dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layou
 		return rules, nil
 	}
 	rules.Limit = "each message needs its own INSERT, because a BEFORE INSERT trigger or a rule could discard rows"
-	rules.ChildInserts, err = rerouteCounter(ctx, db, l)
+	err = countReroutes(ctx, db, l, &rules)
 	return rules, err
 }
 

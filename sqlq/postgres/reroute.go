@@ -24,38 +24,90 @@ func rerouters(l *engine.Layout) string {
 
 // Missing implements engine.Dialect.
 func (dialect) Missing(l *engine.Layout) string {
-	return fmt.Sprintf("SELECT 1 WHERE %s AND NOT EXISTS (%s)", childless(literal(l.Ref())), rerouters(l))
+	return fmt.Sprintf("SELECT 1 WHERE (%s OR %s) AND NOT EXISTS (%s)", childless(literal(l.Ref())), keepsRows(l), rerouters(l))
 }
 
-// rerouteCounter returns the query of [engine.SetRules].ChildInserts. It is empty if the table reroutes
-// no rows, or if the statistics would miss them: they are turned off, or the rows go to another server.
-func rerouteCounter(ctx context.Context, db engine.Execer, l *engine.Layout) (string, error) {
-	table := literal(l.Ref())
-	relatives := family("to_regclass(" + table + ")")
-	text := fmt.Sprintf(`WITH rerouters AS (%s),
-			words AS (SELECT regexp_split_to_table(lower(body), %s) AS word FROM rerouters),
-			named AS (SELECT relkind FROM pg_class WHERE relkind IN ('r', 'p', 'f') AND oid <> ALL (%s) AND lower(relname) IN (SELECT word FROM words))
-		SELECT NOT %s, EXISTS (SELECT FROM rerouters), EXISTS (SELECT FROM named),
-			current_setting('track_counts')::bool AND NOT EXISTS (SELECT FROM named WHERE relkind = 'f') AND NOT EXISTS (SELECT FROM words WHERE word LIKE 'dblink%%')`,
-		rerouters(l), literal(`\W+`), relatives, childless(table))
+// Patterns for the text of a trigger.
+const (
+	// writeTarget captures the table of an INSERT, MERGE or UPDATE.
+	writeTarget = `\m(?:into|update)\s+(?:[\w"]+\.)?"?(\w+)`
+	// silentHandler matches an exception handler that neither stores the row nor raises an error.
+	silentHandler = `\mexception\s+(when\s.*;\s*)?when\s[^;]+\sthen\s+((raise\s+(debug|log|info|notice|warning)|perform)\s[^;]*;\s*)*(return\s+null|null|end)\M`
+)
+
+// routes describes where the triggers and rules of a table may store its rows.
+type routes struct {
+	children  bool   // the table has inheritance children
+	reroutes  bool   // a trigger or rule can replace an INSERT with another write
+	countable bool   // statistics are on, and the rows stay on this server
+	indirect  bool   // rows may reach tables that the text does not name
+	rollsBack bool   // an exception handler may undo a write and discard the row
+	named     string // an array of the names of the other tables that the text names
+	audited   string // an array of the names of the tables that only other triggers and rules write
+}
+
+// readRoutes reads the routes of a table from the text of its triggers and rules.
+func readRoutes(ctx context.Context, db engine.Execer, l *engine.Layout) (routes, error) {
+	table := "to_regclass(" + literal(l.Ref()) + ")"
+	text := fmt.Sprintf(`WITH rerouters AS (%[1]s),
+			words AS (SELECT regexp_split_to_table(lower(body), %[2]s) AS word FROM rerouters
+				UNION SELECT lower((regexp_matches(body, '"([^"]+)"', 'g'))[1]) FROM rerouters),
+			named AS (SELECT oid, relname, relkind, relnamespace, relhasrules FROM pg_class
+				WHERE relkind IN ('r', 'p', 'f', 'v') AND oid <> ALL (%[3]s) AND lower(relname) IN (SELECT word FROM words)),
+			others AS (SELECT p.prosrc AS body FROM pg_trigger AS t JOIN pg_proc AS p ON p.oid = t.tgfoid WHERE t.tgrelid = %[4]s AND t.tgtype & 4 <> 0
+				UNION ALL SELECT pg_get_ruledef(oid) FROM pg_rewrite WHERE ev_class = %[4]s AND ev_type = '3')
+		SELECT NOT %[5]s,
+			EXISTS (SELECT FROM rerouters),
+			current_setting('track_counts')::bool AND NOT EXISTS (SELECT FROM named WHERE relkind = 'f') AND NOT EXISTS (SELECT FROM words WHERE word LIKE 'dblink%%'),
+			EXISTS (SELECT FROM words WHERE word IN ('execute', 'perform', 'call')) OR EXISTS (SELECT FROM named AS n
+				WHERE (pg_table_is_visible(n.oid) OR n.relnamespace IN (SELECT oid FROM pg_namespace WHERE lower(nspname) IN (SELECT word FROM words)))
+					AND (n.relhasrules OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid = n.oid AND tgtype & 7 = 7))),
+			EXISTS (SELECT FROM rerouters WHERE regexp_replace(body, '--.*', '', 'gn') ~* %[6]s),
+			ARRAY(SELECT DISTINCT relname FROM named)::text,
+			ARRAY(SELECT (regexp_matches(lower(body), %[7]s, 'g'))[1] FROM others
+				EXCEPT SELECT word FROM words EXCEPT SELECT relname::text COLLATE "default" FROM pg_class WHERE oid = ANY (%[3]s))::text`,
+		rerouters(l), literal(`\W+`), family(table), table, childless(literal(l.Ref())), literal(silentHandler), literal(writeTarget))
+	var r routes
 	rows, err := db.Query(ctx, text)
 	if err != nil {
-		return "", err
+		return r, err
 	}
-	var children, reroutes, namesOthers, counted bool
 	if rows.Next() {
-		err = rows.Scan(&children, &reroutes, &namesOthers, &counted)
+		err = rows.Scan(&r.children, &r.reroutes, &r.countable, &r.indirect, &r.rollsBack, &r.named, &r.audited)
 	}
-	if err := errors.Join(err, rows.Err(), rows.Close()); err != nil {
-		return "", err
+	return r, errors.Join(err, rows.Err(), rows.Close())
+}
+
+// destinations returns an array of the oids of the tables that may receive the rows of table.
+func (r routes) destinations(table string) string {
+	byName := func(names string) string {
+		return family("unnest(ARRAY(SELECT oid FROM pg_class WHERE relname = ANY (CAST(" + literal(names) + " AS name[]))))")
 	}
-	const counter = "SELECT CAST(sum(pg_stat_get_xact_tuples_inserted(oid) + pg_stat_get_xact_tuples_updated(oid)) AS bigint) FROM "
+	namesOthers := r.named != "{}"
 	switch {
-	case !counted:
-	case children && !namesOthers:
-		return counter + "unnest(" + relatives + ") AS oid", nil
-	case reroutes:
-		return counter + "pg_class WHERE relkind = 'r'", nil
+	case r.children && !namesOthers:
+		return family(table)
+	case namesOthers && !r.indirect:
+		return family(table) + " || " + byName(r.named)
 	}
-	return "", nil
+	return "ARRAY(SELECT oid FROM pg_class WHERE relkind = 'r' AND oid <> ALL (" + byName(r.audited) + "))"
+}
+
+// countReroutes sets ChildInserts and ChildLocks in rules. It leaves them empty if the table reroutes no
+// rows, or if the statistics would miss them.
+func countReroutes(ctx context.Context, db engine.Execer, l *engine.Layout, rules *engine.SetRules) error {
+	r, err := readRoutes(ctx, db, l)
+	if err != nil {
+		return err
+	}
+	if !r.countable || !r.children && !r.reroutes {
+		return nil
+	}
+	table := "to_regclass(" + literal(l.Ref()) + ")"
+	tables := r.destinations(table)
+	rules.ChildInserts = "SELECT CAST(sum(pg_stat_get_xact_tuples_inserted(oid) + pg_stat_get_xact_tuples_updated(oid)) AS bigint) FROM unnest(" + tables + ") AS oid"
+	if r.rollsBack {
+		rules.ChildLocks = fmt.Sprintf("SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock' AND relation <> %s AND relation = ANY (%s)", table, tables)
+	}
+	return nil
 }

@@ -143,6 +143,14 @@ func (dialect) HasDefaultPath(ctx context.Context, ex engine.Execer) (bool, erro
 	return n > 0, err
 }
 
+// IsOnlyTable reports whether schema has the database's only non-temporary table of that name.
+func (dialect) IsOnlyTable(ctx context.Context, ex engine.Execer, schema, table string) (bool, error) {
+	n, err := queryCount(ctx, ex, `SELECT count(*) FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = c.relnamespace
+		WHERE c.relname = $2::text::name AND c.relkind IN ('r', 'p') AND c.relpersistence <> 't'
+		HAVING bool_and(n.nspname = $1::text::name)`, schema, table)
+	return n == 1, err
+}
+
 // IndexNameTaken reports whether a relation other than an index of t has the name of i.
 func (d dialect) IndexNameTaken(ctx context.Context, ex engine.Execer, t *engine.Table, i *engine.Index) (bool, error) {
 	// The index's table is compared by name, in the statement's snapshot. to_regclass reads the

@@ -34,6 +34,15 @@ func (dialect) HasIndexOn(ctx context.Context, ex engine.Execer, l *engine.Layou
 	}), err
 }
 
+// HasPurgeIndex reports whether the table has the index that CreateTable adds for the column.
+func (dialect) HasPurgeIndex(ctx context.Context, ex engine.Execer, l *engine.Layout, column string) (bool, error) {
+	indexes, err := definitionsOf(ctx, ex, l, "index")
+	unquote := strings.NewReplacer("`", "", `"`, "")
+	return slices.ContainsFunc(indexes, func(ddl string) bool {
+		return mentions(ddl, l.Name+"_processed") && strings.HasSuffix(unquote.Replace(ddl), " WHERE "+column+" IS NOT NULL")
+	}), err
+}
+
 // RestrictsUpdate reports whether a constraint or a trigger may reject an update of the column.
 func (dialect) RestrictsUpdate(ctx context.Context, ex engine.Execer, l *engine.Layout, column string) (bool, error) {
 	table, err := definitionsOf(ctx, ex, l, "table")

@@ -35,11 +35,14 @@ func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout)
 	} else {
 		rules.Limit = "each message needs its own INSERT, because a trigger or an ON CONFLICT clause could discard rows"
 	}
-	if rerouted {
-		rules.ChildInserts = "SELECT total_changes()"
-	}
 	rules.IDs = rowid && strings.EqualFold(l.Column(engine.RoleID).Type, "INTEGER")
-	return rules, errors.Join(err, rows.Err(), rows.Close())
+	if err := errors.Join(err, rows.Err(), rows.Close()); err != nil {
+		return rules, err
+	}
+	if rerouted {
+		rules.ChildInserts, err = rerouteCounter(ctx, db, l)
+	}
+	return rules, err
 }
 
 // CompileSet implements engine.SetDialect.

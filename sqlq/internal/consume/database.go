@@ -50,7 +50,7 @@ type Database struct {
 	Logger *slog.Logger
 
 	homes       sync.Map // from the name of a table without a schema to the schema it is bound to
-	tenants     sync.Map // like homes, if sessions vary; the schema is empty once there are several
+	tenants     sync.Map // like homes, if sessions vary; the schema in which each table was last found
 	reported    sync.Map // what Logger reports only once
 	pollers     tablePollers
 	unannounced atomic.Int64 // when a poll last found a row without a notification, in Unix nanoseconds

@@ -103,13 +103,11 @@ func (c dbCatalog) SchemaOf(ctx context.Context, ex driver.Execer, schema, table
 }
 
 // orOnlyTenant returns home, the schema in which a session has found a table. If the session has found
-// none and selects no tenant, it returns the only schema in which the pool has found the table so far.
-// A process that serves one tenant then works with any context.
+// none and selects no tenant, it returns the schema in which the pool has found the table before, provided
+// that no other schema has such a table. A database with one tenant then works with any context.
 func (db *Database) orOnlyTenant(ctx context.Context, ex driver.Execer, table, home string) (string, error) {
 	if home != "" {
-		if first, _ := db.tenants.LoadOrStore(table, home); first != home && first != "" {
-			db.tenants.Store(table, "")
-		}
+		db.tenants.Store(table, home)
 		return home, nil
 	}
 	known, _ := db.tenants.Load(table)
@@ -121,8 +119,11 @@ func (db *Database) orOnlyTenant(ctx context.Context, ex driver.Execer, table, h
 	if unset, err := d.HasDefaultPath(ctx, ex); err != nil || !unset {
 		return "", err
 	}
+	if alone, err := d.IsOnlyTable(ctx, ex, only, table); err != nil || !alone {
+		return "", err
+	}
 	WarnOnce(db, schema.QuotedName(db.Dialect, only, table), "the context selects no tenant; using the only known table",
-		"hint", "set Table.Schema, or pass the tenant in the context; such calls fail once the pool has served a second tenant")
+		"hint", "set Table.Schema, or pass the tenant in the context; such calls fail once a second schema has the table")
 	return only, nil
 }
 

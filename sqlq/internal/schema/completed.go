@@ -135,8 +135,8 @@ type unnamedColumn struct {
 }
 
 // findProcessedAt returns the name of the table's [unnamedColumn], or "". An application may have a
-// column of that name too. The column is settle's if the table has the job record, or a claim index
-// that involves the column, as every release creates it.
+// column of that name too. The column is settle's if the table has the job record, a claim index
+// that involves the column, or settle's index for purges.
 func (l *Layout) findProcessedAt(ctx context.Context, ex driver.Execer) (string, error) {
 	preset := sqlq.Jobs("", "")
 	c, ok := l.found[preset.ProcessedAt]
@@ -153,7 +153,11 @@ func (l *Layout) findProcessedAt(ctx context.Context, ex driver.Execer) (string,
 	if !ok {
 		return "", nil
 	}
-	if indexed, err := d.HasIndexOn(ctx, ex, l, c.Name, l.RetryAfter, l.ID); err != nil || !indexed {
+	indexed, err := d.HasIndexOn(ctx, ex, l, c.Name, l.RetryAfter, l.ID)
+	if err == nil && !indexed {
+		indexed, err = d.HasPurgeIndex(ctx, ex, l, c.Name)
+	}
+	if err != nil || !indexed {
 		return "", err
 	}
 	return c.Name, nil

@@ -216,6 +216,9 @@ type PathChecker interface {
 type DefaultPathChecker interface {
 	// HasDefaultPath reports whether the session's settings select no particular schema.
 	HasDefaultPath(ctx context.Context, ex driver.Execer) (bool, error)
+	// IsOnlyTable reports whether schema has the table, and no other schema has one of that name.
+	// Temporary tables do not count.
+	IsOnlyTable(ctx context.Context, ex driver.Execer, schema, table string) (bool, error)
 }
 
 // ConditionalDDL adds a column or an index unless it exists. Without it, the first migration creates
@@ -249,6 +252,9 @@ type TimeShifter interface {
 type ColumnInspector interface {
 	// HasIndexOn reports whether one index involves all the columns, in its key or in its condition.
 	HasIndexOn(ctx context.Context, ex driver.Execer, l *Layout, columns ...string) (bool, error)
+	// HasPurgeIndex reports whether the table has the index that CreateTable adds for a ProcessedAt
+	// column, with its name and its condition.
+	HasPurgeIndex(ctx context.Context, ex driver.Execer, l *Layout, column string) (bool, error)
 	// RestrictsUpdate reports whether the database may reject an update of the column: the user lacks
 	// the privilege, or a CHECK constraint or a trigger that raises errors refers to the column.
 	RestrictsUpdate(ctx context.Context, ex driver.Execer, l *Layout, column string) (bool, error)

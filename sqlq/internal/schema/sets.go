@@ -32,6 +32,10 @@ type SetRules struct {
 	// tables that a trigger or rule may reroute rows to. It shows that a row was stored although its
 	// INSERT reported none. Without it, [Dialect.Missing] decides.
 	ChildInserts string
+	// ChildLocks is set if ChildInserts may include writes that a trigger has rolled back. It is a query
+	// for the number of those tables that the transaction has locked for writing. A rollback releases
+	// the locks that it covers, so a new lock shows that a write was kept.
+	ChildLocks string
 }
 
 // RowOverhead is added to the size of a row's values, for its numbers and its SQL.
