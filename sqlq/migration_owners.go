@@ -68,6 +68,51 @@ func (m Migrations) supersede(index object) bool {
 	})
 }
 
+// verification returns a step that verifies the indexes that steps add to a shared table, or nil if
+// the steps already do. The step that usually follows an index may have been removed as a duplicate.
+//
+// The result must not depend on later arguments, because a step that has been applied cannot disappear.
+func (o owners) verification(steps Migrations, position int) Migrations {
+	var last Migration
+	var checks []string
+	for i, m := range steps {
+		if !o.shares(m, position) || !m.acceptsInvalidIndex() || steps[i+1:].run(m.step.Verify) {
+			continue
+		}
+		last = m
+		checks = append(checks, m.step.Verify)
+	}
+	if checks == nil {
+		return nil
+	}
+	script := migration.Script{Up: checks}
+	m := newMigration(migration.Step{
+		Version: migration.VerifyVersion,
+		Name:    last.Name + "_check",
+		Table:   last.step.Table,
+		Changes: []migration.Change{{Plain: script, Resumable: script}},
+	})
+	m.addedAfter = last.addedAfter
+	return Migrations{m}
+}
+
+// acceptsInvalidIndex reports whether [Migration.singleUp] succeeds if the step's index is invalid.
+func (m *Migration) acceptsInvalidIndex() bool {
+	if !m.hasOriginalUp() || m.step.Verify == "" {
+		return false
+	}
+	conditional := m.step.Changes[0].Undo != nil
+	return conditional || m.step.Verified
+}
+
+// run reports whether the resumable Up of one of the steps has a statement.
+func (m Migrations) run(statement string) bool {
+	return slices.ContainsFunc(m, func(s Migration) bool {
+		up, _ := s.Resumable()
+		return slices.Contains(up, statement)
+	})
+}
+
 // restrict removes the changes to objects of other arguments from a step, and gives its argument the
 // new objects. The caller passes the steps of a set in the order of their versions.
 func (o owners) restrict(m *Migration, position int) {

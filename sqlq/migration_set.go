@@ -72,13 +72,22 @@ type migrationSet struct {
 	baselines map[string]int // the generation of each table's baseline
 }
 
-// add numbers the steps of an argument, and appends those that no earlier argument has.
-func (s *migrationSet) add(steps Migrations, position int) error {
+// newSteps returns the steps of an argument that no earlier argument has.
+func (s *migrationSet) newSteps(steps Migrations, position int) Migrations {
+	var all Migrations
 	for _, m := range s.owners.register(steps, position) {
 		if slices.ContainsFunc(s.seen, func(had Migration) bool { return had.Version == m.Version && slices.Equal(had.Up, m.Up) }) {
 			continue
 		}
 		s.seen = append(s.seen, Migrations{m}.withoutBaselines()...)
+		all = append(all, m)
+	}
+	return append(all, s.owners.verification(all, position)...)
+}
+
+// add numbers the new steps of an argument, and appends them.
+func (s *migrationSet) add(steps Migrations, position int) error {
+	for _, m := range s.newSteps(steps, position) {
 		generation := m.Version
 		if m.addedAfter != nil {
 			if *m.addedAfter/setBase != 1 {

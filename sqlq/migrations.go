@@ -54,7 +54,8 @@ func (m *Migration) hasOriginalDown() bool {
 //
 // Send the statements one at a time on one connection. Run them in a transaction unless the step is
 // Alone. On SQLite, a step that adds or drops a column relies on that transaction, so record the
-// step in it.
+// step in it. On the other databases, the step marks its columns with a comment, and fails if one of
+// them exists without that comment.
 func (m *Migration) Resumable() (up, down []string) {
 	up = m.Up
 	down = m.Down
@@ -110,7 +111,8 @@ func (m *Migration) Files(t Tool) []File {
 }
 
 // singleUp returns the Up of an Alone step as one statement. The resumable build accepts an existing
-// index even if it is invalid, so it is used only if a later step checks the index.
+// index even if it is invalid, so it is used only if a later step checks the index. The Up of a
+// conditional step accepts one too, because a valid index may precede that step.
 func (m *Migration) singleUp() []string {
 	if !m.hasOriginalUp() || !m.step.Verified {
 		return m.Up

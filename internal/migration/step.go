@@ -8,6 +8,13 @@ var Export func(Step) any
 // TableObject is the [Change.Object] of the table itself.
 const TableObject = "table"
 
+// ColumnMark is the comment on a column that a resumable step has added. It is stored in databases,
+// so it never changes.
+const ColumnMark = "added by a settle migration"
+
+// VerifyVersion numbers the step that verifies the indexes of a queue that joins a table in a set.
+const VerifyVersion = 20
+
 // Script holds the statements that apply and revert something.
 type Script struct{ Up, Down []string }
 
@@ -40,7 +47,10 @@ type Step struct {
 	Objects []string
 	// Indexes build the indexes of a step that creates the table, if the table is already in use.
 	Indexes []Step
-	// Verified reports whether a later step rebuilds this step's index if it is invalid.
+	// Verify is a statement that rebuilds this step's index if it is invalid. It is empty if the step
+	// cannot leave an invalid index.
+	Verify string
+	// Verified reports whether a later step runs Verify.
 	Verified bool
 	// Baseline creates the table as it is after this step. It is nil if a column still lacks its
 	// index.

@@ -7,12 +7,15 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/settlemq/settle/internal/migration"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
 // This file alters a live table. Statements name their algorithm, so that the server rejects a change
 // that would block the table. Each still waits for the open transactions on the table, and other
 // statements queue behind it.
+
+const instant = ", ALGORITHM=INSTANT"
 
 // AddColumn implements engine.Dialect. Existing rows get a constant or NULL instead of a computed
 // default, which would make the server rebuild the table.
@@ -21,7 +24,7 @@ func (d dialect) AddColumn(t *engine.Table, r engine.Role) []string {
 	if computed && strings.Contains(as, "NOT NULL") {
 		as += " DEFAULT '2000-01-01'"
 	}
-	all := []string{t.AddColumnSQL(d, r, as) + ", ALGORITHM=INSTANT"}
+	all := []string{t.AddColumnSQL(d, r, as) + instant}
 	if computed {
 		all = append(all, fmt.Sprintf("ALTER TABLE %s ALTER COLUMN %s SET DEFAULT (%s", engine.QuotedName(d, t.Schema, t.Name), quote(t.ColumnName(r)), filled))
 	}
@@ -97,6 +100,29 @@ func (d dialect) EnsureColumn(t *engine.Table, r engine.Role) []string {
 	return append(either(columnExists(t, r), doNothing, add[0]), add[1:]...)
 }
 
+// RejectUnmarkedColumn fails if a column exists that no migration has marked. A prepared statement
+// cannot raise an error, so it adds the column again, which reports "Duplicate column name".
+func (d dialect) RejectUnmarkedColumn(t *engine.Table, r engine.Role) []string {
+	unmarked := columnExists(t, r) + " AND NOT " + columnIsMarked(t, r)
+	return either(unmarked, d.AddColumn(t, r)[0], doNothing)
+}
+
+// AddMarkedColumn adds a column with its mark, unless an earlier run has done so.
+func (d dialect) AddMarkedColumn(t *engine.Table, r engine.Role) []string {
+	add := d.AddColumn(t, r)
+	marked := strings.TrimSuffix(add[0], instant) + " COMMENT " + literal(migration.ColumnMark) + instant
+	return append(eitherLiteral(columnIsMarked(t, r), literal(doNothing), readableLiteral(marked)), add[1:]...)
+}
+
+// readableLiteral is like literal, but doubles quotes instead of encoding the text, so that a
+// migration file can be reviewed.
+func readableLiteral(text string) string {
+	if !needsNoEscape(strings.ReplaceAll(text, "'", "")) {
+		return literal(text)
+	}
+	return "'" + strings.ReplaceAll(text, "'", "''") + "'"
+}
+
 // RemoveColumn drops a column if it exists.
 func (d dialect) RemoveColumn(t *engine.Table, r engine.Role) []string {
 	drop := fmt.Sprintf("ALTER TABLE %s DROP COLUMN %s", engine.QuotedName(d, t.Schema, t.Name), quote(t.ColumnName(r)))
@@ -124,26 +150,35 @@ const doNothing = "DO 0"
 // either returns statements that run one of two statements, depending on a condition. MySQL has no IF
 // EXISTS or IF NOT EXISTS for columns and indexes.
 func either(condition, then, otherwise string) []string {
+	return eitherLiteral(condition, literal(then), literal(otherwise))
+}
+
+// eitherLiteral is like either, for statements that are already string literals.
+func eitherLiteral(condition, then, otherwise string) []string {
 	return []string{
-		fmt.Sprintf("SET @settle_ddl = IF(%s, %s, %s)", condition, literal(then), literal(otherwise)),
+		fmt.Sprintf("SET @settle_ddl = IF(%s, %s, %s)", condition, then, otherwise),
 		"PREPARE settle_ddl FROM @settle_ddl", "EXECUTE settle_ddl", "DEALLOCATE PREPARE settle_ddl",
 	}
 }
 
 func columnExists(t *engine.Table, r engine.Role) string {
-	return listed(t, "COLUMNS", "COLUMN_NAME", t.ColumnName(r))
+	return listed(t, "COLUMNS", "COLUMN_NAME = "+literal(t.ColumnName(r)))
+}
+
+func columnIsMarked(t *engine.Table, r engine.Role) string {
+	return listed(t, "COLUMNS", "COLUMN_NAME = "+literal(t.ColumnName(r))+" AND COLUMN_COMMENT = "+literal(migration.ColumnMark))
 }
 
 func indexExists(t *engine.Table, i *engine.Index) string {
-	return listed(t, "STATISTICS", "INDEX_NAME", indexName(t.Name, i.Suffix))
+	return listed(t, "STATISTICS", "INDEX_NAME = "+literal(indexName(t.Name, i.Suffix)))
 }
 
-// listed returns the condition that a view of information_schema lists the name for the table.
-func listed(t *engine.Table, view, column, name string) string {
+// listed returns the condition that a view of information_schema has a matching row for the table.
+func listed(t *engine.Table, view, match string) string {
 	database := "DATABASE()"
 	if t.Schema != "" {
 		database = literal(t.Schema)
 	}
-	return fmt.Sprintf("EXISTS (SELECT 1 FROM information_schema.%s WHERE TABLE_SCHEMA = %s AND TABLE_NAME = %s AND %s = %s)",
-		view, database, literal(t.Name), column, literal(name))
+	return fmt.Sprintf("EXISTS (SELECT 1 FROM information_schema.%s WHERE TABLE_SCHEMA = %s AND TABLE_NAME = %s AND %s)",
+		view, database, literal(t.Name), match)
 }

@@ -10,8 +10,8 @@ import (
 )
 
 var (
-	_ schema.ResumableDDL  = dialect{}
-	_ schema.ColumnRemover = dialect{}
+	_ schema.ResumableDDL = dialect{}
+	_ schema.ColumnMarker = dialect{}
 )
 
 func TestMigrations(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/settlemq/settle/internal/migration"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -80,6 +81,29 @@ func (d dialect) EnsureColumn(t *engine.Table, r engine.Role) []string {
 	return []string{strings.Replace(d.AddColumn(t, r)[0], add, add+"IF NOT EXISTS ", 1)}
 }
 
+// RejectUnmarkedColumn fails if a column exists that no migration has marked.
+func (d dialect) RejectUnmarkedColumn(t *engine.Table, r engine.Role) []string {
+	message := fmt.Sprintf("column %s already exists in table %s, and this migration did not add it: rename the column if it is your application's, or record the migration as applied if Diff returns nothing",
+		quote(t.ColumnName(r)), engine.QuotedName(d, t.Schema, t.Name))
+	unmarked := columnExists(t, r, "IS DISTINCT FROM")
+	return []string{doIf(unmarked, "RAISE duplicate_column USING MESSAGE = "+literal(message))}
+}
+
+// AddMarkedColumn adds a column with its mark, unless an earlier run has done so.
+func (d dialect) AddMarkedColumn(t *engine.Table, r engine.Role) []string {
+	mark := fmt.Sprintf("COMMENT ON COLUMN %s.%s IS %s", engine.QuotedName(d, t.Schema, t.Name), quote(t.ColumnName(r)), literal(migration.ColumnMark))
+	marked := columnExists(t, r, "=")
+	return []string{doIf("NOT "+marked, d.AddColumn(t, r)[0]+"; "+mark)}
+}
+
+// columnExists returns the condition that a column exists, and that comparing its comment to the mark
+// with the operator is true.
+func columnExists(t *engine.Table, r engine.Role, operator string) string {
+	table := engine.QuotedName(dialect{}, t.Schema, t.Name)
+	return fmt.Sprintf("EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(%s) AND attname = %s AND col_description(attrelid, attnum) %s %s)",
+		literal(table), literal(t.ColumnName(r)), operator, literal(migration.ColumnMark))
+}
+
 // RemoveColumn drops a column if it exists.
 func (d dialect) RemoveColumn(t *engine.Table, r engine.Role) []string {
 	return []string{fmt.Sprintf("ALTER TABLE %s DROP COLUMN IF EXISTS %s", engine.QuotedName(d, t.Schema, t.Name), quote(t.ColumnName(r)))}
@@ -123,12 +147,18 @@ func (d dialect) VerifyIndex(t *engine.Table, i *engine.Index) string {
 		literal(table), maxBlockingRebuild, literal(message), index))
 }
 
-// ifInvalid returns a statement that runs PL/pgSQL code if an index of the table is invalid. Its
-// semicolons are escaped, because the multi-statement mode of golang-migrate splits a file at each one.
+// ifInvalid returns a statement that runs PL/pgSQL code if an index of the table is invalid.
 func ifInvalid(t *engine.Table, i *engine.Index, code string) string {
 	table := engine.QuotedName(dialect{}, t.Schema, t.Name)
-	block := fmt.Sprintf("BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(%s) AND indrelid = to_regclass(%s) AND NOT indisvalid) THEN %s; END IF; END",
-		literal(qualifiedIndex(t, i)), literal(table), code)
+	invalid := fmt.Sprintf("EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(%s) AND indrelid = to_regclass(%s) AND NOT indisvalid)",
+		literal(qualifiedIndex(t, i)), literal(table))
+	return doIf(invalid, code)
+}
+
+// doIf returns a statement that runs PL/pgSQL code if a condition is true. Its semicolons are escaped,
+// because the multi-statement mode of golang-migrate splits a file at each one.
+func doIf(condition, code string) string {
+	block := fmt.Sprintf("BEGIN IF %s THEN %s; END IF; END", condition, code)
 	return "DO E'" + strings.NewReplacer(`\`, `\\`, "'", "''", ";", `\073`).Replace(block) + "'"
 }
 

@@ -14,7 +14,7 @@ import (
 
 var (
 	_ schema.ResumableDDL  = dialect{}
-	_ schema.ColumnRemover = dialect{}
+	_ schema.ColumnMarker  = dialect{}
 	_ schema.IndexRepairer = dialect{}
 )
 

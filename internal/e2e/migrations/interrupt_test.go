@@ -210,7 +210,11 @@ func TestTools_ResumeAPartialStepOnMySQL(t *testing.T) {
 				h := newHome(t, kind)
 				all := h.queue(jobsTable).Migrations()
 				require.NoError(t, h.up(format, h.db, all[:12]))
-				require.NoError(t, h.session(all[12].Up[:1], false))
+				up, _ := all[12].Resumable()
+				second := slices.IndexFunc(up, func(text string) bool {
+					return strings.Contains(text, "ADD COLUMN `history`") && strings.Contains(text, " COMMENT ")
+				})
+				require.NoError(t, h.session(up[:second], false))
 
 				release := h.holdTable()
 				err := h.up(format, h.withLockTimeout(), all)

@@ -94,7 +94,7 @@ func TestCombine_KeepsTheReleasedVersionsOfAnAddedQueue(t *testing.T) {
 	for _, step := range all.After(11600116) {
 		versions = append(versions, step.Version)
 	}
-	assert.Equal(t, []int{11600201, 11600207, 11600208, 11600211, 11900219}, versions)
+	assert.Equal(t, []int{11600201, 11600207, 11600208, 11600211, 11900219, 12000220}, versions)
 }
 
 func TestGoose_MigratesFromSeveralReplicasWithItsLocker(t *testing.T) {

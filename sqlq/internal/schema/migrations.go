@@ -15,7 +15,7 @@ import (
 // and no version number is stored.
 
 // addedColumns lists the roles added after the first version of the standard tables. Append a new
-// role with the next free number, which is above those of sharedIndexVersions. Released migrations
+// role with the next free number, which is above [migration.VerifyVersion]. Released migrations
 // never change; the files in testdata/migrations pin them.
 var addedColumns = []struct {
 	role    Role

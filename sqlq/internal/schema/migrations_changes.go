@@ -20,10 +20,14 @@ type ResumableDDL interface {
 	IndexName(t *Table, i *Index) string
 }
 
-// ColumnRemover is for a database whose column migrations can be repeated. Without it, they rely on
-// the transaction of the migration tool.
-type ColumnRemover interface {
-	ConditionalDDL
+// ColumnMarker is for a database whose column migrations can be repeated. Without it, they rely on
+// the transaction of the migration tool. The comment [migration.ColumnMark] distinguishes the column
+// of an earlier run from an application's column of the same name.
+type ColumnMarker interface {
+	// RejectUnmarkedColumn fails if the column of a role exists without the mark.
+	RejectUnmarkedColumn(t *Table, r Role) []string
+	// AddMarkedColumn adds the column and its mark atomically, unless the marked column exists.
+	AddMarkedColumn(t *Table, r Role) []string
 	// RemoveColumn drops the column of a role. It does nothing if the column is missing.
 	RemoveColumn(t *Table, r Role) []string
 }
@@ -77,15 +81,25 @@ func (p *plan) requireColumns() string {
 	return fmt.Sprintf("SELECT %s FROM %s AS t WHERE 1 = 0", strings.Join(columns, ", "), p.quotedTable())
 }
 
-// addColumn returns the change that adds the column of a role.
+// checkColumn returns the change that fails if the application has a column with the role's name.
+func (p *plan) checkColumn(r Role) migration.Change {
+	c := migration.Change{Object: columnObject(p.table, r)}
+	if ddl, ok := p.dialect.(ColumnMarker); ok {
+		c.Resumable.Up = ddl.RejectUnmarkedColumn(p.table, r)
+	}
+	return c
+}
+
+// addColumn returns the change that adds the column of a role. Its Down also drops an unmarked column,
+// because CreateTable, a baseline and the plain SQL write no mark.
 func (p *plan) addColumn(r Role) migration.Change {
 	t := p.table
 	d := p.dialect
 	drop := fmt.Sprintf("ALTER TABLE %s DROP COLUMN %s", p.quotedTable(), d.Quote(t.ColumnName(r)))
 	plain := migration.Script{Up: d.AddColumn(t, r), Down: []string{drop}}
 	c := migration.Change{Object: columnObject(t, r), Plain: plain, Resumable: plain}
-	if ddl, ok := d.(ColumnRemover); ok {
-		c.Resumable = migration.Script{Up: ddl.EnsureColumn(t, r), Down: ddl.RemoveColumn(t, r)}
+	if ddl, ok := d.(ColumnMarker); ok {
+		c.Resumable = migration.Script{Up: ddl.AddMarkedColumn(t, r), Down: ddl.RemoveColumn(t, r)}
 	}
 	return c
 }

@@ -76,6 +76,9 @@ func (p *plan) add(s migration.Step) {
 func (p *plan) indexStep(version int, what string, c indexChange) migration.Step {
 	s := p.step(version, what+"_index", c.Change)
 	s.Alone = c.alone
+	if repairer, ok := p.dialect.(IndexRepairer); ok && c.alone {
+		s.Verify = repairer.VerifyIndex(p.table, c.index)
+	}
 	return s
 }
 
@@ -106,6 +109,7 @@ func (p *plan) create(version int) {
 // index that they need.
 func (p *plan) addColumns(version int, roles ...Role) {
 	before := p.current.allIndexes()
+	var checks []migration.Change // they run first, because MySQL cannot roll back a step
 	var changes []migration.Change
 	name := ""
 	for _, r := range roles {
@@ -120,13 +124,14 @@ func (p *plan) addColumns(version int, roles ...Role) {
 		if tuner, ok := p.dialect.(RecordTuner); ok && r == RoleFinalState {
 			changes = append(changes, p.tuneForRecord(tuner))
 		}
+		checks = append(checks, p.checkColumn(r))
 		changes = append(changes, p.addColumn(r))
 		*p.current.names()[r] = column
 	}
 	if len(changes) == 0 {
 		return
 	}
-	p.add(p.step(version, name, changes...))
+	p.add(p.step(version, name, slices.Concat(checks, changes)...))
 	for _, i := range p.current.allIndexes() {
 		if !slices.ContainsFunc(before, func(b Index) bool { return b.Suffix == i.Suffix }) {
 			version++

@@ -18,7 +18,15 @@ DROP TABLE IF EXISTS `jobs`;
 
 -- 00002_jobs_created_at.sql
 -- +goose Up
-SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'created_at'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `created_at` DATETIME(6), ALGORITHM=INSTANT');
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'created_at') AND NOT EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'created_at' AND COLUMN_COMMENT = 'added by a settle migration'), 'ALTER TABLE `jobs` ADD COLUMN `created_at` DATETIME(6), ALGORITHM=INSTANT', 'DO 0');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
+
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'created_at' AND COLUMN_COMMENT = 'added by a settle migration'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `created_at` DATETIME(6) COMMENT ''added by a settle migration'', ALGORITHM=INSTANT');
 
 PREPARE settle_ddl FROM @settle_ddl;
 
@@ -39,7 +47,15 @@ DEALLOCATE PREPARE settle_ddl;
 
 -- 00003_jobs_unique_key.sql
 -- +goose Up
-SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'unique_key'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `unique_key` VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin, ALGORITHM=INSTANT');
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'unique_key') AND NOT EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'unique_key' AND COLUMN_COMMENT = 'added by a settle migration'), 'ALTER TABLE `jobs` ADD COLUMN `unique_key` VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin, ALGORITHM=INSTANT', 'DO 0');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
+
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'unique_key' AND COLUMN_COMMENT = 'added by a settle migration'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `unique_key` VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin COMMENT ''added by a settle migration'', ALGORITHM=INSTANT');
 
 PREPARE settle_ddl FROM @settle_ddl;
 
@@ -77,7 +93,15 @@ DEALLOCATE PREPARE settle_ddl;
 
 -- 00005_jobs_expires_at.sql
 -- +goose Up
-SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'expires_at'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `expires_at` DATETIME(6), ALGORITHM=INSTANT');
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'expires_at') AND NOT EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'expires_at' AND COLUMN_COMMENT = 'added by a settle migration'), 'ALTER TABLE `jobs` ADD COLUMN `expires_at` DATETIME(6), ALGORITHM=INSTANT', 'DO 0');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
+
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'expires_at' AND COLUMN_COMMENT = 'added by a settle migration'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `expires_at` DATETIME(6) COMMENT ''added by a settle migration'', ALGORITHM=INSTANT');
 
 PREPARE settle_ddl FROM @settle_ddl;
 
@@ -96,7 +120,15 @@ DEALLOCATE PREPARE settle_ddl;
 
 -- 00006_jobs_snoozes.sql
 -- +goose Up
-SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'snoozes'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `snoozes` INT NOT NULL DEFAULT 0, ALGORITHM=INSTANT');
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'snoozes') AND NOT EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'snoozes' AND COLUMN_COMMENT = 'added by a settle migration'), 'ALTER TABLE `jobs` ADD COLUMN `snoozes` INT NOT NULL DEFAULT 0, ALGORITHM=INSTANT', 'DO 0');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
+
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'snoozes' AND COLUMN_COMMENT = 'added by a settle migration'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `snoozes` INT NOT NULL DEFAULT 0 COMMENT ''added by a settle migration'', ALGORITHM=INSTANT');
 
 PREPARE settle_ddl FROM @settle_ddl;
 
@@ -201,7 +233,7 @@ SELECT 1;
 
 -- 00013_jobs_record.sql
 -- +goose Up
-SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'final_state'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `final_state` VARCHAR(16) CHARACTER SET utf8mb4, ALGORITHM=INSTANT');
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'final_state') AND NOT EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'final_state' AND COLUMN_COMMENT = 'added by a settle migration'), 'ALTER TABLE `jobs` ADD COLUMN `final_state` VARCHAR(16) CHARACTER SET utf8mb4, ALGORITHM=INSTANT', 'DO 0');
 
 PREPARE settle_ddl FROM @settle_ddl;
 
@@ -209,7 +241,7 @@ EXECUTE settle_ddl;
 
 DEALLOCATE PREPARE settle_ddl;
 
-SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'history'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `history` TEXT CHARACTER SET utf8mb4, ALGORITHM=INSTANT');
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'history') AND NOT EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'history' AND COLUMN_COMMENT = 'added by a settle migration'), 'ALTER TABLE `jobs` ADD COLUMN `history` TEXT CHARACTER SET utf8mb4, ALGORITHM=INSTANT', 'DO 0');
 
 PREPARE settle_ddl FROM @settle_ddl;
 
@@ -217,7 +249,7 @@ EXECUTE settle_ddl;
 
 DEALLOCATE PREPARE settle_ddl;
 
-SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'result'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `result` MEDIUMTEXT CHARACTER SET utf8mb4, ALGORITHM=INSTANT');
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'result') AND NOT EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'result' AND COLUMN_COMMENT = 'added by a settle migration'), 'ALTER TABLE `jobs` ADD COLUMN `result` MEDIUMTEXT CHARACTER SET utf8mb4, ALGORITHM=INSTANT', 'DO 0');
 
 PREPARE settle_ddl FROM @settle_ddl;
 
@@ -225,7 +257,39 @@ EXECUTE settle_ddl;
 
 DEALLOCATE PREPARE settle_ddl;
 
-SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'progress'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `progress` TEXT CHARACTER SET utf8mb4, ALGORITHM=INSTANT');
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'progress') AND NOT EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'progress' AND COLUMN_COMMENT = 'added by a settle migration'), 'ALTER TABLE `jobs` ADD COLUMN `progress` TEXT CHARACTER SET utf8mb4, ALGORITHM=INSTANT', 'DO 0');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
+
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'final_state' AND COLUMN_COMMENT = 'added by a settle migration'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `final_state` VARCHAR(16) CHARACTER SET utf8mb4 COMMENT ''added by a settle migration'', ALGORITHM=INSTANT');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
+
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'history' AND COLUMN_COMMENT = 'added by a settle migration'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `history` TEXT CHARACTER SET utf8mb4 COMMENT ''added by a settle migration'', ALGORITHM=INSTANT');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
+
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'result' AND COLUMN_COMMENT = 'added by a settle migration'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `result` MEDIUMTEXT CHARACTER SET utf8mb4 COMMENT ''added by a settle migration'', ALGORITHM=INSTANT');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
+
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'progress' AND COLUMN_COMMENT = 'added by a settle migration'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `progress` TEXT CHARACTER SET utf8mb4 COMMENT ''added by a settle migration'', ALGORITHM=INSTANT');
 
 PREPARE settle_ddl FROM @settle_ddl;
 
@@ -268,7 +332,15 @@ DEALLOCATE PREPARE settle_ddl;
 
 -- 00014_jobs_steps.sql
 -- +goose Up
-SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'steps'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `steps` MEDIUMTEXT CHARACTER SET utf8mb4, ALGORITHM=INSTANT');
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'steps') AND NOT EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'steps' AND COLUMN_COMMENT = 'added by a settle migration'), 'ALTER TABLE `jobs` ADD COLUMN `steps` MEDIUMTEXT CHARACTER SET utf8mb4, ALGORITHM=INSTANT', 'DO 0');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
+
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'steps' AND COLUMN_COMMENT = 'added by a settle migration'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `steps` MEDIUMTEXT CHARACTER SET utf8mb4 COMMENT ''added by a settle migration'', ALGORITHM=INSTANT');
 
 PREPARE settle_ddl FROM @settle_ddl;
 
@@ -287,7 +359,15 @@ DEALLOCATE PREPARE settle_ddl;
 
 -- 00015_jobs_batch_id.sql
 -- +goose Up
-SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'batch_id'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `batch_id` VARCHAR(64) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin, ALGORITHM=INSTANT');
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'batch_id') AND NOT EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'batch_id' AND COLUMN_COMMENT = 'added by a settle migration'), 'ALTER TABLE `jobs` ADD COLUMN `batch_id` VARCHAR(64) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin, ALGORITHM=INSTANT', 'DO 0');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
+
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs' AND COLUMN_NAME = 'batch_id' AND COLUMN_COMMENT = 'added by a settle migration'), 'DO 0', 'ALTER TABLE `jobs` ADD COLUMN `batch_id` VARCHAR(64) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin COMMENT ''added by a settle migration'', ALGORITHM=INSTANT');
 
 PREPARE settle_ddl FROM @settle_ddl;
 

@@ -19,14 +19,18 @@ DROP TABLE IF EXISTS "jobs";
 
 -- 00002_jobs_created_at.sql
 -- +goose Up
-ALTER TABLE "jobs" ADD COLUMN IF NOT EXISTS "created_at" timestamptz, ALTER COLUMN "created_at" SET DEFAULT statement_timestamp();
+DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''created_at'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "created_at" already exists in table "jobs", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
+
+DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''created_at'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "jobs" ADD COLUMN "created_at" timestamptz, ALTER COLUMN "created_at" SET DEFAULT statement_timestamp()\073 COMMENT ON COLUMN "jobs"."created_at" IS ''added by a settle migration''\073 END IF\073 END';
 
 -- +goose Down
 ALTER TABLE "jobs" DROP COLUMN IF EXISTS "created_at";
 
 -- 00003_jobs_unique_key.sql
 -- +goose Up
-ALTER TABLE "jobs" ADD COLUMN IF NOT EXISTS "unique_key" text;
+DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''unique_key'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "unique_key" already exists in table "jobs", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
+
+DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''unique_key'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "jobs" ADD COLUMN "unique_key" text\073 COMMENT ON COLUMN "jobs"."unique_key" IS ''added by a settle migration''\073 END IF\073 END';
 
 -- +goose Down
 ALTER TABLE "jobs" DROP COLUMN IF EXISTS "unique_key";
@@ -45,14 +49,18 @@ DROP INDEX CONCURRENTLY IF EXISTS "jobs_unique";
 -- +goose Up
 DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"jobs_unique"'') AND indrelid = to_regclass(''"jobs"'') AND NOT indisvalid) THEN IF pg_relation_size(''"jobs"'') > 33554432 THEN RAISE USING MESSAGE = ''index "jobs_unique" is invalid because its build was interrupted: run REINDEX INDEX CONCURRENTLY "jobs_unique" and repeat this migration''\073 END IF\073 REINDEX INDEX "jobs_unique"\073 END IF\073 END';
 
-ALTER TABLE "jobs" ADD COLUMN IF NOT EXISTS "expires_at" timestamptz;
+DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''expires_at'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "expires_at" already exists in table "jobs", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
+
+DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''expires_at'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "jobs" ADD COLUMN "expires_at" timestamptz\073 COMMENT ON COLUMN "jobs"."expires_at" IS ''added by a settle migration''\073 END IF\073 END';
 
 -- +goose Down
 ALTER TABLE "jobs" DROP COLUMN IF EXISTS "expires_at";
 
 -- 00006_jobs_snoozes.sql
 -- +goose Up
-ALTER TABLE "jobs" ADD COLUMN IF NOT EXISTS "snoozes" integer NOT NULL DEFAULT 0;
+DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''snoozes'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "snoozes" already exists in table "jobs", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
+
+DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''snoozes'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "jobs" ADD COLUMN "snoozes" integer NOT NULL DEFAULT 0\073 COMMENT ON COLUMN "jobs"."snoozes" IS ''added by a settle migration''\073 END IF\073 END';
 
 -- +goose Down
 ALTER TABLE "jobs" DROP COLUMN IF EXISTS "snoozes";
@@ -118,15 +126,23 @@ DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"job
 -- +goose Up
 DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"jobs_claim_waiting_priority"'') AND indrelid = to_regclass(''"jobs"'') AND NOT indisvalid) THEN IF pg_relation_size(''"jobs"'') > 33554432 THEN RAISE USING MESSAGE = ''index "jobs_claim_waiting_priority" is invalid because its build was interrupted: run REINDEX INDEX CONCURRENTLY "jobs_claim_waiting_priority" and repeat this migration''\073 END IF\073 REINDEX INDEX "jobs_claim_waiting_priority"\073 END IF\073 END';
 
+DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''final_state'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "final_state" already exists in table "jobs", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
+
+DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''history'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "history" already exists in table "jobs", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
+
+DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''result'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "result" already exists in table "jobs", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
+
+DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''progress'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "progress" already exists in table "jobs", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
+
 ALTER TABLE "jobs" SET (fillfactor = 40);
 
-ALTER TABLE "jobs" ADD COLUMN IF NOT EXISTS "final_state" text;
+DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''final_state'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "jobs" ADD COLUMN "final_state" text\073 COMMENT ON COLUMN "jobs"."final_state" IS ''added by a settle migration''\073 END IF\073 END';
 
-ALTER TABLE "jobs" ADD COLUMN IF NOT EXISTS "history" text;
+DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''history'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "jobs" ADD COLUMN "history" text\073 COMMENT ON COLUMN "jobs"."history" IS ''added by a settle migration''\073 END IF\073 END';
 
-ALTER TABLE "jobs" ADD COLUMN IF NOT EXISTS "result" text;
+DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''result'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "jobs" ADD COLUMN "result" text\073 COMMENT ON COLUMN "jobs"."result" IS ''added by a settle migration''\073 END IF\073 END';
 
-ALTER TABLE "jobs" ADD COLUMN IF NOT EXISTS "progress" text;
+DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''progress'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "jobs" ADD COLUMN "progress" text\073 COMMENT ON COLUMN "jobs"."progress" IS ''added by a settle migration''\073 END IF\073 END';
 
 -- +goose Down
 ALTER TABLE "jobs" SET (fillfactor = 70);
@@ -141,14 +157,18 @@ ALTER TABLE "jobs" DROP COLUMN IF EXISTS "progress";
 
 -- 00014_jobs_steps.sql
 -- +goose Up
-ALTER TABLE "jobs" ADD COLUMN IF NOT EXISTS "steps" text;
+DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''steps'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "steps" already exists in table "jobs", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
+
+DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''steps'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "jobs" ADD COLUMN "steps" text\073 COMMENT ON COLUMN "jobs"."steps" IS ''added by a settle migration''\073 END IF\073 END';
 
 -- +goose Down
 ALTER TABLE "jobs" DROP COLUMN IF EXISTS "steps";
 
 -- 00015_jobs_batch_id.sql
 -- +goose Up
-ALTER TABLE "jobs" ADD COLUMN IF NOT EXISTS "batch_id" text;
+DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''batch_id'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "batch_id" already exists in table "jobs", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
+
+DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''batch_id'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "jobs" ADD COLUMN "batch_id" text\073 COMMENT ON COLUMN "jobs"."batch_id" IS ''added by a settle migration''\073 END IF\073 END';
 
 -- +goose Down
 ALTER TABLE "jobs" DROP COLUMN IF EXISTS "batch_id";

@@ -34,7 +34,15 @@ DROP TABLE IF EXISTS `outbox_relay`;
 
 -- 00003_outbox_relay_unique_key.sql
 -- +goose Up
-SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND COLUMN_NAME = 'unique_key'), 'DO 0', 'ALTER TABLE `outbox_relay` ADD COLUMN `unique_key` VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin, ALGORITHM=INSTANT');
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND COLUMN_NAME = 'unique_key') AND NOT EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND COLUMN_NAME = 'unique_key' AND COLUMN_COMMENT = 'added by a settle migration'), 'ALTER TABLE `outbox_relay` ADD COLUMN `unique_key` VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin, ALGORITHM=INSTANT', 'DO 0');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
+
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND COLUMN_NAME = 'unique_key' AND COLUMN_COMMENT = 'added by a settle migration'), 'DO 0', 'ALTER TABLE `outbox_relay` ADD COLUMN `unique_key` VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin COMMENT ''added by a settle migration'', ALGORITHM=INSTANT');
 
 PREPARE settle_ddl FROM @settle_ddl;
 
@@ -72,7 +80,15 @@ DEALLOCATE PREPARE settle_ddl;
 
 -- 00005_outbox_relay_expires_at.sql
 -- +goose Up
-SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND COLUMN_NAME = 'expires_at'), 'DO 0', 'ALTER TABLE `outbox_relay` ADD COLUMN `expires_at` DATETIME(6), ALGORITHM=INSTANT');
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND COLUMN_NAME = 'expires_at') AND NOT EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND COLUMN_NAME = 'expires_at' AND COLUMN_COMMENT = 'added by a settle migration'), 'ALTER TABLE `outbox_relay` ADD COLUMN `expires_at` DATETIME(6), ALGORITHM=INSTANT', 'DO 0');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
+
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND COLUMN_NAME = 'expires_at' AND COLUMN_COMMENT = 'added by a settle migration'), 'DO 0', 'ALTER TABLE `outbox_relay` ADD COLUMN `expires_at` DATETIME(6) COMMENT ''added by a settle migration'', ALGORITHM=INSTANT');
 
 PREPARE settle_ddl FROM @settle_ddl;
 

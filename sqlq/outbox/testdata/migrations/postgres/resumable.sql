@@ -39,7 +39,9 @@ DROP TABLE IF EXISTS "outbox_relay";
 
 -- 00003_outbox_relay_unique_key.sql
 -- +goose Up
-ALTER TABLE "outbox_relay" ADD COLUMN IF NOT EXISTS "unique_key" text;
+DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"outbox_relay"'') AND attname = ''unique_key'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "unique_key" already exists in table "outbox_relay", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
+
+DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"outbox_relay"'') AND attname = ''unique_key'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "outbox_relay" ADD COLUMN "unique_key" text\073 COMMENT ON COLUMN "outbox_relay"."unique_key" IS ''added by a settle migration''\073 END IF\073 END';
 
 -- +goose Down
 ALTER TABLE "outbox_relay" DROP COLUMN IF EXISTS "unique_key";
@@ -58,7 +60,9 @@ DROP INDEX CONCURRENTLY IF EXISTS "outbox_relay_unique";
 -- +goose Up
 DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"outbox_relay_unique"'') AND indrelid = to_regclass(''"outbox_relay"'') AND NOT indisvalid) THEN IF pg_relation_size(''"outbox_relay"'') > 33554432 THEN RAISE USING MESSAGE = ''index "outbox_relay_unique" is invalid because its build was interrupted: run REINDEX INDEX CONCURRENTLY "outbox_relay_unique" and repeat this migration''\073 END IF\073 REINDEX INDEX "outbox_relay_unique"\073 END IF\073 END';
 
-ALTER TABLE "outbox_relay" ADD COLUMN IF NOT EXISTS "expires_at" timestamptz;
+DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"outbox_relay"'') AND attname = ''expires_at'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "expires_at" already exists in table "outbox_relay", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
+
+DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"outbox_relay"'') AND attname = ''expires_at'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "outbox_relay" ADD COLUMN "expires_at" timestamptz\073 COMMENT ON COLUMN "outbox_relay"."expires_at" IS ''added by a settle migration''\073 END IF\073 END';
 
 -- +goose Down
 ALTER TABLE "outbox_relay" DROP COLUMN IF EXISTS "expires_at";
