@@ -58,12 +58,20 @@ type Database struct {
 
 // Through calls publish through the Middleware.
 func (db *Database) Through(ctx context.Context, to settle.Place, msgs []settle.Message, publish func(context.Context, []settle.Message) error) error {
-	if len(db.Middleware) == 0 || len(msgs) == 0 {
+	if len(db.Middleware) == 0 || len(msgs) == 0 || ctx.Value(withoutMiddlewareKey{}) != nil {
 		return publish(ctx, msgs)
 	}
 	return settle.PublishThrough(settle.WithServer(ctx, db.Server), db.Middleware, to, msgs, func(ctx context.Context, _ settle.Place, msgs []settle.Message) error {
 		return publish(ctx, msgs)
 	})
+}
+
+type withoutMiddlewareKey struct{}
+
+// WithoutMiddleware returns a context for publishing messages that have already passed
+// [Database.Through].
+func WithoutMiddleware(ctx context.Context) context.Context {
+	return context.WithValue(ctx, withoutMiddlewareKey{}, true)
 }
 
 // observe passes a non-nil error to OnError.
