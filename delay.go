@@ -278,6 +278,7 @@ func isSettleFinal(err error) bool {
 func (s *session) park(d *Delivery) {
 	for one := d; one != nil; one = one.state.next {
 		s.freeLane(one)
+		one.freeCrashSlot()
 	}
 	parked := s.setWait(d, waitParked)
 	if !s.parked.add(d, parkBackoff(d.state.settleFailures)) { // the session is closed

@@ -40,6 +40,9 @@ type Delivery struct {
 	// Snoozes is how often handlers have snoozed the message; see [Snooze]. It is always 0 if the
 	// backend cannot store the count.
 	Snoozes int
+	// Crashes is how often the message was interrupted since a handler last finished with it. A lost
+	// connection or lease can count too. It is always 0 without Options.MaxCrashes.
+	Crashes int
 
 	state deliveryState
 }
@@ -154,6 +157,7 @@ type deliveryState struct {
 	wait           waitKind     // guarded by session.waitMu
 	predecided     bool         // the verdict was set on receipt; the handler is skipped
 	lanePanicked   bool         // Options.Lane panicked with verdict.Cause; the handler is skipped
+	crashSlot      bool         // it holds one of processSlots
 	unfinished     bool         // the drain ended before the handler or the settlement
 }
 

@@ -15,8 +15,13 @@ var (
 	ErrNoEvent = errors.New("settle: unknown event or invalid event arguments")
 
 	// ErrTooManyAttempts is the cause of a dead letter that arrived with an attempt number above
-	// MaxAttempts and did not reach the handler. Crashes during earlier attempts lead to this.
+	// MaxAttempts and did not reach the handler. Crashes during earlier attempts lead to this,
+	// unless Options.MaxCrashes is set.
 	ErrTooManyAttempts = errors.New("settle: the message exceeded MaxAttempts")
+
+	// ErrCrashed is the cause of a dead letter whose handler kept ending the process. See
+	// [Options].MaxCrashes.
+	ErrCrashed = errors.New("settle: the message crashed its process")
 
 	// ErrExpired is the cause of a drop when the message expired before a handler started. See
 	// [Message].Expires.

@@ -101,6 +101,9 @@ const (
 	NoticeReceiving
 	// NoticeRemoved reports that Subscription.Remove has drained the subscription. It is its last notice.
 	NoticeRemoved
+	// NoticeSuspect reports that the handler is about to get a Delivery that at least two crashes have
+	// interrupted. See [Options].MaxCrashes.
+	NoticeSuspect
 )
 
 var noticeWords = [...]string{
@@ -111,6 +114,7 @@ var noticeWords = [...]string{
 	NoticeWeakened: "weakened", NoticeDrained: "drained",
 	NoticeRefused: "refused", NoticePaused: "paused", NoticeParkedFull: "parked full",
 	NoticeCancelled: "cancelled", NoticeReceiving: "receives go well again", NoticeRemoved: "removed",
+	NoticeSuspect: "suspect",
 }
 
 func (k NoticeKind) String() string {
@@ -304,6 +308,7 @@ var noticeMessages = map[NoticeKind]string{
 	NoticeParkedFull:   "too many parked messages",
 	NoticeReceiving:    "receiving recovered",
 	NoticeRemoved:      "subscription removed",
+	NoticeSuspect:      "handling a message suspected of crashing the process",
 }
 
 const deadLetterHint = "set Options.DeadLetter, unless the queue has its own dead-letter routing"
@@ -358,6 +363,9 @@ func (sub *Subscription) notify(n Notice, log bool) {
 // gets its other identifying fields.
 func (d *Delivery) appendLogAttrs(attrs []slog.Attr) []slog.Attr {
 	attrs = append(attrs, slog.String("id", d.ID), slog.Int("attempt", d.Attempt))
+	if d.Crashes > 0 {
+		attrs = append(attrs, slog.Int("crashes", d.Crashes))
+	}
 	if d.Type != "" {
 		attrs = append(attrs, slog.String("type", d.Type))
 	}

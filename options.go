@@ -74,15 +74,29 @@ type Options struct {
 	// If it is unset, Retry is immediate and the others use the zero [Backoff]. A queue that cannot
 	// apply its longest delay fails to open.
 	Backoff Backoff
+	// MaxCrashes dead-letters a message whose handler keeps ending the process, for example by
+	// running out of memory. The default of 0 disables that, and the maximum is 10. With MaxCrashes, a
+	// crash spends no attempt.
+	//
+	// A message that three crashes have interrupted is isolated: the process runs it alongside
+	// ordinary messages, but with no other interrupted message. After MaxCrashes more crashes, it is
+	// dead-lettered with the cause [ErrCrashed]. So it causes at most MaxCrashes+3 crashes, and on
+	// Pulsar one more for each further process. Healthy messages are safe from up to MaxCrashes such
+	// messages at a time.
+	//
+	// Set it on every subscription of the process. It requires DeadLetter, and is not valid with
+	// Lane. A source that cannot count crashes fails to open.
+	MaxCrashes int
 }
 
 // JobOptions returns the options for background jobs that must outlast an outage of a dependency. A
 // failing message is tried 25 times in about a day, and then moves to the dead-letter queue. The
 // delay starts at 1 to 2 s and grows to at most 4 h, with jitter. You may change the result.
 //
-// The queue should store delays on its server, as a queue table does. Run fails if the queue cannot
-// wait for 4 h, and logs a warning if it does so in memory or in a RabbitMQ wait queue. Lower Backoff.Max
-// for such a queue.
+// The queue should store delays on its server, as a queue table does. On RabbitMQ, set the queue's
+// Delay to rabbit.DelayLevels, and on Pulsar set DurableDelays. Run fails if the queue cannot wait for
+// 4 h, and logs a warning if it does so in memory or in a rabbit.WaitQueue. Lower Backoff.Max for such
+// a queue.
 func JobOptions(workers int, deadLetter string) Options {
 	return Options{
 		Workers: workers, MaxAttempts: 25, DeadLetter: deadLetter,
@@ -112,6 +126,7 @@ func (o *Options) check(source string, batch bool) []error {
 		{"Workers", int64(o.Workers)},
 		{"Prefetch", int64(o.Prefetch)},
 		{"MaxAttempts", int64(o.MaxAttempts)},
+		{"MaxCrashes", int64(o.MaxCrashes)},
 		{"MaxParked", int64(o.MaxParked)},
 		{"Timeout", int64(o.Timeout)},
 		{"BatchSize", int64(o.BatchSize)},
@@ -131,6 +146,7 @@ func (o *Options) check(source string, batch bool) []error {
 		}
 	}
 	o.checkLimits(invalid)
+	o.checkMaxCrashes(invalid)
 	if batch {
 		if len(o.Middleware) > 0 {
 			invalid("Middleware", "not valid with HandleBatch", "use BatchMiddleware, or Handle")
@@ -183,6 +199,7 @@ func (o *Options) registration(batch bool, logger *slog.Logger) Registration {
 		Workers:     max(o.Workers, 1),
 		Prefetch:    o.Prefetch,
 		MaxAttempts: o.MaxAttempts,
+		MaxCrashes:  o.MaxCrashes,
 		DeadLetter:  o.DeadLetter,
 		Batch:       o.batch(batch),
 		BatchWait:   o.BatchWait,

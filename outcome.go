@@ -264,7 +264,7 @@ func (v Verdict) forSource(t *Traits) Verdict {
 	switch {
 	case v.Action == ActionSnooze && !t.Snoozes:
 		v.Action = ActionRelease
-	case v.Action == ActionRelease && t.Snoozes && v.Cause == ErrLimited:
+	case v.Action == ActionRelease && t.Snoozes && (v.Cause == ErrLimited || v.Cause == errCrashDeferral):
 		v.Action = ActionSnooze
 		v.Deferred = true
 	}

@@ -249,11 +249,12 @@ func (sub *Subscription) checkBackoff(t Traits) error {
 		invalid.Fix = "give a RabbitMQ queue a Delay or a queue table a due time, or remove Options.Backoff"
 	case t.LongestDelay > 0 && longest >= t.LongestDelay:
 		invalid.Reason = fmt.Sprintf("a retry waits up to %v, but the queue's delays must be below %v", longest, t.LongestDelay)
-		invalid.Fix = "lower Options.Backoff.Max or, on RabbitMQ, set the queue's Delay to WaitQueue or DelayedExchange"
+		invalid.Fix = "lower Options.Backoff.Max or, on RabbitMQ, set the queue's Delay to rabbit.DelayLevels{}"
 	default:
 		if t.Delay == DelayInProcess && longest > maxOrderedHold && sub.firstTime("backoff") {
 			sub.logger.Warn("long retry delays are held in memory", "longest", longest,
-				"hint", "a restart ends them early, and more than MaxHeld of them stop the queue; raise MaxHeld or lower Options.Backoff.Max")
+				"hint", "a restart ends them early, and more than MaxHeld of them stop the queue; "+
+					"use rabbit.DelayLevels or Pulsar's DurableDelays, or else raise MaxHeld or lower Options.Backoff.Max")
 		}
 		return nil
 	}

@@ -43,7 +43,7 @@ type session struct {
 	settleCtx     *sessionContext
 	cancelSettle  context.CancelCauseFunc
 
-	admission atomic.Pointer[admission] // nil without Runtime.Control
+	admission atomic.Pointer[admission] // nil without Runtime.Control or MaxCrashes
 
 	// started and stopped belong to the goroutine of Subscription.run.
 	started bool
@@ -67,6 +67,7 @@ type session struct {
 	waiting           atomic.Int64                   // pending deliveries that are held or parked
 	progress          chan struct{}                  // signalled when pending drops to waiting
 	receiveOutage     outage.Memory                  // shared by all receivers
+	crashCountOutage  outage.Memory                  // failing calls of Traits.StoreCrashes
 	receiveFailure    atomic.Pointer[sessionFailure] // why receiving fails, or nil
 	dependencyFailure atomic.Pointer[sessionFailure] // why handlers cannot start, or nil
 	// settleOutages tracks failing settlements per action. Failing dead letters are then one
@@ -111,7 +112,7 @@ func newSession(sub *Subscription, c Consumer) *session {
 	s.sizer = newReceiveSizer(&t, &sub.reg)
 	s.ctx, s.cancel = newSessionContext(s.epoch)
 	s.receiveCtx, s.cancelReceive = context.WithCancel(context.Background())
-	if sub.gate != nil {
+	if sub.gate != nil || sub.reg.MaxCrashes > 0 {
 		s.admitUntil(context.Background())
 	}
 	s.settleCtx, s.cancelSettle = newSessionContext(s.epoch)

@@ -186,7 +186,7 @@ func (sub *Subscription) handleStranded(ctx context.Context, s *session, drain *
 	}
 	starting, cancel := context.WithTimeout(ctx, drain.timeout/2)
 	defer cancel()
-	if sub.gate != nil {
+	if s.admission.Load() != nil {
 		defer s.admitUntil(starting)()
 	}
 	for s.waitHandled(starting) && starting.Err() == nil && !s.isLost.Load() && sub.intake.breakerClosed() {

@@ -86,7 +86,11 @@ func (s *session) accept(got []*Delivery, capacity int) {
 		w.sess = s
 		w.received = now
 		d.Final = isLastAttempt(d.Attempt, limit)
-		if overLimit(d.Attempt, limit) {
+		switch {
+		case overCrashLimit(d, s.sub.reg.MaxCrashes):
+			w.predecided = true
+			w.verdict = crashVerdict(d)
+		case overLimit(d.Attempt, limit):
 			w.predecided = true
 			w.verdict = s.sub.overLimitVerdict(d)
 		}

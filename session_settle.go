@@ -283,6 +283,7 @@ func (s *session) resolve(d *Delivery, err error) {
 		s.setWait(d, notWaiting)
 	}
 	s.freeLane(d)
+	d.freeCrashSlot()
 	s.sub.recordHistory(d, err)
 	s.sub.countSettled(d, err)
 	s.sub.observeSettled(d, err)
@@ -307,6 +308,7 @@ func (s *session) submit(d *Delivery, wait time.Duration) {
 		return
 	}
 	s.freeLane(d)
+	d.freeCrashSlot()
 	s.hold(d, wait)
 }
 

@@ -130,6 +130,7 @@ type Registration struct {
 	Timeout         time.Duration // the handler timeout; 0 means none
 	MaxParked       int           // maximum parked deliveries, in addition to Prefetch
 	Backoff         Backoff       // Options.Backoff, which the runtime applies; zero if it is unset
+	MaxCrashes      int           // the crash limit; 0 means none; see Traits.StoreCrashes
 
 	// Done is closed when the subscription has ended permanently. A pause or a reconnect does not close
 	// it. It is nil outside a [Runtime].
@@ -265,6 +266,20 @@ type Traits struct {
 	// Exclude is an optimization: Receive may still return an excluded message. It must not block, may
 	// be called until Close returns or shortly after, and requires Snoozes.
 	Exclude func([]Exclusion)
+	// StoreCrashes is required for Registration.MaxCrashes. It durably stores n as the Delivery.Crashes
+	// that the message has if d is never settled. Workers call it concurrently, also during Settle and
+	// Close, but only if d.Crashes is positive: with d.Crashes+1 before the handler, and with 0 before
+	// a handled delivery is held for a delay. After an error, d is deferred. After a [*RefusedError],
+	// its handler runs anyway.
+	//
+	// With MaxCrashes, the source must also follow these rules:
+	//
+	//   - If a delivery ends unsettled, the next has the same Attempt, and a Crashes of at least 1.
+	//     Only StoreCrashes raises the count above 2.
+	//   - A release or a deferral restores d.Crashes, and any other verdict resets the count. If
+	//     StoreCrashes has stored more than 2, the verdict is durable when Settle returns.
+	//   - In an Ordered source, a deferred message keeps its position.
+	StoreCrashes func(ctx context.Context, d *Delivery, n int) error
 }
 
 // DelayPlace selects where a message waits for a RetryAfter.
@@ -323,7 +338,7 @@ type Verdict struct {
 	Action Action
 	// Deferred marks an ActionSnooze that the runtime requests for a message that waits for a shared
 	// limit. It does not count in Delivery.Snoozes. Observers see it as an ActionRelease with the
-	// cause ErrLimited.
+	// cause ErrLimited. Options.MaxCrashes defers messages in the same way, with another cause.
 	Deferred bool
 	// KeepPosition asks that the messages ordered behind this one wait until Delay has passed. It is
 	// set only for a session with Traits.KeepsPosition.

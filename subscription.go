@@ -302,6 +302,9 @@ func (sub *Subscription) reportConfigError(n Notice, reason string) {
 
 // checkSession returns a ConfigError if the traits of s conflict with the subscription's options.
 func (sub *Subscription) checkSession(s *session) error {
+	if err := s.checkMaxCrashes(); err != nil {
+		return err
+	}
 	if !s.traits.Whole || sub.lanes.key == nil || s.traits.MaxReceive == 1 {
 		return sub.checkBackoff(s.traits)
 	}

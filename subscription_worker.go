@@ -47,8 +47,9 @@ const (
 // result is the decision for one active delivery, with the handler's run time.
 type result struct {
 	decision
-	duration time.Duration
-	denied   bool // admit has decided the delivery; the handler is skipped
+	duration  time.Duration
+	denied    bool // prepare has decided the delivery; the handler is skipped
+	crashSlot bool // the delivery holds one of processSlots
 }
 
 // start is the entry point of a worker's first goroutine.
@@ -70,6 +71,9 @@ func (w *worker) run() {
 			w.handleBatch()
 		} else {
 			w.handleEach()
+		}
+		if w.sub.reg.MaxCrashes > 0 {
+			w.resetCrashCounts()
 		}
 		w.submit()
 	}
@@ -106,14 +110,27 @@ func (w *worker) take() bool {
 	return true
 }
 
+// prepare applies MaxCrashes and the shared limits to active[from:to]. It decides the deliveries that
+// must wait. Crash counts are raised last, so that a crash during the wait for a permit is not counted.
+func (w *worker) prepare(from, to int) {
+	interrupted := w.sub.reg.MaxCrashes > 0 && slices.ContainsFunc(w.active[from:to], func(d *Delivery) bool { return d.Crashes > 0 })
+	if interrupted {
+		w.takeCrashSlots(from, to)
+	}
+	if w.pass != nil {
+		w.admit(from, to)
+	}
+	if interrupted {
+		w.raiseCrashCounts(from, to)
+	}
+}
+
 // handleEach calls the Handler for each active delivery in turn.
 func (w *worker) handleEach() {
 	for w.handled < len(w.active) {
 		d := w.active[w.handled]
 		r := &w.results[w.handled]
-		if w.pass != nil {
-			w.admit(w.handled, w.handled+1)
-		}
+		w.prepare(w.handled, w.handled+1)
 		if !w.begin(d, r) {
 			w.handled++
 			continue
@@ -150,9 +167,7 @@ func (w *worker) handleBatch() {
 		return // resumed after Goexit; all results are set
 	}
 	w.handled = len(w.active)
-	if w.pass != nil {
-		w.admit(0, len(w.active))
-	}
+	w.prepare(0, len(w.active))
 	batch := make([]*Delivery, 0, len(w.active))
 	at := make([]int, 0, len(w.active))
 	for i, d := range w.active {
@@ -356,6 +371,11 @@ func (w *worker) submit() {
 	}
 	if revoked {
 		w.sub.logger.Warn("handler returned after its message was released", "deliveries", len(active))
+		for i, d := range active {
+			if w.results[i].crashSlot {
+				processSlots.free(d.Crashes, false)
+			}
+		}
 		clear(active)
 		clear(w.results)
 		return
@@ -365,6 +385,7 @@ func (w *worker) submit() {
 		r := &w.results[i]
 		d.state.verdict = r.verdict
 		d.state.duration = r.duration
+		d.state.crashSlot = r.crashSlot
 		groupHold = max(groupHold, r.hold)
 		if r.delayErr != nil {
 			w.sub.notify(Notice{Kind: NoticeDelayTooLong, Delivery: d, Delay: r.tooLong, Err: r.delayErr}, true)

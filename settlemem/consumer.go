@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/crash"
 )
 
 // consumer implements settle.Consumer for one session, from Open until Close or Sever. The queue's mu
@@ -58,7 +59,19 @@ func (c *consumer) Traits() settle.Traits {
 		Delay:        c.queue.broker.Delay,
 		LongestDelay: c.queue.broker.LongestDelay,
 		Snoozes:      true,
+		StoreCrashes: c.storeCrashes,
 	}
+}
+
+func (c *consumer) storeCrashes(_ context.Context, from *settle.Delivery, n int) error {
+	c.queue.mu.Lock()
+	defer c.queue.mu.Unlock()
+	d, ok := from.Native.(*delivery)
+	if !ok || d.session != c {
+		return fmt.Errorf("%s: %w", c.queue.Name(), settle.ErrSessionLost)
+	}
+	d.message.crashes = n
+	return nil
 }
 
 func (c *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (n int, err error) {
@@ -111,6 +124,7 @@ func (c *consumer) takeBack(d *delivery, putOff bool) bool {
 	d.session = nil
 	d.remove()
 	d.message.attempts--
+	d.message.crashes = d.Crashes
 	if putOff {
 		q.deferRejected(d.message)
 	} else {
@@ -195,6 +209,9 @@ func (c *consumer) take(buf []*settle.Delivery) (int, error) {
 		d.Expires = m.expires
 		d.Native = d
 		d.Snoozes = m.snoozes
+		if c.registration.MaxCrashes > 0 {
+			d.Crashes = m.crashes
+		}
 		d.insertBefore(&c.unsettled)
 		buf[n] = &d.Delivery
 		n++
@@ -263,6 +280,7 @@ func (c *consumer) settleError(d *settle.Delivery, err error) error {
 // the queue's mu.
 func (c *consumer) settle(d *delivery, v settle.Verdict) *message {
 	q := c.queue
+	d.message.crashes = crash.After(&d.Delivery, v)
 	switch v.Action {
 	case settle.ActionRetry:
 		d.message.rejections = 0
@@ -319,6 +337,10 @@ func (c *consumer) end() {
 		d := c.unsettled.prev.owner
 		d.remove()
 		d.session = nil
+		if c.registration.MaxCrashes > 0 {
+			d.message.attempts--
+			d.message.crashes = max(d.message.crashes, 1)
+		}
 		c.queue.putBack(d.message)
 	}
 	c.queue.ready.Broadcast()

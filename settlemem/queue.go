@@ -38,6 +38,7 @@ type message struct {
 	settle.Message
 	attempts   int // deliveries so far
 	snoozes    int
+	crashes    int
 	rejections int // deferrals since it was last settled
 	position   int // its rank among the ready messages, which a release keeps
 	published  time.Time

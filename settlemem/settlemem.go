@@ -19,7 +19,7 @@
 // validates options as a production source would.
 //
 // The broker counts an attempt at delivery. A lost session therefore spends an attempt, and a
-// release refunds it.
+// release refunds it. With Options.MaxCrashes, a lost session counts as a crash instead.
 package settlemem
 
 import (

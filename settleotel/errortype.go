@@ -37,6 +37,7 @@ var knownErrors = []struct {
 	{settle.ErrNoOutcome, "no_outcome"},
 	{settle.ErrNoEvent, "no_event"},
 	{settle.ErrTooManyAttempts, "too_many_attempts"},
+	{settle.ErrCrashed, "crashed"},
 	{settle.ErrExpired, "expired"},
 	{settle.ErrTimeout, "timeout"},
 	{settle.ErrUnroutable, "unroutable"},

@@ -1,0 +1,208 @@
+package settle
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/settlemq/settle/internal/ctxtime"
+)
+
+// This file implements Options.MaxCrashes. A dying process can record nothing, so a worker stores a
+// message's next crash count before the handler starts, and the settlement takes it back. The higher
+// its count, the fewer interrupted messages run alongside a message, until a crash points to it alone.
+
+// The values of Delivery.Crashes at which the concurrency of a message is restricted.
+const (
+	suspectCrashes  = 2
+	isolatedCrashes = 3
+)
+
+const maxCrashLimit = 10 // Kafka's ledger has space only for small counts
+
+// errCrashDeferral is the cause of a release when an interrupted message cannot start yet.
+var errCrashDeferral = errors.New("settle: deferred during the search for a message that crashes the process")
+
+// crashSlots limits the interrupted messages that run concurrently. A delivery holds its slot for as
+// long as a crash would count against it. Messages that were never interrupted need no slot.
+type crashSlots struct {
+	mu       sync.Mutex // guards the fields below
+	taken    int
+	suspects int  // the slots that suspects have taken
+	cleared  int  // suspects that have finished; each allows one more to run
+	isolated bool // an isolated message has the only slot
+}
+
+// processSlots is global, because a crash ends the handlers of every Runtime.
+var processSlots crashSlots
+
+// take reports whether a message with the given count may start, and if so takes a slot.
+func (c *crashSlots) take(crashes int) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.isolated || crashes >= isolatedCrashes && c.taken > 0 || crashes == suspectCrashes && c.suspects > c.cleared {
+		return false
+	}
+	c.taken++
+	c.isolated = crashes >= isolatedCrashes
+	if crashes == suspectCrashes {
+		c.suspects++
+	}
+	return true
+}
+
+// free returns a slot. finished reports whether the handler decided the message.
+func (c *crashSlots) free(crashes int, finished bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.taken--
+	c.isolated = false
+	if crashes != suspectCrashes {
+		return
+	}
+	c.suspects--
+	if finished {
+		c.cleared++
+	}
+}
+
+// freeCrashSlot returns the slot of a submitted delivery, if it has one.
+func (d *Delivery) freeCrashSlot() {
+	if d.state.crashSlot {
+		d.state.crashSlot = false
+		processSlots.free(d.Crashes, d.state.verdict.Action != ActionRelease)
+	}
+}
+
+// checkMaxCrashes validates MaxCrashes against the other options.
+func (o *Options) checkMaxCrashes(invalid func(setting, reason, fix string)) {
+	switch {
+	case o.MaxCrashes <= 0:
+	case o.MaxCrashes > maxCrashLimit:
+		invalid("MaxCrashes", fmt.Sprintf("%d is too large", o.MaxCrashes), fmt.Sprintf("use at most %d", maxCrashLimit))
+	case o.DeadLetter == "":
+		invalid("MaxCrashes", "it is set without a dead-letter queue", "set DeadLetter, or remove MaxCrashes")
+	case o.Lane != nil:
+		invalid("MaxCrashes", "a suspect that waits for its turn would lose its position in its Lane",
+			"replace Lane with a FIFO queue table or Kafka's OrderByKey, or remove MaxCrashes")
+	}
+}
+
+// checkMaxCrashes returns a ConfigError if the session cannot support Options.MaxCrashes.
+func (s *session) checkMaxCrashes() error {
+	invalid := &ConfigError{Source: s.sub.name, Setting: "MaxCrashes"}
+	switch {
+	case s.sub.reg.MaxCrashes == 0:
+		return nil
+	case s.traits.StoreCrashes == nil || s.traits.Whole:
+		invalid.Reason = "the source cannot count crashes"
+		invalid.Fix = "remove MaxCrashes"
+	case s.sequential() && s.sub.reg.Batch > 1 && !s.traits.Ordered:
+		invalid.Reason = "separating the suspects in a batch would reorder the messages of a single worker"
+		invalid.Fix = "use Handle, Kafka's OrderByKey or more Workers, or remove MaxCrashes"
+	default:
+		return nil
+	}
+	return invalid
+}
+
+// sequential reports whether the handler sees all messages in the source's order.
+func (s *session) sequential() bool { return s.traits.Sequential && s.sub.reg.Workers == 1 }
+
+// overCrashLimit reports whether d must be dead-lettered without reaching the handler.
+func overCrashLimit(d *Delivery, limit int) bool {
+	return limit > 0 && d.Crashes >= isolatedCrashes+limit
+}
+
+func crashVerdict(d *Delivery) Verdict {
+	cause := fmt.Errorf("%w: %d crashes, the last %d with no other suspect running", ErrCrashed, d.Crashes, d.Crashes-isolatedCrashes)
+	return Verdict{Action: ActionDeadLetter, Cause: cause}
+}
+
+// takeCrashSlots takes a slot for each interrupted delivery in active[from:to], or defers it.
+func (w *worker) takeCrashSlots(from, to int) {
+	for i := from; i < to; i++ {
+		d := w.active[i]
+		r := &w.results[i]
+		for tries := 1; d.Crashes > 0 && !r.crashSlot && !w.skip(d, r); tries++ {
+			if r.crashSlot = processSlots.take(d.Crashes); !r.crashSlot {
+				waitOrDefer(d, r, tries)
+			}
+		}
+	}
+}
+
+// waitOrDefer defers an interrupted delivery that cannot start, which frees its worker. If the next
+// message must not overtake it, waitOrDefer only waits, so that the caller can try again.
+func waitOrDefer(d *Delivery, r *result, tries int) {
+	s := d.state.sess
+	if !s.sequential() || s.sub.reg.Batch > 1 {
+		delay := Backoff{Base: time.Second, Min: time.Second / 4}.Delay(1)
+		r.decision = postpone(Verdict{Action: ActionRelease, Cause: errCrashDeferral}, delay, d.age(), s.traits)
+		r.denied = true
+	} else if !ctxtime.Sleep(s.admission.Load().ctx, backoffDelay(time.Millisecond, time.Second, tries)) {
+		r.verdict = Verdict{Action: ActionRelease}
+		r.denied = true
+	}
+}
+
+// raiseCrashCounts stores the next count of the interrupted deliveries in active[from:to]. The calls
+// are concurrent, so that a source can combine the writes of a batch.
+func (w *worker) raiseCrashCounts(from, to int) {
+	var calls sync.WaitGroup
+	for i := from; i < to; i++ {
+		if w.results[i].crashSlot {
+			calls.Go(func() { w.raiseCrashCount(w.active[i], &w.results[i]) })
+		}
+	}
+	calls.Wait()
+}
+
+// raiseCrashCount stores the next count of d, or defers d. If the server rejects the count, d runs
+// without it, because a healthy message would otherwise never run.
+func (w *worker) raiseCrashCount(d *Delivery, r *result) {
+	for tries := 1; !w.skip(d, r); tries++ {
+		if err := d.storeCrashes(d.Crashes + 1); err != nil && !IsRefused(err) {
+			waitOrDefer(d, r, tries)
+			continue
+		}
+		if d.Crashes >= suspectCrashes {
+			w.sub.notify(Notice{Kind: NoticeSuspect, Delivery: d}, true)
+		}
+		return
+	}
+}
+
+// resetCrashCounts clears the count of handled deliveries that will wait in the process for a delay.
+// A crash during that delay is not their fault.
+func (w *worker) resetCrashCounts() {
+	for i, d := range w.active {
+		if r := &w.results[i]; r.crashSlot && r.hold > 0 && !r.denied {
+			_ = d.storeCrashes(0) // the settlement clears it too
+		}
+	}
+}
+
+// storeCrashes calls Traits.StoreCrashes and reports a failure.
+func (d *Delivery) storeCrashes(n int) error {
+	s := d.state.sess
+	ctx, cancel := context.WithTimeout(s.ctx.Context, settleTimeout)
+	defer cancel()
+	err := s.traits.StoreCrashes(ctx, d, n)
+	if err == nil {
+		s.crashCountOutage.Ends()
+		return nil
+	}
+	failure := Notice{Kind: NoticeSettleFailed, Delivery: d, Err: fmt.Errorf("storing the crash count: %w", err)}
+	switch {
+	case IsRefused(err):
+		s.sub.reportRejection(failure)
+	case isOwnershipLost(err):
+		d.endContext(err) // the worker then skips d
+	case s.ctx.Err() == nil:
+		s.sub.notify(failure, s.crashCountOutage.Begins())
+	}
+	return err
+}
