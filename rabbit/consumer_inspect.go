@@ -174,6 +174,9 @@ func (o *opening) checkCanPublish(ctx context.Context) error {
 	if _, exchange := o.delay.(DelayedExchange); exchange {
 		out = append(out, outgoing{exchange: delayExchange(o.queue)})
 	}
+	if l, ok := asLevels(o.delay); ok {
+		out = append(out, outgoing{exchange: levelName(o.queue, l.levels()-1)}) // one level stands for all
+	}
 	s.publish(ctx, out, fromSource)
 	for i := range out {
 		var config *settle.ConfigError

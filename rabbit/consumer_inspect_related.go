@@ -27,7 +27,7 @@ func (o *opening) warn(format string, args ...any) {
 
 func (o *opening) inspectDeadLetter(ctx context.Context) error {
 	name := o.reg.DeadLetter
-	if name == "" || o.declare && o.decl.matches(ctx, o.deadLetterQueue()) {
+	if name == "" || o.declare && o.decl.compare(ctx, o.deadLetterQueue()) == nil {
 		return nil
 	}
 	f, err := o.decl.probeQueue(ctx, name)
@@ -93,11 +93,11 @@ func (o *opening) inspectWaitQueue(ctx context.Context) error {
 	return nil
 }
 
-// matches reports whether the server's queue has exactly the arguments of q. It declares q if it is
+// compare returns nil if the server's queue has exactly the arguments of q. It declares q if it is
 // missing.
-func (d *declarer) matches(ctx context.Context, q *Queue) bool {
+func (d *declarer) compare(ctx context.Context, q *Queue) error {
 	return d.do(ctx, func(ch *amqp.Channel) error {
 		_, err := ch.QueueDeclare(q.Name, true, false, false, false, q.arguments(d.ch.server))
 		return err
-	}) == nil
+	})
 }

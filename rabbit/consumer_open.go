@@ -45,6 +45,9 @@ func open(ctx context.Context, s settings) (settle.Consumer, error) {
 		}
 		c.background.start(c.keepWaitQueuesAlive)
 	}
+	if l, ok := asLevels(s.delay); ok {
+		c.background.start(func(ctx context.Context) { c.watchLevels(ctx, l) })
+	}
 	o.reportWarnings(queue)
 	s.state.everOpened.Store(true)
 	return c, nil

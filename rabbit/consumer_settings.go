@@ -225,6 +225,12 @@ func (s *settings) declaredTopology() (t Topology, err error) {
 		t.Exchanges = append(t.Exchanges, exchange)
 		t.Bindings = append(t.Bindings, binding)
 	}
+	if l, ok := asLevels(s.delay); ok {
+		levels := l.topology(s.queue)
+		t.Exchanges = append(t.Exchanges, levels.Exchanges...)
+		t.Queues = append(t.Queues, levels.Queues...)
+		t.Bindings = append(t.Bindings, levels.Bindings...)
+	}
 	return t, nil
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -64,6 +65,9 @@ func (p profile) fixture(url string, gaps map[settletest.Rule]string) settletest
 			server := dialServer(t, url)
 			name := newName()
 			waits := []string{name + ".retry", name + ".retry.250", name + ".retry.600000"}
+			if l, ok := asLevels(p.delay); ok {
+				waits = server.removeLevels(l, name)
+			}
 			server.remove(append(waits, name, name+".dead")...)
 			publisher := &Publisher{Broker: direct, RoutingKey: name}
 			var revoked atomic.Bool
@@ -203,6 +207,18 @@ func (s *server) remove(names ...string) {
 	})
 }
 
+// removeLevels deletes a queue's delay levels when the test ends, and returns their queues.
+func (s *server) removeLevels(l DelayLevels, queue string) (queues []string) {
+	for _, q := range l.topology(queue).Queues {
+		queues = append(queues, q.Name)
+		s.t.Cleanup(func() {
+			_ = s.on(func(ch *amqp.Channel) error { return ch.ExchangeDelete(q.Name, false, false) })
+		})
+	}
+	s.remove(queues...)
+	return slices.Clip(queues)
+}
+
 // declare declares the profile's queue as its source would, so that a test can publish before a
 // consumer is open.
 func (s *server) declare(p profile, b *Broker, name string, spec settletest.Spec) error {
@@ -330,12 +346,17 @@ var noDelay = map[settletest.Rule]string{
 	settletest.RuleDrainHolds: "NoDelay{} does not delay, so no message is held at shutdown",
 }
 
+// contractLevels covers the longest delay of the suite.
+var contractLevels = DelayLevels{Max: 10 * time.Minute}
+
 // Runs the contract for each delay strategy on each queue type.
 func TestContractAll(t *testing.T) {
 	services.TestAll(t)
 	for name, p := range map[string]profile{
 		"classic, wait queue":           {delay: WaitQueue{}},
 		"classic, wait queue per delay": {delay: WaitQueue{PerDelay: true}},
+		"classic, delay levels":         {delay: contractLevels},
+		"quorum, delay levels":          {quorum: true, delay: contractLevels},
 		"classic, no delay":             {delay: NoDelay{}, gaps: noDelay},
 		"quorum, wait queue":            {quorum: true, delay: WaitQueue{}},
 		"quorum, wait queue per delay":  {quorum: true, delay: WaitQueue{PerDelay: true}},
@@ -349,11 +370,12 @@ func TestContractAll(t *testing.T) {
 func TestContractAll310(t *testing.T) {
 	services.TestAll(t)
 	for name, p := range map[string]profile{
-		"classic":             {},
-		"classic, wait queue": {delay: WaitQueue{}},
-		"classic, no delay":   {delay: NoDelay{}, gaps: noDelay},
-		"quorum":              {quorum: true},
-		"quorum, wait queue":  {quorum: true, delay: WaitQueue{PerDelay: true}},
+		"classic":              {},
+		"classic, wait queue":  {delay: WaitQueue{}},
+		"classic, no delay":    {delay: NoDelay{}, gaps: noDelay},
+		"quorum":               {quorum: true},
+		"quorum, delay levels": {quorum: true, delay: contractLevels},
+		"quorum, wait queue":   {quorum: true, delay: WaitQueue{PerDelay: true}},
 	} {
 		t.Run(name, func(t *testing.T) { p.contract(t, services.Rabbit310) })
 	}

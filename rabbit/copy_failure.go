@@ -1,10 +1,13 @@
 package rabbit
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"time"
+
+	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
 )
@@ -44,23 +47,27 @@ const maxNacks = 4
 // unsettled.
 func (c *consumer) handleFailedCopy(ctx context.Context, s *settleCall, i int, o *outgoing, err error) {
 	reason := ""
-	never := true // retrying the same copy cannot succeed
+	never := true                       // retrying the same copy cannot succeed
+	target := cmp.Or(o.exchange, o.key) // a delay level's queue is named after its exchange
 	var undeclared *settle.RefusedError
 	switch {
 	case o.rejectedBy != nil:
 		reason = o.rejectedBy.reason
+		if o.rejectedBy.err.Code == amqp.NotFound {
+			c.copies.targets.markMissing(target)
+		}
 	case settle.IsPermanent(err):
 		reason = "the server's frame_max"
 		if o.channel != nil {
 			reason = fmt.Sprintf("the server's frame_max of %d bytes", o.channel.conn.frameMax)
 		}
 	case errors.Is(err, errNack):
-		reason = fmt.Sprintf("queue %q, which is full (nack)", o.key)
+		reason = fmt.Sprintf("queue %q, which is full (nack)", target)
 		never = false
 	case errors.Is(err, settle.ErrUnroutable):
-		reason = fmt.Sprintf("queue %q, which does not exist", o.key)
+		reason = fmt.Sprintf("queue %q, which does not exist", target)
 		never = false
-		c.copies.targets.markMissing(o.key)
+		c.copies.targets.markMissing(target)
 	case errors.As(err, &undeclared):
 		reason = undeclared.Reason
 		never = false

@@ -15,7 +15,8 @@ import (
 // delay, or a queue that was deleted. Without DeclareTopology it declares nothing, and the copy
 // fails until the queue exists.
 type copyTargets struct {
-	settings *settings
+	settings     *settings
+	levelsBroken chan struct{} // holds a token when watchLevels should redeclare the levels
 
 	mu       sync.Mutex // guards the maps
 	missing  map[string]bool
@@ -23,11 +24,22 @@ type copyTargets struct {
 }
 
 func newCopyTargets(s *settings) *copyTargets {
-	return &copyTargets{settings: s, missing: make(map[string]bool), declared: make(map[string]bool)}
+	return &copyTargets{settings: s, levelsBroken: make(chan struct{}, 1), missing: make(map[string]bool), declared: make(map[string]bool)}
 }
 
-// markMissing records that a queue does not exist.
+func (f *copyTargets) markLevelsBroken() {
+	select {
+	case f.levelsBroken <- struct{}{}:
+	default:
+	}
+}
+
+// markMissing records that the destination of a copy does not exist.
 func (f *copyTargets) markMissing(name string) {
+	if _, ok := asLevels(f.settings.delay); ok && waitsFor(name) == f.settings.queue {
+		f.markLevelsBroken()
+		return
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.missing[name] = true

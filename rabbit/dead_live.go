@@ -15,7 +15,7 @@ import (
 
 var _ deadletter.LiveChecker = (*deadLetters)(nil)
 
-var waitQueueName = regexp.MustCompile(`^(.+)` + regexp.QuoteMeta(waitSuffix) + `(?:\.\d+)?$`)
+var waitQueueName = regexp.MustCompile(`^(.+)` + regexp.QuoteMeta(waitSuffix) + `(?:\.\d+s?)?$`)
 
 // waitsFor returns the queue that name would be a wait queue of, or "".
 func waitsFor(name string) string {
@@ -39,6 +39,7 @@ func (q *deadLetters) CheckLive(ctx context.Context) (reason string, err error) 
 	for _, related := range []struct{ name, reason string }{
 		{q.queue + ".dead", "it has the dead-letter queue %q"},
 		{q.queue + waitSuffix, "it has the wait queue %q"},
+		{levelName(q.queue, 0), "it has the wait queue %q"},
 		{waitsFor(q.queue), "it holds the delayed messages of queue %q"},
 	} {
 		if related.name == "" || len(related.name) > maxShort {

@@ -8,8 +8,9 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Delay selects where a message waits for a delayed retry or a snooze: [WaitQueue],
-// [DelayedExchange] or [NoDelay]. A delay on the server survives restarts and reconnects.
+// Delay selects where a message waits for a delayed retry or a snooze: [DelayLevels], [WaitQueue],
+// [DelayedExchange] or [NoDelay]. A delay on the server survives restarts and reconnects. Prefer
+// DelayLevels, unless all delays have the same length.
 //
 // With a nil Delay, the delivery waits unacknowledged in this process. That needs no other queue,
 // but the delay ends early with the session, and waiting messages occupy the prefetch.

@@ -69,10 +69,11 @@ func (c *consumer) deferEarly(d *delivery) {
 	c.early.running = c.background.start(c.redelayLoop) // otherwise the session is ending, which requeues them
 }
 
-// waitQueueOf returns the wait queue that a message came from, or "" if that is unknown.
+// waitQueueOf returns the wait queue that a message came from, or "" if that is unknown or the
+// session has another kind of Delay.
 func (c *consumer) waitQueueOf(d *amqp.Delivery) string {
 	deaths := list(d.Headers[deathHeader])
-	if len(deaths) == 0 {
+	if len(deaths) == 0 || !c.copies.usesWaitQueue {
 		return ""
 	}
 	if queue := text(fields(deaths[0])["queue"]); strings.HasPrefix(queue, c.policy.queue+waitSuffix) {

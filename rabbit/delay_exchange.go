@@ -13,7 +13,7 @@ import (
 // RabbitMQ 4.3 and later.
 //
 // The plugin does not confirm delivery to the queue, so the exchange is bound at each start, even
-// without DeclareTopology. Delayed messages are stored on a single node. Prefer [WaitQueue] if that
+// without DeclareTopology. Delayed messages are stored on a single node. Prefer [DelayLevels] if that
 // node can fail.
 type DelayedExchange struct{}
 
@@ -40,7 +40,7 @@ func (DelayedExchange) open(ctx context.Context, o *opening) error {
 		return &settle.ConfigError{
 			Source: o.name(), Setting: "Delay",
 			Reason: "DelayedExchange needs the delayed-message plugin, which the server (" + o.decl.ch.server.String() + ") does not have",
-			Fix:    "use WaitQueue, or enable rabbitmq_delayed_message_exchange (RabbitMQ 4.2 and earlier)", Err: config.Err,
+			Fix:    "use DelayLevels or WaitQueue, or enable rabbitmq_delayed_message_exchange (RabbitMQ 4.2 and earlier)", Err: config.Err,
 		}
 	}
 	if err != nil {

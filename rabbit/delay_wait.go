@@ -14,7 +14,7 @@ import (
 // dead-letter at least once.
 //
 // Messages expire only at the head of a queue, so a long delay holds up shorter ones behind it.
-// PerDelay avoids that.
+// [DelayLevels] and PerDelay avoid that.
 type WaitQueue struct {
 	// PerDelay uses one wait queue per delay, such as "orders.retry.5000" for 5 s. It requires
 	// DeclareTopology, because each queue is declared on first use. The queues stay on the server,
@@ -43,15 +43,19 @@ func (w WaitQueue) check(s *settings) error {
 		waits = waits && suffix == ""
 	}
 	if waits {
-		return s.configError("DeadLetter", strconv.Quote(s.reg.DeadLetter)+" is a wait queue, whose messages return to the consumed queue", "name another queue")
+		return s.deadLetterWaitsError()
 	}
 	return nil
+}
+
+func (s *settings) deadLetterWaitsError() error {
+	return s.configError("DeadLetter", strconv.Quote(s.reg.DeadLetter)+" is a wait queue, whose messages return to the consumed queue", "name another queue")
 }
 
 func (w WaitQueue) open(ctx context.Context, o *opening) error {
 	if o.reg.Backoff.Max > 5*time.Minute {
 		o.warnings = append(o.warnings, "rabbit: Options.Backoff.Max is above 5m with a WaitQueue: a short retry can wait as long as the longest one, "+
-			"and PerDelay declares up to hundreds of queues; lower Backoff.Max, or use DelayedExchange")
+			"and PerDelay declares up to hundreds of queues; use DelayLevels, or lower Backoff.Max")
 	}
 	switch {
 	case w.PerDelay:

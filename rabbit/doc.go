@@ -26,8 +26,8 @@
 // Prefer [QuorumQueue]: it is replicated, and the server counts crashes as attempts. [ClassicQueue]
 // consumes a classic queue. [BroadcastQueue] gives every instance of a service each message.
 //
-// Delayed retries wait in the process by default. Set the source's Delay to [WaitQueue] to keep
-// them on the server.
+// Delayed retries wait in the process by default. Set the source's Delay to [DelayLevels] to keep
+// them on the server, as [settle.JobOptions] needs.
 //
 // # Publishing
 //

@@ -102,6 +102,13 @@ func rawChannel(t testing.TB, url string) *amqp.Channel {
 func unique(t testing.TB, url, name string) string {
 	t.Helper()
 	full := fmt.Sprintf("settle-test.%s.%s.%d", strings.ReplaceAll(t.Name(), "/", "."), name, time.Now().UnixNano())
+	removeByName(t, url, full)
+	return full
+}
+
+// removeByName deletes the queue and the exchange of that name when the test ends. It dials only then,
+// so the server may restart in between.
+func removeByName(t testing.TB, url, name string) {
 	t.Cleanup(func() {
 		conn, err := amqp.Dial(url)
 		if err != nil {
@@ -109,11 +116,10 @@ func unique(t testing.TB, url, name string) string {
 		}
 		defer conn.Close()
 		if ch, err := conn.Channel(); err == nil {
-			_, _ = ch.QueueDelete(full, false, false, false)
-			_ = ch.ExchangeDelete(full, false, false)
+			_, _ = ch.QueueDelete(name, false, false, false)
+			_ = ch.ExchangeDelete(name, false, false)
 		}
 	})
-	return full
 }
 
 // rawQueue declares a uniquely named queue. It is a classic queue unless args set another type.

@@ -37,7 +37,7 @@ func checkFrames(o *outgoing, frameMax int) error {
 	if err != nil {
 		return err
 	}
-	if size := headerFixed + properties + headers; frameMax > 0 && size > frameMax-frameOverhead {
+	if size := headerFixed + properties + headers + o.growth; frameMax > 0 && size > frameMax-frameOverhead {
 		return fmt.Errorf("rabbit: headers too large: %d bytes, the limit is %d (frame_max %d) and the largest is %q; shorten them, or raise the server's frame_max",
 			size, frameMax-frameOverhead, frameMax, largest)
 	}

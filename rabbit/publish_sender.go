@@ -31,6 +31,7 @@ type outgoing struct {
 	exchange, key string
 	mandatory     bool
 	delayedFor    string // the final queue of a delayed message; otherwise empty
+	growth        int    // bytes of headers that the server adds in the delay levels
 	msg           amqp.Publishing
 
 	channel    *confirmChannel            // nil until it is sent

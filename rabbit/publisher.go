@@ -52,10 +52,10 @@ type Publisher struct {
 	ContentType string
 	// Window is the maximum number of unconfirmed messages. It defaults to 512.
 	Window int
-	// Delay enables delayed messages. Use the same value as the queue's consumer. With [WaitQueue],
-	// the wait queue must exist, and a long delay holds up the messages and retries behind it. With
-	// WaitQueue.PerDelay, the Publisher declares one wait queue per delay. Delay cannot be combined
-	// with Exchange. If it is nil, a message with a Delay is rejected.
+	// Delay enables delayed messages. Use the same value as the queue's consumer, usually
+	// [DelayLevels]. The wait queues must exist, except that the Publisher declares those of
+	// WaitQueue.PerDelay. Delay cannot be combined with Exchange.
+	// If it is nil, a message with a Delay is rejected.
 	Delay Delay
 	// MaxBody is the maximum body size in bytes. Set it to the server's max_message_size. Larger
 	// bodies are rejected before sending, because the server would close the channel. It defaults
@@ -162,8 +162,12 @@ func (p *Publisher) publish(ctx context.Context, out []outgoing) []error {
 // init validates the settings on first use.
 func (p *Publisher) init() error {
 	p.once.Do(func() {
+		source := fmt.Sprintf("rabbit: publisher to %q", p.Exchange)
+		if l, ok := asLevels(p.Delay); ok {
+			p.err = l.checkMax(source)
+		}
 		refuse := func(setting, reason, fix string) {
-			p.err = &settle.ConfigError{Source: fmt.Sprintf("rabbit: publisher to %q", p.Exchange), Setting: setting, Reason: reason, Fix: fix}
+			p.err = &settle.ConfigError{Source: source, Setting: setting, Reason: reason, Fix: fix}
 		}
 		switch {
 		case p.Broker == nil:
@@ -172,7 +176,7 @@ func (p *Publisher) init() error {
 		case p.Window < 0:
 			refuse("Window", fmt.Sprintf("%d is negative", p.Window), "use zero for 512, or a positive value")
 		case p.Delay == Delay(NoDelay{}):
-			refuse("Delay", "NoDelay cannot delay a message", "use WaitQueue, or leave Delay unset")
+			refuse("Delay", "NoDelay cannot delay a message", "use DelayLevels, or leave Delay unset")
 		case p.Delay != nil && p.Exchange != "":
 			refuse("Delay", "delayed messages go directly to a queue, not through an exchange", "use a publisher without Exchange for messages with a Delay")
 		case p.MaxBody < 0:

@@ -37,6 +37,7 @@ type ClassicQueue struct {
 	// empty.
 	Bindings []Binding
 	// Delay selects where a RetryAfter waits. By default it waits unacknowledged in this process.
+	// Use [DelayLevels] with settle.JobOptions.
 	Delay Delay
 	// MaxHeld is how many deliveries may wait for a RetryAfter in this process. It is added to the
 	// server's prefetch. The default is Options.Prefetch. It cannot be combined with Delay.

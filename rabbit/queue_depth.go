@@ -8,13 +8,13 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Depth implements [settle.DepthSource]. It reports the ready messages of the queue, its wait queue
+// Depth implements [settle.DepthSource]. It reports the ready messages of the queue, its wait queues
 // and its dead-letter queue. AMQP does not expose unacknowledged messages or ages.
 func (q *ClassicQueue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	return depth(ctx, q.Broker, q.Queue, deadLetter, q.Delay)
 }
 
-// Depth implements [settle.DepthSource]. It reports the ready messages of the queue, its wait queue
+// Depth implements [settle.DepthSource]. It reports the ready messages of the queue, its wait queues
 // and its dead-letter queue. AMQP does not expose unacknowledged messages or ages.
 func (q *QuorumQueue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	return depth(ctx, q.Broker, q.Queue, deadLetter, q.Delay)
@@ -44,6 +44,11 @@ func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay
 		}
 		d.Delayed = &n
 	}
+	if l, ok := asLevels(delay); ok {
+		if d.Delayed, err = l.depth(ctx, at, queue); err != nil {
+			return d, declareError(queueName(queue), "reading the depth of its wait queues", err)
+		}
+	}
 	if deadLetter != "" {
 		n, err := at.messages(ctx, deadLetter)
 		if err != nil && !isCode(err, amqp.NotFound) {
@@ -52,6 +57,31 @@ func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay
 		d.Dead = &n
 	}
 	return d, nil
+}
+
+// depth counts the messages up to the first level that does not exist. It returns nil if there are no
+// levels, or if the user may not inspect them.
+func (l DelayLevels) depth(ctx context.Context, at *declarer, queue string) (*int, error) {
+	if len(queue) > maxName {
+		return nil, nil
+	}
+	if err := l.checkMax(queueName(queue)); err != nil {
+		return nil, err
+	}
+	total := 0
+	for i, q := range l.topology(queue).Queues {
+		n, err := at.messages(ctx, q.Name)
+		switch {
+		case isCode(err, amqp.NotFound) && i > 1: // the exit queue alone may be that of a WaitQueue
+			return &total, nil
+		case isCode(err, amqp.NotFound), isCode(err, amqp.AccessRefused):
+			return nil, nil
+		case err != nil:
+			return nil, err
+		}
+		total += n
+	}
+	return &total, nil
 }
 
 // messages returns the number of ready messages in a queue.

@@ -49,6 +49,7 @@ type QuorumQueue struct {
 	// empty.
 	Bindings []Binding
 	// Delay selects where a RetryAfter waits. By default it waits unacknowledged in this process.
+	// Use [DelayLevels] with settle.JobOptions.
 	Delay Delay
 	// DelayedRetry makes the server delay every failed message. By default it is redelivered
 	// immediately.

@@ -75,6 +75,11 @@ func (b *Broker) declare(ctx context.Context, t *Topology) error {
 	if err := t.checkServer(ctx, d); err != nil {
 		return err
 	}
+	return d.topology(ctx, t)
+}
+
+// topology declares the exchanges, queues and bindings of t, in that order.
+func (d *declarer) topology(ctx context.Context, t *Topology) error {
 	for i := range t.Exchanges {
 		e := &t.Exchanges[i]
 		if err := d.exchange(ctx, e); err != nil {
@@ -85,9 +90,9 @@ func (b *Broker) declare(ctx context.Context, t *Topology) error {
 		}
 		switch t.coverage(e.Alternate) {
 		case allKeys:
-			b.noteAlternate(e.Name)
+			d.broker.noteAlternate(e.Name)
 		case someKeys:
-			b.logger.Warn("rabbit: alternate exchange does not route every key",
+			d.broker.logger.Warn("rabbit: alternate exchange does not route every key",
 				"exchange", e.Name, "alternate", e.Alternate, "hint", "messages with other keys are returned or dropped; use a Fanout exchange, or bind # on a Topic exchange")
 		}
 	}

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"log/slog"
+	"slices"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
@@ -30,13 +31,33 @@ func (r *rabbitServer) messages(_ context.Context, queue string) (deadletter.Que
 	return r.DeadLetters(queue), nil
 }
 
-// depth implements [server]. The request is the same for classic and quorum queues.
+// depth implements [server]. The request is the same for classic and quorum queues. Delayed
+// messages are counted if the queue has delay levels.
 func (r *rabbitServer) depth(ctx context.Context, queue, dead string) (settle.Depth, error) {
-	return (&rabbit.QuorumQueue{Broker: r.Broker, Queue: queue}).Depth(ctx, dead)
+	return (&rabbit.QuorumQueue{Broker: r.Broker, Queue: queue, Delay: rabbit.DelayLevels{}}).Depth(ctx, dead)
 }
 
 func (r *rabbitServer) publisher(_ context.Context, queue string) (settle.Publisher, error) {
-	return &rabbit.Publisher{Broker: r.Broker, RoutingKey: queue, Delay: rabbit.WaitQueue{}}, nil
+	return &rabbitPublisher{server: r, to: &rabbit.Publisher{Broker: r.Broker, RoutingKey: queue}}, nil
+}
+
+// rabbitPublisher delays messages in the queue's delay levels if it has any, and otherwise in its wait
+// queue. It is not safe for concurrent use.
+type rabbitPublisher struct {
+	server *rabbitServer
+	to     *rabbit.Publisher // has no Delay before the first delayed message
+}
+
+func (p *rabbitPublisher) Publish(ctx context.Context, msgs ...settle.Message) error {
+	if p.to.Delay == nil && slices.ContainsFunc(msgs, func(m settle.Message) bool { return m.Delay > 0 }) {
+		queue := p.to.RoutingKey
+		p.to = &rabbit.Publisher{Broker: p.server.Broker, RoutingKey: queue, Delay: rabbit.WaitQueue{}}
+		// After an error, Publish reports the unavailable server or the missing queue.
+		if depth, err := p.server.depth(ctx, queue, ""); err == nil && depth.Delayed != nil {
+			p.to.Delay = rabbit.DelayLevels{}
+		}
+	}
+	return p.to.Publish(ctx, msgs...)
 }
 
 func (r *rabbitServer) close() { _ = r.Close(context.Background()) }

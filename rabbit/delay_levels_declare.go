@@ -1,0 +1,130 @@
+package rabbit
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	amqp "github.com/rabbitmq/amqp091-go"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
+)
+
+// This file declares and checks the objects of DelayLevels, at the start of a session and while it
+// runs. A confirm covers only a message's first level. If a later one is missing, the server keeps
+// the message and notifies no client.
+
+func (l DelayLevels) open(ctx context.Context, o *opening) error {
+	t := l.topology(o.queue)
+	if !o.declare {
+		if err := o.decl.hasAll(ctx, o.name(), &t); err != nil {
+			return o.nameSetting("Delay", err)
+		}
+		if err := o.inspectLevels(ctx, &t); err != nil {
+			return err
+		}
+	}
+	return o.nameSetting("Delay", o.declareLevels(ctx, o.decl, &t))
+}
+
+// declareLevels declares t. Without DeclareTopology it declares only the bindings, which AMQP cannot
+// check, and only if the user has the permissions.
+func (s *settings) declareLevels(ctx context.Context, at *declarer, t *Topology) error {
+	if s.declare {
+		return at.topology(ctx, t)
+	}
+	err := at.topology(ctx, &Topology{Bindings: t.Bindings})
+	if isCode(err, amqp.AccessRefused) {
+		return nil
+	}
+	return err
+}
+
+// hasAll returns a ConfigError if a queue or exchange of t does not exist. It skips those that the
+// user may not inspect.
+func (d *declarer) hasAll(ctx context.Context, source string, t *Topology) error {
+	for _, q := range t.Queues {
+		if err := d.hasQueue(ctx, source, q.Name); err != nil && !isCode(err, amqp.AccessRefused) {
+			return err
+		}
+	}
+	for _, e := range t.Exchanges {
+		if err := d.hasExchange(ctx, source, e.Name); err != nil && !isCode(err, amqp.AccessRefused) {
+			return err
+		}
+	}
+	return nil
+}
+
+// inspectLevels compares the arguments of levels that were declared elsewhere, before the first
+// session. A wrong TTL or route is an error. Any other difference is a warning, because a policy may
+// supply a missing argument.
+func (o *opening) inspectLevels(ctx context.Context, t *Topology) error {
+	if o.state.everOpened.Load() {
+		return nil
+	}
+	const fix = `declare it as listed under "Declare delay levels yourself" in docs/rabbitmq.md`
+	warned := make(map[string]bool)
+	for _, q := range t.Queues {
+		err := o.decl.compare(ctx, &q)
+		if isCode(err, amqp.AccessRefused) {
+			return nil
+		}
+		arg, how, differs := inequivalent(err)
+		if !differs || arg == limitArgument { // no consumer returns messages to a level
+			continue
+		}
+		reason := fmt.Sprintf("the wait queue %q has an unexpected %s (%s)", q.Name, arg, how)
+		routes := arg == "x-message-ttl" || arg == "x-dead-letter-exchange" || arg == "x-dead-letter-routing-key"
+		if routes && !strings.HasSuffix(how, "current is none") {
+			return o.configError("Delay", reason, fix)
+		}
+		if !warned[arg] {
+			warned[arg] = true
+			o.warn("%s, so delayed messages may be lost; %s", reason, fix)
+		}
+	}
+	return nil
+}
+
+const (
+	levelsCheckInterval = time.Minute
+	levelsCheckPause    = time.Second // the minimum, while copies fail
+)
+
+// watchLevels reports and redeclares deleted levels until the session ends.
+func (c *consumer) watchLevels(ctx context.Context, l DelayLevels) {
+	t := l.topology(c.policy.queue)
+	for ctxtime.Sleep(ctx, levelsCheckPause) {
+		broken := false
+		select {
+		case <-time.After(levelsCheckInterval):
+		case <-c.copies.targets.levelsBroken:
+			broken = true
+		case <-ctx.Done():
+			return
+		}
+		c.repairLevels(ctx, &t, broken)
+	}
+}
+
+// repairLevels declares t again if an object is missing, or if the levels are known to be broken.
+func (c *consumer) repairLevels(ctx context.Context, t *Topology, broken bool) {
+	ctx, cancel := context.WithTimeout(ctx, defaultDeclareWait)
+	defer cancel()
+	at := c.settings.declarer()
+	defer at.close()
+	if err := at.hasAll(ctx, c.settings.name(), t); isCode(err, amqp.NotFound) {
+		broken = true
+		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf(
+			"rabbit: a delay level was deleted, possibly with messages; exclude wait queues from policies that set expires: %w", err)})
+	}
+	if !broken {
+		return
+	}
+	if err := c.settings.declareLevels(ctx, at, t); err != nil && isUnavailable(err) {
+		c.copies.targets.markLevelsBroken() // the next check would not notice missing bindings
+	}
+}
