@@ -25,12 +25,12 @@ func Example() {
 	defer broker.Close(context.Background())
 
 	type order struct{ ID int }
-	orders := &rabbit.QuorumQueue{Broker: broker, Queue: "orders", DeclareTopology: true}
+	orders := &rabbit.QuorumQueue{Broker: broker, Queue: "orders", DeclareTopology: true, Delay: rabbit.DelayLevels{}}
 	rt := &settle.Runtime{}
 	rt.Handle(orders, settle.JSON(func(_ context.Context, o order, _ *settle.Delivery) settle.Outcome {
 		fmt.Println("order", o.ID)
 		return settle.Ack()
-	}), settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "orders.dead"})
+	}), settle.JobOptions(8, "orders.dead"))
 	if err := rt.Run(ctx); err != nil {
 		log.Print(err)
 	}

@@ -24,7 +24,7 @@ func TestLimit_PerTenantOnRabbitMQ(t *testing.T) {
 	require.NoError(t, ctl.SetDefaultLimit(t.Context(), "exports", control.Limit{By: control.ByKey, Concurrency: 1}))
 	started := make(chan string, 1)
 	rt := &settle.Runtime{Control: ctl}
-	exports := &rabbit.QuorumQueue{Broker: broker, Queue: "exports", DeclareTopology: true, Delay: rabbit.WaitQueue{}}
+	exports := &rabbit.QuorumQueue{Broker: broker, Queue: "exports", DeclareTopology: true, Delay: rabbit.DelayLevels{}}
 	rt.Handle(exports, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		started <- d.Key
 		<-t.Context().Done() // a long export

@@ -1,4 +1,4 @@
-// Command rabbit-delays retries messages after a delay. They wait in a queue on the server, so the
+// Command rabbit-delays retries messages after a delay. They wait in queues on the server, so the
 // delay survives a restart and blocks no other message.
 //
 //	go run ./examples/rabbit-delays
@@ -18,7 +18,7 @@ import (
 
 const (
 	reminders = "settle-example.reminders"
-	delay     = 300 * time.Millisecond
+	delay     = time.Second
 )
 
 var errBusy = errors.New("the line is busy")
@@ -26,7 +26,8 @@ var errBusy = errors.New("the line is busy")
 func main() { rabbitserver.Main("rabbit-delays", run) }
 
 func run(ctx context.Context, broker *rabbit.Broker, out io.Writer) error {
-	// The server deletes this queue a minute after the example exits.
+	// The server deletes this queue a minute after the example exits. Its wait queues and its
+	// dead-letter queue remain.
 	queue := rabbit.Queue{Name: reminders, Kind: rabbit.Classic, Expires: time.Minute}
 	if err := broker.Declare(ctx, rabbit.Topology{Queues: []rabbit.Queue{queue}}); err != nil {
 		return err
@@ -38,18 +39,19 @@ func run(ctx context.Context, broker *rabbit.Broker, out io.Writer) error {
 
 	ended := make(chan struct{})
 	began := time.Now()
+	options := settle.JobOptions(1, reminders+".dead") // retries for about a day
 	rt := &settle.Runtime{}
 	rt.Handle(&rabbit.ClassicQueue{
 		Broker: broker, Queue: reminders, DeclareTopology: true, Settings: rabbit.Queue{Expires: queue.Expires},
-		Delay: rabbit.WaitQueue{},
+		Delay: rabbit.DelayLevels{Max: options.Backoff.Max},
 	}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		fmt.Fprintf(out, "%4d ms: call %s, attempt %d\n", time.Since(began).Milliseconds(), d.ID, d.Attempt)
 		if d.ID == "ann" && d.Attempt < 3 {
-			return settle.RetryAfter(delay, errBusy)
+			return settle.RetryAfter(delay, errBusy) // settle.Retry would use the backoff of the options
 		}
 		ended <- struct{}{}
 		return settle.Ack()
-	}, settle.Options{MaxAttempts: 5})
+	}, options)
 
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
