@@ -144,6 +144,18 @@ func TestSubscription_RejectsInvalidSettings(t *testing.T) {
 			s.DiscoveryInterval = -1
 		}, settle.Options{}, "DiscoveryInterval"},
 		"single active Shared": {func(s *Subscription) { s.SingleActive = true }, settle.Options{}, "SingleActive"},
+		"broadcast delays": {func(s *Subscription) {
+			s.Broadcast = true
+			s.DurableDelays = true
+		}, settle.Options{}, "DurableDelays"},
+		"Exclusive delays": {func(s *Subscription) {
+			s.Type = Exclusive
+			s.DurableDelays = true
+		}, settle.Options{}, "DurableDelays"},
+		"Failover delays": {func(s *Subscription) {
+			s.Type = Failover
+			s.DurableDelays = true
+		}, settle.Options{}, "DurableDelays"},
 		"broadcast copies": {func(s *Subscription) {
 			s.Broadcast = true
 			s.CountedCopies = true

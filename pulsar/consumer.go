@@ -46,6 +46,8 @@ type consumer struct {
 
 	badCountOnce     sync.Once // logs an invalid attempt count
 	noDeadLetterOnce sync.Once // reports a missing dead-letter topic
+	notDelayedOnce   sync.Once // reports that the broker does not delay copies
+	holdsFullOnce    sync.Once // reports that held messages stop Receive
 
 	endOnce  sync.Once
 	lost     chan struct{} // closed when the session ends
@@ -190,7 +192,7 @@ func (c *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 		}
 		if c.arrived = c.redelivery.take(c.arrived[:0], len(buf)); len(c.arrived) == 0 {
 			select {
-			case m := <-c.messages:
+			case m := <-c.incoming():
 				c.arrive(m)
 			case <-c.redelivery.due:
 				continue
@@ -204,7 +206,7 @@ func (c *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 		}
 		for more := true; more && len(c.arrived) < len(buf); {
 			select {
-			case m := <-c.messages:
+			case m := <-c.incoming():
 				c.arrive(m)
 			default:
 				more = false
@@ -238,7 +240,7 @@ func (c *consumer) fill(buf []*settle.Delivery) int {
 }
 
 // arrive appends a delivery for m to c.arrived. It skips encrypted messages and copies for other
-// subscriptions.
+// subscriptions, and holds copies that are not due.
 func (c *consumer) arrive(m client.ConsumerMessage) {
 	properties := m.Properties()
 	from := c.origin(m)
@@ -279,7 +281,9 @@ func (c *consumer) arrive(m client.ConsumerMessage) {
 	}
 	d := &delivery{from: from, run: run, epoch: uint16(epoch)}
 	d.read(m.Message, attempt)
-	c.arrived = append(c.arrived, d)
+	if !c.holdIfEarly(d) {
+		c.arrived = append(c.arrived, d)
+	}
 }
 
 // origin returns the state of the topic or partition that m came from, creating it on first use.

@@ -22,6 +22,9 @@ type delivery struct {
 	run      uint32
 	epoch    uint16 // see tracker.epochs
 	ackTried bool   // an ack was attempted; owned by the claiming settler
+	// countedLocally means that Attempt includes failures that the broker does not know, so a nack
+	// would lower it.
+	countedLocally bool
 
 	// state is guarded by tracker.mu.
 	state deliveryState
@@ -72,6 +75,7 @@ func (o *origin) runOf(id client.MessageID) uint32 {
 type deliveryExtra struct {
 	// The settler that has claimed the delivery owns the copy state.
 	sent     *sendResult // the copy that is in flight or confirmed
+	due      time.Time   // when the delay of the verdict ends; zero without a delay
 	minimal  bool        // the copy omits optional properties, to be smaller
 	isolate  bool        // the copy may have been rejected, so it is sent in isolation
 	buildErr error       // why no copy was sent

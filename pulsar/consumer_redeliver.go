@@ -1,7 +1,10 @@
 package pulsar
 
 import (
+	"slices"
+	"sort"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	client "github.com/apache/pulsar-client-go/pulsar"
@@ -74,11 +77,11 @@ func (n *nacks) wait(timeout time.Duration) {
 	}
 }
 
-// redelivery is a session's queue of local redeliveries. All have the same delay, so the first is
-// always due next.
+// redelivery is a session's queue of local redeliveries, in the order in which they are due.
 type redelivery struct {
 	delay time.Duration
 	due   chan struct{} // signalled when the first is due
+	held  atomic.Int64  // how many of the waiting deliveries count toward MaxHeld
 
 	mu      sync.Mutex // guards the fields below
 	waiting []scheduledDelivery
@@ -87,8 +90,9 @@ type redelivery struct {
 }
 
 type scheduledDelivery struct {
-	d  *delivery
-	at time.Time
+	d    *delivery
+	at   time.Time
+	held bool
 }
 
 func newRedelivery(delay time.Duration) *redelivery {
@@ -97,13 +101,26 @@ func newRedelivery(delay time.Duration) *redelivery {
 
 // add schedules d for redelivery after the delay.
 func (r *redelivery) add(d *delivery) {
+	r.schedule(scheduledDelivery{d: d, at: time.Now().Add(r.delay)})
+}
+
+// hold schedules d for the given time. It counts toward MaxHeld until then.
+func (r *redelivery) hold(d *delivery, until time.Time) {
+	r.schedule(scheduledDelivery{d: d, at: until, held: true})
+}
+
+func (r *redelivery) schedule(w scheduledDelivery) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.ended {
 		return
 	}
-	r.waiting = append(r.waiting, scheduledDelivery{d, time.Now().Add(r.delay)})
-	if len(r.waiting) == 1 {
+	if w.held {
+		r.held.Add(1)
+	}
+	i := sort.Search(len(r.waiting), func(i int) bool { return r.waiting[i].at.After(w.at) })
+	r.waiting = slices.Insert(r.waiting, i, w)
+	if i == 0 {
 		r.arm()
 	}
 }
@@ -136,6 +153,9 @@ func (r *redelivery) take(into []*delivery, limit int) []*delivery {
 	n := 0
 	for n < len(r.waiting) && n < limit && !r.waiting[n].at.After(now) {
 		into = append(into, r.waiting[n].d)
+		if r.waiting[n].held {
+			r.held.Add(-1)
+		}
 		n++
 	}
 	clear(r.waiting[:n])
@@ -172,18 +192,29 @@ func (r *redelivery) end() {
 // attempt. A release or snooze is never nacked, because the broker counts every nack.
 func (c *consumer) redeliver(all []*delivery, failed bool) {
 	for _, d := range all {
-		if id := d.native.ID(); failed && c.set.Type.countsRedeliveries() && isSingleEntry(id) {
-			c.nacks.add(id)
-			d.from.native.NackID(id)
-			continue
-		}
-		attempt := d.Attempt
-		if failed && c.set.countsAttempts() {
-			attempt++
-		}
-		next := &delivery{from: d.from, run: d.run, epoch: d.epoch, ackTried: d.ackTried}
-		next.read(d.native, attempt)
+		c.redeliverAt(d, failed, time.Time{})
+	}
+}
+
+// redeliverAt is like redeliver for one message. Unless due is zero, the session holds the message
+// until then.
+func (c *consumer) redeliverAt(d *delivery, failed bool, due time.Time) {
+	if id := d.native.ID(); failed && due.IsZero() && c.set.Type.countsRedeliveries() && isSingleEntry(id) && !d.countedLocally {
+		c.nacks.add(id)
+		d.from.native.NackID(id)
+		return
+	}
+	attempt := d.Attempt
+	next := &delivery{from: d.from, run: d.run, epoch: d.epoch, ackTried: d.ackTried, countedLocally: d.countedLocally}
+	if failed && c.set.countsAttempts() {
+		attempt++
+		next.countedLocally = true
+	}
+	next.read(d.native, attempt)
+	if due.IsZero() {
 		c.redelivery.add(next)
+	} else {
+		c.redelivery.hold(next, due)
 	}
 }
 

@@ -22,7 +22,7 @@ type settleCall struct {
 	acks     ackList     // parallel to acked
 	copies   []int       // indexes into batch, to copy first
 	failed   []*delivery // to redeliver, counting an attempt
-	released []*delivery // to redeliver without counting
+	released []int       // indexes into batch, to redeliver without counting
 }
 
 var settleCalls = sync.Pool{New: func() any { return new(settleCall) }}
@@ -30,7 +30,6 @@ var settleCalls = sync.Pool{New: func() any { return new(settleCall) }}
 func (s *settleCall) recycle() {
 	clear(s.acks[:cap(s.acks)])
 	clear(s.failed[:cap(s.failed)])
-	clear(s.released[:cap(s.released)])
 	*s = settleCall{acked: s.acked[:0], acks: s.acks[:0], copies: s.copies[:0], failed: s.failed[:0], released: s.released[:0]}
 	settleCalls.Put(s)
 }
@@ -59,7 +58,9 @@ func (c *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 	s.batch = batch
 	c.claim(s)
 	c.redeliver(s.failed, true)
-	c.redeliver(s.released, false)
+	for _, i := range s.released {
+		c.redeliverAt(s.delivery(i), false, dueAfter(batch[i].Verdict.Delay))
+	}
 	c.acknowledge(ctx, s)
 	if len(s.copies) > 0 {
 		c.copier.copy(ctx, s)
@@ -92,7 +93,7 @@ func (c *consumer) claim(s *settleCall) {
 		case v.Action == settle.ActionDeadLetter && c.set.deadLetter == "":
 			nowhere = i
 			s.ack(i)
-		case v.Action == settle.ActionDeadLetter, c.set.CountedCopies && (v.Action == settle.ActionRetry || countsAsSnooze(v)):
+		case v.Action == settle.ActionDeadLetter, c.set.copiesRetries() && (v.Action == settle.ActionRetry || countsAsSnooze(v)):
 			s.copies = append(s.copies, i)
 		case v.Action == settle.ActionRetry:
 			c.tracker.finish(d)
@@ -100,7 +101,7 @@ func (c *consumer) claim(s *settleCall) {
 		case v.Action == settle.ActionRelease, v.Action == settle.ActionSnooze:
 			c.tracker.finish(d)
 			if !c.isStopping() { // otherwise closing the session releases it, without an attempt
-				s.released = append(s.released, d)
+				s.released = append(s.released, i)
 			}
 		default:
 			c.tracker.unclaim(d)

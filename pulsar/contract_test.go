@@ -23,6 +23,7 @@ import (
 type profile struct {
 	kind       Type
 	copies     bool
+	delays     bool // the copies come from DurableDelays instead of CountedCopies
 	partitions int
 	batch      int // Publisher.Batch
 	// watched keeps an idle consumer connected, so that the broker keeps its redelivery counts when
@@ -34,7 +35,7 @@ type profile struct {
 const subscriptionName = "settle"
 
 func (p profile) source(b *Broker, topic string) *Subscription {
-	return &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, Type: p.kind, CountedCopies: p.copies, SingleActive: p.single}
+	return &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, Type: p.kind, CountedCopies: p.copies && !p.delays, DurableDelays: p.delays, SingleActive: p.single}
 }
 
 func (p profile) fixture(t testing.TB, s services.Service) settletest.Fixture {
@@ -234,12 +235,29 @@ func TestContractKeyShared(t *testing.T) {
 	f.Ordered = ordered(services.Pulsar)
 	// TestContractShared runs every rule. Outside the long suite, this profile adds only those that
 	// depend on counted copies. The handover has its own queues, and always runs.
+	runRules(t, f, settletest.RuleRestarts, settletest.RuleAttempt, settletest.RuleSeverAttempt, settletest.RuleCap, settletest.RuleDeadSendBack,
+		settletest.RuleSnooze, settletest.RuleSnoozeCount, settletest.RuleSnoozeRestart)
+}
+
+func TestContractDurableDelays(t *testing.T) {
+	t.Parallel()
+	for _, p := range []profile{
+		{kind: Shared, copies: true, delays: true},
+		{kind: KeyShared, copies: true, delays: true, partitions: 2},
+	} {
+		t.Run(p.kind.String(), func(t *testing.T) {
+			f := p.fixture(t, services.Pulsar)
+			f.Parallel = true
+			runRules(t, f, settletest.RuleDelay, settletest.RuleDrainHolds, settletest.RuleSnoozeCount, settletest.RuleSnoozeRestart)
+		})
+	}
+}
+
+// runRules runs the given rules of the contract. In the long suite, it runs all rules.
+func runRules(t *testing.T, f settletest.Fixture, rules ...settletest.Rule) {
 	newQueue := f.New
 	f.New = func(t testing.TB, spec settletest.Spec) *settletest.Queue {
-		if !slices.ContainsFunc([]settletest.Rule{
-			settletest.RuleRestarts, settletest.RuleAttempt, settletest.RuleSeverAttempt, settletest.RuleCap, settletest.RuleDeadSendBack,
-			settletest.RuleSnooze, settletest.RuleSnoozeCount, settletest.RuleSnoozeRestart,
-		}, func(r settletest.Rule) bool { return strings.HasSuffix(t.Name(), "/"+string(r)) }) {
+		if !slices.ContainsFunc(rules, func(r settletest.Rule) bool { return strings.HasSuffix(t.Name(), "/"+string(r)) }) {
 			services.TestAll(t)
 		}
 		return newQueue(t, spec)

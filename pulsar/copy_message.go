@@ -109,7 +109,7 @@ func isCopy(properties map[string]string, mine copyTarget) bool {
 
 // isReserved reports whether a property is internal to this package.
 func isReserved(name string) bool {
-	return name == PropertyAttempts || name == PropertyFor || name == PropertyKey || name == settle.HeaderSnoozes
+	return name == PropertyAttempts || name == PropertyFor || name == PropertyKey || name == settle.HeaderSnoozes || name == dueProperty
 }
 
 // countsAsSnooze reports whether v adds one to Delivery.Snoozes.

@@ -33,6 +33,7 @@ type copier struct {
 	c                *consumer
 	uncountedOnce    sync.Once // reports a retry without its count
 	unsnoozedOnce    sync.Once // reports a snooze without its count
+	undelayedOnce    sync.Once // reports a delay that is not stored
 	noSchemaOnce     sync.Once // reports a copy without its schema
 	keyUncheckedOnce sync.Once // reports a key whose type could not be checked
 
@@ -78,6 +79,13 @@ func (k *copier) copy(ctx context.Context, s *settleCall) {
 	defer cancel()
 	groups := make(map[*sender]*copyGroup)
 	for _, i := range s.copies {
+		d := s.delivery(i)
+		if d.extra == nil {
+			d.extra = new(deliveryExtra)
+		}
+		if d.extra.due.IsZero() { // a repeated settlement does not restart the delay
+			d.extra.due = dueAfter(s.batch[i].Verdict.Delay)
+		}
 		to := k.sender(s, i)
 		if groups[to] == nil {
 			groups[to] = &copyGroup{to: to}
@@ -178,9 +186,6 @@ func (k *copier) recordResult(h *copyGroup, trying bool, topicErr error) {
 func (k *copier) attempt(ctx context.Context, s *settleCall, h *copyGroup, all []int) (topicErr error) {
 	for _, i := range all {
 		d := s.delivery(i)
-		if d.extra == nil {
-			d.extra = new(deliveryExtra)
-		}
 		if d.extra.isolate {
 			continue
 		}
@@ -264,31 +269,37 @@ func (k *copier) sendIsolated(turnCtx context.Context, to *sender, d *delivery, 
 
 // rejectedCopyError returns the error for a copy that the topic rejected, usually because settle's
 // properties made it too large. The next copy has only the required properties. If that copy is
-// rejected too, the error is a RefusedError.
+// rejected too, or the delay was too long, the error is a RefusedError.
 func (k *copier) rejectedCopyError(to *sender, d *delivery, err error) error {
-	if !d.extra.minimal {
+	if !d.extra.minimal && !hasServerError(err, wire.NotAllowed, msgDeliveryDelay) {
 		return fmt.Errorf("pulsar: copy rejected; retrying without settle's properties: %w", err)
 	}
 	return classify(err, permProduce).asRefused(to.topic(), err)
 }
 
-// retryUncounted redelivers a message whose copy was rejected, as if CountedCopies were off.
+// retryUncounted redelivers a message whose copy was rejected, as if CountedCopies and DurableDelays
+// were off.
 func (k *copier) retryUncounted(s *settleCall, i int, err error) {
 	d := s.delivery(i)
 	k.c.tracker.mu.Lock()
 	k.c.tracker.finish(d)
 	k.c.tracker.mu.Unlock()
-	if s.batch[i].Verdict.Action == settle.ActionSnooze {
-		k.c.redeliver([]*delivery{d}, false)
+	snoozed := s.batch[i].Verdict.Action == settle.ActionSnooze
+	k.c.redeliverAt(d, !snoozed, d.extra.due)
+	switch {
+	case !d.extra.due.IsZero():
+		k.undelayedOnce.Do(func() {
+			k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("pulsar: delayed copy rejected; the message waits in memory, so a restart ends its delay and may lower its attempt count: %w", err)})
+		})
+	case snoozed:
 		k.unsnoozedOnce.Do(func() {
 			k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("pulsar: counted copy rejected; the snoozed message is redelivered without one, so Delivery.Snoozes does not grow: %w", err)})
 		})
-		return
+	default:
+		k.uncountedOnce.Do(func() {
+			k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("pulsar: counted copy rejected; the message is retried without one, so its attempt count may reset: %w", err)})
+		})
 	}
-	k.c.redeliver([]*delivery{d}, true)
-	k.uncountedOnce.Do(func() {
-		k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("pulsar: counted copy rejected; the message is retried without one, so its attempt count may reset: %w", err)})
-	})
 }
 
 // buildCopy returns the copy of d for a verdict. It adds the schema version and the key type, which
@@ -311,6 +322,7 @@ func (k *copier) buildCopy(ctx context.Context, to *sender, d *delivery, v settl
 	if err != nil {
 		return nil, err
 	}
+	delayCopy(m, d.extra.due)
 	if len(version) > 0 {
 		m.Properties[clientlib.SchemaVersionProperty] = hex.EncodeToString(version)
 	}

@@ -12,9 +12,9 @@
 //	}
 //	defer broker.Close(context.Background())
 //
-//	orders := &pulsar.Subscription{Broker: broker, Topic: "orders", SubscriptionName: "billing"}
+//	orders := &pulsar.Subscription{Broker: broker, Topic: "orders", SubscriptionName: "billing", DurableDelays: true}
 //	rt := &settle.Runtime{}
-//	rt.Handle(orders, handler, settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "orders-dead"})
+//	rt.Handle(orders, handler, settle.JobOptions(8, "orders-dead"))
 //	return rt.Run(ctx)
 //
 // Delivery is at-least-once, so handlers must be idempotent. The runtime reconnects after a lost
@@ -29,6 +29,9 @@
 // A message that fails MaxAttempts times is published to the dead-letter topic and then
 // acknowledged. The broker keeps attempt counts in memory and resets them when the last consumer
 // disconnects. Set CountedCopies on the subscription to store the count in the message instead.
+//
+// By default a retry waits for its delay in the process. Set DurableDelays to store both the delay and
+// the count in the broker, as the day of retries of [settle.JobOptions] needs.
 //
 // [Broker.DeadLetters] returns a dead-letter queue to list or redrive with package deadletter:
 //

@@ -108,7 +108,8 @@ type Subscription struct {
 	// non-durable subscription, named SubscriptionName plus a random suffix, which the broker deletes
 	// when the session ends. It receives only messages published while it is connected: a stop, a
 	// pause or a lost connection discards its backlog. The topic needs a retention policy, or the
-	// broker can delete the backlog of a slow instance. It cannot be combined with CountedCopies.
+	// broker can delete the backlog of a slow instance. It cannot be combined with CountedCopies or
+	// DurableDelays.
 	Broadcast bool
 	// SingleActive keeps all partitions of a Failover subscription on the consumer that subscribed
 	// first, so handlers in two processes never overlap during a rolling deploy. By default the broker
@@ -138,6 +139,14 @@ type Subscription struct {
 	// clients see duplicates. Do not use it on a compacted topic or with a TableView, where the
 	// copy would become the latest value of its key.
 	CountedCopies bool
+	// DurableDelays stores retry delays and snoozes in the broker, as counted copies with a delivery
+	// time. Delays and attempt counts then survive restarts, and waiting messages use no memory in
+	// this process. Set it with [settle.JobOptions]. By default a message waits in this process, and
+	// a restart ends its delay.
+	//
+	// It implies CountedCopies, whose limits apply, and requires Shared or KeyShared. The topic's
+	// message TTL and backlog quota must allow for the longest delay.
+	DurableDelays bool
 
 	// DeadLetterSubscription names the subscription that is created on the dead-letter topic, so
 	// that the topic retains its messages. The default is SubscriptionName.
@@ -148,7 +157,8 @@ type Subscription struct {
 
 	// MaxHeld is how many messages can wait for a RetryAfter or a Snooze in this process before
 	// they start to use up the prefetch. The default is 10,000. Keep it below the broker's
-	// maxUnackedMessagesPerConsumer, 50,000 by default.
+	// maxUnackedMessagesPerConsumer, 50,000 by default. With DurableDelays, a message normally waits
+	// here only for the last second of its delay.
 	MaxHeld int
 	// ReceiverQueue is how many messages the client library prefetches from each partition, in
 	// addition to Options.Prefetch. Other consumers cannot receive those messages. The default is
@@ -257,8 +267,10 @@ func (s *settings) check() error {
 			fmt.Sprintf("use at least %v, or zero for %v", minDiscoveryInterval, defaultDiscoveryInterval))
 	case s.SingleActive && s.Type != Failover:
 		return s.invalid("SingleActive", "it has no effect on a "+s.Type.String()+" subscription", "set Type to Failover, or remove SingleActive")
-	case s.Broadcast && s.CountedCopies:
-		return s.invalid("CountedCopies", "with Broadcast, every instance would receive each retry", "remove CountedCopies")
+	case s.Broadcast && s.copySetting() != "":
+		return s.invalid(s.copySetting(), "with Broadcast, every instance would receive each retry", "remove "+s.copySetting())
+	case s.DurableDelays && s.Type != Shared && s.Type != KeyShared:
+		return s.invalid("DurableDelays", "the broker ignores delivery times on "+s.Type.String()+" subscriptions", "use Shared or KeyShared, or remove DurableDelays")
 	}
 	if err := s.checkTopics(); err != nil {
 		return err
@@ -363,8 +375,22 @@ func (s *settings) copyTopic(topic string) string {
 	return wholeTopic(topic)
 }
 
+// copiesRetries reports whether retries and snoozes publish counted copies.
+func (s *settings) copiesRetries() bool { return s.CountedCopies || s.DurableDelays }
+
+// copySetting returns the name of a setting that publishes copies to the consumed topics, or "".
+func (s *settings) copySetting() string {
+	switch {
+	case s.CountedCopies:
+		return "CountedCopies"
+	case s.DurableDelays:
+		return "DurableDelays"
+	}
+	return ""
+}
+
 // needsCopies reports whether any verdict can need a copy.
-func (s *settings) needsCopies() bool { return s.deadLetter != "" || s.CountedCopies }
+func (s *settings) needsCopies() bool { return s.deadLetter != "" || s.copiesRetries() }
 
 // receiverQueue returns the size of the library's prefetch. On KeyShared it is at least 2, because
 // with 1 a Pulsar 3.0 broker stops delivering after some retries.
@@ -386,6 +412,9 @@ func (s *settings) traits() settle.Traits {
 		Snoozes:        true,
 		Sequential:     s.Type != Shared,
 		UntilClose:     true, // the library cannot pause
+	}
+	if s.DurableDelays {
+		t.Delay = settle.DelayBySource
 	}
 	if s.AckTimeout > 0 {
 		t.Prefetch = s.reg.Workers * s.reg.Batch // the timeout starts on arrival, so no message may wait for a worker

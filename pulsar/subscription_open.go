@@ -192,13 +192,13 @@ func (s *settings) prepareCopies(ctx context.Context, at *hostClients) error {
 	if s.openedBefore() {
 		return nil // on a reopen, a failed copy is reported when it is sent, and consuming continues
 	}
-	if s.CountedCopies {
+	if setting := s.copySetting(); setting != "" {
 		for _, topic := range s.topics {
 			if _, err := s.Broker.copySender(topic).ready(ctx); err != nil {
-				return s.openError("CountedCopies", err)
+				return s.openError(setting, &permissionError{permProduce, err})
 			}
 			if compacted, _ := s.Broker.subscribed(ctx, topic, compactionSubscription); compacted {
-				s.warn(fmt.Errorf("pulsar: topic %q is compacted, so a counted copy replaces any newer message with its key; remove CountedCopies", topic))
+				s.warn(fmt.Errorf("pulsar: topic %q is compacted, so a counted copy replaces any newer message with its key; remove %s", topic, setting))
 			}
 		}
 	}
@@ -333,7 +333,7 @@ func (s *settings) openError(setting string, err error) error {
 		return err
 	}
 	permission := permConsume
-	if setting == "DeadLetter" || setting == "CountedCopies" {
+	if setting == "DeadLetter" {
 		permission = permProduce
 	}
 	if config := classify(err, permission).configError(s.Name(), setting, err); config != nil {

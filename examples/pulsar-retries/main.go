@@ -1,6 +1,6 @@
 // Command pulsar-retries charges payments from a Shared subscription. A failed payment is retried
-// with exponential backoff, and stays unacknowledged in this process while it waits. A payment that
-// cannot be charged moves to a dead-letter topic, with the cause.
+// with exponential backoff, and waits in the broker, so a restart keeps its delay and its attempt
+// count. A payment that cannot be charged moves to a dead-letter topic, with the cause.
 //
 //	go run ./examples/pulsar-retries
 package main
@@ -10,7 +10,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/examples/internal/pulsarserver"
@@ -54,8 +53,10 @@ func run(ctx context.Context, broker *pulsar.Broker, out io.Writer) error {
 		case <-ctx.Done():
 		}
 	}
+	options := settle.JobOptions(4, deadPayments)
+	options.MaxAttempts = attempts // keeps the example quick; the preset retries for about a day
 	rt := &settle.Runtime{}
-	rt.Handle(&pulsar.Subscription{Broker: broker, Topic: payments, SubscriptionName: "charging", DeadLetterSubscription: "complaints"},
+	rt.Handle(&pulsar.Subscription{Broker: broker, Topic: payments, SubscriptionName: "charging", DurableDelays: true, DeadLetterSubscription: "complaints"},
 		settle.JSON(func(_ context.Context, p payment, d *settle.Delivery) settle.Outcome {
 			outcome := charge(p, d.Attempt)
 			fmt.Fprintf(out, "payment %d (%s), attempt %d: %s\n", p.ID, p.Card, d.Attempt, said(outcome))
@@ -63,8 +64,7 @@ func run(ctx context.Context, broker *pulsar.Broker, out io.Writer) error {
 				end(d.ID)
 			}
 			return outcome
-		}),
-		settle.Options{Workers: 4, MaxAttempts: attempts, DeadLetter: deadPayments})
+		}), options)
 	rt.Handle(&pulsar.Subscription{Broker: broker, Topic: deadPayments, SubscriptionName: "complaints"},
 		func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			fmt.Fprintf(out, "dead letter %s after attempt %s, because: %s\n",
@@ -92,22 +92,19 @@ var (
 	errStolen   = errors.New("the card is stolen")
 )
 
-// backoff is short, to keep the example quick.
-var backoff = settle.Backoff{Base: 200 * time.Millisecond, Max: time.Second}
-
 // charge stands in for the business logic.
 func charge(p payment, attempt int) settle.Outcome {
 	switch {
 	case p.Card == "stolen":
 		return settle.DeadLetter(errStolen) // another attempt cannot help
 	case p.Card == "broken", p.Card == "slow" && attempt < attempts:
-		return settle.RetryAfter(backoff.Delay(attempt), errNoAnswer)
+		return settle.Retry(errNoAnswer) // after the delay of Options.Backoff
 	default:
 		return settle.Ack()
 	}
 }
 
-// said describes an outcome without its delay, which is random.
+// said describes an outcome.
 func said(o settle.Outcome) string {
 	if o.Cause() == nil {
 		return "charged"
