@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strconv"
 	"sync"
 
@@ -33,7 +34,8 @@ type consumer struct {
 	nacks      nacks
 	redelivery *redelivery
 	copier     *copier
-	gaps       *gaps // nil without Broadcast
+	gaps       *gaps     // nil without Broadcast
+	crashes    *crashLog // nil without MaxCrashes
 	permits    clientlib.PermitCorrector
 
 	seniority int // its priority level on Failover
@@ -216,6 +218,7 @@ func (c *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			c.ackAsync(c.foreign)
 			c.foreign = nil
 		}
+		c.readCrashes(ctx)
 		if n := c.fill(buf); n > 0 {
 			return n, nil
 		}
@@ -302,7 +305,12 @@ func (c *consumer) origin(m client.ConsumerMessage) *origin {
 
 // expired schedules the redelivery of messages that exceeded AckTimeout, and reports them.
 func (c *consumer) expired(revoked []*delivery) {
-	c.redeliver(revoked, true)
+	retries := make([]settle.Settlement, len(revoked))
+	for i, d := range revoked {
+		retries[i] = settle.Settlement{Delivery: &d.Delivery, Verdict: settle.Verdict{Action: settle.ActionRetry}}
+	}
+	c.resetCrashes(c.broker.ctx, retries)
+	c.redeliver(revoked)
 	c.reportRevoked(revoked, fmt.Sprintf("not settled within AckTimeout (%v)", c.set.AckTimeout))
 }
 
@@ -346,6 +354,7 @@ func (c *consumer) shut(live bool) {
 	c.shutOnce.Do(func() {
 		if live {
 			c.nacks.wait(3 * c.set.retryDelay())
+			c.recordClose()
 		}
 		c.end(errSessionClosed)
 		c.mu.Lock()
@@ -353,13 +362,22 @@ func (c *consumer) shut(live bool) {
 		c.mu.Unlock()
 		c.acking.Wait()
 		c.tracker.firing.Wait()
-		closeAll(c.natives)
+		c.closeNatives()
 		c.dropMessages()
 		c.broker.clientLog.UnwatchConsumer(c.name)
 		c.broker.removeSession(c)
 		close(c.released)
 	})
 	<-c.released
+}
+
+// closeNatives closes the library's consumers of an ended session.
+func (c *consumer) closeNatives() {
+	natives := slices.Clone(c.natives)
+	if c.crashes != nil {
+		natives = append(natives, c.crashes.reader)
+	}
+	closeAll(natives)
 }
 
 // dropMessages frees the messages of a closed session. After a chunked message, the library keeps its

@@ -25,9 +25,11 @@ type delivery struct {
 	// countedLocally means that Attempt includes failures that the broker does not know, so a nack
 	// would lower it.
 	countedLocally bool
+	crashesRead    bool // Crashes is set; a local redelivery inherits that
 
-	// state is guarded by tracker.mu.
-	state deliveryState
+	// tracker.mu guards the fields below.
+	state  deliveryState
+	marked bool // storeCrashes was called, so the settlement must reset the count
 }
 
 // origin is a session's state for one topic or partition. It lives as long as the session.

@@ -93,7 +93,7 @@ func (c *consumer) watchGaps() {
 		began := time.Now()
 		for _, topic := range c.gaps.toPoll(len(c.messages) == cap(c.messages)) {
 			// A failed request is repeated by the next poll.
-			if last, err := c.broker.lastEntry(topic); err == nil && c.gaps.expect(topic, last, len(c.messages) == 0) {
+			if last, err := c.broker.lastEntry(c.broker.ctx, topic); err == nil && c.gaps.expect(topic, last, len(c.messages) == 0) {
 				c.reportGap(topic)
 			}
 		}
@@ -108,8 +108,8 @@ func (c *consumer) reportGap(topic string) {
 
 // lastEntry returns the last entry of a topic or partition. Its entry is negative if there is none.
 // The client library's GetLastMessageIDs would call BackOffPolicyFunc, which ends the session.
-func (b *Broker) lastEntry(topic string) (entryID, error) {
-	ctx, cancel := context.WithTimeout(b.ctx, b.config.OperationTimeout)
+func (b *Broker) lastEntry(ctx context.Context, topic string) (entryID, error) {
+	ctx, cancel := context.WithTimeout(ctx, b.config.OperationTimeout)
 	defer cancel()
 	conn, err := b.joinNonDurable(ctx, topic, probeName(), wire.Latest)
 	if err != nil {

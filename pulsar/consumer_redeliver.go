@@ -9,6 +9,8 @@ import (
 
 	client "github.com/apache/pulsar-client-go/pulsar"
 
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/crash"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
@@ -188,29 +190,31 @@ func (r *redelivery) end() {
 	}
 }
 
-// redeliver schedules the messages of finished deliveries for redelivery. A failure counts as an
-// attempt. A release or snooze is never nacked, because the broker counts every nack.
-func (c *consumer) redeliver(all []*delivery, failed bool) {
+// redeliver schedules the messages of failed deliveries for their next attempt.
+func (c *consumer) redeliver(all []*delivery) {
 	for _, d := range all {
-		c.redeliverAt(d, failed, time.Time{})
+		c.redeliverAt(d, settle.Verdict{Action: settle.ActionRetry}, time.Time{})
 	}
 }
 
-// redeliverAt is like redeliver for one message. Unless due is zero, the session holds the message
-// until then.
-func (c *consumer) redeliverAt(d *delivery, failed bool, due time.Time) {
+// redeliverAt schedules the message of a finished delivery for redelivery. Unless due is zero, the
+// session holds it until then. A release or snooze is never nacked, because the broker counts every
+// nack.
+func (c *consumer) redeliverAt(d *delivery, v settle.Verdict, due time.Time) {
+	failed := v.Action == settle.ActionRetry
 	if id := d.native.ID(); failed && due.IsZero() && c.set.Type.countsRedeliveries() && isSingleEntry(id) && !d.countedLocally {
 		c.nacks.add(id)
 		d.from.native.NackID(id)
 		return
 	}
 	attempt := d.Attempt
-	next := &delivery{from: d.from, run: d.run, epoch: d.epoch, ackTried: d.ackTried, countedLocally: d.countedLocally}
+	next := &delivery{from: d.from, run: d.run, epoch: d.epoch, ackTried: d.ackTried, countedLocally: d.countedLocally, crashesRead: d.crashesRead}
 	if failed && c.set.countsAttempts() {
 		attempt++
 		next.countedLocally = true
 	}
 	next.read(d.native, attempt)
+	next.Crashes = crash.After(&d.Delivery, v)
 	if due.IsZero() {
 		c.redelivery.add(next)
 	} else {

@@ -57,9 +57,10 @@ func (c *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 	defer s.recycle()
 	s.batch = batch
 	c.claim(s)
-	c.redeliver(s.failed, true)
+	c.resetCrashes(ctx, batch)
+	c.redeliver(s.failed)
 	for _, i := range s.released {
-		c.redeliverAt(s.delivery(i), false, dueAfter(batch[i].Verdict.Delay))
+		c.redeliverAt(s.delivery(i), batch[i].Verdict, dueAfter(batch[i].Verdict.Delay))
 	}
 	c.acknowledge(ctx, s)
 	if len(s.copies) > 0 {

@@ -73,11 +73,13 @@ func (w *tracker) admit(arrived []*delivery) (admitted, revoked, done []*deliver
 	return admitted, revoked, done
 }
 
+var errSettled = fmt.Errorf("pulsar: %w: the delivery is already settled or was revoked", settle.ErrLeaseLost)
+
 // claim reserves a delivery for a Settle call. It fails if the delivery is claimed or finished. The
 // handler has returned, so the timeout stops, however long the settlement takes. The caller holds mu.
 func (w *tracker) claim(d *delivery) error {
 	if d.state != stateInFlight {
-		return fmt.Errorf("pulsar: %w: the delivery is already settled or was revoked", settle.ErrLeaseLost)
+		return errSettled
 	}
 	d.state = stateClaimed
 	w.unwatch(d)

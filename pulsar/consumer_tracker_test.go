@@ -174,7 +174,7 @@ func TestRedelivery_KeepsEveryField(t *testing.T) {
 		"tenant": "a", PropertyID: "id", settle.HeaderType: "order", settle.HeaderCorrelationID: "c", settle.HeaderContentType: "text/plain", settle.HeaderExpires: "4000000000000",
 	}
 	c := &consumer{set: &settings{Subscription: &Subscription{Type: Exclusive}}, redelivery: newRedelivery(0)}
-	c.redeliver([]*delivery{deliveryOf(m, 0)}, true)
+	c.redeliver([]*delivery{deliveryOf(m, 0)})
 	<-c.redelivery.due
 	again := c.redelivery.take(nil, 2)
 	c.redelivery.end()

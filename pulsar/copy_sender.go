@@ -284,14 +284,13 @@ func (k *copier) retryUncounted(s *settleCall, i int, err error) {
 	k.c.tracker.mu.Lock()
 	k.c.tracker.finish(d)
 	k.c.tracker.mu.Unlock()
-	snoozed := s.batch[i].Verdict.Action == settle.ActionSnooze
-	k.c.redeliverAt(d, !snoozed, d.extra.due)
+	k.c.redeliverAt(d, s.batch[i].Verdict, d.extra.due)
 	switch {
 	case !d.extra.due.IsZero():
 		k.undelayedOnce.Do(func() {
 			k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("pulsar: delayed copy rejected; the message waits in memory, so a restart ends its delay and may lower its attempt count: %w", err)})
 		})
-	case snoozed:
+	case s.batch[i].Verdict.Action == settle.ActionSnooze:
 		k.unsnoozedOnce.Do(func() {
 			k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("pulsar: counted copy rejected; the snoozed message is redelivered without one, so Delivery.Snoozes does not grow: %w", err)})
 		})

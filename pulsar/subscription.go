@@ -271,6 +271,10 @@ func (s *settings) check() error {
 		return s.invalid(s.copySetting(), "with Broadcast, every instance would receive each retry", "remove "+s.copySetting())
 	case s.DurableDelays && s.Type != Shared && s.Type != KeyShared:
 		return s.invalid("DurableDelays", "the broker ignores delivery times on "+s.Type.String()+" subscriptions", "use Shared or KeyShared, or remove DurableDelays")
+	case s.reg.MaxCrashes > 0 && s.Broadcast:
+		return s.invalid("MaxCrashes", "with Broadcast, a message is not redelivered after a crash", "remove MaxCrashes")
+	case s.reg.MaxCrashes > 0 && s.Type != Shared && s.Type != KeyShared:
+		return s.invalid("MaxCrashes", "crashes are not counted on "+s.Type.String()+" subscriptions", "use Shared or KeyShared, or remove MaxCrashes")
 	}
 	if err := s.checkTopics(); err != nil {
 		return err

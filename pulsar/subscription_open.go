@@ -97,12 +97,16 @@ func (s *settings) session(ctx context.Context, at *hostClients) (*consumer, err
 		})
 	}
 	err := c.subscribe(ctx)
+	if err == nil && s.reg.MaxCrashes > 0 {
+		err = c.openCrashLog(ctx)
+	}
 	if err == nil && !s.Broker.addSession(c) {
 		err = closedError()
 	}
 	if err != nil {
 		s.Broker.clientLog.UnwatchConsumer(c.name)
-		closeAll(c.natives)
+		c.end(err)
+		c.closeNatives()
 		return nil, err
 	}
 	if len(c.natives) > 0 {
