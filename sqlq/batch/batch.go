@@ -10,6 +10,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -30,16 +31,15 @@ func (b *Batch) ID() string { return b.id }
 // Otherwise Publish returns [ErrFinished], [ErrCancelled] or [ErrNotFound], marked with
 // [settle.Permanent].
 func (b *Batch) Publish(ctx context.Context, msgs ...settle.Message) error {
-	return b.addAlone(ctx, func(tx engine.Execer) error { return b.bs.jobs.PublishIn(ctx, tx, msgs...) })
+	_, err := b.addAlone(ctx, msgs, func(ctx context.Context, tx engine.Execer, msgs ...settle.Message) ([]sqlq.Receipt, error) {
+		return nil, b.bs.jobs.PublishIn(ctx, tx, msgs...)
+	})
+	return err
 }
 
 // Enqueue is like [Batch.Publish], but also returns one receipt per message.
 func (b *Batch) Enqueue(ctx context.Context, msgs ...settle.Message) (receipts []sqlq.Receipt, err error) {
-	err = b.addAlone(ctx, func(tx engine.Execer) (err error) {
-		receipts, err = b.bs.jobs.EnqueueIn(ctx, tx, msgs...)
-		return err
-	})
-	return committed(receipts, len(msgs), err), err
+	return b.addAlone(ctx, msgs, b.bs.jobs.EnqueueIn)
 }
 
 // In returns a publisher that adds members in the caller's transaction, such as postgres.Tx(tx). It
@@ -66,7 +66,7 @@ func (p txPublisher) Enqueue(ctx context.Context, msgs ...settle.Message) (recei
 
 func (p txPublisher) add(ctx context.Context, publish func(engine.Execer) error) error {
 	return p.b.bs.run(ctx, p.tx, p.b.doing("adding to"), func(s *store) error {
-		_, err := s.add(ctx, p.tx, p.b.id, publish)
+		_, err := s.add(ctx, p.tx, p.b.id, schema.NewID(), publish)
 		return err
 	})
 }
@@ -94,34 +94,60 @@ func fatal(err error) error {
 	return nil
 }
 
-// addAlone adds members in a transaction of its own.
-func (b *Batch) addAlone(ctx context.Context, publish func(engine.Execer) error) error {
-	var added map[string]int64
-	var rejected error
-	err := b.bs.commit(ctx, b.doing("adding to"), func(s *store, tx engine.Execer) error {
-		added, rejected = s.add(ctx, tx, b.id, publish)
-		return fatal(rejected)
-	})
-	if engine.IsUnsure(err) {
-		return fmt.Errorf("%w: %w", settle.ErrUnconfirmed, err)
-	} else if err != nil {
+// insertFunc inserts messages in a transaction. Its receipts may be nil.
+type insertFunc func(context.Context, engine.Execer, ...settle.Message) ([]sqlq.Receipt, error)
+
+// addAlone adds members in a transaction of its own. The middleware runs once, however often that
+// transaction is retried.
+func (b *Batch) addAlone(ctx context.Context, msgs []settle.Message, insert insertFunc) ([]sqlq.Receipt, error) {
+	receipts := make([]sqlq.Receipt, len(msgs))
+	err := b.bs.db.Through(ctx, b.bs.jobs.Place(), msgs, func(ctx context.Context, msgs []settle.Message) error {
+		inserted, err := b.commitMembers(consume.WithoutMiddleware(ctx), msgs, insert)
+		copy(receipts, inserted)
 		return err
+	})
+	return receipts, err
+}
+
+func (b *Batch) commitMembers(ctx context.Context, msgs []settle.Message, insert insertFunc) ([]sqlq.Receipt, error) {
+	type result struct {
+		receipts []sqlq.Receipt
+		added    map[string]int64
+		rejected error
 	}
-	for queue := range added {
+	var last result // of the last transaction that reached its commit
+	key := schema.NewID()
+	err := b.commitOnce(ctx, b.doing("adding to"), key, func(s *store, tx engine.Execer) error {
+		var r result
+		r.added, r.rejected = s.add(ctx, tx, b.id, key, func(tx engine.Execer) (err error) {
+			r.receipts, err = insert(ctx, tx, msgs...)
+			return err
+		})
+		if err := fatal(r.rejected); err != nil {
+			return err
+		}
+		last = r
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	for queue := range last.added {
 		b.bs.jobs.WithQueue(queue).Wake()
 	}
-	return rejected
+	return last.receipts, last.rejected
 }
 
 // add makes the rows that publish inserts members of a batch, and returns their number by queue.
-func (s *store) add(ctx context.Context, tx engine.Execer, id string, publish func(engine.Execer) error) (map[string]int64, error) {
+// key identifies their parts.
+func (s *store) add(ctx context.Context, tx engine.Execer, id, key string, publish func(engine.Execer) error) (map[string]int64, error) {
 	if err := s.admit(ctx, tx, id); err != nil {
 		return nil, err
 	}
 	members := &schema.BatchTx{Execer: tx, ID: id, Added: make(map[string]int64)}
 	rejected := publish(members)
 	for queue, n := range members.Added {
-		if err := s.addPart(ctx, tx, id, queue, schema.NewID(), n); err != nil {
+		if err := s.addPart(ctx, tx, id, queue, key, n); err != nil {
 			return nil, cmp.Or(fatal(rejected), err)
 		}
 	}
@@ -166,9 +192,11 @@ func (s *store) state(ctx context.Context, ex engine.Execer, id string) (state S
 // succeeds. Close does nothing if the batch is no longer open, and returns [ErrNotFound] if it does
 // not exist.
 func (b *Batch) Close(ctx context.Context) error {
-	return b.bs.commit(ctx, b.doing("closing"), func(s *store, tx engine.Execer) error {
-		_, err := s.move(ctx, tx, b.id, Closed, Open)
-		return err
+	return b.bs.runOnPool(ctx, b.doing("closing"), func(s *store) error {
+		return s.db.Commit(ctx, func(tx engine.Execer) error {
+			_, err := s.move(ctx, tx, b.id, Closed, Open)
+			return err
+		})
 	})
 }
 

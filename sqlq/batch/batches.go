@@ -12,7 +12,10 @@
 // or running. The completion job reads the counts with [Finished].
 //
 // Each member's row stores the id of its batch. Settling a member updates no counter, so members do
-// not wait for each other. See docs/batches.md for the rules on transactions, redrives and deploys.
+// not wait for each other.
+//
+// With the context of a handler, a call that takes no transaction waits for an unavailable database
+// until that context ends. See docs/batches.md for the rules on transactions and deploys.
 package batch
 
 import (
@@ -124,6 +127,10 @@ func (bs *Batches) run(ctx context.Context, ex engine.Execer, doing string, work
 	if err == nil {
 		err = work(s)
 	}
+	return bs.explain(doing, err)
+}
+
+func (bs *Batches) explain(doing string, err error) error {
 	switch {
 	case err == nil, errors.As(err, new(*settle.ConfigError)), errors.As(err, new(*settle.PublishError)):
 		return err
@@ -132,11 +139,4 @@ func (bs *Batches) run(ctx context.Context, ex engine.Execer, doing string, work
 	}
 	bs.cached.Store(nil) // a table may have changed
 	return bs.db.Dialect.Explain(bs.Name(), fmt.Errorf("%s: %w", doing, err))
-}
-
-// commit is like run, but calls work in a durable transaction of its own. It may call work again.
-func (bs *Batches) commit(ctx context.Context, doing string, work func(*store, engine.Execer) error) error {
-	return bs.run(ctx, bs.db.DB, doing, func(s *store) error {
-		return bs.db.Commit(ctx, func(tx engine.Execer) error { return work(s, tx) })
-	})
 }

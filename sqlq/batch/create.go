@@ -1,7 +1,6 @@
 package batch
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -11,7 +10,6 @@ import (
 	"unicode/utf8"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/lifetime"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -25,9 +23,14 @@ type definition struct {
 	name        string
 	parent      *Batch
 	completions []completion
+	messages    []settle.Message // of the completions
 }
 
-const maxName = 255 // bytes
+const (
+	maxName  = 255                // bytes
+	creating = "creating a batch" // the operation, in errors
+	guardKey = ""                 // the part key of a guard
+)
 
 // Name labels the batch in lists. It need not be unique, and has at most 255 bytes.
 func Name(name string) Option {
@@ -41,8 +44,11 @@ func Name(name string) Option {
 }
 
 // Parent makes the new batch a child of another batch of the same table. The child counts as one
-// member of its parent, and ends when it finishes. Its completion jobs are not members. Create
-// returns the errors of [Batch.Publish] if the parent accepts no members.
+// member of its parent, and ends when it finishes. Create returns the errors of [Batch.Publish] if
+// the parent accepts no members.
+//
+// A closed parent does not wait for the child's completion jobs. If one of them adds the next stage
+// to the parent, leave the parent open and let that job close it.
 func Parent(parent *Batch) Option {
 	return func(d *definition, _ *store) error {
 		if d.parent = parent; parent == nil {
@@ -54,6 +60,9 @@ func Parent(parent *Batch) Option {
 
 // OnFinish enqueues a job when the batch finishes, in whichever state. The job's Delay and Expires
 // count from then. It cannot be unique. A batch can have any number of completion jobs.
+//
+// The database's [settle.PublishMiddleware] sees the job when the batch is created, with that call's
+// context. The job therefore carries its creator's trace and headers.
 func OnFinish[T any](t *job.Type[T], args T, options ...job.Option) Option {
 	return on(onFinish, t, args, options)
 }
@@ -80,39 +89,38 @@ func on[T any](trigger string, t *job.Type[T], args T, options []job.Option) Opt
 		if err != nil {
 			return err
 		}
-		m.To = cmp.Or(m.To, s.layout.GroupValue) // the service may belong to another queue
-		headers, err := schema.EncodeHeaders(&m)
-		if err = cmp.Or(err, s.checkCompletion(&m)); err != nil {
-			return fmt.Errorf("completion job %q: %w", t.Name(), err)
+		if (m.Unique != settle.Unique{}) || m.ID != "" && s.db.Dialect.TakesID(s.layout.Column(schema.RoleID)) {
+			return fmt.Errorf("completion job %q: it could be skipped as a duplicate; remove its unique key or ID", t.Name())
 		}
-		text, _ := headers.(string)
-		d.completions = append(d.completions, completion{trigger, m.To, m.Key, text, m.Body, m.Delay, m.Expires, m.Priority})
+		c, err := s.newCompletion(trigger, m)
+		if err != nil {
+			return err
+		}
+		m.To = c.To
+		d.messages = append(d.messages, m)
+		d.completions = append(d.completions, c)
 		return nil
 	}
-}
-
-// checkCompletion rejects a job that the table might not accept when the batch finishes.
-func (s *store) checkCompletion(m *settle.Message) error {
-	l := s.layout
-	switch {
-	case m.Unique != settle.Unique{}, m.ID != "" && s.db.Dialect.TakesID(l.Column(schema.RoleID)):
-		return errors.New("it could be skipped as a duplicate; remove its unique key or ID")
-	case m.To != "" && !l.Has(schema.RoleGroup):
-		return fmt.Errorf("its queue is %q, but the table has no Group column; remove job.To", m.To)
-	case m.Key != "" && !l.Has(schema.RoleKey):
-		return errors.New("it has a key, but the table has no Key column; remove job.Key")
-	case m.Expires > 0 && !l.Has(schema.RoleExpiresAt):
-		return errors.New("it expires, but the table has no ExpiresAt column; remove job.Expires")
-	}
-	return cmp.Or(lifetime.Check(m), l.Misfit(schema.RoleGroup, m.To), l.Misfit(schema.RoleKey, m.Key), l.Misfit(schema.RolePriority, int64(m.Priority)),
-		l.Misfit(schema.RolePayload, s.db.Dialect.Body(l.Column(schema.RolePayload), m.Body)))
 }
 
 // Create creates an open batch. Add its members, and then call [Batch.Close]. A crash before Close
 // leaves the batch open; use [Batches.CreateIn] to commit all three steps together.
 func (bs *Batches) Create(ctx context.Context, options ...Option) (*Batch, error) {
+	var opened *store
+	err := bs.runOnPool(ctx, creating, func(s *store) error {
+		opened = s
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	d, err := opened.define(ctx, options) // outside the retries, because it calls the middleware
+	if err != nil {
+		return nil, bs.explain(creating, err)
+	}
 	b := bs.newBatch()
-	if err := bs.commit(ctx, "creating a batch", func(s *store, tx engine.Execer) error { return s.create(ctx, tx, b.id, options) }); err != nil {
+	err = b.commitOnce(ctx, creating, guardKey, func(s *store, tx engine.Execer) error { return s.create(ctx, tx, b.id, d) })
+	if err != nil {
 		return nil, err
 	}
 	return b, nil
@@ -122,7 +130,14 @@ func (bs *Batches) Create(ctx context.Context, options ...Option) (*Batch, error
 // Until that commits, use the batch only through [Batch.In] and [Batch.CloseIn].
 func (bs *Batches) CreateIn(ctx context.Context, tx engine.Execer, options ...Option) (*Batch, error) {
 	b := bs.newBatch()
-	if err := bs.run(ctx, tx, "creating a batch", func(s *store) error { return s.create(ctx, tx, b.id, options) }); err != nil {
+	err := bs.run(ctx, tx, creating, func(s *store) error {
+		d, err := s.define(ctx, options)
+		if err != nil {
+			return err
+		}
+		return s.create(ctx, tx, b.id, d)
+	})
+	if err != nil {
 		return nil, err
 	}
 	return b, nil
@@ -132,13 +147,18 @@ func (bs *Batches) CreateIn(ctx context.Context, tx engine.Execer, options ...Op
 // member stores it.
 func (bs *Batches) newBatch() *Batch { return bs.Batch(schema.NewID()[3:23]) }
 
-func (s *store) create(ctx context.Context, tx engine.Execer, id string, options []Option) error {
-	var d definition
+// define applies the options of a new batch.
+func (s *store) define(ctx context.Context, options []Option) (*definition, error) {
+	d := new(definition)
 	for _, apply := range options {
-		if err := apply(&d, s); err != nil {
-			return settle.Permanent(err)
+		if err := apply(d, s); err != nil {
+			return nil, settle.Permanent(err)
 		}
 	}
+	return d, s.prepareCompletions(ctx, d)
+}
+
+func (s *store) create(ctx context.Context, tx engine.Execer, id string, d *definition) error {
 	var parent any
 	if d.parent != nil {
 		if err := s.admit(ctx, tx, d.parent.id); err != nil {
@@ -155,5 +175,5 @@ func (s *store) create(ctx context.Context, tx engine.Execer, id string, options
 	if err != nil {
 		return err
 	}
-	return s.addPart(ctx, tx, id, "", "", 0) // the guard
+	return s.addPart(ctx, tx, id, "", guardKey, 0)
 }

@@ -28,11 +28,12 @@ const (
 // batch has finished. [Batches.List] returns the child batches.
 func (b *Batch) Failed(ctx context.Context, after string, limit int) (page []sqlq.Info, next string, err error) {
 	limit = pageSize(limit)
-	err = b.bs.run(ctx, b.bs.db.DB, b.doing("listing the failed members of"), func(s *store) error {
+	err = b.bs.runOnPool(ctx, b.doing("listing the failed members of"), func(s *store) error {
 		r, err := s.row(ctx, b.id)
 		if err != nil {
 			return err
 		}
+		after := after // an outage repeats this function
 		if !strings.HasPrefix(after, inDeadTable) {
 			page, next, err = s.failed(ctx, b.id, "", after, limit)
 			after = ""

@@ -1,13 +1,13 @@
 package batch
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"slices"
 	"time"
 
-	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -21,26 +21,6 @@ import (
 //  4. It stores the state, deletes the guard and inserts the completion jobs.
 //
 // It never waits for one of these locks. The next poll tries again.
-
-// The triggers of completion jobs, as they are stored.
-const (
-	onFinish  = "finish"
-	onSuccess = "success"
-	onFailure = "failure"
-	onUnknown = "unknown"
-)
-
-// completion is a completion job as its batch stores it.
-type completion struct {
-	Trigger  string        `json:"on"`
-	To       string        `json:"to,omitempty"`
-	Key      string        `json:"key,omitempty"`
-	Headers  string        `json:"headers"` // as in a job's row, so including the type
-	Body     []byte        `json:"body"`
-	Delay    time.Duration `json:"delay,omitempty"`
-	Expires  time.Duration `json:"expires,omitempty"`
-	Priority int           `json:"priority,omitempty"`
-}
 
 // finishable returns the batches that are closed or cancelling, and had no pending member when it
 // read them. It stops at the first pending member of each batch.
@@ -60,7 +40,7 @@ func (s *store) finishable(ctx context.Context) ([]string, error) {
 // finish finishes a batch if it can. It returns false if the batch must wait, or another process
 // has finished it.
 func (s *store) finish(ctx context.Context, id string) (done bool, err error) {
-	var jobs []settle.Message
+	var jobs []completion
 	err = s.db.Commit(ctx, func(tx engine.Execer) error {
 		st, err := s.verdict(ctx, tx, id)
 		if done = st != nil; !done {
@@ -72,7 +52,7 @@ func (s *store) finish(ctx context.Context, id string) (done bool, err error) {
 			return err
 		}
 		st.Finished = time.UnixMicro(now).UTC()
-		if jobs, err = completionJobs(stored, st); err != nil {
+		if jobs, err = completionsFor(stored, st.State); err != nil {
 			return fmt.Errorf("reading its completion jobs: %w", err)
 		}
 		counts, _ := json.Marshal(st.Counts)
@@ -82,13 +62,13 @@ func (s *store) finish(ctx context.Context, id string) (done bool, err error) {
 				return err
 			}
 		}
-		return s.jobs.PublishIn(ctx, tx, jobs...)
+		return s.enqueueCompletions(ctx, tx, jobs, st)
 	})
 	if err != nil || !done {
 		return false, err
 	}
-	for _, m := range jobs {
-		s.jobs.WithQueue(m.To).Wake()
+	for _, c := range jobs {
+		s.jobs.WithQueue(cmp.Or(c.Prepared, &c).To).Wake()
 	}
 	return true, nil
 }
@@ -125,32 +105,4 @@ func (s *store) verdict(ctx context.Context, tx engine.Execer, id string) (*Stat
 		r.State = Succeeded
 	}
 	return &r.Status, nil
-}
-
-// completionJobs returns those of the stored completion jobs that apply to a finished batch.
-func completionJobs(stored string, st *Status) (jobs []settle.Message, err error) {
-	var all []completion
-	if err := json.Unmarshal([]byte(stored), &all); err != nil {
-		return nil, err
-	}
-	trigger := onFailure
-	if st.State == Succeeded {
-		trigger = onSuccess
-	} else if st.State == Unknown && slices.ContainsFunc(all, func(c completion) bool { return c.Trigger == onUnknown }) {
-		trigger = onUnknown
-	}
-	status, _ := json.Marshal(st)
-	for _, c := range all {
-		if c.Trigger != onFinish && c.Trigger != trigger {
-			continue
-		}
-		m := settle.Message{To: c.To, Key: c.Key, Body: c.Body, Delay: c.Delay, Expires: c.Expires, Priority: c.Priority}
-		if m.Headers, err = schema.DecodeHeaders([]byte(c.Headers)); err != nil {
-			return nil, err
-		}
-		m.Headers[header] = string(status)
-		schema.Unpack(&m)
-		jobs = append(jobs, m)
-	}
-	return jobs, nil
 }

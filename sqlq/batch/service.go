@@ -123,8 +123,9 @@ func (bs *Batches) Purge(ctx context.Context, olderThan time.Duration) (deleted 
 	if olderThan < 0 {
 		return 0, bs.reject("Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the batches to delete")
 	}
-	err = bs.run(ctx, bs.db.DB, "purging batches", func(s *store) (err error) {
-		deleted, err = s.purge(ctx, olderThan)
+	err = bs.runOnPool(ctx, "purging batches", func(s *store) error {
+		n, err := s.purge(ctx, olderThan)
+		deleted += n
 		return err
 	})
 	return deleted, err

@@ -63,7 +63,7 @@ func Finished(d *settle.Delivery) (st Status, ok bool) {
 // Status returns the state and progress of the batch, or [ErrNotFound]. For an unfinished batch it
 // counts the members' rows.
 func (b *Batch) Status(ctx context.Context) (st Status, err error) {
-	err = b.bs.run(ctx, b.bs.db.DB, b.doing("reading"), func(s *store) error {
+	err = b.bs.runOnPool(ctx, b.doing("reading"), func(s *store) error {
 		r, err := s.row(ctx, b.id)
 		if err == nil {
 			st, err = s.status(ctx, r)
@@ -99,7 +99,7 @@ func (bs *Batches) List(ctx context.Context, q Query) (page []Status, next strin
 			where += " AND " + c[1]
 		}
 	}
-	err = bs.run(ctx, bs.db.DB, "listing batches", func(s *store) error {
+	err = bs.runOnPool(ctx, "listing batches", func(s *store) error {
 		rows, err := s.rows(ctx, bs.db.DB, fmt.Sprintf("%s ORDER BY id DESC LIMIT %d", s.selectRows(where), limit+1),
 			schema.Args{"state": string(q.State), "parent": q.Parent, "after": q.After})
 		if len(rows) > limit {

@@ -96,8 +96,12 @@ func (s *store) query(ctx context.Context, ex driver.Execer, text string, args s
 }
 
 // ids returns the only column of a query.
-func (s *store) ids(ctx context.Context, text string, args schema.Args) (all []string, err error) {
-	err = s.query(ctx, s.db.DB, text, args, func(rows driver.Rows) error {
+func (s *store) ids(ctx context.Context, text string, args schema.Args) ([]string, error) {
+	return s.idsIn(ctx, s.db.DB, text, args)
+}
+
+func (s *store) idsIn(ctx context.Context, ex driver.Execer, text string, args schema.Args) (all []string, err error) {
+	err = s.query(ctx, ex, text, args, func(rows driver.Rows) error {
 		all = append(all, "")
 		return rows.Scan(&all[len(all)-1])
 	})
@@ -161,12 +165,16 @@ func (s *store) unprocessed(deadTable, batch string) string {
 	return s.members(deadTable, batch) + " AND " + s.column(schema.RoleProcessedAt) + " IS NULL"
 }
 
-// pending selects the members t that are waiting or running. On PostgreSQL, its order rules out
-// every index but that of batches, and starts at the newest rows, which are the last to end.
-func (s *store) pending(batch string) string {
-	from := s.unprocessed("", batch) + " AND " + s.live()
+// pending selects the members t that are waiting or running. On PostgreSQL, it starts at the newest
+// rows, which are the last to end.
+func (s *store) pending(batch string) string { return s.pendingIf(batch, "1 = 1", "DESC") }
+
+// pendingIf selects the pending members t that meet a condition. On PostgreSQL, its order rules out
+// every index but that of batches, which is read in the given direction.
+func (s *store) pendingIf(batch, condition, direction string) string {
+	from := s.unprocessed("", batch) + " AND " + condition + " AND " + s.live()
 	if s.postgres() {
-		from += " ORDER BY " + s.column(schema.RoleProcessedAt) + " DESC"
+		from += " ORDER BY " + s.column(schema.RoleProcessedAt) + " " + direction
 	}
 	return from
 }
