@@ -40,6 +40,7 @@ type consumer struct {
 	snoozes     snoozeState
 	early       earlyReturns
 	background  background
+	marker      *marker // nil without MaxCrashes
 
 	warnBadCount     sync.Once // for a count header that is not a number
 	warnNoDeadLetter sync.Once // for a dead letter without a dead-letter queue
@@ -177,7 +178,7 @@ func (c *consumer) fill(buf []*settle.Delivery) int {
 		c.replaceConsumer(c.background.ctx)
 	}
 	n := 0
-	for _, d := range c.recv.batch {
+	for _, d := range c.replaceNearLimit(c.recv.batch) {
 		if c.policy.delay != nil && remainingDelay(&d.native) > 0 {
 			c.deferEarly(d)
 			continue
@@ -220,6 +221,8 @@ func (c *consumer) decode(d *delivery) {
 				"header", c.policy.countHeader, "type", fmt.Sprintf("%T", invalid), "id", native.MessageId)
 		})
 	}
+	d.counts.interruptions = c.policy.countsCrashes
+	d.Crashes = c.policy.takeCrashes(d)
 	d.ID = native.MessageId
 	d.Key = c.policy.key(native)
 	d.Body = native.Body

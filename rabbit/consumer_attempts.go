@@ -25,10 +25,17 @@ const maxCount = math.MaxInt32
 type counts struct {
 	header int // attempts that copies carried
 	server int // attempts that the server counted
+
+	interruptions bool // the server's count is of crashes, which spend no attempt
 }
 
 // attempt is the number of the delivery: 1 for the first.
-func (c counts) attempt() int { return c.header + c.server + 1 }
+func (c counts) attempt() int {
+	if c.interruptions {
+		return c.header + 1
+	}
+	return c.header + c.server + 1
+}
 
 // countsOf reads the counts of a delivery. serverCounts is true for a quorum queue, and limit is its
 // declared x-delivery-limit, or negative. invalid is the value of a count header that is not a

@@ -1,6 +1,7 @@
 package rabbit
 
 import (
+	"sync/atomic"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -21,6 +22,8 @@ type delivery struct {
 
 	failure     *copyFailure // nil unless a copy was rejected or the message returned early
 	pendingCopy *outgoing    // a published copy whose confirm is outstanding, or nil
+
+	mark atomic.Pointer[delivery] // set once a copy in the crash queue has replaced it
 
 	// owner.open.mu guards the fields below.
 	prev, next *delivery // its neighbours in owner.open

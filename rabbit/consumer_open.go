@@ -48,6 +48,9 @@ func open(ctx context.Context, s settings) (settle.Consumer, error) {
 	if l, ok := asLevels(s.delay); ok {
 		c.background.start(func(ctx context.Context) { c.watchLevels(ctx, l) })
 	}
+	if c.marker != nil {
+		c.background.start(c.marker.sweepLoop)
+	}
 	o.reportWarnings(queue)
 	s.state.everOpened.Store(true)
 	return c, nil
@@ -69,12 +72,18 @@ func (o *opening) session(ctx context.Context, queue *Queue) (*consumer, error) 
 		return nil, fmt.Errorf("%s: %w", o.name(), err)
 	}
 	c := newConsumer(o.settings, ch)
-	err = o.consume(ctx, c)
+	err = o.openMarker(ctx, c)
+	if err == nil {
+		err = o.consume(ctx, c)
+	}
 	if err == nil && !o.broker.start(c.watch) {
 		err = closedError()
 	}
 	if err != nil {
 		c.background.cancel()
+		if c.marker != nil {
+			c.marker.close(ctx)
+		}
 		return nil, err
 	}
 	return c, nil
@@ -108,6 +117,9 @@ func (o *opening) ensureTopology(ctx context.Context, queue *Queue) error {
 				return o.nameSetting("Bindings", err)
 			}
 		}
+	}
+	if err := o.ensureCrashQueue(ctx); err != nil {
+		return err
 	}
 	if o.inProcess() {
 		return nil

@@ -7,6 +7,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/crash"
 )
 
 // This file maps a verdict to the frame that applies it. It does no I/O.
@@ -29,6 +30,8 @@ type policy struct {
 	copyMaker
 	quorum        *atomic.Bool // it is a quorum queue; a delivery may correct this, see inferQueueType
 	retriesByCopy bool         // a retry is a copy that carries the count
+	countsCrashes bool         // MaxCrashes is set
+	inCrashQueue  bool         // the deliveries are marks, see crash_queue.go
 	limit         int          // the x-delivery-limit declared for MaxAttempts; negative if none
 	requeueLimit  int          // the highest x-delivery-count that survives any requeue; negative if any
 	returnLimit   int          // how many counted returns a message survives; negative if no known limit
@@ -98,7 +101,7 @@ func (p *policy) cannotReturn(d *delivery) bool {
 // whose copy was rejected before is nacked all the same, unless the server would drop it.
 func (p *policy) releasesByCopy(d *delivery) bool {
 	rejected := d.failure != nil && !d.failure.early && !d.failure.snooze
-	return p.countsReturns() && !rejected || p.wouldDrop(frameRelease, &d.native)
+	return p.inCrashQueue || (p.countsReturns() || p.nearLimit(d)) && !rejected || p.wouldDrop(frameRelease, &d.native)
 }
 
 // copy returns the copy for a verdict whose frame is frameCopy.
@@ -123,6 +126,9 @@ func (p *policy) copy(v settle.Verdict, d *delivery) outgoing {
 	if n := d.snoozesAfter(v); n > 0 {
 		out.msg.Headers[settle.HeaderSnoozes] = int64(n)
 	}
+	if n := crash.After(&d.Delivery, v); n > 0 {
+		out.msg.Headers[crash.Header] = int64(n)
+	}
 	if v.Delay > 0 && p.delay != nil {
 		p.delay.send(p.queue, &out, v.Delay)
 	}
@@ -145,7 +151,7 @@ func (p *policy) smallerCopies(v settle.Verdict, d *delivery) (out []outgoing) {
 		from.mandatory = mandatory
 		return from
 	}
-	marks := []string{originExchangeHeader, originKeyHeader, countQueueHeader, settle.HeaderSnoozes, settle.HeaderDeadCause, settle.HeaderDeadAt}
+	marks := []string{originExchangeHeader, originKeyHeader, countQueueHeader, crash.Header, settle.HeaderSnoozes, settle.HeaderDeadCause, settle.HeaderDeadAt}
 	out = append(out, without(full, full.mandatory, marks...))
 	marks = append(marks, settle.HeaderDeadSource, settle.HeaderDeadAttempt)
 	if v.Action == settle.ActionDeadLetter {
@@ -154,7 +160,7 @@ func (p *policy) smallerCopies(v settle.Verdict, d *delivery) (out []outgoing) {
 	if full.key == p.queue {
 		out = append(out, without(full, false, marks...)) // the consumed queue is known to exist
 	}
-	if p.retriesByCopy && p.deadLetter != "" && v.Action != settle.ActionSnooze {
+	if p.retriesByCopy && p.deadLetter != "" && v.Action == settle.ActionRetry {
 		dead := p.copy(settle.Verdict{Action: settle.ActionDeadLetter}, d)
 		out = append(out, without(dead, false, marks...))
 	}

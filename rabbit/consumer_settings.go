@@ -119,7 +119,7 @@ func (s *settings) delayPlace() settle.DelayPlace {
 }
 
 // counted reports whether a plain retry is a counted copy.
-func (s *settings) counted() bool { return !s.quorum && s.reg.MaxAttempts > 0 }
+func (s *settings) counted() bool { return !s.quorum && s.reg.MaxAttempts > 0 || s.countsCrashes() }
 
 // deliveryLimit is the queue's x-delivery-limit, or the server's default; negative: none. A policy
 // may lower it.
@@ -156,6 +156,7 @@ func (s *settings) policy(server version) policy {
 		copyMaker:     copyMaker{queue: s.queue, countHeader: cmp.Or(s.countHeader, CountHeader)},
 		quorum:        quorum,
 		retriesByCopy: s.counted(),
+		countsCrashes: s.countsCrashes(),
 		limit:         limit,
 		requeueLimit:  s.requeueLimit(server),
 		returnLimit:   s.deliveryLimit(server),
@@ -211,6 +212,9 @@ func (s *settings) declaredTopology() (t Topology, err error) {
 	if s.reg.DeadLetter != "" {
 		t.Queues = append(t.Queues, *s.deadLetterQueue())
 	}
+	if s.countsCrashes() {
+		t.Queues = append(t.Queues, *s.crashQueue())
+	}
 	for _, b := range s.bindings {
 		b.Queue = s.queue
 		t.Bindings = append(t.Bindings, b)
@@ -236,13 +240,16 @@ func (s *settings) declaredTopology() (t Topology, err error) {
 
 // forOptions returns a registration with the options that affect the topology.
 func forOptions(o settle.Options) settle.Registration {
-	return settle.Registration{Workers: 1, Prefetch: 1, MaxAttempts: o.MaxAttempts, DeadLetter: o.DeadLetter}
+	return settle.Registration{Workers: 1, Prefetch: 1, MaxAttempts: o.MaxAttempts, MaxCrashes: o.MaxCrashes, DeadLetter: o.DeadLetter}
 }
 
 // check validates the settings without the server. It returns the queue to declare, or nil without
 // DeclareTopology.
 func (s *settings) check() (*Queue, error) {
 	if err := s.checkEach(); err != nil {
+		return nil, err
+	}
+	if err := s.checkMaxCrashes(); err != nil {
 		return nil, err
 	}
 	if s.retries != nil {
@@ -338,6 +345,10 @@ func (s *settings) declaredQueue() (*Queue, error) {
 	if s.serverLimited() {
 		q.MaxDeliveries = s.reg.MaxAttempts
 		q.existing = existingLimit
+		if s.countsCrashes() {
+			q.spare = spareDeliveries
+			q.MaxDeliveries += q.spare
+		}
 		if s.reg.DeadLetter != "" {
 			q.DeadLetter = &DeadLetterRoute{Key: s.reg.DeadLetter, AtLeastOnce: true}
 			q.Overflow = max(q.Overflow, RejectPublish)

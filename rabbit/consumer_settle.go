@@ -56,6 +56,15 @@ func (s *settleCall) delivery(i int) *delivery { return s.batch[i].Delivery.Nati
 // or that a stopping session has put it aside for Close. If the connection is lost before the frame
 // arrives, the message is redelivered.
 func (c *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
+	if c.marker != nil {
+		c.marker.settle(ctx, batch)
+		return
+	}
+	c.settleOwn(ctx, batch)
+}
+
+// settleOwn settles deliveries on the consumer's own channel.
+func (c *consumer) settleOwn(ctx context.Context, batch []settle.Settlement) {
 	if c.isClosed() {
 		err := c.ch.lost()
 		for i := range batch {

@@ -153,6 +153,7 @@ func (c *consumer) successor(d *delivery) *delivery {
 	next := &delivery{native: d.native, from: d.from, received: d.received, pendingCopy: d.pendingCopy, retained: true, snoozed: d.snoozed}
 	c.decode(next)
 	next.Snoozes = d.Snoozes // the first decode removed the header
+	next.Crashes = d.Crashes
 	return next
 }
 
@@ -215,7 +216,7 @@ func (c *consumer) settleAll(ctx context.Context, action settle.Action, all []*d
 	for i, d := range all {
 		batch[i] = settle.Settlement{Delivery: &d.Delivery, Verdict: settle.Verdict{Action: action}}
 	}
-	c.Settle(ctx, batch)
+	c.settleOwn(ctx, batch)
 }
 
 // Close implements [settle.Consumer].
@@ -224,6 +225,9 @@ func (c *consumer) Close(ctx context.Context) error {
 	c.endReceiving()
 	defer c.recv.mu.Unlock()
 	c.background.close(ctx)
+	if c.marker != nil {
+		defer c.marker.close(ctx) // last, so that released marks do not return to this session
+	}
 	ended := c.isClosed()
 	// 3.10 ends the connection for a nack to a stream.
 	if f := c.settings.state.info.Load(); !ended && (f == nil || f.kind != streamKind) {

@@ -7,6 +7,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/crash"
 	"github.com/settlemq/settle/internal/reason"
 )
 
@@ -28,7 +29,8 @@ const delayHeader = "x-delay"
 // original.
 func stale(header string) bool {
 	switch header {
-	case deliveryCountHeader, acquiredCountHeader, "CC", "BCC", delayHeader, returnHeader, dueHeader, movedHeader, settle.HeaderSnoozes:
+	case deliveryCountHeader, acquiredCountHeader, "CC", "BCC", delayHeader, returnHeader, dueHeader, movedHeader, settle.HeaderSnoozes,
+		crash.Header, markHeader:
 		return true
 	}
 	return recordsDeath(header)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/crash"
 )
 
 // This file decodes dead letters, whether settle, the server or another program made them.
@@ -138,7 +139,7 @@ func (q *deadLetters) replacement(d *amqp.Delivery, mark int) amqp.Publishing {
 	p := baseCopy(d, 5)
 	p.Expiration = d.Expiration
 	for name, v := range d.Headers {
-		if recordsDeath(name) || name == dueHeader || name == settle.HeaderSnoozes {
+		if recordsDeath(name) || name == dueHeader || name == settle.HeaderSnoozes || name == crash.Header {
 			p.Headers[name] = v
 		}
 	}

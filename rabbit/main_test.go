@@ -16,5 +16,8 @@ func TestMain(m *testing.M) {
 		}
 		return
 	}
+	if os.Getenv(envCrashQueue) != "" {
+		log.Fatal(consumeUntilKilled())
+	}
 	goleak.VerifyTestMain(m)
 }

@@ -8,6 +8,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/crash"
 	headerlimits "github.com/settlemq/settle/internal/headers"
 )
 
@@ -44,6 +45,7 @@ func stripForwarded(table amqp.Table) {
 	delete(table, originExchangeHeader)
 	delete(table, originKeyHeader)
 	delete(table, dueHeader)
+	delete(table, crash.Header)
 	delete(table, settle.HeaderSnoozes)
 }
 

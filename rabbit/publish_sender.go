@@ -31,7 +31,7 @@ type outgoing struct {
 	exchange, key string
 	mandatory     bool
 	delayedFor    string // the final queue of a delayed message; otherwise empty
-	growth        int    // bytes of headers that the server adds in the delay levels
+	growth        int    // bytes of headers that the server will add
 	msg           amqp.Publishing
 
 	channel    *confirmChannel            // nil until it is sent

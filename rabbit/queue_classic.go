@@ -16,8 +16,8 @@ import (
 // after the confirm. Without it, a retry is an uncounted requeue. Options.DeadLetter names the
 // queue that dead letters are republished to.
 //
-// Consumer crashes are never counted, so a message that kills the process is redelivered
-// indefinitely. Use [QuorumQueue] to bound that.
+// The server counts no crashes, so a message that kills the process is redelivered indefinitely. Set
+// Options.MaxCrashes to bound that.
 type ClassicQueue struct {
 	// Broker is the connection to the server. It is required.
 	Broker *Broker

@@ -16,7 +16,8 @@ import (
 // The server counts each retry and each consumer crash as a failure. Options.MaxAttempts becomes
 // the queue's delivery limit and therefore requires DeclareTopology. Options.DeadLetter names a
 // queue; a dead letter is published there and confirmed before the original is acknowledged. If
-// crashes exceed the limit, the server moves the message there itself, at least once.
+// crashes exceed the limit, the server moves the message there itself, at least once. With
+// Options.MaxCrashes, crashes spend no attempts, and a retry is republished as on a [ClassicQueue].
 //
 // Before RabbitMQ 4.3 the server also counts the return of a message that no handler has started. A
 // stop or pause therefore republishes prefetched messages to the end of the queue. With a single

@@ -108,6 +108,7 @@ type Queue struct {
 	Arguments map[string]any
 
 	existing  existing // set by the sources' Topology
+	spare     int      // the part of MaxDeliveries that an existing queue may lack
 	exclusive bool     // set by BroadcastQueue: the queue belongs to one connection
 }
 

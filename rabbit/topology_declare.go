@@ -282,7 +282,7 @@ func (d *declarer) limitedQueue(ctx context.Context, q *Queue) (deliveries int, 
 		if limit == noLimit && d.ch.server.atLeast(4, 0) {
 			has = defaultDeliveryLimit
 		}
-		if has >= 0 && has < q.MaxDeliveries-1 {
+		if has >= 0 && has < q.MaxDeliveries-q.spare-1 {
 			break
 		}
 		args[limitArgument] = int64(limit)

@@ -1,0 +1,104 @@
+package rabbit
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/crash"
+)
+
+// This file reads Delivery.Crashes for Options.MaxCrashes, and keeps a quorum queue's delivery limit
+// from dead-lettering the messages that a crash interrupts. Every retry is then a copy, so the
+// server counts only interruptions. crash_queue.go stores the count.
+
+const (
+	// spareDeliveries raises the delivery limit of a new quorum queue. The limit then catches only
+	// messages that never reach the runtime, such as those that the client cannot decode.
+	spareDeliveries = 100
+	// limitMargin is how far below the delivery limit a message is replaced by a copy.
+	limitMargin = 2
+)
+
+func (s *settings) countsCrashes() bool { return s.reg.MaxCrashes > 0 }
+
+// checkMaxCrashes rejects the queues that cannot support MaxCrashes, as far as they are known.
+func (s *settings) checkMaxCrashes() error {
+	switch {
+	case !s.countsCrashes():
+	case s.queueSettings.exclusive:
+		return s.configError("MaxCrashes", "a broadcast queue ends with its process, so no message returns after a crash", "remove MaxCrashes")
+	case s.singleActive():
+		return s.configError("MaxCrashes", "it moves interrupted messages to the end of the queue, which breaks the order of a single active consumer",
+			"remove MaxCrashes, or use a queue without a single active consumer")
+	case s.delayedRetry.set():
+		return s.configError("MaxCrashes", "it republishes every retry, so DelayedRetry would not delay them", "replace DelayedRetry with Options.Backoff and DelayLevels")
+	case s.reg.DeadLetter == s.crashQueue().Name:
+		return s.configError("DeadLetter", "MaxCrashes uses that queue for interrupted messages", "name another queue")
+	}
+	return nil
+}
+
+// checkCrashMargin rejects or warns about a delivery limit that crashes can exhaust.
+func (o *opening) checkCrashMargin(limit int) error {
+	const fix = "replace the queue with one that is declared with MaxCrashes set, or that has a higher limit"
+	reason := fmt.Sprintf("the queue's x-delivery-limit is %d, so crashes can dead-letter healthy prefetched messages", limit)
+	switch {
+	case limit < 0 || !o.isQuorum():
+	case limit < limitMargin:
+		return o.configError("MaxCrashes", reason, fix)
+	case limit <= crash.Suspect+o.reg.MaxCrashes:
+		o.warn("%s if they follow each other too quickly for MaxCrashes to republish those messages; %s", reason, fix)
+	}
+	return nil
+}
+
+// takeCrashes removes the stored count from the headers of d, and returns its Delivery.Crashes.
+func (p *policy) takeCrashes(d *delivery) int {
+	headers := d.native.Headers
+	stored, _ := count(headers[crash.Header])
+	delete(headers, crash.Header)
+	if !p.countsCrashes {
+		return 0
+	}
+	if text(headers[countQueueHeader]) != p.queue { // forwarded or redriven by an older release
+		stored = 0
+	}
+	switch {
+	case p.inCrashQueue || !d.native.Redelivered:
+		return stored
+	case p.quorum.Load():
+		return max(stored, min(stored+d.counts.server, crash.Suspect))
+	}
+	return max(stored, 1)
+}
+
+// nearLimit reports whether a few more crashes would take d past the queue's delivery limit.
+func (p *policy) nearLimit(d *delivery) bool {
+	return p.countsCrashes && p.returnLimit >= 0 && d.counts.server >= max(p.returnLimit-limitMargin, 1)
+}
+
+// replaceNearLimit replaces the received messages that are near the delivery limit by copies, before a
+// handler can crash again. It returns the other deliveries, and those whose copies failed.
+func (c *consumer) replaceNearLimit(batch []*delivery) []*delivery {
+	var near []*delivery
+	for _, d := range batch {
+		if c.policy.nearLimit(d) {
+			near = append(near, d)
+		}
+	}
+	if len(near) == 0 {
+		return batch
+	}
+	c.settleAll(c.background.ctx, settle.ActionRelease, near)
+	batch = slices.DeleteFunc(batch, c.policy.nearLimit)
+	for _, d := range near {
+		if c.outstanding.claim(d) {
+			c.unpark(d)
+			d.failure = nil
+			c.outstanding.unclaim(d)
+			batch = append(batch, d)
+		}
+	}
+	return batch
+}

@@ -1,0 +1,322 @@
+package rabbit
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	amqp "github.com/rabbitmq/amqp091-go"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/crash"
+	"github.com/settlemq/settle/internal/ctxtime"
+)
+
+// This file implements Traits.StoreCrashes. A count in the consumed queue would not distinguish a
+// running message from a prefetched one. So before its handler starts, an interrupted message is
+// replaced by a mark: a copy with the raised count in the crash queue, which has no consumers.
+//
+//  1. The session publishes the mark and waits for its confirm.
+//  2. It takes the mark with basic.get, and keeps it unacknowledged.
+//  3. It acks the original. The verdict is later applied to the mark.
+//
+// If the process dies, the server requeues the mark, and any session moves it to the consumed queue.
+// A session may also get another's mark between steps 1 and 2. That mark is not redelivered, so its
+// original still exists: the session discards it, and the owner starts again.
+
+const (
+	crashSuffix = ".suspects"
+	// markHeader identifies a mark: its time in Unix milliseconds, a dot and a random text.
+	markHeader = "x-settle-mark"
+
+	markTimeout   = 3 * copyTimeout // for a copy and the requests around it
+	markTries     = 5
+	markGrowth    = 64          // bytes of the count headers that a quorum queue adds
+	maxMarkAge    = time.Minute // an older mark may have been shovelled, and is never discarded
+	sweepInterval = time.Second
+)
+
+var (
+	errMarkTaken = errors.New("rabbit: other consumers keep taking the copy of an interrupted message")
+	errDropped   = errors.New("rejected") // the reason that the server records for a drop
+)
+
+// crashQueue returns the queue for marks. Its consumer timeout would count as a crash, so it must not
+// be shorter than that of the consumed queue, which may have none.
+func (s *settings) crashQueue() *Queue {
+	const timeout = 14 * 24 * time.Hour
+	return &Queue{Name: s.queue + crashSuffix, Kind: Quorum, Arguments: map[string]any{"x-consumer-timeout": timeout.Milliseconds()}}
+}
+
+// marker holds the marks of one session.
+type marker struct {
+	session *consumer
+	// holder settles the marks, and never subscribes. It has its own channel on the session's
+	// connection, because the session's multiple acks would cover the tags of basic.get.
+	holder *consumer
+	queue  string
+	turn   chan struct{} // holds a token during requests on the holder's channel
+}
+
+// openMarker prepares c for MaxCrashes, and requeues the marks of crashed processes.
+func (o *opening) openMarker(ctx context.Context, c *consumer) error {
+	if !o.countsCrashes() {
+		return nil
+	}
+	if err := o.checkMaxCrashes(); err != nil { // the inspection may have found a single active consumer
+		return err
+	}
+	if err := o.checkCrashMargin(c.policy.returnLimit); err != nil {
+		return err
+	}
+	ch, err := c.ch.conn.channel(ctx)
+	if err != nil {
+		return fmt.Errorf("%s: %w", o.name(), err)
+	}
+	m := &marker{session: c, holder: newHolder(c, ch), queue: o.crashQueue().Name, turn: make(chan struct{}, 1)}
+	c.marker = m
+	c.traits.StoreCrashes = m.store
+	return o.nameSetting("MaxCrashes", declareError(o.name(), "reading queue "+strconv.Quote(m.queue), m.sweep(ctx)))
+}
+
+// ensureCrashQueue declares the crash queue or checks that it exists, if the options need it.
+func (o *opening) ensureCrashQueue(ctx context.Context) error {
+	switch {
+	case !o.countsCrashes():
+		return nil
+	case o.declare:
+		return o.nameSetting("MaxCrashes", o.decl.queue(ctx, o.crashQueue()))
+	}
+	return o.requireQueue(ctx, "MaxCrashes", o.crashQueue().Name)
+}
+
+// newHolder returns a consumer that makes the same copies as c, for a queue without a delivery limit
+// or a dead-letter route.
+func newHolder(c *consumer, ch *channel) *consumer {
+	h := newConsumer(c.settings, ch)
+	h.background.cancel()
+	h.copies.targets = c.copies.targets
+	h.acks.each = true
+	h.policy.inCrashQueue = true
+	h.policy.before43 = false
+	h.policy.requeueLimit = noLimit
+	h.policy.route = routeUnknown
+	return h
+}
+
+// exclusively runs f while no other request uses the holder's channel. The end of ctx does not
+// interrupt f, because an abandoned request closes the channel, which counts a crash for every mark.
+func (m *marker) exclusively(ctx context.Context, f func(context.Context) error) error {
+	select {
+	case m.turn <- struct{}{}:
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	defer func() { <-m.turn }()
+	if m.holder.isClosed() {
+		return m.holder.ch.lost()
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), markTimeout)
+	defer cancel()
+	return f(ctx)
+}
+
+// flush waits until the server has read the frames of both channels. A crash can discard unread ones.
+func (m *marker) flush(ctx context.Context) error {
+	return m.holder.ch.do(ctx, func(ch *amqp.Channel) error { return ch.Qos(0, 0, false) })
+}
+
+// store implements [settle.Traits.StoreCrashes].
+func (m *marker) store(ctx context.Context, of *settle.Delivery, n int) error {
+	d := of.Native.(*delivery)
+	if m.session.policy.quorum.Load() && max(n, d.Crashes+1) <= crash.Suspect {
+		return nil // the server's count is enough
+	}
+	for try := 1; ; try++ {
+		err := m.exclusively(ctx, func(ctx context.Context) error { return m.replace(ctx, d, n) })
+		pause := settle.Backoff{Base: 20 * time.Millisecond}.Delay(try)
+		if !errors.Is(err, errMarkTaken) || try == markTries || !ctxtime.Sleep(ctx, pause) {
+			return err
+		}
+	}
+}
+
+// replace replaces d, or its current mark, by a mark with the count n.
+func (m *marker) replace(ctx context.Context, d *delivery, n int) error {
+	id := strconv.FormatInt(time.Now().UnixMilli(), 10) + "." + rand.Text()
+	if err := m.publish(ctx, d, n, id); err != nil {
+		return err
+	}
+	mark, err := m.find(ctx, id)
+	if err != nil {
+		return err
+	}
+	if mark == nil {
+		return errMarkTaken
+	}
+	mark.Crashes = d.Crashes // a release undoes the mark
+	old := d
+	if previous := d.mark.Load(); previous != nil {
+		old = previous
+	}
+	ack := []settle.Settlement{{Delivery: &old.Delivery, Verdict: settle.Verdict{Action: settle.ActionAck}}}
+	old.owner.settleOwn(ctx, ack)
+	if err := ack[0].Err; err != nil {
+		return err // the ack may have arrived, so the next sweep requeues the mark
+	}
+	m.holder.outstanding.handOut(mark)
+	d.mark.Store(mark)
+	if err := m.flush(ctx); err != nil {
+		return writeError(err)
+	}
+	return nil
+}
+
+// publish publishes the mark of d and waits for its confirm.
+func (m *marker) publish(ctx context.Context, d *delivery, n int, id string) error {
+	c := m.session
+	if c.isClosed() {
+		return c.ch.lost()
+	}
+	if c.copies.publisher.broker.blocked() {
+		return fmt.Errorf("rabbit: cannot republish the message: %w", settle.ErrBlocked)
+	}
+	ctx, cancel := context.WithTimeout(ctx, copyTimeout)
+	defer cancel()
+	o := c.policy.copy(settle.Verdict{Action: settle.ActionRelease}, d)
+	o.key = m.queue
+	o.growth = markGrowth
+	o.msg.Expiration = "" // the crash queue would drop it silently
+	o.msg.Headers[crash.Header] = int64(n)
+	o.msg.Headers[markHeader] = id
+	out := []outgoing{o}
+	err := errors.Join(c.copies.publisher.publish(ctx, out)...)
+	if out[0].rejectedBy != nil || settle.IsPermanent(err) || errors.Is(err, errNack) {
+		return &settle.RefusedError{Reason: fmt.Sprintf("queue %q", m.queue), Err: unclassified(err)}
+	}
+	return copyError(err)
+}
+
+// find takes marks until it has the one with the given ID, or returns nil if the queue is empty. All
+// marks that it keeps are retained, for the next sweep.
+func (m *marker) find(ctx context.Context, id string) (*delivery, error) {
+	h := m.holder
+	for {
+		d := &delivery{from: new(serverConsumer), received: time.Since(h.opened), retained: true}
+		found := false
+		err := h.ch.do(ctx, func(ch *amqp.Channel) (err error) {
+			d.native, found, err = ch.Get(m.queue, false)
+			return err
+		})
+		if err != nil || !found {
+			return nil, err
+		}
+		d.native.RoutingKey = h.policy.queue // keeps the crash queue out of the origin headers
+		h.decode(d)
+		h.outstanding.add([]*delivery{d})
+		switch its := text(d.native.Headers[markHeader]); {
+		case id != "" && its == id:
+			return d, nil
+		case !d.native.Redelivered && isRecentMark(its):
+			h.settleAll(ctx, settle.ActionAck, []*delivery{d})
+		}
+	}
+}
+
+func isRecentMark(id string) bool {
+	at, _, _ := strings.Cut(id, ".")
+	ms, err := strconv.ParseInt(at, 10, 64)
+	return err == nil && time.Since(time.UnixMilli(ms)) < maxMarkAge
+}
+
+// sweep moves the marks of lost sessions to the consumed queue. Those whose copies fail stay retained.
+// The caller holds the turn, unless the session is still opening.
+func (m *marker) sweep(ctx context.Context) error {
+	if _, err := m.find(ctx, ""); err != nil {
+		return err
+	}
+	return m.release(ctx, isRetained)
+}
+
+// release moves the matching marks to the consumed queue. The caller holds the turn.
+func (m *marker) release(ctx context.Context, match func(*delivery) bool) error {
+	marks := m.holder.outstanding.unsettled(match)
+	if len(marks) == 0 {
+		return nil
+	}
+	m.holder.settleAll(ctx, settle.ActionRelease, marks)
+	if left := m.holder.outstanding.unsettled(match); len(left) > 0 && !m.session.stopped() {
+		m.session.notify(settle.Notice{Kind: settle.NoticeWeakened, ID: left[0].ID, Err: fmt.Errorf(
+			"rabbit: interrupted messages wait in queue %q, because the consumed queue is full or publishing is blocked", m.queue)})
+	}
+	return m.flush(ctx)
+}
+
+// sweepLoop sweeps until the session ends. It ends the session if the holder's channel fails.
+func (m *marker) sweepLoop(ctx context.Context) {
+	for ctxtime.Sleep(ctx, sweepInterval) {
+		if err := m.exclusively(ctx, m.sweep); err != nil {
+			if ctx.Err() == nil && !m.session.isClosed() {
+				m.session.notify(settle.Notice{Kind: settle.NoticeLost, Err: fmt.Errorf("rabbit: %w: reading queue %q: %w", settle.ErrSessionLost, m.queue, err)})
+			}
+			return
+		}
+	}
+}
+
+// markOf returns the mark that has replaced a delivery of this session, or nil.
+func (m *marker) markOf(of *settle.Delivery) *delivery {
+	if d, ok := of.Native.(*delivery); ok && d.owner == m.session {
+		return d.mark.Load()
+	}
+	return nil
+}
+
+// settle applies each verdict to the delivery, or to its mark if it has one.
+func (m *marker) settle(ctx context.Context, batch []settle.Settlement) {
+	start := 0 // of the current run of unmarked deliveries
+	for i := range batch {
+		if mark := m.markOf(batch[i].Delivery); mark != nil {
+			m.session.settleOwn(ctx, batch[start:i])
+			batch[i].Err = m.settleMark(ctx, mark, batch[i].Verdict)
+			start = i + 1
+		}
+	}
+	m.session.settleOwn(ctx, batch[start:])
+}
+
+func (m *marker) settleMark(ctx context.Context, mark *delivery, v settle.Verdict) error {
+	if v.Action == settle.ActionDrop && m.session.policy.route != routeUnknown {
+		v = settle.Verdict{Action: settle.ActionDeadLetter, Cause: errDropped} // the consumed queue would have kept it
+	}
+	one := []settle.Settlement{{Delivery: &mark.Delivery, Verdict: v}}
+	m.holder.settleOwn(ctx, one)
+	if one[0].Err == nil && mark.Crashes >= crash.Suspect {
+		_ = m.exclusively(ctx, m.flush) // the frame is written, so the verdict cannot be repeated
+	}
+	return one[0].Err
+}
+
+// close releases the remaining marks and closes the holder's channel. It returns when ctx ends.
+func (m *marker) close(ctx context.Context) {
+	done := make(chan struct{})
+	started := m.session.settings.broker.start(func() {
+		defer close(done)
+		_ = m.exclusively(context.WithoutCancel(ctx), func(ctx context.Context) error {
+			_ = m.release(ctx, anyDelivery) // the server requeues the others
+			m.holder.life.enter(phaseClosed)
+			return m.holder.ch.close(ctx)
+		})
+	})
+	if !started {
+		return
+	}
+	select {
+	case <-done:
+	case <-ctx.Done():
+	}
+}
