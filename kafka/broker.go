@@ -75,6 +75,7 @@ type Broker struct {
 	// producer sends batches. solo sends one record at a time, so that a rejection identifies its record.
 	producer, solo producer
 	removals       sync.Map // *removals by dead-letter topic
+	groups         groupRegistry
 
 	ctx        context.Context // ends with Close
 	cancel     context.CancelFunc

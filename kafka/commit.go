@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,9 +22,17 @@ import (
 // member before the generation changes.
 
 const (
-	commitInterval = 100 * time.Millisecond
-	commitSoon     = 5 * time.Millisecond // for a retry, which waits for its commit
-	commitBackoff  = 50 * time.Millisecond
+	commitSoon    = 5 * time.Millisecond // how long an early commit gathers further retries
+	commitBackoff = 50 * time.Millisecond
+
+	// Each commit rewrites whole ledgers. Commits are spaced so that these average ledgerRate bytes a
+	// second, after a burst of ledgerBurst at that rate.
+	ledgerRate  = 128 << 10
+	ledgerBurst = 250 * time.Millisecond
+
+	// The coordinator stores a request as one batch, which its message.max.bytes limits.
+	maxCommitSize  = 256 << 10
+	commitOverhead = 80 // bytes per partition in that batch, without the names and the ledger
 )
 
 // snapshot is the state of a partition that one commit covers.
@@ -32,37 +41,65 @@ type snapshot struct {
 	ledger               ledger
 	changes              uint64
 	uncommitted, unsaved int
-	size                 int  // of the encoded ledger
-	whole                bool // see ledger.encode
+	metadata             string // the encoded ledger
+	whole                bool   // see ledger.encode
 }
 
-// commitWithin makes the next commit start after at most delay. The caller holds mu.
-func (c *consumer) commitWithin(delay time.Duration) {
-	if delay < c.commitDelay {
-		c.commitDelay = delay
-		c.commitTimer.Reset(delay)
+// commitBy brings the next commit forward, so that it is done at about the given time. Large ledgers
+// can delay it. The caller holds mu.
+func (c *consumer) commitBy(deadline time.Time) {
+	delay := max(time.Until(deadline)-commitSoon, commitSoon)
+	if delay < time.Until(c.nextCommit) {
+		c.scheduleCommit(delay)
 	}
 }
 
-// runCommits commits until the session is closed.
+// scheduleCommit sets the time of the next commit. The caller holds mu.
+func (c *consumer) scheduleCommit(delay time.Duration) {
+	c.nextCommit = time.Now().Add(delay)
+	c.commitTimer.Reset(delay)
+}
+
+// throttleCommits delays later commits, after a ledger of size bytes was stored. The caller holds mu.
+func (c *consumer) throttleCommits(size int) {
+	longest := min(max(time.Second, c.source.commitInterval()), c.source.probeInterval())
+	delay := max(time.Until(c.throttledUntil), -ledgerBurst) + time.Duration(size)*time.Second/ledgerRate
+	c.throttledUntil = time.Now().Add(min(delay, longest))
+}
+
+// runCommits commits until the session ends. Close makes the last commit.
 func (c *consumer) runCommits() {
-	for {
-		select {
-		case <-c.commitTimer.C:
-		case <-c.ctx.Done():
-			return
-		}
-		c.mu.Lock()
-		c.commitDelay = commitInterval
-		c.commitTimer.Reset(commitInterval)
-		lost := c.lost != nil
-		c.unlock()
-		if lost {
-			return // Close makes the last commit
-		}
+	for c.awaitCommitTime() {
 		if c.commit(c.ctx) != nil {
 			ctxtime.Sleep(c.ctx, commitBackoff)
+			c.mu.Lock()
+			c.commitBy(time.Now().Add(commitBackoff))
+			c.unlock()
 		}
+	}
+}
+
+// awaitCommitTime waits until a commit should start. It returns false when the session has ended.
+func (c *consumer) awaitCommitTime() bool {
+	for {
+		urgent := false
+		select {
+		case <-c.commitTimer.C:
+		case <-c.commitNow:
+			urgent = true
+		case <-c.ctx.Done():
+			return false
+		}
+		c.mu.Lock()
+		if delay := time.Until(c.throttledUntil); delay > 0 && !urgent {
+			c.scheduleCommit(delay)
+			c.unlock()
+			continue
+		}
+		c.scheduleCommit(c.source.commitInterval())
+		alive := c.lost == nil
+		c.unlock()
+		return alive
 	}
 }
 
@@ -86,35 +123,71 @@ func (c *consumer) commit(ctx context.Context) error {
 		return ctx.Err()
 	}
 	request := kmsg.NewPtrOffsetCommitRequest()
-	sent := time.Now()
 	request.Group = c.source.Group
 	c.mu.Lock()
 	request.MemberID, request.Generation = c.client.GroupMetadata()
 	snapshots := c.takeSnapshots()
-	limit := c.ledgerLimit
+	ledgerLimit := c.ledgerLimit
+	commitLimit := c.commitLimit
 	c.unlock()
 	if len(snapshots) == 0 {
 		return nil
 	}
-	byTopic := make(map[string][]kmsg.OffsetCommitRequestTopicPartition)
-	for id, s := range snapshots {
-		part := kmsg.NewOffsetCommitRequestTopicPartition()
-		var metadata string
-		metadata, s.whole = s.ledger.encode(sent.UnixMilli(), limit)
-		part.Partition = id.number
-		part.Offset = s.ledger.offset()
-		part.Metadata = &metadata
-		s.size = len(metadata)
-		if len(s.ledger.unfinished) == 0 {
-			part.LeaderEpoch = s.ledger.epoch // the next owner's client then detects truncation
-		}
-		byTopic[id.topic] = append(byTopic[id.topic], part)
-	}
-	for name, parts := range byTopic {
-		request.Topics = append(request.Topics, kmsg.OffsetCommitRequestTopic{Topic: name, TopicID: c.topics[name].id, Partitions: parts})
+	now := time.Now().UnixMilli()
+	for _, s := range snapshots {
+		s.metadata, s.whole = s.ledger.encode(now, ledgerLimit)
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.source.sessionTimeout()/3)
 	defer cancel()
+	var err error
+	for _, part := range splitCommit(snapshots, commitLimit) {
+		err = cmp.Or(c.sendCommit(ctx, *request, part), err)
+	}
+	c.mu.Lock()
+	defer c.unlock()
+	c.commitFailed = c.commitFailed && err != nil
+	signal(c.deliverable)
+	return err
+}
+
+// commitPart is the partitions of one request.
+type commitPart struct {
+	snapshots map[partitionID]*snapshot
+	size      int // bytes that the coordinator stores
+}
+
+// splitCommit divides snapshots into requests of at most limit bytes, or of one partition.
+func splitCommit(snapshots []*snapshot, limit int) (parts []*commitPart) {
+	var last *commitPart
+	for _, s := range snapshots {
+		size := commitOverhead + len(s.partition.group) + len(s.partition.topic) + len(s.metadata)
+		if last == nil || last.size+size > limit {
+			last = &commitPart{snapshots: make(map[partitionID]*snapshot)}
+			parts = append(parts, last)
+		}
+		last.snapshots[s.partition.partitionID] = s
+		last.size += size
+	}
+	return parts
+}
+
+// sendCommit adds partitions to a request, sends it and applies the response.
+func (c *consumer) sendCommit(ctx context.Context, request kmsg.OffsetCommitRequest, part *commitPart) error {
+	byTopic := make(map[string][]kmsg.OffsetCommitRequestTopicPartition)
+	for id, s := range part.snapshots {
+		commit := kmsg.NewOffsetCommitRequestTopicPartition()
+		commit.Partition = id.number
+		commit.Offset = s.ledger.offset()
+		commit.Metadata = &s.metadata
+		if len(s.ledger.unfinished) == 0 {
+			commit.LeaderEpoch = s.ledger.epoch // the next owner's client then detects truncation
+		}
+		byTopic[id.topic] = append(byTopic[id.topic], commit)
+	}
+	for name, commits := range byTopic {
+		request.Topics = append(request.Topics, kmsg.OffsetCommitRequestTopic{Topic: name, TopicID: c.topics[name].id, Partitions: commits})
+	}
+	sent := time.Now()
 	response, err := request.RequestWith(ctx, c.client)
 
 	c.mu.Lock()
@@ -124,32 +197,31 @@ func (c *consumer) commit(ctx context.Context) error {
 	}
 	for _, t := range response.Topics {
 		name := c.topicName(t.Topic, t.TopicID)
-		for _, part := range t.Partitions {
-			id := partitionID{name, part.Partition}
-			if s := snapshots[id]; s != nil {
-				delete(snapshots, id)
-				if failure := c.applyCommit(s, kerr.ErrorForCode(part.ErrorCode), sent); failure != nil {
-					err = failure
-				}
+		for _, answer := range t.Partitions {
+			id := partitionID{name, answer.Partition}
+			if s := part.snapshots[id]; s != nil {
+				delete(part.snapshots, id)
+				err = cmp.Or(c.applyCommit(s, kerr.ErrorForCode(answer.ErrorCode), sent), err)
 			}
 		}
 	}
-	if err == nil && len(snapshots) > 0 {
+	// The coordinator of Kafka 4.4 reports a batch that is too large as an unknown error.
+	if errors.Is(err, kerr.InvalidCommitOffsetSize) || errors.Is(err, kerr.UnknownServerError) && part.size > 4*maxLedger {
+		c.commitLimit = min(c.commitLimit, part.size/2)
+	}
+	if err == nil && len(part.snapshots) > 0 {
 		err = c.commitFailure("", errors.New("the response omits a partition"))
 	}
-	c.commitFailed = c.commitFailed && err != nil
-	signal(c.deliverable)
 	return err
 }
 
 // takeSnapshots returns the partitions to commit. An idle consumer commits one partition again from time
 // to time, which proves that it is still a member. The caller holds mu.
-func (c *consumer) takeSnapshots() map[partitionID]*snapshot {
-	snapshots := make(map[partitionID]*snapshot)
-	probe := time.Since(c.contact) > c.source.sessionTimeout()/6
+func (c *consumer) takeSnapshots() (snapshots []*snapshot) {
+	probe := time.Since(c.contact) > c.source.probeInterval()
 	for _, p := range c.partitions {
 		if p.mark >= 0 && (p.changes != p.saved || probe) {
-			snapshots[p.partitionID] = &snapshot{partition: p, ledger: p.ledger(), changes: p.changes, uncommitted: p.uncommitted, unsaved: len(p.unsaved)}
+			snapshots = append(snapshots, &snapshot{partition: p, ledger: p.ledger(), changes: p.changes, uncommitted: p.uncommitted, unsaved: len(p.unsaved)})
 			probe = false
 		}
 	}
@@ -166,6 +238,8 @@ func (c *consumer) applyCommit(s *snapshot, err error, sent time.Time) error {
 	switch {
 	case err == nil:
 		c.contact = sent
+		c.throttleCommits(len(s.metadata))
+		p.committed = s.ledger.offset()
 		p.saved = s.changes
 		p.uncommitted -= s.uncommitted
 		p.markSaved(s.unsaved)
@@ -176,7 +250,7 @@ func (c *consumer) applyCommit(s *snapshot, err error, sent time.Time) error {
 		return nil
 	case errors.Is(err, kerr.OffsetMetadataTooLarge):
 		c.contact = sent
-		c.ledgerLimit = min(c.ledgerLimit, s.size*3/4)
+		c.ledgerLimit = min(c.ledgerLimit, len(s.metadata)*3/4)
 		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf(
 			"kafka: the broker limits commit metadata, so fewer records can wait; raise its offset.metadata.max.bytes to %d", maxLedger)})
 	case errors.Is(err, kerr.RebalanceInProgress): // only a member gets this answer

@@ -29,13 +29,15 @@ type consumer struct {
 	cancel     context.CancelFunc
 	goroutines sync.WaitGroup
 
-	commitTurn  chan struct{} // holds a value while a commit runs
-	commitTimer *time.Timer
-	joined      chan struct{} // signalled after a join or a loss
-	deliverable chan struct{} // signalled when Receive should try again
-	hungry      chan struct{} // signalled when a partition needs more records
-	quiet       chan struct{} // signalled when a partition that is being revoked may have no running handler
-	assigned    chan struct{} // signalled when the watcher has new partitions to check
+	commitTurn   chan struct{} // holds a value while a commit runs
+	callbackTurn chan struct{} // holds a value while OnAssigned or OnRevoked runs
+	commitTimer  *time.Timer
+	commitNow    chan struct{} // signalled when deliveries wait for a commit
+	joined       chan struct{} // signalled after a join or a loss
+	deliverable  chan struct{} // signalled when Receive should try again
+	hungry       chan struct{} // signalled when a partition needs more records
+	quiet        chan struct{} // signalled when a partition that is being revoked may have no running handler
+	assigned     chan struct{} // signalled when the watcher has new partitions or strays to check
 
 	mu         sync.Mutex // guards the fields below and the partitions; release it with unlock
 	reports    []func()   // logs and notices, which unlock sends
@@ -46,11 +48,18 @@ type consumer struct {
 	lost       error // why the session has ended; it wraps settle.ErrSessionLost
 	poll       *poll // the running or latest poll
 
-	ledgerLimit  int           // the longest metadata that the broker is assumed to accept
-	commitDelay  time.Duration // what commitTimer was last set to
-	sinceCommit  int           // settlements since the latest commit began
-	contact      time.Time     // when the latest commit that proved the membership was sent
-	commitFailed bool          // a failure was reported, and no commit has succeeded since
+	memory      waitingMemory
+	announced   map[partitionID]*partition // reported as assigned, and not yet as revoked
+	established bool                       // the group has or had committed offsets
+	adopted     map[string]bool            // former topics whose copies are no strays
+
+	ledgerLimit    int       // the longest metadata that the broker is assumed to accept
+	commitLimit    int       // likewise for a whole request, in bytes
+	nextCommit     time.Time // when commitTimer fires
+	throttledUntil time.Time // only commitNow starts a commit before then
+	sinceCommit    int       // settlements since the latest commit began
+	contact        time.Time // when the latest commit that proved the membership was sent
+	commitFailed   bool      // a failure was reported, and no commit has succeeded since
 }
 
 func newConsumer(s *Subscription, r settle.Registration, topics map[string]*topicInfo) *consumer {
@@ -58,8 +67,13 @@ func newConsumer(s *Subscription, r settle.Registration, topics map[string]*topi
 	c := &consumer{
 		source: s, reg: r, topics: topics, maxUncommitted: cmp.Or(s.MaxUncommitted, defaultMaxUncommitted),
 		commitTurn: signal(), joined: signal(), deliverable: signal(), hungry: signal(), quiet: signal(), assigned: signal(),
-		commitTimer: time.NewTimer(commitInterval), commitDelay: commitInterval,
-		byID: make(map[partitionID]*partition), ledgerLimit: maxLedger,
+		commitTimer: time.NewTimer(0), commitNow: signal(), callbackTurn: signal(),
+		byID: make(map[partitionID]*partition), ledgerLimit: maxLedger, commitLimit: maxCommitSize,
+		announced: make(map[partitionID]*partition), adopted: make(map[string]bool),
+		memory: waitingMemory{limit: cmp.Or(s.MaxWaitingBytes, defaultMaxWaitingBytes)},
+	}
+	if limit, ok := s.Broker.client.OptValue(kgo.BrokerMaxWriteBytes).(int32); ok {
+		c.commitLimit = min(c.commitLimit, int(limit)/2)
 	}
 	c.ctx, c.cancel = context.WithCancel(s.Broker.ctx)
 	return c
@@ -104,7 +118,7 @@ func (c *consumer) capacity() int { return c.ledgerLimit - ledgerHeader }
 
 // Traits implements settle.Consumer.
 func (c *consumer) Traits() settle.Traits {
-	ordered := c.source.OrderByKey
+	ordered := c.source.ordered()
 	t := settle.Traits{
 		Delay: settle.DelayBySource, Snoozes: true,
 		Ordered: ordered, KeepsPosition: ordered, Sequential: true, UntilClose: true,
@@ -118,7 +132,10 @@ func (c *consumer) Traits() settle.Traits {
 	return t
 }
 
-var errStopped = errors.New("kafka: the consumer is stopped")
+var (
+	errStopped       = errors.New("kafka: the consumer is stopped")
+	errSessionClosed = fmt.Errorf("%w: the consumer is closed", settle.ErrSessionLost)
+)
 
 // Receive implements settle.Consumer.
 func (c *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, error) {
@@ -158,7 +175,7 @@ func (c *consumer) deliver(buf []*settle.Delivery) (n int, nextDue int64, err er
 		allowed -= p.uncommitted + p.counts[entryRunning] + p.counts[entryStalled]
 	}
 	if allowed <= 0 {
-		c.commitWithin(0)
+		signal(c.commitNow)
 		return 0, nextDue, nil
 	}
 	buf = buf[:min(len(buf), allowed)]
@@ -183,7 +200,11 @@ func (c *consumer) deliver(buf []*settle.Delivery) (n int, nextDue int64, err er
 			if e == nil {
 				break
 			}
-			if busy[string(e.record.Key)] {
+			if c.isStray(p, e.record) {
+				c.holdStray(p, e)
+				continue
+			}
+			if busy[string(p.orderKey(e))] {
 				deferred = append(deferred, e)
 				continue
 			}
@@ -191,10 +212,10 @@ func (c *consumer) deliver(buf []*settle.Delivery) (n int, nextDue int64, err er
 			n++
 		}
 		for _, e := range deferred { // each settlement makes Receive try them again
-			e.detach()
+			p.detach(e)
 			p.schedule(e)
 		}
-		if wasStocked && !p.stocked() || p.paused && p.buffered < c.bufferLimit() {
+		if wasStocked && !p.stocked() || p.paused && p.buffered < c.bufferLimit() && !p.restoreBlocked() {
 			c.refill(p)
 		}
 		if len(p.timers) > 0 {
@@ -207,7 +228,7 @@ func (c *consumer) deliver(buf []*settle.Delivery) (n int, nextDue int64, err er
 	return n, nextDue, nil
 }
 
-// noteFull records that the ledger of p has no space for its next record. That is usual while handlers
+// noteFull records that p has no space for its next record. That is usual while handlers
 // are busy, so it is reported immediately only if delays are the cause. The caller holds mu.
 func (c *consumer) noteFull(p *partition) {
 	if p.fullMark != p.mark {
@@ -215,19 +236,22 @@ func (c *consumer) noteFull(p *partition) {
 		p.fullSince = time.Now()
 	}
 	switch {
+	case p.serial: // the watcher reports a record that blocks it for long
+	case p.memoryFull() && p.counts[entryWaiting]+p.counts[entryUnsaved] > 0:
+		c.reportFull(p, memoryFullReason)
 	case !p.crowded(c.capacity()):
 	case c.source.RetryTopic == "" && !c.source.OrderByKey:
-		c.reportFull(p, "waiting records; set Subscription.RetryTopic, or use shorter delays")
+		c.reportFull(p, "its ledger is full of waiting records; set Subscription.RetryTopic, or use shorter delays")
 	default:
-		c.reportFull(p, "waiting records; use shorter delays or more partitions")
+		c.reportFull(p, "its ledger is full of waiting records; use shorter delays or more partitions")
 	}
 }
 
-// reportFull reports a full ledger, at most once a minute. The caller holds mu.
-func (c *consumer) reportFull(p *partition, contents string) {
+// reportFull reports why p starts no record, at most once a minute. The caller holds mu.
+func (c *consumer) reportFull(p *partition, reason string) {
 	if time.Since(p.reportedFull) >= time.Minute {
 		p.reportedFull = time.Now()
-		c.notify(settle.Notice{Kind: settle.NoticeHoldsFull, Err: fmt.Errorf("kafka: %v is paused because its ledger is full of %s", p.partitionID, contents)})
+		c.notify(settle.Notice{Kind: settle.NoticeHoldsFull, Err: fmt.Errorf("kafka: %v is paused because %s", p.partitionID, reason)})
 	}
 }
 
@@ -243,24 +267,27 @@ func (c *consumer) Stop(context.Context) error {
 
 // Close implements settle.Consumer. It commits, and then leaves the group.
 func (c *consumer) Close(ctx context.Context) error {
+	brokerCtx := ctx
 	c.mu.Lock()
 	if c.lost == nil {
-		c.lost = fmt.Errorf("%w: the consumer is closed", settle.ErrSessionLost)
+		c.lost = errSessionClosed
 	} else { // the coordinator may be unreachable, and the next session is waiting
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, 2*leavePatience)
+		brokerCtx, cancel = context.WithTimeout(ctx, 2*leavePatience)
 		defer cancel()
 	}
 	c.unlock()
-	err := c.commitUntilDone(ctx)
+	err := c.commitUntilDone(brokerCtx)
 	c.mu.Lock()
 	c.dropAll()
 	c.unlock()
-	c.leave(ctx)
+	c.announceClose(ctx, err)
+	c.leave(brokerCtx)
 	c.cancel()
 	c.client.Close()
 	c.goroutines.Wait()
 	c.commitTimer.Stop()
+	c.source.Broker.groups.remove(c)
 	if err != nil {
 		return fmt.Errorf("the last commit failed, so handled records will be redelivered: %w", err)
 	}

@@ -88,11 +88,11 @@ func (c *consumer) awaitDemand() bool {
 		var needy, stocked bool
 		c.mu.Lock()
 		for _, p := range c.partitions {
-			if overdue && !p.paused && p.buffered >= c.bufferLimit() {
+			if !p.paused && (overdue && p.buffered >= c.bufferLimit() || p.restoreBlocked()) {
 				p.paused = true
 				c.client.PauseFetchPartitions(map[string][]int32{p.topic: {p.number}})
 			}
-			needy = needy || !p.stocked()
+			needy = needy || !p.stocked() && !p.paused
 			stocked = stocked || p.stocked() && !p.paused
 		}
 		lost := c.lost != nil
@@ -156,6 +156,9 @@ func (c *consumer) accept(name string, topicID [16]byte, fetched *kgo.FetchParti
 	p.verified = true
 	p.skippedFrom = 0
 	first := records[0].Offset
+	if p.next < 0 {
+		p.startAt(first)
+	}
 	if from, to := max(p.next, p.mark), min(fetched.LogStartOffset, first); from >= 0 && from < to {
 		c.reportDeleted(p, from, int(to-from), true)
 	}

@@ -50,6 +50,7 @@ func (c *consumer) join(ctx context.Context) (err error) {
 		}),
 		kgo.AdjustFetchOffsetsFn(func(_ context.Context, offsets map[string]map[int32]kgo.Offset) (map[string]map[int32]kgo.Offset, error) {
 			c.assign(offsets, commits)
+			c.announceAssigned()
 			return offsets, nil
 		}),
 		kgo.OnPartitionsRevoked(c.revoke), kgo.OnPartitionsLost(c.evict),
@@ -156,6 +157,7 @@ func (c *consumer) readCommits(response *kmsg.OffsetFetchResponse) (map[partitio
 // assign creates the state of new partitions from their commits, before the client fetches them. For
 // FromNow, it sets the offsets at which the client starts.
 func (c *consumer) assign(offsets map[string]map[int32]kgo.Offset, commits map[partitionID]kmsg.OffsetFetchResponseGroupTopicPartition) {
+	starts := c.startOffsets(commits)
 	c.finishPoll()
 	c.mu.Lock()
 	defer c.unlock()
@@ -165,37 +167,42 @@ func (c *consumer) assign(offsets map[string]map[int32]kgo.Offset, commits map[p
 	if len(c.partitions) == 0 {
 		c.contact = time.Now()
 	}
+	c.warnOfMissingOffsets(commits)
 	for name, numbers := range offsets {
 		t := c.topics[name]
 		for number := range numbers {
 			id := partitionID{name, number}
-			commit := commits[id]
 			l := ledger{mark: -1, epoch: -1}
-			// A partition that was added after Open starts at 0. Unless that is committed, the next session
-			// would start at its end.
-			end := t.ends[number]
-			fromEnd := t.ends != nil
-			if commit.Offset >= 0 {
+			if commit := commits[id]; commit.Offset >= 0 {
 				l = c.restore(id, commit)
-			} else if fromEnd {
-				l.mark = end.Offset
-				numbers[number] = kgo.NewOffset().At(end.Offset)
 			}
-			if old := c.byID[id]; old != nil {
-				c.drop(old)
+			p := c.addPartition(id, l)
+			if start, ok := starts[id]; ok {
+				p.startAt(start)
+				if t.ends != nil {
+					numbers[number] = kgo.NewOffset().At(start)
+				}
 			}
-			p := newPartition(id, t, l, c.source.OrderByKey)
-			if commit.Offset < 0 && fromEnd {
-				p.changes++
-			}
-			c.byID[id] = p
-			c.partitions = append(c.partitions, p)
 		}
 	}
-	c.commitWithin(0)
+	signal(c.commitNow)
 	signal(c.joined)
 	signal(c.hungry)
 	signal(c.assigned)
+}
+
+// addPartition adds a partition that resumes from l. The caller holds mu.
+func (c *consumer) addPartition(id partitionID, l ledger) *partition {
+	if old := c.byID[id]; old != nil {
+		c.drop(old)
+	}
+	p := newPartition(id, c.topics[id.topic], l, c.source.ordered())
+	p.serial = c.source.OrderByPartition
+	p.memory = &c.memory
+	c.memory.partitions++
+	c.byID[id] = p
+	c.partitions = append(c.partitions, p)
+	return p
 }
 
 // restore returns the ledger of a commit. The caller holds mu.
@@ -241,14 +248,16 @@ func (c *consumer) revoke(_ context.Context, _ *kgo.Client, revoked map[string][
 		c.cancelHandlers(parts)
 		c.awaitHandlers(parts, min(cancelGrace, timeout/12))
 	}
-	if err := c.commitUntilDone(ctx); err != nil && c.ctx.Err() == nil {
+	err := c.commitUntilDone(ctx)
+	if err != nil && c.ctx.Err() == nil {
 		c.reg.Logger.Warn("commit failed in a rebalance", "error", err, "hint", "the next owner repeats the records that were handled since the last commit")
 	}
 	c.mu.Lock()
-	defer c.unlock()
 	for _, p := range parts {
 		c.drop(p)
 	}
+	c.unlock()
+	c.announceRevoked(ctx, err)
 }
 
 // withdraw releases the deliveries of p whose handlers have not started. The caller holds mu.
@@ -317,6 +326,7 @@ func (c *consumer) drop(p *partition) {
 		return
 	}
 	delete(c.byID, p.partitionID)
+	c.memory.partitions--
 	c.partitions = slices.DeleteFunc(c.partitions, func(other *partition) bool { return other == p })
 	for _, d := range p.truncate(0) { // a retained delivery must not keep the records in memory
 		d.entry = nil

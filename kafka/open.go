@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 )
 
 // This file checks a subscription's topics and permissions before it joins its group. The client
@@ -49,6 +50,24 @@ func (t *topicInfo) recordIDPrefix(p partitionID) string {
 	return fmt.Sprintf("%s:%d:", name, p.number)
 }
 
+// retryWhileMissing repeats try for a few seconds while it reports a missing topic. Brokers learn of a
+// new topic some time after its creation was confirmed.
+func retryWhileMissing(ctx context.Context, try func() error) error {
+	const patience = 5 * time.Second
+	const interval = 200 * time.Millisecond
+	err := try()
+	deadline := time.Now().Add(patience)
+	for errors.Is(err, kerr.UnknownTopicOrPartition) || errors.Is(err, kerr.UnknownTopicID) {
+		if time.Now().After(deadline) || !ctxtime.Sleep(ctx, interval) {
+			break
+		}
+		if next := try(); next == nil || ctx.Err() == nil { // an interruption must not hide the cause
+			err = next
+		}
+	}
+	return err
+}
+
 // inspect returns the topics to consume by name, or a ConfigError if a topic or a permission is missing.
 func (s *Subscription) inspect(ctx context.Context, r settle.Registration) (map[string]*topicInfo, error) {
 	topics := make(map[string]*topicInfo)
@@ -77,7 +96,7 @@ func (s *Subscription) inspect(ctx context.Context, r settle.Registration) (map[
 				"set its cleanup.policy to delete")
 		}
 		if s.FromNow && !use.copies {
-			ends, err := listed(admin.ListEndOffsets(ctx, use.name))
+			ends, err := listed(admin.ListCommittedOffsets(ctx, use.name)) // before any open transaction
 			if err != nil {
 				return nil, s.groupError(err)
 			}

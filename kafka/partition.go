@@ -1,9 +1,9 @@
 package kafka
 
 import (
-	"bytes"
 	"container/heap"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -28,7 +28,7 @@ type partition struct {
 	*topicInfo
 	idPrefix string // of the records that have no ID
 
-	mark  int64 // each record below it is finished or has an entry; -1 before the first record of a new group
+	mark  int64 // each record below it is finished or has an entry; -1 while the start is unknown
 	epoch int32 // the leader epoch of the last record below mark, or -1
 	next  int64 // the lowest offset that was not fetched
 
@@ -42,14 +42,18 @@ type partition struct {
 	unused      *entry // finished entries, for reuse
 	counts      [entryStates]int
 	reserved    int // characters of the ledger that the entries may need
+	held        int // bytes of the detached records
+	memory      *waitingMemory
 
 	ready   []*entry
 	unsaved []*entry
 	timers  dueHeap
-	keys    map[string]*entry // the newest entry of each key; nil without OrderByKey
+	keys    map[string]*entry // the newest entry of each key; nil if records are not ordered
+	serial  bool              // OrderByPartition: all records count as having the same key
 
 	changes, saved uint64 // the partition needs a commit while these differ
 	uncommitted    int    // settled deliveries that no commit covers
+	committed      int64  // the offset of the latest commit, or where the partition started
 
 	phase        partitionPhase
 	verified     bool      // the mark was compared with the end of the log
@@ -75,7 +79,7 @@ type entry struct {
 	state      entryState
 	size       int         // its part of partition.reserved
 	record     *kgo.Record // nil while it is missing
-	detached   bool        // record shares no memory with a fetch
+	held       int         // its part of partition.held; 0 while record shares memory with a fetch
 	delivery   *delivery   // while it is running or stalled
 	prev, next *entry
 	nextOfKey  *entry
@@ -93,15 +97,14 @@ const (
 	entryReady
 	entryRunning // the runtime has its delivery
 	entryStalled // the runtime has its delivery, and the last settlement failed
+	entryStray   // it is a copy for another subscription of the group
 	entryStates
 )
 
-// recordOverhead is the approximate memory of a fetched record, without its contents.
-const recordOverhead = 200
-
 // newPartition returns a partition that resumes from l. Fetching must start at l.offset().
 func newPartition(id partitionID, t *topicInfo, l ledger, orderByKey bool) *partition {
-	p := &partition{partitionID: id, topicInfo: t, mark: l.mark, epoch: l.epoch, next: l.offset()}
+	p := &partition{partitionID: id, topicInfo: t, mark: l.mark, epoch: l.epoch, next: l.offset(), committed: l.offset()}
+	p.memory = &waitingMemory{limit: math.MaxInt, partitions: 1}
 	p.idPrefix = t.recordIDPrefix(id)
 	if orderByKey {
 		p.keys = make(map[string]*entry)
@@ -162,6 +165,7 @@ func (p *partition) unlink(e *entry) {
 		p.resize(e.next)
 	}
 	p.reserved -= e.size
+	p.hold(-e.held)
 	p.changes++
 	p.setState(e, entryRemoved)
 	*e = entry{}
@@ -199,7 +203,7 @@ func (p *partition) add(records []*kgo.Record) (deleted []int64, diverged []*kgo
 		} else if e := p.missing; e != nil && e.offset == r.Offset {
 			p.missing = e.next
 			e.record = r
-			e.detach()
+			p.detach(e)
 			if p.enterKey(e) {
 				p.schedule(e)
 			}
@@ -250,8 +254,8 @@ func (p *partition) truncate(offset int64) (revoked []*delivery) {
 	}
 	clear(p.keys)
 	for e := p.first; e != p.missing && p.keys != nil; e = e.next {
-		if len(e.record.Key) > 0 {
-			p.keys[string(e.record.Key)] = e
+		if key := p.orderKey(e); len(key) > 0 {
+			p.keys[string(key)] = e
 		}
 		if e.nextOfKey != nil && e.nextOfKey.state == entryRemoved {
 			e.nextOfKey = nil
@@ -275,8 +279,8 @@ func (p *partition) wakeDue(now int64) {
 }
 
 // take returns the next entry to deliver, in the state entryRunning, or nil. Retries come before new
-// records. A new record gets an entry only if the ledger then needs at most capacity characters; if
-// that stops it, full is true.
+// records. A new record gets an entry only if the ledger then needs at most capacity characters, and
+// if the memory limit and OrderByPartition allow it. Otherwise full is true.
 func (p *partition) take(capacity int) (e *entry, full bool) {
 	for len(p.ready) > 0 {
 		e = p.ready[0]
@@ -290,7 +294,7 @@ func (p *partition) take(capacity int) (e *entry, full bool) {
 	for len(p.buffer) > 0 {
 		r := p.buffer[0]
 		state, wanted := p.progressOf(r)
-		if wanted && p.last != nil && p.reserved+state.sizeAfter(p.last) > capacity {
+		if wanted && p.last != nil && (p.serial || p.memoryFull() || p.reserved+state.sizeAfter(p.last) > capacity) {
 			return nil, true
 		}
 		p.buffer[0] = nil
@@ -306,24 +310,35 @@ func (p *partition) take(capacity int) (e *entry, full bool) {
 		e.record = r
 		switch {
 		case !p.enterKey(e):
-			e.detach()
+			p.detach(e)
 		case e.due != 0:
-			e.detach()
+			p.detach(e)
 			p.schedule(e)
 		default:
 			p.setState(e, entryRunning)
 			return e, false
 		}
+		p.changes++ // so that operators see the waiting record
 	}
-	return nil, false
+	return nil, p.restoreBlocked()
+}
+
+var serialKey = []byte{0}
+
+// orderKey returns the key that orders e. An empty key orders nothing.
+func (p *partition) orderKey(e *entry) []byte {
+	if p.serial {
+		return serialKey
+	}
+	return e.record.Key
 }
 
 // enterKey reports whether e is the oldest unfinished record with its key. If not, it blocks e.
 func (p *partition) enterKey(e *entry) bool {
-	if p.keys == nil || len(e.record.Key) == 0 {
+	if p.keys == nil || len(p.orderKey(e)) == 0 {
 		return true
 	}
-	key := string(e.record.Key)
+	key := string(p.orderKey(e))
 	previous := p.keys[key]
 	p.keys[key] = e
 	if previous != nil {
@@ -349,7 +364,7 @@ func (p *partition) finish(e *entry) {
 	if e.nextOfKey != nil {
 		p.schedule(e.nextOfKey)
 	} else if p.keys != nil {
-		delete(p.keys, string(e.record.Key))
+		delete(p.keys, string(p.orderKey(e)))
 	}
 	p.unlink(e)
 	e.next = p.unused
@@ -362,7 +377,7 @@ func (p *partition) requeue(e *entry, state progress) {
 	counted := state.failures != e.failures || state.snoozes != e.snoozes
 	e.progress = state
 	e.delivery = nil
-	e.detach()
+	p.detach(e)
 	p.resize(e)
 	p.changes++
 	if !counted {
@@ -389,30 +404,6 @@ func (p *partition) crowded(capacity int) bool {
 	const typicalSize = 5
 	waiting := p.counts[entryWaiting] + p.counts[entryUnsaved]
 	return waiting > 0 && 2*typicalSize*(waiting+p.counts[entryBlocked]) >= capacity
-}
-
-// detach replaces the record by a copy. A fetched record keeps its whole fetch response in memory.
-func (e *entry) detach() {
-	if e.detached {
-		return
-	}
-	r := *e.record
-	r.Key = bytes.Clone(r.Key)
-	r.Value = bytes.Clone(r.Value)
-	r.Headers = slices.Clone(r.Headers)
-	for i, h := range r.Headers {
-		r.Headers[i] = kgo.RecordHeader{Key: string([]byte(h.Key)), Value: bytes.Clone(h.Value)}
-	}
-	e.record = &r
-	e.detached = true
-}
-
-func recordSize(r *kgo.Record) int {
-	n := recordOverhead + len(r.Key) + len(r.Value)
-	for i := range r.Headers {
-		n += len(r.Headers[i].Value)
-	}
-	return n
 }
 
 // timer is the due time of a waiting entry. It outlives an entry that truncate removes.

@@ -42,12 +42,15 @@ func publisherName(topic string) string { return fmt.Sprintf("kafka: publisher t
 
 // Check verifies that a broker is reachable, and that Topic exists and is writable. Call it at start
 // to fail before the first Publish. A [*settle.ConfigError] names the setting or permission to fix.
+// Check waits up to 5 s for a missing topic, which may just have been created.
 func (p *Publisher) Check(ctx context.Context) error {
 	if err := p.Broker.usable(publisherName(p.Topic)); err != nil {
 		return err
 	}
-	_, err := p.Broker.describeTopic(ctx, publisherName(p.Topic), "Topic", p.Topic, kmsg.ACLOperationWrite)
-	return err
+	return retryWhileMissing(ctx, func() error {
+		_, err := p.Broker.describeTopic(ctx, publisherName(p.Topic), "Topic", p.Topic, kmsg.ACLOperationWrite)
+		return err
+	})
 }
 
 // Publish sends the messages in order and blocks until all are confirmed or ctx ends. It retries

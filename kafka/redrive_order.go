@@ -13,9 +13,9 @@ import (
 
 // This file extends OrderByKey to RedriveTopic. A redriven record keeps its partition number. The group
 // assigns the partitions with the same number to one consumer, which runs each of their keys in one
-// partition at a time.
+// partition at a time. With OrderByPartition, all records count as having the same key.
 
-func (s *Subscription) ordersRedrives() bool { return s.OrderByKey && s.RedriveTopic != "" }
+func (s *Subscription) ordersRedrives() bool { return s.ordered() && s.RedriveTopic != "" }
 
 // checkRedrivePartitions warns if the partitions of RedriveTopic do not match those of a source topic.
 // That is no error, because adding partitions would then stop the subscription.
@@ -33,7 +33,8 @@ func (s *Subscription) checkRedrivePartitions(topics map[string]*topicInfo, r se
 }
 
 // busyKeys returns the keys that p must not deliver, because a partition with the same number has a
-// delivery with that key in flight. The caller holds mu.
+// delivery with that key in flight. A redriven record that is ready goes first, so that a backlog cannot
+// starve it. The caller holds mu.
 func (c *consumer) busyKeys(p *partition) (busy map[string]bool) {
 	if !c.source.ordersRedrives() || len(p.ready)+len(p.buffer) == 0 {
 		return nil
@@ -49,8 +50,9 @@ func (c *consumer) busyKeys(p *partition) (busy map[string]bool) {
 			continue
 		}
 		for e := other.first; e != other.missing; e = e.next {
-			if (e.state == entryRunning || e.state == entryStalled) && len(e.record.Key) > 0 {
-				busy[string(e.record.Key)] = true
+			active := e.state == entryRunning || e.state == entryStalled || e.state == entryReady && other.holdsCopies
+			if key := other.orderKey(e); active && len(key) > 0 {
+				busy[string(key)] = true
 			}
 		}
 	}

@@ -68,7 +68,7 @@ func (c *consumer) afterSettle() {
 	signal(c.deliverable)
 	signal(c.quiet)
 	if 2*c.sinceCommit >= c.maxUncommitted {
-		c.commitWithin(0)
+		signal(c.commitNow)
 	}
 }
 
@@ -127,8 +127,9 @@ func (p progress) after(v *settle.Verdict) progress {
 // the retry topic is no reason, because the copy would only come back. The caller holds mu.
 func (c *consumer) movesToRetryTopic(d *delivery, due int64, delay time.Duration) bool {
 	p := d.partition
+	overflows := p.crowded(c.capacity()) || p.memoryCrowded(d.record)
 	return c.source.RetryTopic != "" && delay > 0 &&
-		(delay >= cmp.Or(c.source.LongDelay, defaultLongDelay) || p.expiresBy(d.record.Timestamp, due) || p.topic != c.source.RetryTopic && p.crowded(c.capacity()))
+		(delay >= cmp.Or(c.source.LongDelay, defaultLongDelay) || p.expiresBy(d.record.Timestamp, due) || p.topic != c.source.RetryTopic && overflows)
 }
 
 // finish ends a delivery and its entry. The caller holds mu.
@@ -144,12 +145,12 @@ func (c *consumer) postpone(d *delivery, state progress, delay time.Duration) {
 	p := d.partition
 	c.warnOfDeletion(d.record.Topic, d.record.Timestamp, state.due, delay)
 	p.requeue(d.entry, state)
+	if d.entry.state == entryUnsaved {
+		c.commitBy(time.Now().Add(delay))
+	}
 	d.entry = nil
 	p.uncommitted++
 	c.sinceCommit++
-	if len(p.unsaved) > 0 {
-		c.commitWithin(commitSoon)
-	}
 }
 
 // release ends a delivery, and keeps its entry unchanged. The caller holds consumer.mu.
@@ -190,6 +191,7 @@ func (c *consumer) settleCopies(ctx context.Context, copies []pendingCopy) {
 		case errs[i] == nil:
 			c.finish(d)
 			if isRetry {
+				c.commitBy(time.UnixMilli(one.state.due))
 				c.warnOfDeletion(c.source.RetryTopic, time.Now(), one.state.due, one.Verdict.Delay)
 			}
 		case refused != nil && isRetry: // the ledger can hold it too
@@ -204,6 +206,5 @@ func (c *consumer) settleCopies(ctx context.Context, copies []pendingCopy) {
 			d.partition.setState(d.entry, entryStalled)
 		}
 	}
-	c.commitWithin(commitSoon) // a crash before that commit duplicates the copies
 	c.afterSettle()
 }

@@ -26,6 +26,8 @@ const (
 
 const (
 	defaultLongDelay        = time.Minute
+	defaultCommitInterval   = 100 * time.Millisecond
+	defaultMaxWaitingBytes  = 64 << 20
 	defaultMaxUncommitted   = 10_000
 	defaultSessionTimeout   = 45 * time.Second
 	defaultRebalanceTimeout = time.Minute
@@ -55,12 +57,18 @@ type Subscription struct {
 	// Group, so it changes when a topic is added; see [settle.Place.ControlName].
 	ControlName string
 	// FromNow starts a new group at the end of each partition. By default it starts with the oldest
-	// record. It has no effect on a partition for which the group has committed an offset.
+	// record. It has no effect on a partition for which the group has committed an offset. If a
+	// transaction is open on a partition, the group starts with that transaction's first record.
 	FromNow bool
 	// OrderByKey handles the records with the same key one at a time and in the order of their
 	// partition, also across retries, delays, restarts and rebalances. A record that waits blocks the
 	// later records with its key. Records without a key are not ordered. It excludes RetryTopic.
 	OrderByKey bool
+	// OrderByPartition handles the records of each partition one at a time and in order, whatever their
+	// keys. A record that is retried or snoozed blocks its partition until it is acked, dropped or
+	// dead-lettered. A batch gets at most one record of each partition. It implies OrderByKey, and
+	// excludes RetryTopic.
+	OrderByPartition bool
 
 	// RetryTopic names a topic for records that would hold the committed offset back: those with a long
 	// delay, and those that wait while their partition's ledger is half full. They are copied there, and
@@ -76,10 +84,20 @@ type Subscription struct {
 	// LongDelay is the shortest delay that moves a record to RetryTopic. The default is 1 min.
 	LongDelay time.Duration
 	// MaxUncommitted bounds the handler calls that a crash of this process can repeat. It limits the
-	// deliveries that are in flight, or settled and not yet committed. Commits happen every 100 ms,
+	// deliveries that are in flight, or settled and not yet committed. Commits happen every CommitInterval,
 	// and earlier when half of the limit is used. The default is 10,000. A value below
 	// Options.Prefetch reduces concurrency.
 	MaxUncommitted int
+	// CommitInterval is how often outcomes are committed. The default is 100 ms, and the maximum is a
+	// sixth of SessionTimeout. A commit is earlier for a retry that is due before it, or for
+	// MaxUncommitted. While many records wait, commits are up to 1 s apart, so that their ledgers
+	// average 128 KiB/s.
+	CommitInterval time.Duration
+	// MaxWaitingBytes limits the memory of the records that wait for a delay or for their key, including
+	// those of RetryTopic. The default is 64 MiB. At the limit, each partition that uses at least an
+	// equal share pauses. The others continue up to their share, so the total can reach twice the limit,
+	// plus the deliveries that were in flight.
+	MaxWaitingBytes int
 
 	// Protocol is the group protocol. The default is ClassicProtocol.
 	Protocol Protocol
@@ -91,6 +109,18 @@ type Subscription struct {
 	// RebalanceTimeout is how long the group waits for a member to give up a partition. Running handlers
 	// of that partition get two thirds of it, and are then cancelled. The default is 1 min.
 	RebalanceTimeout time.Duration
+
+	// OnAssigned is called with the partitions that this consumer gains. Their records are delivered
+	// after it returns. Its context ends after two thirds of RebalanceTimeout.
+	//
+	// A session calls OnAssigned and OnRevoked one at a time. If either panics or outlasts its context,
+	// the consumer logs an error and continues.
+	OnAssigned func(ctx context.Context, partitions []Assignment)
+	// OnRevoked is called once for each assignment that ends: in a rebalance, a pause, a stop or a lost
+	// session. Unless [Assignment].Lost is set, the partition's handlers have finished or were cancelled,
+	// their outcomes are committed, and the next owner starts after OnRevoked returns. Its context ends
+	// shortly before RebalanceTimeout, or after at most 10 s when the session ends.
+	OnRevoked func(ctx context.Context, partitions []Assignment)
 }
 
 var _ settle.ServerSource = (*Subscription)(nil)
@@ -125,6 +155,11 @@ func (s *Subscription) Check(r settle.Registration) error {
 	case s.OrderByKey && s.RetryTopic != "":
 		return s.invalid("RetryTopic", "later records would overtake a record that moves there, which OrderByKey forbids",
 			"remove RetryTopic or OrderByKey; for redrives, set RedriveTopic")
+	case s.OrderByPartition && s.RetryTopic != "":
+		return s.invalid("RetryTopic", "later records would overtake a record that moves there, which OrderByPartition forbids",
+			"remove RetryTopic or OrderByPartition; for redrives, set RedriveTopic")
+	case s.MaxWaitingBytes < 0:
+		return s.invalid("MaxWaitingBytes", "it is negative", "use zero for 64 MiB, or a positive value")
 	case s.LongDelay < 0:
 		return s.invalid("LongDelay", "it is negative", "use zero for 1m, or a positive value")
 	case s.LongDelay > 0 && s.RetryTopic == "":
@@ -135,6 +170,9 @@ func (s *Subscription) Check(r settle.Registration) error {
 		return s.invalid("SessionTimeout", fmt.Sprintf("%v is out of range", s.SessionTimeout), "use 1s to 24h, or zero for 45s")
 	case s.rebalanceTimeout() < minGroupTimeout || s.RebalanceTimeout > maxGroupTimeout:
 		return s.invalid("RebalanceTimeout", fmt.Sprintf("%v is out of range", s.RebalanceTimeout), "use 1s to 24h, or zero for 1m")
+	case s.commitInterval() < time.Millisecond || s.CommitInterval > s.probeInterval():
+		return s.invalid("CommitInterval", fmt.Sprintf("%v is out of range", s.CommitInterval),
+			fmt.Sprintf("use 1ms to %v, which is a sixth of SessionTimeout, or zero for 100ms", s.probeInterval()))
 	case r.MaxAttempts > 0 && r.DeadLetter == "":
 		return s.invalid("DeadLetter", fmt.Sprintf("MaxAttempts is %d but no dead-letter topic is set", r.MaxAttempts), "set DeadLetter, or remove MaxAttempts")
 	}
@@ -152,17 +190,32 @@ func (s *Subscription) Check(r settle.Registration) error {
 }
 
 // Open checks the topics and permissions, and joins the group. It implements [settle.Source] and is
-// called by the runtime.
+// called by the runtime. It waits up to 5 s for a missing topic, which may just have been created.
 func (s *Subscription) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
 	if err := s.Check(r); err != nil {
 		return nil, err
 	}
+	var session settle.Consumer
+	err := retryWhileMissing(ctx, func() (err error) {
+		session, err = s.open(ctx, r)
+		return err
+	})
+	return session, err
+}
+
+func (s *Subscription) open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
 	topics, err := s.inspect(ctx, r)
 	if err != nil {
 		return nil, err
 	}
 	c := newConsumer(s, r, topics)
+	c.established = s.isEstablished(ctx)
+	if err := s.Broker.groups.add(c); err != nil {
+		c.cancel()
+		return nil, err
+	}
 	if err := c.join(ctx); err != nil {
+		s.Broker.groups.remove(c)
 		return nil, err
 	}
 	return c, nil
@@ -206,6 +259,15 @@ func (s *Subscription) topicUses(deadLetter string) (uses []topicUse) {
 	}
 	return uses
 }
+
+func (s *Subscription) ordered() bool { return s.OrderByKey || s.OrderByPartition }
+
+func (s *Subscription) commitInterval() time.Duration {
+	return cmp.Or(s.CommitInterval, defaultCommitInterval)
+}
+
+// probeInterval returns how often a consumer must commit to prove that it is still a member.
+func (s *Subscription) probeInterval() time.Duration { return s.sessionTimeout() / 6 }
 
 func (s *Subscription) sessionTimeout() time.Duration {
 	return cmp.Or(s.SessionTimeout, defaultSessionTimeout)

@@ -41,7 +41,7 @@ func (c *consumer) warnOfDeletion(name string, written time.Time, due int64, del
 	default:
 		return
 	}
-	if c.source.RetryTopic == "" && !c.source.OrderByKey {
+	if c.source.RetryTopic == "" && !c.source.ordered() {
 		fix += ", set Subscription.RetryTopic"
 	}
 	t.warned = true
@@ -62,17 +62,24 @@ func (c *consumer) runWatcher() {
 		for name, t := range c.topics {
 			c.checkTopic(name, t)
 		}
+		c.checkStrays()
 		c.checkLedgers(interval)
 	}
 }
 
-// checkLedgers reports the partitions that a full ledger has kept from starting a record for some time.
+// checkLedgers reports the partitions that have had no space for their next record for some time.
 func (c *consumer) checkLedgers(patience time.Duration) {
 	c.mu.Lock()
 	defer c.unlock()
 	for _, p := range c.partitions {
-		if p.mark > 0 && p.fullMark == p.mark && time.Since(p.fullSince) >= patience && !c.stopped && !p.crowded(c.capacity()) {
-			c.reportFull(p, "unfinished records; look for a handler that hangs, or for rejected dead letters")
+		switch {
+		case p.first == nil || p.fullMark != p.mark || time.Since(p.fullSince) < patience || c.stopped:
+		case p.serial:
+			c.reportFull(p, "OrderByPartition waits for the record at its committed offset; fix its failure, or dead-letter it")
+		case p.memoryFull():
+			c.reportFull(p, memoryFullReason)
+		case !p.crowded(c.capacity()) && p.missing == nil:
+			c.reportFull(p, "its ledger is full of unfinished records; look for a handler that hangs, or for rejected dead letters")
 		}
 	}
 }
@@ -99,6 +106,9 @@ func (c *consumer) checkTopic(name string, t *topicInfo) {
 		p := c.byID[partitionID{name, number}]
 		if p == nil || start.Err != nil || c.lost != nil {
 			continue
+		}
+		if p.next < 0 { // startOffsets failed
+			p.startAt(start.Offset)
 		}
 		if deleted := p.dropMissing(start.Offset, nil); len(deleted) > 0 {
 			c.reportDeleted(p, deleted[0], len(deleted), true)
