@@ -147,7 +147,44 @@ func (c *consumer) commit(ctx context.Context) error {
 	defer c.unlock()
 	c.commitFailed = c.commitFailed && err != nil
 	signal(c.deliverable)
+	c.wakeCommitWaiters()
 	return err
+}
+
+// awaitCommit waits until a commit covers the given value of p.changes, and starts one if necessary.
+func (c *consumer) awaitCommit(ctx context.Context, p *partition, changes uint64) error {
+	c.mu.Lock()
+	defer c.unlock()
+	if p.saved < changes {
+		signal(c.commitNow)
+	}
+	for p.saved < changes {
+		if err := cmp.Or(c.lost, ctx.Err()); err != nil {
+			return err
+		}
+		if c.byID[p.partitionID] != p {
+			return errRevoked
+		}
+		if c.progressed == nil {
+			c.progressed = make(chan struct{})
+		}
+		progressed := c.progressed
+		c.unlock()
+		select {
+		case <-progressed:
+		case <-ctx.Done():
+		}
+		c.mu.Lock()
+	}
+	return nil
+}
+
+// wakeCommitWaiters makes each awaitCommit check its partition again. The caller holds mu.
+func (c *consumer) wakeCommitWaiters() {
+	if c.progressed != nil {
+		close(c.progressed)
+		c.progressed = nil
+	}
 }
 
 // commitPart is the partitions of one request.

@@ -53,13 +53,14 @@ type consumer struct {
 	established bool                       // the group has or had committed offsets
 	adopted     map[string]bool            // former topics whose copies are no strays
 
-	ledgerLimit    int       // the longest metadata that the broker is assumed to accept
-	commitLimit    int       // likewise for a whole request, in bytes
-	nextCommit     time.Time // when commitTimer fires
-	throttledUntil time.Time // only commitNow starts a commit before then
-	sinceCommit    int       // settlements since the latest commit began
-	contact        time.Time // when the latest commit that proved the membership was sent
-	commitFailed   bool      // a failure was reported, and no commit has succeeded since
+	ledgerLimit    int           // the longest metadata that the broker is assumed to accept
+	commitLimit    int           // likewise for a whole request, in bytes
+	nextCommit     time.Time     // when commitTimer fires
+	throttledUntil time.Time     // only commitNow starts a commit before then
+	sinceCommit    int           // settlements since the latest commit began
+	contact        time.Time     // when the latest commit that proved the membership was sent
+	progressed     chan struct{} // see awaitCommit; nil if nobody waits
+	commitFailed   bool          // a failure was reported, and no commit has succeeded since
 }
 
 func newConsumer(s *Subscription, r settle.Registration, topics map[string]*topicInfo) *consumer {
@@ -111,6 +112,7 @@ func (c *consumer) lose(cause error) {
 	c.notify(settle.Notice{Kind: settle.NoticeLost, Err: c.lost})
 	signal(c.deliverable)
 	signal(c.joined)
+	c.wakeCommitWaiters()
 }
 
 // capacity returns how many characters of a ledger its entries may reserve. The caller holds mu.
@@ -122,6 +124,7 @@ func (c *consumer) Traits() settle.Traits {
 	t := settle.Traits{
 		Delay: settle.DelayBySource, Snoozes: true,
 		Ordered: ordered, KeepsPosition: ordered, Sequential: true, UntilClose: true,
+		StoreCrashes: c.storeCrashes,
 	}
 	if c.reg.DeadLetter != "" || c.source.RetryTopic != "" {
 		t.Settlers = 2 // one can wait for a copy while the other applies acks
@@ -183,7 +186,7 @@ func (c *consumer) deliver(buf []*settle.Delivery) (n int, nextDue int64, err er
 	for range c.partitions {
 		c.turn = (c.turn + 1) % len(c.partitions)
 		p := c.partitions[c.turn]
-		if p.phase != phaseOwned {
+		if p.phase != phaseOwned || p.guarded && p.saved == 0 { // a crash before the first commit would go unnoticed
 			continue
 		}
 		if len(p.timers) > 0 {
@@ -277,6 +280,7 @@ func (c *consumer) Close(ctx context.Context) error {
 		defer cancel()
 	}
 	c.unlock()
+	c.endGuard(func(*partition) bool { return true })
 	err := c.commitUntilDone(brokerCtx)
 	c.mu.Lock()
 	c.dropAll()

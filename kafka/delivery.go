@@ -18,10 +18,12 @@ type delivery struct {
 	owner     *consumer
 	partition *partition
 	record    *kgo.Record
+	crashes   int32 // Delivery.Crashes, which a handler could change
 
 	// consumer.mu guards the fields below.
 	entry     *entry // nil once the delivery is settled or revoked
 	withdrawn bool   // it was revoked before its handler started, and is not settled yet
+	marked    bool   // storeCrashes was called
 }
 
 // As sets *target to the record if target is a **kgo.Record.
@@ -58,6 +60,8 @@ func (m *deliveryMaker) make(c *consumer, p *partition, e *entry, expected int) 
 	d.Native = d
 	d.Attempt = min(int(e.failures), math.MaxInt32-1) + 1
 	d.Snoozes = int(e.snoozes)
+	d.crashes = e.crashes
+	d.Crashes = int(e.crashes)
 	readRecord(&d.Delivery, r)
 	if own, _ := p.addressee(r); own {
 		if published := headerNumber(r, HeaderPublished, math.MaxInt64); published > 0 {

@@ -158,6 +158,7 @@ func (c *consumer) readCommits(response *kmsg.OffsetFetchResponse) (map[partitio
 // FromNow, it sets the offsets at which the client starts.
 func (c *consumer) assign(offsets map[string]map[int32]kgo.Offset, commits map[partitionID]kmsg.OffsetFetchResponseGroupTopicPartition) {
 	starts := c.startOffsets(commits)
+	ends := c.endsAfterCrash(commits)
 	c.finishPoll()
 	c.mu.Lock()
 	defer c.unlock()
@@ -177,6 +178,7 @@ func (c *consumer) assign(offsets map[string]map[int32]kgo.Offset, commits map[p
 				l = c.restore(id, commit)
 			}
 			p := c.addPartition(id, l)
+			c.startGuard(p, l.unclean, ends)
 			if start, ok := starts[id]; ok {
 				p.startAt(start)
 				if t.ends != nil {
@@ -248,6 +250,7 @@ func (c *consumer) revoke(_ context.Context, _ *kgo.Client, revoked map[string][
 		c.cancelHandlers(parts)
 		c.awaitHandlers(parts, min(cancelGrace, timeout/12))
 	}
+	c.endGuard(func(p *partition) bool { return p.phase != phaseOwned })
 	err := c.commitUntilDone(ctx)
 	if err != nil && c.ctx.Err() == nil {
 		c.reg.Logger.Warn("commit failed in a rebalance", "error", err, "hint", "the next owner repeats the records that were handled since the last commit")
@@ -332,6 +335,7 @@ func (c *consumer) drop(p *partition) {
 		d.entry = nil
 	}
 	c.refill(p) // a pause would outlast the assignment
+	c.wakeCommitWaiters()
 	signal(c.quiet)
 	signal(c.deliverable)
 }

@@ -55,6 +55,8 @@ type partition struct {
 	uncommitted    int    // settled deliveries that no commit covers
 	committed      int64  // the offset of the latest commit, or where the partition started
 
+	crashState
+
 	phase        partitionPhase
 	verified     bool      // the mark was compared with the end of the log
 	paused       bool      // the client does not fetch it
@@ -83,6 +85,7 @@ type entry struct {
 	delivery   *delivery   // while it is running or stalled
 	prev, next *entry
 	nextOfKey  *entry
+	countedAt  uint64 // partition.changes when its crash count last changed
 }
 
 // entryState is the reason why an entry is unfinished.
@@ -122,6 +125,7 @@ func (p *partition) ledger() ledger {
 	for e := p.first; e != nil; e = e.next {
 		l.unfinished = append(l.unfinished, e.progress)
 	}
+	p.anticipateCrash(&l)
 	return l
 }
 
@@ -282,6 +286,7 @@ func (p *partition) wakeDue(now int64) {
 // records. A new record gets an entry only if the ledger then needs at most capacity characters, and
 // if the memory limit and OrderByPartition allow it. Otherwise full is true.
 func (p *partition) take(capacity int) (e *entry, full bool) {
+	p.admitAhead(capacity)
 	for len(p.ready) > 0 {
 		e = p.ready[0]
 		p.ready[0] = nil
@@ -291,10 +296,20 @@ func (p *partition) take(capacity int) (e *entry, full bool) {
 			return e, false
 		}
 	}
+	return p.admit(capacity)
+}
+
+// admit is take for new records. It gives entries to buffered records until one of them can run.
+func (p *partition) admit(capacity int) (e *entry, full bool) {
 	for len(p.buffer) > 0 {
 		r := p.buffer[0]
 		state, wanted := p.progressOf(r)
-		if wanted && p.last != nil && (p.serial || p.memoryFull() || p.reserved+state.sizeAfter(p.last) > capacity) {
+		recovering := p.recovering()
+		if recovering {
+			state = state.interrupted()
+		}
+		blocked := p.serial && (!recovering || p.counts[entryBlocked] >= lookAhead)
+		if wanted && p.last != nil && (blocked || p.memoryFull() || p.reserved+state.sizeAfter(p.last) > capacity) {
 			return nil, true
 		}
 		p.buffer[0] = nil
@@ -308,6 +323,11 @@ func (p *partition) take(capacity int) (e *entry, full bool) {
 		}
 		e = p.link(state)
 		e.record = r
+		if recovering {
+			p.recoveryLeft--
+			p.changes++
+			e.countedAt = p.changes
+		}
 		switch {
 		case !p.enterKey(e):
 			p.detach(e)

@@ -50,6 +50,9 @@ func (c *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 	if len(copies) > 0 {
 		c.settleCopies(ctx, copies)
 	}
+	if c.reg.MaxCrashes > 0 {
+		c.commitSuspects(ctx, batch)
+	}
 }
 
 // checkOwner returns an error unless this session can settle d. The caller holds mu.
@@ -77,6 +80,7 @@ func (c *consumer) apply(d *delivery, s *settle.Settlement) (state progress, nee
 	p := d.partition
 	v := &s.Verdict
 	p.setState(d.entry, entryRunning)
+	p.setCrashes(d.entry, d.crashes)
 	state = d.entry.progress
 	switch {
 	case v.Action == settle.ActionAck, v.Action == settle.ActionDrop:
@@ -92,7 +96,8 @@ func (c *consumer) apply(d *delivery, s *settle.Settlement) (state progress, nee
 		}
 	case v.Action == settle.ActionRetry, v.Action == settle.ActionSnooze:
 		state = state.after(v)
-		if needsCopy = c.movesToRetryTopic(d, state.due, v.Delay); !needsCopy {
+		needsCopy = state.crashes == 0 && c.movesToRetryTopic(d, state.due, v.Delay) // a copy has no crash count
+		if !needsCopy {
 			c.postpone(d, state, v.Delay)
 		}
 	default:
@@ -116,6 +121,9 @@ func (p progress) after(v *settle.Verdict) progress {
 		p.failures = min(p.failures, math.MaxInt32-1) + 1
 	case !v.Deferred:
 		p.snoozes = min(p.snoozes, math.MaxInt32-1) + 1
+	}
+	if !v.Deferred {
+		p.crashes = 0
 	}
 	if v.Delay > 0 {
 		p.due = time.Now().Add(v.Delay).UnixMilli() + 1 // rounded up
@@ -155,6 +163,7 @@ func (c *consumer) postpone(d *delivery, state progress, delay time.Duration) {
 
 // release ends a delivery, and keeps its entry unchanged. The caller holds consumer.mu.
 func (d *delivery) release() {
+	d.partition.setCrashes(d.entry, d.crashes)
 	d.partition.requeue(d.entry, d.entry.progress)
 	d.entry = nil
 }

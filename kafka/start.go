@@ -3,6 +3,7 @@ package kafka
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -15,7 +16,7 @@ import (
 // is unavailable; their first record or the watcher then sets the position.
 func (c *consumer) startOffsets(commits map[partitionID]kmsg.OffsetFetchResponseGroupTopicPartition) map[partitionID]int64 {
 	b := c.source.Broker
-	ctx, cancel := context.WithTimeout(c.ctx, min(b.config.OperationTimeout, c.source.rebalanceTimeout()/6))
+	ctx, cancel := context.WithTimeout(c.ctx, c.lookupTimeout())
 	defer cancel()
 	starts := make(map[partitionID]int64)
 	for name, numbers := range withoutOffset(commits) {
@@ -33,6 +34,11 @@ func (c *consumer) startOffsets(commits map[partitionID]kmsg.OffsetFetchResponse
 		}
 	}
 	return starts
+}
+
+// lookupTimeout limits an optional request that delays an assignment.
+func (c *consumer) lookupTimeout() time.Duration {
+	return min(c.source.Broker.config.OperationTimeout, c.source.rebalanceTimeout()/8)
 }
 
 // withoutOffset returns the partitions that have no committed offset, by topic.
