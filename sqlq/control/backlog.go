@@ -3,6 +3,7 @@ package control
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/throttle"
 )
 
 // This file reads the depth of queues for the history. The process that wrote a queue's latest sample
@@ -90,16 +92,35 @@ func (r *reporter) sample(ctx context.Context) {
 		if taken || began.Before(r.due[name]) || time.Since(began) > sampleBudget {
 			continue
 		}
-		d, err := callWith(ctx, q.values, func(ctx context.Context) (settle.Depth, error) { return q.Source.Depth(ctx, q.DeadLetter) })
+		d, err := r.readDepth(ctx, name, q)
 		r.due[name] = time.Now()
 		if err != nil {
 			r.due[name] = time.Now().Add(sampleBackoff)
-			r.logger.Debug("control: reading the backlog failed", "queue", name, "error", err)
 			continue
 		}
 		s := newSample(d, r.store.now().UTC(), q.by)
 		r.record(s.At, name, &tally{Backlog: s.Backlog, Age: s.Age, Last: s})
 	}
+}
+
+// readDepth returns the depth of a queue, and warns of a failure. If only the dead letters cannot be
+// counted, as by a worker that may only write them, it returns the other counts.
+func (r *reporter) readDepth(ctx context.Context, name string, q depthSource) (settle.Depth, error) {
+	read := func(deadLetter string) (settle.Depth, error) {
+		return callWith(ctx, q.values, func(ctx context.Context) (settle.Depth, error) { return q.Source.Depth(ctx, deadLetter) })
+	}
+	d, err := read(q.DeadLetter)
+	if err == nil || errors.Is(err, errors.ErrUnsupported) || errors.Is(ctx.Err(), context.Canceled) {
+		return d, err
+	}
+	if _, allow := r.depthWarnings.Add(name, 1, throttle.Limits{Interval: time.Hour, MaxKeys: 1000}); allow {
+		r.logger.Warn("control: reading the backlog failed", "queue", name, "error", err,
+			"hint", "consuming is not affected, but status and history lack the backlog or the dead letters of this queue")
+	}
+	if q.DeadLetter == "" || ctx.Err() != nil {
+		return d, err
+	}
+	return read("")
 }
 
 // callWith calls f with the values of another context. It returns when ctx ends, even if f does not.

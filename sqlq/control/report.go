@@ -15,6 +15,7 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/throttle"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -102,6 +103,8 @@ type reporter struct {
 	unsure   map[slot]tallies
 	revision int64
 	due      map[string]time.Time // when the depth of each queue may be read again
+
+	depthWarnings throttle.Keyed // by queue
 }
 
 // startReporter starts the goroutine that writes reports. The caller holds reports.mu.
