@@ -16,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
@@ -52,7 +53,8 @@ type Config struct {
 	// ClientOptions are passed to every franz-go client that the broker creates. Use them for
 	// compression, fetch sizes, a rack, hooks, a partitioner or another SASL mechanism. They override
 	// the settings above. Options that would weaken a guarantee, such as kgo.DisableIdempotentWrite,
-	// fail validation, and a subscription overrides those that control commits and rebalances.
+	// fail validation. A subscription overrides those that control offsets, commits and rebalances; New
+	// logs a warning for each, with its replacement.
 	ClientOptions []kgo.Opt
 	// Middleware wraps every Publish call on this broker. The first element is the outermost.
 	// Retries, dead letters and redrives bypass it.
@@ -74,6 +76,7 @@ type Broker struct {
 
 	// producer sends batches. solo sends one record at a time, so that a rejection identifies its record.
 	producer, solo producer
+	responses      responseLog
 	removals       sync.Map // *removals by dead-letter topic
 	groups         groupRegistry
 
@@ -104,12 +107,14 @@ func New(config Config) (*Broker, error) {
 	}, b.securityOptions(), config.ClientOptions)
 	var err error
 	if b.client, err = kgo.NewClient(b.options...); err != nil {
-		return nil, invalidConfig("ClientOptions", b.redact(err).Error(), "correct the option that franz-go names")
+		return nil, b.rejectedOptions(err)
 	}
-	if option := unsafeOption(b.client); option != "" {
+	if err := b.checkOptions(); err != nil {
 		b.client.Close()
-		return nil, invalidConfig("ClientOptions", "kgo."+option+" conflicts with how this package consumes and publishes", "remove it")
+		return nil, err
 	}
+	b.responses.next, _ = b.client.OptValue(kgo.WithLogger).(kgo.Logger)
+	b.responses.retried = make(map[partitionID]*kerr.Error)
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.producer.broker = b
 	b.solo.broker = b
@@ -153,31 +158,6 @@ func parseAddress(address string) (settle.Server, bool) {
 	n, portErr := strconv.ParseUint(port, 10, 16)
 	valid := err == nil && portErr == nil && host != "" && n > 0 && !strings.ContainsAny(host, "@/,?= \t\n")
 	return settle.Server{Address: host, Port: int(n)}, valid
-}
-
-// unsafeOption returns the name of an option of client that would break a guarantee, or "".
-func unsafeOption(client *kgo.Client) string {
-	for _, name := range []string{"DisableIdempotentWrite", "AllowIdempotentProduceCancellation", "ManualFlushing", "DefaultProduceTopicAlways", "ConsumeRegex"} {
-		if client.OptValue(name) == true {
-			return name
-		}
-	}
-	for _, name := range []string{"ConsumerGroup", "ShareGroup", "TransactionalID", "InstanceID"} {
-		switch value := client.OptValue(name).(type) {
-		case string:
-			if value != "" {
-				return name
-			}
-		case *string:
-			if value != nil {
-				return name
-			}
-		}
-	}
-	if len(client.GetConsumeTopics()) > 0 {
-		return "ConsumeTopics"
-	}
-	return ""
 }
 
 // clientOptions returns the options of a new client. The given ones override Config.ClientOptions.

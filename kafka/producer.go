@@ -132,9 +132,11 @@ func (p *producer) acquire() (*producerClient, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.current == nil {
-		options := p.broker.clientOptions(kgo.WithHooks(p), kgo.WithContext(p.broker.ctx), kgo.RecordPartitioner(p.broker.partitioner()))
+		options := p.broker.clientOptions(kgo.WithHooks(p), kgo.WithLogger(&p.broker.responses), kgo.WithContext(p.broker.ctx),
+			kgo.RecordPartitioner(p.broker.partitioner()))
 		if p.turn != nil {
-			options = append(options, kgo.ProducerBatchMaxBytes(maxSoloSize), kgo.ProducerLinger(0))
+			limit := min(maxSoloSize, p.broker.client.OptValue(kgo.BrokerMaxWriteBytes).(int32))
+			options = append(options, kgo.ProducerBatchMaxBytes(limit), kgo.ProducerLinger(0))
 		}
 		client, err := kgo.NewClient(options...)
 		if err != nil {

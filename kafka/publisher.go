@@ -58,7 +58,8 @@ func (p *Publisher) Check(ctx context.Context) error {
 //
 // Failed messages are listed in a [*settle.PublishError], each with one of these errors:
 //
-//   - [settle.ErrUnconfirmed] if the message may have arrived, or may still arrive.
+//   - [settle.ErrUnconfirmed] if the message may have arrived, or may still arrive. It also wraps
+//     the broker's error that was being retried, such as kerr.NotEnoughReplicas.
 //   - A permanent error if the message is invalid or too large, or if the topic is missing or not
 //     writable.
 //   - A [*settle.ConfigError] if no message can be sent, for example because the password is wrong.
@@ -121,7 +122,8 @@ func (b *Broker) publishError(topic string, err error) error {
 	case reason != "":
 		return refused(fmt.Sprintf("topic %q (%s)", topic, code.Message), reason+"; "+fix)
 	case code == kerr.MessageTooLarge, code == kerr.RecordListTooLarge:
-		return refused(fmt.Sprintf("the size limit of topic %q (%s)", topic, code.Message), "send a smaller message, or raise the topic's max.message.bytes")
+		return refused(fmt.Sprintf("the size limit of topic %q (%s)", topic, code.Message),
+			"send a smaller message, or raise the topic's max.message.bytes and any kgo.BrokerMaxWriteBytes or kgo.MaxBufferedBytes")
 	case isRecordError(err):
 		return refused(fmt.Sprintf("topic %q (%s)", topic, code.Message), "a compacted topic needs a key, and the timestamp must be within the topic's limits")
 	case code == kerr.InvalidTopicException:
@@ -134,5 +136,5 @@ func (b *Broker) publishError(topic string, err error) error {
 	if errors.Is(err, settle.ErrUnconfirmed) && b.ctx.Err() != nil {
 		return fmt.Errorf("%w: %w", settle.ErrUnconfirmed, closedError(source))
 	}
-	return b.connectionError(source, err)
+	return b.connectionError(source, b.responses.explain(topic, err))
 }

@@ -183,6 +183,24 @@ func TestPublisher_SendsLargeRecordsInOrder(t *testing.T) {
 	assert.True(t, string(records[0].Value) == "a" && bytes.Equal(records[1].Value, large) && string(records[2].Value) == "b")
 }
 
+func TestPublisher_RespectsTheClientsSizeLimits(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	for _, options := range [][]kgo.Opt{
+		{kgo.BrokerMaxWriteBytes(1_040_000)},
+		{kgo.BrokerMaxWriteBytes(1_040_000), kgo.ProducerBatchMaxBytes(10_000)},
+		{kgo.MaxBufferedBytes(1_040_000)},
+	} {
+		b := c.broker(func(config *Config) { config.ClientOptions = options })
+		p := &Publisher{Broker: b, Topic: c.topic(1, "max.message.bytes=3000000")}
+		require.NoError(t, p.Publish(c.ctx(), settle.Message{Body: noise(950_000)}, settle.Message{Body: noise(20_000)}))
+		err := settle.PublishErrors(p.Publish(c.ctx(), settle.Message{Body: noise(1_040_001)}), 1)[0]
+		assert.True(t, settle.IsPermanent(err), err)
+		assert.ErrorContains(t, err, "kgo.BrokerMaxWriteBytes")
+		assert.Len(t, c.records(p.Topic), 2)
+	}
+}
+
 func TestPublisher_ConcurrentCallsKeepTheirOrder(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)

@@ -19,22 +19,27 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// emptyingConn removes the records from fetch responses, as long as remaining is positive.
-type emptyingConn struct {
-	net.Conn
-	remaining *atomic.Int32
-	fetches   sync.Map // the version of each fetch request, by correlation ID
-	unread    bytes.Buffer
+// rewriting returns a wrapper for through that edits the responses to one kind of request.
+func rewriting(key kmsg.Key, edit func(kmsg.Response)) func(net.Conn) net.Conn {
+	return func(conn net.Conn) net.Conn { return &rewritingConn{Conn: conn, key: key, edit: edit} }
 }
 
-func (c *emptyingConn) Write(b []byte) (int, error) {
-	if binary.BigEndian.Uint16(b[4:]) == uint16(kmsg.Fetch) {
-		c.fetches.Store(binary.BigEndian.Uint32(b[8:]), int16(binary.BigEndian.Uint16(b[6:])))
+type rewritingConn struct {
+	net.Conn
+	key      kmsg.Key
+	edit     func(kmsg.Response)
+	versions sync.Map // of the requests with that key, by correlation ID
+	unread   bytes.Buffer
+}
+
+func (c *rewritingConn) Write(b []byte) (int, error) {
+	if binary.BigEndian.Uint16(b[4:]) == uint16(c.key) {
+		c.versions.Store(binary.BigEndian.Uint32(b[8:]), int16(binary.BigEndian.Uint16(b[6:])))
 	}
 	return c.Conn.Write(b)
 }
 
-func (c *emptyingConn) Read(b []byte) (int, error) {
+func (c *rewritingConn) Read(b []byte) (int, error) {
 	if c.unread.Len() == 0 {
 		frame, err := c.readFrame()
 		if err != nil {
@@ -46,7 +51,7 @@ func (c *emptyingConn) Read(b []byte) (int, error) {
 	return c.unread.Read(b)
 }
 
-func (c *emptyingConn) readFrame() ([]byte, error) {
+func (c *rewritingConn) readFrame() ([]byte, error) {
 	var size uint32
 	if err := binary.Read(c.Conn, binary.BigEndian, &size); err != nil {
 		return nil, err
@@ -55,16 +60,17 @@ func (c *emptyingConn) readFrame() ([]byte, error) {
 	if _, err := io.ReadFull(c.Conn, frame); err != nil {
 		return nil, err
 	}
-	version, isFetch := c.fetches.Load(binary.BigEndian.Uint32(frame))
-	if !isFetch || c.remaining.Add(-1) < 0 {
+	version, ok := c.versions.Load(binary.BigEndian.Uint32(frame))
+	if !ok {
 		return frame, nil
 	}
 	const header = 5 // the correlation ID, and no tags
-	response := kmsg.FetchResponse{Version: version.(int16)}
+	response := c.key.Response()
+	response.SetVersion(version.(int16))
 	if err := response.ReadFrom(frame[header:]); err != nil {
 		return nil, err
 	}
-	response.Topics[0].Partitions[0].RecordBatches = []byte{}
+	c.edit(response)
 	return response.AppendTo(bytes.Clone(frame[:header])), nil
 }
 
@@ -75,7 +81,11 @@ func TestDeadLetters_EmptyFetchIsRetriedAndThenFails(t *testing.T) {
 	dead := c.topic(1)
 	want := c.bury(dead, origin, 1, 20)
 	var empty atomic.Int32
-	emptying := through(c.seeds[0], func(conn net.Conn) net.Conn { return &emptyingConn{Conn: conn, remaining: &empty} })
+	emptying := through(c.seeds[0], rewriting(kmsg.Fetch, func(response kmsg.Response) {
+		if empty.Add(-1) >= 0 {
+			response.(*kmsg.FetchResponse).Topics[0].Partitions[0].RecordBatches = []byte{}
+		}
+	}))
 
 	empty.Store(1 << 20)
 	impatient := c.broker(emptying, func(config *Config) { config.OperationTimeout = services.Patience(time.Second) }).DeadLetters(dead)
