@@ -71,6 +71,7 @@ func (d *delivery) copyTo(topic string, omit func(name string) bool) *kgo.Record
 		offset = headerNumber(from, HeaderOffset, math.MaxInt64)
 	}
 	addText(r, HeaderID, d.ID)
+	bindID(r)
 	addText(r, HeaderFor, targetOf(d.partition.group, origin))
 	addText(r, HeaderTopic, origin)
 	addNumber(r, HeaderPartition, partition)

@@ -269,10 +269,7 @@ func (w *walk) apply(ctx context.Context, actions []walkAction) {
 func readLetter(r *kgo.Record) *deadletter.Letter {
 	var d settle.Delivery
 	readRecord(&d, r)
-	l := deadletter.Read(settle.Message{
-		ID: d.ID, Key: d.Key, Headers: d.Headers, Body: d.Body, CorrelationID: d.CorrelationID, Type: d.Type,
-		ContentType: d.ContentType, ContentEncoding: d.ContentEncoding, ReplyTo: d.ReplyTo,
-	})
+	l := deadletter.Read(messageOf(&d))
 	l.ID = position{r.Partition, r.Offset}.String()
 	l.At = cmp.Or(l.At, d.Published)
 	if !l.Live { // a retry copy or a redriven message names its origin too

@@ -3,11 +3,7 @@ package kafka
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
-
-	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/settlemq/settle"
 )
@@ -20,8 +16,11 @@ var _ settle.DepthSource = (*Subscription)(nil)
 // Unsettled counts the unfinished records of the topics, RetryTopic and RedriveTopic, as of the latest
 // commit. Unlike consumer lag, it leaves out finished records behind a waiting one. Records that no
 // consumer has reached are counted by their offsets, so transaction markers and gaps from compaction
-// count too.
-// The other counts are set only when Unsettled would be zero.
+// count too, and so do records behind an open transaction. The other counts are set only when Unsettled
+// would be zero.
+//
+// Without the Read permission on the dead-letter topic's companion, NAME.removed, Dead is nil and a
+// warning is logged.
 func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	var d settle.Depth
 	if err := s.Check(settle.Registration{DeadLetter: deadLetter}); err != nil {
@@ -39,49 +38,26 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 	default:
 		d.Unsettled = new(int(n))
 	}
-	if deadLetter != "" {
-		if n, err = s.Broker.countDeadLetters(ctx, deadLetter); err == nil {
-			d.Dead = new(int(n))
-		}
+	if deadLetter == "" {
+		return d, nil
 	}
-	return d, err
+	n, err = s.Broker.countDeadLetters(ctx, deadLetter)
+	switch {
+	case err == nil:
+		d.Dead = new(int(n))
+	case !errors.Is(err, errMarkersDenied):
+		return d, err
+	case s.Broker.removalsOf(deadLetter).warnings.Allow(time.Hour):
+		s.Broker.logger.Warn("kafka: cannot count dead letters", "topic", deadLetter, "error", err,
+			"hint", "grant the Read permission on "+deadLetter+removedSuffix+", even if that topic does not exist yet")
+	}
+	return d, nil
 }
 
 func (s *Subscription) countUnfinished(ctx context.Context) (n int64, err error) {
-	admin := kadm.NewClient(s.Broker.client)
-	var names []string
-	for _, use := range s.topicUses("") {
-		if _, err := s.Broker.describeTopic(ctx, s.Name(), use.setting, use.name); err != nil {
-			return 0, err
-		}
-		names = append(names, use.name)
+	partitions, err := s.readPartitions(ctx)
+	for _, p := range partitions {
+		n += p.backlog()
 	}
-	commits, err := admin.FetchOffsets(ctx, s.Group)
-	if err == nil {
-		err = commits.Error()
-	}
-	if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
-		return 0, s.groupError(err)
-	}
-	starts, err := listed(admin.ListStartOffsets(ctx, names...))
-	if err != nil {
-		return 0, s.groupError(err)
-	}
-	ends, err := listed(admin.ListCommittedOffsets(ctx, names...)) // up to the first open transaction
-	ends.Each(func(end kadm.ListedOffset) {
-		start := starts[end.Topic][end.Partition].Offset
-		l := ledger{mark: start}
-		if commit, ok := commits.Lookup(end.Topic, end.Partition); ok && commit.At >= 0 {
-			l, _ = decodeLedger(commit.At, commit.Metadata)
-		} else if s.FromNow && slices.Contains(s.sourceTopics(), end.Topic) {
-			return
-		}
-		n += max(0, end.Offset-max(l.mark, start))
-		for _, unfinished := range l.unfinished {
-			if unfinished.offset >= start {
-				n++
-			}
-		}
-	})
-	return n, s.groupError(err)
+	return n, err
 }

@@ -304,5 +304,6 @@ func TestWebUIAndHealth_ShowTheSubscription(t *testing.T) {
 	assert.Contains(t, get(ui, "/").Body.String(), topic)
 	page := "/?" + url.Values{"source": {source.Name()}}.Encode()
 	assert.Contains(t, get(ui, page).Body.String(), "the card is stolen")
+	assert.Contains(t, get(ui, page+"&view=partitions").Body.String(), topic+" 0")
 	assert.Contains(t, get(ui, page+"&letter="+url.QueryEscape(l.ID)).Body.String(), "order 48151")
 }

@@ -74,6 +74,18 @@ func (r *topicReader) clone() *topicReader {
 	return &other
 }
 
+// restrict limits the reader to some offsets of one partition. to is exclusive.
+func (r *topicReader) restrict(partition int32, from, to int64) {
+	for i := range r.partitions {
+		p := &r.partitions[i]
+		p.from = max(p.from, from)
+		p.to = min(p.to, to)
+		if i != int(partition) {
+			p.to = p.from
+		}
+	}
+}
+
 // retry repeats a request while it fails with a temporary error, such as a change of leaders causes,
 // for at most OperationTimeout.
 func (b *Broker) retry(ctx context.Context, request func() error) error {

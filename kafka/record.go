@@ -17,7 +17,8 @@ import (
 // Names of the record headers that this package sets. They do not appear in Delivery.Headers. Dead
 // letters also carry [settle.HeaderDeadCause] and its related headers.
 const (
-	// HeaderID carries [settle.Message].ID, for which Kafka has no field.
+	// HeaderID carries [settle.Message].ID, for which Kafka has no field. It is ignored on a record
+	// that has inherited the headers of a message with another key, body or type.
 	HeaderID = properties.ID
 	// HeaderFor addresses a copy to one consumer group, in the form "group@topic". Other groups on
 	// that topic skip the record.
@@ -61,17 +62,19 @@ func isCopyHeader(name string) bool {
 }
 
 // lastHeader returns the last value of a header, or "".
-func lastHeader(r *kgo.Record, name string) string {
-	for _, h := range slices.Backward(r.Headers) {
+func lastHeader(r *kgo.Record, name string) string { return string(lastValue(r.Headers, name)) }
+
+func lastValue(headers []kgo.RecordHeader, name string) []byte {
+	for _, h := range slices.Backward(headers) {
 		if h.Key == name {
-			return string(h.Value)
+			return h.Value
 		}
 	}
-	return ""
+	return nil
 }
 
 // readRecord fills the message fields of a new Delivery from r. It leaves ID empty if the publisher
-// set none. Body is r.Value, which is nil for a tombstone.
+// set none for this record. Body is r.Value, which is nil for a tombstone.
 func readRecord(d *settle.Delivery, r *kgo.Record) {
 	d.Key = string(r.Key)
 	d.Body = r.Value
@@ -84,7 +87,7 @@ func readRecord(d *settle.Delivery, r *kgo.Record) {
 			properties.SetField(d, h.Key, string(h.Value))
 			continue
 		}
-		if isCopyHeader(h.Key) {
+		if isCopyHeader(h.Key) || h.Key == headerIDChecksum {
 			continue
 		}
 		if d.Headers == nil {
@@ -102,6 +105,17 @@ func readRecord(d *settle.Delivery, r *kgo.Record) {
 		default:
 			d.Headers[h.Key] = string(h.Value)
 		}
+	}
+	if hasInheritedID(r) {
+		d.ID = ""
+	}
+}
+
+// messageOf returns the fields that readRecord has filled.
+func messageOf(d *settle.Delivery) settle.Message {
+	return settle.Message{
+		ID: d.ID, Key: d.Key, Headers: d.Headers, Body: d.Body, CorrelationID: d.CorrelationID, Type: d.Type,
+		ContentType: d.ContentType, ContentEncoding: d.ContentEncoding, ReplyTo: d.ReplyTo,
 	}
 }
 
@@ -159,7 +173,7 @@ func (w *recordWriter) write(r *kgo.Record, m *settle.Message, topic string) err
 	}
 	first := len(w.headers)
 	for name, value := range m.Headers {
-		if isCopyHeader(name) || name == settle.HeaderExpires { // forwarded from another message
+		if isCopyHeader(name) || name == settle.HeaderExpires || name == headerIDChecksum { // forwarded from another message
 			continue
 		}
 		if !w.addHeader(name, value) {
@@ -170,6 +184,10 @@ func (w *recordWriter) write(r *kgo.Record, m *settle.Message, topic string) err
 		if f.Value != "" { // it follows a header of the same name, and so overrides it
 			w.headers = append(w.headers, kgo.RecordHeader{Key: f.Name, Value: copyOf(w, f.Value)})
 		}
+	}
+	if own := w.headers[first:]; len(lastValue(own, HeaderID)) > 0 {
+		sum := idChecksum(own, r.Key, r.Value)
+		w.headers = append(w.headers, kgo.RecordHeader{Key: headerIDChecksum, Value: copyOf(w, sum[:])})
 	}
 	r.Headers = slices.Clip(w.headers[first:])
 	w.left--

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -85,6 +84,9 @@ func (w *walk) redriveCopy(ctx context.Context, r *kgo.Record, l *deadletter.Let
 		}
 		return !toOrigin && isCopyHeader(h.Key)
 	})
+	if w.query.Body != nil && l.Message.ID != "" {
+		bindID(copied)
+	}
 	return copied, nil
 }
 
@@ -144,26 +146,34 @@ func (w *walk) substitute(ctx context.Context, r *kgo.Record, origin string) (st
 	return recorded, nil
 }
 
-// isCompacted reports whether a topic is compacted. If the broker does not reveal that, it warns and
-// returns false. It returns an error if the broker is unavailable.
+// isCompacted caches Broker.isCompacted.
 func (w *walk) isCompacted(ctx context.Context, topic string) (bool, error) {
 	if compacted, checked := w.compacted[topic]; checked {
 		return compacted, nil
 	}
+	compacted, err := w.broker.isCompacted(ctx, w.Name(), topic, "a redriven record would replace any newer record with its key")
+	if err == nil {
+		w.compacted[topic] = compacted
+	}
+	return compacted, err
+}
+
+// isCompacted reports whether a topic is compacted. If the broker does not reveal that, it warns of the
+// risk and returns false. It returns an error if the broker is unavailable.
+func (b *Broker) isCompacted(ctx context.Context, source, topic, risk string) (bool, error) {
 	var t topicInfo
-	switch err := t.readSettings(ctx, kadm.NewClient(w.broker.client), topic); {
+	switch err := t.readSettings(ctx, kadm.NewClient(b.client), topic); {
 	case err == nil, errors.Is(err, kerr.UnknownTopicOrPartition): // publishing reports a missing topic
 	case isDenial(err):
-		w.broker.warnUnchecked(w.broker.logger, topic, "a redriven record would replace any newer record with its key", err)
+		b.warnUnchecked(b.logger, topic, risk, err)
 	default:
-		return false, w.broker.connectionError(w.Name(), fmt.Errorf("cannot check whether topic %q is compacted: %w", topic, err))
+		return false, b.connectionError(source, fmt.Errorf("cannot check whether topic %q is compacted: %w", topic, err))
 	}
-	w.compacted[topic] = t.compacted
 	return t.compacted, nil
 }
 
 // isDenial reports whether an error of readSettings would occur again.
 func isDenial(err error) bool {
 	code, ok := errors.AsType[*kerr.Error](err)
-	return ok && !code.Retriable || errors.Is(err, errNoCleanupPolicy) || strings.Contains(err.Error(), "broker is too old")
+	return ok && !code.Retriable || errors.Is(err, errNoCleanupPolicy) || isUnsupportedRequest(err)
 }

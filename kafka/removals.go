@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/throttle"
 )
 
 // Kafka cannot delete one record. A dead letter that was redriven or deleted is therefore hidden by a
@@ -37,7 +38,8 @@ func parseMarker(key []byte) (m marker, ok bool) {
 // ones. It lives as long as the Broker.
 type removals struct {
 	broker        *Broker
-	source, topic string // topic is the companion topic
+	source, topic string        // topic is the companion topic
+	warnings      throttle.Gate // of errMarkersDenied
 
 	turn    chan struct{} // a lock that is held during I/O; it guards the fields below
 	topicID [16]byte      // of the companion topic
@@ -152,6 +154,8 @@ func (r *removals) mark(ctx context.Context, log *topicReader, positions []posit
 	return r.broker.produce(ctx, records)[:len(positions)]
 }
 
+var errMarkersDenied = errors.New("cannot read which dead letters were removed")
+
 // countDeadLetters returns how many dead letters a topic holds. Gaps in its offsets count too.
 func (b *Broker) countDeadLetters(ctx context.Context, topic string) (n int64, err error) {
 	log, err := b.openReader(ctx, topicName(topic), topic)
@@ -159,6 +163,9 @@ func (b *Broker) countDeadLetters(ctx context.Context, topic string) (n int64, e
 		return 0, err
 	}
 	hidden, err := b.removalsOf(topic).hiddenIn(ctx, log)
+	if errors.Is(err, kerr.TopicAuthorizationFailed) {
+		return 0, fmt.Errorf("%w: %w", errMarkersDenied, err)
+	}
 	for _, p := range log.partitions {
 		n += p.to - p.from
 	}

@@ -52,6 +52,7 @@ func (c *consumer) warnOfDeletion(name string, written time.Time, due int64, del
 // runWatcher checks the topics and ledgers after each assignment, and three times per session timeout.
 func (c *consumer) runWatcher() {
 	interval := c.source.sessionTimeout() / 3
+	var transactions transactionWatch
 	for {
 		select {
 		case <-c.assigned:
@@ -64,6 +65,7 @@ func (c *consumer) runWatcher() {
 		}
 		c.checkStrays()
 		c.checkLedgers(interval)
+		transactions.check(c, interval)
 	}
 }
 

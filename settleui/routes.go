@@ -73,6 +73,8 @@ func (h *handler) show(w http.ResponseWriter, r *http.Request, at address) {
 	switch {
 	case err != nil:
 		h.fail(w, r, err)
+	case at.View == "partitions":
+		h.showPartitions(w, r, q, at)
 	case at.Working:
 		h.serveWork(w, r, q, at, false)
 	case at.Ask != "":

@@ -12,9 +12,10 @@
 // The handler does not authenticate, and it shows message bodies. Put it behind the authentication
 // of your service, and use [Options].ReadOnly or [Options].MayChange for read-only users.
 //
-// Only queue tables can list waiting jobs; for a broker the UI shows counts and dead letters. Pause
-// applies to all processes if Runtime.Control is set, and otherwise to the process that serves the
-// request. See docs/ui.md for limits, replicas and proxy settings.
+// Only queue tables can list waiting jobs; for a broker the UI shows counts and dead letters, and
+// for Kafka also partitions with the offsets of their waiting records. Pause applies to all processes
+// if Runtime.Control is set, and otherwise to the process that serves the request. See docs/ui.md for
+// limits, replicas and proxy settings.
 package settleui
 
 import (

@@ -116,6 +116,9 @@ func (s *reservedConsumer) Close(ctx context.Context) error {
 	return errors.Join(s.release(), s.Consumer.Close(ctx))
 }
 
+// Unwrap returns the wrapped source; see [settle.PartitionSource].
+func (s *checkedSource) Unwrap() settle.Source { return s.Source }
+
 // Server implements [settle.ServerSource].
 func (s *checkedSource) Server() settle.Server {
 	if source, ok := s.Source.(settle.ServerSource); ok {
