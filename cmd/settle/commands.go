@@ -77,6 +77,7 @@ func (s *shell) commands() *cli.Command {
 			s.command("queues", "list the queues of a queue table, with their job counts per state", "", s.queues, nil),
 			s.jobsCommand(),
 			s.batchesCommand(),
+			s.partitionsCommand(),
 			s.command("dead", "list, search, edit, redrive and delete the messages of a dead-letter queue (DLQ)", "", s.group, nil,
 				s.command("list", "list dead letters, grouped by cause or one per row", "DLQ", s.deadList, append(selectionFlags(),
 					&cli.BoolFlag{Name: "each", Usage: "print one row per dead letter, in pages; -text implies it"},

@@ -16,7 +16,7 @@ import (
 	"github.com/settlemq/settle/kafka"
 )
 
-// kafkaServer implements server for a Kafka cluster. Only depth needs a consumer group.
+// kafkaServer implements server for a Kafka cluster. Only depth and partitions need a consumer group.
 type kafkaServer struct {
 	*kafka.Broker
 	group string

@@ -30,6 +30,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/kafka"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/control"
@@ -95,7 +96,8 @@ func exitCode(ctx context.Context, err error) int {
 		return exitInterrupted
 	case errors.As(err, &usage), errors.Is(err, errors.ErrUnsupported), errors.As(err, &config) && !config.MayPass:
 		return exitUsage
-	case errors.Is(err, deadletter.ErrNotFound), errors.Is(err, sqlq.ErrNotFound), errors.Is(err, control.ErrNoLimit), errors.Is(err, batch.ErrNotFound):
+	case errors.Is(err, deadletter.ErrNotFound), errors.Is(err, sqlq.ErrNotFound), errors.Is(err, control.ErrNoLimit), errors.Is(err, batch.ErrNotFound),
+		errors.Is(err, kafka.ErrRecordNotFound):
 		return exitNotFound
 	case errors.Is(err, errAttention):
 		return exitAttention
