@@ -140,7 +140,7 @@ func (s *Subscription) loadRecord(ctx context.Context, p *storedPartition, r Rep
 			return nil, s.recordNotFound(r, "it was deleted, is not committed by its producer, or is addressed to another group")
 		}
 		// The command names a retry topic like any other, but only its records have a due time.
-		holdsCopies := !slices.Contains(s.sourceTopics(), p.topic) || lastHeader(record, HeaderDue) != ""
+		holdsCopies := !s.hasSource(p.topic) || lastHeader(record, HeaderDue) != ""
 		t := &topicInfo{id: log.id, group: s.Group, holdsCopies: holdsCopies}
 		if state, wanted := t.progressOf(record); wanted && record.Offset >= p.ledger.mark {
 			if len(p.ledger.unfinished) > maxRepairEntries {

@@ -3,6 +3,7 @@ package kafka
 import (
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -92,6 +93,37 @@ func TestRepair_SkipsAnUnreadRecordAndKeepsEarlierOnes(t *testing.T) {
 	c.commitAs(s, 0, 1, "")
 	c.repair(s, Repair{Action: RepairSkip, Topic: s.Topic, Offset: 4})
 	assert.Equal(t, map[string]int{"0/1": 1, "0/3": 1, "0/5": 1}, c.drainTo(s, 0))
+}
+
+func TestRepair_UnblocksAnOrderedPartition(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	s := c.subscription(1)
+	s.OrderByPartition = true
+	c.fill(s.Topic, 0, 0, 5)
+	v := c.serve(s, settle.Options{Workers: 4}, retryInAnHour)
+	v.awaitSettled(1)
+	v.stopGroup()
+	c.repair(s, Repair{Action: RepairSkip, Topic: s.Topic, Offset: 3})
+	c.repair(s, Repair{Action: RepairRun, Topic: s.Topic})
+	v = c.serve(s, settle.Options{Workers: 4}, acknowledge)
+	c.awaitCommitted(s, 0, 5)
+	assert.Equal(t, []string{"0/0", "0/1", "0/2", "0/4"}, v.handled())
+}
+
+func TestRepair_KeepsCrashCounts(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	s := c.subscription(1)
+	c.fill(s.Topic, 0, 0, 3)
+	want := ledger{mark: 3, unclean: true, unfinished: []progress{{crashes: 4}, {offset: 2, failures: 1, crashes: 3}}}
+	metadata, _ := want.encode(time.Now().UnixMilli(), maxLedger)
+	c.commitAs(s, 0, 0, metadata)
+	c.repair(s, Repair{Action: RepairSkip, Topic: s.Topic})
+	c.repair(s, Repair{Action: RepairRun, Topic: s.Topic, Offset: 2})
+	want.unfinished = want.unfinished[1:]
+	got, _ := decodeLedger(2, c.committed(s, 0).Metadata)
+	assert.Equal(t, want, got)
 }
 
 // The operator names the retry topic as an ordinary topic, as the command does.

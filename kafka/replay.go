@@ -55,7 +55,7 @@ func (s *Subscription) Replay(ctx context.Context, r Replay) ([]ReplayResult, er
 		return nil, err
 	}
 	topics := s.sourceTopics()
-	partitions = slices.DeleteFunc(partitions, func(p *storedPartition) bool { return !slices.Contains(topics, p.topic) })
+	partitions = slices.DeleteFunc(partitions, func(p *storedPartition) bool { return !s.hasSource(p.topic) })
 	admin := kadm.NewClient(s.Broker.client)
 	// The end comes first, so that a record which arrives during the search is not skipped.
 	stable, err := listed(admin.ListCommittedOffsets(ctx, topics...))
@@ -110,10 +110,11 @@ func (p *storedPartition) replayFrom(offset int64, skipEarlier bool) ReplayResul
 	if skipEarlier {
 		result.Skipped = p.backlog() - p.backlogFrom(offset)
 		p.ledger = ledger{mark: offset, epoch: -1}
-	} else {
+	} else if offset < p.ledger.mark {
 		i, _ := p.findEntry(offset)
 		p.ledger.unfinished = p.ledger.unfinished[:i]
-		p.ledger.mark = min(p.ledger.mark, offset)
+		p.ledger.mark = offset
+		p.ledger.unclean = false // or the finished records would become suspects of a crash
 	}
 	result.After = p.ledger.offset()
 	return result
