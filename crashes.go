@@ -126,8 +126,14 @@ func (w *worker) takeCrashSlots(from, to int) {
 	for i := from; i < to; i++ {
 		d := w.active[i]
 		r := &w.results[i]
-		for tries := 1; d.Crashes > 0 && !r.crashSlot && !w.skip(d, r); tries++ {
-			if r.crashSlot = processSlots.take(d.Crashes); !r.crashSlot {
+		crashes := d.Crashes
+		if overCrashLimit(d, w.sub.reg.MaxCrashes) {
+			crashes = 1 // only keep isolated messages away, whose crash could duplicate the dead letter
+		} else if crashes == 0 || w.skip(d, r) {
+			continue
+		}
+		for tries := 1; !r.crashSlot && !r.denied; tries++ {
+			if r.crashSlot = processSlots.take(crashes); !r.crashSlot {
 				waitOrDefer(d, r, tries)
 			}
 		}

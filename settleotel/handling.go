@@ -72,7 +72,7 @@ func (t observer) Received(ctx context.Context, d *settle.Delivery) context.Cont
 	if measures {
 		p = p.series
 		p.received.Add(1)
-		if d.Attempt <= 1 && d.Snoozes == 0 && !d.Published.IsZero() && p.samplesLag(d.Published) {
+		if d.Attempt <= 1 && d.Snoozes == 0 && d.Crashes == 0 && !d.Published.IsZero() && p.samplesLag(d.Published) {
 			// The lag of later attempts would include a retry delay.
 			t.lag.Record(ctx, max(time.Since(d.Published), 0).Seconds(), p.waited...)
 		}
@@ -219,6 +219,9 @@ func (t observer) Settled(ctx context.Context, s settle.Settled) {
 	if !traces {
 		ctx = context.Background() // an exemplar would make the runtime build its lazy context
 	}
+	if s.Delivery.Crashes > 0 && s.Err == nil && errors.Is(s.Verdict.Cause, settle.ErrCrashed) {
+		t.crashed.Add(ctx, 1, p.series.with())
+	}
 	if measures && s.Duration > 0 {
 		options := p.series.processed
 		v := s.Verdict
@@ -288,6 +291,8 @@ func (t observer) Noticed(n settle.Notice) {
 		t.queues.of(n.Place, n.Server).series.lost.Add(1)
 	case settle.NoticeSettleFailed:
 		t.queues.of(n.Place, n.Server).series.settleFailures.Add(1)
+	case settle.NoticeSuspect:
+		t.suspects.Add(context.Background(), 1, t.queues.of(n.Place, n.Server).series.with())
 	case settle.NoticeRemoved: // no collection may have seen the subscription yet
 		t.mu.Lock()
 		defer t.mu.Unlock()

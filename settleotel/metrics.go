@@ -17,6 +17,7 @@ type instruments struct {
 	meter metric.Meter
 
 	sendDuration, processed, lag, jobs metric.Float64Histogram
+	suspects, crashed                  metric.Int64Counter // rare, so they are not read at collection
 
 	sent, consumed, handled, lost, failed metric.Int64ObservableCounter
 	open, inFlight, held, parked, queued  metric.Int64ObservableGauge
@@ -49,6 +50,10 @@ func (i *instruments) create(m metric.Meter) error {
 	i.lag, err = m.Float64Histogram("settle.lag", longBuckets, metric.WithUnit("s"), metric.WithDescription("Time from publishing to the first handler."))
 	errs = append(errs, err)
 	i.jobs, err = m.Float64Histogram("settle.job.duration", longBuckets, metric.WithUnit("s"), metric.WithDescription("Run time of typed jobs by type and outcome."))
+	errs = append(errs, err)
+	i.suspects, err = m.Int64Counter("settle.suspect.messages", metric.WithUnit("{message}"), metric.WithDescription("Handler starts of messages that several crashes have interrupted."))
+	errs = append(errs, err)
+	i.crashed, err = m.Int64Counter("settle.crashed.messages", metric.WithUnit("{message}"), metric.WithDescription("Messages that were dead-lettered for crashing their process."))
 	errs = append(errs, err)
 	sent, err := messagingconv.NewClientSentMessagesObservable(m)
 	errs = append(errs, err)

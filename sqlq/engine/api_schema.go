@@ -287,7 +287,11 @@ func DecodeHeaders(text []byte) (settle.Headers, error) {
 	return schema.DecodeHeaders(text)
 }
 
-// RecordClaim returns the assignment that starts an attempt in the job record, followed by a comma. It
-// is empty if the table has no record. A claim's UPDATE must have it before the assignment of the
-// Attempt column. prefix qualifies the columns that it reads.
+// RecordClaim returns the assignments that start an attempt in the job record and count a crash, each
+// followed by a comma. It is empty without the record and MaxCrashes. A claim's UPDATE must have it
+// before its other assignments. prefix qualifies the columns that it reads.
 func RecordClaim(l *Layout, prefix string) string { return schema.RecordClaim(l, prefix) }
+
+// ClaimedAttempt returns the value that a lease's claim gives the Attempt column. A dialect must use
+// it and [RecordClaim] to support MaxCrashes. prefix qualifies the columns, and is "t." or empty.
+func ClaimedAttempt(l *Layout, prefix string) string { return schema.ClaimedAttempt(l, prefix) }

@@ -233,7 +233,7 @@ func (q *Queue) SQL(ctx context.Context, o settle.Options) (string, error) {
 	if q.invalid != nil {
 		return "", q.invalid
 	}
-	r := settle.Registration{MaxAttempts: o.MaxAttempts, DeadLetter: o.DeadLetter, Batch: max(1, o.BatchSize)}
+	r := settle.Registration{MaxAttempts: o.MaxAttempts, MaxCrashes: o.MaxCrashes, DeadLetter: o.DeadLetter, Batch: max(1, o.BatchSize)}
 	if err := q.consumable().CheckAttemptLimit(r); err != nil {
 		return "", err
 	}

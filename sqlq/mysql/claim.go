@@ -42,7 +42,7 @@ func uncoveredColumn(l *engine.Layout) string {
 func (dialect) Claim(l *engine.Layout) engine.Claim {
 	mark := fmt.Sprintf("%s = :token", l.Q(engine.RoleLockedUntil))
 	if l.Has(engine.RoleAttempt) {
-		mark = fmt.Sprintf("%s = %s, %s", l.Q(engine.RoleAttempt), dialect{}.NextAttempt(l.Column(engine.RoleAttempt), l.Q(engine.RoleAttempt)), mark)
+		mark = fmt.Sprintf("%s = %s, %s", l.Q(engine.RoleAttempt), engine.ClaimedAttempt(l, ""), mark)
 	}
 	c := engine.Claim{
 		Rows:  selectDue(l, ":limit", unleased(l, "t"), skipLocked, claimedFields(l)...),
@@ -57,7 +57,7 @@ func (dialect) Claim(l *engine.Layout) engine.Claim {
 // claimedFields returns the fields of a claim with the values that its UPDATE will write.
 func claimedFields(l *engine.Layout) []string {
 	return l.FieldsWith("t", map[engine.Role]string{
-		engine.RoleAttempt:     "CAST(" + dialect{}.NextAttempt(l.Column(engine.RoleAttempt), "t."+l.Q(engine.RoleAttempt)) + " AS SIGNED)",
+		engine.RoleAttempt:     "CAST(" + engine.ClaimedAttempt(l, "t.") + " AS SIGNED)",
 		engine.RoleLockedUntil: "CAST(" + dialect{}.Later(l.Column(engine.RoleLockedUntil), ":lease") + " AS CHAR)",
 	})
 }

@@ -32,7 +32,7 @@ func (dialect) Claim(l *engine.Layout) engine.Claim {
 func leaseRows(l *engine.Layout, ids query) string {
 	set := fmt.Sprintf("%s = %s", l.Q(engine.RoleLockedUntil), later(l, engine.RoleLockedUntil, ":lease"))
 	if l.Has(engine.RoleAttempt) {
-		set = fmt.Sprintf("%s = %s, %s", l.Q(engine.RoleAttempt), dialect{}.NextAttempt(l.Column(engine.RoleAttempt), "t."+l.Q(engine.RoleAttempt)), set)
+		set = fmt.Sprintf("%s = %s, %s", l.Q(engine.RoleAttempt), engine.ClaimedAttempt(l, "t."), set)
 	}
 	// The token is NULL if a trigger has kept the old value.
 	fields := l.FieldsWith("t", map[engine.Role]string{

@@ -25,7 +25,7 @@ func (dialect) Claim(l *engine.Layout) engine.Claim {
 	case !l.FIFO:
 		// RETURNING needs a temporary table and a statement journal. For one row, a second statement
 		// is cheaper.
-		fields := l.FieldsWith("t", map[engine.Role]string{engine.RoleAttempt: nextAttempt(l, "t."), engine.RoleLockedUntil: leaseEnd})
+		fields := l.FieldsWith("t", map[engine.Role]string{engine.RoleAttempt: engine.ClaimedAttempt(l, "t."), engine.RoleLockedUntil: leaseEnd})
 		return engine.Claim{
 			Rows:   claim(l, selectDueIDs(l, unleased(l, "t"))),
 			Single: selectDue(l, unleased(l, "t"), fields...), WriteSingle: update(l, ":attempt", ":token", "= :id"),
@@ -39,15 +39,10 @@ func (dialect) Claim(l *engine.Layout) engine.Claim {
 
 // claim leases the rows whose ids a query returns.
 func claim(l *engine.Layout, ids string) string {
-	return update(l, nextAttempt(l, ""), leaseEnd, "IN ("+ids+")") + " RETURNING " + l.Fields("")
+	return update(l, engine.ClaimedAttempt(l, ""), leaseEnd, "IN ("+ids+")") + " RETURNING " + l.Fields("")
 }
 
 const leaseEnd = ":now + :lease"
-
-// nextAttempt returns a row's attempt after a claim. prefix qualifies the column.
-func nextAttempt(l *engine.Layout, prefix string) string {
-	return dialect{}.NextAttempt(l.Column(engine.RoleAttempt), prefix+l.Q(engine.RoleAttempt))
-}
 
 // update writes an attempt and a token to the rows whose id meets a condition.
 func update(l *engine.Layout, attempt, token, condition string) string {

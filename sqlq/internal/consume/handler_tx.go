@@ -172,6 +172,7 @@ type openTx struct {
 	since    time.Duration // when ownership of the row was confirmed, relative to the session's start
 	closed   atomic.Bool   // committed or rolled back
 	row      *row
+	noteErr  error        // the result of noteStart
 	owner    atomic.Int32 // who ends it; see the constants below
 }
 
@@ -281,12 +282,14 @@ func (s *handlerTxs) openTx(ctx context.Context, r *row) (*openTx, error) {
 			return nil, err
 		}
 	}
+	noteErr := s.noteStart(ctx, r)
 	tx, err := s.begin(context.WithoutCancel(ctx))
 	if err != nil {
 		driver.UnlockGate(gate)
 		return nil, err
 	}
 	tx.gate = gate
+	tx.noteErr = noteErr
 	vs := s.values()
 	vs.ID = r.id
 	vs.Attempt = r.attempt

@@ -31,7 +31,7 @@ func (w *inFlight) add(rows []*row, at time.Duration) {
 	}
 	for _, r := range rows {
 		key := schema.MapKey(r.id)
-		if r.Attempt != 1 { // a first attempt is a new message, even if the id is reused
+		if r.Attempt != 1 || r.Crashes > 0 { // a first attempt is a new message, even if the id is reused
 			if before := w.byID[key]; before != nil {
 				before.again = true
 			}

@@ -118,6 +118,9 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	out := &consumer{session: s, traits: q.traits(r, rules, transactional), sleeper: newSleeper(), settled: make(chan struct{}, 1), recovering: make(chan struct{}, 1)}
 	out.traits.BlocksWriters = s.txs != nil
 	out.traits.Sequential = l.Runs
+	if r.MaxCrashes > 0 {
+		out.traits.StoreCrashes = c.storeCrashes
+	}
 	if l.ClaimAhead > 0 {
 		c.ahead = &aheadGuard{slots: r.Workers * r.Batch}
 		out.traits.Held = c.ahead.handled
@@ -158,7 +161,7 @@ func (q *Queue) check(ctx context.Context, l *schema.Layout, r settle.Registrati
 	if name := schema.UnmappedColumn(l); name != "" && !l.Has(schema.RoleGroup) {
 		weak = append(weak, fmt.Errorf("%s: required column %q has no role: if it holds a queue name, this consumer claims the rows of every queue; set Group and GroupValue", q.Name, name))
 	}
-	if l.ClaimAhead > 0 && r.MaxAttempts == 1 {
+	if l.ClaimAhead > 0 && r.MaxAttempts == 1 && r.MaxCrashes == 0 {
 		weak = append(weak, fmt.Errorf("%s: with ClaimAhead and MaxAttempts 1, a crash dead-letters waiting rows that no handler has seen; raise MaxAttempts, or remove ClaimAhead", q.Name))
 	}
 	weak = append(weak, schema.RestrictionWarnings(l, q.Name)...)
@@ -191,9 +194,14 @@ func (q *Queue) checkClaimAhead(r settle.Registration, transactional bool) error
 	return nil
 }
 
-// CheckAttemptLimit rejects a MaxAttempts or DeadLetter setting that the table cannot support.
+// CheckAttemptLimit rejects a MaxAttempts, MaxCrashes or DeadLetter that the table cannot support.
 func (q *Queue) CheckAttemptLimit(r settle.Registration) error {
 	t := &q.Table
+	if r.MaxCrashes > 0 {
+		if err := schema.CheckCrashCounting(t, q.Name); err != nil {
+			return err
+		}
+	}
 	switch {
 	case r.MaxAttempts > 0 && t.Attempt == "":
 		return schema.ConfigError(q.Name, "MaxAttempts", "the table has no Attempt column to count attempts in", "set Table.Attempt, or remove MaxAttempts and DeadLetter")
@@ -226,6 +234,11 @@ func (q *Queue) LoadLayout(ctx context.Context, r settle.Registration) (*schema.
 	}
 	if err := schema.ReadRestrictions(ctx, q.DB.DB, l); err != nil {
 		return nil, q.DB.Dialect.Explain(q.Name, err)
+	}
+	if r.MaxCrashes > 0 {
+		if err := schema.CountCrashes(l, q.Name); err != nil {
+			return nil, err
+		}
 	}
 	name, isTable := schema.DeadTarget(&q.Table, r.DeadLetter)
 	if name == "" || !isTable || len(q.Table.Statements.DeadLetter) > 0 {

@@ -179,7 +179,8 @@ func (c *recorder) values(e schema.Event, v settle.Verdict) *schema.RecordValues
 // not pass to a handler.
 func withholds(e schema.Event, cause error) bool {
 	if e == schema.EventDrop || e == schema.EventDeadLetter {
-		return errors.Is(cause, settle.ErrExpired) || errors.Is(cause, settle.ErrCancelled) || errors.Is(cause, settle.ErrTooManyAttempts) || errors.Is(cause, errSuperseded)
+		return errors.Is(cause, settle.ErrExpired) || errors.Is(cause, settle.ErrCancelled) || errors.Is(cause, settle.ErrTooManyAttempts) ||
+			errors.Is(cause, settle.ErrCrashed) || errors.Is(cause, errSuperseded)
 	}
 	return e == schema.EventRelease || e == schema.EventDefer
 }

@@ -148,6 +148,7 @@ func (s *core) newRow(scan *schema.Scanner) *row {
 	r.Key = scan.Key.String
 	r.Body = scan.Payload
 	r.Snoozes = scan.SnoozeCount()
+	r.Crashes = scan.CrashCount()
 	if scan.Created > 0 && scan.Created < math.MaxInt64 {
 		r.Published = time.UnixMicro(scan.Created)
 	}

@@ -62,6 +62,9 @@ func (b *builder) lease() {
 	b.WriteSingle = b.make("", c.WriteSingle)
 	b.Unguard = b.make("", c.Unguard)
 	b.Renew = b.make("Statements.Renew", FirstOf(own.Renew, l.update(l.renewal(NamedParam))))
+	if l.countsCrashes {
+		b.StartNote = b.make("", l.update(Change{Set: []string{l.Q(RoleCause) + " = " + l.In(RoleCause, ":cause")}}))
+	}
 	if b.server != nil {
 		if own.Renew == "" {
 			b.RenewMany = b.make("", b.server.Many(l, l.renewal(PerRow)))

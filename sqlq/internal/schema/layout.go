@@ -123,6 +123,8 @@ type Layout struct {
 
 	unnamed    unnamedColumn // marks completed rows although Table.ProcessedAt is empty
 	restricted []Role        // see [ReadRestrictions]
+
+	countsCrashes bool // see [CountCrashes]
 }
 
 // readAgain is the longest time until a publisher notices that a column was widened.
@@ -236,6 +238,9 @@ func (l *Layout) FieldsWith(alias string, instead map[Role]string) []string {
 		if l.claims(r) {
 			all = append(all, cmp.Or(instead[r], l.Out(r, alias)))
 		}
+	}
+	if l.countsCrashes { // a claim that computes its attempt reads the row before the UPDATE
+		all = append(all, l.noteField(alias, instead[RoleAttempt] != ""))
 	}
 	return all
 }

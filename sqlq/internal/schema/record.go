@@ -27,21 +27,21 @@ const (
 // recordParams names the parameters of [RecordValues].
 var recordParams = [...]string{"ending", "cut", "state", "result", "report"}
 
-// RecordClaim returns the assignment that starts an attempt in the history, followed by a comma. It
-// is empty if the table has no record. It must precede the assignment of the Attempt column. prefix
-// qualifies the columns that it reads.
+// RecordClaim returns the assignments that count a crash and start an attempt in the history, each
+// followed by a comma. They must precede those of Attempt and LockedUntil. prefix qualifies the
+// columns that they read.
 func RecordClaim(l *Layout, prefix string) string {
 	if !l.Has(RoleHistory) {
-		return ""
+		return l.noteClaim(prefix)
 	}
 	history := prefix + l.Q(RoleHistory)
 	trimmed := l.d.Join([]string{
 		fmt.Sprintf("substr(%s, 1, %d)", history, record.Head), l.d.Literal(string(record.Gap)),
 		fmt.Sprintf("substr(%s, length(%[1]s) - %d)", history, record.Tail-1),
 	})
-	return fmt.Sprintf("%s = %s, ", l.Q(RoleHistory), l.d.Join([]string{
+	return l.noteClaim(prefix) + fmt.Sprintf("%s = %s, ", l.Q(RoleHistory), l.d.Join([]string{
 		fmt.Sprintf("CASE WHEN length(%s) > %d THEN %s ELSE %[1]s END", history, record.Head+1+record.Tail, trimmed),
-		l.In(RoleHistory, ":started"), l.d.NextAttempt(l.Column(RoleAttempt), prefix+l.Q(RoleAttempt)) + " - 1",
+		l.In(RoleHistory, ":started"), ClaimedAttempt(l, prefix) + " - 1",
 	}))
 }
 

@@ -26,6 +26,7 @@ type Scanner struct {
 	Snoozes   sql.NullInt64
 	Batch     sql.NullString
 	Unique    sql.NullString
+	CrashNote sql.NullString
 	TxID      sql.NullString // of the transaction
 	Dest      []any
 	Roles     []Role // the roles of the leading entries of Dest
@@ -39,6 +40,9 @@ func NewScanner(l *Layout) *Scanner {
 			s.Dest = append(s.Dest, into[i])
 			s.Roles = append(s.Roles, r)
 		}
+	}
+	if l.countsCrashes {
+		s.Dest = append(s.Dest, &s.CrashNote)
 	}
 	if server, ok := l.d.(Server); ok && l.Locked() && server.Committed() != "" {
 		s.Dest = append(s.Dest, &s.TxID)

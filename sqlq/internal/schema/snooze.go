@@ -29,6 +29,9 @@ func (l *Layout) postponement(e Event, per func(string) string) (c Change) {
 	}
 	if e == EventSnooze {
 		c.Set = append(c.Set, l.snoozeCount()...)
+		c.Set = append(c.Set, l.clearNote()...)
+	} else {
+		c.Set = append(c.Set, l.markDeferral(per)...)
 	}
 	return c
 }

@@ -88,6 +88,7 @@ type Statements struct {
 	LockClaimed                      *Statement // locks a row that its delivery still owns; only with custom events
 	StillQueued                      *Statement // counts the row if it is still in the queue
 	Progress                         *Statement // writes a row's progress; only with the job record
+	StartNote                        *Statement // writes a row's crash count; only with MaxCrashes
 	BeforeEvent, AfterEvent          *Statement // complete a row around a custom event; may be nil
 	Events                           [EventCount][]*Statement
 	OnlyCause                        [EventCount]bool // the event changes only the cause
@@ -499,6 +500,7 @@ func (l *Layout) deferral(back bool) (c Change, ok bool) {
 			return c, false // no attempt to refund
 		}
 		c.Set = append(c.Set, l.Q(RoleAttempt)+" = :attempt - 1")
+		c.Set = append(c.Set, l.markDeferral(NamedParam)...)
 		c.Set = append(l.recordChange(EventRelease, NamedParam).Set, c.Set...)
 	}
 	return c, true
@@ -567,6 +569,7 @@ func (l *Listing) AddAll(t *Statements, deadLetters bool) {
 	l.Add("hold of a cancelled message", t.Predecessors.Extend, t.Predecessors.Release)
 	l.Add("confirm", t.Confirm)
 	l.Add("progress", t.Progress)
+	l.Add("crash count", t.StartNote)
 	if t.LockClaimed != nil {
 		l.Add("before an event", t.LockClaimed, t.BeforeEvent)
 		l.Add("after an event", t.AfterEvent)

@@ -1,0 +1,29 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/settlemq/settle/examples/internal/exampletest"
+)
+
+func TestMain(m *testing.M) {
+	if os.Getenv(workerEnv) != "" {
+		main()
+		return
+	}
+	m.Run()
+}
+
+func TestRun(t *testing.T) {
+	out := exampletest.Run(t, supervise)
+	assert.LessOrEqual(t, strings.Count(out, "the worker crashed"), 5)
+	for i := range 11 {
+		assert.Contains(t, out, fmt.Sprintf("resized photo%d.png\n", i))
+	}
+	assert.Contains(t, out, "dead letters: huge.png (settle: the message crashed its process: 5 crashes, the last 2 with no other suspect running)\n")
+}

@@ -1,0 +1,33 @@
+package settleotel_test
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/settlemem"
+)
+
+func TestMetrics_CountSuspectsAndCrashedMessages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var broker settlemem.Broker
+		queue := broker.Queue("orders")
+		require.NoError(t, queue.Publish(t.Context(), settle.Message{}))
+		rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+		rt.Handle(queue, func(context.Context, *settle.Delivery) settle.Outcome {
+			broker.Sever()
+			return settle.Ack()
+		}, settle.Options{MaxAttempts: 1, MaxCrashes: 2, DeadLetter: "dead"})
+		m := newMeasured(t)
+		m.Observe(rt)
+		go func() { assert.NoError(t, rt.Run(t.Context())) }()
+		require.NoError(t, queue.WaitEmpty(t.Context()))
+		require.NoError(t, rt.Shutdown(t.Context()))
+		assert.Subset(t, m.points(t), map[string]float64{"settle.suspect.messages orders": 3, "settle.crashed.messages orders": 1})
+	})
+}

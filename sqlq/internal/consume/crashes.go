@@ -1,0 +1,54 @@
+package consume
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// storeCrashes implements [settle.Traits].StoreCrashes. n is never 0, because the table stores delays.
+func (s *core) storeCrashes(ctx context.Context, d *settle.Delivery, n int) error {
+	r := d.Native.(*row)
+	if r.tx != nil { // handlerTxs.noteStart has written it
+		return r.tx.noteErr
+	}
+	return s.writeStartNote(ctx, r, n, s.run.run)
+}
+
+// noteStart stores the next crash count of an interrupted row before its handler's transaction takes
+// the only write lock. The caller holds the gate.
+func (s *handlerTxs) noteStart(ctx context.Context, r *row) error {
+	if r.Crashes == 0 {
+		return nil
+	}
+	return s.writeStartNote(ctx, r, r.Crashes+1, s.behind)
+}
+
+// writeStartNote writes [schema.StartNote] under the row's fence, which a renewal may be changing.
+func (s *core) writeStartNote(ctx context.Context, r *row, n int, by driver.Run) (err error) {
+	vs := s.values()
+	vs.ID = r.id
+	vs.Attempt = r.attempt
+	vs.Cause = schema.StartNote(n)
+	var written int64
+	for tried := []any(nil); written == 0 && err == nil; tried = append(tried, schema.MapKey(vs.Token)) {
+		if vs.Token, err = s.inFlight.untriedToken(ctx, r, tried); err != nil {
+			return err
+		}
+		err = by(ctx, func(ex driver.Execer) (err error) {
+			written, err = s.stmts.StartNote.Exec(s.statementContext(ctx), ex, &vs)
+			return err
+		})
+	}
+	if err == nil {
+		return nil
+	}
+	failed := fmt.Errorf("%s: row %s: %w", s.source, schema.IDText(r.id), err)
+	if answer, reason := Classify(s.queue.DB, err); s.queue.DB.Answered(err) && answer == schema.Refused {
+		return &settle.RefusedError{Reason: reason, Err: failed}
+	}
+	return failed
+}
