@@ -22,6 +22,11 @@ const (
 
 const maxCrashLimit = 10 // Kafka's ledger has space only for small counts
 
+// crashPause is the longest deferral of an interrupted message. An isolated message starts only when
+// no message with a lower count has asked for a slot for that long. Those would have to wait for it,
+// and on Kafka they are much of the backlog.
+const crashPause = time.Second
+
 // errCrashDeferral is the cause of a release when an interrupted message cannot start yet.
 var errCrashDeferral = errors.New("settle: deferred during the search for a message that crashes the process")
 
@@ -30,9 +35,10 @@ var errCrashDeferral = errors.New("settle: deferred during the search for a mess
 type crashSlots struct {
 	mu       sync.Mutex // guards the fields below
 	taken    int
-	suspects int  // the slots that suspects have taken
-	cleared  int  // suspects that have finished; each allows one more to run
-	isolated bool // an isolated message has the only slot
+	suspects int       // the slots that suspects have taken
+	cleared  int       // suspects that have finished; each allows one more to run
+	isolated bool      // an isolated message has the only slot
+	asked    time.Time // the last request with a lower count, or else the first request
 }
 
 // processSlots is global, because a crash ends the handlers of every Runtime.
@@ -42,7 +48,11 @@ var processSlots crashSlots
 func (c *crashSlots) take(crashes int) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.isolated || crashes >= isolatedCrashes && c.taken > 0 || crashes == suspectCrashes && c.suspects > c.cleared {
+	if crashes < isolatedCrashes || c.asked.IsZero() {
+		c.asked = time.Now()
+	}
+	busy := c.taken > 0 || time.Since(c.asked).Abs() < crashPause // the fake clocks of tests can go back
+	if c.isolated || crashes >= isolatedCrashes && busy || crashes == suspectCrashes && c.suspects > c.cleared {
 		return false
 	}
 	c.taken++
@@ -145,10 +155,10 @@ func (w *worker) takeCrashSlots(from, to int) {
 func waitOrDefer(d *Delivery, r *result, tries int) {
 	s := d.state.sess
 	if !s.sequential() || s.sub.reg.Batch > 1 {
-		delay := Backoff{Base: time.Second, Min: time.Second / 4}.Delay(1)
+		delay := Backoff{Base: crashPause, Min: crashPause / 4}.Delay(1)
 		r.decision = postpone(Verdict{Action: ActionRelease, Cause: errCrashDeferral}, delay, d.age(), s.traits)
 		r.denied = true
-	} else if !ctxtime.Sleep(s.admission.Load().ctx, backoffDelay(time.Millisecond, time.Second, tries)) {
+	} else if !ctxtime.Sleep(s.admission.Load().ctx, backoffDelay(time.Millisecond, crashPause, tries)) {
 		r.verdict = Verdict{Action: ActionRelease}
 		r.denied = true
 	}
@@ -175,7 +185,8 @@ func (w *worker) raiseCrashCount(d *Delivery, r *result) {
 			continue
 		}
 		if d.Crashes >= suspectCrashes {
-			w.sub.notify(Notice{Kind: NoticeSuspect, Delivery: d}, true)
+			log := d.Crashes >= isolatedCrashes || w.sub.firstTime("suspect") // there can be thousands
+			w.sub.notify(Notice{Kind: NoticeSuspect, Delivery: d}, log)
 		}
 		return
 	}

@@ -26,6 +26,7 @@ type crashTest struct {
 func withCrashes(t *testing.T, traits Traits, o Options, test func(*testing.T, *crashTest)) {
 	synctest.Test(t, func(t *testing.T) {
 		processSlots.cleared = 0
+		processSlots.asked = time.Now().Add(-crashPause)
 		c := new(crashTest)
 		traits.Snoozes = true
 		traits.StoreCrashes = func(_ context.Context, d *Delivery, n int) error { return c.record(fmt.Sprint(d.ID, "=", n)) }
@@ -94,6 +95,7 @@ func (c *crashTest) deliver(queue int, id string, crashes int) (finish func(Outc
 func TestMaxCrashes_IsolatesAcrossQueues(t *testing.T) {
 	withCrashes(t, Traits{Delay: DelayBySource}, Options{}, func(t *testing.T, c *crashTest) {
 		finish := c.deliver(1, "once", 1)
+		<-time.After(crashPause)
 		c.deliver(0, "isolated", 3)
 		assert.Equal(t, []string{"once=2", "once"}, c.happened())
 		finish(Ack())
@@ -107,6 +109,19 @@ func TestMaxCrashes_IsolatesAcrossQueues(t *testing.T) {
 		c.deliver(1, "healthy", 0)
 		assert.Equal(t, []string{"isolated=4", "isolated", "healthy"}, c.happened())
 		assert.Len(t, c.seen.noticesOf(NoticeSuspect), 1)
+	})
+}
+
+func TestMaxCrashes_LowerCountsGoFirst(t *testing.T) {
+	withCrashes(t, Traits{}, Options{}, func(t *testing.T, c *crashTest) {
+		processSlots.asked = time.Time{} // a new process
+		c.deliver(0, "early", 3)
+		<-time.After(crashPause)
+		c.deliver(0, "backlog", 1)(Ack())
+		c.deliver(0, "early", 3)
+		<-time.After(crashPause)
+		c.deliver(0, "isolated", 3)
+		assert.Equal(t, []string{"backlog=2", "backlog", "isolated=4", "isolated"}, c.happened())
 	})
 }
 
@@ -128,6 +143,7 @@ func TestMaxCrashes_FinishedSuspectsLetMoreRun(t *testing.T) {
 func TestMaxCrashes_DeadLettersAtTheLimit(t *testing.T) {
 	withCrashes(t, Traits{}, Options{}, func(t *testing.T, c *crashTest) {
 		c.deliver(0, "over", 5)
+		<-time.After(crashPause)
 		c.deliver(0, "last", 4)
 		assert.Equal(t, []string{"last=5", "last"}, c.happened())
 		settled := c.sources[0].session(1).settlements()
@@ -180,7 +196,7 @@ func TestMaxCrashes_SingleWorkerKeepsOrder(t *testing.T) {
 		c.deliver(1, "second", 0)(Ack())
 		assert.Equal(t, []string{"other=4", "other"}, c.happened())
 		finish(Ack())
-		<-time.After(time.Second)
+		<-time.After(2 * crashPause)
 		assert.Equal(t, []string{"first=3", "first", "second"}, c.happened())
 
 		c.deliver(0, "other", 3)

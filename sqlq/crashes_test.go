@@ -120,7 +120,7 @@ func TestMaxCrashes_CommitsTheCountBeforeSQLiteTransaction(t *testing.T) {
 			assert.NoError(t, db.SQL().QueryRowContext(ctx, "SELECT cause FROM jobs").Scan(&cause))
 			committed <- cause
 			return settle.Ack()
-		}, settle.Options{Timeout: 20 * time.Second, MaxAttempts: 1, MaxCrashes: 1, DeadLetter: "main.dead"})
+		}, settle.Options{Timeout: 14 * time.Second, MaxAttempts: 1, MaxCrashes: 1, DeadLetter: "main.dead"})
 	})
 	assert.Equal(t, []string{"interrupted by crashes: 1, then started"}, take(t, committed, 1))
 }
