@@ -59,6 +59,7 @@ func TestMigration_FromFranzGoAndBackHandlesEachRecordOnce(t *testing.T) {
 	const partitions = 4
 	c := newCluster(t)
 	s := c.subscription(partitions)
+	s.OrderByPartition = true // so that no handover leaves a finished record behind an unfinished one
 	var published []string
 	var publishing sync.WaitGroup
 	ctx, stopPublishing := context.WithCancel(t.Context())
