@@ -58,7 +58,7 @@ func TestHistory(t *testing.T) {
 	slots := make(chan struct{}, concurrentRuns)
 	for ; ; seed++ {
 		numbers := make(map[feature]int)
-		for i, c := range append(plan(seed), splitClaims...) {
+		for i, c := range runsOf(seed) {
 			slots <- struct{}{}
 			if !deadline.IsZero() && time.Now().After(deadline) {
 				return

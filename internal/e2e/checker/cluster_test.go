@@ -25,6 +25,7 @@ import (
 	"github.com/settlemq/settle/internal/faults"
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/rabbit"
 )
 
 // cluster is the servers and the worker processes of one run, and the history that they produce. The
@@ -122,6 +123,7 @@ func (cl *cluster) close() {
 	case cl.Config.has(onPulsar):
 		cl.pulsarAdmin(http.MethodDelete, cl.Name+"?force=true")
 		cl.pulsarAdmin(http.MethodDelete, cl.deadLetter()+"?force=true")
+		cl.pulsarAdmin(http.MethodDelete, cl.deadLetter()+"-crashes?force=true")
 	case cl.Config.has(rabbitMQ...):
 		cl.deleteQueues()
 	}
@@ -144,7 +146,17 @@ func (cl *cluster) deleteQueues() {
 	defer conn.Close()
 	ch, err := conn.Channel()
 	require.NoError(cl.t, err)
-	names := []string{cl.Name, cl.deadLetter(), cl.Name + ".retry"}
+	var names []string
+	topology, err := cl.backend.source.(interface {
+		Topology(settle.Options) (rabbit.Topology, error)
+	}).Topology(cl.options())
+	require.NoError(cl.t, err)
+	for _, q := range topology.Queues {
+		names = append(names, q.Name)
+	}
+	for _, e := range topology.Exchanges {
+		require.NoError(cl.t, ch.ExchangeDelete(e.Name, false, false))
+	}
 	// The name of a wait queue ends in its delay: milliseconds with two significant digits.
 	for unit := 1; cl.Config.has(queuePerDelay) && unit <= 100; unit *= 10 {
 		for digits := 1; digits < 100; digits++ {

@@ -76,6 +76,12 @@ const (
 	severalProcesses feature = "several processes"
 
 	manyWorkers feature = "many workers" // in no dimension; see splitClaims
+
+	// These are in no dimension either; see runsOf.
+	delayLevels      feature = "`DelayLevels`"
+	durableDelays    feature = "`DurableDelays`"
+	orderByPartition feature = "`OrderByPartition`"
+	crashLimit       feature = "`MaxCrashes`"
 )
 
 // dimensions lists the choices of a configuration. The empty feature leaves a dimension off.
@@ -112,6 +118,7 @@ var availability = []struct {
 }{
 	{"all", dimensions[0], []feature{
 		inboxTx, batches, typed, lanes, severalWorkers, severalProcesses, concurrencyLimit, rateLimit, byQueue, byKey, byType, byHeader,
+		crashLimit,
 	}},
 	{"queue tables", tables, []feature{
 		lease, rowLock, advisoryLock, fifo, strictOrder, priorities, claimAhead, handleTx, uniqueWhileWaiting, debounce, uniqueUntilDone, uniqueFor,
@@ -119,9 +126,9 @@ var availability = []struct {
 	}},
 	{"brokers", brokers, []feature{brokerIDs}},
 	{"RabbitMQ, Pulsar", []feature{onQuorum, onClassic, onPulsar}, []feature{delayInProcess}},
-	{"RabbitMQ", rabbitMQ, []feature{waitQueue, queuePerDelay, noDelay, singleActive}},
-	{"Pulsar", []feature{onPulsar}, []feature{countedCopies, keyShared}},
-	{"Kafka", []feature{onKafka}, []feature{ledger, retryTopic, orderByKey}},
+	{"RabbitMQ", rabbitMQ, []feature{delayLevels, waitQueue, queuePerDelay, noDelay, singleActive}},
+	{"Pulsar", []feature{onPulsar}, []feature{durableDelays, countedCopies, keyShared}},
+	{"Kafka", []feature{onKafka}, []feature{ledger, retryTopic, orderByKey, orderByPartition}},
 }
 
 // conflicts lists the sets of features that cannot be used together.
@@ -155,6 +162,11 @@ var conflicts = [][]feature{
 	{durableSteps, handleTx, onSQLite},
 	{durableSteps, inboxTx, onSQLite},
 	{retryTopic, orderByKey},
+	{retryTopic, orderByPartition},
+	{crashLimit, rowLock},
+	{crashLimit, advisoryLock},
+	{crashLimit, lanes},
+	{crashLimit, singleActive},
 }
 
 // config has one feature of each dimension, in their order. While it is built, it can be shorter.
@@ -183,6 +195,10 @@ func (c config) valid() bool {
 	}
 	// A limit and its scope come together.
 	if c.has(noLimit) && c.has(byQueue, byKey, byType, byHeader) || c.has(noScope) && c.has(concurrencyLimit, rateLimit) {
+		return false
+	}
+	// The manual states this conflict below its table.
+	if c.has(crashLimit) && c.has(batches) && c.has(onKafka, keyShared) && !c.has(severalWorkers, orderByKey, orderByPartition) {
 		return false
 	}
 	return !slices.ContainsFunc(conflicts, c.hasAll)

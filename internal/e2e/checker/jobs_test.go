@@ -64,20 +64,61 @@ func (w *worker) finished(_ context.Context, d *settle.Delivery) settle.Outcome 
 	number, err := completion.Decode(d)
 	must(err)
 	status, _ := batch.Finished(d)
-	finish := history.Finish{Job: d.ID, Total: int(status.Counts.Total), Succeeded: int(status.Counts.Succeeded)}
+	finish := history.Finish{Job: d.ID, At: status.Finished, Total: status.Total, Succeeded: status.Succeeded, Expired: status.Expired}
 	w.journal.Record(history.Event{Kind: history.Finished, Count: number, Finish: &finish})
 	return settle.Ack()
 }
 
-func (w *workload) openBatch() {
-	w.batchNumber++
-	var err error
-	w.jobBatch, err = w.jobBatches(w.db).Create(w.t.Context(), batch.OnFinish(completion, w.batchNumber, job.To(completionQueue)))
+// addedIDs is above the id of every message that the workload publishes.
+const addedIDs = 1000
+
+// addMember adds a new job to the batch of a running member, in its transaction if it has one.
+func (w *worker) addMember(ctx context.Context, tx engine.Execer, d *settle.Delivery, s script, step int) error {
+	id := s.ID + addedIDs*(step+1)
+	name := fmt.Sprint("added-", id)
+	m, err := oldType.Message(script{ID: id, Steps: []history.Outcome{history.Snooze, history.Ack}}, job.ID(name), job.Key(name), job.Header("tenant", "small"))
+	must(err)
+	b, ok := w.batches.Of(d)
+	if !ok {
+		must(fmt.Errorf("message %d has lost its batch", s.ID))
+	}
+	var to settle.Publisher = b
+	if tx != nil {
+		to = b.In(tx)
+	}
+	w.journal.Record(history.Event{Kind: history.Publish, ID: id, Message: w.describe(m, s.AddsTo)})
+	err = to.Publish(ctx, m)
+	if errors.Is(err, batch.ErrFinished) { // the member was cancelled or redriven
+		w.journal.Record(history.Event{Kind: history.Aborted, ID: id})
+		return nil
+	}
+	if err == nil && tx == nil {
+		w.journal.Record(history.Event{Kind: history.Accepted, ID: id})
+	}
+	return err
+}
+
+// parents has the number of each child batch's parent, which is the batch before it.
+var parents = map[int]int{3: 2, 4: 3}
+
+// nextBatch opens a batch for the following messages, and closes the previous one.
+func (w *workload) nextBatch() {
+	number := w.batchNumber + 1
+	options := []batch.Option{batch.OnFinish(completion, number, job.To(completionQueue))}
+	if parents[number] != 0 {
+		options = append(options, batch.Parent(w.jobBatch))
+	}
+	next, err := w.jobBatches(w.db).Create(w.t.Context(), options...)
 	require.NoError(w.t, err)
+	if w.jobBatch != nil {
+		w.closeBatch()
+	}
+	w.jobBatch = next
+	w.batchNumber = number
 }
 
 func (w *workload) closeBatch() {
-	w.journal.Record(history.Event{Kind: history.Close, Count: w.batchNumber})
+	w.journal.Record(history.Event{Kind: history.Close, Count: w.batchNumber, Parent: parents[w.batchNumber]})
 	require.NoError(w.t, w.jobBatch.Close(w.t.Context()))
 }
 

@@ -2,6 +2,7 @@ package checker
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -9,6 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/e2e/history"
 	"github.com/settlemq/settle/internal/services"
 )
 
@@ -31,6 +34,18 @@ func (cl *cluster) createTopics() {
 		ends, err := admin.ListEndOffsets(cl.t.Context(), topics...)
 		return err == nil && ends.Error() == nil && len(ends) == len(topics)
 	}, services.Patience(time.Minute), 20*time.Millisecond, "the topics have no leaders")
+}
+
+// place returns the location of a record if its partition is strictly ordered, and otherwise nil.
+func (s setup) place(d *settle.Delivery) *history.Place {
+	if !s.Config.has(orderByPartition) {
+		return nil
+	}
+	var record *kgo.Record
+	if !d.As(&record) {
+		must(errors.New("the delivery is not a Kafka record"))
+	}
+	return &history.Place{Partition: record.Partition, Offset: record.Offset}
 }
 
 // removeMembers removes every consumer from the Kafka group, as a session timeout does.

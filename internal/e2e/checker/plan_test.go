@@ -117,6 +117,56 @@ var splitClaims = []config{
 	{onSQLite, lease, integerIDs, noLimit, noScope, typed, jobRecord, severalWorkers, manyWorkers, severalProcesses},
 }
 
+// variants are features that replace another in the copy of one planned configuration. Covering all
+// their pairs would take five runs each.
+var variants = []struct{ backend, replaced, by feature }{
+	{onQuorum, waitQueue, delayLevels},
+	{onClassic, waitQueue, delayLevels},
+	{onPulsar, countedCopies, durableDelays},
+	{onKafka, orderByKey, orderByPartition},
+}
+
+// runsOf returns the configurations of a seed: its plan, splitClaims and the variants. One of each
+// backend also gets MaxCrashes, whose many restarts are too slow for every pair.
+func runsOf(seed uint64) []config {
+	random := rand.New(rand.NewPCG(seed, 0))
+	configs := append(plan(seed), splitClaims...)
+	// choose returns the index of a random configuration that fits, with several workers if possible.
+	choose := func(fits func(config) bool) int {
+		chosen := -1
+		for _, i := range random.Perm(len(configs)) {
+			if fits(configs[i]) && (chosen < 0 || configs[i].has(severalWorkers)) {
+				chosen = i
+			}
+		}
+		return chosen
+	}
+	for _, v := range variants {
+		original := choose(func(c config) bool { return c.has(v.backend) && c.has(v.replaced) })
+		c := slices.Clone(configs[original])
+		c[slices.Index(c, v.replaced)] = v.by
+		configs = append(configs, c)
+	}
+	limited := func(c config) config { return append(slices.Clip(c), crashLimit) }
+	for _, backend := range dimensions[0] {
+		if i := choose(func(c config) bool { return c.has(backend) && limited(c).valid() }); i >= 0 {
+			configs[i] = limited(configs[i])
+		}
+	}
+	return configs
+}
+
+func TestRuns_CrashBesideOtherMessagesOnEveryBackend(t *testing.T) {
+	var backends []feature
+	for _, c := range runsOf(fixedSeed) {
+		require.True(t, c.valid(), c)
+		if c.has(crashLimit) && c.has(severalWorkers) {
+			backends = append(backends, c[0])
+		}
+	}
+	assert.ElementsMatch(t, dimensions[0], backends)
+}
+
 func TestPlan_CoversEveryPair(t *testing.T) {
 	configs := plan(fixedSeed)
 	covered := map[pair]bool{}

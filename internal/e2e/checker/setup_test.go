@@ -28,12 +28,14 @@ import (
 // Settings of every run. The times are short, so that a run takes seconds.
 const (
 	maxAttempts  = 3
+	maxCrashes   = 2 // also the number of messages that crash in such a run
 	batchSize    = 3
 	rowLease     = 2 * time.Second
 	permitLease  = 3 * time.Second
 	groupSession = 6 * time.Second
 	poll         = 100 * time.Millisecond
 	retryDelay   = 150 * time.Millisecond
+	longWork     = 300 * time.Millisecond // long enough to be cancelled or killed
 	unknownGrace = 5 * time.Second
 )
 
@@ -106,6 +108,9 @@ func (s setup) options() settle.Options {
 	if s.Config.has(batches) {
 		o.BatchSize = batchSize
 	}
+	if s.Config.has(crashLimit) {
+		o.MaxCrashes = maxCrashes
+	}
 	if s.Config.has(lanes) {
 		o.Lane = func(d *settle.Delivery) string { return d.Key }
 	}
@@ -126,16 +131,28 @@ func (s setup) limitBy() control.By {
 	return control.ByQueue
 }
 
+// describe returns the properties of a message that the rules depend on.
+func (s setup) describe(m settle.Message, jobBatch int) *history.Message {
+	scopes := map[control.By]string{control.ByQueue: "queue", control.ByKey: m.Key, control.ByType: m.Type, control.ByHeader("tenant"): m.Headers.Get("tenant")}
+	return &history.Message{Key: m.Key, Scope: scopes[s.limitBy()], UniqueKey: m.Unique.Key, Expires: m.Expires, JobBatch: jobBatch}
+}
+
 // model returns the guarantees that the manual gives for the configuration.
 func (s setup) model() history.Model {
 	c := s.Config
 	m := history.Model{
 		MaxAttempts: maxAttempts, Capacity: s.workers() * cmp.Or(s.options().BatchSize, 1), OutageCost: 1, UnknownGrace: unknownGrace,
-		Broker: c.has(brokers...), DuplicatesRetries: c.has(onPulsar), ResetsAttempts: c.has(onPulsar) && !c.has(countedCopies),
+		Broker: c.has(brokers...), DuplicatesRetries: c.has(onPulsar), ResetsAttempts: c.has(onPulsar) && !c.has(countedCopies, durableDelays),
+		MaxCrashes: s.options().MaxCrashes, StoresDelays: c.has(delayLevels, durableDelays),
 		KeepsDrops: c.has(onQuorum), HandoverCosts: c.has(onQuorum), Lane: c.has(lanes),
-		Fair: c.has(lease, waitQueue, queuePerDelay) && !c.has(fifo, strictOrder, singleActive, lanes),
+		Fair: c.has(lease, waitQueue, queuePerDelay, delayLevels) && !c.has(fifo, strictOrder, singleActive, lanes),
+	}
+	if c.has(onPulsar) && c.has(severalProcesses) {
+		m.UnawareProcesses = 1
 	}
 	switch {
+	case c.has(crashLimit):
+		m.CrashCost = history.CrashIsFree
 	case c.has(onQuorum):
 		m.CrashCost = history.CrashCostsAll
 	case c.has(claimAhead):
@@ -144,7 +161,7 @@ func (s setup) model() history.Model {
 		m.CrashCost = history.CrashCostsClaimed
 	}
 	switch sequential := c.has(lanes) || !c.has(severalWorkers, batches); {
-	case c.has(strictOrder, orderByKey):
+	case c.has(strictOrder, orderByKey, orderByPartition):
 		m.Order = history.StrictFIFO
 	case c.has(fifo):
 		m.Order = history.FIFO
@@ -254,6 +271,7 @@ func (s setup) openBackend(db *database) (backend, error) {
 	case c.has(onKafka):
 		broker, err := kafka.New(kafka.Config{Brokers: []string{s.BrokerURL}, Logger: silent, OperationTimeout: time.Minute})
 		source := &kafka.Subscription{Broker: broker, Topic: s.Name, Group: s.Name, OrderByKey: c.has(orderByKey), SessionTimeout: groupSession}
+		source.OrderByPartition = c.has(orderByPartition)
 		if c.has(retryTopic) {
 			source.RetryTopic = s.Name + "-retry"
 			source.LongDelay = retryDelay
@@ -262,6 +280,7 @@ func (s setup) openBackend(db *database) (backend, error) {
 	case c.has(onPulsar):
 		broker, err := pulsar.New(pulsar.Config{URL: s.BrokerURL, Token: s.BrokerToken, Logger: silent, OperationTimeout: time.Minute})
 		source := &pulsar.Subscription{Broker: broker, Topic: s.Name, SubscriptionName: "checker", CountedCopies: c.has(countedCopies)}
+		source.DurableDelays = c.has(durableDelays)
 		if c.has(keyShared) {
 			source.Type = pulsar.KeyShared
 		}
@@ -270,12 +289,17 @@ func (s setup) openBackend(db *database) (backend, error) {
 		broker, err := rabbit.New(rabbit.Config{URLs: []string{s.BrokerURL}, Logger: silent})
 		delays := map[feature]rabbit.Delay{waitQueue: rabbit.WaitQueue{}, queuePerDelay: rabbit.WaitQueue{PerDelay: true}, noDelay: rabbit.NoDelay{}}
 		delay := delays[c[1]]
+		publisher := &rabbit.Publisher{Broker: broker, RoutingKey: s.Name}
+		if c.has(delayLevels) {
+			delay = rabbit.DelayLevels{Max: time.Minute}
+			publisher.Delay = delay
+		}
 		settings := rabbit.Queue{SingleActiveConsumer: c.has(singleActive)}
 		var source settle.Source = &rabbit.QuorumQueue{Broker: broker, Queue: s.Name, DeclareTopology: true, Delay: delay, Settings: settings}
 		if c.has(onClassic) {
 			source = &rabbit.ClassicQueue{Broker: broker, Queue: s.Name, DeclareTopology: true, Delay: delay, Settings: settings}
 		}
-		return backend{source, &rabbit.Publisher{Broker: broker, RoutingKey: s.Name}, broker.Close}, err
+		return backend{source, publisher, broker.Close}, err
 	}
 	queue := db.queue(s.table())
 	return backend{queue, queue, func(context.Context) error { return nil }}, nil

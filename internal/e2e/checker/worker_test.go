@@ -19,15 +19,17 @@ import (
 	"github.com/settlemq/settle/internal/e2e/history"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
 // script is the body of a message. It determines the handler's behaviour.
 type script struct {
-	ID    int
-	Work  time.Duration     // how long each run takes
-	Steps []history.Outcome // the outcome of each run; the last one repeats
-	Sleep bool              // with durable steps, it sleeps after its step
+	ID     int
+	Work   time.Duration     // how long each run takes
+	Steps  []history.Outcome // the outcome of each run; the last one repeats
+	Sleep  bool              // with durable steps, it sleeps after its step
+	AddsTo int               // the number of its job batch, if each run adds a member to it
 }
 
 // crash is the step that kills the worker's process.
@@ -54,6 +56,7 @@ type worker struct {
 
 	journal *history.Journal
 	db      *database
+	batches *batch.Batches // nil without job batches
 	sub     atomic.Pointer[settle.Subscription]
 }
 
@@ -89,7 +92,8 @@ func (w *worker) run(ctx context.Context) error {
 	w.db = db
 	w.sub.Store(w.register(rt, db, queue.source))
 	if w.Config.has(jobBatches) {
-		rt.Add(w.jobBatches(db))
+		w.batches = w.jobBatches(db)
+		rt.Add(w.batches)
 	}
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, syscall.SIGUSR1)
@@ -197,7 +201,7 @@ func (w *worker) perform(ctx context.Context, tx engine.Execer, batch ...*settle
 	var err error
 	steps := make([]history.Outcome, len(batch))
 	for i, d := range batch {
-		w.journal.RecordDelivery(d, history.Event{Kind: history.Start, Batch: w.journal.Number(batch[0])})
+		w.journal.RecordDelivery(d, history.Event{Kind: history.Start, Batch: w.journal.Number(batch[0]), Place: w.place(d)})
 		var s script
 		must(json.Unmarshal(d.Body, &s))
 		if w.Config.recorded() {
@@ -210,7 +214,11 @@ func (w *worker) perform(ctx context.Context, tx engine.Execer, batch ...*settle
 				return []settle.Outcome{settle.Retry(err)} // route returns the cause
 			}
 		}
-		steps[i] = s.Steps[min(w.nextStep(s.ID), len(s.Steps)-1)]
+		step := w.nextStep(s.ID)
+		if s.AddsTo != 0 && err == nil {
+			err = w.addMember(ctx, tx, d, s, step)
+		}
+		steps[i] = s.Steps[min(step, len(s.Steps)-1)]
 		work = max(work, s.Work)
 	}
 	if tx != nil && err == nil {

@@ -29,7 +29,7 @@ type workload struct {
 
 	published int
 	rowIDs    map[int]string
-	poison    int // the message that crashes its process; 0 if there is none
+	poison    map[int]bool // the messages that crash their process
 	effects   map[int]int
 	limit     history.Limit
 
@@ -44,8 +44,12 @@ func (w *workload) run() {
 	c := w.Config
 	w.rowIDs = map[int]string{}
 	w.effects = map[int]int{}
+	w.poison = map[int]bool{}
 	if w.chance(2) {
-		w.poison = 1 + w.random.IntN(backlog)
+		w.poison[1+w.random.IntN(backlog)] = true
+	}
+	for len(w.poison) < w.history.MaxCrashes {
+		w.poison[1+w.random.IntN(backlog)] = true
 	}
 	loose, tight := w.limits()
 	w.change(loose)
@@ -58,9 +62,12 @@ func (w *workload) run() {
 		defer w.startRelay()()
 	}
 	if c.has(jobBatches) {
-		w.openBatch()
+		w.nextBatch()
 	}
 	w.publish(backlog, direct)
+	if c.has(crashLimit) && !w.outlastCrashes() {
+		return
+	}
 
 	for _, operate := range w.operations(tight) {
 		operate()
@@ -108,11 +115,7 @@ func (w *workload) operations(tight history.Limit) []func() {
 		all = append(all, w.upgrade)
 	}
 	if w.Config.has(jobBatches) {
-		next := func() {
-			w.closeBatch()
-			w.openBatch()
-		}
-		all = append(all, next, next, next)
+		all = append(all, w.nextBatch, w.nextBatch, w.nextBatch)
 	}
 	w.random.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	if !w.Config.has(noLimit) { // early, so that most of the run has the new limit
@@ -208,13 +211,15 @@ func (w *workload) cancel() {
 	}
 }
 
-// listDead records the dead letters, and optionally redrives all but the poison message.
+// listDead records the dead letters, and optionally redrives all but the poison messages.
 func (w *workload) listDead(redrive bool) {
 	dead := w.backend.source.(deadletter.Source).DeadLetters(w.deadLetter())
+	copies := map[int]int{}
 	require.NoError(w.t, dead.Walk(w.t.Context(), deadletter.Query{}, func(l *deadletter.Letter) deadletter.Action {
 		id := history.BodyID(l.Message.Body)
-		w.journal.Record(history.Event{Kind: history.Dead, ID: id, Note: l.Cause})
-		if !redrive || id == w.poison {
+		copies[id]++
+		w.journal.Record(history.Event{Kind: history.Dead, ID: id, Count: copies[id], Note: l.Cause})
+		if !redrive || w.poison[id] {
 			return deadletter.ActionKeep
 		}
 		w.record(history.Redrive, id)
@@ -238,6 +243,7 @@ func (w *workload) recordEffects() {
 // rules then explain.
 func (w *workload) drain() bool {
 	pending := -1
+	spawned := w.spawned
 	progressed := 0
 	for round := 0; round-progressed <= 2*history.Starvation; round++ {
 		w.recordEffects()
@@ -254,13 +260,27 @@ func (w *workload) drain() bool {
 		if left == 0 {
 			return true
 		}
-		if left != pending {
+		if left != pending || w.Config.has(crashLimit) && w.spawned != spawned {
+			spawned = w.spawned
 			pending = left
 			progressed = round
 		}
 		w.awaitRounds(1)
 	}
 	w.t.Errorf("the queue did not become empty; these messages have not ended: %v", w.history.Pending())
+	return false
+}
+
+// outlastCrashes waits until MaxCrashes has stopped the poison messages and their duplicates, because
+// its guarantee allows no further faults until then. Its result is that of drain.
+func (w *workload) outlastCrashes() bool {
+	for w.drain() {
+		spawned := w.spawned
+		w.awaitRounds(history.Propagation)
+		if w.spawned == spawned {
+			return true
+		}
+	}
 	return false
 }
 
@@ -364,7 +384,8 @@ func (w *workload) newMessage(relayed bool) settle.Message {
 		options = append(options, job.Delay(2*retryDelay))
 	}
 	uniqueKey := pick(r, "x", "y")
-	if w.chance(3) && s.ID != w.poison {
+	plain := !w.poison[s.ID]
+	if w.chance(3) && plain {
 		scopes := map[feature]job.Option{
 			uniqueUntilDone: job.Unique(uniqueKey), uniqueWhileWaiting: job.UniqueWhileWaiting(uniqueKey),
 			uniqueFor: job.UniqueFor(uniqueKey, time.Hour), debounce: job.DebounceUpTo(uniqueKey, 20*time.Millisecond, pick(r, 0, retryDelay)),
@@ -372,27 +393,51 @@ func (w *workload) newMessage(relayed bool) settle.Message {
 		for _, f := range c {
 			if option := scopes[f]; option != nil {
 				options = append(options, option)
+				plain = false
 			}
 		}
 	}
 	if relayed {
 		options = append(options, job.To(w.Name))
 	}
+	kills := c.has(crashLimit) && w.poison[s.ID]
+	if kills {
+		jobType = oldType // an outdated worker would survive it, which resets its count
+	}
+	if plain {
+		options = append(options, w.extend(&s, relayed)...)
+	}
 	m, err := jobType.Message(s, options...)
 	require.NoError(w.t, err)
-	scopes := map[control.By]string{control.ByQueue: "queue", control.ByKey: key, control.ByType: m.Type, control.ByHeader("tenant"): tenant}
-	w.journal.Record(history.Event{
-		Kind: history.Publish, ID: s.ID, Delay: m.Delay, Note: fmt.Sprint(m.Type, s.Steps),
-		Message: &history.Message{Key: key, Scope: scopes[w.limitBy()], UniqueKey: m.Unique.Key, Relayed: relayed, JobBatch: w.batchNumber},
-	})
+	described := w.describe(m, w.batchNumber)
+	described.Relayed = relayed
+	described.Kills = kills
+	w.journal.Record(history.Event{Kind: history.Publish, ID: s.ID, Delay: m.Delay, Note: fmt.Sprint(m.Type, s.Steps), Message: described})
 	return m
+}
+
+// extend makes some messages expire, add members or wait in the broker. It returns their options.
+func (w *workload) extend(s *script, relayed bool) []job.Option {
+	switch c := w.Config; {
+	case c.has(tables...) && s.ID%40 == 2: // it expires during its first run, or before
+		s.Work = longWork
+		s.Steps = []history.Outcome{history.Retry, history.Ack}
+		return []job.Option{job.Delay(0), job.Expires(longWork)}
+	case c.has(tables...) && s.ID%10 == 7:
+		return []job.Option{job.Expires(time.Second)}
+	case c.has(jobBatches) && s.ID%5 == 0:
+		s.AddsTo = w.batchNumber
+	case c.has(delayLevels) && s.ID%10 == 0 && !relayed:
+		return []job.Option{job.Delay(time.Duration(s.ID%40) * 100 * time.Millisecond)}
+	}
+	return nil
 }
 
 func (w *workload) newScript(id int) script {
 	const ack, retry = history.Ack, history.Retry
 	s := script{ID: id, Work: time.Duration(w.random.IntN(8)) * time.Millisecond, Steps: []history.Outcome{ack}, Sleep: w.chance(10)}
 	if w.chance(25) {
-		s.Work = 300 * time.Millisecond // long enough to be cancelled or killed
+		s.Work = longWork
 	}
 	unusual := [][]history.Outcome{
 		{retry, ack}, {retry, retry, retry, ack}, {history.Panic, ack}, {history.Snooze, retry, ack}, {history.DeadLetter, ack},
@@ -401,9 +446,12 @@ func (w *workload) newScript(id int) script {
 		unusual = append(unusual, []history.Outcome{history.RetryAfter, ack}, []history.Outcome{history.Drop})
 	}
 	switch {
-	case id == w.poison && w.history.CrashCost == history.CrashIsFree:
+	case w.poison[id] && w.Config.has(crashLimit):
+		s.Sleep = false
+		s.Steps = append(slices.Repeat([]history.Outcome{crash}, 4*w.history.CrashBound()), ack) // the ack ends a failed search
+	case w.poison[id] && w.history.CrashCost == history.CrashIsFree:
 		s.Steps = []history.Outcome{crash, ack} // it would be redelivered indefinitely
-	case id == w.poison:
+	case w.poison[id]:
 		s.Steps = []history.Outcome{crash}
 	case w.chance(4):
 		s.Steps = pick(w.random, unusual...)

@@ -1,8 +1,12 @@
 package history
 
-import "slices"
+import (
+	"slices"
 
-// This file has the rules for attempt counts and delays.
+	"github.com/settlemq/settle"
+)
+
+// This file has the rules for attempt counts, crashes and delays.
 
 // checkAttempts compares each attempt number, and each dead letter that no handler asked for, with
 // the attempts that the message may have spent until then.
@@ -11,7 +15,7 @@ func checkAttempts(h *History, report report) {
 		for _, at := range m.events {
 			e := &h.Events[at]
 			spent := e.Attempt - 1
-			if e.Kind == Dead && !h.deadOnPurpose(m, at) {
+			if e.Kind == Dead && !e.causedBy(settle.ErrCrashed) && !h.deadOnPurpose(m, at) {
 				spent = h.MaxAttempts
 			}
 			// These can be recorded after a redrive that has reset the count.
@@ -130,6 +134,34 @@ func checkBounded(h *History, report report) {
 	}
 }
 
+// searchCrashes is the number of crashes that it takes to isolate a message. MaxCrashes counts those
+// after that.
+const searchCrashes = 3
+
+// CrashBound returns how often one message may kill its process.
+func (m Model) CrashBound() int { return searchCrashes + m.MaxCrashes + m.UnawareProcesses }
+
+// checkCrashes finds a message that kills too many processes or is not dead-lettered for it, and one
+// that is dead-lettered for the crashes of another. checkAttempts ensures that these cost no attempt.
+func checkCrashes(h *History, report report) {
+	for _, m := range h.messages {
+		letters := 0 // each duplicate has its own count and its own dead letter
+		for _, at := range m.events {
+			if e := &h.Events[at]; e.Kind == Dead && e.causedBy(settle.ErrCrashed) {
+				letters = max(letters, e.Count, 1)
+			}
+		}
+		switch {
+		case letters > 0 && !m.Kills:
+			report(h.story(m, never), "message %d was dead-lettered for crashes that it did not cause", m.id)
+		case m.Kills && len(m.runs) > h.CrashBound()*max(letters, 1):
+			report(m.events, "message %d started %d times, with a bound of %d crashes", m.id, len(m.runs), h.CrashBound())
+		case m.Kills && letters == 0:
+			report(m.events, "message %d was not dead-lettered for its crashes", m.id)
+		}
+	}
+}
+
 // checkDelays finds a handler call before the delay of the message, its retry or its snooze is over.
 func checkDelays(h *History, report report) {
 	for _, m := range h.messages {
@@ -154,6 +186,11 @@ func (h *History) excusedEarly(m *message, from, start int) bool {
 	asked := &h.Events[from]
 	if asked.Kind == Publish { // a replacement keeps the position of a job that is due
 		return h.Unique == Debounce && m.UniqueKey != ""
+	}
+	if h.StoresDelays {
+		ended := slices.DeleteFunc(slices.Clone(m.runs), func(r *run) bool { return !h.verdict(r).final() })
+		duplicated := m.Relayed || h.DuplicatesRetries && len(ended) > 1
+		return duplicated || h.disturbed(m.published, start) || h.first(m, Redrive) < start
 	}
 	if h.mayDuplicate(m, start) || h.lifeStart(m, start) > from {
 		return true

@@ -11,6 +11,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
 )
 
 // parse builds a history from statements that are separated by semicolons. A statement is a kind or
@@ -51,6 +53,7 @@ func parse(t *testing.T, m Model, text string) *History {
 			e := e
 			e.Kind = kind
 			e.At = now
+			e.Finish.At = now
 			if kind == Settled && e.Outcome.failure() {
 				e.Outcome = Retry
 			}
@@ -112,6 +115,22 @@ func parseFields(t *testing.T, words []string) Event {
 			e.Finish.Job = value
 		case "succeeded":
 			e.Finish.Succeeded = n
+		case "total":
+			e.Finish.Total = n
+		case "parent":
+			e.Parent = n
+		case "expires":
+			e.Message.Expires = time.Second
+		case "expired":
+			e.Note = settle.ErrExpired.Error()
+			e.Outcome = Drop
+			e.Finish.Expired = 1
+		case "kills":
+			e.Message.Kills = true
+		case "crashed":
+			e.Note = settle.ErrCrashed.Error()
+		case "partition":
+			e.Place = &Place{Partition: int32(n), Offset: int64(e.ID)}
 		case "paused":
 			e.Limit.Paused = true
 		default:
@@ -220,6 +239,23 @@ var doctored = []struct {
 		"put 1 member; close; run 1 o=%s; finished succeeded=0; run 1", "dead-letter; dead 1; redrive 1", "snooze",
 	},
 	{"a job batch finishes once, after its members", "counts", Model{}, "put 1 member; close; run 1; finished succeeded=%s", "1", "0"},
+	{"a job batch finishes once, after its members", "child", Model{}, "close; close count=2 parent=1; %s", "finished count=2 total=0 succeeded=0; finished", "finished; finished count=2 total=0 succeeded=0"},
+	{"a job batch finishes once, after its members", "failed child", Model{}, "put 1 member; run 1 o=drop; close parent=2; close count=2; finished succeeded=0; finished count=2 succeeded=%s", "0", "1"},
+	{"a job batch finishes once, after its members", "added member", Model{}, "put 1 member; close; start 1; publish 2 member; end 1; finished; %s", "info", "run 2"},
+	{"a job batch finishes once, after its members", "expired member", Model{}, "put 1 member expires; close; wait 1s; settled 1 expired; finished succeeded=0 %s", "expired", ""},
+	{"a message expires on time", "early", Model{}, "put 1 expires; wait %s; settled 1 expired; wait 1s; info", "1s", "900ms"},
+	{"a message expires on time", "retry", Model{}, "put 1 expires; start 1; wait %s; end 1 o=retry; run 1 a=2", "900ms", "1s"},
+	{"a message expires on time", "new process", Model{}, "put 1 expires; wait %s; up p=2; run 1 p=2", "900ms", "1s"},
+	{"every message ends", "redriven after its deadline", Model{}, "put 1 expires; run 1 o=dead-letter; dead 1; wait 1s; redrive 1; %s", "run 1", "info"},
+	{"the record matches the runs", "expired", Model{}, "put 1 expires; wait 1s; cancel 1; settled 1 expired; recorded 1 result= state=%s", "expired", "cancelled"},
+	{"no delivery is early", "stored delay", Model{Broker: true, StoresDelays: true}, "put 1; run 1 o=snooze 1s; early; wait %s; run 1", "1s", "1ms"},
+	{"a crashing message is dead-lettered alone", "bound", Model{MaxCrashes: 1}, "put 1 kills; " + strings.Repeat("start 1; crash; down; ", 4) + "%s; dead 1 crashed", "info", "start 1; crash; down"},
+	{"a crashing message is dead-lettered alone", "duplicate", Model{MaxCrashes: 1}, "put 1 kills; " + strings.Repeat("start 1; crash; down; ", 5) + "dead 1 crashed count=%s", "2", "1"},
+	{"a crashing message is dead-lettered alone", "cause", Model{MaxCrashes: 1}, "put 1 kills; start 1; crash; down; %s", "dead 1 crashed", "run 1 p=2 o=dead-letter; dead 1"},
+	{"a crashing message is dead-lettered alone", "bystander", Model{MaxCrashes: 1}, "put 1 kills; put 2; start 1; start 2; crash; down; dead 1 crashed; %s", "run 2 p=2", "dead 2 crashed"},
+	{"partition order holds", "retry", Model{}, "put 1; put 2; run 1 partition=0 o=retry; run 2 partition=%s; run 1 partition=0 a=2", "1", "0"},
+	{"partition order holds", "overlap", Model{}, "put 1; put 2; start 1 partition=0; run 2 partition=%s; end 1", "1", "0"},
+	{"partition order holds", "fault", Model{Broker: true}, "put 1; put 2; run 1 partition=0 o=%s; lost; run 2 partition=0; run 1 partition=0", "ack", "retry"},
 }
 
 func TestCheck_FindsDoctoredHistories(t *testing.T) {

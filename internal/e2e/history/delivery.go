@@ -41,7 +41,7 @@ func (h *History) ended(m *message) int {
 			end = min(end, at)
 		}
 	}
-	return min(end, h.superseded(m))
+	return min(end, h.superseded(m), h.mayExpire(m))
 }
 
 // superseded returns the position at which a debounced message was published again, or never.

@@ -25,7 +25,7 @@ const (
 	Aborted   Kind = "aborted"   // after the transaction rolled back
 	Cancel    Kind = "cancel"    // before the call
 	Cancelled Kind = "cancelled" // after the call succeeded
-	Dead      Kind = "dead"      // after the message was seen in the dead-letter queue
+	Dead      Kind = "dead"      // after the message was seen in the dead-letter queue, Count times in one listing
 	Redrive   Kind = "redrive"   // before the call
 	Effect    Kind = "effect"    // after Count committed writes of the message's handler were seen
 	Change    Kind = "change"    // before the queue's limit and pause are set to Limit
@@ -88,7 +88,7 @@ type Event struct {
 	Kind     Kind
 	At       time.Time
 	Process  int           `json:",omitempty"`
-	ID       int           `json:",omitempty"` // the message; ids start at 1 and grow in publishing order
+	ID       int           `json:",omitempty"` // the message; ids start at 1, and those of a key grow in publishing order
 	Delivery int64         `json:",omitempty"` // identifies one delivery within its process
 	Batch    int64         `json:",omitempty"` // the first delivery of the same handler call
 	Attempt  int           `json:",omitempty"`
@@ -97,20 +97,30 @@ type Event struct {
 	Err      string        `json:",omitempty"` // why the handler was cancelled or the settlement failed
 	Note     string        `json:",omitempty"`
 	Count    int           `json:",omitempty"`
+	Parent   int           `json:",omitempty"` // in a Close event, the number of the parent batch
 	Visible  []int         `json:",omitempty"` // the messages whose effects a Read saw
 	Message  *Message      `json:",omitempty"`
 	Limit    *Limit        `json:",omitempty"`
 	Record   *Record       `json:",omitempty"`
 	Finish   *Finish       `json:",omitempty"`
+	Place    *Place        `json:",omitempty"` // in a Start event, if partitions are strictly ordered
+}
+
+// Place is the location of a Kafka record.
+type Place struct {
+	Partition int32
+	Offset    int64
 }
 
 // Message holds the properties of a published message that the rules depend on.
 type Message struct {
-	Key       string `json:",omitempty"` // the ordering key
-	Scope     string `json:",omitempty"` // messages with the same scope share an allowance of the limit
-	UniqueKey string `json:",omitempty"`
-	Relayed   bool   `json:",omitempty"` // sent through an outbox, so it can be late or duplicated
-	JobBatch  int    `json:",omitempty"` // the number of the job batch that it is a member of
+	Key       string        `json:",omitempty"` // the ordering key
+	Scope     string        `json:",omitempty"` // messages with the same scope share an allowance of the limit
+	UniqueKey string        `json:",omitempty"`
+	Relayed   bool          `json:",omitempty"` // sent through an outbox, so it can be late or duplicated
+	JobBatch  int           `json:",omitempty"` // the number of the job batch that it is a member of
+	Expires   time.Duration `json:",omitempty"`
+	Kills     bool          `json:",omitempty"` // its handler kills the process until MaxCrashes stops it
 }
 
 // Record is what a queue table has stored about a job.
@@ -127,8 +137,9 @@ func RunName(process int, delivery int64) string { return fmt.Sprintf("%d/%d", p
 
 // Finish is what the completion job of a job batch received.
 type Finish struct {
-	Job              string // the id of the completion job, which is the same in a redelivery
-	Total, Succeeded int
+	Job                       string    // the id of the completion job, which is the same in a redelivery
+	At                        time.Time // by the clock of the database
+	Total, Succeeded, Expired int
 }
 
 // Limit is the shared state of the queue. It applies to each scope, and zero means no limit.
@@ -138,6 +149,9 @@ type Limit struct {
 	Burst       int     `json:",omitempty"`
 	Paused      bool    `json:",omitempty"`
 }
+
+// causedBy reports whether the cause of a Settled or Dead event includes err.
+func (e Event) causedBy(err error) bool { return strings.Contains(e.Note, err.Error()) }
 
 // String formats the event as one line of a report.
 func (e Event) String() string {
@@ -158,6 +172,8 @@ func (e Event) String() string {
 	add(e.Limit != nil, "limit", e.Limit)
 	add(e.Record != nil, "record", e.Record)
 	add(e.Finish != nil, "finish", e.Finish)
+	add(e.Parent != 0, "parent", e.Parent)
+	add(e.Place != nil, "place", e.Place)
 	add(e.Err != "", "err", e.Err)
 	add(e.Note != "", "note", e.Note)
 	return b.String()

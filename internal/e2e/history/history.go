@@ -49,6 +49,7 @@ type deliveryKey struct {
 
 // process is one worker process, from its start to its end.
 type process struct {
+	up       int  // the position of its Up
 	died     int  // the position of its Kill or Crash, or never
 	running  int  // handlers that have not returned
 	ticking  bool // rounds wait for it
@@ -89,6 +90,7 @@ func (h *History) Append(e Event) {
 	}
 	switch e.Kind {
 	case Up:
+		p.up = at
 		p.ticking = true
 	case Stop:
 		p.ticking = false

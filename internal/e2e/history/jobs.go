@@ -25,8 +25,9 @@ func (h *History) recordProblem(m *message, record *Record) string {
 	}
 	explained := map[string]bool{
 		"succeeded": returned(Ack), "dropped": returned(Drop), "cancelled": h.first(m, Cancel) != never, "dead": h.first(m, Dead) != never,
+		"expired": h.mayExpire(m) != never,
 	}
-	if !explained[record.State] || h.first(m, Cancelled) != never && record.State != "cancelled" {
+	if !explained[record.State] || h.first(m, Cancelled) != never && record.State != "cancelled" || h.expired(m) != never && record.State != "expired" {
 		return "has the wrong final state"
 	}
 	interrupted := 0
@@ -118,21 +119,31 @@ func checkJobBatches(h *History, report report) {
 // checkMembers compares the Finished event at a position with the members of its job batch.
 func (h *History) checkMembers(at int, report report) {
 	e := &h.Events[at]
-	var certain, total, surely, possibly int
+	certain, surely := h.checkChildren(at, report)
+	total := certain
+	possibly := surely
+	var expired, expiring int
 	for _, m := range h.messages {
 		// A debounced job that replaces another takes its membership, which may be in an earlier batch.
 		replaces := h.Unique == Debounce && m.UniqueKey != ""
-		if m.result != Accepted || m.JobBatch < e.Count || m.JobBatch > e.Count && !replaces {
+		if m.result == Aborted || m.result == Duplicate || m.JobBatch < e.Count || m.JobBatch > e.Count && !replaces {
 			continue
 		}
 		total++
 		if slices.ContainsFunc(m.runs, func(r *run) bool { return h.outcome(r) == Ack && r.returned < at }) {
 			possibly++
 		}
-		if replaces {
+		// Only its run proves that a job exists which a member added in its transaction.
+		if replaces || m.result != Accepted && len(m.runs) == 0 {
 			continue
 		}
 		certain++
+		if m.Expires > 0 {
+			expiring++
+		}
+		if h.expired(m) != never {
+			expired++
+		}
 		redriven := h.first(m, Redrive)
 		// The handler of a cancelled job, and one that has lost its lease, may outlast the job.
 		late := func(r *run) bool {
@@ -148,4 +159,31 @@ func (h *History) checkMembers(at int, report report) {
 	if f := e.Finish; f.Total < certain || f.Total > total || f.Succeeded < surely || f.Succeeded > possibly {
 		report([]int{at}, "job batch %d has %d to %d members, of which %d to %d succeeded", e.Count, certain, total, surely, possibly)
 	}
+	if n := e.Finish.Expired; n < expired || n > expiring {
+		report([]int{at}, "job batch %d has %d to %d expired members", e.Count, expired, expiring)
+	}
+}
+
+// checkChildren compares the Finished event at a position with those of the batch's children. It
+// returns the number of children, and how many of them succeeded.
+func (h *History) checkChildren(at int, report report) (children, succeeded int) {
+	parent := &h.Events[at]
+	for closed, e := range h.Events {
+		if e.Kind != Close || e.Parent != parent.Count {
+			continue
+		}
+		children++
+		finished := h.batchEvents(Finished, e.Count)
+		if len(finished) == 0 { // checkJobBatches reports that
+			continue
+		}
+		child := h.Events[finished[0]].Finish
+		if child.At.After(parent.Finish.At) {
+			report([]int{closed, at, finished[0]}, "job batch %d finished before its child %d", parent.Count, e.Count)
+		}
+		if child.Succeeded == child.Total {
+			succeeded++
+		}
+	}
+	return children, succeeded
 }

@@ -5,6 +5,9 @@ import "time"
 // Model states what the manual promises for one configuration.
 type Model struct {
 	MaxAttempts int
+	MaxCrashes  int
+	// UnawareProcesses is how many more processes a message can kill before its first crash is noticed.
+	UnawareProcesses int
 	// Capacity is the most messages that one process handles concurrently: workers times batch size.
 	Capacity int
 	// Broker means that a crash or an outage can duplicate a message, even after its settlement.
@@ -13,6 +16,8 @@ type Model struct {
 	DuplicatesRetries bool
 	// ResetsAttempts means that the attempt count can start again, for example when a consumer leaves.
 	ResetsAttempts bool
+	// StoresDelays means that a broker keeps every delay, so that no restart ends one early.
+	StoresDelays bool
 	// KeepsDrops means that the server moves dropped messages to the dead-letter queue.
 	KeepsDrops bool
 	// CrashCost selects the messages that lose an attempt when their process dies.

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// This file has the rules for ordering keys and unique keys.
+// This file has the rules for ordering keys, partitions and unique keys.
 
 // checkOrder finds a message that starts after a later one with the same key, although it still had
 // its position.
@@ -29,6 +29,32 @@ func checkOrder(h *History, report report) {
 			}
 		}
 	}
+}
+
+// checkPartitionOrder finds a record that starts before an earlier one of its partition is done. A
+// fault can repeat the records that had ended, but no others.
+func checkPartitionOrder(h *History, report report) {
+	place := func(r *run) *Place { return h.Events[r.start].Place }
+	runs := slices.DeleteFunc(slices.Clone(h.runs), func(r *run) bool { return place(r) == nil || h.fenced(r) })
+	for _, r := range runs {
+		for _, later := range runs {
+			if place(later).Partition != place(r).Partition || place(later).Offset <= place(r).Offset || later.start > max(r.start, r.end()) {
+				continue
+			}
+			if !h.disturbed(r.published, r.end()) || !h.mayHaveEnded(r.message, later.start) {
+				report(append(h.story(r.message, r.end()), later.start), "message %d started before message %d of its partition was done", later.id, r.id)
+				break
+			}
+		}
+	}
+}
+
+// mayHaveEnded reports whether m can have been acked, dropped or dead-lettered before a position.
+func (h *History) mayHaveEnded(m *message, at int) bool {
+	return slices.ContainsFunc(m.events, func(i int) bool {
+		e := &h.Events[i]
+		return i < at && (e.Kind == Refuse || e.Kind == Return && (e.Outcome.final() || e.Attempt >= h.MaxAttempts))
+	})
 }
 
 // positioned reports whether the publishing order determines the position of m.
