@@ -19,7 +19,7 @@ var parts = slices.Concat(
 	[]part{runtimePart, sqlitePart, postgresPart, mysqlPart, mariadbPart, rabbitPart, pulsarPart, outboxPart, oncePart, deadPart, queuesPart, processesPart, batchPart, latencyPart},
 	[]part{mysqlDatabase.listPart(""), mariadbDatabase.listPart("")}, // too slow to fill for the headline
 	longParts(), []part{longOpenPart},
-	[]part{bodiesPart, publishMemoryPart, telemetryPart},
+	[]part{bodiesPart, publishMemoryPart, telemetryPart, waitingPart},
 )
 
 // The sets of parts. The headline set is the union of enqueue, consume, open-transaction,
