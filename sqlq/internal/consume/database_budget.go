@@ -1,14 +1,17 @@
 package consume
 
 import (
+	"context"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file keeps consumers within the size of the connection pool.
+// This file keeps consumers within the size of the connection pool and the server's limit.
 
 // Room is the connection budget of a pool: its size and the connections reserved for deliveries. It
 // is safe for concurrent use.
@@ -68,4 +71,25 @@ func (s *Database) starvationWarning(source string, r settle.Registration) error
 		return nil
 	}
 	return fmt.Errorf("%s: the pool has only %d connections, so handlers can exhaust it and block lease renewal; raise its size to %d or more", source, room, need)
+}
+
+// awaitConnection repeats a transaction that cannot begin because the server's connection limit is
+// reached. The wait is bounded, because the callers themselves may hold all connections.
+func (db *Database) awaitConnection(ctx context.Context, transact func() error) error {
+	began := time.Now()
+	for try := 1; ; try++ {
+		err := transact()
+		if !db.atConnectionLimit(err) || time.Since(began) >= callTimeout || !ctxtime.Sleep(ctx, lockWaits.Delay(try)) {
+			return err
+		}
+	}
+}
+
+// atConnectionLimit reports whether the server rejected a connection that a retry may get.
+func (db *Database) atConnectionLimit(err error) bool {
+	if err == nil || !db.Dialect.Again(err) {
+		return false
+	}
+	answer, reason := db.Dialect.Answer(err)
+	return answer == schema.SetUp && reason == ""
 }

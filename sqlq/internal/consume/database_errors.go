@@ -27,7 +27,7 @@ func (db *Database) Answered(err error) bool {
 // waiting.
 func Classify(db *Database, err error) (schema.Answer, string) {
 	if errors.Is(err, ErrWaited) {
-		return schema.Away, "a lock held by another session, or a slow trigger"
+		return schema.Away, "a lock held by another session, or a slow trigger or database"
 	}
 	return db.Dialect.Answer(err)
 }

@@ -64,7 +64,7 @@ func InsertShared[K comparable, T any](ctx context.Context, db *Database, groups
 			})
 		},
 	})
-	if shared && err != nil && Undone(db, err) {
+	if shared && err != nil && (Undone(db, err) || db.atConnectionLimit(err)) {
 		return false, in.Alone()
 	}
 	return shared && err == nil, unconfirmed(err)

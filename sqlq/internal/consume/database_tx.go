@@ -33,9 +33,12 @@ func (db *Database) Batch(ctx context.Context, on driver.DB, steps func() []driv
 }
 
 // Commit runs work in a new transaction whose commit waits for the disk. It retries after a
-// transient failure, such as a deadlock or the concurrent creation of the same table.
+// transient failure, such as a deadlock or the concurrent creation of the same table, and waits
+// for a connection at the server's connection limit.
 func (db *Database) Commit(ctx context.Context, work func(driver.Execer) error) error {
-	return RetryTx(ctx, db, func() error { return db.Transact(ctx, db.Durable, work) })
+	return db.awaitConnection(ctx, func() error {
+		return RetryTx(ctx, db, func() error { return db.Transact(ctx, db.Durable, work) })
+	})
 }
 
 const (
@@ -79,7 +82,7 @@ func (db *Database) Insert(ctx context.Context, keyed bool, steps func() []drive
 	server, ok := db.Dialect.(schema.Server)
 	retries := ok && (keyed || server.EndsWaits())
 	for try := 1; ; try++ {
-		err := db.Batch(ctx, db.Durable, steps)
+		err := db.awaitConnection(ctx, func() error { return db.Batch(ctx, db.Durable, steps) })
 		if err == nil || !retries || driver.IsUnsure(err) || !db.Dialect.Taken(err) {
 			return unconfirmed(err)
 		}

@@ -236,12 +236,13 @@ func (l *lease) renewRows(ctx context.Context, rows []*row) {
 	s := l.s
 	within, cancel := context.WithTimeout(ctx, l.span/2)
 	defer cancel()
+	limit := min(s.lockTimeout(), l.span/4)
 	kept := make([]bool, len(rows))
 	next := make([]any, len(rows))
 	var at time.Duration
 	// Try all rows together first. Times are computed from the claim's token, so rounding errors do
 	// not accumulate.
-	err := s.withLockTimeout(within, s.lockTimeout(), func(ctx context.Context) error {
+	err := s.withLockTimeout(within, limit, func(ctx context.Context) error {
 		return l.renewSome(ctx, rows, next, kept, func() {
 			at = time.Since(s.epoch)
 			for i, r := range rows {
@@ -254,12 +255,14 @@ func (l *lease) renewRows(ctx context.Context, rows []*row) {
 	}
 	// Then skip rows that others have locked, and bisect if a row is rejected.
 	late := make([]error, len(rows)) // why each row was not renewed
-	if err != nil && s.waited(err) && len(rows) > 1 && s.stmts.LockFreeToRenew != nil {
-		err = l.renewUnlocked(within, rows, next, kept, late)
+	if err != nil && s.waited(err) && s.stmts.LockFreeToRenew != nil {
+		err = s.withLockTimeout(within, l.span/2, func(ctx context.Context) error {
+			return l.renewUnlocked(ctx, rows, next, kept, late)
+		})
 	}
 	if err != nil {
 		late = s.queue.DB.bisect(len(rows), err, func(from, to int) error {
-			return s.withLockTimeout(within, s.lockTimeout(), func(ctx context.Context) error {
+			return s.withLockTimeout(within, limit, func(ctx context.Context) error {
 				return l.renewSome(ctx, rows[from:to], next[from:to], kept[from:to], func() {})
 			})
 		})

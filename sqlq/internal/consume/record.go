@@ -111,14 +111,16 @@ func (s *core) writeProgress(r *row, p record.Progress) (failed, held bool) {
 		return false, false
 	}
 	vs.Record = &schema.RecordValues{schema.RecordReport: p.Encode()}
-	ctx, cancel := context.WithTimeout(context.Background(), progressInterval) // the handler may have locked the row
-	defer cancel()
 	var written int64
-	err := s.queue.DB.Batch(ctx, s.queue.DB.DB, func() (steps []driver.Step) {
+	steps := func() (steps []driver.Step) {
 		for _, vs.Token = range tokens {
 			steps = append(steps, driver.Step{SQL: s.stmts.Progress.SQL, Args: s.stmts.Progress.Args(&vs), ByID: true, Touched: func(n int64) { written += n }})
 		}
 		return steps
+	}
+	limit := s.progressLimit.atLeast(progressInterval) // the handler may have locked the row
+	err := s.progressLimit.run(context.Background(), min(limit, PingTimeout), func(ctx context.Context) error {
+		return s.queue.DB.Batch(ctx, s.queue.DB.DB, steps)
 	})
 	return err != nil || written == 0, true
 }

@@ -31,6 +31,8 @@ type row struct {
 	asks        int             // settlement retries spent waiting to count its attempt
 	fit         fit             // how much of a cause to store
 	waits       bool            // its last settlement waited for a lock
+	locked      bool            // another session was seen to hold its lock
+	timeouts    int             // how often its settlement timed out alone
 	failed      int64           // settler.accepted plus one when it first failed alone, or 0
 	handler     *handlerContext // the handler that has its transaction, or nil
 	recorder    *recorder       // nil unless the table has the job record
@@ -55,6 +57,7 @@ type row struct {
 
 	tx     *openTx // the handler's transaction, or nil
 	undone bool    // that transaction did not commit
+	refund bool    // because of an outage, so its attempt does not count
 	owed   error   // why the row must still be deferred, or nil
 }
 

@@ -39,6 +39,7 @@ type core struct {
 	deadTable     deadTableRefresh // statements that move rows to the dead-letter table
 	listener      *cancelListener  // nil if the form needs no cancellation requests
 	progressTurn  chan struct{}    // held during a write of progress, so that those use one connection
+	progressLimit timeLimit        // of those writes
 
 	uncountedSnoozes error // why Delivery.Snoozes stays 0 although Table.Snoozes is set, or nil
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -22,6 +23,7 @@ type settler struct {
 	verifies     atomic.Bool  // the table may suppress a settlement, see applyVerified
 	acksRejected atomic.Bool  // the database rejects every ack
 	unacked      unacked      // evidence for that from failed acks
+	writeLimit   timeLimit    // of settlements and renewals of leased rows
 }
 
 // settleTogether settles rows in one transaction. If a row is rejected, the others are settled
@@ -31,22 +33,23 @@ func (s *settler) settleTogether(ctx context.Context, jobs []job) {
 		return
 	}
 	todo := refs(jobs)
+	limit := s.lockTimeout() // for the whole call, or each wait for one locked row would double it
 	if !slices.ContainsFunc(todo, waits) {
-		s.settleGroup(ctx, todo)
+		s.settleGroup(ctx, todo, limit)
 		return
 	}
 	late := slices.DeleteFunc(slices.Clone(todo), func(j *job) bool { return !waits(j) })
 	if todo = slices.DeleteFunc(todo, waits); len(todo) > 0 {
-		s.settleGroup(ctx, todo)
+		s.settleGroup(ctx, todo, limit)
 	}
-	s.settleEach(ctx, late)
+	s.settleEach(ctx, late, limit)
 }
 
 // waits reports whether a row's last settlement waited for a lock. Such rows are settled last.
 func waits(j *job) bool { return j.row.waits }
 
-func (s *settler) settleGroup(ctx context.Context, todo []*job) {
-	err := s.withLockTimeout(ctx, s.lockTimeout(), func(ctx context.Context) error { return s.settleOnce(ctx, todo) })
+func (s *settler) settleGroup(ctx context.Context, todo []*job, limit time.Duration) {
+	err := s.withLockTimeout(ctx, limit, func(ctx context.Context) error { return s.settleOnce(ctx, todo) })
 	switch {
 	case err == nil:
 		s.conclude(ctx, todo)
@@ -54,10 +57,10 @@ func (s *settler) settleGroup(ctx context.Context, todo []*job) {
 		for _, j := range todo {
 			j.row.unsure = j.row.unsure || driver.IsUnsure(err)
 		}
-		s.settleUnlocked(ctx, todo)
+		s.settleUnlocked(ctx, todo, limit)
 	default:
 		s.rejectsAllAcks(ctx, err) // check early, because claims continue meanwhile
-		s.settleBisecting(todo, err, s.alone(ctx))
+		s.settleBisecting(todo, err, s.alone(ctx, limit))
 	}
 }
 
@@ -70,12 +73,15 @@ func refs(jobs []job) []*job {
 }
 
 // alone settles rows in a separate transaction.
-func (s *settler) alone(ctx context.Context) settleFunc {
+func (s *settler) alone(ctx context.Context, limit time.Duration) settleFunc {
 	ctx = context.WithValue(ctx, bisectingKey{}, true)
 	return func(todo []*job) error {
-		err := s.withLockTimeout(ctx, s.lockTimeout(), func(ctx context.Context) error { return s.settleOnce(ctx, todo) })
+		err := s.withLockTimeout(ctx, s.rowTimeout(todo[0].row, limit), func(ctx context.Context) error { return s.settleOnce(ctx, todo) })
 		if len(todo) == 1 {
 			todo[0].row.waits = s.waited(err)
+			if errors.Is(err, ErrWaited) {
+				todo[0].row.timeouts++
+			}
 		}
 		if err == nil {
 			s.conclude(ctx, todo)

@@ -68,7 +68,8 @@ func (s *settler) reduce(j *job) bool {
 }
 
 // setRejection sets the error of a row that failed alone. An error code that usually concerns the
-// whole database is trusted until another write succeeds while this row still fails.
+// whole database is trusted until another write succeeds while this row still fails. A timeout is
+// never a rejection.
 func (s *settler) setRejection(j *job, err error) {
 	r := j.row
 	passed := s.accepted.Load() + 1
@@ -79,7 +80,7 @@ func (s *settler) setRejection(j *job, err error) {
 	switch {
 	case settle.IsRefused(err):
 		j.s.Err = err
-	case !s.queue.DB.Answered(err):
+	case !s.queue.DB.Answered(err), errors.Is(err, ErrWaited):
 		s.fail([]*job{j}, err)
 	case answer == schema.Refused || r.failed != 0 && r.failed < passed:
 		j.s.Err = &settle.RefusedError{Reason: reason, Err: s.wrapError(j, err)}
@@ -227,14 +228,21 @@ func (s *core) aboutQueueRow(ctx context.Context, err error) bool {
 // undo frees a row whose transaction did not commit. The handler's writes are gone, so the message
 // must be redelivered and can no longer be acked. If the row is missing, the transaction did
 // commit.
+//
+// A handler can break its own transaction, so the attempt counts. It is refunded if the database then
+// proves to be unavailable on another connection too.
 func (s *settler) undo(ctx context.Context, j *job, cause error, by driver.Run) {
 	r := j.row
 	r.undone = true
+	event := schema.EventFree
+	if r.refund {
+		event = schema.EventRelease
+	}
 	vs := s.valuesOf(r)
 	vs.Record = r.recorder.values(schema.EventFree, settle.Verdict{Action: settle.ActionRetry, Cause: errors.Join(errUndone, cause)})
 	var touched bool
 	err := by(ctx, func(ex driver.Execer) (err error) {
-		touched, err = s.exec(ctx, ex, schema.EventFree, r, &vs)
+		touched, err = s.exec(ctx, ex, event, r, &vs)
 		if err == nil && touched && j.s.Verdict.Event != nil { // a custom event may have ended the message without changing the fence
 			touched, err = s.matches(ctx, ex, s.stmts.StillQueued, r)
 		}
@@ -242,6 +250,7 @@ func (s *settler) undo(ctx context.Context, j *job, cause error, by driver.Run) 
 	})
 	switch {
 	case err != nil:
+		r.refund = !s.queue.DB.OneWriter && s.queue.DB.Unavailable(err) && !s.waited(err)
 		j.s.Err = fmt.Errorf("%s: row %s: commit outcome not yet known: %w", s.source, schema.IDText(r.id), errors.Join(cause, err))
 	case touched:
 		j.s.Err = settle.Permanent(fmt.Errorf("%s: row %s: commit failed; the handler's writes are rolled back and the message will be redelivered: %w",
@@ -299,38 +308,6 @@ func (s *settler) applyVerified(ctx context.Context, tx driver.Execer, todo []*j
 	return nil
 }
 
-// withLockTimeout runs an operation that may wait for a lock, and cancels it early enough to
-// continue without the locked row.
-func (s *settler) withLockTimeout(ctx context.Context, most time.Duration, do func(context.Context) error) error {
-	if server, ok := s.queue.DB.Dialect.(schema.Server); !ok || server.EndsWaits() {
-		return do(ctx)
-	}
-	brief, cancel := context.WithTimeout(ctx, most)
-	defer cancel()
-	err := do(brief)
-	if err != nil && brief.Err() != nil && ctx.Err() == nil {
-		return fmt.Errorf("%w: %w", ErrWaited, err)
-	}
-	return err
-}
-
-// lockTimeout returns how long a statement about leased rows may wait.
-func (s *settler) lockTimeout() time.Duration {
-	const least, most = 250 * time.Millisecond, time.Second
-	span := schema.LeaseOf(&s.layout.Table)
-	return min(max(span/10, least), span/8, most)
-}
-
-// withDeadlineShare is like withLockTimeout for rows without a lease. Each try gets a third of the
-// remaining time.
-func (s *settler) withDeadlineShare(ctx context.Context, do func(context.Context) error) error {
-	end, ok := ctx.Deadline()
-	if !ok {
-		return do(ctx)
-	}
-	return s.withLockTimeout(ctx, time.Until(end)/3, do)
-}
-
 // cleanupContext returns a context for rollbacks and unlocks, which must run even if the settlement
 // timed out.
 func cleanupContext(ctx context.Context) (context.Context, context.CancelFunc) {
@@ -366,14 +343,14 @@ func (s *settler) lockFreeStep(st *schema.Statement, e *entries) (driver.Step, *
 }
 
 // settleUnlocked settles the rows that nobody else has locked, and leaves the others for a retry.
-func (s *settler) settleUnlocked(ctx context.Context, todo []*job) {
+func (s *settler) settleUnlocked(ctx context.Context, todo []*job, limit time.Duration) {
 	e := &entries{}
 	for _, j := range todo {
 		j.touched = false
 		e.addRow(j, j.row)
 	}
 	var free, locked []*job
-	err := s.withLockTimeout(ctx, s.lockTimeout(), func(ctx context.Context) error {
+	err := s.withLockTimeout(ctx, limit, func(ctx context.Context) error {
 		return s.run.run(ctx, func(ex driver.Execer) error {
 			free = free[:0]
 			locked = locked[:0]
@@ -401,13 +378,14 @@ func (s *settler) settleUnlocked(ctx context.Context, todo []*job) {
 	}
 	for _, j := range locked {
 		j.row.waits = true
+		j.row.locked = true
 	}
 	s.fail(locked, ErrForeign)
 	switch {
 	case err != nil && s.waited(err):
-		s.settleEach(ctx, free)
+		s.settleEach(ctx, free, limit)
 	case err != nil:
-		s.settleBisecting(free, err, s.alone(ctx))
+		s.settleBisecting(free, err, s.alone(ctx, limit))
 	}
 	s.conclude(ctx, slices.DeleteFunc(todo, func(j *job) bool {
 		return slices.Contains(locked, j) || err != nil && slices.Contains(free, j)
@@ -420,8 +398,8 @@ const maxWaits = 3
 
 // settleEach settles rows one by one, so that a row that waits for a lock does not block the
 // others.
-func (s *settler) settleEach(ctx context.Context, todo []*job) {
-	by := s.alone(ctx)
+func (s *settler) settleEach(ctx context.Context, todo []*job, limit time.Duration) {
+	by := s.alone(ctx, limit)
 	waits := 0
 	for i, j := range todo {
 		err := by([]*job{j})
@@ -432,7 +410,9 @@ func (s *settler) settleEach(ctx context.Context, todo []*job) {
 		if !j.row.waits || settle.IsRefused(j.s.Err) { // a trigger may raise the same error
 			continue
 		}
-		j.s.Err = fmt.Errorf("%w: %w", ErrForeign, j.s.Err)
+		if j.row.locked || s.queue.DB.Dialect.Taken(err) {
+			j.s.Err = fmt.Errorf("%w: %w", ErrForeign, j.s.Err)
+		}
 		if waits++; waits == maxWaits {
 			s.fail(todo[i+1:], err)
 			return
