@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/connlimit"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -76,6 +77,7 @@ type checker struct {
 	c              *pgx.Conn
 	l              *engine.Layout
 	source         string
+	demand         connlimit.Pools
 	warnings       []error
 	rowSecurity    bool // row-level security applies to the user
 	missingIndexes []engine.Index
@@ -110,7 +112,7 @@ func (d dialect) Check(ctx context.Context, db engine.DB, l *engine.Layout, sour
 		return nil, d.Explain(source, err)
 	}
 	defer c.Release()
-	k := &checker{c: c.Conn(), l: l, source: source}
+	k := &checker{c: c.Conn(), l: l, source: source, demand: p.demand}
 	for _, step := range []func(context.Context) error{
 		k.settings, k.timeouts, k.timeZone, k.persistence, k.privileges, k.policies, k.rules, k.triggers, k.foreignKeys, k.replicaIdentity,
 		k.uniqueIndexes, k.groups, k.indexes, k.constraints,
@@ -137,7 +139,7 @@ func (dialect) CheckPool(ctx context.Context, db engine.DB, source string) ([]er
 	if !ok {
 		return nil, nil
 	}
-	k := &checker{l: new(engine.Layout), source: source}
+	k := &checker{l: new(engine.Layout), source: source, demand: p.demand}
 	err := p.p.AcquireFunc(ctx, func(c *pgxpool.Conn) error {
 		k.c = c.Conn()
 		return k.settings(ctx)

@@ -13,8 +13,8 @@ import (
 // This file checks the server and the effective session settings, whether those come from the
 // server, the database, the user or the DSN.
 
-// settings checks the server's version, writability, encoding and durability, and warns of a
-// nullable RetryAfter that slows claims.
+// settings checks the server's version, writability, encoding, durability and connection limits, and
+// warns of a nullable RetryAfter that slows claims.
 func (k *checker) settings(ctx context.Context) error {
 	var version int
 	var recovery, readOnlyDefault, syncs bool
@@ -49,6 +49,30 @@ func (k *checker) settings(ctx context.Context) error {
 	l := k.l
 	if l.Has(engine.RolePriority) && l.Has(engine.RoleRetryAfter) && !l.Column(engine.RoleRetryAfter).NotNull {
 		k.warn("column %q is nullable in a table with priorities, so claims scan delayed rows; declare it NOT NULL", l.RetryAfter)
+	}
+	return k.connectionLimit(ctx)
+}
+
+// connectionLimit warns if this process alone can exceed the lowest connection limit. Behind a
+// pooler, the limits apply to the pooler's connections instead.
+func (k *checker) connectionLimit(ctx context.Context) error {
+	var name string
+	var limit int
+	var backend uint32
+	err := k.c.QueryRow(ctx, `SELECT name, n, pg_backend_pid() FROM (
+		SELECT 'max_connections' AS name, current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int AS n
+		UNION ALL SELECT 'the CONNECTION LIMIT of the role', rolconnlimit FROM pg_roles WHERE rolname = session_user AND NOT rolsuper
+		UNION ALL SELECT 'the CONNECTION LIMIT of the database', datconnlimit FROM pg_database
+			WHERE datname = current_database() AND NOT current_setting('is_superuser')::bool
+		) AS limits WHERE n >= 0 ORDER BY n LIMIT 1`).Scan(&name, &limit, &backend)
+	if sqlState(err) == codeNoPrivilege { // some hosts hide these catalogs
+		return nil
+	}
+	if err != nil || backend != k.c.PgConn().PID() {
+		return err
+	}
+	if warning := k.demand.Warning(name, limit); warning != "" {
+		k.warn("%s", warning)
 	}
 	return nil
 }

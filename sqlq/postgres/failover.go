@@ -1,6 +1,8 @@
 package postgres
 
 import (
+	"context"
+	"errors"
 	"sync"
 	"time"
 
@@ -12,13 +14,23 @@ import (
 // resetInterval limits how often pools reconnect while the server stays read-only.
 const resetInterval = time.Second
 
+const (
+	idleCheckInterval = 5 * time.Second // between checks of the idle connections
+	idlePingTimeout   = 3 * time.Second
+)
+
 // failover resets the pools of a DB when one of their sessions turns out to be read-only. After a
 // failover such a session stays connected to a standby, while a new one reaches the primary.
-// A nil failover does nothing.
+// It also closes idle connections that are dead or that another pool needs. A nil failover does
+// nothing.
 type failover struct {
-	mu    sync.Mutex // guards the fields below
-	pools []*pgxpool.Pool
-	last  time.Time // of the last reset
+	pings sync.WaitGroup
+
+	mu      sync.Mutex // guards the fields below
+	pools   []*pgxpool.Pool
+	last    time.Time // of the last reset
+	checked time.Time // when idle connections were last pinged
+	closed  bool
 }
 
 // watch adds pools to those that are reset.
@@ -34,6 +46,9 @@ func (f *failover) hook(config *pgconn.Config) {
 	next := config.OnPgError
 	config.OnPgError = func(c *pgconn.PgConn, err *pgconn.PgError) bool {
 		f.observe(err)
+		if err.Code == codeTooManyConns && isFatal(err) {
+			f.shrink()
+		}
 		return next(c, err)
 	}
 }
@@ -68,4 +83,60 @@ func (f *failover) reset() {
 	for _, p := range f.pools {
 		p.Reset()
 	}
+}
+
+// shrink closes half of each pool's idle connections. At the server's connection limit, they would
+// keep the other pool from opening any. The rest remain for acks and lease renewals.
+func (f *failover) shrink() {
+	f.mu.Lock()
+	pools := f.pools
+	f.mu.Unlock()
+	for _, p := range pools {
+		for i, c := range p.AcquireAllIdle(context.Background()) {
+			if i%2 == 1 {
+				closeConn(c.Conn())
+			}
+			c.Release()
+		}
+	}
+}
+
+// checkIfTimedOut pings all idle connections in the background if the call under ctx has timed out.
+// If their server has vanished, each of them would otherwise cost another call its whole timeout.
+func (f *failover) checkIfTimedOut(ctx context.Context) {
+	if f == nil || !errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.closed || time.Since(f.checked) < idleCheckInterval {
+		return
+	}
+	f.checked = time.Now()
+	for _, p := range f.pools {
+		f.pings.Go(func() { pingIdle(p) })
+	}
+}
+
+// pingIdle closes the idle connections of p that do not respond.
+func pingIdle(p *pgxpool.Pool) {
+	ctx, cancel := context.WithTimeout(context.Background(), idlePingTimeout)
+	defer cancel()
+	var pings sync.WaitGroup
+	for _, c := range p.AcquireAllIdle(ctx) {
+		pings.Go(func() {
+			defer c.Release()
+			if c.Ping(ctx) != nil {
+				closeConn(c.Hijack()) // the pool would keep its slot while it waits for the server
+			}
+		})
+	}
+	pings.Wait()
+}
+
+func (f *failover) close() {
+	f.mu.Lock()
+	f.closed = true
+	f.mu.Unlock()
+	f.pings.Wait()
 }

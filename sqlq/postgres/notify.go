@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"hash/fnv"
@@ -261,7 +262,9 @@ func (b *notifier) listenOnce() (done bool) {
 	}
 	var c *pgx.Conn
 	if err == nil {
-		c, err = pgx.ConnectConfig(ctx, config)
+		// The timeout is per host. An unresponsive first host would use up a deadline for all.
+		config.ConnectTimeout = min(cmp.Or(config.ConnectTimeout, callTimeout), callTimeout)
+		c, err = pgx.ConnectConfig(b.ctx, config)
 	}
 	cancel()
 	if err != nil {

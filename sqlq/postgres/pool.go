@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/settlemq/settle/internal/connlimit"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -45,9 +46,11 @@ type pool struct {
 	p        *pgxpool.Pool
 	durable  bool // commits of Batch wait for the disk
 	failover *failover
+	demand   connlimit.Pools // of the whole DB, for the start-up checks
 }
 
 func (p *pool) acquire(ctx context.Context) (*pgxpool.Conn, error) {
+	defer p.failover.checkIfTimedOut(ctx)
 	c, err := p.p.Acquire(ctx)
 	if err == nil {
 		p.failover.inspect(c.Conn())
@@ -56,12 +59,14 @@ func (p *pool) acquire(ctx context.Context) (*pgxpool.Conn, error) {
 }
 
 func (p *pool) Exec(ctx context.Context, sql string, args ...any) (int64, error) {
+	defer p.failover.checkIfTimedOut(ctx)
 	tag, err := p.p.Exec(ctx, sql, args...)
 	p.failover.observe(err)
 	return affected(tag, err)
 }
 
 func (p *pool) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
+	defer p.failover.checkIfTimedOut(ctx)
 	found, err := p.p.Query(ctx, sql, args...)
 	if err == nil {
 		p.failover.inspect(found.Conn())
@@ -74,6 +79,7 @@ func (p *pool) Batch(ctx context.Context, steps []engine.Step) error {
 	if err != nil {
 		return err
 	}
+	defer p.failover.checkIfTimedOut(ctx)
 	defer c.Release()
 	native := c.Conn()
 	defer engine.Connected(ctx, func(ctx context.Context) { cancelQuery(ctx, native) })()

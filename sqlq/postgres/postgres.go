@@ -49,6 +49,7 @@
 // those messages are redelivered. Your own transactions keep their own settings.
 //
 // When a session turns out to be read-only, the pools reconnect, so that they follow a failover.
+// The pools of [Open] also leave a server that stops responding, once another host accepts writes.
 package postgres
 
 import (
@@ -67,6 +68,8 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/connlimit"
+	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -124,6 +127,7 @@ type DB struct {
 	std      sqlPools
 
 	failover *failover
+	watchdog *watchdog // nil after Wrap
 }
 
 // Open returns a DB for a URL or a keyword/value DSN, as accepted by pgxpool.ParseConfig. It does
@@ -142,6 +146,10 @@ func Open(dsn string, o Options) (*DB, error) {
 		return nil, err
 	}
 	d := &DB{failover: new(failover)}
+	d.watchdog = startWatchdog(&config.ConnConfig.Config, func(address string) {
+		logs.For(context.Background(), o.Logger).Warn("postgres: server stopped responding; switching to another host", "address", address)
+		d.failover.reset()
+	})
 	d.failover.hook(&config.ConnConfig.Config)
 	given, err := pgx.ParseConfig(dsn) // unlike pgxpool, keeps pool_max_conns in RuntimeParams
 	switch {
@@ -166,6 +174,7 @@ func Open(dsn string, o Options) (*DB, error) {
 	config.AfterConnect = setConformingStrings
 	appPool, err := pgxpool.NewWithConfig(context.Background(), config.Copy())
 	if err != nil {
+		d.watchdog.close()
 		return nil, fmt.Errorf("postgres: %w", err)
 	}
 	config.AfterConnect = func(ctx context.Context, c *pgx.Conn) error {
@@ -177,6 +186,7 @@ func Open(dsn string, o Options) (*DB, error) {
 	pool, err := pgxpool.NewWithConfig(context.Background(), config)
 	if err != nil {
 		appPool.Close()
+		d.watchdog.close()
 		return nil, fmt.Errorf("postgres: %w", err)
 	}
 	d.pool = pool
@@ -235,7 +245,7 @@ func (d *DB) setUp(o Options) {
 	d.db = engine.Database{
 		Dialect: dialect{}, Poll: cmp.Or(o.Poll, defaultPoll), Middleware: o.Middleware,
 		SessionsVary: o.IsolateCallers || hasSessionHook(d.pool.Config()), Logger: o.Logger,
-		DB:      &pool{p: d.pool, failover: d.failover},
+		DB:      &pool{p: d.pool, failover: d.failover, demand: d.demand(o)},
 		Durable: &pool{p: d.pool, failover: d.failover, durable: true},
 		OnError: d.failover.observe,
 		Server:  serverOf(d.pool.Config().ConnConfig),
@@ -246,6 +256,18 @@ func (d *DB) setUp(o Options) {
 		d.notifier = newNotifier(d.pool, d.shared, o)
 		d.shared.Bell = d.notifier
 	}
+}
+
+// demand returns the connections that the DB can open.
+func (d *DB) demand(o Options) connlimit.Pools {
+	all := connlimit.Pools{Setting: "MaxConns", Count: 2, Size: int(d.pool.Config().MaxConns)}
+	if d.appPool == d.pool {
+		all.Count = 1
+	}
+	if o.Notify {
+		all.Extra = 1
+	}
+	return all
 }
 
 // hasSessionHook reports whether a hook of the pool can set up a session from the caller's context.
@@ -280,9 +302,11 @@ func (d *DB) Close() error {
 	if d.notifier != nil {
 		d.notifier.close()
 	}
+	d.failover.close()
 	if d.appPool != d.pool {
 		d.appPool.Close()
 		d.pool.Close()
+		d.watchdog.close()
 	}
 	return d.sqlPools().close()
 }
