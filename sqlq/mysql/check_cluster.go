@@ -2,7 +2,10 @@ package mysql
 
 import (
 	"context"
+	"database/sql/driver"
+	"errors"
 	"fmt"
+	"io"
 	"strings"
 
 	"github.com/settlemq/settle"
@@ -16,8 +19,24 @@ func (s variables) multiPrimary() bool {
 	return s.on("wsrep_on") || s["group_replication_single_primary_mode"] == "OFF"
 }
 
+// isGalera reports whether a session has wsrep_on set. MySQL does not have that variable.
+func isGalera(ctx context.Context, c driver.QueryerContext) (bool, error) {
+	rows, err := c.QueryContext(ctx, "SHOW SESSION VARIABLES LIKE 'wsrep_on'", nil)
+	if err != nil {
+		return false, err
+	}
+	var row [2]driver.Value
+	err = rows.Next(row[:])
+	if errors.Is(err, io.EOF) {
+		return false, rows.Close()
+	}
+	value, _ := row[1].([]byte)
+	on := string(value) == "ON"
+	return on, errors.Join(err, rows.Close())
+}
+
 // checkLocks rejects a form that needs GET_LOCK on a server without it. It warns if other nodes
-// cannot see the form's locks.
+// cannot see the form's locks, or can abort its transactions.
 func (k *checker) checkLocks(ctx context.Context) error {
 	feature := ""
 	switch k.l.Form.(type) {
@@ -27,6 +46,9 @@ func (k *checker) checkLocks(ctx context.Context) error {
 		feature = "AdvisoryLock"
 	default:
 		if !k.l.FIFO {
+			if k.vars.on("wsrep_on") {
+				k.warn("the server is a Galera node, and writes on different nodes conflict, so claims and publishes can fail with error 1213; connect all processes to the same node")
+			}
 			return nil
 		}
 		feature = "FIFO"

@@ -25,8 +25,8 @@ func (noLockConn) Exec(context.Context, string, ...any) (int64, error) {
 	return 0, &mysqldriver.MySQLError{Number: 1105, Message: "Percona-XtraDB-Cluster prohibits use of GET_LOCK with pxc_strict_mode = ENFORCING"}
 }
 
-// On a multi-primary cluster, tables that depend on node-local locks get a warning. Tables that
-// need GET_LOCK fail validation if the server rejects it.
+// On a multi-primary cluster, tables that depend on node-local locks get a warning, and on Galera all
+// do. Tables that need GET_LOCK fail validation if the server rejects it.
 func TestOpen_ChecksLocksOnMultiPrimaryCluster(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -51,7 +51,7 @@ func TestOpen_ChecksLocksOnMultiPrimaryCluster(t *testing.T) {
 			for _, on := range []variables{{"wsrep_on": "ON"}, {"group_replication_single_primary_mode": "OFF"}, {"wsrep_on": "OFF", "group_replication_single_primary_mode": "ON"}} {
 				k := &checker{c: c, l: l, vars: on}
 				require.NoError(t, k.checkLocks(t.Context()))
-				assert.Equal(t, of.warns && on.multiPrimary(), len(k.warnings) > 0, name)
+				assert.Equal(t, of.warns && on.multiPrimary() || on.on("wsrep_on"), len(k.warnings) > 0, name)
 			}
 			refused := (&checker{c: noLockConn{c}, l: l}).checkLocks(t.Context())
 			assert.Equal(t, of.needs, errors.As(refused, new(*settle.ConfigError)), name)

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/settlemq/settle/internal/connlimit"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -25,7 +26,7 @@ var variableNames = []string{
 	"version", "sql_mode", "time_zone", "autocommit", "character_set_client", "character_set_results", "sql_safe_updates", "sql_select_limit", "sql_big_selects",
 	"transaction_read_only", "tx_read_only", "innodb_flush_log_at_trx_commit", "log_bin", "sync_binlog", "innodb_rollback_on_timeout", "lock_wait_timeout",
 	"wait_timeout", "idle_transaction_timeout", "idle_write_transaction_timeout", "max_execution_time", "max_statement_time",
-	"wsrep_on", "group_replication_single_primary_mode",
+	"wsrep_on", "group_replication_single_primary_mode", "max_connections", "max_user_connections",
 }
 
 func readVariables(ctx context.Context, c engine.Execer) (variables, error) {
@@ -132,6 +133,7 @@ func (k *checker) checkPoolSettings(ctx context.Context) error {
 	for _, warning := range c.pool.overridden {
 		k.warn("%s", warning)
 	}
+	k.checkConnectionLimit(c.pool)
 	if !c.pool.wrapped || c.driverConn != nil || k.l.Name == "" {
 		return nil
 	}
@@ -140,6 +142,22 @@ func (k *checker) checkPoolSettings(ctx context.Context) error {
 		k.warn("the wrapped pool keeps connections to a read-only server, so your own transactions can keep failing after a failover; add rejectReadOnly=true to its DSN")
 	}
 	return err
+}
+
+// checkConnectionLimit warns if this process alone can exceed the lowest connection limit.
+func (k *checker) checkConnectionLimit(p *pool) {
+	demand := connlimit.Pools{Setting: "MaxConns", Count: 2, Size: p.db.Stats().MaxOpenConnections}
+	if p.wrapped {
+		demand.Setting = "SetMaxOpenConns"
+		demand.Count = 1
+	}
+	name := "max_connections"
+	if own := k.vars.number("max_user_connections"); own > 0 && own < k.vars.number(name) {
+		name = "max_user_connections"
+	}
+	if warning := demand.Warning(name, int(k.vars.number(name))); warning != "" {
+		k.warn("%s", warning)
+	}
 }
 
 const (

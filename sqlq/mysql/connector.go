@@ -57,6 +57,9 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 	var dialed dialResult
 	conn, err := c.inner.Connect(context.WithValue(ctx, dialResultKey{}, &dialed))
 	if err != nil {
+		if isConnectionLimit(err) {
+			c.failover.shrink()
+		}
 		return nil, &connectError{err}
 	}
 	full, ok := conn.(nativeConn)
@@ -71,6 +74,9 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 	}
 	if err == nil {
 		l.sessionInfo, err = identifySession(ctx, full)
+	}
+	if err == nil && c.config.MultiStatements {
+		l.galera, err = isGalera(ctx, full)
 	}
 	if err != nil {
 		return nil, &connectError{errors.Join(fmt.Errorf("setting up the session: %w", err), conn.Close())}
@@ -100,6 +106,7 @@ type driverConn struct {
 	nativeConn
 	socket net.Conn // nil on a network that is registered with the driver
 	sessionInfo
+	galera bool // wsrep_on is set; read only if the connection allows multiple statements
 
 	failover *failover
 	readOnly atomic.Bool

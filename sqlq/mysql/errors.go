@@ -227,6 +227,12 @@ func isHandshakeError(err error) bool {
 	}, func(known error) bool { return errors.Is(err, known) })
 }
 
+// isConnectionLimit reports whether the server or the user has too many connections.
+func isConnectionLimit(err error) bool {
+	n := errorNumber(err)
+	return n == erTooManyConns || n == erUserConnections || n == erUserLimit
+}
+
 // connectError wraps an error that prevented a connection.
 type connectError struct{ error }
 

@@ -207,7 +207,11 @@ type chunk struct {
 
 // sendChunks runs the statements of head and then steps in as few texts as possible. One text can
 // return either rows or counts of affected rows, but not both.
+//
+// On Galera, COMMIT is a text of its own. After other statements in one text, it can report success
+// for a transaction that lost a conflict with another node.
 func (c *conn) sendChunks(ctx context.Context, head []string, steps []engine.Step) error {
+	galera := c.driverConn != nil && c.driverConn.galera
 	now := chunk{texts: head}
 	for i := range steps {
 		s := &steps[i]
@@ -220,7 +224,8 @@ func (c *conn) sendChunks(ctx context.Context, head []string, steps []engine.Ste
 			size += len(text)
 		}
 		wants := s.Rows != nil || s.Touched != nil || s.InsertID != nil
-		if len(now.texts) > 0 && now.size+size > maxText || wants && len(now.steps) > 0 && now.reads != (s.Rows != nil) {
+		atCommit := galera && (s.SQL == commit || i > 0 && steps[i-1].SQL == commit)
+		if atCommit || len(now.texts) > 0 && now.size+size > maxText || wants && len(now.steps) > 0 && now.reads != (s.Rows != nil) {
 			if err := c.sendChunk(ctx, &now); err != nil {
 				return err
 			}

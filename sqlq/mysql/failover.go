@@ -15,6 +15,11 @@ import (
 // discardInterval limits how often pools reconnect while the server stays read-only.
 const discardInterval = time.Second
 
+const (
+	idleCheckInterval = 5 * time.Second // between checks of the idle connections
+	idlePingTimeout   = 3 * time.Second
+)
+
 // isReadOnly reports whether err comes from a read-only server or session.
 func isReadOnly(err error) bool {
 	if err == nil {
@@ -26,12 +31,15 @@ func isReadOnly(err error) bool {
 
 // failover discards the idle connections of a DB when one of its sessions turns out to be
 // read-only. After a failover such a session stays connected to a replica, while a new one reaches
-// the primary.
+// the primary. It also closes idle connections that are dead or that another pool needs.
 type failover struct {
-	mu     sync.Mutex // guards the fields below
-	pools  []*sql.DB
-	timer  *time.Timer // of the second pass; nil if none is pending
-	closed bool
+	pings sync.WaitGroup
+
+	mu      sync.Mutex // guards the fields below
+	pools   []*sql.DB
+	timer   *time.Timer // of the second pass; nil if none is pending
+	checked time.Time   // when idle connections were last pinged
+	closed  bool
 }
 
 // watch adds a pool to those whose connections are discarded.
@@ -68,24 +76,80 @@ func (f *failover) reset() {
 }
 
 func (f *failover) discardIdle() {
-	// Taking a connection blocks only if another goroutine took the idle one first.
-	ctx, cancel := context.WithTimeout(context.Background(), 250*time.Millisecond)
-	defer cancel()
 	for _, p := range f.pools {
-		for n := p.Stats().Idle; n > 0 && p.Stats().Idle > 0; n-- {
-			c, err := p.Conn(ctx)
-			if err != nil {
-				break
-			}
+		for _, c := range takeIdle(p, p.Stats().Idle) {
 			discard(c)
 		}
 	}
+}
+
+// takeIdle takes up to n idle connections from a pool.
+func takeIdle(p *sql.DB, n int) (idle []*sql.Conn) {
+	// Taking a connection blocks only if another goroutine took the idle one first.
+	ctx, cancel := context.WithTimeout(context.Background(), 250*time.Millisecond)
+	defer cancel()
+	for len(idle) < n && p.Stats().Idle > 0 {
+		c, err := p.Conn(ctx)
+		if err != nil {
+			break
+		}
+		idle = append(idle, c)
+	}
+	return idle
+}
+
+// shrink closes half of each pool's idle connections. At the server's connection limit, they would
+// keep the other pool from opening any. The rest remain for acks and lease renewals.
+func (f *failover) shrink() {
+	if !f.mu.TryLock() { // takeIdle itself may be connecting
+		return
+	}
+	defer f.mu.Unlock()
+	for _, p := range f.pools {
+		for _, c := range takeIdle(p, p.Stats().Idle/2) {
+			discard(c)
+		}
+	}
+}
+
+// checkIfTimedOut pings all idle connections in the background if the call under ctx has timed out.
+// If their server has vanished, each of them would otherwise cost another call its whole timeout.
+func (f *failover) checkIfTimedOut(ctx context.Context) {
+	if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.closed || time.Since(f.checked) < idleCheckInterval {
+		return
+	}
+	f.checked = time.Now()
+	for _, p := range f.pools {
+		f.pings.Go(func() { pingIdle(p) })
+	}
+}
+
+// pingIdle closes the idle connections of p that do not respond.
+func pingIdle(p *sql.DB) {
+	ctx, cancel := context.WithTimeout(context.Background(), idlePingTimeout)
+	defer cancel()
+	var pings sync.WaitGroup
+	for _, c := range takeIdle(p, p.Stats().Idle) {
+		pings.Go(func() {
+			if c.PingContext(ctx) != nil {
+				discard(c)
+			}
+			_ = c.Close()
+		})
+	}
+	pings.Wait()
 }
 
 // discard closes a connection instead of returning it to its pool.
 func discard(c *sql.Conn) { _ = c.Raw(func(any) error { return driver.ErrBadConn }) }
 
 func (f *failover) close() {
+	defer f.pings.Wait()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.closed = true

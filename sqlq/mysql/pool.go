@@ -50,12 +50,14 @@ type querier interface {
 }
 
 func (p *pool) Exec(ctx context.Context, text string, args ...any) (int64, error) {
+	defer p.failover.checkIfTimedOut(ctx)
 	n, err := exec(ctx, p.db, p.multi, text, args)
 	p.failover.observe(err)
 	return n, err
 }
 
 func (p *pool) Query(ctx context.Context, text string, args ...any) (engine.Rows, error) {
+	defer p.failover.checkIfTimedOut(ctx)
 	if p.noAutocommit.Load() {
 		return p.queryInTx(ctx, text, args)
 	}
@@ -201,6 +203,7 @@ func (c *conn) call(ctx context.Context, do func() error) error {
 			if ctx.Err() != nil && c.id != 0 { // or the statement would keep running and keep its locks
 				c.pool.killer.killAndWait(c.sessionInfo)
 			}
+			c.pool.failover.checkIfTimedOut(ctx)
 			return err
 		}
 		_ = c.c.Close()
