@@ -201,8 +201,11 @@ func (c *Control) SetLimit(ctx context.Context, queue string, l Limit) error {
 // limit the first time, and applies a new value as long as the limit equals the previous default. It
 // leaves a limit alone that an operator has set to another value or removed. To return to the default,
 // pass its value to SetLimit.
+//
+// Like Runtime.Run, it waits for an unavailable database: until the deadline of ctx, or for 30 s if
+// there is none.
 func (c *Control) SetDefaultLimit(ctx context.Context, queue string, l Limit) error {
-	return c.setLimit(ctx, queue, l, true)
+	return c.awaitDatabase(ctx, func(ctx context.Context) error { return c.setLimit(ctx, queue, l, true) })
 }
 
 // adopt records a default, and reports whether it applies because no operator has changed the limit.
