@@ -36,6 +36,10 @@ x-kafka: &kafka
   entrypoint: [sh, /srv/run.sh, /opt/kafka/libs]
 
 configs:
+  replication:
+    content: |
+      local all all trust
+      host all,replication all all scram-sha-256
   prometheus:
     content: |
       global: { scrape_interval: 1s, scrape_timeout: 1s, evaluation_interval: 1s }
@@ -145,6 +149,20 @@ services:
     <<: *postgres-check
     image: postgres:18
     ports: ["127.0.0.1:21538:5432"]
+  postgres-a:
+    <<: *postgres-check
+    image: postgres:18
+    command: [postgres, -c, max_connections=600, -c, hba_file=/replication.conf]
+    configs: [{ source: replication, target: /replication.conf }]
+    ports: ["127.0.0.1:21548:5432"]
+  postgres-b:
+    <<: *postgres-check
+    image: postgres:18
+    depends_on: { postgres-a: { condition: service_healthy } }
+    user: postgres
+    environment: { PGUSER: settle, PGPASSWORD: settle, PGDATA: /tmp/standby }
+    command: [sh, -c, "rm -rf /tmp/standby && pg_basebackup -h postgres-a -D /tmp/standby -R -c fast && exec postgres -c max_connections=600"]
+    ports: ["127.0.0.1:21549:5432"]
   pgbouncer-server:
     <<: *postgres-check
     image: postgres:18

@@ -27,19 +27,11 @@ func TestProduction_MigratesRunsAJobAndStops(t *testing.T) {
 	t.Parallel()
 	url := sqltest.NewDatabase(t, sqltest.Postgres)
 	env := append(os.Environ(), "INTERNAL_ADDR=127.0.0.1:0", "DATABASE_URL="+url)
-	dir := t.TempDir()
-	for _, block := range fenced.FindAllStringSubmatch(read(t, "production.md"), -1) {
-		if block[1] == "go" {
-			first, _, _ := strings.Cut(block[2], "\n")
-			require.NoError(t, os.WriteFile(filepath.Join(dir, first[3:]), []byte(block[2]), 0o600))
-		}
-	}
-	appendBatchTables(t, dir)
-	build(t, dir)
+	program := buildService(t)
 	ctx, cancel := context.WithTimeout(t.Context(), services.Patience(2*time.Minute))
 	defer cancel()
 	migrate := func(env []string) {
-		command := exec.CommandContext(ctx, filepath.Join(dir, "program"), "migrate")
+		command := exec.CommandContext(ctx, program, "migrate")
 		command.Env = env
 		out, err := command.CombinedOutput()
 		assert.NoError(t, err, "%s", out)
@@ -55,7 +47,7 @@ func TestProduction_MigratesRunsAJobAndStops(t *testing.T) {
 	defer db.Close()
 	assert.Zero(t, sqltest.One[int](t, db.Database(), "SELECT count(*) FROM jobs_batch_parts"))
 
-	service := exec.CommandContext(ctx, filepath.Join(dir, "program"))
+	service := exec.CommandContext(ctx, program)
 	service.Env = env
 	stdout, err := service.StdoutPipe()
 	require.NoError(t, err)
@@ -89,14 +81,30 @@ func TestProduction_MigratesRunsAJobAndStops(t *testing.T) {
 	assert.NoError(t, service.Wait())
 }
 
-// appendBatchTables adds a last argument to Combine, which holds the batch tables if WITH_BATCHES is
-// set.
-func appendBatchTables(t *testing.T, dir string) {
-	path := filepath.Join(dir, "tables.go")
-	const last = "t.control.Migrations()"
-	text := read(t, path)
-	require.Contains(t, text, last)
-	require.NoError(t, os.WriteFile(path, []byte(strings.Replace(text, last, last+", t.batchTables()", 1)), 0o600))
+// buildService builds the service of production.md and returns the path of the program.
+func buildService(t *testing.T) string {
+	dir := t.TempDir()
+	for _, block := range fenced.FindAllStringSubmatch(read(t, "production.md"), -1) {
+		if block[1] == "go" {
+			first, _, _ := strings.Cut(block[2], "\n")
+			require.NoError(t, os.WriteFile(filepath.Join(dir, first[3:]), []byte(block[2]), 0o600))
+		}
+	}
+	addBatches(t, dir)
+	build(t, dir)
+	return filepath.Join(dir, "program")
+}
+
+// addBatches gives the service the tables and the service of job batches, if WITH_BATCHES is set.
+func addBatches(t *testing.T, dir string) {
+	insert := func(file, after, code string) {
+		path := filepath.Join(dir, file)
+		text := read(t, path)
+		require.Contains(t, text, after)
+		require.NoError(t, os.WriteFile(path, []byte(strings.Replace(text, after, after+code, 1)), 0o600))
+	}
+	insert("tables.go", "t.control.Migrations()", ", t.batchTables()")
+	insert("main.go", "tel.Observe(rt)", "; t.serveBatches(rt)")
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "batches.go"), []byte(batchTables), 0o600))
 }
 
@@ -105,6 +113,7 @@ const batchTables = `package main
 import (
 	"os"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 )
@@ -114,5 +123,11 @@ func (t tables) batchTables() sqlq.Migrations {
 		return sqlq.Migrations{}
 	}
 	return batch.New(t.emails, batch.Options{}).Migrations()
+}
+
+func (t tables) serveBatches(rt *settle.Runtime) {
+	if os.Getenv("WITH_BATCHES") != "" {
+		rt.Add(batch.New(t.emails, batch.Options{}))
+	}
 }
 `

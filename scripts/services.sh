@@ -9,6 +9,7 @@
 #   services.sh clean                        stop all, and delete their programs and data
 #   services.sh env|status SERVICE...        print the variables to export, or the state
 #   services.sh start|restart|kill SERVICE   control one service, as the fault tests do
+#   services.sh halt|freeze SERVICE          likewise: stop it gracefully, or suspend a PostgreSQL server
 #   services.sh ctl SERVICE ARGUMENT...      run its client, such as rabbitmqctl or psql
 #
 # Each service is a file in services/ that defines service_install, service_start (which returns when the server is
@@ -29,7 +30,7 @@ every() { for file in "$scripts"/services/*.sh; do basename "$file" .sh; done; }
 # load SERVICE reads its file; run it in a subshell.
 load() {
   name=$1 home=$cache/services/$1
-  unset -v variable suite port members cluster mapper peers token axe conda unavailable plugins advanced # a member is loaded inside its cluster
+  unset -v variable suite port primary_port members cluster mapper peers token axe conda unavailable plugins advanced # a member is loaded inside its cluster
   srv=/srv # $home as the server sees it
   [[ -f $scripts/services/$1.sh ]] || die "unknown service \"$1\"; use one of: $(every | tr '\n' ' ')"
   # shellcheck disable=SC1090
@@ -202,7 +203,8 @@ with) with "$@" ;;
 stop) all down ${@:-$(every)} ;;
 env) for name in "$@"; do exported "$name"; done ;;
 status) for name in ${@:-$(every)}; do status "$name"; done ;;
-start | restart | kill) ours "$1" "$verb" ;;
+start | restart | kill | freeze) ours "$1" "$verb" ;;
+halt) ours "$1" stop ;;
 ctl) ours "$1" ctl "${@:2}" ;;
 clean)
   all down $(every) || die "some services failed to stop; nothing was deleted"

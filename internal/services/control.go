@@ -19,6 +19,18 @@ func Kill(t testing.TB, s Service) {
 	control(t, "kill", s)
 }
 
+// Stop stops the server gracefully and waits until its process has exited.
+func Stop(t testing.TB, s Service) {
+	t.Helper()
+	control(t, "halt", s)
+}
+
+// Freeze suspends all processes of a PostgreSQL server until Stop. Its connections stay open.
+func Freeze(t testing.TB, s Service) {
+	t.Helper()
+	control(t, "freeze", s)
+}
+
 // Start starts the server if it is not running, and waits until it is ready.
 func Start(t testing.TB, s Service) {
 	t.Helper()

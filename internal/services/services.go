@@ -45,6 +45,12 @@ const (
 	MySQLFault    Service = "mysql-fault"
 	MariaDBFault  Service = "mariadb-fault"
 
+	// PostgresCluster is the primary PostgresA and its streaming standby PostgresB. URLs returns their
+	// addresses in that order. Stopping and starting the cluster restores these roles.
+	PostgresCluster Service = "postgres-cluster"
+	PostgresA       Service = "postgres-a"
+	PostgresB       Service = "postgres-b"
+
 	// These servers are reserved for the soak test, which injects faults while other tests run.
 	RabbitSoak   Service = "rabbit-soak"
 	PostgresSoak Service = "postgres-soak"
@@ -116,6 +122,10 @@ var variables = map[Service]string{
 	KafkaC:        "SETTLE_KAFKA_C_ADDR",
 	Chromium:      "SETTLE_CHROMIUM_URL",
 	Prometheus:    "SETTLE_PROMETHEUS_URL",
+
+	PostgresCluster: "SETTLE_POSTGRES_CLUSTER",
+	PostgresA:       "SETTLE_POSTGRES_A_DSN",
+	PostgresB:       "SETTLE_POSTGRES_B_DSN",
 }
 
 // missing is the prefix of the skip message for a missing server. The service's name and a colon

@@ -1,4 +1,4 @@
-# A PostgreSQL server from a chroot. The service's file sets: suite, port.
+# A PostgreSQL server from a chroot. The service's file sets: suite, port, and for a standby primary_port.
 
 service_install() { chroot_packages "$suite" postgresql eatmydata; }
 
@@ -6,6 +6,7 @@ service_start() {
   running server && return 0
   free "$port"
   as_postgres
+  [[ -z ${primary_port:-} ]] || copy_primary >"$home/copy.log" 2>&1 || die "$name: pg_basebackup failed; see $home/copy.log"
   [[ -e $home/database/PG_VERSION ]] || make_database >"$home/initdb.log" 2>&1 || die "$name: initdb failed; see $home/initdb.log"
   local speed=()
   ! fast || speed=(eatmydata)
@@ -35,12 +36,23 @@ make_database() {
     enter "$suite" "${as_postgres[@]}" initdb -D /srv/database -U settle -A scram-sha-256 --pwfile=/srv/password -E UTF8 --locale=C.UTF-8 "${cheap[@]}"
 }
 
+# copy_primary replaces the files of the server with those of a new standby.
+copy_primary() {
+  rm -rf "$home/database" && enter "$suite" install -d -o postgres -g postgres -m 700 /srv/database &&
+    enter "$suite" "${as_postgres[@]}" pg_basebackup -h 127.0.0.1 -p "$primary_port" -D /srv/database --write-recovery-conf --checkpoint=fast --no-sync
+}
+
 answers_sql() { enter "$suite" "${as_postgres[@]}" psql -h 127.0.0.1 -p "$port" -d "$1" -Atc 'SELECT 1' >/dev/null 2>&1; }
 
 service_runs() { running server; }
 
 # A fast shutdown: sessions that are open are cut, nothing that was committed is lost.
-service_stop() { halt server INT 30; }
+service_stop() {
+  ! running server || signal_family server CONT
+  halt server INT 30
+}
+
+service_freeze() { signal_family server STOP; }
 
 service_restart() { service_stop && service_start; }
 

@@ -37,10 +37,13 @@ service_restart() { compose restart $containers >"$home/docker.log" 2>&1 && serv
 # shellcheck disable=SC2086
 service_kill() { compose kill $containers >"$home/docker.log" 2>&1; }
 
+# shellcheck disable=SC2086
+service_freeze() { compose pause $containers >"$home/docker.log" 2>&1; }
+
 service_ctl() {
   case $name in
   rabbit*) compose exec -T "${containers%% *}" rabbitmqctl "$@" ;;
-  postgres*) compose exec -T "$name" psql -U settle -d settle -At "$@" ;;
+  postgres*) compose exec -T "${containers%% *}" psql -U settle -d settle -At "$@" ;;
   mysql*) compose exec -T -e MYSQL_PWD=settle "$name" mysql -u settle -D settle -sN "$@" ;;
   mariadb*) compose exec -T -e MYSQL_PWD=settle "$name" mariadb -u settle -D settle -sN "$@" ;;
   *) die "$name has no client for ctl" ;;

@@ -115,6 +115,14 @@ kill_hard() {
   rm -f "$home/$1.pid"
 }
 
+# signal_family LABEL SIGNAL signals a process, and then all processes below it.
+signal_family() {
+  local pid
+  pid=$(process_id "$1") || die "$name: $1 is not running"
+  kill -s "$2" "$pid"
+  family "$pid" | cut -d ' ' -f 1 | xargs kill -s "$2" 2>/dev/null || true # a child may have ended
+}
+
 # connects PORT: something listens on 127.0.0.1.
 connects() { (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
 
