@@ -31,13 +31,14 @@ func (dialect) Once(l *engine.Layout, row, hold *engine.Insertion) []string {
 
 // OnceReturning is Once with the row id as a second column. The id of a duplicate that Peek has not
 // locked comes from a locking read, which sees a row that is newer than the transaction's snapshot.
-// That read locks the entry in the index of keys and not the row.
+// That read locks the entry in the index of keys and not the row. If another publisher has locked the
+// entry, the id comes from the snapshot.
 func (d dialect) OnceReturning(l *engine.Layout, row, hold *engine.Insertion) []string {
 	all := keyedInsert(l, row, hold, ", "+d.newID(l))
 	if hold != nil {
 		return all
 	}
-	return append(all, findHolder(l, ":group", ":absent = 2")+";\nSET @settle_word = IF(:absent = 2, "+markerDuplicate+", NULL);\n"+findUnseen(l, share+" SKIP LOCKED")+";\n"+holderResult)
+	return append(all, findHolder(l, ":group", "TRUE")+";\nSET @settle_word = IF(:absent = 2, "+markerDuplicate+", NULL);\n"+findUnseen(l, share+" SKIP LOCKED")+";\n"+holderResult)
 }
 
 // RowReturning inserts a row and returns its id.
