@@ -39,6 +39,7 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 			})
 		})
 		bad, _ := errors.AsType[*StepError](err)
+		noRow := bad == nil || bad.Index >= len(of) // the error names no row, as when the commit fails
 		switch {
 		case err == nil:
 			again := q.reportResults(ctx, q.db.DB, in, todo)
@@ -50,7 +51,9 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 		case sets && ctx.Err() == nil && consume.Undone(q.db, err):
 			separate(todo)
 			continue
-		case bad == nil || driver.IsUnsure(err) || !q.db.Refuses(err) || bad.Index >= len(of): // or the commit was rejected
+		case noRow && settle.IsPermanent(q.db.PublishError(err)):
+			return q.commitHalves(ctx, in, todo, err)
+		case noRow || driver.IsUnsure(err) || !q.db.Refuses(err):
 			if answer, reason := consume.Classify(q.db, err); answer == SetUp && reason != "" {
 				q.forget() // the table may have changed
 			}
@@ -65,6 +68,20 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 		todo = append(todo[:i:i], todo[i+1:]...)
 	}
 	return nil
+}
+
+// commitHalves finds the rows that a deferred constraint has rejected at the commit, and commits the
+// others in order.
+func (q *Queue) commitHalves(ctx context.Context, in *inserts, rows []outgoing, rejection error) error {
+	if len(rows) == 1 {
+		q.reject(ctx, q.db.DB, in, &rows[0], rejection)
+		return nil
+	}
+	middle := len(rows) / 2
+	if err := q.commitRows(ctx, in, rows[:middle]); err != nil {
+		return err
+	}
+	return q.commitRows(ctx, in, rows[middle:])
 }
 
 // reject fails a message whose row the database has rejected.

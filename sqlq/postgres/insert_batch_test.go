@@ -92,7 +92,7 @@ func TestSharedCommit_NotAcrossTenantsOfAPool(t *testing.T) {
 	assert.Equal(t, 33, sqltest.One[int](t, &owner.db, "SELECT count(*) FROM jobs WHERE tenant = msg_key"))
 }
 
-// A single statement commits by itself. An error of that commit is not the rejection of a row.
+// A single statement commits by itself. A constraint that fails that commit rejects its row.
 func TestPublish_DeferredConstraintFailsTheCommit(t *testing.T) {
 	t.Parallel()
 	db := newHome(t, services.Postgres).open(t, Options{})
@@ -103,7 +103,7 @@ func TestPublish_DeferredConstraintFailsTheCommit(t *testing.T) {
 	_, enqueued := q.Enqueue(t.Context(), m)
 	for _, err := range []error{enqueued, q.Publish(t.Context(), m), q.Publish(t.Context(), settle.Message{}, m)} {
 		assert.ErrorContains(t, err, "23505")
-		assert.False(t, settle.IsPermanent(err), "%v", err)
+		assert.True(t, settle.IsPermanent(err), "%v", err)
 	}
-	assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
+	assert.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
 }
