@@ -153,9 +153,21 @@ func (b *Box[T]) purge(ctx context.Context, t *layout, olderThan time.Duration, 
 	}
 	args["until"] = batch.until
 	marks := fmt.Sprintf("FROM %s WHERE %s AND %s <= %s", t.Ref(), mine, column, d.In(schema.RoleLockedUntil, at, ":until"))
-	batch.deleted, err = b.store.Write(ctx, "DELETE "+marks, args)
-	if err == nil && batch.deleted < found { // another process may have deleted the rest
-		_, err = b.store.QueryRow(ctx, b.db.DB, "SELECT count(*) "+marks, args, &batch.skipped)
+	// Marks that remain may have been committed after the DELETE, while another process deleted the
+	// ones that were found. They count as skipped only if a second DELETE leaves them all.
+	for repeated := false; found > 0; repeated = true {
+		deleted, err := b.store.Write(ctx, "DELETE "+marks, args)
+		batch.deleted += deleted
+		if err != nil || deleted >= found {
+			return batch, err
+		}
+		if _, err := b.store.QueryRow(ctx, b.db.DB, "SELECT count(*) "+marks, args, &found); err != nil {
+			return batch, err
+		}
+		if repeated && deleted == 0 {
+			batch.skipped = found
+			break
+		}
 	}
-	return batch, err
+	return batch, nil
 }

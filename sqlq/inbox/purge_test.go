@@ -1,6 +1,7 @@
 package inbox_test
 
 import (
+	"context"
 	"log/slog"
 	"strings"
 	"testing"
@@ -9,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/sqlq/engine"
 )
 
 func TestPurge_ContinuesPastKeptMarks(t *testing.T) {
@@ -45,5 +47,47 @@ func TestPurge_WarnsOfFewSkippedMarks(t *testing.T) {
 		assert.EqualValues(t, 2, n)
 		assert.Contains(t, log.String(), "purge skipped protected ids")
 		assert.Contains(t, log.String(), "ids=1")
+	})
+}
+
+// aroundDelete calls a function in place of each transaction that starts with a DELETE.
+type aroundDelete struct {
+	engine.DB
+	call func(run func() error) error
+}
+
+func (db aroundDelete) Batch(ctx context.Context, steps []engine.Step) error {
+	run := func() error { return db.DB.Batch(ctx, steps) }
+	if strings.HasPrefix(steps[0].SQL, "DELETE") {
+		return db.call(run)
+	}
+	return run()
+}
+
+// Another purge deletes a mark first, and a handler commits an older mark just after the DELETE.
+func TestPurge_LateCommitIsNotBlamedOnATrigger(t *testing.T) {
+	t.Parallel()
+	everyKind(t, func(t *testing.T, db *database) {
+		if db.OneWriter {
+			t.Skip("marks commit in the order of their times")
+		}
+		var log strings.Builder
+		o := billing()
+		o.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		b := db.newInbox(t, o)
+		db.mark(t, b, "first", "second")
+		pool := db.DB
+		db.DB = aroundDelete{pool, func(run func() error) error {
+			db.DB = pool
+			db.exec(t, "DELETE FROM inbox WHERE id = 'first'")
+			err := run()
+			db.mark(t, b, "late")
+			db.age(t)
+			return err
+		}}
+		n, err := b.Purge(t.Context(), 0)
+		assert.NoError(t, err)
+		assert.EqualValues(t, 2, n)
+		assert.NotContains(t, log.String(), "trigger")
 	})
 }
