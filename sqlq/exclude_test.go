@@ -223,3 +223,26 @@ func TestExclude_SharedLimitDoesNotDelayOtherTenant(t *testing.T) {
 		assert.Less(t, sqltest.One[int](t, db, "SELECT count(DISTINCT retry_after) FROM jobs"), 100, "the backlog was skipped, not deferred row by row")
 	})
 }
+
+func TestExclude_SmallBacklogOvertakesALargeOneBelowItsLimit(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, db *engine.Database) {
+		q := sqltest.Create(t, db, sqlq.Standard("jobs", "main"))
+		backlog(t, db, q, keyed("big"), 6)
+		require.NoError(t, q.Publish(t.Context(), settle.Message{Key: "quiet", Body: []byte("1")}, settle.Message{Key: "quiet", Body: []byte("2")}))
+		c := sqltest.Open(t, q, settle.Registration{})
+		exclude(c, byKey("big", "quiet"))
+		require.NoError(t, q.Publish(t.Context(), keyed("last")))
+		require.Equal(t, []string{"last"}, sqltest.Drain(t, c, 1))
+
+		exclude(c, byKey("other"))
+		var bodies []string
+		for range 4 {
+			d := sqltest.Receive(t, c, 1)[0]
+			bodies = append(bodies, string(d.Body))
+			if d.Key == "big" {
+				settleAll(t, c, deferral(0), d)
+			}
+		}
+		assert.Contains(t, [][]string{{"1", "big", "2", "big"}, {"big", "1", "big", "2"}}, bodies)
+	})
+}

@@ -2,6 +2,7 @@ package consume
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -22,29 +23,44 @@ type limitKey struct{ header, value string }
 type exclusions struct {
 	fields       []string // the distinct headers of values
 	values       map[limitKey]limitKey
-	key, headers bool // the columns that fields need
+	key, headers bool      // the columns that fields need
+	everyRow     bool      // matchStored also matches any other row, by its value of the first field
+	emptied      time.Time // when the last value was lifted; zero while there are values
 }
 
 // newExclusions returns nil for an empty set.
 func newExclusions(all []settle.Exclusion) *exclusions {
 	set := &exclusions{values: make(map[limitKey]limitKey)}
 	for _, e := range all {
-		if len(e.Values) == 0 {
-			continue
-		}
-		if !slices.Contains(set.fields, e.Header) {
-			set.fields = append(set.fields, e.Header)
-		}
-		set.key = set.key || e.Header == ""
-		set.headers = set.headers || e.Header != ""
 		for _, v := range e.Values {
-			set.values[limitKey{e.Header, v}] = limitKey{e.Header, v}
+			set.add(limitKey{e.Header, v})
 		}
 	}
 	if len(set.values) == 0 {
 		return nil
 	}
 	return set
+}
+
+// add adds a value to a set that is not yet shared.
+func (set *exclusions) add(k limitKey) {
+	if !slices.Contains(set.fields, k.header) {
+		set.fields = append(set.fields, k.header)
+	}
+	set.key = set.key || k.header == ""
+	set.headers = set.headers || k.header != ""
+	set.values[k] = k
+}
+
+// with returns a copy of the set that also has the given values.
+func (set *exclusions) with(values []limitKey) *exclusions {
+	wider := *set
+	wider.fields = slices.Clone(set.fields)
+	wider.values = maps.Clone(set.values)
+	for _, k := range values {
+		wider.add(k)
+	}
+	return &wider
 }
 
 func (set *exclusions) has(k limitKey) bool {
@@ -61,16 +77,24 @@ func (set *exclusions) matchStored(key string, headers []byte) (k limitKey, ok b
 			k, ok = set.values[limitKey{field, string(schema.HeaderValue(headers, field))}]
 		}
 		if ok {
-			break
+			return k, true
 		}
 	}
-	return k, ok
+	switch field := set.fields[0]; {
+	case !set.everyRow:
+		return limitKey{}, false
+	case field == "":
+		return limitKey{"", key}, true
+	default:
+		return limitKey{field, string(schema.HeaderValue(headers, field))}, true
+	}
 }
 
-// matchDelivery is like matchStored for a delivery that no handler has seen.
-func (set *exclusions) matchDelivery(d *settle.Delivery) (limitKey, bool) {
-	for _, field := range set.fields {
-		k := limitKey{field, d.Headers.Get(field)}
+// matchDelivery is like matchStored for a delivery that no handler has seen. If no value excludes the
+// delivery, it returns its value of the first field.
+func (set *exclusions) matchDelivery(d *settle.Delivery) (k limitKey, excluded bool) {
+	for _, field := range slices.Backward(set.fields) {
+		k = limitKey{field, d.Headers.Get(field)}
 		switch field {
 		case "":
 			k.value = d.Key
@@ -81,12 +105,12 @@ func (set *exclusions) matchDelivery(d *settle.Delivery) (limitKey, bool) {
 			return k, true
 		}
 	}
-	return limitKey{}, false
+	return k, false
 }
 
 // excluder holds a session's exclusions.
 type excluder struct {
-	set  atomic.Pointer[exclusions] // nil while nothing is excluded
+	set  atomic.Pointer[exclusions] // nil unless something is excluded, or recently was
 	used atomic.Bool                // set has been non-nil
 	next atomic.Int64               // when the scan has more to do, relative to the session's start
 
@@ -108,28 +132,37 @@ const (
 	maxLostClaims = 8                      // consecutive claims that other consumers win, before a pause
 	lostClaimWait = 10 * time.Millisecond  // that pause
 	excludingPoll = 250 * time.Millisecond // the longest wait between scans
+	scanLingers   = 3 * time.Second        // how long claims keep scanning after the last value is lifted
 )
 
 // exclude implements settle.Traits.Exclude.
 func (s *consumer) exclude(all []settle.Exclusion) {
 	x := &s.claims.excluder
 	set := newExclusions(all)
-	if set != nil {
+	old := x.set.Load()
+	switch {
+	case set != nil:
 		x.used.Store(true)
+	case old == nil || len(old.values) == 0:
+		return
+	default: // a normal claim would take only the rows of the value that was just lifted
+		set = old.with(nil)
+		clear(set.values)
+		set.emptied = time.Now()
 	}
-	old := x.set.Swap(set)
+	x.set.Store(set)
 	if old == nil {
 		return
 	}
 	for k := range old.values {
-		if set == nil || !set.has(k) {
+		if !set.has(k) {
 			s.sleeper.wakeAt(time.Now())
 			return
 		}
 	}
 }
 
-// active reports whether any value is excluded.
+// active reports whether claims use the scan.
 func (x *excluder) active() bool { return x.set.Load() != nil }
 
 // released records a row that a settlement returned to its old position.
@@ -152,7 +185,8 @@ func (x *excluder) offer(r returnedRow) {
 	x.returned = append(x.returned, r)
 }
 
-// takeReturned passes returned rows to the search until it is full.
+// takeReturned passes returned rows to the search until it is full. Deferred rows rejoin the backlog of
+// their value instead.
 func (x *excluder) takeReturned(f *search) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -161,8 +195,8 @@ func (x *excluder) takeReturned(f *search) {
 		r := x.returned[last]
 		x.returned = slices.Delete(x.returned, last, last+1)
 		if r.deferred != nil {
-			if k, ok := f.set.matchDelivery(&r.deferred.Delivery); ok {
-				x.scan.markRow(f.by.layout, r.deferred, k)
+			value, excluded := f.set.matchDelivery(&r.deferred.Delivery)
+			if marked := x.scan.markRow(f.by.layout, r.deferred, value); marked || excluded {
 				continue
 			}
 		}
@@ -187,9 +221,14 @@ func (s *claims) candidates(ctx context.Context, n int, set *exclusions) ([]any,
 	return f.ids, err
 }
 
-// claimUnexcluded claims up to n rows that are not in the set. It returns false if the database
-// rejected the scan. A normal claim must then follow, which can identify a bad row or setting.
+// claimUnexcluded claims up to n rows that are not in the set. It returns false if the scan is no
+// longer needed, or the database rejected it. A normal claim must then follow, which can identify a
+// bad row or setting.
 func (s *claims) claimUnexcluded(ctx context.Context, n int, set *exclusions) (rows []*row, done bool, err error) {
+	if len(set.values) == 0 && time.Since(set.emptied) > scanLingers {
+		s.excluder.set.CompareAndSwap(set, nil)
+		return nil, false, nil
+	}
 	listed, err := s.variants.Load().listed()
 	if err != nil {
 		return nil, false, nil

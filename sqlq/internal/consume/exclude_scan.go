@@ -34,6 +34,10 @@ type segment struct {
 	frontier bound
 	marks    map[limitKey]bound // the first skipped row of each value
 
+	backlogs map[limitKey]int // the rows of each marked value that the frontier has passed
+	endAt    time.Time        // when the scan began, or last reached the end
+	overtook bool             // the last search served small backlogs first
+
 	full, recent sweep
 	trail, fresh bound     // earlier frontiers; the recent sweep starts at trail
 	freshAt      time.Time // when fresh was recorded, or zero before the scan first reached the end
@@ -137,7 +141,7 @@ func (k *skipScan) searchLevel(ctx context.Context, f *search, key segmentKey) e
 		}
 		g := k.segments[key]
 		if g == nil {
-			g = &segment{segmentKey: key, marks: make(map[limitKey]bound)}
+			g = &segment{segmentKey: key, marks: make(map[limitKey]bound), backlogs: make(map[limitKey]int), endAt: time.Now()}
 			g.full.next = time.Now().Add(fullScanEvery)
 			k.segments[key] = g
 		}
@@ -152,12 +156,15 @@ func nullableDue(l *schema.Layout) bool {
 	return l.Has(schema.RoleRetryAfter) && !l.Column(schema.RoleRetryAfter).NotNull
 }
 
-// markRow records that r is claimable again and excluded by value.
-func (k *skipScan) markRow(l *schema.Layout, r *row, value limitKey) {
+// markRow records that r, which has the value, is claimable again. It returns false if the scan does
+// not know the row's segment.
+func (k *skipScan) markRow(l *schema.Layout, r *row, value limitKey) bool {
 	window := schema.Window{NullDue: nullableDue(l) && r.due == math.MinInt64}
-	if g := k.segments[segmentKey{window, r.priority}]; g != nil {
+	g := k.segments[segmentKey{window, r.priority}]
+	if g != nil {
 		g.mark(value, position{r.due, r.id})
 	}
+	return g != nil
 }
 
 func (g *segment) mark(value limitKey, p position) {
@@ -181,22 +188,30 @@ func (g *segment) search(ctx context.Context, f *search) error {
 			return err
 		}
 	}
+	if err := g.overtake(ctx, f); err != nil {
+		return err
+	}
+	return g.readExcept(ctx, f, f.set)
+}
+
+// readExcept adds the oldest rows whose values are not in skip.
+func (g *segment) readExcept(ctx context.Context, f *search, skip *exclusions) error {
 	at := g.frontier
 	for value, mark := range g.marks {
-		if !f.set.has(value) && mark.before(at) {
+		if !skip.has(value) && mark.before(at) {
 			at = mark
 		}
 	}
 	for size := max(firstPage, f.want+1); !f.full() && (size <= fillPage || len(f.ids) == 0); size = min(4*size, max(size, maxPage)) {
 		leads := !at.before(g.frontier)
-		end, err := g.read(ctx, f, &at, size)
+		end, err := g.read(ctx, f, skip, &at, size)
 		if err != nil {
 			return err
 		}
 		if leads { // even if the database orders text ids differently
 			g.frontier = at
 		}
-		g.advance(f.set, at, end)
+		g.advance(skip, at, end)
 		if end {
 			break
 		}
@@ -211,11 +226,18 @@ func (g *segment) advance(set *exclusions, to bound, end bool) {
 	if g.frontier.before(to) {
 		g.frontier = to
 	}
-	maps.DeleteFunc(g.marks, func(value limitKey, _ bound) bool { return passed && !set.has(value) })
 	for value, mark := range g.marks {
-		if !set.has(value) && mark.before(to) {
+		switch {
+		case set.has(value):
+		case passed:
+			delete(g.marks, value)
+			delete(g.backlogs, value)
+		case mark.before(to):
 			g.marks[value] = to
 		}
+	}
+	if end {
+		g.endAt = time.Now()
 	}
 	if end && g.freshAt.IsZero() {
 		g.trail = g.frontier
@@ -234,7 +256,8 @@ func (g *segment) sweep(ctx context.Context, f *search, w *sweep, from bound, sh
 		if !w.running {
 			w.at = from
 		}
-		end, err := g.read(ctx, f, &w.at, sweepPage)
+		marked := f.set.with(slices.Collect(maps.Keys(g.marks))) // their rows are claimed from the mark, in order
+		end, err := g.read(ctx, f, marked, &w.at, sweepPage)
 		if err != nil {
 			return err
 		}
@@ -251,10 +274,10 @@ func (g *segment) sweep(ctx context.Context, f *search, w *sweep, from bound, sh
 }
 
 // read reads up to size rows from the bound and moves it past those that it handled. It marks the
-// excluded rows and adds the others to the search. It reports whether the segment has no more rows.
-func (g *segment) read(ctx context.Context, f *search, at *bound, size int) (end bool, err error) {
+// rows in skip and adds the others to the search. It reports whether the segment has no more rows.
+func (g *segment) read(ctx context.Context, f *search, skip *exclusions, at *bound, size int) (end bool, err error) {
 	from := *at
-	q := schema.WindowQuery{Window: g.window, Key: f.set.key, Headers: f.set.headers}
+	q := schema.WindowQuery{Window: g.window, Key: skip.key, Headers: skip.headers}
 	q.From = from.id != nil
 	vs := f.s.values()
 	vs.Priority = g.priority
@@ -281,7 +304,11 @@ func (g *segment) read(ctx context.Context, f *search, at *bound, size int) (end
 			if n == 0 && from.after && p.is(from.position) {
 				continue
 			}
-			if value, excluded := f.set.matchStored(key.String, headers); !excluded {
+			value, excluded := skip.matchStored(key.String, headers)
+			if excluded && !at.before(g.frontier) {
+				g.backlogs[value]++
+			}
+			if !excluded {
 				f.add(p.id)
 			} else if !hasMark || value != marked {
 				g.mark(value, p)
