@@ -21,7 +21,9 @@ func listType(l *engine.Layout, name string) string {
 		return l.Column(engine.RoleLockedUntil).Type + "[]"
 	case "cause", "ending", "state", "result", "report":
 		return "text[]"
-	default: // attempt, delay, cut
+	case "cut": // substr takes no bigint
+		return "integer[]"
+	default: // attempt, delay
 		return "bigint[]"
 	}
 }
