@@ -35,7 +35,7 @@ sqlite_PKGS = ./sqlq/sqlite $(SQL_PKGS)
 # "shared" is every package that belongs to no single backend: the runtime, and the tests that combine backends.
 shared_PKGS = $(filter-out $(shell go list ./rabbit ./pulsar/... ./kafka/... ./sqlq/postgres ./sqlq/mysql ./sqlq/sqlite $(soak_PKGS)),$(shell go list work))
 shared_SERVICES = rabbit rabbit-310 rabbit-40 rabbit-fault postgres mysql mariadb pulsar kafka chromium
-shared_LONG = rabbit-cluster prometheus
+shared_LONG = postgres-cluster rabbit-cluster prometheus
 
 # The soak test runs in the long suite only.
 soak_PKGS = ./internal/e2e/soak
