@@ -184,7 +184,8 @@ func UniqueWhileWaiting(key string) Option {
 	return unique(settle.Unique{Key: key, Scope: settle.UniqueWhileWaiting})
 }
 
-// UniqueFor skips the job if one of the same type and key was enqueued within the last d.
+// UniqueFor skips the job if one of the same type and key was enqueued within the last d. The id
+// of a skipped job is empty, so only the first caller can [Wait] for it.
 func UniqueFor(key string, d time.Duration) Option {
 	if d <= 0 {
 		return func(*settle.Message) error {
@@ -196,7 +197,7 @@ func UniqueFor(key string, d time.Duration) Option {
 
 // Debounce delays the job by d, and replaces a waiting job of the same type and key. A burst of jobs
 // thus runs once, with the last arguments, d after it ends. A burst that never ends never runs; use
-// [DebounceUpTo] to limit the wait.
+// [DebounceUpTo] to limit the wait. A job that has begun a [Step] is not replaced, but finishes first.
 func Debounce(key string, d time.Duration) Option { return DebounceUpTo(key, d, 0) }
 
 // DebounceUpTo is like [Debounce], but the job is due at most maxWait after the first job of the

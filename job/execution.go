@@ -23,8 +23,10 @@ var (
 // execution is the context of one call of a handler whose job has a record.
 type execution struct {
 	context.Context
-	native any                     // of the delivery
-	steps  atomic.Pointer[stepper] // nil until the first step
+	router   *Router
+	delivery *settle.Delivery
+	native   any                     // of the delivery
+	steps    atomic.Pointer[stepper] // nil until the first step
 }
 
 type executionKey struct{}
@@ -46,11 +48,11 @@ func executionOf(ctx context.Context) (*execution, error) {
 }
 
 // recorded calls handle with an execution if d has a record, and with ctx itself otherwise.
-func recorded(ctx context.Context, d *settle.Delivery, handle settle.Handler) settle.Outcome {
+func recorded(ctx context.Context, router *Router, d *settle.Delivery, handle settle.Handler) settle.Outcome {
 	if record.Of(d.Native) == nil {
 		return handle(ctx, d)
 	}
-	x := &execution{Context: ctx, native: d.Native}
+	x := &execution{Context: ctx, router: router, delivery: d, native: d.Native}
 	return x.outcome(handle(x, d))
 }
 

@@ -186,7 +186,6 @@ func TestSteps_OnEveryDatabase(t *testing.T) {
 			{"cancelled context", stepIsStoredAfterCancellation},
 			{"concurrency", concurrentStepsAreAllStored},
 			{"restart", sleepSurvivesRestart},
-			{"debounce", replacementForgetsSteps},
 			{"HandleTx", stepsUnderHandleTx},
 			{"unique while waiting", startedStepsDoNotAbsorbAChange},
 			{"dead-letter table", stepsSurviveADeadLetterTable},
@@ -319,25 +318,6 @@ func sleepSurvivesRestart(t *testing.T, s *shop) {
 	})
 }
 
-func replacementForgetsSteps(t *testing.T, s *shop) {
-	s.start(t, false)
-	work := func(version int) jobFunc {
-		return func(ctx context.Context, _ *settle.Delivery) error {
-			got, err := job.Step(ctx, "read", constant(version))
-			if version == 1 {
-				return job.Sleep(ctx, "pause", time.Hour)
-			}
-			return errors.Join(err, job.SetResult(ctx, got))
-		}
-	}
-	id := s.submit(t, work(1), job.Debounce("k", 0))
-	s.await(t, id, func(i sqlq.Info) bool { return i.Snoozes == 1 })
-	require.Equal(t, id, s.submit(t, work(2), job.Debounce("k", 0)))
-	got, err := wait[int](t, s, id)
-	require.NoError(t, err)
-	assert.Equal(t, 2, got)
-}
-
 func stepsUnderHandleTx(t *testing.T, s *shop) {
 	s.start(t, true)
 	id := s.submit(t, func(ctx context.Context, d *settle.Delivery) error {
@@ -370,30 +350,19 @@ func TestStep_IsStoredAfterALeaseRenewal(t *testing.T) {
 	})
 }
 
-// lostReply is a database that commits, but reports that the connection broke.
-type lostReply struct{ job.DB[*sql.Tx] }
-
-func (l lostReply) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[*sql.Tx], error) {
-	tx, err := l.DB.HandlerTx(ctx, first...)
-	commit := tx.Commit
-	tx.Commit = func() error { return errors.Join(commit(), errors.New("connection reset")) }
-	return tx, err
-}
-
 func TestStepTx_RunsOnceAfterALostCommitReply(t *testing.T) {
 	s := &shop{database: openTable(t, sqltest.SQLite, sqlq.Jobs("jobs", "default"))}
 	sqltest.Exec(t, s.Database(), "CREATE TABLE ledger (n integer)")
 	s.start(t, false)
 	id := s.submit(t, func(ctx context.Context, _ *settle.Delivery) error {
 		return errOf(job.Step(ctx, "outer", func(ctx context.Context) (int, error) {
-			if errOf(job.StepTx(ctx, lostReply{s.DB}, "book", book(1, nil))) != nil {
-				assert.ErrorContains(t, errOf(job.StepTx(ctx, s.DB, "book", book(1, nil))), "an earlier step could not be stored")
-			}
+			lostReply := aroundCommit{s.DB, func(commit func() error) error { return errors.Join(commit(), errOutage) }}
+			assert.NoError(t, errOf(job.StepTx(ctx, lostReply, "book", book(1, nil))))
 			return 0, nil // storing this must not erase the inner step
 		}))
 	})
 	require.NoError(t, errOf(wait[struct{}](t, s, id)))
-	s.await(t, id, func(i sqlq.Info) bool { return i.Attempts == 2 && strings.Contains(string(i.Steps), `"book"`) })
+	s.await(t, id, func(i sqlq.Info) bool { return i.Attempts == 1 && strings.Contains(string(i.Steps), `"book"`) })
 	assert.Equal(t, 1, s.booked(t, 1))
 }
 

@@ -5,12 +5,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
 )
 
 var (
@@ -83,10 +83,22 @@ func SetProgress(ctx context.Context, done, total int64, message string) error {
 //   - [ErrNotFinished] if the job has not ended yet;
 //   - an [*EndedError] if the job was dropped, was cancelled, expired or is dead;
 //   - [ErrNoResult] if the job succeeded without a result, unless R is struct{};
-//   - [sqlq.ErrNotFound] if the queue does not have the job, for example after retention purged it;
+//   - [sqlq.ErrNotFound] if id is empty or the queue does not have the job, as after a purge;
 //   - [ErrNoRecord] if the table, or the worker that finished the job, keeps no record.
 func Result[R any](ctx context.Context, queue sqlq.Queue, id string) (result R, err error) {
-	stored, err := storedResult(ctx, queue, id)
+	return readResult[R](ctx, queue, id, sqlq.Queue.Get)
+}
+
+// getFunc reads a job like [sqlq.Queue.Get].
+type getFunc func(queue sqlq.Queue, ctx context.Context, id string) (sqlq.Info, error)
+
+var errEmptyID = fmt.Errorf("job: %w: the id is empty; Enqueue returns no id for a duplicate under UniqueFor, or of a job that has just finished; keep the first job's id, or use Unique", sqlq.ErrNotFound)
+
+func readResult[R any](ctx context.Context, queue sqlq.Queue, id string, get getFunc) (result R, err error) {
+	if id == "" {
+		return result, errEmptyID
+	}
+	stored, err := storedResult(ctx, queue, id, get)
 	_, wantsNone := any(result).(struct{})
 	switch {
 	case err != nil, wantsNone:
@@ -101,31 +113,47 @@ func Result[R any](ctx context.Context, queue sqlq.Queue, id string) (result R, 
 	return result, err
 }
 
-// waitPolls are the pauses between the polls of Wait.
-var waitPolls = settle.Backoff{Min: 10 * time.Millisecond, Base: 20 * time.Millisecond, Max: time.Second}
-
 // Wait is like [Result], but waits until the job ends, in whichever process it runs. It reads the
-// job's row with a backoff of up to a second, and returns if a read fails. If ctx ends first,
-// the error matches both [ErrNotFinished] and ctx.Err(), and the job continues.
+// job's row with a backoff of up to a second, and keeps trying while the database is unavailable. If
+// ctx ends first, the error matches both [ErrNotFinished] and ctx.Err(), and the job continues.
 func Wait[R any](ctx context.Context, queue sqlq.Queue, id string) (R, error) {
 	for poll := 1; ; poll++ {
-		result, err := Result[R](ctx, queue, id)
-		if errors.Is(err, ErrNotFinished) && ctxtime.Sleep(ctx, waitPolls.Delay(poll)) {
+		result, err := readResult[R](ctx, queue, id, getWithRetries)
+		unfinished := errors.Is(err, ErrNotFinished)
+		switch {
+		case unfinished && ctxtime.Sleep(ctx, pollPauses.Delay(poll)):
 			continue
-		}
-		if err != nil && ctx.Err() != nil {
-			err = fmt.Errorf("job %s: %w: %w", id, ErrNotFinished, contextError(ctx))
+		case unfinished:
+			err = fmt.Errorf("%w: %w", err, contextError(ctx))
+		case err != nil && ctx.Err() != nil:
+			err = fmt.Errorf("job %s: %w: %w (last read: %v)", id, ErrNotFinished, contextError(ctx), err)
 		}
 		return result, err
 	}
 }
 
+// getWithRetries is a [getFunc] that waits for an unavailable database.
+func getWithRetries(queue sqlq.Queue, ctx context.Context, id string) (info sqlq.Info, err error) {
+	table, ok := queue.(interface{ Database() *engine.Database })
+	if !ok {
+		return queue.Get(ctx, id)
+	}
+	get := func(ctx context.Context) (err error) {
+		info, err = queue.Get(ctx, id)
+		return err
+	}
+	err = retryStatement(ctx, get, func(err error) bool {
+		return !errors.Is(err, sqlq.ErrNotFound) && table.Database().Unavailable(err)
+	})
+	return info, err
+}
+
 // storedResult returns the JSON result of a job that has succeeded, or why there is none.
-func storedResult(ctx context.Context, queue sqlq.Queue, id string) ([]byte, error) {
+func storedResult(ctx context.Context, queue sqlq.Queue, id string, get getFunc) ([]byte, error) {
 	if queue == nil || queue.Table().Result == "" {
 		return nil, fmt.Errorf("%w; pass a queue that was created from sqlq.Jobs", ErrNoRecord)
 	}
-	info, err := queue.Get(ctx, id)
+	info, err := get(queue, ctx, id)
 	switch {
 	case errors.Is(err, sqlq.ErrNotFound):
 		return nil, fmt.Errorf("%w; it was purged, deleted or moved to a dead-letter table, or its transaction has not committed", err)

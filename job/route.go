@@ -29,7 +29,7 @@ func newRoute(p *policy, handle func(context.Context, any, *settle.Delivery) set
 	return r
 }
 
-func (r *route) run(ctx context.Context, tx any, d *settle.Delivery) settle.Outcome {
+func (r *route) run(ctx context.Context, router *Router, tx any, d *settle.Delivery) settle.Outcome {
 	typed.Mark(d, &r.marker)
 	if r.timeout > 0 {
 		var cancel context.CancelFunc
@@ -52,7 +52,7 @@ func (r *route) run(ctx context.Context, tx any, d *settle.Delivery) settle.Outc
 				"hint", "set Options.MaxAttempts to at least this value")
 		})
 	}
-	o := recorded(ctx, d, func(ctx context.Context, d *settle.Delivery) settle.Outcome { return r.handle(ctx, tx, d) })
+	o := recorded(ctx, router, d, func(ctx context.Context, d *settle.Delivery) settle.Outcome { return r.handle(ctx, tx, d) })
 	if errors.Is(o.Cause(), ErrNoRecord) { // otherwise it would be retried silently
 		r.warnedOfRecord.Do(func() {
 			d.Logger().Warn("job failed: its queue keeps no job record", "error", o.Cause(),

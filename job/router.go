@@ -29,6 +29,8 @@ type Router struct {
 	mu      sync.Mutex // serializes changes of routes
 	routes  atomic.Pointer[map[string]*route]
 	unknown unknownTypes
+
+	warnedOfLoss sync.Map // the parts of step results whose loss in JSON was logged
 }
 
 // NewRouter returns an empty router.
@@ -73,10 +75,10 @@ func (r *Router) dispatch(ctx context.Context, tx any, d *settle.Delivery) settl
 		return settle.Outcome{}
 	}
 	if route := r.route(d.Type); route != nil {
-		return route.run(ctx, tx, d)
+		return route.run(ctx, r, tx, d)
 	}
 	if d.Type == "" && r.Untyped != nil {
-		return recorded(ctx, d, r.Untyped)
+		return recorded(ctx, r, d, r.Untyped)
 	}
 	return r.unknown.outcome(d, r.UnknownGrace)
 }

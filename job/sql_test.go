@@ -43,8 +43,11 @@ func open(t *testing.T, kind string) database {
 	return openTable(t, kind, table)
 }
 
-func openTable(t *testing.T, kind string, table sqlq.Table) (d database) {
-	url := sqltest.NewDatabase(t, kind)
+func openTable(t *testing.T, kind string, table sqlq.Table) database {
+	return openTableAt(t, kind, sqltest.NewDatabase(t, kind), table)
+}
+
+func openTableAt(t *testing.T, kind, url string, table sqlq.Table) (d database) {
 	var closeDB func() error
 	switch kind {
 	case sqltest.SQLite:

@@ -4,9 +4,9 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
+	"reflect"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -14,7 +14,8 @@ import (
 )
 
 var (
-	// ErrDuplicateStep reports that one run of a handler used a step's name twice.
+	// ErrDuplicateStep reports that one run of a handler used a step's name twice, other than in
+	// different iterations of loops.
 	ErrDuplicateStep = errors.New("the name was already used in this run of the handler")
 
 	// ErrStepChanged reports that a stored step does not fit the code: its value does not decode, or
@@ -34,10 +35,13 @@ var (
 // Steps are matched by name, so their order may change. They may be nested and may run
 // concurrently. A name can be used again in the same run only after its step has failed.
 //
-// [ErrDuplicateStep], [ErrStepChanged], [ErrTooLarge], an invalid name and a result that cannot be
-// encoded are marked with [settle.Permanent]. Without a record the error is [ErrNoRecord], and
-// after a lost lease it matches [settle.ErrLeaseLost]. Once a write to the database has failed,
-// every later step of that run fails too.
+// A failure is not stored, so a failed step runs again in the next run. To branch on a failure,
+// return it as part of the result.
+//
+// [ErrDuplicateStep], [ErrStepChanged], [ErrTooLarge], an invalid name and a type that JSON cannot
+// restore are marked with [settle.Permanent]. Without a record the error is [ErrNoRecord], and
+// after a lost lease it matches [settle.ErrLeaseLost]. Step waits for an unavailable database while
+// the lease lasts. Once a write has failed, every later step of that run fails too.
 func Step[R any](ctx context.Context, name string, fn func(ctx context.Context) (R, error)) (R, error) {
 	var zero R
 	return iterate(ctx, name, steplog.Step, zero, runThenStore, func(ctx context.Context, _ any, _ R) (R, bool, error) {
@@ -51,121 +55,118 @@ func Step[R any](ctx context.Context, name string, fn func(ctx context.Context) 
 // interrupted. It returns the last stored cursor, also with an error. Once the loop has finished,
 // fn is not called again.
 //
-// Each iteration costs one write and has its own [IdempotencyKey]. Loop stops when ctx ends. In
-// other respects it is like [Step].
+// Each iteration costs one write, and has its own [IdempotencyKey] and its own names for nested steps.
+// A cursor that loses data in JSON, such as an unexported field, is a permanent error. Loop stops
+// when ctx ends. In other respects it is like [Step].
 func Loop[C any](ctx context.Context, name string, start C, fn func(ctx context.Context, cursor C) (next C, more bool, err error)) (C, error) {
 	return iterate(ctx, name, steplog.Loop, start, runThenStore, func(ctx context.Context, _ any, cursor C) (C, bool, error) {
 		return fn(ctx, cursor)
 	})
 }
 
-// Sleep suspends the job until d after the first call with this name, and then returns nil. Until
-// then it returns an error that wraps a [*settle.SnoozeError], which the handler must return. The
-// job is snoozed, so it frees its worker and spends no attempt, and the handler later runs again
-// from the start. The end of the sleep is stored like a [Step], and Sleep has the same errors.
-//
-// After Sleep has returned that error, no further step starts, and the router snoozes the job
-// whatever the handler returns.
-func Sleep(ctx context.Context, name string, d time.Duration) (err error) {
-	s, entry, err := beginStep(ctx, name, steplog.Sleep)
-	if err != nil {
-		return stepError(name, err)
-	}
-	if entry.At.IsZero() {
-		entry.At = time.Now().UTC()
-		entry.Until = entry.At.Add(d)
-		if err := s.store(ctx, entry); err != nil {
-			return stepError(name, err)
-		}
-	}
-	if time.Until(entry.Until) <= 0 {
-		return nil
-	}
-	return s.suspend(entry)
-}
-
 // IdempotencyKey returns a key for the step or loop iteration whose function received ctx. The key
-// is the same each time that the function runs for this job, also after a redrive, and differs for
-// every other step and job. It has 32 hexadecimal digits.
+// is the same each time that the function runs for this job, also after a redrive or a restore of the
+// database, and differs for every other step and job. It has 32 hexadecimal digits.
 //
 // IdempotencyKey panics outside a step's function, because an empty key would silently turn off the
 // deduplication that the caller relies on.
 func IdempotencyKey(ctx context.Context) string {
-	running, ok := ctx.Value(runningStepKey{}).(runningStep)
+	running, ok := ctx.Value(runningStepKey{}).(*runningStep)
 	if !ok {
 		panic("job: IdempotencyKey was called outside a step; pass the context that the step's function receives")
 	}
-	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %s", running.seed, running.iteration, running.name))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %s", running.seed, running.entry.Iterations, running.entry.Name))
 	return hex.EncodeToString(sum[:16])
 }
-
-// runningStep identifies the step whose function has a context.
-type runningStep struct {
-	seed, name string
-	iteration  int
-}
-
-type runningStepKey struct{}
 
 // stepWork calls a step's function and returns the entry to store. tx is nil outside a transaction.
 type stepWork func(ctx context.Context, tx any) (steplog.Entry, error)
 
-// stepRunner calls work once and stores its entry.
-type stepRunner func(ctx context.Context, s *stepper, work stepWork) error
+// stepRunner calls work, stores its entry, and returns that entry.
+type stepRunner func(ctx context.Context, s *stepper, work stepWork) (steplog.Entry, error)
 
-func runThenStore(ctx context.Context, s *stepper, work stepWork) error {
+func runThenStore(ctx context.Context, s *stepper, work stepWork) (steplog.Entry, error) {
 	entry, err := work(ctx, nil)
-	if err != nil {
-		return err
+	if err == nil {
+		err = s.store(ctx, &entry)
 	}
-	return s.store(ctx, entry)
+	return entry, err
 }
 
+// stepFunc is the function of any kind of step or loop.
+type stepFunc[V any] func(ctx context.Context, tx any, cursor V) (next V, more bool, err error)
+
 // iterate runs a loop from its stored cursor to its end. A step is a loop of one iteration.
-func iterate[V any](ctx context.Context, name, kind string, value V, run stepRunner, fn func(context.Context, any, V) (V, bool, error)) (V, error) {
-	s, entry, err := beginStep(ctx, name, kind)
+func iterate[V any](ctx context.Context, name, kind string, value V, run stepRunner, fn stepFunc[V]) (V, error) {
+	c, err := beginStep(ctx, name, kind)
 	if err != nil {
 		return value, stepError(name, err)
 	}
 	finished := false
-	defer func() {
-		if !finished { // also after a panic
-			s.releaseName(name)
-		}
-	}()
-	for {
-		if !entry.At.IsZero() {
-			if value, err = decode[V](entry.Value); err != nil {
-				return value, stepError(name, settle.Permanent(fmt.Errorf("%w: %w; restore the type, or rename the step to run it again", ErrStepChanged, err)))
-			}
-			if finished = !entry.More; finished {
-				return value, nil
-			}
-		}
-		seed, err := s.proceed(ctx)
-		if err != nil {
-			return value, stepError(name, err)
-		}
-		running := context.WithValue(ctx, runningStepKey{}, runningStep{seed, name, entry.Iterations})
-		err = run(running, s, func(ctx context.Context, tx any) (steplog.Entry, error) {
-			next, more, err := fn(ctx, tx, value)
-			if err != nil {
-				return entry, err
-			}
-			if entry.Value, err = json.Marshal(next); err != nil {
-				return entry, settle.Permanent(fmt.Errorf("cannot encode %T as JSON: %w", next, err))
-			}
-			entry.At = time.Now().UTC()
-			entry.More = more
-			if kind == steplog.Loop {
-				entry.Iterations++
-			}
-			return entry, nil
-		})
-		if err != nil {
+	defer func() { c.end(finished) }() // also after a panic
+	if c.entry.At.IsZero() || c.entry.More {
+		if err := checkType(reflect.TypeFor[V]()); err != nil {
 			return value, stepError(name, err)
 		}
 	}
+	for {
+		if !c.entry.At.IsZero() {
+			if value, err = decode[V](c.entry.Value); err != nil {
+				return value, stepError(name, settle.Permanent(fmt.Errorf("%w: %w; restore the type, or rename the step to run it again", ErrStepChanged, err)))
+			}
+			if !c.entry.More {
+				finished = true
+				return value, nil
+			}
+		}
+		if err := iterateOnce(ctx, c, value, run, fn); err != nil {
+			return value, stepError(name, err)
+		}
+	}
+}
+
+// iterateOnce runs and stores one iteration.
+func iterateOnce[V any](ctx context.Context, c *stepCall, cursor V, run stepRunner, fn stepFunc[V]) (err error) {
+	encoded := c.entry.Value
+	if c.entry.Kind == steplog.Loop && encoded == nil {
+		if encoded, err = encodeValue(c, cursor, true); err != nil {
+			return err
+		}
+	}
+	if err := c.storeOwner(ctx); err != nil {
+		return err
+	}
+	if err := c.proceed(ctx); err != nil {
+		return err
+	}
+	repeated := false
+	stored, err := run(ctx, c.stepper, func(ctx context.Context, tx any) (entry steplog.Entry, err error) {
+		entry = c.entry
+		if repeated && encoded != nil { // the call that was rolled back may have modified the cursor
+			if cursor, err = decode[V](encoded); err != nil {
+				return entry, err
+			}
+		}
+		repeated = true
+		var next V
+		err = c.run(ctx, tx != nil, func(ctx context.Context) (err error) {
+			next, entry.More, err = fn(ctx, tx, cursor)
+			return err
+		})
+		if err != nil {
+			return entry, err
+		}
+		entry.At = time.Now().UTC()
+		if entry.Kind == steplog.Loop {
+			entry.Iterations++
+		}
+		entry.Value, err = encodeValue(c, next, entry.More)
+		return entry, err
+	})
+	if err == nil {
+		c.advance(stored)
+	}
+	return err
 }
 
 func stepError(name string, err error) error { return fmt.Errorf("job: step %.255q: %w", name, err) }

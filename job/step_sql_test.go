@@ -164,3 +164,42 @@ func TestWait_DoesNotTakeAConsumedDeadLetterForASuccess(t *testing.T) {
 	assert.ErrorIs(t, err, sqlq.ErrNotFound)
 	assert.ErrorContains(t, err, `"default.dead"`)
 }
+
+func TestDebounce_LetsAJobWithStepsFinishFirst(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
+		for _, ordering := range []string{"unordered", "FIFO", "strict"} {
+			t.Run(kind+" "+ordering, func(t *testing.T) {
+				t.Parallel()
+				table := sqlq.Jobs("jobs", "default")
+				table.Priority = ""
+				table.FIFO = ordering != "unordered"
+				table.StrictOrder = ordering == "strict"
+				s := &shop{database: openTable(t, kind, table)}
+				options := []job.Option{job.Debounce("k", 0), job.Key("k")}
+				var duplicated, released atomic.Bool
+				first := s.submit(t, func(ctx context.Context, _ *settle.Delivery) error {
+					if _, err := job.Step(ctx, "reserve", constant(1)); err != nil || !duplicated.Load() {
+						return errors.Join(err, job.Snooze(100*time.Millisecond))
+					}
+					err := job.Sleep(ctx, "hold", 500*time.Millisecond)
+					released.Store(err == nil)
+					return err
+				}, options...)
+				stop := s.start(t, false)
+				s.await(t, first, func(i sqlq.Info) bool { return i.Snoozes > 0 })
+				stop()
+				work := func(ctx context.Context, _ *settle.Delivery) error { return job.SetResult(ctx, released.Load()) }
+				second := s.submit(t, work, options...)
+				require.NotEqual(t, first, second)
+				require.Equal(t, second, s.submit(t, work, options...), "a job without steps is replaced")
+				duplicated.Store(true)
+				s.start(t, false)
+				require.NoError(t, errOf(wait[struct{}](t, s, first)))
+				waited, err := wait[bool](t, s, second)
+				require.NoError(t, err)
+				assert.True(t, waited)
+			})
+		}
+	}
+}

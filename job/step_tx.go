@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/steplog"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -19,7 +20,8 @@ type DB[Tx any] interface {
 
 // StepTx is like [Step], but calls fn in a transaction that also stores the result. The writes of fn
 // are therefore committed exactly once. They are rolled back if fn fails or the worker has lost the
-// job's lease. fn must not commit or roll back.
+// job's lease. fn must not commit or roll back. If the connection is lost and the transaction has not
+// committed, StepTx waits for the database and calls fn again, up to five times in all.
 //
 // The transaction is independent of a HandleTx transaction, and needs another connection. fn cannot
 // call other steps, and the transactional steps of one job run one at a time.
@@ -39,44 +41,97 @@ func LoopTx[Tx, C any](ctx context.Context, db DB[Tx], name string, start C, fn 
 	})
 }
 
-// stepTxKey marks the context of a transactional step's function.
-type stepTxKey struct{}
-
-var errNested = settle.Permanent(errors.New("it is inside StepTx or LoopTx, whose rollback could not undo it; call it before or after that step"))
+// maxTxTries bounds the calls of a function whose transaction is lost, because the function itself
+// may be the cause, for example by exceeding a timeout of the server.
+const maxTxTries = 5
 
 // runInTx takes the stepper's turn before it begins the transaction. In the other order, it could
 // hold SQLite's write lock, or the pool's last connection, while the turn's holder waits for that.
 func runInTx[Tx any](db DB[Tx]) stepRunner {
-	return func(ctx context.Context, s *stepper, work stepWork) error {
+	return func(ctx context.Context, s *stepper, work stepWork) (steplog.Entry, error) {
 		if db == nil {
-			return errors.New("the database is nil; pass the database that holds the queue table")
+			return steplog.Entry{}, errors.New("the database is nil; pass the database that holds the queue table")
 		}
 		if err := s.takeTurn(ctx); err != nil {
-			return err
+			return steplog.Entry{}, err
 		}
 		defer s.endTurn()
-		tx, err := db.HandlerTx(ctx)
-		if err != nil {
-			return fmt.Errorf("beginning its transaction: %w", err)
+		for try := 1; ; try++ {
+			entry, lost, err := tryTx(ctx, s, db, work)
+			if !lost || try == maxTxTries || !ctxtime.Sleep(ctx, pollPauses.Delay(try)) {
+				return entry, err
+			}
+			s.warnOfOutage(err)
+			// A server that has become read-only may still begin transactions, so wait for a write.
+			if err := s.write(ctx, nil); err != nil {
+				return entry, err
+			}
 		}
-		defer func() { _ = tx.Rollback() }() // it does nothing after the commit
-		noting, wakeConsumers := db.Database().Noting(context.WithValue(ctx, stepTxKey{}, true))
-		entry, err := work(noting, tx.Native)
-		if err != nil {
-			return err
-		}
-		return s.write(ctx, s.current().With(entry), func(ctx context.Context, encoded []byte) error {
-			if err := tx.Intact(ctx); err != nil {
-				return fmt.Errorf("%w; the step's function must not end its transaction or ignore a failed statement", err)
-			}
-			if err := s.column.Replace(ctx, tx.Exec, encoded); err != nil {
-				return err
-			}
-			if err := tx.Commit(); err != nil {
-				return err
-			}
-			wakeConsumers()
-			return nil
-		})
 	}
+}
+
+// tryTx runs work in one transaction. lost reports that an outage has rolled the transaction back.
+func tryTx[Tx any](ctx context.Context, s *stepper, db DB[Tx], work stepWork) (entry steplog.Entry, lost bool, err error) {
+	var tx engine.HandlerTx[Tx]
+	err = s.retry(ctx, func(ctx context.Context) (err error) {
+		tx, err = db.HandlerTx(ctx)
+		return err
+	})
+	if err != nil {
+		return entry, false, fmt.Errorf("beginning its transaction: %w", err)
+	}
+	defer func() { _ = tx.Rollback() }() // it does nothing after the commit
+	noting, wakeConsumers := db.Database().Noting(ctx)
+	entry, err = work(noting, tx.Native)
+	if err != nil {
+		// A driver also closes the connection when the context of a statement ends.
+		own := settle.IsPermanent(err) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
+		return entry, !own && s.column.Retryable(tx.Rollback()), err
+	}
+	lost, err = commitTx(ctx, s, tx, entry)
+	if err == nil {
+		wakeConsumers()
+	}
+	return entry, lost, err
+}
+
+// commitTx stores entry in tx and commits. Its results are those of [tryTx].
+func commitTx[Tx any](ctx context.Context, s *stepper, tx engine.HandlerTx[Tx], entry steplog.Entry) (lost bool, err error) {
+	next, err := s.newRevision(&entry)
+	if err != nil {
+		return false, err
+	}
+	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), storeTimeout)
+	defer cancel()
+	if err := tx.Intact(limited); err != nil {
+		if !tx.Ended(err) && s.column.Retryable(tx.Rollback()) {
+			return true, err
+		}
+		return false, s.writeFailed(fmt.Errorf("%w; the step's function must not end its transaction or ignore a failed statement", err))
+	}
+	head, err := s.column.Swap(limited, tx.Exec, s.head, next.column)
+	switch {
+	case s.column.Retryable(err):
+		return true, fmt.Errorf("storing it: %w", err)
+	case err != nil:
+		return false, s.writeFailed(err)
+	case head != steplog.Head(next.column):
+		return false, s.writeFailed(errStepsReverted)
+	}
+	err = tx.Commit()
+	if err == nil {
+		s.adopt(next)
+		return false, nil
+	}
+	if !s.column.Retryable(err) {
+		return false, s.writeFailed(err)
+	}
+	// The commit may have succeeded, or still be running. A competing write waits for its row lock,
+	// and only one of the two can replace the current revision.
+	writing, stop := s.writeContext(ctx)
+	defer stop()
+	if err := s.write(writing, nil, next); err != nil || s.head == head {
+		return false, err
+	}
+	return true, fmt.Errorf("committing it: %w", err)
 }

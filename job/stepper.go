@@ -2,8 +2,6 @@ package job
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"sync"
@@ -11,195 +9,190 @@ import (
 	"unicode/utf8"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/steplog"
 )
-
-// storeTimeout bounds a write of the steps, which continues after the handler's context has ended.
-const storeTimeout = 30 * time.Second
 
 // stepper holds the steps of one execution. Only the holder of the job's lease can write the column,
 // so the stepper reads it once and then writes its own copy.
 type stepper struct {
-	column steplog.Store
-	turn   chan struct{} // holds a token while one goroutine reads or writes the column
+	execution *execution
+	column    steplog.Store
 
-	mu      sync.Mutex      // guards the fields below
-	log     steplog.Log     // as stored; its Seed is empty until it is loaded
-	names   map[string]bool // the steps that are running or have finished in this execution
-	stopped error           // why no further step starts: a sleep or a failed write
-	unsure  bool            // a write failed, so log may differ from the column
-	wake    time.Time       // the end of the sleep that suspends the job, or zero
+	turn   chan struct{} // holds a token while one goroutine reads or writes the column
+	head   string        // of the stored column; guarded by turn
+	broken error         // why log may differ from the column, or nil; guarded by turn
+
+	mu      sync.Mutex  // guards the fields below, and the marked fields of stepCall
+	log     steplog.Log // as stored; its Seed is empty until it is loaded
+	names   stepNames
+	calls   map[*stepCall]bool           // those that have not returned
+	running map[goroutineID]*runningStep // the innermost function that each goroutine is in
+	stopped error                        // why no further step starts: a sleep or a failed write
+	sleeps  sleepState
 }
 
-// beginStep reserves a name and returns its entry. The entry's At is zero if it is not stored.
-func beginStep(ctx context.Context, name, kind string) (*stepper, steplog.Entry, error) {
-	entry := steplog.Entry{Name: name, Kind: kind}
+// stepCall is one call of Step, Loop, Sleep or a transactional variant.
+type stepCall struct {
+	stepper   *stepper
+	name      string        // as the handler gave it
+	entry     steplog.Entry // its At is zero until it is stored
+	outer     *runningStep  // the function that made the call, or nil
+	goroutine goroutineID
+
+	// The following fields are guarded by the stepper's mutex.
+	children    int      // nested calls that have not returned
+	nested      []string // the stored names of the finished steps in its current function
+	interrupted bool     // a nested call has returned the error of a sleep
+}
+
+// runningStep is one run of a step's function, or one iteration of a loop.
+type runningStep struct {
+	call  *stepCall
+	entry steplog.Entry // as it was when the function began
+	seed  string
+	inTx  bool
+}
+
+type runningStepKey struct{}
+
+var errNested = settle.Permanent(errors.New("it is inside StepTx or LoopTx, whose rollback could not undo it; call it before or after that step"))
+
+// stepperOf returns the loaded stepper of the execution that ctx descends from.
+func stepperOf(ctx context.Context) (*stepper, error) {
 	x, err := executionOf(ctx)
-	switch {
-	case err != nil:
-		return nil, entry, err
-	case name == "" || len(name) > maxName || !utf8.ValidString(name):
-		return nil, entry, settle.Permanent(fmt.Errorf("the name is invalid; use 1 to %d bytes of UTF-8 text", maxName))
-	case ctx.Value(stepTxKey{}) != nil:
-		return nil, entry, errNested
-	case x.steps.Load() == nil:
+	if err != nil {
+		return nil, err
+	}
+	if x.steps.Load() == nil {
 		column := x.native.(steplog.Source).StepStore()
 		if column == nil {
-			return nil, entry, fmt.Errorf("%w: its table has no Steps column; set Table.Steps, and apply the table's migrations", ErrNoRecord)
+			return nil, fmt.Errorf("%w: its table has no Steps column; set Table.Steps, and apply the table's migrations", ErrNoRecord)
 		}
-		x.steps.CompareAndSwap(nil, &stepper{column: column, turn: make(chan struct{}, 1), names: map[string]bool{}})
+		x.steps.CompareAndSwap(nil, &stepper{
+			execution: x,
+			column:    column,
+			turn:      make(chan struct{}, 1),
+			calls:     map[*stepCall]bool{},
+			running:   map[goroutineID]*runningStep{},
+		})
 	}
 	s := x.steps.Load()
-	if err := s.load(ctx); err != nil {
-		return nil, entry, err
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	stored, found := s.log.Find(name)
-	switch {
-	case s.stopped != nil:
-		return nil, entry, s.stopped
-	case s.names[name]:
-		return nil, entry, settle.Permanent(fmt.Errorf("%w; give each step its own name, for example with the item's id", ErrDuplicateStep))
-	case found && stored.Kind != kind:
-		return nil, entry, settle.Permanent(fmt.Errorf("%w: it is a %s, not a %s; rename the step", ErrStepChanged, stored.Kind, kind))
-	case found:
-		entry = stored
-	}
-	s.names[name] = true
-	return s, entry, nil
+	return s, s.load(ctx)
 }
 
-// releaseName lets the handler try a failed step again.
-func (s *stepper) releaseName(name string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	delete(s.names, name)
-}
-
-// load reads the column once. It stores the seed of the idempotency keys before any step can use one.
-func (s *stepper) load(ctx context.Context) error {
-	if s.current().Seed != "" {
-		return nil
+// beginStep reserves a name and finds its entry. The caller must end the call.
+func beginStep(ctx context.Context, name, kind string) (*stepCall, error) {
+	if name == "" || len(name) > maxName || !utf8.ValidString(name) {
+		return nil, settle.Permanent(fmt.Errorf("the name is invalid; use 1 to %d bytes of UTF-8 text", maxName))
 	}
-	if err := s.takeTurn(ctx); err != nil {
-		return err
-	}
-	defer s.endTurn()
-	if seed, err := s.proceed(ctx); seed != "" || err != nil {
-		return err
-	}
-	column, err := s.column.Load(ctx)
+	s, err := stepperOf(ctx)
 	if err != nil {
-		return fmt.Errorf("reading the stored steps: %w", err)
+		return nil, err
 	}
-	log, err := steplog.Parse(column)
-	switch {
-	case err != nil:
-		return settle.Permanent(fmt.Errorf("%w: %w; repair the column, or set it to NULL to run every step again", ErrStepChanged, err))
-	case log.Seed == "":
-		log.Seed = rand.Text()
-		return s.write(ctx, log, s.storeAlone)
-	}
+	c := &stepCall{stepper: s, name: name, goroutine: currentGoroutine()}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.log = log
-	return nil
+	// The goroutine comes first, because a function may pass on the handler's context instead of its own.
+	c.outer = s.running[c.goroutine]
+	if c.outer == nil {
+		c.outer, _ = ctx.Value(runningStepKey{}).(*runningStep)
+	}
+	if c.outer != nil && c.outer.inTx {
+		return nil, errNested
+	}
+	if s.stopped != nil && (kind != steplog.Sleep || !s.sleeps.admits(c.goroutine)) {
+		c.interrupt()
+		return nil, s.stopped
+	}
+	if err := s.names.reserve(s.log, c, kind); err != nil {
+		return nil, err
+	}
+	s.calls[c] = true
+	if c.outer != nil {
+		c.outer.call.children++
+	}
+	s.sleeps.noteActivity(c.goroutine)
+	return c, nil
 }
 
-func (s *stepper) current() steplog.Log {
+// end ends the call. If the step has not finished, the handler may try it again.
+func (c *stepCall) end(finished bool) {
+	s := c.stepper
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.log
+	delete(s.calls, c)
+	s.sleeps.noteActivity(c.goroutine)
+	names := append(c.nested, c.entry.Name)
+	if !finished {
+		s.names.release(names)
+	}
+	if c.outer == nil {
+		return
+	}
+	parent := c.outer.call
+	parent.children--
+	if finished {
+		parent.nested = append(parent.nested, names...)
+	}
 }
 
-// proceed returns the seed, and an error if no step's function may start.
-func (s *stepper) proceed(ctx context.Context) (seed string, err error) {
-	if err := contextError(ctx); err != nil {
-		return "", err
-	}
+// proceed returns an error if the step's function must not start.
+func (c *stepCall) proceed(ctx context.Context) error {
+	ended := contextError(ctx)
+	s := c.stepper
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.log.Seed, s.stopped
+	if s.stopped != nil {
+		c.interrupt()
+	}
+	if ended != nil {
+		return ended
+	}
+	return s.stopped
 }
 
-func (s *stepper) takeTurn(ctx context.Context) error {
-	select {
-	case s.turn <- struct{}{}:
-		return nil
-	case <-ctx.Done():
-		return fmt.Errorf("waiting for another step of the job: %w", contextError(ctx))
+// interrupt records that the call returns early because the stepper has stopped. The steps around it
+// are then unfinished, whatever their functions return. The caller holds the stepper's mutex.
+func (c *stepCall) interrupt() {
+	c.stepper.sleeps.noteStopped(c.goroutine)
+	for r := c.outer; r != nil; r = r.call.outer {
+		r.call.interrupted = true
 	}
 }
 
-func (s *stepper) endTurn() { <-s.turn }
-
-// store stores an entry in a transaction of its own, even if ctx has ended.
-func (s *stepper) store(ctx context.Context, entry steplog.Entry) error {
-	waiting, cancel := ctxtime.Outlive(context.WithoutCancel(ctx), ctx, storeTimeout)
-	defer cancel()
-	if err := s.takeTurn(waiting); err != nil {
-		return err
-	}
-	defer s.endTurn()
-	return s.write(ctx, s.current().With(entry), s.storeAlone)
-}
-
-func (s *stepper) storeAlone(ctx context.Context, column []byte) error {
-	return s.column.Replace(ctx, nil, column)
-}
-
-// write replaces the stored log by calling commit. The caller has the turn.
-//
-// A write that fails may still have committed. A later write would erase its step, which would then
-// run twice, so the first failure ends all writes of this execution.
-func (s *stepper) write(ctx context.Context, log steplog.Log, commit func(context.Context, []byte) error) error {
+// run calls fn as the step's function.
+func (c *stepCall) run(ctx context.Context, inTx bool, fn func(context.Context) error) (err error) {
+	s := c.stepper
 	s.mu.Lock()
-	unsure := s.unsure
-	stopped := s.stopped
+	running := &runningStep{call: c, entry: c.entry, seed: s.log.Seed, inTx: inTx}
+	before := s.running[c.goroutine]
+	s.running[c.goroutine] = running
 	s.mu.Unlock()
-	if unsure {
-		return stopped
-	}
-	column, err := json.Marshal(log)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storeTimeout)
-	defer cancel()
-	err = commit(ctx, column)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	switch {
-	case err == nil:
-		s.log = log
-		return nil
-	case errors.Is(err, ErrTooLarge): // nothing was sent
-		return settle.Permanent(fmt.Errorf("the job's steps together: %w", err))
-	}
-	s.unsure = true
-	s.stopped = fmt.Errorf("an earlier step could not be stored: %w", err)
-	return fmt.Errorf("storing it: %w", err)
+	defer func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if before == nil {
+			delete(s.running, c.goroutine)
+		} else {
+			s.running[c.goroutine] = before
+		}
+		if err == nil && c.interrupted {
+			err = s.stopped
+		}
+	}()
+	return fn(context.WithValue(ctx, runningStepKey{}, running))
 }
 
-// suspend makes the router snooze the job until the end of a sleep, and returns the error for the
-// handler.
-func (s *stepper) suspend(sleep steplog.Entry) error {
-	err := fmt.Errorf("job: step %q %s: %w", sleep.Name, sleep.Status(), &settle.SnoozeError{Delay: time.Until(sleep.Until)})
+// advance records that the result of the step's function is stored as entry.
+func (c *stepCall) advance(entry steplog.Entry) {
+	s := c.stepper
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stopped == nil {
-		s.stopped = err
+	c.entry = entry
+	if entry.Kind == steplog.Loop {
+		c.nested = nil
 	}
-	if s.wake.IsZero() {
-		s.wake = sleep.Until
+	if !s.sleeps.wake.IsZero() { // the step outlasted a concurrent Sleep, and its successors are due
+		s.sleeps.wake = time.Now()
 	}
-	return err
-}
-
-func (s *stepper) wakeTime() time.Time {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.wake
 }

@@ -16,11 +16,20 @@ const MaxSize = 1 << 20
 // Store reads and writes the column of one delivery. Its errors match settle.ErrLeaseLost if the
 // delivery no longer holds its job.
 type Store interface {
-	// Load returns the column, which is empty if the job has no steps.
+	// Load returns the column. It may first store a seed for a job that has no steps.
 	Load(ctx context.Context) ([]byte, error)
-	// Replace writes the column in tx, an engine.Execer. If tx is nil, it commits before it returns.
-	Replace(ctx context.Context, tx any, column []byte) error
+	// Swap writes the column if its [Head] is old, and returns its Head afterwards. It writes in tx, an
+	// engine.Execer. If tx is nil, it commits before it returns.
+	Swap(ctx context.Context, tx any, old string, column []byte) (head string, err error)
+	// Retryable reports whether err, which may be nil, is an outage that the lease has outlasted so far.
+	Retryable(err error) bool
 }
+
+// HeadLength is the number of characters in a [Head].
+const HeadLength = 24
+
+// Head returns the start of the column, which includes [Log].Revision.
+func Head(column []byte) string { return fmt.Sprintf("%.*s", HeadLength, column) }
 
 // Source is implemented by the Native value of a delivery that may have steps.
 type Source interface {
@@ -37,10 +46,14 @@ const (
 
 // Log holds the stored steps of one job, in the order in which they were first stored.
 type Log struct {
-	// Seed is a random text from which idempotency keys are derived. A row id would not do: it can
-	// change in a redrive, and other tables have the same ids.
+	// Revision is a random text that identifies one write. It must be the first field.
+	Revision string `json:"rev,omitempty"`
+	// Seed is the text from which idempotency keys are derived. It is stored, because a redrive can
+	// change the values from which it was computed.
 	Seed    string  `json:"seed"`
 	Entries []Entry `json:"steps,omitempty"`
+	// Begun has the scope of each step that has begun but has no entry, by name.
+	Begun map[string]string `json:"begun,omitempty"`
 }
 
 // Entry is one finished step, a loop that has finished at least one iteration, or a sleep.
@@ -52,6 +65,10 @@ type Entry struct {
 	Iterations int             `json:"iterations,omitempty"` // finished iterations of a loop
 	More       bool            `json:"more,omitempty"`       // the loop is unfinished
 	Until      time.Time       `json:"until,omitzero"`       // the end of a sleep
+
+	// Earlier releases do not write these fields, and remove them when they store a step.
+	Scope  string `json:"scope,omitempty"`  // the loop iteration that it belongs to, or "/"
+	Parent string `json:"parent,omitempty"` // the Name of the enclosing step in that scope, if any
 }
 
 // Parse decodes the column. An empty column is an empty log.
@@ -67,7 +84,7 @@ func Parse(column []byte) (l Log, err error) {
 
 // Find returns the entry with the name.
 func (l Log) Find(name string) (Entry, bool) {
-	if i := l.index(name); i >= 0 {
+	if i := l.Index(name); i >= 0 {
 		return l.Entries[i], true
 	}
 	return Entry{}, false
@@ -76,7 +93,7 @@ func (l Log) Find(name string) (Entry, bool) {
 // With returns a copy of l in which e is appended, or replaces the entry of the same name.
 func (l Log) With(e Entry) Log {
 	l.Entries = slices.Clone(l.Entries)
-	if i := l.index(e.Name); i >= 0 {
+	if i := l.Index(e.Name); i >= 0 {
 		l.Entries[i] = e
 	} else {
 		l.Entries = append(l.Entries, e)
@@ -84,7 +101,8 @@ func (l Log) With(e Entry) Log {
 	return l
 }
 
-func (l Log) index(name string) int {
+// Index returns the position of the entry with the name, or -1.
+func (l Log) Index(name string) int {
 	return slices.IndexFunc(l.Entries, func(e Entry) bool { return e.Name == name })
 }
 

@@ -92,6 +92,7 @@ func (r *Runner) run(m *memoryRecord) settle.Outcome {
 func (r *Runner) Advance(d time.Duration) {
 	for i := range r.last.log.Entries {
 		if e := &r.last.log.Entries[i]; e.Kind == steplog.Sleep {
+			e.At = e.At.Add(-d)
 			e.Until = e.Until.Add(-d)
 		}
 	}
@@ -163,27 +164,37 @@ func (m *memoryRecord) Load(context.Context) ([]byte, error) {
 	return json.Marshal(m.log)
 }
 
-func (m *memoryRecord) Replace(_ context.Context, _ any, column []byte) error {
+func (m *memoryRecord) Retryable(error) bool { return false }
+
+func (m *memoryRecord) Swap(_ context.Context, _ any, _ string, column []byte) (string, error) {
 	if _, err := record.Encode(column, steplog.MaxSize); err != nil {
-		return err
+		return "", err
 	}
 	log, err := steplog.Parse(column)
 	if err != nil {
-		return err
+		return "", err
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.crashed {
-		return errInterrupted
+		return "", errInterrupted
 	}
-	before, was := m.log.Find(m.crashAt)
-	if after, is := log.Find(m.crashAt); is != was || after.Iterations != before.Iterations {
+	if slices.ContainsFunc(log.Entries, m.crashesAt) {
 		m.crashed = true
 		m.cancel(errInterrupted)
 		if !m.keeps {
-			return errInterrupted
+			return "", errInterrupted
 		}
 	}
 	m.log = log
-	return nil
+	return steplog.Head(column), nil
+}
+
+// crashesAt reports whether e is a new result of the step crashAt, in any iteration of a loop.
+func (m *memoryRecord) crashesAt(e steplog.Entry) bool {
+	if m.crashAt == "" || e.Name != m.crashAt && e.Name != e.Scope+m.crashAt {
+		return false
+	}
+	before, found := m.log.Find(e.Name)
+	return !found || e.Iterations != before.Iterations
 }

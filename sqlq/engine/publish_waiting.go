@@ -45,22 +45,19 @@ func newWaitingInserts(l *Layout) (all waitingInserts, err error) {
 	if all.unsupported != nil {
 		return all, nil
 	}
-	waits := [2]func(string) string{ // indexed by Unique.Replace
-		func(prefix string) string { return waitingCondition(l, prefix, false) },
-		func(prefix string) string { return waitingCondition(l, prefix, true) },
-	}
+	waits := func(prefix string) string { return waitingCondition(l, prefix) }
 	for i, withID := range []bool{false, true} {
 		row := newInsertion(l, withID, true)
 		row.Add(l.Q(RoleUnique), l.In(RoleUnique, ":unique"))
 		for j, replace := range []string{"", replacement(l)} {
-			if all.statements[i][j], err = schema.CompileAll(l, d.OnceWaiting(l, row, waits[j], replace)); err != nil {
+			if all.statements[i][j], err = schema.CompileAll(l, d.OnceWaiting(l, row, waits, replace)); err != nil {
 				return all, err
 			}
 		}
 	}
-	if pin := l.KeyGuards(waits[0]("t.")).Pin; pin != "" {
+	if pin := l.KeyGuards(waits("t.")).Pin; pin != "" {
 		all.look, err = schema.CompileAll(l, []string{pin, fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s AND %s",
-			l.Out(RoleID, "t"), l.Out(RoleUnique, "t"), l.Ref(), l.HasKey(":group"), waits[0]("t."))})
+			l.Out(RoleID, "t"), l.Out(RoleUnique, "t"), l.Ref(), l.HasKey(":group"), waits("t."))})
 	}
 	return all, err
 }
@@ -72,11 +69,10 @@ func newWaitingInserts(l *Layout) (all waitingInserts, err error) {
 // attempt meets it only during a retry delay: once due, it may be running under an advisory lock,
 // which a consumer can use even if this publisher's form is Lease.
 //
-// A row with steps resumes instead of starting again, so it meets the condition only if the new
-// message replaces it, which clears the steps.
-func waitingCondition(l *Layout, prefix string, replaces bool) string {
+// A row with steps has begun, even while it sleeps or waits for a retry.
+func waitingCondition(l *Layout, prefix string) string {
 	var all []string
-	if l.Has(RoleSteps) && !replaces {
+	if l.Has(RoleSteps) {
 		all = append(all, prefix+l.Q(RoleSteps)+" IS NULL")
 	}
 	inPlace := "" // a FIFO row that waits for its retry
@@ -137,10 +133,8 @@ func replacement(l *Layout) string {
 	if l.Has(RoleSnoozes) {
 		row.Add(l.Q(RoleSnoozes), "0")
 	}
-	for _, r := range []Role{RoleSteps, RoleProgress} { // they belong to the replaced arguments
-		if l.Has(r) {
-			row.Add(l.Q(r), "NULL")
-		}
+	if l.Has(RoleProgress) { // it belongs to the replaced arguments
+		row.Add(l.Q(RoleProgress), "NULL")
 	}
 	set := make([]string, len(row.Columns))
 	for i, column := range row.Columns {

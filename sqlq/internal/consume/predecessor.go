@@ -15,34 +15,37 @@ import (
 // This file orders the messages of a unique key; see [schema.PredecessorKey].
 
 const (
-	predecessorPause = 200 * time.Millisecond // how long a row is deferred for its predecessor
-	cancelledHold    = 30 * time.Second       // how long a cancelled handler without a lease delays its successor
+	predecessorPause    = 200 * time.Millisecond // how long a row is deferred for its predecessor
+	maxPredecessorPause = 5 * time.Second        // the same if that is not due; it may be cancelled meanwhile
+	cancelledHold       = 30 * time.Second       // how long a cancelled handler without a lease delays its successor
 )
 
 var errSuperseded = errors.New("superseded by a later message with the same unique key")
 
-// startable returns the claimed rows that may start. It drops superseded rows, and defers
-// rows whose predecessor has not ended. A claim without unique keys needs no query.
+// startable returns the claimed rows that may start. It drops superseded rows without steps, and
+// defers rows whose predecessor has not ended. A claim without unique keys needs no query.
 func (s *consumer) startable(ctx context.Context, rows []*row) []*row {
 	if s.stmts.Predecessors.Running == nil || !slices.ContainsFunc(rows, func(r *row) bool { return r.unique != "" }) {
 		return rows
 	}
-	running, err := s.runningPredecessors(ctx, rows[0])
+	unended, err := s.unendedPredecessors(ctx, rows[0])
 	s.reportOrdering(err)
 	var withheld []settle.Settlement
 	var blocked []string                                             // FIFO keys with a deferred row; with Table.Runs, later rows of theirs follow
 	rows = slices.DeleteFunc(slices.Clone(rows), func(r *row) bool { // a pinned connection shares the slice
-		precedes := func(key any) bool { return strings.HasPrefix(schema.IDText(key), schema.PredecessorPrefix(r.unique)) }
-		v := settle.Verdict{Action: settle.ActionSnooze, Deferred: true, Delay: predecessorPause}
+		superseded := schema.IsPredecessorKey(r.unique)
+		before, found := predecessorOf(unended, r.unique)
+		v := settle.Verdict{Action: settle.ActionSnooze, Deferred: true, Delay: min(max(time.Until(before.due), predecessorPause), maxPredecessorPause)}
 		switch {
-		case schema.IsPredecessorKey(r.unique):
+		case superseded && (s.stmts.Predecessors.Begun == nil || err == nil && !unended[r.unique].begun):
 			v = settle.Verdict{Action: settle.ActionDrop, Cause: errSuperseded}
 		case r.ordered && slices.Contains(blocked, r.Key):
 			v = settle.Verdict{Action: settle.ActionRelease}
-		case r.unique == "", err == nil && !slices.ContainsFunc(running, precedes):
+		case r.unique == "", err == nil && (superseded || !found):
 			return false
 		case r.ordered:
 			blocked = append(blocked, r.Key)
+			v.Deferred = !before.begun // a deferred row stays first, where it would block a sleeping predecessor
 		}
 		withheld = append(withheld, settle.Settlement{Delivery: &r.Delivery, Verdict: v})
 		return true
@@ -60,9 +63,27 @@ func (s *consumer) reportOrdering(err error) {
 	}
 }
 
-// runningPredecessors returns the keys of the predecessors that have not ended. first is a claimed
-// row, whose transaction may hold the last connection of a single-writer database.
-func (s *core) runningPredecessors(ctx context.Context, first *row) ([]any, error) {
+// predecessor is a message that has lost its unique key and has not ended.
+type predecessor struct {
+	begun bool      // it has steps
+	due   time.Time // zero unless begun
+}
+
+// predecessorOf returns a predecessor of a unique key, preferably one that has steps.
+func predecessorOf(unended map[string]predecessor, unique string) (p predecessor, found bool) {
+	prefix := schema.PredecessorPrefix(unique)
+	for key, candidate := range unended {
+		if strings.HasPrefix(key, prefix) && !p.begun {
+			p = candidate
+			found = true
+		}
+	}
+	return p, found
+}
+
+// unendedPredecessors returns the queue's predecessors by their keys. first is a claimed row, whose
+// transaction may hold the last connection of a single-writer database.
+func (s *core) unendedPredecessors(ctx context.Context, first *row) (map[string]predecessor, error) {
 	ctx, cancel := s.callContext(ctx)
 	defer cancel()
 	var ex driver.Execer = s.queue.DB.DB
@@ -71,7 +92,27 @@ func (s *core) runningPredecessors(ctx context.Context, first *row) ([]any, erro
 	}
 	vs := s.values()
 	vs.Unique = &schema.UniqueKey{Group: schema.HoldGroup(vs.Group)}
-	return s.stmts.Predecessors.Running.Column(s.statementContext(ctx), ex, &vs)
+	keys, err := s.stmts.Predecessors.Running.Column(s.statementContext(ctx), ex, &vs)
+	unended := make(map[string]predecessor, len(keys))
+	for _, key := range keys {
+		unended[schema.IDText(key)] = predecessor{}
+	}
+	begun := s.stmts.Predecessors.Begun
+	if err != nil || len(keys) == 0 || begun == nil {
+		return unended, err
+	}
+	read := func(rows driver.Rows) error {
+		for rows.Next() {
+			var key string
+			var due int64
+			if err := rows.Scan(&key, &due); err != nil {
+				return err
+			}
+			unended[key] = predecessor{begun: true, due: time.UnixMicro(due)}
+		}
+		return nil
+	}
+	return unended, driver.Sequence(s.statementContext(ctx), ex, []driver.Step{{SQL: begun.SQL, Args: begun.Args(&vs), Rows: read}})
 }
 
 // settleWithheld settles rows that the runtime never received. Like the runtime, it retries until

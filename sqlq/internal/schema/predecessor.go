@@ -10,7 +10,7 @@ import (
 
 // A message can lose its unique key while it is in flight: a replacement supersedes it, or it is
 // cancelled. It is then the predecessor of the next message with that key, which must not start
-// before it has ended.
+// before it has ended. A superseded job that has steps ends only when it is finished.
 //
 // A predecessor key records that in the Unique column. A superseded row keeps it until the row is
 // finished. A cancelled row is gone, so a row in the [HoldGroup] has the key instead. The key is a
@@ -83,6 +83,7 @@ func MayRun(l *Layout, leased bool) string {
 // table cannot defer a successor.
 type PredecessorStatements struct {
 	Running         *Statement // selects the keys of the queue's predecessors that have not ended
+	Begun           *Statement // selects the keys and due times of those with steps; nil without that column
 	Extend, Release *Statement // change a [CancelHold]; nil if the table cannot store holds
 }
 
@@ -94,8 +95,15 @@ func (b *builder) predecessors() {
 	}
 	key := l.Q(RoleUnique)
 	until := l.Column(RoleRetryAfter)
-	marked := fmt.Sprintf("SELECT %s FROM %s WHERE %s IS NOT NULL AND %[3]s BETWEEN '%[4]s0' AND '%[4]s9' AND ", l.Out(RoleUnique, ""), l.Ref(), key, predecessorPrefix)
-	running := marked + l.Mine("") + " AND " + MayRun(l, LeaseOf(&l.Table) > 0)
+	from := fmt.Sprintf("FROM %s WHERE %s IS NOT NULL AND %[2]s BETWEEN '%[3]s0' AND '%[3]s9' AND ", l.Ref(), key, predecessorPrefix)
+	marked := "SELECT " + l.Out(RoleUnique, "") + " " + from
+	unended := MayRun(l, LeaseOf(&l.Table) > 0)
+	if l.Has(RoleSteps) {
+		begun := l.Q(RoleSteps) + " IS NOT NULL"
+		unended = "(" + unended + " OR " + begun + ")"
+		p.Begun = b.make("", fmt.Sprintf("SELECT %s, %s %s%s AND %s", l.Out(RoleUnique, ""), l.Out(RoleRetryAfter, ""), from, l.Mine(""), begun))
+	}
+	running := marked + l.Mine("") + " AND " + unended
 	if StoresHolds(l) {
 		holds := l.Q(RoleGroup) + " = " + l.In(RoleGroup, ":hold_group")
 		running += fmt.Sprintf(" UNION ALL %s%s AND %s > %s", marked, holds, l.Q(RoleRetryAfter), l.d.Now(until))

@@ -165,7 +165,10 @@ UPDATE `jobs` SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND),
 DELETE o FROM `jobs` AS o JOIN (SELECT t.`id` AS settle_id FROM `jobs` AS t WHERE t.`queue` = ? AND t.`unique_key` IS NOT NULL AND t.`retry_after` <= UTC_TIMESTAMP(6) LIMIT ? FOR UPDATE SKIP LOCKED) AS s ON o.`id` = s.settle_id;
 
 -- predecessors :group :hold_group
-SELECT `unique_key` FROM `jobs` WHERE `unique_key` IS NOT NULL AND `unique_key` BETWEEN 'superseded0' AND 'superseded9' AND `queue` = ? AND `processed_at` IS NULL AND `locked_until` > UTC_TIMESTAMP(6) AND NOT ((`cause` LIKE CONCAT(COALESCE(CAST('[waiting for attempt ' AS BINARY), ''), COALESCE(CAST(`attempt` AS BINARY), ''), COALESCE(CAST('] %' AS BINARY), ''))) IS TRUE) UNION ALL SELECT `unique_key` FROM `jobs` WHERE `unique_key` IS NOT NULL AND `unique_key` BETWEEN 'superseded0' AND 'superseded9' AND `queue` = ? AND `retry_after` > UTC_TIMESTAMP(6);
+SELECT `unique_key` FROM `jobs` WHERE `unique_key` IS NOT NULL AND `unique_key` BETWEEN 'superseded0' AND 'superseded9' AND `queue` = ? AND `processed_at` IS NULL AND (`locked_until` > UTC_TIMESTAMP(6) AND NOT ((`cause` LIKE CONCAT(COALESCE(CAST('[waiting for attempt ' AS BINARY), ''), COALESCE(CAST(`attempt` AS BINARY), ''), COALESCE(CAST('] %' AS BINARY), ''))) IS TRUE) OR `steps` IS NOT NULL) UNION ALL SELECT `unique_key` FROM `jobs` WHERE `unique_key` IS NOT NULL AND `unique_key` BETWEEN 'superseded0' AND 'superseded9' AND `queue` = ? AND `retry_after` > UTC_TIMESTAMP(6);
+
+-- predecessors :group
+SELECT `unique_key`, COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', `retry_after`), -9223372036854775808) FROM `jobs` WHERE `unique_key` IS NOT NULL AND `unique_key` BETWEEN 'superseded0' AND 'superseded9' AND `queue` = ? AND `processed_at` IS NULL AND `steps` IS NOT NULL;
 
 -- hold of a cancelled message :hold_for :unique :hold_group
 UPDATE `jobs` AS t SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND) WHERE t.`unique_key` = ? AND t.`queue` = ?;

@@ -145,7 +145,10 @@ UPDATE "jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 
 DELETE FROM "jobs" WHERE "id" = ANY(ARRAY(SELECT t."id" FROM "jobs" AS t WHERE t."queue" = CAST($1 AS text) AND t."unique_key" IS NOT NULL AND t."retry_after" <= statement_timestamp() LIMIT CAST($2 AS bigint) FOR NO KEY UPDATE OF t SKIP LOCKED));
 
 -- predecessors :group :hold_group
-SELECT CAST("unique_key" AS text) FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = CAST($1 AS text) AND "processed_at" IS NULL AND "locked_until" > statement_timestamp() AND NOT (("cause" LIKE concat('[waiting for attempt ', "attempt", '] %')) IS TRUE) UNION ALL SELECT CAST("unique_key" AS text) FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = CAST($2 AS text) AND "retry_after" > statement_timestamp();
+SELECT CAST("unique_key" AS text) FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = CAST($1 AS text) AND "processed_at" IS NULL AND ("locked_until" > statement_timestamp() AND NOT (("cause" LIKE concat('[waiting for attempt ', "attempt", '] %')) IS TRUE) OR "steps" IS NOT NULL) UNION ALL SELECT CAST("unique_key" AS text) FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = CAST($2 AS text) AND "retry_after" > statement_timestamp();
+
+-- predecessors :group
+SELECT CAST("unique_key" AS text), CASE WHEN isfinite("retry_after") THEN CAST(extract(epoch FROM "retry_after") * 1000000 AS bigint) WHEN "retry_after" = 'infinity' THEN 9223372036854775807 ELSE -9223372036854775808 END FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = CAST($1 AS text) AND "processed_at" IS NULL AND "steps" IS NOT NULL;
 
 -- hold of a cancelled message :hold_for :unique :hold_group
 UPDATE "jobs" AS t SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 0) * interval '1 microsecond' WHERE t."unique_key" = CAST($2 AS text) AND t."queue" = CAST($3 AS text);

@@ -121,7 +121,10 @@ UPDATE "jobs" SET "retry_after" = ?1 + ?2, "locked_until" = NULL WHERE "id" = ?3
 DELETE FROM "jobs" WHERE "id" IN (SELECT "id" FROM "jobs" WHERE "queue" = ?1 AND "unique_key" IS NOT NULL AND "retry_after" <= ?2 LIMIT ?3);
 
 -- predecessors :group :now :hold_group
-SELECT "unique_key" FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?1 AND "processed_at" IS NULL AND "locked_until" > ?2 AND NOT (("cause" LIKE '[waiting for attempt ' || coalesce(CAST("attempt" AS TEXT), '') || '] %') IS TRUE) UNION ALL SELECT "unique_key" FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?3 AND "retry_after" > ?2;
+SELECT "unique_key" FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?1 AND "processed_at" IS NULL AND ("locked_until" > ?2 AND NOT (("cause" LIKE '[waiting for attempt ' || coalesce(CAST("attempt" AS TEXT), '') || '] %') IS TRUE) OR "steps" IS NOT NULL) UNION ALL SELECT "unique_key" FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?3 AND "retry_after" > ?2;
+
+-- predecessors :group
+SELECT "unique_key", coalesce("retry_after", -9223372036854775808) FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?1 AND "processed_at" IS NULL AND "steps" IS NOT NULL;
 
 -- hold of a cancelled message :now :hold_for :unique :hold_group
 UPDATE "jobs" AS t SET "retry_after" = ?1 + ?2 WHERE t."unique_key" = ?3 AND t."queue" = ?4;

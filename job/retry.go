@@ -1,0 +1,39 @@
+package job
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
+)
+
+// A try has a time limit, because a frozen server never answers. The limit doubles each time that it
+// is reached, so that a slow server still makes progress.
+const (
+	firstTryTimeout = 5 * time.Second
+	maxTryTimeout   = 40 * time.Second
+)
+
+// pollPauses are the pauses between the tries of a statement, and between the polls of Wait.
+var pollPauses = settle.Backoff{Min: 10 * time.Millisecond, Base: 20 * time.Millisecond, Max: time.Second}
+
+// retryStatement calls statement until it succeeds, ctx ends, or retryable rejects its error.
+func retryStatement(ctx context.Context, statement func(context.Context) error, retryable func(error) bool) error {
+	timeout := firstTryTimeout
+	for try := 1; ; try++ {
+		limited, cancel := context.WithTimeout(ctx, timeout)
+		err := statement(limited)
+		if limited.Err() != nil {
+			timeout = min(2*timeout, maxTryTimeout)
+		}
+		cancel()
+		if err == nil || ctx.Err() == nil && !retryable(err) {
+			return err
+		}
+		if !ctxtime.Sleep(ctx, pollPauses.Delay(try)) {
+			return fmt.Errorf("%w, after: %w", contextError(ctx), err)
+		}
+	}
+}
