@@ -78,7 +78,7 @@ type Broker struct {
 	producer, solo producer
 	responses      responseLog
 	removals       sync.Map // *removals by dead-letter topic
-	groups         groupRegistry
+	established    sync.Map // the keys are the groups that have had an assignment
 
 	ctx        context.Context // ends with Close
 	cancel     context.CancelFunc

@@ -37,7 +37,7 @@ type consumer struct {
 	deliverable  chan struct{} // signalled when Receive should try again
 	hungry       chan struct{} // signalled when a partition needs more records
 	quiet        chan struct{} // signalled when a partition that is being revoked may have no running handler
-	assigned     chan struct{} // signalled when the watcher has new partitions or strays to check
+	assigned     chan struct{} // signalled when the watcher has new partitions to check
 
 	mu         sync.Mutex // guards the fields below and the partitions; release it with unlock
 	reports    []func()   // logs and notices, which unlock sends
@@ -51,7 +51,7 @@ type consumer struct {
 	memory      waitingMemory
 	announced   map[partitionID]*partition // reported as assigned, and not yet as revoked
 	established bool                       // the group has or had committed offsets
-	adopted     map[string]bool            // former topics whose copies are no strays
+	adopted     map[copyOrigin]bool        // their copies are not strays
 
 	ledgerLimit    int           // the longest metadata that the broker is assumed to accept
 	commitLimit    int           // likewise for a whole request, in bytes
@@ -70,9 +70,10 @@ func newConsumer(s *Subscription, r settle.Registration, topics map[string]*topi
 		commitTurn: signal(), joined: signal(), deliverable: signal(), hungry: signal(), quiet: signal(), assigned: signal(),
 		commitTimer: time.NewTimer(0), commitNow: signal(), callbackTurn: signal(),
 		byID: make(map[partitionID]*partition), ledgerLimit: maxLedger, commitLimit: maxCommitSize,
-		announced: make(map[partitionID]*partition), adopted: make(map[string]bool),
+		announced: make(map[partitionID]*partition), adopted: make(map[copyOrigin]bool),
 		memory: waitingMemory{limit: cmp.Or(s.MaxWaitingBytes, defaultMaxWaitingBytes)},
 	}
+	c.memory.retryTopic = s.RetryTopic
 	if limit, ok := s.Broker.client.OptValue(kgo.BrokerMaxWriteBytes).(int32); ok {
 		c.commitLimit = min(c.commitLimit, int(limit)/2)
 	}
@@ -244,9 +245,9 @@ func (c *consumer) noteFull(p *partition) {
 		c.reportFull(p, memoryFullReason)
 	case !p.crowded(c.capacity()):
 	case c.source.RetryTopic == "" && !c.source.OrderByKey:
-		c.reportFull(p, "its ledger is full of waiting records; set Subscription.RetryTopic, or use shorter delays")
+		c.reportFull(p, "is paused because its ledger is full of waiting records; set Subscription.RetryTopic, or use shorter delays")
 	default:
-		c.reportFull(p, "its ledger is full of waiting records; use shorter delays or more partitions")
+		c.reportFull(p, "is paused because its ledger is full of waiting records; use shorter delays or more partitions")
 	}
 }
 
@@ -254,7 +255,7 @@ func (c *consumer) noteFull(p *partition) {
 func (c *consumer) reportFull(p *partition, reason string) {
 	if time.Since(p.reportedFull) >= time.Minute {
 		p.reportedFull = time.Now()
-		c.notify(settle.Notice{Kind: settle.NoticeHoldsFull, Err: fmt.Errorf("kafka: %v is paused because %s", p.partitionID, reason)})
+		c.notify(settle.Notice{Kind: settle.NoticeHoldsFull, Err: fmt.Errorf("kafka: %v %s", p.partitionID, reason)})
 	}
 }
 
@@ -291,7 +292,6 @@ func (c *consumer) Close(ctx context.Context) error {
 	c.client.Close()
 	c.goroutines.Wait()
 	c.commitTimer.Stop()
-	c.source.Broker.groups.remove(c)
 	if err != nil {
 		return fmt.Errorf("the last commit failed, so handled records will be redelivered: %w", err)
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/crash"
 	"github.com/settlemq/settle/internal/reason"
 )
 
@@ -38,6 +39,7 @@ func (t *topicInfo) progressOf(r *kgo.Record) (state progress, wanted bool) {
 		state.failures = int32(headerNumber(r, HeaderAttempts, math.MaxInt32))
 		state.snoozes = int32(headerNumber(r, settle.HeaderSnoozes, math.MaxInt32))
 		state.due = headerNumber(r, HeaderDue, maxDelay)
+		state.crashes = int32(headerNumber(r, crash.Header, crash.Suspect-1))
 	}
 	return state, !foreign && !r.Attrs.IsControl()
 }
@@ -76,6 +78,9 @@ func (d *delivery) copyTo(topic string, omit func(name string) bool) *kgo.Record
 	addText(r, HeaderTopic, origin)
 	addNumber(r, HeaderPartition, partition)
 	addNumber(r, HeaderOffset, offset)
+	if s := d.owner.source; s.RetryTopic != "" || s.RedriveTopic != "" {
+		addText(r, headerSources, strings.Join(s.sourceTopics(), ","))
+	}
 	if !d.Published.IsZero() {
 		addNumber(r, HeaderPublished, d.Published.UnixMilli())
 	}
@@ -88,6 +93,9 @@ func (d *delivery) retryCopy(state progress) *kgo.Record {
 	addNumber(r, HeaderAttempts, int64(state.failures))
 	addNumber(r, settle.HeaderSnoozes, int64(state.snoozes))
 	addNumber(r, HeaderDue, state.due)
+	if state.crashes > 0 {
+		addNumber(r, crash.Header, int64(state.crashes))
+	}
 	return r
 }
 

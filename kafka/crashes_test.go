@@ -104,6 +104,29 @@ func TestCrashes_AreCountedAndCleanStopsAreNot(t *testing.T) {
 	assert.Empty(t, c.committed(s, 0).Metadata)
 }
 
+func TestCrashes_DeferredRecordMovesToTheRetryTopicWithItsCount(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	s := c.subscription(1)
+	c.fill(s.Topic, 0, 0, 1)
+	session, _ := c.receiveCounted(s, 0)
+	c.crash(session)
+	s.RetryTopic = c.topic(1)
+	s.LongDelay = time.Millisecond
+	session, got := c.receiveCounted(s, 1)
+	deferral := settle.Verdict{Action: settle.ActionSnooze, Deferred: true, Delay: s.LongDelay}
+	session.Settle(c.ctx(), []settle.Settlement{{Delivery: got[0], Verdict: deferral}})
+	_, err := session.Receive(c.ctx(), got)
+	require.NoError(t, err)
+	require.Equal(t, s.RetryTopic, recordOf(got[0]).Topic)
+	assert.Equal(t, 1, got[0].Crashes)
+	assert.Empty(t, got[0].Headers)
+	require.NoError(t, session.storeCrashes(c.ctx(), got[0], 2))
+	c.awaitCommitted(s, 0, 1)
+	c.crash(session)
+	c.receiveCounted(s, 2)
+}
+
 // The tests below share the runtime's limit on suspects, so they do not run in parallel.
 
 func TestCrashes_OneCrashCostsFewCommits(t *testing.T) {

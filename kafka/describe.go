@@ -158,6 +158,7 @@ func commitOf(commits kadm.OffsetResponses, id partitionID) kadm.Offset {
 // groupMember is a running consumer of a group.
 type groupMember struct {
 	id, host string
+	topics   []string // that it subscribes to
 	assigned kadm.TopicsSet
 }
 
@@ -171,6 +172,9 @@ func (s *Subscription) readMembers(ctx context.Context) (members []groupMember, 
 	}
 	for _, m := range group.Members {
 		member := groupMember{id: m.MemberID, host: m.ClientHost}
+		if join, ok := m.Join.AsConsumer(); ok {
+			member.topics = join.Topics
+		}
 		if assignment, ok := m.Assigned.AsConsumer(); ok {
 			for _, t := range assignment.Topics {
 				member.assigned.Add(t.Topic, t.Partitions...)
@@ -196,7 +200,7 @@ func (s *Subscription) readConsumerProtocolMembers(ctx context.Context) (members
 			return nil, s.groupError(err)
 		}
 		for _, m := range group.Members {
-			member := groupMember{id: m.MemberID, host: m.ClientHost}
+			member := groupMember{id: m.MemberID, host: m.ClientHost, topics: m.SubscribedTopics}
 			for _, t := range m.Assignment.TopicPartitions {
 				member.assigned.Add(t.Topic, t.Partitions...)
 			}

@@ -72,6 +72,11 @@ func (c *consumer) join(ctx context.Context) (err error) {
 	for _, run := range []func(){c.runFetches, c.runCommits, c.runFence, c.runWatcher} {
 		c.goroutines.Go(run)
 	}
+	for name, t := range c.topics {
+		if t.holdsCopies {
+			c.goroutines.Go(func() { c.runStrays(name) })
+		}
+	}
 	select {
 	case <-c.joined:
 	case <-time.After(joinPatience):

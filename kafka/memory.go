@@ -12,25 +12,28 @@ import (
 // recordOverhead is the approximate memory of a fetched record, without its contents.
 const recordOverhead = 200
 
-const memoryFullReason = "its waiting records have reached Subscription.MaxWaitingBytes; raise it, or use shorter delays"
+const memoryFullReason = "is paused because its waiting records have reached Subscription.MaxWaitingBytes; raise it, or use shorter delays"
 
 // waitingMemory counts the bytes of a session's waiting records. consumer.mu guards it.
 type waitingMemory struct {
 	limit, used int
 	partitions  int
+	retryTopic  string
 }
 
 func (m *waitingMemory) share() int { return max(1, m.limit/max(1, m.partitions)) }
 
 // memoryFull reports whether p must not take more records. A partition below its share always may, so
-// the failures of one partition do not pause another.
+// the failures of one partition do not pause another. So may one that overflows into the retry topic.
 func (p *partition) memoryFull() bool {
-	return p.memory.used >= p.memory.limit && p.held >= p.memory.share()
+	overflows := p.memory.retryTopic != "" && p.memory.retryTopic != p.topic
+	return !overflows && p.memory.used >= p.memory.limit && p.held >= p.memory.share()
 }
 
-// memoryCrowded reports whether p would use more than half of its share if r waited in it.
+// memoryCrowded reports whether keeping r in p would exceed half of both the limit and the share of p.
 func (p *partition) memoryCrowded(r *kgo.Record) bool {
-	return p.held+recordSize(r) > p.memory.share()/2
+	size := recordSize(r)
+	return p.memory.used+size > p.memory.limit/2 && p.held+size > p.memory.share()/2
 }
 
 // restoreBlocked reports whether p has no memory for the rest of the ledger that it took over.

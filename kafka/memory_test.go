@@ -91,3 +91,22 @@ func TestMaxWaitingBytes_OverflowsIntoTheRetryTopic(t *testing.T) {
 	v.stop()
 	assert.Equal(t, 60, c.unfinished(s))
 }
+
+func TestMaxWaitingBytes_DoesNotPauseAPartitionWithARetryTopic(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	s := c.subscription(1)
+	s.RetryTopic = c.topic(7) // half a share is less than the 6 MiB that will wait
+	s.LongDelay = 2 * time.Hour
+	c.fillLarge(s.Topic)
+	v := c.serve(s, settle.Options{}, retryInAnHour)
+	v.awaitSettled(60)
+	v.stop()
+	assert.Zero(t, len(c.records(s.RetryTopic)), "nothing moves while memory is plentiful")
+
+	s.MaxWaitingBytes = 1 << 20 // less than the inherited ledger needs
+	later := c.fill(s.Topic, 0, 0, 1)
+	v = c.serve(s, settle.Options{}, acknowledge)
+	v.awaitSettled(1)
+	assert.Equal(t, later, v.handled())
+}

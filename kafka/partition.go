@@ -307,6 +307,8 @@ func (p *partition) admit(capacity int) (e *entry, full bool) {
 		recovering := p.recovering()
 		if recovering {
 			state = state.interrupted()
+		} else if !p.guarded {
+			state.crashes = 0
 		}
 		blocked := p.serial && (!recovering || p.counts[entryBlocked] >= lookAhead)
 		if wanted && p.last != nil && (blocked || p.memoryFull() || p.reserved+state.sizeAfter(p.last) > capacity) {
@@ -325,6 +327,8 @@ func (p *partition) admit(capacity int) (e *entry, full bool) {
 		e.record = r
 		if recovering {
 			p.recoveryLeft--
+		}
+		if recovering || e.crashes > 0 {
 			p.changes++
 			e.countedAt = p.changes
 		}

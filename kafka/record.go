@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/crash"
 	"github.com/settlemq/settle/internal/headers"
 	"github.com/settlemq/settle/internal/lifetime"
 	"github.com/settlemq/settle/internal/properties"
@@ -55,7 +56,7 @@ func (v HeaderValues) String() string {
 func isCopyHeader(name string) bool {
 	switch name {
 	case HeaderFor, HeaderAttempts, HeaderDue, HeaderPublished, HeaderTopic, HeaderPartition, HeaderOffset,
-		headerRedriveTopic, settle.HeaderSnoozes:
+		headerRedriveTopic, headerSources, crash.Header, settle.HeaderSnoozes:
 		return true
 	}
 	return false

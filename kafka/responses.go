@@ -60,7 +60,7 @@ func loggedValue[T any](pairs []any, key string, fallback T) T {
 func (l *responseLog) addResponse(text string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.retried) == 0 && !strings.Contains(text, "{retrying@") {
+	if !l.concerns(text) {
 		return
 	}
 	delete(l.retried, partitionID{"", anyPartition})
@@ -78,6 +78,17 @@ func (l *responseLog) addResponse(text string) {
 			delete(l.retried, id)
 		}
 	}
+}
+
+// concerns reports whether a produce response may add or remove an error. An error stays until its
+// partition is used again, and must not slow down the other partitions meanwhile. The caller holds mu.
+func (l *responseLog) concerns(text string) bool {
+	for id := range l.retried {
+		if strings.Contains(text, id.topic) && (id.number == anyPartition || strings.Contains(text, strconv.Itoa(int(id.number))+"{")) {
+			return true
+		}
+	}
+	return strings.Contains(text, "{retrying@")
 }
 
 var errorsByName = sync.OnceValue(func() map[string]*kerr.Error {

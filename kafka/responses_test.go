@@ -75,3 +75,12 @@ func TestResponseLog_KeepsTopicsAndPartitionsApart(t *testing.T) {
 	assert.Equal(t, errHandler, l.explain("a", errHandler))
 	assert.ErrorIs(t, l.explain("b.2", errHandler), kerr.NotEnoughReplicas)
 }
+
+func TestResponseLog_DoesNotParseHealthyResponses(t *testing.T) {
+	l := responseLog{retried: map[partitionID]*kerr.Error{
+		{"mistyped", anyPartition}: kerr.UnknownTopicOrPartition,
+		{"orders", 7}:              kerr.NotEnoughReplicas,
+	}}
+	assert.False(t, l.concerns("orders[0{5=>8}, 1{6=>7}]"))
+	assert.True(t, l.concerns("orders[7{5=>8}]"))
+}

@@ -294,7 +294,7 @@ func TestScenario_CopiesDoNotGrow(t *testing.T) {
 	v = c.serve(again, settle.Options{DeadLetter: deadAgain}, func(context.Context, *settle.Delivery) settle.Outcome { return settle.DeadLetter(errHandler) })
 	v.awaitSettled(1)
 	assert.Equal(t, 1, v.deliveries()[0].Attempt)
-	assert.Len(t, c.records(deadAgain)[0].Headers, len(letters[0].Headers))
+	assert.Len(t, c.records(deadAgain)[0].Headers, len(letters[0].Headers)-1) // without headerSources, because it has no RetryTopic
 }
 
 func TestScenario_FailedCopyKeepsTheRecord(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/crash"
 	"github.com/settlemq/settle/internal/reason"
 )
 
@@ -96,7 +97,8 @@ func (c *consumer) apply(d *delivery, s *settle.Settlement) (state progress, nee
 		}
 	case v.Action == settle.ActionRetry, v.Action == settle.ActionSnooze:
 		state = state.after(v)
-		needsCopy = state.crashes == 0 && c.movesToRetryTopic(d, state.due, v.Delay) // a copy has no crash count
+		// A suspect stays in the ledger, because the next crash could duplicate it during the move.
+		needsCopy = state.crashes < crash.Suspect && c.movesToRetryTopic(d, state.due, v.Delay)
 		if !needsCopy {
 			c.postpone(d, state, v.Delay)
 		}

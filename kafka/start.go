@@ -63,7 +63,7 @@ func (p *partition) startAt(offset int64) {
 // isEstablished reports whether the group has committed offsets, or had some earlier in this process.
 // Call it before joining, because the members of a new group commit as soon as they have partitions.
 func (s *Subscription) isEstablished(ctx context.Context) bool {
-	if _, ok := s.Broker.groups.established.Load(s.Group); ok {
+	if _, ok := s.Broker.established.Load(s.Group); ok {
 		return true
 	}
 	commits, _ := kadm.NewClient(s.Broker.client).FetchOffsets(ctx, s.Group) // only a warning depends on it
@@ -88,5 +88,5 @@ func (c *consumer) warnOfMissingOffsets(commits map[partitionID]kmsg.OffsetFetch
 		})
 	}
 	c.established = true
-	c.source.Broker.groups.established.Store(c.source.Group, true)
+	c.source.Broker.established.Store(c.source.Group, true)
 }

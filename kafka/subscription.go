@@ -96,7 +96,8 @@ type Subscription struct {
 	// MaxWaitingBytes limits the memory of the records that wait for a delay or for their key, including
 	// those of RetryTopic. The default is 64 MiB. At the limit, each partition that uses at least an
 	// equal share pauses. The others continue up to their share, so the total can reach twice the limit,
-	// plus the deliveries that were in flight.
+	// plus the deliveries that were in flight. With RetryTopic, records move there instead, and only the
+	// partitions of that topic pause.
 	MaxWaitingBytes int
 
 	// Protocol is the group protocol. The default is ClassicProtocol.
@@ -210,12 +211,7 @@ func (s *Subscription) open(ctx context.Context, r settle.Registration) (settle.
 	}
 	c := newConsumer(s, r, topics)
 	c.established = s.isEstablished(ctx)
-	if err := s.Broker.groups.add(c); err != nil {
-		c.cancel()
-		return nil, err
-	}
 	if err := c.join(ctx); err != nil {
-		s.Broker.groups.remove(c)
 		return nil, err
 	}
 	return c, nil

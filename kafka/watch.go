@@ -63,7 +63,6 @@ func (c *consumer) runWatcher() {
 		for name, t := range c.topics {
 			c.checkTopic(name, t)
 		}
-		c.checkStrays()
 		c.checkLedgers(interval)
 		transactions.check(c, interval)
 	}
@@ -77,11 +76,11 @@ func (c *consumer) checkLedgers(patience time.Duration) {
 		switch {
 		case p.first == nil || p.fullMark != p.mark || time.Since(p.fullSince) < patience || c.stopped:
 		case p.serial:
-			c.reportFull(p, "OrderByPartition waits for the record at its committed offset; fix its failure, or dead-letter it")
+			c.reportFull(p, "is paused because OrderByPartition waits for the record at its committed offset; fix its failure, or dead-letter it")
 		case p.memoryFull():
 			c.reportFull(p, memoryFullReason)
 		case !p.crowded(c.capacity()) && p.missing == nil:
-			c.reportFull(p, "its ledger is full of unfinished records; look for a handler that hangs, or for rejected dead letters")
+			c.reportFull(p, "is paused because its ledger is full of unfinished records; look for a handler that hangs, or for rejected dead letters")
 		}
 	}
 }
