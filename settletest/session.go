@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 )
 
 // session wraps a Consumer that a case calls directly, without a runtime. It lives until the case
@@ -27,12 +28,16 @@ func (c *testCase) registration() settle.Registration {
 	}
 }
 
-// session opens the queue's source. The session is closed at the latest when the case ends.
+// session opens the queue's source, and retries as the runtime does, because a source may not have
+// noticed a severed connection yet. The session is closed at the latest when the case ends.
 func (c *testCase) session() *session {
 	c.Helper()
 	ctx, cancel := c.deadlineContext()
 	defer cancel()
 	consumer, err := c.queue.Source.Open(ctx, c.registration())
+	for err != nil && !errors.As(err, new(*settle.ConfigError)) && ctxtime.Sleep(ctx, 50*time.Millisecond) {
+		consumer, err = c.queue.Source.Open(ctx, c.registration())
+	}
 	if err != nil {
 		c.fatal("Open returned %v", err)
 	}
