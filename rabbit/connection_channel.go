@@ -32,6 +32,8 @@ type channel struct {
 	cause error      // received from closeErr; only err uses it
 
 	abandoned atomic.Bool // a request timed out: do closes the channel and accepts no more
+
+	requests sync.Mutex // held during each request of do; replies do not identify their request
 }
 
 // channel opens a channel, and dials first if necessary. Errors other than a *settle.ConfigError are
@@ -248,7 +250,7 @@ func (ch *channel) do(ctx context.Context, request func(*amqp.Channel) error) er
 		return fmt.Errorf("rabbit: %w: an earlier request to %s timed out", settle.ErrSessionLost, ch.conn.addr)
 	}
 	result := make(chan error, 1)
-	if !ch.conn.broker.start(func() { result <- request(ch.Channel) }) {
+	if !ch.conn.broker.start(func() { result <- ch.inTurn(request) }) {
 		return closedError()
 	}
 	select {
@@ -258,10 +260,22 @@ func (ch *channel) do(ctx context.Context, request func(*amqp.Channel) error) er
 		ch.abandoned.Store(true)
 		ch.conn.broker.start(func() {
 			<-result
-			_ = ch.Channel.Close()
+			_ = ch.inTurn((*amqp.Channel).Close)
 		})
 		return ch.timeoutError(ctx)
 	}
+}
+
+func (ch *channel) inTurn(request func(*amqp.Channel) error) error {
+	ch.requests.Lock()
+	defer ch.requests.Unlock()
+	return request(ch.Channel)
+}
+
+// flush waits until the server has processed the channel's earlier frames. It may discard unprocessed
+// ones when the connection ends. The request has no effect, because each consumer sets its prefetch.
+func (ch *channel) flush(ctx context.Context) error {
+	return ch.do(ctx, func(ch *amqp.Channel) error { return ch.Qos(0, 0, false) })
 }
 
 func (ch *channel) timeoutError(ctx context.Context) error {

@@ -93,7 +93,7 @@ func (s *settings) traits(server version) settle.Traits {
 
 // timeout returns the server's consumer timeout, as far as it is known.
 func (s *settings) timeout() time.Duration {
-	declared, _ := toField(s.queueSettings.Arguments["x-consumer-timeout"])
+	declared, _ := toField(s.queueSettings.Arguments[timeoutArgument])
 	ms, _ := count(declared)
 	return cmp.Or(s.consumerTimeout, time.Duration(ms)*time.Millisecond, defaultConsumerTimeout)
 }

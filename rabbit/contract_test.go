@@ -315,6 +315,10 @@ func (p profile) contract(t *testing.T, server services.Service) {
 	f := p.fixture(services.URL(t, server), p.gaps)
 	f.Parallel = true
 	f.HandoverCounts = p.quorum && server != services.Rabbit
+	if _, ok := asLevels(p.delay); ok { // each rule declares a dozen quorum queues
+		f.Concurrency = 3
+		f.Deadline *= 4
+	}
 	if server == services.Rabbit310 {
 		f.Deadline = 5 * time.Minute // on 3.10, a delayed message that expires while its queue is busy is retried after three minutes
 	}

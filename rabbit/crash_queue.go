@@ -49,7 +49,7 @@ var (
 // be shorter than that of the consumed queue, which may have none.
 func (s *settings) crashQueue() *Queue {
 	const timeout = 14 * 24 * time.Hour
-	return &Queue{Name: s.queue + crashSuffix, Kind: Quorum, Arguments: map[string]any{"x-consumer-timeout": timeout.Milliseconds()}}
+	return &Queue{Name: s.queue + crashSuffix, Kind: Quorum, Arguments: map[string]any{timeoutArgument: timeout.Milliseconds()}}
 }
 
 // marker holds the marks of one session.
@@ -59,7 +59,7 @@ type marker struct {
 	// connection, because the session's multiple acks would cover the tags of basic.get.
 	holder *consumer
 	queue  string
-	turn   chan struct{} // holds a token during requests on the holder's channel
+	turn   chan struct{} // holds a token while marks are made, swept or released
 }
 
 // openMarker prepares c for MaxCrashes, and requeues the marks of crashed processes.
@@ -91,7 +91,15 @@ func (o *opening) ensureCrashQueue(ctx context.Context) error {
 	case o.declare:
 		return o.nameSetting("MaxCrashes", o.decl.queue(ctx, o.crashQueue()))
 	}
-	return o.requireQueue(ctx, "MaxCrashes", o.crashQueue().Name)
+	q := o.crashQueue()
+	if err := o.requireQueue(ctx, "MaxCrashes", q.Name); err != nil || o.state.everOpened.Load() {
+		return err
+	}
+	if arg, how, differs := inequivalent(o.decl.compare(ctx, q)); differs && arg != timeoutArgument {
+		o.warn("the queue %q has an unexpected %s (%s), so interrupted messages may be lost; "+
+			"declare it as a quorum queue without a TTL or length limit, and from RabbitMQ 4.0 on with x-delivery-limit -1", q.Name, arg, how)
+	}
+	return nil
 }
 
 // newHolder returns a consumer that makes the same copies as c, for a queue without a delivery limit
@@ -108,7 +116,7 @@ func newHolder(c *consumer, ch *channel) *consumer {
 	return h
 }
 
-// exclusively runs f while no other request uses the holder's channel. The end of ctx does not
+// exclusively runs f while it holds the turn. The end of ctx does not
 // interrupt f, because an abandoned request closes the channel, which counts a crash for every mark.
 func (m *marker) exclusively(ctx context.Context, f func(context.Context) error) error {
 	select {
@@ -123,11 +131,6 @@ func (m *marker) exclusively(ctx context.Context, f func(context.Context) error)
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), markTimeout)
 	defer cancel()
 	return f(ctx)
-}
-
-// flush waits until the server has read the frames of both channels. A crash can discard unread ones.
-func (m *marker) flush(ctx context.Context) error {
-	return m.holder.ch.do(ctx, func(ch *amqp.Channel) error { return ch.Qos(0, 0, false) })
 }
 
 // store implements [settle.Traits.StoreCrashes].
@@ -170,7 +173,7 @@ func (m *marker) replace(ctx context.Context, d *delivery, n int) error {
 	}
 	m.holder.outstanding.handOut(mark)
 	d.mark.Store(mark)
-	if err := m.flush(ctx); err != nil {
+	if err := old.owner.ch.flush(ctx); err != nil {
 		return writeError(err)
 	}
 	return nil
@@ -253,7 +256,7 @@ func (m *marker) release(ctx context.Context, match func(*delivery) bool) error 
 		m.session.notify(settle.Notice{Kind: settle.NoticeWeakened, ID: left[0].ID, Err: fmt.Errorf(
 			"rabbit: interrupted messages wait in queue %q, because the consumed queue is full or publishing is blocked", m.queue)})
 	}
-	return m.flush(ctx)
+	return m.holder.ch.flush(ctx)
 }
 
 // sweepLoop sweeps until the session ends. It ends the session if the holder's channel fails.
@@ -296,7 +299,7 @@ func (m *marker) settleMark(ctx context.Context, mark *delivery, v settle.Verdic
 	one := []settle.Settlement{{Delivery: &mark.Delivery, Verdict: v}}
 	m.holder.settleOwn(ctx, one)
 	if one[0].Err == nil && mark.Crashes >= crash.Suspect {
-		_ = m.exclusively(ctx, m.flush) // the frame is written, so the verdict cannot be repeated
+		_ = m.exclusively(ctx, m.holder.ch.flush) // the frame is written, so the verdict cannot be repeated
 	}
 	return one[0].Err
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -32,7 +33,9 @@ type crashFixture struct {
 func newCrashFixture(t *testing.T, server services.Service, quorum bool) *crashFixture {
 	url := services.URL(t, server)
 	f := &crashFixture{t: t, profile: profile{quorum: quorum}, url: url, queue: newName(), broker: newBroker(t, url), ch: rawChannel(t, url)}
-	remove(t, url, f.queue, f.queue+".dead", f.queue+crashSuffix)
+	for _, suffix := range []string{"", ".dead", crashSuffix} {
+		removeByName(t, url, f.queue+suffix)
+	}
 	return f
 }
 
@@ -147,6 +150,11 @@ func TestMaxCrashes_VerdictsApplyToTheMark(t *testing.T) {
 		c = f.restart(c)
 		expect(0, 1, 0)
 
+		mark := c.marker.markOf(marked())
+		require.True(t, mark.owner.outstanding.claim(mark))
+		require.NoError(t, mark.native.Nack(false, true)) // as when its copy is rejected
+		expect(3, 1, 0)
+
 		marked()
 		require.NoError(t, c.Close(within(t)))
 		c = f.open()
@@ -214,6 +222,40 @@ func TestMaxCrashes_UnsupportedQueues(t *testing.T) {
 	}
 }
 
+func TestMaxCrashes_WarnsOfADeliveryLimitOnItsQueue(t *testing.T) {
+	t.Parallel()
+	for _, limited := range []bool{false, true} {
+		f := newCrashFixture(t, services.Rabbit, false)
+		f.declareAsBefore(3)
+		args := quorumArgs()
+		if !limited {
+			args[limitArgument] = int64(-1)
+		}
+		_, err := f.ch.QueueDeclare(f.queue+crashSuffix, true, false, false, false, args)
+		require.NoError(t, err)
+		s := serve(t, &ClassicQueue{Broker: f.broker, Queue: f.queue}, crashOptions(f.queue), acks)
+		s.opened(1)
+		assert.Equal(t, limited, strings.Contains(s.log.String(), "interrupted messages may be lost"))
+	}
+}
+
+func TestMaxCrashes_MarkSurvivesServerKill(t *testing.T) {
+	services.TestAll(t)
+	f := newCrashFixture(t, services.RabbitFault, true)
+	c := f.open()
+	require.NoError(t, c.Traits().StoreCrashes(within(t), f.suspect(c), 3))
+	services.Kill(t, services.RabbitFault)
+	services.Start(t, services.RabbitFault)
+	var seen callLog
+	serve(t, f.source(f.broker, f.queue), crashOptions(f.queue), func(_ context.Context, d *settle.Delivery) settle.Outcome {
+		seen.next(d)
+		return settle.Ack()
+	})
+	eventually(t, func() bool { // the kill may also have lost the ack of the original
+		return slices.ContainsFunc(seen.deliveries(), func(d *settle.Delivery) bool { return d.Crashes == 3 })
+	}, "the mark is delivered")
+}
+
 func TestMaxCrashes_RecreatesItsQueue(t *testing.T) {
 	t.Parallel()
 	f := newCrashFixture(t, services.Rabbit, true)
@@ -239,7 +281,7 @@ func consumeUntilKilled() error {
 	}
 	rt := &settle.Runtime{}
 	rt.Handle(profile{quorum: args[2] == "true"}.source(b, args[1]), func(_ context.Context, d *settle.Delivery) settle.Outcome {
-		fmt.Printf("<%s>", d.ID)
+		fmt.Printf("<%s> has %d crashes\n", d.ID, d.Crashes)
 		if d.ID == "killer" {
 			os.Exit(3)
 		}
@@ -263,7 +305,7 @@ func TestMaxCrashes_DeadLettersOnlyTheKiller(t *testing.T) {
 		defer supervisor.Wait()
 		defer cancel()
 		supervisor.Go(func() {
-			for range bound + 1 {
+			for ctx.Err() == nil {
 				cmd := exec.CommandContext(ctx, os.Args[0])
 				cmd.Env = append(os.Environ(), fmt.Sprintf("%s=%s %s %v", envCrashQueue, f.url, f.queue, f.quorum))
 				cmd.Stdout = handled
@@ -277,7 +319,7 @@ func TestMaxCrashes_DeadLettersOnlyTheKiller(t *testing.T) {
 		for i := range healthy {
 			eventually(t, func() bool { return strings.Contains(handled.String(), fmt.Sprintf("<%d>", i)) }, "every healthy message is handled")
 		}
-		assert.LessOrEqual(t, strings.Count(handled.String(), "<killer>"), bound)
+		assert.LessOrEqual(t, strings.Count(handled.String(), "<killer>"), bound, handled.String())
 		assert.Zero(t, ready(t, f.ch, f.queue+".dead"))
 	})
 }

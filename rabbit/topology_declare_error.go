@@ -87,6 +87,7 @@ func inequivalent(err error) (arg, how string, ok bool) {
 
 const (
 	limitArgument        = "x-delivery-limit"
+	timeoutArgument      = "x-consumer-timeout"
 	defaultDeliveryLimit = 20 // of a quorum queue that was declared without one, from 4.0 on
 )
 
