@@ -159,6 +159,9 @@ func TestMaxCrashes_NextSuspectAfterAHandler(t *testing.T) {
 		want      []string
 	}{
 		"waits for the ack":           {Ack(), errTest, nil},
+		"starts after a lost session": {Ack(), ErrSessionLost, []string{"b=4", "b"}},
+		"starts after a lost lease":   {Ack(), ErrLeaseLost, []string{"b=4", "b"}},
+		"starts after a cancellation": {Ack(), ErrCancelled, []string{"b=4", "b"}},
 		"does not wait while parked":  {Ack(), &RefusedError{}, []string{"b=4", "b"}},
 		"starts during a retry delay": {RetryAfter(time.Minute, nil), nil, []string{"a=0", "b=4", "b"}},
 	} {

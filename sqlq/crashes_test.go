@@ -84,15 +84,76 @@ func TestMaxCrashes_CountAfterEachEnding(t *testing.T) {
 	}
 }
 
+// An event that only changes the group leaves its lease behind, which looks like one crash.
+func TestMaxCrashes_EventResetsTheCount(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, db *engine.Database) {
+		sqltest.Publish(t, sqltest.Create(t, db, sqlq.Standard("jobs", "stage0")), "healthy")
+		for stage := range 3 {
+			table := sqlq.Standard("jobs", fmt.Sprint("stage", stage))
+			table.Events = map[string][]string{"next": {fmt.Sprintf("UPDATE jobs SET queue = 'stage%d' WHERE id = :id", stage+1)}}
+			c := sqltest.Open(t, engine.NewQueue(db, table), countingCrashes)
+			d := startWithCrashes(t, c, min(stage, 1))
+			settleAll(t, c, settle.Verdict{Action: settle.ActionEvent, Event: &settle.NamedEvent{Name: "next"}}, d)
+			sqltest.Exec(t, db, expireLeases)
+		}
+	})
+}
+
+// startWithCrashes receives one row, checks its count, and raises the count as the runtime does.
+func startWithCrashes(t *testing.T, c settle.Consumer, want int) *settle.Delivery {
+	t.Helper()
+	d := sqltest.Receive(t, c, 1)[0]
+	require.Equal(t, want, d.Crashes)
+	if want > 0 {
+		require.NoError(t, c.Traits().StoreCrashes(t.Context(), d, want+1))
+	}
+	return d
+}
+
+func TestMaxCrashes_CustomCauseColumn(t *testing.T) {
+	t.Parallel()
+	mysqlColumns := []string{
+		"MODIFY cause CHAR(100) CHARACTER SET latin1 NOT NULL DEFAULT ''",
+		"MODIFY cause TINYTEXT COLLATE utf8mb4_unicode_ci",
+	}
+	for kind, changes := range map[string][]string{
+		sqltest.Postgres: {`ALTER cause TYPE varchar(100) COLLATE "C", ALTER cause SET DEFAULT '', ALTER cause SET NOT NULL`},
+		sqltest.MySQL:    mysqlColumns,
+		sqltest.MariaDB:  mysqlColumns,
+	} {
+		for i, change := range changes {
+			t.Run(fmt.Sprint(kind, "/", i), func(t *testing.T) {
+				t.Parallel()
+				db := open(t, kind)
+				q := sqltest.Create(t, db, fifoTable("main"))
+				sqltest.Exec(t, db, "ALTER TABLE jobs "+change)
+				publishKeyed(t, q, "key", "", "body")
+				for crashes := range 4 {
+					c := sqltest.Open(t, q, countingCrashes)
+					settleAll(t, c, settle.Verdict{Action: settle.ActionSnooze, Deferred: true, Delay: time.Millisecond}, startWithCrashes(t, c, crashes))
+					startWithCrashes(t, c, crashes)
+					sqltest.Exec(t, db, expireLeases)
+					require.NoError(t, c.Close(t.Context()))
+				}
+			})
+		}
+	}
+}
+
+func TestMaxCrashes_RejectsWideCharacterSet(t *testing.T) {
+	t.Parallel()
+	db := open(t, sqltest.MySQL)
+	q := sqltest.Create(t, db, fifoTable("main"))
+	sqltest.Exec(t, db, "ALTER TABLE jobs MODIFY cause TEXT CHARACTER SET utf16")
+	assert.Contains(t, sqltest.OpenError(t, q, countingCrashes).Fix, "utf8mb4")
+}
+
 func TestMaxCrashes_RecordShowsEachCrash(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
 		q := sqltest.Create(t, db, sqlq.Jobs("jobs", "main"))
 		sqltest.Publish(t, q, "poison")
 		for crashes := range 4 {
-			c := sqltest.Open(t, q, countingCrashes)
-			if d := sqltest.Receive(t, c, 1)[0]; crashes > 0 {
-				require.NoError(t, c.Traits().StoreCrashes(t.Context(), d, d.Crashes+1))
-			}
+			startWithCrashes(t, sqltest.Open(t, q, countingCrashes), crashes)
 			sqltest.Exec(t, db, expireLeases)
 		}
 		sqltest.Serve(t, func(rt *settle.Runtime) {

@@ -146,6 +146,24 @@ func TestOpen_ReportsMissingPrivileges(t *testing.T) {
 	assert.ErrorContains(t, q.CreateTable(t.Context()), "grant")
 }
 
+func TestOpen_MaxCrashesNeedsToReadCause(t *testing.T) {
+	t.Parallel()
+	h := newHome(t, services.Postgres)
+	db := h.open(t, Options{})
+	table := sqlq.Standard("jobs", "main")
+	sqltest.Create(t, &db.db, table)
+	q := openURL(t, h.role(t, db, ""), Options{}).Queue(table)
+	others := sqltest.One[string](t, &db.db, "SELECT string_agg(quote_ident(attname), ', ') FROM pg_attribute WHERE attrelid = 'jobs'::regclass AND attnum > 0 AND attname <> 'cause'")
+	sqltest.Exec(t, &db.db, "REVOKE SELECT ON jobs FROM "+h.schema+"; GRANT SELECT ("+others+") ON jobs TO "+h.schema)
+	r := settle.Registration{MaxAttempts: 3, DeadLetter: "dead"}
+	sqltest.Open(t, q, r)
+
+	r.MaxCrashes = 1
+	assert.ErrorContains(t, sqltest.OpenError(t, q, r), `SELECT on column "cause"`)
+	sqltest.Exec(t, &db.db, "GRANT SELECT (cause) ON jobs TO "+h.schema)
+	sqltest.Open(t, q, r)
+}
+
 // Publish fails too, but not permanently.
 func TestOpen_RejectsReadOnlySetting(t *testing.T) {
 	t.Parallel()

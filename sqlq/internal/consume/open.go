@@ -158,6 +158,11 @@ func (q *Queue) check(ctx context.Context, l *schema.Layout, r settle.Registrati
 	if weak, err = q.DB.Dialect.Check(ctx, q.DB.DB, l, q.Name); err != nil {
 		return nil, nil, err
 	}
+	if r.MaxCrashes > 0 {
+		if err := q.checkCauseReadable(ctx, l); err != nil {
+			return nil, nil, err
+		}
+	}
 	if name := schema.UnmappedColumn(l); name != "" && !l.Has(schema.RoleGroup) {
 		weak = append(weak, fmt.Errorf("%s: required column %q has no role: if it holds a queue name, this consumer claims the rows of every queue; set Group and GroupValue", q.Name, name))
 	}

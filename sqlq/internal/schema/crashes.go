@@ -51,6 +51,11 @@ func CountCrashes(l *Layout, source string) error {
 		return ConfigError(source, "MaxCrashes", fmt.Sprintf("column %q cannot hold the crash count", l.Cause),
 			fmt.Sprintf("make it a text column of at least %d characters, or remove MaxCrashes", minNoteLength))
 	}
+	switch charset := l.Column(RoleCause).Charset; charset {
+	case "ucs2", "utf16", "utf16le", "utf32": // MySQL's Join builds marks from ASCII bytes
+		return ConfigError(source, "MaxCrashes", fmt.Sprintf("column %q cannot hold the crash count in the character set %s", l.Cause, charset),
+			"convert it to utf8mb4, or remove MaxCrashes")
+	}
 	l.countsCrashes = true
 	if c := l.d.Claim(l); !strings.Contains(c.Rows, ClaimedAttempt(l, "t.")) && !strings.Contains(c.Rows, ClaimedAttempt(l, "")) {
 		return ConfigError(source, "MaxCrashes", "this database's claims do not count crashes", "remove MaxCrashes")

@@ -105,6 +105,8 @@ func (b *builder) record() {
 		}
 		b.Progress = b.make("", l.update(Change{Set: []string{l.Q(RoleProgress) + " = " + l.In(RoleProgress, ":report")}}))
 		b.BeforeEvent = b.make("", l.updateByID(l.recordChange(EventAck, NamedParam).Set))
+	} else if l.countsCrashes { // the event may move the row to another queue
+		b.BeforeEvent = b.make("", l.updateByID(l.clearNote()))
 	}
 	if set := l.completion(EventAck); len(set) > 0 {
 		b.AfterEvent = b.make("", strings.Join([]string{l.updateByID(set), "AND", l.Q(RoleProcessedAt), "IS NOT NULL"}, " "))
