@@ -55,7 +55,7 @@ func (c *testCase) serve(with serviceConfig) *service {
 	}
 	s := &service{
 		c:       c,
-		runtime: &settle.Runtime{Logger: c.logger(), Observer: c.journal, DrainTimeout: with.drain},
+		runtime: &settle.Runtime{Logger: c.logger(), Observer: c.journal, DrainTimeout: with.drain, StartTimeout: max(c.fixture.Deadline, 30*time.Second)},
 		spy:     &spy{Source: source, c: c, journal: c.journal},
 		done:    make(chan struct{}),
 	}
