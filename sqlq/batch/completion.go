@@ -1,24 +1,19 @@
 package batch
 
 import (
-	"bytes"
 	"cmp"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/lifetime"
-	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file stores the completion jobs of a new batch, and enqueues them when it finishes.
+// This file defines the stored form of completion jobs.
 
 // The triggers of completion jobs, as they are stored.
 const (
@@ -38,9 +33,11 @@ type completion struct {
 	Delay    time.Duration `json:"delay,omitempty"`
 	Expires  time.Duration `json:"expires,omitempty"`
 	Priority int           `json:"priority,omitempty"`
-	// Prepared is the job after its creator's middleware, or nil if there was none. Older releases
-	// ignore it, and pass the other fields through their own middleware.
-	Prepared *completion `json:"prepared,omitempty"`
+
+	// The rest is set only if middleware has read the creator's context. Older releases ignore it.
+	Carried   []string    `json:"carried,omitempty"`   // the names of the headers that it has set
+	Rewritten bool        `json:"rewritten,omitempty"` // it has changed more than headers
+	Prepared  *completion `json:"prepared,omitempty"`  // the job after all of the creator's middleware
 }
 
 func (s *store) newCompletion(trigger string, m settle.Message) (completion, error) {
@@ -68,29 +65,6 @@ func (s *store) checkCompletion(m *settle.Message) error {
 		l.Misfit(schema.RolePayload, s.db.Dialect.Body(l.Column(schema.RolePayload), m.Body)))
 }
 
-// prepareCompletions passes the completion jobs through the middleware, which needs the context of
-// the batch's creator.
-func (s *store) prepareCompletions(ctx context.Context, d *definition) error {
-	if len(s.db.Middleware) == 0 {
-		return nil
-	}
-	return s.db.Through(ctx, s.jobs.Place(), d.messages, func(_ context.Context, msgs []settle.Message) error {
-		for i, m := range msgs {
-			c := &d.completions[i]
-			prepared, err := s.newCompletion(c.Trigger, m)
-			if err != nil {
-				return settle.Permanent(err)
-			}
-			c.Prepared = &prepared
-			// Give older releases the headers too, unless these may describe a changed message.
-			if bytes.Equal(m.Body, c.Body) && m.Type == d.messages[i].Type {
-				c.Headers = prepared.Headers
-			}
-		}
-		return nil
-	})
-}
-
 // completionsFor returns those of the stored completion jobs that apply to a final state.
 func completionsFor(stored string, state State) ([]completion, error) {
 	var all []completion
@@ -106,24 +80,18 @@ func completionsFor(stored string, state State) ([]completion, error) {
 	return slices.DeleteFunc(all, func(c completion) bool { return c.Trigger != onFinish && c.Trigger != trigger }), nil
 }
 
-// enqueueCompletions inserts completion jobs that carry the final status of their batch.
-func (s *store) enqueueCompletions(ctx context.Context, tx engine.Execer, jobs []completion, st *Status) error {
+// messagesOf returns completion jobs as messages that carry the final status of their batch.
+func messagesOf(jobs []completion, st *Status) ([]settle.Message, error) {
 	status, _ := json.Marshal(st)
 	msgs := make([]settle.Message, len(jobs))
 	for i, c := range jobs {
-		if c.Prepared != nil { // then all jobs of the batch are prepared
-			c = *c.Prepared
-			ctx = consume.WithoutMiddleware(ctx)
-		}
-		stored, err := schema.DecodeHeaders([]byte(cmp.Or(c.Headers, "{}")))
+		headers, err := schema.DecodeHeaders([]byte(cmp.Or(c.Headers, "{}")))
 		if err != nil {
-			return fmt.Errorf("reading its completion jobs: %w", err)
+			return nil, fmt.Errorf("reading its completion jobs: %w", err)
 		}
-		headers := settle.Headers{}
-		maps.Copy(headers, stored)
-		headers[header] = string(status)
 		msgs[i] = settle.Message{To: c.To, Key: c.Key, Headers: headers, Body: c.Body, Delay: c.Delay, Expires: c.Expires, Priority: c.Priority}
+		setHeader(&msgs[i], header, string(status))
 		schema.Unpack(&msgs[i])
 	}
-	return s.jobs.PublishIn(ctx, tx, msgs...)
+	return msgs, nil
 }

@@ -3,12 +3,14 @@ package batch
 import (
 	"context"
 	"errors"
+	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -41,7 +43,7 @@ func wrapBody(next settle.PublishFunc) settle.PublishFunc {
 	}
 }
 
-func TestCompletion_PassesTheMiddlewareOnceWithItsCreatorsContext(t *testing.T) {
+func TestCompletion_FinishesIfMiddlewareRequiresTheCreatorsContext(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, f *fixture) {
 		f.db.Middleware = []settle.PublishMiddleware{requireTenant, wrapBody}
 		ctx := context.WithValue(t.Context(), tenantKey{}, "eu")
@@ -63,7 +65,7 @@ func TestCompletion_PassesTheMiddlewareOnceWithItsCreatorsContext(t *testing.T) 
 		}
 
 		_, err = f.Create(t.Context(), OnFinish(done, "x"))
-		assert.ErrorIs(t, err, errNoTenant)
+		assert.NoError(t, err, "the context of the service may have a tenant")
 
 		b, err = f.Create(ctx)
 		require.NoError(t, err)
@@ -73,6 +75,55 @@ func TestCompletion_PassesTheMiddlewareOnceWithItsCreatorsContext(t *testing.T) 
 		require.NoError(t, err)
 		assert.Equal(t, `["x"]`, string(info.Message.Body))
 	})
+}
+
+// changing returns middleware that changes each message.
+func changing(change func(context.Context, *settle.Message)) settle.PublishMiddleware {
+	return func(next settle.PublishFunc) settle.PublishFunc {
+		return func(ctx context.Context, to settle.Place, msgs []settle.Message) error {
+			ctx, cancel := context.WithCancel(ctx)
+			defer cancel()
+			for i := range msgs {
+				change(ctx, &msgs[i])
+			}
+			return next(ctx, to, msgs)
+		}
+	}
+}
+
+// completeAsTenant finishes an empty batch of the tenant eu, and returns its completion job.
+func (f *fixture) completeAsTenant(middleware ...settle.PublishMiddleware) *settle.Delivery {
+	f.db.Middleware = middleware
+	b, err := f.Create(context.WithValue(f.t.Context(), tenantKey{}, "eu"), OnFinish(done, "x"))
+	require.NoError(f.t, err)
+	require.NoError(f.t, b.Close(f.t.Context()))
+	f.poll()
+	require.Len(f.t, f.completions(), 1)
+	return f.completions()[0]
+}
+
+func TestCompletion_SignatureCoversTheStatusAndTheTenant(t *testing.T) {
+	each(t, func(t *testing.T, f *fixture) {
+		tenant := changing(func(ctx context.Context, m *settle.Message) {
+			setHeader(m, "tenant", fmt.Sprint(ctx.Value(tenantKey{})))
+		})
+		sign := changing(func(_ context.Context, m *settle.Message) { setHeader(m, "signature", fmt.Sprint(m.Headers, m.Body)) })
+		d := f.completeAsTenant(tenant, wrapBody, sign)
+		assert.Equal(t, "eu", d.Headers["tenant"])
+		assert.Equal(t, `["x"]`, string(d.Body))
+		signature := d.Headers["signature"]
+		delete(d.Headers, "signature")
+		assert.Equal(t, fmt.Sprint(d.Headers, d.Body), signature)
+	}, sqltest.SQLite)
+}
+
+func TestCompletion_KeepsABodyThatDependsOnTheContext(t *testing.T) {
+	each(t, func(t *testing.T, f *fixture) {
+		encrypt := changing(func(ctx context.Context, m *settle.Message) {
+			m.Body = fmt.Appendf(nil, "%v:%s", ctx.Value(tenantKey{}), m.Body)
+		})
+		assert.Equal(t, `eu:"x"`, string(f.completeAsTenant(encrypt).Body))
+	}, sqltest.SQLite)
 }
 
 // Older releases neither write nor read the prepared job, and apply their middleware at the finish.

@@ -61,8 +61,8 @@ func Parent(parent *Batch) Option {
 // OnFinish enqueues a job when the batch finishes, in whichever state. The job's Delay and Expires
 // count from then. It cannot be unique. A batch can have any number of completion jobs.
 //
-// The database's [settle.PublishMiddleware] sees the job when the batch is created, with that call's
-// context. The job therefore carries its creator's trace and headers.
+// The job carries the headers, such as a trace, that the database's [settle.PublishMiddleware] derives
+// from the context of Create. Middleware therefore sees the job in Create as well as at the finish.
 func OnFinish[T any](t *job.Type[T], args T, options ...job.Option) Option {
 	return on(onFinish, t, args, options)
 }
@@ -155,7 +155,8 @@ func (s *store) define(ctx context.Context, options []Option) (*definition, erro
 			return nil, settle.Permanent(err)
 		}
 	}
-	return d, s.prepareCompletions(ctx, d)
+	s.captureContext(ctx, d)
+	return d, nil
 }
 
 func (s *store) create(ctx context.Context, tx engine.Execer, id string, d *definition) error {

@@ -1,0 +1,148 @@
+package batch
+
+import (
+	"context"
+	"reflect"
+	"slices"
+	"sync/atomic"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+)
+
+// This file gives completion jobs their creator's context. Middleware must see such a job at the
+// finish, because a signature can cover its status. A context cannot be stored until then, so Create
+// also runs the middleware, and stores the changes of each one that reads a value from the context.
+
+// watchedContext records whether a value was read from it.
+type watchedContext struct {
+	context.Context
+	read atomic.Bool
+}
+
+func (c *watchedContext) Value(key any) any {
+	value := c.Context.Value(key)
+	if _, internal := value.(context.Context); value != nil && !internal { // package context looks up its parents
+		c.read.Store(true)
+	}
+	return value
+}
+
+// through calls publish through the database's middleware, and calls afterEach with the messages that
+// each middleware passes on.
+func (s *store) through(ctx context.Context, msgs []settle.Message, afterEach func([]settle.Message), publish settle.PublishFunc) error {
+	if len(msgs) == 0 {
+		return nil
+	}
+	var chain []settle.PublishMiddleware
+	for _, middleware := range s.db.Middleware {
+		chain = append(chain, func(next settle.PublishFunc) settle.PublishFunc {
+			return middleware(func(ctx context.Context, to settle.Place, passed []settle.Message) error {
+				if len(passed) == len(msgs) { // otherwise the publish fails
+					afterEach(passed)
+				}
+				return next(ctx, to, passed)
+			})
+		})
+	}
+	return settle.PublishThrough(settle.WithServer(ctx, s.db.Server), chain, s.jobs.Place(), msgs, publish)
+}
+
+// captureContext adds to the completion jobs what the middleware derives from ctx. It stores nothing
+// if the middleware fails, which may succeed with the status and the service's context.
+func (s *store) captureContext(ctx context.Context, d *definition) {
+	watched := &watchedContext{Context: ctx}
+	before := cloneMessages(d.messages)
+	carrying := cloneMessages(d.messages)
+	carried := make([][]string, len(d.messages))
+	var dependent, rewritten bool
+	compare := func(after []settle.Message) {
+		if watched.read.Swap(false) {
+			dependent = true
+			for i, m := range after {
+				for name, value := range m.Headers {
+					if !reflect.DeepEqual(value, before[i].Headers[name]) {
+						setHeader(&carrying[i], name, value)
+						carried[i] = append(carried[i], name)
+					}
+				}
+				m.Headers = before[i].Headers
+				rewritten = rewritten || !reflect.DeepEqual(m, before[i])
+			}
+		}
+		before = cloneMessages(after)
+	}
+	_ = s.through(watched, cloneMessages(d.messages), compare, func(_ context.Context, _ settle.Place, msgs []settle.Message) error {
+		if !dependent {
+			return nil
+		}
+		captured := slices.Clone(d.completions)
+		for i, m := range msgs {
+			c := &captured[i]
+			prepared, err := s.newCompletion(c.Trigger, m)
+			if err == nil && !rewritten {
+				*c, err = s.newCompletion(c.Trigger, carrying[i])
+			}
+			if err != nil {
+				return settle.Permanent(err)
+			}
+			c.Carried = carried[i]
+			c.Prepared = &prepared
+			c.Rewritten = rewritten
+		}
+		d.completions = captured
+		return nil
+	})
+}
+
+// enqueueCompletions inserts the completion jobs of a finished batch. It uses the prepared jobs if
+// the middleware cannot repeat its work without the creator's context.
+func (s *store) enqueueCompletions(ctx context.Context, tx engine.Execer, jobs []completion, st *Status) error {
+	msgs, err := messagesOf(jobs, st)
+	if err != nil || len(jobs) == 0 {
+		return err
+	}
+	if jobs[0].Prepared == nil { // all jobs of a batch agree in Prepared and Rewritten
+		return s.jobs.PublishIn(ctx, tx, msgs...)
+	}
+	restore := func(passed []settle.Message) {
+		for i, c := range jobs {
+			for _, name := range c.Carried {
+				setHeader(&passed[i], name, msgs[i].Headers[name])
+			}
+		}
+	}
+	if !jobs[0].Rewritten {
+		accepted := false
+		err := s.through(ctx, cloneMessages(msgs), restore, func(ctx context.Context, _ settle.Place, passed []settle.Message) error {
+			accepted = true
+			return s.jobs.PublishIn(consume.WithoutMiddleware(ctx), tx, passed...)
+		})
+		if accepted || err == nil {
+			return err
+		}
+	}
+	prepared := make([]completion, len(jobs))
+	for i, c := range jobs {
+		prepared[i] = *c.Prepared
+	}
+	return s.enqueueCompletions(consume.WithoutMiddleware(ctx), tx, prepared, st)
+}
+
+func cloneMessages(msgs []settle.Message) []settle.Message {
+	msgs = slices.Clone(msgs)
+	for i := range msgs {
+		msgs[i].Headers = msgs[i].Headers.Clone()
+	}
+	return msgs
+}
+
+// setHeader replaces the headers of m with a changed copy, because a middleware may share them.
+func setHeader(m *settle.Message, name string, value any) {
+	m.Headers = m.Headers.Clone()
+	if m.Headers == nil {
+		m.Headers = settle.Headers{}
+	}
+	m.Headers[name] = value
+}
