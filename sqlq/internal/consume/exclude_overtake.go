@@ -32,15 +32,20 @@ func (g *segment) overtake(ctx context.Context, f *search) error {
 	return g.readExcept(ctx, f, f.set.with(large))
 }
 
-// survey moves the frontier to the end of the segment. It marks and counts each row, and claims none.
+// survey moves the frontier toward the end of the segment. It marks and counts each row, and claims
+// none. Claims wait meanwhile, so a long survey continues in later searches.
 func (g *segment) survey(ctx context.Context, f *search) error {
 	all := *f.set
 	all.everyRow = true
-	for len(g.marks) < maxSurveyed {
+	began := time.Now()
+	for len(g.marks) < maxSurveyed && time.Since(began) < excludingPoll {
 		end, err := g.read(ctx, f, &all, &g.frontier, sweepPage)
-		if end || err != nil {
-			g.endAt = time.Now()
+		if err != nil {
 			return err
+		}
+		if end {
+			g.reachedEnd()
+			break
 		}
 	}
 	return nil

@@ -237,9 +237,14 @@ func (g *segment) advance(set *exclusions, to bound, end bool) {
 		}
 	}
 	if end {
-		g.endAt = time.Now()
+		g.reachedEnd()
 	}
-	if end && g.freshAt.IsZero() {
+}
+
+// reachedEnd records that no row follows the frontier.
+func (g *segment) reachedEnd() {
+	g.endAt = time.Now()
+	if g.freshAt.IsZero() {
 		g.trail = g.frontier
 		g.fresh = g.frontier
 		g.freshAt = time.Now()
