@@ -1,6 +1,7 @@
 package job
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -15,7 +16,7 @@ import (
 
 var (
 	// ErrDuplicateStep reports that one run of a handler used a step's name twice, other than in
-	// different iterations of loops.
+	// different iterations of loops. Loops on different goroutines cannot share a name either.
 	ErrDuplicateStep = errors.New("the name was already used in this run of the handler")
 
 	// ErrStepChanged reports that a stored step does not fit the code: its value does not decode, or
@@ -39,7 +40,7 @@ var (
 // return it as part of the result.
 //
 // [ErrDuplicateStep], [ErrStepChanged], [ErrTooLarge], an invalid name and a type that JSON cannot
-// restore are marked with [settle.Permanent]. Without a record the error is [ErrNoRecord], and
+// encode are marked with [settle.Permanent]. Without a record the error is [ErrNoRecord], and
 // after a lost lease it matches [settle.ErrLeaseLost]. Step waits for an unavailable database while
 // the lease lasts. Once a write has failed, every later step of that run fails too.
 func Step[R any](ctx context.Context, name string, fn func(ctx context.Context) (R, error)) (R, error) {
@@ -56,8 +57,9 @@ func Step[R any](ctx context.Context, name string, fn func(ctx context.Context) 
 // fn is not called again.
 //
 // Each iteration costs one write, and has its own [IdempotencyKey] and its own names for nested steps.
-// A cursor that loses data in JSON, such as an unexported field, is a permanent error. Loop stops
-// when ctx ends. In other respects it is like [Step].
+// A cursor without exported fields is a permanent error. If JSON loses only a part of a cursor, Loop
+// logs a warning, and that part is zero after an interruption. Loop stops when ctx ends. In other
+// respects it is like [Step].
 func Loop[C any](ctx context.Context, name string, start C, fn func(ctx context.Context, cursor C) (next C, more bool, err error)) (C, error) {
 	return iterate(ctx, name, steplog.Loop, start, runThenStore, func(ctx context.Context, _ any, cursor C) (C, bool, error) {
 		return fn(ctx, cursor)
@@ -105,12 +107,15 @@ func iterate[V any](ctx context.Context, name, kind string, value V, run stepRun
 	finished := false
 	defer func() { c.end(finished) }() // also after a panic
 	if c.entry.At.IsZero() || c.entry.More {
-		if err := checkType(reflect.TypeFor[V]()); err != nil {
+		if err := checkType(reflect.TypeFor[V](), kind == steplog.Loop); err != nil {
 			return value, stepError(name, err)
 		}
 	}
+	var whole *V // the last cursor, if its stored form lacks a part
 	for {
-		if !c.entry.At.IsZero() {
+		if whole != nil {
+			value = *whole
+		} else if !c.entry.At.IsZero() {
 			if value, err = decode[V](c.entry.Value); err != nil {
 				return value, stepError(name, settle.Permanent(fmt.Errorf("%w: %w; restore the type, or rename the step to run it again", ErrStepChanged, err)))
 			}
@@ -119,25 +124,24 @@ func iterate[V any](ctx context.Context, name, kind string, value V, run stepRun
 				return value, nil
 			}
 		}
-		if err := iterateOnce(ctx, c, value, run, fn); err != nil {
+		if whole, err = iterateOnce(ctx, c, value, run, fn); err != nil {
 			return value, stepError(name, err)
 		}
 	}
 }
 
-// iterateOnce runs and stores one iteration.
-func iterateOnce[V any](ctx context.Context, c *stepCall, cursor V, run stepRunner, fn stepFunc[V]) (err error) {
+// iterateOnce runs and stores one iteration. It returns the next cursor if JSON loses a part of it,
+// because a loop that continued without that part could repeat one iteration indefinitely.
+func iterateOnce[V any](ctx context.Context, c *stepCall, cursor V, run stepRunner, fn stepFunc[V]) (whole *V, err error) {
 	encoded := c.entry.Value
 	if c.entry.Kind == steplog.Loop && encoded == nil {
-		if encoded, err = encodeValue(c, cursor, true); err != nil {
-			return err
-		}
+		encoded, _, _ = encodeValue(cursor) // the start is never stored, so it may be a value like +Inf
 	}
 	if err := c.storeOwner(ctx); err != nil {
-		return err
+		return nil, err
 	}
 	if err := c.proceed(ctx); err != nil {
-		return err
+		return nil, err
 	}
 	repeated := false
 	stored, err := run(ctx, c.stepper, func(ctx context.Context, tx any) (entry steplog.Entry, err error) {
@@ -148,6 +152,7 @@ func iterateOnce[V any](ctx context.Context, c *stepCall, cursor V, run stepRunn
 			}
 		}
 		repeated = true
+		whole = nil
 		var next V
 		err = c.run(ctx, tx != nil, func(ctx context.Context) (err error) {
 			next, entry.More, err = fn(ctx, tx, cursor)
@@ -160,13 +165,24 @@ func iterateOnce[V any](ctx context.Context, c *stepCall, cursor V, run stepRunn
 		if entry.Kind == steplog.Loop {
 			entry.Iterations++
 		}
-		entry.Value, err = encodeValue(c, next, entry.More)
-		return entry, err
+		var lost string
+		entry.Value, lost, err = encodeValue(next)
+		if lost == "" {
+			return entry, err
+		}
+		if entry.More {
+			if entry.Iterations == 1 && bytes.Equal(entry.Value, encoded) && !reflect.DeepEqual(next, cursor) {
+				return entry, settle.Permanent(fmt.Errorf("the stored cursor would not advance, because JSON does not restore %s; %s", lost, lostDataHint))
+			}
+			whole = &next
+		}
+		c.warnOfLoss(lost)
+		return entry, nil
 	})
 	if err == nil {
 		c.advance(stored)
 	}
-	return err
+	return whole, err
 }
 
 func stepError(name string, err error) error { return fmt.Errorf("job: step %.255q: %w", name, err) }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 
 	"github.com/settlemq/settle"
 )
@@ -14,18 +15,22 @@ import (
 
 const lostDataHint = "use exported fields of concrete types, implement json.Marshaler and json.Unmarshaler, or tag an unneeded field `json:\"-\"`"
 
-// checkType rejects a type of which JSON can restore no useful value.
-func checkType(t reflect.Type) error {
-	if reason := unrestorable(t, true, nil); reason != "" {
+// checkType rejects a type that JSON cannot encode. If the value is needed, as a cursor is, it also
+// rejects a type of which JSON restores nothing. A handler may ignore the result of a step.
+func checkType(t reflect.Type, needed bool) error {
+	if reason := unrestorable(t, needed, nil); reason != "" {
 		return settle.Permanent(fmt.Errorf("cannot encode %v as JSON and restore it: %s; %s", t, reason, lostDataHint))
 	}
 	return nil
 }
 
-// unrestorable returns the reason for [checkType], or "". whole is false for one of several fields,
-// which does no harm if it stays empty. outer lists the types that contain t.
+// unrestorable returns the reason for [checkType], or "". whole is false for a value that may stay
+// empty, such as one of several fields. outer lists the types that contain t.
 func unrestorable(t reflect.Type, whole bool, outer []reflect.Type) string {
 	if decodesItself(t) || slices.Contains(outer, t) {
+		return ""
+	}
+	if !whole && t.Implements(reflect.TypeFor[json.Marshaler]()) {
 		return ""
 	}
 	outer = append(outer, t)
@@ -51,7 +56,7 @@ func unrestorable(t reflect.Type, whole bool, outer []reflect.Type) string {
 			return fmt.Sprintf("%v has no exported field that JSON stores", t)
 		}
 		for f := range t.Fields() {
-			if !isEncoded(f) {
+			if !isEncoded(f) || strings.Contains(f.Tag.Get("json"), ",omitzero") {
 				continue
 			}
 			if reason := unrestorable(f.Type, whole && t.NumField() == 1 && f.Type.Kind() != reflect.Interface, outer); reason != "" {
@@ -74,32 +79,31 @@ func isProtobuf(t reflect.Type) bool {
 	return reflect.PointerTo(t).Implements(reflect.TypeFor[interface{ ProtoMessage() }]())
 }
 
-// encodeValue returns the JSON of a result or cursor. Losing a part of it is an error if a loop
-// continues with the value, because the loop could repeat an iteration indefinitely. Otherwise the
-// handler may not need that part, and the loss is logged.
-func encodeValue[V any](c *stepCall, value V, continues bool) ([]byte, error) {
-	encoded, err := json.Marshal(value)
+// encodeValue returns the JSON of a result or cursor, and names a part that JSON loses, if any.
+func encodeValue[V any](value V) (encoded []byte, lost string, err error) {
+	encoded, err = json.Marshal(value)
 	if err != nil {
-		return nil, settle.Permanent(fmt.Errorf("cannot encode %T as JSON: %w", value, err))
+		return nil, "", settle.Permanent(fmt.Errorf("cannot encode %T as JSON: %w", value, err))
 	}
 	restored, err := decode[V](encoded)
 	if err != nil {
 		// Methods with a pointer receiver, such as those of big.Int, apply only through a pointer. If
 		// that does not decode either, it is still stored, so that a corrected type finds the step.
-		return json.Marshal(&value)
+		encoded, err = json.Marshal(&value)
+		return encoded, "", err
 	}
-	path, lost := lostPart(reflect.ValueOf(value), reflect.ValueOf(restored))
-	if !lost {
-		return encoded, nil
+	if path, found := lostPart(reflect.ValueOf(value), reflect.ValueOf(restored)); found {
+		lost = fmt.Sprintf("%T%s", value, path)
 	}
-	part := fmt.Sprintf("%T%s", value, path)
-	if continues {
-		return nil, settle.Permanent(fmt.Errorf("JSON does not restore %s of the cursor; %s", part, lostDataHint))
+	return encoded, lost, nil
+}
+
+// warnOfLoss logs a lost part once per router. It is no error, because the handler may not need it.
+func (c *stepCall) warnOfLoss(part string) {
+	x := c.stepper.execution
+	if _, warned := x.router.warnedOfLoss.LoadOrStore(part, nil); !warned {
+		x.delivery.Logger().Warn("step result or cursor loses data in JSON", "step", c.name, "lost", part, "hint", lostDataHint)
 	}
-	if _, warned := c.stepper.execution.router.warnedOfLoss.LoadOrStore(part, nil); !warned {
-		c.stepper.execution.delivery.Logger().Warn("step result loses data in JSON", "step", c.name, "lost", part, "hint", lostDataHint)
-	}
-	return encoded, nil
 }
 
 // lostPart returns the path of a part of before that its decoded copy, after, lacks.
@@ -110,7 +114,7 @@ func lostPart(before, after reflect.Value) (path string, lost bool) {
 	case !after.IsValid():
 		return "", true
 	case before.Type() != after.Type(): // in an interface, a struct becomes a map and a number a float64
-		if checkType(before.Type()) != nil {
+		if checkType(before.Type(), true) != nil {
 			return "", true
 		}
 		integer := before.CanInt() || before.CanUint()

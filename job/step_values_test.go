@@ -51,10 +51,6 @@ func checkCursor[C any](t *testing.T, next C, wantCalls int, text string) {
 func TestLoop_RejectsACursorThatJSONCannotRestore(t *testing.T) {
 	type hidden struct{ lastID int }
 	type mixed struct{ Count, lastID int }
-	type promoted struct {
-		time.Time
-		ID int
-	}
 	checkCursor(t, hidden{1}, 0, "no exported field")
 	checkCursor(t, map[string][]*hidden{}, 0, "no exported field")
 	checkCursor(t, struct{ At hidden }{}, 0, "no exported field")
@@ -62,12 +58,44 @@ func TestLoop_RejectsACursorThatJSONCannotRestore(t *testing.T) {
 	checkCursor(t, map[bool]int{}, 0, "map key")
 	checkCursor[error](t, nil, 0, "is an interface")
 
-	checkCursor(t, mixed{1, 1}, 1, "mixed.lastID")
-	checkCursor(t, map[int][]*mixed{1: {{1, 1}}}, 1, "[][].lastID")
-	checkCursor(t, promoted{time.Now(), 1}, 1, "promoted.ID")
-	checkCursor(t, "\xff", 1, "does not restore string")
-	checkCursor[any](t, int64(1<<60+1), 1, "does not restore int64")
-	checkCursor[any](t, hidden{1}, 1, "hidden")
+	checkCursor(t, mixed{0, 1}, 1, "mixed.lastID")
+}
+
+func TestLoop_WarnsOfACursorThatLosesData(t *testing.T) {
+	type mixed struct{ Count, lastID int }
+	type promoted struct {
+		time.Time
+		ID int
+	}
+	logged := captureLog(t)
+	checkCursor(t, map[int][]*mixed{1: {{1, 1}}}, 2, "")
+	checkCursor(t, promoted{time.Now(), 1}, 2, "")
+	checkCursor(t, "\xff", 2, "")
+	checkCursor[any](t, int64(1<<60+1), 2, "")
+	for _, part := range []string{"[][].lastID", "promoted.ID", "lost=string", "lost=int64"} {
+		assert.Contains(t, logged.String(), part)
+	}
+
+	var seen []int
+	r := runnerOf(t, func(ctx context.Context) error {
+		return errOf(job.Loop(ctx, "pages", mixed{lastID: 10}, func(_ context.Context, c mixed) (mixed, bool, error) {
+			seen = append(seen, c.lastID)
+			return mixed{c.Count + 1, c.lastID + 10}, c.Count < 4, nil
+		}))
+	})
+	assert.Equal(t, settle.Ack(), r.Run())
+	assert.Equal(t, []int{10, 20, 30, 40, 50}, seen, "an uninterrupted loop keeps the whole cursor")
+}
+
+// A function may end with "return tx.Exec(...)", whose result the handler ignores.
+func TestStep_AcceptsAResultWithoutExportedFields(t *testing.T) {
+	type commandTag struct{ text string }
+	logged := captureLog(t)
+	r := runnerOf(t, func(ctx context.Context) error {
+		return errOf(job.Step(ctx, "book", constant(commandTag{"UPDATE 1"})))
+	})
+	assert.Equal(t, settle.Ack(), r.Run())
+	assert.Contains(t, logged.String(), "commandTag.text")
 }
 
 func TestLoop_AcceptsACursorThatJSONRestores(t *testing.T) {
@@ -84,14 +112,17 @@ func TestLoop_AcceptsACursorThatJSONRestores(t *testing.T) {
 		Empty  []int `json:",omitempty"`
 		Cache  *int  `json:"-"`
 		Err    error
+		Hook   func() `json:",omitzero"`
 		Parent *cursor
 	}
+	logged := captureLog(t)
 	checkCursor(t, cursor{
 		Page: Page{1, 0}, inner: inner{[]byte{0xff}}, Since: time.Now(), Host: netip.IPv6Loopback(), Name: sql.NullString{Valid: true},
 		Raw: []byte("[ 1 ]"), Extra: map[string]any{"n": 1, "page": Page{}, "none": nil}, Empty: []int{}, Cache: new(1), Parent: &cursor{},
 	}, 2, "")
 	checkCursor(t, struct{}{}, 2, "")
 	checkCursor(t, *big.NewInt(7), 2, "")
+	assert.NotContains(t, logged.String(), "loses data")
 }
 
 func TestStep_WarnsOfALostFieldOnce(t *testing.T) {
