@@ -57,12 +57,20 @@ func recorded(ctx context.Context, router *Router, d *settle.Delivery, handle se
 }
 
 // outcome returns a snooze if the handler has reached a [Sleep] that is not over, and o otherwise.
-// The handler may have wrapped, replaced or dropped Sleep's error on the way out.
+// The handler may have wrapped, replaced or dropped Sleep's error on the way out. For the same reason
+// it returns a dead letter after errNameRace, which the next run would not detect.
 func (x *execution) outcome(o settle.Outcome) settle.Outcome {
-	if s := x.steps.Load(); s != nil {
-		if wake := s.wakeTime(); !wake.IsZero() {
-			return settle.Snooze(time.Until(wake))
-		}
+	s := x.steps.Load()
+	if s == nil {
+		return o
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case errors.Is(s.stopped, errNameRace):
+		return settle.DeadLetter(s.stopped)
+	case !s.sleeps.wake.IsZero():
+		return settle.Snooze(time.Until(s.sleeps.wake))
 	}
 	return o
 }

@@ -122,9 +122,3 @@ func (s *stepper) otherSteps(concurrent bool) (busy, expected bool) {
 	}
 	return false, (concurrent || s.sleeps.concurrent) && time.Since(s.sleeps.lastActive) < sleepQuiet
 }
-
-func (s *stepper) wakeTime() time.Time {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.sleeps.wake
-}

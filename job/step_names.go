@@ -16,6 +16,11 @@ import (
 // The handler is one scope, and so is each iteration of a loop. The first scope that uses a name owns
 // it, and stores it unchanged. Other scopes add a prefix, as in "mails[2]/send". Earlier releases have
 // no scopes and require unique names, so they agree with this one on every handler that they can run.
+//
+// The owner must be the same if the job starts again after a restore, or two steps would swap their
+// keys. Goroutines therefore must not race for a name.
+
+var errNameRace = settle.Permanent(fmt.Errorf("%w, by another goroutine; give the steps of each goroutine their own names, for example with the loop's name", ErrDuplicateStep))
 
 const handlerScope = "/"
 
@@ -27,6 +32,7 @@ func iterationScope(loop string, iteration int) string {
 type stepNames struct {
 	owners map[string]string // the scope of each name
 	used   map[string]nameUse
+	taken  map[string]*stepCall // the calls that became the owner of their name in this execution
 }
 
 // nameUse is the use of a name in this execution.
@@ -36,7 +42,7 @@ type nameUse struct {
 }
 
 func newStepNames(log steplog.Log) stepNames {
-	n := stepNames{owners: map[string]string{}, used: map[string]nameUse{}}
+	n := stepNames{owners: map[string]string{}, used: map[string]nameUse{}, taken: map[string]*stepCall{}}
 	maps.Copy(n.owners, log.Begun)
 	for _, e := range log.Entries {
 		if e.Scope != "" {
@@ -63,9 +69,16 @@ func (n stepNames) reserve(log steplog.Log, c *stepCall, kind string) error {
 	for n.owners[entry.Name] != "" && n.owners[entry.Name] != entry.Scope {
 		entry.Name = entry.Scope + entry.Name
 	}
+	owner := n.taken[c.name]
+	if owner != nil && entry.Name != c.name && owner.racesWith(c) && (kind != steplog.Sleep || owner.entry.Kind != steplog.Sleep) {
+		return errNameRace // two sleeps are exempt, because they have no keys
+	}
 	stored, found := log.Find(entry.Name)
 	if err := n.use(entry, found); err != nil {
 		return err
+	}
+	if entry.Name == c.name && n.owners[c.name] == "" {
+		n.taken[c.name] = c
 	}
 	n.owners[entry.Name] = entry.Scope
 	if !found {
@@ -79,6 +92,26 @@ func (n stepNames) reserve(log steplog.Log, c *stepCall, kind string) error {
 	c.entry = stored
 	c.entry.Scope = entry.Scope
 	return n.useNested(log, c, entry.Name)
+}
+
+// racesWith reports whether one function has reached the two calls through different goroutines.
+func (c *stepCall) racesWith(other *stepCall) bool {
+	for a := c; a != nil; a = a.parent() {
+		for b := other; b != nil; b = b.parent() {
+			if a.outer == b.outer {
+				return a.goroutine != b.goroutine && a.name != b.name // the same name is a retry
+			}
+		}
+	}
+	return false
+}
+
+// parent returns the call whose function made c, or nil.
+func (c *stepCall) parent() *stepCall {
+	if c.outer == nil {
+		return nil
+	}
+	return c.outer.call
 }
 
 func (n stepNames) use(e steplog.Entry, stored bool) error {

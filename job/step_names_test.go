@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"testing"
 	"time"
 
@@ -97,6 +98,33 @@ func TestStep_RejectsTheNestedNameOfAnotherStep(t *testing.T) {
 		r.Run()
 		r.Advance(time.Hour)
 		assert.ErrorIs(t, r.Run().Cause(), job.ErrDuplicateStep)
+	}
+}
+
+// The goroutine that came first would get the key of "send". The job fails even though the handler
+// ignores the error.
+func TestStep_RejectsANameThatGoroutinesRaceFor(t *testing.T) {
+	for _, branches := range [][]string{{"a", "b"}, {"no loop", "b"}, {"a", "no loop"}} {
+		var keys []string
+		r := runnerOf(t, func(ctx context.Context) error {
+			send := func(ctx context.Context, i int) (int, bool, error) { return remind(ctx, i, 0, &keys) }
+			for _, name := range branches {
+				var wg sync.WaitGroup
+				wg.Go(func() {
+					if name == "no loop" {
+						_, _, _ = send(ctx, 2)
+						return
+					}
+					_, _ = job.Loop(ctx, name, 2, send)
+				})
+				wg.Wait()
+			}
+			return nil
+		})
+		o := r.Run()
+		assert.Equal(t, settle.ActionDeadLetter, o.Action())
+		assert.ErrorIs(t, o.Cause(), job.ErrDuplicateStep)
+		assert.Len(t, keys, 1)
 	}
 }
 

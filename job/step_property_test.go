@@ -45,15 +45,13 @@ func checkPrograms(t *testing.T, count uint64, maxEffects int) {
 			p := newProgram(seed, maxEffects)
 			whole := p.simulate(t, "", 0)
 			for _, f := range []fault{crash, outage, restore, downgrade} {
-				if f == downgrade && !p.uniqueNames || f == restore && p.racesForNames() {
+				if f == downgrade && !p.uniqueNames {
 					continue
 				}
 				for point := 1; point <= whole.points; point++ {
 					got := p.simulate(t, f, point)
 					require.Equal(t, whole.result, got.result, got)
-					if !p.racesForNames() {
-						require.Equal(t, whole.keys, got.keys, got)
-					}
+					require.Equal(t, whole.keys, got.keys, got)
 					if f == outage && !(p.has[parallel] && p.has[failsOnce]) { // a sleep can hide a failure
 						require.Equal(t, whole.retries, got.retries, got)
 					}
@@ -96,6 +94,7 @@ type node struct {
 type program struct {
 	body        []node
 	has         map[nodeKind]bool
+	goroutines  int
 	wantHours   map[string]int // of each effect
 	uniqueNames bool           // otherwise every loop and iteration uses the same names
 }
@@ -129,13 +128,24 @@ func (p *program) generate(random *rand.Rand, depth int, names *int) []node {
 		case depth > 0 && n.Kind != stepTx && n.Kind != loopTx && n.Kind != sleep:
 			n.Body = p.generate(random, depth-1, names)
 		}
+		if n.Kind == parallel {
+			for branch := range n.Body {
+				p.goroutines++
+				addSuffix(n.Body[branch:branch+1], fmt.Sprint("g", p.goroutines))
+			}
+		}
 		body[i] = n
 	}
 	return body
 }
 
-// racesForNames reports whether goroutines may share a name, so that their order decides the keys.
-func (p *program) racesForNames() bool { return p.has[parallel] && p.has[loop] && !p.uniqueNames }
+// addSuffix renames the steps of a goroutine, which must not share names with another.
+func addSuffix(body []node, suffix string) {
+	for i := range body {
+		body[i].Name += suffix
+		addSuffix(body[i].Body, suffix)
+	}
+}
 
 // evaluate adds the hour of each effect to hours, and returns the hour at which body ends.
 func evaluate(body []node, path string, now int, hours map[string]int) int {

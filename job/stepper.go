@@ -27,7 +27,7 @@ type stepper struct {
 	names   stepNames
 	calls   map[*stepCall]bool           // those that have not returned
 	running map[goroutineID]*runningStep // the innermost function that each goroutine is in
-	stopped error                        // why no further step starts: a sleep or a failed write
+	stopped error                        // why no further step starts: a sleep, a failed write or errNameRace
 	sleeps  sleepState
 }
 
@@ -105,6 +105,10 @@ func beginStep(ctx context.Context, name, kind string) (*stepCall, error) {
 		return nil, s.stopped
 	}
 	if err := s.names.reserve(s.log, c, kind); err != nil {
+		if errors.Is(err, errNameRace) {
+			s.stopped = stepError(name, err)
+			c.interrupt()
+		}
 		return nil, err
 	}
 	s.calls[c] = true
