@@ -114,13 +114,14 @@ func (f *failover) checkIfTimedOut(ctx context.Context) {
 	}
 	f.checked = time.Now()
 	for _, p := range f.pools {
-		f.pings.Go(func() { pingIdle(p) })
+		f.pings.Go(func() { pingIdle(ctx, p) })
 	}
 }
 
-// pingIdle closes the idle connections of p that do not respond.
-func pingIdle(p *pgxpool.Pool) {
-	ctx, cancel := context.WithTimeout(context.Background(), idlePingTimeout)
+// pingIdle closes the idle connections of p that do not respond. It uses only the values of ctx, which
+// the hooks of a wrapped pool may require.
+func pingIdle(ctx context.Context, p *pgxpool.Pool) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), idlePingTimeout)
 	defer cancel()
 	var pings sync.WaitGroup
 	for _, c := range p.AcquireAllIdle(ctx) {

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"net"
+	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -133,8 +135,8 @@ func (w *watchdog) hasReplacement(ctx context.Context, s *watchedServer) bool {
 	}) == nil
 }
 
-// responds reports whether s reacts to a new connection. A refusal counts, because a proxy that
-// shuts down still serves its open connections. DNS may no longer list the address.
+// responds reports whether s reacts to a new connection. A refusal or a reset counts, because a proxy
+// that is full or shuts down still serves its open connections. DNS may no longer list the address.
 func (w *watchdog) responds(ctx context.Context, s *watchedServer) bool {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -147,7 +149,13 @@ func (w *watchdog) responds(ctx context.Context, s *watchedServer) bool {
 		}
 		return &watchedSocket{Conn: conn, watchdog: w, server: s}, nil
 	})
-	return !dialed.Load() || s.heard.Load() || errors.Is(err, syscall.ECONNREFUSED)
+	return !dialed.Load() || s.heard.Load() || !isUnanswered(err)
+}
+
+// isUnanswered reports whether a connection attempt timed out or found no route to the host.
+func isUnanswered(err error) bool {
+	causes := []error{context.DeadlineExceeded, os.ErrDeadlineExceeded, syscall.EHOSTUNREACH, syscall.ENETUNREACH}
+	return slices.ContainsFunc(causes, func(cause error) bool { return errors.Is(err, cause) })
 }
 
 // probe opens and closes a writable session.

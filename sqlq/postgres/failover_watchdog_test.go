@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -47,7 +48,14 @@ func TestWatchdog_LeavesFrozenHostAndReturns(t *testing.T) {
 
 func TestWatchdog_KeepsWaitingConnections(t *testing.T) {
 	t.Parallel()
-	for name, paused := range map[string]bool{"slow query": false, "pause without another primary": true} {
+	for name, fault := range map[string]func(first, second *faults.Line){
+		"slow query":                     func(_, _ *faults.Line) {},
+		"slow query behind a full proxy": func(first, _ *faults.Line) { first.Refuse() },
+		"pause without another primary": func(first, second *faults.Line) {
+			first.Blackhole()
+			second.Refuse()
+		},
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			dsn, first, second := twoHosts(t)
@@ -56,10 +64,7 @@ func TestWatchdog_KeepsWaitingConnections(t *testing.T) {
 			c, err := db.Pool().Acquire(t.Context())
 			require.NoError(t, err)
 			defer c.Release()
-			if paused {
-				first.Blackhole()
-				second.Refuse()
-			}
+			fault(first, second)
 			unread := c.Conn().PgConn().Exec(context.Background(), "SELECT 1")
 			for range 3 {
 				db.watchdog.check(t.Context())
@@ -68,6 +73,30 @@ func TestWatchdog_KeepsWaitingConnections(t *testing.T) {
 			assert.NoError(t, unread.Close())
 		})
 	}
+}
+
+// A hook that requires a tenant could otherwise panic, or discard every idle connection.
+func TestTimeout_PassesTheCallersValuesToPoolHooks(t *testing.T) {
+	t.Parallel()
+	type tenantKey struct{}
+	config, err := pgxpool.ParseConfig(newHome(t, services.Postgres).url)
+	require.NoError(t, err)
+	config.PrepareConn = func(ctx context.Context, _ *pgx.Conn) (bool, error) {
+		return assert.Equal(t, "eu", ctx.Value(tenantKey{})), nil
+	}
+	ctx := context.WithValue(t.Context(), tenantKey{}, "eu")
+	pool, err := pgxpool.NewWithConfig(ctx, config)
+	require.NoError(t, err)
+	defer pool.Close()
+	require.NoError(t, pool.Ping(ctx))
+	db, err := Wrap(pool, Options{})
+	require.NoError(t, err)
+	defer db.Close() // waits for the pings
+
+	ctx, cancel := context.WithTimeout(ctx, 0)
+	defer cancel()
+	_, err = db.Database().DB.Exec(ctx, "SELECT 1")
+	assert.ErrorIs(t, err, context.DeadlineExceeded)
 }
 
 func TestNotify_ListensOnSecondHostIfFirstIsFrozen(t *testing.T) {
