@@ -12,6 +12,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/dryrun"
 	"github.com/settlemq/settle/internal/panics"
 )
 
@@ -33,6 +34,16 @@ func (t *Telemetry) publish(next settle.PublishFunc) settle.PublishFunc {
 	}
 	return func(ctx context.Context, to settle.Place, msgs []settle.Message) error {
 		if len(msgs) == 0 {
+			return next(ctx, to, msgs)
+		}
+		if dryrun.Is(ctx) { // a batch stores the trace for its completion jobs
+			if traces {
+				for i := range msgs {
+					t.inject(ctx, &msgs[i])
+				}
+				// The batch would also store the headers of later middleware that reads the span from ctx.
+				ctx = trace.ContextWithSpan(ctx, trace.SpanFromContext(ctx))
+			}
 			return next(ctx, to, msgs)
 		}
 		p := t.destinations.of(to, settle.ServerFrom(ctx))

@@ -67,3 +67,17 @@ func TestCancel_PostponesTheWaitingMembers(t *testing.T) {
 		}
 	})
 }
+
+// The caller of Cancel dies after it has postponed the members.
+func TestCancel_ServiceCancelsPostponedMembers(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, f *fixture) {
+		b := f.closed("", "", "")
+		f.sql("UPDATE jobs_batches SET state = '" + string(Cancelling) + "'")
+		require.True(t, f.store().postpone(t.Context(), []string{b.id}))
+		f.waits(b)
+
+		_, err := cancelAll(t.Context(), f.store())
+		require.NoError(t, err)
+		f.finishes(b, Cancelled, Counts{Total: 3, Cancelled: 3}, "finish", "failure")
+	})
+}

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/dryrun"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 )
@@ -29,9 +30,8 @@ func (c *watchedContext) Value(key any) any {
 	return value
 }
 
-// through calls publish through the database's middleware, and calls afterEach with the messages that
-// each middleware passes on.
-func (s *store) through(ctx context.Context, msgs []settle.Message, afterEach func([]settle.Message), publish settle.PublishFunc) error {
+// through calls publish through the database's middleware. It inserts afterEach after each middleware.
+func (s *store) through(ctx context.Context, msgs []settle.Message, afterEach func(passed []settle.Message, next func() error) error, publish settle.PublishFunc) error {
 	if len(msgs) == 0 {
 		return nil
 	}
@@ -39,10 +39,10 @@ func (s *store) through(ctx context.Context, msgs []settle.Message, afterEach fu
 	for _, middleware := range s.db.Middleware {
 		chain = append(chain, func(next settle.PublishFunc) settle.PublishFunc {
 			return middleware(func(ctx context.Context, to settle.Place, passed []settle.Message) error {
-				if len(passed) == len(msgs) { // otherwise the publish fails
-					afterEach(passed)
+				if len(passed) != len(msgs) {
+					return next(ctx, to, passed) // the publish fails
 				}
-				return next(ctx, to, passed)
+				return afterEach(passed, func() error { return next(ctx, to, passed) })
 			})
 		})
 	}
@@ -57,7 +57,7 @@ func (s *store) captureContext(ctx context.Context, d *definition) {
 	carrying := cloneMessages(d.messages)
 	carried := make([][]string, len(d.messages))
 	var dependent, rewritten bool
-	compare := func(after []settle.Message) {
+	compare := func(after []settle.Message, next func() error) error {
 		if watched.read.Swap(false) {
 			dependent = true
 			for i, m := range after {
@@ -72,8 +72,9 @@ func (s *store) captureContext(ctx context.Context, d *definition) {
 			}
 		}
 		before = cloneMessages(after)
+		return next()
 	}
-	_ = s.through(watched, cloneMessages(d.messages), compare, func(_ context.Context, _ settle.Place, msgs []settle.Message) error {
+	_ = s.through(dryrun.With(watched), cloneMessages(d.messages), compare, func(_ context.Context, _ settle.Place, msgs []settle.Message) error {
 		if !dependent {
 			return nil
 		}
@@ -106,23 +107,33 @@ func (s *store) enqueueCompletions(ctx context.Context, tx engine.Execer, jobs [
 	if jobs[0].Prepared == nil { // all jobs of a batch agree in Prepared and Rewritten
 		return s.jobs.PublishIn(ctx, tx, msgs...)
 	}
-	restore := func(passed []settle.Message) {
+	if jobs[0].Rewritten {
+		return s.enqueuePrepared(ctx, tx, jobs, st)
+	}
+	attempted := false // an insert
+	orPrepared := func(err error) error {
+		if err == nil || attempted {
+			return err
+		}
+		attempted = true
+		return s.enqueuePrepared(ctx, tx, jobs, st)
+	}
+	restore := func(passed []settle.Message, next func() error) error {
 		for i, c := range jobs {
 			for _, name := range c.Carried {
 				setHeader(&passed[i], name, msgs[i].Headers[name])
 			}
 		}
+		return orPrepared(next()) // so that earlier middleware, such as telemetry, sees the real result
 	}
-	if !jobs[0].Rewritten {
-		accepted := false
-		err := s.through(ctx, cloneMessages(msgs), restore, func(ctx context.Context, _ settle.Place, passed []settle.Message) error {
-			accepted = true
-			return s.jobs.PublishIn(consume.WithoutMiddleware(ctx), tx, passed...)
-		})
-		if accepted || err == nil {
-			return err
-		}
-	}
+	return orPrepared(s.through(ctx, cloneMessages(msgs), restore, func(ctx context.Context, _ settle.Place, passed []settle.Message) error {
+		attempted = true
+		return s.jobs.PublishIn(consume.WithoutMiddleware(ctx), tx, passed...)
+	}))
+}
+
+// enqueuePrepared inserts completion jobs as the middleware left them in Create, plus their status.
+func (s *store) enqueuePrepared(ctx context.Context, tx engine.Execer, jobs []completion, st *Status) error {
 	prepared := make([]completion, len(jobs))
 	for i, c := range jobs {
 		prepared[i] = *c.Prepared
