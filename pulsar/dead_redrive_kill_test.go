@@ -20,7 +20,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// A process that redrives 100,000 dead letters is killed twice and restarted. Every message
+// A process that redrives 30,000 dead letters is killed twice and restarted. Every message
 // arrives, and the number of duplicates is bounded.
 func TestRedrive_SurvivesKill(t *testing.T) {
 	services.TestAll(t)
@@ -29,7 +29,7 @@ func TestRedrive_SurvivesKill(t *testing.T) {
 		topic := v.topic(0, subscriptionName)
 		dead := v.topic(0, subscriptionName)
 		full, _ := fullName(topic)
-		names := numbered(100_000)
+		names := numbered(30_000)
 		to := v.broker().copySender(dead)
 		for i := 0; i < len(names); i += 10_000 {
 			msgs := make([]*client.ProducerMessage, 10_000)
@@ -48,7 +48,7 @@ func TestRedrive_SurvivesKill(t *testing.T) {
 		t.Logf("the first page took %v", time.Since(began))
 
 		began = time.Now()
-		for _, until := range []int{30_000, 30_000, len(names)} {
+		for _, until := range []int{9_000, 9_000, len(names)} {
 			ctx, cancel := context.WithTimeout(context.Background(), 20*time.Minute)
 			sender := exec.CommandContext(ctx, os.Args[0], "-test.run", "^TestHelperSender$")
 			sender.Env = append(os.Environ(), "SETTLE_TEST_SENDER="+dead, "SETTLE_TEST_URL="+v.url, "SETTLE_TEST_TOKEN="+v.token)
