@@ -244,8 +244,7 @@ func TestMaxCrashes_MarkSurvivesServerKill(t *testing.T) {
 	f := newCrashFixture(t, services.RabbitFault, true)
 	c := f.open()
 	require.NoError(t, c.Traits().StoreCrashes(within(t), f.suspect(c), 3))
-	services.Kill(t, services.RabbitFault)
-	services.Start(t, services.RabbitFault)
+	killAndStartServer(t)
 	var seen callLog
 	serve(t, f.source(f.broker, f.queue), crashOptions(f.queue), func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		seen.next(d)
