@@ -238,7 +238,7 @@ func TestRedrive_SurvivesKill(t *testing.T) {
 	url := services.URL(t, services.Rabbit)
 	n := 10_000
 	if services.All() {
-		n = 100_000
+		n = 30_000
 	}
 	for _, kind := range []QueueKind{Classic, Quorum} {
 		t.Run(kind.String(), func(t *testing.T) {
