@@ -15,9 +15,9 @@ import (
 	"github.com/settlemq/settle/internal/backoff"
 )
 
-// channel is an AMQP channel whose requests take a context and whose end can be awaited. Its owner
-// makes one synchronous request at a time. Ack, Nack, Reject and Publish may run concurrently with
-// that request.
+// channel is an AMQP channel whose requests take a context and whose end can be awaited. do runs one
+// synchronous request at a time, so a request must not call do. Ack, Nack, Reject and Publish may run
+// concurrently with that request.
 type channel struct {
 	*amqp.Channel
 	conn   *conn
