@@ -51,7 +51,7 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 		case sets && ctx.Err() == nil && consume.Undone(q.db, err):
 			separate(todo)
 			continue
-		case noRow && settle.IsPermanent(q.db.PublishError(err)):
+		case noRow && !settle.IsRefused(err) && settle.IsPermanent(q.db.PublishError(err)): // the server blames some row
 			return q.commitHalves(ctx, in, todo, err)
 		case noRow || driver.IsUnsure(err) || !q.db.Refuses(err):
 			if answer, reason := consume.Classify(q.db, err); answer == SetUp && reason != "" {
