@@ -12,12 +12,12 @@
 //
 // [Search] does the same within a time limit, for a filter that may match few of many dead letters.
 //
-// [SendBack] redrives dead letters to the queue they came from, where they restart at attempt 1.
+// [Redrive] redrives dead letters to the queue they came from, where they restart at attempt 1.
 // [Delete] removes them permanently. Both take a [Filter] and support a dry run:
 //
-//	result, err := deadletter.SendBack(ctx, dead, deadletter.Filter{Cause: "timeout"}, deadletter.Options{})
+//	result, err := deadletter.Redrive(ctx, dead, deadletter.Filter{Cause: "timeout"}, deadletter.Options{})
 //
-// [SendBackEdited] redrives one dead letter with a corrected body.
+// [RedriveEdited] redrives one dead letter with a corrected body.
 //
 // A dead letter is removed only after its copy is confirmed or committed. An interrupted redrive
 // can leave duplicates, but loses nothing.
@@ -83,14 +83,14 @@ type Action uint8
 
 // The actions that a visitor can return.
 const (
-	ActionKeep     Action = iota // leave it unchanged
-	ActionSendBack               // redrive it to Letter.To
-	ActionDelete                 // delete it permanently
-	ActionStop                   // leave it unchanged and end the walk
+	ActionKeep    Action = iota // leave it unchanged
+	ActionRedrive               // redrive it to Letter.To
+	ActionDelete                // delete it permanently
+	ActionStop                  // leave it unchanged and end the walk
 )
 
 // Queue is one dead-letter queue: a broker queue, a topic, or rows of a table. Its methods are safe
-// for concurrent use. Most programs call [List], [Get], [SendBack] and [Delete] instead of Walk.
+// for concurrent use. Most programs call [List], [Get], [Redrive] and [Delete] instead of Walk.
 type Queue interface {
 	// Name identifies the queue in logs and errors, such as `rabbit: queue "orders.dead"`.
 	Name() string
@@ -105,7 +105,7 @@ type Queue interface {
 	//     a duplicate at worst. Send copies in batches, and keep a bounded number of bodies in memory.
 	//   - Give the copy the message's ID, key, headers, properties and whole body, and reset its
 	//     attempt count.
-	//   - Call [Query.Tell] once for each ActionSendBack or ActionDelete: with nil on success, or with
+	//   - Call [Query.Tell] once for each ActionRedrive or ActionDelete: with nil on success, or with
 	//     the reason why the dead letter remains. One failure does not stop the others.
 	//   - Leave other dead letters unchanged, without spending an attempt if the broker allows that.
 	//   - Call visit, Tell and OnRisk on the goroutine that called Walk. The visitor may retain the
@@ -195,14 +195,14 @@ type Query struct {
 	// always sends the whole body.
 	Preview int
 	// Body, if not nil, replaces the body of each redriven copy. Only an [Editor] honours it; see
-	// [SendBackEdited].
+	// [RedriveEdited].
 	Body []byte
 	// Done, if set, is called after each redrive or deletion: with nil on success, or with the reason
 	// why the dead letter remains.
 	Done func(*Letter, error)
 	// Destination, if set, returns where the visitor is going to redrive a dead letter, without side
 	// effects. A queue may call it before any visit, to fail with [ErrMayLoseData] before anything
-	// changes. [SendBack] sets it, except in a dry run.
+	// changes. [Redrive] sets it, except in a dry run.
 	Destination func(*Letter) string
 	// OnRisk, if set, is called for each dead letter that the visitor keeps and whose redrive to
 	// Letter.To would fail with [ErrMayLoseData]. It lets a caller warn before a redrive. A queue on

@@ -85,7 +85,7 @@ func TestRefusalsAreCountedAndTheFirstAreKept(t *testing.T) {
 	q, err := deadletter.Of(sub)
 	require.NoError(t, err)
 	calls := 0
-	r, err := deadletter.SendBack(t.Context(), q, deadletter.Filter{}, deadletter.Options{Progress: func(r deadletter.Result) {
+	r, err := deadletter.Redrive(t.Context(), q, deadletter.Filter{}, deadletter.Options{Progress: func(r deadletter.Result) {
 		calls++
 		assert.Equal(t, calls, r.Done+r.Refused)
 	}})
@@ -123,12 +123,12 @@ func TestToAnotherPlace(t *testing.T) {
 	require.NoError(t, broker.Queue("orders.dead").Publish(t.Context(), settle.Message{ID: "other"}))
 	q, err := deadletter.Of(sub)
 	require.NoError(t, err)
-	r, err := deadletter.SendBack(t.Context(), q, deadletter.Filter{}, deadletter.Options{})
+	r, err := deadletter.Redrive(t.Context(), q, deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
 	assert.Equal(t, 1, r.Done)
 	require.Len(t, r.Refusals, 1)
 	assert.ErrorContains(t, r.Refusals[0].Err, "name a destination")
-	r, err = deadletter.SendBack(t.Context(), q, deadletter.Filter{}, deadletter.Options{To: "elsewhere"})
+	r, err = deadletter.Redrive(t.Context(), q, deadletter.Filter{}, deadletter.Options{To: "elsewhere"})
 	require.NoError(t, err)
 	assert.Equal(t, 1, r.Done)
 	assert.Equal(t, "other", broker.Queue("elsewhere").Messages()[0].ID)

@@ -13,14 +13,14 @@ type Editor interface {
 	CanEdit() bool
 }
 
-// CanEdit reports whether [SendBackEdited] supports q. Queue tables, the brokers and settlemem
+// CanEdit reports whether [RedriveEdited] supports q. Queue tables, the brokers and settlemem
 // do. The outbox does not.
 func CanEdit(q Queue) bool {
 	e, ok := q.(Editor)
 	return ok && e.CanEdit()
 }
 
-// Edit describes the message that [SendBackEdited] redrives.
+// Edit describes the message that [RedriveEdited] redrives.
 type Edit struct {
 	// Body replaces the whole body. It must have the message's ContentType and ContentEncoding.
 	Body []byte
@@ -32,7 +32,7 @@ type Edit struct {
 	AllowLoss bool
 }
 
-// SendBackEdited redrives the dead letter with the given Letter.ID with a new body. The message keeps
+// RedriveEdited redrives the dead letter with the given Letter.ID with a new body. The message keeps
 // its ID, type, key and headers, and restarts at attempt 1.
 //
 // A queue table edits and redrives in one transaction. A broker removes the dead letter after the
@@ -40,7 +40,7 @@ type Edit struct {
 //
 // The error matches [ErrNotFound] if there is no such dead letter, and [errors.ErrUnsupported] if
 // [CanEdit] is false.
-func SendBackEdited(ctx context.Context, q Queue, id string, e Edit) error {
+func RedriveEdited(ctx context.Context, q Queue, id string, e Edit) error {
 	if !CanEdit(q) {
 		return fmt.Errorf("%s: editing dead letters is not supported here; publish a corrected message and delete the dead letter: %w", q.Name(), errors.ErrUnsupported)
 	}
@@ -52,7 +52,7 @@ func SendBackEdited(ctx context.Context, q Queue, id string, e Edit) error {
 	}
 	err := q.Walk(ctx, query, func(l *Letter) Action {
 		l.To = cmp.Or(e.To, l.To)
-		return ActionSendBack
+		return ActionRedrive
 	})
 	if err != nil && result != nil {
 		return err

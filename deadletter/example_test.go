@@ -62,12 +62,12 @@ func ExampleList() {
 }
 
 // Redrive the dead letters of one cause, after a dry run.
-func ExampleSendBack() {
+func ExampleRedrive() {
 	ctx := context.Background()
 	dead := failedOrders(ctx)
 
 	for _, dryRun := range []bool{true, false} {
-		result, err := deadletter.SendBack(ctx, dead, deadletter.Filter{Cause: "timeout"}, deadletter.Options{DryRun: dryRun})
+		result, err := deadletter.Redrive(ctx, dead, deadletter.Filter{Cause: "timeout"}, deadletter.Options{DryRun: dryRun})
 		if err != nil {
 			log.Fatal(err)
 		}

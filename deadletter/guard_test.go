@@ -33,7 +33,7 @@ func TestGuard_RejectsLiveQueue(t *testing.T) {
 		for _, f := range []deadletter.Filter{{}, {Cause: "timeout"}, {IDs: []string{"1"}}} {
 			_, err = deadletter.Delete(t.Context(), live, f, deadletter.Options{})
 			assert.ErrorAs(t, err, &rejected, name)
-			_, err = deadletter.SendBack(t.Context(), live, f, deadletter.Options{To: "other"})
+			_, err = deadletter.Redrive(t.Context(), live, f, deadletter.Options{To: "other"})
 			assert.ErrorAs(t, err, &rejected, name)
 		}
 		assert.Equal(t, 2, q.Len())
@@ -78,7 +78,7 @@ func TestPreview_TruncatesListButNotRedrive(t *testing.T) {
 		assert.Equal(t, body[:8], string(letters[1].Message.Body))
 		assert.Equal(t, 500, letters[1].Size)
 	}
-	_, err = deadletter.SendBack(t.Context(), q, deadletter.Filter{}, deadletter.Options{To: "other"})
+	_, err = deadletter.Redrive(t.Context(), q, deadletter.Filter{}, deadletter.Options{To: "other"})
 	require.NoError(t, err)
 	assert.Equal(t, body, string(broker.Queue("other").Messages()[0].Body))
 }
@@ -91,7 +91,7 @@ func TestDryRun_CountsAndChangesNothing(t *testing.T) {
 	r, err := deadletter.Delete(t.Context(), q, deadletter.Filter{Cause: "timeout"}, deadletter.Options{DryRun: true})
 	require.NoError(t, err)
 	assert.Equal(t, deadletter.Result{Done: 2}, r)
-	r, err = deadletter.SendBack(t.Context(), q, deadletter.Filter{}, deadletter.Options{DryRun: true})
+	r, err = deadletter.Redrive(t.Context(), q, deadletter.Filter{}, deadletter.Options{DryRun: true})
 	require.NoError(t, err)
 	assert.Equal(t, []int{3, 1}, []int{r.Done, r.Refused})
 	assert.Equal(t, 4, broker.Queue("orders.dead").Len())

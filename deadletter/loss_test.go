@@ -33,16 +33,16 @@ func TestAllowLoss_ReachesEveryWalk(t *testing.T) {
 			_, err := deadletter.Search(ctx, forwards{q}, deadletter.Query{Filter: f, Newest: true}, 0)
 			return err
 		},
-		"SendBack": func(q deadletter.Queue, f deadletter.Filter) error {
-			_, err := deadletter.SendBack(ctx, q, f, deadletter.Options{})
+		"Redrive": func(q deadletter.Queue, f deadletter.Filter) error {
+			_, err := deadletter.Redrive(ctx, q, f, deadletter.Options{})
 			return err
 		},
 		"Delete": func(q deadletter.Queue, f deadletter.Filter) error {
 			_, err := deadletter.Delete(ctx, q, f, deadletter.Options{})
 			return err
 		},
-		"SendBackEdited": func(q deadletter.Queue, f deadletter.Filter) error {
-			return deadletter.SendBackEdited(ctx, q, "1", deadletter.Edit{AllowLoss: f.AllowLoss})
+		"RedriveEdited": func(q deadletter.Queue, f deadletter.Filter) error {
+			return deadletter.RedriveEdited(ctx, q, "1", deadletter.Edit{AllowLoss: f.AllowLoss})
 		},
 	} {
 		broker, _ := brokerWithDeadLetters(t, "timeout")
@@ -69,9 +69,9 @@ func (q lossyRedrives) Walk(ctx context.Context, query deadletter.Query, visit f
 func TestDryRun_ReportsRiskOfRedrive(t *testing.T) {
 	broker, _ := brokerWithDeadLetters(t, "timeout")
 	q := deadletter.Guard(lossyRedrives{broker.Queue("orders").DeadLetters("orders.dead")}, "orders.dead")
-	_, err := deadletter.SendBack(t.Context(), q, deadletter.Filter{}, deadletter.Options{DryRun: true})
+	_, err := deadletter.Redrive(t.Context(), q, deadletter.Filter{}, deadletter.Options{DryRun: true})
 	require.ErrorIs(t, err, deadletter.ErrMayLoseData)
-	_, err = deadletter.SendBack(t.Context(), q, deadletter.Filter{}, deadletter.Options{DryRun: true, To: "replays"})
+	_, err = deadletter.Redrive(t.Context(), q, deadletter.Filter{}, deadletter.Options{DryRun: true, To: "replays"})
 	assert.NoError(t, err)
 	_, err = deadletter.Delete(t.Context(), q, deadletter.Filter{}, deadletter.Options{DryRun: true})
 	assert.NoError(t, err)
@@ -93,7 +93,7 @@ func (q *announcing) Walk(_ context.Context, query deadletter.Query, _ func(*dea
 func TestSendBack_AnnouncesDestination(t *testing.T) {
 	q := new(announcing)
 	for _, o := range []deadletter.Options{{}, {To: "replays"}, {To: "unused", DryRun: true}} {
-		_, err := deadletter.SendBack(t.Context(), q, deadletter.Filter{}, o)
+		_, err := deadletter.Redrive(t.Context(), q, deadletter.Filter{}, o)
 		require.NoError(t, err)
 		_, err = deadletter.Delete(t.Context(), q, deadletter.Filter{}, o)
 		require.NoError(t, err)

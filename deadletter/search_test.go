@@ -50,9 +50,9 @@ func TestSendBackEdited_RejectsQueueThatWouldIgnoreTheBody(t *testing.T) {
 	edit := deadletter.Edit{Body: []byte("fixed")}
 
 	thirdParty := deadletter.Guard(struct{ deadletter.Queue }{dead}, "orders.dead")
-	require.ErrorIs(t, deadletter.SendBackEdited(t.Context(), thirdParty, letters[0].ID, edit), errors.ErrUnsupported)
-	require.NoError(t, deadletter.SendBackEdited(t.Context(), dead, letters[0].ID, edit))
-	require.ErrorIs(t, deadletter.SendBackEdited(t.Context(), dead, letters[0].ID, edit), deadletter.ErrNotFound)
+	require.ErrorIs(t, deadletter.RedriveEdited(t.Context(), thirdParty, letters[0].ID, edit), errors.ErrUnsupported)
+	require.NoError(t, deadletter.RedriveEdited(t.Context(), dead, letters[0].ID, edit))
+	require.ErrorIs(t, deadletter.RedriveEdited(t.Context(), dead, letters[0].ID, edit), deadletter.ErrNotFound)
 
 	live, _, err := deadletter.List(t.Context(), sub.Source().(deadletter.Source).DeadLetters("orders"), deadletter.Query{Filter: deadletter.Filter{AllowLive: true}})
 	require.NoError(t, err)

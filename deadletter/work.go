@@ -23,6 +23,8 @@ const (
 //
 // The page holds whole bodies unless query.Preview is set. RabbitMQ and Pulsar deliver only the
 // oldest first, so each page reads the queue from its head, and Query.Newest reads all of it.
+//
+// To count dead letters without reading them, use [settle.Subscription.Depth].
 func List(ctx context.Context, q Queue, query Query) (letters []*Letter, next string, err error) {
 	if query.Limit < 0 {
 		return nil, "", fmt.Errorf("%s: limit %d is negative; use zero for the default", q.Name(), query.Limit)
@@ -88,7 +90,7 @@ func notFound(q Queue, id string) error {
 	return fmt.Errorf("%s: letter %q: %w", q.Name(), id, ErrNotFound)
 }
 
-// Options configures [SendBack] and [Delete].
+// Options configures [Redrive] and [Delete].
 type Options struct {
 	// To redrives to this destination, in the form of settle.Message.To, instead of each dead letter's
 	// origin. Delete ignores it.
@@ -104,7 +106,7 @@ type Options struct {
 	Progress func(Result)
 }
 
-// Result counts the outcome of [SendBack] or [Delete].
+// Result counts the outcome of [Redrive] or [Delete].
 type Result struct {
 	Done     int       // dead letters redriven or deleted
 	Refused  int       // dead letters that failed and remain in the queue
@@ -117,13 +119,13 @@ type Refusal struct {
 	Err error
 }
 
-// SendBack redrives the dead letters that match f and are present when the call begins. A dead
+// Redrive requeues the dead letters that match f and are present when the call begins. A dead
 // letter that cannot be sent remains in the queue and is counted in the result; the others continue.
 //
 // An error means that the call ended early. The result is still accurate, and another call continues
 // with the rest. After a crash or an error, a few messages may arrive twice. If ctx is cancelled, a
 // table gives its current transaction 5 s to finish, so that it is counted.
-func SendBack(ctx context.Context, q Queue, f Filter, o Options) (Result, error) {
+func Redrive(ctx context.Context, q Queue, f Filter, o Options) (Result, error) {
 	query := Query{Filter: f}
 	destination := func(l *Letter) string { return cmp.Or(o.To, l.To) }
 	var risk error
@@ -134,13 +136,13 @@ func SendBack(ctx context.Context, q Queue, f Filter, o Options) (Result, error)
 	}
 	r, err := change(ctx, q, query, o, func(l *Letter) Action {
 		l.To = destination(l)
-		return ActionSendBack
+		return ActionRedrive
 	})
 	return r, cmp.Or(err, risk)
 }
 
 // Delete permanently deletes the dead letters that match f and are present when the call begins. It
-// reports failures as [SendBack] does.
+// reports failures as [Redrive] does.
 func Delete(ctx context.Context, q Queue, f Filter, o Options) (Result, error) {
 	return change(ctx, q, Query{Filter: f}, o, func(*Letter) Action { return ActionDelete })
 }
@@ -184,7 +186,7 @@ func dryRun(q Queue, query *Query, visit func(*Letter) Action) func(*Letter) Act
 		var err error
 		// An outbox is the source of its own dead letters, and its records may omit the destination.
 		ownSource := l.Source != "" && strings.HasPrefix(q.Name(), l.Source+":")
-		if visit(l) == ActionSendBack && l.To == "" && !ownSource {
+		if visit(l) == ActionRedrive && l.To == "" && !ownSource {
 			err = errors.New("deadletter: original queue unknown; name a destination")
 		}
 		query.Tell(l, err)

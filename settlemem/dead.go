@@ -51,7 +51,7 @@ func (d deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fun
 			continue
 		}
 		switch visit(l) {
-		case deadletter.ActionSendBack:
+		case deadletter.ActionRedrive:
 			if query.Body != nil {
 				l.Message.Body = query.Body
 			}

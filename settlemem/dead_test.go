@@ -16,7 +16,7 @@ func TestDelete_DoesNotCountLetterThatWasRedrivenMeanwhile(t *testing.T) {
 	require.NoError(t, broker.Queue("orders.dead").Publish(t.Context(), settle.Message{}))
 	dead := broker.Queue("orders").DeadLetters("orders.dead")
 	r, err := deadletter.Delete(t.Context(), dead, deadletter.Filter{Only: func(*deadletter.Letter) bool {
-		_, err := deadletter.SendBack(t.Context(), dead, deadletter.Filter{}, deadletter.Options{To: "orders"})
+		_, err := deadletter.Redrive(t.Context(), dead, deadletter.Filter{}, deadletter.Options{To: "orders"})
 		return assert.NoError(t, err)
 	}}, deadletter.Options{})
 	require.NoError(t, err)

@@ -155,11 +155,11 @@ func caseDeadFilter(c *testCase) {
 	}
 	change(deadletter.Filter{IDs: []string{first[0].ID}}, 1, deadletter.Delete)
 	change(deadletter.Filter{IDs: []string{first[0].ID}}, 0, deadletter.Delete)
-	change(deadletter.Filter{Until: time.Now().Add(-24 * time.Hour)}, 0, deadletter.SendBack)
-	change(deadletter.Filter{From: "elsewhere"}, 0, deadletter.SendBack)
+	change(deadletter.Filter{Until: time.Now().Add(-24 * time.Hour)}, 0, deadletter.Redrive)
+	change(deadletter.Filter{From: "elsewhere"}, 0, deadletter.Redrive)
 	if first[0].Cause != "" {
 		left = []string{"m02", "m04", "m05"}
-		change(deadletter.Filter{Cause: "no such customer"}, 2, deadletter.SendBack)
+		change(deadletter.Filter{Cause: "no such customer"}, 2, deadletter.Redrive)
 	}
 	if c.queue.Remaining != nil {
 		redriven := 5 - len(left)
@@ -187,7 +187,7 @@ func caseDeadSendBack(c *testCase) {
 	ctx, cancel := c.deadlineContext()
 	defer cancel()
 	c.await(func() bool {
-		r, err := deadletter.SendBack(ctx, q, deadletter.Filter{}, deadletter.Options{})
+		r, err := deadletter.Redrive(ctx, q, deadletter.Filter{}, deadletter.Options{})
 		if err != nil || r.Refused > 0 {
 			c.fatal("the dead letter was not redriven: %v, %v", r.Refusals, err)
 		}
@@ -223,7 +223,7 @@ func caseDeadAgain(c *testCase) {
 	c.await(func() bool { return c.journal.allEnded(all) && len(c.listDead(q, deadletter.Query{})) == len(all) }, "not every message was dead-lettered")
 	ctx, cancel := c.deadlineContext()
 	defer cancel()
-	r, err := deadletter.SendBack(ctx, q, deadletter.Filter{}, deadletter.Options{Progress: func(r deadletter.Result) {
+	r, err := deadletter.Redrive(ctx, q, deadletter.Filter{}, deadletter.Options{Progress: func(r deadletter.Result) {
 		if r.Done == len(all)/2 { // let redriven messages be dead-lettered again
 			c.eventually(func() bool { return c.journal.callCount() > len(all) })
 		}
@@ -247,7 +247,7 @@ func caseDeadStopped(c *testCase) {
 	s.stop()
 	for range 3 {
 		ctx, cancel := c.deadlineContext()
-		_, err := deadletter.SendBack(ctx, q, deadletter.Filter{}, deadletter.Options{Progress: func(r deadletter.Result) {
+		_, err := deadletter.Redrive(ctx, q, deadletter.Filter{}, deadletter.Options{Progress: func(r deadletter.Result) {
 			if r.Done+r.Refused == 5 {
 				cancel()
 			}
@@ -261,7 +261,7 @@ func caseDeadStopped(c *testCase) {
 	c.await(func() bool {
 		ctx, cancel := c.deadlineContext()
 		defer cancel()
-		_, err := deadletter.SendBack(ctx, q, deadletter.Filter{}, deadletter.Options{})
+		_, err := deadletter.Redrive(ctx, q, deadletter.Filter{}, deadletter.Options{})
 		return err == nil && c.journal.callCount() >= 2*len(all) && !slices.ContainsFunc(all, func(name string) bool { return c.journal.ended(name) < 2 })
 	}, "not every message was redelivered")
 	s.stop()
@@ -296,7 +296,7 @@ func caseDeadRefused(c *testCase) {
 		if refused(nameOf(l.Message.Body)) {
 			l.To = c.queue.Nowhere
 		}
-		return deadletter.ActionSendBack
+		return deadletter.ActionRedrive
 	})
 	if err != nil || len(gone) != 4 || len(stay) != 2 {
 		c.fatal("the walk returned %v; %q went and %q stay, and the server rejects 2 of 6", err, gone, stay)

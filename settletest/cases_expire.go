@@ -104,7 +104,7 @@ func (c *testCase) checkRedriveExpired() {
 	ctx, cancel := c.deadlineContext()
 	defer cancel()
 	c.await(func() bool {
-		_, err := deadletter.SendBack(ctx, q, deadletter.Filter{}, deadletter.Options{})
+		_, err := deadletter.Redrive(ctx, q, deadletter.Filter{}, deadletter.Options{})
 		if err != nil {
 			c.fatal("the dead letter was not redriven: %v", err)
 		}
