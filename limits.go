@@ -15,7 +15,6 @@ import (
 	"github.com/settlemq/settle/internal/backoff"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
-	"github.com/settlemq/settle/internal/typed"
 )
 
 // This file limits a subscription. The rate limit and the circuit breaker are local to the process.
@@ -270,10 +269,7 @@ func (sub *Subscription) joinControl(ctx context.Context, control Control) error
 		Throttle: sub.intake.setThrottle,
 		Revoke:   func(d *Delivery) { d.endContext(ErrPermitLost) },
 
-		Subscription: sub, Load: sub.load, Types: sub.routes.Types,
-	}
-	if source, ok := sub.source.(interface{ JobRoutes() typed.Routes }); ok {
-		member.Types = source.JobRoutes().Types
+		Subscription: sub, Load: sub.load, Watch: &sub.watch,
 	}
 	if sub.place.Control == "" {
 		member.Former = sub.place.spelledName()

@@ -189,6 +189,7 @@ func (e *noticeSink) notify(n Notice) {
 		e.sub.reportConfigError(n, n.Err.Error())
 		return
 	case n.Kind == NoticeRefused:
+		e.sub.watch.NoteError(n.Err)
 		e.sub.reportRejection(n)
 		return
 	}

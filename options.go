@@ -87,6 +87,9 @@ type Options struct {
 	// Set it on every subscription of the process. It requires DeadLetter, and is not valid with
 	// Lane. A source that cannot count crashes fails to open.
 	MaxCrashes int
+	// Attention sets when this queue is reported as stalled or failing, or exempts it. See
+	// [Runtime.Symptoms].
+	Attention Attention
 }
 
 // JobOptions returns the options for background jobs that must outlast an outage of a dependency. A
@@ -115,7 +118,7 @@ const (
 
 // check returns a ConfigError for each invalid option.
 func (o *Options) check(source string, batch bool) []error {
-	var errs []error
+	errs := o.Attention.check(source)
 	invalid := func(setting, reason, fix string) {
 		errs = append(errs, &ConfigError{Source: source, Setting: setting, Reason: reason, Fix: fix})
 	}

@@ -202,6 +202,13 @@ func init() {
 		}
 		return 0
 	}
+	typed.AttemptLimits = func(s any) (int, typed.Types) {
+		sub := s.(*Subscription)
+		if source, ok := sub.source.(interface{ JobRoutes() typed.Routes }); ok {
+			return sub.options.MaxAttempts, source.JobRoutes().Types
+		}
+		return sub.options.MaxAttempts, sub.routes.Types
+	}
 }
 
 // maxOrderedHold keeps a delivery that waits in the process well below a broker's consumer timeout.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/symptom"
 )
 
 // This file has the Runtime. It runs subscriptions and services, and adds and removes them while it
@@ -48,12 +49,15 @@ type Runtime struct {
 	Control Control
 	// StartEmpty lets Run start without handlers and services, for a program that registers them later.
 	StartEmpty bool
+	// Attention sets when [Runtime.Symptoms] reports services, and the defaults of Options.Attention.
+	Attention Attention
 
 	mu        sync.Mutex // guards the fields below
 	subs      []*Subscription
 	services  []*service
 	observers []Observer // added by Observe
 	execution *execution // nil until Run is called
+	symptoms  []Symptom
 	stopping  bool
 	clock     *drainClock
 	done      chan struct{} // closed when Run returns
@@ -127,11 +131,12 @@ func (rt *Runtime) Run(ctx context.Context) error {
 		rt: rt, logger: logs.For(context.Background(), rt.Logger), observers: slices.Clone(rt.observers),
 		middleware: rt.Middleware, batchMiddleware: rt.BatchMiddleware, control: rt.Control, failFast: rt.FailFast,
 		startTimeout: cmp.Or(rt.StartTimeout, defaultStartTimeout), started: make(chan struct{}),
+		attention: rt.Attention.or(defaultAttention),
 	}
 	if rt.Observer != nil {
 		e.observers = slices.Insert(e.observers, 0, rt.Observer)
 	}
-	e.ctx, e.stop = context.WithCancel(logs.With(ctx, rt.Logger))
+	e.ctx, e.stop = context.WithCancel(symptom.With(logs.With(ctx, rt.Logger), &e.board))
 	if rt.stopping {
 		e.stop()
 	}
@@ -145,7 +150,7 @@ func (rt *Runtime) Run(ctx context.Context) error {
 
 	e.record(0, rt.start(e, subs, services))
 	if isClosed(e.started) {
-		defer gate.Report(e.control)()
+		defer gate.Report(e.ctx, e.control, rt)()
 	}
 	<-e.ctx.Done()
 	rt.mu.Lock() // a registration that has seen e.ctx alive has now joined e.running
@@ -199,6 +204,9 @@ func (rt *Runtime) start(e *execution, subs []*Subscription, services []*service
 	for _, s := range services {
 		e.running.Go(func() { e.serve(s, false) })
 	}
+	if !e.attention.Disabled {
+		e.running.Go(e.watchSymptoms)
+	}
 	close(e.started)
 	return nil
 }
@@ -242,7 +250,7 @@ func (rt *Runtime) init() {
 
 // check returns every reason why the registrations cannot run.
 func (rt *Runtime) check(subs []*Subscription, services []*service) error {
-	var errs []error
+	errs := rt.Attention.check("settle: Runtime")
 	invalid := func(source, setting, reason, fix string) {
 		errs = append(errs, &ConfigError{Source: source, Setting: setting, Reason: reason, Fix: fix})
 	}
@@ -363,6 +371,8 @@ type execution struct {
 	control         Control
 	failFast        bool
 	startTimeout    time.Duration
+	attention       Attention
+	board           symptom.Board
 
 	started chan struct{}  // closed when the sources that were registered before Run are open
 	running sync.WaitGroup // after the start, it grows only under Runtime.mu while ctx lasts

@@ -1,12 +1,16 @@
 package settle
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/symptom"
 )
 
 // Service is background work that starts and stops with a [Runtime], such as an outbox relay or a
@@ -21,6 +25,14 @@ type Service interface {
 	// Serve calls report with nil when it works, and with an error while it does not. report is safe
 	// for concurrent use, does not block, and may be called repeatedly with the same result.
 	Serve(ctx context.Context, report func(error)) error
+}
+
+// HeartbeatService is a [Service] that calls report at regular intervals, so that [Runtime.Symptoms]
+// can show when it hangs.
+type HeartbeatService interface {
+	Service
+	// Heartbeat returns the longest time between two calls of report. It must not block.
+	Heartbeat() time.Duration
 }
 
 // Add registers services. Run starts them once all sources are open, and stops them when the drain
@@ -77,9 +89,13 @@ type service struct {
 	removal
 	done chan struct{} // closed when it has ended
 
-	mu      sync.Mutex // guards the fields below
-	status  Status
-	failing time.Time // when it last stopped working; zero if it has never worked
+	mu       sync.Mutex // guards the fields below
+	status   Status
+	failing  time.Time // when it last stopped working; zero if it has never worked
+	reported time.Time // the last call of report
+
+	symptom     symptom.Finding // zero while the service is healthy
+	symptomSeen time.Time
 }
 
 // health returns the status, and when the current outage began.
@@ -93,6 +109,7 @@ func (s *service) health() (Status, time.Time) {
 func (s *service) report(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.reported = time.Now()
 	switch was := s.status.State; {
 	case was == StateEnded:
 	case err == nil:
@@ -154,4 +171,37 @@ func (s *service) run(ctx context.Context, failed func(error), drain *drainClock
 		return nil
 	}
 	return err
+}
+
+// findings returns what is wrong with the service. Only watchSymptoms calls it.
+func (s *service) findings(after time.Duration) []symptom.Finding {
+	var heartbeat time.Duration
+	if h, ok := s.Service.(HeartbeatService); ok {
+		_ = panics.Call("Heartbeat", func() error { // after a panic, it has none
+			heartbeat = h.Heartbeat()
+			return nil
+		})
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := time.Now()
+	f := symptom.Finding{Kind: symptom.Service, Source: s.status.Source, Since: cmp.Or(s.symptom.Since, now), Err: s.status.Err}
+	switch {
+	case s.status.State == StateEnded:
+		f.Text = "The service has stopped."
+	case f.Err != nil:
+		f.Text = "The service keeps failing."
+	case s.status.State == StateOpening:
+		f.Text = "The service has not reported since its start."
+	case heartbeat > 0 && now.Sub(s.reported) > heartbeat:
+		f.Text = fmt.Sprintf("The service hangs: it has not reported for %v.", symptom.Elapsed(s.reported, now))
+	case now.Sub(s.symptomSeen) < after/6: // a brief success between failures is no recovery
+		return []symptom.Finding{s.symptom}
+	default:
+		s.symptom = symptom.Finding{}
+		return nil
+	}
+	s.symptom = f
+	s.symptomSeen = now
+	return []symptom.Finding{f}
 }

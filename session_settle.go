@@ -86,6 +86,7 @@ func (s *session) settleLoop() {
 				ctx = new(lazyContext)
 			}
 		}
+		s.sub.watchSettlements(batch)
 		s.handleResults(batch)
 		clear(heads[:n])
 		clear(batch)

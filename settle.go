@@ -2,27 +2,50 @@
 // drop, retry, retry after a delay, snooze or dead-letter), and settle applies it on RabbitMQ, on
 // Apache Kafka, Apache Pulsar, or on a queue table in PostgreSQL, MySQL, MariaDB or SQLite.
 //
-// # Consuming
+// # First program
 //
-// A [Runtime] runs handlers. Register each handler on a queue, which the API calls a [Source], and
-// call [Runtime.Run]:
+// Declare a job type, enqueue a job and run its handler. Error handling is omitted here; the README
+// has the whole program.
 //
+//	var Welcome = job.Define[Email]("email.welcome")
+//
+//	db, err := sqlite.Open("jobs.db", sqlite.Options{})
+//	emails := db.Queue(sqlq.Jobs("jobs", "emails"))
+//	err = emails.CreateTable(ctx)
+//	_, err = Welcome.Enqueue(ctx, emails, Email{To: "ann"}) // or emails.In(tx)
+//
+//	router := job.NewRouter()
 //	rt := &settle.Runtime{}
-//	rt.Handle(queue, settle.JSON(sendEmail), settle.Options{
-//		Workers:     8,
-//		MaxAttempts: 5,
-//		DeadLetter:  "emails.dead",
+//	Welcome.Handle(router, func(ctx context.Context, e Email, d *settle.Delivery) settle.Outcome {
+//		fmt.Println("welcome,", e.To)
+//		return settle.Ack()
 //	})
-//	err := rt.Run(ctx) // blocks until ctx is cancelled, then shuts down gracefully
+//	rt.Handle(emails, router.Handler(), settle.JobOptions(8, "emails.dead"))
+//	err = rt.Run(ctx) // blocks until ctx is cancelled, then shuts down gracefully
 //
-// The queue comes from a backend package: rabbit, kafka, pulsar, sqlq/postgres, sqlq/mysql or
-// sqlq/sqlite.
-// Package settlemem has an in-memory broker for unit tests. The same handler works on all of them.
+// The queue comes from a backend package: sqlq/postgres, sqlq/mysql, sqlq/sqlite, rabbit, kafka or
+// pulsar. Package settlemem has an in-memory broker for unit tests. The same handler works on all.
+//
+// # The types you need
+//
+//   - [Runtime] runs handlers and background services, and shuts them down.
+//   - [Source] is a queue to consume. Get one from a backend package.
+//   - [Handler] is your function. A job.Router builds one from typed jobs.
+//   - [Delivery] is the message that a handler receives, with its attempt number.
+//   - [Outcome] is the handler's result, such as [Ack], [Retry] or [DeadLetter].
+//   - [Options] sets workers, timeouts and retries. Start from [JobOptions].
+//   - [Backoff] sets the delays between attempts.
+//   - [Subscription] is a registered handler, which you can pause and inspect.
+//   - [Message] is what you publish.
+//   - [Publisher] sends messages to a queue.
+//
+// Only backend authors implement or construct [Consumer], [Registration], [Traits], [DelayPlace],
+// [Verdict], [Action], [Settlement], [Exclusion], [RefusedError], [DepthSource], [ServerSource] and
+// [PartitionSource]. [Observer], [Settled], [Notice] and [Place] are for custom instrumentation.
 //
 // # Handlers and outcomes
 //
-// A [Handler] receives a [Delivery] and returns an outcome. It never acknowledges a message itself.
-// [JSON] decodes the body first:
+// A handler never acknowledges a message itself. It returns an outcome:
 //
 //	func sendEmail(ctx context.Context, e Email, d *settle.Delivery) settle.Outcome {
 //		switch err := deliver(ctx, e); {
@@ -31,13 +54,13 @@
 //		case errors.Is(err, errNoSuchUser):
 //			return settle.DeadLetter(err)
 //		default:
-//			return settle.RetryAfter(settle.Backoff{}.Delay(d.Attempt), err)
+//			return settle.Retry(err) // JobOptions adds exponential backoff
 //		}
 //	}
 //
-// [Backoff] computes exponential backoff with jitter. [FromError] adapts a function that returns an
-// error, and [Runtime.HandleBatch] passes several messages to one call. A panic counts as a failed
-// attempt, and a [Snooze] does not. Package job routes several typed jobs on one queue.
+// For messages without a job type, [JSON] decodes the body for such a function. [FromError] adapts a
+// function that returns an error, and [Runtime.HandleBatch] passes several messages to one call. A
+// panic counts as a failed attempt, and a [Snooze] does not.
 //
 // # Retries and dead letters
 //

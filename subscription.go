@@ -15,6 +15,7 @@ import (
 	"github.com/settlemq/settle/internal/body"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/typed"
 )
 
@@ -62,6 +63,8 @@ type Subscription struct {
 
 	rejections rejectionLog
 	history    retryHistory
+	watch      symptom.Queue
+	depthDue   time.Time // when watchSymptoms may read the backlog again
 
 	mu        sync.Mutex // guards the fields below
 	logged    map[string]bool

@@ -31,6 +31,8 @@ type worker struct {
 	pass     gate.Pass[*Delivery] // nil without Runtime.Control
 	requests []*Delivery          // the buffer of admit
 
+	calling atomic.Pointer[Delivery] // the first delivery of the running handler call, or nil
+
 	active   []*Delivery  // written by the worker; read by the drain in takeOver
 	owner    atomic.Int32 // who settles the active deliveries
 	revokeMu sync.Mutex   // held while the drain reads active or observe sets a context
@@ -137,6 +139,7 @@ func (w *worker) handleEach() {
 		}
 		s := d.state.sess
 		d.state.handlerCtx.init(s.ctx, w.sub.reg.Timeout)
+		w.calling.Store(d)
 		var start time.Time
 		var o Outcome
 		guard(func() {
@@ -181,6 +184,7 @@ func (w *worker) handleBatch() {
 	}
 	lead := batch[0]
 	lead.state.handlerCtx.init(lead.state.sess.ctx, w.sub.reg.Timeout)
+	w.calling.Store(lead)
 	ctx := &lead.state.handlerCtx
 	for _, d := range batch[1:] {
 		d.state.batchLead.Store(lead)
@@ -346,6 +350,7 @@ func (w *worker) decide(d *Delivery, o Outcome) decision {
 // submit passes the active deliveries to their sessions with their verdicts, unless the drain has
 // revoked them.
 func (w *worker) submit() {
+	w.calling.Store(nil)
 	revoked := !w.owner.CompareAndSwap(ownerWorker, ownerNone)
 	if revoked {
 		w.revokeMu.Lock() // wait until takeOver has read active
@@ -387,6 +392,9 @@ func (w *worker) submit() {
 		d.state.duration = r.duration
 		d.state.crashSlot = r.crashSlot
 		groupHold = max(groupHold, r.hold)
+		if !r.verdict.completes() {
+			w.sub.watchDecision(d, &r.decision)
+		}
 		if r.delayErr != nil {
 			w.sub.notify(Notice{Kind: NoticeDelayTooLong, Delivery: d, Delay: r.tooLong, Err: r.delayErr}, true)
 		}

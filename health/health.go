@@ -3,7 +3,7 @@
 //
 //	mux.Handle("/", health.Handler(rt))
 //
-// See docs/kubernetes.md for the probe settings.
+// See docs/production.md#health-checks for the probe settings.
 package health
 
 import (

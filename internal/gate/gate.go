@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/typed"
 )
 
@@ -31,15 +32,15 @@ type Member[D any] struct {
 
 	// Subscription is the *settle.Subscription, for reports.
 	Subscription any
+	// Watch finds the symptoms of the subscription.
+	Watch *symptom.Queue
 	// Load returns the number of workers that have a delivery, and whether the breaker is not closed.
 	Load func() (busy int, breaker bool)
-	// Types lists the job types of the handler. It is nil unless the handler is a router's.
-	Types func() []string
 }
 
-// Report makes a settle.Control report the process until stop is called. Package sqlq/control sets
-// it during initialization.
-var Report = func(control any) (stop func()) { return func() {} }
+// Report makes a settle.Control report a *settle.Runtime until stop is called. Package sqlq/control
+// sets it during initialization.
+var Report = func(ctx context.Context, control, runtime any) (stop func()) { return func() {} }
 
 // Settled is the final result of a delivery.
 type Settled struct {

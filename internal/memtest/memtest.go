@@ -1,5 +1,5 @@
 // Package memtest makes a settlemem.Broker reject the operations that the settletest suite asks it
-// to. Only tests import it.
+// to, and simulates a large queue table. Only tests import it.
 package memtest
 
 import (

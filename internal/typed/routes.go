@@ -20,7 +20,7 @@ type Probe struct {
 // Routes lists the job types of a handler. A source that replaces its handler embeds those of the
 // original.
 type Routes struct {
-	Types func() []string // nil unless the handler is a router's
+	Types Types // nil unless the handler is a router's
 }
 
 // JobRoutes returns r.

@@ -11,8 +11,15 @@ type Policy struct {
 	// Unknown reports that the router has no handler for the type, and snoozes the job itself.
 	Unknown bool
 	// Types lists all job types of the router. It is nil if Unknown is set.
-	Types func() []string
+	Types Types
 }
+
+// Types returns the job types of a router, each with its job.MaxAttempts or 0.
+type Types func() map[string]int
+
+// AttemptLimits returns the limits that apply to a *settle.Subscription: Options.MaxAttempts, and the
+// types of its router, if one is known. Package settle sets it during initialization.
+var AttemptLimits func(subscription any) (int, Types)
 
 // Mark attaches p to a *settle.Delivery. Package settle sets it during initialization.
 var Mark func(delivery any, p *Policy)

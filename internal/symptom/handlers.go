@@ -1,0 +1,108 @@
+package symptom
+
+import (
+	"fmt"
+	"time"
+)
+
+// This file tells hung handlers from long jobs.
+
+// Call is a handler call that is running.
+type Call struct {
+	Token    any // identifies the call across checks
+	Type, ID string
+	Deadline time.Time // zero without a timeout
+}
+
+// run is a Call as the checks have seen it.
+type run struct {
+	Call
+	since   time.Time     // the first check that saw it
+	lasted  time.Duration // at the last check
+	unusual bool          // nothing says that it may take this long
+	hung    string        // why it counts as hung, or empty
+}
+
+const (
+	minHistory     = 10 // completions from which a type's run time is known
+	unusualFactor  = 3  // times the longest earlier run
+	longestUnknown = time.Hour
+)
+
+// judge sets unusual and hung.
+func (r *run) judge(t *jobType, limits Thresholds, now time.Time) {
+	timed := !r.Deadline.IsZero()
+	known := t.completed >= minHistory
+	outlier := limits.LongestRun == 0 && r.lasted >= max(limits.After, unusualFactor*t.longest)
+	switch {
+	case timed && now.Sub(r.Deadline) >= limits.grace():
+		r.hung = "and ignores its timeout"
+	case limits.LongestRun > 0 && r.lasted > limits.LongestRun:
+		r.hung = "longer than Attention.LongestRun"
+	case outlier && !timed && known:
+		r.hung = "far longer than earlier runs, and has no Timeout"
+	case outlier && !timed && r.lasted >= longestUnknown:
+		r.hung = "and has no Timeout"
+	default:
+		r.hung = ""
+	}
+	r.unusual = r.hung != "" || outlier && (known || !timed)
+}
+
+// checkHandlers updates q.running, and returns a finding for each type with hung handlers. The caller
+// holds mu.
+func (q *Queue) checkHandlers(s *State, now time.Time) (found []Finding) {
+	returned := q.running
+	q.running = make(map[any]run, len(s.Calls))
+	oldest := make(map[string]run)
+	counts := make(map[string]int)
+	for _, c := range s.Calls {
+		r, seen := returned[c.Token]
+		delete(returned, c.Token)
+		if !seen {
+			r.since = now
+		}
+		r.Call = c
+		r.lasted = now.Sub(r.since)
+		t := q.typeOf(c.Type)
+		r.judge(t, s.Thresholds, now)
+		q.running[c.Token] = r
+		if r.hung != "" {
+			counts[t.name]++
+			if r.lasted >= oldest[t.name].lasted {
+				oldest[t.name] = r
+			}
+		}
+	}
+	for _, r := range returned {
+		q.ended++ // its settlement may still be under way
+		if r.hung == "" {
+			t := q.typeOf(r.Type)
+			t.longest = max(t.longest, r.lasted)
+		}
+	}
+	for name, r := range oldest {
+		text := fmt.Sprintf("Handlers%s hang on %d of %d workers. The oldest has run for %v, %s.", ofType(name), counts[name], s.Workers, Elapsed(r.since, now), r.hung)
+		found = append(found, Finding{Kind: Hung, Name: name, MessageID: r.ID, Since: r.since, Text: text})
+	}
+	return found
+}
+
+// HasLongRun reports whether the last two checks saw the same handler call.
+func (q *Queue) HasLongRun() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.anyRun(isLong)
+}
+
+func isLong(r run) bool { return r.lasted > 0 }
+
+// anyRun reports whether a running call matches. The caller holds mu.
+func (q *Queue) anyRun(matches func(run) bool) bool {
+	for _, r := range q.running {
+		if matches(r) {
+			return true
+		}
+	}
+	return false
+}
