@@ -22,16 +22,25 @@ type Browser interface {
 
 	// CountJobs returns one count for each of [JobStates], in that order. deadLetter is the queue's
 	// [settle.Options].DeadLetter, or empty. Counting stops after about 100,000 rows per state.
+	//
+	// Use CountJobs for a dashboard, [settle.DepthSource] for monitoring, and [Queue].Len for an
+	// exact total.
 	CountJobs(ctx context.Context, deadLetter string) ([]JobCount, error)
 	// Jobs returns a page of the jobs in one state. Ready jobs are in the order in which they will
 	// run. Scheduled, retrying and running jobs are sorted by due time, and completed and dead jobs
 	// newest first. A call does a bounded amount of work; see [JobPage].Stopped.
+	//
+	// Use Jobs to browse or search one state, [Queue].List to visit every message, and
+	// [Browser].SelectJobs for the ids of a bulk change.
 	Jobs(ctx context.Context, q JobQuery) (JobPage, error)
 	// Job returns the job with the given row id and its whole body, or [ErrNotFound]. If deadLetter
 	// is not empty, Job also looks in that dead-letter queue.
 	Job(ctx context.Context, id, deadLetter string) (Job, error)
 
 	// SelectJobs returns the row ids of all jobs that match f. It has no time limit other than ctx.
+	//
+	// Use SelectJobs before [Browser].ChangeJobs, [Browser].Jobs to browse or search one state,
+	// and [Queue].List to visit every message.
 	SelectJobs(ctx context.Context, f JobFilter) ([]string, error)
 	// ChangeJobs applies a change to the jobs with the given row ids, up to 100 per transaction. A
 	// job that cannot be changed is counted in the result, and the others continue. An error means
@@ -188,6 +197,6 @@ type JobError struct {
 	ID string
 	// Skipped reports that the job counts as skipped, not as failed.
 	Skipped bool
-	// Err matches [ErrNotFound] if the job is gone, and [ErrInWork] if it is running.
+	// Err matches [ErrNotFound] if the job is gone, and [ErrInFlight] if it is running.
 	Err error
 }

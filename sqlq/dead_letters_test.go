@@ -147,7 +147,7 @@ func TestDeadLetters_ReadOnlyTheBodiesThatAreNeeded(t *testing.T) {
 			assert.Less(t, read.Swap(0), int64(2*len(body)), "large bodies are read one at a time")
 			return deadletter.ActionKeep
 		}))
-		result, err := deadletter.SendBack(t.Context(), dead, deadletter.Filter{}, deadletter.Options{})
+		result, err := deadletter.Redrive(t.Context(), dead, deadletter.Filter{}, deadletter.Options{})
 		require.NoError(t, err)
 		assert.Equal(t, 3, result.Done)
 		assert.Less(t, read.Load(), int64(100))

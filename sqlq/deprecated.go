@@ -15,3 +15,8 @@ type Execer = driver.Execer
 //
 // Deprecated: Use postgres.SQLTx, mysql.Tx or sqlite.Tx.
 func SQLTx(tx *sql.Tx) Execer { return driver.SQLTx(tx) }
+
+// ErrInWork reports that a message is in flight.
+//
+// Deprecated: Use [ErrInFlight], which is the same value.
+var ErrInWork = ErrInFlight

@@ -227,7 +227,7 @@ func TestFIFO_WaitingRowIsDelayedAndCanBeChanged(t *testing.T) {
 			ds := sqltest.Receive(t, c, 2)
 			require.Equal(t, []string{"1"}, sqltest.Bodies(ds))
 			requireState(sqlq.StateInWork, sqlq.JobRunning)
-			require.ErrorIs(t, q.Reschedule(ctx, "1", 0), sqlq.ErrInWork)
+			require.ErrorIs(t, q.Reschedule(ctx, "1", 0), sqlq.ErrInFlight)
 			return ds[0]
 		}
 

@@ -14,8 +14,8 @@ var (
 	// or dead-lettered.
 	ErrNotFound = errors.New("sqlq: message not found")
 
-	// ErrInWork reports that a message is in flight, and was therefore left unchanged.
-	ErrInWork = errors.New("sqlq: message is in flight")
+	// ErrInFlight reports that a message is in flight, and was therefore left unchanged.
+	ErrInFlight = errors.New("sqlq: message is in flight")
 )
 
 // State is the state of a message in its table.

@@ -70,6 +70,10 @@ func (m *Migration) Resumable() (up, down []string) {
 
 // Migrations are the steps that build a table's current schema. Each step can be applied while
 // services of this release and older ones are running.
+//
+// On PostgreSQL and SQLite, a renamed table keeps its index names. CreateTable and Diff then number
+// the new table's indexes, as in jobs_claim_2. Schema and Migrations do not read the database, so
+// rename the old indexes before you run their SQL.
 type Migrations []Migration
 
 // Tool selects the file format of a migration tool.

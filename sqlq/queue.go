@@ -8,7 +8,7 @@ import (
 )
 
 // Queue is one queue in a table, on any database. It is safe for concurrent use. The database
-// packages add PublishTx and HandleTx, which use their driver's transaction type.
+// packages add In and HandleTx, which use their driver's transaction type.
 type Queue interface {
 	settle.Source
 	settle.Publisher
@@ -35,6 +35,9 @@ type Queue interface {
 	Wake()
 	// Len returns the number of due, delayed and in-flight rows. It counts them all, which is slow
 	// on a large queue.
+	//
+	// Use Len for an exact total, [settle.DepthSource] for monitoring, and [Browser].CountJobs for
+	// a count by job state.
 	Len(ctx context.Context) (int, error)
 
 	// Get returns the message with the given row id, or [ErrNotFound]. The row id is [Info].ID or
@@ -47,6 +50,9 @@ type Queue interface {
 	// List returns a page of messages in row id order, and the value of Selection.After for the
 	// next page. next is empty after the last page. One call scans at most 10,000 rows of the
 	// table, so a page can be short or empty and still have a next.
+	//
+	// Use List to visit every message, [Browser].Jobs to browse or search one state, and
+	// [Browser].SelectJobs for the ids of a bulk change.
 	List(ctx context.Context, s Selection) (page []Info, next string, err error)
 	// Cancel removes the message with the given row id from the queue and frees its unique key. The
 	// row is deleted, or marked processed if the table keeps such rows. After a nil result the
@@ -62,11 +68,11 @@ type Queue interface {
 	//
 	// With a [RowLock] or in a FIFO queue, Cancel cancels the handler's context within about two
 	// seconds and waits up to ten seconds for the handler. It returns nil if the handler then
-	// fails, [ErrNotFound] if it finishes anyway, and [ErrInWork] if it keeps running. This needs
-	// the Group, RetryAfter and Unique columns; without them, Cancel returns ErrInWork immediately.
+	// fails, [ErrNotFound] if it finishes anyway, and [ErrInFlight] if it keeps running. This needs
+	// the Group, RetryAfter and Unique columns; without them, Cancel returns ErrInFlight immediately.
 	Cancel(ctx context.Context, id string) error
 	// Reschedule makes the message with the given row id due after the given duration, by the
-	// database's clock. It returns [ErrInWork] if the message is in flight, [ErrNotFound] if it is
+	// database's clock. It returns [ErrInFlight] if the message is in flight, [ErrNotFound] if it is
 	// gone, and an error if it would expire first.
 	//
 	// An [AdvisoryLock] does not record that a row is in flight. The new time then applies to the
@@ -78,6 +84,9 @@ type Queue interface {
 
 	// Purge deletes this queue's rows that were processed more than olderThan ago, in transactions
 	// of a few hundred rows, and returns their number. It requires a ProcessedAt column.
+	//
+	// Purge continues past rows that a foreign key or trigger protects. It then returns an error if a
+	// deletion was rejected, or if 500 or more were skipped. For fewer, it logs a warning.
 	Purge(ctx context.Context, olderThan time.Duration) (int64, error)
 }
 

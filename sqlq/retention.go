@@ -11,6 +11,17 @@ import (
 //	rt.Add(emails.Retention(sqlq.Retention{KeepDead: 30 * 24 * time.Hour, DeadLetter: "emails.dead"}))
 //
 // At least one of KeepProcessed and KeepDead must be set. Ages use the database's clock.
+//
+// The service needs the SELECT, UPDATE and DELETE privileges. An invalid setting or a missing table
+// stops Run with a *settle.ConfigError, and a missing index causes a warning. Later failures are
+// retried, and count in Runtime.Ready.
+//
+// Each purge continues where the previous one ended. Every 60th starts at the beginning, or one per
+// hour if that is sooner. It deletes the rows that were locked, or belonged to an unfinished batch.
+//
+// A row that a foreign key or trigger protects is skipped with a warning. The purge continues past
+// any number of rows that a trigger skips silently. It fails after 1,000 deletions that the database
+// rejects with an error.
 type Retention struct {
 	// KeepProcessed is how long a row is kept after it was acked or dropped. It requires
 	// Table.ProcessedAt. Zero keeps processed rows indefinitely.

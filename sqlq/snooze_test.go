@@ -155,7 +155,7 @@ func TestSnooze_DeadLetterTablesAndRedrive(t *testing.T) {
 			require.Len(t, page, 1, dead)
 			assert.Equal(t, kept, page[0].Snoozes, dead)
 
-			_, err = deadletter.SendBack(t.Context(), q.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
+			_, err = deadletter.Redrive(t.Context(), q.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
 			require.NoError(t, err)
 			d := sqltest.Receive(t, c, 1)[0]
 			assert.Zero(t, d.Snoozes, dead)

@@ -15,7 +15,7 @@
 //	err = emails.Publish(ctx, settle.Message{Body: body, Delay: time.Minute})
 //	rt.Handle(emails, handler, settle.Options{MaxAttempts: 5, DeadLetter: "emails.dead"})
 //
-// Delivery is at-least-once. The database packages add PublishTx, which enqueues in your
+// Delivery is at-least-once. The database packages add In, which enqueues in your
 // transaction, and HandleTx, which commits a handler's writes together with its ack.
 //
 // # Claims
@@ -45,4 +45,97 @@
 //
 // The packages outbox, inbox, schedule, batch and control build on the same databases. Package engine
 // is for implementing another database.
+//
+// # Rejected messages
+//
+// A message that the table cannot store fails with a permanent error. Typical causes are:
+//
+//   - a field without a column, such as Delay in a table without RetryAfter;
+//   - a NUL byte or invalid UTF-8 in a key, id, queue name or header;
+//   - a value that does not fit its column, or a body that is not JSON in a JSON column;
+//   - headers beyond the limits of [settle.Message];
+//   - a constraint or trigger that rejects or discards the row.
+//
+// A deferred constraint rejects the commit. Publish then commits the messages in smaller groups until
+// only the violating ones fail. If the constraint relates the messages of a call to each other,
+// publish them in your own transaction.
+//
+// In your transaction, a publisher uses a savepoint only if the table has a constraint or trigger
+// that could reject a row. It reloads the table's definition when an insert fails. On PostgreSQL, the
+// first transaction after you add a constraint or change a column type may be aborted; the next one
+// works.
+//
+// # Batch inserts and group commit
+//
+// A call inserts many rows per statement, and needs memory in proportion to its messages. Each
+// message gets a statement of its own in these cases:
+//
+//   - It has Unique.For, Unique.Replace or the scope UniqueWhileWaiting. On MySQL, MariaDB and
+//     SQLite, any unique key has that effect.
+//   - An outbox call includes a unique key, or the database generates the outbox's ids.
+//   - On PostgreSQL, the table has a rule or a BEFORE INSERT row trigger.
+//   - On MySQL and MariaDB, the table is not InnoDB, or Enqueue needs ids and a BEFORE INSERT trigger
+//     may exist.
+//   - On SQLite, the table has an ON CONFLICT clause, or a trigger whose text contains INSERT.
+//
+// A call starts immediately unless several commits are already running (one on SQLite). It then joins
+// the next group, which starts within 50 ms. If the database rejects a group, each call runs again
+// alone. Middleware sees each call with its own context, but a driver's tracer sees a shared
+// transaction without context values. Group commit has these exceptions:
+//
+//   - A call commits alone if it has a unique key, sets a text row id, addresses several queues or
+//     exceeds 32 KiB.
+//   - On MySQL and MariaDB, no commits are shared in a table with an insert trigger, a foreign key or
+//     a custom unique index. The account also needs the TRIGGER privilege on the table, without which
+//     it cannot see that there is no trigger.
+//   - If a trigger or constraint makes one row wait for a lock on PostgreSQL, its group splits up
+//     after 100 ms. After you add a trigger or constraint, restart publishers so that they take it
+//     into account.
+//
+// # Unique jobs
+//
+// [settle.UniqueWhileWaiting] needs the SELECT and UPDATE privileges, and with [AdvisoryLock] an
+// Attempt column. Publish through a queue with the consumers' Form. If they use [RowLock] anyway, a
+// publish waits for the running handler.
+//
+// A job that Unique.Replace overwrites keeps its row id and Delivery.Published. Unique.MaxWait needs
+// the CreatedAt column.
+//
+// A job that supersedes a running one is deferred by 200 ms at a time, which spends no attempt. In a
+// FIFO queue, waiting for a job with durable steps counts as snoozes. The old job meanwhile shows a
+// unique key that starts with "superseded".
+//
+// # Cancelling a running job
+//
+// A consumer checks the rows that have run for half a second, with one query a second (on SQLite, one
+// per row). With a lease and a custom claim, it notices a cancellation at the next renewal. On
+// SQLite, a HandleTx handler holds the only write lock, so Cancel takes effect only after that
+// handler has returned.
+//
+// To hold back the next job with the same unique key, Cancel inserts a row into the group
+// "QUEUE/unique". That needs the Group column, and the same columns and claim as a superseding job.
+// If the database rejects the row, for example for lack of the INSERT privilege, the job is still
+// cancelled. A warning then says that the two jobs may overlap. With an advisory lock, the row
+// expires after 5 s if no consumer is running the job.
+//
+// With a row lock or FIFO, Cancel leaves a request in the group "QUEUE/cancel". CancelIn never waits,
+// and returns [ErrInFlight] instead.
+//
+// # Outages
+//
+// After a restart of the server, pools reconnect and background work resumes within 15 s. If the
+// server is slow, the timeout of a settlement doubles with each try, up to 15 s. Calls wait for an
+// exhausted pool until their context ends. At the server's connection limit, the pools of Open close
+// idle connections, and inserts wait up to 30 s for one. CreateTable does not wait for an unavailable
+// database.
+//
+// An idle consumer only reads, so it gets no error from a demoted server. On PostgreSQL 14 and later
+// it notices anyway, because the server announces that it is read-only. On MySQL and MariaDB it moves
+// when its connection is replaced, after three minutes at most. On PostgreSQL 13 it moves after
+// pool_max_conn_lifetime, one hour by default.
+//
+// settle.IsPermanent is true only if the error is known to be about the message: a constraint, an
+// invalid or oversized value, or an exception raised by a trigger. Unknown and generic codes are not
+// permanent. These include MySQL's 1105 (Aurora's zero-downtime patching), 3796 to 3798 (group
+// replication) and PostgreSQL's class XX.
 package sqlq

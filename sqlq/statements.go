@@ -22,6 +22,10 @@ package sqlq
 // holds it. It must therefore use :id, and :attempt and :token if the table and form have them. If
 // it changes no row, nothing is settled. The lease then counts as lost, or the settlement as
 // rejected if the row is still claimed.
+//
+// Custom statements settle one row at a time. A snooze never runs Retry or RetryAfter, so a custom
+// Claim must respect the RetryAfter column. If the table has no way to delay a row, a snooze waits in
+// the process, and other processes may take the row earlier unless it is leased.
 type Statements struct {
 	// Claim leases up to :limit rows. It requires the [Lease] form. It returns these columns in
 	// order, omitting roles that the table lacks: ID, Payload, Attempt (after the claim),

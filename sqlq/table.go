@@ -18,6 +18,10 @@ type Table struct {
 	// IDType is the SQL type of the ID column that CreateTable creates, such as "uuid", or
 	// "binary(16)" on MySQL. The default is an auto-incrementing integer. Publish generates text,
 	// UUID and binary ids if the column has no default.
+	//
+	// On MySQL and MariaDB, only AUTO_INCREMENT values can be read back, so Enqueue generates other
+	// ids even if the column has a default. A trigger must not replace such an id. If a trigger sets
+	// the id of a message with a unique key, its receipt has no id.
 	IDType string
 	// Payload holds the message body. NULL is an empty body.
 	Payload string
@@ -25,6 +29,9 @@ type Table struct {
 	NoPayload bool
 	// Group is the column that separates the queues of one table, and GroupValue is this queue's
 	// value in it. Set both or neither.
+	//
+	// Do not end GroupValue in "/unique" or "/cancel", which name the internal groups of another
+	// queue.
 	Group, GroupValue string
 	// Attempt holds the number of the row's next delivery, starting at 1. NULL and values below 1
 	// count as 1. Without it, MaxAttempts is unavailable and deliveries have Attempt 0.
@@ -40,10 +47,24 @@ type Table struct {
 	// Without it, they are deleted immediately. On a [Standard] table, a completed row also gets a due
 	// time in the far future, so that a process whose Table lacks ProcessedAt does not run it again.
 	// If SQL sets the column back to NULL, the row runs again within a minute.
+	//
+	// A process also skips the rows that a processed_at column marks if its Table does not name the
+	// column. This needs the RetryAfter, Headers and Cause names of sqlq.Standard, and one of these:
+	// the job record, a claim index that involves processed_at, or the partial index
+	// "<table>_processed" that CreateTable adds on PostgreSQL and SQLite. Otherwise the column counts
+	// as your application's own. Such a process may read all completed rows of a queue to count its
+	// delayed jobs.
 	ProcessedAt string
 	// Priority orders claims before the due time: highest first, NULL last.
+	//
+	// Messages with the same priority and delay are claimed in the order of publication, within a
+	// call and across consecutive calls. That needs either ids that ascend, as generated integers do,
+	// or ids that are not integers and a RetryAfter column that stores microseconds.
 	Priority string
 	// Headers holds the message's headers as a JSON object.
+	//
+	// It also stores ID, CorrelationID, Type, ContentType, ContentEncoding and ReplyTo. A table
+	// without it drops ContentType, and rejects headers and the other fields.
 	Headers string
 	// Key holds the message's ordering key.
 	Key string
@@ -63,6 +84,9 @@ type Table struct {
 	// Snoozes holds how often the message was snoozed ([settle.Snooze]), which becomes
 	// Delivery.Snoozes. It is an integer that is nullable or has a default. Without it, snoozes work
 	// but are not counted. If the column does not exist yet, the first snooze logs a warning.
+	//
+	// Retries keep the count, and a redrive resets it. Restart the consumers after you add the
+	// column. With column-level grants, they need SELECT on it, and UPDATE to snooze.
 	Snoozes string
 
 	// FinalState, History, Result and Progress are the nullable text columns of the job record, which
@@ -78,6 +102,14 @@ type Table struct {
 	// no row. Such a message then counts as published, even if it was discarded. Without Reroutes, it
 	// counts as published only if the trigger or rule has written a row, which takes two more queries
 	// to find out. Otherwise publishing it fails with a permanent error.
+	//
+	// Without Reroutes, the error matches [settle.ErrUnconfirmed] in two cases:
+	//
+	//   - The trigger was created after the publisher read the table. The publisher then reads the
+	//     table again.
+	//   - A PostgreSQL trigger has an exception handler that discards the row, and the transaction
+	//     has already written to the destination. Publish one message per transaction to such a
+	//     table.
 	Reroutes bool
 
 	// FIFO delivers the rows of each key in order and one at a time, across all processes. Rows
@@ -108,6 +140,10 @@ type Table struct {
 	//
 	// ClaimAhead requires [Lease] and excludes HandleTx. [settle.Options].Prefetch must leave room for
 	// it; the default leaves room for one batch per worker.
+	//
+	// Start with a value of Options.Workers. Only first attempts wait, so crashes cost a waiting row
+	// at most one attempt. A later attempt is claimed only for an idle worker, and the process claims
+	// nothing ahead while it runs. A waiting row counts as running.
 	ClaimAhead int
 	// Statements replaces parts of the built-in SQL.
 	Statements Statements

@@ -180,7 +180,7 @@ func (f fixture) testQueue(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, letters, 1)
 	assert.Contains(t, letters[0].Cause, "card declined")
-	_, err = deadletter.SendBack(ctx, q.DeadLetters("dead"), deadletter.Filter{IDs: []string{letters[0].ID}}, deadletter.Options{To: "main"})
+	_, err = deadletter.Redrive(ctx, q.DeadLetters("dead"), deadletter.Filter{IDs: []string{letters[0].ID}}, deadletter.Options{To: "main"})
 	require.NoError(t, err)
 	require.NoError(t, q.Publish(ctx, settle.Message{Body: []byte("new")}))
 

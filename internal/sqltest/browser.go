@@ -322,13 +322,13 @@ func browseEdit(t *testing.T, db *engine.Database, table sqlq.Table) {
 		require.NoError(t, err)
 		assert.Equal(t, []string{id}, selected)
 
-		require.Error(t, deadletter.SendBackEdited(t.Context(), dead, id, deadletter.Edit{Body: []byte("lost"), To: "a\x00"}))
+		require.Error(t, deadletter.RedriveEdited(t.Context(), dead, id, deadletter.Edit{Body: []byte("lost"), To: "a\x00"}))
 		letter, err := deadletter.Get(t.Context(), dead, id)
 		require.NoError(t, err)
 		assert.Equal(t, 70_004, letter.Size, "a failed redrive keeps the body")
 
-		require.NoError(t, deadletter.SendBackEdited(t.Context(), dead, id, deadletter.Edit{Body: []byte("fixed\x00")}))
-		require.ErrorIs(t, deadletter.SendBackEdited(t.Context(), dead, id, deadletter.Edit{}), deadletter.ErrNotFound)
+		require.NoError(t, deadletter.RedriveEdited(t.Context(), dead, id, deadletter.Edit{Body: []byte("fixed\x00")}))
+		require.ErrorIs(t, deadletter.RedriveEdited(t.Context(), dead, id, deadletter.Edit{}), deadletter.ErrNotFound)
 		d := Receive(t, c, 1)[0]
 		assert.Equal(t, "fixed\x00", string(d.Body))
 		assert.Equal(t, []any{"email.send", "m1", 1}, []any{d.Type, d.ID, d.Attempt})
@@ -396,6 +396,6 @@ func browseNotLease(t *testing.T, db *engine.Database, table sqlq.Table) {
 		require.NoError(t, err)
 		assert.Equal(t, 1, r.Done)
 		require.Len(t, r.Errors, 1)
-		assert.ErrorIs(t, r.Errors[0].Err, sqlq.ErrInWork)
+		assert.ErrorIs(t, r.Errors[0].Err, sqlq.ErrInFlight)
 	}
 }

@@ -147,14 +147,14 @@ func cancelBriefly(t *testing.T, q *engine.Queue, id string) error {
 		ctx, cancel := context.WithTimeout(t.Context(), limit)
 		err := q.Cancel(ctx, id)
 		cancel()
-		if errors.Is(err, sqlq.ErrInWork) || !errors.Is(err, context.DeadlineExceeded) || limit > Deadline {
+		if errors.Is(err, sqlq.ErrInFlight) || !errors.Is(err, context.DeadlineExceeded) || limit > Deadline {
 			return err
 		}
 	}
 }
 
 // cancelLocked checks that a message held by a row lock cannot be cancelled or changed: each call
-// returns ErrInWork, and the message can still be acked.
+// returns ErrInFlight, and the message can still be acked.
 func cancelLocked(t *testing.T, db *engine.Database, table sqlq.Table) {
 	q := Create(t, db, table)
 	c := Open(t, q, settle.Registration{})
@@ -162,12 +162,12 @@ func cancelLocked(t *testing.T, db *engine.Database, table sqlq.Table) {
 	a := Receive(t, c, 1)[0]
 	elsewhere := engine.NewQueue(OtherProcess(db), table)
 	for _, err := range []error{cancelBriefly(t, elsewhere, a.ID), elsewhere.Reschedule(t.Context(), a.ID, 0), elsewhere.SetPriority(t.Context(), a.ID, 1)} {
-		assert.ErrorIs(t, err, sqlq.ErrInWork)
+		assert.ErrorIs(t, err, sqlq.ErrInFlight)
 	}
 	for limit := 50 * time.Microsecond; limit < 3*time.Millisecond; limit += 50 * time.Microsecond { // interrupt the call at each of its steps
 		ctx, cancel := context.WithCancel(t.Context())
 		time.AfterFunc(limit, cancel)
-		if err := elsewhere.Reschedule(ctx, a.ID, 0); !errors.Is(err, sqlq.ErrInWork) {
+		if err := elsewhere.Reschedule(ctx, a.ID, 0); !errors.Is(err, sqlq.ErrInFlight) {
 			require.ErrorIs(t, err, context.Canceled)
 			require.NotContains(t, err.Error(), "roll back", "the caller has no transaction")
 		}
@@ -273,7 +273,7 @@ func cancelTimesOut(t *testing.T, db *engine.Database, table sqlq.Table) {
 	id := <-ids
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
 	defer cancel()
-	require.ErrorIs(t, q.Cancel(ctx, id), sqlq.ErrInWork)
+	require.ErrorIs(t, q.Cancel(ctx, id), sqlq.ErrInFlight)
 	close(goOn)
 	Eventually(t, db, 0, "SELECT count(*) FROM jobs")
 	require.NoError(t, stop())
@@ -316,7 +316,7 @@ func cancelMany(t *testing.T, db *engine.Database, table sqlq.Table) {
 				switch {
 				case err == nil:
 					l.cancelled[strconv.Itoa(id)]++
-				case !errors.Is(err, sqlq.ErrNotFound) && !errors.Is(err, sqlq.ErrInWork):
+				case !errors.Is(err, sqlq.ErrNotFound) && !errors.Is(err, sqlq.ErrInFlight):
 					l.unexpected = append(l.unexpected, err.Error())
 				}
 				l.mu.Unlock()
@@ -354,7 +354,7 @@ func cancelInFIFO(t *testing.T, db *engine.Database) {
 	require.NoError(t, q.Publish(t.Context(), settle.Message{Key: "k", Body: []byte("a")}, settle.Message{Key: "k", Body: []byte("b")}, settle.Message{Key: "k", Body: []byte("c")}))
 	c := Open(t, q, settle.Registration{Workers: 2})
 	a := Receive(t, c, 1)[0]
-	assert.ErrorIs(t, cancelBriefly(t, q, a.ID), sqlq.ErrInWork)
+	assert.ErrorIs(t, cancelBriefly(t, q, a.ID), sqlq.ErrInFlight)
 	RequireNoDelivery(t, c, "b started while a was in flight")
 	require.NoError(t, q.Cancel(t.Context(), findByBody(t, q, "b").ID))
 	require.NoError(t, Settle(c, a, Ack))

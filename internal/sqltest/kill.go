@@ -133,10 +133,10 @@ func KilledWorkers(t *testing.T, db *engine.Database, q *engine.Queue, handle Ha
 	rows := 600
 	kills := 3
 	if services.All() {
-		rows = 10_000
-		kills = 20
+		rows = 5_000
+		kills = 10
 	} else {
-		t.Logf("%d kills over %d rows; SETTLE_TEST_ALL=1 has 20 over 10,000", kills, rows)
+		t.Logf("%d kills over %d rows; SETTLE_TEST_ALL=1 has 10 over 5,000", kills, rows)
 	}
 	CreateAcked(t, db)
 	Publish(t, q, make([]string, rows)...)

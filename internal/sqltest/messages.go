@@ -186,8 +186,8 @@ func reschedulesAndSetsPriority(t *testing.T, db *engine.Database, table sqlq.Ta
 		d := Receive(t, c, 1)[0]
 		assert.Equal(t, "b", string(d.Body), "b has the higher priority")
 		if Leased(table) {
-			assert.ErrorIs(t, by.Reschedule(t.Context(), d.ID, 0), sqlq.ErrInWork)
-			assert.ErrorIs(t, by.SetPriority(t.Context(), d.ID, 0), sqlq.ErrInWork)
+			assert.ErrorIs(t, by.Reschedule(t.Context(), d.ID, 0), sqlq.ErrInFlight)
+			assert.ErrorIs(t, by.SetPriority(t.Context(), d.ID, 0), sqlq.ErrInFlight)
 		}
 		require.NoError(t, Settle(c, d, Ack))
 		require.NoError(t, Settle(c, Receive(t, c, 1)[0], Ack))

@@ -353,7 +353,7 @@ func redrivesRecord(t *testing.T, db *engine.Database, dead string) {
 	assert.Equal(t, sqlq.FinalDead, job.Final)
 	assert.Equal(t, []string{"1 dead"}, outcomes(job.Info))
 
-	_, err = deadletter.SendBack(t.Context(), q.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
+	_, err = deadletter.Redrive(t.Context(), q.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
 	assert.Equal(t, 2, One[int](t, db, "SELECT count(*) FROM jobs WHERE final_state IS NULL"))
 	Drain(t, c, 2)
@@ -375,7 +375,7 @@ func ignoresStaleState(t *testing.T, db *engine.Database) {
 	table := sqlq.Standard("jobs", "main")
 	table.ProcessedAt = "processed_at"
 	other := engine.NewQueue(db, table)
-	_, err := deadletter.SendBack(t.Context(), other.DeadLetters("main.dead"), deadletter.Filter{}, deadletter.Options{})
+	_, err := deadletter.Redrive(t.Context(), other.DeadLetters("main.dead"), deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
 	assert.Empty(t, getRow(t, q, id).Final)
 	Drain(t, Open(t, other, settle.Registration{}), 1)

@@ -262,7 +262,7 @@ func uniqueKeyLifetime(t *testing.T, db *engine.Database, table sqlq.Table, dead
 		require.NoError(t, Settle(c, Receive(t, c, 1)[0], DeadLetter))
 		assert.True(t, publishUnique(t, q, key), "a dead letter should release its key")
 	}
-	back, err := deadletter.SendBack(t.Context(), q.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
+	back, err := deadletter.Redrive(t.Context(), q.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
 	assert.Equal(t, 2, back.Done, "a redrive should succeed although the key is held")
 	for range 3 {

@@ -4,6 +4,7 @@ package steplog
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -14,7 +15,7 @@ import (
 const MaxSize = 1 << 20
 
 // Store reads and writes the column of one delivery. Its errors match settle.ErrLeaseLost if the
-// delivery no longer holds its job.
+// delivery no longer holds its job. Calls of Load and Swap must not overlap.
 type Store interface {
 	// Load returns the column. It may first store a seed for a job that has no steps.
 	Load(ctx context.Context) ([]byte, error)
@@ -29,7 +30,10 @@ type Store interface {
 const HeadLength = 24
 
 // Head returns the start of the column, which includes [Log].Revision.
-func Head(column []byte) string { return fmt.Sprintf("%.*s", HeadLength, column) }
+func Head[T string | []byte](column T) string { return fmt.Sprintf("%.*s", HeadLength, column) }
+
+// NewRevision returns a value for [Log].Revision.
+func NewRevision() string { return rand.Text()[:12] }
 
 // Source is implemented by the Native value of a delivery that may have steps.
 type Source interface {

@@ -16,17 +16,25 @@ func (q *Queue) Job(ctx context.Context, id, deadLetter string) (sqlq.Job, error
 }
 
 // CountJobs implements [sqlq.Browser].
+//
+// Use CountJobs for a dashboard, [Queue.Depth] for monitoring, and [Queue.Len] for an exact total.
 func (q *Queue) CountJobs(ctx context.Context, deadLetter string) ([]sqlq.JobCount, error) {
 	return q.admin.CountJobs(ctx, deadLetter)
 }
 
 // Jobs implements [sqlq.Browser].
+//
+// Use Jobs to browse or search one state, [Queue.List] to visit every message, and
+// [Queue.SelectJobs] for the ids of a bulk change.
 func (q *Queue) Jobs(ctx context.Context, query sqlq.JobQuery) (sqlq.JobPage, error) {
 	return q.admin.Jobs(ctx, query)
 }
 
 // SelectJobs implements [sqlq.Browser]. Without f.AsOf, it selects among the jobs that exist when
 // the call begins.
+//
+// Use SelectJobs before [Queue.ChangeJobs], [Queue.Jobs] to browse or search one state, and
+// [Queue.List] to visit every message.
 func (q *Queue) SelectJobs(ctx context.Context, f sqlq.JobFilter) ([]string, error) {
 	return q.admin.SelectJobs(ctx, f)
 }
@@ -50,6 +58,9 @@ func (q *Queue) WithQueue(name string) sqlq.Browser {
 }
 
 // Queues implements [sqlq.Browser]. It runs one index lookup per queue.
+//
+// Use Queues to pair each queue with its dead-letter queue, and [Queue.QueueNames] for a flat list
+// of names.
 func (q *Queue) Queues(ctx context.Context) ([]sqlq.TableQueue, error) {
 	return q.admin.Queues(ctx)
 }

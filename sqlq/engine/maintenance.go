@@ -33,6 +33,9 @@ var _ settle.DepthSource = (*Queue)(nil)
 //
 // Only a [sqlq.Lease] records which rows are in flight. With the other forms, Ready, InWork and Age
 // are nil.
+//
+// Use Depth for monitoring, [Queue.CountJobs] for a count by job state, and [Queue.Len] for an
+// exact total.
 func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	return q.admin.Depth(ctx, deadLetter)
 }

@@ -21,6 +21,13 @@ func (q *Queue) GetIn(ctx context.Context, tx Execer, id string) (sqlq.Info, err
 	return q.admin.GetIn(ctx, tx, id)
 }
 
+// Unfinished returns the row ids, among those given, of this queue's ready, delayed and running
+// messages. It reads only the state of each row, with one statement per 1,000 ids. The ids in the
+// result have the form of [sqlq.Info].ID, and no particular order.
+func (q *Queue) Unfinished(ctx context.Context, ids []string) ([]string, error) {
+	return q.admin.Unfinished(ctx, ids)
+}
+
 // GetUnique implements [sqlq.Queue].
 func (q *Queue) GetUnique(ctx context.Context, key string) (sqlq.Info, error) {
 	return q.GetUniqueIn(ctx, q.db.DB, key)
@@ -32,6 +39,9 @@ func (q *Queue) GetUniqueIn(ctx context.Context, tx Execer, key string) (sqlq.In
 }
 
 // List implements [sqlq.Queue].
+//
+// Use List to visit every message, [Queue.Jobs] to browse or search one state, and
+// [Queue.SelectJobs] for the ids of a bulk change.
 func (q *Queue) List(ctx context.Context, s sqlq.Selection) (page []sqlq.Info, next string, err error) {
 	return q.ListIn(ctx, q.db.DB, s)
 }
@@ -60,6 +70,9 @@ func (q *Queue) FindByMessageIDIn(ctx context.Context, tx Execer, id string) ([]
 // QueueNames returns the sorted names of all queues that have messages in this queue's table,
 // including dead-letter queues. An empty queue is listed only while it has held unique keys. The
 // result is nil if the table has no Group column. QueueNames runs one index lookup per queue.
+//
+// Use QueueNames for a flat list of names, and [Queue.Queues] to pair each queue with its dead-
+// letter queue.
 func (q *Queue) QueueNames(ctx context.Context) ([]string, error) {
 	return q.admin.QueueNames(ctx)
 }
@@ -72,7 +85,7 @@ func (q *Queue) Cancel(ctx context.Context, id string) error {
 
 // CancelIn is like [Queue.Cancel], but runs in the caller's transaction and takes effect when that
 // commits. A running handler learns of it as if another process had cancelled the message. CancelIn
-// never waits for a handler. After [sqlq.ErrNotFound] or [sqlq.ErrInWork], nothing has changed and
+// never waits for a handler. After [sqlq.ErrNotFound] or [sqlq.ErrInFlight], nothing has changed and
 // the transaction remains usable.
 func (q *Queue) CancelIn(ctx context.Context, tx Execer, id string) error {
 	return q.admin.CancelIn(ctx, tx, id)

@@ -35,8 +35,8 @@ func (q *Queue) Publish(ctx context.Context, msgs ...settle.Message) error {
 }
 
 // PublishIn is like [Queue.Publish], but inserts the messages in the caller's transaction. They
-// become visible when it commits, and are as durable as it is. Each database package has a
-// PublishTx method for its driver's transaction type.
+// become visible when it commits, and are as durable as it is. It is for code that works on any
+// database; applications call the In method of their database's queue.
 //
 // If a message is a duplicate of a waiting message, that message cannot start until the transaction
 // ends.

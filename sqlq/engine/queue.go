@@ -193,7 +193,10 @@ func (q *Queue) WakeOnCommit(ctx context.Context) []Step {
 }
 
 // Len returns the number of ready, delayed and running messages. Processed rows are not counted. It
-// counts every row, which is slow for a large backlog; see [Queue.Depth].
+// counts every row, which is slow for a large backlog.
+//
+// Use Len for an exact total, [Queue.Depth] for monitoring, and [Queue.CountJobs] for a count by
+// job state.
 func (q *Queue) Len(ctx context.Context) (int, error) {
 	return q.admin.Len(ctx)
 }

@@ -230,7 +230,24 @@ func nextDueByPriority(l *engine.Layout, later string) []string {
 
 // LockRows implements engine.Server.
 func (dialect) LockRows(l *engine.Layout, limit string) string {
-	return selectDue(l, limit, "", skipLocked, append(l.FieldList("t"), transactionName)...)
+	return selectDue(l, limit, locksClaimEntry(l), skipLocked, append(l.FieldList("t"), transactionName)...)
+}
+
+// locksClaimEntry returns a condition that locks the entry of row t in the claim index, if the row was
+// found by its id. Otherwise another claim would lock that entry before it skips the row, and InnoDB
+// would keep the lock. The row's settlement would then wait until that claim's handler has ended.
+func locksClaimEntry(l *engine.Layout) string {
+	if l.Index.Bypassed == "" || l.Index.Bypassed == l.Index.Claim {
+		return ""
+	}
+	same := []string{l.Mine("e")}
+	for _, r := range []engine.Role{engine.RolePriority, engine.RoleRetryAfter, engine.RoleID} {
+		if l.Has(r) {
+			same = append(same, fmt.Sprintf("e.%s <=> t.%[1]s", l.Q(r)))
+		}
+	}
+	return fmt.Sprintf("(SELECT 1 FROM %s AS e FORCE INDEX FOR JOIN (%s) WHERE %s LIMIT 1%s) IS NOT NULL",
+		l.Ref(), quote(l.Index.Bypassed), where(same...), skipLocked)
 }
 
 // Peek implements engine.Dialect.

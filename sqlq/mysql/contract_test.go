@@ -30,7 +30,8 @@ func TestContract_OtherVersions(t *testing.T) {
 	contract(t, false, services.MySQL84, services.MariaDB118)
 }
 
-// TestContractAll runs the suite on less common tables, including custom ones.
+// TestContractAll runs the suite on less common tables. Custom tables run on both servers, and the
+// others on one.
 func TestContractAll(t *testing.T) {
 	services.TestAll(t)
 	contract(t, true, bothServers...)
@@ -77,7 +78,9 @@ func contract(t *testing.T, rare bool, servers ...services.Service) {
 				t.Parallel()
 			}
 			broker.Contract(t, slices.DeleteFunc(shapes, func(shape sqltest.Shape) bool {
-				return shape.Rare != rare || !inSample("contract", s, shape.Table.Form)
+				turn := len(shape.Name) + int(shape.Name[len(shape.Name)-1]) // each set of columns meets both servers
+				onOther := rare && shape.DDL == "" && s != bothServers[turn%2]
+				return shape.Rare != rare || onOther || !inSample("contract", s, shape.Table.Form)
 			}))
 		})
 	}

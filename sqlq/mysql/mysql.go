@@ -14,7 +14,7 @@
 //
 // # Transactions
 //
-// [Queue.PublishTx] enqueues a message in your transaction. [HandleTx] gives a handler a
+// [Queue.In] enqueues a message in your transaction. [HandleTx] gives a handler a
 // transaction that commits together with the ack:
 //
 //	mysql.HandleTx(rt, transfers, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
@@ -98,6 +98,9 @@ const (
 	// connLifetime is how long a connection is reused. An idle consumer writes nothing, so it would
 	// otherwise stay connected to a former primary.
 	connLifetime = 3 * time.Minute
+	// connIdleTime is how long an unused connection stays open. database/sql hands out the most
+	// recently used one, so polls do not keep the others open.
+	connIdleTime = 15 * time.Second
 )
 
 // DB is a MySQL or MariaDB database. It is safe for concurrent use.
@@ -120,6 +123,9 @@ type DB struct {
 // Open always turns on clientFoundRows and autocommit. Unless the DSN sets them, time_zone is
 // '+00:00', timeout is 10 s and maxAllowedPacket is the server's. The consumers' pool also uses
 // multiStatements, utf8mb4 and strict mode. Close the DB after everything that uses it has stopped.
+//
+// In the consumers' pool, readTimeout is at least 30 s. parseTime, loc and columnsWithAlias affect
+// only your own queries. Both pools close a connection after 15 s without use.
 func Open(dsn string, o Options) (*DB, error) {
 	o, err := o.check()
 	if err != nil {
@@ -178,6 +184,7 @@ func (d *DB) open(config *mysqldriver.Config, o Options, k *killer, setUp ...str
 	p.SetMaxOpenConns(o.MaxConns)
 	p.SetMaxIdleConns(o.MaxConns)
 	p.SetConnMaxLifetime(connLifetime)
+	p.SetConnMaxIdleTime(connIdleTime)
 	d.owned = append(d.owned, p)
 	d.failover.watch(p)
 	return p, nil
@@ -288,13 +295,6 @@ func (d *DB) Queue(t sqlq.Table) *Queue {
 	return &Queue{Queue: engine.NewQueue(&d.db, t), db: d}
 }
 
-// PublishTx enqueues messages in the caller's transaction. They become visible when tx commits,
-// with the durability of its settings. Consumers of this DB see them shortly after the commit, and
-// other processes at their next poll. See [engine.Queue.PublishIn] for errors.
-func (q *Queue) PublishTx(ctx context.Context, tx *sql.Tx, msgs ...settle.Message) error {
-	return q.PublishIn(ctx, Tx(tx), msgs...)
-}
-
 // Tx adapts a transaction for methods that take an [engine.Execer], such as those of an outbox.
 func Tx(tx *sql.Tx) engine.Execer {
 	if tx == nil {
@@ -306,7 +306,7 @@ func Tx(tx *sql.Tx) engine.Execer {
 // HandleTx registers a handler that runs in a READ COMMITTED transaction. An Ack commits the
 // handler's writes together with the ack. Any other outcome rolls them back and is then applied.
 // The handler must not commit, roll back or run a statement that commits implicitly, such as CREATE
-// TABLE. It publishes with [Queue.PublishTx].
+// TABLE. It publishes with [Queue.In].
 //
 // Each worker uses one connection of [DB.SQL]. With [sqlq.RowLock], the transaction holds the row
 // lock. With [sqlq.Lease], the lease is renewed while the handler runs; if it is lost, the

@@ -13,6 +13,7 @@ var (
 	_ schema.KeyGuarder      = dialect{}
 	_ schema.RowErrors       = dialect{}
 	_ schema.Excluder        = dialect{}
+	_ schema.StepsWriter     = dialect{}
 	_ schema.HeaderReader    = dialect{}
 	_ schema.LockSkipper     = dialect{}
 	_ schema.ConditionalDDL  = dialect{}

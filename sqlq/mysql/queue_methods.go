@@ -29,6 +29,8 @@ func (q Queue) ChangeJobs(ctx context.Context, ids []string, c sqlq.JobChange) (
 }
 
 // CountJobs returns one count for each of [sqlq.JobStates], in that order. See [sqlq.Browser].
+//
+// Use CountJobs for a dashboard, [Queue.Depth] for monitoring, and [Queue.Len] for an exact total.
 func (q Queue) CountJobs(ctx context.Context, deadLetter string) ([]sqlq.JobCount, error) {
 	return q.Queue.CountJobs(ctx, deadLetter)
 }
@@ -41,6 +43,8 @@ func (q Queue) CreateTable(ctx context.Context) error { return q.Queue.CreateTab
 func (q Queue) DeadLetters(name string) deadletter.Queue { return q.Queue.DeadLetters(name) }
 
 // Depth counts the messages in the queue and its dead-letter queue. See [engine.Queue.Depth].
+//
+// Use Depth for monitoring, [Queue.CountJobs] for a count by job state, and [Queue.Len] for an exact total.
 func (q Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	return q.Queue.Depth(ctx, deadLetter)
 }
@@ -53,12 +57,6 @@ func (q Queue) Diff(ctx context.Context) (string, error) { return q.Queue.Diff(c
 // [engine.Queue.Enqueue].
 func (q Queue) Enqueue(ctx context.Context, msgs ...settle.Message) ([]sqlq.Receipt, error) {
 	return q.Queue.Enqueue(ctx, msgs...)
-}
-
-// EnqueueIn is like [Queue.Enqueue], but inserts the messages in the caller's transaction. See
-// [engine.Queue.EnqueueIn].
-func (q Queue) EnqueueIn(ctx context.Context, tx engine.Execer, msgs ...settle.Message) ([]sqlq.Receipt, error) {
-	return q.Queue.EnqueueIn(ctx, tx, msgs...)
 }
 
 // FindByMessageID returns the messages of this queue that were published with the given [settle.Message].ID, in the
@@ -110,15 +108,23 @@ func (q Queue) Job(ctx context.Context, id, deadLetter string) (sqlq.Job, error)
 }
 
 // Jobs returns a page of the jobs in one state. See [sqlq.Browser].
+//
+// Use Jobs to browse or search one state, [Queue.List] to visit every message, and [Queue.SelectJobs] for the ids of a
+// bulk change.
 func (q Queue) Jobs(ctx context.Context, query sqlq.JobQuery) (sqlq.JobPage, error) {
 	return q.Queue.Jobs(ctx, query)
 }
 
 // Len returns the number of ready, delayed and running messages. See [engine.Queue.Len].
+//
+// Use Len for an exact total, [Queue.Depth] for monitoring, and [Queue.CountJobs] for a count by job state.
 func (q Queue) Len(ctx context.Context) (int, error) { return q.Queue.Len(ctx) }
 
 // List returns a page of messages in row id order, and the value of Selection.After for the next page. See
 // [sqlq.Queue].
+//
+// Use List to visit every message, [Queue.Jobs] to browse or search one state, and [Queue.SelectJobs] for the ids of a
+// bulk change.
 func (q Queue) List(ctx context.Context, s sqlq.Selection) (page []sqlq.Info, next string, err error) {
 	return q.Queue.List(ctx, s)
 }
@@ -140,12 +146,6 @@ func (q Queue) Publish(ctx context.Context, msgs ...settle.Message) error {
 	return q.Queue.Publish(ctx, msgs...)
 }
 
-// PublishIn is like [Queue.Publish], but inserts the messages in the caller's transaction. See
-// [engine.Queue.PublishIn].
-func (q Queue) PublishIn(ctx context.Context, tx engine.Execer, msgs ...settle.Message) error {
-	return q.Queue.PublishIn(ctx, tx, msgs...)
-}
-
 // Purge deletes this queue's rows that were processed more than olderThan ago, 500 per transaction, and returns their
 // number. See [engine.Queue.Purge].
 func (q Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, error) {
@@ -154,9 +154,13 @@ func (q Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, error
 
 // QueueNames returns the sorted names of all queues that have messages in this queue's table, including dead-letter
 // queues. See [engine.Queue.QueueNames].
+//
+// Use QueueNames for a flat list of names, and [Queue.Queues] to pair each queue with its dead- letter queue.
 func (q Queue) QueueNames(ctx context.Context) ([]string, error) { return q.Queue.QueueNames(ctx) }
 
 // Queues lists the queues that have rows in this queue's table, sorted by name. See [engine.Queue.Queues].
+//
+// Use Queues to pair each queue with its dead-letter queue, and [Queue.QueueNames] for a flat list of names.
 func (q Queue) Queues(ctx context.Context) ([]sqlq.TableQueue, error) { return q.Queue.Queues(ctx) }
 
 // ReleaseUnique frees a key that was published with [settle.Unique].For, so that the next message with that key is
@@ -193,6 +197,9 @@ func (q Queue) SQL(ctx context.Context, o settle.Options) (string, error) { retu
 func (q Queue) Schema() string { return q.Queue.Schema() }
 
 // SelectJobs returns the row ids of all jobs that match f. See [engine.Queue.SelectJobs].
+//
+// Use SelectJobs before [Queue.ChangeJobs], [Queue.Jobs] to browse or search one state, and [Queue.List] to visit every
+// message.
 func (q Queue) SelectJobs(ctx context.Context, f sqlq.JobFilter) ([]string, error) {
 	return q.Queue.SelectJobs(ctx, f)
 }

@@ -16,13 +16,9 @@ var perRow = []string{"id", "attempt", "token", "delay", "cause", "next_token"}
 // perRecord lists the further columns of :rows for a table with the job record.
 var perRecord = []string{"ending", "cut", "state", "result", "report"}
 
-// rowsOf reads the parameter :rows as a table s.
-func rowsOf(l *engine.Layout) string {
+// rowsOf reads the parameter :rows, which has the named values, as a table s.
+func rowsOf(l *engine.Layout, names []string) string {
 	var columns []string
-	names := perRow
-	if l.Has(engine.RoleHistory) {
-		names = slices.Concat(perRow, perRecord)
-	}
 	for i, name := range names {
 		as := "BIGINT"
 		switch {
@@ -34,7 +30,7 @@ func rowsOf(l *engine.Layout) string {
 			as = "TEXT CHARACTER SET utf8mb4"
 		case name == "token", name == "next_token":
 			as = "VARCHAR(32)"
-		case i >= len(perRow) && name != "cut":
+		case slices.Contains(perRecord, name) && name != "cut", strings.HasSuffix(name, "_text"):
 			as = "MEDIUMTEXT CHARACTER SET ascii"
 		}
 		columns = append(columns, fmt.Sprintf("settle_%s %s PATH '$[%d]'", name, as, i))
@@ -50,8 +46,16 @@ func byID(l *engine.Layout) string {
 
 // fenced joins :rows by id with the table's rows that still belong to their delivery.
 func fenced(l *engine.Layout) string {
+	if l.Has(engine.RoleHistory) {
+		return fencedRows(l, slices.Concat(perRow, perRecord))
+	}
+	return fencedRows(l, perRow)
+}
+
+// fencedRows is like fenced for rows with the named values.
+func fencedRows(l *engine.Layout, names []string) string {
 	fence := l.Fenced("t.", func(r engine.Role, name string) string { return l.In(r, engine.PerRow(name)) })
-	return fmt.Sprintf("%s STRAIGHT_JOIN %s ON %s", rowsOf(l), byID(l), fence)
+	return fmt.Sprintf("%s STRAIGHT_JOIN %s ON %s", rowsOf(l, names), byID(l), fence)
 }
 
 // Many implements engine.Server. The first statement locks the rows and returns their positions, so
@@ -76,6 +80,16 @@ func (dialect) LockFree(l *engine.Layout, _ bool) string {
 	}
 	return fmt.Sprintf("SELECT m.settle_n, f.settle_n IS NOT NULL FROM (%s) AS m LEFT JOIN (%s) AS f ON f.settle_n = m.settle_n",
 		numbers(""), numbers(lockT+" SKIP LOCKED"))
+}
+
+// WriteSteps implements engine.StepsWriter. An UPDATE cannot skip locked rows, so it joins those that a
+// subquery has locked. LIMIT makes the server materialize that subquery.
+func (dialect) WriteSteps(l *engine.Layout, w engine.StepsWrite) string {
+	rows := fencedRows(l, slices.Concat([]string{"id", "attempt", "token"}, w.Lists))
+	id := "t." + l.Q(engine.RoleID)
+	unlocked := fmt.Sprintf("SELECT s.*, %s AS settle_row FROM %s WHERE %s LIMIT 1000000%s SKIP LOCKED", id, rows, w.Condition, lockT)
+	update := fmt.Sprintf("UPDATE (%s) AS s STRAIGHT_JOIN %s ON %s = s.settle_row SET %s", unlocked, byID(l), id, w.Set)
+	return fmt.Sprintf("%s;\nSELECT s.settle_n - 1 FROM %s WHERE %s", update, rows, w.Applied)
 }
 
 // copyToDead returns the statement that copies rows to the dead-letter table.

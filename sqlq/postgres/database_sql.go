@@ -42,12 +42,6 @@ func (d *DB) lendingPool(p pool) *lendingPool {
 // ent. It shares the pool's connections and size limit.
 func (d *DB) SQL() *sql.DB { return d.sqlPools().app }
 
-// PublishSQLTx is [Queue.PublishTx] for a database/sql transaction. Each statement costs a round
-// trip.
-func (q *Queue) PublishSQLTx(ctx context.Context, tx *sql.Tx, msgs ...settle.Message) error {
-	return q.PublishIn(ctx, SQLTx(tx), msgs...)
-}
-
 // SQLTx is [Tx] for a database/sql transaction.
 func SQLTx(tx *sql.Tx) engine.Execer { return engine.SQLTx(tx) }
 

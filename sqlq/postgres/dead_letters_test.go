@@ -97,7 +97,7 @@ func TestDeadTable_MoveNeverLosesRow(t *testing.T) {
 	t.Run("sent back", func(t *testing.T) {
 		db := begin(t, "jobs")
 		sqltest.Exec(t, &db.db, "INSERT INTO dead (id, payload, attempt) VALUES (1, 'a', 2), (2, 'odd', 2), (3, 'b', 2)")
-		result, err := deadletter.SendBack(t.Context(), db.Queue(plainTable(sqlq.Lease{})).DeadLetters("dead"), deadletter.Filter{}, deadletter.Options{})
+		result, err := deadletter.Redrive(t.Context(), db.Queue(plainTable(sqlq.Lease{})).DeadLetters("dead"), deadletter.Filter{}, deadletter.Options{})
 		require.NoError(t, err)
 		assert.Equal(t, []int{2, 1}, []int{result.Done, result.Refused})
 		assert.Equal(t, "a,b odd", sqltest.One[string](t, &db.db, left))
@@ -111,7 +111,7 @@ func TestSendBack_DoesNotCountSuppressedUpdate(t *testing.T) {
 	sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, msg_key) VALUES ('main.dead', 'a', 'a'), ('main.dead', 'b', 'odd'), ('main.dead', 'c', 'c')")
 	sqltest.Exec(t, &db.db, "CREATE FUNCTION odd() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN IF NEW.msg_key = 'odd' THEN RETURN NULL; END IF; RETURN NEW; END $$")
 	sqltest.Exec(t, &db.db, "CREATE TRIGGER odd BEFORE UPDATE ON jobs FOR EACH ROW EXECUTE FUNCTION odd()")
-	result, err := deadletter.SendBack(t.Context(), q.DeadLetters("main.dead"), deadletter.Filter{}, deadletter.Options{})
+	result, err := deadletter.Redrive(t.Context(), q.DeadLetters("main.dead"), deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
 	assert.Equal(t, 2, result.Done)
 	assert.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs WHERE queue = 'main'"))
@@ -184,7 +184,7 @@ func TestSendBack_ToGeneratedAlwaysIdentity(t *testing.T) {
 	sqltest.Exec(t, &db.db, "INSERT INTO jobs (payload) VALUES ('waits')")
 	sqltest.Exec(t, &db.db, "INSERT INTO dead (payload) VALUES ('taken'), ('free')")
 	q := db.Queue(plainTable(sqlq.Lease{}))
-	result, err := deadletter.SendBack(t.Context(), q.DeadLetters("dead"), deadletter.Filter{}, deadletter.Options{})
+	result, err := deadletter.Redrive(t.Context(), q.DeadLetters("dead"), deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
 	require.Equal(t, 2, result.Done, "%+v", result)
 	for range 3 {

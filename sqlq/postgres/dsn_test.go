@@ -5,7 +5,9 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
@@ -110,5 +112,20 @@ func TestServer_IsTheFirstHostOfTheDSN(t *testing.T) {
 			db := openURL(t, dsn, Options{Middleware: []settle.PublishMiddleware{m}})
 			return db.Queue(sqlq.Standard("jobs", "main")).Queue
 		})
+	}
+}
+
+func TestOpen_KeepsTheIdleSettingsOfTheDSN(t *testing.T) {
+	for dsn, want := range map[string][2]time.Duration{
+		"host=127.0.0.1": {defaultIdleTime, idleCheckPeriod},
+		"host=127.0.0.1 pool_max_conn_idle_time=30m":           {30 * time.Minute, time.Minute},
+		"postgres://127.0.0.1/app?pool_health_check_period=1h": {defaultIdleTime, time.Hour},
+	} {
+		db, err := Open(dsn, Options{})
+		require.NoError(t, err)
+		for _, config := range []*pgxpool.Config{db.pool.Config(), db.appPool.Config()} {
+			assert.Equal(t, want, [2]time.Duration{config.MaxConnIdleTime, config.HealthCheckPeriod}, dsn)
+		}
+		require.NoError(t, db.Close())
 	}
 }

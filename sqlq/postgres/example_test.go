@@ -28,7 +28,7 @@ func ExampleHandleSQLTx() {
 		if _, err := tx.ExecContext(ctx, "INSERT INTO ledger (entry) VALUES ($1)", d.Body); err != nil {
 			return settle.Retry(err) // rolls back
 		}
-		if err := invoices.PublishSQLTx(ctx, tx, settle.Message{Body: d.Body}); err != nil {
+		if err := invoices.InSQL(tx).Publish(ctx, settle.Message{Body: d.Body}); err != nil {
 			return settle.Retry(err)
 		}
 		return settle.Ack() // commits the entry, the new message and the ack together
@@ -66,7 +66,7 @@ func Example() {
 }
 
 // The order and its job are committed together, or neither is.
-func ExampleQueue_PublishTx() {
+func ExampleQueue_In() {
 	ctx := context.Background()
 	db, err := postgres.Open("postgres://localhost/app", postgres.Options{})
 	if err != nil {
@@ -79,7 +79,7 @@ func ExampleQueue_PublishTx() {
 		if _, err := tx.Exec(ctx, "INSERT INTO orders (id) VALUES ($1)", "order-7"); err != nil {
 			return err
 		}
-		return invoices.PublishTx(ctx, tx, settle.Message{Body: []byte("order-7")})
+		return invoices.In(tx).Publish(ctx, settle.Message{Body: []byte("order-7")})
 	})
 	if err != nil {
 		log.Fatal(err)

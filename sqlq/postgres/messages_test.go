@@ -104,7 +104,7 @@ func TestCancel_WritesNoRequestIfGroupColumnCannotHoldIt(t *testing.T) {
 	sqltest.Publish(t, q.Queue, "a")
 	d := sqltest.Receive(t, c, 1)[0]
 	err := q.Cancel(t.Context(), d.ID)
-	require.ErrorIs(t, err, sqlq.ErrInWork)
+	require.ErrorIs(t, err, sqlq.ErrInFlight)
 	assert.NotContains(t, err.Error(), "enum")
 	require.NoError(t, sqltest.Settle(c, d, ack))
 }

@@ -15,6 +15,7 @@ var (
 	_ schema.RowErrors          = dialect{}
 	_ schema.Excluder           = dialect{}
 	_ schema.Suppressor         = dialect{}
+	_ schema.StepsWriter        = dialect{}
 	_ schema.HeaderReader       = dialect{}
 	_ schema.HeapDialect        = dialect{}
 	_ schema.LockSkipper        = dialect{}

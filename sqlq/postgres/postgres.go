@@ -13,7 +13,7 @@
 //
 // # Transactions
 //
-// [Queue.PublishTx] enqueues a message in your transaction. [HandleTx] gives a handler a
+// [Queue.In] enqueues a message in your transaction. [HandleTx] gives a handler a
 // transaction that commits together with the ack:
 //
 //	postgres.HandleTx(rt, transfers, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
@@ -23,7 +23,7 @@
 //		return settle.Ack() // commits
 //	}, settle.Options{Workers: 8})
 //
-// [Queue.PublishSQLTx] and [HandleSQLTx] do the same with database/sql, and so with GORM, sqlx, bun
+// [Queue.InSQL] and [HandleSQLTx] do the same with database/sql, and so with GORM, sqlx, bun
 // and ent.
 //
 // # Locking
@@ -114,6 +114,11 @@ const (
 	// A query whose context ends is cancelled on the server. cancelTimeout is how long to wait for
 	// that before the connection is closed.
 	cancelTimeout = 2 * time.Second
+	// Every idleCheckPeriod, pgxpool closes the connections that were unused for defaultIdleTime. Each
+	// check also reverses the order in which it hands them out. With a period below the idle time, a
+	// single poll would therefore keep several connections open.
+	defaultIdleTime = 15 * time.Second
+	idleCheckPeriod = 20 * time.Second
 )
 
 // DB is a PostgreSQL database. It is safe for concurrent use.
@@ -134,7 +139,8 @@ type DB struct {
 // not connect: connection errors are returned by the first call that needs the database. An invalid
 // or ambiguous DSN returns a [*settle.ConfigError] that does not contain the password.
 //
-// The default connect_timeout is 10 s and client_encoding is always UTF8. Close the DB after
+// The default connect_timeout is 10 s and client_encoding is always UTF8. Unless the DSN sets
+// pool_max_conn_idle_time, a connection is closed after 15 to 35 s without use. Close the DB after
 // everything that uses it has stopped.
 func Open(dsn string, o Options) (*DB, error) {
 	o, err := o.check()
@@ -160,6 +166,12 @@ func Open(dsn string, o Options) (*DB, error) {
 	}
 	if err == nil && given.ConnectTimeout == 0 && !strings.Contains(dsn, "connect_timeout") {
 		config.ConnConfig.ConnectTimeout = defaultConnectTimeout
+	}
+	if err == nil && given.RuntimeParams["pool_max_conn_idle_time"] == "" {
+		config.MaxConnIdleTime = defaultIdleTime
+		if given.RuntimeParams["pool_health_check_period"] == "" {
+			config.HealthCheckPeriod = idleCheckPeriod
+		}
 	}
 	if config.ConnConfig.RuntimeParams["application_name"] == "" {
 		config.ConnConfig.RuntimeParams["application_name"] = "settle"
@@ -323,13 +335,6 @@ func (d *DB) Queue(t sqlq.Table) *Queue {
 	return &Queue{Queue: engine.NewQueue(&d.db, t), db: d}
 }
 
-// PublishTx enqueues messages in a pgx transaction. They become visible when tx commits, with the
-// durability of its settings. Consumers of this DB see them shortly after the commit, and other
-// processes at their next poll or notification. See [engine.Queue.PublishIn] for errors.
-func (q *Queue) PublishTx(ctx context.Context, tx pgx.Tx, msgs ...settle.Message) error {
-	return q.PublishIn(ctx, Tx(tx), msgs...)
-}
-
 // Tx adapts a pgx transaction for methods that take an [engine.Execer], such as those of an outbox.
 func Tx(tx pgx.Tx) engine.Execer {
 	if tx == nil {
@@ -340,7 +345,7 @@ func Tx(tx pgx.Tx) engine.Execer {
 
 // HandleTx registers a handler that runs in a READ COMMITTED transaction. An Ack commits the
 // handler's writes together with the ack. Any other outcome rolls them back and is then applied.
-// The handler must not commit or roll back, and publishes with [Queue.PublishTx].
+// The handler must not commit or roll back, and publishes with [Queue.In].
 //
 // Each worker uses one connection. With [sqlq.RowLock], the transaction holds the row lock. With
 // [sqlq.Lease], the lease is renewed while the handler runs; if it is lost, the transaction is

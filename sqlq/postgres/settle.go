@@ -11,6 +11,12 @@ import (
 
 // listType returns the array type of a list parameter in a multi-row statement.
 func listType(l *engine.Layout, name string) string {
+	switch {
+	case strings.HasSuffix(name, "_text"):
+		return "text[]"
+	case strings.HasSuffix(name, "_size"):
+		return "integer[]"
+	}
 	switch name {
 	case "id":
 		if l.Column(engine.RoleID).Kind == engine.KindInteger {
@@ -82,6 +88,16 @@ func (dialect) LockFree(l *engine.Layout, renewal bool) string {
 		"settle_free AS MATERIALIZED (SELECT x.%s AS settle_id FROM %s AS x WHERE x.%s = ANY(ARRAY(SELECT settle_id FROM settle_mine))%s) "+
 		"SELECT m.settle_n, CASE WHEN EXISTS (SELECT 1 FROM settle_free AS f WHERE f.settle_id = m.settle_id) THEN 1 ELSE 0 END FROM settle_mine AS m",
 		id, l.Ref(), from, fence, id, l.Ref(), id, locking)
+}
+
+// WriteSteps implements engine.StepsWriter. The lock timeout ends a wait in the trigger of one row.
+func (dialect) WriteSteps(l *engine.Layout, w engine.StepsWrite) string {
+	const limited = "(SELECT set_config('lock_timeout', '100ms', true)) IS NOT NULL"
+	from, fence := entriesOf(l, w.Lists)
+	ids := idArray(l, opaque(":ids", listType(l, "id")))
+	unlocked := fmt.Sprintf("t.%s = ANY(ARRAY(SELECT x.%[1]s FROM %s AS x WHERE x.%[1]s = ANY(%[3]s) FOR NO KEY UPDATE SKIP LOCKED))", l.Q(engine.RoleID), l.Ref(), ids)
+	return fmt.Sprintf("UPDATE %s AS t SET %s FROM %s WHERE %s RETURNING s.settle_n - 1",
+		l.Ref(), w.Set, from, where(limited, fence, unindexed(unlocked, w.Condition)))
 }
 
 // deadLetterSuppressed is the error text for a dead-letter table that did not store all moved rows.

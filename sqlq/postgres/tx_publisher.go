@@ -8,9 +8,13 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// In returns a publisher that enqueues in tx, like [Queue.PublishTx]. Pass it to Enqueue of a job
-// type, or to any function that takes a settle.Publisher.
+// In returns a publisher that enqueues in tx. Pass it to Enqueue of a job type, or call its Publish
+// or Enqueue method.
+//
+// The messages become visible when tx commits, with the durability of its settings. Consumers
+// of this DB see them shortly after the commit, and other processes at their next poll or
+// notification. See [engine.Queue.PublishIn] for errors.
 func (q *Queue) In(tx pgx.Tx) engine.TxPublisher { return q.PublisherIn(Tx(tx)) }
 
-// InSQL is like [Queue.In] for a database/sql transaction.
+// InSQL is like [Queue.In] for a database/sql transaction. Each statement costs a round trip.
 func (q *Queue) InSQL(tx *sql.Tx) engine.TxPublisher { return q.PublisherIn(SQLTx(tx)) }

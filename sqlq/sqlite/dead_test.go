@@ -93,7 +93,7 @@ func TestDeadLetter_MoveIsAtomic(t *testing.T) {
 			sqltest.Exec(t, &db.db, "CREATE TABLE dead "+deadDDL+")")
 			sqltest.Exec(t, &db.db, "INSERT INTO dead (payload, attempt) VALUES ('a', 2), ('odd', 2), ('b', 2)")
 			ignore(t, db, c[0], c[1], c[2])
-			result, err := deadletter.SendBack(t.Context(), db.Queue(plainTable()).DeadLetters("dead"), deadletter.Filter{}, deadletter.Options{})
+			result, err := deadletter.Redrive(t.Context(), db.Queue(plainTable()).DeadLetters("dead"), deadletter.Filter{}, deadletter.Options{})
 			require.NoError(t, err)
 			assert.Equal(t, []int{2, 1}, []int{result.Done, result.Refused})
 			assert.Equal(t, "a,b odd", sqltest.One[string](t, &db.db, left))
@@ -128,7 +128,7 @@ func TestOpen_WarnsAboutSharedDeadLetterGroup(t *testing.T) {
 		c := sqltest.Open(t, q, settle.Registration{MaxAttempts: 1, DeadLetter: "table:graves"})
 		require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], deadLetterVerdict))
 	}
-	result, err := deadletter.SendBack(t.Context(), emails.DeadLetters("table:graves"), deadletter.Filter{}, deadletter.Options{})
+	result, err := deadletter.Redrive(t.Context(), emails.DeadLetters("table:graves"), deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
 	assert.Equal(t, 1, result.Done)
 	assert.Equal(t, "emails an email", sqltest.One[string](t, &db.db, "SELECT group_concat(queue || ' ' || payload) FROM jobs"))
@@ -158,7 +158,7 @@ func TestDeadLetters_NewestFirstWalkIsPaged(t *testing.T) {
 		require.Equal(t, fmt.Sprint(next), l.ID)
 		next--
 		if next == total-step { // the last entry of a page
-			return deadletter.ActionSendBack
+			return deadletter.ActionRedrive
 		}
 		return deadletter.ActionKeep
 	}))

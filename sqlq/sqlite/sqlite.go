@@ -10,7 +10,7 @@
 //
 //	rt.Handle(emails, handler, settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "emails.dead"})
 //
-// [Queue.PublishTx] enqueues a message in your transaction, and [HandleTx] commits a handler's
+// [Queue.In] enqueues a message in your transaction, and [HandleTx] commits a handler's
 // writes together with the ack. [Wrap] uses an existing *sql.DB.
 //
 // # Durability
@@ -244,16 +244,9 @@ func (d *DB) Queue(t sqlq.Table) *Queue {
 // Tx adapts a transaction for methods that take an [engine.Execer], such as those of an outbox.
 func Tx(tx *sql.Tx) engine.Execer { return engine.SQLTx(tx) }
 
-// PublishTx enqueues messages in the caller's transaction. They become visible when tx commits,
-// with the durability of its connection. Consumers in this process see them shortly after the
-// commit, and other processes at their next poll. See [engine.Queue.PublishIn] for errors.
-func (q *Queue) PublishTx(ctx context.Context, tx *sql.Tx, msgs ...settle.Message) error {
-	return q.PublishIn(ctx, Tx(tx), msgs...)
-}
-
 // HandleTx registers a handler that runs in a transaction. An Ack commits the handler's writes
 // together with the ack. Any other outcome rolls them back and is then applied. The handler must
-// not commit or roll back, and publishes with [Queue.PublishTx].
+// not commit or roll back, and publishes with [Queue.In].
 //
 // The transaction blocks every other writer, so Workers must be 1 and Timeout must be set to less
 // than half the lease. A handler that outlives its lease is rolled back with [settle.ErrLeaseLost].

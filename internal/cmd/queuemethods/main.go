@@ -29,9 +29,11 @@ const (
 	output = "queue_methods.go"
 )
 
-// omitted lists the methods that only the runtime and the packages below sqlq call. Like deprecated
+// omitted lists the methods that only the runtime and settle's other packages call. Like deprecated
 // methods, they are promoted but not documented.
-var omitted = []string{"Check", "Database", "Open", "Place", "PublisherIn", "ReadsBeside", "Server", "WakeOnCommit"}
+var omitted = []string{
+	"Check", "Database", "EnqueueIn", "Open", "Place", "PublishIn", "PublisherIn", "ReadsBeside", "Server", "Unfinished", "WakeOnCommit",
+}
 
 // summaries replaces first sentences that say too little about a SQL queue.
 var summaries = map[string]string{
@@ -76,7 +78,11 @@ func generate(root, pkg string) ([]byte, error) {
 	var standard, others []string
 	for _, name := range slices.Sorted(maps.Keys(s.methods)) {
 		signature, call := forward(s.methods[name])
-		fmt.Fprintf(&body, "\n%s\nfunc (q Queue) %s%s { %s }\n", wrap(s.summary(name)), name, signature, call)
+		comment := wrap(s.summary(name))
+		if _, advice := s.doc(name); advice != "" {
+			comment += "\n//\n" + wrap(advice)
+		}
+		fmt.Fprintf(&body, "\n%s\nfunc (q Queue) %s%s { %s }\n", comment, name, signature, call)
 		for _, m := range qualifier.FindAllStringSubmatch(signature, -1) {
 			if p := strconv.Quote(s.imports[m[1]]); strings.Contains(p, ".") {
 				others = append(others, p)
@@ -165,10 +171,21 @@ func forward(f *ast.FuncDecl) (signature, call string) {
 	return localType.ReplaceAllString(signature, "${1}engine.$2"), call
 }
 
+// doc returns a method's documentation. A last paragraph that starts with "Use NAME" compares the
+// method with similar ones, and is returned separately.
+func (s source) doc(name string) (text, advice string) {
+	text = s.methods[name].Doc.Text()
+	if i := strings.Index(text, "\n\nUse "+name+" "); i >= 0 {
+		return text[:i], text[i:]
+	}
+	return text, ""
+}
+
 // summary returns the first sentence of a method's documentation, and a link to the rest. For a
 // method that "implements" an interface, the sentence comes from the interface.
 func (s source) summary(name string) string {
-	text := cmp.Or(summaries[name], s.methods[name].Doc.Text())
+	text, _ := s.doc(name)
+	text = cmp.Or(summaries[name], text)
 	pkg := "engine"
 	link := "engine.Queue." + name
 	if m := implements.FindStringSubmatch(text); m != nil && s.interfaces[m[1]+"."+name] != "" {

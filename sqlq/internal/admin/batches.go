@@ -52,7 +52,7 @@ func (q *Queue) spareBatches(ctx context.Context, jobs *schema.Layout, p *purge)
 func (at *deadStore) extendBatches(ctx context.Context, todo []*deadRow) error {
 	byQueue := make(map[string][]any)
 	for _, b := range todo {
-		if b.action == deadletter.ActionSendBack && at.home.Has(schema.RoleGroup) && (at.moves || b.letter.To != at.l.GroupValue) {
+		if b.action == deadletter.ActionRedrive && at.home.Has(schema.RoleGroup) && (at.moves || b.letter.To != at.l.GroupValue) {
 			byQueue[b.letter.To] = append(byQueue[b.letter.To], b.id)
 		}
 	}

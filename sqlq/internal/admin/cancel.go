@@ -104,7 +104,7 @@ func (q *Queue) cancelByRequest(ctx context.Context, id string, busy error) erro
 		if err != nil && ctx.Err() != nil && !errors.Is(err, sqlq.ErrNotFound) {
 			err = errors.Join(busy, context.Cause(ctx))
 		}
-		if errors.Is(err, sqlq.ErrInWork) && ctx.Err() == nil && time.Now().Before(until) {
+		if errors.Is(err, sqlq.ErrInFlight) && ctx.Err() == nil && time.Now().Before(until) {
 			time.Sleep(requestPause)
 			continue
 		}
@@ -117,7 +117,7 @@ func (q *Queue) cancelByRequest(ctx context.Context, id string, busy error) erro
 				return errors.Join(err, failed)
 			}
 			accepted = true
-			if errors.Is(err, sqlq.ErrInWork) { // its consumer is about to drop it; a crash now would free it
+			if errors.Is(err, sqlq.ErrInFlight) { // its consumer is about to drop it; a crash now would free it
 				ctx = context.WithoutCancel(ctx)
 				until = time.Now().Add(cancelWait)
 				continue

@@ -85,7 +85,7 @@ func (d *deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 			if b == nil || !query.Match(b.letter) {
 				continue
 			}
-			if b.action = visit(b.letter); b.action == deadletter.ActionSendBack || b.action == deadletter.ActionDelete {
+			if b.action = visit(b.letter); b.action == deadletter.ActionRedrive || b.action == deadletter.ActionDelete {
 				todo = append(todo, b)
 				held += len(b.letter.Message.Body)
 			}

@@ -148,6 +148,7 @@ func (at *deadStore) change(ctx context.Context, todo []*deadRow, query *deadlet
 		return err
 	}
 	db := at.q.db
+	defer consume.ClearCounts(ctx, db)
 	errs := db.Apart(len(fit), func(from, to int) error {
 		return ctxtime.Finish(ctx, func(ctx context.Context) error { return at.apply(ctx, fit[from:to]) })
 	})
@@ -162,7 +163,7 @@ func (at *deadStore) change(ctx context.Context, todo []*deadRow, query *deadlet
 			query.Tell(b.letter, fmt.Errorf("%s: dead letter %q is in flight or already redriven: %w", at.Name(), b.letter.ID, deadletter.ErrNotFound))
 		default:
 			query.Tell(b.letter, nil)
-			if b.action == deadletter.ActionSendBack {
+			if b.action == deadletter.ActionRedrive {
 				at.wake(b.letter.To)
 			}
 		}
@@ -181,7 +182,7 @@ func (at *deadStore) apply(ctx context.Context, todo []*deadRow) error {
 			return err
 		}
 		for _, b := range todo {
-			if b.action == deadletter.ActionSendBack && b.copied != b.gone { // the message would be lost or duplicated
+			if b.action == deadletter.ActionRedrive && b.copied != b.gone { // the message would be lost or duplicated
 				keeps := at.home
 				if b.copied {
 					keeps = at.l
@@ -197,7 +198,7 @@ func (at *deadStore) apply(ctx context.Context, todo []*deadRow) error {
 func (at *deadStore) misfit(b *deadRow) error {
 	to := b.letter.To
 	switch unfit := at.home.Misfit(schema.RolePayload, at.body); {
-	case b.action != deadletter.ActionSendBack:
+	case b.action != deadletter.ActionRedrive:
 		return nil
 	case unfit != nil:
 		return fmt.Errorf("%s: cannot store the new body of dead letter %q: %w", at.Name(), b.letter.ID, unfit)
@@ -215,7 +216,7 @@ func (at *deadStore) misfit(b *deadRow) error {
 // steps returns the statements that apply the actions. They set gone.
 func (at *deadStore) steps(todo []*deadRow) []driver.Step {
 	alike := func(b *deadRow) bool {
-		return b.action == deadletter.ActionSendBack && b.letter.To == todo[0].letter.To
+		return b.action == deadletter.ActionRedrive && b.letter.To == todo[0].letter.To
 	}
 	if at.together != nil && len(todo) > 1 && !slices.ContainsFunc(todo, func(b *deadRow) bool { return !alike(b) }) {
 		return at.stepsTogether(todo)

@@ -6,12 +6,10 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
-
-// maxDepth is the most rows that are counted.
-const maxDepth = 100_000
 
 // Len counts all of the queue's unprocessed rows.
 func (q *Queue) Len(ctx context.Context) (int, error) {
@@ -44,7 +42,7 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 	if err != nil {
 		return settle.Depth{}, err
 	}
-	c := &depthCounter{db: q.db.DB, l: l}
+	c := &depthCounter{q: q, db: q.db.DB, l: l}
 	l.Index, c.err = schema.DialectOf(l).Index(ctx, c.db, l)
 	var d settle.Depth
 	due, delayed := c.ranges(ctx)
@@ -81,6 +79,7 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 
 // depthCounter counts the rows of a queue. It stops querying after an error.
 type depthCounter struct {
+	q   *Queue
 	db  driver.Execer
 	l   *schema.Layout
 	err error
@@ -127,8 +126,7 @@ func (c *depthCounter) levels(ctx context.Context) (all []indexRange) {
 func (c *depthCounter) count(ctx context.Context, in []indexRange, where string) *int {
 	all := 0
 	for i := 0; i < len(in) && all < maxDepth; i++ {
-		n := 0
-		c.one(ctx, "SELECT COUNT(*) FROM ("+c.first(maxDepth, "1 AS settle_n", in[i].where+where)+") AS c", in[i].level, &n)
+		n := c.matching(ctx, "1 AS settle_n", in[i].where+where, in[i].level)
 		all = min(all+n, maxDepth)
 	}
 	return &all
@@ -140,11 +138,25 @@ func (c *depthCounter) leased(ctx context.Context, due []indexRange, condition s
 	field := fmt.Sprintf("CASE WHEN %s THEN 1 END AS settle_n", condition)
 	all := 0
 	for _, s := range due {
-		n := 0
-		c.one(ctx, "SELECT COUNT(c.settle_n) FROM ("+c.first(maxDepth, field, s.where+c.order())+") AS c", s.level, &n)
+		n := c.matching(ctx, field, s.where+c.order(), s.level)
 		all = min(all+n, maxDepth)
 	}
 	return &all
+}
+
+// matching counts the rows of [depthCounter.first] whose field settle_n is not NULL.
+func (c *depthCounter) matching(ctx context.Context, field, rest string, level any) int {
+	if c.err != nil {
+		return 0
+	}
+	var counts countcache.Counts
+	key := countKey(c.first(maxDepth, field, rest), c.l.GroupValue, level)
+	counts, c.err = c.q.countRows(ctx, key, func(limit int) (countcache.Counts, error) {
+		var n, matching int
+		c.one(ctx, "SELECT COUNT(*), COUNT(c.settle_n) FROM ("+c.first(limit, field, rest)+") AS c", level, &n, &matching)
+		return countcache.Counts{matchingRows: matching, otherRows: n - matching}, c.err
+	})
+	return counts[matchingRows]
 }
 
 // age returns the longest time that the first row of a range has been due, measured from its

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -296,12 +297,12 @@ func (j *jobs) count(ctx context.Context, streams []*stream, rest, part *sqlq.Jo
 		field = "CASE WHEN " + condition + " THEN 1 END"
 	}
 	for _, s := range streams {
-		var n, meeting int
-		text, args := s.selection(j.l, field+" AS settle_n", 0, nil, condition != "")
-		text = "SELECT COUNT(*), COUNT(c.settle_n) FROM (" + j.q.db.Dialect.First(text, limit) + ") AS c"
-		if err := j.query(ctx, text, args, func(rows driver.Rows) error { return rows.Scan(&n, &meeting) }); err != nil {
+		counts, err := j.countStream(ctx, s, field, condition != "", limit)
+		if err != nil {
 			return err
 		}
+		n := counts.Total()
+		meeting := counts[matchingRows]
 		rest.N += n
 		rest.AtLeast = rest.AtLeast || n == limit
 		if condition != "" {
@@ -314,4 +315,19 @@ func (j *jobs) count(ctx context.Context, streams []*stream, rest, part *sqlq.Jo
 		}
 	}
 	return nil
+}
+
+// countStream counts the first rows of a stream, by whether field is NULL.
+func (j *jobs) countStream(ctx context.Context, s *stream, field string, sorted bool, limit int) (countcache.Counts, error) {
+	selection, args := s.selection(j.l, field+" AS settle_n", 0, nil, sorted)
+	query := func(limit int) (countcache.Counts, error) {
+		var n, matching int
+		text := "SELECT COUNT(*), COUNT(c.settle_n) FROM (" + j.q.db.Dialect.First(selection, limit) + ") AS c"
+		err := j.query(ctx, text, args, func(rows driver.Rows) error { return rows.Scan(&n, &matching) })
+		return countcache.Counts{matchingRows: matching, otherRows: n - matching}, err
+	}
+	if limit < maxDepth {
+		return query(limit)
+	}
+	return j.q.countRows(ctx, countKey(selection, j.l.GroupValue, s.level), query)
 }

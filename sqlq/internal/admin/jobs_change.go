@@ -49,6 +49,7 @@ func (q *Queue) ChangeJobs(ctx context.Context, ids []string, c sqlq.JobChange) 
 	if err != nil {
 		return b.result, err
 	}
+	defer consume.ClearCounts(ctx, q.db)
 	for batch := range slices.Chunk(ids, changeBatch) {
 		rest, err := b.together(ctx, batch)
 		for i := 0; err == nil && i < len(rest); i++ {
@@ -145,7 +146,7 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 				return errOneByOne
 			}
 			if outcomes[id] = b.skip(b.status(state, row.Attempt)); outcomes[id] == nil && a.busy(state) {
-				outcomes[id] = sqlq.ErrInWork
+				outcomes[id] = sqlq.ErrInFlight
 			}
 			if outcomes[id] != nil {
 				continue
@@ -178,7 +179,7 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 		switch err, found := outcomes[id]; {
 		case !found:
 			b.record(id, sqlq.ErrNotFound)
-		case errors.Is(err, sqlq.ErrInWork) && b.Action == sqlq.JobCancel:
+		case errors.Is(err, sqlq.ErrInFlight) && b.Action == sqlq.JobCancel:
 			rest = append(rest, id)
 		default:
 			b.record(id, err)
@@ -232,7 +233,7 @@ func (b *bulkChange) alone(ctx context.Context, id string) error {
 	switch err := b.q.alter(ctx, a, b.notify); {
 	case err != nil && skipped != nil:
 		return skipped
-	case errors.Is(err, sqlq.ErrInWork) && b.Action == sqlq.JobCancel && (b.IfState == "" || b.IfState == sqlq.JobRunning):
+	case errors.Is(err, sqlq.ErrInFlight) && b.Action == sqlq.JobCancel && (b.IfState == "" || b.IfState == sqlq.JobRunning):
 		return b.q.cancelByRequest(ctx, id, err)
 	default:
 		return err
@@ -241,7 +242,7 @@ func (b *bulkChange) alone(ctx context.Context, id string) error {
 
 // isSkip reports whether err means that a job was left unchanged because of its state.
 func isSkip(err error) bool {
-	return errors.As(err, new(skipError)) || errors.Is(err, sqlq.ErrNotFound) || errors.Is(err, sqlq.ErrInWork)
+	return errors.As(err, new(skipError)) || errors.Is(err, sqlq.ErrNotFound) || errors.Is(err, sqlq.ErrInFlight)
 }
 
 // fatal reports whether err would recur for the remaining jobs.

@@ -24,7 +24,7 @@ import (
 // Cancel cancels a message, through its consumer if only that can end it.
 func (q *Queue) Cancel(ctx context.Context, id string) error {
 	err := q.cancelNow(ctx, id)
-	if errors.Is(err, sqlq.ErrInWork) {
+	if errors.Is(err, sqlq.ErrInFlight) {
 		return q.cancelByRequest(ctx, id, err)
 	}
 	return err
@@ -309,7 +309,7 @@ func (q *Queue) alter(ctx context.Context, a *alteration, tell func(s *consume.S
 	case err == nil:
 	case stopped != nil && errors.Is(err, consume.ErrTxAborted): // that error mentions a transaction that the caller does not have
 		return fmt.Errorf("%s: %s message %s: %w", q.name, a.doing, a.id, stopped)
-	case stopped == nil, errors.Is(err, stopped), errors.Is(err, sqlq.ErrNotFound), errors.Is(err, sqlq.ErrInWork):
+	case stopped == nil, errors.Is(err, stopped), errors.Is(err, sqlq.ErrNotFound), errors.Is(err, sqlq.ErrInFlight):
 		return err
 	default:
 		return fmt.Errorf("%w: %w", stopped, err)
@@ -353,7 +353,7 @@ func (q *Queue) alterIn(ctx context.Context, ex driver.Execer, a *alteration) (a
 	vs := m.values(schema.Values{ID: key})
 	row, state, err := m.lock(ctx, ex, vs)
 	if err == nil && a.busy(state) {
-		err = sqlq.ErrInWork
+		err = sqlq.ErrInFlight
 	}
 	if err == nil {
 		var n int64
@@ -387,7 +387,7 @@ func (m *messages) lock(ctx context.Context, ex driver.Execer, vs *schema.Values
 			return nil, 0, err
 		}
 		if time.Now().After(until) {
-			return nil, 0, sqlq.ErrInWork
+			return nil, 0, sqlq.ErrInFlight
 		}
 		if !ctxtime.Sleep(ctx, lockPause) {
 			return nil, 0, context.Cause(ctx)

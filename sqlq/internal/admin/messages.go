@@ -232,7 +232,7 @@ func (m *messages) failed(what string, err error) error {
 	switch {
 	case err == nil || errors.As(err, &config):
 		return err
-	case errors.Is(err, sqlq.ErrNotFound), errors.Is(err, sqlq.ErrInWork):
+	case errors.Is(err, sqlq.ErrNotFound), errors.Is(err, sqlq.ErrInFlight):
 		return fmt.Errorf("%s: %s: %w", m.q.name, what, err)
 	}
 	if m.q.db.Answered(err) {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -80,21 +81,26 @@ func (s *storedRecord) fill(info *sqlq.Info, l *schema.Layout) {
 func (j *jobs) countByFinalState(ctx context.Context, streams []*stream, c *sqlq.JobCount) error {
 	parts := map[sqlq.FinalState]*int{sqlq.FinalSucceeded: &c.Succeeded, sqlq.FinalDropped: &c.Dropped, sqlq.FinalCancelled: &c.Cancelled, sqlq.FinalExpired: &c.Expired}
 	for _, s := range streams {
-		text, args := s.selection(j.l, "t."+j.l.Q(schema.RoleFinalState)+" AS settle_state", 0, nil, true)
-		text = fmt.Sprintf("SELECT c.settle_state, COUNT(*) FROM (%s) AS c GROUP BY c.settle_state", j.q.db.Dialect.First(text, maxDepth))
-		err := j.query(ctx, text, args, func(rows driver.Rows) error {
-			var state sql.NullString
-			var n int
-			err := rows.Scan(&state, &n)
-			if part := parts[sqlq.FinalState(state.String)]; part != nil {
-				*part += n
-			}
-			c.N += n
-			return err
+		selection, args := s.selection(j.l, "t."+j.l.Q(schema.RoleFinalState)+" AS settle_state", 0, nil, true)
+		counts, err := j.q.countRows(ctx, countKey(selection, j.l.GroupValue, s.level), func(limit int) (countcache.Counts, error) {
+			counts := make(countcache.Counts)
+			text := fmt.Sprintf("SELECT c.settle_state, COUNT(*) FROM (%s) AS c GROUP BY c.settle_state", j.q.db.Dialect.First(selection, limit))
+			err := j.query(ctx, text, args, func(rows driver.Rows) error {
+				var state sql.NullString
+				var n int
+				err := rows.Scan(&state, &n)
+				counts[state.String] += n
+				return err
+			})
+			return counts, err
 		})
 		if err != nil {
 			return err
 		}
+		for state, part := range parts {
+			*part += counts[string(state)]
+		}
+		c.N += counts.Total()
 	}
 	c.AtLeast = c.N >= maxDepth
 	return nil

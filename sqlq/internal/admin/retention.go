@@ -36,8 +36,31 @@ type retention struct {
 	confirmed atomic.Bool // DeadLetter is known to name a dead-letter queue
 }
 
-// retentionRetry is the longest pause after a failure, during which the runtime is not ready.
-const retentionRetry = 5 * time.Second
+const (
+	// retentionRetry is the longest pause after a failure, during which the runtime is not ready.
+	retentionRetry = 5 * time.Second
+	// A round continues where the previous one ended, because an old snapshot keeps the deleted rows
+	// in the index. To find rows that were locked, spared or committed late, it starts at the beginning
+	// after rewindRounds or rewindAfter, whichever comes first.
+	rewindRounds = 60
+	rewindAfter  = time.Hour
+)
+
+// progress is what the service keeps between its rounds.
+type progress struct {
+	processed, dead purgePosition
+	rounds          int // since the last rewind
+}
+
+// nextRound counts a round that follows a pause of every, and rewinds the positions if that is due.
+func (p *progress) nextRound(every time.Duration) {
+	p.rounds++
+	if p.rounds >= rewindRounds || time.Duration(p.rounds)*every >= rewindAfter {
+		p.rounds = 0
+		p.processed.time = nil
+		p.dead.time = nil
+	}
+}
 
 // Name implements [settle.Service].
 func (r *retention) Name() string { return r.q.name + ": retention" }
@@ -49,8 +72,9 @@ func (r *retention) Serve(ctx context.Context, report func(error)) error {
 	}
 	logs.Inherit(ctx, r.Logger)
 	var failing outage.Memory
-	for started := false; ; {
-		purges, err := r.prepare(ctx, !started)
+	var at progress
+	for started := false; ; at.nextRound(r.Every) {
+		purges, err := r.prepare(ctx, &at, !started)
 		var config *settle.ConfigError
 		switch {
 		case started:
@@ -121,20 +145,20 @@ func (r *retention) deadKey() schema.QueueKey {
 
 // prepare reads the tables and returns their purges. If the dead letters cannot be purged, it still
 // returns the purge of processed rows. first adds the checks that run only at start.
-func (r *retention) prepare(ctx context.Context, first bool) (all []*purge, err error) {
+func (r *retention) prepare(ctx context.Context, at *progress, first bool) (all []*purge, err error) {
 	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
 	if r.KeepDead > 0 {
 		var dead *purge
 		if err = r.checkDeadQueue(ctx); err == nil {
-			dead, err = r.q.deadPurge(ctx, r.DeadLetter, r.KeepDead)
+			dead, err = r.q.deadPurge(ctx, r.DeadLetter, r.KeepDead, &at.dead)
 		}
 		if err == nil {
 			all = append(all, dead)
 		}
 	}
 	if r.KeepProcessed > 0 {
-		processed, failed := r.q.processedPurge(ctx, r.KeepProcessed)
+		processed, failed := r.q.processedPurge(ctx, r.KeepProcessed, &at.processed)
 		err = errors.Join(err, failed)
 		if failed == nil {
 			all = append(all, processed)

@@ -32,21 +32,27 @@ var errDeleteSkipped = &settle.RefusedError{Reason: "a trigger, rule or policy o
 
 // purge is one pass over the rows of one kind.
 type purge struct {
-	db     *consume.Database
-	l      *schema.Layout
-	kind   string        // for logs and errors
-	age    time.Duration // of the youngest row to delete
-	time   schema.Role   // the column that the age is counted from
-	index  string        // the suffix of the index on that column
-	from   string        // the table as t
-	where  string        // the condition that a row t is to be deleted
-	spare  string        // a further condition for finding rows, which starts with AND; see [Queue.spareBatches]
-	own    string        // the group of the queue whose dead letters these are
-	ranges []indexRange  // together they contain all such rows
+	db    *consume.Database
+	l     *schema.Layout
+	kind  string         // for logs and errors
+	age   time.Duration  // of the youngest row to delete
+	time  schema.Role    // the column that the age is counted from
+	index string         // the suffix of the index on that column
+	from  string         // the table as t
+	where string         // the condition that a row t is to be deleted
+	spare string         // a further condition for finding rows, which starts with AND; see [Queue.spareBatches]
+	own   string         // the group of the queue whose dead letters these are
+	start *purgePosition // run advances it
 
 	rejection error // why the database has rejected the deletion of a row, or nil
 	rejected  int
 	skipped   int64 // deletions that left their row behind without an error
+}
+
+// purgePosition is where the next purge of one kind starts.
+type purgePosition struct {
+	time   any          // like purgeCursor.time
+	ranges []indexRange // together they contain the rows to delete
 }
 
 // Purge deletes the rows that were processed more than olderThan ago.
@@ -59,10 +65,11 @@ func (q *Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, erro
 	case olderThan < 0:
 		return 0, schema.ConfigError(q.name, "Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the rows to delete")
 	}
-	p, err := q.processedPurge(ctx, olderThan)
+	p, err := q.processedPurge(ctx, olderThan, new(purgePosition))
 	if err != nil {
 		return 0, err
 	}
+	defer consume.ClearCounts(ctx, q.db)
 	deleted, err := p.run(ctx)
 	err = cmp.Or(err, p.rejection)
 	switch {
@@ -75,12 +82,13 @@ func (q *Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, erro
 }
 
 // processedPurge returns the purge of the queue's processed rows.
-func (q *Queue) processedPurge(ctx context.Context, age time.Duration) (*purge, error) {
+func (q *Queue) processedPurge(ctx context.Context, age time.Duration, start *purgePosition) (*purge, error) {
 	l, err := schema.LoadLayout(ctx, q.db.DB, q.db.Dialect, q.table, q.name)
 	if err != nil {
 		return nil, err
 	}
-	p := &purge{db: q.db, l: l, kind: "processed rows", age: age, time: schema.RoleProcessedAt, index: "processed", from: l.Ref() + " AS t", ranges: []indexRange{{}}}
+	start.ranges = []indexRange{{}}
+	p := &purge{db: q.db, l: l, kind: "processed rows", age: age, time: schema.RoleProcessedAt, index: "processed", from: l.Ref() + " AS t", start: start}
 	p.where = p.old()
 	if l.Has(schema.RoleGroup) {
 		p.where += fmt.Sprintf(" AND t.%s = %s", l.Q(schema.RoleGroup), l.In(schema.RoleGroup, ":group"))
@@ -89,7 +97,7 @@ func (q *Queue) processedPurge(ctx context.Context, age time.Duration) (*purge, 
 }
 
 // deadPurge returns the purge of the dead-letter queue with the given name.
-func (q *Queue) deadPurge(ctx context.Context, name string, age time.Duration) (*purge, error) {
+func (q *Queue) deadPurge(ctx context.Context, name string, age time.Duration, start *purgePosition) (*purge, error) {
 	at, err := (&deadLetters{q: q, at: name}).open(ctx, nil)
 	if err != nil {
 		return nil, err
@@ -98,9 +106,14 @@ func (q *Queue) deadPurge(ctx context.Context, name string, age time.Duration) (
 	if err := l.Misfit(schema.RoleGroup, l.GroupValue); err != nil {
 		return nil, schema.ConfigError(q.name, "DeadLetter", fmt.Sprintf("%q is not a valid group: %v", name, err), "use the name in Options.DeadLetter")
 	}
-	counter := &depthCounter{db: q.db.DB, l: l}
+	counter := &depthCounter{q: q, db: q.db.DB, l: l}
 	l.Index, counter.err = q.db.Dialect.Index(ctx, q.db.DB, l)
-	p := &purge{db: q.db, l: l, kind: "dead letters", age: age, time: schema.RoleRetryAfter, index: "claim", from: q.db.Dialect.Walked(l), ranges: counter.levels(ctx)}
+	if start.time == nil || len(start.ranges) == 0 { // finding the priorities reads the deleted rows too
+		if ranges := counter.levels(ctx); counter.err == nil && len(ranges) > 0 {
+			start.ranges = ranges
+		}
+	}
+	p := &purge{db: q.db, l: l, kind: "dead letters", age: age, time: schema.RoleRetryAfter, index: "claim", from: q.db.Dialect.Walked(l), start: start}
 	if counter.err != nil {
 		return nil, at.failed("reading the priorities", counter.err)
 	}
@@ -137,7 +150,23 @@ func recordsDeadTime(t *schema.Table) bool {
 
 // old returns the condition that a row t is older than the age, which :delay holds negated.
 func (p *purge) old() string {
-	return fmt.Sprintf("t.%s < %s", p.l.Q(p.time), p.db.Dialect.Later(p.l.Column(p.time), ":delay"))
+	return fmt.Sprintf("t.%s < %s", p.l.Q(p.time), p.cutoff())
+}
+
+// cutoff returns the expression for the time before which rows are old.
+func (p *purge) cutoff() string { return p.db.Dialect.Later(p.l.Column(p.time), ":delay") }
+
+// readCutoff returns the current value of [purge.cutoff], in the form of a LockedUntil column.
+func (p *purge) readCutoff(ctx context.Context) (cutoff any, err error) {
+	d := p.db.Dialect
+	query, args, err := schema.Bind(d, "SELECT "+d.Out(schema.RoleLockedUntil, p.l.Column(p.time), p.cutoff()), p.args(schema.Args{}))
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
+	defer cancel()
+	_, err = driver.QueryOne(consume.StatementContext(ctx, p.db), p.db.DB, query, args, &cutoff)
+	return cutoff, err
 }
 
 // indexed reports false if the table is known to lack the index that the purge needs.
@@ -156,10 +185,17 @@ func (p *purge) args(more schema.Args) schema.Args {
 }
 
 // run deletes the rows and returns their number. After each batch it rests for as long as the batch
-// took, so that a backlog does not crowd out other writers.
+// took, so that a backlog does not crowd out other writers. After a failure, the next purge starts at
+// the beginning.
 func (p *purge) run(ctx context.Context) (deleted int64, err error) {
-	for _, r := range p.ranges {
-		for at := (purgeCursor{}); ; {
+	from := p.start.time
+	p.start.time = nil
+	cutoff, err := p.readCutoff(ctx) // other processes may delete the rows up to here
+	if err != nil {
+		return 0, err
+	}
+	for _, r := range p.start.ranges {
+		for at := (purgeCursor{time: from}); ; {
 			began := time.Now()
 			ids, last, err := p.find(ctx, r, at)
 			if err != nil {
@@ -176,7 +212,7 @@ func (p *purge) run(ctx context.Context) (deleted int64, err error) {
 			left := len(ids) - int(n)
 			if reflect.DeepEqual(last, at.time) {
 				at.skip += left
-			} else if left > 0 {
+			} else {
 				at = purgeCursor{time: last}
 			}
 			if !ctxtime.Sleep(ctx, time.Since(began)) {
@@ -184,10 +220,11 @@ func (p *purge) run(ctx context.Context) (deleted int64, err error) {
 			}
 		}
 	}
+	p.start.time = cutoff
 	return deleted, nil
 }
 
-// purgeCursor is a position after the rows that a purge could not delete.
+// purgeCursor is a position after the rows that a purge has deleted, or could not delete.
 type purgeCursor struct {
 	time any // in the form of a LockedUntil column; nil is the beginning
 	skip int // rows that remain at this time
@@ -231,7 +268,7 @@ func (p *purge) deleteEach(ctx context.Context, ids []any) (deleted int64, err e
 		if err == nil {
 			deleted += n
 		} else if !p.db.OneWriter && p.db.Dialect.Taken(err) {
-			return nil // the next purge tries again
+			return nil // a later purge tries again
 		}
 		return err
 	}) {

@@ -206,6 +206,7 @@ func (s *claims) narrowed(of *schema.Layout, only bool) func() (*schema.Statemen
 		l := *of
 		among := l.Among("t")
 		if only {
+			l.Index.Bypassed = l.Index.Claim
 			l.Index.Claim = l.Column(schema.RoleID).Index // faster for a few ids
 		} else {
 			among = "NOT (" + among + ")"

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -105,4 +106,16 @@ type Shared struct {
 	locks       locks
 	uncounted   uncounted
 	quarantines quarantines
+	counts      countcache.Cache
+}
+
+// CachedCounts returns the cache for the large counts of a database.
+func CachedCounts(s *Shared) *countcache.Cache { return &s.counts }
+
+// ClearCounts discards the cached counts after an operator's change. It covers the whole database,
+// because a change can affect other queues and tables.
+func ClearCounts(ctx context.Context, db *Database) {
+	if shared, err := db.Shared(ctx); err == nil {
+		shared.counts.Clear()
+	}
 }

@@ -46,14 +46,12 @@ func InsertShared[K comparable, T any](ctx context.Context, db *Database, groups
 	if in.Size > maxSharedCall {
 		return false, in.Alone()
 	}
-	parallel := parallelCommits
 	hint := ""
 	if db.OneWriter {
-		parallel = 1
-		hint = "; if your own transaction is the writer, use PublishTx or another method that takes the transaction"
+		hint = "; if your own transaction is the writer, use In(tx) or another method that takes the transaction"
 	}
 	shared, err = groups.do(ctx, key, groupCall[T]{
-		Parallel: parallel, Hint: hint, Size: in.Size, MaxSize: maxSharedSize, Alone: in.Alone, Join: in.Join,
+		Parallel: db.parallelCommits(), Hint: hint, Size: in.Size, MaxSize: maxSharedSize, Alone: in.Alone, Join: in.Join,
 		Commit: func(ctx context.Context, parts func() []T) error {
 			return db.Batch(ctx, db.Durable, func() []driver.Step {
 				steps := in.Steps(parts())
@@ -68,6 +66,14 @@ func InsertShared[K comparable, T any](ctx context.Context, db *Database, groups
 		return false, in.Alone()
 	}
 	return shared && err == nil, unconfirmed(err)
+}
+
+// parallelCommits returns the number of transactions that run before callers form a group.
+func (db *Database) parallelCommits() int {
+	if db.OneWriter {
+		return 1
+	}
+	return parallelCommits
 }
 
 // Undone reports whether the database has answered that a transaction failed and is rolled back,

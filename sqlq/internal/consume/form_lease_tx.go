@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -28,7 +29,14 @@ func (leaseTxForm) open(_ context.Context, s *session) (holder, error) {
 // the transaction back.
 type leaseTx struct {
 	*lease
-	conns *pinnedSet
+	conns  *pinnedSet
+	shares GroupCommit[*schema.Statements, *claimShare]
+}
+
+// claimShare is what one receiver gets from a claim.
+type claimShare struct {
+	rows  []*row
+	began time.Duration
 }
 
 func (f *leaseTx) claim(ctx context.Context, n int, in scope) ([]*row, error) {
@@ -38,7 +46,7 @@ func (f *leaseTx) claim(ctx context.Context, n int, in scope) ([]*row, error) {
 	}
 	call, cancel := f.s.callContext(ctx)
 	defer cancel()
-	rows, began, err := f.claimRows(call, n, in)
+	rows, began, err := f.claimShared(call, n, in)
 	if err == nil && len(rows) > 0 {
 		if pin.tx, err = pin.conn.Begin(call, f.s.handlerSettings()...); err != nil {
 			err = errors.Join(err, f.s.releaseClaimed(call, rows))
@@ -51,6 +59,53 @@ func (f *leaseTx) claim(ctx context.Context, n int, in scope) ([]*row, error) {
 	f.conns.assign(pin, rows, began)
 	f.ensureRenewal()
 	return rows, nil
+}
+
+// claimShared is like claimRows, but concurrent receivers share a statement and a commit. Each has its
+// connection already, and gets at most one row.
+func (f *leaseTx) claimShared(ctx context.Context, n int, in scope) ([]*row, time.Duration, error) {
+	s := f.s
+	// A larger claim of a FIFO table or by custom SQL may return rows that must run in order.
+	if n > 1 || in.ids != nil || s.layout.FIFO || s.layout.Statements.Claim != "" {
+		return f.claimRows(ctx, n, in)
+	}
+	mine := new(claimShare)
+	alone := func() (err error) {
+		mine.rows, mine.began, err = f.claimRows(ctx, 1, in)
+		return err
+	}
+	shared, err := f.shares.do(ctx, in.Statements, groupCall[*claimShare]{
+		Parallel: concurrentCalls, Size: 1, MaxSize: s.reg.Workers, Alone: alone,
+		Join: func() *claimShare { return mine },
+		Commit: func(wanted context.Context, parts func() []*claimShare) error {
+			call, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout) // keeps the claim's time limit
+			defer cancel()
+			defer context.AfterFunc(wanted, cancel)()
+			return f.claimFor(call, parts(), in)
+		},
+	})
+	if shared && err != nil && s.queue.DB.Answered(err) { // the search for a bad row expects a claim of n
+		err = alone()
+	}
+	if err != nil {
+		return nil, 0, err
+	}
+	return mine.rows, mine.began, nil
+}
+
+// claimFor claims a row for each share, as far as rows are due.
+func (f *leaseTx) claimFor(ctx context.Context, shares []*claimShare, in scope) error {
+	if len(shares) == 0 {
+		return nil
+	}
+	rows, began, err := f.claimRows(ctx, len(shares), in)
+	if err != nil {
+		return err
+	}
+	for i, r := range rows {
+		*shares[i] = claimShare{[]*row{r}, began}
+	}
+	return nil
 }
 
 func (f *leaseTx) settle(ctx context.Context, jobs []job) {

@@ -40,6 +40,7 @@ type core struct {
 	listener      *cancelListener  // nil if the form needs no cancellation requests
 	progressTurn  chan struct{}    // held during a write of progress, so that those use one connection
 	progressLimit timeLimit        // of those writes
+	stepCommits   GroupCommit[struct{}, *stepWrite]
 
 	uncountedSnoozes error // why Delivery.Snoozes stays 0 although Table.Snoozes is set, or nil
 

@@ -106,13 +106,18 @@ func (s *settler) step(st *schema.Statement, e *entries, touched func(int)) driv
 	if st.Names(schema.ParamRows) {
 		vs.Lists.Rows = server.Pack(e.packed())
 	}
-	return driver.Step{SQL: st.SQL, Args: st.Args(&vs), ByID: true, Rows: func(rows driver.Rows) error {
+	return positionsStep(st, &vs, e.len(), touched)
+}
+
+// positionsStep returns a statement about count rows, and calls touched with each position in its result.
+func positionsStep(st *schema.Statement, vs *schema.Values, count int, touched func(int)) driver.Step {
+	return driver.Step{SQL: st.SQL, Args: st.Args(vs), ByID: true, Rows: func(rows driver.Rows) error {
 		for rows.Next() {
 			var n int
 			if err := rows.Scan(&n); err != nil {
 				return err
 			}
-			if n < 0 || n >= e.len() {
+			if n < 0 || n >= count {
 				return errors.New("statement returned an out-of-range row number")
 			}
 			touched(n)

@@ -22,8 +22,10 @@ type deadTableRefresh struct {
 }
 
 const (
-	columnRefreshPolls   = 20          // the refresh interval, in multiples of Poll
-	columnRefreshTimeout = time.Second // per refresh
+	columnRefreshPolls = 20 // the refresh interval, in multiples of Poll
+	// columnRefreshTimeout allows for a slow database, because dead letters lack the values of a new
+	// column until a refresh succeeds.
+	columnRefreshTimeout = 5 * time.Second
 )
 
 // statementsFor returns the statement set that contains an event.

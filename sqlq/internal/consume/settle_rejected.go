@@ -126,7 +126,26 @@ func (s *settler) explainUntouched(ctx context.Context, ex driver.Execer, j *job
 		j.s.Err = s.suppressedError(j)
 	case !j.row.unsure || !s.holder.ours(j.row) || j.row.cancelled:
 		j.s.Err = s.lossReason(ctx, j.row)
+	default:
+		j.s.Err = s.unconfirmedResult(ctx, ex, j)
 	}
+}
+
+// unconfirmedResult returns the result of a settlement whose reply was lost and whose row has
+// changed. Either the settlement committed or the job was cancelled, and only the job record shows
+// which.
+func (s *settler) unconfirmedResult(ctx context.Context, ex driver.Execer, j *job) error {
+	if s.stmts.Cancelled == nil || j.s.Verdict.Action != settle.ActionAck {
+		return nil
+	}
+	cancelled, err := s.matches(ctx, ex, s.stmts.Cancelled, j.row)
+	switch {
+	case err != nil:
+		return s.wrapError(j, fmt.Errorf("checking whether the job was cancelled: %w", err))
+	case cancelled:
+		return cancelledRow(s.source, j.row.id)
+	}
+	return nil
 }
 
 var ErrSuppressed = errors.New("the statement succeeded but left the row unchanged")
@@ -241,10 +260,14 @@ func (s *settler) undo(ctx context.Context, j *job, cause error, by driver.Run) 
 	vs := s.valuesOf(r)
 	vs.Record = r.recorder.values(schema.EventFree, settle.Verdict{Action: settle.ActionRetry, Cause: errors.Join(errUndone, cause)})
 	var touched bool
+	var result error
 	err := by(ctx, func(ex driver.Execer) (err error) {
 		touched, err = s.exec(ctx, ex, event, r, &vs)
 		if err == nil && touched && j.s.Verdict.Event != nil { // a custom event may have ended the message without changing the fence
 			touched, err = s.matches(ctx, ex, s.stmts.StillQueued, r)
+		}
+		if err == nil && !touched {
+			result = s.unconfirmedResult(ctx, ex, j)
 		}
 		return err
 	})
@@ -256,7 +279,7 @@ func (s *settler) undo(ctx context.Context, j *job, cause error, by driver.Run) 
 		j.s.Err = settle.Permanent(fmt.Errorf("%s: row %s: commit failed; the handler's writes are rolled back and the message will be redelivered: %w",
 			s.source, schema.IDText(r.id), errors.Join(cause, errUndone)))
 	case s.holder.ours(r):
-		j.s.Err = nil
+		j.s.Err = result
 	default:
 		j.s.Err = lostRow(s.source, r.id)
 	}

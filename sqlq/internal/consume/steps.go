@@ -19,47 +19,48 @@ import (
 // that column, so a job without steps does not pay for it.
 
 // stepStore implements [steplog.Store] for one delivery.
-type stepStore struct{ r *row }
+type stepStore struct {
+	r      *row
+	stored string // the column as it was last known to be committed
+	sent   string // the column of the latest Swap, which may not have committed
+	failed bool   // a write has failed; later ones share no transaction, because this row may be the cause
+}
 
 // StepStore implements [steplog.Source].
 func (r *row) StepStore() steplog.Store {
 	if !r.sess.layout.Has(schema.RoleSteps) {
 		return nil
 	}
-	return stepStore{r}
+	return &stepStore{r: r}
 }
 
 // Load implements [steplog.Store].
-func (st stepStore) Load(ctx context.Context) (column []byte, err error) {
+func (st *stepStore) Load(ctx context.Context) ([]byte, error) {
 	s := st.r.sess
-	l := st.r.sess.layout
 	if s.transactional && s.queue.DB.OneWriter {
 		return nil, fmt.Errorf("%s: steps cannot commit while HandleTx holds the database's only write lock (%w); use Handle, and job.StepTx for transactions", s.source, errors.ErrUnsupported)
 	}
-	initial, err := json.Marshal(steplog.Log{Seed: st.seed()})
+	initial, err := json.Marshal(steplog.Log{Revision: steplog.NewRevision(), Seed: st.seed()})
 	if err != nil {
 		return nil, err
 	}
-	begin, err := st.compileUpdate(l.Q(schema.RoleSteps) + " IS NULL")
-	if err != nil {
-		return nil, err
-	}
-	read, err := st.compileSelect()
-	if err != nil {
-		return nil, err
-	}
+	text := string(initial)
 	err = st.fenced(ctx, func(vs *schema.Values) (found bool, err error) {
-		vs.Payload = string(initial)
-		err = st.run(ctx, nil, driver.Step{SQL: begin.SQL, Args: begin.Args(vs), ByID: true}, readSteps(read, vs, &column, &found))
+		if st.r.Attempt > 1 || st.r.Snoozes > 0 { // the job probably has steps
+			st.stored, found, err = st.read(ctx, nil, vs)
+		}
+		if err == nil && !found {
+			st.stored, found, err = st.replace(ctx, nil, vs, steplog.Whole("", text), text)
+		}
 		return found, err
 	})
-	return column, err
+	return []byte(st.stored), err
 }
 
 // seed returns the seed of the job's idempotency keys. It derives from what the enqueue stored, so a
 // failover or a restore that loses the steps does not change it. Without a creation time it is
 // random, because ids can be reused. Releases must agree on this formula.
-func (st stepStore) seed() string {
+func (st *stepStore) seed() string {
 	r := st.r
 	if r.Published.IsZero() {
 		return rand.Text()
@@ -71,40 +72,61 @@ func (st stepStore) seed() string {
 	return fmt.Sprintf("%.16x", h.Sum(nil))
 }
 
-// Swap implements [steplog.Store].
-func (st stepStore) Swap(ctx context.Context, tx any, old string, column []byte) (head string, err error) {
-	l := st.r.sess.layout
+// Swap implements [steplog.Store]. It sends only the changes if it knows the old column.
+func (st *stepStore) Swap(ctx context.Context, tx any, old string, column []byte) (head string, err error) {
 	text, err := record.Encode(column, steplog.MaxSize)
 	if err != nil {
 		return "", err
 	}
-	update, err := st.compileUpdate(fmt.Sprintf("SUBSTR(%s, 1, %d) = %s", l.Q(schema.RoleSteps), steplog.HeadLength, l.In(schema.RoleSteps, ":key")))
-	if err != nil {
-		return "", err
+	if st.sent != "" && steplog.Head(st.sent) == old {
+		st.stored = st.sent
+	}
+	st.sent = text
+	patch := steplog.Whole(old, text)
+	if steplog.Head(st.stored) == old {
+		patch = steplog.Diff(st.stored, text)
 	}
 	within, _ := tx.(driver.Execer)
+	var current string
 	err = st.fenced(ctx, func(vs *schema.Values) (found bool, err error) {
-		vs.Payload = text
-		vs.Key = old
-		head = steplog.Head(column)
-		err = st.run(ctx, within, driver.Step{SQL: update.SQL, Args: update.Args(vs), ByID: true, Touched: func(n int64) { found = n > 0 }})
-		if err != nil || found {
-			return found, err
-		}
-		read, err := st.compileSelect()
-		if err != nil {
-			return false, err
-		}
-		var stored []byte
-		err = st.run(ctx, within, readSteps(read, vs, &stored, &found))
-		head = steplog.Head(stored)
+		current, found, err = st.replace(ctx, within, vs, patch, text)
 		return found, err
 	})
-	return head, err
+	return steplog.Head(current), err
+}
+
+// replace applies a patch whose result is text, and returns the column afterwards. found is false if
+// the row has lost the fence in vs, or its steps.
+func (st *stepStore) replace(ctx context.Context, tx driver.Execer, vs *schema.Values, p steplog.Patch, text string) (column string, found bool, err error) {
+	found, err = st.write(ctx, tx, vs, p)
+	switch {
+	case err != nil:
+		return "", false, err
+	case found:
+		return text, true, nil
+	}
+	column, found, err = st.read(ctx, tx, vs)
+	if err == nil && p.OldSize > 0 && steplog.Head(column) == p.OldHead { // an operator or a trigger has edited it
+		return st.replace(ctx, tx, vs, steplog.Whole(p.OldHead, text), text)
+	}
+	return column, found, err
+}
+
+// read returns the column. Its results are those of [stepStore.replace].
+func (st *stepStore) read(ctx context.Context, tx driver.Execer, vs *schema.Values) (column string, found bool, err error) {
+	read := st.r.sess.stmts.Steps.Read
+	err = st.run(ctx, tx, driver.Step{SQL: read.SQL, Args: read.Args(vs), ByID: true, Rows: func(rows driver.Rows) error {
+		found = rows.Next()
+		if !found {
+			return nil
+		}
+		return rows.Scan(&column)
+	}})
+	return column, found, err
 }
 
 // Retryable implements [steplog.Store].
-func (st stepStore) Retryable(err error) bool {
+func (st *stepStore) Retryable(err error) bool {
 	r := st.r
 	if isGone(err) || errors.Is(err, record.ErrTooLarge) || errors.Is(err, errors.ErrUnsupported) {
 		return false
@@ -113,41 +135,15 @@ func (st stepStore) Retryable(err error) bool {
 }
 
 // leased reports whether the delivery still has its lease, as far as this process knows.
-func (st stepStore) leased() bool {
+func (st *stepStore) leased() bool {
 	r := st.r
 	r.sess.inFlight.mu.Lock()
 	defer r.sess.inFlight.mu.Unlock()
 	return !r.expired && r.state != rowLost && r.state != rowDone
 }
 
-func (st stepStore) compileUpdate(condition string) (*schema.Statement, error) {
-	l := st.r.sess.layout
-	return st.compile(fmt.Sprintf("UPDATE %s SET %s = %s", l.Ref(), l.Q(schema.RoleSteps), l.In(schema.RoleSteps, ":payload")), condition)
-}
-
-func (st stepStore) compileSelect() (*schema.Statement, error) {
-	l := st.r.sess.layout
-	return st.compile(fmt.Sprintf("SELECT %s FROM %s", l.Out(schema.RoleSteps, ""), l.Ref()), l.Q(schema.RoleSteps)+" IS NOT NULL")
-}
-
-// compile adds the delivery's fence and a further condition to a statement.
-func (st stepStore) compile(text, condition string) (*schema.Statement, error) {
-	s := st.r.sess
-	return schema.CompileStatement(s.queue.DB.Dialect, fmt.Sprintf("%s WHERE %s AND %s AND %s", text, s.layout.FencedOne(), s.layout.Mine(""), condition))
-}
-
-func readSteps(read *schema.Statement, vs *schema.Values, column *[]byte, found *bool) driver.Step {
-	return driver.Step{SQL: read.SQL, Args: read.Args(vs), ByID: true, Rows: func(rows driver.Rows) error {
-		*found = rows.Next()
-		if !*found {
-			return nil
-		}
-		return rows.Scan(column)
-	}}
-}
-
 // run runs statements in tx, or in a durable transaction if tx is nil.
-func (st stepStore) run(ctx context.Context, tx driver.Execer, statements ...driver.Step) error {
+func (st *stepStore) run(ctx context.Context, tx driver.Execer, statements ...driver.Step) error {
 	s := st.r.sess
 	if tx != nil {
 		return driver.Sequence(s.statementContext(ctx), tx, statements)
@@ -158,7 +154,7 @@ func (st stepStore) run(ctx context.Context, tx driver.Execer, statements ...dri
 // fenced calls try with the values of the delivery's fence, until try finds the row. A renewal can
 // change the token at any time, so a miss means a lost lease only if no renewal has produced another
 // token to try.
-func (st stepStore) fenced(ctx context.Context, try func(*schema.Values) (found bool, err error)) (err error) {
+func (st *stepStore) fenced(ctx context.Context, try func(*schema.Values) (found bool, err error)) (err error) {
 	r := st.r
 	s := st.r.sess
 	vs := s.values()

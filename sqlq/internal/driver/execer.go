@@ -164,7 +164,7 @@ func CommitOr(ctx context.Context, tx Tx, last []Step, back string) (open bool, 
 // InTx runs work in a new transaction. It holds the gate if there is one.
 func InTx(ctx context.Context, db DB, gate *Gate, work func(Execer) error) (err error) {
 	if err := LockGate(ctx, gate); err != nil {
-		return fmt.Errorf("%w; if your own transaction is the writer, use PublishTx or another method that takes the transaction", err)
+		return fmt.Errorf("%w; if your own transaction is the writer, use In(tx) or another method that takes the transaction", err)
 	}
 	defer UnlockGate(gate)
 	conn, err := db.Conn(ctx)

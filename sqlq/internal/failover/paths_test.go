@@ -217,7 +217,7 @@ func (s *site) publishPgxTx(t *testing.T) path {
 	db := s.connect(t).(*postgres.DB)
 	q := db.Queue(jobs("pgx"))
 	return s.inQueue("pgx", func(ctx context.Context, m settle.Message) error {
-		return pgx.BeginFunc(ctx, db.Pool(), func(tx pgx.Tx) error { return q.PublishTx(ctx, tx, m) })
+		return pgx.BeginFunc(ctx, db.Pool(), func(tx pgx.Tx) error { return q.In(tx).Publish(ctx, m) })
 	})
 }
 

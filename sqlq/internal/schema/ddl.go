@@ -29,6 +29,10 @@ type IndexNames struct {
 	Line  string // orders the rows of each key
 	Held  string // orders the rows of each key by lease expiry
 
+	// Bypassed is the claim index in a layout that finds listed rows by id. Claim then names the index
+	// of ids.
+	Bypassed string
+
 	GroupsDescend bool // Claim has the groups in descending order
 }
 

@@ -171,6 +171,15 @@ type Suppressor interface {
 	Suppresses(ctx context.Context, db driver.Execer, l *Layout) (bool, error)
 }
 
+// StepsWriter is for a [Server] that stores the durable steps of many jobs with one statement. Without
+// it, each step has its own commit.
+type StepsWriter interface {
+	// WriteSteps returns SQL that applies w to many rows, and returns the zero-based positions of those
+	// that it has written. It skips locked rows. It takes lists as [Server].Many does, or the parameter
+	// :rows, in which each row holds id, attempt, token and the values of w.Lists.
+	WriteSteps(l *Layout, w StepsWrite) string
+}
+
 // Lookup and retention.
 
 // HeaderReader reads a header in SQL. Without it, a message can be found by its Message.ID only if

@@ -87,9 +87,11 @@ type Statements struct {
 	Confirm                          *Statement // for handler transactions on a single-writer database
 	LockClaimed                      *Statement // locks a row that its delivery still owns; only with custom events
 	StillQueued                      *Statement // counts the row if it is still in the queue
+	Cancelled                        *Statement // counts the row if it was cancelled; only with the job record
 	Progress                         *Statement // writes a row's progress; only with the job record
 	StartNote                        *Statement // writes a row's crash count; only with MaxCrashes
 	BeforeEvent, AfterEvent          *Statement // complete a row around a custom event; may be nil
+	Steps                            StepsStatements
 	Events                           [EventCount][]*Statement
 	OnlyCause                        [EventCount]bool // the event changes only the cause
 
@@ -188,6 +190,10 @@ func Build(l *Layout, batch int, source string) (*Statements, error) {
 		t.LockClaimed = b.make("", l.d.Latest(fmt.Sprintf("SELECT 1 FROM %s WHERE %s", l.Ref(), inWork)))
 		t.StillQueued = b.make("", fmt.Sprintf("SELECT count(*) FROM %s WHERE %s AND %s = %s", l.Ref(), l.Mine(""), l.Q(RoleID), l.In(RoleID, ":id")))
 	}
+	if l.Has(RoleFinalState) {
+		t.Cancelled = b.make("", fmt.Sprintf("SELECT count(*) FROM %s WHERE %s = %s AND %s = %s",
+			l.Ref(), l.Q(RoleID), l.In(RoleID, ":id"), l.Q(RoleFinalState), l.d.Literal(string(sqlq.FinalCancelled))))
+	}
 	for e, mine := range byEvent(&l.Statements) {
 		b.settlement(Event(e), mine)
 	}
@@ -214,6 +220,7 @@ func Build(l *Layout, batch int, source string) (*Statements, error) {
 	}
 	b.predecessors()
 	b.record()
+	b.steps()
 	if server != nil {
 		t.Existing = b.make("", l.presenceOf())
 		t.Committed = b.make("", server.Committed())

@@ -1,0 +1,114 @@
+package consume
+
+import (
+	"context"
+	"slices"
+
+	"github.com/settlemq/settle/internal/steplog"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file lets the steps of concurrent jobs share a statement and a commit. A shared transaction
+// only reports which rows it has written. Every other row is written again alone, which finds out
+// whether it is locked, rejected or lost. That is safe, because a patch applies to one revision.
+
+// stepWrite is one row's part of a shared transaction.
+type stepWrite struct {
+	values  schema.Values // the fence and the patch
+	written bool
+}
+
+// write applies a patch in tx, or in a durable transaction if tx is nil. It reports whether the row
+// had the fence in vs and the column that the patch expects.
+func (st *stepStore) write(ctx context.Context, tx driver.Execer, vs *schema.Values, p steplog.Patch) (written bool, err error) {
+	s := st.r.sess
+	vs.Patch = schema.ValuesOfPatch(p)
+	alone := func() error { return st.run(ctx, tx, s.writeStepsOne(vs, &written)) }
+	if tx != nil || st.failed || p.Size() > maxSharedCall || !s.sharesSteps() {
+		err = alone()
+		return written, err
+	}
+	var mine *stepWrite
+	shared, err := s.stepCommits.do(ctx, struct{}{}, groupCall[*stepWrite]{
+		Parallel: min(concurrentCalls, s.queue.DB.parallelCommits()),
+		Size:     p.Size() + steplog.HeadLength,
+		MaxSize:  maxSharedSize,
+		Alone:    alone,
+		Commit:   s.commitSteps,
+		Join: func() *stepWrite {
+			mine = &stepWrite{values: *vs}
+			return mine
+		},
+	})
+	switch {
+	case !shared, driver.IsUnsure(err):
+	case err == nil && mine.written:
+		written = true
+	default:
+		err = alone()
+	}
+	st.failed = err != nil
+	return written, err
+}
+
+// sharesSteps reports whether the steps of different jobs may share a transaction. On a server that
+// takes a statement which skips locked rows.
+func (s *core) sharesSteps() bool {
+	db := s.queue.DB
+	return !db.SessionsVary && (db.OneWriter || s.stmts.Steps.WriteMany != nil)
+}
+
+// commitSteps runs a shared transaction.
+func (s *core) commitSteps(ctx context.Context, parts func() []*stepWrite) error {
+	db := s.queue.DB
+	return db.Batch(ctx, db.Durable, func() (statements []driver.Step) {
+		writes := parts()
+		for _, w := range writes {
+			w.written = false
+		}
+		if len(writes) > 0 && s.stmts.Steps.WriteMany != nil {
+			return []driver.Step{s.writeStepsMany(writes)}
+		}
+		for _, w := range writes {
+			statements = append(statements, s.writeStepsOne(&w.values, &w.written))
+		}
+		return statements
+	})
+}
+
+func (s *core) writeStepsOne(vs *schema.Values, written *bool) driver.Step {
+	st := s.stmts.Steps.Write
+	return driver.Step{SQL: st.SQL, Args: st.Args(vs), ByID: true, Touched: func(n int64) { *written = n > 0 }}
+}
+
+func (s *core) writeStepsMany(writes []*stepWrite) driver.Step {
+	server := s.queue.DB.Dialect.(schema.Server)
+	st := s.stmts.Steps.WriteMany
+	rows := make([][]any, len(writes))
+	for i, w := range writes {
+		rows[i] = slices.Concat([]any{w.values.ID, w.values.Attempt, w.values.Token}, w.values.Patch[:])
+	}
+	vs := s.values()
+	if st.Names(schema.ParamRows) {
+		vs.Lists = &schema.RowLists{Rows: server.Pack(rows)}
+	} else {
+		lists := columnLists(server, rows)
+		vs.Lists = &schema.RowLists{IDs: lists[0], Attempts: lists[1], Tokens: lists[2]}
+		vs.Patch = (*schema.PatchValues)(lists[3:])
+	}
+	return positionsStep(st, &vs, len(writes), func(n int) { writes[n].written = true })
+}
+
+// columnLists returns one list parameter for each column of rows.
+func columnLists(server schema.Server, rows [][]any) []any {
+	lists := make([]any, len(rows[0]))
+	for at := range lists {
+		column := make([]any, len(rows))
+		for i, row := range rows {
+			column[i] = row[at]
+		}
+		lists[at] = server.List(column)
+	}
+	return lists
+}
