@@ -33,6 +33,7 @@ type shop struct {
 	database
 	kind       string
 	deadLetter string   // replaces that of shopOptions
+	workers    int      // likewise
 	works      sync.Map // from a job's argument to its jobFunc
 }
 
@@ -64,6 +65,7 @@ func (s *shop) start(t *testing.T, transactional bool) (stop func()) {
 	})
 	o := shopOptions
 	o.DeadLetter = cmp.Or(s.deadLetter, o.DeadLetter)
+	o.Workers = cmp.Or(s.workers, o.Workers)
 	if transactional {
 		o.Workers = 1
 		o.Timeout = time.Minute
@@ -220,7 +222,7 @@ func stepsSurviveRetryAndRedrive(t *testing.T, s *shop) {
 	})
 	s.start(t, false)
 	assert.ErrorContains(t, errOf(wait[string](t, s, id)), `ended as dead`)
-	require.NoError(t, errOf(deadletter.SendBack(t.Context(), s.queue.DeadLetters("default.dead"), deadletter.Filter{ID: id}, deadletter.Options{})))
+	require.NoError(t, errOf(deadletter.Redrive(t.Context(), s.queue.DeadLetters("default.dead"), deadletter.Filter{ID: id}, deadletter.Options{})))
 	charge, err := wait[string](t, s, id)
 	require.NoError(t, err)
 	assert.Equal(t, "ch_é1", charge)

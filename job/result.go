@@ -7,10 +7,8 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/engine"
 )
 
 var (
@@ -111,41 +109,6 @@ func readResult[R any](ctx context.Context, queue sqlq.Queue, id string, get get
 		err = fmt.Errorf("job %s: %w", id, err)
 	}
 	return result, err
-}
-
-// Wait is like [Result], but waits until the job ends, in whichever process it runs. It reads the
-// job's row with a backoff of up to a second, and keeps trying while the database is unavailable. If
-// ctx ends first, the error matches both [ErrNotFinished] and ctx.Err(), and the job continues.
-func Wait[R any](ctx context.Context, queue sqlq.Queue, id string) (R, error) {
-	for poll := 1; ; poll++ {
-		result, err := readResult[R](ctx, queue, id, getWithRetries)
-		unfinished := errors.Is(err, ErrNotFinished)
-		switch {
-		case unfinished && ctxtime.Sleep(ctx, pollPauses.Delay(poll)):
-			continue
-		case unfinished:
-			err = fmt.Errorf("%w: %w", err, contextError(ctx))
-		case err != nil && ctx.Err() != nil:
-			err = fmt.Errorf("job %s: %w: %w (last read: %v)", id, ErrNotFinished, contextError(ctx), err)
-		}
-		return result, err
-	}
-}
-
-// getWithRetries is a [getFunc] that waits for an unavailable database.
-func getWithRetries(queue sqlq.Queue, ctx context.Context, id string) (info sqlq.Info, err error) {
-	table, ok := queue.(interface{ Database() *engine.Database })
-	if !ok {
-		return queue.Get(ctx, id)
-	}
-	get := func(ctx context.Context) (err error) {
-		info, err = queue.Get(ctx, id)
-		return err
-	}
-	err = retryStatement(ctx, get, func(err error) bool {
-		return !errors.Is(err, sqlq.ErrNotFound) && table.Database().Unavailable(err)
-	})
-	return info, err
 }
 
 // storedResult returns the JSON result of a job that has succeeded, or why there is none.

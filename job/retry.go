@@ -16,7 +16,7 @@ const (
 	maxTryTimeout   = 40 * time.Second
 )
 
-// pollPauses are the pauses between the tries of a statement, and between the polls of Wait.
+// pollPauses are the pauses between the tries of a statement, and between the polls of a custom queue.
 var pollPauses = settle.Backoff{Min: 10 * time.Millisecond, Base: 20 * time.Millisecond, Max: time.Second}
 
 // retryStatement calls statement until it succeeds, ctx ends, or retryable rejects its error.

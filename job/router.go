@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -60,12 +59,15 @@ func (r *Router) route(name string) *route {
 	return nil
 }
 
-// types returns the names and former names that have a handler, sorted.
-func (r *Router) types() []string {
+// types implements [typed.Types]. It includes former names.
+func (r *Router) types() map[string]int {
+	all := make(map[string]int)
 	if routes := r.routes.Load(); routes != nil {
-		return slices.Sorted(maps.Keys(*routes))
+		for name, route := range *routes {
+			all[name] = route.maxAttempts
+		}
 	}
-	return []string{}
+	return all
 }
 
 // dispatch handles d. tx is nil outside a TxRouter.

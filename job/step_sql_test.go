@@ -56,7 +56,7 @@ func stepsSurviveADeadLetterTable(t *testing.T, s *shop) {
 	})
 	s.start(t, false)
 	sqltest.Eventually(t, s.Database(), 1, "SELECT count(*) FROM jobs_dead")
-	result, err := deadletter.SendBack(t.Context(), s.queue.DeadLetters(s.deadLetter), deadletter.Filter{}, deadletter.Options{})
+	result, err := deadletter.Redrive(t.Context(), s.queue.DeadLetters(s.deadLetter), deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
 	require.Equal(t, 1, result.Done)
 	assert.Equal(t, <-keys, <-keys)

@@ -132,7 +132,7 @@ func (s *stepper) newRevision(entry *steplog.Entry) (revision, error) {
 	s.mu.Lock()
 	log := s.names.update(s.log, entry)
 	s.mu.Unlock()
-	log.Revision = rand.Text()[:12]
+	log.Revision = steplog.NewRevision()
 	if log.Seed == "" {
 		log.Seed = rand.Text()
 	}
