@@ -73,6 +73,8 @@ type Batches struct {
 	options Options
 	invalid error                 // the validation error, returned by every call
 	cached  atomic.Pointer[store] // nil until first use
+
+	polled, examined *surveys // by the poll that finishes batches, and by all other checks
 }
 
 // New returns the batches of the table that jobs is in, which needs the columns of [sqlq.Jobs].
@@ -80,6 +82,8 @@ type Batches struct {
 // New does no I/O, and invalid settings are reported by the first call. It panics if jobs is nil.
 func New(jobs Queue, o Options) *Batches {
 	bs := &Batches{db: jobs.Database(), jobs: engine.NewQueue(jobs.Database(), jobs.Table()), options: o}
+	bs.polled = new(surveys)
+	bs.examined = new(surveys)
 	bs.options.DeadTable = schema.DeadName(o.DeadTable)
 	bs.options.Keep = cmp.Or(o.Keep, 7*24*time.Hour)
 	bs.options.Every = cmp.Or(o.Every, 500*time.Millisecond)

@@ -51,6 +51,27 @@ func (s *store) cancel(ctx context.Context, id string) error {
 	return s.cancelMembers(ctx, id)
 }
 
+// resumeCancel is like [store.cancelMembers], but does not search the dead members at each call. A
+// cancelled batch can have to wait, for example for a child or an open transaction.
+func (s *store) resumeCancel(ctx context.Context, id string) error {
+	large, err := s.ids(ctx, fmt.Sprintf("SELECT b.id FROM %s AS b WHERE b.id = :id AND %s", s.batches, s.hasMany()), schema.Args{"id": id})
+	if err != nil {
+		return err
+	}
+	if len(large) == 0 {
+		return s.cancelMembers(ctx, id)
+	}
+	v, _, err := s.findPending(ctx, s.examined, surveyKey{id, Cancelling})
+	if err != nil {
+		return err
+	}
+	if len(v.pending) > 0 {
+		return s.cancelMembers(ctx, id)
+	}
+	_, err = s.cancelDescendants(ctx, id) // the service resumes each of them
+	return err
+}
+
 // cancelMembers cancels the members and descendants of a batch that have not ended. Cancelling takes
 // a statement per job and frees workers, so it first postpones the waiting members of all of them.
 func (s *store) cancelMembers(ctx context.Context, id string) error {

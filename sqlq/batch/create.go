@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 	"unicode"
 	"unicode/utf8"
 
@@ -22,6 +23,7 @@ type Option func(*definition, *store) error
 type definition struct {
 	name        string
 	parent      *Batch
+	notes       notes
 	completions []completion
 	messages    []settle.Message // of the completions
 }
@@ -54,6 +56,16 @@ func Parent(parent *Batch) Option {
 		if d.parent = parent; parent == nil {
 			return errors.New("the parent is nil; pass a batch, or omit batch.Parent")
 		}
+		return nil
+	}
+}
+
+// StallAfter sets how long the batch may make no progress before [Batches.Stalled] returns it. The
+// default is 3 minutes, and a negative value exempts the batch. Raise it for a batch that stays open
+// between rare additions, or whose queue runs jobs less often than that.
+func StallAfter(idle time.Duration) Option {
+	return func(d *definition, _ *store) error {
+		d.notes.StallAfter = idle
 		return nil
 	}
 }
@@ -171,8 +183,9 @@ func (s *store) create(ctx context.Context, tx engine.Execer, id string, d *defi
 	if err != nil {
 		return err
 	}
-	_, err = s.exec(ctx, tx, fmt.Sprintf("INSERT INTO %s (id, parent_id, name, state, created_at, dead_table, completions) VALUES (:id, :parent, :name, '%s', %s, :dead, :completions)",
-		s.batches, Open, s.side.Clock()), schema.Args{"id": id, "parent": parent, "name": d.name, "dead": s.options.DeadTable, "completions": string(completions)})
+	args := schema.Args{"id": id, "parent": parent, "name": d.name, "dead": s.options.DeadTable, "completions": string(completions), "notes": d.notes.value()}
+	_, err = s.exec(ctx, tx, fmt.Sprintf("INSERT INTO %s (id, parent_id, name, state, created_at, dead_table, completions, counts) VALUES (:id, :parent, :name, '%s', %s, :dead, :completions, :notes)",
+		s.batches, Open, s.side.Clock()), args)
 	if err != nil {
 		return err
 	}

@@ -22,19 +22,56 @@ import (
 //
 // It never waits for one of these locks. The next poll tries again.
 
-// finishable returns the batches that are closed or cancelling, and had no pending member when it
-// read them. It stops at the first pending member of each batch.
-func (s *store) finishable(ctx context.Context) ([]string, error) {
-	ids, err := s.ids(ctx, fmt.Sprintf("SELECT b.id FROM %s AS b WHERE %s AND NOT (%s)", s.batches, in("b.state", Closed, Cancelling), exists(s.pending("b.id"))), schema.Args{})
-	if len(ids) == 0 || err != nil {
+// candidate is a batch that may be able to finish.
+type candidate struct {
+	surveyKey
+	unsure bool // it has too many dead members to search for a pending one
+}
+
+// candidates returns the batches that are closed or cancelling, except those with an unfinished child
+// or an evident pending member. It reads a bounded number of members of each batch, and usually one.
+func (s *store) candidates(ctx context.Context) (all []candidate, err error) {
+	firstIsPending := fmt.Sprintf("(SELECT %s FROM %s LIMIT 1)", s.live(), s.byIndex(s.unprocessed("", "b.id"), "DESC"))
+	text := fmt.Sprintf("SELECT b.id, b.state, %s FROM %s AS b WHERE %s AND CASE WHEN %s THEN 0 WHEN %[1]s THEN 1 WHEN %[5]s THEN 0 ELSE 1 END = 1",
+		s.hasMany(), s.batches, in("b.state", Closed, Cancelling), firstIsPending, exists(s.pending("b.id")))
+	err = s.query(ctx, s.db.DB, text, schema.Args{}, func(rows driver.Rows) error {
+		var c candidate
+		err := rows.Scan(&c.id, (*string)(&c.state), &c.unsure)
+		all = append(all, c)
+		return err
+	})
+	if len(all) == 0 || err != nil {
 		return nil, err
 	}
 	parents, err := s.ids(ctx, fmt.Sprintf("SELECT DISTINCT parent_id FROM %s WHERE %s AND COALESCE(parent_id, '') <> ''", s.batches, in("state", Open, Closed, Cancelling)), schema.Args{})
 	slices.Sort(parents)
-	return slices.DeleteFunc(ids, func(id string) bool {
-		_, waits := slices.BinarySearch(parents, id)
+	return slices.DeleteFunc(all, func(c candidate) bool {
+		_, waits := slices.BinarySearch(parents, c.id)
 		return waits
 	}), err
+}
+
+// tryFinish finishes a candidate unless it has a pending member, and records a failure.
+func (s *store) tryFinish(ctx context.Context, c candidate) (done bool, err error) {
+	var v survey
+	if c.unsure {
+		var reused bool
+		search, cancel := context.WithTimeout(ctx, callTimeout)
+		v, reused, err = s.findPending(search, s.polled, c.surveyKey)
+		cancel()
+		if err != nil || reused || len(v.pending) > 0 {
+			return false, cmp.Or(err, v.failure)
+		}
+	}
+	call, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	done, err = s.finish(call, c.id)
+	if err != nil {
+		v.failure = err
+		s.polled.put(c.surveyKey, v)
+		s.noteFailure(ctx, c.id, err)
+	}
+	return done, err
 }
 
 // finish finishes a batch if it can. It returns false if the batch must wait, or another process

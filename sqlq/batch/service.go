@@ -12,13 +12,15 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 const (
-	callTimeout = time.Minute // for one poll, one finish or one round of a purge
-	purgeRows   = 100         // batches deleted per transaction
+	callTimeout = time.Minute      // for one poll, one finish or one round of a purge
+	stallEvery  = 30 * time.Second // the interval of checks for stalled batches
+	purgeRows   = 100              // batches deleted per transaction
 	// pollRest is the shortest pause after a poll, in multiples of its duration. It bounds the load
 	// that very many closed batches cause.
 	pollRest = 4
@@ -30,7 +32,7 @@ var _ settle.Service = (*Batches)(nil)
 // Serve implements [settle.Service]. It finishes batches, completes interrupted cancellations, and
 // purges batches that finished more than Options.Keep ago. Any number of processes may run it, and
 // at least one must. It returns a [*settle.ConfigError] if the tables are unusable at start. Other
-// failures are logged, reported and retried.
+// failures are logged, reported and retried. Every 30 s, it reports [Batches.Stalled] to the runtime.
 func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
 	start, cancel := context.WithTimeout(ctx, callTimeout)
 	err := bs.run(start, bs.db.DB, "checking the tables", func(*store) error { return nil })
@@ -71,25 +73,55 @@ func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
 			}
 		})
 	}
+	bs.reportStalls(ctx)
 	loops.Wait()
 	return nil
+}
+
+// reportStalls passes the stalled batches to the runtime until ctx ends. A failed check does not affect
+// the service's readiness, because batches may still finish.
+func (bs *Batches) reportStalls(ctx context.Context) {
+	reporter := symptom.NewReporter(ctx)
+	defer reporter.Set()
+	lastChecked := time.Now()
+	for ctxtime.Sleep(ctx, stallEvery) {
+		var found []symptom.Finding
+		call, cancel := context.WithTimeout(ctx, callTimeout)
+		err := bs.run(call, bs.db.DB, checkingStalls, func(s *store) error {
+			stalls, now, err := s.stalled(call, "")
+			for _, stall := range stalls {
+				since := time.Now().Add(stall.Since.Sub(now)) // by this process's clock
+				f := symptom.Finding{Kind: symptom.Batch, Source: bs.Name(), Name: stall.ID, Since: since, Text: stall.Text}
+				if stall.Err != "" {
+					f.Err = errors.New(stall.Err)
+				}
+				found = append(found, f)
+			}
+			return err
+		})
+		cancel()
+		if err == nil {
+			lastChecked = time.Now()
+		} else {
+			found = append(found, symptom.Finding{Kind: symptom.Service, Source: bs.Name(), Since: lastChecked, Text: "Stalled batches cannot be detected.", Err: err})
+		}
+		reporter.Set(found...)
+	}
 }
 
 // finishAll finishes every batch that can finish. A batch that fails does not hold up the others.
 func finishAll(ctx context.Context, s *store) (pause time.Duration, err error) {
 	began := time.Now()
 	poll, cancel := context.WithTimeout(ctx, callTimeout)
-	ids, err := s.finishable(poll)
+	all, err := s.candidates(poll)
 	cancel()
 	rest := min(pollRest*time.Since(began), maxRest)
 	pause = max(s.options.Every, rest)
-	rand.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] }) // so that processes share the work
-	for _, id := range ids {
-		call, cancel := context.WithTimeout(ctx, callTimeout)
-		done, failed := s.finish(call, id)
-		cancel()
+	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] }) // so that processes share the work
+	for _, c := range all {
+		done, failed := s.tryFinish(ctx, c)
 		if failed != nil && err == nil {
-			err = fmt.Errorf("finishing batch %q: %w", id, failed)
+			err = fmt.Errorf("finishing batch %q: %w", c.id, failed)
 		}
 		if done {
 			pause = rest // its parent may be next
@@ -104,7 +136,7 @@ func cancelAll(ctx context.Context, s *store) (time.Duration, error) {
 	defer cancel()
 	ids, err := s.ids(ctx, fmt.Sprintf("SELECT id FROM %s WHERE state = '%s'", s.batches, Cancelling), schema.Args{})
 	for _, id := range ids {
-		if failed := s.cancelMembers(ctx, id); failed != nil && err == nil {
+		if failed := s.resumeCancel(ctx, id); failed != nil && err == nil {
 			err = fmt.Errorf("cancelling batch %q: %w", id, failed)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -60,8 +61,21 @@ func Finished(d *settle.Delivery) (st Status, ok bool) {
 	return st, true
 }
 
+// AsCompletion makes a job the completion job of a batch with the given status, which [Finished] then
+// returns unchanged. It is for unit tests of handlers:
+//
+//	st := batch.Status{State: batch.Failed, Counts: batch.Counts{Total: 3, Succeeded: 2, Dead: 1}}
+//	outcome := jobtest.Run(t, router, ImportDone, Import{ID: 7}, batch.AsCompletion(st))
+func AsCompletion(st Status) job.Option {
+	return func(m *settle.Message) error {
+		text, err := json.Marshal(st)
+		setHeader(m, header, string(text))
+		return err
+	}
+}
+
 // Status returns the state and progress of the batch, or [ErrNotFound]. For an unfinished batch it
-// counts the members' rows.
+// counts the members' rows. Use [Batch.Members] to list them.
 func (b *Batch) Status(ctx context.Context) (st Status, err error) {
 	err = b.bs.runOnPool(ctx, b.doing("reading"), func(s *store) error {
 		r, err := s.row(ctx, b.id)
@@ -123,24 +137,38 @@ func (bs *Batches) List(ctx context.Context, q Query) (page []Status, next strin
 type row struct {
 	Status
 	deadTable string
+	notes     notes
 }
 
+// rowFields are the fields that scanRow reads.
+const rowFields = "id, COALESCE(parent_id, ''), name, state, created_at, finished_at, dead_table, COALESCE(counts, '{}')"
+
 func (s *store) selectRows(where string) string {
-	return "SELECT id, COALESCE(parent_id, ''), name, state, created_at, finished_at, dead_table, COALESCE(counts, '{}') FROM " + s.batches + " WHERE " + where
+	return "SELECT " + rowFields + " FROM " + s.batches + " WHERE " + where
+}
+
+// scanRow reads rowFields, and any further fields into extra.
+func scanRow(rows driver.Rows, extra ...any) (r row, err error) {
+	var created, finished sql.NullInt64
+	var counts string
+	fields := []any{&r.ID, &r.Parent, &r.Name, (*string)(&r.State), &created, &finished, &r.deadTable, &counts}
+	if err := rows.Scan(append(fields, extra...)...); err != nil {
+		return r, err
+	}
+	r.Created = time.UnixMicro(created.Int64).UTC()
+	if finished.Valid {
+		r.Finished = time.UnixMicro(finished.Int64).UTC()
+		err = json.Unmarshal([]byte(counts), &r.Counts)
+	} else {
+		err = json.Unmarshal([]byte(counts), &r.notes)
+	}
+	return r, err
 }
 
 // rows runs a query that starts with selectRows.
 func (s *store) rows(ctx context.Context, ex driver.Execer, text string, args schema.Args) (all []row, err error) {
 	err = s.query(ctx, ex, text, args, func(rows driver.Rows) error {
-		var r row
-		var created, finished sql.NullInt64
-		var counts string
-		err := rows.Scan(&r.ID, &r.Parent, &r.Name, (*string)(&r.State), &created, &finished, &r.deadTable, &counts)
-		r.Created = time.UnixMicro(created.Int64).UTC()
-		if finished.Valid {
-			r.Finished = time.UnixMicro(finished.Int64).UTC()
-		}
-		err = cmp.Or(err, json.Unmarshal([]byte(counts), &r.Counts))
+		r, err := scanRow(rows)
 		all = append(all, r)
 		return err
 	})

@@ -169,10 +169,14 @@ func (s *store) unprocessed(deadTable, batch string) string {
 // rows, which are the last to end.
 func (s *store) pending(batch string) string { return s.pendingIf(batch, "1 = 1", "DESC") }
 
-// pendingIf selects the pending members t that meet a condition. On PostgreSQL, its order rules out
-// every index but that of batches, which is read in the given direction.
+// pendingIf selects the pending members t that meet a condition.
 func (s *store) pendingIf(batch, condition, direction string) string {
-	from := s.unprocessed("", batch) + " AND " + condition + " AND " + s.live()
+	return s.byIndex(s.unprocessed("", batch)+" AND "+condition+" AND "+s.live(), direction)
+}
+
+// byIndex orders a selection of unprocessed members t on PostgreSQL. The order rules out every index
+// but that of batches, which is read in the given direction.
+func (s *store) byIndex(from, direction string) string {
 	if s.postgres() {
 		from += " ORDER BY " + s.column(schema.RoleProcessedAt) + " " + direction
 	}

@@ -1,0 +1,44 @@
+package batch
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+
+	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// maxFailure is the length in bytes at which a stored error is cut.
+const maxFailure = 1000
+
+// notes is what the counts column holds until the batch finishes. Older releases ignore its fields.
+type notes struct {
+	StallAfter time.Duration `json:"stall_after,omitempty"`
+	Failure    string        `json:"failure,omitempty"` // of the last attempt to finish the batch
+}
+
+// value returns the notes as the column stores them.
+func (n notes) value() any {
+	if n == (notes{}) {
+		return nil
+	}
+	text, _ := json.Marshal(n)
+	return string(text)
+}
+
+// noteFailure stores why a batch could not finish, for tools in other processes. It ignores its own
+// errors, because the service reports the failure itself.
+func (s *store) noteFailure(ctx context.Context, id string, failure error) {
+	ctx, cancel := context.WithTimeout(ctx, maxRest)
+	defer cancel()
+	text := display.Cut(failure.Error(), maxFailure)
+	r, err := s.row(ctx, id)
+	if err != nil || r.notes.Failure == text {
+		return
+	}
+	r.notes.Failure = text
+	// COALESCE keeps MySQL from locking a range of the index of finish times.
+	update := "UPDATE " + s.batches + " SET counts = :notes WHERE id = :id AND COALESCE(finished_at, 0) = 0"
+	_, _ = s.side.Write(ctx, update, schema.Args{"id": id, "notes": r.notes.value()})
+}

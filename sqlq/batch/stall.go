@@ -1,0 +1,273 @@
+package batch
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"fmt"
+	"time"
+
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file finds the batches that make no progress. stall_member.go judges their pending members.
+
+const (
+	defaultStallAfter = 3 * time.Minute
+	maxStalls         = 20  // returned per check
+	maxExamined       = 100 // idle batches per check
+	examinedMembers   = 3   // per batch
+
+	checkingStalls = "checking for stalled batches" // the operation, in errors
+)
+
+// Stall describes a batch that makes no progress.
+type Stall struct {
+	// ID is the id of the batch.
+	ID string `json:"id"`
+	// Since is when the batch last made progress, by the database's clock.
+	Since time.Time `json:"since"`
+	// Text names the batch, the cause and the fix in sentences for a person. The wording may change.
+	Text string `json:"text"`
+	// Job is the row id of a member that holds up the batch, and Queue is its queue. Both are empty if
+	// no member is pending.
+	Job   string `json:"job,omitempty"`
+	Queue string `json:"queue,omitempty"`
+	// Err is the last error of that member, or of finishing the batch. It may be empty.
+	Err string `json:"error,omitempty"`
+}
+
+// Stalled returns up to 20 batches that need attention, oldest first. No member of such a batch has
+// completed for 3 minutes (see [StallAfter]), and for as long one of these has been true:
+//
+//   - A member keeps failing, or waits for a retry.
+//   - A member is due, but its queue is idle or skips it.
+//   - No member is pending, but the batch is open or does not finish.
+//
+// Members that run, are scheduled, sleep or wait behind a moving backlog do not stall a batch. A stalled
+// child is returned without its parent.
+//
+// Stalled only reads the database, so it needs no running worker. Its work is bounded: it examines the
+// 100 oldest idle batches, and a sample of 256 members of each. If one batch cannot be read, it returns
+// the error together with the other batches.
+func (bs *Batches) Stalled(ctx context.Context) (stalls []Stall, err error) {
+	err = bs.runOnPool(ctx, checkingStalls, func(s *store) error {
+		stalls, _, err = s.stalled(ctx, "")
+		return err
+	})
+	return stalls, err
+}
+
+// Stalled is like [Batches.Stalled] for one batch. It returns nil if the batch is not stalled or does
+// not exist.
+func (b *Batch) Stalled(ctx context.Context) (stall *Stall, err error) {
+	err = b.bs.runOnPool(ctx, b.doing("checking"), func(s *store) error {
+		stalls, _, err := s.stalled(ctx, b.id)
+		if len(stalls) > 0 && stalls[0].ID == b.id {
+			stall = &stalls[0]
+		}
+		return err
+	})
+	return stall, err
+}
+
+// stallCheck is one search for stalled batches.
+type stallCheck struct {
+	*store
+	now      time.Time // by the database's clock
+	reader   *memberReader
+	activity map[string]queueActivity // by queue
+}
+
+// idleBatch is an unfinished batch without a recently completed member.
+type idleBatch struct {
+	row
+	progress  time.Time // the latest that is known
+	cutoff    time.Time // anything later is recent
+	hasActive bool      // a child is unfinished
+}
+
+// advance notes progress, and reports whether the batch has made any recently.
+func (b *idleBatch) advance(at time.Time) (recent bool) {
+	if at.After(b.progress) {
+		b.progress = at
+	}
+	return b.progress.After(b.cutoff)
+}
+
+// stalled checks one batch, or all if id is empty. It also returns the database's time.
+func (s *store) stalled(ctx context.Context, id string) (stalls []Stall, now time.Time, err error) {
+	c := &stallCheck{store: s, reader: s.reader(""), activity: make(map[string]queueActivity)}
+	idle, err := c.idleBatches(ctx, id)
+	if err != nil {
+		return nil, c.now, err
+	}
+	for _, b := range idle {
+		stall, failed := c.examine(ctx, b)
+		if failed != nil && err == nil { // it must not hide the other batches
+			err = fmt.Errorf("batch %q: %w", b.ID, failed)
+		}
+		if stall == nil {
+			continue
+		}
+		stall.ID = b.ID
+		stall.Since = b.progress.UTC()
+		stall.Text = fmt.Sprintf("The batch %q makes no progress. %s", cmp.Or(b.Name, b.ID), stall.Text)
+		stalls = append(stalls, *stall)
+		if len(stalls) == maxStalls {
+			break
+		}
+	}
+	return stalls, c.now, err
+}
+
+// idleBatches returns the oldest idle batches, and sets c.now. It omits those that evidently wait only
+// for scheduled members or for children, so that any number of these cannot hide a stalled one.
+func (c *stallCheck) idleBatches(ctx context.Context, id string) (idle []*idleBatch, err error) {
+	hasActive := exists(c.batches + " AS c WHERE c.parent_id = b.id AND " + in("c.state", Open, Closed, Cancelling))
+	suspect := fmt.Sprintf("(%s > 1 OR %s <= %s)", c.column(schema.RoleAttempt), c.due(), c.side.Clock())
+	where := fmt.Sprintf("%s AND CASE WHEN %s THEN 1 WHEN %s THEN 1 WHEN %s OR %s THEN 0 ELSE 1 END = 1",
+		in("b.state", Open, Closed, Cancelling), c.hasMany(), exists(c.pendingIf("b.id", suspect, "DESC")), exists(c.pending("b.id")), hasActive)
+	if id != "" {
+		where += " AND b.id = :id"
+	}
+	text := fmt.Sprintf("SELECT %s, %s, %s, %s FROM %s AS b WHERE %s ORDER BY b.created_at", rowFields, c.side.Clock(), c.lastCompleted(), hasActive, c.batches, where)
+	err = c.query(ctx, c.db.DB, text, schema.Args{"id": id}, func(rows driver.Rows) (err error) {
+		var b idleBatch
+		var now, completed sql.NullInt64
+		b.row, err = scanRow(rows, &now, &completed, &b.hasActive)
+		c.now = time.UnixMicro(now.Int64)
+		b.progress = b.Created
+		b.cutoff = c.now.Add(-cmp.Or(b.notes.StallAfter, defaultStallAfter))
+		recent := b.advance(time.UnixMicro(completed.Int64))
+		if !recent && b.notes.StallAfter >= 0 && len(idle) < maxExamined {
+			idle = append(idle, &b)
+		}
+		return err
+	})
+	return idle, err
+}
+
+// lastCompleted returns the expression for when a member of the batch b last completed. It reads one
+// entry of the index of batches.
+func (c *stallCheck) lastCompleted() string {
+	processed := c.column(schema.RoleProcessedAt)
+	from := c.members("", "b.id")
+	if c.postgres() { // the others sort NULL lowest, and MySQL would apply this condition row by row
+		from += " AND " + processed + " IS NOT NULL"
+	}
+	micros := c.db.Dialect.Out(schema.RoleRetryAfter, c.layout.Column(schema.RoleProcessedAt), processed)
+	return fmt.Sprintf("(SELECT %s FROM %s ORDER BY %s DESC, %s DESC LIMIT 1)", micros, from, c.column(schema.RoleBatch), processed)
+}
+
+// examine returns the cause and the evidence if an idle batch is stalled, or nil.
+func (c *stallCheck) examine(ctx context.Context, b *idleBatch) (*Stall, error) {
+	var v survey
+	var err error
+	v.pending, err = c.pendingAmong(ctx, c.byIndex(c.unprocessed("", ":id"), "ASC"), schema.Args{"id": b.ID})
+	if err == nil && len(v.pending) == 0 {
+		v, _, err = c.findPending(ctx, c.examined, surveyKey{b.ID, b.State})
+	}
+	switch {
+	case err != nil:
+		return nil, err
+	case len(v.pending) > 0:
+		return c.examineMembers(ctx, b, v.pending[:min(len(v.pending), examinedMembers)])
+	case b.hasActive, b.advance(v.lastDead):
+		return nil, nil
+	}
+	if active, err := c.isActive(ctx, b); active || err != nil {
+		return nil, err
+	}
+	switch {
+	case b.State == Open:
+		return &Stall{Text: "It is still open, and no member is pending. Close it if it is complete, or cancel it."}, nil
+	case b.notes.Failure != "":
+		return &Stall{Text: "No member is pending, but finishing it or enqueuing its completion jobs fails.", Err: b.notes.Failure}, nil
+	}
+	return &Stall{Text: "No member is pending, but it has not finished. Check that a process runs the batch service, " +
+		"rt.Add(batches), and that no transaction that added members is still open."}, nil
+}
+
+// isActive looks for the progress that the job table does not show: a member that was added and has
+// been deleted, a member in a dead-letter table, and a finished child.
+func (c *stallCheck) isActive(ctx context.Context, b *idleBatch) (bool, error) {
+	lastDead, err := c.lastInDeadTable(ctx, b)
+	if err != nil {
+		return false, err
+	}
+	var part sql.NullString
+	_, err = c.queryRow(ctx, c.db.DB, fmt.Sprintf("SELECT max(part_key) FROM %s WHERE batch_id = :id", c.parts), schema.Args{"id": b.ID}, &part)
+	if err != nil {
+		return false, err
+	}
+	var added int64
+	_, _ = fmt.Sscanf(part.String, "%16x", &added) // a key starts with its time, except that of the guard
+	if b.advance(time.UnixMicro(added)) || b.advance(lastDead) {
+		return true, nil
+	}
+
+	var child Status
+	var finished int64
+	var stored string
+	text := "SELECT id, state, COALESCE(finished_at, created_at), completions FROM " + c.batches + " WHERE parent_id = :id ORDER BY 3 DESC LIMIT 1"
+	found, err := c.queryRow(ctx, c.db.DB, text, schema.Args{"id": b.ID}, &child.ID, (*string)(&child.State), &finished, &stored)
+	if !found || err != nil {
+		return false, err
+	}
+	child.Finished = time.UnixMicro(finished)
+	if recent := b.advance(child.Finished); recent || b.State != Open {
+		return recent, nil
+	}
+	return c.awaitsStage(ctx, &child, stored)
+}
+
+// lastInDeadTable returns when a member of b last moved to its dead-letter table, or zero. It reads all
+// of those members, so its result is reused like a survey.
+func (c *stallCheck) lastInDeadTable(ctx context.Context, b *idleBatch) (time.Time, error) {
+	key := surveyKey{id: b.ID} // the surveys of the job table have a state
+	v := c.examined.get(key)
+	if b.deadTable == "" || time.Now().Before(v.expires) {
+		return v.lastDead, nil
+	}
+	var last sql.NullInt64
+	var total int64
+	text := fmt.Sprintf("SELECT max(%s), count(*) FROM %s", c.due(), c.unprocessed(b.deadTable, ":id"))
+	if _, err := c.queryRow(ctx, c.db.DB, text, schema.Args{"id": b.ID}, &last, &total); err != nil {
+		return time.Time{}, err
+	}
+	v = deadSurvey(last.Int64, total)
+	c.examined.put(key, v)
+	return v.lastDead, nil
+}
+
+// awaitsStage reports whether a completion job of a child is still waiting for its first attempt or
+// running it. That job may add the next stage to the open parent. It is found by its due time.
+func (c *stallCheck) awaitsStage(ctx context.Context, child *Status, stored string) (bool, error) {
+	l := c.layout
+	d, readsHeaders := c.db.Dialect.(schema.HeaderReader)
+	jobs, err := completionsFor(stored, child.State)
+	if err != nil || !readsHeaders || !l.Has(schema.RoleRetryAfter) || !l.Has(schema.RoleHeaders) {
+		return false, err
+	}
+	due := l.Column(schema.RoleRetryAfter)
+	where := fmt.Sprintf("%s AND %s BETWEEN %s AND %s AND %s LIKE :status", l.Mine("t"),
+		c.column(schema.RoleRetryAfter), c.db.Dialect.Later(due, ":from"), c.db.Dialect.Later(due, ":to"),
+		d.Header(l.Column(schema.RoleHeaders), c.column(schema.RoleHeaders), header))
+	if l.Has(schema.RolePriority) {
+		where += fmt.Sprintf(" AND %s = %s", c.column(schema.RolePriority), l.In(schema.RolePriority, ":level"))
+	}
+	for _, job := range jobs {
+		job = *cmp.Or(job.Prepared, &job)
+		delay := child.Finished.Add(job.Delay).Sub(c.now)
+		found, err := c.queryRow(ctx, c.db.DB, fmt.Sprintf("SELECT 1 FROM %s AS t WHERE %s LIMIT 1", l.Ref(), where), schema.Args{
+			"group": job.To, "level": int64(job.Priority), "status": "%" + child.ID + "%",
+			"from": (delay - callTimeout).Microseconds(), "to": (delay + callTimeout).Microseconds(),
+		}, new(int))
+		if found || err != nil {
+			return found, err
+		}
+	}
+	return false, nil
+}
