@@ -410,7 +410,7 @@ func TestHandle_CommitWakesLocalConsumers(t *testing.T) {
 			return settle.Ack()
 		}, settle.Options{})
 		b.Handle(rt, q, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
-			if err := next.PublishTx(ctx, tx, settle.Message{Body: d.Body}); err != nil {
+			if err := next.In(tx).Publish(ctx, settle.Message{Body: d.Body}); err != nil {
 				return settle.Retry(err)
 			}
 			return settle.Ack()

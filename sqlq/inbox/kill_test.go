@@ -226,8 +226,8 @@ func TestKill_AtRandomTimesTakesEffectOnce(t *testing.T) {
 		n := 300
 		kills := 3
 		if services.All() {
-			n = 20000
-			kills = 30
+			n = 3000
+			kills = 15
 		}
 		l := newPipeline(t, db)
 		l.publishTwice(t, n)

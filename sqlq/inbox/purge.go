@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -60,9 +61,12 @@ func (b *Box[T]) purgeByTime(ctx context.Context) (stop func()) {
 	loop.Go(func() {
 		ticker := time.NewTicker(min(max(b.o.Keep, minPurgeEvery), maxPurgeEvery))
 		defer ticker.Stop()
+		failures := symptom.NewReporter(ctx)
+		defer failures.Set()
 		for due := batch.deleted >= purgeRows || batch.skipped > 0; ; due = true {
 			if due {
 				_, err := b.Purge(ctx, b.o.Keep)
+				failures.Result(b.Name(), "Deleting old ids keeps failing.", err)
 				if ctx.Err() == nil {
 					b.purgeFailed(err)
 				}

@@ -33,6 +33,13 @@ import (
 // one at a time, block all other writes, and need Options.Timeout.
 //
 // A queue in the same database needs no inbox: use HandleTx of the database package.
+//
+// A handler that retries with a deadlock or serialization error as its cause runs up to five times per
+// attempt. On PostgreSQL, an Ack after a failed statement counts as a failure, so use a savepoint
+// for statements that may fail.
+//
+// An id is unusable if it contains a NUL byte, exceeds 255 characters on MySQL or about 2,600 bytes
+// on PostgreSQL, or differs from a stored id only by trailing spaces on MySQL.
 func (b *Box[T]) Handle(rt *settle.Runtime, source settle.Source, handler Handler[T], o settle.Options) *settle.Subscription {
 	if v := reflect.ValueOf(source); handler == nil || !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil() {
 		return rt.Handle(source, nil, o) // Run reports the nil argument

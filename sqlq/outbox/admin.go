@@ -32,7 +32,7 @@ func (b *Box) Place() settle.Place {
 // Depth returns the backlog, with each count capped at 100,000. Ready records are due to be sent,
 // and in-flight ones are leased to a relay. Delayed records wait for their mark, a retry or their
 // Delay. Dead ones were set aside. Age is how long the next record has been due; it grows if the
-// relays fall behind.
+// relays fall behind. Use Depth for monitoring, and [Box.Count] for exact numbers.
 func (b *Box) Depth(ctx context.Context) (settle.Depth, error) {
 	if _, err := b.open(ctx, b.db.DB); err != nil {
 		return settle.Depth{}, err
@@ -40,7 +40,8 @@ func (b *Box) Depth(ctx context.Context) (settle.Depth, error) {
 	return engine.NewQueue(b.db, b.sideTable("", defaultLease)).Depth(ctx, stateAside)
 }
 
-// Count returns the exact number of unfinished records. It scans them all.
+// Count returns the exact number of unfinished records. It scans them all, so use [Box.Depth] for
+// monitoring.
 func (b *Box) Count(ctx context.Context) (Counts, error) {
 	var c Counts
 	t, err := b.open(ctx, b.db.DB)

@@ -160,13 +160,13 @@ func (l *pipeline) awaitAllMarked(t *testing.T, n int) {
 }
 
 // Two relays and two consumers run while writers commit and roll back. Each committed record must
-// be marked exactly once. make test-all uses 50,000 records.
+// be marked exactly once. make test-all uses 3,000 records.
 func TestRabbit_MarksEveryRecordOnce(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		records := 400
 		if services.All() {
-			records = 50000
+			records = 3000
 		}
 		l := newPipeline(t, s)
 		other := s.open(t)

@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle/internal/backoff"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -32,6 +33,30 @@ const (
 // Relay sends the records of an outbox. Several relays may share an outbox, in one process or many;
 // each record is leased to one of them. Set the fields before calling Run. Box and Publisher are
 // required.
+//
+// A relay holds no database connection while it publishes. A graceful shutdown releases unsent
+// records without counting a send, and gives running publishes 5 s.
+//
+// When sends have failed for three times MaxBackoff, the relay also tries newer records, so one dead
+// destination does not block the others.
+//
+// If nothing else is being sent, a destination that never answers looks like a broker outage, and its
+// record is retried indefinitely. A claim counts as a send, so a record that crashes its relay is
+// eventually dead-lettered.
+//
+// A trigger, constraint or policy may reject a change to one record. Other records continue, and the
+// log names the reason:
+//
+//   - A rejected mark is stored in the relay table as the state "done", and ProcessedAt stays NULL.
+//   - If the result of a send is rejected, the relay keeps the lease and retries. With over 1,000
+//     such records it waits.
+//   - A record that cannot be claimed is skipped, and its key waits.
+//   - A record that cannot be read is dead-lettered.
+//   - If a deletion is rejected, [Box.Purge] deletes the other records and returns the error.
+//
+// A deleted record is forgotten. Under row-level security a hidden record looks deleted, so the relay
+// warns at start and dead-letters records that it cannot find. It also warns of UNLOGGED tables,
+// which a crash empties, and of reads that go to a lagging replica.
 type Relay struct {
 	Box *Box
 	// Publisher sends the records. It must return only after the broker has confirmed them, as this
@@ -342,6 +367,8 @@ func (s *session) run(ctx context.Context) {
 		})
 	}
 	s.goroutines.Go(func() { s.retryUnsaved(inner) })
+	s.goroutines.Go(func() { s.watchUnsent(inner) })
+	s.goroutines.Go(func() { s.watchDeadLetters(inner) })
 	if s.Keep > 0 {
 		s.goroutines.Go(func() { s.purge(inner) })
 	}
@@ -423,8 +450,12 @@ func (s *session) logBlocked(blocked error) {
 func (s *session) purge(ctx context.Context) {
 	ticker := time.NewTicker(min(max(s.Keep/10, minWait), maxPurgeInterval))
 	defer ticker.Stop()
+	failures := symptom.NewReporter(ctx)
+	defer failures.Set()
 	for {
-		if _, err := s.Box.Purge(ctx, s.Keep); err != nil && ctx.Err() == nil {
+		_, err := s.Box.Purge(ctx, s.Keep)
+		failures.Result(s.Name(), "Deleting finished records keeps failing.", err)
+		if err != nil && ctx.Err() == nil {
 			s.Box.log.report(slog.LevelWarn, "purge failed; retrying", 1, "", err)
 		}
 		select {

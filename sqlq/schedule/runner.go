@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/throttle"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/table"
@@ -217,6 +218,10 @@ func (r *runner) pollEntry(ctx context.Context, p *entryState, known map[string]
 	}
 	within, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
+	// The finding lasts long enough to be reported only if a function of the entry blocks.
+	hang := symptom.NewReporter(ctx)
+	hang.Set(symptom.Finding{Kind: symptom.Service, Source: r.table.Source, Since: time.Now(), Text: fmt.Sprintf("Publishing entry %q hangs.", p.Name)})
+	defer hang.Set()
 	var next time.Time
 	err := panics.Call(fmt.Sprintf("schedule: the When or To of entry %q", p.Name), func() (err error) {
 		next, err = r.advance(within, p, known, now)
