@@ -9,6 +9,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/typed"
 )
 
 const maxUnhandled = 20 // job types per subscription
@@ -17,7 +19,7 @@ const maxUnhandled = 20 // job types per subscription
 type activity struct {
 	mu        sync.Mutex // guards the fields below
 	tally     tally
-	types     func() []string      // of the router that last had a delivery, which the handler may wrap
+	types     typed.Types          // of the router that last had a delivery, which the handler may wrap
 	unhandled map[string]time.Time // when each type without a handler last arrived
 }
 
@@ -73,6 +75,10 @@ func (g *queueGate) subscription() *settle.Subscription {
 func (g *queueGate) describe() WorkerQueue {
 	status := g.subscription().Status()
 	q := WorkerQueue{Name: g.member.Queue, Workers: g.member.Workers, State: status.State.String(), Paused: status.PauseAsked}
+	q.Limited = status.Limited
+	if after := g.subscription().Attention().After; after != symptom.DefaultAfter {
+		q.GrowthWindow = after
+	}
 	q.Busy, q.Breaker = g.member.Load()
 	if status.Err != nil {
 		q.Err = storable(status.Err.Error())
@@ -87,11 +93,16 @@ func (g *queueGate) describe() WorkerQueue {
 	q.Unhandled = slices.Sorted(maps.Keys(a.unhandled))
 	types := a.types
 	a.mu.Unlock()
+	limit, registered := typed.AttemptLimits(g.subscription())
+	q.MaxAttempts = limit
 	if types == nil {
-		types = g.member.Types
+		types = registered
 	}
 	if types != nil {
-		q.Types = types()
+		q.TypeAttempts = types()
+		q.Types = slices.AppendSeq([]string{}, maps.Keys(q.TypeAttempts)) // nil would mean any type
+		slices.Sort(q.Types)
+		maps.DeleteFunc(q.TypeAttempts, func(_ string, n int) bool { return n == 0 })
 	}
 	return q
 }

@@ -1,19 +1,31 @@
 package control
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 )
 
 // Attention is one condition that an operator should look at.
 type Attention struct {
 	Kind  AttentionKind `json:"kind"`
-	Queue string        `json:"queue"` // empty for a schedule
-	Name  string        `json:"name"`  // the job type or the schedule entry, if the kind has one
+	Queue string        `json:"queue"` // empty for a schedule, a service or a batch
+	Name  string        `json:"name"`  // the job type, schedule entry, service or batch ID, if the kind has one
 	Text  string        `json:"text"`  // sentences for a person; the wording may change
+	// Err is the last error, and MessageID the Delivery.ID of an affected message. Both may be empty.
+	// Text does not repeat them.
+	Err       string `json:"error,omitempty"`
+	MessageID string `json:"message_id,omitempty"`
+	// Since is when the condition began, or zero if that is unknown.
+	Since time.Time `json:"since,omitzero"`
+}
+
+func (a Attention) sameSubject(b Attention) bool {
+	return a.Kind == b.Kind && a.Queue == b.Queue && a.Name == b.Name
 }
 
 // AttentionKind is the type of an [Attention]. Later releases may add kinds.
@@ -29,21 +41,45 @@ const (
 	AttentionDeadLetters AttentionKind = "dead-letters"   // dead letters of the last 15 minutes
 	AttentionPaused      AttentionKind = "paused"         // a pause, shared or in one process
 	AttentionOverdue     AttentionKind = "overdue"        // see FleetOptions.Overdue
+	AttentionCrashing    AttentionKind = "crashing"       // processes of the queue are lost repeatedly
+
+	// Workers report the following kinds; see [settle.SymptomKind].
+	AttentionStalled      AttentionKind = "stalled"
+	AttentionHung         AttentionKind = "hung"
+	AttentionUnsettled    AttentionKind = "unsettled"
+	AttentionFailingJobs  AttentionKind = "failing-jobs"
+	AttentionLooping      AttentionKind = "looping"
+	AttentionDropping     AttentionKind = "dropping"
+	AttentionService      AttentionKind = "service"
+	AttentionStalledBatch AttentionKind = "stalled-batch"
 )
 
 var urgency = []AttentionKind{
-	AttentionNoWorkers, AttentionFailing, AttentionBreaker, AttentionUnhandled, AttentionGrowing, AttentionDeadLetters, AttentionPaused, AttentionOverdue,
+	AttentionNoWorkers, AttentionFailing, AttentionCrashing, AttentionStalled, AttentionHung, AttentionUnsettled,
+	AttentionBreaker, AttentionFailingJobs, AttentionUnhandled, AttentionLooping, AttentionDropping, AttentionService,
+	AttentionStalledBatch, AttentionGrowing, AttentionDeadLetters, AttentionPaused, AttentionOverdue,
 }
 
+func sortByUrgency(all []Attention) {
+	slices.SortStableFunc(all, func(a, b Attention) int { return slices.Index(urgency, a.Kind) - slices.Index(urgency, b.Kind) })
+}
+
+const (
+	minCrashes = 3
+	crashGap   = 6 * time.Minute // the longest time between two crashes of a loop; Kubernetes waits up to 5 min
+)
+
 // unreported qualifies a statement about all workers.
-const unreported = " Processes of an older release or without Runtime.Control do not report."
+const unreported = " Processes without Runtime.Control do not report."
 
 // evidence collects the facts about one queue during a call of Fleet.
 type evidence struct {
 	QueueHealth
 	live          []WorkerQueue
-	lost, stopped bool // such a process consumed the queue
-	running       bool // messages are in flight
+	lost, stopped bool     // such a process consumed the queue
+	running       bool     // messages are in flight, or the broker has consumers
+	crashed       []Worker // the lost processes
+	consumers     int      // as the broker counts them
 	shared        Queue
 	samples       []sample // oldest first
 	previous      sample   // the Last of the previous step that had one
@@ -52,7 +88,11 @@ type evidence struct {
 	counted, arrived int
 }
 
-func (e *evidence) addWorker(state WorkerState, q WorkerQueue, sameProcess bool) {
+func (e *evidence) addWorker(w Worker, q WorkerQueue, sameProcess bool) {
+	state := w.State
+	if state == WorkerLost && !sameProcess {
+		e.crashed = append(e.crashed, w)
+	}
 	e.lost = e.lost || state == WorkerLost
 	e.stopped = e.stopped || state == WorkerStopped
 	if state == WorkerLive {
@@ -83,6 +123,36 @@ func (e *evidence) addStep(t *tally, recent bool) {
 	e.addSample(t.Last)
 }
 
+// addDepth adds a reading of the caller.
+func (e *evidence) addDepth(d settle.Depth, consumers int, now time.Time) {
+	e.running = consumers > 0 || d.InWork != nil && *d.InWork > 0
+	e.consumers = consumers
+	e.addSample(newSample(d, now, ""))
+}
+
+// crashes counts the processes that were lost one after the other, up to now. Processes that ran at the
+// same time count once, because one failure may have ended them all.
+func (e *evidence) crashes(now time.Time) (n int) {
+	slices.SortFunc(e.crashed, func(a, b Worker) int { return b.Seen.Compare(a.Seen) })
+	next := Worker{Started: now, Seen: now}
+	for _, w := range e.crashed {
+		if w.Seen.Before(next.Started) && next.Seen.Sub(w.Seen) <= crashGap {
+			n++
+			next = w
+		}
+	}
+	return n
+}
+
+// outgrowsWorkers reports whether a growing backlog is neither deliberate nor a single import.
+func (e *evidence) outgrowsWorkers() bool {
+	if len(e.live) == 0 {
+		return true
+	}
+	limited := slices.ContainsFunc(e.live, func(q WorkerQueue) bool { return q.Limited })
+	return !limited && keepsGrowing(e.samples, cmp.Or(e.live[0].GrowthWindow, symptom.DefaultAfter))
+}
+
 func (e *evidence) addSample(s sample) {
 	if s.Backlog != nil {
 		e.samples = append(e.samples, s)
@@ -95,14 +165,21 @@ func (e *evidence) addSample(s sample) {
 // attention returns the conditions of the queue that need attention.
 func (e *evidence) attention(f *Fleet) (all []Attention) {
 	add := func(kind AttentionKind, name, format string, args ...any) {
-		all = append(all, Attention{kind, e.Name, name, fmt.Sprintf(format, args...)})
+		all = append(all, Attention{Kind: kind, Queue: e.Name, Name: name, Text: fmt.Sprintf(format, args...)})
 	}
 	switch fresh := f.Now.Sub(e.Sampled) < lostAfter; {
-	case len(e.live) > 0, e.running && !e.lost && !e.stopped: // the latter has a worker that does not report
+	case len(e.live) > 0:
+	case e.consumers > 0, e.running && !e.lost && !e.stopped: // a worker that does not report
+		if e.Age != nil && *e.Age >= symptom.DefaultAfter && standsStill(e.samples) {
+			add(AttentionStalled, "", "The oldest due message has waited for %v, and no consumer of this queue reports why.", e.Age.Round(time.Second))
+		}
 	case fresh && *e.Backlog > 0:
 		add(AttentionNoWorkers, "", "No live worker reports this queue, and its backlog is %d.%s", *e.Backlog, unreported)
 	case !fresh && (e.lost || e.stopped && f.Workers[0].State != WorkerLive): // a deploy may remove a queue
 		add(AttentionNoWorkers, "", "No live worker reports this queue, and its backlog is unknown.%s", unreported)
+	}
+	if n := e.crashes(f.Now); n >= minCrashes {
+		add(AttentionCrashing, "", "%d processes were lost one after the other, the last on %s (pid %d).", n, e.crashed[0].Host, e.crashed[0].PID)
 	}
 	some := func(kind AttentionKind, text string, has func(WorkerQueue) bool) {
 		if found := slices.DeleteFunc(slices.Clone(e.live), func(q WorkerQueue) bool { return !has(q) }); len(found) > 0 {
@@ -125,7 +202,7 @@ func (e *evidence) attention(f *Fleet) (all []Attention) {
 			add(AttentionUnhandled, name, "No live worker reports a handler for the job type %q.%s", name, unreported)
 		}
 	}
-	if e.Trend.Growing {
+	if e.Trend.Growing && e.outgrowsWorkers() {
 		add(AttentionGrowing, "", "The backlog has reached %d and is %v.", *e.Backlog, e.Trend)
 	}
 	if n := max(e.counted, e.arrived); n > 0 {

@@ -58,7 +58,7 @@ func TestAttention_BacklogGrowsWithoutWorkersAndThenShrinks(t *testing.T) {
 		}
 		state = f.overview(FleetOptions{})
 		require.Equal(t, []AttentionKind{AttentionNoWorkers, AttentionGrowing}, kinds(state))
-		assert.Contains(t, state.Attention[0].Text, "older release")
+		assert.Contains(t, state.Attention[0].Text, "do not report")
 		assert.InEpsilon(t, 300, state.Queues[0].Trend.PerMinute, .1)
 
 		m := newMeter()

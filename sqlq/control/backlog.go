@@ -9,8 +9,11 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/backlog"
+	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/throttle"
 )
 
@@ -67,7 +70,7 @@ func (r *reporter) sample(ctx context.Context) {
 		listed, _ := callWith(ctx, w.ctx, func(ctx context.Context) ([]Watched, error) { return w.list(ctx), nil })
 		for _, q := range listed {
 			if q.Source != nil {
-				sources[NameOf(q.Source)] = depthSource{q, w.ctx, ""}
+				sources[NameOf(q.Source)] = depthSource{q, countcache.AllowCapped(w.ctx, symptom.DefaultAfter), ""}
 			}
 		}
 	}
@@ -75,12 +78,16 @@ func (r *reporter) sample(ctx context.Context) {
 		sub := g.subscription()
 		source, ok := sub.Source().(settle.DepthSource)
 		if state := sub.Status().State; ok && (state == settle.StateOpen || state == settle.StatePaused) {
-			sources[g.member.Queue] = depthSource{Watched{source, sub.DeadLetter()}, g.values, r.worker.ID}
+			values := countcache.AllowCapped(g.values, sub.Attention().After)
+			sources[g.member.Queue] = depthSource{Watched{source, sub.DeadLetter()}, values, r.worker.ID}
 		}
 	}
-	_, steps, err := r.store.recent(ctx, Hour, 2, r.store.now())
+	slots, steps, err := r.store.recent(ctx, Hour, 2, r.store.now())
 	if err != nil {
 		return
+	}
+	for _, g := range gates {
+		g.inform(slots, steps)
 	}
 	steps[0].add(steps[1])
 	began := time.Now()
@@ -107,7 +114,10 @@ func (r *reporter) sample(ctx context.Context) {
 // counted, as by a worker that may only write them, it returns the other counts.
 func (r *reporter) readDepth(ctx context.Context, name string, q depthSource) (settle.Depth, error) {
 	read := func(deadLetter string) (settle.Depth, error) {
-		return callWith(ctx, q.values, func(ctx context.Context) (settle.Depth, error) { return q.Source.Depth(ctx, deadLetter) })
+		return callWith(ctx, q.values, func(ctx context.Context) (settle.Depth, error) {
+			d, _, err := backlog.Read(ctx, q.Source, deadLetter)
+			return d, err
+		})
 	}
 	d, err := read(q.DeadLetter)
 	if err == nil || errors.Is(err, errors.ErrUnsupported) || errors.Is(ctx.Err(), context.Canceled) {

@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/internal/symptom"
 )
 
 // This file has the stored form of the history.
@@ -99,6 +101,7 @@ type tally struct {
 	Backlog *int              `json:"backlog,omitempty"` // the peak, as is Age
 	Age     *time.Duration    `json:"age,omitempty"`
 	Last    sample            `json:"last,omitzero"`
+	LongRun bool              `json:"long_run,omitempty"` // see [symptom.Queue.HasLongRun]
 }
 
 // sample is one reading of a queue's depth.
@@ -108,13 +111,19 @@ type sample struct {
 	Backlog *int           `json:"backlog,omitempty"`
 	Age     *time.Duration `json:"age,omitempty"`
 	Dead    *int           `json:"dead,omitempty"`
+	Depth   symptom.Depth  `json:"depth"`
+}
+
+// depth returns Depth with the fields that it does not store.
+func (s sample) depth() symptom.Depth {
+	d := s.Depth
+	d.At = s.At
+	d.Age = s.Age
+	return d
 }
 
 func newSample(d settle.Depth, at time.Time, by string) sample {
-	if d.Ready == nil {
-		d.Ready = d.Unsettled
-	}
-	return sample{At: at, By: by, Backlog: d.Ready, Age: d.Age, Dead: d.Dead}
+	return sample{At: at, By: by, Backlog: cmp.Or(d.Ready, d.Unsettled), Age: d.Age, Dead: d.Dead, Depth: symptom.Counts(d).Depth(at)}
 }
 
 func (t *tally) add(other *tally) {
@@ -125,6 +134,7 @@ func (t *tally) add(other *tally) {
 		t.countTime(class, n)
 	}
 	t.Backlog = peak(t.Backlog, other.Backlog)
+	t.LongRun = t.LongRun || other.LongRun
 	t.Age = peak(t.Age, other.Age)
 	if other.Last.At.After(t.Last.At) {
 		t.Last = other.Last

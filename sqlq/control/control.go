@@ -17,7 +17,7 @@
 //
 // [NameOf] returns a queue's name: the name of a RabbitMQ queue, "topic/subscription" on Pulsar,
 // "topic/group" on Kafka, and "table", "table/group" or "schema:table/group" for a queue table. See
-// docs/names.md.
+// docs/shared-limits.md.
 //
 // # Guarantees
 //
@@ -36,7 +36,19 @@
 // [Control.Fleet] lists the processes and the conditions that need attention, and [Control.History]
 // returns the last hour, day or week. A failed report does not affect consuming.
 //
-// See docs/shared-limits.md for fairness between keys, and docs/fleet.md for the reports.
+// Use one Control per process, because each reports separately. The reports have these costs:
+//
+//   - A delivery is counted in memory. A killed process loses the counts since its last report, and the
+//     last report of a clean stop delays the return of Run by at most 2 s.
+//   - One process reads each queue's depth, and another takes over after 15 s without a reading. A
+//     process starts such queries for at most 1 s per report, so very many queues are read less often.
+//   - The history has at most 384 rows, which grow with the number of queues and job types. Each listed
+//     process adds one row. Other processes delete it, so the last workers stay listed while nothing runs.
+//
+// All times come from the database's clock. On SQLite, a report waits for the write lock, so a
+// transaction that holds the lock for more than 15 s can make a process appear lost.
+//
+// See docs/shared-limits.md for fairness between keys, and docs/ui.md for the reports.
 package control
 
 import (

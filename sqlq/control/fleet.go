@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 )
 
 const (
@@ -19,13 +21,28 @@ const (
 )
 
 // Fleet is the current state of all processes that report to a control table. A process reports if
-// it sets Runtime.Control, unless it runs a release that has no reports or sets
-// [Options].DisableReports.
+// it sets Runtime.Control, unless it sets [Options].DisableReports.
 type Fleet struct {
 	Now       time.Time     // by the database's clock, as are all other times
 	Workers   []Worker      // live, lost, then stopped; each sorted by host
 	Queues    []QueueHealth // sorted by name
 	Attention []Attention   // most urgent first
+	// Points has the last 15 minutes of each queue's history, oldest first, by queue name.
+	Points map[string][]Point
+}
+
+// MaxAttempts returns the attempt limit of a job type in a queue, as the first of Workers that consumes
+// the queue reports it. It returns 0 if there is no limit, or if none is reported.
+func (f Fleet) MaxAttempts(queue, jobType string) int {
+	for _, w := range f.Workers {
+		for _, q := range w.Queues {
+			if q.Name == queue {
+				own := q.TypeAttempts[jobType]
+				return cmp.Or(min(own, q.MaxAttempts), own, q.MaxAttempts)
+			}
+		}
+	}
+	return 0
 }
 
 // FleetOptions adds facts that the control table lacks. The zero value is valid.
@@ -33,8 +50,14 @@ type FleetOptions struct {
 	// Depths holds depths that the caller has just read, by queue name. They show a backlog that no
 	// process records, as when every worker is dead.
 	Depths map[string]settle.Depth
+	// Consumers holds the number of consumers that a broker knows, by queue name. It includes those that
+	// do not report.
+	Consumers map[string]int
 	// Overdue names the schedule entries that are overdue; see Status in package sqlq/schedule.
 	Overdue []string
+	// Attention holds conditions that the caller has found itself. Fleet lists each unless a worker
+	// reports one with the same Kind, Queue and Name.
+	Attention []Attention
 }
 
 // Worker is one process that consumes queues, as of its last report.
@@ -47,6 +70,11 @@ type Worker struct {
 	Seen    time.Time     `json:"seen"` // the time of the last report
 	State   WorkerState   `json:"state"`
 	Queues  []WorkerQueue `json:"queues"` // one for each subscription, sorted by name
+	// ReportsSymptoms is false if the process cannot fill in Services and Attention.
+	ReportsSymptoms bool `json:"reports_symptoms,omitempty"`
+	// Services names the services of the process, and Attention lists its symptoms; see [AttentionOf].
+	Services  []string    `json:"services,omitempty"`
+	Attention []Attention `json:"attention,omitempty"`
 }
 
 // WorkerState reports whether a process runs.
@@ -65,8 +93,12 @@ type WorkerQueue struct {
 	Busy    int    `json:"busy"`    // workers that run a handler
 	Workers int    `json:"workers"` // Options.Workers
 	// Types lists the job types of the subscription's router. It is nil if no router is known, so the
-	// handler may accept any type.
+	// handler may accept any type. If a custom function wraps the router's handler, the types appear
+	// after its first job.
 	Types []string `json:"types"`
+	// MaxAttempts is Options.MaxAttempts. TypeAttempts has the job.MaxAttempts of the types that set one.
+	MaxAttempts  int            `json:"max_attempts,omitempty"`
+	TypeAttempts map[string]int `json:"type_attempts,omitempty"`
 	// Unhandled lists the types that the router received in the last minute and has no handler for.
 	Unhandled []string `json:"unhandled"`
 	// State and Err are the text of the subscription's [settle.Status].
@@ -79,6 +111,11 @@ type WorkerQueue struct {
 	// Covers has the names that a tool may find for the queue's rows and its dead letters. [Fleet] does
 	// not list them as further queues.
 	Covers []string `json:"covers"`
+	// Limited reports that a rate or concurrency limit is delaying messages.
+	Limited bool `json:"limited,omitempty"`
+	// GrowthWindow is how long the backlog must grow to need attention. It is [settle.Attention].After,
+	// or 0 for the default.
+	GrowthWindow time.Duration `json:"growth_window,omitempty"`
 }
 
 // QueueHealth summarizes one queue over all processes.
@@ -88,6 +125,9 @@ type QueueHealth struct {
 	Processes, Busy, Workers int
 	// Backlog is the number of ready messages, or of all unsettled ones if the server reports only
 	// those. Age is how long the next one has been due. They were read at Sampled, and are nil if unknown.
+	// A queue table counts up to 100,000 rows. RabbitMQ reports no age. The backlog includes in-flight
+	// messages on Kafka and Pulsar, and delayed ones on Pulsar. It is unknown for some Pulsar
+	// subscription types.
 	Backlog *int
 	Age     *time.Duration
 	Sampled time.Time
@@ -106,7 +146,11 @@ func (c *Control) Fleet(ctx context.Context, o FleetOptions) (Fleet, error) {
 	if err != nil {
 		return Fleet{}, err
 	}
-	f := Fleet{Now: time.UnixMicro(snap.now)}
+	exempt, err := c.store.read(ctx, exemptParent)
+	if err != nil {
+		return Fleet{}, err
+	}
+	f := Fleet{Now: time.UnixMicro(snap.now), Points: make(map[string][]Point)}
 	slots, steps, err := c.store.recent(ctx, Hour, int(deadLetterWindow/rings[Hour].step), f.Now)
 	if err != nil {
 		return Fleet{}, err
@@ -137,7 +181,7 @@ func (c *Control) Fleet(ctx context.Context, o FleetOptions) (Fleet, error) {
 			for _, name := range q.Covers {
 				covered[name] = true
 			}
-			of(q.Name).addWorker(w.State, q, i > 0 && w.Queues[i-1].Name == q.Name)
+			of(q.Name).addWorker(w, q, i > 0 && w.Queues[i-1].Name == q.Name)
 		}
 	}
 	for i, step := range steps {
@@ -146,9 +190,7 @@ func (c *Control) Fleet(ctx context.Context, o FleetOptions) (Fleet, error) {
 		}
 	}
 	for name, d := range o.Depths {
-		e := of(name)
-		e.running = d.InWork != nil && *d.InWork > 0
-		e.addSample(newSample(d, f.Now, ""))
+		of(name).addDepth(d, o.Consumers[name], f.Now)
 	}
 	for _, q := range shared {
 		isFormer := func(other Queue) bool { return slices.Contains(other.Former, q.Name) }
@@ -164,10 +206,50 @@ func (c *Control) Fleet(ctx context.Context, o FleetOptions) (Fleet, error) {
 		e.Trend = trendOf(e.samples, e.Recent, f.Now)
 		f.Attention = append(f.Attention, e.attention(&f)...)
 		f.Queues = append(f.Queues, e.QueueHealth)
+		f.Points[name] = pointsOf(name, slots, steps)
 	}
-	for _, name := range o.Overdue {
-		f.Attention = append(f.Attention, Attention{AttentionOverdue, "", name, "The schedule " + name + " is overdue: no scheduler runs it, or publishing fails. If it was removed, delete its row from the schedule table."})
-	}
-	slices.SortStableFunc(f.Attention, func(a, b Attention) int { return slices.Index(urgency, a.Kind) - slices.Index(urgency, b.Kind) })
+	reported := slices.DeleteFunc(reportedAttention(f.Workers), func(a Attention) bool {
+		return a.Kind == AttentionUnhandled // all workers' types together give a better answer
+	})
+	f.complete(o, append(reported, lostServices(f.Workers)...))
+	f.Attention = slices.DeleteFunc(f.Attention, func(a Attention) bool { return exempt.rows[digest(a.Queue)].revision != 0 })
 	return f, nil
+}
+
+// Assess is like [Control.Fleet] without a control table. It judges the queues by one reading of their
+// depth, so it knows neither failures nor limits, pauses and exemptions. For a queue that this process
+// consumes, pass [AttentionOf] in o.Attention instead of a depth.
+func Assess(o FleetOptions) Fleet {
+	f := Fleet{Now: time.Now()}
+	for _, name := range slices.Sorted(maps.Keys(o.Depths)) {
+		d := o.Depths[name]
+		consumers, counted := o.Consumers[name]
+		e := evidence{QueueHealth: QueueHealth{Name: name}}
+		e.addDepth(d, consumers, f.Now)
+		f.Queues = append(f.Queues, e.QueueHealth)
+		switch {
+		case e.Backlog == nil, *e.Backlog == 0, e.running:
+		case counted:
+			text := fmt.Sprintf("The queue has no consumer, and its backlog is %d.", *e.Backlog)
+			f.Attention = append(f.Attention, Attention{Kind: AttentionNoWorkers, Queue: name, Text: text})
+		case d.InWork != nil && d.Age != nil && *d.Age >= symptom.DefaultAfter:
+			text := fmt.Sprintf("The oldest due message has waited for %v, and none is running.", d.Age.Round(time.Second))
+			f.Attention = append(f.Attention, Attention{Kind: AttentionStalled, Queue: name, Text: text})
+		}
+	}
+	f.complete(o, nil)
+	return f
+}
+
+// complete adds the conditions that workers and the caller have found, and sorts f.Attention.
+func (f *Fleet) complete(o FleetOptions, reported []Attention) {
+	for _, name := range o.Overdue {
+		f.Attention = append(f.Attention, Attention{Kind: AttentionOverdue, Name: name, Text: "The schedule " + name + " is overdue: no scheduler runs it, or publishing fails. If it was removed, delete its row from the schedule table."})
+	}
+	for _, a := range slices.Concat(reported, o.Attention) {
+		if !slices.ContainsFunc(f.Attention, a.sameSubject) {
+			f.Attention = append(f.Attention, a)
+		}
+	}
+	sortByUrgency(f.Attention)
 }

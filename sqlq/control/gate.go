@@ -87,6 +87,7 @@ func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (ga
 	if err := c.load(ctx, []*queueGate{g}); err != nil {
 		return nil, err
 	}
+	c.recordSource(ctx, g)
 	g.activity.unhandled = make(map[string]time.Time)
 	g.values = context.WithoutCancel(ctx)
 	c.reports.track(g, true)

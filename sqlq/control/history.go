@@ -68,6 +68,12 @@ type TypeCounts struct {
 // Mean returns the mean handler time, or 0 without calls.
 func (c Counts) Mean() time.Duration { return c.Time / time.Duration(max(c.Calls, 1)) }
 
+// FailureRate returns the part of the deliveries that were retried or dead-lettered, from 0 to 1.
+// Snoozes are left out. It is 0 without deliveries.
+func (c Counts) FailureRate() float64 {
+	return float64(c.Retried+c.DeadLettered) / float64(max(c.settled()-c.Snoozed, 1))
+}
+
 func (c Counts) settled() int64 {
 	return c.Completed + c.Dropped + c.Snoozed + c.Retried + c.DeadLettered
 }
@@ -108,10 +114,7 @@ func (c *Control) History(ctx context.Context, span Span, queues ...string) ([]H
 	for _, name := range queues {
 		sum := cmp.Or(sums[name], new(tally))
 		h := History{Queue: name, Step: r.step, Total: sum.total(), P50: sum.percentile(.5), P95: sum.percentile(.95)}
-		for i, step := range steps {
-			t := cmp.Or(step[name], new(tally))
-			h.Points = append(h.Points, Point{slots[i].start(), t.Backlog, t.Age, t.total(), t.percentile(.5), t.percentile(.95)})
-		}
+		h.Points = pointsOf(name, slots, steps)
 		for jobType, counts := range sum.Types {
 			h.Types = append(h.Types, TypeCounts{jobType, counts})
 		}
@@ -121,4 +124,12 @@ func (c *Control) History(ctx context.Context, span Span, queues ...string) ([]H
 		all = append(all, h)
 	}
 	return all, nil
+}
+
+func pointsOf(queue string, slots []slot, steps []tallies) (points []Point) {
+	for i, step := range steps {
+		t := cmp.Or(step[queue], new(tally))
+		points = append(points, Point{slots[i].start(), t.Backlog, t.Age, t.total(), t.percentile(.5), t.percentile(.95)})
+	}
+	return points
 }

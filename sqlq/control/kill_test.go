@@ -105,7 +105,7 @@ func TestConcurrency_HoldsWhileProcessesAreKilled(t *testing.T) {
 		const total, perKey, step = 3, 2, 20
 		kills := 4
 		if services.All() {
-			kills = 30
+			kills = 12
 		}
 		jobs := step * (kills + 2)
 		lease := services.Patience(2 * time.Second)

@@ -49,6 +49,33 @@ func (b By) header() string {
 
 // Limit is a concurrency limit, a rate limit or both, summed over all processes. A queue has at most
 // one Limit for each By and Key, and a message must satisfy all limits that apply to it.
+//
+// # Fairness in a queue table
+//
+// Claims cannot skip keys in a table that snoozes in memory.
+//
+// While any key is at its limit, every second claim serves the keys with the smallest backlogs, among
+// the first 2,000 keys of the highest priority. A quiet tenant therefore starts promptly. While no
+// key is at its limit, rows start oldest first, so a new key waits for the backlog.
+//
+// If the queue has both a per-key limit and a limit on the whole queue, fewer rows wait in the
+// process. While the whole queue is at its limit, the consumer claims only as many rows as can start
+// now, plus those that the rate allows in the next 300 ms.
+//
+// # Waiting for permits
+//
+// When one key is at its limit, at most half of a process's workers wait for it, each for up to
+// 500 ms. If a key stays at its limit for longer and the source cannot skip it, one worker never waits,
+// and keeps moving through the queue.
+//
+// Only the first message of an idle key waits for a read and a write. A process returns the permits
+// of an idle key within about 300 ms, and shares scarce ones with processes that wait. While
+// processes compete for keys, a key's last permit is returned as soon as its handler ends. Each
+// message of such a key then costs a read and a write.
+//
+// Each process reads the control table twice a second, and ten times a second for each queue whose limits are
+// in use. New keys and token refills add to that. Once a minute, it deletes the rows of idle keys in
+// the background.
 type Limit struct {
 	// By gives each value of a field its own limit. Messages without a value are exempt. The default,
 	// ByQueue, limits the whole queue.

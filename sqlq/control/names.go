@@ -20,6 +20,9 @@ import (
 // other queue has them, changes are written there, so that processes of both releases see them.
 
 // NameOf returns the name that the methods of [Control] take for a source.
+//
+// A Pulsar name omits "persistent://" and "public/default/". On SQLite, the schema "main" counts as
+// none. A change to an unknown name is stored, and logs a warning with the closest known name.
 func NameOf(source settle.Source) string { return source.Place().ControlName() }
 
 // ids returns the ids of the queue's own row and of the rows of its former names.

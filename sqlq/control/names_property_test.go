@@ -15,7 +15,7 @@ import (
 )
 
 // Each random table or subscription is spelled at random. Its parts may contain every separator,
-// except where docs/names.md lists an ambiguity.
+// except where docs/shared-limits.md lists an ambiguity.
 func TestNameOf_IsEqualExactlyForTheSameQueue(t *testing.T) {
 	t.Parallel()
 	db := newFleet(t, sqltest.SQLite).db.Database()

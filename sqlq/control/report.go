@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
@@ -31,9 +32,12 @@ const (
 )
 
 func init() {
-	gate.Report = func(control any) (stop func()) {
-		if c, ok := control.(interface{ hold(*watcher) func() }); ok {
-			return c.hold(nil)
+	gate.Report = func(ctx context.Context, control, runtime any) (stop func()) {
+		type reporting interface {
+			watchRuntime(context.Context, *settle.Runtime) func()
+		}
+		if c, ok := control.(reporting); ok {
+			return c.watchRuntime(ctx, runtime.(*settle.Runtime))
 		}
 		return func() {}
 	}
@@ -43,6 +47,7 @@ func init() {
 type reports struct {
 	disabled bool
 	version  string
+	runtimes sync.Map // a watchedRuntime for each *settle.Runtime
 
 	mu      sync.Mutex   // guards the fields below
 	gates   []*queueGate // closed ones stay until their counts are taken
@@ -103,6 +108,7 @@ type reporter struct {
 	unsure   map[slot]tallies
 	revision int64
 	due      map[string]time.Time // when the depth of each queue may be read again
+	exempt   map[string]bool      // by queue, as it was last found in the table
 
 	depthWarnings throttle.Keyed // by queue
 }
@@ -136,6 +142,7 @@ func (r *reporter) run(ctx, writes context.Context) {
 	var failing outage.Memory
 	for r.sample(ctx); ctx.Err() == nil; r.sample(ctx) {
 		err := r.write(writes)
+		r.noteResult(err)
 		if err == nil {
 			failing.Ends()
 		} else if failing.Begins() {
@@ -171,7 +178,9 @@ func (r *reporter) collect(at time.Time) (open []*queueGate) {
 	r.reports.gates = slices.Clone(open)
 	r.reports.mu.Unlock()
 	for _, g := range all {
-		if t := g.activity.take(); len(t.Types) > 0 {
+		t := g.activity.take()
+		t.LongRun = g.member.Watch.HasLongRun()
+		if len(t.Types) > 0 || t.LongRun {
 			r.record(at, g.member.Queue, t)
 		}
 	}
@@ -199,6 +208,7 @@ func (r *reporter) write(ctx context.Context) error {
 	now := r.store.now()
 	w := &r.worker
 	open := r.collect(now)
+	r.describeRuntimes()
 	if w.State == WorkerLive { // a stopped process keeps its last list
 		w.Queues = make([]WorkerQueue, len(open))
 		for i, g := range open {
@@ -219,7 +229,10 @@ func (r *reporter) write(ctx context.Context) error {
 	r.unsure = nil
 	r.revision = rows.rows[w.ID].revision
 
-	var changes []*change
+	changes, err := r.exemptionChanges(ctx, open)
+	if err != nil {
+		return err
+	}
 	for id, row := range rows.rows {
 		if id != w.ID && len(changes) < maxIDs {
 			changes = append(changes, &change{parent: workersParent, id: id, from: row.revision})

@@ -25,9 +25,9 @@ import (
 // This file has the SQL. The table holds JSON documents that are changed by compare-and-swap, so no
 // lock is held while a process computes, and a frozen process blocks no other.
 //
-// A row whose parent is queuesParent is the queueState of one queue. Rows under workersParent
-// and historyParent hold reports. Any other row is the usageState of one limit and key, and its parent
-// is the id of its queue. Names become digests in ids, which compare alike in every collation.
+// A row whose parent is queuesParent is the queueState of one queue. Rows under workersParent,
+// historyParent and sourcesParent hold reports. Any other row is the usageState of one limit and key, and
+// its parent is the id of its queue. Names become digests in ids, which compare alike in every collation.
 
 const queuesParent = "queues"
 

@@ -4,12 +4,14 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/settlemq/settle/internal/symptom"
 )
 
 const (
 	staleAfter = 2 * time.Minute // an older sample does not describe the present
 	minChange  = 10              // messages; a smaller rise is noise
-	depthLimit = 100_000         // a queue table counts no further
+	depthLimit = symptom.CountLimit
 )
 
 // Trend is the direction of a backlog over the last 5 minutes, or since it last turned.
@@ -40,6 +42,45 @@ func (t Trend) String() string {
 		return fmt.Sprintf("empty in about %.0f min", max(t.EmptyIn.Minutes(), 1))
 	}
 	return "steady"
+}
+
+// sampleBefore returns the latest sample that is at least ago older than the last one.
+func sampleBefore(samples []sample, ago time.Duration) (sample, bool) {
+	for _, s := range slices.Backward(samples) {
+		if samples[len(samples)-1].At.Sub(s.At) >= ago {
+			return s, true
+		}
+	}
+	return sample{}, false
+}
+
+// keepsGrowing reports whether the backlog rose in each third of the window, which an import does not.
+func keepsGrowing(samples []sample, window time.Duration) bool {
+	third := min(window, deadLetterWindow-time.Minute) / 3
+	later := samples[len(samples)-1]
+	for i := range time.Duration(3) {
+		earlier, found := sampleBefore(samples, (i+1)*third)
+		if !found || !earlier.At.Equal(later.At) && !rose(earlier, later) {
+			return false
+		}
+		later = earlier
+	}
+	return true
+}
+
+func rose(earlier, later sample) bool {
+	if *earlier.Backlog != depthLimit || *later.Backlog != depthLimit || earlier.Age == nil || later.Age == nil {
+		return *later.Backlog > *earlier.Backlog
+	}
+	// The messages of an import were enqueued together, so their age rises almost as fast as time passes.
+	aged := *later.Age - *earlier.Age
+	return aged > 0 && aged < later.At.Sub(earlier.At)*9/10
+}
+
+// standsStill reports whether a countable backlog has not moved for the default time.
+func standsStill(samples []sample) bool {
+	earlier, found := sampleBefore(samples, symptom.DefaultAfter)
+	return found && *earlier.Backlog != depthLimit && !samples[len(samples)-1].depth().MovedSince(earlier.depth())
 }
 
 // trendOf derives a trend from samples that have a Backlog, oldest first.

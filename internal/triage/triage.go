@@ -1,0 +1,122 @@
+// Package triage has the judgements that the settle command and the web UI make without a worker's
+// report, so that both reach the same result.
+package triage
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq/batch"
+	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/outbox"
+)
+
+const (
+	// recheckAfter separates the two readings that distinguish a stalled backlog from one that is draining.
+	recheckAfter = 2 * time.Second
+	// maxSampleAge is the age up to which a recorded backlog is current. Samples are 10 s apart.
+	maxSampleAge = 25 * time.Second
+)
+
+// Backlog returns an item if a queue whose consumers are unknown stands still. d was read before taken.
+// If its oldest message is late, Backlog calls read for a second depth, 2 s after taken.
+func Backlog(ctx context.Context, queue string, d settle.Depth, taken time.Time, read func() (settle.Depth, error)) ([]control.Attention, error) {
+	if !isOlder(d, symptom.DefaultAfter) {
+		return nil, nil
+	}
+	ctxtime.Sleep(ctx, recheckAfter-time.Since(taken))
+	after, err := read()
+	if err != nil || !standsStill(d, after) {
+		return nil, err
+	}
+	text := fmt.Sprintf("The oldest due message has waited for %v, and the backlog is not shrinking.", after.Age.Round(time.Second))
+	return []control.Attention{{Kind: control.AttentionStalled, Queue: queue, Text: text}}, nil
+}
+
+// OutboxItem is a problem of an outbox.
+type OutboxItem struct {
+	control.Attention
+	Dead bool // it is about dead letters
+}
+
+// Outbox returns an item for records that no relay sends, or else for dead letters, or nil. It takes 2 s
+// if a record is late. A positive maxAge reports every record of that age, even if the outbox is draining.
+func Outbox(ctx context.Context, box *outbox.Box, maxAge time.Duration) (*OutboxItem, error) {
+	d, err := box.Depth(ctx)
+	late := err == nil && isOlder(d, cmp.Or(maxAge, symptom.DefaultAfter))
+	if late && maxAge == 0 {
+		before := d
+		ctxtime.Sleep(ctx, recheckAfter)
+		d, err = box.Depth(ctx)
+		late = standsStill(before, d) && count(d.InWork) == 0
+	}
+	if err != nil {
+		return nil, err
+	}
+	item := &OutboxItem{Attention: control.Attention{Kind: control.AttentionService, Name: box.Name()}, Dead: !late}
+	switch dead := count(d.Dead); {
+	case late:
+		item.Text = fmt.Sprintf("The next record has been due for %v: no relay runs, or sending fails.", d.Age.Round(time.Second))
+	case dead == 1:
+		item.Text = "The outbox has 1 dead letter."
+	case dead > 1:
+		item.Text = fmt.Sprintf("The outbox has %d dead letters.", dead)
+	default:
+		return nil, nil
+	}
+	return item, nil
+}
+
+func count(n *int) int { return *cmp.Or(n, new(0)) }
+
+func isOlder(d settle.Depth, age time.Duration) bool { return d.Age != nil && *d.Age >= age }
+
+// standsStill reports whether two readings, recheckAfter apart, have the same oldest message and a
+// backlog that has not shrunk. before must have an Age.
+func standsStill(before, after settle.Depth) bool {
+	size := func(d settle.Depth) int { return count(cmp.Or(d.Ready, d.Unsettled)) }
+	return isOlder(after, *before.Age+recheckAfter*9/10) && size(after) >= size(before)
+}
+
+// Batches returns an item for each stalled batch. With an error, it returns those that it has found.
+func Batches(ctx context.Context, bs *batch.Batches) (all []control.Attention, err error) {
+	stalls, err := bs.Stalled(ctx)
+	for _, s := range stalls {
+		all = append(all, control.Attention{Kind: control.AttentionStalledBatch, Name: s.ID, Text: s.Text, Err: s.Err, Since: s.Since})
+	}
+	return all, err
+}
+
+// HideOldFigures removes from f each backlog that was not just read, unless a process keeps recording
+// it. It returns the queues that are left without a backlog, with the figures that they had.
+func HideOldFigures(f *control.Fleet) (unknown []control.QueueHealth) {
+	for i := range f.Queues {
+		q := &f.Queues[i]
+		age := f.Now.Sub(q.Sampled)
+		recorderEnded := q.Processes == 0 && slices.ContainsFunc(f.Workers, func(w control.Worker) bool {
+			return q.Sampled.Before(w.Seen.Add(time.Second)) && // a sample's time is an estimate
+				slices.ContainsFunc(w.Queues, func(own control.WorkerQueue) bool { return own.Name == q.Name })
+		})
+		switch {
+		case q.Backlog == nil:
+			unknown = append(unknown, *q)
+		case age > maxSampleAge, age != 0 && recorderEnded:
+			unknown = append(unknown, *q)
+			q.Backlog = nil
+			q.Age = nil
+			q.Trend = control.Trend{}
+			for i, a := range f.Attention {
+				if a.Queue == q.Name && a.Kind == control.AttentionNoWorkers {
+					f.Attention[i].Text = "No live worker reports this queue, and its backlog is unknown."
+				}
+			}
+		}
+	}
+	return unknown
+}

@@ -1,0 +1,194 @@
+package control
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/internal/symptom"
+)
+
+// This file carries the symptoms of a runtime to other processes, and what those know to the runtime.
+
+const (
+	// exemptParent has a row for each queue with Attention.Disabled. Unlike a report, it outlasts the
+	// queue's workers.
+	exemptParent   = "exempt"
+	maxSymptoms    = 200 // per report
+	maxErrorLength = 500 // bytes
+)
+
+// AttentionOf returns the symptoms of a runtime in this process, most urgent first. It needs no
+// control table.
+func AttentionOf(rt *settle.Runtime) (all []Attention) {
+	for _, s := range rt.Symptoms() {
+		a := Attention{Kind: AttentionKind(s.Kind), Name: storable(s.Name), Text: s.Text, MessageID: storable(s.MessageID), Since: s.Since.UTC()}
+		if s.Subscription != nil {
+			a.Queue = s.Subscription.Status().Place.ControlName()
+		} else {
+			a.Name = cmp.Or(s.Name, s.Source)
+		}
+		if s.Err != nil {
+			a.Err = strings.ToValidUTF8(display.Cut(fmt.Sprint(s.Err), maxErrorLength), "\uFFFD")
+		}
+		all = append(all, a)
+	}
+	sortByUrgency(all)
+	return all
+}
+
+// watchRuntime reports the symptoms and services of rt until stop is called. ctx is that of Run.
+func (c *Control) watchRuntime(ctx context.Context, rt *settle.Runtime) (stop func()) {
+	c.reports.runtimes.Store(rt, watchedRuntime{symptom.NewReporter(ctx), rt.Attention.Disabled})
+	release := c.hold(nil)
+	return func() {
+		c.reports.runtimes.Delete(rt)
+		release()
+	}
+}
+
+// watchedRuntime is a value of reports.runtimes.
+type watchedRuntime struct {
+	failures *symptom.Reporter // for failed reports
+	exempt   bool
+}
+
+// describeRuntimes puts the symptoms and services of the process into its report.
+func (r *reporter) describeRuntimes() {
+	w := &r.worker
+	w.ReportsSymptoms = true
+	w.Attention = nil
+	w.Services = nil
+	for key, value := range r.reports.runtimes.Range {
+		if value.(watchedRuntime).exempt {
+			continue
+		}
+		rt := key.(*settle.Runtime)
+		w.Attention = append(w.Attention, AttentionOf(rt)...)
+		for _, s := range rt.Services() {
+			w.Services = append(w.Services, s.Source)
+		}
+	}
+	w.Attention = w.Attention[:min(len(w.Attention), maxSymptoms)]
+	for i := range w.Attention {
+		w.Attention[i].Since = w.Attention[i].Since.Add(time.Duration(r.store.skew.Load()))
+	}
+}
+
+// noteResult makes reports that keep failing a symptom, which the log and the metrics still show.
+func (r *reporter) noteResult(err error) {
+	for _, value := range r.reports.runtimes.Range {
+		value.(watchedRuntime).failures.Result(r.store.Source, "Worker reports cannot be written, so other processes do not see the symptoms of this one.", err)
+	}
+}
+
+// exemptionChanges returns the writes that make the stored exemptions match this process's queues. It
+// stops once they have matched, so the process that started last decides.
+func (r *reporter) exemptionChanges(ctx context.Context, open []*queueGate) (changes []*change, err error) {
+	wanted := make(map[string]bool)
+	for _, g := range open {
+		wanted[g.member.Queue] = g.subscription().Attention().Disabled
+	}
+	if len(wanted) == 0 || maps.Equal(wanted, r.exempt) {
+		return nil, nil
+	}
+	stored, err := r.store.read(ctx, exemptParent)
+	if err != nil {
+		return nil, err
+	}
+	for name, exempt := range wanted {
+		id := digest(name)
+		switch row, exists := stored.rows[id]; {
+		case exempt && !exists:
+			changes = append(changes, &change{parent: exemptParent, id: id, state: encodeASCII(name)})
+		case !exempt && exists:
+			changes = append(changes, &change{parent: exemptParent, id: id, from: row.revision})
+		}
+	}
+	if len(changes) == 0 {
+		r.exempt = wanted
+	}
+	return changes[:min(len(changes), maxIDs)], nil
+}
+
+// inform passes a queue's recent steps to the watch of its subscription, in this process's time.
+func (g *queueGate) inform(slots []slot, steps []tallies) {
+	skew := time.Duration(g.control.store.skew.Load())
+	peers := symptom.Peers{Known: true, Completed: make(map[string]time.Time)}
+	var depth symptom.Depth
+	for i, step := range steps {
+		t := step[g.member.Queue]
+		if t == nil {
+			continue
+		}
+		peers.Active = peers.Active || len(t.Types) > 0
+		peers.LongRun = peers.LongRun || t.LongRun
+		for name, counts := range t.Types {
+			if counts.Completed > 0 {
+				peers.Completed[name] = slots[i].start().Add(-skew - reportEvery)
+			}
+		}
+		if !t.Last.At.IsZero() {
+			depth = t.Last.depth()
+			depth.At = depth.At.Add(-skew)
+		}
+	}
+	g.mu.Lock()
+	for _, l := range g.rules.limits {
+		peers.Interval = max(peers.Interval, symptom.Interval(l.Rate, g.member.Batch))
+	}
+	g.mu.Unlock()
+	g.member.Watch.Observe(depth, peers)
+}
+
+// reportedAttention merges the symptoms of the live workers, and names a process for each.
+func reportedAttention(workers []Worker) (all []Attention) {
+	processes := make(map[int][]*Worker) // by index in all
+	for i := range workers {
+		w := &workers[i]
+		if w.State != WorkerLive {
+			continue
+		}
+		for _, a := range w.Attention {
+			at := slices.IndexFunc(all, a.sameSubject)
+			if at < 0 {
+				at = len(all)
+				all = append(all, a)
+			}
+			processes[at] = slices.Compact(append(processes[at], w))
+		}
+	}
+	for at, by := range processes {
+		all[at].Text += fmt.Sprintf(" Reported by %s (pid %d)", by[0].Host, by[0].PID)
+		if len(by) > 1 {
+			all[at].Text += fmt.Sprintf(" and %d more", len(by)-1)
+		}
+		all[at].Text += "."
+	}
+	return all
+}
+
+// lostServices returns the services whose last process was lost.
+func lostServices(workers []Worker) (all []Attention) {
+	for _, w := range workers {
+		if w.State != WorkerLost {
+			continue
+		}
+		for _, name := range w.Services {
+			replaced := slices.ContainsFunc(workers, func(other Worker) bool {
+				return other.State == WorkerLive && slices.Contains(other.Services, name)
+			})
+			if !replaced {
+				text := fmt.Sprintf("No live process runs this service. %s (pid %d) did, and is lost.", w.Host, w.PID)
+				all = append(all, Attention{Kind: AttentionService, Name: name, Text: text, Since: w.Seen})
+			}
+		}
+	}
+	return all
+}
