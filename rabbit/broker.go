@@ -66,6 +66,19 @@ type Config struct {
 // requesters. It has one connection for consuming and one for publishing. Each is dialled on first
 // use and again after it is lost, and the Broker then redeclares its topology. A Broker is safe for
 // concurrent use.
+//
+// At start, a wrong login, an unknown vhost or a rejected certificate fails immediately. An
+// unavailable server or a reached connection, channel or queue limit is retried until
+// Runtime.StartTimeout. After a first success every error is retried, and Status and the log show the
+// cause.
+//
+// Consumers and publishers wait for the redeclaration for at most 5 s.
+//
+//   - A source's objects are redeclared until its subscription ends, also while it is paused.
+//   - A failed declaration is logged and blocks nothing else. It is retried unless the server rejects
+//     its arguments or permissions.
+//   - An exchange that is deleted while the connection is open returns at the next reconnect or
+//     Declare.
 type Broker struct {
 	config Config
 	nodes  []node

@@ -155,7 +155,7 @@ func TestSnooze_KeepsSpentAttemptsUntilRedrive(t *testing.T) {
 		s.opened(1)
 		publishTo(t, rawChannel(t, url), queue, amqp.Publishing{MessageId: "m"})
 		eventually(t, func() bool { return len(s.byID(settle.ActionDeadLetter)) == 1 }, "the message is dead-lettered")
-		_, err := deadletter.SendBack(within(t), source.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
+		_, err := deadletter.Redrive(within(t), source.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
 		require.NoError(t, err)
 		s.acked(1)
 		assert.Equal(t, []int{1, 2, 2, 3, 3, 1}, seen.attempts())

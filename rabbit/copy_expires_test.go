@@ -73,7 +73,7 @@ func TestExpires_DeadLettersOnServer(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, letters, 1)
 		assert.Equal(t, "expired", letters[0].Cause)
-		_, err = deadletter.SendBack(within(t), dead, deadletter.Filter{}, deadletter.Options{})
+		_, err = deadletter.Redrive(within(t), dead, deadletter.Filter{}, deadletter.Options{})
 		require.NoError(t, err)
 		select {
 		case d := <-handled:

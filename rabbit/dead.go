@@ -31,6 +31,25 @@ import (
 //
 // Calls for the same queue take turns, and each waits for at most a minute. Between processes that
 // needs the configure permission on the name queue + ".settle-lock".
+//
+// Before RabbitMQ 4.3, every message of a quorum queue is replaced. From 4.3 on, only a message with
+// a delivery count is, and those behind it. That keeps the order, the IDs and the page cursors. A
+// call that is still copying 5 s after its context ends fails, and leaves the queue in a different
+// order. The web UI thus cannot list a queue that takes over 10 s to copy.
+//
+//   - A copy keeps the body, properties and headers, including x-death, and gains x-settle-moved. It
+//     loses the user ID, and its exchange and routing key become those of a direct publish.
+//   - Its TTL restarts. Frequent listing before 4.3 thus postpones retention by message-ttl.
+//   - The order can change if the queue has consumers or priorities, if messages arrive meanwhile, or
+//     if a call is interrupted.
+//
+// A call also fails with ErrMayLoseData during a memory or disk alarm, and from 4.3 on if the queue
+// has x-max-length-bytes and drops its head. With Filter.AllowLoss, messages that cannot be copied
+// are requeued. That is safe if neither the queue nor a policy has a delivery limit. From 4.3 on it
+// is also safe for dead letters that settle published. With x-max-length-bytes, the override accepts
+// that copies push out the oldest messages. A copy is about 500 bytes larger than an original with
+// x-death. If a byte limit is not visible and the queue has no consumers, the call fails after the
+// first batch that displaced messages. Raise the limit before you try again.
 func (b *Broker) DeadLetters(queue string) deadletter.Queue {
 	return deadletter.Guard(&deadLetters{broker: b, queue: queue, countHeader: CountHeader}, queue)
 }

@@ -48,12 +48,12 @@ func assertTakeTurns(t *testing.T, q *testDeadQueue, first, second deadletter.Qu
 	require.NoError(t, first.Walk(within(t), deadletter.Query{Limit: 1}, func(*deadletter.Letter) deadletter.Action {
 		short, cancel := context.WithTimeout(t.Context(), 2*idleTime)
 		defer cancel()
-		result, err := deadletter.SendBack(short, second, deadletter.Filter{}, deadletter.Options{})
+		result, err := deadletter.Redrive(short, second, deadletter.Filter{}, deadletter.Options{})
 		assert.Error(t, err)
 		assert.Zero(t, result.Done)
 		return deadletter.ActionKeep
 	}))
-	_, err := deadletter.SendBack(within(t), second, deadletter.Filter{}, deadletter.Options{})
+	_, err := deadletter.Redrive(within(t), second, deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
 	assert.Equal(t, q.ids, q.takeIDs(t, q.source))
 }

@@ -65,7 +65,7 @@ func TestDeadLetters_LargeBodiesAreReadOneAtATime(t *testing.T) {
 
 			// A redrive sends whole bodies.
 			target, ch := rawQueue(t, url, amqp.Table{})
-			r, err := deadletter.SendBack(within(t), b.DeadLetters(dead), deadletter.Filter{Cause: "large"}, deadletter.Options{To: target})
+			r, err := deadletter.Redrive(within(t), b.DeadLetters(dead), deadletter.Filter{Cause: "large"}, deadletter.Options{To: target})
 			require.NoError(t, err)
 			assert.Equal(t, large, r.Done)
 			assert.Equal(t, size, len(drain(t, ch, target, 1)[0].Body))

@@ -173,11 +173,11 @@ var deadOperations = map[string]func(ctx context.Context, q deadletter.Queue, id
 		return err
 	},
 	"redrive": func(ctx context.Context, q deadletter.Queue, id string) error {
-		_, err := deadletter.SendBack(ctx, q, deadletter.Filter{ID: id}, deadletter.Options{})
+		_, err := deadletter.Redrive(ctx, q, deadletter.Filter{ID: id}, deadletter.Options{})
 		return err
 	},
 	"edit": func(ctx context.Context, q deadletter.Queue, id string) error {
-		return deadletter.SendBackEdited(ctx, q, id, deadletter.Edit{Body: []byte("edited")})
+		return deadletter.RedriveEdited(ctx, q, id, deadletter.Edit{Body: []byte("edited")})
 	},
 	"delete": func(ctx context.Context, q deadletter.Queue, id string) error {
 		_, err := deadletter.Delete(ctx, q, deadletter.Filter{ID: id}, deadletter.Options{})
@@ -293,7 +293,7 @@ func TestDeadLetters_FullQueue(t *testing.T) {
 // Each operation is interrupted halfway, more often than the delivery limit allows returns. To the
 // server, a cut connection that cannot be redialled is the same as a killed process.
 func TestDeadLetters_InterruptionLosesNothing(t *testing.T) {
-	actions := map[string]deadletter.Action{"list": deadletter.ActionKeep, "redrive": deadletter.ActionSendBack, "delete": deadletter.ActionDelete}
+	actions := map[string]deadletter.Action{"list": deadletter.ActionKeep, "redrive": deadletter.ActionRedrive, "delete": deadletter.ActionDelete}
 	eachDeadFixture(t, defaultOnly, func(t *testing.T, f deadFixture) {
 		for name, action := range actions {
 			t.Run(name, func(t *testing.T) {

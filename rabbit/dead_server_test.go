@@ -92,7 +92,7 @@ func TestDeadLetters_ForeignOrigin(t *testing.T) {
 				assert.WithinRange(t, all[0].At, time.Now().Add(-time.Minute), time.Now().Add(time.Minute))
 				assert.Empty(t, all[1].To)
 
-				r, err := deadletter.SendBack(within(t), letters, deadletter.Filter{}, deadletter.Options{})
+				r, err := deadletter.Redrive(within(t), letters, deadletter.Filter{}, deadletter.Options{})
 				require.NoError(t, err)
 				assert.Equal(t, 1, r.Done)
 				assert.Equal(t, 1, r.Refused)
@@ -109,7 +109,7 @@ func TestDeadLetters_ForeignOrigin(t *testing.T) {
 				assert.Equal(t, "north", d.Headers.Get("tenant"))
 				assert.Empty(t, Deaths(d))
 
-				r, err = deadletter.SendBack(within(t), letters, deadletter.Filter{}, deadletter.Options{To: other})
+				r, err = deadletter.Redrive(within(t), letters, deadletter.Filter{}, deadletter.Options{To: other})
 				require.NoError(t, err)
 				assert.Equal(t, 1, r.Done)
 				assert.Equal(t, "2", drain(t, ch, other, 1)[0].MessageId)
@@ -261,7 +261,7 @@ func TestRedrive_SurvivesKill(t *testing.T) {
 				a := ready(t, ch, source) + ready(t, ch, dead)
 				return a >= n
 			}, "no message is lost")
-			r, err := deadletter.SendBack(context.Background(), b.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
+			r, err := deadletter.Redrive(context.Background(), b.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
 			require.NoError(t, err)
 			assert.Positive(t, r.Done)
 			assert.Zero(t, ready(t, ch, dead))
@@ -298,7 +298,7 @@ func TestRedrive_BusyQueueIsNotEmpty(t *testing.T) {
 	b, _, dead := deadQueue(t, url, Quorum, 3)
 	services.Ctl(t, services.Rabbit, "eval", `{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"`+dead+`">>)), {Name, _} = amqqueue:get_pid(Q),
 		sys:suspend(Name), timer:apply_after(2000, sys, resume, [Name]).`)
-	r, err := deadletter.SendBack(within(t), b.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
+	r, err := deadletter.Redrive(within(t), b.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
 	assert.Equal(t, 3, r.Done)
 }
@@ -336,7 +336,7 @@ func redriveUntilKilled() error {
 	if err != nil {
 		return err
 	}
-	_, err = deadletter.SendBack(context.Background(), b.DeadLetters(os.Getenv(envRedriveQueue)), deadletter.Filter{}, deadletter.Options{})
+	_, err = deadletter.Redrive(context.Background(), b.DeadLetters(os.Getenv(envRedriveQueue)), deadletter.Filter{}, deadletter.Options{})
 	return err
 }
 
@@ -382,7 +382,7 @@ func TestDeadLetters_WalkKeepsMessagesPastLimit(t *testing.T) {
 			require.NoError(t, letters.Walk(within(t), deadletter.Query{}, func(*deadletter.Letter) deadletter.Action { return deadletter.ActionStop }))
 		},
 		"refused": func(t *testing.T, letters deadletter.Queue) {
-			r, err := deadletter.SendBack(within(t), letters, deadletter.Filter{}, deadletter.Options{To: "absent"})
+			r, err := deadletter.Redrive(within(t), letters, deadletter.Filter{}, deadletter.Options{To: "absent"})
 			require.NoError(t, err)
 			assert.Equal(t, n, r.Refused)
 		},
@@ -457,7 +457,7 @@ func TestRedrive_SkipsUnroutable(t *testing.T) {
 			msgs = append(msgs, settle.Message{ID: strconv.Itoa(i), Headers: settle.Headers{settle.HeaderDeadSource: queueName(to)}})
 		}
 		require.NoError(t, (&Publisher{Broker: b, RoutingKey: dead}).Publish(within(t), msgs...))
-		r, err := deadletter.SendBack(within(t), b.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
+		r, err := deadletter.Redrive(within(t), b.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
 		require.NoError(t, err)
 		assert.Equal(t, good, r.Done)
 		assert.Equal(t, refused, r.Refused)

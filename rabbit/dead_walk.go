@@ -280,7 +280,7 @@ func (w *walk) examine(ctx context.Context, d *amqp.Delivery) {
 	l, back := w.read(d)
 	l.Live = l.Live || w.hasConsumers && onlyExpired(d)
 	switch w.choose(l, identity(d)) {
-	case deadletter.ActionSendBack:
+	case deadletter.ActionRedrive:
 		w.addRedrive(d, l, back)
 	case deadletter.ActionDelete:
 		w.remove(d, l)

@@ -24,6 +24,14 @@ import (
 // DeclareTopology declares these queues, and a topic exchange of the same name for each level.
 // Exclude the queues from server policies that set expires, which would delete them with their
 // messages.
+//
+// A consumer reports a deleted level within a minute, and recreates it with DeclareTopology. The
+// server repeats a failed move, for example to a full queue, after three minutes. A message that
+// returns early, because of a message-ttl policy or clock skew above 50 ms, waits again. If one
+// process creates the levels of dozens of queues, raise Runtime.StartTimeout for its first start.
+//
+// On 4.0 to 4.2, a queue expires only its next message in priority order. Messages with a priority
+// above 4 and other messages can then hold each other up in a level, so do not mix them there.
 type DelayLevels struct {
 	// Max is the longest delay that the levels must support. The default and upper limit is 48 days,
 	// which takes 23 queues. The 4 h of settle.JobOptions take 15. A retry that is too long for the

@@ -15,6 +15,14 @@ import (
 //
 // Messages expire only at the head of a queue, so a long delay holds up shorter ones behind it.
 // [DelayLevels] and PerDelay avoid that.
+//
+// A running consumer keeps an expires policy from deleting its wait queues, by polling them every
+// 0.5 s on 4.3, 30 s on 4.0 to 4.2, and 5 s on 3.x. A poll subscribes briefly, so it needs the read
+// permission. Before 4.3 a poll can double a message's wait.
+//
+// To declare "<queue>.retry" yourself, create a quorum queue with x-overflow: reject-publish,
+// x-dead-letter-exchange: "", x-dead-letter-routing-key: "<queue>", x-dead-letter-strategy:
+// at-least-once and, from 4.0 on, x-delivery-limit: -1.
 type WaitQueue struct {
 	// PerDelay uses one wait queue per delay, such as "orders.retry.5000" for 5 s. It requires
 	// DeclareTopology, because each queue is declared on first use. The queues stay on the server,

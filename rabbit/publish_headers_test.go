@@ -166,7 +166,7 @@ func TestProperties_SurviveRetryDeadLetterAndRedrive(t *testing.T) {
 		require.Len(t, letters, 1)
 		assert.Equal(t, errFault.Error(), letters[0].Cause)
 		assert.Equal(t, "gzip answers", letters[0].Message.ContentEncoding+" "+letters[0].Message.ReplyTo)
-		_, err = deadletter.SendBack(within(t), b.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
+		_, err = deadletter.Redrive(within(t), b.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
 		require.NoError(t, err)
 		s.awaitSettled(4)
 		for _, d := range seen.deliveries() {

@@ -1,11 +1,13 @@
 package rabbit
 
 import (
+	"cmp"
 	"context"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/backlog"
 )
 
 // Depth implements [settle.DepthSource]. It reports the ready messages of the queue, its wait queues
@@ -26,11 +28,14 @@ func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay
 	}
 	at := b.declarer(b.consuming)
 	defer at.close()
-	ready, err := at.messages(ctx, queue)
+	details := cmp.Or(backlog.Requested(ctx), new(backlog.Details))
+	state, err := queueState(ctx, at.do, queue)
 	if err != nil {
+		details.Missing = isCode(err, amqp.NotFound) && reMissing.MatchString(err.Error()) // not if its node is down
 		return d, declareError(queueName(queue), "reading its depth", err)
 	}
-	d.Ready = &ready
+	details.Consumers = &state.Consumers
+	d.Ready = &state.Messages
 	switch delay := delay.(type) {
 	case NoDelay:
 		d.Delayed = new(0)
