@@ -209,29 +209,30 @@ func (b *Broker) subscribedParts(ctx context.Context, topic, name string) (found
 	return found, nil
 }
 
-// backlog is the state of a subscription on one partition or non-partitioned topic.
-type backlog struct {
-	left int     // unacknowledged entries, including those that consumers hold
-	last entryID // the topic's last entry
+// partBacklog is the state of a subscription on one partition or non-partitioned topic.
+type partBacklog struct {
+	left  int           // unacknowledged entries, including those that consumers hold
+	last  entryID       // the topic's last entry
+	acked wire.Position // every entry up to it is acknowledged
 }
 
 // backlog joins a subscription briefly, because the broker reports the backlog only to consumers. A
 // missing subscription is created at the oldest entry.
-func (b *Broker) backlog(ctx context.Context, topic, subscription string, t Type) (backlog, error) {
+func (b *Broker) backlog(ctx context.Context, topic, subscription string, t Type) (partBacklog, error) {
 	ctx, cancel := context.WithTimeout(ctx, b.config.OperationTimeout)
 	defer cancel()
 	conn, err := b.join(ctx, topic, subscription, t, nil)
 	if err != nil {
-		return backlog{}, err
+		return partBacklog{}, err
 	}
 	defer conn.Close()
 	left, err := conn.Backlog()
 	if err != nil {
-		return backlog{}, err
+		return partBacklog{}, err
 	}
-	last, err := conn.LastPosition()
+	last, acked, err := conn.Positions()
 	if err != nil {
-		return backlog{}, err
+		return partBacklog{}, err
 	}
-	return backlog{left, entryID{last.Ledger, last.Entry}}, conn.CloseConsumer()
+	return partBacklog{left, entryID{last.Ledger, last.Entry}, acked}, conn.CloseConsumer()
 }

@@ -110,7 +110,7 @@ func TestMaxCrashes_DeadLettersOnlyTheKiller(t *testing.T) {
 			require.Equal(t, []string{"killer"}, bodies(listed))
 			assert.Contains(t, listed[0].Cause, settle.ErrCrashed.Error())
 
-			_, err = deadletter.SendBack(testContext(t), letters, deadletter.Filter{}, deadletter.Options{})
+			_, err = deadletter.Redrive(testContext(t), letters, deadletter.Filter{}, deadletter.Options{})
 			require.NoError(t, err)
 			f.start(f.open(), 0)
 		})

@@ -116,6 +116,6 @@ func (b *Broker) lastEntry(ctx context.Context, topic string) (entryID, error) {
 		return entryID{}, err
 	}
 	defer conn.Close()
-	last, err := conn.LastPosition()
+	last, _, err := conn.Positions()
 	return entryID{last.Ledger, last.Entry}, err
 }

@@ -100,7 +100,7 @@ func TestSnooze_KeepsSpentAttemptsUntilRedrive(t *testing.T) {
 	forwarded := settle.Headers{settle.HeaderSnoozes: "7"}
 	require.NoError(t, (&Publisher{Broker: b, Topic: topic}).Publish(testContext(t), settle.Message{Body: []byte("m"), Headers: forwarded}))
 	await(t, "the message was not dead-lettered", func() bool { return j.settlements("m") == len(s.outcomes) })
-	_, err := deadletter.SendBack(testContext(t), b.DeadLetters(dead, subscriptionName), deadletter.Filter{}, deadletter.Options{})
+	_, err := deadletter.Redrive(testContext(t), b.DeadLetters(dead, subscriptionName), deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
 	await(t, "the message was not acknowledged", func() bool { return j.ackedOf([]string{"m"}) == 1 })
 	assert.Equal(t, []int{1, 2, 2, 3, 3, 1}, j.attemptsOf("m"))

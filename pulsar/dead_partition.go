@@ -104,7 +104,7 @@ func (w *deadWalk) walkPart(ctx context.Context, part int, topic string) error {
 
 // walk makes one pass, up to the given entry or, if that is nil, the current end of the topic.
 func (p *partWalk) walk(ctx context.Context, last *entryID) (err error) {
-	var now backlog
+	var now partBacklog
 	p.kind, err = withAllowedType(deadLetterTypes, func(t Type) (err error) {
 		now, err = p.broker.backlog(ctx, p.topic, p.subscription, t)
 		return err
@@ -375,7 +375,7 @@ func (p *partWalk) visitLetter(ctx context.Context, d *delivery, at letterID) {
 	p.visited++
 	from := l.To
 	switch p.visit(l) {
-	case deadletter.ActionSendBack:
+	case deadletter.ActionRedrive:
 		p.redrive(ctx, d, l, from)
 	case deadletter.ActionDelete:
 		p.add(ctx, &removal{letter: l, d: d})

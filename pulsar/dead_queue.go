@@ -17,6 +17,25 @@ import (
 // DeadLetters returns the dead-letter queue (DLQ) on a topic, for use with package deadletter. The
 // dead letters are the unacknowledged messages of the named subscription. That is
 // [Subscription].DeadLetterSubscription, which defaults to the name of the original subscription.
+//
+// Listing consumes the dead letters without acknowledging them. It has these limits:
+//
+//   - A listing starts with the oldest message, partition by partition, so a late page costs as much
+//     as all earlier pages. One pass can skip at most maxUnackedMessagesPerSubscription (200,000)
+//     dead letters.
+//   - A listing fetches one message at a time, to bound memory. If the first 128 are all 64 KiB or
+//     less, it prefetches the rest, as a redrive or a delete does.
+//   - settle subscribes as Shared, or with another type if subscriptionTypesEnabled forbids Shared. A
+//     listing skips messages that another consumer holds, and unreadable ones, with a warning. A
+//     consumer of another type is an error.
+//   - If the dead letters include chunked messages, a redrive or a delete cannot tell whether another
+//     consumer holds some.
+//   - Partitions that lack the subscription are skipped. Copies that are addressed to another
+//     subscription are not dead letters, and are acknowledged unless AllowLive is set.
+//   - Dead letters of other clients have no cause or attempt count. They are redriven to all
+//     subscriptions of REAL_TOPIC.
+//   - A redrive or a delete returns an error if it could not examine every dead letter, for example
+//     because another consumer holds some. Its result counts the ones that it changed.
 func (b *Broker) DeadLetters(topic, subscription string) deadletter.Queue {
 	return deadletter.Guard(&deadLetters{broker: b, topic: topic, subscription: subscription}, topic)
 }

@@ -87,7 +87,7 @@ func bodies(letters []*deadletter.Letter) []string {
 // redrive redrives the dead letters that match f and returns their number. None may be rejected.
 func (g *deadFixture) redrive(f deadletter.Filter) int {
 	g.t.Helper()
-	r, err := deadletter.SendBack(testContext(g.t), g.letters, f, deadletter.Options{})
+	r, err := deadletter.Redrive(testContext(g.t), g.letters, f, deadletter.Options{})
 	require.NoError(g.t, err)
 	require.Empty(g.t, r.Refusals)
 	return r.Done
@@ -161,7 +161,7 @@ func TestDeadLetters_WrittenByAnotherClient(t *testing.T) {
 		assert.Empty(t, l.Message.Headers)
 		assert.WithinDuration(t, time.Now(), l.At, time.Minute)
 	}
-	r, err := deadletter.SendBack(testContext(t), b.DeadLetters(dead, "dlq"), deadletter.Filter{}, deadletter.Options{})
+	r, err := deadletter.Redrive(testContext(t), b.DeadLetters(dead, "dlq"), deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
 	require.Equal(t, 3, r.Done, "%v", r.Refusals)
 	j := newJournal()
@@ -220,13 +220,13 @@ func TestRedrive_PartOfABatch(t *testing.T) {
 		for _, i := range some {
 			ids = append(ids, all[i].ID)
 		}
-		r, err := deadletter.SendBack(testContext(t), g.letters, deadletter.Filter{IDs: ids}, to)
+		r, err := deadletter.Redrive(testContext(t), g.letters, deadletter.Filter{IDs: ids}, to)
 		require.NoError(t, err)
 		require.Equal(t, len(ids), r.Done)
 		all = g.list(deadletter.Query{Limit: 3})
 	}
 	require.Equal(t, []string{names[1], names[2], names[4], names[5], names[6], names[7], names[8]}, bodies(all))
-	r, err := deadletter.SendBack(testContext(t), g.letters, deadletter.Filter{}, to)
+	r, err := deadletter.Redrive(testContext(t), g.letters, deadletter.Filter{}, to)
 	require.NoError(t, err)
 	require.Equal(t, 7, r.Done)
 	g.serve(g.source, settle.Ack(), names)
@@ -334,7 +334,7 @@ func TestRedrive_KeepsEveryField(t *testing.T) {
 			defer g.remove(to, 0)
 			g.serve(g.source, settle.DeadLetter(errFault), names)
 		}
-		r, err := deadletter.SendBack(testContext(t), g.letters, deadletter.Filter{}, deadletter.Options{To: to})
+		r, err := deadletter.Redrive(testContext(t), g.letters, deadletter.Filter{}, deadletter.Options{To: to})
 		require.NoError(t, err)
 		require.Equal(t, 3, r.Done, "%v", r.Refusals)
 		at := to

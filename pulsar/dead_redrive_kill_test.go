@@ -92,7 +92,7 @@ func TestHelperSender(t *testing.T) {
 	}
 	b, err := New(Config{URL: os.Getenv("SETTLE_TEST_URL"), Token: os.Getenv("SETTLE_TEST_TOKEN"), Logger: quiet})
 	require.NoError(t, err)
-	_, err = deadletter.SendBack(context.Background(), b.DeadLetters(dead, subscriptionName), deadletter.Filter{}, deadletter.Options{
+	_, err = deadletter.Redrive(context.Background(), b.DeadLetters(dead, subscriptionName), deadletter.Filter{}, deadletter.Options{
 		Progress: func(deadletter.Result) { fmt.Println("back") },
 	})
 	require.NoError(t, err)

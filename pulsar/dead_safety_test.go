@@ -77,13 +77,13 @@ func TestRedrive_IntoCompactedTopicNeedsConfirmation(t *testing.T) {
 	g.compact(g.topic) // the earlier redrive's compaction check must not block compaction
 
 	for _, o := range []deadletter.Options{{}, {DryRun: true}, {To: g.topic}} {
-		_, err := deadletter.SendBack(testContext(t), g.letters, deadletter.Filter{}, o)
+		_, err := deadletter.Redrive(testContext(t), g.letters, deadletter.Filter{}, o)
 		require.ErrorIs(t, err, deadletter.ErrMayLoseData)
 		assert.ErrorContains(t, err, "is compacted")
 	}
 	left := g.list(deadletter.Query{})
 	require.Len(t, left, 2)
-	assert.ErrorIs(t, deadletter.SendBackEdited(testContext(t), g.letters, left[0].ID, deadletter.Edit{Body: []byte("fixed")}), deadletter.ErrMayLoseData)
+	assert.ErrorIs(t, deadletter.RedriveEdited(testContext(t), g.letters, left[0].ID, deadletter.Edit{Body: []byte("fixed")}), deadletter.ErrMayLoseData)
 	assert.Equal(t, 1, g.backlogOf(g.topic))
 	assert.Equal(t, 2, g.redrive(deadletter.Filter{AllowLoss: true}))
 
@@ -102,7 +102,7 @@ func TestRedrive_CreatesNoTopicWithoutConfirmation(t *testing.T) {
 		if to == "" {
 			g.remove(g.topic, 0)
 		}
-		r, err := deadletter.SendBack(testContext(t), g.letters, deadletter.Filter{}, deadletter.Options{To: to})
+		r, err := deadletter.Redrive(testContext(t), g.letters, deadletter.Filter{}, deadletter.Options{To: to})
 		require.NoError(t, err)
 		require.Len(t, r.Refusals, 1)
 		assert.ErrorIs(t, r.Refusals[0].Err, deadletter.ErrMayLoseData)
@@ -135,7 +135,7 @@ func TestDeadLetters_WorkWithDocumentedPermissions(t *testing.T) {
 	assert.Equal(t, 1, r.Done)
 
 	g.grantGuest(g.topic, "produce")
-	require.NoError(t, deadletter.SendBackEdited(testContext(t), g.letters, all[1].ID, deadletter.Edit{Body: []byte("fixed")}))
+	require.NoError(t, deadletter.RedriveEdited(testContext(t), g.letters, all[1].ID, deadletter.Edit{Body: []byte("fixed")}))
 	assert.Contains(t, log.String(), "cannot check whether the topic is compacted")
 	assert.Contains(t, log.String(), "redrive reaches every subscription")
 
@@ -214,7 +214,7 @@ func TestDeadLetters_ChangeFailsIfAnotherConsumerHoldsSome(t *testing.T) {
 			require.NoError(t, err)
 
 			addLate := sync.OnceFunc(func() { g.addLetters("late") })
-			r, err := deadletter.SendBack(testContext(t), g.letters, deadletter.Filter{Only: func(*deadletter.Letter) bool {
+			r, err := deadletter.Redrive(testContext(t), g.letters, deadletter.Filter{Only: func(*deadletter.Letter) bool {
 				if late {
 					addLate()
 				}
@@ -272,7 +272,7 @@ func TestDeadLetters_InterruptedRedriveFailsAndLosesNothing(t *testing.T) {
 			ctx, cancel := context.WithCancel(testContext(t))
 			defer cancel()
 			visited := 0
-			r, err := deadletter.SendBack(ctx, g.letters, deadletter.Filter{Only: func(*deadletter.Letter) bool {
+			r, err := deadletter.Redrive(ctx, g.letters, deadletter.Filter{Only: func(*deadletter.Letter) bool {
 				visited++
 				switch {
 				case visited != maxGroupLetters+1:

@@ -36,7 +36,7 @@
 // [Broker.DeadLetters] returns a dead-letter queue to list or redrive with package deadletter:
 //
 //	dead := broker.DeadLetters("orders-dead", "billing")
-//	result, err := deadletter.SendBack(ctx, dead, deadletter.Filter{}, deadletter.Options{})
+//	result, err := deadletter.Redrive(ctx, dead, deadletter.Filter{}, deadletter.Options{})
 //
 // # Publishing
 //
@@ -45,5 +45,60 @@
 //	publisher := &pulsar.Publisher{Broker: broker, Topic: "orders"}
 //	err := publisher.Publish(ctx, settle.Message{Key: "customer-7", Body: body})
 //
-// docs/pulsar.md in the repository covers ordering, schemas, errors and limits.
+// # Deliveries
+//
+// Delivery.Key is the message key, or the ordering key if there is none. Published is the producer's
+// timestamp, unless the broker adds its own; a counted copy keeps the original's. Headers holds the
+// properties, except those that settle uses for message fields and counted copies. Delivery.As gives
+// the client library's Message.
+//
+// On Shared and KeyShared, a retry of a single message is a negative ack (nack), and any consumer may
+// get it. All other retries stay in this process, because a nack would redeliver too much: the whole
+// producer batch, or every unacknowledged message on Exclusive and Failover. Chunked messages are
+// also retried in the process.
+//
+// Without CountedCopies, Delivery.Snoozes is 0, and a snoozed message reaches another instance only
+// when this one stops. Set it if another instance should get the message sooner, for example one that
+// knows its job type.
+//
+// With MaxCrashes, the oldest messages of each partition count as interrupted after a crash, about
+// three times the prefetch per instance. Crashes before the next start count against any suspect that
+// is running. A message that is redelivered behind many waiting retries is found one crash later.
+//
+// # Schemas and binary keys
+//
+// Publisher.Schema labels messages with a schema version. It does not encode bodies. Counted copies
+// and dead letters keep the schema of their original, and settle registers the consumed topic's
+// schema on the dead-letter topic at start. If that topic rejects the schema, dead letters are
+// published without it, with a warning. With schemaValidationEnforced, the start fails instead.
+//
+// Copies also keep a binary key, such as Java's keyBytes, except from a compressed batch with mixed
+// keys. They lose their sequence ID and their list of replication clusters.
+//
+// # Reconnects and broker errors
+//
+// The subscription reconnects when a connection breaks, a topic is unloaded, or the partition count
+// changes (checked every minute). Handler contexts end with ErrSessionLost, and their messages are
+// redelivered. The client library's own reconnect is disabled, because it could ack a message that
+// another consumer now holds. If a topic or subscription was deleted, a warning says where
+// consumption restarts.
+//
+// At start, a wrong token, permission, namespace or type is a [*settle.ConfigError], and so is an
+// unwritable dead-letter topic. An unavailable broker, a reached limit or a failing TokenSource is
+// retried until StartTimeout. Later, every error is logged and retried.
+//
+// When a terminated topic is fully consumed, the client library closes the connection, and every
+// subscription of the Broker reconnects once. Give such topics their own Broker.
+//
+// With Failover, keep the broker's activeConsumerFailoverDelayTimeMillis below 5 s. A broker can fail
+// to announce a takeover, so an inactive consumer that receives messages for 5 s reconnects.
+//
+// With KeyShared before Pulsar 4.0, the broker can send a redelivered message to a new consumer early
+// (fixed by PIP-379). A new consumer also receives no new messages until all earlier ones are
+// acknowledged, so one long RetryAfter or parked message stalls it, also with DurableDelays. settle
+// warns about both at start. A 4.x broker with
+// subscriptionKeySharedUseClassicPersistentImplementation behaves the same, without the warning.
+// Pulsar 4.0.13 and 4.0.14 each fix a rare stall of KeyShared delivery.
+//
+// docs/pulsar.md in the repository covers ordering, retries and limits.
 package pulsar

@@ -99,6 +99,6 @@ func ExampleBroker_DeadLetters() {
 	defer broker.Close(context.Background())
 
 	dead := broker.DeadLetters("orders-dead", "billing")
-	result, err := deadletter.SendBack(context.Background(), dead, deadletter.Filter{Cause: "timeout"}, deadletter.Options{})
+	result, err := deadletter.Redrive(context.Background(), dead, deadletter.Filter{Cause: "timeout"}, deadletter.Options{})
 	fmt.Println(result.Done, "redriven:", err)
 }

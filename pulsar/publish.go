@@ -1,23 +1,17 @@
 package pulsar
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
 	client "github.com/apache/pulsar-client-go/pulsar"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/headers"
-	"github.com/settlemq/settle/internal/lifetime"
-	mapping "github.com/settlemq/settle/internal/properties"
-	"github.com/settlemq/settle/pulsar/internal/clientlib"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
@@ -54,6 +48,8 @@ type Publisher struct {
 	BatchByKey bool
 	// Chunks splits messages that exceed the broker's size limit, 5 MiB by default. Without it they
 	// are rejected. It cannot be combined with Batch.
+	//
+	// A chunk has 4 MiB, so with the default limit a message's properties must fit in 1 MiB.
 	Chunks bool
 	// Schema is registered on the topic, and messages carry its version. Bodies are sent unchanged,
 	// so the caller must encode them. A topic with schemaValidationEnforced requires it.
@@ -143,8 +139,11 @@ func (p *Publisher) send(ctx context.Context, msgs []Message) error {
 		msgs []*client.ProducerMessage
 	}
 	byTopic := make(map[*sender]*group)
+	e := encoder{defaultTopic: p.Topic, now: time.Now()}
+	encoded := make([]client.ProducerMessage, len(msgs))
 	for i := range msgs {
-		m, to, err := p.encode(&msgs[i])
+		m := &encoded[i]
+		to, err := e.encode(m, &msgs[i])
 		if err != nil {
 			errs[i] = settle.Permanent(err)
 			continue
@@ -292,85 +291,4 @@ func (p *Publisher) close() {
 	}
 	p.mu.Unlock()
 	closing.Wait()
-}
-
-// encode validates m, and returns it in the library's form together with its full topic name.
-func (p *Publisher) encode(m *Message) (*client.ProducerMessage, string, error) {
-	topic, reason := fullName(cmp.Or(m.To, p.Topic))
-	switch {
-	case reason != "" && m.To == "" && p.Topic == "":
-		return nil, "", errors.New("pulsar: no destination topic; set Message.To or Publisher.Topic")
-	case reason != "":
-		return nil, "", fmt.Errorf("pulsar: invalid topic %q: %s", cmp.Or(m.To, p.Topic), reason)
-	case m.Unique.Key != "":
-		return nil, "", fmt.Errorf("pulsar: Message.Unique (key %q) is not supported; publish through an outbox, or remove the key", m.Unique.Key)
-	case m.Priority != 0:
-		return nil, "", fmt.Errorf("pulsar: Message.Priority (%d) is not supported; remove it", m.Priority)
-	case m.Delay < 0:
-		return nil, "", fmt.Errorf("pulsar: Message.Delay %v is negative", m.Delay)
-	case m.Delay > 0 && !m.DeliverAt.IsZero():
-		return nil, "", errors.New("pulsar: both Delay and DeliverAt are set; remove one")
-	}
-	now := time.Now()
-	if err := m.checkLifetime(now); err != nil {
-		return nil, "", err
-	}
-	properties, err := toProperties(m.Headers)
-	if err != nil {
-		return nil, "", err
-	}
-	for _, f := range mapping.Fields(&m.Message, now) {
-		if f.Value == "" {
-			continue
-		}
-		if properties == nil {
-			properties = make(map[string]string, 1)
-		}
-		properties[f.Name] = f.Value
-	}
-	out := &client.ProducerMessage{
-		Payload: nullIfEmpty(bytes.Clone(m.Body)), Key: m.Key, OrderingKey: m.OrderingKey, Properties: properties,
-		EventTime: m.EventTime, DeliverAfter: m.Delay, DeliverAt: m.DeliverAt,
-	}
-	return out, topic, nil
-}
-
-// checkLifetime validates Expires against the delay, which DeliverAt may set.
-func (m *Message) checkLifetime(now time.Time) error {
-	plain := m.Message
-	if !m.DeliverAt.IsZero() {
-		plain.Delay = m.DeliverAt.Sub(now)
-	}
-	if err := lifetime.Check(&plain); err != nil {
-		return fmt.Errorf("pulsar: %w", err)
-	}
-	return nil
-}
-
-// toProperties converts headers to properties. Strings and bytes are unchanged; numbers and booleans
-// use Go's formatting.
-func toProperties(all settle.Headers) (map[string]string, error) {
-	if len(all) == 0 {
-		return nil, nil
-	}
-	if err := headers.Check(all); err != nil {
-		return nil, fmt.Errorf("pulsar: %w", err)
-	}
-	properties := make(map[string]string, len(all))
-	for name, value := range all {
-		switch name {
-		case settle.HeaderExpires, settle.HeaderSnoozes, dueProperty, PropertyRealTopic, PropertyOriginID, PropertyPublished:
-			// These were forwarded from another message.
-			continue
-		}
-		if isReserved(name) || strings.HasPrefix(name, clientlib.InternalPrefix) {
-			return nil, fmt.Errorf("pulsar: header %q is reserved; remove it", name)
-		}
-		text, ok := mapping.Text(value)
-		if !ok {
-			return nil, fmt.Errorf("pulsar: header %q has the unsupported type %s; Pulsar properties are strings, so convert it", name, strings.TrimPrefix(fmt.Sprintf("%T", value), "*"))
-		}
-		properties[name] = text
-	}
-	return properties, nil
 }

@@ -110,6 +110,11 @@ type Subscription struct {
 	// pause or a lost connection discards its backlog. The topic needs a retention policy, or the
 	// broker can delete the backlog of a slow instance. It cannot be combined with CountedCopies or
 	// DurableDelays.
+	//
+	// While its prefetch is full, an instance polls the topic's last message id, at most once a
+	// second. It warns if such a message never arrives. A gap that opens and closes between two polls
+	// is not detected, and a message that is delayed with DeliverAt or expires can cause a false
+	// warning.
 	Broadcast bool
 	// SingleActive keeps all partitions of a Failover subscription on the consumer that subscribed
 	// first, so handlers in two processes never overlap during a rolling deploy. By default the broker

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/backlog"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
@@ -33,17 +34,23 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 				return d, set.openError("TopicPattern", err)
 			}
 		}
-		left, err := s.Broker.countUnacked(ctx, s.SubscriptionName, []Type{s.Type}, set.topics...)
+		found, err := s.Broker.countUnacked(ctx, s.SubscriptionName, []Type{s.Type}, set.topics...)
 		switch {
 		case err != nil:
 			return d, set.openError("", err)
-		case left != nil && *left == 0:
+		case found.count != nil && *found.count == 0:
 			d.Ready = new(int)
 			d.Delayed = new(int)
 			d.InWork = new(int)
 			d.Age = new(time.Duration)
 		default:
-			d.Unsettled = left
+			d.Unsettled = found.count
+		}
+		if details := backlog.Requested(ctx); details != nil {
+			details.Missing = found.missing
+			if d.Unsettled != nil {
+				d.Age = s.Broker.oldestAge(ctx, found.first)
+			}
 		}
 	}
 	if deadLetter == "" {
@@ -52,7 +59,9 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 	dead := s.deadLetters(deadLetter)
 	topic, err := dead.check()
 	if err == nil {
-		d.Dead, err = s.Broker.countUnacked(ctx, dead.subscription, deadLetterTypes, topic)
+		var found unacked
+		found, err = s.Broker.countUnacked(ctx, dead.subscription, deadLetterTypes, topic)
+		d.Dead = found.count
 	}
 	if err != nil {
 		return d, dead.walkError(err)
@@ -60,32 +69,78 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 	return d, nil
 }
 
-// countUnacked returns the number of unacknowledged entries of a subscription on the topics. It
-// returns nil if there is no subscription with that name and one of the types.
-func (b *Broker) countUnacked(ctx context.Context, subscription string, types []Type, topics ...string) (*int, error) {
+// unacked describes the unacknowledged entries of a subscription.
+type unacked struct {
+	count   *int // nil if the subscription is missing or has another type
+	missing bool
+	first   map[string]wire.Position // by partition, for those that have any
+}
+
+// countUnacked counts the unacknowledged entries of a subscription with one of the types on the topics.
+func (b *Broker) countUnacked(ctx context.Context, subscription string, types []Type, topics ...string) (unacked, error) {
 	sum := 0
+	first := make(map[string]wire.Position)
 	for _, topic := range topics {
 		parts, err := b.subscribedParts(ctx, topic, subscription)
 		if hasServerError(err, wire.TopicNotFound, "") || err == nil && len(parts) == 0 {
-			return nil, nil
+			return unacked{missing: true}, nil
 		}
 		if err != nil {
-			return nil, err
+			return unacked{}, err
 		}
 		for _, part := range parts {
-			var now backlog
+			var now partBacklog
 			_, err := withAllowedType(types, func(t Type) (err error) {
 				now, err = b.backlog(ctx, part.topic, subscription, t)
 				return err
 			})
 			switch {
 			case hasServerError(err, wire.ConsumerBusy, ""), hasServerError(err, wire.NotAllowed, ""):
-				return nil, nil
+				return unacked{}, nil
 			case err != nil:
-				return nil, err
+				return unacked{}, err
 			}
 			sum += now.left
+			if now.left > 0 {
+				first[part.topic] = wire.Position{Ledger: now.acked.Ledger, Entry: now.acked.Entry + 1}
+			}
 		}
 	}
-	return &sum, nil
+	return unacked{count: &sum, first: first}, nil
+}
+
+// ageTimeout limits the search for the oldest entry, so that slow storage costs only the age.
+const ageTimeout = time.Second
+
+// oldestAge returns how long the oldest of the entries has been due. It returns nil if one cannot be
+// read, or if all are delayed, because they may hide later entries that are due.
+func (b *Broker) oldestAge(ctx context.Context, entries map[string]wire.Position) *time.Duration {
+	ctx, cancel := context.WithTimeout(ctx, ageTimeout)
+	defer cancel()
+	var oldest time.Duration
+	for topic, at := range entries {
+		due, err := b.readDueTime(ctx, topic, at)
+		if err != nil {
+			return nil
+		}
+		oldest = max(oldest, time.Since(due))
+	}
+	if oldest == 0 {
+		return nil
+	}
+	return &oldest
+}
+
+// readDueTime reads the first entry from a position on, through a non-durable subscription.
+func (b *Broker) readDueTime(ctx context.Context, topic string, from wire.Position) (time.Time, error) {
+	conn, err := b.joinNonDurable(ctx, topic, probeName(), from)
+	if err != nil {
+		return time.Time{}, err
+	}
+	defer conn.Close()
+	_, entry, err := conn.ReadEntry()
+	if err != nil {
+		return time.Time{}, err
+	}
+	return wire.DueTime(entry)
 }

@@ -70,19 +70,23 @@ func (c *Conn) Backlog() (int, error) {
 	return int(response.Varint(backlogField)), err
 }
 
-// LastPosition returns the position of the topic's last entry. It accompanies [Conn.Backlog], and can
-// be deleted with it.
-func (c *Conn) LastPosition() (Position, error) {
-	const consumerField, requestField, idField = 1, 2, 1
+// Positions returns the position of the topic's last entry, and the one up to which the joined
+// subscription has acknowledged every entry. It accompanies [Conn.Backlog], and can be deleted with it.
+func (c *Conn) Positions() (last, acked Position, err error) {
+	const consumerField, requestField, lastField, markDeleteField = 1, 2, 1, 3
 	request := message(nil).varint(consumerField, consumerID).varint(requestField, requestID)
 	response, _, err := c.roundTrip(commandLastID, request, commandLastIDResponse)
 	if err != nil {
-		return Position{}, err
+		return Position{}, Position{}, err
 	}
-	return decodePosition(response, idField)
+	if last, err = decodePosition(response, lastField); err != nil {
+		return Position{}, Position{}, err
+	}
+	acked, err = decodePosition(response, markDeleteField)
+	return last, acked, err
 }
 
-// ReadEntry receives the next entry as the broker stores it, for [HasBinaryKey].
+// ReadEntry receives the next entry as the broker stores it, for [HasBinaryKey] and [DueTime].
 func (c *Conn) ReadEntry() (Position, []byte, error) {
 	const consumerField, permitsField, idField = 1, 2, 2
 	request := message(nil).varint(consumerField, consumerID).varint(permitsField, 1)

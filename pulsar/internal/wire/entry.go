@@ -3,6 +3,7 @@ package wire
 import (
 	"encoding/binary"
 	"io"
+	"time"
 
 	"google.golang.org/protobuf/encoding/protowire"
 )
@@ -13,9 +14,11 @@ const checksumMagic = 0x0e01
 // Fields of MessageMetadata, which describes an entry, and of SingleMessageMetadata, which describes
 // one message of a batch.
 const (
+	publishTimeField = 3
 	compressionField = 8
 	batchSizeField   = 11
 	binaryKeyField   = 17
+	deliverAtField   = 19
 
 	singleSizeField      = 3
 	singleBinaryKeyField = 6
@@ -27,10 +30,7 @@ const (
 //
 // Client gap: Message.Key returns the base64 text without the flag. Delete this when Message exposes it.
 func HasBinaryKey(entry []byte, index int32) (bool, error) {
-	if len(entry) >= 6 && binary.BigEndian.Uint16(entry) == checksumMagic {
-		entry = entry[6:]
-	}
-	metadata, entry, err := cutMetadata(entry)
+	metadata, entry, err := cutMetadata(withoutChecksum(entry))
 	if err != nil || !metadata.Has(batchSizeField) || metadata.Varint(compressionField) != 0 || index < 0 {
 		return metadata.Varint(binaryKeyField) != 0, err
 	}
@@ -44,6 +44,19 @@ func HasBinaryKey(entry []byte, index int32) (bool, error) {
 		}
 		entry = entry[size:]
 	}
+}
+
+// DueTime returns when an entry was published, or when its delay ends.
+func DueTime(entry []byte) (time.Time, error) {
+	metadata, _, err := cutMetadata(withoutChecksum(entry))
+	return time.UnixMilli(max(int64(metadata.Varint(publishTimeField)), int64(metadata.Varint(deliverAtField)))), err
+}
+
+func withoutChecksum(entry []byte) []byte {
+	if len(entry) >= 6 && binary.BigEndian.Uint16(entry) == checksumMagic {
+		return entry[6:]
+	}
+	return entry
 }
 
 // PropertySize returns the encoded size of one message property.
