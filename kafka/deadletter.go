@@ -28,6 +28,9 @@ const (
 //
 // A redrive goes to the [Subscription].RedriveTopic that a dead letter names, or else to its original
 // topic. A redrive into a compacted topic fails with [deadletter.ErrMayLoseData].
+//
+// Reading uses no consumer group. It stops before an open transaction, and fails if a partition
+// returns no records for OperationTimeout.
 func (b *Broker) DeadLetters(topic string) deadletter.Queue {
 	return deadletter.Guard(&deadLetters{broker: b, topic: topic}, topic)
 }
@@ -151,7 +154,7 @@ func (w *walk) run(ctx context.Context, skipping bool, visit func(*deadletter.Le
 		switch visit(l) {
 		case deadletter.ActionStop:
 			return nil
-		case deadletter.ActionSendBack:
+		case deadletter.ActionRedrive:
 			action.copy, action.err = w.redriveCopy(ctx, r, l)
 			if action.err != nil && !settle.IsPermanent(action.err) {
 				w.query.Tell(l, action.err)

@@ -60,12 +60,12 @@ func TestDeadLetters_WorkWithDocumentedPermissions(t *testing.T) {
 	r, err := deadletter.Delete(c.ctx(), q, deadletter.Filter{IDs: ids[:1]}, deadletter.Options{})
 	require.NoError(t, err)
 	assert.Equal(t, 1, r.Done)
-	r, err = deadletter.SendBack(c.ctx(), q, deadletter.Filter{IDs: ids[1:2]}, deadletter.Options{})
+	r, err = deadletter.Redrive(c.ctx(), q, deadletter.Filter{IDs: ids[1:2]}, deadletter.Options{})
 	require.NoError(t, err)
 	require.Equal(t, 1, r.Refused, "the destination is not writable yet")
 
 	allow(s.Topic, kmsg.ACLOperationWrite)
-	require.NoError(t, deadletter.SendBackEdited(c.ctx(), q, ids[2], deadletter.Edit{Body: []byte("fixed")}))
+	require.NoError(t, deadletter.RedriveEdited(c.ctx(), q, ids[2], deadletter.Edit{Body: []byte("fixed")}))
 	got, _ = c.listAll(q, deadletter.Query{})
 	assert.Equal(t, []string{want[1], want[3]}, got)
 }
@@ -81,7 +81,7 @@ func TestDeadLetters_CutConnectionEndsChangeWithError(t *testing.T) {
 			all := c.bury(dead, origin, 1, walkBatch+50)
 			line := faults.Proxy(t, c.seeds[0])
 			b := c.broker(through(line.Addr(), nil), func(config *Config) { config.OperationTimeout = services.Patience(3 * time.Second) })
-			change := deadletter.SendBack
+			change := deadletter.Redrive
 			if name == "delete" {
 				change = deadletter.Delete
 			}

@@ -113,14 +113,14 @@ func TestDeadLetters_RedriveKeepsTheRecord(t *testing.T) {
 	assert.Equal(t, []any{"timeout", 5, origin}, []any{l.Cause, l.Attempts, l.To})
 
 	redrive := func(id, to string) deadletter.Result {
-		r, err := deadletter.SendBack(c.ctx(), q, deadletter.Filter{IDs: []string{id}}, deadletter.Options{To: to})
+		r, err := deadletter.Redrive(c.ctx(), q, deadletter.Filter{IDs: []string{id}}, deadletter.Options{To: to})
 		require.NoError(t, err)
 		return r
 	}
 	assert.Equal(t, 1, redrive("0:0", uniqueName()).Refused)
 	assert.Equal(t, 1, redrive("0:0", "").Done)
 	assert.Equal(t, 1, redrive("0:1", other).Done)
-	require.NoError(t, deadletter.SendBackEdited(c.ctx(), q, "0:2", deadletter.Edit{Body: []byte("fixed")}))
+	require.NoError(t, deadletter.RedriveEdited(c.ctx(), q, "0:2", deadletter.Edit{Body: []byte("fixed")}))
 
 	back := c.records(origin)
 	require.Equal(t, []string{"", "fixed"}, valuesOf(back))
@@ -143,7 +143,7 @@ func TestDeadLetters_ConcurrentRedrivesSendOnce(t *testing.T) {
 	var done atomic.Int64
 	for range 3 {
 		walks.Go(func() {
-			r, err := deadletter.SendBack(t.Context(), q, deadletter.Filter{}, deadletter.Options{})
+			r, err := deadletter.Redrive(t.Context(), q, deadletter.Filter{}, deadletter.Options{})
 			assert.NoError(t, err)
 			done.Add(int64(r.Done))
 		})
@@ -162,10 +162,10 @@ func TestDeadLetters_CancelledRedriveResumesWithoutDuplicates(t *testing.T) {
 	q := c.broker().DeadLetters(dead)
 	ctx, cancel := context.WithCancel(c.ctx())
 	defer cancel()
-	r, err := deadletter.SendBack(ctx, q, deadletter.Filter{}, deadletter.Options{Progress: func(deadletter.Result) { cancel() }})
+	r, err := deadletter.Redrive(ctx, q, deadletter.Filter{}, deadletter.Options{Progress: func(deadletter.Result) { cancel() }})
 	require.ErrorIs(t, err, context.Canceled)
 	assert.Equal(t, walkBatch, r.Done)
-	_, err = deadletter.SendBack(c.ctx(), q, deadletter.Filter{}, deadletter.Options{})
+	_, err = deadletter.Redrive(c.ctx(), q, deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
 	assert.Equal(t, want, valuesOf(c.records(origin)))
 }
@@ -181,7 +181,7 @@ func TestDeadLetters_SendNothingWithoutPermissionToRecordIt(t *testing.T) {
 	c.allow(user, kmsg.ACLResourceTypeTopic, origin, kmsg.ACLOperationRead, kmsg.ACLOperationWrite)
 	b := c.broker(login)
 	redrive := func() error {
-		_, err := deadletter.SendBack(c.ctx(), b.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
+		_, err := deadletter.Redrive(c.ctx(), b.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
 		return err
 	}
 	assert.ErrorContains(t, redrive(), "--topic "+dead+".removed --operation READ")
@@ -259,7 +259,7 @@ func TestDeadLetters_RetryTopicTakesOnlyTheSubscriptionsOwnTopics(t *testing.T) 
 	refunds := c.topic(1)
 	orders := &Subscription{Broker: c.broker(), Topic: "orders", Group: "billing", RetryTopic: c.topic(1)}
 	c.bury(dead, refunds, 1, 1) // by another subscription of the same group
-	_, err := deadletter.SendBack(c.ctx(), orders.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
+	_, err := deadletter.Redrive(c.ctx(), orders.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
 	assert.Empty(t, c.records(orders.RetryTopic))
 	assert.Len(t, c.records(refunds), 1)

@@ -5,7 +5,10 @@ import (
 	"errors"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
+
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/backlog"
 )
 
 var _ settle.DepthSource = (*Subscription)(nil)
@@ -22,26 +25,14 @@ var _ settle.DepthSource = (*Subscription)(nil)
 // Without the Read permission on the dead-letter topic's companion, NAME.removed, Dead is nil and a
 // warning is logged.
 func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
-	var d settle.Depth
 	if err := s.Check(settle.Registration{DeadLetter: deadLetter}); err != nil {
+		return settle.Depth{}, err
+	}
+	d, err := s.groupDepth(ctx)
+	if err != nil || deadLetter == "" {
 		return d, err
 	}
-	n, err := s.countUnfinished(ctx)
-	switch {
-	case err != nil:
-		return d, err
-	case n == 0:
-		d.Ready = new(int)
-		d.Delayed = new(int)
-		d.InWork = new(int)
-		d.Age = new(time.Duration)
-	default:
-		d.Unsettled = new(int(n))
-	}
-	if deadLetter == "" {
-		return d, nil
-	}
-	n, err = s.Broker.countDeadLetters(ctx, deadLetter)
+	n, err := s.Broker.countDeadLetters(ctx, deadLetter)
 	switch {
 	case err == nil:
 		d.Dead = new(int(n))
@@ -52,6 +43,23 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 			"hint", "grant the Read permission on "+deadLetter+removedSuffix+", even if that topic does not exist yet")
 	}
 	return d, nil
+}
+
+// groupDepth returns the depth without the dead letters.
+func (s *Subscription) groupDepth(ctx context.Context) (settle.Depth, error) {
+	if details := backlog.Requested(ctx); details != nil {
+		d, err := s.detailedDepth(ctx, details)
+		details.Missing = errors.Is(err, kerr.UnknownTopicOrPartition)
+		return d, err
+	}
+	n, err := s.countUnfinished(ctx)
+	switch {
+	case err != nil:
+		return settle.Depth{}, err
+	case n == 0:
+		return settle.Depth{Ready: new(0), Delayed: new(0), InWork: new(0), Age: new(time.Duration)}, nil
+	}
+	return settle.Depth{Unsettled: new(int(n))}, nil
 }
 
 func (s *Subscription) countUnfinished(ctx context.Context) (n int64, err error) {

@@ -139,9 +139,13 @@ func (s *Subscription) readPartitions(ctx context.Context) ([]*storedPartition, 
 	return all, nil
 }
 
-func (s *Subscription) fetchCommits(ctx context.Context) (kadm.OffsetResponses, error) {
-	commits, err := kadm.NewClient(s.Broker.client).FetchOffsets(ctx, s.Group)
-	err = cmp.Or(err, commits.Error())
+// fetchCommits returns the group's offsets. It waits for a coordinator, which a new cluster does not
+// have at first.
+func (s *Subscription) fetchCommits(ctx context.Context) (commits kadm.OffsetResponses, err error) {
+	err = s.Broker.retry(ctx, func() (err error) {
+		commits, err = kadm.NewClient(s.Broker.client).FetchOffsets(ctx, s.Group)
+		return cmp.Or(err, commits.Error())
+	})
 	if errors.Is(err, kerr.GroupIDNotFound) {
 		return nil, nil
 	}

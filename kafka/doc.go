@@ -10,4 +10,42 @@
 //
 // A handler gets the client library's record with d.As(&record), where record is a *kgo.Record. See
 // docs/kafka.md for the permissions, the limits, and how to read consumer lag.
+//
+// # Rebalances and crashes
+//
+// Partitions that move together wait for each other's handlers. A consumer that is stopping keeps
+// even its idle partitions until it has drained. A batch handler that outlasts a rebalance is
+// cancelled as a whole, including its records of other partitions.
+//
+// A retry starts only after its count is committed, so attempt numbers never decrease. The exception
+// is a retry copy, which can run before its original is committed.
+//
+// With MaxCrashes, the crash counts are in the ledger. Kafka cannot tell which records were running
+// in a first crash. So about MaxUncommitted records of each partition's backlog get a
+// Delivery.Crashes of 1. They run at full concurrency, with at most one extra commit per 64 records.
+// A consumer without MaxCrashes discards the counts of its partitions.
+//
+// An isolated record starts after these records. Those that arrive while it runs, as in a rebalance,
+// are deferred. Without RetryTopic, they can fill the ledger and pause their partition until that
+// handler ends.
+//
+// # Shared retry topics
+//
+// If two subscriptions of one group share a retry or redrive topic, settle warns, and they take turns
+// on it. A consumer that finds the other's copies finishes its own, and then unsubscribes from that
+// topic for a third of SessionTimeout per instance. So copies are late, and the group rebalances
+// often.
+//
+// A copy from a topic that no running member consumes is delivered if its subscription had a source
+// topic in common with this one, or if the copy names no source topics. Otherwise it waits, with a
+// warning, while the group has offsets for its topic.
+//
+// # Size limits
+//
+// If a hosted service limits the size of a request, pass that limit as kgo.BrokerMaxWriteBytes in
+// ClientOptions; a larger message then fails permanently. If a topic's max.message.bytes is below
+// 1 MB, pass it as kgo.ProducerBatchMaxBytes, or the records of large batches are resent individually.
+//
+// A ledger takes up to 4 KiB per commit. Beyond 32 full ledgers, each adds 4 KiB/s to a consumer's
+// commits. Commits above 256 KiB are split.
 package kafka

@@ -100,7 +100,7 @@ func TestID_SurvivesARetryCopyAndAnEditedRedrive(t *testing.T) {
 		return settle.Ack()
 	})
 	for _, l := range c.awaitDead(s.DeadLetters(dead), 2) {
-		require.NoError(t, deadletter.SendBackEdited(c.ctx(), s.DeadLetters(dead), l.ID, deadletter.Edit{Body: []byte("fixed")}))
+		require.NoError(t, deadletter.RedriveEdited(c.ctx(), s.DeadLetters(dead), l.ID, deadletter.Edit{Body: []byte("fixed")}))
 	}
 	v.awaitSettled(6)
 	calls := make(map[string]int)

@@ -268,7 +268,7 @@ func TestRedrive_ReachesOnlyTheGroupThatFailed(t *testing.T) {
 			require.NoError(t, err)
 			c.awaitDead(q, 1)
 			fixed.Store(true)
-			_, err = deadletter.SendBack(c.ctx(), q, deadletter.Filter{}, deadletter.Options{})
+			_, err = deadletter.Redrive(c.ctx(), q, deadletter.Filter{}, deadletter.Options{})
 			require.NoError(t, err)
 			assert.Equal(t, []string{`first, attempt 1, tombstone true, ["a" "b"]`}, billed.await(c, 1))
 			assert.Equal(t, viaRetryTopic, len(c.records(topic)) == 1, "other clients see no copy if there is a retry topic")

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// This file encodes and decodes ledgers. docs/wire.md describes the format.
+// This file encodes and decodes ledgers. contributing/architecture.md describes the format.
 
 const (
 	ledgerPrefix = "settle1:"

@@ -91,7 +91,7 @@ func TestDeadLetters_EmptyFetchIsRetriedAndThenFails(t *testing.T) {
 	impatient := c.broker(emptying, func(config *Config) { config.OperationTimeout = services.Patience(time.Second) }).DeadLetters(dead)
 	_, _, err := deadletter.List(c.ctx(), impatient, deadletter.Query{})
 	assert.ErrorContains(t, err, "returned no records from offset 0, although it ends at 20")
-	_, err = deadletter.SendBack(c.ctx(), impatient, deadletter.Filter{}, deadletter.Options{})
+	_, err = deadletter.Redrive(c.ctx(), impatient, deadletter.Filter{}, deadletter.Options{})
 	assert.ErrorContains(t, err, "returned no records")
 
 	q := c.broker(emptying).DeadLetters(dead)

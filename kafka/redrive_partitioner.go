@@ -20,10 +20,11 @@ func toOriginalPartitions(ctx context.Context) context.Context {
 
 // originalPartition returns the partition that toOriginalPartitions selects for r, if any.
 func originalPartition(r *kgo.Record) (partition int, ok bool) {
-	if r.Context.Value(originalPartitionsKey{}) == nil {
+	header := lastValue(r.Headers, HeaderPartition) // cheaper to find than a context value
+	if header == nil || r.Context.Value(originalPartitionsKey{}) == nil {
 		return 0, false
 	}
-	n, err := strconv.ParseUint(lastHeader(r, HeaderPartition), 10, 31)
+	n, err := strconv.ParseUint(string(header), 10, 31)
 	return int(n), err == nil
 }
 

@@ -30,7 +30,7 @@ func keyedLetter(dead, origin, key string, value []byte) *kgo.Record {
 
 func (c *cluster) sendBack(q deadletter.Queue, f deadletter.Filter, o deadletter.Options) (done int) {
 	c.t.Helper()
-	r, err := deadletter.SendBack(c.ctx(), q, f, o)
+	r, err := deadletter.Redrive(c.ctx(), q, f, o)
 	require.NoError(c.t, err)
 	require.Empty(c.t, r.Refusals)
 	return r.Done
@@ -57,14 +57,14 @@ func TestRedrive_IntoCompactedTopicNeedsConfirmation(t *testing.T) {
 	q := c.broker().DeadLetters(dead)
 
 	for name, o := range map[string]deadletter.Options{"origin": {}, "dry run": {DryRun: true}, "destination": {To: other}} {
-		r, err := deadletter.SendBack(c.ctx(), q, deadletter.Filter{}, o)
+		r, err := deadletter.Redrive(c.ctx(), q, deadletter.Filter{}, o)
 		require.ErrorIs(t, err, deadletter.ErrMayLoseData, name)
 		assert.ErrorContains(t, err, "RedriveTopic", name)
 		assert.ErrorContains(t, err, "set Filter.AllowLoss", name)
 		assert.Zero(t, r.Refused, name)
 	}
 	edit := deadletter.Edit{Body: []byte("fixed")}
-	require.ErrorIs(t, deadletter.SendBackEdited(c.ctx(), q, ann, edit), deadletter.ErrMayLoseData)
+	require.ErrorIs(t, deadletter.RedriveEdited(c.ctx(), q, ann, edit), deadletter.ErrMayLoseData)
 	for _, topic := range []string{plain, accounts, other} {
 		assert.Empty(t, c.records(topic))
 	}
@@ -74,7 +74,7 @@ func TestRedrive_IntoCompactedTopicNeedsConfirmation(t *testing.T) {
 	assert.Equal(t, len(harmless), c.sendBack(q, onlyPlain, deadletter.Options{}))
 	assert.Equal(t, 2, c.sendBack(q, deadletter.Filter{}, deadletter.Options{To: plain, DryRun: true}))
 	edit.AllowLoss = true
-	require.NoError(t, deadletter.SendBackEdited(c.ctx(), q, ann, edit))
+	require.NoError(t, deadletter.RedriveEdited(c.ctx(), q, ann, edit))
 	assert.Equal(t, 1, c.sendBack(q, deadletter.Filter{AllowLoss: true}, deadletter.Options{}))
 	assert.Equal(t, []string{"fixed", ""}, valuesOf(c.records(accounts)))
 }

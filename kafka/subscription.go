@@ -80,6 +80,10 @@ type Subscription struct {
 	// use another library. Each dead letter names it, so every tool redrives there. The topic must exist,
 	// must not be compacted, and belongs to this subscription alone. With OrderByKey, give it as many
 	// partitions as the original topic; a redriven record then never runs alongside another with its key.
+	//
+	// All members of the group must consume the same topics, so finish the deploy that adds the
+	// setting before you redrive. For dead letters that are older than the setting, and to redrive to
+	// RetryTopic, the command needs the flag -to.
 	RedriveTopic string
 	// LongDelay is the shortest delay that moves a record to RetryTopic. The default is 1 min.
 	LongDelay time.Duration
