@@ -11,6 +11,7 @@ import (
 	semconv "go.opentelemetry.io/otel/semconv/v1.45.0"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/countcache"
 )
 
 const (
@@ -20,6 +21,8 @@ const (
 	// depthTimeout limits the depth queries, so that an unavailable server does not block a
 	// collection.
 	depthTimeout = 3 * time.Second
+	// depthSpread is the time within which all depth queries of a collection start.
+	depthSpread = time.Second
 )
 
 // depthQuery reads the depth of one queue. Each collection works on a copy, which holds the result.
@@ -27,8 +30,14 @@ type depthQuery struct {
 	place *place
 	read  func(context.Context) (settle.Depth, error)
 
-	result settle.Depth
-	err    error
+	depthResult
+}
+
+// depthResult is one reading of a queue's depth.
+type depthResult struct {
+	result  settle.Depth
+	counted time.Time // when its oldest count was taken; zero if all were current
+	err     error
 }
 
 // Depth reports the depth and age of a queue that no observed runtime consumes, such as an outbox:
@@ -47,7 +56,7 @@ func (t *Telemetry) Depth(p settle.Place, ask func(context.Context) (settle.Dept
 
 // registerCallback makes the SDK call collect for the counters and gauges.
 func (t *Telemetry) registerCallback() error {
-	_, err := t.meter.RegisterCallback(t.collect, t.sent, t.consumed, t.handled, t.lost, t.failed, t.open, t.inFlight, t.held, t.parked, t.queued, t.age)
+	_, err := t.meter.RegisterCallback(t.collect, t.sent, t.consumed, t.handled, t.lost, t.failed, t.open, t.inFlight, t.held, t.parked, t.symptoms, t.exempt, t.queued, t.age, t.staleness)
 	return err
 }
 
@@ -123,6 +132,7 @@ func (t *Telemetry) collect(ctx context.Context, o metric.Observer) error {
 			o.ObserveInt64(t.handled, events[name], p.with(outcomeKey.String(name)))
 		}
 	}
+	t.observeSymptoms(o)
 	t.observeDepths(ctx, o, depths)
 	return nil
 }
@@ -183,16 +193,32 @@ func (t *Telemetry) observeConsumers(o metric.Observer, p *place, s *totals) {
 	}
 }
 
-// observeDepths queries the servers concurrently. A value that a server does not provide is omitted.
-func (t *Telemetry) observeDepths(ctx context.Context, o metric.Observer, depths []depthQuery) {
+// readDepths queries the servers concurrently. Tables take turns unless they are slow, because each
+// concurrent query would keep a connection open in an idle process.
+func readDepths(ctx context.Context, depths []depthQuery) {
 	ctx, cancel := context.WithTimeout(ctx, depthTimeout)
 	defer cancel()
 	var queries sync.WaitGroup
 	for i := range depths {
 		d := &depths[i]
-		queries.Go(func() { d.result, d.err = d.place.depth.get(ctx, d.read) })
+		done := make(chan struct{})
+		queries.Go(func() {
+			defer close(done)
+			d.depthResult = d.place.depth.get(ctx, d.read)
+		})
+		if backends[d.place.Broker].table {
+			select {
+			case <-done:
+			case <-time.After(depthSpread / time.Duration(len(depths))):
+			}
+		}
 	}
 	queries.Wait()
+}
+
+// observeDepths reports the depth of each queue. A value that a server does not provide is omitted.
+func (t *Telemetry) observeDepths(ctx context.Context, o metric.Observer, depths []depthQuery) {
+	readDepths(ctx, depths)
 	for _, d := range depths {
 		if d.err != nil {
 			continue
@@ -207,23 +233,27 @@ func (t *Telemetry) observeDepths(ctx context.Context, o metric.Observer, depths
 		if d.result.Age != nil {
 			o.ObserveFloat64(t.age, d.result.Age.Seconds(), d.place.with())
 		}
+		if !d.counted.IsZero() {
+			o.ObserveFloat64(t.staleness, time.Since(d.counted).Seconds(), d.place.with())
+		}
 	}
 }
 
 // depthCache holds the last depth result of a queue.
 type depthCache struct {
-	mu     sync.Mutex // guards the fields below; held during the query
-	at     time.Time
-	result settle.Depth
-	err    error
+	mu   sync.Mutex // guards the fields below; held during the query
+	at   time.Time
+	last depthResult
 }
 
-func (l *depthCache) get(ctx context.Context, read func(context.Context) (settle.Depth, error)) (settle.Depth, error) {
+func (l *depthCache) get(ctx context.Context, read func(context.Context) (settle.Depth, error)) depthResult {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.at.IsZero() || time.Since(l.at) >= depthAge {
-		l.result, l.err = read(ctx)
+		ctx, usage := countcache.Allow(ctx)
+		l.last.result, l.last.err = read(ctx)
+		l.last.counted = usage.Oldest()
 		l.at = time.Now()
 	}
-	return l.result, l.err
+	return l.last
 }

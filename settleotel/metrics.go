@@ -21,7 +21,8 @@ type instruments struct {
 
 	sent, consumed, handled, lost, failed metric.Int64ObservableCounter
 	open, inFlight, held, parked, queued  metric.Int64ObservableGauge
-	age                                   metric.Float64ObservableGauge
+	symptoms, exempt                      metric.Int64ObservableGauge
+	age, staleness                        metric.Float64ObservableGauge
 }
 
 // shortBuckets are the boundaries that the conventions advise. longBuckets are for lag and jobs.
@@ -72,6 +73,10 @@ func (i *instruments) create(m metric.Meter) error {
 	i.held = gauge("settle.held.messages", "{message}", "Deliveries waiting in memory for a retry delay or a settlement retry.")
 	i.parked = gauge("settle.parked.messages", "{message}", "Deliveries whose settlement the server rejects.")
 	i.queued = gauge("settle.depth", "{message}", "Messages in a queue by state.")
+	i.symptoms = gauge("settle.symptoms", "{symptom}", "Work that is due and does not complete, or keeps failing.")
+	i.exempt = gauge("settle.exempt", "{queue}", "1 for a queue that is exempt from alerts, or whose backlog a limit causes.")
+	i.staleness, err = m.Float64ObservableGauge("settle.depth.staleness", metric.WithUnit("s"), metric.WithDescription("Age of the cached counts of a large queue table."))
+	errs = append(errs, err)
 	i.age, err = m.Float64ObservableGauge("settle.age", metric.WithUnit("s"), metric.WithDescription("How long the next message of a queue has been due."))
 	return errors.Join(append(errs, err)...)
 }

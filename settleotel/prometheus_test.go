@@ -24,13 +24,15 @@ import (
 	sdkmetric "go.opentelemetry.io/otel/sdk/metric"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settleotel"
 )
 
 // A real Prometheus scrapes a service that has every kind of failure. Every dashboard query must
-// return data, and every alert must fire.
+// return data, and every alert must fire, but none for a healthy or exempt queue.
 func TestDashboardAndAlerts(t *testing.T) {
 	services.TestAll(t)
 	server := monitor{t: t, url: services.URL(t, services.Prometheus), files: services.PrometheusFiles(t), job: fmt.Sprintf("settleotel-%d", os.Getpid())}
@@ -43,6 +45,10 @@ func TestDashboardAndAlerts(t *testing.T) {
 	metrics := httptest.NewServer(promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
 	t.Cleanup(metrics.Close)
 	injectFailures := startFaultyService(t, tel)
+	startSymptoms(t, tel)
+	registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "process_start_time_seconds"}, func() float64 {
+		return float64(time.Now().Unix()) // as if the process restarted between scrapes
+	}))
 
 	// Shorten each alert's "for" duration, so that it fires within the test.
 	rules, err := os.ReadFile("../docs/prometheus/settle.yaml")
@@ -63,6 +69,12 @@ func TestDashboardAndAlerts(t *testing.T) {
 		server.await(alert[1], func() bool {
 			return server.value(fmt.Sprintf(`ALERTS{alertname=%q, alertstate="firing", job=%q}`, alert[1], server.job))
 		})
+	}
+	for _, queue := range []string{"exempt", "limited", "import", "long"} {
+		labels := fmt.Sprintf("job=%q, messaging_destination_name=%q", server.job, queue)
+		server.await(queue+" is scraped", func() bool { return server.value("count_over_time(settle_age_seconds{" + labels + "}[5m]) > 5") })
+		server.await(queue+" has no alert", func() bool { return !server.value("ALERTS{" + labels + "}") })
+		assert.False(t, server.value("last_over_time(settle_symptoms{"+labels+"}[5m])"), queue)
 	}
 }
 
@@ -158,6 +170,64 @@ func startFaultyService(t *testing.T, tel *settleotel.Telemetry) func() {
 			require.NoError(t, queue.Publish(ctx, settle.Message{Body: []byte(body)}))
 		}
 	}
+}
+
+// startSymptoms runs queues and services with symptoms, and healthy ones that resemble them.
+func startSymptoms(t *testing.T, tel *settleotel.Telemetry) {
+	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler), Attention: settle.Attention{After: 2 * time.Second}}
+	tel.Observe(rt)
+	var broker, crashing settlemem.Broker
+	filled := func(b *settlemem.Broker, name string, n int) *settlemem.Queue {
+		require.NoError(t, b.Queue(name).Publish(t.Context(), make([]settle.Message, n)...))
+		return b.Queue(name)
+	}
+	takes := func(d time.Duration) settle.Handler {
+		return func(context.Context, *settle.Delivery) settle.Outcome {
+			ctxtime.Sleep(t.Context(), d)
+			return settle.Ack()
+		}
+	}
+	fail := func(context.Context, *settle.Delivery) settle.Outcome {
+		return settle.RetryAfter(time.Second, errFlaky)
+	}
+	rt.Handle(filled(&broker, "hung", 2), takes(time.Hour), settle.Options{Timeout: time.Second})
+	rt.Handle(filled(&broker, "failing", 1), fail, settle.Options{})
+	rt.Handle(filled(&crashing, "crashing", 1), func(context.Context, *settle.Delivery) settle.Outcome {
+		crashing.Sever()
+		return settle.Ack()
+	}, settle.Options{MaxAttempts: 1, MaxCrashes: 1, DeadLetter: "dead"})
+	rt.Add(failingService{})
+
+	rt.Handle(oldQueue{filled(&broker, "exempt", 10)}, fail, settle.Options{MaxAttempts: 5, DeadLetter: "dead", Attention: settle.Attention{Disabled: true}})
+	rt.Handle(oldQueue{filled(&broker, "limited", 10)}, takes(0), settle.Options{Rate: settle.Rate{PerSecond: .001}})
+	rt.Handle(oldQueue{filled(&broker, "import", 10_000)}, takes(50*time.Millisecond), settle.Options{})
+	rt.Handle(filled(&broker, "long", 2), takes(time.Hour), settle.Options{Timeout: time.Hour})
+	ended := make(chan error, 1)
+	go func() { ended <- rt.Run(t.Context()) }()
+	t.Cleanup(func() { assert.NoError(t, <-ended) })
+}
+
+// oldQueue is a queue whose messages were published an hour earlier.
+type oldQueue struct{ *settlemem.Queue }
+
+func (q oldQueue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
+	d, err := q.Queue.Depth(ctx, deadLetter)
+	if err == nil {
+		*d.Age += time.Hour
+	}
+	return d, err
+}
+
+// failingService reports an error and a stalled batch.
+type failingService struct{}
+
+func (failingService) Name() string { return "batches" }
+
+func (s failingService) Serve(ctx context.Context, report func(error)) error {
+	report(errFlaky)
+	symptom.NewReporter(ctx).Set(symptom.Finding{Kind: symptom.Batch, Source: s.Name(), Name: "payroll", Since: time.Now()})
+	<-ctx.Done()
+	return nil
 }
 
 // queries returns the PromQL queries of the dashboard.

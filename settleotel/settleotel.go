@@ -8,10 +8,30 @@
 //	tel.Observe(rt)
 //
 // Names follow version 1.45 of the semantic conventions for messaging. Additional names start with
-// "settle.". docs/telemetry.md lists them all.
+// "settle.". docs/telemetry.md lists the metrics.
 //
 // Set up the SDK before calling Run. A runtime that starts without an SDK is not observed and has
 // no overhead.
+//
+// # Span attributes
+//
+//   - messaging.system.name: rabbitmq, kafka, pulsar, postgres, mysql, sqlite or memory
+//   - messaging.destination.name: the queue, topic, table/group, or exchange:key when publishing
+//   - messaging.destination.subscription.name: the Pulsar subscription
+//   - messaging.consumer.group.name: the Kafka consumer group
+//   - server.address, server.port: the first configured host, if the backend knows one
+//   - messaging.operation.name, .type: send, process, or a settlement: ack, drop, retry, snooze,
+//     dead-letter, release
+//   - messaging.message.id, messaging.message.body.size: the id and the size in bytes
+//   - messaging.batch.message_count: the size of a batch
+//   - rabbitmq.destination.routing_key, rabbitmq.message.delivery_tag: on RabbitMQ
+//   - settle.type: Message.Type, the job type
+//   - settle.attempt: the attempt number, starting at 1
+//   - settle.outcome: the handler's outcome or, on a settlement span, the verdict
+//   - settle.cause, settle.delay: the cause, and the retry delay in seconds
+//   - error.type: panic, refused, config, no_outcome, no_event, too_many_attempts, crashed,
+//     expired, timeout, unroutable, blocked, unconfirmed, lease_lost, cancelled, session_lost,
+//     draining, canceled or _OTHER
 package settleotel
 
 import (

@@ -349,7 +349,7 @@ func redrive(t *testing.T, all *traced, sub *settle.Subscription) {
 	require.Eventually(t, func() bool { return dead.Len() == 1 }, time.Minute, time.Millisecond)
 	queue, err := deadletter.Of(sub)
 	require.NoError(t, err)
-	_, err = deadletter.SendBack(ctx, queue, deadletter.Filter{}, deadletter.Options{})
+	_, err = deadletter.Redrive(ctx, queue, deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
 	require.Eventually(t, func() bool { return dead.Len() == 0 && sub.Status().Counts.Ack == 1 }, time.Minute, time.Millisecond)
 	cancel()

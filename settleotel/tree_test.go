@@ -109,7 +109,7 @@ func TestTrace_OneRequestAcrossBackends(t *testing.T) {
 	dead, err := deadletter.Of(mails)
 	require.NoError(t, err)
 	require.Eventually(t, func() bool { return mails.Status().Counts.DeadLetter == 1 }, time.Minute, 10*time.Millisecond)
-	back, err := deadletter.SendBack(ctx, dead, deadletter.Filter{}, deadletter.Options{})
+	back, err := deadletter.Redrive(ctx, dead, deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
 	require.Equal(t, 1, back.Done)
 	require.Eventually(t, func() bool { return mails.Status().Counts.Ack == 1 }, time.Minute, 10*time.Millisecond)
