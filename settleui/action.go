@@ -107,7 +107,7 @@ func (h *handler) letterTask(r *http.Request, q queue, at address, a *action) (t
 			return nil, inputError{fmt.Errorf("invalid time %q: confirm the action again", cut(before, excerptSize))}
 		}
 	}
-	change := deadletter.SendBack
+	change := deadletter.Redrive
 	if a == deleteLetters {
 		change = deadletter.Delete
 	}
@@ -199,7 +199,7 @@ func jobReason(e sqlq.JobError) error {
 	switch {
 	case errors.Is(e.Err, sqlq.ErrNotFound):
 		return errJobGone
-	case errors.Is(e.Err, sqlq.ErrInWork):
+	case errors.Is(e.Err, sqlq.ErrInFlight):
 		return errJobRunning
 	case e.Skipped:
 		return errJobMoved

@@ -12,8 +12,8 @@ import (
 // address is the query of a page. Links consist of a query alone, so they work under any path. An
 // address holds everything that its page needs, so any replica can serve it.
 type address struct {
-	View  string // a section other than the queues: workers, history, limits, schedules, outbox or services; with Source, partitions
-	Queue string // with View workers, history or limits: one queue, by its control name
+	View  string // a section other than the queues, such as workers; with Source, partitions or causes
+	Queue string // with View search, workers, history or limits: one queue, by its control name
 	Span  string // with View history: a control.Span
 	By    string // with Queue and Limit: the control.By of one limit, whose key is Key
 	Limit bool   // By is given, though it may be empty

@@ -6,8 +6,8 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// backlog is one outbox on its page.
-type backlog struct {
+// outboxCard is one outbox on its page.
+type outboxCard struct {
 	summary
 	Figures       []figure
 	Dead, Letters string
@@ -16,12 +16,12 @@ type backlog struct {
 func (h *handler) showOutboxes(w http.ResponseWriter, r *http.Request) {
 	view := struct {
 		frame
-		Boxes []backlog
+		Boxes []outboxCard
 	}{frame: h.frame("Outbox", r)}
 	for _, box := range h.options.Outboxes {
 		s := summarize(r.Context(), outboxQueue(box))
 		d := s.depth
-		view.Boxes = append(view.Boxes, backlog{
+		view.Boxes = append(view.Boxes, outboxCard{
 			summary: s, Dead: optional(d.Dead), Letters: s.DeadList(),
 			Figures: []figure{{"Ready", optional(d.Ready)}, {"Running", optional(d.InWork)}, {"Scheduled", optional(d.Delayed)}, oldest(d)},
 		})

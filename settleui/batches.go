@@ -3,18 +3,18 @@ package settleui
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"slices"
 	"strings"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 )
 
 // This file has the pages of job batches. In their addresses, Queue names the job table, ID one
-// batch, and Key the parent whose children are listed.
+// batch, and Key the parent whose children are listed. State selects batches, or with ID members.
 
 const batchesShown = 25 // per page; each unfinished batch costs a count
 
@@ -27,7 +27,7 @@ type batchRow struct {
 // Ended returns the number of members that have ended.
 func (b batchRow) Ended() int { return b.Total - b.Pending }
 
-// batchLink is a tab of the list of batches.
+// batchLink is a tab of a list of batches or members.
 type batchLink struct {
 	Text, Address string
 	Current       bool
@@ -37,8 +37,41 @@ func batchTable(bs *batch.Batches) string {
 	return strings.TrimPrefix(bs.Table().Schema+"."+bs.Table().Name, ".")
 }
 
-// findBatches returns the batches of the table that the address names, or of the first table.
-func (h *handler) findBatches(at address) (*batch.Batches, error) {
+// hasQueue reports whether a queue is in the job table of bs.
+func hasQueue(bs *batch.Batches, q queue) bool {
+	return q.jobs != nil && q.jobs.Table().Schema == bs.Table().Schema && q.jobs.Table().Name == bs.Table().Name
+}
+
+// batchFact names a batch on the page of a job. Address is empty if the batch has no page.
+type batchFact struct{ Name, ID, Address string }
+
+// batchFacts returns the batch that a job is a member of, and the batch that it completes.
+func (h *handler) batchFacts(q queue, j *sqlq.Job) (all []batchFact) {
+	completed, _ := batch.Finished(&settle.Delivery{Headers: j.Message.Headers})
+	table := slices.IndexFunc(h.options.Batches, func(bs *batch.Batches) bool { return hasQueue(bs, q) })
+	for _, f := range []batchFact{{Name: "Batch", ID: j.Batch}, {Name: "Completes batch", ID: completed.ID}} {
+		if f.ID == "" {
+			continue
+		}
+		f.ID = cut(f.ID, excerptSize)
+		if table >= 0 {
+			f.Address = address{View: "batches", Queue: batchTable(h.options.Batches[table]), ID: f.ID}.String()
+		}
+		all = append(all, f)
+	}
+	return all
+}
+
+// findBatches returns the batches of the table that the address names. Without a name, it uses the
+// table that has the batch, or else the first.
+func (h *handler) findBatches(ctx context.Context, at address) (*batch.Batches, error) {
+	if at.Queue == "" && at.ID != "" && len(h.options.Batches) > 1 {
+		for _, bs := range h.options.Batches[1:] {
+			if _, err := bs.Batch(at.ID).Status(ctx); err == nil {
+				return bs, nil
+			}
+		}
+	}
 	i := slices.IndexFunc(h.options.Batches, func(bs *batch.Batches) bool { return at.Queue == "" || batchTable(bs) == at.Queue })
 	if i < 0 {
 		return nil, fmt.Errorf("%w: table %q is not in settleui.Options.Batches", batch.ErrNotFound, cut(at.Queue, excerptSize))
@@ -49,7 +82,7 @@ func (h *handler) findBatches(at address) (*batch.Batches, error) {
 func (h *handler) showBatches(w http.ResponseWriter, r *http.Request, at address) {
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
-	bs, err := h.findBatches(at)
+	bs, err := h.findBatches(ctx, at)
 	switch {
 	case err != nil:
 	case at.ID != "":
@@ -93,80 +126,4 @@ func (h *handler) listBatches(w http.ResponseWriter, r *http.Request, bs *batch.
 	}
 	h.render(w, http.StatusOK, "batches", view)
 	return nil
-}
-
-// failedMember is a row of a batch's failed members.
-type failedMember struct {
-	row
-	Queue string
-	Final sqlq.FinalState
-}
-
-func (h *handler) showBatch(w http.ResponseWriter, r *http.Request, bs *batch.Batches, at address) error {
-	b := bs.Batch(at.ID)
-	st, err := b.Status(r.Context())
-	if err != nil {
-		return err
-	}
-	failed, next, err := b.Failed(r.Context(), at.After, listSize)
-	if err != nil {
-		return err
-	}
-	to := func(a address) string {
-		a.View = at.View
-		a.Queue = batchTable(bs)
-		return a.String()
-	}
-	view := struct {
-		frame
-		batchRow
-		Failed                   []failedMember
-		Back, Up, Children, Next string
-	}{frame: h.frame("Batch", r), batchRow: batchRow{st, to(address{ID: st.ID})}, Back: to(address{}), Up: to(address{ID: st.Parent}), Children: to(address{Key: st.ID})}
-	if next != "" {
-		view.Next = to(address{ID: st.ID, After: next})
-	}
-	queues, _ := h.queues(r.Context()) // a member of a queue that is not shown gets no link
-	for _, m := range failed {
-		member := failedMember{newRow(address{}, &m.Message, m.Cause), cut(m.Group, excerptSize), m.Final}
-		member.Name = cut(m.ID, excerptSize)
-		for _, q := range queues {
-			if q.jobs == nil || member.Address != "" {
-				continue
-			}
-			if t := q.jobs.Table(); t.Schema == bs.Table().Schema && t.Name == bs.Table().Name && (t.GroupValue == m.Group || q.deadLetter == m.Group) {
-				member.Address = address{Source: q.Key, Job: m.ID}.String()
-			}
-		}
-		view.Failed = append(view.Failed, member)
-	}
-	h.render(w, http.StatusOK, "batch", view)
-	return nil
-}
-
-// cancelBatch answers the POST of a batch's page.
-func (h *handler) cancelBatch(w http.ResponseWriter, r *http.Request, at address) {
-	bs, err := h.findBatches(at)
-	if err != nil {
-		h.fail(w, r, err)
-		return
-	}
-	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
-	defer cancel()
-	b := bs.Batch(at.ID)
-	switch err = b.Cancel(ctx); {
-	case errors.Is(err, batch.ErrFinished):
-		err = inputError{err}
-	case err != nil && ctx.Err() != nil: // the service cancels the rest of a large batch
-		ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
-		defer cancel()
-		if st, _ := b.Status(ctx); st.State == batch.Cancelling || st.State == batch.Cancelled {
-			err = nil
-		}
-	}
-	if h.logChange(r.Context(), err, "batch cancelled from web UI", "table", batchTable(bs), "batch", at.ID) != nil {
-		h.fail(w, r, err)
-		return
-	}
-	redirect(w, address{View: at.View, Queue: at.Queue, ID: at.ID}.String())
 }

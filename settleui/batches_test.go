@@ -53,12 +53,21 @@ func TestBatches_ShowProgressAndFailedMembersAndCancel(t *testing.T) {
 	assert.Contains(t, page.text(), "Pending 2 Succeeded 1 Dead 1")
 	assert.Contains(t, page.text(), "row 1 no such customer imports.dead dead")
 	assert.Contains(t, page.follow("1").text(), "Redrive")
+	assert.Contains(t, page.follow("1").follow(b.ID()).text(), "customers.csv", "a dead letter links to its batch")
+	assert.Contains(t, page.follow("Succeeded").follow("2").follow(b.ID()).text(), "customers.csv")
+	assert.Contains(t, page.text(), "idle ready")
+	assert.NotContains(t, page.follow("Pending").text(), "no such customer")
 	assert.Contains(t, page.follow("List child").follow("addresses").follow(b.ID()).text(), "customers.csv")
 
 	o.ReadOnly = true
 	reader := &visitor{t: t, page: settleui.NewStandalone(o)}
 	assert.NotContains(t, reader.open(page.address).text(), "Cancel this batch")
 	assert.Equal(t, http.StatusForbidden, reader.post(page.address, "do", "cancel").code)
+	assert.Equal(t, http.StatusForbidden, reader.post(page.address, "do", "close").code)
+	assert.Contains(t, page.text(), "Close this batch")
+	assert.Contains(t, v.post(page.address, "do", "close").text(), b.ID()+" closed")
+	assert.Contains(t, log.String(), "batch closed from web UI")
+	assert.Equal(t, http.StatusBadRequest, v.open(page.address+"&state=done").code)
 	assert.Equal(t, http.StatusOK, page.submit().code)
 	assert.Contains(t, log.String(), "batch cancelled from web UI")
 	v.await("?view=batches&state=cancelled", "customers.csv cancelled 4 of 4 ended 3")

@@ -113,18 +113,13 @@ type traffic struct {
 }
 
 func newTraffic(slots []slot) traffic {
-	t := traffic{Step: slotLength}
+	t := traffic{Step: slotLength, Total: sumOf(slots)}
 	var took spread
 	var throughput, times []column
 	for i := range slots {
 		s := &slots[i]
-		n := control.Counts{Completed: int64(s.handled), Snoozed: int64(s.snoozed), Retried: int64(s.retried), DeadLettered: int64(s.failed)}
-		t.Total.Completed += n.Completed
-		t.Total.Snoozed += n.Snoozed
-		t.Total.Retried += n.Retried
-		t.Total.DeadLettered += n.DeadLettered
 		took.merge(&s.took)
-		throughput = append(throughput, outcomeColumn(stamp(s.begin()), n))
+		throughput = append(throughput, outcomeColumn(stamp(s.begin()), sumOf(slots[i:i+1])))
 		times = append(times, timeColumn(stamp(s.begin()), s.took.under(0.5), s.took.under(0.95)))
 	}
 	t.P50 = took.under(0.5)
@@ -133,4 +128,15 @@ func newTraffic(slots []slot) traffic {
 	t.Throughput = newChart(throughput, length, false, outcomeColumn("Jobs in the last "+span(length), t.Total).Text+".")
 	t.Time = newChart(times, length, true, timeColumn("Handler time in the last "+span(length), t.P50, t.P95).Text+".")
 	return t
+}
+
+// sumOf returns the outcomes of all slots.
+func sumOf(slots []slot) (n control.Counts) {
+	for i := range slots {
+		n.Completed += int64(slots[i].handled)
+		n.Snoozed += int64(slots[i].snoozed)
+		n.Retried += int64(slots[i].retried)
+		n.DeadLettered += int64(slots[i].failed)
+	}
+	return n
 }

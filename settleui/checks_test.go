@@ -44,7 +44,7 @@ func (q lossyLetters) Walk(ctx context.Context, query deadletter.Query, visit fu
 	}
 	return q.Queue.Walk(ctx, query, func(l *deadletter.Letter) deadletter.Action {
 		action := visit(l)
-		if action == deadletter.ActionSendBack {
+		if action == deadletter.ActionRedrive {
 			query.Tell(l, errLossy)
 			return deadletter.ActionKeep
 		}

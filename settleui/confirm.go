@@ -84,6 +84,7 @@ func (h *handler) showConfirmation(w http.ResponseWriter, r *http.Request, q que
 		h.fail(w, r, err)
 		return
 	}
+	h.attemptLimits(ctx).apply(q, view.Rows)
 	view.finish(r.Context(), q, at)
 	view.frame = h.frame(view.Button+"?", r)
 	h.render(w, http.StatusOK, "confirm", view)

@@ -20,6 +20,7 @@ type details struct {
 	Name, Type     string // for the heading
 	Cause          string
 	Facts, Headers []figure
+	Batches        []batchFact
 	Times          []moment
 	FieldsCut      bool
 	Body           body

@@ -6,60 +6,98 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
-// fleet is the state of all processes, as one request has read it from shared control.
+// fleet is the state of all processes, as one request has read it from shared control. Without that, it
+// has only the symptoms of this process and what the depths show.
 type fleet struct {
 	control.Fleet
 	Known  bool // false without shared control, or if the read failed
 	Alerts []alert
-}
 
-// alert is something that needs attention, with the link to its evidence.
-type alert struct {
-	control.Attention
-	Evidence, Address string
+	uncounted []control.QueueHealth // the queues without a current backlog, with their last figures
 }
 
 // readFleet reads the workers and what needs attention. The depths of the counted queues keep the
-// result current when no worker reports.
-func (h *handler) readFleet(ctx context.Context, counted []summary, overdue []string) (f fleet, err error) {
-	if h.control() == nil {
-		return f, nil
+// result current when no worker reports. With an error, it returns what is known without shared control.
+func (h *handler) readFleet(ctx context.Context, counted []summary, found findings) (f fleet, err error) {
+	if h.control() != nil {
+		f.Fleet, err = h.readReports(ctx, counted, h.facts(found, true))
+		f.Known = err == nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, listTimeout)
-	defer cancel()
-	o := control.FleetOptions{Depths: make(map[string]settle.Depth), Overdue: overdue}
-	queues := make(map[string]queue)
-	for _, s := range counted {
-		queues[s.Label] = s.queue
-		if s.depth != (settle.Depth{}) {
-			o.Depths[s.Label] = s.depth
+	if !f.Known {
+		o := h.facts(found, false)
+		for _, s := range counted {
+			if s.sub == nil { // otherwise the runtime judges the queue, and knows its limits
+				s.addDepth(&o)
+			}
 		}
+		f.Fleet = control.Assess(o)
 	}
-	f.Fleet, err = h.control().Fleet(ctx, o)
-	f.Known = err == nil
+	f.uncounted = triage.HideOldFigures(&f.Fleet)
+	queues := make(map[string]summary)
+	for _, s := range slices.Backward(counted) {
+		queues[s.Label] = s
+	}
 	for _, a := range f.Attention {
-		f.Alerts = append(f.Alerts, newAlert(a, queues[a.Queue]))
+		if !repeatsRelay(a, f.Attention) {
+			f.Alerts = append(f.Alerts, h.newAlert(a, queues[a.Queue]))
+		}
 	}
 	return f, err
 }
 
-// newAlert links a to its evidence. q is zero if this process cannot list the queue.
-func newAlert(a control.Attention, q queue) alert {
-	switch {
-	case a.Kind == control.AttentionOverdue:
-		return alert{a, "Schedules", address{View: "schedules"}.String()}
-	case a.Kind == control.AttentionPaused:
-		return alert{a, "Pause and limits", address{View: "limits", Queue: a.Queue}.String()}
-	case a.Kind == control.AttentionDeadLetters && q.deadLetter != "":
-		return alert{a, "Dead letters", q.listOf(sqlq.JobDead)}
-	case a.Kind == control.AttentionDeadLetters, a.Kind == control.AttentionGrowing:
-		return alert{a, "History", address{View: "history", Queue: a.Queue}.String()}
+// repeatsRelay reports whether a is about an outbox whose relay has an item too, with better evidence.
+func repeatsRelay(a control.Attention, all []control.Attention) bool {
+	return a.Kind == control.AttentionService && slices.ContainsFunc(all, func(other control.Attention) bool { return other.Name == a.Name+": relay" })
+}
+
+// facts returns what this process knows apart from depths.
+func (h *handler) facts(found findings, reported bool) control.FleetOptions {
+	return control.FleetOptions{
+		Depths: make(map[string]settle.Depth), Consumers: make(map[string]int), Overdue: found.overdue,
+		Attention: slices.Concat(h.localAttention(reported), found.attention),
 	}
-	return alert{a, "Workers", address{View: "workers", Queue: a.Queue}.String()}
+}
+
+// readReports reads the control table. A cached depth would distort the trend of a queue whose workers
+// record current ones, so it is used only for a queue without a live worker.
+func (h *handler) readReports(ctx context.Context, counted []summary, o control.FleetOptions) (control.Fleet, error) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	for _, s := range counted {
+		if s.Counted.IsZero() {
+			s.addDepth(&o)
+		}
+	}
+	f, err := h.control().Fleet(ctx, o)
+	current := len(o.Depths)
+	for _, s := range counted {
+		if q := (fleet{Fleet: f}).health(s.Label); q.Processes == 0 || q.Backlog == nil {
+			s.addDepth(&o)
+		}
+	}
+	if err != nil || len(o.Depths) == current {
+		return f, err
+	}
+	return h.control().Fleet(ctx, o)
+}
+
+// addDepth adds what the server has reported about the queue.
+func (s summary) addDepth(o *control.FleetOptions) {
+	if s.depth != (settle.Depth{}) {
+		o.Depths[s.Label] = s.depth
+	}
+	if s.details.Consumers != nil {
+		o.Consumers[s.Label] = *s.details.Consumers
+	}
+}
+
+// has reports whether a queue has an item of the given kind.
+func (f fleet) has(name string, kind control.AttentionKind) bool {
+	return slices.ContainsFunc(f.Alerts, func(a alert) bool { return a.Queue == name && a.Kind == kind })
 }
 
 // health returns the state of one queue, which is zero if nothing is recorded about it.
@@ -81,13 +119,16 @@ func (f fleet) status(q control.Queue) *sharedPause {
 	}
 	switch {
 	case !f.Known:
+	case f.has(q.Name, control.AttentionStalled):
+		s.Class = "lost"
+		s.Text = "stalled"
 	case slices.ContainsFunc(f.Workers, consumes):
 		s.Class = "open"
 		s.Text = "active"
 	case f.health(q.Name).Processes > 0:
 		s.Class = "paused"
 		s.Text = "not consuming"
-	case slices.ContainsFunc(f.Alerts, func(a alert) bool { return a.Queue == q.Name && a.Kind == control.AttentionNoWorkers }):
+	case f.has(q.Name, control.AttentionNoWorkers):
 		s.Class = "lost"
 		s.Text = "no live worker"
 	default: // the queue is empty, or a process that does not report is consuming it
@@ -107,7 +148,7 @@ func (f *fleet) only(name string) {
 // showWorkers lists all processes, or those of one queue.
 func (h *handler) showWorkers(w http.ResponseWriter, r *http.Request, at address) {
 	counted, _ := h.summaries(r.Context(), at.Queue, summarizeDepth) // the overview reports unreadable tables
-	f, err := h.readFleet(r.Context(), counted, nil)
+	f, err := h.readFleet(r.Context(), counted, findings{})
 	if err != nil {
 		h.fail(w, r, err)
 		return
@@ -115,7 +156,7 @@ func (h *handler) showWorkers(w http.ResponseWriter, r *http.Request, at address
 	if at.Queue != "" {
 		f.only(at.Queue)
 	}
-	f.Alerts = slices.DeleteFunc(f.Alerts, func(a alert) bool { return at.Queue == "" && a.Evidence != "Workers" })
+	f.Alerts = slices.DeleteFunc(f.Alerts, func(a alert) bool { return at.Queue == "" && a.Help.Text != "Workers" })
 	h.render(w, http.StatusOK, "workers", struct {
 		frame
 		fleet

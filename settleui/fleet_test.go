@@ -25,7 +25,7 @@ func TestOverview_QueueWithoutALiveWorkerIsNeverActive(t *testing.T) {
 	for _, address := range []string{"", d.at("state", "ready"), limitsOfEmails} {
 		assert.NotContains(t, v.open(address).html, "state open", address)
 	}
-	assert.Regexp(t, `Needs attention jobs/emails No live worker.* older release.* no live worker Pause`, v.open("").text())
+	assert.Regexp(t, `Needs attention jobs/emails No live worker.* do not report.* no live worker Pause`, v.open("").text())
 	assert.Contains(t, v.open("").follow("Workers of jobs/emails").text(), "No worker has reported for this queue")
 
 	d.consume(newControl(d))
@@ -38,7 +38,7 @@ func TestOverview_QueueWithoutALiveWorkerIsNeverActive(t *testing.T) {
 func TestFleetPages_NeedControl(t *testing.T) {
 	t.Parallel()
 	v := newDatabase(t).consume(nil)
-	assert.NotContains(t, v.open("").text(), "eeds attention")
+	assert.Contains(t, v.open("").text(), "Not checked: other processes")
 	assert.Equal(t, http.StatusNotFound, v.open("?view=workers").code)
 	assert.Equal(t, http.StatusNotFound, v.open("?view=history").code)
 }

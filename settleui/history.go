@@ -19,6 +19,7 @@ type historyPage struct {
 	fleet
 	control.History
 	Health                         control.QueueHealth
+	Counted                        time.Time // see summary.Counted
 	Span                           control.Span
 	Spans                          []control.Span
 	Backlog, Age, Throughput, Time chart
@@ -32,9 +33,12 @@ func (h *handler) showHistory(w http.ResponseWriter, r *http.Request, at address
 	}
 	counted, _ := h.summaries(r.Context(), at.Queue, summarizeDepth) // the overview reports unreadable tables
 	var err error
-	view.fleet, err = h.readFleet(r.Context(), counted, nil)
+	view.fleet, err = h.readFleet(r.Context(), counted, findings{})
 	if at.Queue == "" && len(view.Queues) > 0 {
 		at.Queue = view.Queues[0].Name
+	}
+	if i := slices.IndexFunc(counted, func(s summary) bool { return s.Label == at.Queue }); i >= 0 && view.health(at.Queue).Sampled.Equal(view.Now) {
+		view.Counted = counted[i].Counted
 	}
 	if err == nil && at.Queue != "" {
 		err = view.load(r.Context(), h.control(), at.Queue)

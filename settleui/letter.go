@@ -96,7 +96,10 @@ func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, q queue, at
 		view.fact("Redrives to", cmp.Or(l.To, "unknown; use the settle command with -to"))
 		view.describe(at, &l.Message, l.Cause)
 		view.time("Failed", l.At)
-		view.Record = letterRecord(r.Context(), q, l.ID)
+		if j := deadJob(r.Context(), q, l.ID); j != nil {
+			view.Record = newRecord(j)
+			view.Batches = h.batchFacts(q, j)
+		}
 		if readOnly == nil {
 			at.Edit = true
 			view.Edit = at.String()
@@ -147,7 +150,7 @@ func (h *handler) editLetter(w http.ResponseWriter, r *http.Request, q queue, at
 	} else {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), 6*listTimeout)
 		defer cancel()
-		err := deadletter.SendBackEdited(ctx, l.queue, l.ID, deadletter.Edit{Body: body, AllowLoss: allowsLoss(r)})
+		err := deadletter.RedriveEdited(ctx, l.queue, l.ID, deadletter.Edit{Body: body, AllowLoss: allowsLoss(r)})
 		view.Err = h.logChange(ctx, err, "dead letter edited and redriven from web UI",
 			"place", l.queue.Name(), "letter", l.ID, "type", cut(l.Message.Type, excerptSize), "allow_loss", allowsLoss(r))
 	}

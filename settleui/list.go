@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -47,7 +48,8 @@ func (h *handler) showList(w http.ResponseWriter, r *http.Request, q queue, at a
 	view.TimeTitle = timeTitle(at.State)
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
-	wait := h.loadTabs(ctx, &view.tabs, q)
+	polling, cached := countcache.Allow(ctx)
+	wait := h.loadTabs(polling, &view.tabs, q)
 	var next string
 	if at.isDead() {
 		view.Heading = "Dead letters"
@@ -57,6 +59,8 @@ func (h *handler) showList(w http.ResponseWriter, r *http.Request, q queue, at a
 		next, view.Err = searchJobs(ctx, q, &view)
 	}
 	wait()
+	view.Summary.Counted = cached.Oldest()
+	view.limits.apply(q, view.Rows)
 	view.Work = h.latestReport(q, at)
 	if view.MayChange {
 		view.Actions = q.actions(at.State)
@@ -82,11 +86,15 @@ func (h *handler) showList(w http.ResponseWriter, r *http.Request, q queue, at a
 func (q queue) checkState(state string) error {
 	switch {
 	case !slices.Contains(sqlq.JobStates(), sqlq.JobState(state)):
-		return inputError{fmt.Errorf("unknown state %q: use one of %v", cut(state, excerptSize), sqlq.JobStates())}
+		return unknownState(state)
 	case q.jobs == nil && state != string(sqlq.JobDead):
 		return inputError{fmt.Errorf("%s: only queue tables can list and change waiting jobs", q.Name)}
 	}
 	return nil
+}
+
+func unknownState(state string) error {
+	return inputError{fmt.Errorf("unknown state %q: use one of %v", cut(state, excerptSize), sqlq.JobStates())}
 }
 
 func searchJobs(ctx context.Context, q queue, view *list) (next string, err error) {

@@ -1,6 +1,7 @@
 package settleui
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"slices"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -20,12 +22,14 @@ const parallelCounts = 4
 type overview struct {
 	frame
 	fleet
-	States     []string
-	Rows       []summary
-	Cards      []card
-	Shared     bool // shared control is configured
-	HasBrokers bool
-	Errs       []error
+	States      []string
+	Rows        []summary
+	Cards       []card
+	Shared      bool // shared control is configured
+	HasBrokers  bool
+	HasActivity bool
+	Errs        []error  // what could not be read
+	Unchecked   []string // what this configuration cannot check
 }
 
 // card is one subscription of this process.
@@ -52,20 +56,20 @@ func (h *handler) showOverview(w http.ResponseWriter, r *http.Request) {
 	}
 	var shared []control.Queue
 	var sharedErr error
-	var overdue []string
+	var found findings
 	var asking sync.WaitGroup
 	if view.Shared {
 		asking.Go(func() { shared, sharedErr = h.sharedQueues(ctx) })
-		asking.Go(func() { overdue = h.overdue(ctx) })
 	}
+	asking.Go(func() { found = h.checkBackground(ctx) })
 	view.Rows, view.Errs = h.summaries(ctx, "", summarizeWithDepth)
+	backlogs := h.checkBacklogs(r.Context(), view.Rows)
 	asking.Wait()
-	if sharedErr == nil {
-		view.fleet, sharedErr = h.readFleet(r.Context(), view.Rows, overdue)
-	}
-	if sharedErr != nil {
-		view.Errs = append(view.Errs, sharedErr)
-	}
+	found.add(backlogs)
+	var fleetErr error
+	view.fleet, fleetErr = h.readFleet(r.Context(), view.Rows, found)
+	found.fail("Other processes", cmp.Or(sharedErr, fleetErr))
+	view.Errs = append(view.Errs, found.errs...)
 	for _, q := range view.Queues { // such as the broker queues of other services
 		if !slices.ContainsFunc(view.Rows, func(s summary) bool { return s.Label == q.Name }) {
 			view.Rows = append(view.Rows, summary{queue: queue{Label: q.Name}})
@@ -85,12 +89,16 @@ func (h *handler) showOverview(w http.ResponseWriter, r *http.Request) {
 			s.Limits = len(q.Limits)
 			s.Health = view.health(s.Label)
 		}
+		s.Activity = h.activity(*s, &view.fleet)
+		view.HasActivity = view.HasActivity || view.Shared || s.Activity.Chart != nil
 		view.HasBrokers = view.HasBrokers || s.Key != "" && s.IsBroker()
 	}
+	view.Unchecked = view.unchecked()
 	h.render(w, http.StatusOK, "overview", view)
 }
 
-// summaries reads the queues concurrently. If label is not empty, it reads only that queue.
+// summaries reads the queues concurrently, and accepts cached counts. If label is not empty, it reads
+// only that queue.
 func (h *handler) summaries(ctx context.Context, label string, read func(context.Context, queue) summary) ([]summary, []error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*listTimeout)
 	defer cancel()
@@ -105,7 +113,9 @@ func (h *handler) summaries(ctx context.Context, label string, read func(context
 				slots <- struct{}{}
 				defer func() { <-slots }()
 			}
+			ctx, cached := countcache.Allow(ctx)
 			all[i] = read(ctx, q)
+			all[i].Counted = cached.Oldest()
 		})
 	}
 	asking.Wait()
@@ -114,15 +124,16 @@ func (h *handler) summaries(ctx context.Context, label string, read func(context
 
 // summarizeDepth reads only the depth, which stays zero after an error.
 func summarizeDepth(ctx context.Context, q queue) summary {
-	depth, _ := q.depth(ctx)
-	return summary{queue: q, depth: depth}
+	s := summary{queue: q}
+	s.readDepth(ctx)
+	return s
 }
 
 // summarizeWithDepth also reads the depth of a table, which has the age of its backlog.
 func summarizeWithDepth(ctx context.Context, q queue) summary {
 	s := summarize(ctx, q)
-	if q.jobs != nil && s.Err == "" {
-		s.depth, _ = q.depth(ctx) // the card then omits these figures
+	if q.jobs != nil {
+		s.readDepth(ctx)
 	}
 	return s
 }

@@ -13,10 +13,7 @@ const waitingPreview = 5
 
 // partitionSource returns the queue's source, or the source that it wraps, if that has partitions.
 func (q queue) partitionSource() settle.PartitionSource {
-	if q.sub == nil {
-		return nil
-	}
-	source := q.sub.Source()
+	source := q.source
 	for {
 		switch s := source.(type) {
 		case settle.PartitionSource:

@@ -42,7 +42,7 @@ func (h *handler) pauseQueue(r *http.Request, q queue, do string) error {
 	if !shared {
 		return nil
 	}
-	if q.sub == nil && q.suffix != "" {
+	if q.sub == nil && q.jobs != nil && q.suffix != "" {
 		// The consumers may name no schema, or run a release that ignores it.
 		own, _ := h.control().Queue(r.Context(), q.Label)
 		if plain, _ := h.control().Queue(r.Context(), q.jobs.Place().Queue); !own.Known && plain.Known {

@@ -15,7 +15,7 @@ import (
 )
 
 // queue is something that has pages in the UI: the source of a subscription, a queue in one of
-// Options.Tables, or an outbox.
+// Options.Tables, one of Options.Sources, or an outbox.
 type queue struct {
 	Name   string // the Name of the source or outbox
 	Key    string // Name and suffix, for addresses; further subscriptions to the same source get a number
@@ -25,6 +25,7 @@ type queue struct {
 
 	suffix     string               // distinguishes queues with the same Name
 	sub        *settle.Subscription // nil unless this process consumes the queue
+	source     settle.Source        // nil for an outbox
 	jobs       sqlq.Browser         // nil unless it is a queue table
 	box        *outbox.Box          // nil unless it is an outbox
 	deadLetter string
@@ -46,6 +47,11 @@ func (q queue) Form() string { return address{Source: q.Key}.String() }
 
 // DeadList returns the address of the flat list of dead letters.
 func (q queue) DeadList() string { return q.listOf(sqlq.JobDead) }
+
+// Causes returns the address of the retrying jobs by cause.
+func (q queue) Causes() string {
+	return address{Source: q.Key, State: string(sqlq.JobRetrying), View: "causes"}.String()
+}
 
 // Control returns the address of the queue's shared pause and limits.
 func (q queue) Control() string { return address{View: "limits", Queue: q.Label}.String() }
@@ -73,6 +79,7 @@ func (h *handler) subscribed() (all []queue) {
 		q.Key = numbered(q.Key, times[q.Key])
 		q.Anchor = "registration-" + strconv.Itoa(i+1)
 		q.sub = sub
+		q.source = sub.Source()
 		q.deadLetter = sub.DeadLetter()
 		if q.jobs, _ = sub.Source().(sqlq.Browser); q.jobs == nil {
 			q.jobs = h.tableQueueNamed(q.Name + q.suffix) // the source may wrap a queue table
@@ -90,23 +97,50 @@ func numbered(key string, n int) string {
 	return key
 }
 
-// queues returns the subscribed queues, followed by the other queues of Options.Tables. It returns
-// an error for each table that it cannot read.
+// queues returns the subscribed queues, followed by the other queues of Options.Tables and
+// Options.Sources. It returns an error for each of those that it cannot read.
 func (h *handler) queues(ctx context.Context) (all []queue, errs []error) {
 	all = h.subscribed()
+	add := func(q queue) {
+		if !slices.ContainsFunc(all, func(known queue) bool { return known.covers(q) }) {
+			all = append(all, q)
+		}
+	}
 	for _, table := range h.options.Tables {
 		found, err := table.Queues(ctx)
 		if err != nil {
 			errs = append(errs, err)
 		}
 		for _, one := range found {
-			q := tableQueue(table.WithQueue(one.Name), one.DeadLetter)
-			if !slices.ContainsFunc(all, func(known queue) bool { return known.covers(q) }) {
-				all = append(all, q)
-			}
+			add(tableQueue(table.WithQueue(one.Name), one.DeadLetter))
 		}
 	}
+	sources, err := h.sources(ctx)
+	if err != nil {
+		errs = append(errs, err)
+	}
+	for _, q := range sources {
+		add(q)
+	}
 	return all, errs
+}
+
+// sources returns the queues of Options.Sources.
+func (h *handler) sources(ctx context.Context) (all []queue, err error) {
+	if h.options.Sources == nil {
+		return nil, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	found, err := h.options.Sources(ctx)
+	for _, one := range found {
+		q := newQueue(one.Source.Name(), one.Source.Place())
+		q.source = one.Source
+		q.jobs, _ = one.Source.(sqlq.Browser)
+		q.deadLetter = one.DeadLetter
+		all = append(all, q)
+	}
+	return all, err
 }
 
 // covers reports whether other is q itself or the group that holds q's dead letters.
@@ -118,6 +152,7 @@ func (q queue) covers(other queue) bool {
 // group it assumes the usual name, so that the dead-letter pages still exist once they are empty.
 func tableQueue(jobs sqlq.Browser, deadLetter string) queue {
 	q := newQueue(jobs.Name(), jobs.Place())
+	q.source = jobs
 	q.jobs = jobs
 	q.deadLetter = deadLetter
 	if group := jobs.Table().GroupValue; deadLetter == "" && group != "" {
@@ -164,11 +199,19 @@ func (h *handler) find(ctx context.Context, key string) (queue, error) {
 	for _, box := range h.options.Outboxes {
 		all = append(all, outboxQueue(box))
 	}
-	i := slices.IndexFunc(all, func(q queue) bool { return q.Key == key })
+	hasKey := func(q queue) bool { return q.Key == key }
+	i := slices.IndexFunc(all, hasKey)
 	if i < 0 {
+		sources, err := h.sources(ctx)
+		if i := slices.IndexFunc(sources, hasKey); i >= 0 {
+			return sources[i], nil
+		}
 		i = slices.IndexFunc(all, func(q queue) bool { return q.Name+strings.TrimPrefix(q.Key, q.Name+q.suffix) == key })
+		if i < 0 && err != nil {
+			return queue{}, err
+		}
 		if i < 0 {
-			return queue{}, fmt.Errorf("%w: this process has no subscription to %s, and it is not in settleui.Options.Tables", errNoQueue, cut(key, 2*excerptSize))
+			return queue{}, fmt.Errorf("%w: this process has no subscription to %s, and it is not in settleui.Options.Tables or Sources", errNoQueue, cut(key, 2*excerptSize))
 		}
 		if slices.ContainsFunc(all, func(q queue) bool { return q.Name == all[i].Name && q.suffix != all[i].suffix }) {
 			return queue{}, fmt.Errorf("%w: several queues are named %s; open one from the list of queues", errNoQueue, all[i].Name)
@@ -189,26 +232,15 @@ func (h *handler) find(ctx context.Context, key string) (queue, error) {
 	return tableQueue(jobs, ""), err
 }
 
-// depth returns the backlog of a subscription, a table or an outbox.
-func (q queue) depth(ctx context.Context) (settle.Depth, error) {
-	ctx, cancel := context.WithTimeout(ctx, depthTimeout)
-	defer cancel()
-	switch table, ok := q.jobs.(settle.DepthSource); {
-	case q.sub != nil:
-		return q.sub.Depth(ctx)
-	case ok:
-		return table.Depth(ctx, q.deadLetter)
-	case q.box != nil:
-		return q.box.Depth(ctx)
-	}
-	return settle.Depth{}, errors.ErrUnsupported
-}
-
 // deadLetters returns the dead-letter queue of q.
 func (h *handler) deadLetters(q queue) (checkedQueue, error) {
 	checked := checkedQueue{allowLive: h.options.AllowLive}
 	var err error
-	switch source, ok := q.jobs.(deadletter.Source); {
+	source, ok := q.jobs.(deadletter.Source)
+	if !ok {
+		source, ok = q.source.(deadletter.Source)
+	}
+	switch {
 	case q.box != nil:
 		checked.Queue = q.box.DeadLetters()
 	case ok && q.deadLetter != "":

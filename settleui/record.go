@@ -61,19 +61,18 @@ func newRecord(j *sqlq.Job) jobRecord {
 	return r
 }
 
-// letterRecord returns the record of a dead letter, which is empty if its queue keeps none or the
-// read fails.
-func letterRecord(ctx context.Context, q queue, id string) jobRecord {
+// deadJob returns a dead letter as a job, or nil if it has no readable record.
+func deadJob(ctx context.Context, q queue, id string) *sqlq.Job {
 	if q.jobs == nil || q.jobs.Table().History == "" {
-		return jobRecord{}
+		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	j, err := q.jobs.Job(ctx, id, q.deadLetter)
 	if err != nil || j.Status != sqlq.JobDead { // a live job can have the id of a row in a dead-letter table
-		return jobRecord{}
+		return nil
 	}
-	return newRecord(&j)
+	return &j
 }
 
 // newProgress returns nil if the handler has reported nothing.

@@ -19,7 +19,7 @@ var files embed.FS
 
 var views = template.Must(template.New("").Funcs(template.FuncMap{
 	"number": number, "span": span, "ago": ago, "many": many, "since": time.Since, "relative": relative, "stamp": stamp,
-	"total": total, "optional": optional,
+	"total": total, "optional": optional, "attempts": attempts,
 	"add":     func(a, b int) int { return a + b },
 	"version": func() string { return version },
 }).ParseFS(files, "page/*.html"))
@@ -76,7 +76,10 @@ type section struct {
 func (h *handler) frame(heading string, r *http.Request) frame {
 	f := frame{Title: h.options.Title, Heading: heading, Host: h.host, Began: h.began, MayChange: h.allows(r)}
 	current := r.URL.Query().Get("view")
-	for _, view := range []string{"", "batches", "workers", "history", "limits", "schedules", "outbox", "services"} {
+	if r.URL.Query().Has("source") { // a page of one queue
+		current = ""
+	}
+	for _, view := range []string{"", "search", "batches", "workers", "history", "limits", "schedules", "outbox", "services"} {
 		if h.hasSection(view) {
 			f.Sections = append(f.Sections, section{title(cmp.Or(view, "queues")), address{View: view}.String(), view == current})
 		}

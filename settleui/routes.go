@@ -75,6 +75,8 @@ func (h *handler) show(w http.ResponseWriter, r *http.Request, at address) {
 		h.fail(w, r, err)
 	case at.View == "partitions":
 		h.showPartitions(w, r, q, at)
+	case at.View == "causes":
+		h.showCauses(w, r, q, at)
 	case at.Working:
 		h.serveWork(w, r, q, at, false)
 	case at.Ask != "":
@@ -93,6 +95,8 @@ func (h *handler) show(w http.ResponseWriter, r *http.Request, at address) {
 // showSection shows a page of the main navigation.
 func (h *handler) showSection(w http.ResponseWriter, r *http.Request, at address) {
 	switch {
+	case at.View == "search": // Options.Sources may have tables too
+		h.showSearch(w, r, at)
 	case !h.hasSection(at.View):
 		h.refuse(w, r, http.StatusNotFound, "This page is not configured in this process; see settleui.Options.")
 	case at.View == "workers":
@@ -120,6 +124,8 @@ func (h *handler) hasSection(view string) bool {
 	switch view {
 	case "workers", "history", "limits":
 		return h.control() != nil
+	case "search":
+		return h.hasTables()
 	case "schedules":
 		return len(h.options.Schedulers) > 0
 	case "batches":
@@ -152,8 +158,8 @@ func (h *handler) change(w http.ResponseWriter, r *http.Request, at address) {
 		h.runSchedule(w, r)
 		return
 	}
-	if at.View == "batches" && do == "cancel" {
-		h.cancelBatch(w, r, at)
+	if at.View == "batches" && (do == "close" || do == "cancel") {
+		h.changeBatch(w, r, at, do)
 		return
 	}
 	q, err := h.find(r.Context(), at.Source)

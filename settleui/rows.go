@@ -32,11 +32,14 @@ type row struct {
 	Key, SameKey      string
 	Excerpt, Cause    string
 	Attempts, Snoozes int
+	Limit             int // of the attempts; 0 if it is unknown
 	Priority          int
 	At                time.Time
 	Final             string       // the final state of a completed job, if it is recorded
 	Progress          *jobProgress // nil for a job that succeeded
 	Running           string       // for how long and where; empty if it is unknown
+
+	jobType string // uncut
 }
 
 // HasKeys reports whether the table needs a Key column.
@@ -68,6 +71,7 @@ func (t table) Types() (types []string) {
 // newRow describes a message of the list at.
 func newRow(at address, m *settle.Message, cause string) row {
 	r := row{Type: cut(m.Type, excerptSize), Key: cut(m.Key, excerptSize), Priority: m.Priority, Cause: cut(cause, 2*excerptSize)}
+	r.jobType = m.Type
 	if preview := m.Body[:min(len(m.Body), previewSize)]; isText(preview) {
 		r.Excerpt = cut(strings.ToValidUTF8(string(preview), ""), excerptSize)
 	} else {

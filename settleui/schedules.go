@@ -39,19 +39,19 @@ func (h *handler) schedules(ctx context.Context) (rows []scheduleRow, errs []err
 	return rows, errs
 }
 
-// overdue returns the names of the overdue entries. The page of the schedules reports errors.
-func (h *handler) overdue(ctx context.Context) (names []string) {
-	entries, _ := h.schedules(ctx)
+// checkSchedules finds the overdue entries.
+func (h *handler) checkSchedules(ctx context.Context, f *findings) {
+	entries, errs := h.schedules(ctx)
+	f.fail("The schedules", errors.Join(errs...))
 	for _, entry := range entries {
 		// An entry that was given other times leaves an overdue row in the table.
 		onTime := func(other scheduleRow) bool {
 			return !entry.Defined && strings.EqualFold(other.Name, entry.Name) && !other.Overdue
 		}
-		if entry.Overdue && !slices.ContainsFunc(entries, onTime) && !slices.Contains(names, entry.Name) {
-			names = append(names, entry.Name)
+		if entry.Overdue && !slices.ContainsFunc(entries, onTime) && !slices.Contains(f.overdue, entry.Name) {
+			f.overdue = append(f.overdue, entry.Name)
 		}
 	}
-	return names
 }
 
 func (h *handler) showSchedules(w http.ResponseWriter, r *http.Request, at address) {

@@ -1,7 +1,8 @@
 // Package settleui is a web UI and job browser for settle. It lists queues with their counts,
 // searches jobs and dead letters, and runs, cancels, reprioritizes, edits and redrives them. It also
 // pauses queues, and shows shared limits, schedules, outboxes and the throughput of subscriptions.
-// With Runtime.Control it shows what needs attention, and the workers and history of all processes.
+// It starts with what needs attention. With Runtime.Control that covers all processes, whose workers and
+// history it also shows.
 //
 // Mount it under any path, before the runtime runs:
 //
@@ -60,6 +61,10 @@ type Options struct {
 	// Tables adds every queue of these tables, including queues that the runtime does not consume.
 	// Pass any one queue of each table. The runtime's own queues are always shown.
 	Tables []sqlq.Browser
+	// Sources returns further queues, such as those on a broker that this process does not consume. They
+	// are shown with their depth, dead letters and partitions, also while every consumer is down. Most
+	// requests call it, concurrently. With an error, it may return the queues that it did find.
+	Sources func(context.Context) ([]control.Watched, error)
 	// Outboxes are shown with their backlog and dead letters.
 	Outboxes []*outbox.Box
 	// Schedulers are shown with the last and next run of each entry. They need not run in this
@@ -84,9 +89,9 @@ func New(rt *settle.Runtime, o Options) http.Handler {
 	return h
 }
 
-// NewStandalone returns a web UI for the tables, outboxes, schedulers and control in o, in a process
-// that consumes nothing. Workers, history and pauses need Options.Control. It
-// panics on invalid options, as [New] does.
+// NewStandalone returns a web UI for the tables, sources, outboxes, schedulers and control in o, in a
+// process that consumes nothing. Workers, history and pauses need Options.Control. It panics on
+// invalid options, as [New] does.
 func NewStandalone(o Options) http.Handler { return newHandler(o) }
 
 type handler struct {

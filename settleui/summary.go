@@ -3,10 +3,13 @@ package settleui
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/backlog"
 	"github.com/settlemq/settle/internal/display"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -18,15 +21,19 @@ const depthTimeout = 2 * time.Second
 // summary is a queue with its counts, for the queue list and for the tabs above its pages.
 type summary struct {
 	queue
-	Counts  []count // one for each of sqlq.JobStates
-	Backlog string  // set if the server reports only the sum of the unfinished messages
-	Err     string
-	Pause   *sharedPause // nil without shared control, or if that is unavailable
-	Limits  int
-	Health  control.QueueHealth
+	Counts   []count // one for each of sqlq.JobStates
+	Backlog  string  // set if the server reports only the sum of the unfinished messages
+	Err      string
+	Pause    *sharedPause // nil without shared control, or if that is unavailable
+	Limits   int
+	Health   control.QueueHealth
+	Activity activity
+	Counted  time.Time // when the oldest cached count was taken; zero if all are current
 
-	dead  int          // the exact number of dead letters, or 0 if it is unknown
-	depth settle.Depth // set unless the queue is a table
+	dead     int          // the exact number of dead letters, or 0 if it is unknown
+	depth    settle.Depth // summarize sets it unless the queue is a table
+	details  backlog.Details
+	depthErr error
 }
 
 // count is the number of jobs in one state.
@@ -71,8 +78,10 @@ func summarize(ctx context.Context, q queue) summary {
 	var err error
 	if q.jobs != nil {
 		known, err = q.jobs.CountJobs(ctx, q.deadLetter)
-	} else if s.depth, err = q.depth(ctx); err == nil {
-		known = countsOf(s.depth)
+	} else {
+		s.readDepth(ctx)
+		err = s.depthErr
+		known = countsOf(s.depth, s.details)
 		s.Backlog = optional(s.depth.Unsettled)
 	}
 	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
@@ -110,10 +119,56 @@ func summarize(ctx context.Context, q queue) summary {
 	return s
 }
 
-// countsOf converts the figures that a broker reports. A broker does not separate retries from
-// other delayed messages.
-func countsOf(d settle.Depth) (known []sqlq.JobCount) {
-	for state, n := range map[sqlq.JobState]*int{sqlq.JobReady: d.Ready, sqlq.JobScheduled: d.Delayed, sqlq.JobRunning: d.InWork, sqlq.JobDead: d.Dead} {
+// readDepth reads the backlog of a source or an outbox. It stays zero after an error, and if the source
+// cannot report it.
+func (s *summary) readDepth(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, depthTimeout)
+	defer cancel()
+	var d settle.Depth
+	var details backlog.Details
+	var err error
+	if source, ok := s.source.(settle.DepthSource); ok {
+		d, details, err = backlog.Read(ctx, source, s.deadLetter)
+	} else if s.box != nil {
+		d, err = s.box.Depth(ctx)
+	}
+	switch {
+	case errors.Is(err, errors.ErrUnsupported):
+	case err != nil:
+		s.depthErr = err
+	case details.Missing && s.sub == nil: // a subscription creates it
+		s.depthErr = fmt.Errorf("%s does not exist", s.Name)
+	default:
+		s.depth = d
+		s.details = details
+	}
+}
+
+// ShownCounts returns Counts without the states that Backlog sums up.
+func (s summary) ShownCounts() []count {
+	if s.Backlog == "" {
+		return s.Counts
+	}
+	return s.Counts[slices.Index(sqlq.JobStates(), sqlq.JobCompleted):]
+}
+
+// Consumers returns the number of consumers if the broker reports it, or "".
+func (s summary) Consumers() string {
+	if s.details.Consumers == nil {
+		return ""
+	}
+	return many(*s.details.Consumers, "consumer")
+}
+
+// countsOf converts the figures that a broker reports. Only Kafka separates retries from other delayed
+// messages.
+func countsOf(d settle.Depth, details backlog.Details) (known []sqlq.JobCount) {
+	counts := map[sqlq.JobState]*int{sqlq.JobReady: d.Ready, sqlq.JobScheduled: d.Delayed, sqlq.JobRunning: d.InWork, sqlq.JobDead: d.Dead}
+	if d.Delayed != nil && details.Retrying != nil {
+		counts[sqlq.JobRetrying] = details.Retrying
+		counts[sqlq.JobScheduled] = new(max(*d.Delayed-*details.Retrying, 0))
+	}
+	for state, n := range counts {
 		if n != nil {
 			known = append(known, sqlq.JobCount{State: state, N: *n})
 		}
@@ -127,8 +182,17 @@ type tabs struct {
 	At      address // of this page
 	Summary summary
 	State   string
-	Grouped bool    // the page groups dead letters by cause
+	Grouped bool    // the page groups by cause
 	Work    *report // the latest operation, or nil
+
+	limits attemptLimits
+}
+
+// Causes returns the address of the retrying jobs by cause, with the same filters.
+func (t tabs) Causes() string {
+	to := t.At.list()
+	to.View = "causes"
+	return to.String()
 }
 
 // Tab returns the address of another state's list, with the same filters.
@@ -149,7 +213,12 @@ func (h *handler) loadTabs(ctx context.Context, t *tabs, q queue) (wait func()) 
 			ctx, cancel := context.WithTimeout(ctx, depthTimeout)
 			defer cancel()
 			if shared, err := ctl.Queue(ctx, q.Label); err == nil {
-				f, _ := h.readFleet(ctx, []summary{summarizeDepth(ctx, q)}, nil) // the status then omits the workers
+				counted := t.Summary
+				if q.jobs != nil {
+					counted.readDepth(ctx)
+				}
+				f, _ := h.readFleet(ctx, []summary{counted}, findings{}) // the status then omits the workers
+				t.limits.reported = f.Fleet
 				t.Summary.Pause = f.status(shared)
 			}
 		}

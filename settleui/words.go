@@ -58,6 +58,17 @@ func total(counts ...int64) string {
 	return number(int(sum))
 }
 
+// percent formats a part of 1. It rounds neither to 0% nor to 100%.
+func percent(part float64) string {
+	switch {
+	case part > 0 && part < 0.01:
+		return "<1%"
+	case part < 1:
+		part = min(part, 0.99)
+	}
+	return fmt.Sprintf("%.0f%%", 100*part)
+}
+
 // size formats a size in bytes.
 func size(bytes int) string {
 	switch {

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -50,6 +51,7 @@ func TestPictures(t *testing.T) {
 	for _, name := range []string{"queues", "workers", "history", "jobs", "job", "letters", "control"} {
 		tab.do(chromedp.Navigate(views[name]))
 		tab.run(`document.querySelector(".process").textContent = "shop-1, up for 1 h"`)
+		tab.run(`document.querySelectorAll(".alerts span").forEach(e => e.innerHTML = e.innerHTML.replace(/by \S+ \(pid/, "by shop-1 (pid"))`)
 		switch name {
 		case "jobs":
 			tab.run(`[1, 2].forEach(i => document.querySelectorAll("[name=pick]")[i].click())`)
@@ -61,7 +63,8 @@ func TestPictures(t *testing.T) {
 }
 
 // badHour simulates an hour of a service on a fake clock. The process that consumes the orders is
-// lost near the end. badHour returns the pages by view, and the assets by name.
+// lost near the end, and one type of email starts to fail. badHour returns
+// the pages by view, and the assets by name.
 func badHour(t *testing.T) map[string]*httptest.ResponseRecorder {
 	views := make(map[string]*httptest.ResponseRecorder)
 	synctest.Test(t, func(t *testing.T) {
@@ -70,6 +73,7 @@ func badHour(t *testing.T) map[string]*httptest.ResponseRecorder {
 		quiet := slog.New(slog.DiscardHandler)
 		path := filepath.Join(t.TempDir(), "app.db")
 		var running sync.WaitGroup
+		var templateMissing atomic.Bool
 		process := func(version, group string, workers int) (*sqlite.DB, *control.Control, *settle.Runtime) {
 			db, err := sqlite.Open(path, sqlite.Options{})
 			require.NoError(t, err)
@@ -78,7 +82,7 @@ func badHour(t *testing.T) map[string]*httptest.ResponseRecorder {
 			queue := db.Queue(sqlq.Jobs("jobs", group))
 			require.NoError(t, errors.Join(ctl.CreateTable(ctx), queue.CreateTable(ctx)))
 			rt := &settle.Runtime{Logger: quiet, Control: ctl}
-			rt.Handle(queue, warehouse(group), settle.JobOptions(workers, group+".dead"))
+			rt.Handle(queue, warehouse(group, &templateMissing), settle.JobOptions(workers, group+".dead"))
 			return db, ctl, rt
 		}
 		db, ctl, web := process("v1.8.0", "emails", 4)
@@ -111,6 +115,8 @@ func badHour(t *testing.T) map[string]*httptest.ResponseRecorder {
 			case 570:
 				require.NoError(t, lost.Close()) // so that it cannot report its stop
 				kill()
+			case 630:
+				templateMissing.Store(true)
 			case 700:
 				require.NoError(t, ctl.Pause(ctx, "jobs/reports"))
 				publish("reports", 8)
@@ -135,12 +141,14 @@ var jobTypes = map[string][]string{
 }
 
 // warehouse returns a router for the job types of a queue. Its jobs are slow, and some fail.
-func warehouse(group string) settle.Handler {
+func warehouse(group string, templateMissing *atomic.Bool) settle.Handler {
 	router := job.NewRouter()
 	for i, name := range jobTypes[group] {
 		job.Define[struct{}](name).Work(router, func(context.Context, struct{}, *settle.Delivery) error {
 			time.Sleep(time.Duration(1+i)*time.Second + rand.N(2*time.Second))
 			switch n := rand.IntN(100); {
+			case name == "email.welcome" && templateMissing.Load():
+				return errors.New(`template "welcome-v2" not found`)
 			case i == 0 && n < 4:
 				return settle.Permanent(errors.New("card declined"))
 			case n < 4+6*i:

@@ -1,0 +1,114 @@
+package settleui
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
+)
+
+// This file links each attention item to the page that helps.
+
+const evidenceSize = 1000 // characters of an item's text or error
+
+// pageLink is a link to a page. It is zero if there is no such page.
+type pageLink struct{ Text, Address string }
+
+// alert is something that needs attention.
+type alert struct {
+	control.Attention
+	Subject string // the queue or service; empty if the text names it
+	Help    pageLink
+	Job     string // the address of the affected message, or empty
+}
+
+// newAlert describes a. s is zero if this process does not know the queue.
+func (h *handler) newAlert(a control.Attention, s summary) alert {
+	item := alert{Attention: a, Subject: a.Queue}
+	item.Text = cut(a.Text, evidenceSize)
+	item.Err = cut(a.Err, evidenceSize)
+	item.MessageID = cut(a.MessageID, excerptSize)
+	if s.jobs != nil && fitsFilter(a.MessageID) { // it is a row id or a Message.ID, in any state
+		item.Job = address{View: "search", Queue: a.Queue, ID: a.MessageID}.String()
+	}
+	switch a.Kind {
+	case control.AttentionOverdue:
+		item.Help = h.sectionLink("Schedules", address{View: "schedules"})
+	case control.AttentionStalledBatch:
+		item.Help = h.sectionLink("Stalled batch", address{View: "batches", ID: a.Name})
+	case control.AttentionService:
+		item.Subject = cut(a.Name, 2*excerptSize)
+		item.Help = h.serviceLink(a.Name)
+	default:
+		item.Help = h.queueLink(a, s)
+	}
+	if item.Help == (pageLink{}) {
+		item.Help = h.sectionLink("Workers", address{View: "workers", Queue: a.Queue})
+	}
+	if item.Help == (pageLink{}) && s.sub != nil {
+		item.Help = pageLink{"Subscription", "?#" + s.Anchor}
+	}
+	return item
+}
+
+// sectionLink returns a link if this process has the page.
+func (h *handler) sectionLink(text string, to address) pageLink {
+	if !h.hasSection(to.View) {
+		return pageLink{}
+	}
+	return pageLink{text, to.String()}
+}
+
+func (h *handler) serviceLink(name string) pageLink {
+	for _, box := range h.options.Outboxes {
+		if strings.HasPrefix(name, box.Name()) { // also its relay
+			return h.sectionLink("Outbox", address{View: "outbox"})
+		}
+	}
+	for _, scheduler := range h.options.Schedulers {
+		if name == scheduler.Name() {
+			return h.sectionLink("Schedules", address{View: "schedules"})
+		}
+	}
+	for _, service := range h.services() {
+		if name == service.Source {
+			return h.sectionLink("Services", address{View: "services"})
+		}
+	}
+	return pageLink{}
+}
+
+// queueLink returns a link to the messages or settings that a is about.
+func (h *handler) queueLink(a control.Attention, s summary) pageLink {
+	jobs := address{Source: s.Key}
+	if fitsFilter(a.Name) {
+		jobs.Type = a.Name
+	}
+	lists := func(state sqlq.JobState) bool {
+		return slices.ContainsFunc(s.Counts, func(c count) bool { return c.State == string(state) && c.Address != "" })
+	}
+	failing := a.Kind == control.AttentionFailingJobs || a.Kind == control.AttentionBreaker
+	switch kind := a.Kind; {
+	case kind == control.AttentionPaused:
+		return h.sectionLink("Pause and limits", address{View: "limits", Queue: a.Queue})
+	case kind == control.AttentionDeadLetters && s.deadLetter != "":
+		return pageLink{"Dead letters", s.DeadList()}
+	case kind == control.AttentionDeadLetters, kind == control.AttentionGrowing:
+		return h.sectionLink("History", address{View: "history", Queue: a.Queue})
+	case failing && s.jobs != nil:
+		jobs.State = string(sqlq.JobRetrying)
+		jobs.View = "causes"
+		return pageLink{"Retrying jobs", jobs.String()}
+	case kind == control.AttentionHung && lists(sqlq.JobRunning):
+		jobs.State = string(sqlq.JobRunning)
+		return pageLink{"Running jobs", jobs.String()}
+	case kind == control.AttentionStalled && s.jobs != nil:
+		return pageLink{"Ready jobs", s.listOf(sqlq.JobReady)}
+	case (kind == control.AttentionLooping || kind == control.AttentionDropping) && s.jobs != nil && jobs.Type != "":
+		return pageLink{"Jobs", address{View: "search", Queue: a.Queue, Type: jobs.Type}.String()}
+	case s.Partitions() != "" && (failing || kind == control.AttentionStalled || h.control() == nil):
+		return pageLink{"Partitions", s.Partitions()}
+	}
+	return pageLink{}
+}

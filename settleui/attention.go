@@ -1,0 +1,153 @@
+package settleui
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/sqlq/control"
+)
+
+// This file has the checks of the overview that need no worker's report, and names what it cannot check.
+
+// findings is the result of checks.
+type findings struct {
+	overdue   []string
+	attention []control.Attention
+	errs      []error // of the checks that failed
+}
+
+func (f *findings) fail(what string, err error) {
+	if err != nil {
+		f.errs = append(f.errs, fmt.Errorf("%s could not be checked: %w", what, err))
+	}
+}
+
+func (f *findings) add(other findings) {
+	f.overdue = append(f.overdue, other.overdue...)
+	f.attention = append(f.attention, other.attention...)
+	f.errs = append(f.errs, other.errs...)
+}
+
+// runChecks runs the checks concurrently, because some wait for a second reading.
+func runChecks(ctx context.Context, checks []func(context.Context, *findings)) (all findings) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	results := make([]findings, len(checks))
+	var running sync.WaitGroup
+	for i, check := range checks {
+		running.Go(func() { check(ctx, &results[i]) })
+	}
+	running.Wait()
+	for _, result := range results {
+		all.add(result)
+	}
+	return all
+}
+
+// checkBackground checks the schedules, batches and outboxes.
+func (h *handler) checkBackground(ctx context.Context) findings {
+	checks := []func(context.Context, *findings){h.checkSchedules}
+	for _, bs := range h.options.Batches {
+		checks = append(checks, func(ctx context.Context, f *findings) {
+			stalled, err := triage.Batches(ctx, bs)
+			f.attention = stalled
+			f.fail("The batches of "+batchTable(bs), err)
+		})
+	}
+	for _, box := range h.options.Outboxes {
+		checks = append(checks, func(ctx context.Context, f *findings) {
+			item, err := triage.Outbox(ctx, box, 0)
+			if item != nil {
+				f.attention = append(f.attention, item.Attention)
+			}
+			f.fail("An outbox", err)
+		})
+	}
+	return runChecks(ctx, checks)
+}
+
+// checkBacklogs reports the queues that could not be read. Without shared control, it also judges those
+// that other processes consume, if the server does not report their consumers.
+func (h *handler) checkBacklogs(ctx context.Context, rows []summary) findings {
+	var checks []func(context.Context, *findings)
+	taken := time.Now()
+	for _, s := range rows {
+		checks = append(checks, func(ctx context.Context, f *findings) {
+			err := s.depthErr
+			if err == nil && h.control() == nil && s.sub == nil && s.IsBroker() && s.details.Consumers == nil {
+				f.attention, err = triage.Backlog(ctx, s.Label, s.depth, taken, func() (settle.Depth, error) {
+					again := summarizeDepth(ctx, s.queue)
+					return again.depth, again.depthErr
+				})
+			}
+			f.fail("The backlog of "+s.Label, err)
+		})
+	}
+	return runChecks(ctx, checks)
+}
+
+// localAttention returns the symptoms of this process. Without reports, it adds its pauses and breakers.
+func (h *handler) localAttention(reported bool) []control.Attention {
+	if h.rt == nil {
+		return nil
+	}
+	all := control.AttentionOf(h.rt)
+	if reported { // another process may have the handler
+		return slices.DeleteFunc(all, func(a control.Attention) bool { return a.Kind == control.AttentionUnhandled })
+	}
+	for _, q := range h.subscribed() {
+		status := q.sub.Status()
+		a := control.Attention{Kind: control.AttentionPaused, Queue: q.Label, Text: "The queue is paused in this process.", Since: status.Since}
+		if status.Err != nil {
+			a.Kind = control.AttentionBreaker
+			a.Text = "The circuit breaker is open in this process."
+			a.Err = status.Err.Error()
+		}
+		if status.State == settle.StatePaused && !q.sub.Attention().Disabled {
+			all = append(all, a)
+		}
+	}
+	return all
+}
+
+// unchecked lists what the attention list does not cover, and why.
+func (v *overview) unchecked() (all []string) {
+	add := func(format string, args ...any) { all = append(all, fmt.Sprintf(format, args...)) }
+	switch {
+	case v.Shared:
+	case len(v.Cards) > 0:
+		add("other processes, new dead letters and trends, which need Runtime.Control")
+	default:
+		add("failing jobs, hung handlers, new dead letters, pauses and trends, which need a control table")
+	}
+	for _, w := range v.Workers {
+		if w.State == control.WorkerLive && !w.ReportsSymptoms {
+			add("failing jobs and hung handlers on %s (pid %d), which does not report them", w.Host, w.PID)
+		}
+	}
+	var unreported []string
+	for _, s := range v.Rows {
+		hasWork := s.depth != settle.Depth{} && !symptom.Counts(s.depth).Depth(v.Now).Empty
+		if v.Known && hasWork && s.sub == nil && s.Health.Processes == 0 && !v.has(s.Label, control.AttentionNoWorkers) {
+			unreported = append(unreported, s.Label)
+		}
+	}
+	if len(unreported) > 0 {
+		add("failing jobs and hung handlers of %s, which no worker reports", strings.Join(unreported, ", "))
+	}
+	for _, q := range v.uncounted {
+		if q.Backlog == nil {
+			add("the backlog of %s, which nothing reports", q.Name)
+		} else {
+			add("the backlog of %s, which was last recorded %s", q.Name, relative(q.Sampled))
+		}
+	}
+	return all
+}

@@ -1,0 +1,95 @@
+package settleui
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"time"
+
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/sqlq"
+)
+
+const (
+	maxGrouped  = 10_000 // retrying jobs that a page groups
+	groupedPage = 1000   // of those, the number that one query reads
+	causesShown = 100
+	groupTime   = 2 * time.Second // how long a page keeps starting queries
+)
+
+// causesPage groups the retrying jobs of a queue by their last error.
+type causesPage struct {
+	tabs
+	Filters []figure
+	Causes  []causeRow
+	Hidden  int // the causes beyond causesShown
+	Jobs    int
+	Partial bool // further jobs were not read
+	Err     error
+}
+
+type causeRow struct {
+	Text, Example string
+	Count         int
+	Types         []string
+	Job, Similar  string // addresses; Similar is empty if the cause has no text to search for
+}
+
+func (h *handler) showCauses(w http.ResponseWriter, r *http.Request, q queue, at address) {
+	if err := q.checkState(string(sqlq.JobRetrying)); err != nil {
+		h.fail(w, r, err)
+		return
+	}
+	var view causesPage
+	view.State = string(sqlq.JobRetrying)
+	view.At = address{Source: q.Key, State: view.State, Type: at.Type, Key: at.Key, ID: at.ID, Text: at.Text}
+	view.frame = h.frame("Retrying jobs by cause", r)
+	view.Grouped = true
+	view.Filters = view.At.filters()
+	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
+	defer cancel()
+	wait := h.loadTabs(ctx, &view.tabs, q)
+	view.Err = view.load(ctx, q)
+	wait()
+	h.render(w, statusOf(view.Err), "causes", view)
+}
+
+// load groups the jobs that are due first.
+func (v *causesPage) load(ctx context.Context, q queue) error {
+	groups := triage.CauseGroups{}
+	query := sqlq.JobQuery{JobFilter: v.At.jobFilter(), Limit: groupedPage, Preview: 1, Timeout: groupTime / 2}
+	v.Partial = true
+	for began := time.Now(); v.Partial && v.Jobs < maxGrouped && time.Since(began) < groupTime; {
+		page, err := q.jobs.Jobs(ctx, query)
+		if errors.Is(err, context.DeadlineExceeded) && v.Jobs > 0 {
+			break
+		}
+		if err != nil {
+			return err
+		}
+		for _, j := range page.Jobs {
+			groups.Add(&deadletter.Letter{ID: j.ID, Message: j.Message, Cause: j.Cause})
+		}
+		v.Jobs += len(page.Jobs)
+		v.Partial = page.Next != ""
+		query.After = page.Next
+	}
+	sorted := groups.Sorted()
+	v.Hidden = max(len(sorted)-causesShown, 0)
+	for _, g := range sorted[:len(sorted)-v.Hidden] {
+		row := causeRow{Text: cut(g.Cause, evidenceSize), Count: g.Letters, Example: cut(g.Example, excerptSize)}
+		row.Job = address{Source: q.Key, Job: g.Example}.String()
+		for _, name := range g.Types {
+			row.Types = append(row.Types, cut(name, excerptSize))
+		}
+		similar := v.At
+		similar.Text = reason.Part(reason.Of(g.Cause))
+		if similar.Text != "" {
+			row.Similar = similar.String()
+		}
+		v.Causes = append(v.Causes, row)
+	}
+	return nil
+}

@@ -1,0 +1,120 @@
+package settleui
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/settlemq/settle/sqlq"
+)
+
+// This file searches the jobs of all queue tables.
+
+const (
+	matchesShown = 10                     // per queue and state
+	scanTime     = 500 * time.Millisecond // per queue and state
+)
+
+type searchPage struct {
+	frame
+	At         address
+	States     []sqlq.JobState
+	Searched   bool
+	HasBrokers bool
+	Lists      []matches
+	Errs       []error
+}
+
+// matches is the result for one state of one queue.
+type matches struct {
+	table
+	Label, State  string
+	Address       string // of the list with the same filters
+	More, Stopped bool
+	Err           error
+}
+
+// hasTables reports whether any queue is known to be searchable.
+func (h *handler) hasTables() bool {
+	return len(h.options.Tables) > 0 || slices.ContainsFunc(h.subscribed(), func(q queue) bool { return q.jobs != nil })
+}
+
+func (h *handler) showSearch(w http.ResponseWriter, r *http.Request, at address) {
+	view := searchPage{frame: h.frame("Search jobs", r), At: at, States: sqlq.JobStates()}
+	states := sqlq.JobStates()
+	if at.State != "" {
+		if !slices.Contains(states, sqlq.JobState(at.State)) {
+			h.fail(w, r, unknownState(at.State))
+			return
+		}
+		states = []sqlq.JobState{sqlq.JobState(at.State)}
+	}
+	view.Searched = at.State != "" || len(at.list().filters()) > 0
+	if view.Searched {
+		h.search(r.Context(), &view, states)
+	}
+	h.render(w, http.StatusOK, "search", view)
+}
+
+// search fills in the lists that have matches, or that were not searched to their end.
+func (h *handler) search(ctx context.Context, view *searchPage, states []sqlq.JobState) {
+	ctx, cancel := context.WithTimeout(ctx, 2*listTimeout)
+	defer cancel()
+	queues, errs := h.queues(ctx)
+	view.Errs = errs
+	if name := view.At.Queue; name != "" {
+		queues = slices.DeleteFunc(queues, func(q queue) bool { return q.Label != name })
+		if len(queues) == 0 {
+			view.Errs = append(view.Errs, fmt.Errorf("%w: %s", errNoQueue, cut(name, 2*excerptSize)))
+		}
+	}
+	view.HasBrokers = slices.ContainsFunc(queues, queue.IsBroker)
+	limits := h.attemptLimits(ctx)
+	view.Lists = make([]matches, len(queues)*len(states))
+	slots := make(chan struct{}, parallelCounts)
+	var asking sync.WaitGroup
+	for i, q := range queues {
+		if q.jobs == nil {
+			continue
+		}
+		for j, state := range states {
+			at := view.At.list()
+			at.Source = q.Key
+			at.State = string(state)
+			slots <- struct{}{}
+			asking.Go(func() {
+				defer func() { <-slots }()
+				view.Lists[i*len(states)+j] = findMatches(ctx, q, at, limits)
+			})
+		}
+	}
+	asking.Wait()
+	view.Lists = slices.DeleteFunc(view.Lists, func(m matches) bool { return len(m.Rows) == 0 && !m.Stopped && m.Err == nil })
+}
+
+func findMatches(ctx context.Context, q queue, at address, limits attemptLimits) matches {
+	m := matches{Label: q.Label, State: at.State, Address: at.String()}
+	m.TimeTitle = timeTitle(at.State)
+	query := sqlq.JobQuery{JobFilter: at.jobFilter(), Limit: matchesShown, Preview: previewSize, Timeout: scanTime}
+	query.DeadLetter = q.deadLetter
+	page, err := q.jobs.Jobs(ctx, query)
+	switch {
+	case errors.Is(err, errors.ErrUnsupported): // the table does not record this state
+	case err != nil && ctx.Err() != nil:
+		m.Stopped = true
+	case err != nil:
+		m.Err = err
+	default:
+		m.Stopped = page.Stopped
+		m.More = page.Next != ""
+	}
+	for i := range page.Jobs {
+		m.Rows = append(m.Rows, jobRow(at, &page.Jobs[i]))
+	}
+	limits.apply(q, m.Rows)
+	return m
+}

@@ -1,0 +1,102 @@
+package settleui_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/settleui"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/sqlite"
+)
+
+func TestSearch_FindsJobsInAllQueuesAndStates(t *testing.T) {
+	t.Parallel()
+	d := newDatabase(t)
+	d.publish(12, settle.Message{To: "invoices", Body: []byte("<b>order 4711")})
+	d.publish(1, settle.Message{Body: []byte("order 4711"), Delay: time.Hour})
+	d.publish(1, settle.Message{Type: "poison", Key: "4711"})
+	d.publish(1, settle.Message{Body: []byte("order 4712"), Delay: time.Hour})
+	d.consume(nil)
+	d.await(sqlq.JobDead, 1)
+	v := d.standalone(settleui.Options{})
+
+	assert.Contains(t, v.open("").follow("Search").text(), "Enter a filter")
+	found := v.open("?view=search&text=4711")
+	assert.Regexp(t, `jobs/emails scheduled .* jobs/emails dead .* jobs/invoices ready Show all matches`, found.text())
+	assert.NotContains(t, found.text(), "4712")
+	assert.NotContains(t, found.html, "<b>")
+	assert.Len(t, found.follow("Show all matches").ids(), 12)
+	assert.Contains(t, found.follow("14").text(), "Redrive")
+	assert.NotContains(t, v.open(found.address+"&state=dead").text(), "jobs/invoices")
+	assert.NotContains(t, v.open(found.address+"&queue=jobs/emails").text(), "jobs/invoices")
+	assert.Contains(t, v.open(found.address+"&queue=absent").text(), "queue not found")
+	assert.Contains(t, v.open("?view=search&type=absent").text(), "No job matches")
+	assert.Equal(t, http.StatusBadRequest, v.open("?view=search&state=done").code)
+}
+
+// slowTable never finishes a search. It fails for completed jobs.
+type slowTable struct{ *sqlite.Queue }
+
+func (s slowTable) WithQueue(string) sqlq.Browser { return s }
+
+func (slowTable) Jobs(_ context.Context, q sqlq.JobQuery) (sqlq.JobPage, error) {
+	if q.State == sqlq.JobCompleted {
+		return sqlq.JobPage{}, errors.New("permission denied")
+	}
+	time.Sleep(q.Timeout)
+	return sqlq.JobPage{Stopped: true, Next: "more"}, nil
+}
+
+func TestSearch_SaysWhatItCouldNotRead(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) {
+		d.publish(1, settle.Message{})
+		v := d.standalone(settleui.Options{Tables: []sqlq.Browser{slowTable{d.emails}}})
+		text := v.open("?view=search&text=a").text()
+		assert.Contains(t, text, "ready Show all matches The search stopped early")
+		assert.Contains(t, text, "permission denied")
+		assert.NotContains(t, text, "No job matches")
+		assert.Contains(t, v.open(d.at("view", "causes")).text(), "Only the first 0 jobs")
+	})
+}
+
+func TestCauses_GroupRetryingJobsAndShowEachTypesAttemptLimit(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) {
+		router := job.NewRouter()
+		slowly := job.Backoff(settle.Backoff{Base: time.Hour, Max: time.Hour})
+		charge := job.Define[int]("charge", slowly, job.MaxAttempts(3))
+		charge.Work(router, func(_ context.Context, order int, _ *settle.Delivery) error {
+			return fmt.Errorf("order %d: <gateway> timeout", order)
+		})
+		ship := job.Define[int]("ship", slowly)
+		ship.Work(router, func(context.Context, int, *settle.Delivery) error { return errors.New("no stock") })
+		rt := &settle.Runtime{Logger: d.log.logger()}
+		rt.Handle(d.emails, router.Handler(), settle.JobOptions(1, "emails.dead"))
+		v := &visitor{t: t, page: settleui.New(rt, settleui.Options{})}
+		for i, definition := range []*job.Type[int]{ship, charge, charge} {
+			m, err := definition.Message(4711 + i)
+			require.NoError(t, err)
+			d.publish(1, m)
+		}
+		run(t, rt)
+		d.await(sqlq.JobRetrying, 3)
+
+		causes := v.open(d.at("state", "retrying")).follow("By cause")
+		assert.Regexp(t, `Example 2 .*order …: <gateway> timeout charge #\d 1 .*no stock ship #1`, causes.text())
+		assert.NotContains(t, causes.html, "<gateway>")
+		assert.Contains(t, causes.html, `aria-current="true">Queues`)
+		similar := causes.follow("order")
+		assert.ElementsMatch(t, []string{"2", "3"}, similar.ids())
+		assert.Contains(t, similar.text(), "timeout 1 of 3")
+		assert.Contains(t, causes.follow("#1").text(), "Attempts 1 of 25")
+		assert.NotContains(t, similar.follow("By cause").text(), "no stock")
+	})
+}
