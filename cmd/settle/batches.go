@@ -11,11 +11,12 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v3"
 
-	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq/batch"
+	"github.com/settlemq/settle/sqlq/control"
 )
 
-// This file lists, shows and cancels the job batches of a queue table.
+// This file lists, shows, closes and cancels the job batches of a queue table.
 
 func (s *shell) batchesCommand() *cli.Command {
 	paging := func(objects string, more ...cli.Flag) []cli.Flag {
@@ -23,11 +24,14 @@ func (s *shell) batchesCommand() *cli.Command {
 			&cli.IntFlag{Name: "limit", Aliases: []string{"n"}, Value: 20, Usage: "list at most `N` " + objects + ", up to 1000"},
 			&cli.StringFlag{Name: "after", Usage: "continue at the `POSITION` that the previous page printed"})
 	}
-	return s.command("batches", "list, show and cancel job batches", "", s.group, nil,
+	return s.command("batches", "list, show, close and cancel job batches", "", s.group, nil,
 		s.command("list", "list batches with their progress, newest first", "", s.withBatches(s.batchesList), paging("batches",
 			&cli.StringFlag{Name: "state", Usage: fmt.Sprintf("select the batches in `STATE`, one of %v", batch.States())},
 			&cli.StringFlag{Name: "parent", Usage: "select the children of the batch `ID`"})),
-		s.command("show", "print one batch with its counts and failed members", "ID", s.withBatches(s.batchesShow), paging("failed members")),
+		s.command("show", "print one batch with its pending and failed members, and why it is stalled", "ID", s.withBatches(s.batchesShow), paging("failed members")),
+		s.command("members", "list the jobs of a batch", "ID", s.withBatches(s.batchesMembers), paging("members",
+			&cli.StringFlag{Name: "state", Usage: fmt.Sprintf("select the members in `STATE`, one of %v", batch.MemberStates())})),
+		s.command("close", "allow an open batch to finish, after confirmation", "ID", s.withBatches(s.batchesClose), []cli.Flag{dryRunFlag(), yesFlag()}),
 		s.command("cancel", "cancel a batch and its remaining members, after confirmation", "ID", s.withBatches(s.batchesCancel), []cli.Flag{dryRunFlag(), yesFlag()}))
 }
 
@@ -107,63 +111,32 @@ func (s *shell) batchesList(ctx context.Context, cmd *cli.Command, bs *batch.Bat
 	return err
 }
 
-// batchesShow is `settle batches show`.
-func (s *shell) batchesShow(ctx context.Context, cmd *cli.Command, bs *batch.Batches, id string) error {
+// batchesClose is `settle batches close`.
+func (s *shell) batchesClose(ctx context.Context, cmd *cli.Command, bs *batch.Batches, id string) error {
 	b, err := bs.Batch(id).Status(ctx)
 	if err != nil {
 		return err
 	}
-	failed, next, err := bs.Batch(id).Failed(ctx, cmd.String("after"), cmd.Int("limit"))
-	if err != nil {
-		return err
-	}
-	members := []any{}
-	rows := []table.Row{}
-	for _, m := range failed {
-		out := letterOf(&deadletter.Letter{Message: m.Message, Cause: m.Cause, Attempts: m.Attempts})
-		members = append(members, map[string]any{"job": m.ID, "queue": m.Group, "ending": m.Final, "message": out})
-		rows = append(rows, table.Row{line(m.ID, narrow), line(m.Group, narrow), m.Final, line(m.Message.Type, narrow), line(m.Cause, narrow), preview(m.Message.Body, len(m.Message.Body))})
-	}
-	if cmd.Bool("json") {
-		return s.printJSON(struct {
-			batch.Status
-			Failed []any  `json:"failed"`
-			Next   string `json:"next,omitempty"`
-		}{b, members, next})
-	}
-	for _, field := range [][2]string{
-		{"id", b.ID},
-		{"name", b.Name},
-		{"parent", b.Parent},
-		{"state", string(b.State)},
-		{"created", formatTime(b.Created)},
-		{"finished", formatTime(b.Finished)},
-		{"progress", fmt.Sprintf("%d of %d ended", b.Total-b.Pending, b.Total)},
-		{"succeeded", nonZero(b.Succeeded)},
-		{"dead", nonZero(b.Dead)},
-		{"dropped", nonZero(b.Dropped)},
-		{"expired", nonZero(b.Expired)},
-		{"cancelled", nonZero(b.Cancelled)},
-		{"failed children", nonZero(b.FailedChildren)},
-		{"unknown", nonZero(b.Unknown)},
-	} {
-		if field[1] != "" {
-			fmt.Fprintf(s.out, "%-16s %s\n", field[0], line(field[1], 4*wide))
+	object := fmt.Sprintf("batch %s with %s (%d pending)", b.ID, count(b.Total, "member", "members"), b.Pending)
+	result := object + " closed"
+	switch {
+	case b.State != batch.Open:
+		result = fmt.Sprintf("nothing was changed: batch %s is not open; its state is %s", b.ID, b.State)
+	case cmd.Bool("dry-run"):
+		result = "dry run: " + object + " would be closed"
+	default:
+		if err := s.confirm(cmd, "close "+object+", and run its completion jobs even if members are missing?"); err != nil {
+			return err
+		}
+		if err := bs.Batch(id).Close(ctx); err != nil {
+			return err
 		}
 	}
-	if len(rows) > 0 {
-		fmt.Fprintln(s.out)
-		s.print(table.Row{"failed job", "queue", "ending", "type", "last error", "body"}, rows)
+	if cmd.Bool("json") {
+		return s.printJSON(map[string]any{"id": b.ID, "was_open": b.State == batch.Open, "pending": b.Pending, "dry_run": cmd.Bool("dry-run")})
 	}
-	if next != "" {
-		s.note("\nfor more failed members, add -after %s", shellQuote(next))
-	}
-	if b.State == batch.Open {
-		s.note("\nthe batch is open: it cannot finish until its creator calls Batch.Close, or it is cancelled")
-	} else if b.Finished.IsZero() && b.Pending == 0 {
-		s.note("\nno member is pending; if the batch does not finish, check that a process runs the batch service: rt.Add(batches)")
-	}
-	return nil
+	_, err = fmt.Fprintln(s.out, result)
+	return err
 }
 
 // batchesCancel is `settle batches cancel`.
@@ -206,15 +179,28 @@ func explainIncompleteCancel(ctx context.Context, b *batch.Batch, pending int, e
 		err, max(pending-now.Pending, 0), pending)
 }
 
+// batchAttention returns the stalled batches of the queue table, if it has batches.
+func (t *sqlBackend) batchAttention(ctx context.Context) (all []control.Attention, err error) {
+	bs, err := t.batches(ctx)
+	if err != nil || bs.Table().Batch == "" {
+		return nil, err
+	}
+	all, err = triage.Batches(ctx, bs)
+	if errors.Is(err, batch.ErrNoTable) {
+		return nil, nil
+	}
+	return all, err
+}
+
 // uiBatches returns the batches of the queue table if it has their tables.
-func (s *shell) uiBatches(ctx context.Context, t *sqlBackend) []*batch.Batches {
+func uiBatches(ctx context.Context, t *sqlBackend, skip func(format string, args ...any)) []*batch.Batches {
 	bs, err := t.batches(ctx)
 	if err != nil || bs.Table().Batch == "" {
 		return nil
 	}
 	if _, _, err := bs.List(ctx, batch.Query{State: batch.Succeeded, Limit: 1}); err != nil {
 		if !errors.Is(err, batch.ErrNoTable) {
-			s.note("warning: the batches of table %q are not shown: %v", t.table.Name, err)
+			skip("the batches of table %q are not shown: %v", t.table.Name, err)
 		}
 		return nil
 	}

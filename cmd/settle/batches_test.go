@@ -2,8 +2,10 @@ package main
 
 import (
 	"errors"
+	"log/slog"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -45,12 +47,36 @@ func TestBatches_AreListedShownAndCancelled(t *testing.T) {
 	assert.NotContains(t, shown, "\x1b")
 	assert.Contains(t, mustCall(t, "batches", "show", "-json", b.ID()), `"failed":[{"ending":"cancelled","job":"1"`)
 
+	assert.Regexp(t, `2 +imports +ready `, shown)
+	assert.Len(t, decodeAll[map[string]any](t, mustCall(t, "batches", "members", "-json", "-state", "pending", b.ID())), 2)
+	assert.Contains(t, call(t, "", "batches", "members", "-n", "2", b.ID()).errs, "-after j2")
+	assert.Equal(t, exitUsage, call(t, "", "batches", "members", "-state", "done", b.ID()).code)
+
+	assert.Equal(t, exitUsage, call(t, "", "batches", "close", b.ID()).code, "closing needs confirmation")
+	assert.Contains(t, mustCall(t, "batches", "close", "-dry-run", b.ID()), "would be closed")
+	assert.Contains(t, mustCall(t, "batches", "close", "-yes", b.ID()), "3 members (2 pending) closed")
+	assert.Contains(t, mustCall(t, "batches", "close", b.ID()), "its state is closed")
+
 	assert.Equal(t, exitUsage, call(t, "", "batches", "cancel", b.ID()).code, "cancelling needs confirmation")
 	assert.Contains(t, mustCall(t, "batches", "cancel", "-dry-run", b.ID()), "2 pending members would be cancelled")
 	assert.Contains(t, mustCall(t, "batches", "cancel", "-yes", b.ID()), "2 pending members cancelled")
 	st, err := b.Status(ctx)
 	require.NoError(t, err)
 	assert.Equal(t, batch.Counts{Total: 3, Cancelled: 3}, st.Counts)
+
+	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+	rt.Add(batches)
+	ended := make(chan error, 1)
+	go func() { ended <- rt.Run(ctx) }()
+	require.Eventually(t, func() bool {
+		st, err := b.Status(ctx)
+		return err == nil && !st.Finished.IsZero()
+	}, time.Minute, 10*time.Millisecond)
+	require.NoError(t, errors.Join(rt.Shutdown(ctx), <-ended))
+	assert.NotContains(t, call(t, "", "batches", "show", b.ID()).errs, "counts are from the finish")
+	_, err = db.Database().DB.Exec(ctx, "DELETE FROM jobs WHERE id = 1")
+	require.NoError(t, err)
+	assert.Contains(t, call(t, "", "batches", "show", b.ID()).errs, "counts are from the finish")
 
 	assert.Equal(t, exitNotFound, call(t, "", "batches", "show", "gone").code)
 	for _, args := range [][]string{{"show"}, {"list", "imports"}, {"list", "-state", "done"}, {"list", "-n", "0"}} {

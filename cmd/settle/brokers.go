@@ -1,8 +1,14 @@
 package main
 
 import (
+	"context"
 	"log/slog"
 	"slices"
+
+	"github.com/urfave/cli/v3"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/control"
 )
 
 // brokerKind describes a kind of server that is not a database.
@@ -30,6 +36,22 @@ func brokerOf(kind string) (brokerKind, bool) {
 	return brokerKind{}, false
 }
 
+// namesBroker reports whether -url names a broker.
+func namesBroker(cmd *cli.Command) bool {
+	kind, _, _ := parseURL(cmd.String("url"))
+	_, isBroker := brokerOf(kind)
+	return isBroker
+}
+
+// checkBrokerArguments validates the arguments of a command that takes queues only for a broker.
+func checkBrokerArguments(cmd *cli.Command) error {
+	err := misplacedURL(cmd.Args().Slice()...)
+	if err == nil && cmd.NArg() > 0 && !namesBroker(cmd) {
+		return usageErrorf("unexpected argument %q; the command shows all queues of the database in -url", cmd.Args().First())
+	}
+	return err
+}
+
 // urlForms lists the forms of -url, for help and errors.
 var urlForms = func() (forms string) {
 	for _, b := range brokers {
@@ -39,3 +61,14 @@ var urlForms = func() (forms string) {
 	}
 	return forms + "postgres://, mysql:// or sqlite:PATH"
 }()
+
+// brokerServer is a server that is not a database.
+type brokerServer interface {
+	server
+	// placeOf parses a control name, or a topic that -subscription completes. It always sets Place.Broker.
+	placeOf(name string) (p settle.Place, complete bool)
+	// source returns a source for reading the depth and the dead letters. It is never opened.
+	source(p settle.Place) settle.DepthSource
+	// furtherQueues returns the queues that the broker can list in addition to the known ones.
+	furtherQueues(ctx context.Context, known []control.Source) ([]settle.Place, error)
+}

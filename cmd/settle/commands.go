@@ -16,11 +16,21 @@ import (
 // defaultTable is the table name that the manual uses.
 const defaultTable = "jobs"
 
+const publishHelp = `Input may be UTF-8, UTF-16 or UTF-32, with a BOM, and with LF, CRLF or CR. Blank lines are skipped.
+A line, or a whole json input, is limited to 256 MiB. -format auto rejects binary input, a lone JSON
+array, and broken or multi-line JSON. -format json compacts the bodies.
+
+A pipe is validated ahead only until it has delivered 64 MiB, or 200 messages over more than five
+seconds. The rest is validated as it arrives.
+
+With -messages, a record may also have "delay": "5m" and "unique". Unknown fields are rejected, and
+"due" is not applied. -id, -unique and -job-key take a constant only for a single message.`
+
 // commands returns the command tree. The actions are in the files named after their commands.
 func (s *shell) commands() *cli.Command {
-	redrive := s.command("send-back", "redrive dead letters to their original queue", "DLQ [ID...]", s.deadSendBack, append(changeFlags(),
+	redrive := s.command("redrive", "redrive dead letters to their original queue", "DLQ [ID...]", s.deadSendBack, append(changeFlags(),
 		&cli.StringFlag{Name: "to", Usage: "redrive to `QUEUE` instead"}))
-	redrive.Aliases = []string{"redrive"}
+	redrive.Aliases = []string{"send-back"}
 	schema := s.command("init", "print the SQL that creates a sqlq.Standard table, or with -tables a sqlq.Jobs table and the others", "[postgres|mysql|sqlite]", s.schema, []cli.Flag{
 		&cli.BoolFlag{Name: "down", Usage: "print the SQL that drops it"},
 		&cli.StringFlag{Name: "outbox", Usage: "print the SQL for the missing tables of the outbox `NAME` instead"},
@@ -31,6 +41,20 @@ func (s *shell) commands() *cli.Command {
 		&cli.BoolFlag{Name: "baseline", Usage: "with -tables, for a new database: create each table in one step"},
 	})
 	schema.Aliases = []string{"schema"}
+	publish := s.command("publish", "publish (enqueue) messages from a file or standard input", "QUEUE [FILE]", s.publish, []cli.Flag{
+		&cli.StringFlag{Name: "format", Value: string(records.Auto), Usage: records.Usage},
+		&cli.BoolFlag{Name: "messages", Usage: "read whole messages in JSON, as -json prints them, instead of bodies"},
+		&cli.StringMapFlag{Name: "header", Usage: "set the header `NAME=VALUE` on every message (repeatable)"},
+		&cli.StringFlag{Name: "key", Usage: "set the ordering `KEY` of every message"},
+		&cli.StringFlag{Name: "type", Usage: "set the `TYPE` of every message, such as order.created"},
+		&cli.StringFlag{Name: "id", Usage: "set the message `ID`; {.field} inserts a field of a JSON body"},
+		&cli.StringFlag{Name: "unique", Usage: "databases: skip a message if one with this `KEY` is pending; {.field} inserts a field of a JSON body"},
+		&cli.StringFlag{Name: "job-key", Usage: "databases: like -unique, for the `KEY` that job.Unique takes; needs -type"},
+		&cli.DurationFlag{Name: "delay", Usage: "delay delivery by `DURATION`, such as 30s"},
+		&cli.IntFlag{Name: "skip", Usage: "skip the first `N` lines (messages, with -format json) to resume an earlier run"},
+		&cli.BoolFlag{Name: "dry-run", Usage: "validate the input and show the first messages; publish nothing"},
+	})
+	publish.Description = publishHelp
 	return &cli.Command{
 		Name:  "settle",
 		Usage: "inspect, pause and limit queues, browse jobs, publish messages and redrive dead letters",
@@ -53,11 +77,11 @@ func (s *shell) commands() *cli.Command {
 			},
 			&cli.StringFlag{
 				Name: "control-url", Sources: cli.EnvVars("SETTLE_CONTROL_URL"), HideDefault: true,
-				Usage: "pauses and limits: database `URL` of the control table (default: -url)",
+				Usage: "status, pauses and limits: database `URL` of the control table (default: -url)",
 			},
 			&cli.StringFlag{
 				Name: "control-table", Value: control.DefaultTable, Sources: cli.EnvVars("SETTLE_CONTROL_TABLE"),
-				Usage: "pauses and limits: control `TABLE`, or SCHEMA.TABLE",
+				Usage: "status, pauses and limits: control `TABLE`, or SCHEMA.TABLE",
 			},
 			&cli.BoolFlag{Name: "json", Usage: "print JSON, one value per line"},
 			&cli.BoolFlag{Name: "allow-unknown", Usage: "accept a queue name that the server does not know, such as a new or empty queue"},
@@ -70,9 +94,7 @@ func (s *shell) commands() *cli.Command {
 		Action:                s.group,
 		OnUsageError:          onUsageError,
 		Commands: []*cli.Command{
-			s.command("status", "print what needs attention, and the workers, backlog and trend of each queue", "", s.status, []cli.Flag{
-				&cli.BoolFlag{Name: "check", Usage: "exit with code 5 if something needs attention"},
-			}),
+			s.statusCommand(),
 			s.command("workers", "list the processes that consume queues", "", s.workers, nil),
 			s.command("queues", "list the queues of a queue table, with their job counts per state", "", s.queues, nil),
 			s.jobsCommand(),
@@ -105,19 +127,7 @@ func (s *shell) commands() *cli.Command {
 				&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "keep printing new messages until interrupted"},
 				allowLossFlag(),
 			}),
-			s.command("publish", "publish (enqueue) messages from a file or standard input", "QUEUE [FILE]", s.publish, []cli.Flag{
-				&cli.StringFlag{Name: "format", Value: string(records.Auto), Usage: records.Usage},
-				&cli.BoolFlag{Name: "messages", Usage: "read whole messages in JSON, as -json prints them, instead of bodies"},
-				&cli.StringMapFlag{Name: "header", Usage: "set the header `NAME=VALUE` on every message (repeatable)"},
-				&cli.StringFlag{Name: "key", Usage: "set the ordering `KEY` of every message"},
-				&cli.StringFlag{Name: "type", Usage: "set the `TYPE` of every message, such as order.created"},
-				&cli.StringFlag{Name: "id", Usage: "set the message `ID`; {.field} inserts a field of a JSON body"},
-				&cli.StringFlag{Name: "unique", Usage: "databases: skip a message if one with this `KEY` is pending; {.field} inserts a field of a JSON body"},
-				&cli.StringFlag{Name: "job-key", Usage: "databases: like -unique, for the `KEY` that job.Unique takes; needs -type"},
-				&cli.DurationFlag{Name: "delay", Usage: "delay delivery by `DURATION`, such as 30s"},
-				&cli.IntFlag{Name: "skip", Usage: "skip the first `N` lines (messages, with -format json) to resume an earlier run"},
-				&cli.BoolFlag{Name: "dry-run", Usage: "validate the input and show the first messages; publish nothing"},
-			}),
+			publish,
 			s.command("pause", "pause a queue in all processes", "QUEUE", s.pause, []cli.Flag{
 				&cli.DurationFlag{Name: "for", HideDefault: true, Usage: "resume automatically after `DURATION`, such as 30m"},
 				&cli.StringFlag{Name: "until", Usage: "resume automatically at `TIME`, such as 2026-12-17T03:00:00Z"},
@@ -127,7 +137,7 @@ func (s *shell) commands() *cli.Command {
 			s.limitsCommand(),
 			s.command("outbox", "print the backlog of outboxes", "[TABLE...]", s.outbox, nil),
 			s.command("schedules", "print the last and next run of each periodic job", "[TABLE...]", s.schedules, nil),
-			s.command("ui", "serve the web UI for a database on this machine, without a running service", "", s.ui, []cli.Flag{
+			s.command("ui", "serve the web UI for a database or a broker on this machine, without a running service", "[BROKER-QUEUE...]", s.ui, []cli.Flag{
 				&cli.StringFlag{Name: "listen", Value: "127.0.0.1:8080", Usage: "listen on the loopback `ADDRESS`"},
 				&cli.BoolFlag{Name: "read-only", Usage: "reject every change"},
 				&cli.StringSliceFlag{Name: "outbox", Usage: "also show the outbox `TABLE`, such as one in another schema (repeatable)"},

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -40,6 +41,25 @@ func openControl(cmd *cli.Command) (_ *control.Control, end func(), err error) {
 		return nil, nil, err
 	}
 	return newControl(cmd, &sqlBackend{db: db}), func() { _ = closeDB() }, nil
+}
+
+// optionalControl is like openControl, but returns nil for a broker without -control-url.
+func optionalControl(cmd *cli.Command) (_ *control.Control, end func(), err error) {
+	if namesBroker(cmd) && cmd.String("control-url") == "" {
+		return nil, func() {}, nil
+	}
+	return openControl(cmd)
+}
+
+// repeatedControlFlags is like [repeatedFlags], for the control table.
+func repeatedControlFlags(cmd *cli.Command) (flags string) {
+	if cmd.String("control-url") != os.Getenv("SETTLE_CONTROL_URL") {
+		flags = " -control-url CONTROL_URL"
+	}
+	if table := cmd.String("control-table"); table != cmp.Or(os.Getenv("SETTLE_CONTROL_TABLE"), control.DefaultTable) {
+		flags += " -control-table " + shellQuote(table)
+	}
+	return flags
 }
 
 func newControl(cmd *cli.Command, db control.DB) *control.Control {
@@ -121,7 +141,7 @@ func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Que
 		return control.Queue{}, usageErrorf("both %q and %q exist; write %[2]q for the second, or for the first set -url to its broker and -control-url to the database", name, full)
 	case isTable && s.tableHas(ctx, cmd, name):
 		return control.Queue{Name: full}, nil
-	case cmd.Bool("allow-unknown") && isTable:
+	case isTable && (cmd.Bool("allow-unknown") || locate(ctx, cmd, name).flag != ""):
 		return control.Queue{Name: name}, nil
 	case cmd.Bool("allow-unknown"):
 		return control.Queue{Name: full}, nil

@@ -19,7 +19,7 @@ import (
 
 // deadList is `settle dead list`.
 func (s *shell) deadList(ctx context.Context, cmd *cli.Command) error {
-	args, err := arguments(cmd, "DLQ")
+	args, err := s.queueArguments(ctx, cmd, "DLQ")
 	each := cmd.Bool("each") || cmd.String("text") != ""
 	switch {
 	case err != nil:
@@ -213,7 +213,7 @@ func (s *shell) exportListed(ctx context.Context, q deadletter.Queue, listed []*
 
 // deadShow is `settle dead show`.
 func (s *shell) deadShow(ctx context.Context, cmd *cli.Command) error {
-	args, err := arguments(cmd, "DLQ", "ID")
+	args, err := s.queueArguments(ctx, cmd, "DLQ", "ID")
 	switch {
 	case err != nil:
 		return err

@@ -15,7 +15,7 @@ import (
 	"github.com/settlemq/settle/deadletter"
 )
 
-// deadChange describes the operation of `settle dead send-back` or `settle dead delete`.
+// deadChange describes the operation of `settle dead redrive` or `settle dead delete`.
 type deadChange struct {
 	doing, done string
 	confirms    bool
@@ -24,7 +24,7 @@ type deadChange struct {
 }
 
 func (s *shell) deadSendBack(ctx context.Context, cmd *cli.Command) error {
-	return s.changeDead(ctx, cmd, deadChange{doing: "redriving", done: "redriven", redrives: true, do: deadletter.SendBack})
+	return s.changeDead(ctx, cmd, deadChange{doing: "redriving", done: "redriven", redrives: true, do: deadletter.Redrive})
 }
 
 func (s *shell) deadDelete(ctx context.Context, cmd *cli.Command) error {
@@ -32,7 +32,7 @@ func (s *shell) deadDelete(ctx context.Context, cmd *cli.Command) error {
 }
 
 func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange) error {
-	args, err := arguments(cmd, "DLQ", "ID...")
+	args, err := s.queueArguments(ctx, cmd, "DLQ", "ID...")
 	if err != nil {
 		return err
 	}

@@ -18,7 +18,7 @@ import (
 
 // deadEdit is `settle dead edit`.
 func (s *shell) deadEdit(ctx context.Context, cmd *cli.Command) error {
-	args, err := arguments(cmd, "DLQ", "ID", "FILE")
+	args, err := s.queueArguments(ctx, cmd, "DLQ", "ID", "FILE")
 	switch {
 	case err != nil:
 		return err
@@ -63,7 +63,7 @@ func (s *shell) deadEdit(ctx context.Context, cmd *cli.Command) error {
 		if err := s.confirm(cmd, fmt.Sprintf("%s\nredrive dead letter %s to %q with this body?", formatBody(body), line(l.ID, wide), l.To)); err != nil {
 			return err
 		}
-		if err := deadletter.SendBackEdited(ctx, queue, l.ID, deadletter.Edit{Body: body, To: cmd.String("to")}); err != nil {
+		if err := deadletter.RedriveEdited(ctx, queue, l.ID, deadletter.Edit{Body: body, To: cmd.String("to")}); err != nil {
 			return err
 		}
 	}

@@ -21,43 +21,71 @@ func (s *shell) depth(ctx context.Context, cmd *cli.Command) error {
 	if cmd.String("dead") != "" && len(queues) > 1 {
 		return usageErrorf("-dead applies to one queue; pass only %q", queues[0])
 	}
-	srv, err := s.open(cmd)
-	if err != nil {
-		return err
+	locations := make([]location, len(queues))
+	for i, name := range queues {
+		locations[i] = locate(ctx, cmd, name)
+		if locations[i].queues == nil {
+			return usageErrorf("%q has a topic pattern; name its topics, or use settle status", name)
+		}
 	}
-	defer srv.close()
-	rows := make([]table.Row, len(queues))
-	for i, queue := range queues {
-		d, err := queueDepth(ctx, srv, queue, cmd.String("dead"))
+	var rows []table.Row
+	for i, l := range locations {
+		found, err := s.depthRows(ctx, cmd, queues[i], l)
 		if err != nil {
 			return err
 		}
+		rows = append(rows, found...)
+	}
+	if !cmd.Bool("json") {
+		s.print(table.Row{"queue", "ready", "delayed", "running", "unsettled", "dead", "age of next"}, rows)
+	}
+	return nil
+}
+
+// depthRows returns a row for each queue or topic of one argument, and prints it if -json is set.
+func (s *shell) depthRows(ctx context.Context, cmd *cli.Command, name string, l location) (rows []table.Row, err error) {
+	if l.changes(cmd) {
+		defer cmd.Set(l.flag, cmd.String(l.flag)) // for the next argument
+	}
+	if err := l.apply(cmd); err != nil {
+		return nil, err
+	}
+	srv, err := s.open(cmd)
+	if err != nil {
+		return nil, err
+	}
+	defer srv.close()
+	for _, queue := range l.queues {
+		if len(l.queues) > 1 {
+			name = queue + "/" + l.value
+		}
+		d, err := queueDepth(ctx, srv, queue, cmd.String("dead"))
+		if err != nil {
+			return nil, err
+		}
 		if isEmpty(d) {
 			if err := s.checkName(ctx, cmd, srv, queue, warnUnknown); err != nil {
-				return err
+				return nil, err
 			}
 		}
 		if dead := cmd.String("dead"); dead != "" && isEmpty(settle.Depth{Dead: d.Dead}) {
 			if err := s.checkDeadName(ctx, cmd, srv, dead); err != nil {
-				return err
+				return nil, err
 			}
 		}
 		age, seconds := ageOf(d)
 		if cmd.Bool("json") {
-			if err := s.printJSON(map[string]any{"queue": queue, "ready": d.Ready, "delayed": d.Delayed, "in_work": d.InWork, "unsettled": d.Unsettled, "dead": d.Dead, "age_seconds": seconds}); err != nil {
-				return err
+			if err := s.printJSON(map[string]any{"queue": name, "ready": d.Ready, "delayed": d.Delayed, "in_work": d.InWork, "unsettled": d.Unsettled, "dead": d.Dead, "age_seconds": seconds}); err != nil {
+				return nil, err
 			}
 		}
 		var sum any = ""
 		if d.Unsettled != nil {
 			sum = *d.Unsettled
 		}
-		rows[i] = table.Row{line(queue, wide), numberOrDash(d.Ready), numberOrDash(d.Delayed), numberOrDash(d.InWork), sum, numberOrDash(d.Dead), age}
+		rows = append(rows, table.Row{line(name, wide), numberOrDash(d.Ready), numberOrDash(d.Delayed), numberOrDash(d.InWork), sum, numberOrDash(d.Dead), age})
 	}
-	if !cmd.Bool("json") {
-		s.print(table.Row{"queue", "ready", "delayed", "running", "unsettled", "dead", "age of next"}, rows)
-	}
-	return nil
+	return rows, nil
 }
 
 // ageOf returns the age of the next message for text output and for JSON.

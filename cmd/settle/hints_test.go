@@ -14,23 +14,6 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// settle status prints control names, and users paste them into the other commands.
-func TestControlName_IsRejectedInPlaceOfItsQueue(t *testing.T) {
-	newQueueFile(t, sqlq.Standard("jobs", "default"), "default.dead", "timeout")
-	for want, commands := range map[string][][]string{
-		`write "default"`:      {{"publish", "jobs/default"}, {"depth", "jobs/default"}, {"jobs", "list", "jobs/default"}},
-		`write "default.dead"`: {{"dead", "list", "jobs/default.dead"}},
-	} {
-		for _, args := range commands {
-			a := call(t, "body", args...)
-			assert.Equal(t, exitUsage, a.code, args)
-			assert.Contains(t, a.errs, want, args)
-		}
-	}
-	assert.Zero(t, call(t, "body", "publish", "-allow-unknown", "jobs/default").code)
-	assert.Zero(t, call(t, "", "depth", "jobs/default").code, "a queue of that name exists now")
-}
-
 func TestInit_PointsFromStandardTableToJobs(t *testing.T) {
 	a := call(t, "", "init", "sqlite")
 	assert.Contains(t, a.errs, "-tables queue")

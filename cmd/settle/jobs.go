@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
 )
 
 // This file lists and shows the jobs of a queue table. jobs_change.go changes them.
@@ -43,9 +45,11 @@ func (s *shell) jobsCommand() *cli.Command {
 			&cli.BoolFlag{Name: "dry-run", Usage: "count the selected jobs; change nothing"}, yesFlag())...)
 	}
 	return s.command("jobs", "list, search, run, cancel and prioritize the jobs of a queue table", "", s.group, nil,
-		s.command("list", "list jobs, in all states or in one", "QUEUE", s.jobsList, selection(dead(),
+		s.command("list", "list or search the jobs of one queue, or of all queues of the table", "[QUEUE]", s.jobsList, selection(dead(),
 			&cli.IntFlag{Name: "limit", Aliases: []string{"n"}, Value: 20, Usage: "list at most `N` jobs; 0 lists all"},
 			&cli.StringFlag{Name: "after", Usage: "continue at the `POSITION` that the previous page printed"}, timeoutFlag())),
+		s.command("causes", "count retrying jobs by their last error, in one queue or in all", "[QUEUE]", s.jobsCauses, append(searchFlags(), dead(),
+			&cli.StringFlag{Name: "state", Value: string(sqlq.JobRetrying), Usage: "count the jobs in `STATE`"})),
 		s.command("show", "print one job with its arguments, attempts, progress, steps and result", "QUEUE ID", s.jobsShow, []cli.Flag{
 			dead(), &cli.BoolFlag{Name: "raw", Usage: "print only the body, whole and unchanged"},
 		}),
@@ -98,6 +102,10 @@ type jobQueue struct {
 	sqlq.Browser
 	*sqlBackend
 	name, deadLetter string
+
+	// Set by loadAttemptLimits.
+	fleet       control.Fleet
+	controlName string
 }
 
 func (s *shell) openJobs(ctx context.Context, cmd *cli.Command, name string) (_ *jobQueue, err error) {
@@ -164,79 +172,163 @@ func (q *jobQueue) filter(cmd *cli.Command) (sqlq.JobFilter, error) {
 	return f, err
 }
 
+// openJobQueues returns the queue that the argument names, or without one every queue of the table.
+func (s *shell) openJobQueues(ctx context.Context, cmd *cli.Command) (queues []*jobQueue, done func(), err error) {
+	if cmd.NArg() > 0 || cmd.IsSet("dead") {
+		args, err := s.queueArguments(ctx, cmd, "QUEUE")
+		if err != nil {
+			return nil, nil, err
+		}
+		q, err := s.openJobs(ctx, cmd, args[0])
+		if err != nil {
+			return nil, nil, err
+		}
+		return []*jobQueue{q}, q.close, nil
+	}
+	t, err := s.openDatabase(cmd, brokerLimit)
+	if err != nil {
+		return nil, nil, err
+	}
+	var all []sqlq.TableQueue
+	b, err := t.browser(ctx)
+	if err == nil {
+		all, err = b.Queues(ctx)
+	}
+	if err != nil {
+		t.close()
+		return nil, nil, err
+	}
+	for _, q := range all {
+		queues = append(queues, &jobQueue{Browser: b.WithQueue(q.Name), sqlBackend: t, name: cmp.Or(q.Name, t.table.Name), deadLetter: q.DeadLetter})
+	}
+	return queues, t.close, nil
+}
+
+// loadAttemptLimits reads the attempt limits that workers report. They stay unknown after an error.
+func loadAttemptLimits(ctx context.Context, cmd *cli.Command, queues ...*jobQueue) {
+	lookUp(ctx, cmd, func(ctx context.Context, ctl *control.Control) {
+		known, err := ctl.Queues(ctx)
+		if err != nil {
+			return
+		}
+		recorded, _ := ctl.Sources(ctx)
+		fleet, _ := ctl.Fleet(ctx, control.FleetOptions{})
+		for _, q := range queues {
+			q.fleet = fleet
+			q.controlName = storedName(known, recorded, q.Place())
+		}
+	})
+}
+
+// attempts formats the attempts of a job, as in "7 of 25" if the limit is known.
+func (q *jobQueue) attempts(job *sqlq.Job) any {
+	if limit := q.fleet.MaxAttempts(q.controlName, job.Message.Type); limit > 0 {
+		return fmt.Sprintf("%d of %d", job.Attempts, limit)
+	}
+	return job.Attempts
+}
+
 // jobsList is `settle jobs list`.
 func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
-	args, err := arguments(cmd, "QUEUE")
-	switch {
-	case err != nil:
-		return err
-	case cmd.Int("limit") < 0:
+	if cmd.Int("limit") < 0 {
 		return usageErrorf("-limit must not be negative; 0 lists all")
 	}
-	q, err := s.openJobs(ctx, cmd, args[0])
+	queues, done, err := s.openJobQueues(ctx, cmd)
 	if err != nil {
 		return err
 	}
-	defer q.close()
+	defer done()
+	loadAttemptLimits(ctx, cmd, queues...)
 	var rows []table.Row
-	next, err := q.list(ctx, cmd, func(job *sqlq.Job) error {
+	next, err := listJobs(ctx, cmd, queues, func(q *jobQueue, job *sqlq.Job) error {
+		queue := ""
+		if cmd.NArg() == 0 {
+			queue = q.name
+		}
 		if cmd.Bool("json") {
-			return s.printListed(ctx, q, job)
+			return s.printListed(ctx, q, job, queue)
 		}
 		m := &job.Message
 		rows = append(rows, table.Row{
-			line(job.ID, narrow), stateText(job), line(m.Type, narrow), line(m.Key, narrow), nonZero(m.Priority), job.Attempts, nonZero(job.Snoozes),
+			line(queue, wide), line(job.ID, narrow), stateText(job), line(m.Type, narrow), line(m.Key, narrow), nonZero(m.Priority), q.attempts(job), nonZero(job.Snoozes),
 			formatTime(cmp.Or(job.Processed, job.Due)), line(progressText(job.Progress), narrow), line(job.Cause, narrow), preview(m.Body, job.Size),
 		})
 		return nil
 	})
 	if len(rows) > 0 {
-		s.print(table.Row{"id", "state", "type", "key", "priority", "attempts", "snoozes", "time", "progress", "last error", "body"}, rows)
+		s.print(table.Row{"queue", "id", "state", "type", "key", "priority", "attempts", "snoozes", "time", "progress", "last error", "body"}, rows)
 	}
 	switch {
 	case err != nil:
 		return err
 	case next != "":
 		s.note("\nfor the next page, add -after %s", shellQuote(next))
-	case len(rows) == 0 && !cmd.Bool("json"):
-		s.note("queue %q: no matching jobs", q.name)
+	case len(rows) > 0, cmd.Bool("json"):
+	case cmd.NArg() == 0:
+		s.note("table %q: no matching jobs", cmd.String("table"))
+	default:
+		s.note("queue %q: no matching jobs", queues[0].name)
 	}
 	return nil
 }
 
 var errAfter = usageErrorf("invalid -after; copy it from the previous page, and keep the same -state")
 
-// list visits the selected jobs, one state after another, and returns the position of the next page.
-// A position is a state, a dot and the library's cursor.
-func (q *jobQueue) list(ctx context.Context, cmd *cli.Command, visit func(*sqlq.Job) error) (next string, err error) {
-	filter, err := q.filter(cmd)
+// jobSection is the jobs of one queue in one state.
+type jobSection struct {
+	*jobQueue
+	state  sqlq.JobState
+	prefix string // of its positions; the library's cursor follows
+}
+
+// sectionsOf returns the sections to list. An empty state selects all.
+func sectionsOf(cmd *cli.Command, queues []*jobQueue, only sqlq.JobState) (sections []jobSection) {
+	for _, q := range queues {
+		for _, state := range sqlq.JobStates() {
+			prefix := string(state) + "."
+			if cmd.NArg() == 0 {
+				prefix = url.QueryEscape(q.name) + "/" + prefix
+			}
+			hasNone := cmd.NArg() == 0 && state == sqlq.JobDead && q.deadLetter == ""
+			if (only == "" || only == state) && !hasNone {
+				sections = append(sections, jobSection{q, state, prefix})
+			}
+		}
+	}
+	return sections
+}
+
+// listJobs visits the selected jobs, one section after another, and returns the position of the next page.
+func listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQueue, visit func(*jobQueue, *sqlq.Job) error) (next string, err error) {
+	if len(queues) == 0 {
+		return "", nil
+	}
+	filter, err := queues[0].filter(cmd)
 	if err != nil {
 		return "", err
 	}
-	states := sqlq.JobStates()
-	if filter.State != "" {
-		states = []sqlq.JobState{filter.State}
-	}
+	sections := sectionsOf(cmd, queues, filter.State)
 	query := sqlq.JobQuery{JobFilter: filter, Preview: previewBytes}
 	if cmd.Bool("json") {
 		query.Preview = tailPreview
 	}
 	if after := cmd.String("after"); after != "" {
-		var state string
-		state, query.After, _ = strings.Cut(after, ".")
-		at := slices.Index(states, sqlq.JobState(state))
+		at := slices.IndexFunc(sections, func(s jobSection) bool { return strings.HasPrefix(after, s.prefix) })
 		if at < 0 {
 			return "", errAfter
 		}
-		states = states[at:]
+		sections = sections[at:]
+		query.After = strings.TrimPrefix(after, sections[0].prefix)
 	}
 	limit := cmd.Int("limit")
 	listed := 0
 	scanned := 0
 	deadline := time.Now().Add(cmd.Duration("timeout"))
 	timed := limit > 0 || cmd.IsSet("timeout")
-	for len(states) > 0 {
-		query.State = states[0]
+	for len(sections) > 0 {
+		q := sections[0]
+		query.State = q.state
+		query.DeadLetter = q.deadLetter
 		query.Limit = jobsPerCall
 		query.Timeout = searchTime
 		full := limit > 0 && listed == limit // one more job shows whether there is another page
@@ -254,19 +346,19 @@ func (q *jobQueue) list(ctx context.Context, cmd *cli.Command, visit func(*sqlq.
 			return "", err
 		}
 		if full && (len(page.Jobs) > 0 || page.Next != "") {
-			return string(states[0]) + ".", nil
+			return q.prefix, nil
 		}
 		for i := range page.Jobs {
-			if err := visit(&page.Jobs[i]); err != nil {
+			if err := visit(q.jobQueue, &page.Jobs[i]); err != nil {
 				return "", err
 			}
 		}
 		listed += len(page.Jobs)
 		scanned += page.Scanned
 		query.After = page.Next
-		switch next := string(states[0]) + "." + page.Next; {
+		switch next := q.prefix + page.Next; {
 		case page.Next == "":
-			states = states[1:]
+			sections = sections[1:]
 		case page.Stopped && timed:
 			return "", stoppedEarly(cmd, scanned, next)
 		case limit > 0 && listed == limit:
@@ -277,7 +369,7 @@ func (q *jobQueue) list(ctx context.Context, cmd *cli.Command, visit func(*sqlq.
 }
 
 // printListed prints a listed job as JSON, with its whole body and record, which a list omits.
-func (s *shell) printListed(ctx context.Context, q *jobQueue, job *sqlq.Job) error {
+func (s *shell) printListed(ctx context.Context, q *jobQueue, job *sqlq.Job, queue string) error {
 	if len(job.Message.Body) < job.Size || q.table.History != "" {
 		whole, err := q.Job(ctx, job.ID, q.deadLetter)
 		if errors.Is(err, sqlq.ErrNotFound) {
@@ -287,12 +379,15 @@ func (s *shell) printListed(ctx context.Context, q *jobQueue, job *sqlq.Job) err
 		}
 		job = &whole
 	}
-	return s.printJob(job)
+	return s.printJob(q, job, queue)
 }
 
-func (s *shell) printJob(job *sqlq.Job) error {
+// printJob prints a job as JSON. queue is empty unless the output has several queues.
+func (s *shell) printJob(q *jobQueue, job *sqlq.Job, queue string) error {
 	out := letterOf(&deadletter.Letter{Message: job.Message, Cause: job.Cause, Attempts: job.Attempts, Snoozes: job.Snoozes})
 	out.Job = job.ID
+	out.From = queue
+	out.MaxAttempts = q.fleet.MaxAttempts(q.controlName, job.Message.Type)
 	out.State = job.Status
 	out.UniqueKey = job.UniqueKey
 	out.jobRecord = recordOf(job)
@@ -310,7 +405,7 @@ func (s *shell) printJob(job *sqlq.Job) error {
 
 // jobsShow is `settle jobs show`.
 func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
-	args, err := arguments(cmd, "QUEUE", "ID")
+	args, err := s.queueArguments(ctx, cmd, "QUEUE", "ID")
 	switch {
 	case err != nil:
 		return err
@@ -324,6 +419,7 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	defer q.close()
+	loadAttemptLimits(ctx, cmd, q)
 	job, err := q.Job(ctx, args[1], q.deadLetter)
 	switch {
 	case errors.Is(err, sqlq.ErrNotFound):
@@ -331,7 +427,7 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 	case err != nil:
 		return err
 	case cmd.Bool("json"):
-		return s.printJob(&job)
+		return s.printJob(q, &job, "")
 	case cmd.Bool("raw"):
 		_, err = s.out.Write(job.Message.Body)
 		return err
@@ -344,7 +440,7 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 		{"id", job.ID},
 		{"state", stateText(&job)},
 		{"progress", progressText(job.Progress)},
-		{"attempts", fmt.Sprint(job.Attempts)},
+		{"attempts", fmt.Sprint(q.attempts(&job))},
 		{"snoozes", nonZero(job.Snoozes)},
 		{"last error", job.Cause},
 		{"enqueued", formatTime(job.Published)},

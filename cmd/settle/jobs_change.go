@@ -55,7 +55,7 @@ type selectedJobs struct {
 }
 
 func (s *shell) changeJobs(ctx context.Context, cmd *cli.Command, to jobChange) error {
-	args, err := arguments(cmd, "QUEUE", "ID...")
+	args, err := s.queueArguments(ctx, cmd, "QUEUE", "ID...")
 	if err != nil {
 		return err
 	}

@@ -24,6 +24,7 @@ type letter struct {
 	State           sqlq.JobState  `json:"state,omitempty"`
 	Cause           string         `json:"cause,omitempty"`
 	Attempts        int            `json:"attempts,omitempty"`
+	MaxAttempts     int            `json:"max_attempts,omitempty"`
 	Snoozes         int            `json:"snoozes,omitempty"`
 	From            string         `json:"from,omitempty"`
 	Died            *time.Time     `json:"died,omitempty"`

@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"log/slog"
+	"maps"
 	"net/url"
 	"os"
 	"slices"
@@ -14,6 +15,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/kafka"
+	"github.com/settlemq/settle/sqlq/control"
 )
 
 // kafkaServer implements server for a Kafka cluster. Only depth and partitions need a consumer group.
@@ -110,3 +112,45 @@ func (k *kafkaServer) publisher(ctx context.Context, topic string) (settle.Publi
 }
 
 func (k *kafkaServer) close() { _ = k.Close(context.Background()) }
+
+func (k *kafkaServer) placeOf(name string) (settle.Place, bool) {
+	topics, group, _ := strings.Cut(name, "/") // only a group may contain a slash
+	p := settle.Place{Broker: kindKafka, Queue: topics, Subscription: cmp.Or(group, k.group)}
+	return p, p.Subscription != ""
+}
+
+func (k *kafkaServer) source(p settle.Place) settle.DepthSource {
+	return &kafka.Subscription{Broker: k.Broker, Topics: topicsOf(p), Group: p.Subscription, ControlName: p.Control}
+}
+
+// furtherQueues implements [brokerServer]. It returns the other topics of the known groups, such as
+// retry topics. If no queue is known, it returns the topics of -subscription, or else of all groups.
+func (k *kafkaServer) furtherQueues(ctx context.Context, known []control.Source) (further []settle.Place, err error) {
+	covered := make(map[string][]string)
+	for _, s := range known {
+		covered[s.Place.Subscription] = append(covered[s.Place.Subscription], topicsOf(s.Place)...)
+	}
+	if len(known) == 0 && k.group != "" {
+		covered[k.group] = nil
+	}
+	groups, err := k.GroupTopics(ctx, slices.Sorted(maps.Keys(covered))...)
+	for _, group := range slices.Sorted(maps.Keys(groups)) {
+		for _, topic := range groups[group] {
+			if !slices.Contains(covered[group], topic) {
+				further = append(further, settle.Place{Broker: kindKafka, Queue: topic, Subscription: group})
+			}
+		}
+	}
+	return further, err
+}
+
+// isUnknownGroup reports whether b is Kafka and does not know the group of p. Kafka reports a backlog
+// for any group, so the table queue jobs/emails would otherwise pass for a group on the topic jobs.
+func isUnknownGroup(ctx context.Context, b brokerServer, p settle.Place) bool {
+	k, isKafka := b.(*kafkaServer)
+	if !isKafka || p.Subscription == k.group {
+		return false
+	}
+	groups, _ := k.GroupTopics(ctx, p.Subscription) // furtherQueues reports an outage
+	return len(groups[p.Subscription]) == 0
+}

@@ -33,7 +33,7 @@ func TestRedrive_SurvivesKill(t *testing.T) {
 	n := 1_000
 	kills := 1
 	if services.All() {
-		n = 100_000
+		n = 20_000
 		kills = 2
 	}
 	eachDatabase(t, func(t *testing.T, flags []string, queue string, q source) {

@@ -56,12 +56,6 @@ func (s *shell) checkName(ctx context.Context, cmd *cli.Command, srv server, nam
 			return nil
 		}
 	}
-	if t, ok := srv.(*sqlBackend); ok { // settle status prints control names, such as jobs/emails
-		group, cut := strings.CutPrefix(queue, t.table.Name+"/")
-		if cut && (slices.Contains(names, group) || slices.Contains(names, group+deadSuffix)) {
-			return usageErrorf("unknown queue %q; write %q, without the table's name, or add -allow-unknown", name, strings.TrimPrefix(name, t.table.Name+"/"))
-		}
-	}
 	var candidates []string
 	for _, known := range names {
 		base := strings.TrimSuffix(known, deadSuffix)

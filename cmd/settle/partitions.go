@@ -52,7 +52,7 @@ func (s *shell) openGroup(cmd *cli.Command, topics ...string) (sub *kafka.Subscr
 
 // partitionsList is `settle partitions list`.
 func (s *shell) partitionsList(ctx context.Context, cmd *cli.Command) error {
-	topics, err := arguments(cmd, "TOPIC...")
+	topics, err := s.queueArguments(ctx, cmd, "TOPIC...")
 	if err != nil {
 		return err
 	}

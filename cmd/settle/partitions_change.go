@@ -21,7 +21,7 @@ var repairResults = map[kafka.RepairAction]string{kafka.RepairRun: "made due", k
 
 // partitionsRepair is `settle partitions run`, `dead-letter` and `skip`.
 func (s *shell) partitionsRepair(ctx context.Context, cmd *cli.Command, action kafka.RepairAction) error {
-	args, err := arguments(cmd, "TOPIC", "PARTITION:OFFSET")
+	args, err := s.queueArguments(ctx, cmd, "TOPIC", "PARTITION:OFFSET")
 	if err != nil {
 		return err
 	}
@@ -69,7 +69,7 @@ func (s *shell) partitionsRepair(ctx context.Context, cmd *cli.Command, action k
 
 // partitionsReplay is `settle partitions replay`.
 func (s *shell) partitionsReplay(ctx context.Context, cmd *cli.Command) error {
-	topics, err := arguments(cmd, "TOPIC...")
+	topics, err := s.queueArguments(ctx, cmd, "TOPIC...")
 	if err != nil {
 		return err
 	}

@@ -24,7 +24,7 @@ const (
 
 // publish is `settle publish`.
 func (s *shell) publish(ctx context.Context, cmd *cli.Command) error {
-	args, err := arguments(cmd, "QUEUE", "FILE")
+	args, err := s.queueArguments(ctx, cmd, "QUEUE", "FILE")
 	if err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/pulsar"
+	"github.com/settlemq/settle/sqlq/control"
 )
 
 // pulsarServer implements server for a Pulsar cluster. A queue is one subscription's view of a topic.
@@ -69,3 +70,52 @@ func (p *pulsarServer) publisher(_ context.Context, topic string) (settle.Publis
 }
 
 func (p *pulsarServer) close() { _ = p.Close(context.Background()) }
+
+// placeOf implements [brokerServer]. A topic has an even number of slashes.
+func (p *pulsarServer) placeOf(name string) (settle.Place, bool) {
+	place := settle.Place{Broker: kindPulsar, Queue: name, Subscription: p.subscription}
+	if strings.Count(name, "/")%2 == 1 {
+		last := strings.LastIndexByte(name, '/')
+		place.Queue = name[:last]
+		place.Subscription = name[last+1:]
+	}
+	return place, place.Subscription != ""
+}
+
+func (p *pulsarServer) source(place settle.Place) settle.DepthSource {
+	s := &pulsar.Subscription{Broker: p.Broker, SubscriptionName: place.Subscription, ControlName: place.Control}
+	if isPattern(place) {
+		s.TopicPattern = place.Queue
+	} else {
+		s.Topics = topicsOf(place)
+	}
+	return s
+}
+
+// fullTopic returns a topic's name with its scheme, tenant and namespace.
+func fullTopic(topic string) string {
+	if !strings.Contains(topic, "/") {
+		topic = "public/default/" + topic
+	}
+	return "persistent://" + strings.TrimPrefix(topic, "persistent://")
+}
+
+// isPattern reports whether a place has a Pulsar topic pattern.
+func isPattern(p settle.Place) bool {
+	return p.Broker == kindPulsar && strings.ContainsAny(p.Queue, `*+?|\{[(`)
+}
+
+// furtherQueues implements [brokerServer]. If no queue is known, it returns -subscription on each topic
+// of the default namespace. The protocol cannot list subscriptions.
+func (p *pulsarServer) furtherQueues(ctx context.Context, known []control.Source) (further []settle.Place, err error) {
+	if len(known) > 0 || p.subscription == "" {
+		return nil, nil
+	}
+	topics, err := p.queueNames(ctx, "")
+	for _, topic := range topics {
+		if !strings.HasSuffix(topic, deadSuffix) {
+			further = append(further, settle.Place{Broker: kindPulsar, Queue: topic, Subscription: p.subscription})
+		}
+	}
+	return further, err
+}

@@ -8,6 +8,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/rabbit"
+	"github.com/settlemq/settle/sqlq/control"
 )
 
 // rabbitServer implements server for RabbitMQ.
@@ -34,7 +35,7 @@ func (r *rabbitServer) messages(_ context.Context, queue string) (deadletter.Que
 // depth implements [server]. The request is the same for classic and quorum queues. Delayed
 // messages are counted if the queue has delay levels.
 func (r *rabbitServer) depth(ctx context.Context, queue, dead string) (settle.Depth, error) {
-	return (&rabbit.QuorumQueue{Broker: r.Broker, Queue: queue, Delay: rabbit.DelayLevels{}}).Depth(ctx, dead)
+	return r.source(settle.Place{Queue: queue}).Depth(ctx, dead)
 }
 
 func (r *rabbitServer) publisher(_ context.Context, queue string) (settle.Publisher, error) {
@@ -61,3 +62,16 @@ func (p *rabbitPublisher) Publish(ctx context.Context, msgs ...settle.Message) e
 }
 
 func (r *rabbitServer) close() { _ = r.Close(context.Background()) }
+
+func (r *rabbitServer) placeOf(name string) (settle.Place, bool) {
+	return r.source(settle.Place{Queue: name}).Place(), name != ""
+}
+
+func (r *rabbitServer) source(p settle.Place) settle.DepthSource {
+	return &rabbit.QuorumQueue{Broker: r.Broker, Queue: p.Queue, ControlName: p.Control, Delay: rabbit.DelayLevels{}}
+}
+
+// furtherQueues implements [brokerServer]. AMQP cannot list queues.
+func (r *rabbitServer) furtherQueues(context.Context, []control.Source) ([]settle.Place, error) {
+	return nil, nil
+}

@@ -39,7 +39,7 @@ func TestWalk_SparesRowThatFailedAgainSinceItWasRead(t *testing.T) {
 			{s.box.DeadLetters(), "outbox_relay", "due_at"},
 		} {
 			for _, change := range []func(context.Context, deadletter.Queue, deadletter.Filter, deadletter.Options) (deadletter.Result, error){
-				deadletter.SendBack, deadletter.Delete,
+				deadletter.Redrive, deadletter.Delete,
 			} {
 				var before snapshot
 				r, err := change(t.Context(), c.queue, deadletter.Filter{Only: func(*deadletter.Letter) bool {

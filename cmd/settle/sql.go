@@ -251,7 +251,7 @@ func (h *originlessQueue) Walk(ctx context.Context, query deadletter.Query, visi
 		l.Source = ""
 		l.To = ""
 		action := visit(l)
-		if action == deadletter.ActionSendBack && l.To == "" {
+		if action == deadletter.ActionRedrive && l.To == "" {
 			query.Tell(l, errors.New("original queue unknown; add -from QUEUE"))
 			return deadletter.ActionKeep
 		}

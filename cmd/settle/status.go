@@ -6,193 +6,170 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
+	"time"
 
-	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq/control"
-	"github.com/settlemq/settle/sqlq/schedule"
 )
-
-// This file prints the reports that processes write to the control table.
 
 var errAttention = errors.New("something needs attention")
 
-const noReports = "no process has reported; those of an older release or without Runtime.Control do not report"
+// attentionThreshold is the kind of the items that -max-age and -max-backlog add.
+const attentionThreshold control.AttentionKind = "threshold"
 
-// withFleet calls do with the control table and its reports.
-func withFleet(ctx context.Context, cmd *cli.Command, do func(*control.Control, []control.Queue, control.Fleet) error) error {
-	if cmd.NArg() > 0 {
-		return cmp.Or(misplacedURL(cmd.Args().Slice()...), usageErrorf("unexpected argument %q; the command shows all queues", cmd.Args().First()))
-	}
-	return withControl(ctx, cmd, func(ctx context.Context, ctl *control.Control, known []control.Queue) error {
-		f, err := ctl.Fleet(ctx, control.FleetOptions{})
-		if err != nil {
-			return err
-		}
-		return do(ctl, known, f)
+func (s *shell) statusCommand() *cli.Command {
+	return s.command("status", "print what needs attention, and each queue's workers, backlog, oldest job and failure rate", "[BROKER-QUEUE...]", s.status, []cli.Flag{
+		&cli.BoolFlag{Name: "check", Usage: "exit with code 5 if something needs attention"},
+		&cli.DurationFlag{Name: "max-age", HideDefault: true, Usage: "report every queue and outbox whose oldest message has been due for `DURATION`, even if it is draining"},
+		&cli.IntFlag{Name: "max-backlog", HideDefault: true, Usage: "report every queue whose backlog exceeds `N`"},
+		&cli.StringSliceFlag{Name: "ignore", Usage: "leave out the items of the queue, kind, job type, schedule, service or batch `NAME` (repeatable)"},
 	})
 }
 
-// workers is `settle workers`.
-func (s *shell) workers(ctx context.Context, cmd *cli.Command) error {
-	return withFleet(ctx, cmd, func(_ *control.Control, _ []control.Queue, f control.Fleet) (err error) {
-		var rows []table.Row
-		for _, w := range f.Workers {
-			if cmd.Bool("json") {
-				err = cmp.Or(err, s.printJSON(w))
-				continue
-			}
-			process := table.Row{line(w.Host, narrow), w.PID, line(w.Version, narrow), w.State, formatTime(w.Started), formatAge(f.Now.Sub(w.Seen)) + " ago"}
-			if len(w.Queues) == 0 {
-				rows = append(rows, process)
-			}
-			for _, q := range w.Queues {
-				busy := "-"
-				if w.State == control.WorkerLive {
-					busy = fmt.Sprint(q.Busy)
-				}
-				rows = append(rows, append(slices.Clone(process), line(q.Name, wide), fmt.Sprintf("%s/%d", busy, q.Workers), line(strings.Join(q.Types, ","), wide)))
-			}
-		}
-		if len(f.Workers) == 0 {
-			s.note(noReports)
-		} else if len(rows) > 0 {
-			s.print(table.Row{"host", "pid", "version", "state", "started", "seen", "queue", "busy", "job types"}, rows)
-		}
-		return err
-	})
+// statusReport collects the results of one `settle status`.
+type statusReport struct {
+	ctl    *control.Control // nil if there is none, or if it cannot be read
+	known  []control.Queue
+	fleet  control.Fleet
+	maxAge time.Duration // -max-age, or 0
+
+	facts     control.FleetOptions      // read from -url
+	sources   map[string]control.Source // the queues that were read, by name
+	steps     map[string]string         // the command that helps with a batch or an outbox, by Attention.Name
+	unchecked []string
+	err       error // the first failure that makes the report unreliable
 }
 
-// status is `settle status`.
+// status is `settle status`. It prints what it could read, also if the rest fails.
 func (s *shell) status(ctx context.Context, cmd *cli.Command) error {
-	return withFleet(ctx, cmd, func(ctl *control.Control, known []control.Queue, f control.Fleet) error {
-		ctx, cancel := context.WithTimeout(ctx, 4*requestTimeout)
-		defer cancel()
-		o, incomplete := s.readServer(ctx, cmd, ctl, known, f)
-		if errors.As(incomplete, new(*usageError)) {
-			return incomplete
-		}
-		f, err := ctl.Fleet(ctx, o)
-		if err == nil {
-			err = cmp.Or(s.printStatus(cmd, f), incomplete)
-		}
-		if err == nil && cmd.Bool("check") && len(f.Attention) > 0 {
-			return errAttention
-		}
+	if err := checkBrokerArguments(cmd); err != nil {
 		return err
-	})
-}
-
-// readServer reads from -url the overdue schedules, and the depths that no live worker records.
-func (s *shell) readServer(ctx context.Context, cmd *cli.Command, ctl *control.Control, known []control.Queue, f control.Fleet) (o control.FleetOptions, err error) {
-	if cmd.String("url") == "" {
-		return o, nil
 	}
-	srv, err := s.open(cmd)
+	if cmd.IsSet("max-age") && cmd.Duration("max-age") <= 0 || cmd.Int("max-backlog") < 0 {
+		return usageErrorf("-max-age must be positive, and -max-backlog must not be negative")
+	}
+	ctl, end, err := optionalControl(cmd)
 	if err != nil {
-		return o, err
+		return err
 	}
-	defer srv.close()
-	o.Depths = make(map[string]settle.Depth)
-	recorded := func(name string) bool {
-		return slices.ContainsFunc(f.Queues, func(q control.QueueHealth) bool { return q.Name == name && q.Processes > 0 })
+	defer end()
+	r := &statusReport{
+		maxAge: cmd.Duration("max-age"), sources: make(map[string]control.Source), steps: make(map[string]string),
+		facts: control.FleetOptions{Depths: make(map[string]settle.Depth), Consumers: make(map[string]int)},
 	}
-	t, isDatabase := srv.(*sqlBackend)
-	if !isDatabase {
-		for _, q := range known {
-			if q.Known && !recorded(q.Name) { // an error may mean that the queue is on another server
-				if d, err := srv.depth(ctx, strings.TrimSuffix(q.Name, "/"+cmd.String("subscription")), ""); err == nil {
-					o.Depths[q.Name] = d
-				}
-			}
-		}
-		return o, nil
+	if err := r.readControl(ctx, cmd, ctl); err != nil {
+		return err
 	}
-	found, _, err := s.uiOptions(ctx, cmd, t, ctl)
-	if err != nil {
-		return o, err
+	r.fail(s.readServer(ctx, cmd, r))
+	if errors.As(r.err, new(*usageError)) {
+		return r.err
 	}
-	queues, err := tableQueues(ctx, found.Tables, f.Queues)
-	for _, q := range queues {
-		if name := currentName(known, control.NameOf(q.Source), q.Source.Place().Queue); !recorded(name) {
-			d, failed := q.Source.Depth(ctx, "")
-			o.Depths[name] = d
-			err = cmp.Or(err, failed)
-		}
+	if err := r.assess(ctx); err != nil {
+		return err
 	}
-	for _, scheduler := range found.Schedulers {
-		entries, failed := scheduler.Status(ctx)
-		err = cmp.Or(err, failed)
-		for _, e := range entries { // an entry that was given other times leaves an overdue row
-			if !slices.ContainsFunc(entries, func(other schedule.Status) bool { return other.Name == e.Name && !other.Overdue }) && !slices.Contains(o.Overdue, e.Name) {
-				o.Overdue = append(o.Overdue, e.Name)
-			}
-		}
+	r.hideOldFigures()
+	r.applyFlags(cmd)
+	if r.err != nil {
+		r.skip("everything that a failed request would have shown")
 	}
-	return o, err
+	err = cmp.Or(s.printStatus(cmd, r), r.err)
+	if err == nil && cmd.Bool("check") && len(r.fleet.Attention) > 0 {
+		return errAttention
+	}
+	return err
 }
 
-// tableQueues returns the queues of the tables that have rows or were reported, and the first error.
-func tableQueues(ctx context.Context, tables []sqlq.Browser, reported []control.QueueHealth) (all []control.Watched, err error) {
-	for _, b := range tables {
-		queues, failed := b.Queues(ctx)
-		err = cmp.Or(err, failed)
-		for _, q := range reported {
-			_, group, _ := strings.Cut(q.Name, "/")
-			if control.NameOf(b.WithQueue(group)) == q.Name && !slices.ContainsFunc(queues, func(q sqlq.TableQueue) bool { return q.Name == group }) {
-				queues = append(queues, sqlq.TableQueue{Name: group})
-			}
-		}
-		for _, q := range queues {
-			if source, ok := b.WithQueue(q.Name).(settle.DepthSource); ok {
-				all = append(all, control.Watched{Source: source, DeadLetter: q.DeadLetter})
-			}
-		}
-	}
-	return all, err
+func (r *statusReport) fail(err error) { r.err = cmp.Or(r.err, err) }
+
+// skip records something that was not checked, and why.
+func (r *statusReport) skip(format string, args ...any) {
+	r.unchecked = append(r.unchecked, hideUser(fmt.Sprintf(format, args...)))
 }
 
-func (s *shell) printStatus(cmd *cli.Command, f control.Fleet) error {
-	var rows []table.Row
-	values := []map[string]any{}
-	for _, q := range f.Queues {
-		age, seconds := ageOf(settle.Depth{Age: q.Age})
-		rows = append(rows, table.Row{
-			line(q.Name, wide), q.Processes, fmt.Sprintf("%d/%d", q.Busy, q.Workers), numberOrDash(q.Backlog), age,
-			q.Recent.Completed, q.Recent.Retried, q.Recent.DeadLettered, q.Trend,
-		})
-		value := map[string]any{
-			"queue": q.Name, "processes": q.Processes, "busy": q.Busy, "workers": q.Workers, "backlog": q.Backlog, "age_seconds": seconds,
-			"sampled": utc(q.Sampled), "growing": q.Trend.Growing, "change_per_minute": nil, "empty_in_seconds": nil,
-			"completed": q.Recent.Completed, "dropped": q.Recent.Dropped, "snoozed": q.Recent.Snoozed, "retried": q.Recent.Retried,
-			"dead_lettered": q.Recent.DeadLettered, "mean_handler_seconds": q.Recent.Mean().Seconds(),
+// readControl reads the control table, if ctl is not nil. It returns an error if nothing else can be shown.
+func (r *statusReport) readControl(ctx context.Context, cmd *cli.Command, ctl *control.Control) (err error) {
+	const reported = "failing jobs, hung handlers, new dead letters, pauses and trends"
+	if ctl == nil {
+		r.skip("%s: set SETTLE_CONTROL_URL to the database that has the control table", reported)
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	r.known, err = controlledQueues(ctx, cmd, ctl)
+	if err == nil {
+		r.fleet, err = ctl.Fleet(ctx, control.FleetOptions{})
+	}
+	noTable := errors.As(err, new(*usageError))
+	switch {
+	case err == nil:
+		r.ctl = ctl
+		if len(r.fleet.Workers) == 0 {
+			r.skip("failing jobs and hung handlers: %s", noReports)
 		}
-		values = append(values, value)
-		if q.Trend.Known {
-			value["change_per_minute"] = q.Trend.PerMinute
+		for _, w := range r.fleet.Workers {
+			if w.State == control.WorkerLive && !w.ReportsSymptoms {
+				r.skip("failing jobs and hung handlers on %s (pid %d): the process does not report them", w.Host, w.PID)
+			}
 		}
-		if q.Trend.EmptyIn > 0 {
-			value["empty_in_seconds"] = q.Trend.EmptyIn.Seconds()
-		}
-	}
-	if cmd.Bool("json") {
-		return s.printJSON(map[string]any{"time": utc(f.Now), "attention": append([]control.Attention{}, f.Attention...), "queues": values})
-	}
-	for _, a := range f.Attention {
-		fmt.Fprintf(s.out, "%s: %s: %s\n", a.Kind, line(cmp.Or(a.Queue, a.Name), wide), line(a.Text, 5*wide))
-	}
-	if len(f.Workers) == 0 {
-		s.note(noReports)
-	} else if len(f.Attention) == 0 {
-		fmt.Fprintln(s.out, "nothing needs attention")
-	}
-	if len(rows) > 0 {
-		fmt.Fprintln(s.out)
-		s.print(table.Row{"queue", "processes", "busy", "backlog", "oldest", "completed 5m", "retried 5m", "dead 5m", "trend"}, rows)
+	case noTable && cmd.String("control-url") == "" && !cmd.IsSet("control-table"):
+		r.skip("%s: %v", reported, err)
+	case !noTable && namesBroker(cmd):
+		r.fail(err)
+	default:
+		return err
 	}
 	return nil
+}
+
+// assess judges the facts, together with the workers' reports if there are any.
+func (r *statusReport) assess(ctx context.Context) (err error) {
+	if r.ctl == nil {
+		r.fleet = control.Assess(r.facts)
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	r.fleet, err = r.ctl.Fleet(ctx, r.facts)
+	return err
+}
+
+// hideOldFigures removes each backlog that is not current.
+func (r *statusReport) hideOldFigures() {
+	for _, q := range triage.HideOldFigures(&r.fleet) {
+		if q.Backlog == nil {
+			r.skip("the backlog of %s: neither -url nor a worker reports it", q.Name)
+		} else {
+			r.skip("the backlog of %s, which was %d at %s: set -url to its server, and name a broker's queue as an argument", q.Name, *q.Backlog, formatTime(q.Sampled))
+		}
+	}
+}
+
+// applyFlags applies the thresholds and -ignore.
+func (r *statusReport) applyFlags(cmd *cli.Command) {
+	all := r.fleet.Attention
+	if r.ctl == nil && r.maxAge > 0 { // the flag replaces the default age
+		all = slices.DeleteFunc(all, func(a control.Attention) bool { return a.Kind == control.AttentionStalled })
+	}
+	for _, q := range r.fleet.Queues {
+		add := func(format string, args ...any) {
+			all = append(all, control.Attention{Kind: attentionThreshold, Queue: q.Name, Text: fmt.Sprintf(format, args...)})
+		}
+		switch {
+		case q.Backlog == nil, *q.Backlog == 0:
+		case cmd.IsSet("max-backlog") && *q.Backlog > cmd.Int("max-backlog"):
+			add("The backlog of %d exceeds -max-backlog.", *q.Backlog)
+		case r.maxAge > 0 && q.Age == nil:
+			r.skip("-max-age for %s: the server does not report an age; use -max-backlog", q.Name)
+		case r.maxAge > 0 && *q.Age >= r.maxAge:
+			add("The oldest due message has waited for %s, which exceeds -max-age.", formatAge(*q.Age))
+		}
+	}
+	r.fleet.Attention = slices.DeleteFunc(all, func(a control.Attention) bool {
+		return slices.ContainsFunc(cmd.StringSlice("ignore"), func(name string) bool {
+			return name != "" && (name == a.Queue || name == a.Name || name == string(a.Kind))
+		})
+	})
 }

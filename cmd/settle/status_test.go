@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -22,10 +23,12 @@ import (
 
 type printedStatus struct {
 	Attention []control.Attention
+	Unchecked []string
 	Queues    []struct {
 		Queue              string
 		Processes, Workers int
-		Backlog            *int
+		Backlog, Dead      *int
+		Age                float64 `json:"age_seconds"`
 		Completed          int
 	}
 }
@@ -44,15 +47,8 @@ func TestStatus_ShowsABacklogAfterTheWorkersStop(t *testing.T) {
 		}
 		assert.Contains(t, run("workers").errs, "no process has reported")
 
-		var consumed settle.Source = q
-		if both, ok := q.(struct {
-			settle.Source
-			settle.Publisher
-		}); ok {
-			consumed = both.Source
-		}
 		rt := &settle.Runtime{Control: ctl, Logger: slog.New(slog.DiscardHandler)}
-		sub := rt.Handle(consumed, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{Workers: 3, MaxAttempts: 2, DeadLetter: queue + deadSuffix})
+		sub := rt.Handle(consumedSource(q), func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{Workers: 3, MaxAttempts: 2, DeadLetter: queue + deadSuffix})
 		done := make(chan error, 1)
 		go func() { done <- rt.Run(t.Context()) }()
 		require.Eventually(t, func() bool { return len(done) > 0 || run("-json", "workers").out != "" }, deadline, 10*time.Millisecond)
@@ -123,4 +119,54 @@ func TestUI_RecordsTheBacklogWithoutWorkers(t *testing.T) {
 	}, deadline, 10*time.Millisecond)
 	stop()
 	assert.Zero(t, <-done)
+}
+
+func TestStatus_ReportsOutboxesAndBatchesWithoutWorkers(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	s.exec("DROP TABLE settle_control")
+	require.NoError(t, s.box.Publisher().Publish(t.Context(), settle.Message{To: "events"}))
+	s.enqueue(s.orders, 2, settle.Message{})
+	for flags, want := range map[string]int{
+		"":                                   exitOK,
+		"-max-backlog 2":                     exitOK,
+		"-max-backlog 1":                     exitAttention,
+		"-max-backlog 1 -ignore jobs/orders": exitOK,
+		"-max-backlog 1 -ignore threshold":   exitOK,
+		"-max-age 0s":                        exitUsage,
+	} {
+		assert.Equal(t, want, s.operate("status -check "+flags).code, flags)
+	}
+
+	const hour = int64(time.Hour / time.Microsecond)
+	id := s.newBatch(0)
+	s.exec("UPDATE outbox_relay SET due_at = due_at - %d", hour)
+	s.exec("UPDATE jobs SET retry_after = retry_after - %d, created_at = created_at - %[1]d", hour)
+	s.exec("UPDATE jobs_batches SET created_at = created_at - %d", hour)
+	a := s.operate("status -check")
+	assert.Equal(t, exitAttention, a.code)
+	assert.Regexp(t, `due for 1h.*\n  next step: settle -url URL outbox outbox\n`, a.out)
+	assert.Contains(t, a.out, "next step: settle -url URL batches show "+id)
+	assert.Contains(t, a.out, "stalled: jobs/orders")
+	assert.Zero(t, s.operate("status -check -max-age 2h -ignore "+id).code)
+	s.addOutboxDeadLetters(1, "event")
+	assert.Contains(t, s.operate("status").out, "dead list outbox:outbox")
+}
+
+func TestStatus_PrintsEvidenceAndFailureRate(t *testing.T) {
+	t.Parallel()
+	r := &statusReport{ctl: new(control.Control), sources: map[string]control.Source{"jobs/orders": {Place: settle.Place{Broker: kindSQLite}}}}
+	r.fleet.Now = time.Now()
+	r.fleet.Attention = []control.Attention{{Kind: control.AttentionFailingJobs, Queue: "jobs/orders", Name: "charge", Err: "timeout", MessageID: "12"}}
+	r.fleet.Queues = []control.QueueHealth{
+		{Name: "jobs/orders", Processes: 1, Backlog: new(5), Sampled: r.fleet.Now.Add(-8 * time.Second), Recent: control.Counts{Completed: 1, Retried: 3}},
+		{Name: "jobs/emails", Processes: 1, Backlog: new(4711), Sampled: r.fleet.Now.Add(-time.Minute)},
+	}
+	r.hideOldFigures()
+	var out strings.Builder
+	s := &shell{out: &out, errs: io.Discard}
+	require.NoError(t, s.printStatus(s.commands(), r))
+	assert.Regexp(t, `last error: timeout\n  message: 12\n  next step: .* jobs causes -type charge jobs/orders\n`, out.String())
+	assert.Regexp(t, `5 \(8s ago\).* 75%`, out.String())
+	assert.NotContains(t, out.String(), "4711")
 }

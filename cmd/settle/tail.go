@@ -22,7 +22,7 @@ const (
 // tail is `settle tail`. It prints the newest messages of a queue, or the next ones if the broker
 // cannot show the newest.
 func (s *shell) tail(ctx context.Context, cmd *cli.Command) error {
-	args, err := arguments(cmd, "QUEUE")
+	args, err := s.queueArguments(ctx, cmd, "QUEUE")
 	if err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"net/http"
 	"net/netip"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/urfave/cli/v3"
 
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -26,33 +28,53 @@ const uiGrace = 2 * time.Second
 
 // ui is `settle ui`. The UI has no login, so it is served only to this machine.
 func (s *shell) ui(ctx context.Context, cmd *cli.Command) error {
-	if cmd.NArg() > 0 {
-		return cmp.Or(misplacedURL(cmd.Args().Slice()...), usageErrorf("unexpected argument %q; name the database with -url, and the address with -listen", cmd.Args().First()))
+	if err := checkBrokerArguments(cmd); err != nil {
+		return err
 	}
 	address, err := loopbackAddress(cmd.String("listen"))
 	if err != nil {
 		return err
 	}
-	t, err := s.openDatabase(cmd, "mount package settleui in the service that consumes from it")
+	srv, err := s.open(cmd)
 	if err != nil {
 		return err
 	}
-	defer t.close()
-	ctl, end, err := openControl(cmd)
+	defer srv.close()
+	ctl, end, err := optionalControl(cmd)
 	if err != nil {
 		return err
 	}
 	defer end()
-	o, shown, err := s.uiOptions(ctx, cmd, t, ctl)
+	o, err := s.uiOptions(ctx, cmd, srv, ctl)
 	if err != nil {
 		return err
+	}
+	running, stop := context.WithCancel(ctx)
+	var background sync.WaitGroup
+	defer background.Wait()
+	defer stop()
+	var watch brokerWatch
+	if b, ok := srv.(brokerServer); ok {
+		queues, err := readBroker(ctx, cmd, b, o.Control)
+		failure := brokerFailure(queues, err)
+		if o.Control == nil && (failure != nil || len(queues) == 0) || errors.As(failure, new(*usageError)) {
+			return cmp.Or(failure, errNoBrokerQueues)
+		}
+		watch.set(queues, err)
+		o.Sources = watch.list
+		o.shown = append(o.shown, count(len(queues), "broker queue", "broker queues"))
+		background.Go(func() {
+			for ctxtime.Sleep(running, rediscoverAge) {
+				watch.set(readBroker(running, cmd, b, o.Control))
+			}
+		})
 	}
 	listener, err := net.Listen("tcp", address)
 	if err != nil {
 		return usageErrorf("%w; choose another port with -listen, such as 127.0.0.1:0 for any free one", err)
 	}
-	server := &http.Server{Handler: localOnly(settleui.NewStandalone(o)), ReadHeaderTimeout: requestTimeout}
-	s.note("showing %s; press Ctrl-C to stop", strings.Join(shown, ", "))
+	server := &http.Server{Handler: localOnly(settleui.NewStandalone(o.Options)), ReadHeaderTimeout: requestTimeout}
+	s.note("showing %s; press Ctrl-C to stop", strings.Join(o.shown, ", "))
 	link := "http://" + listener.Addr().String() + "/"
 	if cmd.Bool("json") {
 		_ = s.printJSON(map[string]any{"url": link, "read_only": o.ReadOnly})
@@ -60,16 +82,13 @@ func (s *shell) ui(ctx context.Context, cmd *cli.Command) error {
 		fmt.Fprintln(s.out, link)
 	}
 	if o.Control != nil && !o.ReadOnly {
-		recording, stop := context.WithCancel(ctx)
-		var recorder sync.WaitGroup
-		recorder.Go(func() {
-			ctl.RecordBacklog(recording, func(ctx context.Context) []control.Watched {
-				queues, _ := tableQueues(ctx, o.Tables, nil) // the pages show the error
-				return queues
+		background.Go(func() {
+			ctl.RecordBacklog(running, func(ctx context.Context) []control.Watched {
+				queues, _ := tableQueues(ctx, o.Tables, nil) // the pages show the errors
+				onBroker, _ := watch.list(ctx)
+				return append(queues, onBroker...)
 			})
 		})
-		defer recorder.Wait()
-		defer stop()
 	}
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(listener) }()
@@ -87,17 +106,67 @@ func (s *shell) ui(ctx context.Context, cmd *cli.Command) error {
 	return nil
 }
 
-// uiOptions finds the tables to show, and returns a description of each.
-func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, t *sqlBackend, ctl *control.Control) (o settleui.Options, shown []string, err error) {
+// uiContent is what the UI shows.
+type uiContent struct {
+	settleui.Options
+	backends map[string]*sqlBackend // of Tables, by name
+	shown    []string               // a description of each part
+}
+
+var errNoTables = usageErrorf("no queue table, outbox, schedule table or control table found in the default schema; name one with -table or -control-table, or for settle ui with -outbox or -schedules")
+
+// uiOptions finds the tables to show. ctl may be nil for a broker.
+func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, srv server, ctl *control.Control) (o uiContent, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	o = settleui.Options{Title: "settle", ReadOnly: cmd.Bool("read-only"), Logger: slog.New(slog.NewTextHandler(s.errs, nil))}
+	var skipped error
+	skip := func(format string, args ...any) {
+		s.note("warning: "+format, args...)
+		skipped = errors.Join(skipped, errors.New(hideUser(fmt.Sprintf(format, args...))))
+	}
+	t, isDatabase := srv.(*sqlBackend)
+	if isDatabase {
+		o, err = s.findTables(ctx, cmd, t, skip)
+		if err != nil {
+			return o, err
+		}
+	} else if cmd.IsSet("outbox") || cmd.IsSet("schedules") {
+		return o, usageErrorf("-outbox and -schedules need a database in -url")
+	}
+	for _, name := range slices.Sorted(maps.Keys(o.backends)) {
+		o.Batches = append(o.Batches, uiBatches(ctx, o.backends[name], skip)...)
+	}
+	if skipped != nil { // so the overview does not claim that nothing needs attention
+		o.Sources = func(context.Context) ([]control.Watched, error) { return nil, skipped }
+	}
+	o.Title = "settle"
+	o.ReadOnly = cmd.Bool("read-only")
+	o.Logger = slog.New(slog.NewTextHandler(s.errs, nil))
+	if ctl == nil {
+		return o, nil
+	}
+	switch _, err := ctl.Queues(ctx); {
+	case err == nil:
+		o.Control = ctl
+		o.shown = append(o.shown, fmt.Sprintf("control table %q", cmd.String("control-table")))
+	case !errors.Is(err, control.ErrNoTable) || cmd.IsSet("control-table") || cmd.IsSet("control-url"):
+		s.note("warning: pauses and limits are not shown: %v", err)
+	}
+	if isDatabase && len(o.shown) == 0 {
+		return o, errNoTables
+	}
+	return o, nil
+}
+
+// findTables finds the queue tables, outboxes and schedule tables. It calls skip for an unreadable table.
+func (s *shell) findTables(ctx context.Context, cmd *cli.Command, t *sqlBackend, skip func(format string, args ...any)) (o uiContent, err error) {
+	o.backends = make(map[string]*sqlBackend)
 	if err := misplacedURL(slices.Concat(cmd.StringSlice("outbox"), cmd.StringSlice("schedules"))...); err != nil {
-		return o, nil, err
+		return o, err
 	}
 	found, err := t.discover(ctx)
 	if err != nil {
-		return o, nil, err
+		return o, err
 	}
 	named := cmd.IsSet("table") || cmd.IsSet("column")
 	if named {
@@ -106,14 +175,14 @@ func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, t *sqlBackend, 
 	for _, name := range found.queues {
 		table, err := namedTable(name, t.columnNames)
 		if err != nil {
-			return o, nil, err
+			return o, err
 		}
 		one := &sqlBackend{db: t.db, table: table, columnNames: t.columnNames}
-		if o.ReadOnly {
+		if cmd.Bool("read-only") {
 			one.warn = s.note
 		}
 		b, err := one.browser(ctx)
-		if !o.ReadOnly {
+		if !cmd.Bool("read-only") {
 			err = cmp.Or(err, one.roleErr)
 		}
 		if err == nil {
@@ -122,33 +191,23 @@ func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, t *sqlBackend, 
 		switch {
 		case err == nil:
 			o.Tables = append(o.Tables, b)
-			shown = append(shown, fmt.Sprintf("queue table %q", name))
-			o.Batches = append(o.Batches, s.uiBatches(ctx, one)...)
+			o.shown = append(o.shown, fmt.Sprintf("queue table %q", name))
+			o.backends[name] = one
 		case named:
-			return o, nil, err
+			return o, err
 		default:
-			s.note("warning: table %q is not shown: %v", name, err)
+			skip("table %q is not shown: %v", name, err)
 		}
 	}
 	for _, name := range sortedSet(found.outboxes, cmd.StringSlice("outbox")) {
 		o.Outboxes = append(o.Outboxes, t.outbox(name))
-		shown = append(shown, fmt.Sprintf("outbox %q", name))
+		o.shown = append(o.shown, fmt.Sprintf("outbox %q", name))
 	}
 	for _, name := range sortedSet(found.schedules, cmd.StringSlice("schedules")) {
 		o.Schedulers = append(o.Schedulers, t.scheduler(name))
-		shown = append(shown, fmt.Sprintf("schedule table %q", name))
+		o.shown = append(o.shown, fmt.Sprintf("schedule table %q", name))
 	}
-	switch _, err := ctl.Queues(ctx); {
-	case err == nil:
-		o.Control = ctl
-		shown = append(shown, fmt.Sprintf("control table %q", cmd.String("control-table")))
-	case !errors.Is(err, control.ErrNoTable) || cmd.IsSet("control-table") || cmd.IsSet("control-url"):
-		s.note("warning: pauses and limits are not shown: %v", err)
-	}
-	if len(shown) == 0 {
-		return o, nil, usageErrorf("no queue table, outbox, schedule table or control table found in the default schema; name one with -table, -outbox, -schedules or -control-table")
-	}
-	return o, shown, nil
+	return o, nil
 }
 
 func sortedSet(a, b []string) []string {

@@ -70,3 +70,14 @@ func TestUI_ServesDiscoveredTablesOnlyToLocalNames(t *testing.T) {
 	assert.Equal(t, exitOK, <-code)
 	assert.Contains(t, errs.String(), `showing queue table "tasks", outbox "events", schedule table "schedules";`)
 }
+
+func TestUI_ShowsTheTablesThatItSkipped(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	s.exec("ALTER TABLE jobs_batches RENAME COLUMN created_at TO born")
+	get, stop := serveUI(t, "-url", s.url, "-read-only")
+	defer stop()
+	overview := get("")
+	assert.Contains(t, overview, "the batches of table &#34;jobs&#34; are not shown")
+	assert.NotContains(t, overview, "Nothing needs attention")
+}

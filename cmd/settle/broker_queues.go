@@ -1,0 +1,199 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/urfave/cli/v3"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/backlog"
+	"github.com/settlemq/settle/sqlq/control"
+)
+
+// This file finds and reads the queues of a broker, for `settle status` and `settle ui`.
+
+const (
+	parallelReads = 8
+	rediscoverAge = 30 * time.Second // how long the UI keeps its list of queues
+)
+
+// brokerQueue is a queue on a broker, and the result of reading it.
+type brokerQueue struct {
+	control.Watched
+	named   bool // by an argument, so it must be readable
+	depth   settle.Depth
+	details backlog.Details
+	err     error
+	deadErr error // why the dead letters could not be counted
+}
+
+// readBroker reads the queues that the arguments name, and those that the control table knows. ctl may
+// be nil. With an error, it still returns the queues that it has found.
+func readBroker(ctx context.Context, cmd *cli.Command, b brokerServer, ctl *control.Control) ([]brokerQueue, error) {
+	recorded, err := recordedSources(ctx, b, ctl)
+	var sources []control.Source
+	for _, name := range cmd.Args().Slice() {
+		place, complete := b.placeOf(name)
+		i := slices.IndexFunc(recorded, func(s control.Source) bool {
+			return s.Place.ControlName() == name || defaultName(s.Place) == place.ControlName()
+		})
+		switch {
+		case i >= 0:
+			sources = append(sources, recorded[i])
+		case !complete:
+			return nil, usageErrorf("incomplete queue name %q; on Kafka and Pulsar, write TOPIC/SUBSCRIPTION or add -subscription", name)
+		default:
+			sources = append(sources, control.Source{Place: place})
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*requestTimeout)
+	defer cancel()
+	sources = append(sources, recorded...)
+	further, failed := b.furtherQueues(ctx, sources)
+	for _, place := range further {
+		sources = append(sources, control.Source{Place: place})
+	}
+	var queues []brokerQueue
+	seen := make(map[string]bool)
+	for i, s := range sources {
+		if !seen[s.Place.ControlName()] {
+			queues = append(queues, brokerQueue{Watched: control.Watched{Source: b.source(s.Place), DeadLetter: s.DeadLetter}, named: i < cmd.NArg()})
+		}
+		seen[s.Place.ControlName()] = true
+	}
+	slots := make(chan struct{}, parallelReads)
+	var reading sync.WaitGroup
+	for i := range queues {
+		slots <- struct{}{}
+		reading.Go(func() {
+			queues[i].read(ctx)
+			<-slots
+		})
+	}
+	reading.Wait()
+	// A missing queue was deleted, or is on another server.
+	queues = slices.DeleteFunc(queues, func(q brokerQueue) bool { return q.details.Missing && !q.named })
+	return queues, cmp.Or(failed, err)
+}
+
+// recordedSources returns the queues of the control table that may be on b. If a worker has recorded
+// only the name of a queue, its place is derived from that.
+func recordedSources(ctx context.Context, b brokerServer, ctl *control.Control) (found []control.Source, err error) {
+	if ctl == nil {
+		return nil, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	sources, err := ctl.Sources(ctx)
+	if err != nil {
+		return nil, err
+	}
+	known, err := ctl.Queues(ctx)
+	for _, q := range known {
+		place, complete := b.placeOf(q.Name)
+		isFormer := slices.ContainsFunc(known, func(other control.Queue) bool { return slices.Contains(other.Former, q.Name) })
+		i := slices.IndexFunc(sources, func(s control.Source) bool { return s.Place.ControlName() == q.Name })
+		switch {
+		case i >= 0 && sources[i].Place.Broker == place.Broker:
+			found = append(found, sources[i])
+		case i < 0 && q.Known && complete && !isFormer && !isUnknownGroup(ctx, b, place):
+			if place.ControlName() != q.Name {
+				place.Control = q.Name
+			}
+			found = append(found, control.Source{Place: place})
+		}
+	}
+	return found, err
+}
+
+// defaultName returns the control name that a place would have without a custom one.
+func defaultName(p settle.Place) string {
+	p.Control = ""
+	return p.ControlName()
+}
+
+// read reads the depth. If no dead-letter queue is recorded, it uses QUEUE.dead if that is readable.
+func (q *brokerQueue) read(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	dead := cmp.Or(q.DeadLetter, topicsOf(q.Source.Place())[0]+deadSuffix)
+	q.depth, q.details, q.err = backlog.Read(ctx, q.Source, dead)
+	switch {
+	case q.err == nil && q.details.Missing:
+		q.err = usageErrorf("%s does not exist; check the name", q.Source.Name())
+	case q.err == nil && q.depth.Dead != nil:
+		if q.DeadLetter == "" && *q.depth.Dead == 0 { // the dead letters may be stored elsewhere
+			q.depth.Dead = nil
+		}
+		q.DeadLetter = dead
+	case isRejection(q.err) && !q.details.Missing:
+		if q.DeadLetter != "" {
+			q.deadErr = q.err
+		}
+		q.DeadLetter = ""
+		q.depth, q.details, q.err = backlog.Read(ctx, q.Source, "")
+	}
+}
+
+// isRejection reports whether err is about a name, a setting or a permission, and not an outage.
+func isRejection(err error) bool {
+	config, ok := errors.AsType[*settle.ConfigError](err)
+	return ok && !config.MayPass
+}
+
+// topicsOf returns the topics of a subscription, or the name of any other queue.
+func topicsOf(p settle.Place) []string {
+	if p.Subscription == "" {
+		return []string{p.Queue}
+	}
+	return strings.Split(p.Queue, ",")
+}
+
+// brokerWatch keeps the UI's list of queues, so that no page waits for discovery.
+type brokerWatch struct {
+	mu     sync.Mutex // guards the fields below
+	queues []control.Watched
+	err    error
+}
+
+// set replaces the list. After an error, it also keeps the queues that were found earlier.
+func (w *brokerWatch) set(queues []brokerQueue, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.err = err
+	if err == nil {
+		w.queues = nil
+	}
+	for _, q := range queues {
+		if !slices.ContainsFunc(w.queues, func(kept control.Watched) bool { return kept.Source.Name() == q.Source.Name() }) {
+			w.queues = append(w.queues, q.Watched)
+		}
+	}
+}
+
+func (w *brokerWatch) list(context.Context) ([]control.Watched, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.Clone(w.queues), w.err
+}
+
+// brokerFailure returns the error that makes the result of readBroker unreliable. A missing permission
+// on some queues is none, unless an argument names them.
+func brokerFailure(queues []brokerQueue, discovery error) error {
+	anyRead := slices.ContainsFunc(queues, func(q brokerQueue) bool { return q.err == nil })
+	for _, q := range append(slices.Clip(queues), brokerQueue{err: discovery}) {
+		if q.err != nil && (q.named || !anyRead || !isRejection(q.err)) {
+			return q.err
+		}
+	}
+	return nil
+}
+
+var errNoBrokerQueues = usageErrorf("no queues could be listed; name them as arguments (QUEUE on RabbitMQ, TOPIC/SUBSCRIPTION on Kafka and Pulsar), " +
+	"or set SETTLE_CONTROL_URL or -control-url to the database that has the control table")

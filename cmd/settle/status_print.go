@@ -1,0 +1,161 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v3"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/control"
+)
+
+// advice is an attention item with the command that helps.
+type advice struct {
+	control.Attention
+	Command string `json:"command"`
+}
+
+func (s *shell) printStatus(cmd *cli.Command, r *statusReport) error {
+	items := []advice{}
+	for _, a := range r.fleet.Attention {
+		items = append(items, advice{a, "settle" + repeatedFlags(cmd) + repeatedControlFlags(cmd) + " " + r.nextStep(a)})
+	}
+	var rows []table.Row
+	values := []map[string]any{}
+	for _, q := range r.fleet.Queues {
+		rows = append(rows, r.row(q))
+		values = append(values, r.value(q))
+	}
+	if cmd.Bool("json") {
+		return s.printJSON(map[string]any{"time": utc(r.fleet.Now), "attention": items, "queues": values, "unchecked": append([]string{}, r.unchecked...)})
+	}
+	for _, a := range items {
+		fmt.Fprintf(s.out, "%s: %s: %s\n", a.Kind, line(cmp.Or(a.Queue, a.Name), 3*wide), line(a.Text, 5*wide))
+		for _, field := range [][2]string{{"since", formatTime(a.Since)}, {"last error", a.Err}, {"message", a.MessageID}, {"next step", a.Command}} {
+			if field[1] != "" {
+				fmt.Fprintf(s.out, "  %s: %s\n", field[0], line(field[1], 10*wide))
+			}
+		}
+	}
+	switch {
+	case len(items) > 0, r.err != nil:
+	case len(r.unchecked) > 0:
+		fmt.Fprintln(s.out, "nothing needs attention in what could be checked")
+	default:
+		fmt.Fprintln(s.out, "nothing needs attention")
+	}
+	if len(rows) > 0 {
+		fmt.Fprintln(s.out)
+		s.print(table.Row{"queue", "processes", "busy", "backlog", "oldest", "completed 5m", "retried 5m", "dead 5m", "failing", "consumers", "delayed", "dead", "trend"}, rows)
+	}
+	for _, text := range r.unchecked {
+		s.note("not checked: %s", text)
+	}
+	return nil
+}
+
+func (r *statusReport) row(q control.QueueHealth) table.Row {
+	age, _ := ageOf(settle.Depth{Age: q.Age})
+	waiting := numberOrDash(q.Backlog)
+	if q.Backlog != nil && !q.Sampled.Equal(r.fleet.Now) {
+		waiting = fmt.Sprintf("%d (%s ago)", *q.Backlog, formatAge(r.fleet.Now.Sub(q.Sampled)))
+	}
+	workers := table.Row{"", ""} // empty columns are omitted
+	recent := table.Row{"", "", "", ""}
+	trend := ""
+	if r.ctl != nil {
+		workers = table.Row{q.Processes, fmt.Sprintf("%d/%d", q.Busy, q.Workers)}
+		recent = table.Row{q.Recent.Completed, q.Recent.Retried, q.Recent.DeadLettered, fmt.Sprintf("%.3g%%", 100*q.Recent.FailureRate())}
+		trend = q.Trend.String()
+	}
+	d := r.facts.Depths[q.Name]
+	server := table.Row{"", numberOrDash(d.Delayed), numberOrDash(d.Dead), trend}
+	if len(r.facts.Consumers) > 0 {
+		server[0] = numberOrDash(r.consumers(q.Name))
+	}
+	return slices.Concat(table.Row{line(q.Name, 3*wide)}, workers, table.Row{waiting, age}, recent, server)
+}
+
+func (r *statusReport) value(q control.QueueHealth) map[string]any {
+	_, seconds := ageOf(settle.Depth{Age: q.Age})
+	d := r.facts.Depths[q.Name]
+	value := map[string]any{
+		"queue": q.Name, "backlog": q.Backlog, "age_seconds": seconds, "sampled": utc(q.Sampled), "consumers": r.consumers(q.Name),
+		"delayed": d.Delayed, "dead": d.Dead, "change_per_minute": nil, "empty_in_seconds": nil,
+	}
+	for key, reported := range map[string]any{
+		"processes": q.Processes, "busy": q.Busy, "workers": q.Workers, "growing": q.Trend.Growing,
+		"completed": q.Recent.Completed, "dropped": q.Recent.Dropped, "snoozed": q.Recent.Snoozed, "retried": q.Recent.Retried,
+		"dead_lettered": q.Recent.DeadLettered, "failure_rate": q.Recent.FailureRate(), "mean_handler_seconds": q.Recent.Mean().Seconds(),
+	} {
+		if r.ctl == nil {
+			reported = nil
+		}
+		value[key] = reported
+	}
+	if q.Trend.Known {
+		value["change_per_minute"] = q.Trend.PerMinute
+	}
+	if q.Trend.EmptyIn > 0 {
+		value["empty_in_seconds"] = q.Trend.EmptyIn.Seconds()
+	}
+	return value
+}
+
+// consumers returns the broker's count of a queue's consumers, or nil.
+func (r *statusReport) consumers(queue string) *int {
+	if n, ok := r.facts.Consumers[queue]; ok {
+		return &n
+	}
+	return nil
+}
+
+// nextStep returns the arguments of the command that helps with a. That command changes nothing,
+// except to end a pause.
+func (r *statusReport) nextStep(a control.Attention) string {
+	queue := shellQuote(a.Queue)
+	source := r.sources[a.Queue]
+	broker := source.Place.Broker
+	isTable := placeholderAddresses[broker] != ""
+	jobs := queue
+	if a.Name != "" {
+		jobs = "-type " + shellQuote(a.Name) + " " + queue
+	}
+	switch kind := a.Kind; {
+	case a.Queue == "" && r.steps[a.Name] != "":
+		return r.steps[a.Name]
+	case kind == control.AttentionStalledBatch:
+		return "batches show " + shellQuote(a.Name)
+	case kind == control.AttentionOverdue:
+		return "schedules"
+	case kind == control.AttentionPaused && slices.ContainsFunc(r.known, func(q control.Queue) bool { return q.Name == a.Queue && q.Paused }):
+		return "resume " + queue
+	case kind == control.AttentionDeadLetters && isTable:
+		return "jobs causes -state dead " + queue
+	case kind == control.AttentionDeadLetters && source.Place.Subscription != "" && source.Place.Control == "":
+		return "dead list " + queue
+	case kind == control.AttentionDeadLetters && source.DeadLetter != "":
+		return "dead list" + flagIfSet("subscription", source.Place.Subscription) + " " + shellQuote(source.DeadLetter)
+	case isTable && (kind == control.AttentionFailingJobs || kind == control.AttentionBreaker):
+		return "jobs causes " + jobs
+	case isTable && kind == control.AttentionHung:
+		return "jobs list -state running " + jobs
+	case isTable && slices.Contains([]control.AttentionKind{control.AttentionLooping, control.AttentionDropping, control.AttentionUnhandled}, kind):
+		return "jobs list " + jobs
+	case broker == kindKafka && (r.ctl == nil || kind == control.AttentionStalled || kind == control.AttentionFailingJobs):
+		return "partitions list " + queue
+	case r.ctl != nil:
+		return "workers"
+	}
+	return "depth " + queue
+}
+
+func flagIfSet(flag, value string) string {
+	if value == "" {
+		return ""
+	}
+	return " -" + flag + " " + shellQuote(value)
+}

@@ -1,0 +1,193 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v3"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/outbox"
+	"github.com/settlemq/settle/sqlq/schedule"
+)
+
+// This file reads from -url what `settle status` can know without any worker.
+
+func (s *shell) readServer(ctx context.Context, cmd *cli.Command, r *statusReport) error {
+	if cmd.String("url") == "" {
+		return nil
+	}
+	srv, err := s.open(cmd)
+	if err != nil {
+		return err
+	}
+	defer srv.close()
+	ctx, cancel := context.WithTimeout(ctx, 4*requestTimeout)
+	defer cancel()
+	if t, isDatabase := srv.(*sqlBackend); isDatabase {
+		return s.readDatabase(ctx, cmd, t, r)
+	}
+	queues, err := readBroker(ctx, cmd, srv.(brokerServer), r.ctl)
+	if err == nil && len(queues) == 0 && r.ctl == nil {
+		return errNoBrokerQueues
+	}
+	taken := time.Now()
+	for _, q := range queues {
+		r.addBrokerQueue(ctx, q, taken)
+	}
+	if err != nil {
+		r.skip("further queues: %v", err)
+	}
+	failure := brokerFailure(queues, err)
+	if r.ctl == nil || cmd.NArg() > 0 {
+		return failure
+	}
+	// The workers' reports need no access to the broker, so only -check fails in an outage.
+	if failure != nil && !isRejection(failure) {
+		r.facts.Attention = append(r.facts.Attention, control.Attention{
+			Kind: control.AttentionFailing, Name: "broker", Text: "The broker cannot be read.", Err: hideUser(failure.Error()),
+		})
+	}
+	return nil
+}
+
+func (r *statusReport) addBrokerQueue(ctx context.Context, q brokerQueue, taken time.Time) {
+	name := control.NameOf(q.Source)
+	if q.err != nil {
+		r.skip("%s: %v", name, q.err)
+		return
+	}
+	if q.deadErr != nil {
+		r.skip("the dead letters of %s: %v", name, q.deadErr)
+	}
+	r.addDepth(name, q.Watched, q.depth)
+	if q.details.Consumers != nil {
+		r.facts.Consumers[name] = *q.details.Consumers
+		return
+	}
+	if r.ctl != nil {
+		return
+	}
+	r.skip("the consumers of %s: the broker does not report them", name)
+	if r.maxAge > 0 {
+		return
+	}
+	stalled, err := triage.Backlog(ctx, name, q.depth, taken, func() (settle.Depth, error) {
+		q.read(ctx)
+		return q.depth, q.err
+	})
+	if err != nil {
+		r.skip("whether %s moves: %v", name, err)
+	}
+	r.facts.Attention = append(r.facts.Attention, stalled...)
+}
+
+func (r *statusReport) addDepth(name string, q control.Watched, d settle.Depth) {
+	r.facts.Depths[name] = d
+	r.sources[name] = control.Source{Place: q.Source.Place(), DeadLetter: q.DeadLetter}
+}
+
+func (s *shell) readDatabase(ctx context.Context, cmd *cli.Command, t *sqlBackend, r *statusReport) error {
+	found, err := s.findTables(ctx, cmd, t, r.skip)
+	if err != nil {
+		return err
+	}
+	if len(found.shown) == 0 && r.ctl == nil {
+		return errNoTables
+	}
+	var recorded []control.Source
+	if r.ctl != nil {
+		recorded, err = r.ctl.Sources(ctx)
+		r.fail(err)
+	}
+	queues, err := tableQueues(ctx, found.Tables, r.fleet.Queues)
+	r.fail(err)
+	for _, q := range queues {
+		name := storedName(r.known, recorded, q.Source.Place())
+		d, err := q.Source.Depth(ctx, q.DeadLetter)
+		r.fail(err)
+		r.addDepth(name, q, d)
+	}
+	for name, table := range found.backends {
+		stalled, err := table.batchAttention(ctx)
+		if err != nil {
+			r.skip("the batches of table %q: %v", name, err)
+		}
+		r.facts.Attention = append(r.facts.Attention, stalled...)
+		for _, a := range stalled {
+			if name != cmd.String("table") {
+				r.steps[a.Name] = "-table " + shellQuote(name) + " batches show " + shellQuote(a.Name)
+			}
+		}
+	}
+	for _, box := range found.Outboxes {
+		if err := r.checkOutbox(ctx, box); err != nil {
+			r.skip("%v", err)
+		}
+	}
+	for _, scheduler := range found.Schedulers {
+		entries, err := scheduler.Status(ctx)
+		r.fail(err)
+		for _, e := range entries { // an entry that was given other times leaves an overdue row
+			onTime := slices.ContainsFunc(entries, func(other schedule.Status) bool { return other.Name == e.Name && !other.Overdue })
+			if !onTime && !slices.Contains(r.facts.Overdue, e.Name) {
+				r.facts.Overdue = append(r.facts.Overdue, e.Name)
+			}
+		}
+	}
+	return nil
+}
+
+// storedName returns the name under which workers report a queue of a table.
+func storedName(known []control.Queue, recorded []control.Source, p settle.Place) string {
+	name := currentName(known, p.ControlName(), p.Queue)
+	custom := slices.DeleteFunc(slices.Clone(recorded), func(s control.Source) bool {
+		return s.Place.Broker != p.Broker || defaultName(s.Place) != p.ControlName()
+	})
+	// Several names belong to tables in different databases, and any of them may be this one.
+	if len(custom) == 1 && !slices.ContainsFunc(known, func(q control.Queue) bool { return q.Known && q.Name == name }) {
+		return custom[0].Place.ControlName()
+	}
+	return name
+}
+
+// checkOutbox reports records that no relay sends, or else dead letters.
+func (r *statusReport) checkOutbox(ctx context.Context, box *outbox.Box) error {
+	item, err := triage.Outbox(ctx, box, r.maxAge)
+	if item == nil {
+		return err
+	}
+	table := box.Place().Queue
+	r.steps[item.Name] = "outbox " + shellQuote(table)
+	if item.Dead {
+		r.steps[item.Name] = "dead list " + shellQuote(outboxPrefix+table)
+	}
+	r.facts.Attention = append(r.facts.Attention, item.Attention)
+	return nil
+}
+
+// tableQueues returns the queues of the tables that have rows or were reported, and the first error.
+func tableQueues(ctx context.Context, tables []sqlq.Browser, reported []control.QueueHealth) (all []control.Watched, err error) {
+	for _, b := range tables {
+		queues, failed := b.Queues(ctx)
+		err = cmp.Or(err, failed)
+		for _, q := range reported {
+			_, group, _ := strings.Cut(q.Name, "/")
+			if control.NameOf(b.WithQueue(group)) == q.Name && !slices.ContainsFunc(queues, func(q sqlq.TableQueue) bool { return q.Name == group }) {
+				queues = append(queues, sqlq.TableQueue{Name: group})
+			}
+		}
+		for _, q := range queues {
+			if source, ok := b.WithQueue(q.Name).(settle.DepthSource); ok {
+				all = append(all, control.Watched{Source: source, DeadLetter: q.DeadLetter})
+			}
+		}
+	}
+	return all, err
+}
