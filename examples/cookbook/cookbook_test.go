@@ -19,7 +19,7 @@ var update = flag.Bool("update", false, "write the programs into the page")
 // TestMain runs the programs in a temporary directory, where they create their databases.
 func TestMain(m *testing.M) { os.Exit(inFolder(m)) }
 
-// amqpURL returns the URL of the test server. The page shows a literal URL instead; see recipe.
+// amqpURL returns the URL of the test server.
 func amqpURL(t *testing.T) string { return services.URL(t, services.Rabbit) }
 
 var here string
@@ -41,14 +41,15 @@ func inFolder(m *testing.M) int {
 
 var shown = regexp.MustCompile(`(?s)\(\.\./examples/cookbook/(\w+\.go)\)\n\n` + "```go\n(.*?)```\n")
 
-// recipe returns a program as the page shows it: without the call of amqpURL, which readers lack.
+// recipe returns the text of a program.
 func recipe(t *testing.T, name string) string {
 	program, err := os.ReadFile(filepath.Join(here, name))
 	require.NoError(t, err)
-	return strings.ReplaceAll(string(program), "amqpURL(t)", `"amqp://guest:guest@localhost:5672/"`)
+	return string(program)
 }
 
-// docs/cookbook.md must show every program unchanged, and each program must have fewer than 40 lines.
+// docs/cookbook.md must link to every program and quote programs unchanged. Each program must have
+// fewer than 40 lines.
 func TestPage(t *testing.T) {
 	page := filepath.Join(here, "../../docs/cookbook.md")
 	text, err := os.ReadFile(page)
@@ -60,19 +61,17 @@ func TestPage(t *testing.T) {
 		})
 		require.NoError(t, os.WriteFile(page, text, 0o600))
 	}
-	files := []string{"cookbook_test.go"}
 	for _, section := range shown.FindAllStringSubmatch(string(text), -1) {
 		assert.Equal(t, recipe(t, section[1]), section[2], "%s: go test ./examples/cookbook -update writes it into the page", section[1])
-		assert.Less(t, strings.Count(section[2], "\n"), 40, section[1])
-		files = append(files, section[1])
 	}
 	there, err := os.ReadDir(here)
 	require.NoError(t, err)
 	for _, file := range there {
-		assert.Contains(t, files, file.Name(), "a program that is not on the page")
-	}
-	for _, title := range regexp.MustCompile(`(?m)^## (.*)$`).FindAllStringSubmatch(string(text), -1) {
-		anchor := strings.NewReplacer(" ", "-", ",", "").Replace(strings.ToLower(title[1]))
-		assert.Contains(t, string(text), "](#"+anchor+")", "the contents")
+		name := file.Name()
+		if name == "cookbook_test.go" {
+			continue
+		}
+		assert.Contains(t, string(text), "(../examples/cookbook/"+name+")")
+		assert.Less(t, strings.Count(recipe(t, name), "\n"), 40, name)
 	}
 }

@@ -25,7 +25,7 @@ func Example_redrive() {
 		panic(err)
 	}
 	serve(func(*settle.Delivery) settle.Outcome { return settle.DeadLetter(errors.New("unknown currency")) })
-	sent, err := deadletter.SendBack(context.Background(), orders.DeadLetters("orders.dead"), deadletter.Filter{Cause: "currency"}, deadletter.Options{})
+	sent, err := deadletter.Redrive(context.Background(), orders.DeadLetters("orders.dead"), deadletter.Filter{Cause: "currency"}, deadletter.Options{})
 	fmt.Println(sent.Done, "redriven:", err)
 	serve(func(d *settle.Delivery) settle.Outcome {
 		fmt.Printf("an order of %s\n", d.Body)

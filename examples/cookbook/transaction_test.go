@@ -22,7 +22,7 @@ func TestPublishTx_JobInTransaction(t *testing.T) {
 	require.NoError(t, err)
 	_, err = tx.ExecContext(ctx, "CREATE TABLE IF NOT EXISTS customer (email TEXT); INSERT INTO customer VALUES ('ann@example.com')")
 	require.NoError(t, err)
-	require.NoError(t, emails.PublishTx(ctx, tx, settle.Message{Body: []byte("welcome, ann@example.com")}))
+	require.NoError(t, emails.In(tx).Publish(ctx, settle.Message{Body: []byte("welcome, ann@example.com")}))
 	require.NoError(t, tx.Commit()) // commits both or neither
 
 	depth, err := emails.Depth(ctx, "")

@@ -60,7 +60,7 @@ func TestPublish_CommitsWithTheORMTransaction(t *testing.T) {
 		for customer, end := range map[string]error{"ann": nil, "bob": errUndo} {
 			m := settle.Message{To: "orders", Body: []byte(customer), Unique: settle.Unique{Key: customer}}
 			require.ErrorIs(t, orm.Order(t.Context(), customer, func(tx *sql.Tx) error {
-				return errors.Join(orders.PublishSQLTx(t.Context(), tx, m), box.Record(t.Context(), postgres.SQLTx(tx), m), end)
+				return errors.Join(orders.InSQL(tx).Publish(t.Context(), m), box.Record(t.Context(), postgres.SQLTx(tx), m), end)
 			}), end)
 		}
 		assert.Equal(t, "ann", sqltest.One[string](t, db.Database(), customers))
@@ -79,7 +79,7 @@ func billing(orm ORM, next *postgres.Queue) func(context.Context, *sql.Tx, *sett
 		if d.Attempt == 1 {
 			return settle.Retry(errUndo)
 		}
-		if err := next.PublishSQLTx(ctx, tx, settle.Message{Body: d.Body}); err != nil {
+		if err := next.InSQL(tx).Publish(ctx, settle.Message{Body: d.Body}); err != nil {
 			return settle.DeadLetter(err)
 		}
 		return settle.Ack()

@@ -48,7 +48,7 @@ func enqueue(ctx context.Context, db *sqlite.DB, queue *sqlite.Queue, events []e
 		}
 		n.fresh++
 		m := settle.Message{Body: e.body, Headers: settle.Headers{eventHeader: e.id}}
-		if err := queue.PublishTx(ctx, tx, m); err != nil {
+		if err := queue.In(tx).Publish(ctx, m); err != nil {
 			return n, err
 		}
 	}

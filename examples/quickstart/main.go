@@ -11,7 +11,7 @@
 //
 // With -ui it prints the address of the web UI and keeps running. It then also runs a sample shop
 // with typed jobs in every state, a shared limit, schedules and an outbox; see shop.go. The shop has
-// problems for the UI to report, such as a queue without a worker; see shop_trouble.go.
+// problems for the UI to report, such as a failing job type and a stalled queue; see shop_trouble.go.
 package main
 
 import (

@@ -140,6 +140,7 @@ func TestUI_RedrivesDeadLetter(t *testing.T) {
 		"?view=limits": `2 of 2 running`, "?view=schedules": `sales report`, "?view=outbox": `Scheduled</dt><dd>[1-9]`, "?view=services": `(?s)open.*open`,
 		"?view=workers": `(?s)No live worker.*live.*payment\.charge`, "?": `(?s)Needs attention.*jobs/exports.*jobs/newsletters`,
 		"?view=history&queue=jobs/shop": `Backlog in the last hour`,
+		"":                              `(?s)class="stalled"><span><strong>jobs/images.*class="failing-jobs"><span><strong>jobs/billing.*certificate has expired`,
 	} {
 		assert.Eventually(t, func() bool {
 			return regexp.MustCompile(want).MatchString(view(http.Get(address + query)))

@@ -131,7 +131,7 @@ func (s *system) testRedriveUnknownItem(t *testing.T) {
 	assert.Equal(t, "unknown item: unicorn", letters[0].Cause)
 
 	s.setStock(t, "unicorn", 1)
-	result, err := deadletter.SendBack(t.Context(), dead, deadletter.Filter{Cause: "unicorn"}, deadletter.Options{})
+	result, err := deadletter.Redrive(t.Context(), dead, deadletter.Filter{Cause: "unicorn"}, deadletter.Options{})
 	require.NoError(t, err)
 	assert.Equal(t, deadletter.Result{Done: 1}, result)
 	s.awaitShipped(t, "odd", "odd")
