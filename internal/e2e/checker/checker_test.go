@@ -1,6 +1,6 @@
 // Package checker is the history checker. It runs random workloads with faults on real servers, in
 // configurations that cover every pair of features, and applies the rules of package history to the
-// record of each run. docs/testing.md explains how to run it and how to read a failure.
+// record of each run. contributing/testing.md explains how to run it and how to read a failure.
 package checker
 
 import (

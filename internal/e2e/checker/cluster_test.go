@@ -277,10 +277,24 @@ func (cl *cluster) kill() {
 	cl.spawn(p.outdated)
 }
 
+// mustFinishHandovers reports whether faults must wait until a handover has ended. A fault in its last
+// milliseconds can stop the queue on RabbitMQ 4.3; see docs/rabbitmq.md.
+func (cl *cluster) mustFinishHandovers() bool {
+	return cl.Config.has(onQuorum) && cl.Config.has(singleActive)
+}
+
 // resubscribe makes a process remove its subscription and add it again.
 func (cl *cluster) resubscribe() {
-	cl.awaitReady()                             // a process handles the signal only once it runs
-	_ = cl.anyProcess().Signal(syscall.SIGUSR1) // it may have crashed
+	cl.awaitReady() // a process handles the signal only once it runs
+	p := cl.anyProcess()
+	known := len(cl.history.Events)
+	_ = p.Signal(syscall.SIGUSR1) // it may have crashed
+	if cl.mustFinishHandovers() {
+		removed := func(e history.Event) bool { return e.Process == p.id && e.Note == settle.NoticeRemoved.String() }
+		cl.await(func() bool {
+			return !slices.Contains(cl.processes, p) || slices.ContainsFunc(cl.history.Events[known:], removed)
+		})
+	}
 	cl.awaitRounds(2)
 }
 

@@ -178,6 +178,9 @@ func (w *workload) pause() {
 	w.awaitRounds(2)
 	limit.Paused = false
 	w.change(limit)
+	if w.mustFinishHandovers() { // a worker may only now be applying a short pause
+		w.awaitRounds(history.Propagation)
+	}
 }
 
 // upgrade replaces the worker that lacks a job type.
@@ -207,7 +210,7 @@ func (w *workload) cancel() {
 	if err == nil {
 		w.record(history.Cancelled, id)
 	} else if !errors.Is(err, sqlq.ErrNotFound) {
-		require.ErrorIs(w.t, err, sqlq.ErrInWork)
+		require.ErrorIs(w.t, err, sqlq.ErrInFlight)
 	}
 }
 
@@ -223,7 +226,7 @@ func (w *workload) listDead(redrive bool) {
 			return deadletter.ActionKeep
 		}
 		w.record(history.Redrive, id)
-		return deadletter.ActionSendBack
+		return deadletter.ActionRedrive
 	}))
 }
 

@@ -166,6 +166,7 @@ var doctored = []struct {
 	{"every message ends", "last debounced value", Model{Unique: Debounce}, "put 1 unique=x; put 2 unique=x; run %s", "2", "1"},
 	{"a message ends once", "table", Model{}, "put 1; run 1; cut; heal; start 1; return 1; settled 1 %s", "err=lost", ""},
 	{"a message ends once", "broker", Model{Broker: true}, "put 1; run 1; %s; run 1", "lost", "info"},
+	{"a message ends once", "lost reply", Model{}, "put 1; start 1; cancel 1; cancelled 1; return 1; %s settled 1", "cut; heal;", ""},
 	{"a message ends once", "cancelled", Model{}, "put 1; start 1; cancel 1; cancelled 1; return 1; settled 1 %s", "o=drop", ""},
 	{"an effect happens once", "twice", Model{Effects: InboxEffects}, "put 1; run 1; effect 1 count=%s", "1", "2"},
 	{"an effect happens once", "without an ack", Model{Effects: TxEffects}, "put 1; run 1 o=%s; effect 1", "ack", "drop"},

@@ -74,7 +74,7 @@ func checkEnds(h *History, report report) {
 func checkEndsOnce(h *History, report report) {
 	for _, m := range h.messages {
 		for _, r := range m.runs {
-			if cancelled := h.first(m, Cancelled); cancelled != never && h.verdict(r) == Ack && !h.mayDuplicate(m, r.start) {
+			if h.first(m, Cancelled) != never && h.verdict(r) == Ack && !h.mayDuplicate(m, r.start) && !h.ambiguousAck(m, r) {
 				report(m.events, "message %d was both cancelled and acknowledged", m.id)
 			}
 		}
@@ -97,6 +97,13 @@ func checkEndsOnce(h *History, report report) {
 			}
 		}
 	}
+}
+
+// ambiguousAck reports whether the reply to the run's ack may have been lost in a table without the
+// job record. The worker then cannot distinguish its own ack from a cancellation.
+func (h *History) ambiguousAck(m *message, r *run) bool {
+	cut := func(f fault) bool { return f.kind == Cut && h.overlaps(f, r.returned, r.settled) }
+	return h.first(m, Recorded) == never && slices.ContainsFunc(h.faults, cut)
 }
 
 // checkEffects finds writes that were committed twice, or without an ack. A missing write shows as a
