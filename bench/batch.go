@@ -123,7 +123,7 @@ func runBatch(ctx context.Context, dsn string, n int, batched bool) (r batchRun,
 			return r, err
 		}
 		defer func() {
-			_, _, failed := children[i].finish()
+			_, failed := children[i].finish()
 			err = errors.Join(err, failed)
 		}()
 	}

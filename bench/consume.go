@@ -18,7 +18,7 @@ func consumeParts() []part {
 	const workers, takes = 100, 10 * time.Millisecond
 	pg := postgresDatabase
 	river := func(workers int, takes time.Duration) contestant {
-		return contestant{name: "River", role: rolePeer, prepare: func(ctx context.Context, n int) (run, error) { return riverRun(ctx, n, workers, takes) }}
+		return contestant{name: "River", role: rolePeer, prepare: riverJobs(workers, takes)}
 	}
 	const loopName = "batched SQL loop"
 	deleting := func(d database, loops, messages int, work string, peers ...contestant) part {
@@ -37,7 +37,7 @@ func consumeParts() []part {
 	return []part{
 		headlinePart(consumeSet, "postgres", pg.about, comparison{
 			name: "PostgreSQL, 2,000 workers, rows kept", messages: 20_000, span: 2, base: loopName,
-			work: "The loop leases 250 rows at a time on each of 8 connections. River has the settings of its own benchmark: 2,000 workers, `FetchCooldown` 2 ms, `FetchPollInterval` 20 ms.",
+			work: "The loop leases 250 rows at a time on each of 8 connections. River has the fetch settings of `presets-postgres`.",
 			contestants: []contestant{
 				{name: "settle", prepare: pg.consume(keptTable(), settleTable(settle.Options{Workers: manyWorkers}, 0))},
 				{name: loopName, role: roleRaw, prepare: pg.consume(keptTable(), keepLoops(8, manyWorkers/8))},
@@ -48,7 +48,7 @@ func consumeParts() []part {
 			name: "PostgreSQL, 2,000 workers, job presets", messages: 20_000, span: 2, base: "River",
 			work: "settle uses `sqlq.Jobs` and `settle.JobOptions`, so it keeps each job with its record. River has the same settings as above.",
 			contestants: []contestant{
-				{name: "settle", prepare: pg.consume(sqlq.Jobs("bench_jobs", "bench"), settleTable(settle.JobOptions(manyWorkers, "bench.dead"), 0))},
+				{name: "settle", prepare: pg.consume(jobsTable(), settleTable(jobOptions(manyWorkers), 0))},
 				river(manyWorkers, 0),
 			},
 		}),
@@ -70,7 +70,7 @@ func consumeParts() []part {
 			name: "RabbitMQ quorum queue, 1 worker", messages: 6000, base: "amqp091-go",
 			work: fmt.Sprintf("The prefetch count is %d. The raw client acks 32 messages at a time.", rabbitPrefetch),
 			contestants: []contestant{
-				{name: "settle", prepare: consumeQuorum(r.settle("quorum", false))},
+				{name: "settle", prepare: consumeQuorum(r.settle)},
 				{name: "amqp091-go", role: roleRaw, prepare: consumeQuorum(r.raw(32))},
 				{name: "Watermill", role: rolePeer, prepare: consumeQuorum(r.watermill)},
 			},

@@ -38,9 +38,9 @@ func enqueueParts() []part {
 	}
 	single := func(d database, name, title string, messages, callers int, others ...entry) part {
 		return row(d.name+"-"+name, d.about, d.title+", one per call, "+title, "", messages, callers, 1,
-			append([]entry{{"settle", roleSettle, d.settleSink}, {"INSERT", roleRaw, d.insertSink}}, others...)...)
+			append([]entry{{"settle", roleSettle, d.settleSink}, {"INSERT", roleRaw, d.insertSink(standardTable())}}, others...)...)
 	}
-	multiRow := func(d database) entry { return entry{"multi-row INSERT", roleRaw, d.insertSink} }
+	multiRow := func(d database) entry { return entry{"multi-row INSERT", roleRaw, d.insertSink(standardTable())} }
 	watermill := func(open func(context.Context) (sink, error)) entry { return entry{"Watermill", rolePeer, open} }
 	river := entry{"River", rolePeer, riverSink}
 	pg := postgresDatabase

@@ -19,7 +19,7 @@ import (
 
 // quorumSink declares a quorum queue and returns the raw client's sink for it.
 func quorumSink() (queue string, s sink, err error) {
-	queue, ch, end, err := configuredRabbit.declare("quorum")
+	queue, ch, end, err := configuredRabbit.declare()
 	if err != nil {
 		return "", sink{}, err
 	}

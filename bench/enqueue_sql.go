@@ -13,14 +13,16 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 	"github.com/jackc/pgx/v5"
 	"github.com/riverqueue/river"
+
+	"github.com/settlemq/settle/sqlq"
 )
 
 // syncCommits makes a SQLite connection as durable as settle's Publish.
 const syncCommits = "PRAGMA synchronous = FULL"
 
-// tableSink returns a sink for an empty standard table.
-func (d database) tableSink(ctx context.Context, send func(*queueTable) func(context.Context, int) error) (sink, error) {
-	t, err := d.create(ctx, standardTable(), 0)
+// tableSink returns a sink for an empty table.
+func (d database) tableSink(ctx context.Context, table sqlq.Table, send func(*queueTable) func(context.Context, int) error) (sink, error) {
+	t, err := d.create(ctx, table, 0)
 	if err != nil {
 		return sink{}, err
 	}
@@ -34,14 +36,14 @@ func (d database) tableSink(ctx context.Context, send func(*queueTable) func(con
 }
 
 func (d database) settleSink(ctx context.Context) (sink, error) {
-	return d.tableSink(ctx, func(t *queueTable) func(context.Context, int) error { return sendTo(t.queue) })
+	return d.tableSink(ctx, standardTable(), func(t *queueTable) func(context.Context, int) error { return sendTo(t.queue) })
 }
 
 // insertSink sends one INSERT per call. On PostgreSQL a call has one message.
-func (d database) insertSink(ctx context.Context) (sink, error) {
+func (d database) insertSink(table sqlq.Table) func(context.Context) (sink, error) {
 	const insert = "INSERT INTO bench_jobs (queue, headers, payload) VALUES "
 	row := []any{"bench", typeHeader, payload}
-	return d.tableSink(ctx, func(t *queueTable) func(context.Context, int) error {
+	send := func(t *queueTable) func(context.Context, int) error {
 		return func(ctx context.Context, n int) (err error) {
 			if t.pgx != nil {
 				_, err = t.pgx.Exec(ctx, insert+"($1, $2, $3)", row...)
@@ -50,12 +52,13 @@ func (d database) insertSink(ctx context.Context) (sink, error) {
 			}
 			return err
 		}
-	})
+	}
+	return func(ctx context.Context) (sink, error) { return d.tableSink(ctx, table, send) }
 }
 
 func copySink(ctx context.Context) (sink, error) {
 	row := []any{"bench", typeHeader, payload}
-	return postgresDatabase.tableSink(ctx, func(t *queueTable) func(context.Context, int) error {
+	return postgresDatabase.tableSink(ctx, standardTable(), func(t *queueTable) func(context.Context, int) error {
 		return func(ctx context.Context, n int) error {
 			_, err := t.pgx.CopyFrom(ctx, pgx.Identifier{"bench_jobs"}, []string{"queue", "headers", "payload"},
 				pgx.CopyFromSlice(n, func(int) ([]any, error) { return row, nil }))

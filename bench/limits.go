@@ -120,8 +120,17 @@ func limitedQuorum(l *sharedLimit) func(context.Context, int) (run, error) {
 	return consumeQuorum(func(queue string, n int) run {
 		return configuredRabbit.withBroker(func(b *rabbit.Broker) run {
 			return run{do: func(ctx context.Context) error {
-				return l.drain(ctx, queue, n, rabbitSource(b, "quorum", queue, false), settle.Options{Workers: 16, Prefetch: rabbitPrefetch / 2})
+				return l.drain(ctx, queue, n, &rabbit.QuorumQueue{Broker: b, Queue: queue}, settle.Options{Workers: 16, Prefetch: rabbitPrefetch / 2})
 			}}
 		})
 	})
+}
+
+func aboutPostgresAndRabbit(ctx context.Context) (string, error) {
+	database, err := aboutPostgres(ctx)
+	if err != nil {
+		return "", err
+	}
+	broker, err := aboutRabbit(ctx)
+	return database + "; " + broker, err
 }

@@ -64,7 +64,7 @@ func keysRun(ctx context.Context, l *sharedLimit, processes, n int) (r run, err 
 	var children []*child
 	r.end = func() {
 		for _, one := range children {
-			_, _, _ = one.finish() // the check shows whether they did the work
+			_, _ = one.finish() // the check shows whether they did the work
 		}
 		t.end()
 	}

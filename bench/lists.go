@@ -23,8 +23,8 @@ const (
 )
 
 // listPart returns a part that times the job browser.
-func (d database) listPart(set string) part {
-	return part{name: "lists-" + d.name, set: set, about: d.about, extras: []extra{{d.title, d.lists}}}
+func (d database) listPart() part {
+	return part{name: "lists-" + d.name, set: listsSet, about: d.about, extras: []extra{{d.title, d.lists}}}
 }
 
 // fillStates fills a table with jobs in every state, oldest first, and returns their numbers.

@@ -69,7 +69,7 @@ func openTransactionParts() (headline []part, long part) {
 		row(openSet+"-settle", openSet, "settle", openFor, plain),
 		row(openSet+"-tenants", openSet, fmt.Sprintf("settle, a concurrency limit of %d on each of %d tenants", tenantLimit, openTenants), openFor, tenants),
 		row(openSet+"-river", openSet, "River", openFor, riverUnderLoad),
-	}, row("long-"+openSet, longSet, "a transaction that stays open for ten minutes", openLong, plain)
+	}, row("long-"+openSet, "", "a transaction that stays open for ten minutes", openLong, plain)
 }
 
 // run returns the throughput in each step: openWindow before the transaction, and steps during it.

@@ -87,6 +87,7 @@ func newPage(f *figures.File) *page {
 	}
 	delete(servers, "")
 	p.Servers = slices.Sorted(maps.Keys(servers))
+	p.addLines(presetsSet, "Work", "settle", "Raw client", "Peer")
 	p.addLines(enqueueSet, "Enqueue", "settle", "Raw client", "Peer")
 	p.addLines(consumeSet, "Consume", "settle", "Raw client", "Peer")
 	p.addTable(openSet, []string{"Queue", "Before", fmt.Sprintf("After %d s", openFor-openWindow/2), "Ratio"}, open)

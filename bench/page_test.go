@@ -52,7 +52,7 @@ func TestPage_ShowsRatiosAndGaps(t *testing.T) {
 		"| **0.30×** ideal, 10,000 | **1.50×** River, 2,000 |",
 		"Measured at commit newer",
 		"From another commit: `enqueue-postgres-batch` at older.",
-		"Not measured: `enqueue-postgres-concurrent`,",
+		"Not measured: `presets-postgres`,",
 	} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %q:\n%s", want, page)
@@ -71,11 +71,11 @@ func TestPage_ShowsRatiosAndGaps(t *testing.T) {
 
 func TestDetails_RerunReplacesOnlyItsSection(t *testing.T) {
 	dir := t.TempDir()
-	storePart(t, dir, "rabbit", "## rabbit\n\nfirst", measuredAt("older", "raw"))
-	storePart(t, dir, "sqlite", "## sqlite\n\nuntouched", measuredAt("older", "goqite"))
-	storePart(t, dir, "rabbit", "## rabbit\n\nsecond", measuredAt("newer", "raw"))
+	storePart(t, dir, "once", "## once\n\nfirst", measuredAt("older", "raw"))
+	storePart(t, dir, "runtime", "## runtime\n\nuntouched", measuredAt("older", "goqite"))
+	storePart(t, dir, "once", "## once\n\nsecond", measuredAt("newer", "raw"))
 
-	want := detailsHead + "## sqlite\n\nuntouched\n\n## rabbit\n\nsecond\n"
+	want := detailsHead + "## runtime\n\nuntouched\n\n## once\n\nsecond\n"
 	if got := readFile(t, dir, detailsFile); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}

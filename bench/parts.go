@@ -14,25 +14,22 @@ var openParts, longOpenPart = openTransactionParts()
 
 // parts lists everything that can be measured, in the order of the reports.
 var parts = slices.Concat(
-	enqueueParts(), []part{kafkaEnqueuePart()}, consumeParts(), kafkaConsumeParts(), openParts, limitsParts(),
-	[]part{postgresDatabase.listPart(listsSet), sqliteDatabase.listPart(listsSet)},
-	[]part{runtimePart, sqlitePart, postgresPart, mysqlPart, mariadbPart, rabbitPart, pulsarPart, outboxPart, oncePart, deadPart, queuesPart, processesPart, batchPart, latencyPart},
-	[]part{mysqlDatabase.listPart(""), mariadbDatabase.listPart("")}, // too slow to fill for the headline
-	longParts(), []part{longOpenPart},
-	[]part{bodiesPart, publishMemoryPart, telemetryPart, waitingPart},
+	presetParts(), enqueueParts(), []part{kafkaEnqueuePart()}, consumeParts(), kafkaConsumeParts(), openParts, limitsParts(),
+	[]part{postgresDatabase.listPart(), sqliteDatabase.listPart()},
+	[]part{runtimePart, postgresPart, oncePart, batchPart, longOpenPart, publishMemoryPart, telemetryPart, waitingPart},
 )
 
-// The sets of parts. The headline set is the union of enqueue, consume, open-transaction,
-// limits and lists.
+// The sets of parts. The headline set is the union of presets, enqueue, consume,
+// open-transaction, limits and lists.
 const (
 	headlineSet = "headline"
+	presetsSet  = "presets"
 	enqueueSet  = "enqueue"
 	consumeSet  = "consume"
 	openSet     = "open-transaction"
 	limitsSet   = "limits"
 	listsSet    = "lists"
 	detailsSet  = "details" // the parts without a set
-	longSet     = "long"
 )
 
 // part is a group of measurements that runs, fails and is stored as a unit.
@@ -65,7 +62,7 @@ func headlinePart(set, name string, about func(context.Context) (string, error),
 
 // headline reports whether p runs by default and appears on the headline page.
 func (p part) headline() bool {
-	return slices.Contains([]string{enqueueSet, consumeSet, openSet, limitsSet, listsSet}, p.set)
+	return slices.Contains([]string{presetsSet, enqueueSet, consumeSet, openSet, limitsSet, listsSet}, p.set)
 }
 
 func (p part) sets() []string {

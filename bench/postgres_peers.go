@@ -34,18 +34,24 @@ type riverArgs struct {
 
 func (riverArgs) Kind() string { return "bench" }
 
-// riverWorker sleeps for takes, and closes all after its last job.
+// riverWork is the body of a River job.
+type riverWork func(context.Context, *pgxpool.Pool, *river.Job[riverArgs]) error
+
+// riverWorker calls work, and closes all after its last job.
 type riverWorker struct {
 	river.WorkerDefaults[riverArgs]
-	takes    time.Duration
+	work     riverWork
+	pool     *pgxpool.Pool
 	received func()
 	left     atomic.Int64
 	all      chan struct{}
 }
 
-func (w *riverWorker) Work(context.Context, *river.Job[riverArgs]) error {
+func (w *riverWorker) Work(ctx context.Context, j *river.Job[riverArgs]) error {
 	w.received()
-	time.Sleep(w.takes)
+	if err := w.work(ctx, w.pool, j); err != nil {
+		return err
+	}
 	if w.left.Add(-1) == 0 {
 		close(w.all)
 	}
@@ -84,20 +90,30 @@ func insertJobs(ctx context.Context, client *river.Client[pgx.Tx], n int) error 
 	return nil
 }
 
-// riverConfig has the fetch settings of River's own benchmark.
+// riverConfig has the shortest cooldown that River accepts, because the cooldown limits a few workers.
 func riverConfig(registry *river.Workers, workers int) *river.Config {
 	return &river.Config{
 		Queues: map[string]river.QueueConfig{river.QueueDefault: {MaxWorkers: workers}}, Workers: registry, Logger: slog.New(slog.DiscardHandler),
-		FetchCooldown: 2 * time.Millisecond, FetchPollInterval: 20 * time.Millisecond,
+		FetchCooldown: river.FetchCooldownMin, FetchPollInterval: 20 * time.Millisecond,
 	}
 }
 
-func riverRun(ctx context.Context, n, workers int, takes time.Duration) (run, error) {
+// riverJobs prepares runs in which each job sleeps for takes.
+func riverJobs(workers int, takes time.Duration) func(context.Context, int) (run, error) {
+	return func(ctx context.Context, n int) (run, error) {
+		return riverRun(ctx, n, workers, func(context.Context, *pgxpool.Pool, *river.Job[riverArgs]) error {
+			time.Sleep(takes)
+			return nil
+		})
+	}
+}
+
+func riverRun(ctx context.Context, n, workers int, work riverWork) (run, error) {
 	pool, count, driver, err := riverTable(ctx)
 	if err != nil {
 		return run{}, err
 	}
-	w := &riverWorker{takes: takes, received: startClock(ctx), all: make(chan struct{})}
+	w := &riverWorker{work: work, pool: pool, received: startClock(ctx), all: make(chan struct{})}
 	w.left.Store(int64(n))
 	registry := river.NewWorkers()
 	river.AddWorker(registry, w)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"runtime/metrics"
 	"time"
 )
 
@@ -67,4 +68,11 @@ func (d database) publishMemory(ctx context.Context, n int) (peak, allocated flo
 		err = sqlCount(t.sql, "bench_jobs").is(n + 1)(ctx)
 	}
 	return peak, allocated, err
+}
+
+// runtimeBytes returns a Go runtime metric that is measured in bytes.
+func runtimeBytes(name string) uint64 {
+	one := []metrics.Sample{{Name: name}}
+	metrics.Read(one)
+	return one[0].Value.Uint64()
 }

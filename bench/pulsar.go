@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"net/http"
 	"os"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -19,30 +18,12 @@ import (
 	"github.com/settlemq/settle/pulsar"
 )
 
-var pulsarPart = part{name: "pulsar", about: aboutPulsar, comparisons: pulsarComparisons, extras: []extra{{"retry delay", pulsarHolds}}}
-
 // pulsarPrefetch is the receiver queue of every contestant, and the client's default.
 const pulsarPrefetch = 1000
 
 // pulsarUnsettled is the number of messages, in addition to the receiver queue, that may wait for the
 // response to their ack.
 const pulsarUnsettled = 4000
-
-func pulsarComparisons() []comparison {
-	s := configuredPulsar
-	return []comparison{
-		{
-			name: "consume, unbatched producer", messages: 100000, base: "raw, grouped acks",
-			work: fmt.Sprintf("Consume from a Shared subscription with a receiver queue of %d.", pulsarPrefetch),
-			contestants: []contestant{
-				{name: "settle", settings: fmt.Sprintf("1 worker, Prefetch %d", pulsarUnsettled), done: "the broker has confirmed the ack", prepare: s.consume(false, s.settle(1))},
-				{name: "settle, 8 workers", settings: fmt.Sprintf("Prefetch %d", pulsarUnsettled), done: "the broker has confirmed the ack", prepare: s.consume(false, s.settle(8))},
-				{name: "raw, grouped acks", settings: "one loop, the client's default: acks sent every 1,000 or 100 ms", done: "the ack is buffered, so a crash redelivers up to 1,000 messages", prepare: s.consume(false, s.raw(false))},
-				{name: "raw, AckWithResponse", settings: "one loop", done: "the broker has confirmed the ack", prepare: slower(s.consume(false, s.raw(true)), 10)},
-			},
-		},
-	}
-}
 
 // aboutPulsar reads the server's version from the admin API.
 func aboutPulsar(ctx context.Context) (string, error) {
@@ -213,46 +194,4 @@ func receiveRaw(c client.Client, n int, options client.ConsumerOptions) run {
 		}
 		return nil
 	}}
-}
-
-// pulsarHolds measures how late a delayed retry comes.
-func pulsarHolds(ctx context.Context, w *sheet, _ int) error {
-	const hold, times = 3 * time.Second, 200
-	fmt.Fprintf(w, "How late a message is redelivered after RetryAfter(%v), for %d concurrent retries.\n\n", hold, times)
-	s, err := findPulsar()
-	if err != nil {
-		return err
-	}
-	c, err := s.client()
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	topic, err := s.topic(ctx, c, times, false)
-	if err != nil {
-		return err
-	}
-	broker, err := s.broker()
-	if err != nil {
-		return err
-	}
-	defer broker.Close(context.WithoutCancel(ctx))
-	source := pulsarSource(broker, topic)
-	began := make(map[string]time.Time, times)
-	var late []time.Duration
-	err = handlerRun(times, source, func(_ context.Context, d *settle.Delivery) settle.Outcome {
-		if d.Attempt == 1 {
-			began[d.ID] = time.Now()
-			return settle.RetryAfter(hold, nil)
-		}
-		late = append(late, time.Since(began[d.ID])-hold)
-		return settle.Ack()
-	}, settle.Options{Workers: 1}, nil).do(ctx) // one worker: the handler needs no lock
-	if err != nil {
-		return err
-	}
-	slices.Sort(late)
-	w.keepTimes("RetryAfter", "late, median", late[len(late)/2])
-	table(w, [][]string{{"earliest", "median", "latest"}, {late[0].String(), late[len(late)/2].String(), late[len(late)-1].String()}})
-	return nil
 }

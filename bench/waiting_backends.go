@@ -14,7 +14,7 @@ import (
 	"github.com/settlemq/settle/rabbit"
 )
 
-// This file creates and deletes the queues of the part waiting-retries.
+// This file creates and deletes broker queues that store their retry delays.
 
 func aboutBrokers(ctx context.Context) (string, error) {
 	first, err := aboutRabbit(ctx)
