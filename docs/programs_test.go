@@ -10,11 +10,13 @@ import (
 	"testing"
 	"time"
 
-	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/rabbit"
 )
 
 // The test follows each page as a reader does. A Go block is saved under the name in its first
@@ -61,8 +63,11 @@ func expectOutput(t *testing.T, dir string, want []string) {
 	program := exec.CommandContext(ctx, filepath.Join(dir, "program"))
 	program.Dir = dir
 	program.Stderr = &log
-	if strings.Contains(read(t, filepath.Join(dir, "main.go")), "AMQP_URL") {
-		program.Env = append(os.Environ(), "AMQP_URL="+rabbitWithoutQueues(t, "emails", "emails.dead"))
+	switch main := read(t, filepath.Join(dir, "main.go")); {
+	case strings.Contains(main, "AMQP_URL"):
+		program.Env = append(os.Environ(), "AMQP_URL="+rabbitWithoutEmails(t))
+	case strings.Contains(main, "DATABASE_URL"):
+		program.Env = append(os.Environ(), "DATABASE_URL="+sqltest.NewDatabase(t, sqltest.Postgres))
 	}
 	stdout, err := program.StdoutPipe()
 	require.NoError(t, err)
@@ -77,21 +82,17 @@ func expectOutput(t *testing.T, dir string, want []string) {
 	assert.ElementsMatch(t, want, got, &log)
 }
 
-// rabbitWithoutQueues returns the URL of a server on which the queues are deleted, now and after the test.
-func rabbitWithoutQueues(t *testing.T, queues ...string) string {
+// rabbitWithoutEmails returns the URL of a server on which the tutorial's queues are deleted, now and
+// after the test.
+func rabbitWithoutEmails(t *testing.T) string {
 	url := services.URL(t, services.Rabbit)
-	conn, err := amqp.Dial(url)
+	broker, err := rabbit.New(rabbit.Config{URLs: []string{url}})
 	require.NoError(t, err)
-	t.Cleanup(func() { assert.NoError(t, conn.Close()) })
-	channel, err := conn.Channel()
+	defer broker.Close(context.Background())
+	emails := &rabbit.ClassicQueue{Broker: broker, Queue: "emails", DeclareTopology: true, Delay: rabbit.DelayLevels{Max: 4 * time.Hour}}
+	topology, err := emails.Topology(settle.JobOptions(8, "emails.dead"))
 	require.NoError(t, err)
-	remove := func() {
-		for _, queue := range queues {
-			_, err := channel.QueueDelete(queue, false, false, false)
-			assert.NoError(t, err)
-		}
-	}
-	remove()
-	t.Cleanup(remove)
+	deleteTopology(t, url, topology)
+	t.Cleanup(func() { deleteTopology(t, url, topology) })
 	return url
 }
