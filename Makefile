@@ -1,4 +1,4 @@
-# Run `make help` for the targets. docs/testing.md explains the test suites.
+# Run `make help` for the targets. contributing/testing.md explains the test suites.
 
 # For each backend: its packages, the servers that its tests need, and the servers that the long suite adds.
 # `scripts/services.sh list` prints all servers. A test whose server is not started is skipped.
@@ -33,7 +33,9 @@ mariadb_LONG = mariadb-118 mariadb-fault
 sqlite_PKGS = ./sqlq/sqlite $(SQL_PKGS)
 
 # "shared" is every package that belongs to no single backend: the runtime, and the tests that combine backends.
-shared_PKGS = $(filter-out $(shell go list ./rabbit ./pulsar/... ./kafka/... ./sqlq/postgres ./sqlq/mysql ./sqlq/sqlite $(soak_PKGS)),$(shell go list work))
+# Its slowest packages start first.
+shared_PKGS = ./sqlq/outbox ./internal/e2e/checker ./job ./docs ./sqlq/inbox \
+	$(filter-out $(shell go list ./rabbit ./pulsar/... ./kafka/... ./sqlq/postgres ./sqlq/mysql ./sqlq/sqlite $(soak_PKGS)),$(shell go list work))
 shared_SERVICES = rabbit rabbit-310 rabbit-40 rabbit-fault postgres mysql mariadb pulsar kafka chromium
 shared_LONG = postgres-cluster rabbit-cluster prometheus
 
@@ -43,7 +45,7 @@ soak_LONG = rabbit-soak postgres-soak mysql-soak mariadb-soak pulsar-soak
 
 # The slowest packages start first, so that none of them runs alone at the end. "work" is every package in go.work.
 ALL_PKGS = ./internal/e2e/checker ./sqlq/mysql ./sqlq/postgres ./rabbit ./pulsar ./kafka ./sqlq/outbox ./sqlq/sqlite ./sqlq/inbox ./sqlq/control \
-	./settletest ./internal/e2e/browser ./cmd/settle ./examples/shop ./sqlq/internal/failover ./sqlq ./settleui work
+	./job ./settletest ./internal/symptom ./internal/e2e/browser ./cmd/settle ./examples/shop ./sqlq/internal/failover ./sqlq ./settleui work
 
 ifneq ($(filter-out $(BACKENDS),$(BACKEND))$(word 2,$(BACKEND)),)
 $(error unknown BACKEND "$(BACKEND)"; use one of: $(BACKENDS))
@@ -68,7 +70,7 @@ CHECKER_SERVICES = rabbit postgres mysql mariadb pulsar kafka
 RELEASE ?= bac4fa6
 COMPAT_SERVICES = rabbit postgres pgbouncer mysql pulsar kafka
 
-BENCH_SERVICES = rabbit postgres mysql mariadb pulsar kafka $(if $(ONLY),pgbouncer)
+BENCH_SERVICES = rabbit postgres mysql mariadb pulsar kafka
 ROUNDS ?= 5
 
 GOFUMPT = mvdan.cc/gofumpt@v0.12.0
@@ -188,7 +190,7 @@ screenshots: ## Regenerate the screenshots in docs/ui.md.
 	@bash scripts/services.sh with chromium -- \
 		env SETTLE_SCREENSHOTS="$(CURDIR)/docs/ui" go test -count=1 -run TestPictures ./internal/e2e/browser
 
-bench: ## Run the benchmarks and write bench/RESULTS.md. Needs an idle machine and 15 minutes. ONLY=latency runs one part.
+bench: ## Run the benchmarks and write bench/RESULTS.md. Needs an idle machine and 15 minutes. ONLY=once runs one part.
 	@SETTLE_DURABLE=1 bash scripts/services.sh with $(BENCH_SERVICES) -- \
 		sh -c 'cd bench && go run . $(if $(ONLY),-only $(ONLY)) -rounds $(ROUNDS) $(if $(DURATION),-duration $(DURATION)) -out RESULTS.md -json results.json'
 
