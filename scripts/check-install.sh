@@ -112,5 +112,7 @@ for dir in $(published); do
   cp "$info" "$scratch/zips/$path/@latest" && cp "$info" "$scratch/zips/$path/@v/main.info"
 done
 forget
-GOPROXY=file://$scratch/zips,file://$GOMODCACHE/cache/download GONOPROXY=none GOVCS='*:off' GOSUMDB=off install_all
+# With any GONOPROXY, even "none", the go command takes a cached root module for the nested one of the same version.
+unset GOPRIVATE GONOPROXY
+GOENV=off GOPROXY=file://$scratch/zips,file://$GOMODCACHE/cache/download GOVCS='*:off' GOSUMDB=off install_all
 echo "all modules install"
