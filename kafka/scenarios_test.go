@@ -176,11 +176,11 @@ func TestScenario_FullLedgerPausesOnlyItsPartition(t *testing.T) {
 	c := newCluster(t)
 	s := c.subscription(2)
 	const backlog, size = 12_000, 4 << 10
-	payload := []byte(incompressible(size))
 	for range backlog / 1000 {
 		records := make([]*kgo.Record, 1000)
 		for i := range records {
-			records[i] = &kgo.Record{Topic: s.Topic, Value: payload}
+			// Equal values would compress, so that a single fetch held almost half of the backlog.
+			records[i] = &kgo.Record{Topic: s.Topic, Value: []byte(incompressible(size))}
 		}
 		c.produce(records...)
 	}
@@ -197,6 +197,7 @@ func TestScenario_FullLedgerPausesOnlyItsPartition(t *testing.T) {
 		c.fill(s.Topic, 1, i, i+1)
 		c.awaitCommitted(s, 1, int64(i+1))
 	}
+	v.awaitSettled(800 + 10)
 	assert.Less(t, liveHeap()-before, int64(backlog*size/2))
 	v.stop()
 	assert.Len(t, v.handled(), 800+10)
