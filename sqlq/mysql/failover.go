@@ -12,8 +12,10 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// discardInterval limits how often pools reconnect while the server stays read-only.
-const discardInterval = time.Second
+const (
+	discardInterval = time.Second           // limits how often pools reconnect while the server stays read-only
+	returnInterval  = 20 * time.Millisecond // between checks for connections that were in use
+)
 
 const (
 	idleCheckInterval = 5 * time.Second // between checks of the idle connections
@@ -37,7 +39,7 @@ type failover struct {
 
 	mu      sync.Mutex // guards the fields below
 	pools   []*sql.DB
-	timer   *time.Timer // of the second pass; nil if none is pending
+	timer   *time.Timer // of the next pass; nil if none is pending
 	checked time.Time   // when idle connections were last pinged
 	closed  bool
 }
@@ -56,8 +58,8 @@ func (f *failover) observe(err error) {
 	}
 }
 
-// reset discards idle connections. A second pass catches connections that were in use, such as that
-// of a caller's transaction in a wrapped pool.
+// reset discards idle connections. Later passes catch connections that were in use, such as that of a
+// caller's transaction in a wrapped pool.
 func (f *failover) reset() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -65,13 +67,34 @@ func (f *failover) reset() {
 		return
 	}
 	f.discardIdle()
-	f.timer = time.AfterFunc(discardInterval, func() {
+	inUse := make(map[*sql.DB]int)
+	for _, p := range f.pools {
+		inUse[p] = p.Stats().InUse
+	}
+	f.discardReturned(inUse, time.Now().Add(discardInterval))
+}
+
+// discardReturned discards up to inUse connections of each pool as they become idle, because a caller
+// may soon take them again. At end, it discards all idle connections. The caller holds mu.
+func (f *failover) discardReturned(inUse map[*sql.DB]int, end time.Time) {
+	f.timer = time.AfterFunc(returnInterval, func() {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		f.timer = nil
-		if !f.closed {
-			f.discardIdle()
+		if f.closed {
+			return
 		}
+		if !time.Now().Before(end) {
+			f.discardIdle()
+			return
+		}
+		for p, n := range inUse {
+			for _, c := range takeIdle(p, n) {
+				discard(c)
+				inUse[p]--
+			}
+		}
+		f.discardReturned(inUse, end)
 	})
 }
 
