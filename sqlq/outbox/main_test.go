@@ -231,9 +231,13 @@ func (e *events) of(kind outbox.EventKind) []outbox.Event {
 	return slices.Clone(e.seen[kind])
 }
 
-// start runs a relay until the returned function is called or the test ends.
+// start runs a relay until the returned function is called or the test ends. A relay without a
+// Pause does not resend unmarked records, so that a slow test sees no extra copies.
 func start(t testing.TB, r *outbox.Relay) (stop func()) {
 	t.Helper()
+	if r.Pause == 0 && r.MaxPause == 0 {
+		r.Pause = time.Hour
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- r.Run(ctx) }()

@@ -86,9 +86,12 @@ func TestTextIDs_KeepRecordingOrder(t *testing.T) {
 		db.exec(t, `CREATE TABLE events (id varchar(64) PRIMARY KEY NOT NULL, name text, payload text)`)
 		box := newBox(t, db, outbox.Table{Name: "events", ID: "id", To: "name", Payload: "payload"}, log)
 		msgs := texts(300, "m")
+		for i := range msgs {
+			msgs[i].Key = "one" // records without a key are sent concurrently
+		}
 		db.record(t, box, msgs...)
 		p := &fakePublisher{}
-		start(t, &outbox.Relay{Box: box, Publisher: p, Batch: 512})
+		start(t, &outbox.Relay{Box: box, Publisher: p})
 		var want []string
 		for _, m := range msgs {
 			want = append(want, string(m.Body))
