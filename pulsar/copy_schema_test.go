@@ -54,6 +54,13 @@ func (v *server) namespace(enforced, updates bool) string {
 	})
 	v.do(http.MethodPost, "namespaces/"+name+"/schemaValidationEnforced", enforced)
 	v.do(http.MethodPost, "namespaces/"+name+"/isAllowAutoUpdateSchema", updates)
+	// The broker can reject a namespace's first topic while it initializes the topic policies.
+	await(v.t, "the namespace accepts no topic", func() bool {
+		first := persistent + name + "/" + newName()
+		defer v.remove(first, 0)
+		_, err := v.call(http.MethodPut, path(first), nil)
+		return err == nil
+	})
 	return name
 }
 
