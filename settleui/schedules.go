@@ -5,10 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"slices"
-	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq/schedule"
 )
 
@@ -41,17 +40,13 @@ func (h *handler) schedules(ctx context.Context) (rows []scheduleRow, errs []err
 
 // checkSchedules finds the overdue entries.
 func (h *handler) checkSchedules(ctx context.Context, f *findings) {
-	entries, errs := h.schedules(ctx)
+	rows, errs := h.schedules(ctx)
 	f.fail("The schedules", errors.Join(errs...))
-	for _, entry := range entries {
-		// An entry that was given other times leaves an overdue row in the table.
-		onTime := func(other scheduleRow) bool {
-			return !entry.Defined && strings.EqualFold(other.Name, entry.Name) && !other.Overdue
-		}
-		if entry.Overdue && !slices.ContainsFunc(entries, onTime) && !slices.Contains(f.overdue, entry.Name) {
-			f.overdue = append(f.overdue, entry.Name)
-		}
+	entries := make([]schedule.Status, len(rows))
+	for i, row := range rows {
+		entries[i] = row.Status
 	}
+	f.overdue = triage.AppendOverdue(f.overdue, entries)
 }
 
 func (h *handler) showSchedules(w http.ResponseWriter, r *http.Request, at address) {

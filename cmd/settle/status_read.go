@@ -14,7 +14,6 @@ import (
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/outbox"
-	"github.com/settlemq/settle/sqlq/schedule"
 )
 
 // This file reads from -url what `settle status` can know without any worker.
@@ -134,12 +133,7 @@ func (s *shell) readDatabase(ctx context.Context, cmd *cli.Command, t *sqlBacken
 	for _, scheduler := range found.Schedulers {
 		entries, err := scheduler.Status(ctx)
 		r.fail(err)
-		for _, e := range entries { // an entry that was given other times leaves an overdue row
-			onTime := slices.ContainsFunc(entries, func(other schedule.Status) bool { return other.Name == e.Name && !other.Overdue })
-			if !onTime && !slices.Contains(r.facts.Overdue, e.Name) {
-				r.facts.Overdue = append(r.facts.Overdue, e.Name)
-			}
-		}
+		r.facts.Overdue = triage.AppendOverdue(r.facts.Overdue, entries)
 	}
 	return nil
 }

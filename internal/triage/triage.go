@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -15,6 +16,7 @@ import (
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/outbox"
+	"github.com/settlemq/settle/sqlq/schedule"
 )
 
 const (
@@ -91,6 +93,20 @@ func Batches(ctx context.Context, bs *batch.Batches) (all []control.Attention, e
 		all = append(all, control.Attention{Kind: control.AttentionStalledBatch, Name: s.ID, Text: s.Text, Err: s.Err, Since: s.Since})
 	}
 	return all, err
+}
+
+// AppendOverdue appends the name of each overdue entry, unless names has it already. It skips the row
+// that an entry leaves in the table when it is given other times.
+func AppendOverdue(names []string, entries []schedule.Status) []string {
+	for _, e := range entries {
+		replaces := func(other schedule.Status) bool {
+			return !e.Defined && strings.EqualFold(other.Name, e.Name) && !other.Overdue
+		}
+		if e.Overdue && !slices.ContainsFunc(entries, replaces) && !slices.Contains(names, e.Name) {
+			names = append(names, e.Name)
+		}
+	}
+	return names
 }
 
 // HideOldFigures removes from f each backlog that was not just read, unless a process keeps recording
