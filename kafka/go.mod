@@ -5,7 +5,7 @@ go 1.26.0
 replace github.com/settlemq/settle => ../
 
 require (
-	github.com/settlemq/settle v0.0.0-20261231072614-c20e4829ea12
+	github.com/settlemq/settle v0.0.0-20261231082527-272c851c1d9a
 	github.com/stretchr/testify v1.12.1
 	github.com/twmb/franz-go v1.22.4
 	github.com/twmb/franz-go/pkg/kadm v1.20.1

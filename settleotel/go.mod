@@ -7,7 +7,7 @@ replace github.com/settlemq/settle => ../
 require (
 	github.com/jackc/pgx/v5 v5.13.0
 	github.com/prometheus/client_golang v1.25.0
-	github.com/settlemq/settle v0.0.0-20261231072614-c20e4829ea12
+	github.com/settlemq/settle v0.0.0-20261231082527-272c851c1d9a
 	github.com/stretchr/testify v1.12.1
 	go.opentelemetry.io/otel v1.48.0
 	go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp v1.48.0
