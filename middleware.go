@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"reflect"
 	"sync/atomic"
+
+	"github.com/settlemq/settle/internal/dryrun"
 )
 
 // Middleware wraps a Handler, for example to add tracing, logging or deduplication.
@@ -25,8 +27,16 @@ type PublishFunc func(ctx context.Context, to Place, msgs []Message) error
 // Middleware may modify the elements of msgs, but not the contents of their Headers and Body;
 // replace those instead (see [Headers.Clone]). It must pass the same number of messages to next, in
 // the same order. It may call next more than once or not at all. [PublishErrors] returns the result
-// for each message.
+// for each message. If you use job batches, see [IsDryRun].
 type PublishMiddleware func(next PublishFunc) PublishFunc
+
+// IsDryRun reports whether a [PublishMiddleware] was called with messages that will not be published.
+// Creating a job batch makes such a call, to store the headers of its completion jobs. Middleware
+// should change the messages and call next as usual, but should not log, count or retry the call.
+//
+// In a dry run, next cancels ctx and returns a [Permanent] error that matches [context.Canceled]. The
+// batch is still created. If the middleware calls next again, that call returns nil.
+func IsDryRun(ctx context.Context) bool { return dryrun.Is(ctx) }
 
 // Place identifies a queue or destination, in parts that are suitable as metric labels.
 type Place struct {

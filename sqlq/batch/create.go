@@ -74,7 +74,8 @@ func StallAfter(idle time.Duration) Option {
 // count from then. It cannot be unique. A batch can have any number of completion jobs.
 //
 // The job carries the headers, such as a trace, that the database's [settle.PublishMiddleware] derives
-// from the context of Create. Middleware therefore sees the job in Create as well as at the finish.
+// from the context of Create. Middleware therefore sees the job at the finish, and also in a dry run
+// in Create; see [settle.IsDryRun].
 func OnFinish[T any](t *job.Type[T], args T, options ...job.Option) Option {
 	return on(onFinish, t, args, options)
 }

@@ -2,6 +2,7 @@ package batch
 
 import (
 	"context"
+	"fmt"
 	"reflect"
 	"slices"
 	"sync/atomic"
@@ -30,13 +31,36 @@ func (c *watchedContext) Value(key any) any {
 	return value
 }
 
-// through calls publish through the database's middleware. It inserts afterEach after each middleware.
-func (s *store) through(ctx context.Context, msgs []settle.Message, afterEach func(passed []settle.Message, next func() error) error, publish settle.PublishFunc) error {
+// errDryRun is what middleware gets from next in Create, so that it reports no success.
+var errDryRun = settle.Permanent(fmt.Errorf("batch: dry run for the headers of completion jobs; skip it with settle.IsDryRun: %w", context.Canceled))
+
+// endDryRun returns middleware that turns a success into errDryRun, and cancels run to stop retries.
+// A caller that retries anyway gets nil, because it might never stop otherwise.
+func endDryRun(run context.Context, cancel context.CancelCauseFunc) settle.PublishMiddleware {
+	return func(next settle.PublishFunc) settle.PublishFunc {
+		var ended atomic.Bool
+		return func(ctx context.Context, to settle.Place, msgs []settle.Message) error {
+			if ended.Load() {
+				return nil
+			}
+			err := next(ctx, to, msgs)
+			if err != nil && run.Err() == nil {
+				return err // later middleware has failed, and a retry may succeed
+			}
+			ended.Store(true)
+			cancel(errDryRun)
+			return errDryRun
+		}
+	}
+}
+
+// through calls publish through all the middleware. It inserts afterEach after each middleware.
+func (s *store) through(ctx context.Context, all []settle.PublishMiddleware, msgs []settle.Message, afterEach func(passed []settle.Message, next func() error) error, publish settle.PublishFunc) error {
 	if len(msgs) == 0 {
 		return nil
 	}
 	var chain []settle.PublishMiddleware
-	for _, middleware := range s.db.Middleware {
+	for _, middleware := range all {
 		chain = append(chain, func(next settle.PublishFunc) settle.PublishFunc {
 			return middleware(func(ctx context.Context, to settle.Place, passed []settle.Message) error {
 				if len(passed) != len(msgs) {
@@ -52,6 +76,12 @@ func (s *store) through(ctx context.Context, msgs []settle.Message, afterEach fu
 // captureContext adds to the completion jobs what the middleware derives from ctx. It stores nothing
 // if the middleware fails, which may succeed with the status and the service's context.
 func (s *store) captureContext(ctx context.Context, d *definition) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	var chain []settle.PublishMiddleware
+	for _, middleware := range s.db.Middleware {
+		chain = append(chain, middleware, endDryRun(ctx, cancel)) // after each, because one may hide the error
+	}
 	watched := &watchedContext{Context: ctx}
 	before := cloneMessages(d.messages)
 	carrying := cloneMessages(d.messages)
@@ -74,7 +104,7 @@ func (s *store) captureContext(ctx context.Context, d *definition) {
 		before = cloneMessages(after)
 		return next()
 	}
-	_ = s.through(dryrun.With(watched), cloneMessages(d.messages), compare, func(_ context.Context, _ settle.Place, msgs []settle.Message) error {
+	_ = s.through(dryrun.With(watched), chain, cloneMessages(d.messages), compare, func(_ context.Context, _ settle.Place, msgs []settle.Message) error {
 		if !dependent {
 			return nil
 		}
@@ -126,7 +156,7 @@ func (s *store) enqueueCompletions(ctx context.Context, tx engine.Execer, jobs [
 		}
 		return orPrepared(next()) // so that earlier middleware, such as telemetry, sees the real result
 	}
-	return orPrepared(s.through(ctx, cloneMessages(msgs), restore, func(ctx context.Context, _ settle.Place, passed []settle.Message) error {
+	return orPrepared(s.through(ctx, s.db.Middleware, cloneMessages(msgs), restore, func(ctx context.Context, _ settle.Place, passed []settle.Message) error {
 		attempted = true
 		return s.jobs.PublishIn(consume.WithoutMiddleware(ctx), tx, passed...)
 	}))
