@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/internal/symptom"
 )
 
@@ -26,6 +27,7 @@ type Attention struct {
 	// LongestRun is the longest time that a healthy handler runs. By default, a handler may use its
 	// timeout. One without a timeout counts as hung once it has run for After, and for three times as
 	// long as any earlier run of its type. Until ten of those have completed, it has at least an hour.
+	// The default does not apply while a job keeps changing its progress or storing steps.
 	LongestRun time.Duration
 	// FailureRate is the part of a job type's attempts that must fail, up to 1. The default is 0.5.
 	FailureRate float64
@@ -229,7 +231,7 @@ func (sub *Subscription) watchedState(limits Attention, status Status) symptom.S
 		if d == nil {
 			continue
 		}
-		call := symptom.Call{Token: d, Type: d.Type, ID: d.ID}
+		call := symptom.Call{Token: d, Type: d.Type, ID: d.ID, Moves: record.Moves(d.Native)}
 		if at := time.Duration(d.state.handlerCtx.deadline.Load()).Abs(); at != 0 {
 			call.Deadline = d.state.sess.epoch.Add(at)
 		}

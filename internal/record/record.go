@@ -48,3 +48,18 @@ func HandlerRuns(native any, runs bool) {
 		t.HandlerRuns(runs)
 	}
 }
+
+// Moving is implemented by the Native value of a delivery whose handler can show that it is working.
+type Moving interface {
+	// Moves returns how often the handler has changed its progress or stored its steps. It is safe for
+	// concurrent use.
+	Moves() int64
+}
+
+// Moves calls the method of a Native value that is [Moving], and returns 0 for any other.
+func Moves(native any) int64 {
+	if m, ok := native.(Moving); ok {
+		return m.Moves()
+	}
+	return 0
+}

@@ -1,6 +1,7 @@
 package symptom
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 )
@@ -12,6 +13,7 @@ type Call struct {
 	Token    any // identifies the call across checks
 	Type, ID string
 	Deadline time.Time // zero without a timeout
+	Moves    int64     // changes of progress and writes of steps so far
 }
 
 // run is a Call as the checks have seen it.
@@ -19,6 +21,9 @@ type run struct {
 	Call
 	since   time.Time     // the first check that saw it
 	lasted  time.Duration // at the last check
+	moved   time.Time     // the last check that saw Moves change, or zero
+	pause   time.Duration // the longest time before such a change
+	excused bool          // it would count as hung if it did not move
 	unusual bool          // nothing says that it may take this long
 	hung    string        // why it counts as hung, or empty
 }
@@ -29,11 +34,24 @@ const (
 	longestUnknown = time.Hour
 )
 
-// judge sets unusual and hung.
+// update records what a check sees.
+func (r *run) update(c Call, now time.Time) {
+	if c.Moves != r.Moves {
+		r.pause = max(r.pause, now.Sub(cmp.Or(r.moved, r.since)))
+		r.moved = now
+	}
+	r.Call = c
+	r.lasted = now.Sub(r.since)
+}
+
+// judge sets excused, unusual and hung. Movement excuses no run that exceeds a configured limit.
 func (r *run) judge(t *jobType, limits Thresholds, now time.Time) {
 	timed := !r.Deadline.IsZero()
 	known := t.completed >= minHistory
 	outlier := limits.LongestRun == 0 && r.lasted >= max(limits.After, unusualFactor*t.longest)
+	moving := !r.moved.IsZero() && now.Sub(r.moved) < max(limits.After, unusualFactor*r.pause)
+	r.excused = moving && outlier && !timed && (known || r.lasted >= longestUnknown)
+	outlier = outlier && !moving
 	switch {
 	case timed && now.Sub(r.Deadline) >= limits.grace():
 		r.hung = "and ignores its timeout"
@@ -62,8 +80,7 @@ func (q *Queue) checkHandlers(s *State, now time.Time) (found []Finding) {
 		if !seen {
 			r.since = now
 		}
-		r.Call = c
-		r.lasted = now.Sub(r.since)
+		r.update(c, now)
 		t := q.typeOf(c.Type)
 		r.judge(t, s.Thresholds, now)
 		q.running[c.Token] = r
@@ -75,8 +92,8 @@ func (q *Queue) checkHandlers(s *State, now time.Time) (found []Finding) {
 		}
 	}
 	for _, r := range returned {
-		q.ended++ // its settlement may still be under way
-		if r.hung == "" {
+		q.ended++                       // its settlement may still be under way
+		if r.hung == "" && !r.excused { // otherwise it would hide later hangs for three times as long
 			t := q.typeOf(r.Type)
 			t.longest = max(t.longest, r.lasted)
 		}

@@ -281,9 +281,11 @@ func (s *site) attention() (all []control.Attention) {
 }
 
 // page returns the overview of a UI in another process.
-func (s *site) page() string {
+func (s *site) page() string { return overview(settleui.Options{Control: s.ctl}) }
+
+func overview(o settleui.Options) string {
 	response := httptest.NewRecorder()
-	settleui.NewStandalone(settleui.Options{Control: s.ctl}).ServeHTTP(response, httptest.NewRequest(http.MethodGet, "http://localhost/", nil))
+	settleui.NewStandalone(o).ServeHTTP(response, httptest.NewRequest(http.MethodGet, "http://localhost/", nil))
 	return html.UnescapeString(response.Body.String())
 }
 

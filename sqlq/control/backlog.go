@@ -106,6 +106,9 @@ func (r *reporter) sample(ctx context.Context) {
 			continue
 		}
 		s := newSample(d, r.store.now().UTC(), q.by)
+		if q.by == "" && s.Depth.Running > 0 && !s.depth().MovedSince(last.depth()) {
+			s.Progress = r.readProgress(ctx, name, q)
+		}
 		r.record(s.At, name, &tally{Backlog: s.Backlog, Age: s.Age, Last: s})
 	}
 }
@@ -123,14 +126,18 @@ func (r *reporter) readDepth(ctx context.Context, name string, q depthSource) (s
 	if err == nil || errors.Is(err, errors.ErrUnsupported) || errors.Is(ctx.Err(), context.Canceled) {
 		return d, err
 	}
-	if _, allow := r.depthWarnings.Add(name, 1, throttle.Limits{Interval: time.Hour, MaxKeys: 1000}); allow {
-		r.logger.Warn("control: reading the backlog failed", "queue", name, "error", err,
-			"hint", "consuming is not affected, but status and history lack the backlog or the dead letters of this queue")
-	}
+	r.warnUnread(name, err, "consuming is not affected, but status and history lack the backlog or the dead letters of this queue")
 	if q.DeadLetter == "" || ctx.Err() != nil {
 		return d, err
 	}
 	return read("")
+}
+
+// warnUnread logs a failed reading of a queue, at most once an hour.
+func (r *reporter) warnUnread(name string, err error, hint string) {
+	if _, allow := r.depthWarnings.Add(name, 1, throttle.Limits{Interval: time.Hour, MaxKeys: 1000}); allow {
+		r.logger.Warn("control: reading the backlog failed", "queue", name, "error", err, "hint", hint)
+	}
 }
 
 // callWith calls f with the values of another context. It returns when ctx ends, even if f does not.

@@ -106,12 +106,13 @@ type tally struct {
 
 // sample is one reading of a queue's depth.
 type sample struct {
-	At      time.Time      `json:"at"`
-	By      string         `json:"by,omitempty"` // the Worker.ID; empty unless it consumes the queue
-	Backlog *int           `json:"backlog,omitempty"`
-	Age     *time.Duration `json:"age,omitempty"`
-	Dead    *int           `json:"dead,omitempty"`
-	Depth   symptom.Depth  `json:"depth"`
+	At       time.Time      `json:"at"`
+	By       string         `json:"by,omitempty"` // the Worker.ID; empty unless it consumes the queue
+	Backlog  *int           `json:"backlog,omitempty"`
+	Age      *time.Duration `json:"age,omitempty"`
+	Dead     *int           `json:"dead,omitempty"`
+	Depth    symptom.Depth  `json:"depth"`
+	Progress string         `json:"progress,omitempty"` // see [reporter.readProgress]
 }
 
 // depth returns Depth with the fields that it does not store.

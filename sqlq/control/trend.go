@@ -77,10 +77,13 @@ func rose(earlier, later sample) bool {
 	return aged > 0 && aged < later.At.Sub(earlier.At)*9/10
 }
 
-// standsStill reports whether a countable backlog has not moved for the default time.
+// standsStill reports whether a countable backlog and its running jobs have not moved for the default time.
 func standsStill(samples []sample) bool {
 	earlier, found := sampleBefore(samples, symptom.DefaultAfter)
-	return found && *earlier.Backlog != depthLimit && !samples[len(samples)-1].depth().MovedSince(earlier.depth())
+	if !found || *earlier.Backlog == depthLimit || progressedSince(samples, earlier.At) {
+		return false
+	}
+	return !samples[len(samples)-1].depth().MovedSince(earlier.depth())
 }
 
 // trendOf derives a trend from samples that have a Backlog, oldest first.

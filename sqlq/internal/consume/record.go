@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -22,7 +23,8 @@ const (
 // recorder collects the job record of one delivery until the settlement writes it. Only progress is
 // written earlier. It implements [record.Writer].
 type recorder struct {
-	row *row
+	row   *row
+	moves atomic.Int64 // see [record.Moving]
 
 	mu                sync.Mutex // guards the fields below
 	started, returned time.Time  // of the handler; zero until then
@@ -38,6 +40,21 @@ func (r *row) Record() record.Writer {
 		return nil
 	}
 	return r.recorder
+}
+
+// Moves implements [record.Moving].
+func (r *row) Moves() int64 {
+	if r.recorder == nil {
+		return 0
+	}
+	return r.recorder.moves.Load()
+}
+
+// countMove records that the handler has advanced. c may be nil.
+func (c *recorder) countMove() {
+	if c != nil {
+		c.moves.Add(1)
+	}
 }
 
 // HandlerRuns implements [record.Timed].
@@ -73,6 +90,9 @@ func (c *recorder) SetProgress(p record.Progress) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	changed := !c.reported || p != c.progress
+	if changed {
+		c.countMove()
+	}
 	c.progress = p
 	c.reported = true
 	if blocked := s.transactional && s.queue.DB.OneWriter; changed && c.timer == nil && c.returned.IsZero() && !blocked {

@@ -92,6 +92,9 @@ func (st *stepStore) Swap(ctx context.Context, tx any, old string, column []byte
 		current, found, err = st.replace(ctx, within, vs, patch, text)
 		return found, err
 	})
+	if current == text {
+		st.r.recorder.countMove()
+	}
 	return steplog.Head(current), err
 }
 
