@@ -1,4 +1,4 @@
-package settleotel_test
+package telemetry_test
 
 import (
 	"context"
@@ -51,7 +51,7 @@ func TestDashboardAndAlerts(t *testing.T) {
 	}))
 
 	// Shorten each alert's "for" duration, so that it fires within the test.
-	rules, err := os.ReadFile("../docs/prometheus/settle.yaml")
+	rules, err := os.ReadFile("../../../docs/prometheus/settle.yaml")
 	require.NoError(t, err)
 	server.put("yaml", regexp.MustCompile(`(?m)^( +for:) .*$`).ReplaceAllString(string(rules), "$1 1s"))
 	server.put("json", fmt.Sprintf(`[{"targets": [%q], "labels": {"job": %q}}]`, metrics.Listener.Addr(), server.job))
@@ -94,7 +94,7 @@ func TestMonitoring_CoversStoppedAndPublishOnlyServices(t *testing.T) {
 		fmt.Fprintln(w, series.Load())
 	}))
 	t.Cleanup(metrics.Close)
-	rules, err := os.ReadFile("../docs/prometheus/settle.yaml")
+	rules, err := os.ReadFile("../../../docs/prometheus/settle.yaml")
 	require.NoError(t, err)
 	server.put("yaml", regexp.MustCompile(`(?m)^( +for:) .*$`).ReplaceAllString(string(rules), "$1 1s"))
 	server.put("json", fmt.Sprintf(`[{"targets": [%[1]q], "labels": {"job": "%[2]s"}},
@@ -106,7 +106,7 @@ func TestMonitoring_CoversStoppedAndPublishOnlyServices(t *testing.T) {
 	series.Store("")
 	server.await(alert, func() bool { return server.value(alert) })
 
-	board, err := os.ReadFile("../docs/grafana/settle.json")
+	board, err := os.ReadFile("../../../docs/grafana/settle.json")
 	require.NoError(t, err)
 	selector := regexp.MustCompile(`label_values\((.+), job\)`).FindStringSubmatch(strings.ReplaceAll(string(board), `\"`, `"`))[1]
 	listed := fmt.Sprintf(`count by (job) (%s) and on (job) up{job="%s-publisher"}`, selector, server.job)
@@ -232,7 +232,7 @@ func (s failingService) Serve(ctx context.Context, report func(error)) error {
 
 // queries returns the PromQL queries of the dashboard.
 func queries(t *testing.T) (all []string) {
-	text, err := os.ReadFile("../docs/grafana/settle.json")
+	text, err := os.ReadFile("../../../docs/grafana/settle.json")
 	require.NoError(t, err)
 	var board struct {
 		Panels []struct{ Targets []struct{ Expr string } }

@@ -1,16 +1,20 @@
-package settleotel_test
+package telemetry_test
 
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.opentelemetry.io/otel/codes"
+	sdkmetric "go.opentelemetry.io/otel/sdk/metric"
+	"go.opentelemetry.io/otel/sdk/metric/metricdata"
+	sdktrace "go.opentelemetry.io/otel/sdk/trace"
+	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/settlemq/settle"
@@ -36,10 +40,18 @@ func requireTenant(next settle.PublishFunc) settle.PublishFunc {
 func TestCompletionJob_IsSentOnceInItsCreatorsTrace(t *testing.T) {
 	for name, inner := range map[string][]settle.PublishMiddleware{"alone": nil, "with a required tenant": {requireTenant}} {
 		t.Run(name, func(t *testing.T) {
-			all := newTraced(t, settleotel.Config{})
-			m := newMeasured(t)
+			spans := tracetest.NewInMemoryExporter()
+			provider := sdktrace.NewTracerProvider(sdktrace.WithSyncer(spans))
+			traced, err := settleotel.New(settleotel.Config{TracerProvider: provider})
+			require.NoError(t, err)
+			metrics := sdkmetric.NewManualReader()
+			measured, err := settleotel.New(settleotel.Config{MeterProvider: sdkmetric.NewMeterProvider(sdkmetric.WithReader(metrics))})
+			require.NoError(t, err)
+			rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+			traced.Observe(rt)
+
 			db, err := postgres.Open(createSchema(t, services.URL(t, services.Postgres)), postgres.Options{
-				Middleware: slices.Concat(all.Publishing(), m.Publishing(), inner),
+				Middleware: slices.Concat(traced.Publishing(), measured.Publishing(), inner),
 			})
 			require.NoError(t, err)
 			defer db.Close()
@@ -48,7 +60,7 @@ func TestCompletionJob_IsSentOnceInItsCreatorsTrace(t *testing.T) {
 			batches := batch.New(queue, batch.Options{})
 			require.NoError(t, batches.CreateTable(t.Context()))
 
-			ctx, request := all.tracer.Start(context.WithValue(t.Context(), tenantKey{}, "eu"), "request")
+			ctx, request := provider.Tracer("test").Start(context.WithValue(t.Context(), tenantKey{}, "eu"), "request")
 			done := job.Define[int]("done")
 			b, err := batches.Create(ctx, batch.OnSuccess(done, 1), batch.OnFailure(done, 2))
 			require.NoError(t, err)
@@ -57,17 +69,17 @@ func TestCompletionJob_IsSentOnceInItsCreatorsTrace(t *testing.T) {
 			running, stop := context.WithTimeout(t.Context(), time.Minute)
 			defer stop()
 			var handledIn trace.TraceID
-			all.rt.Handle(queue, func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
+			rt.Handle(queue, func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
 				handledIn = trace.SpanContextFromContext(ctx).TraceID()
 				stop()
 				return settle.Ack()
 			}, settle.Options{})
-			all.rt.Add(batches)
-			require.NoError(t, all.rt.Run(running))
+			rt.Add(batches)
+			require.NoError(t, rt.Run(running))
 			assert.Equal(t, request.SpanContext().TraceID(), handledIn)
 
 			sends := 0
-			for _, span := range all.spans.GetSpans() {
+			for _, span := range spans.GetSpans() {
 				if span.SpanKind == trace.SpanKindProducer {
 					sends++
 					assert.Equal(t, request.SpanContext().SpanID(), span.Parent.SpanID())
@@ -75,13 +87,24 @@ func TestCompletionJob_IsSentOnceInItsCreatorsTrace(t *testing.T) {
 				}
 			}
 			assert.Equal(t, 1, sends)
-			sent := 0.0
-			for series, n := range m.points(t) {
-				if strings.HasPrefix(series, "messaging.client.sent.messages ") {
-					sent += n
-				}
-			}
-			assert.EqualValues(t, 1, sent)
+			assert.EqualValues(t, 1, total(t, metrics, "messaging.client.sent.messages"))
 		})
 	}
+}
+
+// total adds up the series of a counter.
+func total(t *testing.T, reader sdkmetric.Reader, name string) (sum int64) {
+	var collected metricdata.ResourceMetrics
+	require.NoError(t, reader.Collect(t.Context(), &collected))
+	for _, scope := range collected.ScopeMetrics {
+		for _, m := range scope.Metrics {
+			if m.Name != name {
+				continue
+			}
+			for _, point := range m.Data.(metricdata.Sum[int64]).DataPoints {
+				sum += point.Value
+			}
+		}
+	}
+	return sum
 }

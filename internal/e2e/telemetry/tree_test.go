@@ -1,4 +1,6 @@
-package settleotel_test
+// Package telemetry_test tests settleotel with exporters and servers. In that module, these tests
+// would add their requirements to every application.
+package telemetry_test
 
 import (
 	"context"
@@ -20,6 +22,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.opentelemetry.io/otel/exporters/otlp/otlptrace/otlptracehttp"
+	"go.opentelemetry.io/otel/propagation"
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 	"go.opentelemetry.io/otel/trace"
 	collector "go.opentelemetry.io/proto/otlp/collector/trace/v1"
@@ -36,6 +39,8 @@ import (
 	"github.com/settlemq/settle/sqlq/postgres"
 )
 
+var errFlaky = errors.New("the mail server is busy")
+
 // One HTTP request passes through an outbox, RabbitMQ, a retry, a PostgreSQL job and a redriven
 // dead letter. A collector must receive a single trace in which each span has the expected parent.
 func TestTrace_OneRequestAcrossBackends(t *testing.T) {
@@ -47,6 +52,7 @@ func TestTrace_OneRequestAcrossBackends(t *testing.T) {
 	exporter, err := otlptracehttp.New(ctx, otlptracehttp.WithEndpointURL(received.URL+"/v1/traces"))
 	require.NoError(t, err)
 	provider := sdktrace.NewTracerProvider(sdktrace.WithBatcher(exporter))
+	w3c := propagation.NewCompositeTextMapPropagator(propagation.TraceContext{}, propagation.Baggage{})
 	tel, err := settleotel.New(settleotel.Config{TracerProvider: provider, Propagator: w3c})
 	require.NoError(t, err)
 
