@@ -2,6 +2,7 @@ package job
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -27,6 +28,9 @@ func retryStatement(ctx context.Context, statement func(context.Context) error, 
 		err := statement(limited)
 		if limited.Err() != nil {
 			timeout = min(2*timeout, maxTryTimeout)
+			if err != nil && ctx.Err() == nil && !errors.Is(err, limited.Err()) { // a hook or wrapper may hide the timeout
+				err = fmt.Errorf("%w (%w)", err, limited.Err())
+			}
 		}
 		cancel()
 		if err == nil || ctx.Err() == nil && !retryable(err) {

@@ -19,7 +19,8 @@ import (
 
 // Wait is like [Result], but waits until the job ends, in whichever process it runs. It polls the
 // job's state with a backoff of up to a second, and keeps trying while the database is unavailable. If
-// ctx ends first, the error matches both [ErrNotFinished] and ctx.Err(), and the job continues.
+// ctx ends first, the error matches both [ErrNotFinished] and ctx.Err(), and the job continues. Other
+// errors, such as a TLS mismatch or the error of a pool's hook, are returned immediately.
 //
 // Calls with the same queue value share their polls. A custom implementation of [sqlq.Queue] is polled
 // through its Get method instead.

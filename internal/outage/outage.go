@@ -1,4 +1,5 @@
-// Package outage remembers since when something has failed, so that the log has one line when that begins and one when it is over.
+// Package outage recognizes connection failures. It also remembers since when something has failed, so
+// that the log has one line when that begins and one when it is over.
 package outage
 
 import (

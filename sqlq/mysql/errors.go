@@ -9,6 +9,7 @@ import (
 
 	mysqldriver "github.com/go-sql-driver/mysql"
 
+	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -204,6 +205,24 @@ func (dialect) AboutRow(err error) bool {
 		return true
 	}
 	return slices.Contains(rowErrors, e.Number)
+}
+
+// parameterErrors are the errors of a session variable, character set or time zone in the DSN.
+var parameterErrors = []uint16{1064, 1115, 1193, 1229, 1231, 1232, 1238, 1273, 1298}
+
+// MayBeOutage reports whether an outage can have caused err.
+func (dialect) MayBeOutage(err error) bool {
+	switch {
+	case isHandshakeError(err):
+		return false
+	case errorNumber(err) != 0:
+		return !slices.Contains(parameterErrors, errorNumber(err))
+	case outage.IsConnectionFailure(err), outage.Mentions(err, mysqldriver.ErrInvalidConn.Error()):
+		return true
+	case errors.As(err, new(*connectError)): // the dialer of a registered network may return any error
+		return !outage.Mentions(err, "tls:", "x509:")
+	}
+	return outage.IsAny(err, errTxEnded, mysqldriver.ErrMalformPkt, mysqldriver.ErrPktSync, mysqldriver.ErrPktSyncMul, mysqldriver.ErrBusyBuffer)
 }
 
 // isSystemError reports whether the server had a file or memory error, which no row causes. A full

@@ -11,6 +11,7 @@ var (
 	_ schema.IDReplier       = dialect{}
 	_ schema.WaitingInserter = dialect{}
 	_ schema.KeyGuarder      = dialect{}
+	_ schema.OutageErrors    = dialect{}
 	_ schema.RowErrors       = dialect{}
 	_ schema.Excluder        = dialect{}
 	_ schema.StepsWriter     = dialect{}

@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -92,4 +93,15 @@ func (dialect) AboutRow(err error) bool {
 		return true
 	}
 	return false
+}
+
+// MayBeOutage reports whether err may end without a change to the file or the program.
+func (dialect) MayBeOutage(err error) bool {
+	switch code(err) {
+	case codeCantOpen, codeNotADB, codeCorrupt:
+		return false
+	case 0: // the errors of another driver may have only SQLite's text
+		return outage.IsConnectionFailure(err) || outage.Mentions(err, "database is locked", "table is locked", "disk is full", "disk I/O error")
+	}
+	return true
 }

@@ -8,6 +8,7 @@ var (
 	_ schema.SetDialect      = dialect{}
 	_ schema.IDReturner      = dialect{}
 	_ schema.WaitingInserter = dialect{}
+	_ schema.OutageErrors    = dialect{}
 	_ schema.RowErrors       = dialect{}
 	_ schema.Excluder        = dialect{}
 	_ schema.HeaderReader    = dialect{}

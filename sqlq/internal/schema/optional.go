@@ -150,6 +150,22 @@ type RowErrors interface {
 	AboutRow(err error) bool
 }
 
+// SequenceErrors recognizes the duplicate keys that a sequence causes. Without it, every duplicate key
+// is blamed on the message.
+type SequenceErrors interface {
+	// LaggingSequence returns the sequence that generated the duplicate key of failure, and the
+	// statement that advances it. The name is empty for any other failure.
+	LaggingSequence(ctx context.Context, ex driver.Execer, failure error) (name, fix string, err error)
+}
+
+// OutageErrors limits the errors that callers wait out. Without it, they also wait after an error
+// that the dialect does not know.
+type OutageErrors interface {
+	// MayBeOutage reports whether an outage can have caused err, which is not nil. It may return true
+	// for any response of the server that [Dialect.Answer] classifies.
+	MayBeOutage(err error) bool
+}
+
 // Consuming.
 
 // Excluder lets a consumer of a Lease queue skip the rows of keys that have reached a shared limit.
