@@ -93,7 +93,11 @@ func (q *Queue) reject(ctx context.Context, ex Execer, in *inserts, o *outgoing,
 		o.fail(settle.Permanent(fmt.Errorf("%w: Message.ID is taken: %w", settle.ErrDuplicate, err)))
 		return
 	}
-	o.fail(q.db.PublishError(err))
+	if o.named { // no sequence has generated its id
+		o.fail(q.db.PublishError(err))
+		return
+	}
+	o.fail(consume.InsertError(ctx, q.db, ex, err))
 }
 
 // has reports whether the message's group has a row with its ID.
@@ -202,7 +206,7 @@ func (q *Queue) insertWithin(ctx context.Context, tx Execer, in *inserts, rows [
 	}
 	if err != nil {
 		q.forget() // the table's constraints may have changed
-		return nil, err
+		return nil, consume.InsertError(ctx, q.db, tx, err)
 	}
 	if cmp.Or(errs...) == nil {
 		return rows, nil

@@ -10,6 +10,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/lifetime"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -61,7 +62,7 @@ func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Messag
 		} else if run < schema.MaxOnce && b.stale(ctx, tx, t, err) {
 			return b.record(ctx, tx, msgs, run+1)
 		}
-		return b.insertError(err, of)
+		return b.insertError(ctx, tx, err, of)
 	}
 	for _, a := range all {
 		// The error is not wrapped, because a caller may commit after a permanent error.
@@ -79,16 +80,13 @@ func (b *Box) PublishIn(ctx context.Context, tx engine.Execer, msgs ...settle.Me
 
 // insertError names the message that caused a database error, and marks a rejection as permanent. of
 // is the result of stepsOf.
-func (b *Box) insertError(err error, of []int) error {
+func (b *Box) insertError(ctx context.Context, ex driver.Execer, err error, of []int) error {
 	doing := "recording messages"
 	var step *driver.StepError
 	if errors.As(err, &step) && step.Index < len(of) {
 		doing = fmt.Sprintf("recording message %d", of[step.Index])
 	}
-	if b.db.Refuses(err) {
-		return b.db.PublishError(b.explain(doing, err))
-	}
-	return b.explain(doing, err)
+	return consume.InsertError(ctx, b.db, ex, b.explain(doing, err))
 }
 
 // Publisher returns a publisher for callers without a transaction. Its Publish records the messages
@@ -129,7 +127,7 @@ func (b *Box) commitEach(ctx context.Context, t *tables, all []*pendingInsert, m
 		if run < schema.MaxOnce && b.stale(ctx, b.db.DB, t, err) {
 			return b.commit(ctx, msgs, run+1)
 		}
-		return b.insertError(err, of)
+		return b.insertError(ctx, b.db.DB, err, of)
 	}
 	b.Wake()
 	for _, a := range all {

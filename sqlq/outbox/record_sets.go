@@ -110,7 +110,7 @@ func (b *Box) recordSets(ctx context.Context, tx driver.Execer, t *tables, all [
 		return false, nil
 	}
 	b.invalidate() // the tables may reject more than they did
-	return true, b.explain("recording messages", err)
+	return true, b.insertError(ctx, tx, err, nil)
 }
 
 // commitSets is like recordSets with a transaction of its own, which concurrent calls may share.

@@ -46,7 +46,7 @@ func serverError(err error) *pgconn.PgError {
 	}
 	return &pgconn.PgError{
 		Severity: field('S'), Code: field('C'), Message: field('M'), Where: field('W'), Routine: field('R'),
-		ColumnName: field('c'), ConstraintName: field('n'),
+		SchemaName: field('s'), ColumnName: field('c'), ConstraintName: field('n'),
 	}
 }
 
@@ -101,7 +101,7 @@ func (dialect) Again(err error) bool {
 // EXISTS had checked for it.
 func createdConcurrently(e *pgconn.PgError) bool {
 	switch e.Code {
-	case "23505":
+	case codeDuplicateKey:
 		return e.SchemaName == "pg_catalog"
 	case "42P07", "42710":
 		return e.Where == "" // not raised inside a user's function
@@ -160,7 +160,7 @@ func (dialect) Answer(err error) (engine.Answer, string) {
 // AboutRow implements [engine.RowErrors].
 func (dialect) AboutRow(err error) bool {
 	e := serverError(err)
-	if e == nil {
+	if e == nil || hasCode(err, codeSequenceLimit) {
 		return false
 	}
 	switch (e.Code + "  ")[:2] {
@@ -184,10 +184,12 @@ func isFatal(e *pgconn.PgError) bool {
 }
 
 const (
-	codeNoPrivilege  = "42501"
-	codeTooManyConns = "53300" // the limit of the server, database or user
-	codeUnsupported  = "0A000" // also reported for an outdated cached plan
-	codeWrongState   = "55000" // on connect: the database does not allow connections
+	codeSequenceLimit = "2200H"
+	codeDuplicateKey  = "23505"
+	codeNoPrivilege   = "42501"
+	codeTooManyConns  = "53300" // the limit of the server, database or user
+	codeUnsupported   = "0A000" // also reported for an outdated cached plan
+	codeWrongState    = "55000" // on connect: the database does not allow connections
 	// Behind a pooler, a statement may have been prepared by another client, or on another server
 	// connection.
 	codeAlreadyPrepared, codeNotPrepared = "42P05", "26000"

@@ -12,6 +12,8 @@ var (
 	_ schema.WaitingInserter    = dialect{}
 	_ schema.KeyGuarder         = dialect{}
 	_ schema.PayloadGuard       = dialect{}
+	_ schema.OutageErrors       = dialect{}
+	_ schema.SequenceErrors     = dialect{}
 	_ schema.RowErrors          = dialect{}
 	_ schema.Excluder           = dialect{}
 	_ schema.Suppressor         = dialect{}

@@ -1,7 +1,10 @@
 package consume
 
 import (
+	"context"
 	"errors"
+	"fmt"
+	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -106,6 +109,32 @@ func (db *Database) PublishError(err error) error {
 		return err
 	}
 	return settle.Permanent(err)
+}
+
+// sequenceLookupTimeout bounds the wait for a second connection while the caller holds one.
+const sequenceLookupTimeout = 2 * time.Second
+
+// InsertError is like [Database.PublishError] for an insert that ran on ex. If a sequence has
+// generated a duplicate key, the result names the sequence and is not permanent.
+func InsertError(ctx context.Context, db *Database, ex driver.Execer, err error) error {
+	d, ok := db.Dialect.(schema.SequenceErrors)
+	if !ok {
+		return db.PublishError(err)
+	}
+	if errors.Is(err, ErrTxAborted) {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, sequenceLookupTimeout)
+		defer cancel()
+		ex = db.DB
+	}
+	name, fix, failed := d.LaggingSequence(ctx, ex, err)
+	switch {
+	case failed != nil:
+		return fmt.Errorf("%w; cannot check whether a sequence is behind its table: %v", err, failed)
+	case name != "":
+		return fmt.Errorf("%w: sequence %s is behind its table, as after logical replication or an import; publish again after running: %s", err, name, fix)
+	}
+	return db.PublishError(err)
 }
 
 // transientSetupError returns a hint for a setup error that may be transient, such as a connection
