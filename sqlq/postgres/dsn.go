@@ -117,6 +117,16 @@ func explainParse(err error, fix string) error {
 
 // serverOf returns the first host of a configuration.
 func serverOf(c *pgx.ConnConfig) settle.Server {
+	if c.Connect2Options != nil { // a pool of pgxpool.New2 keeps only its connection string
+		parsed, err := pgx.ParseConfig(c.Connect2String)
+		if err != nil {
+			return settle.Server{} // the pool may accept the string, and reports the error otherwise
+		}
+		c = parsed
+		if addresses := c.RuntimeParams["hostaddr"]; addresses != "" {
+			c.Host, _, _ = strings.Cut(addresses, ",")
+		}
+	}
 	if network, path := pgconn.NetworkAddress(c.Host, c.Port); network == "unix" {
 		return settle.Server{Address: path}
 	}

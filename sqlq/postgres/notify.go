@@ -1,10 +1,10 @@
 package postgres
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"hash/fnv"
+	"log/slog"
 	"maps"
 	"strings"
 	"sync"
@@ -12,12 +12,11 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgconn/ctxwatch"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/settlemq/settle/internal/backoff"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -33,6 +32,8 @@ type notifier struct {
 	interval  time.Duration
 	fixedPoll bool        // Options.Poll is set
 	listening atomic.Bool // the listening connection is up
+	logger    *slog.Logger
+	warned    atomic.Bool
 
 	ctx     context.Context // cancelled by close
 	cancel  context.CancelFunc
@@ -54,7 +55,7 @@ type notification struct{ channel, group string }
 const morePrefix = "\x01"
 
 func newNotifier(pool *pgxpool.Pool, shared *engine.Shared, o Options) *notifier {
-	b := &notifier{pool: pool, shared: shared, interval: o.NotifyEvery, fixedPoll: o.Poll != 0, dirty: make(chan struct{}, 1), lastInTx: make(map[notification]time.Time), pending: make(map[notification]struct{}), listeners: make(map[string]int)}
+	b := &notifier{pool: pool, shared: shared, logger: o.Logger, interval: o.NotifyEvery, fixedPoll: o.Poll != 0, dirty: make(chan struct{}, 1), lastInTx: make(map[notification]time.Time), pending: make(map[notification]struct{}), listeners: make(map[string]int)}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	return b
 }
@@ -153,7 +154,7 @@ func (b *notifier) sendLoop() {
 	}
 }
 
-// send sends the pending notifications. Errors are ignored, because polling finds the messages.
+// send sends the pending notifications. It does not retry, because polling finds the messages.
 func (b *notifier) send(ctx context.Context, timeout time.Duration) {
 	b.mu.Lock()
 	notes := b.pending
@@ -168,12 +169,26 @@ func (b *notifier) send(ctx context.Context, timeout time.Duration) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if err := b.pool.SendBatch(ctx, &batch).Close(); err == nil || b.ctx.Err() == nil {
+	err := b.pool.SendBatch(ctx, &batch).Close()
+	if err == nil {
+		return
+	}
+	if b.ctx.Err() == nil {
+		b.warn(err)
 		return
 	}
 	b.mu.Lock() // close interrupted the batch; leave it to the final send
 	defer b.mu.Unlock()
 	maps.Copy(b.pending, notes)
+}
+
+// warn logs the first error that is not an outage. Consumers and publishers report outages.
+func (b *notifier) warn(err error) {
+	if (dialect{}).MayBeOutage(err) || b.warned.Swap(true) {
+		return
+	}
+	logs.For(b.ctx, b.logger).Warn("postgres: notifications failed; consumers rely on polling", "error", err,
+		"hint", "notifications are shared by all callers, so the pool's hooks must accept a context without values")
 }
 
 // callTimeout bounds each call that the notifier makes to the server.
@@ -248,26 +263,9 @@ func (b *notifier) listenOnce() (done bool) {
 	if b.ctx.Err() != nil {
 		return true
 	}
-	pool := b.pool.Config()
-	config := pool.ConnConfig
-	// Interrupting WaitForNotification must not send a cancel request, because no query is running.
-	config.BuildContextWatcherHandler = func(c *pgconn.PgConn) ctxwatch.Handler {
-		return &pgconn.DeadlineContextWatcherHandler{Conn: c.Conn()}
-	}
-	ctx, cancel := context.WithTimeout(b.ctx, callTimeout)
-	defer cancel()
-	var err error
-	if pool.BeforeConnect != nil { // it may supply a short-lived password
-		err = pool.BeforeConnect(ctx, config)
-	}
-	var c *pgx.Conn
-	if err == nil {
-		// The timeout is per host. An unresponsive first host would use up a deadline for all.
-		config.ConnectTimeout = min(cmp.Or(config.ConnectTimeout, callTimeout), callTimeout)
-		c, err = pgx.ConnectConfig(b.ctx, config)
-	}
-	cancel()
+	c, err := connectListener(b.ctx, b.pool.Config())
 	if err != nil {
+		b.warn(err)
 		names, _ := b.channels()
 		return len(names) == 0
 	}

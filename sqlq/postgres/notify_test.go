@@ -24,7 +24,15 @@ import (
 func startListener(t *testing.T, h home, db *DB, table sqlq.Table, poll time.Duration) (got chan string) {
 	t.Helper()
 	listener := openURL(t, withParam(h.url, "application_name", "listener_"+sqltest.One[string](t, &db.db, "SELECT current_schema()")), Options{Notify: true, Poll: poll})
-	c := sqltest.Open(t, listener.Queue(table), settle.Registration{Workers: 4}) // received messages stay in flight
+	got = receiveBodies(t, listener.Queue(table))
+	awaitListening(t, db)
+	return got
+}
+
+// receiveBodies opens a consumer, and sends the bodies that it receives to got.
+func receiveBodies(t *testing.T, q *Queue) (got chan string) {
+	t.Helper()
+	c := sqltest.Open(t, q, settle.Registration{Workers: 4}) // received messages stay in flight
 	got = make(chan string, 10)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
@@ -42,7 +50,6 @@ func startListener(t *testing.T, h home, db *DB, table sqlq.Table, poll time.Dur
 		}
 	}()
 	t.Cleanup(func() { cancel(); <-done })
-	awaitListening(t, db)
 	return got
 }
 
