@@ -78,7 +78,7 @@ func (d dialect) Explain(source string, err error) error {
 	case erTooManyConns, erUserLimit, erUserConnections:
 		return &settle.ConfigError{
 			Source: source, Setting: "database", Reason: "the connection limit of the server or user is reached", Err: err, MayPass: true,
-			Fix: "raise max_connections or the user's MAX_USER_CONNECTIONS, or lower the pools' MaxConns",
+			Fix: "raise max_connections or the user's MAX_USER_CONNECTIONS, or lower the pools' MaxConns, keeping two more than the workers that hold a connection",
 		}
 	}
 	if answer, reason := d.Answer(err); answer == engine.SetUp && reason == "" { // no statement caused it

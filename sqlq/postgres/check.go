@@ -58,7 +58,7 @@ func (dialect) Explain(source string, err error) error {
 	case c == codeTooManyConns:
 		return &settle.ConfigError{
 			Source: source, Setting: "database", Reason: "the connection limit of the server, database or user is reached", Err: err, MayPass: true,
-			Fix: "raise max_connections or the CONNECTION LIMIT, or lower the pools' MaxConns",
+			Fix: "raise max_connections or the CONNECTION LIMIT, or lower the pools' MaxConns, keeping two more than the workers that hold a connection",
 		}
 	default:
 		return fmt.Errorf("%s: %w", source, err)

@@ -2,7 +2,10 @@ package failover
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
+	"regexp"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -13,8 +16,10 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/postgres"
 )
 
@@ -56,10 +61,38 @@ func TestConnectionLimit_WarnsAtStart(t *testing.T) {
 			q := sqltest.Create(t, s.connect(t).Database(), jobs("main"))
 			return strings.Join(sqltest.OpenWarnings(t, q, settle.Options{}), "\n")
 		}
-		assert.Regexp(t, `can open 10 connections but .* allows 9, .* set MaxConns to 1, .*\(4 fits one\)`, warnings("9"))
+		assert.Regexp(t, `can open 10 connections but .* allows 9, .* raise the limit by 11 .* set MaxConns to 4 .* to 2 in total`, warnings("9"))
 		assert.NotContains(t, warnings("10"), "can open")
 		s.wrap = true
 		assert.NotContains(t, warnings("9"), "can open")
+	})
+}
+
+func TestConnectionLimit_AdviceWorksWhenFollowed(t *testing.T) {
+	eachSite(t, func(t *testing.T, s *site) {
+		s.limitConnections(t, "9")
+		table := sqltest.In(jobs("main"), sqlq.RowLock{})
+		before := s.connect(t)
+		warnings := sqltest.OpenWarnings(t, sqltest.Create(t, before.Database(), jobs("main")), settle.Options{})
+		require.NoError(t, before.Close())
+		advice := regexp.MustCompile(`set MaxConns to (\d+) .* to (\d+) in total`).FindStringSubmatch(strings.Join(warnings, "\n"))
+		require.NotNil(t, advice, warnings)
+		size, err := strconv.Atoi(advice[1])
+		require.NoError(t, err)
+		workers, err := strconv.Atoi(advice[2])
+		require.NoError(t, err)
+
+		var after client
+		if s.server.isPostgres() {
+			after, err = postgres.Open(s.line.URL(), postgres.Options{MaxConns: size, Notify: true})
+		} else {
+			after, err = mysql.Open(s.line.URL(), mysql.Options{MaxConns: size})
+		}
+		require.NoError(t, err)
+		t.Cleanup(func() { assert.NoError(t, after.Close()) })
+		sqltest.Open(t, engine.NewQueue(after.Database(), table), settle.Registration{Workers: workers, Notify: func(n settle.Notice) {
+			assert.NotContains(t, fmt.Sprint(n.Err), "can open")
+		}})
 	})
 }
 
