@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
-	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/record"
@@ -24,9 +24,11 @@ var (
 type execution struct {
 	context.Context
 	router   *Router
+	policy   *policy
 	delivery *settle.Delivery
 	native   any                     // of the delivery
 	steps    atomic.Pointer[stepper] // nil until the first step
+	returned error                   // by a Work handler; a snooze has no cause
 }
 
 type executionKey struct{}
@@ -48,29 +50,31 @@ func executionOf(ctx context.Context) (*execution, error) {
 }
 
 // recorded calls handle with an execution if d has a record, and with ctx itself otherwise.
-func recorded(ctx context.Context, router *Router, d *settle.Delivery, handle settle.Handler) settle.Outcome {
+func recorded(ctx context.Context, router *Router, p *policy, d *settle.Delivery, handle settle.Handler) settle.Outcome {
 	if record.Of(d.Native) == nil {
 		return handle(ctx, d)
 	}
-	x := &execution{Context: ctx, router: router, delivery: d, native: d.Native}
+	x := &execution{Context: ctx, router: router, policy: p, delivery: d, native: d.Native}
 	return x.outcome(handle(x, d))
 }
 
-// outcome returns a snooze if the handler has reached a [Sleep] that is not over, and o otherwise.
-// The handler may have wrapped, replaced or dropped Sleep's error on the way out. For the same reason
-// it returns a dead letter after errNameRace, which the next run would not detect.
+// outcome returns o, unless the handler has reached a [Sleep] that is not over. It returns a dead letter
+// after errNameRace, which the handler may have dropped and the next run would not detect.
 func (x *execution) outcome(o settle.Outcome) settle.Outcome {
 	s := x.steps.Load()
 	if s == nil {
 		return o
 	}
 	s.mu.Lock()
-	defer s.mu.Unlock()
+	stopped := s.stopped
+	sleeps := s.sleeps
+	sleeps.failures = slices.Clone(sleeps.failures) // an abandoned step may still change them
+	s.mu.Unlock()
 	switch {
-	case errors.Is(s.stopped, errNameRace):
-		return settle.DeadLetter(s.stopped)
-	case !s.sleeps.wake.IsZero():
-		return settle.Snooze(time.Until(s.sleeps.wake))
+	case errors.Is(stopped, errNameRace):
+		return settle.DeadLetter(stopped)
+	case !sleeps.wake.IsZero():
+		return x.sleepOutcome(&sleeps, o)
 	}
 	return o
 }

@@ -52,7 +52,7 @@ func (r *route) run(ctx context.Context, router *Router, tx any, d *settle.Deliv
 				"hint", "set Options.MaxAttempts to at least this value")
 		})
 	}
-	o := recorded(ctx, router, d, func(ctx context.Context, d *settle.Delivery) settle.Outcome { return r.handle(ctx, tx, d) })
+	o := recorded(ctx, router, r.policy, d, func(ctx context.Context, d *settle.Delivery) settle.Outcome { return r.handle(ctx, tx, d) })
 	if errors.Is(o.Cause(), ErrNoRecord) { // otherwise it would be retried silently
 		r.warnedOfRecord.Do(func() {
 			d.Logger().Warn("job failed: its queue keeps no job record", "error", o.Cause(),
@@ -68,7 +68,15 @@ func (r *route) run(ctx context.Context, router *Router, tx any, d *settle.Deliv
 // undecided reports whether o is the zero Outcome. Comparing two causes could panic.
 func undecided(o settle.Outcome) bool { return o.Cause() == nil && o == settle.Outcome{} }
 
-// outcome converts the error of a handler.
-func (p *policy) outcome(d *settle.Delivery, err error) settle.Outcome {
+// workOutcome converts the error of a handler that was called with ctx, and keeps it for its execution.
+func (p *policy) workOutcome(ctx context.Context, d *settle.Delivery, err error) settle.Outcome {
+	if x, ok := ctx.(*execution); ok && x.delivery == d {
+		x.returned = err
+	}
+	return p.errorOutcome(d, err)
+}
+
+// errorOutcome converts the error of a handler or a step.
+func (p *policy) errorOutcome(d *settle.Delivery, err error) settle.Outcome {
 	return cmp.Or(p.backoff, typed.Backoff(d).(*settle.Backoff)).Outcome(d.Attempt, err)
 }

@@ -29,8 +29,12 @@ type Router struct {
 	routes  atomic.Pointer[map[string]*route]
 	unknown unknownTypes
 
-	warnedOfLoss sync.Map // the parts of step results whose loss in JSON was logged
+	warnedOfLoss   sync.Map // the parts of step results whose loss in JSON was logged
+	warnedOfNewKey sync.Map // the names of the types whose retry in a loop was logged
 }
+
+// untypedPolicy is the policy of [Router].Untyped.
+var untypedPolicy policy
 
 // NewRouter returns an empty router.
 func NewRouter() *Router { return new(Router) }
@@ -80,7 +84,7 @@ func (r *Router) dispatch(ctx context.Context, tx any, d *settle.Delivery) settl
 		return route.run(ctx, r, tx, d)
 	}
 	if d.Type == "" && r.Untyped != nil {
-		return recorded(ctx, r, d, r.Untyped)
+		return recorded(ctx, r, &untypedPolicy, d, r.Untyped)
 	}
 	return r.unknown.outcome(d, r.UnknownGrace)
 }
@@ -127,7 +131,7 @@ func (t *Type[T]) Work(r Routes, handler func(ctx context.Context, args T, d *se
 		t.Handle(r, nil)
 	}
 	t.Handle(r, func(ctx context.Context, args T, d *settle.Delivery) settle.Outcome {
-		return t.outcome(d, handler(ctx, args, d))
+		return t.workOutcome(ctx, d, handler(ctx, args, d))
 	})
 }
 
@@ -175,6 +179,6 @@ func WorkTx[Tx, T any](r *TxRouter[Tx], t *Type[T], handler func(ctx context.Con
 		HandleTx(r, t, nil)
 	}
 	HandleTx(r, t, func(ctx context.Context, tx Tx, args T, d *settle.Delivery) settle.Outcome {
-		return t.outcome(d, handler(ctx, tx, args, d))
+		return t.workOutcome(ctx, d, handler(ctx, tx, args, d))
 	})
 }

@@ -16,15 +16,20 @@ import (
 // job is snoozed, so it frees its worker and spends no attempt, and the handler later runs again
 // from the start. The end of the sleep is stored like a [Step], and Sleep has the same errors.
 //
-// After Sleep has returned that error, no further step starts, and the router snoozes the job
-// whatever the handler returns. Sleep therefore first waits up to ten seconds while other goroutines
-// run steps. The sleeps of different goroutines overlap, and the job wakes at the earliest end.
+// After Sleep has returned that error, no further step starts, and the router snoozes the job even if
+// the handler wraps, replaces or drops the error. Sleep therefore first waits up to ten seconds while
+// other goroutines run steps. The sleeps of different goroutines overlap, and the job wakes at the
+// earliest end.
+//
+// If the handler returns the error of a failed step, the job is retried or dead-lettered as usual, and
+// the sleep keeps its end. The same applies to a step that fails after Sleep has returned, except that
+// only a permanent error then dead-letters the job.
 func Sleep(ctx context.Context, name string, d time.Duration) (err error) {
 	c, err := beginStep(ctx, name, steplog.Sleep)
 	if err != nil {
-		return stepError(name, err)
+		return err
 	}
-	defer func() { c.end(err == nil) }()
+	defer func() { c.end(ctx, err == nil, err) }()
 	entry := c.entry
 	if entry.At.IsZero() {
 		entry.At = time.Now().UTC()
@@ -50,6 +55,10 @@ const (
 // sleepState is the part of a stepper that decides when the job is suspended, and until when.
 type sleepState struct {
 	wake time.Time // zero unless the job is suspended
+	errs []error   // those that Sleep has returned to suspend it
+
+	failures []stepFailure
+	cutShort bool // the handler's context was cancelled during a step, as in a shutdown
 
 	lastActive    time.Time   // when a call last began or ended
 	lastGoroutine goroutineID // of that call
@@ -94,15 +103,22 @@ func (c *stepCall) suspend(ctx context.Context, sleep steplog.Entry) error {
 			break
 		}
 	}
+	cause := context.Cause(ctx)
+	branchFailed := cause != nil && cause != ctx.Err() && s.execution.Err() == nil // as in errgroup.WithContext
 	err := fmt.Errorf("job: step %q %s: %w", c.name, sleep.Status(), &settle.SnoozeError{Delay: time.Until(sleep.Until)})
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if branchFailed && s.sleeps.wake.IsZero() { // a later cause could replace the error of a sleep
+		s.sleeps.failures = append(s.sleeps.failures, stepFailure{err: cause})
+	}
 	if s.stopped == nil {
 		s.stopped = err
 	}
 	if s.sleeps.wake.IsZero() || sleep.Until.Before(s.sleeps.wake) {
 		s.sleeps.wake = sleep.Until
 	}
+	s.sleeps.errs = append(s.sleeps.errs, err)
+	s.sleeps.noteHandled(c.goroutine)
 	c.interrupt()
 	return err
 }

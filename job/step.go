@@ -34,13 +34,15 @@ var (
 // returns the decoded value on the first run too.
 //
 // Steps are matched by name, so their order may change. They may be nested and may run
-// concurrently. A name can be used again in the same run only after its step has failed.
+// concurrently. A name can be used again in the same run only after its step has failed. If
+// another goroutine has started the step, as a timeout helper does, a second call returns an
+// [ErrDuplicateStep] that is not permanent, so that the job is retried.
 //
 // A failure is not stored, so a failed step runs again in the next run. To branch on a failure,
 // return it as part of the result.
 //
-// [ErrDuplicateStep], [ErrStepChanged], [ErrTooLarge], an invalid name and a type that JSON cannot
-// encode are marked with [settle.Permanent]. Without a record the error is [ErrNoRecord], and
+// Any other [ErrDuplicateStep], [ErrStepChanged], [ErrTooLarge], an invalid name and a type that JSON
+// cannot encode are marked with [settle.Permanent]. Without a record the error is [ErrNoRecord], and
 // after a lost lease it matches [settle.ErrLeaseLost]. Step waits for an unavailable database while
 // the lease lasts. Once a write has failed, every later step of that run fails too.
 func Step[R any](ctx context.Context, name string, fn func(ctx context.Context) (R, error)) (R, error) {
@@ -57,6 +59,7 @@ func Step[R any](ctx context.Context, name string, fn func(ctx context.Context) 
 // fn is not called again.
 //
 // Each iteration costs one write, and has its own [IdempotencyKey] and its own names for nested steps.
+// Do not retry a failed step in the next iteration, where it has another key; Loop logs a warning.
 // A cursor without exported fields is a permanent error. If JSON loses only a part of a cursor, Loop
 // logs a warning, and that part is zero after an interruption. Loop stops when ctx ends. In other
 // respects it is like [Step].
@@ -99,13 +102,16 @@ func runThenStore(ctx context.Context, s *stepper, work stepWork) (steplog.Entry
 type stepFunc[V any] func(ctx context.Context, tx any, cursor V) (next V, more bool, err error)
 
 // iterate runs a loop from its stored cursor to its end. A step is a loop of one iteration.
-func iterate[V any](ctx context.Context, name, kind string, value V, run stepRunner, fn stepFunc[V]) (V, error) {
+func iterate[V any](ctx context.Context, name, kind string, value V, run stepRunner, fn stepFunc[V]) (_ V, err error) {
 	c, err := beginStep(ctx, name, kind)
 	if err != nil {
-		return value, stepError(name, err)
+		return value, err
 	}
 	finished := false
-	defer func() { c.end(finished) }() // also after a panic
+	defer func() { c.end(ctx, finished, err) }() // also after a panic
+	if c.beginTry() {
+		c.warnOfNewKey()
+	}
 	if c.entry.At.IsZero() || c.entry.More {
 		if err := checkType(reflect.TypeFor[V](), kind == steplog.Loop); err != nil {
 			return value, stepError(name, err)

@@ -22,6 +22,10 @@ import (
 
 var errNameRace = settle.Permanent(fmt.Errorf("%w, by another goroutine; give the steps of each goroutine their own names, for example with the loop's name", ErrDuplicateStep))
 
+// errStartedElsewhere is not permanent, because the handler may have abandoned the first call. If two
+// steps share the name, the run that finds one of them stored fails permanently.
+var errStartedElsewhere = fmt.Errorf("%w, by a call on another goroutine that has not failed; to limit a step's time, use context.WithTimeout and wait for the step to return", ErrDuplicateStep)
+
 const handlerScope = "/"
 
 func iterationScope(loop string, iteration int) string {
@@ -37,8 +41,9 @@ type stepNames struct {
 
 // nameUse is the use of a name in this execution.
 type nameUse struct {
-	parent   string // as in steplog.Entry
-	released bool   // the step, or one around it, has failed
+	parent   string      // as in steplog.Entry
+	released bool        // the step, or one around it, has failed
+	runner   goroutineID // calls the step's function; empty for a sleep, or a step that was already stored
 }
 
 func newStepNames(log steplog.Log) stepNames {
@@ -74,8 +79,14 @@ func (n stepNames) reserve(log steplog.Log, c *stepCall, kind string) error {
 		return errNameRace // two sleeps are exempt, because they have no keys
 	}
 	stored, found := log.Find(entry.Name)
+	if runner := n.used[entry.Name].runner; runner != "" && runner != c.goroutine {
+		return errStartedElsewhere
+	}
 	if err := n.use(entry, found); err != nil {
 		return err
+	}
+	if kind != steplog.Sleep && (!found || stored.More) {
+		n.used[entry.Name] = nameUse{parent: entry.Parent, runner: c.goroutine}
 	}
 	if entry.Name == c.name && n.owners[c.name] == "" {
 		n.taken[c.name] = c

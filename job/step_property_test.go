@@ -52,7 +52,7 @@ func checkPrograms(t *testing.T, count uint64, maxEffects int) {
 					got := p.simulate(t, f, point)
 					require.Equal(t, whole.result, got.result, got)
 					require.Equal(t, whole.keys, got.keys, got)
-					if f == outage && !(p.has[parallel] && p.has[failsOnce]) { // a sleep can hide a failure
+					if f == outage && !(p.has[parallel] && p.has[failsOnce]) { // one attempt can have several failures
 						require.Equal(t, whole.retries, got.retries, got)
 					}
 				}
@@ -222,7 +222,7 @@ func (p *program) simulate(t *testing.T, f fault, point int) *simulation {
 		require.True(t, s.completed[path], "%s is missing: %v", path, s)
 		require.GreaterOrEqual(t, s.hours[path], hour, "%s is early: %v", path, s)
 	}
-	if f != restore && !(p.has[parallel] && p.has[failsOnce]) {
+	if f != restore {
 		require.Equal(t, want, s.hours, s)
 	}
 	return s

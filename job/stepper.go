@@ -1,6 +1,7 @@
 package job
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,9 +41,10 @@ type stepCall struct {
 	goroutine goroutineID
 
 	// The following fields are guarded by the stepper's mutex.
-	children    int      // nested calls that have not returned
-	nested      []string // the stored names of the finished steps in its current function
-	interrupted bool     // a nested call has returned the error of a sleep
+	children    int            // nested calls that have not returned
+	nested      []string       // the stored names of the finished steps in its current function
+	interrupted bool           // a nested call has returned the error of a sleep
+	unfinished  map[string]int // of a loop: the last iteration in which each name began but did not finish
 }
 
 // runningStep is one run of a step's function, or one iteration of a loop.
@@ -82,6 +84,15 @@ func stepperOf(ctx context.Context) (*stepper, error) {
 
 // beginStep reserves a name and finds its entry. The caller must end the call.
 func beginStep(ctx context.Context, name, kind string) (*stepCall, error) {
+	c, err := newCall(ctx, name, kind)
+	if err != nil {
+		err = stepError(name, err)
+		noteFailure(ctx, nil, err)
+	}
+	return c, err
+}
+
+func newCall(ctx context.Context, name, kind string) (*stepCall, error) {
 	if name == "" || len(name) > maxName || !utf8.ValidString(name) {
 		return nil, settle.Permanent(fmt.Errorf("the name is invalid; use 1 to %d bytes of UTF-8 text", maxName))
 	}
@@ -119,8 +130,11 @@ func beginStep(ctx context.Context, name, kind string) (*stepCall, error) {
 	return c, nil
 }
 
-// end ends the call. If the step has not finished, the handler may try it again.
-func (c *stepCall) end(finished bool) {
+// end ends the call, which returns err. If the step has not finished, the handler may try it again.
+func (c *stepCall) end(ctx context.Context, finished bool, err error) {
+	if !finished {
+		noteFailure(ctx, c, cmp.Or(err, stepError(c.name, errStepPanicked)))
+	}
 	s := c.stepper
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -137,6 +151,7 @@ func (c *stepCall) end(finished bool) {
 	parent.children--
 	if finished {
 		parent.nested = append(parent.nested, names...)
+		c.finishTry()
 	}
 }
 
@@ -193,6 +208,7 @@ func (c *stepCall) advance(entry steplog.Entry) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c.entry = entry
+	s.sleeps.forgetFailures(c)
 	if entry.Kind == steplog.Loop {
 		c.nested = nil
 	}

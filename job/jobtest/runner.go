@@ -78,7 +78,7 @@ func (r *Runner) interrupt(m *memoryRecord) {
 func (r *Runner) run(m *memoryRecord) settle.Outcome {
 	ctx, cancel := context.WithCancelCause(r.t.Context())
 	defer cancel(nil)
-	m.log = r.last.log
+	m.log = r.last.storedLog()
 	m.cancel = cancel
 	r.last = m
 	d := r.deliver()
@@ -90,6 +90,8 @@ func (r *Runner) run(m *memoryRecord) settle.Outcome {
 
 // Advance makes the sleeps that have begun end earlier by d, as if that time had passed.
 func (r *Runner) Advance(d time.Duration) {
+	r.last.mu.Lock()
+	defer r.last.mu.Unlock()
 	for i := range r.last.log.Entries {
 		if e := &r.last.log.Entries[i]; e.Kind == steplog.Sleep {
 			e.At = e.At.Add(-d)
@@ -101,7 +103,7 @@ func (r *Runner) Advance(d time.Duration) {
 // Steps returns the names of the stored steps, loops and sleeps, in the order in which they were
 // first stored.
 func (r *Runner) Steps() (names []string) {
-	for _, e := range r.last.log.Entries {
+	for _, e := range r.last.storedLog().Entries {
 		names = append(names, e.Name)
 	}
 	return names
@@ -137,6 +139,15 @@ type memoryRecord struct {
 }
 
 var errInterrupted = fmt.Errorf("jobtest: interrupted: %w", settle.ErrLeaseLost)
+
+// storedLog returns a copy of the log, which an abandoned step may write after its handler has returned.
+func (m *memoryRecord) storedLog() steplog.Log {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	log := m.log
+	log.Entries = slices.Clone(log.Entries)
+	return log
+}
 
 func (m *memoryRecord) Record() record.Writer { return m }
 

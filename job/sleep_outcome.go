@@ -1,0 +1,140 @@
+package job
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle"
+)
+
+// This file decides between a sleep and the failures of the same run. The handler's outcome is not
+// enough for that, because it may replace Sleep's error, or report only the first of several errors.
+
+var errStepPanicked = errors.New("its function panicked or exited its goroutine")
+
+// stepFailure is an error that no sleep has caused.
+type stepFailure struct {
+	err     error
+	call    *stepCall // nil if no call began
+	late    bool      // a Sleep had returned its error before
+	handled bool      // its goroutine went on to a Sleep
+}
+
+// noteFailure records the error of a step that was called with ctx. c is nil if the call did not begin.
+func noteFailure(ctx context.Context, c *stepCall, err error) {
+	x, ok := ctx.Value(executionKey{}).(*execution)
+	if !ok || x.steps.Load() == nil {
+		return
+	}
+	cancelled := errors.Is(ctx.Err(), context.Canceled) || errors.Is(err, context.Canceled)
+	stopping := errors.Is(x.Err(), context.Canceled)
+	s := x.steps.Load()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	late := !s.sleeps.wake.IsZero()
+	switch {
+	case c != nil && c.interrupted, slices.Contains(s.sleeps.errs, err): // a sleep, or a step around one
+	case cancelled && stopping:
+		s.sleeps.cutShort = true
+	case cancelled && late: // as errgroup.WithContext does after Sleep's error
+	default:
+		s.sleeps.failures = append(s.sleeps.failures, stepFailure{err: err, call: c, late: late})
+	}
+}
+
+// forgetFailures removes the failures of earlier tries of c, which has succeeded, and those inside it.
+func (z *sleepState) forgetFailures(c *stepCall) {
+	z.failures = slices.DeleteFunc(z.failures, func(f stepFailure) bool {
+		for failed := f.call; failed != nil; failed = failed.parent() {
+			if failed.entry.Name == c.entry.Name {
+				return true
+			}
+		}
+		return false
+	})
+}
+
+// noteHandled records that g has reached a Sleep in spite of its failures.
+func (z *sleepState) noteHandled(g goroutineID) {
+	for i, f := range z.failures {
+		if f.call != nil && f.call.goroutine == g {
+			z.failures[i].handled = true
+		}
+	}
+}
+
+// sleepOutcome returns the outcome of a suspended job whose handler has returned o.
+func (x *execution) sleepOutcome(z *sleepState, o settle.Outcome) settle.Outcome {
+	returned := cmp.Or(x.returned, o.Cause())
+	completes := o.Action() == settle.ActionAck || o.Action() == settle.ActionEvent
+	fails := !completes && o.Action() != settle.ActionSnooze
+	delay := time.Until(z.wake)
+	if o.Action() == settle.ActionSnooze && !z.handlerStopped { // it may be that of another branch
+		delay = min(delay, o.Delay())
+	}
+
+	var reported, late, ignored []error
+	for _, f := range z.failures {
+		snooze, snoozes := errors.AsType[*settle.SnoozeError](f.err)
+		switch {
+		case z.caused(f.err), f.handled && !includes(returned, f.err):
+		case snoozes:
+			delay = min(delay, snooze.Delay)
+		case includes(returned, f.err), fails && !z.caused(returned):
+			reported = append(reported, f.err)
+		case f.late && !completes:
+			late = append(late, f.err)
+		default:
+			ignored = append(ignored, f.err)
+		}
+	}
+	others := z.otherErrors(returned)
+	joinsPermanent := z.caused(returned) && slices.ContainsFunc(others, settle.IsPermanent)
+	switch {
+	case fails && (len(reported) > 0 || joinsPermanent):
+		return o
+	case len(reported) > 0: // the conversion of a joined error has preferred the snooze
+		return x.policy.errorOutcome(x.delivery, errors.Join(reported...))
+	case slices.ContainsFunc(late, settle.IsPermanent), len(late) > 0 && !x.delivery.Final:
+		// The handler may mean to ignore a transient failure, so that never spends the last attempt.
+		return x.policy.errorOutcome(x.delivery, errors.Join(late...))
+	case z.cutShort:
+		return settle.Snooze(0)
+	}
+	if err := errors.Join(slices.Concat(late, ignored, others)...); err != nil {
+		x.delivery.Logger().Warn("job sleeps despite an error", "error", err, "until", z.wake,
+			"hint", "to fail the job, do the work in a step and return its error; to sleep, return or wrap the error of job.Sleep")
+	}
+	return settle.Snooze(delay)
+}
+
+// caused reports whether err includes the error of a Sleep.
+func (z *sleepState) caused(err error) bool {
+	return slices.ContainsFunc(z.errs, func(sleep error) bool { return includes(err, sleep) })
+}
+
+// otherErrors returns the parts of err that are neither a snooze nor derived from a Sleep.
+func (z *sleepState) otherErrors(err error) (others []error) {
+	_, snoozes := errors.AsType[*settle.SnoozeError](err)
+	if err != nil && !snoozes && !z.caused(err) {
+		return []error{err}
+	}
+	switch wrapper := err.(type) {
+	case interface{ Unwrap() error }:
+		return z.otherErrors(wrapper.Unwrap())
+	case interface{ Unwrap() []error }:
+		for _, part := range wrapper.Unwrap() {
+			others = append(others, z.otherErrors(part)...)
+		}
+	}
+	return others
+}
+
+// includes reports whether err wraps part, or quotes it as the verb %v does.
+func includes(err, part error) bool {
+	return err != nil && (errors.Is(err, part) || strings.Contains(err.Error(), part.Error()))
+}
