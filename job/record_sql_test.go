@@ -32,9 +32,10 @@ import (
 type shop struct {
 	database
 	kind       string
-	deadLetter string   // replaces that of shopOptions
-	workers    int      // likewise
-	works      sync.Map // from a job's argument to its jobFunc
+	deadLetter string         // replaces that of shopOptions
+	workers    int            // likewise
+	backoff    settle.Backoff // likewise
+	works      sync.Map       // from a job's argument to its jobFunc
 }
 
 type jobFunc = func(ctx context.Context, d *settle.Delivery) error
@@ -66,6 +67,7 @@ func (s *shop) start(t *testing.T, transactional bool) (stop func()) {
 	o := shopOptions
 	o.DeadLetter = cmp.Or(s.deadLetter, o.DeadLetter)
 	o.Workers = cmp.Or(s.workers, o.Workers)
+	o.Backoff = cmp.Or(s.backoff, o.Backoff)
 	if transactional {
 		o.Workers = 1
 		o.Timeout = time.Minute

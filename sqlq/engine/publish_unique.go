@@ -111,7 +111,11 @@ func (q *Queue) learnKeys(ctx context.Context, db Execer, in *inserts, msgs []se
 		if with.once, err = newUniqueInserts(l); err != nil {
 			return nil, err
 		}
-		if with.waiting, err = newWaitingInserts(l); err != nil {
+		clearsSteps, err := mayClearSteps(ctx, db, l)
+		if err != nil {
+			return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the constraints on column %q: %w", l.Steps, err))
+		}
+		if with.waiting, err = newWaitingInserts(l, clearsSteps); err != nil {
 			return nil, err
 		}
 		if with.guards, err = compileGuards(l); err != nil {

@@ -30,8 +30,19 @@ type waitingInserts struct {
 	unsupported error                     // why there are none
 }
 
+// mayClearSteps reports whether a replacement can set the Steps column to NULL. A publisher with grants
+// on single columns may lack that privilege. It then supersedes a row with steps instead.
+func mayClearSteps(ctx context.Context, db Execer, l *Layout) (bool, error) {
+	d, ok := schema.DialectOf(l).(schema.ColumnInspector)
+	if !ok || !l.Has(RoleSteps) {
+		return false, nil
+	}
+	restricts, err := d.RestrictsUpdate(ctx, db, l, l.ColumnName(RoleSteps))
+	return !restricts, err
+}
+
 // newWaitingInserts compiles the statements for a table with a Unique column.
-func newWaitingInserts(l *Layout) (all waitingInserts, err error) {
+func newWaitingInserts(l *Layout, clearsSteps bool) (all waitingInserts, err error) {
 	d, ok := schema.DialectOf(l).(schema.WaitingInserter)
 	_, advisory := l.Form.(sqlq.AdvisoryLock)
 	switch {
@@ -45,12 +56,13 @@ func newWaitingInserts(l *Layout) (all waitingInserts, err error) {
 	if all.unsupported != nil {
 		return all, nil
 	}
-	waits := func(prefix string) string { return waitingCondition(l, prefix) }
+	waits := func(prefix string) string { return waitingCondition(l, prefix, false) }
+	replaceable := func(prefix string) string { return waitingCondition(l, prefix, clearsSteps) }
 	for i, withID := range []bool{false, true} {
 		row := newInsertion(l, withID, true)
 		row.Add(l.Q(RoleUnique), l.In(RoleUnique, ":unique"))
-		for j, replace := range []string{"", replacement(l)} {
-			if all.statements[i][j], err = schema.CompileAll(l, d.OnceWaiting(l, row, waits, replace)); err != nil {
+		for j, texts := range [][]string{d.OnceWaiting(l, row, waits, ""), d.OnceWaiting(l, row, replaceable, replacement(l, clearsSteps))} {
+			if all.statements[i][j], err = schema.CompileAll(l, texts); err != nil {
 				return all, err
 			}
 		}
@@ -69,10 +81,15 @@ func newWaitingInserts(l *Layout) (all waitingInserts, err error) {
 // attempt meets it only during a retry delay: once due, it may be running under an advisory lock,
 // which a consumer can use even if this publisher's form is Lease.
 //
-// A row with steps has begun, even while it sleeps or waits for a retry.
-func waitingCondition(l *Layout, prefix string) string {
+// A row with steps has begun, even while it sleeps or waits for a retry. For a replacement that
+// clears the steps, only a finished step counts.
+func waitingCondition(l *Layout, prefix string, clearsSteps bool) string {
 	var all []string
-	if l.Has(RoleSteps) {
+	switch {
+	case !l.Has(RoleSteps):
+	case clearsSteps:
+		all = append(all, "NOT "+schema.HasFinishedStep(l, prefix))
+	default:
 		all = append(all, prefix+l.Q(RoleSteps)+" IS NULL")
 	}
 	inPlace := "" // a FIFO row that waits for its retry
@@ -97,8 +114,9 @@ func waitingCondition(l *Layout, prefix string) string {
 
 // replacement returns the assignments that make a waiting row a new message with the same row id.
 // A row that is due keeps its due time. With Unique.MaxWait, a row keeps its creation time, and is
-// not postponed if it was created before :cutoff from now.
-func replacement(l *Layout) string {
+// not postponed if it was created before :cutoff from now. A row that has begun a step gets a new
+// creation time even then, because its idempotency keys derive from that.
+func replacement(l *Layout, clearsSteps bool) string {
 	d := schema.DialectOf(l)
 	row := newInsertion(l, false, true)
 	if i := slices.Index(row.Columns, l.Q(RoleBatch)); i >= 0 { // the row stays in its batch
@@ -120,7 +138,11 @@ func replacement(l *Layout) string {
 		if l.Has(RoleCreatedAt) {
 			cutoff := d.Later(created, ":cutoff")
 			stays += fmt.Sprintf(" OR t.%s < %s AND t.%s <= %s", l.Q(RoleCreatedAt), cutoff, l.Q(RoleRetryAfter), d.Later(due, ":delay"))
-			keep(RoleCreatedAt, "("+cutoff+") IS NOT NULL")
+			sameBurst := "(" + cutoff + ") IS NOT NULL"
+			if clearsSteps {
+				sameBurst += " AND t." + l.Q(RoleSteps) + " IS NULL"
+			}
+			keep(RoleCreatedAt, sameBurst)
 		}
 		keep(RoleRetryAfter, stays)
 	}
@@ -135,6 +157,9 @@ func replacement(l *Layout) string {
 	}
 	if l.Has(RoleProgress) { // it belongs to the replaced arguments
 		row.Add(l.Q(RoleProgress), "NULL")
+	}
+	if clearsSteps { // last, because MySQL applies assignments from left to right
+		row.Add(l.Q(RoleSteps), "NULL")
 	}
 	set := make([]string, len(row.Columns))
 	for i, column := range row.Columns {

@@ -52,7 +52,7 @@ func Marked(l *Layout, prefix string) string {
 // inPlace returns the statements of EventRetryInPlace or EventSnoozeInPlace. Custom statements for an
 // immediate retry or a release run first. They lock the row, so the last statement needs no fence.
 func (l *Layout) inPlace(e Event) []string {
-	set := append(l.recordChange(e, NamedParam).Set, l.Q(RoleLockedUntil)+" = "+l.d.Later(l.Column(RoleLockedUntil), ":delay"))
+	set := append(l.recordChange(e, NamedParam).Set, l.Q(RoleLockedUntil)+" = "+l.delayedUntil(RoleLockedUntil, ":delay"))
 	custom := l.Statements.Retry
 	cause := l.In(RoleCause, ":cause")
 	if e == EventSnoozeInPlace {

@@ -10,7 +10,9 @@ import (
 
 // A message can lose its unique key while it is in flight: a replacement supersedes it, or it is
 // cancelled. It is then the predecessor of the next message with that key, which must not start
-// before it has ended. A superseded job that has steps ends only when it is finished.
+// before it has ended. A superseded job that has steps ends only when it is finished or dropped.
+// It is dropped if it has finished no step. Until then its successor waits, because a consumer of an
+// earlier release would run it.
 //
 // A predecessor key records that in the Unique column. A superseded row keeps it until the row is
 // finished. A cancelled row is gone, so a row in the [HoldGroup] has the key instead. The key is a
@@ -83,14 +85,31 @@ func MayRun(l *Layout, leased bool) string {
 // table cannot defer a successor.
 type PredecessorStatements struct {
 	Running         *Statement // selects the keys of the queue's predecessors that have not ended
-	Begun           *Statement // selects the keys and due times of those with steps; nil without that column
+	Begun           *Statement // selects the keys and due times of those with steps, except claimed ones that have finished none; nil without that column
 	Extend, Release *Statement // change a [CancelHold]; nil if the table cannot store holds
+}
+
+// ordersPredecessors reports whether consumers drop superseded rows and defer their successors.
+func (l *Layout) ordersPredecessors() bool {
+	return l.claims(RoleUnique) && l.Has(RoleRetryAfter) && !l.Locked() && MarksPredecessors(l)
+}
+
+// delayedUntil returns the value of the column that delays a retry or a snooze. A superseded row that
+// has begun steps but finished none is not delayed, because its successor waits until a claim drops it.
+func (l *Layout) delayedUntil(r Role, delay string) string {
+	later := l.d.Later(l.Column(r), delay)
+	if !l.Has(RoleSteps) || !l.ordersPredecessors() {
+		return later
+	}
+	superseded := fmt.Sprintf("%s BETWEEN '%s0' AND '%[2]s9' AND length(%[1]s) = %[3]d", l.Q(RoleUnique), predecessorPrefix, len(PredecessorKey("", "")))
+	return fmt.Sprintf("CASE WHEN (%s) IS TRUE AND %s IS NOT NULL AND NOT %s THEN %s ELSE %s END",
+		superseded, l.Q(RoleSteps), HasFinishedStep(l, ""), l.d.Now(l.Column(r)), later)
 }
 
 func (b *builder) predecessors() {
 	l := b.l
 	p := &b.Predecessors
-	if !l.claims(RoleUnique) || !l.Has(RoleRetryAfter) || l.Locked() || !MarksPredecessors(l) {
+	if !l.ordersPredecessors() {
 		return
 	}
 	key := l.Q(RoleUnique)
@@ -101,6 +120,7 @@ func (b *builder) predecessors() {
 	if l.Has(RoleSteps) {
 		begun := l.Q(RoleSteps) + " IS NOT NULL"
 		unended = "(" + unended + " OR " + begun + ")"
+		begun += fmt.Sprintf(" AND ((%s) IS NOT TRUE OR %s)", MayRun(l, true), HasFinishedStep(l, ""))
 		p.Begun = b.make("", fmt.Sprintf("SELECT %s, %s %s%s AND %s", l.Out(RoleUnique, ""), l.Out(RoleRetryAfter, ""), from, l.Mine(""), begun))
 	}
 	running := marked + l.Mine("") + " AND " + unended

@@ -24,7 +24,11 @@ func (l *Layout) postponement(e Event, per func(string) string) (c Change) {
 		until = RoleLockedUntil
 	}
 	if l.Has(until) {
-		c.Set = []string{l.Q(until) + " = " + l.d.Later(l.Column(until), per("delay"))}
+		due := l.d.Later(l.Column(until), per("delay"))
+		if e == EventSnooze {
+			due = l.delayedUntil(until, per("delay"))
+		}
+		c.Set = []string{l.Q(until) + " = " + due}
 		c.Lists = []string{"delay"}
 	}
 	if e == EventSnooze {

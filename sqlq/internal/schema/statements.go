@@ -337,7 +337,7 @@ func ChangeFor(l *Layout, e Event, per func(string) string) (Change, bool) {
 		}
 		next()
 		if e == EventRetryAfter {
-			set(RoleRetryAfter, l.d.Later(l.Column(RoleRetryAfter), per("delay")), "delay")
+			set(RoleRetryAfter, l.delayedUntil(RoleRetryAfter, per("delay")), "delay")
 		}
 		unlock()
 		cause()

@@ -85,7 +85,7 @@ UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history
 UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history") - COALESCE(?1, 0)) AS TEXT), '') || coalesce(CAST(?2 AS TEXT), ''), "progress" = COALESCE(?3, "progress"), "locked_until" = NULL, "cause" = ?4 WHERE "id" = ?5 AND ("attempt" = ?6 AND "locked_until" = ?7) IS TRUE;
 
 -- retryafter :cut :ending :report :now :delay :cause :id :attempt :token
-UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history") - COALESCE(?1, 0)) AS TEXT), '') || coalesce(CAST(?2 AS TEXT), ''), "progress" = COALESCE(?3, "progress"), "retry_after" = ?4 + ?5, "locked_until" = NULL, "cause" = ?6 WHERE "id" = ?7 AND ("attempt" = ?8 AND "locked_until" = ?9) IS TRUE;
+UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history") - COALESCE(?1, 0)) AS TEXT), '') || coalesce(CAST(?2 AS TEXT), ''), "progress" = COALESCE(?3, "progress"), "retry_after" = CASE WHEN ("unique_key" BETWEEN 'superseded0' AND 'superseded9' AND length("unique_key") = 50) IS TRUE AND "steps" IS NOT NULL AND NOT ((replace("steps", ' ', '') LIKE '%"kind":"step"%' OR replace("steps", ' ', '') LIKE '%"kind":"loop"%') IS TRUE) THEN ?4 ELSE ?4 + ?5 END, "locked_until" = NULL, "cause" = ?6 WHERE "id" = ?7 AND ("attempt" = ?8 AND "locked_until" = ?9) IS TRUE;
 
 -- deadletter :cut :ending :report :dead :now :cause :id :attempt :token
 UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history") - COALESCE(?1, 0)) AS TEXT), '') || coalesce(CAST(?2 AS TEXT), ''), "progress" = COALESCE(?3, "progress"), "final_state" = 'dead', "queue" = ?4, "locked_until" = NULL, "unique_key" = NULL, "expires_at" = NULL, "retry_after" = ?5, "cause" = ?6 WHERE "id" = ?7 AND ("attempt" = ?8 AND "locked_until" = ?9) IS TRUE;
@@ -97,7 +97,7 @@ UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history
 UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history") - COALESCE(?1, 0)) AS TEXT), '') || coalesce(CAST(?2 AS TEXT), ''), "progress" = COALESCE(?3, "progress"), "locked_until" = NULL WHERE "id" = ?4 AND ("attempt" = ?5 AND "locked_until" = ?6) IS TRUE;
 
 -- snooze :cut :ending :report :now :delay :attempt :id :token
-UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history") - COALESCE(?1, 0)) AS TEXT), '') || coalesce(CAST(?2 AS TEXT), ''), "progress" = COALESCE(?3, "progress"), "retry_after" = ?4 + ?5, "snoozes" = CASE WHEN "snoozes" >= 2147483647 THEN "snoozes" WHEN "snoozes" > 0 THEN "snoozes" + 1 ELSE 1 END, "attempt" = ?6 - 1, "locked_until" = NULL WHERE "id" = ?7 AND ("attempt" = ?6 AND "locked_until" = ?8) IS TRUE;
+UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history") - COALESCE(?1, 0)) AS TEXT), '') || coalesce(CAST(?2 AS TEXT), ''), "progress" = COALESCE(?3, "progress"), "retry_after" = CASE WHEN ("unique_key" BETWEEN 'superseded0' AND 'superseded9' AND length("unique_key") = 50) IS TRUE AND "steps" IS NOT NULL AND NOT ((replace("steps", ' ', '') LIKE '%"kind":"step"%' OR replace("steps", ' ', '') LIKE '%"kind":"loop"%') IS TRUE) THEN ?4 ELSE ?4 + ?5 END, "snoozes" = CASE WHEN "snoozes" >= 2147483647 THEN "snoozes" WHEN "snoozes" > 0 THEN "snoozes" + 1 ELSE 1 END, "attempt" = ?6 - 1, "locked_until" = NULL WHERE "id" = ?7 AND ("attempt" = ?6 AND "locked_until" = ?8) IS TRUE;
 
 -- defer :cut :ending :report :now :delay :attempt :id :token
 UPDATE "jobs" SET "history" = coalesce(CAST(substr("history", 1, length("history") - COALESCE(?1, 0)) AS TEXT), '') || coalesce(CAST(?2 AS TEXT), ''), "progress" = COALESCE(?3, "progress"), "retry_after" = ?4 + ?5, "attempt" = ?6 - 1, "locked_until" = NULL WHERE "id" = ?7 AND ("attempt" = ?6 AND "locked_until" = ?8) IS TRUE;
@@ -123,8 +123,8 @@ DELETE FROM "jobs" WHERE "id" IN (SELECT "id" FROM "jobs" WHERE "queue" = ?1 AND
 -- predecessors :group :now :hold_group
 SELECT "unique_key" FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?1 AND "processed_at" IS NULL AND ("locked_until" > ?2 AND NOT (("cause" LIKE '[waiting for attempt ' || coalesce(CAST("attempt" AS TEXT), '') || '] %') IS TRUE) OR "steps" IS NOT NULL) UNION ALL SELECT "unique_key" FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?3 AND "retry_after" > ?2;
 
--- predecessors :group
-SELECT "unique_key", coalesce("retry_after", -9223372036854775808) FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?1 AND "processed_at" IS NULL AND "steps" IS NOT NULL;
+-- predecessors :group :now
+SELECT "unique_key", coalesce("retry_after", -9223372036854775808) FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?1 AND "processed_at" IS NULL AND "steps" IS NOT NULL AND (("locked_until" > ?2 AND NOT (("cause" LIKE '[waiting for attempt ' || coalesce(CAST("attempt" AS TEXT), '') || '] %') IS TRUE)) IS NOT TRUE OR ((replace("steps", ' ', '') LIKE '%"kind":"step"%' OR replace("steps", ' ', '') LIKE '%"kind":"loop"%') IS TRUE));
 
 -- hold of a cancelled message :now :hold_for :unique :hold_group
 UPDATE "jobs" AS t SET "retry_after" = ?1 + ?2 WHERE t."unique_key" = ?3 AND t."queue" = ?4;
