@@ -235,8 +235,8 @@ type sessionContext struct {
 	epoch time.Time
 }
 
-func newSessionContext(epoch time.Time) (*sessionContext, context.CancelCauseFunc) {
-	ctx, cancel := context.WithCancelCause(context.Background())
+func newSessionContext(values context.Context, epoch time.Time) (*sessionContext, context.CancelCauseFunc) {
+	ctx, cancel := context.WithCancelCause(values)
 	return &sessionContext{ctx, epoch}, cancel
 }
 
@@ -392,14 +392,14 @@ func (c *lazyContext) Done() <-chan struct{} { return c.materialize().Done() }
 func (c *lazyContext) Err() error { return c.materialize().Err() }
 
 // Value implements context.Context. Package context calls it to find the real context, with a key
-// that the parent knows too. Other keys, such as that of a span or a logger, create no real
-// context.
+// for which the parent returns itself. Other keys, such as that of a tenant or a logger, create no
+// real context.
 func (c *lazyContext) Value(key any) any {
-	switch {
-	case key == overtime.Key:
+	if key == overtime.Key {
 		return c
-	case c.parent.Value(key) == nil:
-		return nil
+	}
+	if value := c.parent.Value(key); value != c.parent.Context {
+		return value
 	}
 	return c.materialize().Value(key)
 }

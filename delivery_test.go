@@ -25,7 +25,7 @@ func newLazyContext(t *testing.T, parent context.Context, timeout time.Duration)
 }
 
 func TestLazyContext_DoesNotAllocateWhenUnused(t *testing.T) {
-	parent, cancel := newSessionContext(time.Now())
+	parent, cancel := newSessionContext(context.WithValue(t.Context(), contextKey{}, "value"), time.Now())
 	defer cancel(nil)
 	c := new(lazyContext)
 	assert.Zero(t, testing.AllocsPerRun(100, func() {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/symptom"
 )
 
@@ -118,6 +119,9 @@ func (rt *Runtime) Observe(o Observer) {
 // cannot be opened at start, Run closes the other sources and returns all errors joined. It returns
 // a [*ConfigError] immediately unless MayPass is set, and any other error after StartTimeout. After
 // the start, a failed source is reopened indefinitely unless FailFast is set.
+//
+// Sources, services and handlers get the values of ctx, such as a tenant, also during the drain. An
+// OpenTelemetry span in ctx does not become the parent of the handlers' spans.
 //
 // Run may be called once. A second call returns [ErrRunning].
 func (rt *Runtime) Run(ctx context.Context) error {
@@ -238,6 +242,16 @@ func (rt *Runtime) Shutdown(ctx context.Context) error {
 		}
 	}
 	return rt.result
+}
+
+// values returns the values of the context of Run, or none before Run is called.
+func (rt *Runtime) values() runctx.Values {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	if rt.execution == nil {
+		return runctx.Values{}
+	}
+	return runctx.Of(rt.execution.ctx)
 }
 
 // init creates the state that Run and Shutdown share. The caller holds mu.
@@ -421,6 +435,7 @@ func (e *execution) awaitStart(ctx context.Context) bool {
 
 // prepare readies a valid subscription for its first session.
 func (e *execution) prepare(sub *Subscription) error {
+	sub.values = runctx.Of(e.ctx)
 	sub.options.Middleware = slices.Concat(e.middleware, sub.options.Middleware)
 	sub.options.BatchMiddleware = slices.Concat(e.batchMiddleware, sub.options.BatchMiddleware)
 	return sub.prepare(e.observers, e.logger, e.failFast)

@@ -110,12 +110,12 @@ func newSession(sub *Subscription, c Consumer) *session {
 	sub.registerEvents(t.Events)
 	s := &session{sub: sub, consumer: c, traits: t, epoch: time.Now(), lost: make(chan struct{}), progress: make(chan struct{}, 1)}
 	s.sizer = newReceiveSizer(&t, &sub.reg)
-	s.ctx, s.cancel = newSessionContext(s.epoch)
-	s.receiveCtx, s.cancelReceive = context.WithCancel(context.Background())
+	s.ctx, s.cancel = newSessionContext(sub.values, s.epoch)
+	s.receiveCtx, s.cancelReceive = context.WithCancel(sub.values)
 	if sub.gate != nil || sub.reg.MaxCrashes > 0 {
 		s.admitUntil(context.Background())
 	}
-	s.settleCtx, s.cancelSettle = newSessionContext(s.epoch)
+	s.settleCtx, s.cancelSettle = newSessionContext(sub.values, s.epoch)
 	s.settleQueue.init(max(2*t.Prefetch, minSettleQueue))
 	s.settleQueue.unstarted = t.Settlers
 	s.settleQueue.startSettler = func() { s.settlers.Go(s.runSettler) }
@@ -244,7 +244,7 @@ func (s *session) callBounded(name string, call func(context.Context) error) err
 	var running sync.WaitGroup
 	result := make(chan error, 1)
 	running.Go(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
+		ctx, cancel := context.WithTimeout(s.sub.values, closeTimeout)
 		defer cancel()
 		result <- call(ctx)
 	})

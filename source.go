@@ -426,13 +426,14 @@ type DepthSource interface {
 }
 
 // Depth queries the server for the backlog of the subscription's source. The error is
-// [errors.ErrUnsupported] if the source cannot report it.
+// [errors.ErrUnsupported] if the source cannot report it. Values that ctx lacks, such as a tenant,
+// come from the context of Run.
 func (sub *Subscription) Depth(ctx context.Context) (Depth, error) {
 	source, ok := sub.source.(DepthSource)
 	if !ok {
 		return Depth{}, fmt.Errorf("%s: the source does not report its depth: %w", sub.name, errors.ErrUnsupported)
 	}
-	return source.Depth(ctx, sub.options.DeadLetter)
+	return source.Depth(sub.rt.values().AddTo(ctx), sub.options.DeadLetter)
 }
 
 // Source returns the source that was passed to Handle.

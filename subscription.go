@@ -15,6 +15,7 @@ import (
 	"github.com/settlemq/settle/internal/body"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/typed"
 )
@@ -47,7 +48,8 @@ type Subscription struct {
 	batch    BatchHandler // nil if handler is set
 	observer Observer
 	logger   *slog.Logger
-	failFast bool // Runtime.FailFast
+	failFast bool          // Runtime.FailFast
+	values   runctx.Values // of Run, for handlers and for calls into the source
 
 	intake intake
 	lanes  lanes
@@ -360,7 +362,7 @@ func openBounded(ctx context.Context, source Source, r Registration) (Consumer, 
 	}
 	go func() {
 		if o := <-result; o.err == nil {
-			late, cancel := context.WithTimeout(context.Background(), closeTimeout)
+			late, cancel := context.WithTimeout(runctx.Of(ctx), closeTimeout)
 			defer cancel()
 			_ = o.c.Close(late)
 		}

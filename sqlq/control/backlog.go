@@ -50,7 +50,7 @@ type depthSource struct {
 // outlives the workers, such as the one that serves the web UI, so that the history continues while
 // they are down. It calls list every 10 s, and skips the queues whose backlog a worker records.
 func (c *Control) RecordBacklog(ctx context.Context, list func(context.Context) []Watched) {
-	defer c.hold(&watcher{ctx, list})()
+	defer c.hold(ctx, &watcher{ctx, list})()
 	<-ctx.Done()
 }
 
@@ -59,7 +59,7 @@ func (r *reporter) sample(ctx context.Context) {
 	if ctx.Err() != nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, sampleTimeout)
+	ctx, cancel := context.WithTimeout(r.reports.withValues(ctx), sampleTimeout)
 	defer cancel()
 	r.reports.mu.Lock()
 	gates := slices.Clone(r.reports.gates)

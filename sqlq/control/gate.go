@@ -11,6 +11,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -35,8 +36,8 @@ type queueGate struct {
 	stopped chan struct{}
 
 	activity activity
-	values   context.Context // of Run, which may select a tenant; it never ends
-	closed   bool            // guarded by reports.mu
+	values   runctx.Values // of Run, which may select a tenant
+	closed   bool          // guarded by reports.mu
 
 	// mu guards the fields below, and all scopes and passes. The member's functions are called with
 	// it held.
@@ -89,9 +90,9 @@ func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (ga
 	}
 	c.recordSource(ctx, g)
 	g.activity.unhandled = make(map[string]time.Time)
-	g.values = context.WithoutCancel(ctx)
+	g.values = runctx.Of(ctx)
 	c.reports.track(g, true)
-	running, stop := context.WithCancel(context.Background())
+	running, stop := context.WithCancel(g.values)
 	g.stop = stop
 	go g.run(running)
 	c.poller.add(c, g)

@@ -72,7 +72,10 @@ func (p *poller) run(ctx context.Context, c *Control, kick <-chan struct{}) {
 		p.mu.Lock()
 		gates := slices.Clone(p.gates)
 		p.mu.Unlock()
-		call, cancel := context.WithTimeout(ctx, callTimeout)
+		if len(gates) == 0 { // the poller is about to be stopped
+			continue
+		}
+		call, cancel := context.WithTimeout(gates[0].values.AddTo(ctx), callTimeout)
 		err := c.poll(call, gates)
 		cancel()
 		if ctx.Err() != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/throttle"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -53,10 +54,42 @@ type reports struct {
 	gates   []*queueGate // closed ones stay until their counts are taken
 	holders []*watcher   // nil for a runtime
 	stop    func()       // ends the reporter and waits for its last report; nil without one
+
+	callers []*runctx.Values // of the holders, runtimes first
+	values  runctx.Values    // of the first caller; it stays for the last report
+}
+
+// addCaller lets reports use the values of ctx, which may select a tenant, until remove is called.
+func (r *reports) addCaller(ctx context.Context, isRuntime bool) (remove func()) {
+	caller := new(runctx.Of(ctx))
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if isRuntime {
+		r.callers = slices.Insert(r.callers, 0, caller)
+	} else {
+		r.callers = append(r.callers, caller)
+	}
+	r.values = *r.callers[0]
+	return func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.callers = slices.DeleteFunc(r.callers, func(other *runctx.Values) bool { return other == caller })
+		if len(r.callers) > 0 {
+			r.values = *r.callers[0]
+		}
+	}
+}
+
+// withValues returns ctx with the values of a current caller. The tenant of a former one may be gone.
+func (r *reports) withValues(ctx context.Context) context.Context {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.values.AddTo(ctx)
 }
 
 // hold keeps reports running for a watcher, or for a runtime if w is nil.
-func (c *Control) hold(w *watcher) (release func()) {
+func (c *Control) hold(ctx context.Context, w *watcher) (release func()) {
+	removeCaller := c.reports.addCaller(ctx, w == nil)
 	change := func(edit func([]*watcher) []*watcher) {
 		r := &c.reports
 		r.mu.Lock()
@@ -82,6 +115,7 @@ func (c *Control) hold(w *watcher) (release func()) {
 			i := slices.Index(all, w)
 			return slices.Delete(all, i, i+1)
 		})
+		removeCaller()
 	}
 }
 
@@ -120,11 +154,7 @@ func (c *Control) startReporter(consumes bool) (stop func()) {
 		host, _ := os.Hostname()
 		r.worker = Worker{ID: rand.Text()[:12], Host: host, PID: os.Getpid(), Version: cmp.Or(c.reports.version, buildVersion()), State: WorkerLive}
 	}
-	values := context.Background()
-	if !consumes { // no Join has located the table, and a watcher's context may select a tenant
-		values = context.WithoutCancel(c.reports.holders[0].ctx)
-	}
-	writes, abandon := context.WithCancel(values)
+	writes, abandon := context.WithCancel(context.Background())
 	running, end := context.WithCancel(writes)
 	go func() {
 		defer abandon()
@@ -141,7 +171,7 @@ func (c *Control) startReporter(consumes bool) (stop func()) {
 func (r *reporter) run(ctx, writes context.Context) {
 	var failing outage.Memory
 	for r.sample(ctx); ctx.Err() == nil; r.sample(ctx) {
-		err := r.write(writes)
+		err := r.write(r.reports.withValues(writes))
 		r.noteResult(err)
 		if err == nil {
 			failing.Ends()
@@ -161,7 +191,7 @@ func (r *reporter) run(ctx, writes context.Context) {
 		ctxtime.Sleep(ctx, time.Until(next))
 	}
 	r.worker.State = WorkerStopped
-	for try := 1; (r.write(writes) != nil || len(r.pending) > 0) && try < 10; try++ {
+	for try := 1; (r.write(r.reports.withValues(writes)) != nil || len(r.pending) > 0) && try < 10; try++ {
 		ctxtime.Sleep(writes, mathrand.N(time.Duration(try)*20*time.Millisecond))
 	}
 }

@@ -100,7 +100,7 @@ func (s *store) create() string {
 }
 
 // ref returns the table's quoted name, bound to the schema in which the pool first found it. The
-// store keeps that binding even if sessions vary, because gates work without context values.
+// store keeps that binding even if sessions vary, because one poll and one report serve all gates.
 func (s *store) ref(ctx context.Context) (string, error) {
 	if ref := s.bound.Load(); ref != nil {
 		return *ref, nil

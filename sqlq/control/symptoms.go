@@ -46,7 +46,7 @@ func AttentionOf(rt *settle.Runtime) (all []Attention) {
 // watchRuntime reports the symptoms and services of rt until stop is called. ctx is that of Run.
 func (c *Control) watchRuntime(ctx context.Context, rt *settle.Runtime) (stop func()) {
 	c.reports.runtimes.Store(rt, watchedRuntime{symptom.NewReporter(ctx), rt.Attention.Disabled})
-	release := c.hold(nil)
+	release := c.hold(ctx, nil)
 	return func() {
 		c.reports.runtimes.Delete(rt)
 		release()

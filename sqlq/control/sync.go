@@ -321,7 +321,7 @@ func (g *queueGate) report(last *error, err error) {
 // leave returns all permits except those of handlers that outlived the drain. If it fails, they
 // return when their lease ends.
 func (g *queueGate) leave() {
-	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
+	ctx, cancel := context.WithTimeout(g.values, closeTimeout)
 	defer cancel()
 	g.mu.Lock()
 	var scopes []*scope

@@ -90,7 +90,7 @@ func TestTenantPool_EachCallFindsItsOwnTable(t *testing.T) {
 	}
 }
 
-// A consumer's background work has no context values, and must stay with the table that it opened.
+// A consumer's background work must stay with the table that it opened.
 func TestTenantPool_ConsumerStaysWithItsTable(t *testing.T) {
 	t.Parallel()
 	db, tenants := tenantPool(t)

@@ -68,7 +68,7 @@ func (s *core) cancelled(id any) {
 	if r == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), PingTimeout)
+	ctx, cancel := context.WithTimeout(s.background, PingTimeout)
 	defer cancel()
 	if gone, err := s.rowGone(ctx, r); gone && err == nil { // the id may have been reused
 		s.notifyCancelled(r)
@@ -84,7 +84,7 @@ type cancelWatcher struct {
 // watchCancellations starts a cancelWatcher. held reports whether the row has been held exclusively
 // so far.
 func (s *core) watchCancellations(held func(*row) bool) *cancelWatcher {
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(s.background)
 	l := &cancelWatcher{stop: cancel}
 	l.loop.Go(func() {
 		ticker := time.NewTicker(watchEvery)
@@ -188,7 +188,7 @@ func (l *cancelListener) close() {
 
 // listen starts a cancelListener.
 func (s *core) listen() {
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(s.background)
 	l := &cancelListener{s: s, now: make(chan struct{}, 1), stop: cancel}
 	s.listener = l
 	l.loop.Go(func() {

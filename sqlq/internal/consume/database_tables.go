@@ -32,7 +32,7 @@ func BindTable(db *Database, t sqlq.Table) schema.Table {
 }
 
 // PinTable is like [BindTable], but the table stays bound to its first schema even if sessions
-// vary. Consumers need that, because their background work has no context values.
+// vary. Consumers need that, because their statements are built once.
 func PinTable(db *Database, t sqlq.Table) schema.Table {
 	return schema.NewTable(t, db.Home, dbCatalog{db, cmp.Or(db.catalog().bound, new(sync.Map))})
 }

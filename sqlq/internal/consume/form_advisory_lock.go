@@ -281,7 +281,7 @@ func (f *advisoryLock) stillHas(r *row) bool {
 	}
 	defer pin.unlock()
 	if !f.s.transactional {
-		f.ping(context.Background(), pin)
+		f.ping(f.s.background, pin)
 	}
 	return pin.dead == nil
 }

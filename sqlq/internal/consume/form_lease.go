@@ -54,7 +54,7 @@ const renewSteps = 10
 
 func openLease(s *session) *lease {
 	l := &lease{s: s, span: schema.LeaseOf(&s.layout.Table)}
-	l.renewing, l.stop = context.WithCancel(context.Background())
+	l.renewing, l.stop = context.WithCancel(s.background)
 	if s.layout.FIFO {
 		s.listen()
 	}

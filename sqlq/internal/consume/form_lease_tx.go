@@ -206,7 +206,7 @@ func (f *leaseTx) freed(r *row) {
 	defer pin.unlock()
 	if tx := pin.tx; tx != nil {
 		pin.tx = nil
-		if tx.Rollback(context.Background()) != nil {
+		if tx.Rollback(f.s.background) != nil {
 			pin.conn.Kill()
 		}
 	}

@@ -310,7 +310,7 @@ func (s *handlerTxs) openTx(ctx context.Context, r *row) (*openTx, error) {
 
 // unclaim releases a row that was claimed but not delivered because of why.
 func (s *handlerTxs) unclaim(r *row, why error) {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(s.background, 5*time.Second)
 	defer cancel()
 	one := []settle.Settlement{{Delivery: &r.Delivery, Verdict: settle.Verdict{Action: settle.ActionRelease}}}
 	jobs, _ := s.inFlight.begin(ctx, s.core, one)

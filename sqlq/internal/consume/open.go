@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -86,6 +87,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		quarantine: shared.quarantines.queue(q.rowKey), epoch: time.Now(), stopped: make(chan struct{}), progressTurn: make(chan struct{}, 1),
 		deadTable: deadTableRefresh{turn: make(chan struct{}, 1), last: time.Now()},
 	}
+	c.background = runctx.Of(ctx)
 	c.uncountedSnoozes = schema.UncountedSnoozes(&q.Table, l, q.Name)
 	if r.DeadLetter != "" {
 		c.deadKey = schema.DeadKey(q.Table, q.DB.Dialect, r.DeadLetter)

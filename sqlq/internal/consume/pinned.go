@@ -116,7 +116,7 @@ const (
 )
 
 func newPinnedSet(s *session, room int) *pinnedSet {
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(s.background)
 	f := &pinnedSet{s: s, slots: make(chan struct{}, room), open: make(map[*pinned]struct{}), stop: cancel}
 	s.pins = f
 	if !s.transactional {

@@ -233,6 +233,9 @@ func (r *tablePollers) join(c *consumer) *tablePoller {
 	if ask == nil || !utf8.ValidString(c.queue.Table.GroupValue) { // JSON encoding would alter the name
 		return nil
 	}
+	if c.filtered && c.queue.DB.SessionsVary { // another tenant's poll would not see its rows
+		return nil
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	one := r.tables[ask.SQL]
@@ -333,8 +336,9 @@ func (r *tablePoller) dueConsumers(idle []*consumer, rest time.Duration, of func
 		names[i] = of(c.queue.Table.GroupValue)
 	}
 	groups, _ := json.Marshal(names) // strings cannot fail to encode
-	// Stopping the poller does not cancel the query, which could cost a connection.
-	ctx, cancel := context.WithTimeout(context.Background(), PingTimeout)
+	// Stopping the poller does not cancel the query, which could cost a connection. All consumers
+	// see the same rows, so the context values of any will do.
+	ctx, cancel := context.WithTimeout(idle[0].background, PingTimeout)
 	defer cancel()
 	vs := schema.Values{Now: time.Now().UnixMicro(), Delay: schema.Micros(rest + min(rest, time.Second)), Groups: string(groups)}
 	found, err := r.poll(ctx, &vs)

@@ -121,7 +121,7 @@ func (s *consumer) settleWithheld(batch []settle.Settlement) {
 	if len(batch) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+	ctx, cancel := context.WithTimeout(s.background, callTimeout)
 	defer cancel()
 	s.Settle(ctx, batch)
 	batch = slices.DeleteFunc(batch, func(one settle.Settlement) bool {
@@ -139,7 +139,7 @@ func (s *core) changeCancelHold(st *schema.Statement, r *row) {
 	if st == nil || r.unique == "" {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), PingTimeout)
+	ctx, cancel := context.WithTimeout(s.background, PingTimeout)
 	defer cancel()
 	vs := s.values()
 	vs.Unique = schema.CancelHold(&s.layout.Table, r.unique, r.id, cancelledHold)

@@ -139,7 +139,7 @@ func (s *core) writeProgress(r *row, p record.Progress) (failed, held bool) {
 		return steps
 	}
 	limit := s.progressLimit.atLeast(progressInterval) // the handler may have locked the row
-	err := s.progressLimit.run(context.Background(), min(limit, PingTimeout), func(ctx context.Context) error {
+	err := s.progressLimit.run(s.background, min(limit, PingTimeout), func(ctx context.Context) error {
 		return s.queue.DB.Batch(ctx, s.queue.DB.DB, steps)
 	})
 	return err != nil || written == 0, true

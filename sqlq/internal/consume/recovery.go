@@ -348,7 +348,7 @@ func endBlindSessions(idle []*consumer) {
 			continue
 		}
 		if err == nil {
-			if err = c.hiddenRowsError(ctx); !settle.IsRefused(err) {
+			if err = c.hiddenRowsError(c.background.AddTo(ctx)); !settle.IsRefused(err) {
 				return
 			}
 		}

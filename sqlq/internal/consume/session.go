@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -19,6 +20,7 @@ import (
 type core struct {
 	queue         *Queue
 	source        string
+	background    runctx.Values // of Open, for the calls that the session initiates
 	reg           settle.Registration
 	layout        *schema.Layout
 	stmts         *schema.Statements

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -182,6 +183,10 @@ type handlerContext struct {
 }
 
 type handlerContextKey struct{}
+
+var _ runctx.CallKey = handlerContextKey{}
+
+func (handlerContextKey) BelongsToCall() {}
 
 // Value implements context.Context.
 func (c *handlerContext) Value(key any) any {

@@ -1,0 +1,61 @@
+// Package runctx passes the values of the context of Run to work that outlives that context. The hooks
+// of a connection pool may select a tenant from them.
+package runctx
+
+import (
+	"context"
+	"time"
+)
+
+// Values is a context that never ends. The zero value has no values.
+type Values struct{ from context.Context }
+
+// Of returns the values of ctx, except those that describe the caller's own operation: a [CallKey],
+// and an OpenTelemetry span, which would put all messages and polls into one endless trace.
+func Of(ctx context.Context) Values { return Values{context.WithoutCancel(ctx)} }
+
+// CallKey is a context key whose value belongs to one call of a handler. If that handler starts another
+// runtime, its handlers must not see the value.
+type CallKey interface{ BelongsToCall() }
+
+// span matches trace.Span, whose module this one does not require.
+type span interface {
+	IsRecording() bool
+	SetName(string)
+}
+
+// Deadline implements context.Context.
+func (Values) Deadline() (time.Time, bool) { return time.Time{}, false }
+
+// Done implements context.Context.
+func (Values) Done() <-chan struct{} { return nil }
+
+// Err implements context.Context.
+func (Values) Err() error { return nil }
+
+// Value implements context.Context.
+func (v Values) Value(key any) any {
+	if _, ofCall := key.(CallKey); ofCall || v.from == nil {
+		return nil
+	}
+	value := v.from.Value(key)
+	if _, isSpan := value.(span); isSpan {
+		return nil
+	}
+	return value
+}
+
+// AddTo returns ctx with those values of v that it lacks.
+func (v Values) AddTo(ctx context.Context) context.Context { return merged{ctx, v} }
+
+type merged struct {
+	context.Context
+	fallback Values
+}
+
+func (m merged) Value(key any) any {
+	if value := m.Context.Value(key); value != nil {
+		return value
+	}
+	return m.fallback.Value(key)
+}

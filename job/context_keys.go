@@ -1,0 +1,10 @@
+package job
+
+import "github.com/settlemq/settle/internal/runctx"
+
+// This file hides a running job from the handlers of a runtime that the job starts.
+
+var _, _ runctx.CallKey = executionKey{}, runningStepKey{}
+
+func (executionKey) BelongsToCall()   {}
+func (runningStepKey) BelongsToCall() {}
