@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"slices"
 	"sync"
 
 	"github.com/jackc/pgx/v5/stdlib"
@@ -70,7 +69,7 @@ func (d *DB) WithSQLTx() SQLHandlers { return SQLHandlers{d} }
 
 // HandlerTx is [DB.HandlerTx] for a database/sql transaction.
 func (d SQLHandlers) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[*sql.Tx], error) {
-	return engine.Lend[*sql.Tx](ctx, d.lendingPool(pool{p: d.appPool, failover: d.failover}), isTxEnded, slices.Concat(durable, first)...)
+	return beginHandlerTx[*sql.Tx](ctx, d.lendingPool(pool{p: d.appPool, failover: d.failover}), first)
 }
 
 func isTxEnded(err error) bool { return errors.Is(err, errTxEnded) }

@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -11,16 +12,44 @@ import (
 )
 
 // This file supports handlers that switch roles in their transaction, for example to a tenant's.
-// That role may have no access to the queue, so the settlement restores the session's earlier role.
+// That role may have no access to the queue, so a settlement or the write of a job's step restores the
+// session's earlier role.
 
 const (
 	// saveRole is an expression that records the role before a handler runs. restoreRole switches
-	// back to it.
+	// back to it. If the handler had another role, it returns a row that starts with that role.
 	saveRole    = "set_config('settle.role', current_setting('role'), true)"
-	restoreRole = "SELECT set_config('role', own, false) FROM current_setting('settle.role', true) AS own WHERE own NOT IN ('', current_setting('role'))"
+	restoreRole = "SELECT current_setting('role'), set_config('role', own, false) FROM current_setting('settle.role', true) AS own WHERE own NOT IN ('', current_setting('role'))"
 	// sentKey plus a statement's text is the CustomData key that marks it as prepared on the connection.
 	sentKey = "settle.sent "
 )
+
+// beginHandlerTx begins a durable transaction for a job's step or an inbox's handler.
+func beginHandlerTx[T any](ctx context.Context, on engine.DB, first []engine.Step) (engine.HandlerTx[T], error) {
+	save := []engine.Step{{SQL: "SELECT " + saveRole}}
+	begun, err := engine.Lend[T](ctx, on, isTxEnded, slices.Concat(durable, first, save)...)
+	if err == nil {
+		begun.Exec.(*tx).commitsAsHandler = true
+	}
+	return begun, err
+}
+
+// scanHandlerRole reads the result of restoreRole.
+func (t *tx) scanHandlerRole(found engine.Rows) error {
+	if !found.Next() {
+		return nil
+	}
+	return found.Scan(&t.handlerRole, new(string))
+}
+
+// resumeHandlerRole returns the steps that switch to the handler's role again for the commit. Before
+// PostgreSQL 18, deferred triggers run as the role that commits.
+func (t *tx) resumeHandlerRole() []engine.Step {
+	if t.handlerRole == "" {
+		return nil
+	}
+	return []engine.Step{{SQL: "SELECT set_config('role', $1, true)", Args: []any{t.handlerRole}}}
+}
 
 // withOwnRole calls do to send the first statement after a handler, preceded by the steps in head,
 // which restore the role.
@@ -35,6 +64,9 @@ func (t *tx) withOwnRole(ctx context.Context, first string, do func(head []engin
 		return do(nil)
 	}
 	head := []engine.Step{{SQL: restoreRole}}
+	if t.commitsAsHandler {
+		head[0].Rows = t.scanHandlerRole
+	}
 	connection := t.c.native.PgConn().CustomData()
 	key := sentKey + first
 	if connection[key] == nil {

@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"database/sql"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -12,6 +13,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -84,4 +86,63 @@ func TestHandleTx_RestoresRoleSetByPoolHook(t *testing.T) {
 	sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
 	require.NoError(t, stop())
 	assert.Equal(t, []string{h.schema, h.schema}, []string{<-roles, <-roles})
+}
+
+// runTxSteps runs a job whose steps each execute statements, through pgx and through database/sql. It
+// returns the result of the first attempt.
+func runTxSteps(t *testing.T, db *DB, q *Queue, statements string) error {
+	work := func(ctx context.Context) error {
+		_, err := job.LoopTx(ctx, db, "pgx", 0, func(ctx context.Context, tx pgx.Tx, n int) (int, bool, error) {
+			_, err := tx.Exec(ctx, statements)
+			return n + 1, n < 2, err
+		})
+		if err != nil {
+			return err
+		}
+		_, err = job.StepTx(ctx, db.WithSQLTx(), "sql", func(ctx context.Context, tx *sql.Tx) (bool, error) {
+			_, err := tx.ExecContext(ctx, statements)
+			return true, err
+		})
+		return err
+	}
+	result := make(chan error, 1)
+	router := job.NewRouter()
+	tenantJob.Handle(router, func(ctx context.Context, _ string, _ *settle.Delivery) settle.Outcome {
+		select {
+		case result <- work(ctx):
+		default:
+		}
+		return settle.Ack()
+	})
+	_, err := tenantJob.Enqueue(t.Context(), q, "")
+	require.NoError(t, err)
+	stop := sqltest.Serve(t, func(rt *settle.Runtime) { rt.Handle(q, router.Handler(), settle.Options{}) })
+	defer func() { assert.NoError(t, stop()) }()
+	return <-result
+}
+
+func TestStepTx_FunctionMaySetRole(t *testing.T) {
+	t.Parallel()
+	db := fresh(t, Options{})
+	q := newQueue(t, db, sqlq.Jobs("jobs", "main"))
+	sqltest.Exec(t, &db.db, "CREATE TABLE entries (who text)")
+	tenant := unprivilegedRole(t, db)
+	for _, set := range []string{"SET LOCAL ROLE ", "SET ROLE "} {
+		require.NoError(t, runTxSteps(t, db, q, "INSERT INTO entries VALUES (current_user); "+set+tenant), set)
+	}
+	assert.Equal(t, 8, sqltest.One[int](t, &db.db, "SELECT count(*) FROM entries WHERE who = current_user"))
+}
+
+func TestStepTx_DeferredTriggerRunsAsTheFunctionsRole(t *testing.T) {
+	t.Parallel()
+	db := fresh(t, Options{})
+	q := newQueue(t, db, sqlq.Jobs("jobs", "main"))
+	tenant := unprivilegedRole(t, db)
+	sqltest.Exec(t, &db.db, `CREATE TABLE entries (who text);
+		CREATE FUNCTION sign_entry() RETURNS trigger LANGUAGE plpgsql AS
+			'BEGIN UPDATE entries SET who = current_user WHERE who IS NULL; RETURN NULL; END';
+		CREATE CONSTRAINT TRIGGER signs AFTER INSERT ON entries INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION sign_entry();
+		GRANT pg_read_all_data, pg_write_all_data TO `+tenant)
+	require.NoError(t, runTxSteps(t, db, q, "SET LOCAL ROLE "+tenant+"; INSERT INTO entries VALUES (NULL)"))
+	assert.Equal(t, 4, sqltest.One[int](t, &db.db, "SELECT count(*) FROM entries WHERE who = $1", tenant))
 }

@@ -58,7 +58,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"strings"
 	"time"
 
@@ -303,7 +302,7 @@ func (d *DB) Database() *engine.Database { return &d.db }
 // HandlerTx begins a READ COMMITTED transaction on [DB.Pool] and runs the given steps in it. Its
 // commit waits for the disk. It is for packages built on sqlq, such as inbox.
 func (d *DB) HandlerTx(ctx context.Context, first ...engine.Step) (engine.HandlerTx[pgx.Tx], error) {
-	return engine.Lend[pgx.Tx](ctx, &pool{p: d.appPool, failover: d.failover}, isTxEnded, slices.Concat(durable, first)...)
+	return beginHandlerTx[pgx.Tx](ctx, &pool{p: d.appPool, failover: d.failover}, first)
 }
 
 // HandlerRoom returns the connection budget of the pool that [DB.HandlerTx] uses.

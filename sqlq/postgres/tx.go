@@ -19,6 +19,9 @@ type tx struct {
 	native       pgx.Tx
 	shared       bool // a handler has received the transaction
 	afterHandler bool // the engine has sent nothing since then
+
+	commitsAsHandler bool   // see resumeHandlerRole
+	handlerRole      string // the role to resume, or empty
 }
 
 // errTxEnded reports that a handler ended its transaction with its own SQL.
@@ -85,7 +88,7 @@ func (t *tx) Commit(ctx context.Context, last, after []engine.Step) error {
 		return commitSteps(ctx, t.c.native, nil, last, after)
 	}
 	// Commit through pgx, so that a handler that still holds the pgx.Tx cannot use it.
-	if err := t.Batch(ctx, last); err != nil {
+	if err := t.Batch(ctx, append(last, t.resumeHandlerRole()...)); err != nil {
 		return errors.Join(err, t.Rollback(ctx))
 	}
 	if err := t.native.Commit(ctx); err != nil {
