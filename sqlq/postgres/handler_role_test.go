@@ -140,7 +140,7 @@ func TestStepTx_DeferredTriggerRunsAsTheFunctionsRole(t *testing.T) {
 	tenant := unprivilegedRole(t, db)
 	sqltest.Exec(t, &db.db, `CREATE TABLE entries (who text);
 		CREATE FUNCTION sign_entry() RETURNS trigger LANGUAGE plpgsql AS
-			'BEGIN UPDATE entries SET who = current_user WHERE who IS NULL; RETURN NULL; END';
+			'BEGIN UPDATE entries SET who = current_setting(''role'') WHERE who IS NULL; RETURN NULL; END';
 		CREATE CONSTRAINT TRIGGER signs AFTER INSERT ON entries INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION sign_entry();
 		GRANT pg_read_all_data, pg_write_all_data TO `+tenant)
 	require.NoError(t, runTxSteps(t, db, q, "SET LOCAL ROLE "+tenant+"; INSERT INTO entries VALUES (NULL)"))

@@ -33,7 +33,7 @@ type tenantSite struct {
 	name  string
 	ctx   context.Context
 	db    *DB
-	admin *DB // not on the shared pool
+	admin *DB // works without a tenant
 }
 
 // strictTenants returns two tenants of a pool that fails the test if a context names no tenant. current
@@ -259,7 +259,12 @@ func TestTenantRuntime_SharedControlOutlivesItsFirstTenant(t *testing.T) {
 
 func TestTenantRuntime_MiddlewareMaySelectAnotherTenant(t *testing.T) {
 	t.Parallel()
-	sites, _ := strictTenants(t, true, Options{})
+	db, tenants := tenantPool(t)
+	var sites []tenantSite
+	for name, ctx := range tenants {
+		sqltest.Exec(t, &db.db, "CREATE TABLE "+name+".entries (tenant text)")
+		sites = append(sites, tenantSite{name, ctx, db, db})
+	}
 	owner := sites[0]
 	target := sites[1]
 	q := owner.queue(t, sqlq.Jobs("jobs", "main"))

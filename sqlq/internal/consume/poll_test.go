@@ -136,3 +136,17 @@ func TestSleeper_WithoutPollerWakesOnMissedNotification(t *testing.T) {
 		assert.Equal(t, time.Second, time.Since(began))
 	})
 }
+
+func TestPoller_IsSharedUnlessTenantsSeeDifferentRows(t *testing.T) {
+	shares := func(sessionsVary, filtered bool) bool {
+		db := &Database{Poll: time.Hour, SessionsVary: sessionsVary}
+		state := &core{queue: &Queue{DB: db}, shared: &Shared{}, stmts: &schema.Statements{DueGroups: &schema.Statement{}}, filtered: filtered}
+		c := &consumer{session: &session{settler: &settler{core: state}}}
+		c.poller = db.pollers.join(c)
+		defer db.pollers.leave(c)
+		return c.poller != nil
+	}
+	assert.False(t, shares(true, true))
+	assert.True(t, shares(true, false), "a pool hook without row-level security")
+	assert.True(t, shares(false, true), "row-level security without a pool hook")
+}
