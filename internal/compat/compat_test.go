@@ -124,14 +124,14 @@ func (l *log) await(t *testing.T, bodies int) {
 	}, sqltest.Deadline, 5*time.Millisecond)
 }
 
-// Versions 3 and 7 to 15 exist only between migrations: each was released together with a later one.
+// The other versions exist only between migrations: each was released together with a later one.
 func TestReleasedTables_Open(t *testing.T) {
 	for _, kind := range kinds {
-		for _, version := range []int{1, 2, 4, 5, 6, 16} {
+		for _, version := range []int{1, 2, 4, 5, 6, 16, 20} {
 			for _, mode := range []string{"unchanged", "migrated"} {
 				t.Run(fmt.Sprintf("%s/v%d/%s", kind, version, mode), func(t *testing.T) {
 					t.Parallel()
-					if kind != sqltest.SQLite && version != 1 && (version < 6 || mode == "migrated") {
+					if kind != sqltest.SQLite && version != 1 && (version < 16 || mode == "migrated") {
 						services.TestAll(t) // CI has the oldest and the two newest formats on each server
 					}
 					f := load(t, kind, version)
@@ -153,6 +153,11 @@ func TestReleasedTables_Open(t *testing.T) {
 						t.Run("steps", f.testSteps)
 						t.Run("batches", f.testBatches)
 						t.Run("worker reports", f.testReports)
+					}
+					if version >= 20 {
+						t.Run("crash counts", f.testCrashCounts)
+						t.Run("crash limit", f.testCrashLimit)
+						t.Run("repeated step names", f.testRepeatedSteps)
 					}
 				})
 			}

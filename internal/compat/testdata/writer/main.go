@@ -40,6 +40,7 @@ var (
 	newQueue func(sqlq.Table) queue
 	tables   = []string{"jobs", "outbox", "outbox_relay"}
 	features []func() // registered by the files that need a later commit
+	child    func()   // if set, this process only runs it on the tables of its parent
 )
 
 func check(err error) {
@@ -63,17 +64,25 @@ func main() {
 		d := must(sqlite.Open(dsn, sqlite.Options{}))
 		db, newQueue = d, func(t sqlq.Table) queue { return d.Queue(t) }
 	case "pgx":
-		must(admin.Exec("CREATE SCHEMA " + home))
-		defer admin.Exec("DROP SCHEMA " + home + " CASCADE")
+		if child == nil {
+			must(admin.Exec("CREATE SCHEMA " + home))
+			defer admin.Exec("DROP SCHEMA " + home + " CASCADE")
+		}
 		dsn += "&search_path=" + home
 		d := must(postgres.Open(dsn, postgres.Options{}))
 		db, newQueue = d, func(t sqlq.Table) queue { return d.Queue(t) }
 	default:
-		must(admin.Exec("CREATE DATABASE " + home))
-		defer admin.Exec("DROP DATABASE " + home)
+		if child == nil {
+			must(admin.Exec("CREATE DATABASE " + home))
+			defer admin.Exec("DROP DATABASE " + home)
+		}
 		dsn = dsn[:strings.LastIndexByte(dsn, '/')+1] + home
 		d := must(mysql.Open(dsn, mysql.Options{}))
 		db, newQueue = d, func(t sqlq.Table) queue { return d.Queue(t) }
+	}
+	if child != nil {
+		child()
+		return
 	}
 	writeQueue()
 	writeOutbox()
