@@ -284,3 +284,24 @@ func TestTenantRuntime_MiddlewareMaySelectAnotherTenant(t *testing.T) {
 	owner.run(t, rt)
 	target.awaitEntries(t, 1)
 }
+
+func TestTenantRuntime_NotifiesWithATenant(t *testing.T) {
+	t.Parallel()
+	sites, _ := strictTenants(t, true, Options{Notify: true})
+	s := sites[0]
+	q := s.queue(t, sqlq.Standard("jobs", "main"))
+	rt := new(settle.Runtime)
+	sub := HandleTx(rt, q, s.handle, settle.Options{})
+	s.run(t, rt)
+	require.NoError(t, sub.WaitOpen(s.ctx))
+	listener, err := s.admin.Pool().Acquire(t.Context())
+	require.NoError(t, err)
+	defer listener.Release()
+	_, err = listener.Exec(t.Context(), "LISTEN "+quote(q.Channel()))
+	require.NoError(t, err)
+	require.NoError(t, q.Publish(s.ctx, settle.Message{}))
+	waiting, cancel := context.WithTimeout(t.Context(), deadline)
+	defer cancel()
+	_, err = listener.Conn().WaitForNotification(waiting)
+	assert.NoError(t, err)
+}

@@ -97,8 +97,9 @@ func (s *Shared) join(l schema.QueueKey, sleeper *sleeper) (leave func()) {
 // hub wakes this process's sessions when their queue gets a row, so that they need not wait for a
 // poll.
 type hub struct {
-	mu       sync.Mutex // guards the fields below
-	sleepers map[schema.QueueKey][]*sleeper
+	mu         sync.Mutex // guards the fields below
+	sleepers   map[schema.QueueKey][]*sleeper
+	lastValues runctx.Values // of the session that left last
 }
 
 func (h *hub) join(l schema.QueueKey, s *sleeper) {
@@ -113,6 +114,9 @@ func (h *hub) join(l schema.QueueKey, s *sleeper) {
 func (h *hub) leave(l schema.QueueKey, s *sleeper) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	if s.of != nil {
+		h.lastValues = s.of.background
+	}
 	var others []*sleeper
 	for _, o := range h.sleepers[l] {
 		if o != s {
