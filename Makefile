@@ -59,15 +59,18 @@ LONG_SERVICES = $(sort $(SERVICES) $(foreach b,$(or $(BACKEND),$(BACKENDS)),$($(
 EXTENDED_TESTS = internal/cmd/testlist/extended.txt
 EXTENDED_SERVICES = rabbit-310 rabbit-40 chromium
 
+# Of the suites, only make test-all runs the tests in this list.
+REPEATED_TESTS = internal/cmd/testlist/repeats.txt
+
 # Most tests wait for a server or a timer, so more run concurrently than there are cores.
 PARALLEL ?= -p 3 -parallel 3
-TIMEOUT ?= 30m
+TIMEOUT ?= 45m
 FUZZTIME ?= 30s
 EXPLORE ?= 10m
 CHECKER_SERVICES = rabbit postgres mysql mariadb pulsar kafka
 
 # make compat runs the tests of the last release.
-RELEASE ?= bac4fa6
+RELEASE ?= 9cb5f17
 COMPAT_SERVICES = rabbit postgres pgbouncer mysql pulsar kafka
 
 BENCH_SERVICES = rabbit postgres mysql mariadb pulsar kafka
@@ -81,23 +84,28 @@ APICHECK = GOWORK=off go -C internal/cmd/apicheck
 # Unpublished modules that are not in go.work.
 TOOL_MODULES = bench internal/cmd/apicheck
 
-# SQLite is translated C with its own heap. The race detector cannot see into it and would slow it down 30 times.
-UNWATCHED = modernc.org/sqlite/lib modernc.org/libc/... modernc.org/memory
-RACE = -race $(foreach p,$(UNWATCHED),'-gcflags=$(p)=-race=false')
+# The linters and the tests share the builds of scripts/race.sh. RUN_TOOL builds the tool itself without the race detector.
+WITH_RACE = bash '$(CURDIR)/scripts/race.sh'
+RUN_TOOL = run -exec "$(WITH_RACE)"
 
-APART = $(if $(wildcard /proc/self/autogroup),-exec="bash '$(CURDIR)/scripts/apart.sh'")
+# The compiler, the linker and the linters use less CPU with fewer garbage collections. Tests keep the default.
+TOOL_GC = GOGC=400 GOMEMLIMIT=4GiB
+TEST_EXEC = env -u GOGC -u GOMEMLIMIT $(if $(wildcard /proc/self/autogroup),bash '$(CURDIR)/scripts/apart.sh')
 
 # make lint runs go vet.
-TESTLIST = go run ./internal/cmd/testlist -vet=off
+TESTLIST = ./internal/cmd/testlist -vet=off
 
 # $(call suite,SERVERS,ARGUMENTS) starts the servers, runs the tests with the race detector and stops the servers.
-# It saves the time of each test in .cache/TARGET.tsv. By default the race detector sleeps for a second when a process exits.
-suite = GORACE="atexit_sleep_ms=0 $$GORACE" SETTLE_REQUIRE_SERVICES="$(or $(1),none)" bash scripts/services.sh with $(1) -- \
-	$(TESTLIST) -times=.cache/$@.tsv -count=1 $(RACE) $(APART) $(2)
+# It saves the time of each test in .cache/TARGET.tsv.
+suite = SETTLE_REQUIRE_SERVICES="$(or $(1),none)" bash scripts/services.sh with $(1) -- \
+	env $(TOOL_GC) go $(RUN_TOOL) $(TESTLIST) -times=.cache/$@.tsv -count=1 -exec="$(TEST_EXEC)" $(2)
+
+# $(call ci_suite,SERVERS,LIST) is a suite without the repeats. LIST is an optional -except or -only.
+ci_suite = $(call suite,$(1),-except=$(REPEATED_TESTS) $(2) $(PARALLEL) -timeout $(TIMEOUT) -- $(PKGS))
 
 .DEFAULT_GOAL := help
-.PHONY: help quick check test test-extended test-all explore compat services service-names stop clean lint api api-snapshot \
-	install-check vulncheck tidy pin format fuzz screenshots bench bench-compare
+.PHONY: help quick check test test-extended test-latest test-all explore compat services install-services stop clean lint api \
+	api-snapshot install-check vulncheck tidy pin format fuzz screenshots bench bench-compare
 
 help: ## List the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -105,17 +113,24 @@ help: ## List the targets.
 
 quick: ## Run the tests that need no server, without the race detector.
 	@unset $$(env | sed -n 's/^\(SETTLE_[A-Z0-9_]*\)=.*/\1/p'); \
-		$(TESTLIST) -p 8 -parallel 8 -timeout $(TIMEOUT) $(PKGS)
+		go run $(TESTLIST) -p 8 -parallel 8 -timeout $(TIMEOUT) $(PKGS)
 
 check: ## Run the tests of make test and make test-extended for one BACKEND, starting only its servers.
 	@$(if $(BACKEND),,$(error make check needs BACKEND, one of: $(BACKENDS)))
-	@$(call suite,$(SERVICES),$(PARALLEL) -timeout $(TIMEOUT) $(PKGS))
+	@$(call ci_suite,$(SERVICES))
 
-test: ## Test every backend on its current server, with the race detector. The first run installs the servers.
-	@$(call suite,$(filter-out $(EXTENDED_SERVICES),$(SERVICES)),-except=$(EXTENDED_TESTS) $(PARALLEL) -timeout $(TIMEOUT) -- $(PKGS))
+test: ## Test every backend on its current server, with the race detector. EXTENDED=1 adds make test-extended.
+ifdef EXTENDED
+	@$(call ci_suite,$(SERVICES))
+else
+	@$(call ci_suite,$(filter-out $(EXTENDED_SERVICES),$(SERVICES)),-except=$(EXTENDED_TESTS))
+endif
 
-test-extended: ## Run what make test leaves out: older servers, repeats, most checker runs and the expensive tests.
-	@$(call suite,$(SERVICES),-only=$(EXTENDED_TESTS) $(PARALLEL) -timeout $(TIMEOUT) -- $(PKGS))
+test-extended: ## Run the rest of CI's tests: older servers, most checker runs and the expensive tests.
+	@$(call ci_suite,$(SERVICES),-only=$(EXTENDED_TESTS))
+
+test-latest: ## Run make test with the newest release of each direct dependency. Accepts BACKEND.
+	@bash scripts/latest.sh $(MAKE) test
 
 test-all: ## Run the long suite of one BACKEND, or of all: every server version, crashes and long runs.
 	@SETTLE_TEST_ALL=1 $(call suite,$(LONG_SERVICES),-p 3 -parallel 4 -timeout 180m $(PKGS))
@@ -130,8 +145,8 @@ compat: ## Run the tests of RELEASE against the current code, and list those who
 services: ## Start servers and print their variables: eval "$(make services)". Accepts BACKEND or SERVICES="rabbit mysql".
 	@bash scripts/services.sh keep $(SERVICES)
 
-service-names:
-	@echo $(SERVICES)
+install-services:
+	@bash scripts/services.sh install $(SERVICES)
 
 stop: ## Stop all test servers.
 	@bash scripts/services.sh stop
@@ -140,7 +155,8 @@ clean: ## Stop all test servers and delete their programs and data.
 	@bash scripts/services.sh clean
 
 lint: ## Check formatting, go.mod files and API compatibility, and run go vet and staticcheck.
-	@failed=; \
+	@export $(TOOL_GC); \
+	failed=; \
 	check() { echo "$$*"; "$$@" || failed=1; }; \
 	echo gofumpt; unformatted=$$(go run $(GOFUMPT) -l .) || failed=1; \
 	if [ -n "$$unformatted" ]; then echo "not formatted (run make format):"; echo "$$unformatted"; failed=1; fi; \
@@ -149,24 +165,24 @@ lint: ## Check formatting, go.mod files and API compatibility, and run go vet an
 		*) echo "$$dir is not in go.work; run go work use $$dir"; failed=1 ;; esac; \
 	done; \
 	check bash scripts/tidy.sh -diff; \
-	check go vet work; \
-	check go run $(STATICCHECK) work; \
+	check $(WITH_RACE) go vet work; \
+	check go $(RUN_TOOL) $(STATICCHECK) work; \
 	for dir in $(TOOL_MODULES); do \
-		check env GOWORK=off go -C $$dir vet ./...; \
-		check env GOWORK=off go -C $$dir run $(STATICCHECK) ./...; \
+		check env GOWORK=off $(WITH_RACE) go -C $$dir vet ./...; \
+		check env GOWORK=off go -C $$dir $(RUN_TOOL) $(STATICCHECK) ./...; \
 	done; \
 	check $(MAKE) -s api; \
 	[ -z "$$failed" ]
 
 api: ## Compare the exported API with the snapshot of the last release in api/.
-	@$(APICHECK) test ./...
-	@$(APICHECK) run . -source "$(CURDIR)" "$(CURDIR)/api"
+	@$(APICHECK) test -vet=off ./...
+	@$(APICHECK) $(RUN_TOOL) . -source "$(CURDIR)" "$(CURDIR)/api"
 
 api-snapshot: api ## Replace the snapshot in api/ with the current API. Run it for a release.
-	@$(APICHECK) run . -write -source "$(CURDIR)" "$(CURDIR)/api"
+	@$(APICHECK) $(RUN_TOOL) . -write -source "$(CURDIR)" "$(CURDIR)/api"
 
 install-check: ## Install every published module of HEAD outside the checkout, and run a consumer and the command.
-	@bash scripts/check-install.sh
+	@$(TOOL_GC) bash scripts/check-install.sh
 
 vulncheck: ## Check the dependencies for known vulnerabilities. Needs network access.
 	@set -e; for dir in . kafka pulsar settleotel cmd/settle; do go -C $$dir run $(GOVULNCHECK) ./...; done

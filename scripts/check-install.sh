@@ -44,7 +44,9 @@ GOMODCACHE=$(go env GOMODCACHE)
 mkdir -p "$GOMODCACHE/cache"
 if command -v flock >/dev/null; then exec {lock}>"$GOMODCACHE/cache/settle-install.lock" && flock "$lock"; fi
 GOPROXY=file://$GOMODCACHE/cache/download,$(go env GOPROXY)
-export GOPROXY GOMODCACHE GOBIN=$scratch/bin GOFLAGS=-buildvcs=false
+export GOPROXY GOMODCACHE GOBIN=$scratch/bin
+# Each module selects other versions than the workspace, so little is cached. Unoptimized builds are faster.
+export GOFLAGS="-buildvcs=false '-gcflags=all=-N -l -dwarf=false' -ldflags=-w"
 hint="If a nested module needs newer code than its pin, merge that code to main and run make pin"
 
 forget() {

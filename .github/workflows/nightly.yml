@@ -1,4 +1,4 @@
-# The long suite: every server version, crashes and long runs.
+# The long suite (every server version, crashes and long runs), and make test with the newest dependencies.
 name: nightly
 on:
   schedule:
@@ -16,4 +16,14 @@ jobs:
     uses: ./.github/workflows/backend.yml
     with:
       target: test-all
+      backend: ${{ matrix.backend }}
+  test-latest:
+    name: ${{ matrix.backend }} with the newest dependencies
+    strategy:
+      fail-fast: false
+      matrix:
+        backend: [rabbit, pulsar, kafka, postgres, mysql, sqlite, shared]
+    uses: ./.github/workflows/backend.yml
+    with:
+      target: test-latest
       backend: ${{ matrix.backend }}

@@ -4,6 +4,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -15,6 +16,7 @@ import (
 const (
 	repository   = "../../.."
 	extendedList = "internal/cmd/testlist/extended.txt"
+	repeatsList  = "internal/cmd/testlist/repeats.txt"
 )
 
 // inModule copies the module in testdata to a new working directory, and writes list.txt there.
@@ -93,6 +95,17 @@ TestSerial
 	assert.Equal(t, []string{"m/divided", "m/whole"}, slices.Sorted(slices.Values(names(rows["-only=list.txt"], "package"))))
 }
 
+func TestList_SecondListIsLeftOutOfBothRuns(t *testing.T) {
+	inModule(t, "[divided]\nTestParallel/mariadb")
+	require.NoError(t, os.WriteFile("repeats.txt", []byte("[divided]\nTestParallel/.*/row_lock"), 0o600))
+	for flag, want := range map[string]string{"-except=list.txt": "mysql", "-only=list.txt": "mariadb"} {
+		code, output, rows := runModule(t, "-except=repeats.txt", flag, "--", "./divided")
+		require.Zero(t, code, output)
+		ran := slices.DeleteFunc(names(rows, "test"), func(name string) bool { return !strings.Contains(name, "TestParallel/") })
+		assert.Equal(t, []string{"m/divided TestParallel/" + want + "/lease"}, ran)
+	}
+}
+
 func TestList_StaleEntryFailsTheRun(t *testing.T) {
 	inModule(t, `[divided]
 TestParallel/mariadb
@@ -143,29 +156,37 @@ func TestExtendedList_NamesExistingTests(t *testing.T) {
 	sections, err := readList(extendedList)
 	require.NoError(t, err)
 	require.NotEmpty(t, sections)
-	for _, s := range sections {
+	repeats, err := readList(repeatsList)
+	require.NoError(t, err)
+	for _, s := range slices.Concat(sections, repeats) {
 		for _, e := range s.unused() {
 			t.Error(e.staleMessage())
 		}
 	}
 }
 
-// Together with TestList_PutsEachTestInExactlyOneRun, this shows that CI runs every test once.
+// Together with TestList_PutsEachTestInExactlyOneRun, this shows that CI runs every test once,
+// except for the repeats, which the long suite runs.
 func TestTargets_DivideAllPackagesByOneList(t *testing.T) {
 	t.Chdir(repository)
 	if _, err := exec.LookPath("make"); err != nil {
 		t.Skip("make is not installed")
 	}
-	for target, flag := range map[string]string{"test": "-except=", "test-extended": "-only="} {
-		cmd := exec.CommandContext(t.Context(), "make", "-n", target)
+	for target, want := range map[string][]string{
+		"test":            {"-except=" + repeatsList, "-except=" + extendedList},
+		"test-extended":   {"-except=" + repeatsList, "-only=" + extendedList},
+		"test EXTENDED=1": {"-except=" + repeatsList},
+		"test-all":        nil,
+	} {
+		cmd := exec.CommandContext(t.Context(), "make", strings.Fields("-n "+target)...)
 		cmd.Env = []string{"PATH=" + os.Getenv("PATH")} // without the variables of the make that runs this test
 		recipe, err := cmd.Output()
 		require.NoError(t, err)
 		words := strings.Fields(string(recipe))
-		assert.Contains(t, words, flag+extendedList)
+		assert.Equal(t, want, regexp.MustCompile(`-(except|only)=\S+`).FindAllString(string(recipe), -1), target)
 		assert.Equal(t, "work", words[len(words)-1], "make %s covers every package in go.work", target)
 	}
 	script, err := os.ReadFile(".ci/run")
 	require.NoError(t, err)
-	assert.Regexp(t, `(?m)^[^#]*make -k test test-extended$`, string(script))
+	assert.Regexp(t, `(?m)^[^#]*make test EXTENDED=1$`, string(script))
 }

@@ -4,9 +4,9 @@
 //
 // Usage:
 //
-//	testlist [-except=LIST | -only=LIST] [-times=FILE] [go test flags] [--] packages
+//	testlist [-except=LIST]... [-only=LIST] [-times=FILE] [go test flags] [--] packages
 //
-// -except leaves out the tests that the file LIST names, and -only runs exactly those. Both need "--"
+// -except leaves out the tests that the file LIST names, and -only runs no others. Both need "--"
 // before the packages. With -only, an entry that matches no test fails the run. extended.txt explains
 // the format of a list.
 //
@@ -47,13 +47,15 @@ func main() {
 
 // options are the parsed arguments.
 type options struct {
-	list     string // the path of -except or -only
-	only     bool
+	except   []string // the paths of the lists
+	only     string
 	times    string
 	exec     string   // the value of go test's -exec
 	flags    []string // the other arguments before "--"
 	packages []string
 }
+
+func (o options) hasList() bool { return o.only != "" || len(o.except) > 0 }
 
 func parseOptions(args []string) (options, error) {
 	var o options
@@ -65,9 +67,10 @@ func parseOptions(args []string) (options, error) {
 		switch name, value, hasValue := strings.Cut(arg, "="); {
 		case !hasValue:
 			o.flags = append(o.flags, arg)
-		case name == "-except" || name == "-only":
-			o.list = value
-			o.only = name == "-only"
+		case name == "-except":
+			o.except = append(o.except, value)
+		case name == "-only":
+			o.only = value
 		case name == "-times":
 			o.times = value
 		case name == "-exec":
@@ -76,7 +79,7 @@ func parseOptions(args []string) (options, error) {
 			o.flags = append(o.flags, arg)
 		}
 	}
-	if o.list != "" && len(o.packages) == 0 {
+	if o.hasList() && len(o.packages) == 0 {
 		return o, errors.New(`-except and -only need packages after "--"`)
 	}
 	return o, nil
@@ -89,18 +92,18 @@ func run(args []string, out io.Writer) (int, error) {
 	}
 	r := report{out: out}
 	selected := selection{packages: o.packages}
-	if o.list != "" {
+	if o.hasList() {
 		if selected, err = selectTests(o); err != nil {
 			return 1, err
 		}
 		if len(selected.packages) == 0 {
-			fmt.Fprintf(out, "no test of these packages belongs to this run; see %s\n", o.list)
+			fmt.Fprintln(out, "no test of these packages belongs to this run; see the lists in internal/cmd/testlist")
 			r.finish()
 			return 0, nil
 		}
 	}
 	// The wrapper is optional, because -exec disables the test cache.
-	if o.list != "" || o.times != "" {
+	if o.hasList() || o.times != "" {
 		wrapper, remove, err := newWrapper(selected.filters)
 		if err != nil {
 			return 1, err
@@ -116,7 +119,7 @@ func run(args []string, out io.Writer) (int, error) {
 	if err != nil {
 		return 1, err
 	}
-	if o.only {
+	if o.only != "" {
 		r.problems = append(r.problems, selected.staleEntries(r.results)...)
 	}
 	if o.times != "" {

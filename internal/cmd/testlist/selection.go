@@ -13,8 +13,8 @@ import (
 // selection is what one run executes.
 type selection struct {
 	packages []string            // in the order of the arguments
-	filters  map[string]string   // -test.skip or -test.run, by directory
-	sections map[string]*section // by import path
+	filters  map[string][]string // -test.skip and -test.run, by directory
+	sections map[string]*section // of -only, by import path
 }
 
 // goPackage is a package as go list reports it.
@@ -35,35 +35,55 @@ func listPackages(patterns ...string) ([]goPackage, error) {
 	return packages, nil
 }
 
-// selectTests applies the list to the packages. A package without a selected test is not even built.
+// selectTests applies the lists to the packages. A package without a selected test is not even built.
 func selectTests(o options) (selection, error) {
-	sections, err := readList(o.list)
-	if err != nil {
-		return selection{}, err
+	var except, only []*section
+	for _, path := range o.except {
+		sections, err := readList(path)
+		if err != nil {
+			return selection{}, err
+		}
+		except = append(except, sections...)
 	}
 	packages, err := listPackages(o.packages...)
 	if err != nil {
 		return selection{}, err
 	}
-	selected := selection{filters: make(map[string]string), sections: make(map[string]*section)}
-	for _, p := range packages {
-		s := new(section)
-		if i := slices.IndexFunc(sections, func(s *section) bool { return sameDirectory(s.dir, p.dir) }); i >= 0 {
-			s = sections[i]
+	if o.only != "" {
+		if only, err = readList(o.only); err != nil {
+			return selection{}, err
 		}
-		selected.sections[p.path] = s
-		switch pattern := s.pattern(); {
-		case o.only && pattern == "", !o.only && s.whole():
+	}
+	selected := selection{filters: make(map[string][]string), sections: make(map[string]*section)}
+	for _, p := range packages {
+		skipped := mergeSections(except, p.dir)
+		wanted := mergeSections(only, p.dir)
+		selected.sections[p.path] = wanted
+		if skipped.whole() || o.only != "" && wanted.pattern() == "" {
 			continue
-		case pattern == "" || s.whole():
-		case o.only:
-			selected.filters[p.dir] = "-test.run=" + pattern
-		default:
-			selected.filters[p.dir] = "-test.skip=" + pattern
+		}
+		if pattern := skipped.pattern(); pattern != "" {
+			selected.filters[p.dir] = append(selected.filters[p.dir], "-test.skip="+pattern)
+		}
+		if pattern := wanted.pattern(); pattern != "" && !wanted.whole() {
+			selected.filters[p.dir] = append(selected.filters[p.dir], "-test.run="+pattern)
 		}
 		selected.packages = append(selected.packages, p.path)
 	}
 	return selected, nil
+}
+
+// mergeSections returns one section with the lines of all sections about the package in dir.
+func mergeSections(sections []*section, dir string) *section {
+	merged := &section{dir: dir}
+	for _, s := range sections {
+		if sameDirectory(s.dir, dir) {
+			merged.entries = append(merged.entries, s.entries...)
+			merged.exceptions = append(merged.exceptions, s.exceptions...)
+			merged.names = s.names
+		}
+	}
+	return merged
 }
 
 // staleEntries returns a message for each entry that matched no test in a run with -only. Subtests are

@@ -17,8 +17,8 @@ const wrapFlag = "-wrap"
 const cpuPrefix = "testlist: cpu "
 
 // newWrapper returns the command for go test's -exec, and a function that removes its temporary file.
-// filters maps the directory of a package to an additional flag for its test binary.
-func newWrapper(filters map[string]string) (command string, remove func(), err error) {
+// filters maps the directory of a package to additional flags for its test binary.
+func newWrapper(filters map[string][]string) (command string, remove func(), err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return "", nil, err
@@ -43,9 +43,7 @@ func wrap(args []string) (int, error) {
 		return 1, err
 	}
 	cmd := exec.Command(args[1], args[2:]...)
-	if filter != "" {
-		cmd.Args = append(cmd.Args, filter)
-	}
+	cmd.Args = append(cmd.Args, filter...)
 	cmd.Stdout = os.Stdout
 	cmd.Stderr = os.Stderr
 
@@ -69,22 +67,22 @@ func wrap(args []string) (int, error) {
 	return state.ExitCode(), nil
 }
 
-// readFilter returns the flag for the package in the working directory, or "" if it has none.
-func readFilter(path string) (string, error) {
+// readFilter returns the flags for the package in the working directory, if any.
+func readFilter(path string) ([]string, error) {
 	content, err := os.ReadFile(path)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
-	var filters map[string]string
+	var filters map[string][]string
 	if err := json.Unmarshal(content, &filters); err != nil {
-		return "", err
+		return nil, err
 	}
 	for dir, filter := range filters {
 		if sameDirectory(dir, ".") {
 			return filter, nil
 		}
 	}
-	return "", nil
+	return nil, nil
 }
 
 // sameDirectory compares directories regardless of symbolic links.

@@ -132,7 +132,7 @@ func TestSoak(t *testing.T) {
 // withoutRace runs the test in a subprocess without the race detector. The detector finds a race
 // inside version 0.21.0 of the Pulsar client, between creating a producer and closing its connection.
 func withoutRace(t *testing.T) {
-	cmd := exec.CommandContext(t.Context(), "go", "test", "-v", "-count=1", "-timeout=0", "-run", "^"+t.Name()+"$", ".")
+	cmd := exec.CommandContext(t.Context(), "go", "test", "-race=false", "-v", "-count=1", "-timeout=0", "-run", "^"+t.Name()+"$", ".")
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)
 	cmd.Stderr = cmd.Stdout
