@@ -73,7 +73,7 @@ type Unique struct {
 	//
 	// A message in flight is never replaced. The duplicate becomes a new message, which starts after
 	// that delivery has ended, and the superseded message is not delivered again. Replace therefore
-	// implies UniqueWhileWaiting. It excludes Tell. A job that has begun a durable step is neither
+	// implies UniqueWhileWaiting. It excludes Tell. A job that has finished a durable step is neither
 	// replaced nor dropped: the duplicate starts after that job has finished.
 	Replace bool
 	// MaxWait limits how long replacements postpone a message: it is due at most MaxWait after its
