@@ -142,12 +142,3 @@ func decode[V any](encoded []byte) (V, error) {
 	}
 	return v, nil
 }
-
-// contextError returns nil while ctx is active, and then an error that matches ctx.Err() and its cause.
-func contextError(ctx context.Context) error {
-	err := ctx.Err()
-	if cause := context.Cause(ctx); err != nil && !errors.Is(cause, err) {
-		return fmt.Errorf("%w: %w", err, cause)
-	}
-	return err
-}

@@ -2,42 +2,51 @@ package job
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// A try has a time limit, because a frozen server never answers. The limit doubles each time that it
-// is reached, so that a slow server still makes progress.
-const (
-	firstTryTimeout = 5 * time.Second
-	maxTryTimeout   = 40 * time.Second
-)
+// firstTryTimeout limits the first try of a statement.
+const firstTryTimeout = 5 * time.Second
 
 // pollPauses are the pauses between the tries of a statement, and between the polls of a custom queue.
 var pollPauses = settle.Backoff{Min: 10 * time.Millisecond, Base: 20 * time.Millisecond, Max: time.Second}
 
 // retryStatement calls statement until it succeeds, ctx ends, or retryable rejects its error.
-func retryStatement(ctx context.Context, statement func(context.Context) error, retryable func(error) bool) error {
-	timeout := firstTryTimeout
-	for try := 1; ; try++ {
-		limited, cancel := context.WithTimeout(ctx, timeout)
-		err := statement(limited)
-		if limited.Err() != nil {
-			timeout = min(2*timeout, maxTryTimeout)
-			if err != nil && ctx.Err() == nil && !errors.Is(err, limited.Err()) { // a hook or wrapper may hide the timeout
-				err = fmt.Errorf("%w (%w)", err, limited.Err())
-			}
-		}
-		cancel()
-		if err == nil || ctx.Err() == nil && !retryable(err) {
-			return err
-		}
-		if !ctxtime.Sleep(ctx, pollPauses.Delay(try)) {
-			return fmt.Errorf("%w, after: %w", contextError(ctx), err)
-		}
+func retryStatement(ctx context.Context, log *outage.Log, statement func(context.Context) error, retryable func(error) bool) error {
+	retry := outage.Retry{Timeout: firstTryTimeout, Pause: pollPauses.Delay, Retryable: retryable, Log: log}
+	return retry.Do(ctx, statement)
+}
+
+// outageLog returns the log for one statement or transaction of a step.
+func (s *stepper) outageLog() *outage.Log {
+	return &outage.Log{
+		Failure: func(err error) {
+			s.execution.delivery.Logger().Warn("step delayed by a database error; retrying", "error", err)
+		},
+		Recovery: func(after time.Duration) {
+			s.execution.delivery.Logger().Info("step continues: database recovered", "after", after)
+		},
+	}
+}
+
+// waitWarnings throttles all calls of Wait together, because a process may have thousands.
+var waitWarnings throttle.Gate
+
+// waitOutageLog returns the log for one read of Wait.
+func waitOutageLog(ctx context.Context, db *engine.Database) *outage.Log {
+	return &outage.Log{
+		Shared: &waitWarnings,
+		Failure: func(err error) {
+			logs.For(ctx, db.Logger).Warn("job.Wait: database unavailable; retrying", "error", err)
+		},
+		Recovery: func(after time.Duration) {
+			logs.For(ctx, db.Logger).Info("job.Wait: database recovered", "after", after)
+		},
 	}
 }

@@ -30,7 +30,7 @@ func (s *stepper) load(ctx context.Context) error {
 		return err
 	}
 	defer s.endTurn()
-	if err := contextError(ctx); err != nil || s.current().Seed != "" {
+	if err := ctxtime.Err(ctx); err != nil || s.current().Seed != "" {
 		return err
 	}
 	var column []byte
@@ -67,7 +67,7 @@ func (s *stepper) takeTurn(ctx context.Context) error {
 	select {
 	case s.turn <- struct{}{}:
 	case <-ctx.Done():
-		return fmt.Errorf("waiting for another step of the job: %w", contextError(ctx))
+		return fmt.Errorf("waiting for another step of the job: %w", ctxtime.Err(ctx))
 	}
 	err := s.broken
 	if err != nil {
@@ -80,19 +80,7 @@ func (s *stepper) endTurn() { <-s.turn }
 
 // retry calls statement until the database answers, or ctx or the lease ends.
 func (s *stepper) retry(ctx context.Context, statement func(context.Context) error) error {
-	warned := false
-	return retryStatement(ctx, statement, func(err error) bool {
-		again := s.column.Retryable(err)
-		if again && !warned {
-			warned = true
-			s.warnOfOutage(err)
-		}
-		return again
-	})
-}
-
-func (s *stepper) warnOfOutage(err error) {
-	s.execution.delivery.Logger().Warn("step delayed by a database error; retrying", "error", err)
+	return retryStatement(ctx, s.outageLog(), statement, s.column.Retryable)
 }
 
 // writeContext returns a context with the values of ctx, which outlives the handler's.

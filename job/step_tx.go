@@ -58,12 +58,16 @@ func runInTx[Tx any](db DB[Tx]) stepRunner {
 			return steplog.Entry{}, err
 		}
 		defer s.endTurn()
+		log := s.outageLog()
 		for try := 1; ; try++ {
 			entry, lost, err := tryTx(ctx, s, db, work)
+			if err == nil {
+				log.Succeeded()
+			}
 			if !lost || try == maxTxTries || !ctxtime.Sleep(ctx, pollPauses.Delay(try)) {
 				return entry, err
 			}
-			s.warnOfOutage(err)
+			log.Failed(err)
 			// A server that has become read-only may still begin transactions, so wait for a write.
 			if err := s.write(ctx, nil); err != nil {
 				return entry, err

@@ -10,6 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/steplog"
 )
 
@@ -157,7 +158,7 @@ func (c *stepCall) end(ctx context.Context, finished bool, err error) {
 
 // proceed returns an error if the step's function must not start.
 func (c *stepCall) proceed(ctx context.Context) error {
-	ended := contextError(ctx)
+	ended := ctxtime.Err(ctx)
 	s := c.stepper
 	s.mu.Lock()
 	defer s.mu.Unlock()

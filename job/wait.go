@@ -33,9 +33,9 @@ func Wait[R any](ctx context.Context, queue sqlq.Queue, id string) (R, error) {
 		case unfinished && w.pause(ctx):
 			continue
 		case unfinished:
-			err = fmt.Errorf("%w: %w", err, contextError(ctx))
+			err = fmt.Errorf("%w: %w", err, ctxtime.Err(ctx))
 		case err != nil && ctx.Err() != nil:
-			err = fmt.Errorf("job %s: %w: %w (last read: %v)", id, ErrNotFinished, contextError(ctx), err)
+			err = fmt.Errorf("job %s: %w: %w (last read: %v)", id, ErrNotFinished, ctxtime.Err(ctx), err)
 		}
 		return result, err
 	}
@@ -51,7 +51,7 @@ func getWithRetries(queue sqlq.Queue, ctx context.Context, id string) (info sqlq
 		info, err = queue.Get(ctx, id)
 		return err
 	}
-	err = retryStatement(ctx, get, func(err error) bool {
+	err = retryStatement(ctx, waitOutageLog(ctx, table.Database()), get, func(err error) bool {
 		return !errors.Is(err, sqlq.ErrNotFound) && table.Database().Unavailable(err)
 	})
 	return info, err

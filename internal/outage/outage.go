@@ -1,5 +1,5 @@
-// Package outage recognizes connection failures. It also remembers since when something has failed, so
-// that the log has one line when that begins and one when it is over.
+// Package outage recognizes connection failures, and retries calls during an outage. It also remembers
+// since when something has failed, so that the log shows when that begins and when it is over.
 package outage
 
 import (

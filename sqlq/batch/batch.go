@@ -117,7 +117,7 @@ func (b *Batch) commitMembers(ctx context.Context, msgs []settle.Message, insert
 	}
 	var last result // of the last transaction that reached its commit
 	key := schema.NewID()
-	err := b.commitOnce(ctx, b.doing("adding to"), key, func(s *store, tx engine.Execer) error {
+	err := b.commitOnce(ctx, b.doing("adding to"), key, func(ctx context.Context, s *store, tx engine.Execer) error {
 		var r result
 		r.added, r.rejected = s.add(ctx, tx, b.id, key, func(tx engine.Execer) (err error) {
 			r.receipts, err = insert(ctx, tx, msgs...)
@@ -192,7 +192,7 @@ func (s *store) state(ctx context.Context, ex engine.Execer, id string) (state S
 // succeeds. Close does nothing if the batch is no longer open, and returns [ErrNotFound] if it does
 // not exist.
 func (b *Batch) Close(ctx context.Context) error {
-	return b.bs.runOnPool(ctx, b.doing("closing"), func(s *store) error {
+	return b.bs.runOnPool(ctx, b.doing("closing"), func(ctx context.Context, s *store) error {
 		return s.db.Commit(ctx, func(tx engine.Execer) error {
 			_, err := s.move(ctx, tx, b.id, Closed, Open)
 			return err

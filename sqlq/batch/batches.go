@@ -29,6 +29,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/throttle"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -61,7 +63,8 @@ type Options struct {
 	Keep time.Duration
 	// Every is the interval at which the service checks closed batches. The default is 500 ms.
 	Every time.Duration
-	// Logger receives the service's failures. The default is the runtime's logger.
+	// Logger receives the service's failures, and the outages that handlers wait for. The default is
+	// the runtime's logger.
 	Logger *slog.Logger
 }
 
@@ -75,6 +78,8 @@ type Batches struct {
 	cached  atomic.Pointer[store] // nil until first use
 
 	polled, examined *surveys // by the poll that finishes batches, and by all other checks
+
+	outageWarnings throttle.Gate
 }
 
 // New returns the batches of the table that jobs is in, which needs the columns of [sqlq.Jobs].
@@ -143,4 +148,8 @@ func (bs *Batches) explain(doing string, err error) error {
 	}
 	bs.cached.Store(nil) // a table may have changed
 	return bs.db.Dialect.Explain(bs.Name(), fmt.Errorf("%s: %w", doing, err))
+}
+
+func (bs *Batches) logger(ctx context.Context) *slog.Logger {
+	return logs.For(ctx, bs.options.Logger).With("service", bs.Name())
 }

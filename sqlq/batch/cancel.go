@@ -33,7 +33,7 @@ const (
 // that are already claimed can still start. If it fails after storing the state, or ctx ends, the
 // service cancels the remaining members.
 func (b *Batch) Cancel(ctx context.Context) error {
-	return b.bs.runOnPool(ctx, b.doing("cancelling"), func(s *store) error { return s.cancel(ctx, b.id) })
+	return b.bs.runOnPool(ctx, b.doing("cancelling"), func(ctx context.Context, s *store) error { return s.cancel(ctx, b.id) })
 }
 
 func (s *store) cancel(ctx context.Context, id string) error {

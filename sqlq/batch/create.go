@@ -120,7 +120,7 @@ func on[T any](trigger string, t *job.Type[T], args T, options []job.Option) Opt
 // leaves the batch open; use [Batches.CreateIn] to commit all three steps together.
 func (bs *Batches) Create(ctx context.Context, options ...Option) (*Batch, error) {
 	var opened *store
-	err := bs.runOnPool(ctx, creating, func(s *store) error {
+	err := bs.runOnPool(ctx, creating, func(_ context.Context, s *store) error {
 		opened = s
 		return nil
 	})
@@ -132,7 +132,7 @@ func (bs *Batches) Create(ctx context.Context, options ...Option) (*Batch, error
 		return nil, bs.explain(creating, err)
 	}
 	b := bs.newBatch()
-	err = b.commitOnce(ctx, creating, guardKey, func(s *store, tx engine.Execer) error { return s.create(ctx, tx, b.id, d) })
+	err = b.commitOnce(ctx, creating, guardKey, func(ctx context.Context, s *store, tx engine.Execer) error { return s.create(ctx, tx, b.id, d) })
 	if err != nil {
 		return nil, err
 	}

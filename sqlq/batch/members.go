@@ -83,12 +83,14 @@ func (b *Batch) Members(ctx context.Context, q MemberQuery) (page []Member, next
 		return nil, "", b.bs.reject("State", fmt.Sprintf("%q is not a state of a member", q.State), fmt.Sprintf("use one of %v", MemberStates()))
 	}
 	q.Limit = pageSize(q.Limit)
-	err = b.bs.runOnPool(ctx, b.doing("listing the members of"), func(s *store) error {
+	err = b.bs.runOnPool(ctx, b.doing("listing the members of"), func(ctx context.Context, s *store) error {
 		r, err := s.row(ctx, b.id)
 		if err != nil {
 			return err
 		}
 		q := q // an outage repeats this function
+		page = nil
+		next = ""
 		if !strings.HasPrefix(q.After, inDeadTable) {
 			page, next, err = s.memberPage(ctx, b.id, "", q)
 			q.After = ""

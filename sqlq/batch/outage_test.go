@@ -3,6 +3,8 @@ package batch
 import (
 	"context"
 	"io"
+	"log/slog"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -52,7 +54,8 @@ func TestBatch_HandlerWaitsOutAnOutage(t *testing.T) {
 		require.NoError(t, err)
 		defer db.close()
 		db.DB = &recovering{DB: db.DB, line: line}
-		batches := New(engine.NewQueue(db.Database, f.Table()), Options{})
+		var log strings.Builder
+		batches := New(engine.NewQueue(db.Database, f.Table()), Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
 		interrupt := func() {
 			line.Refuse()
 			line.Sever()
@@ -71,6 +74,7 @@ func TestBatch_HandlerWaitsOutAnOutage(t *testing.T) {
 			st, err := b.Status(ctx)
 			require.NoError(t, err)
 			assert.Equal(t, Counts{Total: 1, Cancelled: 1}, st.Counts)
+			assert.Regexp(t, "(?s)batch: database unavailable.*batch: database recovered", log.String())
 
 			assert.ErrorIs(t, b.Publish(ctx, settle.Message{}), ErrCancelled)
 			interrupt()

@@ -10,7 +10,6 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -40,7 +39,7 @@ func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
 	if config, ok := errors.AsType[*settle.ConfigError](err); ok && !config.MayPass && ctx.Err() == nil {
 		return err
 	}
-	logger := logs.For(ctx, bs.options.Logger).With("service", bs.Name())
+	logger := bs.logger(ctx)
 	var (
 		loops sync.WaitGroup
 		mu    sync.Mutex // guards errs, and orders the reports
@@ -155,7 +154,7 @@ func (bs *Batches) Purge(ctx context.Context, olderThan time.Duration) (deleted 
 	if olderThan < 0 {
 		return 0, bs.reject("Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the batches to delete")
 	}
-	err = bs.runOnPool(ctx, "purging batches", func(s *store) error {
+	err = bs.runOnPool(ctx, "purging batches", func(ctx context.Context, s *store) error {
 		n, err := s.purge(ctx, olderThan)
 		deleted += n
 		return err

@@ -52,7 +52,7 @@ type Stall struct {
 // 100 oldest idle batches, and a sample of 256 members of each. If one batch cannot be read, it returns
 // the error together with the other batches.
 func (bs *Batches) Stalled(ctx context.Context) (stalls []Stall, err error) {
-	err = bs.runOnPool(ctx, checkingStalls, func(s *store) error {
+	err = bs.runOnPool(ctx, checkingStalls, func(ctx context.Context, s *store) error {
 		stalls, _, err = s.stalled(ctx, "")
 		return err
 	})
@@ -62,7 +62,7 @@ func (bs *Batches) Stalled(ctx context.Context) (stalls []Stall, err error) {
 // Stalled is like [Batches.Stalled] for one batch. It returns nil if the batch is not stalled or does
 // not exist.
 func (b *Batch) Stalled(ctx context.Context) (stall *Stall, err error) {
-	err = b.bs.runOnPool(ctx, b.doing("checking"), func(s *store) error {
+	err = b.bs.runOnPool(ctx, b.doing("checking"), func(ctx context.Context, s *store) error {
 		stalls, _, err := s.stalled(ctx, b.id)
 		if len(stalls) > 0 && stalls[0].ID == b.id {
 			stall = &stalls[0]

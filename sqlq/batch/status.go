@@ -77,7 +77,7 @@ func AsCompletion(st Status) job.Option {
 // Status returns the state and progress of the batch, or [ErrNotFound]. For an unfinished batch it
 // counts the members' rows. Use [Batch.Members] to list them.
 func (b *Batch) Status(ctx context.Context) (st Status, err error) {
-	err = b.bs.runOnPool(ctx, b.doing("reading"), func(s *store) error {
+	err = b.bs.runOnPool(ctx, b.doing("reading"), func(ctx context.Context, s *store) error {
 		r, err := s.row(ctx, b.id)
 		if err == nil {
 			st, err = s.status(ctx, r)
@@ -113,7 +113,7 @@ func (bs *Batches) List(ctx context.Context, q Query) (page []Status, next strin
 			where += " AND " + c[1]
 		}
 	}
-	err = bs.runOnPool(ctx, "listing batches", func(s *store) error {
+	err = bs.runOnPool(ctx, "listing batches", func(ctx context.Context, s *store) error {
 		rows, err := s.rows(ctx, bs.db.DB, fmt.Sprintf("%s ORDER BY id DESC LIMIT %d", s.selectRows(where), limit+1),
 			schema.Args{"state": string(q.State), "parent": q.Parent, "after": q.After})
 		if len(rows) > limit {

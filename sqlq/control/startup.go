@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/outage"
 )
 
 // startTimeout equals the default of Runtime.StartTimeout.
@@ -22,17 +22,22 @@ func (c *Control) awaitDatabase(ctx context.Context, call func(context.Context) 
 		ctx, cancel = context.WithTimeout(ctx, startTimeout)
 		defer cancel()
 	}
-	for try := 1; ; try++ {
-		err := call(ctx)
-		config, invalid := errors.AsType[*settle.ConfigError](err)
-		if err == nil || ctx.Err() != nil || invalid && !config.MayPass || !c.store.DB.Unavailable(err) {
-			return err
-		}
-		if try == 1 {
-			c.logger.Warn("control: database unavailable at start; retrying", "error", err)
-		}
-		if !ctxtime.Sleep(ctx, startBackoff.Delay(try)) {
-			return errors.Join(err, context.Cause(ctx))
-		}
+	retry := outage.Retry{
+		Timeout:   callTimeout,
+		MayBeSlow: true, // it may wait for a lock
+		Pause:     startBackoff.Delay,
+		Retryable: c.retryableAtStart,
+		Log: &outage.Log{
+			Failure:  func(err error) { c.logger.Warn("control: database unavailable at start; retrying", "error", err) },
+			Recovery: func(after time.Duration) { c.logger.Info("control: database recovered at start", "after", after) },
+		},
 	}
+	return retry.Do(ctx, call)
+}
+
+func (c *Control) retryableAtStart(err error) bool {
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && !config.MayPass {
+		return false
+	}
+	return errors.Is(err, outage.ErrTryTimeout) || c.store.DB.Unavailable(err)
 }

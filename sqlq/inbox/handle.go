@@ -9,6 +9,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/overtime"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -28,6 +29,9 @@ const (
 	runPause = 10 * time.Millisecond // the maximum pause grows by this with each run
 	// maxRejections is the number of tries for a mark that the database rejects.
 	maxRejections = 3
+	// markTimeout limits the first try of a mark, and probeTimeout the read that follows if it is reached.
+	markTimeout  = 30 * time.Second
+	probeTimeout = 10 * time.Second
 	// finishTimeout limits the database calls after a handler has returned. They run even if its
 	// context has ended.
 	finishTimeout = 10 * time.Second
@@ -56,10 +60,12 @@ func (w *registration[T]) handle(ctx context.Context, d *settle.Delivery) settle
 	}
 	wait := &deliveryWait{status: w.status, d: d}
 	defer wait.end()
+	txs, release := context.WithCancel(ctx) // the parent of each transaction's context
+	defer release()
 	run := 1
 	waited := 0
 	for {
-		tx, first, err := w.begin(ctx, &m, wait)
+		tx, first, err := w.begin(txs, &m, wait)
 		if err != nil {
 			return settle.Retry(err)
 		}
@@ -106,44 +112,82 @@ const (
 // transaction is open. Until ctx ends, begin waits for a transaction that has just inserted the
 // same mark, and for an unavailable database. Neither wait spends an attempt.
 func (w *registration[T]) begin(ctx context.Context, m *mark, wait *deliveryWait) (tx consume.HandlerTx[T], first bool, err error) {
+	var marked int64
+	var unbound error // a statement that cannot be built is not retried
 	rejections := 0
-	for try := 1; ; try++ {
-		var marked int64
-		s, err := w.insertStep(*m, &marked)
-		if err != nil {
-			return tx, false, err
-		}
-		exists := false
-		if tx, err = w.native.HandlerTx(ctx, s); err == nil && marked == 0 {
-			// Read in the transaction: a proxy may send other reads to a replica that lacks the
-			// mark.
-			exists, err = w.exists(ctx, tx.Exec, *m, false)
-			_ = tx.Rollback()
-			if err == nil && !exists {
-				err = errMarkDiscarded // or the mark was just purged; the next try shows which
-			}
-		}
-		if err == nil {
-			w.outages.recovered()
-			return tx, !exists, nil
-		}
-		if ctx.Err() != nil {
-			return tx, false, fmt.Errorf("%s: waiting for the database: %w", w.store.Source, errors.Join(context.Cause(ctx), err))
-		}
-		if w.reload(ctx, m, err) {
-			continue
-		}
-		if w.db.Refuses(err) {
-			if rejections++; rejections == maxRejections {
-				return tx, false, w.store.Explain("marking a message", err)
-			}
-		} else {
+	retry := outage.Retry{Timeout: markTimeout, MayBeSlow: true, Pause: outageBackoff.Delay}
+	retry.Retryable = func(err error) bool {
+		switch {
+		case unbound != nil:
+			return false
+		case errors.Is(err, outage.ErrTryTimeout) && w.responds(ctx, *m), w.reload(ctx, m, err):
+			return true
+		case w.db.Refuses(err):
+			rejections++
+			return rejections < maxRejections
+		case ctx.Err() == nil: // only the remaining errors are logged as an outage
 			why := w.store.Explain("marking a message", err)
-			w.outages.report(why)
+			w.outages.Failed(why)
 			wait.report(why)
 		}
-		ctxtime.Sleep(ctx, outageBackoff.Delay(try))
+		return true
 	}
+	err = retry.Do(ctx, func(try context.Context) (err error) {
+		marked = 0
+		var insert driver.Step
+		if insert, unbound = w.insertStep(*m, &marked); unbound != nil {
+			return unbound
+		}
+		tx, err = w.beginWithin(ctx, try, insert)
+		if err != nil || marked > 0 {
+			return err
+		}
+		return w.confirmDuplicate(try, tx, *m)
+	})
+	switch {
+	case err == nil:
+		w.outages.Succeeded()
+		return tx, marked > 0, nil
+	case ctx.Err() != nil:
+		return tx, false, fmt.Errorf("%s: waiting for the database: %w", w.store.Source, err)
+	}
+	return tx, false, w.store.Explain("marking a message", err)
+}
+
+// beginWithin begins a transaction before try ends. The transaction's context then lasts as long as
+// ctx, because a custom [DB] may roll back when it ends, as database/sql does.
+func (w *registration[T]) beginWithin(ctx, try context.Context, insert driver.Step) (consume.HandlerTx[T], error) {
+	ctx, cancel := context.WithCancel(ctx)
+	detach := context.AfterFunc(try, cancel)
+	tx, err := w.native.HandlerTx(ctx, insert)
+	if err == nil && !detach() {
+		_ = tx.Rollback()
+		return tx, try.Err()
+	}
+	return tx, err
+}
+
+// confirmDuplicate checks that a mark which tx did not insert exists, and rolls back. It reads in the
+// transaction, because a proxy may send other reads to a replica that lacks the mark.
+func (w *registration[T]) confirmDuplicate(ctx context.Context, tx consume.HandlerTx[T], m mark) error {
+	exists, err := w.exists(ctx, tx.Exec, m, false)
+	_ = tx.Rollback()
+	if err == nil && !exists {
+		return errMarkDiscarded // or the mark was just purged; the next try shows which
+	}
+	return err
+}
+
+// responds reports whether the database answers a read. A mark that has timed out was then waiting for
+// another handler's transaction, which is not an outage.
+func (w *registration[T]) responds(ctx context.Context, m mark) bool {
+	if w.db.OneWriter { // that handler may have the only connection
+		return true
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	_, err := w.exists(ctx, w.db.DB, m, false)
+	return err == nil
 }
 
 // reload reads the table again if a mark failed with err because the table has changed.
@@ -191,7 +235,7 @@ func (w *registration[T]) run(ctx context.Context, tx consume.HandlerTx[T], m ma
 		case driver.IsUnsure(err), w.isTransient(err):
 			return o, stepRerun
 		case a == schema.Away:
-			w.outages.report(o.Cause())
+			w.outages.Failed(o.Cause())
 			return o, stepWait
 		}
 		return o, stepDone
@@ -243,7 +287,7 @@ func (w *registration[T]) endedByHandler(ctx context.Context, m mark, o settle.O
 	case !marked:
 		return settle.Retry(why)
 	case a == settle.ActionAck:
-		w.outages.log.Warn("inbox: handler ended its own transaction", "hint", "return settle.Ack() to commit", "error", why)
+		w.log.Warn("inbox: handler ended its own transaction", "hint", "return settle.Ack() to commit", "error", why)
 		return o
 	}
 	// A redelivery would find the mark and be acknowledged with its work incomplete.

@@ -44,6 +44,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/consume"
@@ -96,7 +97,8 @@ type Box[T any] struct {
 	o       Options
 	store   table.Table
 	invalid error // the validation error, returned by every call
-	outages outageLog
+	log     *slog.Logger
+	outages *outage.Log
 	purger  purger
 	watcher panics.Watcher // recovers panics of Options.Skipped
 
@@ -124,7 +126,8 @@ func New[T any](db DB[T], o Options) *Box[T] {
 	if o.Consumer != "" {
 		b.store.Source += fmt.Sprintf(", consumer %q", o.Consumer)
 	}
-	b.outages.log = o.Logger.With("inbox", b.store.Source)
+	b.log = o.Logger.With("inbox", b.store.Source)
+	b.outages = newOutageLog(b.log)
 	b.invalid = b.check()
 	return b
 }

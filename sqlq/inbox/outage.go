@@ -8,31 +8,20 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/throttle"
 )
 
-// logInterval is the interval between log lines during an outage.
-const logInterval = time.Minute
-
-// outageLog logs that messages wait for the database, and that it has recovered. Each Box has one.
-type outageLog struct {
-	log    *slog.Logger
-	outage outage.Memory // the outage that was logged
-	gate   throttle.Gate
-}
-
-// report logs, at most once per logInterval, that a message has to wait.
-func (w *outageLog) report(err error) {
-	if !w.gate.Allow(logInterval) {
-		return
+// newOutageLog logs that messages wait for the database, and that it has recovered. Each Box has one.
+func newOutageLog(log *slog.Logger) *outage.Log {
+	return &outage.Log{
+		Failure: func(err error) {
+			if errors.As(err, new(*settle.ConfigError)) {
+				log.Error("inbox: configuration error; messages wait", "error", err)
+				return
+			}
+			log.Warn("inbox: database unavailable; messages wait", "error", err)
+		},
+		Recovery: func(after time.Duration) { log.Info("inbox: database recovered", "after", after) },
 	}
-	w.outage.Begins()
-	var config *settle.ConfigError
-	if errors.As(err, &config) {
-		w.log.Error("inbox: configuration error; messages wait", "error", err)
-		return
-	}
-	w.log.Warn("inbox: database unavailable; messages wait", "error", err)
 }
 
 // waitStatus reports to the runtime, for its Status, whether a subscription's messages wait for the
@@ -78,12 +67,5 @@ func (w *deliveryWait) end() {
 func (s *waitStatus) send(n settle.Notice) {
 	if notify := s.notify.Load(); notify != nil {
 		(*notify)(n)
-	}
-}
-
-// recovered logs the end of an outage. It is called after every successful mark.
-func (w *outageLog) recovered() {
-	if after := w.outage.Ends(); after > 0 {
-		w.log.Info("inbox: database recovered", "after", after.Round(time.Millisecond))
 	}
 }

@@ -86,7 +86,7 @@ func (b *Box[T]) purgeByTime(ctx context.Context) (stop func()) {
 
 func (b *Box[T]) purgeFailed(err error) {
 	if err != nil {
-		b.outages.log.Warn("inbox: purge failed; will retry", "error", err)
+		b.log.Warn("inbox: purge failed; will retry", "error", err)
 	}
 }
 
@@ -122,7 +122,7 @@ func (b *Box[T]) Purge(ctx context.Context, olderThan time.Duration) (all int64,
 	case skipped >= purgeRows:
 		err = errDeleteSkipped
 	default:
-		b.outages.log.Warn("inbox: purge skipped protected ids", "source", b.store.Source, "ids", skipped,
+		b.log.Warn("inbox: purge skipped protected ids", "source", b.store.Source, "ids", skipped,
 			"hint", "a trigger, rule or policy of the table skips their deletion")
 	}
 	return all, b.store.Explain("deleting old ids", err)
