@@ -211,3 +211,20 @@ func IsRefused(err error) bool {
 type permanentError struct{ error }
 
 func (e *permanentError) Unwrap() error { return e.error }
+
+// isOwnershipLost reports whether err means that the session no longer owns the delivery.
+func isOwnershipLost(err error) bool {
+	return errors.Is(err, ErrLeaseLost) || errors.Is(err, ErrSessionLost)
+}
+
+// wrapAs returns an error that matches both kind and err. err may be nil.
+func wrapAs(kind, err error) error {
+	switch {
+	case err == nil:
+		return kind
+	case errors.Is(err, kind):
+		return err
+	default:
+		return fmt.Errorf("%w: %w", kind, err)
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"log/slog"
+	"math"
 	"time"
 )
 
@@ -219,4 +220,20 @@ func (o *Options) registration(batch bool, logger *slog.Logger) Registration {
 		}
 	}
 	return r
+}
+
+// checkLimits validates Rate and Breaker.
+func (o *Options) checkLimits(invalid func(setting, reason, fix string)) {
+	switch r := o.Rate; {
+	case r.PerSecond < 0 || r.Burst < 0 || math.IsNaN(r.PerSecond):
+		invalid("Rate", fmt.Sprintf("PerSecond %v with Burst %d is invalid", r.PerSecond, r.Burst), "use positive values, or zero for no limit")
+	case r.PerSecond == 0 && r.Burst > 0:
+		invalid("Rate", "Burst is set without PerSecond", "set PerSecond, or remove Burst")
+	}
+	switch b := o.Breaker; {
+	case b.After < 0 || b.Pause < 0:
+		invalid("Breaker", fmt.Sprintf("Pause %v with After %d is invalid", b.Pause, b.After), "use positive values, or zero for none")
+	case b.After == 0 && b.Pause > 0:
+		invalid("Breaker", "Pause is set without After", "set After to the number of consecutive failures that opens the breaker")
+	}
 }

@@ -243,30 +243,3 @@ type SnoozeError struct {
 }
 
 func (e *SnoozeError) Error() string { return fmt.Sprintf("settle: snoozed for %v", e.Delay) }
-
-// postpone returns the decision that applies v after the given delay, or as late as the source
-// allows. age is how long ago the delivery was received.
-func postpone(v Verdict, delay, age time.Duration, t Traits) decision {
-	if !t.Snoozes { // the source gets a plain release, which has no delay
-		t.Delay = DelayInProcess
-		t.Paces = false
-	}
-	made := decision{verdict: v}.withDelay(delay, age, t)
-	if max(made.hold, made.verdict.Delay) < delay && v.Action == ActionSnooze {
-		made.tooLong = delay
-		made.delayErr = ErrDelayTooLong
-	}
-	return made
-}
-
-// forSource returns the verdict that a session with the given traits is asked to apply.
-func (v Verdict) forSource(t *Traits) Verdict {
-	switch {
-	case v.Action == ActionSnooze && !t.Snoozes:
-		v.Action = ActionRelease
-	case v.Action == ActionRelease && t.Snoozes && (v.Cause == ErrLimited || v.Cause == errCrashDeferral):
-		v.Action = ActionSnooze
-		v.Deferred = true
-	}
-	return v
-}

@@ -130,13 +130,14 @@ package settle
 //     the delivery in the intake (subscription_intake.go). The delivery is now pending in its
 //     session.
 //  2. A worker takes it and calls the handler (subscription_worker.go). decide converts the Outcome
-//     to a Verdict (retry.go). The worker queues the delivery for settlement and moves on. A delay
+//     to a Verdict (decide.go). The worker queues the delivery for settlement and moves on. A delay
 //     that the source cannot apply is first waited out in the process (delay.go).
 //  3. A settler passes the queued verdicts to Consumer.Settle, which sends the ack
 //     (session_settle.go).
 //  4. After a temporary error the delivery is held, and after a rejection it is parked. Both lead
-//     back to step 3. Any other result resolves the delivery: it is reported (observe.go) and no
-//     longer pending. If it was not settled, the broker redelivers the message.
+//     back to step 3. Any other result resolves the delivery: it is reported
+//     (subscription_report.go) and no longer pending. If it was not settled, the broker redelivers
+//     the message.
 //
 // What a graceful stop does (session_drain.go):
 //

@@ -2,7 +2,6 @@ package settle
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -302,49 +301,6 @@ func (w *worker) finishCall(d *Delivery, r *result, o Outcome, start time.Time) 
 		return
 	}
 	r.decision = w.decide(d, o)
-}
-
-// decide converts an outcome to a decision, and counts it in the breaker. A failure after the drain
-// deadline is not the message's fault, so the message is released.
-func (w *worker) decide(d *Delivery, o Outcome) decision {
-	s := d.state.sess
-	if !o.isTerminal() {
-		why := d.state.handlerCtx.endCause()
-		if errors.Is(why, ErrCancelled) { // a cancellation is not a failure
-			return decision{verdict: Verdict{Action: ActionDrop, Cause: why}}
-		}
-		if o.kind == outcomeSnooze { // neither a failure nor a success for the breaker
-			return decide(o, d.Attempt, d.age(), 0, s.traits).withPosition(o, d)
-		}
-		if errors.Is(why, ErrPermitLost) {
-			return decision{verdict: Verdict{Action: ActionRelease, Cause: why}}
-		}
-		if w.sub.drainExpired.Load() {
-			return decision{verdict: Verdict{Action: ActionRelease, Cause: o.Cause()}}
-		}
-	}
-	var openFor time.Duration
-	// A lost session cancels its handlers, so their failures do not count.
-	if w.sub.breaker.After > 0 && (o.isTerminal() || !s.isLost.Load()) {
-		if lasts, why := w.sub.recordOutcome(w.isTrial, !o.isTerminal(), o.Cause()); why != nil {
-			// d opened the breaker.
-			openFor = lasts
-			w.breakerErr = why
-		}
-	}
-	var age time.Duration
-	if o.kind != outcomeAck {
-		age = d.age()
-	}
-	limit := w.sub.reg.MaxAttempts
-	if d.Final && d.Attempt > 0 { // package job sets it for a type with a lower limit
-		limit = d.Attempt
-	}
-	made := w.sub.paced(d, decide(o.withBackoff(d), d.Attempt, age, limit, s.traits), age, s.traits).withPosition(o, d)
-	if openFor > 0 {
-		made = made.afterBreakerPause(openFor, age, s.traits)
-	}
-	return made
 }
 
 // submit passes the active deliveries to their sessions with their verdicts, unless the drain has

@@ -1,13 +1,10 @@
 package settle
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"math"
-	"slices"
-	"strconv"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -123,50 +120,6 @@ func TestAttemptLimit_Boundaries(t *testing.T) {
 	assert.False(t, isLastAttempt(2, 0))
 }
 
-func TestBackoffBounds(t *testing.T) {
-	var zero Backoff
-	for attempt, want := range map[int]time.Duration{
-		-1: time.Second, 0: time.Second, 1: time.Second, 2: 2 * time.Second, 5: 16 * time.Second, 10: 5 * time.Minute, math.MaxInt: 5 * time.Minute,
-	} {
-		assert.Equal(t, want, zero.bound(attempt), "attempt %d", attempt)
-	}
-	b := Backoff{Base: 10 * time.Millisecond, Max: time.Second, Factor: 3}
-	assert.Equal(t, 90*time.Millisecond, b.bound(3))
-	assert.Equal(t, time.Second, b.bound(9))
-	assert.Equal(t, time.Second, Backoff{Base: time.Hour, Max: time.Second}.bound(1), "a base over the maximum")
-}
-
-func TestBackoffDelay(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		b := Backoff{
-			Base:   time.Duration(rapid.Int64().Draw(t, "base")),
-			Max:    time.Duration(rapid.Int64().Draw(t, "max")),
-			Min:    time.Duration(rapid.Int64().Draw(t, "min")),
-			Factor: rapid.Float64().Draw(t, "factor"),
-		}
-		attempt := rapid.Int().Draw(t, "attempt")
-		d := b.Delay(attempt)
-		if d < 0 || d > b.bound(attempt) {
-			t.Fatalf("%v is outside 0 to %v", d, b.bound(attempt))
-		}
-		if least := min(b.Min, b.bound(attempt)); d < least {
-			t.Fatalf("%v is under the least wait %v", d, least)
-		}
-	})
-}
-
-// Full jitter: the lower half of the range is hit as often as the upper.
-func TestBackoffJitterIsFull(t *testing.T) {
-	b := Backoff{Base: time.Second}
-	low := 0
-	for range 2000 {
-		if b.Delay(1) < 500*time.Millisecond {
-			low++
-		}
-	}
-	assert.InDelta(t, 1000, low, 250) // 11 standard deviations
-}
-
 func TestPanic_WaitsWithoutLosingItsPosition(t *testing.T) {
 	for name, c := range map[string]struct {
 		traits            Traits
@@ -231,65 +184,6 @@ func TestRetry_IsPacedWithoutAttemptLimit(t *testing.T) {
 	assert.InDelta(t, 3600/10, turns(capped, Traits{}), 30, "the broker does not count attempts, so MaxAttempts is never reached")
 	counts = true
 	assert.Equal(t, most, turns(capped, Traits{}), "no pacing is needed when MaxAttempts will end the retries")
-}
-
-func TestRetryHistory_IsBoundedAndKeepsFrequentMessages(t *testing.T) {
-	var r retryHistory
-	d := &Delivery{ID: "a"}
-	for i := range 10 * maxHistory {
-		r.update(&Delivery{ID: strconv.Itoa(i)}, func(o *historyEntry) { o.retries++ })
-		if i%100 == 0 {
-			r.update(d, func(o *historyEntry) { o.retries++ })
-		}
-	}
-	assert.LessOrEqual(t, len(r.current)+len(r.previous), 2*maxHistory)
-	assert.InDelta(t, maxHistory/10, r.get(d).retries, 1, "a frequently retried message is kept")
-	r.forget(d)
-	assert.Zero(t, r.get(d))
-}
-
-// An entry for a message that finished in another process expires, so that acks stop paying for a
-// lookup.
-func TestRetryHistory_Expires(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var r retryHistory
-		retried := &Delivery{ID: "a"}
-		acked := &Delivery{ID: "b"}
-		r.update(retried, func(o *historyEntry) { o.retries++ })
-		time.Sleep(historyTTL)
-		r.forget(acked)
-		assert.Equal(t, 1, r.get(retried).retries)
-		time.Sleep(time.Second)
-		r.forget(acked)
-		assert.False(t, r.used.Load())
-		assert.Zero(t, r.get(retried))
-	})
-}
-
-// With MaxAttempts, the ack of a first attempt skips the history. Most acks are first attempts, and
-// the history of a busy queue is rarely empty.
-func TestRetryHistory_IsSkippedForFirstAttempt(t *testing.T) {
-	withRuntime(t, Traits{}, Options{MaxAttempts: 3, DeadLetter: "dead"}, ackAll, func(t *testing.T, f *fakeSource, r *running, _ *recorder) {
-		remembered := &r.Subscriptions()[0].history
-		for attempt, left := range map[int]int{1: 1, 2: 0} {
-			ds := deliveries(strconv.Itoa(attempt))
-			ds[0].Attempt = attempt
-			remembered.update(ds[0], func(o *historyEntry) { o.retries++ })
-			f.session(1).incoming <- ds
-			synctest.Wait()
-			assert.Equal(t, left, remembered.get(ds[0]).retries, "attempt %d", attempt)
-		}
-	})
-}
-
-// Acks compute the key of a message, so its cost must not grow with the size of the body.
-func TestMessageKey_DoesNotHashWholeBody(t *testing.T) {
-	body := bytes.Repeat([]byte("x"), 1<<20)
-	other := slices.Clone(body)
-	other[len(other)-1] = 'y'
-	assert.Equal(t, messageKey(&Delivery{Body: body}), messageKey(&Delivery{Body: other}))
-	assert.NotEqual(t, messageKey(&Delivery{Body: body}), messageKey(&Delivery{Body: body[1:]}))
-	assert.NotEqual(t, messageKey(&Delivery{ID: "a", Body: body}), messageKey(&Delivery{ID: "b", Body: body}))
 }
 
 // A message exceeds MaxAttempts because its settlements failed. The dead letter's cause includes

@@ -1,0 +1,107 @@
+package settle
+
+import (
+	"context"
+	"errors"
+
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/gate"
+)
+
+// Control pauses and limits subscriptions across processes. Set [Runtime].Control to the result of
+// control.New in package sqlq/control, which is the only implementation.
+type Control interface {
+	// Join is called by Run for each subscription.
+	Join(ctx context.Context, m gate.Member[*Delivery]) (gate.Gate[*Delivery], error)
+}
+
+// Exclusion selects messages by the value of one field. See [Traits].Exclude.
+type Exclusion struct {
+	// Header names the header to compare, with [HeaderType] for Message.Type. If it is empty,
+	// Message.Key is compared.
+	Header string
+	// Values are the excluded values, as [Headers.Get] formats them. None of them is empty.
+	Values []string
+}
+
+// joinControl connects the subscription to control, retrying until ctx ends. control may be nil.
+func (sub *Subscription) joinControl(ctx context.Context, control Control) error {
+	if control == nil {
+		return nil
+	}
+	member := gate.Member[*Delivery]{
+		Queue: sub.place.ControlName(), Workers: sub.reg.Workers, Batch: sub.reg.Batch, Logger: sub.logger,
+		Pause:    sub.pause.setShared,
+		Throttle: sub.intake.setThrottle,
+		Revoke:   func(d *Delivery) { d.endContext(ErrPermitLost) },
+
+		Subscription: sub, Load: sub.load, Watch: &sub.watch,
+	}
+	if sub.place.Control == "" {
+		member.Former = sub.place.spelledName()
+		member.IsSpelling = sub.place.isSpelling
+	}
+	for failures := 1; ; failures++ {
+		g, err := control.Join(ctx, member)
+		if err == nil {
+			for _, w := range sub.workers {
+				w.pass = g.Pass()
+			}
+			sub.mu.Lock()
+			defer sub.mu.Unlock()
+			sub.gate = g
+			return nil
+		}
+		if isFatalConfigError(err) {
+			return err
+		}
+		sub.setState(StateOpening, nil, err)
+		if !ctxtime.Sleep(ctx, sub.reportOpenFailure(ctx, err, failures, true)) {
+			return errors.Join(err, ctx.Err())
+		}
+	}
+}
+
+// load implements [gate.Member].Load.
+func (sub *Subscription) load() (busy int, breaker bool) {
+	for _, w := range sub.workers {
+		if w.owner.Load() != ownerNone {
+			busy++
+		}
+	}
+	sub.breaker.mu.Lock()
+	defer sub.breaker.mu.Unlock()
+	return busy, sub.breaker.trips > 0
+}
+
+// countSettled adds the final result of a delivery to the reports of Runtime.Control.
+func (sub *Subscription) countSettled(d *Delivery, err error) {
+	if sub.gate != nil {
+		s := &d.state
+		sub.gate.Count(gate.Settled{Type: d.Type, Action: uint8(s.verdict.Action), Failed: err != nil, Duration: s.duration, Policy: s.policy.Load()})
+	}
+}
+
+// describeToGate describes a session that is starting to the gate.
+func (s *session) describeToGate() {
+	if s.sub.gate == nil {
+		return
+	}
+	t := &s.traits
+	lanes := s.sub.lanes.key != nil
+	described := gate.Session{
+		Ordered:   lanes || t.Sequential && s.sub.reg.Workers == 1 || t.Ordered && (t.Sequential || !t.Snoozes),
+		Impatient: t.BlocksWriters,
+	}
+	// Skipping one message of a lane would let the next overtake it.
+	if exclude := t.Exclude; exclude != nil && t.Snoozes && (!described.Ordered || described.Impatient) {
+		described.Exclude = func(all []gate.Exclusion) {
+			public := make([]Exclusion, len(all))
+			for i, e := range all {
+				public[i] = Exclusion(e)
+			}
+			exclude(public)
+		}
+	}
+	s.sub.gate.Use(described)
+}
