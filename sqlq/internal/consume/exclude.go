@@ -23,9 +23,8 @@ type limitKey struct{ header, value string }
 type exclusions struct {
 	fields       []string // the distinct headers of values
 	values       map[limitKey]limitKey
-	key, headers bool      // the columns that fields need
-	everyRow     bool      // matchStored also matches any other row, by its value of the first field
-	emptied      time.Time // when the last value was lifted; zero while there are values
+	key, headers bool // the columns that fields need
+	everyRow     bool // matchStored also matches any other row, by its value of the first field
 }
 
 // newExclusions returns nil for an empty set.
@@ -110,7 +109,7 @@ func (set *exclusions) matchDelivery(d *settle.Delivery) (k limitKey, excluded b
 
 // excluder holds a session's exclusions.
 type excluder struct {
-	set  atomic.Pointer[exclusions] // nil unless something is excluded, or recently was
+	set  atomic.Pointer[exclusions] // nil unless something is excluded
 	used atomic.Bool                // set has been non-nil
 	next atomic.Int64               // when the scan has more to do, relative to the session's start
 
@@ -132,30 +131,21 @@ const (
 	maxLostClaims = 8                      // consecutive claims that other consumers win, before a pause
 	lostClaimWait = 10 * time.Millisecond  // that pause
 	excludingPoll = 250 * time.Millisecond // the longest wait between scans
-	scanLingers   = 3 * time.Second        // how long claims keep scanning after the last value is lifted
 )
 
 // exclude implements settle.Traits.Exclude.
 func (s *consumer) exclude(all []settle.Exclusion) {
 	x := &s.claims.excluder
 	set := newExclusions(all)
-	old := x.set.Load()
-	switch {
-	case set != nil:
+	if set != nil {
 		x.used.Store(true)
-	case old == nil || len(old.values) == 0:
-		return
-	default: // a normal claim would take only the rows of the value that was just lifted
-		set = old.with(nil)
-		clear(set.values)
-		set.emptied = time.Now()
 	}
-	x.set.Store(set)
+	old := x.set.Swap(set)
 	if old == nil {
 		return
 	}
 	for k := range old.values {
-		if !set.has(k) {
+		if set == nil || !set.has(k) {
 			s.sleeper.wakeAt(time.Now())
 			return
 		}
@@ -221,14 +211,9 @@ func (s *claims) candidates(ctx context.Context, n int, set *exclusions) ([]any,
 	return f.ids, err
 }
 
-// claimUnexcluded claims up to n rows that are not in the set. It returns false if the scan is no
-// longer needed, or the database rejected it. A normal claim must then follow, which can identify a
-// bad row or setting.
+// claimUnexcluded claims up to n rows that are not in the set. It returns false if the database
+// rejected the scan. A normal claim must then follow, which can identify a bad row or setting.
 func (s *claims) claimUnexcluded(ctx context.Context, n int, set *exclusions) (rows []*row, done bool, err error) {
-	if len(set.values) == 0 && time.Since(set.emptied) > scanLingers {
-		s.excluder.set.CompareAndSwap(set, nil)
-		return nil, false, nil
-	}
 	listed, err := s.variants.Load().listed()
 	if err != nil {
 		return nil, false, nil
