@@ -1,9 +1,11 @@
 package job
 
 import (
-	"bytes"
+	"fmt"
 	"reflect"
 	"runtime"
+	"strconv"
+	"strings"
 )
 
 // The goroutines of a handler usually share one context, so only the stack shows whether two calls
@@ -11,12 +13,21 @@ import (
 
 type goroutineID string
 
-// currentGoroutine reads the number from a stack trace, which starts like "goroutine 7 [running]".
-func currentGoroutine() goroutineID {
+func currentGoroutine() (goroutineID, error) {
 	var trace [32]byte
 	n := runtime.Stack(trace[:], false)
-	fields := bytes.Fields(trace[:n])
-	return goroutineID(fields[1])
+	return parseGoroutine(string(trace[:n]))
+}
+
+// parseGoroutine reads the number from a stack trace, which starts like "goroutine 7 [running]".
+func parseGoroutine(trace string) (goroutineID, error) {
+	rest, hasPrefix := strings.CutPrefix(trace, "goroutine ")
+	number, _, complete := strings.Cut(rest, " ")
+	if _, err := strconv.ParseUint(number, 10, 64); err != nil || !hasPrefix || !complete {
+		return "", fmt.Errorf("cannot identify the goroutine: a stack trace of %s starts with %q instead of a goroutine number; "+
+			"upgrade settle, or build with an earlier Go version", runtime.Version(), trace)
+	}
+	return goroutineID(number), nil
 }
 
 // onHandlerGoroutine reports whether the router called the handler on this goroutine. Recording the

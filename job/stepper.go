@@ -101,7 +101,11 @@ func newCall(ctx context.Context, name, kind string) (*stepCall, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &stepCall{stepper: s, name: name, goroutine: currentGoroutine()}
+	goroutine, err := currentGoroutine()
+	if err != nil {
+		return nil, err
+	}
+	c := &stepCall{stepper: s, name: name, goroutine: goroutine}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	// The goroutine comes first, because a function may pass on the handler's context instead of its own.
