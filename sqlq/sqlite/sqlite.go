@@ -22,6 +22,9 @@
 //
 // Times are stored in INTEGER columns, as microseconds since 1970 by the process's clock.
 //
+// An empty body is read as an empty slice from a TEXT column, which the standard tables have, and as
+// nil from a BLOB column.
+//
 // # Concurrency
 //
 // With [sqlq.Lease], several processes can share a file. With [sqlq.AdvisoryLock], the locks are in
@@ -46,7 +49,7 @@ import (
 	"sync"
 	"time"
 
-	_ "modernc.org/sqlite" // the driver
+	modernc "modernc.org/sqlite"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
@@ -183,7 +186,11 @@ func (o Options) check(source string) (Options, error) {
 
 func (d *DB) setUp(o Options, own, durable *sql.DB) {
 	on := func(pool *sql.DB) engine.DB {
-		return &engine.SQL{Pool: pool, BeginWith: "BEGIN IMMEDIATE", Busy: busy, Patience: o.BusyTimeout}
+		db := &engine.SQL{Pool: pool, BeginWith: "BEGIN IMMEDIATE", Busy: busy, Patience: o.BusyTimeout}
+		if _, ok := pool.Driver().(*modernc.Driver); ok { // Wrap also accepts other drivers
+			db.WrapRows = func(rows *sql.Rows) engine.Rows { return nilBlobRows{rows} }
+		}
+		return db
 	}
 	users := on(d.pool)
 	d.db = engine.Database{
@@ -242,7 +249,12 @@ func (d *DB) Queue(t sqlq.Table) *Queue {
 }
 
 // Tx adapts a transaction for methods that take an [engine.Execer], such as those of an outbox.
-func Tx(tx *sql.Tx) engine.Execer { return engine.SQLTx(tx) }
+func Tx(tx *sql.Tx) engine.Execer {
+	if tx == nil {
+		return nil
+	}
+	return nilBlobTx{engine.SQLTx(tx), tx}
+}
 
 // HandleTx registers a handler that runs in a transaction. An Ack commits the handler's writes
 // together with the ack. Any other outcome rolls them back and is then applied. The handler must

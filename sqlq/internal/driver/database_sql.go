@@ -43,6 +43,8 @@ type SQL struct {
 	Busy func(error) bool
 	// Patience is how long busy calls are retried.
 	Patience time.Duration
+	// WrapRows wraps the result of every query, to adjust how values are scanned. It may be nil.
+	WrapRows func(*sql.Rows) Rows
 }
 
 var _ DB = (*SQL)(nil)
@@ -59,7 +61,7 @@ func (s *SQL) Exec(ctx context.Context, query string, args ...any) (n int64, err
 // Query implements [Execer].
 func (s *SQL) Query(ctx context.Context, query string, args ...any) (rows Rows, err error) {
 	err = s.patiently(ctx, func() error {
-		rows, err = rowsOf(s.Pool.QueryContext(ctx, query, args...))
+		rows, err = s.wrapped(s.Pool.QueryContext(ctx, query, args...))
 		return err
 	})
 	return rows, err
@@ -137,7 +139,7 @@ func (c *sqlConn) Query(ctx context.Context, query string, args ...any) (Rows, e
 	if err != nil {
 		return nil, err
 	}
-	return rowsOf(s.QueryContext(ctx, args...))
+	return c.of.wrapped(s.QueryContext(ctx, args...))
 }
 
 func (c *sqlConn) Batch(ctx context.Context, steps []Step) error { return Sequence(ctx, c, steps) }
@@ -256,6 +258,14 @@ func affected(r sql.Result, err error) (int64, error) {
 		return 0, err
 	}
 	return r.RowsAffected()
+}
+
+// wrapped is like rowsOf, but applies WrapRows.
+func (s *SQL) wrapped(rows *sql.Rows, err error) (Rows, error) {
+	if err != nil || s.WrapRows == nil {
+		return rowsOf(rows, err)
+	}
+	return s.WrapRows(rows), nil
 }
 
 func rowsOf(rows *sql.Rows, err error) (Rows, error) {
