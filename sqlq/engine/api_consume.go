@@ -47,3 +47,9 @@ func Lend[T any](ctx context.Context, on DB, ended func(error) bool, first ...St
 func LendOne[T any](ctx context.Context, db *Database, begin func(context.Context) (HandlerTx[T], error), first ...Step) (HandlerTx[T], error) {
 	return consume.LendOne[T](ctx, db, begin, first...)
 }
+
+// WithSessionValues returns ctx with the context values of one of the database's subscriptions, if it
+// has had any. A [Bell] uses it for statements that touch no table, on a pool that requires a tenant.
+func WithSessionValues(ctx context.Context, s *Shared) context.Context {
+	return consume.SessionValues(s).AddTo(ctx)
+}

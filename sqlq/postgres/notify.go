@@ -18,7 +18,6 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
 )
 
 // notifier implements engine.Bell with LISTEN/NOTIFY, to wake consumers in other processes. A DB
@@ -170,7 +169,7 @@ func (b *notifier) send(ctx context.Context, timeout time.Duration) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	err := b.pool.SendBatch(consume.SessionValues(b.shared).AddTo(ctx), &batch).Close()
+	err := b.pool.SendBatch(engine.WithSessionValues(ctx, b.shared), &batch).Close()
 	if err == nil {
 		return
 	}
