@@ -77,7 +77,7 @@ func InsertShared[K comparable, T any](ctx context.Context, db *Database, groups
 // a reason that a smaller transaction may not have.
 //
 // Deprecated: A database package does not need it, and settle no longer uses it.
-func Undone(db *Database, err error) bool { return consume.Undone(db, err) }
+func Undone(db *Database, err error) bool { return consume.Classify(db, err).Undone() }
 
 // SessionsVary reports whether the pool sets up each session from the context of its caller. Its
 // callers must not share a transaction.

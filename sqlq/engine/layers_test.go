@@ -27,10 +27,12 @@ func imports(t *testing.T, dir string) []string {
 func TestLayers_ImportOnlyLowerLayers(t *testing.T) {
 	const driver, schema, consume = "/sqlq/internal/driver", "/sqlq/internal/schema", "/sqlq/internal/consume"
 	const admin = "/sqlq/internal/admin"
+	const dberr = "/sqlq/internal/dberr"
 	for dir, allowed := range map[string][]string{ // "" is the root package
 		"internal/driver":  {},
 		"internal/schema":  {"", "/sqlq", driver},
-		"internal/consume": {"", "/sqlq", driver, schema},
+		"internal/dberr":   {"", driver, schema},
+		"internal/consume": {"", "/sqlq", driver, schema, dberr},
 		"internal/table":   {"", "/sqlq", driver, schema, consume},
 		"internal/admin":   {"", "/sqlq", "/deadletter", driver, schema, consume},
 		"engine":           {"", "/sqlq", "/deadletter", driver, schema, consume, admin},

@@ -48,13 +48,13 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 			}
 			todo = again
 			continue
-		case sets && ctx.Err() == nil && consume.Undone(q.db, err):
+		case sets && ctx.Err() == nil && consume.Classify(q.db, err).Undone():
 			separate(todo)
 			continue
 		case noRow && !settle.IsRefused(err) && settle.IsPermanent(q.db.PublishError(err)): // the server blames some row
 			return q.commitHalves(ctx, in, todo, err)
 		case noRow || driver.IsUnsure(err) || !q.db.Refuses(err):
-			if answer, reason := consume.Classify(q.db, err); answer == SetUp && reason != "" {
+			if class := consume.Classify(q.db, err); class.Kind == SetUp && class.Reason != "" {
 				q.forget() // the table may have changed
 			}
 			for i := range todo { // excludes rows that an earlier pass committed

@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -163,7 +164,7 @@ func (b *Box) markNow(ctx context.Context, id string, end ending, cause error) (
 		rejection = errSuppressed
 	} else if err != nil && b.db.Answered(err) {
 		// If the statement also fails on no rows, the error is transient and not about this record.
-		if _, noRows := b.runMark(ctx, []string{t.mark[end][0] + " AND 1 = 0"}, value, cause); noRows == nil || b.isPermanent(err) {
+		if _, noRows := b.runMark(ctx, []string{t.mark[end][0] + " AND 1 = 0"}, value, cause); noRows == nil || consume.Classify(b.db, err).Recurs() {
 			rejection = b.asRefused(err)
 		}
 	}
@@ -175,7 +176,7 @@ func (b *Box) markNow(ctx context.Context, id string, end ending, cause error) (
 		return nil, b.explain("marking a record", rejection)
 	}
 	// The first try may have waited for the relay's lock on the side table row, which is free now.
-	if err != nil && !b.isPermanent(err) {
+	if err != nil && !consume.Classify(b.db, err).Recurs() {
 		if touched, err := b.runMark(ctx, t.mark[end], value, cause); err == nil && touched > 0 {
 			return nil, nil
 		}

@@ -134,7 +134,7 @@ func (b *Box) commitSets(ctx context.Context, t *tables, all []*pendingInsert, s
 			switch err := b.db.Insert(ctx, false, func() []driver.Step { return t.sets.steps(all) }); {
 			case err == nil:
 				return finish()
-			case ctx.Err() != nil || !consume.Undone(b.db, err):
+			case ctx.Err() != nil || !consume.Classify(b.db, err).Undone():
 				return b.explain("recording messages", err)
 			}
 		}

@@ -192,7 +192,7 @@ func (s *session) markInSide(ctx context.Context, records []*record) (left []*re
 	var permanent []*record
 	if s.Done == OnConfirm && !s.t.marksInSide {
 		for _, r := range records {
-			if s.Box.isPermanent(r.rejection) {
+			if consume.Classify(s.Box.db, r.rejection).Recurs() {
 				permanent = append(permanent, r)
 			}
 		}
@@ -219,19 +219,12 @@ func (s *session) markInSide(ctx context.Context, records []*record) (left []*re
 	return left
 }
 
-// isPermanent reports whether a database error recurs until the record, the table or a privilege changes.
-func (b *Box) isPermanent(err error) bool {
-	a, _ := b.db.Dialect.Answer(err)
-	return a == schema.SetUp || b.db.Refuses(err)
-}
-
 // asRefused wraps the database error of one record in a [*settle.RefusedError] that names its cause.
 func (b *Box) asRefused(err error) error {
 	if settle.IsRefused(err) {
 		return err
 	}
-	_, reason := b.db.Dialect.Answer(err)
-	return &settle.RefusedError{Reason: reason, Err: err}
+	return &settle.RefusedError{Reason: consume.Classify(b.db, err).Reason, Err: err}
 }
 
 // unmarked returns the ids of the given records that exist and have no mark.

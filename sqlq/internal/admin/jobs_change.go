@@ -251,7 +251,7 @@ func (b *bulkChange) fatal(ctx context.Context, err error) bool {
 	if ctx.Err() != nil || errors.As(err, new(*settle.ConfigError)) {
 		return true
 	}
-	return !isSkip(err) && !settle.IsPermanent(err) && !errors.As(err, new(*settle.RefusedError)) && !db.Dialect.Taken(err) && !db.Answered(err)
+	return !isSkip(err) && !settle.IsPermanent(err) && !errors.As(err, new(*settle.RefusedError)) && !consume.Classify(db, err).Locked && !db.Answered(err)
 }
 
 // record counts the outcome for one job.

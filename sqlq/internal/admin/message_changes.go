@@ -210,7 +210,7 @@ func (m *messages) holdRunningKey(ctx context.Context, ex driver.Execer, vs sche
 	}
 	db := m.q.db
 	err = db.Within(ctx, ex, []driver.Step{{SQL: write.SQL, Args: write.Args(&vs)}}, schema.Fragile, true)
-	if answer, _ := consume.Classify(db, err); err == nil || answer == schema.Away || !db.Answered(err) {
+	if class := consume.Classify(db, err); class.Kind == schema.Away || !class.Answered {
 		return err
 	}
 	consume.WarnOnce(db, m.l.Ref(), "a cancelled job may overlap with the next job of its unique key", "error", err,
@@ -329,7 +329,7 @@ func (q *Queue) commitAlteration(ctx context.Context, a *alteration) (row any, e
 			row, err = q.alterIn(ctx, ex, a)
 			return err
 		})
-		if err == nil || !q.db.Dialect.Taken(err) || time.Now().After(until) || !ctxtime.Sleep(ctx, lockPause) {
+		if err == nil || !consume.Classify(q.db, err).Locked || time.Now().After(until) || !ctxtime.Sleep(ctx, lockPause) {
 			return row, err
 		}
 	}

@@ -267,7 +267,7 @@ func (p *purge) deleteEach(ctx context.Context, ids []any) (deleted int64, err e
 		n, err := p.delete(ctx, ids[from:to])
 		if err == nil {
 			deleted += n
-		} else if !p.db.OneWriter && p.db.Dialect.Taken(err) {
+		} else if !p.db.OneWriter && consume.Classify(p.db, err).Locked {
 			return nil // a later purge tries again
 		}
 		return err

@@ -111,11 +111,14 @@ func (s *claims) tryClaim(ctx context.Context, n int, in scope) ([]*row, error) 
 	}
 	began := time.Now()
 	rows, err := s.holder.claim(driver.WithTimeLimit(ctx, most), n, in)
+	if err == nil {
+		return rows, nil
+	}
 	var u *driver.UnsureError
 	for errors.As(err, &u) {
 		err = u.Unwrap()
 	}
-	if err != nil && ctx.Err() == nil && s.waited(err) && (!s.queue.DB.Answered(err) || time.Since(began) >= most) { // an earlier error with that code may come from a trigger
+	if class := s.classify(err); class.Waited && ctx.Err() == nil && (!class.Answered || time.Since(began) >= most) { // an earlier error with that code may come from a trigger
 		err = fmt.Errorf("%w: %w", ErrWaited, err)
 		s.cursor.timedOut(began)
 	}

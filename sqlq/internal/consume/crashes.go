@@ -56,8 +56,8 @@ func (s *core) writeStartNote(ctx context.Context, r *row, n int, by driver.Run)
 		return nil
 	}
 	failed := fmt.Errorf("%s: row %s: %w", s.source, schema.IDText(r.id), err)
-	if answer, reason := Classify(s.queue.DB, err); s.queue.DB.Answered(err) && answer == schema.Refused {
-		return &settle.RefusedError{Reason: reason, Err: failed}
+	if class := s.classify(err); class.Answered && class.Kind == schema.Refused {
+		return &settle.RefusedError{Reason: class.Reason, Err: failed}
 	}
 	return failed
 }

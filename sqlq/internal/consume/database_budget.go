@@ -79,17 +79,8 @@ func (db *Database) awaitConnection(ctx context.Context, transact func() error) 
 	began := time.Now()
 	for try := 1; ; try++ {
 		err := transact()
-		if !db.atConnectionLimit(err) || time.Since(began) >= callTimeout || !ctxtime.Sleep(ctx, lockWaits.Delay(try)) {
+		if !Classify(db, err).ConnectionLimit || time.Since(began) >= callTimeout || !ctxtime.Sleep(ctx, lockWaits.Delay(try)) {
 			return err
 		}
 	}
-}
-
-// atConnectionLimit reports whether the server rejected a connection that a retry may get.
-func (db *Database) atConnectionLimit(err error) bool {
-	if err == nil || !db.Dialect.Again(err) {
-		return false
-	}
-	answer, reason := db.Dialect.Answer(err)
-	return answer == schema.SetUp && reason == ""
 }

@@ -62,7 +62,7 @@ func InsertShared[K comparable, T any](ctx context.Context, db *Database, groups
 			})
 		},
 	})
-	if shared && err != nil && (Undone(db, err) || db.atConnectionLimit(err)) {
+	if class := Classify(db, err); shared && (class.Undone() || class.ConnectionLimit) {
 		return false, in.Alone()
 	}
 	return shared && err == nil, unconfirmed(err)
@@ -74,13 +74,6 @@ func (db *Database) parallelCommits() int {
 		return 1
 	}
 	return parallelCommits
-}
-
-// Undone reports whether the database has answered that a transaction failed and is rolled back,
-// for a reason that a smaller transaction may not have.
-func Undone(db *Database, err error) bool {
-	server, ok := db.Dialect.(schema.Server)
-	return !driver.IsUnsure(err) && (db.Answered(err) || ok && server.Waited(err))
 }
 
 // ReadSetRules returns the rules for inserts into a table. It logs once if they exclude a fast path.

@@ -15,6 +15,9 @@ import (
 // fakeDialect classifies each fakeError by the error's own fields.
 type fakeDialect struct{ schema.Dialect }
 
+func (fakeDialect) Taken(error) bool { return false }
+func (fakeDialect) Again(error) bool { return false }
+
 type fakeError struct {
 	answer schema.Answer
 	reason string

@@ -62,7 +62,7 @@ func RetryTx(ctx context.Context, db *Database, work func() error) error {
 	for n := 1; ; n++ {
 		err := work()
 		db.observe(err)
-		if err == nil || n == most || driver.IsUnsure(err) || !db.Dialect.Again(err) {
+		if err == nil || n == most || !Classify(db, err).Repeatable {
 			return err
 		}
 		if !ctxtime.Sleep(ctx, time.Duration(rand.Int64N(int64(n)*int64(txRetryPause)))) {
@@ -83,7 +83,7 @@ func (db *Database) Insert(ctx context.Context, keyed bool, steps func() []drive
 	retries := ok && (keyed || server.EndsWaits())
 	for try := 1; ; try++ {
 		err := db.awaitConnection(ctx, func() error { return db.Batch(ctx, db.Durable, steps) })
-		if err == nil || !retries || driver.IsUnsure(err) || !db.Dialect.Taken(err) {
+		if class := Classify(db, err); !retries || class.Uncertain || !class.Locked {
 			return unconfirmed(err)
 		}
 		if !ctxtime.Sleep(ctx, lockWaits.Delay(try)) { // err is not wrapped: its code must not be taken for a rejection
@@ -136,8 +136,5 @@ func (db *Database) withSavepoint(ctx context.Context, tx driver.Execer, steps [
 	}
 	return TxAborted(err)
 }
-
-// ErrTxAborted reports that a transaction has ended, so no further row can be settled in it.
-var ErrTxAborted = errors.New("the transaction is aborted")
 
 func TxAborted(why error) error { return fmt.Errorf("%w: roll back and retry: %w", ErrTxAborted, why) }

@@ -448,7 +448,7 @@ func (f *advisoryLock) deferRow(ctx context.Context, pin *pinned, j *job, why er
 	if j.unlocked || pin.dead != nil {
 		return // released by the commit that changed nothing
 	}
-	if failed != nil && s.unavailable(failed) {
+	if failed != nil && s.classify(failed).Kind == schema.Away {
 		if undone {
 			r.owed = why
 		}

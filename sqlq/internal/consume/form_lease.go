@@ -255,7 +255,7 @@ func (l *lease) renewRows(ctx context.Context, rows []*row) {
 	}
 	// Then skip rows that others have locked, and bisect if a row is rejected.
 	late := make([]error, len(rows)) // why each row was not renewed
-	if err != nil && s.waited(err) && s.stmts.LockFreeToRenew != nil {
+	if err != nil && s.classify(err).Waited && s.stmts.LockFreeToRenew != nil {
 		err = s.withLockTimeout(within, l.span/2, func(ctx context.Context) error {
 			return l.renewUnlocked(ctx, rows, next, kept, late)
 		})
@@ -308,11 +308,12 @@ func (l *lease) reportUnrenewed(ctx context.Context, rows []*row, late []error, 
 		if err == nil {
 			continue
 		}
-		answer, reason := Classify(s.queue.DB, err)
+		class := s.classify(err)
+		reason := class.Reason
 		switch {
 		case errors.Is(err, ErrSuppressed):
 			reason = schema.SuppressorReason(s.layout)
-		case !s.queue.DB.Answered(err) || answer != schema.Refused && !others:
+		case !class.Answered || class.Kind != schema.Refused && !others:
 			away = append(away, err)
 			continue
 		}

@@ -401,7 +401,7 @@ func (f *rowLock) settleRejected(ctx context.Context, pin *pinned, todo []*job, 
 			return
 		default:
 			told, failed := f.deferRow(ctx, pin, j, err)
-			if errors.Is(failed, ErrTxAborted) || failed != nil && s.unavailable(failed) && errors.Is(first, ErrWaited) {
+			if errors.Is(failed, ErrTxAborted) || failed != nil && s.classify(failed).Kind == schema.Away && errors.Is(first, ErrWaited) {
 				f.keep(ctx, pin, first, failed, held)
 				return
 			}

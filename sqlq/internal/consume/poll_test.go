@@ -54,7 +54,7 @@ func (a stubDB) Query(ctx context.Context, _ string, _ ...any) (driver.Rows, err
 }
 
 // noReplyDialect treats every error as a missing reply from the server.
-type noReplyDialect struct{ schema.Dialect }
+type noReplyDialect struct{ fakeDialect }
 
 func (noReplyDialect) Answer(error) (schema.Answer, string) { return schema.Away, "" }
 

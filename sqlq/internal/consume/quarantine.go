@@ -296,7 +296,7 @@ func (s *core) refusal(why error) *settle.RefusedError {
 		again := *known
 		return &again
 	}
-	_, reason := Classify(s.queue.DB, why)
+	reason := s.classify(why).Reason
 	if reason == "" {
 		reason = "the database"
 	}
@@ -357,18 +357,12 @@ func (s *settler) postpone(r *row, why error, by func(*schema.Statement, *schema
 	for _, st := range s.stmts.DeferClaimed {
 		var ok bool
 		ok, failed = by(st, &vs)
-		if done = ok && failed == nil; done || errors.Is(failed, ErrTxAborted) || failed != nil && s.unavailable(failed) {
+		if done = ok && failed == nil; done || errors.Is(failed, ErrTxAborted) || failed != nil && s.classify(failed).Kind == schema.Away {
 			break // a simpler statement would fail too, or cost an attempt if the server just recovered
 		}
 	}
 	s.quarantineRow(r.id, began, pause, !done || !schema.CanDefer(s.layout))
 	return refused, failed
-}
-
-// unavailable reports whether an error means that the server currently rejects this for every row.
-func (s *core) unavailable(err error) bool {
-	answer, _ := Classify(s.queue.DB, err)
-	return answer == schema.Away
 }
 
 // quarantineRow records a deferred row, and reports if there are too many.

@@ -26,9 +26,8 @@ func (s *consumer) receiveError(ctx context.Context, doing string, err error) er
 	}
 	cause := err
 	err = fmt.Errorf("%s: %s: %w", s.source, doing, err)
-	answer, _ := s.queue.DB.Dialect.Answer(err)
 	switch {
-	case !s.queue.DB.Dialect.Stale(err) && (answer != schema.SetUp || s.claims.probe(ctx) == nil):
+	case !s.queue.DB.Dialect.Stale(err) && (s.classify(err).Kind != schema.SetUp || s.claims.probe(ctx) == nil):
 		return err
 	case limit != nil && !s.inFlight.empty(): // ending the session would lose finished work
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeFailed, Err: limit})
@@ -129,18 +128,11 @@ const (
 
 // rejectsAllAcks reports whether a settlement's error applies to all acks, regardless of the row.
 func (s *settler) rejectsAllAcks(ctx context.Context, err error) bool {
-	if !s.isSetupError(err) || s.tryAcks(ctx) == nil {
+	if !s.classify(err).Misconfigured() || s.tryAcks(ctx) == nil {
 		return false
 	}
 	s.acksRejected.Store(true)
 	return true
-}
-
-// isSetupError reports whether the database rejected a statement and may do so for every row. A
-// failure to connect does not count.
-func (s *settler) isSetupError(err error) bool {
-	answer, _ := Classify(s.queue.DB, err)
-	return answer == schema.SetUp && s.queue.DB.Answered(err)
 }
 
 // tryAcks runs the ack statement against no rows. It returns only setup errors.
@@ -160,7 +152,7 @@ func (s *settler) tryAcks(ctx context.Context) error {
 		}
 		return nil
 	})
-	if !s.isSetupError(err) {
+	if !s.classify(err).Misconfigured() {
 		return nil
 	}
 	return err
@@ -179,7 +171,7 @@ func (s *consumer) detectAckOutage(ctx context.Context, jobs []job) {
 		if j.s.Err == nil {
 			s.unacked.clear()
 		}
-		if j.s.Err == nil || !s.isSetupError(j.s.Err) {
+		if j.s.Err == nil || !s.classify(j.s.Err).Misconfigured() {
 			continue
 		}
 		if !asked {
@@ -193,7 +185,7 @@ func (s *consumer) detectAckOutage(ctx context.Context, jobs []job) {
 			continue
 		}
 		if !settle.IsRefused(j.s.Err) && !isGone(j.s.Err) && !settle.IsPermanent(j.s.Err) {
-			_, reason := Classify(s.queue.DB, j.s.Err)
+			reason := s.classify(j.s.Err).Reason
 			j.s.Err = &settle.RefusedError{Reason: reason, Err: j.s.Err}
 		}
 	}
@@ -299,7 +291,7 @@ func (s *consumer) claimLimit(ctx context.Context, most int) (int, error) {
 		if wait == 0 {
 			return 1, nil
 		}
-		_, reason := Classify(s.queue.DB, why)
+		reason := s.classify(why).Reason
 		config := schema.ConfigError(s.source, "database", fmt.Sprintf("%d consecutive acks failed (%s), so rows are claimed one at a time", maxAlike, reason),
 			"fix that cause or grant the missing privilege")
 		config.Err = innermost(why)

@@ -53,7 +53,7 @@ func (s *settler) settleGroup(ctx context.Context, todo []*job, limit time.Durat
 	switch {
 	case err == nil:
 		s.conclude(ctx, todo)
-	case s.waited(err) && s.stmts.LockFree != nil:
+	case s.classify(err).Waited && s.stmts.LockFree != nil:
 		for _, j := range todo {
 			j.row.unsure = j.row.unsure || driver.IsUnsure(err)
 		}
@@ -78,7 +78,7 @@ func (s *settler) alone(ctx context.Context, limit time.Duration) settleFunc {
 	return func(todo []*job) error {
 		err := s.withLockTimeout(ctx, s.rowTimeout(todo[0].row, limit), func(ctx context.Context) error { return s.settleOnce(ctx, todo) })
 		if len(todo) == 1 {
-			todo[0].row.waits = s.waited(err)
+			todo[0].row.waits = s.classify(err).Waited
 			if errors.Is(err, ErrWaited) {
 				todo[0].row.timeouts++
 			}

@@ -73,20 +73,20 @@ func (s *settler) reduce(j *job) bool {
 func (s *settler) setRejection(j *job, err error) {
 	r := j.row
 	passed := s.accepted.Load() + 1
-	answer, reason := Classify(s.queue.DB, err)
-	if a := j.s.Verdict.Action; (a == settle.ActionAck || a == settle.ActionDrop) && s.isSetupError(err) {
+	class := s.classify(err)
+	if a := j.s.Verdict.Action; (a == settle.ActionAck || a == settle.ActionDrop) && class.Misconfigured() {
 		s.unacked.add(r.id, err) // record early, because claims continue meanwhile
 	}
 	switch {
 	case settle.IsRefused(err):
 		j.s.Err = err
-	case !s.queue.DB.Answered(err), errors.Is(err, ErrWaited):
+	case !class.Answered, errors.Is(err, ErrWaited):
 		s.fail([]*job{j}, err)
-	case answer == schema.Refused || r.failed != 0 && r.failed < passed:
-		j.s.Err = &settle.RefusedError{Reason: reason, Err: s.wrapError(j, err)}
+	case class.Kind == schema.Refused || r.failed != 0 && r.failed < passed:
+		j.s.Err = &settle.RefusedError{Reason: class.Reason, Err: s.wrapError(j, err)}
 	default:
 		s.fail([]*job{j}, err)
-		if answer == schema.SetUp {
+		if class.Kind == schema.SetUp {
 			j.s.Err = s.queue.DB.Dialect.Explain(s.source, s.wrapError(j, err))
 		}
 		r.failed = passed
@@ -211,19 +211,13 @@ func (s *settler) ackTx(ctx context.Context, tx driver.Tx, j *job, deferred bool
 	}
 	if deferred {
 		if err := s.checkDeferred(ctx, tx); err != nil {
-			return true, s.aboutQueueRow(ctx, err) || s.conflicts(err), err
+			return true, s.aboutQueueRow(ctx, err) || s.classify(err).Conflict, err
 		}
 	}
 	if err := tx.Commit(ctx, nil, after); err != nil {
-		return false, s.aboutQueueRow(ctx, err) || s.conflicts(err), err
+		return false, s.aboutQueueRow(ctx, err) || s.classify(err).Conflict, err
 	}
 	return false, false, nil
-}
-
-// conflicts reports whether a commit failed because of concurrent transactions, which is not the
-// handler's fault.
-func (s *core) conflicts(err error) bool {
-	return s.queue.DB.Answered(err) && s.queue.DB.Dialect.Again(err)
 }
 
 // checkDeferred checks deferred constraints now instead of at commit.
@@ -273,7 +267,7 @@ func (s *settler) undo(ctx context.Context, j *job, cause error, by driver.Run) 
 	})
 	switch {
 	case err != nil:
-		r.refund = !s.queue.DB.OneWriter && s.queue.DB.Unavailable(err) && !s.waited(err)
+		r.refund = !s.queue.DB.OneWriter && s.queue.DB.Unavailable(err) && !s.classify(err).Waited
 		j.s.Err = fmt.Errorf("%s: row %s: commit outcome not yet known: %w", s.source, schema.IDText(r.id), errors.Join(cause, err))
 	case touched:
 		j.s.Err = settle.Permanent(fmt.Errorf("%s: row %s: commit failed; the handler's writes are rolled back and the message will be redelivered: %w",
@@ -335,12 +329,6 @@ func (s *settler) applyVerified(ctx context.Context, tx driver.Execer, todo []*j
 // timed out.
 func cleanupContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.WithoutCancel(ctx), PingTimeout)
-}
-
-// waited reports whether err means that a statement timed out waiting for a lock.
-func (s *core) waited(err error) bool {
-	d, ok := s.queue.DB.Dialect.(schema.Server)
-	return errors.Is(err, ErrWaited) || ok && d.Waited(err)
 }
 
 // held is the result of a statement that skips locked rows.
@@ -405,7 +393,7 @@ func (s *settler) settleUnlocked(ctx context.Context, todo []*job, limit time.Du
 	}
 	s.fail(locked, ErrForeign)
 	switch {
-	case err != nil && s.waited(err):
+	case err != nil && s.classify(err).Waited:
 		s.settleEach(ctx, free, limit)
 	case err != nil:
 		s.settleBisecting(free, err, s.alone(ctx, limit))
@@ -433,7 +421,7 @@ func (s *settler) settleEach(ctx context.Context, todo []*job, limit time.Durati
 		if !j.row.waits || settle.IsRefused(j.s.Err) { // a trigger may raise the same error
 			continue
 		}
-		if j.row.locked || s.queue.DB.Dialect.Taken(err) {
+		if j.row.locked || s.classify(err).Locked {
 			j.s.Err = fmt.Errorf("%w: %w", ErrForeign, j.s.Err)
 		}
 		if waits++; waits == maxWaits {

@@ -47,12 +47,6 @@ const (
 	SetUp
 )
 
-// RejectsRow reports whether err is about one row.
-func RejectsRow(d Dialect, err error) bool {
-	a, reason := d.Answer(err)
-	return a == Refused && reason != ""
-}
-
 // KeptOut returns the error for a message whose INSERT succeeded but stored no row.
 func KeptOut(table string) error {
 	return &settle.RefusedError{Reason: fmt.Sprintf("a trigger, rule or conflict clause of table %q that discards inserts", table), Err: ErrInsertSuppressed}
