@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/internal/symptom"
@@ -162,6 +163,8 @@ func (e *execution) checkInterval() time.Duration {
 	return max(shortest/checksPerAfter, minCheckInterval)
 }
 
+var depthTask = outage.Task{Name: "reading the backlog", Effect: "a stalled backlog is not detected"}
+
 // readDepths reads the backlogs that are most overdue for a reading.
 func readDepths(ctx context.Context, subs []*Subscription) {
 	due := slices.DeleteFunc(slices.Clone(subs), func(sub *Subscription) bool {
@@ -175,8 +178,12 @@ func readDepths(ctx context.Context, subs []*Subscription) {
 		query, cancel := context.WithTimeout(countcache.AllowCapped(ctx, sub.Attention().After), depthTimeout)
 		d, err := panics.Await(query, "Depth", func() (Depth, error) { return sub.source.(DepthSource).Depth(query, "") })
 		cancel()
+		sub.depthCheck.Record(ctx, sub.logger, depthTask, err)
 		if err != nil { // the other symptoms need no depth
-			sub.depthDue = began.Add(5 * pause)
+			if !sub.depthCheck.Suspect() { // backing off earlier would delay the warning
+				pause *= 5
+			}
+			sub.depthDue = began.Add(pause)
 			return
 		}
 		sub.depthDue = began.Add(max(pause, depthRest*time.Since(began)))

@@ -15,6 +15,7 @@ import (
 	"github.com/settlemq/settle/internal/body"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/typed"
@@ -67,6 +68,7 @@ type Subscription struct {
 	history    retryHistory
 	watch      symptom.Queue
 	depthDue   time.Time // when watchSymptoms may read the backlog again
+	depthCheck outage.Check
 
 	mu        sync.Mutex // guards the fields below
 	logged    map[string]bool

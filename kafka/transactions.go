@@ -1,6 +1,7 @@
 package kafka
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -9,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/throttle"
 )
 
@@ -17,6 +19,7 @@ import (
 type transactionWatch struct {
 	since    map[openTransaction]time.Time // when each was first seen
 	warnings throttle.Gate
+	reads    outage.Check
 }
 
 type openTransaction struct {
@@ -24,8 +27,9 @@ type openTransaction struct {
 	offset int64 // of its first record
 }
 
-// check reports the transactions that have been open for patience on the partitions of c. It ignores an
-// unavailable broker.
+var transactionsTask = outage.Task{Name: "looking for open transactions", Effect: "a blocked partition is not reported"}
+
+// check reports the transactions that have been open for patience on the partitions of c.
 func (w *transactionWatch) check(c *consumer, patience time.Duration) {
 	const readUncommitted = int8(0)
 	if c.client.OptValue(kgo.FetchIsolationLevel) == readUncommitted {
@@ -36,8 +40,9 @@ func (w *transactionWatch) check(c *consumer, patience time.Duration) {
 	defer cancel()
 	admin := kadm.NewClient(b.client)
 	topics := slices.Collect(maps.Keys(c.topics))
-	ends, _ := admin.ListEndOffsets(ctx, topics...) // first, or a new record would seem to be blocked
-	stables, _ := admin.ListCommittedOffsets(ctx, topics...)
+	ends, endsErr := listed(admin.ListEndOffsets(ctx, topics...)) // first, or a new record would seem to be blocked
+	stables, stablesErr := listed(admin.ListCommittedOffsets(ctx, topics...))
+	w.reads.Record(c.ctx, c.reg.Logger, transactionsTask, cmp.Or(endsErr, stablesErr))
 	c.mu.Lock()
 	owned := slices.Collect(maps.Keys(c.byID))
 	c.unlock()

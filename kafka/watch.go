@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/outage"
 )
 
 // This file warns of records that retention can delete while they wait, and reports those that it has
@@ -49,10 +50,13 @@ func (c *consumer) warnOfDeletion(name string, written time.Time, due int64, del
 		"kafka: %s of topic %q can delete a waiting record before it is due; %s, or use shorter delays", cause, name, fix)})
 }
 
+var topicsTask = outage.Task{Name: "checking the topics", Effect: "deleted topics and records are not reported"}
+
 // runWatcher checks the topics and ledgers after each assignment, and three times per session timeout.
 func (c *consumer) runWatcher() {
 	interval := c.source.sessionTimeout() / 3
 	var transactions transactionWatch
+	var topics outage.Check
 	for {
 		select {
 		case <-c.assigned:
@@ -60,9 +64,11 @@ func (c *consumer) runWatcher() {
 		case <-c.ctx.Done():
 			return
 		}
+		var errs []error
 		for name, t := range c.topics {
-			c.checkTopic(name, t)
+			errs = append(errs, c.checkTopic(name, t))
 		}
+		topics.Record(c.ctx, c.reg.Logger, topicsTask, errors.Join(errs...))
 		c.checkLedgers(interval)
 		transactions.check(c, interval)
 	}
@@ -86,15 +92,16 @@ func (c *consumer) checkLedgers(patience time.Duration) {
 }
 
 // checkTopic ends the session if the topic was deleted, and reports unfinished records that are no longer
-// in its log. It ignores an unavailable broker.
-func (c *consumer) checkTopic(name string, t *topicInfo) {
+// in its log. It returns the error of a failed request.
+func (c *consumer) checkTopic(name string, t *topicInfo) error {
 	b := c.source.Broker
 	ctx, cancel := context.WithTimeout(c.ctx, b.config.OperationTimeout)
 	defer cancel()
 	metadata, err := b.describeTopic(ctx, c.source.Name(), "Topic", name)
 	var starts kadm.ListedOffsets
+	var startsErr error
 	if err == nil {
-		starts, _ = kadm.NewClient(b.client).ListStartOffsets(ctx, name)
+		starts, startsErr = listed(kadm.NewClient(b.client).ListStartOffsets(ctx, name))
 	}
 	c.mu.Lock()
 	defer c.unlock()
@@ -126,6 +133,7 @@ func (c *consumer) checkTopic(name string, t *topicInfo) {
 			c.reportDeleted(p, held[0], len(held), false)
 		}
 	}
+	return cmp.Or(err, startsErr)
 }
 
 // reportDeleted reports unfinished records that the broker has deleted, from an offset on. lost is false

@@ -13,6 +13,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar/backoff"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
@@ -34,8 +35,9 @@ type consumer struct {
 	nacks      nacks
 	redelivery *redelivery
 	copier     *copier
-	gaps       *gaps     // nil without Broadcast
-	crashes    *crashLog // nil without MaxCrashes
+	gaps       *gaps        // nil without Broadcast
+	crashes    *crashLog    // nil without MaxCrashes
+	resets     outage.Check // of crash counts
 	permits    clientlib.PermitCorrector
 
 	seniority int // its priority level on Failover

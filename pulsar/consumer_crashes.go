@@ -6,6 +6,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/crash"
+	"github.com/settlemq/settle/internal/outage"
 )
 
 // This file keeps the crash counts of a session's deliveries in the crash log.
@@ -51,6 +52,8 @@ func (c *consumer) storeCrashes(ctx context.Context, of *settle.Delivery, n int)
 	return c.crashes.write(ctx, countRecord(d, n))
 }
 
+var resetTask = outage.Task{Name: "resetting crash counts", Effect: "a redelivered message may reach MaxCrashes early"}
+
 // resetCrashes takes back the counts that storeCrashes has raised for the claimed deliveries of batch.
 // It precedes the verdicts, because a nack can pass a message to another consumer.
 func (c *consumer) resetCrashes(ctx context.Context, batch []settle.Settlement) {
@@ -71,9 +74,10 @@ func (c *consumer) resetCrashes(ctx context.Context, batch []settle.Settlement) 
 	}
 	// A count that stays too high matters only if the message is redelivered, and its next settlement
 	// resets it. That is no reason to hold up the verdicts.
-	ctx, cancel := context.WithTimeout(ctx, copyWait)
+	call, cancel := context.WithTimeout(ctx, copyWait)
 	defer cancel()
-	_ = c.crashes.write(ctx, records...)
+	err := c.crashes.write(call, records...)
+	c.resets.Record(ctx, c.logger, resetTask, err)
 }
 
 // recordClose writes the session's recordClosed, unless a delivery is unsettled. Without that record,

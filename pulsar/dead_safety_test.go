@@ -298,3 +298,18 @@ func TestDeadLetters_InterruptedRedriveFailsAndLosesNothing(t *testing.T) {
 		})
 	}
 }
+
+func TestOpen_CompactionCheckIsSilentWithDocumentedPermissions(t *testing.T) {
+	t.Parallel()
+	for _, partitions := range []int{0, 2} {
+		g := newDeadFixture(t, partitions)
+		g.addLetters("a")
+		guest, log := g.asGuest()
+		g.grantGuest(g.topic, "produce", "consume")
+		s := &Subscription{Broker: guest, Topic: g.topic, SubscriptionName: subscriptionName, CountedCopies: true}
+		c, err := s.Open(testContext(t), settle.Registration{Workers: 1, Prefetch: 1, Batch: 1, Logger: log.logger(), Notify: func(settle.Notice) {}})
+		require.NoError(t, err)
+		closeSession(t, c.(*consumer))
+		assert.NotContains(t, log.String(), compactionTask.Name)
+	}
+}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
@@ -190,6 +191,8 @@ func (s *settings) consumerName() string {
 	return s.ConsumerName + "-" + rand.Text()
 }
 
+var compactionTask = outage.Task{Name: "checking for compaction", Effect: "if the topic is compacted, a counted copy replaces any newer message with its key", Once: true}
+
 // prepareCopies creates the producers for copies, so that an unwritable topic is reported at the
 // start. It also creates the subscription that retains the dead letters.
 func (s *settings) prepareCopies(ctx context.Context, at *hostClients) error {
@@ -197,11 +200,16 @@ func (s *settings) prepareCopies(ctx context.Context, at *hostClients) error {
 		return nil // on a reopen, a failed copy is reported when it is sent, and consuming continues
 	}
 	if setting := s.copySetting(); setting != "" {
+		var check outage.Check
 		for _, topic := range s.topics {
 			if _, err := s.Broker.copySender(topic).ready(ctx); err != nil {
 				return s.openError(setting, &permissionError{permProduce, err})
 			}
-			if compacted, _ := s.Broker.subscribed(ctx, topic, compactionSubscription); compacted {
+			compacted, err := s.Broker.subscribed(ctx, topic, compactionSubscription)
+			if err != nil && !isConsumerBusy(err) { // busy: another process is making the same check
+				check.Record(ctx, s.reg.Logger, compactionTask, fmt.Errorf("topic %q: %w", topic, err))
+			}
+			if compacted {
 				s.warn(fmt.Errorf("pulsar: topic %q is compacted, so a counted copy replaces any newer message with its key; remove %s", topic, setting))
 			}
 		}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/countcache"
+	"github.com/settlemq/settle/internal/outage"
 )
 
 const (
@@ -193,10 +194,12 @@ func (t *Telemetry) observeConsumers(o metric.Observer, p *place, s *totals) {
 	}
 }
 
+var depthTask = outage.Task{Name: "reading the backlog for metrics", Effect: "the queue's depth and age are missing from the metrics"}
+
 // readDepths queries the servers concurrently. Tables take turns unless they are slow, because each
 // concurrent query would keep a connection open in an idle process.
-func readDepths(ctx context.Context, depths []depthQuery) {
-	ctx, cancel := context.WithTimeout(ctx, depthTimeout)
+func (t *Telemetry) readDepths(ctx context.Context, depths []depthQuery) {
+	limited, cancel := context.WithTimeout(ctx, depthTimeout)
 	defer cancel()
 	var queries sync.WaitGroup
 	for i := range depths {
@@ -204,7 +207,11 @@ func readDepths(ctx context.Context, depths []depthQuery) {
 		done := make(chan struct{})
 		queries.Go(func() {
 			defer close(done)
-			d.depthResult = d.place.depth.get(ctx, d.read)
+			d.depthResult = d.place.depth.get(limited, func(query context.Context) (settle.Depth, error) {
+				depth, err := d.read(query)
+				d.place.depthCheck.Record(ctx, t.queues.logger.With("queue", d.place.name), depthTask, err)
+				return depth, err
+			})
 		})
 		if backends[d.place.Broker].table {
 			select {
@@ -218,7 +225,7 @@ func readDepths(ctx context.Context, depths []depthQuery) {
 
 // observeDepths reports the depth of each queue. A value that a server does not provide is omitted.
 func (t *Telemetry) observeDepths(ctx context.Context, o metric.Observer, depths []depthQuery) {
-	readDepths(ctx, depths)
+	t.readDepths(ctx, depths)
 	for _, d := range depths {
 		if d.err != nil {
 			continue

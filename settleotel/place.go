@@ -14,6 +14,7 @@ import (
 	semconv "go.opentelemetry.io/otel/semconv/v1.45.0"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/outage"
 )
 
 // placeKey identifies a queue or destination on one server.
@@ -39,6 +40,7 @@ type place struct {
 
 	removed    settle.Counts // of its removed subscriptions, so that counters never decrease
 	depth      depthCache
+	depthCheck outage.Check
 	lastSample atomic.Int64 // the publish time of the last lag sample, in milliseconds
 
 	mu       sync.Mutex       // guards the fields below

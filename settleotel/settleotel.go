@@ -76,7 +76,7 @@ type Config struct {
 	// destination name _OTHER and report no depth. The default of 300 fits the SDK's default
 	// cardinality limit of 2,000 series. To raise it, also raise that limit to 7 times MaxQueues.
 	MaxQueues int
-	// Logger receives the warning that a limit on metric series is reached. The default is
+	// Logger receives warnings about limits on metric series and failing depth queries. The default is
 	// slog.Default().
 	Logger *slog.Logger
 }

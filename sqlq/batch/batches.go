@@ -30,6 +30,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/throttle"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -79,7 +80,8 @@ type Batches struct {
 
 	polled, examined *surveys // by the poll that finishes batches, and by all other checks
 
-	outageWarnings throttle.Gate
+	outageWarnings           throttle.Gate
+	postponeCheck, noteCheck outage.Check
 }
 
 // New returns the batches of the table that jobs is in, which needs the columns of [sqlq.Jobs].

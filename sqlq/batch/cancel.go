@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/consume"
@@ -122,8 +123,10 @@ func (s *store) leased() string {
 	return fmt.Sprintf("((%s > %s) IS TRUE)", s.column(schema.RoleLockedUntil), s.db.Dialect.Now(s.layout.Column(schema.RoleLockedUntil)))
 }
 
+var postponeTask = outage.Task{Name: "postponing the members of a cancelled batch", Effect: "members may start until each is cancelled", Once: true}
+
 // postpone keeps consumers from claiming the waiting members of batches, and reports whether that
-// succeeded. The cancellation continues in any case, and meets the same error if it persists.
+// succeeded. The cancellation continues in any case.
 func (s *store) postpone(ctx context.Context, batches []string) bool {
 	l := s.layout
 	if !l.Has(schema.RoleRetryAfter) {
@@ -151,6 +154,7 @@ func (s *store) postpone(ctx context.Context, batches []string) bool {
 			return nil
 		})
 		if err != nil || !s.db.OneWriter || postponed < oneWriterRows {
+			s.postponeCheck.Record(ctx, s.logger(ctx), postponeTask, err)
 			return err == nil
 		}
 	}

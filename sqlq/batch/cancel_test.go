@@ -2,6 +2,8 @@ package batch
 
 import (
 	"context"
+	"log/slog"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -79,5 +81,20 @@ func TestCancel_ServiceCancelsPostponedMembers(t *testing.T) {
 		_, err := cancelAll(t.Context(), f.store())
 		require.NoError(t, err)
 		f.finishes(b, Cancelled, Counts{Total: 3, Cancelled: 3}, "finish", "failure")
+	})
+}
+
+func TestCancel_ReportsThatMembersWereNotPostponed(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, f *fixture) {
+		b := f.closed("")
+		var log strings.Builder
+		s := f.store()
+		s.options.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		require.True(t, s.postpone(t.Context(), []string{b.id}))
+		require.Empty(t, log.String())
+
+		f.sql("ALTER TABLE jobs RENAME TO gone")
+		require.False(t, s.postpone(t.Context(), []string{b.id}))
+		require.Contains(t, log.String(), postponeTask.Effect)
 	})
 }

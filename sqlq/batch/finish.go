@@ -69,7 +69,8 @@ func (s *store) tryFinish(ctx context.Context, c candidate) (done bool, err erro
 	if err != nil {
 		v.failure = err
 		s.polled.put(c.surveyKey, v)
-		s.noteFailure(ctx, c.id, err)
+		noteErr := s.noteFailure(ctx, c.id, err)
+		s.noteCheck.Record(ctx, s.logger(ctx), noteTask, noteErr)
 	}
 	return done, err
 }

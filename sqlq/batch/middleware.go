@@ -104,8 +104,10 @@ func (s *store) captureContext(ctx context.Context, d *definition) {
 		before = cloneMessages(after)
 		return next()
 	}
-	_ = s.through(dryrun.With(watched), chain, cloneMessages(d.messages), compare, func(_ context.Context, _ settle.Place, msgs []settle.Message) error {
+	reached := false // the end of the chain, without an error
+	err := s.through(dryrun.With(watched), chain, cloneMessages(d.messages), compare, func(_ context.Context, _ settle.Place, msgs []settle.Message) error {
 		if !dependent {
+			reached = true
 			return nil
 		}
 		captured := slices.Clone(d.completions)
@@ -123,8 +125,12 @@ func (s *store) captureContext(ctx context.Context, d *definition) {
 			c.Rewritten = rewritten
 		}
 		d.completions = captured
+		reached = true
 		return nil
 	})
+	if err != nil && !reached { // no warning: correct middleware may reject a job that has no status yet
+		s.logger(ctx).Debug("batch: middleware rejected the dry run; completion jobs get no headers from the context", "error", err)
+	}
 }
 
 // enqueueCompletions inserts the completion jobs of a finished batch. It uses the prepared jobs if
@@ -146,6 +152,7 @@ func (s *store) enqueueCompletions(ctx context.Context, tx engine.Execer, jobs [
 			return err
 		}
 		attempted = true
+		s.logger(ctx).Debug("batch: middleware rejected completion jobs; using those prepared by Create", "error", err)
 		return s.enqueuePrepared(ctx, tx, jobs, st)
 	}
 	restore := func(passed []settle.Message, next func() error) error {

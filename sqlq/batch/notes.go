@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -27,18 +28,20 @@ func (n notes) value() any {
 	return string(text)
 }
 
-// noteFailure stores why a batch could not finish, for tools in other processes. It ignores its own
-// errors, because the service reports the failure itself.
-func (s *store) noteFailure(ctx context.Context, id string, failure error) {
+var noteTask = outage.Task{Name: "storing why a batch cannot finish", Effect: "tools do not show the cause"}
+
+// noteFailure stores why a batch could not finish, for tools in other processes.
+func (s *store) noteFailure(ctx context.Context, id string, failure error) error {
 	ctx, cancel := context.WithTimeout(ctx, maxRest)
 	defer cancel()
 	text := display.Cut(failure.Error(), maxFailure)
 	r, err := s.row(ctx, id)
 	if err != nil || r.notes.Failure == text {
-		return
+		return err
 	}
 	r.notes.Failure = text
 	// COALESCE keeps MySQL from locking a range of the index of finish times.
 	update := "UPDATE " + s.batches + " SET counts = :notes WHERE id = :id AND COALESCE(finished_at, 0) = 0"
-	_, _ = s.side.Write(ctx, update, schema.Args{"id": id, "notes": r.notes.value()})
+	_, err = s.side.Write(ctx, update, schema.Args{"id": id, "notes": r.notes.value()})
+	return err
 }

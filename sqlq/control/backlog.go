@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle/internal/backlog"
 	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/throttle"
@@ -27,6 +28,11 @@ const (
 	sampleBackoff = 30 * time.Second // after an error
 )
 
+var (
+	listTask    = outage.Task{Name: "listing the queues of RecordBacklog", Effect: "the history lacks their backlog"}
+	historyTask = outage.Task{Name: "reading the history", Effect: "this process records no backlog and detects no stalled backlog"}
+)
+
 // Watched is a queue for [Control.RecordBacklog].
 type Watched struct {
 	Source     settle.DepthSource
@@ -35,8 +41,9 @@ type Watched struct {
 
 // watcher is one call of RecordBacklog.
 type watcher struct {
-	ctx  context.Context
-	list func(context.Context) []Watched
+	ctx     context.Context
+	list    func(context.Context) []Watched
+	listing outage.Check
 }
 
 // depthSource is a queue that this process can sample.
@@ -50,16 +57,16 @@ type depthSource struct {
 // outlives the workers, such as the one that serves the web UI, so that the history continues while
 // they are down. It calls list every 10 s, and skips the queues whose backlog a worker records.
 func (c *Control) RecordBacklog(ctx context.Context, list func(context.Context) []Watched) {
-	defer c.hold(ctx, &watcher{ctx, list})()
+	defer c.hold(ctx, &watcher{ctx: ctx, list: list})()
 	<-ctx.Done()
 }
 
 // sample reads the depths that are this process's turn. It skips a queue whose depth is unavailable.
-func (r *reporter) sample(ctx context.Context) {
-	if ctx.Err() != nil {
+func (r *reporter) sample(running context.Context) {
+	if running.Err() != nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(r.reports.withValues(ctx), sampleTimeout)
+	ctx, cancel := context.WithTimeout(r.reports.withValues(running), sampleTimeout)
 	defer cancel()
 	r.reports.mu.Lock()
 	gates := slices.Clone(r.reports.gates)
@@ -67,7 +74,8 @@ func (r *reporter) sample(ctx context.Context) {
 	r.reports.mu.Unlock()
 	sources := make(map[string]depthSource)
 	for _, w := range slices.DeleteFunc(holders, func(w *watcher) bool { return w == nil }) {
-		listed, _ := callWith(ctx, w.ctx, func(ctx context.Context) ([]Watched, error) { return w.list(ctx), nil })
+		listed, err := callWith(ctx, w.ctx, func(ctx context.Context) ([]Watched, error) { return w.list(ctx), nil })
+		w.listing.Record(w.ctx, r.logger, listTask, err)
 		for _, q := range listed {
 			if q.Source != nil {
 				sources[NameOf(q.Source)] = depthSource{q, countcache.AllowCapped(w.ctx, symptom.DefaultAfter), ""}
@@ -83,6 +91,7 @@ func (r *reporter) sample(ctx context.Context) {
 		}
 	}
 	slots, steps, err := r.store.recent(ctx, Hour, 2, r.store.now())
+	r.historyCheck.Record(running, r.logger, historyTask, err)
 	if err != nil {
 		return
 	}

@@ -63,6 +63,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -111,6 +112,8 @@ type Control struct {
 	reports reports
 	checked atomic.Bool // the warnings about the pool were logged
 	unknown sync.Map    // the unknown names that were logged
+
+	sourceCheck outage.Check
 }
 
 var _ settle.Control = (*Control)(nil)

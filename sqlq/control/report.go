@@ -145,6 +145,7 @@ type reporter struct {
 	exempt   map[string]bool      // by queue, as it was last found in the table
 
 	depthWarnings throttle.Keyed // by queue
+	historyCheck  outage.Check
 }
 
 // startReporter starts the goroutine that writes reports. The caller holds reports.mu.

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/outage"
 )
 
 // sourcesParent is the parent of the rows that hold a Source. Unlike reports, they do not expire.
@@ -36,8 +37,10 @@ func (c *Control) Sources(ctx context.Context) ([]Source, error) {
 	return all, err
 }
 
-// recordSource stores the Source of a gate if it has changed. It ignores errors: consuming does not
-// need the row, and the reporter warns of a table that cannot be written.
+var sourceTask = outage.Task{Name: "recording where a queue is", Effect: "tools cannot find the queue while no worker runs", Once: true}
+
+// recordSource stores the Source of a gate if it has changed. It only logs an error, because
+// consuming does not need the row.
 func (c *Control) recordSource(ctx context.Context, g *queueGate) {
 	sub, ok := g.member.Subscription.(*settle.Subscription)
 	if !ok || c.reports.disabled {
@@ -50,7 +53,11 @@ func (c *Control) recordSource(ctx context.Context, g *queueGate) {
 	id := digest(g.member.Queue)
 	state := encodeASCII(Source{p, sub.DeadLetter()})
 	snap, err := c.store.read(ctx, sourcesParent, id)
-	if err == nil && snap.rows[id].state != state {
-		_ = c.store.swap(ctx, []*change{{parent: sourcesParent, id: id, from: snap.rows[id].revision, state: state}})
+	if err == nil && snap.rows[id].state == state {
+		return
 	}
+	if err == nil {
+		err = c.store.swap(ctx, []*change{{parent: sourcesParent, id: id, from: snap.rows[id].revision, state: state}})
+	}
+	c.sourceCheck.Record(ctx, c.logger, sourceTask, err)
 }

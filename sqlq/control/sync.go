@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/internal/outage"
 )
 
 // This file leases permits and takes tokens for a gate, and returns those that it does not use.
@@ -90,13 +91,17 @@ func (g *queueGate) run(ctx context.Context) {
 	}
 }
 
+var sweepTask = outage.Task{Name: "deleting expired usage of limits", Effect: "the control table grows"}
+
 // sweep deletes expired rows until ctx ends. It has its own goroutine, because many keys make it too
 // slow to run between renewals.
 func (g *queueGate) sweep(ctx context.Context) {
+	var check outage.Check
 	for ctx.Err() == nil {
 		call, cancel := context.WithTimeout(ctx, sweepEvery)
-		_ = g.control.store.sweep(call, g.usageID()) // the next sweep continues, and a sync reports any outage
+		err := g.control.store.sweep(call, g.usageID())
 		cancel()
+		check.Record(ctx, g.member.Logger, sweepTask, err)
 		ctxtime.Sleep(ctx, sweepEvery)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -15,6 +16,8 @@ import (
 // This file reports records that do not leave the outbox while the relay itself works.
 
 const watchEvery = 30 * time.Second
+
+var headTask = outage.Task{Name: "reading the first record of the outbox", Effect: "unsent records and dead letters are not reported"}
 
 // head is the first record of a state. A send changes its due time, and a failed try does not.
 type head struct {
@@ -29,10 +32,13 @@ func (s *session) watchHead(ctx context.Context, condition, text string) {
 	defer reporter.Set()
 	var last head
 	var since time.Time
+	var check outage.Check
+	logger := s.Box.o.Logger.With("outbox", s.Box.name)
 	for ctxtime.Sleep(ctx, watchEvery) {
 		first, reason, err := s.readHead(ctx, condition)
+		check.Record(ctx, logger, headTask, err)
 		if err != nil {
-			continue // the lanes report an unavailable database
+			continue
 		}
 		if first != last {
 			last = first

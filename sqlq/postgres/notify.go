@@ -17,6 +17,7 @@ import (
 	"github.com/settlemq/settle/internal/backoff"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -34,6 +35,7 @@ type notifier struct {
 	listening atomic.Bool // the listening connection is up
 	logger    *slog.Logger
 	warned    atomic.Bool
+	sends     outage.Check
 
 	ctx     context.Context // cancelled by close
 	cancel  context.CancelFunc
@@ -154,6 +156,8 @@ func (b *notifier) sendLoop() {
 	}
 }
 
+var sendTask = outage.Task{Name: "sending notifications", Effect: "consumers in other processes rely on polling"}
+
 // send sends the pending notifications. It does not retry, because polling finds the messages.
 func (b *notifier) send(ctx context.Context, timeout time.Duration) {
 	b.mu.Lock()
@@ -170,6 +174,9 @@ func (b *notifier) send(ctx context.Context, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	err := b.pool.SendBatch(engine.WithSessionValues(ctx, b.shared), &batch).Close()
+	if err == nil || (dialect{}).MayBeOutage(err) { // warn logs the others
+		b.sends.Record(b.ctx, b.logger, sendTask, err)
+	}
 	if err == nil {
 		return
 	}

@@ -160,15 +160,19 @@ func (r *runner) warnOfOddStep(ctx context.Context, p *entryState) {
 	}
 }
 
+var durabilityTask = outage.Task{Name: "checking the schedule table's durability", Effect: "a table that can lose commits is not reported", Once: true}
+
 // warnAtStart warns of a table that may lose the last times: each entry would then begin again, and
 // its missed times would never be published.
 func (r *runner) warnAtStart(ctx context.Context) {
 	for _, weak := range r.weak {
 		r.Logger.WarnContext(ctx, "schedule: guarantee weakened", "error", weak)
 	}
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	call, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	if reason, fix, _, err := r.table.DB.Dialect.Unsafe(ctx, r.table.DB.DB, r.table.Schema, r.Table); err == nil && reason != "" {
+	reason, fix, _, err := r.table.DB.Dialect.Unsafe(call, r.table.DB.DB, r.table.Schema, r.Table)
+	new(outage.Check).Record(ctx, r.Logger, durabilityTask, err)
+	if err == nil && reason != "" {
 		r.Logger.WarnContext(ctx, "schedule: table is not durable", "reason", reason, "hint", fix)
 	}
 }

@@ -1,6 +1,7 @@
 package consume
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -57,7 +58,7 @@ func (s *core) notifyCancelled(r *row) {
 	if !told {
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeCancelled, Delivery: &r.Delivery, Err: cancelledRow(s.source, r.id)})
 		if schema.LeaseOf(&s.layout.Table) == 0 { // with a lease, the hold already outlasts it
-			s.changeCancelHold(s.stmts.Predecessors.Extend, r)
+			s.changeCancelHold(s.stmts.Predecessors.Extend, &s.checks.extendHold, r)
 		}
 	}
 }
@@ -95,7 +96,13 @@ func (s *core) watchCancellations(held func(*row) bool) *cancelWatcher {
 				return
 			case <-ticker.C:
 			}
-			for _, r := range s.missing(ctx, s.inFlight.idle(time.Since(s.epoch)-watchEvery/2)) {
+			rows := s.inFlight.idle(time.Since(s.epoch) - watchEvery/2)
+			if len(rows) == 0 {
+				continue
+			}
+			gone, err := s.missing(ctx, rows)
+			s.checks.missing.Record(ctx, s.reg.Logger, missingTask, err)
+			for _, r := range gone {
 				if held(r) {
 					s.notifyCancelled(r)
 				}
@@ -110,20 +117,19 @@ func (l *cancelWatcher) close() {
 	l.loop.Wait()
 }
 
-// missing returns the rows that are no longer in the queue. Errors are left to the next poll.
-func (s *core) missing(ctx context.Context, rows []*row) (gone []*row) {
-	if len(rows) == 0 {
-		return nil
-	}
+// missing returns the rows that are no longer in the queue. After an error, there may be more.
+func (s *core) missing(ctx context.Context, rows []*row) (gone []*row, err error) {
 	ctx, cancel := context.WithTimeout(ctx, PingTimeout)
 	defer cancel()
 	if s.stmts.Existing == nil { // SQLite uses the index for one id but scans the table for a list
 		for _, r := range rows {
-			if out, err := s.rowGone(ctx, r); err == nil && out {
+			out, failed := s.rowGone(ctx, r)
+			err = cmp.Or(err, failed)
+			if out {
 				gone = append(gone, r)
 			}
 		}
-		return gone
+		return gone, err
 	}
 	ids := make([]any, len(rows))
 	for i, r := range rows {
@@ -133,7 +139,7 @@ func (s *core) missing(ctx context.Context, rows []*row) (gone []*row) {
 	vs.Among = s.queue.DB.Dialect.List(ids)
 	there, err := s.stmts.Existing.Column(ctx, s.queue.DB.DB, &vs)
 	if err != nil {
-		return nil
+		return nil, err
 	}
 	known := make(map[any]bool, len(there))
 	for _, id := range there {
@@ -144,10 +150,12 @@ func (s *core) missing(ctx context.Context, rows []*row) (gone []*row) {
 			gone = append(gone, r)
 		}
 	}
-	if len(gone) > 0 && s.hiddenRowsError(ctx) != nil {
-		return nil
+	if len(gone) > 0 {
+		if err := s.hiddenRowsError(ctx); err != nil {
+			return nil, err
+		}
 	}
-	return gone
+	return gone, nil
 }
 
 // cancelListener polls for cancellation requests for in-flight messages.
@@ -158,12 +166,13 @@ type cancelListener struct {
 	loop sync.WaitGroup
 }
 
-// poll notifies the handlers whose messages have a request. Errors are left to the next poll.
+// poll notifies the handlers whose messages have a request.
 func (l *cancelListener) poll(ctx context.Context) {
 	s := l.s
-	ctx, cancel := context.WithTimeout(ctx, PingTimeout)
+	call, cancel := context.WithTimeout(ctx, PingTimeout)
 	defer cancel()
-	open, err := s.queue.Requests.List(ctx)
+	open, err := s.queue.Requests.List(call)
+	s.checks.requests.Record(ctx, s.reg.Logger, requestsTask, err)
 	if err != nil {
 		return
 	}

@@ -304,15 +304,16 @@ func (k *knownLevels) set(d schema.Dialect, levels []any) {
 	k.list.Store(d.List(levels))
 }
 
-// readLevels refreshes a stale list if the statements use it. On failure the old list stays, and
-// the following claim reports the error.
+// readLevels refreshes a stale list if the statements use it. On failure the old list stays.
 func (s *claims) readLevels(ctx context.Context) {
 	l := s.variants.Load().layout
 	if !s.stmts.Due.Names(schema.ParamLevels) || l.Index.Claim == "" { // without the index, each level costs a full scan
 		return
 	}
-	s.levels.read.do(ctx, s.core, levelsCadence, func(ctx context.Context) {
-		if all, err := schema.DelayedLevels(ctx, l, s.queue.DB.DB); err == nil {
+	s.levels.read.do(ctx, s.core, levelsCadence, func(call context.Context) {
+		all, err := schema.DelayedLevels(call, l, s.queue.DB.DB)
+		s.checks.levels.Record(ctx, s.reg.Logger, levelsTask, err)
+		if err == nil {
 			s.levels.set(schema.DialectOf(l), all)
 		}
 	})

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -133,9 +134,9 @@ func (s *consumer) settleWithheld(batch []settle.Settlement) {
 	}
 }
 
-// changeCancelHold extends or releases the hold of a cancelled row. It ignores errors, because the
+// changeCancelHold extends or releases the hold of a cancelled row. It does not retry, because the
 // hold expires anyway.
-func (s *core) changeCancelHold(st *schema.Statement, r *row) {
+func (s *core) changeCancelHold(st *schema.Statement, check *outage.Check, r *row) {
 	if st == nil || r.unique == "" {
 		return
 	}
@@ -143,14 +144,15 @@ func (s *core) changeCancelHold(st *schema.Statement, r *row) {
 	defer cancel()
 	vs := s.values()
 	vs.Unique = schema.CancelHold(&s.layout.Table, r.unique, r.id, cancelledHold)
-	_ = s.queue.DB.Batch(ctx, s.queue.DB.DB, func() []driver.Step { return []driver.Step{{SQL: st.SQL, Args: st.Args(&vs)}} })
+	err := s.queue.DB.Batch(ctx, s.queue.DB.DB, func() []driver.Step { return []driver.Step{{SQL: st.SQL, Args: st.Args(&vs)}} })
+	check.Record(s.background, s.reg.Logger, holdTask, err)
 }
 
 // releaseCancelHolds lets the successors of cancelled rows start, once their handlers have returned.
 func (s *core) releaseCancelHolds(batch []settle.Settlement) {
 	for i := range batch {
 		if r, ok := batch[i].Delivery.Native.(*row); ok && r.unique != "" && errors.Is(batch[i].Err, settle.ErrCancelled) {
-			s.changeCancelHold(s.stmts.Predecessors.Release, r)
+			s.changeCancelHold(s.stmts.Predecessors.Release, &s.checks.releaseHold, r)
 		}
 	}
 }

@@ -37,6 +37,7 @@ type core struct {
 	ahead         *aheadGuard // nil without Table.ClaimAhead
 	cursor        cursor
 	levels        knownLevels
+	checks        backgroundChecks
 	quarantine    *quarantine      // of this queue in this process
 	deadTable     deadTableRefresh // statements that move rows to the dead-letter table
 	listener      *cancelListener  // nil if the form needs no cancellation requests
