@@ -231,10 +231,10 @@ func (w *registration[T]) run(ctx context.Context, tx consume.HandlerTx[T], m ma
 			return o, stepDone
 		}
 		o = settle.Retry(w.store.Explain("committing the handler's transaction", err))
-		switch a, _ := w.db.Dialect.Answer(err); {
-		case driver.IsUnsure(err), w.isTransient(err):
+		switch class := consume.Classify(w.db, err); {
+		case class.Uncertain, class.Transient():
 			return o, stepRerun
-		case a == schema.Away:
+		case class.Kind == schema.Away:
 			w.outages.Failed(o.Cause())
 			return o, stepWait
 		}
@@ -242,7 +242,7 @@ func (w *registration[T]) run(ctx context.Context, tx consume.HandlerTx[T], m ma
 	}
 	_ = tx.Rollback()
 	switch {
-	case o.Action() == settle.ActionRetry && w.isTransient(o.Cause()):
+	case o.Action() == settle.ActionRetry && consume.Classify(w.db, o.Cause()).Transient():
 		return o, stepRerun
 	case err != nil && tx.Ended(err):
 		return w.endedByHandler(end, m, o, err), stepDone
@@ -263,22 +263,12 @@ func (w *registration[T]) call(ctx context.Context, tx T, d *settle.Delivery) se
 	return w.handler(ctx, tx, d)
 }
 
-// isTransient reports whether err is a transient database error that is unrelated to the message, such
-// as a deadlock, a serialization failure or a lock timeout.
-func (w *registration[T]) isTransient(err error) bool {
-	if err == nil {
-		return false
-	}
-	a, reason := w.db.Dialect.Answer(err)
-	return a == schema.Away && reason != "" && !driver.IsUnsure(err)
-}
-
 // endedByHandler returns the final outcome for a handler that returned o after ending its own transaction,
 // with a commit, a rollback or a statement that commits implicitly.
 func (w *registration[T]) endedByHandler(ctx context.Context, m mark, o settle.Outcome, why error) settle.Outcome {
 	marked, err := w.exists(ctx, w.db.DB, m, false)
 	if err == nil && !marked { // the read may have gone to a lagging replica
-		marked, _ = w.exists(ctx, w.db.DB, m, true)
+		marked, err = w.exists(ctx, w.db.DB, m, true)
 	}
 	why = fmt.Errorf("%s: the handler ended its own transaction: %w", w.store.Source, errors.Join(why, err))
 	switch a := o.Action(); {
