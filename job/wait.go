@@ -1,9 +1,11 @@
 package job
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"reflect"
 	"slices"
@@ -13,6 +15,8 @@ import (
 
 	"github.com/settlemq/settle/internal/backoff"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/fallback"
+	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -27,7 +31,7 @@ import (
 func Wait[R any](ctx context.Context, queue sqlq.Queue, id string) (R, error) {
 	w := waiter{queue: queue, id: id}
 	for {
-		result, err := readResult[R](ctx, queue, id, getWithRetries)
+		result, err := readResult[R](ctx, queue, id, w.get)
 		unfinished := errors.Is(err, ErrNotFinished)
 		switch {
 		case unfinished && w.pause(ctx):
@@ -86,9 +90,20 @@ const (
 
 // waiter is one call of Wait.
 type waiter struct {
-	queue sqlq.Queue
-	id    string
-	polls int
+	queue  sqlq.Queue
+	id     string
+	polls  int
+	failed *fallback.Group // the last poll if it has failed, or nil
+}
+
+// get is a [getFunc] that repeats the waiter's part of a failed poll.
+func (w *waiter) get(queue sqlq.Queue, ctx context.Context, id string) (info sqlq.Info, err error) {
+	w.failed.RepeatPart(func() bool {
+		info, err = getWithRetries(queue, ctx, id)
+		return err == nil
+	})
+	w.failed = nil
+	return info, err
 }
 
 // pause blocks until the job may have ended, or a poll has failed. Get then finds out which. pause
@@ -103,37 +118,58 @@ func (w *waiter) pause(ctx context.Context) bool {
 		interval := backoff.Double(firstPollInterval, maxPollInterval, w.polls)
 		w.polls++
 		at := time.Now().Truncate(interval).Add(interval)
-		if !unfinishedAt(ctx, table, w.id, at) {
+		if result := pollAt(ctx, table, w.id, at); !result.unfinished[w.id] {
+			w.failed = result.failed
 			return ctx.Err() == nil
 		}
 	}
 }
 
-// unfinishedAt waits until the given time, and reports whether a poll then finds the job unfinished.
-func unfinishedAt(ctx context.Context, table tableQueue, id string, at time.Time) bool {
+// pollAt waits until the given time, and polls the job. The result is empty if ctx ends first.
+func pollAt(ctx context.Context, table tableQueue, id string, at time.Time) pollResult {
 	if table.Database().SessionsVary { // ctx may select a tenant
-		return ctxtime.Sleep(ctx, time.Until(at)) && readUnfinished(ctx, table, []string{id})[id]
+		if !ctxtime.Sleep(ctx, time.Until(at)) {
+			return pollResult{}
+		}
+		return readUnfinished(ctx, table, map[string]int{id: 1})
 	}
-	p := scheduledPolls.join(table, id, at)
+	p := scheduledPolls.join(table, id, at, logs.Of(ctx))
 	select {
 	case <-p.done:
-		return p.unfinished[id]
+		return p.result
 	case <-ctx.Done():
 		scheduledPolls.leave(p, id)
-		return false
+		return pollResult{}
 	}
 }
 
-// readUnfinished returns the set of unfinished jobs among ids. It is empty after an error.
-func readUnfinished(ctx context.Context, table tableQueue, ids []string) map[string]bool {
+// pollResult is the result of one poll.
+type pollResult struct {
+	unfinished map[string]bool
+	failed     *fallback.Group // after an error; each waiter then reads its own job
+}
+
+// readUnfinished polls jobs. waiters has the number of waiters for each id.
+func readUnfinished(ctx context.Context, table tableQueue, waiters map[string]int) pollResult {
 	ctx, cancel := context.WithTimeout(ctx, firstTryTimeout)
 	defer cancel()
-	found, _ := table.Unfinished(ctx, ids)
+	found, err := table.Unfinished(ctx, slices.Collect(maps.Keys(waiters)))
+	if err != nil {
+		db := table.Database()
+		failed := &fallback.Group{
+			DB: db, Logger: logs.For(ctx, cmp.Or(logs.Of(ctx), db.Logger)), Operation: "wait", Err: err,
+			Routine: ctx.Err() != nil || db.Unavailable(err), // Get reports an outage
+		}
+		for _, n := range waiters {
+			failed.Size += n
+		}
+		return pollResult{failed: failed}
+	}
 	unfinished := make(map[string]bool, len(found))
 	for _, id := range found {
 		unfinished[id] = true
 	}
-	return unfinished
+	return pollResult{unfinished: unfinished}
 }
 
 // pollSchedule holds the shared polls that have not started.
@@ -151,19 +187,20 @@ type pollKey struct {
 
 // sharedPoll reads the states of one queue's jobs at one time.
 type sharedPoll struct {
-	waiters    map[string]int // their number for each job
-	done       chan struct{}
-	unfinished map[string]bool // valid when done is closed
+	waiters map[string]int // their number for each job
+	done    chan struct{}
+	logger  *slog.Logger // of the first waiter's runtime, or nil
+	result  pollResult   // valid when done is closed
 }
 
 // join adds a waiter to the poll at the given time.
-func (s *pollSchedule) join(table tableQueue, id string, at time.Time) *sharedPoll {
+func (s *pollSchedule) join(table tableQueue, id string, at time.Time, logger *slog.Logger) *sharedPoll {
 	key := pollKey{table, at}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p := s.polls[key]
 	if p == nil {
-		p = &sharedPoll{waiters: map[string]int{}, done: make(chan struct{})}
+		p = &sharedPoll{waiters: map[string]int{}, done: make(chan struct{}), logger: logger}
 		s.polls[key] = p
 		time.AfterFunc(time.Until(at), func() { s.run(key, p) })
 	}
@@ -184,9 +221,9 @@ func (s *pollSchedule) run(key pollKey, p *sharedPoll) {
 	defer close(p.done)
 	s.mu.Lock()
 	delete(s.polls, key)
-	ids := slices.Collect(maps.Keys(p.waiters))
+	waiters := maps.Clone(p.waiters)
 	s.mu.Unlock()
-	if len(ids) > 0 {
-		p.unfinished = readUnfinished(context.Background(), key.table, ids)
+	if len(waiters) > 0 {
+		p.result = readUnfinished(logs.With(context.Background(), p.logger), key.table, waiters)
 	}
 }

@@ -18,10 +18,15 @@ func With(ctx context.Context, runtime *slog.Logger) context.Context {
 	return context.WithValue(ctx, key{}, runtime)
 }
 
+// Of returns the runtime's logger, or nil.
+func Of(ctx context.Context) *slog.Logger {
+	runtime, _ := ctx.Value(key{}).(*slog.Logger)
+	return runtime
+}
+
 // For returns own, or else the logger of ctx, or else slog.Default(), guarded by [panics.Logger].
 func For(ctx context.Context, own *slog.Logger) *slog.Logger {
-	runtime, _ := ctx.Value(key{}).(*slog.Logger)
-	return panics.Logger(cmp.Or(own, runtime, slog.Default()))
+	return panics.Logger(cmp.Or(own, Of(ctx), slog.Default()))
 }
 
 // OrInherited is like [For] for an object that logs before it joins a runtime. If own is nil, the
@@ -37,7 +42,7 @@ func OrInherited(own *slog.Logger) *slog.Logger {
 
 // Inherit redirects a result of [OrInherited] to the logger of ctx, if there is one.
 func Inherit(ctx context.Context, l *slog.Logger) {
-	runtime, _ := ctx.Value(key{}).(*slog.Logger)
+	runtime := Of(ctx)
 	if h, ok := l.Handler().(*inherited); ok && runtime != nil {
 		h.target.Store(panics.Logger(runtime))
 	}

@@ -3,6 +3,7 @@ package engine
 import (
 	"context"
 
+	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -70,7 +71,8 @@ type SharedInsert[T any] = consume.SharedInsert[T]
 //
 // Deprecated: A database package does not need it, and settle no longer uses it.
 func InsertShared[K comparable, T any](ctx context.Context, db *Database, groups *GroupCommit[K, T], key K, in SharedInsert[T]) (shared bool, err error) {
-	return consume.InsertShared(ctx, db, groups, key, in)
+	op := consume.Operation{DB: db, Name: "insert", Logger: logs.Of(ctx)}
+	return consume.InsertShared(ctx, op, groups, key, in)
 }
 
 // Undone reports whether the database has answered that a transaction failed and is rolled back, for

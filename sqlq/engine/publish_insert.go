@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -50,7 +51,7 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 			continue
 		case sets && ctx.Err() == nil && consume.Classify(q.db, err).Undone():
 			separate(todo)
-			continue
+			return q.commitParts(ctx, in, err, todo)
 		case noRow && !settle.IsRefused(err) && settle.IsPermanent(q.db.PublishError(err)): // the server blames some row
 			return q.commitHalves(ctx, in, todo, err)
 		case noRow || driver.IsUnsure(err) || !q.db.Refuses(err):
@@ -78,10 +79,31 @@ func (q *Queue) commitHalves(ctx context.Context, in *inserts, rows []outgoing, 
 		return nil
 	}
 	middle := len(rows) / 2
-	if err := q.commitRows(ctx, in, rows[:middle]); err != nil {
-		return err
+	return q.commitParts(ctx, in, rejection, rows[:middle], rows[middle:])
+}
+
+// commitParts commits, in order, the parts of a transaction that has failed with cause.
+func (q *Queue) commitParts(ctx context.Context, in *inserts, cause error, parts ...[]outgoing) (err error) {
+	size := 0
+	for _, rows := range parts {
+		size += len(rows)
 	}
-	return q.commitRows(ctx, in, rows[middle:])
+	q.inserting(ctx).Failed(size, cause).Repeat(func() bool {
+		inserted := true
+		for _, rows := range parts {
+			if err = q.commitRows(ctx, in, rows); err != nil {
+				return false
+			}
+			inserted = inserted && !slices.ContainsFunc(rows, func(o outgoing) bool { return *o.err != nil })
+		}
+		return inserted
+	})
+	return err
+}
+
+// inserting returns the operation of a publish under ctx.
+func (q *Queue) inserting(ctx context.Context) consume.Operation {
+	return consume.Operation{DB: q.db, Name: "insert", Table: q.table.Name, Logger: logs.Of(ctx)}
 }
 
 // reject fails a message whose row the database has rejected.
@@ -196,13 +218,19 @@ func (q *Queue) insertWithin(ctx context.Context, tx Execer, in *inserts, rows [
 		for i := 0; i < len(rows); {
 			n := in.nextSet(rows[i:])
 			if errs[i] = insert(i, i+n); errs[i] != nil && n > 1 {
+				set := q.inserting(ctx).Failed(n, errs[i])
 				separate(rows[i : i+n])
-			} else {
-				i += n
+				for at := i; at < i+n; at++ {
+					set.RepeatPart(func() bool {
+						errs[at] = insert(at, at+1)
+						return errs[at] == nil
+					})
+				}
 			}
+			i += n
 		}
 	} else {
-		errs = q.db.Apart(len(rows), insert)
+		errs = q.inserting(ctx).Apart(len(rows), insert)
 	}
 	if err != nil {
 		q.forget() // the table's constraints may have changed

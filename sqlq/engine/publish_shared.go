@@ -33,7 +33,7 @@ func (q *Queue) insertShared(ctx context.Context, in *inserts, rows []outgoing, 
 	}
 	var mine *sharedRows
 	key := commitKey{rows[0].Group, rows[0].receipt != nil}
-	shared, err := consume.InsertShared(ctx, q.db, &in.commits, key, consume.SharedInsert[*sharedRows]{
+	shared, err := consume.InsertShared(ctx, q.inserting(ctx), &in.commits, key, consume.SharedInsert[*sharedRows]{
 		Size: size, LockTimeout: in.rules.LockTimeout, Alone: alone, Steps: in.sharedSteps,
 		Join: func() *sharedRows {
 			for i := range rows {

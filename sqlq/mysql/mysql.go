@@ -249,6 +249,7 @@ func (d *DB) setUp(o Options, claims *sql.DB, multi bool, database string) {
 		at.OnError = d.failover.observe
 		at.SessionsVary = o.IsolateCallers
 		at.Logger = o.Logger
+		p.owner = at
 		p.failover = &d.failover
 		p.wrapped = !multi
 		p.overridden = d.overridden

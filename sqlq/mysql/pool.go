@@ -12,7 +12,9 @@ import (
 
 	mysqldriver "github.com/go-sql-driver/mysql"
 
+	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 )
 
 // This file adapts database/sql to the engine's DB, Conn and Tx. A batch is sent as one text if the
@@ -27,6 +29,7 @@ type pool struct {
 	killer      *killer
 	sessions    sessionCache // of a wrapped pool's connections
 
+	owner      *engine.Database
 	failover   *failover
 	wrapped    bool     // db is the caller's
 	overridden []string // warnings about DSN settings that Open replaced
@@ -74,7 +77,12 @@ func (p *pool) Batch(ctx context.Context, steps []engine.Step) error {
 	err = c.Transact(ctx, steps, nil)
 	if c.multi && len(steps) > 1 && (dialect{}).rejectsRow(err) {
 		c.multi = false
-		err = c.Transact(ctx, steps, nil)
+		group := consume.Operation{DB: p.owner, Name: "send statements", Logger: logs.Of(ctx)}.Failed(len(steps), err)
+		group.Routine = group.Routine || dialect{}.AboutRow(err) // the statements are the same, so the rows have changed
+		group.Repeat(func() bool {
+			err = c.Transact(ctx, steps, nil)
+			return err == nil
+		})
 	}
 	return errors.Join(err, c.Close())
 }

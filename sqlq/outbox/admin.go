@@ -249,7 +249,7 @@ func (p *purge) deletePage(ctx context.Context) (n int64, more bool, err error) 
 	if err != nil || len(ids) == 0 {
 		return 0, false, err
 	}
-	errs := b.db.Apart(len(ids), func(from, to int) error {
+	errs := b.operation(ctx, "outbox purge").Apart(len(ids), func(from, to int) error {
 		some, err := b.remove(ctx, p.t, p.finishedSet, ids[from:to])
 		n += some
 		return err

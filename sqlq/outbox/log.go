@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -8,7 +9,9 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 )
 
 // throttledLog logs problems that can affect many records. It logs each reason at most once a minute, with
@@ -66,4 +69,9 @@ func reasonOf(err error) string {
 		return ""
 	}
 	return variableText.ReplaceAllString(err.Error(), "_")
+}
+
+// operation names work on many records under ctx, for the log of its fallbacks.
+func (b *Box) operation(ctx context.Context, name string) consume.Operation {
+	return consume.Operation{DB: b.db, Name: name, Table: b.table.Name, Logger: cmp.Or(b.ownLogger, logs.Of(ctx))}
 }

@@ -138,6 +138,7 @@ type Box struct {
 	sideQueue *engine.Queue // the side table, for wake-ups and unique keys
 	invalid   error         // the validation error, returned by every call
 	log       throttledLog
+	ownLogger *slog.Logger   // Options.Logger as the caller has set it
 	watcher   panics.Watcher // recovers panics of Options.Observe
 
 	mu     sync.Mutex // guards tables
@@ -153,8 +154,9 @@ func New(db DB, t Table, o Options) *Box {
 	if o.Header == "" {
 		o.Header = DefaultHeader
 	}
+	own := o.Logger
 	o.Logger = logs.OrInherited(o.Logger)
-	b := &Box{table: t, o: o, name: fmt.Sprintf("outbox %q", t.Name), log: throttledLog{logger: o.Logger}}
+	b := &Box{table: t, o: o, ownLogger: own, name: fmt.Sprintf("outbox %q", t.Name), log: throttledLog{logger: o.Logger}}
 	b.store = table.Table{Schema: t.Schema, Name: t.Name, Source: b.name, Params: stateParams}
 	b.watcher.Name = "outbox: Options.Observe"
 	b.watcher.Logger = o.Logger

@@ -110,8 +110,12 @@ func (o *publishRun) callPublisher(ctx context.Context, msgs []settle.Message) [
 	if known || len(msgs) == 1 || a != resultInvalid && a != resultPanicked {
 		return errs
 	}
+	group := o.Box.operation(ctx, "outbox publish").Failed(len(msgs), err)
 	for i := range msgs {
-		errs[i] = o.callPublisher(ctx, msgs[i:i+1])[0]
+		group.RepeatPart(func() bool {
+			errs[i] = o.callPublisher(ctx, msgs[i:i+1])[0]
+			return errs[i] == nil
+		})
 	}
 	return errs
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/fallback"
 	"github.com/settlemq/settle/internal/lifetime"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/consume"
@@ -46,7 +47,8 @@ func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Messag
 		return err
 	}
 	wake := b.sideQueue.WakeOnCommit(ctx)
-	if done, err := b.recordSets(ctx, tx, t, all, wake); done {
+	done, failed, err := b.recordSets(ctx, tx, t, all, wake)
+	if done {
 		return err
 	}
 	steps, of, err := b.stepsOf(t, all)
@@ -56,7 +58,11 @@ func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Messag
 	steps = append(steps, wake...)
 	keyed := slices.ContainsFunc(msgs, func(m settle.Message) bool { return m.Unique.Key != "" })
 	savepoint := keyed || len(msgs) > 1 && t.fragility == schema.Sturdy
-	if err := b.db.Within(ctx, tx, steps, t.fragility, savepoint); err != nil {
+	failed.Repeat(func() bool {
+		err = b.db.Within(ctx, tx, steps, t.fragility, savepoint)
+		return err == nil
+	})
+	if err != nil {
 		if !b.db.Refuses(err) {
 			b.invalidate() // the tables may have new constraints
 		} else if run < schema.MaxOnce && b.stale(ctx, tx, t, err) {
@@ -113,17 +119,22 @@ func (b *Box) commit(ctx context.Context, msgs []settle.Message, run int) error 
 	if err != nil {
 		return err
 	}
-	return b.commitSets(ctx, t, all, func() error { return b.commitEach(ctx, t, all, msgs, run) })
+	return b.commitSets(ctx, t, all, func(failed *fallback.Group) error { return b.commitEach(ctx, t, all, msgs, run, failed) })
 }
 
-// commitEach is like commit, but uses separate statements for each message.
-func (b *Box) commitEach(ctx context.Context, t *tables, all []*pendingInsert, msgs []settle.Message, run int) error {
+// commitEach is like commit, but uses separate statements for each message. failed is the group that
+// it repeats, or nil.
+func (b *Box) commitEach(ctx context.Context, t *tables, all []*pendingInsert, msgs []settle.Message, run int, failed *fallback.Group) error {
 	keyed := t.probe(all)
 	steps, of, err := b.stepsOf(t, all)
 	if err != nil {
 		return err
 	}
-	if err = b.db.Insert(ctx, keyed, func() []driver.Step { return steps }); err != nil {
+	failed.Repeat(func() bool {
+		err = b.db.Insert(ctx, keyed, func() []driver.Step { return steps })
+		return err == nil
+	})
+	if err != nil {
 		if run < schema.MaxOnce && b.stale(ctx, b.db.DB, t, err) {
 			return b.commit(ctx, msgs, run+1)
 		}

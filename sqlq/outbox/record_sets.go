@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/settlemq/settle/internal/fallback"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -96,50 +97,56 @@ func (s *sets) steps(all []*pendingInsert) (steps []driver.Step) {
 }
 
 // recordSets is record with set statements. It returns false, having written nothing, if the
-// messages must be recorded one by one. The steps in wake run with the inserts.
-func (b *Box) recordSets(ctx context.Context, tx driver.Execer, t *tables, all []*pendingInsert, wake []driver.Step) (done bool, err error) {
+// messages must be recorded one by one. failed is their group if the database has rejected it. The
+// steps in wake run with the inserts.
+func (b *Box) recordSets(ctx context.Context, tx driver.Execer, t *tables, all []*pendingInsert, wake []driver.Step) (done bool, failed *fallback.Group, err error) {
 	if len(all) == 1 || !t.sets.accepts(all) {
-		return false, nil
+		return false, nil, nil
 	}
 	err = b.db.Within(ctx, tx, append(t.sets.steps(all), wake...), t.fragility, t.fragility == schema.Sturdy)
 	switch {
 	case err == nil:
-		return b.checkSets(all)
+		done, err = b.checkSets(all)
+		return done, nil, err
 	case b.db.Refuses(err):
 		reset(all)
-		return false, nil
+		return false, b.operation(ctx, "outbox record").Failed(len(all), err), nil
 	}
 	b.invalidate() // the tables may reject more than they did
-	return true, b.insertError(ctx, tx, err, nil)
+	return true, nil, b.insertError(ctx, tx, err, nil)
 }
 
 // commitSets is like recordSets with a transaction of its own, which concurrent calls may share.
 // single records the messages one by one.
-func (b *Box) commitSets(ctx context.Context, t *tables, all []*pendingInsert, single func() error) error {
+func (b *Box) commitSets(ctx context.Context, t *tables, all []*pendingInsert, single func(failed *fallback.Group) error) error {
 	if !t.sets.accepts(all) {
-		return single()
+		return single(nil)
 	}
 	finish := func() error {
 		done, err := b.checkSets(all)
 		if !done {
-			return single()
+			return single(nil)
 		}
 		b.Wake()
 		return err
 	}
+	op := b.operation(ctx, "outbox record")
 	ran := false
 	alone := func() error {
 		ran = true
+		var failed *fallback.Group
 		if len(all) > 1 {
 			switch err := b.db.Insert(ctx, false, func() []driver.Step { return t.sets.steps(all) }); {
 			case err == nil:
 				return finish()
 			case ctx.Err() != nil || !consume.Classify(b.db, err).Undone():
 				return b.explain("recording messages", err)
+			default:
+				failed = op.Failed(len(all), err)
 			}
 		}
 		reset(all)
-		return single()
+		return single(failed)
 	}
 	if !t.sets.rules.Shares {
 		return alone()
@@ -148,7 +155,7 @@ func (b *Box) commitSets(ctx context.Context, t *tables, all []*pendingInsert, s
 	for _, a := range all {
 		size += a.size()
 	}
-	shared, err := consume.InsertShared(ctx, b.db, &t.sets.commits, struct{}{}, consume.SharedInsert[[]*pendingInsert]{
+	shared, err := consume.InsertShared(ctx, op, &t.sets.commits, struct{}{}, consume.SharedInsert[[]*pendingInsert]{
 		Size: size, LockTimeout: t.sets.rules.LockTimeout, Alone: alone,
 		Steps: func(parts [][]*pendingInsert) []driver.Step { return t.sets.steps(slices.Concat(parts...)) },
 		Join: func() []*pendingInsert {

@@ -153,7 +153,7 @@ func (s *session) mark(ctx context.Context, records []*record) (refused []*recor
 		refused = append(refused, r)
 	}
 	db := s.Box.db
-	errs := db.Apart(len(records), func(from, to int) error {
+	errs := s.Box.operation(ctx, "outbox mark").Apart(len(records), func(from, to int) error {
 		some := records[from:to]
 		n, err := s.markRows(call, some)
 		if err != nil {
@@ -200,7 +200,7 @@ func (s *session) markInSide(ctx context.Context, records []*record) (left []*re
 	if len(permanent) > 0 {
 		call, done := detached(ctx, defaultTimeout)
 		defer done()
-		errs := s.Box.db.Apart(len(permanent), func(from, to int) error {
+		errs := s.Box.operation(ctx, "outbox mark in relay table").Apart(len(permanent), func(from, to int) error {
 			_, err := s.finishRows(call, permanent[from:to], ":done")
 			return err
 		})

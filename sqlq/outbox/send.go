@@ -140,7 +140,7 @@ func (s *session) readAll(ctx context.Context, records []*record, whole bool) er
 	call, done := detached(ctx, defaultTimeout)
 	defer done()
 	db := s.Box.db
-	errs := db.Apart(len(records), func(from, to int) error { return s.read(call, records[from:to], whole, byID) })
+	errs := s.Box.operation(ctx, "outbox read").Apart(len(records), func(from, to int) error { return s.read(call, records[from:to], whole, byID) })
 	othersSucceeded := slices.Contains(errs, nil)
 	for i, err := range errs {
 		switch {
@@ -189,7 +189,7 @@ func (s *session) dropOrphans(ctx context.Context, missing []*record) error {
 		steps[i].Touched = func(n int64) { r.deleted = n > 0 }
 	}
 	db := s.Box.db
-	errs := db.Apart(len(missing), func(from, to int) error {
+	errs := s.Box.operation(ctx, "outbox delete orphans").Apart(len(missing), func(from, to int) error {
 		return db.Batch(ctx, db.DB, func() []driver.Step { return steps[from:to] })
 	})
 	for i, r := range missing {

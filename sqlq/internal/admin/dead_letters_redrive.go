@@ -149,7 +149,7 @@ func (at *deadStore) change(ctx context.Context, todo []*deadRow, query *deadlet
 	}
 	db := at.q.db
 	defer consume.ClearCounts(ctx, db)
-	errs := db.Apart(len(fit), func(from, to int) error {
+	errs := at.q.operation(ctx, "change dead letters").Apart(len(fit), func(from, to int) error {
 		return ctxtime.Finish(ctx, func(ctx context.Context) error { return at.apply(ctx, fit[from:to]) })
 	})
 	var away error

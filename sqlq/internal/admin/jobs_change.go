@@ -9,6 +9,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/fallback"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -51,9 +52,13 @@ func (q *Queue) ChangeJobs(ctx context.Context, ids []string, c sqlq.JobChange) 
 	}
 	defer consume.ClearCounts(ctx, q.db)
 	for batch := range slices.Chunk(ids, changeBatch) {
-		rest, err := b.together(ctx, batch)
+		rest, failed, err := b.together(ctx, batch)
 		for i := 0; err == nil && i < len(rest); i++ {
-			if err = b.alone(ctx, rest[i]); err == nil || !b.fatal(ctx, err) {
+			failed.RepeatPart(func() bool {
+				err = b.alone(ctx, rest[i])
+				return err == nil || isSkip(err)
+			})
+			if err == nil || !b.fatal(ctx, err) {
 				b.record(rest[i], err)
 				err = nil
 			}
@@ -122,14 +127,16 @@ func (b *bulkChange) notify(s *consume.Shared, row any) {
 	}
 }
 
-// together changes jobs in one transaction, and returns the ids that it has not dealt with.
-func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string, err error) {
+// together changes jobs in one transaction, and returns the ids that it has not dealt with. If the
+// transaction has failed, it also returns their group.
+func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string, failed *fallback.Group, err error) {
 	db := b.q.db
 	keys := b.l.ParseIDs(ids)
 	if len(keys) < 2 {
-		return ids, nil
+		return ids, nil, nil
 	}
 	var changed []any
+	var changeErr error           // of the statement for one job
 	var outcomes map[string]error // by id; a job without an entry is gone
 	change := func(ctx context.Context, ex driver.Execer) error {
 		changed = nil
@@ -152,6 +159,7 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 				continue
 			}
 			if n, err := a.make(consume.StatementContext(ctx, db), ex, b.messages, b.values(schema.Values{ID: row.ID})); err != nil || n == 0 {
+				changeErr = err
 				return errors.Join(errOneByOne, err)
 			}
 			changed = append(changed, row.ID)
@@ -164,11 +172,13 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 	switch {
 	case err == nil:
 	case ctx.Err() == nil && errors.Is(err, errOneByOne), !b.fatal(ctx, err):
-		return ids, nil
+		failed = b.q.operation(ctx, "change jobs").Failed(len(ids), err)
+		failed.Routine = failed.Routine || errors.Is(err, errOneByOne) && changeErr == nil
+		return ids, failed, nil
 	case errors.Is(err, context.Cause(ctx)):
-		return nil, b.failed("changing jobs", err)
+		return nil, nil, b.failed("changing jobs", err)
 	default:
-		return nil, b.failed("changing jobs", errors.Join(context.Cause(ctx), err))
+		return nil, nil, b.failed("changing jobs", errors.Join(context.Cause(ctx), err))
 	}
 	if shared, err := db.Shared(ctx); err == nil {
 		for _, row := range changed {
@@ -185,7 +195,7 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 			b.record(id, err)
 		}
 	}
-	return rest, nil
+	return rest, nil, nil
 }
 
 // lockAll locks the unfinished jobs among the ids, and fails if one is already locked.

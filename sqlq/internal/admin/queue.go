@@ -1,8 +1,10 @@
 package admin
 
 import (
+	"context"
 	"sync/atomic"
 
+	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -35,4 +37,9 @@ func (q *Queue) stale() {
 	if q.onStale != nil {
 		q.onStale()
 	}
+}
+
+// operation names a change to many rows under ctx.
+func (q *Queue) operation(ctx context.Context, name string) consume.Operation {
+	return consume.Operation{DB: q.db, Name: name, Table: q.table.Name, Logger: logs.Of(ctx)}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -263,7 +264,8 @@ func (p *purge) deleteEach(ctx context.Context, ids []any) (deleted int64, err e
 	if len(ids) == 0 {
 		return 0, nil
 	}
-	for _, failed := range p.db.Apart(len(ids), func(from, to int) error {
+	op := consume.Operation{DB: p.db, Name: "purge", Table: p.l.Name, Logger: logs.Of(ctx)}
+	for _, failed := range op.Apart(len(ids), func(from, to int) error {
 		n, err := p.delete(ctx, ids[from:to])
 		if err == nil {
 			deleted += n

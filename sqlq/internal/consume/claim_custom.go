@@ -76,8 +76,13 @@ const maxTrials = 64
 // claimFewer claims the rows ahead of the bad row after a claim of n rows failed with cause. Once
 // the bad row is first, it is deferred.
 func (s *claims) claimFewer(ctx context.Context, n int, in scope, cause error) ([]*row, error) {
-	for n /= 2; n > 0; n /= 2 {
-		rows, err := s.tryClaim(ctx, n, in)
+	for ; n > 1; n /= 2 {
+		var rows []*row
+		var err error
+		s.failedClaim(n, cause).Repeat(func() bool {
+			rows, err = s.tryClaim(ctx, n/2, in)
+			return err == nil
+		})
 		if err == nil || !s.queue.DB.Answered(err) {
 			return rows, err
 		}

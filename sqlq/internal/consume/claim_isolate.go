@@ -1,6 +1,7 @@
 package consume
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/fallback"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -84,12 +86,33 @@ type badRow struct {
 // claimParts claims the rows of ids, bisecting them if the database rejects them together. whole is
 // the error for all of them, or nil if they were not tried.
 func (v *isolation) claimParts(ctx context.Context, ids []any, whole error) {
+	before := len(v.rows)
+	exact := whole == nil // a claim of several of these very rows has failed
 	if whole == nil || len(ids) == 1 {
 		if whole = v.try(ctx, ids); whole == nil || len(ids) == 1 {
 			return
 		}
 	}
-	v.s.queue.DB.bisect(len(ids), whole, func(from, to int) error { return v.try(ctx, ids[from:to]) })
+	group := v.s.failedClaim(len(ids), whole)
+	group.Repeat(func() bool {
+		errs := v.s.queue.DB.bisect(len(ids), whole, func(from, to int) error {
+			err := v.try(ctx, ids[from:to])
+			exact = exact || err != nil
+			return err
+		})
+		if exact && len(v.rows)-before == len(ids) { // none of them is a bad row
+			group.Routine = v.s.queue.DB.contended(whole)
+		}
+		return cmp.Or(errs...) == nil
+	})
+}
+
+// failedClaim returns the group of a claim of n rows. A rejection is routine, because smaller claims
+// may not meet the bad row, or another consumer may have deferred it.
+func (s *core) failedClaim(n int, err error) *fallback.Group {
+	group := s.operation("claim").Failed(n, err)
+	group.Routine = group.Routine || s.queue.DB.Refuses(err)
+	return group
 }
 
 // try claims the rows of ids together.

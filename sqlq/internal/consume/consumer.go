@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/fallback"
 	"github.com/settlemq/settle/internal/outage"
 )
 
@@ -26,6 +28,8 @@ type consumer struct {
 	sawAt      time.Time     // last check that rows are visible; owned by the idle receiver
 	recovering chan struct{} // holds a token while a receiver is in awaitRecovery
 	stopOnce   sync.Once
+
+	failedPoll atomic.Pointer[fallback.Group] // the poller's query that the next poll repeats, or nil
 
 	snoozeWarning sync.Once
 	ordering      outage.Memory // see [consumer.reportOrdering]

@@ -42,7 +42,8 @@ type SharedInsert[T any] struct {
 
 // InsertShared runs an insert. If shared is true, the rows from Join are committed and have their
 // results. If the database rejects a shared transaction, each of its calls runs again alone.
-func InsertShared[K comparable, T any](ctx context.Context, db *Database, groups *GroupCommit[K, T], key K, in SharedInsert[T]) (shared bool, err error) {
+func InsertShared[K comparable, T any](ctx context.Context, op Operation, groups *GroupCommit[K, T], key K, in SharedInsert[T]) (shared bool, err error) {
+	db := op.DB
 	if in.Size > maxSharedCall {
 		return false, in.Alone()
 	}
@@ -53,17 +54,20 @@ func InsertShared[K comparable, T any](ctx context.Context, db *Database, groups
 	shared, err = groups.do(ctx, key, groupCall[T]{
 		Parallel: db.parallelCommits(), Hint: hint, Size: in.Size, MaxSize: maxSharedSize, Alone: in.Alone, Join: in.Join,
 		Commit: func(ctx context.Context, parts func() []T) error {
-			return db.Batch(ctx, db.Durable, func() []driver.Step {
-				steps := in.Steps(parts())
+			var calls []T
+			err := db.Batch(ctx, db.Durable, func() []driver.Step {
+				calls = parts()
+				steps := in.Steps(calls)
 				if in.LockTimeout != "" {
 					steps = append([]driver.Step{{SQL: in.LockTimeout}}, steps...)
 				}
 				return steps
 			})
+			return op.sharedError(len(calls), err)
 		},
 	})
 	if class := Classify(db, err); shared && (class.Undone() || class.ConnectionLimit) {
-		return false, in.Alone()
+		return false, repeatAlone(err, in.Alone)
 	}
 	return shared && err == nil, unconfirmed(err)
 }

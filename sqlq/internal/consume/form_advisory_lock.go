@@ -372,7 +372,7 @@ func (f *advisoryLock) settleOn(ctx context.Context, pin *pinned, todo []*job) {
 		err = by(todo)
 	}
 	if err != nil {
-		s.settleBisecting(todo, err, by)
+		s.settleBisecting(todo, s.failedSettlement(todo, err), by)
 	}
 	var lost []*job
 	for _, j := range todo {

@@ -256,15 +256,21 @@ func (l *lease) renewRows(ctx context.Context, rows []*row) {
 	// Then skip rows that others have locked, and bisect if a row is rejected.
 	late := make([]error, len(rows)) // why each row was not renewed
 	if err != nil && s.classify(err).Waited && s.stmts.LockFreeToRenew != nil {
-		err = s.withLockTimeout(within, l.span/2, func(ctx context.Context) error {
-			return l.renewUnlocked(ctx, rows, next, kept, late)
+		s.operation("renew").Failed(len(rows), err).Repeat(func() bool {
+			err = s.withLockTimeout(within, l.span/2, func(ctx context.Context) error {
+				return l.renewUnlocked(ctx, rows, next, kept, late)
+			})
+			return err == nil && !slices.Contains(kept, false)
 		})
 	}
 	if err != nil {
-		late = s.queue.DB.bisect(len(rows), err, func(from, to int) error {
-			return s.withLockTimeout(within, limit, func(ctx context.Context) error {
-				return l.renewSome(ctx, rows[from:to], next[from:to], kept[from:to], func() {})
+		s.operation("renew").Failed(len(rows), err).Repeat(func() bool {
+			late = s.queue.DB.bisect(len(rows), err, func(from, to int) error {
+				return s.withLockTimeout(within, limit, func(ctx context.Context) error {
+					return l.renewSome(ctx, rows[from:to], next[from:to], kept[from:to], func() {})
+				})
 			})
+			return cmp.Or(late...) == nil && !slices.Contains(kept, false)
 		})
 	}
 	if slices.Contains(kept, true) {

@@ -85,7 +85,7 @@ func (f *leaseTx) claimShared(ctx context.Context, n int, in scope) ([]*row, tim
 		},
 	})
 	if shared && err != nil && s.queue.DB.Answered(err) { // the search for a bad row expects a claim of n
-		err = alone()
+		err = repeatAlone(err, alone)
 	}
 	if err != nil {
 		return nil, 0, err
@@ -100,7 +100,7 @@ func (f *leaseTx) claimFor(ctx context.Context, shares []*claimShare, in scope) 
 	}
 	rows, began, err := f.claimRows(ctx, len(shares), in)
 	if err != nil {
-		return err
+		return sharedFailure{f.s.failedClaim(len(shares), err)}
 	}
 	for i, r := range rows {
 		*shares[i] = claimShare{[]*row{r}, began}

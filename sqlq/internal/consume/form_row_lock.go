@@ -388,7 +388,7 @@ func (f *rowLock) settleRejected(ctx context.Context, pin *pinned, todo []*job, 
 		cause = by(held)
 	}
 	if cause != nil {
-		s.settleBisecting(held, cause, by)
+		s.settleBisecting(held, s.failedSettlement(todo, cause), by)
 	}
 	var good []*job
 	for _, j := range held {

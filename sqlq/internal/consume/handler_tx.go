@@ -409,7 +409,7 @@ func (s *handlerTxs) settleBehind(ctx context.Context, j *job) {
 		return err
 	}
 	if err := by(one); err != nil {
-		s.settleBisecting(one, err, by)
+		s.settleBisecting(one, s.failedSettlement(one, err), by)
 	}
 	s.deferRejectedWith(ctx, s.behind, one)
 }

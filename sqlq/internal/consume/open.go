@@ -97,7 +97,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	}
 	c.run = pooled{q.DB}
 	if q.DB.OneWriter {
-		c.run = &writer{db: q.DB.DB, gate: shared.Gate}
+		c.run = &writer{db: q.DB.DB, gate: shared.Gate, op: c.operation("commit")}
 	}
 	s := &session{settler: &settler{core: c}, claims: newClaims(c)}
 	if transactional {

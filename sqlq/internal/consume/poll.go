@@ -44,7 +44,11 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 			endBlindSessions([]*consumer{s})
 		}
 		began := time.Now()
-		next, later, err := s.due(ctx, slept)
+		var next, later time.Duration
+		s.failedPoll.Swap(nil).RepeatPart(func() bool {
+			next, later, err = s.due(ctx, slept)
+			return err == nil
+		})
 		if err != nil {
 			return pollEmpty, s.receiveError(ctx, "polling for the next due row", err)
 		}
@@ -346,6 +350,10 @@ func (r *tablePoller) dueConsumers(idle []*consumer, rest time.Duration, of func
 	case err != nil && ctx.Err() == nil && !r.db.Answered(err):
 		return idle[:1]
 	case err != nil:
+		group := idle[0].operation("poll").Failed(len(idle), err)
+		for _, c := range idle {
+			c.failedPoll.Store(group)
+		}
 		return idle
 	}
 	for _, n := range found {

@@ -61,7 +61,7 @@ func (noReplyDialect) Answer(error) (schema.Answer, string) { return schema.Away
 func newTestPoller(poll time.Duration, n int, answer func(context.Context) error) *tablePoller {
 	r := &tablePoller{db: &Database{DB: stubDB{answer: answer}, Dialect: noReplyDialect{}, Poll: poll}, shared: &Shared{}, ask: &schema.Statement{}, consumers: make(map[*consumer]bool)}
 	for range n {
-		c := &core{queue: &Queue{}}
+		c := &core{queue: &Queue{DB: r.db}}
 		r.consumers[&consumer{session: &session{settler: &settler{core: c}}, sleeper: newSleeper()}] = true
 	}
 	return r

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/throttle"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -18,12 +19,13 @@ import (
 // unsupported or a row fails.
 type settler struct {
 	*core
-	accepted     atomic.Int64 // successful settlements and renewals
-	hadRejection atomic.Bool  // a settlement was rejected, so row locks now use a savepoint
-	verifies     atomic.Bool  // the table may suppress a settlement, see applyVerified
-	acksRejected atomic.Bool  // the database rejects every ack
-	unacked      unacked      // evidence for that from failed acks
-	writeLimit   timeLimit    // of settlements and renewals of leased rows
+	accepted     atomic.Int64  // successful settlements and renewals
+	hadRejection atomic.Bool   // a settlement was rejected, so row locks now use a savepoint
+	verifies     atomic.Bool   // the table may suppress a settlement, see applyVerified
+	acksRejected atomic.Bool   // the database rejects every ack
+	unacked      unacked       // evidence for that from failed acks
+	reductions   throttle.Gate // the warning about a settlement that stored less
+	writeLimit   timeLimit     // of settlements and renewals of leased rows
 }
 
 // settleTogether settles rows in one transaction. If a row is rejected, the others are settled
@@ -57,10 +59,13 @@ func (s *settler) settleGroup(ctx context.Context, todo []*job, limit time.Durat
 		for _, j := range todo {
 			j.row.unsure = j.row.unsure || driver.IsUnsure(err)
 		}
-		s.settleUnlocked(ctx, todo, limit)
+		s.failedSettlement(todo, err).Repeat(func() bool {
+			s.settleUnlocked(ctx, slices.Clone(todo), limit)
+			return allSettled(todo)
+		})
 	default:
 		s.rejectsAllAcks(ctx, err) // check early, because claims continue meanwhile
-		s.settleBisecting(todo, err, s.alone(ctx, limit))
+		s.settleBisecting(todo, s.failedSettlement(todo, err), s.alone(ctx, limit))
 	}
 }
 
@@ -233,11 +238,7 @@ func (s *settler) freeAll(ctx context.Context, rows []*row) error {
 	by := func(from, to int) error {
 		return s.run.run(ctx, func(ex driver.Execer) error { return s.free(ctx, ex, rows[from:to]) })
 	}
-	err := by(0, len(rows))
-	if err == nil {
-		return nil
-	}
-	return errors.Join(s.queue.DB.bisect(len(rows), err, by)...)
+	return errors.Join(s.operation("free").Apart(len(rows), by)...)
 }
 
 // free releases rows on ex without refunding their attempts.

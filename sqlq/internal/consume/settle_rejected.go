@@ -1,6 +1,7 @@
 package consume
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/fallback"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -18,16 +20,29 @@ import (
 // settleFunc settles all the given rows or none of them.
 type settleFunc func([]*job) error
 
-// settleBisecting settles rows whose batch failed with err. It isolates the bad rows and sets their
-// errors.
-func (s *settler) settleBisecting(todo []*job, err error, by settleFunc) {
+// failedSettlement returns the group of rows whose batch has failed with err.
+func (s *settler) failedSettlement(todo []*job, err error) *fallback.Group {
+	return s.operation("settle").Failed(len(todo), err)
+}
+
+func allSettled(todo []*job) bool {
+	return !slices.ContainsFunc(todo, func(j *job) bool { return j.s.Err != nil })
+}
+
+// settleBisecting settles the rows of a failed group that are still held. It isolates the bad rows and
+// sets their errors.
+func (s *settler) settleBisecting(todo []*job, group *fallback.Group, by settleFunc) {
 	before := s.accepted.Load()
-	errs := s.queue.DB.bisect(len(todo), err, func(from, to int) error {
-		err := by(todo[from:to])
-		if err == nil {
-			s.accepted.Add(1)
-		}
-		return err
+	var errs []error
+	group.Repeat(func() bool {
+		errs = s.queue.DB.bisect(len(todo), group.Err, func(from, to int) error {
+			err := by(todo[from:to])
+			if err == nil {
+				s.accepted.Add(1)
+			}
+			return err
+		})
+		return cmp.Or(errs...) == nil && len(todo) == group.Size && allSettled(todo) // a lost row may be the bad one
 	})
 	for i, err := range errs {
 		if err == nil {
@@ -43,12 +58,30 @@ func (s *settler) settleBisecting(todo []*job, err error, by settleFunc) {
 // settleAlone retries a row that was rejected alone, storing less with its verdict. Transient
 // errors, such as a lock wait, do not reduce what is stored.
 func (s *settler) settleAlone(j *job, err error, by settleFunc) {
+	rejection := err
 	for s.queue.DB.Refuses(err) && s.reduce(j) {
 		if err = by([]*job{j}); err == nil {
+			s.reportReduction(j, rejection)
 			return
 		}
 	}
 	s.setRejection(j, err)
+}
+
+// reportReduction logs why a settlement has stored less than its verdict asked for.
+func (s *settler) reportReduction(j *job, rejection error) {
+	if j.s.Err != nil || !s.reductions.Allow(time.Minute) {
+		return
+	}
+	omitted := "part of the cause"
+	switch {
+	case j.s.Verdict.Action == settle.ActionRelease:
+		omitted = "the refund of the attempt"
+	case j.row.fit == fitNone:
+		omitted = "the cause"
+	}
+	s.reg.Logger.Warn("settlement rejected; stored in a reduced form", "id", j.row.ID, "omitted", omitted, "error", rejection,
+		"hint", "fix the column, constraint or trigger that the error names")
 }
 
 // reduce simplifies the next try of a settlement: first a shorter cause, then no cause, or a
@@ -394,9 +427,12 @@ func (s *settler) settleUnlocked(ctx context.Context, todo []*job, limit time.Du
 	s.fail(locked, ErrForeign)
 	switch {
 	case err != nil && s.classify(err).Waited:
-		s.settleEach(ctx, free, limit)
+		s.failedSettlement(free, err).Repeat(func() bool {
+			s.settleEach(ctx, free, limit)
+			return allSettled(free)
+		})
 	case err != nil:
-		s.settleBisecting(free, err, s.alone(ctx, limit))
+		s.settleBisecting(free, s.failedSettlement(free, err), s.alone(ctx, limit))
 	}
 	s.conclude(ctx, slices.DeleteFunc(todo, func(j *job) bool {
 		return slices.Contains(locked, j) || err != nil && slices.Contains(free, j)

@@ -2,8 +2,10 @@ package consume
 
 import (
 	"context"
+	"errors"
 	"slices"
 
+	"github.com/settlemq/settle/internal/fallback"
 	"github.com/settlemq/settle/internal/steplog"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -46,10 +48,25 @@ func (st *stepStore) write(ctx context.Context, tx driver.Execer, vs *schema.Val
 	case err == nil && mine.written:
 		written = true
 	default:
-		err = alone()
+		s.missedGroup(err).RepeatPart(func() bool {
+			err = alone()
+			return err == nil && written
+		})
 	}
 	st.failed = err != nil
 	return written, err
+}
+
+// errStepSkipped is common on MariaDB, where a claim keeps the running rows that it has scanned locked
+// until it commits. Waiting instead would let one locked row delay the steps of all other jobs.
+var errStepSkipped = errors.New("the shared statement skipped a row that another session had locked")
+
+// missedGroup returns the group of a row that a shared transaction with the result err has not written.
+func (s *core) missedGroup(err error) *fallback.Group {
+	if err == nil {
+		return s.operation("write steps").Failed(1, errStepSkipped)
+	}
+	return groupOf(err)
 }
 
 // sharesSteps reports whether the steps of different jobs may share a transaction. On a server that
@@ -62,8 +79,9 @@ func (s *core) sharesSteps() bool {
 // commitSteps runs a shared transaction.
 func (s *core) commitSteps(ctx context.Context, parts func() []*stepWrite) error {
 	db := s.queue.DB
-	return db.Batch(ctx, db.Durable, func() (statements []driver.Step) {
-		writes := parts()
+	var writes []*stepWrite
+	err := db.Batch(ctx, db.Durable, func() (statements []driver.Step) {
+		writes = parts()
 		for _, w := range writes {
 			w.written = false
 		}
@@ -75,6 +93,7 @@ func (s *core) commitSteps(ctx context.Context, parts func() []*stepWrite) error
 		}
 		return statements
 	})
+	return s.operation("write steps").sharedError(len(writes), err)
 }
 
 func (s *core) writeStepsOne(vs *schema.Values, written *bool) driver.Step {

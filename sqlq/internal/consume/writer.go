@@ -41,6 +41,7 @@ func (pooled) close() error { return nil }
 type writer struct {
 	db   driver.DB
 	gate *driver.Gate
+	op   Operation
 
 	mu    sync.Mutex // guards the fields below
 	queue []*unit    // the first unit is the leader's, if there is a leader
@@ -169,8 +170,12 @@ func (w *writer) together(ctx context.Context) []*unit {
 	})
 	if err != nil && !driver.IsUnsure(err) && len(group) > 1 {
 		// One unit failed, and with it all units in its transaction.
+		failed := w.op.Failed(len(group), err)
 		for _, u := range group {
-			u.err = w.transact(context.Background(), u.work)
+			failed.RepeatPart(func() bool {
+				u.err = w.transact(context.Background(), u.work)
+				return u.err == nil
+			})
 		}
 		return group
 	}

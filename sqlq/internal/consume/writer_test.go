@@ -16,6 +16,8 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
+var commits = Operation{DB: &Database{Dialect: fakeDialect{}}, Name: "commit"}
+
 // fakeDB records the statements of each committed transaction. The statements are plain words. The
 // writer tests use a fake because a real database cannot be made to fail at a given step.
 type fakeDB struct {
@@ -103,7 +105,7 @@ func execWord(word string) func(driver.Execer) error {
 func TestWriter_ConcurrentUnitsShareTransaction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &fakeDB{}
-		w := &writer{db: d, gate: driver.NewGate()}
+		w := &writer{op: commits, db: d, gate: driver.NewGate()}
 		inside := make(chan struct{})
 		proceed := make(chan struct{})
 		var all sync.WaitGroup
@@ -132,7 +134,7 @@ func TestWriter_ConcurrentUnitsShareTransaction(t *testing.T) {
 func TestWriter_FailingUnitDoesNotFailOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &fakeDB{}
-		w := &writer{db: d}
+		w := &writer{op: commits, db: d}
 		inside := make(chan struct{})
 		proceed := make(chan struct{})
 		boom := errors.New("boom")
@@ -162,7 +164,7 @@ func TestWriter_LostCommitReplyIsUnsureForAllUnits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		lost := errors.New("lost")
 		d := &fakeDB{commit: func() error { return lost }}
-		w := &writer{db: d}
+		w := &writer{op: commits, db: d}
 		inside := make(chan struct{})
 		proceed := make(chan struct{})
 		runs := 0
@@ -199,7 +201,7 @@ func TestWriter_FailedBeginFailsAllWaiters(t *testing.T) {
 			time.Sleep(5 * time.Second) // the database's busy timeout
 			return busy
 		}}
-		w := &writer{db: d}
+		w := &writer{op: commits, db: d}
 		start := time.Now()
 		var all sync.WaitGroup
 		for range 5 {
@@ -216,7 +218,7 @@ func TestWriter_WaitEndsWithContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		gate := driver.NewGate()
 		d := &fakeDB{}
-		w := &writer{db: d, gate: gate}
+		w := &writer{op: commits, db: d, gate: gate}
 		require.NoError(t, driver.LockGate(t.Context(), gate))
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
@@ -238,7 +240,7 @@ func TestWriter_WaitEndsWithContext(t *testing.T) {
 func TestWriter_WithdrawsCancelledUnit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &fakeDB{begin: func() error { time.Sleep(time.Minute); return nil }}
-		w := &writer{db: d}
+		w := &writer{op: commits, db: d}
 		var all sync.WaitGroup
 		all.Go(func() { assert.NoError(t, w.run(t.Context(), execWord("first"))) })
 		synctest.Wait()
@@ -257,7 +259,7 @@ func TestWriter_WithdrawsCancelledUnit(t *testing.T) {
 // no call hangs.
 func TestWriter_CommitsEachUnitOnceUnderLoad(t *testing.T) {
 	d := &fakeDB{}
-	w := &writer{db: d, gate: driver.NewGate()}
+	w := &writer{op: commits, db: d, gate: driver.NewGate()}
 	var mu sync.Mutex
 	want := map[string]int{}
 	var all sync.WaitGroup
