@@ -69,6 +69,7 @@ func openTableAt(t *testing.T, kind, url string, table sqlq.Table) (d database) 
 		d = database{db, db.SQL(), q.Queue, q.In, mysql.Tx, func(rt *settle.Runtime, h txHandler, o settle.Options) { mysql.HandleTx(rt, q, h, o) }}
 		closeDB = db.Close
 	}
+	sqltest.FailOnFallback(t, d.Database())
 	t.Cleanup(func() { assert.NoError(t, closeDB()) })
 	require.NoError(t, d.queue.CreateTable(t.Context()))
 	return d

@@ -43,6 +43,7 @@ func open(t *testing.T, kind string) *engine.Database {
 		db, err = mysql.Open(url, mysql.Options{Poll: poll})
 	}
 	require.NoError(t, err)
+	sqltest.FailOnFallback(t, db.Database())
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	return db.Database()
 }

@@ -256,7 +256,7 @@ func (b *Broker) queue(t testing.TB, s Shape, spec settletest.Spec) *settletest.
 	}
 	q := engine.NewQueue(user, s.Table)
 	s.create(t, db, s.Table.Name)
-	injector := &faultInjector{db: db, table: s.Table, dead: s.Dead}
+	injector := &faultInjector{t: t, db: db, table: s.Table, dead: s.Dead}
 	if !Leased(s.Table) {
 		injector.table.LockedUntil = "" // only a lease writes this column
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"testing"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
@@ -16,6 +17,7 @@ import (
 
 // faultInjector makes the database reject operations on one queue.
 type faultInjector struct {
+	t       testing.TB
 	db      *engine.Database
 	table   sqlq.Table
 	dead    string
@@ -24,6 +26,7 @@ type faultInjector struct {
 
 // refuse implements settletest.Queue.Refuse.
 func (r *faultInjector) refuse(ctx context.Context, action settle.Action, body []byte) (end func(context.Context) error, err error) {
+	AllowFallbacks(r.t) // the fault may end between a group and its parts
 	quote := r.db.Dialect.Quote
 	name := "refused_" + strings.ReplaceAll(strings.ReplaceAll(action.String(), " ", "_"), "-", "_")
 	event, when := r.change(action)
@@ -132,6 +135,7 @@ func (r *faultInjector) exec(ctx context.Context, text string, args ...any) erro
 
 // revoke implements settletest.Queue.Revoke by renaming the table.
 func (r *faultInjector) revoke(ctx context.Context) (restore func(context.Context) error, err error) {
+	AllowFallbacks(r.t) // the fault may end between a group and its parts
 	name := r.db.Dialect.Quote(r.table.Name)
 	away := r.db.Dialect.Quote("away")
 	rename := func(from, to string) func(context.Context) error {

@@ -173,6 +173,7 @@ func (o *ClaimFault) Check(t *testing.T, db *engine.Database, q *engine.Queue, w
 
 // CheckExistingRows is [ClaimFault.Check] for a queue that already holds its rows.
 func (o *ClaimFault) CheckExistingRows(t *testing.T, db *engine.Database, q *engine.Queue, workers, rows int) {
+	AllowFallbacks(t) // the fault may end between a group and its parts
 	for _, text := range o.Setup {
 		Exec(t, db, text)
 	}
@@ -284,6 +285,7 @@ func ExpiredLeaseKeepsOrder(t *testing.T, db *engine.Database, q *engine.Queue, 
 // CheckFIFO checks that a rejected claim in a FIFO queue blocks only the later messages of the
 // same key. They must run in order after the fault is removed. The fault must affect row 3.
 func (o *ClaimFault) CheckFIFO(t *testing.T, db *engine.Database, q *engine.Queue) {
+	AllowFallbacks(t) // the fault may end between a group and its parts
 	const each = 8
 	var all []settle.Message
 	for i := range each {
@@ -329,6 +331,7 @@ func (o *ClaimFault) CheckFIFO(t *testing.T, db *engine.Database, q *engine.Queu
 // row 3 is rejected, and row 3 after the fault is removed. handle registers a handler that calls
 // onDelivery and acks.
 func (o *ClaimFault) CheckTx(t *testing.T, db *engine.Database, q *engine.Queue, handle func(rt *settle.Runtime, onDelivery func(*settle.Delivery))) {
+	AllowFallbacks(t) // the fault may end between a group and its parts
 	Publish(t, q, "1", "2", "3", "4", "5", "6", "7", "8")
 	for _, text := range o.Setup {
 		Exec(t, db, text)

@@ -26,6 +26,7 @@ func SweepErrors(db *engine.Database) []TriggerError {
 // error. The other rows must be handled once and deleted. Each rejected row must be reported and
 // stay in the queue.
 func SweepClaims(t *testing.T, db *engine.Database, q *engine.Queue, raises []TriggerError) {
+	AllowFallbacks(t, "claim", "send statements") // a trigger may raise a code that does not blame its row
 	bodies := make([]string, RejectEvery*len(raises))
 	for i := range bodies {
 		bodies[i] = fmt.Sprint(i)

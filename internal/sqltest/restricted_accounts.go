@@ -60,6 +60,7 @@ func SmokeTest(t *testing.T, db *engine.Database, q *engine.Queue) {
 // RecoversAfterRevoke checks that a consumer of restricted survives the loss of a privilege. It
 // must report an error after revoke, and resume after grant. db and q use another account.
 func RecoversAfterRevoke(t *testing.T, db *engine.Database, q settle.Publisher, restricted settle.Source, revoke, grant func()) {
+	AllowFallbacks(t) // the fault may end between a group and its parts
 	var refused atomic.Bool
 	stop := Serve(t, func(rt *settle.Runtime) {
 		rt.Observer = Notices(func(n settle.Notice) { refused.Store(refused.Load() || n.Err != nil) })
@@ -81,6 +82,7 @@ func RecoversAfterRevoke(t *testing.T, db *engine.Database, q settle.Publisher, 
 // of 1. If grant is nil, claims must recover without help. db and q use another account.
 func KeepsInFlightWork(t *testing.T, db *engine.Database, q settle.Publisher, restricted *engine.Queue, revoke, grant func()) {
 	t.Helper()
+	AllowFallbacks(t) // the fault may end between a group and its parts
 	begun := make(chan string, 10)
 	ends := make(map[string]context.Context)
 	end := make(map[string]context.CancelFunc)
@@ -146,6 +148,7 @@ func (f Notices) Noticed(n settle.Notice)                                       
 // allows claims but rejects every ack. Its status must suggest a fix. After grant, every message
 // must be acked. db and q use another account.
 func StopsClaimingWhenAcksFail(t *testing.T, db *engine.Database, q settle.Publisher, restricted *engine.Queue, revoke, grant func()) {
+	AllowFallbacks(t) // the fault may end between a group and its parts
 	const all = 300
 	var begun, failures atomic.Int64
 	var rt *settle.Runtime

@@ -179,6 +179,7 @@ func skipsProtectedRow(t *testing.T, db *engine.Database) {
 }
 
 func reportsHealth(t *testing.T, db *engine.Database) {
+	AllowFallbacks(t) // the fault may end between a group and its parts
 	q := Create(t, db, keptTable("renamed", "main"))
 	_, rt, stop := retain(t, q, sqlq.Retention{KeepProcessed: time.Hour}, 1)
 	works := func(want bool) {

@@ -100,6 +100,7 @@ func RejectRows(t testing.TB, db *engine.Database, m Operation, raises ...Trigge
 // StopRejecting undoes [RejectRows]. raises is the number of errors that were passed to it.
 func StopRejecting(t testing.TB, db *engine.Database, m Operation, raises int) {
 	t.Helper()
+	AllowFallbacks(t) // the fault may end between a group and its parts
 	if m == OnReference {
 		Exec(t, db, "DELETE FROM refers")
 		return

@@ -107,6 +107,7 @@ func each(t *testing.T, test func(*testing.T, *fixture), kinds ...string) {
 			var err error
 			f.database, err = openDatabase(kind, f.url)
 			require.NoError(t, err)
+			sqltest.FailOnFallback(t, f.database.Database)
 			t.Cleanup(func() { assert.NoError(t, f.database.close()) })
 			f.Batches = New(f.queue("work"), Options{Every: 10 * time.Millisecond})
 			require.NoError(t, f.jobs.CreateTable(t.Context()))

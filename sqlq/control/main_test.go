@@ -74,6 +74,7 @@ func eachDatabase(t *testing.T, test func(*testing.T, *fleet)) {
 func (f *fleet) open(url string) DB {
 	db, err := openURL(f.kind, url)
 	require.NoError(f.t, err)
+	sqltest.FailOnFallback(f.t, db.Database())
 	f.t.Cleanup(func() { assert.NoError(f.t, db.Close()) })
 	return db
 }

@@ -32,6 +32,7 @@ func everyKind(t *testing.T, test func(t *testing.T, db *database)) {
 			db, err := open(variant, sqltest.NewDatabase(t, kindOf(variant)))
 			require.NoError(t, err)
 			t.Cleanup(func() { require.NoError(t, db.close()) })
+			sqltest.FailOnFallback(t, db.Database)
 			test(t, db)
 		})
 	}

@@ -20,6 +20,7 @@ var shortLease = sqlq.Lease{For: 2 * time.Second}
 // they are restored.
 func TestConsumer_ResumesWhenAccessIsRestored(t *testing.T) {
 	t.Parallel()
+	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	for name, c := range map[string]struct{ take, give string }{
 		"its password": {"ALTER USER %s IDENTIFIED BY 'another'", "ALTER USER %s IDENTIFIED BY 'settle'"},
 		"a valid one":  {"ALTER USER %s PASSWORD EXPIRE", "ALTER USER %s IDENTIFIED BY 'settle'"},

@@ -54,6 +54,7 @@ func TestOpen_WarnsAboutMissingClaimIndex(t *testing.T) {
 // A running consumer continues when the claim index is replaced by one with another name.
 func TestTheIndexOfClaimsIsReplaced(t *testing.T) {
 	t.Parallel()
+	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		h := func(rt *settle.Runtime) {
 			rt.Handle(q, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})

@@ -142,6 +142,7 @@ func TestDeadlocksWithOthers(t *testing.T) {
 
 // Writes are rejected for 300 ms. The consumer then resumes and loses nothing.
 func TestConsumer_ResumesAfterRejectedWrites(t *testing.T) {
+	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	services.TestAll(t)
 	t.Parallel()
 	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {

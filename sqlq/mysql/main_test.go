@@ -122,6 +122,8 @@ func openDSN(t testing.TB, dsn string, o Options) *DB {
 	db, err := Open(dsn, o)
 	require.NoError(t, err)
 	db.killer.cancelTimeout = services.Patience(cancelTimeout)
+	sqltest.FailOnFallback(t, &db.db)
+	sqltest.FailOnFallback(t, &db.tx)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	return db
 }

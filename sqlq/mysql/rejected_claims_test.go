@@ -65,6 +65,7 @@ func TestRejectedClaim_BlocksNoOtherRows(t *testing.T) {
 // soon as the server accepts other writes.
 func TestRejectedClaims_AllRowsAreReported(t *testing.T) {
 	t.Parallel()
+	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	o := sqltest.ClaimFault{
 		Setup:    []string{"CREATE TRIGGER odd BEFORE UPDATE ON jobs FOR EACH ROW BEGIN IF " + onClaim + " THEN SIGNAL SQLSTATE '42S02' SET MYSQL_ERRNO = 1146, MESSAGE_TEXT = 'no'; END IF; END"},
 		Teardown: []string{dropTrigger}, Reason: "1146",

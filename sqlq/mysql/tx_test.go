@@ -291,6 +291,7 @@ func TestHandleTx_SurvivesAQueryTimeout(t *testing.T) {
 // attempt.
 func TestHandleTx_ReadOnlyServerUsesNoAttempt(t *testing.T) {
 	t.Parallel()
+	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := openFresh(t, s, Options{})
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: services.Patience(3 * time.Second)}))

@@ -26,6 +26,7 @@ func wrapWith(t *testing.T, dsn string, o Options) *DB {
 	require.NoError(t, err)
 	db, err := Wrap(pool, o)
 	require.NoError(t, err)
+	sqltest.FailOnFallback(t, &db.db)
 	t.Cleanup(func() {
 		_ = db.Close()
 		_ = pool.Close()

@@ -22,6 +22,7 @@ import (
 // NEW. Calling allow drops the trigger.
 func (db *database) addRejectTrigger(t testing.TB, table, event, when string, r sqltest.TriggerError) (allow func()) {
 	t.Helper()
+	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	name := fmt.Sprintf("odd_%d", queues.Add(1))
 	switch db.kind {
 	case inPostgres:

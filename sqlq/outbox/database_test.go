@@ -57,6 +57,7 @@ func TestRelay_SendsBackfilledRows(t *testing.T) {
 
 // blockMarks makes marks fail in both tables of a SQLite outbox until allow is called.
 func (db *database) blockMarks(t testing.TB) (allow func()) {
+	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	db.exec(t, "CREATE TRIGGER never BEFORE UPDATE OF processed_at ON outbox BEGIN SELECT RAISE(ABORT, 'not now'); END")
 	db.exec(t, "CREATE TRIGGER nowhere BEFORE UPDATE ON outbox_relay WHEN NEW.state = 'done' BEGIN SELECT RAISE(ABORT, 'not now'); END")
 	return func() {
@@ -232,6 +233,7 @@ func TestMark_FallsBackToSideTableWhenUpdatesAreDenied(t *testing.T) {
 // A hidden record looks deleted. The relay dead-letters it, so it can be sent once it is visible.
 func TestRelay_DeadLettersRecordHiddenByRowSecurity(t *testing.T) {
 	t.Parallel()
+	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	s := newStore(t, inPostgres)
 	db, box, _ := standard(t, s)
 	other := db.as(t, s, "ALL")

@@ -145,6 +145,8 @@ func (s store) open(t testing.TB) *database {
 	t.Helper()
 	db, err := connect(s)
 	require.NoError(t, err)
+	sqltest.AllowFallbacks(t, "outbox publish") // the publishers are fakes, and run no statement
+	sqltest.FailOnFallback(t, db.Database())
 	t.Cleanup(func() { require.NoError(t, db.close()) })
 	return db
 }

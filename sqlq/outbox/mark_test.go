@@ -252,6 +252,7 @@ func TestMiddleware_HandlesDeliveriesWithoutKnownRecord(t *testing.T) {
 
 func TestMiddleware_KeepsOutcomeWhenMarkFails(t *testing.T) {
 	t.Parallel()
+	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, log *events) {
 		d := sentOne(t, db, box)
 		columns := map[string]string{nameOf(box) + "_relay": "state"}

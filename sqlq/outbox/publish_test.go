@@ -130,6 +130,7 @@ func TestRelay_KeepsKeyOrderUnderRandomErrors(t *testing.T) {
 // No database error ends a running relay, even if its next session finds an unusable table.
 func TestRelay_SurvivesReplacedSideTable(t *testing.T) {
 	t.Parallel()
+	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
 		p := &fakePublisher{}
@@ -154,6 +155,7 @@ func TestRelay_SurvivesReplacedSideTable(t *testing.T) {
 // is blocked.
 func TestRelay_LogsMissingTableWithRecordInFlight(t *testing.T) {
 	t.Parallel()
+	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	onStores(t, []string{inMySQL, inMariaDB}, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
 		var offered atomic.Bool

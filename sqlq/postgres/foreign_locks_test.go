@@ -255,6 +255,7 @@ func TestSettle_RetriesAfterTimeout(t *testing.T) {
 }
 
 func TestRenewal_RejectionLosesOnlyOneLease(t *testing.T) {
+	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	db, c, ds, lost, foreign := claimWithForeignLock(t, 4, time.Second)
 	require.NoError(t, foreign.Rollback(t.Context()))
 	sqltest.Exec(t, &db.db, `CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN IF OLD.id = 3 THEN RAISE EXCEPTION 'not this one'; END IF; RETURN NEW; END $$`)

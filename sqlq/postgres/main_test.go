@@ -91,6 +91,7 @@ func openURL(t testing.TB, url string, o Options) *DB {
 	t.Helper()
 	db, err := Open(url, o)
 	require.NoError(t, err)
+	sqltest.FailOnFallback(t, &db.db)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	return db
 }

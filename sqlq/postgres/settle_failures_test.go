@@ -88,6 +88,7 @@ func TestCause_IsConvertedToDatabaseEncoding(t *testing.T) {
 // redelivered, not dead-lettered.
 func TestHandleTx_DeferredForeignKeyRejectsAck(t *testing.T) {
 	t.Parallel()
+	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	eachKind(t, func(t *testing.T, handle register) {
 		eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 			sqltest.Exec(t, &db.db, "CREATE TABLE results (job bigint REFERENCES jobs DEFERRABLE INITIALLY DEFERRED)")

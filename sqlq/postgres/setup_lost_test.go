@@ -22,6 +22,7 @@ var shortLease = sqlq.Lease{For: 2 * time.Second}
 
 func TestConsumer_RecoversWhenRoleIsRestored(t *testing.T) {
 	t.Parallel()
+	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	for name, c := range map[string]struct{ take, give string }{
 		"its password":    {"ALTER ROLE %s PASSWORD 'another'", "ALTER ROLE %s PASSWORD 'settle'"},
 		"a valid one":     {"ALTER ROLE %s VALID UNTIL '2020-01-01'", "ALTER ROLE %s VALID UNTIL 'infinity'"},
@@ -178,6 +179,7 @@ func TestConsumer_StopsClaimingWithoutAckPrivilege(t *testing.T) {
 // resumes when the rows are visible again.
 func TestRowLevelSecurity_EnabledAtRuntime(t *testing.T) {
 	t.Parallel()
+	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	const on, off = "ALTER TABLE jobs ENABLE ROW LEVEL SECURITY", "ALTER TABLE jobs DISABLE ROW LEVEL SECURITY"
 	open := func(t *testing.T, change func(*sqlq.Table)) (db *DB, q, theirs *Queue) {
 		t.Parallel()
@@ -242,6 +244,7 @@ func TestRowLevelSecurity_EnabledAtRuntime(t *testing.T) {
 // privilege, although an ack that matches no row succeeds.
 func TestConsumer_StopsClaimingWhenTriggerRejectsEveryAck(t *testing.T) {
 	t.Parallel()
+	sqltest.AllowFallbacks(t)                                                                                        // the fault may end between a group and its parts
 	for name, form := range map[string]sqlq.Form{"row lock": sqlq.RowLock{}, "advisory lock": sqlq.AdvisoryLock{}} { // with a lease, no handler would run again
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -305,6 +308,7 @@ func TestStatus_ReportsOutageAndRecovery(t *testing.T) {
 
 func TestDeadTable_MissingTableBlocksOnlyDeadLetters(t *testing.T) {
 	t.Parallel()
+	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	for _, form := range forms() {
 		t.Run(fmt.Sprintf("%T", form), func(t *testing.T) {
 			t.Parallel()

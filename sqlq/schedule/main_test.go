@@ -40,6 +40,7 @@ func open(t testing.TB, kind, url string) DB {
 		db, err = mysql.Open(url, mysql.Options{})
 	}
 	require.NoError(t, err)
+	sqltest.FailOnFallback(t, db.Database())
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	return db
 }

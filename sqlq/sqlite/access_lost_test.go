@@ -29,6 +29,7 @@ func TestInFlightMessages_SurviveClaimFailures(t *testing.T) {
 // any time.
 func TestSession_EndsAfterSettlingWhenClaimsFail(t *testing.T) {
 	t.Parallel()
+	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	for name, stops := range map[string]bool{"works on": false, "is ended": true} {
 		t.Run(name, func(t *testing.T) {
 			db := openFile(t, Options{Poll: 10 * time.Millisecond})

@@ -33,6 +33,7 @@ func openPath(t testing.TB, path string, o Options) *DB {
 	t.Helper()
 	db, err := Open(path, o)
 	require.NoError(t, err)
+	sqltest.FailOnFallback(t, &db.db)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	return db
 }

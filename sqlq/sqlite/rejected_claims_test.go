@@ -121,6 +121,7 @@ func TestFIFO_KeepsOrderAfterLeaseExpiry(t *testing.T) {
 // table is restored.
 func TestATriggerThatLosesItsTable(t *testing.T) {
 	t.Parallel()
+	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	const audit = "CREATE TABLE audit (id)"
 	for _, f := range sqltest.WritingForms {
 		t.Run(sqltest.FormName(f), func(t *testing.T) {

@@ -34,6 +34,7 @@ func Open(t testing.TB, kind, url string) *engine.Database {
 		db, err = mysql.Open(url, mysql.Options{MaxConns: 1})
 	}
 	require.NoError(t, err)
+	sqltest.FailOnFallback(t, db.Database())
 	t.Cleanup(func() { assert.NoError(t, db.Close()) })
 	return db.Database()
 }
