@@ -50,6 +50,7 @@ type Database struct {
 	// Logger reports what a table cannot do, such as a fast path. Nil means [slog.Default].
 	Logger *slog.Logger
 
+	//lint:ignore U1000 package fallback calls its unexported method
 	fallbackReports
 	homes       sync.Map // from the name of a table without a schema to the schema it is bound to
 	tenants     sync.Map // like homes, if sessions vary; the schema in which each table was last found
