@@ -1,6 +1,7 @@
 package mysql
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"database/sql/driver"
@@ -12,9 +13,9 @@ import (
 
 	mysqldriver "github.com/go-sql-driver/mysql"
 
+	"github.com/settlemq/settle/internal/fallback"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
 )
 
 // This file adapts database/sql to the engine's DB, Conn and Tx. A batch is sent as one text if the
@@ -77,8 +78,12 @@ func (p *pool) Batch(ctx context.Context, steps []engine.Step) error {
 	err = c.Transact(ctx, steps, nil)
 	if c.multi && len(steps) > 1 && (dialect{}).rejectsRow(err) {
 		c.multi = false
-		group := consume.Operation{DB: p.owner, Name: "send statements", Logger: logs.Of(ctx)}.Failed(len(steps), err)
-		group.Routine = group.Routine || dialect{}.AboutRow(err) // the statements are the same, so the rows have changed
+		group := &fallback.Group{
+			DB: p.owner, Operation: "send statements", Size: len(steps), Err: err,
+			Logger: logs.For(ctx, cmp.Or(logs.Of(ctx), p.owner.Logger)),
+			// The statements are the same, so after these errors the rows or their locks have changed.
+			Routine: dialect{}.AboutRow(err) || dialect{}.Taken(err),
+		}
 		group.Repeat(func() bool {
 			err = c.Transact(ctx, steps, nil)
 			return err == nil

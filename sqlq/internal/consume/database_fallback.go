@@ -29,7 +29,7 @@ func (s *core) operation(name string) Operation {
 	return Operation{DB: s.queue.DB, Name: name, Table: s.queue.Table.Name, Logger: s.reg.Logger}
 }
 
-// Failed returns a group of n parts that has failed with err. Every fallback runs through it.
+// Failed returns a group of n parts that has failed with err.
 func (op Operation) Failed(n int, err error) *fallback.Group {
 	return &fallback.Group{
 		DB: op.DB, Operation: op.Name, Table: op.Table, Size: n, Err: err,
