@@ -5,7 +5,7 @@ go 1.26.0
 replace github.com/settlemq/settle => ../
 
 require (
-	github.com/settlemq/settle v0.0.0-20261231135740-bf71e32405b1
+	github.com/settlemq/settle v0.0.0-20261231144545-9012e3fd1327
 	github.com/stretchr/testify v1.12.1
 	go.opentelemetry.io/otel v1.48.0
 	go.opentelemetry.io/otel/metric v1.48.0

@@ -18,10 +18,10 @@ require (
 	github.com/pressly/goose/v3 v3.27.0
 	github.com/prometheus/client_golang v1.25.0
 	github.com/rabbitmq/amqp091-go v1.17.0
-	github.com/settlemq/settle v0.0.0-20261231135740-bf71e32405b1
-	github.com/settlemq/settle/kafka v0.0.0-20261231135740-bf71e32405b1
-	github.com/settlemq/settle/pulsar v0.0.0-20261231135740-bf71e32405b1
-	github.com/settlemq/settle/settleotel v0.0.0-20261231135740-bf71e32405b1
+	github.com/settlemq/settle v0.0.0-20261231144545-9012e3fd1327
+	github.com/settlemq/settle/kafka v0.0.0-20261231144545-9012e3fd1327
+	github.com/settlemq/settle/pulsar v0.0.0-20261231144545-9012e3fd1327
+	github.com/settlemq/settle/settleotel v0.0.0-20261231144545-9012e3fd1327
 	github.com/stretchr/testify v1.12.1
 	github.com/twmb/franz-go v1.22.5
 	github.com/twmb/franz-go/pkg/kadm v1.20.1
