@@ -56,6 +56,10 @@ func TestRetention_DoesNotRereadRowsThatAnOldSnapshotKeeps(t *testing.T) {
 		reads.DisableAutovacuum(t, db, "jobs")
 		addJobs(t, q, n)
 		ageJobs(t, db)
+		// Discard the old row versions. Their cost depends on the transactions of all other databases.
+		sqltest.Exec(t, db, "CREATE TEMPORARY TABLE aged AS SELECT * FROM jobs")
+		sqltest.Exec(t, db, "TRUNCATE jobs")
+		sqltest.Exec(t, db, "INSERT INTO jobs OVERRIDING SYSTEM VALUE SELECT * FROM aged ORDER BY id")
 
 		other, err := sql.Open("pgx", url)
 		require.NoError(t, err)
