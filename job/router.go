@@ -74,10 +74,22 @@ func (r *Router) types() map[string]int {
 	return all
 }
 
+// timeouts implements [typed.Routes].Timeouts.
+func (r *Router) timeouts() map[string]time.Duration {
+	all := make(map[string]time.Duration)
+	if routes := r.routes.Load(); routes != nil {
+		for _, route := range *routes {
+			all[route.name] = route.timeout
+		}
+	}
+	return all
+}
+
 // dispatch handles d. tx is nil outside a TxRouter.
 func (r *Router) dispatch(ctx context.Context, tx any, d *settle.Delivery) settle.Outcome {
 	if probe, ok := ctx.(*typed.Probe); ok {
 		probe.Types = r.types
+		probe.Timeouts = r.timeouts
 		return settle.Outcome{}
 	}
 	if route := r.route(d.Type); route != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"reflect"
 	"sync"
+	"time"
 )
 
 // This file finds the job types of a handler function, which has no methods to ask.
@@ -21,6 +22,8 @@ type Probe struct {
 // original.
 type Routes struct {
 	Types Types // nil unless the handler is a router's
+	// Timeouts returns the job.Timeout of each type, or 0 for a type without one. It is set with Types.
+	Timeouts func() map[string]time.Duration
 }
 
 // JobRoutes returns r.
