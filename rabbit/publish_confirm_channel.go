@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 	"sync"
 	"sync/atomic"
 
@@ -12,7 +13,8 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// returnHeader carries a serial number that matches a basic.return to its mandatory message.
+// returnHeader carries a serial number that matches a basic.return to its mandatory message. It is a
+// string, because some clients, such as Watermill, reject a message with any other type of header.
 const returnHeader = "x-settle-return"
 
 // confirmChannel is a channel in confirm mode, owned by a sender until it closes or retires. One
@@ -31,8 +33,8 @@ type confirmChannel struct {
 	// returns has capacity for the whole window, so amqp091-go never blocks on it.
 	returns chan amqp.Return
 
-	returnMu sync.Mutex       // guards returned; held from receiving a return until it is stored
-	returned map[int64]string // reply texts by serial
+	returnMu sync.Mutex        // guards returned; held from receiving a return until it is stored
+	returned map[string]string // reply texts by serial
 
 	scratch []byte        // the writer's copy of a user's body
 	more    chan struct{} // holds a token when a call was queued
@@ -56,7 +58,7 @@ func startConfirmChannel(ch *channel, window, maxBody int) (*confirmChannel, err
 		window:   make(chan struct{}, window),
 		maxBody:  maxBody,
 		returns:  ch.NotifyReturn(make(chan amqp.Return, window)),
-		returned: make(map[int64]string),
+		returned: make(map[string]string),
 	}
 	if !ch.conn.broker.start(p.write) {
 		return nil, closedError()
@@ -154,7 +156,7 @@ func (p *confirmChannel) prepare(o *outgoing, from origin) {
 		if o.msg.Headers == nil {
 			o.msg.Headers = make(amqp.Table, 1)
 		}
-		o.serial = p.serials.Add(1)
+		o.serial = strconv.FormatInt(p.serials.Add(1), 10)
 		o.msg.Headers[returnHeader] = o.serial
 	}
 	frameMax := p.conn.frameMax
@@ -245,8 +247,8 @@ func (p *confirmChannel) closeRejection() *rejection {
 
 // wasReturned reports whether the server returned a confirmed message, and why. The server sends the
 // return before the confirm, so it is already in p.returned or p.returns.
-func (p *confirmChannel) wasReturned(serial int64) (reason string, returned bool) {
-	if serial == 0 {
+func (p *confirmChannel) wasReturned(serial string) (reason string, returned bool) {
+	if serial == "" {
 		return "", false
 	}
 	p.returnMu.Lock()
@@ -255,7 +257,7 @@ func (p *confirmChannel) wasReturned(serial int64) (reason string, returned bool
 		select {
 		case r, open := <-p.returns:
 			if open {
-				if of, ok := r.Headers[returnHeader].(int64); ok {
+				if of, ok := r.Headers[returnHeader].(string); ok {
 					p.returned[of] = r.ReplyText
 				}
 				continue

@@ -45,6 +45,7 @@ func stripForwarded(table amqp.Table) {
 	delete(table, originExchangeHeader)
 	delete(table, originKeyHeader)
 	delete(table, dueHeader)
+	delete(table, returnHeader)
 	delete(table, crash.Header)
 	delete(table, settle.HeaderSnoozes)
 }

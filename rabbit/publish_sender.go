@@ -35,7 +35,7 @@ type outgoing struct {
 	msg           amqp.Publishing
 
 	channel    *confirmChannel            // nil until it is sent
-	serial     int64                      // the value of returnHeader; 0 if not mandatory
+	serial     string                     // the value of returnHeader; empty if not mandatory
 	confirm    *amqp.DeferredConfirmation // set when it was written
 	err        error                      // nil while it is pending, and after a positive confirm
 	rejectedBy *rejection                 // the rejection behind err, if any
