@@ -185,7 +185,7 @@ install-check: ## Install every published module of HEAD outside the checkout, a
 	@$(TOOL_GC) bash scripts/check-install.sh
 
 vulncheck: ## Check the dependencies for known vulnerabilities. Needs network access.
-	@set -e; for dir in . kafka pulsar settleotel cmd/settle; do go -C $$dir run $(GOVULNCHECK) ./...; done
+	@set -e; for dir in . kafka pulsar settleotel settlewatermill cmd/settle; do go -C $$dir run $(GOVULNCHECK) ./...; done
 
 tidy: ## Run go mod tidy for every module, and complete go.work.sum.
 	@bash scripts/tidy.sh

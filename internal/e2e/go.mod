@@ -8,6 +8,7 @@ replace (
 	github.com/settlemq/settle/kafka => ../../kafka
 	github.com/settlemq/settle/pulsar => ../../pulsar
 	github.com/settlemq/settle/settleotel => ../../settleotel
+	github.com/settlemq/settle/settlewatermill => ../../settlewatermill
 )
 
 require (
@@ -24,6 +25,7 @@ require (
 	github.com/settlemq/settle/kafka v0.0.0-20261231144545-9012e3fd1327
 	github.com/settlemq/settle/pulsar v0.0.0-20261231144545-9012e3fd1327
 	github.com/settlemq/settle/settleotel v0.0.0-20261231144545-9012e3fd1327
+	github.com/settlemq/settle/settlewatermill v0.0.0-20261231144545-9012e3fd1327
 	github.com/stretchr/testify v1.12.1
 	github.com/twmb/franz-go v1.22.5
 	github.com/twmb/franz-go/pkg/kadm v1.20.1
@@ -49,6 +51,7 @@ require (
 	github.com/beorn7/perks v1.0.1 // indirect
 	github.com/bits-and-blooms/bitset v1.12.0 // indirect
 	github.com/cenkalti/backoff/v3 v3.2.2 // indirect
+	github.com/cenkalti/backoff/v5 v5.0.2 // indirect
 	github.com/cenkalti/backoff/v7 v7.0.3 // indirect
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
 	github.com/dustin/go-humanize v1.1.0 // indirect
@@ -96,6 +99,7 @@ require (
 	github.com/rogpeppe/go-internal v1.16.0 // indirect
 	github.com/sethvargo/go-retry v0.3.0 // indirect
 	github.com/sirupsen/logrus v1.9.4 // indirect
+	github.com/sony/gobreaker v1.0.0 // indirect
 	github.com/spaolacci/murmur3 v1.1.0 // indirect
 	github.com/x448/float16 v0.8.4 // indirect
 	go.opentelemetry.io/auto/sdk v1.2.2 // indirect

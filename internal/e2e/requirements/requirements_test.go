@@ -24,7 +24,7 @@ var testTools = []string{
 // A go.mod file does not mark the requirements of tests, so they raise an application's versions too.
 func TestLibraryModules_TestsAddNoRequirements(t *testing.T) {
 	inherited := productModules(t, ".") // every module requires the root module
-	for _, dir := range []string{".", "kafka", "pulsar", "settleotel"} {
+	for _, dir := range []string{".", "kafka", "pulsar", "settleotel", "settlewatermill"} {
 		allowed := slices.Concat(testTools, inherited, productModules(t, dir))
 		for _, module := range importedModules(t, dir, "-test", "./...") {
 			if !slices.Contains(allowed, module) {
