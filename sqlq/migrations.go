@@ -28,6 +28,8 @@ type Migration struct {
 	addedAfter *int            // see [Migrations.AddedAfter]
 	step       *migration.Step // what Up and Down were made from; nil if unknown
 	replaced   Migrations      // see [Migrations.Baseline]
+	target     any             // see [migration.SetTarget]
+	targetUp   []string        // the original Up, if step is nil
 }
 
 func init() {
@@ -69,7 +71,8 @@ func (m *Migration) Resumable() (up, down []string) {
 }
 
 // Migrations are the steps that build a table's current schema. Each step can be applied while
-// services of this release and older ones are running.
+// services of this release and older ones are running. Pass them to the Migrate method of the
+// database, or to a migration tool.
 //
 // On PostgreSQL and SQLite, a renamed table keeps its index names. CreateTable and Diff then number
 // the new table's indexes, as in jobs_claim_2. Schema and Migrations do not read the database, so

@@ -5,6 +5,14 @@ package migration
 // Export returns the sqlq.Migration for a step. Package sqlq sets it.
 var Export func(Step) any
 
+// SetTarget records in each step of a sqlq.Migrations the table that it builds, as a *schema.Target.
+// Package sqlq sets it.
+var SetTarget func(steps, target any)
+
+// Targets returns the distinct targets of a sqlq.Migrations. It fails if Migrate cannot apply the
+// steps. Package sqlq sets it.
+var Targets func(steps any) ([]any, error)
+
 // TableObject is the [Change.Object] of the table itself.
 const TableObject = "table"
 

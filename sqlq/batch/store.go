@@ -35,7 +35,7 @@ func (bs *Batches) open(ctx context.Context, ex driver.Execer) (*store, error) {
 	}
 	for _, r := range []schema.Role{schema.RoleBatch, schema.RoleFinalState, schema.RoleProcessedAt, schema.RoleAttempt, schema.RoleLockedUntil} {
 		if !l.Has(r) {
-			return nil, bs.reject("Table."+r.String(), "the job table has no such column", "describe the table with sqlq.Jobs, and run the SQL that Diff returns")
+			return nil, bs.reject("Table."+r.String(), "the job table has no such column", "describe the table with sqlq.Jobs, and call Migrate or run the SQL that Diff returns")
 		}
 	}
 	tables := bs.tables(l.Place())
@@ -43,7 +43,7 @@ func (bs *Batches) open(ctx context.Context, ex driver.Execer) (*store, error) {
 		if found, err := bs.db.Dialect.Found(ctx, ex, t.Schema, t.Name); err != nil {
 			return nil, err
 		} else if len(found) == 0 {
-			missing := bs.reject("", fmt.Sprintf("cannot read %q", t.Name), "create it with Batches.CreateTable or Batches.Migrations")
+			missing := bs.reject("", fmt.Sprintf("cannot read %q", t.Name), "call Migrate, or create it with Batches.CreateTable or Batches.Migrations")
 			missing.Err = ErrNoTable
 			return nil, missing
 		}

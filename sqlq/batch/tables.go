@@ -43,7 +43,7 @@ func (bs *Batches) tables(home string) [2]sideTable {
 		engine = " ENGINE = InnoDB"
 	}
 	define := func(tableName string, lines ...string) sideTable {
-		t := table.Table{DB: bs.db, Schema: home, Name: tableName, Source: bs.Name(), Kind: "batch"}
+		t := table.Table{DB: bs.db, Schema: home, Name: tableName, Source: bs.Name(), Kind: "batch", Beside: bs.Table().Name}
 		for _, line := range lines {
 			if column, _, _ := strings.Cut(line, " "); column == strings.ToLower(column) {
 				t.Columns = append(t.Columns, column)

@@ -86,7 +86,7 @@ func (in *inserts) row(q *Queue, m *settle.Message, checked *checkedValues) (sch
 		case q.table.ExpiresAt == "":
 			return v, errors.New("Message.Expires is set, but the table has no ExpiresAt column; set Table.ExpiresAt")
 		case !l.Has(RoleExpiresAt):
-			return v, fmt.Errorf("Message.Expires is set, but the table has no column %q; run the SQL that Diff returns", q.table.ExpiresAt)
+			return v, fmt.Errorf("Message.Expires is set, but the table has no column %q; call Migrate or run the SQL that Diff returns", q.table.ExpiresAt)
 		}
 		v.Expires = schema.Micros(m.Expires)
 	}

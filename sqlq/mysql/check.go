@@ -55,7 +55,7 @@ func (d dialect) Explain(source string, err error) error {
 	}
 	switch errorNumber(err) {
 	case erDatabaseDenied, erCommandDenied, erColumnDenied:
-		return configError("database", "permission denied", "grant SELECT, INSERT, UPDATE and DELETE on the table, and CREATE for CreateTable")
+		return configError("database", "permission denied", "grant SELECT, INSERT, UPDATE and DELETE on the table, and CREATE for CreateTable; Migrate also needs ALTER and INDEX")
 	case erAccessDenied, erNoPassword, erHostDenied, erHostBlocked, erPasswordExpired, erPasswordIsOld, erAccountLocked, erAccountIsLocked,
 		erAccountBlocked, erUserIsBlocked:
 		return configError("database", "authentication failed", "correct the user and password, allow the client's host, or unlock the account")

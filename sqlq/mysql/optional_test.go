@@ -20,4 +20,6 @@ var (
 	_ schema.ConditionalDDL  = dialect{}
 	_ schema.ColumnInspector = dialect{}
 	_ schema.TimeShifter     = dialect{}
+	_ schema.Migrator        = dialect{}
+	_ schema.ServerMigrator  = dialect{}
 )

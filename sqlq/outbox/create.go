@@ -2,7 +2,6 @@ package outbox
 
 import (
 	"context"
-	"fmt"
 	"strings"
 
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -21,19 +20,11 @@ func (b *Box) definitions(ctx context.Context, ex driver.Execer) (records, side 
 	if err != nil {
 		return nil, nil, err
 	}
-	idType := ""
+	idType := schema.IDTypeOf(there, b.table.ID)
 	if len(there) == 0 {
 		idType = defaultIDType
 		records = &schema.Table{Table: b.recordsTable()}
 		records.IDType = idType
-	}
-	for _, c := range there {
-		if c.Name == b.table.ID && c.Kind != schema.KindInteger {
-			idType = c.Type
-			if c.Length > 0 {
-				idType = fmt.Sprintf("%s(%d)", c.Type, c.Length)
-			}
-		}
 	}
 	return records, &schema.Table{Table: b.sideTable(idType, 0)}, nil
 }

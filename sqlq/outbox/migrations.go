@@ -7,9 +7,9 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// Migrations returns the numbered schema migrations that create both tables, for use with a
-// migration tool. For an existing custom outbox table, create the side table with [Box.CreateTable]
-// or [Box.Diff] instead.
+// Migrations returns the numbered schema migrations that create both tables, for Migrate or a
+// migration tool. For an existing custom outbox table, create the side table with Migrate,
+// [Box.CreateTable] or [Box.Diff] instead of a tool.
 func (b *Box) Migrations() sqlq.Migrations {
 	if b.invalid != nil {
 		return nil
@@ -18,7 +18,7 @@ func (b *Box) Migrations() sqlq.Migrations {
 	side := schema.Table{Table: b.sideTable(defaultIDType, 0)}
 	records.IDType = defaultIDType
 	d := b.db.Dialect
-	return append(sqlq.Migrations{records.First(d, 1)}, schema.SideMigrations(&side, d)...)
+	return append(sqlq.Migrations{records.First(d, 1)}, schema.SideMigrations(&side, records.Table, d)...)
 }
 
 // Diff returns the SQL that brings the tables up to date: missing tables, and missing columns and

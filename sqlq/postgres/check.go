@@ -43,7 +43,7 @@ func (dialect) Explain(source string, err error) error {
 			Fix: "ALTER DATABASE ... ALLOW_CONNECTIONS true, or correct the name",
 		}
 	case c == codeNoPrivilege:
-		return configError("database", "permission denied", "grant SELECT, INSERT, UPDATE and DELETE on the table and USAGE on its schema; to create tables or indexes, call CreateTable as the owner of the schema and its tables")
+		return configError("database", "permission denied", "grant SELECT, INSERT, UPDATE and DELETE on the table and USAGE on its schema; to create tables or indexes, call Migrate or CreateTable as the owner of the schema and its tables")
 	case c == codeReadOnly:
 		return fmt.Errorf("%s: the database is read-only; connect to the primary, or turn off default_transaction_read_only: %w", source, err)
 	case c == "3D000":

@@ -29,4 +29,6 @@ var (
 	_ schema.DefaultPathChecker = dialect{}
 	_ schema.TimeShifter        = dialect{}
 	_ schema.RecordTuner        = dialect{}
+	_ schema.Migrator           = dialect{}
+	_ schema.ServerMigrator     = dialect{}
 )

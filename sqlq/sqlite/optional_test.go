@@ -16,4 +16,5 @@ var (
 	_ schema.ConditionalDDL  = dialect{}
 	_ schema.ColumnInspector = dialect{}
 	_ schema.TimeShifter     = dialect{}
+	_ schema.Migrator        = dialect{}
 )

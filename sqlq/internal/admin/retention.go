@@ -170,7 +170,7 @@ func (r *retention) prepare(ctx context.Context, at *progress, first bool) (all 
 	case first:
 		for _, p := range all {
 			if !p.indexed(ctx) {
-				r.Logger.Warn("retention scans a table without an index", "service", r.Name(), "table", p.l.Name, "hint", "run the SQL that Diff returns for that table")
+				r.Logger.Warn("retention scans a table without an index", "service", r.Name(), "table", p.l.Name, "hint", "call Migrate or run the SQL that Diff returns for that table")
 			}
 		}
 	}

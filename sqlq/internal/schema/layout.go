@@ -339,7 +339,7 @@ func LoadLayout(ctx context.Context, db driver.Execer, d Dialect, t Table, sourc
 		return nil, d.Explain(source, fmt.Errorf("reading the table's columns: %w", err))
 	}
 	if len(columns) == 0 {
-		return nil, ConfigError(source, "Name", "there is no such table", "create it with CreateTable or the SQL from Schema, or correct the name")
+		return nil, ConfigError(source, "Name", "there is no such table", "call Migrate, create it with CreateTable or the SQL from Schema, or correct the name")
 	}
 	t.home = home
 	l := &Layout{Table: t, d: d, read: time.Now(), found: byName(columns)}
@@ -364,7 +364,7 @@ func LoadLayout(ctx context.Context, db driver.Execer, d Dialect, t Table, sourc
 		role := Role(i)
 		c, ok := l.found[name]
 		if !ok {
-			return nil, ConfigError(source, role.String(), fmt.Sprintf("the table has no column %q; it has %s", name, columnNames(columns)), "correct the name, or add the column with Migrations or Diff")
+			return nil, ConfigError(source, role.String(), fmt.Sprintf("the table has no column %q; it has %s", name, columnNames(columns)), "call Migrate, correct the name, or add the column with Migrations or Diff")
 		}
 		if reason, fix := l.unusable(role, c); reason != "" {
 			return nil, ConfigError(source, role.String(), fmt.Sprintf("column %q %s", name, reason), fix)
@@ -432,7 +432,7 @@ func WithDeadTable(ctx context.Context, l *Layout, db driver.Execer, name, sourc
 		return nil, l.d.Explain(source, fmt.Errorf("reading the columns of table %q: %w", name, err))
 	}
 	if len(columns) == 0 {
-		return nil, ConfigError(source, "DeadLetter", fmt.Sprintf("there is no table %q", name), "create it with the same columns, or correct the name")
+		return nil, ConfigError(source, "DeadLetter", fmt.Sprintf("there is no table %q", name), "create it with the same columns, for example with Migrate, or correct the name")
 	}
 	dead := &deadTable{name: name, ref: QuotedName(l.d, home, name)}
 	for _, c := range columns {

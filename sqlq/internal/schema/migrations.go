@@ -63,8 +63,9 @@ func QueueMigrations(t *Table, d Dialect) sqlq.Migrations {
 }
 
 // SideMigrations returns the versioned steps that build the side table of an outbox.
-func SideMigrations(t *Table, d Dialect) sqlq.Migrations {
+func SideMigrations(t *Table, records sqlq.Table, d Dialect) sqlq.Migrations {
 	p := newPlan(t, d, RoleUnique, RoleExpiresAt)
+	p.target.Records = &records
 	p.create(2)
 	p.addColumns(3, RoleUnique)
 	p.addColumns(5, RoleExpiresAt)
@@ -75,6 +76,11 @@ func SideMigrations(t *Table, d Dialect) sqlq.Migrations {
 func (t *Table) First(d Dialect, version int, before ...Role) sqlq.Migration {
 	p := newPlan(t, d, before...)
 	p.create(version)
+	for _, name := range p.current.columns() {
+		if name != "" {
+			p.target.Columns = append(p.target.Columns, name)
+		}
+	}
 	return p.migrations()[0]
 }
 
@@ -116,7 +122,7 @@ func MigrationWarnings(ctx context.Context, t *Table, db driver.Execer, l *Layou
 					add = append(add, d.AddColumn(t, same.role)...)
 				}
 			}
-			weak = append(weak, fmt.Errorf("%s: the table has no column %s, so %s: migration %d adds it; run: %s",
+			weak = append(weak, fmt.Errorf("%s: the table has no column %s, so %s: migration %d adds it, and so does Migrate; run: %s",
 				source, strings.Join(names, " or "), came.without, came.version, strings.Join(add, "; ")))
 		case came.role == RoleUnique:
 			kept, err := d.KeepsApart(ctx, db, l)
@@ -130,7 +136,7 @@ func MigrationWarnings(ctx context.Context, t *Table, db driver.Execer, l *Layou
 				weak = append(weak, fmt.Errorf("%s: the table has no unique index on exactly %s, so %s: a partitioned table cannot have one; remove Table.Unique",
 					source, strings.Join(l.KeyColumns(), " and "), came.without))
 			default:
-				weak = append(weak, fmt.Errorf("%s: the table has no unique index on exactly %s, so %s: migration %d creates it; run: %s",
+				weak = append(weak, fmt.Errorf("%s: the table has no unique index on exactly %s, so %s: migration %d creates it, and so does Migrate; run: %s",
 					source, strings.Join(l.KeyColumns(), " and "), came.without, came.version+1, add))
 			}
 		}

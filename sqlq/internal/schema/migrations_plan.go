@@ -13,6 +13,7 @@ type plan struct {
 	table   *Table // after the last step
 	current Table  // after the steps so far
 	steps   []migration.Step
+	target  *Target
 
 	objects    []string // what the steps so far have created
 	unverified []*Index // built by the Alone steps at the end of steps
@@ -21,6 +22,7 @@ type plan struct {
 // newPlan returns a plan that starts from t without the columns of the roles in later.
 func newPlan(t *Table, d Dialect, later ...Role) *plan {
 	p := &plan{dialect: d, table: t, current: *t}
+	p.target = &Target{Dialect: d.Name(), Table: Table{Table: t.Table}}
 	for _, r := range later {
 		p.current.drop(r)
 	}
@@ -34,6 +36,7 @@ func (p *plan) migrations() sqlq.Migrations {
 	for _, s := range p.steps {
 		all = append(all, migration.Export(s).(sqlq.Migration))
 	}
+	migration.SetTarget(all, p.target)
 	return all
 }
 

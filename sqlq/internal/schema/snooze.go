@@ -70,7 +70,7 @@ func UncountedSnoozes(t *Table, l *Layout, source string) error {
 		return nil
 	}
 	step := t.Addition(l.d, addedIn(RoleSnoozes), RoleSnoozes)[0]
-	return fmt.Errorf("%s: the table has no column %q, so Delivery.Snoozes stays 0: migration %d adds it; run: %s",
+	return fmt.Errorf("%s: the table has no column %q, so Delivery.Snoozes stays 0 until you call Migrate: migration %d adds it; run: %s",
 		source, t.Snoozes, step.Version, strings.Join(step.Up, "; "))
 }
 

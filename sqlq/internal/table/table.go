@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/migration"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -29,6 +30,7 @@ type Table struct {
 
 	Kind       string   // the table's purpose, as in "not a control table"
 	Columns    []string // the columns that Check and Create require
+	Beside     string   // if set, Migrate creates the table in the schema of the table with this name
 	ErrMissing error    // if set, the error for a missing table wraps it
 }
 
@@ -77,7 +79,7 @@ func (t *Table) Check(ctx context.Context) (invalid, err error) {
 
 func (t *Table) check(found []schema.Column) error {
 	if len(found) == 0 {
-		err := t.Reject("Table", "table does not exist", "create it with CreateTable or the SQL from Schema, or correct the name")
+		err := t.Reject("Table", "table does not exist", "call Migrate, create it with CreateTable or the SQL from Schema, or correct the name")
 		if t.ErrMissing != nil {
 			err.Reason = "cannot be read"
 			err.Err = t.ErrMissing
@@ -123,7 +125,15 @@ func ExecAll(ctx context.Context, ex driver.Execer, statements []string) error {
 
 // Migrations returns the only migration of a table that one statement creates.
 func (t *Table) Migrations(create string) sqlq.Migrations {
-	return sqlq.Migrations{{Version: 1, Name: t.Name, Up: []string{create}, Down: []string{"DROP TABLE IF EXISTS " + t.Ref()}}}
+	all := sqlq.Migrations{{Version: 1, Name: t.Name, Up: []string{create}, Down: []string{"DROP TABLE IF EXISTS " + t.Ref()}}}
+	migration.SetTarget(all, &schema.Target{
+		Dialect: t.DB.Dialect.Name(),
+		Table:   schema.Table{Table: sqlq.Table{Schema: t.Schema, Name: t.Name}},
+		Columns: t.Columns,
+		Create:  create,
+		Beside:  t.Beside,
+	})
+	return all
 }
 
 // Clock returns an SQL expression for the database's time in Unix microseconds.

@@ -1,0 +1,220 @@
+package consume
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/migration"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// Migrate creates the tables of the sets, and adds the columns and indexes that existing ones lack. A
+// set is the result of a Migrations method or of [sqlq.Combine]. Migrate reads the actual schema and
+// stores no version. If nothing is missing it only reads, and needs no privilege to alter tables.
+//
+// Several processes can call it concurrently, and a call that was interrupted can be repeated. While a
+// long transaction holds a table, Migrate retries until ctx ends, and lets workers run in between. If a
+// different table has one of the names, it changes nothing and returns a [*settle.ConfigError].
+func (db *Database) Migrate(ctx context.Context, sets ...sqlq.Migrations) error {
+	d, ok := db.Dialect.(schema.Migrator)
+	if !ok {
+		return fmt.Errorf("%s: Migrate: %w; apply the migrations with a tool", db.Dialect.Name(), errors.ErrUnsupported)
+	}
+	targets, err := targetsOf(d.Name(), sets)
+	if err != nil {
+		return err
+	}
+	var tables []*tableMigration
+	for _, target := range targets {
+		m := &tableMigration{db: db, dialect: d, target: target}
+		if err := m.inspect(ctx); err != nil {
+			return m.explain(ctx, err)
+		}
+		tables = append(tables, m)
+	}
+	for _, m := range tables {
+		if err := m.run(ctx); err != nil {
+			return m.explain(ctx, err)
+		}
+	}
+	return nil
+}
+
+// targetsOf validates the arguments of Migrate, and returns their tables.
+func targetsOf(dialect string, sets []sqlq.Migrations) ([]*schema.Target, error) {
+	if len(sets) == 0 {
+		return nil, fmt.Errorf("%s: Migrate: no tables; pass their migrations, as in db.Migrate(ctx, queue.Migrations())", dialect)
+	}
+	var all []*schema.Target
+	for i, set := range sets {
+		targets, err := migration.Targets(set)
+		if err != nil {
+			return nil, fmt.Errorf("%s: Migrate: set %d: %w", dialect, i+1, err)
+		}
+		for _, t := range targets {
+			target := t.(*schema.Target)
+			if target.Dialect != dialect {
+				return nil, fmt.Errorf("%s: Migrate: set %d is for %s; call Migrate on the table's own database", dialect, i+1, target.Dialect)
+			}
+			all = append(all, target)
+		}
+	}
+	return all, nil
+}
+
+// migrationPause is how long workers run undisturbed after they have queued behind a change that did
+// not get its table lock.
+const migrationPause = 3 * time.Second
+
+// errMigrationLocked reports that another session holds a table's migration lock.
+var errMigrationLocked = errors.New("another process is migrating the table")
+
+// tableMigration brings one table up to date.
+type tableMigration struct {
+	db       *Database
+	dialect  schema.Migrator
+	target   *schema.Target
+	outdated bool // the table or one of its columns is missing
+	warned   bool // a wait for a transaction was logged
+}
+
+// inspect validates the table and sets outdated.
+func (m *tableMigration) inspect(ctx context.Context) error {
+	check := func(ex driver.Execer) error {
+		changes, err := m.target.TableChanges(ctx, m.dialect, ex)
+		m.outdated = len(changes) > 0
+		return err
+	}
+	err := m.read(ctx, func() error { return check(m.db.DB) })
+	var config *settle.ConfigError
+	if errors.As(err, &config) && config.Err == nil {
+		// The catalog can show half of a table that another process is creating.
+		return m.withLock(ctx, false, check)
+	}
+	return err
+}
+
+func (m *tableMigration) run(ctx context.Context) error {
+	if m.outdated {
+		if err := m.apply(ctx, "creating the table or its missing columns", false, m.target.TableChanges); err != nil {
+			return err
+		}
+	}
+	var indexes []schema.IndexBuild
+	err := m.read(ctx, func() (err error) {
+		indexes, err = m.target.MissingIndexes(ctx, m.dialect, m.db.DB)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	for _, i := range indexes {
+		if err := m.apply(ctx, "building index "+i.Name, i.Alone, i.Changes); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// pendingChanges returns the statements that remain to be run.
+type pendingChanges func(context.Context, schema.Migrator, driver.Execer) ([]string, error)
+
+// apply takes the migration lock, and runs the statements that are still pending then.
+func (m *tableMigration) apply(ctx context.Context, change string, alone bool, pending pendingChanges) error {
+	logged := false
+	err := m.withLock(ctx, alone, func(ex driver.Execer) error {
+		statements, err := pending(ctx, m.dialect, ex)
+		if err != nil || len(statements) == 0 {
+			return err
+		}
+		if !logged {
+			logged = true
+			Logger(m.db).Info("migrating a table", "table", m.target.Table.Name, "change", change)
+		}
+		for _, text := range statements {
+			if _, err := ex.Exec(ctx, text); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("%s: %w", change, err)
+	}
+	return nil
+}
+
+// withLock runs work while no other process migrates the table. It polls for the lock, because a
+// statement that waited for it would deadlock with a concurrent index build on PostgreSQL.
+func (m *tableMigration) withLock(ctx context.Context, alone bool, work func(driver.Execer) error) error {
+	server, ok := m.dialect.(schema.ServerMigrator)
+	if !ok {
+		return m.retry(ctx, func() error { return m.db.Transact(ctx, m.db.Durable, work) })
+	}
+	return m.retry(ctx, func() error {
+		locked, err := server.TryMigration(ctx, m.db.DB, &m.target.Table, alone, func(ex driver.Execer) error {
+			err := work(ex)
+			if m.blocked(err) { // pause under the lock, or other replicas would block the workers in turn
+				ctxtime.Sleep(ctx, migrationPause)
+			}
+			return err
+		})
+		if err == nil && !locked {
+			return errMigrationLocked
+		}
+		return err
+	})
+}
+
+// read runs catalog queries. They can exceed the session's statement timeout while another process
+// alters the table.
+func (m *tableMigration) read(ctx context.Context, queries func() error) error {
+	for try := 1; ; try++ {
+		err := m.retry(ctx, queries)
+		if !Classify(m.db, err).Waited || try == maxTxTries || !ctxtime.Sleep(ctx, lockWaits.Delay(try)) {
+			return err
+		}
+	}
+}
+
+// retry repeats attempt after a transient failure, and until ctx ends while others hold its locks.
+func (m *tableMigration) retry(ctx context.Context, attempt func() error) error {
+	for try := 1; ; try++ {
+		err := m.db.awaitConnection(ctx, func() error { return RetryTx(ctx, m.db, attempt) })
+		if m.blocked(err) {
+			err = fmt.Errorf("an open transaction holds the table: %w", err)
+		} else if !errors.Is(err, errMigrationLocked) {
+			return err
+		}
+		if !ctxtime.Sleep(ctx, lockWaits.Delay(try)) {
+			return err
+		}
+	}
+}
+
+// blocked reports whether err is a lock timeout, and logs the first one.
+func (m *tableMigration) blocked(err error) bool {
+	if err == nil || !m.dialect.LockTimedOut(err) {
+		return false
+	}
+	if !m.warned {
+		m.warned = true
+		Logger(m.db).Warn("migration is waiting for an open transaction", "table", m.target.Table.Name,
+			"hint", "end the transaction, or pause the queues whose handlers hold long transactions")
+	}
+	return true
+}
+
+// explain adds the table's name and the dialect's advice to err, and the error of ctx if that has ended.
+func (m *tableMigration) explain(ctx context.Context, err error) error {
+	if stopped := ctx.Err(); stopped != nil && !errors.Is(err, stopped) {
+		err = fmt.Errorf("%w: %w", err, stopped)
+	}
+	return m.dialect.Explain(m.target.Source(), fmt.Errorf("migrating: %w", err))
+}

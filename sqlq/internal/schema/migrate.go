@@ -1,0 +1,308 @@
+package schema
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+)
+
+// This file decides from the catalog what Migrate has to add to a table. Columns get the marks, and
+// indexes the names, that the numbered migrations give them, so that a tool can take over later.
+
+// Migrator is a dialect that supports Migrate.
+type Migrator interface {
+	Dialect
+	ResumableDDL
+	// IndexState reports whether the table has an index with the name of i, and whether its build has
+	// finished.
+	IndexState(ctx context.Context, ex driver.Execer, t *Table, i *Index) (exists, valid bool, err error)
+	// LockTimedOut reports whether a statement gave up waiting for another transaction.
+	LockTimedOut(err error) bool
+}
+
+// ServerMigrator is for a [Migrator] with concurrent writers. Without it, each change runs in a
+// transaction, which must exclude other writers.
+type ServerMigrator interface {
+	ColumnMarker
+	// IsMarked reports whether AddMarkedColumn has added the column of a role.
+	IsMarked(ctx context.Context, ex driver.Execer, t *Table, r Role) (bool, error)
+	// TryMigration runs work under the table's migration lock, or returns false if another session
+	// has that lock. It keeps the lock until work returns, even if a statement fails. A statement that
+	// others queue behind waits for at most a second. With alone, work runs outside a transaction.
+	TryMigration(ctx context.Context, db driver.DB, t *Table, alone bool, work func(driver.Execer) error) (bool, error)
+}
+
+// Target describes a table as its last migration leaves it.
+type Target struct {
+	Dialect string // the name of the dialect that the migrations are for
+	Table   Table
+	// Columns lists the columns of a table that has only one version. Such a table is never altered.
+	Columns []string
+	// Create creates a table whose columns have no roles.
+	Create string
+	// Beside names a table whose schema this table shares, if it names no schema.
+	Beside string
+	// Records is the table that this table takes the type of its ids from, or nil.
+	Records *sqlq.Table
+}
+
+// Source names the table in errors.
+func (g *Target) Source() string { return fmt.Sprintf("%s: table %q", g.Dialect, g.Table.Name) }
+
+// TableChanges returns the statements that create the table or add its missing columns. It returns a
+// ConfigError if another kind of table has the name.
+func (g *Target) TableChanges(ctx context.Context, d Migrator, ex driver.Execer) ([]string, error) {
+	t := g.Table
+	if t.Schema == "" && g.Beside != "" {
+		var err error
+		if t.Schema, err = d.Home(ctx, ex, g.Beside); err != nil {
+			return nil, err
+		}
+	}
+	found, err := d.Found(ctx, ex, t.Schema, t.Name)
+	switch {
+	case err != nil:
+		return nil, err
+	case len(found) == 0:
+		return g.creation(ctx, d, ex, t)
+	case g.Columns == nil:
+		return g.additions(ctx, d, ex, found)
+	}
+	for _, name := range g.Columns {
+		if !slices.ContainsFunc(found, func(c Column) bool { return strings.EqualFold(c.Name, name) }) {
+			return nil, g.foreign(fmt.Sprintf("it has no column %q, only %s", name, columnNames(found)))
+		}
+	}
+	return nil, nil
+}
+
+func (g *Target) foreign(evidence string) error {
+	return ConfigError(g.Source(), "Name", "a different table already has this name: "+evidence,
+		"give settle's table another name or schema, or correct its column names")
+}
+
+// creation returns the statements that create t, which is the target's table in its final schema.
+func (g *Target) creation(ctx context.Context, d Migrator, ex driver.Execer, t Table) ([]string, error) {
+	if g.Create != "" {
+		written := QuotedName(d, g.Table.Schema, t.Name)
+		return []string{strings.Replace(g.Create, written, QuotedName(d, t.Schema, t.Name), 1)}, nil
+	}
+	if g.Columns != nil {
+		return Inspector{Dialect: d}.CreateStatements(ctx, ex, &t)
+	}
+	if g.Records != nil {
+		records, err := d.Found(ctx, ex, g.Records.Schema, g.Records.Name)
+		if err != nil {
+			return nil, err
+		}
+		t.IDType = IDTypeOf(records, g.Records.ID)
+	}
+	all := d.Create(&t)
+	for _, usual := range t.allIndexes() {
+		i, err := g.finalIndex(ctx, d, ex, usual)
+		if err != nil {
+			return nil, err
+		}
+		replaceAll(all, d.IndexName(&t, &usual), d.IndexName(&t, i))
+	}
+	return all, nil
+}
+
+// IDTypeOf returns the IDType of a table whose ids are copied from the column id. It is empty for
+// integers.
+func IDTypeOf(columns []Column, id string) string {
+	c := byName(columns)[id]
+	switch {
+	case c.Kind == KindInteger:
+		return ""
+	case c.Length > 0:
+		return fmt.Sprintf("%s(%d)", c.Type, c.Length)
+	}
+	return c.Type
+}
+
+// additions validates an existing table, and returns the statements that add its missing columns.
+func (g *Target) additions(ctx context.Context, d Migrator, ex driver.Execer, found []Column) ([]string, error) {
+	t := &g.Table
+	missing, err := g.missingRoles(ctx, d, ex, found)
+	if err != nil {
+		return nil, err
+	}
+	if err := g.rejectApplicationColumns(ctx, d, ex, missing); err != nil {
+		return nil, err
+	}
+	all, err := g.unfinishedColumn(ctx, d, ex, found)
+	if err != nil {
+		return nil, err
+	}
+	p := newPlan(t, d)
+	for _, r := range missing {
+		all = append(all, p.addColumn(r).Resumable.Up...)
+		if tuner, ok := d.(RecordTuner); ok && r == RoleFinalState {
+			all = append(all, p.tuneForRecord(tuner).Resumable.Up...)
+		}
+	}
+	return all, nil
+}
+
+// missingRoles returns the roles whose columns migrations still have to add, and validates the others.
+func (g *Target) missingRoles(ctx context.Context, d Migrator, ex driver.Execer, found []Column) ([]Role, error) {
+	later := []Role{RolePriority, RoleProcessedAt}
+	for _, added := range addedColumns {
+		later = append(later, added.role)
+	}
+	columns := byName(found)
+	existing := g.Table
+	var missing []Role
+	for _, r := range Roles() {
+		name := g.Table.ColumnName(r)
+		if _, ok := columns[name]; ok || name == "" {
+			continue
+		}
+		if !slices.Contains(later, r) {
+			return nil, g.foreign(fmt.Sprintf("it has no column %q, only %s", name, columnNames(found)))
+		}
+		missing = append(missing, r)
+		existing.drop(r)
+	}
+	l, err := LoadLayout(ctx, ex, d, existing, g.Source())
+	if err != nil {
+		return nil, err
+	}
+	if name := UnmappedColumn(l); name != "" {
+		return nil, g.foreign(fmt.Sprintf("its column %q has no default, and settle does not fill it", name))
+	}
+	return missing, nil
+}
+
+// rejectApplicationColumns fails if a table without the job record has a column such as result that no
+// migration has added. Workers would overwrite its values.
+func (g *Target) rejectApplicationColumns(ctx context.Context, d Migrator, ex driver.Execer, missing []Role) error {
+	if !slices.ContainsFunc(recordRoles, func(r Role) bool { return slices.Contains(missing, r) }) {
+		return nil
+	}
+	for _, r := range Roles() {
+		name := g.Table.ColumnName(r)
+		if r < RoleFinalState || name == "" || slices.Contains(missing, r) {
+			continue
+		}
+		marked, err := g.isMarked(ctx, d, ex, r)
+		if err != nil {
+			return err
+		}
+		if !marked {
+			return ConfigError(g.Source(), r.String(), fmt.Sprintf("column %q already exists, and no migration added it", name),
+				"if it is your application's, rename it or choose another name in sqlq.Table; otherwise run the SQL that Diff returns")
+		}
+	}
+	return nil
+}
+
+// unfinishedColumn returns the statement that sets the default of CreatedAt, if a run was interrupted
+// just after it added that column. No other added column takes two statements.
+func (g *Target) unfinishedColumn(ctx context.Context, d Migrator, ex driver.Execer, found []Column) ([]string, error) {
+	if c, ok := byName(found)[g.Table.CreatedAt]; !ok || c.Default {
+		return nil, nil
+	}
+	marked, err := g.isMarked(ctx, d, ex, RoleCreatedAt)
+	if err != nil || !marked {
+		return nil, err
+	}
+	return d.AddColumn(&g.Table, RoleCreatedAt)[1:], nil
+}
+
+func (g *Target) isMarked(ctx context.Context, d Migrator, ex driver.Execer, r Role) (bool, error) {
+	server, ok := d.(ServerMigrator)
+	if !ok {
+		return false, nil
+	}
+	return server.IsMarked(ctx, ex, &g.Table, r)
+}
+
+// finalIndex returns an index under the name that the migrations give it, numbered if another table
+// has taken that name.
+func (g *Target) finalIndex(ctx context.Context, d Migrator, ex driver.Execer, i Index) (*Index, error) {
+	if reshaped := g.Table.reshaped(i); reshaped != nil {
+		i = *reshaped
+	}
+	return Inspector{Dialect: d}.named(ctx, ex, &g.Table, i)
+}
+
+// IndexBuild is an index that a table lacks.
+type IndexBuild struct {
+	Name  string
+	Alone bool // it cannot be built in a transaction
+
+	table *Table
+	index *Index
+	build string
+}
+
+// MissingIndexes returns the indexes that are missing or invalid. The table must have all its columns.
+func (g *Target) MissingIndexes(ctx context.Context, d Migrator, db driver.DB) ([]IndexBuild, error) {
+	if g.Columns != nil {
+		return nil, nil
+	}
+	var all []IndexBuild
+	for _, usual := range g.Table.allIndexes() {
+		i, err := g.finalIndex(ctx, d, db, usual)
+		if err != nil {
+			return nil, err
+		}
+		build, alone, err := g.buildStatement(ctx, d, db, i)
+		if err != nil {
+			return nil, err
+		}
+		if build != "" {
+			all = append(all, IndexBuild{Name: g.Table.Name + "_" + i.Suffix, Alone: alone, table: &g.Table, index: i, build: build})
+		}
+	}
+	return all, nil
+}
+
+// buildStatement returns the result of Dialect.AddIndex, or "" if the table has a valid index with the
+// name or the definition of i.
+func (g *Target) buildStatement(ctx context.Context, d Migrator, db driver.DB, i *Index) (text string, alone bool, err error) {
+	t := &g.Table
+	exists, valid, err := d.IndexState(ctx, db, t, i)
+	if err != nil || valid {
+		return "", false, err
+	}
+	found, err := d.Found(ctx, db, t.Schema, t.Name)
+	if err != nil {
+		return "", false, err
+	}
+	l := t.assumed(d)
+	maps.Copy(l.found, byName(found))
+	served := false
+	switch {
+	case exists: // an invalid index slows writes down, so it is replaced in any case
+	case i.Unique:
+		served, err = d.KeepsApart(ctx, db, l)
+	default:
+		served, _, err = d.Indexed(ctx, db, l, i)
+	}
+	if err != nil || served {
+		return "", false, err
+	}
+	text, alone = d.AddIndex(l, i)
+	return text, alone, nil
+}
+
+// Changes returns the statements that build the index, or none if another process has built it. The
+// caller holds the migration lock, so an invalid index is the remains of an interrupted build.
+func (b *IndexBuild) Changes(ctx context.Context, d Migrator, ex driver.Execer) ([]string, error) {
+	exists, valid, err := d.IndexState(ctx, ex, b.table, b.index)
+	switch {
+	case err != nil || valid:
+		return nil, err
+	case exists:
+		return append(d.RemoveIndex(b.table, b.index), b.build), nil
+	}
+	return []string{b.build}, nil
+}
