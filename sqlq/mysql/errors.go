@@ -69,6 +69,7 @@ const (
 	erInTransaction         = 1568
 	erTooManyTransactions   = 1637
 	erStatementBinlog       = 1665
+	erConcurrentDDL         = 1684 // the catalog cannot describe a table that is being altered
 	erNoPassword            = 1698
 	erReadOnlyTx            = 1792
 	erPasswordExpired       = 1820
@@ -168,7 +169,7 @@ func classifyNumber(number uint16) engine.Answer {
 	case erServerShutdown, erErrorDuringCommit, erLockWaitTimeout, erDeadlock, erReadOnly, erQueryInterrupted, erReadOnlyTx, erReadOnlyMode, erConnectionKilled,
 		erNoIndex, erTableFull, erDiskFull, erOutOfMemory, erOutOfSortMemory, erOutOfResources, erTimeout,
 		erStatementTimeout, erNewAbortingConnection, erRecordChanged, erNoSavepoint, erNotPrepared, erCommitHook, erCommitRolledBack,
-		erLocksFull, erTableChanged, erTooManyTransactions, erOffline, erInactive, erGlobalMemory,
+		erLocksFull, erTableChanged, erConcurrentDDL, erTooManyTransactions, erOffline, erInactive, erGlobalMemory,
 		erCannotOpen, erCannotRead, erCannotWrite, erEngine, erDamagedFile, erNoNewThread, erNetRead, erNetReadTimeout, erNetWrite, erNetWriteTimeout, erTooManyPrepared,
 		erEngineReadOnly, erSchemaReadOnly, erEngineMemory, erNoMemory, erHoldTimeout, erHoldKilled, erHoldFailed, erGroupStops,
 		erUnknown, erGroupSync, erGroupWaitBefore, erGroupWaitCommit:

@@ -37,6 +37,9 @@ func (dialect) IsMarked(ctx context.Context, ex engine.Execer, t *engine.Table, 
 // LockTimedOut reports whether a statement exceeded lock_wait_timeout.
 func (d dialect) LockTimedOut(err error) bool { return d.Taken(err) }
 
+// BeingAltered reports whether a catalog query failed because of a concurrent ALTER TABLE.
+func (dialect) BeingAltered(err error) bool { return errorNumber(err) == erConcurrentDDL }
+
 // migrationSettings has the shortest lock timeout that MySQL allows. Only MariaDB's statement timeout
 // applies to DDL, and only MariaDB runs the comment.
 const migrationSettings = "SET SESSION autocommit = 1, lock_wait_timeout = 1 /*M! , max_statement_time = 0 */"

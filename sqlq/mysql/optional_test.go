@@ -22,4 +22,5 @@ var (
 	_ schema.TimeShifter     = dialect{}
 	_ schema.Migrator        = dialect{}
 	_ schema.ServerMigrator  = dialect{}
+	_ schema.CatalogErrors   = dialect{}
 )

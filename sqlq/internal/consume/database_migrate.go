@@ -189,13 +189,19 @@ func (m *tableMigration) retry(ctx context.Context, attempt func() error) error 
 		err := m.db.awaitConnection(ctx, func() error { return RetryTx(ctx, m.db, attempt) })
 		if m.blocked(err) {
 			err = fmt.Errorf("an open transaction holds the table: %w", err)
-		} else if !errors.Is(err, errMigrationLocked) {
+		} else if !m.beingMigrated(err) {
 			return err
 		}
 		if !ctxtime.Sleep(ctx, lockWaits.Delay(try)) {
 			return err
 		}
 	}
+}
+
+// beingMigrated reports whether err means that another process is changing the table.
+func (m *tableMigration) beingMigrated(err error) bool {
+	catalog, ok := m.dialect.(schema.CatalogErrors)
+	return errors.Is(err, errMigrationLocked) || ok && catalog.BeingAltered(err)
 }
 
 // blocked reports whether err is a lock timeout, and logs the first one.

@@ -37,6 +37,13 @@ type ServerMigrator interface {
 	TryMigration(ctx context.Context, db driver.DB, t *Table, alone bool, work func(driver.Execer) error) (bool, error)
 }
 
+// CatalogErrors is for a [Migrator] whose catalog queries can fail while another session alters the
+// table. Without it, Migrate returns their errors.
+type CatalogErrors interface {
+	// BeingAltered reports whether err is such a failure.
+	BeingAltered(err error) bool
+}
+
 // Target describes a table as its last migration leaves it.
 type Target struct {
 	Dialect string // the name of the dialect that the migrations are for
