@@ -62,11 +62,11 @@ func (s *shell) withBatches(do func(ctx context.Context, cmd *cli.Command, bs *b
 			return err
 		}
 		if bs.Table().Batch == "" {
-			return usageErrorf("table %q has no batch_id column; name another table with -table, or migrate it with the SQL from settle init -tables queue@VERSION,batch", t.table.Name)
+			return usageErrorf("table %q has no batch_id column; name another table with -table, or add the column with settle migrate or the SQL from settle init -tables queue@VERSION,batch", t.table.Name)
 		}
 		switch err = do(ctx, cmd, bs, cmd.Args().First()); {
 		case errors.Is(err, batch.ErrNoTable):
-			return usageErrorf("table %q: %w; create it with the SQL from settle init -tables batch", t.table.Name, batch.ErrNoTable)
+			return usageErrorf("table %q: %w; create it with settle migrate or the SQL from settle init -tables batch", t.table.Name, batch.ErrNoTable)
 		case errors.Is(err, batch.ErrNotFound):
 			return fmt.Errorf("%w; it may have been purged; settle batches list prints the IDs", err)
 		}

@@ -143,6 +143,9 @@ func (s *shell) commands() *cli.Command {
 				&cli.StringSliceFlag{Name: "outbox", Usage: "also show the outbox `TABLE`, such as one in another schema (repeatable)"},
 				&cli.StringSliceFlag{Name: "schedules", Usage: "also show the schedule `TABLE` (repeatable)"},
 			}),
+			s.command("migrate", "create the tables, or add the columns and indexes that they lack", "", s.migrate, []cli.Flag{
+				&cli.StringFlag{Name: "tables", Value: appTableKinds, Usage: "migrate `LIST`: all, or some of " + tableKinds + ", each with an optional =NAME"},
+			}),
 			schema,
 		},
 	}

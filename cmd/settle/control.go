@@ -71,7 +71,7 @@ func newControl(cmd *cli.Command, db control.DB) *control.Control {
 func controlledQueues(ctx context.Context, cmd *cli.Command, ctl *control.Control) ([]control.Queue, error) {
 	all, err := ctl.Queues(ctx)
 	if errors.Is(err, control.ErrNoTable) {
-		err = usageErrorf("control table %q not found; create it with the SQL from settle init -control and set Runtime.Control in the service, or name it with -control-table", cmd.String("control-table"))
+		err = usageErrorf("control table %q not found; create it with settle migrate -tables control (or the SQL from settle init -control) and set Runtime.Control in the service, or name it with -control-table", cmd.String("control-table"))
 	}
 	return all, err
 }

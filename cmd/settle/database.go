@@ -74,10 +74,15 @@ func sqliteExists(path string) error {
 	switch {
 	case err == nil:
 		return nil
-	case strings.ContainsAny(path, "?@") || credentials.MatchString(path):
+	case hasSQLiteParameters(path):
 		return usageErrorf("sqlite: the URL takes no parameters or credentials; %s", fix)
 	case errors.Is(err, fs.ErrNotExist):
 		return usageErrorf("sqlite: no such file %q; %s", path, fix)
 	}
 	return usageErrorf("sqlite: %w; %s", err, fix)
+}
+
+// hasSQLiteParameters reports whether a path looks like a URL with parameters or credentials.
+func hasSQLiteParameters(path string) bool {
+	return strings.ContainsAny(path, "?@") || credentials.MatchString(path)
 }

@@ -38,13 +38,9 @@ func (s *shell) schemaSet(cmd *cli.Command) error {
 		return err
 	}
 	defer end()
-	list := cmd.String("tables")
-	if list == "all" {
-		list = tableKinds
-	}
 	dir := cmd.String("dir")
 	var all sqlq.Migrations
-	for item := range strings.SplitSeq(list, ",") {
+	for _, item := range tableItems(cmd) {
 		table, err := parseTableItem(cmd, db, item)
 		if err != nil {
 			return err
@@ -62,6 +58,15 @@ func (s *shell) schemaSet(cmd *cli.Command) error {
 		}
 	}
 	return nil
+}
+
+// tableItems returns the items of -tables.
+func tableItems(cmd *cli.Command) []string {
+	list := cmd.String("tables")
+	if list == "all" {
+		list = tableKinds
+	}
+	return strings.Split(list, ",")
 }
 
 // tableItem is one item of -tables: KIND[=NAME][@VERSION].

@@ -97,7 +97,7 @@ func (t *sqlBackend) loadColumns(ctx context.Context) error {
 	case err != nil:
 		return t.db.Dialect.Explain(source, fmt.Errorf("reading its columns: %w", err))
 	case len(columns) == 0:
-		return &settle.ConfigError{Source: source, Reason: tableNotFound, Fix: "name it with -table, or create it with the SQL from settle init -tables queue"}
+		return &settle.ConfigError{Source: source, Reason: tableNotFound, Fix: "name it with -table, or create it with settle migrate or the SQL from settle init -tables queue"}
 	}
 	all := roles(&t.table)
 	preset := roles(new(sqlq.Jobs("", "")))

@@ -1,0 +1,93 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"os"
+	"strings"
+
+	"github.com/urfave/cli/v3"
+
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/sqlite"
+)
+
+// appTableKinds are the tables that package app uses.
+const appTableKinds = "queue,batch,schedule,control"
+
+// migrationRun is one call of Migrate.
+type migrationRun struct {
+	db   *engine.Database
+	sets []sqlq.Migrations
+}
+
+// migrate is `settle migrate`. It has no timeout, because an index build can take long.
+func (s *shell) migrate(ctx context.Context, cmd *cli.Command) error {
+	if cmd.NArg() > 0 {
+		return usageErrorf("settle migrate takes no arguments; name the database with -url, and the tables with -tables")
+	}
+	if err := misplacedURL(cmd.String("table"), cmd.String("tables"), cmd.String("control-table")); err != nil {
+		return err
+	}
+	var runs []*migrationRun
+	byURL := map[string]*migrationRun{}
+	for _, item := range tableItems(cmd) {
+		if strings.Contains(item, "@") {
+			return usageErrorf("-tables %s: remove the version; settle migrate reads the table's schema", item)
+		}
+		url := cmd.String("url")
+		if kind, _, _ := strings.Cut(item, "="); kind == "control" {
+			url = cmp.Or(cmd.String("control-url"), url)
+		}
+		run := byURL[url]
+		if run == nil {
+			db, end, err := openForMigration(url)
+			if err != nil {
+				return err
+			}
+			defer end()
+			db.Logger = slog.New(slog.NewTextHandler(s.errs, nil))
+			run = &migrationRun{db: db}
+			byURL[url] = run
+			runs = append(runs, run)
+		}
+		table, err := parseTableItem(cmd, run.db, item)
+		if err != nil {
+			return err
+		}
+		run.sets = append(run.sets, table.steps)
+	}
+	for _, run := range runs {
+		if err := run.db.Migrate(ctx, run.sets...); err != nil {
+			return err
+		}
+	}
+	s.note("the tables are up to date")
+	return nil
+}
+
+// openForMigration opens the database at url. Unlike other commands, it accepts a new SQLite file.
+func openForMigration(url string) (*engine.Database, func() error, error) {
+	kind, address, err := parseURL(url)
+	if err != nil {
+		return nil, nil, err
+	}
+	if _, isBroker := brokerOf(kind); isBroker {
+		return nil, nil, usageErrorf("a broker has no tables; set -url to a database, or pass -tables control with -control-url")
+	}
+	if kind != kindSQLite || hasSQLiteParameters(address) {
+		return openEngine(kind, address)
+	}
+	if _, err := os.Stat(address); !errors.Is(err, fs.ErrNotExist) {
+		return openEngine(kind, address)
+	}
+	db, err := sqlite.Open(address, sqlite.Options{})
+	if err != nil {
+		return nil, nil, err
+	}
+	return db.Database(), db.Close, nil
+}
