@@ -65,11 +65,20 @@ func (dialect) TryMigration(ctx context.Context, db engine.DB, t *engine.Table, 
 	if direct {
 		return inMigrationSession(ctx, c, t, work)
 	}
-	// A pooler keeps no session, so an idle transaction holds the lock while another connection works.
-	// The first connection leaves the pool, which may have a size of one.
-	holder := c.Hijack()
-	defer closeConn(holder)
-	locked, err := inMigrationTx(ctx, holder, t, func() error { return work(p) })
+	return besideMigrationTx(ctx, c, t, func() error { return work(p) })
+}
+
+// besideMigrationTx is for a pooler, which keeps no session. An idle transaction on c holds the
+// migration lock while work uses another connection. c leaves the pool, which may have a size of one.
+func besideMigrationTx(ctx context.Context, c *pgxpool.Conn, t *engine.Table, work func() error) (bool, error) {
+	var holder *pgx.Conn
+	locked, err := inMigrationTx(ctx, c.Conn(), t, func() error {
+		holder = c.Hijack()
+		return work()
+	})
+	if holder != nil {
+		closeConn(holder)
+	}
 	if hasCode(err, codeQueryCanceled) && ctx.Err() == nil {
 		err = fmt.Errorf("%w; statement_timeout cannot be lifted through a pooler, so migrate on a direct connection", err)
 	}

@@ -64,8 +64,12 @@ func (h *home) migrate(sets ...sqlq.Migrations) error {
 }
 
 func (h *home) migrateTogether(sets ...sqlq.Migrations) {
+	count := 4
+	if services.All() {
+		count = 20
+	}
 	var replicas sync.WaitGroup
-	for range 20 {
+	for range count {
 		replicas.Go(func() { assert.NoError(h.t, h.migrate(sets...)) })
 	}
 	replicas.Wait()
@@ -85,7 +89,7 @@ func (h *home) postgresSchema() string {
 	return sqltest.One[string](h.t, h.standard.Database(), "SELECT current_schema()::text")
 }
 
-func TestMigrate_FromTwentyReplicasEqualsGoose(t *testing.T) {
+func TestMigrate_FromSeveralReplicasEqualsGoose(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, kind string) {
 		want := newHome(t, kind)
 		require.NoError(t, want.up(sqlq.Goose, want.db, combine(t, want.allTables()...)))
