@@ -56,7 +56,7 @@ func (r *route) run(ctx context.Context, router *Router, tx any, d *settle.Deliv
 	if errors.Is(o.Cause(), ErrNoRecord) { // otherwise it would be retried silently
 		r.warnedOfRecord.Do(func() {
 			d.Logger().Warn("job failed: its queue keeps no job record", "error", o.Cause(),
-				"hint", "create the queue from sqlq.Jobs, and apply its migrations")
+				"hint", "create the queue from sqlq.Jobs, and apply its migrations with Migrate")
 		})
 	}
 	if r.backoff != nil && o.Action() == settle.ActionRetry && o.Delay() == 0 && !undecided(o) {

@@ -92,14 +92,14 @@ func (q *Queue) learnKeys(ctx context.Context, db Execer, in *inserts, msgs []se
 	case q.table.Unique == "":
 		with.keyless = errors.New("the table has no Unique column; set Table.Unique")
 	case !l.Has(RoleUnique):
-		with.keyless = fmt.Errorf("the table has no column %q; run the SQL that Diff returns", q.table.Unique)
+		with.keyless = fmt.Errorf("the table has no column %q; call Migrate or run the SQL that Diff returns", q.table.Unique)
 	default:
 		kept, err := schema.DialectOf(l).KeepsApart(ctx, db, l)
 		if err != nil {
 			return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the unique key index: %w", err))
 		}
 		if !kept {
-			with.keyless = fmt.Errorf("the table has no unique index on exactly %s; run the SQL that Diff returns", strings.Join(l.KeyColumns(), " and "))
+			with.keyless = fmt.Errorf("the table has no unique index on exactly %s; call Migrate or run the SQL that Diff returns", strings.Join(l.KeyColumns(), " and "))
 			return with, nil
 		}
 		if reason, err := schema.DialectOf(l).Keyless(ctx, db, l); err != nil {

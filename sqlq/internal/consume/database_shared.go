@@ -111,7 +111,7 @@ func WarnOnce(db *Database, table, message string, args ...any) {
 func WarnOfIgnoredPriority(db *Database, l *schema.Layout) {
 	if _, known := db.reported.LoadOrStore([2]string{l.Schema, l.Name}, true); !known {
 		Logger(db).Warn("priority ignored: the table has no Priority column", "table", l.Ref(),
-			"hint", "set Table.Priority, and run the SQL that Diff returns")
+			"hint", "set Table.Priority, and call Migrate or run the SQL that Diff returns")
 	}
 }
 
