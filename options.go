@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"math"
 	"time"
+
+	"github.com/settlemq/settle/internal/preset"
 )
 
 // Options configures one subscription. The zero value of each field selects its default. Run
@@ -91,6 +93,8 @@ type Options struct {
 	// Attention sets when this queue is reported as stalled or failing, or exempts it. See
 	// [Runtime.Symptoms].
 	Attention Attention
+
+	crashesLeftOut func(reason error) // non-nil if MaxCrashes is only a default; see internal/preset
 }
 
 // JobOptions returns the options for background jobs that must outlast an outage of a dependency. A
@@ -112,8 +116,8 @@ const (
 	defaultPrefetch     = 32
 	defaultBatchSize    = 16
 	defaultMaxParked    = 1000
-	maxInFlight         = 1 << 20          // the upper limit of Workers, Prefetch and BatchSize
-	defaultDrainTimeout = 15 * time.Second // leaves a pod time to close its broker within 30 s
+	maxInFlight         = 1 << 20 // the upper limit of Workers, Prefetch and BatchSize
+	defaultDrainTimeout = preset.DrainTimeout
 	defaultStartTimeout = 30 * time.Second
 )
 

@@ -121,7 +121,11 @@ func (sub *Subscription) prepare(observing []Observer, logger *slog.Logger, fail
 	}
 	sub.reg = sub.options.registration(sub.batch != nil, sub.logger)
 	sub.reg.Done = sub.done
-	if err := sub.source.Check(sub.reg); err != nil {
+	err = sub.source.Check(sub.reg)
+	if sub.leaveOutMaxCrashes(err) {
+		err = sub.source.Check(sub.reg)
+	}
+	if err != nil {
 		return err
 	}
 	sub.lanes.key = sub.options.Lane
@@ -241,6 +245,9 @@ func (sub *Subscription) open(ctx context.Context, starting bool) (*session, err
 				return s, nil
 			}
 			err = errors.Join(err, s.close())
+		}
+		if starting && sub.leaveOutMaxCrashes(err) {
+			continue
 		}
 		if isFatalConfigError(err) && (starting || sub.failFast) {
 			return nil, err
