@@ -1,0 +1,118 @@
+package app
+
+import (
+	"cmp"
+	"context"
+	"reflect"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/schedule"
+)
+
+// DB is a database returned by postgres.Open, mysql.Open or sqlite.Open, or by their Wrap.
+type DB[Q Queue] interface {
+	Database() *engine.Database
+	Queue(t sqlq.Table) Q
+}
+
+// Queue is *postgres.Queue, *mysql.Queue or *sqlite.Queue.
+type Queue interface {
+	sqlq.Queue
+	sqlq.Browser
+	schedule.Target
+	Database() *engine.Database
+	Retention(r sqlq.Retention) settle.Service
+}
+
+// App runs jobs from a database, and consumes from brokers. Q is the database's queue type, as in
+// *app.App[*postgres.Queue]. Its methods are safe for concurrent use.
+//
+// [Base] provides Router, Runtime, Consume, UI, Health and Run.
+type App[Q Queue] struct {
+	*Base
+	// Scheduler enqueues periodic jobs. Its Add and Remove offer more than [App.Schedule].
+	Scheduler *schedule.Scheduler
+	// Control has the pauses and limits that all processes share.
+	Control *control.Control
+
+	db      DB[Q]
+	table   sqlq.Table // with a placeholder as its GroupValue
+	keep    ages
+	batches *batchService
+
+	queuesMu sync.Mutex // guards queues
+	queues   map[string]*consumed
+}
+
+// New returns an app that keeps its jobs in db. It does no I/O: call [App.Migrate] to create the tables.
+// It panics if db is nil or Config.UI is invalid.
+func New[Q Queue](db DB[Q], c Config) *App[Q] {
+	a := &App[Q]{db: db, table: jobTable(c.Table), queues: make(map[string]*consumed)}
+	a.keep = ages{c.KeepCompleted, c.KeepDead}
+	if a.table.ProcessedAt != "" { // other tables delete a job when it completes
+		a.keep.completed = cmp.Or(c.KeepCompleted, defaultKeepCompleted)
+	}
+	jobs := db.Queue(a.table)
+	c.Control.Schema = cmp.Or(c.Control.Schema, a.table.Schema)
+	a.Control = control.New(db, c.Control)
+	a.Scheduler = &schedule.Scheduler{DB: db, TableSchema: a.table.Schema}
+	a.batches = newBatchService(jobs, c.Batches)
+
+	c.UI.Tables = append(slices.Clip(c.UI.Tables), jobs)
+	c.UI.Schedulers = append(slices.Clip(c.UI.Schedulers), a.Scheduler)
+	if a.table.Batch != "" {
+		c.UI.Batches = append(slices.Clip(c.UI.Batches), a.batches.Batches)
+	}
+	a.Base = newBase(c)
+	a.Runtime.Control = a.Control
+	a.Runtime.Add(a.Scheduler, a.batches)
+	if d := db.Database(); c.Telemetry != nil && len(d.Middleware) == 0 {
+		d.Middleware = c.Telemetry.Publishing()
+	}
+	return a
+}
+
+// jobTable returns the description of the app's table.
+func jobTable(t sqlq.Table) sqlq.Table {
+	if reflect.ValueOf(t).IsZero() {
+		t = sqlq.Jobs("jobs", "")
+	}
+	t.Group = cmp.Or(t.Group, "queue")
+	t.GroupValue = "default"
+	return t
+}
+
+// Schedule enqueues a periodic job on a queue, or on an outbox for a broker. Every replica may make the
+// same call: each run is enqueued once. Get message from a job type's Periodic method.
+//
+// Schedule may be called while the app runs. An invalid entry fails Run, or is logged if Run has begun.
+func (a *App[Q]) Schedule(name string, when schedule.When, to schedule.Target, message func(at time.Time) settle.Message) {
+	if err := a.Scheduler.Add(schedule.Entry{Name: name, When: when, To: to, Message: message}); err != nil {
+		a.reject(err)
+	}
+}
+
+// Migrate creates and upgrades the tables for jobs, schedules, shared limits and batches. more adds
+// other tables, such as those of an outbox or an inbox.
+//
+// Replicas may call Migrate concurrently and while others run. After an interruption, call it again. If
+// the tables are current, it changes nothing.
+func (a *App[Q]) Migrate(ctx context.Context, more ...sqlq.Migrations) error {
+	return a.db.Database().Migrate(ctx, append(a.Migrations(), more...)...)
+}
+
+// Migrations returns the steps that Migrate applies, with one set per kind of table. To apply them with
+// your own tool, pass them to [sqlq.Combine].
+func (a *App[Q]) Migrations() []sqlq.Migrations {
+	all := []sqlq.Migrations{a.db.Queue(a.table).Migrations(), a.Scheduler.Migrations(), a.Control.Migrations()}
+	if a.table.Batch != "" {
+		all = append(all, a.batches.Migrations())
+	}
+	return all
+}

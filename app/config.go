@@ -1,0 +1,63 @@
+package app
+
+import (
+	"log/slog"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/settleui"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/batch"
+	"github.com/settlemq/settle/sqlq/control"
+)
+
+// Config configures an app. The zero value is ready to use. Only Logger, Telemetry and UI are valid
+// without a database.
+type Config struct {
+	// Logger receives the logs of the runtime and its services. The default is slog.Default().
+	Logger *slog.Logger
+	// Telemetry records metrics and traces. Set it to the result of settleotel.New.
+	//
+	// [New] also installs it as the database's publish middleware, so call New before the database is
+	// used. If the database has middleware already, add Publishing to that list yourself. Do the same in
+	// the Config of a broker.
+	Telemetry Telemetry
+	// UI configures the web UI. The app adds its own table, scheduler and batches.
+	UI settleui.Options
+
+	// Table describes the table that all queues share. The default is sqlq.Jobs("jobs", ""). The app
+	// sets GroupValue to each queue's name. The other tables are in the same Schema.
+	Table sqlq.Table
+	// KeepCompleted is how long a completed job and its record are kept. The default is seven days, and
+	// [Forever] keeps them indefinitely.
+	KeepCompleted time.Duration
+	// KeepDead is how long a dead letter is kept in the table. By default it is kept indefinitely.
+	KeepDead time.Duration
+	// Control configures the shared pauses, limits and worker reports.
+	Control control.Options
+	// Batches configures job batches.
+	Batches batch.Options
+}
+
+// Telemetry instruments an app. *settleotel.Telemetry implements it.
+type Telemetry interface {
+	Observe(rt *settle.Runtime)
+	Publishing() []settle.PublishMiddleware
+}
+
+// databaseSetting returns the name of a field that is set and needs a database, or "".
+func (c *Config) databaseSetting() string {
+	switch {
+	case c.Table.Name != "":
+		return "Table"
+	case c.KeepCompleted != 0:
+		return "KeepCompleted"
+	case c.KeepDead != 0:
+		return "KeepDead"
+	case c.Control != control.Options{}:
+		return "Control"
+	case c.Batches != batch.Options{}:
+		return "Batches"
+	}
+	return ""
+}

@@ -1,0 +1,86 @@
+package app
+
+import (
+	"context"
+	"errors"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/preset"
+	"github.com/settlemq/settle/internal/typed"
+	"github.com/settlemq/settle/sqlq/inbox"
+)
+
+// Consume handles the messages of a source with the app's defaults. Get the source from the Jobs method
+// of a RabbitMQ, Kafka or Pulsar broker. For typed jobs, pass Router.Handler() as the handler.
+//
+// The dead-letter queue is the queue's name followed by ".dead", unless the source names another with
+// a method DeadLetterName. Consume may be called while the app runs. Errors are returned by Run, or
+// logged if it has begun; see [settle.Runtime.Handle]. The result offers pausing and removal, and may be
+// ignored.
+func (b *Base) Consume(source settle.Source, workers int, handler settle.Handler, options ...Option) *settle.Subscription {
+	s, err := resolve(source, workers, defaults{timeout: defaultTimeout}, options)
+	if err != nil {
+		return b.fail(source, err)
+	}
+	return b.subscribe(s, handler, func(o settle.Options) *settle.Subscription {
+		return b.Runtime.Handle(source, handler, o)
+	})
+}
+
+// ConsumeTx is like [Base.Consume] for a handler that runs in a transaction of an inbox, so that its
+// writes commit once per message. Pass the inbox's Migrations to [App.Migrate].
+func ConsumeTx[Q Queue, Tx any](a *App[Q], source settle.Source, workers int, box *inbox.Box[Tx],
+	handler func(context.Context, Tx, *settle.Delivery) settle.Outcome, options ...Option,
+) *settle.Subscription {
+	s, err := resolve(source, workers, defaults{timeout: a.txTimeout()}, options)
+	if err != nil {
+		return a.fail(source, err)
+	}
+	return a.subscribe(s, handler, func(o settle.Options) *settle.Subscription {
+		return box.Handle(a.Runtime, source, handler, o)
+	})
+}
+
+// fail returns a subscription that ends with err, as for the options that the runtime validates.
+func (b *Base) fail(source settle.Source, err error) *settle.Subscription {
+	if source != nil {
+		source = invalidSource{source, err}
+	}
+	unreachable := func(context.Context, *settle.Delivery) settle.Outcome { return settle.Retry(err) }
+	return b.Runtime.Handle(source, unreachable, settle.Options{})
+}
+
+type invalidSource struct {
+	settle.Source
+	err error
+}
+
+func (s invalidSource) Check(settle.Registration) error { return s.err }
+
+// registerFunc adds a handler to the runtime.
+type registerFunc func(settle.Options) *settle.Subscription
+
+var errLane = errors.New("isolating a message would break the order of its Lane")
+
+// subscribe registers the handler, and logs its settings once its source is open.
+func (b *Base) subscribe(s *settings, handler any, register registerFunc) *settle.Subscription {
+	var notIsolated error // why the default MaxCrashes cannot apply; set before the source is open
+	o := s.Options
+	switch {
+	case s.explicitCrashes:
+	case o.Lane != nil:
+		o.MaxCrashes = 0
+		notIsolated = errLane
+	default:
+		preset.OptionalMaxCrashes(&o, func(reason error) { notIsolated = reason })
+	}
+	sub := register(o)
+	b.duringRun(func() {
+		if sub.WaitOpen(context.Background()) != nil {
+			return // the runtime reports the error
+		}
+		b.logSettings(s, notIsolated)
+		b.warnOfLongTimeouts(s, typed.RoutesOf(handler))
+	})
+	return sub
+}

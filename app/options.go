@@ -1,0 +1,148 @@
+package app
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// Off turns a default off. In [With], it is valid for Timeout, MaxAttempts, MaxCrashes and Backoff.Base.
+const Off = -1
+
+// Forever keeps jobs indefinitely. It is valid for KeepCompleted and KeepDead.
+const Forever time.Duration = Off
+
+const (
+	defaultTimeout       = time.Minute
+	defaultMaxCrashes    = 3
+	defaultKeepCompleted = 7 * 24 * time.Hour
+	// oneWriterTimeout is the default for a transaction on SQLite, which blocks the renewal of leases.
+	oneWriterTimeout = 10 * time.Second
+)
+
+// Option changes the defaults of one queue.
+type Option func(*choices)
+
+// choices are the Options of one queue.
+type choices struct {
+	with []settle.Options
+	keep ages
+}
+
+// ages are how long finished jobs are kept.
+type ages struct{ completed, dead time.Duration }
+
+// With sets the options of a queue. The fields that are zero in o keep the app's defaults:
+//
+//	a.Queue("reports", 2, app.With(settle.Options{Timeout: 10 * time.Minute, MaxAttempts: 5}))
+//
+// Pass it at most once. If the queue cannot apply a field that is set, Run fails with a
+// [*settle.ConfigError].
+func With(o settle.Options) Option {
+	return func(c *choices) { c.with = append(c.with, o) }
+}
+
+// KeepCompleted replaces [Config].KeepCompleted for one queue of the app's table. Zero changes nothing.
+func KeepCompleted(age time.Duration) Option {
+	return func(c *choices) { c.keep.completed = age }
+}
+
+// KeepDead replaces [Config].KeepDead for one queue of the app's table. Zero changes nothing.
+func KeepDead(age time.Duration) Option {
+	return func(c *choices) { c.keep.dead = age }
+}
+
+// settings are the effective settings of one queue.
+type settings struct {
+	settle.Options
+	source          string
+	keep            ages // zero keeps jobs indefinitely
+	explicitCrashes bool
+}
+
+// defaults are the defaults that depend on the kind of queue.
+type defaults struct {
+	timeout time.Duration
+	keep    *ages // nil if the app does not delete the queue's messages
+}
+
+// resolve combines the options with the defaults. The runtime validates the result.
+func resolve(source settle.Source, workers int, d defaults, options []Option) (*settings, error) {
+	if source == nil {
+		return nil, &settle.ConfigError{Source: "app", Setting: "Source", Reason: "the source is nil", Fix: "pass the result of a broker's Jobs method"}
+	}
+	s := &settings{source: source.Name()}
+	invalid := func(setting, reason, fix string) (*settings, error) {
+		return nil, &settle.ConfigError{Source: s.source, Setting: setting, Reason: reason, Fix: fix}
+	}
+	var c choices
+	for _, option := range options {
+		if option != nil {
+			option(&c)
+		}
+	}
+	if len(c.with) > 0 {
+		s.Options = c.with[0]
+	}
+	switch {
+	case len(c.with) > 1:
+		return invalid("With", "it is passed twice", "combine the values in one call")
+	case workers < 1:
+		return invalid("Workers", fmt.Sprintf("%d workers would handle nothing", workers), "use at least 1, or EnqueueOnly for a queue that other processes consume")
+	case s.Workers != 0 && s.Workers != workers:
+		return invalid("Workers", fmt.Sprintf("it is %d in With, but the argument is %d", s.Workers, workers), "remove it from With")
+	case c.keep != (ages{}) && d.keep == nil:
+		return invalid("KeepCompleted or KeepDead", "it applies only to the queues of the app's table", "use the broker's retention, or add a custom table's Retention to the runtime")
+	}
+
+	jobs := settle.JobOptions(workers, deadLetterName(source))
+	s.explicitCrashes = s.MaxCrashes != 0
+	s.Workers = workers
+	s.DeadLetter = cmp.Or(s.DeadLetter, jobs.DeadLetter)
+	s.Backoff = backoff(s.Backoff, jobs.Backoff)
+	s.MaxAttempts = limit(s.MaxAttempts, jobs.MaxAttempts)
+	s.MaxCrashes = limit(s.MaxCrashes, defaultMaxCrashes)
+	s.Timeout = limit(s.Timeout, d.timeout)
+	if d.keep != nil {
+		s.keep.completed = limit(c.keep.completed, d.keep.completed)
+		s.keep.dead = limit(c.keep.dead, d.keep.dead)
+	}
+	return s, nil
+}
+
+// limit returns the chosen limit or else the default, with zero for Off.
+func limit[T int | time.Duration](chosen, byDefault T) T {
+	value := cmp.Or(chosen, byDefault)
+	if value == Off {
+		return 0
+	}
+	return value
+}
+
+// backoff fills in the fields that are not chosen.
+func backoff(chosen, byDefault settle.Backoff) settle.Backoff {
+	if chosen.Base == Off {
+		return settle.Backoff{}
+	}
+	chosen.Base = cmp.Or(chosen.Base, byDefault.Base)
+	chosen.Max = cmp.Or(chosen.Max, byDefault.Max)
+	chosen.Min = cmp.Or(chosen.Min, min(byDefault.Min, chosen.Base/2, chosen.Max/2))
+	return chosen
+}
+
+// deadLetterName returns the default dead-letter queue of a source.
+func deadLetterName(source settle.Source) string {
+	switch s := source.(type) {
+	case interface{ DeadLetterName() string }:
+		return s.DeadLetterName()
+	case sqlq.Queue:
+		if t := s.Table(); t.Group != "" {
+			return t.GroupValue + ".dead"
+		}
+		return s.Table().Name + "_dead"
+	}
+	return source.Place().Queue + ".dead"
+}
