@@ -10,30 +10,29 @@
 //	var Welcome = job.Define[Email]("email.welcome")
 //
 //	db, err := sqlite.Open("jobs.db", sqlite.Options{})
-//	emails := db.Queue(sqlq.Jobs("jobs", "emails"))
-//	err = emails.CreateTable(ctx)
-//	_, err = Welcome.Enqueue(ctx, emails, Email{To: "ann"}) // or emails.In(tx)
-//
-//	router := job.NewRouter()
-//	rt := &settle.Runtime{}
-//	Welcome.Handle(router, func(ctx context.Context, e Email, d *settle.Delivery) settle.Outcome {
+//	a := app.New(db, app.Config{})
+//	emails := a.Queue("emails", 8) // 8 workers
+//	Welcome.Handle(a.Router, func(ctx context.Context, e Email, d *settle.Delivery) settle.Outcome {
 //		fmt.Println("welcome,", e.To)
 //		return settle.Ack()
 //	})
-//	rt.Handle(emails, router.Handler(), settle.JobOptions(8, "emails.dead"))
-//	err = rt.Run(ctx) // blocks until ctx is cancelled, then shuts down gracefully
+//	err = a.Migrate(ctx)
+//	_, err = Welcome.Enqueue(ctx, emails, Email{To: "ann"}) // or emails.In(tx)
+//	err = a.Run(ctx) // blocks until ctx is cancelled, then shuts down gracefully
 //
-// The queue comes from a backend package: sqlq/postgres, sqlq/mysql, sqlq/sqlite, rabbit, kafka or
-// pulsar. Package settlemem has an in-memory broker for unit tests. The same handler works on all.
+// Package [github.com/settlemq/settle/app] gives each queue retries for about a day, a dead-letter
+// queue, a timeout and crash isolation. The database or broker comes from a backend package:
+// sqlq/postgres, sqlq/mysql, sqlq/sqlite, rabbit, kafka or pulsar. Package settlemem has an in-memory
+// broker for unit tests. The same handler works on all.
 //
 // # The types you need
 //
-//   - [Runtime] runs handlers and background services, and shuts them down.
+//   - [Runtime] runs handlers and background services, and shuts them down. The app creates one.
 //   - [Source] is a queue to consume. Get one from a backend package.
 //   - [Handler] is your function. A job.Router builds one from typed jobs.
 //   - [Delivery] is the message that a handler receives, with its attempt number.
 //   - [Outcome] is the handler's result, such as [Ack], [Retry] or [DeadLetter].
-//   - [Options] sets workers, timeouts and retries. Start from [JobOptions].
+//   - [Options] sets workers, timeouts and retries. Pass it to app.With.
 //   - [Backoff] sets the delays between attempts.
 //   - [Subscription] is a registered handler, which you can pause and inspect.
 //   - [Message] is what you publish.
@@ -54,7 +53,7 @@
 //		case errors.Is(err, errNoSuchUser):
 //			return settle.DeadLetter(err)
 //		default:
-//			return settle.Retry(err) // JobOptions adds exponential backoff
+//			return settle.Retry(err) // the app adds exponential backoff
 //		}
 //	}
 //

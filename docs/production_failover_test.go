@@ -110,16 +110,10 @@ func bothHosts(t *testing.T, nodes []string) string {
 	return first.String() + "&target_session_attrs=read-write"
 }
 
-// startService migrates, runs the service with batches until the test ends, and returns its address.
+// startService runs the service with batches until the test ends, and returns its public address.
 func startService(t *testing.T, program, dsn string) string {
-	env := append(os.Environ(), "INTERNAL_ADDR=127.0.0.1:0", "WITH_BATCHES=1", "DATABASE_URL="+dsn)
-	migrate := exec.CommandContext(t.Context(), program, "migrate")
-	migrate.Env = env
-	out, err := migrate.CombinedOutput()
-	require.NoError(t, err, "%s", out)
-
 	service := exec.CommandContext(t.Context(), program)
-	service.Env = env
+	service.Env = append(os.Environ(), "WITH_BATCHES=1", "DATABASE_URL="+dsn)
 	stdout, err := service.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, service.Start())
@@ -128,10 +122,10 @@ func startService(t *testing.T, program, dsn string) string {
 	reading.Go(func() {
 		defer close(address)
 		for lines := bufio.NewScanner(stdout); lines.Scan(); {
-			var record struct{ Level, Msg, Address string }
+			var record struct{ Level, Msg, Public string }
 			assert.NoError(t, json.Unmarshal(lines.Bytes(), &record))
 			if record.Msg == "listening" {
-				address <- record.Address
+				address <- record.Public
 			}
 			if record.Level != "INFO" {
 				t.Log(lines.Text())
