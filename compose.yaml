@@ -82,9 +82,9 @@ configs:
 services:
   rabbit:
     <<: *rabbit-check
-    image: rabbitmq:4.3
+    image: rabbitmq:4.3-management
     hostname: rabbit
-    ports: ["127.0.0.1:21430:5672"]
+    ports: ["127.0.0.1:21430:5672", "127.0.0.1:21433:15672"]
   rabbit-310:
     <<: *rabbit-check
     image: rabbitmq:3.10

@@ -30,7 +30,7 @@ every() { for file in "$scripts"/services/*.sh; do basename "$file" .sh; done; }
 # load SERVICE reads its file; run it in a subshell.
 load() {
   name=$1 home=$cache/services/$1
-  unset -v variable suite port primary_port members cluster mapper peers token axe conda unavailable plugins advanced # a member is loaded inside its cluster
+  unset -v variable suite port primary_port members cluster mapper peers token axe conda unavailable plugins advanced api_port # a member is loaded inside its cluster
   srv=/srv # $home as the server sees it
   [[ -f $scripts/services/$1.sh ]] || die "unknown service \"$1\"; use one of: $(every | tr '\n' ' ')"
   # shellcheck disable=SC1090

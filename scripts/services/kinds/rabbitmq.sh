@@ -1,6 +1,6 @@
 # One RabbitMQ node. The service's file sets: suite or conda, port (it uses port+1 and port+2 too), and for a node
 # of a cluster also cluster, mapper and peers: the service it belongs to, the port of the mapper there, the members.
-# Optional: plugins (comma-separated) and advanced (the path of an advanced.config).
+# Optional: plugins (comma-separated), advanced (the path of an advanced.config) and api_port (for rabbitmq_management).
 # Each node, or cluster, has a port mapper (epmd) and a cookie of its own, so that it meets no other Erlang.
 
 node=${cluster:+$name}
@@ -13,13 +13,18 @@ service_install() { chroot_packages "$suite" rabbitmq-server; }
 
 service_start() {
   [[ -n ${cluster:-} ]] || running epmd || start_mapper
-  running node && return 0
-  free "$port" "$((port + 1))"
+  if running node; then
+    [[ -n ${api_port:-} ]] && ! grep -qs rabbitmq_management "$home/node/enabled_plugins" || return 0
+    say "restarting $name, which was started without the management plugin"
+    halt node TERM "$patience"
+  fi
+  free "$port" "$((port + 1))" ${api_port:+"$api_port"}
   write_configuration
   inside "$suite" && as_rabbit
   enter "$suite" chown -R "$account:" "$srv/node"
   spawn node "${inside[@]}" "${as_rabbit[@]}" rabbitmq-server
   wait_for 180 node answers_amqp
+  [[ -z ${api_port:-} ]] || wait_for 60 node connects "$api_port"
 }
 
 start_mapper() {
@@ -62,6 +67,11 @@ write_configuration() {
   [[ -z ${advanced:-} ]] || cp "$advanced" "$home/node/advanced.config"
   {
     echo "listeners.tcp.1 = 127.0.0.1:$port"
+    if [[ -n ${api_port:-} ]]; then
+      echo 'management.tcp.ip = 127.0.0.1'
+      echo "management.tcp.port = $api_port"
+      echo 'management.rates_mode = none' # rates cost CPU for every message
+    fi
     if [[ -n ${cluster:-} ]]; then
       echo 'cluster_formation.peer_discovery_backend = classic_config'
       for peer in $peers; do echo "cluster_formation.classic_config.nodes.$((++n)) = $peer@localhost"; done
@@ -111,4 +121,7 @@ evaluate() {
   echo "${answer%'}'}"
 }
 
-service_env() { echo "$variable=amqp://guest:guest@127.0.0.1:$port/"; }
+service_env() {
+  echo "$variable=amqp://guest:guest@127.0.0.1:$port/"
+  [[ -z ${api_port:-} ]] || echo "${variable%_URL}_API_URL=http://guest:guest@127.0.0.1:$api_port"
+}
