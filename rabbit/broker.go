@@ -60,6 +60,14 @@ type Config struct {
 	// Dial opens the network connection, for example through a proxy. It defaults to
 	// [net.Dialer.DialContext].
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+	// ManagementURL is the address of the server's management API, such as
+	// "https://user:password@host:15671". With it, consumers warn of policies that can lose or strand
+	// messages, at start and every 5 minutes, and [Broker.DeadLetters] avoids needless copies.
+	//
+	// The API is only read, using Dial and TLS. Its user needs the management tag and access to the
+	// vhost, with empty permissions. An unavailable API is logged once and fails nothing. The password
+	// never appears in logs or errors.
+	ManagementURL string
 }
 
 // Broker is a client for one RabbitMQ server or cluster, shared by sources, publishers and
@@ -83,6 +91,8 @@ type Broker struct {
 	config Config
 	nodes  []node
 	logger *slog.Logger
+
+	management *management // nil without Config.ManagementURL
 
 	consuming, publishing *link
 	replies               *sender                      // publishes for Reply
@@ -140,12 +150,16 @@ func New(config Config) (*Broker, error) {
 		}
 		nodes[i] = n
 	}
+	api, problem := newManagement(&config, nodes[0].uri.Vhost)
+	if problem != nil {
+		return refuse("ManagementURL", problem.reason, problem.fix)
+	}
 	for _, n := range nodes {
 		for _, s := range n.ignored {
 			config.Logger.Warn("rabbit: connection setting ignored", "node", n.addr, "setting", s.name, "reason", s.reason, "hint", s.hint)
 		}
 	}
-	b := &Broker{config: config, nodes: nodes, logger: config.Logger, alternates: make(map[string]struct{})}
+	b := &Broker{config: config, nodes: nodes, logger: config.Logger, management: api, alternates: make(map[string]struct{})}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.consuming = newLink(b, "consuming")
 	b.publishing = newLink(b, "publishing")

@@ -211,8 +211,10 @@ func (s *server) remove(names ...string) {
 func (s *server) removeLevels(l DelayLevels, queue string) (queues []string) {
 	for _, q := range l.topology(queue).Queues {
 		queues = append(queues, q.Name)
+	}
+	for _, e := range l.topologyWithBypass(queue).Exchanges {
 		s.t.Cleanup(func() {
-			_ = s.on(func(ch *amqp.Channel) error { return ch.ExchangeDelete(q.Name, false, false) })
+			_ = s.on(func(ch *amqp.Channel) error { return ch.ExchangeDelete(e.Name, false, false) })
 		})
 	}
 	s.remove(queues...)

@@ -27,7 +27,8 @@ import (
 //
 // Reading a classic queue needs the read permission. Reading a quorum queue also needs the write
 // permission on amq.default, because messages that the server might drop at a requeue are replaced with
-// copies. Without it, calls fail with [deadletter.ErrMayLoseData].
+// copies. Without it, calls fail with [deadletter.ErrMayLoseData]. With Config.ManagementURL, a
+// dead-letter queue that has no delivery limit is read without copies, and needs only the read permission.
 //
 // Calls for the same queue take turns, and each waits for at most a minute. Between processes that
 // needs the configure permission on the name queue + ".settle-lock".
@@ -44,12 +45,15 @@ import (
 //     if a call is interrupted.
 //
 // A call also fails with ErrMayLoseData during a memory or disk alarm, and from 4.3 on if the queue
-// has x-max-length-bytes and drops its head. With Filter.AllowLoss, messages that cannot be copied
-// are requeued. That is safe if neither the queue nor a policy has a delivery limit. From 4.3 on it
-// is also safe for dead letters that settle published. With x-max-length-bytes, the override accepts
-// that copies push out the oldest messages. A copy is about 500 bytes larger than an original with
-// x-death. If a byte limit is not visible and the queue has no consumers, the call fails after the
-// first batch that displaced messages. Raise the limit before you try again.
+// drops its head and may be near its x-max-length-bytes. Without Config.ManagementURL, each message is
+// assumed to have 64 KiB.
+//
+// With Filter.AllowLoss, messages that cannot be copied are requeued. That is safe if neither the queue
+// nor a policy has a delivery limit. From 4.3 on it is also safe for dead letters that settle published.
+// With x-max-length-bytes, the override accepts that copies push out the oldest messages. A copy is
+// about 500 bytes larger than an original with x-death. If a byte limit is reached unexpectedly and the
+// queue has no consumers, the call fails after the first batch that displaced messages. Raise the limit
+// before you try again.
 func (b *Broker) DeadLetters(queue string) deadletter.Queue {
 	return deadletter.Guard(&deadLetters{broker: b, queue: queue, countHeader: CountHeader}, queue)
 }

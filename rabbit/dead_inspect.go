@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -52,16 +53,92 @@ func (w *walk) inspect(ctx context.Context) error {
 	if !w.quorum {
 		return nil
 	}
-	// From 4.3 on headers count toward the size, and a copy has more of them than its original.
-	if w.ch.server.atLeast(4, 3) && info.dropHeadLimit() == "x-max-length-bytes" && !w.query.AllowLoss {
-		return w.refusal(errors.New("the copies are larger, and the queue drops its oldest messages at x-max-length-bytes"),
-			"declare it with x-overflow reject-publish")
+	managed := w.readPolicy(ctx)
+	if safe, err := w.requeueIsSafe(ctx, managed); safe || err != nil {
+		return err
+	}
+	if err := w.checkByteLimit(ctx, &info, managed); err != nil {
+		return err
 	}
 	return w.checkCanMove(ctx)
 }
 
+// readPolicy returns the queue with its effective policy, or nil if that is unknown.
+func (w *walk) readPolicy(ctx context.Context) *managedQueue {
+	api := w.broker.management
+	if api == nil {
+		return nil
+	}
+	reading, cancel := managementContext(ctx)
+	defer cancel()
+	queues, err := api.queues(reading, regexp.QuoteMeta(w.queue))
+	api.health.Record(ctx, w.broker.logger, policyTask, err)
+	w.policyErr = err
+	if len(queues) != 1 || queues[0].Name != w.queue {
+		return nil
+	}
+	return &queues[0]
+}
+
+// requeueIsSafe reports whether the walk needs no copies, because the queue has no delivery limit.
+// Before 4.3 a requeue still costs a live message an attempt.
+func (w *walk) requeueIsSafe(ctx context.Context, managed *managedQueue) (bool, error) {
+	switch {
+	case managed == nil || managed.hasDeliveryLimit(w.ch.server):
+		return false, nil
+	case !w.countsReturns():
+		return true, nil
+	case w.hasConsumers || w.query.AllowLive:
+		return false, nil
+	}
+	live, err := w.CheckLive(ctx)
+	return live == "", err
+}
+
+const (
+	assumedLetterSize = 64 << 10 // AMQP does not report the bytes in a queue
+	copyGrowth        = 1 << 10  // bounds the headers that a copy adds
+)
+
+// checkByteLimit refuses the walk of a drop-head queue that may be near its byte limit. From 4.3 on
+// headers count toward the size, and a copy has more of them than its original. publishMoves ends the
+// walk if the estimate was too low.
+func (w *walk) checkByteLimit(ctx context.Context, info *queueInfo, managed *managedQueue) error {
+	limit := info.maxBytes
+	drops := info.dropHeadLimit() == "x-max-length-bytes"
+	if managed != nil {
+		limit, drops = managed.limit("max-length-bytes")
+		drops = drops && managed.dropsHead()
+	}
+	if !drops || !w.ch.server.atLeast(4, 3) || w.query.AllowLoss {
+		return nil
+	}
+	letters := int64(w.left)
+	size := letters * assumedLetterSize
+	if managed != nil {
+		reading, cancel := managementContext(ctx)
+		defer cancel()
+		var measured []managedQueue
+		measured, w.policyErr = w.broker.management.listQueues(reading, regexp.QuoteMeta(w.queue), true)
+		if len(measured) == 1 {
+			size = measured[0].Bytes + max(letters-measured[0].Messages, 0)*assumedLetterSize
+		}
+	}
+	if size+letters*copyGrowth <= limit {
+		return nil
+	}
+	return w.refusal(errors.New("the copies are larger, and the queue may be near its x-max-length-bytes, at which it drops its oldest messages"),
+		"give it the overflow behaviour reject-publish")
+}
+
 // refusal returns the error for a walk whose copies cannot protect the messages.
 func (w *walk) refusal(cause error, fix string) error {
+	switch {
+	case w.broker.management == nil:
+		fix += ", or set Config.ManagementURL if the queue has no delivery limit"
+	case w.policyErr != nil:
+		fix += fmt.Sprintf(", or make its policy readable (%v)", w.policyErr)
+	}
 	return fmt.Errorf("%s: %w: reading a quorum queue replaces messages with copies, so that its delivery limit drops none, but %w; %s, or set Filter.AllowLoss",
 		w.Name(), deadletter.ErrMayLoseData, cause, fix)
 }

@@ -24,7 +24,8 @@ import (
 // A quorum queue drops a requeued message whose delivery count is past the limit. A policy can set
 // any limit, also on a queue that was declared without one, and AMQP does not show policies. A
 // message is therefore held only if its count is zero and the requeue is free. Once one message is
-// moved, all later ones are moved too, which restores the order.
+// moved, all later ones are moved too, which restores the order. No message is moved if the management
+// API shows that the queue has no limit.
 
 const (
 	maxWindow     = 256     // the most messages that are taken together; a crash may duplicate as many
@@ -46,10 +47,11 @@ type walk struct {
 	copies *sender
 
 	// inspect sets these before the first message is taken.
-	quorum       bool // it is a quorum queue, or its type is unknown
-	mayMove      bool // it is a quorum queue, and copies can be published
-	useGet       bool // a consumer could delete the queue
-	hasConsumers bool // other than this walk; the order of such a queue is not restored
+	quorum       bool  // it is a quorum queue, or its type is unknown
+	mayMove      bool  // a requeue could harm messages, and copies can be published
+	useGet       bool  // a consumer could delete the queue
+	hasConsumers bool  // other than this walk; the order of such a queue is not restored
+	policyErr    error // why the management API could not be read
 
 	deliveries <-chan amqp.Delivery // of the current consumer; nil if there is none
 	expected   int                  // deliveries that the current consumer still waits for

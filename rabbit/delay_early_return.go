@@ -14,8 +14,8 @@ import (
 )
 
 // This file handles messages that return before their delay is over. A server policy with
-// message-ttl also shortens the delays of a wait queue. The session delays such a message again, and
-// no handler sees it.
+// message-ttl also shortens the delays of a wait queue, and a delay can exceed the sum of the delay
+// levels. The session delays such a message again, and no handler sees it.
 
 // dueHeader holds the end of a copy's delay, in Unix milliseconds.
 const dueHeader = "x-settle-due"
@@ -26,14 +26,14 @@ const clockSkew = 50 * time.Millisecond
 // earlyPause is the minimum time between two rounds of redelayLoop. It prevents a hot loop.
 const earlyPause = 50 * time.Millisecond
 
-var errEarly = errors.New("rabbit: a message came back before its delay was over and waits again; exclude wait queues from policies that set message-ttl")
+var errEarly = errors.New("rabbit: a message came back before its delay was over and waits again; exclude wait queues from policies that set message-ttl or dead-letter-routing-key")
 
 // setDue records on a copy that its delay ends after d.
 func (o *outgoing) setDue(d time.Duration) {
 	if o.msg.Headers == nil {
 		o.msg.Headers = make(amqp.Table)
 	}
-	o.msg.Headers[dueHeader] = time.Now().Add(d + time.Millisecond - 1).UnixMilli() // rounded up
+	o.msg.Headers[dueHeader] = time.Now().Add(d).Add(time.Millisecond - 1).UnixMilli() // rounded up
 }
 
 // remainingDelay returns how much longer a received message should wait.
@@ -59,7 +59,9 @@ type earlyReturns struct {
 func (c *consumer) deferEarly(d *delivery) {
 	d.Attempt-- // the retry that delays it again must not count
 	d.failure = &copyFailure{early: true, since: time.Now(), due: time.Now().Add(remainingDelay(&d.native)), waitQueue: c.waitQueueOf(&d.native)}
-	c.notify(settle.Notice{Kind: settle.NoticeWeakened, ID: d.ID, Err: errEarly})
+	if l, ok := asLevels(c.policy.delay); !ok || !l.passedAll(&d.native) {
+		c.notify(settle.Notice{Kind: settle.NoticeWeakened, ID: d.ID, Err: errEarly})
+	}
 	c.early.mu.Lock()
 	defer c.early.mu.Unlock()
 	c.early.all = append(c.early.all, d)

@@ -10,6 +10,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 )
 
 // This file keeps wait queues alive. A server policy with expires deletes an unused queue with its
@@ -126,5 +127,39 @@ func (c *consumer) touch(ctx context.Context, at *declarer, queue string, seen t
 		c.settings.state.noteWait(queue)
 	case isCode(err, amqp.NotFound), err == nil && time.Since(seen) > keepaliveLinger:
 		c.settings.state.forgetWait(queue, seen)
+	}
+}
+
+// expiringLevels lists the delay levels that are known to expire. Other levels are not kept alive,
+// because they are many, and a requeue can lengthen a delay.
+type expiringLevels struct {
+	names    []string
+	interval time.Duration // between two uses
+	touched  time.Time
+}
+
+func (e *expiringLevels) update(used usedQueues, queues []managedQueue) {
+	e.names = nil
+	e.interval = longestServerDelay
+	for _, q := range queues {
+		if ms, ok := q.limit("expires"); ok && used.isWaitQueue(q.Name) {
+			e.names = append(e.names, q.Name)
+			e.interval = min(e.interval, time.Duration(min(ms, maxMillis))*time.Millisecond/4)
+		}
+	}
+}
+
+// keepLevelsAlive uses the levels whenever that is due. It returns at the given time, or when ctx ends.
+func (c *consumer) keepLevelsAlive(ctx context.Context, e *expiringLevels, until time.Time) {
+	for time.Now().Before(until) && ctxtime.Sleep(ctx, levelsCheckPause) {
+		if time.Since(e.touched) < e.interval {
+			continue
+		}
+		at := c.settings.declarer()
+		for _, name := range e.names {
+			c.touch(ctx, at, name, time.Now())
+			e.touched = time.Now()
+		}
+		at.close()
 	}
 }

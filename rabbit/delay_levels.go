@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	amqp "github.com/rabbitmq/amqp091-go"
+
 	"github.com/settlemq/settle"
 )
 
@@ -21,9 +23,10 @@ import (
 // and so on. A message passes through the levels that add up to its delay, and then waits 100 ms in
 // "<queue>.retry.100". A delay is therefore rounded up by less than a second.
 //
-// DeclareTopology declares these queues, and a topic exchange of the same name for each level.
-// Exclude the queues from server policies that set expires, which would delete them with their
-// messages.
+// DeclareTopology declares these queues, an exchange of the same name for each, and the exchange
+// "<queue>.retry.0s". Exclude the queues from server policies that set expires, which would delete them
+// with their messages. With Config.ManagementURL, a consumer reports such a policy, and keeps the
+// levels alive while it runs.
 //
 // A consumer reports a deleted level within a minute, and recreates it with DeclareTopology. The
 // server repeats a failed move, for example to a full queue, after three minutes. A message that
@@ -33,9 +36,10 @@ import (
 // On 4.0 to 4.2, a queue expires only its next message in priority order. Messages with a priority
 // above 4 and other messages can then hold each other up in a level, so do not mix them there.
 type DelayLevels struct {
-	// Max is the longest delay that the levels must support. The default and upper limit is 48 days,
-	// which takes 23 queues. The 4 h of settle.JobOptions take 15. A retry that is too long for the
-	// levels is immediate and reported as [settle.ErrDelayTooLong], and such a publish fails.
+	// Max is the longest delay of one pass through the levels. The default and upper limit is 48 days,
+	// which takes 23 queues. The 4 h of settle.JobOptions take 15. A retry or snooze that is too long
+	// for the levels passes through them several times, which spends no further attempt. Such a
+	// publish fails.
 	//
 	// Max can change in a rolling deploy. Raise it on consumers before publishers.
 	Max time.Duration
@@ -90,11 +94,17 @@ func (l DelayLevels) checkMax(source string) error {
 	}
 }
 
-// seconds returns how long a message with a delay of d spends in the levels. Only an early return
-// that was sent with a higher Max can exceed their sum. It returns early once more.
+// seconds returns how long a message with a delay of d spends in the levels. If d exceeds their sum,
+// the message returns early and waits again.
 func (l DelayLevels) seconds(d time.Duration) uint {
 	_, sum := l.place()
 	return uint((min(d, sum) - exitDelay + time.Second - 1) / time.Second)
+}
+
+// passedAll reports whether a received message has waited in every level, as one with a delay above
+// their sum does.
+func (l DelayLevels) passedAll(d *amqp.Delivery) bool {
+	return len(list(d.Headers[deathHeader])) > l.levels() // the exit queue also has an entry
 }
 
 func (l DelayLevels) actualDelay(d time.Duration) time.Duration {

@@ -26,7 +26,15 @@ func (l DelayLevels) open(ctx context.Context, o *opening) error {
 			return err
 		}
 	}
-	return o.nameSetting("Delay", o.declareLevels(ctx, o.decl, &t))
+	err := o.declareLevels(ctx, o.decl, &t)
+	if err == nil {
+		err = o.ensureBypass(ctx, o.decl, l)
+	}
+	if err != nil && ctx.Err() != nil && o.declare {
+		return fmt.Errorf("%s: still declaring the %d quorum queues of DelayLevels; the next start continues with the missing ones: %w",
+			o.name(), len(t.Queues), err)
+	}
+	return o.nameSetting("Delay", err)
 }
 
 // declareLevels declares t. Without DeclareTopology it declares only the bindings, which AMQP cannot
@@ -96,7 +104,6 @@ const (
 
 // watchLevels reports and redeclares deleted levels until the session ends.
 func (c *consumer) watchLevels(ctx context.Context, l DelayLevels) {
-	t := l.topology(c.policy.queue)
 	for ctxtime.Sleep(ctx, levelsCheckPause) {
 		broken := false
 		select {
@@ -106,17 +113,18 @@ func (c *consumer) watchLevels(ctx context.Context, l DelayLevels) {
 		case <-ctx.Done():
 			return
 		}
-		c.repairLevels(ctx, &t, broken)
+		c.repairLevels(ctx, l, broken)
 	}
 }
 
-// repairLevels declares t again if an object is missing, or if the levels are known to be broken.
-func (c *consumer) repairLevels(ctx context.Context, t *Topology, broken bool) {
+// repairLevels declares the levels again if an object is missing, or if they are known to be broken.
+func (c *consumer) repairLevels(ctx context.Context, l DelayLevels, broken bool) {
+	t := l.topology(c.policy.queue)
 	ctx, cancel := context.WithTimeout(ctx, defaultDeclareWait)
 	defer cancel()
 	at := c.settings.declarer()
 	defer at.close()
-	if err := at.hasAll(ctx, c.settings.name(), t); isCode(err, amqp.NotFound) {
+	if err := at.hasAll(ctx, c.settings.name(), &t); isCode(err, amqp.NotFound) {
 		broken = true
 		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf(
 			"rabbit: a delay level was deleted, possibly with messages; exclude wait queues from policies that set expires: %w", err)})
@@ -124,7 +132,11 @@ func (c *consumer) repairLevels(ctx context.Context, t *Topology, broken bool) {
 	if !broken {
 		return
 	}
-	if err := c.settings.declareLevels(ctx, at, t); err != nil && isUnavailable(err) {
+	err := c.settings.declareLevels(ctx, at, &t)
+	if err == nil {
+		err = c.settings.ensureBypass(ctx, at, l)
+	}
+	if err != nil && isUnavailable(err) {
 		c.copies.targets.markLevelsBroken() // the next check would not notice missing bindings
 	}
 }

@@ -2,7 +2,9 @@ package rabbit
 
 import (
 	"context"
+	"math"
 	"math/rand/v2"
+	"net"
 	"slices"
 	"strings"
 	"testing"
@@ -300,4 +302,49 @@ func TestDelayLevels_ReservesSpaceForDeathHeaders(t *testing.T) {
 	out, err := p.encode(&m, time.Now())
 	require.NoError(t, err)
 	assert.ErrorContains(t, checkFrames(&out, size), "headers too large")
+}
+
+func TestDelayLevels_RetryAboveMaxWaits(t *testing.T) {
+	t.Parallel()
+	url := services.URL(t, services.Rabbit)
+	s := retryOnce(t, levelsQueue(t, url, time.Second), url, 1, 5*time.Second)
+	assert.Zero(t, s.noticed(settle.NoticeDelayTooLong))
+	assert.Zero(t, s.noticed(settle.NoticeWeakened))
+
+	var out outgoing
+	DelayLevels{}.send("q", &out, math.MaxInt64)
+	assert.Positive(t, remainingDelay(&amqp.Delivery{Headers: out.msg.Headers}), "the due time does not overflow")
+}
+
+// trapConn discards the writes that contain a text, and calls sprung.
+type trapConn struct {
+	net.Conn
+	text   string
+	sprung func()
+}
+
+func (c trapConn) Write(p []byte) (int, error) {
+	if strings.Contains(string(p), c.text) {
+		c.sprung()
+		return len(p), nil
+	}
+	return c.Conn.Write(p)
+}
+
+func TestDelayLevels_InterruptedDeclarationContinues(t *testing.T) {
+	t.Parallel()
+	url := services.URL(t, services.Rabbit)
+	q := levelsQueue(t, url, time.Second)
+	ctx, cancel := context.WithCancel(within(t))
+	defer cancel()
+	slow, _ := testBroker(t, url, func(c *Config) {
+		c.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
+			conn, err := new(net.Dialer).DialContext(ctx, network, address)
+			return trapConn{conn, "x-message-ttl", cancel}, err
+		}
+	})
+	_, err := (&QuorumQueue{Broker: slow, Queue: q.Queue, DeclareTopology: true, Delay: q.Delay}).Open(ctx, registration(0, ""))
+	assert.ErrorContains(t, err, "still declaring the 3 quorum queues of DelayLevels")
+	assert.ErrorContains(t, err, exitQueue(q.Queue).Name)
+	retryOnce(t, q, url, 1, time.Millisecond)
 }

@@ -46,6 +46,7 @@ type queueInfo struct {
 	expires      bool             // x-expires
 	ttl          bool             // x-message-ttl
 	lengthLimit  string           // the name of the argument that limits its length, if any
+	maxBytes     int64            // x-max-length-bytes
 	overflow     string           // x-overflow; empty means drop-head
 }
 
@@ -65,10 +66,15 @@ func (f *queueInfo) lifetimeWarning() string {
 
 // dropHeadLimit returns the argument at whose limit the queue drops its oldest message, or "".
 func (f *queueInfo) dropHeadLimit() string {
-	if f.overflow == "reject-publish" || f.overflow == "reject-publish-dlx" && f.kind != Quorum.String() {
+	if !dropsHead(f.kind, f.overflow) {
 		return ""
 	}
 	return f.lengthLimit
+}
+
+// dropsHead reports whether a full queue of the given kind drops its oldest message.
+func dropsHead(kind, overflow string) bool {
+	return overflow != "reject-publish" && (overflow != "reject-publish-dlx" || kind == Quorum.String())
 }
 
 const noLimit = math.MinInt
@@ -130,7 +136,10 @@ func (d *declarer) probeQueue(ctx context.Context, queue string) (f queueInfo, e
 				f.expires = true
 			case "x-message-ttl":
 				f.ttl = true
-			case "x-max-length", "x-max-length-bytes":
+			case "x-max-length":
+				f.lengthLimit = arg
+			case "x-max-length-bytes":
+				f.maxBytes, _ = strconv.ParseInt(fmt.Sprint(value), 10, 64) // the server accepts only integers
 				f.lengthLimit = arg
 			case "x-overflow":
 				f.overflow = fmt.Sprint(value)

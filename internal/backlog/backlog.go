@@ -13,6 +13,15 @@ type Details struct {
 	Consumers *int // connected to the broker, whether or not they report to a control table
 	Retrying  *int // the part of Depth.Delayed that has failed before
 	Missing   bool // the broker has no such queue, topic or subscription; also set with an error
+
+	// Risks checks the broker's settings for the queue. It makes further requests.
+	Risks func(context.Context) ([]Risk, error)
+}
+
+// Risk is a setting on the broker that can lose or strand messages.
+type Risk struct {
+	Name string // such as `policy "ttl"`
+	Text string // begins with Name, and has the effect and the fix
 }
 
 type key struct{}

@@ -1,0 +1,47 @@
+package rabbit
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/backlog"
+	"github.com/settlemq/settle/internal/outage"
+)
+
+// This file checks the policies of a session's queues. It runs in the background, so that a slow
+// management API cannot fail a start.
+
+const policyCheckInterval = 5 * time.Minute
+
+var policyTask = outage.Task{Name: "reading RabbitMQ policies", Effect: "policies that lose messages are not detected", Once: true}
+
+// watchPolicies reports unsafe policies, and keeps delay levels from expiring, until the session ends.
+func (c *consumer) watchPolicies(ctx context.Context) {
+	s := c.settings
+	api := s.broker.management
+	if api == nil || s.queueSettings.exclusive { // a broadcast queue is temporary by design
+		return
+	}
+	used := usedQueues{consumed: s.queue, deadLetter: s.reg.DeadLetter, maxAttempts: s.reg.MaxAttempts}
+	var reported []backlog.Risk
+	var levels expiringLevels
+	for ctx.Err() == nil {
+		queues, risks, err := api.review(ctx, used)
+		api.health.Record(ctx, s.broker.logger, policyTask, err)
+		if err == nil {
+			for _, risk := range risks {
+				if !slices.Contains(reported, risk) {
+					c.notify(settle.Notice{Kind: settle.NoticeWeakened, Err: errors.New("rabbit: " + risk.Text)})
+				}
+			}
+			reported = risks
+			if _, ok := asLevels(s.delay); ok {
+				levels.update(used, queues)
+			}
+		}
+		c.keepLevelsAlive(ctx, &levels, time.Now().Add(policyCheckInterval))
+	}
+}
