@@ -142,5 +142,5 @@ func explainLoss(err error) error {
 		return err
 	}
 	text := display.WithOverride(err, "add -allow-loss")
-	return usageErrorf("%s", strings.ReplaceAll(text, "Options.To", "-to"))
+	return usageErrorf("%s", strings.NewReplacer("Options.To", "-to", "Config.ManagementURL", "-management-url").Replace(text))
 }

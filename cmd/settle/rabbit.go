@@ -14,8 +14,8 @@ import (
 // rabbitServer implements server for RabbitMQ.
 type rabbitServer struct{ *rabbit.Broker }
 
-func openRabbit(url string, _ settings, logger *slog.Logger) (server, error) {
-	broker, err := rabbit.New(rabbit.Config{URLs: []string{url}, Logger: logger})
+func openRabbit(url string, with settings, logger *slog.Logger) (server, error) {
+	broker, err := rabbit.New(rabbit.Config{URLs: []string{url}, ManagementURL: with.managementURL, Logger: logger})
 	if err != nil {
 		return nil, err
 	}
@@ -74,4 +74,25 @@ func (r *rabbitServer) source(p settle.Place) settle.DepthSource {
 // furtherQueues implements [brokerServer]. AMQP cannot list queues.
 func (r *rabbitServer) furtherQueues(context.Context, []control.Source) ([]settle.Place, error) {
 	return nil, nil
+}
+
+// attentionPolicy is a policy that can lose or strand messages. Only the command reports it.
+const attentionPolicy control.AttentionKind = "policy"
+
+// unsafePolicies checks the policies of the queues. It stops at the first error, because an
+// unavailable management API would fail for each of them.
+func unsafePolicies(ctx context.Context, queues []brokerQueue) (all []control.Attention, err error) {
+	for _, q := range queues {
+		if q.details.Risks == nil {
+			continue
+		}
+		risks, err := q.details.Risks(ctx)
+		if err != nil {
+			return all, err
+		}
+		for _, risk := range risks {
+			all = append(all, control.Attention{Kind: attentionPolicy, Queue: control.NameOf(q.Source), Name: risk.Name, Text: "The " + risk.Text + "."})
+		}
+	}
+	return all, nil
 }

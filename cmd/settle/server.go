@@ -48,7 +48,7 @@ func (s *shell) open(cmd *cli.Command) (server, error) {
 		return nil, err
 	}
 	s.warnIgnored(cmd, kind)
-	srv, err := connect(kind, address, settings{cmd.String("token"), cmd.String("subscription"), cmd.String("table"), cmd.StringMap("column")}, s.errs)
+	srv, err := connect(kind, address, settings{cmd.String("token"), cmd.String("subscription"), cmd.String("table"), cmd.StringMap("column"), cmd.String("management-url")}, s.errs)
 	if t, ok := srv.(*sqlBackend); ok {
 		t.warn = s.note
 	}
@@ -59,6 +59,7 @@ func (s *shell) open(cmd *cli.Command) (server, error) {
 type settings struct {
 	token, subscription, table string
 	columns                    map[string]string
+	managementURL              string
 }
 
 // connect returns the server that parseURL named. It dials only when the server is used.
@@ -83,6 +84,9 @@ func (s *shell) warnIgnored(cmd *cli.Command, kind string) {
 	b, isBroker := brokerOf(kind)
 	if !b.subscriptions && (cmd.String("token") != os.Getenv("SETTLE_TOKEN") || cmd.IsSet("subscription")) {
 		s.note("warning: -token and -subscription apply only to Pulsar and Kafka, and are ignored")
+	}
+	if kind != kindRabbit && cmd.String("management-url") != os.Getenv("SETTLE_MANAGEMENT_URL") {
+		s.note("warning: -management-url applies only to RabbitMQ and is ignored")
 	}
 	if isBroker && (cmd.String("table") != cmp.Or(os.Getenv("SETTLE_TABLE"), defaultTable) || cmd.IsSet("column")) {
 		s.note("warning: -table and -column apply only to databases and are ignored")
@@ -119,6 +123,9 @@ func repeatedFlags(cmd *cli.Command) (flags string) {
 	}
 	if cmd.String("token") != os.Getenv("SETTLE_TOKEN") {
 		flags += " -token TOKEN"
+	}
+	if cmd.String("management-url") != os.Getenv("SETTLE_MANAGEMENT_URL") {
+		flags += " -management-url URL"
 	}
 	if table := cmd.String("table"); table != cmp.Or(os.Getenv("SETTLE_TABLE"), defaultTable) {
 		flags += " -table " + shellQuote(table)
