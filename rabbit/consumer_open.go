@@ -51,6 +51,7 @@ func open(ctx context.Context, s settings) (settle.Consumer, error) {
 	if c.marker != nil {
 		c.background.start(c.marker.sweepLoop)
 	}
+	c.background.start(c.watchPolicies)
 	o.reportWarnings(queue)
 	s.state.everOpened.Store(true)
 	return c, nil

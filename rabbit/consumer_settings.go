@@ -81,7 +81,7 @@ func (s *settings) traits(server version) settle.Traits {
 			t.LongestDelay = s.timeout()
 		}
 		t.MaxHeld = s.prefetch() - cmp.Or(t.Prefetch, s.reg.Prefetch)
-	} else {
+	} else if _, levels := asLevels(s.delay); !levels { // a longer delay passes through the levels again
 		_, t.LongestDelay = s.delay.place()
 	}
 	if s.needsCopies() || s.isQuorum() && !server.atLeast(4, 3) {
@@ -230,7 +230,7 @@ func (s *settings) declaredTopology() (t Topology, err error) {
 		t.Bindings = append(t.Bindings, binding)
 	}
 	if l, ok := asLevels(s.delay); ok {
-		levels := l.topology(s.queue)
+		levels := l.topologyWithBypass(s.queue)
 		t.Exchanges = append(t.Exchanges, levels.Exchanges...)
 		t.Queues = append(t.Queues, levels.Queues...)
 		t.Bindings = append(t.Bindings, levels.Bindings...)

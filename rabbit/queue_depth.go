@@ -35,6 +35,7 @@ func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay
 		return d, declareError(queueName(queue), "reading its depth", err)
 	}
 	details.Consumers = &state.Consumers
+	details.Risks = b.riskReader(queue, deadLetter)
 	d.Ready = &state.Messages
 	switch delay := delay.(type) {
 	case NoDelay:

@@ -68,6 +68,7 @@ func (s *shell) commands() *cli.Command {
 				Name: "url", Sources: cli.EnvVars("SETTLE_URL"), HideDefault: true,
 				Usage: "server `URL`: " + urlForms,
 			},
+			&cli.StringFlag{Name: "management-url", Sources: cli.EnvVars("SETTLE_MANAGEMENT_URL"), HideDefault: true, Usage: "RabbitMQ: `URL` of the management API, to check policies"},
 			&cli.StringFlag{Name: "token", Sources: cli.EnvVars("SETTLE_TOKEN"), HideDefault: true, Usage: "Pulsar, Kafka: authentication `TOKEN`"},
 			&cli.StringFlag{Name: "subscription", Usage: "Pulsar, Kafka: `NAME` of the subscription or consumer group"},
 			&cli.StringFlag{Name: "table", Value: defaultTable, Sources: cli.EnvVars("SETTLE_TABLE"), Usage: "databases: queue `TABLE`, or SCHEMA.TABLE"},

@@ -33,7 +33,7 @@ func (s *shell) printStatus(cmd *cli.Command, r *statusReport) error {
 		return s.printJSON(map[string]any{"time": utc(r.fleet.Now), "attention": items, "queues": values, "unchecked": append([]string{}, r.unchecked...)})
 	}
 	for _, a := range items {
-		fmt.Fprintf(s.out, "%s: %s: %s\n", a.Kind, line(cmp.Or(a.Queue, a.Name), 3*wide), line(a.Text, 5*wide))
+		fmt.Fprintf(s.out, "%s: %s: %s\n", a.Kind, line(cmp.Or(a.Queue, a.Name), 3*wide), line(a.Text, 25*wide))
 		for _, field := range [][2]string{{"since", formatTime(a.Since)}, {"last error", a.Err}, {"message", a.MessageID}, {"next step", a.Command}} {
 			if field[1] != "" {
 				fmt.Fprintf(s.out, "  %s: %s\n", field[0], line(field[1], 10*wide))

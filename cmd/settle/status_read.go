@@ -40,6 +40,11 @@ func (s *shell) readServer(ctx context.Context, cmd *cli.Command, r *statusRepor
 	for _, q := range queues {
 		r.addBrokerQueue(ctx, q, taken)
 	}
+	unsafe, unread := unsafePolicies(ctx, queues)
+	r.facts.Attention = append(r.facts.Attention, unsafe...)
+	if unread != nil {
+		r.skip("policies: %v", unread)
+	}
 	if err != nil {
 		r.skip("further queues: %v", err)
 	}
