@@ -46,7 +46,7 @@ import (
 //
 // A call also fails with ErrMayLoseData during a memory or disk alarm, and from 4.3 on if the queue
 // drops its head and may be near its x-max-length-bytes. Without Config.ManagementURL, each message is
-// assumed to have 64 KiB.
+// assumed to have the server's default maximum of 16 MiB.
 //
 // With Filter.AllowLoss, messages that cannot be copied are requeued. That is safe if neither the queue
 // nor a policy has a delivery limit. From 4.3 on it is also safe for dead letters that settle published.

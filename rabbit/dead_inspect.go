@@ -96,7 +96,7 @@ func (w *walk) requeueIsSafe(ctx context.Context, managed *managedQueue) (bool, 
 }
 
 const (
-	assumedLetterSize = 64 << 10 // AMQP does not report the bytes in a queue
+	assumedLetterSize = 16 << 20 // the server's default max_message_size; AMQP does not report a queue's bytes
 	copyGrowth        = 1 << 10  // bounds the headers that a copy adds
 )
 

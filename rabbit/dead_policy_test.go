@@ -62,8 +62,12 @@ func TestDeadLetters_DistantByteLimitIsListed(t *testing.T) {
 	q := f.movedQueue(t, "large", 3, amqp.Table{"x-queue-type": "quorum", "x-max-length-bytes": 1 << 30})
 	assert.ElementsMatch(t, q.ids, pagedIDs(t, newBroker(t, f.guest()).DeadLetters(q.name), deadletter.Query{}))
 
+	small := f.movedQueue(t, "small", 3, amqp.Table{"x-queue-type": "quorum", "x-max-length-bytes": 1 << 20})
+	_, _, err := deadletter.List(within(t), newBroker(t, f.guest()).DeadLetters(small.name), deadletter.Query{})
+	assert.ErrorIs(t, err, deadletter.ErrMayLoseData, "three large letters could fill this queue")
+
 	f.putPolicy("policy", "bytes", "^large", `{"max-length-bytes":3000}`)
 	b, _ := testBroker(t, f.url, f.withManagement())
-	_, _, err := deadletter.List(within(t), b.DeadLetters(q.name), deadletter.Query{})
+	_, _, err = deadletter.List(within(t), b.DeadLetters(q.name), deadletter.Query{})
 	assert.ErrorIs(t, err, deadletter.ErrMayLoseData, "the management API reveals the lower limit")
 }
