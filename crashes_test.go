@@ -149,6 +149,7 @@ func TestMaxCrashes_DeadLettersAtTheLimit(t *testing.T) {
 		settled := c.sources[0].session(1).settlements()
 		require.Equal(t, []string{"over dead-letter"}, actions(settled))
 		assert.ErrorIs(t, settled[0].Verdict.Cause, ErrCrashed)
+		assert.ErrorContains(t, settled[0].Verdict.Cause, "was running when its process crashed")
 	})
 }
 

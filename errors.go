@@ -19,9 +19,9 @@ var (
 	// unless Options.MaxCrashes is set.
 	ErrTooManyAttempts = errors.New("settle: the message exceeded MaxAttempts")
 
-	// ErrCrashed is the cause of a dead letter whose handler kept ending the process. See
-	// [Options].MaxCrashes.
-	ErrCrashed = errors.New("settle: the message crashed its process")
+	// ErrCrashed is the cause of a dead letter whose handler was running at several crashes in a row.
+	// The message may not have caused them. See [Options].MaxCrashes.
+	ErrCrashed = errors.New("settle: the message was running when its process crashed")
 
 	// ErrExpired is the cause of a drop when the message expired before a handler started. See
 	// [Message].Expires.

@@ -25,5 +25,5 @@ func TestRun(t *testing.T) {
 	for i := range 11 {
 		assert.Contains(t, out, fmt.Sprintf("resized photo%d.png\n", i))
 	}
-	assert.Contains(t, out, "dead letters: huge.png (settle: the message crashed its process: 5 crashes, the last 2 with no other suspect running)\n")
+	assert.Contains(t, out, "dead letters: huge.png (settle: the message was running when its process crashed: 5 crashes, the last 2 with no other suspect running)\n")
 }
