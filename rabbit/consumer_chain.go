@@ -52,7 +52,7 @@ type consumerChain struct {
 	// before 4.3 stops, the lock is also held while the prefetch fills.
 	settling sync.RWMutex
 
-	parked       atomic.Int32 // unsettled deliveries whose copy was rejected
+	parked       atomic.Int32 // unsettled deliveries whose copy was rejected, and waiting suspects
 	nextPrefetch atomic.Int32 // of a replacement that starts once newest is full; 0 if none is due
 	replacing    atomic.Bool
 }
@@ -110,11 +110,12 @@ func (c *consumer) nextConsumer(closed *serverConsumer) *serverConsumer {
 	return closed.next
 }
 
-// park counts a delivery that stays unsettled because its copy was rejected. Once such deliveries
-// occupy a quarter of the prefetch, it requests a new consumer so that other messages keep arriving.
+// park counts a delivery that stays unsettled because its copy was rejected, or because it is a
+// waiting suspect. Once such deliveries occupy a quarter of the prefetch, it requests a new consumer
+// so that other messages keep arriving.
 func (c *consumer) park(d *delivery) {
-	if !d.failure.parked {
-		d.failure.parked = true
+	if !d.parked {
+		d.parked = true
 		d.from.parked.Add(1)
 		c.chain.parked.Add(1)
 	}
@@ -131,7 +132,8 @@ func (c *consumer) freeSlot(d *delivery) {
 
 // unpark undoes park for a delivery that is settled or replaced.
 func (c *consumer) unpark(d *delivery) {
-	if d.failure != nil && d.failure.parked {
+	if d.parked {
+		d.parked = false
 		d.from.parked.Add(-1)
 		c.chain.parked.Add(-1)
 	}

@@ -19,9 +19,11 @@ type delivery struct {
 	counts counts
 
 	received time.Duration // since owner.opened
+	due      time.Duration // since owner.opened; when Receive may return it again, if it is snoozed
 
 	failure     *copyFailure // nil unless a copy was rejected or the message returned early
 	pendingCopy *outgoing    // a published copy whose confirm is outstanding, or nil
+	parked      bool         // it is counted in chain.parked
 
 	mark atomic.Pointer[delivery] // set once a copy in the crash queue has replaced it
 

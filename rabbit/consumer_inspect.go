@@ -26,6 +26,8 @@ type sourceState struct {
 	timedOut atomic.Bool
 	// snoozeRejected is set once the rejected copy of a snoozed message was reported.
 	snoozeRejected atomic.Bool
+	// noCrashQueue is when Depth last found no crash queue, or nil.
+	noCrashQueue atomic.Pointer[time.Time]
 
 	info     atomic.Pointer[queueInfo] // of a queue declared elsewhere; nil until it is probed
 	reported atomic.Pointer[queueInfo] // the info that warnings were last reported for
@@ -81,7 +83,7 @@ func (s *settings) ordered(server version) bool {
 // typeUnknown reports whether only a delivery can reveal the queue's type.
 func (s *settings) typeUnknown() bool {
 	f := s.state.info.Load()
-	return !s.declare && (f == nil || f.kind == "")
+	return !s.ownsQueue() && (f == nil || f.kind == "")
 }
 
 // inspect rejects a setup that would lose messages or never settle them.
@@ -101,17 +103,21 @@ func (o *opening) inspect(ctx context.Context) error {
 // inspectQueue probes a queue that was declared elsewhere, and rejects a stream.
 func (o *opening) inspectQueue(ctx context.Context) error {
 	known := o.state.info.Load()
-	if o.declare || known != nil && known.kind != streamKind {
+	// With UseExisting, the queue may have been replaced by one of another type since the last session.
+	if o.ownsQueue() || known != nil && known.kind != streamKind && !o.useExisting {
 		return nil
 	}
 	f, err := o.decl.probeQueue(ctx, o.queue)
 	if err != nil {
 		return fmt.Errorf("%s: %w", o.name(), err)
 	}
-	if f.guessed && o.quorum { // taking it for a classic queue would spend attempts on every return
+	switch {
+	case f.guessed && o.useExisting: // the source's type says nothing about the queue
+		f.kind = ""
+	case f.guessed && o.quorum: // taking it for a classic queue would spend attempts on every return
 		f.kind = Quorum.String()
 	}
-	if f.kind == "" && known != nil { // an earlier session found a stream
+	if f.kind == "" && known != nil && known.kind == streamKind {
 		stream, err := o.isStream(ctx)
 		switch {
 		case err != nil:
@@ -201,6 +207,8 @@ func (s *settings) copiedFor() string {
 		return "Delay"
 	case s.reg.DeadLetter != "":
 		return "DeadLetter"
+	case s.useExisting:
+		return "UseExisting"
 	default:
 		return "MaxAttempts"
 	}
@@ -239,6 +247,9 @@ func (c *consumer) inferQueueType(native *amqp.Delivery) {
 	}
 	c.settings.state.info.Store(&f)
 	c.settings.state.reported.Store(&f)
+	if c.settings.useExisting { // it accepts both types
+		return
+	}
 	c.notify(settle.Notice{Kind: settle.NoticeWeakened, ID: native.MessageId, Err: c.settings.typeMismatch(c.ch.server)})
 }
 

@@ -62,7 +62,7 @@ func (o *opening) session(ctx context.Context, queue *Queue) (*consumer, error) 
 	if _, err := o.decl.channel(ctx); err != nil {
 		return nil, fmt.Errorf("%s: %w", o.name(), err)
 	}
-	if err := o.ensureTopology(ctx, queue); err != nil {
+	if err := o.ensureTopology(ctx, queue); err != nil && !o.declaredByOperator(ctx, err) {
 		return nil, err
 	}
 	if err := o.inspect(ctx); err != nil {
@@ -102,12 +102,15 @@ func (o *opening) ensureTopology(ctx context.Context, queue *Queue) error {
 	if err := o.deadLetter(ctx); err != nil {
 		return err
 	}
-	if !o.declare {
+	if !o.createsQueue() {
 		if err := o.requireQueue(ctx, "Queue", o.queue); err != nil {
 			return err
 		}
 	} else {
 		deliveries, err := o.decl.limitedQueue(ctx, queue)
+		if _, _, differs := inequivalent(err); differs && o.useExisting {
+			err = nil // another client has just created it
+		}
 		if err != nil {
 			return o.nameSetting("Queue", err)
 		}
@@ -126,6 +129,20 @@ func (o *opening) ensureTopology(ctx context.Context, queue *Queue) error {
 		return nil
 	}
 	return o.delay.open(ctx, o)
+}
+
+// declaredByOperator reports whether a source with only UseExisting can continue after its
+// declarations failed with err. It can if the user may not declare the objects, and they all exist.
+// The session then declares nothing.
+func (o *opening) declaredByOperator(ctx context.Context, err error) bool {
+	if !o.mustExist || !isCode(err, amqp.AccessRefused) {
+		return false
+	}
+	o.declare = false
+	if _, err := o.check(); err != nil {
+		return false
+	}
+	return o.ensureTopology(ctx, nil) == nil
 }
 
 // deadLetter ensures the dead-letter queue, if the options name one.
@@ -160,12 +177,16 @@ func (o *opening) nameSetting(setting string, err error) error {
 	absent := isCode(err, amqp.NotFound)
 	named := *config
 	named.MayPass = named.MayPass || absent && o.state.everOpened.Load()
-	if arg, how, ok := inequivalent(err); ok && arg == limitArgument && o.serverLimited() {
+	arg, how, differs := inequivalent(err)
+	if differs && arg == limitArgument && o.serverLimited() {
 		named.Setting = "MaxAttempts"
 		named.Reason = fmt.Sprintf("MaxAttempts %d needs x-delivery-limit %d, but the queue exists with another limit (%s)", o.reg.MaxAttempts, o.reg.MaxAttempts-1, how)
 		named.Fix = "set MaxAttempts to the queue's limit plus one; or drain and delete the queue; or use another queue name"
 	}
-	if absent && !o.declare {
+	if differs && setting == "Queue" && o.quorum {
+		named.Fix = "set UseExisting to consume the queue as it is; or " + named.Fix
+	}
+	if absent && !o.createsQueue() {
 		named.Fix = "declare it, or set DeclareTopology"
 	}
 	if named.Setting == "" {
@@ -201,7 +222,7 @@ func (o *opening) reportWarnings(queue *Queue) {
 	}
 	if !o.declare {
 		o.reg.Logger.Info("rabbit: queues exist; some arguments are unchecked without DeclareTopology")
-	} else if queue.Overflow == DropHead && (queue.MaxLength > 0 || queue.MaxBytes > 0) {
+	} else if o.ownsQueue() && queue.Overflow == DropHead && (queue.MaxLength > 0 || queue.MaxBytes > 0) {
 		report("rabbit: " + dropHeadWarning + "; set Overflow: rabbit.RejectPublish in Settings")
 	}
 	for _, text := range o.warnings {
@@ -232,9 +253,17 @@ func (o *opening) reportUnsafeQueue(f *queueInfo, report func(string)) {
 	if by := f.dropHeadLimit(); by != "" {
 		report("rabbit: " + dropHeadWarning + "; declare it with x-overflow reject-publish in addition to " + by)
 	}
+	if o.useExisting {
+		limit := o.deliveryLimit(o.decl.ch.server)
+		if f.limitKnown && limit >= 0 && f.deadLetter == nil && !o.countsCrashes() {
+			report(fmt.Sprintf("rabbit: the queue has no dead-letter exchange: unless a policy sets one, the server drops a message "+
+				"that more than %d crashes or lost connections interrupt in a row; set MaxCrashes", limit))
+		}
+		return
+	}
 	if other := o.typeMismatch(o.decl.ch.server); other != nil {
 		report(other.Error())
 	} else if o.isQuorum() && o.decl.ch.server.atLeast(4, 0) && !(f.limitKnown && (f.deadLetter != nil || f.limit != noLimit)) {
-		report("rabbit: the quorum queue was declared elsewhere: " + o.describeLimit() + "; set DeclareTopology, or declare it with x-delivery-limit -1 or a dead-letter exchange")
+		report("rabbit: the quorum queue was declared elsewhere: " + o.describeLimit() + "; set UseExisting, or declare it with x-delivery-limit -1 or a dead-letter exchange")
 	}
 }

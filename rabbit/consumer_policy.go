@@ -28,18 +28,19 @@ const (
 // own. Only quorum changes after the session has opened.
 type policy struct {
 	copyMaker
-	quorum        *atomic.Bool // it is a quorum queue; a delivery may correct this, see inferQueueType
-	retriesByCopy bool         // a retry is a copy that carries the count
-	countsCrashes bool         // MaxCrashes is set
-	inCrashQueue  bool         // the deliveries are marks, see crash_queue.go
-	limit         int          // the x-delivery-limit declared for MaxAttempts; negative if none
-	requeueLimit  int          // the highest x-delivery-count that survives any requeue; negative if any
-	returnLimit   int          // how many counted returns a message survives; negative if no known limit
-	maxAttempts   int          // MaxAttempts; 0: no limit
-	before43      bool         // a quorum queue of this server counts every return
-	deadLetter    string       // the dead-letter queue; empty if none
-	delay         Delay        // nil if delays are spent in the process
-	route         route        // where the server sends rejected messages
+	quorum         *atomic.Bool // it is a quorum queue; a delivery may correct this, see inferQueueType
+	retriesByCopy  bool         // a retry is a copy that carries the count
+	countsCrashes  bool         // MaxCrashes is set
+	inCrashQueue   bool         // the deliveries are marks, see crash_queue.go
+	limit          int          // the x-delivery-limit declared for MaxAttempts; negative if none
+	requeueLimit   int          // the highest x-delivery-count that survives any requeue; negative if any
+	returnLimit    int          // how many counted returns a message survives; negative if no known limit
+	distrustsLimit bool         // see settings.distrustsLimit
+	maxAttempts    int          // MaxAttempts; 0: no limit
+	before43       bool         // a quorum queue of this server counts every return
+	deadLetter     string       // the dead-letter queue; empty if none
+	delay          Delay        // nil if delays are spent in the process
+	route          route        // where the server sends rejected messages
 }
 
 // route describes the queue's own dead-letter route, as far as it is known.

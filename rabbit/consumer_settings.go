@@ -24,7 +24,9 @@ type settings struct {
 	broker          *Broker
 	queue           string
 	quorum          bool
-	declare         bool  // DeclareTopology
+	declare         bool  // DeclareTopology or UseExisting
+	useExisting     bool  // UseExisting
+	mustExist       bool  // UseExisting without DeclareTopology
 	queueSettings   Queue // the source's Settings field
 	bindings        []Binding
 	delay           Delay
@@ -50,8 +52,17 @@ func (s *settings) configError(setting, reason, fix string) error {
 	return &settle.ConfigError{Source: s.name(), Setting: setting, Reason: reason, Fix: fix}
 }
 
+// createsQueue reports whether the source declares the consumed queue if it is missing.
+func (s *settings) createsQueue() bool { return s.declare && !s.mustExist }
+
+// ownsQueue reports whether the consumed queue must have the arguments that the source declares.
+func (s *settings) ownsQueue() bool { return s.declare && !s.useExisting }
+
+// declaresLimit reports whether a new queue gets its delivery limit from MaxAttempts.
+func (s *settings) declaresLimit() bool { return s.quorum && s.reg.MaxAttempts > 0 }
+
 // serverLimited reports whether MaxAttempts is enforced by a quorum queue's delivery limit.
-func (s *settings) serverLimited() bool { return s.quorum && s.reg.MaxAttempts > 0 }
+func (s *settings) serverLimited() bool { return s.declaresLimit() && !s.useExisting }
 
 // inProcess reports whether the runtime waits out the delays.
 func (s *settings) inProcess() bool { return s.delay == nil }
@@ -119,14 +130,16 @@ func (s *settings) delayPlace() settle.DelayPlace {
 }
 
 // counted reports whether a plain retry is a counted copy.
-func (s *settings) counted() bool { return !s.quorum && s.reg.MaxAttempts > 0 || s.countsCrashes() }
+func (s *settings) counted() bool {
+	return !s.quorum && s.reg.MaxAttempts > 0 || s.useExisting || s.countsCrashes()
+}
 
 // deliveryLimit is the queue's x-delivery-limit, or the server's default; negative: none. A policy
 // may lower it.
 func (s *settings) deliveryLimit(server version) int {
 	f := s.state.info.Load()
 	switch {
-	case s.declare:
+	case s.ownsQueue():
 		return s.maxDeliveries - 1
 	case f != nil && f.limitKnown && f.limit != noLimit:
 		return f.limit
@@ -153,35 +166,43 @@ func (s *settings) policy(server version) policy {
 		limit = s.maxDeliveries - 1
 	}
 	return policy{
-		copyMaker:     copyMaker{queue: s.queue, countHeader: cmp.Or(s.countHeader, CountHeader)},
-		quorum:        quorum,
-		retriesByCopy: s.counted(),
-		countsCrashes: s.countsCrashes(),
-		limit:         limit,
-		requeueLimit:  s.requeueLimit(server),
-		returnLimit:   s.deliveryLimit(server),
-		maxAttempts:   s.reg.MaxAttempts,
-		before43:      !server.atLeast(4, 3),
-		deadLetter:    s.reg.DeadLetter,
-		delay:         s.delay,
-		route:         s.route(),
+		copyMaker:      copyMaker{queue: s.queue, countHeader: cmp.Or(s.countHeader, CountHeader)},
+		quorum:         quorum,
+		retriesByCopy:  s.counted(),
+		countsCrashes:  s.countsCrashes(),
+		limit:          limit,
+		requeueLimit:   s.requeueLimit(server),
+		returnLimit:    s.deliveryLimit(server),
+		distrustsLimit: s.distrustsLimit(),
+		maxAttempts:    s.reg.MaxAttempts,
+		before43:       !server.atLeast(4, 3),
+		deadLetter:     s.reg.DeadLetter,
+		delay:          s.delay,
+		route:          s.route(),
 	}
 }
 
 // route classifies the queue's own dead-letter route.
 func (s *settings) route() route {
-	switch {
+	switch own := s.ownRoute(); {
 	case s.serverLimited() && s.reg.DeadLetter != "":
 		return routeSafe
-	case s.ownRoute() != nil:
-		return routeOwn
+	case own == nil:
+		return routeUnknown
+	case s.useExisting && s.reg.DeadLetter != "" && *own == s.safeRoute():
+		return routeSafe
 	}
-	return routeUnknown
+	return routeOwn
+}
+
+// safeRoute returns the route on which the server moves messages to the dead-letter queue.
+func (s *settings) safeRoute() DeadLetterRoute {
+	return DeadLetterRoute{Key: s.reg.DeadLetter, AtLeastOnce: true}
 }
 
 // ownRoute returns the dead-letter route that the queue was declared with, or nil if none is known.
 func (s *settings) ownRoute() *DeadLetterRoute {
-	if s.declare {
+	if s.ownsQueue() {
 		return s.queueSettings.DeadLetter
 	}
 	if f := s.state.info.Load(); f != nil {
@@ -208,7 +229,9 @@ func (s *settings) declaredTopology() (t Topology, err error) {
 	if err != nil {
 		return t, err
 	}
-	t.Queues = []Queue{*q}
+	if q != nil {
+		t.Queues = []Queue{*q}
+	}
 	if s.reg.DeadLetter != "" {
 		t.Queues = append(t.Queues, *s.deadLetterQueue())
 	}
@@ -265,7 +288,7 @@ func (s *settings) check() (*Queue, error) {
 			return nil, err
 		}
 	}
-	if !s.declare {
+	if !s.createsQueue() {
 		return nil, nil
 	}
 	q, err := s.declaredQueue()
@@ -304,10 +327,10 @@ func (s *settings) checkEach() error {
 		return s.configError("DeadLetter", "it is the consumed queue, so dead letters would be redelivered indefinitely", "name another queue")
 	case s.serverLimited() && !s.declare:
 		return s.configError("MaxAttempts", "on a quorum queue it becomes the delivery limit, which only a declaration can set",
-			"set DeclareTopology, or remove MaxAttempts and set x-delivery-limit where the queue is declared")
-	case !s.declare && !reflect.DeepEqual(s.queueSettings, Queue{SingleActiveConsumer: s.queueSettings.SingleActiveConsumer}):
+			"set UseExisting, so that the consumer counts the attempts; or set DeclareTopology for a new queue")
+	case !s.createsQueue() && !reflect.DeepEqual(s.queueSettings, Queue{SingleActiveConsumer: s.queueSettings.SingleActiveConsumer}):
 		return s.configError("Settings", "they apply only when the queue is declared", "set DeclareTopology, or remove them")
-	case !s.declare && len(s.bindings) > 0:
+	case !s.createsQueue() && len(s.bindings) > 0:
 		return s.configError("Bindings", "they apply only when the queue is declared", "set DeclareTopology, or remove them")
 	}
 	for _, b := range s.bindings {
@@ -332,9 +355,9 @@ func (s *settings) declaredQueue() (*Queue, error) {
 		return taken("Name", "Queue")
 	case s.quorum && q.Kind != Quorum:
 		return taken("Kind", "the type of this source")
-	case s.serverLimited() && q.MaxDeliveries != 0:
+	case s.declaresLimit() && q.MaxDeliveries != 0:
 		return taken("MaxDeliveries", "Options.MaxAttempts")
-	case s.serverLimited() && s.reg.DeadLetter != "" && q.DeadLetter != nil:
+	case s.declaresLimit() && s.reg.DeadLetter != "" && q.DeadLetter != nil:
 		return taken("DeadLetter", "Options.DeadLetter, which becomes the dead-letter route of the queue")
 	}
 	q.Name = s.queue
@@ -342,17 +365,20 @@ func (s *settings) declaredQueue() (*Queue, error) {
 	if !s.quorum {
 		q.Kind = Classic
 	}
-	if s.serverLimited() {
+	if s.declaresLimit() {
 		q.MaxDeliveries = s.reg.MaxAttempts
 		q.existing = existingLimit
-		if s.countsCrashes() {
+		if s.counted() {
 			q.spare = spareDeliveries
 			q.MaxDeliveries += q.spare
 		}
 		if s.reg.DeadLetter != "" {
-			q.DeadLetter = &DeadLetterRoute{Key: s.reg.DeadLetter, AtLeastOnce: true}
+			q.DeadLetter = new(s.safeRoute())
 			q.Overflow = max(q.Overflow, RejectPublish)
 		}
+	}
+	if s.useExisting {
+		q.existing = existingAny
 	}
 	s.delayedRetry.put(&q)
 	return &q, nil

@@ -135,6 +135,10 @@ func (c *consumer) writeFrames(s *settleCall) {
 		if d, b.Err = c.claim(b.Delivery); b.Err != nil {
 			continue
 		}
+		if c.waitsInSession(d, b.Verdict) {
+			c.retainWaiting(d, b.Verdict.Delay)
+			continue
+		}
 		if b.Verdict.Deferred {
 			b.Verdict.Delay = c.policy.deferral(b.Verdict.Delay)
 		}

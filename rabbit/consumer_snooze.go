@@ -105,9 +105,10 @@ func (c *consumer) signalSnoozed() {
 	}
 }
 
-// redeliverSnoozed fills buf with retained snoozed deliveries. The caller holds c.recv.mu.
+// redeliverSnoozed fills buf with the snoozed deliveries that are due. The caller holds c.recv.mu.
 func (c *consumer) redeliverSnoozed(buf []*settle.Delivery) int {
-	all := c.outstanding.unsettled(isSnoozed)
+	now := time.Since(c.opened)
+	all := c.outstanding.unsettled(func(d *delivery) bool { return isSnoozed(d) && d.due <= now })
 	if len(all) > len(buf) {
 		all = all[:len(buf)]
 		c.signalSnoozed()

@@ -46,7 +46,8 @@ func (s *settings) slowStart(server version) bool {
 	if f := s.state.info.Load(); !s.reg.DefaultPrefetch || s.maxHeld > 0 || s.singleActive() || f != nil && f.autoDelete {
 		return false
 	}
-	return s.state.timedOut.Load() || s.serverLimited() && server.atLeast(4, 3)
+	limited := s.declaresLimit() && s.isQuorum() && !s.typeUnknown()
+	return s.state.timedOut.Load() || limited && server.atLeast(4, 3)
 }
 
 // timedOut reports whether a session may have ended because a delivery reached the consumer timeout.

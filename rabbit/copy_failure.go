@@ -27,7 +27,6 @@ type copyFailure struct {
 	early      bool       // it returned early, see delay_early_return.go
 	waitQueue  string     // the wait queue that it returned from; empty if unknown
 	snooze     bool       // the rejected copy was for a wait queue, and the message is snoozed
-	parked     bool       // it is counted in chain.parked
 }
 
 // effective returns v without its delay if that has passed while the copy was being rejected. The

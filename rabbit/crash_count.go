@@ -18,6 +18,8 @@ const (
 	spareDeliveries = 100
 	// limitMargin is how far below the delivery limit a message is replaced by a copy.
 	limitMargin = 2
+	// lowestPolicyLimit is the lowest delivery limit that a session expects a policy to set.
+	lowestPolicyLimit = 2
 )
 
 func (s *settings) countsCrashes() bool { return s.reg.MaxCrashes > 0 }
@@ -28,7 +30,7 @@ func (s *settings) checkMaxCrashes() error {
 	case !s.countsCrashes():
 	case s.queueSettings.exclusive:
 		return s.configError("MaxCrashes", "a broadcast queue ends with its process, so no message returns after a crash", "remove MaxCrashes")
-	case s.singleActive():
+	case s.queueSettings.SingleActiveConsumer, s.singleActive() && !s.useExisting:
 		return s.configError("MaxCrashes", "it moves interrupted messages to the end of the queue, which breaks the order of a single active consumer",
 			"remove MaxCrashes, or use a queue without a single active consumer")
 	case s.delayedRetry.set():
@@ -45,6 +47,8 @@ func (o *opening) checkCrashMargin(limit int) error {
 	reason := fmt.Sprintf("the queue's x-delivery-limit is %d, so crashes can dead-letter healthy prefetched messages", limit)
 	switch {
 	case limit < 0 || !o.isQuorum():
+	case limit < limitMargin && o.useExisting:
+		o.warn("%s; %s", reason, fix)
 	case limit < limitMargin:
 		return o.configError("MaxCrashes", reason, fix)
 	case limit <= crash.Suspect+o.reg.MaxCrashes:
@@ -73,9 +77,26 @@ func (p *policy) takeCrashes(d *delivery) int {
 	return max(stored, 1)
 }
 
+// distrustsLimit reports whether the session must allow for a delivery-limit policy, which it cannot
+// see. A queue whose arguments set both a limit and a dead-letter route is unlikely to have such a
+// policy, and would lose no message to it.
+func (s *settings) distrustsLimit() bool {
+	if s.route() == routeUnknown {
+		return true
+	}
+	f := s.state.info.Load()
+	return !s.ownsQueue() && (f == nil || !f.limitKnown || f.limit == noLimit)
+}
+
 // nearLimit reports whether a few more crashes would take d past the queue's delivery limit.
 func (p *policy) nearLimit(d *delivery) bool {
-	return p.countsCrashes && p.returnLimit >= 0 && d.counts.server >= max(p.returnLimit-limitMargin, 1)
+	if !p.countsCrashes {
+		return false
+	}
+	if p.distrustsLimit && d.counts.server >= lowestPolicyLimit {
+		return true
+	}
+	return p.returnLimit >= 0 && d.counts.server >= max(p.returnLimit-limitMargin, 1)
 }
 
 // replaceNearLimit replaces the received messages that are near the delivery limit by copies, before a

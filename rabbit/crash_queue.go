@@ -70,6 +70,9 @@ func (o *opening) openMarker(ctx context.Context, c *consumer) error {
 	if err := o.checkMaxCrashes(); err != nil { // the inspection may have found a single active consumer
 		return err
 	}
+	if o.singleActive() {
+		o.warn("the queue has a single active consumer, and MaxCrashes reorders the messages that a crash interrupts; remove MaxCrashes if they must keep their order")
+	}
 	if err := o.checkCrashMargin(c.policy.returnLimit); err != nil {
 		return err
 	}
@@ -79,6 +82,7 @@ func (o *opening) openMarker(ctx context.Context, c *consumer) error {
 	}
 	m := &marker{session: c, holder: newHolder(c, ch), queue: o.crashQueue().Name, turn: make(chan struct{}, 1)}
 	c.marker = m
+	o.state.noCrashQueue.Store(nil)
 	c.traits.StoreCrashes = m.store
 	return o.nameSetting("MaxCrashes", declareError(o.name(), "reading queue "+strconv.Quote(m.queue), m.sweep(ctx)))
 }

@@ -272,6 +272,7 @@ func TestMaxCrashes_RecreatesItsQueue(t *testing.T) {
 const envCrashQueue = "SETTLE_TEST_CRASH_QUEUE" // the URL, the queue, and whether it is a quorum queue
 
 // consumeUntilKilled prints the ID of each message that it handles, and exits at the message "killer".
+// A message whose body is a duration ends the process after that time.
 func consumeUntilKilled() error {
 	args := strings.Fields(os.Getenv(envCrashQueue))
 	b, err := New(Config{URLs: args[:1]})
@@ -284,9 +285,30 @@ func consumeUntilKilled() error {
 		if d.ID == "killer" {
 			os.Exit(3)
 		}
+		if after, err := time.ParseDuration(string(d.Body)); err == nil {
+			<-time.After(after)
+			fmt.Println("exiting")
+			os.Exit(3)
+		}
 		return settle.Ack()
 	}, crashOptions(args[1]))
 	return rt.Run(context.Background())
+}
+
+// supervise runs consumeUntilKilled in a process, and restarts it until the test ends.
+func (f *crashFixture) supervise(url string, output *logBuffer) {
+	ctx := f.t.Context()
+	var supervisor sync.WaitGroup
+	f.t.Cleanup(supervisor.Wait)
+	supervisor.Go(func() {
+		for ctx.Err() == nil {
+			cmd := exec.CommandContext(ctx, os.Args[0])
+			cmd.Env = append(os.Environ(), fmt.Sprintf("%s=%s %s %v", envCrashQueue, url, f.queue, f.quorum))
+			cmd.Stdout = output
+			cmd.Stderr = f.t.Output()
+			_ = cmd.Run()
+		}
+	})
 }
 
 func TestMaxCrashes_DeadLettersOnlyTheKiller(t *testing.T) {
@@ -299,19 +321,7 @@ func TestMaxCrashes_DeadLettersOnlyTheKiller(t *testing.T) {
 		}
 		bound := crashOptions(f.queue).MaxCrashes + 3
 		handled := new(logBuffer)
-		ctx, cancel := context.WithCancel(t.Context())
-		var supervisor sync.WaitGroup
-		defer supervisor.Wait()
-		defer cancel()
-		supervisor.Go(func() {
-			for ctx.Err() == nil {
-				cmd := exec.CommandContext(ctx, os.Args[0])
-				cmd.Env = append(os.Environ(), fmt.Sprintf("%s=%s %s %v", envCrashQueue, f.url, f.queue, f.quorum))
-				cmd.Stdout = handled
-				cmd.Stderr = t.Output()
-				_ = cmd.Run()
-			}
-		})
+		f.supervise(f.url, handled)
 		dead := drain(t, f.ch, f.queue+".dead", 1)[0]
 		assert.Equal(t, "killer", dead.MessageId)
 		assert.Contains(t, dead.Headers[settle.HeaderDeadCause], settle.ErrCrashed.Error())

@@ -161,7 +161,7 @@ func (q *BroadcastQueue) Depth(ctx context.Context, deadLetter string) (settle.D
 	if name == "" {
 		return settle.Depth{}, fmt.Errorf("%s: the queue exists only while its subscription runs", q.Name())
 	}
-	return depth(ctx, q.Broker, name, deadLetter, nil)
+	return depth(ctx, q.Broker, name, deadLetter, nil, nil)
 }
 
 // DeadLetters implements [deadletter.Source]. A dead letter can be redriven only while the queue

@@ -3,6 +3,7 @@ package rabbit
 import (
 	"cmp"
 	"context"
+	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
@@ -11,18 +12,21 @@ import (
 )
 
 // Depth implements [settle.DepthSource]. It reports the ready messages of the queue, its wait queues
-// and its dead-letter queue. AMQP does not expose unacknowledged messages or ages.
+// and its dead-letter queue. Ready includes the interrupted messages in "<queue>.suspects". AMQP does
+// not expose unacknowledged messages or ages.
 func (q *ClassicQueue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
-	return depth(ctx, q.Broker, q.Queue, deadLetter, q.Delay)
+	return depth(ctx, q.Broker, q.Queue, deadLetter, q.Delay, &q.state)
 }
 
 // Depth implements [settle.DepthSource]. It reports the ready messages of the queue, its wait queues
-// and its dead-letter queue. AMQP does not expose unacknowledged messages or ages.
+// and its dead-letter queue. Ready includes the interrupted messages in "<queue>.suspects". AMQP does
+// not expose unacknowledged messages or ages.
 func (q *QuorumQueue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
-	return depth(ctx, q.Broker, q.Queue, deadLetter, q.Delay)
+	return depth(ctx, q.Broker, q.Queue, deadLetter, q.Delay, &q.state)
 }
 
-func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay) (d settle.Depth, err error) {
+// depth reads the depth of a queue. source is nil if the queue cannot have a crash queue.
+func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay, source *sourceState) (d settle.Depth, err error) {
 	if b == nil {
 		return d, &settle.ConfigError{Source: queueName(queue), Setting: "Broker", Reason: "is nil", Fix: "set it to the result of rabbit.New"}
 	}
@@ -62,7 +66,34 @@ func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay
 		}
 		d.Dead = &n
 	}
+	if source == nil {
+		return d, nil
+	}
+	suspects, err := source.suspects(ctx, at, queue)
+	if err != nil {
+		return d, declareError(queueName(queue), "reading the number of its interrupted messages", err)
+	}
+	*d.Ready += suspects
 	return d, nil
+}
+
+// crashQueueRecheck is how long Depth assumes that a missing crash queue stays missing. The server
+// logs an error for each request that names a missing queue.
+const crashQueueRecheck = 10 * time.Minute
+
+// suspects returns the number of ready messages in the crash queue. They remain there if no consumer
+// has MaxCrashes any more.
+func (m *sourceState) suspects(ctx context.Context, at *declarer, queue string) (int, error) {
+	missed := m.noCrashQueue.Load()
+	if len(queue) > maxName || missed != nil && time.Since(*missed) < crashQueueRecheck {
+		return 0, nil
+	}
+	n, err := at.messages(ctx, queue+crashSuffix)
+	if isCode(err, amqp.NotFound) || isCode(err, amqp.AccessRefused) {
+		m.noCrashQueue.Store(new(time.Now()))
+		return 0, nil
+	}
+	return n, err
 }
 
 // depth counts the messages up to the first level that does not exist. It returns nil if there are no

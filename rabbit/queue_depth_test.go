@@ -31,3 +31,15 @@ func TestQueueState_IgnoresAnAbandonedRequest(t *testing.T) {
 	assert.ErrorIs(t, err, context.Canceled)
 	assert.Zero(t, state)
 }
+
+func TestDepth_CountsSuspectsThatNoConsumerReads(t *testing.T) {
+	t.Parallel()
+	f := newCrashFixture(t, services.Rabbit, true)
+	require.NoError(t, f.open().Close(within(t)))
+	publishTo(t, f.ch, f.queue+crashSuffix, amqp.Publishing{})
+	q := &QuorumQueue{Broker: f.broker, Queue: f.queue}
+	eventually(t, func() bool {
+		d, err := q.Depth(t.Context(), "")
+		return err == nil && *d.Ready == 1
+	}, "Depth counts the suspect")
+}

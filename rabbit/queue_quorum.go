@@ -14,10 +14,13 @@ import (
 // are required. Do not modify or copy it after it is registered.
 //
 // The server counts each retry and each consumer crash as a failure. Options.MaxAttempts becomes
-// the queue's delivery limit and therefore requires DeclareTopology. Options.DeadLetter names a
-// queue; a dead letter is published there and confirmed before the original is acknowledged. If
-// crashes exceed the limit, the server moves the message there itself, at least once. With
-// Options.MaxCrashes, crashes spend no attempts, and a retry is republished as on a [ClassicQueue].
+// the queue's delivery limit and therefore requires DeclareTopology. For a queue that was declared
+// elsewhere, set UseExisting instead. [Broker.Jobs] returns a source that suits both cases.
+//
+// Options.DeadLetter names a queue; a dead letter is published there and confirmed before the
+// original is acknowledged. If crashes exceed the limit that DeclareTopology set, the server moves
+// the message there itself, at least once. With Options.MaxCrashes, crashes spend no attempts, and a
+// retry is republished as on a [ClassicQueue].
 //
 // Before RabbitMQ 4.3 the server also counts the return of a message that no handler has started. A
 // stop or pause therefore republishes prefetched messages to the end of the queue. With a single
@@ -38,6 +41,18 @@ type QuorumQueue struct {
 	// The declared queue has a delivery limit only if MaxAttempts is set. From RabbitMQ 4.0 on, a
 	// queue declared elsewhere without a limit drops a message after 20 failures.
 	DeclareTopology bool
+	// UseExisting consumes an existing queue with whatever arguments it has, even a classic queue.
+	// The consumer then enforces Options.MaxAttempts itself, so the limit can change in any deploy.
+	// Each retry is republished with its count, and joins the end of the queue.
+	//
+	// The source declares the dead-letter queue and the objects that Delay and Options.MaxCrashes
+	// need. A missing queue fails the start, unless DeclareTopology is set too. Settings apply only
+	// to a queue that the source creates.
+	//
+	// The queue's own delivery limit still counts consecutive crashes and lost connections. Past that
+	// limit, the server sends the message to the queue's dead-letter exchange, or drops it if there
+	// is none. Set Options.MaxCrashes to republish such a message in time.
+	UseExisting bool
 	// Settings are further queue arguments for DeclareTopology, such as a TTL, a maximum length or
 	// a single active consumer. Leave Name and Kind unset. With MaxAttempts, MaxDeliveries and
 	// DeadLetter are derived from the options.
@@ -105,7 +120,8 @@ func (q *QuorumQueue) Topology(o settle.Options) (Topology, error) {
 
 func (q *QuorumQueue) settings(r settle.Registration) settings {
 	return settings{
-		broker: q.Broker, queue: q.Queue, quorum: true, declare: q.DeclareTopology, queueSettings: q.Settings, bindings: q.Bindings,
+		broker: q.Broker, queue: q.Queue, quorum: true, queueSettings: q.Settings, bindings: q.Bindings,
+		declare: q.DeclareTopology || q.UseExisting, useExisting: q.UseExisting, mustExist: q.UseExisting && !q.DeclareTopology,
 		delay: q.Delay, delayedRetry: q.DelayedRetry, maxHeld: q.MaxHeld, consumerTimeout: q.ConsumerTimeout,
 		ackEach: q.AckEach, countHeader: q.CountHeader, state: &q.state, reg: r,
 	}
@@ -127,6 +143,8 @@ func (p DelayedRetry) check(s *settings) error {
 		return nil
 	case p.Min < time.Millisecond || p.Max != 0 && p.Max < p.Min || max(p.Min, p.Max) > longestServerDelay:
 		return s.configError("DelayedRetry", fmt.Sprintf("Min %v and Max %v are not a valid range", p.Min, p.Max), "use 1 ms <= Min <= Max <= 49 days")
+	case s.useExisting:
+		return s.configError("DelayedRetry", "UseExisting republishes every retry, so the server would not delay them", "replace DelayedRetry with Options.Backoff and DelayLevels")
 	case !s.declare:
 		return s.configError("DelayedRetry", "it is a queue argument, which only a declaration can set", "set DeclareTopology")
 	}

@@ -1,0 +1,96 @@
+package rabbit
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	amqp "github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/faults"
+	"github.com/settlemq/settle/internal/services"
+)
+
+var crashDeferral = settle.Verdict{Action: settle.ActionSnooze, Deferred: true}
+
+func deliveryTag(d *settle.Delivery) uint64 { return d.Native.(*delivery).native.DeliveryTag }
+
+func TestMaxCrashes_WaitingSuspectIsNotCopied(t *testing.T) {
+	eachCrashFixture(t, func(t *testing.T, f *crashFixture) {
+		c := f.open()
+		d := f.suspect(c)
+		tag := deliveryTag(d)
+		for _, delay := range []time.Duration{0, 30 * time.Millisecond} {
+			v := crashDeferral
+			v.Delay = delay
+			start := time.Now()
+			require.NoError(t, settleOne(t, c, d, v))
+			d = receive(t, c, 1)[0]
+			assert.GreaterOrEqual(t, time.Since(start), delay)
+			assert.Equal(t, tag, deliveryTag(d))
+			assert.Equal(t, []int{2, 1, 0}, []int{d.Crashes, d.Attempt, d.Snoozes})
+		}
+
+		d.Native.(*delivery).received -= maxSessionWait
+		require.NoError(t, settleOne(t, c, d, crashDeferral))
+		d = receive(t, c, 1)[0]
+		assert.NotEqual(t, tag, deliveryTag(d), "a copy restarts the consumer timeout")
+		assert.Equal(t, 2, d.Crashes)
+	})
+}
+
+func TestMaxCrashes_WaitingSuspectsBlockNeitherOthersNorAStop(t *testing.T) {
+	eachCrashFixture(t, func(t *testing.T, f *crashFixture) {
+		c := f.open()
+		suspects := c.settings.prefetch()
+		c.settings.reg.MaxParked = suspects
+		for range suspects {
+			d := f.suspect(c).Native.(*delivery)
+			require.True(t, c.outstanding.claim(d))
+			c.retainWaiting(d, time.Hour)
+		}
+		publishTo(t, f.ch, f.queue, amqp.Publishing{MessageId: "healthy"})
+		healthy := receive(t, c, 1)[0]
+		assert.Equal(t, "healthy", healthy.ID)
+		require.NoError(t, settleOne(t, c, healthy, settle.Verdict{Action: settle.ActionAck}))
+
+		require.NoError(t, c.Stop(within(t)))
+		for _, d := range receive(t, f.open(), suspects) {
+			assert.Equal(t, []int{2, 1}, []int{d.Crashes, d.Attempt})
+		}
+	})
+}
+
+// Each killer runs for long enough that the others are deferred meanwhile.
+func TestMaxCrashes_FindsSeveralKillersWithSlowConfirms(t *testing.T) {
+	services.TestAll(t)
+	eachCrashFixture(t, func(t *testing.T, f *crashFixture) {
+		const killers = 6
+		require.NoError(t, f.open().Close(within(t)))
+		for i := range killers {
+			publishTo(t, f.ch, f.queue, amqp.Publishing{MessageId: strconv.Itoa(i), Body: fmt.Append(nil, 800+100*i, "ms")})
+		}
+		line := faults.Proxy(t, f.url)
+		line.Delay(40 * time.Millisecond)
+		output := new(logBuffer)
+		f.supervise(line.URL(), output)
+		f.supervise(line.URL(), output)
+		bound := killers * (crashOptions(f.queue).MaxCrashes + 3)
+		crashes := func() int { return strings.Count(output.String(), "exiting") }
+		found := map[string]bool{}
+		for len(found) < killers {
+			before := crashes()
+			require.LessOrEqual(t, before, bound, "found only %v", found)
+			eventually(t, func() bool { return crashes() > before || ready(t, f.ch, f.queue+".dead") > 0 }, "the search continues")
+			for _, dead := range drain(t, f.ch, f.queue+".dead", ready(t, f.ch, f.queue+".dead")) {
+				found[dead.MessageId] = true
+			}
+		}
+		t.Log("crashes:", crashes())
+	})
+}

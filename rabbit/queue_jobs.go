@@ -1,0 +1,20 @@
+package rabbit
+
+import "github.com/settlemq/settle"
+
+// Jobs returns a source for the named queue that supports [settle.JobOptions] and Options.MaxCrashes
+// with no further setting. It does not contact the server. You may change the source's fields before
+// you register it.
+//
+// The source consumes an existing quorum or classic queue as it is, and declares a missing queue as a
+// quorum queue; see [QuorumQueue].UseExisting. It also declares the dead-letter queue, and
+// [DelayLevels] in which retries wait for up to 4 hours.
+func (b *Broker) Jobs(queue string) *QuorumQueue {
+	return &QuorumQueue{
+		Broker:          b,
+		Queue:           queue,
+		DeclareTopology: true,
+		UseExisting:     true,
+		Delay:           DelayLevels{Max: settle.JobOptions(1, "").Backoff.Max},
+	}
+}
