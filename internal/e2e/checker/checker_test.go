@@ -58,7 +58,7 @@ func TestHistory(t *testing.T) {
 	slots := make(chan struct{}, concurrentRuns)
 	for ; ; seed++ {
 		numbers := make(map[feature]int)
-		for i, c := range runsOf(seed) {
+		for i, c := range append(runsOf(seed), rabbitRuns...) {
 			slots <- struct{}{}
 			if !deadline.IsZero() && time.Now().After(deadline) {
 				return

@@ -46,6 +46,7 @@ type cluster struct {
 
 	processes []*process // the live ones
 	spawned   int
+	broken    bool // new processes belong to a bad deploy
 	unloaded  bool // the Pulsar topic was unloaded, which also disconnects the test's publisher
 }
 
@@ -83,6 +84,9 @@ func newCluster(t *testing.T, c config, random *rand.Rand) *cluster {
 	if c.has(rabbitMQ...) {
 		cl.brokerLine = faults.Proxy(t, s.BrokerURL)
 		cl.proxied.BrokerURL = cl.brokerLine.URL()
+	}
+	if c.has(useExisting) {
+		cl.declarePlainQueue()
 	}
 	if c.has(onKafka) {
 		cl.createTopics()
@@ -147,6 +151,9 @@ func (cl *cluster) deleteQueues() {
 	ch, err := conn.Channel()
 	require.NoError(cl.t, err)
 	var names []string
+	if cl.Config.has(useExisting) {
+		names = append(names, cl.Name)
+	}
 	topology, err := cl.backend.source.(interface {
 		Topology(settle.Options) (rabbit.Topology, error)
 	}).Topology(cl.options())
@@ -176,7 +183,7 @@ func (cl *cluster) record(kind history.Kind, id int) {
 func (cl *cluster) spawn(outdated bool) {
 	cl.spawned++
 	require.NoError(cl.t, cl.db.queue(probeTable(cl.spawned)).Publish(cl.t.Context(), settle.Message{}))
-	args, err := json.Marshal(worker{setup: cl.proxied, Process: cl.spawned, Outdated: outdated})
+	args, err := json.Marshal(worker{setup: cl.proxied, Process: cl.spawned, Outdated: outdated, Broken: cl.broken})
 	require.NoError(cl.t, err)
 	cl.journal.Record(history.Event{Kind: history.Up, Process: cl.spawned})
 	p := &process{Process: sqltest.Spawn(cl.t, "worker", string(args)), id: cl.spawned, outdated: outdated}

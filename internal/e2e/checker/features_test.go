@@ -82,6 +82,10 @@ const (
 	durableDelays    feature = "`DurableDelays`"
 	orderByPartition feature = "`OrderByPartition`"
 	crashLimit       feature = "`MaxCrashes`"
+
+	// These occur only in rabbitRuns.
+	useExisting feature = "`UseExisting`"
+	badDeploy   feature = "a bad deploy"
 )
 
 // dimensions lists the choices of a configuration. The empty feature leaves a dimension off.

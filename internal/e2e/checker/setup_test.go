@@ -111,6 +111,9 @@ func (s setup) options() settle.Options {
 	if s.Config.has(crashLimit) {
 		o.MaxCrashes = maxCrashes
 	}
+	if s.Config.has(badDeploy) {
+		o.Prefetch = badDeployBacklog // every kill interrupts all messages
+	}
 	if s.Config.has(lanes) {
 		o.Lane = func(d *settle.Delivery) string { return d.Key }
 	}
@@ -143,8 +146,8 @@ func (s setup) model() history.Model {
 	m := history.Model{
 		MaxAttempts: maxAttempts, Capacity: s.workers() * cmp.Or(s.options().BatchSize, 1), OutageCost: 1, UnknownGrace: unknownGrace,
 		Broker: c.has(brokers...), DuplicatesRetries: c.has(onPulsar), ResetsAttempts: c.has(onPulsar) && !c.has(countedCopies, durableDelays),
-		MaxCrashes: s.options().MaxCrashes, StoresDelays: c.has(delayLevels, durableDelays),
-		KeepsDrops: c.has(onQuorum), HandoverCosts: c.has(onQuorum), Lane: c.has(lanes),
+		MaxCrashes: s.options().MaxCrashes, StoresDelays: c.has(delayLevels, durableDelays), BadDeploy: c.has(badDeploy),
+		KeepsDrops: c.has(onQuorum) && !c.has(useExisting), HandoverCosts: c.has(onQuorum), Lane: c.has(lanes),
 		Fair: c.has(lease, waitQueue, queuePerDelay, delayLevels) && !c.has(fifo, strictOrder, singleActive, lanes),
 	}
 	if c.has(onPulsar) && c.has(severalProcesses) {
@@ -298,6 +301,9 @@ func (s setup) openBackend(db *database) (backend, error) {
 		var source settle.Source = &rabbit.QuorumQueue{Broker: broker, Queue: s.Name, DeclareTopology: true, Delay: delay, Settings: settings}
 		if c.has(onClassic) {
 			source = &rabbit.ClassicQueue{Broker: broker, Queue: s.Name, DeclareTopology: true, Delay: delay, Settings: settings}
+		}
+		if c.has(useExisting) {
+			source = &rabbit.QuorumQueue{Broker: broker, Queue: s.Name, UseExisting: true, Delay: delay}
 		}
 		return backend{source, publisher, broker.Close}, err
 	}

@@ -53,6 +53,7 @@ type worker struct {
 	setup
 	Process  int
 	Outdated bool
+	Broken   bool // its handlers run until the process is killed
 
 	journal *history.Journal
 	db      *database
@@ -202,6 +203,9 @@ func (w *worker) perform(ctx context.Context, tx engine.Execer, batch ...*settle
 	steps := make([]history.Outcome, len(batch))
 	for i, d := range batch {
 		w.journal.RecordDelivery(d, history.Event{Kind: history.Start, Batch: w.journal.Number(batch[0]), Place: w.place(d)})
+		if w.Broken {
+			select {}
+		}
 		var s script
 		must(json.Unmarshal(d.Body, &s))
 		if w.Config.recorded() {

@@ -45,6 +45,11 @@ func (w *workload) run() {
 	w.rowIDs = map[int]string{}
 	w.effects = map[int]int{}
 	w.poison = map[int]bool{}
+	if c.has(badDeploy) {
+		w.deployBadly()
+		w.finish()
+		return
+	}
 	if w.chance(2) {
 		w.poison[1+w.random.IntN(backlog)] = true
 	}
@@ -81,6 +86,11 @@ func (w *workload) run() {
 		w.closeBatch()
 	}
 	w.change(history.Limit{})
+	w.finish()
+}
+
+// finish lets all messages end, stops the workers and records the results.
+func (w *workload) finish() {
 	if w.drain() {
 		w.listDead(true)
 		w.drain()
@@ -89,7 +99,7 @@ func (w *workload) run() {
 		w.end(w.processes[0], history.Stop)
 	}
 	w.recordEffects()
-	if c.recorded() {
+	if w.Config.recorded() {
 		w.readRecords()
 	}
 	w.read()

@@ -152,7 +152,7 @@ func checkCrashes(h *History, report report) {
 			}
 		}
 		switch {
-		case letters > 0 && !m.Kills:
+		case letters > 0 && !m.Kills && !h.BadDeploy:
 			report(h.story(m, never), "message %d was dead-lettered for crashes that it did not cause", m.id)
 		case m.Kills && len(m.runs) > h.CrashBound()*max(letters, 1):
 			report(m.events, "message %d started %d times, with a bound of %d crashes", m.id, len(m.runs), h.CrashBound())

@@ -33,6 +33,7 @@ var rules = []struct {
 	{"only accepted messages run", checkAccepted},
 	{"every message ends", checkEnds},
 	{"a message ends once", checkEndsOnce},
+	{"crashes do not multiply messages", checkMultiplication},
 	{"an effect happens once", checkEffects},
 	{"only failures spend attempts", checkAttempts},
 	{"retries are bounded", checkBounded},

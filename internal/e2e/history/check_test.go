@@ -168,6 +168,7 @@ var doctored = []struct {
 	{"a message ends once", "broker", Model{Broker: true}, "put 1; run 1; %s; run 1", "lost", "info"},
 	{"a message ends once", "lost reply", Model{}, "put 1; start 1; cancel 1; cancelled 1; return 1; %s settled 1", "cut; heal;", ""},
 	{"a message ends once", "cancelled", Model{}, "put 1; start 1; cancel 1; cancelled 1; return 1; settled 1 %s", "o=drop", ""},
+	{"crashes do not multiply messages", "bad deploy", Model{Broker: true, BadDeploy: true}, "put 1; kill p=2; run 1; run 1; run 1; %s", "info", "run 1"},
 	{"an effect happens once", "twice", Model{Effects: InboxEffects}, "put 1; run 1; effect 1 count=%s", "1", "2"},
 	{"an effect happens once", "without an ack", Model{Effects: TxEffects}, "put 1; run 1 o=%s; effect 1", "ack", "drop"},
 	{"only failures spend attempts", "snooze", Model{}, "put 1; run 1 o=%s; run 1 a=2", "retry", "snooze"},

@@ -99,6 +99,34 @@ func checkEndsOnce(h *History, report report) {
 	}
 }
 
+// duplicatesPerKill allows for the copy that a process makes to start a suspect, and for the one that
+// returns the suspect of another process. It does not depend on how many messages wait.
+const duplicatesPerKill = 2
+
+// checkMultiplication finds a bad deploy that leaves more duplicates than its kills explain.
+func checkMultiplication(h *History, report report) {
+	if !h.BadDeploy {
+		return
+	}
+	kills := 0
+	acked := map[int]bool{}
+	var duplicates []int
+	for at, e := range h.Events {
+		switch {
+		case e.Kind == Kill:
+			kills++
+		case e.Kind != Settled || e.Outcome != Ack || e.Err != "":
+		case acked[e.ID]:
+			duplicates = append(duplicates, at)
+		default:
+			acked[e.ID] = true
+		}
+	}
+	if len(duplicates) > kills*duplicatesPerKill {
+		report(duplicates, "%d kills left %d duplicates", kills, len(duplicates))
+	}
+}
+
 // ambiguousAck reports whether the reply to the run's ack may have been lost in a table without the
 // job record. The worker then cannot distinguish its own ack from a cancellation.
 func (h *History) ambiguousAck(m *message, r *run) bool {

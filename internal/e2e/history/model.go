@@ -8,6 +8,9 @@ type Model struct {
 	MaxCrashes  int
 	// UnawareProcesses is how many more processes a message can kill before its first crash is noticed.
 	UnawareProcesses int
+	// BadDeploy means that the only faults are repeated kills of every process. MaxCrashes may then
+	// dead-letter healthy messages, but must not multiply them.
+	BadDeploy bool
 	// Capacity is the most messages that one process handles concurrently: workers times batch size.
 	Capacity int
 	// Broker means that a crash or an outage can duplicate a message, even after its settlement.
