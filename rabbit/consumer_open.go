@@ -62,7 +62,11 @@ func (o *opening) session(ctx context.Context, queue *Queue) (*consumer, error) 
 	if _, err := o.decl.channel(ctx); err != nil {
 		return nil, fmt.Errorf("%s: %w", o.name(), err)
 	}
-	if err := o.ensureTopology(ctx, queue); err != nil && !o.declaredByOperator(ctx, err) {
+	err := o.ensureTopology(ctx, queue)
+	if o.mustExist && isCode(err, amqp.AccessRefused) {
+		err = o.useOperatorsTopology(ctx, err)
+	}
+	if err != nil {
 		return nil, err
 	}
 	if err := o.inspect(ctx); err != nil {
@@ -131,18 +135,18 @@ func (o *opening) ensureTopology(ctx context.Context, queue *Queue) error {
 	return o.delay.open(ctx, o)
 }
 
-// declaredByOperator reports whether a source with only UseExisting can continue after its
-// declarations failed with err. It can if the user may not declare the objects, and they all exist.
-// The session then declares nothing.
-func (o *opening) declaredByOperator(ctx context.Context, err error) bool {
-	if !o.mustExist || !isCode(err, amqp.AccessRefused) {
-		return false
-	}
+// useOperatorsTopology lets a source with only UseExisting continue without declaring anything, after
+// the server has denied a declaration. It returns denied if a declaration is needed.
+func (o *opening) useOperatorsTopology(ctx context.Context, denied error) error {
 	o.declare = false
 	if _, err := o.check(); err != nil {
-		return false
+		return denied
 	}
-	return o.ensureTopology(ctx, nil) == nil
+	err := o.ensureTopology(ctx, nil)
+	if isCode(err, amqp.NotFound) {
+		return denied
+	}
+	return err
 }
 
 // deadLetter ensures the dead-letter queue, if the options name one.
