@@ -3,7 +3,6 @@ package rabbit
 import (
 	"bytes"
 	"encoding/json"
-	"fmt"
 	"os"
 	"testing"
 	"time"
@@ -73,14 +72,16 @@ func withIntegers(table amqp.Table) amqp.Table {
 func TestReleasedQueues_DeliverWaitingAndInterruptedMessages(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
-	for _, declare := range []bool{true, false} {
-		t.Run(fmt.Sprint("DeclareTopology=", declare), func(t *testing.T) {
+	for _, setting := range []string{"DeclareTopology", "UseExisting", "neither"} {
+		t.Run(setting, func(t *testing.T) {
 			t.Parallel()
 			queue := restoreReleased(t, url)
-			q := &QuorumQueue{Broker: newBroker(t, url), Queue: queue, DeclareTopology: declare, Delay: DelayLevels{Max: 6 * time.Second}}
+			q := &QuorumQueue{Broker: newBroker(t, url), Queue: queue, Delay: DelayLevels{Max: 6 * time.Second}}
+			q.DeclareTopology = setting == "DeclareTopology"
+			q.UseExisting = setting == "UseExisting"
 			reg := registration(5, queue+".dead")
-			if !declare {
-				reg.MaxAttempts = 0 // only a declaration can set it on a quorum queue
+			if setting == "neither" {
+				reg.MaxAttempts = 0 // on a quorum queue it needs one of the settings
 			}
 			reg.MaxCrashes = 1
 			reg.Notify = func(n settle.Notice) { assert.NotEqual(t, settle.NoticeWeakened, n.Kind, "%v", n.Err) }

@@ -47,7 +47,7 @@ groups:
           unless on (job, messaging_system_name, messaging_destination_name) settle_exempt{settle_reason="disabled"}
         labels: { severity: warning }
         annotations:
-          summary: "A message of {{ $labels.messaging_destination_name }} crashed its process repeatedly"
+          summary: "A message of {{ $labels.messaging_destination_name }} was running at repeated crashes"
           description: "It was dead-lettered. Fix the handler before you redrive it."
 
       - alert: SettleCrashLoop
