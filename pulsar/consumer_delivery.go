@@ -38,7 +38,7 @@ type origin struct {
 	topic     string
 	number    int32           // unique within the session
 	native    client.Consumer // the client library's consumer
-	copyTopic string          // the topic as configured; retries and redrives go there
+	copyTopic string          // the topic as configured; without RetryTopic, retries and redrives go there
 	target    copyTarget      // the address of those copies
 
 	// Only Receive uses the fields below; see runOf.

@@ -38,6 +38,9 @@ const (
 	PropertyOriginID  = "ORIGIN_MESSAGE_ID"
 )
 
+// redriveTopicProperty is the RetryTopic of the subscription that wrote a dead letter.
+const redriveTopicProperty = "x-settle-redrive-topic"
+
 // epochProperty carries the Failover epoch of a message from its arrival until Receive. See
 // tracker.epochs.
 const epochProperty = clientlib.InternalPrefix + "turn"
@@ -109,7 +112,11 @@ func isCopy(properties map[string]string, mine copyTarget) bool {
 
 // isReserved reports whether a property is internal to this package.
 func isReserved(name string) bool {
-	return name == PropertyAttempts || name == PropertyFor || name == PropertyKey || name == settle.HeaderSnoozes || name == dueProperty
+	switch name {
+	case PropertyAttempts, PropertyFor, PropertyKey, settle.HeaderSnoozes, dueProperty, redriveTopicProperty:
+		return true
+	}
+	return false
 }
 
 // countsAsSnooze reports whether v adds one to Delivery.Snoozes.

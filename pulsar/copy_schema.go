@@ -170,10 +170,10 @@ func (b *Broker) schemaVersion(ctx context.Context, topic string, info *client.S
 	return conn.GetOrCreateSchema(parts[0], &wire.Schema{Name: info.Name, Definition: info.Schema, Type: int(info.Type), Properties: info.Properties})
 }
 
-// seedSchemas registers the schemas of the consumed topics on the dead-letter topic, so that a
-// consumer with a schema can subscribe before the first dead letter arrives. A schema that the topic
+// seedSchemas registers the schemas of the consumed topics on a destination of copies, so that a
+// consumer with a schema can subscribe before the first copy arrives. A schema that the topic
 // rejects is reported in incompatible.
-func (s *settings) seedSchemas(ctx context.Context) (incompatible, err error) {
+func (s *settings) seedSchemas(ctx context.Context, setting, destination string) (incompatible, err error) {
 	for _, topic := range s.topics {
 		schema, err := s.Broker.schema(ctx, topic, nil)
 		if err != nil {
@@ -182,28 +182,37 @@ func (s *settings) seedSchemas(ctx context.Context) (incompatible, err error) {
 		if schema == nil {
 			continue
 		}
-		_, err = s.Broker.registerSchema(ctx, s.deadLetter, schema)
+		_, err = s.Broker.registerSchema(ctx, destination, schema)
 		switch {
 		case err == nil:
 		case hasServerError(err, wire.IncompatibleSchema, ""):
 			incompatible = fmt.Errorf("schema of topic %q: %w", topic, err)
 		default:
-			return nil, s.openError("DeadLetter", err)
+			return nil, s.openError(setting, err)
 		}
 	}
 	return incompatible, nil
 }
 
-// reportIncompatible handles a schema that the dead-letter topic rejects. It returns a ConfigError if
-// the topic enforces schemas. Otherwise it warns that dead letters are published without one.
-func (s *settings) reportIncompatible(incompatible error, enforced bool) error {
+// reportIncompatible handles a schema that a destination rejects. It returns a ConfigError if
+// the topic enforces schemas. Otherwise it warns that copies are published without one.
+func (s *settings) reportIncompatible(setting string, to *sender, incompatible error) error {
 	const fix = "allow the schema in its namespace (schemaCompatibilityStrategy, isAllowAutoUpdateSchema), disable schemaValidationEnforced, or use another topic"
-	if enforced {
+	kind, copies := s.describeDestination(to)
+	if to.enforced.Load() {
 		return &settle.ConfigError{
-			Source: s.Name(), Setting: "DeadLetter", Err: incompatible, Fix: fix,
-			Reason: "the dead-letter topic has schemaValidationEnforced and rejects the schema of the consumed topic",
+			Source: s.Name(), Setting: setting, Err: incompatible, Fix: fix,
+			Reason: "the " + kind + " has schemaValidationEnforced and rejects the schema of the consumed topic",
 		}
 	}
-	s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("pulsar: dead-letter topic %q rejected the schema; dead letters are published without it: %w; %s", s.deadLetter, incompatible, fix)})
+	s.warn(fmt.Errorf("pulsar: %s %q rejected the schema; %s are published without it: %w; %s", kind, to.topic(), copies, incompatible, fix))
 	return nil
+}
+
+// describeDestination returns the terms for the dead-letter or retry topic, and for its messages.
+func (s *settings) describeDestination(to *sender) (kind, copies string) {
+	if to.topic() == s.retryTopic {
+		return "retry topic", "retries"
+	}
+	return "dead-letter topic", "dead letters"
 }

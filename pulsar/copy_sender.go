@@ -1,6 +1,7 @@
 package pulsar
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -128,7 +129,7 @@ func (k *copier) sender(s *settleCall, i int) *sender {
 	if s.batch[i].Verdict.Action == settle.ActionDeadLetter {
 		return k.c.broker.copySender(k.c.set.deadLetter)
 	}
-	return k.c.broker.copySender(s.delivery(i).from.copyTopic)
+	return k.c.broker.copySender(cmp.Or(k.c.set.retryTopic, s.delivery(i).from.copyTopic))
 }
 
 // admit decides whether a topic may be tried now. During an outage one caller at a time may probe it
@@ -305,19 +306,22 @@ func (k *copier) retryUncounted(s *settleCall, i int, err error) {
 // the library cannot copy.
 func (k *copier) buildCopy(ctx context.Context, to *sender, d *delivery, v settle.Verdict) (*client.ProducerMessage, error) {
 	var m *client.ProducerMessage
-	var version []byte
-	var err error
 	switch v.Action {
 	case settle.ActionDeadLetter:
 		m = deadCopy(d, k.c.set.Name(), v.Cause)
-		version, err = k.version(ctx, to, d)
 	case settle.ActionSnooze:
 		m = snoozeCopy(d)
-		version = d.native.SchemaVersion()
 	default:
 		m = retryCopy(d)
-		version = d.native.SchemaVersion()
 	}
+	switch retryTopic := k.c.set.retryTopic; {
+	case retryTopic == "":
+	case v.Action != settle.ActionDeadLetter:
+		m.Properties[PropertyFor] = string(targetOf(k.c.set.SubscriptionName, retryTopic))
+	case !d.isMinimal():
+		m.Properties[redriveTopicProperty] = retryTopic
+	}
+	version, err := k.version(ctx, to, d)
 	if err != nil {
 		return nil, err
 	}
@@ -362,11 +366,11 @@ const (
 	keyText  = "text"
 )
 
-// schemaVersion returns the version of d's schema on the dead-letter topic, or nil if d has no schema.
+// version returns the version of d's schema on the topic of its copy, or nil if d has no schema.
 // A schema that the topic rejects is omitted, unless the topic enforces schemas.
 func (k *copier) version(ctx context.Context, to *sender, d *delivery) ([]byte, error) {
-	if len(d.native.SchemaVersion()) == 0 {
-		return nil, nil
+	if version := d.native.SchemaVersion(); len(version) == 0 || to.topic() == d.from.copyTopic {
+		return version, nil
 	}
 	version, err := awaitFuture(ctx, k.c.broker, &d.extra.schemaVersion, func(ctx context.Context) ([]byte, error) {
 		return k.c.broker.translateVersion(ctx, d, to.topic())
@@ -375,7 +379,8 @@ func (k *copier) version(ctx context.Context, to *sender, d *delivery) ([]byte, 
 		return version, err
 	}
 	k.noSchemaOnce.Do(func() {
-		k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("pulsar: dead-letter topic rejected the schema; dead letters are published without it: %w", err)})
+		kind, copies := k.c.set.describeDestination(to)
+		k.c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("pulsar: %s rejected the schema; %s are published without it: %w", kind, copies, err)})
 	})
 	return nil, nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
@@ -15,6 +16,48 @@ import (
 // compactionSubscription is the subscription that the broker keeps on a topic that it compacts. It is
 // the only sign of compaction that needs no admin API.
 const compactionSubscription = "__compaction"
+
+// route returns the topic and the address of a redriven dead letter. A message that returns to its
+// origin is addressed to its original subscription, and goes to that subscription's retry topic if
+// there is one.
+func (w *deadWalk) route(ctx context.Context, d *delivery, l *deadletter.Letter, origin string) (to string, only copyTarget, err error) {
+	retryTopic, err := w.retryTopic(ctx, d, l, origin)
+	if err != nil {
+		return "", "", err
+	}
+	if retryTopic != "" {
+		return retryTopic, targetOf(subscriptionOf(l.Source), retryTopic), nil
+	}
+	if to, err = w.destination(ctx, d, l); err == nil && to == origin {
+		only, err = w.target(ctx, l, to)
+	}
+	return to, only, err
+}
+
+// retryTopic returns the retry topic that takes a dead letter in place of its origin, or "". The
+// subscription's current setting overrides the one that the dead letter recorded. The subscription must
+// exist on that topic, or nothing would retain the message.
+func (w *deadWalk) retryTopic(ctx context.Context, d *delivery, l *deadletter.Letter, origin string) (string, error) {
+	name := subscriptionOf(l.Source)
+	if to, _ := fullName(l.To); to == "" || to != origin || name == "" {
+		return "", nil
+	}
+	topic, _ := fullName(d.native.Properties()[redriveTopicProperty])
+	if s := w.owner; s != nil && s.SubscriptionName == name {
+		if slices.Contains(s.topics, origin) || s.pattern != nil && s.pattern.matches(origin) {
+			topic = s.retryTopic
+		}
+	}
+	if topic == "" {
+		return "", nil
+	}
+	q := question{topic: topic, subscription: name, warning: "pulsar: redrive goes to the original topic: cannot check the retry topic"}
+	exists, err := w.ask(q, func() (bool, error) { return w.broker.subscribed(ctx, topic, name) })
+	if !exists {
+		return "", err
+	}
+	return topic, nil
+}
 
 // destination returns the full name of l.To. A permanent error concerns only this dead letter.
 func (w *deadWalk) destination(ctx context.Context, d *delivery, l *deadletter.Letter) (string, error) {
@@ -51,8 +94,11 @@ func (w *deadWalk) destination(ctx context.Context, d *delivery, l *deadletter.L
 }
 
 // reportRisk calls Query.OnRisk if a redrive of a dead letter would fail with ErrMayLoseData.
-func (w *deadWalk) reportRisk(ctx context.Context, d *delivery, l *deadletter.Letter) {
+func (w *deadWalk) reportRisk(ctx context.Context, d *delivery, l *deadletter.Letter, origin string) {
 	if w.query.OnRisk == nil {
+		return
+	}
+	if retryTopic, err := w.retryTopic(ctx, d, l, origin); err != nil || retryTopic != "" {
 		return
 	}
 	if _, err := w.destination(ctx, d, l); errors.Is(err, deadletter.ErrMayLoseData) {

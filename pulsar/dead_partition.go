@@ -384,7 +384,7 @@ func (p *partWalk) visitLetter(ctx context.Context, d *delivery, at letterID) {
 		p.stopped = true
 		p.keep(d)
 	default:
-		p.reportRisk(ctx, d, l)
+		p.reportRisk(ctx, d, l, from)
 		p.keep(d)
 	}
 	if p.visited == p.query.Limit {

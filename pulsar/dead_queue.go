@@ -41,12 +41,18 @@ func (b *Broker) DeadLetters(topic, subscription string) deadletter.Queue {
 }
 
 // DeadLetters returns the dead-letter queue on the named topic. It implements [deadletter.Source].
+// With RetryTopic, it redrives this subscription's dead letters there, even those that are older than
+// the setting.
 func (s *Subscription) DeadLetters(name string) deadletter.Queue {
 	return deadletter.Guard(s.deadLetters(name), name)
 }
 
 func (s *Subscription) deadLetters(name string) *deadLetters {
-	return &deadLetters{broker: s.Broker, topic: name, subscription: s.deadLetterSubscription()}
+	q := &deadLetters{broker: s.Broker, topic: name, subscription: s.deadLetterSubscription()}
+	if set := (&settings{Subscription: s}); s.RetryTopic != "" && set.check() == nil { // Open reports invalid settings
+		q.owner = set
+	}
+	return q
 }
 
 var _ deadletter.Source = (*Subscription)(nil)
@@ -56,6 +62,7 @@ var _ deadletter.Source = (*Subscription)(nil)
 type deadLetters struct {
 	broker              *Broker
 	topic, subscription string
+	owner               *settings // the subscription that returned the queue, if it has a retry topic
 }
 
 // Name implements [deadletter.Queue].

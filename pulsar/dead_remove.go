@@ -36,14 +36,11 @@ type removal struct {
 	fatal  bool       // the error also ends the walk
 }
 
-// redrive queues a dead letter for publishing to l.To. from is its original topic. A message that
-// returns there is addressed to its original subscription, if that still exists.
+// redrive queues a dead letter for publishing to l.To. from is its original topic.
 func (p *partWalk) redrive(ctx context.Context, d *delivery, l *deadletter.Letter, from string) {
 	c := &removal{letter: l, d: d}
 	var err error
-	if c.to, err = p.destination(ctx, d, l); err == nil && c.to == from {
-		c.only, err = p.target(ctx, l, c.to)
-	}
+	c.to, c.only, err = p.route(ctx, d, l, from)
 	if err == nil {
 		p.add(ctx, c)
 		return

@@ -12,9 +12,9 @@
 //	}
 //	defer broker.Close(context.Background())
 //
-//	orders := &pulsar.Subscription{Broker: broker, Topic: "orders", SubscriptionName: "billing", DurableDelays: true}
+//	orders := broker.Jobs("orders", "billing")
 //	rt := &settle.Runtime{}
-//	rt.Handle(orders, handler, settle.JobOptions(8, "orders-dead"))
+//	rt.Handle(orders, handler, settle.JobOptions(8, orders.DeadLetterName()))
 //	return rt.Run(ctx)
 //
 // Delivery is at-least-once, so handlers must be idempotent. The runtime reconnects after a lost
@@ -31,11 +31,12 @@
 // disconnects. Set CountedCopies on the subscription to store the count in the message instead.
 //
 // By default a retry waits for its delay in the process. Set DurableDelays to store both the delay and
-// the count in the broker, as the day of retries of [settle.JobOptions] needs.
+// the count in the broker, as the day of retries of [settle.JobOptions] needs. Set RetryTopic to keep
+// retries away from the topic's other subscriptions. [Broker.Jobs] sets both.
 //
 // [Broker.DeadLetters] returns a dead-letter queue to list or redrive with package deadletter:
 //
-//	dead := broker.DeadLetters("orders-dead", "billing")
+//	dead := broker.DeadLetters("orders-billing-dead", "billing")
 //	result, err := deadletter.Redrive(ctx, dead, deadletter.Filter{}, deadletter.Options{})
 //
 // # Publishing
@@ -70,7 +71,8 @@
 // Publisher.Schema labels messages with a schema version. It does not encode bodies. Counted copies
 // and dead letters keep the schema of their original, and settle registers the consumed topic's
 // schema on the dead-letter topic at start. If that topic rejects the schema, dead letters are
-// published without it, with a warning. With schemaValidationEnforced, the start fails instead.
+// published without it, with a warning. With schemaValidationEnforced, the start fails instead. The
+// same applies to RetryTopic.
 //
 // Copies also keep a binary key, such as Java's keyBytes, except from a compressed batch with mixed
 // keys. They lose their sequence ID and their list of replication clusters.

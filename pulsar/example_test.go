@@ -28,12 +28,12 @@ func Example() {
 	}
 	defer broker.Close(context.Background())
 
-	orders := &pulsar.Subscription{Broker: broker, Topic: "orders", SubscriptionName: "billing", DurableDelays: true}
+	orders := broker.Jobs("orders", "billing")
 	rt := &settle.Runtime{}
 	rt.Handle(orders, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		fmt.Printf("order %s, attempt %d\n", d.Body, d.Attempt)
 		return settle.Ack()
-	}, settle.JobOptions(8, "orders-dead"))
+	}, settle.JobOptions(8, orders.DeadLetterName()))
 	if err := rt.Run(ctx); err != nil {
 		log.Print(err)
 	}

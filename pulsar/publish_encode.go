@@ -100,7 +100,7 @@ func toProperties(all settle.Headers) (map[string]string, error) {
 	properties := make(map[string]string, len(all))
 	for name, value := range all {
 		switch name {
-		case settle.HeaderExpires, settle.HeaderSnoozes, dueProperty, PropertyRealTopic, PropertyOriginID, PropertyPublished:
+		case settle.HeaderExpires, settle.HeaderSnoozes, dueProperty, redriveTopicProperty, PropertyRealTopic, PropertyOriginID, PropertyPublished:
 			// These were forwarded from another message.
 			continue
 		}

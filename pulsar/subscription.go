@@ -88,8 +88,8 @@ type Subscription struct {
 	// TopicPattern consumes every topic whose name matches a regular expression, including topics
 	// created later. Write "orders-.*" for public/default, or "tenant/namespace/orders-.*" with an
 	// optional "persistent://" prefix. The expression uses the syntax of package regexp and must match
-	// the whole name, without a partition suffix. The subscription's dead-letter topic and Pulsar's
-	// system topics never match. The role needs the consume permission on the namespace.
+	// the whole name, without a partition suffix. The subscription's dead-letter and retry topics, and
+	// Pulsar's system topics, never match. The role needs the consume permission on the namespace.
 	TopicPattern string
 	// DiscoveryInterval is how often TopicPattern is checked for new topics. A new topic is consumed
 	// from its oldest message. The default is 10 s and the minimum is 100 ms.
@@ -108,8 +108,8 @@ type Subscription struct {
 	// non-durable subscription, named SubscriptionName plus a random suffix, which the broker deletes
 	// when the session ends. It receives only messages published while it is connected: a stop, a
 	// pause or a lost connection discards its backlog. The topic needs a retention policy, or the
-	// broker can delete the backlog of a slow instance. It cannot be combined with CountedCopies or
-	// DurableDelays.
+	// broker can delete the backlog of a slow instance. It cannot be combined with CountedCopies,
+	// DurableDelays or RetryTopic.
 	//
 	// While its prefetch is full, an instance polls the topic's last message id, at most once a
 	// second. It warns if such a message never arrives. A gap that opens and closes between two polls
@@ -141,8 +141,8 @@ type Subscription struct {
 	// which carries Delivery.Snoozes.
 	//
 	// Other subscriptions of the topic receive the copies too. This package skips them, but other
-	// clients see duplicates. Do not use it on a compacted topic or with a TableView, where the
-	// copy would become the latest value of its key.
+	// clients see duplicates. On a compacted topic or with a TableView, the copy would become the
+	// latest value of its key. Set RetryTopic to avoid both.
 	CountedCopies bool
 	// DurableDelays stores retry delays and snoozes in the broker, as counted copies with a delivery
 	// time. Delays and attempt counts then survive restarts, and waiting messages use no memory in
@@ -152,6 +152,15 @@ type Subscription struct {
 	// It implies CountedCopies, whose limits apply, and requires Shared or KeyShared. The topic's
 	// message TTL and backlog quota must allow for the longest delay.
 	DurableDelays bool
+	// RetryTopic names a topic that takes this subscription's retries, snoozes and redriven dead
+	// letters, so that other subscriptions of the consumed topics never receive them. The subscription
+	// consumes it too, and Depth includes it. It implies CountedCopies; set DurableDelays to store
+	// delays there as well.
+	//
+	// The topic belongs to this subscription alone, and must not be compacted. The role needs the
+	// produce and consume permissions on it. The broker assigns the keys and partitions of each topic
+	// separately, so a retry can run in another process than newer messages with its key.
+	RetryTopic string
 
 	// DeadLetterSubscription names the subscription that is created on the dead-letter topic, so
 	// that the topic retains its messages. The default is SubscriptionName.
@@ -236,6 +245,7 @@ type settings struct {
 	topics     []string      // full names; with a pattern, those that matched when the session opened
 	pattern    *topicPattern // nil without TopicPattern
 	deadLetter string        // the full name; may be empty
+	retryTopic string        // the full name; may be empty
 	browsing   *browsing     // nil unless the session belongs to a walk
 }
 
@@ -282,6 +292,9 @@ func (s *settings) check() error {
 		return s.invalid("MaxCrashes", "crashes are not counted on "+s.Type.String()+" subscriptions", "use Shared or KeyShared, or remove MaxCrashes")
 	}
 	if err := s.checkTopics(); err != nil {
+		return err
+	}
+	if err := s.checkRetryTopic(); err != nil {
 		return err
 	}
 	for _, n := range []struct {
@@ -344,6 +357,33 @@ func (s *settings) checkTopics() error {
 	return nil
 }
 
+// checkRetryTopic validates RetryTopic.
+func (s *settings) checkRetryTopic() error {
+	if s.RetryTopic == "" {
+		return nil
+	}
+	name, reason := fullName(s.RetryTopic)
+	switch {
+	case reason != "":
+		return s.invalid("RetryTopic", fmt.Sprintf("invalid topic %q: %s", s.RetryTopic, reason), `use the form "persistent://tenant/namespace/name"`)
+	case partitionOf(name) >= 0:
+		return s.invalid("RetryTopic", fmt.Sprintf("%q is a partition", s.RetryTopic), "name the whole topic")
+	case slices.ContainsFunc(s.topics, func(topic string) bool { return wholeTopic(topic) == name }):
+		return s.invalid("RetryTopic", fmt.Sprintf("the subscription already consumes topic %q", s.RetryTopic), "use another topic")
+	}
+	s.retryTopic = name
+	return nil
+}
+
+// consumedTopics returns a new slice of the topics and the retry topic.
+func (s *settings) consumedTopics() []string {
+	topics := slices.Clone(s.topics)
+	if s.retryTopic != "" {
+		topics = append(topics, s.retryTopic)
+	}
+	return topics
+}
+
 // checkDeadLetter validates MaxAttempts and DeadLetter.
 func (s *settings) checkDeadLetter() error {
 	attempts := s.reg.MaxAttempts
@@ -363,7 +403,7 @@ func (s *settings) checkDeadLetter() error {
 	if reason != "" {
 		return s.invalid("DeadLetter", "invalid topic "+strconv.Quote(dead)+": "+reason, `use the form "persistent://tenant/namespace/name"`)
 	}
-	for _, topic := range s.topics {
+	for _, topic := range s.consumedTopics() {
 		if wholeTopic(topic) == wholeTopic(name) {
 			return s.invalid("DeadLetter", "the subscription consumes this topic, so dead letters would loop indefinitely", "use another topic")
 		}
@@ -373,10 +413,10 @@ func (s *settings) checkDeadLetter() error {
 }
 
 // countsAttempts reports whether the number of an attempt is known.
-func (s *settings) countsAttempts() bool { return s.Type.countsRedeliveries() || s.CountedCopies }
+func (s *settings) countsAttempts() bool { return s.Type.countsRedeliveries() || s.copiesRetries() }
 
-// copyTopic returns the destination of a retry copy. That is the topic as configured, so a
-// subscription to a single partition keeps its copies on that partition.
+// copyTopic returns the destination of a retry copy without RetryTopic. That is the topic as
+// configured, so a subscription to a single partition keeps its copies on that partition.
 func (s *settings) copyTopic(topic string) string {
 	if slices.Contains(s.topics, topic) {
 		return topic
@@ -385,11 +425,13 @@ func (s *settings) copyTopic(topic string) string {
 }
 
 // copiesRetries reports whether retries and snoozes publish counted copies.
-func (s *settings) copiesRetries() bool { return s.CountedCopies || s.DurableDelays }
+func (s *settings) copiesRetries() bool { return s.copySetting() != "" }
 
-// copySetting returns the name of a setting that publishes copies to the consumed topics, or "".
+// copySetting returns the name of a setting that publishes counted copies, or "".
 func (s *settings) copySetting() string {
 	switch {
+	case s.RetryTopic != "":
+		return "RetryTopic"
 	case s.CountedCopies:
 		return "CountedCopies"
 	case s.DurableDelays:

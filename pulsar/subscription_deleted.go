@@ -17,7 +17,7 @@ import (
 // reportDeleted reports each topic of an earlier session that no longer exists or has lost the
 // subscription, once per deletion. A deletion goes unnoticed if the broker does not respond.
 func (s *settings) reportDeleted(ctx context.Context) {
-	for _, topic := range s.topics {
+	for _, topic := range s.consumedTopics() {
 		var exists, stored bool
 		err := whenReady(ctx, s.Broker.config.OperationTimeout, func() (err error) {
 			if exists, err = s.Broker.exists(ctx, topic); exists {
@@ -34,7 +34,7 @@ func (s *settings) reportDeleted(ctx context.Context) {
 		case err != nil, exists && stored:
 			continue
 		case !exists:
-		case s.FromNow:
+		case s.FromNow && topic != s.retryTopic:
 			format = "the subscription on topic %q was deleted, or the topic was recreated; its backlog is lost and it receives messages published from now on"
 		default:
 			format = "the subscription on topic %q was deleted, or the topic was recreated; it restarts from the oldest message, which may be a duplicate"

@@ -2,6 +2,7 @@ package pulsar
 
 import (
 	"context"
+	"maps"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -12,7 +13,7 @@ import (
 var _ settle.DepthSource = (*Subscription)(nil)
 
 // Depth returns the backlog of the subscription and of the dead-letter topic, if one is named. It
-// implements [settle.DepthSource].
+// implements [settle.DepthSource]. The backlog includes RetryTopic.
 //
 // Pulsar reports only the total of unacknowledged entries, which Depth returns as Unsettled. The
 // other counts are set only when that total is zero. A producer batch counts as one entry.
@@ -34,7 +35,7 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 				return d, set.openError("TopicPattern", err)
 			}
 		}
-		found, err := s.Broker.countUnacked(ctx, s.SubscriptionName, []Type{s.Type}, set.topics...)
+		found, err := set.countBacklog(ctx)
 		switch {
 		case err != nil:
 			return d, set.openError("", err)
@@ -74,6 +75,27 @@ type unacked struct {
 	count   *int // nil if the subscription is missing or has another type
 	missing bool
 	first   map[string]wire.Position // by partition, for those that have any
+}
+
+// countBacklog counts the subscription's unacknowledged entries. A retry topic that no session has
+// subscribed to yet is empty.
+func (s *settings) countBacklog(ctx context.Context) (unacked, error) {
+	types := []Type{s.Type}
+	found, err := s.Broker.countUnacked(ctx, s.SubscriptionName, types, s.topics...)
+	if err != nil || found.count == nil || s.retryTopic == "" {
+		return found, err
+	}
+	// The retry topic is counted last, so that a message that moves there meanwhile is not missed.
+	retries, err := s.Broker.countUnacked(ctx, s.SubscriptionName, types, s.retryTopic)
+	switch {
+	case retries.missing:
+		return found, nil
+	case retries.count == nil:
+		return retries, err
+	}
+	*found.count += *retries.count
+	maps.Copy(found.first, retries.first)
+	return found, nil
 }
 
 // countUnacked counts the unacknowledged entries of a subscription with one of the types on the topics.

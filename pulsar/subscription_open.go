@@ -6,7 +6,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -39,7 +38,7 @@ func (s *settings) open(ctx context.Context) (settle.Consumer, error) {
 		if s.pattern == nil && !s.Broadcast {
 			s.reportDeleted(ctx)
 		}
-		for _, topic := range s.topics {
+		for _, topic := range s.consumedTopics() {
 			s.Broker.schemas.forget(topic)
 		}
 	}
@@ -134,7 +133,7 @@ func (c *consumer) subscribe(ctx context.Context) error {
 	if s.Type == Failover {
 		c.seniority = seniority(ctx)
 	}
-	c.topics = slices.Clone(s.topics)
+	c.topics = s.consumedTopics()
 	c.natives = make([]client.Consumer, len(c.topics))
 	c.parts = make([]int, len(c.topics))
 	errs := make([]error, len(c.topics))
@@ -156,6 +155,9 @@ const maxSubscribing = 32
 // subscribeTo subscribes to one topic. It also returns the number of partitions, which is read first
 // so that watchPartitions notices a change in between.
 func (c *consumer) subscribeTo(ctx context.Context, at *hostClients, topic string, from client.SubscriptionInitialPosition) (client.Consumer, int, error) {
+	if topic == c.set.retryTopic { // FromNow must not skip copies
+		from = client.SubscriptionPositionEarliest
+	}
 	var parts int
 	native, err := c.set.subscribe(ctx, at, func() (options client.ConsumerOptions, err error) {
 		parts, err = c.set.partitions(at, topic)
@@ -199,36 +201,15 @@ func (s *settings) prepareCopies(ctx context.Context, at *hostClients) error {
 	if s.openedBefore() {
 		return nil // on a reopen, a failed copy is reported when it is sent, and consuming continues
 	}
-	if setting := s.copySetting(); setting != "" {
-		var check outage.Check
-		for _, topic := range s.topics {
-			if _, err := s.Broker.copySender(topic).ready(ctx); err != nil {
-				return s.openError(setting, &permissionError{permProduce, err})
-			}
-			compacted, err := s.Broker.subscribed(ctx, topic, compactionSubscription)
-			if err != nil && !isConsumerBusy(err) { // busy: another process is making the same check
-				check.Record(ctx, s.reg.Logger, compactionTask, fmt.Errorf("topic %q: %w", topic, err))
-			}
-			if compacted {
-				s.warn(fmt.Errorf("pulsar: topic %q is compacted, so a counted copy replaces any newer message with its key; remove %s", topic, setting))
-			}
-		}
+	if err := s.prepareRetries(ctx); err != nil {
+		return err
 	}
 	if s.deadLetter == "" {
 		return nil
 	}
-	incompatible, err := s.seedSchemas(ctx)
+	to, err := s.prepareDestination(ctx, "DeadLetter", s.deadLetter)
 	if err != nil {
 		return err
-	}
-	to := s.Broker.copySender(s.deadLetter)
-	if _, err := to.ready(ctx); err != nil {
-		return s.openError("DeadLetter", err)
-	}
-	if incompatible != nil {
-		if err := s.reportIncompatible(incompatible, to.enforced.Load()); err != nil {
-			return err
-		}
 	}
 	if s.NoDeadLetterSubscription {
 		return nil
@@ -248,6 +229,54 @@ func (s *settings) prepareCopies(ctx context.Context, at *hostClients) error {
 	}
 	to.addRetainer(s.deadLetterSubscription())
 	return nil
+}
+
+// prepareRetries creates the producers for counted copies, and warns if their topics are compacted.
+func (s *settings) prepareRetries(ctx context.Context) error {
+	setting := s.copySetting()
+	if setting == "" {
+		return nil
+	}
+	topics := s.topics
+	fix := "remove " + setting + ", or set RetryTopic"
+	if s.retryTopic != "" {
+		if _, err := s.prepareDestination(ctx, setting, s.retryTopic); err != nil {
+			return err
+		}
+		topics = []string{s.retryTopic}
+		fix = "use a RetryTopic without compaction"
+	}
+	var check outage.Check
+	for _, topic := range topics {
+		if _, err := s.Broker.copySender(topic).ready(ctx); err != nil {
+			return s.openError(setting, &permissionError{permProduce, err})
+		}
+		compacted, err := s.Broker.subscribed(ctx, topic, compactionSubscription)
+		if err != nil && !isConsumerBusy(err) { // busy: another process is making the same check
+			check.Record(ctx, s.reg.Logger, compactionTask, fmt.Errorf("topic %q: %w", topic, err))
+		}
+		if compacted {
+			s.warn(fmt.Errorf("pulsar: topic %q is compacted, so a counted copy replaces any newer message with its key; %s", topic, fix))
+		}
+	}
+	return nil
+}
+
+// prepareDestination returns a ready sender for the dead-letter or retry topic, which it gives the
+// schemas of the consumed topics. setting names the topic in errors.
+func (s *settings) prepareDestination(ctx context.Context, setting, topic string) (*sender, error) {
+	incompatible, err := s.seedSchemas(ctx, setting, topic)
+	if err != nil {
+		return nil, err
+	}
+	to := s.Broker.copySender(topic)
+	if _, err := to.ready(ctx); err != nil {
+		return nil, s.openError(setting, err)
+	}
+	if incompatible != nil {
+		return to, s.reportIncompatible(setting, to, incompatible)
+	}
+	return to, nil
 }
 
 // deadLetterSubscription returns the name of the subscription that retains the dead letters.
@@ -345,7 +374,7 @@ func (s *settings) openError(setting string, err error) error {
 		return err
 	}
 	permission := permConsume
-	if setting == "DeadLetter" {
+	if setting == "DeadLetter" || setting == "RetryTopic" {
 		permission = permProduce
 	}
 	if config := classify(err, permission).configError(s.Name(), setting, err); config != nil {

@@ -59,6 +59,12 @@ type topicPattern struct {
 	name      *regexp.Regexp // matches the whole name, without the namespace
 }
 
+// matches reports whether the pattern selects the topic with the given full name.
+func (p *topicPattern) matches(topic string) bool {
+	name, inNamespace := strings.CutPrefix(topic, persistent+p.namespace+"/")
+	return inNamespace && p.name.MatchString(name)
+}
+
 // parsePattern parses Subscription.TopicPattern, or returns the reason why it is invalid.
 func parsePattern(pattern string) (p *topicPattern, reason string) {
 	p = &topicPattern{namespace: defaultNamespace}
@@ -87,12 +93,11 @@ func parsePattern(pattern string) (p *topicPattern, reason string) {
 	return p, ""
 }
 
-// matchingTopics lists the topics that match the pattern, except the dead-letter topic.
+// matchingTopics lists the topics that match the pattern, except the dead-letter and retry topics.
 func (s *settings) matchingTopics(ctx context.Context) ([]string, error) {
 	topics, err := s.Broker.Topics(ctx, s.pattern.namespace)
 	return slices.DeleteFunc(topics, func(topic string) bool {
-		name := strings.TrimPrefix(topic, persistent+s.pattern.namespace+"/")
-		return !s.pattern.name.MatchString(name) || topic == wholeTopic(s.deadLetter)
+		return !s.pattern.matches(topic) || topic == wholeTopic(s.deadLetter) || topic == s.retryTopic
 	}), err
 }
 

@@ -1,5 +1,5 @@
 // Command pulsar-retries charges payments from a Shared subscription. A failed payment is retried
-// with exponential backoff, and waits in the broker, so a restart keeps its delay and its attempt
+// with exponential backoff, and waits in a retry topic, so a restart keeps its delay and its attempt
 // count. A payment that cannot be charged moves to a dead-letter topic, with the cause.
 //
 //	go run ./examples/pulsar-retries
@@ -55,8 +55,10 @@ func run(ctx context.Context, broker *pulsar.Broker, out io.Writer) error {
 	}
 	options := settle.JobOptions(4, deadPayments)
 	options.MaxAttempts = attempts // keeps the example quick; the preset retries for about a day
+	charging := broker.Jobs(payments, "charging")
+	charging.DeadLetterSubscription = "complaints"
 	rt := &settle.Runtime{}
-	rt.Handle(&pulsar.Subscription{Broker: broker, Topic: payments, SubscriptionName: "charging", DurableDelays: true, DeadLetterSubscription: "complaints"},
+	rt.Handle(charging,
 		settle.JSON(func(_ context.Context, p payment, d *settle.Delivery) settle.Outcome {
 			outcome := charge(p, d.Attempt)
 			fmt.Fprintf(out, "payment %d (%s), attempt %d: %s\n", p.ID, p.Card, d.Attempt, said(outcome))

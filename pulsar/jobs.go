@@ -1,0 +1,51 @@
+package pulsar
+
+import (
+	"fmt"
+	"hash/crc32"
+	"regexp"
+	"strings"
+)
+
+// Jobs returns a Shared subscription for [settle.JobOptions], with DurableDelays and a RetryTopic. Its
+// retries survive restarts, and it publishes nothing to the topic, so other subscriptions are not
+// disturbed. You may change the result before its first use.
+//
+// For the topic "orders" and the subscription "billing", the retry topic is "orders-billing-retry", in
+// the same namespace. The broker creates it, unless automatic topic creation is disabled. Jobs does not
+// connect; invalid arguments are reported when the runtime starts.
+func (b *Broker) Jobs(topic, subscription string) *Subscription {
+	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscription, DurableDelays: true}
+	s.RetryTopic = s.derivedTopic("retry")
+	return s
+}
+
+// DeadLetterName returns a name for the subscription's own dead-letter topic, to use as
+// Options.DeadLetter. For the topic "orders" and the subscription "billing", it is
+// "orders-billing-dead", in the same namespace. With Topics it uses the first topic, and with
+// TopicPattern it is "billing-dead". If part of the name is not valid in a topic, that part is replaced
+// and a checksum is added.
+func (s *Subscription) DeadLetterName() string { return s.derivedTopic("dead") }
+
+// unsafeInTopic matches the characters of a subscription name that a derived topic does not keep.
+var unsafeInTopic = regexp.MustCompile(`[^-=:.\w]`)
+
+// derivedTopic returns the name of a topic that belongs to the subscription. These topics hold
+// messages, so the result must never change.
+func (s *Subscription) derivedTopic(purpose string) string {
+	var namespace, prefix string
+	if pattern, _ := parsePattern(s.TopicPattern); pattern != nil {
+		namespace = pattern.namespace + "/"
+	} else if topics := s.configuredTopics(); len(topics) > 0 {
+		start := strings.LastIndexByte(topics[0], '/') + 1
+		namespace = topics[0][:start]
+		prefix = topics[0][start:] + "-"
+	}
+	wanted := prefix + s.SubscriptionName + "-"
+	name := prefix + unsafeInTopic.ReplaceAllString(s.SubscriptionName, "_") + "-"
+	name = strings.ReplaceAll(name, partitionMark, "-partition_")
+	if name != wanted {
+		name += fmt.Sprintf("%08x-", crc32.ChecksumIEEE([]byte(wanted)))
+	}
+	return namespace + name + purpose
+}
