@@ -139,9 +139,11 @@ func (c *consumer) finishPoll() {
 func (c *consumer) accept(name string, topicID [16]byte, fetched *kgo.FetchPartition) error {
 	p := c.byID[partitionID{name, fetched.Partition}]
 	records := fetched.Records
-	switch {
-	case p == nil || p.phase != phaseOwned || len(records) == 0:
+	if p == nil || p.phase != phaseOwned || len(records) == 0 {
 		return c.fetchError(name, p, fetched.Err)
+	}
+	p.resumeAt(records[0].Offset)
+	switch {
 	case topicID != p.id && topicID != [16]byte{}:
 		c.lose(c.source.groupError(errRecreated))
 		return nil

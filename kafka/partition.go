@@ -33,6 +33,9 @@ type partition struct {
 	next  int64 // the lowest offset that was not fetched
 
 	skippedFrom int64 // the value of next before a seek that no record has followed yet, or 0
+	// lostFrom and lostEnd are the offsets that skipDeleted has passed since the last fetched record.
+	// lostEnd is 0 if there are none.
+	lostFrom, lostEnd int64
 
 	buffer   []*kgo.Record // fetched records from mark on
 	buffered int           // their approximate size in bytes
@@ -238,6 +241,35 @@ func (p *partition) dropMissing(below int64, deleted []int64) []int64 {
 		p.unlink(e)
 	}
 	return deleted
+}
+
+// skipDeleted advances the mark to the start of the log, if the broker has deleted records that were
+// not fetched. It returns their first offset and their number. It waits for the buffer to drain.
+func (p *partition) skipDeleted(start int64) (from int64, count int) {
+	from = max(p.next, p.mark)
+	if from >= start || len(p.buffer) > 0 || p.phase != phaseOwned {
+		return 0, 0
+	}
+	if p.lostEnd == 0 {
+		p.lostFrom = p.mark
+	}
+	p.lostEnd = start
+	p.mark = start
+	p.next = start
+	p.epoch = -1
+	p.changes++
+	return from, int(start - from)
+}
+
+// resumeAt prepares for a fetch that starts at an offset. It undoes skipDeleted if the client had read
+// those records just before their deletion.
+func (p *partition) resumeAt(offset int64) {
+	if offset < p.lostEnd {
+		p.mark = min(p.mark, p.lostFrom)
+		p.next = min(p.next, offset)
+		p.changes++
+	}
+	p.lostEnd = 0
 }
 
 // truncate forgets everything from an offset on, because the log has lost those records and reuses

@@ -122,6 +122,9 @@ func (c *consumer) checkTopic(name string, t *topicInfo) error {
 			c.reportDeleted(p, deleted[0], len(deleted), true)
 			signal(c.deliverable)
 		}
+		if from, count := p.skipDeleted(start.Offset); count > 0 { // no fetch reveals this until a new record arrives
+			c.reportDeleted(p, from, count, true)
+		}
 		var held []int64
 		for e := p.first; e != nil && e.offset < start.Offset; e = e.next {
 			if e.offset >= p.deletedEnd {
@@ -139,7 +142,7 @@ func (c *consumer) checkTopic(name string, t *topicInfo) error {
 // reportDeleted reports unfinished records that the broker has deleted, from an offset on. lost is false
 // if this session still has them in memory. The caller holds mu.
 func (c *consumer) reportDeleted(p *partition, offset int64, count int, lost bool) {
-	const fix = "raise the topic's retention, or use shorter delays"
+	const fix = "raise the topic's retention, consume its backlog sooner, or use shorter delays"
 	attrs := []any{"topic", p.topic, "partition", p.number, "offset", offset, "count", count, "hint", fix}
 	result := "they are lost"
 	if !lost {
