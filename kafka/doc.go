@@ -6,7 +6,8 @@
 //
 // A [Subscription] is a consumer group whose records are settled individually: each one can be
 // acknowledged, retried, delayed or dead-lettered, and more workers than partitions can run. A
-// [Publisher] publishes idempotently and waits for all in-sync replicas.
+// [Publisher] publishes idempotently and waits for all in-sync replicas. [Broker.Jobs] returns a
+// Subscription that is set up for long retries on a topic that other groups also consume.
 //
 // A handler gets the client library's record with d.As(&record), where record is a *kgo.Record. See
 // docs/kafka.md for the permissions, the limits, and how to read consumer lag.

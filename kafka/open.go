@@ -36,6 +36,8 @@ type topicInfo struct {
 
 	retention   int64 // milliseconds; negative means no limit
 	sizeLimited bool  // retention.bytes is set
+	minInSync   int64 // min.insync.replicas
+	maxBytes    int64 // max.message.bytes
 	compacted   bool
 	warned      bool // that a waiting record could be deleted; guarded by consumer.mu
 }
@@ -68,19 +70,23 @@ func retryWhileMissing(ctx context.Context, try func() error) error {
 	return err
 }
 
+// permissions returns the operations that the subscription needs on the topic.
+func (use topicUse) permissions() (needs []kmsg.ACLOperation) {
+	if use.consumed {
+		needs = append(needs, kmsg.ACLOperationRead)
+	}
+	if use.copies {
+		needs = append(needs, kmsg.ACLOperationWrite)
+	}
+	return needs
+}
+
 // inspect returns the topics to consume by name, or a ConfigError if a topic or a permission is missing.
 func (s *Subscription) inspect(ctx context.Context, r settle.Registration) (map[string]*topicInfo, error) {
 	topics := make(map[string]*topicInfo)
 	admin := kadm.NewClient(s.Broker.client)
 	for _, use := range s.topicUses(r.DeadLetter) {
-		var needs []kmsg.ACLOperation
-		if use.consumed {
-			needs = append(needs, kmsg.ACLOperationRead)
-		}
-		if use.copies {
-			needs = append(needs, kmsg.ACLOperationWrite)
-		}
-		metadata, err := s.Broker.describeTopic(ctx, s.Name(), use.setting, use.name, needs...)
+		metadata, err := s.Broker.describeTopic(ctx, s.Name(), use.setting, use.name, use.permissions()...)
 		if err != nil {
 			return nil, err
 		}
@@ -112,7 +118,7 @@ func (s *Subscription) inspect(ctx context.Context, r settle.Registration) (map[
 
 var errNoCleanupPolicy = errors.New("the broker did not report cleanup.policy")
 
-// readSettings reads the retention and the cleanup policy of a topic. That needs the DescribeConfigs
+// readSettings reads the limits and the cleanup policy of a topic. That needs the DescribeConfigs
 // permission, which is optional. An error means that the cleanup policy is unknown.
 func (t *topicInfo) readSettings(ctx context.Context, admin *kadm.Client, name string) error {
 	described, err := admin.DescribeTopicConfigs(ctx, name)
@@ -130,6 +136,10 @@ func (t *topicInfo) readSettings(ctx context.Context, admin *kadm.Client, name s
 			t.retention, _ = strconv.ParseInt(value, 10, 64)
 		case "retention.bytes":
 			t.sizeLimited = !strings.HasPrefix(value, "-")
+		case "min.insync.replicas":
+			t.minInSync, _ = strconv.ParseInt(value, 10, 64)
+		case "max.message.bytes":
+			t.maxBytes, _ = strconv.ParseInt(value, 10, 64)
 		case "cleanup.policy":
 			policy = value
 		}

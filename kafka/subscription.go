@@ -43,7 +43,8 @@ const (
 // attempts and delays survive restarts, but a waiting record holds the committed offset back, and lag
 // monitors overstate the backlog. Use [Subscription.Depth] instead, or set RetryTopic.
 //
-// Options.DeadLetter names the dead-letter topic, which must exist. Options.MaxAttempts needs it.
+// Options.DeadLetter names the dead-letter topic, which must exist unless CreateTopics is set.
+// Options.MaxAttempts needs it.
 type Subscription struct {
 	// Broker is required.
 	Broker *Broker
@@ -85,6 +86,14 @@ type Subscription struct {
 	// setting before you redrive. For dead letters that are older than the setting, and to redrive to
 	// RetryTopic, the command needs the flag -to.
 	RedriveTopic string
+	// CreateTopics creates RetryTopic, RedriveTopic and the dead-letter topic if they are missing when a
+	// session opens, which needs the Create permission on them. It never changes an existing topic, and
+	// never creates Topic or Topics.
+	//
+	// The new topics get the replication and the record size limit of the source topics. The retry and
+	// redrive topics also get their partition count, and keep records for 30 days. The dead-letter topic
+	// has one partition, and keeps records until you set its retention.ms.
+	CreateTopics bool
 	// LongDelay is the shortest delay that moves a record to RetryTopic. The default is 1 min.
 	LongDelay time.Duration
 	// MaxUncommitted bounds the handler calls that a crash of this process can repeat. It limits the
@@ -199,6 +208,11 @@ func (s *Subscription) Check(r settle.Registration) error {
 func (s *Subscription) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
 	if err := s.Check(r); err != nil {
 		return nil, err
+	}
+	if s.CreateTopics {
+		if err := retryWhileMissing(ctx, func() error { return s.createTopics(ctx, r) }); err != nil {
+			return nil, err
+		}
 	}
 	var session settle.Consumer
 	err := retryWhileMissing(ctx, func() (err error) {

@@ -1,0 +1,124 @@
+package kafka
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math"
+	"strconv"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/settlemq/settle"
+)
+
+// This file implements Subscription.CreateTopics.
+
+const (
+	copyRetention = 30 * 24 * time.Hour // of a new retry or redrive topic
+	copyHeadroom  = 16 << 10            // bytes for the headers that a copy adds
+)
+
+// topicShape is the part of a new topic's settings that comes from the source topics. A zero
+// minInSync or maxBytes is unknown.
+type topicShape struct {
+	partitions, replicas int
+	minInSync, maxBytes  int64
+}
+
+// createTopics creates the missing topics that take copies.
+func (s *Subscription) createTopics(ctx context.Context, r settle.Registration) error {
+	var missing []topicUse
+	for _, use := range s.topicUses(r.DeadLetter) {
+		if !use.copies {
+			continue
+		}
+		_, err := s.Broker.describeTopic(ctx, s.Name(), use.setting, use.name, use.permissions()...)
+		if errors.Is(err, kerr.UnknownTopicOrPartition) {
+			missing = append(missing, use)
+		} else if err != nil {
+			return err
+		}
+	}
+	if len(missing) == 0 {
+		return nil
+	}
+	shape, err := s.sourceShape(ctx, r.Logger)
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, use := range missing {
+		errs = append(errs, s.createTopic(ctx, r.Logger, use, shape))
+	}
+	return errors.Join(errs...)
+}
+
+// sourceShape returns the highest values among the source topics.
+func (s *Subscription) sourceShape(ctx context.Context, logger *slog.Logger) (shape topicShape, err error) {
+	for _, name := range s.sourceTopics() {
+		metadata, err := s.Broker.describeTopic(ctx, s.Name(), "Topic", name, kmsg.ACLOperationRead)
+		if err != nil {
+			return shape, err
+		}
+		shape.partitions = max(shape.partitions, len(metadata.Partitions))
+		replicas := math.MaxInt16
+		for _, p := range metadata.Partitions {
+			replicas = min(replicas, len(p.Replicas)) // a partition that is being reassigned has extra replicas
+		}
+		shape.replicas = max(shape.replicas, replicas)
+
+		var t topicInfo
+		switch err := t.readSettings(ctx, kadm.NewClient(s.Broker.client), name); {
+		case err == nil:
+		case isDenial(err):
+			logger.Warn("kafka: new topics get the broker's default limits", "source_topic", name, "error", s.Broker.redact(err),
+				"hint", "give them the source topic's max.message.bytes and min.insync.replicas; reading those needs the DescribeConfigs permission")
+		default:
+			return shape, s.Broker.connectionError(s.Name(), err)
+		}
+		shape.minInSync = max(shape.minInSync, t.minInSync)
+		shape.maxBytes = max(shape.maxBytes, t.maxBytes)
+	}
+	return shape, nil
+}
+
+// createTopic creates one topic, unless another process has just done so.
+func (s *Subscription) createTopic(ctx context.Context, logger *slog.Logger, use topicUse, shape topicShape) error {
+	retention := strconv.FormatInt(copyRetention.Milliseconds(), 10)
+	if !use.consumed { // the dead-letter topic
+		retention = "-1"
+		shape.partitions = 1
+	}
+	configs := map[string]*string{"cleanup.policy": new("delete"), "retention.ms": &retention, "retention.bytes": new("-1")}
+	if shape.minInSync > 0 {
+		configs["min.insync.replicas"] = new(strconv.FormatInt(shape.minInSync, 10))
+	}
+	if shape.maxBytes > 0 {
+		configs["max.message.bytes"] = new(strconv.FormatInt(min(shape.maxBytes+copyHeadroom, math.MaxInt32), 10))
+	}
+	response, err := kadm.NewClient(s.Broker.client).CreateTopic(ctx, int32(shape.partitions), int16(shape.replicas), configs, use.name)
+	switch {
+	case err == nil:
+		logger.Info("kafka: topic created", "topic", use.name, "partitions", shape.partitions, "retention_ms", retention)
+		return nil
+	case errors.Is(err, kerr.TopicAlreadyExists):
+		return nil
+	case !isDenial(err):
+		return s.Broker.connectionError(s.Name(), fmt.Errorf("create topic %q: %w", use.name, err))
+	}
+	fix := fmt.Sprintf("create it with kafka-topics.sh --create --topic %s --partitions %d --config retention.ms=%s", use.name, shape.partitions, retention)
+	if errors.Is(err, kerr.TopicAuthorizationFailed) {
+		fix += ", or grant the Create permission on it"
+	}
+	return &settle.ConfigError{
+		Source: s.Name(), Setting: use.setting, Fix: fix, Err: err,
+		Reason:  fmt.Sprintf("cannot create topic %q (%s)", use.name, cmp.Or(response.ErrMessage, "the broker rejected the request")),
+		MayPass: errors.Is(err, kerr.InvalidReplicationFactor), // a broker may be restarting
+	}
+}
