@@ -73,6 +73,7 @@ type Broker struct {
 	secrets secrets
 	options []kgo.Opt   // the base of every client; see clientOptions
 	client  *kgo.Client // for metadata, offsets and other admin requests
+	hooked  bool        // ClientOptions has hooks, which may keep published records
 
 	// producer sends batches. solo sends one record at a time, so that a rejection identifies its record.
 	producer, solo producer
@@ -113,6 +114,8 @@ func New(config Config) (*Broker, error) {
 		b.client.Close()
 		return nil, err
 	}
+	hooks, known := b.client.OptValue(kgo.WithHooks).([]kgo.Hook)
+	b.hooked = !known || len(hooks) > 0
 	b.responses.next, _ = b.client.OptValue(kgo.WithLogger).(kgo.Logger)
 	b.responses.retried = make(map[partitionID]*kerr.Error)
 	b.ctx, b.cancel = context.WithCancel(context.Background())

@@ -26,8 +26,8 @@ const (
 )
 
 // produce publishes records in order, waits for all in-sync replicas, and returns one error for each
-// record. It takes ownership of the records. An error is permanent only if the broker rejected that
-// record itself or its topic; see publishError.
+// record. The client library may keep the records if ctx ends. An error is permanent only if the broker
+// rejected that record itself or its topic; see publishError.
 func (b *Broker) produce(ctx context.Context, records []*kgo.Record) []error {
 	errs := make([]error, len(records))
 	for from := 0; from < len(records); {

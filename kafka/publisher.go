@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
@@ -79,29 +78,35 @@ func (p *Publisher) Publish(ctx context.Context, msgs ...settle.Message) error {
 }
 
 func (p *Publisher) publish(ctx context.Context, _ settle.Place, msgs []settle.Message) error {
-	w := recordWriter{now: time.Now(), left: len(msgs)}
-	records := make([]kgo.Record, len(msgs))
-	valid := make([]*kgo.Record, 0, len(msgs))
-	errs := make([]error, len(msgs))
+	buffer := newPublishBuffer(len(msgs))
+	buffer.writer.now = time.Now()
+	var invalid []settle.FailedMessage
 	for i := range msgs {
-		if err := w.write(&records[i], &msgs[i], cmp.Or(msgs[i].To, p.Topic)); err != nil {
-			errs[i] = settle.Permanent(fmt.Errorf("kafka: %w", err))
+		r := &buffer.records[i]
+		if err := buffer.writer.write(r, &msgs[i], cmp.Or(msgs[i].To, p.Topic)); err != nil {
+			invalid = append(invalid, settle.FailedMessage{Index: i, Err: settle.Permanent(fmt.Errorf("kafka: %w", err))})
 		} else {
-			valid = append(valid, &records[i])
+			buffer.valid = append(buffer.valid, r)
 		}
 	}
-	results := p.Broker.produce(ctx, valid)
+	results := p.Broker.produce(ctx, buffer.valid)
 	var failed []settle.FailedMessage
-	for i, err := range errs {
-		if err == nil {
-			err = results[0]
-			results = results[1:]
+	for i := range msgs {
+		if len(invalid) > 0 && invalid[0].Index == i {
+			failed = append(failed, invalid[0])
+			invalid = invalid[1:]
+			continue
 		}
-		if err != nil {
-			failed = append(failed, settle.FailedMessage{Index: i, Err: err})
+		if results[0] != nil {
+			failed = append(failed, settle.FailedMessage{Index: i, Err: results[0]})
 		}
+		results = results[1:]
 	}
 	if failed == nil {
+		// Once ctx has ended, produce does not wait for the client library to release the records.
+		if ctx.Err() == nil && !p.Broker.hooked {
+			buffer.recycle()
+		}
 		return nil
 	}
 	return &settle.PublishError{Failed: failed, Total: len(msgs)}

@@ -66,9 +66,9 @@ func isCopyHeader(name string) bool {
 func lastHeader(r *kgo.Record, name string) string { return string(lastValue(r.Headers, name)) }
 
 func lastValue(headers []kgo.RecordHeader, name string) []byte {
-	for _, h := range slices.Backward(headers) {
-		if h.Key == name {
-			return h.Value
+	for i := len(headers) - 1; i >= 0; i-- {
+		if headers[i].Key == name {
+			return headers[i].Value
 		}
 	}
 	return nil
@@ -134,7 +134,9 @@ type recordWriter struct {
 // copyOf returns a copy of data that is not nil.
 func copyOf[T string | []byte](w *recordWriter, data T) []byte {
 	if w.bytes == nil || len(data) > cap(w.bytes)-len(w.bytes) {
-		w.bytes = make([]byte, 0, max(len(data), min((len(data)+64)*w.left, 64<<10)))
+		expected := min((len(data)+64)*w.left, 64<<10)
+		doubled := min(2*cap(w.bytes), maxPooledBytes) // so that a reused writer soon has space for a whole call
+		w.bytes = make([]byte, 0, max(len(data), expected, doubled))
 	}
 	w.bytes = append(w.bytes, data...)
 	return slices.Clip(w.bytes[len(w.bytes)-len(data):])
@@ -161,9 +163,6 @@ func (w *recordWriter) write(r *kgo.Record, m *settle.Message, topic string) err
 	if err := lifetime.Check(m); err != nil {
 		return err
 	}
-	if err := headers.Check(m.Headers); err != nil {
-		return err
-	}
 	r.Topic = topic
 	r.Timestamp = w.now
 	if m.Body != nil {
@@ -173,16 +172,14 @@ func (w *recordWriter) write(r *kgo.Record, m *settle.Message, topic string) err
 		r.Key = copyOf(w, m.Key)
 	}
 	first := len(w.headers)
-	for name, value := range m.Headers {
-		if isCopyHeader(name) || name == settle.HeaderExpires || name == headerIDChecksum { // forwarded from another message
-			continue
-		}
-		if !w.addHeader(name, value) {
-			return fmt.Errorf("header %.100q has the unsupported type %T; Kafka headers are bytes, so convert it", name, value)
+	if len(m.Headers) > 0 {
+		if err := w.addUserHeaders(m.Headers); err != nil {
+			return err
 		}
 	}
-	for _, f := range properties.Fields(m, w.now) {
-		if f.Value != "" { // it follows a header of the same name, and so overrides it
+	fields := properties.Fields(m, w.now)
+	for i := range fields {
+		if f := &fields[i]; f.Value != "" { // it follows a header of the same name, and so overrides it
 			w.headers = append(w.headers, kgo.RecordHeader{Key: f.Name, Value: copyOf(w, f.Value)})
 		}
 	}
@@ -193,7 +190,23 @@ func (w *recordWriter) write(r *kgo.Record, m *settle.Message, topic string) err
 	r.Headers = slices.Clip(w.headers[first:])
 	w.left--
 	if cap(w.headers)-len(w.headers) < len(r.Headers) { // the next message is probably alike
-		w.headers = make([]kgo.RecordHeader, 0, min(len(r.Headers)*w.left, 1024))
+		w.headers = slices.Grow(w.headers, min(len(r.Headers)*w.left, maxPooledItems))
+	}
+	return nil
+}
+
+// addUserHeaders validates and adds Message.Headers.
+func (w *recordWriter) addUserHeaders(all settle.Headers) error {
+	if err := headers.Check(all); err != nil {
+		return err
+	}
+	for name, value := range all {
+		if isCopyHeader(name) || name == settle.HeaderExpires || name == headerIDChecksum { // forwarded from another message
+			continue
+		}
+		if !w.addHeader(name, value) {
+			return fmt.Errorf("header %.100q has the unsupported type %T; Kafka headers are bytes, so convert it", name, value)
+		}
 	}
 	return nil
 }
