@@ -120,8 +120,15 @@ func (k *kafkaServer) placeOf(name string) (settle.Place, bool) {
 }
 
 func (k *kafkaServer) source(p settle.Place) settle.DepthSource {
-	return &kafka.Subscription{Broker: k.Broker, Topics: topicsOf(p), Group: p.Subscription, ControlName: p.Control}
+	return kafkaGroup{&kafka.Subscription{Broker: k.Broker, Topics: topicsOf(p), Group: p.Subscription, ControlName: p.Control}}
 }
+
+// kafkaGroup is a service's subscription, whose other settings the command does not know.
+type kafkaGroup struct{ *kafka.Subscription }
+
+// DeadLetters returns a queue that redrives to the RedriveTopic that each dead letter names. The
+// subscription's own queue would assume that the setting was removed.
+func (g kafkaGroup) DeadLetters(name string) deadletter.Queue { return g.Broker.DeadLetters(name) }
 
 // furtherQueues implements [brokerServer]. It returns the other topics of the known groups, such as
 // retry topics. If no queue is known, it returns the topics of -subscription, or else of all groups.

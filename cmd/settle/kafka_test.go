@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/kafka"
 )
@@ -70,6 +71,26 @@ func TestKafka_ListsRedrivesTailsAndPublishes(t *testing.T) {
 	assert.Contains(t, call(t, "", args("dead", "delete", "-all", "-yes", topic)...).errs, "live queue")
 	assert.Contains(t, call(t, "x", args("publish", topic+"-typo")...).errs, "does not exist")
 	assert.Contains(t, call(t, "", args("pause", topic)...).errs, "-control-url")
+}
+
+func TestKafka_SourceOfTheUIRedrivesToTheRedriveTopic(t *testing.T) {
+	t.Parallel()
+	address, topic, publisher := onKafka(t)
+	_, redriveTopic, _ := onKafka(t)
+	broker, err := kafka.New(kafka.Config{Brokers: []string{address}})
+	require.NoError(t, err)
+	k := &kafkaServer{Broker: broker}
+	defer k.close()
+	service := &kafka.Subscription{Broker: broker, Topic: topic, Group: topic, RedriveTopic: redriveTopic}
+	seedDeadLetters(t, struct {
+		settle.Source
+		settle.Publisher
+	}{service, publisher}, topic+deadSuffix, "unknown customer")
+
+	dead := k.source(service.Place()).(deadletter.Source).DeadLetters(topic + deadSuffix)
+	_, err = deadletter.Redrive(t.Context(), dead, deadletter.Filter{}, deadletter.Options{})
+	require.NoError(t, err)
+	assert.Len(t, decodeAll[letter](t, mustCall(t, "-url", "kafka://"+address, "tail", "-json", redriveTopic)), 1)
 }
 
 func TestKafka_ConnectsWithTLSAndSASL(t *testing.T) {
