@@ -126,6 +126,7 @@ func (cl *cluster) close() {
 	switch {
 	case cl.Config.has(onPulsar):
 		cl.pulsarAdmin(http.MethodDelete, cl.Name+"?force=true")
+		cl.pulsarAdmin(http.MethodDelete, cl.Name+"-checker-retry?force=true")
 		cl.pulsarAdmin(http.MethodDelete, cl.deadLetter()+"?force=true")
 		cl.pulsarAdmin(http.MethodDelete, cl.deadLetter()+"-crashes?force=true")
 	case cl.Config.has(rabbitMQ...):

@@ -80,6 +80,7 @@ const (
 	// These are in no dimension either; see runsOf.
 	delayLevels      feature = "`DelayLevels`"
 	durableDelays    feature = "`DurableDelays`"
+	pulsarJobs       feature = "`Broker.Jobs`"
 	orderByPartition feature = "`OrderByPartition`"
 	crashLimit       feature = "`MaxCrashes`"
 
@@ -131,7 +132,7 @@ var availability = []struct {
 	{"brokers", brokers, []feature{brokerIDs}},
 	{"RabbitMQ, Pulsar", []feature{onQuorum, onClassic, onPulsar}, []feature{delayInProcess}},
 	{"RabbitMQ", rabbitMQ, []feature{delayLevels, waitQueue, queuePerDelay, noDelay, singleActive}},
-	{"Pulsar", []feature{onPulsar}, []feature{durableDelays, countedCopies, keyShared}},
+	{"Pulsar", []feature{onPulsar}, []feature{durableDelays, pulsarJobs, countedCopies, keyShared}},
 	{"Kafka", []feature{onKafka}, []feature{ledger, retryTopic, orderByKey, orderByPartition}},
 }
 

@@ -124,6 +124,7 @@ var variants = []struct{ backend, replaced, by feature }{
 	{onClassic, waitQueue, delayLevels},
 	{onPulsar, countedCopies, durableDelays},
 	{onKafka, orderByKey, orderByPartition},
+	{onPulsar, countedCopies, pulsarJobs},
 }
 
 // runsOf returns the configurations of a seed: its plan, splitClaims and the variants. One of each

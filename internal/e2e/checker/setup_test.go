@@ -145,8 +145,8 @@ func (s setup) model() history.Model {
 	c := s.Config
 	m := history.Model{
 		MaxAttempts: maxAttempts, Capacity: s.workers() * cmp.Or(s.options().BatchSize, 1), OutageCost: 1, UnknownGrace: unknownGrace,
-		Broker: c.has(brokers...), DuplicatesRetries: c.has(onPulsar), ResetsAttempts: c.has(onPulsar) && !c.has(countedCopies, durableDelays),
-		MaxCrashes: s.options().MaxCrashes, StoresDelays: c.has(delayLevels, durableDelays), BadDeploy: c.has(badDeploy),
+		Broker: c.has(brokers...), DuplicatesRetries: c.has(onPulsar), ResetsAttempts: c.has(onPulsar) && !c.has(countedCopies, durableDelays, pulsarJobs),
+		MaxCrashes: s.options().MaxCrashes, StoresDelays: c.has(delayLevels, durableDelays, pulsarJobs), BadDeploy: c.has(badDeploy),
 		KeepsDrops: c.has(onQuorum) && !c.has(useExisting), HandoverCosts: c.has(onQuorum), Lane: c.has(lanes),
 		Fair: c.has(lease, waitQueue, queuePerDelay, delayLevels) && !c.has(fifo, strictOrder, singleActive, lanes),
 	}
@@ -168,6 +168,7 @@ func (s setup) model() history.Model {
 		m.Order = history.StrictFIFO
 	case c.has(fifo):
 		m.Order = history.FIFO
+	case c.has(pulsarJobs) && c.has(severalProcesses): // the retry topic can give a key to another process
 	case c.has(singleActive, keyShared, ledger) && sequential:
 		m.Order = history.HandoverOrder
 	case c.has(lanes) && !c.has(severalProcesses, priorities):
@@ -284,6 +285,9 @@ func (s setup) openBackend(db *database) (backend, error) {
 		broker, err := pulsar.New(pulsar.Config{URL: s.BrokerURL, Token: s.BrokerToken, Logger: silent, OperationTimeout: time.Minute})
 		source := &pulsar.Subscription{Broker: broker, Topic: s.Name, SubscriptionName: "checker", CountedCopies: c.has(countedCopies)}
 		source.DurableDelays = c.has(durableDelays)
+		if c.has(pulsarJobs) {
+			source = broker.Jobs(s.Name, "checker")
+		}
 		if c.has(keyShared) {
 			source.Type = pulsar.KeyShared
 		}
