@@ -30,7 +30,7 @@ func (s *settings) checkMaxCrashes() error {
 	case !s.countsCrashes():
 	case s.queueSettings.exclusive:
 		return s.configError("MaxCrashes", "a broadcast queue ends with its process, so no message returns after a crash", "remove MaxCrashes")
-	case s.queueSettings.SingleActiveConsumer, s.singleActive() && !s.useExisting:
+	case s.singleActive():
 		return s.configError("MaxCrashes", "it moves interrupted messages to the end of the queue, which breaks the order of a single active consumer",
 			"remove MaxCrashes, or use a queue without a single active consumer")
 	case s.delayedRetry.set():

@@ -70,9 +70,6 @@ func (o *opening) openMarker(ctx context.Context, c *consumer) error {
 	if err := o.checkMaxCrashes(); err != nil { // the inspection may have found a single active consumer
 		return err
 	}
-	if o.singleActive() {
-		o.warn("the queue has a single active consumer, and MaxCrashes reorders the messages that a crash interrupts; remove MaxCrashes if they must keep their order")
-	}
 	if err := o.checkCrashMargin(c.policy.returnLimit); err != nil {
 		return err
 	}

@@ -207,7 +207,7 @@ func TestJobs_AcceptsAnyExistingQueue(t *testing.T) {
 		require.NoError(t, err)
 	}
 	for name, warning := range map[string]string{
-		"declared": "", "classic": "", "plain": "", "single": "MaxCrashes reorders", "strict": "x-delivery-limit is 1",
+		"declared": "", "classic": "", "plain": "", "strict": "x-delivery-limit is 1",
 	} {
 		q := b.Jobs(name)
 		q.Delay = nil // declaring all levels for each queue is slow
@@ -217,6 +217,18 @@ func TestJobs_AcceptsAnyExistingQueue(t *testing.T) {
 			assert.ErrorContains(t, s.notice(settle.NoticeWeakened).Err, warning)
 		}
 	}
+
+	// The app opens the same source again without MaxCrashes if the error has no underlying one.
+	single := b.Jobs("single")
+	single.Delay = nil
+	r := registration(25, "single.dead")
+	r.MaxCrashes = 3
+	_, err := single.Open(within(t), r)
+	var config *settle.ConfigError
+	require.ErrorAs(t, err, &config)
+	assert.Equal(t, "MaxCrashes", config.Setting)
+	assert.NoError(t, config.Err)
+	consumeOneJob(t, url, single, 0)
 }
 
 func TestRetry_DropsTheExpirationOfAnotherClient(t *testing.T) {
