@@ -333,6 +333,7 @@ func (p *pass) addWaiter(n int) {
 // start takes a permit and the tokens in every scope, or in none.
 func (p *pass) start(now time.Time) bool {
 	for _, n := range p.needs {
+		n.scope.used = now
 		if !n.scope.admits(n.messages, now) || p.gate.err() != nil {
 			return false
 		}
@@ -345,6 +346,9 @@ func (p *pass) start(now time.Time) bool {
 		s.started += n.messages
 		if s.limit.Rate > 0 {
 			s.tokens -= n.messages
+		}
+		if s.needsRefill() {
+			p.gate.syncNow(s)
 		}
 	}
 	p.holding = true

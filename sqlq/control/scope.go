@@ -37,6 +37,8 @@ type scope struct {
 	peak    int // the most running since the last sync
 	started int // messages since the last sync
 
+	used time.Time // when a message last needed the scope
+
 	expected      int // messages of a deferred pass that is about to be redelivered
 	expectedUntil time.Time
 
@@ -134,6 +136,8 @@ type plan struct {
 	moreTokens  int
 	refill      time.Duration // from the read until the waiters can have tokens; 0: they need none
 	credit      time.Duration // the age of the oldest token
+	spare       int           // the scope's tokens, if they are spare ones
+	plenty      bool          // the scope keeps a permit for each worker
 	starved     bool          // waiters get no token
 }
 
@@ -154,7 +158,8 @@ func (s *scope) plan(u *usageState, g *queueGate, need demand, yield bool, now t
 		if !contended { // keep recently used permits, and more if there are plenty
 			want = max(want, s.peak)
 			ahead := 2 * want
-			if want > 0 && most/2 >= g.member.Workers {
+			p.plenty = most/2 >= g.member.Workers && s.recentlyUsed(now) && !g.competes(now) && (s.by == ByQueue || s.by == ByType)
+			if p.plenty || want > 0 && most/2 >= g.member.Workers {
 				ahead = g.member.Workers
 			}
 			want = max(want, min(ahead, g.member.Workers, most/2))
@@ -174,7 +179,7 @@ func (s *scope) plan(u *usageState, g *queueGate, need demand, yield bool, now t
 		s.tokens = 0
 	}
 
-	next := holder{Held: max(p.allowed, s.running), Running: s.running, Waiting: len(need) - startable}
+	next := holder{Held: max(p.allowed, s.running), Running: s.running, Waiting: len(need) - startable, Spare: p.spare}
 	if next.Held == 0 && next.Waiting > 0 {
 		if next.Since = was.Since; next.Since == 0 {
 			next.Since = dbNow
@@ -213,9 +218,11 @@ func (s *scope) planTokens(u *usageState, p *plan, need demand, yield bool, now 
 	if s.limit.Burst == 0 && s.recentlyFull(now) {
 		credit = maxCredit
 		leave = burst / 2
+	} else {
+		u.reserveSpares(&s.limit, dbNow)
 	}
 	available := u.available(&s.limit, had, credit, dbNow)
-	if yield {
+	if yield && (s.stored.Spare == 0 || available < burst/3) {
 		available = 0
 	}
 	p.credit = time.Duration(max(0, float64(dbNow)-u.Full)) * time.Microsecond
@@ -232,7 +239,13 @@ func (s *scope) planTokens(u *usageState, p *plan, need demand, yield bool, now 
 	}
 	p.moreTokens = 0
 	if !short { // take some ahead while there are plenty
-		take += max(0, min(3*s.started, available-take-leave))
+		ahead := s.tokensAhead(now)
+		if spare := s.spareTokens(u, available, now); take+ahead <= spare {
+			p.spare = spare
+			take = spare
+		} else {
+			take += max(0, min(ahead, available-take-leave), spare-take)
+		}
 		p.moreTokens = max(0, available-take)
 	}
 	u.take(take)
@@ -260,6 +273,9 @@ func (s *scope) apply(p *plan, lease time.Duration, began, now time.Time) {
 	s.stored = p.stored
 	s.tokens += p.tokens
 	s.tokensUntil = now.Add(tokenTTL - p.credit)
+	if p.spare > 0 {
+		s.tokensUntil = s.validUntil
+	}
 	if !p.starved {
 		s.blockedSince = 0
 	}
@@ -267,7 +283,9 @@ func (s *scope) apply(p *plan, lease time.Duration, began, now time.Time) {
 	s.morePermits = p.morePermits
 	s.moreTokens = p.moreTokens
 	wait := min(slowTick, lease/8)
-	if s.waiters > 0 || s.allowed > s.running || s.tokens > 0 || s.started > 0 || s.reserved || s.excluded && p.morePermits == 0 {
+	supplied := (s.limit.Rate == 0 || p.spare > 0) && (s.limit.Concurrency == 0 || p.plenty)
+	active := s.waiters > 0 || s.allowed > s.running || s.tokens > 0 || s.started > 0
+	if active && !supplied || s.reserved || s.excluded && p.morePermits == 0 {
 		wait = min(wait, tick)
 	}
 	s.due = onTick(now.Add(wait))

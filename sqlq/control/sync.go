@@ -114,6 +114,9 @@ func (g *queueGate) dueScopes(now time.Time) (due []*scope, next time.Time) {
 	next = now.Add(time.Hour)
 	var returning []*scope
 	for k, s := range g.scopes {
+		if !s.due.After(now) && s.maySkipSync(g.control.lease, now) {
+			s.due = now.Add(min(slowTick, g.control.lease/8))
+		}
 		switch {
 		case s.unused(now) && g.syncErr == nil:
 			delete(g.scopes, k)
@@ -333,6 +336,7 @@ func (g *queueGate) leave() {
 	for _, s := range g.scopes {
 		s.peak = 0
 		s.started = 0
+		s.used = time.Time{}
 		s.expectedUntil = time.Time{}
 		scopes = append(scopes, s)
 	}

@@ -38,6 +38,7 @@ type holder struct {
 	Held    int   `json:"held,omitempty"` // permits, in use or not
 	Running int   `json:"running,omitempty"`
 	Waiting int   `json:"waiting,omitempty"`
+	Spare   int   `json:"spare,omitempty"` // tokens; an older process drops the field
 	Since   int64 `json:"since,omitempty"` // when it began to wait without any permit
 	Updated int64 `json:"updated"`
 	Expires int64 `json:"expires"`
