@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/replay"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -141,7 +142,7 @@ func (k *checker) configError(setting, reason, fix string) error {
 func (d dialect) check(ctx context.Context, c engine.Conn, l *engine.Layout, source string) ([]error, error) {
 	k := &checker{d: d, c: c, l: l, source: source}
 	var err error
-	if k.vars, err = readVariables(ctx, c); err != nil {
+	if k.vars, err = readVariables(ctx, sharedQueries{c}); err != nil {
 		return nil, err
 	}
 	for _, step := range []func(context.Context) error{
@@ -178,6 +179,13 @@ func keysFit(l *engine.Layout) bool {
 		}
 	}
 	return true
+}
+
+// sharedQueries is a connection whose results are shared by the queues of a table that start together.
+type sharedQueries struct{ engine.Conn }
+
+func (c sharedQueries) Query(ctx context.Context, query string, args ...any) (engine.Rows, error) {
+	return replay.Query(ctx, query, args, func() (replay.Rows, error) { return c.Conn.Query(ctx, query, args...) })
 }
 
 // checkRowCounts rejects a wrapped pool without clientFoundRows if the table has custom statements or
@@ -240,6 +248,11 @@ func (k *checker) checkPrivileges(ctx context.Context) error {
 		all := strings.Join(names, ", ")
 		tries = append(tries, struct{ privilege, sql string }{"INSERT on " + dead, fmt.Sprintf("INSERT INTO %s (%s) SELECT %s FROM %s WHERE 1 = 0", dead, all, all, l.Ref())})
 	}
+	return replay.Check(ctx, fmt.Sprint(tries), func() error { return k.tryPrivileges(ctx, tries) })
+}
+
+// tryPrivileges runs the statements of checkPrivileges, and rolls them back.
+func (k *checker) tryPrivileges(ctx context.Context, tries []struct{ privilege, sql string }) error {
 	tx, err := k.c.Begin(ctx)
 	if err != nil {
 		return err

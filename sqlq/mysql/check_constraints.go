@@ -12,7 +12,7 @@ import (
 
 // checkGroup rejects a group that its column would alter, or that a foreign key would reject.
 func (k *checker) checkGroup(ctx context.Context) error {
-	if err := k.l.Grouped(ctx, k.c, k.source); err != nil || !k.l.Has(engine.RoleGroup) {
+	if err := k.l.Grouped(ctx, sharedQueries{k.c}, k.source); err != nil || !k.l.Has(engine.RoleGroup) {
 		return err
 	}
 	var schema, table, column string
@@ -22,7 +22,7 @@ func (k *checker) checkGroup(ctx context.Context) error {
 		WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ? AND COLUMN_NAME = ? AND REFERENCED_TABLE_NAME IS NOT NULL`, k.schema(), k.l.Name, k.l.Group)
 	for _, p := range parents {
 		if err == nil {
-			err = k.l.Named(ctx, k.c, k.source, p[0], p[1])
+			err = k.l.Named(ctx, sharedQueries{k.c}, k.source, p[0], p[1])
 		}
 	}
 	return err
@@ -34,14 +34,14 @@ func (k *checker) checkConstraints(ctx context.Context) error {
 		if table == "" {
 			continue
 		}
-		text, err := showCreateTable(ctx, k.c, k.l.Place(), table)
+		text, err := showCreateTable(ctx, sharedQueries{k.c}, k.l.Place(), table)
 		if err != nil {
 			if denied(err) {
 				continue
 			}
 			return err
 		}
-		weak, err := k.l.Meets(ctx, k.c, k.source, parseChecks(text), table != k.l.Name, k.l.Index.Claim != "")
+		weak, err := k.l.Meets(ctx, sharedQueries{k.c}, k.source, parseChecks(text), table != k.l.Name, k.l.Index.Claim != "")
 		if err != nil {
 			return err
 		}

@@ -229,7 +229,7 @@ func (k *checker) checkTimeZone(ctx context.Context) error {
 	if len(times) == 0 {
 		return nil
 	}
-	least, most, err := zoneOffsets(ctx, k.c, "@@SESSION.time_zone")
+	least, most, err := zoneOffsets(ctx, sharedQueries{k.c}, "@@SESSION.time_zone")
 	if err != nil {
 		return err
 	}
@@ -272,7 +272,7 @@ func (k *checker) checkLocalDefaults(ctx context.Context, times []engine.Column)
 	if found == "" || err != nil {
 		return err
 	}
-	least, most, err := zoneOffsets(ctx, k.c, "@@GLOBAL.time_zone")
+	least, most, err := zoneOffsets(ctx, sharedQueries{k.c}, "@@GLOBAL.time_zone")
 	if err == nil && (least != 0 || most != 0) {
 		k.warn("column %q is a DATETIME, which settle treats as UTC, but its default is the server's local time, so messages inserted by other programs are early or late by up to %v; "+
 			"make the default (UTC_TIMESTAMP(6)), and use that instead of NOW()", found, max(-least, most))

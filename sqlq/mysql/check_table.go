@@ -23,7 +23,7 @@ func denied(err error) bool {
 // eachRow runs a query. For each row, it scans into the given values and calls row. A query that the
 // user may not run has no rows.
 func (k *checker) eachRow(ctx context.Context, into []any, row func(), query string, args ...any) error {
-	rows, err := k.c.Query(ctx, query, args...)
+	rows, err := sharedQueries{k.c}.Query(ctx, query, args...)
 	if denied(err) {
 		return nil
 	}
@@ -122,7 +122,7 @@ func (k *checker) checkUniqueIndexes(ctx context.Context) error {
 		if table == "" {
 			continue
 		}
-		found, err := indexesOf(ctx, k.c, k.l.Place(), table)
+		found, err := indexesOf(ctx, sharedQueries{k.c}, k.l.Place(), table)
 		if err != nil {
 			if denied(err) {
 				continue

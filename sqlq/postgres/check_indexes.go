@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/settlemq/settle/internal/replay"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -66,7 +67,7 @@ func (d dialect) missingIndexes(ctx context.Context, c *pgx.Conn, l *engine.Layo
 		if err != nil {
 			return nil, err
 		}
-		p, err := explain(ctx, c, text, len(args))
+		p, err := replay.Value(ctx, text, nil, func() (*plan, error) { return explain(ctx, c, text, len(args)) })
 		switch {
 		case err != nil:
 			return nil, err
@@ -106,7 +107,7 @@ func hasIndex(ctx context.Context, c *pgx.Conn, l *engine.Layout, i *engine.Inde
 		}
 		predicates = append(predicates, text)
 	}
-	err = c.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_index AS i JOIN pg_class AS x ON x.oid = i.indexrelid JOIN pg_am AS m ON m.oid = x.relam
+	err = sharedRow(ctx, c, `SELECT EXISTS (SELECT FROM pg_index AS i JOIN pg_class AS x ON x.oid = i.indexrelid JOIN pg_am AS m ON m.oid = x.relam
 		WHERE i.indrelid = to_regclass($1::text) AND i.indisvalid AND m.amname = 'btree'
 		AND coalesce(pg_get_expr(i.indpred, i.indrelid), '') = ANY ($4::text[])
 		AND $2::text[] = (SELECT (array_agg(a.attname::text ORDER BY k.n))[1:cardinality($2::text[])] FROM unnest(i.indkey) WITH ORDINALITY AS k(attnum, n)
@@ -126,7 +127,7 @@ func hasHeldIndex(ctx context.Context, c *pgx.Conn, l *engine.Layout, i *engine.
 	for n, r := range i.Columns {
 		columns[n] = l.ColumnName(r)
 	}
-	err = c.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_index AS i WHERE i.indrelid = to_regclass($1::text) AND i.indisvalid AND $2::text[] = (
+	err = sharedRow(ctx, c, `SELECT EXISTS (SELECT FROM pg_index AS i WHERE i.indrelid = to_regclass($1::text) AND i.indisvalid AND $2::text[] = (
 		SELECT (array_agg(a.attname::text ORDER BY k.n))[1:array_length($2::text[], 1)] FROM unnest(i.indkey) WITH ORDINALITY AS k(attnum, n)
 		JOIN pg_attribute AS a ON a.attrelid = i.indrelid AND a.attnum = k.attnum))`, l.Ref(), columns).Scan(&there)
 	return there, err

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/replay"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -19,7 +20,7 @@ func (k *checker) settings(ctx context.Context) error {
 	var version int
 	var recovery, readOnlyDefault, syncs bool
 	var synchronous string
-	err := k.c.QueryRow(ctx, `SELECT current_setting('server_version_num')::int, pg_is_in_recovery(), current_setting('default_transaction_read_only')::bool,
+	err := sharedRow(ctx, k.c, `SELECT current_setting('server_version_num')::int, pg_is_in_recovery(), current_setting('default_transaction_read_only')::bool,
 		current_setting('synchronous_commit'), current_setting('fsync')::bool`).Scan(&version, &recovery, &readOnlyDefault, &synchronous, &syncs)
 	if recovery || readOnlyDefault {
 		closeConn(k.c) // a retry needs a new session
@@ -37,7 +38,7 @@ func (k *checker) settings(ctx context.Context) error {
 			Fix: "turn it off for this user and database", MayPass: true,
 		}
 	}
-	if err := checkEncoding(ctx, connExecer{k.c}); err != nil {
+	if err := checkEncoding(ctx, k.queries()); err != nil {
 		return err
 	}
 	if !syncs {
@@ -56,6 +57,15 @@ func (k *checker) settings(ctx context.Context) error {
 // connectionLimit warns if this process alone can exceed the lowest connection limit. Behind a
 // pooler, the limits apply to the pooler's connections instead.
 func (k *checker) connectionLimit(ctx context.Context) error {
+	warning, err := replay.Value(ctx, "connection limit", nil, func() (string, error) { return k.connectionWarning(ctx) })
+	if warning != "" {
+		k.warn("%s", warning)
+	}
+	return err
+}
+
+// connectionWarning returns the warning of connectionLimit, or "".
+func (k *checker) connectionWarning(ctx context.Context) (string, error) {
 	var name string
 	var limit int
 	var backend uint32
@@ -66,15 +76,12 @@ func (k *checker) connectionLimit(ctx context.Context) error {
 			WHERE datname = current_database() AND NOT current_setting('is_superuser')::bool
 		) AS limits WHERE n >= 0 ORDER BY n LIMIT 1`).Scan(&name, &limit, &backend)
 	if sqlState(err) == codeNoPrivilege { // some hosts hide these catalogs
-		return nil
+		return "", nil
 	}
 	if err != nil || backend != k.c.PgConn().PID() {
-		return err
+		return "", err
 	}
-	if warning := k.demand.Warning(name, limit); warning != "" {
-		k.warn("%s", warning)
-	}
-	return nil
+	return k.demand.Warning(name, limit), nil
 }
 
 // checkEncoding rejects a session whose client_encoding is not UTF8, because the server would
@@ -128,13 +135,13 @@ func (dialect) Cuts(ctx context.Context, db engine.Execer) (all []engine.Cut, er
 // timeouts warns of timeouts that can end a delivery's transaction, connection or statements.
 func (k *checker) timeouts(ctx context.Context) error {
 	var idle, statement time.Duration
-	err := k.c.QueryRow(ctx, `SELECT coalesce(max(setting::bigint) FILTER (WHERE name = 'idle_session_timeout'), 0) * 1000000,
+	err := sharedRow(ctx, k.c, `SELECT coalesce(max(setting::bigint) FILTER (WHERE name = 'idle_session_timeout'), 0) * 1000000,
 		coalesce(max(setting::bigint) FILTER (WHERE name = 'statement_timeout'), 0) * 1000000 FROM pg_settings`).Scan(&idle, &statement)
 	if err != nil {
 		return err
 	}
 	if k.l.HoldsTx() {
-		cuts, err := dialect{}.Cuts(ctx, connExecer{k.c})
+		cuts, err := dialect{}.Cuts(ctx, k.queries())
 		if err != nil {
 			return err
 		}
@@ -158,7 +165,7 @@ func (k *checker) timeZone(ctx context.Context) error {
 		}
 		var name string
 		var seconds int64
-		err := k.c.QueryRow(ctx, `SELECT current_setting('TimeZone'), coalesce(max(abs(extract(epoch FROM (at AT TIME ZONE current_setting('TimeZone')) - (at AT TIME ZONE 'UTC')))), 0)::bigint
+		err := sharedRow(ctx, k.c, `SELECT current_setting('TimeZone'), coalesce(max(abs(extract(epoch FROM (at AT TIME ZONE current_setting('TimeZone')) - (at AT TIME ZONE 'UTC')))), 0)::bigint
 			FROM generate_series(statement_timestamp(), statement_timestamp() + interval '1 year', interval '5 days') AS at`).Scan(&name, &seconds)
 		if err != nil {
 			return err

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/replay"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -18,11 +20,14 @@ import (
 
 // queryAll runs a query and converts each row with read.
 func queryAll[T any](ctx context.Context, c *pgx.Conn, read func(pgx.CollectableRow) (T, error), query string, args ...any) ([]T, error) {
-	rows, err := c.Query(ctx, query, args...)
-	if err != nil {
-		return nil, err
-	}
-	return pgx.CollectRows(rows, read)
+	all, err := replay.Value(ctx, query, args, func() ([]T, error) {
+		rows, err := c.Query(ctx, query, args...)
+		if err != nil {
+			return nil, err
+		}
+		return pgx.CollectRows(rows, read)
+	})
+	return slices.Clone(all), err
 }
 
 // Unsafe implements engine.Dialect.
@@ -57,7 +62,7 @@ func (k *checker) persistence(ctx context.Context) error {
 		tables = append(tables, dead)
 	}
 	for _, table := range tables {
-		reason, fix, refused, err := dialect{}.Unsafe(ctx, connExecer{k.c}, k.l.Schema, table)
+		reason, fix, refused, err := dialect{}.Unsafe(ctx, k.queries(), k.l.Schema, table)
 		switch {
 		case err != nil:
 			return err
@@ -241,7 +246,10 @@ func (k *checker) replicaIdentity(ctx context.Context) error {
 		plans = append(plans, fmt.Sprintf("EXPLAIN DELETE FROM %s WHERE false", k.l.Ref()))
 	}
 	for _, plan := range plans {
-		_, err := k.c.Exec(ctx, plan)
+		err := replay.Check(ctx, plan, func() error {
+			_, err := k.c.Exec(ctx, plan)
+			return err
+		})
 		var answer *pgconn.PgError
 		if !errors.As(err, &answer) {
 			if err != nil {

@@ -83,6 +83,9 @@ const maxDigits = 131072
 // isUUID matches the server's uuid syntax, except that it also allows an unpaired brace.
 var isUUID = regexp.MustCompile(`^\{?[0-9a-fA-F]{4}(-?[0-9a-fA-F]{4}){7}\}?$`)
 
+// plainGroup matches the names that a text column stores unchanged in every encoding.
+var plainGroup = regexp.MustCompile(`^[ -~]+$`)
+
 // groups rejects a group name that the Group column would reject or alter.
 func (k *checker) groups(ctx context.Context) error {
 	l := k.l
@@ -91,11 +94,11 @@ func (k *checker) groups(ctx context.Context) error {
 	}
 	c := l.Column(engine.RoleGroup)
 	for i, value := range []string{l.GroupValue, l.Use.Dead} {
-		if value == "" {
+		if value == "" || c.Exact == "text" && plainGroup.MatchString(value) {
 			continue
 		}
 		var kept string
-		err := k.c.QueryRow(ctx, fmt.Sprintf("SELECT CAST(CAST(CAST($1 AS text) AS %s) AS text)", c.Exact), value).Scan(&kept)
+		err := sharedRow(ctx, k.c, fmt.Sprintf("SELECT CAST(CAST(CAST($1 AS text) AS %s) AS text)", c.Exact), value).Scan(&kept)
 		switch {
 		case isValueError(err):
 			return l.Unfit(k.source, i == 1, "does not accept", err)
@@ -112,14 +115,14 @@ func (k *checker) groups(ctx context.Context) error {
 		WHERE c.contype = 'f' AND c.conrelid = to_regclass($1::text) AND `+enforced, l.Ref(), l.Group)
 	for _, p := range parents {
 		if err == nil {
-			err = l.Named(ctx, connExecer{k.c}, k.source, p.Table, p.Column)
+			err = l.Named(ctx, k.queries(), k.source, p.Table, p.Column)
 		}
 	}
 	if err != nil || l.Use.Dead == "" {
 		return err
 	}
 	var same bool
-	err = k.c.QueryRow(ctx, fmt.Sprintf("SELECT EXISTS (SELECT FROM (SELECT %s FROM %s WHERE false UNION ALL SELECT CAST(CAST($1 AS text) AS %s)) AS v(g) WHERE g = CAST(CAST($2 AS text) AS %s))",
+	err = sharedRow(ctx, k.c, fmt.Sprintf("SELECT EXISTS (SELECT FROM (SELECT %s FROM %s WHERE false UNION ALL SELECT CAST(CAST($1 AS text) AS %s)) AS v(g) WHERE g = CAST(CAST($2 AS text) AS %s))",
 		l.Q(engine.RoleGroup), l.Ref(), c.Exact, c.Exact), l.Use.Dead, l.GroupValue).Scan(&same)
 	if same {
 		return l.SameGroup(k.source)
@@ -140,7 +143,7 @@ func (k *checker) constraints(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		warnings, err := k.l.Meets(ctx, connExecer{k.c}, k.source, checks, table != k.l.Ref(), len(k.missingIndexes) == 0)
+		warnings, err := k.l.Meets(ctx, k.queries(), k.source, checks, table != k.l.Ref(), len(k.missingIndexes) == 0)
 		if err != nil {
 			return err
 		}
