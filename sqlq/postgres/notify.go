@@ -137,7 +137,7 @@ func (b *notifier) Within(schema, table, group string) []engine.Step {
 		clear(b.lastInTx)
 	}
 	b.lastInTx[n] = now
-	return []engine.Step{{SQL: notifySQL, Args: []any{n.channel, morePrefix + n.group}}}
+	return []engine.Step{{SQL: notifySQL, Args: []any{n.channel, n.group}}}
 }
 
 // sendLoop sends the pending notifications at most once per interval, until close.

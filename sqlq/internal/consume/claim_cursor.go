@@ -25,6 +25,7 @@ type cursor struct {
 	cost   time.Duration // its duration; see maxCost
 	began  time.Time     // when the latest periodic full scan began
 	denied bool          // an empty claim has since been denied a full scan
+	wanted bool          // see [cursor.wantFullScan]
 	check  time.Time     // when [cursor.checks] last returned true
 	off    bool          // there are too many levels
 	lows   []low         // recent rewinds that a running claim may have missed
@@ -79,12 +80,27 @@ func (f *cursor) scan(st *schema.Statement, claims bool) cursorScan {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	l.at = f.at
-	if len(f.levels) > 0 && min(l.began.Sub(f.looked), l.began.Sub(f.began)) < max(fullScanEvery, busyShare*f.cost) {
+	pause := max(fullScanEvery, busyShare*f.cost)
+	wanted := claims && f.wanted
+	if wanted {
+		f.wanted = false
+		pause = f.idlePause()
+	}
+	if len(f.levels) > 0 && min(l.began.Sub(f.looked), l.began.Sub(f.began)) < pause {
 		l.from = maps.Clone(f.levels)
+		f.denied = f.denied || wanted
 	} else if claims {
 		f.began = l.began // concurrent claims need not repeat it
 	}
 	return l
+}
+
+// wantFullScan treats the next claim like the repetition of an empty one, because no empty claim may
+// follow it.
+func (f *cursor) wantFullScan() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.wanted = true
 }
 
 // scanCost returns the duration of the last full scan.

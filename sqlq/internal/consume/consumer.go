@@ -12,22 +12,25 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/fallback"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // consumer is an open consumer of a queue. It waits for rows and passes their settlements to the
 // form's [holder].
 type consumer struct {
 	*session
-	traits     settle.Traits
-	sleeper    *sleeper
-	leave      func()       // unsubscribes the sleeper from wake-ups
-	poller     *tablePoller // polls while idle; if nil, the consumer polls
-	idleWait   idleWait
-	statistics statistics
-	settled    chan struct{} // signalled when a row leaves flight
-	sawAt      time.Time     // last check that rows are visible; owned by the idle receiver
-	recovering chan struct{} // holds a token while a receiver is in awaitRecovery
-	stopOnce   sync.Once
+	traits       settle.Traits
+	sleeper      *sleeper
+	leave        func()       // unsubscribes the sleeper from wake-ups
+	poller       *tablePoller // polls while idle; if nil, the consumer polls
+	idleWait     idleWait
+	lull         lull
+	checkRevived chan struct{} // signalled by the poller; nil if the table hides no rows
+	statistics   statistics
+	settled      chan struct{} // signalled when a row leaves flight
+	sawAt        time.Time     // last check that rows are visible; owned by the idle receiver
+	recovering   chan struct{} // holds a token while a receiver is in awaitRecovery
+	stopOnce     sync.Once
 
 	failedPoll atomic.Pointer[fallback.Group] // the poller's query that the next poll repeats, or nil
 
@@ -42,7 +45,14 @@ func (s *consumer) Traits() settle.Traits { return s.traits }
 func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, error) {
 	defer s.idleWait.passOn() // there may be more rows, so another receiver must poll
 	s.analyze(ctx)
-	for seen := pollEmpty; ; {
+	seen := pollEmpty
+	if s.lull.left() > 0 {
+		var err error
+		if seen, err = s.idle(ctx, false); err != nil {
+			return 0, err
+		}
+	}
+	for {
 		if err := stopError(ctx, s.stopped); err != nil {
 			return 0, err
 		}
@@ -61,8 +71,7 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 		}
 		s.expire(ctx)
 		s.claims.readLevels(ctx)
-		s.idleWait.unlessPolling(s.sleeper.clear) // the poller may not have seen the wake-up yet
-		rows, err := s.claims.claim(ctx, most)
+		rows, err := s.claimAwake(ctx, most)
 		s.statistics.claimed.Add(int64(len(rows)))
 		if seen == pollUnannounced && len(rows) > 0 {
 			s.queue.DB.noteUnannounced(s.shared)
@@ -101,6 +110,40 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			return 0, err
 		}
 	}
+}
+
+// claimAwake claims up to most rows, and adapts the next wait to the result.
+func (s *consumer) claimAwake(ctx context.Context, most int) ([]*row, error) {
+	ends, wasIdle := s.lull.claiming()
+	notified := s.sleeper.standby.claiming()
+	s.idleWait.unlessPolling(s.sleeper.clear) // the poller may not have seen the wake-up yet
+	mayLull := wasIdle && s.claimsAllDue()
+	if mayLull {
+		s.cursor.wantFullScan()
+	}
+	rows, err := s.claims.claim(ctx, most)
+	if len(rows) > 0 {
+		s.sleeper.standby.activate()
+	} else if notified && err == nil {
+		s.sleeper.standby.missed()
+	}
+	switch {
+	case err != nil || !mayLull || len(rows) >= most:
+		if s.lull.end() {
+			s.sleeper.wakeAt(time.Now()) // another receiver may be asleep with free capacity
+		}
+	case len(rows) > 0:
+		s.lull.begin(ends, min(lullAfterRows, s.queue.DB.Poll))
+	case notified:
+		s.lull.begin(ends, min(lullAfterMiss, s.queue.DB.Poll))
+	}
+	return rows, err
+}
+
+// claimsAllDue reports whether a claim that returns fewer rows than its limit has left none behind.
+func (s *consumer) claimsAllDue() bool {
+	plain := schema.LeaseOf(&s.layout.Table) > 0 && !s.rules.unblocks && s.layout.Statements.Claim == ""
+	return plain && !s.claims.excluder.active() && s.quarantine.next() == never
 }
 
 // Settle implements settle.Consumer.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/countcache"
+	"github.com/settlemq/settle/internal/replay"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -55,6 +56,7 @@ type Database struct {
 	homes       sync.Map // from the name of a table without a schema to the schema it is bound to
 	tenants     sync.Map // like homes, if sessions vary; the schema in which each table was last found
 	reported    sync.Map // what Logger reports only once
+	opening     replay.Group
 	pollers     tablePollers
 	unannounced atomic.Int64 // when a poll last found a row without a notification, in Unix nanoseconds
 }

@@ -39,7 +39,7 @@ func (q *Queue) hidesRows(ctx context.Context) (reason, fix string, err error) {
 	if err := schema.Rebind(ctx, &t, q.DB.DB, t.Name); err != nil {
 		return "", "", err
 	}
-	return q.DB.Dialect.Hides(ctx, q.DB.DB, t.Place(), t.Name)
+	return q.DB.Dialect.Hides(ctx, sharedQueries{q.DB.DB}, t.Place(), t.Name)
 }
 
 // Open opens a consumer. tx describes the handlers' transactions, if they have any.
@@ -63,26 +63,20 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	if err != nil {
 		return nil, q.DB.Dialect.Explain(q.Name, err)
 	}
-	l, err := q.LoadLayout(ctx, r)
+	var found inspection
+	err = q.shareChecks(ctx, func(ctx context.Context) (err error) {
+		found, err = q.inspect(ctx, r, transactional)
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
+	l := found.layout
+	texts := found.stmts
 	q.rowKey = q.Key
 	q.rowKey.Schema, _ = q.DB.Dialect.OneName(l.Place(), l.Name)
-	l.Use = schema.Use{MaxAttempts: r.MaxAttempts, Timeout: r.Timeout, Transactional: transactional, Builtin: len(q.Related) > 0}
-	if name, isTable := schema.DeadTarget(&q.Table, r.DeadLetter); !isTable {
-		l.Use.Dead = name
-	}
-	texts, weak, err := q.check(ctx, l, r)
-	if err != nil {
-		return nil, err
-	}
-	hidden, _, err := q.hidesRows(ctx)
-	if err != nil {
-		return nil, q.DB.Dialect.Explain(q.Name, err)
-	}
 	c := &core{
-		queue: q, source: q.Name, reg: r, layout: l, stmts: texts, transactional: transactional, rules: rules, shared: shared, conns: q.DB.DB, filtered: hidden != "",
+		queue: q, source: q.Name, reg: r, layout: l, stmts: texts, transactional: transactional, rules: rules, shared: shared, conns: q.DB.DB, filtered: found.filtered,
 		fixed:      schema.Values{Group: q.Table.GroupValue, Lease: schema.Micros(schema.LeaseOf(&l.Table)), Dead: schema.DeadName(r.DeadLetter)},
 		quarantine: shared.quarantines.queue(q.rowKey), epoch: time.Now(), stopped: make(chan struct{}), progressTurn: make(chan struct{}, 1),
 		deadTable: deadTableRefresh{turn: make(chan struct{}, 1), last: time.Now()},
@@ -113,8 +107,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		return nil, err
 	}
 	c.atEnd = append([]func() error{giveBack}, c.atEnd...)
-	c.watchRevived(ctx)
-	for _, w := range weak {
+	for _, w := range found.weak {
 		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: w})
 	}
 	out := &consumer{session: s, traits: q.traits(r, rules, transactional), sleeper: newSleeper(), settled: make(chan struct{}, 1), recovering: make(chan struct{}, 1)}
@@ -135,7 +128,14 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	if shared.Bell != nil {
 		out.sleeper.expectFor = max(q.DB.Poll, notifiedPoll)
 	}
+	if schema.HidesCompleted(l) {
+		out.checkRevived = make(chan struct{}, 1)
+	}
 	out.poller = q.DB.pollers.join(out)
+	if out.poller != nil {
+		out.sleeper.recheck = func(until time.Time) { out.poller.recheck(out, until) }
+	}
+	out.watchRevived(ctx)
 	out.sleeper.alone = out.poller == nil
 	out.leave = shared.join(q.Key, out.sleeper)
 	if r.DeadLetter == "" {
@@ -146,6 +146,35 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 			"a redrive moves all of them to one queue; give each queue its own DeadLetter", q.Name, r.DeadLetter, other)})
 	}
 	return out, nil
+}
+
+// inspection is the result of a queue's start-up checks.
+type inspection struct {
+	layout   *schema.Layout
+	stmts    *schema.Statements
+	weak     []error
+	filtered bool // row-level security may hide rows
+}
+
+// inspect reads the table and runs the start-up checks.
+func (q *Queue) inspect(ctx context.Context, r settle.Registration, transactional bool) (inspection, error) {
+	l, err := q.LoadLayout(ctx, r)
+	if err != nil {
+		return inspection{}, err
+	}
+	l.Use = schema.Use{MaxAttempts: r.MaxAttempts, Timeout: r.Timeout, Transactional: transactional, Builtin: len(q.Related) > 0}
+	if name, isTable := schema.DeadTarget(&q.Table, r.DeadLetter); !isTable {
+		l.Use.Dead = name
+	}
+	stmts, weak, err := q.check(ctx, l, r)
+	if err != nil {
+		return inspection{}, err
+	}
+	hidden, _, err := q.hidesRows(ctx)
+	if err != nil {
+		return inspection{}, q.DB.Dialect.Explain(q.Name, err)
+	}
+	return inspection{layout: l, stmts: stmts, weak: weak, filtered: hidden != ""}, nil
 }
 
 // check compiles a session's statements and validates them and the table against the database. weak
@@ -172,7 +201,7 @@ func (q *Queue) check(ctx context.Context, l *schema.Layout, r settle.Registrati
 		weak = append(weak, fmt.Errorf("%s: with ClaimAhead and MaxAttempts 1, a crash dead-letters waiting rows that no handler has seen; raise MaxAttempts, or remove ClaimAhead", q.Name))
 	}
 	weak = append(weak, schema.RestrictionWarnings(l, q.Name)...)
-	old, err := schema.MigrationWarnings(ctx, &q.Table, q.DB.DB, l, q.Name)
+	old, err := schema.MigrationWarnings(ctx, &q.Table, sharedQueries{q.DB.DB}, l, q.Name)
 	return t, append(weak, old...), err
 }
 
@@ -232,14 +261,14 @@ func (q *Queue) CheckAttemptLimit(r settle.Registration) error {
 // LoadLayout reads the columns of the table, and of the dead-letter table if the registration names
 // one.
 func (q *Queue) LoadLayout(ctx context.Context, r settle.Registration) (*schema.Layout, error) {
-	l, err := schema.LoadLayout(ctx, q.DB.DB, q.DB.Dialect, q.Table, q.Name)
+	l, err := schema.LoadLayout(ctx, sharedQueries{q.DB.DB}, q.DB.Dialect, q.Table, q.Name)
 	if err != nil {
 		return nil, err
 	}
-	if l.Index, err = q.DB.Dialect.Index(ctx, q.DB.DB, l); err != nil {
+	if l.Index, err = q.DB.Dialect.Index(ctx, sharedQueries{q.DB.DB}, l); err != nil {
 		return nil, q.DB.Dialect.Explain(q.Name, err)
 	}
-	if err := schema.ReadRestrictions(ctx, q.DB.DB, l); err != nil {
+	if err := schema.ReadRestrictions(ctx, sharedQueries{q.DB.DB}, l); err != nil {
 		return nil, q.DB.Dialect.Explain(q.Name, err)
 	}
 	if r.MaxCrashes > 0 {
@@ -251,7 +280,7 @@ func (q *Queue) LoadLayout(ctx context.Context, r settle.Registration) (*schema.
 	if name == "" || !isTable || len(q.Table.Statements.DeadLetter) > 0 {
 		return l, nil
 	}
-	return schema.WithDeadTable(ctx, l, q.DB.DB, name, q.Name)
+	return schema.WithDeadTable(ctx, l, sharedQueries{q.DB.DB}, name, q.Name)
 }
 
 func (q *Queue) traits(r settle.Registration, own rules, transactional bool) settle.Traits {

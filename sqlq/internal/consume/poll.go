@@ -3,11 +3,14 @@ package consume
 import (
 	"context"
 	"encoding/json"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
 	"unicode/utf8"
 
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -27,16 +30,31 @@ const (
 // due.
 func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 	looks, err := s.idleWait.enter(ctx, s.stopped)
+	for !looks && err == nil && s.lull.left() > 0 {
+		looks, err = s.idleWait.enter(ctx, s.stopped)
+	}
 	if !looks || err != nil {
 		return pollEmpty, err
 	}
 	defer s.idleWait.leave()
+	defer s.lull.awake()
 	if s.claims.excluder.active() {
+		s.sleeper.standby.activate() // its claims are empty because of a limit
 		return pollEmpty, s.idleExcluding(ctx)
 	}
 	if s.poller != nil {
 		s.poller.set(s, true)
 		defer s.poller.set(s, false)
+	}
+	if wait := min(s.lull.left(), s.sleeper.untilDue()); wait > 0 {
+		woken, err := s.sleeper.sleep(ctx, s.stopped, time.Now().Add(wait))
+		if woken {
+			s.sleeper.clear() // or the next receiver would answer the same wake-up
+		}
+		if woken || err != nil || s.cursor.untilFullScan() == 0 {
+			return pollEmpty, err
+		}
+		tried = false
 	}
 	for slept := false; ; slept = true {
 		s.expire(ctx)
@@ -45,6 +63,7 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 		}
 		began := time.Now()
 		var next, later time.Duration
+		s.sleeper.forgetDue()
 		s.failedPoll.Swap(nil).RepeatPart(func() bool {
 			next, later, err = s.due(ctx, slept)
 			return err == nil
@@ -52,11 +71,20 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 		if err != nil {
 			return pollEmpty, s.receiveError(ctx, "polling for the next due row", err)
 		}
+		if later != never {
+			s.sleeper.noteDue(time.Now().Add(later))
+		}
 		if next <= 0 && !tried { // if it cannot be claimed, the next poll follows after Poll
-			if slept && !s.sleeper.expects(s.queue.DB.Poll) {
+			if s.claimsAllDue() { // otherwise it may be a locked or blocked row
+				s.sleeper.sawRow(began)
+			}
+			if hears, _ := s.sleeper.standby.state(); slept && !hears && !s.sleeper.expects(s.queue.DB.Poll) {
 				return pollUnannounced, nil
 			}
 			return pollDue, nil
+		}
+		if next <= 0 && s.layout.FIFO { // the row waits for its key, so no other consumer has won it
+			s.sleeper.standby.activate()
 		}
 		wait := never
 		timely := false
@@ -225,9 +253,13 @@ type tablePoller struct {
 	shared *Shared
 	ask    *schema.Statement
 	stop   context.CancelFunc
+	asked  chan struct{} // signalled by recheck
 
-	mu        sync.Mutex         // guards the fields below
-	consumers map[*consumer]bool // true if idle
+	revivedCheck outage.Check
+
+	mu        sync.Mutex              // guards the fields below
+	consumers map[*consumer]bool      // true if idle
+	rechecks  map[*consumer]time.Time // the arguments of recheck
 }
 
 // join polls for c while it is idle, until leave is called. It returns nil if the table does not
@@ -246,11 +278,15 @@ func (r *tablePollers) join(c *consumer) *tablePoller {
 	if one == nil {
 		ctx, cancel := context.WithCancel(context.Background())
 		one = &tablePoller{db: c.queue.DB, shared: c.shared, ask: ask, stop: cancel, consumers: make(map[*consumer]bool)}
+		one.asked = make(chan struct{}, 1)
+		one.rechecks = make(map[*consumer]time.Time)
 		if r.tables == nil {
 			r.tables = make(map[string]*tablePoller)
 		}
 		r.tables[ask.SQL] = one
 		go one.run(ctx)
+		go one.runRechecks(ctx)
+		go one.watchRevived(ctx)
 	}
 	one.mu.Lock()
 	one.consumers[c] = false
@@ -267,6 +303,7 @@ func (r *tablePollers) leave(c *consumer) {
 	c.poller.mu.Lock()
 	defer c.poller.mu.Unlock()
 	delete(c.poller.consumers, c)
+	delete(c.poller.rechecks, c)
 	if len(c.poller.consumers) == 0 {
 		c.poller.stop()
 		delete(r.tables, c.poller.ask.SQL)
@@ -324,6 +361,51 @@ func (r *tablePoller) run(ctx context.Context) {
 			c.sleeper.pollNow()
 		}
 		looked = time.Now()
+	}
+}
+
+// recheck polls for a consumer on standby within standbyPoll, and keeps doing so until the given time.
+func (r *tablePoller) recheck(c *consumer, until time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if _, joined := r.consumers[c]; joined && until.After(r.rechecks[c]) {
+		r.rechecks[c] = until
+	}
+	select {
+	case r.asked <- struct{}{}:
+	default:
+	}
+}
+
+// takeRechecks returns the consumers to poll for, and reports whether any need a further poll.
+func (r *tablePoller) takeRechecks() (all []*consumer, again bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for c, until := range r.rechecks {
+		all = append(all, c)
+		if time.Now().After(until) {
+			delete(r.rechecks, c)
+		}
+	}
+	return all, len(r.rechecks) > 0
+}
+
+// runRechecks serves recheck until ctx ends. The jitter spreads the polls of the processes.
+func (r *tablePoller) runRechecks(ctx context.Context) {
+	for {
+		select {
+		case <-r.asked:
+		case <-ctx.Done():
+			return
+		}
+		for again := true; again && ctxtime.Sleep(ctx, standbyPoll-rand.N(standbyPoll/5)); {
+			var waiting []*consumer
+			waiting, again = r.takeRechecks()
+			horizon := min(r.db.pollInterval(r.shared), notifiedPoll)
+			for _, c := range r.dueConsumers(waiting, horizon, func(group string) string { return group }) {
+				c.sleeper.pollNow()
+			}
+		}
 	}
 }
 

@@ -2,6 +2,7 @@ package consume
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -14,13 +15,14 @@ import (
 // This file makes rows due again whose ProcessedAt was cleared by SQL; see [schema.FindRevived].
 
 const (
-	reviveEvery = 30 * time.Second
-	reviveRows  = 500 // per transaction
+	reviveEvery  = 30 * time.Second
+	reviveRows   = 500 // per transaction
+	reviveQueues = 50  // per query of the table poller
 )
 
 // watchRevived restores revived rows now, and then periodically until the session ends.
-func (s *core) watchRevived(ctx context.Context) {
-	if !schema.HidesCompleted(s.layout) {
+func (s *consumer) watchRevived(ctx context.Context) {
+	if s.checkRevived == nil {
 		return
 	}
 	var failing outage.Memory
@@ -33,13 +35,13 @@ func (s *core) watchRevived(ctx context.Context) {
 			s.reg.Logger.Warn("cannot check for revived rows", "error", err,
 				"hint", "SQL that clears ProcessedAt must also reset RetryAfter and ExpiresAt until this is fixed")
 		}
-		return max(reviveEvery, busyShare*time.Since(began))
+		return busyShare * time.Since(began)
 	}
 	pause := check(ctx)
 	ctx, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var loop sync.WaitGroup
 	loop.Go(func() {
-		for ctxtime.Sleep(ctx, pause) {
+		for s.awaitRevived(ctx, pause) {
 			pause = check(ctx)
 		}
 	})
@@ -48,6 +50,67 @@ func (s *core) watchRevived(ctx context.Context) {
 		loop.Wait()
 		return nil
 	})
+}
+
+// awaitRevived waits for the next check, at least for pause. It reports false if ctx ends first.
+func (s *consumer) awaitRevived(ctx context.Context, pause time.Duration) bool {
+	if s.poller == nil {
+		return ctxtime.Sleep(ctx, max(reviveEvery, pause))
+	}
+	earliest := time.Now().Add(pause)
+	select {
+	case <-s.checkRevived:
+		return ctxtime.Sleep(ctx, time.Until(earliest))
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// watchRevived periodically signals the consumers that may have revived rows, until ctx ends.
+func (r *tablePoller) watchRevived(ctx context.Context) {
+	for ctxtime.Sleep(ctx, reviveEvery) {
+		for part := range slices.Chunk(r.hiding(), reviveQueues) {
+			for _, c := range r.mayHaveRevived(part) {
+				select {
+				case c.checkRevived <- struct{}{}:
+				default:
+				}
+			}
+		}
+	}
+}
+
+// hiding returns the consumers that hide completed rows.
+func (r *tablePoller) hiding() (all []*consumer) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for c := range r.consumers {
+		if c.checkRevived != nil {
+			all = append(all, c)
+		}
+	}
+	return all
+}
+
+// mayHaveRevived returns the consumers that need a check of their own. After an error, that is all.
+func (r *tablePoller) mayHaveRevived(all []*consumer) (some []*consumer) {
+	ctx, cancel := context.WithTimeout(all[0].background, PingTimeout)
+	defer cancel()
+	layouts := make([]*schema.Layout, len(all))
+	for i, c := range all {
+		layouts[i] = c.layout
+	}
+	found, err := schema.MayHaveRevived(StatementContext(ctx, r.db), r.db.DB, layouts)
+	if err == nil || r.db.Answered(err) { // claims report an outage
+		r.revivedCheck.Record(all[0].background, all[0].reg.Logger, revivedTask, err)
+	}
+	if err != nil {
+		return all
+	}
+	for _, i := range found {
+		some = append(some, all[i])
+	}
+	return some
 }
 
 // restoreRevived makes the queue's revived rows due, and wakes its consumers.

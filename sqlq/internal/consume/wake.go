@@ -28,13 +28,19 @@ type Bell interface {
 
 // WakeIf makes the consumers of the queues selected by which poll now. If more is true they poll
 // several more times, to find rows of transactions that are about to commit without a notification.
+// A consumer whose recent claims lost to other processes may defer its poll by up to 500 ms.
 func (s *Shared) WakeIf(more bool, which func(schema, table, group string) bool) {
 	for _, l := range s.hub.queues() {
-		if which(l.Schema, l.Table, l.Group) {
-			if more {
-				s.hub.expect(l)
+		switch {
+		case which(l.Schema, l.Table, l.Group):
+			for _, sleeper := range s.hub.sleepersOf(l) {
+				sleeper.notify(more)
 			}
-			s.hub.wake(l, 0)
+		case which(l.Schema, l.Table, helpPrefix+l.Group):
+			for _, sleeper := range s.hub.sleepersOf(l) {
+				sleeper.standby.called()
+				sleeper.wakeAt(time.Now())
+			}
 		}
 	}
 }
@@ -75,7 +81,13 @@ func (s *Shared) listening() bool { return s.Bell != nil && s.Bell.Hears() }
 // WakeQueue notifies local and remote consumers that the queue has a row that is due after the
 // given time.
 func WakeQueue(s *Shared, l schema.QueueKey, after time.Duration) {
-	s.hub.wake(l, after)
+	for _, sleeper := range s.hub.sleepersOf(l) {
+		if _, defers := sleeper.standby.state(); defers && after <= 0 {
+			sleeper.pollLater(false)
+		} else {
+			sleeper.wakeAt(time.Now().Add(after))
+		}
+	}
 	if s.Bell != nil && after < notifyHorizon {
 		s.Bell.Ring(l.Schema, l.Table, l.Group)
 	}
@@ -83,10 +95,12 @@ func WakeQueue(s *Shared, l schema.QueueKey, after time.Duration) {
 
 // join subscribes to a queue's wake-ups until leave is called.
 func (s *Shared) join(l schema.QueueKey, sleeper *sleeper) (leave func()) {
-	s.hub.join(l, sleeper)
 	if s.Bell == nil {
+		s.hub.join(l, sleeper)
 		return func() { s.hub.leave(l, sleeper) }
 	}
+	sleeper.standby.callHelp = func() { s.Bell.Ring(l.Schema, l.Table, helpPrefix+l.Group) }
+	s.hub.join(l, sleeper)
 	stop := s.Bell.Listen(l.Schema, l.Table)
 	return func() {
 		stop()
@@ -141,11 +155,16 @@ func (h *hub) queues() []schema.QueueKey {
 	return all
 }
 
+// sleepersOf returns the sleepers of a queue. The slice is copied on write.
+func (h *hub) sleepersOf(l schema.QueueKey) []*sleeper {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.sleepers[l]
+}
+
 // wake announces a row of the queue that is due after the given time.
 func (h *hub) wake(l schema.QueueKey, after time.Duration) {
-	h.mu.Lock()
-	sleepers := h.sleepers[l] // copy-on-write
-	h.mu.Unlock()
+	sleepers := h.sleepersOf(l)
 	if len(sleepers) == 0 {
 		return
 	}
@@ -155,13 +174,13 @@ func (h *hub) wake(l schema.QueueKey, after time.Duration) {
 	}
 }
 
-// expect announces a row inserted by a transaction whose commit will not be reported.
+// expect announces a row inserted by a transaction whose commit will not be reported. It skips
+// the sleepers that are receiving notifications, because they also get that of the transaction.
 func (h *hub) expect(l schema.QueueKey) {
-	h.mu.Lock()
-	sleepers := h.sleepers[l]
-	h.mu.Unlock()
-	for _, s := range sleepers {
-		s.expect(time.Now())
+	for _, s := range h.sleepersOf(l) {
+		if hears, _ := s.standby.state(); !hears {
+			s.expect(time.Now())
+		}
 	}
 }
 
@@ -294,136 +313,3 @@ func (h *hub) sharesDeadLetters(l, grave schema.QueueKey) string {
 	}
 	return ""
 }
-
-// sleeper is a session's wait for rows.
-type sleeper struct {
-	of        *core         // nil if it does not belong to a session
-	expectFor time.Duration // how long it polls for an uncommitted row
-	alone     bool          // it has no table poller
-
-	ring chan struct{} // signalled when at changes
-
-	mu            sync.Mutex // guards the fields below
-	at            time.Time  // when to wake, or zero
-	expected      time.Time  // when a transaction last inserted a row that may still commit, or zero
-	pollRequested bool       // the table poller found a row
-}
-
-func newSleeper() *sleeper { return &sleeper{ring: make(chan struct{}, 1), expectFor: never} }
-
-func (s *sleeper) wakeAt(at time.Time) {
-	s.mu.Lock()
-	sooner := s.at.IsZero() || at.Before(s.at)
-	if sooner {
-		s.at = at
-	}
-	s.mu.Unlock()
-	if sooner {
-		s.wake()
-	}
-}
-
-// pollNow ends the sleep as if it had timed out.
-func (s *sleeper) pollNow() {
-	s.mu.Lock()
-	s.pollRequested = true
-	s.mu.Unlock()
-	s.wake()
-}
-
-// wake makes the sleeper re-read its wake-up time.
-func (s *sleeper) wake() {
-	select {
-	case s.ring <- struct{}{}:
-	default:
-	}
-}
-
-// firstPoll is the delay of the first poll for a row that a transaction inserted.
-const firstPoll = time.Millisecond
-
-// expect makes the sleeper poll repeatedly for a row that a transaction inserted at the given time.
-func (s *sleeper) expect(at time.Time) {
-	s.mu.Lock()
-	s.expected = at
-	s.mu.Unlock()
-	s.wake()
-}
-
-// expects reports whether a late commit may have added a row behind the cursor.
-func (s *sleeper) expects(poll time.Duration) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return time.Since(s.expected) < poll
-}
-
-// next returns when a sleep that began at the given time ends without a wake-up. While a row is
-// expected, the sleep lasts as long as the time since its insertion. A few polls thus find the row
-// within twice its transaction's remaining duration. After expectFor, the table poller takes over.
-func (s *sleeper) next(began, until time.Time) time.Time {
-	from := began
-	if s.expected.After(began) {
-		from = s.expected
-	}
-	since := from.Sub(s.expected)
-	if again := from.Add(max(since, firstPoll)); again.Before(until) && since < s.expectFor {
-		return again
-	}
-	return until
-}
-
-// clear discards past wake-ups, because the session is about to poll.
-func (s *sleeper) clear() {
-	s.mu.Lock()
-	if !s.at.IsZero() && !s.at.After(time.Now()) {
-		s.at = time.Time{}
-	}
-	s.mu.Unlock()
-}
-
-// sleep waits until the given time, an expected row or a wake-up, and reports whether it was woken.
-// It also returns when ctx ends or stop is closed.
-func (s *sleeper) sleep(ctx context.Context, stop <-chan struct{}, until time.Time) (told bool, err error) {
-	began := time.Now()
-	timer := time.NewTimer(time.Until(until))
-	defer timer.Stop()
-	for {
-		s.mu.Lock()
-		until = s.next(began, until) // never extend the sleep, or successive transactions would postpone it indefinitely
-		at := s.at
-		end := until
-		stirs := s.pollRequested
-		s.pollRequested = false
-		s.mu.Unlock()
-		if stirs { // possible before every sleep if polls take longer than Poll
-			return false, stopError(ctx, stop)
-		}
-		told = !at.IsZero() && at.Before(end)
-		if told {
-			end = at
-		}
-		timer.Reset(time.Until(end))
-		select {
-		case <-timer.C:
-			return told, nil
-		case <-s.ring:
-		case <-ctx.Done():
-			return false, ctx.Err()
-		case <-stop:
-			return false, errStopped
-		}
-	}
-}
-
-// stopError returns why a receiver must stop, or nil.
-func stopError(ctx context.Context, stop <-chan struct{}) error {
-	select {
-	case <-stop:
-		return errStopped
-	default:
-		return ctx.Err()
-	}
-}
-
-// never is an infinite wait.
-const never = time.Duration(1<<63 - 1)

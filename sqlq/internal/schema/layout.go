@@ -171,6 +171,17 @@ func (l *Layout) InRound(group string) *Layout {
 	return &round
 }
 
+// withoutRunning returns a layout whose rows t exclude those that stay leased for more than :delay. A
+// running job would otherwise make every idle consumer of its queue poll.
+func (l *Layout) withoutRunning() *Layout {
+	if LeaseOf(&l.Table) == 0 || l.Statements.Claim != "" {
+		return l
+	}
+	free := *l
+	free.among = fmt.Sprintf("(t.%s IS NULL OR t.%[1]s <= %s)", l.Q(RoleLockedUntil), l.d.Later(l.Column(RoleLockedUntil), ":delay"))
+	return &free
+}
+
 // Early reports whether a row counts as due :delay microseconds early. See [Layout.InRound].
 func (l *Layout) Early() bool { return l.group != "" }
 

@@ -17,14 +17,50 @@ func HidesCompleted(l *Layout) bool { return l.shifts(RoleRetryAfter) }
 
 // revived returns the condition that a row t is revived, and would be due if it were not hidden. Only
 // the expiry tells it from a message that was published with such a delay.
-func (l *Layout) revived() string {
+func (l *Layout) revived() string { return l.Mine("t") + " AND " + l.stillHidden() }
+
+// stillHidden is the part of revived that does not select the queue.
+func (l *Layout) stillHidden() string {
 	d := l.d.(TimeShifter)
 	due := l.Column(RoleRetryAfter)
-	condition := fmt.Sprintf("%s AND t.%s BETWEEN %s AND %s", l.Mine("t"), l.Q(RoleRetryAfter), d.AddHours(d.Epoch(due), hiddenHours), d.AddHours(l.d.Now(due), hiddenHours))
+	condition := fmt.Sprintf("t.%s BETWEEN %s AND %s", l.Q(RoleRetryAfter), d.AddHours(d.Epoch(due), hiddenHours), d.AddHours(l.d.Now(due), hiddenHours))
 	if l.mayShift(RoleExpiresAt) {
 		condition += fmt.Sprintf(" AND t.%s <= %s", l.Q(RoleExpiresAt), l.d.Now(l.Column(RoleExpiresAt)))
 	}
 	return condition
+}
+
+// probedRows is the number of rows per queue that MayHaveRevived reads.
+const probedRows = 200
+
+// MayHaveRevived returns the indexes of the queues that have a revived row, or too many rows to tell.
+// It sends one query.
+func MayHaveRevived(ctx context.Context, db driver.Execer, queues []*Layout) (found []int, err error) {
+	args := Args{"now": time.Now().UnixMicro()}
+	probes := make([]string, len(queues))
+	weights := make([]int64, len(queues)) // a revived row weighs as much as probedRows others
+	into := make([]any, len(queues))
+	for i, l := range queues {
+		name := fmt.Sprint("group", i)
+		args[name] = l.GroupValue
+		rows := fmt.Sprintf("SELECT CASE WHEN %s THEN %d ELSE 1 END AS settle_n FROM %s WHERE %s",
+			l.stillHidden(), probedRows, l.d.Walked(l), l.InRound(":"+name).Mine("t"))
+		probes[i] = fmt.Sprintf("(SELECT COALESCE(SUM(c.settle_n), 0) FROM (%s) AS c)", l.d.First(rows, probedRows))
+		into[i] = &weights[i]
+	}
+	query, values, err := Bind(queues[0].d, "SELECT "+strings.Join(probes, ", "), args)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := driver.QueryOne(ctx, db, query, values, into...); err != nil {
+		return nil, err
+	}
+	for i, weight := range weights {
+		if weight >= probedRows {
+			found = append(found, i)
+		}
+	}
+	return found, nil
 }
 
 // FindRevived returns the ids of up to limit revived rows. It reads one range of the claim index per

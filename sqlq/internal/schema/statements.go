@@ -176,7 +176,7 @@ func Build(l *Layout, batch int, source string) (*Statements, error) {
 	b := &builder{Statements: t, l: l, server: server, batch: batch, source: source}
 	t.Due = b.make("", l.d.Due(l.forPolling()))
 	if l.Has(RoleGroup) {
-		t.DueGroups = b.make("", l.d.Stirring(l))
+		t.DueGroups = b.make("", l.d.Stirring(l.withoutRunning()))
 	}
 	inWork := l.FencedOne() + " AND " + l.Mine("") // a custom event may have ended the message without changing the fence
 	t.StillClaimed = b.make("", fmt.Sprintf("SELECT count(*) FROM %s WHERE %s", l.Ref(), inWork))

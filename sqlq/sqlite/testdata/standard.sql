@@ -49,7 +49,7 @@ SELECT CASE WHEN changes() > 0 THEN 1 WHEN EXISTS (SELECT "id" FROM "jobs" WHERE
 SELECT min(a) - ?1, min(a) FILTER (WHERE a > ?1) - ?1 FROM (SELECT a FROM (SELECT coalesce(t."locked_until", 0) AS a FROM "jobs" AS t WHERE t."queue" = ?2 AND t."retry_after" <= ?1 ORDER BY t."retry_after", t."id" LIMIT +1000) UNION ALL SELECT a FROM (SELECT 0 AS a FROM "jobs" AS t WHERE t."queue" = ?2 AND t."retry_after" <= ?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."retry_after", t."id" LIMIT +1) UNION ALL SELECT a FROM (SELECT t."retry_after" AS a FROM "jobs" AS t WHERE t."queue" = ?2 AND t."retry_after" > ?1 ORDER BY t."retry_after", t."id" LIMIT 1));
 
 -- due in which groups :groups :now :delay
-SELECT s.key FROM json_each(?1) AS s WHERE (SELECT 1 AS a FROM "jobs" AS t WHERE t."queue" = s.value AND t."retry_after" <= ?2 + ?3 ORDER BY t."retry_after", t."id" LIMIT +1) IS NOT NULL;
+SELECT s.key FROM json_each(?1) AS s WHERE (SELECT 1 AS a FROM "jobs" AS t WHERE (t."locked_until" IS NULL OR t."locked_until" <= ?2 + ?3) AND t."queue" = s.value AND t."retry_after" <= ?2 + ?3 ORDER BY t."retry_after", t."id" LIMIT +1) IS NOT NULL;
 
 -- claim :now :lease :group :limit
 UPDATE "jobs" SET "attempt" = min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1, "locked_until" = ?1 + ?2 WHERE "id" IN (SELECT t."id" AS a FROM "jobs" AS t WHERE t."queue" = ?3 AND t."retry_after" <= ?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) ORDER BY t."retry_after", t."id" LIMIT +?4) RETURNING "id", "payload", "attempt", "locked_until", coalesce("retry_after", -9223372036854775808), "headers", "msg_key", coalesce("created_at", -9223372036854775808), coalesce("expires_at", -9223372036854775808), "snoozes", "unique_key";

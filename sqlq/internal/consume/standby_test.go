@@ -1,0 +1,75 @@
+package consume
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// loopBell delivers notifications to its own process.
+type loopBell struct {
+	Bell
+	to *Shared
+}
+
+func (loopBell) Listen(_, _ string) func() { return func() {} }
+
+func (b loopBell) Ring(_, _, group string) {
+	b.to.WakeIf(false, func(_, _, of string) bool { return of == group })
+}
+
+var mailQueue = schema.QueueKey{Table: "jobs", Group: "mail"}
+
+// answer sends a notification, and returns how long s takes to wake. Its claim then finds nothing.
+func answer(shared *Shared, s *sleeper) time.Duration {
+	shared.Bell.Ring("", mailQueue.Table, mailQueue.Group)
+	lasted, _, _ := timeSleep(s, time.Hour)
+	s.clear()
+	if s.standby.claiming() {
+		s.standby.missed()
+	}
+	return lasted
+}
+
+func onStandby(t *testing.T) (*Shared, *sleeper) {
+	shared := new(Shared)
+	shared.Bell = loopBell{to: shared}
+	s := newSleeper()
+	shared.join(mailQueue, s)
+	for range standbyAfter {
+		assert.Zero(t, answer(shared, s))
+	}
+	return shared, s
+}
+
+func TestStandby_DefersUntilQuietOrSuccess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		shared, s := onStandby(t)
+		assert.Equal(t, standbyPoll, answer(shared, s))
+		time.Sleep(quietAfter)
+		assert.Zero(t, answer(shared, s), "a lone job")
+		assert.Equal(t, standbyPoll, answer(shared, s))
+		s.standby.activate()
+		assert.Zero(t, answer(shared, s))
+	})
+}
+
+func TestStandby_BusyConsumerCallsOthersOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		shared, s := onStandby(t)
+		shared.join(mailQueue, newSleeper()) // active, but it never claims
+		assert.Equal(t, helpAfter, answer(shared, s))
+		time.Sleep(helpEvery)
+		assert.Equal(t, standbyPoll, answer(shared, s))
+	})
+}
+
+func TestStandby_IgnoresClaimsForUncommittedRows(t *testing.T) {
+	var s standby
+	s.notified(false)
+	assert.False(t, s.claiming())
+}
