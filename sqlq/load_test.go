@@ -218,9 +218,13 @@ func TestLoad_StandbyStrandsNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const processes = 4
 		d := deploy(t, sqltest.Postgres, processes, 1)
-		q := d.queues[0][0]
+		producer := &engine.Shared{Bell: d} // a process without consumers
+		q := engine.NewQueue(&engine.Database{
+			Dialect: d.db.Dialect, Home: d.db.Home, DB: d.db.DB, Durable: d.db.Durable,
+			Shared: func(context.Context) (*engine.Shared, error) { return producer, nil },
+		}, d.queues[0][0].Table())
 		electWinner := func() {
-			d.load(30, (*deployment).publish)
+			d.load(30, func(*deployment, *engine.Queue) { d.publish(q) })
 			require.Len(t, d.started(700*time.Millisecond), 30)
 		}
 

@@ -178,7 +178,7 @@ func (q *Queue) call(ctx context.Context, doing string, do func() error) error {
 
 // Wake makes this queue's consumers in this process poll now, and notifies other processes if the
 // database supports that. Call it after inserting rows with custom SQL. Publishing wakes consumers
-// automatically. With notifications, a consumer that keeps losing jobs to other processes polls within 500 ms.
+// automatically.
 func (q *Queue) Wake() {
 	shared, err := q.db.Shared(context.Background())
 	if err == nil {

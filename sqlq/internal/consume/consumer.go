@@ -123,7 +123,7 @@ func (s *consumer) claimAwake(ctx context.Context, most int) ([]*row, error) {
 	}
 	rows, err := s.claims.claim(ctx, most)
 	if len(rows) > 0 {
-		s.sleeper.standby.activate()
+		s.sleeper.standby.won()
 	} else if notified && err == nil {
 		s.sleeper.standby.missed()
 	}

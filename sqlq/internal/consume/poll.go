@@ -78,7 +78,7 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 			if s.claimsAllDue() { // otherwise it may be a locked or blocked row
 				s.sleeper.sawRow(began)
 			}
-			if hears, _ := s.sleeper.standby.state(); slept && !hears && !s.sleeper.expects(s.queue.DB.Poll) {
+			if slept && !s.sleeper.standby.hears() && !s.sleeper.expects(s.queue.DB.Poll) {
 				return pollUnannounced, nil
 			}
 			return pollDue, nil

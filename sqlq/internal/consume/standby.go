@@ -26,6 +26,8 @@ const (
 	helpEvery = 250 * time.Millisecond
 	// helpPrefix precedes the group in such a call. Older releases know no such queue, and ignore it.
 	helpPrefix = "\x02"
+	// delayedPrefix precedes the group in a second notification for a row that is not due yet.
+	delayedPrefix = "\x03"
 )
 
 // standby decides whether a consumer answers a notification immediately. The zero value is active.
@@ -69,12 +71,11 @@ func (s *standby) called() {
 	s.helped = time.Now()
 }
 
-// state reports whether notifications are arriving, and whether the next would be deferred.
-func (s *standby) state() (hears, defers bool) {
+// hears reports whether notifications are arriving.
+func (s *standby) hears() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	hears = time.Since(s.heard) < quietAfter
-	return hears, hears && s.misses >= standbyAfter
+	return time.Since(s.heard) < quietAfter
 }
 
 // claiming records the start of a claim, and reports whether it answers a notification.
@@ -94,6 +95,28 @@ func (s *standby) missed() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.misses = min(s.misses+1, standbyAfter)
+}
+
+// excuse cancels the miss that a delayed row causes. Such a row has no winner, so a few of them would
+// put every consumer on standby.
+func (s *standby) excuse() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.misses < standbyAfter {
+		s.misses = max(s.misses-1, -1)
+	}
+}
+
+// won records a claim that found rows. A consumer on standby has usually won a job that its own process
+// enqueued, so it returns to standby sooner. It still answers that job's notification and the next.
+func (s *standby) won() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.misses >= standbyAfter {
+		s.misses = standbyAfter - 2
+	} else {
+		s.misses = 0
+	}
 }
 
 // activate ends the standby.

@@ -68,6 +68,30 @@ func TestStandby_BusyConsumerCallsOthersOnce(t *testing.T) {
 	})
 }
 
+func TestStandby_AnswersItsOwnProcessImmediately(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		shared, s := onStandby(t)
+		WakeQueue(shared, mailQueue, 0)
+		lasted, _, _ := timeSleep(s, time.Hour)
+		assert.Zero(t, lasted)
+	})
+}
+
+func TestStandby_DoesNotBeginForDelayedRows(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		shared, s := onStandby(t)
+		s.standby.activate()
+		publisher := &Shared{Bell: shared.Bell}
+		for range 2 * standbyAfter {
+			WakeQueue(publisher, mailQueue, time.Second)
+			s.clear()
+			assert.True(t, s.standby.claiming())
+			s.standby.missed()
+		}
+		assert.Zero(t, answer(shared, s))
+	})
+}
+
 func TestStandby_IgnoresClaimsForUncommittedRows(t *testing.T) {
 	var s standby
 	s.notified(false)

@@ -36,6 +36,10 @@ func (s *Shared) WakeIf(more bool, which func(schema, table, group string) bool)
 			for _, sleeper := range s.hub.sleepersOf(l) {
 				sleeper.notify(more)
 			}
+		case which(l.Schema, l.Table, delayedPrefix+l.Group):
+			for _, sleeper := range s.hub.sleepersOf(l) {
+				sleeper.standby.excuse()
+			}
 		case which(l.Schema, l.Table, helpPrefix+l.Group):
 			for _, sleeper := range s.hub.sleepersOf(l) {
 				sleeper.standby.called()
@@ -81,16 +85,14 @@ func (s *Shared) listening() bool { return s.Bell != nil && s.Bell.Hears() }
 // WakeQueue notifies local and remote consumers that the queue has a row that is due after the
 // given time.
 func WakeQueue(s *Shared, l schema.QueueKey, after time.Duration) {
-	for _, sleeper := range s.hub.sleepersOf(l) {
-		if _, defers := sleeper.standby.state(); defers && after <= 0 {
-			sleeper.pollLater(false)
-		} else {
-			sleeper.wakeAt(time.Now().Add(after))
-		}
+	s.hub.wake(l, after)
+	if s.Bell == nil || after >= notifyHorizon {
+		return
 	}
-	if s.Bell != nil && after < notifyHorizon {
-		s.Bell.Ring(l.Schema, l.Table, l.Group)
+	if after > 0 {
+		s.Bell.Ring(l.Schema, l.Table, delayedPrefix+l.Group)
 	}
+	s.Bell.Ring(l.Schema, l.Table, l.Group)
 }
 
 // join subscribes to a queue's wake-ups until leave is called.
@@ -178,7 +180,7 @@ func (h *hub) wake(l schema.QueueKey, after time.Duration) {
 // the sleepers that are receiving notifications, because they also get that of the transaction.
 func (h *hub) expect(l schema.QueueKey) {
 	for _, s := range h.sleepersOf(l) {
-		if hears, _ := s.standby.state(); !hears {
+		if !s.standby.hears() {
 			s.expect(time.Now())
 		}
 	}
@@ -259,7 +261,11 @@ func WakeOnCommit(ctx context.Context, db *Database, l schema.QueueKey, after ti
 	if shared.Bell == nil || after >= notifyHorizon {
 		return nil
 	}
-	return shared.Bell.Within(l.Schema, l.Table, l.Group)
+	steps := shared.Bell.Within(l.Schema, l.Table, l.Group)
+	if after > 0 && len(steps) > 0 {
+		steps = append(steps, shared.Bell.Within(l.Schema, l.Table, delayedPrefix+l.Group)...)
+	}
+	return steps
 }
 
 // committed wakes the consumers of the recorded queues.
