@@ -39,11 +39,12 @@ func (t *Type[T]) EnqueueMany(ctx context.Context, to settle.Publisher, args []T
 		return nil, nil
 	}
 	msgs := make([]settle.Message, len(args))
+	now := time.Now()
 	sameID := true
 	sameKey := true
 	sameBody := true
 	for i := range args {
-		if msgs[i], err = t.Message(args[i], options...); err != nil {
+		if msgs[i], err = t.message(args[i], now, options); err != nil {
 			return nil, fmt.Errorf("args[%d]: %w", i, err)
 		}
 		m := &msgs[i]
@@ -69,6 +70,9 @@ func (t *Type[T]) publish(ctx context.Context, to settle.Publisher, msgs []settl
 		receipts, err = to.Enqueue(ctx, msgs...)
 		for i := range min(len(receipts), len(ids)) {
 			ids[i] = receipts[i].ID
+			if receipts[i].Duplicate {
+				t.warnOfSkippedSuccessor(ctx, &msgs[i], ids[i])
+			}
 		}
 	default:
 		for i := range msgs {
@@ -88,16 +92,17 @@ func (t *Type[T]) publish(ctx context.Context, to settle.Publisher, msgs []settl
 // Message returns a job as a message without publishing it. Use it to enqueue many jobs, of any
 // types, in one Publish call. Its error is marked with [settle.Permanent].
 func (t *Type[T]) Message(args T, options ...Option) (m settle.Message, err error) {
+	return t.message(args, time.Now(), options)
+}
+
+// message builds a job that is due at from, unless an option delays it.
+func (t *Type[T]) message(args T, from time.Time, options []Option) (m settle.Message, err error) {
 	m = settle.Message{Type: t.name, ContentType: t.contentType}
 	if m.Body, err = t.encode(args); err != nil {
 		return settle.Message{}, settle.Permanent(fmt.Errorf("job %q: cannot encode %T: %w", t.name, args, err))
 	}
-	for _, all := range [][]Option{t.defaults, options} {
-		for _, apply := range all {
-			if err := apply(&m); err != nil {
-				return settle.Message{}, settle.Permanent(fmt.Errorf("job %q: %w", t.name, err))
-			}
-		}
+	if err := applyOptions(&m, from, t.defaults, options); err != nil {
+		return settle.Message{}, settle.Permanent(fmt.Errorf("job %q: %w", t.name, err))
 	}
 	if m.Unique.Key != "" {
 		m.Unique.Key = t.UniqueKey(m.Unique.Key)
@@ -107,14 +112,15 @@ func (t *Type[T]) Message(args T, options ...Option) (m settle.Message, err erro
 
 // Periodic returns the Message function of a schedule.Entry that enqueues this type. args computes
 // the arguments for an instant; if it is nil, they are the zero T. If a job cannot be encoded, the
-// function panics, which the scheduler logs and retries.
+// function panics, which the scheduler logs and retries. [UniquePer] uses the period of the instant,
+// however late the job is published.
 func (t *Type[T]) Periodic(args func(at time.Time) T, options ...Option) func(at time.Time) settle.Message {
 	return func(at time.Time) settle.Message {
 		var v T
 		if args != nil {
 			v = args(at)
 		}
-		m, err := t.Message(v, options...)
+		m, err := t.message(v, at, options)
 		if err != nil {
 			panic(err)
 		}
@@ -143,11 +149,16 @@ func set(change func(*settle.Message)) Option {
 	}
 }
 
+// invalid returns an option that fails the enqueue.
+func invalid(err error) Option { return func(*settle.Message) error { return err } }
+
 // Delay runs the job no earlier than d from now.
-func Delay(d time.Duration) Option { return set(func(m *settle.Message) { m.Delay = max(d, 0) }) }
+func Delay(d time.Duration) Option {
+	return set(func(m *settle.Message) { setDelay(m, d, time.Time{}) })
+}
 
 // At runs the job no earlier than the given time, by this process's clock.
-func At(t time.Time) Option { return set(func(m *settle.Message) { m.Delay = max(time.Until(t), 0) }) }
+func At(t time.Time) Option { return set(func(m *settle.Message) { setDelay(m, time.Until(t), t) }) }
 
 // Expires drops the job if it has not started within d.
 func Expires(d time.Duration) Option { return set(func(m *settle.Message) { m.Expires = d }) }
@@ -185,12 +196,11 @@ func UniqueWhileWaiting(key string) Option {
 }
 
 // UniqueFor skips the job if one of the same type and key was enqueued within the last d. The id
-// of a skipped job is empty, so only the first caller can [Wait] for it.
+// of a skipped job is empty, so only the first caller can [Wait] for it. For one job per hour or day,
+// as on a schedule, use [UniquePer].
 func UniqueFor(key string, d time.Duration) Option {
 	if d <= 0 {
-		return func(*settle.Message) error {
-			return fmt.Errorf("UniqueFor: %v is not positive; pass a period, or use Unique", d)
-		}
+		return invalid(fmt.Errorf("UniqueFor: %v is not positive; pass a period, or use Unique", d))
 	}
 	return unique(settle.Unique{Key: key, For: d})
 }
@@ -205,7 +215,7 @@ func Debounce(key string, d time.Duration) Option { return DebounceUpTo(key, d, 
 func DebounceUpTo(key string, d, maxWait time.Duration) Option {
 	replace := unique(settle.Unique{Key: key, Replace: true, MaxWait: maxWait})
 	return func(m *settle.Message) error {
-		m.Delay = max(d, 0)
+		setDelay(m, d, time.Time{})
 		return replace(m)
 	}
 }
@@ -221,6 +231,9 @@ func unique(u settle.Unique) Option {
 		tell := m.Unique.Tell
 		m.Unique = u
 		m.Unique.Tell = tell
+		if d := draftOf(m); d != nil {
+			d.period = 0 // the last unique option wins
+		}
 		return nil
 	}
 }

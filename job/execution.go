@@ -35,8 +35,11 @@ type executionKey struct{}
 
 // Value implements context.Context.
 func (x *execution) Value(key any) any {
-	if key == (executionKey{}) {
+	switch key.(type) {
+	case executionKey:
 		return x
+	case deliveryKey:
+		return x.delivery
 	}
 	return x.Context.Value(key)
 }
@@ -49,9 +52,13 @@ func executionOf(ctx context.Context) (*execution, error) {
 	return nil, fmt.Errorf("%w; pass the context of a job.Router's handler, and create the queue from sqlq.Jobs with all its migrations", ErrNoRecord)
 }
 
-// recorded calls handle with an execution if d has a record, and with ctx itself otherwise.
+// recorded calls handle with an execution if d has a record. On any queue table, the context has a
+// value for deliveryKey.
 func recorded(ctx context.Context, router *Router, p *policy, d *settle.Delivery, handle settle.Handler) settle.Outcome {
 	if record.Of(d.Native) == nil {
+		if _, isRow := d.Native.(record.Source); isRow {
+			ctx = context.WithValue(ctx, deliveryKey{}, d)
+		}
 		return handle(ctx, d)
 	}
 	x := &execution{Context: ctx, router: router, policy: p, delivery: d, native: d.Native}

@@ -59,6 +59,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/body"
+	"github.com/settlemq/settle/internal/throttle"
 )
 
 // Type is a job type whose arguments are a T. Create it with [Define]. It is safe for concurrent
@@ -68,6 +69,8 @@ type Type[T any] struct {
 	contentType string
 	encode      func(T) ([]byte, error)
 	decode      func(*settle.Delivery) (T, error)
+
+	successorWarnings throttle.Gate
 }
 
 // Codec converts the arguments of a job to and from a message body.
@@ -152,7 +155,7 @@ type policy struct {
 
 // Timeout cancels the handler's context after d, with the cause [settle.ErrTimeout]. It replaces
 // Options.Timeout for this type. In a [TxRouter], Options.Timeout bounds the transaction, so the
-// shorter of the two applies.
+// shorter of the two applies, and a longer d logs a warning. For one job, use [TimeLimit].
 func Timeout(d time.Duration) Setting { return func(p *policy) { p.timeout = d } }
 
 // Backoff sets the delay after an error, a panic, and a [settle.Retry] without a delay of its own. By
@@ -160,7 +163,8 @@ func Timeout(d time.Duration) Setting { return func(p *policy) { p.timeout = d }
 func Backoff(b settle.Backoff) Setting { return func(p *policy) { p.backoff = &b } }
 
 // MaxAttempts dead-letters a job when its attempt n fails. It can only lower Options.MaxAttempts,
-// which the broker enforces. Set that too: some queues count attempts only with it.
+// which the broker enforces. Set that too: some queues count attempts only with it. For one job, use
+// [AttemptLimit].
 func MaxAttempts(n int) Setting { return func(p *policy) { p.maxAttempts = n } }
 
 // FormerNames also routes jobs with these names to the type's handler. Keep a former name until no

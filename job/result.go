@@ -90,7 +90,7 @@ func Result[R any](ctx context.Context, queue sqlq.Queue, id string) (result R, 
 // getFunc reads a job like [sqlq.Queue.Get].
 type getFunc func(queue sqlq.Queue, ctx context.Context, id string) (sqlq.Info, error)
 
-var errEmptyID = fmt.Errorf("job: %w: the id is empty; Enqueue returns no id for a duplicate under UniqueFor, or of a job that has just finished; keep the first job's id, or use Unique", sqlq.ErrNotFound)
+var errEmptyID = fmt.Errorf("job: %w: the id is empty; Enqueue returns no id for a duplicate under UniqueFor or UniquePer, or of a job that has just finished; keep the first job's id, or use Unique", sqlq.ErrNotFound)
 
 func readResult[R any](ctx context.Context, queue sqlq.Queue, id string, get getFunc) (result R, err error) {
 	if id == "" {

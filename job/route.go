@@ -8,7 +8,6 @@ import (
 	"sync"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/overtime"
 	"github.com/settlemq/settle/internal/typed"
 )
 
@@ -18,7 +17,11 @@ type route struct {
 	handle func(ctx context.Context, tx any, d *settle.Delivery) settle.Outcome
 	marker typed.Policy
 
-	warned, warnedOfRecord sync.Once
+	warnedOfMaxAttempts  sync.Once
+	warnedOfAttemptLimit sync.Once
+	warnedOfTimeout      sync.Once
+	warnedOfHeader       sync.Once
+	warnedOfRecord       sync.Once
 }
 
 func newRoute(p *policy, handle func(context.Context, any, *settle.Delivery) settle.Outcome) *route {
@@ -31,27 +34,11 @@ func newRoute(p *policy, handle func(context.Context, any, *settle.Delivery) set
 
 func (r *route) run(ctx context.Context, router *Router, tx any, d *settle.Delivery) settle.Outcome {
 	typed.Mark(d, &r.marker)
-	if r.timeout > 0 {
-		var cancel context.CancelFunc
-		if tx == nil {
-			ctx, cancel = overtime.Replace(ctx, r.timeout, settle.ErrTimeout)
-		} else {
-			ctx, cancel = context.WithTimeoutCause(ctx, r.timeout, settle.ErrTimeout)
-		}
-		defer cancel()
-	}
-	switch {
-	case r.maxAttempts == 0:
-	case d.Attempt > r.maxAttempts: // the last attempt crashed
+	if r.limitAttempts(d) {
 		return settle.DeadLetter(fmt.Errorf("job %q: %w", r.name, settle.ErrTooManyAttempts))
-	case d.Attempt == r.maxAttempts:
-		d.Final = true // the runtime dead-letters a failure, and counts it for the breaker
-	case d.Attempt == 0, d.Final, cmp.Or(typed.AttemptLimit(d), r.maxAttempts) < r.maxAttempts:
-		r.warned.Do(func() {
-			d.Logger().Warn("job type's MaxAttempts has no effect", "max_attempts", r.maxAttempts,
-				"hint", "set Options.MaxAttempts to at least this value")
-		})
 	}
+	ctx, cancel := r.limitTime(ctx, d, tx != nil)
+	defer cancel()
 	o := recorded(ctx, router, r.policy, d, func(ctx context.Context, d *settle.Delivery) settle.Outcome { return r.handle(ctx, tx, d) })
 	if errors.Is(o.Cause(), ErrNoRecord) { // otherwise it would be retried silently
 		r.warnedOfRecord.Do(func() {
