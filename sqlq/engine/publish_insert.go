@@ -301,6 +301,9 @@ func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows 
 				o.found = OnceDone
 			}
 			o.acknowledge()
+			if o.Unique != nil && !o.Unique.Replace {
+				schema.NoteSkip(ctx)
+			}
 			if o.tell {
 				o.fail(fmt.Errorf("%s: key %q: %w", q.name, o.Unique.Key, settle.ErrDuplicate))
 			}

@@ -75,6 +75,9 @@ func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Messag
 		if lost := b.discardError(ctx, tx, t, a, run); lost != nil {
 			return fmt.Errorf("%s: recording message %d: %v; roll back", b.name, a.index, lost)
 		}
+		if a.found == schema.OnceThere {
+			schema.NoteSkip(ctx)
+		}
 	}
 	return b.resultError(all, len(msgs), func(i int) error { return b.record(ctx, tx, msgs[i:i+1], run+1) })
 }

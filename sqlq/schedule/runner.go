@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/throttle"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
@@ -42,7 +44,7 @@ type runner struct {
 }
 
 // entryState is an entry with its run-time state. Only the goroutine that has set busy may use failed,
-// parsed and the errorThrottle.
+// parsed, startedAt, ranOnStart and the errorThrottle.
 type entryState struct {
 	Entry
 	id     string          // the key of its row
@@ -53,6 +55,10 @@ type entryState struct {
 	busy    atomic.Bool           // it is running, possibly since an earlier poll
 	removed atomic.Bool
 	checked bool // its cron step was checked
+
+	startedAt  time.Time      // the database's time at its first poll, with RunOnStart
+	ranOnStart bool           // its run at start was published, by any process
+	skips      throttle.Keyed // its instants that were skipped as duplicates
 }
 
 // errorThrottle limits the log lines for an error that keeps recurring.
@@ -228,8 +234,9 @@ func (r *runner) pollEntry(ctx context.Context, p *entryState, known map[string]
 	defer hang.Set()
 	var next time.Time
 	err := panics.Call(fmt.Sprintf("schedule: the When or To of entry %q", p.Name), func() (err error) {
+		startErr := r.runOnStart(within, p, known, now)
 		next, err = r.advance(within, p, known, now)
-		return err
+		return cmp.Or(err, startErr)
 	})
 	if err != nil {
 		if ctx.Err() == nil && p.allow(err) {
@@ -255,7 +262,7 @@ func (r *runner) read(ctx context.Context) (now time.Time, known map[string]stam
 	if now, err = r.clock(ctx); err != nil {
 		return now, nil, r.table.Explain("reading the clock", err)
 	}
-	known, err = r.lastTimes(ctx)
+	known, err = r.allRows(ctx)
 	return now, known, r.table.Explain("reading the table", err)
 }
 
@@ -289,7 +296,7 @@ func (r *runner) advance(ctx context.Context, p *entryState, rows map[string]sta
 		slots = slots[:len(msgs)]
 		until = slots[len(slots)-1] // the next poll starts with the instant that failed
 	}
-	err = r.publish(ctx, p, p.changes(change{p.id, known, until}, slots, siblings), msgs)
+	skipped, err := r.publish(ctx, p, p.changes(change{p.id, known, until}, slots, siblings), msgs)
 	switch {
 	case errors.Is(err, errOvertaken):
 		more = more || len(siblings) > 0 // the winner may have published other slots
@@ -297,6 +304,7 @@ func (r *runner) advance(ctx context.Context, p *entryState, rows map[string]sta
 		return next, r.table.Explain(fmt.Sprintf("publishing %q", p.Name), err)
 	case len(msgs) > 0:
 		p.To.Wake()
+		r.warnOfSkips(ctx, p, skipped, msgs[0].Unique)
 	}
 	if more {
 		return now, nil
@@ -304,12 +312,30 @@ func (r *runner) advance(ctx context.Context, p *entryState, rows map[string]sta
 	return p.When.Next(until), nil
 }
 
+// warnOfSkips warns that n more instants were skipped, because their messages' keys were taken.
+func (r *runner) warnOfSkips(ctx context.Context, p *entryState, n int, unique settle.Unique) {
+	if n == 0 {
+		return
+	}
+	total, allow := p.skips.Add(p.Name, n, throttle.Limits{Interval: time.Hour, MaxKeys: 1})
+	if !allow {
+		return
+	}
+	hint := "an earlier job with this unique key has not finished; check the queue's workers, or remove the key if runs may overlap"
+	if unique.For > 0 {
+		hint = "the unique key is still held; remove it, or pass job.UniquePer to Periodic with at most the schedule's interval"
+	}
+	r.Logger.WarnContext(ctx, "schedule: run skipped as a duplicate", "entry", p.Name, "total", total, "hint", hint)
+}
+
 var errOvertaken = errors.New("another process advanced the entry")
 
 // publish applies the changes and publishes msgs in one transaction. It returns errOvertaken if a
-// row has changed since it was read.
-func (r *runner) publish(ctx context.Context, p *entryState, changes []change, msgs []settle.Message) error {
-	return r.table.DB.Commit(ctx, func(ex driver.Execer) error {
+// row has changed since it was read. skipped is the number of messages that were duplicates.
+func (r *runner) publish(ctx context.Context, p *entryState, changes []change, msgs []settle.Message) (skipped int, err error) {
+	var skips atomic.Int64
+	err = r.table.DB.Commit(ctx, func(ex driver.Execer) error {
+		skips.Store(0) // the transaction may be repeated
 		moving, cancel := context.WithTimeout(ctx, r.lockTimeout)
 		defer cancel()
 		for _, c := range changes {
@@ -323,8 +349,9 @@ func (r *runner) publish(ctx context.Context, p *entryState, changes []change, m
 		if len(msgs) == 0 {
 			return nil
 		}
-		return p.To.PublishIn(ctx, ex, msgs...)
+		return p.To.PublishIn(schema.CountSkips(ctx, &skips), ex, msgs...)
 	})
+	return int(skips.Load()), err
 }
 
 // messages builds the messages for slots. It stops at the first panic.

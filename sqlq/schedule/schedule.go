@@ -60,10 +60,14 @@ type Entry struct {
 	To Target
 	// Message builds the message for an instant. It may run concurrently with other entries, and
 	// more than once per instant. Give the message a Unique key to skip instants while the previous
-	// job is waiting or running.
+	// job is waiting or running. Skipped instants are logged, at most once an hour.
 	Message func(at time.Time) settle.Message
 	// Missed selects what happens to instants that were missed. The default is MissedLast.
 	Missed Missed
+	// RunOnStart also publishes a message when the scheduler starts, or when the entry is added to a
+	// running one. Message gets the database's current time. Processes that start within a minute
+	// after that run publish no other. If an instant is due at the start, it counts as that run.
+	RunOnStart bool
 }
 
 // Scheduler publishes the messages of its entries. Set its fields before calling Run, and then change
@@ -145,7 +149,7 @@ func (s *Scheduler) settingsWith(entries []Entry) (*runner, error) {
 			return refuse(at+".When", fmt.Sprintf("%q: %v", e.When, err), "correct the expression, time zone or interval")
 		}
 		p := &entryState{Entry: *e, id: idOf(e)}
-		if len([]rune(p.id)) > maxName || strings.ContainsRune(p.id, 0) {
+		if len([]rune(p.id)) > maxName || e.RunOnStart && len(startID(e)) > maxName || strings.ContainsRune(p.id, 0) {
 			return refuse(at+".Name", fmt.Sprintf("together with When it exceeds %d characters, or contains a NUL byte", maxName), "shorten the name")
 		}
 		seen[strings.ToLower(e.Name)] = true

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"strings"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -40,8 +42,15 @@ func (s stamp) time() (time.Time, error) {
 	return at, err
 }
 
-// lastTimes returns the last time of every row, by id.
+// lastTimes is like allRows without the start rows, which describe no entry.
 func (r *runner) lastTimes(ctx context.Context) (map[string]stamp, error) {
+	rows, err := r.allRows(ctx)
+	maps.DeleteFunc(rows, func(id string, _ stamp) bool { return strings.HasPrefix(id, startPrefix) })
+	return rows, err
+}
+
+// allRows returns the last time of every row, by id.
+func (r *runner) allRows(ctx context.Context) (map[string]stamp, error) {
 	q := r.table.DB.Dialect.Quote
 	all := make(map[string]stamp)
 	err := r.table.Query(ctx, r.table.DB.DB, fmt.Sprintf("SELECT %s, %s FROM %s", q("entry"), q("last_at"), r.table.Ref()), schema.Args{}, func(rows driver.Rows) error {
@@ -97,7 +106,7 @@ func (r *runner) insertRow(ctx context.Context, p *entryState, at time.Time) err
 	if err == nil {
 		return nil
 	}
-	known, readErr := r.lastTimes(ctx)
+	known, readErr := r.allRows(ctx)
 	if _, begun := known[p.id]; begun {
 		return nil
 	}
