@@ -420,11 +420,17 @@ func (w *workload) newMessage(relayed bool) settle.Message {
 	if plain {
 		options = append(options, w.extend(&s, relayed)...)
 	}
+	attemptLimit := 0
+	if c.routed() && !c.has(batches) && plain && s.ID%7 == 3 {
+		attemptLimit = maxAttempts - 1
+		options = append(options, job.AttemptLimit(attemptLimit))
+	}
 	m, err := jobType.Message(s, options...)
 	require.NoError(w.t, err)
 	described := w.describe(m, w.batchNumber)
 	described.Relayed = relayed
 	described.Kills = kills
+	described.AttemptLimit = attemptLimit
 	w.journal.Record(history.Event{Kind: history.Publish, ID: s.ID, Delay: m.Delay, Note: fmt.Sprint(m.Type, s.Steps), Message: described})
 	return m
 }

@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/settlemq/settle"
@@ -16,7 +17,7 @@ func checkAttempts(h *History, report report) {
 			e := &h.Events[at]
 			spent := e.Attempt - 1
 			if e.Kind == Dead && !e.causedBy(settle.ErrCrashed) && !h.deadOnPurpose(m, at) {
-				spent = h.MaxAttempts
+				spent = h.attemptLimit(m)
 			}
 			// These can be recorded after a redrive that has reset the count.
 			late := e.Kind == Read || e.Kind == Return || e.Kind == Settled && (e.Err != "" || e.Outcome.final())
@@ -30,6 +31,8 @@ func checkAttempts(h *History, report report) {
 		}
 	}
 }
+
+func (h *History) attemptLimit(m *message) int { return cmp.Or(m.AttemptLimit, h.MaxAttempts) }
 
 // lifeStart returns the position from which the attempts of m count at a later position.
 func (h *History) lifeStart(m *message, at int) int {
@@ -120,8 +123,8 @@ func checkBounded(h *History, report report) {
 	for _, m := range h.messages {
 		for i, r := range m.runs {
 			attempt := h.Events[r.start].Attempt
-			if attempt > h.MaxAttempts {
-				report(h.story(m, r.start), "message %d reached a handler in attempt %d of %d", m.id, attempt, h.MaxAttempts)
+			if attempt > h.attemptLimit(m) {
+				report(h.story(m, r.start), "message %d reached a handler in attempt %d of %d", m.id, attempt, h.attemptLimit(m))
 			}
 			if i == 0 || h.ResetsAttempts || h.mayDuplicate(m, r.start) || h.fenced(r) {
 				continue

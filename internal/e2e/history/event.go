@@ -121,6 +121,8 @@ type Message struct {
 	JobBatch  int           `json:",omitempty"` // the number of the job batch that it is a member of
 	Expires   time.Duration `json:",omitempty"`
 	Kills     bool          `json:",omitempty"` // its handler kills the process until MaxCrashes stops it
+
+	AttemptLimit int `json:",omitempty"` // its job.AttemptLimit, if that is below MaxAttempts
 }
 
 // Record is what a queue table has stored about a job.

@@ -53,7 +53,7 @@ func checkPartitionOrder(h *History, report report) {
 func (h *History) mayHaveEnded(m *message, at int) bool {
 	return slices.ContainsFunc(m.events, func(i int) bool {
 		e := &h.Events[i]
-		return i < at && (e.Kind == Refuse || e.Kind == Return && (e.Outcome.final() || e.Attempt >= h.MaxAttempts))
+		return i < at && (e.Kind == Refuse || e.Kind == Return && (e.Outcome.final() || e.Attempt >= h.attemptLimit(m)))
 	})
 }
 
