@@ -4,10 +4,12 @@
 package faults
 
 import (
+	"errors"
 	"net"
 	"regexp"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -19,6 +21,7 @@ type Line struct {
 	upstream string // host:port
 	listener net.Listener
 	running  sync.WaitGroup // every goroutine of the line
+	trips    atomic.Int64
 
 	mu         sync.Mutex // guards the fields below
 	conditions conditions
@@ -45,21 +48,30 @@ func Proxy(t testing.TB, upstream string) *Line {
 // address to its clients.
 func ProxyAt(t testing.TB, listen, upstream string) *Line {
 	t.Helper()
+	l, err := Listen(listen, upstream)
+	if err != nil {
+		t.Fatalf("faults: %v", err)
+	}
+	t.Cleanup(l.Close)
+	return l
+}
+
+// Listen is like ProxyAt for a program other than a test. The caller must close the line.
+func Listen(listen, upstream string) (*Line, error) {
 	server, ok := address(upstream)
 	if !ok {
-		t.Fatal("faults: there is no host:port in the upstream that was given") // not printed: it may hold a password
+		return nil, errors.New("there is no host:port in the upstream that was given") // not printed: it may hold a password
 	}
 	listener, err := net.Listen("tcp", listen)
 	if err != nil {
-		t.Fatalf("faults: %v", err)
+		return nil, err
 	}
 	l := &Line{
 		given: upstream, upstream: server, listener: listener,
 		changed: make(chan struct{}), links: make(map[*link]struct{}),
 	}
 	l.running.Go(l.accept)
-	t.Cleanup(l.close)
-	return l
+	return l, nil
 }
 
 // Addr returns the host:port that the line listens on.
@@ -102,6 +114,10 @@ func (l *Line) Connections() int {
 	defer l.mu.Unlock()
 	return len(l.links)
 }
+
+// RoundTrips returns the number of requests so far. All that a client sends before the server's next
+// response counts as one request.
+func (l *Line) RoundTrips() int64 { return l.trips.Load() }
 
 func (l *Line) change(to func(*conditions)) {
 	l.mu.Lock()
@@ -169,7 +185,8 @@ func (l *Line) remove(k *link) {
 	delete(l.links, k)
 }
 
-func (l *Line) close() {
+// Close resets all connections and waits for the goroutines of the line.
+func (l *Line) Close() {
 	l.mu.Lock()
 	l.closed = true
 	l.mu.Unlock()

@@ -72,6 +72,18 @@ func TestProxy_ForwardsEveryByte(t *testing.T) {
 	assert.True(t, bytes.Equal(sent, got), "sent %d bytes, got %d back", len(sent), len(got))
 }
 
+func TestRoundTrips_CountsTheRequestsOfAllConnections(t *testing.T) {
+	l := Proxy(t, echo(t))
+	for range 2 {
+		c := dial(t, l)
+		for range 3 {
+			send(t, c, "a")
+			expectEcho(t, c, "a")
+		}
+	}
+	assert.EqualValues(t, 6, l.RoundTrips())
+}
+
 func TestSever_ResetsOpenConnectionsOnly(t *testing.T) {
 	l := Proxy(t, echo(t))
 	old := dial(t, l)

@@ -1,8 +1,10 @@
 package faults
 
 import (
+	"bytes"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -11,6 +13,7 @@ type link struct {
 	client, server net.Conn // server is nil until it is dialled
 	once           sync.Once
 	done           chan struct{} // closed when the link ends
+	asking         atomic.Bool   // the latest data came from the client
 }
 
 // chunk is the data of one read, and the time of that read.
@@ -51,12 +54,13 @@ func (l *Line) carry(k *link, from, to net.Conn) {
 	var reader sync.WaitGroup
 	reader.Go(func() {
 		defer close(way)
+		buffer := make([]byte, 16<<10)
 		for {
-			buffer := make([]byte, 16<<10)
 			n, err := from.Read(buffer)
 			if n > 0 {
+				l.count(k, from)
 				select {
-				case way <- chunk{buffer[:n], time.Now()}:
+				case way <- chunk{bytes.Clone(buffer[:n]), time.Now()}:
 				case <-k.done:
 					return
 				}
@@ -80,6 +84,15 @@ func (l *Line) carry(k *link, from, to net.Conn) {
 		tcp.CloseWrite() // fails only if the connection is already closed
 	}
 	reader.Wait()
+}
+
+// count records that one side has sent data.
+func (l *Line) count(k *link, from net.Conn) {
+	if from == k.server {
+		k.asking.Store(false)
+	} else if !k.asking.Swap(true) {
+		l.trips.Add(1)
+	}
 }
 
 // pass waits until a chunk that was read at the given time may be forwarded. It returns false if the
