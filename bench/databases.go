@@ -24,6 +24,11 @@ type database struct {
 	now     string // the current time, in the type of the table's time columns
 	seconds string // a format for a number of seconds, to add to now
 	analyze []string
+
+	// SQLite lacks the fields below.
+	variable string // the environment variable with the DSN
+	deploy   func(dsn string, notify bool) (*deployment, error)
+	process  func(context.Context, *sql.DB) (serverProcess, error)
 }
 
 // queueTable is the table bench_jobs, with separate pools for settle and for hand-written SQL.
@@ -38,6 +43,7 @@ type queueTable struct {
 var (
 	postgresDatabase = database{
 		name: "postgres", title: "PostgreSQL", about: aboutPostgres, connect: connectPostgres,
+		variable: "SETTLE_POSTGRES_DSN", deploy: deployPostgres, process: postgresProcess,
 		now: "now()", seconds: "(%s) * interval '1 second'", analyze: []string{"VACUUM ANALYZE bench_jobs", "CHECKPOINT"},
 	}
 	mysqlDatabase   = configuredMySQL.database("MySQL")
@@ -135,6 +141,7 @@ func connectPostgres(ctx context.Context, table sqlq.Table) (*queueTable, error)
 func (s mysqlServer) database(title string) database {
 	return database{
 		name: s.name, title: title, about: s.about,
+		variable: s.variable, deploy: deployMySQL, process: mysqlProcess,
 		now: "UTC_TIMESTAMP(6)", seconds: "INTERVAL (%s) SECOND", analyze: []string{"ANALYZE TABLE bench_jobs"},
 		connect: func(ctx context.Context, table sqlq.Table) (*queueTable, error) {
 			raw, db, err := s.without(ctx, table.Name, mysql.Options{MaxConns: mysqlConns})

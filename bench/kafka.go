@@ -27,7 +27,7 @@ var kafkaBrokers = []string{os.Getenv("SETTLE_KAFKA_ADDR")}
 
 func kafkaEnqueuePart() part {
 	return headlinePart(enqueueSet, "kafka", aboutKafka, comparison{
-		name: "Kafka, 1,000 per call", messages: 20_000, warmUps: 2, base: "franz-go",
+		name: "Kafka, 1,000 per call", messages: 60_000, span: 4, warmUps: 2, base: "franz-go",
 		work: "The topic has 4 partitions, and all sides wait for all replicas. The raw client calls `ProduceSync`. " +
 			"Watermill waits for each message, so it spreads a call over 64 goroutines. It is not idempotent and does not compress.",
 		contestants: []contestant{

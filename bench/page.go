@@ -4,11 +4,9 @@ import (
 	"cmp"
 	_ "embed"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"text/template"
-	"time"
 
 	"github.com/settlemq/settle/internal/figures"
 	"github.com/settlemq/settle/sqlq"
@@ -19,14 +17,10 @@ var pageTemplate string
 
 // page is the data of the headline page.
 type page struct {
-	figures.Conditions                   // of most parts
-	Rounds             int               // of the first comparison that shares these conditions
-	Round              time.Duration     // the target length of its rounds
-	Tables             map[string]string // by set
-	Notes              []string          // how each row was measured
-	Servers            []string
-	Missing            []string // parts without figures
-	Elsewhere          []string // parts from another commit
+	Runs    []*pageRun
+	Tables  map[string]string // by set
+	Notes   []string          // how each row was measured
+	Missing []string          // parts without figures
 
 	lines     map[string][]line // by set
 	timelines []figures.Series  // of the open-transaction parts
@@ -49,20 +43,17 @@ type reference struct {
 func newPage(f *figures.File) *page {
 	p := &page{Tables: make(map[string]string), lines: make(map[string][]line)}
 	headline := slices.DeleteFunc(slices.Clone(parts), func(one part) bool { return !one.headline() })
-	p.Conditions = commonConditions(f, headline)
-	servers := make(map[string]bool)
-	var lists, open [][]string
+	var ordinary, lists, open [][]string
 	for _, one := range headline {
 		measured, ok := f.Parts[one.name]
 		if !ok {
 			p.Missing = append(p.Missing, "`"+one.name+"`")
 			continue
 		}
-		if measured.Commit != p.Commit {
-			p.Elsewhere = append(p.Elsewhere, fmt.Sprintf("`%s` at %s", one.name, measured.Commit))
-		}
-		for server := range strings.SplitSeq(measured.Server, "; ") {
-			servers[server] = true
+		p.addToRun(one.name, measured)
+		if one.set == ordinarySet {
+			ordinary = append(ordinary, ordinaryRows(measured.Series)...)
+			continue
 		}
 		if one.set == listsSet {
 			lists = append(lists, listRow(one.extras[0].name, measured.Series))
@@ -76,17 +67,13 @@ func newPage(f *figures.File) *page {
 		c := one.comparisons()[0]
 		for _, result := range measured.Comparisons {
 			p.lines[one.set] = append(p.lines[one.set], c.lines(&result)...)
-			if p.Rounds == 0 && measured.Commit == p.Commit {
-				p.Rounds = len(result.Contestants[0].PerSecond)
-				p.Round = time.Duration(measured.RoundSeconds*1000+0.5) * time.Millisecond
-			}
 		}
 		if c.work != "" {
 			p.Notes = append(p.Notes, fmt.Sprintf("`%s`: %s", one.name, c.work))
 		}
 	}
-	delete(servers, "")
-	p.Servers = slices.Sorted(maps.Keys(servers))
+	p.addTable(ordinarySet, ordinaryHeader, ordinary)
+	p.addLines(networkSet, "Work", "settle", "Compared with")
 	p.addLines(presetsSet, "Work", "settle", "Raw client", "Peer")
 	p.addLines(enqueueSet, "Enqueue", "settle", "Raw client", "Peer")
 	p.addLines(consumeSet, "Consume", "settle", "Raw client", "Peer")
@@ -94,19 +81,6 @@ func newPage(f *figures.File) *page {
 	p.addLines(limitsSet, "Queue", "With the limit", "Compared with")
 	p.addTable(listsSet, append([]string{"Database"}, listColumns()...), lists)
 	return p
-}
-
-// commonConditions returns the conditions of a part from the commit that most parts have.
-func commonConditions(f *figures.File, among []part) (common figures.Conditions) {
-	count := make(map[string]int)
-	for _, one := range among {
-		if measured, ok := f.Parts[one.name]; ok {
-			if count[measured.Commit]++; count[measured.Commit] > count[common.Commit] {
-				common = measured.Conditions
-			}
-		}
-	}
-	return common
 }
 
 // lines returns one line for each of settle's contestants.

@@ -51,8 +51,8 @@ func TestPage_ShowsRatiosAndGaps(t *testing.T) {
 		"| PostgreSQL, 1,000 per call | 3,000 ±10% | **1.50×** COPY, 2,000 |  |",
 		"| **0.30×** ideal, 10,000 | **1.50×** River, 2,000 |",
 		"Measured at commit newer",
-		"From another commit: `enqueue-postgres-batch` at older.",
-		"Not measured: `presets-postgres`,",
+		"Measured at commit older on 0001-01-01, with 3 rounds of 0s: `enqueue-postgres-batch`.",
+		"Not measured: `ordinary-postgres-2`,",
 	} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %q:\n%s", want, page)
@@ -66,6 +66,29 @@ func TestPage_ShowsRatiosAndGaps(t *testing.T) {
 	}
 	if labels := strings.Join(chart.Text, "\n"); !strings.Contains(labels, "1.50× goqite") {
 		t.Errorf("the chart lacks goqite's bar:\n%s", labels)
+	}
+}
+
+func TestPage_OpensWithTheOrdinaryLoadAndNamesEachMachine(t *testing.T) {
+	dir := t.TempDir()
+	stored := measuredAt("same", "River")
+	stored.CPUs = 2
+	storePart(t, dir, "presets-postgres", "", stored)
+	s := sheet{measurement: "load"}
+	s.keep("settle", figureCPU, 1.26)
+	s.keep("settle", figureP99, 1200)
+	s.keep("River", figureTrips, 3.4)
+	storePart(t, dir, "ordinary-postgres-20", "", figures.Part{Conditions: figures.Conditions{Commit: "same", CPUs: 8}, Series: s.series})
+
+	page := readFile(t, dir, "RESULTS.md")
+	rows := "| load | settle |  | 1.3 |  |  |  | 1,200 |\n|  | River |  |  | 3.4 |  |  |  |"
+	if first := strings.Split(page, "\n## ")[1]; !strings.Contains(first, rows) {
+		t.Errorf("the first section lacks %q:\n%s", rows, first)
+	}
+	for _, want := range []string{": `ordinary-postgres-20`.\n\n- 8 CPUs", ": `presets-postgres`.\n\n- 2 CPUs"} {
+		if !strings.Contains(page, want) {
+			t.Errorf("the page lacks %q:\n%s", want, page)
+		}
 	}
 }
 

@@ -14,15 +14,18 @@ var openParts, longOpenPart = openTransactionParts()
 
 // parts lists everything that can be measured, in the order of the reports.
 var parts = slices.Concat(
+	ordinaryParts(), networkParts(),
 	presetParts(), enqueueParts(), []part{kafkaEnqueuePart()}, consumeParts(), kafkaConsumeParts(), openParts, limitsParts(),
 	[]part{postgresDatabase.listPart(), sqliteDatabase.listPart()},
 	[]part{runtimePart, postgresPart, oncePart, batchPart, longOpenPart, publishMemoryPart, telemetryPart, waitingPart},
 )
 
-// The sets of parts. The headline set is the union of presets, enqueue, consume,
+// The sets of parts. The headline set is the union of ordinary, network, presets, enqueue, consume,
 // open-transaction, limits and lists.
 const (
 	headlineSet = "headline"
+	ordinarySet = "ordinary"
+	networkSet  = "network"
 	presetsSet  = "presets"
 	enqueueSet  = "enqueue"
 	consumeSet  = "consume"
@@ -62,7 +65,7 @@ func headlinePart(set, name string, about func(context.Context) (string, error),
 
 // headline reports whether p runs by default and appears on the headline page.
 func (p part) headline() bool {
-	return slices.Contains([]string{presetsSet, enqueueSet, consumeSet, openSet, limitsSet, listsSet}, p.set)
+	return slices.Contains([]string{ordinarySet, networkSet, presetsSet, enqueueSet, consumeSet, openSet, limitsSet, listsSet}, p.set)
 }
 
 func (p part) sets() []string {

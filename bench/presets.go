@@ -68,17 +68,24 @@ func presetParts() []part {
 				{name: "River", role: rolePeer, prepare: enqueue(riverSink, 1, 1)},
 			},
 		}),
-		headlinePart(presetsSet, "rabbit", aboutRabbit, comparison{
-			name: fmt.Sprintf("RabbitMQ quorum queue, consume, %d workers", presetWorkers), messages: 6000, base: "amqp091-go",
-			work: "settle has `DelayLevels`, and by default a prefetch of 32. The others have 256, as in `consume-rabbit`.",
-			contestants: []contestant{
-				{name: "settle", prepare: settleRabbitJobs(0)},
-				{name: fmt.Sprint("Prefetch ", rabbitPrefetch), prepare: settleRabbitJobs(rabbitPrefetch)},
-				{name: "amqp091-go", role: roleRaw, prepare: consumeQuorum(configuredRabbit.raw(32))},
-				{name: "Watermill", role: rolePeer, prepare: consumeQuorum(configuredRabbit.watermill)},
-			},
-		}),
+		rabbitPresetPart(defaultPrefetch, 1, "settle has `DelayLevels` and its default prefetch. The raw client acks each message."),
+		rabbitPresetPart(rabbitPrefetch, 32, "settle also sets `Prefetch`. The raw client acks 32 messages at a time."),
 	}
+}
+
+// rabbitPresetPart gives all contestants the same prefetch. Each ack of the raw client covers the given
+// multiple of messages.
+func rabbitPresetPart(prefetch, multiple int, work string) part {
+	s := rabbitServer{url: configuredRabbit.url, prefetch: prefetch}
+	return headlinePart(presetsSet, fmt.Sprint("rabbit-", prefetch), aboutRabbit, comparison{
+		name: fmt.Sprintf("RabbitMQ quorum queue, consume, %d workers, prefetch %d", presetWorkers, prefetch),
+		work: work, messages: 6000, base: "amqp091-go",
+		contestants: []contestant{
+			{name: "settle", prepare: s.settleJobs},
+			{name: "amqp091-go", role: roleRaw, prepare: consumeQuorum(s.raw(multiple))},
+			{name: "Watermill", role: rolePeer, prepare: consumeQuorum(s.watermill)},
+		},
+	})
 }
 
 // withOrders recreates the table that handlers write to, and checks that a run adds a row per job.
@@ -202,19 +209,19 @@ func wrappedSink(ctx context.Context) (sink, error) {
 	return s.replace(sendTo(db.Queue(jobsTable())), func() { db.Close() }), nil
 }
 
-// settleRabbitJobs prepares runs with the given prefetch, or the default if it is zero.
-func settleRabbitJobs(prefetch int) func(context.Context, int) (run, error) {
-	return func(ctx context.Context, n int) (run, error) {
-		q, err := rabbitWaitingQueue(ctx)
-		if err != nil {
-			return run{}, err
-		}
-		if err := fill(ctx, q.publisher, n); err != nil {
-			q.end()
-			return run{}, err
-		}
-		options := settle.JobOptions(presetWorkers, q.options.DeadLetter)
-		options.Prefetch = prefetch
-		return plainRun(n, q.source, options, q.end), nil
+// settleJobs prepares a run with the presets.
+func (s rabbitServer) settleJobs(ctx context.Context, n int) (run, error) {
+	q, err := s.waitingQueue(ctx)
+	if err != nil {
+		return run{}, err
 	}
+	if err := fill(ctx, q.publisher, n); err != nil {
+		q.end()
+		return run{}, err
+	}
+	options := settle.JobOptions(presetWorkers, q.options.DeadLetter)
+	if s.prefetch != defaultPrefetch { // unlike an explicit value, the default starts small and grows
+		options.Prefetch = s.prefetch
+	}
+	return plainRun(n, q.source, options, q.end), nil
 }

@@ -50,12 +50,17 @@ type child struct {
 }
 
 func (c crew) start(ctx context.Context, dsn string) (*child, error) {
+	return startChild(ctx, c.name, dsn)
+}
+
+// startChild starts the process of a crew or a replica.
+func startChild(ctx context.Context, name, dsn string) (*child, error) {
 	program, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
 	cmd := exec.CommandContext(ctx, program)
-	cmd.Env = append(os.Environ(), childVariable+"="+c.name, childDSN+"="+dsn)
+	cmd.Env = append(os.Environ(), childVariable+"="+name, childDSN+"="+dsn)
 	cmd.Stderr = os.Stderr
 	in, err := cmd.StdinPipe()
 	if err != nil {
@@ -86,6 +91,9 @@ func (c *child) finish() (n int, err error) {
 // runChild is the main function of a consumer process. It consumes from the start signal until its
 // standard input ends.
 func runChild(ctx context.Context, library string) error {
+	if r, ok := findReplica(library); ok {
+		return r.serve(ctx, os.Getenv(childDSN))
+	}
 	for _, c := range []crew{batchCrew, keyCrew(1), keyCrew(3)} {
 		if c.name != library {
 			continue

@@ -17,7 +17,10 @@ import (
 	"github.com/settlemq/settle/rabbit"
 )
 
-const rabbitPrefetch = 256
+const (
+	rabbitPrefetch  = 256
+	defaultPrefetch = 32 // of settle, with presetWorkers
+)
 
 // aboutRabbit describes the server from the properties that it sends to clients.
 func aboutRabbit(context.Context) (string, error) {
@@ -34,9 +37,12 @@ func aboutRabbit(context.Context) (string, error) {
 }
 
 // rabbitServer is the RabbitMQ server. Each contestant uses a separate queue.
-type rabbitServer struct{ url string }
+type rabbitServer struct {
+	url      string
+	prefetch int // of its consumers
+}
 
-var configuredRabbit = rabbitServer{url: os.Getenv("SETTLE_RABBIT_URL")}
+var configuredRabbit = rabbitServer{url: os.Getenv("SETTLE_RABBIT_URL"), prefetch: rabbitPrefetch}
 
 func findRabbit() (rabbitServer, error) {
 	s := configuredRabbit
@@ -76,7 +82,7 @@ func (s rabbitServer) declare() (queue string, ch *amqp.Channel, end func(), err
 // the same number for held messages.
 func (s rabbitServer) settle(queue string, n int) run {
 	return s.withBroker(func(b *rabbit.Broker) run {
-		return plainRun(n, &rabbit.QuorumQueue{Broker: b, Queue: queue}, settle.Options{Workers: 1, Prefetch: rabbitPrefetch / 2}, nil)
+		return plainRun(n, &rabbit.QuorumQueue{Broker: b, Queue: queue}, settle.Options{Workers: 1, Prefetch: s.prefetch / 2}, nil)
 	})
 }
 
@@ -96,7 +102,7 @@ func (s rabbitServer) withBroker(make func(*rabbit.Broker) run) run {
 func (s rabbitServer) raw(multiple int) func(queue string, n int) run {
 	return func(queue string, n int) run {
 		return run{do: func(ctx context.Context) error {
-			return s.receive(ctx, queue, rabbitPrefetch, func(_ *amqp.Channel, in <-chan amqp.Delivery) error {
+			return s.receive(ctx, queue, s.prefetch, func(_ *amqp.Channel, in <-chan amqp.Delivery) error {
 				received := startClock(ctx)
 				for i := 1; i <= n; i++ {
 					d, ok := <-in
@@ -140,7 +146,7 @@ func (s rabbitServer) receive(_ context.Context, queue string, prefetch int, loo
 func (s rabbitServer) watermill(queue string, n int) run {
 	return run{do: func(ctx context.Context) error {
 		config := wmamqp.NewDurableQueueConfig(s.url)
-		config.Consume.Qos.PrefetchCount = rabbitPrefetch
+		config.Consume.Qos.PrefetchCount = s.prefetch
 		config.Queue.Arguments = amqp.Table{amqp.QueueTypeArg: "classic"}
 		config.TopologyBuilder = &existing{}
 		sub, err := wmamqp.NewSubscriber(config, watermill.NopLogger{})

@@ -46,7 +46,7 @@ func waitingRetries(ctx context.Context, w *sheet, scale int) error {
 		name   string
 		create func(context.Context) (*waitingQueue, error)
 	}{
-		{"RabbitMQ quorum queue, `DelayLevels`", rabbitWaitingQueue},
+		{"RabbitMQ quorum queue, `DelayLevels`", configuredRabbit.waitingQueue},
 		{"Pulsar Shared, `DurableDelays`", pulsarWaitingQueue},
 	} {
 		q, err := broker.create(ctx)

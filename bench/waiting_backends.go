@@ -25,8 +25,7 @@ func aboutBrokers(ctx context.Context) (string, error) {
 	return first + "; " + second, err
 }
 
-func rabbitWaitingQueue(ctx context.Context) (*waitingQueue, error) {
-	s := configuredRabbit
+func (s rabbitServer) waitingQueue(ctx context.Context) (*waitingQueue, error) {
 	b, err := rabbit.New(rabbit.Config{URLs: []string{s.url}, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return nil, err
