@@ -38,7 +38,7 @@ func networkParts() []part {
 
 func (d database) networkPart(workers int) part {
 	const takes = 10 * time.Millisecond
-	consumer := func(ctx context.Context, _ *queueTable, n int) error {
+	consumer := func(ctx context.Context, t *queueTable, n int) error {
 		line, err := network(os.Getenv(d.variable))
 		if err != nil {
 			return err
@@ -49,12 +49,17 @@ func (d database) networkPart(workers int) part {
 			return err
 		}
 		defer db.close()
-		return drain(ctx, new(settle.Runtime), n, db.queue(jobsTable()), jobOptions(workers), takes)
+		return drain(ctx, new(settle.Runtime), n, db.queue(t.queue.Table()), jobOptions(workers), takes)
 	}
+	ahead := jobsTable()
+	ahead.ClaimAhead = workers
 	return headlinePart(networkSet, fmt.Sprint(d.name, "-", workers), d.about, comparison{
 		name:     fmt.Sprintf("%s, %d workers, %d ms handlers", d.title, workers, takes.Milliseconds()),
 		messages: 50 * workers, span: 3, base: "settle", ideal: float64(workers) / takes.Seconds(),
-		contestants: []contestant{{name: "settle", prepare: d.consume(jobsTable(), consumer)}},
+		contestants: []contestant{
+			{name: "settle", prepare: d.consume(jobsTable(), consumer)},
+			{name: fmt.Sprint("ClaimAhead ", workers), prepare: d.consume(ahead, consumer)},
+		},
 	})
 }
 
