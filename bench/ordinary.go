@@ -21,7 +21,6 @@ const (
 	ordinaryHandler = 20 * time.Millisecond
 	ordinaryWarmUp  = 3 * time.Second
 	ordinaryFor     = 10 * time.Second
-	ordinaryTail    = 300 * time.Millisecond // keeps the load up while the meters are read
 )
 
 // The libraries that run an ordinary load.
@@ -149,11 +148,13 @@ func (l ordinaryLoad) run(ctx context.Context, w *sheet, library string, scale t
 	var connections int
 	var offerErr error
 	var offering sync.WaitGroup
-	offering.Go(func() { connections, offerErr = l.offer(ctx, f, (ordinaryWarmUp+ordinaryFor)/scale+ordinaryTail) })
+	measuring, endLoad := context.WithCancel(ctx)
+	offering.Go(func() { connections, offerErr = l.offer(measuring, f) })
 	wait(ctx, ordinaryWarmUp/scale)
 	before, beforeErr := readMeters(f, server)
 	wait(ctx, ordinaryFor/scale)
 	after, afterErr := readMeters(f, server)
+	endLoad()
 	offering.Wait()
 	if err := errors.Join(offerErr, beforeErr, afterErr); err != nil {
 		return err
@@ -178,24 +179,20 @@ func (l ordinaryLoad) run(ctx context.Context, w *sheet, library string, scale t
 	return completed.is(len(jobs))(ctx)
 }
 
-// offer enqueues jobs at random times, which are the same for each library. It does not wait for the
-// enqueues, so a slow library gets the same load. It returns the most connections that were open.
-func (l ordinaryLoad) offer(ctx context.Context, f *fleet, span time.Duration) (connections int, err error) {
+// offer enqueues jobs until ctx ends, at random times that are the same for each library. It does not wait
+// for the enqueues, so a slow library gets the same load. It returns the most connections that were open.
+func (l ordinaryLoad) offer(ctx context.Context, f *fleet) (connections int, err error) {
 	random := rand.New(rand.NewPCG(0, 0))
-	times := make([]time.Duration, int(l.rate*span.Seconds()))
-	for i := range times {
-		times[i] = time.Duration(random.Int64N(int64(span)))
-	}
-	slices.Sort(times)
-	start := time.Now()
-	for _, at := range times {
-		wait(ctx, at-time.Since(start))
+	next := time.Now()
+	for ctx.Err() == nil {
 		if err := f.enqueue(random.IntN(len(f.publishers)), random.IntN(l.queues)); err != nil {
 			return 0, err
 		}
 		connections = max(connections, f.line.Connections())
+		next = next.Add(time.Duration(random.ExpFloat64() / l.rate * float64(time.Second)))
+		wait(ctx, time.Until(next))
 	}
-	return connections, ctx.Err()
+	return connections, nil
 }
 
 // meters holds the cumulative cost of a run.

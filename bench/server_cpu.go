@@ -35,7 +35,7 @@ func mysqlProcess(ctx context.Context, db *sql.DB) (serverProcess, error) {
 	if err := db.QueryRowContext(ctx, "SELECT CONCAT('--port=', @@port)").Scan(&flag); err != nil {
 		return "", err
 	}
-	for _, pid := range processesWith("Name", "mysqld") {
+	for _, pid := range processesNamed("mysqld") {
 		command, err := os.ReadFile("/proc/" + pid + "/cmdline")
 		if err == nil && strings.Contains(string(command), flag+"\x00") {
 			return serverProcess(pid), nil
@@ -44,11 +44,11 @@ func mysqlProcess(ctx context.Context, db *sql.DB) (serverProcess, error) {
 	return "", fmt.Errorf("no mysqld in /proc was started with %s", flag)
 }
 
-// processesWith returns the ids of the processes whose status has the given value.
-func processesWith(key, value string) (pids []string) {
+// processesNamed returns the ids of the processes that run a program.
+func processesNamed(name string) (pids []string) {
 	files, _ := filepath.Glob("/proc/[0-9]*/status") // the pattern is valid
 	for _, file := range files {
-		if procValue(file, key) == value {
+		if procValue(file, "Name") == name {
 			pids = append(pids, filepath.Base(filepath.Dir(file)))
 		}
 	}
@@ -57,8 +57,12 @@ func processesWith(key, value string) (pids []string) {
 
 // cpu returns the user and system time of the process and its children so far.
 func (p serverProcess) cpu() (total time.Duration, err error) {
+	children, err := os.ReadFile(fmt.Sprintf("/proc/%s/task/%[1]s/children", p))
+	if err != nil {
+		return 0, err
+	}
 	// Ticks are too coarse for the many short sessions of PostgreSQL. schedstat has nanoseconds.
-	for _, child := range processesWith("PPid", string(p)) {
+	for child := range strings.FieldsSeq(string(children)) {
 		text, err := os.ReadFile("/proc/" + child + "/schedstat")
 		if err != nil {
 			if _, gone := os.Stat("/proc/" + child); gone != nil {
