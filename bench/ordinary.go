@@ -145,6 +145,9 @@ func (l ordinaryLoad) run(ctx context.Context, w *sheet, library string, scale t
 	}
 	defer func() { err = errors.Join(err, f.stop()) }()
 
+	if err := f.prime(ctx, l.queues); err != nil {
+		return err
+	}
 	var connections int
 	var offerErr error
 	var offering sync.WaitGroup

@@ -154,6 +154,20 @@ func (f *fleet) enqueue(publisher, queue int) error {
 	return err
 }
 
+// prime runs one job from each publisher on each queue. A first enqueue connects and reads the table's
+// definition, which a service that has been running does not pay for.
+func (f *fleet) prime(ctx context.Context, queues int) error {
+	for publisher := range f.publishers {
+		for queue := range queues {
+			if err := f.enqueue(publisher, queue); err != nil {
+				return err
+			}
+		}
+	}
+	_, err := f.await(ctx)
+	return err
+}
+
 // await returns the jobs once all have started.
 func (f *fleet) await(ctx context.Context) ([]jobTimes, error) {
 	for {
