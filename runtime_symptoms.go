@@ -29,6 +29,7 @@ type Attention struct {
 	// timeout. One without a timeout counts as hung once it has run for After, and for three times as
 	// long as any earlier run of its type. Until ten of those have completed, it has at least an hour.
 	// The default does not apply while a job keeps changing its progress or storing steps.
+	// LongestRun is also how long the messages of a type may keep snoozing while none completes.
 	LongestRun time.Duration
 	// FailureRate is the part of a job type's attempts that must fail, up to 1. The default is 0.5.
 	FailureRate float64
@@ -87,7 +88,18 @@ type Symptom struct {
 	Since        time.Time     // approximate
 	Text         string        // sentences for a person; the wording may change
 	Err          error         // the last error, or nil
+	Severity     Severity
 }
+
+// Severity says how soon a problem needs a person. docs/on-call.md has the severity of each kind.
+type Severity string
+
+// The severities.
+const (
+	SeverityUrgent  Severity = "urgent"  // wake someone
+	SeverityWarning Severity = "warning" // it can wait for working hours
+	SeverityInfo    Severity = "info"    // it may be intended, and fails no check
+)
 
 // SymptomKind is the type of a [Symptom]. Later releases may add kinds. docs/on-call.md has the
 // condition and the remedy of each.
@@ -105,11 +117,29 @@ const (
 	SymptomDropping     SymptomKind = "dropping"       // nearly all messages are dropped or expire
 	SymptomService      SymptomKind = "service"        // background work fails or hangs
 	SymptomStalledBatch SymptomKind = "stalled-batch"  // a job batch does not finish
+	SymptomSnoozing     SymptomKind = "snoozing"       // the messages of a type are snoozed, and none completes
+	SymptomUnchecked    SymptomKind = "unchecked"      // the backlog cannot be read
 )
 
+func init() {
+	symptom.Running = func(runtime any) (ctx context.Context, services []any) {
+		rt := runtime.(*Runtime)
+		rt.mu.Lock()
+		defer rt.mu.Unlock()
+		for _, s := range rt.services {
+			services = append(services, s.Service)
+		}
+		if rt.execution != nil {
+			ctx = rt.execution.ctx
+		}
+		return ctx, services
+	}
+}
+
 // Symptoms returns what needs attention in this process, as of a check within the last 15 s. The
-// runtime also logs each symptom every 5 minutes, and Runtime.Control and package settleotel report
-// them. Symptoms do not affect [Runtime.Ready]. Symptoms is safe for concurrent use.
+// runtime also logs each symptom above SeverityInfo every 5 minutes, and Runtime.Control and package
+// settleotel report them. Symptoms do not affect [Runtime.Ready].
+// Symptoms is safe for concurrent use.
 func (rt *Runtime) Symptoms() []Symptom {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
@@ -129,8 +159,9 @@ const (
 	maxQueueSymptoms = 20 // per subscription
 	maxDepthReads    = 8  // per check
 	depthTimeout     = 4 * time.Second
-	depthRest        = 200         // the pause after a depth query, in multiples of its duration
-	loopDelay        = time.Second // the longest snooze that counts as a loop
+	depthRest        = 200             // the pause after a depth query, in multiples of its duration
+	loopDelay        = time.Second     // the longest snooze that counts as a loop
+	plannedDelay     = 5 * time.Minute // a longer snooze is a plan, not a wait for a dependency
 )
 
 // watchSymptoms checks the subscriptions and services until the drain begins.
@@ -180,6 +211,7 @@ func readDepths(ctx context.Context, subs []*Subscription) {
 		cancel()
 		sub.depthCheck.Record(ctx, sub.logger, depthTask, err)
 		if err != nil { // the other symptoms need no depth
+			sub.watch.DepthFailed(err)
 			if !sub.depthCheck.Suspect() { // backing off earlier would delay the warning
 				pause *= 5
 			}
@@ -191,13 +223,30 @@ func readDepths(ctx context.Context, subs []*Subscription) {
 	}
 }
 
-func (e *execution) serviceSymptoms() []Symptom {
+// serviceSymptoms returns the findings of background work, including that of sources.
+func (e *execution) serviceSymptoms() (all []Symptom) {
 	found := e.board.Findings()
 	for _, s := range e.rt.serviceList() {
 		found = append(found, s.findings(e.attention.After)...)
 	}
-	found = slices.DeleteFunc(found, func(f symptom.Finding) bool { return time.Since(f.Since) < e.attention.After })
-	return symptomsOf(found, nil)
+	for _, o := range e.observers {
+		if checker, ok := o.(symptom.Checker); ok {
+			found = append(found, checker.Findings(e.ctx)...)
+		}
+	}
+	subs := e.rt.Subscriptions()
+	for _, s := range symptomsOf(found, nil) {
+		limits := e.attention
+		i := slices.IndexFunc(subs, func(sub *Subscription) bool { return sub.name == s.Source })
+		if i >= 0 && s.Kind != SymptomService && s.Kind != SymptomStalledBatch {
+			s.Subscription = subs[i]
+			limits = subs[i].Attention()
+		}
+		if !limits.Disabled && time.Since(s.Since) >= limits.After {
+			all = append(all, s)
+		}
+	}
+	return all
 }
 
 func (sub *Subscription) symptoms() []Symptom {
@@ -233,6 +282,11 @@ func (sub *Subscription) watchedState(limits Attention, status Status) symptom.S
 	s := sub.session
 	sub.mu.Unlock()
 	state.Ordered = sub.lanes.key != nil || s != nil && (s.traits.Ordered || s.traits.Sequential)
+	state.Calls = sub.runningCalls()
+	return state
+}
+
+func (sub *Subscription) runningCalls() (calls []symptom.Call) {
 	for _, w := range sub.workers {
 		d := w.calling.Load()
 		if d == nil {
@@ -242,9 +296,9 @@ func (sub *Subscription) watchedState(limits Attention, status Status) symptom.S
 		if at := time.Duration(d.state.handlerCtx.deadline.Load()).Abs(); at != 0 {
 			call.Deadline = d.state.sess.epoch.Add(at)
 		}
-		state.Calls = append(state.Calls, call)
+		calls = append(calls, call)
 	}
-	return state
+	return calls
 }
 
 // symptomsOf converts the findings of sub, or of services if sub is nil. The oldest comes first.
@@ -255,7 +309,7 @@ func symptomsOf(found []symptom.Finding, sub *Subscription) (all []Symptom) {
 		}
 		all = append(all, Symptom{
 			Kind: SymptomKind(f.Kind), Source: f.Source, Subscription: sub, Name: f.Name, MessageID: f.MessageID,
-			Since: f.Since, Text: f.Text, Err: f.Err,
+			Since: f.Since, Text: f.Text, Err: f.Err, Severity: symptom.SeverityOf(f.Kind, Severity(f.Severity)),
 		})
 	}
 	slices.SortFunc(all, func(a, b Symptom) int {
@@ -283,13 +337,16 @@ func (k symptomKey) logArgs() []any {
 func logSymptoms(logger *slog.Logger, all []Symptom, before map[symptomKey]time.Time) map[symptomKey]time.Time {
 	logged := make(map[symptomKey]time.Time)
 	for _, s := range all {
+		if s.Severity == SeverityInfo {
+			continue
+		}
 		key := symptomKey{s.Kind, s.Source, s.Name}
 		logged[key] = cmp.Or(logged[key], before[key])
 		if time.Since(logged[key]) < symptomLogEvery {
 			continue
 		}
 		logged[key] = time.Now()
-		args := append(key.logArgs(), "symptom", s.Text)
+		args := append(key.logArgs(), "symptom", s.Text, "severity", string(s.Severity))
 		if s.MessageID != "" {
 			args = append(args, "id", s.MessageID)
 		}
@@ -333,6 +390,9 @@ func (sub *Subscription) watchDecision(d *Delivery, made *decision) {
 		s.Kind = symptom.Unhandled
 	case s.Delay <= loopDelay:
 		s.Kind = symptom.Looping
+		s.Key = messageKey(d)
+	case v.Action == ActionSnooze && s.Delay <= plannedDelay && record.Moves(d.Native) == 0: // a sleep stores a step
+		s.Kind = symptom.Snoozing
 		s.Key = messageKey(d)
 	}
 	sub.watch.Add(s)

@@ -1,9 +1,15 @@
 package settle
 
 import (
+	"cmp"
 	"context"
+	"fmt"
+	"slices"
+	"strings"
 	"sync"
 	"time"
+
+	"github.com/settlemq/settle/internal/symptom"
 )
 
 // This file implements the drain: the graceful shutdown of subscriptions and their sessions. The
@@ -91,6 +97,7 @@ func (sub *Subscription) drain(s *session, drain *drainClock) int {
 func (sub *Subscription) waitAndClose(s *session, draining context.Context, workersDone <-chan struct{}) {
 	if !s.waitResolved(draining) || workersDone != nil && !waitDone(draining, workersDone) {
 		sub.drainExpired.Store(true)
+		sub.reportInterrupted(s)
 		s.cancel(ErrDraining)
 		s.endHoldsAfter(time.Time{})
 		if !s.waitGrace(workersDone) {
@@ -102,6 +109,25 @@ func (sub *Subscription) waitAndClose(s *session, draining context.Context, work
 	if err := s.close(); err != nil {
 		sub.logger.Warn("source did not close cleanly", "error", err)
 	}
+}
+
+// maxLoggedJobs is the most jobs that the warning about cancelled handlers names.
+const maxLoggedJobs = 10
+
+// reportInterrupted logs the handlers of s that the drain is about to cancel, and keeps them for the
+// worker report.
+func (sub *Subscription) reportInterrupted(s *session) {
+	calls := slices.DeleteFunc(sub.runningCalls(), func(c symptom.Call) bool { return c.Token.(*Delivery).state.sess != s })
+	if len(calls) == 0 {
+		return
+	}
+	sub.watch.Interrupt(calls)
+	var jobs []string
+	for _, c := range calls[:min(len(calls), maxLoggedJobs)] {
+		jobs = append(jobs, fmt.Sprintf("%.100s %.100s", cmp.Or(c.Type, "message"), cmp.Or(c.ID, "without an ID")))
+	}
+	sub.logger.Warn("drain deadline passed: cancelling handlers", "handlers", len(calls), "jobs", strings.Join(jobs, ", "),
+		"drain_timeout", sub.rt.clock.timeout, "hint", "these jobs will start again; raise Runtime.DrainTimeout, or divide long jobs into steps")
 }
 
 // finishDrain waits for the old sessions, sends NoticeDrained and returns the number of unfinished

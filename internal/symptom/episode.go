@@ -16,6 +16,7 @@ type Setback struct {
 	Published time.Time     // may be zero
 	Delay     time.Duration // until the next try
 	// Key identifies the message if it is a symptom by itself, even while others of its type complete.
+	// For Snoozing, it only distinguishes messages.
 	Key uint64
 	// Blocks reports that later messages wait until Delay has passed, so one setback is enough.
 	Blocks bool
@@ -76,6 +77,10 @@ func (q *Queue) Add(s Setback) {
 	}
 	t := q.typeOf(s.Type)
 	s.Type = t.name
+	if s.Kind == Snoozing {
+		t.addSnooze(s, now)
+		return
+	}
 	e := t.episodes[s.Kind]
 	if e == nil {
 		e = &episode{counted: t.completed}

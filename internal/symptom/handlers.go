@@ -3,6 +3,8 @@ package symptom
 import (
 	"cmp"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 )
 
@@ -122,4 +124,32 @@ func (q *Queue) anyRun(matches func(run) bool) bool {
 		}
 	}
 	return false
+}
+
+// LongRuns returns the calls that the last two checks saw, oldest first.
+func (q *Queue) LongRuns() (calls []Call) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, r := range slices.SortedFunc(maps.Values(q.running), func(a, b run) int { return a.since.Compare(b.since) }) {
+		if isLong(r) {
+			calls = append(calls, r.Call)
+		}
+	}
+	return calls
+}
+
+// Interrupt records the calls that a drain cancels.
+func (q *Queue) Interrupt(calls []Call) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.interrupted = calls
+}
+
+// TakeInterrupted returns the argument of Interrupt once.
+func (q *Queue) TakeInterrupted() []Call {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	calls := q.interrupted
+	q.interrupted = nil
+	return calls
 }

@@ -22,6 +22,10 @@ type Queue struct {
 	idle      time.Time   // since when work waits and nothing ends
 	passed    time.Time   // since when the oldest due message is passed over
 	head      Depth       // the reading with which the backlog last moved
+
+	unread      Finding // describes the failures of the depth query
+	unreadCount int     // consecutive failures
+	interrupted []Call  // cancelled by a drain, and not yet taken
 }
 
 const (
@@ -36,6 +40,7 @@ type jobType struct {
 	completed int64
 	longest   time.Duration       // of the runs that were not hung
 	episodes  map[string]*episode // by kind
+	snoozes   *snoozes            // may be nil
 }
 
 // DefaultAfter is the default of Thresholds.After.
@@ -72,6 +77,8 @@ func (q *Queue) Check(s State) []Finding {
 	found := q.checkHandlers(&s, now)
 	found = append(found, q.checkBacklog(&s, now)...)
 	found = append(found, q.checkEpisodes(s.Thresholds, now)...)
+	found = append(found, q.checkSnoozes(s.Thresholds, now)...)
+	found = append(found, q.checkUnread()...)
 	q.ended = 0
 	return found
 }

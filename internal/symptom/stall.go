@@ -1,6 +1,8 @@
 package symptom
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -58,8 +60,34 @@ func (q *Queue) Observe(d Depth, p Peers) {
 	defer q.mu.Unlock()
 	if d.At.After(q.depth.At) {
 		q.depth = d
+		q.unreadCount = 0
 	}
 	q.peers = p
+}
+
+// DepthFailed records a failed depth query. The next new reading, by any process, ends the series.
+func (q *Queue) DepthFailed(err error) {
+	if errors.Is(err, errors.ErrUnsupported) {
+		return
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.unreadCount == 0 {
+		q.unread = Finding{Kind: Unchecked, Since: time.Now(), Text: "The backlog cannot be read, so a stalled or growing backlog is not detected."}
+	}
+	q.unreadCount++
+	q.unread.Err = err
+	if errors.Is(err, context.DeadlineExceeded) { // unlike a missing privilege, this is never intended
+		q.unread.Severity = Warning
+	}
+}
+
+// checkUnread returns a finding if the depth query keeps failing. The caller holds mu.
+func (q *Queue) checkUnread() []Finding {
+	if q.unreadCount < minStreak {
+		return nil
+	}
+	return []Finding{q.unread}
 }
 
 const (

@@ -21,12 +21,15 @@ const (
 	Dropping    = "dropping"
 	Service     = "service"
 	Batch       = "stalled-batch"
+	Snoozing    = "snoozing"
+	Unchecked   = "unchecked"
 )
 
 // Finding is one thing that is wrong. One on a Board is reported once Since is Attention.After ago.
 type Finding struct {
 	Kind      string
-	Source    string    // the name of the service
+	Severity  string    // empty for the default of Kind
+	Source    string    // the name of the service, or of a subscription's source
 	Name      string    // the job type or the batch's ID; may be empty
 	MessageID string    // may be empty
 	Since     time.Time // when it began, by this process's clock

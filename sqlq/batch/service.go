@@ -91,6 +91,7 @@ func (bs *Batches) reportStalls(ctx context.Context) {
 			for _, stall := range stalls {
 				since := time.Now().Add(stall.Since.Sub(now)) // by this process's clock
 				f := symptom.Finding{Kind: symptom.Batch, Source: bs.Name(), Name: stall.ID, Since: since, Text: stall.Text}
+				f.Severity = symptom.BatchSeverity(stall.LeftOpen, stall.Job)
 				if stall.Err != "" {
 					f.Err = errors.New(stall.Err)
 				}

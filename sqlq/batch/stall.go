@@ -36,6 +36,8 @@ type Stall struct {
 	Queue string `json:"queue,omitempty"`
 	// Err is the last error of that member, or of finishing the batch. It may be empty.
 	Err string `json:"error,omitempty"`
+	// LeftOpen reports that the batch only waits to be closed, which may be intended.
+	LeftOpen bool `json:"left_open,omitempty"`
 }
 
 // Stalled returns up to 20 batches that need attention, oldest first. No member of such a batch has
@@ -182,7 +184,7 @@ func (c *stallCheck) examine(ctx context.Context, b *idleBatch) (*Stall, error) 
 	}
 	switch {
 	case b.State == Open:
-		return &Stall{Text: "It is still open, and no member is pending. Close it if it is complete, or cancel it."}, nil
+		return &Stall{Text: "It is still open, and no member is pending. Close it if it is complete, or cancel it.", LeftOpen: true}, nil
 	case b.notes.Failure != "":
 		return &Stall{Text: "No member is pending, but finishing it or enqueuing its completion jobs fails.", Err: b.notes.Failure}, nil
 	}

@@ -22,10 +22,19 @@ type Attention struct {
 	MessageID string `json:"message_id,omitempty"`
 	// Since is when the condition began, or zero if that is unknown.
 	Since time.Time `json:"since,omitzero"`
+	// Severity says whether to wake someone. In [FleetOptions], it may be empty for the default of Kind.
+	Severity settle.Severity `json:"severity,omitempty"`
 }
 
 func (a Attention) sameSubject(b Attention) bool {
 	return a.Kind == b.Kind && a.Queue == b.Queue && a.Name == b.Name
+}
+
+// severity returns Severity, or its default for an item of the caller or of an older worker.
+func (a Attention) severity() settle.Severity { return symptom.SeverityOf(a.Kind, a.Severity) }
+
+func (a Attention) outranks(b Attention) bool {
+	return symptom.SeverityOrder(a.severity()) < symptom.SeverityOrder(b.severity())
 }
 
 // AttentionKind is the type of an [Attention]. Later releases may add kinds.
@@ -33,15 +42,18 @@ type AttentionKind string
 
 // The kinds of attention.
 const (
-	AttentionNoWorkers   AttentionKind = "no-workers"     // a backlog, and no live worker
-	AttentionFailing     AttentionKind = "failing"        // a live worker cannot receive
-	AttentionBreaker     AttentionKind = "breaker"        // an open circuit breaker
-	AttentionUnhandled   AttentionKind = "unhandled-type" // a job type that no live worker handles
-	AttentionGrowing     AttentionKind = "growing"        // see Trend.Growing
-	AttentionDeadLetters AttentionKind = "dead-letters"   // dead letters of the last 15 minutes
-	AttentionPaused      AttentionKind = "paused"         // a pause, shared or in one process
-	AttentionOverdue     AttentionKind = "overdue"        // see FleetOptions.Overdue
-	AttentionCrashing    AttentionKind = "crashing"       // processes of the queue are lost repeatedly
+	AttentionNoWorkers    AttentionKind = "no-workers"     // a backlog, and no live worker
+	AttentionFailing      AttentionKind = "failing"        // a live worker cannot receive
+	AttentionBreaker      AttentionKind = "breaker"        // an open circuit breaker
+	AttentionUnhandled    AttentionKind = "unhandled-type" // a job type that no live worker handles
+	AttentionGrowing      AttentionKind = "growing"        // see Trend.Growing
+	AttentionDeadLetters  AttentionKind = "dead-letters"   // dead letters of the last 15 minutes
+	AttentionPaused       AttentionKind = "paused"         // a pause, shared or in one process
+	AttentionOverdue      AttentionKind = "overdue"        // see FleetOptions.Overdue
+	AttentionCrashing     AttentionKind = "crashing"       // processes of the queue are lost repeatedly
+	AttentionLimited      AttentionKind = "limited"        // the backlog keeps growing behind a limit
+	AttentionRestarting   AttentionKind = "restarting"     // shutdowns keep cancelling the same job
+	AttentionUncontrolled AttentionKind = "uncontrolled"   // workers do not obey a shared limit or pause
 
 	// Workers report the following kinds; see [settle.SymptomKind].
 	AttentionStalled      AttentionKind = "stalled"
@@ -52,16 +64,12 @@ const (
 	AttentionDropping     AttentionKind = "dropping"
 	AttentionService      AttentionKind = "service"
 	AttentionStalledBatch AttentionKind = "stalled-batch"
+	AttentionSnoozing     AttentionKind = "snoozing"
+	AttentionUnchecked    AttentionKind = "unchecked"
 )
 
-var urgency = []AttentionKind{
-	AttentionNoWorkers, AttentionFailing, AttentionCrashing, AttentionStalled, AttentionHung, AttentionUnsettled,
-	AttentionBreaker, AttentionFailingJobs, AttentionUnhandled, AttentionLooping, AttentionDropping, AttentionService,
-	AttentionStalledBatch, AttentionGrowing, AttentionDeadLetters, AttentionPaused, AttentionOverdue,
-}
-
 func sortByUrgency(all []Attention) {
-	slices.SortStableFunc(all, func(a, b Attention) int { return slices.Index(urgency, a.Kind) - slices.Index(urgency, b.Kind) })
+	slices.SortStableFunc(all, func(a, b Attention) int { return symptom.KindOrder(a.Kind) - symptom.KindOrder(b.Kind) })
 }
 
 const (
@@ -76,10 +84,13 @@ const unreported = " Processes without Runtime.Control do not report."
 type evidence struct {
 	QueueHealth
 	live          []WorkerQueue
-	lost, stopped bool     // such a process consumed the queue
-	running       bool     // messages are in flight, or the broker has consumers
-	crashed       []Worker // the lost processes
-	consumers     int      // as the broker counts them
+	lost, stopped bool          // such a process consumed the queue
+	running       bool          // messages are in flight, or the broker has consumers
+	crashed       []Worker      // the lost processes
+	consumers     int           // as the broker counts them
+	inFlight      int           // as the caller has read it
+	lastSeen      time.Time     // the latest report of a process that consumed the queue
+	after         time.Duration // the GrowthWindow of that report
 	shared        Queue
 	samples       []sample // oldest first
 	previous      sample   // the Last of the previous step that had one
@@ -89,6 +100,10 @@ type evidence struct {
 }
 
 func (e *evidence) addWorker(w Worker, q WorkerQueue, sameProcess bool) {
+	if w.Seen.After(e.lastSeen) {
+		e.lastSeen = w.Seen
+		e.after = q.GrowthWindow
+	}
 	state := w.State
 	if state == WorkerLost && !sameProcess {
 		e.crashed = append(e.crashed, w)
@@ -125,7 +140,8 @@ func (e *evidence) addStep(t *tally, recent bool) {
 
 // addDepth adds a reading of the caller.
 func (e *evidence) addDepth(d settle.Depth, consumers int, now time.Time) {
-	e.running = consumers > 0 || d.InWork != nil && *d.InWork > 0
+	e.inFlight = *cmp.Or(d.InWork, new(0))
+	e.running = consumers > 0 || e.inFlight > 0
 	e.consumers = consumers
 	e.addSample(newSample(d, now, ""))
 }
@@ -144,15 +160,6 @@ func (e *evidence) crashes(now time.Time) (n int) {
 	return n
 }
 
-// outgrowsWorkers reports whether a growing backlog is neither deliberate nor a single import.
-func (e *evidence) outgrowsWorkers() bool {
-	if len(e.live) == 0 {
-		return true
-	}
-	limited := slices.ContainsFunc(e.live, func(q WorkerQueue) bool { return q.Limited })
-	return !limited && keepsGrowing(e.samples, cmp.Or(e.live[0].GrowthWindow, symptom.DefaultAfter))
-}
-
 func (e *evidence) addSample(s sample) {
 	if s.Backlog != nil {
 		e.samples = append(e.samples, s)
@@ -165,7 +172,7 @@ func (e *evidence) addSample(s sample) {
 // attention returns the conditions of the queue that need attention.
 func (e *evidence) attention(f *Fleet) (all []Attention) {
 	add := func(kind AttentionKind, name, format string, args ...any) {
-		all = append(all, Attention{Kind: kind, Queue: e.Name, Name: name, Text: fmt.Sprintf(format, args...)})
+		all = append(all, Attention{Kind: kind, Queue: e.Name, Name: name, Text: fmt.Sprintf(format, args...), Severity: e.severityOf(kind, f.Now)})
 	}
 	switch fresh := f.Now.Sub(e.Sampled) < lostAfter; {
 	case len(e.live) > 0:
@@ -202,7 +209,12 @@ func (e *evidence) attention(f *Fleet) (all []Attention) {
 			add(AttentionUnhandled, name, "No live worker reports a handler for the job type %q.%s", name, unreported)
 		}
 	}
-	if e.Trend.Growing && e.outgrowsWorkers() {
+	switch {
+	case !e.Trend.Growing:
+	case len(e.live) > 0 && !keepsGrowing(e.samples, e.patience()): // such as a single import
+	case !e.paused() && slices.ContainsFunc(e.live, func(q WorkerQueue) bool { return q.Limited }):
+		all = append(all, e.limitedAttention())
+	default:
 		add(AttentionGrowing, "", "The backlog has reached %d and is %v.", *e.Backlog, e.Trend)
 	}
 	if n := max(e.counted, e.arrived); n > 0 {

@@ -51,6 +51,7 @@ type depthSource struct {
 	Watched
 	values context.Context // the values for its queries
 	by     string          // see sample.By
+	watch  *symptom.Queue  // nil unless this process consumes the queue
 }
 
 // RecordBacklog adds the backlog of queues to the history until ctx ends. Run it in a process that
@@ -78,7 +79,7 @@ func (r *reporter) sample(running context.Context) {
 		w.listing.Record(w.ctx, r.logger, listTask, err)
 		for _, q := range listed {
 			if q.Source != nil {
-				sources[NameOf(q.Source)] = depthSource{q, countcache.AllowCapped(w.ctx, symptom.DefaultAfter), ""}
+				sources[NameOf(q.Source)] = depthSource{q, countcache.AllowCapped(w.ctx, symptom.DefaultAfter), "", nil}
 			}
 		}
 	}
@@ -87,7 +88,7 @@ func (r *reporter) sample(running context.Context) {
 		source, ok := sub.Source().(settle.DepthSource)
 		if state := sub.Status().State; ok && (state == settle.StateOpen || state == settle.StatePaused) {
 			values := countcache.AllowCapped(g.values, sub.Attention().After)
-			sources[g.member.Queue] = depthSource{Watched{source, sub.DeadLetter()}, values, r.worker.ID}
+			sources[g.member.Queue] = depthSource{Watched{source, sub.DeadLetter()}, values, r.worker.ID, g.member.Watch}
 		}
 	}
 	slots, steps, err := r.store.recent(ctx, Hour, 2, r.store.now())
@@ -112,6 +113,9 @@ func (r *reporter) sample(running context.Context) {
 		r.due[name] = time.Now()
 		if err != nil {
 			r.due[name] = time.Now().Add(sampleBackoff)
+			if q.watch != nil {
+				q.watch.DepthFailed(err)
+			}
 			continue
 		}
 		s := newSample(d, r.store.now().UTC(), q.by)

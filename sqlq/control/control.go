@@ -113,7 +113,7 @@ type Control struct {
 	checked atomic.Bool // the warnings about the pool were logged
 	unknown sync.Map    // the unknown names that were logged
 
-	sourceCheck outage.Check
+	sourceCheck, shareCheck, listCheck outage.Check
 }
 
 var _ settle.Control = (*Control)(nil)

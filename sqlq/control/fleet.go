@@ -26,7 +26,7 @@ type Fleet struct {
 	Now       time.Time     // by the database's clock, as are all other times
 	Workers   []Worker      // live, lost, then stopped; each sorted by host
 	Queues    []QueueHealth // sorted by name
-	Attention []Attention   // most urgent first
+	Attention []Attention   // by kind, the most serious first; see also Attention.Severity
 	// Points has the last 15 minutes of each queue's history, oldest first, by queue name.
 	Points map[string][]Point
 }
@@ -58,6 +58,8 @@ type FleetOptions struct {
 	// Attention holds conditions that the caller has found itself. Fleet lists each unless a worker
 	// reports one with the same Kind, Queue and Name.
 	Attention []Attention
+	// IncludeInfo also lists the items of [settle.SeverityInfo], which may be intended.
+	IncludeInfo bool
 }
 
 // Worker is one process that consumes queues, as of its last report.
@@ -155,13 +157,16 @@ func (c *Control) Fleet(ctx context.Context, o FleetOptions) (Fleet, error) {
 	if err != nil {
 		return Fleet{}, err
 	}
+	var stored []storedReport
 	for _, r := range snap.rows {
-		var w Worker
+		var w storedReport
 		if json.Unmarshal([]byte(r.state), &w) == nil {
 			if w.State == WorkerLive && f.Now.Sub(w.Seen) > lostAfter {
 				w.State = WorkerLost
 			}
-			f.Workers = append(f.Workers, w)
+			w.Attention = append(w.Attention, w.Notes...)
+			stored = append(stored, w)
+			f.Workers = append(f.Workers, w.Worker)
 		}
 	}
 	slices.SortFunc(f.Workers, func(a, b Worker) int { // the states are in alphabetical order
@@ -194,8 +199,12 @@ func (c *Control) Fleet(ctx context.Context, o FleetOptions) (Fleet, error) {
 	}
 	for _, q := range shared {
 		isFormer := func(other Queue) bool { return slices.Contains(other.Former, q.Name) }
-		if q.Paused && (queues[q.Name] != nil || q.Known && !slices.ContainsFunc(shared, isFormer)) {
+		current := !slices.ContainsFunc(shared, isFormer)
+		if queues[q.Name] != nil || q.Paused && q.Known && current {
 			of(q.Name).shared = q
+		}
+		if current {
+			f.Attention = append(f.Attention, uncontrolled(q, queues[q.Name])...)
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(queues)) {
@@ -209,9 +218,10 @@ func (c *Control) Fleet(ctx context.Context, o FleetOptions) (Fleet, error) {
 		f.Points[name] = pointsOf(name, slots, steps)
 	}
 	reported := slices.DeleteFunc(reportedAttention(f.Workers), func(a Attention) bool {
-		return a.Kind == AttentionUnhandled // all workers' types together give a better answer
+		// All workers' types together give a better answer, so a report can only confirm it.
+		return a.Kind == AttentionUnhandled && !slices.ContainsFunc(f.Attention, a.sameSubject)
 	})
-	f.complete(o, append(reported, lostServices(f.Workers)...))
+	f.complete(o, slices.Concat(reported, lostServices(f.Workers, f.Now), restartingJobs(stored, f.Now)))
 	f.Attention = slices.DeleteFunc(f.Attention, func(a Attention) bool { return exempt.rows[digest(a.Queue)].revision != 0 })
 	return f, nil
 }
@@ -231,7 +241,7 @@ func Assess(o FleetOptions) Fleet {
 		case e.Backlog == nil, *e.Backlog == 0, e.running:
 		case counted:
 			text := fmt.Sprintf("The queue has no consumer, and its backlog is %d.", *e.Backlog)
-			f.Attention = append(f.Attention, Attention{Kind: AttentionNoWorkers, Queue: name, Text: text})
+			f.Attention = append(f.Attention, Attention{Kind: AttentionNoWorkers, Queue: name, Text: text, Severity: urgentIf(e.abandoned(f.Now))})
 		case d.InWork != nil && d.Age != nil && *d.Age >= symptom.DefaultAfter:
 			text := fmt.Sprintf("The oldest due message has waited for %v, and none is running.", d.Age.Round(time.Second))
 			f.Attention = append(f.Attention, Attention{Kind: AttentionStalled, Queue: name, Text: text})
@@ -244,12 +254,21 @@ func Assess(o FleetOptions) Fleet {
 // complete adds the conditions that workers and the caller have found, and sorts f.Attention.
 func (f *Fleet) complete(o FleetOptions, reported []Attention) {
 	for _, name := range o.Overdue {
-		f.Attention = append(f.Attention, Attention{Kind: AttentionOverdue, Name: name, Text: "The schedule " + name + " is overdue: no scheduler runs it, or publishing fails. If it was removed, delete its row from the schedule table."})
+		f.Attention = append(f.Attention, Attention{Kind: AttentionOverdue, Name: name, Text: "The schedule " + name + " is overdue: no scheduler runs it, or publishing fails. If it was removed, dismiss it with `settle schedules -forget`."})
 	}
 	for _, a := range slices.Concat(reported, o.Attention) {
-		if !slices.ContainsFunc(f.Attention, a.sameSubject) {
+		switch i := slices.IndexFunc(f.Attention, a.sameSubject); {
+		case i < 0:
 			f.Attention = append(f.Attention, a)
+		case a.outranks(f.Attention[i]):
+			f.Attention[i].Severity = a.severity()
 		}
+	}
+	for i, a := range f.Attention {
+		f.Attention[i].Severity = a.severity()
+	}
+	if !o.IncludeInfo {
+		f.Attention = slices.DeleteFunc(f.Attention, func(a Attention) bool { return a.Severity == settle.SeverityInfo })
 	}
 	sortByUrgency(f.Attention)
 }

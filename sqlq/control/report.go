@@ -144,8 +144,33 @@ type reporter struct {
 	due      map[string]time.Time // when the depth of each queue may be read again
 	exempt   map[string]bool      // by queue, as it was last found in the table
 
+	interrupted []interruption
+
 	depthWarnings throttle.Keyed // by queue
 	historyCheck  outage.Check
+}
+
+// storedReport is the document of a row under workersParent.
+type storedReport struct {
+	Worker
+	// Notes has the symptoms of SeverityInfo. In Worker.Attention, they would fail the `status -check` of
+	// a release that knows no severities.
+	Notes       []Attention    `json:"notes,omitempty"`
+	Interrupted []interruption `json:"interrupted,omitempty"`
+	LongRuns    []jobRef       `json:"long_runs,omitempty"`
+}
+
+func (r *reporter) document(open []*queueGate) storedReport {
+	stored := storedReport{Worker: r.worker, Interrupted: r.interrupted, LongRuns: longRuns(open)}
+	stored.Attention = nil
+	for _, a := range r.worker.Attention {
+		if a.Severity == settle.SeverityInfo {
+			stored.Notes = append(stored.Notes, a)
+		} else {
+			stored.Attention = append(stored.Attention, a)
+		}
+	}
+	return stored
 }
 
 // startReporter starts the goroutine that writes reports. The caller holds reports.mu.
@@ -209,6 +234,7 @@ func (r *reporter) collect(at time.Time) (open []*queueGate) {
 	r.reports.gates = slices.Clone(open)
 	r.reports.mu.Unlock()
 	for _, g := range all {
+		r.noteInterrupted(g, at)
 		t := g.activity.take()
 		t.LongRun = g.member.Watch.HasLongRun()
 		if len(t.Types) > 0 || t.LongRun {
@@ -273,10 +299,10 @@ func (r *reporter) write(ctx context.Context) error {
 		w.Seen = time.UnixMicro(rows.now).UTC()
 		w.Started = cmp.Or(w.Started, w.Seen.Add(-time.Since(r.began)))
 		keep := keepLost
-		if w.State == WorkerStopped {
+		if w.State == WorkerStopped && len(r.interrupted) == 0 {
 			keep = keepStopped
 		}
-		changes = append(changes, &change{parent: workersParent, id: w.ID, from: r.revision, state: encodeASCII(w), expires: w.Seen.Add(keep).UnixMicro()})
+		changes = append(changes, &change{parent: workersParent, id: w.ID, from: r.revision, state: encodeASCII(r.document(open)), expires: w.Seen.Add(keep).UnixMicro()})
 	}
 	ids := []string{"none"}
 	for s := range r.pending {

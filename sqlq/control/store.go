@@ -26,7 +26,8 @@ import (
 // lock is held while a process computes, and a frozen process blocks no other.
 //
 // A row whose parent is queuesParent is the queueState of one queue. Rows under workersParent,
-// historyParent and sourcesParent hold reports. Any other row is the usageState of one limit and key, and
+// historyParent, sourcesParent and problemsParent hold reports.
+// Any other row is the usageState of one limit and key, and
 // its parent is the id of its queue. Names become digests in ids, which compare alike in every collation.
 
 const queuesParent = "queues"

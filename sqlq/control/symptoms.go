@@ -29,6 +29,7 @@ const (
 func AttentionOf(rt *settle.Runtime) (all []Attention) {
 	for _, s := range rt.Symptoms() {
 		a := Attention{Kind: AttentionKind(s.Kind), Name: storable(s.Name), Text: s.Text, MessageID: storable(s.MessageID), Since: s.Since.UTC()}
+		a.Severity = s.Severity
 		if s.Subscription != nil {
 			a.Queue = s.Subscription.Status().Place.ControlName()
 		} else {
@@ -161,6 +162,10 @@ func reportedAttention(workers []Worker) (all []Attention) {
 				at = len(all)
 				all = append(all, a)
 			}
+			if a.outranks(all[at]) {
+				all[at] = a
+				processes[at] = nil
+			}
 			processes[at] = slices.Compact(append(processes[at], w))
 		}
 	}
@@ -175,7 +180,7 @@ func reportedAttention(workers []Worker) (all []Attention) {
 }
 
 // lostServices returns the services whose last process was lost.
-func lostServices(workers []Worker) (all []Attention) {
+func lostServices(workers []Worker, now time.Time) (all []Attention) {
 	for _, w := range workers {
 		if w.State != WorkerLost {
 			continue
@@ -186,7 +191,8 @@ func lostServices(workers []Worker) (all []Attention) {
 			})
 			if !replaced {
 				text := fmt.Sprintf("No live process runs this service. %s (pid %d) did, and is lost.", w.Host, w.PID)
-				all = append(all, Attention{Kind: AttentionService, Name: name, Text: text, Since: w.Seen})
+				severity := urgentIf(now.Sub(w.Seen) >= symptom.DefaultAfter) // it may be restarting
+				all = append(all, Attention{Kind: AttentionService, Name: name, Text: text, Since: w.Seen, Severity: severity})
 			}
 		}
 	}

@@ -12,6 +12,8 @@ const (
 	staleAfter = 2 * time.Minute // an older sample does not describe the present
 	minChange  = 10              // messages; a smaller rise is noise
 	depthLimit = symptom.CountLimit
+
+	longestWindow = deadLetterWindow - time.Minute // that the samples of Fleet cover
 )
 
 // Trend is the direction of a backlog over the last 5 minutes, or since it last turned.
@@ -56,11 +58,13 @@ func sampleBefore(samples []sample, ago time.Duration) (sample, bool) {
 
 // keepsGrowing reports whether the backlog rose in each third of the window, which an import does not.
 func keepsGrowing(samples []sample, window time.Duration) bool {
-	third := min(window, deadLetterWindow-time.Minute) / 3
+	third := min(window, longestWindow) / 3
 	later := samples[len(samples)-1]
 	for i := range time.Duration(3) {
 		earlier, found := sampleBefore(samples, (i+1)*third)
-		if !found || !earlier.At.Equal(later.At) && !rose(earlier, later) {
+		// A short third may fall between two samples. A longer gap, as after a restart, shows no growth.
+		between := earlier.At.Equal(later.At) && third <= rings[Hour].step+reportEvery
+		if !found || !between && !rose(earlier, later) {
 			return false
 		}
 		later = earlier

@@ -27,7 +27,7 @@ type head struct {
 
 // watchHead reports a finding for as long as the same record is the first of those that meet a
 // condition. text has a verb for the record's id.
-func (s *session) watchHead(ctx context.Context, condition, text string) {
+func (s *session) watchHead(ctx context.Context, condition, severity, text string) {
 	reporter := symptom.NewReporter(ctx)
 	defer reporter.Set()
 	var last head
@@ -45,7 +45,7 @@ func (s *session) watchHead(ctx context.Context, condition, text string) {
 			since = time.Now()
 			reporter.Set()
 		} else if first.id != "" {
-			f := symptom.Finding{Kind: symptom.Service, Source: s.Name(), Since: since, Text: fmt.Sprintf(text, first.id)}
+			f := symptom.Finding{Kind: symptom.Service, Severity: severity, Source: s.Name(), Since: since, Text: fmt.Sprintf(text, first.id)}
 			if reason != "" {
 				f.Err = errors.New(reason)
 			}
@@ -58,11 +58,11 @@ func (s *session) watchUnsent(ctx context.Context) {
 	side := s.t.side
 	now := s.Box.db.Dialect.Now(side.Column(schema.RoleRetryAfter))
 	due := fmt.Sprintf("%s AND t.%s <= %s", s.inState(":waiting"), side.Q(schema.RoleRetryAfter), now)
-	s.watchHead(ctx, due, "Record %s is due and is not being sent. It is rejected, locked, or behind an unfinished record with its key.")
+	s.watchHead(ctx, due, symptom.Urgent, "Record %s is due and is not being sent. It is rejected, locked, or behind an unfinished record with its key.")
 }
 
 func (s *session) watchDeadLetters(ctx context.Context) {
-	s.watchHead(ctx, s.inState(":aside"), "The outbox has dead letters, such as record %s. Redrive or delete them.")
+	s.watchHead(ctx, s.inState(":aside"), symptom.Warning, "The outbox has dead letters, such as record %s. Redrive or delete them.")
 }
 
 func (s *session) inState(parameter string) string {

@@ -47,8 +47,8 @@ func (s *Scheduler) Add(entries ...Entry) error {
 // process has stopped publishing it. If ctx ends first, the entry is still removed. Remove does nothing
 // if there is no such entry. It is safe for concurrent use.
 //
-// Jobs that are already enqueued stay, and so does the entry's row. Other processes continue to publish
-// the entry until they remove it too.
+// Jobs that are already enqueued stay, and so does the entry's row, until [Scheduler.Forget]. Other
+// processes continue to publish the entry until they remove it too.
 func (s *Scheduler) Remove(ctx context.Context, name string) error {
 	var removed []*entryState
 	s.mu.Lock()

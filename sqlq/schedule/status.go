@@ -31,7 +31,8 @@ type Status struct {
 // so the scheduler need not be running.
 //
 // If s never had Entries, Status returns every row of the table, sorted by name. The row of an entry
-// that was removed or given other times remains in the table, and is reported as overdue.
+// that was removed or given other times remains in the table, and is reported as overdue; see
+// [Scheduler.Forget].
 func (s *Scheduler) Status(ctx context.Context) ([]Status, error) {
 	r, err := s.settings()
 	if err != nil {
@@ -63,17 +64,22 @@ func (s *Scheduler) Status(ctx context.Context) ([]Status, error) {
 		return all, nil
 	}
 	for _, id := range slices.Sorted(maps.Keys(rows)) {
-		name := id
-		spelling := ""
-		if at := strings.LastIndex(id, separator); at >= 0 {
-			name = id[:at]
-			spelling = id[at+len(separator):]
-		}
-		st := Status{Name: unescape(name), When: unescape(spelling)}
-		st.fill(new(entryState).parse(spelling), rows[id], now)
-		all = append(all, st)
+		all = append(all, storedStatus(id, rows[id], now))
 	}
 	return all, nil
+}
+
+// storedStatus describes an entry by its row alone.
+func storedStatus(id string, row stamp, now time.Time) Status {
+	name := id
+	spelling := ""
+	if at := strings.LastIndex(id, separator); at >= 0 {
+		name = id[:at]
+		spelling = id[at+len(separator):]
+	}
+	st := Status{Name: unescape(name), When: unescape(spelling)}
+	st.fill(new(entryState).parse(spelling), row, now)
+	return st
 }
 
 // fill sets the times from an entry's row. w is nil if the instants are unknown.

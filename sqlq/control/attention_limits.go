@@ -1,0 +1,96 @@
+package control
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle"
+)
+
+// This file reports limits that are too low, and limits and pauses that workers do not obey.
+
+const maxNamedLimits = 3
+
+// limitedAttention describes a backlog that keeps growing while a limit delays messages.
+func (e *evidence) limitedAttention() Attention {
+	a := Attention{Kind: AttentionLimited, Queue: e.Name, Severity: settle.SeverityInfo}
+	reached := e.shared.reachedLimits()
+	a.Text = fmt.Sprintf("Messages arrive faster than a limit admits them (%s). The backlog has reached %d and is %v.",
+		cmp.Or(nameLimits(reached), "Options.Rate"), *e.Backlog, e.Trend)
+	// A limit for each key or tenant exists to hold back the busiest, and Options.Rate is part of the program.
+	if slices.ContainsFunc(reached, func(l Limit) bool { return l.By == ByQueue || l.By == ByType || l.Key != "" }) {
+		a.Severity = urgentIf(keepsGrowing(e.samples, 3*e.patience()) && e.waitedFor(3*e.patience()))
+	}
+	return a
+}
+
+// waitedFor reports whether the queue already had a backlog that long ago, or when the history begins.
+func (e *evidence) waitedFor(d time.Duration) bool {
+	earlier, found := sampleBefore(e.samples, min(d, longestWindow))
+	return found && *earlier.Backlog > 0
+}
+
+// reachedLimits returns the limits that delay messages now, or all limits if Usage shows none.
+func (q Queue) reachedLimits() (reached []Limit) {
+	r := newRules(q.Limits)
+	for _, u := range q.Usage {
+		l := r.of(scopeKey{u.By, u.Key})
+		if u.AtLimit && !slices.Contains(reached, l) {
+			reached = append(reached, l)
+		}
+	}
+	if reached == nil {
+		return q.Limits
+	}
+	return reached
+}
+
+func nameLimits(all []Limit) string {
+	var names []string
+	for _, l := range all[:min(len(all), maxNamedLimits)] {
+		names = append(names, l.String())
+	}
+	if len(all) > maxNamedLimits {
+		names = append(names, fmt.Sprintf("and %d more", len(all)-maxNamedLimits))
+	}
+	return strings.Join(names, "; ")
+}
+
+// uncontrolled returns an item if q has a limit or a pause that no worker applies. e is nil if nothing
+// else is known about the queue.
+func uncontrolled(q Queue, e *evidence) []Attention {
+	if len(q.Limits) == 0 && !q.Paused || len(q.Usage) > 0 {
+		return nil
+	}
+	setting := "pause"
+	if len(q.Limits) > 0 {
+		setting = "limit (" + nameLimits(q.Limits) + ")"
+	}
+	a := Attention{Kind: AttentionUncontrolled, Queue: q.Name}
+	a.Text = fmt.Sprintf("The shared %s has no effect, because no worker with Runtime.Control consumes this queue. Set Runtime.Control in every worker.", setting)
+	switch {
+	case !q.Known && e == nil:
+		a.Severity = settle.SeverityInfo
+		a.Text += " If the queue is not new, check its name."
+	case !q.Known:
+		a.Severity = urgentIf(e.running)
+	case e == nil, len(e.live) > 0, e.lost:
+		return nil
+	case e.stopped && e.running: // a deploy has replaced the workers that reported
+		a.Severity = settle.SeverityWarning
+	case e.exceedsConcurrency(): // or the permits of a worker with DisableReports do not show yet
+		a.Severity = settle.SeverityInfo
+	default:
+		return nil
+	}
+	return []Attention{a}
+}
+
+func (e *evidence) exceedsConcurrency() bool {
+	return slices.ContainsFunc(e.shared.Limits, func(l Limit) bool {
+		return l.By == ByQueue && l.Concurrency > 0 && e.inFlight > l.Concurrency
+	})
+}

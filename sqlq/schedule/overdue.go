@@ -1,0 +1,119 @@
+package schedule
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file finds the rows that no scheduler advances, and deletes those of retired entries.
+
+func init() {
+	symptom.LateEntries = func(ctx context.Context, service any) ([]symptom.LateEntry, error) {
+		if s, ok := service.(*Scheduler); ok {
+			return s.lateEntries(ctx)
+		}
+		return nil, nil
+	}
+}
+
+// storedEntry is a row of the table.
+type storedEntry struct {
+	Status
+	id   string
+	last stamp
+}
+
+// storedEntries returns every row, sorted by id.
+func (r *runner) storedEntries(ctx context.Context) (all []storedEntry, err error) {
+	now, rows, err := r.read(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defined := make(map[string]*entryState)
+	for _, p := range r.entries {
+		defined[p.id] = p
+	}
+	for _, id := range slices.Sorted(maps.Keys(rows)) {
+		st := storedStatus(id, rows[id], now)
+		if p := defined[id]; p != nil {
+			st = Status{Name: p.Name, Defined: true}
+			st.fill(p.When, rows[id], now)
+		}
+		all = append(all, storedEntry{st, id, rows[id]})
+	}
+	return all, nil
+}
+
+// lateEntries returns the overdue rows, except those that entries left behind when they got other times.
+func (s *Scheduler) lateEntries(ctx context.Context) (late []symptom.LateEntry, err error) {
+	r, err := s.settings()
+	if err != nil {
+		return nil, err
+	}
+	all, err := r.storedEntries(ctx)
+	if err != nil {
+		return nil, err
+	}
+	punctual := make(map[string]bool)
+	var lastRun time.Time
+	for _, e := range all {
+		if e.Overdue {
+			continue
+		}
+		punctual[strings.ToLower(e.Name)] = true
+		if e.Last.After(lastRun) {
+			lastRun = e.Last
+		}
+	}
+	for _, e := range all {
+		if e.Overdue && (e.Defined || !punctual[e.Name]) {
+			skipped := !e.Next.IsZero() && !lastRun.Before(e.Next)
+			late = append(late, symptom.LateEntry{Scheduler: s.Name(), Name: e.Name, Due: e.Next, Defined: e.Defined, Skipped: skipped})
+		}
+	}
+	return late, nil
+}
+
+// Forget deletes the overdue rows of an entry that was removed or renamed, so that it is no longer
+// reported. If the entry is added again, it starts like a new one, and does not make up for missed instants.
+//
+// Forget keeps rows that are on time, and those of s.Entries. It returns [ErrNoEntry] if it deletes
+// nothing. It needs the DELETE privilege, and is safe for concurrent use.
+func (s *Scheduler) Forget(ctx context.Context, name string) error {
+	r, err := s.settings()
+	if err != nil {
+		return err
+	}
+	all, err := r.storedEntries(ctx)
+	if err != nil {
+		return err
+	}
+	q := r.table.DB.Dialect.Quote
+	statement := fmt.Sprintf("DELETE FROM %s WHERE %s = :id AND %s = :last", r.table.Ref(), q("entry"), q("last_at"))
+	var deleted int64
+	for _, e := range all {
+		if e.Defined || !e.Overdue || !strings.EqualFold(e.Name, name) {
+			continue
+		}
+		err := r.table.DB.Transact(ctx, r.table.DB.Durable, func(ex driver.Execer) error {
+			n, err := r.table.Exec(ctx, ex, statement, schema.Args{"id": e.id, "last": string(e.last)})
+			deleted += n
+			return err
+		})
+		if err != nil {
+			return r.table.Explain(fmt.Sprintf("deleting entry %q", name), err)
+		}
+	}
+	if deleted == 0 {
+		return fmt.Errorf("%w: table %q has no retired entry %q; check the name, remove the entry from every scheduler, and wait until it is overdue", ErrNoEntry, r.Table, name)
+	}
+	return nil
+}
