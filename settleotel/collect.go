@@ -57,7 +57,7 @@ func (t *Telemetry) Depth(p settle.Place, ask func(context.Context) (settle.Dept
 
 // registerCallback makes the SDK call collect for the counters and gauges.
 func (t *Telemetry) registerCallback() error {
-	_, err := t.meter.RegisterCallback(t.collect, t.sent, t.consumed, t.handled, t.lost, t.failed, t.open, t.inFlight, t.held, t.parked, t.symptoms, t.exempt, t.queued, t.age, t.staleness)
+	_, err := t.meter.RegisterCallback(t.collect, t.sent, t.consumed, t.handled, t.lost, t.failed, t.open, t.inFlight, t.held, t.parked, t.symptoms, t.problems, t.exempt, t.queued, t.age, t.staleness)
 	return err
 }
 
@@ -135,6 +135,7 @@ func (t *Telemetry) collect(ctx context.Context, o metric.Observer) error {
 	}
 	t.observeSymptoms(o)
 	t.observeDepths(ctx, o, depths)
+	t.observeProblems(ctx, o)
 	return nil
 }
 

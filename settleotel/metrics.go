@@ -21,7 +21,7 @@ type instruments struct {
 
 	sent, consumed, handled, lost, failed metric.Int64ObservableCounter
 	open, inFlight, held, parked, queued  metric.Int64ObservableGauge
-	symptoms, exempt                      metric.Int64ObservableGauge
+	symptoms, problems, exempt            metric.Int64ObservableGauge
 	age, staleness                        metric.Float64ObservableGauge
 }
 
@@ -74,6 +74,7 @@ func (i *instruments) create(m metric.Meter) error {
 	i.parked = gauge("settle.parked.messages", "{message}", "Deliveries whose settlement the server rejects.")
 	i.queued = gauge("settle.depth", "{message}", "Messages in a queue by state.")
 	i.symptoms = gauge("settle.symptoms", "{symptom}", "Work that is due and does not complete, or keeps failing.")
+	i.problems = gauge("settle.problems", "{problem}", "The items that settle status and the web UI list, by kind, queue and severity.")
 	i.exempt = gauge("settle.exempt", "{queue}", "1 for a queue that is exempt from alerts, or whose backlog a limit causes.")
 	i.staleness, err = m.Float64ObservableGauge("settle.depth.staleness", metric.WithUnit("s"), metric.WithDescription("Age of the cached counts of a large queue table."))
 	errs = append(errs, err)

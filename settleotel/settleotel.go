@@ -55,6 +55,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/triage"
 )
 
 // scope is the instrumentation scope of all spans and metrics.
@@ -99,6 +100,7 @@ type Telemetry struct {
 	mu       sync.Mutex                    // guards the fields below, and place.removed
 	tracked  map[*settle.Subscription]bool // the subscriptions at the last call of track
 	runtimes []*settle.Runtime
+	monitors []*triage.Monitor // one for each runtime
 	depths   []depthQuery
 }
 
@@ -151,6 +153,7 @@ func (t *Telemetry) Observe(rt *settle.Runtime) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.runtimes = append(t.runtimes, rt)
+	t.monitors = append(t.monitors, &triage.Monitor{Runtime: rt})
 }
 
 // The placeholders that the global functions return until a provider is set. Each is nil if its

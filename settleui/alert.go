@@ -1,9 +1,10 @@
 package settleui
 
 import (
-	"slices"
+	"context"
 	"strings"
 
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -24,7 +25,7 @@ type alert struct {
 }
 
 // newAlert describes a. s is zero if this process does not know the queue.
-func (h *handler) newAlert(a control.Attention, s summary) alert {
+func (h *handler) newAlert(ctx context.Context, a control.Attention, s summary) alert {
 	item := alert{Attention: a, Subject: a.Queue}
 	item.Text = cut(a.Text, evidenceSize)
 	item.Err = cut(a.Err, evidenceSize)
@@ -41,7 +42,7 @@ func (h *handler) newAlert(a control.Attention, s summary) alert {
 		item.Subject = cut(a.Name, 2*excerptSize)
 		item.Help = h.serviceLink(a.Name)
 	default:
-		item.Help = h.queueLink(a, s)
+		item.Help = h.queueLink(ctx, a, s)
 	}
 	if item.Help == (pageLink{}) {
 		item.Help = h.sectionLink("Workers", address{View: "workers", Queue: a.Queue})
@@ -80,35 +81,35 @@ func (h *handler) serviceLink(name string) pageLink {
 }
 
 // queueLink returns a link to the messages or settings that a is about.
-func (h *handler) queueLink(a control.Attention, s summary) pageLink {
+func (h *handler) queueLink(ctx context.Context, a control.Attention, s summary) pageLink {
 	jobs := address{Source: s.Key}
 	if fitsFilter(a.Name) {
 		jobs.Type = a.Name
 	}
-	lists := func(state sqlq.JobState) bool {
-		return slices.ContainsFunc(s.Counts, func(c count) bool { return c.State == string(state) && c.Address != "" })
-	}
 	failing := a.Kind == control.AttentionFailingJobs || a.Kind == control.AttentionBreaker
+	if s.jobs != nil {
+		jobs.State = string(triage.StateOfJobs(ctx, a, s.jobs, s.deadLetter))
+	}
 	switch kind := a.Kind; {
-	case kind == control.AttentionPaused:
+	case kind == control.AttentionPaused, kind == control.AttentionLimited, kind == control.AttentionUncontrolled:
 		return h.sectionLink("Pause and limits", address{View: "limits", Queue: a.Queue})
 	case kind == control.AttentionDeadLetters && s.deadLetter != "":
 		return pageLink{"Dead letters", s.DeadList()}
 	case kind == control.AttentionDeadLetters, kind == control.AttentionGrowing:
 		return h.sectionLink("History", address{View: "history", Queue: a.Queue})
-	case failing && s.jobs != nil:
-		jobs.State = string(sqlq.JobRetrying)
+	case failing && jobs.State == string(sqlq.JobRetrying):
 		jobs.View = "causes"
 		return pageLink{"Retrying jobs", jobs.String()}
-	case kind == control.AttentionHung && lists(sqlq.JobRunning):
-		jobs.State = string(sqlq.JobRunning)
-		return pageLink{"Running jobs", jobs.String()}
+	case jobs.State != "":
+		return pageLink{title(jobs.State) + " jobs", jobs.String()}
 	case kind == control.AttentionStalled && s.jobs != nil:
 		return pageLink{"Ready jobs", s.listOf(sqlq.JobReady)}
-	case (kind == control.AttentionLooping || kind == control.AttentionDropping) && s.jobs != nil && jobs.Type != "":
+	case kind == control.AttentionLooping && s.jobs != nil && jobs.Type != "":
 		return pageLink{"Jobs", address{View: "search", Queue: a.Queue, Type: jobs.Type}.String()}
 	case s.Partitions() != "" && (failing || kind == control.AttentionStalled || h.control() == nil):
 		return pageLink{"Partitions", s.Partitions()}
+	case failing && s.IsBroker() && s.dead > 0:
+		return pageLink{"Dead letters", s.DeadList()}
 	}
 	return pageLink{}
 }

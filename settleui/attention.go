@@ -3,7 +3,6 @@ package settleui
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -18,7 +17,8 @@ import (
 
 // findings is the result of checks.
 type findings struct {
-	overdue   []string
+	survey    bool // see triage.Facts
+	overdue   []symptom.LateEntry
 	attention []control.Attention
 	errs      []error // of the checks that failed
 }
@@ -91,30 +91,6 @@ func (h *handler) checkBacklogs(ctx context.Context, rows []summary) findings {
 		})
 	}
 	return runChecks(ctx, checks)
-}
-
-// localAttention returns the symptoms of this process. Without reports, it adds its pauses and breakers.
-func (h *handler) localAttention(reported bool) []control.Attention {
-	if h.rt == nil {
-		return nil
-	}
-	all := control.AttentionOf(h.rt)
-	if reported { // another process may have the handler
-		return slices.DeleteFunc(all, func(a control.Attention) bool { return a.Kind == control.AttentionUnhandled })
-	}
-	for _, q := range h.subscribed() {
-		status := q.sub.Status()
-		a := control.Attention{Kind: control.AttentionPaused, Queue: q.Label, Text: "The queue is paused in this process.", Since: status.Since}
-		if status.Err != nil {
-			a.Kind = control.AttentionBreaker
-			a.Text = "The circuit breaker is open in this process."
-			a.Err = status.Err.Error()
-		}
-		if status.State == settle.StatePaused && !q.sub.Attention().Disabled {
-			all = append(all, a)
-		}
-	}
-	return all
 }
 
 // unchecked lists what the attention list does not cover, and why.

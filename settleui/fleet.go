@@ -24,75 +24,47 @@ type fleet struct {
 // result current when no worker reports. With an error, it returns what is known without shared control.
 func (h *handler) readFleet(ctx context.Context, counted []summary, found findings) (f fleet, err error) {
 	if h.control() != nil {
-		f.Fleet, err = h.readReports(ctx, counted, h.facts(found, true))
+		f.Fleet, err = h.buildReport(ctx, h.control(), counted, found)
 		f.Known = err == nil
 	}
 	if !f.Known {
-		o := h.facts(found, false)
-		for _, s := range counted {
-			if s.sub == nil { // otherwise the runtime judges the queue, and knows its limits
-				s.addDepth(&o)
-			}
-		}
-		f.Fleet = control.Assess(o)
+		f.Fleet, _ = h.buildReport(ctx, nil, counted, found) // only the control table can fail
 	}
 	f.uncounted = triage.HideOldFigures(&f.Fleet)
 	queues := make(map[string]summary)
 	for _, s := range slices.Backward(counted) {
 		queues[s.Label] = s
 	}
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
 	for _, a := range f.Attention {
-		if !repeatsRelay(a, f.Attention) {
-			f.Alerts = append(f.Alerts, h.newAlert(a, queues[a.Queue]))
-		}
+		f.Alerts = append(f.Alerts, h.newAlert(ctx, a, queues[a.Queue]))
 	}
 	return f, err
 }
 
-// repeatsRelay reports whether a is about an outbox whose relay has an item too, with better evidence.
-func repeatsRelay(a control.Attention, all []control.Attention) bool {
-	return a.Kind == control.AttentionService && slices.ContainsFunc(all, func(other control.Attention) bool { return other.Name == a.Name+": relay" })
-}
-
-// facts returns what this process knows apart from depths.
-func (h *handler) facts(found findings, reported bool) control.FleetOptions {
-	return control.FleetOptions{
-		Depths: make(map[string]settle.Depth), Consumers: make(map[string]int), Overdue: found.overdue,
-		Attention: slices.Concat(h.localAttention(reported), found.attention),
-	}
-}
-
-// readReports reads the control table. A cached depth would distort the trend of a queue whose workers
-// record current ones, so it is used only for a queue without a live worker.
-func (h *handler) readReports(ctx context.Context, counted []summary, o control.FleetOptions) (control.Fleet, error) {
+// buildReport passes what this request has read to package triage. ctl may be nil.
+func (h *handler) buildReport(ctx context.Context, ctl *control.Control, counted []summary, found findings) (control.Fleet, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
+	facts := triage.Facts{
+		FleetOptions: control.FleetOptions{Depths: make(map[string]settle.Depth), Consumers: make(map[string]int), Attention: found.attention},
+		Cached:       make(map[string]settle.Depth), Late: found.overdue, Runtime: h.rt, Survey: found.survey,
+	}
 	for _, s := range counted {
-		if s.Counted.IsZero() {
-			s.addDepth(&o)
+		switch {
+		case s.depth == settle.Depth{}:
+		case ctl == nil && s.sub != nil: // the runtime judges the queue, and knows its limits
+		case s.Counted.IsZero():
+			facts.Depths[s.Label] = s.depth
+		default:
+			facts.Cached[s.Label] = s.depth
+		}
+		if s.details.Consumers != nil {
+			facts.Consumers[s.Label] = *s.details.Consumers
 		}
 	}
-	f, err := h.control().Fleet(ctx, o)
-	current := len(o.Depths)
-	for _, s := range counted {
-		if q := (fleet{Fleet: f}).health(s.Label); q.Processes == 0 || q.Backlog == nil {
-			s.addDepth(&o)
-		}
-	}
-	if err != nil || len(o.Depths) == current {
-		return f, err
-	}
-	return h.control().Fleet(ctx, o)
-}
-
-// addDepth adds what the server has reported about the queue.
-func (s summary) addDepth(o *control.FleetOptions) {
-	if s.depth != (settle.Depth{}) {
-		o.Depths[s.Label] = s.depth
-	}
-	if s.details.Consumers != nil {
-		o.Consumers[s.Label] = *s.details.Consumers
-	}
+	return triage.Build(ctx, ctl, facts)
 }
 
 // has reports whether a queue has an item of the given kind.
@@ -101,12 +73,7 @@ func (f fleet) has(name string, kind control.AttentionKind) bool {
 }
 
 // health returns the state of one queue, which is zero if nothing is recorded about it.
-func (f fleet) health(name string) control.QueueHealth {
-	if i := slices.IndexFunc(f.Queues, func(q control.QueueHealth) bool { return q.Name == name }); i >= 0 {
-		return f.Queues[i]
-	}
-	return control.QueueHealth{}
-}
+func (f fleet) health(name string) control.QueueHealth { return triage.Health(f.Fleet, name) }
 
 // status describes a queue in all processes. A queue is active only if a live worker consumes it.
 func (f fleet) status(q control.Queue) *sharedPause {

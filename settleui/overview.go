@@ -66,6 +66,7 @@ func (h *handler) showOverview(w http.ResponseWriter, r *http.Request) {
 	backlogs := h.checkBacklogs(r.Context(), view.Rows)
 	asking.Wait()
 	found.add(backlogs)
+	found.survey = true
 	var fleetErr error
 	view.fleet, fleetErr = h.readFleet(r.Context(), view.Rows, found)
 	found.fail("Other processes", cmp.Or(sharedErr, fleetErr))

@@ -158,6 +158,10 @@ func (h *handler) change(w http.ResponseWriter, r *http.Request, at address) {
 		h.runSchedule(w, r)
 		return
 	}
+	if at.View == "schedules" && do == "forget" {
+		h.forgetSchedule(w, r)
+		return
+	}
 	if at.View == "batches" && (do == "close" || do == "cancel") {
 		h.changeBatch(w, r, at, do)
 		return

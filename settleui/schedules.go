@@ -5,16 +5,19 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
+	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/schedule"
 )
 
 // scheduleRow is one periodic job.
 type scheduleRow struct {
 	schedule.Status
-	Scheduler string // its schedulerKey; empty if the entry is known only from the table
+	Scheduler string // its schedulerKey
+	Unstarted bool   // no scheduler has ever run with the entry
 }
 
 // schedulerKey identifies a scheduler in the same way on every replica.
@@ -24,29 +27,52 @@ func (h *handler) schedules(ctx context.Context) (rows []scheduleRow, errs []err
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	for _, scheduler := range h.options.Schedulers {
-		entries, err := scheduler.Status(ctx)
+		found, err := scheduleRows(ctx, scheduler)
 		if err != nil {
 			errs = append(errs, err)
 		}
-		for _, entry := range entries {
-			rows = append(rows, scheduleRow{Status: entry})
-			if entry.Defined {
-				rows[len(rows)-1].Scheduler = schedulerKey(scheduler)
-			}
-		}
+		rows = append(rows, found...)
 	}
 	return rows, errs
 }
 
+// scheduleRows returns the entries of a scheduler, and the overdue entries that only its table has.
+func scheduleRows(ctx context.Context, s *schedule.Scheduler) (rows []scheduleRow, err error) {
+	entries, err := s.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	stored, err := (&schedule.Scheduler{DB: s.DB, Table: s.Table, TableSchema: s.TableSchema}).Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	started := make(map[string]bool)
+	for _, e := range stored {
+		started[e.Name] = true
+	}
+	listed := make(map[string]bool)
+	for _, e := range entries {
+		name := strings.ToLower(e.Name)
+		listed[name] = true
+		// A custom When may contain the separator of a row's id, which then yields a longer name.
+		begun := started[name] || slices.ContainsFunc(stored, func(row schedule.Status) bool { return strings.HasPrefix(row.Name, name+": ") })
+		rows = append(rows, scheduleRow{Status: e, Scheduler: schedulerKey(s), Unstarted: e.Defined && !begun})
+	}
+	for _, e := range stored {
+		if e.Overdue && !listed[e.Name] {
+			rows = append(rows, scheduleRow{Status: e, Scheduler: schedulerKey(s)})
+		}
+	}
+	return rows, nil
+}
+
 // checkSchedules finds the overdue entries.
 func (h *handler) checkSchedules(ctx context.Context, f *findings) {
-	rows, errs := h.schedules(ctx)
-	f.fail("The schedules", errors.Join(errs...))
-	entries := make([]schedule.Status, len(rows))
-	for i, row := range rows {
-		entries[i] = row.Status
+	for _, scheduler := range h.options.Schedulers {
+		late, err := symptom.LateEntries(ctx, scheduler)
+		f.fail("The schedules", err)
+		f.overdue = append(f.overdue, late...)
 	}
-	f.overdue = triage.AppendOverdue(f.overdue, entries)
 }
 
 func (h *handler) showSchedules(w http.ResponseWriter, r *http.Request, at address) {
@@ -59,7 +85,7 @@ func (h *handler) showSchedules(w http.ResponseWriter, r *http.Request, at addre
 	}{frame: h.frame("Schedules", r)}
 	view.Entries, view.Errs = h.schedules(r.Context())
 	for _, entry := range view.Entries {
-		view.CanRun = view.CanRun || view.MayChange && entry.Scheduler != ""
+		view.CanRun = view.CanRun || view.MayChange && entry.Defined
 		if entry.Name == at.Result { // not just any text, because anyone can write a link
 			view.Ran = entry.Name
 		}
@@ -86,4 +112,22 @@ func (h *handler) runSchedule(w http.ResponseWriter, r *http.Request) {
 	default:
 		redirect(w, address{View: "schedules", Result: name}.String())
 	}
+}
+
+// forgetSchedule deletes the row of the retired entry that the form names.
+func (h *handler) forgetSchedule(w http.ResponseWriter, r *http.Request) {
+	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
+	defer cancel()
+	name := r.PostFormValue("entry")
+	err := fmt.Errorf("%w: this process does not show the table of the schedule %q", schedule.ErrNoEntry, cut(name, excerptSize))
+	for _, s := range h.options.Schedulers {
+		if errors.Is(err, schedule.ErrNoEntry) && schedulerKey(s) == r.PostFormValue("scheduler") {
+			err = h.logChange(ctx, s.Forget(ctx, name), "schedule forgotten from web UI", "scheduler", s.Name(), "entry", cut(name, excerptSize))
+		}
+	}
+	if err != nil {
+		h.fail(w, r, err)
+		return
+	}
+	redirect(w, address{View: "schedules"}.String())
 }

@@ -85,7 +85,7 @@ type Options struct {
 func New(rt *settle.Runtime, o Options) http.Handler {
 	h := newHandler(o)
 	h.rt = rt
-	rt.Observe(&h.recorder)
+	rt.Observe(&setupCheck{recorder: &h.recorder, h: h})
 	return h
 }
 

@@ -185,6 +185,9 @@ func (s *shell) schedules(ctx context.Context, cmd *cli.Command) error {
 	if err != nil {
 		return err
 	}
+	if cmd.IsSet("forget") {
+		return s.forgetSchedule(ctx, cmd, t, names)
+	}
 	var rows []table.Row
 	overdue := false
 	for _, name := range names {
@@ -217,6 +220,7 @@ func (s *shell) schedules(ctx context.Context, cmd *cli.Command) error {
 		s.print(table.Row{"table", "name", "when", "last run", "next run", "status"}, rows)
 		if overdue {
 			s.note("\noverdue: no scheduler is running, publishing fails, or the entry was removed or given other times")
+			s.note("forget a removed entry: settle%s schedules -forget NAME", repeatedFlags(cmd))
 		}
 	}
 	return nil

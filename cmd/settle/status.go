@@ -12,6 +12,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -22,7 +23,8 @@ const attentionThreshold control.AttentionKind = "threshold"
 
 func (s *shell) statusCommand() *cli.Command {
 	return s.command("status", "print what needs attention, and each queue's workers, backlog, oldest job and failure rate", "[BROKER-QUEUE...]", s.status, []cli.Flag{
-		&cli.BoolFlag{Name: "check", Usage: "exit with code 5 if something needs attention"},
+		&cli.BoolFlag{Name: "check", Usage: "exit with code 5 if something needs attention: an urgent item or a warning"},
+		&cli.BoolFlag{Name: "check-urgent", Usage: "exit with code 5 only if something is urgent; use this to wake someone"},
 		&cli.DurationFlag{Name: "max-age", HideDefault: true, Usage: "report every queue and outbox whose oldest message has been due for `DURATION`, even if it is draining"},
 		&cli.IntFlag{Name: "max-backlog", HideDefault: true, Usage: "report every queue whose backlog exceeds `N`"},
 		&cli.StringSliceFlag{Name: "ignore", Usage: "leave out the items of the queue, kind, job type, schedule, service or batch `NAME` (repeatable)"},
@@ -36,9 +38,12 @@ type statusReport struct {
 	fleet  control.Fleet
 	maxAge time.Duration // -max-age, or 0
 
-	facts     control.FleetOptions      // read from -url
-	sources   map[string]control.Source // the queues that were read, by name
-	steps     map[string]string         // the command that helps with a batch or an outbox, by Attention.Name
+	server    server                              // nil unless -url is open
+	tables    map[string]sqlq.Browser             // by queue; nil for a broker's
+	states    map[control.Attention]sqlq.JobState // where the jobs of each item are
+	facts     triage.Facts                        // read from -url
+	sources   map[string]control.Source           // the queues that were read, by name
+	steps     map[string]string                   // the command that helps with a batch or an outbox, by Attention.Name
 	unchecked []string
 	err       error // the first failure that makes the report unreliable
 }
@@ -58,12 +63,16 @@ func (s *shell) status(ctx context.Context, cmd *cli.Command) error {
 	defer end()
 	r := &statusReport{
 		maxAge: cmd.Duration("max-age"), sources: make(map[string]control.Source), steps: make(map[string]string),
-		facts: control.FleetOptions{Depths: make(map[string]settle.Depth), Consumers: make(map[string]int)},
+		tables: make(map[string]sqlq.Browser),
+		facts:  triage.Facts{FleetOptions: control.FleetOptions{Depths: make(map[string]settle.Depth), Consumers: make(map[string]int)}},
 	}
 	if err := r.readControl(ctx, cmd, ctl); err != nil {
 		return err
 	}
 	r.fail(s.readServer(ctx, cmd, r))
+	if r.server != nil {
+		defer r.server.close()
+	}
 	if errors.As(r.err, new(*usageError)) {
 		return r.err
 	}
@@ -72,11 +81,15 @@ func (s *shell) status(ctx context.Context, cmd *cli.Command) error {
 	}
 	r.hideOldFigures()
 	r.applyFlags(cmd)
+	r.locateJobs(ctx)
 	if r.err != nil {
 		r.skip("everything that a failed request would have shown")
 	}
 	err = cmp.Or(s.printStatus(cmd, r), r.err)
-	if err == nil && cmd.Bool("check") && len(r.fleet.Attention) > 0 {
+	fails := func(a control.Attention) bool {
+		return cmd.Bool("check") && a.Severity != settle.SeverityInfo || cmd.Bool("check-urgent") && a.Severity == settle.SeverityUrgent
+	}
+	if err == nil && slices.ContainsFunc(r.fleet.Attention, fails) {
 		return errAttention
 	}
 	return err
@@ -126,14 +139,22 @@ func (r *statusReport) readControl(ctx context.Context, cmd *cli.Command, ctl *c
 
 // assess judges the facts, together with the workers' reports if there are any.
 func (r *statusReport) assess(ctx context.Context) (err error) {
-	if r.ctl == nil {
-		r.fleet = control.Assess(r.facts)
-		return nil
-	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	r.fleet, err = r.ctl.Fleet(ctx, r.facts)
+	r.fleet, err = triage.Build(ctx, r.ctl, r.facts)
 	return err
+}
+
+// locateJobs finds the state in which the next step of each item should look for jobs.
+func (r *statusReport) locateJobs(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	r.states = make(map[control.Attention]sqlq.JobState)
+	for _, a := range r.fleet.Attention {
+		if table := r.tables[a.Queue]; table != nil {
+			r.states[a] = triage.StateOfJobs(ctx, a, table, r.sources[a.Queue].DeadLetter)
+		}
+	}
 }
 
 // hideOldFigures removes each backlog that is not current.
@@ -155,7 +176,7 @@ func (r *statusReport) applyFlags(cmd *cli.Command) {
 	}
 	for _, q := range r.fleet.Queues {
 		add := func(format string, args ...any) {
-			all = append(all, control.Attention{Kind: attentionThreshold, Queue: q.Name, Text: fmt.Sprintf(format, args...)})
+			all = append(all, control.Attention{Kind: attentionThreshold, Severity: settle.SeverityUrgent, Queue: q.Name, Text: fmt.Sprintf(format, args...)})
 		}
 		switch {
 		case q.Backlog == nil, *q.Backlog == 0:
@@ -167,6 +188,7 @@ func (r *statusReport) applyFlags(cmd *cli.Command) {
 			add("The oldest due message has waited for %s, which exceeds -max-age.", formatAge(*q.Age))
 		}
 	}
+	triage.Sort(all)
 	r.fleet.Attention = slices.DeleteFunc(all, func(a control.Attention) bool {
 		return slices.ContainsFunc(cmd.StringSlice("ignore"), func(name string) bool {
 			return name != "" && (name == a.Queue || name == a.Name || name == string(a.Kind))

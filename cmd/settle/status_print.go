@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -16,6 +17,12 @@ import (
 type advice struct {
 	control.Attention
 	Command string `json:"command"`
+}
+
+var severityHeadings = map[settle.Severity]string{
+	settle.SeverityUrgent:  "URGENT",
+	settle.SeverityWarning: "WARNING (can wait)",
+	settle.SeverityInfo:    "INFO (may be intended)",
 }
 
 func (s *shell) printStatus(cmd *cli.Command, r *statusReport) error {
@@ -32,7 +39,10 @@ func (s *shell) printStatus(cmd *cli.Command, r *statusReport) error {
 	if cmd.Bool("json") {
 		return s.printJSON(map[string]any{"time": utc(r.fleet.Now), "attention": items, "queues": values, "unchecked": append([]string{}, r.unchecked...)})
 	}
-	for _, a := range items {
+	for i, a := range items {
+		if i == 0 || a.Severity != items[i-1].Severity {
+			fmt.Fprintln(s.out, severityHeadings[a.Severity])
+		}
 		fmt.Fprintf(s.out, "%s: %s: %s\n", a.Kind, line(cmp.Or(a.Queue, a.Name), 3*wide), line(a.Text, 25*wide))
 		for _, field := range [][2]string{{"since", formatTime(a.Since)}, {"last error", a.Err}, {"message", a.MessageID}, {"next step", a.Command}} {
 			if field[1] != "" {
@@ -124,6 +134,11 @@ func (r *statusReport) nextStep(a control.Attention) string {
 	if a.Name != "" {
 		jobs = "-type " + shellQuote(a.Name) + " " + queue
 	}
+	state, located := r.states[a]
+	failing := a.Kind == control.AttentionFailingJobs || a.Kind == control.AttentionBreaker
+	// RabbitMQ and Pulsar cannot list retries, but the dead letters have the same causes.
+	hasDead := *cmp.Or(r.facts.Depths[a.Queue].Dead, new(0)) > 0
+	showDead := a.Kind == control.AttentionDeadLetters || failing && hasDead && !isTable && broker != kindKafka
 	switch kind := a.Kind; {
 	case a.Queue == "" && r.steps[a.Name] != "":
 		return r.steps[a.Name]
@@ -133,17 +148,21 @@ func (r *statusReport) nextStep(a control.Attention) string {
 		return "schedules"
 	case kind == control.AttentionPaused && slices.ContainsFunc(r.known, func(q control.Queue) bool { return q.Name == a.Queue && q.Paused }):
 		return "resume " + queue
-	case kind == control.AttentionDeadLetters && isTable:
+	case kind == control.AttentionLimited, kind == control.AttentionUncontrolled:
+		return "limits list " + queue
+	case showDead && isTable:
 		return "jobs causes -state dead " + queue
-	case kind == control.AttentionDeadLetters && source.Place.Subscription != "" && source.Place.Control == "":
+	case showDead && source.Place.Subscription != "" && source.Place.Control == "":
 		return "dead list " + queue
-	case kind == control.AttentionDeadLetters && source.DeadLetter != "":
+	case showDead && source.DeadLetter != "":
 		return "dead list" + flagIfSet("subscription", source.Place.Subscription) + " " + shellQuote(source.DeadLetter)
-	case isTable && (kind == control.AttentionFailingJobs || kind == control.AttentionBreaker):
+	case failing && isTable && (state == sqlq.JobRetrying || !located):
 		return "jobs causes " + jobs
-	case isTable && kind == control.AttentionHung:
-		return "jobs list -state running " + jobs
-	case isTable && slices.Contains([]control.AttentionKind{control.AttentionLooping, control.AttentionDropping, control.AttentionUnhandled}, kind):
+	case failing && state == sqlq.JobDead:
+		return "jobs causes -state dead " + jobs
+	case state != "":
+		return "jobs list -state " + string(state) + " " + jobs
+	case isTable && (kind == control.AttentionLooping || kind == control.AttentionUnhandled):
 		return "jobs list " + jobs
 	case broker == kindKafka && (r.ctl == nil || kind == control.AttentionStalled || kind == control.AttentionFailingJobs):
 		return "partitions list " + queue

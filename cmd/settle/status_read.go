@@ -1,15 +1,14 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -26,7 +25,7 @@ func (s *shell) readServer(ctx context.Context, cmd *cli.Command, r *statusRepor
 	if err != nil {
 		return err
 	}
-	defer srv.close()
+	r.server = srv
 	ctx, cancel := context.WithTimeout(ctx, 4*requestTimeout)
 	defer cancel()
 	if t, isDatabase := srv.(*sqlBackend); isDatabase {
@@ -94,6 +93,7 @@ func (r *statusReport) addBrokerQueue(ctx context.Context, q brokerQueue, taken 
 
 func (r *statusReport) addDepth(name string, q control.Watched, d settle.Depth) {
 	r.facts.Depths[name] = d
+	r.tables[name], _ = q.Source.(sqlq.Browser)
 	r.sources[name] = control.Source{Place: q.Source.Place(), DeadLetter: q.DeadLetter}
 }
 
@@ -110,7 +110,7 @@ func (s *shell) readDatabase(ctx context.Context, cmd *cli.Command, t *sqlBacken
 		recorded, err = r.ctl.Sources(ctx)
 		r.fail(err)
 	}
-	queues, err := tableQueues(ctx, found.Tables, r.fleet.Queues)
+	queues, err := triage.TableQueues(ctx, found.Tables, r.fleet.Queues)
 	r.fail(err)
 	for _, q := range queues {
 		name := storedName(r.known, recorded, q.Source.Place())
@@ -136,9 +136,9 @@ func (s *shell) readDatabase(ctx context.Context, cmd *cli.Command, t *sqlBacken
 		}
 	}
 	for _, scheduler := range found.Schedulers {
-		entries, err := scheduler.Status(ctx)
+		late, err := symptom.LateEntries(ctx, scheduler)
 		r.fail(err)
-		r.facts.Overdue = triage.AppendOverdue(r.facts.Overdue, entries)
+		r.facts.Late = append(r.facts.Late, late...)
 	}
 	return nil
 }
@@ -169,24 +169,4 @@ func (r *statusReport) checkOutbox(ctx context.Context, box *outbox.Box) error {
 	}
 	r.facts.Attention = append(r.facts.Attention, item.Attention)
 	return nil
-}
-
-// tableQueues returns the queues of the tables that have rows or were reported, and the first error.
-func tableQueues(ctx context.Context, tables []sqlq.Browser, reported []control.QueueHealth) (all []control.Watched, err error) {
-	for _, b := range tables {
-		queues, failed := b.Queues(ctx)
-		err = cmp.Or(err, failed)
-		for _, q := range reported {
-			_, group, _ := strings.Cut(q.Name, "/")
-			if control.NameOf(b.WithQueue(group)) == q.Name && !slices.ContainsFunc(queues, func(q sqlq.TableQueue) bool { return q.Name == group }) {
-				queues = append(queues, sqlq.TableQueue{Name: group})
-			}
-		}
-		for _, q := range queues {
-			if source, ok := b.WithQueue(q.Name).(settle.DepthSource); ok {
-				all = append(all, control.Watched{Source: source, DeadLetter: q.DeadLetter})
-			}
-		}
-	}
-	return all, err
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -84,7 +85,7 @@ func (s *shell) ui(ctx context.Context, cmd *cli.Command) error {
 	if o.Control != nil && !o.ReadOnly {
 		background.Go(func() {
 			ctl.RecordBacklog(running, func(ctx context.Context) []control.Watched {
-				queues, _ := tableQueues(ctx, o.Tables, nil) // the pages show the errors
+				queues, _ := triage.TableQueues(ctx, o.Tables, nil) // the pages show the errors
 				onBroker, _ := watch.list(ctx)
 				return append(queues, onBroker...)
 			})

@@ -3,6 +3,7 @@ package symptom_test
 import (
 	"context"
 	"database/sql"
+	"fmt"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -12,12 +13,15 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/inbox"
 	"github.com/settlemq/settle/sqlq/schedule"
+	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
 // drill is a deployment. In an incident, it breaks after a minute and is repaired five minutes later.
@@ -127,6 +131,21 @@ var incidents = []drill{
 		s.traffic("charge", "email")
 		s.onBreak = func() { s.publish(1, settle.Message{Type: "charge", Key: "a"}) }
 	}},
+	{name: "every job of a type is snoozed", kind: control.AttentionSnoozing, evidence: "charge", setUp: func(s *site) {
+		s.consume(s.faulty(returns(settle.Snooze(30 * time.Second))))
+		s.traffic("charge", "email")
+	}},
+	{name: "the depth query times out", kind: control.AttentionUnchecked, evidence: "deadline exceeded", setUp: func(s *site) {
+		s.queue = slowDepth{s.broker.Queue("jobs"), s}
+		s.consume(ack)
+	}},
+	{name: "one type arrives faster than its limit", kind: control.AttentionLimited, evidence: "0.05/s", needsControl: true, unlogged: true, setUp: func(s *site) {
+		s.useTable(false)
+		s.consume(ack)
+		s.traffic("charge")
+		s.onBreak = func() { s.limit(control.Limit{By: control.ByType, Key: "charge", Rate: .05}) }
+		s.onRepair = func() { s.limit(control.Limit{By: control.ByType, Key: "charge"}) }
+	}},
 	{name: "everything is dropped", kind: control.AttentionDropping, evidence: "bank is down", setUp: func(s *site) {
 		s.consume(s.faulty(returns(settle.Drop(errBank))))
 		s.traffic("charge", "email")
@@ -201,6 +220,7 @@ var incidents = []drill{
 		}
 	}},
 	{name: "the only process of a service is killed", kind: control.AttentionService, evidence: "No live process", needsControl: true, unlogged: true, setUp: func(s *site) {
+		s.consume(ack) // for the metric
 		s.onBreak = func() { s.crash(func(rt *settle.Runtime) { rt.Add(loop(s.err)) }) }
 		s.onRepair = func() { s.serve(loop(s.err)) }
 	}},
@@ -301,16 +321,36 @@ var healthy = []drill{
 		s.consume(ack)
 		s.traffic("email")
 	}},
-	{name: "a backlog grows under a shared rate limit", needsControl: true, setUp: func(s *site) {
+	{name: "a campaign drains under a shared rate limit", needsControl: true, setUp: func(s *site) {
 		s.limit(control.Limit{Rate: 1.0 / 400})
 		s.consume(ack)
-		s.traffic("email")
+		s.publish(100, charge)
 	}},
 	{name: "one type waits for its limit", needsControl: true, setUp: func(s *site) {
 		s.useTable(false)
 		s.limit(control.Limit{By: control.ByType, Key: "charge", Rate: .05})
 		s.consume(ack)
-		s.traffic("charge", "email")
+		s.publish(100, charge)
+		s.traffic("email")
+	}},
+	{name: "steps sleep briefly and often", setUp: func(s *site) {
+		s.useTable(false)
+		router := job.NewRouter()
+		remind.Work(router, func(ctx context.Context, _ int, _ *settle.Delivery) error {
+			for i := range 20 {
+				if err := job.Sleep(ctx, fmt.Sprint("wait ", i), time.Minute); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+		s.consume(router.Handler())
+		s.publish(4, settle.Message{Type: "remind", Body: []byte("1")})
+	}},
+	{name: "many jobs poll while others of their type complete", setUp: func(s *site) {
+		s.consume(onKey("a", returns(settle.Snooze(30*time.Second))))
+		s.publish(20, settle.Message{Type: "charge", Key: "a"})
+		s.every(time.Minute, func() { s.publish(1, charge) })
 	}},
 	{name: "another process has the only permit", needsControl: true, setUp: func(s *site) {
 		s.limit(control.Limit{Concurrency: 1})
@@ -389,6 +429,7 @@ func TestDrills_IncidentIsReportedAndClears(t *testing.T) {
 			if s.ctl != nil {
 				assert.Contains(t, s.page(), all[at].Text)
 			}
+			assert.Contains(t, s.metric(), triage.Problem{Kind: d.kind, Queue: all[at].Queue, Name: all[at].Name, Severity: all[at].Severity})
 			kind := "kind=" + string(d.kind)
 			lines := s.logged("needs attention", kind)
 			assert.Equal(t, d.unlogged, len(lines) == 0)
@@ -491,6 +532,75 @@ func TestAttention_InvalidValuesFailTheStart(t *testing.T) {
 	err := rt.Run(t.Context())
 	assert.ErrorContains(t, err, "-1s is negative")
 	assert.ErrorContains(t, err, "FailureRate 50")
+}
+
+func TestGrowing_WaitsAfterAGapInTheHistory(t *testing.T) {
+	t.Parallel()
+	onSites(t, "broker", true, func(t *testing.T, s *site) {
+		require.NoError(t, s.consume(ack).Shutdown(t.Context()))
+		s.advance(4 * time.Minute)
+		s.publish(500, charge)
+		s.consume(s.takes(time.Minute))
+		assert.Empty(t, s.attention())
+	})
+}
+
+func TestSeverity_OfReportsFromOtherReleases(t *testing.T) {
+	fleet := control.Assess(control.FleetOptions{Attention: []control.Attention{
+		{Kind: "future"},
+		{Kind: "future", Name: "stated", Severity: settle.SeverityWarning},
+		{Kind: control.AttentionHung},
+		{Kind: control.AttentionStalledBatch, Severity: "future"},
+	}})
+	var got []settle.Severity
+	for _, a := range fleet.Attention {
+		got = append(got, a.Severity)
+	}
+	assert.Equal(t, []settle.Severity{settle.SeverityUrgent, settle.SeverityWarning, settle.SeverityUrgent, settle.SeverityWarning}, got)
+}
+
+func TestMetric_ReplicasShareOneSurvey(t *testing.T) {
+	t.Parallel()
+	onSites(t, "table", true, func(t *testing.T, s *site) {
+		table := &countedTable{Queue: s.useTable(false)}
+		s.queue = table
+		s.publish(1, settle.Message{To: "typo"})
+		for range 20 {
+			s.consume(ack)
+		}
+		want := triage.Problem{Kind: control.AttentionNoWorkers, Queue: "jobs/typo", Severity: settle.SeverityWarning}
+		assert.Equal(t, slices.Repeat([]triage.Problem{want}, 20), s.metric())
+		assert.EqualValues(t, 1, table.surveys.Load())
+
+		s.reject("UPDATE ON settle_control WHEN OLD.parent = 'problems'")
+		s.onBreak()
+		s.advance(20 * time.Second)
+		assert.Len(t, s.metric(), 20, "a process that cannot share the list builds its own")
+	})
+}
+
+type countedTable struct {
+	*sqlite.Queue
+	surveys atomic.Int64
+}
+
+func (q *countedTable) Queues(ctx context.Context) ([]sqlq.TableQueue, error) {
+	q.surveys.Add(1)
+	return q.Queue.Queues(ctx)
+}
+
+// slowDepth is a queue whose depth query times out during the incident.
+type slowDepth struct {
+	*settlemem.Queue
+	site *site
+}
+
+func (q slowDepth) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
+	if q.site.broken.Load() {
+		<-ctx.Done()
+		return settle.Depth{}, ctx.Err()
+	}
+	return q.Queue.Depth(ctx, deadLetter)
 }
 
 var remind = job.Define[int]("remind")

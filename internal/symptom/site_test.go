@@ -23,6 +23,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
@@ -278,6 +279,14 @@ func (s *site) attention() (all []control.Attention) {
 	fleet, err := s.ctl.Fleet(s.t.Context(), control.FleetOptions{})
 	require.NoError(s.t, err)
 	return fleet.Attention
+}
+
+// metric returns the problems that the processes export, one process after the other.
+func (s *site) metric() (all []triage.Problem) {
+	for _, rt := range s.runtimes {
+		all = append(all, (&triage.Monitor{Runtime: rt}).Problems(s.t.Context())...)
+	}
+	return all
 }
 
 // page returns the overview of a UI in another process.

@@ -1,5 +1,5 @@
-// Package triage has the judgements that the settle command and the web UI make without a worker's
-// report, so that both reach the same result.
+// Package triage builds the list of problems that the settle command, the web UI and the metrics show.
+// It also has the checks that need no worker's report.
 package triage
 
 import (
@@ -7,7 +7,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -16,7 +15,6 @@ import (
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/outbox"
-	"github.com/settlemq/settle/sqlq/schedule"
 )
 
 const (
@@ -62,6 +60,9 @@ func Outbox(ctx context.Context, box *outbox.Box, maxAge time.Duration) (*Outbox
 		return nil, err
 	}
 	item := &OutboxItem{Attention: control.Attention{Kind: control.AttentionService, Name: box.Name()}, Dead: !late}
+	if item.Dead {
+		item.Severity = settle.SeverityWarning
+	}
 	switch dead := count(d.Dead); {
 	case late:
 		item.Text = fmt.Sprintf("The next record has been due for %v: no relay runs, or sending fails.", d.Age.Round(time.Second))
@@ -90,23 +91,10 @@ func standsStill(before, after settle.Depth) bool {
 func Batches(ctx context.Context, bs *batch.Batches) (all []control.Attention, err error) {
 	stalls, err := bs.Stalled(ctx)
 	for _, s := range stalls {
-		all = append(all, control.Attention{Kind: control.AttentionStalledBatch, Name: s.ID, Text: s.Text, Err: s.Err, Since: s.Since})
+		severity := settle.Severity(symptom.BatchSeverity(s.LeftOpen, s.Job))
+		all = append(all, control.Attention{Kind: control.AttentionStalledBatch, Name: s.ID, Text: s.Text, Err: s.Err, Since: s.Since, Severity: severity})
 	}
 	return all, err
-}
-
-// AppendOverdue appends the name of each overdue entry, unless names has it already. It skips the row
-// that an entry leaves in the table when it is given other times.
-func AppendOverdue(names []string, entries []schedule.Status) []string {
-	for _, e := range entries {
-		replaces := func(other schedule.Status) bool {
-			return !e.Defined && strings.EqualFold(other.Name, e.Name) && !other.Overdue
-		}
-		if e.Overdue && !slices.ContainsFunc(entries, replaces) && !slices.Contains(names, e.Name) {
-			names = append(names, e.Name)
-		}
-	}
-	return names
 }
 
 // HideOldFigures removes from f each backlog that was not just read, unless a process keeps recording

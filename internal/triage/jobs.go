@@ -1,0 +1,31 @@
+package triage
+
+import (
+	"context"
+
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
+)
+
+// likelyStates has the states in which the jobs of a problem may be, the most informative first.
+var likelyStates = map[control.AttentionKind][]sqlq.JobState{
+	control.AttentionFailingJobs: {sqlq.JobRetrying, sqlq.JobDead, sqlq.JobReady, sqlq.JobRunning},
+	control.AttentionBreaker:     {sqlq.JobRetrying, sqlq.JobDead, sqlq.JobReady},
+	control.AttentionHung:        {sqlq.JobRunning},
+	control.AttentionSnoozing:    {sqlq.JobScheduled, sqlq.JobRetrying, sqlq.JobReady},
+	control.AttentionRestarting:  {sqlq.JobRunning, sqlq.JobReady},
+	control.AttentionDropping:    {sqlq.JobCompleted, sqlq.JobReady},
+}
+
+// StateOfJobs returns a state in which a table has jobs that a is about, so that advice does not lead to an
+// empty list. It returns "" if there is none.
+func StateOfJobs(ctx context.Context, a control.Attention, table sqlq.Browser, deadLetter string) sqlq.JobState {
+	for _, state := range likelyStates[a.Kind] {
+		filter := sqlq.JobFilter{State: state, Type: a.Name, DeadLetter: deadLetter}
+		page, err := table.Jobs(ctx, sqlq.JobQuery{JobFilter: filter, Limit: 1, Preview: 1})
+		if err == nil && (len(page.Jobs) > 0 || page.Stopped) { // a list that fails is no advice either
+			return state
+		}
+	}
+	return ""
+}

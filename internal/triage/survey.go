@@ -1,0 +1,110 @@
+package triage
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/countcache"
+	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
+)
+
+// This file looks for work in a runtime's own tables that no process is responsible for.
+
+// surveyTimeout leaves a caller time to show the other problems if a table is slow.
+const surveyTimeout = 3 * time.Second
+
+type survey struct {
+	depths   map[string]settle.Depth // of the queues without a live worker
+	late     []symptom.LateEntry
+	failures []control.Attention
+}
+
+func surveyRuntime(ctx context.Context, facts Facts, f control.Fleet) survey {
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+	defer cancel()
+	s := survey{depths: make(map[string]settle.Depth)}
+	_, services := symptom.Running(facts.Runtime)
+	for _, service := range services {
+		late, err := symptom.LateEntries(ctx, service)
+		s.fail("schedules", err)
+		s.late = append(s.late, late...)
+	}
+	tables, own := tablesOf(facts.Runtime)
+	queues, err := TableQueues(ctx, slices.Collect(maps.Values(tables)), f.Queues)
+	for _, q := range queues {
+		name := control.NameOf(q.Source)
+		_, current := facts.Depths[name]
+		_, cached := facts.Cached[name]
+		if own[name] || current || cached || Health(f, name).Processes > 0 {
+			continue
+		}
+		d, failed := q.Source.Depth(countcache.AllowCapped(ctx, symptom.DefaultAfter), "")
+		err = cmp.Or(err, failed)
+		if failed == nil {
+			s.depths[name] = d
+		}
+	}
+	s.fail("queues without workers", err)
+	return s
+}
+
+func (s *survey) fail(what string, err error) {
+	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
+		s.failures = append(s.failures, control.Attention{
+			Kind: control.AttentionUnchecked, Severity: settle.SeverityInfo, Name: what, Text: "The " + what + " could not be checked.", Err: err.Error(),
+		})
+	}
+}
+
+// hideHealthy removes the queues that only the survey has found, unless they have a problem. They may
+// belong to another service.
+func (s *survey) hideHealthy(f *control.Fleet, before control.Fleet) {
+	f.Queues = slices.DeleteFunc(f.Queues, func(q control.QueueHealth) bool {
+		_, surveyed := s.depths[q.Name]
+		listed := slices.ContainsFunc(f.Attention, func(a control.Attention) bool { return a.Queue == q.Name })
+		return surveyed && !listed && Health(before, q.Name).Name == ""
+	})
+}
+
+// tablesOf returns the tables of rt that can hold several queues, by name. own has the names of its
+// queues and their dead-letter groups.
+func tablesOf(rt *settle.Runtime) (tables map[string]sqlq.Browser, own map[string]bool) {
+	tables = make(map[string]sqlq.Browser)
+	own = make(map[string]bool)
+	for _, sub := range rt.Subscriptions() {
+		own[sub.Status().Place.ControlName()] = true
+		if b, ok := sub.Source().(sqlq.Browser); ok && b.Table().GroupValue != "" {
+			tables[control.NameOf(b.WithQueue(""))] = b
+			own[control.NameOf(b.WithQueue(sub.DeadLetter()))] = true
+		}
+	}
+	return tables, own
+}
+
+// TableQueues returns the queues of the tables that have rows or were reported, and the first error.
+func TableQueues(ctx context.Context, tables []sqlq.Browser, reported []control.QueueHealth) (all []control.Watched, err error) {
+	for _, b := range tables {
+		queues, failed := b.Queues(ctx)
+		err = cmp.Or(err, failed)
+		for _, q := range reported {
+			_, group, _ := strings.Cut(q.Name, "/")
+			if control.NameOf(b.WithQueue(group)) == q.Name && !slices.ContainsFunc(queues, func(q sqlq.TableQueue) bool { return q.Name == group }) {
+				queues = append(queues, sqlq.TableQueue{Name: group})
+			}
+		}
+		for _, q := range queues {
+			if source, ok := b.WithQueue(q.Name).(settle.DepthSource); ok {
+				all = append(all, control.Watched{Source: source, DeadLetter: q.DeadLetter})
+			}
+		}
+	}
+	return all, err
+}
