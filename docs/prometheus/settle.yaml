@@ -2,7 +2,26 @@
 groups:
   - name: settle
     rules:
-      # The first four rules need no "for": a symptom has already lasted for settle.Attention.After.
+      # These two rules cover everything that `settle status` lists. Wake someone for SettleUrgent.
+      - alert: SettleUrgent
+        expr: >-
+          max by (job, settle_kind, settle_queue) (settle_problems{settle_severity="urgent"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Urgent: {{ $labels.settle_kind }} {{ $labels.settle_queue }}"
+          description: "`settle status` has the evidence and the next step. See docs/on-call.md."
+
+      - alert: SettleWarning
+        expr: >-
+          max by (job, settle_kind, settle_queue) (settle_problems{settle_severity="warning"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Can wait: {{ $labels.settle_kind }} {{ $labels.settle_queue }}"
+          description: "`settle status` has the evidence and the next step. See docs/on-call.md."
+
+      # The next four rules need no "for": a symptom has already lasted for settle.Attention.After.
       - alert: SettleStalled
         expr: >-
           max by (job, messaging_system_name, messaging_destination_name, settle_kind)
