@@ -37,6 +37,7 @@ var kinds = []kindInfo{
 	{"growing", Urgent},
 	{"limited", Warning},
 	{"dead-letters", Warning},
+	{"policy", Warning},
 	{"paused", Warning},
 	{"overdue", Urgent},
 	{Unchecked, Info},
