@@ -137,7 +137,7 @@ func (s *shell) commands() *cli.Command {
 			s.command("resume", "resume a paused queue in all processes", "QUEUE", s.resume, []cli.Flag{dryRunFlag()}),
 			s.limitsCommand(),
 			s.command("outbox", "print the backlog of outboxes", "[TABLE...]", s.outbox, nil),
-			s.command("schedules", "print the last and next run of each periodic job", "[TABLE...]", s.schedules, nil),
+			s.command("schedules", "print the last and next run of each periodic job", "[TABLE...]", s.schedules, scheduleFlags()),
 			s.command("ui", "serve the web UI for a database or a broker on this machine, without a running service", "[BROKER-QUEUE...]", s.ui, []cli.Flag{
 				&cli.StringFlag{Name: "listen", Value: "127.0.0.1:8080", Usage: "listen on the loopback `ADDRESS`"},
 				&cli.BoolFlag{Name: "read-only", Usage: "reject every change"},
