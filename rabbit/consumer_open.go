@@ -10,6 +10,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
 )
 
 // This file opens a session: it declares or checks the topology, and starts to consume.
@@ -51,7 +52,8 @@ func open(ctx context.Context, s settings) (settle.Consumer, error) {
 	if c.marker != nil {
 		c.background.start(c.marker.sweepLoop)
 	}
-	c.background.start(c.watchPolicies)
+	reporter := symptom.NewReporter(ctx)
+	c.background.start(func(ctx context.Context) { c.watchPolicies(ctx, reporter) })
 	o.reportWarnings(queue)
 	s.state.everOpened.Store(true)
 	return c, nil

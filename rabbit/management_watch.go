@@ -9,6 +9,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backlog"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/symptom"
 )
 
 // This file checks the policies of a session's queues. It runs in the background, so that a slow
@@ -19,12 +20,14 @@ const policyCheckInterval = 5 * time.Minute
 var policyTask = outage.Task{Name: "reading RabbitMQ policies", Effect: "policies that lose messages are not detected", Once: true}
 
 // watchPolicies reports unsafe policies, and keeps delay levels from expiring, until the session ends.
-func (c *consumer) watchPolicies(ctx context.Context) {
+func (c *consumer) watchPolicies(ctx context.Context, reporter *symptom.Reporter) {
 	s := c.settings
 	api := s.broker.management
 	if api == nil || s.queueSettings.exclusive { // a broadcast queue is temporary by design
 		return
 	}
+	defer reporter.Set()
+	began := time.Now()
 	used := usedQueues{consumed: s.queue, deadLetter: s.reg.DeadLetter, maxAttempts: s.reg.MaxAttempts}
 	var reported []backlog.Risk
 	var levels expiringLevels
@@ -32,12 +35,15 @@ func (c *consumer) watchPolicies(ctx context.Context) {
 		queues, risks, err := api.review(ctx, used)
 		api.health.Record(ctx, s.broker.logger, policyTask, err)
 		if err == nil {
+			var found []symptom.Finding
 			for _, risk := range risks {
+				found = append(found, symptom.Finding{Kind: symptom.Policy, Source: s.name(), Name: risk.Name, Since: began, Text: "The " + risk.Text + "."})
 				if !slices.Contains(reported, risk) {
 					c.notify(settle.Notice{Kind: settle.NoticeWeakened, Err: errors.New("rabbit: " + risk.Text)})
 				}
 			}
 			reported = risks
+			reporter.Set(found...)
 			if _, ok := asLevels(s.delay); ok {
 				levels.update(used, queues)
 			}

@@ -76,7 +76,7 @@ func (r *rabbitServer) furtherQueues(context.Context, []control.Source) ([]settl
 	return nil, nil
 }
 
-// attentionPolicy is a policy that can lose or strand messages. Only the command reports it.
+// attentionPolicy is a policy that can lose or strand messages.
 const attentionPolicy control.AttentionKind = "policy"
 
 // unsafePolicies checks the policies of the queues. It stops at the first error, because an

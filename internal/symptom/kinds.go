@@ -13,6 +13,9 @@ const (
 
 var severities = []string{Urgent, Warning, Info}
 
+// Policy is the kind of a RabbitMQ policy that can lose or strand messages.
+const Policy = "policy"
+
 type kindInfo struct{ name, severity string }
 
 // kinds has the default severity of each kind, in the order in which problems are listed. A new kind
@@ -37,7 +40,7 @@ var kinds = []kindInfo{
 	{"growing", Urgent},
 	{"limited", Warning},
 	{"dead-letters", Warning},
-	{"policy", Warning},
+	{Policy, Warning},
 	{"paused", Warning},
 	{"overdue", Urgent},
 	{Unchecked, Info},

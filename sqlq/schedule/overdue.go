@@ -31,7 +31,7 @@ type storedEntry struct {
 	last stamp
 }
 
-// storedEntries returns every row, sorted by id.
+// storedEntries returns every row but the start rows, sorted by id.
 func (r *runner) storedEntries(ctx context.Context) (all []storedEntry, err error) {
 	now, rows, err := r.read(ctx)
 	if err != nil {
@@ -42,6 +42,9 @@ func (r *runner) storedEntries(ctx context.Context) (all []storedEntry, err erro
 		defined[p.id] = p
 	}
 	for _, id := range slices.Sorted(maps.Keys(rows)) {
+		if strings.HasPrefix(id, startPrefix) {
+			continue
+		}
 		st := storedStatus(id, rows[id], now)
 		if p := defined[id]; p != nil {
 			st = Status{Name: p.Name, Defined: true}
