@@ -4,8 +4,10 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -149,6 +151,14 @@ func TestPolicies_StartWarnsWithAWorkingPattern(t *testing.T) {
 	s := serve(t, q, settle.Options{MaxAttempts: 3, DeadLetter: "rejects"}, acks)
 	eventually(t, func() bool { return s.noticed(settle.NoticeWeakened) == len(policies) }, "each policy is reported")
 	s.stop()
+
+	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler), StartTimeout: patience, Attention: settle.Attention{After: time.Second}}
+	sub := rt.Handle(q, acks, settle.Options{MaxAttempts: 3, DeadLetter: "rejects"})
+	go func() { _ = rt.Run(t.Context()) }() // Shutdown returns the result
+	eventually(t, func() bool {
+		return slices.ContainsFunc(rt.Symptoms(), func(s settle.Symptom) bool { return s.Kind == "policy" && s.Subscription == sub })
+	}, "the list of problems has the policy")
+	require.NoError(t, rt.Shutdown(t.Context()))
 
 	risksOf := func(queue, dead string) (texts []string) {
 		risks, err := b.riskReader(queue, dead)(t.Context())

@@ -185,11 +185,7 @@ func (t *sqlBackend) batchAttention(ctx context.Context) (all []control.Attentio
 	if err != nil || bs.Table().Batch == "" {
 		return nil, err
 	}
-	all, err = triage.Batches(ctx, bs)
-	if errors.Is(err, batch.ErrNoTable) {
-		return nil, nil
-	}
-	return all, err
+	return triage.Batches(ctx, bs)
 }
 
 // uiBatches returns the batches of the queue table if it has their tables.

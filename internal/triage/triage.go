@@ -5,6 +5,7 @@ package triage
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -90,6 +91,9 @@ func standsStill(before, after settle.Depth) bool {
 // Batches returns an item for each stalled batch. With an error, it returns those that it has found.
 func Batches(ctx context.Context, bs *batch.Batches) (all []control.Attention, err error) {
 	stalls, err := bs.Stalled(ctx)
+	if errors.Is(err, batch.ErrNoTable) { // an app runs without the tables until it uses batches
+		return nil, nil
+	}
 	for _, s := range stalls {
 		severity := settle.Severity(symptom.BatchSeverity(s.LeftOpen, s.Job))
 		all = append(all, control.Attention{Kind: control.AttentionStalledBatch, Name: s.ID, Text: s.Text, Err: s.Err, Since: s.Since, Severity: severity})
