@@ -190,7 +190,9 @@ func (s *settings) route() route {
 	case own == nil:
 		return routeUnknown
 	case s.useExisting && s.reg.DeadLetter != "" && *own == s.safeRoute():
-		return routeSafe
+		if f := s.state.info.Load(); f != nil && f.overflow == "reject-publish" { // otherwise the server ignores the strategy
+			return routeSafe
+		}
 	}
 	return routeOwn
 }

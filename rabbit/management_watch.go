@@ -15,7 +15,10 @@ import (
 // This file checks the policies of a session's queues. It runs in the background, so that a slow
 // management API cannot fail a start.
 
-const policyCheckInterval = 5 * time.Minute
+const (
+	policyCheckInterval = 5 * time.Minute
+	policyRetryInterval = 15 * time.Second // delay levels may expire until their policy is known
+)
 
 var policyTask = outage.Task{Name: "reading RabbitMQ policies", Effect: "policies that lose messages are not detected", Once: true}
 
@@ -34,7 +37,9 @@ func (c *consumer) watchPolicies(ctx context.Context, reporter *symptom.Reporter
 	for ctx.Err() == nil {
 		queues, risks, err := api.review(ctx, used)
 		api.health.Record(ctx, s.broker.logger, policyTask, err)
+		pause := policyRetryInterval
 		if err == nil {
+			pause = policyCheckInterval
 			var found []symptom.Finding
 			for _, risk := range risks {
 				found = append(found, symptom.Finding{Kind: symptom.Policy, Source: s.name(), Name: risk.Name, Since: began, Text: "The " + risk.Text + "."})
@@ -48,6 +53,6 @@ func (c *consumer) watchPolicies(ctx context.Context, reporter *symptom.Reporter
 				levels.update(used, queues)
 			}
 		}
-		c.keepLevelsAlive(ctx, &levels, time.Now().Add(policyCheckInterval))
+		c.keepLevelsAlive(ctx, &levels, time.Now().Add(pause))
 	}
 }

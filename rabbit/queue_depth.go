@@ -79,7 +79,7 @@ func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay
 
 // crashQueueRecheck is how long Depth assumes that a missing crash queue stays missing. The server
 // logs an error for each request that names a missing queue.
-const crashQueueRecheck = 10 * time.Minute
+const crashQueueRecheck = 24 * time.Hour
 
 // suspects returns the number of ready messages in the crash queue. They remain there if no consumer
 // has MaxCrashes any more.

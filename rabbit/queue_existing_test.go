@@ -244,3 +244,11 @@ func TestRetry_DropsTheExpirationOfAnotherClient(t *testing.T) {
 	assert.Zero(t, retry.Expires)
 	assert.Empty(t, retry.Native.(*delivery).native.Expiration)
 }
+
+func TestUseExisting_TrustsTheRouteOnlyWithRejectPublish(t *testing.T) {
+	s := (&QuorumQueue{Queue: "q", UseExisting: true}).settings(registration(3, "q.dead"))
+	for overflow, want := range map[string]route{"": routeOwn, "reject-publish": routeSafe} {
+		s.state.info.Store(&queueInfo{kind: Quorum.String(), deadLetter: new(s.safeRoute()), overflow: overflow})
+		assert.Equal(t, want, s.route(), overflow)
+	}
+}
