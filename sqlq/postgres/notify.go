@@ -137,6 +137,9 @@ func (b *notifier) Within(schema, table, group string) []engine.Step {
 		clear(b.lastInTx)
 	}
 	b.lastInTx[n] = now
+	if b.interval > defaultNotifyEvery { // the separate notification may be late
+		n.group = morePrefix + n.group
+	}
 	return []engine.Step{{SQL: notifySQL, Args: []any{n.channel, n.group}}}
 }
 

@@ -156,8 +156,7 @@ func TestNotify_OnlyOneTransactionNotifiesPerInterval(t *testing.T) {
 	}
 	require.LessOrEqual(t, len(payloads), 5)
 	slices.Sort(payloads)
-	inTx := slices.DeleteFunc(payloads, func(p string) bool { return p == morePrefix+"main" || p == morePrefix+"other" })
-	assert.Equal(t, []string{"main", "other", "the last"}, inTx)
+	assert.Equal(t, []string{morePrefix + "main", morePrefix + "other", "the last"}, slices.Compact(payloads))
 }
 
 func TestNotify_ListenerFindsLaterSilentCommits(t *testing.T) {
