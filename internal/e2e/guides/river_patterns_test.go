@@ -24,7 +24,9 @@ func TestRiver_ScheduleThatIsUniqueForItsIntervalMissesNoRun(t *testing.T) {
 	s := newMailService(t)
 	var runs atomic.Int64
 	s.runRiver(s.recordOnRiver, river.NewPeriodicJob(river.PeriodicInterval(time.Second), func() (river.JobArgs, *river.InsertOpts) {
-		return email{N: int(runs.Add(1))}, &river.InsertOpts{UniqueOpts: river.UniqueOpts{ByPeriod: time.Second}}
+		n := runs.Add(1)
+		due := time.Unix(n, 0) // otherwise River takes the period from its clock, and a late tick displaces the next
+		return email{N: int(n)}, &river.InsertOpts{ScheduledAt: due, UniqueOpts: river.UniqueOpts{ByPeriod: time.Second}}
 	}, nil))
 
 	var first atomic.Int64
