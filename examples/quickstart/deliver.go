@@ -8,23 +8,20 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"time"
 
 	"github.com/settlemq/settle"
 )
 
 // deliverer posts events to an endpoint.
 type deliverer struct {
-	client  *http.Client
-	url     string
-	backoff settle.Backoff
+	client *http.Client
+	url    string
 }
 
 // newClient returns a client that does not follow redirects. A followed redirect drops the body, and
 // would look like a success.
-func newClient(timeout time.Duration) *http.Client {
+func newClient() *http.Client {
 	return &http.Client{
-		Timeout:       timeout,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 }
@@ -39,7 +36,7 @@ func (p *deliverer) handle(ctx context.Context, d *settle.Delivery) settle.Outco
 	request.Header.Set(eventHeader, d.Headers.Get(eventHeader)) // lets the receiver detect duplicates
 	response, err := p.client.Do(request)
 	if err != nil { // a timeout or a connection error
-		return settle.RetryAfter(p.backoff.Delay(d.Attempt), reason(err))
+		return settle.Retry(reason(ctx, err))
 	}
 	defer response.Body.Close()
 	_, _ = io.Copy(io.Discard, io.LimitReader(response.Body, 64<<10)) // lets the client reuse the connection
@@ -51,17 +48,17 @@ func (p *deliverer) handle(ctx context.Context, d *settle.Delivery) settle.Outco
 	case code < 500:
 		return settle.DeadLetter(fmt.Errorf("endpoint rejected the event: %s", response.Status))
 	default:
-		return settle.RetryAfter(p.backoff.Delay(d.Attempt), fmt.Errorf("endpoint failed: %s", response.Status))
+		return settle.Retry(fmt.Errorf("endpoint failed: %s", response.Status))
 	}
 }
 
 // reason shortens a request error by removing the URL, which is the same for every event.
-func reason(err error) error {
+func reason(ctx context.Context, err error) error {
 	var u *url.Error
 	if !errors.As(err, &u) {
 		return err
 	}
-	if u.Timeout() {
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return errors.New("request timed out")
 	}
 	return u.Err

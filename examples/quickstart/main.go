@@ -29,7 +29,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/settleui"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
@@ -43,6 +43,7 @@ type settings struct {
 	verbose, ui             bool
 }
 
+// deadGroup is the dead-letter queue that the app gives the queue webhooks.
 const deadGroup = "webhooks.dead"
 
 // lease is how long the in-flight messages of a killed process stay claimed.
@@ -121,10 +122,16 @@ func run(ctx context.Context, s settings, out, errs io.Writer) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
-	table := sqlq.Standard("webhooks", "webhooks")
+	level := slog.LevelError
+	if s.verbose {
+		level = slog.LevelDebug
+	}
+	logger := slog.New(slog.NewTextHandler(errs, &slog.HandlerOptions{Level: level}))
+	table := sqlq.Standard("webhooks", "") // deletes a webhook once it is delivered
 	table.Form = sqlq.Lease{For: lease}
-	queue := db.Queue(table)
-	if err := queue.CreateTable(ctx); err != nil {
+	a := app.New(db, app.Config{Table: table, Logger: logger})
+	queue := a.EnqueueOnly("webhooks")
+	if err := a.Migrate(ctx); err != nil {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 	added, err := enqueue(ctx, db, queue, events)
@@ -133,22 +140,6 @@ func run(ctx context.Context, s settings, out, errs io.Writer) (err error) {
 	}
 	fmt.Fprintf(out, "%d webhooks enqueued, %d already known; delivering to %s\n", added.fresh, added.known, redacted(endpoint))
 
-	level := slog.LevelError
-	if s.verbose {
-		level = slog.LevelDebug
-	}
-	tally := &tally{source: queue.Name()}
-	rt := &settle.Runtime{
-		Logger:   slog.New(slog.NewTextHandler(errs, &slog.HandlerOptions{Level: level})),
-		Observer: tally,
-	}
-	deliver := &deliverer{
-		client:  newClient(s.timeout),
-		url:     endpoint,
-		backoff: settle.Backoff{Base: 200 * time.Millisecond, Max: 2 * time.Second},
-	}
-	defer deliver.client.CloseIdleConnections()
-	rt.Handle(queue, deliver.handle, settle.Options{Workers: s.workers, MaxAttempts: s.attempts, DeadLetter: deadGroup})
 	again := "This file is temporary and is deleted now. Use -db FILE to keep it, or -ui to redrive dead letters from the web UI."
 	command := "go run ./cmd/settle -url sqlite:" + path + " -table webhooks dead redrive -all " + deadGroup
 	if s.db != "" {
@@ -157,14 +148,14 @@ func run(ctx context.Context, s settings, out, errs io.Writer) (err error) {
 	running, done := context.WithCancel(ctx)
 	defer done()
 	if s.ui {
-		shop, err := startShop(running, rt)
+		shop, err := startShop(running, logger, errs)
 		if err != nil {
 			return fmt.Errorf("starting the sample shop: %w", err)
 		}
 		defer func() { _ = shop.close() }() // its data is temporary
-		options := shop.uiOptions()
-		options.Logger = slog.New(slog.NewTextHandler(errs, nil)) // prints every change
-		page, err := servePage(settleui.New(rt, options))
+		// The shop's app also delivers the webhooks, so that one web UI shows both.
+		a = shop.app
+		page, err := servePage(a.UI())
 		if err != nil {
 			return err
 		}
@@ -173,10 +164,20 @@ func run(ctx context.Context, s settings, out, errs io.Writer) (err error) {
 		again = "To deliver them again: press Redrive on " + page.url + ", or run\n  " + command + "\nPress Ctrl+C to exit."
 	}
 
+	deliver := &deliverer{client: newClient(), url: endpoint}
+	defer deliver.client.CloseIdleConnections()
+	a.Consume(queue, s.workers, deliver.handle, app.With(settle.Options{
+		MaxAttempts: s.attempts,
+		Timeout:     s.timeout,
+		Backoff:     settle.Backoff{Base: 200 * time.Millisecond, Max: 2 * time.Second}, // short, for the demonstration
+	}))
+	tally := &tally{source: queue.Name()}
+	a.Runtime.Observer = tally
+
 	ended := make(chan error, 1)
 	go func() {
 		defer done()
-		ended <- rt.Run(running)
+		ended <- a.Run(running)
 	}()
 	watch(running, queue, tally, lease, out)
 	if s.ui && running.Err() == nil {

@@ -125,7 +125,7 @@ func TestUI_RedrivesDeadLetter(t *testing.T) {
 		require.NoError(t, err)
 		return html.UnescapeString(string(text))
 	}
-	letters := regexp.MustCompile(`<dd><a href="([^"]*)"`).FindStringSubmatch(view(http.Get(address)))
+	letters := regexp.MustCompile(`<dd><a href="([^"]*webhooks[^"]*)"`).FindStringSubmatch(view(http.Get(address)))
 	require.NotEmpty(t, letters)
 	view(http.PostForm(address+letters[1], url.Values{"do": {"send back"}}))
 	assert.Eventually(t, func() bool {

@@ -4,15 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settleui"
-	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/outbox"
 	"github.com/settlemq/settle/sqlq/schedule"
@@ -24,18 +26,17 @@ import (
 type shop struct {
 	dir        string
 	db         *sqlite.DB
+	app        *app.App[*sqlite.Queue]
 	jobs       *sqlite.Queue
-	control    *control.Control
 	outbox     *outbox.Box
-	scheduler  *schedule.Scheduler
 	stopped    *schedule.Scheduler // see startTrouble
 	background sync.WaitGroup
 	stop       context.CancelFunc // ends the background goroutines
 }
 
-// startShop creates the shop with its sample jobs, and registers it with rt. Its long jobs end early
-// when ctx ends.
-func startShop(ctx context.Context, rt *settle.Runtime) (s *shop, err error) {
+// startShop creates the shop with its sample jobs. Its long jobs end early when ctx ends. Its web UI
+// logs every change to audit.
+func startShop(ctx context.Context, logger *slog.Logger, audit io.Writer) (s *shop, err error) {
 	s = new(shop)
 	if s.dir, err = os.MkdirTemp("", "quickstart-shop"); err != nil {
 		return nil, err
@@ -44,36 +45,41 @@ func startShop(ctx context.Context, rt *settle.Runtime) (s *shop, err error) {
 		return nil, errors.Join(err, os.RemoveAll(s.dir))
 	}
 	ctx, s.stop = context.WithCancel(ctx)
-	s.jobs = s.queue("shop")
-	s.control = control.New(s.db, control.Options{Logger: rt.Logger})
-	s.outbox = outbox.New(s.db, outbox.Standard("outbox"), outbox.Options{Logger: rt.Logger})
-	s.scheduler = &schedule.Scheduler{DB: s.db, Logger: rt.Logger, Entries: []schedule.Entry{
-		{Name: "sales report", When: schedule.Every(5 * time.Second), To: s.jobs, Message: buildReport.Periodic(salesReport, job.Key("acme"))},
-		{Name: "nightly report", When: schedule.Cron("0 3 * * *", "UTC"), To: s.jobs, Message: buildReport.Periodic(salesReport, job.Key("globex"))},
-	}}
+	s.outbox = outbox.New(s.db, outbox.Standard("outbox"), outbox.Options{Logger: logger})
+	s.stopped = &schedule.Scheduler{DB: s.db, Logger: logger}
+	s.app = app.New(s.db, app.Config{
+		Logger:  logger,
+		Control: control.Options{Logger: logger},
+		UI: settleui.Options{
+			Title:      "quickstart",
+			Logger:     slog.New(slog.NewTextHandler(audit, nil)),
+			Outboxes:   []*outbox.Box{s.outbox},
+			Schedulers: []*schedule.Scheduler{s.stopped},
+		},
+	})
+	s.jobs = s.app.Queue("shop", 8)
+	handleShopJobs(s.app.Router, ctx.Done())
+	s.app.Schedule("sales report", schedule.Every(5*time.Second), s.jobs, buildReport.Periodic(salesReport, job.Key("acme")))
+	s.app.Schedule("nightly report", schedule.Cron("0 3 * * *", "UTC"), s.jobs, buildReport.Periodic(salesReport, job.Key("globex")))
+	s.app.Runtime.Add(&outbox.Relay{Box: s.outbox, Publisher: s.jobs, Done: outbox.OnConfirm})
+
 	if err = s.fill(ctx); err == nil {
-		err = s.startTrouble(ctx, rt)
+		err = s.startTrouble(ctx)
 	}
 	if err != nil {
 		return nil, errors.Join(err, s.close())
 	}
-
-	rt.Control = s.control
-	rt.Handle(s.jobs, shopRouter(ctx.Done()).Handler(), settle.JobOptions(8, "shop.dead"))
-	rt.Add(s.scheduler, &outbox.Relay{Box: s.outbox, Publisher: s.jobs, Done: outbox.OnConfirm})
 	return s, nil
 }
 
-func (s *shop) queue(name string) *sqlite.Queue { return s.db.Queue(sqlq.Jobs("jobs", name)) }
-
 // fill creates the tables, a limit of two reports at a time, and the sample jobs.
 func (s *shop) fill(ctx context.Context) error {
-	err := errors.Join(s.jobs.CreateTable(ctx), s.control.CreateTable(ctx), s.outbox.CreateTable(ctx), s.scheduler.CreateTable(ctx))
+	err := s.app.Migrate(ctx, s.outbox.Migrations())
 	if err != nil {
 		return err
 	}
 	limit := control.Limit{By: control.ByType, Key: buildReport.Name(), Concurrency: 2}
-	if err := s.control.SetLimit(ctx, s.jobs.Place().ControlName(), limit); err != nil {
+	if err := s.app.Control.SetLimit(ctx, s.jobs.Place().ControlName(), limit); err != nil {
 		return err
 	}
 
@@ -106,14 +112,6 @@ func (s *shop) fill(ctx context.Context) error {
 		return err
 	}
 	return errors.Join(s.jobs.Publish(ctx, jobs...), s.outbox.Publisher().Publish(ctx, receipts...))
-}
-
-// uiOptions names the parts that the web UI cannot find through the runtime.
-func (s *shop) uiOptions() settleui.Options {
-	return settleui.Options{
-		Title: "quickstart", Tables: []sqlq.Browser{s.jobs}, Outboxes: []*outbox.Box{s.outbox},
-		Schedulers: []*schedule.Scheduler{s.scheduler, s.stopped},
-	}
 }
 
 func (s *shop) close() error {

@@ -39,9 +39,8 @@ var (
 
 func salesReport(at time.Time) report { return report{Name: "sales", Day: at.Format(time.DateOnly)} }
 
-// shopRouter returns handlers that only simulate their work. Reports end early when stop is closed.
-func shopRouter(stop <-chan struct{}) *job.Router {
-	router := job.NewRouter()
+// handleShopJobs adds handlers that only simulate their work. Reports end early when stop is closed.
+func handleShopJobs(router *job.Router, stop <-chan struct{}) {
 	sendEmail.Work(router, func(_ context.Context, e email, _ *settle.Delivery) error {
 		if _, err := mail.ParseAddress(e.To); err != nil {
 			return settle.Permanent(fmt.Errorf("invalid recipient: %w", err)) // dead-letters the job
@@ -70,5 +69,4 @@ func shopRouter(stop <-chan struct{}) *job.Router {
 			return context.Cause(ctx)
 		}
 	})
-	return router
 }

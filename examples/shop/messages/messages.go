@@ -3,7 +3,6 @@ package messages
 
 import (
 	"context"
-	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/job"
@@ -23,14 +22,10 @@ type Shipped struct {
 	OrderID string `json:"order_id"`
 }
 
-// Retry is the exponential backoff for failed attempts. Ten attempts span about two minutes, enough
-// for a database failover.
-var Retry = job.Backoff(settle.Backoff{Base: time.Second, Max: time.Minute})
-
 // The message types, each with the queue that it goes to.
 var (
-	OrderPlaced  = job.Define[Order]("order.placed", Retry, job.Defaults(job.To(Orders)))
-	OrderShipped = job.Define[Shipped]("order.shipped", Retry, job.Defaults(job.To(Shipments)))
+	OrderPlaced  = job.Define[Order]("order.placed", job.Defaults(job.To(Orders)))
+	OrderShipped = job.Define[Shipped]("order.shipped", job.Defaults(job.To(Shipments)))
 )
 
 // The queues.
@@ -39,22 +34,14 @@ const (
 	Shipments = "shipments"
 )
 
-// Queue returns the named queue and its consumer's options.
-func Queue(broker *rabbit.Broker, name string) (*rabbit.QuorumQueue, settle.Options) {
-	return &rabbit.QuorumQueue{Broker: broker, Queue: name, DeclareTopology: true},
-		settle.Options{Workers: 8, MaxAttempts: 10, DeadLetter: name + ".dead"}
-}
-
-// Declare declares both queues with their consumers' settings. Both programs call it, so either can
-// start first.
+// Declare declares both queues if they are missing. Both programs call it, so either can start first.
 func Declare(ctx context.Context, broker *rabbit.Broker) error {
 	for _, name := range []string{Orders, Shipments} {
-		queue, options := Queue(broker, name)
-		topology, err := queue.Topology(options)
-		if err == nil {
-			err = broker.Declare(ctx, topology)
-		}
+		topology, err := broker.Jobs(name).Topology(settle.JobOptions(1, name+".dead"))
 		if err != nil {
+			return err
+		}
+		if err := broker.Declare(ctx, topology); err != nil {
 			return err
 		}
 	}

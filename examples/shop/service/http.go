@@ -60,7 +60,7 @@ func (s *Service) status(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
 	}
-	for _, sub := range s.Runtime.Subscriptions() {
+	for _, sub := range s.App.Runtime.Subscriptions() {
 		status := sub.Status()
 		depth, err := sub.Depth(r.Context())
 		if err != nil {

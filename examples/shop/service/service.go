@@ -16,25 +16,25 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/health"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/rabbit"
 	"github.com/settlemq/settle/settleui"
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/outbox"
 	"github.com/settlemq/settle/sqlq/postgres"
 )
 
-// Lease is how long the jobs and outbox records of a crashed process stay claimed.
-const Lease = 5 * time.Second
+// lease is how long the jobs and outbox records of a crashed process stay claimed.
+const lease = 5 * time.Second
 
-// Service is one process. It consumes through Runtime, publishes through Outbox, and serves its
+// Service is one process. It consumes through App, publishes through Outbox, and serves its
 // internal endpoints on Inside.
 type Service struct {
-	Broker  *rabbit.Broker
-	DB      *postgres.DB
-	Outbox  *outbox.Box
-	Runtime *settle.Runtime
-	Inside  *http.ServeMux
+	Broker *rabbit.Broker
+	DB     *postgres.DB
+	Outbox *outbox.Box
+	App    *app.App[*postgres.Queue]
+	Inside *http.ServeMux
 
 	address string // of Inside
 }
@@ -71,29 +71,29 @@ func open(name, dsn, url string) (*Service, error) {
 	if err != nil {
 		return nil, err
 	}
-	db, err := postgres.Open(dsn, postgres.Options{Middleware: tel.Publishing()})
+	db, err := postgres.Open(dsn, postgres.Options{})
 	if err != nil {
 		return nil, err
 	}
-	s := &Service{
-		Broker: broker, DB: db, Runtime: &settle.Runtime{}, Inside: http.NewServeMux(),
-		Outbox: outbox.New(db, outbox.Standard(name+"_outbox"), outbox.Options{}),
-	}
-	s.Runtime.Add(&outbox.Relay{
-		Box: s.Outbox, Publisher: &rabbit.Publisher{Broker: s.Broker}, Lease: Lease,
+	box := outbox.New(db, outbox.Standard(name+"_outbox"), outbox.Options{})
+	jobs := sqlq.Jobs("jobs", "")
+	jobs.Form = sqlq.Lease{For: lease}
+	a := app.New(db, app.Config{Table: jobs, Telemetry: tel, UI: settleui.Options{Title: name, Outboxes: []*outbox.Box{box}}})
+	s := &Service{Broker: broker, DB: db, Outbox: box, App: a, Inside: http.NewServeMux()}
+	a.Runtime.Add(&outbox.Relay{
+		Box: s.Outbox, Publisher: &rabbit.Publisher{Broker: s.Broker}, Lease: lease,
 		Done: outbox.OnConfirm, Keep: 24 * time.Hour, // the consumer cannot mark records in this database
 	})
-	tel.Observe(s.Runtime)
 	tel.Depth(s.Outbox.Place(), s.Outbox.Depth)
 	s.Inside.Handle("GET /metrics", metrics)
-	s.Inside.Handle("/", health.Handler(s.Runtime)) // /readyz and /livez
-	s.Inside.Handle("/settle", settleui.New(s.Runtime, settleui.Options{Title: name}))
+	s.Inside.Handle("/", a.Health()) // /readyz and /livez
+	s.Inside.Handle("/settle", a.UI())
 	s.Inside.HandleFunc("GET /status", s.status)
 	return s, nil
 }
 
-// Run calls prepare, then runs the Runtime and the functions in also until ctx is done. If one of
-// them fails, Run stops the others.
+// Run creates the tables and calls prepare. It then runs the App and the functions in also until ctx
+// is done. If one of them fails, Run stops the others.
 //
 // Kubernetes allows 30 s after SIGTERM. Handlers get 15 s to finish (Runtime.DrainTimeout), and
 // closing takes at most another 15 s.
@@ -103,11 +103,11 @@ func (s *Service) Run(ctx context.Context, prepare func(context.Context) error, 
 	all.Go(func() error { return Serve(asked, "operators", s.address, s.Inside) })
 	all.Go(func() error {
 		defer enough()
-		if err := errors.Join(s.Outbox.CreateTable(ctx), prepare(ctx)); err != nil {
+		if err := errors.Join(s.App.Migrate(ctx, s.Outbox.Migrations()), prepare(ctx)); err != nil {
 			return err
 		}
 		parts, ctx := errgroup.WithContext(ctx)
-		for _, part := range append(also, s.Runtime.Run) {
+		for _, part := range append(also, s.App.Run) {
 			parts.Go(func() error { return part(ctx) })
 		}
 		return parts.Wait()

@@ -37,10 +37,8 @@ type shop struct{ *service.Service }
 
 func run(ctx context.Context, s *service.Service) error {
 	shop := shop{s}
-	shipments, options := messages.Queue(s.Broker, messages.Shipments)
-	router := job.NewRouter()
-	messages.OrderShipped.Work(router, shop.shipped)
-	s.Runtime.Handle(shipments, router.Handler(), options)
+	messages.OrderShipped.Handle(s.App.Router, shop.shipped)
+	s.App.Consume(s.Broker.Jobs(messages.Shipments), 8, s.App.Router.Handler())
 
 	customers := http.NewServeMux()
 	customers.HandleFunc("PUT /orders/{id}", shop.place)
@@ -93,10 +91,13 @@ func (s shop) look(w http.ResponseWriter, r *http.Request) {
 }
 
 // shipped handles a shipment from the warehouse. It is idempotent.
-func (s shop) shipped(ctx context.Context, m messages.Shipped, _ *settle.Delivery) error {
+func (s shop) shipped(ctx context.Context, m messages.Shipped, _ *settle.Delivery) settle.Outcome {
 	order, err := s.DB.Pool().Exec(ctx, "UPDATE orders SET shipped = true WHERE id = $1", m.OrderID)
-	if err == nil && order.RowsAffected() == 0 {
-		return settle.Permanent(fmt.Errorf("unknown order %s", m.OrderID))
+	if err != nil {
+		return settle.Retry(err)
 	}
-	return err
+	if order.RowsAffected() == 0 {
+		return settle.DeadLetter(fmt.Errorf("unknown order %s", m.OrderID))
+	}
+	return settle.Ack()
 }

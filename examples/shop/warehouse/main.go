@@ -15,10 +15,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/examples/shop/messages"
 	"github.com/settlemq/settle/examples/shop/service"
 	"github.com/settlemq/settle/job"
-	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/inbox"
 	"github.com/settlemq/settle/sqlq/postgres"
 )
@@ -43,7 +43,7 @@ type warehouse struct {
 }
 
 func run(ctx context.Context, s *service.Service) error {
-	w := warehouse{Service: s, parcels: jobs(s.DB, "parcels"), mails: jobs(s.DB, "mails")}
+	w := &warehouse{Service: s}
 	w.orders = inbox.New(s.DB, inbox.Options{Consumer: "warehouse", Keep: 7 * 24 * time.Hour})
 
 	// Each handler's writes to its transaction commit once, despite redeliveries and crashes.
@@ -52,31 +52,21 @@ func run(ctx context.Context, s *service.Service) error {
 	job.WorkTx(router, packOrder, w.pack)
 	job.WorkTx(router, sendMail, w.mail)
 
-	orders, options := messages.Queue(s.Broker, messages.Orders)
-	w.orders.Handle(s.Runtime, orders, router.Handler(), options)
-	postgres.HandleTx(s.Runtime, w.parcels, router.Handler(), settle.JobOptions(4, "parcels.dead"))
-	postgres.HandleTx(s.Runtime, w.mails, router.Handler(), settle.JobOptions(4, "mails.dead"))
-	const week = 7 * 24 * time.Hour
-	s.Runtime.Add(w.parcels.Retention(sqlq.Retention{KeepProcessed: week}), w.mails.Retention(sqlq.Retention{KeepProcessed: week}))
+	app.ConsumeTx(s.App, s.Broker.Jobs(messages.Orders), 8, w.orders, router.Handler())
+	w.parcels = app.QueueTx(s.App, "parcels", 4, postgres.HandleTx, router.Handler())
+	w.mails = app.QueueTx(s.App, "mails", 4, postgres.HandleTx, router.Handler())
 
 	s.Inside.HandleFunc("PUT /stock/{item}/{quantity}", w.restock)
 	return s.Run(ctx, w.prepare)
 }
 
-// jobs returns a queue in the table jobs.
-func jobs(db *postgres.DB, name string) *postgres.Queue {
-	table := sqlq.Jobs("jobs", name)
-	table.Form = sqlq.Lease{For: service.Lease}
-	return db.Queue(table)
-}
-
-func (w warehouse) prepare(ctx context.Context) error {
+func (w *warehouse) prepare(ctx context.Context) error {
 	_, err := w.DB.Pool().Exec(ctx, tables)
-	return errors.Join(err, w.orders.CreateTable(ctx), w.parcels.CreateTable(ctx), messages.Declare(ctx, w.Broker))
+	return errors.Join(err, w.DB.Migrate(ctx, w.orders.Migrations()), messages.Declare(ctx, w.Broker))
 }
 
 // accept enqueues a packing job for an order from the shop.
-func (w warehouse) accept(ctx context.Context, tx pgx.Tx, o messages.Order, _ *settle.Delivery) error {
+func (w *warehouse) accept(ctx context.Context, tx pgx.Tx, o messages.Order, _ *settle.Delivery) error {
 	var known bool
 	if err := tx.QueryRow(ctx, "SELECT EXISTS (SELECT FROM stock WHERE item = $1)", o.Item).Scan(&known); err != nil {
 		return err
@@ -89,7 +79,7 @@ func (w warehouse) accept(ctx context.Context, tx pgx.Tx, o messages.Order, _ *s
 }
 
 // pack takes the items from stock, enqueues the customer's email and notifies the shop.
-func (w warehouse) pack(ctx context.Context, tx pgx.Tx, o messages.Order, _ *settle.Delivery) error {
+func (w *warehouse) pack(ctx context.Context, tx pgx.Tx, o messages.Order, _ *settle.Delivery) error {
 	taken, err := tx.Exec(ctx, "UPDATE stock SET quantity = quantity - $1 WHERE item = $2 AND quantity >= $1", o.Quantity, o.Item)
 	if err != nil {
 		return err
@@ -107,13 +97,13 @@ func (w warehouse) pack(ctx context.Context, tx pgx.Tx, o messages.Order, _ *set
 // mail emails the customer. Here the mail server is a table, so each email is sent once. A real
 // server receives a duplicate after a crash before the commit, so pass it the order's ID as an
 // idempotency key.
-func (w warehouse) mail(ctx context.Context, tx pgx.Tx, o messages.Order, _ *settle.Delivery) error {
+func (w *warehouse) mail(ctx context.Context, tx pgx.Tx, o messages.Order, _ *settle.Delivery) error {
 	_, err := tx.Exec(ctx, "INSERT INTO mails VALUES ($1, $2, $3)", o.ID, o.Customer, fmt.Sprintf("%d %s: on the way", o.Quantity, o.Item))
 	return err
 }
 
 // restock sets the quantity of an item in stock.
-func (w warehouse) restock(rw http.ResponseWriter, r *http.Request) {
+func (w *warehouse) restock(rw http.ResponseWriter, r *http.Request) {
 	quantity, err := strconv.Atoi(r.PathValue("quantity"))
 	if err != nil {
 		http.Error(rw, "invalid quantity; expected a path such as /stock/lamp/10", http.StatusBadRequest)
