@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/rabbit"
@@ -89,9 +88,7 @@ func rabbitWithoutEmails(t *testing.T) string {
 	broker, err := rabbit.New(rabbit.Config{URLs: []string{url}})
 	require.NoError(t, err)
 	defer broker.Close(context.Background())
-	emails := &rabbit.ClassicQueue{Broker: broker, Queue: "emails", DeclareTopology: true, Delay: rabbit.DelayLevels{Max: 4 * time.Hour}}
-	topology, err := emails.Topology(settle.JobOptions(8, "emails.dead"))
-	require.NoError(t, err)
+	topology := appTopology(t, broker, "emails")
 	deleteTopology(t, url, topology)
 	t.Cleanup(func() { deleteTopology(t, url, topology) })
 	return url

@@ -33,9 +33,7 @@ func TestRabbitMQ_FirstProgramRetriesAnOrder(t *testing.T) {
 	broker, err := rabbit.New(rabbit.Config{URLs: []string{url}})
 	require.NoError(t, err)
 	defer broker.Close(context.Background())
-	orders := &rabbit.QuorumQueue{Broker: broker, Queue: queue, DeclareTopology: true, Delay: rabbit.DelayLevels{Max: 4 * time.Hour}}
-	topology, err := orders.Topology(settle.JobOptions(8, queue+".dead"))
-	require.NoError(t, err)
+	topology := appTopology(t, broker, queue)
 	t.Cleanup(func() { deleteTopology(t, url, topology) })
 	ctx, cancel := context.WithTimeout(t.Context(), services.Patience(time.Minute))
 	defer cancel()
@@ -44,6 +42,15 @@ func TestRabbitMQ_FirstProgramRetriesAnOrder(t *testing.T) {
 	require.NoError(t, publisher.Publish(ctx, settle.Message{Body: []byte(`{"ID":7}`)}))
 
 	expectOutput(t, dir, strings.Split(strings.TrimSpace(firstBlock(t, page, "text")), "\n"))
+}
+
+// appTopology returns the queues and exchanges that an app declares to consume a queue.
+func appTopology(t *testing.T, broker *rabbit.Broker, queue string) rabbit.Topology {
+	options := settle.JobOptions(8, queue+".dead")
+	options.MaxCrashes = 3
+	topology, err := broker.Jobs(queue).Topology(options)
+	require.NoError(t, err)
+	return topology
 }
 
 func deleteTopology(t *testing.T, url string, topology rabbit.Topology) {

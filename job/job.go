@@ -17,11 +17,11 @@
 // A [Router] passes each message to the handler of its type. [Type.Work] registers a function that
 // returns an error, and [Type.Handle] one that returns an outcome:
 //
-//	router := job.NewRouter()
-//	SendEmail.Work(router, func(ctx context.Context, e Email, d *settle.Delivery) error {
+//	a := app.New(db, app.Config{})
+//	emails := a.Queue("emails", 8)
+//	SendEmail.Work(a.Router, func(ctx context.Context, e Email, d *settle.Delivery) error {
 //		return deliver(ctx, e)
 //	})
-//	rt.Handle(emails, router.Handler(), settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "emails.dead"})
 //
 // A [TxRouter] does the same for handlers that run in a database transaction or an inbox.
 //

@@ -4,6 +4,18 @@
 //
 //	broker, err := kafka.New(kafka.Config{Brokers: []string{"localhost:9092"}})
 //
+// Package app consumes a topic in a group with retries, a dead-letter topic, a timeout and crash
+// isolation:
+//
+//	a := app.NewWithoutDB(app.Config{})
+//	a.Consume(broker.Jobs("orders", "billing"), 64, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+//		if err := bill(ctx, d.Body); err != nil {
+//			return settle.Retry(err)
+//		}
+//		return settle.Ack()
+//	})
+//	err = a.Run(ctx)
+//
 // A [Subscription] is a consumer group whose records are settled individually: each one can be
 // acknowledged, retried, delayed or dead-lettered, and more workers than partitions can run. A
 // [Publisher] publishes idempotently and waits for all in-sync replicas. [Broker.Jobs] returns a

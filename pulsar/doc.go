@@ -3,8 +3,8 @@
 //
 // # Consuming
 //
-// A [Broker] holds the connections to a cluster. A [Subscription] is a [settle.Source]: register a
-// handler on it and run the runtime.
+// A [Broker] holds the connections to a cluster. A [Subscription] is a [settle.Source]. Package app
+// consumes it with retries, a dead-letter topic, a timeout and crash isolation:
 //
 //	broker, err := pulsar.New(pulsar.Config{URL: "pulsar://localhost:6650"})
 //	if err != nil {
@@ -12,10 +12,14 @@
 //	}
 //	defer broker.Close(context.Background())
 //
-//	orders := broker.Jobs("orders", "billing")
-//	rt := &settle.Runtime{}
-//	rt.Handle(orders, handler, settle.JobOptions(8, orders.DeadLetterName()))
-//	return rt.Run(ctx)
+//	a := app.NewWithoutDB(app.Config{})
+//	a.Consume(broker.Jobs("orders", "billing"), 8, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+//		if err := bill(ctx, d.Body); err != nil {
+//			return settle.Retry(err)
+//		}
+//		return settle.Ack()
+//	})
+//	return a.Run(ctx)
 //
 // Delivery is at-least-once, so handlers must be idempotent. The runtime reconnects after a lost
 // connection, and a graceful shutdown returns unhandled messages without spending an attempt.

@@ -16,18 +16,23 @@
 //
 // # Consuming
 //
-// Register a handler for a source on a [settle.Runtime]:
+// [Broker.Jobs] returns a source for a new or existing queue. Package app consumes it with retries, a
+// dead-letter queue, a timeout and crash isolation:
 //
-//	orders := &rabbit.QuorumQueue{Broker: broker, Queue: "orders", DeclareTopology: true}
-//	rt := &settle.Runtime{}
-//	rt.Handle(orders, handler, settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "orders.dead"})
-//	err = rt.Run(ctx)
+//	a := app.NewWithoutDB(app.Config{})
+//	a.Consume(broker.Jobs("orders"), 8, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+//		if err := ship(ctx, d.Body); err != nil {
+//			return settle.Retry(err)
+//		}
+//		return settle.Ack()
+//	})
+//	err = a.Run(ctx)
 //
 // Prefer [QuorumQueue]: it is replicated, and the server counts crashes as attempts. [ClassicQueue]
 // consumes a classic queue. [BroadcastQueue] gives every instance of a service each message.
 //
 // Delayed retries wait in the process by default. Set the source's Delay to [DelayLevels] to keep
-// them on the server, as [settle.JobOptions] needs.
+// them on the server, as [Broker.Jobs] does.
 //
 // # Publishing
 //

@@ -3,17 +3,24 @@
 //
 // # A first queue
 //
-// [Standard] describes a basic table. [Jobs] adds priorities, completed jobs and the job record, and is
-// recommended for background jobs. One table can hold many queues, called groups:
+// Package app creates the table, and consumes its queues with retries and a dead-letter queue:
 //
 //	db, err := sqlite.Open("app.db", sqlite.Options{})
-//	emails := db.Queue(sqlq.Standard("jobs", "emails"))
-//	err = emails.CreateTable(ctx)
+//	a := app.New(db, app.Config{})
+//	emails := a.Queue("emails", 8) // 8 workers
+//	Welcome.Handle(a.Router, func(ctx context.Context, e Email, d *settle.Delivery) settle.Outcome {
+//		if err := send(ctx, e); err != nil {
+//			return settle.Retry(err)
+//		}
+//		return settle.Ack()
+//	})
+//	err = a.Migrate(ctx)
+//	_, err = Welcome.Enqueue(ctx, emails, Email{To: "ann"})
+//	err = a.Run(ctx)
 //
-// A [Queue] is both a [settle.Publisher] and a [settle.Source]:
-//
-//	err = emails.Publish(ctx, settle.Message{Body: body, Delay: time.Minute})
-//	rt.Handle(emails, handler, settle.Options{MaxAttempts: 5, DeadLetter: "emails.dead"})
+// One table can hold many queues, called groups. A [Queue] is both a [settle.Publisher] and a
+// [settle.Source]. The app's table is described by [Jobs], which adds priorities, completed jobs and
+// the job record to the basic table of [Standard].
 //
 // Delivery is at-least-once. The database packages add In, which enqueues in your
 // transaction, and HandleTx, which commits a handler's writes together with its ack.

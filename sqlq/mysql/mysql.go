@@ -4,11 +4,17 @@
 //	db, err := mysql.Open("user:password@tcp(127.0.0.1:3306)/app", mysql.Options{})
 //	defer db.Close()
 //
-//	emails := db.Queue(sqlq.Standard("jobs", "emails"))
-//	err = emails.CreateTable(ctx)
-//	err = emails.Publish(ctx, settle.Message{Body: body})
-//
-//	rt.Handle(emails, handler, settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "emails.dead"})
+//	a := app.New(db, app.Config{})
+//	emails := a.Queue("emails", 8) // 8 workers
+//	Welcome.Handle(a.Router, func(ctx context.Context, e Email, d *settle.Delivery) settle.Outcome {
+//		if err := send(ctx, e); err != nil {
+//			return settle.Retry(err)
+//		}
+//		return settle.Ack()
+//	})
+//	err = a.Migrate(ctx)
+//	_, err = Welcome.Enqueue(ctx, emails, Email{To: "ann"})
+//	err = a.Run(ctx)
 //
 // [Wrap] uses an existing *sql.DB instead of a DSN.
 //
@@ -17,12 +23,12 @@
 // [Queue.In] enqueues a message in your transaction. [HandleTx] gives a handler a
 // transaction that commits together with the ack:
 //
-//	mysql.HandleTx(rt, transfers, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
+//	app.QueueTx(a, "transfers", 8, mysql.HandleTx, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
 //		if _, err := tx.ExecContext(ctx, "INSERT INTO ledger (entry) VALUES (?)", d.Body); err != nil {
 //			return settle.Retry(err) // rolls back
 //		}
 //		return settle.Ack() // commits
-//	}, settle.Options{Workers: 8})
+//	})
 //
 // # Locking
 //

@@ -3,11 +3,17 @@
 //	db, err := postgres.Open("postgres://user:password@localhost:5432/app", postgres.Options{})
 //	defer db.Close()
 //
-//	emails := db.Queue(sqlq.Standard("jobs", "emails"))
-//	err = emails.CreateTable(ctx)
-//	err = emails.Publish(ctx, settle.Message{Body: body})
-//
-//	rt.Handle(emails, handler, settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "emails.dead"})
+//	a := app.New(db, app.Config{})
+//	emails := a.Queue("emails", 8) // 8 workers
+//	Welcome.Handle(a.Router, func(ctx context.Context, e Email, d *settle.Delivery) settle.Outcome {
+//		if err := send(ctx, e); err != nil {
+//			return settle.Retry(err)
+//		}
+//		return settle.Ack()
+//	})
+//	err = a.Migrate(ctx)
+//	_, err = Welcome.Enqueue(ctx, emails, Email{To: "ann"})
+//	err = a.Run(ctx)
 //
 // [Wrap] uses an existing pgxpool.Pool instead of a DSN.
 //
@@ -16,12 +22,12 @@
 // [Queue.In] enqueues a message in your transaction. [HandleTx] gives a handler a
 // transaction that commits together with the ack:
 //
-//	postgres.HandleTx(rt, transfers, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
+//	app.QueueTx(a, "transfers", 8, postgres.HandleTx, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
 //		if _, err := tx.Exec(ctx, "INSERT INTO ledger (entry) VALUES ($1)", d.Body); err != nil {
 //			return settle.Retry(err) // rolls back
 //		}
 //		return settle.Ack() // commits
-//	}, settle.Options{Workers: 8})
+//	})
 //
 // [Queue.InSQL] and [HandleSQLTx] do the same with database/sql, and so with GORM, sqlx, bun
 // and ent.

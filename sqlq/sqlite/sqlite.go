@@ -4,11 +4,17 @@
 //	db, err := sqlite.Open("app.db", sqlite.Options{})
 //	defer db.Close()
 //
-//	emails := db.Queue(sqlq.Standard("jobs", "emails"))
-//	err = emails.CreateTable(ctx)
-//	err = emails.Publish(ctx, settle.Message{Body: body})
-//
-//	rt.Handle(emails, handler, settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "emails.dead"})
+//	a := app.New(db, app.Config{})
+//	emails := a.Queue("emails", 8) // 8 workers
+//	Welcome.Handle(a.Router, func(ctx context.Context, e Email, d *settle.Delivery) settle.Outcome {
+//		if err := send(ctx, e); err != nil {
+//			return settle.Retry(err)
+//		}
+//		return settle.Ack()
+//	})
+//	err = a.Migrate(ctx)
+//	_, err = Welcome.Enqueue(ctx, emails, Email{To: "ann"})
+//	err = a.Run(ctx)
 //
 // [Queue.In] enqueues a message in your transaction, and [HandleTx] commits a handler's
 // writes together with the ack. [Wrap] uses an existing *sql.DB.

@@ -22,6 +22,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/rabbit"
 	"github.com/settlemq/settle/settlewatermill"
@@ -108,7 +109,7 @@ type shippingService struct {
 	url, orders, shipments         string
 	config                         wamqp.Config
 	publisher                      message.Publisher
-	source                         *rabbit.ClassicQueue
+	source                         *rabbit.QuorumQueue
 	options                        settle.Options
 	middleware                     []message.HandlerMiddleware
 	onWatermill, onSettle, retries atomic.Int64
@@ -117,8 +118,10 @@ type shippingService struct {
 func newShippingService(t *testing.T) *shippingService {
 	s := &shippingService{t: t, url: services.URL(t, services.Rabbit), orders: "orders." + rand.Text(), shipments: "shipments." + rand.Text()}
 	s.middleware = []message.HandlerMiddleware{middleware.CorrelationID, middleware.Timeout(time.Hour)}
-	s.source = &rabbit.ClassicQueue{Broker: openRabbit(t, s.url), Queue: s.orders, DeclareTopology: true, Delay: rabbit.DelayLevels{Max: time.Second}}
-	s.options = settle.JobOptions(2, s.orders+".dead")
+	s.source = openRabbit(t, s.url).Jobs(s.orders)
+	s.source.Delay = rabbit.DelayLevels{Max: time.Second} // declares fewer wait queues
+	// Topology needs these defaults of the app to list all queues.
+	s.options = settle.Options{DeadLetter: s.orders + ".dead", MaxCrashes: 3}
 	s.options.Backoff = settle.Backoff{Base: time.Second, Max: time.Second}
 	s.options.MaxAttempts = 10_000 // the failing order must outlast a slow move
 	topology, err := s.source.Topology(s.options)
@@ -155,9 +158,9 @@ func (s *shippingService) runSettle() (stop func()) {
 	publisher := &settlewatermill.Publisher{ForTopic: func(topic string) settle.Publisher {
 		return &rabbit.Publisher{Broker: s.source.Broker, Exchange: topic, DropUnroutable: true}
 	}}
-	rt := &settle.Runtime{}
-	rt.Handle(s.source, settlewatermill.PublishingHandler(s.shipments, publisher, s.ship, s.middleware...), s.options)
-	return s.background(rt.Run)
+	a := app.NewWithoutDB(app.Config{})
+	a.Consume(s.source, 2, settlewatermill.PublishingHandler(s.shipments, publisher, s.ship, s.middleware...), app.With(s.options))
+	return s.background(a.Run)
 }
 
 func (s *shippingService) runRouter(topic string, marshaler wamqp.Marshaler, handle message.HandlerFunc) (stop func()) {
