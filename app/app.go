@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/schedule"
@@ -71,7 +72,10 @@ func New[Q Queue](db DB[Q], c Config) *App[Q] {
 	}
 	a.Base = newBase(c)
 	a.Runtime.Control = a.Control
-	a.Runtime.Add(a.Scheduler, a.batches)
+	a.Runtime.Add(a.Scheduler)
+	if a.table.Batch != "" || c.Batches != (batch.Options{}) {
+		a.Runtime.Add(a.batches)
+	}
 	if d := db.Database(); c.Telemetry != nil && len(d.Middleware) == 0 {
 		d.Middleware = c.Telemetry.Publishing()
 	}
