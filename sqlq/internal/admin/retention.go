@@ -34,6 +34,7 @@ type retention struct {
 	sqlq.Retention
 	q         *Queue
 	confirmed atomic.Bool // DeadLetter is known to name a dead-letter queue
+	idleCheck outage.Check
 }
 
 const (
@@ -73,8 +74,14 @@ func (r *retention) Serve(ctx context.Context, report func(error)) error {
 	logs.Inherit(ctx, r.Logger)
 	var failing outage.Memory
 	var at progress
+	var last []*purge // of the last full round; nil if it failed
 	for started := false; ; at.nextRound(r.Every) {
-		purges, err := r.prepare(ctx, &at, !started)
+		var purges []*purge
+		var err error
+		if !r.skipRound(ctx, last) {
+			purges, err = r.prepare(ctx, &at, !started)
+			last = purges
+		}
 		var config *settle.ConfigError
 		switch {
 		case started:
@@ -93,6 +100,7 @@ func (r *retention) Serve(ctx context.Context, report func(error)) error {
 		report(err)
 		pause := r.Every
 		if err != nil {
+			last = nil
 			pause = min(pause, retentionRetry)
 			if failing.Begins() {
 				r.Logger.Error("retention failed; retrying", "service", r.Name(), "error", err)

@@ -231,15 +231,21 @@ type purgeCursor struct {
 	skip int // rows that remain at this time
 }
 
+// search returns the query for the rows to delete in a range, oldest first. Unless from is nil, it starts
+// at the time :from.
+func (p *purge) search(fields string, r indexRange, from any) string {
+	ref := "t." + p.l.Q(p.time)
+	if from != nil {
+		r.where += fmt.Sprintf(" AND %s >= %s", ref, p.db.Dialect.In(schema.RoleLockedUntil, p.l.Column(p.time), ":from"))
+	}
+	return fmt.Sprintf("SELECT %s FROM %s WHERE %s%s ORDER BY %s", fields, p.from, p.where, r.where+p.spare, ref)
+}
+
 // find returns the ids of the oldest rows in a range from a position on, and the time of the last.
 func (p *purge) find(ctx context.Context, r indexRange, at purgeCursor) (ids []any, last any, err error) {
 	d := p.db.Dialect
-	column := p.l.Column(p.time)
-	ref := "t." + p.l.Q(p.time)
-	if at.time != nil {
-		r.where += fmt.Sprintf(" AND %s >= %s", ref, d.In(schema.RoleLockedUntil, column, ":from"))
-	}
-	text := fmt.Sprintf("SELECT %s, %s FROM %s WHERE %s%s ORDER BY %s", p.l.Out(schema.RoleID, "t"), d.Out(schema.RoleLockedUntil, column, ref), p.from, p.where, r.where+p.spare, ref)
+	fields := p.l.Out(schema.RoleID, "t") + ", " + d.Out(schema.RoleLockedUntil, p.l.Column(p.time), "t."+p.l.Q(p.time))
+	text := p.search(fields, r, at.time)
 	query, args, err := schema.Bind(d, d.First(text, at.skip+purgeRows), p.args(schema.Args{"level": r.level, "from": at.time}))
 	if err != nil {
 		return nil, nil, err

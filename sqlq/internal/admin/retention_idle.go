@@ -1,0 +1,71 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file skips the rounds of retention that have nothing to delete. Only this check reuses a layout.
+// A round that deletes reads the tables again, because they may have gained batches.
+
+var idleTask = outage.Task{Name: "checking whether retention has rows to delete", Effect: "every round reads the table's layout again"}
+
+// skipRound reports whether the purges of the last full round still find nothing to delete.
+func (r *retention) skipRound(ctx context.Context, purges []*purge) bool {
+	ctx, cancel := context.WithTimeout(ctx, consume.PingTimeout)
+	defer cancel()
+	if len(purges) == 0 || r.KeepDead > 0 && r.checkDeadQueue(ctx) != nil { // the full round reports the error
+		return false
+	}
+	idle := true
+	var err error
+	for i := 0; i < len(purges) && idle; i++ {
+		idle, err = purges[i].advanceIfIdle(ctx)
+	}
+	if err == nil || r.q.db.Answered(err) { // the full round reports an outage
+		r.idleCheck.Record(ctx, r.Logger, idleTask, err)
+	}
+	return idle
+}
+
+// advanceIfIdle moves the position to the cutoff if there is no row to delete between the two. It sends
+// one query, and none after a rewind.
+func (p *purge) advanceIfIdle(ctx context.Context) (idle bool, err error) {
+	if p.start.time == nil {
+		return false, nil
+	}
+	d := p.db.Dialect
+	args := p.args(schema.Args{"from": p.start.time})
+	var searches []string
+	for i, r := range p.start.ranges {
+		level := fmt.Sprint("level", i)
+		args[level] = r.level
+		r.where = strings.ReplaceAll(r.where, ":level", ":"+level)
+		searches = append(searches, d.First(p.search("1 AS settle_n", r, p.start.time), 1))
+	}
+	if len(searches) == 0 { // there were no dead letters, so the first one brings a new priority
+		searches = append(searches, (&depthCounter{l: p.l}).first(1, "1 AS settle_n", indexOrder(p.l)))
+	}
+	for i, search := range searches {
+		searches[i] = "(SELECT COUNT(*) FROM (" + search + ") AS c)"
+	}
+	text := fmt.Sprintf("SELECT %s, %s", d.Out(schema.RoleLockedUntil, p.l.Column(p.time), p.cutoff()), strings.Join(searches, " + "))
+	query, values, err := schema.Bind(d, text, args)
+	if err != nil {
+		return false, err
+	}
+	var cutoff any
+	var found int
+	_, err = driver.QueryOne(consume.StatementContext(ctx, p.db), p.db.DB, query, values, &cutoff, &found)
+	if err != nil || found > 0 {
+		return false, err
+	}
+	p.start.time = cutoff
+	return true, nil
+}
