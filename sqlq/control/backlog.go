@@ -101,10 +101,12 @@ func (r *reporter) sample(running context.Context) {
 	}
 	steps[0].add(steps[1])
 	began := time.Now()
+	round := r.readings.Next()
 	maps.DeleteFunc(r.due, func(name string, _ time.Time) bool { return sources[name].Source == nil })
 	for _, name := range slices.SortedFunc(maps.Keys(sources), func(a, b string) int { return r.due[a].Compare(r.due[b]) }) {
 		last := cmp.Or(steps[0][name], new(tally)).Last
 		q := sources[name]
+		q.values = backlog.WithRound(q.values, round)
 		taken := last.By != "" && last.By != q.by && r.store.now().Sub(last.At) < takeOverAfter
 		if taken || began.Before(r.due[name]) || time.Since(began) > sampleBudget {
 			continue

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/backlog"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
@@ -148,6 +149,7 @@ type reporter struct {
 
 	depthWarnings throttle.Keyed // by queue
 	historyCheck  outage.Check
+	readings      backlog.Series
 }
 
 // storedReport is the document of a row under workersParent.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/backlog"
 	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -36,15 +37,25 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 	if q.invalid != nil {
 		return settle.Depth{}, q.invalid
 	}
+	// Tenants see different rows, and SQLite has no round trips to save.
+	if round := backlog.RoundOf(ctx); round != nil && !q.db.SessionsVary && !q.db.OneWriter {
+		return q.depthInRound(ctx, round, deadLetter)
+	}
+	r, err := q.readDepth(ctx, deadLetter)
+	return r.Depth, err
+}
+
+// readDepth loads the table's layout and counts the queue's rows.
+func (q *Queue) readDepth(ctx context.Context, deadLetter string) (reading, error) {
 	t := q.table
 	t.Form = nil
 	l, err := schema.LoadLayout(ctx, q.db.DB, q.db.Dialect, t, q.name)
 	if err != nil {
-		return settle.Depth{}, err
+		return reading{}, err
 	}
 	c := &depthCounter{q: q, db: q.db.DB, l: l}
 	l.Index, c.err = schema.DialectOf(l).Index(ctx, c.db, l)
-	var d settle.Depth
+	d := reading{live: new(*l)}
 	due, delayed := c.ranges(ctx)
 	d.Delayed = c.count(ctx, delayed, "")
 	if schema.LeaseOf(&q.table) > 0 {
@@ -69,10 +80,11 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 		} else {
 			l.GroupValue = name
 		}
+		d.dead = l
 		d.Dead = c.count(ctx, []indexRange{{}}, "")
 	}
 	if c.err != nil {
-		return settle.Depth{}, q.db.Dialect.Explain(q.name, fmt.Errorf("reading the depth: %w", c.err))
+		return reading{}, q.db.Dialect.Explain(q.name, fmt.Errorf("reading the depth: %w", c.err))
 	}
 	return d, nil
 }
