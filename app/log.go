@@ -24,7 +24,7 @@ func (b *Base) logSettings(s *settings, notIsolated error) {
 	if notIsolated != nil {
 		maxCrashes = 0
 		logger.Warn("crash isolation disabled", "reason", notIsolated,
-			"hint", "a crash spends an attempt of every running message; to accept that, set MaxCrashes to app.Off")
+			"hint", "a message that crashes the process is not separated from healthy ones; to accept that, set MaxCrashes to app.Off")
 	}
 	attrs := []any{
 		"workers", s.Workers,
