@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/settlemem"
 )
@@ -14,16 +15,14 @@ func Example_redrive() {
 	orders := new(settlemem.Broker).Queue("orders")
 	serve := func(handler func(*settle.Delivery) settle.Outcome) {
 		ctx, stop := context.WithCancel(context.Background())
-		rt := &settle.Runtime{}
-		rt.Handle(orders, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+		a := app.NewWithoutDB(app.Config{})
+		a.Consume(orders, 1, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			stop() // a new version is deployed
 			return handler(d)
-		}, settle.Options{MaxAttempts: 5, DeadLetter: "orders.dead"})
-		fmt.Println("ended:", rt.Run(ctx))
+		})
+		fmt.Println("ended:", a.Run(ctx))
 	}
-	if err := orders.Publish(context.Background(), settle.Message{Body: []byte("30 CHF")}); err != nil {
-		panic(err)
-	}
+	fmt.Println("published:", orders.Publish(context.Background(), settle.Message{Body: []byte("30 CHF")}))
 	serve(func(*settle.Delivery) settle.Outcome { return settle.DeadLetter(errors.New("unknown currency")) })
 	sent, err := deadletter.Redrive(context.Background(), orders.DeadLetters("orders.dead"), deadletter.Filter{Cause: "currency"}, deadletter.Options{})
 	fmt.Println(sent.Done, "redriven:", err)
@@ -32,6 +31,7 @@ func Example_redrive() {
 		return settle.Ack()
 	})
 	// Output:
+	// published: <nil>
 	// ended: <nil>
 	// 1 redriven: <nil>
 	// an order of 30 CHF

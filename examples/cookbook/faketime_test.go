@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/settlemem"
 )
 
@@ -22,10 +23,10 @@ func TestMailer_SurvivesAnHourOfOutage(t *testing.T) {
 			}
 			return nil
 		}
-		rt := &settle.Runtime{}
+		a := app.NewWithoutDB(app.Config{})
 		backoff := settle.Backoff{Base: 5 * time.Second, Max: 10 * time.Minute}
-		rt.Handle(emails, settle.FromError(send, backoff), settle.Options{MaxAttempts: 50, DeadLetter: "emails.dead"})
-		go func() { _ = rt.Run(t.Context()) }()
+		a.Consume(emails, 1, settle.FromError(send, backoff), app.With(settle.Options{MaxAttempts: 50}))
+		go func() { _ = a.Run(t.Context()) }()
 
 		if err := errors.Join(emails.Publish(t.Context(), settle.Message{}), emails.WaitEmpty(t.Context())); err != nil {
 			t.Fatal(err)

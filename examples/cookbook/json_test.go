@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/settlemem"
 )
 
@@ -15,16 +16,16 @@ func Example_typedMessages() {
 		Cents    int
 	}
 	orders := new(settlemem.Broker).Queue("orders")
-	rt := &settle.Runtime{}
-	rt.Handle(orders, settle.JSON(func(_ context.Context, o order, _ *settle.Delivery) settle.Outcome {
+	a := app.NewWithoutDB(app.Config{})
+	a.Consume(orders, 1, settle.JSON(func(_ context.Context, o order, _ *settle.Delivery) settle.Outcome {
 		fmt.Printf("%s pays %d.%02d\n", o.Customer, o.Cents/100, o.Cents%100)
 		stop()
 		return settle.Ack()
-	}), settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "orders.dead"}) // invalid JSON is dead-lettered immediately
+	})) // invalid JSON is dead-lettered immediately
 	if err := settle.PublishJSON(ctx, orders, order{"ann", 3050}, settle.Message{ID: "order-1"}); err != nil {
 		panic(err)
 	}
-	fmt.Println("ended:", rt.Run(ctx))
+	fmt.Println("ended:", a.Run(ctx))
 	// Output:
 	// ann pays 30.50
 	// ended: <nil>

@@ -2,14 +2,13 @@ package cookbook
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
@@ -19,20 +18,21 @@ func TestLimit_RatePerCustomer(t *testing.T) {
 	db, err := sqlite.Open(t.TempDir()+"/limits.db", sqlite.Options{})
 	require.NoError(t, err)
 	defer db.Close()
-	calls := db.Queue(sqlq.Jobs("jobs", "calls"))
-	ctl := control.New(db, control.Options{})
+	a := app.New(db, app.Config{})
+	calls := a.Queue("calls", 1)
 	backlog := append(slices.Repeat([]settle.Message{{Key: "ann"}}, 1000), settle.Message{Key: "bob"})
 	hourly := control.Limit{By: control.ByKey, Rate: 1.0 / 3600}
-	require.NoError(t, errors.Join(calls.CreateTable(ctx), ctl.CreateTable(ctx), ctl.SetDefaultLimit(ctx, "jobs/calls", hourly), calls.Publish(ctx, backlog...)))
-	rt := &settle.Runtime{Control: ctl}
+	require.NoError(t, a.Migrate(ctx))
+	require.NoError(t, a.Control.SetDefaultLimit(ctx, control.NameOf(calls), hourly))
+	require.NoError(t, calls.Publish(ctx, backlog...))
 	called := []string{}
-	rt.Handle(calls, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+	a.Router.Untyped = func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		called = append(called, d.Key)
 		if d.Key == "bob" {
 			stop()
 		}
 		return settle.Ack()
-	}, settle.JobOptions(1, "calls.dead"))
-	require.NoError(t, rt.Run(ctx))
+	}
+	require.NoError(t, a.Run(ctx))
 	require.Equal(t, []string{"ann", "bob"}, called) // bob does not wait for ann's backlog
 }

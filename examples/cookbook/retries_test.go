@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/settlemem"
 )
 
@@ -22,12 +23,12 @@ func Example_retry() {
 		return nil
 	}
 	backoff := settle.Backoff{Base: 50 * time.Millisecond, Max: time.Hour} // a random delay of up to 50 ms, 100 ms, 200 ms, ...
-	rt := &settle.Runtime{}
-	rt.Handle(emails, settle.FromError(send, backoff), settle.Options{MaxAttempts: 10, DeadLetter: "emails.dead"})
+	a := app.NewWithoutDB(app.Config{})
+	a.Consume(emails, 1, settle.FromError(send, backoff), app.With(settle.Options{MaxAttempts: 10}))
 	if err := emails.Publish(ctx, settle.Message{Body: []byte("ann")}); err != nil {
 		panic(err)
 	}
-	fmt.Println("ended:", rt.Run(ctx))
+	fmt.Println("ended:", a.Run(ctx))
 	// Output:
 	// attempt 1 for ann
 	// attempt 2 for ann

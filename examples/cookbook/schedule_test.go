@@ -2,12 +2,12 @@ package cookbook
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq/schedule"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
@@ -18,21 +18,20 @@ func Example_periodicJob() {
 	if err != nil {
 		panic(err)
 	}
-	jobs := db.Queue(sqlq.Jobs("jobs", "timed"))
-	prices := schedule.Entry{Name: "prices", When: schedule.Every(time.Second), To: jobs} // or schedule.Cron("30 6 * * mon-fri", "Europe/Berlin")
-	prices.Message = func(time.Time) settle.Message { return settle.Message{Unique: settle.Unique{Key: "prices"}} }
-	scheduler := &schedule.Scheduler{DB: db, Entries: []schedule.Entry{prices}}
-	if err := errors.Join(jobs.CreateTable(ctx), scheduler.CreateTable(ctx)); err != nil {
-		panic(err)
-	}
-	rt := &settle.Runtime{}
-	rt.Add(scheduler) // safe to run in every process
-	rt.Handle(jobs, func(context.Context, *settle.Delivery) settle.Outcome {
+	a := app.New(db, app.Config{})
+	refresh := job.Define[struct{}]("prices.refresh")
+	refresh.Work(a.Router, func(context.Context, struct{}, *settle.Delivery) error {
 		fmt.Println("time for new prices")
 		stop()
-		return settle.Ack()
-	}, settle.JobOptions(1, "timed.dead"))
-	fmt.Println("ended:", rt.Run(ctx))
+		return nil
+	})
+	prices := a.Queue("prices", 1)
+	when := schedule.Every(time.Second) // or schedule.Cron("30 6 * * mon-fri", "Europe/Berlin")
+	a.Schedule("prices", when, prices, refresh.Periodic(nil, job.Unique("all")))
+	if err := a.Migrate(ctx); err != nil {
+		panic(err)
+	}
+	fmt.Println("ended:", a.Run(ctx))
 	// Output:
 	// time for new prices
 	// ended: <nil>

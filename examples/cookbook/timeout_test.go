@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/settlemem"
 )
 
@@ -22,14 +23,13 @@ func Example_timeout() {
 		stop()
 		return nil
 	}
-	rt := &settle.Runtime{}
-	rt.Handle(pages, settle.FromError(fetch, settle.Backoff{Base: 50 * time.Millisecond}), settle.Options{
-		Timeout: 100 * time.Millisecond, Workers: 8, MaxAttempts: 5, DeadLetter: "pages.dead",
-	})
+	a := app.NewWithoutDB(app.Config{})
+	handler := settle.FromError(fetch, settle.Backoff{Base: 50 * time.Millisecond})
+	a.Consume(pages, 1, handler, app.With(settle.Options{Timeout: 100 * time.Millisecond}))
 	if err := pages.Publish(ctx, settle.Message{Body: []byte("https://example.com")}); err != nil {
 		panic(err)
 	}
-	fmt.Println("ended:", rt.Run(ctx))
+	fmt.Println("ended:", a.Run(ctx))
 	// Output:
 	// attempt 1: context deadline exceeded
 	// attempt 2: done

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
@@ -15,8 +15,9 @@ func TestPublishTx_JobInTransaction(t *testing.T) {
 	db, err := sqlite.Open(t.TempDir()+"/customers.db", sqlite.Options{})
 	require.NoError(t, err)
 	defer db.Close()
-	emails := db.Queue(sqlq.Jobs("jobs", "emails"))
-	require.NoError(t, emails.CreateTable(ctx))
+	a := app.New(db, app.Config{})
+	emails := a.EnqueueOnly("emails") // or a.Queue, to also run its jobs
+	require.NoError(t, a.Migrate(ctx))
 
 	tx, err := db.SQL().BeginTx(ctx, nil)
 	require.NoError(t, err)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/settlemem"
 )
 
@@ -21,13 +22,13 @@ func Example_uniqueJob() {
 			panic(err)
 		}
 	}
-	rt := &settle.Runtime{}
-	rt.Handle(reports, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+	a := app.NewWithoutDB(app.Config{})
+	a.Consume(reports, 1, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		fmt.Printf("a report for %s\n", d.Body)
 		stop()
 		return settle.Ack()
-	}, settle.Options{MaxAttempts: 5, DeadLetter: "reports.dead"})
-	fmt.Println("ended:", rt.Run(ctx))
+	})
+	fmt.Println("ended:", a.Run(ctx))
 	// Output:
 	// already enqueued
 	// already enqueued
