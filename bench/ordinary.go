@@ -21,6 +21,8 @@ const (
 	ordinaryHandler = 20 * time.Millisecond
 	ordinaryWarmUp  = 3 * time.Second
 	ordinaryFor     = 10 * time.Second
+	// steadyWarmUp outlasts the connections that only the start has used.
+	steadyWarmUp = 42 * time.Second
 )
 
 // The libraries that run an ordinary load.
@@ -40,6 +42,7 @@ type ordinaryLoad struct {
 	queues    int     // each process has presetWorkers for each
 	inTx      bool    // these processes also enqueue, in transactions
 	limit     float64 // optional: a shared rate limit
+	steady    bool    // it uses steadyWarmUp
 	libraries []string
 }
 
@@ -50,7 +53,7 @@ func ordinaryLoads() []ordinaryLoad {
 	all := []string{settleLibrary, pollingLibrary, riverLibrary}
 	return []ordinaryLoad{
 		{name: "postgres-2", database: pg, processes: 2, rate: 100, queues: 1, libraries: both},
-		{name: "postgres-20", database: pg, processes: 20, rate: 100, queues: 1, libraries: all},
+		{name: "postgres-20", database: pg, processes: 20, rate: 100, queues: 1, libraries: all, steady: true},
 		{name: "limit", database: pg, processes: 20, rate: 100, queues: 1, libraries: alone, limit: 10_000, variant: "shared limit of 10,000/s"},
 		{name: "quiet", database: pg, processes: 20, rate: 5, queues: 1, libraries: both},
 		{name: "busy", database: pg, processes: 20, rate: 1000, queues: 1, libraries: both},
@@ -152,8 +155,12 @@ func (l ordinaryLoad) run(ctx context.Context, w *sheet, library string, scale t
 	var offerErr error
 	var offering sync.WaitGroup
 	measuring, endLoad := context.WithCancel(ctx)
-	offering.Go(func() { connections, offerErr = l.offer(measuring, f) })
-	wait(ctx, ordinaryWarmUp/scale)
+	warmUp := ordinaryWarmUp / scale
+	if l.steady {
+		warmUp = steadyWarmUp / scale
+	}
+	offering.Go(func() { connections, offerErr = l.offer(measuring, f, warmUp) })
+	wait(ctx, warmUp)
 	before, beforeErr := readMeters(f, server)
 	wait(ctx, ordinaryFor/scale)
 	after, afterErr := readMeters(f, server)
@@ -183,15 +190,19 @@ func (l ordinaryLoad) run(ctx context.Context, w *sheet, library string, scale t
 }
 
 // offer enqueues jobs until ctx ends, at random times that are the same for each library. It does not wait
-// for the enqueues, so a slow library gets the same load. It returns the most connections that were open.
-func (l ordinaryLoad) offer(ctx context.Context, f *fleet) (connections int, err error) {
+// for the enqueues, so a slow library gets the same load. It returns the most connections that were open
+// after the warm-up.
+func (l ordinaryLoad) offer(ctx context.Context, f *fleet, warmUp time.Duration) (connections int, err error) {
 	random := rand.New(rand.NewPCG(0, 0))
 	next := time.Now()
+	warm := next.Add(warmUp)
 	for ctx.Err() == nil {
 		if err := f.enqueue(random.IntN(len(f.publishers)), random.IntN(l.queues)); err != nil {
 			return 0, err
 		}
-		connections = max(connections, f.line.Connections())
+		if next.After(warm) {
+			connections = max(connections, f.line.Connections())
+		}
 		next = next.Add(time.Duration(random.ExpFloat64() / l.rate * float64(time.Second)))
 		wait(ctx, time.Until(next))
 	}
