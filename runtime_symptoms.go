@@ -292,7 +292,7 @@ func (sub *Subscription) runningCalls() (calls []symptom.Call) {
 		if d == nil {
 			continue
 		}
-		call := symptom.Call{Token: d, Type: d.Type, ID: d.ID, Moves: record.Moves(d.Native)}
+		call := symptom.Call{Token: d, Type: d.Type, ID: d.ID, Moves: record.Moves(d.Native), StoredSteps: record.StoredSteps(d.Native)}
 		if at := time.Duration(d.state.handlerCtx.deadline.Load()).Abs(); at != 0 {
 			call.Deadline = d.state.sess.epoch.Add(at)
 		}
@@ -393,6 +393,7 @@ func (sub *Subscription) watchDecision(d *Delivery, made *decision) {
 		s.Key = messageKey(d)
 	case v.Action == ActionSnooze && s.Delay <= plannedDelay && record.Moves(d.Native) == 0: // a sleep stores a step
 		s.Kind = symptom.Snoozing
+		s.Published = d.Published
 		s.Key = messageKey(d)
 	}
 	sub.watch.Add(s)

@@ -92,6 +92,12 @@ var statusDrills = []statusDrill{
 		d.start(settle.Ack())
 		d.advance(5 * time.Minute)
 	}},
+	{name: "only a scheduler without entries is left", want: []string{"overdue urgent"}, advice: "overdue", run: func(d *deployment) {
+		d.start(settle.Ack(), d.scheduler("digest"))
+		d.stop()
+		d.start(settle.Ack(), d.scheduler())
+		d.advance(3 * time.Minute)
+	}},
 	{name: "every job is snoozed", want: []string{"snoozing urgent"}, advice: "charge", run: func(d *deployment) {
 		d.start(settle.Snooze(30 * time.Second))
 		d.traffic(12, 20*time.Second)
@@ -118,7 +124,7 @@ var statusDrills = []statusDrill{
 		d.start(settle.Ack())
 		d.limit(control.Limit{Rate: .01})
 		d.traffic(30, 10*time.Second)
-		assert.Equal(d.t, []int{exitAttention, exitOK}, d.exitCodes(), "it may be a campaign that is still being enqueued")
+		assert.Equal(d.t, []int{exitOK, exitOK}, d.exitCodes(), "it may be a campaign that is still being enqueued")
 		d.traffic(36, 10*time.Second)
 	}},
 	{name: "workers lack Control", want: []string{"uncontrolled urgent"}, evidence: "concurrency 1", advice: "jobs/orders", run: func(d *deployment) {

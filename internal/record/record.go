@@ -54,6 +54,14 @@ type Moving interface {
 	// Moves returns how often the handler has changed its progress or stored its steps. It is safe for
 	// concurrent use.
 	Moves() int64
+	// StoredSteps reports whether the handler has stored its steps. It is safe for concurrent use.
+	StoredSteps() bool
+}
+
+// StoredSteps calls the method of a Native value that is [Moving], and returns false for any other.
+func StoredSteps(native any) bool {
+	m, ok := native.(Moving)
+	return ok && m.StoredSteps()
 }
 
 // Moves calls the method of a Native value that is [Moving], and returns 0 for any other.

@@ -139,13 +139,6 @@ var incidents = []drill{
 		s.queue = slowDepth{s.broker.Queue("jobs"), s}
 		s.consume(ack)
 	}},
-	{name: "one type arrives faster than its limit", kind: control.AttentionLimited, evidence: "0.05/s", needsControl: true, unlogged: true, setUp: func(s *site) {
-		s.useTable(false)
-		s.consume(ack)
-		s.traffic("charge")
-		s.onBreak = func() { s.limit(control.Limit{By: control.ByType, Key: "charge", Rate: .05}) }
-		s.onRepair = func() { s.limit(control.Limit{By: control.ByType, Key: "charge"}) }
-	}},
 	{name: "everything is dropped", kind: control.AttentionDropping, evidence: "bank is down", setUp: func(s *site) {
 		s.consume(s.faulty(returns(settle.Drop(errBank))))
 		s.traffic("charge", "email")
@@ -321,6 +314,11 @@ var healthy = []drill{
 		s.consume(ack)
 		s.traffic("email")
 	}},
+	{name: "a backlog grows under a shared rate limit", needsControl: true, setUp: func(s *site) {
+		s.limit(control.Limit{Rate: 1.0 / 400})
+		s.consume(ack)
+		s.traffic("email")
+	}},
 	{name: "a campaign drains under a shared rate limit", needsControl: true, setUp: func(s *site) {
 		s.limit(control.Limit{Rate: 1.0 / 400})
 		s.consume(ack)
@@ -330,8 +328,7 @@ var healthy = []drill{
 		s.useTable(false)
 		s.limit(control.Limit{By: control.ByType, Key: "charge", Rate: .05})
 		s.consume(ack)
-		s.publish(100, charge)
-		s.traffic("email")
+		s.traffic("charge", "email")
 	}},
 	{name: "steps sleep briefly and often", setUp: func(s *site) {
 		s.useTable(false)
@@ -565,8 +562,10 @@ func TestMetric_ReplicasShareOneSurvey(t *testing.T) {
 		table := &countedTable{Queue: s.useTable(false)}
 		s.queue = table
 		s.publish(1, settle.Message{To: "typo"})
-		for range 20 {
-			s.consume(ack)
+		for i := range 20 {
+			own := s.db.Queue(sqlq.Jobs("other", fmt.Sprint("tenant", i)))
+			require.NoError(t, own.CreateTable(t.Context()))
+			s.consume(ack).Add(own.Retention(sqlq.Retention{KeepProcessed: time.Hour}))
 		}
 		want := triage.Problem{Kind: control.AttentionNoWorkers, Queue: "jobs/typo", Severity: settle.SeverityWarning}
 		assert.Equal(t, slices.Repeat([]triage.Problem{want}, 20), s.metric())

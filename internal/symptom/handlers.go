@@ -16,6 +16,8 @@ type Call struct {
 	Type, ID string
 	Deadline time.Time // zero without a timeout
 	Moves    int64     // changes of progress and writes of steps so far
+	// StoredSteps reports that a write of steps is among the Moves.
+	StoredSteps bool
 }
 
 // run is a Call as the checks have seen it.

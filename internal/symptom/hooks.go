@@ -17,6 +17,10 @@ type Checker interface {
 // with it. The context is nil before Run. Package settle sets Running during initialization.
 var Running func(runtime any) (ctx context.Context, services []any)
 
+// Schedulers returns the number of entries of the schedulers of a *settle.Runtime, by service name.
+// Package sqlq/schedule sets it during initialization.
+var Schedulers = func(runtime any) map[string]int { return nil }
+
 // LateEntry is a schedule entry that is overdue.
 type LateEntry struct {
 	Scheduler string // the name of the service

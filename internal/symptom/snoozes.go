@@ -7,17 +7,18 @@ import (
 
 // This file finds the job types whose messages are all snoozed, as after HTTP 429.
 
-// The numbers of different messages from which snoozes are listed, and from which they are urgent. A few
-// jobs may be polling for something slow.
+// Thresholds for the number of different messages. A small fixed set may be polling for something slow.
 const (
-	fewSnoozed  = 3
-	manySnoozed = 10
+	fewSnoozed      = 3  // listed
+	arrivingSnoozed = 10 // urgent above it, if new ones keep arriving
+	manySnoozed     = 30 // urgent
 )
 
 // snoozes is what a job type has done since it last completed a message.
 type snoozes struct {
 	episode
 	messages map[uint64]bool // at most manySnoozed
+	newest   time.Time       // when the latest of them was published; may be zero
 }
 
 // addSnooze counts a setback of the kind Snoozing. The caller holds the queue's lock.
@@ -26,6 +27,9 @@ func (t *jobType) addSnooze(s Setback, now time.Time) {
 		t.snoozes = &snoozes{episode: episode{atLast: t.completed}, messages: make(map[uint64]bool)}
 	}
 	t.snoozes.add(s, now)
+	if !t.snoozes.messages[s.Key] && s.Published.After(t.snoozes.newest) {
+		t.snoozes.newest = s.Published
+	}
 	if len(t.snoozes.messages) < manySnoozed {
 		t.snoozes.messages[s.Key] = true
 	}
@@ -43,7 +47,8 @@ func (q *Queue) checkSnoozes(limits Thresholds, now time.Time) (found []Finding)
 			f := Finding{Kind: Snoozing, Name: t.name, MessageID: s.latest.ID, Since: s.first}
 			f.Text = fmt.Sprintf("Messages%s were snoozed %d times in %v, and none has completed. If they may wait this long, set Attention.LongestRun.",
 				ofType(t.name), s.count, Elapsed(s.first, now))
-			if len(s.messages) < manySnoozed {
+			arriving := len(s.messages) > arrivingSnoozed && s.newest.Sub(s.first) >= limits.After
+			if len(s.messages) < manySnoozed && !arriving {
 				f.Severity = Info
 			}
 			found = append(found, f)

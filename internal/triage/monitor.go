@@ -128,9 +128,7 @@ func (m *Monitor) read(ctx context.Context, ctl *control.Control) (list []Proble
 func (m *Monitor) scope() string {
 	tables, _ := tablesOf(m.Runtime)
 	names := slices.Collect(maps.Keys(tables))
-	for _, s := range m.Runtime.Services() {
-		names = append(names, s.Source)
-	}
+	names = slices.AppendSeq(names, maps.Keys(symptom.Schedulers(m.Runtime)))
 	slices.Sort(names)
 	return strings.Join(names, "\n")
 }

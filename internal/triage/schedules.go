@@ -34,6 +34,7 @@ func addOverdue(f *control.Fleet, e symptom.LateEntry) {
 }
 
 // isRetired reports whether a healthy scheduler uses the entry's table and evidently lacks the entry.
+// Workers do not report schedulers without entries, so those are no evidence.
 func isRetired(e symptom.LateEntry, workers []control.Worker) bool {
 	if e.Defined {
 		return false

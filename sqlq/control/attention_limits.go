@@ -21,8 +21,9 @@ func (e *evidence) limitedAttention() Attention {
 	a.Text = fmt.Sprintf("Messages arrive faster than a limit admits them (%s). The backlog has reached %d and is %v.",
 		cmp.Or(nameLimits(reached), "Options.Rate"), *e.Backlog, e.Trend)
 	// A limit for each key or tenant exists to hold back the busiest, and Options.Rate is part of the program.
-	if slices.ContainsFunc(reached, func(l Limit) bool { return l.By == ByQueue || l.By == ByType || l.Key != "" }) {
-		a.Severity = urgentIf(keepsGrowing(e.samples, 3*e.patience()) && e.waitedFor(3*e.patience()))
+	suspect := slices.ContainsFunc(reached, func(l Limit) bool { return l.By == ByQueue || l.By == ByType || l.Key != "" })
+	if suspect && keepsGrowing(e.samples, 3*e.patience()) && e.waitedFor(3*e.patience()) {
+		a.Severity = settle.SeverityUrgent
 	}
 	return a
 }
@@ -72,11 +73,11 @@ func uncontrolled(q Queue, e *evidence) []Attention {
 	a := Attention{Kind: AttentionUncontrolled, Queue: q.Name}
 	a.Text = fmt.Sprintf("The shared %s has no effect, because no worker with Runtime.Control consumes this queue. Set Runtime.Control in every worker.", setting)
 	switch {
-	case !q.Known && e == nil:
+	case !q.Known && (e == nil || !e.running):
 		a.Severity = settle.SeverityInfo
 		a.Text += " If the queue is not new, check its name."
 	case !q.Known:
-		a.Severity = urgentIf(e.running)
+		a.Severity = settle.SeverityUrgent
 	case e == nil, len(e.live) > 0, e.lost:
 		return nil
 	case e.stopped && e.running: // a deploy has replaced the workers that reported

@@ -75,6 +75,7 @@ type Worker struct {
 	// ReportsSymptoms is false if the process cannot fill in Services and Attention.
 	ReportsSymptoms bool `json:"reports_symptoms,omitempty"`
 	// Services names the services of the process, and Attention lists its symptoms; see [AttentionOf].
+	// Services omits schedulers without entries.
 	Services  []string    `json:"services,omitempty"`
 	Attention []Attention `json:"attention,omitempty"`
 }

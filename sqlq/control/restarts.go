@@ -30,7 +30,7 @@ type jobRef struct {
 type interruption struct {
 	jobRef
 	At    time.Time `json:"at"`
-	Moved bool      `json:"moved,omitempty"` // it had stored steps or progress, so it may resume
+	Moved bool      `json:"moved,omitempty"` // it had stored steps, so it may resume
 }
 
 func (g *queueGate) refOf(c symptom.Call) jobRef {
@@ -42,7 +42,7 @@ func (r *reporter) noteInterrupted(g *queueGate, at time.Time) {
 	r.interrupted = slices.DeleteFunc(r.interrupted, func(i interruption) bool { return at.Sub(i.At) > keepLost })
 	for _, c := range g.member.Watch.TakeInterrupted() {
 		if c.ID != "" && len(r.interrupted) < maxListedJobs {
-			r.interrupted = append(r.interrupted, interruption{g.refOf(c), at.UTC(), c.Moves > 0})
+			r.interrupted = append(r.interrupted, interruption{g.refOf(c), at.UTC(), c.StoredSteps})
 		}
 	}
 }

@@ -72,7 +72,11 @@ func (r *reporter) describeRuntimes() {
 		}
 		rt := key.(*settle.Runtime)
 		w.Attention = append(w.Attention, AttentionOf(rt)...)
+		schedulers := symptom.Schedulers(rt)
 		for _, s := range rt.Services() {
+			if entries, ok := schedulers[s.Source]; ok && entries == 0 {
+				continue // every app runs one, and it replaces no scheduler that has stopped
+			}
 			w.Services = append(w.Services, s.Source)
 		}
 	}

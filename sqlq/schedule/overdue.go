@@ -16,12 +16,27 @@ import (
 // This file finds the rows that no scheduler advances, and deletes those of retired entries.
 
 func init() {
+	symptom.Schedulers = countEntries
 	symptom.LateEntries = func(ctx context.Context, service any) ([]symptom.LateEntry, error) {
 		if s, ok := service.(*Scheduler); ok {
 			return s.lateEntries(ctx)
 		}
 		return nil, nil
 	}
+}
+
+// countEntries implements [symptom.Schedulers].
+func countEntries(runtime any) map[string]int {
+	counts := make(map[string]int)
+	_, services := symptom.Running(runtime)
+	for _, service := range services {
+		if s, ok := service.(*Scheduler); ok {
+			s.mu.Lock()
+			counts[s.Name()] += len(s.Entries)
+			s.mu.Unlock()
+		}
+	}
+	return counts
 }
 
 // storedEntry is a row of the table.

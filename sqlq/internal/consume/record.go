@@ -23,8 +23,9 @@ const (
 // recorder collects the job record of one delivery until the settlement writes it. Only progress is
 // written earlier. It implements [record.Writer].
 type recorder struct {
-	row   *row
-	moves atomic.Int64 // see [record.Moving]
+	row     *row
+	moves   atomic.Int64 // see [record.Moving]
+	stepped atomic.Bool  // the handler has stored its steps
 
 	mu                sync.Mutex // guards the fields below
 	started, returned time.Time  // of the handler; zero until then
@@ -50,10 +51,14 @@ func (r *row) Moves() int64 {
 	return r.recorder.moves.Load()
 }
 
-// countMove records that the handler has advanced. c may be nil.
-func (c *recorder) countMove() {
+// StoredSteps implements [record.Moving].
+func (r *row) StoredSteps() bool { return r.recorder != nil && r.recorder.stepped.Load() }
+
+// countStep records that the handler has stored its steps. c may be nil.
+func (c *recorder) countStep() {
 	if c != nil {
 		c.moves.Add(1)
+		c.stepped.Store(true)
 	}
 }
 
@@ -91,7 +96,7 @@ func (c *recorder) SetProgress(p record.Progress) {
 	defer c.mu.Unlock()
 	changed := !c.reported || p != c.progress
 	if changed {
-		c.countMove()
+		c.moves.Add(1)
 	}
 	c.progress = p
 	c.reported = true

@@ -93,7 +93,7 @@ func (st *stepStore) Swap(ctx context.Context, tx any, old string, column []byte
 		return found, err
 	})
 	if current == text {
-		st.r.recorder.countMove()
+		st.r.recorder.countStep()
 	}
 	return steplog.Head(current), err
 }
