@@ -44,6 +44,8 @@ func (s *consumer) Traits() settle.Traits { return s.traits }
 // Receive implements settle.Consumer.
 func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, error) {
 	defer s.idleWait.passOn() // there may be more rows, so another receiver must poll
+	s.sleeper.standby.receivers.Add(1)
+	defer s.sleeper.standby.receivers.Add(-1)
 	s.analyze(ctx)
 	seen := pollEmpty
 	if s.lull.left() > 0 {

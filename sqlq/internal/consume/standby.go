@@ -2,6 +2,7 @@ package consume
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -32,7 +33,8 @@ const (
 
 // standby decides whether a consumer answers a notification immediately. The zero value is active.
 type standby struct {
-	callHelp func() // nil without a Bell
+	callHelp  func()       // nil without a Bell
+	receivers atomic.Int32 // running calls of Receive, each of which has a free worker
 
 	mu         sync.Mutex  // guards the fields below
 	misses     int         // consecutive claims that answered a notification and found nothing
@@ -54,10 +56,15 @@ func (s *standby) notified(committed bool) (deferred bool) {
 	return deferred
 }
 
-// overdue calls the other consumers, unless somebody just has.
+// overdue calls the other consumers, unless somebody just has. A consumer with a free worker is only
+// waiting for the database, which more claims would slow down further.
 func (s *standby) overdue() {
 	s.mu.Lock()
 	call := s.unanswered != nil && s.misses < standbyAfter && time.Since(s.helped) >= helpEvery
+	if call && s.receivers.Load() > 0 {
+		call = false
+		s.unanswered.Reset(helpAfter)
+	}
 	s.mu.Unlock()
 	if call && s.callHelp != nil {
 		s.callHelp()

@@ -68,6 +68,17 @@ func TestStandby_BusyConsumerCallsOthersOnce(t *testing.T) {
 	})
 }
 
+func TestStandby_SlowClaimCallsNobody(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		shared, s := onStandby(t)
+		slow := newSleeper()
+		slow.standby.receivers.Add(1)
+		defer slow.standby.claiming()
+		shared.join(mailQueue, slow)
+		assert.Equal(t, standbyPoll, answer(shared, s))
+	})
+}
+
 func TestStandby_AnswersItsOwnProcessImmediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		shared, s := onStandby(t)
