@@ -167,6 +167,9 @@ func (c config) runIsolated(ctx context.Context, p part) error {
 		defer cancel()
 		if p.headline() {
 			limit := 90*time.Second + 20*time.Duration(c.rounds+1)*c.duration
+			if p.set == ordinarySet {
+				limit += 3 * steadyWarmUp
+			}
 			defer time.AfterFunc(limit, func() {
 				log.Printf("%s did not finish in %v", p.name, limit)
 				cancel()

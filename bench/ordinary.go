@@ -58,7 +58,7 @@ func ordinaryLoads() []ordinaryLoad {
 		{name: "quiet", database: pg, processes: 20, rate: 5, queues: 1, libraries: both},
 		{name: "busy", database: pg, processes: 20, rate: 1000, queues: 1, libraries: both},
 		{name: "tx", database: pg, processes: 20, rate: 100, queues: 1, libraries: both, inTx: true, variant: "`In(tx)` from every process"},
-		{name: "queues", database: pg, processes: 20, rate: 100, queues: 10, libraries: both, variant: "ten queues"},
+		{name: "queues", database: pg, processes: 20, rate: 100, queues: 10, libraries: both, steady: true, variant: "ten queues"},
 		{name: "mysql-2", database: mysqlDatabase, processes: 2, rate: 100, queues: 1, libraries: alone},
 		{name: "mysql-20", database: mysqlDatabase, processes: 20, rate: 100, queues: 1, libraries: alone},
 	}
