@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -52,6 +53,7 @@ func targetsOf(dialect string, sets []sqlq.Migrations) ([]*schema.Target, error)
 		return nil, fmt.Errorf("%s: Migrate: no tables; pass their migrations, as in db.Migrate(ctx, queue.Migrations())", dialect)
 	}
 	var all []*schema.Target
+	included := make(map[*schema.Target]bool)
 	for i, set := range sets {
 		targets, err := migration.Targets(set)
 		if err != nil {
@@ -63,9 +65,10 @@ func targetsOf(dialect string, sets []sqlq.Migrations) ([]*schema.Target, error)
 				return nil, fmt.Errorf("%s: Migrate: set %d is for %s; call Migrate on the table's own database", dialect, i+1, target.Dialect)
 			}
 			all = append(all, target)
+			included[target.Includes] = true
 		}
 	}
-	return all, nil
+	return slices.DeleteFunc(all, func(t *schema.Target) bool { return included[t] }), nil
 }
 
 // migrationPause is how long workers run undisturbed after they have queued behind a change that did

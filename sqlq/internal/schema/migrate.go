@@ -56,6 +56,8 @@ type Target struct {
 	Beside string
 	// Records is the table that this table takes the type of its ids from, or nil.
 	Records *sqlq.Table
+	// Includes is the target of the table's first steps, which this one makes unnecessary, or nil.
+	Includes *Target
 }
 
 // Source names the table in errors.

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/settlemq/settle/internal/migration"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
@@ -53,13 +54,21 @@ func QueueMigrations(t *Table, d Dialect) sqlq.Migrations {
 	}
 	p := newPlan(t, d, later...)
 	p.create(1)
+	standardSteps := 0
+	standard := &Target{Dialect: d.Name()}
 	for version := 2; version <= addedColumns[len(addedColumns)-1].version; version++ {
 		if version == firstOptionalVersion && conditional {
+			standardSteps = len(p.steps)
+			standard.Table.Table = p.current.Table
 			p.addOptionalColumns()
 		}
 		p.addColumns(version, rolesOf[version]...)
 	}
-	return p.migrations()
+	// The steps of sqlq.Standard equal the first steps of sqlq.Jobs, so their targets must be equal too.
+	p.target.Includes = standard
+	all := p.migrations()
+	migration.SetTarget(all[:standardSteps], standard)
+	return all
 }
 
 // SideMigrations returns the versioned steps that build the side table of an outbox.
