@@ -190,6 +190,8 @@ func (dialect) Found(ctx context.Context, db engine.Execer, schema, table string
 		return nil, requireDatabase(ctx, db, schema)
 	}
 	switch {
+	case relation == "", relation == "BASE TABLE" && storage == "": // MariaDB can omit a table during ALTER TABLE
+		return nil, &settle.ConfigError{Setting: "Name", Reason: "the catalog describes only part of the table", Fix: "wait for a running ALTER TABLE, or run CHECK TABLE", MayPass: true}
 	case relation != "BASE TABLE" && relation != "SYSTEM VERSIONED": // the latter is a MariaDB table with history
 		return nil, &settle.ConfigError{Setting: "Name", Reason: fmt.Sprintf("it is a %s, whose rows cannot be locked and deleted", strings.ToLower(relation)), Fix: "use the underlying table"}
 	case !strings.EqualFold(storage, "InnoDB"):

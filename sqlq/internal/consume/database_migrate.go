@@ -175,12 +175,15 @@ func (m *tableMigration) withLock(ctx context.Context, alone bool, work func(dri
 	})
 }
 
-// read runs catalog queries. They can exceed the session's statement timeout while another process
-// alters the table.
+// read runs catalog queries. While another process alters the table, they can exceed the session's
+// statement timeout or return only part of the table.
 func (m *tableMigration) read(ctx context.Context, queries func() error) error {
 	for try := 1; ; try++ {
 		err := m.retry(ctx, queries)
-		if !Classify(m.db, err).Waited || try == maxTxTries || !ctxtime.Sleep(ctx, lockWaits.Delay(try)) {
+		config, ok := errors.AsType[*settle.ConfigError](err)
+		partial := ok && config.MayPass && config.Err == nil
+		again := partial || Classify(m.db, err).Waited
+		if !again || try == maxTxTries || !ctxtime.Sleep(ctx, lockWaits.Delay(try)) {
 			return err
 		}
 	}
