@@ -23,12 +23,13 @@
 // [Queue.In] enqueues a message in your transaction. [HandleTx] gives a handler a
 // transaction that commits together with the ack:
 //
-//	app.QueueTx(a, "transfers", 8, mysql.HandleTx, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
+//	transfer := func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
 //		if _, err := tx.ExecContext(ctx, "INSERT INTO ledger (entry) VALUES (?)", d.Body); err != nil {
 //			return settle.Retry(err) // rolls back
 //		}
 //		return settle.Ack() // commits
-//	})
+//	}
+//	app.QueueTx(a, "transfers", 8, mysql.HandleTx, transfer)
 //
 // # Locking
 //

@@ -22,12 +22,13 @@
 // [Queue.In] enqueues a message in your transaction. [HandleTx] gives a handler a
 // transaction that commits together with the ack:
 //
-//	app.QueueTx(a, "transfers", 8, postgres.HandleTx, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
+//	transfer := func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
 //		if _, err := tx.Exec(ctx, "INSERT INTO ledger (entry) VALUES ($1)", d.Body); err != nil {
 //			return settle.Retry(err) // rolls back
 //		}
 //		return settle.Ack() // commits
-//	})
+//	}
+//	app.QueueTx(a, "transfers", 8, postgres.HandleTx, transfer)
 //
 // [Queue.InSQL] and [HandleSQLTx] do the same with database/sql, and so with GORM, sqlx, bun
 // and ent.
