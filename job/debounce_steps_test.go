@@ -32,7 +32,7 @@ func debounceReadsTheStoredSteps(t *testing.T, s *shop) {
 	for column, replaces := range map[string]bool{
 		`{"seed":"s"}`: true,
 		`{"seed":"s","begun":{"kind":"/","step":"/"}}`:       true,
-		`{"steps":[{"name":"step","kind":"sleep"}]}`:         true,
+		`{"steps":[{"name":"step","kind":"sleep"}]}`:         false,
 		`{"steps":[{"name":"a","kind":"step"}]}`:             false,
 		`{"steps": [{"name": "a", "kind": "step"}]}`:         false,
 		`{"steps":[{"name":"a","kind":"loop","more":true}]}`: false,

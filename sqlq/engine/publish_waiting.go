@@ -82,7 +82,7 @@ func newWaitingInserts(l *Layout, clearsSteps bool) (all waitingInserts, err err
 // which a consumer can use even if this publisher's form is Lease.
 //
 // A row with steps has begun, even while it sleeps or waits for a retry. For a replacement that
-// clears the steps, only a finished step counts.
+// clears the steps, only a finished step or a sleep counts.
 func waitingCondition(l *Layout, prefix string, clearsSteps bool) string {
 	var all []string
 	switch {

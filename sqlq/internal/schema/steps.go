@@ -62,14 +62,16 @@ func (l *Layout) stepsWrite(per func(string) string) StepsWrite {
 	}
 }
 
-// HasFinishedStep returns the condition that a row has finished a step, or an iteration of a loop. A
-// sleep is neither. The condition is never NULL. It ignores spaces, because an operator may have
-// reformatted the JSON. No name can match, because its quotes are escaped.
+// HasFinishedStep returns the condition that a row has stored a step, an iteration of a loop or a
+// sleep. A sleep counts because a replacement would restart it, so frequent ones would starve the job.
+//
+// The condition is never NULL. It ignores spaces, because an operator may have reformatted the JSON.
+// No name can match, because its quotes are escaped.
 func HasFinishedStep(l *Layout, prefix string) string {
 	has := func(kind string) string {
 		return fmt.Sprintf(`replace(%s%s, ' ', '') LIKE '%%"kind":"%s"%%'`, prefix, l.Q(RoleSteps), kind)
 	}
-	return fmt.Sprintf("((%s OR %s) IS TRUE)", has(steplog.Step), has(steplog.Loop))
+	return fmt.Sprintf("((%s OR %s OR %s) IS TRUE)", has(steplog.Step), has(steplog.Loop), has(steplog.Sleep))
 }
 
 // mineUnindexed is [Layout.Mine] in a form that no index can serve. Without statistics, the planner
