@@ -10,6 +10,7 @@ import (
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/overtime"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/dberr"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -46,7 +47,7 @@ func (bs *Batches) runOnPool(ctx context.Context, doing string, work func(contex
 }
 
 func (bs *Batches) retryable(err error) bool {
-	return errors.Is(err, outage.ErrTryTimeout) || !settle.IsPermanent(err) && bs.db.Unavailable(err)
+	return errors.Is(err, outage.ErrTryTimeout) || !settle.IsPermanent(err) && dberr.Classify(bs.db.Dialect, err).Retryable()
 }
 
 // commitOnce is like runOnPool, but calls work in a durable transaction that commits at most once.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/sqlq/internal/dberr"
 )
 
 // startTimeout equals the default of Runtime.StartTimeout.
@@ -39,5 +40,5 @@ func (c *Control) retryableAtStart(err error) bool {
 	if config, ok := errors.AsType[*settle.ConfigError](err); ok && !config.MayPass {
 		return false
 	}
-	return errors.Is(err, outage.ErrTryTimeout) || c.store.DB.Unavailable(err)
+	return errors.Is(err, outage.ErrTryTimeout) || dberr.Classify(c.store.DB.Dialect, err).Retryable()
 }

@@ -300,7 +300,7 @@ func (s *settler) undo(ctx context.Context, j *job, cause error, by driver.Run) 
 	})
 	switch {
 	case err != nil:
-		r.refund = !s.queue.DB.OneWriter && s.queue.DB.Unavailable(err) && !s.classify(err).Waited
+		r.refund = !s.queue.DB.OneWriter && s.classify(err).Retryable() && !s.classify(err).Waited
 		j.s.Err = fmt.Errorf("%s: row %s: commit outcome not yet known: %w", s.source, schema.IDText(r.id), errors.Join(cause, err))
 	case touched:
 		j.s.Err = settle.Permanent(fmt.Errorf("%s: row %s: commit failed; the handler's writes are rolled back and the message will be redelivered: %w",

@@ -134,7 +134,7 @@ func (st *stepStore) Retryable(err error) bool {
 	if isGone(err) || errors.Is(err, record.ErrTooLarge) || errors.Is(err, errors.ErrUnsupported) {
 		return false
 	}
-	return r.sess.queue.DB.Unavailable(err) && st.leased()
+	return r.sess.classify(err).Retryable() && st.leased()
 }
 
 // leased reports whether the delivery still has its lease, as far as this process knows.

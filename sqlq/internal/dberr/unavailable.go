@@ -11,7 +11,18 @@ import (
 
 // Unavailable reports whether an outage caused the error, so that the statement may succeed later without
 // any change.
-func (c Class) Unavailable() bool {
+func (c Class) Unavailable() bool { return c.mayPass(c.mayBeOutage) }
+
+// Retryable is like Unavailable, but also accepts an unknown error, as from a hook that fetches
+// credentials. It is for callers whose failure would repeat a job's work or end the process.
+func (c Class) Retryable() bool {
+	return c.mayPass(func() bool {
+		return c.mayBeOutage() || !settle.IsPermanent(c.err) && !outage.Mentions(c.err, "TLS", "SSL")
+	})
+}
+
+// mayPass reports whether the error is of a temporary kind. plausible can still rule that out.
+func (c Class) mayPass(plausible func() bool) bool {
 	if c.err == nil || isPoolClosed(c.err) {
 		return false
 	}
@@ -19,7 +30,7 @@ func (c Class) Unavailable() bool {
 	switch {
 	case explained && config.Err == nil:
 		return config.MayPass
-	case !c.mayBeOutage():
+	case !plausible():
 		return false
 	case explained && config.MayPass:
 		return true
