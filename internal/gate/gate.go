@@ -43,7 +43,7 @@ type Member[D any] struct {
 var Report = func(ctx context.Context, control, runtime any) (stop func()) { return func() {} }
 
 // Share returns a JSON document that one process at a time builds for all that pass the same key to a
-// *control.Control. The document is nil until the first is stored. Package sqlq/control sets Share during
+// *control.Control. It fails while there is no recent document. Package sqlq/control sets Share during
 // initialization.
 var Share func(ctx context.Context, control any, key string, build func() (any, error)) ([]byte, error)
 

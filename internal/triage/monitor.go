@@ -117,7 +117,7 @@ func (m *Monitor) read(ctx context.Context, ctl *control.Control) (list []Proble
 		f, err := Build(ctx, ctl, Facts{Runtime: m.Runtime, Survey: true})
 		return problemsOf(f.Attention), err
 	})
-	if err != nil || document == nil {
+	if err != nil {
 		return nil, err
 	}
 	err = json.Unmarshal(document, &list)

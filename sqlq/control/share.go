@@ -3,6 +3,7 @@ package control
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"time"
 
 	"github.com/settlemq/settle/internal/gate"
@@ -31,6 +32,14 @@ type sharedList struct {
 	List    json.RawMessage `json:"list,omitempty"`
 }
 
+// result returns the list of another process. A missing list must not look like one without problems.
+func (l sharedList) result() ([]byte, error) {
+	if l.List == nil {
+		return nil, errors.New("control: no recent list of problems; other processes are still building it, or have failed to")
+	}
+	return l.List, nil
+}
+
 var shareTask = outage.Task{Name: "sharing the list of problems", Effect: "each process builds the list for its own metrics"}
 
 func (c *Control) share(ctx context.Context, id string, build func() (any, error)) ([]byte, error) {
@@ -46,7 +55,7 @@ func (c *Control) share(ctx context.Context, id string, build func() (any, error
 		stored.List = nil
 	}
 	if age := snap.now - stored.Claimed; age >= 0 && age < rebuildAfter.Microseconds() {
-		return stored.List, nil
+		return stored.result()
 	}
 	stored.Claimed = snap.now
 	claimed := false
@@ -54,7 +63,7 @@ func (c *Control) share(ctx context.Context, id string, build func() (any, error
 		claimed, err = c.putList(ctx, id, snap, stored)
 		c.shareCheck.Record(ctx, c.logger, shareTask, err)
 		if err == nil && !claimed {
-			return stored.List, nil
+			return stored.result()
 		}
 	}
 	list, err := build()
