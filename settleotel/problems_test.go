@@ -56,3 +56,31 @@ func TestProblems_AreCountedByKindQueueAndSeverity(t *testing.T) {
 		}, series)
 	})
 }
+
+// An alert on any value of settle.symptoms must not fire for jobs that poll.
+func TestSymptoms_OmitInfo(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		reader := sdkmetric.NewManualReader()
+		tel, err := settleotel.New(settleotel.Config{MeterProvider: sdkmetric.NewMeterProvider(sdkmetric.WithReader(reader))})
+		require.NoError(t, err)
+		rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+		tel.Observe(rt)
+		polls := (&settlemem.Broker{Delay: settle.DelayBySource}).Queue("polls")
+		rt.Handle(polls, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Snooze(30 * time.Second) }, settle.Options{})
+		require.NoError(t, polls.Publish(t.Context(), settle.Message{ID: "a"}, settle.Message{ID: "b"}, settle.Message{ID: "c"}))
+		var running sync.WaitGroup
+		running.Go(func() { assert.NoError(t, rt.Run(t.Context())) })
+		t.Cleanup(running.Wait)
+		time.Sleep(5 * time.Minute)
+		synctest.Wait()
+
+		var collected metricdata.ResourceMetrics
+		require.NoError(t, reader.Collect(t.Context(), &collected))
+		var names []string
+		for _, m := range collected.ScopeMetrics[0].Metrics {
+			names = append(names, m.Name)
+		}
+		assert.Contains(t, names, "settle.problems")
+		assert.NotContains(t, names, "settle.symptoms")
+	})
+}

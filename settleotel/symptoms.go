@@ -29,6 +29,9 @@ func (t *Telemetry) observeSymptoms(o metric.Observer) {
 	counts := make(map[series]int64)
 	for _, rt := range runtimes {
 		for _, s := range rt.Symptoms() {
+			if s.Severity == settle.SeverityInfo { // the metric has no label to tell these apart
+				continue
+			}
 			if sub := s.Subscription; sub != nil {
 				counts[series{place: t.queues.of(sub.Status().Place, sub.Server()).series, kind: s.Kind}]++
 			} else {
