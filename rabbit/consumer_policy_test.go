@@ -9,7 +9,6 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// Checks the table in docs/rabbitmq.md that maps each verdict to an AMQP frame.
 func TestPolicy_FrameForEachVerdict(t *testing.T) {
 	registration := func(limit int, dead string) settle.Registration {
 		return settle.Registration{MaxAttempts: limit, DeadLetter: dead, Prefetch: 1}

@@ -247,7 +247,7 @@ func TestCopyTarget_IsRedeclared(t *testing.T) {
 					drain(t, ch, dead, 1)
 					if n == 1 {
 						// The consumer would declare the wait queue again just before the cleanup deletes it.
-						// That breaks a 4.3 node, for all tests: see "Attempt limit" in docs/rabbitmq.md.
+						// That breaks a 4.3 node, for all tests: see "RabbitMQ server bugs" in docs/troubleshooting.md.
 						break
 					}
 					for _, name := range []string{waiting, dead} {

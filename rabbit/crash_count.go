@@ -43,7 +43,8 @@ func (s *settings) checkMaxCrashes() error {
 
 // checkCrashMargin rejects or warns about a delivery limit that crashes can exhaust.
 func (o *opening) checkCrashMargin(limit int) error {
-	const fix = "replace the queue with one that is declared with MaxCrashes set, or that has a higher limit"
+	ample := crash.Suspect + o.reg.MaxCrashes + 1
+	fix := fmt.Sprintf("to rule that out, replace the queue with one whose limit is at least %d", ample)
 	reason := fmt.Sprintf("the queue's x-delivery-limit is %d, so crashes can dead-letter healthy prefetched messages", limit)
 	switch {
 	case limit < 0 || !o.isQuorum():
@@ -51,7 +52,7 @@ func (o *opening) checkCrashMargin(limit int) error {
 		o.warn("%s; %s", reason, fix)
 	case limit < limitMargin:
 		return o.configError("MaxCrashes", reason, fix)
-	case limit <= crash.Suspect+o.reg.MaxCrashes:
+	case limit < ample:
 		o.warn("%s if they follow each other too quickly for MaxCrashes to republish those messages; %s", reason, fix)
 	}
 	return nil
@@ -78,15 +79,9 @@ func (p *policy) takeCrashes(d *delivery) int {
 }
 
 // distrustsLimit reports whether the session must allow for a delivery-limit policy, which it cannot
-// see. A queue whose arguments set both a limit and a dead-letter route is unlikely to have such a
-// policy, and would lose no message to it.
-func (s *settings) distrustsLimit() bool {
-	if s.route() == routeUnknown {
-		return true
-	}
-	f := s.state.info.Load()
-	return !s.ownsQueue() && (f == nil || !f.limitKnown || f.limit == noLimit)
-}
+// see. The copies that this takes can become duplicates, so it trusts a queue like those that Jobs
+// declares. A policy can only move the messages of such a queue to DeadLetter, and cannot lose them.
+func (s *settings) distrustsLimit() bool { return !s.useExisting || s.route() != routeSafe }
 
 // nearLimit reports whether a few more crashes would take d past the queue's delivery limit.
 func (p *policy) nearLimit(d *delivery) bool {

@@ -94,3 +94,24 @@ func TestMaxCrashes_FindsSeveralKillersWithSlowConfirms(t *testing.T) {
 		t.Log("crashes:", crashes())
 	})
 }
+
+func TestMaxCrashes_OutlastsAPolicyBelowTheQueuesOwnLimit(t *testing.T) {
+	t.Parallel()
+	a := newAccount(t, services.Rabbit)
+	a.putPolicy("policy", "limit", "^(declared|existing)$", fmt.Sprintf(`{"delivery-limit":%d}`, operatorsLimit))
+	ch := rawChannel(t, a.guest())
+	arguments := amqp.Table{"x-queue-type": "quorum", "x-delivery-limit": 50, "x-dead-letter-exchange": "amq.fanout"}
+	_, err := ch.QueueDeclare("existing", true, false, false, false, arguments)
+	require.NoError(t, err)
+	declared := &QuorumQueue{Broker: newBroker(t, a.guest()), Queue: "declared", DeclareTopology: true}
+	_, err = openWarnings(t, declared, 25, "declared.dead")
+	require.NoError(t, err)
+	for _, q := range []*QuorumQueue{declared, existingSource(t, a.guest(), "existing")} {
+		t.Run(q.Queue, func(t *testing.T) {
+			publishTo(t, ch, q.Queue, amqp.Publishing{})
+			for range operatorsLimit + 2 {
+				assert.Equal(t, 1, interruptSession(t, q, 3).Attempt)
+			}
+		})
+	}
+}

@@ -28,7 +28,7 @@ func (p *Publisher) delayed(o outgoing, m *settle.Message) (outgoing, error) {
 		return o, fmt.Errorf("rabbit: cannot delay the message by %v; set Publisher.Delay, such as rabbit.DelayLevels{}, or return settle.RetryAfter from its handler", d)
 	}
 	if _, longest := p.Delay.place(); d >= longest {
-		return o, fmt.Errorf("rabbit: delay of %v too long: it must be under %v; publish the message later", d, longest)
+		return o, fmt.Errorf("rabbit: delay of %v too long: it must be under %v; publish the message later, or raise DelayLevels.Max if it sets this limit", d, longest)
 	}
 	if w, ok := p.Delay.(roundedDelay); ok && m.Expires > 0 && m.Expires <= w.actualDelay(d) {
 		return o, fmt.Errorf("rabbit: the message would expire after %v, before its delay of %v ends; raise Expires", m.Expires, w.actualDelay(d))
