@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -58,7 +59,7 @@ func TestHistory(t *testing.T) {
 	slots := make(chan struct{}, concurrentRuns)
 	for ; ; seed++ {
 		numbers := make(map[feature]int)
-		for i, c := range append(runsOf(seed), rabbitRuns...) {
+		for i, c := range slices.Concat(runsOf(seed), rabbitRuns, appRuns) {
 			slots <- struct{}{}
 			if !deadline.IsZero() && time.Now().After(deadline) {
 				return

@@ -286,7 +286,7 @@ func (cl *cluster) kill() {
 }
 
 // mustFinishHandovers reports whether faults must wait until a handover has ended. A fault in its last
-// milliseconds can stop the queue on RabbitMQ 4.3; see docs/rabbitmq.md.
+// milliseconds can stop the queue on RabbitMQ 4.3; see docs/troubleshooting.md.
 func (cl *cluster) mustFinishHandovers() bool {
 	return cl.Config.has(onQuorum) && cl.Config.has(singleActive)
 }

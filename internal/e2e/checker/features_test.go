@@ -87,6 +87,8 @@ const (
 	// These occur only in rabbitRuns.
 	useExisting feature = "`UseExisting`"
 	badDeploy   feature = "a bad deploy"
+
+	inApp feature = "the app" // only in appRuns
 )
 
 // dimensions lists the choices of a configuration. The empty feature leaves a dimension off.

@@ -244,7 +244,7 @@ func (s setup) openDatabase() (*database, error) {
 		}
 		return adapt[*sqlite.Queue, *sql.Tx](db, sqlite.Tx, sqlite.HandleTx), nil
 	case sqltest.Postgres:
-		db, err := postgres.Open(s.DatabaseURL, postgres.Options{Poll: poll, MaxConns: connections})
+		db, err := postgres.Open(s.DatabaseURL, postgres.Options{Poll: poll, MaxConns: connections, Notify: s.Config.has(inApp)})
 		if err != nil {
 			return nil, err
 		}
@@ -306,8 +306,8 @@ func (s setup) openBackend(db *database) (backend, error) {
 		if c.has(onClassic) {
 			source = &rabbit.ClassicQueue{Broker: broker, Queue: s.Name, DeclareTopology: true, Delay: delay, Settings: settings}
 		}
-		if c.has(useExisting) {
-			source = &rabbit.QuorumQueue{Broker: broker, Queue: s.Name, UseExisting: true, Delay: delay}
+		if c.has(useExisting, badDeploy) { // a bad deploy declares its queue, as Broker.Jobs does
+			source = &rabbit.QuorumQueue{Broker: broker, Queue: s.Name, UseExisting: true, DeclareTopology: c.has(badDeploy), Delay: delay}
 		}
 		return backend{source, publisher, broker.Close}, err
 	}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/e2e/history"
 	"github.com/settlemq/settle/job"
@@ -58,6 +59,7 @@ type worker struct {
 	journal *history.Journal
 	db      *database
 	batches *batch.Batches // nil without job batches
+	app     *app.Base      // nil without inApp
 	sub     atomic.Pointer[settle.Subscription]
 }
 
@@ -89,8 +91,19 @@ func (w *worker) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	rt := &settle.Runtime{Control: db.control(), Observer: w.journal, Logger: silent, StartTimeout: 2 * time.Minute, DrainTimeout: time.Minute}
 	w.db = db
+	rt := &settle.Runtime{Control: db.control(), Logger: silent}
+	run := rt.Run
+	if w.Config.has(inApp) {
+		if w.app, err = w.migratedApp(ctx); err != nil {
+			return err
+		}
+		rt = w.app.Runtime
+		run = w.app.Run
+	}
+	rt.Observer = w.journal
+	rt.StartTimeout = 2 * time.Minute
+	rt.DrainTimeout = time.Minute
 	w.sub.Store(w.register(rt, db, queue.source))
 	if w.Config.has(jobBatches) {
 		w.batches = w.jobBatches(db)
@@ -110,7 +123,7 @@ func (w *worker) run(ctx context.Context) error {
 	}()
 	probed := make(chan error, 1)
 	go func() { probed <- w.probe(ctx, db) }()
-	if err := rt.Run(ctx); err != nil {
+	if err := run(ctx); err != nil {
 		return err
 	}
 	return errors.Join(<-probed, queue.close(context.Background()), db.Close())
@@ -153,7 +166,11 @@ func (w *worker) register(rt *settle.Runtime, db *database, source settle.Source
 	case w.Config.has(inboxTx):
 		return db.handleInbox(rt, source, handler, w.options())
 	}
-	return rt.Handle(source, func(ctx context.Context, d *settle.Delivery) settle.Outcome { return handler(ctx, nil, d) }, w.options())
+	plain := func(ctx context.Context, d *settle.Delivery) settle.Outcome { return handler(ctx, nil, d) }
+	if w.app != nil {
+		return w.app.Consume(source, w.workers(), plain, app.With(w.options()))
+	}
+	return rt.Handle(source, plain, w.options())
 }
 
 // route returns a job router, which records the jobs that it has no handler for.
