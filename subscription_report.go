@@ -97,6 +97,9 @@ func (sub *Subscription) notify(n Notice, log bool) {
 	if n.Err != nil {
 		attrs = append(attrs, slog.Any("error", n.Err))
 	}
+	if n.Kind == NoticeSuspect {
+		attrs = append(attrs, slog.String("hint", "the message may be healthy; it is dead-lettered only if the crashes continue while it runs"))
+	}
 	sub.logger.LogAttrs(ctx, level, cmp.Or(noticeMessages[n.Kind], n.Kind.String()), attrs...)
 }
 

@@ -8,7 +8,8 @@ type Form interface{ form() }
 
 // Lease holds a row with a visibility timeout in its LockedUntil column. The claim is committed, so
 // no transaction or connection is held while the handler runs. The lease is renewed at half its
-// life. After a crash, the row is redelivered when the lease ends and has spent an attempt.
+// life. After a crash, the row is redelivered when the lease ends. It has then spent an attempt,
+// unless [settle.Options].MaxCrashes is set.
 type Lease struct {
 	// For is the lease duration. The default is 30 s and the minimum 100 ms.
 	For time.Duration

@@ -33,8 +33,8 @@
 //
 // # Existing tables
 //
-// A [Table] maps any table's columns to roles. Only an id and a payload are required, and each
-// further column enables a feature:
+// A [Table] maps any table's columns to roles. An id and a payload are required, and the default
+// [Lease] also needs LockedUntil. Each further column enables a feature:
 //
 //	tasks := db.Queue(sqlq.Table{
 //		Name: "tasks", ID: "task_id", Payload: "body",

@@ -136,7 +136,8 @@ type Table struct {
 	// of short handlers. The default is 0.
 	//
 	// Waiting rows are leased: other processes cannot take them, rows of a higher priority cannot
-	// overtake them, and a crash costs each one an attempt. A graceful shutdown releases them.
+	// overtake them, and without MaxCrashes a crash costs each one an attempt. A graceful shutdown
+	// releases them.
 	//
 	// ClaimAhead requires [Lease] and excludes HandleTx. [settle.Options].Prefetch must leave room for
 	// it; the default leaves room for one batch per worker.

@@ -22,7 +22,7 @@ func Example_delayedJob() {
 		return settle.Ack()
 	})
 	if err := reminders.Publish(ctx,
-		settle.Message{Body: []byte("your basket waits"), Delay: 200 * time.Millisecond}, // hours or days also work
+		settle.Message{Body: []byte("your basket waits"), Delay: 200 * time.Millisecond}, // hours also work
 		settle.Message{Body: []byte("thank you for your visit")},
 	); err != nil {
 		panic(err)
