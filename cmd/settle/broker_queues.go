@@ -27,6 +27,7 @@ const (
 type brokerQueue struct {
 	control.Watched
 	named   bool // by an argument, so it must be readable
+	jobs    jobTopics
 	depth   settle.Depth
 	details backlog.Details
 	err     error
@@ -72,14 +73,25 @@ func readBroker(ctx context.Context, cmd *cli.Command, b brokerServer, ctl *cont
 	for i := range queues {
 		slots <- struct{}{}
 		reading.Go(func() {
-			queues[i].read(ctx)
+			queues[i].readWithJobTopics(ctx, b)
 			<-slots
 		})
 	}
 	reading.Wait()
 	// A missing queue was deleted, or is on another server.
 	queues = slices.DeleteFunc(queues, func(q brokerQueue) bool { return q.details.Missing && !q.named })
-	return queues, cmp.Or(failed, err)
+	return withoutJobTopics(queues), cmp.Or(failed, err)
+}
+
+// withoutJobTopics drops the retry and redrive topics that another queue already counts, unless an
+// argument names them.
+func withoutJobTopics(queues []brokerQueue) []brokerQueue {
+	return slices.DeleteFunc(slices.Clone(queues), func(q brokerQueue) bool {
+		p := q.Source.Place()
+		return !q.named && slices.ContainsFunc(queues, func(owner brokerQueue) bool {
+			return owner.jobs.consumes(p.Queue) && owner.Source.Place().Subscription == p.Subscription
+		})
+	})
 }
 
 // recordedSources returns the queues of the control table that may be on b. If a worker has recorded
@@ -116,6 +128,24 @@ func recordedSources(ctx context.Context, b brokerServer, ctl *control.Control) 
 func defaultName(p settle.Place) string {
 	p.Control = ""
 	return p.ControlName()
+}
+
+// readWithJobTopics reads the queue, and reads it again if it has job topics. In that order, an outage
+// costs only one timeout.
+func (q *brokerQueue) readWithJobTopics(ctx context.Context, b brokerServer) {
+	recorded := q.DeadLetter
+	q.read(ctx)
+	if q.err != nil {
+		return
+	}
+	p := q.Source.Place()
+	q.jobs = findJobTopics(ctx, b, p, recorded)
+	q.deadErr = cmp.Or(q.deadErr, q.jobs.ambiguity)
+	if q.jobs.dead != "" {
+		q.Source = q.jobs.source(b, p)
+		q.DeadLetter = q.jobs.dead
+		q.read(ctx)
+	}
 }
 
 // read reads the depth. If no dead-letter queue is recorded, it uses QUEUE.dead if that is readable.

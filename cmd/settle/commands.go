@@ -121,7 +121,7 @@ func (s *shell) commands() *cli.Command {
 				}),
 				s.command("delete", "delete dead letters permanently, after confirmation", "DLQ [ID...]", s.deadDelete, append(changeFlags(), yesFlag()))),
 			s.command("depth", "print the message counts of queues and the age of the next message", "QUEUE...", s.depth, []cli.Flag{
-				&cli.StringFlag{Name: "dead", Usage: "count the dead letters in `DLQ` (default: QUEUE.dead)"},
+				&cli.StringFlag{Name: "dead", Usage: "count the dead letters in `DLQ` (default: QUEUE.dead, or else the subscription's own topic)"},
 			}),
 			s.command("tail", "print messages without consuming them", "QUEUE", s.tail, []cli.Flag{
 				&cli.IntFlag{Name: "limit", Aliases: []string{"n"}, Value: 10, Usage: "print at most `N` messages"},

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -90,7 +91,7 @@ func deadQueue(ctx context.Context, srv server, cmd *cli.Command, name string) (
 		return nil, errUnknownRole
 	}
 	allowLoss := cmd.Bool("allow-loss") || confirmsNewTopic(ctx, srv, cmd)
-	return &checkedQueue{Queue: q, name: name, allowLive: cmd.Bool("allow-live"), allowLoss: allowLoss}, err
+	return &checkedQueue{Queue: q, server: srv, name: name, allowLive: cmd.Bool("allow-live"), allowLoss: allowLoss}, err
 }
 
 // confirmsNewTopic reports whether -allow-unknown accepts a Pulsar topic in -to that does not exist. That
@@ -110,6 +111,7 @@ func confirmsNewTopic(ctx context.Context, srv server, cmd *cli.Command) bool {
 // checkedQueue applies -allow-live and -allow-loss, and explains their checks in the command's terms.
 type checkedQueue struct {
 	deadletter.Queue
+	server    server
 	name      string
 	allowLive bool
 	allowLoss bool
@@ -131,6 +133,10 @@ func (q *checkedQueue) Walk(ctx context.Context, query deadletter.Query, visit f
 	err := q.Queue.Walk(ctx, query, visit)
 	if live, ok := errors.AsType[*deadletter.LiveQueueError](err); ok {
 		suggestion := strings.TrimSuffix(q.name, ".retry") + deadSuffix
+		if b, isBroker := q.server.(brokerServer); isBroker {
+			p, _ := b.placeOf(q.name)
+			suggestion = cmp.Or(findJobTopics(ctx, b, p, "").dead, suggestion)
+		}
 		return usageErrorf("%q is a live queue, not a dead-letter queue: %s; did you mean %q? Add -allow-live to treat its messages as dead letters", q.name, live.Reason, suggestion)
 	}
 	return explainLoss(err)

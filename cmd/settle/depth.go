@@ -59,7 +59,7 @@ func (s *shell) depthRows(ctx context.Context, cmd *cli.Command, name string, l 
 		if len(l.queues) > 1 {
 			name = queue + "/" + l.value
 		}
-		d, err := queueDepth(ctx, srv, queue, cmd.String("dead"))
+		d, err := s.depthWithJobTopics(ctx, srv, queue, cmd.String("dead"))
 		if err != nil {
 			return nil, err
 		}
@@ -94,6 +94,24 @@ func ageOf(d settle.Depth) (text string, seconds *float64) {
 		return "-", nil
 	}
 	return formatAge(*d.Age), new(d.Age.Seconds())
+}
+
+// depthWithJobTopics is like queueDepth, but includes the job topics of a subscription.
+func (s *shell) depthWithJobTopics(ctx context.Context, srv server, queue, dead string) (settle.Depth, error) {
+	d, err := queueDepth(ctx, srv, queue, dead)
+	b, isBroker := srv.(brokerServer)
+	if err != nil || !isBroker {
+		return d, err
+	}
+	p, _ := b.placeOf(queue)
+	jobs := findJobTopics(ctx, b, p, dead)
+	s.warnAmbiguity(jobs)
+	if jobs.dead == "" {
+		return d, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return jobs.source(b, p).Depth(ctx, jobs.dead)
 }
 
 // queueDepth returns the depth of a queue. If dead is empty, it counts the dead letters in QUEUE.dead.

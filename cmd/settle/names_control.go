@@ -24,9 +24,10 @@ const lookupTimeout = 3 * time.Second
 
 // location is the meaning of a queue's name.
 type location struct {
-	queues      []string // several for a subscription to several topics; none for a pattern
-	flag, value string   // -table or -subscription; empty if the name implies neither
-	deadLetter  string   // empty unless the name was translated
+	queues      []string      // several for a subscription to several topics; none for a pattern
+	flag, value string        // -table or -subscription; empty if the name implies neither
+	deadLetter  string        // empty unless the name was translated
+	unrecorded  *settle.Place // the queue on a broker, if deadLetter is only assumed
 }
 
 // locate translates a name. After any failure it keeps the name, and the command reports the cause.
@@ -93,6 +94,9 @@ func locateOnBroker(ctx context.Context, cmd *cli.Command, b brokerServer, name 
 		return nil // it is a malformed topic, and publishing must not create its first part
 	}
 	l.deadLetter = cmp.Or(source.DeadLetter, l.queues[0]+deadSuffix)
+	if source.DeadLetter == "" {
+		l.unrecorded = &p
+	}
 	if isPattern(p) {
 		l.queues = nil
 	}
@@ -181,6 +185,15 @@ func (l location) changes(cmd *cli.Command) bool {
 	return l.value != "" && l.value != cmd.String(l.flag)
 }
 
+// isDeadLetter reports whether the location's only queue has the name of a dead-letter queue.
+func (l location) isDeadLetter() bool {
+	if len(l.queues) != 1 {
+		return false
+	}
+	onPulsar := l.unrecorded != nil && l.unrecorded.Broker == kindPulsar
+	return strings.HasSuffix(l.queues[0], deadSuffix) || onPulsar && strings.HasSuffix(l.queues[0], l.value+"-dead")
+}
+
 // single returns the only queue of the location that name has.
 func (l location) single(name string) (string, error) {
 	if len(l.queues) != 1 {
@@ -208,7 +221,7 @@ func (s *shell) queueArguments(ctx context.Context, cmd *cli.Command, names ...s
 			return nil, usageErrorf("%q does not belong to the subscription %q; name only one subscription", name, cmd.String(l.flag))
 		}
 		if names[0] == "DLQ" {
-			err = s.useDeadLetters(cmd, &l, name)
+			err = s.useDeadLetters(ctx, cmd, &l, name)
 		}
 		if err == nil && !many {
 			_, err = l.single(name)
@@ -225,10 +238,21 @@ func (s *shell) queueArguments(ctx context.Context, cmd *cli.Command, names ...s
 }
 
 // useDeadLetters replaces the queue of a translated name with its dead-letter queue.
-func (s *shell) useDeadLetters(cmd *cli.Command, l *location, name string) error {
-	switch {
-	case l.deadLetter == "", len(l.queues) == 1 && strings.HasSuffix(l.queues[0], deadSuffix):
+func (s *shell) useDeadLetters(ctx context.Context, cmd *cli.Command, l *location, name string) error {
+	if l.deadLetter == "" || l.isDeadLetter() {
 		return nil
+	}
+	if l.unrecorded != nil {
+		srv, err := (&shell{errs: io.Discard}).open(cmd)
+		if err != nil {
+			return err
+		}
+		defer srv.close()
+		jobs := findJobTopics(ctx, srv.(brokerServer), *l.unrecorded, "")
+		s.warnAmbiguity(jobs)
+		l.deadLetter = cmp.Or(jobs.dead, l.deadLetter)
+	}
+	switch {
 	case cmd.Bool("allow-live"):
 		return usageErrorf("with -allow-live, %q could mean the queue or its dead letters; write %q or %q", name, strings.Join(l.queues, ","), l.deadLetter)
 	case cmd.Name == "delete" && cmd.Bool("yes") && l.flag != "table":

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v3"
@@ -27,7 +28,7 @@ func (s *shell) partitionsCommand() *cli.Command {
 		}),
 		repair("run", "end the delay of one record of a stopped group", kafka.RepairRun),
 		repair("dead-letter", "move one record of a stopped group to the dead-letter topic, after confirmation", kafka.RepairDeadLetter,
-			&cli.StringFlag{Name: "dead", Usage: "the dead-letter topic `DLQ` (default: TOPIC.dead)"}),
+			&cli.StringFlag{Name: "dead", Usage: "the dead-letter topic `DLQ` (default: TOPIC.dead, or else TOPIC.GROUP.dead)"}),
 		repair("skip", "mark one record of a stopped group as finished, after confirmation", kafka.RepairSkip),
 		s.command("replay", "make a stopped or new group handle every record from a time on, after confirmation", "TOPIC...", s.partitionsReplay, []cli.Flag{
 			&cli.StringFlag{Name: "since", Usage: "start at `TIME`: 2026-12-17T03:00:00Z, or 2h for two hours ago"},
@@ -50,6 +51,31 @@ func (s *shell) openGroup(cmd *cli.Command, topics ...string) (sub *kafka.Subscr
 	return &kafka.Subscription{Broker: k.Broker, Topics: topics, Group: k.group}, k.close, nil
 }
 
+// addJobTopics adds the job topics to a subscription to one topic. dead is as for [findJobTopics].
+func addJobTopics(ctx context.Context, sub *kafka.Subscription, dead string) jobTopics {
+	jobs := findJobTopics(ctx, &kafkaServer{Broker: sub.Broker}, sub.Place(), dead)
+	sub.RetryTopic = jobs.retry
+	sub.RedriveTopic = jobs.redrive
+	return jobs
+}
+
+// owningSubscription returns the subscription whose retry or redrive topic is the only topic of sub, or
+// else sub. The result includes its job topics.
+func owningSubscription(ctx context.Context, sub *kafka.Subscription, dead string) (*kafka.Subscription, jobTopics) {
+	topic := sub.Topics[0]
+	groups, _ := sub.Broker.GroupTopics(ctx, sub.Group) // the repair reports an outage or a missing permission
+	for _, origin := range groups[sub.Group] {
+		owner := &kafka.Subscription{Broker: sub.Broker, Topic: origin, Group: sub.Group}
+		if !strings.HasPrefix(topic, strings.TrimSuffix(owner.DeadLetterName(), "dead")) {
+			continue
+		}
+		if jobs := addJobTopics(ctx, owner, dead); jobs.consumes(topic) {
+			return owner, jobs
+		}
+	}
+	return sub, addJobTopics(ctx, sub, dead)
+}
+
 // partitionsList is `settle partitions list`.
 func (s *shell) partitionsList(ctx context.Context, cmd *cli.Command) error {
 	topics, err := s.queueArguments(ctx, cmd, "TOPIC...")
@@ -64,6 +90,9 @@ func (s *shell) partitionsList(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	defer done()
+	if len(topics) == 1 {
+		addJobTopics(ctx, sub, "")
+	}
 	partitions, err := sub.Partitions(ctx)
 	if err != nil {
 		return err

@@ -31,16 +31,19 @@ func (s *shell) partitionsRepair(ctx context.Context, cmd *cli.Command, action k
 	if err != nil || r.Offset < 0 || position != fmt.Sprintf("%d:%d", r.Partition, r.Offset) {
 		return usageErrorf("invalid record %q; write PARTITION:OFFSET, as settle partitions list prints it", position)
 	}
-	result := repairResults[action]
-	if action == kafka.RepairDeadLetter {
-		r.DeadLetter = cmp.Or(cmd.String("dead"), r.Topic+deadSuffix)
-		result += " to " + r.DeadLetter
-	}
 	sub, done, err := s.openGroup(cmd, r.Topic)
 	if err != nil {
 		return err
 	}
 	defer done()
+	result := repairResults[action]
+	if action == kafka.RepairDeadLetter {
+		var jobs jobTopics
+		sub, jobs = owningSubscription(ctx, sub, cmd.String("dead")) // the dead letter records its RedriveTopic
+		s.warnAmbiguity(jobs)
+		r.DeadLetter = cmp.Or(cmd.String("dead"), jobs.dead, r.Topic+deadSuffix)
+		result += " to " + r.DeadLetter
+	}
 	m, err := sub.Repair(ctx, r)
 	if err != nil {
 		return err

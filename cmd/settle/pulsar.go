@@ -106,14 +106,19 @@ func isPattern(p settle.Place) bool {
 }
 
 // furtherQueues implements [brokerServer]. If no queue is known, it returns -subscription on each topic
-// of the default namespace. The protocol cannot list subscriptions.
+// of the default namespace, except dead-letter topics. The protocol cannot list subscriptions.
 func (p *pulsarServer) furtherQueues(ctx context.Context, known []control.Source) (further []settle.Place, err error) {
 	if len(known) > 0 || p.subscription == "" {
 		return nil, nil
 	}
 	topics, err := p.queueNames(ctx, "")
+	dead := make(map[string]bool)
+	for _, queue := range append([]string{"public/default/.*"}, topics...) { // all patterns share one name
+		place := settle.Place{Broker: kindPulsar, Queue: queue, Subscription: p.subscription}
+		dead[path.Base(ownDeadLetter(p, place))] = true
+	}
 	for _, topic := range topics {
-		if !strings.HasSuffix(topic, deadSuffix) {
+		if !strings.HasSuffix(topic, deadSuffix) && !dead[topic] {
 			further = append(further, settle.Place{Broker: kindPulsar, Queue: topic, Subscription: p.subscription})
 		}
 	}

@@ -1,0 +1,90 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/backlog"
+	"github.com/settlemq/settle/pulsar"
+)
+
+// This file finds the topics that package app and Broker.Jobs name after a Kafka or Pulsar subscription,
+// such as orders.billing.dead and orders.billing.retry.
+
+// jobTopics holds the topics that are named after a subscription. Those that it does not use are empty.
+type jobTopics struct {
+	dead, retry, redrive string
+	ambiguity            error // set if the topics exist, but QUEUE.dead takes precedence
+}
+
+// findJobTopics returns the job topics of p, if its dead-letter topic is one of them. dead is that topic
+// if it is known. Otherwise the topics that exist decide, and QUEUE.dead takes precedence.
+func findJobTopics(ctx context.Context, b brokerServer, p settle.Place, dead string) jobTopics {
+	own := ownDeadLetter(b, p)
+	if own == "" || dead != "" && dead != own {
+		return jobTopics{}
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	// probe reports neither result during an outage, which the command's own request then reports.
+	probe := func(topic string) (readable, absent bool) {
+		_, details, err := backlog.Read(ctx, b.source(settle.Place{Queue: topic, Subscription: p.Subscription}), "")
+		return err == nil && !details.Missing, details.Missing || isRejection(err)
+	}
+	ifReadable := func(topic string) string {
+		if readable, _ := probe(topic); !readable {
+			return ""
+		}
+		return topic
+	}
+	if dead == "" && ifReadable(own) == "" {
+		return jobTopics{}
+	}
+	if dead == "" && !isPattern(p) {
+		shared := topicsOf(p)[0] + deadSuffix
+		if _, absent := probe(shared); !absent {
+			return jobTopics{ambiguity: fmt.Errorf("the dead-letter topic is assumed to be %q, but %q also exists; to use it, name it in -dead or in settle dead", shared, own)}
+		}
+	}
+	prefix := strings.TrimSuffix(own, "dead")
+	found := jobTopics{dead: own, retry: ifReadable(prefix + "retry")}
+	if p.Broker == kindKafka {
+		found.redrive = ifReadable(prefix + "redrive")
+	}
+	return found
+}
+
+// ownDeadLetter returns the DeadLetterName of a subscription, or "" if p is not a subscription.
+func ownDeadLetter(b brokerServer, p settle.Place) string {
+	if s, ok := b.source(p).(interface{ DeadLetterName() string }); ok && p.Subscription != "" {
+		return s.DeadLetterName()
+	}
+	return ""
+}
+
+// source returns the source of p, including its retry and redrive topics.
+func (j jobTopics) source(b brokerServer, p settle.Place) settle.DepthSource {
+	source := b.source(p)
+	switch s := source.(type) {
+	case kafkaGroup:
+		s.RetryTopic = j.retry
+		s.RedriveTopic = j.redrive
+	case *pulsar.Subscription:
+		s.RetryTopic = j.retry
+	}
+	return source
+}
+
+// consumes reports whether topic is the retry topic or the redrive topic.
+func (j jobTopics) consumes(topic string) bool {
+	return topic != "" && slices.Contains([]string{j.retry, j.redrive}, topic)
+}
+
+func (s *shell) warnAmbiguity(j jobTopics) {
+	if j.ambiguity != nil {
+		s.note("warning: %v", j.ambiguity)
+	}
+}
