@@ -96,8 +96,8 @@ func (o *opening) inspectWaitQueue(ctx context.Context) error {
 // compare returns nil if the server's queue has exactly the arguments of q. It declares q if it is
 // missing.
 func (d *declarer) compare(ctx context.Context, q *Queue) error {
-	return d.do(ctx, func(ch *amqp.Channel) error {
-		_, err := ch.QueueDeclare(q.Name, true, false, false, false, q.arguments(d.ch.server))
+	return d.doOnServer(ctx, func(ch *amqp.Channel, server version) error {
+		_, err := ch.QueueDeclare(q.Name, true, false, false, false, q.arguments(server))
 		return err
 	})
 }

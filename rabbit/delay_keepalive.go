@@ -101,7 +101,7 @@ func (c *consumer) touch(ctx context.Context, at *declarer, queue string, seen t
 	ctx, cancel := context.WithTimeout(ctx, shortTimeout)
 	defer cancel()
 	waits := false
-	err := at.do(ctx, func(ch *amqp.Channel) error {
+	err := at.doOnServer(ctx, func(ch *amqp.Channel, server version) error {
 		if err := ch.Qos(1, 0, false); err != nil {
 			return err
 		}
@@ -115,7 +115,7 @@ func (c *consumer) touch(ctx context.Context, at *declarer, queue string, seen t
 		}
 		for d := range deliveries {
 			waits = true
-			err = d.Nack(false, at.ch.server.atLeast(4, 0) || !outlived(&d))
+			err = d.Nack(false, server.atLeast(4, 0) || !outlived(&d))
 		}
 		return err
 	})

@@ -1,12 +1,16 @@
 package rabbit
 
 import (
+	"context"
 	"testing"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/internal/faults"
+	"github.com/settlemq/settle/internal/services"
 )
 
 // The keepalive stops a wait queue with x-expires from expiring, and leaves its message in place.
@@ -31,6 +35,32 @@ func TestKeepalive_PreventsQueueExpiry(t *testing.T) {
 		}
 		eventually(t, func() bool { return ready(t, ch, queue+waitSuffix) == 1 }, "the message is still in the wait queue")
 	})
+}
+
+// A request continues after its timeout, while the next one replaces the declarer's channel.
+func TestKeepalive_AbandonedRequestUsesOnlyItsOwnChannel(t *testing.T) {
+	t.Parallel()
+	url := services.URL(t, services.Rabbit)
+	line := faults.Proxy(t, url)
+	queue, ch := rawQueue(t, url, nil)
+	made, err := (&ClassicQueue{Broker: newBroker(t, line.URL()), Queue: queue}).Open(within(t), registration(0, ""))
+	require.NoError(t, err)
+	require.NoError(t, made.Close(within(t)))
+	publishTo(t, ch, queue, amqp.Publishing{})
+	c := made.(*consumer)
+	at := c.settings.declarer()
+	first, err := at.channel(within(t))
+	require.NoError(t, err)
+
+	line.Delay(20 * time.Millisecond) // the delivery arrives before the cancel
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	first.requests.Lock()
+	c.touch(ended, at, queue, time.Now())
+	at.ch = nil
+	first.requests.Unlock()
+	eventually(t, first.IsClosed, "the abandoned channel closes")
+	eventually(t, func() bool { return ready(t, ch, queue) == 1 }, "the message is still in the queue")
 }
 
 // Before 4.3, a keepalive makes a message lose its position in the queue, so keepalives are rare.

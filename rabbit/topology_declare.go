@@ -187,11 +187,17 @@ func (d *declarer) channel(ctx context.Context) (*channel, error) {
 }
 
 func (d *declarer) do(ctx context.Context, request func(*amqp.Channel) error) error {
+	return d.doOnServer(ctx, func(ch *amqp.Channel, _ version) error { return request(ch) })
+}
+
+// doOnServer is like do, and passes the server's version. A request must not read d.ch, because it
+// continues after a timeout, when the next request replaces that channel.
+func (d *declarer) doOnServer(ctx context.Context, request func(*amqp.Channel, version) error) error {
 	ch, err := d.channel(ctx)
 	if err != nil {
 		return err
 	}
-	return ch.do(ctx, request)
+	return ch.do(ctx, func(native *amqp.Channel) error { return request(native, ch.server) })
 }
 
 func (d *declarer) close() {
@@ -257,15 +263,15 @@ func (d *declarer) limitedQueue(ctx context.Context, q *Queue) (deliveries int, 
 		}
 	}
 	var args amqp.Table
-	declare := func(ch *amqp.Channel) error {
+	declare := func(ch *amqp.Channel, server version) error {
 		if args == nil {
-			args = q.arguments(d.ch.server)
+			args = q.arguments(server)
 		}
 		_, err := ch.QueueDeclare(q.Name, !q.exclusive, false, q.exclusive, false, args)
 		return err
 	}
 	deliveries = q.MaxDeliveries
-	err = d.do(ctx, declare)
+	err = d.doOnServer(ctx, declare)
 	limit, other := limitOf(err)
 	switch {
 	case !other || q.Kind != Quorum:
@@ -276,7 +282,7 @@ func (d *declarer) limitedQueue(ctx context.Context, q *Queue) (deliveries int, 
 			"hint", "messages past the limit are dead-lettered or dropped; set delivery-limit in a policy, or recreate the queue with MaxDeliveries")
 		delete(args, limitArgument)
 		deliveries = defaultDeliveryLimit + 1
-		err = d.do(ctx, declare)
+		err = d.doOnServer(ctx, declare)
 	case q.existing == existingLimit:
 		has := limit
 		if limit == noLimit && d.ch.server.atLeast(4, 0) {
@@ -290,7 +296,7 @@ func (d *declarer) limitedQueue(ctx context.Context, q *Queue) (deliveries int, 
 			delete(args, limitArgument)
 		}
 		deliveries = max(has, -1) + 1
-		err = d.do(ctx, declare)
+		err = d.doOnServer(ctx, declare)
 	}
 	return deliveries, declareError("rabbit: "+name, name, err)
 }
