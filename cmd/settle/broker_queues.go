@@ -83,12 +83,12 @@ func readBroker(ctx context.Context, cmd *cli.Command, b brokerServer, ctl *cont
 	return withoutJobTopics(queues), cmp.Or(failed, err)
 }
 
-// withoutJobTopics drops the retry and redrive topics that another queue already counts, unless an
+// withoutJobTopics drops the Pulsar retry topics that another queue already counts, unless an
 // argument names them.
 func withoutJobTopics(queues []brokerQueue) []brokerQueue {
 	return slices.DeleteFunc(slices.Clone(queues), func(q brokerQueue) bool {
 		p := q.Source.Place()
-		return !q.named && slices.ContainsFunc(queues, func(owner brokerQueue) bool {
+		return p.Broker == kindPulsar && !q.named && slices.ContainsFunc(queues, func(owner brokerQueue) bool {
 			return owner.jobs.consumes(p.Queue) && owner.Source.Place().Subscription == p.Subscription
 		})
 	})

@@ -46,7 +46,7 @@ func findJobTopics(ctx context.Context, b brokerServer, p settle.Place, dead str
 	if dead == "" && !isPattern(p) {
 		shared := topicsOf(p)[0] + deadSuffix
 		if _, absent := probe(shared); !absent {
-			return jobTopics{ambiguity: fmt.Errorf("the dead-letter topic is assumed to be %q, but %q also exists; to use it, name it in -dead or in settle dead", shared, own)}
+			return jobTopics{ambiguity: fmt.Errorf("the dead-letter topic is assumed to be %q, but %q also exists; to use it, name it in settle dead, or with -dead in depth and partitions", shared, own)}
 		}
 	}
 	prefix := strings.TrimSuffix(own, "dead")
@@ -65,14 +65,11 @@ func ownDeadLetter(b brokerServer, p settle.Place) string {
 	return ""
 }
 
-// source returns the source of p, including its retry and redrive topics.
+// source returns the source of p. On Pulsar it includes the retry topic. Kafka's retry and redrive topics
+// are reported as separate queues.
 func (j jobTopics) source(b brokerServer, p settle.Place) settle.DepthSource {
 	source := b.source(p)
-	switch s := source.(type) {
-	case kafkaGroup:
-		s.RetryTopic = j.retry
-		s.RedriveTopic = j.redrive
-	case *pulsar.Subscription:
+	if s, ok := source.(*pulsar.Subscription); ok {
 		s.RetryTopic = j.retry
 	}
 	return source

@@ -27,6 +27,7 @@ type jobsQueue struct {
 	settle.Publisher
 	connection []string
 	dead       string
+	backlog    int // after one redrive; Kafka counts that under its redrive topic
 }
 
 // run runs a command, in which TOPIC, GROUP and DLQ stand for the names of q.
@@ -35,15 +36,19 @@ func (q jobsQueue) run(t *testing.T, command string) callResult {
 	return call(t, "", slices.Concat(q.connection, strings.Fields(names.Replace(command)))...)
 }
 
-// awaitRow waits until a status command prints one row, with a backlog of 1 and 1 dead letter.
+// awaitRow waits until a status command prints the row of q with one dead letter.
 func (q jobsQueue) awaitRow(t *testing.T, command string) {
 	t.Helper()
 	assert.EventuallyWithT(t, func(c *assert.CollectT) {
 		a := q.run(t, command)
 		require.Zero(c, a.code, a.errs)
-		rows := decodeAll[printedStatus](t, a.out)[0].Queues
-		require.Len(c, rows, 1)
-		assert.Equal(c, []*int{new(1), new(1)}, []*int{rows[0].Backlog, rows[0].Dead})
+		var counts []*int
+		for _, row := range decodeAll[printedStatus](t, a.out)[0].Queues {
+			if strings.Contains(row.Queue, q.Place().Queue+"/") {
+				counts = append(counts, row.Backlog, row.Dead)
+			}
+		}
+		assert.Equal(c, []*int{new(q.backlog), new(1)}, counts, a.out)
 	}, deadline, 200*time.Millisecond, command)
 }
 
@@ -53,7 +58,7 @@ func (q jobsQueue) checkCommands(t *testing.T) {
 	redriven := q.run(t, "dead redrive -cause timeout TOPIC/GROUP")
 	require.Equal(t, "1 dead letter redriven\n", redriven.out, redriven.errs)
 	q.awaitRow(t, "status -json TOPIC/GROUP")
-	assert.Regexp(t, `"dead":1,.*"unsettled":1`, q.run(t, "depth -json TOPIC/GROUP").out)
+	assert.Contains(t, q.run(t, "depth -json TOPIC/GROUP").out, `"dead":1,`)
 	assert.Contains(t, q.run(t, "dead list DLQ/GROUP").out, "declined")
 
 	get, stop := serveUI(t, slices.Concat(q.connection, []string{"-read-only", q.Place().ControlName()})...)
@@ -98,7 +103,7 @@ func TestJobTopics_AreFoundOnKafka(t *testing.T) {
 	defer broker.Close(t.Context())
 	s := broker.Jobs(uniqueName(), uniqueName()+":eu") // the colon puts a checksum into the names
 	publisher := &kafka.Publisher{Broker: broker, Topic: s.Topic}
-	q := jobsQueue{s, publisher, []string{"-url", "kafka://" + address}, s.DeadLetterName()}
+	q := jobsQueue{s, publisher, []string{"-url", "kafka://" + address}, s.DeadLetterName(), 0}
 	_, err = admin.CreateTopic(t.Context(), 1, 1, nil, s.Topic)
 	require.NoError(t, err)
 	defer admin.DeleteTopics(t.Context(), s.Topic, s.Topic+deadSuffix, s.RetryTopic, s.RedriveTopic, q.dead, q.dead+".removed")
@@ -106,9 +111,9 @@ func TestJobTopics_AreFoundOnKafka(t *testing.T) {
 
 	q.checkCommands(t)
 	q.awaitRow(t, "-subscription GROUP status -json")
-	assert.Contains(t, q.run(t, "partitions list TOPIC/GROUP").out, s.RedriveTopic)
 	assert.Contains(t, q.run(t, "-subscription GROUP dead list TOPIC").errs, `did you mean "`+q.dead)
 	q.ackOne(t)
+	assert.Contains(t, q.run(t, "-subscription GROUP status -json").out, s.RedriveTopic+"/", "it has its own row")
 
 	// Each redrive must reach the redrive topic, or the next record would not exist.
 	require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("poison")}))
@@ -130,7 +135,7 @@ func TestJobTopics_AreFoundOnPulsar(t *testing.T) {
 	require.NoError(t, err)
 	defer broker.Close(t.Context())
 	s := broker.Jobs(uniqueName(), uniqueName())
-	q := jobsQueue{s, &pulsar.Publisher{Broker: broker, Topic: s.Topic}, []string{"-url", url, "-token", token}, s.DeadLetterName()}
+	q := jobsQueue{s, &pulsar.Publisher{Broker: broker, Topic: s.Topic}, []string{"-url", url, "-token", token}, s.DeadLetterName(), 1}
 	crashLog := q.dead + "-crashes"
 	defer func() {
 		for _, name := range []string{s.Topic, s.Topic + deadSuffix, s.RetryTopic, q.dead, crashLog} {
@@ -140,6 +145,7 @@ func TestJobTopics_AreFoundOnPulsar(t *testing.T) {
 	}()
 
 	q.checkCommands(t)
+	assert.Contains(t, q.run(t, "depth -json TOPIC/GROUP").out, `"unsettled":1`)
 	q.ackOne(t)
 
 	// A status of the whole namespace would probe the topics of other tests.

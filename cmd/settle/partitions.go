@@ -90,9 +90,6 @@ func (s *shell) partitionsList(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	defer done()
-	if len(topics) == 1 {
-		addJobTopics(ctx, sub, "")
-	}
 	partitions, err := sub.Partitions(ctx)
 	if err != nil {
 		return err
