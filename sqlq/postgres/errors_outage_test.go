@@ -17,6 +17,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/dberr"
 )
 
 // eachPoolConstructor runs a test on a wrapped pool of NewWithConfig, and on one of New2.
@@ -91,6 +92,7 @@ func TestUnavailable_SeparatesOutagesFromSettingsAndHooks(t *testing.T) {
 				_, err := db.Queue(sqlq.Jobs("jobs", "main")).Get(t.Context(), "1")
 				require.Error(t, err)
 				assert.Equal(t, c.outage, db.db.Unavailable(err), "%v", err)
+				assert.Equal(t, !strings.HasPrefix(name, "TLS mismatch"), dberr.Classify(dialect{}, err).Retryable(), "%v", err)
 			})
 		})
 	}

@@ -22,7 +22,7 @@ import (
 // A hook that fetches credentials fails with its own errors, which no driver recognizes.
 func TestPoolHook_TemporaryFailureIsRetried(t *testing.T) {
 	t.Parallel()
-	throttled := errors.New("the secret store is throttled")
+	throttled := errors.New("reading the password: AccessLimitExceeded")
 	var failures atomic.Int32
 	config, err := pgxpool.ParseConfig(sqltest.NewDatabase(t, sqltest.Postgres))
 	require.NoError(t, err)

@@ -17,7 +17,7 @@ func (c Class) Unavailable() bool { return c.mayPass(c.mayBeOutage) }
 // credentials. It is for callers whose failure would repeat a job's work or end the process.
 func (c Class) Retryable() bool {
 	return c.mayPass(func() bool {
-		return c.mayBeOutage() || !settle.IsPermanent(c.err) && !outage.Mentions(c.err, "TLS", "SSL")
+		return c.mayBeOutage() || !settle.IsPermanent(c.err) && !isTLSMismatch(c.err)
 	})
 }
 
@@ -45,6 +45,11 @@ func (c Class) mayBeOutage() bool {
 	}
 	d, ok := c.dialect.(schema.OutageErrors)
 	return !ok || d.MayBeOutage(c.err)
+}
+
+// isTLSMismatch matches the texts of crypto/tls, crypto/x509, the drivers and PgBouncer.
+func isTLSMismatch(err error) bool {
+	return outage.Mentions(err, "tls: ", "x509: ", "refused TLS", "does not support TLS", "SSL required")
 }
 
 // isPoolClosed matches texts, because database/sql does not export its error, and the engine must not
