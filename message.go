@@ -73,8 +73,8 @@ type Unique struct {
 	//
 	// A message in flight is never replaced. The duplicate becomes a new message, which starts after
 	// that delivery has ended, and the superseded message is not delivered again. Replace therefore
-	// implies UniqueWhileWaiting. It excludes Tell. A job that has finished a durable step is neither
-	// replaced nor dropped: the duplicate starts after that job has finished.
+	// implies UniqueWhileWaiting. It excludes Tell. A job that has finished a durable step or begun a
+	// sleep is neither replaced nor dropped: the duplicate starts after that job has finished.
 	Replace bool
 	// MaxWait limits how long replacements postpone a message: it is due at most MaxWait after its
 	// first version was published. MaxWait needs Replace, and must not be less than Message.Delay.

@@ -207,7 +207,8 @@ func UniqueFor(key string, d time.Duration) Option {
 
 // Debounce delays the job by d, and replaces a waiting job of the same type and key. A burst of jobs
 // thus runs once, with the last arguments, d after it ends. A burst that never ends never runs; use
-// [DebounceUpTo] to limit the wait. A job that has finished a [Step] is not replaced, but ends first.
+// [DebounceUpTo] to limit the wait. A job that has finished a [Step] or begun a [Sleep] is not
+// replaced, but ends first.
 func Debounce(key string, d time.Duration) Option { return DebounceUpTo(key, d, 0) }
 
 // DebounceUpTo is like [Debounce], but the job is due at most maxWait after the first job of the
