@@ -13,7 +13,7 @@ type exceptions struct {
 	renamed map[string]string // the current name of a private identifier
 }
 
-var acceptedLine = regexp.MustCompile(`^(\S+) (\S+) (\S+) (corrected|wording|renamed): (.+)$`)
+var acceptedLine = regexp.MustCompile(`^(\S+) (\S+) (\S+) (corrected|wording|private|renamed): (.+)$`)
 
 // readAccepted returns the accepted differences from a release, by package.
 func readAccepted(path, release string) (map[string]exceptions, error) {
@@ -29,7 +29,7 @@ func readAccepted(path, release string) (map[string]exceptions, error) {
 		}
 		match := acceptedLine.FindStringSubmatch(line)
 		if match == nil {
-			return nil, fmt.Errorf(`%s:%d: expected RELEASE PACKAGE NAME, then "corrected:", "wording:" or "renamed:" and its text`, path, i+1)
+			return nil, fmt.Errorf(`%s:%d: expected RELEASE PACKAGE NAME, then "corrected:", "wording:", "private:" or "renamed:" and its text`, path, i+1)
 		}
 		if match[1] != release {
 			continue
