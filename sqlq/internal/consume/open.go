@@ -244,7 +244,7 @@ func (q *Queue) CheckAttemptLimit(r settle.Registration) error {
 	case r.MaxAttempts > 0 && r.DeadLetter == "":
 		return schema.ConfigError(q.Name, "DeadLetter", "MaxAttempts is set without a dead-letter queue", "set both MaxAttempts and DeadLetter, or neither")
 	case r.MaxAttempts == 0 && r.DeadLetter != "":
-		return schema.ConfigError(q.Name, "MaxAttempts", "DeadLetter is set without an attempt limit, so a failing message never reaches it", "set MaxAttempts, which may be very high, or remove DeadLetter")
+		return schema.ConfigError(q.Name, "MaxAttempts", "DeadLetter is set without an attempt limit, so a failing message never reaches it", "set both MaxAttempts and DeadLetter, or neither; an app always has DeadLetter, so use a high MaxAttempts there")
 	case r.DeadLetter == "":
 		return nil
 	}
