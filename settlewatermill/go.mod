@@ -6,7 +6,7 @@ replace github.com/settlemq/settle => ../
 
 require (
 	github.com/ThreeDotsLabs/watermill v1.5.0
-	github.com/settlemq/settle v0.0.0-20261231205008-6f06da28ba6e
+	github.com/settlemq/settle v0.0.0-20261231221659-a45f14f142aa
 	github.com/stretchr/testify v1.12.1
 )
 
