@@ -81,7 +81,13 @@ func (p *policy) takeCrashes(d *delivery) int {
 // distrustsLimit reports whether the session must allow for a delivery-limit policy, which it cannot
 // see. The copies that this takes can become duplicates, so it trusts a queue like those that Jobs
 // declares. A policy can only move the messages of such a queue to DeadLetter, and cannot lose them.
-func (s *settings) distrustsLimit() bool { return !s.useExisting || s.route() != routeSafe }
+func (s *settings) distrustsLimit() bool {
+	if !s.useExisting || s.route() != routeSafe {
+		return true
+	}
+	f := s.state.info.Load()
+	return f == nil || !f.limitKnown || f.limit == noLimit
+}
 
 // nearLimit reports whether a few more crashes would take d past the queue's delivery limit.
 func (p *policy) nearLimit(d *delivery) bool {

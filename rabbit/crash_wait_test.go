@@ -115,3 +115,22 @@ func TestMaxCrashes_OutlastsAPolicyBelowTheQueuesOwnLimit(t *testing.T) {
 		})
 	}
 }
+
+func TestMaxCrashes_TrustsOnlyADeclaredLimit(t *testing.T) {
+	t.Parallel()
+	url := newAccount(t, services.Rabbit).guest()
+	_, err := rawChannel(t, url).QueueDeclare("existing", true, false, false, false, amqp.Table{
+		"x-queue-type": "quorum", "x-overflow": "reject-publish", "x-dead-letter-strategy": "at-least-once",
+		"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "existing.dead",
+	})
+	require.NoError(t, err)
+	for queue, distrusts := range map[string]bool{"existing": true, "declared": false} {
+		r := registration(25, queue+".dead")
+		r.MaxCrashes = 3
+		q := &QuorumQueue{Broker: newBroker(t, url), Queue: queue, UseExisting: true, DeclareTopology: true}
+		c, err := q.Open(within(t), r)
+		require.NoError(t, err)
+		assert.Equal(t, distrusts, c.(*consumer).policy.distrustsLimit, queue)
+		require.NoError(t, c.Close(within(t)))
+	}
+}
