@@ -245,6 +245,9 @@ func (ch *channel) lost() error {
 // do runs a request and waits for it until ctx ends. In that case it abandons the channel, which
 // closes as soon as the request returns. A second request during the first, or after the close,
 // would make the server close the connection.
+//
+// An abandoned request outlives the call. It must not read a variable that changes afterwards, such as
+// a named result, and the caller must not read the request's results after an error.
 func (ch *channel) do(ctx context.Context, request func(*amqp.Channel) error) error {
 	if ch.abandoned.Load() {
 		return fmt.Errorf("rabbit: %w: an earlier request to %s timed out", settle.ErrSessionLost, ch.conn.addr)

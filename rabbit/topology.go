@@ -219,3 +219,27 @@ func argumentTable(args map[string]any) amqp.Table {
 	}
 	return table
 }
+
+// A declarer works on clones, because the caller may change its Topology while an abandoned request or
+// a remembered declaration still uses it.
+
+func (e *Exchange) clone() *Exchange {
+	c := *e
+	c.Arguments = argumentTable(e.Arguments)
+	return &c
+}
+
+func (q *Queue) clone() *Queue {
+	c := *q
+	c.Arguments = argumentTable(q.Arguments)
+	if q.DeadLetter != nil {
+		c.DeadLetter = new(*q.DeadLetter)
+	}
+	return &c
+}
+
+func (b *Binding) clone() *Binding {
+	c := *b
+	c.Arguments = argumentTable(b.Arguments)
+	return &c
+}

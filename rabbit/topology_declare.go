@@ -225,6 +225,7 @@ func (d *declarer) hasExchange(ctx context.Context, source, name string) error {
 // exchange declares an exchange. A plugin's type gets a separate connection, because servers before
 // 4.0 close the connection for an unknown type.
 func (d *declarer) exchange(ctx context.Context, e *Exchange) error {
+	e = e.clone()
 	on := d
 	if !e.standard() {
 		if _, err := d.channel(ctx); err != nil { // remember needs the regular connection
@@ -251,6 +252,7 @@ func (d *declarer) queue(ctx context.Context, q *Queue) error {
 // limitedQueue declares a queue and returns its effective MaxDeliveries, which may differ for an
 // existing queue.
 func (d *declarer) limitedQueue(ctx context.Context, q *Queue) (deliveries int, err error) {
+	q = q.clone()
 	defer func() {
 		if err == nil {
 			d.rememberQueue(*q)
@@ -302,6 +304,7 @@ func (d *declarer) limitedQueue(ctx context.Context, q *Queue) (deliveries int, 
 }
 
 func (d *declarer) binding(ctx context.Context, b *Binding) error {
+	b = b.clone()
 	err := d.do(ctx, func(ch *amqp.Channel) error {
 		if b.Queue != "" {
 			return ch.QueueBind(b.Queue, b.Key, b.Exchange, false, argumentTable(b.Arguments))

@@ -84,8 +84,10 @@ func (d *declarer) probeQueue(ctx context.Context, queue string) (f queueInfo, e
 	args := amqp.Table{"x-queue-type": invalidValue}
 	var route DeadLetterRoute
 	for range maxArguments {
+		durable := !f.transient
+		autoDelete := f.autoDelete
 		err := d.do(ctx, func(ch *amqp.Channel) error {
-			_, err := ch.QueueDeclare(queue, !f.transient, f.autoDelete, false, false, args)
+			_, err := ch.QueueDeclare(queue, durable, autoDelete, false, false, args)
 			return err
 		})
 		var reply *amqp.Error

@@ -138,18 +138,11 @@ func (d *declarer) remember(kind int, name string, lapses time.Time, repeat func
 	}
 }
 
-// The next three functions keep copies: the caller may change its Topology afterwards.
-
 func (d *declarer) rememberExchange(e Exchange) {
-	e.Arguments = argumentTable(e.Arguments)
 	d.remember(exchangeDeclaration, e.Name, time.Time{}, func(ctx context.Context, d *declarer) error { return d.exchange(ctx, &e) })
 }
 
 func (d *declarer) rememberQueue(q Queue) {
-	q.Arguments = argumentTable(q.Arguments)
-	if q.DeadLetter != nil {
-		q.DeadLetter = new(*q.DeadLetter)
-	}
 	// A program may declare any number of temporary queues, and must not get them all back.
 	var lapses time.Time
 	if q.Expires > 0 && d.until == nil {
@@ -159,7 +152,6 @@ func (d *declarer) rememberQueue(q Queue) {
 }
 
 func (d *declarer) rememberBinding(b Binding) {
-	b.Arguments = argumentTable(b.Arguments)
 	name := fmt.Sprintf("%v %#v", &b, b.Arguments)
 	d.remember(bindingDeclaration, name, d.broker.declared.expiryOf(b.Queue, d.until), func(ctx context.Context, d *declarer) error { return d.binding(ctx, &b) })
 }
