@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -41,6 +42,9 @@ func UniqueOrder(t *testing.T, db *engine.Database) {
 	short := In(lease, sqlq.Lease{For: 2 * time.Second})
 	run("consumer closes", lease, supersededAfterClose)
 	run("cancelled handler", advisory, cancelledHandlerReturns)
+	if !db.OneWriter { // SQLite's locks belong to the process, and need no connection
+		run("cancelled during a ping", advisory, cancelledDuringPing)
+	}
 	run("cancelled consumer closes", short, cancelHoldExpires)
 	run("cancelled id is reused", named, cancelReusedID)
 	run("due message", lease, dueKeepsPosition)
@@ -135,6 +139,35 @@ func cancelledHandlerReturns(t *testing.T, q *engine.Queue) {
 	assert.Equal(t, "next", await(t, events))
 	assert.Zero(t, One[int](t, q.Database(), holds+" AND unique_key IS NOT NULL"), "the hold is released before it expires")
 	require.NoError(t, stop())
+}
+
+// A consumer pings its connections and polls for cancellations at the same interval, so every poll can
+// coincide with a ping.
+func cancelledDuringPing(t *testing.T, q *engine.Queue) {
+	db := OtherProcess(q.Database())
+	db.DB = slowPings{db.DB}
+	cancelledHandlerReturns(t, engine.NewQueue(db, q.Table()))
+}
+
+// slowPings is a pool whose connections take longer for a ping than for a query.
+type slowPings struct{ engine.DB }
+
+func (db slowPings) Conn(ctx context.Context) (engine.Conn, error) {
+	conn, err := db.DB.Conn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return slowPingConn{conn}, nil
+}
+
+type slowPingConn struct{ engine.Conn }
+
+func (c slowPingConn) Ping(ctx context.Context) error {
+	const latency = 200 * time.Millisecond
+	if !ctxtime.Sleep(ctx, latency) {
+		return ctx.Err()
+	}
+	return c.Conn.Ping(ctx)
 }
 
 func cancelHoldExpires(t *testing.T, q *engine.Queue) {

@@ -103,7 +103,7 @@ func (s *core) watchCancellations(held func(*row) bool) *cancelWatcher {
 			gone, err := s.missing(ctx, rows)
 			s.checks.missing.Record(ctx, s.reg.Logger, missingTask, err)
 			for _, r := range gone {
-				if held(r) {
+				if ctx.Err() == nil && held(r) {
 					s.notifyCancelled(r)
 				}
 			}

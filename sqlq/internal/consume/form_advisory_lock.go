@@ -274,10 +274,15 @@ func (f *advisoryLock) ours(r *row) bool { return r.pinned.kept }
 
 // stillHas reports whether an in-flight row still has its lock. A connection in a handler
 // transaction cannot be queried.
+//
+// It waits for a busy connection. The periodic ping has the same interval as the poll for
+// cancellations, so it could otherwise hide a cancellation from every poll.
 func (f *advisoryLock) stillHas(r *row) bool {
+	ctx, cancel := context.WithTimeout(f.s.background, watchEvery)
+	defer cancel()
 	pin := r.pinned
-	if !pin.tryLock() {
-		return false
+	if pin.lock(ctx) != nil {
+		return false // the next poll tries again
 	}
 	defer pin.unlock()
 	if !f.s.transactional {
