@@ -74,6 +74,7 @@ func Publishing(t *testing.T, home func(testing.TB) (open func() Client)) {
 		"SharesCommits":                sharesCommits,
 		"SharedCommitIsolatesCallers":  sharedCommitIsolatesCallers,
 		"SharedCommitOutlivesCaller":   sharedCommitOutlivesCaller,
+		"SharedCommitStaysUnconfirmed": sharedCommitStaysUnconfirmed,
 		"SharedCommitPassesLockedRows": sharedCommitPassesLockedRows,
 	} {
 		t.Run(name, func(t *testing.T) {

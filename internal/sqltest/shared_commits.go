@@ -158,6 +158,43 @@ func sharedCommitOutlivesCaller(t *testing.T, open func() Client) {
 	assert.Equal(t, 1, One[int](t, c.DB, "SELECT count(DISTINCT payload) FROM jobs"))
 }
 
+// sharedCommitStaysUnconfirmed cancels a caller during a shared commit. The cause is a permanent error,
+// as in an errgroup whose other publish was rejected.
+func sharedCommitStaysUnconfirmed(t *testing.T, open func() Client) {
+	c := open()
+	if c.DB.OneWriter {
+		t.Skip("a shared transaction cannot start while another is held up")
+	}
+	s := watch(c.DB)
+	q := Create(t, c.DB, mainQueue)
+	require.NoError(t, q.Publish(t.Context(), settle.Message{}))
+	type callerKey struct{}
+	ctx, cancel := context.WithCancelCause(context.WithValue(t.Context(), callerKey{}, true))
+	var callers sync.WaitGroup
+	defer callers.Wait()
+	defer cancel(nil)
+	shared := make(chan bool)
+	hold := func(tx context.Context) {
+		select {
+		case shared <- tx.Value(callerKey{}) == nil:
+		case <-tx.Done():
+		}
+		<-tx.Done()
+	}
+	s.before.Store(&hold)
+	for range 32 { // the first callers get transactions of their own
+		result := make(chan error, 1)
+		callers.Go(func() { result <- q.Publish(ctx, numbered(2)...) })
+		if !await(t, shared) {
+			continue
+		}
+		cancel(settle.Permanent(assert.AnError))
+		assert.ErrorIs(t, await(t, result), settle.ErrUnconfirmed)
+		return
+	}
+	t.Fatal("no transaction was shared")
+}
+
 // sharedCommitPassesLockedRows checks that rows which wait for an open transaction, on an index of
 // the user's, do not hold up the callers that were grouped with them.
 func sharedCommitPassesLockedRows(t *testing.T, open func() Client) {

@@ -52,7 +52,7 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 		case sets && ctx.Err() == nil && consume.Classify(q.db, err).Undone():
 			separate(todo)
 			return q.commitParts(ctx, in, err, todo)
-		case noRow && !settle.IsRefused(err) && settle.IsPermanent(q.db.PublishError(err)): // the server blames some row
+		case noRow && !driver.IsUnsure(err) && !settle.IsRefused(err) && settle.IsPermanent(q.db.PublishError(err)): // the server blames some row
 			return q.commitHalves(ctx, in, todo, err)
 		case noRow || driver.IsUnsure(err) || !q.db.Refuses(err):
 			if class := consume.Classify(q.db, err); class.Kind == SetUp && class.Reason != "" {
