@@ -195,7 +195,7 @@ type Query struct {
 	// always sends the whole body.
 	Preview int
 	// Body, if not nil, replaces the body of each redriven copy. Only an [Editor] honours it; see
-	// [RedriveEdited].
+	// [RedriveEdited]. Do not reuse the slice after a failed redrive, whose send may still be reading it.
 	Body []byte
 	// Done, if set, is called after each redrive or deletion: with nil on success, or with the reason
 	// why the dead letter remains.
