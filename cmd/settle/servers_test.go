@@ -17,6 +17,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/pulsar"
 	"github.com/settlemq/settle/rabbit"
 	"github.com/settlemq/settle/sqlq"
@@ -55,7 +56,8 @@ func eachServer(t *testing.T, test func(t *testing.T, flags []string, queue stri
 	})
 }
 
-// eachDatabase is like eachServer, but runs the test only on the SQL databases.
+// eachDatabase is like eachServer, but runs the test only on the SQL databases. Each test gets an empty
+// database, because the command discovers tables that other tests or a benchmark have left.
 func eachDatabase(t *testing.T, test func(t *testing.T, flags []string, queue string, q source)) {
 	t.Run("sqlite", func(t *testing.T) {
 		t.Parallel()
@@ -65,11 +67,11 @@ func eachDatabase(t *testing.T, test func(t *testing.T, flags []string, queue st
 		require.NoError(t, errors.Join(db.SQL().Ping(), db.Close()))
 		onTable(t, "sqlite:"+file, test)
 	})
-	for _, s := range []services.Service{services.Postgres, services.MySQL, services.MariaDB} {
-		t.Run(string(s), func(t *testing.T) {
+	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
+		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			url := services.URL(t, s)
-			if s != services.Postgres {
+			url := sqltest.NewDatabase(t, kind)
+			if kind != sqltest.Postgres {
 				url = "mysql:" + url
 			}
 			onTable(t, url, test)
