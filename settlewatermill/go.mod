@@ -6,7 +6,7 @@ replace github.com/settlemq/settle => ../
 
 require (
 	github.com/ThreeDotsLabs/watermill v1.5.0
-	github.com/settlemq/settle v0.0.0-20261231233029-98fb3342d751
+	github.com/settlemq/settle v0.0.0-20270101003357-d0bf46d339ae
 	github.com/stretchr/testify v1.12.1
 )
 
