@@ -108,17 +108,19 @@ func TestTLS_WarnsAboutUnusedCertificate(t *testing.T) {
 	}
 }
 
+// The broker gives concurrent lookups in a namespace bundle the same result, whichever listeners they
+// name. The test therefore needs a separate namespace for each listener.
 func TestListener_SelectsAdvertisedListener(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	topic := v.topic(0, subscriptionName)
+	topic := v.namespace(false, true) + "/orders"
 	line := faults.Proxy(t, v.url)
 	publish(t, &Publisher{Broker: v.broker(func(c *Config) {
 		c.URL = line.URL()
 		c.Listener = "proxied"
 	}), Topic: topic}, "m")
-	full, _ := fullName(topic)
-	_, err := v.broker(func(c *Config) { c.Listener = "missing" }).connectToOwner(testContext(t), full)
+	other := persistent + v.namespace(false, true) + "/orders"
+	_, err := v.broker(func(c *Config) { c.Listener = "missing" }).connectToOwner(testContext(t), other)
 	assert.ErrorContains(t, err, "missing")
 }
 
