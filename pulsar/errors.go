@@ -217,6 +217,26 @@ func isTypeConflict(err error) bool { return hasServerError(err, wire.ConsumerBu
 // isConsumerBusy reports whether the subscription exists but cannot be joined.
 func isConsumerBusy(err error) bool { return hasServerError(err, wire.ConsumerBusy, "") }
 
+// isNotReady reports whether a reachable broker cannot serve a topic at the moment, as while the topic
+// moves to another broker. When that happens to one topic, the library closes the connection, which
+// also fails the requests for other topics.
+func isNotReady(err error) bool {
+	f := classify(err, permProduce)
+	if f.kind != kindUnavailable {
+		return false
+	}
+	switch f.code {
+	case wire.ServiceNotReady, wire.MetadataError, wire.TooManyRequests:
+		return true
+	}
+	for ; err != nil; err = errors.Unwrap(err) {
+		if clientlib.IsConnectionClosed(err) {
+			return true
+		}
+	}
+	return false
+}
+
 // wrapBlocked adds settle.ErrBlocked to err if the topic's backlog quota is exceeded.
 func wrapBlocked(err error) error {
 	if classify(err, permProduce).blocked {

@@ -13,6 +13,7 @@ const (
 	commandMessage        = 9
 	commandSuccess        = 13
 	commandError          = 14
+	commandProducerAnswer = 17
 	commandMetadata       = 21
 	commandMetadataAnswer = 22
 	commandLookUp         = 23
@@ -23,9 +24,11 @@ const (
 	connectAuthData, connectAuthName, connectProxyTo = 3, 5, 6
 	connectedLimit                                   = 3
 	foundURL, foundTLS, foundState, foundProxied     = 1, 2, 3, 8
-	foundThere                                       = 1
+	foundError                                       = 6
+	foundThere, foundFailed                          = 1, 2
 	errorCode, errorMessage                          = 2, 3
 	authenticationError, serviceNotReady             = 3, 6
+	metadataError, tooManyRequests                   = 1, 14
 	statsBacklog                                     = 15
 	messageAt                                        = 2
 	metaBinaryKey                                    = 17

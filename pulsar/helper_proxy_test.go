@@ -22,6 +22,8 @@ type mockProxy struct {
 	to    *server
 	tls   *tls.Config // nil: plain TCP
 	limit uint64      // announced on connections that name no broker
+	// edit changes each command from the broker. It may be nil.
+	edit func(kind uint64, content []byte) []byte
 }
 
 // listen serves until the test ends and returns the URL.
@@ -71,6 +73,9 @@ func (f mockProxy) serve(down net.Conn) {
 		})
 	})
 	relay(down, up, func(kind uint64, content []byte) []byte {
+		if f.edit != nil {
+			content = f.edit(kind, content)
+		}
 		switch {
 		case kind == commandConnected && !namesBroker.Load():
 			return withNumber(content, connectedLimit, f.limit)

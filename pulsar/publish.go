@@ -88,7 +88,8 @@ type Message struct {
 // Publish sends the messages in order and blocks until all are confirmed or ctx ends. If the
 // connection breaks, it reconnects and resends unconfirmed messages, which can create duplicates.
 // It keeps trying until ctx ends, so give ctx a deadline. The first publish to a topic fails
-// immediately if no broker is reachable.
+// immediately if no broker is reachable. If a broker responds that it cannot serve the topic yet,
+// that publish retries for up to Config.OperationTimeout.
 //
 // Failed messages are listed in a [*settle.PublishError], each with one of these errors:
 //

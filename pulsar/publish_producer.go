@@ -15,6 +15,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar/backoff"
 	"golang.org/x/sync/semaphore"
 
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
@@ -37,6 +38,7 @@ const maxChunk = 4 << 20
 type sender struct {
 	broker        *Broker
 	options       client.ProducerOptions
+	created       time.Time
 	nextPartition atomic.Uint32 // round-robin counter for messages without a key
 	copying       bool          // it publishes copies
 	seeding       bool          // it only registers a schema, and sends nothing
@@ -85,7 +87,7 @@ func newSender(b *Broker, options client.ProducerOptions) *sender {
 	none := uint(0)
 	options.SendTimeout = -1
 	options.MaxReconnectToBroker = &none
-	s := &sender{broker: b, options: options}
+	s := &sender{broker: b, options: options, created: time.Now()}
 	s.limit.Store(defaultMaxMessageSize)
 	if options.DisableBatching {
 		s.options.MessageRouter = s.route
@@ -137,6 +139,23 @@ func (s *sender) ready(ctx context.Context) (*producerState, error) {
 		return nil, s.err
 	}
 	return s.current, nil
+}
+
+// awaitFirstProducer is like ready, but retries while the broker cannot serve the topic yet. A
+// misconfigured topic can cause the same errors, so the retries end one operation timeout after the
+// sender's creation. They back off, because the library closes its shared connection on
+// ServiceNotReady.
+func (s *sender) awaitFirstProducer(ctx context.Context) error {
+	for pause := readyPause; ; pause *= 2 {
+		_, err := s.ready(ctx)
+		left := s.broker.config.OperationTimeout - time.Since(s.created)
+		if !isNotReady(err) || left <= 0 {
+			return err
+		}
+		if !ctxtime.Sleep(ctx, min(pause, left)) {
+			return err
+		}
+	}
 }
 
 // connect creates the producer. It ignores the caller's deadline, so that the next caller can use the

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -183,12 +184,20 @@ const reconnectPause = 100 * time.Millisecond
 // resends the unconfirmed messages in order. It fails immediately if the topic is unreachable and has
 // never been reached.
 func (s *sender) deliver(ctx context.Context, msgs []*client.ProducerMessage) []error {
+	broken := s.hadProducer()
+	if !broken && len(msgs) > 0 {
+		err := s.awaitFirstProducer(ctx)
+		broken = errors.Is(err, errUnsent)
+		if err != nil && !broken {
+			return slices.Repeat([]error{err}, len(msgs))
+		}
+	}
 	errs := make([]error, len(msgs))
 	at := make([]int, len(msgs)) // maps an index of msgs to its index in errs
 	for i := range at {
 		at[i] = i
 	}
-	for broken := s.hadProducer(); ; {
+	for {
 		sent := s.send(ctx, msgs)
 		if !sent.wait(ctx) {
 			s.abandon(sent)
