@@ -277,24 +277,21 @@ func TestPoll_SeeksToFirstDelayedRow(t *testing.T) {
 		conn, err := db.db.DB.Conn(t.Context())
 		require.NoError(t, err)
 		defer conn.Close()
-		for _, do := range []string{"FLUSH STATUS", query} {
-			given := args
-			if do != query {
-				given = nil
-			}
-			rows, err := conn.Query(t.Context(), do, given...)
+		readNext := func() (n int) {
+			rows, err := conn.Query(t.Context(), "SHOW SESSION STATUS LIKE 'Handler_read_next'")
 			require.NoError(t, err)
-			for rows.Next() {
-			}
+			var name string
+			require.True(t, rows.Next())
+			require.NoError(t, rows.Scan(&name, &n))
 			require.NoError(t, rows.Close())
+			return n
 		}
-		rows, err := conn.Query(t.Context(), "SHOW SESSION STATUS LIKE 'Handler_read_next'")
+		before := readNext() // FLUSH STATUS would also reset the counters of other tests' sessions
+		rows, err := conn.Query(t.Context(), query, args...)
 		require.NoError(t, err)
-		var name string
-		var n int
-		require.True(t, rows.Next())
-		require.NoError(t, rows.Scan(&name, &n))
+		for rows.Next() {
+		}
 		require.NoError(t, rows.Close())
-		assert.Less(t, n, 20)
+		assert.Less(t, readNext()-before, 20)
 	})
 }

@@ -117,11 +117,13 @@ func TestAdvisoryLock_LostConnectionLosesAllItsRows(t *testing.T) {
 	require.Equal(t, 2, again[0].Attempt)
 }
 
-// cutAdvisory terminates every connection that holds the advisory lock of a row in jobs.
+// cutAdvisory terminates every connection that holds the advisory lock of a row in jobs. Other tests
+// use the same keys in their databases, and pg_locks lists those too.
 func cutAdvisory(t *testing.T, db *DB) {
 	t.Helper()
 	n := sqltest.One[int](t, &db.db, `SELECT count(pg_terminate_backend(pid, 5000)) FROM (SELECT DISTINCT l.pid FROM pg_locks AS l, jobs AS j
-		WHERE l.locktype = 'advisory' AND l.objsubid = 1 AND (l.classid::bigint << 32 | l.objid::bigint) = hashtextextended('jobs-' || j.id, 0) AND l.pid <> pg_backend_pid()) AS p`)
+		WHERE l.locktype = 'advisory' AND l.objsubid = 1 AND (l.classid::bigint << 32 | l.objid::bigint) = hashtextextended('jobs-' || j.id, 0) AND l.pid <> pg_backend_pid()
+		AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())) AS p`)
 	require.NotZero(t, n, "no connection held a lock")
 }
 
