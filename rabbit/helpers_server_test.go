@@ -151,10 +151,13 @@ func drain(t testing.TB, ch *amqp.Channel, queue string, n int) []amqp.Delivery 
 	return got
 }
 
-// ready returns the number of ready messages in a queue.
+// ready returns the number of ready messages in a queue. Like a walk, it checks a slow zero again.
 func ready(t testing.TB, ch *amqp.Channel, queue string) int {
 	t.Helper()
-	q, err := ch.QueueDeclarePassive(queue, true, false, false, false, nil)
+	w := &walk{deadLetters: &deadLetters{queue: queue}}
+	q, err := w.state(context.Background(), func(_ context.Context, request func(*amqp.Channel) error) error {
+		return request(ch)
+	})
 	require.NoError(t, err)
 	return q.Messages
 }

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"runtime"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -263,7 +264,7 @@ func TestPublish_DuringAlarm(t *testing.T) {
 	patient.Wait()
 	require.False(t, b.blocked())
 	assert.Contains(t, log.String(), "publishing blocked")
-	assert.Contains(t, log.String(), "publishing unblocked")
+	eventually(t, func() bool { return strings.Contains(log.String(), "publishing unblocked") }, "the end of the alarm was not logged")
 }
 
 // Close returns during an alarm, although the server does not answer.

@@ -20,7 +20,8 @@ func (q *ClassicQueue) Depth(ctx context.Context, deadLetter string) (settle.Dep
 
 // Depth implements [settle.DepthSource]. It reports the ready messages of the queue, its wait queues
 // and its dead-letter queue. Ready includes the interrupted messages in "<queue>.suspects". AMQP does
-// not expose unacknowledged messages or ages.
+// not expose unacknowledged messages or ages. The server reports a quorum queue as empty if the queue
+// is too busy to respond within 250 ms.
 func (q *QuorumQueue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	return depth(ctx, q.Broker, q.Queue, deadLetter, q.Delay, &q.state)
 }
