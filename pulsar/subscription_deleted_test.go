@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -80,6 +81,25 @@ func TestWhenReady_RetriesWhileBrokerIsNotReady(t *testing.T) {
 	})
 }
 
+// lockedSubscription lets a test delay the next session.
+type lockedSubscription struct {
+	*Subscription
+	mu sync.Mutex
+}
+
+func (s *lockedSubscription) Open(ctx context.Context, reg settle.Registration) (settle.Consumer, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.Subscription.Open(ctx, reg)
+}
+
+// withoutOpen blocks Open while f runs.
+func (s *lockedSubscription) withoutOpen(f func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f()
+}
+
 // A subscription is deleted while it is consumed. It is recreated, and a warning says where it
 // starts.
 func TestDeletedSubscription_IsReported(t *testing.T) {
@@ -101,20 +121,21 @@ func TestDeletedSubscription_IsReported(t *testing.T) {
 			topic := v.topic(c.partitions, subscriptionName)
 			b := v.broker()
 			j := newJournal()
-			r := run(t, j, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, FromNow: c.fromNow}, ack, settle.Options{})
+			source := &lockedSubscription{Subscription: &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, FromNow: c.fromNow}}
+			r := run(t, j, source, ack, settle.Options{})
 			opened := j.noticeCount(settle.NoticeOpened)
 			parts, err := v.raw.TopicPartitions(topic)
 			require.NoError(t, err)
-			for _, part := range parts {
-				v.do(http.MethodDelete, path(part)+"/subscription/"+subscriptionName+"?force=true", nil)
-			}
-			await(t, "the session was not reopened", func() bool { return j.noticeCount(settle.NoticeOpened) > opened })
-			// The session can reopen between two deletions. With FromNow, a partition then skips messages
-			// until the session has reopened again.
-			await(t, "consumption did not resume", func() bool {
-				publish(t, &Publisher{Broker: b, Topic: topic}, "after")
-				return j.ackedOf([]string{"after"}) == 1
+			// The broker disconnects the consumer before it deletes the subscription. A session that
+			// reopens in between cannot detect the deletion.
+			source.withoutOpen(func() {
+				for _, part := range parts {
+					v.do(http.MethodDelete, path(part)+"/subscription/"+subscriptionName+"?force=true", nil)
+				}
 			})
+			await(t, "the session was not reopened", func() bool { return j.noticeCount(settle.NoticeOpened) > opened })
+			publish(t, &Publisher{Broker: b, Topic: topic}, "after")
+			await(t, "consumption did not resume", func() bool { return j.ackedOf([]string{"after"}) == 1 })
 			r.stop()
 			warnings := j.noticesOf(settle.NoticeWeakened)
 			require.NotEmpty(t, warnings)
