@@ -52,10 +52,13 @@ func (s *core) lossReason(ctx context.Context, r *row) error {
 // notifyCancelled notifies the row's handler of the cancellation, at most once.
 func (s *core) notifyCancelled(r *row) {
 	s.inFlight.mu.Lock()
-	told := r.cancelled || r.state != rowIdle && r.state != rowRenewing // a settlement detects it anyway
-	r.cancelled = r.cancelled || !told
+	// A running settlement detects the cancellation itself, and reads r.cancelled without the lock.
+	notify := !r.cancelled && (r.state == rowIdle || r.state == rowRenewing)
+	if notify {
+		r.cancelled = true
+	}
 	s.inFlight.mu.Unlock()
-	if !told {
+	if notify {
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeCancelled, Delivery: &r.Delivery, Err: cancelledRow(s.source, r.id)})
 		if schema.LeaseOf(&s.layout.Table) == 0 { // with a lease, the hold already outlasts it
 			s.changeCancelHold(s.stmts.Predecessors.Extend, &s.checks.extendHold, r)
