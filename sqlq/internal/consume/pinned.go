@@ -34,7 +34,7 @@ type pinned struct {
 	inWork  int    // how many are in flight
 	since   time.Time
 	handler bool // a handler has the transaction
-	killed  bool // while a handler had it
+	revoked bool // no handler may use it any more
 	gone    bool // returned to the pool
 }
 
@@ -68,16 +68,16 @@ func (pin *pinned) unlock() { <-pin.token }
 func (pin *pinned) handlerBegins() bool {
 	pin.of.mu.Lock()
 	defer pin.of.mu.Unlock()
-	pin.handler = !pin.killed && !pin.gone
+	pin.handler = !pin.revoked && !pin.gone
 	return pin.handler
 }
 
 func (pin *pinned) handlerEnds() {
 	pin.of.mu.Lock()
 	pin.handler = false
-	killed := pin.killed
+	revoked := pin.revoked
 	pin.of.mu.Unlock()
-	if killed {
+	if revoked {
 		pin.of.release(pin)
 	}
 }
@@ -87,7 +87,7 @@ func (pin *pinned) handlerEnds() {
 func (pin *pinned) reclaim() bool {
 	pin.of.mu.Lock()
 	free := !pin.handler
-	pin.killed = pin.killed || !free
+	pin.revoked = true
 	pin.of.mu.Unlock()
 	if !free {
 		pin.conn.Kill()
@@ -168,7 +168,7 @@ func (f *pinnedSet) release(pin *pinned) {
 	f.mu.Lock()
 	busy := pin.handler
 	gone := pin.gone
-	pin.killed = pin.killed || busy
+	pin.revoked = pin.revoked || busy
 	pin.gone = !busy
 	if !busy {
 		delete(f.open, pin)
