@@ -211,7 +211,9 @@ func (s *core) rowGone(ctx context.Context, r *row) (bool, error) {
 	vs := s.values()
 	// Leave out the token, which a renewal may be changing.
 	vs.ID = r.id
+	s.inFlight.mu.Lock() // a settlement may be counting a lost attempt
 	vs.Attempt = r.attempt
+	s.inFlight.mu.Unlock()
 	var n int
 	_, err := driver.QueryOne(s.statementContext(ctx), s.queue.DB.DB, s.stmts.Present.SQL, s.stmts.Present.Args(&vs), &n)
 	if err == nil && n == 0 {

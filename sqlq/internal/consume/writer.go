@@ -15,7 +15,7 @@ type runner interface {
 	run(ctx context.Context, work func(driver.Execer) error) error
 	// batch runs steps as one unit with the fewest round trips. It calls steps when the unit runs.
 	batch(ctx context.Context, steps func() []driver.Step) error
-	// close is called after the last run has returned.
+	// close frees the runner's connection. The retry of a withheld row may still be running.
 	close() error
 }
 
@@ -43,9 +43,10 @@ type writer struct {
 	gate *driver.Gate
 	op   Operation
 
-	mu    sync.Mutex // guards the fields below
-	queue []*unit    // the first unit is the leader's, if there is a leader
-	led   bool
+	mu     sync.Mutex // guards the fields below
+	queue  []*unit    // the first unit is the leader's, if there is a leader
+	led    bool
+	closed bool
 
 	conn driver.Conn // guarded by the gate; nil before first use and after a failure
 }
@@ -122,7 +123,11 @@ func (w *writer) lead(u *unit) {
 		} else {
 			w.led = false
 		}
+		unused := w.takeUnused()
 		w.mu.Unlock()
+		if unused != nil {
+			_ = unused.Close() // the session has ended, and the units' results are final
+		}
 		for _, other := range group {
 			if other != u {
 				other.turn <- false
@@ -214,8 +219,23 @@ func (w *writer) transact(ctx context.Context, work func(driver.Execer) error) e
 }
 
 func (w *writer) close() error {
-	if w.conn == nil {
+	w.mu.Lock()
+	w.closed = true
+	unused := w.takeUnused()
+	w.mu.Unlock()
+	if unused == nil {
 		return nil
 	}
-	return w.conn.Close()
+	return unused.Close()
+}
+
+// takeUnused removes and returns the connection of a closed writer that has no leader, or returns
+// nil. The caller holds mu.
+func (w *writer) takeUnused() driver.Conn {
+	if !w.closed || w.led {
+		return nil
+	}
+	conn := w.conn
+	w.conn = nil
+	return conn
 }

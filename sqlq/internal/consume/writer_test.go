@@ -295,3 +295,17 @@ func TestWriter_CommitsEachUnitOnceUnderLoad(t *testing.T) {
 	require.NoError(t, w.close())
 	assert.Zero(t, d.conns)
 }
+
+// The retry of a withheld row's settlement can overlap with the end of the session, or follow it.
+func TestWriter_LateUnitClosesConnection(t *testing.T) {
+	d := &fakeDB{}
+	w := &writer{op: commits, db: d, gate: driver.NewGate()}
+	require.NoError(t, w.run(t.Context(), func(driver.Execer) error {
+		assert.NoError(t, w.close())
+		assert.Equal(t, 1, d.conns, "the running unit keeps its connection")
+		return nil
+	}))
+	assert.Zero(t, d.conns)
+	require.NoError(t, w.run(t.Context(), execWord("late")))
+	assert.Zero(t, d.conns)
+}
