@@ -15,7 +15,6 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar/backoff"
 	"golang.org/x/sync/semaphore"
 
-	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
@@ -152,8 +151,12 @@ func (s *sender) awaitFirstProducer(ctx context.Context) error {
 		if !isNotReady(err) || left <= 0 {
 			return err
 		}
-		if !ctxtime.Sleep(ctx, min(pause, left)) {
+		select {
+		case <-time.After(min(pause, left)):
+		case <-ctx.Done():
 			return err
+		case <-s.broker.ctx.Done():
+			return closedError()
 		}
 	}
 }
