@@ -333,28 +333,35 @@ func TestOpen_ClosesLateConsumer(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
-	line := faults.Proxy(t, v.url)
-	b := v.broker(func(c *Config) { c.URL = line.URL() })
+	ctx, cancel := context.WithCancelCause(testContext(t))
+	defer cancel(nil)
+	held, release := context.WithCancel(t.Context())
+	defer release()
+	proxy := mockProxy{to: v, edit: func(kind uint64, response []byte) []byte {
+		if kind == commandSuccess {
+			cancel(context.DeadlineExceeded)
+			<-held.Done()
+		}
+		return response
+	}}
+	b := v.broker(func(c *Config) { c.URL = proxy.listen(t) })
 	s := &settings{Subscription: &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, Type: Exclusive}}
 	s.reg = settle.Registration{Workers: 1, Prefetch: 1, Batch: 1, Logger: quiet, Notify: func(settle.Notice) {}}
 	require.NoError(t, s.check())
 	at, err := b.reach(context.Background())
 	require.NoError(t, err)
 	late := newConsumer(s, at, "late")
-	line.Delay(100 * time.Millisecond)
-	ctx, cancel := context.WithTimeout(context.Background(), 150*time.Millisecond)
-	defer cancel()
 	_, err = s.subscribe(ctx, at, func() (client.ConsumerOptions, error) {
 		return late.options(s.topics[0], client.SubscriptionPositionEarliest), nil
 	})
 	require.ErrorIs(t, err, context.DeadlineExceeded)
-	seen := false
-	await(t, "the late consumer did not connect and then disconnect", func() bool {
+	hasConsumers := func(n int) bool {
 		now, err := v.stats(topic, 0)
-		here := err == nil && len(now.Subscriptions[subscriptionName].Consumers) > 0
-		seen = seen || here
-		return seen && !here
-	})
+		return err == nil && len(now.Subscriptions[subscriptionName].Consumers) == n
+	}
+	await(t, "the late consumer did not connect", func() bool { return hasConsumers(1) })
+	release()
+	await(t, "the late consumer did not disconnect", func() bool { return hasConsumers(0) })
 }
 
 func TestPublisher_RejectsInvalidSettingsAndMessages(t *testing.T) {

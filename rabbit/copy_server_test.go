@@ -507,19 +507,14 @@ func TestCopy_LateConfirmNoDuplicate(t *testing.T) {
 	require.NoError(t, settleOne(t, c, receive(t, c, 1)[0], retry)) // the channel for copies is open
 
 	d := receive(t, c, 1)[0]
-	line.Delay(300 * time.Millisecond)
-	for unanswered := 0; unanswered < 50; unanswered++ {
-		ctx, cancel := context.WithTimeout(within(t), 100*time.Millisecond)
+	line.Blackhole()
+	for range 2 {
 		batch := []settle.Settlement{{Delivery: d, Verdict: retry}}
-		c.Settle(ctx, batch)
-		<-ctx.Done()
-		cancel()
-		if batch[0].Err == nil {
-			assert.Greater(t, unanswered, 1)
-			break
-		}
+		c.Settle(for100ms(t), batch)
+		require.Error(t, batch[0].Err)
 	}
 	line.Restore()
+	eventually(t, func() bool { return settleOne(t, c, d, retry) == nil }, "the late confirm settles the message")
 	assert.Equal(t, 3, receive(t, c, 1)[0].Attempt)
 	require.NoError(t, c.Close(within(t)))
 	eventually(t, func() bool { return ready(t, ch, queue) > 0 }, "the message is requeued")

@@ -240,11 +240,22 @@ func TestPublish_DuringAlarm(t *testing.T) {
 	alarm(t, true)
 	t.Cleanup(func() { alarm(t, false) })
 	// The server sends connection.blocked only after the connection publishes.
-	eventually(t, func() bool {
-		err := p.Publish(for100ms(t), settle.Message{})
-		return err != nil && assert.ErrorIs(t, err, settle.ErrBlocked) && assert.ErrorIs(t, err, context.DeadlineExceeded)
-	}, "Publish returns ErrBlocked")
-	require.True(t, b.blocked())
+	publishing, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
+	failed := make(chan error, 1)
+	go func() {
+		var err error
+		for err == nil {
+			err = p.Publish(publishing, settle.Message{})
+		}
+		failed <- err
+	}()
+	eventually(t, b.blocked, "the server blocks the connection")
+	giveUp()
+	require.ErrorIs(t, <-failed, settle.ErrBlocked)
+	err = p.Publish(for100ms(t), settle.Message{})
+	require.ErrorIs(t, err, settle.ErrBlocked)
+	require.ErrorIs(t, err, context.DeadlineExceeded)
 	goroutines := runtime.NumGoroutine()
 	for range 20 {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Millisecond)
@@ -264,7 +275,7 @@ func TestPublish_DuringAlarm(t *testing.T) {
 	patient.Wait()
 	require.False(t, b.blocked())
 	assert.Contains(t, log.String(), "publishing blocked")
-	eventually(t, func() bool { return strings.Contains(log.String(), "publishing unblocked") }, "the end of the alarm was not logged")
+	eventually(t, func() bool { return strings.Contains(log.String(), "publishing unblocked") }, "the end of the alarm is logged")
 }
 
 // Close returns during an alarm, although the server does not answer.

@@ -3,10 +3,12 @@ package rabbit
 import (
 	"context"
 	"testing"
+	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle/internal/faults"
 	"github.com/settlemq/settle/internal/services"
 )
 
@@ -63,13 +65,16 @@ func TestProbeQueue_AbandonedRequestDoesNotRace(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	queue, _ := rawQueue(t, url, nil)
-	b := newBroker(t, url)
+	line := faults.Proxy(t, url)
+	b := newBroker(t, line.URL())
 	d := b.declarer(b.consuming)
 	ch, err := d.channel(within(t))
 	require.NoError(t, err)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 
+	line.Delay(500 * time.Millisecond) // releasing the response explicitly would hide the race
+	defer line.Restore()
 	info, err := d.probeQueue(ended, queue)
 	require.ErrorIs(t, err, context.Canceled)
 	require.Zero(t, info)

@@ -77,13 +77,14 @@ func TestHandle_WaitsOutDatabaseOutage(t *testing.T) {
 		b := db.newInbox(t, billing())
 		var broker settlemem.Broker
 		q := broker.Queue("orders")
-		serve(t, b, q, db.writer(ack), settle.Options{Workers: 4, MaxAttempts: 1, DeadLetter: "dead", Timeout: 200 * time.Millisecond})
+		timeout := services.Patience(500 * time.Millisecond)
+		serve(t, b, q, db.writer(ack), settle.Options{Workers: 4, MaxAttempts: 1, DeadLetter: "dead", Timeout: timeout})
 		publish(t, q, "before")
 		awaitEmpty(t, q)
 		line.Refuse()
 		line.Sever()
 		publish(t, q, ids(0, 10)...)
-		time.Sleep(time.Second) // the length of the outage
+		time.Sleep(2 * timeout) // the length of the outage
 		assert.Equal(t, 10, q.Len())
 		line.Restore()
 		awaitEmpty(t, q)

@@ -353,7 +353,7 @@ func TestTimeout(t *testing.T) {
 		q := broker.Queue("orders")
 		var cause atomic.Value
 		serve(t, b, q, func(ctx context.Context, tx engine.Execer, d *settle.Delivery) settle.Outcome {
-			if err := db.write(ctx, tx, d); err != nil || d.Attempt > 1 {
+			if err := db.write(context.WithoutCancel(ctx), tx, d); err != nil || d.Attempt > 1 {
 				return settle.Ack()
 			}
 			<-ctx.Done()

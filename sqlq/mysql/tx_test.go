@@ -299,15 +299,17 @@ func TestHandleTx_ReadOnlyServerUsesNoAttempt(t *testing.T) {
 		sqltest.Publish(t, q.Queue, "a")
 		events := []string{"UPDATE", "DELETE"}
 		var calls atomic.Int64
+		var readOnly atomic.Bool
 		stop := handleTx(t, q, write(func(*settle.Delivery) settle.Outcome {
 			if calls.Add(1) == 1 {
 				for _, event := range events { // imitates read_only, which would affect the whole server
 					sqltest.Exec(t, &db.db, fmt.Sprintf("CREATE TRIGGER no_%s BEFORE %[1]s ON jobs FOR EACH ROW SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = %d, MESSAGE_TEXT = 'read-only'", event, erReadOnly))
 				}
+				readOnly.Store(true)
 			}
 			return settle.Ack()
 		}), settle.Options{MaxAttempts: 3, DeadLetter: "main.dead"})
-		require.Eventually(t, func() bool { return calls.Load() == 1 }, deadline, time.Millisecond)
+		require.Eventually(t, readOnly.Load, deadline, time.Millisecond)
 		time.Sleep(500 * time.Millisecond)
 		for _, event := range slices.Backward(events) { // in this order, so that the ack is never the only rejected write
 			sqltest.Exec(t, &db.db, "DROP TRIGGER no_"+event)

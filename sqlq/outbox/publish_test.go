@@ -90,7 +90,8 @@ func TestRelay_KeepsKeyOrderUnderRandomErrors(t *testing.T) {
 	var msgs []settle.Message
 	for n := range records {
 		m := settle.Message{To: "good", Key: []string{"", "a", "b", "c"}[n%keys], Body: fmt.Append(nil, n)}
-		if random.IntN(8) == 0 {
+		// Each key ends with a good record. Only a later success proves that a ConfigError is not an outage.
+		if n < records-keys && random.IntN(8) == 0 {
 			m.To = "bad"
 			bad++
 		}

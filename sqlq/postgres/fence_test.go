@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -25,7 +26,7 @@ func TestFence_RejectsStaleDelivery(t *testing.T) {
 		t.Run(change, func(t *testing.T) {
 			t.Parallel()
 			db := fresh(t, Options{})
-			q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second}))
+			q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: services.Patience(time.Second)}))
 			verdicts := []settle.Verdict{ack, drop, retry, sqltest.RetryAfter(time.Hour), toDead, release}
 			sqltest.Publish(t, q, make([]string, len(verdicts)+3)...)
 			wantErr := settle.ErrLeaseLost

@@ -190,12 +190,13 @@ func TestHandleTx_ServerTimeoutUsesAttempt(t *testing.T) {
 	ends := func(t *testing.T, f sqlq.Form, setting, reason string, register func(*settle.Runtime, *Queue, settle.Handler, settle.Options)) {
 		t.Parallel()
 		h := newHome(t, services.Postgres)
-		db := openURL(t, withParam(h.url, setting, "300"), Options{})
+		db := h.open(t, Options{})
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), f))
 		sqltest.Publish(t, q, "a")
+		limited := openURL(t, withParam(h.url, setting, "300"), Options{})
 		var calls atomic.Int64
 		stop := sqltest.Serve(t, func(rt *settle.Runtime) {
-			register(rt, q, func(context.Context, *settle.Delivery) settle.Outcome {
+			register(rt, limited.Queue(q.Table()), func(context.Context, *settle.Delivery) settle.Outcome {
 				calls.Add(1)
 				time.Sleep(time.Second) // longer than the server's timeout and the poll interval
 				return settle.Ack()

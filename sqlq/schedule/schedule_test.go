@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -271,7 +272,7 @@ func TestScheduler_LockedEntryDoesNotBlockOthers(t *testing.T) {
 	s := &Scheduler{DB: db, Entries: entries}
 	require.NoError(t, s.CreateTable(t.Context()))
 	r := prepare(t, s, &now)
-	r.lockTimeout = 100 * time.Millisecond
+	r.lockTimeout = services.Patience(500 * time.Millisecond) // it also limits the free entry's update
 	pollOnce(t, r)
 	now = now.Add(time.Hour)
 	on := db.Database()

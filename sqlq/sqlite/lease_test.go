@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -190,7 +191,7 @@ func TestLeaseRenewal_ReportsLostRow(t *testing.T) {
 	} {
 		t.Run(gone, func(t *testing.T) {
 			db := openFile(t, Options{})
-			q := newQueue(t, db, leased(200*time.Millisecond))
+			q := newQueue(t, db, leased(services.Patience(200*time.Millisecond)))
 			sqltest.Publish(t, q, "a", "b")
 			lost := make(chan settle.Notice, 8)
 			c := sqltest.Open(t, q, settle.Registration{Workers: 2, Notify: func(n settle.Notice) { lost <- n }})
@@ -240,7 +241,8 @@ func TestLeaseRenewal_ReportsExpiry(t *testing.T) {
 func TestRenewalAndSettlementKeepOutOfEachOthersWay(t *testing.T) {
 	const rows = 400
 	db := openFile(t, Options{})
-	q := newQueue(t, db, leased(100*time.Millisecond))
+	lease := services.Patience(300 * time.Millisecond)
+	q := newQueue(t, db, leased(lease))
 	all := make([]string, rows)
 	for i := range all {
 		all[i] = fmt.Sprint(i)
@@ -259,7 +261,7 @@ func TestRenewalAndSettlementKeepOutOfEachOthersWay(t *testing.T) {
 		settling.Go(func() {
 			for j := i; j < rows; j += 4 {
 				assert.NoError(t, sqltest.Settle(c, ds[j], ack))
-				time.Sleep(time.Millisecond) // spreads the settlements over several renewals
+				time.Sleep(lease / 100) // spreads the settlements over several renewals
 			}
 		})
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 )
 
@@ -93,12 +94,14 @@ func TestTransactionsOfSeveralQueuesWaitForEachOther(t *testing.T) {
 // Two consumers share each queue, as during a deploy. While they wait for other queues' handlers,
 // they must not take over each other's messages, which would use up attempts.
 func TestAWaitForOtherHandlersSpendsNoAttempt(t *testing.T) {
+	t.Parallel()
 	const queues = 8
+	lease := services.Patience(300 * time.Millisecond)
 	db := openFile(t, Options{})
 	var attempts atomic.Int64
 	all := make([]*Queue, queues)
 	for i := range all {
-		table := leased(300 * time.Millisecond)
+		table := leased(lease)
 		table.GroupValue = fmt.Sprint("queue", i)
 		all[i] = newQueue(t, db, table)
 		sqltest.Publish(t, all[i], "a", "b", "c", "d")
@@ -107,10 +110,10 @@ func TestAWaitForOtherHandlersSpendsNoAttempt(t *testing.T) {
 		return sqltest.Serve(t, func(rt *settle.Runtime) {
 			for _, q := range all {
 				HandleTx(rt, q, func(_ context.Context, _ *sql.Tx, d *settle.Delivery) settle.Outcome {
-					time.Sleep(50 * time.Millisecond)
+					time.Sleep(lease / 6)
 					attempts.Add(int64(d.Attempt))
 					return settle.Ack()
-				}, settle.Options{Timeout: 140 * time.Millisecond, MaxAttempts: 3, DeadLetter: "dead"})
+				}, settle.Options{Timeout: lease * 7 / 15, MaxAttempts: 3, DeadLetter: "dead"})
 			}
 		})
 	}
