@@ -170,8 +170,12 @@ func StopsClaimingWhenAcksFail(t *testing.T, db *engine.Database, q settle.Publi
 	Publish(t, q, make([]string, all)...)
 	require.Eventually(t, func() bool { return failures.Load() > 3 }, Deadline, time.Millisecond, "the failed acks should be retried")
 	assert.Less(t, begun.Load(), int64(all*2/3), "claims should stop once acks keep failing")
-	now := rt.Status()[0]
-	assert.Equal(t, settle.StateRefused, now.State)
+	// The delivery of a trial claim clears the failure until the next Receive reports it again.
+	var now settle.Status
+	require.Eventually(t, func() bool {
+		now = rt.Status()[0]
+		return now.State == settle.StateRefused
+	}, Deadline, time.Millisecond, "the status should report the failed acks")
 	var config *settle.ConfigError
 	if assert.ErrorAs(t, now.Err, &config) {
 		assert.NotEmpty(t, config.Fix)
