@@ -15,6 +15,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
 )
 
 // ownStatements returns the table named own with a custom statement for every operation.
@@ -119,6 +120,36 @@ func TestCustomStatements_RenewLease(t *testing.T) {
 	d := sqltest.Receive(t, consumer, 1)[0]
 	first := sqltest.One[time.Time](t, &db.db, "SELECT lock FROM own")
 	sqltest.Eventually(t, &db.db, true, "SELECT lock > $1::timestamptz + interval '600 milliseconds' FROM own", first)
+	require.NoError(t, sqltest.Settle(consumer, d, ack))
+}
+
+// busyPoolDB lets one request for a connection time out.
+type busyPoolDB struct {
+	engine.DB
+	busy atomic.Bool
+}
+
+func (db *busyPoolDB) Conn(ctx context.Context) (engine.Conn, error) {
+	if db.busy.Swap(false) {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	return db.DB.Conn(ctx)
+}
+
+// A renewal times out before its transaction begins. Its second try must still write a valid lease.
+func TestCustomStatements_RenewLeaseWithBusyPool(t *testing.T) {
+	t.Parallel()
+	db := openOwn(t)
+	busy := &busyPoolDB{DB: db.db.DB}
+	db.db.DB = busy
+	consumer := sqltest.Open(t, db.Queue(ownStatements(sqlq.Lease{For: 2 * time.Second})), settle.Registration{})
+	d := sqltest.Receive(t, consumer, 1)[0]
+	first := sqltest.One[time.Time](t, &db.db, "SELECT lock FROM own")
+	busy.busy.Store(true)
+	require.Eventually(t, func() bool { return !busy.busy.Load() }, deadline, time.Millisecond)
+	sqltest.Eventually(t, &db.db, true, "SELECT lock IS DISTINCT FROM $1::timestamptz FROM own", first)
+	require.True(t, sqltest.One[bool](t, &db.db, "SELECT (lock > $1::timestamptz) IS TRUE FROM own", first), "the lease is extended")
 	require.NoError(t, sqltest.Settle(consumer, d, ack))
 }
 

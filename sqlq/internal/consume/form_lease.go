@@ -240,15 +240,17 @@ func (l *lease) renewRows(ctx context.Context, rows []*row) {
 	kept := make([]bool, len(rows))
 	next := make([]any, len(rows))
 	var at time.Duration
-	// Try all rows together first. Times are computed from the claim's token, so rounding errors do
-	// not accumulate.
+	// Times are computed from the claim's token, so rounding errors do not accumulate.
+	advance := func() {
+		at = time.Since(s.epoch)
+		for i, r := range rows {
+			next[i] = s.queue.DB.Dialect.Advance(s.layout.Column(schema.RoleLockedUntil), r.first, at-r.firstAt)
+		}
+	}
+	advance() // the later tries need tokens even if the first transaction never begins
+	// Try all rows together first.
 	err := s.withLockTimeout(within, limit, func(ctx context.Context) error {
-		return l.renewSome(ctx, rows, next, kept, func() {
-			at = time.Since(s.epoch)
-			for i, r := range rows {
-				next[i] = s.queue.DB.Dialect.Advance(s.layout.Column(schema.RoleLockedUntil), r.first, at-r.firstAt)
-			}
-		})
+		return l.renewSome(ctx, rows, next, kept, advance)
 	})
 	if driver.IsUnsure(err) { // they may have been renewed, so check again
 		s.inFlight.propose(rows, next)
