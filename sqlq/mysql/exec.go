@@ -103,7 +103,11 @@ func (r *rows) Scan(dest ...any) error {
 		if !ok {
 			continue
 		}
-		switch name := r.typeOf(i); {
+		name, err := r.typeOf(i)
+		if err != nil {
+			return err
+		}
+		switch {
 		case name == "UNSIGNED BIGINT": // the driver returns digits above math.MaxInt64
 			n, err := strconv.ParseUint(string(value), 10, 64)
 			if err != nil {
@@ -127,15 +131,20 @@ func (r *rows) Columns() ([]string, error) {
 	return names, err
 }
 
-func (r *rows) typeOf(i int) string {
+// typeOf returns the database type of column i. It can fail after a successful scan, because the end
+// of the query's context closes the rows.
+func (r *rows) typeOf(i int) (string, error) {
 	if r.types == nil {
-		types, _ := r.ColumnTypes() // it fails only on closed rows
-		r.types = make([]string, max(len(types), i+1))
+		types, err := r.ColumnTypes()
+		if err != nil {
+			return "", err
+		}
+		r.types = make([]string, len(types))
 		for n, t := range types {
 			r.types[n] = t.DatabaseTypeName()
 		}
 	}
-	return r.types[i]
+	return r.types[i], nil
 }
 
 // Close reads the remaining result sets, so that it returns the error of a later statement.
