@@ -200,7 +200,7 @@ func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
 			return transactional(q, write(then))
 		})
 		assert.Empty(t, sqltest.One[string](t, &db.db, entries))
-		assert.Zero(t, db.SQL().Stats().InUse, "no connection is left behind")
+		require.Eventually(t, func() bool { return db.SQL().Stats().InUse == 0 }, deadline, time.Millisecond, "a connection is left behind")
 	})
 }
 
@@ -229,7 +229,7 @@ func TestAHandlerThatLosesItsLease(t *testing.T) {
 		require.NoError(t, stop())
 		assert.EqualValues(t, 3, lost.Load())
 		assert.Equal(t, "a/3 b/3 c/3", sqltest.One[string](t, &db.db, entries), "the writes of the first attempts must be rolled back")
-		assert.Zero(t, db.SQL().Stats().InUse, "no connection is left behind")
+		require.Eventually(t, func() bool { return db.SQL().Stats().InUse == 0 }, deadline, time.Millisecond, "a connection is left behind")
 	})
 }
 

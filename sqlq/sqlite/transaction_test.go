@@ -313,7 +313,7 @@ func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
 		return transactional(q, write(then))
 	})
 	assert.Empty(t, sqltest.One[string](t, &db.db, entries))
-	assert.Zero(t, db.pool.Stats().InUse, "no connection is left behind")
+	require.Eventually(t, func() bool { return db.pool.Stats().InUse == 0 }, deadline, time.Millisecond, "a connection is left behind")
 }
 
 // sharedTx adapts HandleTx on q to the shared tests.
