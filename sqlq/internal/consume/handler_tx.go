@@ -262,9 +262,6 @@ func (s *handlerTxs) claim(ctx context.Context, by func(context.Context) ([]*row
 // beginTx opens the transaction of a newly claimed row and confirms in it that the session still
 // owns the row. On failure it releases the row.
 func (s *handlerTxs) beginTx(ctx context.Context, r *row) error {
-	s.inFlight.mu.Lock()
-	r.state = rowInTx // set before waiting for other writers, so that no renewal runs alongside the settlement
-	s.inFlight.mu.Unlock()
 	tx, err := s.openTx(ctx, r)
 	if err != nil {
 		s.unclaim(r, err)

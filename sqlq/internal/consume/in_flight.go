@@ -15,6 +15,8 @@ import (
 // inFlight holds the rows that a session has claimed but not settled, oldest first. It keeps the
 // renewal and settlement of a row from overlapping, and ensures that a row is settled once.
 type inFlight struct {
+	initial rowState // the state of a newly claimed row
+
 	mu      sync.Mutex // guards the fields below and the marked fields of row
 	head    *row
 	tail    *row
@@ -37,6 +39,7 @@ func (w *inFlight) add(rows []*row, at time.Duration) {
 			}
 		}
 		w.byID[key] = r
+		r.state = w.initial
 		r.claimed = at
 		r.firstAt = at
 		w.push(r)

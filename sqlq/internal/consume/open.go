@@ -98,6 +98,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		c.conns = cmp.Or(tx.conns, c.conns)
 		if tx.begin != nil {
 			s.txs = &handlerTxs{settler: s.settler, begin: tx.begin}
+			s.inFlight.initial = rowInTx // a renewal would change the token that the transaction checks
 			if schema.LeaseOf(&l.Table) > 0 {
 				s.claims.txs = s.txs
 			}

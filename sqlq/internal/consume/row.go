@@ -67,7 +67,7 @@ const (
 	rowIdle     rowState = iota // in flight
 	rowRenewing                 // being renewed
 	rowSettling                 // being settled
-	rowInTx                     // its handler's transaction is open
+	rowInTx                     // its handler's transaction is open or about to begin
 	rowLost                     // a renewal found that another consumer has it
 	rowDone                     // settled or abandoned
 )
