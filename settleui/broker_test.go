@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -78,6 +79,7 @@ func TestBroker_OldBacklogIsNotShownAsCurrent(t *testing.T) {
 		watched, err := sources(recording)
 		require.NoError(t, err)
 		newControl(d).RecordBacklog(recording, func(context.Context) []control.Watched { return watched })
+		synctest.Wait() // a read that began at the deadline may still be running
 		q.err = errors.New("connection refused")
 		unreachable := d.standalone(settleui.Options{Control: newControl(d), Sources: sources})
 		unknown := d.standalone(settleui.Options{Control: newControl(d)})
