@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"sync"
 	"testing"
 	"time"
 
@@ -42,7 +43,11 @@ func routerOf(types ...*job.Type[int]) *job.Router {
 func TestAttention_BacklogGrowsWithoutWorkersAndThenShrinks(t *testing.T) {
 	t.Parallel()
 	onFakeClock(t, "sqlite", func(t *testing.T, f *fleet) {
-		go f.ctl.RecordBacklog(t.Context(), func(context.Context) []Watched { return []Watched{{Source: f.queue}} })
+		var recording sync.WaitGroup
+		recording.Go(func() {
+			f.ctl.RecordBacklog(t.Context(), func(context.Context) []Watched { return []Watched{{Source: f.queue}} })
+		})
+		t.Cleanup(recording.Wait) // its last report needs the database and the clock
 		r := f.start(ack, options(1))
 		f.advance(35 * time.Second)
 		r.stop()
