@@ -315,10 +315,10 @@ func TestDefinitions_FailAtStart(t *testing.T) {
 		`already passes "mail"`:       func() { job.Define[Email]("mail").Work(r, handle) },
 		"handler: it is nil":          func() { resize.Work(r, nil) },
 		`"" is invalid`:               func() { job.Define[Email]("") },
-		`"a\n" is invalid`:            func() { job.Define[Email]("a", job.FormerNames("a\n")) },
-		"Timeout: -1s is negative":    func() { job.Define[Email]("a", job.Timeout(-time.Second)) },
-		"MaxAttempts: -1 is negative": func() { job.Define[Email]("a", job.MaxAttempts(-1)) },
-		"Marshal or Unmarshal is nil": func() { job.DefineWith("a", job.Codec[Email]{}) },
+		`"a\n" is invalid`:            func() { job.Define[Email]("rejected-definition", job.FormerNames("a\n")) },
+		"Timeout: -1s is negative":    func() { job.Define[Email]("rejected-definition", job.Timeout(-time.Second)) },
+		"MaxAttempts: -1 is negative": func() { job.Define[Email]("rejected-definition", job.MaxAttempts(-1)) },
+		"Marshal or Unmarshal is nil": func() { job.DefineWith("rejected-definition", job.Codec[Email]{}) },
 	} {
 		func() {
 			defer func() {
@@ -329,7 +329,7 @@ func TestDefinitions_FailAtStart(t *testing.T) {
 		}()
 	}
 	assert.True(t, job.Defined("mail"))
-	assert.False(t, job.Defined("a"))
+	assert.False(t, job.Defined("rejected-definition"))
 }
 
 func TestWrongArgumentType_FailsToCompile(t *testing.T) {
