@@ -118,7 +118,7 @@ const (
 	defaultMaxParked    = 1000
 	maxInFlight         = 1 << 20 // the upper limit of Workers, Prefetch and BatchSize
 	defaultDrainTimeout = preset.DrainTimeout
-	defaultStartTimeout = 30 * time.Second
+	defaultStartTimeout = preset.StartTimeout
 )
 
 // check returns a ConfigError for each invalid option.

@@ -2,13 +2,13 @@ package app
 
 import (
 	"cmp"
-	"context"
 	"reflect"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/control"
@@ -47,6 +47,8 @@ type App[Q Queue] struct {
 	keep    ages
 	batches *batchService
 
+	invalidPrefix error // returned by Migrate and Run
+
 	queuesMu sync.Mutex // guards queues
 	queues   map[string]*consumed
 }
@@ -54,15 +56,19 @@ type App[Q Queue] struct {
 // New returns an app that keeps its jobs in db. It does no I/O: call [App.Migrate] to create the tables.
 // It panics if db is nil or Config.UI is invalid.
 func New[Q Queue](db DB[Q], c Config) *App[Q] {
-	a := &App[Q]{db: db, table: jobTable(c.Table), queues: make(map[string]*consumed)}
+	a := &App[Q]{db: db, table: jobTable(c), queues: make(map[string]*consumed)}
 	a.keep = ages{c.KeepCompleted, c.KeepDead}
 	if a.table.ProcessedAt != "" { // other tables delete a job when it completes
 		a.keep.completed = cmp.Or(c.KeepCompleted, defaultKeepCompleted)
 	}
 	jobs := db.Queue(a.table)
 	c.Control.Schema = cmp.Or(c.Control.Schema, a.table.Schema)
+	c.Control.Table = tableprefix.Apply(c.TablePrefix, cmp.Or(c.Control.Table, control.DefaultTable), control.DefaultTable)
 	a.Control = control.New(db, c.Control)
 	a.Scheduler = &schedule.Scheduler{DB: db, TableSchema: a.table.Schema}
+	if c.TablePrefix != "" {
+		a.Scheduler.Table = c.TablePrefix + tableprefix.Schedules
+	}
 	a.batches = newBatchService(jobs, c.Batches)
 
 	c.UI.Tables = append(slices.Clip(c.UI.Tables), jobs)
@@ -71,6 +77,13 @@ func New[Q Queue](db DB[Q], c Config) *App[Q] {
 		c.UI.Batches = append(slices.Clip(c.UI.Batches), a.batches.Batches)
 	}
 	a.Base = newBase(c)
+	if err := tableprefix.Check(c.TablePrefix); err != nil {
+		a.invalidPrefix = &settle.ConfigError{
+			Source: "app", Setting: "Config.TablePrefix", Reason: err.Error(),
+			Fix: `use a prefix such as "billing_"; for a schema, set Config.Table.Schema`,
+		}
+		a.reject(a.invalidPrefix)
+	}
 	a.Runtime.Control = a.Control
 	a.Runtime.Add(a.Scheduler)
 	if a.table.Batch != "" || c.Batches != (batch.Options{}) {
@@ -83,9 +96,13 @@ func New[Q Queue](db DB[Q], c Config) *App[Q] {
 }
 
 // jobTable returns the description of the app's table.
-func jobTable(t sqlq.Table) sqlq.Table {
+func jobTable(c Config) sqlq.Table {
+	t := c.Table
 	if reflect.ValueOf(t).IsZero() {
-		t = sqlq.Jobs("jobs", "")
+		t = sqlq.Jobs(tableprefix.Jobs, "")
+	}
+	if t.Name != "" { // a missing name stays an error
+		t.Name = tableprefix.Apply(c.TablePrefix, t.Name, tableprefix.Jobs)
 	}
 	t.Group = cmp.Or(t.Group, "queue")
 	t.GroupValue = "default"
@@ -100,23 +117,4 @@ func (a *App[Q]) Schedule(name string, when schedule.When, to schedule.Target, m
 	if err := a.Scheduler.Add(schedule.Entry{Name: name, When: when, To: to, Message: message}); err != nil {
 		a.reject(err)
 	}
-}
-
-// Migrate creates and upgrades the tables for jobs, schedules, shared limits and batches. more adds
-// other tables, such as those of an outbox or an inbox.
-//
-// Replicas may call Migrate concurrently and while others run. After an interruption, call it again. If
-// the tables are current, it changes nothing.
-func (a *App[Q]) Migrate(ctx context.Context, more ...sqlq.Migrations) error {
-	return a.db.Database().Migrate(ctx, append(a.Migrations(), more...)...)
-}
-
-// Migrations returns the steps that Migrate applies, with one set per kind of table. To apply them with
-// your own tool, pass them to [sqlq.Combine].
-func (a *App[Q]) Migrations() []sqlq.Migrations {
-	all := []sqlq.Migrations{a.db.Queue(a.table).Migrations(), a.Scheduler.Migrations(), a.Control.Migrations()}
-	if a.table.Batch != "" {
-		all = append(all, a.batches.Migrations())
-	}
-	return all
 }

@@ -25,6 +25,14 @@ type Config struct {
 	// UI configures the web UI. The app adds its own table, scheduler and batches.
 	UI settleui.Options
 
+	// TablePrefix separates this service's tables from the application's own, and from those of other
+	// services in the database. With "billing_", they are billing_jobs, billing_jobs_batches,
+	// billing_jobs_batch_parts, billing_schedules and billing_settle_control. It may have up to 40 ASCII
+	// letters, digits and underscores.
+	//
+	// It also applies to a name in Table or Control, unless that name already begins with it. Changing
+	// the prefix selects other tables, and moves no jobs.
+	TablePrefix string
 	// Table describes the table that all queues share. The default is sqlq.Jobs("jobs", ""). The app
 	// sets GroupValue to each queue's name. The other tables are in the same Schema.
 	Table sqlq.Table
@@ -48,6 +56,8 @@ type Telemetry interface {
 // databaseSetting returns the name of a field that is set and needs a database, or "".
 func (c *Config) databaseSetting() string {
 	switch {
+	case c.TablePrefix != "":
+		return "TablePrefix"
 	case c.Table.Name != "":
 		return "Table"
 	case c.KeepCompleted != 0:

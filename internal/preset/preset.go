@@ -6,6 +6,9 @@ import "time"
 // DrainTimeout is the default of Runtime.DrainTimeout. It leaves a pod time to close its broker within 30 s.
 const DrainTimeout = 15 * time.Second
 
+// StartTimeout is the default of Runtime.StartTimeout.
+const StartTimeout = 30 * time.Second
+
 // OptionalMaxCrashes marks MaxCrashes in a *settle.Options as a default. If the source rejects it at
 // start, the runtime calls leftOut and opens the source without it. Package settle sets the function
 // during initialization.

@@ -65,7 +65,7 @@ func (d dialect) Explain(source string, err error) error {
 	case erOtherServer:
 		return configError("database", "the proxy routes statements of one connection to several servers", "add a rule that routes all of this user's statements to the primary")
 	case erUnknownDatabase:
-		return configError("database", "there is no such database", "correct the name in the DSN")
+		return configError("database", "there is no such database", "create it with CREATE DATABASE, or correct the name in the DSN or in Table.Schema")
 	case erNoDatabase:
 		return noDatabase(source, err)
 	case erReadOnlyTx:

@@ -48,6 +48,8 @@ func (dialect) Explain(source string, err error) error {
 		return fmt.Errorf("%s: the database is read-only; connect to the primary, or turn off default_transaction_read_only: %w", source, err)
 	case c == "3D000":
 		return configError("database", "there is no such database", "correct the name")
+	case c == "3F000":
+		return fmt.Errorf("%s: the schema does not exist; run CREATE SCHEMA, correct Table.Schema or search_path, or use app.Config.TablePrefix instead of a schema: %w", source, err)
 	case strings.HasPrefix(c, "28"):
 		return configError("database", "authentication failed", "correct the user and password, or pg_hba.conf")
 	case c == codeAlreadyPrepared, c == codeNotPrepared:

@@ -44,6 +44,41 @@ func (dialect) IsMarked(ctx context.Context, ex engine.Execer, t *engine.Table, 
 // LockTimedOut reports whether a statement exceeded lock_timeout.
 func (d dialect) LockTimedOut(err error) bool { return d.Taken(err) }
 
+// shortLockTimeout bounds how long other statements queue behind a change that waits for its table.
+const shortLockTimeout = "SET LOCAL lock_timeout = '500ms'"
+
+// ExcludeVacuum takes the table lock that autovacuum needs. Autovacuum yields only to a session that
+// has waited for deadlock_timeout, which is longer than shortLockTimeout. This lock can wait that long,
+// because queries and writes do not queue behind it.
+func (d dialect) ExcludeVacuum(ctx context.Context, ex engine.Execer, t *engine.Table) error {
+	table := engine.QuotedName(d, t.Schema, t.Name)
+	n, err := queryCount(ctx, ex, `SELECT count(set_config('lock_timeout', least(setting::bigint + 2000, 2147483647)::text, true))
+		FROM pg_settings WHERE name = 'deadlock_timeout' AND to_regclass($1::text) IS NOT NULL`, table)
+	if err != nil || n == 0 {
+		return err
+	}
+	if _, err := ex.Exec(ctx, "LOCK TABLE "+table+" IN SHARE UPDATE EXCLUSIVE MODE"); err != nil {
+		return err
+	}
+	_, err = ex.Exec(ctx, shortLockTimeout)
+	return err
+}
+
+// FirstSchema returns the first entry of search_path. It differs from current_schema() if that schema
+// is missing or the user may not use it. That is usual for "$user", so the result is then the latter.
+func (dialect) FirstSchema(ctx context.Context, ex engine.Execer) (schema string, err error) {
+	rows, err := ex.Query(ctx, `SELECT coalesce(CASE WHEN entry IN ('$user', 'pg_catalog', 'pg_temp') THEN (
+			SELECT name::text FROM unnest(current_schemas(false)) AS name WHERE name !~ '^pg_' LIMIT 1) END, entry)
+		FROM btrim(split_part(current_setting('search_path'), ',', 1), ' "') AS entry`)
+	if err != nil {
+		return "", err
+	}
+	if rows.Next() {
+		err = rows.Scan(&schema)
+	}
+	return schema, errors.Join(err, rows.Err(), rows.Close())
+}
+
 // TryMigration runs work under an advisory lock for the table, unless another session has that lock.
 func (dialect) TryMigration(ctx context.Context, db engine.DB, t *engine.Table, alone bool, work func(engine.Execer) error) (bool, error) {
 	p, ok := db.(*pool)
@@ -95,7 +130,7 @@ func inMigrationTx(ctx context.Context, c *pgx.Conn, t *engine.Table, work func(
 		return false, err
 	}
 	// After the savepoint, a failed statement releases its table locks but not the migration lock.
-	if _, err := c.Exec(ctx, liftTimeouts(true)+"; SET LOCAL lock_timeout = '500ms'; SAVEPOINT settle_migrate"); err != nil {
+	if _, err := c.Exec(ctx, liftTimeouts(true)+"; "+shortLockTimeout+"; SAVEPOINT settle_migrate"); err != nil {
 		return true, err
 	}
 	if err := work(); err != nil {

@@ -29,6 +29,8 @@ var (
 	_ schema.DefaultPathChecker = dialect{}
 	_ schema.TimeShifter        = dialect{}
 	_ schema.RecordTuner        = dialect{}
+	_ schema.PathSearcher       = dialect{}
+	_ schema.VacuumExcluder     = dialect{}
 	_ schema.Migrator           = dialect{}
 	_ schema.ServerMigrator     = dialect{}
 )

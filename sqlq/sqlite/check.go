@@ -26,6 +26,9 @@ func (d dialect) Explain(source string, err error) error {
 	configError := func(reason, fix string) error {
 		return &settle.ConfigError{Source: source, Setting: "database", Reason: reason, Fix: fix, Err: err}
 	}
+	if err != nil && strings.Contains(err.Error(), "unknown database") { // it has no code of its own
+		return fmt.Errorf("%s: no database of that name is attached; remove Table.Schema, and use app.Config.TablePrefix to separate tables: %w", source, err)
+	}
 	switch code(err) {
 	case codeReadOnly:
 		return configError("it is read-only", "give the process write access to the file and its directory, and mount the volume writable")

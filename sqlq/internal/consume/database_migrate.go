@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/migration"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -31,10 +33,14 @@ func (db *Database) Migrate(ctx context.Context, sets ...sqlq.Migrations) error 
 	if err != nil {
 		return err
 	}
+	logger := logs.For(ctx, db.Logger)
 	var tables []*tableMigration
 	for _, target := range targets {
-		m := &tableMigration{db: db, dialect: d, target: target}
+		m := &tableMigration{db: db, dialect: d, target: target, logger: logger.With("table", target.Table.Name)}
 		if err := m.inspect(ctx); err != nil {
+			return m.explain(ctx, err)
+		}
+		if err := m.warnOfOtherSchema(ctx); err != nil {
 			return m.explain(ctx, err)
 		}
 		tables = append(tables, m)
@@ -83,6 +89,7 @@ type tableMigration struct {
 	db       *Database
 	dialect  schema.Migrator
 	target   *schema.Target
+	logger   *slog.Logger
 	outdated bool // the table or one of its columns is missing
 	warned   bool // a wait for a transaction was logged
 }
@@ -138,7 +145,12 @@ func (m *tableMigration) apply(ctx context.Context, change string, alone bool, p
 		}
 		if !logged {
 			logged = true
-			Logger(m.db).Info("migrating a table", "table", m.target.Table.Name, "change", change)
+			m.logger.Info("migrating a table", "change", change)
+		}
+		if d, ok := m.dialect.(schema.VacuumExcluder); ok && !alone {
+			if err := d.ExcludeVacuum(ctx, ex, &m.target.Table); err != nil {
+				return err
+			}
 		}
 		for _, text := range statements {
 			if _, err := ex.Exec(ctx, text); err != nil {
@@ -191,10 +203,11 @@ func (m *tableMigration) read(ctx context.Context, queries func() error) error {
 
 // retry repeats attempt after a transient failure, and until ctx ends while others hold its locks.
 func (m *tableMigration) retry(ctx context.Context, attempt func() error) error {
+	defer m.logIfSlow()()
 	for try := 1; ; try++ {
 		err := m.db.awaitConnection(ctx, func() error { return RetryTx(ctx, m.db, attempt) })
 		if m.blocked(err) {
-			err = fmt.Errorf("an open transaction holds the table: %w", err)
+			err = fmt.Errorf("an open transaction or a maintenance command holds the table: %w", err)
 		} else if !m.beingMigrated(err) {
 			return err
 		}
@@ -217,8 +230,8 @@ func (m *tableMigration) blocked(err error) bool {
 	}
 	if !m.warned {
 		m.warned = true
-		Logger(m.db).Warn("migration is waiting for an open transaction", "table", m.target.Table.Name,
-			"hint", "end the transaction, or pause the queues whose handlers hold long transactions")
+		m.logger.Warn("migration is waiting for an open transaction or a maintenance command",
+			"hint", "end the transaction, pause the queues whose handlers hold long transactions, or let a VACUUM or backup of the table finish")
 	}
 	return true
 }

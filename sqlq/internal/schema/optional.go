@@ -246,6 +246,21 @@ type DefaultPathChecker interface {
 	IsOnlyTable(ctx context.Context, ex driver.Execer, schema, table string) (bool, error)
 }
 
+// PathSearcher is for a database that looks for a table in several schemas.
+type PathSearcher interface {
+	// FirstSchema returns the schema in which the session is meant to keep its tables. That schema need
+	// not exist, and the case of its letters may differ.
+	FirstSchema(ctx context.Context, ex driver.Execer) (string, error)
+}
+
+// VacuumExcluder is for a [ServerMigrator] whose background maintenance holds a table for longer than
+// a migration lets other statements queue.
+type VacuumExcluder interface {
+	// ExcludeVacuum stops the maintenance of a table until the transaction of TryMigration ends. It
+	// blocks no reader or writer, and does nothing if the table is missing.
+	ExcludeVacuum(ctx context.Context, ex driver.Execer, t *Table) error
+}
+
 // ConditionalDDL adds a column or an index unless it exists. Without it, the first migration creates
 // the Priority and ProcessedAt columns.
 type ConditionalDDL interface {

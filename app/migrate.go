@@ -1,0 +1,73 @@
+package app
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/preset"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+var migrateBackoff = settle.Backoff{Base: 100 * time.Millisecond, Max: 2 * time.Second}
+
+// Migrate creates and upgrades the tables for jobs, schedules, shared limits and batches. more adds
+// other tables, such as those of an outbox or an inbox.
+//
+// Replicas may call Migrate concurrently and while others run. After an interruption, call it again. If
+// the tables are current, it changes nothing.
+//
+// Like Run, it waits up to Runtime.StartTimeout for an unavailable database. A wrong setting, such as
+// the password, fails immediately.
+func (a *App[Q]) Migrate(ctx context.Context, more ...sqlq.Migrations) error {
+	if a.invalidPrefix != nil {
+		return a.invalidPrefix
+	}
+	ctx = logs.With(ctx, a.Runtime.Logger)
+	db := a.db.Database()
+	sets := append(a.Migrations(), more...)
+	timeout := cmp.Or(a.Runtime.StartTimeout, preset.StartTimeout)
+	log := outage.Log{Failure: func(err error) {
+		a.logger().Warn("database unavailable for the migration; retrying", "error", err, "start_timeout", timeout.String())
+	}}
+	var firstFailure time.Time // the timeout does not limit the migration, because an index build can take long
+	for try := 1; ; try++ {
+		err := db.Migrate(ctx, sets...)
+		if ctx.Err() != nil || !isOutage(db, err) {
+			return err
+		}
+		firstFailure = cmp.Or(firstFailure, time.Now())
+		left := timeout - time.Since(firstFailure)
+		if left <= 0 {
+			return fmt.Errorf("%w; the database was unavailable for %v: check its address, or raise Runtime.StartTimeout", err, timeout)
+		}
+		log.Failed(err)
+		if !ctxtime.Sleep(ctx, min(left, migrateBackoff.Delay(try))) {
+			return fmt.Errorf("%w, after: %w", ctxtime.Err(ctx), err)
+		}
+	}
+}
+
+// isOutage reports whether err shows a server that is unreachable or still starting.
+func isOutage(db *engine.Database, err error) bool {
+	malformedAddress := errors.As(err, new(*net.AddrError)) || errors.As(err, new(net.UnknownNetworkError))
+	return db.Unavailable(err) && !db.Answered(err) && !malformedAddress
+}
+
+// Migrations returns the steps that Migrate applies, with one set per kind of table. To apply them with
+// your own tool, pass them to [sqlq.Combine].
+func (a *App[Q]) Migrations() []sqlq.Migrations {
+	all := []sqlq.Migrations{a.db.Queue(a.table).Migrations(), a.Scheduler.Migrations(), a.Control.Migrations()}
+	if a.table.Batch != "" {
+		all = append(all, a.batches.Migrations())
+	}
+	return all
+}
