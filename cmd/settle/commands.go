@@ -10,11 +10,12 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/internal/records"
+	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
 // defaultTable is the table name that the manual uses.
-const defaultTable = "jobs"
+const defaultTable = tableprefix.Jobs
 
 const publishHelp = `Input may be UTF-8, UTF-16 or UTF-32, with a BOM, and with LF, CRLF or CR. Blank lines are skipped.
 A line, or a whole json input, is limited to 256 MiB. -format auto rejects binary input, a lone JSON
@@ -71,6 +72,14 @@ func (s *shell) commands() *cli.Command {
 			&cli.StringFlag{Name: "management-url", Sources: cli.EnvVars("SETTLE_MANAGEMENT_URL"), HideDefault: true, Usage: "RabbitMQ: `URL` of the management API, to check policies"},
 			&cli.StringFlag{Name: "token", Sources: cli.EnvVars("SETTLE_TOKEN"), HideDefault: true, Usage: "Pulsar, Kafka: authentication `TOKEN`"},
 			&cli.StringFlag{Name: "subscription", Usage: "Pulsar, Kafka: `NAME` of the subscription or consumer group"},
+			&cli.StringFlag{
+				Name: "table-prefix", Sources: cli.EnvVars("SETTLE_TABLE_PREFIX"),
+				Usage: "databases: `PREFIX` of a service's tables, as in app.Config.TablePrefix",
+			},
+			&cli.StringFlag{
+				Name: "schema", Sources: cli.EnvVars("SETTLE_SCHEMA"),
+				Usage: "databases: `SCHEMA` of a service's tables, as in app.Config.Table.Schema",
+			},
 			&cli.StringFlag{Name: "table", Value: defaultTable, Sources: cli.EnvVars("SETTLE_TABLE"), Usage: "databases: queue `TABLE`, or SCHEMA.TABLE"},
 			&cli.StringMapFlag{
 				Name:  "column",
@@ -92,6 +101,7 @@ func (s *shell) commands() *cli.Command {
 		Writer:                s.out,
 		ErrWriter:             s.errs,
 		ExitErrHandler:        func(context.Context, *cli.Command, error) {}, // run reports errors and sets the exit code
+		Before:                checkScope,
 		Action:                s.group,
 		OnUsageError:          onUsageError,
 		Commands: []*cli.Command{

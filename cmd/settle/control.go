@@ -63,7 +63,7 @@ func repeatedControlFlags(cmd *cli.Command) (flags string) {
 }
 
 func newControl(cmd *cli.Command, db control.DB) *control.Control {
-	schema, table := splitName(cmd.String("control-table"))
+	schema, table := splitName(controlTable(cmd))
 	return control.New(db, control.Options{Schema: schema, Table: table, Logger: slog.New(slog.DiscardHandler)})
 }
 
@@ -71,7 +71,7 @@ func newControl(cmd *cli.Command, db control.DB) *control.Control {
 func controlledQueues(ctx context.Context, cmd *cli.Command, ctl *control.Control) ([]control.Queue, error) {
 	all, err := ctl.Queues(ctx)
 	if errors.Is(err, control.ErrNoTable) {
-		err = usageErrorf("control table %q not found; create it with settle migrate -tables control (or the SQL from settle init -control) and set Runtime.Control in the service, or name it with -control-table", cmd.String("control-table"))
+		err = usageErrorf("control table %q not found; create it with settle migrate -tables control (or the SQL from settle init -control) and set Runtime.Control in the service, or select it with -table-prefix, -schema or -control-table", controlTable(cmd))
 	}
 	return all, err
 }
@@ -118,7 +118,7 @@ func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Que
 	isTable := placeholderAddresses[kind] != ""
 	broker, _ := brokerOf(kind)
 	unqualified := name // the name that a service stores without a schema, or in release 6133a07
-	switch schema, table := splitName(cmd.String("table")); {
+	switch schema, table := splitName(queueTable(cmd)); {
 	case isTable:
 		unqualified = table + "/" + name
 		place.Schema = schema

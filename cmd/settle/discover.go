@@ -18,26 +18,28 @@ import (
 
 // This file finds the queue tables, outboxes and schedule tables of a database by their columns.
 
-// columnQueries return the table and column names of the connection's default schemas.
+// columnQueries return the table and column names of the schema in their parameter. If that is empty,
+// they read the connection's default schemas.
 var columnQueries = map[string]string{
 	kindSQLite: `SELECT t.name, c.name FROM sqlite_master AS t, pragma_table_info(t.name) AS c
-		WHERE t.type = 'table' AND t.sql NOT LIKE 'CREATE VIRTUAL%'`,
+		WHERE t.type = 'table' AND t.sql NOT LIKE 'CREATE VIRTUAL%' AND ?1 IN ('', 'main')`,
 	kindPostgres: `SELECT t.relname::text, c.attname::text FROM pg_class AS t JOIN pg_attribute AS c ON c.attrelid = t.oid
 		WHERE t.relkind IN ('r', 'p') AND NOT t.relispartition AND c.attnum > 0 AND NOT c.attisdropped
-		AND pg_table_is_visible(t.oid) AND has_table_privilege(t.oid, 'SELECT')`,
-	kindMySQL: `SELECT TABLE_NAME, COLUMN_NAME FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE()`,
+		AND has_table_privilege(t.oid, 'SELECT') AND CASE $1::text WHEN '' THEN pg_table_is_visible(t.oid)
+			ELSE t.relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = $1::text) END`,
+	kindMySQL: `SELECT TABLE_NAME, COLUMN_NAME FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = COALESCE(NULLIF(?, ''), DATABASE())`,
 }
 
 // deadTableSuffix ends the name of a queue table's dead-letter table.
 const deadTableSuffix = "_dead"
 
-// inventory lists a database's tables that have the standard columns, sorted by name.
+// inventory lists the tables of a [tableScope] that have the standard columns, sorted by name.
 type inventory struct{ queues, outboxes, schedules []string }
 
 func (t *sqlBackend) discover(ctx context.Context) (found inventory, err error) {
 	kind := t.db.Dialect.Name()
 	columns := make(map[string][]string)
-	rows, err := t.db.DB.Query(ctx, columnQueries[kind])
+	rows, err := t.db.DB.Query(ctx, columnQueries[kind], t.scope.schema)
 	if err == nil {
 		for err == nil && rows.Next() {
 			var table, column string
@@ -55,14 +57,16 @@ func (t *sqlBackend) discover(ctx context.Context) (found inventory, err error) 
 	isQueue := func(table string) bool { return has(table, "id", "payload", "attempt", "retry_after", "locked_until") }
 	for _, table := range slices.Sorted(maps.Keys(columns)) {
 		owner, isDead := strings.CutSuffix(table, deadTableSuffix)
+		name := t.scope.qualify(table)
 		switch {
 		case strings.Contains(table, "."): // it would be read as SCHEMA.TABLE
+		case !strings.HasPrefix(table, t.scope.prefix):
 		case has(table, "id", "name", "payload") && has(table+"_relay", "id"):
-			found.outboxes = append(found.outboxes, table)
+			found.outboxes = append(found.outboxes, name)
 		case has(table, "entry", "last_at"):
-			found.schedules = append(found.schedules, table)
+			found.schedules = append(found.schedules, name)
 		case isQueue(table) && (!isDead || !isQueue(owner)):
-			found.queues = append(found.queues, table)
+			found.queues = append(found.queues, name)
 		}
 	}
 	return found, nil
@@ -96,7 +100,7 @@ func (t *sqlBackend) browser(ctx context.Context) (sqlq.Browser, error) {
 	err := t.loadColumns(ctx)
 	if missing, ok := errors.AsType[*settle.ConfigError](err); ok && missing.Reason == tableNotFound {
 		if found, _ := t.discover(ctx); len(found.queues) > 0 {
-			missing.Fix = "set -table to one of: " + strings.Join(found.queues, ", ")
+			missing.Fix = "set -table-prefix, or set -table to one of: " + strings.Join(found.queues, ", ")
 		}
 	}
 	if err != nil {

@@ -265,7 +265,7 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 		s.note("\nfor the next page, add -after %s", shellQuote(next))
 	case len(rows) > 0, cmd.Bool("json"):
 	case cmd.NArg() == 0:
-		s.note("table %q: no matching jobs", cmd.String("table"))
+		s.note("table %q: no matching jobs", queueTable(cmd))
 	default:
 		s.note("queue %q: no matching jobs", queues[0].name)
 	}

@@ -141,6 +141,9 @@ func locateInDatabase(ctx context.Context, cmd *cli.Command, t *sqlBackend, name
 	if schema := cmp.Or(source.Place.Schema, t.table.Schema); schema != "" {
 		tableName = schema + "." + tableName
 	}
+	if t.scope.apply(tableName, defaultTable) != tableName { // it lacks the prefix, so it is another service's
+		return nil
+	}
 	table, _ := namedTable(tableName, t.columnNames) // open has validated the columns
 	other := &sqlBackend{db: t.db, table: table, columnNames: t.columnNames}
 	dead, exists := other.findQueue(ctx, queue, known)
@@ -271,7 +274,7 @@ func translateFlag(ctx context.Context, cmd *cli.Command, flag string) error {
 	}
 	l := locate(ctx, cmd, name)
 	if l.flag == "table" && l.changes(cmd) {
-		return usageErrorf("-%s %q is in another table than the dead letters; name a queue of table %q", flag, name, cmd.String("table"))
+		return usageErrorf("-%s %q is in another table than the dead letters; name a queue of table %q", flag, name, queueTable(cmd))
 	}
 	queue, err := l.single(name)
 	if err != nil {

@@ -97,7 +97,7 @@ func (s *shell) queues(ctx context.Context, cmd *cli.Command) error {
 		s.print(table.Row{"queue", "ready", "scheduled", "retrying", "running", "completed", "dead", "paused"}, rows)
 	}
 	if found, err := t.discover(ctx); err == nil {
-		if others := slices.DeleteFunc(found.queues, func(name string) bool { return name == t.table.Name }); len(others) > 0 {
+		if others := slices.DeleteFunc(found.queues, func(name string) bool { return name == t.scope.qualify(t.table.Name) }); len(others) > 0 {
 			notes = append(notes, "other queue tables, for -table: "+strings.Join(others, ", "))
 		}
 	}
@@ -132,7 +132,7 @@ func (t *sqlBackend) namedOrFound(ctx context.Context, cmd *cli.Command, kind st
 	}
 	found, err := t.discover(ctx)
 	if err == nil && len(of(found)) == 0 {
-		err = usageErrorf("no %s table found in the default schema; name it: %s", kind, usage(cmd))
+		err = usageErrorf("no %s table found; check -table-prefix and -schema, or name it: %s", kind, usage(cmd))
 	}
 	return of(found), err
 }
@@ -170,7 +170,7 @@ func (s *shell) outbox(ctx context.Context, cmd *cli.Command) error {
 
 // scheduler returns a scheduler without entries, for reading a schedule table.
 func (t *sqlBackend) scheduler(name string) *schedule.Scheduler {
-	schema, table := splitName(name)
+	schema, table := splitName(t.scope.qualify(name))
 	return &schedule.Scheduler{DB: t, TableSchema: schema, Table: table}
 }
 

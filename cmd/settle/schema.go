@@ -36,12 +36,13 @@ func (s *shell) schema(ctx context.Context, cmd *cli.Command) error {
 	case name != "" && cmd.Bool("control"):
 		return usageErrorf("-outbox and -control cannot be combined")
 	case name != "":
+		name = scopeOf(cmd).qualify(name)
 		up, down, err = s.outboxSchema(ctx, cmd, name)
 	case cmd.Bool("control"):
-		name = cmd.String("control-table")
+		name = controlTable(cmd)
 		up, down, err = controlSchema(cmd, name)
 	default:
-		name = cmd.String("table")
+		name = queueTable(cmd)
 		if up, down, err = queueSchema(cmd, name); err == nil && !cmd.Bool("down") {
 			defer s.note("note: this is a sqlq.Standard table; for sqlq.Jobs use -tables queue, or -tables all for all of settle's tables")
 		}

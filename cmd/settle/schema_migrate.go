@@ -21,8 +21,8 @@ const appTableKinds = "queue,batch,schedule,control"
 
 // migrationRun is one call of Migrate.
 type migrationRun struct {
-	db   *engine.Database
-	sets []sqlq.Migrations
+	db     *engine.Database
+	tables []*tableItem
 }
 
 // migrate is `settle migrate`. It has no timeout, because an index build can take long.
@@ -59,10 +59,15 @@ func (s *shell) migrate(ctx context.Context, cmd *cli.Command) error {
 		if err != nil {
 			return err
 		}
-		run.sets = append(run.sets, table.steps)
+		run.tables = append(run.tables, table)
 	}
 	for _, run := range runs {
-		if err := run.db.Migrate(ctx, run.sets...); err != nil {
+		s.warnOfSplitSchema(run.tables)
+		var sets []sqlq.Migrations
+		for _, table := range run.tables {
+			sets = append(sets, table.steps)
+		}
+		if err := run.db.Migrate(ctx, sets...); err != nil {
 			return err
 		}
 	}

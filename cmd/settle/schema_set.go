@@ -10,6 +10,7 @@ import (
 
 	"github.com/urfave/cli/v3"
 
+	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/control"
@@ -39,14 +40,17 @@ func (s *shell) schemaSet(cmd *cli.Command) error {
 	}
 	defer end()
 	dir := cmd.String("dir")
+	var tables []*tableItem
 	var all sqlq.Migrations
 	for _, item := range tableItems(cmd) {
 		table, err := parseTableItem(cmd, db, item)
 		if err != nil {
 			return err
 		}
+		tables = append(tables, table)
 		all = append(all, table.stepsFor(dir, cmd.Bool("baseline"))...)
 	}
+	s.warnOfSplitSchema(tables)
 	for _, m := range all {
 		if dir == "" {
 			_, err = fmt.Fprintf(s.out, "-- %s\n%s\n", m.Name, sqlq.SQL(m.Up))
@@ -83,10 +87,15 @@ func parseTableItem(cmd *cli.Command, db *engine.Database, item string) (*tableI
 		return nil, usageErrorf("-tables %s: write the version of the existing table after @, as in queue@6", item)
 	}
 	kind, name, _ := strings.Cut(spec, "=")
-	name = cmp.Or(name, map[string]string{
-		"queue": cmd.String("table"), "batch": cmd.String("table"), // named after the job table
-		"outbox": "outbox", "inbox": "inbox", "schedule": "schedules", "control": cmd.String("control-table"),
-	}[kind])
+	scope := scopeOf(cmd)
+	name = scope.qualify(cmp.Or(name, map[string]string{
+		"queue":    queueTable(cmd),
+		"batch":    queueTable(cmd), // named after the job table
+		"outbox":   scope.prefix + "outbox",
+		"inbox":    scope.prefix + "inbox",
+		"schedule": scope.prefix + tableprefix.Schedules,
+		"control":  controlTable(cmd),
+	}[kind]))
 	schema, table := splitName(name)
 	backend := &sqlBackend{db: db}
 	var steps sqlq.Migrations

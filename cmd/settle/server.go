@@ -48,9 +48,10 @@ func (s *shell) open(cmd *cli.Command) (server, error) {
 		return nil, err
 	}
 	s.warnIgnored(cmd, kind)
-	srv, err := connect(kind, address, settings{cmd.String("token"), cmd.String("subscription"), cmd.String("table"), cmd.StringMap("column"), cmd.String("management-url")}, s.errs)
+	srv, err := connect(kind, address, settings{cmd.String("token"), cmd.String("subscription"), queueTable(cmd), cmd.StringMap("column"), cmd.String("management-url")}, s.errs)
 	if t, ok := srv.(*sqlBackend); ok {
 		t.warn = s.note
+		t.scope = scopeOf(cmd)
 	}
 	return srv, err
 }
@@ -127,6 +128,7 @@ func repeatedFlags(cmd *cli.Command) (flags string) {
 	if cmd.String("management-url") != os.Getenv("SETTLE_MANAGEMENT_URL") {
 		flags += " -management-url URL"
 	}
+	flags += repeatedScopeFlags(cmd)
 	if table := cmd.String("table"); table != cmp.Or(os.Getenv("SETTLE_TABLE"), defaultTable) {
 		flags += " -table " + shellQuote(table)
 	}

@@ -22,6 +22,7 @@ import (
 // letters are in another table.
 type sqlBackend struct {
 	db          *engine.Database
+	scope       tableScope
 	table       sqlq.Table
 	columnNames map[string]string // column names from -column, by role
 	loaded      bool              // table has been matched to the database's columns
@@ -97,7 +98,7 @@ func (t *sqlBackend) loadColumns(ctx context.Context) error {
 	case err != nil:
 		return t.db.Dialect.Explain(source, fmt.Errorf("reading its columns: %w", err))
 	case len(columns) == 0:
-		return &settle.ConfigError{Source: source, Reason: tableNotFound, Fix: "name it with -table, or create it with settle migrate or the SQL from settle init -tables queue"}
+		return &settle.ConfigError{Source: source, Reason: tableNotFound, Fix: "name it with -table, -table-prefix or -schema, or create it with settle migrate or the SQL from settle init -tables queue"}
 	}
 	all := roles(&t.table)
 	preset := roles(new(sqlq.Jobs("", "")))
@@ -184,7 +185,7 @@ func (t *sqlBackend) recordsOrigin(dlq string) bool {
 // outbox returns the outbox in the standard table NAME or SCHEMA.NAME.
 func (t *sqlBackend) outbox(name string) *outbox.Box {
 	table := outbox.Standard(name)
-	table.Schema, table.Name = splitName(name)
+	table.Schema, table.Name = splitName(t.scope.qualify(name))
 	return outbox.New(t, table, outbox.Options{Logger: slog.New(slog.DiscardHandler)})
 }
 

@@ -125,7 +125,7 @@ func (s *shell) readDatabase(ctx context.Context, cmd *cli.Command, t *sqlBacken
 		}
 		r.facts.Attention = append(r.facts.Attention, stalled...)
 		for _, a := range stalled {
-			if name != cmd.String("table") {
+			if name != queueTable(cmd) {
 				r.steps[a.Name] = "-table " + shellQuote(name) + " batches show " + shellQuote(a.Name)
 			}
 		}

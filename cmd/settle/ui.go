@@ -114,7 +114,7 @@ type uiContent struct {
 	shown    []string               // a description of each part
 }
 
-var errNoTables = usageErrorf("no queue table, outbox, schedule table or control table found in the default schema; name one with -table or -control-table, or for settle ui with -outbox or -schedules")
+var errNoTables = usageErrorf("no queue table, outbox, schedule table or control table found; check -table-prefix and -schema, or name a table with -table or -control-table, or for settle ui with -outbox or -schedules")
 
 // uiOptions finds the tables to show. ctl may be nil for a broker.
 func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, srv server, ctl *control.Control) (o uiContent, err error) {
@@ -149,7 +149,7 @@ func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, srv server, ctl
 	switch _, err := ctl.Queues(ctx); {
 	case err == nil:
 		o.Control = ctl
-		o.shown = append(o.shown, fmt.Sprintf("control table %q", cmd.String("control-table")))
+		o.shown = append(o.shown, fmt.Sprintf("control table %q", controlTable(cmd)))
 	case !errors.Is(err, control.ErrNoTable) || cmd.IsSet("control-table") || cmd.IsSet("control-url"):
 		s.note("warning: pauses and limits are not shown: %v", err)
 	}
@@ -171,7 +171,7 @@ func (s *shell) findTables(ctx context.Context, cmd *cli.Command, t *sqlBackend,
 	}
 	named := cmd.IsSet("table") || cmd.IsSet("column")
 	if named {
-		found.queues = []string{cmd.String("table")}
+		found.queues = []string{queueTable(cmd)}
 	}
 	for _, name := range found.queues {
 		table, err := namedTable(name, t.columnNames)
