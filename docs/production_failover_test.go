@@ -52,13 +52,13 @@ func TestProduction_FollowsAFailover(t *testing.T) {
 					return standby.Pool().QueryRow(t.Context(), query, args...).Scan(&yes) == nil && yes
 				}
 			}
-			require.Eventually(t, holds("SELECT count(processed_at) > 100 FROM jobs"), sqltest.Deadline, recoveryPoll)
+			require.Eventually(t, holds("SELECT count(processed_at) > 100 FROM shop_jobs"), sqltest.Deadline, recoveryPoll)
 
 			fail(t, services.PostgresA)
 			require.True(t, holds("SELECT pg_promote()")())
 			promoted := time.Now()
 			load.promoted.Store(true)
-			emails := standby.Queue(sqlq.Jobs("jobs", "emails"))
+			emails := standby.Queue(sqlq.Jobs("shop_jobs", "emails"))
 			id, err := job.Define[struct{}]("email.digest").Enqueue(t.Context(), emails, struct{}{})
 			require.NoError(t, err)
 			b, err := batch.New(emails, batch.Options{}).Create(t.Context())
@@ -70,7 +70,7 @@ func TestProduction_FollowsAFailover(t *testing.T) {
 			var waits sync.WaitGroup
 			for path, recovered := range map[string]func() bool{
 				"enqueues": func() bool { return load.recovered.Load() == signUpClients },
-				"jobs":     holds("SELECT processed_at IS NOT NULL FROM jobs WHERE id::text = $1", id),
+				"jobs":     holds("SELECT processed_at IS NOT NULL FROM shop_jobs WHERE id::text = $1", id),
 				"listener": holds("SELECT count(*) > 0 FROM pg_stat_activity WHERE query LIKE 'LISTEN%'"),
 				"batches": func() bool {
 					status, err := b.Status(t.Context())
@@ -87,9 +87,9 @@ func TestProduction_FollowsAFailover(t *testing.T) {
 
 			load.stop()
 			// A job whose claim or ack was lost waits for its lease to end.
-			assert.Eventually(t, holds("SELECT bool_and(queue = 'emails' AND processed_at IS NOT NULL) FROM jobs"), 2*sqltest.Deadline, recoveryPoll)
+			assert.Eventually(t, holds("SELECT bool_and(queue = 'emails' AND processed_at IS NOT NULL) FROM shop_jobs"), 2*sqltest.Deadline, recoveryPoll)
 			if name == "switchover" {
-				assert.Condition(t, holds("SELECT count(*) - 2 >= $1 FROM jobs", load.accepted.Load()), "a switchover loses no job")
+				assert.Condition(t, holds("SELECT count(*) - 2 >= $1 FROM shop_jobs", load.accepted.Load()), "a switchover loses no job")
 			}
 		})
 	}

@@ -19,50 +19,116 @@ import (
 
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/sqlq/postgres"
 )
 
 func TestProduction_MigratesRunsAJobAndStops(t *testing.T) {
 	t.Parallel()
 	url := sqltest.NewDatabase(t, sqltest.Postgres)
-	program := buildService(t)
-	ctx, cancel := context.WithTimeout(t.Context(), services.Patience(2*time.Minute))
-	defer cancel()
-	service := exec.CommandContext(ctx, program)
-	service.Env = append(os.Environ(), "DATABASE_URL="+url)
-	stdout, err := service.StdoutPipe()
-	require.NoError(t, err)
-	require.NoError(t, service.Start())
-	lines := bufio.NewScanner(stdout)
-	await := func(message string) (record struct{ Level, Msg, Public, Private string }) {
-		for record.Msg != message {
-			require.True(t, lines.Scan(), "the service did not log %q", message)
-			require.NoError(t, json.Unmarshal(lines.Bytes(), &record))
-			require.NotEqual(t, "ERROR", record.Level, lines.Text())
-		}
-		return record
-	}
-	ports := await("listening")
-	call := func(method, target string) string {
-		request, err := http.NewRequestWithContext(ctx, method, "http://"+target, nil)
-		require.NoError(t, err)
-		response, err := http.DefaultClient.Do(request)
-		require.NoError(t, err)
-		defer response.Body.Close()
-		body, _ := io.ReadAll(response.Body)
-		return response.Status + string(body)
-	}
-	assert.Equal(t, "200 OK", call("POST", ports.Public+"/signup?email=ann@example.com"))
-	await("welcome email sent")
-	require.Eventually(t, func() bool { return strings.HasPrefix(call("GET", ports.Private+"/readyz"), "200") }, sqltest.Deadline, 10*time.Millisecond)
+	s := runService(t, buildService(t), "DATABASE_URL="+url)
+	s.signUp()
+	s.awaitReady()
 	require.Eventually(t, func() bool { // the job is counted after its handler has logged
-		return strings.Contains(call("GET", ports.Private+"/metrics"), "settle_handled_messages_total")
+		return strings.Contains(s.call("GET", s.private+"/metrics"), "settle_handled_messages_total")
 	}, sqltest.Deadline, 10*time.Millisecond)
-	assert.Contains(t, call("GET", ports.Private+"/metrics"), "messaging_client_sent_messages_total")
-	assert.Contains(t, call("GET", ports.Private+"/settle/"), "jobs/emails")
-	assert.Contains(t, call("GET", ports.Public+"/settle/"), "404")
-	require.NoError(t, service.Process.Signal(syscall.SIGTERM))
-	await("subscription drained")
-	assert.NoError(t, service.Wait())
+	assert.Contains(t, s.call("GET", s.private+"/metrics"), "messaging_client_sent_messages_total")
+	assert.Contains(t, s.call("GET", s.private+"/settle/"), "shop_jobs/emails")
+	assert.Contains(t, s.call("GET", s.public+"/settle/"), "404")
+	s.stop()
+}
+
+func TestProduction_TwoServicesShareAnApplicationsDatabase(t *testing.T) {
+	t.Parallel()
+	url := sqltest.NewDatabase(t, sqltest.Postgres)
+	program := buildService(t)
+	opened, err := postgres.Open(url, postgres.Options{})
+	require.NoError(t, err)
+	defer opened.Close()
+	db := opened.Database()
+	sqltest.Exec(t, db, "CREATE TABLE jobs AS SELECT 1 AS id, 'nurse' AS title")
+	sqltest.Exec(t, db, "CREATE TABLE schedules AS SELECT 1 AS id, 'night shift' AS title")
+
+	shop := runService(t, program, "DATABASE_URL="+url, "FREQUENT_DIGEST=1")
+	billing := runService(t, program, "DATABASE_URL="+url, "FREQUENT_DIGEST=1", "PREFIX=billing_")
+	shop.signUp()
+	billing.signUp()
+	billing.signUp()
+	// Services that shared a schedule would never both enqueue its run for the same second.
+	sqltest.Eventually(t, db, true, `SELECT count(*) > 1 FROM shop_jobs AS s JOIN billing_jobs AS b
+		ON date_trunc('second', s.created_at) = date_trunc('second', b.created_at)
+		WHERE s.processed_at IS NOT NULL AND b.processed_at IS NOT NULL AND s.headers::text LIKE '%email.digest%' AND b.headers::text LIKE '%email.digest%'`)
+	shop.awaitReady()
+	assert.NotContains(t, shop.call("GET", shop.private+"/settle/"), "billing_")
+	shop.stop()
+	billing.signUp()
+	billing.awaitReady()
+	billing.stop()
+
+	for table, want := range map[string]int{"shop_jobs": 1, "billing_jobs": 3} {
+		assert.Equal(t, want, sqltest.One[int](t, db, "SELECT count(processed_at) FROM "+table+" WHERE headers::text LIKE '%email.welcome%'"))
+	}
+	assert.Equal(t, "(1,nurse)", sqltest.One[string](t, db, "SELECT string_agg(j::text, ' ') FROM jobs AS j"))
+	assert.Equal(t, `(1,"night shift")`, sqltest.One[string](t, db, "SELECT string_agg(s::text, ' ') FROM schedules AS s"))
+}
+
+// runningService is a process of the service in production.md.
+type runningService struct {
+	t               *testing.T
+	ctx             context.Context
+	process         *exec.Cmd
+	log             *bufio.Scanner
+	public, private string // its addresses
+}
+
+func runService(t *testing.T, program string, env ...string) *runningService {
+	ctx, cancel := context.WithTimeout(t.Context(), services.Patience(2*time.Minute))
+	t.Cleanup(cancel)
+	s := &runningService{t: t, ctx: ctx, process: exec.CommandContext(ctx, program)}
+	s.process.Env = append(os.Environ(), env...)
+	stdout, err := s.process.StdoutPipe()
+	require.NoError(t, err)
+	require.NoError(t, s.process.Start())
+	s.log = bufio.NewScanner(stdout)
+	ports := s.await("listening")
+	s.public = ports.Public
+	s.private = ports.Private
+	return s
+}
+
+// await reads the log up to a message. The log must have no error.
+func (s *runningService) await(message string) (record struct{ Level, Msg, Public, Private string }) {
+	for record.Msg != message {
+		require.True(s.t, s.log.Scan(), "the service did not log %q", message)
+		require.NoError(s.t, json.Unmarshal(s.log.Bytes(), &record))
+		require.NotEqual(s.t, "ERROR", record.Level, s.log.Text())
+	}
+	return record
+}
+
+func (s *runningService) call(method, target string) string {
+	request, err := http.NewRequestWithContext(s.ctx, method, "http://"+target, nil)
+	require.NoError(s.t, err)
+	response, err := http.DefaultClient.Do(request)
+	require.NoError(s.t, err)
+	defer response.Body.Close()
+	body, _ := io.ReadAll(response.Body)
+	return response.Status + string(body)
+}
+
+// signUp enqueues a job, and waits until this process has run it.
+func (s *runningService) signUp() {
+	assert.Equal(s.t, "200 OK", s.call("POST", s.public+"/signup?email=ann@example.com"))
+	s.await("welcome email sent")
+}
+
+func (s *runningService) awaitReady() {
+	require.Eventually(s.t, func() bool { return strings.HasPrefix(s.call("GET", s.private+"/readyz"), "200") }, sqltest.Deadline, 10*time.Millisecond)
+}
+
+func (s *runningService) stop() {
+	require.NoError(s.t, s.process.Process.Signal(syscall.SIGTERM))
+	s.await("subscription drained")
+	assert.NoError(s.t, s.process.Wait())
 }
 
 // buildService builds the service of production.md and returns the path of the program.
@@ -79,28 +145,45 @@ func buildService(t *testing.T) string {
 	return filepath.Join(dir, "program")
 }
 
-// adaptService makes the service listen on free loopback ports, and use batches if WITH_BATCHES is set.
+// adaptService makes the service listen on free loopback ports. It also adds the variables WITH_BATCHES,
+// PREFIX and FREQUENT_DIGEST.
 func adaptService(t *testing.T, dir string) {
 	path := filepath.Join(dir, "main.go")
 	text := read(t, path)
 	for old, code := range map[string]string{
-		"server.ListenAndServe()": "server.Serve(listeners()[address])",
-		"exitOnError(a.Run(ctx))": `if os.Getenv("WITH_BATCHES") != "" { a.Batches(emails) }; exitOnError(a.Run(ctx))`,
+		"server.ListenAndServe()":           "server.Serve(listeners()[address])",
+		`"shop_"`:                           `prefixOr("shop_")`,
+		`schedule.Cron("0 7 * * *", "UTC")`: `digestTimesOr(schedule.Cron("0 7 * * *", "UTC"))`,
+		"exitOnError(a.Run(ctx))":           `if os.Getenv("WITH_BATCHES") != "" { a.Batches(emails) }; exitOnError(a.Run(ctx))`,
 	} {
 		require.Contains(t, text, old)
 		text = strings.Replace(text, old, code, 1)
 	}
 	require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "listeners.go"), []byte(loopbackListeners), 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "adapted.go"), []byte(adaptations), 0o600))
 }
 
-const loopbackListeners = `package main
+const adaptations = `package main
 
 import (
+	"cmp"
 	"log/slog"
 	"net"
+	"os"
 	"sync"
+	"time"
+
+	"github.com/settlemq/settle/sqlq/schedule"
 )
+
+func prefixOr(prefix string) string { return cmp.Or(os.Getenv("PREFIX"), prefix) }
+
+func digestTimesOr(when schedule.When) schedule.When {
+	if os.Getenv("FREQUENT_DIGEST") != "" {
+		return schedule.Every(time.Second)
+	}
+	return when
+}
 
 var listeners = sync.OnceValue(func() map[string]net.Listener {
 	public, err := net.Listen("tcp", "127.0.0.1:0")
