@@ -2,6 +2,7 @@ package job
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -23,7 +24,11 @@ import (
 //
 // If the handler returns the error of a failed step, the job is retried or dead-lettered as usual, and
 // the sleep keeps its end. The same applies to a step that fails after Sleep has returned, except that
-// only a permanent error then dead-letters the job.
+// only a permanent error then dead-letters the job. If the goroutine of the failed step has gone on to
+// call Sleep, the retry waits until the job would have woken.
+//
+// If the handler cancels ctx before Sleep has suspended the job, Sleep returns the context's error and
+// the job continues. The cancellation is not stored. A deadline or a shutdown does not end a sleep.
 func Sleep(ctx context.Context, name string, d time.Duration) (err error) {
 	c, err := beginStep(ctx, name, steplog.Sleep)
 	if err != nil {
@@ -39,7 +44,7 @@ func Sleep(ctx context.Context, name string, d time.Duration) (err error) {
 		}
 	}
 	if time.Until(entry.Until) <= 0 {
-		return nil
+		return c.cancelSleep(ctx)
 	}
 	return c.suspend(ctx, entry)
 }
@@ -88,7 +93,8 @@ func (z *sleepState) admits(g goroutineID) bool {
 }
 
 // suspend waits for the other goroutines, makes the router snooze the job, and returns the error for
-// the handler. It returns nil if the sleep ends while other steps are running.
+// the handler. It returns nil if the sleep ends while other steps are running, and the error of ctx if
+// the handler cancels the sleep.
 func (c *stepCall) suspend(ctx context.Context, sleep steplog.Entry) error {
 	s := c.stepper
 	overlaps := func(e steplog.Entry) bool { return e.Name != sleep.Name && e.Until.After(sleep.At) }
@@ -103,12 +109,15 @@ func (c *stepCall) suspend(ctx context.Context, sleep steplog.Entry) error {
 			break
 		}
 	}
+	if err := c.cancelSleep(ctx); err != nil {
+		return err
+	}
 	cause := context.Cause(ctx)
-	branchFailed := cause != nil && cause != ctx.Err() && s.execution.Err() == nil // as in errgroup.WithContext
+	_, branchSnoozes := errors.AsType[*settle.SnoozeError](cause)
 	err := fmt.Errorf("job: step %q %s: %w", c.name, sleep.Status(), &settle.SnoozeError{Delay: time.Until(sleep.Until)})
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if branchFailed && s.sleeps.wake.IsZero() { // a later cause could replace the error of a sleep
+	if branchSnoozes && s.sleeps.wake.IsZero() { // a later cause could replace the error of a sleep
 		s.sleeps.failures = append(s.sleeps.failures, stepFailure{err: cause})
 	}
 	if s.stopped == nil {
@@ -118,8 +127,28 @@ func (c *stepCall) suspend(ctx context.Context, sleep steplog.Entry) error {
 		s.sleeps.wake = sleep.Until
 	}
 	s.sleeps.errs = append(s.sleeps.errs, err)
-	s.sleeps.noteHandled(c.goroutine)
+	s.noteHandled(c.goroutine)
 	c.interrupt()
+	return err
+}
+
+// cancelSleep returns the error of ctx if the handler has cancelled the sleep, and otherwise nil. If
+// another branch sleeps or snoozes, as in errgroup.WithContext, the job must still wake for this sleep.
+func (c *stepCall) cancelSleep(ctx context.Context) error {
+	s := c.stepper
+	if !errors.Is(ctx.Err(), context.Canceled) || s.execution.Err() != nil {
+		return nil
+	}
+	cause := context.Cause(ctx)
+	_, branchSnoozes := errors.AsType[*settle.SnoozeError](cause)
+	err := stepError(c.name, ctxtime.Err(ctx))
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if branchSnoozes || !s.sleeps.wake.IsZero() {
+		return nil
+	}
+	c.cancelled = true
+	s.sleeps.failures = append(s.sleeps.failures, stepFailure{err: cause, optional: true})
 	return err
 }
 

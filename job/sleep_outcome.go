@@ -18,10 +18,11 @@ var errStepPanicked = errors.New("its function panicked or exited its goroutine"
 
 // stepFailure is an error that no sleep has caused.
 type stepFailure struct {
-	err     error
-	call    *stepCall // nil if no call began
-	late    bool      // a Sleep had returned its error before
-	handled bool      // its goroutine went on to a Sleep
+	err      error
+	call     *stepCall // nil if no call began
+	late     bool      // a Sleep had returned its error before
+	optional bool      // it counts only if the handler returns it
+	delayed  bool      // its goroutine went on to a Sleep, for which a retry waits
 }
 
 // noteFailure records the error of a step that was called with ctx. c is nil if the call did not begin.
@@ -38,6 +39,7 @@ func noteFailure(ctx context.Context, c *stepCall, err error) {
 	late := !s.sleeps.wake.IsZero()
 	switch {
 	case c != nil && c.interrupted, slices.Contains(s.sleeps.errs, err): // a sleep, or a step around one
+	case c != nil && c.cancelled: // cancelSleep has recorded the cause
 	case cancelled && stopping:
 		s.sleeps.cutShort = true
 	case cancelled && late: // as errgroup.WithContext does after Sleep's error
@@ -58,11 +60,16 @@ func (z *sleepState) forgetFailures(c *stepCall) {
 	})
 }
 
-// noteHandled records that g has reached a Sleep in spite of its failures.
-func (z *sleepState) noteHandled(g goroutineID) {
-	for i, f := range z.failures {
-		if f.call != nil && f.call.goroutine == g {
-			z.failures[i].handled = true
+// noteHandled records that g has reached a Sleep in spite of its failed steps, and of the failures
+// inside those steps. The caller holds the stepper's mutex.
+func (s *stepper) noteHandled(g goroutineID) {
+	for i := range s.sleeps.failures {
+		f := &s.sleeps.failures[i]
+		for failed := f.call; failed != nil && !s.calls[failed]; failed = failed.parent() {
+			if failed.goroutine == g {
+				f.optional = true
+				f.delayed = true
+			}
 		}
 	}
 }
@@ -78,16 +85,19 @@ func (x *execution) sleepOutcome(z *sleepState, o settle.Outcome) settle.Outcome
 	}
 
 	var reported, late, ignored []error
+	retryWaits := !z.cutShort
 	for _, f := range z.failures {
 		snooze, snoozes := errors.AsType[*settle.SnoozeError](f.err)
 		switch {
-		case z.caused(f.err), f.handled && !includes(returned, f.err):
+		case z.caused(f.err), f.optional && !includes(returned, f.err):
 		case snoozes:
 			delay = min(delay, snooze.Delay)
 		case includes(returned, f.err), fails && !z.caused(returned):
 			reported = append(reported, f.err)
+			retryWaits = retryWaits && f.delayed
 		case f.late && !completes:
 			late = append(late, f.err)
+			retryWaits = false
 		default:
 			ignored = append(ignored, f.err)
 		}
@@ -95,10 +105,16 @@ func (x *execution) sleepOutcome(z *sleepState, o settle.Outcome) settle.Outcome
 	others := z.otherErrors(returned)
 	joinsPermanent := z.caused(returned) && slices.ContainsFunc(others, settle.IsPermanent)
 	switch {
-	case fails && (len(reported) > 0 || joinsPermanent):
+	case len(reported) > 0:
+		if !fails { // the conversion of a joined error has preferred the snooze
+			o = x.policy.errorOutcome(x.delivery, errors.Join(reported...))
+		}
+		if retryWaits {
+			return x.delayRetry(o, delay)
+		}
 		return o
-	case len(reported) > 0: // the conversion of a joined error has preferred the snooze
-		return x.policy.errorOutcome(x.delivery, errors.Join(reported...))
+	case fails && joinsPermanent:
+		return o
 	case slices.ContainsFunc(late, settle.IsPermanent), len(late) > 0 && !x.delivery.Final:
 		// The handler may mean to ignore a transient failure, so that never spends the last attempt.
 		return x.policy.errorOutcome(x.delivery, errors.Join(late...))
@@ -110,6 +126,18 @@ func (x *execution) sleepOutcome(z *sleepState, o settle.Outcome) settle.Outcome
 			"hint", "to fail the job, do the work in a step and return its error; to sleep, return or wrap the error of job.Sleep")
 	}
 	return settle.Snooze(delay)
+}
+
+// delayRetry returns o with a delay of at least d if o is a retry, and otherwise o itself.
+func (x *execution) delayRetry(o settle.Outcome, d time.Duration) settle.Outcome {
+	if o.Action() != settle.ActionRetry || undecided(o) {
+		return o
+	}
+	delay := o.Delay()
+	if delay == 0 && x.policy.backoff != nil { // the route would apply it
+		delay = x.policy.backoff.Delay(x.delivery.Attempt)
+	}
+	return settle.RetryAfter(max(delay, d), o.Cause())
 }
 
 // caused reports whether err includes the error of a Sleep.

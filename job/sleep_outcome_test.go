@@ -189,7 +189,7 @@ func TestSleep_AlongsideAStepWhoseContextEnds(t *testing.T) {
 func TestSleep_LetsAFailureReachTheRecord(t *testing.T) {
 	eachShop(t, 5*time.Minute, func(t *testing.T, s *shop) {
 		id := s.submit(t, func(ctx context.Context, _ *settle.Delivery) error {
-			return inTurn(charges(0, errDeclined), sleepsADay)(ctx)
+			return joined(charges(0, errDeclined), sleepsADay)(ctx)
 		})
 		s.start(t, s.kind != sqltest.SQLite)
 		var end *job.EndedError
