@@ -43,8 +43,9 @@ var (
 //
 // Any other [ErrDuplicateStep], [ErrStepChanged], [ErrTooLarge], an invalid name and a type that JSON
 // cannot encode are marked with [settle.Permanent]. Without a record the error is [ErrNoRecord], and
-// after a lost lease it matches [settle.ErrLeaseLost]. Step waits for an unavailable database while
-// the lease lasts. Once a write has failed, every later step of that run fails too.
+// after a lost lease it matches [settle.ErrLeaseLost]. While the lease lasts, Step waits for a
+// database that is unavailable or rejects logins. Once a write has failed, every later step of that run
+// fails too.
 func Step[R any](ctx context.Context, name string, fn func(ctx context.Context) (R, error)) (R, error) {
 	var zero R
 	return iterate(ctx, name, steplog.Step, zero, runThenStore, func(ctx context.Context, _ any, _ R) (R, bool, error) {

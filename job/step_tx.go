@@ -26,7 +26,8 @@ type DB[Tx any] interface {
 // The transaction is independent of a HandleTx transaction, and needs another connection. fn cannot
 // call other steps, and the transactional steps of one job run one at a time.
 //
-// On PostgreSQL, fn may run SET LOCAL ROLE. The result is stored as the original role.
+// The connection is acquired with ctx, from which a pool's hook may select a tenant. On PostgreSQL, the
+// hook may set a role, and fn may run SET LOCAL ROLE. The result is stored as the queue's own role.
 func StepTx[Tx, R any](ctx context.Context, db DB[Tx], name string, fn func(ctx context.Context, tx Tx) (R, error)) (R, error) {
 	var zero R
 	return iterate(ctx, name, steplog.Step, zero, runInTx(db), func(ctx context.Context, tx any, _ R) (R, bool, error) {

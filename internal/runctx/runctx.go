@@ -59,3 +59,19 @@ func (m merged) Value(key any) any {
 	}
 	return m.fallback.Value(key)
 }
+
+// Replace returns a context that ends with ctx, but has the values of v. It keeps only the span of
+// ctx, so that a call stays in its caller's trace.
+func (v Values) Replace(ctx context.Context) context.Context { return replaced{ctx, v} }
+
+type replaced struct {
+	context.Context
+	values Values
+}
+
+func (r replaced) Value(key any) any {
+	if own, isSpan := r.Context.Value(key).(span); isSpan {
+		return own
+	}
+	return r.values.Value(key)
+}

@@ -22,7 +22,8 @@ type Store interface {
 	// Swap writes the column if its [Head] is old, and returns its Head afterwards. It writes in tx, an
 	// engine.Execer. If tx is nil, it commits before it returns.
 	Swap(ctx context.Context, tx any, old string, column []byte) (head string, err error)
-	// Retryable reports whether err, which may be nil, is an outage that the lease has outlasted so far.
+	// Retryable reports whether err, which may be nil, is an outage or a rejected login that the lease
+	// has outlasted so far.
 	Retryable(err error) bool
 }
 

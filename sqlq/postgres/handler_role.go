@@ -24,6 +24,16 @@ const (
 	sentKey = "settle.sent "
 )
 
+// SessionRole implements schema.RoleSwitcher.
+func (dialect) SessionRole() string { return "SELECT current_setting('role')" }
+
+// SwitchRole implements schema.RoleSwitcher. After SET SESSION AUTHORIZATION, the user may not be a member
+// of the role.
+func (dialect) SwitchRole() string {
+	return `SELECT current_setting('role'), set_config('role', $1::text, true) WHERE current_setting('role') <> $1::text
+		AND pg_has_role(session_user, NULLIF($1::text, 'none')::name, 'MEMBER') IS NOT FALSE`
+}
+
 // beginHandlerTx begins a durable transaction for a job's step or an inbox's handler.
 func beginHandlerTx[T any](ctx context.Context, on engine.DB, first []engine.Step) (engine.HandlerTx[T], error) {
 	save := []engine.Step{{SQL: "SELECT " + saveRole}}

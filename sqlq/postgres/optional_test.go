@@ -18,6 +18,7 @@ var (
 	_ schema.Excluder           = dialect{}
 	_ schema.Suppressor         = dialect{}
 	_ schema.StepsWriter        = dialect{}
+	_ schema.RoleSwitcher       = dialect{}
 	_ schema.HeaderReader       = dialect{}
 	_ schema.HeapDialect        = dialect{}
 	_ schema.LockSkipper        = dialect{}

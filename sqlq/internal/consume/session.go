@@ -44,6 +44,7 @@ type core struct {
 	progressTurn  chan struct{}    // held during a write of progress, so that those use one connection
 	progressLimit timeLimit        // of those writes
 	stepCommits   GroupCommit[struct{}, *stepWrite]
+	role          atomic.Pointer[string] // of its connections; nil until [core.loadRole] has read it
 
 	uncountedSnoozes error // why Delivery.Snoozes stays 0 although Table.Snoozes is set, or nil
 

@@ -16,7 +16,8 @@ import (
 )
 
 // This file reads and writes the Steps column for a running handler. No claim or settlement touches
-// that column, so a job without steps does not pay for it.
+// that column, so a job without steps does not pay for it. The statements get the values of Run's
+// context, because a handler's own values may select a tenant that has no access to the queue.
 
 // stepStore implements [steplog.Store] for one delivery.
 type stepStore struct {
@@ -43,6 +44,10 @@ func (st *stepStore) Load(ctx context.Context) ([]byte, error) {
 	initial, err := json.Marshal(steplog.Log{Revision: steplog.NewRevision(), Seed: st.seed()})
 	if err != nil {
 		return nil, err
+	}
+	ctx = s.background.Replace(ctx)
+	if err := s.loadRole(ctx); err != nil {
+		return nil, st.explain(err)
 	}
 	text := string(initial)
 	err = st.fenced(ctx, func(vs *schema.Values) (found bool, err error) {
@@ -86,10 +91,15 @@ func (st *stepStore) Swap(ctx context.Context, tx any, old string, column []byte
 	if steplog.Head(st.stored) == old {
 		patch = steplog.Diff(st.stored, text)
 	}
+	s := st.r.sess
+	ctx = s.background.Replace(ctx)
 	within, _ := tx.(driver.Execer)
 	var current string
 	err = st.fenced(ctx, func(vs *schema.Values) (found bool, err error) {
-		current, found, err = st.replace(ctx, within, vs, patch, text)
+		err = s.withOwnRole(ctx, within, func() (err error) {
+			current, found, err = st.replace(ctx, within, vs, patch, text)
+			return err
+		})
 		return found, err
 	})
 	if current == text {
@@ -134,7 +144,9 @@ func (st *stepStore) Retryable(err error) bool {
 	if isGone(err) || errors.Is(err, record.ErrTooLarge) || errors.Is(err, errors.ErrUnsupported) {
 		return false
 	}
-	return r.sess.classify(err).Retryable() && st.leased()
+	class := r.sess.classify(err)
+	// The same settings have claimed this job, so a rejected login may pass, as after a password rotation.
+	return (class.Retryable() || class.LoginRejected()) && st.leased()
 }
 
 // leased reports whether the delivery still has its lease, as far as this process knows.
@@ -169,14 +181,21 @@ func (st *stepStore) fenced(ctx context.Context, try func(*schema.Values) (found
 		}
 		found, err := try(&vs)
 		switch {
-		case err != nil && !st.leased():
-			return fmt.Errorf("%w: %w", lostRow(s.source, r.id), err)
 		case err != nil:
-			return s.queue.DB.Dialect.Explain(s.source, err)
+			return st.explain(err)
 		case found:
 			return nil
 		}
 	}
+}
+
+// explain returns the error for the handler after a statement has failed with err.
+func (st *stepStore) explain(err error) error {
+	s := st.r.sess
+	if !st.leased() {
+		return fmt.Errorf("%w: %w", lostRow(s.source, st.r.id), err)
+	}
+	return s.queue.DB.Dialect.Explain(s.source, err)
 }
 
 // untriedToken returns a token that the row may hold and whose [schema.MapKey] is not in tried. If

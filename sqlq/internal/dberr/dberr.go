@@ -100,6 +100,9 @@ func (c Class) Transient() bool { return c.Kind == schema.Away && c.Reason != ""
 // missing privilege. A failure to connect does not count.
 func (c Class) Misconfigured() bool { return c.Kind == schema.SetUp && c.Answered }
 
+// LoginRejected reports whether the server rejected a new connection for its credentials or settings.
+func (c Class) LoginRejected() bool { return c.Kind == schema.SetUp && c.Reason == "" }
+
 // Recurs reports whether the error recurs until the row, the table or a privilege changes.
 func (c Class) Recurs() bool { return c.Kind == schema.SetUp || c.RejectsRow }
 

@@ -196,6 +196,17 @@ type StepsWriter interface {
 	WriteSteps(l *Layout, w StepsWrite) string
 }
 
+// RoleSwitcher is for a database in which a transaction can change its role. Without it, a transactional
+// step is stored as the role that the pool has selected for the handler.
+type RoleSwitcher interface {
+	// SessionRole returns a query for the session's role.
+	SessionRole() string
+	// SwitchRole returns a query that takes a role, switches to it until the transaction ends, and
+	// returns the previous and the new role. It returns no row if the session has that role, or cannot
+	// switch to it.
+	SwitchRole() string
+}
+
 // Lookup and retention.
 
 // HeaderReader reads a header in SQL. Without it, a message can be found by its Message.ID only if
