@@ -60,6 +60,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/body"
 	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/internal/typed"
 )
 
 // Type is a job type whose arguments are a T. Create it with [Define]. It is safe for concurrent
@@ -144,6 +145,7 @@ type Setting func(*policy)
 
 // policy is the part of a Type that does not depend on its arguments.
 type policy struct {
+	destination
 	name        string
 	former      []string
 	timeout     time.Duration
@@ -152,6 +154,9 @@ type policy struct {
 	defaults    []Option
 	unescaped   bool // see UnescapedUniqueKeys
 }
+
+// destination keeps the embedded field unexported.
+type destination = typed.Destination
 
 // Timeout cancels the handler's context after d, with the cause [settle.ErrTimeout]. It replaces
 // Options.Timeout for this type. In a [TxRouter], Options.Timeout bounds the transaction, so the
@@ -205,7 +210,17 @@ func newPolicy(name string, settings []Setting) policy {
 	for _, n := range p.names() {
 		defined.Store(n, nil)
 	}
+	p.destination = typed.NewDestination(p.defaultQueue)
 	return p
+}
+
+// defaultQueue returns the Message.To that the type's defaults set, or "".
+func (p *policy) defaultQueue() string {
+	m := settle.Message{Type: p.name}
+	for _, apply := range p.defaults {
+		_ = apply(&m) // Enqueue reports it, and a custom option may fail only because m has no body
+	}
+	return m.To
 }
 
 func (p *policy) names() []string { return append([]string{p.name}, p.former...) }

@@ -29,3 +29,6 @@ func (q *Queue) Pending(context.Context) ([]settle.Message, error) {
 	}
 	return all, nil
 }
+
+// WithQueue returns the queue of the same broker that a Message.To of name leads to.
+func (q *Queue) WithQueue(name string) *Queue { return q.broker.Queue(name) }

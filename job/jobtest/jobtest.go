@@ -15,17 +15,21 @@
 // A [Runner] interrupts and resumes a handler with durable steps, and shows its result and progress.
 //
 // The queue may be a queue table, an outbox's Publisher, the result of their In methods, or a queue of
-// package settlemem, which stands in for a broker.
+// package settlemem, which stands in for a broker. If the defaults of a type send its jobs to another
+// queue, pass that queue. A check that finds the jobs only there fails the test.
 package jobtest
 
 import (
 	"context"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/typed"
 	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -83,10 +87,45 @@ func find[T any](t testing.TB, queue settle.Publisher, typ *job.Type[T]) (jobs [
 		}
 		jobs = append(jobs, Job[T]{Args: args, Message: m})
 	}
+	if len(jobs) == 0 {
+		requireNotRouted(t, queue, typ)
+	}
 	return jobs, types
 }
 
-func pending(ctx context.Context, queue settle.Publisher) (all []settle.Message, err error) {
+// requireNotRouted fails the test if the type's default destination has one of its jobs.
+func requireNotRouted[T any](t testing.TB, queue settle.Publisher, typ *job.Type[T]) {
+	t.Helper()
+	to := typed.DestinationOf(typ)
+	if to == "" {
+		return
+	}
+	all, err := pendingAt(context.Background(), queue, to)
+	if err != nil {
+		t.Fatalf("jobtest: reading the queue %q: %v", to, err)
+	}
+	if slices.ContainsFunc(all, func(m settle.Message) bool { return m.Type == typ.Name() }) {
+		t.Fatalf("jobtest: a job of type %q is in the queue %q, where the type's job.Defaults send it; pass that queue", typ.Name(), to)
+	}
+}
+
+// pendingAt returns the messages of another queue of the same table or broker. It returns none for an
+// outbox, whose own list covers all destinations.
+func pendingAt(ctx context.Context, queue settle.Publisher, to string) ([]settle.Message, error) {
+	switch q := queue.(type) {
+	case interface{ WithQueue(string) *settlemem.Queue }:
+		return pending(ctx, q.WithQueue(to))
+	case interface {
+		WithQueue(string) engine.TxPublisher
+	}:
+		return pending(ctx, q.WithQueue(to))
+	case interface{ WithQueue(string) sqlq.Browser }:
+		return pending(ctx, q.WithQueue(to))
+	}
+	return nil, nil
+}
+
+func pending(ctx context.Context, queue any) (all []settle.Message, err error) {
 	switch q := queue.(type) {
 	case interface {
 		Pending(context.Context) ([]settle.Message, error)

@@ -48,7 +48,10 @@ func (q *Queue) ChangeJobs(ctx context.Context, ids []string, c sqlq.JobChange) 
 }
 
 // WithQueue implements [sqlq.Browser].
-func (q *Queue) WithQueue(name string) sqlq.Browser {
+func (q *Queue) WithQueue(name string) sqlq.Browser { return q.sibling(name) }
+
+// sibling returns the queue with the given name in the same table.
+func (q *Queue) sibling(name string) *Queue {
 	if name == q.table.GroupValue {
 		return q
 	}

@@ -34,3 +34,6 @@ func (p TxPublisher) Enqueue(ctx context.Context, msgs ...settle.Message) ([]sql
 func (p TxPublisher) List(ctx context.Context, s sqlq.Selection) (page []sqlq.Info, next string, err error) {
 	return p.q.ListIn(ctx, p.tx, s)
 }
+
+// WithQueue returns a publisher for another queue of the same table, in the same transaction.
+func (p TxPublisher) WithQueue(name string) TxPublisher { return TxPublisher{p.q.sibling(name), p.tx} }

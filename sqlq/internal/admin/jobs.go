@@ -142,10 +142,14 @@ func (q *Queue) unknown(s sqlq.JobState, deadLetter string) string {
 // Job returns a job of the queue, or else of its dead-letter queue.
 func (q *Queue) Job(ctx context.Context, id, deadLetter string) (sqlq.Job, error) {
 	job, err := q.job(ctx, id, "")
-	if errors.Is(err, sqlq.ErrNotFound) && deadLetter != "" {
-		return q.job(ctx, id, deadLetter)
+	if !errors.Is(err, sqlq.ErrNotFound) || deadLetter == "" {
+		return job, err
 	}
-	return job, err
+	letter, letterErr := q.job(ctx, id, deadLetter)
+	if errors.Is(letterErr, sqlq.ErrNotFound) {
+		return job, err // it may name the job's queue
+	}
+	return letter, letterErr
 }
 
 func (q *Queue) job(ctx context.Context, id, deadLetter string) (sqlq.Job, error) {
@@ -155,7 +159,7 @@ func (q *Queue) job(ctx context.Context, id, deadLetter string) (sqlq.Job, error
 	}
 	found, err := j.byIDs(ctx, j.l.ParseIDs([]string{id}), 0)
 	if err == nil && len(found) == 0 {
-		err = sqlq.ErrNotFound
+		err = j.notFound(ctx, q.db.DB, id)
 	}
 	if err != nil {
 		return sqlq.Job{}, j.failed(fmt.Sprintf("job %q", id), err)

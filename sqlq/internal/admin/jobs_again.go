@@ -40,7 +40,7 @@ func (b *bulkChange) publishCopy(ctx context.Context, id string, to settle.Publi
 	case err != nil:
 		return b.failed(fmt.Sprintf("job %q", id), err)
 	case len(found) == 0:
-		return sqlq.ErrNotFound
+		return b.notFound(ctx, b.q.db.DB, id)
 	case found[0].Status != sqlq.JobCompleted:
 		return skipError(fmt.Sprintf("it is %s, not completed", found[0].Status))
 	}

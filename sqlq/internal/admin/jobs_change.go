@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -144,6 +145,13 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 		rows, err := b.lockAll(ctx, ex, keys)
 		if err != nil {
 			return err
+		}
+		if len(rows) < len(keys) {
+			reasons, err := b.elsewhere(ctx, ex, keys)
+			if err != nil {
+				return err
+			}
+			maps.Copy(outcomes, reasons)
 		}
 		for _, row := range rows {
 			id := schema.IDText(row.ID)

@@ -352,6 +352,9 @@ func (q *Queue) alterIn(ctx context.Context, ex driver.Execer, a *alteration) (a
 	}
 	vs := m.values(schema.Values{ID: key})
 	row, state, err := m.lock(ctx, ex, vs)
+	if errors.Is(err, sqlq.ErrNotFound) {
+		err = m.notFound(ctx, ex, a.id)
+	}
 	if err == nil && a.busy(state) {
 		err = sqlq.ErrInFlight
 	}
