@@ -11,7 +11,7 @@ import (
 
 var (
 	// ErrNotFound reports that the queue has no such message. It may have been handled, cancelled
-	// or dead-lettered.
+	// or dead-lettered. If a row id belongs to another queue of the table, the error names that queue.
 	ErrNotFound = errors.New("sqlq: message not found")
 
 	// ErrInFlight reports that a message is in flight, and was therefore left unchanged.

@@ -58,7 +58,7 @@ type Queue interface {
 	// row is deleted, or marked processed if the table keeps such rows. After a nil result the
 	// message is not delivered again, and a running handler's outcome is replaced by a drop with
 	// [settle.ErrCancelled]. After an error the message is unchanged; [ErrNotFound] means that it
-	// had already finished.
+	// had already finished, or is in another queue.
 	//
 	// A running handler's context is cancelled with [settle.ErrCancelled], except in a batch. That
 	// happens immediately in this process. In other processes it takes up to half a [Lease], or
