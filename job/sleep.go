@@ -28,13 +28,17 @@ import (
 // call Sleep, the retry waits until the job would have woken.
 //
 // If the handler cancels ctx before Sleep has suspended the job, Sleep returns the context's error and
-// the job continues. The cancellation is not stored. A deadline or a shutdown does not end a sleep.
+// the job continues. The cancellation is not stored. A deadline or a shutdown does not end a sleep. On
+// the handler's own goroutine, neither does a context that is cancelled before the call, such as that of
+// an errgroup after Wait.
 func Sleep(ctx context.Context, name string, d time.Duration) (err error) {
+	cancellable := ctx.Err() == nil || !onHandlerGoroutine()
 	c, err := beginStep(ctx, name, steplog.Sleep)
 	if err != nil {
 		return err
 	}
 	defer func() { c.end(ctx, err == nil, err) }()
+	c.cancellable = cancellable
 	entry := c.entry
 	if entry.At.IsZero() {
 		entry.At = time.Now().UTC()
@@ -113,11 +117,11 @@ func (c *stepCall) suspend(ctx context.Context, sleep steplog.Entry) error {
 		return err
 	}
 	cause := context.Cause(ctx)
-	_, branchSnoozes := errors.AsType[*settle.SnoozeError](cause)
+	branchFailed := cause != nil && cause != ctx.Err() && s.execution.Err() == nil // as in errgroup.WithContext
 	err := fmt.Errorf("job: step %q %s: %w", c.name, sleep.Status(), &settle.SnoozeError{Delay: time.Until(sleep.Until)})
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if branchSnoozes && s.sleeps.wake.IsZero() { // a later cause could replace the error of a sleep
+	if branchFailed && s.sleeps.wake.IsZero() { // a later cause could replace the error of a sleep
 		s.sleeps.failures = append(s.sleeps.failures, stepFailure{err: cause})
 	}
 	if s.stopped == nil {
@@ -136,7 +140,7 @@ func (c *stepCall) suspend(ctx context.Context, sleep steplog.Entry) error {
 // another branch sleeps or snoozes, as in errgroup.WithContext, the job must still wake for this sleep.
 func (c *stepCall) cancelSleep(ctx context.Context) error {
 	s := c.stepper
-	if !errors.Is(ctx.Err(), context.Canceled) || s.execution.Err() != nil {
+	if !c.cancellable || !errors.Is(ctx.Err(), context.Canceled) || s.execution.Err() != nil {
 		return nil
 	}
 	cause := context.Cause(ctx)

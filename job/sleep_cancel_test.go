@@ -48,17 +48,36 @@ func TestSleep_ReturnsWhenTheHandlerCancelsIt(t *testing.T) {
 	}
 }
 
-func TestSleep_ReportsAnEarlierCancellation(t *testing.T) {
+func TestSleep_ReportsAnEarlierCancellationOfItsBranch(t *testing.T) {
 	for _, d := range []time.Duration{0, time.Hour} {
 		o := runnerOf(t, func(ctx context.Context) error {
 			require.NoError(t, charges(0, nil)(ctx))
 			cancelled, cancel := context.WithCancel(ctx)
 			cancel()
-			assert.ErrorIs(t, job.Sleep(cancelled, "reminder", d), context.Canceled)
+			reminded := make(chan error)
+			go func() { reminded <- job.Sleep(cancelled, "reminder", d) }()
+			assert.ErrorIs(t, <-reminded, context.Canceled)
 			return nil
 		}).Run()
 		assert.Equal(t, settle.Ack(), o)
 	}
+}
+
+// A handler that shadows ctx with that of errgroup.WithContext has a cancelled context after Wait.
+func TestSleep_AcceptsTheContextOfAFinishedGroup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := runnerOf(t, func(ctx context.Context) error {
+			ctx, cancel := context.WithCancel(ctx)
+			require.NoError(t, charges(0, nil)(ctx))
+			cancel()
+			return sleepsADay(ctx)
+		})
+		o := r.Run()
+		assert.Equal(t, settle.ActionSnooze, o.Action())
+		assert.Equal(t, 24*time.Hour, o.Delay().Round(time.Hour))
+		r.Advance(24 * time.Hour)
+		assert.Equal(t, settle.Ack(), r.Run())
+	})
 }
 
 func TestSleep_SurvivesOtherEndsOfItsContext(t *testing.T) {

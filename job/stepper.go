@@ -45,6 +45,7 @@ type stepCall struct {
 	children    int            // nested calls that have not returned
 	nested      []string       // the stored names of the finished steps in its current function
 	interrupted bool           // a nested call has returned the error of a sleep
+	cancellable bool           // of a sleep: cancelling its context ends it
 	cancelled   bool           // of a sleep: the handler has cancelled it
 	unfinished  map[string]int // of a loop: the last iteration in which each name began but did not finish
 }
