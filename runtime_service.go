@@ -36,8 +36,8 @@ type HeartbeatService interface {
 }
 
 // Add registers services. Run starts them once all sources are open, and stops them when the drain
-// begins. It waits for them until DrainTimeout and returns their errors. [Runtime.Ready] includes
-// their health.
+// begins. It waits for them until DrainTimeout and returns their errors. [Runtime.Ready] describes
+// which of their failures make the process unready.
 //
 // While the runtime runs, Add starts the services in the background, once the sources that are opening
 // are open or StartTimeout has passed. If such a service fails, the runtime continues, and Ready reports
@@ -117,7 +117,7 @@ func (s *service) report(err error) {
 	case was == StateOpening:
 		s.status.Err = err
 	default:
-		if was == StateOpen {
+		if was == StateOpen || s.status.tolerated() {
 			s.failing = time.Now()
 		}
 		s.enter(stateForError(err), err)

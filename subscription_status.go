@@ -6,6 +6,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"github.com/settlemq/settle/internal/symptom"
 )
 
 // State is the connection state of a subscription.
@@ -90,6 +92,11 @@ const unreadyAfter = 30 * time.Second
 // every [Service] works, and otherwise the joined errors of the others. A subscription that was open
 // for at least 5 s has 30 s to recover, so that a server restart does not make every process
 // unready. So does a service that has worked, and anything that is added while the runtime runs.
+//
+// Once settle's own background work has started, a row, trigger, lock or revoked privilege that makes
+// it fail does not fail Ready, because every replica would fail together. [Runtime.Services] and
+// [Runtime.Symptoms] show the error. The scheduler, the outbox relay and a queue with a shared limit
+// still fail Ready while their server is unreachable. Every error of a custom Service counts.
 func (rt *Runtime) Ready() error {
 	var errs []error
 	for _, sub := range rt.Subscriptions() {
@@ -108,7 +115,7 @@ func (rt *Runtime) Ready() error {
 // ready returns why s is not ready, or nil. failing is when the current outage began.
 func (s *Status) ready(failing time.Time) error {
 	switch {
-	case s.State == StateOpen || s.State == StatePaused:
+	case s.State == StateOpen || s.State == StatePaused || s.tolerated():
 		return nil
 	case s.State != StateEnded && time.Since(failing) < unreadyAfter:
 		return nil
@@ -117,6 +124,11 @@ func (s *Status) ready(failing time.Time) error {
 	default:
 		return fmt.Errorf("%s: %v", s.Source, s.State)
 	}
+}
+
+// tolerated reports whether s has worked, and now fails for a reason that does not affect readiness.
+func (s *Status) tolerated() bool {
+	return (s.State == StateLost || s.State == StateRefused) && symptom.IsTolerated(s.Err)
 }
 
 // Status returns the current state of the subscription.

@@ -86,12 +86,17 @@ func (r *Reporter) Set(found ...Finding) {
 }
 
 // Result records one round of recurring work. Consecutive errors are one finding, and nil ends it.
-func (r *Reporter) Result(source, text string, err error) {
+func (r *Reporter) Result(source, text string, err error) { r.result("", source, text, err) }
+
+// Warn is like Result for a failure that can wait for working hours.
+func (r *Reporter) Warn(source, text string, err error) { r.result(Warning, source, text, err) }
+
+func (r *Reporter) result(severity, source, text string, err error) {
 	if err == nil {
 		r.Set()
 		return
 	}
-	f := Finding{Kind: Service, Source: source, Since: time.Now(), Text: text, Err: err}
+	f := Finding{Kind: Service, Severity: severity, Source: source, Since: time.Now(), Text: text, Err: err}
 	r.board.mu.Lock()
 	if earlier := r.board.findings[r]; len(earlier) > 0 {
 		f.Since = earlier[0].Since
