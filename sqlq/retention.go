@@ -14,14 +14,14 @@ import (
 //
 // The service needs the SELECT, UPDATE and DELETE privileges. An invalid setting or a missing table
 // stops Run with a *settle.ConfigError, and a missing index causes a warning. Later failures are
-// retried, and count in Runtime.Ready.
+// retried and listed in Runtime.Symptoms. They do not fail Runtime.Ready.
 //
 // Each purge continues where the previous one ended. Every 60th starts at the beginning, or one per
 // hour if that is sooner. It deletes the rows that were locked, or belonged to an unfinished batch.
 //
-// A row that a foreign key or trigger protects is skipped with a warning. The purge continues past
-// any number of rows that a trigger skips silently. It fails after 1,000 deletions that the database
-// rejects with an error.
+// A row that a foreign key or trigger protects is skipped and reported, and the other rows are
+// deleted. After every 1,000 deletions that the database rejects with an error, the purge pauses for
+// up to a minute.
 type Retention struct {
 	// KeepProcessed is how long a row is kept after it was acked or dropped. It requires
 	// Table.ProcessedAt. Zero keeps processed rows indefinitely.

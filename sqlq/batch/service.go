@@ -6,20 +6,19 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/symptom"
-	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 const (
 	callTimeout = time.Minute      // for one poll, one finish or one round of a purge
 	stallEvery  = 30 * time.Second // the interval of checks for stalled batches
-	purgeRows   = 100              // batches deleted per transaction
 	// pollRest is the shortest pause after a poll, in multiples of its duration. It bounds the load
 	// that very many closed batches cause.
 	pollRest = 4
@@ -31,7 +30,8 @@ var _ settle.Service = (*Batches)(nil)
 // Serve implements [settle.Service]. It finishes batches, completes interrupted cancellations, and
 // purges batches that finished more than Options.Keep ago. Any number of processes may run it, and
 // at least one must. It returns a [*settle.ConfigError] if the tables are unusable at start. Other
-// failures are logged, reported and retried. Every 30 s, it reports [Batches.Stalled] to the runtime.
+// failures are logged, reported and retried. Once the service has read its tables, they do not fail
+// [settle.Runtime.Ready]. Every 30 s, it reports [Batches.Stalled] to the runtime.
 func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
 	start, cancel := context.WithTimeout(ctx, callTimeout)
 	err := bs.run(start, bs.db.DB, "checking the tables", func(*store) error { return nil })
@@ -41,11 +41,13 @@ func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
 	}
 	logger := bs.logger(ctx)
 	var (
-		loops sync.WaitGroup
-		mu    sync.Mutex // guards errs, and orders the reports
-		errs  [3]error
+		loops  sync.WaitGroup
+		mu     sync.Mutex // guards errs, and orders the reports
+		errs   [3]error
+		opened atomic.Bool // the service has reported that its set-up works
+		purged purgePosition
 	)
-	for i, task := range [len(errs)]func(context.Context, *store) (pause time.Duration, err error){finishAll, cancelAll, purgeOld} {
+	for i, task := range [len(errs)]func(context.Context, *store) (pause time.Duration, err error){finishAll, cancelAll, purged.purgeOld} {
 		loops.Go(func() {
 			var failing outage.Memory
 			for pause := time.Duration(0); ctxtime.Sleep(ctx, pause); {
@@ -54,15 +56,21 @@ func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
 					pause, err = task(ctx, s)
 					return err
 				})
+				works := !opened.Load() && (err == nil || bs.canPoll(ctx))
 				if ctx.Err() != nil {
 					return
 				}
 				mu.Lock()
+				if works && !opened.Swap(true) {
+					report(nil) // a restart may meet a bad batch in its first round
+				}
 				errs[i] = err
-				report(errors.Join(errs[:]...))
+				report(symptom.Tolerate(errors.Join(errs[:]...)))
 				mu.Unlock()
 				if err != nil {
-					pause = min(pause, maxRest)
+					if !bs.db.Refuses(err) { // a rejection lasts until someone removes its cause
+						pause = min(pause, maxRest)
+					}
 					if failing.Begins() {
 						logger.Error("batch service failed; retrying", "error", err, "hint", "no completion job is lost; it is enqueued once the error is fixed")
 					}
@@ -75,6 +83,17 @@ func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
 	bs.reportStalls(ctx)
 	loops.Wait()
 	return nil
+}
+
+// canPoll reports whether the service can read its tables, which no single batch can prevent.
+func (bs *Batches) canPoll(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	err := bs.run(ctx, bs.db.DB, "checking the tables", func(s *store) error {
+		_, err := s.candidates(ctx)
+		return err
+	})
+	return err == nil
 }
 
 // reportStalls passes the stalled batches to the runtime until ctx ends. A failed check does not affect
@@ -141,61 +160,4 @@ func cancelAll(ctx context.Context, s *store) (time.Duration, error) {
 		}
 	}
 	return 2 * s.options.Every, err
-}
-
-func purgeOld(ctx context.Context, s *store) (time.Duration, error) {
-	_, err := s.purge(ctx, s.options.Keep)
-	return min(max(s.options.Keep, s.options.Every), time.Minute), err
-}
-
-// Purge deletes the batches that finished more than olderThan ago, and returns their number. It
-// keeps the children of unfinished batches, and deletes no jobs. The service calls it with
-// Options.Keep.
-func (bs *Batches) Purge(ctx context.Context, olderThan time.Duration) (deleted int64, err error) {
-	if olderThan < 0 {
-		return 0, bs.reject("Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the batches to delete")
-	}
-	err = bs.runOnPool(ctx, "purging batches", func(ctx context.Context, s *store) error {
-		n, err := s.purge(ctx, olderThan)
-		deleted += n
-		return err
-	})
-	return deleted, err
-}
-
-func (s *store) purge(ctx context.Context, age time.Duration) (deleted int64, err error) {
-	find := fmt.Sprintf("SELECT b.id FROM %s AS b WHERE b.finished_at <= %s - :age AND NOT (%s) ORDER BY b.finished_at, b.id LIMIT %d",
-		s.batches, s.side.Clock(), exists(s.batches+" AS p WHERE p.id = b.parent_id AND p.finished_at IS NULL"), purgeRows)
-	round := func() (more bool, err error) {
-		ctx, cancel := context.WithTimeout(ctx, callTimeout)
-		defer cancel()
-		ids, err := s.ids(ctx, find, schema.Args{"age": age.Microseconds()})
-		if err != nil || len(ids) == 0 {
-			return false, err
-		}
-		var total int64
-		err = s.db.Commit(ctx, func(tx driver.Execer) error {
-			total = 0
-			for _, id := range ids {
-				n, err := s.exec(ctx, tx, "DELETE FROM "+s.batches+" WHERE id = :id", schema.Args{"id": id})
-				total += n
-				if err == nil {
-					_, err = s.exec(ctx, tx, "DELETE FROM "+s.parts+" WHERE batch_id = :id", schema.Args{"id": id})
-				}
-				if err != nil {
-					return err
-				}
-			}
-			return nil
-		})
-		if err != nil {
-			return false, err
-		}
-		deleted += total
-		return len(ids) == purgeRows && total > 0, nil
-	}
-	for more := true; more; {
-		more, err = round()
-	}
-	return deleted, err
 }

@@ -45,8 +45,8 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 //
 // The service deletes 500 rows per transaction and skips locked rows, so any number of processes
 // can run it. It never deletes a row that is new, delayed or leased. An invalid configuration stops
-// the runtime with a [*settle.ConfigError]. Later failures are logged, retried and reported to
-// [settle.Runtime.Ready].
+// the runtime with a [*settle.ConfigError]. Later failures are logged, retried and listed in
+// [settle.Runtime.Symptoms]. They do not fail [settle.Runtime.Ready].
 func (q *Queue) Retention(r sqlq.Retention) settle.Service {
 	return q.admin.Retention(r)
 }

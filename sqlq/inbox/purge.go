@@ -9,8 +9,12 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
 const (
@@ -59,23 +63,24 @@ func (b *Box[T]) purgeByTime(ctx context.Context) (stop func()) {
 	ctx, end := context.WithCancel(context.WithoutCancel(ctx))
 	var loop sync.WaitGroup
 	loop.Go(func() {
-		ticker := time.NewTicker(min(max(b.o.Keep, minPurgeEvery), maxPurgeEvery))
-		defer ticker.Stop()
+		every := min(max(b.o.Keep, minPurgeEvery), maxPurgeEvery)
+		pause := every
+		if batch.deleted >= purgeRows || batch.skipped > 0 || b.db.Refuses(err) {
+			pause = 0
+		}
 		failures := symptom.NewReporter(ctx)
 		defer failures.Set()
-		for due := batch.deleted >= purgeRows || batch.skipped > 0; ; due = true {
-			if due {
-				_, err := b.Purge(ctx, b.o.Keep)
-				failures.Result(b.Name(), "Deleting old ids keeps failing.", err)
-				if ctx.Err() == nil {
-					b.purgeFailed(err)
-				}
+		var at purgePosition
+		for ctxtime.Sleep(ctx, pause) {
+			if at.NextRound(every) || at.Rejection == nil {
+				at = purgePosition{}
 			}
-			select {
-			case <-ticker.C:
-			case <-ctx.Done():
-				return
+			_, err := b.purgeFrom(ctx, b.o.Keep, &at)
+			failures.Result(b.Name(), "Deleting old ids keeps failing.", err)
+			if ctx.Err() == nil {
+				b.purgeFailed(err)
 			}
+			pause = at.Pause(every)
 		}
 	})
 	return func() {
@@ -93,9 +98,21 @@ func (b *Box[T]) purgeFailed(err error) {
 // Purge deletes this consumer's ids that are older than olderThan, about 500 per transaction, and
 // returns their number. A message that is redelivered afterwards is handled again.
 //
-// If a trigger protects some ids, Purge continues with later ones. It returns an error if the trigger
-// raises one, or skips 500 ids or more. It logs a warning about fewer.
+// If a foreign key or trigger protects some ids, Purge deletes the others. It returns an error if the
+// database raises one, or skips 500 ids or more. It logs a warning about fewer.
 func (b *Box[T]) Purge(ctx context.Context, olderThan time.Duration) (all int64, err error) {
+	return b.purgeFrom(ctx, olderThan, &purgePosition{PurgePass: table.PurgePass{OneRound: true}})
+}
+
+// purgePosition is where a purge continues. The zero value is the beginning.
+type purgePosition struct {
+	table.PurgePass
+	after   any      // the time of the last batch; nil before the first
+	pending []string // the ids of a rejected batch that have not been tried again
+}
+
+// purgeFrom deletes the old marks after a position, and advances it.
+func (b *Box[T]) purgeFrom(ctx context.Context, olderThan time.Duration, at *purgePosition) (all int64, err error) {
 	t, err := b.open(ctx)
 	if err != nil {
 		return 0, err
@@ -103,20 +120,19 @@ func (b *Box[T]) Purge(ctx context.Context, olderThan time.Duration) (all int64,
 	if olderThan < 0 {
 		return 0, b.store.Reject("Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the ids to delete")
 	}
-	var batch purged
 	var skipped int64
-	var rejected error
-	for {
-		batch, err = b.purge(ctx, t, olderThan, batch.until)
+	for more := true; more && err == nil && !at.Interrupted(); {
+		var batch purged
+		if len(at.pending) > 0 {
+			batch.deleted, err = b.purgePending(ctx, t, at)
+		} else {
+			batch, err = b.purgeNext(ctx, t, olderThan, at)
+			more = batch.until != nil
+		}
 		all += batch.deleted
 		skipped += batch.skipped
-		if batch.until != nil && err != nil && b.db.Refuses(err) {
-			rejected = err
-		} else if batch.until == nil || err != nil {
-			break
-		}
 	}
-	err = cmp.Or(err, rejected)
+	err = cmp.Or(err, at.Rejection)
 	switch {
 	case err != nil, skipped == 0:
 	case skipped >= purgeRows:
@@ -126,6 +142,73 @@ func (b *Box[T]) Purge(ctx context.Context, olderThan time.Duration) (all int64,
 			"hint", "a trigger, rule or policy of the table skips their deletion")
 	}
 	return all, b.store.Explain("deleting old ids", err)
+}
+
+// purgeNext deletes the next batch of marks. If the database rejects it, its ids become pending.
+func (b *Box[T]) purgeNext(ctx context.Context, t *layout, olderThan time.Duration, at *purgePosition) (purged, error) {
+	batch, err := b.purge(ctx, t, olderThan, at.after)
+	if batch.until == nil {
+		return batch, err
+	}
+	var ids []string
+	if b.db.Refuses(err) {
+		query := fmt.Sprintf("SELECT %s FROM %s WHERE %s AND %s", t.Q(schema.RoleKey), t.Ref(), b.marksAfter(t, at.after), b.marksUntil(t))
+		args := schema.Args{"consumer": b.o.Consumer, "after": at.after, "until": batch.until}
+		err = b.store.Query(ctx, b.db.DB, query, args, func(rows driver.Rows) error {
+			ids = append(ids, "")
+			return rows.Scan(&ids[len(ids)-1])
+		})
+	}
+	if err == nil {
+		at.after = batch.until
+		at.pending = ids
+	}
+	return batch, err
+}
+
+// purgePending deletes up to purgeRows pending marks, except those that the database rejects.
+func (b *Box[T]) purgePending(ctx context.Context, t *layout, at *purgePosition) (deleted int64, err error) {
+	ids := at.pending[:min(len(at.pending), purgeRows)]
+	text := fmt.Sprintf("DELETE FROM %s WHERE %s AND %s = %s AND %s", t.Ref(), b.marksAfter(t, nil), t.Q(schema.RoleKey), t.In(schema.RoleKey, ":id"), b.marksUntil(t))
+	steps := make([]driver.Step, len(ids))
+	touched := make([]int64, len(ids))
+	for i, id := range ids {
+		if steps[i], err = b.store.Step(text, schema.Args{"consumer": b.o.Consumer, "id": id, "until": at.after}); err != nil {
+			return 0, err
+		}
+		steps[i].Touched = func(n int64) { touched[i] = n }
+	}
+	op := consume.Operation{DB: b.db, Name: "inbox purge", Table: b.store.Name, Logger: b.log}
+	errs := op.Apart(len(ids), func(from, to int) error {
+		return b.db.Batch(ctx, b.db.DB, func() []driver.Step { return steps[from:to] })
+	})
+	for i, failed := range errs {
+		switch {
+		case failed == nil:
+			deleted += touched[i]
+		case b.db.Refuses(failed):
+			at.Reject(failed)
+		default:
+			err = failed
+		}
+	}
+	at.pending = at.pending[len(ids):]
+	return deleted, err
+}
+
+// marksAfter returns the condition that a mark belongs to :consumer and, unless after is nil, is later
+// than :after.
+func (b *Box[T]) marksAfter(t *layout, after any) string {
+	mine := t.Q(schema.RoleGroup) + " = " + t.In(schema.RoleGroup, ":consumer")
+	if after == nil {
+		return mine
+	}
+	return mine + " AND " + t.Q(schema.RoleCreatedAt) + " > " + b.db.Dialect.In(schema.RoleLockedUntil, t.Column(schema.RoleCreatedAt), ":after")
+}
+
+// marksUntil returns the condition that a mark is not later than :until.
+func (b *Box[T]) marksUntil(t *layout) string {
+	return t.Q(schema.RoleCreatedAt) + " <= " + b.db.Dialect.In(schema.RoleLockedUntil, t.Column(schema.RoleCreatedAt), ":until")
 }
 
 // errDeleteSkipped reports a deletion that left marks behind without an error.
@@ -144,10 +227,7 @@ func (b *Box[T]) purge(ctx context.Context, t *layout, olderThan time.Duration, 
 	d := b.db.Dialect
 	at := t.Column(schema.RoleCreatedAt)
 	column := t.Q(schema.RoleCreatedAt)
-	mine := t.Q(schema.RoleGroup) + " = " + t.In(schema.RoleGroup, ":consumer")
-	if after != nil {
-		mine += " AND " + column + " > " + d.In(schema.RoleLockedUntil, at, ":after")
-	}
+	mine := b.marksAfter(t, after)
 	args := schema.Args{"consumer": b.o.Consumer, "ago": -olderThan.Microseconds(), "after": after}
 	old := d.First(fmt.Sprintf("SELECT %s AS a FROM %s WHERE %s AND %s < %s ORDER BY %s", column, t.Ref(), mine, column, d.Later(at, ":ago"), column), purgeRows)
 	var found int64
@@ -156,7 +236,7 @@ func (b *Box[T]) purge(ctx context.Context, t *layout, olderThan time.Duration, 
 		return purged{}, err
 	}
 	args["until"] = batch.until
-	marks := fmt.Sprintf("FROM %s WHERE %s AND %s <= %s", t.Ref(), mine, column, d.In(schema.RoleLockedUntil, at, ":until"))
+	marks := fmt.Sprintf("FROM %s WHERE %s AND %s", t.Ref(), mine, b.marksUntil(t))
 	// Marks that remain may have been committed after the DELETE, while another process deleted the
 	// ones that were found. They count as skipped only if a second DELETE leaves them all.
 	for repeated := false; found > 0; repeated = true {

@@ -13,9 +13,11 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
 // This file is the service that purges rows by age. retention_purge.go finds and deletes the rows.
@@ -37,29 +39,20 @@ type retention struct {
 	idleCheck outage.Check
 }
 
-const (
-	// retentionRetry is the longest pause after a failure, during which the runtime is not ready.
-	retentionRetry = 5 * time.Second
-	// A round continues where the previous one ended, because an old snapshot keeps the deleted rows
-	// in the index. To find rows that were locked, spared or committed late, it starts at the beginning
-	// after rewindRounds or rewindAfter, whichever comes first.
-	rewindRounds = 60
-	rewindAfter  = time.Hour
-)
+// retentionRetry is the longest pause after a failure.
+const retentionRetry = 5 * time.Second
 
-// progress is what the service keeps between its rounds.
-type progress struct {
-	processed, dead purgePosition
-	rounds          int // since the last rewind
-}
+// progress is what the service keeps between its rounds. A round continues where the previous one
+// ended, because an old snapshot keeps the deleted rows in the index, and protected rows are expensive.
+type progress struct{ processed, dead purgePosition }
 
-// nextRound counts a round that follows a pause of every, and rewinds the positions if that is due.
+// nextRound begins a round. Once a pass has expired, the next one starts at the beginning, to find the
+// rows that were locked, protected, spared or committed late.
 func (p *progress) nextRound(every time.Duration) {
-	p.rounds++
-	if p.rounds >= rewindRounds || time.Duration(p.rounds)*every >= rewindAfter {
-		p.rounds = 0
-		p.processed.time = nil
-		p.dead.time = nil
+	for _, at := range []*purgePosition{&p.processed, &p.dead} {
+		if at.NextRound(every) {
+			*at = purgePosition{ranges: at.ranges}
+		}
 	}
 }
 
@@ -73,6 +66,8 @@ func (r *retention) Serve(ctx context.Context, report func(error)) error {
 	}
 	logs.Inherit(ctx, r.Logger)
 	var failing outage.Memory
+	protected := symptom.NewReporter(ctx)
+	defer protected.Set()
 	var at progress
 	var last []*purge // of the last full round; nil if it failed
 	for started := false; ; at.nextRound(r.Every) {
@@ -97,8 +92,8 @@ func (r *retention) Serve(ctx context.Context, report func(error)) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		report(err)
-		pause := r.Every
+		report(symptom.Tolerate(errors.Join(err, r.reportProtected(protected, &at))))
+		pause := min(at.processed.Pause(r.Every), at.dead.Pause(r.Every))
 		if err != nil {
 			last = nil
 			pause = min(pause, retentionRetry)
@@ -112,6 +107,21 @@ func (r *retention) Serve(ctx context.Context, report func(error)) error {
 			return nil
 		}
 	}
+}
+
+// reportProtected lists the rows that the current passes have had to keep. A few are a warning. If they
+// are so many that they slow the purge, it returns them as the service's error instead.
+func (r *retention) reportProtected(reporter *symptom.Reporter, at *progress) error {
+	var err error
+	if why := errors.Join(at.processed.Rejection, at.dead.Rejection); why != nil {
+		err = fmt.Errorf("%s: %w; let the foreign key or trigger allow the deletion, as with ON DELETE SET NULL, or keep the rows for longer", r.Name(), why)
+	}
+	if max(at.processed.Rejected, at.dead.Rejected) >= table.MaxRejected {
+		reporter.Set()
+		return err
+	}
+	reporter.Warn(r.Name(), "Some old rows cannot be deleted.", err)
+	return nil
 }
 
 func (r *retention) invalid(setting, reason, fix string) error {
@@ -204,6 +214,7 @@ func (r *retention) checkDeadQueue(ctx context.Context) error {
 
 // run runs a purge and logs its result.
 func (r *retention) run(ctx context.Context, p *purge) error {
+	rejected := p.start.Rejected
 	deleted, err := p.run(ctx)
 	if deleted > 0 {
 		r.Logger.Info("retention deleted rows", "service", r.Name(), "kind", p.kind, "rows", deleted, "older_than", p.age)
@@ -211,8 +222,11 @@ func (r *retention) run(ctx context.Context, p *purge) error {
 	switch {
 	case err != nil:
 		return r.q.db.Dialect.Explain(r.Name(), fmt.Errorf("deleting %s: %w", p.kind, err))
-	case p.rejection != nil, p.skipped > 0:
-		r.Logger.Warn("retention skipped rows that the database would not delete", "service", r.Name(), "kind", p.kind, "error", cmp.Or[error](p.rejection, errDeleteSkipped))
+	case p.start.Rejected > rejected, p.skipped > 0:
+		if p.start.Rejection == nil {
+			p.start.Rejection = fmt.Errorf("deleting %s: %w", p.kind, errDeleteSkipped)
+		}
+		r.Logger.Warn("retention skipped rows that the database would not delete", "service", r.Name(), "kind", p.kind, "error", p.start.Rejection)
 	}
 	return nil
 }

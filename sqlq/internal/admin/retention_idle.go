@@ -35,9 +35,9 @@ func (r *retention) skipRound(ctx context.Context, purges []*purge) bool {
 }
 
 // advanceIfIdle moves the position to the cutoff if there is no row to delete between the two. It sends
-// one query, and none after a rewind.
+// one query, and none after a rewind or an interruption.
 func (p *purge) advanceIfIdle(ctx context.Context) (idle bool, err error) {
-	if p.start.time == nil {
+	if p.start.time == nil || p.start.walk != nil {
 		return false, nil
 	}
 	d := p.db.Dialect

@@ -16,6 +16,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
 // This file deletes old rows in batches. It finds their ids in an index without taking locks, and
@@ -25,13 +26,12 @@ import (
 const (
 	purgeRows    = 500              // rows deleted per transaction
 	purgeTimeout = 30 * time.Second // for one query or transaction
-	maxRejected  = 2 * purgeRows    // a purge fails after this many rejections, which cost a transaction each
 )
 
 // errDeleteSkipped reports a deletion that left rows behind without an error.
 var errDeleteSkipped = &settle.RefusedError{Reason: "a trigger, rule or policy of the table that skips the deletion"}
 
-// purge is one pass over the rows of one kind.
+// purge is one round over the rows of one kind.
 type purge struct {
 	db    *consume.Database
 	l     *schema.Layout
@@ -45,15 +45,22 @@ type purge struct {
 	own   string         // the group of the queue whose dead letters these are
 	start *purgePosition // run advances it
 
-	rejection error // why the database has rejected the deletion of a row, or nil
-	rejected  int
-	skipped   int64 // deletions that left their row behind without an error
+	skipped int64 // deletions that left their row behind without an error
 }
 
 // purgePosition is where the next purge of one kind starts.
 type purgePosition struct {
+	table.PurgePass
 	time   any          // like purgeCursor.time
 	ranges []indexRange // together they contain the rows to delete
+	walk   *purgeWalk   // nil unless the last purge was interrupted
+}
+
+// purgeWalk is the progress through the ranges, from the time of a purgePosition to a cutoff.
+type purgeWalk struct {
+	ranges []indexRange // the unfinished ones
+	at     purgeCursor  // in the first of them
+	cutoff any
 }
 
 // Purge deletes the rows that were processed more than olderThan ago.
@@ -66,14 +73,15 @@ func (q *Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, erro
 	case olderThan < 0:
 		return 0, schema.ConfigError(q.name, "Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the rows to delete")
 	}
-	p, err := q.processedPurge(ctx, olderThan, new(purgePosition))
+	p, err := q.processedPurge(ctx, olderThan, &purgePosition{PurgePass: table.PurgePass{OneRound: true}})
 	if err != nil {
 		return 0, err
 	}
 	defer consume.ClearCounts(ctx, q.db)
 	deleted, err := p.run(ctx)
-	err = cmp.Or(err, p.rejection)
 	switch {
+	case err == nil && p.start.Rejection != nil:
+		return deleted, q.db.Dialect.Explain(q.name, p.start.Rejection)
 	case err != nil, p.skipped >= purgeRows:
 		return deleted, q.db.Dialect.Explain(q.name, fmt.Errorf("purging processed rows: %w", cmp.Or[error](err, errDeleteSkipped)))
 	case p.skipped > 0: // a trigger may protect a few rows on purpose
@@ -187,48 +195,65 @@ func (p *purge) args(more schema.Args) schema.Args {
 
 // run deletes the rows and returns their number. After each batch it rests for as long as the batch
 // took, so that a backlog does not crowd out other writers. After a failure, the next purge starts at
-// the beginning.
+// the beginning, unless it would have to pass protected rows again.
 func (p *purge) run(ctx context.Context) (deleted int64, err error) {
-	from := p.start.time
-	p.start.time = nil
-	cutoff, err := p.readCutoff(ctx) // other processes may delete the rows up to here
-	if err != nil {
-		return 0, err
+	start := p.start
+	defer func() {
+		if err != nil && start.Rejected == 0 {
+			start.time = nil
+			start.walk = nil
+		}
+	}()
+	if start.walk == nil {
+		cutoff, err := p.readCutoff(ctx) // other processes may delete the rows up to here
+		if err != nil {
+			return 0, err
+		}
+		start.walk = &purgeWalk{ranges: start.ranges, at: purgeCursor{time: start.time}, cutoff: cutoff}
 	}
-	for _, r := range p.start.ranges {
-		for at := (purgeCursor{time: from}); ; {
-			began := time.Now()
-			ids, last, err := p.find(ctx, r, at)
-			if err != nil {
-				return deleted, err
-			}
-			n, err := p.deleteEach(ctx, ids)
-			deleted += n
-			if err != nil {
-				return deleted, err
-			}
-			if len(ids) < purgeRows {
-				break
-			}
-			left := len(ids) - int(n)
-			if reflect.DeepEqual(last, at.time) {
-				at.skip += left
-			} else {
-				at = purgeCursor{time: last}
-			}
-			if !ctxtime.Sleep(ctx, time.Since(began)) {
-				return deleted, context.Cause(ctx)
-			}
+	for w := start.walk; len(w.ranges) > 0; {
+		if start.Interrupted() {
+			return deleted, nil
+		}
+		began := time.Now()
+		ids, last, err := p.find(ctx, w.ranges[0], w.at)
+		if err != nil {
+			return deleted, err
+		}
+		n, err := p.deleteEach(ctx, ids)
+		deleted += n
+		if err != nil {
+			return deleted, err
+		}
+		if len(ids) < purgeRows {
+			w.ranges = w.ranges[1:]
+			w.at = purgeCursor{time: start.time}
+			continue
+		}
+		w.at.advance(last, len(ids)-int(n))
+		if !ctxtime.Sleep(ctx, time.Since(began)) {
+			return deleted, context.Cause(ctx)
 		}
 	}
-	p.start.time = cutoff
+	start.time = start.walk.cutoff
+	start.walk = nil
 	return deleted, nil
 }
 
 // purgeCursor is a position after the rows that a purge has deleted, or could not delete.
 type purgeCursor struct {
-	time any // in the form of a LockedUntil column; nil is the beginning
-	skip int // rows that remain at this time
+	time any  // in the form of a LockedUntil column; nil is the beginning
+	byID bool // rows of one time are sorted by id, so that skip always counts the same ones
+	skip int  // rows that remain at this time
+}
+
+// advance moves the cursor past a batch that ends at the time last, and of which left rows remain.
+func (at *purgeCursor) advance(last any, left int) {
+	if at.byID && reflect.DeepEqual(last, at.time) {
+		at.skip += left
+		return
+	}
+	*at = purgeCursor{time: last, byID: left > 0} // an index may not serve that order
 }
 
 // search returns the query for the rows to delete in a range, oldest first. Unless from is nil, it starts
@@ -246,6 +271,9 @@ func (p *purge) find(ctx context.Context, r indexRange, at purgeCursor) (ids []a
 	d := p.db.Dialect
 	fields := p.l.Out(schema.RoleID, "t") + ", " + d.Out(schema.RoleLockedUntil, p.l.Column(p.time), "t."+p.l.Q(p.time))
 	text := p.search(fields, r, at.time)
+	if at.byID {
+		text += ", t." + p.l.Q(schema.RoleID)
+	}
 	query, args, err := schema.Bind(d, d.First(text, at.skip+purgeRows), p.args(schema.Args{"level": r.level, "from": at.time}))
 	if err != nil {
 		return nil, nil, err
@@ -283,10 +311,7 @@ func (p *purge) deleteEach(ctx context.Context, ids []any) (deleted int64, err e
 		switch {
 		case failed == nil:
 		case p.db.Refuses(failed):
-			p.rejection = failed
-			if p.rejected++; p.rejected >= maxRejected {
-				err = failed
-			}
+			p.start.Reject(fmt.Errorf("deleting %s: %w", p.kind, failed))
 		default:
 			err = failed
 		}
