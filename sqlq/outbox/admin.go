@@ -11,6 +11,7 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
+	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
 // This file has the operator's calls: counting, listing, redriving and purging records.
@@ -174,7 +175,20 @@ const purgeRows = 500
 // hundred, and returns their number. That includes records that expired or that a consumer dropped
 // or dead-lettered, but not those set aside. It needs an index on ProcessedAt, which CreateTable
 // creates for a new table.
+//
+// If a foreign key or trigger protects some records, Purge deletes the others and returns the error.
 func (b *Box) Purge(ctx context.Context, olderThan time.Duration) (int64, error) {
+	return b.purgeFrom(ctx, olderThan, &purgePosition{PurgePass: table.PurgePass{OneRound: true}})
+}
+
+// purgePosition is where a purge continues. The zero value is the beginning.
+type purgePosition struct {
+	table.PurgePass
+	after [5]any // for each finishedSet, the id of the last record that could not be deleted
+}
+
+// purgeFrom deletes the finished records after a position, and advances it.
+func (b *Box) purgeFrom(ctx context.Context, olderThan time.Duration, at *purgePosition) (int64, error) {
 	t, err := b.open(ctx, b.db.DB)
 	if err != nil {
 		return 0, err
@@ -190,23 +204,24 @@ func (b *Box) Purge(ctx context.Context, olderThan time.Duration) (int64, error)
 		ends = append(ends, finishedSet{t.records, schema.RoleProcessedAt, t.records.Q(schema.RoleProcessedAt) + " IS NOT NULL"})
 	}
 	var all int64
-	var refused error // the first rejected deletion
-	for _, end := range ends {
-		p := purge{Box: b, t: t, olderThan: olderThan, finishedSet: end}
-		for more := true; more; {
+	var failure error // the first failed deletion that is not a rejection
+	for i, end := range ends {
+		p := purge{Box: b, t: t, olderThan: olderThan, finishedSet: end, pass: &at.PurgePass, after: at.after[i]}
+		for more := true; more && !at.Interrupted(); {
 			var n int64
 			n, more, err = p.deletePage(ctx)
 			all += n
+			at.after[i] = p.after
 			if err != nil {
 				return all, b.explain("purging marked records", err)
 			}
 		}
-		refused = cmp.Or(refused, p.rejection)
+		failure = cmp.Or(failure, p.failure)
 	}
 	if all > 0 {
 		b.emit(Event{Kind: EventPurged, Records: int(all)})
 	}
-	return all, b.explain("purging marked records", refused)
+	return all, b.explain("purging marked records", cmp.Or(failure, at.Rejection))
 }
 
 // finishedSet selects the records with one final state: which is a condition on the table of, and at is
@@ -218,14 +233,15 @@ type finishedSet struct {
 	which string
 }
 
-// purge is one pass over a finishedSet, oldest first. It lives for one call of [Box.Purge].
+// purge is one round over a finishedSet, oldest first.
 type purge struct {
 	*Box
 	finishedSet
 	t         *tables
 	olderThan time.Duration
 	after     any   // the id of the last record that could not be deleted
-	rejection error // why it could not be deleted
+	failure   error // the last error that may pass, such as a lock timeout
+	pass      *table.PurgePass
 }
 
 // deletePage deletes one page of records, and skips those that the database rejects. It reports whether
@@ -254,7 +270,7 @@ func (p *purge) deletePage(ctx context.Context) (n int64, more bool, err error) 
 		n += some
 		return err
 	})
-	if n == 0 { // otherwise the next page would be the same
+	if n == 0 && len(ids) == purgeRows { // otherwise the next page would be the same
 		p.after = ids[len(ids)-1]
 	}
 	for i, err := range errs {
@@ -262,9 +278,12 @@ func (p *purge) deletePage(ctx context.Context) (n int64, more bool, err error) 
 		case err == nil:
 		case !b.db.Answered(err):
 			return n, false, err
+		case b.db.Refuses(err):
+			p.after = ids[i]
+			p.pass.Reject(b.asRefused(err))
 		default:
 			p.after = ids[i]
-			p.rejection = b.asRefused(err)
+			p.failure = b.asRefused(err)
 		}
 	}
 	return n, len(ids) == purgeRows, nil

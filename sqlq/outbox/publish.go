@@ -86,7 +86,7 @@ func (o *publishRun) attempt(ctx context.Context, records ...*record) []error {
 		}
 	}
 	if slices.Contains(errs, nil) {
-		o.health.setPublisher(nil)
+		o.health.setSending(nil)
 		if outage := o.history.recordSuccess(); outage > 0 {
 			o.Box.o.Logger.Info("outbox: publishing recovered", "outbox", o.Box.name, "away", outage)
 		}
@@ -271,7 +271,7 @@ const actionDefer = settle.ActionDrop
 // deferRecord defers a record because the broker accepts nothing. Other records are tried meanwhile.
 func (o *publishRun) deferRecord(r *record, err error) {
 	r.verdict = settle.Verdict{Action: actionDefer, Delay: o.history.pause(), Cause: err}
-	o.health.setPublisher(err)
+	o.health.setSending(o.publisherFailure(err))
 }
 
 // deadLetter sets the verdict of a record that is not sent again.

@@ -47,6 +47,13 @@ func (st *publishHistory) recordSuccess() (outage time.Duration) {
 	return outage
 }
 
+// hasSucceeded reports whether any record has been accepted.
+func (st *publishHistory) hasSucceeded() bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.successes > 0
+}
+
 // markLogged records that the outage was logged.
 func (st *publishHistory) markLogged() {
 	st.outage()

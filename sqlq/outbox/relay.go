@@ -189,7 +189,8 @@ func (r *Relay) pause(sends int) time.Duration {
 func (r *Relay) Run(ctx context.Context) error { return r.Serve(ctx, func(error) {}) }
 
 // Serve implements [settle.Service]. It is like Run, and reports an error while the database or the
-// broker is unavailable.
+// broker is unavailable, or nothing can be sent. After a successful start, only an unreachable database or
+// broker fails [settle.Runtime.Ready].
 func (r *Relay) Serve(ctx context.Context, report func(error)) error {
 	own, err := r.settings()
 	if err != nil {
@@ -202,7 +203,11 @@ func (r *Relay) Serve(ctx context.Context, report func(error)) error {
 	started := false
 	for try := 1; ; try++ {
 		s, err := own.open(ctx)
-		if ctx.Err() == nil {
+		switch {
+		case ctx.Err() != nil:
+		case started:
+			own.health.setDatabase(own.databaseFailure(ctx, err))
+		default:
 			own.health.setDatabase(err)
 		}
 		var config *settle.ConfigError
@@ -340,7 +345,7 @@ func (s *session) notify(n settle.Notice) {
 		s.Box.log.report(slog.LevelError, "too many unclaimable records to skip", 1, "", n.Err)
 	case settle.NoticeFailed: // the session stays open for its in-flight records
 		s.logConfigError(n.Err)
-		s.health.setDatabase(n.Err)
+		s.health.setDatabase(symptom.Tolerate(n.Err))
 	case settle.NoticeReceiving:
 		s.health.idle(s.PublishTimeout + s.MaxBackoff + maxDeferral)
 	case settle.NoticeLost:
@@ -406,7 +411,6 @@ func (s *session) lane(ctx context.Context) {
 					sends = 0
 				}
 				sends++
-				s.health.setPublisher(blocked)
 				s.Box.emit(Event{Kind: EventHeld, Records: n, Err: blocked})
 				s.wait(ctx, sends)
 			case !moved: // the whole batch was deferred, and the next may be too
@@ -422,7 +426,7 @@ func (s *session) lane(ctx context.Context) {
 			return
 		default:
 			claims++
-			s.health.setDatabase(err)
+			s.health.setDatabase(s.databaseFailure(ctx, err))
 			s.Box.log.report(slog.LevelWarn, "claiming records failed; retrying", 1, "", err)
 			s.wait(ctx, claims)
 		}
@@ -448,20 +452,21 @@ func (s *session) logBlocked(blocked error) {
 
 // purge periodically deletes the finished records that are older than Keep.
 func (s *session) purge(ctx context.Context) {
-	ticker := time.NewTicker(min(max(s.Keep/10, minWait), maxPurgeInterval))
-	defer ticker.Stop()
+	every := min(max(s.Keep/10, minWait), maxPurgeInterval)
 	failures := symptom.NewReporter(ctx)
 	defer failures.Set()
+	var at purgePosition
 	for {
-		_, err := s.Box.Purge(ctx, s.Keep)
+		_, err := s.Box.purgeFrom(ctx, s.Keep, &at)
 		failures.Result(s.Name(), "Deleting finished records keeps failing.", err)
 		if err != nil && ctx.Err() == nil {
 			s.Box.log.report(slog.LevelWarn, "purge failed; retrying", 1, "", err)
 		}
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
+		if !ctxtime.Sleep(ctx, at.Pause(every)) {
 			return
+		}
+		if at.NextRound(every) || at.Rejection == nil {
+			at = purgePosition{}
 		}
 	}
 }

@@ -95,6 +95,9 @@ func chunkLen(records []*record) int {
 func (s *session) releaseUnread(ctx context.Context, records []*record, err error) {
 	s.Box.log.report(levelOf(err), "reading records failed; retrying", len(records), records[0].idText, err)
 	s.saveResults(ctx, records)
+	if ctx.Err() == nil {
+		s.health.setSending(s.databaseFailure(ctx, err))
+	}
 }
 
 // sendChunk sends records whose bodies fit into memory together.
@@ -121,6 +124,9 @@ func (s *session) sendChunk(ctx context.Context, records []*record) (moved bool,
 	s.warnUnmarked(ctx, outgoing)
 	if blocked = s.publish(ctx, outgoing); blocked != nil {
 		s.logBlocked(blocked)
+		if ctx.Err() == nil {
+			s.health.setSending(s.publisherFailure(blocked))
+		}
 	}
 	s.logFailures(records)
 	for _, r := range records {

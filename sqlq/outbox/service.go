@@ -1,11 +1,14 @@
 package outbox
 
 import (
+	"context"
 	"errors"
 	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/symptom"
 )
 
 var _ settle.Service = (*Relay)(nil)
@@ -18,39 +21,74 @@ func (r *Relay) Name() string {
 	return r.Box.name + ": relay"
 }
 
-// health combines the states of the database and the publisher into the report of one Serve call.
+// databaseFailure returns the error to report for a failed statement, or nil for nil. Only an unreachable
+// database fails readiness.
+func (r *Relay) databaseFailure(ctx context.Context, err error) error {
+	if err == nil || !r.Box.store.Reachable(ctx) {
+		return err
+	}
+	return symptom.Tolerate(err)
+}
+
+// publisherFailure returns the error to report for a record that was not accepted. Only an unreachable
+// broker fails readiness, and a publisher whose settings have never worked. A rejection or a full queue
+// may concern only the destinations of some records.
+func (r *Relay) publisherFailure(err error) error {
+	result := classify(err)
+	switch {
+	case errors.Is(err, settle.ErrUnroutable), settle.IsRefused(err):
+	case result == resultUnavailable, result == resultTimeout, result == resultUnconfirmed, outage.IsConnectionFailure(err):
+		return err
+	case isConfigError(err) && !r.history.hasSucceeded():
+		return err
+	}
+	return symptom.Tolerate(err)
+}
+
+// health combines the results of claiming and sending into the report of one Serve call.
 type health struct {
 	report func(error)
 
-	mu        sync.Mutex // guards the fields below
-	database  error
-	publisher error
-	published time.Time // when publisher was set
+	mu       sync.Mutex // guards the fields below
+	database error
+	sending  error     // from reading or publishing the records
+	sent     time.Time // when sending was set
 }
 
 func (h *health) setDatabase(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.database = err
-	h.report(errors.Join(h.database, h.publisher))
+	h.report(h.joined())
 }
 
-func (h *health) setPublisher(err error) {
+func (h *health) setSending(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.publisher = err
-	h.published = time.Now()
-	h.report(errors.Join(h.database, h.publisher))
+	h.sending = err
+	h.sent = time.Now()
+	h.report(h.joined())
 }
 
-// idle records a poll that found nothing to send. It forgets a publisher's error that has not recurred
+// idle records a poll that found nothing to send. It forgets a sending error that has not recurred
 // for the given time, because another relay may have sent the records since.
 func (h *health) idle(stale time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.database = nil
-	if time.Since(h.published) > stale {
-		h.publisher = nil
+	if time.Since(h.sent) > stale {
+		h.sending = nil
 	}
-	h.report(h.publisher)
+	h.report(h.sending)
+}
+
+// joined returns both errors, and is tolerated if each of them is. The caller holds mu.
+func (h *health) joined() error {
+	both := errors.Join(h.database, h.sending)
+	for _, err := range []error{h.database, h.sending} {
+		if err != nil && !symptom.IsTolerated(err) {
+			return both
+		}
+	}
+	return symptom.Tolerate(both)
 }

@@ -41,6 +41,7 @@ type runner struct {
 	goroutines sync.WaitGroup // the goroutines of running entries
 	report     func(error)    // see [settle.Service]
 	weak       []error        // the warnings of the start-up checks
+	readiness
 }
 
 // entryState is an entry with its run-time state. Only the goroutine that has set busy may use failed,
@@ -111,7 +112,7 @@ func (r *runner) run(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		r.report(r.health(err))
+		r.reportHealth(ctx, err)
 		var config *settle.ConfigError
 		switch {
 		case err == nil:

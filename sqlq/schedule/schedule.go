@@ -186,7 +186,8 @@ func (s *Scheduler) Name() string {
 }
 
 // Serve implements [settle.Service]. It is like Run, and reports an error while the database is
-// unavailable or an entry cannot be published.
+// unavailable or an entry cannot be published. After a successful start, only an unreachable database
+// fails [settle.Runtime.Ready].
 func (s *Scheduler) Serve(ctx context.Context, report func(error)) error {
 	r, err := s.join()
 	if err != nil {
