@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/runctx"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -35,9 +36,10 @@ type queueGate struct {
 	stop    context.CancelFunc
 	stopped chan struct{}
 
-	activity activity
-	values   runctx.Values // of Run, which may select a tenant
-	closed   bool          // guarded by reports.mu
+	activity   activity
+	values     runctx.Values // of Run, which may select a tenant
+	invalidRow *symptom.Reporter
+	closed     bool // guarded by reports.mu
 
 	// mu guards the fields below, and all scopes and passes. The member's functions are called with
 	// it held.
@@ -59,6 +61,7 @@ type queueGate struct {
 	watchdog  *time.Timer
 	pollErr   error
 	syncErr   error
+	hasSynced bool      // a sync has written its changes
 	failing   time.Time // when the current outage began
 }
 
@@ -73,7 +76,10 @@ func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (ga
 		warnings = c.store.PoolWarnings(ctx)
 	}
 	state, err := c.register(ctx, m)
-	if err != nil {
+	if isInvalidRow(err) { // load reports it
+		state = queueState{Name: text(m.Queue)}
+		state.addFormer(text(m.Former))
+	} else if err != nil {
 		return nil, err
 	}
 	if !c.checked.Swap(true) {
@@ -84,6 +90,7 @@ func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (ga
 	g := &queueGate{
 		control: c, member: m, id: schema.NewID(), state: state, throttle: gate.NoThrottle,
 		kick: make(chan struct{}, 1), stopped: make(chan struct{}), scopes: make(map[scopeKey]*scope),
+		invalidRow: symptom.NewReporter(ctx),
 	}
 	if err := c.load(ctx, []*queueGate{g}); err != nil {
 		return nil, err
@@ -119,13 +126,26 @@ func (g *queueGate) Status() gate.Status {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if err := g.err(); err != nil && len(g.rules.fields) > 0 {
-		return gate.Status{Limited: true, Err: &waitError{err}, Since: g.failing}
+		err = &waitError{err}
+		if g.staysReady() {
+			err = symptom.Tolerate(err)
+		}
+		return gate.Status{Limited: true, Err: err, Since: g.failing}
 	}
 	now := time.Now()
 	whole := g.scopes[scopeKey{}]
 	blocked := slices.ContainsFunc(g.waiting, func(p *pass) bool { return p.blocker(now) != nil })
 	limited := blocked || len(g.excluded) > 0 || whole != nil && whole.full(1, now)
 	return gate.Status{Limited: limited, TooManyKeys: now.Sub(g.overflow) < overflowLasts}
+}
+
+// staysReady reports whether the queue's failure leaves the process ready. An outage does not, nor does
+// an account that has never been able to write. The caller holds mu.
+func (g *queueGate) staysReady() bool {
+	if g.control.poller.unreachable.Load() {
+		return false
+	}
+	return g.syncErr == nil || g.hasSynced || isInvalidRow(g.syncErr) || g.control.store.DB.Refuses(g.syncErr)
 }
 
 // waitError is the status of a limited queue whose control table is unavailable.
@@ -140,6 +160,7 @@ func (g *queueGate) Close() {
 	g.control.reports.track(g, false)
 	g.stop()
 	<-g.stopped
+	g.invalidRow.Set()
 }
 
 // err returns why no permits can be had. The caller holds mu.

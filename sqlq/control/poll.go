@@ -2,8 +2,10 @@ package control
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle/internal/outage"
@@ -14,6 +16,8 @@ const pollEvery = 500 * time.Millisecond
 
 // poller reads the state of all queues of a Control with one query. It runs while there are gates.
 type poller struct {
+	unreachable atomic.Bool // the last poll failed, and so did a query that reads no table
+
 	mu    sync.Mutex // guards the fields below
 	gates []*queueGate
 	kick  chan struct{}
@@ -92,6 +96,7 @@ func (p *poller) run(ctx context.Context, c *Control, kick <-chan struct{}) {
 		for _, g := range gates {
 			g.report(&g.pollErr, err)
 		}
+		p.unreachable.Store(err != nil && !c.store.Reachable(gates[0].values.AddTo(ctx)))
 	}
 }
 
@@ -123,7 +128,8 @@ func (c *Control) poll(ctx context.Context, gates []*queueGate) error {
 	return nil
 }
 
-// load reads and applies the pause and the limits of each gate.
+// load reads and applies the pause and the limits of each gate. A gate whose row is invalid keeps its
+// earlier state, and lists that as a problem.
 func (c *Control) load(ctx context.Context, gates []*queueGate) error {
 	ids := make([]string, len(gates))
 	for i, g := range gates {
@@ -133,22 +139,64 @@ func (c *Control) load(ctx context.Context, gates []*queueGate) error {
 	if err != nil {
 		return err
 	}
-	for i, g := range gates {
-		state := queueState{Name: text(g.member.Queue)}
-		r := snap.rows[ids[i]]
-		if err := c.store.decode(ids[i], r, &state); err != nil {
+	for _, g := range gates {
+		err := g.load(ctx, snap)
+		switch {
+		case isInvalidRow(err):
+			g.keepState(snap.now, err)
+		case err != nil:
 			return err
 		}
-		g.mu.Lock()
-		state.addFormer(g.state.Former...) // the older release may have dropped them
-		g.mu.Unlock()
-		usageID, revision, err := c.inherit(ctx, &state)
-		if err != nil {
-			return err
-		}
-		g.configure(r.revision+revision, usageID, state, snap.now)
+		g.listInvalidRow(err)
 	}
 	return nil
+}
+
+// listInvalidRow lists the problem of an invalid row, or ends it if err is nil.
+func (g *queueGate) listInvalidRow(err error) {
+	problem := fmt.Sprintf("The pause and limits of queue %q cannot be read. A running process keeps the earlier ones, and a new one pauses the queue.", g.member.Queue)
+	g.invalidRow.Result(g.control.store.Source, problem, err)
+	select {
+	case <-g.stopped: // a poll may outlast Close
+		g.invalidRow.Set()
+	default:
+	}
+}
+
+// load applies the queue's row of a snapshot, and the rows of its former names.
+func (g *queueGate) load(ctx context.Context, snap snapshot) error {
+	id := digest(g.member.Queue)
+	state := queueState{Name: text(g.member.Queue)}
+	r := snap.rows[id]
+	if err := g.control.store.decode(id, r, &state); err != nil {
+		return err
+	}
+	g.mu.Lock()
+	state.addFormer(g.state.Former...) // the older release may have dropped them
+	g.mu.Unlock()
+	usageID, revision, err := g.control.inherit(ctx, &state)
+	if err != nil {
+		return err
+	}
+	g.configure(r.revision+revision, usageID, state, snap.now)
+	return nil
+}
+
+// unreadRevision makes every poll load a queue, because a manual correction keeps the row's revision.
+const unreadRevision = -1
+
+// keepState applies the earlier state of a queue whose row is invalid. If there is none, it pauses the
+// queue, because the row may have held a pause or a limit.
+func (g *queueGate) keepState(dbNow int64, invalid error) {
+	g.mu.Lock()
+	known := g.revision == unreadRevision
+	g.revision = unreadRevision
+	neverLoaded := g.queueID == ""
+	g.member.Pause(neverLoaded || g.state.pausedAt(dbNow))
+	g.mu.Unlock()
+	if !known {
+		g.member.Logger.Error("control: the queue's pause and limits are unreadable", "error", invalid, "hint", "correct or delete the row")
+	}
 }
 
 func (g *queueGate) configure(revision int64, usageID string, state queueState, dbNow int64) {

@@ -102,10 +102,17 @@ func (s *store) decode(id string, r row, into any) error {
 		return nil
 	}
 	if err := json.Unmarshal([]byte(r.state), into); err != nil {
-		return &settle.ConfigError{Source: s.Source, Setting: "Table", Reason: fmt.Sprintf("invalid state in row %q", id), Err: err, Fix: "correct or delete the row"}
+		return &settle.ConfigError{Source: s.Source, Setting: "Table", Reason: fmt.Sprintf("invalid state in row %q", id), Err: invalidRowError{err}, Fix: "correct or delete the row"}
 	}
 	return nil
 }
+
+// invalidRowError is the reason why a document cannot be decoded.
+type invalidRowError struct{ error }
+
+func (e invalidRowError) Unwrap() error { return e.error }
+
+func isInvalidRow(err error) bool { return errors.As(err, new(invalidRowError)) }
 
 // maxConflicts bounds the tries of an update, in case a trigger or policy discards it.
 const maxConflicts = 100

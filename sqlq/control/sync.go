@@ -177,6 +177,7 @@ func (g *queueGate) sync(ctx context.Context, scopes []*scope) (complete bool, e
 	defer g.mu.Unlock()
 	now := time.Now()
 	g.revokeExpired(now)
+	g.hasSynced = g.hasSynced || err == nil && len(changes) > 0
 	complete = true
 	for i := range plans {
 		p := &plans[i]
