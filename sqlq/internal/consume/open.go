@@ -9,6 +9,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/runctx"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -80,6 +81,8 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		fixed:      schema.Values{Group: q.Table.GroupValue, Lease: schema.Micros(schema.LeaseOf(&l.Table)), Dead: schema.DeadName(r.DeadLetter)},
 		quarantine: shared.quarantines.queue(q.rowKey), epoch: time.Now(), stopped: make(chan struct{}), progressTurn: make(chan struct{}, 1),
 		deadTable: deadTableRefresh{turn: make(chan struct{}, 1), last: time.Now()},
+
+		expiryFailures: symptom.NewReporter(ctx),
 	}
 	c.background = runctx.Of(ctx)
 	c.uncountedSnoozes = schema.UncountedSnoozes(&q.Table, l, q.Name)

@@ -465,7 +465,8 @@ const (
 	expireRows  = 10_000 // per statement
 )
 
-// expire periodically deletes the queue's expired key holds. Errors are left to the next run.
+// expire periodically deletes the queue's expired key holds. A failure is listed as a problem, and
+// left to the next run.
 func (s *core) expire(ctx context.Context) {
 	if s.stmts.Expire == nil {
 		return
@@ -485,6 +486,7 @@ func (s *core) expire(ctx context.Context) {
 		n, err = s.stmts.Expire.Exec(s.statementContext(ctx), ex, &vs)
 		return err
 	})
+	s.expiryFailures.Warn(s.source, "Deleting expired unique keys keeps failing.", err)
 	if err == nil && n == expireRows { // there may be more, so the next call continues
 		s.expired.Store(last)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backoff"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -28,6 +29,9 @@ func (s *consumer) receiveError(ctx context.Context, doing string, err error) er
 	err = fmt.Errorf("%s: %s: %w", s.source, doing, err)
 	switch {
 	case !s.queue.DB.Dialect.Stale(err) && (s.classify(err).Kind != schema.SetUp || s.claims.probe(ctx) == nil):
+		if s.classify(err).Misconfigured() { // the probe has succeeded, so a trigger fails for particular rows
+			return symptom.Tolerate(err)
+		}
 		return err
 	case limit != nil && !s.inFlight.empty(): // ending the session would lose finished work
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeFailed, Err: limit})

@@ -11,6 +11,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/runctx"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -45,6 +46,8 @@ type core struct {
 	progressLimit timeLimit        // of those writes
 	stepCommits   GroupCommit[struct{}, *stepWrite]
 	role          atomic.Pointer[string] // of its connections; nil until [core.loadRole] has read it
+
+	expiryFailures *symptom.Reporter // of deleting expired key holds
 
 	uncountedSnoozes error // why Delivery.Snoozes stays 0 although Table.Snoozes is set, or nil
 
@@ -95,6 +98,7 @@ func (s *core) valuesOf(r *row) schema.Values {
 
 // end releases the session's database resources.
 func (s *core) end() error {
+	s.expiryFailures.Set()
 	var errs []error
 	for _, giveBack := range slices.Backward(s.atEnd) {
 		errs = append(errs, giveBack())
