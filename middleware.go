@@ -2,6 +2,7 @@ package settle
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"reflect"
 	"sync/atomic"
@@ -36,7 +37,31 @@ type PublishMiddleware func(next PublishFunc) PublishFunc
 //
 // In a dry run, next cancels ctx and returns a [Permanent] error that matches [context.Canceled]. The
 // batch is still created. If the middleware calls next again, that call returns nil.
+//
+// If the middleware passes the messages to another publisher, with a context that has the values of
+// ctx, that call stores nothing and returns nil. Messages of other types are published as usual.
 func IsDryRun(ctx context.Context) bool { return dryrun.Is(ctx) }
+
+var errMixedDryRun = Permanent(errors.New("settle: a PublishMiddleware published the completion jobs of a dry run together with other messages, so none was stored; skip the dry run with settle.IsDryRun"))
+
+// withholdDryRun reports whether msgs must not be published, because they include a message of the dry
+// run that ctx belongs to. err is then the result of the publish.
+func withholdDryRun(ctx context.Context, msgs []Message) (withhold bool, err error) {
+	run := dryrun.From(ctx)
+	if run == nil {
+		return false, nil
+	}
+	copies := 0
+	for i := range msgs {
+		if run.Has(msgs[i].Type, msgs[i].Body) {
+			copies++
+		}
+	}
+	if copies > 0 && copies < len(msgs) {
+		return true, errMixedDryRun
+	}
+	return copies > 0, nil
+}
 
 // Place identifies a queue or destination, in parts that are suitable as metric labels.
 type Place struct {
@@ -72,12 +97,16 @@ func chain[H any, M ~func(H) H](h H, mw []M) (H, error) {
 }
 
 // PublishThrough calls publish through the middleware, with the first element outermost. It is for
-// implementers of [Publisher]. It does not modify msgs.
+// implementers of [Publisher]. It does not modify msgs. If [IsDryRun] is true, call it even without
+// middleware, because it withholds the messages of the dry run.
 //
 // A panic is returned as a [*PanicError]. If publish had already returned, [PublishErrors] still
 // gives the result for each message. Middleware that returns nil, or panics while wrapping, causes
 // a [*ConfigError].
 func PublishThrough(ctx context.Context, all []PublishMiddleware, to Place, msgs []Message, publish PublishFunc) (err error) {
+	if withhold, err := withholdDryRun(ctx, msgs); withhold {
+		return err
+	}
 	n := len(msgs)
 	passed := make([]Message, n) // a copy, so that msgs does not escape to the heap
 	copy(passed, msgs)

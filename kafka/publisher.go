@@ -70,7 +70,7 @@ func (p *Publisher) Publish(ctx context.Context, msgs ...settle.Message) error {
 	if b.usable("") != nil {
 		return b.usable(publisherName(p.Topic))
 	}
-	if len(b.config.Middleware) == 0 {
+	if len(b.config.Middleware) == 0 && !settle.IsDryRun(ctx) {
 		return p.publish(ctx, settle.Place{}, msgs)
 	}
 	to := settle.Place{Broker: system, Queue: p.Topic}

@@ -115,7 +115,7 @@ func (p *Publisher) Send(ctx context.Context, msgs ...Message) error {
 		return err
 	}
 	through := p.Broker.config.Middleware
-	if len(through) == 0 {
+	if len(through) == 0 && !settle.IsDryRun(ctx) {
 		return p.send(ctx, msgs)
 	}
 	plain := make([]settle.Message, len(msgs))

@@ -86,7 +86,7 @@ func (p *Publisher) Publish(ctx context.Context, msgs ...settle.Message) error {
 	if err := p.init(); err != nil {
 		return err
 	}
-	if through := p.Broker.config.Middleware; len(through) > 0 {
+	if through := p.Broker.config.Middleware; len(through) > 0 || settle.IsDryRun(ctx) {
 		to := settle.Place{Broker: system, Exchange: p.Exchange, Queue: p.RoutingKey}
 		return settle.PublishThrough(settle.WithServer(ctx, p.Broker.server()), through, to, msgs, func(ctx context.Context, _ settle.Place, msgs []settle.Message) error {
 			return p.send(ctx, msgs)

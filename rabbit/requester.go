@@ -76,7 +76,7 @@ func (r *Requester) Request(ctx context.Context, m settle.Message) (response Res
 
 // publishOne publishes one message through the Broker's middleware.
 func (b *Broker) publishOne(ctx context.Context, to settle.Place, m settle.Message, publish func(context.Context, settle.Message) error) error {
-	if len(b.config.Middleware) == 0 {
+	if len(b.config.Middleware) == 0 && !settle.IsDryRun(ctx) {
 		return publish(ctx, m)
 	}
 	ctx = settle.WithServer(ctx, b.server())

@@ -99,7 +99,7 @@ func (b *Broker) Sever() {
 // Publish enqueues messages. Message.To may name another queue of the broker. Headers have the same
 // limits as on real backends. Body and Headers are not copied, so do not modify them afterwards.
 func (q *Queue) Publish(ctx context.Context, msgs ...settle.Message) error {
-	if through := q.broker.Middleware; len(through) > 0 {
+	if through := q.broker.Middleware; len(through) > 0 || settle.IsDryRun(ctx) {
 		return settle.PublishThrough(ctx, through, q.Place(), msgs, q.publish)
 	}
 	return q.publish(ctx, q.Place(), msgs)

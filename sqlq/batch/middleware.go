@@ -34,6 +34,15 @@ func (c *watchedContext) Value(key any) any {
 // errDryRun is what middleware gets from next in Create, so that it reports no success.
 var errDryRun = settle.Permanent(fmt.Errorf("batch: dry run for the headers of completion jobs; skip it with settle.IsDryRun: %w", context.Canceled))
 
+// beginDryRun returns middleware that passes run to all later middleware.
+func beginDryRun(run *dryrun.Run) settle.PublishMiddleware {
+	return func(next settle.PublishFunc) settle.PublishFunc {
+		return func(ctx context.Context, to settle.Place, msgs []settle.Message) error {
+			return next(dryrun.With(ctx, run), to, msgs)
+		}
+	}
+}
+
 // endDryRun returns middleware that turns a success into errDryRun, and cancels run to stop retries.
 // A caller that retries anyway gets nil, because it might never stop otherwise.
 func endDryRun(run context.Context, cancel context.CancelCauseFunc) settle.PublishMiddleware {
@@ -78,7 +87,8 @@ func (s *store) through(ctx context.Context, all []settle.PublishMiddleware, msg
 func (s *store) captureContext(ctx context.Context, d *definition) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	var chain []settle.PublishMiddleware
+	run := new(dryrun.Run)
+	chain := []settle.PublishMiddleware{beginDryRun(run)}
 	for _, middleware := range s.db.Middleware {
 		chain = append(chain, middleware, endDryRun(ctx, cancel)) // after each, because one may hide the error
 	}
@@ -88,6 +98,9 @@ func (s *store) captureContext(ctx context.Context, d *definition) {
 	carried := make([][]string, len(d.messages))
 	var dependent, rewritten bool
 	compare := func(after []settle.Message, next func() error) error {
+		for _, m := range after {
+			run.Add(m.Type, m.Body)
+		}
 		if watched.read.Swap(false) {
 			dependent = true
 			for i, m := range after {
@@ -105,7 +118,7 @@ func (s *store) captureContext(ctx context.Context, d *definition) {
 		return next()
 	}
 	reached := false // the end of the chain, without an error
-	err := s.through(dryrun.With(watched), chain, cloneMessages(d.messages), compare, func(_ context.Context, _ settle.Place, msgs []settle.Message) error {
+	err := s.through(watched, chain, cloneMessages(d.messages), compare, func(_ context.Context, _ settle.Place, msgs []settle.Message) error {
 		if !dependent {
 			reached = true
 			return nil

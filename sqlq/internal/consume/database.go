@@ -63,7 +63,8 @@ type Database struct {
 
 // Through calls publish through the Middleware.
 func (db *Database) Through(ctx context.Context, to settle.Place, msgs []settle.Message, publish func(context.Context, []settle.Message) error) error {
-	if len(db.Middleware) == 0 || len(msgs) == 0 || ctx.Value(withoutMiddlewareKey{}) != nil {
+	direct := len(db.Middleware) == 0 && !settle.IsDryRun(ctx)
+	if direct || len(msgs) == 0 || ctx.Value(withoutMiddlewareKey{}) != nil {
 		return publish(ctx, msgs)
 	}
 	return settle.PublishThrough(settle.WithServer(ctx, db.Server), db.Middleware, to, msgs, func(ctx context.Context, _ settle.Place, msgs []settle.Message) error {
