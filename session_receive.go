@@ -90,9 +90,11 @@ func (s *session) accept(got []*Delivery, capacity int) {
 		case overCrashLimit(d, s.sub.reg.MaxCrashes):
 			w.predecided = true
 			w.verdict = crashVerdict(d)
+			s.sub.rt.execution.board.NoteCrashed(d.Type)
 		case overLimit(d.Attempt, limit):
 			w.predecided = true
 			w.verdict = s.sub.overLimitVerdict(d)
+			s.sub.rt.execution.board.NoteCrashed(d.Type)
 		}
 	}
 	unused := capacity - len(got)

@@ -41,6 +41,7 @@ type Finding struct {
 type Board struct {
 	mu       sync.Mutex // guards findings
 	findings map[*Reporter][]Finding
+	crashed  sync.Map // from a job type to the time of its last NoteCrashed
 }
 
 type key struct{}

@@ -46,7 +46,7 @@ type storedEntry struct {
 	last stamp
 }
 
-// storedEntries returns every row but the start rows, sorted by id.
+// storedEntries returns the rows of entries, sorted by id.
 func (r *runner) storedEntries(ctx context.Context) (all []storedEntry, err error) {
 	now, rows, err := r.read(ctx)
 	if err != nil {
@@ -133,5 +133,5 @@ func (s *Scheduler) Forget(ctx context.Context, name string) error {
 	if deleted == 0 {
 		return fmt.Errorf("%w: table %q has no retired entry %q; check the name, remove the entry from every scheduler, and wait until it is overdue", ErrNoEntry, r.Table, name)
 	}
-	return nil
+	return r.table.Explain(fmt.Sprintf("deleting the target rows of %q", name), r.forgetTargets(ctx, name))
 }

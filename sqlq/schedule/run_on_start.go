@@ -7,6 +7,10 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file implements Entry.RunOnStart. An additional row, the start row, stores when an entry last ran
@@ -38,7 +42,7 @@ func (r *runner) runOnStart(ctx context.Context, p *entryState, rows map[string]
 	return nil
 }
 
-func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[string]stamp, now time.Time) (err error) {
+func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[string]stamp, now time.Time) error {
 	id := startID(&p.Entry)
 	known, exists := rows[id]
 	if !exists {
@@ -51,17 +55,96 @@ func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[strin
 	if p.servedBy(known, now) {
 		return nil
 	}
-	var msgs []settle.Message
-	if !p.hasDueInstant(rows, now) { // otherwise that instant is the run at start
-		if msgs, err = p.messages([]time.Time{now}); err != nil {
-			return err
-		}
-	}
-	// A duplicate needs no warning: a unique key is how an entry limits its runs at start.
-	if _, err := r.publish(ctx, p, []change{{id, known, now}}, msgs); err != nil {
+	changes := []change{{id, known, now}}
+	if p.hasDueInstant(rows, now) { // that instant is the run at start
+		_, err := r.publish(ctx, p.To, changes, nil)
 		return err
 	}
-	p.To.Wake()
+	msgs, err := p.messages([]time.Time{now})
+	if err != nil {
+		return err
+	}
+	err = r.publishStartJob(ctx, p, changes, msgs[0])
+	if errors.Is(err, errJobCrashed) {
+		r.logSkippedStart(ctx, p, errJobCrashed.Error())
+		_, err = r.publish(ctx, p.To, changes, nil)
+	}
+	if err == nil {
+		p.To.Wake()
+	}
+	return err
+}
+
+// publishStartJob publishes m, unless the job of an earlier start is unfinished. A job that kills its
+// process would otherwise add another at each restart.
+func (r *runner) publishStartJob(ctx context.Context, p *entryState, changes []change, m settle.Message) error {
+	to := startTarget{p.To}
+	if m.Unique != (settle.Unique{}) || m.Expires != 0 { // a key that is held until the job ends excludes Expires
+		// A duplicate needs no warning: a unique key is how an entry limits its runs at start.
+		_, err := r.publish(ctx, to, changes, []settle.Message{m})
+		return err
+	}
+	keyed := m
+	keyed.Unique.Key = "schedule-start-" + digest(r.table.Ref()+escape(p.Name))
+	skipped, keyErr := r.publish(ctx, to, changes, []settle.Message{keyed})
+	switch {
+	case r.mayRejectKey(keyErr, p.failed):
+	case keyErr != nil, skipped == 0:
+		return keyErr
+	case holderHasFinished(ctx, p.To, keyed):
+		keyErr = fmt.Errorf("a finished job still holds the key %q; SQL that finishes a job must set its Unique column to NULL", keyed.Unique.Key)
+		changes = nil // they are committed
+	default:
+		r.logSkippedStart(ctx, p, "the job of an earlier start has not finished")
+		return nil
+	}
+	if _, err := r.publish(ctx, to, changes, []settle.Message{m}); err != nil {
+		return err
+	}
+	r.Logger.WarnContext(ctx, "schedule: run at start published without a unique key", "entry", p.Name, "reason", keyErr,
+		"hint", "each start adds a job, even if the previous one is unfinished; to prevent that, fix the reason")
+	return nil
+}
+
+// holderHasFinished reports whether the target knows that no unfinished job has the key of m, a duplicate.
+// Custom SQL can finish a job without freeing its key, which must not prevent every later run at start.
+func holderHasFinished(ctx context.Context, to Target, m settle.Message) bool {
+	queue, ok := to.(sqlq.Queue)
+	if !ok || m.To != "" && m.To != queue.Table().GroupValue {
+		return false
+	}
+	_, err := queue.GetUnique(ctx, m.Unique.Key)
+	return errors.Is(err, sqlq.ErrNotFound)
+}
+
+// mayRejectKey reports whether a publish that has failed with err may succeed without its unique key. An
+// error that looks temporary counts only after an earlier poll has failed too.
+func (r *runner) mayRejectKey(err error, failedPolls int) bool {
+	if err == nil || errors.Is(err, errOvertaken) || errors.Is(err, errJobCrashed) {
+		return false
+	}
+	return settle.IsPermanent(err) || consume.Classify(r.table.DB, err).Recurs() || failedPolls > 0
+}
+
+func (r *runner) logSkippedStart(ctx context.Context, p *entryState, reason string) {
+	r.Logger.InfoContext(ctx, "schedule: run at start skipped", "entry", p.Name, "reason", reason)
+}
+
+var errJobCrashed = errors.New("a job of the same type was just dead-lettered after crashing its process")
+
+// startTarget rejects a job whose predecessor this process has just dead-lettered for its crashes. After a
+// slow restart, a consumer does so before the scheduler starts, which frees the key and would begin the
+// crashes again.
+type startTarget struct{ Target }
+
+// PublishIn implements [Target]. It checks after the insert, because the key may be freed until then.
+func (t startTarget) PublishIn(ctx context.Context, tx driver.Execer, msgs ...settle.Message) error {
+	if err := t.Target.PublishIn(ctx, tx, msgs...); err != nil {
+		return err
+	}
+	if symptom.CrashedWithin(ctx, msgs[0].Type, startWindow) {
+		return errJobCrashed
+	}
 	return nil
 }
 

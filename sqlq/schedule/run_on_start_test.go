@@ -17,7 +17,7 @@ func TestRunOnStart_PublishesOnceForProcessesThatStartTogether(t *testing.T) {
 	t.Parallel()
 	eachDatabase(t, func(t *testing.T, open func() DB) {
 		db := open()
-		jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
+		jobs := sqltest.Create(t, db.Database(), sqlq.Jobs("jobs", "main"))
 		entry := Entry{Name: "hourly", When: Every(time.Hour), To: jobs, Message: stamped, RunOnStart: true}
 		reader := &Scheduler{DB: db}
 		require.NoError(t, reader.CreateTable(t.Context()))
@@ -46,6 +46,7 @@ func TestRunOnStart_PublishesOnceForProcessesThatStartTogether(t *testing.T) {
 			pollTogether(t, all)
 			want = append(want, step.adds...)
 			require.Equal(t, want, published(t, db.Database()), step.after)
+			sqltest.Exec(t, db.Database(), "UPDATE jobs SET processed_at = created_at, unique_key = NULL")
 		}
 		rows, err := reader.Status(t.Context())
 		require.NoError(t, err)

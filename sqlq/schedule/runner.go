@@ -42,10 +42,11 @@ type runner struct {
 	report     func(error)    // see [settle.Service]
 	weak       []error        // the warnings of the start-up checks
 	readiness
+	rivalCheck outage.Check
 }
 
 // entryState is an entry with its run-time state. Only the goroutine that has set busy may use failed,
-// parsed, startedAt, ranOnStart and the errorThrottle.
+// parsed, startedAt, ranOnStart, target and the errorThrottle.
 type entryState struct {
 	Entry
 	id     string          // the key of its row
@@ -60,6 +61,9 @@ type entryState struct {
 	startedAt  time.Time      // the database's time at its first poll, with RunOnStart
 	ranOnStart bool           // its run at start was published, by any process
 	skips      throttle.Keyed // its instants that were skipped as duplicates
+
+	target string                           // describes To; empty until it is known
+	rivals atomic.Pointer[map[string]rival] // the other targets of its name; may be nil
 }
 
 // errorThrottle limits the log lines for an error that keeps recurring.
@@ -100,6 +104,8 @@ func (r *runner) run(ctx context.Context) error {
 	started := false
 	var readOutage outage.Memory
 	var configErrors errorThrottle
+	problems := symptom.NewReporter(ctx)
+	defer problems.Set()
 	for try := 1; ; try++ {
 		var wait time.Duration
 		var err error
@@ -113,6 +119,7 @@ func (r *runner) run(ctx context.Context) error {
 			return nil
 		}
 		r.reportHealth(ctx, err)
+		problems.Set(r.sharedNames()...)
 		var config *settle.ConfigError
 		switch {
 		case err == nil:
@@ -250,6 +257,10 @@ func (r *runner) pollEntry(ctx context.Context, p *entryState, known map[string]
 	p.failed = 0
 	p.lastErr = nil
 	p.failure.Store(nil)
+	err = panics.Call(fmt.Sprintf("schedule: the To of entry %q", p.Name), func() error {
+		return r.watchRivals(ctx, p, known, now, next)
+	})
+	r.rivalCheck.Record(ctx, r.Logger, sharedNameTask, err)
 	if next.IsZero() {
 		return maxPollInterval
 	}
@@ -297,7 +308,7 @@ func (r *runner) advance(ctx context.Context, p *entryState, rows map[string]sta
 		slots = slots[:len(msgs)]
 		until = slots[len(slots)-1] // the next poll starts with the instant that failed
 	}
-	skipped, err := r.publish(ctx, p, p.changes(change{p.id, known, until}, slots, siblings), msgs)
+	skipped, err := r.publish(ctx, p.To, p.changes(change{p.id, known, until}, slots, siblings), msgs)
 	switch {
 	case errors.Is(err, errOvertaken):
 		more = more || len(siblings) > 0 // the winner may have published other slots
@@ -322,18 +333,27 @@ func (r *runner) warnOfSkips(ctx context.Context, p *entryState, n int, unique s
 	if !allow {
 		return
 	}
-	hint := "an earlier job with this unique key has not finished; check the queue's workers, or remove the key if runs may overlap"
-	if unique.For > 0 {
-		hint = "the unique key is still held; remove it, or pass job.UniquePer to Periodic with at most the schedule's interval"
+	r.Logger.WarnContext(ctx, "schedule: run skipped as a duplicate", "entry", p.Name, "total", total, "hint", skipHint(p.When, unique))
+}
+
+// skipHint returns the advice for an instant that was skipped. It suggests job.UniquePer only if each
+// instant begins one of its periods. Otherwise an extra run, or daylight saving time, can take a later
+// instant's key.
+func skipHint(w When, unique settle.Unique) string {
+	if unique.For == 0 {
+		return "an earlier job with this unique key has not finished; check the queue's workers, or remove the key if runs may overlap"
 	}
-	r.Logger.WarnContext(ctx, "schedule: run skipped as a duplicate", "entry", p.Name, "total", total, "hint", hint)
+	if interval, ok := w.(every); ok && 24*time.Hour%time.Duration(interval) == 0 {
+		return "the unique key is still held; remove it, or pass job.UniquePer to Periodic with the schedule's interval"
+	}
+	return "the unique key is still held for an earlier job; remove it, because each run is enqueued once without a key, or use job.Unique to prevent overlap"
 }
 
 var errOvertaken = errors.New("another process advanced the entry")
 
 // publish applies the changes and publishes msgs in one transaction. It returns errOvertaken if a
 // row has changed since it was read. skipped is the number of messages that were duplicates.
-func (r *runner) publish(ctx context.Context, p *entryState, changes []change, msgs []settle.Message) (skipped int, err error) {
+func (r *runner) publish(ctx context.Context, to Target, changes []change, msgs []settle.Message) (skipped int, err error) {
 	var skips atomic.Int64
 	err = r.table.DB.Commit(ctx, func(ex driver.Execer) error {
 		skips.Store(0) // the transaction may be repeated
@@ -350,7 +370,7 @@ func (r *runner) publish(ctx context.Context, p *entryState, changes []change, m
 		if len(msgs) == 0 {
 			return nil
 		}
-		return p.To.PublishIn(schema.CountSkips(ctx, &skips), ex, msgs...)
+		return to.PublishIn(schema.CountSkips(ctx, &skips), ex, msgs...)
 	})
 	return int(skips.Load()), err
 }

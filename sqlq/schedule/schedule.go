@@ -24,6 +24,8 @@ package schedule
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
 	"log/slog"
 	"strconv"
@@ -67,6 +69,9 @@ type Entry struct {
 	// RunOnStart also publishes a message when the scheduler starts, or when the entry is added to a
 	// running one. Message gets the database's current time. Processes that start within a minute
 	// after that run publish no other. If an instant is due at the start, it counts as that run.
+	//
+	// The run is skipped while the job of an earlier start is unfinished, provided that To supports
+	// unique keys and the message has no Expires. A message's own Unique key replaces that rule.
 	RunOnStart bool
 }
 
@@ -76,7 +81,8 @@ type Scheduler struct {
 	DB      DB
 	Entries []Entry
 	// Table stores the last instant of each entry. The default is "schedules". Give each service
-	// its own table, because entries with the same Name share their instants.
+	// its own table, because entries with the same Name share their instants. If services
+	// publish one name to different targets, [settle.Runtime.Symptoms] reports that.
 	Table string
 	// TableSchema is the table's schema or database. If it is empty, the connection's default
 	// applies.
@@ -168,6 +174,14 @@ func idOf(e *Entry) string { return escape(e.Name + separator + e.When.String())
 func escape(text string) string {
 	ascii := strconv.QuoteToASCII(strings.ToLower(text))
 	return ascii[1 : len(ascii)-1]
+}
+
+const digestLength = 16
+
+// digest returns a short name for text. The result is stored, so it must not change.
+func digest(text string) string {
+	sum := sha256.Sum256([]byte(text))
+	return hex.EncodeToString(sum[:])[:digestLength]
 }
 
 // Run publishes until ctx ends and then returns nil. It returns an error only if it cannot start: a
