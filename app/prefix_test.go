@@ -2,6 +2,7 @@ package app_test
 
 import (
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -140,4 +141,17 @@ func testRenamedTables[Q app.Queue](t *testing.T, db app.DB[Q]) {
 	start(t, after.Run)
 	_, err = job.Wait[struct{}](bounded(t), emails, id)
 	require.NoError(t, err)
+}
+
+func TestTablePrefix_MigratesFromTenProcesses(t *testing.T) {
+	t.Parallel()
+	dsn := sqltest.NewDatabase(t, sqltest.Postgres)
+	var processes sync.WaitGroup
+	for i := range 10 {
+		a := app.New(openPostgresAt(t, dsn), app.Config{TablePrefix: []string{"billing_", "shop_"}[i%2], Logger: sqltest.Quiet})
+		processes.Go(func() { assert.NoError(t, a.Migrate(bounded(t))) })
+	}
+	processes.Wait()
+	const tables = "SELECT count(*) FROM pg_tables WHERE schemaname = current_schema()"
+	assert.Equal(t, 10, sqltest.One[int](t, openPostgresAt(t, dsn).Database(), tables))
 }

@@ -10,18 +10,27 @@ import (
 )
 
 // appRuns run in addition to the configurations of a seed. Their workers are set up as in
-// docs/production.md: each is an app that migrates at start, and listens for notifications.
+// docs/production.md: each is an app with a table prefix that migrates at start, and listens for
+// notifications.
 var appRuns = []config{
 	{onPostgres, lease, integerIDs, rateLimit, byQueue, typed, jobRecord, severalWorkers, severalProcesses, crashLimit, inApp},
+}
+
+func (s setup) tablePrefix() string {
+	if s.Config.has(inApp) {
+		return "shop_"
+	}
+	return ""
 }
 
 // migratedApp returns an app without queues. It repeats Migrate, because a fault can interrupt it.
 func (w *worker) migratedApp(ctx context.Context) (*app.Base, error) {
 	const tries = 10
 	a := app.New(w.db.pool.(*postgres.DB), app.Config{
-		Table:   w.table(),
-		Control: control.Options{Lease: permitLease, Logger: silent},
-		Logger:  silent,
+		TablePrefix: w.tablePrefix(),
+		Table:       w.table(),
+		Control:     control.Options{Lease: permitLease, Logger: silent},
+		Logger:      silent,
 	})
 	ctx = context.WithoutCancel(ctx) // a stop during the start is not a failure
 	err := a.Migrate(ctx)

@@ -101,7 +101,7 @@ func newCluster(t *testing.T, c config, random *rand.Rand) *cluster {
 	t.Cleanup(cl.close)
 
 	ctx := t.Context()
-	require.NoError(t, cl.db.control().CreateTable(ctx))
+	require.NoError(t, cl.db.control(cl.setup).CreateTable(ctx))
 	require.NoError(t, cl.db.queue(probeTable(0)).CreateTable(ctx))
 	if c.has(tables...) {
 		require.NoError(t, cl.db.queue(s.table()).CreateTable(ctx))

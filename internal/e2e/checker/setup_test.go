@@ -70,9 +70,9 @@ func (s setup) deadLetter() string { return s.Name + "-dead" }
 
 func (s setup) table() sqlq.Table {
 	c := s.Config
-	t := sqlq.Standard("jobs", s.Name)
+	t := sqlq.Standard(s.tablePrefix()+"jobs", s.Name)
 	if c.recorded() {
-		t = sqlq.Jobs("jobs", s.Name)
+		t = sqlq.Jobs(s.tablePrefix()+"jobs", s.Name)
 		t.Priority = ""
 	}
 	t.Form = sqlq.Lease{For: rowLease}
@@ -259,8 +259,8 @@ func (s setup) openDatabase() (*database, error) {
 
 func (db *database) queue(t sqlq.Table) *engine.Queue { return engine.NewQueue(db.Database(), t) }
 
-func (db *database) control() *control.Control {
-	return control.New(db, control.Options{Lease: permitLease, Logger: silent})
+func (db *database) control(s setup) *control.Control {
+	return control.New(db, control.Options{Table: s.tablePrefix() + control.DefaultTable, Lease: permitLease, Logger: silent})
 }
 
 // backend is the queue under test.

@@ -92,7 +92,7 @@ func (w *worker) run(ctx context.Context) error {
 		return err
 	}
 	w.db = db
-	rt := &settle.Runtime{Control: db.control(), Logger: silent}
+	rt := &settle.Runtime{Control: db.control(w.setup), Logger: silent}
 	run := rt.Run
 	if w.Config.has(inApp) {
 		if w.app, err = w.migratedApp(ctx); err != nil {

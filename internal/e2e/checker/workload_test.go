@@ -146,7 +146,7 @@ func (w *workload) limits() (loose, tight history.Limit) {
 
 func (w *workload) change(to history.Limit) {
 	ctx := w.t.Context()
-	ctl := w.db.control()
+	ctl := w.db.control(w.setup)
 	queue := w.backend.source.Place().ControlName()
 	w.journal.Record(history.Event{Kind: history.Change, Limit: &to})
 	switch {
