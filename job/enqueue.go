@@ -197,7 +197,7 @@ func UniqueWhileWaiting(key string) Option {
 
 // UniqueFor skips the job if one of the same type and key was enqueued within the last d. The id
 // of a skipped job is empty, so only the first caller can [Wait] for it. For one job per hour or day,
-// as on a schedule, use [UniquePer].
+// as with schedule.Every, use [UniquePer].
 func UniqueFor(key string, d time.Duration) Option {
 	if d <= 0 {
 		return invalid(fmt.Errorf("UniqueFor: %v is not positive; pass a period, or use Unique", d))
