@@ -201,9 +201,10 @@ func (d *DB) open(config *mysqldriver.Config, o Options, k *killer, setUp ...str
 // Each statement costs a round trip, whereas [Open] sends several at a time.
 //
 // The pool needs one connection for each worker that uses [sqlq.RowLock], [sqlq.AdvisoryLock] or a
-// transaction, plus two. Set SetMaxIdleConns to the same number. To follow a failover, add
-// rejectReadOnly=true to its DSN and set SetConnMaxLifetime to a few minutes. A table with custom
-// Statements or Events needs clientFoundRows=true.
+// transaction, plus two. Set SetMaxIdleConns to the same number; with its default of two, the pool
+// reconnects constantly. To follow a failover, add rejectReadOnly=true to its DSN and set
+// SetConnMaxLifetime to a few minutes. A table with custom Statements or Events needs
+// clientFoundRows=true.
 func Wrap(pool *sql.DB, o Options) (*DB, error) {
 	if pool == nil {
 		return nil, &settle.ConfigError{Source: "mysql", Setting: "pool", Reason: "the pool is nil", Fix: "pass an open *sql.DB"}
