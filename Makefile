@@ -70,7 +70,7 @@ EXPLORE ?= 10m
 CHECKER_SERVICES = rabbit postgres mysql mariadb pulsar kafka
 
 # make compat runs the tests of the last release.
-RELEASE ?= 9cb5f17
+RELEASE ?= 51f87df
 COMPAT_SERVICES = rabbit postgres pgbouncer mysql pulsar kafka
 
 BENCH_SERVICES = rabbit postgres mysql mariadb pulsar kafka
