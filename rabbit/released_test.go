@@ -17,16 +17,17 @@ import (
 
 // restoreReleased repeats the declarations and publishes of a release with the plain client, and
 // returns the name of the consumed queue. See internal/compat/testdata/generate.sh.
-func restoreReleased(t *testing.T, url string) string {
+func restoreReleased(t *testing.T, url, release string) string {
 	queue := newName()
-	text, err := os.ReadFile("testdata/released-9cb5f17.json")
+	text, err := os.ReadFile("testdata/released-" + release + ".json")
 	require.NoError(t, err)
 	text = bytes.ReplaceAll(text, []byte("$NAME"), []byte(queue))
 	var fixture struct {
-		Exchanges map[string]string
-		Queues    map[string]amqp.Table
-		Bindings  []Binding
-		Messages  []struct {
+		Exchanges         map[string]string
+		ExchangeArguments map[string]amqp.Table
+		Queues            map[string]amqp.Table
+		Bindings          []Binding
+		Messages          []struct {
 			Exchange, RoutingKey, ID, Body string
 			Headers                        amqp.Table
 		}
@@ -36,7 +37,7 @@ func restoreReleased(t *testing.T, url string) string {
 	s := dialServer(t, url)
 	ch := rawChannel(t, url)
 	for name, kind := range fixture.Exchanges {
-		require.NoError(t, ch.ExchangeDeclare(name, kind, true, false, false, false, nil))
+		require.NoError(t, ch.ExchangeDeclare(name, kind, true, false, false, false, fixture.ExchangeArguments[name]))
 		t.Cleanup(func() { assert.NoError(t, ch.ExchangeDelete(name, false, false)) })
 	}
 	for name, arguments := range fixture.Queues {
@@ -75,7 +76,7 @@ func TestReleasedQueues_DeliverWaitingAndInterruptedMessages(t *testing.T) {
 	for _, setting := range []string{"DeclareTopology", "UseExisting", "neither"} {
 		t.Run(setting, func(t *testing.T) {
 			t.Parallel()
-			queue := restoreReleased(t, url)
+			queue := restoreReleased(t, url, "9cb5f17")
 			q := &QuorumQueue{Broker: newBroker(t, url), Queue: queue, Delay: DelayLevels{Max: 6 * time.Second}}
 			q.DeclareTopology = setting == "DeclareTopology"
 			q.UseExisting = setting == "UseExisting"

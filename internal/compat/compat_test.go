@@ -45,30 +45,39 @@ type fixture struct {
 	markIn  func(context.Context, engine.Execer, *settle.Delivery) (bool, error)
 }
 
-func load(t *testing.T, kind string, version int) fixture {
-	dsn := sqltest.NewDatabase(t, kind)
-	dump, err := os.ReadFile(fmt.Sprintf("testdata/v%d-%s.sql", version, kind))
+// restore runs the SQL of a fixture in a new database. It returns the database's DSN and that SQL.
+func restore(t *testing.T, kind, name string) (dsn string, dump []byte) {
+	dsn = sqltest.NewDatabase(t, kind)
+	dump, err := os.ReadFile(fmt.Sprintf("testdata/%s-%s.sql", name, kind))
 	require.NoError(t, err)
-	restore := func(driver, dsn string) {
-		db, err := sql.Open(driver, dsn)
-		require.NoError(t, err)
-		defer db.Close()
-		_, err = db.ExecContext(t.Context(), string(dump))
-		require.NoError(t, err)
-	}
+	var db *sql.DB
 	switch kind {
 	case sqltest.SQLite:
-		restore("sqlite", dsn)
+		db, err = sql.Open("sqlite", dsn)
+	case sqltest.Postgres:
+		db, err = sql.Open("pgx", dsn)
+	default:
+		db, err = sql.Open("mysql", dsn+"?multiStatements=true")
+	}
+	require.NoError(t, err)
+	defer db.Close()
+	_, err = db.ExecContext(t.Context(), string(dump))
+	require.NoError(t, err)
+	return dsn, dump
+}
+
+func load(t *testing.T, kind string, version int) fixture {
+	dsn, dump := restore(t, kind, fmt.Sprint("v", version))
+	switch kind {
+	case sqltest.SQLite:
 		db, err := sqlite.Open(dsn, sqlite.Options{})
 		require.NoError(t, err)
 		return newFixture(t, db, db.Close, version, dump)
 	case sqltest.Postgres:
-		restore("pgx", dsn)
 		db, err := postgres.Open(dsn, postgres.Options{})
 		require.NoError(t, err)
 		return newFixture(t, db, db.Close, version, dump)
 	}
-	restore("mysql", dsn+"?multiStatements=true")
 	db, err := mysql.Open(dsn, mysql.Options{})
 	require.NoError(t, err)
 	return newFixture(t, db, db.Close, version, dump)

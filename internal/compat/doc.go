@@ -3,5 +3,5 @@
 // The fixtures in testdata were written by the released code itself. To add a format, add its commit
 // to testdata/generate.sh and run that script. Existing fixtures never change.
 //
-// The script also writes the fixtures for released_test.go in the packages rabbit, kafka and pulsar.
+// The script also writes the fixtures for released*_test.go in the packages rabbit, kafka and pulsar.
 package compat
