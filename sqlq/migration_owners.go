@@ -90,6 +90,7 @@ func (o owners) verification(steps Migrations, position int) Migrations {
 		Version: migration.VerifyVersion,
 		Name:    last.Name + "_check",
 		Table:   last.step.Table,
+		Guard:   last.step.Guard,
 		Changes: []migration.Change{{Plain: script, Resumable: script}},
 	})
 	m.addedAfter = last.addedAfter

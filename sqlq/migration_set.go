@@ -76,13 +76,26 @@ type migrationSet struct {
 func (s *migrationSet) newSteps(steps Migrations, position int) Migrations {
 	var all Migrations
 	for _, m := range s.owners.register(steps, position) {
-		if slices.ContainsFunc(s.seen, func(had Migration) bool { return had.Version == m.Version && slices.Equal(had.Up, m.Up) }) {
+		if slices.ContainsFunc(s.seen, m.repeats) {
 			continue
 		}
 		s.seen = append(s.seen, Migrations{m}.withoutBaselines()...)
 		all = append(all, m)
 	}
 	return append(all, s.owners.verification(all, position)...)
+}
+
+// repeats reports whether two steps make the same change. Their guards differ if two queues name
+// different columns of one table.
+func (m *Migration) repeats(other Migration) bool {
+	return m.Version == other.Version && slices.Equal(m.unguardedUp(), other.unguardedUp())
+}
+
+func (m *Migration) unguardedUp() []string {
+	if m.step == nil {
+		return m.Up
+	}
+	return m.step.Unguarded(m.Up)
 }
 
 // add numbers the new steps of an argument, and appends them.

@@ -20,9 +20,10 @@ type Migration struct {
 	// Name describes the step, such as jobs_created_at.
 	Name string
 	// Up applies the step, and Down reverts it. They may fail if they are repeated after an
-	// interruption; see [Migration.Resumable].
+	// interruption; see [Migration.Resumable]. They fail if a different table has the name, so stop
+	// at the first error.
 	Up, Down []string
-	// Alone reports that the step's single statement cannot run in a transaction.
+	// Alone reports that the single statement of Up cannot run in a transaction.
 	Alone bool
 
 	addedAfter *int            // see [Migrations.AddedAfter]

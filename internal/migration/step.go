@@ -2,6 +2,8 @@
 // repeat a step, to merge steps, and to combine the steps of queues that share a table.
 package migration
 
+import "slices"
+
 // Export returns the sqlq.Migration for a step. Package sqlq sets it.
 var Export func(Step) any
 
@@ -32,7 +34,7 @@ type Change struct {
 	Object string
 	// Supersedes is the object of an index that this index makes unnecessary.
 	Supersedes string
-	// Plain is the released SQL, which never changes.
+	// Plain is the released SQL, whose effect never changes.
 	Plain Script
 	// Resumable has the same effect, and can run again after an interruption.
 	Resumable Script
@@ -49,6 +51,9 @@ type Step struct {
 	// Table is the table's canonical name.
 	Table   string
 	Changes []Change
+	// Guard is a statement that fails if a different table has the name. It precedes the changes in
+	// both directions. It is empty in a step that creates the table, whose change has its own.
+	Guard string
 	// Creates reports whether the step creates the table.
 	Creates bool
 	// Objects lists the objects that exist before the step, or those that it creates with the table.
@@ -67,7 +72,11 @@ type Step struct {
 
 // Plain returns the released SQL of the step.
 func (s *Step) Plain() Script {
-	return s.join(func(c Change) Script { return c.Plain })
+	script := s.join(func(c Change) Script { return c.Plain })
+	if s.Alone { // golang-migrate would run two statements in a transaction
+		script.Up = s.Unguarded(script.Up)
+	}
+	return script
 }
 
 // Resumable returns the SQL that can run again after an interruption.
@@ -81,14 +90,22 @@ func (s *Step) join(script func(Change) Script) Script {
 		up = append(up, script(c).Up...)
 		down = append(down, script(c).Down...)
 	}
-	return Script{orNothing(up), orNothing(down)}
+	return Script{s.guarded(up), s.guarded(down)}
 }
 
-// orNothing returns the statements, or one without effect if there are none. Tools reject an empty
-// file.
-func orNothing(statements []string) []string {
-	if len(statements) == 0 {
+// guarded returns the statements after the guard. If there are none, it returns one without effect,
+// because tools reject an empty file.
+func (s *Step) guarded(statements []string) []string {
+	switch {
+	case len(statements) == 0:
 		return []string{"SELECT 1"}
+	case s.Guard == "":
+		return statements
 	}
-	return statements
+	return slices.Insert(statements, 0, s.Guard)
+}
+
+// Unguarded returns statements of the step without its Guard.
+func (s *Step) Unguarded(statements []string) []string {
+	return slices.DeleteFunc(slices.Clone(statements), func(text string) bool { return text == s.Guard })
 }

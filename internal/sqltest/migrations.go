@@ -199,7 +199,7 @@ func compareMigration(t *testing.T, file, text string, write bool) {
 	}
 	held, err := os.ReadFile(file)
 	require.NoError(t, err, "run go test with -update to write a new migration")
-	assert.Equal(t, string(held), text, "%s: a released migration must not change. For a new column, add its role to addedColumns in sqlq/internal/schema/migrations.go", file)
+	assert.Equal(t, string(held), text, "%s: the effect of a released migration must not change. For a new column, add its role to addedColumns in sqlq/internal/schema/migrations.go", file)
 }
 
 // Migrations runs [MigrationSuite.Run] on the standard table and its variants, and compares the

@@ -175,10 +175,14 @@ func indexExists(t *engine.Table, i *engine.Index) string {
 
 // listed returns the condition that a view of information_schema has a matching row for the table.
 func listed(t *engine.Table, view, match string) string {
+	return fmt.Sprintf("EXISTS (SELECT 1 FROM %s AND %s)", catalogRows(t, view), match)
+}
+
+// catalogRows returns a view of information_schema with the WHERE clause that selects the table.
+func catalogRows(t *engine.Table, view string) string {
 	database := "DATABASE()"
 	if t.Schema != "" {
 		database = literal(t.Schema)
 	}
-	return fmt.Sprintf("EXISTS (SELECT 1 FROM information_schema.%s WHERE TABLE_SCHEMA = %s AND TABLE_NAME = %s AND %s)",
-		view, database, literal(t.Name), match)
+	return fmt.Sprintf("information_schema.%s WHERE TABLE_SCHEMA = %s AND TABLE_NAME = %s", view, database, literal(t.Name))
 }

@@ -12,6 +12,7 @@ import (
 var (
 	_ schema.ResumableDDL = dialect{}
 	_ schema.ColumnMarker = dialect{}
+	_ schema.TableGuard   = dialect{}
 )
 
 func TestMigrations(t *testing.T) {

@@ -42,7 +42,7 @@ func (dialect) DropIndex(t *engine.Table, i *engine.Index) string {
 }
 
 // Indexed implements engine.Dialect.
-func (d dialect) Indexed(ctx context.Context, db engine.DB, l *engine.Layout, i *engine.Index) (there, taken bool, err error) {
+func (dialect) Indexed(ctx context.Context, db engine.DB, l *engine.Layout, i *engine.Index) (there, taken bool, err error) {
 	p, ok := db.(*pool)
 	if !ok {
 		return false, false, nil
@@ -55,7 +55,7 @@ func (d dialect) Indexed(ctx context.Context, db engine.DB, l *engine.Layout, i 
 	if there, err = hasIndex(ctx, c.Conn(), l, i); there || err != nil {
 		return there, false, err
 	}
-	err = c.QueryRow(ctx, "SELECT to_regclass($1::text) IS NOT NULL", engine.QuotedName(d, l.Schema, indexName(l.Name, i.Suffix))).Scan(&taken)
+	err = c.QueryRow(ctx, "SELECT EXISTS ("+selectIndex(&l.Table, i)+")").Scan(&taken)
 	return false, taken, err
 }
 
@@ -149,16 +149,25 @@ func (d dialect) VerifyIndex(t *engine.Table, i *engine.Index) string {
 
 // ifInvalid returns a statement that runs PL/pgSQL code if an index of the table is invalid.
 func ifInvalid(t *engine.Table, i *engine.Index, code string) string {
-	table := engine.QuotedName(dialect{}, t.Schema, t.Name)
-	invalid := fmt.Sprintf("EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(%s) AND indrelid = to_regclass(%s) AND NOT indisvalid)",
-		literal(qualifiedIndex(t, i)), literal(table))
-	return doIf(invalid, code)
+	return doIf("EXISTS ("+selectIndex(t, i)+" AND NOT indisvalid)", code)
 }
 
-// doIf returns a statement that runs PL/pgSQL code if a condition is true. Its semicolons are escaped,
-// because the multi-statement mode of golang-migrate splits a file at each one.
+// selectIndex returns a query that has a row if the index exists and belongs to the table.
+func selectIndex(t *engine.Table, i *engine.Index) string {
+	table := engine.QuotedName(dialect{}, t.Schema, t.Name)
+	return fmt.Sprintf("SELECT FROM pg_index WHERE indexrelid = to_regclass(%s) AND indrelid = to_regclass(%s)",
+		literal(qualifiedIndex(t, i)), literal(table))
+}
+
+// doIf returns a statement that runs PL/pgSQL code if a condition is true.
 func doIf(condition, code string) string {
-	block := fmt.Sprintf("BEGIN IF %s THEN %s; END IF; END", condition, code)
+	return do(fmt.Sprintf("IF %s THEN %s; END IF", condition, code))
+}
+
+// do returns a statement that runs PL/pgSQL code. Its semicolons are escaped, because the
+// multi-statement mode of golang-migrate splits a file at each one.
+func do(code string) string {
+	block := "BEGIN " + code + "; END"
 	return "DO E'" + strings.NewReplacer(`\`, `\\`, "'", "''", ";", `\073`).Replace(block) + "'"
 }
 

@@ -16,6 +16,8 @@ var (
 	_ schema.ResumableDDL  = dialect{}
 	_ schema.ColumnMarker  = dialect{}
 	_ schema.IndexRepairer = dialect{}
+	_ schema.TableGuard    = dialect{}
+	_ schema.IndexGuard    = dialect{}
 )
 
 func database(t testing.TB) *engine.Database { return &fresh(t, Options{}).db }

@@ -17,4 +17,6 @@ var (
 	_ schema.ColumnInspector = dialect{}
 	_ schema.TimeShifter     = dialect{}
 	_ schema.Migrator        = dialect{}
+	_ schema.TableGuard      = dialect{}
+	_ schema.IndexGuard      = dialect{}
 )

@@ -100,7 +100,9 @@ func (db Inspector) unindexed(ctx context.Context, t *Table, l *Layout, source s
 			kept, err = db.served(ctx, l, &usual, source)
 		}
 		if other := t.reshaped(usual); err == nil && !kept && taken && other != nil { // running consumers may need the existing index
-			i = other
+			if i, err = db.named(ctx, db.DB, t, *other); err != nil {
+				return nil, err
+			}
 			_, taken, err = d.Indexed(ctx, db.DB, whole, i)
 		}
 		switch {

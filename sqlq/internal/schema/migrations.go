@@ -16,8 +16,8 @@ import (
 // and no version number is stored.
 
 // addedColumns lists the roles added after the first version of the standard tables. Append a new
-// role with the next free number, which is above [migration.VerifyVersion]. Released migrations
-// never change; the files in testdata/migrations pin them.
+// role with the next free number, which is above [migration.VerifyVersion]. The effect of a
+// released migration never changes; the files in testdata/migrations pin it.
 var addedColumns = []struct {
 	role    Role
 	version int    // the migration that adds the column; the next one adds its index, which some databases build separately
@@ -85,11 +85,7 @@ func SideMigrations(t *Table, records sqlq.Table, d Dialect) sqlq.Migrations {
 func (t *Table) First(d Dialect, version int, before ...Role) sqlq.Migration {
 	p := newPlan(t, d, before...)
 	p.create(version)
-	for _, name := range p.current.columns() {
-		if name != "" {
-			p.target.Columns = append(p.target.Columns, name)
-		}
-	}
+	p.target.Columns = p.firstColumns
 	return p.migrations()[0]
 }
 

@@ -60,23 +60,12 @@ func objectsOf(t *Table, indexes []Index) []string {
 	return all
 }
 
-// createTable returns the change that creates the table with statements that can be repeated.
-func (p *plan) createTable(statements []string) migration.Change {
-	return migration.Change{
-		Object:    migration.TableObject,
-		Plain:     migration.Script{Up: statements, Down: []string{"DROP TABLE " + p.quotedTable()}},
-		Resumable: migration.Script{Up: statements, Down: []string{"DROP TABLE IF EXISTS " + p.quotedTable()}},
-	}
-}
-
 // requireColumns returns a statement that fails if the table lacks one of its current columns. The
 // names are qualified, because SQLite reads an unknown quoted name as a string.
 func (p *plan) requireColumns() string {
 	var columns []string
-	for _, r := range Roles() {
-		if name := p.current.ColumnName(r); name != "" {
-			columns = append(columns, "t."+p.dialect.Quote(name))
-		}
+	for _, name := range p.current.namedColumns() {
+		columns = append(columns, "t."+p.dialect.Quote(name))
 	}
 	return fmt.Sprintf("SELECT %s FROM %s AS t WHERE 1 = 0", strings.Join(columns, ", "), p.quotedTable())
 }
@@ -135,7 +124,7 @@ type indexChange struct {
 // addIndex returns the change that builds an index on a new column.
 func (p *plan) addIndex(i *Index) indexChange {
 	add, alone := p.dialect.AddIndex(p.table.assumed(p.dialect), i)
-	plain := migration.Script{Up: []string{add}, Down: []string{p.dialect.DropIndex(p.table, i)}}
+	plain := migration.Script{Up: []string{add}, Down: p.dropIndex(i)}
 	c := indexChange{migration.Change{Object: indexObject(i), Plain: plain, Resumable: plain}, i, alone}
 	if _, ok := p.dialect.(ResumableDDL); ok {
 		c.Resumable = p.ownIndex(i).Resumable
@@ -150,10 +139,7 @@ func (p *plan) ensureIndex(i *Index) indexChange {
 	d := p.dialect
 	build, alone := d.(ConditionalDDL).EnsureIndex(t.assumed(d), i)
 	script := migration.Script{Up: build}
-	c := migration.Change{Object: indexObject(i), Plain: script, Resumable: script, Undo: []string{d.DropIndex(t, i)}}
-	if ddl, ok := d.(ResumableDDL); ok {
-		c.Undo = ddl.RemoveIndex(t, i)
-	}
+	c := migration.Change{Object: indexObject(i), Plain: script, Resumable: script, Undo: p.removeIndex(i)}
 	if repairer, ok := d.(IndexRepairer); ok {
 		drop := repairer.DropInvalidIndex(t, i)
 		c.Resumable = migration.Script{Up: append([]string{drop}, build...), Down: []string{drop}}
@@ -164,9 +150,28 @@ func (p *plan) ensureIndex(i *Index) indexChange {
 // ownIndex is like ensureIndex, but its Down drops the index.
 func (p *plan) ownIndex(i *Index) indexChange {
 	c := p.ensureIndex(i)
-	c.Plain.Down = []string{p.dialect.DropIndex(p.table, i)}
+	c.Plain.Down = p.dropIndex(i)
 	c.Resumable.Down = c.Undo
 	return c
+}
+
+// dropIndex returns the plain statements that drop an index of the table.
+func (p *plan) dropIndex(i *Index) []string {
+	if g, ok := p.dialect.(IndexGuard); ok {
+		return g.RemoveOwnIndex(p.table, i)
+	}
+	return []string{p.dialect.DropIndex(p.table, i)}
+}
+
+// removeIndex is like dropIndex, for an index that may be missing.
+func (p *plan) removeIndex(i *Index) []string {
+	switch d := p.dialect.(type) {
+	case IndexGuard:
+		return d.RemoveOwnIndex(p.table, i)
+	case ResumableDDL:
+		return d.RemoveIndex(p.table, i)
+	}
+	return p.dropIndex(i)
 }
 
 // replaceAll replaces a text in each statement.

@@ -83,7 +83,8 @@ func (s *optionalSteps) addProcessedAt() []migration.Change {
 		return nil
 	}
 	c := s.addColumn(RoleProcessedAt)
-	purge := fmt.Sprintf("DELETE FROM %s WHERE %s IS NOT NULL", s.quotedTable(), s.dialect.Quote(s.table.ProcessedAt))
+	// The column is qualified, because SQLite reads an unknown quoted name as a string.
+	purge := fmt.Sprintf("DELETE FROM %s AS t WHERE t.%s IS NOT NULL", s.quotedTable(), s.dialect.Quote(s.table.ProcessedAt))
 	c.Plain.Down = append([]string{purge}, c.Plain.Down...)
 	c.Resumable = c.Plain
 	return []migration.Change{c}

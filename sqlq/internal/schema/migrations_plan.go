@@ -15,8 +15,9 @@ type plan struct {
 	steps   []migration.Step
 	target  *Target
 
-	objects    []string // what the steps so far have created
-	unverified []*Index // built by the Alone steps at the end of steps
+	firstColumns []string // of the first step; they identify the table as settle's
+	objects      []string // what the steps so far have created
+	unverified   []*Index // built by the Alone steps at the end of steps
 }
 
 // newPlan returns a plan that starts from t without the columns of the roles in later.
@@ -27,6 +28,7 @@ func newPlan(t *Table, d Dialect, later ...Role) *plan {
 		p.current.drop(r)
 	}
 	p.objects = objectsOf(&p.current, p.current.allIndexes())
+	p.firstColumns = p.current.namedColumns()
 	return p
 }
 
@@ -47,8 +49,18 @@ func (p *plan) step(version int, what string, changes ...migration.Change) migra
 		Name:    p.table.Name + "_" + what,
 		Table:   p.canonicalName(),
 		Changes: changes,
+		Guard:   guard(p.dialect, p.table, p.firstColumns),
 		Objects: slices.Clone(p.objects),
 	}
+}
+
+// creationStep returns a step that creates the table with statements that can be repeated.
+func (p *plan) creationStep(version int, what string, statements []string) migration.Step {
+	script := Creation(p.dialect, p.table, p.firstColumns, statements)
+	s := p.step(version, what, migration.Change{Object: migration.TableObject, Plain: script, Resumable: script})
+	s.Guard = ""
+	s.Creates = true
+	return s
 }
 
 func (p *plan) canonicalName() string {
@@ -95,9 +107,8 @@ func (p *plan) addIndexStep(version int, what string, c indexChange) {
 
 // create appends the step that creates the table.
 func (p *plan) create(version int) {
-	s := p.step(version, "", p.createTable(p.dialect.Create(&p.current)))
+	s := p.creationStep(version, "", p.dialect.Create(&p.current))
 	s.Name = p.table.Name
-	s.Creates = true
 	if _, ok := p.dialect.(ConditionalDDL); ok {
 		for _, i := range p.current.Indexes() {
 			if shared, ok := sharedIndexVersions[i.Suffix]; ok {
@@ -159,8 +170,7 @@ func (p *plan) markBaseline() {
 	statements = slices.Insert(statements, 1, p.requireColumns())
 
 	last := &p.steps[len(p.steps)-1]
-	baseline := p.step(last.Version, "baseline", p.createTable(statements))
-	baseline.Creates = true
+	baseline := p.creationStep(last.Version, "baseline", statements)
 	baseline.Objects = objectsOf(&p.current, indexes)
 	last.Baseline = &baseline
 }

@@ -69,9 +69,8 @@ func UncountedSnoozes(t *Table, l *Layout, source string) error {
 	if t.Snoozes == "" || l.Has(RoleSnoozes) {
 		return nil
 	}
-	step := t.Addition(l.d, addedIn(RoleSnoozes), RoleSnoozes)[0]
 	return fmt.Errorf("%s: the table has no column %q, so Delivery.Snoozes stays 0 until you call Migrate: migration %d adds it; run: %s",
-		source, t.Snoozes, step.Version, strings.Join(step.Up, "; "))
+		source, t.Snoozes, addedIn(RoleSnoozes), strings.Join(l.d.AddColumn(t, RoleSnoozes), "; "))
 }
 
 // addedIn returns the migration that adds the role's column.

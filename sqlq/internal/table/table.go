@@ -29,7 +29,7 @@ type Table struct {
 	Params       schema.Args // parameters that every statement may use, in addition to :now
 
 	Kind       string   // the table's purpose, as in "not a control table"
-	Columns    []string // the columns that Check and Create require
+	Columns    []string // the columns that identify the table; Check, Create and Migrations require them
 	Beside     string   // if set, Migrate creates the table in the schema of the table with this name
 	ErrMissing error    // if set, the error for a missing table wraps it
 }
@@ -74,10 +74,11 @@ func (t *Table) Check(ctx context.Context) (invalid, err error) {
 	if err != nil {
 		return nil, err
 	}
-	return t.check(found), nil
+	return t.CheckColumns(found), nil
 }
 
-func (t *Table) check(found []schema.Column) error {
+// CheckColumns is like Check, for columns that the caller has read.
+func (t *Table) CheckColumns(found []schema.Column) error {
 	if len(found) == 0 {
 		err := t.Reject("Table", "table does not exist", "call Migrate, create it with CreateTable or the SQL from Schema, or correct the name")
 		if t.ErrMissing != nil {
@@ -88,7 +89,7 @@ func (t *Table) check(found []schema.Column) error {
 	}
 	for _, name := range t.Columns {
 		if !slices.ContainsFunc(found, func(c schema.Column) bool { return strings.EqualFold(c.Name, name) }) {
-			return t.Reject("Table", fmt.Sprintf("not a %s table: no column %q", t.Kind, name), "set Table to another name")
+			return t.Reject("Table", fmt.Sprintf("not a %s table: no column %q in %q", t.Kind, name, t.Name), schema.OtherNameFix)
 		}
 	}
 	return nil
@@ -103,7 +104,7 @@ func (t *Table) Create(ctx context.Context, ddl func(driver.Execer) ([]string, e
 			return err
 		}
 		if len(found) > 0 {
-			return t.check(found)
+			return t.CheckColumns(found)
 		}
 		statements, err := ddl(ex)
 		if err != nil {
@@ -125,10 +126,12 @@ func ExecAll(ctx context.Context, ex driver.Execer, statements []string) error {
 
 // Migrations returns the only migration of a table that one statement creates.
 func (t *Table) Migrations(create string) sqlq.Migrations {
-	all := sqlq.Migrations{{Version: 1, Name: t.Name, Up: []string{create}, Down: []string{"DROP TABLE IF EXISTS " + t.Ref()}}}
+	named := schema.Table{Table: sqlq.Table{Schema: t.Schema, Name: t.Name}}
+	script := schema.Creation(t.DB.Dialect, &named, t.Columns, []string{create})
+	all := sqlq.Migrations{{Version: 1, Name: t.Name, Up: script.Up, Down: script.Down}}
 	migration.SetTarget(all, &schema.Target{
 		Dialect: t.DB.Dialect.Name(),
-		Table:   schema.Table{Table: sqlq.Table{Schema: t.Schema, Name: t.Name}},
+		Table:   named,
 		Columns: t.Columns,
 		Create:  create,
 		Beside:  t.Beside,

@@ -10,4 +10,6 @@ CREATE TABLE IF NOT EXISTS "jobs" (
     "cause" text
 ) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05, autovacuum_vacuum_insert_scale_factor = 0.5);
 
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 CREATE INDEX IF NOT EXISTS "jobs_claim" ON "jobs" ("queue", "retry_after", "id");

@@ -1,3 +1,5 @@
 -- atlas:txmode none
 
-DROP INDEX CONCURRENTLY "jobs_unique";
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
+DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"jobs_unique"'') AND indrelid = to_regclass(''"jobs"'')) THEN DROP INDEX "jobs_unique"\073 END IF\073 END';

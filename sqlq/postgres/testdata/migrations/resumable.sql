@@ -12,41 +12,57 @@ CREATE TABLE IF NOT EXISTS "jobs" (
     "cause" text
 ) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05, autovacuum_vacuum_insert_scale_factor = 0.5);
 
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 CREATE INDEX IF NOT EXISTS "jobs_claim" ON "jobs" ("queue", "retry_after", "id");
 
 -- +goose Down
-DROP TABLE IF EXISTS "jobs";
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 DROP TABLE IF EXISTS "jobs"\073 END';
 
 -- 00002_jobs_created_at.sql
 -- +goose Up
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''created_at'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "created_at" already exists in table "jobs", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
 
 DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''created_at'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "jobs" ADD COLUMN "created_at" timestamptz, ALTER COLUMN "created_at" SET DEFAULT statement_timestamp()\073 COMMENT ON COLUMN "jobs"."created_at" IS ''added by a settle migration''\073 END IF\073 END';
 
 -- +goose Down
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 ALTER TABLE "jobs" DROP COLUMN IF EXISTS "created_at";
 
 -- 00003_jobs_unique_key.sql
 -- +goose Up
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''unique_key'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "unique_key" already exists in table "jobs", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
 
 DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''unique_key'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "jobs" ADD COLUMN "unique_key" text\073 COMMENT ON COLUMN "jobs"."unique_key" IS ''added by a settle migration''\073 END IF\073 END';
 
 -- +goose Down
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 ALTER TABLE "jobs" DROP COLUMN IF EXISTS "unique_key";
 
 -- 00004_jobs_unique_key_index.sql
 -- +goose NO TRANSACTION
 -- +goose Up
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"jobs_unique"'') AND indrelid = to_regclass(''"jobs"'') AND NOT indisvalid) THEN DROP INDEX "jobs_unique"\073 END IF\073 END';
 
 CREATE UNIQUE INDEX CONCURRENTLY IF NOT EXISTS "jobs_unique" ON "jobs" ("queue", "unique_key") WHERE "unique_key" IS NOT NULL;
 
 -- +goose Down
-DROP INDEX CONCURRENTLY IF EXISTS "jobs_unique";
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
+DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"jobs_unique"'') AND indrelid = to_regclass(''"jobs"'')) THEN DROP INDEX "jobs_unique"\073 END IF\073 END';
 
 -- 00005_jobs_expires_at.sql
 -- +goose Up
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"jobs_unique"'') AND indrelid = to_regclass(''"jobs"'') AND NOT indisvalid) THEN IF pg_relation_size(''"jobs"'') > 33554432 THEN RAISE USING MESSAGE = ''index "jobs_unique" is invalid because its build was interrupted: run REINDEX INDEX CONCURRENTLY "jobs_unique" and repeat this migration''\073 END IF\073 REINDEX INDEX "jobs_unique"\073 END IF\073 END';
 
 DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''expires_at'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "expires_at" already exists in table "jobs", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
@@ -54,19 +70,27 @@ DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"j
 DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''expires_at'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "jobs" ADD COLUMN "expires_at" timestamptz\073 COMMENT ON COLUMN "jobs"."expires_at" IS ''added by a settle migration''\073 END IF\073 END';
 
 -- +goose Down
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 ALTER TABLE "jobs" DROP COLUMN IF EXISTS "expires_at";
 
 -- 00006_jobs_snoozes.sql
 -- +goose Up
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''snoozes'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "snoozes" already exists in table "jobs", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
 
 DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''snoozes'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "jobs" ADD COLUMN "snoozes" integer NOT NULL DEFAULT 0\073 COMMENT ON COLUMN "jobs"."snoozes" IS ''added by a settle migration''\073 END IF\073 END';
 
 -- +goose Down
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 ALTER TABLE "jobs" DROP COLUMN IF EXISTS "snoozes";
 
 -- 00007_jobs_optional_columns.sql
 -- +goose Up
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 ALTER TABLE "jobs" ADD COLUMN IF NOT EXISTS "priority" integer NOT NULL DEFAULT 0;
 
 ALTER TABLE "jobs" ADD COLUMN IF NOT EXISTS "processed_at" timestamptz;
@@ -77,15 +101,21 @@ SELECT 1;
 -- 00008_jobs_claim_index.sql
 -- +goose NO TRANSACTION
 -- +goose Up
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"jobs_claim_waiting_priority"'') AND indrelid = to_regclass(''"jobs"'') AND NOT indisvalid) THEN DROP INDEX "jobs_claim_waiting_priority"\073 END IF\073 END';
 
 CREATE INDEX CONCURRENTLY IF NOT EXISTS "jobs_claim_waiting_priority" ON "jobs" ("queue", "priority" DESC, "retry_after", "id") WHERE "processed_at" IS NULL;
 
 -- +goose Down
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"jobs_claim_waiting_priority"'') AND indrelid = to_regclass(''"jobs"'') AND NOT indisvalid) THEN DROP INDEX "jobs_claim_waiting_priority"\073 END IF\073 END';
 
 -- 00009_jobs_processed_at.sql
 -- +goose Up
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"jobs_claim_waiting_priority"'') AND indrelid = to_regclass(''"jobs"'') AND NOT indisvalid) THEN IF pg_relation_size(''"jobs"'') > 33554432 THEN RAISE USING MESSAGE = ''index "jobs_claim_waiting_priority" is invalid because its build was interrupted: run REINDEX INDEX CONCURRENTLY "jobs_claim_waiting_priority" and repeat this migration''\073 END IF\073 REINDEX INDEX "jobs_claim_waiting_priority"\073 END IF\073 END';
 
 ALTER TABLE "jobs" ADD COLUMN IF NOT EXISTS "processed_at" timestamptz;
@@ -96,15 +126,21 @@ SELECT 1;
 -- 00010_jobs_processed_index.sql
 -- +goose NO TRANSACTION
 -- +goose Up
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"jobs_processed"'') AND indrelid = to_regclass(''"jobs"'') AND NOT indisvalid) THEN DROP INDEX "jobs_processed"\073 END IF\073 END';
 
 CREATE INDEX CONCURRENTLY IF NOT EXISTS "jobs_processed" ON "jobs" ("queue", "processed_at") WHERE "processed_at" IS NOT NULL;
 
 -- +goose Down
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"jobs_processed"'') AND indrelid = to_regclass(''"jobs"'') AND NOT indisvalid) THEN DROP INDEX "jobs_processed"\073 END IF\073 END';
 
 -- 00011_jobs_priority.sql
 -- +goose Up
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"jobs_processed"'') AND indrelid = to_regclass(''"jobs"'') AND NOT indisvalid) THEN IF pg_relation_size(''"jobs"'') > 33554432 THEN RAISE USING MESSAGE = ''index "jobs_processed" is invalid because its build was interrupted: run REINDEX INDEX CONCURRENTLY "jobs_processed" and repeat this migration''\073 END IF\073 REINDEX INDEX "jobs_processed"\073 END IF\073 END';
 
 ALTER TABLE "jobs" ADD COLUMN IF NOT EXISTS "priority" integer NOT NULL DEFAULT 0;
@@ -115,15 +151,21 @@ SELECT 1;
 -- 00012_jobs_claim_index.sql
 -- +goose NO TRANSACTION
 -- +goose Up
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"jobs_claim_waiting_priority"'') AND indrelid = to_regclass(''"jobs"'') AND NOT indisvalid) THEN DROP INDEX "jobs_claim_waiting_priority"\073 END IF\073 END';
 
 CREATE INDEX CONCURRENTLY IF NOT EXISTS "jobs_claim_waiting_priority" ON "jobs" ("queue", "priority" DESC, "retry_after", "id") WHERE "processed_at" IS NULL;
 
 -- +goose Down
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"jobs_claim_waiting_priority"'') AND indrelid = to_regclass(''"jobs"'') AND NOT indisvalid) THEN DROP INDEX "jobs_claim_waiting_priority"\073 END IF\073 END';
 
 -- 00013_jobs_record.sql
 -- +goose Up
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"jobs_claim_waiting_priority"'') AND indrelid = to_regclass(''"jobs"'') AND NOT indisvalid) THEN IF pg_relation_size(''"jobs"'') > 33554432 THEN RAISE USING MESSAGE = ''index "jobs_claim_waiting_priority" is invalid because its build was interrupted: run REINDEX INDEX CONCURRENTLY "jobs_claim_waiting_priority" and repeat this migration''\073 END IF\073 REINDEX INDEX "jobs_claim_waiting_priority"\073 END IF\073 END';
 
 DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''final_state'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "final_state" already exists in table "jobs", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
@@ -145,6 +187,8 @@ DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(
 DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''progress'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "jobs" ADD COLUMN "progress" text\073 COMMENT ON COLUMN "jobs"."progress" IS ''added by a settle migration''\073 END IF\073 END';
 
 -- +goose Down
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 ALTER TABLE "jobs" SET (fillfactor = 70);
 
 ALTER TABLE "jobs" DROP COLUMN IF EXISTS "final_state";
@@ -157,29 +201,41 @@ ALTER TABLE "jobs" DROP COLUMN IF EXISTS "progress";
 
 -- 00014_jobs_steps.sql
 -- +goose Up
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''steps'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "steps" already exists in table "jobs", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
 
 DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''steps'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "jobs" ADD COLUMN "steps" text\073 COMMENT ON COLUMN "jobs"."steps" IS ''added by a settle migration''\073 END IF\073 END';
 
 -- +goose Down
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 ALTER TABLE "jobs" DROP COLUMN IF EXISTS "steps";
 
 -- 00015_jobs_batch_id.sql
 -- +goose Up
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''batch_id'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "batch_id" already exists in table "jobs", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
 
 DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname = ''batch_id'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "jobs" ADD COLUMN "batch_id" text\073 COMMENT ON COLUMN "jobs"."batch_id" IS ''added by a settle migration''\073 END IF\073 END';
 
 -- +goose Down
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 ALTER TABLE "jobs" DROP COLUMN IF EXISTS "batch_id";
 
 -- 00016_jobs_batch_id_index.sql
 -- +goose NO TRANSACTION
 -- +goose Up
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"jobs_batch"'') AND indrelid = to_regclass(''"jobs"'') AND NOT indisvalid) THEN DROP INDEX "jobs_batch"\073 END IF\073 END';
 
 CREATE INDEX CONCURRENTLY IF NOT EXISTS "jobs_batch" ON "jobs" ("batch_id", "processed_at") WHERE "batch_id" IS NOT NULL;
 
 -- +goose Down
-DROP INDEX CONCURRENTLY IF EXISTS "jobs_batch";
+DO E'BEGIN IF to_regclass(''"jobs"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"jobs"'') AND attname IN (''id'', ''payload'', ''queue'', ''attempt'', ''retry_after'', ''locked_until'', ''headers'', ''msg_key'', ''cause'')) < 9 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
+DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"jobs_batch"'') AND indrelid = to_regclass(''"jobs"'')) THEN DROP INDEX "jobs_batch"\073 END IF\073 END';
 

@@ -1,1 +1,1 @@
-DROP TABLE "inbox";
+DO E'BEGIN IF to_regclass(''"inbox"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"inbox"'') AND attname IN (''consumer'', ''id'', ''handled_at'')) < 3 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: inbox lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 DROP TABLE IF EXISTS "inbox"\073 END';

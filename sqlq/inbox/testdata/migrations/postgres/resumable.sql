@@ -7,8 +7,10 @@ CREATE TABLE IF NOT EXISTS "inbox" (
     PRIMARY KEY ("consumer", "id")
 );
 
+DO E'BEGIN IF to_regclass(''"inbox"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"inbox"'') AND attname IN (''consumer'', ''id'', ''handled_at'')) < 3 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: inbox lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 CREATE INDEX IF NOT EXISTS "inbox_age" ON "inbox" ("consumer", "handled_at");
 
 -- +goose Down
-DROP TABLE IF EXISTS "inbox";
+DO E'BEGIN IF to_regclass(''"inbox"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"inbox"'') AND attname IN (''consumer'', ''id'', ''handled_at'')) < 3 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: inbox lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 DROP TABLE IF EXISTS "inbox"\073 END';
 

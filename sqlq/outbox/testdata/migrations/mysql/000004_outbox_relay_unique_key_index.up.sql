@@ -1,1 +1,3 @@
+SET SESSION optimizer_switch = IF((SELECT SUM(COLUMN_NAME IN ('id', 'state', 'next_send', 'due_at', 'locked_until', 'msg_key', 'reason')) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay') < 7, 'a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations', '');
+
 CREATE UNIQUE INDEX `outbox_relay_unique` ON `outbox_relay` (`state`, `unique_key`) ALGORITHM=INPLACE LOCK=NONE;

@@ -11,7 +11,11 @@ CREATE TABLE IF NOT EXISTS `outbox` (
     KEY `outbox_processed` (`processed_at`)
 ) ENGINE=InnoDB;
 
+SET SESSION optimizer_switch = IF((SELECT SUM(COLUMN_NAME IN ('id', 'payload', 'processed_at', 'headers', 'msg_key', 'name')) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox') < 6, 'a different table already has this name: outbox lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations', '');
+
 -- +goose Down
+SET SESSION optimizer_switch = IF((SELECT SUM(COLUMN_NAME IN ('id', 'payload', 'processed_at', 'headers', 'msg_key', 'name')) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox') < 6, 'a different table already has this name: outbox lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations', '');
+
 DROP TABLE IF EXISTS `outbox`;
 
 -- 00002_outbox_relay.sql
@@ -29,11 +33,17 @@ CREATE TABLE IF NOT EXISTS `outbox_relay` (
     KEY `outbox_relay_held` (`state`, `msg_key`, `locked_until`)
 ) ENGINE=InnoDB;
 
+SET SESSION optimizer_switch = IF((SELECT SUM(COLUMN_NAME IN ('id', 'state', 'next_send', 'due_at', 'locked_until', 'msg_key', 'reason')) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay') < 7, 'a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations', '');
+
 -- +goose Down
+SET SESSION optimizer_switch = IF((SELECT SUM(COLUMN_NAME IN ('id', 'state', 'next_send', 'due_at', 'locked_until', 'msg_key', 'reason')) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay') < 7, 'a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations', '');
+
 DROP TABLE IF EXISTS `outbox_relay`;
 
 -- 00003_outbox_relay_unique_key.sql
 -- +goose Up
+SET SESSION optimizer_switch = IF((SELECT SUM(COLUMN_NAME IN ('id', 'state', 'next_send', 'due_at', 'locked_until', 'msg_key', 'reason')) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay') < 7, 'a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations', '');
+
 SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND COLUMN_NAME = 'unique_key') AND NOT EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND COLUMN_NAME = 'unique_key' AND COLUMN_COMMENT = 'added by a settle migration'), 'ALTER TABLE `outbox_relay` ADD COLUMN `unique_key` VARCHAR(255) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin, ALGORITHM=INSTANT', 'DO 0');
 
 PREPARE settle_ddl FROM @settle_ddl;
@@ -51,6 +61,8 @@ EXECUTE settle_ddl;
 DEALLOCATE PREPARE settle_ddl;
 
 -- +goose Down
+SET SESSION optimizer_switch = IF((SELECT SUM(COLUMN_NAME IN ('id', 'state', 'next_send', 'due_at', 'locked_until', 'msg_key', 'reason')) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay') < 7, 'a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations', '');
+
 SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND COLUMN_NAME = 'unique_key'), 'ALTER TABLE `outbox_relay` DROP COLUMN `unique_key`', 'DO 0');
 
 PREPARE settle_ddl FROM @settle_ddl;
@@ -61,6 +73,8 @@ DEALLOCATE PREPARE settle_ddl;
 
 -- 00004_outbox_relay_unique_key_index.sql
 -- +goose Up
+SET SESSION optimizer_switch = IF((SELECT SUM(COLUMN_NAME IN ('id', 'state', 'next_send', 'due_at', 'locked_until', 'msg_key', 'reason')) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay') < 7, 'a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations', '');
+
 SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND INDEX_NAME = 'outbox_relay_unique'), 'DO 0', 'CREATE UNIQUE INDEX `outbox_relay_unique` ON `outbox_relay` (`state`, `unique_key`) ALGORITHM=INPLACE LOCK=NONE');
 
 PREPARE settle_ddl FROM @settle_ddl;
@@ -70,6 +84,8 @@ EXECUTE settle_ddl;
 DEALLOCATE PREPARE settle_ddl;
 
 -- +goose Down
+SET SESSION optimizer_switch = IF((SELECT SUM(COLUMN_NAME IN ('id', 'state', 'next_send', 'due_at', 'locked_until', 'msg_key', 'reason')) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay') < 7, 'a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations', '');
+
 SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND INDEX_NAME = 'outbox_relay_unique'), 'DROP INDEX `outbox_relay_unique` ON `outbox_relay`', 'DO 0');
 
 PREPARE settle_ddl FROM @settle_ddl;
@@ -80,6 +96,8 @@ DEALLOCATE PREPARE settle_ddl;
 
 -- 00005_outbox_relay_expires_at.sql
 -- +goose Up
+SET SESSION optimizer_switch = IF((SELECT SUM(COLUMN_NAME IN ('id', 'state', 'next_send', 'due_at', 'locked_until', 'msg_key', 'reason')) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay') < 7, 'a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations', '');
+
 SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND COLUMN_NAME = 'expires_at') AND NOT EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND COLUMN_NAME = 'expires_at' AND COLUMN_COMMENT = 'added by a settle migration'), 'ALTER TABLE `outbox_relay` ADD COLUMN `expires_at` DATETIME(6), ALGORITHM=INSTANT', 'DO 0');
 
 PREPARE settle_ddl FROM @settle_ddl;
@@ -97,6 +115,8 @@ EXECUTE settle_ddl;
 DEALLOCATE PREPARE settle_ddl;
 
 -- +goose Down
+SET SESSION optimizer_switch = IF((SELECT SUM(COLUMN_NAME IN ('id', 'state', 'next_send', 'due_at', 'locked_until', 'msg_key', 'reason')) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay') < 7, 'a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations', '');
+
 SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND COLUMN_NAME = 'expires_at'), 'ALTER TABLE `outbox_relay` DROP COLUMN `expires_at`', 'DO 0');
 
 PREPARE settle_ddl FROM @settle_ddl;

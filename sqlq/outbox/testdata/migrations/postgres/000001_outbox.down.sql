@@ -1,1 +1,1 @@
-DROP TABLE "outbox";
+DO E'BEGIN IF to_regclass(''"outbox"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"outbox"'') AND attname IN (''id'', ''payload'', ''processed_at'', ''headers'', ''msg_key'', ''name'')) < 6 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: outbox lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 DROP TABLE IF EXISTS "outbox"\073 END';

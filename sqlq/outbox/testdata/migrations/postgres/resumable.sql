@@ -9,12 +9,14 @@ CREATE TABLE IF NOT EXISTS "outbox" (
     "name" text
 ) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05, autovacuum_vacuum_insert_scale_factor = 0.5);
 
+DO E'BEGIN IF to_regclass(''"outbox"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"outbox"'') AND attname IN (''id'', ''payload'', ''processed_at'', ''headers'', ''msg_key'', ''name'')) < 6 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: outbox lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 CREATE INDEX IF NOT EXISTS "outbox_claim" ON "outbox" ("id") WHERE "processed_at" IS NULL;
 
 CREATE INDEX IF NOT EXISTS "outbox_processed" ON "outbox" ("processed_at") WHERE "processed_at" IS NOT NULL;
 
 -- +goose Down
-DROP TABLE IF EXISTS "outbox";
+DO E'BEGIN IF to_regclass(''"outbox"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"outbox"'') AND attname IN (''id'', ''payload'', ''processed_at'', ''headers'', ''msg_key'', ''name'')) < 6 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: outbox lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 DROP TABLE IF EXISTS "outbox"\073 END';
 
 -- 00002_outbox_relay.sql
 -- +goose Up
@@ -28,6 +30,8 @@ CREATE TABLE IF NOT EXISTS "outbox_relay" (
     "reason" text
 ) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05, autovacuum_vacuum_insert_scale_factor = 0.5);
 
+DO E'BEGIN IF to_regclass(''"outbox_relay"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"outbox_relay"'') AND attname IN (''id'', ''state'', ''next_send'', ''due_at'', ''locked_until'', ''msg_key'', ''reason'')) < 7 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 CREATE INDEX IF NOT EXISTS "outbox_relay_claim" ON "outbox_relay" ("state", "due_at", "id");
 
 CREATE INDEX IF NOT EXISTS "outbox_relay_line" ON "outbox_relay" ("state", "msg_key", "due_at", "id") WHERE "msg_key" IS NOT NULL;
@@ -35,29 +39,39 @@ CREATE INDEX IF NOT EXISTS "outbox_relay_line" ON "outbox_relay" ("state", "msg_
 CREATE INDEX IF NOT EXISTS "outbox_relay_held" ON "outbox_relay" ("state", "msg_key", "locked_until") WHERE "locked_until" IS NOT NULL AND "msg_key" IS NOT NULL;
 
 -- +goose Down
-DROP TABLE IF EXISTS "outbox_relay";
+DO E'BEGIN IF to_regclass(''"outbox_relay"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"outbox_relay"'') AND attname IN (''id'', ''state'', ''next_send'', ''due_at'', ''locked_until'', ''msg_key'', ''reason'')) < 7 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 DROP TABLE IF EXISTS "outbox_relay"\073 END';
 
 -- 00003_outbox_relay_unique_key.sql
 -- +goose Up
+DO E'BEGIN IF to_regclass(''"outbox_relay"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"outbox_relay"'') AND attname IN (''id'', ''state'', ''next_send'', ''due_at'', ''locked_until'', ''msg_key'', ''reason'')) < 7 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"outbox_relay"'') AND attname = ''unique_key'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "unique_key" already exists in table "outbox_relay", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
 
 DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"outbox_relay"'') AND attname = ''unique_key'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "outbox_relay" ADD COLUMN "unique_key" text\073 COMMENT ON COLUMN "outbox_relay"."unique_key" IS ''added by a settle migration''\073 END IF\073 END';
 
 -- +goose Down
+DO E'BEGIN IF to_regclass(''"outbox_relay"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"outbox_relay"'') AND attname IN (''id'', ''state'', ''next_send'', ''due_at'', ''locked_until'', ''msg_key'', ''reason'')) < 7 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 ALTER TABLE "outbox_relay" DROP COLUMN IF EXISTS "unique_key";
 
 -- 00004_outbox_relay_unique_key_index.sql
 -- +goose NO TRANSACTION
 -- +goose Up
+DO E'BEGIN IF to_regclass(''"outbox_relay"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"outbox_relay"'') AND attname IN (''id'', ''state'', ''next_send'', ''due_at'', ''locked_until'', ''msg_key'', ''reason'')) < 7 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"outbox_relay_unique"'') AND indrelid = to_regclass(''"outbox_relay"'') AND NOT indisvalid) THEN DROP INDEX "outbox_relay_unique"\073 END IF\073 END';
 
 CREATE UNIQUE INDEX CONCURRENTLY IF NOT EXISTS "outbox_relay_unique" ON "outbox_relay" ("state", "unique_key") WHERE "unique_key" IS NOT NULL;
 
 -- +goose Down
-DROP INDEX CONCURRENTLY IF EXISTS "outbox_relay_unique";
+DO E'BEGIN IF to_regclass(''"outbox_relay"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"outbox_relay"'') AND attname IN (''id'', ''state'', ''next_send'', ''due_at'', ''locked_until'', ''msg_key'', ''reason'')) < 7 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
+DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"outbox_relay_unique"'') AND indrelid = to_regclass(''"outbox_relay"'')) THEN DROP INDEX "outbox_relay_unique"\073 END IF\073 END';
 
 -- 00005_outbox_relay_expires_at.sql
 -- +goose Up
+DO E'BEGIN IF to_regclass(''"outbox_relay"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"outbox_relay"'') AND attname IN (''id'', ''state'', ''next_send'', ''due_at'', ''locked_until'', ''msg_key'', ''reason'')) < 7 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 DO E'BEGIN IF EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass(''"outbox_relay_unique"'') AND indrelid = to_regclass(''"outbox_relay"'') AND NOT indisvalid) THEN IF pg_relation_size(''"outbox_relay"'') > 33554432 THEN RAISE USING MESSAGE = ''index "outbox_relay_unique" is invalid because its build was interrupted: run REINDEX INDEX CONCURRENTLY "outbox_relay_unique" and repeat this migration''\073 END IF\073 REINDEX INDEX "outbox_relay_unique"\073 END IF\073 END';
 
 DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"outbox_relay"'') AND attname = ''expires_at'' AND col_description(attrelid, attnum) IS DISTINCT FROM ''added by a settle migration'') THEN RAISE duplicate_column USING MESSAGE = ''column "expires_at" already exists in table "outbox_relay", and this migration did not add it: rename the column if it is your application''''s, or record the migration as applied if Diff returns nothing''\073 END IF\073 END';
@@ -65,5 +79,7 @@ DO E'BEGIN IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"o
 DO E'BEGIN IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass(''"outbox_relay"'') AND attname = ''expires_at'' AND col_description(attrelid, attnum) = ''added by a settle migration'') THEN ALTER TABLE "outbox_relay" ADD COLUMN "expires_at" timestamptz\073 COMMENT ON COLUMN "outbox_relay"."expires_at" IS ''added by a settle migration''\073 END IF\073 END';
 
 -- +goose Down
+DO E'BEGIN IF to_regclass(''"outbox_relay"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"outbox_relay"'') AND attname IN (''id'', ''state'', ''next_send'', ''due_at'', ''locked_until'', ''msg_key'', ''reason'')) < 7 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 END';
+
 ALTER TABLE "outbox_relay" DROP COLUMN IF EXISTS "expires_at";
 

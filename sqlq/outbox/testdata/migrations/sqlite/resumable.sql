@@ -9,11 +9,15 @@ CREATE TABLE IF NOT EXISTS "outbox" (
     "payload" TEXT NOT NULL
 );
 
+PRAGMA incremental_vacuum(1); SELECT 1 WHERE json_extract('{}', CASE WHEN (SELECT sum(name COLLATE NOCASE IN ('id', 'payload', 'processed_at', 'headers', 'msg_key', 'name')) FROM pragma_table_xinfo('outbox')) < 6 THEN 'a different table already has this name: outbox lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations' ELSE '$' END) IS NULL;
+
 CREATE INDEX IF NOT EXISTS "outbox_claim" ON "outbox" (`id`) WHERE `processed_at` IS NULL;
 
 CREATE INDEX IF NOT EXISTS "outbox_processed" ON "outbox" (`processed_at`) WHERE `processed_at` IS NOT NULL;
 
 -- +goose Down
+PRAGMA incremental_vacuum(1); SELECT 1 WHERE json_extract('{}', CASE WHEN (SELECT sum(name COLLATE NOCASE IN ('id', 'payload', 'processed_at', 'headers', 'msg_key', 'name')) FROM pragma_table_xinfo('outbox')) < 6 THEN 'a different table already has this name: outbox lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations' ELSE '$' END) IS NULL;
+
 DROP TABLE IF EXISTS "outbox";
 
 -- 00002_outbox_relay.sql
@@ -28,6 +32,8 @@ CREATE TABLE IF NOT EXISTS "outbox_relay" (
     "reason" TEXT
 );
 
+PRAGMA incremental_vacuum(1); SELECT 1 WHERE json_extract('{}', CASE WHEN (SELECT sum(name COLLATE NOCASE IN ('id', 'state', 'next_send', 'due_at', 'locked_until', 'msg_key', 'reason')) FROM pragma_table_xinfo('outbox_relay')) < 7 THEN 'a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations' ELSE '$' END) IS NULL;
+
 CREATE INDEX IF NOT EXISTS "outbox_relay_claim" ON "outbox_relay" (`state`, `due_at`, `id`);
 
 CREATE INDEX IF NOT EXISTS "outbox_relay_line" ON "outbox_relay" (`state`, `msg_key`, `due_at`, `id`) WHERE `msg_key` IS NOT NULL;
@@ -35,26 +41,42 @@ CREATE INDEX IF NOT EXISTS "outbox_relay_line" ON "outbox_relay" (`state`, `msg_
 CREATE INDEX IF NOT EXISTS "outbox_relay_held" ON "outbox_relay" (`state`, `msg_key`, `locked_until`) WHERE `locked_until` IS NOT NULL AND `msg_key` IS NOT NULL;
 
 -- +goose Down
+PRAGMA incremental_vacuum(1); SELECT 1 WHERE json_extract('{}', CASE WHEN (SELECT sum(name COLLATE NOCASE IN ('id', 'state', 'next_send', 'due_at', 'locked_until', 'msg_key', 'reason')) FROM pragma_table_xinfo('outbox_relay')) < 7 THEN 'a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations' ELSE '$' END) IS NULL;
+
 DROP TABLE IF EXISTS "outbox_relay";
 
 -- 00003_outbox_relay_unique_key.sql
 -- +goose Up
+PRAGMA incremental_vacuum(1); SELECT 1 WHERE json_extract('{}', CASE WHEN (SELECT sum(name COLLATE NOCASE IN ('id', 'state', 'next_send', 'due_at', 'locked_until', 'msg_key', 'reason')) FROM pragma_table_xinfo('outbox_relay')) < 7 THEN 'a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations' ELSE '$' END) IS NULL;
+
 ALTER TABLE "outbox_relay" ADD COLUMN "unique_key" TEXT;
 
 -- +goose Down
+PRAGMA incremental_vacuum(1); SELECT 1 WHERE json_extract('{}', CASE WHEN (SELECT sum(name COLLATE NOCASE IN ('id', 'state', 'next_send', 'due_at', 'locked_until', 'msg_key', 'reason')) FROM pragma_table_xinfo('outbox_relay')) < 7 THEN 'a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations' ELSE '$' END) IS NULL;
+
 ALTER TABLE "outbox_relay" DROP COLUMN "unique_key";
 
 -- 00004_outbox_relay_unique_key_index.sql
 -- +goose Up
+PRAGMA incremental_vacuum(1); SELECT 1 WHERE json_extract('{}', CASE WHEN (SELECT sum(name COLLATE NOCASE IN ('id', 'state', 'next_send', 'due_at', 'locked_until', 'msg_key', 'reason')) FROM pragma_table_xinfo('outbox_relay')) < 7 THEN 'a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations' ELSE '$' END) IS NULL;
+
 CREATE UNIQUE INDEX IF NOT EXISTS "outbox_relay_unique" ON "outbox_relay" (`state`, `unique_key`) WHERE `unique_key` IS NOT NULL;
 
 -- +goose Down
+PRAGMA incremental_vacuum(1); SELECT 1 WHERE json_extract('{}', CASE WHEN (SELECT sum(name COLLATE NOCASE IN ('id', 'state', 'next_send', 'due_at', 'locked_until', 'msg_key', 'reason')) FROM pragma_table_xinfo('outbox_relay')) < 7 THEN 'a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations' ELSE '$' END) IS NULL;
+
+SELECT 1 WHERE json_extract('{}', CASE WHEN EXISTS (SELECT 1 FROM pragma_index_info('outbox_relay_unique')) AND NOT EXISTS (SELECT 1 FROM pragma_index_list('outbox_relay') WHERE name = 'outbox_relay_unique' COLLATE NOCASE) THEN 'index outbox_relay_unique does not belong to table outbox_relay: recreate it under another name and repeat this migration' ELSE '$' END) IS NULL;
+
 DROP INDEX IF EXISTS "outbox_relay_unique";
 
 -- 00005_outbox_relay_expires_at.sql
 -- +goose Up
+PRAGMA incremental_vacuum(1); SELECT 1 WHERE json_extract('{}', CASE WHEN (SELECT sum(name COLLATE NOCASE IN ('id', 'state', 'next_send', 'due_at', 'locked_until', 'msg_key', 'reason')) FROM pragma_table_xinfo('outbox_relay')) < 7 THEN 'a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations' ELSE '$' END) IS NULL;
+
 ALTER TABLE "outbox_relay" ADD COLUMN "expires_at" INTEGER;
 
 -- +goose Down
+PRAGMA incremental_vacuum(1); SELECT 1 WHERE json_extract('{}', CASE WHEN (SELECT sum(name COLLATE NOCASE IN ('id', 'state', 'next_send', 'due_at', 'locked_until', 'msg_key', 'reason')) FROM pragma_table_xinfo('outbox_relay')) < 7 THEN 'a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations' ELSE '$' END) IS NULL;
+
 ALTER TABLE "outbox_relay" DROP COLUMN "expires_at";
 

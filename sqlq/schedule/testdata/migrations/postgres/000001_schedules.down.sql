@@ -1,1 +1,1 @@
-DROP TABLE IF EXISTS "schedules";
+DO E'BEGIN IF to_regclass(''"schedules"'') IS NOT NULL AND (SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(''"schedules"'') AND attname IN (''entry'', ''last_at'')) < 2 THEN RAISE duplicate_table USING MESSAGE = ''a different table already has this name: schedules lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations''\073 END IF\073 DROP TABLE IF EXISTS "schedules"\073 END';

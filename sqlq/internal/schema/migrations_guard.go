@@ -1,0 +1,74 @@
+package schema
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/settlemq/settle/internal/migration"
+)
+
+// This file keeps migrations away from an application's table that has the name of one of settle's.
+// A table counts as settle's if it has every column that its first migration creates.
+
+// OtherNameFix is the fix for a table name that the application already uses.
+const OtherNameFix = "give settle's table another name or schema: set app.Config.TablePrefix (command: -table-prefix), " +
+	"or without an app the name in the table's own settings"
+
+// IfForeignFix follows the fix for a table that may be either settle's or the application's.
+const IfForeignFix = "if it is your application's table, " + OtherNameFix
+
+// TableGuard is for a database whose migrations can verify a table before they change it. Without
+// it, they change any table that has the name.
+type TableGuard interface {
+	// Guard returns a statement that fails with the message if the table exists and lacks one of the
+	// columns. It reads no rows of the table.
+	Guard(t *Table, columns []string, message string) string
+	// DropGuarded returns statements that run Guard, and then drop the table if it exists.
+	DropGuarded(t *Table, columns []string, message string) []string
+}
+
+// IndexGuard is for a database in which an index is dropped without naming its table.
+type IndexGuard interface {
+	// RemoveOwnIndex is like [ResumableDDL.RemoveIndex], but never drops an index of another table.
+	RemoveOwnIndex(t *Table, i *Index) []string
+}
+
+// guardMessage returns the error of a guard. MySQL cuts it at a comma, and after 200 characters.
+func guardMessage(t *Table) string {
+	return fmt.Sprintf("a different table already has this name: %s lacks required columns. "+
+		"Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations", t.Name)
+}
+
+// guard returns the statement that rejects a table without the columns, or "" if d has none.
+func guard(d Dialect, t *Table, columns []string) string {
+	g, ok := d.(TableGuard)
+	if !ok {
+		return ""
+	}
+	return g.Guard(t, columns, guardMessage(t))
+}
+
+// Creation returns the script that creates a table with the statements, and drops it. Both directions
+// reject an existing table that lacks one of the columns, and both can be repeated.
+func Creation(d Dialect, t *Table, columns, statements []string) migration.Script {
+	g, ok := d.(TableGuard)
+	if !ok {
+		return migration.Script{Up: statements, Down: []string{"DROP TABLE IF EXISTS " + QuotedName(d, t.Schema, t.Name)}}
+	}
+	// The guard follows CREATE TABLE, whose table may hide another one on the search path.
+	return migration.Script{
+		Up:   slices.Insert(statements, 1, guard(d, t, columns)),
+		Down: g.DropGuarded(t, columns, guardMessage(t)),
+	}
+}
+
+// namedColumns returns the distinct columns that have a role.
+func (t *Table) namedColumns() []string {
+	var all []string
+	for _, name := range t.columns() {
+		if name != "" && !slices.Contains(all, name) {
+			all = append(all, name)
+		}
+	}
+	return all
+}

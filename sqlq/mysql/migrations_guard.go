@@ -1,0 +1,32 @@
+package mysql
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+// This file keeps migrations away from the application's tables.
+
+// Guard fails if the table exists and lacks one of the columns. Only a stored program can raise an
+// error conditionally, so it assigns the message to a variable, which rejects and reports it. The empty
+// value changes nothing.
+func (dialect) Guard(t *engine.Table, columns []string, message string) string {
+	found := fmt.Sprintf("SELECT SUM(COLUMN_NAME IN (%s)) FROM %s", literals(columns), catalogRows(t, "COLUMNS"))
+	return fmt.Sprintf("SET SESSION optimizer_switch = IF((%s) < %d, %s, '')", found, len(columns), literal(message))
+}
+
+// DropGuarded runs Guard, and drops the table if it exists.
+func (d dialect) DropGuarded(t *engine.Table, columns []string, message string) []string {
+	return []string{d.Guard(t, columns, message), "DROP TABLE IF EXISTS " + engine.QuotedName(d, t.Schema, t.Name)}
+}
+
+// literals returns a comma-separated list of string literals.
+func literals(texts []string) string {
+	var all []string
+	for _, text := range texts {
+		all = append(all, literal(text))
+	}
+	return strings.Join(all, ", ")
+}

@@ -1,0 +1,44 @@
+package postgres
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+// This file keeps migrations away from the application's tables and indexes.
+
+// Guard fails if the table exists and lacks one of the columns.
+func (dialect) Guard(t *engine.Table, columns []string, message string) string {
+	return do(raiseIfLacking(t, columns, message))
+}
+
+// DropGuarded checks and drops the table in one statement, because psql continues after an error.
+func (d dialect) DropGuarded(t *engine.Table, columns []string, message string) []string {
+	drop := "DROP TABLE IF EXISTS " + engine.QuotedName(d, t.Schema, t.Name)
+	return []string{do(raiseIfLacking(t, columns, message) + "; " + drop)}
+}
+
+// raiseIfLacking returns PL/pgSQL code that fails if the table exists and lacks one of the columns.
+func raiseIfLacking(t *engine.Table, columns []string, message string) string {
+	table := literal(engine.QuotedName(dialect{}, t.Schema, t.Name))
+	found := fmt.Sprintf("SELECT count(*) FROM pg_attribute WHERE attrelid = to_regclass(%s) AND attname IN (%s)", table, literals(columns))
+	return fmt.Sprintf("IF to_regclass(%s) IS NOT NULL AND (%s) < %d THEN RAISE duplicate_table USING MESSAGE = %s; END IF",
+		table, found, len(columns), literal(message))
+}
+
+// RemoveOwnIndex drops the index if it belongs to the table. A conditional statement cannot do that
+// concurrently, so it locks the table briefly, as dropping a column does.
+func (dialect) RemoveOwnIndex(t *engine.Table, i *engine.Index) []string {
+	return []string{doIf("EXISTS ("+selectIndex(t, i)+")", "DROP INDEX "+qualifiedIndex(t, i))}
+}
+
+// literals returns a comma-separated list of string literals.
+func literals(texts []string) string {
+	var all []string
+	for _, text := range texts {
+		all = append(all, literal(text))
+	}
+	return strings.Join(all, ", ")
+}
