@@ -40,12 +40,17 @@ func (bs *Batches) open(ctx context.Context, ex driver.Execer) (*store, error) {
 	}
 	tables := bs.tables(l.Place())
 	for _, t := range tables {
-		if found, err := bs.db.Dialect.Found(ctx, ex, t.Schema, t.Name); err != nil {
+		found, err := bs.db.Dialect.Found(ctx, ex, t.Schema, t.Name)
+		if err != nil {
 			return nil, err
-		} else if len(found) == 0 {
+		}
+		if len(found) == 0 {
 			missing := bs.reject("", fmt.Sprintf("cannot read %q", t.Name), "call Migrate, or create it with Batches.CreateTable or Batches.Migrations")
 			missing.Err = ErrNoTable
 			return nil, missing
+		}
+		if err := t.CheckColumns(found); err != nil {
+			return nil, err
 		}
 	}
 	s := &store{Batches: bs, layout: l, side: tables[0].Table, batches: tables[0].Ref(), parts: tables[1].Ref()}

@@ -116,7 +116,7 @@ func (b *Box[T]) read(ctx context.Context, ex driver.Execer) (*layout, error) {
 		return nil, err
 	}
 	if !l.Has(schema.RoleCreatedAt) {
-		return nil, b.store.Reject("Table", fmt.Sprintf("the table has no column %q", atColumn), "create it with CreateTable or the SQL from Schema")
+		return nil, b.store.Reject("Table", fmt.Sprintf("the table has no column %q", atColumn), "create it with CreateTable or the SQL from Schema; "+schema.IfForeignFix)
 	}
 	if err := l.Misfit(schema.RoleGroup, b.o.Consumer); err != nil {
 		return nil, b.store.Reject("Consumer", err.Error(), "use another name")

@@ -193,9 +193,9 @@ func (dialect) Found(ctx context.Context, db engine.Execer, schema, table string
 	case relation == "", relation == "BASE TABLE" && storage == "": // MariaDB can omit a table during ALTER TABLE
 		return nil, &settle.ConfigError{Setting: "Name", Reason: "the catalog describes only part of the table", Fix: "wait for a running ALTER TABLE, or run CHECK TABLE", MayPass: true}
 	case relation != "BASE TABLE" && relation != "SYSTEM VERSIONED": // the latter is a MariaDB table with history
-		return nil, &settle.ConfigError{Setting: "Name", Reason: fmt.Sprintf("it is a %s, whose rows cannot be locked and deleted", strings.ToLower(relation)), Fix: "use the underlying table"}
+		return nil, &settle.ConfigError{Setting: "Name", Reason: fmt.Sprintf("it is a %s, whose rows cannot be locked and deleted", strings.ToLower(relation)), Fix: "use the underlying table, or another name (app.Config.TablePrefix, -table-prefix)"}
 	case !strings.EqualFold(storage, "InnoDB"):
-		return nil, &settle.ConfigError{Setting: "Name", Reason: fmt.Sprintf("the table's engine is %s, which has no transactions and no row locks", storage), Fix: "run: ALTER TABLE " + quote(table) + " ENGINE=InnoDB"}
+		return nil, &settle.ConfigError{Setting: "Name", Reason: fmt.Sprintf("the table's engine is %s, which has no transactions and no row locks", storage), Fix: "run: ALTER TABLE " + quote(table) + " ENGINE=InnoDB, or use another name (app.Config.TablePrefix, -table-prefix)"}
 	}
 	if err := findJSON(ctx, db, schema, table, all); err != nil {
 		return nil, err

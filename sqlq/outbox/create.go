@@ -93,6 +93,9 @@ func (b *Box) CreateTable(ctx context.Context) error {
 		return b.explain("creating the tables", err)
 	}
 	return b.explain("creating the tables", b.db.Commit(ctx, func(ex driver.Execer) error {
+		if err := b.checkExistingRecords(ctx, ex); err != nil {
+			return err
+		}
 		all, err := b.createStatements(ctx, ex)
 		if err != nil {
 			return err
@@ -103,4 +106,15 @@ func (b *Box) CreateTable(ctx context.Context) error {
 		_, err = b.read(ctx, ex)
 		return err
 	}))
+}
+
+// checkExistingRecords validates the columns of the records table, if it exists. MySQL could not roll
+// back the creation of a side table for it.
+func (b *Box) checkExistingRecords(ctx context.Context, ex driver.Execer) error {
+	found, err := b.db.Dialect.Found(ctx, ex, b.table.Schema, b.table.Name)
+	if err != nil || len(found) == 0 {
+		return err
+	}
+	_, err = b.db.Layout(ctx, ex, b.recordsTable(), b.name)
+	return asRecordsError(err)
 }

@@ -250,6 +250,6 @@ func asSideError(err error, side string) error {
 	}
 	config.Setting = "Side"
 	config.Reason = fmt.Sprintf("table %q: %s", side, config.Reason)
-	config.Fix = "call Migrate, or create it with CreateTable or the SQL from Schema"
+	config.Fix = "call Migrate, or create it with CreateTable or the SQL from Schema; if it is your application's table, set Side to another name"
 	return config
 }

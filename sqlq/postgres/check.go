@@ -33,7 +33,7 @@ func (dialect) Explain(source string, err error) error {
 		}
 		return config
 	case errors.As(err, &other):
-		return &settle.ConfigError{Source: source, Setting: "Name", Reason: other.Error() + ", whose rows cannot be locked and deleted", Fix: "use the underlying table"}
+		return &settle.ConfigError{Source: source, Setting: "Name", Reason: other.Error() + ", whose rows cannot be locked and deleted", Fix: "use the underlying table, or another name (app.Config.TablePrefix, -table-prefix)"}
 	}
 	var e *pgconn.PgError
 	switch c := sqlState(err); {

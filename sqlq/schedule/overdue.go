@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -109,6 +110,10 @@ func (s *Scheduler) Forget(ctx context.Context, name string) error {
 	r, err := s.settings()
 	if err != nil {
 		return err
+	}
+	// SQLite reads an unknown quoted column as a string, so the DELETE could match every row of another table.
+	if err := cmp.Or(r.table.Check(ctx)); err != nil {
+		return r.table.Explain("reading the table", err)
 	}
 	all, err := r.storedEntries(ctx)
 	if err != nil {

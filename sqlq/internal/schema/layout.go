@@ -368,16 +368,18 @@ func LoadLayout(ctx context.Context, db driver.Execer, d Dialect, t Table, sourc
 	if l.unnamed.name, err = l.findProcessedAt(ctx, db); err != nil {
 		return nil, d.Explain(source, fmt.Errorf("reading the table's indexes: %w", err))
 	}
+	for i, name := range l.columns() { // first, because the other errors advise altering the table
+		if _, ok := l.found[name]; !ok && name != "" {
+			return nil, ConfigError(source, Role(i).String(), fmt.Sprintf("the table has no column %q; it has %s", name, columnNames(columns)),
+				"call Migrate, correct the name, or add the column with Migrations or Diff; "+IfForeignFix)
+		}
+	}
 	for i, name := range l.columns() {
 		if name == "" {
 			continue
 		}
 		role := Role(i)
-		c, ok := l.found[name]
-		if !ok {
-			return nil, ConfigError(source, role.String(), fmt.Sprintf("the table has no column %q; it has %s", name, columnNames(columns)), "call Migrate, correct the name, or add the column with Migrations or Diff")
-		}
-		if reason, fix := l.unusable(role, c); reason != "" {
+		if reason, fix := l.unusable(role, l.found[name]); reason != "" {
 			return nil, ConfigError(source, role.String(), fmt.Sprintf("column %q %s", name, reason), fix)
 		}
 	}

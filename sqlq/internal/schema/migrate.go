@@ -92,7 +92,7 @@ func (g *Target) TableChanges(ctx context.Context, d Migrator, ex driver.Execer)
 
 func (g *Target) foreign(evidence string) error {
 	return ConfigError(g.Source(), "Name", "a different table already has this name: "+evidence,
-		"give settle's table another name or schema, or correct its column names")
+		OtherNameFix+"; if it is the right table, correct its column names")
 }
 
 // creation returns the statements that create t, which is the target's table in its final schema.
