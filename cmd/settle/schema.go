@@ -83,7 +83,12 @@ func queueSchema(cmd *cli.Command, name string) (up, down string, err error) {
 		return "", "", err
 	}
 	t, err := namedTable(name, cmd.StringMap("column"))
-	return engine.NewQueue(db, t).Schema(), dropTableSQL(db, t.Schema, t.Name), errors.Join(err, end())
+	queue := engine.NewQueue(db, t)
+	if steps := queue.Migrations(); steps != nil {
+		up = withGuard(queue.Schema(), steps[0])
+		down = dropTableSQL(steps[0])
+	}
+	return up, down, errors.Join(err, end())
 }
 
 func controlSchema(cmd *cli.Command, name string) (up, down string, err error) {
@@ -91,11 +96,12 @@ func controlSchema(cmd *cli.Command, name string) (up, down string, err error) {
 	if err != nil {
 		return "", "", err
 	}
-	schema, table := splitName(name)
-	if up = newControl(cmd, &sqlBackend{db: db}).Schema(); up == "" || table == "" {
-		err = usageErrorf("invalid -control-table; write TABLE or SCHEMA.TABLE")
+	_, table := splitName(name)
+	steps := newControl(cmd, &sqlBackend{db: db}).Migrations()
+	if steps == nil || table == "" {
+		return "", "", errors.Join(usageErrorf("invalid -control-table; write TABLE or SCHEMA.TABLE"), end())
 	}
-	return up, dropTableSQL(db, schema, table), errors.Join(err, end())
+	return sqlq.SQL(steps[0].Up), dropTableSQL(steps[0]), end()
 }
 
 func (s *shell) outboxSchema(ctx context.Context, cmd *cli.Command, name string) (up, down string, err error) {
@@ -113,21 +119,39 @@ func (s *shell) outboxSchema(ctx context.Context, cmd *cli.Command, name string)
 	if up, err = t.outbox(name).Schema(ctx); err != nil {
 		return "", "", err
 	}
-	schema, records := splitName(name)
-	for _, table := range []string{records + "_relay", records} {
-		columns, err := t.db.Dialect.Found(ctx, t.db.DB, schema, table)
+	schema, _ := splitName(name)
+	creations := t.outbox(name).Migrations()[:2] // each is named after its table
+	for _, creation := range slices.Backward(creations) {
+		up = withGuard(up, creation)
+		columns, err := t.db.Dialect.Found(ctx, t.db.DB, schema, creation.Name)
 		if err != nil {
 			return "", "", err
 		}
 		if len(columns) == 0 || cmd.String("dir") == "" { // a down file drops only what its up file creates
-			down += dropTableSQL(t.db, schema, table)
+			down += dropTableSQL(creation)
 		}
 	}
 	return up, cmp.Or(down, noStatement), nil
 }
 
-func dropTableSQL(db *engine.Database, schema, table string) string {
-	return fmt.Sprintf("DROP TABLE IF EXISTS %s;\n", engine.QuotedName(db.Dialect, schema, table))
+// withGuard makes a script fail if a different table has the name of the table that a step creates.
+// The step's second statement checks that, and goes after the script's CREATE TABLE, if there is one.
+func withGuard(script string, creation sqlq.Migration) string {
+	head, _, _ := strings.Cut(creation.Up[0], "\n")
+	var all []string
+	for statement := range strings.SplitSeq(strings.TrimSuffix(script, ";\n"), ";\n\n") {
+		all = append(all, statement)
+		if strings.HasPrefix(statement, head) {
+			all = append(all, creation.Up[1])
+		}
+	}
+	return sqlq.SQL(all)
+}
+
+// dropTableSQL returns the SQL that reverts the creation of a table. It is one line, because the sqlite3
+// shell continues with the next line after an error.
+func dropTableSQL(creation sqlq.Migration) string {
+	return strings.Join(creation.Down, "; ") + ";\n"
 }
 
 // noStatement is a migration file without effect. Tools reject an empty file.

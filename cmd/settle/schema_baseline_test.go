@@ -95,5 +95,6 @@ func TestInitOutbox_DownFileKeepsAnExistingTable(t *testing.T) {
 	_, err = db.SQL().Exec("CREATE TABLE events (id varchar(32) PRIMARY KEY, destination text, payload text)")
 	require.NoError(t, err)
 	mustCall(t, "init", "-outbox", "events", "-dir", ".")
-	assert.Equal(t, "DROP TABLE IF EXISTS \"events_relay\";\n", migrationText(t, "*_events.down.sql"))
+	_, drops, _ := strings.Cut(migrationText(t, "*_events.down.sql"), "DROP TABLE")
+	assert.Equal(t, " IF EXISTS \"events_relay\";\n", drops)
 }

@@ -44,6 +44,9 @@ const deadSuffix = ".dead"
 // tableNotFound is the Reason of the error for a missing queue table.
 const tableNotFound = "table not found"
 
+// otherTableFix is the fix for a table that has the name of the queue table by coincidence.
+const otherTableFix = "if it is your application's table, name the queue table with -table-prefix or -table"
+
 // errUnknownRole follows the warning about sqlBackend.roleErr in a command that changes rows.
 var errUnknownRole = usageErrorf("nothing was changed; name the table's columns with -column")
 
@@ -112,7 +115,7 @@ func (t *sqlBackend) loadColumns(ctx context.Context) error {
 			continue
 		}
 		if role == "ID" || role == "Payload" {
-			return &settle.ConfigError{Source: source, Setting: role, Reason: fmt.Sprintf("column %q not found", *column), Fix: "name the column with -column " + role + "=NAME"}
+			return &settle.ConfigError{Source: source, Setting: role, Reason: fmt.Sprintf("column %q not found", *column), Fix: "name the column with -column " + role + "=NAME; " + otherTableFix}
 		}
 		*column = ""
 	}
@@ -130,8 +133,19 @@ func (t *sqlBackend) loadColumns(ctx context.Context) error {
 		t.table.Form = sqlq.AdvisoryLock{Key: "{" + t.table.ID + "}"}
 	}
 	t.loaded = true
+	t.warnIfForeign(source)
 	t.checkTimeColumns(ctx, source, columns)
 	return nil
+}
+
+// warnIfForeign warns of a table that has the default name, but not the usual columns. It may still be a
+// custom queue table.
+func (t *sqlBackend) warnIfForeign(source string) {
+	isUsual := t.table.Attempt != "" && t.table.RetryAfter != "" && t.table.LockedUntil != ""
+	if isUsual || t.table.Name != defaultTable || len(t.columnNames) > 0 || t.warn == nil {
+		return
+	}
+	t.warn("warning: %s lacks the columns of a standard queue table; %s; otherwise describe it with -column", source, otherTableFix)
 }
 
 // queue returns the queue of that name, which need not have a row yet.
