@@ -2,14 +2,23 @@ package app
 
 import (
 	"context"
+	"errors"
 	"time"
 
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/batch"
+	"github.com/settlemq/settle/sqlq/engine"
 )
 
 // unusedBatchInterval is how often a process that does not use batches checks those of other processes.
 const unusedBatchInterval = 15 * time.Second
+
+// loginRetryInterval is the pause after the database has rejected the login of the batch service.
+const loginRetryInterval = 2 * time.Second
 
 // Batches returns the job batches whose members and completion jobs go to a queue of this app.
 //
@@ -23,6 +32,7 @@ func (a *App[Q]) Batches(queue Q) *batch.Batches {
 // batchService runs the service of package batch, at a long interval until the app uses batches.
 type batchService struct {
 	*batch.Batches
+	db       *engine.Database
 	slow     *batch.Batches
 	options  batch.Options
 	used     context.Context // ends when the app uses batches
@@ -30,7 +40,7 @@ type batchService struct {
 }
 
 func newBatchService(jobs batch.Queue, o batch.Options) *batchService {
-	s := &batchService{Batches: batch.New(jobs, o), options: o}
+	s := &batchService{Batches: batch.New(jobs, o), db: jobs.Database(), options: o}
 	s.used, s.markUsed = context.WithCancel(context.Background())
 	if o != (batch.Options{}) {
 		s.markUsed()
@@ -47,19 +57,36 @@ func (s *batchService) Serve(ctx context.Context, report func(error)) error {
 	unused, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.used, cancel)()
-	serveIfPossible(unused, s.slow, report)
-	serveIfPossible(ctx, s.Batches, report)
+	s.serveIfPossible(unused, s.slow, report)
+	s.serveIfPossible(ctx, s.Batches, report)
 	return nil
 }
 
-// serveIfPossible serves until ctx ends. If the tables are unusable, it logs that and waits.
-func serveIfPossible(ctx context.Context, batches *batch.Batches, report func(error)) {
-	if ctx.Err() != nil {
-		return
+// serveIfPossible serves until ctx ends. If the tables are unusable, it logs that and waits. It retries
+// a rejected login, because the first call of [App.Batches] may come during a password rotation.
+func (s *batchService) serveIfPossible(ctx context.Context, batches *batch.Batches, report func(error)) {
+	logger := logs.For(ctx, nil)
+	log := outage.Log{Failure: func(err error) {
+		logger.Warn("job batches cannot connect; retrying", "error", err)
+	}}
+	for ctx.Err() == nil {
+		switch err := batches.Serve(ctx, report); {
+		case err == nil:
+			return
+		case isRejectedLogin(s.db, err):
+			log.Failed(err)
+			report(symptom.Tolerate(err))
+			ctxtime.Sleep(ctx, loginRetryInterval)
+		default:
+			logger.Warn("job batches disabled", "reason", err, "hint", "to use batches, call Migrate and restart")
+			report(nil)
+			<-ctx.Done()
+		}
 	}
-	if err := batches.Serve(ctx, report); err != nil {
-		logs.For(ctx, nil).Warn("job batches disabled", "reason", err, "hint", "to use batches, call Migrate and restart")
-		report(nil)
-		<-ctx.Done()
-	}
+}
+
+// isRejectedLogin reports whether the server has rejected a connection, and not a statement.
+func isRejectedLogin(db *engine.Database, err error) bool {
+	config, ok := errors.AsType[*settle.ConfigError](err)
+	return ok && config.Setting == "database" && config.Err != nil && !db.Answered(err)
 }

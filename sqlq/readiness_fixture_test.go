@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -44,6 +45,7 @@ type site struct {
 	db    *engine.Database // for the app; it has the faults below
 
 	down   atomic.Bool            // every call fails like a refused connection
+	denied atomic.Bool            // every call fails like a wrong password on PostgreSQL
 	locked atomic.Pointer[string] // queries that contain this text wait until their context ends
 	calls  atomic.Int64
 }
@@ -105,6 +107,9 @@ func (d faultyDB) fault(ctx context.Context, text string) error {
 	d.site.calls.Add(1)
 	if d.site.down.Load() {
 		return errConnectionRefused
+	}
+	if d.site.denied.Load() {
+		return &pgconn.PgError{Severity: "FATAL", SeverityUnlocalized: "FATAL", Code: "28P01"}
 	}
 	if locked := d.site.locked.Load(); locked != nil && strings.Contains(text, *locked) {
 		<-ctx.Done()
