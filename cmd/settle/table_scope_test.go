@@ -138,3 +138,16 @@ func testSchemaFlag[Q app.Queue](t *testing.T, db app.DB[Q], url, schema string)
 	assert.Contains(t, call(t, "", "schedules").errs, "no schedules")
 	assert.NotContains(t, call(t, "", "queues").errs, "other queue tables")
 }
+
+func TestTablePrefix_IsSuggestedForAnApplicationsTable(t *testing.T) {
+	t.Chdir(t.TempDir())
+	t.Setenv("SETTLE_URL", "sqlite:app.db")
+	mustCall(t, "-table-prefix", "shop_", "migrate")
+	db, err := sqlite.Open("app.db", sqlite.Options{})
+	require.NoError(t, err)
+	defer db.Close()
+	sqltest.Exec(t, db.Database(), "CREATE TABLE jobs (id integer PRIMARY KEY, title text)")
+	for _, command := range [][]string{{"queues"}, {"jobs", "causes"}, {"dead", "list", "emails.dead"}} {
+		assert.Contains(t, call(t, "", command...).errs, "-table-prefix", command)
+	}
+}
