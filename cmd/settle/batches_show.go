@@ -53,7 +53,7 @@ func (s *shell) batchesShow(ctx context.Context, cmd *cli.Command, bs *batch.Bat
 		s.printMembers("pending job", pending)
 	}
 	if morePending != "" {
-		s.note("\nfor all pending members, run: settle batches members -state pending %s", st.ID)
+		s.note("\nfor all pending members, run: settle%s batches members -state pending %s", repeatedFlags(cmd), st.ID)
 	}
 	if len(failed) > 0 {
 		fmt.Fprintln(s.out)
@@ -66,7 +66,7 @@ func (s *shell) batchesShow(ctx context.Context, cmd *cli.Command, bs *batch.Bat
 		s.note("\nfor more failed members, add -after %s", shellQuote(next))
 	}
 	if st.State == batch.Open {
-		s.note("\nthe batch is open: it cannot finish until its creator calls Batch.Close, or you run: settle batches close %s", st.ID)
+		s.note("\nthe batch is open: it cannot finish until its creator calls Batch.Close, or you run: settle%s batches close %s", repeatedFlags(cmd), st.ID)
 	} else if st.Finished.IsZero() && st.Pending == 0 && stall == nil {
 		s.note("\nno member is pending; if the batch does not finish, check that a process runs the batch service: rt.Add(batches)")
 	}
@@ -114,7 +114,7 @@ func (s *shell) batchesMembers(ctx context.Context, cmd *cli.Command, bs *batch.
 			err = cmp.Or(err, s.printJSON(m))
 		}
 	case len(page) == 0:
-		s.note("no matching members; for child batches, run: settle batches list -parent %s", shellQuote(id))
+		s.note("no matching members; for child batches, run: settle%s batches list -parent %s", repeatedFlags(cmd), shellQuote(id))
 	default:
 		s.printMembers("job", page)
 	}

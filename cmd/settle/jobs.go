@@ -138,7 +138,7 @@ func (s *shell) openJobs(ctx context.Context, cmd *cli.Command, name string) (_ 
 			known = true
 			q.deadLetter = cmp.Or(q.deadLetter, tq.DeadLetter)
 		case tq.DeadLetter == name:
-			return nil, usageErrorf("%q is the dead-letter queue of %q; use settle dead, or settle jobs list -state dead %s", name, tq.Name, shellQuote(tq.Name))
+			return nil, usageErrorf("%q is the dead-letter queue of %q; use settle dead, or settle%s jobs list -state dead %s", name, tq.Name, repeatedFlags(cmd), shellQuote(tq.Name))
 		}
 	}
 	if t.table.Group != "" {

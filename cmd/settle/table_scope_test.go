@@ -9,9 +9,11 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/postgres"
 	"github.com/settlemq/settle/sqlq/sqlite"
@@ -149,5 +151,28 @@ func TestTablePrefix_IsSuggestedForAnApplicationsTable(t *testing.T) {
 	sqltest.Exec(t, db.Database(), "CREATE TABLE jobs (id integer PRIMARY KEY, title text)")
 	for _, command := range [][]string{{"queues"}, {"jobs", "causes"}, {"dead", "list", "emails.dead"}} {
 		assert.Contains(t, call(t, "", command...).errs, "-table-prefix", command)
+	}
+}
+
+func TestTablePrefix_IsRepeatedInSuggestedCommands(t *testing.T) {
+	t.Chdir(t.TempDir())
+	t.Setenv("SETTLE_URL", "sqlite:app.db")
+	mustCall(t, "-table-prefix", "shop_", "migrate")
+	db, err := sqlite.Open("app.db", sqlite.Options{})
+	require.NoError(t, err)
+	defer db.Close()
+	b, err := batch.New(db.Queue(sqlq.Jobs("shop_jobs", "emails")), batch.Options{}).Create(t.Context())
+	require.NoError(t, err)
+	require.NoError(t, b.Publish(t.Context(), make([]settle.Message, shownPending+1)...))
+	require.NoError(t, db.Queue(sqlq.Jobs("shop_jobs", "emails.dead")).Publish(t.Context(), settle.Message{}))
+
+	for want, args := range map[string][]string{
+		"batches members -state pending": {"batches", "show", b.ID()},
+		"batches close":                  {"batches", "show", b.ID()},
+		"batches list -parent":           {"batches", "members", "-state", "failed", b.ID()},
+		"jobs list -state dead emails":   {"jobs", "list", "emails.dead"},
+	} {
+		result := call(t, "", append([]string{"-table-prefix", "shop_"}, args...)...)
+		assert.Contains(t, result.errs, "settle -table-prefix shop_ "+want)
 	}
 }
