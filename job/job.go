@@ -59,6 +59,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/body"
+	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/internal/throttle"
 	"github.com/settlemq/settle/internal/typed"
 )
@@ -218,7 +219,8 @@ func newPolicy(name string, settings []Setting) policy {
 func (p *policy) defaultQueue() string {
 	m := settle.Message{Type: p.name}
 	for _, apply := range p.defaults {
-		_ = apply(&m) // Enqueue reports it, and a custom option may fail only because m has no body
+		// Enqueue reports a failure. Here, a custom option may fail or panic only because m has no body.
+		_ = panics.Call("a default option", func() error { return apply(&m) })
 	}
 	return m.To
 }

@@ -21,6 +21,7 @@ package jobtest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"testing"
@@ -101,6 +102,9 @@ func requireNotRouted[T any](t testing.TB, queue settle.Publisher, typ *job.Type
 		return
 	}
 	all, err := pendingAt(context.Background(), queue, to)
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == "Group" {
+		return // the table holds only one queue
+	}
 	if err != nil {
 		t.Fatalf("jobtest: reading the queue %q: %v", to, err)
 	}

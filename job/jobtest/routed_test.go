@@ -55,3 +55,25 @@ func checkRouted(t *testing.T, other, emails settle.Publisher) {
 	require.NoError(t, err)
 	assert.Equal(t, "kept", jobtest.RequireEnqueued(t, other, mail).Args)
 }
+
+func TestRequireNotEnqueued_AcceptsATableWithOneQueue(t *testing.T) {
+	db, err := sqlite.Open(filepath.Join(t.TempDir(), "jobs.db"), sqlite.Options{})
+	require.NoError(t, err)
+	defer db.Close()
+	table := db.Queue(sqlq.Standard("jobs", ""))
+	require.NoError(t, table.CreateTable(t.Context()))
+	jobtest.RequireNotEnqueued(t, table, mail)
+}
+
+func TestRequireNotEnqueued_AcceptsADefaultThatNeedsTheBody(t *testing.T) {
+	keyByInitial := func(m *settle.Message) error {
+		m.Key = string(m.Body[1:2])
+		return nil
+	}
+	keyed := job.Define[string]("keyed", job.Defaults(keyByInitial, job.To("emails")))
+	queue := new(settlemem.Broker).Queue("default")
+	jobtest.RequireNotEnqueued(t, queue, keyed)
+	_, err := keyed.Enqueue(t.Context(), queue, "ann")
+	require.NoError(t, err)
+	assert.Contains(t, failure(t, func(t testing.TB) { jobtest.RequireNotEnqueued(t, queue, keyed) }), `in the queue "emails"`)
+}
