@@ -139,8 +139,8 @@ func (g *queueGate) Status() gate.Status {
 	return gate.Status{Limited: limited, TooManyKeys: now.Sub(g.overflow) < overflowLasts}
 }
 
-// staysReady reports whether the queue's failure leaves the process ready. An outage does not, nor does
-// an account that has never been able to write. The caller holds mu.
+// staysReady reports whether the queue's failure leaves the process ready. It is false during an outage,
+// and if the account has never been able to write. The caller holds mu.
 func (g *queueGate) staysReady() bool {
 	if g.control.poller.unreachable.Load() {
 		return false

@@ -19,8 +19,8 @@ import (
 // both run. The rows never affect what is published.
 
 const (
-	// targetPrefix begins the id of a target row. Releases ignore the row like a start row. It is no
-	// entry's start row, because no result of escape begins with `\i`.
+	// targetPrefix begins the id of a target row. Earlier releases treat the row as a start row. It
+	// cannot collide with an entry's start row, because no result of escape begins with `\i`.
 	targetPrefix = startPrefix + `\in `
 	maxTarget    = maxName - len(targetPrefix) - digestLength - len(" ")
 	// targetLifetime is how long a write of a target row shows that its scheduler runs.
