@@ -16,9 +16,13 @@
 # ready), service_stop, service_restart, service_kill, service_runs, service_ctl and service_env. If a service's variable
 # is already set, that server is used and never touched. Otherwise the service comes from Docker if an engine is running
 # (SETTLE_DOCKER=no disables this), or from packages. Everything is stored in $SETTLE_CACHE, by default ~/.cache/settle.
-set -u -o pipefail
+#
+# Everything that runs with Docker must work on macOS, which has Bash 3.2 and no GNU tools.
+set -o pipefail
+((BASH_VERSINFO[0] < 5)) || set -u # older versions can treat an empty array as unset
 scripts=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 cache=${SETTLE_CACHE:-${XDG_CACHE_HOME:-${HOME:-/root}/.cache}/settle}
+source "$scripts/services/lib/lock.sh"
 source "$scripts/services/lib/process.sh"
 source "$scripts/services/lib/debian.sh"
 
@@ -81,7 +85,7 @@ installed() (
   load "$1"
   [[ -z $given ]] || exit 0
   [[ -z ${unavailable:-} ]] || { say "skipping $name: $unavailable" && exit 0; }
-  exec {lock}>"$cache/lock" && flock "$lock"
+  lock "$cache/lock"
   service_install
 )
 
@@ -90,7 +94,7 @@ up() (
   installed "$1" || exit 1
   load "$1"
   [[ -z $given && -z ${unavailable:-} ]] || exit 0
-  exec {lock}>"$home/lock" && flock "$lock"
+  lock "$home/lock"
   if [[ -n ${SETTLE_DURABLE:-} && -e $home/fast ]] && service_runs; then
     die "$name is running with settings for tests, which would distort a benchmark; run make stop first"
   fi
@@ -100,7 +104,7 @@ up() (
 # down SERVICE stops it, if it was started here.
 down() (
   load "$1"
-  exec {lock}>"$home/lock" && flock "$lock"
+  lock "$home/lock"
   rm -f "$home/keep"
   service_stop
 )
@@ -158,24 +162,24 @@ ours() (
 # with SERVICE... -- COMMAND... A service that was started to be kept goes on; another is stopped when nobody uses it any
 # more. Whoever uses a service holds a shared lock on its file `users`; the last one out finds that it can have it alone.
 with() {
-  local names=() name lines
-  declare -A users
+  local names=() name lines first_fd=20 fd
   while [[ $1 != -- ]]; do names+=("$1") && shift; done
   shift
+  fd=$first_fd # each service gets the next descriptor
   for name in "${names[@]}"; do
     mkdir -p "$cache/services/$name"
-    exec {fd}>>"$cache/services/$name/users" && flock -s "$fd"
-    users[$name]=$fd
+    eval "exec $fd>>\"\$cache/services/\$name/users\"" && flock -s "$fd"
+    fd=$((fd + 1))
   done
   trap leave EXIT
   trap 'exit 130' INT TERM
   leave() {
-    local name fd
+    local name fd=$first_fd
     for name in "${names[@]}"; do
-      fd=${users[$name]}
       # Upgrading a shared lock without waiting fails while somebody else has it.
       if [[ ! -e $cache/services/$name/keep ]] && flock -xn "$fd"; then down "$name"; fi
-      exec {fd}>&-
+      eval "exec $fd>&-"
+      fd=$((fd + 1))
     done
   }
   start_all "${names[@]}"
@@ -187,10 +191,21 @@ with() {
   exit
 }
 
+# docker_answers succeeds if a Docker engine answers within ten seconds.
+docker_answers() (
+  docker info &
+  local deadline=$((SECONDS + 10))
+  while kill -0 "$!"; do
+    ((SECONDS < deadline)) || kill -s KILL "$!"
+    sleep 0.05
+  done
+  wait "$!"
+)
+
 verb=${1:-list}
 shift || true
 docker=no
-[[ ${SETTLE_DOCKER:-} != no ]] && command -v docker >/dev/null && timeout 10 docker info >/dev/null 2>&1 && docker=yes
+[[ ${SETTLE_DOCKER:-} != no ]] && command -v docker >/dev/null && docker_answers >/dev/null 2>&1 && docker=yes
 mkdir -p "$cache/services" && chmod 755 "$cache" || die "cannot write to $cache; set SETTLE_CACHE to a writable directory"
 case $verb in
 install) check_machine "$@" && all installed "$@" ;;
@@ -208,7 +223,8 @@ halt) ours "$1" stop ;;
 ctl) ours "$1" ctl "${@:2}" ;;
 clean)
   all down $(every) || die "some services failed to stop; nothing was deleted"
-  rm -rf --one-file-system "$cache"
+  # Only Linux has this option, and the chroots whose mounts it protects.
+  if [[ $OSTYPE == linux* ]]; then rm -rf --one-file-system "$cache"; else rm -rf "$cache"; fi
   ;;
 *) die "unknown command \"$verb\"; see the top of $0" ;;
 esac
