@@ -12,9 +12,16 @@ service_install() { [[ -z ${axe:-} ]] || axe_fetched; }
 service_start() {
   [[ $name != prometheus ]] || { mkdir -p "$home/files" && export SETTLE_PROMETHEUS_FILES=$home/files; }
   [[ $name != kafka* ]] || { service_prepare && export SETTLE_SERVICES=$cache/services; }
-  compose up -d --wait $containers >"$home/docker.log" 2>&1 || die "$name: the container failed to start; see $home/docker.log"
+  create_containers >"$home/docker.log" 2>&1 || die "$name: the container could not be created; see $home/docker.log"
+  compose up -d --wait $containers >>"$home/docker.log" 2>&1 || die "$name: the container failed to start; see $home/docker.log"
   [[ -z ${token:-} ]] || fetch_tokens || die "$name: cannot read the tokens"
 }
+
+# create_containers runs for one service at a time, because concurrent calls would each create the shared network.
+# shellcheck disable=SC2086
+create_containers() (
+  lock "$cache/compose.lock" && compose up --no-start $containers
+)
 
 fetch_tokens() {
   compose exec -T "$name" cat data/token >"$home/token" && compose exec -T "$name" cat data/guest.token >"$home/guest.token"
