@@ -4,8 +4,15 @@
 # This file has not been run: the machines this project is built on have no engine. The Debian path is the tested one.
 name: settle-services
 
+# RabbitMQ's tools create the Erlang cookie if it is missing, and the server cannot read a cookie that root owns. So
+# everything runs as the server's user, and the health check runs no tool until the server listens.
 x-rabbit-check: &rabbit-check
-  healthcheck: { test: [CMD, rabbitmq-diagnostics, -q, check_port_connectivity], interval: 2s, timeout: 20s, retries: 60 }
+  user: rabbitmq
+  healthcheck:
+    test: [CMD, bash, -c, ": <>/dev/tcp/127.0.0.1/5672 && rabbitmq-diagnostics -q check_port_connectivity"]
+    interval: 2s
+    timeout: 20s
+    retries: 60
 
 x-rabbit-node: &rabbit-node
   <<: *rabbit-check
