@@ -36,9 +36,9 @@ x-pulsar-settings: &pulsar-settings
   PULSAR_PREFIX_diskUsageThreshold: "0.9999"
   PULSAR_PREFIX_diskUsageWarnThreshold: "0.9999"
 
-# services.sh writes the settings and certificates. The nodes listen on 127.0.0.1, where they also find each other.
+# services.sh writes the settings and certificates. A node advertises 127.0.0.1 to clients, so each client port is
+# published under its own number. The nodes reach each other by service name, on ports that are not published.
 x-kafka: &kafka
-  network_mode: host
   working_dir: /tmp
   entrypoint: [sh, /srv/run.sh, /opt/kafka/libs]
 
@@ -320,26 +320,31 @@ services:
     <<: *kafka
     image: apache/kafka:4.4.0
     volumes: ["${SETTLE_SERVICES:-./none}/kafka:/srv:ro"]
+    ports: ["127.0.0.1:21740:21740", "127.0.0.1:21742-21745:21742-21745"]
     healthcheck: { test: [CMD, bash, -c, exec 3<>/dev/tcp/127.0.0.1/21740], interval: 1s, timeout: 5s, retries: 120 }
   kafka-39:
     <<: *kafka
     image: apache/kafka:3.9.1
     volumes: ["${SETTLE_SERVICES:-./none}/kafka-39:/srv:ro"]
+    ports: ["127.0.0.1:21750:21750", "127.0.0.1:21752-21755:21752-21755"]
     healthcheck: { test: [CMD, bash, -c, exec 3<>/dev/tcp/127.0.0.1/21750], interval: 1s, timeout: 5s, retries: 120 }
   kafka-a:
     <<: *kafka
     image: apache/kafka:4.4.0
     volumes: ["${SETTLE_SERVICES:-./none}/kafka-a:/srv:ro"]
+    ports: ["127.0.0.1:21760:21760", "127.0.0.1:21762-21765:21762-21765"]
     healthcheck: { test: [CMD, bash, -c, exec 3<>/dev/tcp/127.0.0.1/21760], interval: 1s, timeout: 5s, retries: 120 }
   kafka-b:
     <<: *kafka
     image: apache/kafka:4.4.0
     volumes: ["${SETTLE_SERVICES:-./none}/kafka-b:/srv:ro"]
+    ports: ["127.0.0.1:21770:21770", "127.0.0.1:21772-21775:21772-21775"]
     healthcheck: { test: [CMD, bash, -c, exec 3<>/dev/tcp/127.0.0.1/21770], interval: 1s, timeout: 5s, retries: 120 }
   kafka-c:
     <<: *kafka
     image: apache/kafka:4.4.0
     volumes: ["${SETTLE_SERVICES:-./none}/kafka-c:/srv:ro"]
+    ports: ["127.0.0.1:21780:21780", "127.0.0.1:21782-21785:21782-21785"]
     healthcheck: { test: [CMD, bash, -c, exec 3<>/dev/tcp/127.0.0.1/21780], interval: 1s, timeout: 5s, retries: 120 }
   # Its pages are those of the tests, which listen on 127.0.0.1.
   chromium:

@@ -7,6 +7,7 @@
 #   port+3   TLS; a client certificate is optional, and its common name is the user
 #   port+4   SASL over TLS
 #   port+5   like port, but clients are directed to port+9, where a test puts a proxy
+#   port+6   in a container only: traffic between nodes
 #
 # The user "settle" may do everything. The user "guest", and any other subject of a token, may do nothing without an ACL.
 # The password of a user is its name followed by "-secret".
@@ -71,15 +72,24 @@ write_configuration() {
   local replicas=1 in_sync=1 listener security=org.apache.kafka.common.security
   [[ -z ${voters:-} ]] || replicas=3 in_sync=2
   local common="PLAINTEXT://127.0.0.1:$port,SASL://127.0.0.1:$((port + 2)),TLS://127.0.0.1:$((port + 3)),SASLTLS://127.0.0.1:$((port + 4))"
+  local bind=127.0.0.1 quorum=${voters:-1@127.0.0.1:$((port + 1))} inter_broker=PLAINTEXT internal=
+  if [[ $docker == yes ]]; then
+    # A published port does not reach the container's loopback interface, and neither do the other nodes.
+    bind= # all interfaces
+    quorum=1@$name:$((port + 1))
+    [[ -z ${voters:-} ]] || quorum=$(sed 's/1@[^:]*/1@kafka-a/; s/2@[^:]*/2@kafka-b/; s/3@[^:]*/3@kafka-c/' <<<"$voters")
+    inter_broker=INTERNAL
+    internal=,INTERNAL://$name:$((port + 6))
+  fi
   cat >"$home/server.properties" <<EOT
 process.roles=broker,controller
 node.id=${node:-1}
-controller.quorum.voters=${voters:-1@127.0.0.1:$((port + 1))}
+controller.quorum.voters=$quorum
 controller.listener.names=CONTROLLER
-inter.broker.listener.name=PLAINTEXT
-listeners=$common,PROXIED://127.0.0.1:$((port + 5)),CONTROLLER://127.0.0.1:$((port + 1))
-advertised.listeners=$common,PROXIED://127.0.0.1:$((port + 9))
-listener.security.protocol.map=PLAINTEXT:PLAINTEXT,PROXIED:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL:SASL_PLAINTEXT,TLS:SSL,SASLTLS:SASL_SSL
+inter.broker.listener.name=$inter_broker
+listeners=${common//127.0.0.1/$bind},PROXIED://$bind:$((port + 5)),CONTROLLER://$bind:$((port + 1))$internal
+advertised.listeners=$common,PROXIED://127.0.0.1:$((port + 9))$internal
+listener.security.protocol.map=PLAINTEXT:PLAINTEXT,PROXIED:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL:SASL_PLAINTEXT,TLS:SSL,SASLTLS:SASL_SSL${internal:+,INTERNAL:PLAINTEXT}
 log.dirs=data
 auto.create.topics.enable=false
 default.replication.factor=$replicas
