@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -23,12 +24,13 @@ import (
 // transaction that has locked row 3.
 func claimWithForeignLock(t *testing.T, rows int, span time.Duration) (db *DB, c settle.Consumer, ds []*settle.Delivery, lost *atomic.Int64, foreign pgx.Tx) {
 	t.Helper()
-	return claimWithForeignLockOn(t, rows, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: span}))
+	db = fresh(t, Options{})
+	c, ds, lost, foreign = claimWithForeignLockOn(t, db, rows, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: span}))
+	return db, c, ds, lost, foreign
 }
 
-func claimWithForeignLockOn(t *testing.T, rows int, table sqlq.Table) (db *DB, c settle.Consumer, ds []*settle.Delivery, lost *atomic.Int64, foreign pgx.Tx) {
+func claimWithForeignLockOn(t *testing.T, db *DB, rows int, table sqlq.Table) (c settle.Consumer, ds []*settle.Delivery, lost *atomic.Int64, foreign pgx.Tx) {
 	t.Helper()
-	db = fresh(t, Options{})
 	q := newQueue(t, db, table)
 	for i := range rows {
 		sqltest.Publish(t, q, fmt.Sprint(i+1))
@@ -46,7 +48,7 @@ func claimWithForeignLockOn(t *testing.T, rows int, table sqlq.Table) (db *DB, c
 	t.Cleanup(func() { _ = foreign.Rollback(t.Context()) })
 	_, err = foreign.Exec(t.Context(), "SELECT FROM jobs WHERE id = 3 FOR UPDATE")
 	require.NoError(t, err)
-	return db, c, ds, lost, foreign
+	return c, ds, lost, foreign
 }
 
 func TestForeignLock_DelaysOnlyItsRow(t *testing.T) {
@@ -141,6 +143,7 @@ func TestForeignLock_OnChildRowUsesNoAttempt(t *testing.T) {
 	})
 }
 
+// The test uses a fake clock, because a stall of the machine would let all leases expire.
 func TestForeignLock_LosesOnlyItsRowsLease(t *testing.T) {
 	const own = "UPDATE jobs SET locked_until = CAST(:next_token AS timestamptz) WHERE id = :id AND attempt = :attempt AND locked_until = CAST(:token AS timestamptz)"
 	for name, c := range map[string]struct {
@@ -155,21 +158,26 @@ func TestForeignLock_LosesOnlyItsRowsLease(t *testing.T) {
 			t.Parallel()
 			table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: c.span})
 			table.Statements = c.own
-			db, c, ds, lost, _ := claimWithForeignLockOn(t, 8, table)
-			assertOnlyLockedRowLost(t, db, c, ds, lost)
+			synctest.Test(t, func(t *testing.T) { assertOnlyLockedRowLost(t, table, c.span) })
 		})
 	}
 }
 
-func assertOnlyLockedRowLost(t *testing.T, db *DB, c settle.Consumer, ds []*settle.Delivery, lost *atomic.Int64) {
+func assertOnlyLockedRowLost(t *testing.T, table sqlq.Table, span time.Duration) {
+	db := freshOnFakeClock(t)
+	began := time.Now()
+	c, ds, lost, foreign := claimWithForeignLockOn(t, db, 8, table)
+	claimedAt := sqltest.One[time.Time](t, &db.db, "SELECT locked_until FROM jobs WHERE id = 3").Add(-span)
 	require.Eventually(t, func() bool { return lost.Load() > 0 }, deadline, 10*time.Millisecond)
-	assert.Equal(t, 7, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs WHERE locked_until > now()"))
+	now := claimedAt.Add(time.Since(began)) // the server's time, if it followed the fake clock
+	assert.Equal(t, 7, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs WHERE locked_until > $1", now))
 	for i, d := range ds {
 		if i != 2 {
 			require.NoError(t, sqltest.Settle(c, d, ack), i)
 		}
 	}
 	assert.EqualValues(t, 1, lost.Load())
+	require.NoError(t, foreign.Rollback(t.Context())) // Close must not wait for the lock
 }
 
 // lateCommitDB holds back the commit of one transaction until the test runs it. The caller gets no
