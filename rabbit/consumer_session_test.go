@@ -4,6 +4,7 @@ import (
 	"context"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -242,36 +243,71 @@ func TestOpen_WarnsOfLongTimeout(t *testing.T) {
 	}
 }
 
-// Prefetched messages behind a slow handler reach the consumer timeout only once. After that, the
-// prefetch shrinks to the number of workers.
+// Prefetched messages behind a slow handler reach the consumer timeout. After that, the prefetch
+// shrinks to the number of workers, and does not grow while the handler stays slow.
+//
+// The server applies the timeout to the first session only. Otherwise a stall of the machine would
+// end the second session too, whatever its prefetch.
 func TestConsumerTimeout_ShrinksPrefetch(t *testing.T) {
 	t.Parallel()
-	url := services.URL(t, services.Rabbit)
-	b, _ := testBroker(t, url, nil)
-	queue := unique(t, url, "q")
-	ch := rawChannel(t, url)
+	a := newAccount(t, services.Rabbit)
+	a.putPolicy("policy", "timeout", "^q$", `{"consumer-timeout":1000}`)
+	b, _ := testBroker(t, a.guest(), nil)
+	ch := rawChannel(t, a.guest())
 	const n = 15
-	var handled atomic.Uint32 // one bit per message, because a message that finishes at the timeout is handled twice
-	source := &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true, ConsumerTimeout: time.Second, Settings: Queue{Arguments: map[string]any{"x-consumer-timeout": 1000}}}
+	var handled atomic.Uint32 // one bit per message
+	source := &gatedSource{reopen: make(chan struct{})}
+	source.Source = &QuorumQueue{Broker: b, Queue: "q", DeclareTopology: true, ConsumerTimeout: time.Second}
+	work := make(chan struct{})
 	s := serve(t, source, settle.Options{Workers: 1},
 		func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 			select {
-			case <-time.After(200 * time.Millisecond): // simulated work
+			case <-work:
+				time.Sleep(200 * time.Millisecond) // simulated work
 				handled.Or(1 << d.Body[0])
 			case <-ctx.Done():
 			}
 			return settle.Ack()
 		})
+	startWork := sync.OnceFunc(func() { close(work) })
+	defer startWork()
 	s.opened(1)
+	assert.Greater(t, source.last.Load().window.size.Load(), int32(1), "the first session prefetches")
 	all := make([]amqp.Publishing, n)
 	for i := range all {
 		all[i].Body = []byte{byte(i)}
 	}
-	publishTo(t, ch, queue, all...)
+	publishTo(t, ch, "q", all...)
+	eventually(t, func() bool { return s.noticed(settle.NoticeLost) > 0 }, "the first session times out")
+
+	a.putPolicy("policy", "timeout", "^q$", `{"consumer-timeout":3600000}`)
+	close(source.reopen)
+	s.opened(2)
+	require.EqualValues(t, 1, source.last.Load().window.size.Load(), "the prefetch has shrunk")
+	eventually(t, func() bool { return ready(t, ch, "q") == n-1 }, "the server delivers only one message")
+	startWork()
 	eventually(t, func() bool { return handled.Load() == 1<<n-1 }, "all messages are handled")
 	s.stop()
+	assert.EqualValues(t, 1, source.last.Load().window.size.Load(), "the prefetch has not grown")
 	assert.Equal(t, 1, s.noticed(settle.NoticeLost))
-	assert.Zero(t, ready(t, ch, queue))
+	assert.Zero(t, ready(t, ch, "q"))
+}
+
+// gatedSource delays every session after the first until reopen is closed.
+type gatedSource struct {
+	capturingSource
+	reopen chan struct{}
+}
+
+func (g *gatedSource) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
+	if g.last.Load() != nil {
+		select {
+		case <-g.reopen:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+	return g.capturingSource.Open(ctx, r)
 }
 
 // At shutdown, prefetched messages are requeued without spending an attempt.
