@@ -8,14 +8,16 @@
 #   services.sh stop [SERVICE...]            stop these services, or all
 #   services.sh clean                        stop all, and delete their programs and data
 #   services.sh env|status SERVICE...        print the variables to export, or the state
+#   services.sh versions SERVICE...          print the installed versions
 #   services.sh start|restart|kill SERVICE   control one service, as the fault tests do
 #   services.sh halt|freeze SERVICE          likewise: stop it gracefully, or suspend a PostgreSQL server
 #   services.sh ctl SERVICE ARGUMENT...      run its client, such as rabbitmqctl or psql
 #
 # Each service is a file in services/ that defines service_install, service_start (which returns when the server is
-# ready), service_stop, service_restart, service_kill, service_runs, service_ctl and service_env. If a service's variable
-# is already set, that server is used and never touched. Otherwise the service comes from Docker if an engine is running
-# (SETTLE_DOCKER=no disables this), or from packages. Everything is stored in $SETTLE_CACHE, by default ~/.cache/settle.
+# ready), service_stop, service_restart, service_kill, service_runs, service_version, service_ctl and service_env. If a
+# service's variable is already set, that server is used and never touched. Otherwise the service comes from Docker if an
+# engine is running (SETTLE_DOCKER=no disables this), or from packages. Everything is stored in $SETTLE_CACHE, by default
+# ~/.cache/settle.
 #
 # Everything that runs with Docker must work on macOS, which has Bash 3.2 and no GNU tools.
 set -o pipefail
@@ -138,6 +140,21 @@ exported() (
   service_env | while IFS='=' read -r key value; do printf "export %s='%s'\n" "$key" "$value"; done
 )
 
+# versions SERVICE... prints a line for each service. It does not contact the servers.
+versions() {
+  local name
+  for name in "$@"; do
+    (
+      load "$name"
+      if [[ -n $given ]]; then
+        echo "$name: external ($variable)"
+      elif [[ -z ${unavailable:-} ]]; then
+        echo "$name: $(service_version | xargs)"
+      fi
+    )
+  done
+}
+
 status() (
   load "$1"
   if [[ -n $given ]]; then
@@ -183,6 +200,7 @@ with() {
     done
   }
   start_all "${names[@]}"
+  versions "${names[@]}" | sed 's/^/services: /' >&2
   for name in "${names[@]}"; do
     lines=$(exported "$name") || exit 1
     eval "$lines"
@@ -218,6 +236,7 @@ with) with "$@" ;;
 stop) all down ${@:-$(every)} ;;
 env) for name in "$@"; do exported "$name"; done ;;
 status) for name in ${@:-$(every)}; do status "$name"; done ;;
+versions) versions "$@" ;;
 start | restart | kill | freeze) ours "$1" "$verb" ;;
 halt) ours "$1" stop ;;
 ctl) ours "$1" ctl "${@:2}" ;;

@@ -31,6 +31,8 @@ service_start() {
 # answers: something listens on the port. A shell can ask that by itself.
 answers() { (exec 3<>"/dev/tcp/127.0.0.1/$port"); }
 
+service_version() { chroot_versions chromium-headless-shell; }
+
 service_runs() { running browser; }
 
 service_stop() { halt browser TERM 10; }

@@ -31,6 +31,8 @@ service_restart() { each restart && wait_for 60 epmd formed; }
 
 service_kill() { each kill; }
 
+service_version() { (load "${members%% *}" && service_version); }
+
 service_runs() { each runs; }
 
 service_ctl() { (load "${members%% *}" && service_ctl "$@"); }

@@ -129,6 +129,8 @@ EOT
   done >>"$home/server.properties"
 }
 
+service_version() { jar_version kafka_2.13; }
+
 service_runs() { running broker; }
 
 service_stop() { halt broker TERM 20; }

@@ -30,6 +30,8 @@ SQL
 
 answers_sql() { service_ctl -e 'SELECT 1'; }
 
+service_version() { chroot_versions "$package"; }
+
 service_runs() { running server; }
 
 service_stop() { halt server TERM 30; }

@@ -32,6 +32,8 @@ EOT
   wait_for 30 pooler connects "$pooler"
 }
 
+service_version() { chroot_versions pgbouncer 'postgresql-[0-9][0-9]'; }
+
 service_runs() { running server pooler; }
 
 service_stop() { halt pooler INT 10 && halt server INT 30; }

@@ -44,6 +44,8 @@ copy_primary() {
 
 answers_sql() { enter "$suite" "${as_postgres[@]}" psql -h 127.0.0.1 -p "$port" -d "$1" -Atc 'SELECT 1' >/dev/null 2>&1; }
 
+service_version() { chroot_versions 'postgresql-[0-9][0-9]'; }
+
 service_runs() { running server; }
 
 # A fast shutdown: sessions that are open are cut, nothing that was committed is lost.

@@ -22,6 +22,8 @@ EOT
   wait_for 60 server connects "$port"
 }
 
+service_version() { chroot_versions prometheus; }
+
 service_runs() { running server; }
 
 service_stop() { halt server TERM 10; }

@@ -104,6 +104,8 @@ has_default_namespace() (
     timeout 5 cat <&3 | grep -q '"public/default"'
 )
 
+service_version() { jar_version pulsar-broker; }
+
 service_runs() { running broker; }
 
 service_stop() { halt broker TERM 20; }

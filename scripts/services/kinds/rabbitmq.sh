@@ -86,6 +86,8 @@ answers_amqp() (
     [[ $(timeout 2 head -c 1 <&3 | od -An -tu1) -eq 1 ]]
 )
 
+service_version() { chroot_versions rabbitmq-server; }
+
 service_runs() { running node; }
 
 service_stop() {

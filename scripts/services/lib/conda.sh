@@ -17,4 +17,6 @@ service_install() {
     touch "$prefix.installed" || die "micromamba could not install $conda; see $cache/conda.log"
 }
 
+service_version() { basename "$prefix/conda-meta/${conda%%=*}"-[0-9]*.json .json; }
+
 inside() { inside=(env PATH="$prefix/bin:$PATH"); }

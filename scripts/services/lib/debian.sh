@@ -60,6 +60,11 @@ chroot_packages() {
     >>"$cache/$suite.log" 2>&1 || die "apt-get install ${missing[*]} failed in the chroot of Debian $suite; see $cache/$suite.log"
 }
 
+# chroot_versions PATTERN... prints the matching packages that are installed in the service's chroot, with their versions.
+chroot_versions() {
+  dpkg-query --admindir="$cache/$suite/var/lib/dpkg" -W -f '${Package} ${Version}\n' "$@" | awk 'NF == 2'
+}
+
 # enter SUITE COMMAND... runs a command in the chroot, as root.
 enter() {
   inside "$1"

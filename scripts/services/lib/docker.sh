@@ -23,6 +23,9 @@ create_containers() (
   lock "$cache/compose.lock" && compose up --no-start $containers
 )
 
+# shellcheck disable=SC2086
+service_version() { compose config --images $containers | sort -u; }
+
 fetch_tokens() {
   compose exec -T "$name" cat data/token >"$home/token" && compose exec -T "$name" cat data/guest.token >"$home/guest.token"
 }

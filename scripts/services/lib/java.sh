@@ -9,6 +9,9 @@ needs_install() {
   return 1
 }
 
+# jar_version ARTIFACT prints the installed version, which differs from $version until a running server is stopped.
+jar_version() { basename "$home/lib/$1"-[0-9]*.jar .jar; }
+
 # maven_fetch FOLDER TITLE XML links the dependencies that XML declares into $home/lib, in place of those of another
 # version. It downloads them into FOLDER once, so that the services of one version share their files.
 maven_fetch() {
