@@ -69,6 +69,10 @@ FUZZTIME ?= 30s
 EXPLORE ?= 10m
 CHECKER_SERVICES = rabbit postgres mysql mariadb pulsar kafka
 
+# make stress repeats the tests that changed since BASE.
+BASE ?= main
+COUNT ?= 10
+
 # make compat runs the tests of the last release.
 RELEASE ?= 51f87df
 COMPAT_SERVICES = rabbit postgres pgbouncer mysql pulsar kafka
@@ -104,7 +108,7 @@ suite = SETTLE_REQUIRE_SERVICES="$(or $(1),none)" bash scripts/services.sh with 
 ci_suite = $(call suite,$(1),-except=$(REPEATED_TESTS) $(2) $(PARALLEL) -timeout $(TIMEOUT) -- $(PKGS))
 
 .DEFAULT_GOAL := help
-.PHONY: help quick check test test-extended test-latest test-all explore compat services install-services stop clean lint api \
+.PHONY: help quick check test test-extended test-latest test-all stress explore compat services install-services stop clean lint api \
 	api-snapshot install-check vulncheck tidy pin format fuzz screenshots bench bench-compare
 
 help: ## List the targets.
@@ -134,6 +138,10 @@ test-latest: ## Run make test with the newest release of each direct dependency.
 
 test-all: ## Run the long suite of one BACKEND, or of all: every server version, crashes and long runs.
 	@SETTLE_TEST_ALL=1 $(call suite,$(LONG_SERVICES),-p 3 -parallel 4 -timeout 180m $(PKGS))
+
+stress: ## Repeat the tests that changed since BASE (main) COUNT (10) times under CPU load. Accepts BACKEND or SERVICES.
+	@SETTLE_REQUIRE_SERVICES="$(or $(SERVICES),none)" bash scripts/services.sh with $(SERVICES) -- \
+		bash scripts/stress.sh '$(BASE)' go $(RUN_TOOL) $(TESTLIST) -count=$(COUNT) -timeout $(TIMEOUT)
 
 explore: ## Run the history checker with new seeds for EXPLORE (10m), without the race detector.
 	@SETTLE_EXPLORE=$(EXPLORE) SETTLE_REQUIRE_SERVICES="$(CHECKER_SERVICES)" bash scripts/services.sh with $(CHECKER_SERVICES) -- \
