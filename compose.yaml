@@ -1,7 +1,7 @@
 # The test services as containers, for machines with a Docker engine: the same names, versions and ports as the files in
 # scripts/services, on 127.0.0.1 only. scripts/services.sh uses it where `docker info` works; needs Compose 2.23 or later.
 #
-# This file has not been run: the machines this project is built on have no engine. The Debian path is the tested one.
+# This file passes `docker compose config`, but has not been run with a real engine. The Debian path is the tested one.
 name: settle-services
 
 # RabbitMQ's tools create the Erlang cookie if it is missing, and the server cannot read a cookie that root owns. So
