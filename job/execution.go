@@ -1,6 +1,7 @@
 package job
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -77,6 +78,7 @@ func (x *execution) outcome(o settle.Outcome) settle.Outcome {
 	sleeps := s.sleeps
 	sleeps.failures = slices.Clone(sleeps.failures) // an abandoned step may still change them
 	s.mu.Unlock()
+	sleeps.resumeCancelled(cmp.Or(x.returned, o.Cause()))
 	switch {
 	case errors.Is(stopped, errNameRace):
 		return settle.DeadLetter(stopped)

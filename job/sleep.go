@@ -2,7 +2,6 @@ package job
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -28,9 +27,9 @@ import (
 // call Sleep, the retry waits until the job would have woken.
 //
 // If the handler cancels ctx before Sleep has suspended the job, Sleep returns the context's error and
-// the job continues. The cancellation is not stored. A deadline or a shutdown does not end a sleep. On
-// the handler's own goroutine, neither does a context that is cancelled before the call, such as that of
-// an errgroup after Wait.
+// the job continues. If the handler returns that error, the job sleeps after all. The cancellation is not
+// stored. A deadline or a shutdown does not end a sleep. On the handler's own goroutine, neither does a
+// context that is cancelled before the call, such as that of an errgroup after Wait.
 func Sleep(ctx context.Context, name string, d time.Duration) (err error) {
 	cancellable := ctx.Err() == nil || !onHandlerGoroutine()
 	c, err := beginStep(ctx, name, steplog.Sleep)
@@ -48,7 +47,7 @@ func Sleep(ctx context.Context, name string, d time.Duration) (err error) {
 		}
 	}
 	if time.Until(entry.Until) <= 0 {
-		return c.cancelSleep(ctx)
+		return nil
 	}
 	return c.suspend(ctx, entry)
 }
@@ -65,6 +64,8 @@ const (
 type sleepState struct {
 	wake time.Time // zero unless the job is suspended
 	errs []error   // those that Sleep has returned to suspend it
+
+	cancelled []cancelledSleep
 
 	failures []stepFailure
 	cutShort bool // the handler's context was cancelled during a step, as in a shutdown
@@ -113,7 +114,7 @@ func (c *stepCall) suspend(ctx context.Context, sleep steplog.Entry) error {
 			break
 		}
 	}
-	if err := c.cancelSleep(ctx); err != nil {
+	if err := c.cancelSleep(ctx, sleep.Until); err != nil {
 		return err
 	}
 	cause := context.Cause(ctx)
@@ -133,26 +134,6 @@ func (c *stepCall) suspend(ctx context.Context, sleep steplog.Entry) error {
 	s.sleeps.errs = append(s.sleeps.errs, err)
 	s.noteHandled(c.goroutine)
 	c.interrupt()
-	return err
-}
-
-// cancelSleep returns the error of ctx if the handler has cancelled the sleep, and otherwise nil. If
-// another branch sleeps or snoozes, as in errgroup.WithContext, the job must still wake for this sleep.
-func (c *stepCall) cancelSleep(ctx context.Context) error {
-	s := c.stepper
-	if !c.cancellable || !errors.Is(ctx.Err(), context.Canceled) || s.execution.Err() != nil {
-		return nil
-	}
-	cause := context.Cause(ctx)
-	_, branchSnoozes := errors.AsType[*settle.SnoozeError](cause)
-	err := stepError(c.name, ctxtime.Err(ctx))
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if branchSnoozes || !s.sleeps.wake.IsZero() {
-		return nil
-	}
-	c.cancelled = true
-	s.sleeps.failures = append(s.sleeps.failures, stepFailure{err: cause, optional: true})
 	return err
 }
 

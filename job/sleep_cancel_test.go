@@ -35,7 +35,6 @@ func TestSleep_ReturnsWhenTheHandlerCancelsIt(t *testing.T) {
 					pay := inTurn(charges(time.Second, nil), returnsAfter(time.Millisecond, nil))
 					err := remindUntil(ctx, sleepsADay, pay, cause)
 					assert.ErrorIs(t, err, context.Canceled)
-					assert.ErrorIs(t, err, cause)
 					return inTurn(inStep("ship", returns(nil)), sleeps("delivery", time.Hour))(ctx)
 				})
 				assert.Equal(t, time.Hour, r.Run().Delay().Round(time.Minute))
@@ -48,18 +47,45 @@ func TestSleep_ReturnsWhenTheHandlerCancelsIt(t *testing.T) {
 	}
 }
 
+// sleepsInACancelledBranch calls Sleep on a new goroutine, with a context that is already cancelled.
+func sleepsInACancelledBranch(ctx context.Context) error {
+	cancelled, cancel := context.WithCancel(ctx)
+	cancel()
+	slept := make(chan error)
+	go func() { slept <- sleepsADay(cancelled) }()
+	return <-slept
+}
+
 func TestSleep_ReportsAnEarlierCancellationOfItsBranch(t *testing.T) {
-	for _, d := range []time.Duration{0, time.Hour} {
-		o := runnerOf(t, func(ctx context.Context) error {
-			require.NoError(t, charges(0, nil)(ctx))
-			cancelled, cancel := context.WithCancel(ctx)
-			cancel()
-			reminded := make(chan error)
-			go func() { reminded <- job.Sleep(cancelled, "reminder", d) }()
-			assert.ErrorIs(t, <-reminded, context.Canceled)
-			return nil
-		}).Run()
-		assert.Equal(t, settle.Ack(), o)
+	o := runnerOf(t, func(ctx context.Context) error {
+		require.NoError(t, charges(0, nil)(ctx))
+		assert.ErrorIs(t, sleepsInACancelledBranch(ctx), context.Canceled)
+		return nil
+	}).Run()
+	assert.Equal(t, settle.Ack(), o)
+}
+
+// These handlers do not expect a cancellation, and must sleep as they do in release 51f87df.
+func TestSleep_LastsIfTheHandlerReturnsItsCancellation(t *testing.T) {
+	for name, work := range map[string]branch{
+		"a branch with the context of a finished group": inTurn(charges(0, nil), sleepsInACancelledBranch),
+		"a branch that cancels the others when it ends": func(ctx context.Context) error {
+			return remindUntil(ctx, sleepsADay, charges(time.Second, nil), nil)
+		},
+		"the same, with a cause": func(ctx context.Context) error {
+			return remindUntil(ctx, sleepsADay, charges(time.Second, nil), errors.New("paid"))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := runnerOf(t, work)
+				o := r.Run()
+				assert.Equal(t, settle.ActionSnooze, o.Action())
+				assert.Equal(t, 24*time.Hour, o.Delay().Round(time.Hour))
+				r.Advance(24 * time.Hour)
+				assert.Equal(t, settle.Ack(), r.Run())
+			})
+		})
 	}
 }
 
@@ -84,6 +110,10 @@ func TestSleep_SurvivesOtherEndsOfItsContext(t *testing.T) {
 	for name, work := range map[string]branch{
 		"a cancel after it has returned": func(ctx context.Context) error {
 			_ = remindUntil(ctx, sleepsADay, returnsAfter(time.Minute, nil), nil)
+			return nil
+		},
+		"an ignored failure of another branch": func(ctx context.Context) error {
+			_ = cancellingGroup(sleepsADay, charges(time.Second, errors.New("declined")))(ctx)
 			return nil
 		},
 		"a deadline": func(ctx context.Context) error {

@@ -39,7 +39,7 @@ func noteFailure(ctx context.Context, c *stepCall, err error) {
 	late := !s.sleeps.wake.IsZero()
 	switch {
 	case c != nil && c.interrupted, slices.Contains(s.sleeps.errs, err): // a sleep, or a step around one
-	case c != nil && c.cancelled: // cancelSleep has recorded the cause
+	case c != nil && c.cancelled: // cancelSleep has recorded it
 	case cancelled && stopping:
 		s.sleeps.cutShort = true
 	case cancelled && late: // as errgroup.WithContext does after Sleep's error
