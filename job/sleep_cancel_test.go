@@ -68,7 +68,7 @@ func TestSleep_ReportsAnEarlierCancellationOfItsBranch(t *testing.T) {
 // These handlers do not expect a cancellation, and must sleep as they do in release 51f87df.
 func TestSleep_LastsIfTheHandlerReturnsItsCancellation(t *testing.T) {
 	for name, work := range map[string]branch{
-		"a branch with the context of a finished group": inTurn(charges(0, nil), sleepsInACancelledBranch),
+		"a branch with the context of a finished group": sleepsInACancelledBranch,
 		"a branch that cancels the others when it ends": func(ctx context.Context) error {
 			return remindUntil(ctx, sleepsADay, charges(time.Second, nil), nil)
 		},
@@ -78,7 +78,8 @@ func TestSleep_LastsIfTheHandlerReturnsItsCancellation(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := runnerOf(t, work)
+				// The first step reads the stored steps, which a cancellation would interrupt.
+				r := runnerOf(t, inTurn(inStep("first", returns(nil)), work))
 				o := r.Run()
 				assert.Equal(t, settle.ActionSnooze, o.Action())
 				assert.Equal(t, 24*time.Hour, o.Delay().Round(time.Hour))
