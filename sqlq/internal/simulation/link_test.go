@@ -1,0 +1,111 @@
+package simulation
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"net"
+	"syscall"
+	"time"
+)
+
+// A link relays one connection between pgx and the server, and applies a fault to it. pgx gets an
+// in-memory pipe, whose deadlines follow the fake clock.
+type link struct {
+	clock  *clock
+	fault  fault
+	opened time.Duration
+	client net.Conn
+	server session
+}
+
+// dialLink opens a connection that is subject to f.
+func dialLink(d database, c *clock, f fault) (net.Conn, error) {
+	if f.is(reset, c.now()) {
+		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
+	}
+	server, err := d.dial()
+	if err != nil {
+		return nil, err
+	}
+	ours, theirs := net.Pipe()
+	l := &link{clock: c, fault: f, opened: c.now(), client: ours, server: session{Conn: server, clock: c}}
+	requests := make(chan []byte, 64) // like a socket's buffer, it lets writes succeed during a stall
+	go l.receive(requests)
+	go l.relay(requests)
+	return socket{theirs}, nil
+}
+
+// receive passes on each write of the client, until the pipe is closed.
+func (l *link) receive(requests chan<- []byte) {
+	defer close(requests)
+	buffer := make([]byte, 1<<16) // larger than any request
+	for {
+		n, err := l.client.Read(buffer)
+		if err != nil {
+			return
+		}
+		requests <- bytes.Clone(buffer[:n])
+	}
+}
+
+// relay forwards requests and their replies, until either side or the fault closes the connection.
+func (l *link) relay(requests <-chan []byte) {
+	defer l.server.end()
+	defer l.client.Close()
+	if l.opened < l.fault.from && l.fault.kind == reset {
+		defer time.AfterFunc(l.fault.from-l.opened, func() { l.client.Close() }).Stop()
+	}
+	if l.opened < l.fault.from && l.fault.kind == silence {
+		defer time.AfterFunc(l.fault.until-l.opened, func() { l.client.Close() }).Stop()
+	}
+	for request := range requests {
+		if !l.cross(false) {
+			return
+		}
+		reply, closed := l.server.exchange(request)
+		if !l.cross(confirmsCommit(reply)) {
+			return
+		}
+		_, _ = l.client.Write(reply) // fails if the client has left, whose other requests still arrive
+		if closed != nil {
+			return
+		}
+	}
+	l.cross(false) // the server notices the close only when traffic flows
+}
+
+// cross waits for as long as the fault holds traffic, and reports whether the traffic arrives.
+func (l *link) cross(commit bool) bool {
+	now := l.clock.now()
+	switch f := l.fault; {
+	case f.is(stall, now), f.is(slowCommits, now) && commit:
+		time.Sleep(f.until - now)
+	case f.is(silence, now) && l.opened < f.from:
+		time.Sleep(f.until - now)
+		return false
+	case f.is(reset, now), f.is(lostCommits, now) && commit:
+		return false
+	}
+	return true
+}
+
+// A socket is a pipe that fails like a TCP connection, because settle classifies errors by their type.
+type socket struct{ net.Conn }
+
+func (s socket) Write(b []byte) (int, error) {
+	n, err := s.Conn.Write(b)
+	return n, asNetError("write", err)
+}
+
+func (s socket) Read(b []byte) (int, error) {
+	n, err := s.Conn.Read(b)
+	return n, asNetError("read", err)
+}
+
+func asNetError(op string, err error) error {
+	if errors.Is(err, io.ErrClosedPipe) {
+		return &net.OpError{Op: op, Net: "tcp", Err: syscall.ECONNRESET}
+	}
+	return err
+}

@@ -1,0 +1,76 @@
+package simulation
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"runtime/debug"
+	"strconv"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/internal/services"
+)
+
+// fixedSeeds are the seeds that CI runs. A change to newScenario gives them other scenarios.
+var fixedSeeds = []uint64{
+	6,     // Lease, steps: a reset
+	35,    // Lease, steps: the replies to claims are lost
+	62,    // Lease, steps: silence, a cancellation and a shutdown
+	392,   // Lease, steps: a stall that outlasts the lease
+	54,    // Lease, HandleTx, steps: a stall during a renewal
+	120,   // Lease, HandleTx, steps: a cancellation and a shutdown
+	25162, // Lease, HandleTx: a stall that outlasts the lease, so two processes try to commit
+	230,   // Statements.Renew: a renewal times out before its transaction begins
+	1303,  // Statements.Renew: the same, with a cancellation
+	53,    // Statements.Renew: the replies to renewals are lost
+	2,     // RowLock: a stall and a shutdown
+	71,    // RowLock, HandleTx: a cancellation and a shutdown
+	91,    // RowLock, HandleTx: silence
+	81,    // AdvisoryLock: a cancellation and a reset
+	28,    // AdvisoryLock, HandleTx: silence and a shutdown
+	33,    // AdvisoryLock, HandleTx: a cancellation and a shutdown
+}
+
+// TestSimulation_KeepsPromises runs the fixed seeds. With SETTLE_SEED it runs that seed, and with
+// SETTLE_EXPLORE it runs new seeds for that long.
+func TestSimulation_KeepsPromises(t *testing.T) {
+	services.URL(t, services.Postgres)
+	if text := os.Getenv("SETTLE_SEED"); text != "" {
+		seed, err := strconv.ParseUint(text, 10, 64)
+		require.NoError(t, err, "SETTLE_SEED must be a positive integer")
+		runSeed(t, seed)
+		return
+	}
+	if text := os.Getenv("SETTLE_EXPLORE"); text != "" {
+		length, err := time.ParseDuration(text)
+		require.NoError(t, err, "SETTLE_EXPLORE must be a duration, such as 30m")
+		for began := time.Now(); time.Since(began) < length; {
+			runSeed(t, uint64(rand.Uint32()))
+		}
+		return
+	}
+	for _, seed := range fixedSeeds {
+		runSeed(t, seed)
+	}
+}
+
+func runSeed(t *testing.T, seed uint64) {
+	repeat := fmt.Sprintf("to repeat this run: SETTLE_SEED=%d go test -count=1 -run '^%s$' ./sqlq/internal/simulation", seed, t.Name())
+	t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
+		s := newScenario(seed)
+		// A goroutine that leaks makes synctest panic, so the command is logged first.
+		t.Logf("%s\n%v", repeat, s)
+		db := newDatabase(t, s)
+		// The fake clock stands still while a goroutine spins or waits for a mutex.
+		watchdog := time.AfterFunc(services.Patience(2*time.Minute), func() {
+			debug.SetTraceback("all")
+			panic("the simulation is stuck; " + repeat)
+		})
+		defer watchdog.Stop()
+		synctest.Test(t, func(t *testing.T) { simulate(t, s, db) })
+	})
+}

@@ -1,0 +1,148 @@
+package simulation
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/postgres"
+)
+
+const (
+	queueName = "work"
+	// timeLimit is when a job that is still in the queue counts as lost.
+	timeLimit = 10 * time.Minute
+)
+
+// A world runs a scenario inside a synctest bubble.
+type world struct {
+	scenario
+	t        *testing.T
+	database database
+	clock    *clock
+	history  *history
+
+	ids       []string      // the row id of each job
+	cancelled time.Duration // when Cancel succeeded, or 0
+}
+
+// simulate runs a scenario and checks its results. synctest then fails if a goroutine remains.
+func simulate(t *testing.T, s scenario, d database) {
+	w := &world{scenario: s, t: t, database: d, clock: newClock(t, d)}
+	w.history = &history{clock: w.clock}
+	t.Cleanup(func() {
+		// pgx closes broken connections in the background, and the fault may still hold some.
+		time.Sleep(max(s.fault.until-w.clock.now(), 0) + time.Minute)
+		if t.Failed() {
+			t.Logf("history:\n%v", w.history)
+		}
+	})
+	client := w.open(fault{})
+	queue := app.New(client, app.Config{Table: d.table}).EnqueueOnly(queueName)
+	w.run(queue)
+	for n := range s.jobs {
+		w.check(w.resultOf(client, n))
+	}
+}
+
+// run runs both processes until the queue is empty.
+func (w *world) run(queue *postgres.Queue) {
+	var background sync.WaitGroup
+	defer background.Wait()
+	ctx, stop := context.WithCancel(context.Background())
+	defer stop()
+	for n, plan := range w.jobs {
+		id, err := plannedJob.Enqueue(ctx, queue, n, job.Delay(plan.delay))
+		require.NoError(w.t, err)
+		w.ids = append(w.ids, id)
+	}
+	first, shutDown := context.WithCancel(ctx)
+	defer shutDown()
+	for process, ctx := range []context.Context{first, ctx} {
+		a := w.newApp(process)
+		background.Go(func() { w.runApp(ctx, process, a) })
+	}
+	if w.shutdown > 0 {
+		defer time.AfterFunc(w.shutdown, shutDown).Stop()
+	}
+	if w.cancel > 0 {
+		time.Sleep(w.cancel)
+		w.cancelFirstJob(queue)
+	}
+	for w.clock.now() < timeLimit {
+		time.Sleep(2 * time.Second)
+		remaining, err := queue.Len(ctx)
+		require.NoError(w.t, err)
+		if remaining == 0 {
+			return
+		}
+	}
+}
+
+// open returns a DB whose connections are subject to f. postgres.Open cannot take a dialer.
+func (w *world) open(f fault) *postgres.DB {
+	config := w.database.newConfig(func() (net.Conn, error) { return dialLink(w.database, w.clock, f) })
+	pool, err := pgxpool.NewWithConfig(context.Background(), config)
+	require.NoError(w.t, err)
+	w.t.Cleanup(pool.Close)
+	db, err := postgres.Wrap(pool, postgres.Options{})
+	require.NoError(w.t, err)
+	w.t.Cleanup(func() { assert.NoError(w.t, db.Close()) })
+	return db
+}
+
+// newApp returns an app with the defaults, except for fewer and faster retries.
+func (w *world) newApp(process int) *app.App[*postgres.Queue] {
+	h := handler{world: w, process: process, db: w.open(w.fault.of(process))}
+	logger := slog.New(slog.NewTextHandler(w.history, nil)).With("process", process)
+	a := app.New(h.db, app.Config{Table: w.database.table, Logger: logger})
+	retries := app.With(settle.Options{MaxAttempts: maxAttempts, Backoff: settle.Backoff{Base: time.Second, Max: 2 * time.Second}})
+	if w.handleTx {
+		router := job.NewTxRouter[pgx.Tx]()
+		job.WorkTx(router, plannedJob, h.workTx)
+		app.QueueTx(a, queueName, workers, postgres.HandleTx, router.Handler(), retries)
+	} else {
+		plannedJob.Work(a.Router, h.work)
+		a.Queue(queueName, workers, retries)
+	}
+	return a
+}
+
+func (w *world) runApp(ctx context.Context, process int, a *app.App[*postgres.Queue]) {
+	time.Sleep(w.starts[process])
+	stopped := make(chan time.Duration, 1)
+	context.AfterFunc(ctx, func() { stopped <- w.clock.now() })
+	err := a.Run(ctx)
+	fmt.Fprintf(w.history, "process %d has stopped: error %v\n", process, err)
+	if assert.Error(w.t, ctx.Err(), "process %d stopped by itself: %v", process, err) {
+		w.checkShutdown(process, <-stopped, err)
+	}
+}
+
+// cancelFirstJob cancels job 0 from a third process.
+func (w *world) cancelFirstJob(queue *postgres.Queue) {
+	err := queue.Cancel(context.Background(), w.ids[0])
+	fmt.Fprintf(w.history, "Cancel returns: error %v\n", err)
+	switch {
+	case err == nil:
+		w.cancelled = w.clock.now()
+	case errors.Is(err, sqlq.ErrNotFound):
+	case errors.Is(err, sqlq.ErrInFlight) && w.form == rowLock:
+	default:
+		w.t.Errorf("Cancel failed: %v", err)
+	}
+}
