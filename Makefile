@@ -143,9 +143,10 @@ stress: ## Repeat the tests that changed since BASE (main) COUNT (10) times unde
 	@SETTLE_REQUIRE_SERVICES="$(or $(SERVICES),none)" bash scripts/services.sh with $(SERVICES) -- \
 		bash scripts/stress.sh '$(BASE)' go $(RUN_TOOL) $(TESTLIST) -count=$(COUNT) -timeout $(TIMEOUT)
 
-explore: ## Run the history checker with new seeds for EXPLORE (10m), without the race detector.
+explore: ## Run the SQL simulation and the history checker with new seeds, for EXPLORE (10m) each, without the race detector.
 	@SETTLE_EXPLORE=$(EXPLORE) SETTLE_REQUIRE_SERVICES="$(CHECKER_SERVICES)" bash scripts/services.sh with $(CHECKER_SERVICES) -- \
-		go test -vet=off -count=1 -timeout 0 -v -run '^TestHistory$$' ./internal/e2e/checker
+		go test -vet=off -count=1 -p 1 -timeout 0 -v -run '^(TestSimulation_KeepsPromises|TestHistory)$$' \
+		./sqlq/internal/simulation ./internal/e2e/checker
 
 compat: ## Run the tests of RELEASE against the current code, and list those whose result differs. Accepts ONLY and RUN.
 	@bash scripts/services.sh with $(COMPAT_SERVICES) -- go run ./internal/cmd/compatcheck -release $(RELEASE) -run '$(value RUN)' $(ONLY)
