@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/settlemq/settle/internal/purgepass"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
-	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
 // This file deletes finished batches.
@@ -18,7 +18,7 @@ const purgeRows = 100 // batches deleted per transaction
 
 // purgePosition is the last batch that a purge has tried to delete. The zero value is the beginning.
 type purgePosition struct {
-	table.PurgePass
+	purgepass.Pass
 	finished int64
 	id       string
 }
@@ -43,7 +43,7 @@ func (bs *Batches) Purge(ctx context.Context, olderThan time.Duration) (deleted 
 		return 0, bs.reject("Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the batches to delete")
 	}
 	err = bs.runOnPool(ctx, "purging batches", func(ctx context.Context, s *store) error {
-		at := purgePosition{PurgePass: table.PurgePass{OneRound: true}}
+		at := purgePosition{Pass: purgepass.Pass{OneRound: true}}
 		n, err := s.purge(ctx, olderThan, &at)
 		deleted += n
 		return cmp.Or(err, at.Rejection)

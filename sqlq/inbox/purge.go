@@ -10,11 +10,11 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/purgepass"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
-	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
 const (
@@ -101,12 +101,12 @@ func (b *Box[T]) purgeFailed(err error) {
 // If a foreign key or trigger protects some ids, Purge deletes the others. It returns an error if the
 // database raises one, or skips 500 ids or more. It logs a warning about fewer.
 func (b *Box[T]) Purge(ctx context.Context, olderThan time.Duration) (all int64, err error) {
-	return b.purgeFrom(ctx, olderThan, &purgePosition{PurgePass: table.PurgePass{OneRound: true}})
+	return b.purgeFrom(ctx, olderThan, &purgePosition{Pass: purgepass.Pass{OneRound: true}})
 }
 
 // purgePosition is where a purge continues. The zero value is the beginning.
 type purgePosition struct {
-	table.PurgePass
+	purgepass.Pass
 	after   any      // the time of the last batch; nil before the first
 	pending []string // the ids of a rejected batch that have not been tried again
 }

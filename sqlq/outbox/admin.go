@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/purgepass"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
-	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
 // This file has the operator's calls: counting, listing, redriving and purging records.
@@ -178,12 +178,12 @@ const purgeRows = 500
 //
 // If a foreign key or trigger protects some records, Purge deletes the others and returns the error.
 func (b *Box) Purge(ctx context.Context, olderThan time.Duration) (int64, error) {
-	return b.purgeFrom(ctx, olderThan, &purgePosition{PurgePass: table.PurgePass{OneRound: true}})
+	return b.purgeFrom(ctx, olderThan, &purgePosition{Pass: purgepass.Pass{OneRound: true}})
 }
 
 // purgePosition is where a purge continues. The zero value is the beginning.
 type purgePosition struct {
-	table.PurgePass
+	purgepass.Pass
 	after [5]any // for each finishedSet, the id of the last record that could not be deleted
 }
 
@@ -206,7 +206,7 @@ func (b *Box) purgeFrom(ctx context.Context, olderThan time.Duration, at *purgeP
 	var all int64
 	var failure error // the first failed deletion that is not a rejection
 	for i, end := range ends {
-		p := purge{Box: b, t: t, olderThan: olderThan, finishedSet: end, pass: &at.PurgePass, after: at.after[i]}
+		p := purge{Box: b, t: t, olderThan: olderThan, finishedSet: end, pass: &at.Pass, after: at.after[i]}
 		for more := true; more && !at.Interrupted(); {
 			var n int64
 			n, more, err = p.deletePage(ctx)
@@ -241,7 +241,7 @@ type purge struct {
 	olderThan time.Duration
 	after     any   // the id of the last record that could not be deleted
 	failure   error // the last error that may pass, such as a lock timeout
-	pass      *table.PurgePass
+	pass      *purgepass.Pass
 }
 
 // deletePage deletes one page of records, and skips those that the database rejects. It reports whether

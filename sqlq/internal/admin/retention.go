@@ -13,11 +13,11 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/purgepass"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/schema"
-	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
 // This file is the service that purges rows by age. retention_purge.go finds and deletes the rows.
@@ -116,7 +116,7 @@ func (r *retention) reportProtected(reporter *symptom.Reporter, at *progress) er
 	if why := errors.Join(at.processed.Rejection, at.dead.Rejection); why != nil {
 		err = fmt.Errorf("%s: %w; let the foreign key or trigger allow the deletion, as with ON DELETE SET NULL, or keep the rows for longer", r.Name(), why)
 	}
-	if max(at.processed.Rejected, at.dead.Rejected) >= table.MaxRejected {
+	if max(at.processed.Rejected, at.dead.Rejected) >= purgepass.MaxRejected {
 		reporter.Set()
 		return err
 	}

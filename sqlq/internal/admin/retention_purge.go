@@ -13,10 +13,10 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/purgepass"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
-	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
 // This file deletes old rows in batches. It finds their ids in an index without taking locks, and
@@ -50,7 +50,7 @@ type purge struct {
 
 // purgePosition is where the next purge of one kind starts.
 type purgePosition struct {
-	table.PurgePass
+	purgepass.Pass
 	time   any          // like purgeCursor.time
 	ranges []indexRange // together they contain the rows to delete
 	walk   *purgeWalk   // nil unless the last purge was interrupted
@@ -73,7 +73,7 @@ func (q *Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, erro
 	case olderThan < 0:
 		return 0, schema.ConfigError(q.name, "Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the rows to delete")
 	}
-	p, err := q.processedPurge(ctx, olderThan, &purgePosition{PurgePass: table.PurgePass{OneRound: true}})
+	p, err := q.processedPurge(ctx, olderThan, &purgePosition{Pass: purgepass.Pass{OneRound: true}})
 	if err != nil {
 		return 0, err
 	}

@@ -1,4 +1,5 @@
-package table
+// Package purgepass paces the deletion of old rows around those that the database protects.
+package purgepass
 
 import (
 	"time"
@@ -18,10 +19,10 @@ const (
 	rewindAfter  = time.Hour
 )
 
-// PurgePass limits the cost of rows that a foreign key or trigger protects. A pass goes over the old
+// Pass limits the cost of rows that a foreign key or trigger protects. A pass goes over the old
 // rows of a table once, oldest first, and may take many rounds of a service. Its owner keeps the
 // position, so that a protected row is tried once per pass. The zero value is a new pass.
-type PurgePass struct {
+type Pass struct {
 	// OneRound is for a caller that waits for the whole pass, which is then never interrupted.
 	OneRound bool
 	// Rejection is the reason why the latest protected row was not deleted, or nil.
@@ -35,16 +36,16 @@ type PurgePass struct {
 }
 
 // Reject records that the database has rejected the deletion of one row.
-func (p *PurgePass) Reject(err error) {
+func (p *Pass) Reject(err error) {
 	p.Rejection = err
 	p.Rejected++
 }
 
 // Interrupted reports whether the round must end. The next one continues at its position.
-func (p *PurgePass) Interrupted() bool { return !p.OneRound && p.Rejected-p.earlier >= MaxRejected }
+func (p *Pass) Interrupted() bool { return !p.OneRound && p.Rejected-p.earlier >= MaxRejected }
 
 // Pause returns the time until the next round of a service whose usual interval is every.
-func (p *PurgePass) Pause(every time.Duration) time.Duration {
+func (p *Pass) Pause(every time.Duration) time.Duration {
 	if !p.Interrupted() {
 		return every
 	}
@@ -53,7 +54,7 @@ func (p *PurgePass) Pause(every time.Duration) time.Duration {
 
 // NextRound begins a round, and reports whether the pass has expired. The owner then starts a new one
 // at the oldest row.
-func (p *PurgePass) NextRound(every time.Duration) (expired bool) {
+func (p *Pass) NextRound(every time.Duration) (expired bool) {
 	p.rounds++
 	if p.Interrupted() {
 		p.interruptions++
