@@ -11,6 +11,8 @@ const (
 	// MaxRejected is the number of rejected deletions that interrupts a round. Each costs about two
 	// transactions.
 	MaxRejected = 1000
+	// fewRejected is the number of rejected deletions that every round can afford.
+	fewRejected = 100
 	// The pause after an interrupted round doubles from firstPurgePause to longestPurgePause.
 	firstPurgePause   = time.Second
 	longestPurgePause = time.Minute
@@ -43,6 +45,10 @@ func (p *Pass) Reject(err error) {
 
 // Interrupted reports whether the round must end. The next one continues at its position.
 func (p *Pass) Interrupted() bool { return !p.OneRound && p.Rejected-p.earlier >= MaxRejected }
+
+// CheapToRepeat reports whether the next round may start a new pass, and so notice immediately when the
+// protected rows can be deleted.
+func (p *Pass) CheapToRepeat() bool { return p.Rejected <= fewRejected }
 
 // Pause returns the time until the next round of a service whose usual interval is every.
 func (p *Pass) Pause(every time.Duration) time.Duration {

@@ -26,7 +26,7 @@ type purgePosition struct {
 // purgeOld is one round of the service's purge.
 func (at *purgePosition) purgeOld(ctx context.Context, s *store) (time.Duration, error) {
 	every := min(max(s.options.Keep, s.options.Every), time.Minute)
-	if at.NextRound(every) || at.Rejection == nil {
+	if at.NextRound(every) || at.CheapToRepeat() {
 		*at = purgePosition{}
 	}
 	_, err := s.purge(ctx, s.options.Keep, at)

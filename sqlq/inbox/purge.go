@@ -72,7 +72,7 @@ func (b *Box[T]) purgeByTime(ctx context.Context) (stop func()) {
 		defer failures.Set()
 		var at purgePosition
 		for ctxtime.Sleep(ctx, pause) {
-			if at.NextRound(every) || at.Rejection == nil {
+			if at.NextRound(every) || at.CheapToRepeat() {
 				at = purgePosition{}
 			}
 			_, err := b.purgeFrom(ctx, b.o.Keep, &at)

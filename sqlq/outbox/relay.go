@@ -465,7 +465,7 @@ func (s *session) purge(ctx context.Context) {
 		if !ctxtime.Sleep(ctx, at.Pause(every)) {
 			return
 		}
-		if at.NextRound(every) || at.Rejection == nil {
+		if at.NextRound(every) || at.CheapToRepeat() {
 			at = purgePosition{}
 		}
 	}
