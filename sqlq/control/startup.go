@@ -7,20 +7,18 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/preset"
 	"github.com/settlemq/settle/sqlq/internal/dberr"
 )
-
-// startTimeout equals the default of Runtime.StartTimeout.
-const startTimeout = 30 * time.Second
 
 var startBackoff = settle.Backoff{Base: 100 * time.Millisecond, Max: 2 * time.Second}
 
 // awaitDatabase retries a call of start-up code on the errors that Runtime.Run retries, until the
-// deadline of ctx or for startTimeout.
+// deadline of ctx or for the default of Runtime.StartTimeout.
 func (c *Control) awaitDatabase(ctx context.Context, call func(context.Context) error) error {
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, startTimeout)
+		ctx, cancel = context.WithTimeout(ctx, preset.StartTimeout)
 		defer cancel()
 	}
 	retry := outage.Retry{

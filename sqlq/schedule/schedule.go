@@ -35,6 +35,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -98,7 +99,7 @@ type Scheduler struct {
 }
 
 const (
-	defaultTable = "schedules"
+	defaultTable = tableprefix.Schedules
 	defaultStart = 30 * time.Second
 	maxName      = 255 // characters in a row's id
 )
