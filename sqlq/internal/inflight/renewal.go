@@ -1,0 +1,84 @@
+package inflight
+
+import "time"
+
+// This file has the events of a renewal. [Set.BeginRenewal] starts one, and exactly one of Renewed,
+// Missed and Failed ends it for each row. They do nothing for a row that was abandoned meanwhile.
+
+// BeginRenewal starts the renewal of the running rows whose token was written up to the given time,
+// and returns them.
+func (s *Set[D, S]) BeginRenewal(upTo time.Duration) (due []D) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for r := range s.writtenUpTo(upTo) {
+		if r.state.Phase == Running {
+			r.enter(Renewing)
+			due = append(due, r.delivery)
+		}
+	}
+	return due
+}
+
+// Propose records a token that the running renewal may have written.
+func (r *Row[D, S]) Propose(token any) {
+	r.set.mu.Lock()
+	defer r.set.mu.Unlock()
+	if r.state.Phase.renewing() {
+		r.fence = r.fence.with(token)
+	}
+}
+
+// Renewed ends a renewal whose write of token began and ended at the given times.
+func (r *Row[D, S]) Renewed(token any, began, ended time.Duration) {
+	r.set.mu.Lock()
+	defer r.set.mu.Unlock()
+	if !r.state.Phase.renewing() {
+		return
+	}
+	r.fence = Fence{Attempt: r.fence.Attempt, Token: token}
+	r.set.unlink(r)
+	r.lease.Written = began
+	r.lease.Took = ended - began
+	r.set.insert(r)
+	r.revoke(Expired)
+	r.endRenewal()
+}
+
+// Missed ends a renewal that did not find the row, and reports whether to notify the handler of the
+// loss. If a settlement may have committed, the row stays, so that the next try finds out.
+func (r *Row[D, S]) Missed() (notify bool) {
+	r.set.mu.Lock()
+	defer r.set.mu.Unlock()
+	if !r.state.Phase.renewing() {
+		return false
+	}
+	if r.state.Standing == Unconfirmed {
+		r.endRenewal()
+		return false
+	}
+	r.enter(Lost)
+	return r.state.Standing != Cancelled
+}
+
+// Failed ends a renewal that has failed. A token written up to expiredUpTo counts as expired, and
+// Failed reports once that the handler must be notified. The row stays, because its settlement still
+// succeeds unless another consumer claims it.
+func (r *Row[D, S]) Failed(expiredUpTo time.Duration) (notify bool) {
+	r.set.mu.Lock()
+	defer r.set.mu.Unlock()
+	if !r.state.Phase.renewing() {
+		return false
+	}
+	r.endRenewal()
+	return r.lease.Written <= expiredUpTo && r.raise(Expired)
+}
+
+// endRenewal passes the row to the settlement that waits for it, if there is one. Otherwise, renewals
+// that run back to back on a slow database could hold that settlement off. The caller holds the mutex.
+func (r *Row[D, S]) endRenewal() {
+	if r.state.Phase == Awaited {
+		r.enter(Settling)
+	} else {
+		r.enter(Running)
+	}
+}
