@@ -28,14 +28,17 @@ func TestLayers_ImportOnlyLowerLayers(t *testing.T) {
 	const driver, schema, consume = "/sqlq/internal/driver", "/sqlq/internal/schema", "/sqlq/internal/consume"
 	const admin = "/sqlq/internal/admin"
 	const dberr = "/sqlq/internal/dberr"
+	const inflight, migrate = "/sqlq/internal/inflight", "/sqlq/internal/migrate"
 	for dir, allowed := range map[string][]string{ // "" is the root package
-		"internal/driver":  {},
-		"internal/schema":  {"", "/sqlq", driver},
-		"internal/dberr":   {"", driver, schema},
-		"internal/consume": {"", "/sqlq", driver, schema, dberr},
-		"internal/table":   {"", "/sqlq", driver, schema, consume},
-		"internal/admin":   {"", "/sqlq", "/deadletter", driver, schema, consume},
-		"engine":           {"", "/sqlq", "/deadletter", driver, schema, consume, admin},
+		"internal/driver":   {},
+		"internal/schema":   {"", "/sqlq", driver},
+		"internal/dberr":    {"", driver, schema},
+		"internal/inflight": {schema},
+		"internal/migrate":  {"", "/sqlq", driver, schema, dberr},
+		"internal/consume":  {"", "/sqlq", driver, schema, dberr, inflight, migrate},
+		"internal/table":    {"", "/sqlq", driver, schema, consume},
+		"internal/admin":    {"", "/sqlq", "/deadletter", driver, schema, consume},
+		"engine":            {"", "/sqlq", "/deadletter", driver, schema, consume, admin},
 	} {
 		for _, path := range imports(t, dir) {
 			if !strings.HasPrefix(path, module+"/internal/") {
