@@ -6,10 +6,10 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"sync"
-	"time"
+	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -35,15 +35,14 @@ func cancelledRow(source string, id any) error {
 // lossReason explains why a row changed under its delivery: the message was cancelled, or another
 // consumer took it. Any other error means that the reason is unknown.
 func (s *core) lossReason(ctx context.Context, r *row) error {
-	known, again := s.inFlight.status(r)
-	if !known && !again {
-		gone, err := s.rowGone(ctx, r)
-		if err != nil {
-			return fmt.Errorf("%s: row %s: checking whether it still exists: %w", s.source, schema.IDText(r.id), err)
-		}
-		known = gone && s.holder.ours(r)
+	if r.standing() != inflight.Owned {
+		return s.goneError(r)
 	}
-	if known {
+	gone, err := s.rowGone(ctx, r)
+	switch {
+	case err != nil:
+		return fmt.Errorf("%s: row %s: checking whether it still exists: %w", s.source, schema.IDText(r.id), err)
+	case gone && s.holder.ours(r):
 		return cancelledRow(s.source, r.id)
 	}
 	return lostRow(s.source, r.id)
@@ -51,25 +50,19 @@ func (s *core) lossReason(ctx context.Context, r *row) error {
 
 // notifyCancelled notifies the row's handler of the cancellation, at most once.
 func (s *core) notifyCancelled(r *row) {
-	s.inFlight.mu.Lock()
-	// A running settlement detects the cancellation itself, and reads r.cancelled without the lock.
-	notify := !r.cancelled && (r.state == rowIdle || r.state == rowRenewing)
-	if notify {
-		r.cancelled = true
+	if !r.flight.Cancel() {
+		return
 	}
-	s.inFlight.mu.Unlock()
-	if notify {
-		s.reg.Notify(settle.Notice{Kind: settle.NoticeCancelled, Delivery: &r.Delivery, Err: cancelledRow(s.source, r.id)})
-		if schema.LeaseOf(&s.layout.Table) == 0 { // with a lease, the hold already outlasts it
-			s.changeCancelHold(s.stmts.Predecessors.Extend, &s.checks.extendHold, r)
-		}
+	s.reg.Notify(settle.Notice{Kind: settle.NoticeCancelled, Delivery: &r.Delivery, Err: cancelledRow(s.source, r.id)})
+	if s.span == 0 { // with a lease, the hold already outlasts it
+		s.changeCancelHold(s.stmts.Predecessors.Extend, &s.checks.extendHold, r)
 	}
 }
 
 // cancelled is called for each message of the queue that this process cancels.
 func (s *core) cancelled(id any) {
-	r := s.inFlight.find(id)
-	if r == nil {
+	r, ok := s.inFlight.Find(id)
+	if !ok {
 		return
 	}
 	ctx, cancel := context.WithTimeout(s.background, PingTimeout)
@@ -79,45 +72,18 @@ func (s *core) cancelled(id any) {
 	}
 }
 
-// cancelWatcher periodically checks that long-running rows still exist.
-type cancelWatcher struct {
-	stop context.CancelFunc
-	loop sync.WaitGroup
-}
-
-// watchCancellations starts a cancelWatcher. held reports whether the row has been held exclusively
-// so far.
-func (s *core) watchCancellations(held func(*row) bool) *cancelWatcher {
-	ctx, cancel := context.WithCancel(s.background)
-	l := &cancelWatcher{stop: cancel}
-	l.loop.Go(func() {
-		ticker := time.NewTicker(watchEvery)
-		defer ticker.Stop()
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-ticker.C:
-			}
-			rows := s.inFlight.idle(time.Since(s.epoch) - watchEvery/2)
-			if len(rows) == 0 {
-				continue
-			}
-			gone, err := s.missing(ctx, rows)
-			s.checks.missing.Record(ctx, s.reg.Logger, missingTask, err)
-			for _, r := range gone {
-				if ctx.Err() == nil && held(r) {
-					s.notifyCancelled(r)
-				}
-			}
+// findCancelled notifies the handlers of rows that have left the queue while they were held.
+func (s *core) findCancelled(ctx context.Context, rows []*row, held func(context.Context, *row) bool) {
+	if len(rows) == 0 {
+		return
+	}
+	gone, err := s.missing(ctx, rows)
+	s.checks.missing.Record(ctx, s.reg.Logger, missingTask, err)
+	for _, r := range gone {
+		if ctx.Err() == nil && held(ctx, r) {
+			s.notifyCancelled(r)
 		}
-	})
-	return l
-}
-
-func (l *cancelWatcher) close() {
-	l.stop()
-	l.loop.Wait()
+	}
 }
 
 // missing returns the rows that are no longer in the queue. After an error, there may be more.
@@ -161,17 +127,8 @@ func (s *core) missing(ctx context.Context, rows []*row) (gone []*row, err error
 	return gone, nil
 }
 
-// cancelListener polls for cancellation requests for in-flight messages.
-type cancelListener struct {
-	s    *core
-	now  chan struct{} // signalled when this process records a request
-	stop context.CancelFunc
-	loop sync.WaitGroup
-}
-
-// poll notifies the handlers whose messages have a request.
-func (l *cancelListener) poll(ctx context.Context) {
-	s := l.s
+// pollRequests notifies the handlers whose messages have a cancellation request.
+func (s *core) pollRequests(ctx context.Context) {
 	call, cancel := context.WithTimeout(ctx, PingTimeout)
 	defer cancel()
 	open, err := s.queue.Requests.List(call)
@@ -184,78 +141,34 @@ func (l *cancelListener) poll(ctx context.Context) {
 		if request.Scan(one) != nil {
 			continue
 		}
-		if r := s.inFlight.request(request.String); r != nil {
+		id := request.String[:max(0, strings.LastIndexByte(request.String, ' '))] // the id may contain spaces
+		if r, notify := s.inFlight.Request(id, request.String); notify {
 			s.reg.Notify(settle.Notice{Kind: settle.NoticeCancelled, Delivery: &r.Delivery, Err: cancelledRow(s.source, r.id)})
 		}
 	}
 }
 
-func (l *cancelListener) close() {
-	if l == nil {
-		return
-	}
-	l.stop()
-	l.loop.Wait()
-}
-
-// listen starts a cancelListener.
-func (s *core) listen() {
-	ctx, cancel := context.WithCancel(s.background)
-	l := &cancelListener{s: s, now: make(chan struct{}, 1), stop: cancel}
-	s.listener = l
-	l.loop.Go(func() {
-		ticker := time.NewTicker(watchEvery)
-		defer ticker.Stop()
-		for {
-			old := watchEvery / 2
-			select {
-			case <-ctx.Done():
-				return
-			case <-ticker.C:
-			case <-l.now:
-				old = 0
-			}
-			if len(s.inFlight.idle(time.Since(s.epoch)-old)) > 0 {
-				l.poll(ctx)
-			}
-		}
-	})
-}
-
-// requested is called when this process records a cancellation request for a message of the queue.
-func (s *core) requested() {
-	if s.listener == nil {
-		return
-	}
-	select {
-	case s.listener.now <- struct{}{}:
-	default:
-	}
-}
-
 // acceptCancelRequests accepts the requests of messages that are about to be dropped. A message
 // whose request was withdrawn is released instead.
-func (s *core) acceptCancelRequests(ctx context.Context, batch []settle.Settlement) (back []*settle.Settlement) {
-	for i := range batch {
-		one := &batch[i]
-		if one.Verdict.Action != settle.ActionDrop || !errors.Is(one.Verdict.Cause, settle.ErrCancelled) {
+func (s *core) acceptCancelRequests(ctx context.Context, jobs []job) (back []*settle.Settlement) {
+	for _, j := range jobs {
+		if j.s.Verdict.Action != settle.ActionDrop || !errors.Is(j.s.Verdict.Cause, settle.ErrCancelled) {
 			continue
 		}
-		r, ok := one.Delivery.Native.(*row)
-		if !ok || r.sess != s {
+		request := j.row.flight.Request()
+		if request == "" || j.accepted {
 			continue
 		}
-		s.inFlight.mu.Lock()
-		request := r.request
-		s.inFlight.mu.Unlock()
-		if request == "" || r.accepted {
-			continue
-		}
-		var err error
-		r.accepted, err = s.queue.Requests.Remove(ctx, request)
-		if !r.accepted || err != nil {
-			one.Verdict = settle.Verdict{Action: settle.ActionRelease}
-			back = append(back, one)
+		var share leaseShare
+		share.add(s, j.row.flight.Lease())
+		err := share.run(ctx, 1, func(ctx context.Context) (err error) {
+			j.accepted, err = s.queue.Requests.Remove(ctx, request)
+			return err
+		})
+		s.checks.accept.Record(s.background, s.reg.Logger, acceptTask, err)
+		if !j.accepted || err != nil {
+			j.s.Verdict = settle.Verdict{Action: settle.ActionRelease}
+			back = append(back, j.s)
 		}
 	}
 	return back

@@ -224,8 +224,8 @@ func (s *claims) narrowed(of *schema.Layout, only bool) func() (*schema.Statemen
 // their settlements still apply unless another consumer has taken the row.
 func (s *claims) aside() []any {
 	aside := s.quarantine.excluded()
-	if span := schema.LeaseOf(&s.layout.Table); span > 0 {
-		aside = append(aside, s.inFlight.stale(time.Since(s.epoch)-span*3/4)...) // leave time for the claim to reach the server
+	if s.span > 0 {
+		aside = append(aside, s.inFlight.Stale(s.now()-s.span*3/4)...) // leave time for the claim to reach the server
 	}
 	return aside
 }

@@ -115,7 +115,7 @@ func (s *consumer) admit(ctx context.Context, reserved int, rows []*row) []*row 
 		for i, r := range rows[n:] {
 			withheld[i] = settle.Settlement{Delivery: &r.Delivery, Verdict: settle.Verdict{Action: settle.ActionRelease}}
 		}
-		s.settleWithheld(withheld)
+		s.settleWithheld(s.background, withheld)
 		g.mu.Lock()
 	}
 	g.claiming -= reserved

@@ -12,7 +12,6 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/fallback"
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // consumer is an open consumer of a queue. It waits for rows and passes their settlements to the
@@ -144,7 +143,7 @@ func (s *consumer) claimAwake(ctx context.Context, most int) ([]*row, error) {
 
 // claimsAllDue reports whether a claim that returns fewer rows than its limit has left none behind.
 func (s *consumer) claimsAllDue() bool {
-	plain := schema.LeaseOf(&s.layout.Table) > 0 && !s.rules.unblocks && s.layout.Statements.Claim == ""
+	plain := s.span > 0 && !s.rules.unblocks && s.layout.Statements.Claim == ""
 	return plain && !s.claims.excluder.active() && s.quarantine.next() == never
 }
 
@@ -153,11 +152,8 @@ func (s *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 	for i := 0; s.ahead != nil && i < len(batch); i++ {
 		s.ahead.handled(batch[i].Delivery)
 	}
-	back := s.acceptCancelRequests(ctx, batch)
-	jobs, lost := s.inFlight.begin(ctx, s.core, batch)
-	for _, r := range lost {
-		s.holder.freed(r)
-	}
+	jobs := s.beginSettlements(ctx, batch)
+	back := s.acceptCancelRequests(ctx, jobs)
 	s.warnOfUncountedSnoozes(jobs)
 	s.pace(jobs)
 	s.readColumns(ctx, jobs)
@@ -167,18 +163,22 @@ func (s *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 		s.holder.settle(ctx, jobs)
 	}
 	s.detectAckOutage(ctx, jobs)
-	s.inFlight.end(jobs)
+	overran := false
 	for i := range jobs {
-		if jobs[i].s.Err == nil && !s.paces(&jobs[i]) {
-			s.quarantine.forget(jobs[i].row.id)
+		j := &jobs[i]
+		if j.s.Err == nil && !s.paces(j) {
+			s.quarantine.forget(j.row.id)
 		}
-		if jobs[i].over {
-			s.holder.freed(jobs[i].row)
+		overran = overran || j.s.Err != nil && j.overruns > 0
+		if s.endSettlement(j) {
 			select {
 			case s.settled <- struct{}{}:
 			default:
 			}
 		}
+	}
+	if overran { // the next try would hold the renewal off again
+		s.renewals.wake()
 	}
 	s.wake(jobs)
 	s.reportWithdrawn(back)
@@ -266,20 +266,31 @@ func (s *consumer) Stop(context.Context) error {
 	return nil
 }
 
-// Close implements settle.Consumer.
+// closeWait is how long Close waits for background work before it releases the rows regardless.
+const closeWait = PingTimeout
+
+// Close implements settle.Consumer. It waits for the session's background work until ctx ends.
 func (s *consumer) Close(ctx context.Context) error {
 	_ = s.Stop(ctx)
-	s.holder.close()
+	s.tasks.stop()
+	brief, cancel := context.WithTimeout(ctx, closeWait)
+	defer cancel()
+	ended := s.tasks.wait(brief) // a renewal would change the tokens under the release
+	s.pins.killAll()
 	err := s.releaseUnsettled(ctx)
 	s.leave()
-	s.queue.DB.pollers.leave(s)
+	polled := s.queue.DB.pollers.leave(ctx, s)
+	ended = ended || s.tasks.wait(ctx)
+	if !ended || !polled {
+		s.reg.Logger.Debug("consumer closed while a background query was still running")
+	}
 	err = errors.Join(err, s.run.close())
 	return errors.Join(err, s.end())
 }
 
 // releaseUnsettled frees the rows that were never settled.
 func (s *consumer) releaseUnsettled(ctx context.Context) error {
-	left := s.inFlight.takeAll()
+	left := s.inFlight.Abandon()
 	if len(left) == 0 {
 		return nil
 	}

@@ -37,23 +37,18 @@ func (s *handlerTxs) noteStart(ctx context.Context, r *row) error {
 }
 
 // writeStartNote writes [schema.StartNote] under the row's fence, which a renewal may be changing.
-func (s *core) writeStartNote(ctx context.Context, r *row, n int, by driver.Run) (err error) {
-	vs := s.values()
-	vs.ID = r.id
-	vs.Attempt = r.attempt
-	vs.Cause = schema.StartNote(n)
-	var written int64
-	for tried := []any(nil); written == 0 && err == nil; tried = append(tried, schema.MapKey(vs.Token)) {
-		if vs.Token, err = s.inFlight.untriedToken(ctx, r, tried); err != nil {
-			return err
-		}
-		err = by(ctx, func(ex driver.Execer) (err error) {
-			written, err = s.stmts.StartNote.Exec(s.statementContext(ctx), ex, &vs)
+func (s *core) writeStartNote(ctx context.Context, r *row, n int, by driver.Run) error {
+	err := s.fenced(ctx, r, func(vs *schema.Values) (bool, error) {
+		vs.Cause = schema.StartNote(n)
+		var written int64
+		err := by(ctx, func(ex driver.Execer) (err error) {
+			written, err = s.stmts.StartNote.Exec(s.statementContext(ctx), ex, vs)
 			return err
 		})
-	}
-	if err == nil {
-		return nil
+		return written > 0, err
+	})
+	if err == nil || isGone(err) {
+		return err
 	}
 	failed := fmt.Errorf("%s: row %s: %w", s.source, schema.IDText(r.id), err)
 	if class := s.classify(err); class.Answered && class.Kind == schema.Refused {

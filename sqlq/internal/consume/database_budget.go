@@ -19,8 +19,9 @@ type Room struct {
 	// Most returns the size of the pool, or 0 if it is unlimited.
 	Most func() int
 
-	mu    sync.Mutex // guards taken
-	taken int
+	mu      sync.Mutex // guards the fields below
+	taken   int
+	workers int // of leases without a reserved connection, in the application's pool
 }
 
 // spare is the number of connections required in addition to those of deliveries, for polling and
@@ -62,15 +63,39 @@ func (r *Room) Reserve(source, setting, what, fix string, n int) (release func()
 	}), nil
 }
 
-// starvationWarning returns a warning if a session's handlers can exhaust the connections needed
-// for lease renewal, or nil.
-func (s *Database) starvationWarning(source string, r settle.Registration) error {
-	room := s.Room.most()
-	need := r.Workers + spare
-	if !s.Lent || room == 0 || room >= need {
-		return nil
+// overflower is a pool that runs calls marked by connlimit.Urgent on an additional connection if it
+// is exhausted.
+type overflower interface{ Overflows() bool }
+
+// warnOfStarvation warns if the handlers of all open queues together can exhaust the application's
+// pool, so that leases are not renewed.
+func (s *core) warnOfStarvation() {
+	db := s.queue.DB
+	most := db.Room.most()
+	if pool, ok := db.DB.(overflower); !db.Lent || most == 0 || ok && pool.Overflows() {
+		return
 	}
-	return fmt.Errorf("%s: the pool has only %d connections, so handlers can exhaust it and block lease renewal; raise its size to %d or more", source, room, need)
+	own := 0
+	if s.span > 0 && s.rules.connections == 0 {
+		own = s.reg.Workers
+	}
+	leased, reserved := db.Room.addWorkers(own)
+	s.atEnd = append(s.atEnd, func() error {
+		db.Room.addWorkers(-own)
+		return nil
+	})
+	if all := leased + reserved; leased > 0 && all+spare > most {
+		s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("%s: the pool has only %d connections for the %d workers of its queues, "+
+			"so handlers can exhaust it and block lease renewal, and their jobs can then run twice; raise its size to %d or more", s.source, most, all, all+spare)})
+	}
+}
+
+// addWorkers counts n more workers with leases. It returns their total, and the reserved connections.
+func (r *Room) addWorkers(n int) (leased, reserved int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.workers += n
+	return r.workers, r.taken
 }
 
 // awaitConnection repeats a transaction that cannot begin because the server's connection limit is

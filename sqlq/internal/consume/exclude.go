@@ -216,10 +216,14 @@ func (s *claims) candidates(ctx context.Context, n int, set *exclusions) ([]any,
 func (s *claims) claimUnexcluded(ctx context.Context, n int, set *exclusions) (rows []*row, done bool, err error) {
 	listed, err := s.variants.Load().listed()
 	if err != nil {
+		s.checks.scan.Record(ctx, s.reg.Logger, scanTask, err)
 		return nil, false, nil
 	}
 	for range maxLostClaims {
 		ids, err := s.candidates(ctx, n, set)
+		if err == nil || s.queue.DB.Answered(err) { // claims report an outage
+			s.checks.scan.Record(ctx, s.reg.Logger, scanTask, err)
+		}
 		if len(ids) == 0 {
 			return nil, err == nil || stopError(ctx, s.stopped) != nil, err
 		}

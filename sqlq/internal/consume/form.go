@@ -58,9 +58,7 @@ type holder interface {
 	ours(r *row) bool
 	// freed is called once a row's settlement has committed, or the row is lost or abandoned.
 	freed(r *row)
-	// close stops the holder's goroutines. It is called before abandon.
-	close()
-	// abandon frees rows that were never settled. Their handlers may have started, so the attempt
-	// counts.
+	// abandon frees rows that were never settled, after their dedicated connections were closed.
+	// Their handlers may have started, so the attempt counts.
 	abandon(ctx context.Context, left []*row) error
 }

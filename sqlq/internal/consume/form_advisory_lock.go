@@ -34,7 +34,7 @@ func (advisoryLockForm) open(ctx context.Context, s *session) (holder, error) {
 	}
 	f := &advisoryLock{pinnedSet: newPinnedSet(s, s.reg.Workers), held: make(map[any]int)}
 	f.lost = f.forgetLocks
-	f.cancels = s.watchCancellations(f.stillHas)
+	s.watch(watches{connections: !s.transactional, held: f.stillHas})
 	return f, nil
 }
 
@@ -43,7 +43,6 @@ func (advisoryLockForm) open(ctx context.Context, s *session) (holder, error) {
 // settled on the connection that holds their locks, so a delivery that lost its lock cannot settle.
 type advisoryLock struct {
 	*pinnedSet
-	cancels *cancelWatcher
 
 	mu   sync.Mutex  // guards held, and the dbLock of rows
 	held map[any]int // the locks that this session holds
@@ -167,7 +166,7 @@ func (f *advisoryLock) claimLocked(ctx context.Context, pin *pinned, ids []any) 
 	if err := pin.conn.Batch(ctx, []driver.Step{step}); err != nil {
 		return nil, err
 	}
-	rows = s.claims.marked(rows, func(r *row) bool { return s.layout.Has(schema.RoleAttempt) && r.attempt < 2 })
+	rows = s.claims.marked(rows, func(r *row) bool { return s.layout.Has(schema.RoleAttempt) && r.flight.Fence().Attempt < 2 })
 	sortRows(rows)
 	return rows, nil
 }
@@ -274,11 +273,8 @@ func (f *advisoryLock) ours(r *row) bool { return r.pinned.kept }
 
 // stillHas reports whether an in-flight row still has its lock. A connection in a handler
 // transaction cannot be queried.
-//
-// It waits for a busy connection. The periodic ping has the same interval as the poll for
-// cancellations, so it could otherwise hide a cancellation from every poll.
-func (f *advisoryLock) stillHas(r *row) bool {
-	ctx, cancel := context.WithTimeout(f.s.background, watchEvery)
+func (f *advisoryLock) stillHas(ctx context.Context, r *row) bool {
+	ctx, cancel := context.WithTimeout(ctx, watchEvery)
 	defer cancel()
 	pin := r.pinned
 	if pin.lock(ctx) != nil {
@@ -286,14 +282,9 @@ func (f *advisoryLock) stillHas(r *row) bool {
 	}
 	defer pin.unlock()
 	if !f.s.transactional {
-		f.ping(f.s.background, pin)
+		f.ping(ctx, pin)
 	}
 	return pin.dead == nil
-}
-
-func (f *advisoryLock) close() {
-	f.cancels.close()
-	f.pinnedSet.close()
 }
 
 // forgetLocks makes the rows of a connection that lost its locks visible to claims.
@@ -328,12 +319,9 @@ func (f *advisoryLock) freed(r *row) {
 	}
 }
 
-// abandon closes the connections of unsettled rows, which releases their locks. The claim has
-// already counted the attempts.
-func (f *advisoryLock) abandon(context.Context, []*row) error {
-	f.killAll()
-	return nil
-}
+// abandon has nothing to do: the locks ended with their connections, and the claim has counted the
+// attempts.
+func (f *advisoryLock) abandon(context.Context, []*row) error { return nil }
 
 var _ holder = (*advisoryLock)(nil)
 
@@ -448,14 +436,14 @@ func (f *advisoryLock) deferRow(ctx context.Context, pin *pinned, j *job, why er
 		told, err = s.tryDeferRow(ctx, s.run.run, r, why)
 		return err
 	})
-	r.owed = nil
+	j.owed = nil
 	j.s.Err = told
 	if j.unlocked || pin.dead != nil {
 		return // released by the commit that changed nothing
 	}
 	if failed != nil && s.classify(failed).Kind == schema.Away {
 		if undone {
-			r.owed = why
+			j.owed = why
 		}
 		s.quarantine.forget(r.id)
 		s.fail([]*job{j}, failed)
@@ -471,7 +459,7 @@ func (f *advisoryLock) deferRow(ctx context.Context, pin *pinned, j *job, why er
 // settleAck applies an ack in the handler's transaction. If the ack is rejected, the handler's
 // writes are rolled back and the message is redelivered later without using an attempt.
 func (f *advisoryLock) settleAck(ctx context.Context, pin *pinned, j *job) {
-	if why := j.row.owed; why != nil {
+	if why := j.owed; why != nil {
 		f.deferRow(ctx, pin, j, why)
 		return
 	}
@@ -561,7 +549,7 @@ func (f *advisoryLock) settleDead(ctx context.Context, pin *pinned, todo []*job)
 	var mark sql.NullString
 	mark.String = pin.conn.Name()
 	mark.Valid = mark.String != ""
-	if known, err := f.ended(ctx, mark); err != nil || known == nil && mark.Valid && s.stmts.Committed != nil && f.mayLast(ctx, todo[0].row) {
+	if known, err := f.ended(ctx, mark); err != nil || known == nil && mark.Valid && s.stmts.Committed != nil && f.mayLast(ctx, todo[0]) {
 		s.fail(todo, fmt.Errorf("commit outcome not yet known: %w", errors.Join(pin.dead, err)))
 		return
 	}

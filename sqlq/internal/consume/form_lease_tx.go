@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -57,7 +58,6 @@ func (f *leaseTx) claim(ctx context.Context, n int, in scope) ([]*row, error) {
 		return nil, err
 	}
 	f.conns.assign(pin, rows, began)
-	f.ensureRenewal()
 	return rows, nil
 }
 
@@ -81,7 +81,7 @@ func (f *leaseTx) claimShared(ctx context.Context, n int, in scope) ([]*row, tim
 			call, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout) // keeps the claim's time limit
 			defer cancel()
 			defer context.AfterFunc(wanted, cancel)()
-			return f.claimFor(call, parts(), in)
+			return s.tasks.do(func(context.Context) error { return f.claimFor(call, parts(), in) })
 		},
 	})
 	if shared && err != nil && s.queue.DB.Answered(err) { // the search for a bad row expects a claim of n
@@ -115,9 +115,7 @@ func (f *leaseTx) settle(ctx context.Context, jobs []job) {
 			rest = append(rest, j)
 		}
 	}
-	if len(rest) > 0 {
-		f.s.settleTogether(ctx, rest)
-	}
+	f.lease.settle(ctx, rest)
 }
 
 // settleTx ends a delivery's transaction. An ack commits it with the settlement, and any other
@@ -136,10 +134,10 @@ func (f *leaseTx) settleTx(ctx context.Context, j *job) bool {
 	tx := pin.tx
 	if tx == nil {
 		switch {
-		case j.row.undone:
+		case j.undone:
 			s.undo(ctx, j, nil, s.run.run)
-		case j.row.owed != nil:
-			f.deferRow(ctx, j, j.row.owed)
+		case j.owed != nil:
+			f.deferRow(ctx, j, j.owed)
 		default:
 			return true
 		}
@@ -148,9 +146,7 @@ func (f *leaseTx) settleTx(ctx context.Context, j *job) bool {
 	pin.tx = nil
 	defer f.conns.release(pin)
 	if s.event(j) != schema.EventAck {
-		if err := tx.Rollback(ctx); err != nil {
-			pin.conn.Kill()
-		}
+		f.rollback(ctx, j.row, tx)
 		return true
 	}
 	open, refused, err := s.ackTx(ctx, tx, j, false)
@@ -181,12 +177,12 @@ func (f *leaseTx) settleTx(ctx context.Context, j *job) bool {
 func (f *leaseTx) deferRow(ctx context.Context, j *job, why error) {
 	s := f.s
 	r := j.row
-	r.owed = nil
+	j.owed = nil
 	told, failed := s.tryDeferRow(ctx, s.run.run, r, why)
 	if failed != nil {
 		s.setRejection(j, failed)
 		if !settle.IsRefused(j.s.Err) {
-			r.owed = why
+			j.owed = why
 			s.quarantine.forget(r.id)
 			return
 		}
@@ -206,24 +202,20 @@ func (f *leaseTx) freed(r *row) {
 	defer pin.unlock()
 	if tx := pin.tx; tx != nil {
 		pin.tx = nil
-		if tx.Rollback(f.s.background) != nil {
-			pin.conn.Kill()
-		}
+		f.rollback(f.s.background, r, tx)
 	}
 	f.conns.release(pin)
 }
 
-// close also closes the connections of running handlers. Their rows may already be lost, so nothing
-// else would return those connections.
-func (f *leaseTx) close() {
-	f.conns.close()
-	f.lease.close()
-	f.conns.killAll()
-}
-
-func (f *leaseTx) abandon(ctx context.Context, left []*row) error {
-	f.conns.killAll()
-	return f.lease.abandon(ctx, left)
+// rollback rolls back a handler's transaction. If that takes long, closing the connection does the same.
+func (f *leaseTx) rollback(ctx context.Context, r *row, tx driver.Tx) {
+	ctx, cancel := context.WithTimeout(ctx, PingTimeout)
+	defer cancel()
+	var share leaseShare
+	share.add(f.s.core, r.flight.Lease())
+	if share.run(ctx, 0, tx.Rollback) != nil {
+		r.pinned.conn.Kill()
+	}
 }
 
 var _ holder = (*leaseTx)(nil)

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"sync"
-	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -27,16 +26,12 @@ func (processLockForm) open(ctx context.Context, s *session) (holder, error) {
 		return nil, schema.ConfigErrorFrom(q.Name, "AdvisoryLock", "the locks are local to this process, which cannot get exclusive use of the table", "stop the other process, or use Lease, which supports several processes", err)
 	}
 	s.atEnd = append(s.atEnd, alone)
-	a := &processLock{s: s}
-	a.cancels = s.watchCancellations(a.ours)
-	return a, nil
+	s.watch(watches{held: func(context.Context, *row) bool { return true }})
+	return &processLock{s: s}, nil
 }
 
 // processLock holds rows for a session.
-type processLock struct {
-	s       *session
-	cancels *cancelWatcher
-}
+type processLock struct{ s *session }
 
 // A claim reads this many extra candidates, because several may share a lock.
 const moreCandidates = 16
@@ -81,7 +76,7 @@ func (a *processLock) claim(ctx context.Context, n int, in scope) ([]*row, error
 		a.unlock(rows)
 		return nil, err
 	}
-	s.inFlight.add(rows, time.Since(s.epoch))
+	s.track(rows, s.now())
 	for _, id := range kept {
 		s.claims.skipRow(ctx, id, errClaimSuppressed, false)
 	}
@@ -138,14 +133,12 @@ func (a *processLock) ours(*row) bool { return true }
 
 func (a *processLock) settle(ctx context.Context, jobs []job) {
 	a.s.settleTogether(ctx, jobs)
-	a.s.deferRejected(ctx, refs(jobs)) // let other rows with the same lock name run
+	a.s.deferRejected(ctx, pointers(jobs)) // let other rows with the same lock name run
 }
 
 func (a *processLock) abandon(ctx context.Context, left []*row) error {
 	return a.s.freeAll(ctx, left)
 }
-
-func (a *processLock) close() { a.cancels.close() }
 
 var _ holder = (*processLock)(nil)
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -45,7 +46,7 @@ func (rowLockForm) open(ctx context.Context, s *session) (holder, error) {
 	if err != nil {
 		return nil, server.Explain(s.source, err)
 	}
-	s.listen()
+	s.watch(watches{connections: !s.transactional, requests: true})
 	f.pinnedSet = newPinnedSet(s, s.reg.Workers)
 	return f, nil
 }
@@ -327,23 +328,17 @@ func (f *rowLock) rollback(ctx context.Context, pin *pinned) {
 // ours is always false, because only the transaction can tell whether a row is still locked.
 func (f *rowLock) ours(*row) bool { return false }
 
-func (f *rowLock) close() {
-	f.s.listener.close()
-	f.pinnedSet.close()
-}
-
 func (f *rowLock) freed(r *row) { f.pinnedSet.freed(r) }
 
-// abandon closes the connections of unsettled rows, which frees them, and counts their attempts.
+// abandon counts the attempts of unsettled rows.
 func (f *rowLock) abandon(ctx context.Context, left []*row) error {
 	s := f.s
-	f.killAll()
 	if s.stmts.Count == nil {
 		return nil
 	}
 	var errs []error
 	for _, r := range left {
-		if r.uncounted { // no other consumer holds it any more
+		if r.standing() >= inflight.Overtaken { // the attempt is recorded, or the row is gone
 			continue
 		}
 		if _, err := f.count(ctx, r); err != nil {
@@ -490,7 +485,7 @@ func (f *rowLock) deferRow(ctx context.Context, pin *pinned, j *job, why error) 
 // writes are rolled back and the message is redelivered later. The attempt counts only if the
 // handler is at fault.
 func (f *rowLock) settleAck(ctx context.Context, pin *pinned, j *job) {
-	if why := j.row.owed; why != nil {
+	if why := j.owed; why != nil {
 		f.deferRolledBack(ctx, pin, j, why)
 		return
 	}
@@ -531,7 +526,7 @@ func (f *rowLock) deferRolledBack(ctx context.Context, pin *pinned, j *job, why 
 	one := []*job{j}
 	told, failed := f.deferRow(ctx, pin, j, why)
 	if errors.Is(failed, ErrWaited) && !errors.Is(failed, ErrTxAborted) {
-		j.row.owed = why
+		j.owed = why
 		s.quarantine.forget(j.row.id)
 		s.fail(one, failed)
 		return

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -20,9 +21,9 @@ func (f *rowLock) overtake(ctx context.Context, rows []*row) {
 	if f.s.stmts.Count == nil || len(rows) == 0 {
 		return
 	}
-	claimed := make(map[any]*row, len(rows))
+	claimed := make(map[any]int64, len(rows))
 	for _, r := range rows {
-		claimed[schema.MapKey(r.id)] = r
+		claimed[schema.MapKey(r.id)] = r.flight.Fence().Attempt
 	}
 	// Only a running settlement can tell whether its attempt counts. It does not need the row lock
 	// for that.
@@ -36,19 +37,10 @@ const overtakeTime = time.Second
 
 // owe records the attempts of deliveries whose ids are among the claimed rows. It reports whether
 // one of them is being settled.
-func (f *rowLock) owe(claimed map[any]*row) (settling bool) {
-	w := &f.s.inFlight
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for other := w.head; other != nil; other = other.next {
-		switch r := claimed[schema.MapKey(other.id)]; {
-		case r == nil, other.uncounted:
-		case other.state == rowSettling:
-			settling = true
-		case other.attempt == r.attempt:
-			other.uncounted = true
-			f.s.shared.uncounted.add(other)
-		}
+func (f *rowLock) owe(claimed map[any]int64) (settling bool) {
+	overtaken, settling := f.s.inFlight.Overtake(claimed)
+	for _, r := range overtaken {
+		f.s.shared.uncounted.add(r)
 	}
 	return settling
 }
@@ -92,7 +84,7 @@ func (f *rowLock) committed(ctx context.Context, pin *pinned, todo []*job) (bool
 	known, err := f.ended(ctx, pin.txID)
 	reused := s.queue.DB.Dialect.(schema.Server).ReusesNames()
 	switch {
-	case known == nil && err == nil && reused && !f.mayLast(ctx, todo[0].row):
+	case known == nil && err == nil && reused && !f.mayLast(ctx, todo[0]):
 		return s.rowGone(ctx, todo[0].row)
 	case known == nil:
 		return false, fmt.Errorf("commit outcome not yet known: %w", errors.Join(pin.dead, err))
@@ -103,9 +95,9 @@ func (f *rowLock) committed(ctx context.Context, pin *pinned, todo []*job) (bool
 }
 
 // asked reports whether the runtime should retry again, and counts the retry.
-func (r *row) asked() bool {
-	r.asks++
-	return r.asks <= maxAsks
+func (t *tries) asked() bool {
+	t.asks++
+	return t.asks <= maxAsks
 }
 
 // maxAsks bounds the runtime's retries while a row whose attempt must be counted is locked, either
@@ -122,15 +114,12 @@ func (f *rowLock) counted(ctx context.Context, j *job, why error) error {
 	case e.Refunds(): // the delay is lost, but no attempt is spent
 		return lostLock(s.source, r, why)
 	}
-	f.s.inFlight.mu.Lock()
-	owed := r.uncounted
-	f.s.inFlight.mu.Unlock()
-	if s.stmts.Count == nil || owed {
+	if s.stmts.Count == nil || r.standing() >= inflight.Overtaken {
 		return lostLock(s.source, r, why)
 	}
 	done, err := f.count(ctx, r)
 	if err == nil && !done {
-		err = f.yielded(ctx, r)
+		err = f.yielded(ctx, j)
 	}
 	if err != nil {
 		return fmt.Errorf("%s: counting the attempt of row %s after losing its lock: %w", s.source, schema.IDText(r.id), errors.Join(why, err))
@@ -149,16 +138,15 @@ func (f *rowLock) count(ctx context.Context, r *row) (done bool, err error) {
 			return false, err
 		}
 		s.shared.uncounted.pay(attemptKeyOf(r))
-		s.inFlight.mu.Lock() // a claim of the row may read it; see overtake
-		r.attempt++
-		s.inFlight.mu.Unlock()
+		r.flight.CountAttempt()
 	}
 	return true, nil
 }
 
 // yielded returns an error while the lost connection may still be the one that locks an uncounted
 // row. After that, another consumer has the row and counts the attempt.
-func (f *rowLock) yielded(ctx context.Context, r *row) error {
+func (f *rowLock) yielded(ctx context.Context, j *job) error {
+	r := j.row
 	known, err := f.ended(ctx, r.pinned.txID)
 	if err != nil {
 		return err
@@ -167,7 +155,7 @@ func (f *rowLock) yielded(ctx context.Context, r *row) error {
 	switch {
 	case err != nil || gone:
 		return err
-	case known == nil && r.asked():
+	case known == nil && j.asked():
 		return errLocked
 	}
 	f.s.shared.uncounted.add(r)
@@ -197,17 +185,17 @@ type attemptKey struct {
 const maxUncounted = 10_000
 
 func attemptKeyOf(r *row) attemptKey {
-	return attemptKey{r.sess.queue.rowKey, schema.MapKey(r.id), r.attempt}
+	return attemptKey{r.sess.queue.rowKey, schema.MapKey(r.id), r.flight.Fence().Attempt}
 }
 
 // add records that an attempt of the row was lost.
 func (d *uncounted) add(r *row) {
+	of := attemptKeyOf(r)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.byKey == nil {
 		d.byKey = make(map[attemptKey]int)
 	}
-	of := attemptKeyOf(r)
 	for old := range d.byKey {
 		if len(d.byKey) < maxUncounted {
 			break
@@ -219,12 +207,10 @@ func (d *uncounted) add(r *row) {
 
 // count returns the row's uncounted attempts.
 func (d *uncounted) count(r *row) int {
+	of := attemptKeyOf(r)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if len(d.byKey) == 0 {
-		return 0
-	}
-	return d.byKey[attemptKeyOf(r)]
+	return d.byKey[of]
 }
 
 // pay records that one attempt was counted. The rest moves to the row's new attempt value, because

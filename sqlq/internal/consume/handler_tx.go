@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -172,21 +173,7 @@ type openTx struct {
 	since    time.Duration // when ownership of the row was confirmed, relative to the session's start
 	closed   atomic.Bool   // committed or rolled back
 	row      *row
-	noteErr  error        // the result of noteStart
-	owner    atomic.Int32 // who ends it; see the constants below
-}
-
-// The owners of a transaction's end: nobody yet, the settlement, or the session. The session ends
-// it if the row's lease expires while other writers wait for the handler.
-const (
-	txOpen = iota
-	txSettled
-	txOverdue
-)
-
-// settling reports whether the settlement may end the transaction.
-func (tx *openTx) settling() bool {
-	return tx.owner.CompareAndSwap(txOpen, txSettled) || tx.owner.Load() == txSettled
+	noteErr  error // the result of noteStart
 }
 
 // handlerTxs manages handler transactions on a single-writer database. Such a transaction blocks
@@ -201,19 +188,18 @@ type handlerTxs struct {
 func (s *handlerTxs) settle(ctx context.Context, jobs []job) {
 	together := s.settleTxs(ctx, jobs)
 	s.holder.settle(ctx, together)
-	s.deferRejected(ctx, refs(together)) // keeping them could deadlock with other handlers' transactions
+	s.deferRejected(ctx, pointers(together)) // keeping them could deadlock with other handlers' transactions
 }
 
 // overdue rolls back the transaction of a handler that outlived its lease. All writers are waiting
 // for it, and it may be waiting for one of them.
 func (s *handlerTxs) overdue(ctx context.Context) {
 	tx := s.current.Load()
-	span := schema.LeaseOf(&s.layout.Table)
-	if time.Since(s.epoch)-tx.since < span || !tx.owner.CompareAndSwap(txOpen, txOverdue) {
+	if s.now()-tx.since < s.span || !tx.row.flight.RollBack() {
 		return
 	}
 	s.reg.Notify(settle.Notice{Kind: settle.NoticeLeaseLost, Delivery: &tx.row.Delivery, Err: lostRow(s.source, tx.row.id)})
-	call, cancel := context.WithTimeout(ctx, span)
+	call, cancel := context.WithTimeout(ctx, s.span)
 	defer cancel()
 	tx.abandon(call)
 }
@@ -287,10 +273,7 @@ func (s *handlerTxs) openTx(ctx context.Context, r *row) (*openTx, error) {
 	}
 	tx.gate = gate
 	tx.noteErr = noteErr
-	vs := s.values()
-	vs.ID = r.id
-	vs.Attempt = r.attempt
-	vs.Token = r.token
+	vs := s.valuesOf(r)
 	n, err := s.stmts.Confirm.Exec(s.statementContext(ctx), tx.exec, &vs)
 	if err == nil && n == 0 {
 		err = s.lossReason(ctx, r)
@@ -310,7 +293,7 @@ func (s *handlerTxs) unclaim(r *row, why error) {
 	ctx, cancel := context.WithTimeout(s.background, 5*time.Second)
 	defer cancel()
 	one := []settle.Settlement{{Delivery: &r.Delivery, Verdict: settle.Verdict{Action: settle.ActionRelease}}}
-	jobs, _ := s.inFlight.begin(ctx, s.core, one)
+	jobs := s.beginSettlements(ctx, one)
 	if len(jobs) > 0 && !isGone(why) && s.queue.DB.Answered(why) {
 		one[0].Err = s.deferRow(ctx, r, why)
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeRefused, ID: schema.IDText(r.id), Err: one[0].Err})
@@ -320,9 +303,8 @@ func (s *handlerTxs) unclaim(r *row, why error) {
 	if one[0].Err != nil {
 		one[0].Err = errors.Join(settle.ErrLeaseLost, one[0].Err) // there will be no retry
 	}
-	s.inFlight.end(jobs)
-	for _, j := range jobs {
-		s.holder.freed(j.row)
+	for i := range jobs {
+		s.endSettlement(&jobs[i])
 	}
 }
 
@@ -345,9 +327,9 @@ func (s *handlerTxs) settleTxs(ctx context.Context, jobs []job) []job {
 	for i := range jobs {
 		j := &jobs[i]
 		switch tx := j.row.tx; {
-		case j.row.undone:
+		case j.undone:
 			s.undo(ctx, j, nil, s.run.run)
-		case tx != nil && !tx.settling() && s.event(j) == schema.EventAck:
+		case j.row.standing() == inflight.RolledBack && s.event(j) == schema.EventAck:
 			j.s.Err = lostRow(s.source, j.row.id) // its writes were rolled back
 		case tx == nil || tx.closed.Load():
 			rest = append(rest, *j)
@@ -382,7 +364,7 @@ func (s *handlerTxs) settleUndone(ctx context.Context, j *job, tx *openTx) {
 		if err = tx.commit(); err == nil {
 			return
 		}
-		j.row.unsure = true
+		j.unsure = true
 	}
 	_ = tx.rollback()
 	s.settleBehind(ctx, j)
@@ -415,7 +397,7 @@ func (s *handlerTxs) settleBehind(ctx context.Context, j *job) {
 func (s *handlerTxs) commitTx(ctx context.Context, j *job, tx *openTx) {
 	r := j.row
 	defer tx.over()
-	if span := schema.LeaseOf(&s.layout.Table); span > 0 && time.Since(s.epoch)-tx.since >= span {
+	if s.span > 0 && s.now()-tx.since >= s.span {
 		j.s.Err = errors.Join(lostRow(s.source, r.id), tx.rollback())
 		return
 	}

@@ -3,100 +3,116 @@ package consume
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/inflight"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
+
+// claimedRows returns a session with n rows in flight, whose token is 10.
+func claimedRows(n int) (*session, []*row) {
+	s := &session{settler: &settler{core: &core{epoch: time.Now()}}}
+	s.holder = &lease{s: s}
+	rows := make([]*row, n)
+	for i := range rows {
+		r := &row{sess: s.core, id: int64(i)}
+		r.Native = r
+		r.flight.Init(&s.inFlight, r, r.id, 1, int64(10))
+		rows[i] = r
+	}
+	s.track(rows, 0)
+	return s, rows
+}
+
+func acksOf(rows []*row) []settle.Settlement {
+	batch := make([]settle.Settlement, len(rows))
+	for i, r := range rows {
+		batch[i].Delivery = &r.Delivery
+	}
+	return batch
+}
 
 // On a slow database, renewals run back to back. Settling many rows must wait only for the current
 // renewal. A sleep stands in for the database.
 func TestInFlight_SettlementWaitsForOnlyOneRenewal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const renewal = time.Second
-		s := &session{settler: &settler{core: &core{epoch: time.Now()}}}
-		l := &lease{s: s, span: 2 * renewal}
-		rows := make([]*row, 100)
-		batch := make([]settle.Settlement, 100)
-		for i := range rows {
-			r := &row{sess: s.core, id: int64(i)}
-			r.Native = r
-			rows[i] = r
-			batch[i].Delivery = &r.Delivery
-		}
-		s.inFlight.add(rows, 0)
+		s, rows := claimedRows(100)
 		ctx, cancel := context.WithTimeout(t.Context(), 15*renewal)
 		defer cancel()
 		var renewing sync.WaitGroup
 		renewing.Go(func() {
-			for due := s.inFlight.due(0); len(due) > 0 && ctx.Err() == nil; due = s.inFlight.due(0) {
-				late := slices.Repeat([]error{ErrSuppressed}, len(due)) // so that they stay due
+			for due := s.inFlight.BeginRenewal(0); len(due) > 0 && ctx.Err() == nil; due = s.inFlight.BeginRenewal(0) {
 				time.Sleep(renewal)
-				l.renewedRows(due, make([]bool, len(due)), late, make([]any, len(due)), 0)
+				for _, r := range due {
+					r.flight.Failed(-1) // so that they stay due
+				}
 			}
 		})
 		synctest.Wait()
 
-		jobs, _ := s.inFlight.begin(ctx, s.core, batch)
-		assert.Equal(t, len(batch), len(jobs), "rows that may be settled")
-		assert.Equal(t, renewal, time.Since(s.epoch))
+		jobs := s.beginSettlements(ctx, acksOf(rows))
+		assert.Len(t, jobs, len(rows), "rows that may be settled")
+		assert.Equal(t, renewal, s.now())
 
 		// Rows that failed to settle are renewed again.
-		for i := range jobs {
-			jobs[i].s.Err = errors.New("the database is away")
-		}
 		renewing.Wait()
-		s.inFlight.end(jobs)
-		assert.Equal(t, len(batch), len(s.inFlight.due(0)))
+		for i := range jobs {
+			jobs[i].s.Err = errors.New("the database is unavailable")
+			assert.False(t, s.endSettlement(&jobs[i]))
+		}
+		assert.Len(t, s.inFlight.BeginRenewal(0), len(rows))
 	})
 }
 
-// If two rows share an id, find returns the later one. Finished rows leave no entries behind.
-func TestInFlight_FindsRowsByID(t *testing.T) {
-	for name, id := range map[string]func(n byte) any{
-		"numbers": func(n byte) any { return int64(n) },
-		"bytes":   func(n byte) any { return []byte{n} },
-	} {
-		t.Run(name, func(t *testing.T) {
-			s := &session{settler: &settler{core: &core{epoch: time.Now()}}}
-			l := &lease{s: s, span: time.Minute}
-			w := &s.inFlight
-			claim := func(n byte, attempt int) *row {
-				r := &row{sess: s.core, id: id(n)}
-				r.Native = r
-				r.Attempt = attempt
-				w.add([]*row{r}, 0)
-				return r
-			}
-			end := func(r *row) {
-				jobs, _ := w.begin(t.Context(), s.core, []settle.Settlement{{Delivery: &r.Delivery}})
-				w.end(jobs)
-			}
-			renewed := claim(1, 1)
-			lost := claim(2, 1)
-			l.renewedRows(w.due(0), []bool{true, false}, make([]error, 2), make([]any, 2), 0)
-			assert.True(t, w.find(id(1)) == renewed, "a row that was renewed")
-			assert.True(t, w.find(lost.id) == nil, "a row that is lost")
+func TestInFlight_SettlementThatStopsWaitingCanBeRepeated(t *testing.T) {
+	s, rows := claimedRows(1)
+	s.inFlight.BeginRenewal(0)
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	batch := acksOf(rows)
+	assert.Empty(t, s.beginSettlements(ended, batch))
+	assert.ErrorIs(t, batch[0].Err, context.Canceled)
 
-			reclaimed := claim(1, 2)
-			assert.True(t, renewed.again, "the row was claimed again")
-			end(renewed)
-			assert.True(t, w.find(id(1)) == reclaimed, "ending the earlier delivery keeps the later one")
+	rows[0].flight.Renewed(int64(20), 1, 1)
+	assert.Len(t, s.beginSettlements(t.Context(), batch), 1)
+	assert.NoError(t, batch[0].Err)
+}
 
-			another := claim(1, 1)
-			assert.False(t, reclaimed.again, "a different message has reused the id")
-			assert.True(t, w.find(id(1)) == another)
-
-			end(reclaimed)
-			end(another)
-			claim(3, 1)
-			assert.Len(t, w.takeAll(), 1)
-			assert.Empty(t, w.byID)
+// A renewal has committed its token, but has not yet recorded it in the row.
+func TestFenced_WaitsForARunningRenewal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, rows := claimedRows(1)
+		s.inFlight.BeginRenewal(0)
+		go func() {
+			synctest.Wait()
+			rows[0].flight.Renewed(int64(20), 1, 1)
+		}()
+		var tried []any
+		err := s.fenced(t.Context(), rows[0], func(vs *schema.Values) (bool, error) {
+			tried = append(tried, vs.Token)
+			return false, nil
 		})
-	}
+		assert.Equal(t, []any{int64(10), int64(20)}, tried)
+		assert.ErrorIs(t, err, settle.ErrLeaseLost)
+	})
+}
+
+// The watcher can find a row missing because its ack has just deleted it.
+func TestNotifyCancelled_LeavesSettlingRowAlone(t *testing.T) {
+	s, rows := claimedRows(1)
+	jobs := s.beginSettlements(t.Context(), acksOf(rows))
+	require.Len(t, jobs, 1)
+	jobs[0].touched = true
+	s.notifyCancelled(rows[0])
+	s.concludeOn(t.Context(), nil, pointers(jobs))
+	assert.NoError(t, jobs[0].s.Err)
+	assert.Equal(t, inflight.Owned, rows[0].standing())
 }

@@ -85,6 +85,8 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		expiryFailures: symptom.NewReporter(ctx),
 	}
 	c.background = runctx.Of(ctx)
+	c.span = schema.LeaseOf(&l.Table)
+	c.tasks = newTasks(c.background)
 	c.uncountedSnoozes = schema.UncountedSnoozes(&q.Table, l, q.Name)
 	if r.DeadLetter != "" {
 		c.deadKey = schema.DeadKey(q.Table, q.DB.Dialect, r.DeadLetter)
@@ -101,8 +103,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		c.conns = cmp.Or(tx.conns, c.conns)
 		if tx.begin != nil {
 			s.txs = &handlerTxs{settler: s.settler, begin: tx.begin}
-			s.inFlight.initial = rowInTx // a renewal would change the token that the transaction checks
-			if schema.LeaseOf(&l.Table) > 0 {
+			if c.span > 0 {
 				s.claims.txs = s.txs
 			}
 		}
@@ -111,6 +112,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		return nil, err
 	}
 	c.atEnd = append([]func() error{giveBack}, c.atEnd...)
+	c.warnOfStarvation()
 	for _, w := range found.weak {
 		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: w})
 	}

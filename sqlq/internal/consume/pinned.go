@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/inflight"
 )
 
 // pinned is a connection dedicated to the rows of one claim while any of them is in flight. It
@@ -35,6 +36,7 @@ type pinned struct {
 	since   time.Time
 	handler bool // a handler has the transaction
 	revoked bool // no handler may use it any more
+	killed  bool // while a handler had it, so that only that handler may touch it again
 	gone    bool // returned to the pool
 }
 
@@ -83,16 +85,19 @@ func (pin *pinned) handlerEnds() {
 }
 
 // reclaim takes the connection back from its handler and reports whether it is usable. If not, the
-// connection is killed, which rolls back the handler's writes, and closed when the handler returns.
+// connection is killed, which rolls back the handler's writes. It is closed when the handler returns,
+// and never becomes usable again.
 func (pin *pinned) reclaim() bool {
 	pin.of.mu.Lock()
-	free := !pin.handler
+	busy := pin.handler
 	pin.revoked = true
+	pin.killed = pin.killed || busy
+	usable := !pin.killed
 	pin.of.mu.Unlock()
-	if !free {
+	if busy {
 		pin.conn.Kill()
 	}
-	return free
+	return usable
 }
 
 // pinnedSet holds the pinned connections of one session.
@@ -103,26 +108,14 @@ type pinnedSet struct {
 
 	mu   sync.Mutex // guards open and the marked fields of pinned
 	open map[*pinned]struct{}
-
-	stop    context.CancelFunc
-	watcher sync.WaitGroup
 }
 
-const (
-	// watchEvery is the interval at which the connections of in-flight rows are checked, so that
-	// handlers learn of a lost connection.
-	watchEvery  = time.Second
-	PingTimeout = 5 * time.Second
-)
+// PingTimeout bounds a short query that no delivery waits for.
+const PingTimeout = 5 * time.Second
 
 func newPinnedSet(s *session, room int) *pinnedSet {
-	ctx, cancel := context.WithCancel(s.background)
-	f := &pinnedSet{s: s, slots: make(chan struct{}, room), open: make(map[*pinned]struct{}), stop: cancel}
-	s.pins = f
-	if !s.transactional {
-		f.watcher.Go(func() { f.watch(ctx) })
-	}
-	return f
+	s.pins = &pinnedSet{s: s, slots: make(chan struct{}, room), open: make(map[*pinned]struct{})}
+	return s.pins
 }
 
 // inUse reports whether in-flight rows hold connections.
@@ -158,7 +151,7 @@ func (f *pinnedSet) assign(pin *pinned, rows []*row, at time.Duration) {
 	pin.since = time.Now()
 	f.open[pin] = struct{}{}
 	f.mu.Unlock()
-	f.s.inFlight.add(rows, at)
+	f.s.track(rows, at)
 }
 
 // release returns the connection to the pool. The caller holds the token if the connection is
@@ -169,6 +162,7 @@ func (f *pinnedSet) release(pin *pinned) {
 	busy := pin.handler
 	gone := pin.gone
 	pin.revoked = pin.revoked || busy
+	pin.killed = pin.killed || busy
 	pin.gone = !busy
 	if !busy {
 		delete(f.open, pin)
@@ -233,9 +227,9 @@ func (f *pinnedSet) ended(ctx context.Context, mark sql.NullString) (known *int,
 // mayLast reports whether to keep waiting for a row's transaction while the server lists a
 // connection with its name. After a restart or failover, an unrelated connection may have that
 // name. The wait therefore ends when the row changes, or after a timeout.
-func (f *pinnedSet) mayLast(ctx context.Context, r *row) bool {
-	gone, _ := f.s.rowGone(ctx, r) // an unreadable row counts as unchanged
-	return !gone && r.asked()
+func (f *pinnedSet) mayLast(ctx context.Context, j *job) bool {
+	gone, _ := f.s.rowGone(ctx, j.row) // an unreadable row counts as unchanged
+	return !gone && j.asked()
 }
 
 // freed records that a row is no longer in flight, and reports whether it was the connection's
@@ -247,21 +241,12 @@ func (f *pinnedSet) freed(r *row) (last bool) {
 	return r.pinned.inWork == 0
 }
 
-// watch checks the connections of long-running deliveries.
-func (f *pinnedSet) watch(ctx context.Context) {
-	ticker := time.NewTicker(watchEvery)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		}
-		for _, pin := range f.unwatched() {
-			if pin.tryLock() {
-				f.ping(ctx, pin)
-				pin.unlock()
-			}
+// pingAll checks the connections of long-running deliveries.
+func (f *pinnedSet) pingAll(ctx context.Context) {
+	for _, pin := range f.unwatched() {
+		if ctx.Err() == nil && pin.tryLock() {
+			f.ping(ctx, pin)
+			pin.unlock()
 		}
 	}
 }
@@ -304,10 +289,7 @@ func (f *pinnedSet) notifyLost(pin *pinned, why error) {
 	rows := pin.rows
 	f.mu.Unlock()
 	for _, r := range rows {
-		f.s.inFlight.mu.Lock()
-		inWork := r.state == rowIdle
-		f.s.inFlight.mu.Unlock()
-		if inWork {
+		if r.flight.State().Phase == inflight.Running {
 			f.s.reg.Notify(settle.Notice{Kind: settle.NoticeLeaseLost, Delivery: &r.Delivery, Err: lostLock(f.s.source, r, why)})
 		}
 	}
@@ -345,14 +327,12 @@ func (f *pinnedSet) all() []*pinned {
 	return all
 }
 
-// close stops watching.
-func (f *pinnedSet) close() {
-	f.stop()
-	f.watcher.Wait()
-}
-
-// killAll closes all connections, which releases everything that they hold.
+// killAll closes all connections, which releases everything that they hold. That includes those of
+// running handlers whose rows are lost, which nothing else would return. f may be nil.
 func (f *pinnedSet) killAll() {
+	if f == nil {
+		return
+	}
 	for _, pin := range f.all() {
 		if pin.reclaim() {
 			pin.token <- struct{}{} // held only briefly

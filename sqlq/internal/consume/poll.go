@@ -252,7 +252,7 @@ type tablePoller struct {
 	db     *Database
 	shared *Shared
 	ask    *schema.Statement
-	stop   context.CancelFunc
+	tasks  *tasks
 	asked  chan struct{} // signalled by recheck
 
 	revivedCheck outage.Check
@@ -276,17 +276,16 @@ func (r *tablePollers) join(c *consumer) *tablePoller {
 	defer r.mu.Unlock()
 	one := r.tables[ask.SQL]
 	if one == nil {
-		ctx, cancel := context.WithCancel(context.Background())
-		one = &tablePoller{db: c.queue.DB, shared: c.shared, ask: ask, stop: cancel, consumers: make(map[*consumer]bool)}
+		one = &tablePoller{db: c.queue.DB, shared: c.shared, ask: ask, tasks: newTasks(context.Background()), consumers: make(map[*consumer]bool)}
 		one.asked = make(chan struct{}, 1)
 		one.rechecks = make(map[*consumer]time.Time)
 		if r.tables == nil {
 			r.tables = make(map[string]*tablePoller)
 		}
 		r.tables[ask.SQL] = one
-		go one.run(ctx)
-		go one.runRechecks(ctx)
-		go one.watchRevived(ctx)
+		one.tasks.start(one.run)
+		one.tasks.start(one.runRechecks)
+		one.tasks.start(one.watchRevived)
 	}
 	one.mu.Lock()
 	one.consumers[c] = false
@@ -294,20 +293,29 @@ func (r *tablePollers) join(c *consumer) *tablePoller {
 	return one
 }
 
-func (r *tablePollers) leave(c *consumer) {
-	if c.poller == nil {
-		return
+// leave stops polling for c. The last consumer of a poller waits for its running query, and reports
+// false if ctx ends first.
+func (r *tablePollers) leave(ctx context.Context, c *consumer) bool {
+	if c.poller == nil || !r.remove(c) {
+		return true
 	}
+	c.poller.tasks.stop()
+	return c.poller.tasks.wait(ctx)
+}
+
+// remove removes c from its poller, and reports whether it was the last.
+func (r *tablePollers) remove(c *consumer) (last bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	c.poller.mu.Lock()
 	defer c.poller.mu.Unlock()
 	delete(c.poller.consumers, c)
 	delete(c.poller.rechecks, c)
-	if len(c.poller.consumers) == 0 {
-		c.poller.stop()
+	last = len(c.poller.consumers) == 0
+	if last && r.tables[c.poller.ask.SQL] == c.poller {
 		delete(r.tables, c.poller.ask.SQL)
 	}
+	return last
 }
 
 // set records whether c is idle.

@@ -143,7 +143,7 @@ func TestPoller_IsSharedUnlessTenantsSeeDifferentRows(t *testing.T) {
 		state := &core{queue: &Queue{DB: db}, shared: &Shared{}, stmts: &schema.Statements{DueGroups: &schema.Statement{}}, filtered: filtered}
 		c := &consumer{session: &session{settler: &settler{core: state}}}
 		c.poller = db.pollers.join(c)
-		defer db.pollers.leave(c)
+		defer db.pollers.leave(t.Context(), c)
 		return c.poller != nil
 	}
 	assert.False(t, shares(true, true))

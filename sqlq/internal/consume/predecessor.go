@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -51,7 +52,7 @@ func (s *consumer) startable(ctx context.Context, rows []*row) []*row {
 		withheld = append(withheld, settle.Settlement{Delivery: &r.Delivery, Verdict: v})
 		return true
 	})
-	s.settleWithheld(withheld)
+	s.settleWithheld(s.background, withheld)
 	return rows
 }
 
@@ -117,20 +118,18 @@ func (s *core) unendedPredecessors(ctx context.Context, first *row) (map[string]
 }
 
 // settleWithheld settles rows that the runtime never received. Like the runtime, it retries until
-// each result is final, which it is after Close at the latest.
-func (s *consumer) settleWithheld(batch []settle.Settlement) {
+// each result is final. Close releases the rows that remain.
+func (s *consumer) settleWithheld(ctx context.Context, batch []settle.Settlement) {
 	if len(batch) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(s.background, callTimeout)
+	ctx, cancel := ctxtime.Detach(ctx, callTimeout, callGrace)
 	defer cancel()
 	s.Settle(ctx, batch)
-	batch = slices.DeleteFunc(batch, func(one settle.Settlement) bool {
-		return one.Err == nil || isGone(one.Err) || settle.IsPermanent(one.Err) || isDeferred(one.Err)
-	})
+	batch = slices.DeleteFunc(batch, func(one settle.Settlement) bool { return isFinal(one.Err) })
 	if len(batch) > 0 {
 		s.reportOrdering(batch[0].Err)
-		time.AfterFunc(time.Second, func() { s.settleWithheld(batch) })
+		s.tasks.after(time.Second, func(ctx context.Context) { s.settleWithheld(ctx, batch) })
 	}
 }
 

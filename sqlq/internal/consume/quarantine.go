@@ -356,7 +356,11 @@ func (s *settler) postpone(r *row, why error, by func(*schema.Statement, *schema
 	done := false
 	for _, st := range s.stmts.DeferClaimed {
 		var ok bool
-		ok, failed = by(st, &vs)
+		for vs.Token = range r.flight.Fence().Tokens {
+			if ok, failed = by(st, &vs); ok || failed != nil {
+				break
+			}
+		}
 		if done = ok && failed == nil; done || errors.Is(failed, ErrTxAborted) || failed != nil && s.classify(failed).Kind == schema.Away {
 			break // a simpler statement would fail too, or cost an attempt if the server just recovered
 		}

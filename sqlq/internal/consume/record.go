@@ -3,7 +3,6 @@ package consume
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -101,18 +100,22 @@ func (c *recorder) SetProgress(p record.Progress) {
 	c.progress = p
 	c.reported = true
 	if blocked := s.transactional && s.queue.DB.OneWriter; changed && c.timer == nil && c.returned.IsZero() && !blocked {
-		c.timer = time.AfterFunc(progressInterval, c.flush)
+		c.timer = s.tasks.after(progressInterval, c.flush)
 	}
 }
 
 // flush writes the progress. It runs again if the write failed or the progress has changed since.
-func (c *recorder) flush() {
+func (c *recorder) flush(ctx context.Context) {
 	s := c.row.sess
-	s.progressTurn <- struct{}{}
+	select {
+	case s.progressTurn <- struct{}{}:
+	case <-ctx.Done():
+		return
+	}
 	c.mu.Lock()
 	p := c.progress
 	c.mu.Unlock()
-	retry, held := s.writeProgress(c.row, p)
+	retry, held := s.writeProgress(ctx, c.row, p)
 	<-s.progressTurn
 
 	c.mu.Lock()
@@ -124,30 +127,26 @@ func (c *recorder) flush() {
 	}
 }
 
-// writeProgress stores a row's progress under its fence. The write fails if it races with a renewal.
-// held is false if the row is being settled or is no longer in flight.
-func (s *core) writeProgress(r *row, p record.Progress) (failed, held bool) {
-	s.inFlight.mu.Lock()
-	held = r.state == rowIdle || r.state == rowRenewing
-	vs := s.valuesOf(r)
-	tokens := slices.Collect(r.tokens)
-	s.inFlight.mu.Unlock()
-	if !held {
+// writeProgress stores a row's progress under its fence. held is false if the row is being settled or
+// is no longer in flight.
+func (s *core) writeProgress(ctx context.Context, r *row, p record.Progress) (failed, held bool) {
+	if !r.flight.State().Phase.Held() {
 		return false, false
 	}
-	vs.Record = &schema.RecordValues{schema.RecordReport: p.Encode()}
-	var written int64
-	steps := func() (steps []driver.Step) {
-		for _, vs.Token = range tokens {
-			steps = append(steps, driver.Step{SQL: s.stmts.Progress.SQL, Args: s.stmts.Progress.Args(&vs), ByID: true, Touched: func(n int64) { written += n }})
-		}
-		return steps
-	}
+	report := &schema.RecordValues{schema.RecordReport: p.Encode()}
 	limit := s.progressLimit.atLeast(progressInterval) // the handler may have locked the row
-	err := s.progressLimit.run(s.background, min(limit, PingTimeout), func(ctx context.Context) error {
-		return s.queue.DB.Batch(ctx, s.queue.DB.DB, steps)
+	err := s.progressLimit.run(ctx, min(limit, PingTimeout), func(ctx context.Context) error {
+		return s.fenced(ctx, r, func(vs *schema.Values) (written bool, err error) {
+			vs.Record = report
+			step := driver.Step{SQL: s.stmts.Progress.SQL, Args: s.stmts.Progress.Args(vs), ByID: true, Touched: func(n int64) { written = n > 0 }}
+			err = s.queue.DB.Batch(ctx, s.queue.DB.DB, func() []driver.Step { return []driver.Step{step} })
+			return written, err
+		})
 	})
-	return err != nil || written == 0, true
+	if err == nil || s.queue.DB.Answered(err) && !s.queue.DB.contended(err) { // renewals report an outage or a lost row
+		s.checks.progress.Record(ctx, s.reg.Logger, progressTask, err)
+	}
+	return err != nil, true
 }
 
 // hasLongResult reports whether the row's result is too long for a batch statement.

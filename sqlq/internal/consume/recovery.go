@@ -33,7 +33,7 @@ func (s *consumer) receiveError(ctx context.Context, doing string, err error) er
 			return symptom.Tolerate(err)
 		}
 		return err
-	case limit != nil && !s.inFlight.empty(): // ending the session would lose finished work
+	case limit != nil && !s.inFlight.Empty(): // ending the session would lose finished work
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeFailed, Err: limit})
 		return nil
 	case s.awaitRecovery(ctx, cause):
@@ -76,7 +76,7 @@ func (s *consumer) awaitRecovery(ctx context.Context, cause error) bool {
 		return true
 	}
 	gone := s.queue.DB.Dialect.Stale(cause)
-	for pause := firstSetUpPause; !s.inFlight.empty(); pause = backoff.Next(pause, longestSetUpPause) {
+	for pause := firstSetUpPause; !s.inFlight.Empty(); pause = backoff.Next(pause, longestSetUpPause) {
 		l, t, err := s.reloadLayout(ctx)
 		next := err
 		if err == nil {
@@ -340,7 +340,7 @@ func endBlindSessions(idle []*consumer) {
 	defer cancel()
 	var err error
 	for _, c := range idle {
-		if c.filtered || !c.inFlight.empty() { // in-flight work would be lost
+		if c.filtered || !c.inFlight.Empty() { // in-flight work would be lost
 			continue
 		}
 		if err == nil {

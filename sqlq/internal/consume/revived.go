@@ -3,7 +3,6 @@ package consume
 import (
 	"context"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/settlemq/settle/internal/ctxtime"
@@ -38,17 +37,10 @@ func (s *consumer) watchRevived(ctx context.Context) {
 		return busyShare * time.Since(began)
 	}
 	pause := check(ctx)
-	ctx, stop := context.WithCancel(context.WithoutCancel(ctx))
-	var loop sync.WaitGroup
-	loop.Go(func() {
+	s.tasks.start(func(ctx context.Context) {
 		for s.awaitRevived(ctx, pause) {
 			pause = check(ctx)
 		}
-	})
-	s.atEnd = append(s.atEnd, func() error {
-		stop()
-		loop.Wait()
-		return nil
 	})
 }
 

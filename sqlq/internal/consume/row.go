@@ -10,95 +10,38 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // row is one delivery. It embeds the settle.Delivery, so that both take one allocation.
 type row struct {
 	settle.Delivery
+
+	// flight is the state that changes while several goroutines know the row. What a settlement
+	// keeps between its tries is in [tries].
+	flight inflight.Row[*row, tries]
+
+	// The receiver sets these before the delivery starts, and they never change afterwards.
 	sess        *core
 	id          any
-	attempt     int64 // the attempt column's value while in flight
-	token       any   // the value of LockedUntil
-	first       any   // the token at claim time; renewals add to it, so rounding does not accumulate
 	due         int64
 	priority    int64
-	unique      string          // its unique key at the claim
-	batch       string          // the id of its job batch, or empty
-	processLock string          // the name of its process lock, if any
-	dbLock      any             // its advisory lock in the database, if any
-	pinned      *pinned         // its dedicated connection, or nil
-	asks        int             // settlement retries spent waiting to count its attempt
-	fit         fit             // how much of a cause to store
-	waits       bool            // its last settlement waited for a lock
-	locked      bool            // another session was seen to hold its lock
-	timeouts    int             // how often its settlement timed out alone
-	failed      int64           // settler.accepted plus one when it first failed alone, or 0
-	handler     *handlerContext // the handler that has its transaction, or nil
-	recorder    *recorder       // nil unless the table has the job record
-	accepted    bool            // its cancellation request was accepted
-	ordered     bool            // it belongs to a sequence of a FIFO queue
-	occupies    bool            // it is counted in aheadGuard.busy, and guarded by that mutex
-	gated       bool            // its claim kept the gate for the handler's transaction
+	unique      string    // its unique key at the claim
+	batch       string    // the id of its job batch, or empty
+	ordered     bool      // it belongs to a sequence of a FIFO queue
+	gated       bool      // its claim kept the gate for the handler's transaction
+	processLock string    // the name of its process lock, if any
+	pinned      *pinned   // its dedicated connection, or nil
+	tx          *openTx   // the handler's transaction on a single-writer database, or nil
+	recorder    *recorder // nil unless the table has the job record
 
-	// The following fields are guarded by the inFlight mutex.
-	claimed    time.Duration // when token was written, relative to the session's start
-	firstAt    time.Duration // when first was written
-	next, prev *row          // in renewal order
-	state      rowState
-	unsure     bool   // a settlement may have committed
-	proposed   []any  // further tokens that renewals may have written
-	expired    bool   // the expiry of its lease was reported
-	uncounted  bool   // its attempt is already in Shared.uncounted
-	wanted     bool   // a settlement is waiting for its renewal to end
-	cancelled  bool   // cancelled, and the handler was notified
-	again      bool   // this session claimed the row again for another delivery
-	request    string // the cancellation request that the handler was notified of
-
-	tx     *openTx // the handler's transaction, or nil
-	undone bool    // that transaction did not commit
-	refund bool    // because of an outage, so its attempt does not count
-	owed   error   // why the row must still be deferred, or nil
+	handler  *handlerContext // set by the handler that has its transaction, and read by an ack
+	dbLock   any             // its advisory lock in the database; guarded by advisoryLock.mu
+	occupies bool            // it is counted in aheadGuard.busy; guarded by aheadGuard.mu
 }
 
-type rowState uint8
-
-const (
-	rowIdle     rowState = iota // in flight
-	rowRenewing                 // being renewed
-	rowSettling                 // being settled
-	rowInTx                     // its handler's transaction is open or about to begin
-	rowLost                     // a renewal found that another consumer has it
-	rowDone                     // settled or abandoned
-)
-
-// tokens returns the values that LockedUntil may hold, usually just one.
-func (r *row) tokens(yield func(any) bool) {
-	if !yield(r.token) {
-		return
-	}
-	for _, token := range r.proposed {
-		if !yield(token) {
-			return
-		}
-	}
-}
-
-// maxProposed bounds the tokens kept from consecutive renewals without a response.
-const maxProposed = 100
-
-// propose records a token that a renewal may have written. The caller holds the inFlight mutex.
-func (r *row) propose(token any) {
-	for known := range r.tokens {
-		if schema.MapKey(known) == schema.MapKey(token) {
-			return
-		}
-	}
-	r.proposed = append(r.proposed, token)
-	if len(r.proposed) > maxProposed {
-		r.proposed = r.proposed[1:]
-	}
-}
+func (r *row) standing() inflight.Standing { return r.flight.State().Standing }
 
 // As gives access to the backend-specific view of the row.
 func (r *row) As(target any) bool {
@@ -138,10 +81,8 @@ func (s *core) collect(into []*row, rows driver.Rows, scan *schema.Scanner) ([]*
 }
 
 func (s *core) newRow(scan *schema.Scanner) *row {
-	r := &row{
-		sess: s, id: scan.ID, attempt: scan.Attempt, token: scan.Token, first: scan.Token,
-		due: scan.Due, priority: scan.Priority.Int64, unique: scan.Unique.String, batch: scan.Batch.String,
-	}
+	r := &row{sess: s, id: scan.ID, due: scan.Due, priority: scan.Priority.Int64, unique: scan.Unique.String, batch: scan.Batch.String}
+	r.flight.Init(&s.inFlight, r, scan.ID, scan.Attempt, scan.Token)
 	r.Native = r
 	if s.stmts.Progress != nil {
 		r.recorder = &recorder{row: r}

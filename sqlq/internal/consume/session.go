@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -34,14 +35,17 @@ type core struct {
 	run           runner
 	conns         driver.DB // supplies the connections of deliveries
 	shared        *Shared
-	inFlight      inFlight
+	span          time.Duration // of a lease, or 0 if the form has none
+	inFlight      inflight.Set[*row, tries]
+	tasks         *tasks      // all background work; Close waits for it
+	renewals      *flightLoop // nil without a lease
+	watcher       *flightLoop // see [session.watch]
 	ahead         *aheadGuard // nil without Table.ClaimAhead
 	cursor        cursor
 	levels        knownLevels
 	checks        backgroundChecks
 	quarantine    *quarantine      // of this queue in this process
 	deadTable     deadTableRefresh // statements that move rows to the dead-letter table
-	listener      *cancelListener  // nil if the form needs no cancellation requests
 	progressTurn  chan struct{}    // held during a write of progress, so that those use one connection
 	progressLimit timeLimit        // of those writes
 	stepCommits   GroupCommit[struct{}, *stepWrite]
@@ -87,12 +91,14 @@ func (s *core) values() schema.Values {
 	return vs
 }
 
-// valuesOf returns the parameters for a statement about r.
+// valuesOf returns the parameters for a statement about r. While its handler runs, a renewal can
+// change the token at any time; see [core.fenced].
 func (s *core) valuesOf(r *row) schema.Values {
 	vs := s.values()
+	fence := r.flight.Fence()
 	vs.ID = r.id
-	vs.Attempt = r.attempt
-	vs.Token = r.token
+	vs.Attempt = fence.Attempt
+	vs.Token = fence.Token
 	return vs
 }
 

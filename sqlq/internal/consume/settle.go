@@ -34,7 +34,7 @@ func (s *settler) settleTogether(ctx context.Context, jobs []job) {
 	if len(jobs) == 0 {
 		return
 	}
-	todo := refs(jobs)
+	todo := pointers(jobs)
 	limit := s.lockTimeout() // for the whole call, or each wait for one locked row would double it
 	if !slices.ContainsFunc(todo, waits) {
 		s.settleGroup(ctx, todo, limit)
@@ -48,7 +48,7 @@ func (s *settler) settleTogether(ctx context.Context, jobs []job) {
 }
 
 // waits reports whether a row's last settlement waited for a lock. Such rows are settled last.
-func waits(j *job) bool { return j.row.waits }
+func waits(j *job) bool { return j.waits }
 
 func (s *settler) settleGroup(ctx context.Context, todo []*job, limit time.Duration) {
 	err := s.withLockTimeout(ctx, limit, func(ctx context.Context) error { return s.settleOnce(ctx, todo) })
@@ -57,7 +57,7 @@ func (s *settler) settleGroup(ctx context.Context, todo []*job, limit time.Durat
 		s.conclude(ctx, todo)
 	case s.classify(err).Waited && s.stmts.LockFree != nil:
 		for _, j := range todo {
-			j.row.unsure = j.row.unsure || driver.IsUnsure(err)
+			j.unsure = j.unsure || driver.IsUnsure(err)
 		}
 		s.failedSettlement(todo, err).Repeat(func() bool {
 			s.settleUnlocked(ctx, slices.Clone(todo), limit)
@@ -69,10 +69,11 @@ func (s *settler) settleGroup(ctx context.Context, todo []*job, limit time.Durat
 	}
 }
 
-func refs(jobs []job) []*job {
-	all := make([]*job, len(jobs))
-	for i := range jobs {
-		all[i] = &jobs[i]
+// pointers returns the addresses of a slice's elements.
+func pointers[T any](of []T) []*T {
+	all := make([]*T, len(of))
+	for i := range of {
+		all[i] = &of[i]
 	}
 	return all
 }
@@ -81,11 +82,11 @@ func refs(jobs []job) []*job {
 func (s *settler) alone(ctx context.Context, limit time.Duration) settleFunc {
 	ctx = context.WithValue(ctx, bisectingKey{}, true)
 	return func(todo []*job) error {
-		err := s.withLockTimeout(ctx, s.rowTimeout(todo[0].row, limit), func(ctx context.Context) error { return s.settleOnce(ctx, todo) })
+		err := s.withLockTimeout(ctx, s.rowTimeout(todo[0], limit), func(ctx context.Context) error { return s.settleOnce(ctx, todo) })
 		if len(todo) == 1 {
-			todo[0].row.waits = s.classify(err).Waited
+			todo[0].waits = s.classify(err).Waited
 			if errors.Is(err, ErrWaited) {
-				todo[0].row.timeouts++
+				todo[0].timeouts++
 			}
 		}
 		if err == nil {
@@ -105,7 +106,7 @@ func (s *settler) settleOnce(ctx context.Context, todo []*job) error {
 
 func (s *settler) fail(todo []*job, err error) {
 	for _, j := range todo {
-		j.row.unsure = j.row.unsure || driver.IsUnsure(err)
+		j.unsure = j.unsure || driver.IsUnsure(err)
 		j.s.Err = s.wrapError(j, err)
 	}
 }
@@ -118,7 +119,7 @@ func (s *core) wrapError(j *job, err error) error {
 // event returns the event that applies the verdict of j.
 func (s *core) event(j *job) schema.Event {
 	e := schema.EventOf(j.s.Verdict, s.reg.DeadLetter != "")
-	if e == schema.EventRelease && j.row.fit != fitAll {
+	if e == schema.EventRelease && j.fit != fitAll {
 		return schema.EventFree
 	}
 	if v := &j.s.Verdict; j.row.ordered && v.Delay > 0 && (v.KeepPosition || s.layout.StrictOrder) {
@@ -173,7 +174,7 @@ func (s *settler) apply(ctx context.Context, ex driver.Execer, j *job) (err erro
 	e := s.event(j)
 	vs := s.valuesOf(r)
 	vs.Delay = schema.Micros(j.s.Verdict.Delay)
-	vs.Cause = s.causeOf(r, s.markedCause(j))
+	vs.Cause = s.causeOf(j, s.markedCause(j))
 	vs.Record = r.recorder.values(e, j.s.Verdict)
 	j.touched, err = s.exec(ctx, ex, e, r, &vs)
 	if errors.Is(err, ErrSuppressed) {
@@ -186,7 +187,7 @@ func (s *settler) apply(ctx context.Context, ex driver.Execer, j *job) (err erro
 // copied but not deleted.
 func (s *core) exec(ctx context.Context, ex driver.Execer, e schema.Event, r *row, vs *schema.Values) (bool, error) {
 tokens:
-	for vs.Token = range r.tokens {
+	for vs.Token = range r.flight.Fence().Tokens {
 		for i, st := range s.statementsFor(e).Events[e] {
 			n, err := st.Exec(s.statementContext(ctx), ex, vs)
 			if err != nil {
@@ -208,12 +209,8 @@ tokens:
 // rowGone reports whether a row has changed since its claim. Either an unconfirmed commit took
 // effect, or another consumer settled the row.
 func (s *core) rowGone(ctx context.Context, r *row) (bool, error) {
-	vs := s.values()
-	// Leave out the token, which a renewal may be changing.
-	vs.ID = r.id
-	s.inFlight.mu.Lock() // a settlement may be counting a lost attempt
-	vs.Attempt = r.attempt
-	s.inFlight.mu.Unlock()
+	vs := s.valuesOf(r)
+	vs.Token = nil // a renewal may be changing it
 	var n int
 	_, err := driver.QueryOne(s.statementContext(ctx), s.queue.DB.DB, s.stmts.Present.SQL, s.stmts.Present.Args(&vs), &n)
 	if err == nil && n == 0 {
@@ -229,7 +226,7 @@ func (s *settler) releaseClaimed(ctx context.Context, rows []*row) error {
 	todo := make([]*job, len(rows))
 	for i, r := range rows {
 		one := settle.Settlement{Delivery: &r.Delivery, Verdict: settle.Verdict{Action: settle.ActionRelease}}
-		todo[i] = &job{s: &one, row: r}
+		todo[i] = &job{tries: new(tries), s: &one, row: r}
 	}
 	return s.settleOnce(ctx, todo)
 }

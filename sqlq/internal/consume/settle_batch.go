@@ -29,17 +29,14 @@ func newEntries(n int) *entries {
 	return e
 }
 
-func (e *entries) add(j *job, r *row, token any) {
-	e.jobs = append(e.jobs, j)
-	e.ids = append(e.ids, r.id)
-	e.attempts = append(e.attempts, r.attempt)
-	e.tokens = append(e.tokens, token)
-}
-
 // addRow adds one entry for each token that the row may have.
 func (e *entries) addRow(j *job, r *row) {
-	for token := range r.tokens {
-		e.add(j, r, token)
+	fence := r.flight.Fence()
+	for token := range fence.Tokens {
+		e.jobs = append(e.jobs, j)
+		e.ids = append(e.ids, r.id)
+		e.attempts = append(e.attempts, fence.Attempt)
+		e.tokens = append(e.tokens, token)
 	}
 }
 
@@ -134,7 +131,7 @@ func (s *settler) singly(st *schema.Statement, in *entries) driver.Step {
 		vs.Record = in.records[0]
 	}
 	vs.Delay = schema.Micros(j.s.Verdict.Delay)
-	vs.Cause = s.causeOf(j.row, j.s.Verdict.Cause)
+	vs.Cause = s.causeOf(j, j.s.Verdict.Cause)
 	return driver.Step{SQL: st.SQL, Args: st.Args(&vs), ByID: true, Touched: func(n int64) { j.touched = n > 0 }}
 }
 
@@ -156,7 +153,7 @@ func (s *settler) steps(todo []*job) []driver.Step {
 		in.addRow(j, j.row)
 		for len(in.delays) < in.len() {
 			in.delays = append(in.delays, schema.Micros(j.s.Verdict.Delay))
-			in.causes = append(in.causes, s.causeOf(j.row, j.s.Verdict.Cause))
+			in.causes = append(in.causes, s.causeOf(j, j.s.Verdict.Cause))
 			if values := j.row.recorder.values(e, j.s.Verdict); values != nil {
 				in.records = append(in.records, values)
 			}

@@ -27,7 +27,7 @@ func (s *core) markedCause(j *job) error {
 	if !e.InPlace() {
 		return cause
 	}
-	mark := schema.Mark(s.layout, e, j.row.attempt)
+	mark := schema.Mark(s.layout, e, j.row.flight.Fence().Attempt)
 	if cause != nil {
 		mark += cause.Error()
 	}
@@ -38,14 +38,14 @@ func (s *core) markedCause(j *job) error {
 }
 
 // causeOf returns the value of the Cause column for a row's verdict.
-func (s *core) causeOf(r *row, cause error) any {
+func (s *core) causeOf(j *job, cause error) any {
 	column := s.layout.Column(schema.RoleCause)
-	if cause == nil || r.fit == fitNone {
+	if cause == nil || j.fit == fitNone {
 		return schema.EmptyValue(column)
 	}
 	width := func(c rune) int { return schema.DialectOf(s.layout).Width(column, c) }
 	bytes := column.Bytes
-	if r.fit == fitShort {
+	if j.fit == fitShort {
 		bytes = shortBytes
 		width = func(c rune) int {
 			if c < ' ' || c > '~' {

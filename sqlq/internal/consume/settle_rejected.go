@@ -11,6 +11,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/fallback"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -48,8 +49,8 @@ func (s *settler) settleBisecting(todo []*job, group *fallback.Group, by settleF
 		if err == nil {
 			continue
 		}
-		if r := todo[i].row; len(todo) > 1 && r.failed == 0 {
-			r.failed = before + 1 // failed in a batch and then alone
+		if j := todo[i]; len(todo) > 1 && j.failed == 0 {
+			j.failed = before + 1 // failed in a batch and then alone
 		}
 		s.settleAlone(todo[i], err, by)
 	}
@@ -77,7 +78,7 @@ func (s *settler) reportReduction(j *job, rejection error) {
 	switch {
 	case j.s.Verdict.Action == settle.ActionRelease:
 		omitted = "the refund of the attempt"
-	case j.row.fit == fitNone:
+	case j.fit == fitNone:
 		omitted = "the cause"
 	}
 	s.reg.Logger.Warn("settlement rejected; stored in a reduced form", "id", j.row.ID, "omitted", omitted, "error", rejection,
@@ -87,16 +88,15 @@ func (s *settler) reportReduction(j *job, rejection error) {
 // reduce simplifies the next try of a settlement: first a shorter cause, then no cause, or a
 // release without a refund. If nothing is left to omit, it undoes the reductions and returns false.
 func (s *settler) reduce(j *job) bool {
-	r := j.row
-	if s.event(j) == schema.EventRelease && r.fit == fitAll {
-		r.fit = fitNone
+	if s.event(j) == schema.EventRelease && j.fit == fitAll {
+		j.fit = fitNone
 		return true
 	}
-	if s.markedCause(j) != nil && r.fit != fitNone && s.stmts.StoresCause(s.event(j)) {
-		r.fit++
+	if s.markedCause(j) != nil && j.fit != fitNone && s.stmts.StoresCause(s.event(j)) {
+		j.fit++
 		return true
 	}
-	r.fit = fitAll
+	j.fit = fitAll
 	return false
 }
 
@@ -115,14 +115,14 @@ func (s *settler) setRejection(j *job, err error) {
 		j.s.Err = err
 	case !class.Answered, errors.Is(err, ErrWaited):
 		s.fail([]*job{j}, err)
-	case class.Kind == schema.Refused || r.failed != 0 && r.failed < passed:
+	case class.Kind == schema.Refused || j.failed != 0 && j.failed < passed:
 		j.s.Err = &settle.RefusedError{Reason: class.Reason, Err: s.wrapError(j, err)}
 	default:
 		s.fail([]*job{j}, err)
 		if class.Kind == schema.SetUp {
 			j.s.Err = s.queue.DB.Dialect.Explain(s.source, s.wrapError(j, err))
 		}
-		r.failed = passed
+		j.failed = passed
 	}
 }
 
@@ -134,7 +134,7 @@ func (s *settler) concludeOn(ctx context.Context, ex driver.Execer, todo []*job)
 	for _, j := range todo {
 		j.s.Err = nil
 		switch {
-		case j.touched && j.row.cancelled: // the event needed no write
+		case j.touched && j.row.standing() == inflight.Cancelled: // the event needed no write
 			j.s.Err = cancelledRow(s.source, j.row.id)
 		case j.touched:
 			passed = true
@@ -157,7 +157,7 @@ func (s *settler) explainUntouched(ctx context.Context, ex driver.Execer, j *job
 	case there && s.stmts.OnlyCause[s.event(j)]: // a caller's pool may count only changed rows
 	case there:
 		j.s.Err = s.suppressedError(j)
-	case !j.row.unsure || !s.holder.ours(j.row) || j.row.cancelled:
+	case !j.unsure || !s.holder.ours(j.row) || j.row.standing() == inflight.Cancelled:
 		j.s.Err = s.lossReason(ctx, j.row)
 	default:
 		j.s.Err = s.unconfirmedResult(ctx, ex, j)
@@ -198,13 +198,19 @@ func (s *core) stillClaimed(ctx context.Context, ex driver.Execer, r *row) (bool
 // row.
 func (s *core) matches(ctx context.Context, ex driver.Execer, by *schema.Statement, r *row) (bool, error) {
 	vs := s.valuesOf(r)
-	for vs.Token = range r.tokens {
-		var n int
-		if _, err := driver.QueryOne(s.statementContext(ctx), ex, by.SQL, by.Args(&vs), &n); err != nil || n > 0 {
-			return n > 0, err
+	for vs.Token = range r.flight.Fence().Tokens {
+		if found, err := s.counts(ctx, ex, by, &vs); found || err != nil {
+			return found, err
 		}
 	}
 	return false, nil
+}
+
+// counts reports whether a statement returns a positive number.
+func (s *core) counts(ctx context.Context, ex driver.Execer, st *schema.Statement, vs *schema.Values) (bool, error) {
+	var n int
+	_, err := driver.QueryOne(s.statementContext(ctx), ex, st.SQL, st.Args(vs), &n)
+	return n > 0, err
 }
 
 // deferRejected defers rows whose settlement was rejected, if retrying would tie up a connection or
@@ -279,9 +285,9 @@ func (s *core) aboutQueueRow(ctx context.Context, err error) bool {
 // proves to be unavailable on another connection too.
 func (s *settler) undo(ctx context.Context, j *job, cause error, by driver.Run) {
 	r := j.row
-	r.undone = true
+	j.undone = true
 	event := schema.EventFree
-	if r.refund {
+	if j.refund {
 		event = schema.EventRelease
 	}
 	vs := s.valuesOf(r)
@@ -300,7 +306,7 @@ func (s *settler) undo(ctx context.Context, j *job, cause error, by driver.Run) 
 	})
 	switch {
 	case err != nil:
-		r.refund = !s.queue.DB.OneWriter && s.classify(err).Retryable() && !s.classify(err).Waited
+		j.refund = !s.queue.DB.OneWriter && s.classify(err).Retryable() && !s.classify(err).Waited
 		j.s.Err = fmt.Errorf("%s: row %s: commit outcome not yet known: %w", s.source, schema.IDText(r.id), errors.Join(cause, err))
 	case touched:
 		j.s.Err = settle.Permanent(fmt.Errorf("%s: row %s: commit failed; the handler's writes are rolled back and the message will be redelivered: %w",
@@ -404,7 +410,7 @@ func (s *settler) settleUnlocked(ctx context.Context, todo []*job, limit time.Du
 			}
 			for n, ours := range h.mine {
 				if ours {
-					e.jobs[n].row.unsure = false // unchanged since the claim, and the cancelled statement can no longer change it
+					e.jobs[n].unsure = false // unchanged since the claim, and the cancelled statement can no longer change it
 					free = append(free, e.jobs[n])
 				} else {
 					locked = append(locked, e.jobs[n])
@@ -421,8 +427,8 @@ func (s *settler) settleUnlocked(ctx context.Context, todo []*job, limit time.Du
 		return
 	}
 	for _, j := range locked {
-		j.row.waits = true
-		j.row.locked = true
+		j.waits = true
+		j.locked = true
 	}
 	s.fail(locked, ErrForeign)
 	switch {
@@ -454,10 +460,10 @@ func (s *settler) settleEach(ctx context.Context, todo []*job, limit time.Durati
 			continue
 		}
 		s.settleAlone(j, err, by)
-		if !j.row.waits || settle.IsRefused(j.s.Err) { // a trigger may raise the same error
+		if !j.waits || settle.IsRefused(j.s.Err) { // a trigger may raise the same error
 			continue
 		}
-		if j.row.locked || s.classify(err).Locked {
+		if j.locked || s.classify(err).Locked {
 			j.s.Err = fmt.Errorf("%w: %w", ErrForeign, j.s.Err)
 		}
 		if waits++; waits == maxWaits {

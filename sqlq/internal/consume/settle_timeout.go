@@ -11,8 +11,9 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file has the time limits of settlements and renewals. A short limit keeps one locked row from
-// delaying the others. A slow database looks like a lock, so the limit grows until a write succeeds.
+// This file limits how long settlements and renewals wait for locks. A short limit keeps one locked row
+// from delaying the others. A slow database looks like a lock, so the limit grows until a write
+// succeeds. A [leaseShare] bounds these limits.
 
 const (
 	maxWriteTime = 15 * time.Second
@@ -100,15 +101,14 @@ func (s *settler) withDeadlineShare(ctx context.Context, do func(context.Context
 // lockTimeout returns how long a statement about leased rows may wait.
 func (s *settler) lockTimeout() time.Duration {
 	const least, most = 250 * time.Millisecond, time.Second
-	span := schema.LeaseOf(&s.layout.Table)
-	return s.writeLimit.atLeast(min(max(span/10, least), span/8, most))
+	return s.writeLimit.atLeast(min(max(s.span/10, least), s.span/8, most))
 }
 
 // rowTimeout extends limit for a row that has timed out alone, for example in a slow trigger, while
 // faster rows keep the limit low. The row's lease is not renewed meanwhile, which bounds the time.
-func (s *settler) rowTimeout(r *row, limit time.Duration) time.Duration {
-	longer := backoff.Double(limit, min(schema.LeaseOf(&s.layout.Table)/3, maxWriteTime), r.timeouts)
-	if longer > limit && !r.locked && s.writeLimit.mayExtend(longer) {
+func (s *settler) rowTimeout(j *job, limit time.Duration) time.Duration {
+	longer := backoff.Double(limit, min(s.span/3, maxWriteTime), j.timeouts)
+	if longer > limit && !j.locked && s.writeLimit.mayExtend(longer) {
 		return longer
 	}
 	return limit

@@ -7,11 +7,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/internal/steplog"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -151,10 +151,8 @@ func (st *stepStore) Retryable(err error) bool {
 
 // leased reports whether the delivery still has its lease, as far as this process knows.
 func (st *stepStore) leased() bool {
-	r := st.r
-	r.sess.inFlight.mu.Lock()
-	defer r.sess.inFlight.mu.Unlock()
-	return !r.expired && r.state != rowLost && r.state != rowDone
+	state := st.r.flight.State()
+	return state.Standing != inflight.Expired && state.Phase != inflight.Lost && state.Phase != inflight.Done
 }
 
 // run runs statements in tx, or in a durable transaction if tx is nil.
@@ -166,27 +164,15 @@ func (st *stepStore) run(ctx context.Context, tx driver.Execer, statements ...dr
 	return s.queue.DB.Batch(ctx, s.queue.DB.Durable, func() []driver.Step { return statements })
 }
 
-// fenced calls try with the values of the delivery's fence, until try finds the row. A renewal can
-// change the token at any time, so a miss means a lost lease only if no renewal has produced another
-// token to try.
-func (st *stepStore) fenced(ctx context.Context, try func(*schema.Values) (found bool, err error)) (err error) {
-	r := st.r
-	s := st.r.sess
-	vs := s.values()
-	vs.ID = r.id
-	vs.Attempt = r.attempt
-	for tried := []any(nil); ; tried = append(tried, schema.MapKey(vs.Token)) {
-		if vs.Token, err = s.inFlight.untriedToken(ctx, r, tried); err != nil {
-			return err
+// fenced is [core.fenced] with errors for the handler.
+func (st *stepStore) fenced(ctx context.Context, try func(*schema.Values) (found bool, err error)) error {
+	return st.r.sess.fenced(ctx, st.r, func(vs *schema.Values) (bool, error) {
+		found, err := try(vs)
+		if err != nil {
+			return false, st.explain(err)
 		}
-		found, err := try(&vs)
-		switch {
-		case err != nil:
-			return st.explain(err)
-		case found:
-			return nil
-		}
-	}
+		return found, nil
+	})
 }
 
 // explain returns the error for the handler after a statement has failed with err.
@@ -196,24 +182,4 @@ func (st *stepStore) explain(err error) error {
 		return fmt.Errorf("%w: %w", lostRow(s.source, st.r.id), err)
 	}
 	return s.queue.DB.Dialect.Explain(s.source, err)
-}
-
-// untriedToken returns a token that the row may hold and whose [schema.MapKey] is not in tried. If
-// there is none, it waits for a running renewal of the row, and then reports a lost lease.
-func (w *inFlight) untriedToken(ctx context.Context, r *row, tried []any) (any, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for waited := false; ; waited = true {
-		for token := range r.tokens {
-			if !slices.Contains(tried, schema.MapKey(token)) {
-				return token, nil
-			}
-		}
-		if waited || r.state != rowRenewing {
-			return nil, lostRow(r.sess.source, r.id)
-		}
-		if err := w.wait(ctx); err != nil {
-			return nil, err
-		}
-	}
 }

@@ -37,7 +37,9 @@ func (st *stepStore) write(ctx context.Context, tx driver.Execer, vs *schema.Val
 		Size:     p.Size() + steplog.HeadLength,
 		MaxSize:  maxSharedSize,
 		Alone:    alone,
-		Commit:   s.commitSteps,
+		Commit: func(ctx context.Context, parts func() []*stepWrite) error {
+			return s.tasks.do(func(context.Context) error { return s.commitSteps(ctx, parts) })
+		},
 		Join: func() *stepWrite {
 			mine = &stepWrite{values: *vs}
 			return mine

@@ -289,7 +289,7 @@ func NotifyCancelled(shared *Shared, l schema.QueueKey, id any) {
 // NotifyCancelRequested notifies the queue's sessions of a cancellation request.
 func NotifyCancelRequested(shared *Shared, l schema.QueueKey) {
 	for _, s := range shared.hub.sessions(l) {
-		s.requested()
+		s.watcher.wake()
 	}
 }
 

@@ -15,7 +15,7 @@ type runner interface {
 	run(ctx context.Context, work func(driver.Execer) error) error
 	// batch runs steps as one unit with the fewest round trips. It calls steps when the unit runs.
 	batch(ctx context.Context, steps func() []driver.Step) error
-	// close frees the runner's connection. The retry of a withheld row may still be running.
+	// close frees the runner's connection. A unit that has outlasted Close may still be running.
 	close() error
 }
 

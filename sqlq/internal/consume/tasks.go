@@ -1,0 +1,150 @@
+package consume
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+// tasks tracks background work, so that its owner can end it and wait for it.
+type tasks struct {
+	ctx     context.Context // ends with stop
+	cancel  context.CancelFunc
+	mu      sync.RWMutex // orders the start of a task and stop
+	running sync.WaitGroup
+}
+
+// newTasks returns tasks whose context has the values of ctx, which must never end.
+func newTasks(ctx context.Context) *tasks {
+	t := new(tasks)
+	t.ctx, t.cancel = context.WithCancel(ctx)
+	return t
+}
+
+func (t *tasks) admit() bool {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	if t.ctx.Err() != nil {
+		return false
+	}
+	t.running.Add(1)
+	return true
+}
+
+// do runs a task on the calling goroutine, such as a timer's. After stop it does nothing, and returns
+// errEnded.
+func (t *tasks) do(task func(context.Context) error) error {
+	if !t.admit() {
+		return errEnded
+	}
+	defer t.running.Done()
+	return task(t.ctx)
+}
+
+// start runs a task on a new goroutine. After stop it does nothing.
+func (t *tasks) start(task func(context.Context)) {
+	if !t.admit() {
+		return
+	}
+	go func() {
+		defer t.running.Done()
+		task(t.ctx)
+	}()
+}
+
+// after runs a task after a delay, unless stop or the timer's Stop comes first.
+func (t *tasks) after(delay time.Duration, task func(context.Context)) *time.Timer {
+	return time.AfterFunc(delay, func() { t.start(task) })
+}
+
+// stop cancels the tasks' context, and admits no more tasks.
+func (t *tasks) stop() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.cancel()
+}
+
+// wait waits for stopped tasks, and reports whether they returned before ctx ended.
+func (t *tasks) wait(ctx context.Context) bool {
+	done := make(chan struct{})
+	go func() {
+		t.running.Wait()
+		close(done)
+	}()
+	select {
+	case <-done:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// flightLoop is periodic work on a session's in-flight rows. Its goroutine runs only while there are
+// any, so that an idle queue has no timer. A nil flightLoop does nothing.
+type flightLoop struct {
+	every time.Duration
+	work  func(ctx context.Context, woken bool)
+	idle  func()        // called when no rows remain; may be nil
+	wakes chan struct{} // of capacity 1
+
+	mu      sync.Mutex // guards running
+	running bool
+}
+
+func newFlightLoop(every time.Duration, work func(ctx context.Context, woken bool)) *flightLoop {
+	return &flightLoop{every: every, work: work, wakes: make(chan struct{}, 1)}
+}
+
+// start starts the goroutine if it is not running. Call it after adding rows.
+func (l *flightLoop) start(s *core) {
+	if l == nil {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.running {
+		l.running = true
+		s.tasks.start(func(ctx context.Context) { l.run(ctx, s) })
+	}
+}
+
+// wake runs the work without waiting for the next tick.
+func (l *flightLoop) wake() {
+	if l == nil {
+		return
+	}
+	select {
+	case l.wakes <- struct{}{}:
+	default:
+	}
+}
+
+func (l *flightLoop) run(ctx context.Context, s *core) {
+	ticker := time.NewTicker(l.every)
+	defer ticker.Stop()
+	for ctx.Err() == nil {
+		woken := false
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticker.C:
+		case <-l.wakes:
+			woken = true
+		}
+		if l.stopIfIdle(s) {
+			return
+		}
+		l.work(ctx, woken)
+	}
+}
+
+func (l *flightLoop) stopIfIdle(s *core) bool {
+	l.mu.Lock()
+	idle := s.inFlight.Empty()
+	l.running = !idle
+	l.mu.Unlock()
+	if idle && l.idle != nil {
+		l.idle()
+	}
+	return idle
+}
