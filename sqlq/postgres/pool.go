@@ -47,11 +47,17 @@ type pool struct {
 	durable  bool // commits of Batch wait for the disk
 	failover *failover
 	demand   connlimit.Pools // of the whole DB, for the start-up checks
+	overflow *overflow       // nil unless p is the application's pool
 }
+
+// Overflows reports whether lease renewals can run while the pool is exhausted.
+func (p *pool) Overflows() bool { return p.overflow != nil }
 
 func (p *pool) acquire(ctx context.Context) (*pgxpool.Conn, error) {
 	defer p.failover.checkIfTimedOut(ctx)
-	c, err := p.p.Acquire(ctx)
+	from, done := p.overflow.choose(ctx, p.p)
+	defer done()
+	c, err := from.Acquire(ctx)
 	if err == nil {
 		p.failover.inspect(c.Conn())
 	}
@@ -60,14 +66,18 @@ func (p *pool) acquire(ctx context.Context) (*pgxpool.Conn, error) {
 
 func (p *pool) Exec(ctx context.Context, sql string, args ...any) (int64, error) {
 	defer p.failover.checkIfTimedOut(ctx)
-	tag, err := p.p.Exec(ctx, sql, args...)
+	on, done := p.overflow.choose(ctx, p.p)
+	defer done()
+	tag, err := on.Exec(ctx, sql, args...)
 	p.failover.observe(err)
 	return affected(tag, err)
 }
 
 func (p *pool) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
 	defer p.failover.checkIfTimedOut(ctx)
-	found, err := p.p.Query(ctx, sql, args...)
+	on, done := p.overflow.choose(ctx, p.p)
+	defer done()
+	found, err := on.Query(ctx, sql, args...)
 	if err == nil {
 		p.failover.inspect(found.Conn())
 	}

@@ -139,6 +139,7 @@ type DB struct {
 
 	failover *failover
 	watchdog *watchdog // nil after Wrap
+	overflow *overflow // nil after Open
 }
 
 // Open returns a DB for a URL or a keyword/value DSN, as accepted by pgxpool.ParseConfig. It does
@@ -219,6 +220,9 @@ func Open(dsn string, o Options) (*DB, error) {
 // one connection for each worker that uses [sqlq.RowLock], [sqlq.AdvisoryLock] or a transaction,
 // plus two. It is reset when one of its sessions turns out to be read-only.
 //
+// While the pool is exhausted, leases are renewed on up to two additional connections. They have the
+// pool's configuration and hooks, and are closed after each use.
+//
 // If a handler's query is cancelled by its context, pgx closes the connection unless the pool's
 // BuildContextWatcherHandler sends a cancel request. The attempt is counted either way.
 func Wrap(pool *pgxpool.Pool, o Options) (*DB, error) {
@@ -232,7 +236,7 @@ func Wrap(pool *pgxpool.Pool, o Options) (*DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &DB{pool: pool, appPool: pool, failover: new(failover)}
+	d := &DB{pool: pool, appPool: pool, failover: new(failover), overflow: newOverflow(o.Logger)}
 	d.failover.watch(pool)
 	d.setUp(o)
 	d.db.Lent = true
@@ -263,7 +267,7 @@ func (d *DB) setUp(o Options) {
 	d.db = engine.Database{
 		Dialect: dialect{}, Poll: cmp.Or(o.Poll, defaultPoll), Middleware: o.Middleware,
 		SessionsVary: o.IsolateCallers || hasSessionHook(d.pool.Config()), Logger: o.Logger,
-		DB:      &pool{p: d.pool, failover: d.failover, demand: d.demand(o)},
+		DB:      &pool{p: d.pool, failover: d.failover, demand: d.demand(o), overflow: d.overflow},
 		Durable: &pool{p: d.pool, failover: d.failover, durable: true},
 		OnError: d.failover.observe,
 		Server:  serverOf(d.pool.Config().ConnConfig),
@@ -321,6 +325,7 @@ func (d *DB) Close() error {
 		d.notifier.close()
 	}
 	d.failover.close()
+	d.overflow.close()
 	if d.appPool != d.pool {
 		d.appPool.Close()
 		d.pool.Close()
