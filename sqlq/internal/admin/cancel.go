@@ -235,12 +235,3 @@ func (c CancelRequests) Answer(ctx context.Context, request string, dropped bool
 	}
 	return err
 }
-
-// Remove deletes a request and reports whether it was still pending.
-func (c CancelRequests) Remove(ctx context.Context, request string) (bool, error) {
-	m, err := c.Queue.messages(ctx, c.Queue.db.DB, "")
-	if err != nil {
-		return false, err
-	}
-	return m.removeRequest(ctx, request)
-}

@@ -3,24 +3,12 @@ package consume
 import (
 	"cmp"
 	"context"
-	"database/sql"
-	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
-
-// cancelRequests are the pending requests to cancel in-flight messages of a queue. A request is a row
-// id, a space and a unique suffix.
-type cancelRequests interface {
-	// List returns the requests.
-	List(ctx context.Context) ([]any, error)
-	// Remove deletes a request and reports whether it was still pending.
-	Remove(ctx context.Context, request string) (bool, error)
-}
 
 // This file detects the cancellation of in-flight messages. A message counts as cancelled if its
 // row has left the queue while no other consumer can have held it, which includes a manual DELETE.
@@ -125,60 +113,4 @@ func (s *core) missing(ctx context.Context, rows []*row) (gone []*row, err error
 		}
 	}
 	return gone, nil
-}
-
-// pollRequests notifies the handlers whose messages have a cancellation request.
-func (s *core) pollRequests(ctx context.Context) {
-	call, cancel := context.WithTimeout(ctx, PingTimeout)
-	defer cancel()
-	open, err := s.queue.Requests.List(call)
-	s.checks.requests.Record(ctx, s.reg.Logger, requestsTask, err)
-	if err != nil {
-		return
-	}
-	for _, one := range open {
-		var request sql.NullString
-		if request.Scan(one) != nil {
-			continue
-		}
-		id := request.String[:max(0, strings.LastIndexByte(request.String, ' '))] // the id may contain spaces
-		if r, notify := s.inFlight.Request(id, request.String); notify {
-			s.reg.Notify(settle.Notice{Kind: settle.NoticeCancelled, Delivery: &r.Delivery, Err: cancelledRow(s.source, r.id)})
-		}
-	}
-}
-
-// acceptCancelRequests accepts the requests of messages that are about to be dropped. A message
-// whose request was withdrawn is released instead.
-func (s *core) acceptCancelRequests(ctx context.Context, jobs []job) (back []*settle.Settlement) {
-	for _, j := range jobs {
-		if j.s.Verdict.Action != settle.ActionDrop || !errors.Is(j.s.Verdict.Cause, settle.ErrCancelled) {
-			continue
-		}
-		request := j.row.flight.Request()
-		if request == "" || j.accepted {
-			continue
-		}
-		var share leaseShare
-		share.add(s, j.row.flight.Lease())
-		err := share.run(ctx, 1, func(ctx context.Context) (err error) {
-			j.accepted, err = s.queue.Requests.Remove(ctx, request)
-			return err
-		})
-		s.checks.accept.Record(s.background, s.reg.Logger, acceptTask, err)
-		if !j.accepted || err != nil {
-			j.s.Verdict = settle.Verdict{Action: settle.ActionRelease}
-			back = append(back, j.s)
-		}
-	}
-	return back
-}
-
-// reportWithdrawn reports that messages were released instead of dropped, and will be redelivered.
-func (s *core) reportWithdrawn(back []*settle.Settlement) {
-	for _, one := range back {
-		if one.Err == nil {
-			one.Err = fmt.Errorf("%s: row %s: the cancel request was withdrawn: %w", s.source, schema.IDText(one.Delivery.Native.(*row).id), settle.ErrLeaseLost)
-		}
-	}
 }

@@ -10,7 +10,7 @@ type backgroundChecks struct {
 var (
 	missingTask  = outage.Task{Name: "looking for cancelled messages", Effect: "handlers learn of a cancellation late"}
 	requestsTask = outage.Task{Name: "reading cancellation requests", Effect: "running messages cannot be cancelled"}
-	acceptTask   = outage.Task{Name: "accepting a cancellation request", Effect: "the message is redelivered", Once: true}
+	acceptTask   = outage.Task{Name: "answering a cancellation request", Effect: "Cancel can fail, and the message can be redelivered", Once: true}
 	progressTask = outage.Task{Name: "storing the progress of a job", Effect: "its progress is shown late"}
 	scanTask     = outage.Task{Name: "skipping messages whose limit is reached", Effect: "they are claimed and deferred, which is slower"}
 	holdTask     = outage.Task{Name: "holding the unique key of a cancelled message", Effect: "the next message with the key may start early or late"}

@@ -153,7 +153,7 @@ func (s *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 		s.ahead.handled(batch[i].Delivery)
 	}
 	jobs := s.beginSettlements(ctx, batch)
-	back := s.acceptCancelRequests(ctx, jobs)
+	drops := s.acceptCancelRequests(ctx, jobs)
 	s.warnOfUncountedSnoozes(jobs)
 	s.pace(jobs)
 	s.readColumns(ctx, jobs)
@@ -181,7 +181,7 @@ func (s *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 		s.renewals.wake()
 	}
 	s.wake(jobs)
-	s.reportWithdrawn(back)
+	s.answerCancelRequests(drops)
 	s.releaseCancelHolds(batch)
 }
 

@@ -41,18 +41,18 @@ type job struct {
 
 // tries is what a settlement keeps from one try to the next.
 type tries struct {
-	unsure   bool  // a try may have committed
-	asks     int   // tries spent waiting to count the attempt
-	fit      fit   // how much of a cause to store
-	waits    bool  // the last try waited for a lock
-	locked   bool  // another session was seen to hold the row's lock
-	timeouts int   // how often a statement timed out for this row alone
-	overruns int   // how many tries used up their share of the lease
-	failed   int64 // settler.accepted plus one when the row first failed alone, or 0
-	accepted bool  // the cancellation request was accepted
-	undone   bool  // the handler's transaction did not commit
-	refund   bool  // because of an outage, so its attempt does not count
-	owed     error // why the row must still be deferred, or nil
+	unsure   bool   // a try may have committed
+	asks     int    // tries spent waiting to count the attempt
+	fit      fit    // how much of a cause to store
+	waits    bool   // the last try waited for a lock
+	locked   bool   // another session was seen to hold the row's lock
+	timeouts int    // how often a statement timed out for this row alone
+	overruns int    // how many tries used up their share of the lease
+	failed   int64  // settler.accepted plus one when the row first failed alone, or 0
+	accepted string // the cancellation request that was accepted
+	undone   bool   // the handler's transaction did not commit
+	refund   bool   // because of an outage, so its attempt does not count
+	owed     error  // why the row must still be deferred, or nil
 }
 
 // beginSettlements returns a job for each settlement that has its row, and sets the errors of the
