@@ -74,6 +74,7 @@ func Messages(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sq
 	line.Form = sqlq.Lease{}
 	t.Run("a handler hears of it in a line", func(t *testing.T) { cancelEndsHandlerContext(t, fresh(t), line) })
 	t.Run("cancelled in vain in a line", func(t *testing.T) { cancelTimesOut(t, fresh(t), line) })
+	t.Run("cancelled after its claim was lost", func(t *testing.T) { cancelLostClaim(t, fresh(t), line) })
 	t.Run("lines", func(t *testing.T) { cancelInFIFO(t, fresh(t)) })
 	t.Run("statements of the user's", func(t *testing.T) { cancelRunsCustomDrop(t, fresh(t)) })
 }

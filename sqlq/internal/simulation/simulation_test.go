@@ -17,22 +17,23 @@ import (
 
 // fixedSeeds are the seeds that CI runs. A change to newScenario gives them other scenarios.
 var fixedSeeds = []uint64{
-	6,     // Lease, steps: a reset
-	35,    // Lease, steps: the replies to claims are lost
-	62,    // Lease, steps: silence, a cancellation and a shutdown
-	392,   // Lease, steps: a stall that outlasts the lease
-	54,    // Lease, HandleTx, steps: a stall during a renewal
-	120,   // Lease, HandleTx, steps: a cancellation and a shutdown
-	25162, // Lease, HandleTx: a stall that outlasts the lease, so two processes try to commit
-	230,   // Statements.Renew: a renewal times out before its transaction begins
-	1303,  // Statements.Renew: the same, with a cancellation
-	53,    // Statements.Renew: the replies to renewals are lost
-	2,     // RowLock: a stall and a shutdown
-	71,    // RowLock, HandleTx: a cancellation and a shutdown
-	91,    // RowLock, HandleTx: silence
-	81,    // AdvisoryLock: a cancellation and a reset
-	28,    // AdvisoryLock, HandleTx: silence and a shutdown
-	33,    // AdvisoryLock, HandleTx: a cancellation and a shutdown
+	6,          // Lease, steps: a reset
+	35,         // Lease, steps: the replies to claims are lost
+	62,         // Lease, steps: silence, a cancellation and a shutdown
+	392,        // Lease, steps: a stall that outlasts the lease
+	54,         // Lease, HandleTx, steps: a stall during a renewal
+	120,        // Lease, HandleTx, steps: a cancellation and a shutdown
+	25162,      // Lease, HandleTx: a stall that outlasts the lease, so two processes try to commit
+	230,        // Statements.Renew: a renewal times out before its transaction begins
+	1303,       // Statements.Renew: the same, with a cancellation
+	53,         // Statements.Renew: the replies to renewals are lost
+	2,          // RowLock: a stall and a shutdown
+	71,         // RowLock, HandleTx: a cancellation and a shutdown
+	91,         // RowLock, HandleTx: silence
+	4098233197, // RowLock, HandleTx: a handler that has lost its lock accepts a cancellation
+	81,         // AdvisoryLock: a cancellation and a reset
+	28,         // AdvisoryLock, HandleTx: silence and a shutdown
+	33,         // AdvisoryLock, HandleTx: a cancellation and a shutdown
 }
 
 // TestSimulation_KeepsPromises runs the fixed seeds. With SETTLE_SEED it runs that seed, and with
