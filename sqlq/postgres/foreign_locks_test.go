@@ -7,7 +7,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -158,19 +157,15 @@ func TestForeignLock_LosesOnlyItsRowsLease(t *testing.T) {
 			t.Parallel()
 			table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: c.span})
 			table.Statements = c.own
-			synctest.Test(t, func(t *testing.T) { assertOnlyLockedRowLost(t, table, c.span) })
+			onFakeClock(t, func(t *testing.T, db *DB) { assertOnlyLockedRowLost(t, db, table) })
 		})
 	}
 }
 
-func assertOnlyLockedRowLost(t *testing.T, table sqlq.Table, span time.Duration) {
-	db := freshOnFakeClock(t)
-	began := time.Now()
+func assertOnlyLockedRowLost(t *testing.T, db *DB, table sqlq.Table) {
 	c, ds, lost, foreign := claimWithForeignLockOn(t, db, 8, table)
-	claimedAt := sqltest.One[time.Time](t, &db.db, "SELECT locked_until FROM jobs WHERE id = 3").Add(-span)
 	require.Eventually(t, func() bool { return lost.Load() > 0 }, deadline, 10*time.Millisecond)
-	now := claimedAt.Add(time.Since(began)) // the server's time, if it followed the fake clock
-	assert.Equal(t, 7, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs WHERE locked_until > $1", now))
+	assert.Equal(t, 7, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs WHERE locked_until > statement_timestamp()"))
 	for i, d := range ds {
 		if i != 2 {
 			require.NoError(t, sqltest.Settle(c, d, ack), i)

@@ -4,62 +4,51 @@ import (
 	"context"
 	"crypto/rand"
 	"log/slog"
-	"net"
 	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/internal/fakeclock"
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/postgres"
 )
 
-// setUp creates the table that handlers write to, and the server's fake clock. The schema precedes
-// pg_catalog in search_path, so its functions replace the built-in ones.
-const setUp = `
-CREATE TABLE effects (job integer NOT NULL, name text NOT NULL);
-CREATE SEQUENCE clock;
-CREATE FUNCTION statement_timestamp() RETURNS timestamptz STABLE LANGUAGE sql
-	AS $$ SELECT timestamptz 'epoch' + pg_sequence_last_value('clock') * interval '1 microsecond' $$;
-CREATE FUNCTION clock_timestamp() RETURNS timestamptz STABLE LANGUAGE sql AS 'SELECT statement_timestamp()';
-SELECT setval('clock', 1)`
-
 // A database is a migrated schema that is private to one simulation.
 type database struct {
-	config  *pgxpool.Config // uses the schema's name as its application_name
-	address net.Addr
-	table   sqlq.Table
+	fakeclock.Schema
+	config *pgxpool.Config
+	table  sqlq.Table
 }
 
 // newDatabase creates a schema that is dropped when the test ends. Call it outside the bubble, because a
 // migration can wait for other tests in real time.
-func newDatabase(t *testing.T, s scenario) database {
+func newDatabase(t *testing.T, f form) database {
 	ctx := context.Background()
 	schema := "simulation_" + strings.ToLower(rand.Text())
-	config, err := pgxpool.ParseConfig(services.URL(t, services.Postgres))
+	url := services.URL(t, services.Postgres)
+	config, err := pgxpool.ParseConfig(url)
 	require.NoError(t, err)
 	config.MaxConns = 16 // as in postgres.Open
-	config.ConnConfig.RuntimeParams["search_path"] = schema + ", pg_catalog"
-	config.ConnConfig.RuntimeParams["application_name"] = schema
-	config.ConnConfig.TLSConfig = nil // a link reads the protocol
-	config.ConnConfig.Fallbacks = nil
-	d := database{config: config, table: tableOf(s.form, schema)}
-
-	pool, err := pgxpool.NewWithConfig(ctx, config.Copy())
+	owner, err := pgxpool.New(ctx, url)
 	require.NoError(t, err)
-	t.Cleanup(pool.Close)
-	require.NoError(t, pool.AcquireFunc(ctx, func(c *pgxpool.Conn) error {
-		d.address = c.Conn().PgConn().Conn().RemoteAddr()
-		_, err := c.Exec(ctx, "CREATE SCHEMA "+schema+";"+setUp)
-		return err
-	}))
+	t.Cleanup(owner.Close)
+	_, err = owner.Exec(ctx, "CREATE SCHEMA "+schema+" CREATE TABLE effects (job integer NOT NULL, name text NOT NULL)")
+	require.NoError(t, err)
 	t.Cleanup(func() {
-		_, err := pool.Exec(ctx, "DROP SCHEMA "+schema+" CASCADE")
+		_, err := owner.Exec(ctx, "DROP SCHEMA "+schema+" CASCADE")
 		require.NoError(t, err)
 	})
+	d := database{Schema: fakeclock.Install(t, url, schema), config: config, table: tableOf(f, schema)}
+
+	d.Use(config.ConnConfig)
+	pool, err := pgxpool.NewWithConfig(ctx, config.Copy())
+	require.NoError(t, err)
+	defer pool.Close()
 	quiet := slog.New(slog.DiscardHandler)
 	db, err := postgres.Wrap(pool, postgres.Options{Logger: quiet})
 	require.NoError(t, err)
@@ -85,14 +74,20 @@ func tableOf(f form, schema string) sqlq.Table {
 	return table
 }
 
-// newConfig returns a configuration whose connections come from dial.
-func (d database) newConfig(dial func() (net.Conn, error)) *pgxpool.Config {
+// newConfig returns a configuration whose connections follow a clock, and are subject to f.
+func (d database) newConfig(c *fakeclock.Clock, f fakeclock.Fault) *pgxpool.Config {
 	config := d.config.Copy()
-	config.ConnConfig.DialFunc = func(context.Context, string, string) (net.Conn, error) { return dial() }
-	// The resolver has global state, which must stay outside the bubble.
-	config.ConnConfig.LookupFunc = func(_ context.Context, host string) ([]string, error) { return []string{host}, nil }
+	c.Attach(config.ConnConfig, f)
 	return config
 }
 
-// dial opens a real connection to the server.
-func (d database) dial() (net.Conn, error) { return net.Dial(d.address.Network(), d.address.String()) }
+// wrap returns a DB on a new pool, and closes both when the test ends. postgres.Open cannot take a dialer.
+func wrap(t *testing.T, config *pgxpool.Config) *postgres.DB {
+	pool, err := pgxpool.NewWithConfig(context.Background(), config)
+	require.NoError(t, err)
+	t.Cleanup(pool.Close)
+	db, err := postgres.Wrap(pool, postgres.Options{})
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, db.Close()) })
+	return db
+}

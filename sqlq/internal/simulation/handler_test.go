@@ -3,6 +3,7 @@ package simulation
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -35,9 +36,9 @@ func (h handler) work(ctx context.Context, n int, d *settle.Delivery) error {
 
 // workTx runs job n and records the run. tx is nil for a plain handler.
 func (h handler) workTx(ctx context.Context, tx pgx.Tx, n int, d *settle.Delivery) error {
-	r := run{job: n, process: h.process, attempt: d.Attempt, began: h.clock.now()}
+	r := run{job: n, process: h.process, attempt: d.Attempt, began: h.clock.Now()}
 	r.err = h.perform(ctx, tx, &r)
-	r.ended = h.clock.now()
+	r.ended = h.clock.Now()
 	h.history.add(r)
 	return r.err
 }
@@ -84,4 +85,13 @@ func (h handler) performSteps(ctx context.Context, r *run) error {
 func writeEffect(ctx context.Context, tx pgx.Tx, n int, name string) error {
 	_, err := tx.Exec(ctx, "INSERT INTO effects VALUES ($1, $2)", n, name)
 	return err
+}
+
+// sleep waits for d, or until ctx ends.
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return context.Cause(ctx)
 }

@@ -2,8 +2,10 @@ package simulation
 
 import (
 	"fmt"
+	"log/slog"
 	"strings"
 	"sync"
+	"testing"
 	"time"
 )
 
@@ -18,11 +20,27 @@ type run struct {
 
 // A history records what the handlers did and what the apps logged. It is safe for concurrent use.
 type history struct {
-	clock *clock
+	start time.Time
 
 	mu   sync.Mutex // guards the fields below
 	runs []run
 	log  strings.Builder
+}
+
+// newHistory returns a history that is printed if the test fails.
+func newHistory(t *testing.T) *history {
+	h := &history{start: time.Now()}
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Logf("history:\n%v", h)
+		}
+	})
+	return h
+}
+
+// logger returns the logger of a process.
+func (h *history) logger(process int) *slog.Logger {
+	return slog.New(slog.NewTextHandler(h, nil)).With("process", process)
 }
 
 func (h *history) add(r run) {
@@ -49,7 +67,7 @@ func (h *history) runsOf(job int) []run {
 func (h *history) Write(line []byte) (int, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	fmt.Fprintf(&h.log, "%7.3fs ", h.clock.now().Seconds())
+	fmt.Fprintf(&h.log, "%7.3fs ", time.Since(h.start).Seconds())
 	return h.log.Write(line)
 }
 

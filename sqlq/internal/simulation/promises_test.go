@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/settlemq/settle/internal/fakeclock"
 )
 
 // The limits of docs/guarantees.md, docs/sql-failover.md and docs/sql-publishing.md, for the app's defaults.
@@ -38,23 +40,23 @@ func (w *world) check(r result) {
 // claimsHold reports whether the manual promises that no running job loses its claim. A lease covers a
 // short outage, but a lock ends with its connection. A process that shuts down cannot outwait an outage.
 func (s scenario) claimsHold() bool {
-	if s.fault.kind == noFault {
+	if s.fault.Kind == fakeclock.NoFault {
 		return true
 	}
 	leased := s.form == lease || s.form == customRenew
 	stopsInOutage := s.shutdown > 0 && s.disturbed(0, s.shutdown, s.shutdown+gracePeriod)
-	return leased && s.fault.until-s.fault.from <= coveredOutage && !stopsInOutage
+	return leased && s.fault.Until-s.fault.From <= coveredOutage && !stopsInOutage
 }
 
 // outcomesHold reports whether the manual also promises that every outcome is stored. The transaction of
 // HandleTx ends with its connection.
 func (s scenario) outcomesHold() bool {
-	return s.fault.kind == noFault || s.claimsHold() && !s.handleTx
+	return s.fault.Kind == fakeclock.NoFault || s.claimsHold() && !s.handleTx
 }
 
 // disturbed reports whether a process suffers or recovers from the fault between two times.
 func (s scenario) disturbed(process int, from, to time.Duration) bool {
-	return s.fault.processes[process] && s.fault.overlaps(from-recovery, to)
+	return s.fault.processes[process] && s.fault.Overlaps(from-recovery, to)
 }
 
 func finished(r run) bool { return r.err == nil }
@@ -86,7 +88,7 @@ func (w *world) checkAttempts(r result) {
 		assert.LessOrEqual(w.t, one.attempt, maxAttempts, "job %d exceeds MaxAttempts", r.job)
 	}
 	// A claim whose reply is lost may spend an attempt, except on the default table.
-	exact := w.fault.kind == noFault || w.outcomesHold() && w.form == lease
+	exact := w.fault.Kind == fakeclock.NoFault || w.outcomesHold() && w.form == lease
 	if !exact || r.cancelled {
 		return
 	}
@@ -137,9 +139,9 @@ func (w *world) checkNotInterrupted(r result) {
 
 // checkShutdown checks a shutdown that began at the given time, and has just ended with err.
 func (w *world) checkShutdown(process int, began time.Duration, err error) {
-	if w.disturbed(process, began, w.clock.now()) {
+	if w.disturbed(process, began, w.clock.Now()) {
 		return
 	}
 	assert.NoError(w.t, err, "the shutdown of process %d", process)
-	assert.Less(w.t, w.clock.now()-began, gracePeriod, "the shutdown of process %d", process)
+	assert.Less(w.t, w.clock.Now()-began, gracePeriod, "the shutdown of process %d", process)
 }

@@ -5,6 +5,8 @@ import (
 	"math/rand/v2"
 	"strings"
 	"time"
+
+	"github.com/settlemq/settle/internal/fakeclock"
 )
 
 const (
@@ -71,12 +73,12 @@ func newScenario(seed uint64) scenario {
 // newFault returns a fault that spans a renewal, or the claim, the steps or the settlement of j.
 func newFault(r *rand.Rand, j jobPlan) fault {
 	var f fault
-	f.kind = oneOf(r, noFault, stall, stall, slowCommits, reset, lostCommits, silence, silence)
+	f.Kind = oneOf(r, fakeclock.NoFault, fakeclock.Stall, fakeclock.Stall, fakeclock.SlowCommits, fakeclock.Reset, fakeclock.LostCommits, fakeclock.Silence, fakeclock.Silence)
 	f.processes = oneOf(r, [2]bool{true, false}, [2]bool{false, true}, [2]bool{true, true})
 	length := between(r, time.Second, oneOf(r, 4*time.Second, coveredOutage, 45*time.Second))
 	moment := oneOf(r, firstRenewal, firstRenewal, j.delay, j.delay+j.length/2, j.delay+j.length)
-	f.from = max(moment-between(r, 0, length), 2*time.Millisecond) // after the apps have started
-	f.until = f.from + length
+	f.From = max(moment-between(r, 0, length), 2*time.Millisecond) // after the apps have started
+	f.Until = f.From + length
 	return f
 }
 

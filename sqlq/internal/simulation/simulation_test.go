@@ -4,14 +4,13 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"runtime/debug"
 	"strconv"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle/internal/fakeclock"
 	"github.com/settlemq/settle/internal/services"
 )
 
@@ -65,13 +64,7 @@ func runSeed(t *testing.T, seed uint64) {
 		s := newScenario(seed)
 		// A goroutine that leaks makes synctest panic, so the command is logged first.
 		t.Logf("%s\n%v", repeat, s)
-		db := newDatabase(t, s)
-		// The fake clock stands still while a goroutine spins or waits for a mutex.
-		watchdog := time.AfterFunc(services.Patience(2*time.Minute), func() {
-			debug.SetTraceback("all")
-			panic("the simulation is stuck; " + repeat)
-		})
-		defer watchdog.Stop()
-		synctest.Test(t, func(t *testing.T) { simulate(t, s, db) })
+		db := newDatabase(t, s.form)
+		fakeclock.Test(t, func(t *testing.T) { simulate(t, s, db) })
 	})
 }

@@ -4,19 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
-	"net"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/internal/fakeclock"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/postgres"
@@ -33,7 +31,7 @@ type world struct {
 	scenario
 	t        *testing.T
 	database database
-	clock    *clock
+	clock    *fakeclock.Clock
 	history  *history
 
 	ids       []string      // the row id of each job
@@ -42,16 +40,9 @@ type world struct {
 
 // simulate runs a scenario and checks its results. synctest then fails if a goroutine remains.
 func simulate(t *testing.T, s scenario, d database) {
-	w := &world{scenario: s, t: t, database: d, clock: newClock(t, d)}
-	w.history = &history{clock: w.clock}
-	t.Cleanup(func() {
-		// pgx closes broken connections in the background, and the fault may still hold some.
-		time.Sleep(max(s.fault.until-w.clock.now(), 0) + time.Minute)
-		if t.Failed() {
-			t.Logf("history:\n%v", w.history)
-		}
-	})
-	client := w.open(fault{})
+	w := &world{scenario: s, t: t, database: d, clock: d.Start(t)}
+	w.history = newHistory(t)
+	client := w.open(fakeclock.Fault{})
 	queue := app.New(client, app.Config{Table: d.table}).EnqueueOnly(queueName)
 	w.run(queue)
 	for n := range s.jobs {
@@ -83,7 +74,7 @@ func (w *world) run(queue *postgres.Queue) {
 		time.Sleep(w.cancel)
 		w.cancelFirstJob(queue)
 	}
-	for w.clock.now() < timeLimit {
+	for w.clock.Now() < timeLimit {
 		time.Sleep(2 * time.Second)
 		remaining, err := queue.Len(ctx)
 		require.NoError(w.t, err)
@@ -93,23 +84,15 @@ func (w *world) run(queue *postgres.Queue) {
 	}
 }
 
-// open returns a DB whose connections are subject to f. postgres.Open cannot take a dialer.
-func (w *world) open(f fault) *postgres.DB {
-	config := w.database.newConfig(func() (net.Conn, error) { return dialLink(w.database, w.clock, f) })
-	pool, err := pgxpool.NewWithConfig(context.Background(), config)
-	require.NoError(w.t, err)
-	w.t.Cleanup(pool.Close)
-	db, err := postgres.Wrap(pool, postgres.Options{})
-	require.NoError(w.t, err)
-	w.t.Cleanup(func() { assert.NoError(w.t, db.Close()) })
-	return db
+// open returns a DB whose connections are subject to f.
+func (w *world) open(f fakeclock.Fault) *postgres.DB {
+	return wrap(w.t, w.database.newConfig(w.clock, f))
 }
 
 // newApp returns an app with the defaults, except for fewer and faster retries.
 func (w *world) newApp(process int) *app.App[*postgres.Queue] {
 	h := handler{world: w, process: process, db: w.open(w.fault.of(process))}
-	logger := slog.New(slog.NewTextHandler(w.history, nil)).With("process", process)
-	a := app.New(h.db, app.Config{Table: w.database.table, Logger: logger})
+	a := app.New(h.db, app.Config{Table: w.database.table, Logger: w.history.logger(process)})
 	retries := app.With(settle.Options{MaxAttempts: maxAttempts, Backoff: settle.Backoff{Base: time.Second, Max: 2 * time.Second}})
 	if w.handleTx {
 		router := job.NewTxRouter[pgx.Tx]()
@@ -125,7 +108,7 @@ func (w *world) newApp(process int) *app.App[*postgres.Queue] {
 func (w *world) runApp(ctx context.Context, process int, a *app.App[*postgres.Queue]) {
 	time.Sleep(w.starts[process])
 	stopped := make(chan time.Duration, 1)
-	context.AfterFunc(ctx, func() { stopped <- w.clock.now() })
+	context.AfterFunc(ctx, func() { stopped <- w.clock.Now() })
 	err := a.Run(ctx)
 	fmt.Fprintf(w.history, "process %d has stopped: error %v\n", process, err)
 	if assert.Error(w.t, ctx.Err(), "process %d stopped by itself: %v", process, err) {
@@ -139,7 +122,7 @@ func (w *world) cancelFirstJob(queue *postgres.Queue) {
 	fmt.Fprintf(w.history, "Cancel returns: error %v\n", err)
 	switch {
 	case err == nil:
-		w.cancelled = w.clock.now()
+		w.cancelled = w.clock.Now()
 	case errors.Is(err, sqlq.ErrNotFound):
 	case errors.Is(err, sqlq.ErrInFlight) && w.form == rowLock:
 	default:

@@ -1,4 +1,4 @@
-package simulation
+package fakeclock
 
 import (
 	"bytes"
@@ -12,24 +12,24 @@ import (
 // A link relays one connection between pgx and the server, and applies a fault to it. pgx gets an
 // in-memory pipe, whose deadlines follow the fake clock.
 type link struct {
-	clock  *clock
-	fault  fault
+	clock  *Clock
+	fault  Fault
 	opened time.Duration
 	client net.Conn
 	server session
 }
 
 // dialLink opens a connection that is subject to f.
-func dialLink(d database, c *clock, f fault) (net.Conn, error) {
-	if f.is(reset, c.now()) {
+func dialLink(c *Clock, f Fault) (net.Conn, error) {
+	if f.Is(Reset, c.Now()) {
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
 	}
-	server, err := d.dial()
+	server, err := c.schema.dial()
 	if err != nil {
 		return nil, err
 	}
 	ours, theirs := net.Pipe()
-	l := &link{clock: c, fault: f, opened: c.now(), client: ours, server: session{Conn: server, clock: c}}
+	l := &link{clock: c, fault: f, opened: c.Now(), client: ours, server: session{Conn: server, clock: c}}
 	requests := make(chan []byte, 64) // like a socket's buffer, it lets writes succeed during a stall
 	go l.receive(requests)
 	go l.relay(requests)
@@ -53,11 +53,11 @@ func (l *link) receive(requests chan<- []byte) {
 func (l *link) relay(requests <-chan []byte) {
 	defer l.server.end()
 	defer l.client.Close()
-	if l.opened < l.fault.from && l.fault.kind == reset {
-		defer time.AfterFunc(l.fault.from-l.opened, func() { l.client.Close() }).Stop()
+	if l.opened < l.fault.From && l.fault.Kind == Reset {
+		defer time.AfterFunc(l.fault.From-l.opened, func() { l.client.Close() }).Stop()
 	}
-	if l.opened < l.fault.from && l.fault.kind == silence {
-		defer time.AfterFunc(l.fault.until-l.opened, func() { l.client.Close() }).Stop()
+	if l.opened < l.fault.From && l.fault.Kind == Silence {
+		defer time.AfterFunc(l.fault.Until-l.opened, func() { l.client.Close() }).Stop()
 	}
 	for request := range requests {
 		if !l.cross(false) {
@@ -77,14 +77,14 @@ func (l *link) relay(requests <-chan []byte) {
 
 // cross waits for as long as the fault holds traffic, and reports whether the traffic arrives.
 func (l *link) cross(commit bool) bool {
-	now := l.clock.now()
+	now := l.clock.Now()
 	switch f := l.fault; {
-	case f.is(stall, now), f.is(slowCommits, now) && commit:
-		time.Sleep(f.until - now)
-	case f.is(silence, now) && l.opened < f.from:
-		time.Sleep(f.until - now)
+	case f.Is(Stall, now), f.Is(SlowCommits, now) && commit:
+		time.Sleep(f.Until - now)
+	case f.Is(Silence, now) && l.opened < f.From:
+		time.Sleep(f.Until - now)
 		return false
-	case f.is(reset, now), f.is(lostCommits, now) && commit:
+	case f.Is(Reset, now), f.Is(LostCommits, now) && commit:
 		return false
 	}
 	return true

@@ -1,4 +1,4 @@
-package simulation
+package fakeclock
 
 import (
 	"bytes"
@@ -16,7 +16,7 @@ import (
 // reply is due, because a read stops the fake clock.
 type session struct {
 	net.Conn
-	clock *clock
+	clock *Clock
 	pid   uint32 // of the server's process
 }
 
@@ -27,6 +27,10 @@ const headerSize = 5
 // the server closes the connection.
 func (s *session) exchange(request []byte) (reply []byte, err error) {
 	s.clock.publish()
+	var cancel pgproto3.CancelRequest
+	if request[0] == 0 && cancel.Decode(request[4:]) == nil {
+		s.clock.noteCancel(cancel.ProcessID)
+	}
 	if _, err := s.Write(request); err != nil {
 		return nil, err
 	}
@@ -55,8 +59,8 @@ func (s *session) exchange(request []byte) (reply []byte, err error) {
 	return reply, nil
 }
 
-// Read waits for the server. Fake time passes only while the session waits for a lock. At first it passes
-// more slowly than real time, in which the server measures lock_timeout.
+// Read waits for the server. Fake time passes only while the session sleeps or waits for a lock. At first it
+// passes more slowly than real time, in which the server measures lock_timeout.
 func (s *session) Read(b []byte) (int, error) {
 	const realStep = 10 * time.Millisecond // a socket's deadline ignores the fake clock
 	began := time.Now()
@@ -68,7 +72,7 @@ func (s *session) Read(b []byte) (int, error) {
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			return n, err
 		}
-		if s.clock.isNeededBy(s.pid) {
+		if s.clock.isNeededBy(s.pid, began) {
 			time.Sleep(min(time.Millisecond+time.Since(began)/5, 250*time.Millisecond))
 			s.clock.publish()
 		}
