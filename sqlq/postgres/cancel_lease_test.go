@@ -12,8 +12,10 @@ import (
 
 func TestCancel_ReachesAnotherProcessBeforeRenewal(t *testing.T) {
 	t.Parallel()
-	q := fresh(t, Options{}).Queue(sqltest.LongLease())
-	sqltest.CancelBeforeRenewal(t, q.Queue, func(rt *settle.Runtime, h settle.Handler, o settle.Options) {
-		HandleTx(rt, q, func(ctx context.Context, _ pgx.Tx, d *settle.Delivery) settle.Outcome { return h(ctx, d) }, o)
+	onFakeClock(t, func(t *testing.T, db *DB) {
+		q := db.Queue(sqltest.LongLease())
+		sqltest.CancelBeforeRenewal(t, q.Queue, func(rt *settle.Runtime, h settle.Handler, o settle.Options) {
+			HandleTx(rt, q, func(ctx context.Context, _ pgx.Tx, d *settle.Delivery) settle.Outcome { return h(ctx, d) }, o)
+		})
 	})
 }

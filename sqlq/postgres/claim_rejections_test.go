@@ -76,7 +76,7 @@ func TestClaim_RejectedRowDoesNotBlockOthers(t *testing.T) {
 			for _, f := range sqltest.WritingForms {
 				t.Run(sqltest.FormName(f), func(t *testing.T) {
 					t.Parallel()
-					inForm(t, f, nil, func(t *testing.T, db *DB, q *Queue) { o.Check(t, &db.db, q.Queue, 4) })
+					inFormOnFakeClock(t, f, nil, func(t *testing.T, db *DB, q *Queue) { o.Check(t, &db.db, q.Queue, 4) })
 				})
 			}
 		})

@@ -50,17 +50,19 @@ func (h home) wrap(t testing.TB) *DB {
 }
 
 func TestClaim_SkipsOwnInFlightRows(t *testing.T) {
-	inForm(t, sqlq.Lease{For: time.Second}, nil, func(t *testing.T, db *DB, q *Queue) {
+	t.Parallel()
+	inFormOnFakeClock(t, sqlq.Lease{For: time.Second}, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.DoesNotReclaimInFlight(t, &db.db, q.Queue, updateTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "RAISE EXCEPTION 'no'"))
 	})
 }
 
 func TestFIFO_KeepsOrderWhenHeadLeaseExpires(t *testing.T) {
+	t.Parallel()
 	line := func(t *sqlq.Table) {
 		t.FIFO = true
 		t.Key = ""
 	}
-	inForm(t, sqlq.Lease{For: time.Second}, line, func(t *testing.T, db *DB, q *Queue) {
+	inFormOnFakeClock(t, sqlq.Lease{For: time.Second}, line, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.ExpiredLeaseKeepsOrder(t, &db.db, q.Queue, updateTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "RAISE EXCEPTION 'no'"))
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/settlemq/settle/internal/fakeclock"
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/sqlq"
 )
 
 // onFakeClock runs a test on the fake clock, with a DB like that of fresh. Statements take no time,
@@ -36,4 +37,24 @@ func onFakeClock(t *testing.T, test func(t *testing.T, db *DB)) {
 		sqltest.FailOnFallback(t, &db.db)
 		test(t, db)
 	})
+}
+
+// inFormOnFakeClock is inForm on the fake clock.
+func inFormOnFakeClock(t *testing.T, f sqlq.Form, change func(*sqlq.Table), test func(t *testing.T, db *DB, q *Queue)) {
+	t.Helper()
+	table := sqltest.In(sqlq.Standard("jobs", "main"), f)
+	if change != nil {
+		change(&table)
+	}
+	onFakeClock(t, func(t *testing.T, db *DB) { test(t, db, newQueue(t, db, table)) })
+}
+
+// eachFormOnFakeClock is eachForm on the fake clock.
+func eachFormOnFakeClock(t *testing.T, test func(t *testing.T, db *DB, q *Queue)) {
+	for _, f := range forms() {
+		t.Run(sqltest.FormName(f), func(t *testing.T) {
+			t.Parallel()
+			inFormOnFakeClock(t, f, nil, test)
+		})
+	}
 }

@@ -19,16 +19,14 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// claimWithForeignLock claims rows under leases and counts the lost leases. It also returns another
-// transaction that has locked row 3.
-func claimWithForeignLock(t *testing.T, rows int, span time.Duration) (db *DB, c settle.Consumer, ds []*settle.Delivery, lost *atomic.Int64, foreign pgx.Tx) {
-	t.Helper()
-	db = fresh(t, Options{})
-	c, ds, lost, foreign = claimWithForeignLockOn(t, db, rows, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: span}))
-	return db, c, ds, lost, foreign
+// leasedFor returns the standard table with a lease of the given length.
+func leasedFor(span time.Duration) sqlq.Table {
+	return sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: span})
 }
 
-func claimWithForeignLockOn(t *testing.T, db *DB, rows int, table sqlq.Table) (c settle.Consumer, ds []*settle.Delivery, lost *atomic.Int64, foreign pgx.Tx) {
+// claimWithForeignLock claims rows under leases and counts the lost leases. It also returns another
+// transaction that has locked row 3.
+func claimWithForeignLock(t *testing.T, db *DB, rows int, table sqlq.Table) (c settle.Consumer, ds []*settle.Delivery, lost *atomic.Int64, foreign pgx.Tx) {
 	t.Helper()
 	q := newQueue(t, db, table)
 	for i := range rows {
@@ -52,19 +50,21 @@ func claimWithForeignLockOn(t *testing.T, db *DB, rows int, table sqlq.Table) (c
 
 func TestForeignLock_DelaysOnlyItsRow(t *testing.T) {
 	t.Parallel()
-	db, c, ds, _, foreign := claimWithForeignLock(t, 8, time.Minute)
-	for i, err := range sqltest.SettleOnce(c, ack, ds...) {
-		if i == 2 {
-			require.ErrorContains(t, err, "another session")
-			require.False(t, errors.Is(err, settle.ErrLeaseLost) || settle.IsPermanent(err), "%v", err)
-			continue
+	onFakeClock(t, func(t *testing.T, db *DB) {
+		c, ds, _, foreign := claimWithForeignLock(t, db, 8, leasedFor(time.Minute))
+		for i, err := range sqltest.SettleOnce(c, ack, ds...) {
+			if i == 2 {
+				require.ErrorContains(t, err, "another session")
+				require.False(t, errors.Is(err, settle.ErrLeaseLost) || settle.IsPermanent(err), "%v", err)
+				continue
+			}
+			require.NoError(t, err, i)
 		}
-		require.NoError(t, err, i)
-	}
-	require.Error(t, sqltest.SettleOnce(c, ack, ds[2])[0], "settling the row alone times out too")
-	require.NoError(t, foreign.Rollback(t.Context()))
-	require.NoError(t, sqltest.Settle(c, ds[2], ack))
-	assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
+		require.Error(t, sqltest.SettleOnce(c, ack, ds[2])[0], "settling the row alone times out too")
+		require.NoError(t, foreign.Rollback(t.Context()))
+		require.NoError(t, sqltest.Settle(c, ds[2], ack))
+		assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
+	})
 }
 
 // childLocked gives row 3 a child row with ON DELETE CASCADE, and locks the child in another
@@ -95,7 +95,7 @@ func settleWithin(c settle.Consumer, within time.Duration, ds ...*settle.Deliver
 
 func TestForeignLock_OnChildRowDelaysOnlyOneAck(t *testing.T) {
 	t.Parallel()
-	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
+	eachFormOnFakeClock(t, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "1", "2", "3", "4", "5", "6", "7", "8")
 		c := sqltest.Open(t, q, settle.Registration{Workers: 8, Batch: 8})
 		ds := sqltest.Receive(t, c, 8)
@@ -125,7 +125,7 @@ func TestForeignLock_OnChildRowDelaysOnlyOneAck(t *testing.T) {
 // deferred.
 func TestForeignLock_OnChildRowUsesNoAttempt(t *testing.T) {
 	t.Parallel()
-	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
+	eachFormOnFakeClock(t, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "1", "2", "3")
 		sqltest.Exec(t, &db.db, "DELETE FROM jobs WHERE id < 3")
 		source, _ := engine.Transactional(q.Queue, engine.TxRules{}, nil, func(context.Context, pgx.Tx, *settle.Delivery) settle.Outcome { return settle.Ack() })
@@ -142,7 +142,6 @@ func TestForeignLock_OnChildRowUsesNoAttempt(t *testing.T) {
 	})
 }
 
-// The test uses a fake clock, because a stall of the machine would let all leases expire.
 func TestForeignLock_LosesOnlyItsRowsLease(t *testing.T) {
 	const own = "UPDATE jobs SET locked_until = CAST(:next_token AS timestamptz) WHERE id = :id AND attempt = :attempt AND locked_until = CAST(:token AS timestamptz)"
 	for name, c := range map[string]struct {
@@ -155,7 +154,7 @@ func TestForeignLock_LosesOnlyItsRowsLease(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: c.span})
+			table := leasedFor(c.span)
 			table.Statements = c.own
 			onFakeClock(t, func(t *testing.T, db *DB) { assertOnlyLockedRowLost(t, db, table) })
 		})
@@ -163,7 +162,7 @@ func TestForeignLock_LosesOnlyItsRowsLease(t *testing.T) {
 }
 
 func assertOnlyLockedRowLost(t *testing.T, db *DB, table sqlq.Table) {
-	c, ds, lost, foreign := claimWithForeignLockOn(t, db, 8, table)
+	c, ds, lost, foreign := claimWithForeignLock(t, db, 8, table)
 	require.Eventually(t, func() bool { return lost.Load() > 0 }, deadline, 10*time.Millisecond)
 	assert.Equal(t, 7, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs WHERE locked_until > statement_timestamp()"))
 	for i, d := range ds {
@@ -201,10 +200,9 @@ func (s *lateCommitDB) Batch(ctx context.Context, steps []engine.Step) error {
 }
 
 // claimWithLateCommit claims three rows under leases, in a lateCommitDB.
-func claimWithLateCommit(t *testing.T, span time.Duration) (s *lateCommitDB, c settle.Consumer, ds []*settle.Delivery, lost *atomic.Int64) {
+func claimWithLateCommit(t *testing.T, db *DB, span time.Duration) (s *lateCommitDB, c settle.Consumer, ds []*settle.Delivery, lost *atomic.Int64) {
 	t.Helper()
-	db := fresh(t, Options{})
-	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: span}))
+	q := newQueue(t, db, leasedFor(span))
 	sqltest.Publish(t, q, "a", "b", "c")
 	s = &lateCommitDB{DB: db.db.DB, commits: make(chan func() error, 1)}
 	lost = &atomic.Int64{}
@@ -221,57 +219,68 @@ func claimWithLateCommit(t *testing.T, span time.Duration) (s *lateCommitDB, c s
 
 // A renewal commits, but its caller times out. The acks must find the rows by the new tokens.
 func TestRenewal_LostReplyKeepsLeases(t *testing.T) {
-	s, c, ds, lost := claimWithLateCommit(t, 2*time.Second)
-	s.next.Store(true)
-	require.NoError(t, (<-s.commits)())
-	time.Sleep(time.Second) // the renewal times out after a quarter of the lease
-	for _, err := range sqltest.SettleAll(c, ack, ds...) {
-		require.NoError(t, err)
-	}
-	assert.Zero(t, lost.Load())
+	t.Parallel()
+	onFakeClock(t, func(t *testing.T, db *DB) {
+		s, c, ds, lost := claimWithLateCommit(t, db, 2*time.Second)
+		s.next.Store(true)
+		require.NoError(t, (<-s.commits)())
+		time.Sleep(time.Second) // the renewal times out after a quarter of the lease
+		for _, err := range sqltest.SettleAll(c, ack, ds...) {
+			require.NoError(t, err)
+		}
+		assert.Zero(t, lost.Load())
+	})
 }
 
 func TestSettle_LateCommitIsNoLostLease(t *testing.T) {
-	s, c, ds, lost := claimWithLateCommit(t, time.Minute)
-	s.next.Store(true)
-	for _, err := range sqltest.SettleOnce(c, ack, ds...) {
-		require.ErrorContains(t, err, "another session")
-	}
-	require.NoError(t, (<-s.commits)())
-	for _, err := range sqltest.SettleAll(c, ack, ds...) {
-		require.NoError(t, err)
-	}
-	assert.Zero(t, lost.Load())
+	t.Parallel()
+	onFakeClock(t, func(t *testing.T, db *DB) {
+		s, c, ds, lost := claimWithLateCommit(t, db, time.Minute)
+		s.next.Store(true)
+		for _, err := range sqltest.SettleOnce(c, ack, ds...) {
+			require.ErrorContains(t, err, "another session")
+		}
+		require.NoError(t, (<-s.commits)())
+		for _, err := range sqltest.SettleAll(c, ack, ds...) {
+			require.NoError(t, err)
+		}
+		assert.Zero(t, lost.Load())
+	})
 }
 
 // A slow trigger, not a lock, makes the first tries time out.
 func TestSettle_RetriesAfterTimeout(t *testing.T) {
 	t.Parallel()
-	db, c, ds, lost, foreign := claimWithForeignLock(t, 4, time.Minute)
-	require.NoError(t, foreign.Rollback(t.Context()))
-	sqltest.Exec(t, &db.db, `CREATE SEQUENCE tries;
+	onFakeClock(t, func(t *testing.T, db *DB) {
+		c, ds, lost, foreign := claimWithForeignLock(t, db, 4, leasedFor(time.Minute))
+		require.NoError(t, foreign.Rollback(t.Context()))
+		sqltest.Exec(t, &db.db, `CREATE SEQUENCE tries;
 		CREATE FUNCTION linger() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN IF nextval('tries') <= 3 THEN PERFORM pg_sleep(60); END IF; RETURN OLD; END $$;
 		CREATE TRIGGER linger BEFORE DELETE ON jobs FOR EACH ROW WHEN (OLD.id = 3) EXECUTE FUNCTION linger()`)
-	assert.Equal(t, make([]error, 4), sqltest.SettleAll(c, ack, ds...))
-	assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
-	assert.Zero(t, lost.Load())
+		assert.Equal(t, make([]error, 4), sqltest.SettleAll(c, ack, ds...))
+		assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
+		assert.Zero(t, lost.Load())
+	})
 }
 
 func TestRenewal_RejectionLosesOnlyOneLease(t *testing.T) {
-	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
-	db, c, ds, lost, foreign := claimWithForeignLock(t, 4, time.Second)
-	require.NoError(t, foreign.Rollback(t.Context()))
-	sqltest.Exec(t, &db.db, `CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN IF OLD.id = 3 THEN RAISE EXCEPTION 'not this one'; END IF; RETURN NEW; END $$`)
-	sqltest.Exec(t, &db.db, "CREATE TRIGGER refuse BEFORE UPDATE ON jobs FOR EACH ROW EXECUTE FUNCTION refuse()")
-	require.Eventually(t, func() bool { return lost.Load() > 0 }, deadline, 10*time.Millisecond)
-	for i, d := range ds {
-		if i != 2 {
-			require.NoError(t, sqltest.Settle(c, d, ack), i)
+	t.Parallel()
+	onFakeClock(t, func(t *testing.T, db *DB) {
+		sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
+		c, ds, lost, foreign := claimWithForeignLock(t, db, 4, leasedFor(time.Second))
+		require.NoError(t, foreign.Rollback(t.Context()))
+		sqltest.Exec(t, &db.db, `CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN IF OLD.id = 3 THEN RAISE EXCEPTION 'not this one'; END IF; RETURN NEW; END $$`)
+		sqltest.Exec(t, &db.db, "CREATE TRIGGER refuse BEFORE UPDATE ON jobs FOR EACH ROW EXECUTE FUNCTION refuse()")
+		require.Eventually(t, func() bool { return lost.Load() > 0 }, deadline, 10*time.Millisecond)
+		for i, d := range ds {
+			if i != 2 {
+				require.NoError(t, sqltest.Settle(c, d, ack), i)
+			}
 		}
-	}
-	assert.EqualValues(t, 1, lost.Load())
-	sqltest.Exec(t, &db.db, "DROP TRIGGER refuse ON jobs")
-	require.NoError(t, sqltest.Settle(c, ds[2], ack), "no other consumer has claimed the row")
+		assert.EqualValues(t, 1, lost.Load())
+		sqltest.Exec(t, &db.db, "DROP TRIGGER refuse ON jobs")
+		require.NoError(t, sqltest.Settle(c, ds[2], ack), "no other consumer has claimed the row")
+	})
 }
 
 // After a lock conflict, a dead letter still stores its full cause, and a release still refunds its

@@ -31,8 +31,10 @@ func TestRetriesArePacedWithoutATimeColumn(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			q := newQueue(t, fresh(t, Options{}), sqltest.TableWithoutDelay(c.form))
-			sqltest.CheckRetryPacing(t, q, c.handle(q), settle.Options{Workers: 1})
+			onFakeClock(t, func(t *testing.T, db *DB) {
+				q := newQueue(t, db, sqltest.TableWithoutDelay(c.form))
+				sqltest.CheckRetryPacing(t, q, c.handle(q), settle.Options{Workers: 1})
+			})
 		})
 	}
 }
@@ -48,8 +50,10 @@ func TestRetriesArePacedWithCustomClaim(t *testing.T) {
 	table.Statements.Claim = `UPDATE jobs SET attempt = attempt + 1, locked_until = now() + CAST(:lease AS bigint) * interval '1 microsecond' WHERE id IN (
 		SELECT id FROM jobs WHERE queue = :group AND (locked_until IS NULL OR locked_until <= now()) ORDER BY id DESC LIMIT CAST(:limit AS bigint) FOR UPDATE SKIP LOCKED)
 		RETURNING id, payload, CAST(attempt AS bigint), locked_until`
-	q := newQueue(t, fresh(t, Options{}), table)
-	sqltest.HotRetryBacksOff(t, q, func(rt *settle.Runtime, h func(*settle.Delivery) settle.Outcome) {
-		HandleTx(rt, q, func(_ context.Context, _ pgx.Tx, d *settle.Delivery) settle.Outcome { return h(d) }, settle.Options{Workers: 1})
+	onFakeClock(t, func(t *testing.T, db *DB) {
+		q := newQueue(t, db, table)
+		sqltest.HotRetryBacksOff(t, q, func(rt *settle.Runtime, h func(*settle.Delivery) settle.Outcome) {
+			HandleTx(rt, q, func(_ context.Context, _ pgx.Tx, d *settle.Delivery) settle.Outcome { return h(d) }, settle.Options{Workers: 1})
+		})
 	})
 }

@@ -124,7 +124,8 @@ func TestHandleTx_DeferredForeignKeyRejectsAck(t *testing.T) {
 }
 
 func TestRenewal_RejectedRowIsReportedAlone(t *testing.T) {
-	inForm(t, sqlq.Lease{For: time.Second}, nil, func(t *testing.T, db *DB, q *Queue) {
+	t.Parallel()
+	inFormOnFakeClock(t, sqlq.Lease{For: time.Second}, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "a", "b", "c", "d")
 		sqltest.RejectRows(t, &db.db, sqltest.Operation{Event: "UPDATE", When: "OLD.locked_until < NEW.locked_until"}, sqltest.TriggerErrors(&db.db)[2])
 		sqltest.Exec(t, &db.db, "UPDATE jobs SET id = 7 WHERE id = 2") // the trigger rejects this id

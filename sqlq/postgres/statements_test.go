@@ -58,10 +58,16 @@ func ownStatements(f sqlq.Form) sqlq.Table {
 func openOwn(t *testing.T) *DB {
 	t.Helper()
 	db := fresh(t, Options{})
+	createOwn(t, db)
+	return db
+}
+
+// createOwn creates the table own with one row, and the table log.
+func createOwn(t *testing.T, db *DB) {
+	t.Helper()
 	sqltest.Exec(t, &db.db, ownDDL)
 	sqltest.Exec(t, &db.db, "CREATE TABLE log (line text)")
 	sqltest.Exec(t, &db.db, "INSERT INTO own (body, due, try) VALUES ('x', now(), 1)")
-	return db
 }
 
 // The statements of a verdict run in one transaction, and the first of them is the fence.
@@ -115,12 +121,15 @@ func TestCustomStatements_RollBackOnLostLease(t *testing.T) {
 }
 
 func TestCustomStatements_RenewLease(t *testing.T) {
-	db := openOwn(t)
-	consumer := sqltest.Open(t, db.Queue(ownStatements(sqlq.Lease{For: 300 * time.Millisecond})), settle.Registration{})
-	d := sqltest.Receive(t, consumer, 1)[0]
-	first := sqltest.One[time.Time](t, &db.db, "SELECT lock FROM own")
-	sqltest.Eventually(t, &db.db, true, "SELECT lock > $1::timestamptz + interval '600 milliseconds' FROM own", first)
-	require.NoError(t, sqltest.Settle(consumer, d, ack))
+	t.Parallel()
+	onFakeClock(t, func(t *testing.T, db *DB) {
+		createOwn(t, db)
+		consumer := sqltest.Open(t, db.Queue(ownStatements(sqlq.Lease{For: 300 * time.Millisecond})), settle.Registration{})
+		d := sqltest.Receive(t, consumer, 1)[0]
+		first := sqltest.One[time.Time](t, &db.db, "SELECT lock FROM own")
+		sqltest.Eventually(t, &db.db, true, "SELECT lock > $1::timestamptz + interval '600 milliseconds' FROM own", first)
+		require.NoError(t, sqltest.Settle(consumer, d, ack))
+	})
 }
 
 // busyPoolDB lets one request for a connection time out.
@@ -140,17 +149,19 @@ func (db *busyPoolDB) Conn(ctx context.Context) (engine.Conn, error) {
 // A renewal times out before its transaction begins. Its second try must still write a valid lease.
 func TestCustomStatements_RenewLeaseWithBusyPool(t *testing.T) {
 	t.Parallel()
-	db := openOwn(t)
-	busy := &busyPoolDB{DB: db.db.DB}
-	db.db.DB = busy
-	consumer := sqltest.Open(t, db.Queue(ownStatements(sqlq.Lease{For: 2 * time.Second})), settle.Registration{})
-	d := sqltest.Receive(t, consumer, 1)[0]
-	first := sqltest.One[time.Time](t, &db.db, "SELECT lock FROM own")
-	busy.busy.Store(true)
-	require.Eventually(t, func() bool { return !busy.busy.Load() }, deadline, time.Millisecond)
-	sqltest.Eventually(t, &db.db, true, "SELECT lock IS DISTINCT FROM $1::timestamptz FROM own", first)
-	require.True(t, sqltest.One[bool](t, &db.db, "SELECT (lock > $1::timestamptz) IS TRUE FROM own", first), "the lease is extended")
-	require.NoError(t, sqltest.Settle(consumer, d, ack))
+	onFakeClock(t, func(t *testing.T, db *DB) {
+		createOwn(t, db)
+		busy := &busyPoolDB{DB: db.db.DB}
+		db.db.DB = busy
+		consumer := sqltest.Open(t, db.Queue(ownStatements(sqlq.Lease{For: 2 * time.Second})), settle.Registration{})
+		d := sqltest.Receive(t, consumer, 1)[0]
+		first := sqltest.One[time.Time](t, &db.db, "SELECT lock FROM own")
+		busy.busy.Store(true)
+		require.Eventually(t, func() bool { return !busy.busy.Load() }, deadline, time.Millisecond)
+		sqltest.Eventually(t, &db.db, true, "SELECT lock IS DISTINCT FROM $1::timestamptz FROM own", first)
+		require.True(t, sqltest.One[bool](t, &db.db, "SELECT (lock > $1::timestamptz) IS TRUE FROM own", first), "the lease is extended")
+		require.NoError(t, sqltest.Settle(consumer, d, ack))
+	})
 }
 
 // The claim returns too many rows or the wrong columns.

@@ -265,23 +265,24 @@ func (f observerFunc) Received(ctx context.Context, _ *settle.Delivery) context.
 func (f observerFunc) Settled(_ context.Context, s settle.Settled)                      { f(s) }
 func (f observerFunc) Noticed(settle.Notice)                                            {}
 
-// A lease is renewed while the handler has its transaction. The lease is long enough for a busy machine
-// to renew it, and the handler runs for two of them.
+// A lease is renewed while the handler has its transaction. The handler runs for two leases.
 func TestALeaseIsRenewedDuringATransaction(t *testing.T) {
+	t.Parallel()
 	eachKind(t, func(t *testing.T, handle register) {
-		db := fresh(t, Options{})
-		sqltest.Exec(t, &db.db, "CREATE TABLE ledger (entry text)")
-		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: 2 * time.Second}))
-		sqltest.Publish(t, q, "a")
-		stop := handle.serve(t, q, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
-			if _, err := tx.Exec(ctx, "SELECT pg_sleep(4)"); err != nil {
-				return settle.DeadLetter(err)
-			}
-			return write(ackIt)(ctx, tx, d)
-		}, settle.Options{Workers: 2})
-		sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
-		require.NoError(t, stop())
-		assert.Equal(t, "a/1", sqltest.One[string](t, &db.db, entries))
+		onFakeClock(t, func(t *testing.T, db *DB) {
+			sqltest.Exec(t, &db.db, "CREATE TABLE ledger (entry text)")
+			q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: 2 * time.Second}))
+			sqltest.Publish(t, q, "a")
+			stop := handle.serve(t, q, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
+				if _, err := tx.Exec(ctx, "SELECT pg_sleep(4)"); err != nil {
+					return settle.DeadLetter(err)
+				}
+				return write(ackIt)(ctx, tx, d)
+			}, settle.Options{Workers: 2})
+			sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
+			require.NoError(t, stop())
+			assert.Equal(t, "a/1", sqltest.One[string](t, &db.db, entries))
+		})
 	})
 }
 
