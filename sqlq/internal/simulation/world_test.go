@@ -39,7 +39,7 @@ type world struct {
 }
 
 // simulate runs a scenario and checks its results. synctest then fails if a goroutine remains.
-func simulate(t *testing.T, s scenario, d database) {
+func simulate(t *testing.T, s scenario, d database) *world {
 	w := &world{scenario: s, t: t, database: d, clock: d.Start(t)}
 	w.history = newHistory(t)
 	client := w.open(fakeclock.Fault{})
@@ -48,6 +48,7 @@ func simulate(t *testing.T, s scenario, d database) {
 	for n := range s.jobs {
 		w.check(w.resultOf(client, n))
 	}
+	return w
 }
 
 // run runs both processes until the queue is empty.
