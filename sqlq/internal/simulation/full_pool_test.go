@@ -1,0 +1,114 @@
+package simulation
+
+import (
+	"context"
+	"net"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/internal/fakeclock"
+	"github.com/settlemq/settle/sqlq/postgres"
+)
+
+// Four handlers each hold a transaction for longer than the lease, on a wrapped pool of four. Their leases
+// must be renewed on another connection, which is set up like those of the pool.
+func TestFullPool_DoesNotStarveRenewals(t *testing.T) {
+	const jobs = 4
+	d := newDatabase(t, lease)
+	fakeclock.Test(t, func(t *testing.T) {
+		clock := d.Start(t)
+		h := newHistory(t)
+		var counts [2]connectionCounts
+		var dbs []*postgres.DB
+		var apps []*app.App[*postgres.Queue]
+		for process := range counts {
+			config := d.newConfig(clock, fakeclock.Fault{})
+			config.MaxConns = jobs
+			counts[process].watch(config)
+			db := wrap(t, config)
+			dbs = append(dbs, db)
+			apps = append(apps, newReplica(db, h, process, holdTransaction(db.Pool(), 40*time.Second)))
+		}
+		client := wrap(t, d.newConfig(clock, fakeclock.Fault{}))
+		drain(t, app.New(client, app.Config{}).EnqueueOnly(queueName), jobs, apps...)
+
+		var commits []int
+		require.NoError(t, client.Pool().QueryRow(t.Context(), "SELECT array_agg(job ORDER BY job) FROM effects").Scan(&commits))
+		assert.Equal(t, []int{0, 1, 2, 3}, commits, "the jobs that have committed")
+		assertRanOnce(t, h, jobs)
+		assert.Greater(t, counts[0].dialed.Load(), dbs[0].Pool().Stat().NewConnsCount(), "a connection outside the pool")
+		for process, db := range dbs {
+			c := &counts[process]
+			require.NoError(t, db.Close())
+			db.Pool().Close()
+			assert.Equal(t, c.dialed.Load(), c.before.Load(), "calls of BeforeConnect in process %d", process)
+			assert.Equal(t, c.dialed.Load(), c.after.Load(), "calls of AfterConnect in process %d", process)
+			assert.Equal(t, c.dialed.Load(), c.closed.Load(), "closed connections of process %d", process)
+		}
+	})
+}
+
+// holdTransaction returns work that writes an effect, and commits it after the given time.
+func holdTransaction(pool *pgxpool.Pool, d time.Duration) func(context.Context, int) error {
+	return func(ctx context.Context, n int) error {
+		ctx = context.WithoutCancel(ctx) // like a handler that does not watch its context
+		return pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
+			if err := writeEffect(ctx, tx, n, "own transaction"); err != nil {
+				return err
+			}
+			return sleep(ctx, d)
+		})
+	}
+}
+
+// connectionCounts counts the connections that are made from a pool's configuration, and the calls of its hooks.
+type connectionCounts struct{ dialed, closed, before, after atomic.Int64 }
+
+func (c *connectionCounts) watch(config *pgxpool.Config) {
+	config.BeforeConnect = func(context.Context, *pgx.ConnConfig) error {
+		c.before.Add(1)
+		return nil
+	}
+	config.AfterConnect = func(context.Context, *pgx.Conn) error {
+		c.after.Add(1)
+		return nil
+	}
+	dial := config.ConnConfig.DialFunc
+	config.ConnConfig.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := dial(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		return &countedConn{Conn: conn, counts: c}, nil
+	}
+}
+
+// A countedConn counts itself if it starts a session. pgx also dials to send a cancel request.
+type countedConn struct {
+	net.Conn
+	counts  *connectionCounts
+	session atomic.Bool
+	closed  atomic.Bool
+}
+
+func (c *countedConn) Write(b []byte) (int, error) {
+	const protocol3 = "\x00\x03" // follows the length of a startup message
+	if b[0] == 0 && string(b[4:6]) == protocol3 && !c.session.Swap(true) {
+		c.counts.dialed.Add(1)
+	}
+	return c.Conn.Write(b)
+}
+
+func (c *countedConn) Close() error {
+	if c.session.Load() && !c.closed.Swap(true) {
+		c.counts.closed.Add(1)
+	}
+	return c.Conn.Close()
+}
