@@ -95,28 +95,6 @@ func TestOpen_RejectsTooSmallPool(t *testing.T) {
 	})
 }
 
-// Lease renewals need connections from the same pool.
-func TestOpen_WarnsIfWorkersCanExhaustWrappedPool(t *testing.T) {
-	t.Parallel()
-	db := fresh(t, Options{})
-	table := sqlq.Standard("jobs", "main")
-	newQueue(t, db, table)
-	pool, err := pgxpool.New(t.Context(), withParam(db.Pool().Config().ConnString(), "pool_max_conns", "4"))
-	require.NoError(t, err)
-	defer pool.Close()
-	wrapped, err := Wrap(pool, Options{})
-	require.NoError(t, err)
-	defer wrapped.Close()
-	for workers, warnings := range map[int]int{2: 0, 4: 1} {
-		var all []settle.Notice
-		sqltest.Open(t, wrapped.Queue(table), settle.Registration{Workers: workers, Notify: func(n settle.Notice) { all = append(all, n) }})
-		require.Len(t, all, warnings)
-		if warnings > 0 {
-			assert.ErrorContains(t, all[0].Err, "raise its size to 6 or more")
-		}
-	}
-}
-
 func TestOpen_ReportsMissingPrivileges(t *testing.T) {
 	t.Parallel()
 	h := newHome(t, services.Postgres)

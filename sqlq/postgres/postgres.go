@@ -220,8 +220,8 @@ func Open(dsn string, o Options) (*DB, error) {
 // one connection for each worker that uses [sqlq.RowLock], [sqlq.AdvisoryLock] or a transaction,
 // plus two. It is reset when one of its sessions turns out to be read-only.
 //
-// While the pool is exhausted, leases are renewed on up to two additional connections. They have the
-// pool's configuration and hooks, and are closed after each use.
+// While the pool is exhausted, leased jobs are renewed and settled on up to two additional
+// connections. They have the pool's configuration and hooks, and are closed after each use.
 //
 // If a handler's query is cancelled by its context, pgx closes the connection unless the pool's
 // BuildContextWatcherHandler sends a cancel request. The attempt is counted either way.

@@ -164,11 +164,14 @@ func (l *lease) settle(ctx context.Context, jobs []job) {
 	s := l.s
 	var share leaseShare
 	overruns := 0
+	repeated := false
 	for _, j := range jobs {
 		share.add(s.core, j.row.flight.Lease())
 		overruns = max(overruns, j.overruns)
+		repeated = repeated || j.tried
+		j.tried = true
 	}
-	if share.left < s.span-s.renewalAge() { // it takes the place of a renewal
+	if repeated { // the first try may have waited for an exhausted pool
 		ctx = connlimit.Urgent(ctx)
 	}
 	err := share.run(ctx, overruns, func(ctx context.Context) error {

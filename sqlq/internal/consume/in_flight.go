@@ -41,6 +41,7 @@ type job struct {
 
 // tries is what a settlement keeps from one try to the next.
 type tries struct {
+	tried    bool   // under a lease, a try has begun
 	unsure   bool   // a try may have committed
 	asks     int    // tries spent waiting to count the attempt
 	fit      fit    // how much of a cause to store

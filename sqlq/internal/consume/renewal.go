@@ -48,9 +48,6 @@ func (s *session) renewLeases() {
 	s.renewals.idle = l.reportRecovery
 }
 
-// renewalAge is the age from which a lease is renewed.
-func (s *core) renewalAge() time.Duration { return s.span/2 - s.span/renewSteps }
-
 // renewDue renews the leases that are due, fenced like a settlement. It reports rows that were lost or
 // whose lease expired before renewal. One rejected row does not affect the others.
 func (l *renewer) renewDue(ctx context.Context, _ bool) {
@@ -59,8 +56,9 @@ func (l *renewer) renewDue(ctx context.Context, _ bool) {
 		s.txs.overdue(ctx)
 		return // renewal would wait for a handler whose settlement waits for renewal
 	}
+	age := s.span/2 - s.span/renewSteps
 	var all []renewal
-	for _, r := range s.inFlight.BeginRenewal(s.now() - s.renewalAge()) {
+	for _, r := range s.inFlight.BeginRenewal(s.now() - age) {
 		all = append(all, renewal{row: r, lease: r.flight.Lease()})
 	}
 	if len(all) == 0 {

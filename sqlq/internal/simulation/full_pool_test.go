@@ -3,6 +3,7 @@ package simulation
 import (
 	"context"
 	"net"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -111,4 +112,30 @@ func (c *countedConn) Close() error {
 		c.counts.closed.Add(1)
 	}
 	return c.Conn.Close()
+}
+
+// The application holds every connection when the jobs finish, and for longer than their lease.
+func TestFullPool_DoesNotStarveAcks(t *testing.T) {
+	const jobs = 4
+	d := newDatabase(t, lease)
+	fakeclock.Test(t, func(t *testing.T) {
+		clock := d.Start(t)
+		h := newHistory(t)
+		config := d.newConfig(clock, fakeclock.Fault{})
+		config.MaxConns = jobs
+		busy := wrap(t, config)
+		healthy := wrap(t, d.newConfig(clock, fakeclock.Fault{}))
+		var requests sync.WaitGroup
+		defer requests.Wait()
+		for range jobs {
+			requests.Go(func() {
+				time.Sleep(2 * claimTime)
+				assert.NoError(t, busy.Pool().AcquireFunc(t.Context(), func(*pgxpool.Conn) error { return sleep(t.Context(), time.Minute) }))
+			})
+		}
+		work := lasting(5 * time.Second)
+		drain(t, app.New(healthy, app.Config{}).EnqueueOnly(queueName), jobs, newReplica(busy, h, 0, work), newReplica(healthy, h, 1, work))
+		assert.Less(t, clock.Now(), time.Minute, "the acks did not wait for the pool")
+		assertRanOnce(t, h, jobs)
+	})
 }

@@ -22,6 +22,7 @@ var fixedSeeds = []uint64{
 	392,        // Lease, steps: a stall that outlasts the lease
 	54,         // Lease, HandleTx, steps: a stall during a renewal
 	120,        // Lease, HandleTx, steps: a cancellation and a shutdown
+	123,        // Lease, HandleTx: a rollback while the handler closes its connection
 	25162,      // Lease, HandleTx: a stall that outlasts the lease, so two processes try to commit
 	230,        // Statements.Renew: a renewal times out before its transaction begins
 	1303,       // Statements.Renew: the same, with a cancellation
