@@ -75,16 +75,19 @@ func (s *settings) prefetch() int {
 	return s.reg.Prefetch + cmp.Or(s.maxHeld, s.reg.Prefetch)
 }
 
-// maxGather is the most acks that the runtime collects for one Settle call. One frame per ack costs
-// the client and the server more than the message itself.
+// maxGather is the most acks that the runtime collects for one Settle call, except with a slow start.
+// One frame per ack costs the client and the server more than the message itself.
 const maxGather = 64
 
 func (s *settings) traits(server version) settle.Traits {
 	t := settle.Traits{Snoozes: true, Sequential: s.singleActive()}
+	// Only a part of the spare prefetch, so that no worker starves while acks wait.
+	t.Gather = min((s.prefetch()-s.workerCapacity())/4, maxGather)
 	if s.slowStart(server) {
 		t.Prefetch = s.workerCapacity()
-	} else { // only a part of the spare prefetch, so that no worker starves while acks wait
-		t.Gather = min((s.prefetch()-s.workerCapacity())/4, maxGather)
+		// The window widens only while it is full. Fast handlers rarely fill it if their acks leave
+		// one by one, because some acks and deliveries are then always in transit.
+		t.Gather = max(t.Gather, s.workerCapacity())
 	}
 	t.Delay = s.delayPlace()
 	if s.inProcess() {
