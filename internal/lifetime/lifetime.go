@@ -32,7 +32,9 @@ func Read(header any) time.Time {
 	case int64:
 		ms = v
 	case string:
-		ms, _ = strconv.ParseInt(v, 10, 64)
+		if v != "" { // most messages have no such header, and a failed parse allocates its error
+			ms, _ = strconv.ParseInt(v, 10, 64)
+		}
 	}
 	if ms <= 0 {
 		return time.Time{}
