@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strconv"
 	"sync/atomic"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/rabbit"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/postgres"
 )
@@ -34,6 +36,7 @@ func jobOptions(workers int) settle.Options { return settle.JobOptions(workers, 
 
 func presetParts() []part {
 	pg := postgresDatabase
+	r := rabbitServer{url: configuredRabbit.url, prefetch: defaultPrefetch}
 	return []part{
 		headlinePart(presetsSet, "postgres", pg.about, comparison{
 			name: fmt.Sprintf("PostgreSQL, consume, %d workers", presetWorkers), messages: 3000, span: 2, base: "River",
@@ -68,23 +71,26 @@ func presetParts() []part {
 				{name: "River", role: rolePeer, prepare: enqueue(riverSink, 1, 1)},
 			},
 		}),
-		rabbitPresetPart(defaultPrefetch, 1, "settle has `DelayLevels` and its default prefetch. The raw client acks each message."),
+		rabbitPresetPart(defaultPrefetch, 1,
+			"settle uses `Broker.Jobs` and the app's defaults, so its prefetch starts at 8 and grows to 32. It sends about one ack per 8 messages. "+
+				"The raw client runs with an ack for each message, and with one for every 8.",
+			contestant{name: "grouped acks", role: roleRaw, prepare: consumeQuorum(r.raw(presetWorkers))}),
 		rabbitPresetPart(rabbitPrefetch, 32, "settle also sets `Prefetch`. The raw client acks 32 messages at a time."),
 	}
 }
 
 // rabbitPresetPart gives all contestants the same prefetch. Each ack of the raw client covers the given
 // multiple of messages.
-func rabbitPresetPart(prefetch, multiple int, work string) part {
+func rabbitPresetPart(prefetch, multiple int, work string, others ...contestant) part {
 	s := rabbitServer{url: configuredRabbit.url, prefetch: prefetch}
 	return headlinePart(presetsSet, fmt.Sprint("rabbit-", prefetch), aboutRabbit, comparison{
 		name: fmt.Sprintf("RabbitMQ quorum queue, consume, %d workers, prefetch %d", presetWorkers, prefetch),
 		work: work, messages: 6000, base: "amqp091-go",
-		contestants: []contestant{
+		contestants: append([]contestant{
 			{name: "settle", prepare: s.settleJobs},
 			{name: "amqp091-go", role: roleRaw, prepare: consumeQuorum(s.raw(multiple))},
 			{name: "Watermill", role: rolePeer, prepare: consumeQuorum(s.watermill)},
-		},
+		}, others...),
 	})
 }
 
@@ -209,9 +215,9 @@ func wrappedSink(ctx context.Context) (sink, error) {
 	return s.replace(sendTo(db.Queue(jobsTable())), func() { db.Close() }), nil
 }
 
-// settleJobs prepares a run with the presets.
+// settleJobs prepares a run with the source and the options that an app uses.
 func (s rabbitServer) settleJobs(ctx context.Context, n int) (run, error) {
-	q, err := s.waitingQueue(ctx)
+	q, err := s.jobQueue(ctx, s.appOptions, (*rabbit.Broker).Jobs)
 	if err != nil {
 		return run{}, err
 	}
@@ -219,9 +225,16 @@ func (s rabbitServer) settleJobs(ctx context.Context, n int) (run, error) {
 		q.end()
 		return run{}, err
 	}
-	options := settle.JobOptions(presetWorkers, q.options.DeadLetter)
+	return plainRun(n, q.source, q.options, q.end), nil
+}
+
+// appOptions returns the defaults of package app, with the server's prefetch.
+func (s rabbitServer) appOptions(deadLetter string) settle.Options {
+	options := settle.JobOptions(presetWorkers, deadLetter)
+	options.MaxCrashes = 3
+	options.Timeout = time.Minute
 	if s.prefetch != defaultPrefetch { // unlike an explicit value, the default starts small and grows
 		options.Prefetch = s.prefetch
 	}
-	return plainRun(n, q.source, options, q.end), nil
+	return options
 }

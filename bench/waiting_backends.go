@@ -10,6 +10,7 @@ import (
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/pulsar"
 	"github.com/settlemq/settle/rabbit"
 )
@@ -26,13 +27,22 @@ func aboutBrokers(ctx context.Context) (string, error) {
 }
 
 func (s rabbitServer) waitingQueue(ctx context.Context) (*waitingQueue, error) {
+	return s.jobQueue(ctx, waitingOptions, func(b *rabbit.Broker, name string) *rabbit.QuorumQueue {
+		return &rabbit.QuorumQueue{Broker: b, Queue: name, DeclareTopology: true, Delay: rabbit.DelayLevels{}}
+	})
+}
+
+// jobQueue declares everything that a source needs for the given options.
+func (s rabbitServer) jobQueue(ctx context.Context, options func(deadLetter string) settle.Options,
+	newSource func(b *rabbit.Broker, name string) *rabbit.QuorumQueue,
+) (*waitingQueue, error) {
 	b, err := rabbit.New(rabbit.Config{URLs: []string{s.url}, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		return nil, err
 	}
 	name := fmt.Sprint("bench-waiting-", time.Now().UnixNano())
-	source := &rabbit.QuorumQueue{Broker: b, Queue: name, DeclareTopology: true, Delay: rabbit.DelayLevels{}}
-	q := &waitingQueue{source: source, options: waitingOptions(name + "-dead"), publisher: &rabbit.Publisher{Broker: b, RoutingKey: name}}
+	source := newSource(b, name)
+	q := &waitingQueue{source: source, options: options(name + "-dead"), publisher: &rabbit.Publisher{Broker: b, RoutingKey: name}}
 	topology, err := source.Topology(q.options)
 	q.end = func() {
 		if err := errors.Join(b.Close(context.Background()), s.deleteTopology(topology)); err != nil {
