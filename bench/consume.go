@@ -76,8 +76,8 @@ func consumeParts() []part {
 			},
 		}),
 		headlinePart(consumeSet, "pulsar", aboutPulsar, comparison{
-			name: "Pulsar, 1 worker, confirmed acks", messages: 50_000, span: 1.5, warmUps: 1, base: "unconfirmed acks",
-			work: "The subscription is Shared, and the producer batched the messages. The raw client runs with its default grouped acks, which the broker does not confirm, and with `AckWithResponse`.",
+			name: "Pulsar, 1 worker, confirmed acks", messages: 200_000, span: 3, warmUps: 1, base: "unconfirmed acks",
+			work: "The subscription is Shared, and the producer batched the messages. The raw client runs with its default grouped acks, which the broker does not confirm, and with `AckWithResponse`. It then acks only whole producer batches, while settle also acks parts of a batch.",
 			contestants: []contestant{
 				{name: "settle", prepare: p.consume(true, p.acked(p.settle(1)))},
 				{name: "unconfirmed acks", role: roleRaw, prepare: p.consume(true, p.raw(false))},
