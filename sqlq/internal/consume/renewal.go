@@ -22,8 +22,9 @@ const renewSteps = 10
 
 // renewer extends the leases of a session's in-flight rows.
 type renewer struct {
-	s    *session
-	late outage.Memory // leases that could not be renewed
+	s     *session
+	late  outage.Memory // leases that could not be renewed
+	limit timeLimit     // not that of settlements, which a fast renewal would lower while they are slow
 }
 
 // renewal is the renewal of one row.
@@ -103,19 +104,29 @@ func (l *renewer) write(ctx context.Context, all []renewal) (began time.Duration
 		}
 	}
 	advance() // the later tries need tokens even if the first transaction never begins
-	limit := min(s.lockTimeout(), s.span/4)
-	// Try all rows together first.
-	err := l.try(ctx, all, 0, limit, func(ctx context.Context) error { return l.renewSome(ctx, all, advance) })
-	// Then skip rows that others have locked, and bisect if a row is rejected.
-	if err != nil && s.classify(err).Waited && s.stmts.LockFreeToRenew != nil {
-		s.operation("renew").Failed(len(all), err).Repeat(func() bool {
-			err = l.try(ctx, all, 1, s.span/2, func(ctx context.Context) error { return l.renewUnlocked(ctx, all) })
-			return err == nil && allKept(all)
-		})
+	wanted := s.lockTimeout(&l.limit)
+	limit := min(wanted, s.span/4)
+	skipsLocked := s.stmts.LockFreeToRenew != nil
+	unlocked := func() error {
+		return l.try(ctx, all, 1, s.span/2, func(ctx context.Context) error { return l.renewUnlocked(ctx, all) })
+	}
+	var err error
+	if skipsLocked && wanted > limit { // a short try would only use up the lease
+		err = unlocked()
+	} else {
+		// Try all rows together first. Then skip rows that others have locked.
+		err = l.try(ctx, all, 0, limit, func(ctx context.Context) error { return l.renewSome(ctx, all, advance) })
+		if skipsLocked && s.classify(err).Waited {
+			s.operation("renew").Failed(len(all), err).Repeat(func() bool {
+				err = unlocked()
+				return err == nil && allKept(all)
+			})
+		}
 	}
 	if err == nil {
 		return began
 	}
+	// Bisect if a row is rejected.
 	s.operation("renew").Failed(len(all), err).Repeat(func() bool {
 		errs := s.queue.DB.bisect(len(all), err, func(from, to int) error {
 			part := all[from:to]
@@ -135,7 +146,7 @@ func (l *renewer) try(ctx context.Context, part []renewal, failures int, lockLim
 	for _, r := range part {
 		share.add(l.s.core, r.lease)
 	}
-	err := share.run(ctx, failures, func(ctx context.Context) error { return l.s.withLockTimeout(ctx, lockLimit, write) })
+	err := l.s.withLockTimeout(ctx, &l.limit, lockLimit, func(ctx context.Context) error { return share.run(ctx, failures, write) })
 	if err == nil {
 		return nil
 	}

@@ -25,7 +25,7 @@ type settler struct {
 	acksRejected atomic.Bool   // the database rejects every ack
 	unacked      unacked       // evidence for that from failed acks
 	reductions   throttle.Gate // the warning about a settlement that stored less
-	writeLimit   timeLimit     // of settlements and renewals of leased rows
+	writeLimit   timeLimit     // of settlements of leased rows
 }
 
 // settleTogether settles rows in one transaction. If a row is rejected, the others are settled
@@ -35,7 +35,7 @@ func (s *settler) settleTogether(ctx context.Context, jobs []job) {
 		return
 	}
 	todo := pointers(jobs)
-	limit := s.lockTimeout() // for the whole call, or each wait for one locked row would double it
+	limit := s.lockTimeout(&s.writeLimit) // for the whole call, or each wait for one locked row would double it
 	if !slices.ContainsFunc(todo, waits) {
 		s.settleGroup(ctx, todo, limit)
 		return
@@ -51,7 +51,7 @@ func (s *settler) settleTogether(ctx context.Context, jobs []job) {
 func waits(j *job) bool { return j.waits }
 
 func (s *settler) settleGroup(ctx context.Context, todo []*job, limit time.Duration) {
-	err := s.withLockTimeout(ctx, limit, func(ctx context.Context) error { return s.settleOnce(ctx, todo) })
+	err := s.withLockTimeout(ctx, &s.writeLimit, limit, func(ctx context.Context) error { return s.settleOnce(ctx, todo) })
 	switch {
 	case err == nil:
 		s.conclude(ctx, todo)
@@ -82,7 +82,7 @@ func pointers[T any](of []T) []*T {
 func (s *settler) alone(ctx context.Context, limit time.Duration) settleFunc {
 	ctx = context.WithValue(ctx, bisectingKey{}, true)
 	return func(todo []*job) error {
-		err := s.withLockTimeout(ctx, s.rowTimeout(todo[0], limit), func(ctx context.Context) error { return s.settleOnce(ctx, todo) })
+		err := s.withLockTimeout(ctx, &s.writeLimit, s.rowTimeout(todo[0], limit), func(ctx context.Context) error { return s.settleOnce(ctx, todo) })
 		if len(todo) == 1 {
 			todo[0].waits = s.classify(err).Waited
 			if errors.Is(err, ErrWaited) {

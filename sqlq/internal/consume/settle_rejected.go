@@ -400,7 +400,7 @@ func (s *settler) settleUnlocked(ctx context.Context, todo []*job, limit time.Du
 		e.addRow(j, j.row)
 	}
 	var free, locked []*job
-	err := s.withLockTimeout(ctx, limit, func(ctx context.Context) error {
+	err := s.withLockTimeout(ctx, &s.writeLimit, limit, func(ctx context.Context) error {
 		return s.run.run(ctx, func(ex driver.Execer) error {
 			free = free[:0]
 			locked = locked[:0]

@@ -81,11 +81,11 @@ func (s *settler) endsWaits() bool {
 
 // withLockTimeout runs a write of leased rows that may wait for a lock, and cancels it early enough
 // to continue without the locked row.
-func (s *settler) withLockTimeout(ctx context.Context, most time.Duration, do func(context.Context) error) error {
+func (s *settler) withLockTimeout(ctx context.Context, l *timeLimit, most time.Duration, do func(context.Context) error) error {
 	if s.endsWaits() {
 		return do(ctx)
 	}
-	return s.writeLimit.run(ctx, most, do)
+	return l.run(ctx, most, do)
 }
 
 // withDeadlineShare is like withLockTimeout for rows without a lease. Each try gets a third of the
@@ -99,9 +99,9 @@ func (s *settler) withDeadlineShare(ctx context.Context, do func(context.Context
 }
 
 // lockTimeout returns how long a statement about leased rows may wait.
-func (s *settler) lockTimeout() time.Duration {
+func (s *settler) lockTimeout(l *timeLimit) time.Duration {
 	const least, most = 250 * time.Millisecond, time.Second
-	return s.writeLimit.atLeast(min(max(s.span/10, least), s.span/8, most))
+	return l.atLeast(min(max(s.span/10, least), s.span/8, most))
 }
 
 // rowTimeout extends limit for a row that has timed out alone, for example in a slow trigger, while

@@ -52,7 +52,15 @@ func TestSlowTrigger_DoesNotPreventSettlement(t *testing.T) {
 		d := newDatabase(t, lease)
 		fakeclock.Test(t, func(t *testing.T) {
 			db := wrap(t, d.newConfig(d.Start(t), fakeclock.Fault{}))
-			// Renewals are slow too. A fast one would reset the time limit that the acks have raised.
+			assertSettlesDespite(t, db.Database(), 4*time.Second, `
+				CREATE FUNCTION linger() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_sleep(3); RETURN OLD; END $$;
+				CREATE TRIGGER linger BEFORE DELETE ON slow FOR EACH ROW EXECUTE FUNCTION linger()`)
+		})
+	})
+	t.Run("postgres with slow renewals", func(t *testing.T) {
+		d := newDatabase(t, lease)
+		fakeclock.Test(t, func(t *testing.T) {
+			db := wrap(t, d.newConfig(d.Start(t), fakeclock.Fault{}))
 			assertSettlesDespite(t, db.Database(), 4*time.Second, `
 				CREATE FUNCTION linger() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_sleep(3); RETURN coalesce(NEW, OLD); END $$;
 				CREATE TRIGGER linger BEFORE UPDATE OR DELETE ON slow FOR EACH ROW
