@@ -29,6 +29,9 @@ type database struct {
 	variable string // the environment variable with the DSN
 	deploy   func(dsn string, notify bool) (*deployment, error)
 	process  func(context.Context, *sql.DB) (serverProcess, error)
+	open     func() (*sql.DB, error) // a pool for hand-written SQL
+	// service starts a replica of the service of docs/production.md.
+	service func(ctx context.Context, r replica, dsn string) (*jobClient, error)
 }
 
 // queueTable is the table bench_jobs, with separate pools for settle and for hand-written SQL.
@@ -43,7 +46,7 @@ type queueTable struct {
 var (
 	postgresDatabase = database{
 		name: "postgres", title: "PostgreSQL", about: aboutPostgres, connect: connectPostgres,
-		variable: "SETTLE_POSTGRES_DSN", deploy: deployPostgres, process: postgresProcess,
+		variable: "SETTLE_POSTGRES_DSN", deploy: deployPostgres, process: postgresProcess, open: openPostgres, service: postgresService,
 		now: "now()", seconds: "(%s) * interval '1 second'", analyze: []string{"VACUUM ANALYZE bench_jobs", "CHECKPOINT"},
 	}
 	mysqlDatabase   = configuredMySQL.database("MySQL")
@@ -120,6 +123,14 @@ func sqlCount(db *sql.DB, from string) counter {
 	}
 }
 
+func openPostgres() (*sql.DB, error) {
+	dsn, err := postgresDSN()
+	if err != nil {
+		return nil, err
+	}
+	return sql.Open("pgx", dsn)
+}
+
 func connectPostgres(ctx context.Context, table sqlq.Table) (*queueTable, error) {
 	db, err := postgresWithout(ctx, table.Name, postgres.Options{MaxConns: postgresConns})
 	if err != nil {
@@ -141,7 +152,7 @@ func connectPostgres(ctx context.Context, table sqlq.Table) (*queueTable, error)
 func (s mysqlServer) database(title string) database {
 	return database{
 		name: s.name, title: title, about: s.about,
-		variable: s.variable, deploy: deployMySQL, process: mysqlProcess,
+		variable: s.variable, deploy: deployMySQL, process: mysqlProcess, open: s.open, service: mysqlService,
 		now: "UTC_TIMESTAMP(6)", seconds: "INTERVAL (%s) SECOND", analyze: []string{"ANALYZE TABLE bench_jobs"},
 		connect: func(ctx context.Context, table sqlq.Table) (*queueTable, error) {
 			raw, db, err := s.without(ctx, table.Name, mysql.Options{MaxConns: mysqlConns})

@@ -42,7 +42,7 @@ func main() {
 	flag.StringVar(&c.only, "only", "", "comma-separated parts or sets to run; the default is the headline parts")
 	flag.BoolVar(&c.list, "list", false, "print the parts and their sets")
 	flag.StringVar(&c.match, "match", "", "run only the measurements whose name contains this text")
-	flag.StringVar(&c.alone, "alone", "", "run only this contestant, for a profile")
+	flag.StringVar(&c.alone, "alone", "", "run only this contestant or library, for a profile")
 	flag.IntVar(&c.rounds, "rounds", 5, "number of rounds after the warm-up")
 	flag.DurationVar(&c.duration, "duration", 700*time.Millisecond, "target length of one contestant's round in the headline parts")
 	flag.IntVar(&c.scale, "scale", 1, "divide message counts and durations by this, for a quick check")
@@ -167,8 +167,8 @@ func (c config) runIsolated(ctx context.Context, p part) error {
 		defer cancel()
 		if p.headline() {
 			limit := 90*time.Second + 20*time.Duration(c.rounds+1)*c.duration
-			if p.set == ordinarySet {
-				limit += 3 * steadyWarmUp
+			if p.hasReplicas() {
+				limit += runLimit
 			}
 			defer time.AfterFunc(limit, func() {
 				log.Printf("%s did not finish in %v", p.name, limit)

@@ -27,10 +27,14 @@ const (
 
 // The libraries that run an ordinary load.
 const (
-	settleLibrary  = "settle"
-	pollingLibrary = "settle without Notify"
-	riverLibrary   = "River"
+	settleLibrary   = "settle"
+	pollingLibrary  = "settle without Notify"
+	defaultsLibrary = "settle with default pools"
+	riverLibrary    = "River"
+	river16Library  = "River with pools of 16"
 )
+
+func isRiver(library string) bool { return library == riverLibrary || library == river16Library }
 
 // ordinaryLoad is one variant of the load.
 type ordinaryLoad struct {
@@ -44,6 +48,11 @@ type ordinaryLoad struct {
 	limit     float64 // optional: a shared rate limit
 	steady    bool    // it uses steadyWarmUp
 	libraries []string
+
+	// Only the fleet sets the fields below.
+	service   bool          // it is the whole service of docs/production.md
+	connLimit int           // optional: the most connections of all processes
+	compute   time.Duration // optional: what a job needs of its process's simulated core
 }
 
 func ordinaryLoads() []ordinaryLoad {
@@ -102,17 +111,20 @@ func ordinaryRows(series []figures.Series) (rows [][]string) {
 			row[0] = s.Measurement
 		}
 		row[1] = s.Row
-		text := thousands(median(s.Values))
-		if s.Figure == figureCPU || s.Figure == figureTrips {
-			text = fmt.Sprintf("%.1f", median(s.Values))
-		}
-		row[slices.Index(ordinaryHeader, s.Figure)] = text
+		row[slices.Index(ordinaryHeader, s.Figure)] = figureText(s)
 	}
 	return rows
 }
 
+func figureText(s figures.Series) string {
+	if s.Figure == figureCPU || s.Figure == figureTrips {
+		return fmt.Sprintf("%.1f", median(s.Values))
+	}
+	return thousands(median(s.Values))
+}
+
 func (l ordinaryLoad) measure(ctx context.Context, w *sheet, scale int) error {
-	for _, library := range l.libraries {
+	for _, library := range w.selected(l.libraries) {
 		if err := l.run(ctx, w, library, time.Duration(scale)); err != nil {
 			return fmt.Errorf("%s: %w", library, err)
 		}
@@ -131,23 +143,23 @@ func (l ordinaryLoad) run(ctx context.Context, w *sheet, library string, scale t
 	}
 	defer t.end()
 	prepare := l.prepareSettle
-	if library == riverLibrary {
+	if isRiver(library) {
 		prepare = prepareRiver
 	}
 	completed, err := prepare(ctx, t)
 	if err != nil {
 		return err
 	}
-	server, err := t.process(ctx, t.sql)
-	if err != nil {
-		log.Printf("server CPU is not measured: %v; run the server on this Linux machine, outside a container", err)
-	}
-	f, err := startFleet(ctx, l, library, os.Getenv(t.variable))
+	server := t.server(ctx)
+	f, err := newFleet(os.Getenv(t.variable))
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, f.stop()) }()
 
+	if err := f.add(ctx, l.replicas(library)); err != nil {
+		return err
+	}
 	if err := f.prime(ctx, l.queues); err != nil {
 		return err
 	}
@@ -169,12 +181,12 @@ func (l ordinaryLoad) run(ctx context.Context, w *sheet, library string, scale t
 	if err := errors.Join(offerErr, beforeErr, afterErr); err != nil {
 		return err
 	}
-	jobs, err := f.await(ctx)
+	events, err := f.await(ctx)
 	if err != nil {
 		return err
 	}
 
-	started, waits := jobsBetween(jobs, before.at, after.at)
+	started, waits := jobsBetween(events.jobs, before.at, after.at)
 	if started == 0 || len(waits) == 0 {
 		return errors.New("no job started during the run; lower -scale")
 	}
@@ -186,19 +198,23 @@ func (l ordinaryLoad) run(ctx context.Context, w *sheet, library string, scale t
 	w.keep(library, figureConnections, float64(connections))
 	w.keep(library, figureP50, 1000*waits[len(waits)/2].Seconds())
 	w.keep(library, figureP99, 1000*waits[len(waits)*99/100].Seconds())
-	return completed.is(len(jobs))(ctx)
+	return completed.is(len(events.jobs))(ctx)
 }
 
 // offer enqueues jobs until ctx ends, at random times that are the same for each library. It does not wait
-// for the enqueues, so a slow library gets the same load. It returns the most connections that were open
-// after the warm-up.
+// for the enqueues, so a slow library gets the same load. Only ready replicas get jobs. It returns the most
+// connections that were open after the warm-up.
 func (l ordinaryLoad) offer(ctx context.Context, f *fleet, warmUp time.Duration) (connections int, err error) {
 	random := rand.New(rand.NewPCG(0, 0))
 	next := time.Now()
 	warm := next.Add(warmUp)
 	for ctx.Err() == nil {
-		if err := f.enqueue(random.IntN(len(f.publishers)), random.IntN(l.queues)); err != nil {
-			return 0, err
+		publisher := random.Int()
+		queue := random.IntN(l.queues)
+		if ready := f.reported().publishers; len(ready) > 0 {
+			if err := f.enqueue(ready[publisher%len(ready)], queue); err != nil {
+				return 0, err
+			}
 		}
 		if next.After(warm) {
 			connections = max(connections, f.line.Connections())
@@ -207,6 +223,15 @@ func (l ordinaryLoad) offer(ctx context.Context, f *fleet, warmUp time.Duration)
 		wait(ctx, time.Until(next))
 	}
 	return connections, nil
+}
+
+// server returns the server's process, or "" if it cannot be read.
+func (t *queueTable) server(ctx context.Context) serverProcess {
+	server, err := t.process(ctx, t.sql)
+	if err != nil {
+		log.Printf("server CPU is not measured: %v; run the server on this Linux machine, outside a container", err)
+	}
+	return server
 }
 
 // meters holds the cumulative cost of a run.

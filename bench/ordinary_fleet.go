@@ -5,178 +5,145 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"log"
-	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/settlemq/settle/internal/faults"
 )
 
-// This file runs the processes of an ordinary load. A process prints "ready", and then enqueues a job
-// for each queue number on its standard input. It prints the times of each job that it starts.
+// This file starts the replicas of an ordinary load, and collects their events.
 
-// replica is the configuration of one process.
-type replica struct {
-	ordinaryLoad
-	library string
-	works   bool // false if it only enqueues
-}
-
-// id is the replica's value of childVariable.
-func (r replica) id() string { return fmt.Sprintf("%s/%s/%t", r.name, r.library, r.works) }
-
-func findReplica(id string) (replica, bool) {
-	for _, l := range ordinaryLoads() {
-		for _, library := range l.libraries {
-			for _, r := range []replica{{l, library, true}, {l, library, false}} {
-				if r.id() == id {
-					return r, true
-				}
-			}
-		}
-	}
-	return replica{}, false
-}
-
-// serve is the main function of a replica. It returns when its standard input ends.
-func (r replica) serve(ctx context.Context, dsn string) error {
-	start := r.startSettle
-	if r.library == riverLibrary {
-		start = r.startRiver
-	}
-	client, err := start(ctx, dsn)
-	if err != nil {
-		return err
-	}
-	fmt.Println("ready")
-	var enqueues sync.WaitGroup
-	in := bufio.NewReader(os.Stdin)
-	for {
-		var queue int
-		if _, err := fmt.Fscanln(in, &queue); err == io.EOF {
-			break
-		} else if err != nil {
-			return err
-		}
-		enqueues.Go(func() {
-			args := timedArgs{Enqueued: time.Now(), Body: payload[:108]} // about 200 bytes in JSON
-			if err := client.enqueue(ctx, queue, args); err != nil {
-				log.Fatalf("%s: enqueue: %v", r.id(), err)
-			}
-		})
-	}
-	enqueues.Wait()
-	return client.stop()
-}
-
-// timedArgs are the arguments of an ordinary job.
-type timedArgs struct {
-	Enqueued time.Time
-	Body     []byte
-}
-
-func (timedArgs) Kind() string { return "timed" }
-
-// work is the body of the job's handler.
-func (a timedArgs) work() error {
-	_, err := fmt.Println(a.Enqueued.UnixNano(), time.Now().UnixNano())
-	time.Sleep(ordinaryHandler)
-	return err
-}
-
-type jobTimes struct{ enqueued, started time.Time }
+type jobTimes struct{ enqueued, started, ended time.Time }
 
 // fleet is the parent's side of the replicas of one run.
 type fleet struct {
-	line       *faults.Line
-	children   []*child
-	publishers []*child
-	enqueued   int
-	readers    sync.WaitGroup
+	line     *faults.Line
+	children []*child
+	enqueued int
+	readers  sync.WaitGroup
 
-	mu   sync.Mutex // guards the fields below
-	jobs []jobTimes
-	err  error // why the output of a replica ended
+	mu     sync.Mutex // guards events
+	events fleetEvents
 }
 
-// startFleet returns when all replicas are ready.
-func startFleet(ctx context.Context, l ordinaryLoad, library, dsn string) (*fleet, error) {
+// fleetEvents is what the replicas have reported. Its slices are only appended to.
+type fleetEvents struct {
+	ready      int
+	publishers []*child // the ready replicas that enqueue
+	restarts   int
+	failed     int // enqueues
+	jobs       []jobTimes
+	err        error // why the output of a replica ended
+}
+
+// newFleet returns a fleet without replicas.
+func newFleet(dsn string) (*fleet, error) {
 	line, err := network(dsn)
 	if err != nil {
 		return nil, err
 	}
-	f := &fleet{line: line}
+	return &fleet{line: line}, nil
+}
+
+// replicas returns the processes that a load starts with.
+func (l ordinaryLoad) replicas(library string) []replica {
 	replicas := slices.Repeat([]replica{{l, library, true}}, l.processes)
 	if !l.inTx {
 		replicas = append(replicas, replica{l, library, false})
 	}
+	return replicas
+}
+
+// add starts replicas within one second. It does not wait until they are ready.
+func (f *fleet) add(ctx context.Context, replicas []replica) error {
 	for _, r := range replicas {
-		c, err := startChild(ctx, r.id(), line.URL())
+		c, err := startChild(ctx, r.id(), f.line.URL())
 		if err != nil {
-			return nil, errors.Join(err, f.stop())
+			return err
 		}
 		f.children = append(f.children, c)
-		if l.inTx || !r.works {
-			f.publishers = append(f.publishers, c)
-		}
+		f.readers.Go(func() { f.read(c, r) })
 		wait(ctx, time.Second/time.Duration(len(replicas))) // deployed replicas do not poll in step
 	}
-	for _, c := range f.children {
-		if err := c.hears("ready"); err != nil {
-			return nil, errors.Join(err, f.stop())
-		}
-		f.readers.Go(func() { f.read(c) })
-	}
-	return f, nil
+	return nil
 }
 
-// read collects the jobs of a replica until its output ends.
-func (f *fleet) read(c *child) {
-	for err := error(nil); err == nil; {
-		var enqueued, started int64
-		_, err = fmt.Fscanln(c.out, &enqueued, &started)
+// read collects the events of a replica until its output ends.
+func (f *fleet) read(c *child, r replica) {
+	lines := bufio.NewScanner(c.out)
+	for lines.Scan() {
 		f.mu.Lock()
-		if err == nil {
-			f.jobs = append(f.jobs, jobTimes{time.Unix(0, enqueued), time.Unix(0, started)})
-		} else {
-			f.err = fmt.Errorf("reading from a replica: %w", err)
-		}
+		f.events.record(c, r, lines.Text())
 		f.mu.Unlock()
 	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.events.err = errors.Join(errors.New("a replica has ended"), lines.Err())
 }
 
-func (f *fleet) enqueue(publisher, queue int) error {
+func (e *fleetEvents) record(c *child, r replica, line string) {
+	switch event, times, _ := strings.Cut(line, " "); event {
+	case eventReady:
+		e.ready++
+		if r.inTx || !r.works {
+			e.publishers = append(e.publishers, c)
+		}
+	case eventRestart:
+		e.restarts++
+	case eventFailed:
+		e.failed++
+	default:
+		var enqueued, started, ended int64
+		if _, err := fmt.Sscan(times, &enqueued, &started, &ended); err != nil {
+			e.err = fmt.Errorf("a replica printed %q: %w", line, err)
+			return
+		}
+		e.jobs = append(e.jobs, jobTimes{time.Unix(0, enqueued), time.Unix(0, started), time.Unix(0, ended)})
+	}
+}
+
+func (f *fleet) reported() fleetEvents {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.events
+}
+
+func (f *fleet) enqueue(publisher *child, queue int) error {
 	f.enqueued++
-	_, err := fmt.Fprintln(f.publishers[publisher].in, queue)
+	_, err := fmt.Fprintln(publisher.in, queue)
 	return err
 }
 
-// prime runs one job from each publisher on each queue. A first enqueue connects and reads the table's
-// definition, which a service that has been running does not pay for.
+// prime waits until all replicas are ready, and runs one job from each publisher on each queue. A first
+// enqueue connects and reads the table's definition, which a service that has been running does not pay for.
 func (f *fleet) prime(ctx context.Context, queues int) error {
-	for publisher := range f.publishers {
+	events, err := f.until(ctx, func(e fleetEvents) bool { return e.ready == len(f.children) })
+	if err != nil {
+		return err
+	}
+	for _, publisher := range events.publishers {
 		for queue := range queues {
 			if err := f.enqueue(publisher, queue); err != nil {
 				return err
 			}
 		}
 	}
-	_, err := f.await(ctx)
+	_, err = f.await(ctx)
 	return err
 }
 
-// await returns the jobs once all have started.
-func (f *fleet) await(ctx context.Context) ([]jobTimes, error) {
+// await returns the events once each enqueue has failed or its job has ended.
+func (f *fleet) await(ctx context.Context) (fleetEvents, error) {
+	return f.until(ctx, func(e fleetEvents) bool { return len(e.jobs)+e.failed >= f.enqueued })
+}
+
+func (f *fleet) until(ctx context.Context, done func(fleetEvents) bool) (fleetEvents, error) {
 	for {
-		f.mu.Lock()
-		jobs := f.jobs
-		err := errors.Join(f.err, ctx.Err())
-		f.mu.Unlock()
-		if err != nil || len(jobs) >= f.enqueued {
-			return jobs, err
+		events := f.reported()
+		if err := errors.Join(events.err, ctx.Err()); err != nil || done(events) {
+			return events, err
 		}
 		wait(ctx, ordinaryHandler)
 	}

@@ -28,6 +28,7 @@ import (
 type jobClient struct {
 	enqueue func(ctx context.Context, queue int, args timedArgs) error
 	stop    func() error
+	scrape  func(context.Context) error // optional: collects the metrics
 }
 
 const scheduleTable = "bench_schedules"
@@ -36,6 +37,14 @@ var (
 	timedJob    = job.Define[timedArgs](timedArgs{}.Kind())
 	errorLogger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 )
+
+// logger discards the logs under a connection limit, which causes hundreds of expected errors.
+func (r replica) logger() *slog.Logger {
+	if r.connLimit > 0 {
+		return slog.New(slog.DiscardHandler)
+	}
+	return errorLogger
+}
 
 func queueName(i int) string { return fmt.Sprint("bench", i) }
 
@@ -92,9 +101,9 @@ func (r replica) startSettle(ctx context.Context, dsn string) (*jobClient, error
 		})
 	}
 	if !r.works {
-		return &jobClient{enqueue, db.close}, nil
+		return &jobClient{enqueue: enqueue, stop: db.close}, nil
 	}
-	rt := t.runtime()
+	rt := t.runtime(r)
 	ended := make(chan error, 1)
 	go func() { ended <- rt.Run(ctx) }()
 	for rt.Ready() != nil {
@@ -108,13 +117,13 @@ func (r replica) startSettle(ctx context.Context, dsn string) (*jobClient, error
 		defer db.close()
 		return errors.Join(rt.Shutdown(ctx), <-ended)
 	}
-	return &jobClient{enqueue, stop}, nil
+	return &jobClient{enqueue: enqueue, stop: stop}, nil
 }
 
-func (t serviceTables) runtime() *settle.Runtime {
+func (t serviceTables) runtime(r replica) *settle.Runtime {
 	const day = 24 * time.Hour
 	router := job.NewRouter()
-	timedJob.Work(router, func(_ context.Context, args timedArgs, _ *settle.Delivery) error { return args.work() })
+	timedJob.Work(router, func(_ context.Context, args timedArgs, _ *settle.Delivery) error { return r.work(args) })
 	rt := &settle.Runtime{Logger: errorLogger, Control: t.control}
 	rt.Add(t.scheduler)
 	for i, q := range t.queues {
@@ -142,15 +151,16 @@ func (r replica) startRiver(ctx context.Context, dsn string) (*jobClient, error)
 	if err != nil {
 		return nil, err
 	}
-	config := &river.Config{Logger: errorLogger}
+	config := &river.Config{Logger: r.logger()}
 	if r.works {
 		config.Workers = river.NewWorkers()
-		river.AddWorker(config.Workers, river.WorkFunc(func(_ context.Context, j *river.Job[timedArgs]) error { return j.Args.work() }))
+		river.AddWorker(config.Workers, river.WorkFunc(func(_ context.Context, j *river.Job[timedArgs]) error { return r.work(j.Args) }))
 		config.Queues = make(map[string]river.QueueConfig)
 		for i := range r.queues {
 			config.Queues[queueName(i)] = river.QueueConfig{MaxWorkers: presetWorkers}
 		}
-	} else {
+	}
+	if !r.works || r.library == river16Library {
 		poolConfig.MaxConns = postgresConns // pgx's default of 4 cannot enqueue the highest rate
 	}
 	pool, err := pgxpool.NewWithConfig(ctx, poolConfig)
@@ -162,6 +172,7 @@ func (r replica) startRiver(ctx context.Context, dsn string) (*jobClient, error)
 		err = client.Start(ctx)
 	}
 	if err != nil {
+		pool.Close()
 		return nil, err
 	}
 	enqueue := func(ctx context.Context, queue int, args timedArgs) error {
@@ -171,6 +182,11 @@ func (r replica) startRiver(ctx context.Context, dsn string) (*jobClient, error)
 			return err
 		}
 		return pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
+			if r.service {
+				if _, err := tx.Exec(ctx, insertUser); err != nil {
+					return err
+				}
+			}
 			_, err := client.InsertTx(ctx, tx, args, options)
 			return err
 		})
@@ -179,5 +195,5 @@ func (r replica) startRiver(ctx context.Context, dsn string) (*jobClient, error)
 		defer pool.Close()
 		return client.Stop(ctx)
 	}
-	return &jobClient{enqueue, stop}, nil
+	return &jobClient{enqueue: enqueue, stop: stop}, nil
 }

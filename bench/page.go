@@ -43,7 +43,7 @@ type reference struct {
 func newPage(f *figures.File) *page {
 	p := &page{Tables: make(map[string]string), lines: make(map[string][]line)}
 	headline := slices.DeleteFunc(slices.Clone(parts), func(one part) bool { return !one.headline() })
-	var ordinary, lists, open [][]string
+	var fleet, ordinary, lists, open [][]string
 	for _, one := range headline {
 		measured, ok := f.Parts[one.name]
 		if !ok {
@@ -51,6 +51,10 @@ func newPage(f *figures.File) *page {
 			continue
 		}
 		p.addToRun(one.name, measured)
+		if one.set == fleetSet {
+			fleet = append(fleet, fleetRows(measured.Series)...)
+			continue
+		}
 		if one.set == ordinarySet {
 			ordinary = append(ordinary, ordinaryRows(measured.Series)...)
 			continue
@@ -72,6 +76,7 @@ func newPage(f *figures.File) *page {
 			p.Notes = append(p.Notes, fmt.Sprintf("`%s`: %s", one.name, c.work))
 		}
 	}
+	p.addTable(fleetSet, fleetHeader, fleet)
 	p.addTable(ordinarySet, ordinaryHeader, ordinary)
 	p.addLines(networkSet, "Work", "settle", "Compared with")
 	p.addLines(presetsSet, "Work", "settle", "Raw client", "Peer")

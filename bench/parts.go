@@ -14,16 +14,17 @@ var openParts, longOpenPart = openTransactionParts()
 
 // parts lists everything that can be measured, in the order of the reports.
 var parts = slices.Concat(
-	ordinaryParts(), networkParts(),
+	fleetParts(), ordinaryParts(), networkParts(),
 	presetParts(), enqueueParts(), []part{kafkaEnqueuePart()}, consumeParts(), kafkaConsumeParts(), openParts, limitsParts(),
 	[]part{postgresDatabase.listPart(), sqliteDatabase.listPart()},
 	[]part{runtimePart, postgresPart, oncePart, batchPart, longOpenPart, publishMemoryPart, telemetryPart, waitingPart},
 )
 
-// The sets of parts. The headline set is the union of ordinary, network, presets, enqueue, consume,
+// The sets of parts. The headline set is the union of fleet, ordinary, network, presets, enqueue, consume,
 // open-transaction, limits and lists.
 const (
 	headlineSet = "headline"
+	fleetSet    = "fleet"
 	ordinarySet = "ordinary"
 	networkSet  = "network"
 	presetsSet  = "presets"
@@ -65,8 +66,11 @@ func headlinePart(set, name string, about func(context.Context) (string, error),
 
 // headline reports whether p runs by default and appears on the headline page.
 func (p part) headline() bool {
-	return slices.Contains([]string{ordinarySet, networkSet, presetsSet, enqueueSet, consumeSet, openSet, limitsSet, listsSet}, p.set)
+	return slices.Contains([]string{fleetSet, ordinarySet, networkSet, presetsSet, enqueueSet, consumeSet, openSet, limitsSet, listsSet}, p.set)
 }
+
+// hasReplicas reports whether p runs several libraries in turn, each in many processes for a fixed time.
+func (p part) hasReplicas() bool { return p.set == fleetSet || p.set == ordinarySet }
 
 func (p part) sets() []string {
 	switch {
@@ -114,11 +118,11 @@ func (p part) run(ctx context.Context, progress io.Writer, c config) (section st
 		measured.Comparisons = append(measured.Comparisons, result)
 	}
 	for _, e := range p.extras {
-		if c.alone != "" || !strings.Contains(e.name, c.match) {
+		if c.alone != "" && !p.hasReplicas() || !strings.Contains(e.name, c.match) {
 			continue
 		}
 		fmt.Fprintf(w, "### %s: %s\n\n", p.name, e.name)
-		s := &sheet{Writer: w, measurement: e.name}
+		s := &sheet{Writer: w, measurement: e.name, alone: c.alone}
 		if err := e.measure(ctx, s, c.scale); err != nil {
 			return "", measured, fmt.Errorf("%s: %w", e.name, err)
 		}

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -101,7 +102,13 @@ func writeSection(path, name, section string) error {
 type sheet struct {
 	io.Writer
 	measurement string
+	alone       string // the value of -alone
 	series      []figures.Series
+}
+
+// selected returns the libraries that -alone lets run.
+func (s *sheet) selected(libraries []string) []string {
+	return slices.DeleteFunc(slices.Clone(libraries), func(library string) bool { return s.alone != "" && library != s.alone })
 }
 
 // keep stores a figure of a table row, with one value per round.
