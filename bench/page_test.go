@@ -52,7 +52,7 @@ func TestPage_ShowsRatiosAndGaps(t *testing.T) {
 		"| **0.30×** ideal, 10,000 | **1.50×** River, 2,000 |",
 		"Measured at commit newer",
 		"Measured at commit older on 0001-01-01, with 3 rounds of 0s: `enqueue-postgres-batch`.",
-		"Not measured: `ordinary-postgres-2`,",
+		"Not measured: `fleet-start`,",
 	} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page lacks %q:\n%s", want, page)
