@@ -17,7 +17,7 @@ var parts = slices.Concat(
 	fleetParts(), ordinaryParts(), networkParts(),
 	presetParts(), enqueueParts(), []part{kafkaEnqueuePart()}, consumeParts(), kafkaConsumeParts(), openParts, limitsParts(),
 	[]part{postgresDatabase.listPart(), sqliteDatabase.listPart()},
-	[]part{runtimePart, postgresPart, oncePart, batchPart, longOpenPart, publishMemoryPart, telemetryPart, waitingPart},
+	[]part{runtimePart, postgresPart, oncePart, batchPart, longOpenPart, publishMemoryPart, telemetryPart, waitingPart, storagePart},
 )
 
 // The sets of parts. The headline set is the union of fleet, ordinary, network, presets, enqueue, consume,
