@@ -79,6 +79,7 @@ COMPAT_SERVICES = rabbit postgres pgbouncer mysql pulsar kafka
 
 BENCH_SERVICES = rabbit postgres mysql mariadb pulsar kafka
 ROUNDS ?= 5
+PEAK_PARTS = consume-postgres,consume-postgres-jobs,presets-postgres
 
 GOFUMPT = mvdan.cc/gofumpt@v0.12.0
 STATICCHECK = honnef.co/go/tools/cmd/staticcheck@v0.8.2
@@ -109,7 +110,7 @@ ci_suite = $(call suite,$(1),-except=$(REPEATED_TESTS) $(2) $(PARALLEL) -timeout
 
 .DEFAULT_GOAL := help
 .PHONY: help quick check test test-extended test-latest test-all stress explore compat services install-services stop clean lint api \
-	api-snapshot install-check vulncheck tidy pin format fuzz screenshots bench bench-compare
+	api-snapshot install-check vulncheck tidy pin format fuzz screenshots bench bench-compare bench-against
 
 help: ## List the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -215,9 +216,13 @@ screenshots: ## Regenerate the screenshots in docs/ui.md.
 	@bash scripts/services.sh with chromium -- \
 		env SETTLE_SCREENSHOTS="$(CURDIR)/docs/ui" go test -count=1 -run TestPictures ./internal/e2e/browser
 
-bench: ## Run the benchmarks and write bench/RESULTS.md. Needs an idle machine and 30 minutes. ONLY=once runs one part.
+bench: ## Run the benchmarks and write bench/RESULTS.md. Needs an idle machine and 40 minutes. ONLY=fleet runs one set or part.
 	@SETTLE_DURABLE=1 bash scripts/services.sh with $(BENCH_SERVICES) -- \
 		sh -c 'cd bench && go run . $(if $(ONLY),-only $(ONLY)) -rounds $(ROUNDS) $(if $(DURATION),-duration $(DURATION)) -out RESULTS.md -json results.json'
+
+bench-against: ## Compare the peak throughput on PostgreSQL with that of RELEASE, in alternating rounds. Accepts ONLY.
+	@SETTLE_DURABLE=1 bash scripts/services.sh with $(if $(ONLY),$(BENCH_SERVICES),postgres) -- \
+		bash scripts/bench-against.sh $(RELEASE) -only $(or $(ONLY),$(PEAK_PARTS)) -rounds $(ROUNDS) $(if $(DURATION),-duration $(DURATION))
 
 bench-compare: ## Print the significant differences between two bench/results.json files, OLD and NEW.
 	@go run ./internal/cmd/benchcompare "$(OLD)" "$(NEW)"

@@ -33,6 +33,7 @@ type config struct {
 	rounds, scale      int
 	duration           time.Duration
 	profile, out, json string
+	against            string
 	list, render       bool
 }
 
@@ -50,6 +51,7 @@ func main() {
 	flag.StringVar(&c.out, "out", "", "write the headline page to this file, and the chart and "+detailsFile+" to its directory")
 	flag.StringVar(&c.json, "json", "", "store the figures of every round in this file, replacing those of the parts that ran; the default with -out is results.json")
 	flag.BoolVar(&c.render, "render", false, "write the headline page from the figures in -json, without measuring")
+	flag.StringVar(&c.against, "against", "", "compare settle's throughput with that in another build of this program, in alternating rounds")
 	flag.Parse()
 	if err := c.run(); err != nil {
 		log.Fatal(err)
@@ -105,6 +107,9 @@ func (c config) run() error {
 	runPart := c.runHere
 	if len(selected) > 1 && c.profile == "" {
 		runPart = c.runIsolated
+	}
+	if c.against != "" {
+		runPart = c.runAgainst
 	}
 	var failed []string
 	for _, p := range selected {
