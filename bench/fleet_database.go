@@ -9,7 +9,6 @@ import (
 	"log"
 	"net/url"
 	"os"
-	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -95,22 +94,17 @@ func (t *queueTable) fillHistory(ctx context.Context, queues, scale int) error {
 	start := time.Now()
 	queue := fmt.Sprintf("CONCAT('bench', d.i %% %d)", queues)
 	const history = `'1798814032406505 shop:1 1 {"start":1798814032409065,"end":1798814032429796,"outcome":"succeeded"}'`
-	// An ack moves retry_after 200 years ahead, and expires_at to the epoch.
-	completed := fmt.Sprintf("%s, 2, 'succeeded', %s, %s, '1970-01-01 00:00:00'", queue, history, t.after("6307200000 + e.i * 50"))
-
-	// One insert adds at most a million rows.
-	var halves sync.WaitGroup
-	errs := make([]error, 2)
-	for i := range errs {
-		completedAt := t.after(fmt.Sprintf("e.i * 50 + d.i / 20 - %d", (i+1)*50_000))
-		halves.Go(func() {
-			const columns = "queue, attempt, final_state, history, retry_after, expires_at, processed_at"
-			errs[i] = t.insert(ctx, historyCompleted/2/scale, columns, completed+", "+completedAt)
-		})
-	}
-	halves.Wait()
-	if err := errors.Join(errs...); err != nil {
-		return err
+	// Small inserts in the order of time keep the indexes in the cache, and an interruption cheap.
+	const chunk, perSecond = 50_000, 20
+	for left := historyCompleted / scale; left > 0; left -= chunk {
+		completedAt := fmt.Sprintf("(e.i * 1000 + d.i - %d) / %d", left, perSecond)
+		// An ack moves retry_after 200 years ahead, and expires_at to the epoch.
+		values := fmt.Sprintf("%s, 2, 'succeeded', %s, %s, %s, '1970-01-01 00:00:00'",
+			queue, history, t.after(completedAt), t.after("6307200000 + "+completedAt))
+		err := t.insert(ctx, min(left, chunk), "queue, attempt, final_state, history, processed_at, retry_after, expires_at", values)
+		if err != nil {
+			return err
+		}
 	}
 	err := t.insert(ctx, historyDead/scale, "queue, final_state, history, cause, retry_after",
 		fmt.Sprintf("CONCAT(%s, '.dead'), 'dead', %s, 'failed', %s", queue, history, t.after("-(e.i * 1000 + d.i)")))
