@@ -23,7 +23,7 @@ import (
 
 const (
 	// guideMaxConns is the pool size in docs/production.md.
-	guideMaxConns = 0
+	guideMaxConns = 3
 
 	// insertUser is the application's own write in the transaction that enqueues a job.
 	insertUser = "INSERT INTO bench_users (email) VALUES ('ann@example.com')"
