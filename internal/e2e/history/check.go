@@ -52,6 +52,11 @@ var rules = []struct {
 	{"the record matches the runs", checkRecord},
 	{"a stored step does not run again", checkSteps},
 	{"a job batch finishes once, after its members", checkJobBatches},
+	{"one job per key and period is stored", checkPeriods},
+	{"starts within a minute share one run", checkRunsAtStart},
+	{"a handler gets its time limit", checkTimeLimits},
+	{"concurrent migrations succeed", checkMigrations},
+	{"an outage within the manual's limit repeats no finished job", checkOutages},
 }
 
 // Bounds of a report. One defect often breaks a rule for many messages.

@@ -54,6 +54,11 @@ func parse(t *testing.T, m Model, text string) *History {
 			e.Kind = kind
 			e.At = now
 			e.Finish.At = now
+			e.Message.Due = now
+			e.Instant = now
+			if kind == Start && e.Message.TimeLimit > 0 {
+				e.Deadline = now.Add(e.Message.TimeLimit)
+			}
 			if kind == Settled && e.Outcome.failure() {
 				e.Outcome = Retry
 			}
@@ -94,6 +99,10 @@ func parseFields(t *testing.T, words []string) Event {
 			e.Message.Scope = value
 		case "unique":
 			e.Message.UniqueKey = value
+		case "per":
+			e.Message.PeriodKey = value
+		case "seconds": // the job's time limit, or the time that a handler has
+			e.Message.TimeLimit = time.Duration(n) * time.Second
 		case "concurrency":
 			e.Limit.Concurrency = n
 		case "rate":
@@ -258,6 +267,32 @@ var doctored = []struct {
 	{"partition order holds", "retry", Model{}, "put 1; put 2; run 1 partition=0 o=retry; run 2 partition=%s; run 1 partition=0 a=2", "1", "0"},
 	{"partition order holds", "overlap", Model{}, "put 1; put 2; start 1 partition=0; run 2 partition=%s; end 1", "1", "0"},
 	{"partition order holds", "fault", Model{Broker: true}, "put 1; put 2; run 1 partition=0 o=%s; lost; run 2 partition=0; run 1 partition=0", "ack", "retry"},
+	{"one job per key and period is stored", "doubled", Model{Period: time.Second}, "put 1 per=x; run 1; wait %s; put 2 per=x; run 2", "1s", "900ms"},
+	{"one job per key and period is stored", "next period", Model{Period: time.Second}, "put 1 per=x; run 1; wait %s; publish 2 per=x; duplicate 2", "900ms", "1s"},
+	{"one job per key and period is stored", "rolled back", Model{Period: time.Second}, "publish 1 per=x; %s; publish 2 per=x; duplicate 2", "accepted 1; run 1", "aborted 1"},
+	{"starts within a minute share one run", "missing", Model{RunOnStart: true}, "%s", "at-start", "info"},
+	{"starts within a minute share one run", "doubled", Model{RunOnStart: true}, "at-start note=7; wait %s; up p=2; at-start note=8", "1m", "59s"},
+	{"starts within a minute share one run", "redelivered", Model{RunOnStart: true}, "at-start note=7; at-start note=%s", "7", "8"},
+	{"a handler gets its time limit", "shorter", Model{Timeout: time.Minute}, "put 1 seconds=1; run 1 seconds=%s", "1", "60"},
+	{"a handler gets its time limit", "longer", Model{Timeout: time.Minute}, "put 1 seconds=3600; run 1 seconds=%s", "3600", "60"},
+	{"a handler gets its time limit", "queue", Model{Timeout: time.Minute}, "put 1; run 1 %s", "seconds=60", ""},
+	{"concurrent migrations succeed", "race", Model{}, "up p=2; migrate; migrate p=2; migrated; migrated p=2 %s", "", "err=exists"},
+	{"concurrent migrations succeed", "fault", Model{}, "up p=2; migrate; %s; migrated err=reset", "cut; heal", "kill p=2"},
+	{
+		"an outage within the manual's limit repeats no finished job", "length",
+		Model{CoveredOutage: 15 * time.Second},
+		"put 1; start 1; cut; return 1; wait %s; heal; run 1 p=2 a=2; settled 1 err=lost", "15s", "14s",
+	},
+	{
+		"an outage within the manual's limit repeats no finished job", "silent connections",
+		Model{CoveredOutage: 15 * time.Second},
+		"put 1; start 1; cut; heal; return 1; wait 30s; %s; run 1 p=2 a=2", "kill; down", "info",
+	},
+	{
+		"an outage within the manual's limit repeats no finished job", "outcome",
+		Model{CoveredOutage: 15 * time.Second},
+		"put 1; start 1; cut; heal; end 1 o=%s err=timeout; run 1 p=2 a=2", "retry", "ack",
+	},
 }
 
 func TestCheck_FindsDoctoredHistories(t *testing.T) {

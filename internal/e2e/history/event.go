@@ -49,6 +49,10 @@ const (
 	Stored   Kind = "stored"   // after the step returned its result, which is in Note
 	Finished Kind = "finished" // after the completion job of the job batch with the number Count started
 	Tick     Kind = "tick"     // after a job of the process's probe queue started; see History.Rounds
+
+	Migrate    Kind = "migrate"  // before the call
+	Migrated   Kind = "migrated" // after the call succeeded or failed
+	RunAtStart Kind = "at-start" // after the job of an entry with RunOnStart started; its id is in Note
 )
 
 // Events of processes and the network.
@@ -104,6 +108,8 @@ type Event struct {
 	Record   *Record       `json:",omitempty"`
 	Finish   *Finish       `json:",omitempty"`
 	Place    *Place        `json:",omitempty"` // in a Start event, if partitions are strictly ordered
+	Deadline time.Time     `json:",omitzero"`  // in a Start event, that of the handler's context
+	Instant  time.Time     `json:",omitzero"`  // in a RunAtStart event, the time that the entry's Message got
 }
 
 // Place is the location of a Kafka record.
@@ -122,7 +128,11 @@ type Message struct {
 	Expires   time.Duration `json:",omitempty"`
 	Kills     bool          `json:",omitempty"` // its handler kills the process until MaxCrashes stops it
 
-	AttemptLimit int `json:",omitempty"` // its job.AttemptLimit, if that is below MaxAttempts
+	AttemptLimit int           `json:",omitempty"` // its job.AttemptLimit, if that is below MaxAttempts
+	TimeLimit    time.Duration `json:",omitempty"` // its job.TimeLimit
+
+	PeriodKey string    `json:",omitempty"` // the job type and the key of job.UniquePer
+	Due       time.Time `json:",omitzero"`  // with PeriodKey, a time in the period in which it is due
 }
 
 // Record is what a queue table has stored about a job.
@@ -176,6 +186,8 @@ func (e Event) String() string {
 	add(e.Finish != nil, "finish", e.Finish)
 	add(e.Parent != 0, "parent", e.Parent)
 	add(e.Place != nil, "place", e.Place)
+	add(!e.Deadline.IsZero(), "timeout", e.Deadline.Sub(e.At).Round(time.Millisecond))
+	add(!e.Instant.IsZero(), "instant", e.Instant)
 	add(e.Err != "", "err", e.Err)
 	add(e.Note != "", "note", e.Note)
 	return b.String()

@@ -39,6 +39,18 @@ type Model struct {
 	Fair bool
 	// UnknownGrace is how long a job of an unknown type is safe after its first refusal.
 	UnknownGrace time.Duration
+	// Timeout is the time limit of a handler whose job has none. With zero, it is not checked.
+	Timeout time.Duration
+	// Period is that of the messages with a PeriodKey.
+	Period time.Duration
+	// RunOnStart means that every process has the same schedule entry with RunOnStart.
+	RunOnStart bool
+	// CoveredOutage is the longest outage that a lease outlasts, which is half the lease. It is zero
+	// without a lease, with HandleTx, and if the lease is so short that a loaded machine can lose it.
+	CoveredOutage time.Duration
+	// SlowRecovery means that a message may wait longer than Starvation after a fault, as it does for
+	// a default lease or session timeout.
+	SlowRecovery bool
 }
 
 // CrashCost is a set of messages that lose an attempt in a crash.

@@ -8,7 +8,7 @@ const Starvation = 100
 // checkProgress finds a message that waits while the probe queues start many jobs, although nothing
 // that could rightly go first starts either.
 func checkProgress(h *History, report report) {
-	if len(h.rounds) == 0 {
+	if len(h.rounds) == 0 || h.SlowRecovery {
 		return
 	}
 	for _, m := range h.messages {
