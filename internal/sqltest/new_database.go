@@ -33,12 +33,19 @@ var homes atomic.Int64
 // the file path for SQLite.
 func NewDatabase(t testing.TB, kind string) string {
 	t.Helper()
+	server := map[string]services.Service{Postgres: services.Postgres, MySQL: services.MySQL, MariaDB: services.MariaDB}[kind]
+	return NewDatabaseOn(t, kind, server)
+}
+
+// NewDatabaseOn is like NewDatabase on the given server, which SQLite ignores.
+func NewDatabaseOn(t testing.TB, kind string, server services.Service) string {
+	t.Helper()
 	name := fmt.Sprintf("home_%d_%d", os.Getpid(), homes.Add(1))
 	switch kind {
 	case SQLite:
 		return filepath.Join(t.TempDir(), "home.db")
 	case Postgres:
-		url := services.URL(t, services.Postgres)
+		url := services.URL(t, server)
 		run := func(text string) {
 			c, err := pgx.Connect(context.Background(), url)
 			require.NoError(t, err)
@@ -54,7 +61,7 @@ func NewDatabase(t testing.TB, kind string) string {
 		}
 		return url + sep + "search_path=" + name
 	}
-	url := services.URL(t, map[string]services.Service{MySQL: services.MySQL, MariaDB: services.MariaDB}[kind])
+	url := services.URL(t, server)
 	run := func(text string) {
 		db, err := sql.Open("mysql", url)
 		require.NoError(t, err)

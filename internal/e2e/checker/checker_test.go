@@ -59,7 +59,7 @@ func TestHistory(t *testing.T) {
 	slots := make(chan struct{}, concurrentRuns)
 	for ; ; seed++ {
 		numbers := make(map[feature]int)
-		for i, c := range slices.Concat(runsOf(seed), rabbitRuns, appRuns) {
+		for i, c := range slices.Concat(appRuns, runsOf(seed), rabbitRuns) {
 			slots <- struct{}{}
 			if !deadline.IsZero() && time.Now().After(deadline) {
 				return
@@ -70,7 +70,7 @@ func TestHistory(t *testing.T) {
 			name := fmt.Sprintf("%d.%s.%d", seed, backendNames[backend], numbers[backend])
 			runs.Go(func() {
 				defer func() { <-slots }()
-				t.Run(name, func(t *testing.T) { checkRun(t, c, seed, i) })
+				t.Run(name, func(t *testing.T) { checkRun(t, c, seed, i-len(appRuns)) })
 			})
 		}
 		if deadline.IsZero() {
@@ -79,9 +79,10 @@ func TestHistory(t *testing.T) {
 	}
 }
 
+// checkRun runs one configuration. The seed and the index in its plan select the workload.
 func checkRun(t *testing.T, c config, seed uint64, index int) {
 	t.Logf("configuration: %v", c)
-	w := workload{cluster: newCluster(t, c, rand.New(rand.NewPCG(seed, uint64(index)+1)))}
+	w := newWorkload(newCluster(t, c, usualServers[c[0]], rand.New(rand.NewPCG(seed, uint64(index)+1))))
 	defer func() {
 		if t.Failed() {
 			t.Logf("to repeat this run: SETTLE_SEED=%d go test ./internal/e2e/checker -run '^%s$'", seed, t.Name())
@@ -89,9 +90,7 @@ func checkRun(t *testing.T, c config, seed uint64, index int) {
 		}
 	}()
 	w.run()
-	for _, v := range w.history.Check() {
-		t.Error(v)
-	}
+	w.check()
 }
 
 // keepEvents writes the events to a file that outlasts the test, and returns its path.
@@ -100,7 +99,7 @@ func keepEvents(t *testing.T, h *history.History) string {
 	for _, e := range h.Events {
 		fmt.Fprintln(&text, e)
 	}
-	path := filepath.Join(os.TempDir(), "settle-history-"+filepath.Base(t.Name())+".txt")
+	path := filepath.Join(os.TempDir(), "settle-"+strings.ReplaceAll(t.Name(), "/", "-")+".txt")
 	require.NoError(t, os.WriteFile(path, []byte(text.String()), 0o600))
 	return path
 }

@@ -32,6 +32,7 @@ import (
 // test reaches the servers directly, and the workers reach them through proxies.
 type cluster struct {
 	setup
+	server  services.Service
 	t       *testing.T
 	random  *rand.Rand
 	journal *history.Journal
@@ -42,12 +43,12 @@ type cluster struct {
 	kafka   *kgo.Client // nil on other backends
 
 	proxied                  setup
-	databaseLine, brokerLine *faults.Line // nil for SQLite, and for everything but RabbitMQ
+	databaseLine, brokerLine *faults.Line // nil for SQLite, and in TestHistory for Pulsar and Kafka
 
-	processes []*process // the live ones
-	spawned   int
-	broken    bool // new processes belong to a bad deploy
-	unloaded  bool // the Pulsar topic was unloaded, which also disconnects the test's publisher
+	processes    []*process // the live ones
+	spawned      int
+	broken       bool // new processes belong to a bad deploy
+	disconnected bool // a fault has also disconnected the test's publisher
 }
 
 // process is a worker process. ready reports that it has started a probe job.
@@ -60,30 +61,42 @@ type process struct {
 
 var queueNumber atomic.Int64
 
-func newCluster(t *testing.T, c config, random *rand.Rand) *cluster {
+// usualServers has the server of each backend but SQLite.
+var usualServers = map[feature]services.Service{
+	onPostgres: services.Postgres, onMySQL: services.MySQL, onMariaDB: services.MariaDB,
+	onQuorum: services.Rabbit, onClassic: services.Rabbit, onPulsar: services.Pulsar, onKafka: services.Kafka,
+}
+
+// newCluster prepares a run whose queue is on the given server.
+func newCluster(t *testing.T, c config, server services.Service, random *rand.Rand) *cluster {
 	s := setup{Config: c, Name: fmt.Sprintf("checker-%d-%d", os.Getpid(), queueNumber.Add(1)), Dir: t.TempDir()}
 	kinds := map[feature]string{onPostgres: sqltest.Postgres, onMySQL: sqltest.MySQL, onMariaDB: sqltest.MariaDB, onSQLite: sqltest.SQLite}
-	if s.Database = kinds[c[0]]; s.Database == "" {
+	if c.has(tables...) {
+		s.Database = kinds[c[0]]
+		s.DatabaseURL = sqltest.NewDatabaseOn(t, s.Database, server)
+	} else {
+		s.BrokerURL = services.URLs(t, server)[0]
 		s.Database = kinds[servers[random.IntN(len(servers))]]
+		s.DatabaseURL = sqltest.NewDatabase(t, s.Database)
 	}
-	switch {
-	case c.has(onPulsar):
-		s.BrokerURL = services.URL(t, services.Pulsar)
+	if server == services.Pulsar {
 		s.BrokerToken = services.PulsarToken(t)
-	case c.has(onKafka):
-		s.BrokerURL = services.URLs(t, services.Kafka)[0]
-	case c.has(rabbitMQ...):
-		s.BrokerURL = services.URL(t, services.Rabbit)
 	}
-	s.DatabaseURL = sqltest.NewDatabase(t, s.Database)
-	cl := &cluster{setup: s, proxied: s, t: t, random: random, history: history.New(s.model())}
+	cl := &cluster{setup: s, proxied: s, server: server, t: t, random: random, history: history.New(s.model())}
 	if s.Database != sqltest.SQLite {
 		cl.databaseLine = faults.Proxy(t, s.DatabaseURL)
 		cl.proxied.DatabaseURL = cl.databaseLine.URL()
 	}
-	if c.has(rabbitMQ...) {
+	switch {
+	case c.has(onPulsar) && c.has(defaultTimes):
+		faults.Exclusive(t, string(server)+"-proxy") // the server advertises one port for it
+		cl.brokerLine = faults.ProxyAt(t, services.PulsarProxy(t, server), s.BrokerURL)
+	case c.has(onKafka) && c.has(defaultTimes), c.has(rabbitMQ...):
 		cl.brokerLine = faults.Proxy(t, s.BrokerURL)
+	}
+	if cl.brokerLine != nil {
 		cl.proxied.BrokerURL = cl.brokerLine.URL()
+		cl.proxied.ViaProxy = true
 	}
 	if c.has(useExisting) {
 		cl.declarePlainQueue()
@@ -101,9 +114,11 @@ func newCluster(t *testing.T, c config, random *rand.Rand) *cluster {
 	t.Cleanup(cl.close)
 
 	ctx := t.Context()
-	require.NoError(t, cl.db.control(cl.setup).CreateTable(ctx))
 	require.NoError(t, cl.db.queue(probeTable(0)).CreateTable(ctx))
-	if c.has(tables...) {
+	if !c.has(inApp) { // an app creates its own tables
+		require.NoError(t, cl.db.control(cl.setup).CreateTable(ctx))
+	}
+	if !c.has(inApp) && c.has(tables...) {
 		require.NoError(t, cl.db.queue(s.table()).CreateTable(ctx))
 	}
 	if c.has(inboxTx) {
@@ -136,7 +151,7 @@ func (cl *cluster) close() {
 
 // pulsarAdmin ignores errors: a topic that remains or is not unloaded breaks no rule.
 func (cl *cluster) pulsarAdmin(method, path string) {
-	request, err := http.NewRequest(method, services.PulsarAdmin(cl.t, services.Pulsar)+"/admin/v2/persistent/public/default/"+path, nil)
+	request, err := http.NewRequest(method, services.PulsarAdmin(cl.t, cl.server)+"/admin/v2/persistent/public/default/"+path, nil)
 	require.NoError(cl.t, err)
 	request.Header.Set("Authorization", "Bearer "+cl.BrokerToken)
 	request.Close = true
@@ -152,7 +167,7 @@ func (cl *cluster) deleteQueues() {
 	ch, err := conn.Channel()
 	require.NoError(cl.t, err)
 	var names []string
-	if cl.Config.has(useExisting) {
+	if cl.Config.has(useExisting, inApp) {
 		names = append(names, cl.Name)
 	}
 	topology, err := cl.backend.source.(interface {
@@ -179,6 +194,23 @@ func (cl *cluster) deleteQueues() {
 
 func (cl *cluster) record(kind history.Kind, id int) {
 	cl.journal.Record(history.Event{Kind: kind, ID: id})
+}
+
+// count returns the number of events of a kind that have been read.
+func (cl *cluster) count(kind history.Kind) (n int) {
+	for _, e := range cl.history.Events {
+		if e.Kind == kind {
+			n++
+		}
+	}
+	return n
+}
+
+// check applies the rules.
+func (cl *cluster) check() {
+	for _, v := range cl.history.Check() {
+		cl.t.Error(v)
+	}
 }
 
 func (cl *cluster) spawn(outdated bool) {
@@ -317,7 +349,7 @@ func (cl *cluster) cut() {
 		}
 	}
 	if cl.Config.has(onPulsar) {
-		cl.unloaded = true
+		cl.disconnected = true
 		cl.pulsarAdmin(http.MethodPut, cl.Name+"/unload")
 	}
 	if cl.Config.has(onKafka) {

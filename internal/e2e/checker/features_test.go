@@ -75,7 +75,7 @@ const (
 	severalWorkers   feature = "several workers"
 	severalProcesses feature = "several processes"
 
-	manyWorkers feature = "many workers" // in no dimension; see splitClaims
+	manyWorkers feature = "many workers" // in no dimension; see appRuns and splitClaims
 
 	// These are in no dimension either; see runsOf.
 	delayLevels      feature = "`DelayLevels`"
@@ -84,11 +84,14 @@ const (
 	orderByPartition feature = "`OrderByPartition`"
 	crashLimit       feature = "`MaxCrashes`"
 
-	// These occur only in rabbitRuns.
+	// These occur only in rabbitRuns and appRuns.
 	useExisting feature = "`UseExisting`"
 	badDeploy   feature = "a bad deploy"
 
-	inApp feature = "the app" // only in appRuns
+	// These occur only with appOn.
+	inApp        feature = "the app"
+	inProduction feature = "a table prefix and `Notify`" // as in docs/production.md
+	defaultTimes feature = "the default lease and session timeout"
 )
 
 // dimensions lists the choices of a configuration. The empty feature leaves a dimension off.

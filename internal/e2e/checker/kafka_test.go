@@ -3,6 +3,7 @@ package checker
 import (
 	"context"
 	"errors"
+	"net"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -23,8 +24,13 @@ func (cl *cluster) createTopics() {
 	cl.kafka = client
 	admin := kadm.NewClient(client)
 	topics := []string{cl.Name, cl.Name + "-retry", cl.deadLetter()}
+	removed := append(topics, cl.deadLetter()+".removed")
+	if cl.Config.has(inApp) { // it creates the other topics
+		topics = []string{cl.Name}
+		removed = append(removed, cl.Name+"."+cl.Name+".retry", cl.Name+"."+cl.Name+".redrive")
+	}
 	cl.t.Cleanup(func() {
-		_, _ = admin.DeleteTopics(context.Background(), append(topics, cl.deadLetter()+".removed")...) // a topic that remains breaks no rule
+		_, _ = admin.DeleteTopics(context.Background(), removed...) // a topic that remains breaks no rule
 		client.Close()
 	})
 	created, err := admin.CreateTopics(cl.t.Context(), partitions, -1, nil, topics...)
@@ -34,6 +40,15 @@ func (cl *cluster) createTopics() {
 		ends, err := admin.ListEndOffsets(cl.t.Context(), topics...)
 		return err == nil && ends.Error() == nil && len(ends) == len(topics)
 	}, services.Patience(time.Minute), 20*time.Millisecond, "the topics have no leaders")
+}
+
+func (s setup) kafkaOptions() []kgo.Opt {
+	if !s.ViaProxy {
+		return nil
+	}
+	return []kgo.Opt{kgo.Dialer(func(ctx context.Context, network, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, network, s.BrokerURL)
+	})}
 }
 
 // place returns the location of a record if its partition is strictly ordered, and otherwise nil.

@@ -108,30 +108,24 @@ func plan(seed uint64) []config {
 	return configs
 }
 
-// splitClaims has a configuration for each database with enough workers that the runtime splits
-// their claims. They run in addition to the plan.
-var splitClaims = []config{
-	{onPostgres, lease, integerIDs, concurrencyLimit, byKey, jobRecord, severalWorkers, manyWorkers, severalProcesses},
-	{onMySQL, lease, integerIDs, uniqueUntilDone, noLimit, noScope, severalWorkers, manyWorkers, severalProcesses},
-	{onMariaDB, lease, textIDs, noLimit, noScope, priorities, severalWorkers, manyWorkers, severalProcesses},
-	{onSQLite, lease, integerIDs, noLimit, noScope, typed, jobRecord, severalWorkers, manyWorkers, severalProcesses},
-}
+// splitClaims has enough workers that the runtime splits their claims, as the appRuns on tables have.
+// It adds text ids.
+var splitClaims = config{onMariaDB, lease, textIDs, noLimit, noScope, priorities, severalWorkers, manyWorkers, severalProcesses}
 
 // variants are features that replace another in the copy of one planned configuration. Covering all
 // their pairs would take five runs each.
 var variants = []struct{ backend, replaced, by feature }{
 	{onQuorum, waitQueue, delayLevels},
-	{onClassic, waitQueue, delayLevels},
 	{onPulsar, countedCopies, durableDelays},
 	{onKafka, orderByKey, orderByPartition},
-	{onPulsar, countedCopies, pulsarJobs},
 }
 
 // runsOf returns the configurations of a seed: its plan, splitClaims and the variants. One of each
-// backend also gets MaxCrashes, whose many restarts are too slow for every pair.
+// backend also gets MaxCrashes, whose many restarts are too slow for every pair. On tables, the fixed
+// seed leaves that to appRuns.
 func runsOf(seed uint64) []config {
 	random := rand.New(rand.NewPCG(seed, 0))
-	configs := append(plan(seed), splitClaims...)
+	configs := append(plan(seed), splitClaims)
 	// choose returns the index of a random configuration that fits, with several workers if possible.
 	choose := func(fits func(config) bool) int {
 		chosen := -1
@@ -149,7 +143,11 @@ func runsOf(seed uint64) []config {
 		configs = append(configs, c)
 	}
 	limited := func(c config) config { return append(slices.Clip(c), crashLimit) }
-	for _, backend := range dimensions[0] {
+	backends := dimensions[0]
+	if seed == fixedSeed {
+		backends = brokers
+	}
+	for _, backend := range backends {
 		if i := choose(func(c config) bool { return c.has(backend) && limited(c).valid() }); i >= 0 {
 			configs[i] = limited(configs[i])
 		}
@@ -159,13 +157,13 @@ func runsOf(seed uint64) []config {
 
 func TestRuns_CrashBesideOtherMessagesOnEveryBackend(t *testing.T) {
 	var backends []feature
-	for _, c := range runsOf(fixedSeed) {
+	for _, c := range slices.Concat(appRuns, runsOf(fixedSeed)) {
 		require.True(t, c.valid(), c)
 		if c.has(crashLimit) && c.has(severalWorkers) {
 			backends = append(backends, c[0])
 		}
 	}
-	assert.ElementsMatch(t, dimensions[0], backends)
+	assert.ElementsMatch(t, slices.Concat(dimensions[0], brokers), backends)
 }
 
 func TestPlan_CoversEveryPair(t *testing.T) {

@@ -12,18 +12,17 @@ import (
 // rabbitRuns run in addition to the configurations of a seed.
 var rabbitRuns = []config{
 	{onQuorum, delayInProcess, brokerIDs, noLimit, noScope, severalWorkers, severalProcesses, useExisting},
-	{onQuorum, delayLevels, brokerIDs, noLimit, noScope, severalWorkers, severalProcesses, useExisting, crashLimit},
 	{onQuorum, waitQueue, brokerIDs, noLimit, noScope, severalWorkers, severalProcesses, crashLimit, badDeploy},
 }
 
-// declarePlainQueue declares the queue as another client would: a quorum queue without arguments.
+// declarePlainQueue declares the queue as another client would: with no argument but its type.
 func (cl *cluster) declarePlainQueue() {
 	conn, err := amqp.Dial(cl.BrokerURL)
 	require.NoError(cl.t, err)
 	defer conn.Close()
 	ch, err := conn.Channel()
 	require.NoError(cl.t, err)
-	_, err = ch.QueueDeclare(cl.Name, true, false, false, false, amqp.Table{"x-queue-type": "quorum"})
+	_, err = ch.QueueDeclare(cl.Name, true, false, false, false, amqp.Table{"x-queue-type": backendNames[cl.Config[0]]})
 	require.NoError(cl.t, err)
 }
 

@@ -28,7 +28,8 @@ import (
 // Settings of every run. The times are short, so that a run takes seconds.
 const (
 	maxAttempts  = 3
-	maxCrashes   = 2 // also the number of messages that crash in such a run
+	maxCrashes   = 2
+	poisonCount  = 2 // the messages that crash in a run with MaxCrashes
 	batchSize    = 3
 	rowLease     = 2 * time.Second
 	permitLease  = 3 * time.Second
@@ -54,6 +55,8 @@ type setup struct {
 	// effects and the probes.
 	Database, DatabaseURL  string
 	BrokerURL, BrokerToken string
+	// ViaProxy means that BrokerURL is a proxy, which must get the connections to every advertised address.
+	ViaProxy bool
 }
 
 func (s setup) workers() int {
@@ -66,12 +69,23 @@ func (s setup) workers() int {
 	return 1
 }
 
-func (s setup) deadLetter() string { return s.Name + "-dead" }
+// deadLetter returns the dead-letter queue. An app must choose the name that the manual gives.
+func (s setup) deadLetter() string {
+	switch c := s.Config; {
+	case !c.has(inApp):
+		return s.Name + "-dead"
+	case c.has(onKafka):
+		return s.Name + "." + s.Name + ".dead"
+	case c.has(onPulsar):
+		return s.Name + "-checker-dead"
+	}
+	return s.Name + ".dead"
+}
 
 func (s setup) table() sqlq.Table {
 	c := s.Config
 	t := sqlq.Standard(s.tablePrefix()+"jobs", s.Name)
-	if c.recorded() {
+	if c.recorded() || c.has(inApp) {
 		t = sqlq.Jobs(s.tablePrefix()+"jobs", s.Name)
 		t.Priority = ""
 	}
@@ -98,7 +112,11 @@ func (s setup) table() sqlq.Table {
 	return t
 }
 
+// options returns the options of the subscription. An app gets none, and must behave as if it had these.
 func (s setup) options() settle.Options {
+	if s.Config.has(inApp) {
+		return settle.Options{Workers: s.workers(), MaxAttempts: appMaxAttempts, MaxCrashes: appMaxCrashes, DeadLetter: s.deadLetter()}
+	}
 	o := settle.Options{Workers: s.workers(), MaxAttempts: maxAttempts, DeadLetter: s.deadLetter()}
 	if s.Config.recorded() {
 		o = settle.JobOptions(s.workers(), s.deadLetter())
@@ -144,11 +162,20 @@ func (s setup) describe(m settle.Message, jobBatch int) *history.Message {
 func (s setup) model() history.Model {
 	c := s.Config
 	m := history.Model{
-		MaxAttempts: maxAttempts, Capacity: s.workers() * cmp.Or(s.options().BatchSize, 1), OutageCost: 1, UnknownGrace: unknownGrace,
+		MaxAttempts: s.options().MaxAttempts, Capacity: s.workers() * cmp.Or(s.options().BatchSize, 1), OutageCost: 1, UnknownGrace: unknownGrace,
 		Broker: c.has(brokers...), DuplicatesRetries: c.has(onPulsar), ResetsAttempts: c.has(onPulsar) && !c.has(countedCopies, durableDelays, pulsarJobs),
 		MaxCrashes: s.options().MaxCrashes, StoresDelays: c.has(delayLevels, durableDelays, pulsarJobs), BadDeploy: c.has(badDeploy),
 		KeepsDrops: c.has(onQuorum) && !c.has(useExisting), HandoverCosts: c.has(onQuorum), Lane: c.has(lanes),
 		Fair: c.has(lease, waitQueue, queuePerDelay, delayLevels) && !c.has(fifo, strictOrder, singleActive, lanes),
+	}
+	if c.has(inApp) {
+		m.Timeout = appTimeout
+		m.Period = uniquePeriod
+		m.RunOnStart = true
+	}
+	m.SlowRecovery = c.has(defaultTimes)
+	if c.has(defaultTimes) && c.has(lease) {
+		m.CoveredOutage = appLease / 2
 	}
 	if c.has(onPulsar) && c.has(severalProcesses) {
 		m.UnawareProcesses = 1
@@ -244,7 +271,7 @@ func (s setup) openDatabase() (*database, error) {
 		}
 		return adapt[*sqlite.Queue, *sql.Tx](db, sqlite.Tx, sqlite.HandleTx), nil
 	case sqltest.Postgres:
-		db, err := postgres.Open(s.DatabaseURL, postgres.Options{Poll: poll, MaxConns: connections, Notify: s.Config.has(inApp)})
+		db, err := postgres.Open(s.DatabaseURL, postgres.Options{Poll: poll, MaxConns: connections, Notify: s.Config.has(inProduction)})
 		if err != nil {
 			return nil, err
 		}
@@ -273,16 +300,26 @@ type backend struct {
 func (s setup) openBackend(db *database) (backend, error) {
 	switch c := s.Config; {
 	case c.has(onKafka):
-		broker, err := kafka.New(kafka.Config{Brokers: []string{s.BrokerURL}, Logger: silent, OperationTimeout: time.Minute})
-		source := &kafka.Subscription{Broker: broker, Topic: s.Name, Group: s.Name, OrderByKey: c.has(orderByKey), SessionTimeout: groupSession}
+		broker, err := kafka.New(kafka.Config{Brokers: []string{s.BrokerURL}, Logger: silent, OperationTimeout: time.Minute, ClientOptions: s.kafkaOptions()})
+		source := &kafka.Subscription{Broker: broker, Topic: s.Name, Group: s.Name, OrderByKey: c.has(orderByKey)}
 		source.OrderByPartition = c.has(orderByPartition)
 		if c.has(retryTopic) {
 			source.RetryTopic = s.Name + "-retry"
 			source.LongDelay = retryDelay
 		}
+		if c.has(inApp) {
+			source = broker.Jobs(s.Name, s.Name)
+		}
+		if !c.has(defaultTimes) {
+			source.SessionTimeout = groupSession
+		}
 		return backend{source, &kafka.Publisher{Broker: broker, Topic: s.Name}, broker.Close}, err
 	case c.has(onPulsar):
-		broker, err := pulsar.New(pulsar.Config{URL: s.BrokerURL, Token: s.BrokerToken, Logger: silent, OperationTimeout: time.Minute})
+		settings := pulsar.Config{URL: s.BrokerURL, Token: s.BrokerToken, Logger: silent, OperationTimeout: time.Minute}
+		if s.ViaProxy {
+			settings.Listener = "proxied"
+		}
+		broker, err := pulsar.New(settings)
 		source := &pulsar.Subscription{Broker: broker, Topic: s.Name, SubscriptionName: "checker", CountedCopies: c.has(countedCopies)}
 		source.DurableDelays = c.has(durableDelays)
 		if c.has(pulsarJobs) {
@@ -308,6 +345,11 @@ func (s setup) openBackend(db *database) (backend, error) {
 		}
 		if c.has(useExisting, badDeploy) { // a bad deploy declares its queue, as Broker.Jobs does
 			source = &rabbit.QuorumQueue{Broker: broker, Queue: s.Name, UseExisting: true, DeclareTopology: c.has(badDeploy), Delay: delay}
+		}
+		if c.has(inApp) {
+			jobs := broker.Jobs(s.Name)
+			source = jobs
+			publisher.Delay = jobs.Delay
 		}
 		return backend{source, publisher, broker.Close}, err
 	}

@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/e2e/history"
 	"github.com/settlemq/settle/job"
@@ -31,10 +30,14 @@ type script struct {
 	Steps  []history.Outcome // the outcome of each run; the last one repeats
 	Sleep  bool              // with durable steps, it sleeps after its step
 	AddsTo int               // the number of its job batch, if each run adds a member to it
+	Held   bool              // each run waits for handlerGate
 }
 
-// crash is the step that kills the worker's process.
-const crash history.Outcome = "crash"
+// The steps that are no outcome.
+const (
+	crash history.Outcome = "crash" // kills the worker's process
+	hang  history.Outcome = "hang"  // waits until the handler's context ends
+)
 
 // The job types. An outdated worker lacks the second.
 var (
@@ -59,7 +62,7 @@ type worker struct {
 	journal *history.Journal
 	db      *database
 	batches *batch.Batches // nil without job batches
-	app     *app.Base      // nil without inApp
+	app     *workerApp     // nil without inApp
 	sub     atomic.Pointer[settle.Subscription]
 }
 
@@ -95,7 +98,10 @@ func (w *worker) run(ctx context.Context) error {
 	rt := &settle.Runtime{Control: db.control(w.setup), Logger: silent}
 	run := rt.Run
 	if w.Config.has(inApp) {
-		if w.app, err = w.migratedApp(ctx); err != nil {
+		if w.app, err = w.newApp(); err != nil {
+			return err
+		}
+		if err := w.migrate(ctx); err != nil {
 			return err
 		}
 		rt = w.app.Runtime
@@ -114,7 +120,7 @@ func (w *worker) run(ctx context.Context) error {
 	go func() {
 		for range signals {
 			w.journal.Record(history.Event{Kind: history.Remove})
-			err := w.sub.Load().Remove(ctx)
+			err := w.unregister(ctx)
 			if ctx.Err() == nil {
 				must(err)
 				w.sub.Store(w.register(rt, db, queue.source))
@@ -130,7 +136,8 @@ func (w *worker) run(ctx context.Context) error {
 }
 
 // probe runs a queue with one job that snoozes indefinitely. The job records a tick whenever the
-// subscription is able to work; see history.History.Rounds. It also runs the completion jobs.
+// subscription is able to work; see history.History.Rounds. It also runs the completion jobs and
+// the jobs at start.
 func (w *worker) probe(ctx context.Context, db *database) error {
 	rt := &settle.Runtime{Logger: silent, StartTimeout: 2 * time.Minute}
 	rt.Handle(db.queue(probeTable(w.Process)), func(context.Context, *settle.Delivery) settle.Outcome {
@@ -144,6 +151,11 @@ func (w *worker) probe(ctx context.Context, db *database) error {
 		completions.GroupValue = completionQueue
 		rt.Handle(db.queue(completions), w.finished, settle.Options{})
 	}
+	if w.Config.has(inApp) {
+		starts := w.table()
+		starts.GroupValue = startQueue
+		rt.Handle(db.queue(starts), w.ranAtStart, settle.Options{})
+	}
 	return rt.Run(ctx)
 }
 
@@ -154,6 +166,9 @@ func probeTable(process int) sqlq.Table {
 }
 
 func (w *worker) register(rt *settle.Runtime, db *database, source settle.Source) *settle.Subscription {
+	if w.app != nil {
+		return w.consumeInApp(source)
+	}
 	var handler txHandler = w.handle
 	if w.Config.routed() {
 		handler = w.route()
@@ -167,42 +182,61 @@ func (w *worker) register(rt *settle.Runtime, db *database, source settle.Source
 		return db.handleInbox(rt, source, handler, w.options())
 	}
 	plain := func(ctx context.Context, d *settle.Delivery) settle.Outcome { return handler(ctx, nil, d) }
-	if w.app != nil {
-		return w.app.Consume(source, w.workers(), plain, app.With(w.options()))
-	}
 	return rt.Handle(source, plain, w.options())
+}
+
+func (w *worker) unregister(ctx context.Context) error {
+	if w.app != nil && w.Config.has(tables...) {
+		return w.app.stopQueue(ctx)
+	}
+	return w.sub.Load().Remove(ctx)
 }
 
 // route returns a job router, which records the jobs that it has no handler for.
 func (w *worker) route() txHandler {
 	router := job.NewTxRouter[engine.Execer]()
 	router.UnknownGrace = unknownGrace
-	for _, t := range []*job.Type[script]{oldType, newType} {
-		work := func(ctx context.Context, tx engine.Execer, _ script, d *settle.Delivery) error {
-			switch o := w.handle(ctx, tx, d); o.Action() {
-			case settle.ActionSnooze:
-				return job.Snooze(o.Delay())
-			case settle.ActionDeadLetter:
-				return settle.Permanent(o.Cause())
-			default:
-				return o.Cause()
-			}
-		}
-		switch {
-		case t == newType && w.Outdated:
-		case w.Config.has(handleTx, inboxTx):
-			job.WorkTx(router, t, work)
-		default:
-			t.Work(router, func(ctx context.Context, s script, d *settle.Delivery) error { return work(ctx, nil, s, d) })
+	for _, t := range w.jobTypes() {
+		if w.Config.has(handleTx, inboxTx) {
+			job.WorkTx(router, t, w.work)
+		} else {
+			t.Work(router, w.workWithoutTx)
 		}
 	}
 	dispatch := router.Handler()
 	return func(ctx context.Context, tx engine.Execer, d *settle.Delivery) settle.Outcome {
-		if !router.Handles(d.Type) {
-			w.journal.RecordDelivery(d, history.Event{Kind: history.Refuse})
-		}
+		w.recordRefusal(router.Handles, d)
 		return dispatch(ctx, tx, d)
 	}
+}
+
+func (w *worker) jobTypes() []*job.Type[script] {
+	if w.Outdated {
+		return []*job.Type[script]{oldType}
+	}
+	return []*job.Type[script]{oldType, newType}
+}
+
+func (w *worker) recordRefusal(handles func(jobType string) bool, d *settle.Delivery) {
+	if !handles(d.Type) {
+		w.journal.RecordDelivery(d, history.Event{Kind: history.Refuse})
+	}
+}
+
+// work is the handler of a typed job.
+func (w *worker) work(ctx context.Context, tx engine.Execer, _ script, d *settle.Delivery) error {
+	switch o := w.handle(ctx, tx, d); o.Action() {
+	case settle.ActionSnooze:
+		return job.Snooze(o.Delay())
+	case settle.ActionDeadLetter:
+		return settle.Permanent(o.Cause())
+	default:
+		return o.Cause()
+	}
+}
+
+func (w *worker) workWithoutTx(ctx context.Context, s script, d *settle.Delivery) error {
+	return w.work(ctx, nil, s, d)
 }
 
 func (w *worker) handle(ctx context.Context, tx engine.Execer, d *settle.Delivery) settle.Outcome {
@@ -218,8 +252,9 @@ func (w *worker) perform(ctx context.Context, tx engine.Execer, batch ...*settle
 	var work time.Duration
 	var err error
 	steps := make([]history.Outcome, len(batch))
+	deadline, _ := ctx.Deadline()
 	for i, d := range batch {
-		w.journal.RecordDelivery(d, history.Event{Kind: history.Start, Batch: w.journal.Number(batch[0]), Place: w.place(d)})
+		w.journal.RecordDelivery(d, history.Event{Kind: history.Start, Batch: w.journal.Number(batch[0]), Place: w.place(d), Deadline: deadline})
 		if w.Broken {
 			select {}
 		}
@@ -241,6 +276,13 @@ func (w *worker) perform(ctx context.Context, tx engine.Execer, batch ...*settle
 		}
 		steps[i] = s.Steps[min(step, len(s.Steps)-1)]
 		work = max(work, s.Work)
+		if s.Held {
+			err = w.awaitGate(ctx, handlerGate)
+		}
+		if steps[i] == hang {
+			<-ctx.Done()
+			err = context.Cause(ctx)
+		}
 	}
 	if tx != nil && err == nil {
 		err = w.write(ctx, tx, batch[0])

@@ -32,6 +32,7 @@ type workload struct {
 	poison    map[int]bool // the messages that crash their process
 	effects   map[int]int
 	limit     history.Limit
+	held      bool // new messages wait for handlerGate
 
 	jobBatch    *batch.Batch // receives the new messages; nil without job batches
 	batchNumber int
@@ -40,11 +41,12 @@ type workload struct {
 // backlog is the number of messages that keeps the workers busy for a while.
 const backlog = 30
 
+func newWorkload(cl *cluster) *workload {
+	return &workload{cluster: cl, rowIDs: map[int]string{}, effects: map[int]int{}, poison: map[int]bool{}}
+}
+
 func (w *workload) run() {
 	c := w.Config
-	w.rowIDs = map[int]string{}
-	w.effects = map[int]int{}
-	w.poison = map[int]bool{}
 	if c.has(badDeploy) {
 		w.deployBadly()
 		w.finish()
@@ -53,16 +55,11 @@ func (w *workload) run() {
 	if w.chance(2) {
 		w.poison[1+w.random.IntN(backlog)] = true
 	}
-	for len(w.poison) < w.history.MaxCrashes {
+	for c.has(crashLimit) && len(w.poison) < poisonCount {
 		w.poison[1+w.random.IntN(backlog)] = true
 	}
 	loose, tight := w.limits()
-	w.change(loose)
-	w.spawn(c.routed())
-	if c.has(severalProcesses) {
-		w.spawn(false)
-	}
-	w.awaitReady() // the workers declare the queue
+	w.deploy(loose)
 	if c.has(brokers...) {
 		defer w.startRelay()()
 	}
@@ -87,6 +84,21 @@ func (w *workload) run() {
 	}
 	w.change(history.Limit{})
 	w.finish()
+}
+
+// deploy starts the first workers, which declare the queue, and sets the first limit.
+func (w *workload) deploy(limit history.Limit) {
+	if w.Config.has(inApp) { // the workers create the table of the limit
+		w.deployApps(true)
+		w.change(limit)
+		return
+	}
+	w.change(limit)
+	w.spawn(w.Config.routed())
+	if w.Config.has(severalProcesses) {
+		w.spawn(false)
+	}
+	w.awaitReady()
 }
 
 // finish lets all messages end, stops the workers and records the results.
@@ -270,7 +282,7 @@ func (w *workload) drain() bool {
 			require.NoError(w.t, err)
 			left += rows
 		}
-		if left == 0 {
+		if left == 0 && !w.history.LacksRunAtStart() {
 			return true
 		}
 		if left != pending || w.Config.has(crashLimit) && w.spawned != spawned {
@@ -367,7 +379,7 @@ func (w *workload) publish(n int, mode publishMode) {
 			require.ErrorIs(w.t, err, errRollBack)
 			w.record(history.Aborted, id)
 		case err != nil: // the result is unknown
-			require.True(w.t, w.unloaded && !settle.IsPermanent(err), "publishing message %d: %v", id, err)
+			require.True(w.t, w.disconnected && !settle.IsPermanent(err), "publishing message %d: %v", id, err)
 		case receipts[i].Duplicate && !msgs[i].Unique.Replace:
 			w.record(history.Duplicate, id)
 		default:
@@ -417,8 +429,12 @@ func (w *workload) newMessage(relayed bool) settle.Message {
 	if kills {
 		jobType = oldType // an outdated worker would survive it, which resets its count
 	}
-	if plain {
+	if plain && !w.held {
 		options = append(options, w.extend(&s, relayed)...)
+	}
+	var own history.Message
+	if plain && c.has(inApp) && !w.held {
+		options = append(options, w.extendInApp(&s, jobType.Name(), &own)...)
 	}
 	attemptLimit := 0
 	if c.routed() && !c.has(batches) && plain && s.ID%7 == 3 {
@@ -431,6 +447,12 @@ func (w *workload) newMessage(relayed bool) settle.Message {
 	described.Relayed = relayed
 	described.Kills = kills
 	described.AttemptLimit = attemptLimit
+	described.TimeLimit = own.TimeLimit
+	if own.PeriodKey != "" {
+		described.PeriodKey = own.PeriodKey
+		described.Due = own.Due
+		described.UniqueKey = ""
+	}
 	w.journal.Record(history.Event{Kind: history.Publish, ID: s.ID, Delay: m.Delay, Note: fmt.Sprint(m.Type, s.Steps), Message: described})
 	return m
 }
@@ -465,6 +487,8 @@ func (w *workload) newScript(id int) script {
 		unusual = append(unusual, []history.Outcome{history.RetryAfter, ack}, []history.Outcome{history.Drop})
 	}
 	switch {
+	case w.held:
+		s.Held = true
 	case w.poison[id] && w.Config.has(crashLimit):
 		s.Sleep = false
 		s.Steps = append(slices.Repeat([]history.Outcome{crash}, 4*w.history.CrashBound()), ack) // the ack ends a failed search

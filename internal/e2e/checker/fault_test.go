@@ -1,0 +1,152 @@
+package checker
+
+import (
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/e2e/history"
+	"github.com/settlemq/settle/internal/faults"
+	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+// This file has the fault scenario. Two apps keep even their default lease and session timeout, and
+// their handlers finish while the backend is unavailable.
+
+// fault makes the backend of a cluster unavailable. The function that it returns ends the fault.
+type fault func(cl *cluster) (end func())
+
+func TestApp_SurvivesOutage(t *testing.T) {
+	for _, backend := range []feature{onPostgres, onMySQL, onMariaDB, onSQLite, onQuorum, onPulsar, onKafka} {
+		t.Run(backendNames[backend], func(t *testing.T) {
+			t.Parallel()
+			f := refuseConnections
+			if backend == onSQLite {
+				f = lockDatabase
+			}
+			checkFault(t, backend, usualServers[backend], f)
+		})
+	}
+}
+
+func TestApp_SurvivesServerKill(t *testing.T) {
+	services.TestAll(t)
+	for backend, server := range map[feature]services.Service{
+		onPostgres: services.PostgresFault, onMySQL: services.MySQLFault, onMariaDB: services.MariaDBFault,
+		onQuorum: services.RabbitFault, onPulsar: services.PulsarFault,
+	} {
+		t.Run(backendNames[backend], func(t *testing.T) {
+			services.URL(t, server)
+			faults.Exclusive(t, string(server))
+			checkFault(t, backend, server, kill(server))
+		})
+	}
+}
+
+// outageLength is the length of a fault that does not end by itself.
+const outageLength = 2 * time.Second
+
+func refuseConnections(cl *cluster) func() {
+	line := cl.brokerLine
+	if line == nil {
+		line = cl.databaseLine
+	}
+	line.Refuse()
+	line.Sever()
+	return func() {
+		ctxtime.Sleep(cl.t.Context(), outageLength)
+		line.Restore()
+	}
+}
+
+// lockDatabase holds the write lock of SQLite, as a backup or another program can.
+func lockDatabase(cl *cluster) func() {
+	locked := make(chan struct{})
+	result := make(chan error, 1)
+	go func() {
+		result <- cl.db.Database().Commit(cl.t.Context(), func(tx engine.Execer) error {
+			_, err := tx.Exec(cl.t.Context(), "DELETE FROM effects")
+			close(locked)
+			ctxtime.Sleep(cl.t.Context(), outageLength)
+			return err
+		})
+	}()
+	<-locked
+	return func() { require.NoError(cl.t, <-result) }
+}
+
+func kill(server services.Service) fault {
+	return func(cl *cluster) func() {
+		if cl.Config.has(rabbitMQ...) { // a single node otherwise loses the queues that were just declared
+			services.Ctl(cl.t, server, "eval", "[dets:sync(Table) || Table <- dets:all()].")
+		}
+		cl.t.Cleanup(func() { services.Start(cl.t, server) })
+		cl.disconnected = true
+		services.Kill(cl.t, server)
+		return func() { services.Start(cl.t, server) }
+	}
+}
+
+// heldJobs is the number of jobs that are running when the fault begins. It leaves workers free to
+// claim them again.
+const heldJobs = 2
+
+func checkFault(t *testing.T, backend feature, server services.Service, begin fault) {
+	c := appOn(backend, noLimit, defaultTimes)
+	w := newWorkload(newCluster(t, c, server, rand.New(rand.NewPCG(fixedSeed, 0))))
+	defer func() {
+		if t.Failed() {
+			t.Logf("all events: %s", keepEvents(t, w.history))
+		}
+	}()
+	w.deployApps(false)
+	w.held = true
+	w.publish(heldJobs, direct)
+	w.held = false
+	w.awaitRecovery(func() bool { return len(w.history.Running()) == heldJobs && !w.history.LacksRunAtStart() })
+	if c.has(brokers...) { // on a table, a claim whose reply is lost would delay the test by a lease
+		w.publish(backlog, direct)
+	}
+
+	w.record(history.Cut, 0)
+	end := begin(w.cluster)
+	w.openGate(handlerGate)
+	w.awaitRecovery(func() bool {
+		return !slices.ContainsFunc(w.history.Running(), func(id int) bool { return id <= heldJobs })
+	})
+	end()
+	w.record(history.Heal, 0)
+
+	w.awaitRecovery(w.recovered)
+	w.publish(backlog/3, direct)
+	w.awaitRecovery(w.recovered)
+	w.finish()
+	w.check()
+}
+
+// recovered reports whether every message has ended, and a table has stored that.
+func (w *workload) recovered() bool {
+	if queue, ok := w.backend.source.(*engine.Queue); ok {
+		if rows, err := queue.Len(w.t.Context()); err != nil || rows > 0 {
+			return false // the test's own connections may be broken too
+		}
+	}
+	w.awaitRounds(2)
+	w.listDead(false)
+	w.read()
+	return len(w.history.Pending()) == 0
+}
+
+// awaitRecovery is like await, but also fails if the workers complete rounds and done stays false.
+func (w *workload) awaitRecovery(done func() bool) {
+	deadline := time.Now().Add(services.Patience(2 * time.Minute))
+	w.await(func() bool {
+		require.True(w.t, time.Now().Before(deadline), "timed out; these messages have not ended: %v", w.history.Pending())
+		return done()
+	})
+}

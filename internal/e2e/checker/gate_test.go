@@ -1,0 +1,35 @@
+package checker
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/internal/ctxtime"
+)
+
+// gate is a file that workers wait for. It stays open once the test has created it.
+type gate string
+
+const (
+	migrationGate gate = "migrate"
+	handlerGate   gate = "finish" // for scripts with Held
+)
+
+func (cl *cluster) openGate(g gate) {
+	require.NoError(cl.t, os.WriteFile(filepath.Join(cl.Dir, string(g)), nil, 0o600))
+}
+
+func (w *worker) awaitGate(ctx context.Context, g gate) error {
+	for {
+		if _, err := os.Stat(filepath.Join(w.Dir, string(g))); !os.IsNotExist(err) {
+			return err
+		}
+		if !ctxtime.Sleep(ctx, 2*time.Millisecond) {
+			return context.Cause(ctx)
+		}
+	}
+}
