@@ -51,7 +51,8 @@ const (
 	PostgresA       Service = "postgres-a"
 	PostgresB       Service = "postgres-b"
 
-	// These servers are reserved for the soak test, which injects faults while other tests run.
+	// These servers are for the soak test, which injects faults while other tests run. Another test
+	// must call faults.Exclusive, and may use only those that the soak test locks.
 	RabbitSoak   Service = "rabbit-soak"
 	PostgresSoak Service = "postgres-soak"
 	MySQLSoak    Service = "mysql-soak"

@@ -18,8 +18,8 @@ import (
 // This file has the fault scenario. Two apps keep even their default lease and session timeout, and
 // their handlers finish while the backend is unavailable.
 
-// fault makes the backend of a cluster unavailable. The function that it returns ends the fault.
-type fault func(cl *cluster) (end func())
+// fault makes the backend unavailable. The function that it returns ends the fault.
+type fault func(w *workload) (end func())
 
 func TestApp_SurvivesOutage(t *testing.T) {
 	for _, backend := range []feature{onPostgres, onMySQL, onMariaDB, onSQLite, onQuorum, onPulsar, onKafka} {
@@ -38,7 +38,7 @@ func TestApp_SurvivesServerKill(t *testing.T) {
 	services.TestAll(t)
 	for backend, server := range map[feature]services.Service{
 		onPostgres: services.PostgresFault, onMySQL: services.MySQLFault, onMariaDB: services.MariaDBFault,
-		onQuorum: services.RabbitFault, onPulsar: services.PulsarFault,
+		onQuorum: services.RabbitSoak, onPulsar: services.PulsarSoak, // the tests of their packages do not share the -fault servers
 	} {
 		t.Run(backendNames[backend], func(t *testing.T) {
 			services.URL(t, server)
@@ -51,44 +51,44 @@ func TestApp_SurvivesServerKill(t *testing.T) {
 // outageLength is the length of a fault that does not end by itself.
 const outageLength = 2 * time.Second
 
-func refuseConnections(cl *cluster) func() {
-	line := cl.brokerLine
+func refuseConnections(w *workload) func() {
+	line := w.brokerLine
 	if line == nil {
-		line = cl.databaseLine
+		line = w.databaseLine
 	}
 	line.Refuse()
 	line.Sever()
 	return func() {
-		ctxtime.Sleep(cl.t.Context(), outageLength)
+		ctxtime.Sleep(w.t.Context(), outageLength)
 		line.Restore()
 	}
 }
 
 // lockDatabase holds the write lock of SQLite, as a backup or another program can.
-func lockDatabase(cl *cluster) func() {
+func lockDatabase(w *workload) func() {
 	locked := make(chan struct{})
 	result := make(chan error, 1)
 	go func() {
-		result <- cl.db.Database().Commit(cl.t.Context(), func(tx engine.Execer) error {
-			_, err := tx.Exec(cl.t.Context(), "DELETE FROM effects")
+		result <- w.db.Database().Commit(w.t.Context(), func(tx engine.Execer) error {
+			_, err := tx.Exec(w.t.Context(), "DELETE FROM effects")
 			close(locked)
-			ctxtime.Sleep(cl.t.Context(), outageLength)
+			ctxtime.Sleep(w.t.Context(), outageLength)
 			return err
 		})
 	}()
 	<-locked
-	return func() { require.NoError(cl.t, <-result) }
+	return func() { require.NoError(w.t, <-result) }
 }
 
 func kill(server services.Service) fault {
-	return func(cl *cluster) func() {
-		if cl.Config.has(rabbitMQ...) { // a single node otherwise loses the queues that were just declared
-			services.Ctl(cl.t, server, "eval", "[dets:sync(Table) || Table <- dets:all()].")
+	return func(w *workload) func() {
+		if w.Config.has(rabbitMQ...) { // a single node otherwise loses the queues that were just declared
+			services.Ctl(w.t, server, "eval", "[dets:sync(Table) || Table <- dets:all()].")
 		}
-		cl.t.Cleanup(func() { services.Start(cl.t, server) })
-		cl.disconnected = true
-		services.Kill(cl.t, server)
-		return func() { services.Start(cl.t, server) }
+		w.t.Cleanup(func() { services.Start(w.t, server) })
+		w.disconnected = true
+		services.Kill(w.t, server)
+		return func() { services.Start(w.t, server) }
 	}
 }
 
@@ -109,12 +109,13 @@ func checkFault(t *testing.T, backend feature, server services.Service, begin fa
 	w.publish(heldJobs, direct)
 	w.held = false
 	w.awaitRecovery(func() bool { return len(w.history.Running()) == heldJobs && !w.history.LacksRunAtStart() })
+	w.awaitRounds(10) // an ack that hangs for the length of a lease then outlasts it
 	if c.has(brokers...) { // on a table, a claim whose reply is lost would delay the test by a lease
 		w.publish(backlog, direct)
 	}
 
 	w.record(history.Cut, 0)
-	end := begin(w.cluster)
+	end := begin(w)
 	w.openGate(handlerGate)
 	w.awaitRecovery(func() bool {
 		return !slices.ContainsFunc(w.history.Running(), func(id int) bool { return id <= heldJobs })
