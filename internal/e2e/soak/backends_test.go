@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/http"
 	"path/filepath"
 	"strings"
@@ -15,30 +16,33 @@ import (
 	"github.com/jackc/pgx/v5"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"go.uber.org/goleak"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/faults"
 	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/kafka"
 	"github.com/settlemq/settle/pulsar"
 	"github.com/settlemq/settle/rabbit"
-	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/postgres"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// backend is a queue, its dead-letter queue and the faults that can be injected into its server.
+// backend is an app with one queue, its dead-letter queue and the faults that can be injected into its server.
 type backend struct {
-	name       string
-	source     settle.Source
-	deadLetter string
-	dead       settle.Source // the dead-letter queue
-	publisher  settle.Publisher
-	line       *faults.Line // proxies all connections of the service; nil if there are none
-	faults     []fault
-	close      func()
-	workload   *workload
+	name      string
+	source    settle.Source
+	app       *app.Base
+	dead      settle.Source // the dead-letter queue
+	publisher settle.Publisher
+	line      *faults.Line // proxies all connections of the service; nil if there are none
+	faults    []fault
+	close     func()
+	workload  *workload
 }
 
 // fault is a failure to inject. begin and end block until they have taken effect. After end, the
@@ -50,8 +54,17 @@ type fault struct {
 
 var quiet = slog.New(slog.DiscardHandler)
 
+// oddAck is the condition of a trigger that rejects the acks of some rows.
+const oddAck = "OLD.id % 20 = 0 AND NEW.processed_at IS NOT NULL"
+
 func open(t *testing.T) []*backend {
-	return []*backend{openRabbit(t, "classic"), openRabbit(t, "quorum"), openPulsar(t), openPostgres(t), openMySQL(t, services.MySQLSoak), openMySQL(t, services.MariaDBSoak), openSQLite(t)}
+	for _, s := range []services.Service{services.RabbitSoak, services.PulsarSoak} {
+		faults.Exclusive(t, string(s)) // the history checker kills them too
+	}
+	return []*backend{
+		openRabbit(t, "quorum"), openRabbit(t, "classic"), openPulsar(t), openKafka(t),
+		openPostgres(t), openMySQL(t, services.MySQLSoak), openMySQL(t, services.MariaDBSoak), openSQLite(t),
+	}
 }
 
 // networkFaults returns the faults of the network between the service and a server.
@@ -87,17 +100,21 @@ func openRabbit(t *testing.T, kind string) *backend {
 	require.NoError(t, err)
 	name := fmt.Sprintf("soak.%s.%d", kind, time.Now().UnixNano())
 	p := &backend{
-		name: "rabbit, " + kind, deadLetter: name + ".dead", line: line,
+		name: "rabbit, " + kind, line: line,
 		publisher: &rabbit.Publisher{Broker: broker, RoutingKey: name},
 		close:     func() { closeBroker(t, broker.Close) },
 	}
 	if kind == "quorum" {
-		p.source = &rabbit.QuorumQueue{Broker: broker, Queue: name, DeclareTopology: true}
+		p.useBroker(broker.Jobs(name))
 		p.dead = &rabbit.QuorumQueue{Broker: broker, Queue: name + ".dead", DeclareTopology: true}
 	} else {
-		p.source = &rabbit.ClassicQueue{Broker: broker, Queue: name, DeclareTopology: true}
+		// This queue stores no delays, and retries immediately.
+		immediate := app.With(settle.Options{Backoff: settle.Backoff{Base: app.Off}, MaxCrashes: app.Off})
+		p.useBroker(&rabbit.ClassicQueue{Broker: broker, Queue: name, DeclareTopology: true}, immediate)
 		p.dead = &rabbit.ClassicQueue{Broker: broker, Queue: name + ".dead", DeclareTopology: true}
 	}
+	topology, err := broker.Jobs(name).Topology(settle.Options{MaxAttempts: maxAttempts, MaxCrashes: 3, DeadLetter: name + ".dead"})
+	require.NoError(t, err)
 	t.Cleanup(func() {
 		conn, err := amqp.Dial(url)
 		if err != nil {
@@ -105,8 +122,12 @@ func openRabbit(t *testing.T, kind string) *backend {
 		}
 		defer conn.Close()
 		if ch, err := conn.Channel(); err == nil {
-			_, _ = ch.QueueDelete(name, false, false, false)
-			_, _ = ch.QueueDelete(name+".dead", false, false, false)
+			for _, q := range topology.Queues {
+				_, _ = ch.QueueDelete(q.Name, false, false, false)
+			}
+			for _, e := range topology.Exchanges {
+				_ = ch.ExchangeDelete(e.Name, false, false)
+			}
 		}
 	})
 	p.faults = networkFaults(line)
@@ -144,14 +165,47 @@ func openPulsar(t *testing.T) *backend {
 			response.Body.Close()
 		}
 	}
-	return &backend{
-		name: "pulsar", deadLetter: name + "-dead", line: line,
-		source:    &pulsar.Subscription{Broker: broker, Topic: name, SubscriptionName: "soak"},
-		dead:      &pulsar.Subscription{Broker: broker, Topic: name + "-dead", SubscriptionName: "soak"},
+	source := broker.Jobs(name, "soak")
+	p := &backend{
+		name: "pulsar", line: line,
+		dead:      &pulsar.Subscription{Broker: broker, Topic: source.DeadLetterName(), SubscriptionName: "soak"},
 		publisher: &pulsar.Publisher{Broker: broker, Topic: name},
 		close:     func() { closeBroker(t, broker.Close) },
 		faults:    append(append(networkFaults(line), processFaults(t, s)...), fault{"unloaded", unload, func() {}}),
 	}
+	p.useBroker(source)
+	return p
+}
+
+// openKafka uses the server of the other tests, so it has only network faults.
+func openKafka(t *testing.T) *backend {
+	address := services.URLs(t, services.Kafka)[0]
+	line := faults.Proxy(t, address)
+	viaProxy := kgo.Dialer(func(ctx context.Context, network, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, network, line.Addr())
+	})
+	broker, err := kafka.New(kafka.Config{Brokers: []string{address}, ClientOptions: []kgo.Opt{viaProxy}, Logger: quiet})
+	require.NoError(t, err)
+	name := fmt.Sprintf("soak-%d", time.Now().UnixNano())
+	source := broker.Jobs(name, name)
+	admin, err := kadm.NewOptClient(kgo.SeedBrokers(address))
+	require.NoError(t, err)
+	t.Cleanup(func() {
+		_, _ = admin.DeleteTopics(context.Background(), name, source.RetryTopic, source.RedriveTopic, source.DeadLetterName())
+		admin.Close()
+	})
+	created, err := admin.CreateTopics(t.Context(), 3, -1, nil, name, source.DeadLetterName())
+	require.NoError(t, err)
+	require.NoError(t, created.Error())
+	p := &backend{
+		name: "kafka", line: line,
+		dead:      &kafka.Subscription{Broker: broker, Topic: source.DeadLetterName(), Group: name + "-dead"},
+		publisher: &kafka.Publisher{Broker: broker, Topic: name},
+		close:     func() { closeBroker(t, broker.Close) },
+		faults:    networkFaults(line),
+	}
+	p.useBroker(source)
+	return p
 }
 
 func openPostgres(t *testing.T) *backend {
@@ -177,7 +231,7 @@ func openPostgres(t *testing.T) *backend {
 	require.NoError(t, err)
 	table := name + ".jobs"
 	p := &backend{
-		name: "postgres", deadLetter: "dead", line: line, close: func() { _ = db.Close() },
+		name: "postgres", line: line, close: func() { _ = db.Close() },
 		faults: append(append(networkFaults(line), processFaults(t, s)...),
 			fault{"no rights", func() { do("ALTER TABLE " + table + " OWNER TO settle") }, func() { do("ALTER TABLE " + table + " OWNER TO " + name) }},
 			fault{"a limit of connections", func() {
@@ -192,12 +246,12 @@ func openPostgres(t *testing.T) *backend {
 				line.Sever()
 			}},
 			fault{"refused rows", func() {
-				do("CREATE FUNCTION "+name+".odd() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN IF OLD.id % 20 = 0 THEN RAISE EXCEPTION 'odd'; END IF; RETURN OLD; END $$",
-					"CREATE TRIGGER odd BEFORE DELETE ON "+table+" FOR EACH ROW EXECUTE FUNCTION "+name+".odd()")
+				do("CREATE FUNCTION "+name+".odd() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN IF "+oddAck+" THEN RAISE EXCEPTION 'odd'; END IF; RETURN NEW; END $$",
+					"CREATE TRIGGER odd BEFORE UPDATE ON "+table+" FOR EACH ROW EXECUTE FUNCTION "+name+".odd()")
 			}, func() { do("DROP FUNCTION " + name + ".odd() CASCADE") }},
 		),
 	}
-	p.table(t, "jobs", func(t sqlq.Table) queue { return db.Queue(t) }) // in the role's own schema
+	useTable(t, p, db) // in the role's own schema
 	return p
 }
 
@@ -221,7 +275,7 @@ func openMySQL(t *testing.T, s services.Service) *backend {
 	db, err := mysql.Open(line.URL(), mysql.Options{MaxConns: 12})
 	require.NoError(t, err)
 	p := &backend{
-		name: string(s), deadLetter: "dead", line: line, close: func() { _ = db.Close() },
+		name: string(s), line: line, close: func() { _ = db.Close() },
 		faults: append(append(networkFaults(line), processFaults(t, s)...),
 			fault{"no rights", func() {
 				do("REVOKE ALL ON " + name + ".* FROM " + name)
@@ -231,11 +285,11 @@ func openMySQL(t *testing.T, s services.Service) *backend {
 				line.Sever()
 			}},
 			fault{"refused rows", func() {
-				do("CREATE TRIGGER " + name + ".odd BEFORE DELETE ON " + name + ".jobs FOR EACH ROW BEGIN IF OLD.id % 20 = 0 THEN SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'odd'; END IF; END")
+				do("CREATE TRIGGER " + name + ".odd BEFORE UPDATE ON " + name + ".jobs FOR EACH ROW BEGIN IF " + oddAck + " THEN SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'odd'; END IF; END")
 			}, func() { do("DROP TRIGGER " + name + ".odd") }},
 		),
 	}
-	p.table(t, "jobs", func(t sqlq.Table) queue { return db.Queue(t) })
+	useTable(t, p, db)
 	return p
 }
 
@@ -253,33 +307,35 @@ func openSQLite(t *testing.T) *backend {
 		}
 	}
 	p := &backend{
-		name: "sqlite", deadLetter: "dead", close: func() {
+		name: "sqlite", close: func() {
 			_ = other.Close()
 			_ = db.Close()
 		},
 		faults: []fault{
 			{"locked", do("BEGIN IMMEDIATE"), do("ROLLBACK")},
-			{"refused rows", do("CREATE TRIGGER odd BEFORE DELETE ON jobs WHEN OLD.id % 20 = 0 BEGIN SELECT RAISE(ABORT, 'odd'); END"), do("DROP TRIGGER odd")},
+			{"refused rows", do("CREATE TRIGGER odd BEFORE UPDATE ON jobs WHEN " + oddAck + " BEGIN SELECT RAISE(ABORT, 'odd'); END"), do("DROP TRIGGER odd")},
 		},
 	}
-	p.table(t, "jobs", func(t sqlq.Table) queue { return db.Queue(t) })
+	useTable(t, p, db)
 	return p
 }
 
-// queue is the methods that the queues of all databases share.
-type queue interface {
-	settle.Source
-	settle.Publisher
-	CreateTable(ctx context.Context) error
-}
-
-// table creates the queue and its dead-letter queue as two groups of one table.
-func (p *backend) table(t *testing.T, name string, of func(sqlq.Table) queue) {
-	q := of(sqlq.Standard(name, p.name))
-	require.NoError(t, q.CreateTable(t.Context()))
+// useTable makes the backend an app on db, with one queue.
+func useTable[Q app.Queue](t *testing.T, p *backend, db app.DB[Q]) {
+	a := app.New(db, app.Config{Logger: quiet})
+	require.NoError(t, a.Migrate(t.Context()))
+	q := a.Queue(p.name, workers)
+	p.app = a.Base
 	p.source = q
 	p.publisher = q
-	p.dead = of(sqlq.Standard(name, p.deadLetter))
+	p.dead = a.EnqueueOnly(p.name + ".dead")
+}
+
+// useBroker makes the backend an app without a database, which consumes source.
+func (p *backend) useBroker(source settle.Source, options ...app.Option) {
+	p.app = app.NewWithoutDB(app.Config{Logger: quiet})
+	p.app.Consume(source, workers, p.app.Router.Handler(), options...)
+	p.source = source
 }
 
 // closeBroker allows a minute for closing a broker, because the last fault may have been a restart.

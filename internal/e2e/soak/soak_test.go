@@ -1,4 +1,4 @@
-// Package soak runs one service on all backends for a long time, injects faults in random order, and
+// Package soak runs an app on each backend for a long time, injects faults in random order, and
 // applies the rules of package history to each backend's record.
 //
 //	SETTLE_TEST_ALL=1 go test -v ./internal/e2e/soak
@@ -10,7 +10,6 @@ import (
 	"bufio"
 	"context"
 	"fmt"
-	"log/slog"
 	"math/rand/v2"
 	"os"
 	"os/exec"
@@ -70,23 +69,29 @@ func TestSoak(t *testing.T) {
 	t.Logf("%v with %s=%d", length, seedVariable, seed)
 
 	backends := open(t)
-	observer := journals{}
-	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler), Observer: observer, StartTimeout: time.Minute, DrainTimeout: 10 * time.Second}
-	for _, p := range backends {
-		p.workload = newWorkload(t, p.source.Place().Broker)
-		observer[p.source.Name()] = p.workload.journal
-		rt.Handle(p.source, p.workload.handle, settle.Options{Workers: workers, MaxAttempts: maxAttempts, DeadLetter: p.deadLetter})
-		rt.Handle(p.dead, p.workload.handleDead, settle.Options{})
-	}
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
-	result := make(chan error, 1)
-	go func() { result <- rt.Run(ctx) }()
-
+	result := make(chan error, len(backends))
+	for _, p := range backends {
+		p.workload = newWorkload(t, p.source.Place().Broker)
+		p.app.Router.Untyped = p.workload.handle
+		p.app.Runtime.Observer = journals{p.source.Name(): p.workload.journal}
+		p.app.Runtime.StartTimeout = time.Minute
+		p.app.Runtime.Handle(p.dead, p.workload.handleDead, settle.Options{})
+		go func() { result <- p.app.Run(ctx) }()
+	}
+	statuses := func() (all []settle.Status) {
+		for _, p := range backends {
+			all = append(all, p.app.Runtime.Status()...)
+		}
+		return all
+	}
 	require.Eventually(t, func() bool {
-		status := rt.Status()
-		return len(status) > 0 && !slices.ContainsFunc(status, func(s settle.Status) bool { return s.State != settle.StateOpen })
-	}, time.Minute, 10*time.Millisecond, "not every subscription opened")
+		return len(result) > 0 || !slices.ContainsFunc(statuses(), func(s settle.Status) bool { return s.State != settle.StateOpen })
+	}, services.Patience(time.Minute), 10*time.Millisecond, "not every subscription opened")
+	if len(result) > 0 {
+		t.Fatalf("Run returned: %v", <-result)
+	}
 
 	publishing, stopPublishing := context.WithTimeout(ctx, length)
 	defer stopPublishing()
@@ -110,13 +115,15 @@ func TestSoak(t *testing.T) {
 		})
 	}
 	if t.Failed() {
-		for _, s := range rt.Status() {
+		for _, s := range statuses() {
 			t.Logf("%s: %v since %v, in flight %d, held %d, parked %d: %v", s.Source, s.State, s.Since.Format(time.TimeOnly), s.InWork, s.Held, s.Parked, s.Err)
 		}
 	}
 	late := heap()
 	stop()
-	assert.NoError(t, <-result, "the drain failed")
+	for range backends {
+		assert.NoError(t, <-result, "the drain failed")
+	}
 	if first := <-early; first > 0 {
 		t.Logf("heap in use: %d KiB after a fifth of the time, %d KiB at the end", first>>10, late>>10)
 		assert.Less(t, late, first+maxGrowth, "the heap grew too much")

@@ -19,7 +19,7 @@ import (
 
 const (
 	workers     = 4
-	maxAttempts = 1000
+	maxAttempts = 25 // the default of an app
 	retryDelay  = 200 * time.Millisecond
 	outageCost  = 3 // attempts; a long outage can interrupt a message more than once
 )
@@ -41,7 +41,7 @@ func newWorkload(t *testing.T, backend string) *workload {
 	pulsar := backend == "pulsar"
 	return &workload{journal: journal, model: history.Model{
 		MaxAttempts: maxAttempts, Capacity: workers, OutageCost: outageCost,
-		Broker: pulsar || backend == "rabbitmq", DuplicatesRetries: pulsar, ResetsAttempts: pulsar,
+		Broker: pulsar || backend == "rabbitmq" || backend == "kafka", DuplicatesRetries: pulsar, ResetsAttempts: pulsar,
 	}}
 }
 
