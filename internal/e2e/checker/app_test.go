@@ -178,7 +178,7 @@ func (w *workload) extendInApp(s *script, jobType string, m *history.Message) []
 		m.TimeLimit = longWork / 2
 		s.Work = 0
 		return []job.Option{job.TimeLimit(m.TimeLimit)}
-	case s.ID%20 == 14:
+	case s.ID%10 == 8:
 		m.TimeLimit = time.Hour
 		return []job.Option{job.TimeLimit(m.TimeLimit)}
 	case onTable && s.ID == 6: // the shortest delay of a broker is too long for this
