@@ -5,8 +5,10 @@ package faults
 
 import (
 	"errors"
+	"maps"
 	"net"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -82,16 +84,26 @@ func (l *Line) URL() string { return strings.Replace(l.given, l.upstream, l.Addr
 
 // Sever resets every open connection and returns their number. New connections are still accepted.
 func (l *Line) Sever() int {
-	l.mu.Lock()
-	cut := make([]*link, 0, len(l.links))
-	for k := range l.links {
-		cut = append(cut, k)
-	}
-	l.mu.Unlock()
+	cut := l.open()
 	for _, k := range cut {
 		k.reset()
 	}
 	return len(cut)
+}
+
+// Silence simulates a failover that clients do not notice. It closes the server's side of every open
+// connection, and discards what their clients send. New connections work. Restore does not undo it.
+func (l *Line) Silence() {
+	for _, k := range l.open() {
+		k.silent.Store(true)
+		k.server.Close()
+	}
+}
+
+func (l *Line) open() []*link {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Collect(maps.Keys(l.links))
 }
 
 // Refuse resets every new connection. Open connections are not affected.

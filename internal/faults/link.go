@@ -14,6 +14,7 @@ type link struct {
 	once           sync.Once
 	done           chan struct{} // closed when the link ends
 	asking         atomic.Bool   // the latest data came from the client
+	silent         atomic.Bool   // the server's side is closed, and the client must not notice
 }
 
 // chunk is the data of one read, and the time of that read.
@@ -74,13 +75,13 @@ func (l *Line) carry(k *link, from, to net.Conn) {
 		if !l.pass(k, c.at) {
 			break
 		}
-		if _, err := to.Write(c.bytes); err != nil {
+		if _, err := to.Write(c.bytes); err != nil && !k.silent.Load() {
 			k.reset()
 			break
 		}
 	}
 	// Close only the writing half, because the other direction may continue.
-	if tcp, ok := to.(*net.TCPConn); ok {
+	if tcp, ok := to.(*net.TCPConn); ok && !k.silent.Load() {
 		tcp.CloseWrite() // fails only if the connection is already closed
 	}
 	reader.Wait()

@@ -109,7 +109,7 @@ func checkFault(t *testing.T, backend feature, server services.Service, begin fa
 	w.publish(heldJobs, direct)
 	w.held = false
 	w.awaitRecovery(func() bool { return len(w.history.Running()) == heldJobs && !w.history.LacksRunAtStart() })
-	w.awaitRounds(10) // an ack that hangs for the length of a lease then outlasts it
+	w.awaitRounds(10)      // an ack that hangs for the length of a lease then outlasts it
 	if c.has(brokers...) { // on a table, a claim whose reply is lost would delay the test by a lease
 		w.publish(backlog, direct)
 	}
