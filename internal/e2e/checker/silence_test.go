@@ -8,7 +8,7 @@ import (
 )
 
 func TestApp_SurvivesSilentConnections(t *testing.T) {
-	for _, backend := range []feature{onPostgres} {
+	for _, backend := range servers {
 		t.Run(backendNames[backend], func(t *testing.T) {
 			t.Parallel()
 			checkFault(t, backend, usualServers[backend], silenceConnections)
