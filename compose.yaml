@@ -57,7 +57,7 @@ configs:
   pgbouncer:
     content: |
       [databases]
-      settle = host=pgbouncer-server port=5432
+      * = host=pgbouncer-server port=5432
       sessions = host=pgbouncer-server port=5432 dbname=settle pool_mode=session
       [pgbouncer]
       listen_addr = *

@@ -296,7 +296,8 @@ func TestRedrive_BusyQueueIsNotEmpty(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _, dead := deadQueue(t, url, Quorum, 3)
-	services.Ctl(t, services.Rabbit, "eval", `{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"`+dead+`">>)), {Name, _} = amqqueue:get_pid(Q),
+	vhost := services.RabbitVhost(t, services.Rabbit)
+	services.Ctl(t, services.Rabbit, "eval", `{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"`+vhost+`">>, queue, <<"`+dead+`">>)), {Name, _} = amqqueue:get_pid(Q),
 		sys:suspend(Name), timer:apply_after(2000, sys, resume, [Name]).`)
 	r, err := deadletter.Redrive(within(t), b.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{})
 	require.NoError(t, err)
@@ -308,8 +309,9 @@ func TestDeadLetters_ListWaitsForSlowRequeue(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _, dead := deadQueue(t, url, Quorum, 3)
+	vhost := services.RabbitVhost(t, services.Rabbit)
 	// The queue's process stalls once, when the nack arrives.
-	services.Ctl(t, services.Rabbit, "eval", `{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"`+dead+`">>)),
+	services.Ctl(t, services.Rabbit, "eval", `{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"`+vhost+`">>, queue, <<"`+dead+`">>)),
 		{Name, _} = amqqueue:get_pid(Q),
 		sys:install(Name, {fun(State, Event, _) ->
 			case string:find(io_lib:format("~w", [Event]), "{return,") of nomatch -> State; _ -> timer:sleep(1500), done end

@@ -29,15 +29,15 @@ func newAccount(t testing.TB, server services.Service) *account {
 	if server == services.Rabbit310 {
 		services.TestAll(t) // the same tests run on the newest server
 	}
-	url := services.URL(t, server)
 	name := fmt.Sprintf("settle-test.%d", time.Now().UnixNano())
+	url := services.RabbitURLIn(t, server, name)
 	a := &account{t: t, server: server, vhost: name, user: name}
 	a.ctl("eval", fmt.Sprintf(`rabbit_vhost:add(<<%[1]q>>, <<"test">>), rabbit_auth_backend_internal:add_user(<<%[1]q>>, <<"secret">>, <<"test">>),
 		[ok = rabbit_auth_backend_internal:set_permissions(U, <<%[1]q>>, <<".*">>, <<".*">>, <<".*">>, <<"test">>) || U <- [<<"guest">>, <<%[1]q>>]].`, name))
 	t.Cleanup(func() {
 		a.ctl("eval", fmt.Sprintf(`rabbit_vhost:delete(<<%[1]q>>, <<"test">>), rabbit_auth_backend_internal:delete_user(<<%[1]q>>, <<"test">>).`, name))
 	})
-	a.url = strings.Replace(strings.TrimSuffix(url, "/"), "guest:guest", name+":secret", 1) + "/" + name
+	a.url = strings.Replace(url, "guest:guest", name+":secret", 1)
 	return a
 }
 

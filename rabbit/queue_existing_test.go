@@ -3,7 +3,6 @@ package rabbit
 import (
 	"context"
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 
@@ -30,7 +29,7 @@ var existingQueues = map[string]amqp.Table{
 // letters go to the queue "theirs".
 func existingVhost(t *testing.T, server services.Service) string {
 	vhost := newName()
-	url := strings.TrimSuffix(services.URL(t, server), "/") + "/" + vhost
+	url := services.RabbitURLIn(t, server, vhost)
 	t.Cleanup(func() {
 		services.Ctl(t, server, "eval", fmt.Sprintf(`rabbit_vhost:delete(<<%q>>, <<"test">>).`, vhost))
 	})

@@ -85,11 +85,11 @@ func TestRedrive_ToNewPulsarTopicNeedsOnlyAllowUnknown(t *testing.T) {
 	t.Parallel()
 	onPulsar(t, services.URL(t, services.Pulsar), services.PulsarToken(t), func(t *testing.T, flags []string, topic string, q source) {
 		dead := topic + deadSuffix
-		replays := uniqueName()
+		replays := services.PulsarTopic(uniqueName())
 		seedDeadLetters(t, q, dead, "timeout")
 		out := mustCall(t, slices.Concat(flags, []string{"dead", "redrive", "-all", "-to", replays, "-allow-unknown", dead})...)
 		assert.Equal(t, "1 dead letter redriven\n", out)
-		_, err := services.CallPulsar(t, services.Pulsar, http.MethodDelete, "persistent/public/default/"+replays+"?force=true", nil)
+		_, err := services.CallPulsar(t, services.Pulsar, http.MethodDelete, "persistent/"+replays+"?force=true", nil)
 		assert.NoError(t, err)
 	})
 }

@@ -28,7 +28,7 @@ func TestRabbit_StatusChecksPolicies(t *testing.T) {
 	defer send(http.MethodDelete, "vhosts/"+vhost, "")
 	send(http.MethodPut, "policies/"+vhost+"/tidy", `{"pattern":".*","definition":{"expires":3600000}}`)
 	send(http.MethodPut, "queues/"+vhost+"/orders", `{"durable":true}`)
-	url := services.URL(t, services.Rabbit) + vhost
+	url := services.RabbitURLIn(t, services.Rabbit, vhost)
 
 	a := call(t, "", "-url", url, "-management-url", api, "status", "-check", "orders")
 	assert.NotZero(t, a.code)

@@ -125,10 +125,10 @@ func onPulsar(t *testing.T, url, token string, test func(*testing.T, []string, s
 	broker, err := pulsar.New(pulsar.Config{URL: url, Token: token})
 	require.NoError(t, err)
 	defer broker.Close(t.Context())
-	topic := uniqueName()
+	topic := services.PulsarTopic(uniqueName())
 	defer func() {
 		for _, name := range []string{topic, topic + deadSuffix} {
-			_, err := services.CallPulsar(t, services.Pulsar, http.MethodDelete, "persistent/public/default/"+name+"?force=true", nil)
+			_, err := services.CallPulsar(t, services.Pulsar, http.MethodDelete, "persistent/"+name+"?force=true", nil)
 			assert.NoError(t, err)
 		}
 	}()

@@ -35,11 +35,11 @@ type system struct {
 func newSystem(t *testing.T) *system {
 	name := fmt.Sprintf("settle_shop_%d", os.Getpid())
 	dsn := services.URL(t, services.Postgres)
-	url := services.URL(t, services.Rabbit)
+	url := services.RabbitURLIn(t, services.Rabbit, name)
 	services.Ctl(t, services.Rabbit, "add_vhost", name)
 	t.Cleanup(func() { services.Ctl(t, services.Rabbit, "delete_vhost", name) })
 	services.Ctl(t, services.Rabbit, "set_permissions", "-p", name, "guest", ".*", ".*", ".*")
-	s := &system{rabbit: strings.TrimSuffix(url, "/") + "/" + name}
+	s := &system{rabbit: url}
 	s.line = faults.Proxy(t, s.rabbit)
 
 	config, err := pgxpool.ParseConfig(dsn)

@@ -13,6 +13,9 @@ import (
 // patience is the timeout of one command on a service. The slowest command starts a broker.
 const patience = 5 * time.Minute
 
+// externalServer is the exit code of scripts/services.sh for a server that it did not start.
+const externalServer = 77
+
 // Kill sends SIGKILL to the server and waits until its process has exited.
 func Kill(t testing.TB, s Service) {
 	t.Helper()
@@ -51,7 +54,7 @@ func Ctl(t testing.TB, s Service, arguments ...string) string {
 }
 
 // control runs scripts/services.sh. It works only on servers that the script started. For an external
-// server, it fails the test with the script's message.
+// server, it skips the test with the script's message, or fails it in CI.
 func control(t testing.TB, verb string, s Service, arguments ...string) string {
 	t.Helper()
 	// Do not use the test's context: cleanups restore servers after it is cancelled.
@@ -61,6 +64,9 @@ func control(t testing.TB, verb string, s Service, arguments ...string) string {
 	var said strings.Builder
 	cmd.Stderr = &said
 	printed, err := cmd.Output()
+	if cmd.ProcessState.ExitCode() == externalServer && !inCI() {
+		t.Skipf("%s", said.String())
+	}
 	if err != nil {
 		t.Fatalf("services: %s %s %s: %v\n%s%s", verb, s, strings.Join(arguments, " "), err, printed, said.String())
 	}

@@ -2,16 +2,27 @@ package services
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
+	"os"
 	"testing"
 	"time"
 
 	"github.com/settlemq/settle/internal/ctxtime"
 )
+
+// PulsarNamespaceVariable is the environment variable with the namespace of the test's package.
+const PulsarNamespaceVariable = "SETTLE_PULSAR_NAMESPACE"
+
+// PulsarTopic returns "tenant/namespace/name" for a topic on the [Pulsar] service. Under make, the
+// namespace belongs to the test's package. Otherwise it is public/default.
+func PulsarTopic(name string) string {
+	return cmp.Or(os.Getenv(PulsarNamespaceVariable), "public/default") + "/" + name
+}
 
 // CallPulsar sends a request to the admin API of a Pulsar server and returns the response body. The
 // path is relative to /admin/v2/, and a body that is not nil is sent as JSON.

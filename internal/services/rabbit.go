@@ -1,7 +1,9 @@
 package services
 
 import (
-	"os"
+	"cmp"
+	"net/url"
+	"strings"
 	"testing"
 )
 
@@ -10,14 +12,28 @@ import (
 func RabbitManagementURL(t testing.TB) string {
 	t.Helper()
 	URL(t, Rabbit)
-	const variable = "SETTLE_RABBIT_API_URL"
-	address := os.Getenv(variable)
-	switch {
-	case address != "":
-	case Required(Rabbit):
-		t.Fatalf("%s is not set; set it to the URL of the server's management API", variable)
-	default:
-		t.Skipf("%s%s: %s is not set", missing, Rabbit, variable)
+	return lookup(t, Rabbit, "SETTLE_RABBIT_API_URL")
+}
+
+// RabbitVhost returns the virtual host in the address of a RabbitMQ server.
+func RabbitVhost(t testing.TB, s Service) string {
+	t.Helper()
+	return cmp.Or(strings.TrimPrefix(parseURL(t, s).Path, "/"), "/")
+}
+
+// RabbitURLIn returns the address of another virtual host of a RabbitMQ server.
+func RabbitURLIn(t testing.TB, s Service, vhost string) string {
+	t.Helper()
+	u := parseURL(t, s)
+	u.Path = "/" + vhost
+	return u.String()
+}
+
+func parseURL(t testing.TB, s Service) *url.URL {
+	t.Helper()
+	u, err := url.Parse(URL(t, s))
+	if err != nil {
+		t.Fatalf("services: %s is not a URL", variables[s])
 	}
-	return address
+	return u
 }

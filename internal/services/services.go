@@ -129,6 +129,9 @@ var variables = map[Service]string{
 	PostgresB:       "SETTLE_POSTGRES_B_DSN",
 }
 
+// Variable returns the name of the environment variable with the server's address.
+func Variable(s Service) string { return variables[s] }
+
 // missing is the prefix of the skip message for a missing server. The service's name and a colon
 // follow it.
 const missing = "no service "
@@ -157,6 +160,9 @@ func Wanted(reason string) (Service, bool) {
 
 // URL returns the address of a server, in the form that its Go driver takes. If the server is
 // missing, URL skips the test, or fails it if the service is Required.
+//
+// Under make, the database or virtual host in the address belongs to the test's package, so a test
+// must not assume its name.
 func URL(t testing.TB, s Service) string {
 	t.Helper()
 	variable, known := variables[s]
@@ -222,12 +228,17 @@ func TestAll(t testing.TB) {
 	}
 }
 
+// inCI reports whether a test must fail if its server lacks something.
+func inCI() bool { return os.Getenv("CI") == "true" }
+
 func lookup(t testing.TB, s Service, variable string) string {
 	t.Helper()
 	if value := os.Getenv(variable); value != "" {
 		return value
 	}
 	switch {
+	case os.Getenv(variables[s]) != "" && !inCI():
+		t.Skipf("services: %s is an external server (%s is set), but %s is not set", s, variables[s], variable)
 	case Required(s):
 		t.Fatalf("%s%s: %s is not set, but SETTLE_REQUIRE_SERVICES requires it", missing, s, variable)
 	case unavailable(s) != "":

@@ -46,6 +46,7 @@ func failureOrSkip(t *testing.T, test func(testing.TB)) string {
 
 func TestURL_SkipsOrFailsWithoutTheService(t *testing.T) {
 	t.Setenv("SETTLE_MYSQL_DSN", "")
+	t.Setenv("SETTLE_MYSQL_DSN_UNAVAILABLE", "")
 	for asked, want := range map[string]string{
 		"":               "skipped: ",
 		"rabbit mariadb": "skipped: ",
@@ -75,6 +76,17 @@ func TestAddresses_ComeFromTheEnvironment(t *testing.T) {
 	assert.Equal(t, "http://admin", PulsarAdmin(t, Pulsar30))
 }
 
+func TestAddresses_MayBeIncompleteOutsideCI(t *testing.T) {
+	t.Setenv("SETTLE_REQUIRE_SERVICES", "kafka-39")
+	t.Setenv("SETTLE_KAFKA_39_ADDR", "127.0.0.1:1")
+	t.Setenv("SETTLE_KAFKA_39_TLS_ADDR", "")
+	for ci, want := range map[string]string{"": "^skipped: ", "true": "^failed: "} {
+		t.Setenv("CI", ci)
+		got := failureOrSkip(t, func(t testing.TB) { KafkaAddr(t, Kafka39, KafkaTLS) })
+		assert.Regexp(t, want+".*SETTLE_KAFKA_39_TLS_ADDR is not set", got)
+	}
+}
+
 func TestURL_FailsForAnUnknownService(t *testing.T) {
 	assert.Equal(t, `failed: services: "redis" is not a service`, failureOrSkip(t, func(t testing.TB) { URL(t, "redis") }))
 }
@@ -90,12 +102,16 @@ func TestVariables_MatchTheScript(t *testing.T) {
 	assert.Equal(t, variables, got)
 }
 
-// When an environment variable points to an external server, Kill, Restart and Start must fail the
-// test.
+// When an environment variable points to an external server, Kill, Restart and Start must skip the
+// test, and fail it in CI.
 func TestControl_RejectsAnExternalServer(t *testing.T) {
 	t.Setenv("SETTLE_RABBIT_URL", "amqp://elsewhere.example/")
 	for _, verb := range []func(testing.TB, Service){Kill, Restart, Start} {
-		got := failureOrSkip(t, func(t testing.TB) { verb(t, Rabbit) })
-		assert.Contains(t, got, "rabbit is an external server (SETTLE_RABBIT_URL is set)")
+		for ci, want := range map[string]string{"": "^skipped: ", "true": "^failed: "} {
+			t.Setenv("CI", ci)
+			got := failureOrSkip(t, func(t testing.TB) { verb(t, Rabbit) })
+			assert.Contains(t, got, "rabbit is an external server (SETTLE_RABBIT_URL is set)")
+			assert.Regexp(t, want, got)
+		}
 	}
 }

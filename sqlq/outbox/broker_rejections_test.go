@@ -34,8 +34,8 @@ type vhost struct {
 
 func newVhost(t testing.TB) *vhost {
 	t.Helper()
-	server := services.URL(t, services.Rabbit)
 	v := &vhost{t: t, name: fmt.Sprintf("settle-outbox.%d", time.Now().UnixNano())}
+	v.all = services.RabbitURLIn(t, services.Rabbit, v.name)
 	v.ctl("add_vhost", v.name)
 	t.Cleanup(func() { v.ctl("delete_vhost", v.name) })
 	v.ctl("add_user", v.name, "secret")
@@ -43,7 +43,6 @@ func newVhost(t testing.TB) *vhost {
 	v.ctl("set_permissions", "-p", v.name, "guest", ".*", ".*", ".*")
 	v.ctl("set_permissions", "-p", v.name, v.name, ".*", ".*", ".*")
 	v.ctl("set_topic_permissions", "-p", v.name, v.name, "amq.topic", "^good", ".*")
-	v.all = strings.TrimSuffix(server, "/") + "/" + v.name
 	v.publishing = newBroker(t, strings.Replace(v.all, "guest:guest", v.name+":secret", 1))
 	return v
 }

@@ -236,7 +236,7 @@ func TestOpen_LoginErrorsAreFinal(t *testing.T) {
 		final bool
 	}{
 		{strings.Replace(url, ":settle@", ":wrong@", 1), true},
-		{strings.Replace(url, "/settle?", "/nowhere?", 1), true},
+		{inDatabase(t, url, "nowhere"), true},
 		{"postgres://settle:secret@127.0.0.1:1/settle?sslmode=disable", false},
 	} {
 		db := openURL(t, c.url, Options{})

@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 	"fmt"
+	neturl "net/url"
 	"strings"
 	"testing"
 	"time"
@@ -22,7 +23,7 @@ func behindPooler(t *testing.T, sessions bool, f sqlq.Form) (*DB, sqlq.Table) {
 	t.Helper()
 	url := services.URL(t, services.PgBouncer)
 	if sessions {
-		url = strings.Replace(url, "/settle?", "/sessions?", 1)
+		url = inDatabase(t, url, "sessions")
 	}
 	db := openURL(t, url, Options{MaxConns: 20})
 	table := sqltest.In(sqlq.Standard("jobs", "main"), f)
@@ -30,6 +31,15 @@ func behindPooler(t *testing.T, sessions bool, f sqlq.Form) (*DB, sqlq.Table) {
 	sqltest.Exec(t, &db.db, "CREATE SCHEMA "+table.Schema)
 	t.Cleanup(func() { sqltest.Exec(t, &db.db, "DROP SCHEMA "+table.Schema+" CASCADE") })
 	return db, table
+}
+
+// inDatabase returns the URL of another database on the same server.
+func inDatabase(t *testing.T, address, name string) string {
+	t.Helper()
+	u, err := neturl.Parse(address)
+	require.NoError(t, err)
+	u.Path = "/" + name
+	return u.String()
 }
 
 // Neither form keeps server state beyond a transaction.

@@ -71,10 +71,12 @@ func onPulsar(t *testing.T, kind pulsar.Type) *fleet {
 	url := services.URL(t, services.Pulsar)
 	token := services.PulsarToken(t)
 	f, topic := newFleet(t)
+	topic = services.PulsarTopic(topic)
+	f.deadLetter = services.PulsarTopic(f.deadLetter)
 	t.Cleanup(func() {
 		for _, name := range []string{topic, f.deadLetter} {
 			// A topic that remains harms no test.
-			_, _ = services.CallPulsar(t, services.Pulsar, http.MethodDelete, "persistent/public/default/"+name+"?force=true", nil)
+			_, _ = services.CallPulsar(t, services.Pulsar, http.MethodDelete, "persistent/"+name+"?force=true", nil)
 		}
 	})
 	connect := func() *pulsar.Broker {

@@ -30,11 +30,11 @@ func TestPulsar_PlainSubscriberReceivesNoCopies(t *testing.T) {
 	broker, err := pulsar.New(pulsar.Config{URL: url, Token: token, Logger: logger, OperationTimeout: time.Minute})
 	require.NoError(t, err)
 	defer broker.Close(context.Background())
-	orders := broker.Jobs("orders-"+rand.Text(), "billing")
+	orders := broker.Jobs(services.PulsarTopic("orders-"+rand.Text()), "billing")
 	dead := orders.DeadLetterName()
 	t.Cleanup(func() {
 		for _, topic := range []string{orders.Topic, orders.RetryTopic, dead, dead + "-crashes"} {
-			_, _ = services.CallPulsar(t, services.Pulsar, http.MethodDelete, "persistent/public/default/"+topic+"?force=true", nil)
+			_, _ = services.CallPulsar(t, services.Pulsar, http.MethodDelete, "persistent/"+topic+"?force=true", nil)
 		}
 	})
 

@@ -150,10 +150,10 @@ func openKafka(t *testing.T) backend {
 func openPulsar(t *testing.T) backend {
 	url := services.URL(t, services.Pulsar)
 	token := services.PulsarToken(t)
-	topic := "orders-" + rand.Text()
+	topic := services.PulsarTopic("orders-" + rand.Text())
 	t.Cleanup(func() {
 		for _, suffix := range []string{"", "-billing-retry", "-billing-dead", "-billing-dead-crashes"} {
-			path := "persistent/public/default/" + topic + suffix + "?force=true"
+			path := "persistent/" + topic + suffix + "?force=true"
 			if _, err := services.CallPulsar(t, services.Pulsar, http.MethodDelete, path, nil); err != nil {
 				t.Log("a topic remains:", err)
 			}

@@ -13,7 +13,7 @@ service_start() {
   echo '"settle" "settle"' >"$home/users"
   cat >"$home/pgbouncer.ini" <<EOT
 [databases]
-settle = host=127.0.0.1 port=$port
+* = host=127.0.0.1 port=$port
 sessions = host=127.0.0.1 port=$port dbname=settle pool_mode=session
 [pgbouncer]
 listen_addr = 127.0.0.1
