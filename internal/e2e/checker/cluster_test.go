@@ -81,6 +81,9 @@ func newCluster(t *testing.T, c config, server services.Service, random *rand.Ra
 	}
 	if server == services.Pulsar {
 		s.BrokerToken = services.PulsarToken(t)
+		s.Name = services.PulsarTopic(s.Name)
+	} else if c.has(onPulsar) {
+		s.Name = "public/default/" + s.Name
 	}
 	cl := &cluster{setup: s, proxied: s, server: server, t: t, random: random, history: history.New(s.model())}
 	if s.Database != sqltest.SQLite {
@@ -151,7 +154,7 @@ func (cl *cluster) close() {
 
 // pulsarAdmin ignores errors: a topic that remains or is not unloaded breaks no rule.
 func (cl *cluster) pulsarAdmin(method, path string) {
-	request, err := http.NewRequest(method, services.PulsarAdmin(cl.t, cl.server)+"/admin/v2/persistent/public/default/"+path, nil)
+	request, err := http.NewRequest(method, services.PulsarAdmin(cl.t, cl.server)+"/admin/v2/persistent/"+path, nil)
 	require.NoError(cl.t, err)
 	request.Header.Set("Authorization", "Bearer "+cl.BrokerToken)
 	request.Close = true
