@@ -13,6 +13,9 @@
 #   services.sh halt|freeze SERVICE          likewise: stop it gracefully, or suspend a PostgreSQL server
 #   services.sh ctl SERVICE ARGUMENT...      run its client, such as rabbitmqctl or psql
 #
+# A service that this machine cannot provide is an error. With --if-possible before "with" or "install", it is left out
+# instead, and "with" names it after the command.
+#
 # Each service is a file in services/ that defines service_install, service_start (which returns when the server is
 # ready), service_stop, service_restart, service_kill, service_runs, service_version, service_ctl and service_env. If a
 # service's variable is already set, that server is used and never touched. Otherwise the service comes from Docker if an
@@ -38,6 +41,7 @@ load() {
   name=$1 home=$cache/services/$1
   unset -v variable suite port primary_port members cluster mapper peers token axe conda unavailable plugins advanced api_port # a member is loaded inside its cluster
   srv=/srv # $home as the server sees it
+  needs=$machine_lacks # what keeps this machine from providing the service
   [[ -f $scripts/services/$1.sh ]] || die "unknown service \"$1\"; use one of: $(every | tr '\n' ' ')"
   # shellcheck disable=SC1090
   source "$scripts/services/$1.sh"
@@ -49,6 +53,7 @@ load() {
   elif [[ -n ${conda:-} ]]; then
     source "$scripts/services/lib/conda.sh"
   fi
+  [[ -z $needs || $if_possible == no ]] || unavailable="it needs $needs"
 }
 
 # fast succeeds if the server that is about to start may use settings for tests, and records the answer. Benchmarks
@@ -59,35 +64,43 @@ fast() {
   [[ -z ${SETTLE_DURABLE:-}${conda:-} && $name != *-fault && $name != *-soak ]] && touch "$home/fast"
 }
 
-# needs_root SERVICE prints the service's variable if the service has to be installed from packages.
-needs_root() (
+# lacks_for_packages prints what this machine lacks to install servers from Debian packages, if anything.
+lacks_for_packages() {
+  if ! { [[ $(id -u) == 0 ]] && grep -qE '^ID(_LIKE)?=.*debian' /etc/os-release 2>/dev/null && command -v apt-get >/dev/null; }; then
+    echo "a Docker engine (check docker info) or root on Debian"
+  elif ! unshare -m true 2>/dev/null; then
+    echo "permission to mount file systems (grant this container CAP_SYS_ADMIN)"
+  fi
+}
+
+# impossible SERVICE prints the service's variable if the service is neither given, nor possible, nor left out.
+impossible() (
   load "$1"
-  [[ -n $given || $docker == yes || -n ${conda:-} ]] || echo "$variable"
+  [[ -n $given || -z $needs || -n ${unavailable:-} ]] || echo "$variable"
 )
 
 # check_machine SERVICE... ends with one message if this machine cannot provide the services.
 check_machine() {
-  local name variables=() need
-  for name in "$@"; do variables+=($(needs_root "$name")) || exit 1; done
+  local name variables=()
+  for name in "$@"; do variables+=($(impossible "$name")) || exit 1; done
   ((${#variables[@]})) || return 0
-  if ! { [[ $(id -u) == 0 ]] && grep -qE '^ID(_LIKE)?=.*debian' /etc/os-release 2>/dev/null && command -v apt-get >/dev/null; }; then
-    need="a Docker engine (check docker info) or root on Debian"
-  elif ! unshare -m true 2>/dev/null; then
-    need="permission to mount file systems; grant this container CAP_SYS_ADMIN"
-  else
-    return 0
-  fi
-  say "the test servers need $need"
+  say "the test servers need $machine_lacks"
   say "to use servers that are already running, set ${variables[*]}"
   die "to run the tests that need no server, run make quick"
 }
 
-# installed SERVICE installs it where it is not, unless it is given; one at a time.
+# untested SERVICE says how to add the service, if it was left out.
+untested() (
+  load "$1"
+  [[ -n $given || -z ${unavailable:-} ]] || say "NOT TESTED: $name: $unavailable; or set $variable to a running server"
+)
+
+# installed SERVICE installs it where it is not, unless it is given. Services that share a chroot or a download take
+# turns, and the others are installed concurrently.
 installed() (
   load "$1"
-  [[ -z $given ]] || exit 0
-  [[ -z ${unavailable:-} ]] || { say "skipping $name: $unavailable" && exit 0; }
-  lock "$cache/lock"
+  [[ -z $given && -z ${unavailable:-} ]] || exit 0
+  lock "$cache/install-${suite:-${name%%-*}}.lock"
   service_install
 )
 
@@ -95,7 +108,8 @@ installed() (
 up() (
   installed "$1" || exit 1
   load "$1"
-  [[ -z $given && -z ${unavailable:-} ]] || exit 0
+  [[ -z $given ]] || exit 0
+  [[ -z ${unavailable:-} ]] || { say "skipping $name: $unavailable" && exit 0; }
   lock "$home/lock"
   if [[ -n ${SETTLE_DURABLE:-} && -e $home/fast ]] && service_runs; then
     die "$name is running with settings for tests, which would distort a benchmark; run make stop first"
@@ -167,10 +181,15 @@ status() (
 )
 
 # ours SERVICE VERB [ARGUMENT...] does to a service what a fault test asks for; only to one that was started here.
+# For another it exits with 77. The address may name the database or vhost of a package (internal/services/isolation).
 ours() (
   load "$1"
-  [[ -z $given || $(service_env | head -n 1) == "$variable=$given" ]] ||
-    die "$name is an external server ($variable is set), so this script cannot control it"
+  local own
+  own=$(service_env | head -n 1)
+  if [[ -n $given && $variable=$given != "$own" && $variable=$given != "${own%/*}"/settle_test_* ]]; then
+    say "$name is an external server ($variable is set), so this script cannot control it"
+    exit 77
+  fi
   local verb=$2
   shift 2
   "service_$verb" "$@"
@@ -179,7 +198,7 @@ ours() (
 # with SERVICE... -- COMMAND... A service that was started to be kept goes on; another is stopped when nobody uses it any
 # more. Whoever uses a service holds a shared lock on its file `users`; the last one out finds that it can have it alone.
 with() {
-  local names=() name lines first_fd=20 fd
+  local names=() name lines first_fd=20 fd result
   while [[ $1 != -- ]]; do names+=("$1") && shift; done
   shift
   fd=$first_fd # each service gets the next descriptor
@@ -206,7 +225,9 @@ with() {
     eval "$lines"
   done
   "$@"
-  exit
+  result=$?
+  for name in "${names[@]}"; do untested "$name"; done
+  exit "$result"
 }
 
 # docker_answers succeeds if a Docker engine answers within ten seconds.
@@ -220,10 +241,14 @@ docker_answers() (
   wait "$!"
 )
 
+if_possible=no
+[[ ${1:-} != --if-possible ]] || { if_possible=yes && shift; }
 verb=${1:-list}
 shift || true
 docker=no
 [[ ${SETTLE_DOCKER:-} != no ]] && command -v docker >/dev/null && docker_answers >/dev/null 2>&1 && docker=yes
+machine_lacks=
+[[ $docker == yes ]] || machine_lacks=$(lacks_for_packages)
 mkdir -p "$cache/services" && chmod 755 "$cache" || die "cannot write to $cache; set SETTLE_CACHE to a writable directory"
 case $verb in
 install) check_machine "$@" && all installed "$@" ;;

@@ -9,7 +9,7 @@ service_install() {
 # axe_fetched puts the script of axe-core into the service's folder, once a version.
 axe_fetched() {
   [[ ! -e $home/axe-$axe.js ]] || return 0
-  command -v npm >/dev/null || packages npm
+  host_tool npm npm
   say "fetching axe-core $axe"
   (cd "$home" && npm pack --silent "axe-core@$axe" && tar -xzf "axe-core-$axe.tgz" package/axe.min.js) >"$home/npm.log" 2>&1 ||
     die "$name: npm could not fetch axe-core $axe; see $home/npm.log"

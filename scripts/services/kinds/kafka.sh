@@ -16,7 +16,7 @@ source "$scripts/services/lib/java.sh"
 
 service_install() {
   needs_install kafka_2.13 || return 0
-  command -v openssl >/dev/null || packages openssl
+  host_tool openssl openssl
   maven_fetch "$cache/kafka-$version" "Kafka $version (about 50 MB)" "
   <dependencies>
     <dependency><groupId>org.apache.kafka</groupId><artifactId>kafka_2.13</artifactId><version>$version</version></dependency>
@@ -38,9 +38,9 @@ service_prepare() {
   fi
   cat >"$home/run.sh" <<EOT
 java="java -Xms128m -Xmx512m $frugal -Dorg.slf4j.simpleLogger.showDateTime=true"
-[ -e data/meta.properties ] || \$java -cp "\$1/*" kafka.tools.StorageTool format -t c2V0dGxlLXRlc3Qta2Fma2E -c /srv/server.properties \\
+[ -e data/meta.properties ] || \$java -cp "\$1/*" kafka.tools.StorageTool format -t c2V0dGxlLXRlc3Qta2Fma2E -c "$srv/server.properties" \\
   $(for user in settle guest; do for bits in 256 512; do printf -- "--add-scram 'SCRAM-SHA-$bits=[name=$user,password=$user-secret]' "; done; done) || exit
-exec \$java -cp "\$1/*" kafka.Kafka /srv/server.properties
+exec \$java -cp "\$1/*" kafka.Kafka "$srv/server.properties"
 EOT
   chmod 644 "$home"/{run.sh,server.properties,*.pem}
 }
@@ -50,9 +50,9 @@ service_start() {
   free $(seq "$port" "$((port + 5))")
   # Data of a broker that never came up could keep the next one from coming up.
   [[ -e $home/made ]] || rm -rf "$home/data"
-  install -d -o nobody -g nogroup -m 755 "$home/data"
+  install -d "${owner[@]}" -m 755 "$home/data"
   service_prepare
-  spawn broker "${place[@]}" "${as_nobody[@]}" sh /srv/run.sh /srv/lib
+  spawn broker "${place[@]}" "${as_account[@]}" sh "$srv/run.sh" "$srv/lib"
   wait_for 300 broker grep -q 'Kafka Server started' "$home/broker.log"
   touch "$home/made"
 }
@@ -113,9 +113,9 @@ authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 super.users=User:ANONYMOUS;User:settle
 sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256,SCRAM-SHA-512,OAUTHBEARER
 ssl.keystore.type=PEM
-ssl.keystore.location=/srv/server.pem
+ssl.keystore.location=$srv/server.pem
 ssl.truststore.type=PEM
-ssl.truststore.location=/srv/ca.pem
+ssl.truststore.location=$srv/ca.pem
 ssl.client.auth=requested
 ssl.principal.mapping.rules=RULE:^CN=(.*)\$/\$1/
 EOT

@@ -22,7 +22,7 @@ service_start() {
   free "$port" "$((port + 1))"
   # Data of a broker that never came up would keep the next one from coming up.
   [[ -e $home/made ]] || rm -rf "$home/data"
-  "${place[@]}" install -d -o nobody -g nogroup -m 755 /srv/data
+  install -d "${owner[@]}" -m 755 "$home/data"
   [[ -z ${token:-} || -e $home/token ]] || make_tokens || die "$name: the tokens could not be made; see $home/tokens.log"
   write_configuration
   # Java's optimizing compiler takes more of the machine than it gives back to tests, and again after each restart.
@@ -34,12 +34,12 @@ service_start() {
     touch "$home/fast"
   fi
   # The memory is bounded: under 192 MB of heap the broker dies or hangs (measured on 4.0.7).
-  spawn broker "${place[@]}" "${as_nobody[@]}" java -Xms256m -Xmx512m -XX:MaxDirectMemorySize=256m "${frugal[@]}" "${opens[@]}" -cp '/srv/lib/*' \
+  spawn broker "${place[@]}" "${as_account[@]}" java -Xms256m -Xmx512m -XX:MaxDirectMemorySize=256m "${frugal[@]}" "${opens[@]}" -cp "$srv/lib/*" \
     -Dio.netty.tryReflectionSetAccessible=true \
     -Dbookkeeper.metadata.bookie.drivers=org.apache.pulsar.metadata.bookkeeper.PulsarMetadataBookieDriver \
     -Dbookkeeper.metadata.client.drivers=org.apache.pulsar.metadata.bookkeeper.PulsarMetadataClientDriver \
-    org.apache.pulsar.PulsarStandaloneStarter --config /srv/standalone.conf -nfw -nss \
-    --bookkeeper-dir /srv/data/bookie --metadata-dir /srv/data/metadata
+    org.apache.pulsar.PulsarStandaloneStarter --config "$srv/standalone.conf" -nfw -nss \
+    --bookkeeper-dir "$srv/data/bookie" --metadata-dir "$srv/data/metadata"
   wait_for 240 broker has_default_namespace
   touch "$home/made"
 }
@@ -53,11 +53,11 @@ done
 
 # make_tokens makes a key and two tokens: of the role "settle", which may do everything, and of "guest", which may do nothing.
 make_tokens() {
-  local tool=("${place[@]}" java -cp '/srv/lib/*' org.apache.pulsar.utils.auth.tokens.TokensCliUtils)
+  local tool=("${place[@]}" java -cp "$srv/lib/*" org.apache.pulsar.utils.auth.tokens.TokensCliUtils)
   {
-    "${tool[@]}" create-secret-key --output /srv/secret.key && chmod 644 "$home/secret.key" &&
-      "${tool[@]}" create --secret-key file:///srv/secret.key --subject guest >"$home/guest.token" &&
-      "${tool[@]}" create --secret-key file:///srv/secret.key --subject settle >"$home/token.new" &&
+    "${tool[@]}" create-secret-key --output "$srv/secret.key" && chmod 644 "$home/secret.key" &&
+      "${tool[@]}" create --secret-key "file://$srv/secret.key" --subject guest >"$home/guest.token" &&
+      "${tool[@]}" create --secret-key "file://$srv/secret.key" --subject settle >"$home/token.new" &&
       mv "$home/token.new" "$home/token"
   } >"$home/tokens.log" 2>&1
 }
@@ -90,7 +90,7 @@ EOT
 authenticationEnabled=true
 authorizationEnabled=true
 authenticationProviders=org.apache.pulsar.broker.authentication.AuthenticationProviderToken
-tokenSecretKey=file:///srv/secret.key
+tokenSecretKey=file://$srv/secret.key
 superUserRoles=settle
 brokerClientAuthenticationPlugin=org.apache.pulsar.client.impl.auth.AuthenticationToken
 brokerClientAuthenticationParameters=token:$(cat "$home/token")

@@ -2,13 +2,14 @@
 # They run outside any chroot, as the current user. This file is read after the service's own and replaces the parts
 # that assume a chroot.
 
-prefix=$cache/conda/$name srv=$home account=$(id -un) suite=
+prefix=$cache/conda/$name srv=$home account=$(id -un) suite= needs=
 
 # Without micromamba the service is left out, and its tests are skipped with this reason.
 [[ -e $prefix.installed ]] || command -v micromamba >/dev/null ||
   unavailable="it comes from conda-forge, and micromamba is not installed"
 
 service_install() {
+  lock "$cache/conda.lock" # all services share micromamba's downloads
   [[ ! -e $prefix.installed ]] || return 0
   say "installing from conda-forge: $conda"
   rm -rf "$prefix"

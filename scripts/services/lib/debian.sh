@@ -4,25 +4,30 @@
 # Every command in a chroot runs in a private mount namespace: its mounts end with the process, and no clean-up can
 # reach the machine's /dev. $home, the folder of the service at hand, is /srv inside.
 
-# packages PACKAGE... installs packages on the machine itself: tools only, none that starts a service.
-packages() {
-  say "installing on this machine: $*"
-  lists
-  DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends "$@" >>"$cache/apt.log" 2>&1 ||
-    die "apt-get install $* failed; see $cache/apt.log"
+# host_tool COMMAND PACKAGE installs the package on the machine itself if the command is missing: tools only, none that
+# starts a service. The check is under the lock too, because a command appears before its package is configured.
+host_tool() {
+  (
+    lock "$cache/apt.lock"
+    ! command -v "$1" >/dev/null || exit 0
+    say "installing on this machine: $2"
+    lists
+    DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends "$2" >>"$cache/apt.log" 2>&1
+  ) || die "apt-get install $2 failed; see $cache/apt.log"
 }
 
 # lists fetches apt's lists: on a bare machine there are none.
 lists() { apt-get update >>"$cache/apt.log" 2>&1 || say "apt-get update failed (see $cache/apt.log); using the existing package lists"; }
 
 # mirror prints the address of the Debian archive that apt on this machine uses.
-mirror() {
+mirror() (
+  lock "$cache/apt.lock"
   local site=${SETTLE_DEBIAN_MIRROR:-}
   [[ -n $site ]] || site=$(archives)
   [[ -n $site ]] || { lists && site=$(archives); }
   [[ -n $site ]] || die "no Debian archive in apt's sources; set SETTLE_DEBIAN_MIRROR to the address of one"
   echo "$site"
-}
+)
 
 # archives prints the first of apt's sources that is Debian's archive; nothing while apt has no lists.
 archives() { apt-get indextargets --format '$(SITE)' 'Created-By: Packages' | grep -m 1 -E '/debian/?$'; }
@@ -31,7 +36,7 @@ archives() { apt-get indextargets --format '$(SITE)' 'Created-By: Packages' | gr
 chroot_made() {
   local root=$cache/$1
   [[ ! -d $root ]] || return 0
-  command -v debootstrap >/dev/null || packages debootstrap
+  host_tool debootstrap debootstrap
   say "creating a Debian $1 chroot in $root (about a minute)"
   rm -rf --one-file-system "$root.partial"
   unshare -m --propagation private \

@@ -18,8 +18,8 @@ maven_fetch() {
   local folder=$1 title=$2
   if [[ ! -d $folder/lib ]]; then
     mkdir -p "$folder"
-    command -v java >/dev/null || packages openjdk-17-jre-headless
-    command -v mvn >/dev/null || packages maven
+    host_tool java openjdk-17-jre-headless
+    host_tool mvn maven
     say "fetching $title"
     cat >"$folder/pom.xml" <<EOT
 <project>
@@ -30,7 +30,8 @@ maven_fetch() {
 </project>
 EOT
     rm -rf "$folder/lib.partial"
-    mvn -B -f "$folder/pom.xml" -Dmaven.repo.local="$folder/maven" dependency:copy-dependencies -DoutputDirectory="$folder/lib.partial" >"$folder/maven.log" 2>&1 ||
+    # The optimizing compiler would cost more CPU than it saves in a download.
+    MAVEN_OPTS="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC ${MAVEN_OPTS:-}" mvn -B -f "$folder/pom.xml" -Dmaven.repo.local="$folder/maven" dependency:copy-dependencies -DoutputDirectory="$folder/lib.partial" >"$folder/maven.log" 2>&1 ||
       die "$name: Maven could not fetch $title; see $folder/maven.log"
     rm -rf "$folder/maven"
     mv "$folder/lib.partial" "$folder/lib"
@@ -40,8 +41,26 @@ EOT
   cp -al "$folder/lib" "$home/lib.partial" && mv "$home/lib.partial" "$home/lib" || die "$name: cannot link the files of $title"
 }
 
-# place goes before a command that finds the service's folder in /srv; the mount is private and ends with it.
-# shellcheck disable=SC2016 # the inner shell expands these
-place=(unshare -m --propagation private bash -c 'mount --bind "$1" /srv && cd /srv && shift && exec "$@"' place "$home")
+# has_java succeeds if the machine has what these servers need without root. lib/process.sh needs Linux.
+has_java() {
+  [[ $OSTYPE == linux* ]] && command -v mvn >/dev/null && command -v openssl >/dev/null &&
+    java --version 2>/dev/null | awk 'NR == 1 { recent = $2 + 0 >= 17 } END { exit !recent }'
+}
 
-as_nobody=(setpriv --reuid=nobody --regid=nogroup --clear-groups env -i "PATH=$PATH" HOME=/srv/data)
+# place goes before a command that runs in the service's folder, $srv. as_account goes before the server's command, and
+# owner holds the options of install for its data.
+if [[ -z $machine_lacks ]]; then
+  # The server runs as nobody, who may not enter root's cache. The mount is private and ends with the command.
+  # shellcheck disable=SC2016 # the inner shell expands these
+  place=(unshare -m --propagation private bash -c 'mount --bind "$1" /srv && cd /srv && shift && exec "$@"' place "$home")
+  as_account=(setpriv --reuid=nobody --regid=nogroup --clear-groups env -i "PATH=$PATH" HOME=/srv/data)
+  owner=(-o nobody -g nogroup)
+else
+  srv=$home
+  # shellcheck disable=SC2016 # the inner shell expands these
+  place=(bash -c 'cd "$1" && shift && exec "$@"' place "$home")
+  as_account=(env)
+  owner=()
+  needs="Java 17 or later, Maven and OpenSSL on Linux, or $machine_lacks"
+  ! has_java || needs=
+fi
