@@ -58,12 +58,16 @@ LONG_SERVICES = $(sort $(SERVICES) $(foreach b,$(or $(BACKEND),$(BACKENDS)),$($(
 # make test-extended runs the tests in this list, and make test all others. Only the listed tests use these servers.
 EXTENDED_TESTS = internal/cmd/testlist/extended.txt
 EXTENDED_SERVICES = rabbit-310 rabbit-40 chromium
+BASIC_SERVICES = $(filter-out $(EXTENDED_SERVICES),$(SERVICES))
 
 # Of the suites, only make test-all runs the tests in this list.
 REPEATED_TESTS = internal/cmd/testlist/repeats.txt
 
-# Most tests wait for a server or a timer, so more run concurrently than there are cores.
-PARALLEL ?= -p 3 -parallel 3
+# Most tests wait for a server or a timer, so more run concurrently than there are cores, and still more without the race
+# detector. $(call parallel,N) runs N packages with N tests each, up to what the servers' connection limits allow.
+CORES := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
+parallel = $(shell n=$$(($(1))); echo "-p $$((n < 8 ? n : 8)) -parallel $$((n < 4 ? n : 4))")
+PARALLEL ?= $(call parallel,$(CORES) + $(if $(RACE),1,2))
 TIMEOUT ?= 45m
 FUZZTIME ?= 30s
 EXPLORE ?= 10m
@@ -100,17 +104,27 @@ TEST_EXEC = env -u GOGC -u GOMEMLIMIT $(if $(wildcard /proc/self/autogroup),bash
 # make lint runs go vet.
 TESTLIST = ./internal/cmd/testlist -vet=off
 
-# $(call suite,SERVERS,ARGUMENTS) starts the servers, runs the tests with the race detector and stops the servers.
+# Every suite uses the race detector, except for make test without EXTENDED.
+RACE = yes
+test: RACE = $(EXTENDED)
+
+# Outside CI, these targets leave out the servers that the machine cannot provide, and name them at the end.
+SERVICES_SH = bash scripts/services.sh
+ifneq ($(CI),true)
+test test-extended stress: SERVICES_SH += --if-possible
+endif
+
+# $(call suite,SERVERS,ARGUMENTS) starts the servers, runs the tests and stops the servers.
 # It saves the time of each test in .cache/TARGET.tsv.
-suite = SETTLE_REQUIRE_SERVICES="$(or $(1),none)" bash scripts/services.sh with $(1) -- \
-	env $(TOOL_GC) go $(RUN_TOOL) $(TESTLIST) -times=.cache/$@.tsv -count=1 -exec="$(TEST_EXEC)" $(2)
+suite = SETTLE_REQUIRE_SERVICES="$(or $(1),none)" $(SERVICES_SH) with $(1) -- \
+	env $(TOOL_GC) go $(if $(RACE),$(RUN_TOOL),run) $(TESTLIST) -isolate -times=.cache/$@.tsv -count=1 -exec="$(TEST_EXEC)" $(2)
 
 # $(call ci_suite,SERVERS,LIST) is a suite without the repeats. LIST is an optional -except or -only.
 ci_suite = $(call suite,$(1),-except=$(REPEATED_TESTS) $(2) $(PARALLEL) -timeout $(TIMEOUT) -- $(PKGS))
 
 .DEFAULT_GOAL := help
 .PHONY: help quick check test test-extended test-latest test-all stress explore compat services install-services stop clean lint api \
-	api-snapshot install-check vulncheck tidy pin format fuzz screenshots bench bench-compare bench-against
+	compile-tests api-snapshot install-check vulncheck tidy pin format fuzz screenshots bench bench-compare bench-against
 
 help: ## List the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -120,29 +134,35 @@ quick: ## Run the tests that need no server, without the race detector.
 	@unset $$(env | sed -n 's/^\(SETTLE_[A-Z0-9_]*\)=.*/\1/p'); \
 		go run $(TESTLIST) -p 8 -parallel 8 -timeout $(TIMEOUT) $(PKGS)
 
-check: ## Run the tests of make test and make test-extended for one BACKEND, starting only its servers.
+check: ## Run make test EXTENDED=1 for one BACKEND, starting only its servers. A missing server is a failure.
 	@$(if $(BACKEND),,$(error make check needs BACKEND, one of: $(BACKENDS)))
 	@$(call ci_suite,$(SERVICES))
 
-test: ## Test every backend on its current server, with the race detector. EXTENDED=1 adds make test-extended.
+test: ## Test every backend on its current server. EXTENDED=1 adds the race detector and make test-extended, as in CI.
 ifdef EXTENDED
 	@$(call ci_suite,$(SERVICES))
 else
-	@$(call ci_suite,$(filter-out $(EXTENDED_SERVICES),$(SERVICES)),-except=$(EXTENDED_TESTS))
+	@$(MAKE) -s -j 2 install-services compile-tests SERVICES="$(BASIC_SERVICES)" SERVICES_SH="$(SERVICES_SH)"
+	@$(call ci_suite,$(BASIC_SERVICES),-except=$(EXTENDED_TESTS))
 endif
 
-test-extended: ## Run the rest of CI's tests: older servers, most checker runs and the expensive tests.
+# Installing the servers mostly waits for downloads and disks, so make test compiles meanwhile.
+compile-tests:
+	@echo "compiling the tests"
+	@$(TOOL_GC) go run $(TESTLIST) -compile -except=$(EXTENDED_TESTS) -- $(PKGS)
+
+test-extended: ## Run the tests that make test omits, with the race detector: older servers and the expensive tests.
 	@$(call ci_suite,$(SERVICES),-only=$(EXTENDED_TESTS))
 
-test-latest: ## Run make test with the newest release of each direct dependency. Accepts BACKEND.
-	@bash scripts/latest.sh $(MAKE) test
+test-latest: ## Run make test EXTENDED=1 with the newest release of each direct dependency. Accepts BACKEND.
+	@bash scripts/latest.sh $(MAKE) test EXTENDED=1
 
 test-all: ## Run the long suite of one BACKEND, or of all: every server version, crashes and long runs.
-	@SETTLE_TEST_ALL=1 $(call suite,$(LONG_SERVICES),-p 3 -parallel 4 -timeout 180m $(PKGS))
+	@SETTLE_TEST_ALL=1 $(call suite,$(LONG_SERVICES),-p 3 -parallel 4 -timeout 180m -- $(PKGS))
 
 stress: ## Repeat the tests that changed since BASE (main) COUNT (10) times under CPU load. Accepts BACKEND or SERVICES.
-	@SETTLE_REQUIRE_SERVICES="$(or $(SERVICES),none)" bash scripts/services.sh with $(SERVICES) -- \
-		bash scripts/stress.sh '$(BASE)' go $(RUN_TOOL) $(TESTLIST) -count=$(COUNT) -timeout $(TIMEOUT)
+	@SETTLE_REQUIRE_SERVICES="$(or $(SERVICES),none)" $(SERVICES_SH) with $(SERVICES) -- \
+		bash scripts/stress.sh '$(BASE)' go $(RUN_TOOL) $(TESTLIST) -isolate -count=$(COUNT) -timeout $(TIMEOUT)
 
 explore: ## Run the SQL simulation and the history checker with new seeds, for EXPLORE (10m) each, without the race detector.
 	@SETTLE_EXPLORE=$(EXPLORE) SETTLE_REQUIRE_SERVICES="$(CHECKER_SERVICES)" bash scripts/services.sh with $(CHECKER_SERVICES) -- \
@@ -156,7 +176,7 @@ services: ## Start servers and print their variables: eval "$(make services)". A
 	@bash scripts/services.sh keep $(SERVICES)
 
 install-services:
-	@bash scripts/services.sh install $(SERVICES)
+	@$(SERVICES_SH) install $(SERVICES)
 
 stop: ## Stop all test servers.
 	@bash scripts/services.sh stop

@@ -39,6 +39,6 @@ status=0
 for dir in $(cut -d ' ' -f 1 <<<"$tests" | sort -u); do
   names=$(awk -v dir="$dir" '$1 == dir { print $2 }' <<<"$tests" | paste -s -d '|' -)
   echo "stress: $dir: $names"
-  "$@" -run "^($names)\$" "$dir" || status=1
+  "$@" -run "^($names)\$" -- "$dir" || status=1
 done
 exit "$status"

@@ -1,4 +1,4 @@
-# The long suite (every server version, crashes and long runs), and make test with the newest dependencies.
+# The long suite (every server version, crashes and long runs), and the tests of CI with the newest dependencies.
 name: nightly
 on:
   schedule:

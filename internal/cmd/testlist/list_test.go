@@ -2,7 +2,6 @@ package main
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -169,24 +168,19 @@ func TestExtendedList_NamesExistingTests(t *testing.T) {
 // except for the repeats, which the long suite runs.
 func TestTargets_DivideAllPackagesByOneList(t *testing.T) {
 	t.Chdir(repository)
-	if _, err := exec.LookPath("make"); err != nil {
-		t.Skip("make is not installed")
-	}
 	for target, want := range map[string][]string{
 		"test":            {"-except=" + repeatsList, "-except=" + extendedList},
 		"test-extended":   {"-except=" + repeatsList, "-only=" + extendedList},
 		"test EXTENDED=1": {"-except=" + repeatsList},
 		"test-all":        nil,
 	} {
-		cmd := exec.CommandContext(t.Context(), "make", strings.Fields("-n "+target)...)
-		cmd.Env = []string{"PATH=" + os.Getenv("PATH")} // without the variables of the make that runs this test
-		recipe, err := cmd.Output()
-		require.NoError(t, err)
-		words := strings.Fields(string(recipe))
-		assert.Equal(t, want, regexp.MustCompile(`-(except|only)=\S+`).FindAllString(string(recipe), -1), target)
+		recipe := suiteCommand(t, target)
+		words := strings.Fields(recipe)
+		assert.Equal(t, want, regexp.MustCompile(`-(except|only)=\S+`).FindAllString(recipe, -1), target)
 		assert.Equal(t, "work", words[len(words)-1], "make %s covers every package in go.work", target)
 	}
 	script, err := os.ReadFile(".ci/run")
 	require.NoError(t, err)
 	assert.Regexp(t, `(?m)^[^#]*make test EXTENDED=1$`, string(script))
+	assert.Regexp(t, `(?m)^export CI=true$`, string(script))
 }

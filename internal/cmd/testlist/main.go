@@ -4,13 +4,16 @@
 //
 // Usage:
 //
-//	testlist [-except=LIST]... [-only=LIST] [-times=FILE] [go test flags] [--] packages
+//	testlist [-except=LIST]... [-only=LIST] [-times=FILE] [-isolate] [-compile] [go test flags] [--] packages
 //
 // -except leaves out the tests that the file LIST names, and -only runs no others. Both need "--"
 // before the packages. With -only, an entry that matches no test fails the run. extended.txt explains
 // the format of a list.
 //
 // -times writes the result and duration of every test to FILE, and the CPU time of every package.
+//
+// -isolate gives each package its own database, virtual host or namespace on the shared servers.
+// -compile only compiles the selected packages, which needs no server. Both need "--" too.
 package main
 
 import (
@@ -50,6 +53,8 @@ type options struct {
 	except   []string // the paths of the lists
 	only     string
 	times    string
+	isolate  bool
+	compile  bool
 	exec     string   // the value of go test's -exec
 	flags    []string // the other arguments before "--"
 	packages []string
@@ -65,6 +70,10 @@ func parseOptions(args []string) (options, error) {
 	}
 	for _, arg := range args {
 		switch name, value, hasValue := strings.Cut(arg, "="); {
+		case arg == "-isolate":
+			o.isolate = true
+		case arg == "-compile":
+			o.compile = true
 		case !hasValue:
 			o.flags = append(o.flags, arg)
 		case name == "-except":
@@ -79,8 +88,8 @@ func parseOptions(args []string) (options, error) {
 			o.flags = append(o.flags, arg)
 		}
 	}
-	if o.hasList() && len(o.packages) == 0 {
-		return o, errors.New(`-except and -only need packages after "--"`)
+	if (o.hasList() || o.isolate || o.compile) && len(o.packages) == 0 {
+		return o, errors.New(`-except, -only, -isolate and -compile need packages after "--"`)
 	}
 	return o, nil
 }
@@ -102,9 +111,12 @@ func run(args []string, out io.Writer) (int, error) {
 			return 0, nil
 		}
 	}
+	if o.compile {
+		return 0, compile(selected.packages)
+	}
 	// The wrapper is optional, because -exec disables the test cache.
-	if o.hasList() || o.times != "" {
-		wrapper, remove, err := newWrapper(selected.filters)
+	if o.hasList() || o.times != "" || o.isolate {
+		wrapper, remove, err := newWrapper(selected, o.isolate)
 		if err != nil {
 			return 1, err
 		}
@@ -124,7 +136,7 @@ func run(args []string, out io.Writer) (int, error) {
 	}
 	if o.times != "" {
 		if err := writeTimes(o.times, r.results); err != nil {
-			r.problems = append(r.problems, err.Error())
+			fmt.Fprintln(out, "cannot save the times:", err) // the checkout may be read-only
 		} else {
 			r.timesFile = o.times
 		}

@@ -47,6 +47,7 @@ type report struct {
 	running  []string                    // packages
 	parents  map[test]bool
 	cpu      map[string]float64
+	warnings map[string][]string // of the wrapper, by server
 	results  []result
 }
 
@@ -57,6 +58,7 @@ func (r *report) read(events io.Reader) error {
 	r.packages = make(map[string]*strings.Builder)
 	r.parents = make(map[test]bool)
 	r.cpu = make(map[string]float64)
+	r.warnings = make(map[string][]string)
 	lines := bufio.NewReader(events)
 	for {
 		line, err := lines.ReadString('\n')
@@ -95,6 +97,11 @@ func (r *report) line(line string) {
 func (r *report) output(e event) {
 	if seconds, ok := strings.CutPrefix(e.Output, cpuPrefix); ok {
 		r.cpu[e.Package], _ = strconv.ParseFloat(strings.TrimSpace(seconds), 64)
+		return
+	}
+	if warning, ok := strings.CutPrefix(e.Output, warningPrefix); ok {
+		server, message, _ := strings.Cut(strings.TrimSpace(warning), ": ")
+		r.warnings[server] = append(r.warnings[server], message)
 		return
 	}
 	switch {

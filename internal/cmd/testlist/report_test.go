@@ -58,6 +58,7 @@ func TestReport_CountsSkipsByCause(t *testing.T) {
 }
 
 func TestReport_FailsOnSkipForARequiredService(t *testing.T) {
+	t.Setenv("SETTLE_RABBIT_URL_UNAVAILABLE", "") // make test sets it on a machine without RabbitMQ
 	run := events(
 		t,
 		output("TestA", "    a_test.go:4: no service rabbit: not set\n"),

@@ -25,6 +25,7 @@ func (r *report) finish() bool {
 	}
 	r.printSkips()
 	r.printSlowest()
+	r.printWarnings()
 	if r.timesFile != "" {
 		fmt.Fprintf(r.out, "times and skip reasons: %s\n", r.timesFile)
 	}
@@ -55,6 +56,9 @@ func (r *report) printSkips() {
 		case t.reason == "":
 		case noServer:
 			counts[t.reason[strings.Index(t.reason, "no service "+string(server)):]]++
+		case strings.Contains(t.reason, " is an external server "):
+			_, reason, _ := strings.Cut(t.reason, "services: ")
+			counts[reason]++
 		case strings.Contains(t.reason, "runs in make test-all"):
 			counts["runs in make test-all"]++
 		default:
@@ -71,5 +75,13 @@ func (r *report) printSlowest() {
 	slices.SortStableFunc(slow, func(a, b result) int { return cmp.Compare(b.seconds, a.seconds) })
 	for _, t := range slow[:min(slowest, len(slow))] {
 		fmt.Fprintf(r.out, "slow: %6.1fs %s %s\n", t.seconds, t.pkg, t.name)
+	}
+}
+
+// printWarnings prints the first warning about each server. Usually every package has the same one.
+func (r *report) printWarnings() {
+	for _, server := range slices.Sorted(maps.Keys(r.warnings)) {
+		messages := r.warnings[server]
+		fmt.Fprintf(r.out, "warning: %s: %s (1 of %d)\n", server, messages[0], len(messages))
 	}
 }

@@ -1,0 +1,41 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/internal/services"
+)
+
+func TestPlans_IsolateOnlyServersThatAPackageCanUse(t *testing.T) {
+	t.Chdir(repository)
+	plans, err := makePlans(selection{packages: []string{"./sqlq/postgres", "./pulsar", "./internal/backoff"}}, true)
+	require.NoError(t, err)
+	serversOf := func(dir string) []services.Service {
+		for path, p := range plans {
+			if sameDirectory(path, dir) {
+				return p.Servers
+			}
+		}
+		return nil
+	}
+	assert.Contains(t, serversOf("sqlq/postgres"), services.Postgres)
+	assert.Contains(t, serversOf("pulsar"), services.Pulsar)
+	assert.Empty(t, serversOf("internal/backoff"))
+}
+
+func TestReport_PrintsOneWarningForEachServer(t *testing.T) {
+	var out strings.Builder
+	r := report{out: &out}
+	require.NoError(t, r.read(strings.NewReader(events(
+		t,
+		output("", warningPrefix+"mysql: first: cause\n"),
+		output("", warningPrefix+"mysql: second\n"),
+		event{"pass", "p", "", "", 0},
+	))))
+	assert.True(t, r.finish())
+	assert.Equal(t, "warning: mysql: first: cause (1 of 2)\n0 passed, 0 failed, 0 skipped\n", out.String())
+}
