@@ -186,7 +186,7 @@ ours() (
   load "$1"
   local own
   own=$(service_env | head -n 1)
-  if [[ -n $given && $variable=$given != "$own" && $variable=$given != "${own%/*}"/settle_test_* ]]; then
+  if [[ -n $given && $variable=$given != "$own" && $variable=$given != "${own%/*}"/settle_package_* ]]; then
     say "$name is an external server ($variable is set), so this script cannot control it"
     exit 77
   fi

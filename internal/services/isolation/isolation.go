@@ -20,7 +20,7 @@ import (
 )
 
 // prefix starts the name of everything that this package creates. scripts/services.sh knows it too.
-const prefix = "settle_test_"
+const prefix = "settle_package_"
 
 // timeout limits one creation or removal.
 const timeout = 2 * time.Minute
