@@ -37,11 +37,11 @@ sqlite_PKGS = ./sqlq/sqlite $(SQL_PKGS)
 shared_PKGS = ./sqlq/outbox ./internal/e2e/checker ./job ./docs ./sqlq/inbox \
 	$(filter-out $(shell go list ./rabbit ./pulsar/... ./kafka/... ./sqlq/postgres ./sqlq/mysql ./sqlq/sqlite $(soak_PKGS)),$(shell go list work))
 shared_SERVICES = rabbit rabbit-310 rabbit-40 rabbit-fault postgres mysql mariadb pulsar kafka chromium
-shared_LONG = postgres-cluster rabbit-cluster prometheus
+shared_LONG = postgres-cluster rabbit-cluster kafka-cluster prometheus postgres-fault mysql-fault mariadb-fault rabbit-soak pulsar-soak
 
 # The soak test runs in the long suite only.
 soak_PKGS = ./internal/e2e/soak
-soak_LONG = rabbit-soak postgres-soak mysql-soak mariadb-soak pulsar-soak
+soak_LONG = rabbit-soak postgres-soak mysql-soak mariadb-soak pulsar-soak kafka
 
 # The slowest packages start first, so that none of them runs alone at the end. "work" is every package in go.work.
 ALL_PKGS = ./internal/e2e/checker ./sqlq/mysql ./sqlq/postgres ./rabbit ./pulsar ./kafka ./sqlq/outbox ./sqlq/sqlite ./sqlq/inbox ./sqlq/control \

@@ -14,6 +14,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/faults"
 	"github.com/settlemq/settle/internal/services"
 )
 
@@ -33,6 +34,7 @@ func TestLong_ContractWithConsumerProtocol(t *testing.T) {
 // and every hundredth is dead-lettered.
 func TestLong_SurvivesLossOfOneOfThreeBrokers(t *testing.T) {
 	services.TestAll(t)
+	faults.Exclusive(t, string(services.KafkaCluster))
 	c := newClusterOn(t, services.KafkaCluster)
 	topic := c.topic(6)
 	dead := c.topic(3)

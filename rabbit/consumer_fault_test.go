@@ -373,6 +373,7 @@ func TestFaultDeleted(t *testing.T) {
 func TestFaultLeaderKilled(t *testing.T) {
 	eachQueueKind(t, func(t *testing.T, quorum bool) {
 		urls := services.URLs(t, services.RabbitCluster)
+		faults.Exclusive(t, string(services.RabbitCluster))
 		nodes := []services.Service{services.RabbitA, services.RabbitB, services.RabbitC}
 		t.Cleanup(func() {
 			for _, node := range nodes {

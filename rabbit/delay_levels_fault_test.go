@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/faults"
 	"github.com/settlemq/settle/internal/services"
 )
 
@@ -32,6 +33,7 @@ func TestDelayLevels_SurviveServerKill(t *testing.T) {
 // The node that leads the highest level stays down until all messages have returned.
 func TestDelayLevels_SurviveNodeLoss(t *testing.T) {
 	services.TestAll(t)
+	faults.Exclusive(t, string(services.RabbitCluster))
 	retryAcrossFault(t, services.URLs(t, services.RabbitCluster), func(level string) {
 		leader := leaderOf(t, []services.Service{services.RabbitA, services.RabbitB, services.RabbitC}, level)
 		t.Cleanup(func() { services.Start(t, leader) })

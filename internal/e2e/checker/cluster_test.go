@@ -75,7 +75,9 @@ func newCluster(t *testing.T, c config, server services.Service, random *rand.Ra
 		s.Database = kinds[c[0]]
 		s.DatabaseURL = sqltest.NewDatabaseOn(t, s.Database, server)
 	} else {
-		s.BrokerURL = services.URLs(t, server)[0]
+		nodes := services.URLs(t, server)
+		s.BrokerURL = nodes[0]
+		s.OtherNodes = nodes[1:]
 		s.Database = kinds[servers[random.IntN(len(servers))]]
 		s.DatabaseURL = sqltest.NewDatabase(t, s.Database)
 	}
@@ -91,6 +93,7 @@ func newCluster(t *testing.T, c config, server services.Service, random *rand.Ra
 		cl.proxied.DatabaseURL = cl.databaseLine.URL()
 	}
 	switch {
+	case len(s.OtherNodes) > 0:
 	case c.has(onPulsar) && c.has(defaultTimes):
 		faults.Exclusive(t, string(server)+"-proxy") // the server advertises one port for it
 		cl.brokerLine = faults.ProxyAt(t, services.PulsarProxy(t, server), s.BrokerURL)

@@ -19,7 +19,7 @@ import (
 // createTopics creates the Kafka topics of the run, and waits until their partitions have leaders.
 func (cl *cluster) createTopics() {
 	const partitions = 3
-	client, err := kgo.NewClient(kgo.SeedBrokers(cl.BrokerURL), kgo.MetadataMinAge(20*time.Millisecond))
+	client, err := kgo.NewClient(kgo.SeedBrokers(cl.nodes()...), kgo.MetadataMinAge(20*time.Millisecond))
 	require.NoError(cl.t, err)
 	cl.kafka = client
 	admin := kadm.NewClient(client)

@@ -55,6 +55,7 @@ type setup struct {
 	// effects and the probes.
 	Database, DatabaseURL  string
 	BrokerURL, BrokerToken string
+	OtherNodes             []string // of a broker cluster, which has no proxy
 	// ViaProxy means that BrokerURL is a proxy, which must get the connections to every advertised address.
 	ViaProxy bool
 }
@@ -297,10 +298,12 @@ type backend struct {
 	close     func(context.Context) error
 }
 
+func (s setup) nodes() []string { return append([]string{s.BrokerURL}, s.OtherNodes...) }
+
 func (s setup) openBackend(db *database) (backend, error) {
 	switch c := s.Config; {
 	case c.has(onKafka):
-		broker, err := kafka.New(kafka.Config{Brokers: []string{s.BrokerURL}, Logger: silent, OperationTimeout: time.Minute, ClientOptions: s.kafkaOptions()})
+		broker, err := kafka.New(kafka.Config{Brokers: s.nodes(), Logger: silent, OperationTimeout: time.Minute, ClientOptions: s.kafkaOptions()})
 		source := &kafka.Subscription{Broker: broker, Topic: s.Name, Group: s.Name, OrderByKey: c.has(orderByKey)}
 		source.OrderByPartition = c.has(orderByPartition)
 		if c.has(retryTopic) {
@@ -330,7 +333,7 @@ func (s setup) openBackend(db *database) (backend, error) {
 		}
 		return backend{source, &pulsar.Publisher{Broker: broker, Topic: s.Name}, broker.Close}, err
 	case c.has(rabbitMQ...):
-		broker, err := rabbit.New(rabbit.Config{URLs: []string{s.BrokerURL}, Logger: silent})
+		broker, err := rabbit.New(rabbit.Config{URLs: s.nodes(), Logger: silent})
 		delays := map[feature]rabbit.Delay{waitQueue: rabbit.WaitQueue{}, queuePerDelay: rabbit.WaitQueue{PerDelay: true}, noDelay: rabbit.NoDelay{}}
 		delay := delays[c[1]]
 		publisher := &rabbit.Publisher{Broker: broker, RoutingKey: s.Name}
