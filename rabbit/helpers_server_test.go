@@ -101,7 +101,8 @@ func rawChannel(t testing.TB, url string) *amqp.Channel {
 // when the test ends.
 func unique(t testing.TB, url, name string) string {
 	t.Helper()
-	full := fmt.Sprintf("settle-test.%s.%s.%d", strings.ReplaceAll(t.Name(), "/", "."), name, time.Now().UnixNano())
+	// The server cuts a reply at 255 bytes, including the queue's name and the virtual host.
+	full := fmt.Sprintf("settle-test.%.20s.%s.%d", strings.ReplaceAll(t.Name(), "/", "."), name, time.Now().UnixNano())
 	removeByName(t, url, full)
 	return full
 }
