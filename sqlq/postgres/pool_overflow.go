@@ -57,7 +57,7 @@ func (o *overflow) choose(ctx context.Context, wrapped *pgxpool.Pool) (_ *pgxpoo
 func (o *overflow) open(ctx context.Context, wrapped *pgxpool.Pool) (_ *pgxpool.Pool, done func()) {
 	own, err := singlePool(ctx, wrapped.Config())
 	if err == nil {
-		err = awaitConnection(ctx, own)
+		err = pingBriefly(ctx, own)
 	}
 	o.check.Record(ctx, o.logger, overflowTask, err)
 	done = func() {
@@ -87,11 +87,20 @@ func isExhausted(ctx context.Context, p *pgxpool.Pool) bool {
 	}
 	brief, cancel := context.WithTimeout(ctx, overflowAfter)
 	defer cancel()
-	return awaitConnection(brief, p) != nil && brief.Err() != nil
+	err := p.AcquireFunc(brief, func(*pgxpool.Conn) error { return nil })
+	return err != nil && brief.Err() != nil
 }
 
-func awaitConnection(ctx context.Context, p *pgxpool.Pool) error {
-	return p.AcquireFunc(ctx, func(*pgxpool.Conn) error { return nil })
+// pingBriefly checks that p works, and leaves half of the caller's time for the wrapped pool. A pooler
+// that is full accepts the login, and holds back the first query.
+func pingBriefly(ctx context.Context, p *pgxpool.Pool) error {
+	limit := idlePingTimeout
+	if end, ok := ctx.Deadline(); ok {
+		limit = time.Until(end) / 2
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	return p.Ping(ctx)
 }
 
 // singlePool returns a pool of one connection with the settings of config, which it modifies.

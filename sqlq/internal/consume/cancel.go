@@ -62,9 +62,6 @@ func (s *core) cancelled(id any) {
 
 // findCancelled notifies the handlers of rows that have left the queue while they were held.
 func (s *core) findCancelled(ctx context.Context, rows []*row, held func(context.Context, *row) bool) {
-	if len(rows) == 0 {
-		return
-	}
 	gone, err := s.missing(ctx, rows)
 	s.checks.missing.Record(ctx, s.reg.Logger, missingTask, err)
 	for _, r := range gone {

@@ -273,6 +273,9 @@ func (f *advisoryLock) ours(r *row) bool { return r.pinned.kept }
 
 // stillHas reports whether an in-flight row still has its lock. A connection in a handler
 // transaction cannot be queried.
+//
+// It waits for a busy connection. The periodic ping starts with the poll for cancellations, so it could
+// otherwise hide a cancellation from every poll.
 func (f *advisoryLock) stillHas(ctx context.Context, r *row) bool {
 	ctx, cancel := context.WithTimeout(ctx, watchEvery)
 	defer cancel()

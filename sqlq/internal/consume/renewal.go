@@ -80,7 +80,7 @@ func (l *renewer) renewDue(ctx context.Context, _ bool) {
 
 // stallPatience returns the age at which a lease counts as expired if its renewals only time out. A
 // stalled database serves no other consumer either, so a renewal can still succeed after the lease.
-func (l *renewer) stallPatience() time.Duration { return l.s.span + l.s.span*3/5 }
+func (l *renewer) stallPatience() time.Duration { return l.s.span * 3 / 2 }
 
 // roundLimit returns the time for all tries of a renewal. It ends in time to notify the next handler
 // whose lease expires in a stall.

@@ -3,6 +3,7 @@ package consume
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -50,6 +51,17 @@ func (t *tasks) start(task func(context.Context)) {
 		defer t.running.Done()
 		task(t.ctx)
 	}()
+}
+
+// startOne is like start, but does nothing while the previous task with the same flag is running.
+func (t *tasks) startOne(running *atomic.Bool, task func(context.Context)) {
+	if running.Swap(true) {
+		return
+	}
+	t.start(func(ctx context.Context) {
+		defer running.Store(false)
+		task(ctx)
+	})
 }
 
 // after runs a task after a delay, unless stop or the timer's Stop comes first.

@@ -2,6 +2,7 @@ package consume
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 )
 
@@ -20,21 +21,27 @@ type watches struct {
 	held func(context.Context, *row) bool
 }
 
-// watch runs the checks while rows are in flight. A form calls it once, when it opens.
+// watch runs the checks while rows are in flight. A form calls it once, when it opens. A check that
+// waits for the pool or for a silent connection does not delay the others.
 func (s *session) watch(w watches) {
-	s.watcher = newFlightLoop(watchEvery, func(ctx context.Context, requested bool) {
+	var pinging, polling, finding atomic.Bool
+	s.watcher = newFlightLoop(watchEvery, func(_ context.Context, requested bool) {
 		upTo := s.now() - watchEvery/2
 		if requested { // by this process, perhaps for a row that has just started
 			upTo = s.now()
 		}
 		if w.connections && !requested {
-			s.pins.pingAll(ctx)
+			s.tasks.startOne(&pinging, s.pins.pingAll)
 		}
-		if w.requests && len(s.inFlight.Cancellable(upTo)) > 0 {
-			s.pollRequests(ctx)
+		rows := s.inFlight.Cancellable(upTo)
+		if len(rows) == 0 {
+			return
+		}
+		if w.requests {
+			s.tasks.startOne(&polling, s.pollRequests)
 		}
 		if w.held != nil && !requested {
-			s.findCancelled(ctx, s.inFlight.Cancellable(upTo), w.held)
+			s.tasks.startOne(&finding, func(ctx context.Context) { s.findCancelled(ctx, rows, w.held) })
 		}
 	})
 }

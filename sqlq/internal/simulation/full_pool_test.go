@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"context"
+	"crypto/rand"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -13,6 +14,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/fakeclock"
 	"github.com/settlemq/settle/sqlq/postgres"
@@ -137,5 +139,83 @@ func TestFullPool_DoesNotStarveAcks(t *testing.T) {
 		drain(t, app.New(healthy, app.Config{}).EnqueueOnly(queueName), jobs, newReplica(busy, h, 0, work), newReplica(healthy, h, 1, work))
 		assert.Less(t, clock.Now(), time.Minute, "the acks did not wait for the pool")
 		assertRanOnce(t, h, jobs)
+	})
+}
+
+// The pool is busy but moves, and a further connection hangs, as behind a pooler of the same size.
+func TestFullPool_IsUsedIfNoOtherConnectionOpens(t *testing.T) {
+	const size = 4
+	d := newDatabase(t, lease)
+	fakeclock.Test(t, func(t *testing.T) {
+		clock := d.Start(t)
+		h := newHistory(t)
+		config := d.newConfig(clock, fakeclock.Fault{})
+		config.MaxConns = size
+		var open atomic.Int64
+		config.BeforeConnect = func(ctx context.Context, _ *pgx.ConnConfig) error {
+			if open.Add(1) <= size {
+				return nil
+			}
+			open.Add(-1)
+			return sleep(ctx, time.Hour)
+		}
+		config.BeforeClose = func(*pgx.Conn) { open.Add(-1) }
+		busy := wrap(t, config)
+		healthy := wrap(t, d.newConfig(clock, fakeclock.Fault{}))
+		var requests sync.WaitGroup
+		defer requests.Wait()
+		for range 3 * size {
+			requests.Go(func() {
+				time.Sleep(2 * claimTime)
+				for clock.Now() < 50*time.Second {
+					assert.NoError(t, busy.Pool().AcquireFunc(t.Context(), func(*pgxpool.Conn) error { return sleep(t.Context(), 410*time.Millisecond) }))
+				}
+			})
+		}
+		work := lasting(40 * time.Second)
+		drain(t, app.New(healthy, app.Config{}).EnqueueOnly(queueName), 1, newReplica(busy, h, 0, work), newReplica(healthy, h, 1, work))
+		assertRanOnce(t, h, 1)
+	})
+}
+
+// The check for cancellations waits for the pool when the connection of an advisory lock ends.
+func TestFullPool_DoesNotDelayNoticeOfALostLock(t *testing.T) {
+	const size, lostAt = 6, 3500 * time.Millisecond
+	d := newDatabase(t, advisoryLock)
+	fakeclock.Test(t, func(t *testing.T) {
+		clock := d.Start(t)
+		h := newHistory(t)
+		config := d.newConfig(clock, fakeclock.Fault{})
+		config.MaxConns = size
+		name := rand.Text()
+		config.ConnConfig.RuntimeParams["application_name"] = name
+		busy := wrap(t, config)
+		healthy := wrap(t, d.newConfig(clock, fakeclock.Fault{}))
+		var requests sync.WaitGroup
+		defer requests.Wait()
+		for range size + 2 {
+			requests.Go(func() {
+				time.Sleep(lostAt - time.Second)
+				assert.NoError(t, busy.Pool().AcquireFunc(t.Context(), func(*pgxpool.Conn) error { return sleep(t.Context(), 15*time.Second) }))
+			})
+		}
+		requests.Go(func() {
+			time.Sleep(lostAt)
+			_, err := healthy.Pool().Exec(t.Context(), `SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity
+				WHERE application_name = $1 AND pid IN (SELECT pid FROM pg_locks WHERE locktype = 'advisory')`, name)
+			assert.NoError(t, err)
+		})
+		var cancelledAt time.Duration
+		a := app.New(busy, app.Config{Table: d.table, Logger: h.logger(0)})
+		plannedJob.Work(a.Router, func(ctx context.Context, _ int, _ *settle.Delivery) error {
+			if cancelledAt > 0 {
+				return nil
+			}
+			defer func() { cancelledAt = clock.Now() }()
+			return sleep(ctx, 20*time.Second)
+		})
+		a.Queue(queueName, 1)
+		drain(t, app.New(healthy, app.Config{Table: d.table}).EnqueueOnly(queueName), 1, a)
+		assert.InDelta(t, lostAt+time.Second, cancelledAt, float64(time.Second), "on the fake clock")
 	})
 }
