@@ -48,8 +48,8 @@ type entry struct {
 // Count returns the result of query for up to Limit rows. key identifies the query. If ctx allows it,
 // Count reads only the first rows, and adds an earlier count of the others.
 func (c *Cache) Count(ctx context.Context, key string, query func(limit int) (Counts, error)) (Counts, error) {
-	usage, allowed := ctx.Value(usageKey{}).(*Usage)
-	if !allowed {
+	usage := UsageOf(ctx)
+	if usage == nil {
 		return query(Limit)
 	}
 	head, err := query(headRows)

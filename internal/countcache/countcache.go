@@ -34,6 +34,12 @@ func AllowCapped(ctx context.Context, stallAfter time.Duration) context.Context 
 	return context.WithValue(ctx, usageKey{}, &Usage{maxAge: min(maxAge, stallAfter/2), minRows: Limit})
 }
 
+// UsageOf returns the usage of a context from [Allow] or [AllowCapped], and otherwise nil.
+func UsageOf(ctx context.Context) *Usage {
+	u, _ := ctx.Value(usageKey{}).(*Usage)
+	return u
+}
+
 // accepts reports whether a count of the given size and age may be reused.
 func (u *Usage) accepts(rows int, age time.Duration) bool {
 	return rows >= u.minRows && age < u.maxAge/Limit*time.Duration(rows)

@@ -45,23 +45,53 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 	return r.Depth, err
 }
 
-// readDepth loads the table's layout and counts the queue's rows.
+// keepDepthLayout is how long callers that poll the depth reuse the table's layout.
+const keepDepthLayout = time.Minute
+
+// depthLayout is a layout for counting, and when it was loaded.
+type depthLayout struct {
+	*schema.Layout
+	loaded time.Time
+}
+
+// readDepth counts the queue's rows. It loads the table's layout, unless the caller polls and the
+// previous layout still works.
 func (q *Queue) readDepth(ctx context.Context, deadLetter string) (reading, error) {
+	known := q.depthLayout.Load()
+	polls := countcache.UsageOf(ctx) != nil && !q.db.SessionsVary
+	if polls && known != nil && time.Since(known.loaded) < keepDepthLayout {
+		r, err := q.countDepth(ctx, new(*known.Layout), deadLetter)
+		if err == nil || ctx.Err() != nil {
+			return r, err
+		}
+	}
 	t := q.table
 	t.Form = nil
 	l, err := schema.LoadLayout(ctx, q.db.DB, q.db.Dialect, t, q.name)
 	if err != nil {
 		return reading{}, err
 	}
+	if l.Index, err = schema.DialectOf(l).Index(ctx, q.db.DB, l); err != nil {
+		return reading{}, q.depthError(err)
+	}
+	q.depthLayout.Store(&depthLayout{new(*l), time.Now()})
+	return q.countDepth(ctx, l, deadLetter)
+}
+
+func (q *Queue) depthError(err error) error {
+	return q.db.Dialect.Explain(q.name, fmt.Errorf("reading the depth: %w", err))
+}
+
+// countDepth counts the queue's rows. It changes l.
+func (q *Queue) countDepth(ctx context.Context, l *schema.Layout, deadLetter string) (reading, error) {
 	c := &depthCounter{q: q, db: q.db.DB, l: l}
-	l.Index, c.err = schema.DialectOf(l).Index(ctx, c.db, l)
 	d := reading{live: new(*l)}
 	due, delayed := c.ranges(ctx)
 	d.Delayed = c.count(ctx, delayed, "")
 	if schema.LeaseOf(&q.table) > 0 {
 		free := fmt.Sprintf(" AND (t.%s IS NULL OR %s)", l.Q(schema.RoleLockedUntil), c.toNow(schema.RoleLockedUntil, "<="))
 		running := c.toNow(schema.RoleLockedUntil, ">")
-		if t.FIFO && schema.CanMark(l) {
+		if q.table.FIFO && schema.CanMark(l) {
 			running += " AND NOT " + schema.Marked(l, "t.")
 			*d.Delayed = min(*d.Delayed+*c.leased(ctx, due, waitsInPlace(l)), maxDepth)
 		}
@@ -84,7 +114,7 @@ func (q *Queue) readDepth(ctx context.Context, deadLetter string) (reading, erro
 		d.Dead = c.count(ctx, []indexRange{{}}, "")
 	}
 	if c.err != nil {
-		return reading{}, q.db.Dialect.Explain(q.name, fmt.Errorf("reading the depth: %w", c.err))
+		return reading{}, q.depthError(c.err)
 	}
 	return d, nil
 }

@@ -19,7 +19,8 @@ type Queue struct {
 	invalid error           // the table's validation error, returned by every call
 	onStale func()
 
-	cached atomic.Pointer[messages] // nil until first use
+	cached      atomic.Pointer[messages]    // nil until first use
+	depthLayout atomic.Pointer[depthLayout] // nil until the first call of Depth
 }
 
 // NewQueue returns the Queue for a table. It does no I/O. If onStale is not nil, it is called when
@@ -29,7 +30,10 @@ func NewQueue(db *consume.Database, table schema.Table, name string, key schema.
 }
 
 // Forget drops the cached statements, so that the next call reads the table's columns again.
-func (q *Queue) Forget() { q.cached.Store(nil) }
+func (q *Queue) Forget() {
+	q.cached.Store(nil)
+	q.depthLayout.Store(nil)
+}
 
 // stale drops the cached statements of the queue and of its owner.
 func (q *Queue) stale() {
