@@ -105,3 +105,16 @@ func (s *session) describeToGate() {
 	}
 	s.sub.gate.Use(described)
 }
+
+// sharedDepth returns the backlog that another process has read, if ctx allows that.
+func (sub *Subscription) sharedDepth(ctx context.Context) (Depth, bool) {
+	request := gate.DepthRequestOf(ctx)
+	sub.mu.Lock()
+	g := sub.gate
+	sub.mu.Unlock()
+	if request == nil || g == nil {
+		return Depth{}, false
+	}
+	counts, ok := g.SharedDepth(ctx, request)
+	return Depth(counts), ok
+}

@@ -433,7 +433,11 @@ func (sub *Subscription) Depth(ctx context.Context) (Depth, error) {
 	if !ok {
 		return Depth{}, fmt.Errorf("%s: the source does not report its depth: %w", sub.name, errors.ErrUnsupported)
 	}
-	return source.Depth(sub.rt.values().AddTo(ctx), sub.options.DeadLetter)
+	ctx = sub.rt.values().AddTo(ctx)
+	if depth, ok := sub.sharedDepth(ctx); ok {
+		return depth, nil
+	}
+	return source.Depth(ctx, sub.options.DeadLetter)
 }
 
 // Source returns the source that was passed to Handle.

@@ -1,6 +1,7 @@
 package settleotel
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/countcache"
+	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
 )
 
@@ -259,9 +261,10 @@ func (l *depthCache) get(ctx context.Context, read func(context.Context) (settle
 	defer l.mu.Unlock()
 	if l.at.IsZero() || time.Since(l.at) >= depthAge {
 		ctx, usage := countcache.Allow(ctx)
-		l.last.result, l.last.err = read(ctx)
-		l.last.counted = usage.Oldest()
-		l.at = time.Now()
+		shared := gate.DepthRequest{MaxAge: depthAge}
+		l.last.result, l.last.err = read(gate.WithDepthRequest(ctx, &shared))
+		l.last.counted = cmp.Or(shared.Counted, usage.Oldest())
+		l.at = cmp.Or(shared.Taken, time.Now())
 	}
 	return l.last
 }

@@ -84,6 +84,8 @@ type Gate[D any] interface {
 	Status() Status
 	// Count adds a delivery to the next report.
 	Count(Settled)
+	// SharedDepth returns the backlog that another process has recorded, if it meets the request.
+	SharedDepth(context.Context, *DepthRequest) (symptom.Counts, bool)
 	// Close returns the unused permits.
 	Close()
 }

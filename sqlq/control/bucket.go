@@ -113,6 +113,7 @@ type sample struct {
 	Dead     *int           `json:"dead,omitempty"`
 	Depth    symptom.Depth  `json:"depth"`
 	Progress string         `json:"progress,omitempty"` // see [reporter.readProgress]
+	Shared   *sharedCounts  `json:"shared,omitempty"`   // nil unless other processes may use the reading
 }
 
 // depth returns Depth with the fields that it does not store.

@@ -110,6 +110,7 @@ type Control struct {
 	invalid error // the validation error, returned by every call
 	poller  poller
 	reports reports
+	samples latestSamples
 	checked atomic.Bool // the warnings about the pool were logged
 	unknown sync.Map    // the unknown names that were logged
 

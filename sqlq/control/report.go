@@ -55,6 +55,7 @@ type reports struct {
 	gates   []*queueGate // closed ones stay until their counts are taken
 	holders []*watcher   // nil for a runtime
 	stop    func()       // ends the reporter and waits for its last report; nil without one
+	id      string       // the Worker.ID of the latest reporter
 
 	callers []*runctx.Values // of the holders, runtimes first
 	values  runctx.Values    // of the first caller; it stays for the last report
@@ -181,6 +182,7 @@ func (c *Control) startReporter(consumes bool) (stop func()) {
 	if consumes {
 		host, _ := os.Hostname()
 		r.worker = Worker{ID: rand.Text()[:12], Host: host, PID: os.Getpid(), Version: cmp.Or(c.reports.version, buildVersion()), State: WorkerLive}
+		c.reports.id = r.worker.ID
 	}
 	writes, abandon := context.WithCancel(context.Background())
 	running, end := context.WithCancel(writes)

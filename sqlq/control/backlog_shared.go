@@ -1,0 +1,109 @@
+package control
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/countcache"
+	"github.com/settlemq/settle/internal/gate"
+	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/symptom"
+)
+
+// This file lets the metrics of all replicas use the backlog that one of them has read for the history.
+
+const (
+	// keepSamples is how long one read of the history serves further queues.
+	keepSamples = time.Second
+	// samplesTimeout leaves the caller time to count the rows itself.
+	samplesTimeout = time.Second
+)
+
+var samplesTask = outage.Task{Name: "reading the backlog that other processes have recorded", Effect: "this process counts it for its own metrics"}
+
+// sharedCounts has the parts of a queue table's depth that a sample otherwise lacks.
+type sharedCounts struct {
+	Delayed *int      `json:"delayed,omitempty"`
+	Counted time.Time `json:"counted,omitzero"` // of the oldest cached count, by the database's clock
+}
+
+// sharedCountsOf returns nil unless d is what every consumer of the queue would read.
+func (r *reporter) sharedCountsOf(q depthSource, d settle.Depth) *sharedCounts {
+	if q.by == "" || !sharesDepth(q.Source) {
+		return nil
+	}
+	shared := &sharedCounts{Delayed: d.Delayed}
+	if counted := countcache.UsageOf(q.values).Oldest(); !counted.IsZero() {
+		shared.Counted = r.store.now().UTC().Add(-time.Since(counted))
+	}
+	return shared
+}
+
+// sharesDepth reports whether source is a table whose sessions all see the same rows. The samples of a
+// broker have other figures than its metrics.
+func sharesDepth(source any) bool {
+	table, ok := source.(DB)
+	return ok && !table.Database().SessionsVary
+}
+
+// SharedDepth implements [gate.Gate]. It ignores the samples of this process, so the metrics of a single
+// process are current.
+func (g *queueGate) SharedDepth(ctx context.Context, request *gate.DepthRequest) (symptom.Counts, bool) {
+	c := g.control
+	sub := g.subscription()
+	if !sharesDepth(sub.Source()) {
+		return symptom.Counts{}, false
+	}
+	s := c.latestSample(ctx, g.member.Queue)
+	c.reports.mu.Lock()
+	own := s.By == c.reports.id
+	c.reports.mu.Unlock()
+	now := c.store.now()
+	sameDeadLetters := (s.Dead != nil) == (sub.DeadLetter() != "")
+	if s.Shared == nil || own || !sameDeadLetters || now.Sub(s.At).Abs() >= request.MaxAge {
+		return symptom.Counts{}, false
+	}
+	request.Taken = time.Now().Add(s.At.Sub(now))
+	if !s.Shared.Counted.IsZero() {
+		request.Counted = time.Now().Add(s.Shared.Counted.Sub(now))
+	}
+	counts := symptom.Counts{Delayed: s.Shared.Delayed, Dead: s.Dead, Age: s.Age}
+	if s.Depth.Inexact {
+		counts.Unsettled = s.Backlog
+	} else {
+		counts.Ready = s.Backlog
+		counts.InWork = &s.Depth.Running
+	}
+	return counts, true
+}
+
+// latestSamples is the last read of the history for [queueGate.SharedDepth].
+type latestSamples struct {
+	check outage.Check
+
+	mu     sync.Mutex // guards the fields below; held during the query
+	read   time.Time
+	queues tallies
+}
+
+// latestSample returns the latest sample of a queue. It is zero if there is none, or after an error.
+func (c *Control) latestSample(ctx context.Context, queue string) sample {
+	l := &c.samples
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if time.Since(l.read) >= keepSamples {
+		call, cancel := context.WithTimeout(ctx, samplesTimeout)
+		defer cancel()
+		_, steps, err := c.store.recent(call, Hour, 2, c.store.now())
+		l.check.Record(ctx, c.logger, samplesTask, err)
+		steps[0].add(steps[1])
+		l.queues = steps[0]
+		l.read = time.Now()
+	}
+	if t := l.queues[queue]; t != nil {
+		return t.Last
+	}
+	return sample{}
+}
