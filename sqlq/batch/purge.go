@@ -29,6 +29,8 @@ func (at *purgePosition) purgeOld(ctx context.Context, s *store) (time.Duration,
 	if at.NextRound(every) || at.CheapToRepeat() {
 		*at = purgePosition{}
 	}
+	ctx, end := consume.TakeTurn(ctx, s.db, driver.Purge)
+	defer end()
 	_, err := s.purge(ctx, s.options.Keep, at)
 	return at.Pause(every), cmp.Or(err, at.Rejection)
 }

@@ -13,6 +13,8 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -33,9 +35,9 @@ var _ settle.Service = (*Batches)(nil)
 // failures are logged, reported and retried. Once the service has read its tables, they do not fail
 // [settle.Runtime.Ready]. Every 30 s, it reports [Batches.Stalled] to the runtime.
 func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
-	start, cancel := context.WithTimeout(ctx, callTimeout)
+	start, end := consume.Housekeeping(ctx, bs.db, driver.Upkeep, callTimeout)
 	err := bs.run(start, bs.db.DB, "checking the tables", func(*store) error { return nil })
-	cancel()
+	end()
 	if config, ok := errors.AsType[*settle.ConfigError](err); ok && !config.MayPass && ctx.Err() == nil {
 		return err
 	}
@@ -87,8 +89,8 @@ func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
 
 // canPoll reports whether the service can read its tables, which no single batch can prevent.
 func (bs *Batches) canPoll(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
+	ctx, end := consume.Housekeeping(ctx, bs.db, driver.Poll, callTimeout)
+	defer end()
 	err := bs.run(ctx, bs.db.DB, "checking the tables", func(s *store) error {
 		_, err := s.candidates(ctx)
 		return err
@@ -104,7 +106,7 @@ func (bs *Batches) reportStalls(ctx context.Context) {
 	lastChecked := time.Now()
 	for ctxtime.Sleep(ctx, stallEvery) {
 		var found []symptom.Finding
-		call, cancel := context.WithTimeout(ctx, callTimeout)
+		call, end := consume.Housekeeping(ctx, bs.db, driver.Upkeep, callTimeout)
 		err := bs.run(call, bs.db.DB, checkingStalls, func(s *store) error {
 			stalls, now, err := s.stalled(call, "")
 			for _, stall := range stalls {
@@ -118,7 +120,7 @@ func (bs *Batches) reportStalls(ctx context.Context) {
 			}
 			return err
 		})
-		cancel()
+		end()
 		if err == nil {
 			lastChecked = time.Now()
 		} else {
@@ -130,10 +132,10 @@ func (bs *Batches) reportStalls(ctx context.Context) {
 
 // finishAll finishes every batch that can finish. A batch that fails does not hold up the others.
 func finishAll(ctx context.Context, s *store) (pause time.Duration, err error) {
+	poll, end := consume.Housekeeping(ctx, s.db, driver.Poll, callTimeout)
 	began := time.Now()
-	poll, cancel := context.WithTimeout(ctx, callTimeout)
 	all, err := s.candidates(poll)
-	cancel()
+	end()
 	rest := min(pollRest*time.Since(began), maxRest)
 	pause = max(s.options.Every, rest)
 	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] }) // so that processes share the work
@@ -153,7 +155,9 @@ func finishAll(ctx context.Context, s *store) (pause time.Duration, err error) {
 func cancelAll(ctx context.Context, s *store) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*callTimeout)
 	defer cancel()
-	ids, err := s.ids(ctx, fmt.Sprintf("SELECT id FROM %s WHERE state = '%s'", s.batches, Cancelling), schema.Args{})
+	poll, end := consume.Housekeeping(ctx, s.db, driver.Poll, callTimeout)
+	ids, err := s.ids(poll, fmt.Sprintf("SELECT id FROM %s WHERE state = '%s'", s.batches, Cancelling), schema.Args{})
+	end()
 	for _, id := range ids {
 		if failed := s.resumeCancel(ctx, id); failed != nil && err == nil {
 			err = fmt.Errorf("cancelling batch %q: %w", id, failed)

@@ -16,6 +16,8 @@ import (
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file reads the depth of queues for the history. The process that wrote a queue's latest sample
@@ -91,7 +93,9 @@ func (r *reporter) sample(running context.Context) {
 			sources[g.member.Queue] = depthSource{Watched{source, sub.DeadLetter()}, values, r.worker.ID, g.member.Watch}
 		}
 	}
-	slots, steps, err := r.store.recent(ctx, Hour, 2, r.store.now())
+	turn, end := consume.TakeTurn(ctx, r.store.DB, driver.Poll)
+	slots, steps, err := r.store.recent(turn, Hour, 2, r.store.now())
+	end()
 	r.historyCheck.Record(running, r.logger, historyTask, err)
 	if err != nil {
 		return
@@ -160,5 +164,9 @@ func (r *reporter) warnUnread(name string, err error, hint string) {
 func callWith[T any](ctx, values context.Context, f func(context.Context) (T, error)) (T, error) {
 	call, cancel := ctxtime.Outlive(values, ctx, 0)
 	defer cancel()
+	if deadline, ok := ctx.Deadline(); ok { // it bounds the wait for other housekeeping
+		call, cancel = context.WithDeadline(call, deadline)
+		defer cancel()
+	}
 	return panics.Await(ctx, "reading the backlog", func() (T, error) { return f(call) })
 }

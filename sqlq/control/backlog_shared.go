@@ -10,6 +10,8 @@ import (
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file lets the metrics of all replicas use the backlog that one of them has read for the history.
@@ -94,8 +96,8 @@ func (c *Control) latestSample(ctx context.Context, queue string) sample {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if time.Since(l.read) >= keepSamples {
-		call, cancel := context.WithTimeout(ctx, samplesTimeout)
-		defer cancel()
+		call, end := consume.Housekeeping(ctx, c.store.DB, driver.Poll, samplesTimeout)
+		defer end()
 		_, steps, err := c.store.recent(call, Hour, 2, c.store.now())
 		l.check.Record(ctx, c.logger, samplesTask, err)
 		steps[0].add(steps[1])

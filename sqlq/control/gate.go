@@ -13,6 +13,8 @@ import (
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -71,6 +73,8 @@ func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (ga
 	if c.invalid != nil {
 		return nil, c.invalid
 	}
+	ctx, end := consume.TakeTurn(ctx, c.store.DB, driver.Upkeep)
+	defer end()
 	var warnings []error
 	if !c.checked.Load() {
 		warnings = c.store.PoolWarnings(ctx)

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // pollEvery is the interval at which a process reads changes of pauses and limits.
@@ -79,9 +81,9 @@ func (p *poller) run(ctx context.Context, c *Control, kick <-chan struct{}) {
 		if len(gates) == 0 { // the poller is about to be stopped
 			continue
 		}
-		call, cancel := context.WithTimeout(gates[0].values.AddTo(ctx), callTimeout)
+		call, end := consume.Housekeeping(gates[0].values.AddTo(ctx), c.store.DB, driver.Poll, callTimeout)
 		err := c.poll(call, gates)
-		cancel()
+		end()
 		if ctx.Err() != nil {
 			return
 		}

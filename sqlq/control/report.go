@@ -19,6 +19,8 @@ import (
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -264,8 +266,8 @@ func (r *reporter) keep(s slot, queues tallies) {
 // write stores one report, and deletes the rows of processes that ended long ago. Counts stay pending
 // if it fails, or if another process changes their row first.
 func (r *reporter) write(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
+	ctx, end := consume.Housekeeping(ctx, r.store.DB, driver.Poll, callTimeout) // slow counts must not make the process look lost
+	defer end()
 	now := r.store.now()
 	w := &r.worker
 	open := r.collect(now)

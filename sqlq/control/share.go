@@ -8,6 +8,8 @@ import (
 
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file lets the replicas of a service share one list of problems. The first to find it out of date
@@ -46,6 +48,8 @@ func (c *Control) share(ctx context.Context, id string, build func() (any, error
 	if c.invalid != nil {
 		return nil, c.invalid
 	}
+	ctx, end := consume.TakeTurn(ctx, c.store.DB, driver.Upkeep)
+	defer end()
 	snap, err := c.store.read(ctx, problemsParent, id)
 	if err != nil {
 		return nil, err

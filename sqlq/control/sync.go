@@ -12,6 +12,8 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file leases permits and takes tokens for a gate, and returns those that it does not use.
@@ -98,9 +100,9 @@ var sweepTask = outage.Task{Name: "deleting expired usage of limits", Effect: "t
 func (g *queueGate) sweep(ctx context.Context) {
 	var check outage.Check
 	for ctx.Err() == nil {
-		call, cancel := context.WithTimeout(ctx, sweepEvery)
+		call, end := consume.Housekeeping(ctx, g.control.store.DB, driver.Purge, sweepEvery)
 		err := g.control.store.sweep(call, g.usageID())
-		cancel()
+		end()
 		check.Record(ctx, g.member.Logger, sweepTask, err)
 		ctxtime.Sleep(ctx, sweepEvery)
 	}

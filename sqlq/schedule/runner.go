@@ -15,6 +15,7 @@ import (
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/internal/table"
@@ -182,8 +183,8 @@ func (r *runner) warnAtStart(ctx context.Context) {
 	for _, weak := range r.weak {
 		r.Logger.WarnContext(ctx, "schedule: guarantee weakened", "error", weak)
 	}
-	call, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
+	call, end := consume.Housekeeping(ctx, r.table.DB, driver.Upkeep, callTimeout)
+	defer end()
 	reason, fix, _, err := r.table.DB.Dialect.Unsafe(call, r.table.DB.DB, r.table.Schema, r.Table)
 	new(outage.Check).Record(ctx, r.Logger, durabilityTask, err)
 	if err == nil && reason != "" {
@@ -269,8 +270,8 @@ func (r *runner) pollEntry(ctx context.Context, p *entryState, known map[string]
 
 // read returns the database's time and the last time of each entry.
 func (r *runner) read(ctx context.Context) (now time.Time, known map[string]stamp, err error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
+	ctx, end := consume.Housekeeping(ctx, r.table.DB, driver.Poll, callTimeout)
+	defer end()
 	if now, err = r.clock(ctx); err != nil {
 		return now, nil, r.table.Explain("reading the clock", err)
 	}

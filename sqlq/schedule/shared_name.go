@@ -9,6 +9,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -97,6 +98,8 @@ func (r *runner) watchRivals(ctx context.Context, p *entryState, rows map[string
 			return nil
 		}
 	}
+	ctx, end := consume.TakeTurn(ctx, r.table.DB, driver.Poll)
+	defer end()
 	return r.table.DB.Transact(ctx, r.table.DB.DB, func(ex driver.Execer) error {
 		_, err := r.set(ctx, ex, id, row, now) // another replica may have done so
 		return err

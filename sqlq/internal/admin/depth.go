@@ -8,6 +8,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backlog"
 	"github.com/settlemq/settle/internal/countcache"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -36,6 +37,11 @@ func (q *Queue) Len(ctx context.Context) (int, error) {
 func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	if q.invalid != nil {
 		return settle.Depth{}, q.invalid
+	}
+	if countcache.UsageOf(ctx) != nil { // the caller polls
+		var end func()
+		ctx, end = consume.TakeTurn(ctx, q.db, driver.Upkeep)
+		defer end()
 	}
 	// Tenants see different rows, and SQLite has no round trips to save.
 	if round := backlog.RoundOf(ctx); round != nil && !q.db.SessionsVary && !q.db.OneWriter {

@@ -17,6 +17,7 @@ import (
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -164,8 +165,12 @@ func (r *retention) deadKey() schema.QueueKey {
 // prepare reads the tables and returns their purges. If the dead letters cannot be purged, it still
 // returns the purge of processed rows. first adds the checks that run only at start.
 func (r *retention) prepare(ctx context.Context, at *progress, first bool) (all []*purge, err error) {
-	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
-	defer cancel()
+	chore := driver.Purge
+	if first { // readiness waits for it
+		chore = driver.Upkeep
+	}
+	ctx, end := consume.Housekeeping(ctx, r.q.db, chore, purgeTimeout)
+	defer end()
 	if r.KeepDead > 0 {
 		var dead *purge
 		if err = r.checkDeadQueue(ctx); err == nil {
@@ -214,6 +219,7 @@ func (r *retention) checkDeadQueue(ctx context.Context) error {
 
 // run runs a purge and logs its result.
 func (r *retention) run(ctx context.Context, p *purge) error {
+	p.background = true
 	rejected := p.start.Rejected
 	deleted, err := p.run(ctx)
 	if deleted > 0 {

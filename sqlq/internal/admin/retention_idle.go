@@ -18,9 +18,12 @@ var idleTask = outage.Task{Name: "checking whether retention has rows to delete"
 
 // skipRound reports whether the purges of the last full round still find nothing to delete.
 func (r *retention) skipRound(ctx context.Context, purges []*purge) bool {
-	ctx, cancel := context.WithTimeout(ctx, consume.PingTimeout)
-	defer cancel()
-	if len(purges) == 0 || r.KeepDead > 0 && r.checkDeadQueue(ctx) != nil { // the full round reports the error
+	if len(purges) == 0 {
+		return false
+	}
+	ctx, end := consume.Housekeeping(ctx, r.q.db, driver.Purge, consume.PingTimeout)
+	defer end()
+	if r.KeepDead > 0 && r.checkDeadQueue(ctx) != nil { // the full round reports the error
 		return false
 	}
 	idle := true

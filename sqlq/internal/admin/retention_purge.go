@@ -45,7 +45,8 @@ type purge struct {
 	own   string         // the group of the queue whose dead letters these are
 	start *purgePosition // run advances it
 
-	skipped int64 // deletions that left their row behind without an error
+	background bool  // run by the service, so it takes turns with other housekeeping
+	skipped    int64 // deletions that left their row behind without an error
 }
 
 // purgePosition is where the next purge of one kind starts.
@@ -165,6 +166,14 @@ func (p *purge) old() string {
 // cutoff returns the expression for the time before which rows are old.
 func (p *purge) cutoff() string { return p.db.Dialect.Later(p.l.Column(p.time), ":delay") }
 
+// begin returns the context for one query or transaction.
+func (p *purge) begin(ctx context.Context) (_ context.Context, end func()) {
+	if p.background {
+		return consume.Housekeeping(ctx, p.db, driver.Purge, purgeTimeout)
+	}
+	return context.WithTimeout(ctx, purgeTimeout)
+}
+
 // readCutoff returns the current value of [purge.cutoff], in the form of a LockedUntil column.
 func (p *purge) readCutoff(ctx context.Context) (cutoff any, err error) {
 	d := p.db.Dialect
@@ -172,8 +181,8 @@ func (p *purge) readCutoff(ctx context.Context) (cutoff any, err error) {
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
-	defer cancel()
+	ctx, end := p.begin(ctx)
+	defer end()
 	_, err = driver.QueryOne(consume.StatementContext(ctx, p.db), p.db.DB, query, args, &cutoff)
 	return cutoff, err
 }
@@ -278,8 +287,8 @@ func (p *purge) find(ctx context.Context, r indexRange, at purgeCursor) (ids []a
 	if err != nil {
 		return nil, nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
-	defer cancel()
+	ctx, end := p.begin(ctx)
+	defer end()
 	st := driver.Step{SQL: query, Args: args, Rows: func(rows driver.Rows) (err error) {
 		for err == nil && rows.Next() {
 			var id any
@@ -348,8 +357,8 @@ func (p *purge) delete(ctx context.Context, ids []any) (n int64, err error) {
 		}
 	}
 	steps[len(steps)-1].Touched = func(rows int64) { n = rows }
-	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
-	defer cancel()
+	ctx, end := p.begin(ctx)
+	defer end()
 	if err = p.db.Batch(ctx, p.db.DB, func() []driver.Step { return steps }); err == nil && n < due {
 		p.skipped += due - n
 	}

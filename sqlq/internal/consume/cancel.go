@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -73,8 +74,8 @@ func (s *core) findCancelled(ctx context.Context, rows []*row, held func(context
 
 // missing returns the rows that are no longer in the queue. After an error, there may be more.
 func (s *core) missing(ctx context.Context, rows []*row) (gone []*row, err error) {
-	ctx, cancel := context.WithTimeout(ctx, PingTimeout)
-	defer cancel()
+	ctx, end := Housekeeping(ctx, s.queue.DB, driver.Poll, PingTimeout)
+	defer end()
 	if s.stmts.Existing == nil { // SQLite uses the index for one id but scans the table for a list
 		for _, r := range rows {
 			out, failed := s.rowGone(ctx, r)

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -24,9 +25,9 @@ type cancelRequests interface {
 
 // pollRequests notifies the handlers whose messages have a cancellation request.
 func (s *core) pollRequests(ctx context.Context) {
-	call, cancel := context.WithTimeout(ctx, PingTimeout)
-	defer cancel()
+	call, end := Housekeeping(ctx, s.queue.DB, driver.Poll, PingTimeout)
 	open, err := s.queue.Requests.List(call)
+	end()
 	s.checks.requests.Record(ctx, s.reg.Logger, requestsTask, err)
 	if err != nil {
 		return

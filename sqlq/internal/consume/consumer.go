@@ -24,6 +24,7 @@ type consumer struct {
 	poller       *tablePoller // polls while idle; if nil, the consumer polls
 	idleWait     idleWait
 	lull         lull
+	activity     activity
 	checkRevived chan struct{} // signalled by the poller; nil if the table hides no rows
 	statistics   statistics
 	settled      chan struct{} // signalled when a row leaves flight
@@ -70,9 +71,12 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 		if err != nil {
 			return 0, err
 		}
+		_, endTurn := s.turnIfQuiet(ctx, claimTurn)
 		s.expire(ctx)
 		s.claims.readLevels(ctx)
 		rows, err := s.claimAwake(ctx, most)
+		endTurn()
+		s.activity.record(len(rows), most)
 		s.statistics.claimed.Add(int64(len(rows)))
 		if seen == pollUnannounced && len(rows) > 0 {
 			s.queue.DB.noteUnannounced(s.shared)

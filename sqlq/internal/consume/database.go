@@ -57,6 +57,8 @@ type Database struct {
 	tenants     sync.Map // like homes, if sessions vary; the schema in which each table was last found
 	reported    sync.Map // what Logger reports only once
 	opening     replay.Group
+	turnsOnce   sync.Once
+	turns       *driver.Turns // nil if OneWriter; see [Housekeeping]
 	pollers     tablePollers
 	unannounced atomic.Int64 // when a poll last found a row without a notification, in Unix nanoseconds
 }

@@ -65,10 +65,14 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		return nil, q.DB.Dialect.Explain(q.Name, err)
 	}
 	var found inspection
-	err = q.shareChecks(ctx, func(ctx context.Context) (err error) {
-		found, err = q.inspect(ctx, r, transactional)
+	var endTurn func()
+	err = q.shareChecks(ctx, func(sharing context.Context) (err error) {
+		// One turn covers the rest of Open. Taken earlier, it would keep queues from sharing their checks.
+		ctx, endTurn = TakeTurn(ctx, q.DB, driver.Upkeep)
+		found, err = q.inspect(sharing, r, transactional)
 		return err
 	})
+	defer endTurn()
 	if err != nil {
 		return nil, err
 	}

@@ -129,6 +129,9 @@ func (s *consumer) due(ctx context.Context, all bool) (next, later time.Duration
 	var at [2]*int64
 	ctx, cancel := s.callContext(ctx)
 	defer cancel()
+	ctx, end := s.turnIfQuiet(ctx, callTimeout)
+	defer end()
+	defer s.activity.polled.Store(true)
 	found, err := driver.QueryOne(ctx, s.queue.DB.DB, in.Due.SQL, in.Due.Args(&v), &at[0], &at[1])
 	if err != nil || !found {
 		return never, never, err
@@ -432,8 +435,8 @@ func (r *tablePoller) dueConsumers(idle []*consumer, rest time.Duration, of func
 	groups, _ := json.Marshal(names) // strings cannot fail to encode
 	// Stopping the poller does not cancel the query, which could cost a connection. All consumers
 	// see the same rows, so the context values of any will do.
-	ctx, cancel := context.WithTimeout(idle[0].background, PingTimeout)
-	defer cancel()
+	ctx, end := Housekeeping(idle[0].background, r.db, driver.Poll, PingTimeout)
+	defer end()
 	vs := schema.Values{Now: time.Now().UnixMicro(), Delay: schema.Micros(rest + min(rest, time.Second)), Groups: string(groups)}
 	found, err := r.poll(ctx, &vs)
 	switch {

@@ -86,8 +86,8 @@ func (r *tablePoller) hiding() (all []*consumer) {
 
 // mayHaveRevived returns the consumers that need a check of their own. After an error, that is all.
 func (r *tablePoller) mayHaveRevived(all []*consumer) (some []*consumer) {
-	ctx, cancel := context.WithTimeout(all[0].background, PingTimeout)
-	defer cancel()
+	ctx, end := Housekeeping(all[0].background, r.db, driver.Upkeep, PingTimeout)
+	defer end()
 	layouts := make([]*schema.Layout, len(all))
 	for i, c := range all {
 		layouts[i] = c.layout
@@ -107,9 +107,9 @@ func (r *tablePoller) mayHaveRevived(all []*consumer) (some []*consumer) {
 
 // restoreRevived makes the queue's revived rows due, and wakes its consumers.
 func (s *core) restoreRevived(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
 	db := s.queue.DB
+	ctx, end := Housekeeping(ctx, db, driver.Upkeep, callTimeout)
+	defer end()
 	for {
 		ids, err := schema.FindRevived(s.statementContext(ctx), s.layout, db.DB, reviveRows)
 		if err != nil || len(ids) == 0 {
