@@ -1,0 +1,140 @@
+package replicas
+
+import (
+	"context"
+	"os"
+	"regexp"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/internal/sqltest"
+)
+
+// A pool keeps an unused connection for at least 15 s, so the count at the end shows the peak.
+func TestStart_TenReplicasOpenFewConnections(t *testing.T) {
+	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
+		t.Run(kind, func(t *testing.T) {
+			s := newService(t, kind, -1)
+			replicas := s.newReplicas(10)
+			s.start(replicas, nil)
+			s.awaitReady(replicas)
+			for n, r := range replicas {
+				require.NoError(t, r.signUp(t.Context(), n))
+				s.await("the job has run", func() bool { return s.handled.Load() > int64(n) })
+			}
+			open := s.line.Connections()
+			t.Log(open, "connections")
+			assert.LessOrEqual(t, open, 70)
+		})
+	}
+}
+
+// traffic sends five requests per second to each replica.
+type traffic struct {
+	s         *service
+	inFlight  int // the most requests per replica
+	requests  sync.WaitGroup
+	ended     chan struct{}
+	begun     atomic.Int64
+	committed atomic.Int64
+}
+
+func (s *service) newTraffic(inFlight int) *traffic {
+	return &traffic{s: s, inFlight: inFlight, ended: make(chan struct{})}
+}
+
+// serve sends requests to r until finish is called or the test ends.
+func (tr *traffic) serve(r *replica) {
+	ctx := tr.s.t.Context()
+	ticker := time.NewTicker(200 * time.Millisecond)
+	for range tr.inFlight {
+		tr.requests.Go(func() {
+			for {
+				select {
+				case <-ticker.C:
+					tr.request(ctx, r)
+				case <-tr.ended:
+					return
+				case <-ctx.Done():
+					return
+				}
+			}
+		})
+	}
+}
+
+func (tr *traffic) request(ctx context.Context, r *replica) {
+	err := r.signUp(ctx, int(tr.begun.Add(1)))
+	if err == nil {
+		tr.committed.Add(1)
+	} else if ctx.Err() == nil {
+		tr.s.t.Errorf("an application transaction failed: %v", err)
+	}
+}
+
+// awaitRequests waits until n more requests have begun.
+func (tr *traffic) awaitRequests(n int64) {
+	goal := tr.begun.Load() + n
+	tr.s.await("requests begin", func() bool { return tr.begun.Load() >= goal })
+}
+
+// finish ends the traffic, and waits until its jobs have run.
+func (tr *traffic) finish() {
+	close(tr.ended)
+	tr.requests.Wait()
+	tr.s.await("all jobs have run", func() bool { return tr.s.handled.Load() >= tr.committed.Load() })
+	tr.s.t.Log(tr.committed.Load(), "transactions,", tr.s.line.Connections(), "connections")
+}
+
+func TestStart_TenReplicasFitTheDefaultLimit(t *testing.T) {
+	s := newService(t, sqltest.Postgres, defaultLimit)
+	replicas := s.newReplicas(10)
+	tr := s.newTraffic(1) // on a slow machine, the requests themselves must not fill the pools
+	s.start(replicas, nil)
+	s.awaitReady(replicas)
+	for _, r := range replicas {
+		tr.serve(r)
+	}
+	tr.awaitRequests(100) // 2 s
+	tr.finish()
+}
+
+// guideMaxConns returns the pool size of the service in the production guide.
+func guideMaxConns(t *testing.T) int {
+	guide, err := os.ReadFile("../../../docs/production.md")
+	require.NoError(t, err)
+	setting := regexp.MustCompile(`postgres\.Options\{.*MaxConns: (\d+)`).FindSubmatch(guide)
+	if setting == nil {
+		return 0
+	}
+	size, err := strconv.Atoi(string(setting[1]))
+	require.NoError(t, err)
+	return size
+}
+
+func TestGuide_PoolsFitATableLockDuringADeploy(t *testing.T) {
+	s := newService(t, sqltest.Postgres, defaultLimit)
+	s.maxConns = guideMaxConns(t)
+	replicas := s.newReplicas(13)
+	tr := s.newTraffic(50)
+	s.start(replicas[:10], tr.serve)
+	s.awaitReady(replicas[:10])
+
+	lock, err := s.connectAsOwner().Begin(t.Context())
+	require.NoError(t, err)
+	defer lock.Rollback(context.Background())
+	_, err = lock.Exec(t.Context(), "LOCK TABLE shop_jobs")
+	require.NoError(t, err)
+	s.start(replicas[10:], tr.serve)
+	tr.awaitRequests(100) // 2 s
+	require.NoError(t, lock.Commit(t.Context()))
+
+	s.awaitReady(replicas)
+	tr.finish()
+}
