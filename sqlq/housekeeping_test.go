@@ -119,7 +119,7 @@ func TestHousekeeping_StartsInTimeOnASlowDatabase(t *testing.T) {
 		db := open(t, sqltest.Postgres)
 		server := &slowServer{delay: func(string) time.Duration { return 150 * time.Millisecond }}
 		runSlowApp(t, db, server, 40, func(context.Context) {})
-		assert.LessOrEqual(t, server.takePeak(), 9)
+		assert.Greater(t, server.takePeak(), 2)
 	})
 }
 

@@ -73,7 +73,7 @@ func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (ga
 	if c.invalid != nil {
 		return nil, c.invalid
 	}
-	ctx, end := consume.TakeTurn(ctx, c.store.DB, driver.Upkeep)
+	ctx, end := consume.TakeTurn(ctx, c.store.DB, driver.Start)
 	defer end()
 	var warnings []error
 	if !c.checked.Load() {

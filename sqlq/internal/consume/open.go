@@ -68,7 +68,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	var endTurn func()
 	err = q.shareChecks(ctx, func(sharing context.Context) (err error) {
 		// One turn covers the rest of Open. Taken earlier, it would keep queues from sharing their checks.
-		ctx, endTurn = TakeTurn(ctx, q.DB, driver.Upkeep)
+		ctx, endTurn = TakeTurn(ctx, q.DB, driver.Start)
 		found, err = q.inspect(sharing, r, transactional)
 		return err
 	})

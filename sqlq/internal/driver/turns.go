@@ -5,6 +5,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/settlemq/settle/internal/ctxtime"
 )
 
 // Chore is a kind of housekeeping: work that no claim of a busy queue, settlement or renewal waits for.
@@ -16,8 +18,11 @@ const (
 	Poll Chore = iota
 	// FirstPoll is a poll of a queue that has just opened. All queues make one together, so it waits longer.
 	FirstPoll
-	// Upkeep is a start-up check or a count.
+	// Upkeep is a service's start-up check or a count.
 	Upkeep
+	// Start is Upkeep that each queue needs before it runs. If the line is too slow for the deadline of the
+	// start, it takes no turn and may use the whole pool.
+	Start
 	// Purge is Upkeep that can wait indefinitely. Purges never run concurrently, however slow they are.
 	Purge
 )
@@ -30,7 +35,7 @@ const (
 	// A poll waits for at most maxPollWait, and behind at most maxWaitingPolls others.
 	maxPollWait     = 500 * time.Millisecond
 	maxWaitingPolls = 8
-	// With more than maxWaitingUpkeep, as when thousands of queues start, waiting only wastes their time.
+	// With more than maxWaitingUpkeep, as when thousands of queues are counted, waiting only wastes their time.
 	maxWaitingUpkeep = 256
 	// unlimitedPool stands in for the size of a pool without a limit.
 	unlimitedPool = 16
@@ -38,13 +43,15 @@ const (
 
 // Turns keeps the housekeeping of one pool on few connections. Usually one poll and one other chore run
 // at a time. More run if one takes longer than maxTurn, or if waiting would make them late. Even then,
-// chores take at most half of the pool and one more connection, which only polls can use.
+// chores other than a late [Start] take at most half of the pool and one more connection, which only
+// polls can use.
 //
 // It is safe for concurrent use.
 type Turns struct {
 	poll, upkeep, purge         semaphore // one turn each
 	upkeepConns, conns          semaphore
 	waitingPolls, waitingUpkeep atomic.Int64
+	waitingStarts, startTurns   atomic.Int64
 }
 
 // NewTurns returns the turns of a pool of the given size. Zero means unlimited.
@@ -102,6 +109,12 @@ func (t *Turns) await(ctx context.Context, chore Chore, limit time.Duration) (re
 	case Upkeep:
 		pass = t.upkeep.acquireInLine(ctx, limit, &t.waitingUpkeep, maxWaitingUpkeep)
 		held = append(held, t.upkeepConns.acquire(ctx))
+	case Start:
+		var begin func()
+		ctx, begin = t.untilLate(ctx)
+		defer begin()
+		pass = t.upkeep.acquire(ctx)
+		held = append(held, t.upkeepConns.acquire(ctx))
 	case Purge:
 		held = append(held, t.purge.acquire(ctx))
 		pass = t.upkeep.acquire(ctx)
@@ -114,6 +127,34 @@ func (t *Turns) await(ctx context.Context, chore Chore, limit time.Duration) (re
 		for _, release := range held {
 			release()
 		}
+	}
+}
+
+// untilLate returns the context in which a [Start] waits, until it calls begin. The context ends early if,
+// at their pace so far, the waiting starts would need more than half of the time that ctx has left.
+func (t *Turns) untilLate(ctx context.Context) (_ context.Context, begin func()) {
+	t.waitingStarts.Add(1)
+	before := t.startTurns.Load()
+	asked := time.Now()
+	ctx, cancel := context.WithCancel(ctx)
+	var watching sync.WaitGroup
+	if deadline, ok := ctx.Deadline(); ok {
+		watching.Go(func() {
+			for ctxtime.Sleep(ctx, maxTurn) {
+				pace := time.Since(asked) / time.Duration(t.startTurns.Load()-before+1)
+				if pace*time.Duration(t.waitingStarts.Load()) > time.Until(deadline)/2 {
+					cancel()
+				}
+			}
+		})
+	}
+	return ctx, func() {
+		if ctx.Err() == nil {
+			t.startTurns.Add(1)
+		}
+		t.waitingStarts.Add(-1)
+		cancel()
+		watching.Wait()
 	}
 }
 

@@ -2,6 +2,8 @@ package driver
 
 import (
 	"context"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -139,4 +141,42 @@ func TestTurns_UpkeepPassesAVeryLongLine(t *testing.T) {
 		begun := hang(t.Context(), NewTurns(16), Upkeep, 1000)
 		assert.EqualValues(t, 8, begun.Load())
 	})
+}
+
+// A start that fits its deadline with the whole pool must still fit it.
+func TestTurns_StartsUseTheWholePoolOnlyIfTheyWouldBeLate(t *testing.T) {
+	const poolSize = 16
+	for name, c := range map[string]struct {
+		queues int
+		each   time.Duration
+		peak   int
+	}{
+		"few slow queues":   {queues: 5, each: 900 * time.Millisecond, peak: 1},
+		"many fast queues":  {queues: 500, each: 10 * time.Millisecond, peak: 1},
+		"many slow queues":  {queues: 208, each: 2 * time.Second, peak: poolSize},
+		"thousands of them": {queues: 4320, each: 100 * time.Millisecond, peak: poolSize},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				turns := NewTurns(poolSize)
+				ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+				defer cancel()
+				pool := make(semaphore, poolSize)
+				used := make([]int, c.queues)
+				var opening sync.WaitGroup
+				for i := range used {
+					opening.Go(func() {
+						_, end := turns.Take(ctx, Start, 0)
+						defer end()
+						defer pool.acquire(ctx)()
+						used[i] = len(pool)
+						time.Sleep(c.each)
+					})
+				}
+				opening.Wait()
+				assert.NoError(t, ctx.Err())
+				assert.Equal(t, c.peak, slices.Max(used))
+			})
+		})
+	}
 }
