@@ -142,6 +142,10 @@ func priorityLevels(l *engine.Layout) string {
 	highest := func(below string) string {
 		return fmt.Sprintf("(SELECT t.%s AS p FROM %s AS t WHERE %s AND t.%s %s ORDER BY t.%s DESC LIMIT 1)", p, l.Ref(), l.Mine("t"), p, below, p)
 	}
+	if l.Early() { // the shared poll has no floors
+		return fmt.Sprintf("WITH RECURSIVE settle_levels(p) AS (%s UNION ALL SELECT %s FROM settle_levels AS o WHERE o.p IS NOT NULL) "+
+			"SELECT p FROM settle_levels WHERE p IS NOT NULL", highest("IS NOT NULL"), highest("< o.p"))
+	}
 	return fmt.Sprintf("WITH RECURSIVE settle_levels(p) AS ("+
 		"(SELECT CASE WHEN %s IS NULL THEN %s END) "+
 		"UNION ALL SELECT %s FROM settle_levels AS o WHERE o.p IS NOT NULL) "+
@@ -240,7 +244,7 @@ func minID(l *engine.Layout) string {
 // fromFloor returns the condition that a row is at or after (:floor, :floor_id) in claim order.
 // NULL parameters match all rows.
 func fromFloor(l *engine.Layout, alias string) string {
-	if minID(l) == "" {
+	if minID(l) == "" || l.Early() {
 		return ""
 	}
 	id := alias + "." + l.Q(engine.RoleID)
@@ -260,7 +264,7 @@ func floorTime(l *engine.Layout, micros string) string {
 
 // fromLevelFloor is fromFloor for a row v of priorityLevels.
 func fromLevelFloor(l *engine.Layout) string {
-	if minID(l) == "" || !l.Has(engine.RoleRetryAfter) || !l.Column(engine.RoleRetryAfter).NotNull {
+	if minID(l) == "" || l.Early() || !l.Has(engine.RoleRetryAfter) || !l.Column(engine.RoleRetryAfter).NotNull {
 		return ""
 	}
 	return fmt.Sprintf("(t.%s, t.%s) >= (%s, coalesce(%s, %s))", l.Q(engine.RoleRetryAfter), l.Q(engine.RoleID),
@@ -401,10 +405,12 @@ func (dialect) Due(l *engine.Layout) string {
 }
 
 // Stirring implements engine.Dialect. It selects one row per group. That LIMIT keeps the planner
-// from joining the groups with the whole table.
+// from joining the groups with the whole table. The planner sees no floors and no delay. With their
+// values the query would look cheaper than its generic plan, so the server would plan every call.
 func (dialect) Stirring(l *engine.Layout) string {
-	return fmt.Sprintf("SELECT s.settle_n - 1 FROM jsonb_array_elements_text(%s) WITH ORDINALITY AS s(settle_group, settle_n) CROSS JOIN LATERAL (%s) AS f",
+	text := fmt.Sprintf("SELECT s.settle_n - 1 FROM jsonb_array_elements_text(%s) WITH ORDINALITY AS s(settle_group, settle_n) CROSS JOIN LATERAL (%s) AS f",
 		cast(cast(":groups", "text"), "jsonb"), pick(l.InRound(engine.PerRow("group")), "1", "", "", "1 AS settle_a"))
+	return strings.ReplaceAll(text, cast(":delay", "bigint"), opaque(":delay", "bigint"))
 }
 
 // asTimestamptz returns a time column of row t as a timestamptz.

@@ -75,6 +75,9 @@ func (p *pool) Exec(ctx context.Context, sql string, args ...any) (int64, error)
 
 func (p *pool) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
 	defer p.failover.checkIfTimedOut(ctx)
+	if engine.Walks(ctx) {
+		return p.poll(ctx, sql, args)
+	}
 	on, done := p.overflow.choose(ctx, p.p)
 	defer done()
 	found, err := on.Query(ctx, sql, args...)

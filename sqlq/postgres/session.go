@@ -12,8 +12,8 @@ import (
 // This file sets up sessions so that claims use their index. The server plans a prepared statement
 // once, with the statistics of that moment. For a small table it chooses a sequential scan and a
 // sort, and keeps that plan after a million rows have arrived. The package's own connections are
-// therefore tuned: they disable such plans. On other connections each claim disables them for its
-// transaction. A handler's transaction gets the usual settings.
+// therefore tuned: they disable such plans. On other connections each claim and poll disables them for
+// its transaction. A handler's transaction gets the usual settings.
 //
 // Tuned connections also fix the isolation level and synchronous_commit. A batch then needs no
 // BEGIN and COMMIT, because the server runs everything before a Sync in one transaction; see
