@@ -14,12 +14,14 @@ import (
 // groupTable reads the list :groups as the table s.
 const groupTable = "JSON_TABLE(:groups, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_group VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$')) AS s"
 
-// A group with priorities is scanned if it has at most maxWalk rows. In a larger group, each priority
-// from the lowest to the highest is probed, if they are at most maxSpan apart. Any other group is
-// reported as due, so that its consumer polls by itself.
+// In a group with priorities, each priority from the lowest to the highest is probed if they are at most
+// narrowSpan apart. Otherwise the group is scanned if it has at most maxWalk rows, and probed if its
+// priorities are at most maxSpan apart. Any other group is reported as due, so that its consumer polls
+// by itself.
 const (
-	maxWalk = 100
-	maxSpan = 100
+	narrowSpan = 4
+	maxWalk    = 100
+	maxSpan    = 100
 )
 
 // Stirring implements engine.Dialect.
@@ -43,7 +45,8 @@ func (dialect) Stirring(l *engine.Layout) string {
 		hasDue = fmt.Sprintf("CASE WHEN %s THEN TRUE ELSE %s END", deep, hasDue)
 	default:
 		table = prioritySpans(l)
-		hasDue = fmt.Sprintf("CASE WHEN NOT (%s) THEN %s WHEN %s <= %d THEN %s ELSE TRUE END", deep, hasDue, spanWidth, maxSpan, dueInSpan(l))
+		scan := fmt.Sprintf("IF(%s <= %d, FALSE, NOT (%s))", spanWidth, narrowSpan, deep)
+		hasDue = fmt.Sprintf("CASE WHEN %s THEN %s WHEN %s <= %d THEN %s ELSE TRUE END", scan, hasDue, spanWidth, maxSpan, dueInSpan(l))
 	}
 	return "SELECT s.settle_n - 1 FROM " + table + " WHERE " + hasDue
 }

@@ -1,0 +1,23 @@
+package mysql
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/sqlq"
+)
+
+func TestSharedPoll_ReadsFewDelayedRowsOfOnePriority(t *testing.T) {
+	t.Parallel()
+	eachServer(t, func(t *testing.T, s services.Service) {
+		db := openFresh(t, s, Options{MaxConns: 3})
+		table := newQueue(t, db, sqlq.Jobs("jobs", "main")).Table()
+		insertRows(t, db, 2*maxWalk, "queue, payload, retry_after", "'main', '', UTC_TIMESTAMP(6) + INTERVAL 1 DAY")
+		query, args := sharedPollQuery(t, db, table, "main")
+		read := rowsRead(t, db, query, args)
+		t.Log(read, "rows read")
+		assert.Less(t, read, maxWalk/2)
+	})
+}
