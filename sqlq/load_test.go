@@ -66,6 +66,9 @@ type deployment struct {
 	queues [][]*engine.Queue // by process
 	stops  []func() error
 
+	polls   atomic.Int64 // the calls that poll a single queue
+	crowded atomic.Int64 // the jobs that started while their queue ran another in the same process
+
 	mu     sync.Mutex // guards the fields below
 	waits  []time.Duration
 	winner int // the process that started the last job
@@ -88,7 +91,8 @@ func (d *deployment) deliver(group string) {
 	}
 }
 
-// deploy starts processes with 8 workers per queue. A job takes 20 ms, or 3 s if its key is "slow".
+// deploy starts processes with 8 workers per queue. A job takes 20 ms. It takes 200 ms if its key is
+// "long", and 3 s if its key is "slow".
 func deploy(t *testing.T, kind string, processes, queues int) *deployment {
 	d := &deployment{t: t, db: open(t, kind), notify: kind == sqltest.Postgres}
 	sqltest.Create(t, d.db, sqlq.Jobs("jobs", "q0"))
@@ -101,7 +105,7 @@ func deploy(t *testing.T, kind string, processes, queues int) *deployment {
 		}
 		db := &engine.Database{
 			Dialect: d.db.Dialect, Home: d.db.Home, Poll: 500 * time.Millisecond,
-			DB: distantDB{d.db.DB, &d.calls}, Durable: distantDB{d.db.Durable, &d.calls},
+			DB: distantDB{pollCounter{d.db.DB, &d.polls}, &d.calls}, Durable: distantDB{d.db.Durable, &d.calls},
 			Shared: func(context.Context) (*engine.Shared, error) { return shared, nil },
 		}
 		d.queues = append(d.queues, nil)
@@ -122,19 +126,36 @@ func deploy(t *testing.T, kind string, processes, queues int) *deployment {
 }
 
 func (d *deployment) handler(process int) settle.Handler {
+	var running atomic.Int32
 	return func(ctx context.Context, job *settle.Delivery) settle.Outcome {
+		if running.Add(1) > 1 {
+			d.crowded.Add(1)
+		}
+		defer running.Add(-1)
 		sent, err := time.Parse(time.RFC3339Nano, string(job.Body))
 		assert.NoError(d.t, err)
 		d.mu.Lock()
 		d.waits = append(d.waits, time.Since(sent))
 		d.winner = process
 		d.mu.Unlock()
-		if job.Key == "slow" {
+		switch job.Key {
+		case "long":
+			ctxtime.Sleep(ctx, 180*time.Millisecond)
+		case "slow":
 			ctxtime.Sleep(ctx, 3*time.Second)
 		}
 		ctxtime.Sleep(ctx, 20*time.Millisecond)
 		return settle.Ack()
 	}
+}
+
+// producer returns the first queue of a process without consumers.
+func (d *deployment) producer() *engine.Queue {
+	shared := &engine.Shared{Bell: d}
+	return engine.NewQueue(&engine.Database{
+		Dialect: d.db.Dialect, Home: d.db.Home, DB: d.db.DB, Durable: d.db.Durable,
+		Shared: func(context.Context) (*engine.Shared, error) { return shared, nil },
+	}, d.queues[0][0].Table())
 }
 
 func timedJob(key string) settle.Message {
@@ -145,11 +166,14 @@ func (d *deployment) publish(q *engine.Queue) {
 	assert.NoError(d.t, q.Publish(d.t.Context(), timedJob("")))
 }
 
-func (d *deployment) publishInTx(q *engine.Queue) {
+func (d *deployment) publishInTx(q *engine.Queue) { d.commit(q, timedJob("")) }
+
+// commit publishes jobs in a transaction.
+func (d *deployment) commit(q *engine.Queue, jobs ...settle.Message) {
 	d.calls.Add(1)
 	assert.NoError(d.t, d.db.Transact(d.t.Context(), d.db.DB, func(tx engine.Execer) error {
 		defer time.Sleep(4 * time.Millisecond)
-		return q.PublishIn(d.t.Context(), tx, timedJob(""))
+		return q.PublishIn(d.t.Context(), tx, jobs...)
 	}))
 	if d.notify {
 		travel()
@@ -218,11 +242,7 @@ func TestLoad_StandbyStrandsNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const processes = 4
 		d := deploy(t, sqltest.Postgres, processes, 1)
-		producer := &engine.Shared{Bell: d} // a process without consumers
-		q := engine.NewQueue(&engine.Database{
-			Dialect: d.db.Dialect, Home: d.db.Home, DB: d.db.DB, Durable: d.db.Durable,
-			Shared: func(context.Context) (*engine.Shared, error) { return producer, nil },
-		}, d.queues[0][0].Table())
+		q := d.producer()
 		electWinner := func() {
 			d.load(30, func(*deployment, *engine.Queue) { d.publish(q) })
 			require.Len(t, d.started(700*time.Millisecond), 30)

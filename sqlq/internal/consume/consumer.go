@@ -126,9 +126,14 @@ func (s *consumer) claimAwake(ctx context.Context, most int) ([]*row, error) {
 	if mayLull {
 		s.cursor.wantFullScan()
 	}
+	busy := notified && s.sleeper.load().long
 	rows, err := s.claims.claim(ctx, most)
 	if len(rows) > 0 {
-		s.sleeper.standby.won()
+		more := s.sleeper.standby.won(s.sleeper.load())
+		burst := notified && len(rows) >= most && (most > 1 || more)
+		if busy || burst { // no idle consumer has answered, or one is not enough
+			s.sleeper.standby.callHelp()
+		}
 	} else if notified && err == nil {
 		s.sleeper.standby.missed()
 	}

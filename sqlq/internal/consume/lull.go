@@ -14,7 +14,8 @@ const (
 
 // lull saves the empty claim and the poll that would follow each job of a nearly empty queue. If a
 // consumer has just been idle, and a claim returns fewer rows than it asked for, the consumer waits for
-// the next wake-up without a query. It polls only if none arrives during the lull.
+// the next wake-up without a query. It polls only if none arrives during the lull. While notifications
+// arrive, it leaves even that poll to the table poller.
 type lull struct {
 	mu    sync.Mutex // guards the fields below
 	woke  time.Time  // when the consumer last stopped waiting

@@ -46,7 +46,13 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 		s.poller.set(s, true)
 		defer s.poller.set(s, false)
 	}
-	if wait := min(s.lull.left(), s.sleeper.untilDue()); wait > 0 {
+	rest := s.lull.left()
+	covered := rest > 0 && s.poller != nil && s.shared.listening() && s.sleeper.standby.hears()
+	if covered { // new rows are announced, and the shared poll finds the others
+		s.poller.recheck(s, time.Now())
+		rest = max(rest, s.cursor.untilFullScan())
+	}
+	if wait := min(rest, s.sleeper.untilDue()); wait > 0 {
 		woken, err := s.sleeper.sleep(ctx, s.stopped, time.Now().Add(wait))
 		if woken {
 			s.sleeper.clear() // or the next receiver would answer the same wake-up
@@ -56,7 +62,7 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 		}
 		tried = false
 	}
-	for slept := false; ; slept = true {
+	for slept := covered; ; slept = true {
 		s.expire(ctx)
 		if s.visibilityCheckDue() {
 			endBlindSessions([]*consumer{s})
@@ -71,6 +77,7 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 		if err != nil {
 			return pollEmpty, s.receiveError(ctx, "polling for the next due row", err)
 		}
+		s.sleeper.polled(time.Since(began))
 		if later != never {
 			s.sleeper.noteDue(time.Now().Add(later))
 		}
@@ -132,7 +139,7 @@ func (s *consumer) due(ctx context.Context, all bool) (next, later time.Duration
 	ctx, end := s.turnIfQuiet(ctx, callTimeout)
 	defer end()
 	defer s.activity.polled.Store(true)
-	found, err := driver.QueryOne(ctx, s.queue.DB.DB, in.Due.SQL, in.Due.Args(&v), &at[0], &at[1])
+	found, err := driver.QueryOne(driver.Walking(ctx), s.queue.DB.DB, in.Due.SQL, in.Due.Args(&v), &at[0], &at[1])
 	if err != nil || !found {
 		return never, never, err
 	}
@@ -375,7 +382,7 @@ func (r *tablePoller) run(ctx context.Context) {
 	}
 }
 
-// recheck polls for a consumer on standby within standbyPoll, and keeps doing so until the given time.
+// recheck polls for a consumer within standbyPoll, and keeps doing so until the given time.
 func (r *tablePoller) recheck(c *consumer, until time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -462,6 +469,7 @@ func (r *tablePoller) dueConsumers(idle []*consumer, rest time.Duration, of func
 // poll queries the table. With notifications, polls are so rare that the pool would ping before
 // each one, so the poll itself serves as the ping.
 func (r *tablePoller) poll(ctx context.Context, vs *schema.Values) ([]any, error) {
+	ctx = driver.Walking(ctx)
 	if r.shared.listening() {
 		found, err := r.ask.Column(context.WithValue(ctx, driver.RepeatedKey{}, true), r.db.DB, vs)
 		if err == nil || ctx.Err() != nil {

@@ -22,20 +22,36 @@ type sleeper struct {
 	found         bool       // a poll has found a row since then
 	due           time.Time  // when the first known delayed row is due, or zero
 	pollRequested bool       // the table poller found a row
+
+	commitTime time.Duration // see [sleeper.polled]
 }
 
 func newSleeper() *sleeper { return &sleeper{ring: make(chan struct{}, 1), expectFor: never} }
 
 // notify handles a notification. more is as in [Shared.WakeIf].
 func (s *sleeper) notify(more bool) {
-	if s.standby.notified(!more) {
+	busy := s.load()
+	deferred, stuck := s.standby.notified(!more, busy)
+	if deferred {
 		s.pollLater(more)
 		return
+	}
+	if stuck {
+		s.standby.callHelp()
 	}
 	if more {
 		s.expect(time.Now())
 	}
-	s.wakeAt(time.Now())
+	s.claimAt(time.Now().Add(busy.delay()))
+}
+
+// load returns the session's current load.
+func (s *sleeper) load() load {
+	if s.of == nil {
+		return load{}
+	}
+	running, since := s.of.inFlight.Running(maxCountedJobs)
+	return load{running: running, long: running > 0 && s.of.now()-since >= longJob}
 }
 
 // pollLater arranges a poll within standbyPoll. With more, polls continue for expectFor.
@@ -87,10 +103,16 @@ func (s *sleeper) sawRow(began time.Time) {
 	s.found = began.After(s.expected)
 }
 
+// wakeAt announces a row that is due at the given time.
 func (s *sleeper) wakeAt(at time.Time) {
 	if at.After(time.Now()) {
 		s.noteDue(at)
 	}
+	s.claimAt(at)
+}
+
+// claimAt wakes the sleeper at the given time, unless it is woken sooner.
+func (s *sleeper) claimAt(at time.Time) {
 	s.mu.Lock()
 	sooner := s.at.IsZero() || at.Before(s.at)
 	if sooner {
@@ -118,8 +140,19 @@ func (s *sleeper) wake() {
 	}
 }
 
-// firstPoll is the delay of the first poll for a row that a transaction inserted.
-const firstPoll = time.Millisecond
+// These bound the delay of the first poll for a row that a transaction inserted.
+const (
+	firstPoll    = time.Millisecond
+	maxFirstPoll = 8 * time.Millisecond
+)
+
+// polled records how long a poll took. An insert and its commit need two such round trips, so an
+// earlier poll would rarely find the row.
+func (s *sleeper) polled(took time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.commitTime = min(2*took, maxFirstPoll)
+}
 
 // expect makes the sleeper poll repeatedly for a row that a transaction inserted at the given time.
 func (s *sleeper) expect(at time.Time) {
@@ -139,19 +172,19 @@ func (s *sleeper) expects(poll time.Duration) bool {
 
 // next returns when a sleep that began at the given time ends without a wake-up. While a row is
 // expected, the sleep lasts as long as the time since its insertion. A few polls thus find the row
-// within twice its transaction's remaining duration. After expectFor, the table poller takes over.
+// within twice its transaction's remaining duration. The table poller takes over once the sleep would
+// reach expectFor.
 func (s *sleeper) next(began, until time.Time) time.Time {
 	from := began
 	if s.expected.After(began) {
 		from = s.expected
 	}
-	since := from.Sub(s.expected)
-	if since >= s.expectFor {
-		return until
-	}
-	pause := max(since, firstPoll)
+	pause := max(from.Sub(s.expected), firstPoll, s.commitTime)
 	if s.found { // probably the expected row, but another transaction may still be open
 		pause = max(pause, min(8*pause, standbyPoll))
+	}
+	if pause >= s.expectFor {
+		return until
 	}
 	if again := from.Add(pause); again.Before(until) {
 		return again

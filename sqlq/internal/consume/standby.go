@@ -6,11 +6,12 @@ import (
 	"time"
 )
 
-// This file keeps the cost of a notification from growing with the number of processes.
+// This file decides which consumers answer a notification, so that idle processes get the row and the
+// cost does not grow with their number.
 //
-// All idle consumers of a queue race for a new row. One that keeps losing goes on standby: it answers
-// notifications with a deferred poll, until a claim of its own finds a row. Each row has a winner, so
-// some consumer stays active. If that one is busy, it calls the others. If it dies, their polls find
+// An active consumer answers after a delay that grows with its running jobs. One that keeps losing goes
+// on standby: it answers with a deferred poll, until it claims or finishes a job. Each row has a winner,
+// so some consumer stays active. If that one is busy, it calls the others. If it dies, their polls find
 // the rows.
 
 const (
@@ -20,54 +21,90 @@ const (
 	standbyPoll = 500 * time.Millisecond
 	// quietAfter is the time without notifications after which every consumer answers the next.
 	quietAfter = time.Second
-	// helpAfter is how long an active consumer may leave a notification unanswered before it calls
-	// the others.
-	helpAfter = 25 * time.Millisecond
+	// delayStep is what each running job adds to the delay of an answer, up to maxCountedJobs.
+	delayStep      = 5 * time.Millisecond
+	maxCountedJobs = 4
+	// longJob is the running time from which a job is worth the empty claims of a call for help.
+	longJob = 50 * time.Millisecond
+	// answersAfterLongJob replaces standbyAfter after such a job, so that several idle consumers are active.
+	answersAfterLongJob = 6
 	// helpEvery is the minimum interval between such calls, by any process.
 	helpEvery = 250 * time.Millisecond
-	// helpPrefix precedes the group in such a call. Older releases know no such queue, and ignore it.
+	// helpPrefix precedes the group in such a call. The first releases know no such queue, and ignore it.
 	helpPrefix = "\x02"
 	// delayedPrefix precedes the group in a second notification for a row that is not due yet.
 	delayedPrefix = "\x03"
 )
 
-// standby decides whether a consumer answers a notification immediately. The zero value is active.
+// load describes the running jobs of a consumer.
+type load struct {
+	running int  // at most maxCountedJobs
+	long    bool // one has run for longJob
+}
+
+// delay returns how long an active consumer leaves a new row to consumers with fewer running jobs.
+func (l load) delay() time.Duration {
+	if l.running == 0 {
+		return 0
+	}
+	return time.Duration(1+l.running) * delayStep
+}
+
+// standby decides whether a consumer answers a notification with a claim. The zero value is active.
 type standby struct {
-	callHelp  func()       // nil without a Bell
+	ringHelp  func()       // nil without a Bell
 	receivers atomic.Int32 // running calls of Receive, each of which has a free worker
 
-	mu         sync.Mutex  // guards the fields below
-	misses     int         // consecutive claims that answered a notification and found nothing
-	heard      time.Time   // the last notification
-	helped     time.Time   // the last call for help
-	unanswered *time.Timer // non-nil from a notification until the next claim
+	mu         sync.Mutex // guards the fields below
+	misses     int        // consecutive claims that answered a notification and found nothing
+	load       load       // at the last notification or successful claim
+	heard      time.Time  // the last notification
+	helped     time.Time  // the last call for help
+	unanswered bool       // from a notification until the next claim
 }
 
-// notified records a notification, and reports whether to defer it. committed is false if the row may
-// not be visible yet, so that an empty claim means nothing.
-func (s *standby) notified(committed bool) (deferred bool) {
+// notified records a notification, and reports whether to defer it. stuck reports that it is the first
+// that finds no free worker. committed is false if the row may not be visible yet, so that an empty claim
+// means nothing.
+func (s *standby) notified(committed bool, now load) (deferred, stuck bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.setLoad(now)
 	deferred = s.misses >= standbyAfter && time.Since(s.heard) < quietAfter
 	s.heard = time.Now()
-	if committed && !deferred && s.unanswered == nil {
-		s.unanswered = time.AfterFunc(helpAfter, s.overdue)
+	if committed && !deferred && !s.unanswered {
+		s.unanswered = true
+		stuck = s.misses < standbyAfter && s.receivers.Load() == 0
 	}
-	return deferred
+	return deferred, stuck
 }
 
-// overdue calls the other consumers, unless somebody just has. A consumer with a free worker is only
-// waiting for the database, which more claims would slow down further.
-func (s *standby) overdue() {
+// setLoad ends the standby if a job has finished. The caller holds mu.
+func (s *standby) setLoad(now load) {
+	switch {
+	case now.running >= s.load.running:
+	case s.load.long:
+		s.misses = standbyAfter - answersAfterLongJob
+	default:
+		s.resume()
+	}
+	s.load = now
+}
+
+// resume lets the consumer answer at least two more notifications. The first may only repeat what it
+// knows, such as a job that its own process enqueued. The caller holds mu.
+func (s *standby) resume() { s.misses = min(s.misses, standbyAfter-2) }
+
+// callHelp makes all consumers answer, unless somebody has just done so.
+func (s *standby) callHelp() {
 	s.mu.Lock()
-	call := s.unanswered != nil && s.misses < standbyAfter && time.Since(s.helped) >= helpEvery
-	if call && s.receivers.Load() > 0 {
-		call = false
-		s.unanswered.Reset(helpAfter)
+	call := s.ringHelp != nil && time.Since(s.helped) >= helpEvery
+	if call {
+		s.helped = time.Now()
 	}
 	s.mu.Unlock()
-	if call && s.callHelp != nil {
-		s.callHelp()
+	if call {
+		s.ringHelp()
 	}
 }
 
@@ -76,6 +113,7 @@ func (s *standby) called() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.helped = time.Now()
+	s.resume()
 }
 
 // hears reports whether notifications are arriving.
@@ -89,12 +127,9 @@ func (s *standby) hears() bool {
 func (s *standby) claiming() (answers bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.unanswered == nil {
-		return false
-	}
-	s.unanswered.Stop()
-	s.unanswered = nil
-	return true
+	answers = s.unanswered
+	s.unanswered = false
+	return answers
 }
 
 // missed records that such a claim found nothing.
@@ -104,26 +139,29 @@ func (s *standby) missed() {
 	s.misses = min(s.misses+1, standbyAfter)
 }
 
-// excuse cancels the miss that a delayed row causes. Such a row has no winner, so a few of them would
-// put every consumer on standby.
-func (s *standby) excuse() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.misses < standbyAfter {
-		s.misses = max(s.misses-1, -1)
-	}
-}
-
-// won records a claim that found rows. A consumer on standby has usually won a job that its own process
-// enqueued, so it returns to standby sooner. It still answers that job's notification and the next.
-func (s *standby) won() {
+// excuse cancels the miss that a delayed row causes, and reports whether the consumer is active. Such a
+// row has no winner, so a few of them would put every consumer on standby.
+func (s *standby) excuse() (active bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.misses >= standbyAfter {
-		s.misses = standbyAfter - 2
+		return time.Since(s.heard) >= quietAfter
+	}
+	s.misses = max(s.misses-1, -1)
+	return true
+}
+
+// won records a claim that found rows, and reports whether a notification has arrived during it.
+func (s *standby) won(now load) (more bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.load = now
+	if s.misses >= standbyAfter {
+		s.resume()
 	} else {
 		s.misses = 0
 	}
+	return s.unanswered
 }
 
 // activate ends the standby.

@@ -39,6 +39,7 @@ func onStandby(t *testing.T) (*Shared, *sleeper) {
 	shared := new(Shared)
 	shared.Bell = loopBell{to: shared}
 	s := newSleeper()
+	s.standby.receivers.Add(1)
 	shared.join(mailQueue, s)
 	for range standbyAfter {
 		assert.Zero(t, answer(shared, s))
@@ -62,7 +63,8 @@ func TestStandby_BusyConsumerCallsOthersOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		shared, s := onStandby(t)
 		shared.join(mailQueue, newSleeper()) // active, but it never claims
-		assert.Equal(t, helpAfter, answer(shared, s))
+		assert.Zero(t, answer(shared, s))
+		assert.Zero(t, answer(shared, s), "the next notification")
 		time.Sleep(helpEvery)
 		assert.Equal(t, standbyPoll, answer(shared, s))
 	})
@@ -95,6 +97,8 @@ func TestStandby_DoesNotBeginForDelayedRows(t *testing.T) {
 		publisher := &Shared{Bell: shared.Bell}
 		for range 2 * standbyAfter {
 			WakeQueue(publisher, mailQueue, time.Second)
+			_, woken, _ := timeSleep(s, time.Hour)
+			assert.False(t, woken, "it polls for the row's due time")
 			s.clear()
 			assert.True(t, s.standby.claiming())
 			s.standby.missed()
@@ -105,6 +109,27 @@ func TestStandby_DoesNotBeginForDelayedRows(t *testing.T) {
 
 func TestStandby_IgnoresClaimsForUncommittedRows(t *testing.T) {
 	var s standby
-	s.notified(false)
+	s.notified(false, load{})
 	assert.False(t, s.claiming())
+}
+
+// emptyAnswers counts the notifications that s answers in vain before it goes on standby.
+func emptyAnswers(s *standby, now load) (n int) {
+	for ; ; n++ {
+		if deferred, _ := s.notified(true, now); deferred {
+			return n
+		}
+		s.claiming()
+		s.missed()
+	}
+}
+
+func TestStandby_EndsWhenJobFinishes(t *testing.T) {
+	for long, want := range map[bool]int{false: 2, true: answersAfterLongJob} {
+		synctest.Test(t, func(t *testing.T) {
+			var s standby
+			assert.Equal(t, standbyAfter, emptyAnswers(&s, load{running: 1, long: long}))
+			assert.Equal(t, want, emptyAnswers(&s, load{}), "long: %v", long)
+		})
+	}
 }

@@ -28,7 +28,8 @@ type Bell interface {
 
 // WakeIf makes the consumers of the queues selected by which poll now. If more is true they poll
 // several more times, to find rows of transactions that are about to commit without a notification.
-// A consumer whose recent claims lost to other processes may defer its poll by up to 500 ms.
+// A consumer with running jobs waits up to 25 ms. One whose recent claims lost to other processes may
+// defer its poll by up to 500 ms.
 func (s *Shared) WakeIf(more bool, which func(schema, table, group string) bool) {
 	for _, l := range s.hub.queues() {
 		switch {
@@ -38,12 +39,14 @@ func (s *Shared) WakeIf(more bool, which func(schema, table, group string) bool)
 			}
 		case which(l.Schema, l.Table, delayedPrefix+l.Group):
 			for _, sleeper := range s.hub.sleepersOf(l) {
-				sleeper.standby.excuse()
+				if sleeper.standby.excuse() {
+					sleeper.pollNow() // to learn when the row is due
+				}
 			}
 		case which(l.Schema, l.Table, helpPrefix+l.Group):
 			for _, sleeper := range s.hub.sleepersOf(l) {
 				sleeper.standby.called()
-				sleeper.wakeAt(time.Now())
+				sleeper.notify(false)
 			}
 		}
 	}
@@ -101,7 +104,7 @@ func (s *Shared) join(l schema.QueueKey, sleeper *sleeper) (leave func()) {
 		s.hub.join(l, sleeper)
 		return func() { s.hub.leave(l, sleeper) }
 	}
-	sleeper.standby.callHelp = func() { s.Bell.Ring(l.Schema, l.Table, helpPrefix+l.Group) }
+	sleeper.standby.ringHelp = func() { s.Bell.Ring(l.Schema, l.Table, helpPrefix+l.Group) }
 	s.hub.join(l, sleeper)
 	stop := s.Bell.Listen(l.Schema, l.Table)
 	return func() {

@@ -57,6 +57,22 @@ func (s *Set[D, S]) Empty() bool {
 	return s.head == nil
 }
 
+// Running counts up to most rows that are not being settled yet. since is when the first was claimed.
+func (s *Set[D, S]) Running(most int) (n int, since time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for r := s.head; r != nil && n < most; r = r.next {
+		if r.state.Phase == Settling {
+			continue
+		}
+		if n == 0 || r.lease.FirstAt < since {
+			since = r.lease.FirstAt
+		}
+		n++
+	}
+	return n, since
+}
+
 // Find returns the latest in-flight delivery of an id.
 func (s *Set[D, S]) Find(id any) (d D, ok bool) {
 	s.mu.Lock()

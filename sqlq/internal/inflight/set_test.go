@@ -92,3 +92,14 @@ func TestFence_KeepsTheLatestProposals(t *testing.T) {
 	assert.Equal(t, []any{int64(0), int64(maxProposed)}, tokens[:2])
 	assert.Equal(t, []any{int64(0), int64(1)}, slices.Collect(early.Tokens), "a copy does not change")
 }
+
+func TestRunning_SkipsSettlingRows(t *testing.T) {
+	var s testSet
+	claim(&s, "a", 1, Claim{Began: 1}).BeginSettlement()
+	for id := 2; id <= 4; id++ {
+		claim(&s, "b", id, Claim{Began: time.Duration(id)})
+	}
+	n, since := s.Running(2)
+	assert.Equal(t, 2, n)
+	assert.Equal(t, time.Duration(2), since)
+}
