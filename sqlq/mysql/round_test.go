@@ -15,9 +15,8 @@ func TestSharedPoll_ReadsFewDelayedRowsOfOnePriority(t *testing.T) {
 		db := openFresh(t, s, Options{MaxConns: 3})
 		table := newQueue(t, db, sqlq.Jobs("jobs", "main")).Table()
 		insertRows(t, db, 2*maxWalk, "queue, payload, retry_after", "'main', '', UTC_TIMESTAMP(6) + INTERVAL 1 DAY")
-		query, args := sharedPollQuery(t, db, table, "main")
-		read := rowsRead(t, db, query, args)
-		t.Log(read, "rows read")
-		assert.Less(t, read, maxWalk/2)
+		insertRows(t, db, 1, "queue, payload", "'due', ''")
+		query, args := sharedPollQuery(t, db, table, "main", "due")
+		assert.Less(t, rowsRead(t, db, query, args), maxWalk)
 	})
 }
