@@ -85,9 +85,3 @@ func Connected(ctx context.Context, cancel func(context.Context)) (over func()) 
 func Repeated(ctx context.Context) bool {
 	return driver.Repeated(ctx)
 }
-
-// Walks reports whether the query under ctx is a poll, which must read an index in order like a [Step]
-// with Walk.
-func Walks(ctx context.Context) bool {
-	return driver.Walks(ctx)
-}

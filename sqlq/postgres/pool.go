@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/settlemq/settle/internal/connlimit"
+	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -75,7 +76,7 @@ func (p *pool) Exec(ctx context.Context, sql string, args ...any) (int64, error)
 
 func (p *pool) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
 	defer p.failover.checkIfTimedOut(ctx)
-	if engine.Walks(ctx) {
+	if sqlcall.IsPoll(ctx) {
 		return p.poll(ctx, sql, args)
 	}
 	on, done := p.overflow.choose(ctx, p.p)

@@ -8,8 +8,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/settlemq/settle/internal/connlimit"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/sqlcall"
 )
 
 const (
@@ -43,7 +43,7 @@ func newOverflow(logger *slog.Logger) *overflow {
 // choose returns the pool for one call, which is the wrapped pool unless the call is urgent and would
 // have to wait. Call done once the call has its connection; it may keep that for longer.
 func (o *overflow) choose(ctx context.Context, wrapped *pgxpool.Pool) (_ *pgxpool.Pool, done func()) {
-	for o != nil && connlimit.IsUrgent(ctx) && ctx.Err() == nil && isExhausted(ctx, wrapped) {
+	for o != nil && sqlcall.IsUrgent(ctx) && ctx.Err() == nil && isExhausted(ctx, wrapped) {
 		select {
 		case o.slots <- struct{}{}:
 			return o.open(ctx, wrapped)

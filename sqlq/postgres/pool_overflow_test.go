@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/connlimit"
 	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -44,7 +44,7 @@ func TestWrap_RunsUrgentCallsOutsideAnExhaustedPool(t *testing.T) {
 	}
 	eachPoolConstructor(t, address+"?pool_max_conns=1&pool_min_conns=1", hooks, Options{}, func(t *testing.T, db *DB) {
 		held := exhaust(t, db)
-		ctx := connlimit.Urgent(t.Context())
+		ctx := sqlcall.Urgent(t.Context())
 		const settings = "current_setting('app.connected') || current_setting('app.prepared')"
 		var pid int
 		var got string
@@ -89,7 +89,7 @@ func TestWrap_WaitsForItsPoolAtTheConnectionLimit(t *testing.T) {
 	defer db.Close()
 	held = exhaust(t, db)
 
-	_, err = db.db.DB.Exec(connlimit.Urgent(t.Context()), "SELECT 1")
+	_, err = db.db.DB.Exec(sqlcall.Urgent(t.Context()), "SELECT 1")
 	assert.NoError(t, err)
 	assert.Contains(t, warning, "too many connections")
 	assert.Contains(t, warning, "jobs can run twice")

@@ -63,7 +63,7 @@ func (r *Room) Reserve(source, setting, what, fix string, n int) (release func()
 	}), nil
 }
 
-// overflower is a pool that runs calls marked by connlimit.Urgent on an additional connection if it
+// overflower is a pool that runs calls marked by sqlcall.Urgent on an additional connection if it
 // is exhausted.
 type overflower interface{ Overflows() bool }
 

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/connlimit"
+	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -172,7 +172,7 @@ func (l *lease) settle(ctx context.Context, jobs []job) {
 		j.tried = true
 	}
 	if repeated { // the first try may have waited for an exhausted pool
-		ctx = connlimit.Urgent(ctx)
+		ctx = sqlcall.Urgent(ctx)
 	}
 	err := share.run(ctx, overruns, func(ctx context.Context) error {
 		s.settleTogether(ctx, jobs)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -139,7 +140,7 @@ func (s *consumer) due(ctx context.Context, all bool) (next, later time.Duration
 	ctx, end := s.turnIfQuiet(ctx, callTimeout)
 	defer end()
 	defer s.activity.polled.Store(true)
-	found, err := driver.QueryOne(driver.Walking(ctx), s.queue.DB.DB, in.Due.SQL, in.Due.Args(&v), &at[0], &at[1])
+	found, err := driver.QueryOne(sqlcall.Poll(ctx), s.queue.DB.DB, in.Due.SQL, in.Due.Args(&v), &at[0], &at[1])
 	if err != nil || !found {
 		return never, never, err
 	}
@@ -469,7 +470,7 @@ func (r *tablePoller) dueConsumers(idle []*consumer, rest time.Duration, of func
 // poll queries the table. With notifications, polls are so rare that the pool would ping before
 // each one, so the poll itself serves as the ping.
 func (r *tablePoller) poll(ctx context.Context, vs *schema.Values) ([]any, error) {
-	ctx = driver.Walking(ctx)
+	ctx = sqlcall.Poll(ctx)
 	if r.shared.listening() {
 		found, err := r.ask.Column(context.WithValue(ctx, driver.RepeatedKey{}, true), r.db.DB, vs)
 		if err == nil || ctx.Err() != nil {

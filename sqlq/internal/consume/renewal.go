@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/connlimit"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -65,7 +65,7 @@ func (l *renewer) renewDue(ctx context.Context, _ bool) {
 	if len(all) == 0 {
 		return
 	}
-	round, cancel := context.WithTimeout(connlimit.Urgent(ctx), l.roundLimit(all))
+	round, cancel := context.WithTimeout(sqlcall.Urgent(ctx), l.roundLimit(all))
 	defer cancel()
 	began := l.write(round, all)
 	if slices.ContainsFunc(all, isKept) {

@@ -1,0 +1,24 @@
+// Package sqlcall marks the contexts of the SQL consumer's calls, so that a driver can treat them
+// differently. A driver that ignores the marks still works.
+package sqlcall
+
+import "context"
+
+type (
+	urgentKey struct{}
+	pollKey   struct{}
+)
+
+// Urgent marks a write that keeps a lease. If the application has exhausted the pool, a driver may run
+// it on an additional connection.
+func Urgent(ctx context.Context) context.Context { return context.WithValue(ctx, urgentKey{}, true) }
+
+// IsUrgent reports whether ctx was marked by [Urgent].
+func IsUrgent(ctx context.Context) bool { return ctx.Value(urgentKey{}) != nil }
+
+// Poll marks a query for due rows. Like a claim, it must read an index in order even if the planner
+// considers the table small.
+func Poll(ctx context.Context) context.Context { return context.WithValue(ctx, pollKey{}, true) }
+
+// IsPoll reports whether ctx was marked by [Poll].
+func IsPoll(ctx context.Context) bool { return ctx.Value(pollKey{}) != nil }
