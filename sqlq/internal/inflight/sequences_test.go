@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// world is one row, and what the goroutines around it have been told.
+// world is one row, and what the goroutines around it know.
 type world struct {
 	set testSet
 	row *testRow
@@ -22,7 +22,7 @@ type world struct {
 	queued   <-chan struct{} // a settlement waits for this
 	unknown  bool            // the last try of a settlement may have committed
 	lost     bool            // a renewal has removed the row
-	freed    int             // how often a caller was told to free the delivery
+	freed    int             // how often a caller had to free the delivery
 	notices  map[string]int  // to the handler; a renewal resets "expired"
 	broken   string          // the first rule that an event broke
 }
