@@ -147,6 +147,8 @@ func (q *Queue) cancelByRequest(ctx context.Context, id string, busy error) erro
 		return nil
 	case errors.Is(err, sqlq.ErrNotFound) && (unconfirmed || failed != nil):
 		err = fmt.Errorf("%w; its consumer did not confirm the cancellation, so check whether the job has finished", err)
+	case unconfirmed, failed != nil:
+		err = fmt.Errorf("%w; its consumer did not confirm the cancellation, but may still apply it", err)
 	}
 	return errors.Join(err, failed)
 }

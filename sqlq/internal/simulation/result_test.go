@@ -30,6 +30,10 @@ func (w *world) resultOf(db *postgres.DB, n int) result {
 		FROM effects WHERE job = $3`
 	row := db.Pool().QueryRow(context.Background(), query, w.ids[n], queueName, n, handlerEffect, stepEffect)
 	require.NoError(w.t, row.Scan(&r.queued, &r.dead, &r.handlerEffects, &r.stepEffects))
+	if r.cancelled && w.unconfirmed {
+		uncommitted := r.count(finished) == 0 || w.handleTx && r.handlerEffects == 0
+		r.cancelled = uncommitted && !r.dead
+	}
 	return r
 }
 

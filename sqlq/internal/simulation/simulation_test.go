@@ -33,6 +33,7 @@ var fixedSeeds = []uint64{
 	4098233197, // RowLock, HandleTx: a handler that has lost its lock accepts a cancellation
 	81,         // AdvisoryLock: a cancellation and a reset
 	28,         // AdvisoryLock, HandleTx: silence and a shutdown
+	2768494199, // RowLock: the consumer stalls after it has accepted a cancellation
 	33,         // AdvisoryLock, HandleTx: a cancellation and a shutdown
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -34,8 +35,9 @@ type world struct {
 	clock    *fakeclock.Clock
 	history  *history
 
-	ids       []string      // the row id of each job
-	cancelled time.Duration // when Cancel succeeded, or 0
+	ids         []string      // the row id of each job
+	cancelled   time.Duration // when Cancel succeeded or returned unconfirmed, or 0
+	unconfirmed bool          // Cancel has said that it may have taken effect
 }
 
 // simulate runs a scenario and checks its results. synctest then fails if a goroutine remains.
@@ -124,6 +126,9 @@ func (w *world) cancelFirstJob(queue *postgres.Queue) {
 	switch {
 	case err == nil:
 		w.cancelled = w.clock.Now()
+	case w.fault.Kind != fakeclock.NoFault && strings.Contains(err.Error(), "did not confirm the cancellation"):
+		w.cancelled = w.clock.Now()
+		w.unconfirmed = true
 	case errors.Is(err, sqlq.ErrNotFound):
 	case errors.Is(err, sqlq.ErrInFlight) && w.form == rowLock:
 	default:
