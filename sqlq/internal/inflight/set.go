@@ -13,6 +13,7 @@ import (
 type Set[D, S any] struct {
 	mu         sync.Mutex         // guards the fields below, and the marked fields of each Row
 	head, tail *Row[D, S]         // sorted by Lease.Written
+	inserted   *Row[D, S]         // the latest, while it is linked
 	byID       map[any]*Row[D, S] // the latest claim of each id, keyed by [schema.MapKey]
 }
 
@@ -170,6 +171,11 @@ func (s *Set[D, S]) writtenUpTo(t time.Duration) iter.Seq[*Row[D, S]] {
 // insert links r at its place. That is the end, unless a later write has finished sooner.
 func (s *Set[D, S]) insert(r *Row[D, S]) {
 	r.prev = s.tail
+	if last := s.inserted; last != nil && last.lease.Written == r.lease.Written { // one search per write
+		r.prev = last
+		r.next = last.next
+	}
+	s.inserted = r
 	for r.prev != nil && r.prev.lease.Written > r.lease.Written {
 		r.next = r.prev
 		r.prev = r.prev.prev
@@ -187,6 +193,9 @@ func (s *Set[D, S]) insert(r *Row[D, S]) {
 }
 
 func (s *Set[D, S]) unlink(r *Row[D, S]) {
+	if s.inserted == r {
+		s.inserted = nil
+	}
 	if r.prev == nil {
 		s.head = r.next
 	} else {

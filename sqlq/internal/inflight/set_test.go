@@ -33,10 +33,12 @@ func TestSet_RenewsRowsOfASlowWriteInTime(t *testing.T) {
 	s.BeginRenewal(0)
 	claim(&s, "fast", 2, Claim{Began: 9 * time.Second})
 	claim(&s, "slow", 3, Claim{Began: time.Second, Ended: 10 * time.Second})
+	claim(&s, "also slow", 4, Claim{Began: time.Second, Ended: 10 * time.Second})
 	renewed.Renewed(int64(1), 2*time.Second, 10*time.Second)
 
-	assert.Equal(t, []any{3, 1}, s.Stale(5*time.Second))
-	assert.Equal(t, []string{"slow", "renewed"}, s.BeginRenewal(5*time.Second))
+	assert.Equal(t, []any{3, 4, 1}, s.Stale(5*time.Second))
+	assert.Equal(t, []string{"slow", "also slow", "renewed"}, s.BeginRenewal(5*time.Second))
+	assert.Equal(t, []any{3, 4, 1, 2}, s.Stale(time.Hour))
 	assert.Equal(t, Lease{Written: 2 * time.Second, Took: 8 * time.Second, First: int64(0)}, renewed.Lease())
 }
 
