@@ -316,7 +316,7 @@ func (s *claims) checkUnclaimed(ctx context.Context, ids []any) error {
 		}
 	}
 	if !found {
-		s.lastCheck.Store(int64(time.Since(s.epoch)))
+		s.lastCheck.Store(int64(s.now()))
 	}
 	return err
 }
@@ -331,7 +331,7 @@ func (s *claims) claimSuspects(ctx context.Context, n int) ([]*row, error) {
 	defer cancel()
 	ids, err := s.peek(call, s.scope(), n, true)
 	if err != nil || len(ids) == 0 {
-		s.lastCheck.Store(int64(time.Since(s.epoch)))
+		s.lastCheck.Store(int64(s.now()))
 		return nil, err
 	}
 	v := isolation{s: s, n: len(ids), left: len(ids)}
@@ -352,7 +352,7 @@ const checkEvery = 5 * time.Second
 // mayCheck reports whether such a check is due.
 func (s *claims) mayCheck() bool {
 	last := s.lastCheck.Load()
-	return last == 0 || time.Since(s.epoch)-time.Duration(last) >= checkEvery
+	return last == 0 || s.now()-time.Duration(last) >= checkEvery
 }
 
 // claimSuppressed reports whether a claim returns nothing for a row that this very transaction has

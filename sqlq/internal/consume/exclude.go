@@ -235,7 +235,7 @@ func (s *claims) claimUnexcluded(ctx context.Context, n int, set *exclusions) (r
 			return rows, true, err
 		}
 	}
-	s.excluder.next.Store(int64(time.Since(s.epoch) + lostClaimWait))
+	s.excluder.next.Store(int64(s.now() + lostClaimWait))
 	return nil, true, nil
 }
 
@@ -254,7 +254,7 @@ func (s *claims) afterFailedClaim(ctx context.Context, n int, ids []any, cause e
 // idleExcluding replaces the idle poll while values are excluded, because their rows are always
 // due. It returns when the next scan should run.
 func (s *consumer) idleExcluding(ctx context.Context) error {
-	until := s.epoch.Add(min(time.Duration(s.claims.excluder.next.Load()), time.Since(s.epoch)+min(s.queue.DB.Poll, s.quarantine.next())))
+	until := s.epoch.Add(min(time.Duration(s.claims.excluder.next.Load()), s.now()+min(s.queue.DB.Poll, s.quarantine.next())))
 	_, err := s.sleeper.sleep(ctx, s.stopped, until)
 	return err
 }

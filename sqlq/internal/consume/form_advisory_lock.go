@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -86,7 +85,7 @@ func (f *advisoryLock) claim(ctx context.Context, n int, in scope) ([]*row, erro
 			return nil, errors.Join(err, f.s.releaseClaimed(call, rows))
 		}
 	}
-	f.assign(pin, rows, time.Since(f.s.epoch))
+	f.assign(pin, rows, f.s.now())
 	return rows, nil
 }
 

@@ -83,7 +83,7 @@ func (l *lease) claimBy(ctx context.Context, in scope, second bool, look *cursor
 	s := l.s
 	scan := schema.NewScanner(s.layout)
 	stepsOf := func(single bool) []driver.Step {
-		began = time.Since(s.epoch)
+		began = s.now()
 		in := in.now() // it may have waited for its turn
 		st := in.Claim
 		switch {

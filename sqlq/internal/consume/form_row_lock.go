@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -80,7 +79,7 @@ func (f *rowLock) claim(ctx context.Context, n int, in scope) ([]*row, error) {
 		f.release(pin)
 		return nil, err
 	}
-	f.assign(pin, rows, time.Since(f.s.epoch))
+	f.assign(pin, rows, f.s.now())
 	return rows, nil
 }
 

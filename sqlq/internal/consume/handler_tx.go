@@ -283,7 +283,7 @@ func (s *handlerTxs) openTx(ctx context.Context, r *row) (*openTx, error) {
 		tx.over()
 		return nil, err
 	}
-	tx.since = time.Since(s.epoch)
+	tx.since = s.now()
 	tx.row = r
 	return tx, nil
 }

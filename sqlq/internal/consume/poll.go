@@ -492,7 +492,7 @@ func (s *core) expire(ctx context.Context) {
 		return
 	}
 	last := s.expired.Load()
-	now := int64(time.Since(s.epoch))
+	now := int64(s.now())
 	if now-last < int64(s.queue.DB.Poll)*expireAfter || !s.expired.CompareAndSwap(last, now) {
 		return
 	}

@@ -143,7 +143,7 @@ type cadence struct {
 // do calls ask if the task is due and no other receiver is running it.
 func (c *periodicTask) do(ctx context.Context, s *core, by cadence, ask func(context.Context)) {
 	next := c.next.Load()
-	began := time.Since(s.epoch)
+	began := s.now()
 	if int64(began) < next || !c.next.CompareAndSwap(next, math.MaxInt64) {
 		return
 	}
@@ -152,6 +152,6 @@ func (c *periodicTask) do(ctx context.Context, s *core, by cadence, ask func(con
 	ctx, cancel = context.WithTimeout(ctx, by.limit)
 	defer cancel()
 	ask(ctx)
-	ended := time.Since(s.epoch)
+	ended := s.now()
 	c.next.Store(int64(ended + min(max(by.least, busyShare*(ended-began)), by.most)))
 }
