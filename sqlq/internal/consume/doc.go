@@ -4,7 +4,7 @@
 // The files follow the stages of a delivery:
 //
 //   - open.go validates the table and starts a session (session.go, consumer.go).
-//   - poll.go and wake.go wait for rows.
+//   - poll*.go and wake.go wait for rows.
 //   - claim*.go claim rows, and isolate those that the database rejects.
 //   - form*.go hold rows while handlers run, with one implementation per [sqlq.Form]. Package
 //     inflight has the rows' state, pinned.go their connections, and handler_tx.go their transactions.

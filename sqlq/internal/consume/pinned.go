@@ -110,7 +110,7 @@ type pinnedSet struct {
 	open map[*pinned]struct{}
 }
 
-// PingTimeout bounds a short query that no delivery waits for.
+// PingTimeout bounds a short query, such as a ping or a background check.
 const PingTimeout = 5 * time.Second
 
 func newPinnedSet(s *session, room int) *pinnedSet {

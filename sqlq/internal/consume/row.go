@@ -30,7 +30,7 @@ type row struct {
 	unique      string    // its unique key at the claim
 	batch       string    // the id of its job batch, or empty
 	ordered     bool      // it belongs to a sequence of a FIFO queue
-	gated       bool      // its claim kept the gate for the handler's transaction
+	gated       bool      // its claim kept the [driver.Gate] for the handler's transaction
 	processLock string    // the name of its process lock, if any
 	pinned      *pinned   // its dedicated connection, or nil
 	tx          *openTx   // the handler's transaction on a single-writer database, or nil
