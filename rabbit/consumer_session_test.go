@@ -408,7 +408,10 @@ func TestClose_KeepsLastAcks(t *testing.T) {
 			require.NoError(t, c.Stop(within(t)))
 			c.Settle(within(t), batch)
 			require.NoError(t, c.Close(within(t)))
-			assert.Never(t, func() bool { return ready(t, ch, queue) > 0 }, 50*time.Millisecond, 5*time.Millisecond)
+			// The last check of assert.Never would outlive the test and its channel.
+			for closed := time.Now(); time.Since(closed) < 50*time.Millisecond; {
+				require.Zero(t, ready(t, ch, queue))
+			}
 		}
 	})
 }
