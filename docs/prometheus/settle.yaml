@@ -3,6 +3,7 @@ groups:
   - name: settle
     rules:
       # These two rules cover everything that `settle status` lists. Wake someone for SettleUrgent.
+      # Both are silent when every process is down, which SettleNotConsuming reports.
       - alert: SettleUrgent
         expr: >-
           max by (job, settle_kind, settle_queue) (settle_problems{settle_severity="urgent"}) > 0
