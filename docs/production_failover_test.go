@@ -29,6 +29,13 @@ import (
 
 // The service runs under load while its primary fails and the standby is promoted. The test logs the
 // recovery times that sql-failover.md states.
+// These are the seconds after the promotion, as the worst of four runs over loopback on two busy AMD EPYC
+// cores, with PostgreSQL 18 and 16 clients that each enqueue once a second:
+//
+//	            enqueues  jobs  batches  listener
+//	switchover  1.0       0.5   1.0      1.6
+//	killed      1.1       0.5   1.0      0.7
+//	frozen      7.7       6.8   11.5     6.7
 func TestProduction_FollowsAFailover(t *testing.T) {
 	services.TestAll(t)
 	nodes := services.URLs(t, services.PostgresCluster)

@@ -168,6 +168,7 @@ const (
 	// JobRunAgain enqueues a copy of a completed job, which itself stays completed. The copy is a new
 	// job: it has no Message.ID, unique key or expiry, and starts at attempt 1. Repeating the call
 	// enqueues another copy.
+	// Columns that the [Table] does not name are not copied.
 	JobRunAgain JobAction = "again"
 )
 

@@ -74,6 +74,7 @@ func (m *Migration) Resumable() (up, down []string) {
 // Migrations are the steps that build a table's current schema. Each step can be applied while
 // services of this release and older ones are running. Pass them to the Migrate method of the
 // database, or to a migration tool.
+// Migrate cannot stop at a chosen version, and rejects steps whose SQL you have edited.
 //
 // On PostgreSQL and SQLite, a renamed table keeps its index names. CreateTable and Diff then number
 // the new table's indexes, as in jobs_claim_2. Schema and Migrations do not read the database, so

@@ -25,6 +25,9 @@ type Queue interface {
 	// Diff returns the SQL that brings an existing table up to the recommended schema: missing
 	// columns, missing indexes and wider types. It is empty if nothing is missing, and creates the
 	// table if there is none. Diff itself changes nothing.
+	//
+	// Most type changes rewrite the table and block writes. Diff marks them with a comment; run them
+	// while the table is small. Running publishers and relays reload the columns by themselves.
 	Diff(ctx context.Context) (string, error)
 	// SQL returns every statement that Publish and a consumer with these options run. A comment
 	// above each gives its name and its parameters in placeholder order. SQL reads the table's
@@ -70,6 +73,10 @@ type Queue interface {
 	// seconds and waits up to ten seconds for the handler. It returns nil if the handler then
 	// fails, [ErrNotFound] if it finishes anyway, and [ErrInFlight] if it keeps running. This needs
 	// the Group, RetryAfter and Unique columns; without them, Cancel returns ErrInFlight immediately.
+	//
+	// If that consumer crashes first, the error can be ErrNotFound with the words "did not confirm the
+	// cancellation". The job has then left the queue, either cancelled or finished. If the consumer stalls
+	// instead, ErrInFlight has those words, and the job may still be cancelled.
 	Cancel(ctx context.Context, id string) error
 	// Reschedule makes the message with the given row id due after the given duration, by the
 	// database's clock. It returns [ErrInFlight] if the message is in flight, [ErrNotFound] if it is

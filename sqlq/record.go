@@ -15,6 +15,9 @@ const (
 )
 
 // Attempt is one run of a job's handler. Its times come from the worker's clock.
+//
+// A claim that ends before the handler starts leaves no Attempt. That covers a job that has expired, waits
+// for a shared limit or has no attempts left, and a waiting row that a shutdown releases.
 type Attempt struct {
 	// Number is the Delivery.Attempt of the run. It repeats after a snooze or a release, and starts
 	// again at 1 after a redrive.

@@ -28,6 +28,10 @@ type Retention struct {
 	KeepProcessed time.Duration
 	// KeepDead is how long a dead letter is kept after it was dead-lettered. It requires DeadLetter
 	// and Table.RetryAfter. Zero keeps dead letters indefinitely.
+	//
+	// The age comes from the RetryAfter column. A custom Statements.DeadLetter must write the current
+	// time to it, as in retry_after = now(), or the service does not start. Rows that were never
+	// attempted, are delayed or leased, or have no time are kept.
 	KeepDead time.Duration
 	// DeadLetter names the dead-letter queue, as in [settle.Options].DeadLetter. To protect live
 	// queues, a name that does not end in "dead", "dlq" or "dead-letters" must be the DeadLetter of

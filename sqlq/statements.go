@@ -36,6 +36,9 @@ type Statements struct {
 	// the full list it may return the Snoozes column, under that column's name; otherwise
 	// Delivery.Snoozes is 0. Any other result fails at start, when Claim runs once with a :limit of 0
 	// and is rolled back.
+	//
+	// The consumer can skip a row that the database rejects only if Claim respects RetryAfter and
+	// LockedUntil, and the row is among the first 64.
 	Claim string
 	// Renew extends a lease by replacing :token with :next_token. It requires the [Lease] form.
 	Renew string

@@ -35,6 +35,7 @@ type Table struct {
 	Group, GroupValue string
 	// Attempt holds the number of the row's next delivery, starting at 1. NULL and values below 1
 	// count as 1. Without it, MaxAttempts is unavailable and deliveries have Attempt 0.
+	// Counting stops at the column's maximum or at 2,147,483,647.
 	Attempt string
 	// RetryAfter holds when the row is due; NULL means immediately. In a dead letter it holds the
 	// time of dead-lettering. Without it, messages cannot be delayed, and a delayed retry runs
@@ -73,9 +74,14 @@ type Table struct {
 	// Unique holds the message's unique key ([settle.Unique]), or NULL. It needs a unique index
 	// over Group and this column. If the column does not exist yet, the queue works but rejects
 	// messages with a unique key.
+	//
+	// A transaction that publishes a duplicate of a waiting job holds a shared lock on its row, or an
+	// exclusive one with UniqueWhileWaiting or Replace. Two transactions that hold the shared lock and
+	// then change that job get [ErrInFlight].
 	Unique string
 	// CreatedAt holds the insert time, which becomes Delivery.Published. If the column does not
-	// exist yet, the queue works and warns at start.
+	// exist yet, the queue works and warns at start. A migration that adds it leaves it NULL in
+	// existing rows. On SQLite the added column has no default, so your own INSERTs must set it.
 	CreatedAt string
 	// ExpiresAt holds when the message expires ([settle.Message].Expires), or NULL. No handler
 	// receives an expired message, and dead letters do not expire. If the column does not exist
@@ -110,6 +116,15 @@ type Table struct {
 	//   - A PostgreSQL trigger has an exception handler that discards the row, and the transaction
 	//     has already written to the destination. Publish one message per transaction to such a
 	//     table.
+	//
+	// Reroutes is required if the trigger's own text shows no write, such as an INSERT, EXECUTE or PERFORM.
+	// Without it, the writes of a second trigger, such as an audit trigger, are not counted; on SQLite that
+	// takes a count(*) of the destination tables. A discarded message can still look published if:
+	//
+	//   - PostgreSQL cannot count the rows, because they go to a foreign table or track_counts is off;
+	//   - on PostgreSQL, both triggers write through functions or dynamic SQL;
+	//   - on SQLite, there is a second trigger and the first reroutes with UPDATE or REPLACE;
+	//   - a called function writes rows and rolls them back.
 	Reroutes bool
 
 	// FIFO delivers the rows of each key in order and one at a time, across all processes. Rows
@@ -118,6 +133,11 @@ type Table struct {
 	// A row stays first after an immediate retry, a panic, or any failure of a typed job, and its key
 	// waits during the backoff. After a handler's Snooze, or a RetryAfter outside package job, the row
 	// goes behind rows that are due earlier, unless StrictOrder is set.
+	//
+	// A row that stays first is reported as delayed, and the rows behind it as ready. Its Cause column then
+	// starts with a mark such as "[waiting for attempt 2]", which a snooze writes in place of the last error.
+	// With custom SQL, Statements.Retry or Release runs for such a row, and Statements.RetryAfter does not.
+	// With Runs, the rows that were claimed together with it still reach the handler.
 	//
 	// FIFO requires [Lease] and excludes Priority. RetryAfter, if set, must be NOT NULL.
 	FIFO bool

@@ -9,6 +9,17 @@ import (
 )
 
 // This file tells hung handlers from long jobs.
+//
+// Without LongestRun, a run is compared with the earlier runs of its type. Suppose that ten exports have
+// completed, and the longest took 2 minutes. An export is then unusual after 6 minutes: three times as
+// long, and at least After. Its queue can be stalled from then on. The export itself is hung only if it
+// has no timeout; otherwise it is hung once it has ignored the timeout for the grace period.
+//
+// With fewer completions, as after a restart, the usual run time is unknown. A run with a timeout may then
+// use all of it, and one without is hung after longestUnknown.
+//
+// A run that stores steps or changes its progress is not unusual. It may pause between those moves for
+// After, or for three times its longest earlier pause.
 
 // Call is a handler call that is running.
 type Call struct {

@@ -26,6 +26,8 @@ func (b *Batch) ID() string { return b.id }
 
 // Publish adds messages to the batch in one transaction, as a queue's Publish does. A message that
 // is skipped as a duplicate, or that replaces a waiting job, does not become a member.
+// If a message supersedes a running member of another batch and that member fails, the other batch
+// counts it as Dropped.
 //
 // A batch accepts members until it finishes, also after Close, so a running member can add more.
 // Otherwise Publish returns [ErrFinished], [ErrCancelled] or [ErrNotFound], marked with

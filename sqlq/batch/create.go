@@ -76,6 +76,14 @@ func StallAfter(idle time.Duration) Option {
 // The job carries the headers, such as a trace, that the database's [settle.PublishMiddleware] derives
 // from the context of Create. Middleware therefore sees the job at the finish, and also in a dry run
 // in Create; see [settle.IsDryRun].
+// The headers that a middleware sets in the dry run are kept if it has read a value from the context.
+//
+// In two cases the job is enqueued as the dry run left it, with only the status added, so a signature
+// does not cover that status:
+//
+//   - A middleware used the context to change more than headers, for example to encrypt the body with
+//     a tenant's key. No middleware then sees the real publish.
+//   - A middleware rejects the job at the finish, for example because the context has no tenant.
 func OnFinish[T any](t *job.Type[T], args T, options ...job.Option) Option {
 	return on(onFinish, t, args, options)
 }

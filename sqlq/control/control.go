@@ -121,6 +121,8 @@ var _ settle.Control = (*Control)(nil)
 
 // New returns the control that is stored in db. It does no I/O. Invalid options are reported by
 // Runtime.Run, or by the first call that uses the table.
+//
+// Renewing permits needs a connection. If handlers can exhaust the pool of db, pass a DB with its own pool.
 func New(db DB, o Options) *Control {
 	c := &Control{
 		store: store{Table: table.Table{

@@ -91,6 +91,8 @@ type Limit struct {
 	Rate float64
 	// Burst is how many messages may start together after an idle period. The default is 100 ms of
 	// messages, and at least one. Only the default makes up for the latency of the database.
+	// An explicit value must cover 20 ms plus one refill: with a Rate of 1000 and refills of 10 ms, a
+	// Burst below 30 lowers the rate.
 	Burst int
 }
 

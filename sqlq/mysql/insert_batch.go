@@ -81,6 +81,7 @@ func (dialect) CompileSet(_ *engine.Layout, row *engine.Insertion, form engine.S
 
 // readSetIDs derives the id of each row from that of the first. InnoDB reserves the ids of a
 // statement together if it knows the number of rows, in every innodb_autoinc_lock_mode.
+// The result can be wrong if auto_increment_offset exceeds auto_increment_increment.
 func readSetIDs(found engine.Rows, rows engine.SetRows) error {
 	var first, increment uint64
 	if !found.Next() {

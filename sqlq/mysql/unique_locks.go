@@ -13,6 +13,18 @@ import (
 // its holder, is therefore found without a lock and then locked by its id, as a settlement does.
 //
 // Session variables carry the results, so that all statements take one round trip.
+//
+// InnoDB's duplicate check still locks more than the key in these cases, until the transaction ends:
+//
+//   - A finished job had the key and its row is not yet purged, or the key is taken from a running job:
+//     the gaps before and after the key, and the next key.
+//   - A running job holds the key with the default scope, on MariaDB at REPEATABLE READ: the gap before it.
+//   - Another transaction inserted the key, and had not committed when this one read: the gap before it.
+//     MySQL at REPEATABLE READ also locks the end of the table. At that level, this case covers every key
+//     that is newer than the snapshot.
+//
+// Messages without a key sort before the first key of their queue, so they can fall into such a gap, as can
+// those of an adjacent queue. Two transactions that both lock the gap between their keys can deadlock.
 
 // findHolder sets @settle_id to the id of the holder t in a group if it meets a condition, and to
 // NULL otherwise. It takes no lock, and clears @settle_word.

@@ -18,6 +18,8 @@ import (
 //
 // Released rows and inserts that commit late can lie behind the cursor. Claims therefore scan from
 // the start periodically, when they find nothing else, and after this session releases a row.
+// An old snapshot makes such a scan slow, and its share of the time is bounded: if a scan takes 1 s under
+// a backlog, a row behind the cursor can wait 20 s. A scan that exceeds the claim's timeout finds nothing.
 type cursor struct {
 	mu     sync.Mutex // guards the fields below
 	levels map[int64]position

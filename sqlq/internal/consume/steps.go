@@ -78,6 +78,8 @@ func (st *stepStore) seed() string {
 }
 
 // Swap implements [steplog.Store]. It sends only the changes if it knows the old column.
+// The server still rewrites the whole column: 400 small steps that store 48 kB write 4.4 MB of WAL, or
+// 19.8 MB of binary log.
 func (st *stepStore) Swap(ctx context.Context, tx any, old string, column []byte) (head string, err error) {
 	text, err := record.Encode(column, steplog.MaxSize)
 	if err != nil {

@@ -11,6 +11,10 @@ import (
 
 // This file finds and restores revived rows: completed rows whose ProcessedAt was cleared by SQL, and
 // which are still hidden as completed.go describes.
+//
+// A hidden row is due between the year 2170 and 200 years from now. If ExpiresAt is missing or restricted,
+// a message that was published with such a delay looks revived, and runs immediately. The manual therefore
+// limits delays to 100 years.
 
 // HidesCompleted reports whether the table can have revived rows.
 func HidesCompleted(l *Layout) bool { return l.shifts(RoleRetryAfter) }
