@@ -30,6 +30,7 @@ const markTimeout = 10 * time.Second
 // A copy of a marked record is acked without calling the handler. A delivery without a record id
 // passes through. If the database is unavailable, the handler is called. A failed mark is logged
 // and does not change the outcome; the record is sent again later.
+// So is the record of a message that arrives past MaxAttempts, because no middleware runs for it.
 //
 // Follow these rules, or a message may be acked without being handled:
 //
