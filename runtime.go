@@ -113,7 +113,7 @@ func (rt *Runtime) Observe(o Observer) {
 // Run opens every source and calls handlers until ctx is cancelled or [Runtime.Shutdown] is called.
 // It then drains: it stops receiving, releases prefetched messages, waits up to DrainTimeout for
 // running handlers and short in-process delays, releases the remaining messages and closes the
-// sessions.
+// sessions. A slow shutdown logs what it is waiting for.
 //
 // Run returns nil after a clean drain, and a [*DrainError] if work was unfinished. If a source
 // cannot be opened at start, Run closes the other sources and returns all errors joined. It returns
@@ -160,7 +160,7 @@ func (rt *Runtime) Run(ctx context.Context) error {
 	rt.mu.Lock() // a registration that has seen e.ctx alive has now joined e.running
 	running := &e.running
 	rt.mu.Unlock()
-	running.Wait()
+	e.awaitShutdown(running)
 	if e.unfinished > 0 {
 		e.errs = append(e.errs, &DrainError{Unfinished: e.unfinished})
 	}

@@ -1,11 +1,8 @@
 package settle
 
 import (
-	"cmp"
 	"context"
-	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -111,9 +108,6 @@ func (sub *Subscription) waitAndClose(s *session, draining context.Context, work
 	}
 }
 
-// maxLoggedJobs is the most jobs that the warning about cancelled handlers names.
-const maxLoggedJobs = 10
-
 // reportInterrupted logs the handlers of s that the drain is about to cancel, and keeps them for the
 // worker report.
 func (sub *Subscription) reportInterrupted(s *session) {
@@ -122,11 +116,7 @@ func (sub *Subscription) reportInterrupted(s *session) {
 		return
 	}
 	sub.watch.Interrupt(calls)
-	var jobs []string
-	for _, c := range calls[:min(len(calls), maxLoggedJobs)] {
-		jobs = append(jobs, fmt.Sprintf("%.100s %.100s", cmp.Or(c.Type, "message"), cmp.Or(c.ID, "without an ID")))
-	}
-	sub.logger.Warn("drain deadline passed: cancelling handlers", "handlers", len(calls), "jobs", strings.Join(jobs, ", "),
+	sub.logger.Warn("drain deadline passed: cancelling handlers", "handlers", len(calls), "jobs", describeCalls(calls),
 		"drain_timeout", sub.rt.clock.timeout, "hint", "these jobs will start again; raise Runtime.DrainTimeout, or divide long jobs into steps")
 }
 
