@@ -23,8 +23,9 @@ import (
 
 // Wait is like [Result], but waits until the job ends, in whichever process it runs. It polls the
 // job's state with a backoff of up to a second, and keeps trying while the database is unavailable. If
-// ctx ends first, the error matches both [ErrNotFinished] and ctx.Err(), and the job continues. Other
-// errors, such as a TLS mismatch or the error of a pool's hook, are returned immediately.
+// ctx ends first, the error matches both [ErrNotFinished] and ctx.Err(), and the job continues. The
+// error then includes the job's last error, which Wait takes up to 250 ms more to read. Other errors,
+// such as a TLS mismatch or the error of a pool's hook, are returned immediately.
 //
 // Calls with the same queue value share their polls. A custom implementation of [sqlq.Queue] is polled
 // through its Get method instead.
@@ -37,9 +38,10 @@ func Wait[R any](ctx context.Context, queue sqlq.Queue, id string) (R, error) {
 		case unfinished && w.pause(ctx):
 			continue
 		case unfinished:
-			err = fmt.Errorf("%w: %w", err, ctxtime.Err(ctx))
+			w.refreshCause(ctx)
+			err = w.withCause(fmt.Errorf("%w: %w", err, ctxtime.Err(ctx)))
 		case err != nil && ctx.Err() != nil:
-			err = fmt.Errorf("job %s: %w: %w (last read: %v)", id, ErrNotFinished, ctxtime.Err(ctx), err)
+			err = w.withCause(fmt.Errorf("job %s: %w: %w (last read: %v)", id, ErrNotFinished, ctxtime.Err(ctx), err))
 		}
 		return result, err
 	}
@@ -93,6 +95,7 @@ type waiter struct {
 	queue  sqlq.Queue
 	id     string
 	polls  int
+	cause  string          // the job's last error, as of the last read
 	failed *fallback.Group // the last poll if it has failed, or nil
 }
 
@@ -103,7 +106,43 @@ func (w *waiter) get(queue sqlq.Queue, ctx context.Context, id string) (info sql
 		return err == nil
 	})
 	w.failed = nil
+	if err == nil {
+		w.cause = info.Cause
+	}
 	return info, err
+}
+
+// causeTimeout is how long Wait may outlast its context.
+const causeTimeout = 250 * time.Millisecond
+
+// causeReads limits the concurrent reads of refreshCause, because thousands of waiters can end together.
+var causeReads = make(chan struct{}, 2)
+
+// refreshCause reads the job's last error after ctx has ended, because a table's polls read only
+// states. If the read fails, the earlier cause stays.
+func (w *waiter) refreshCause(ctx context.Context) {
+	if tableOf(w.queue) == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), causeTimeout)
+	defer cancel()
+	select {
+	case causeReads <- struct{}{}:
+		defer func() { <-causeReads }()
+	case <-ctx.Done():
+		return
+	}
+	if info, err := w.queue.Get(ctx, w.id); err == nil {
+		w.cause = info.Cause
+	}
+}
+
+// withCause adds the job's last error to err.
+func (w *waiter) withCause(err error) error {
+	if w.cause == "" {
+		return err
+	}
+	return fmt.Errorf("%w; the job's last error: %s", err, w.cause)
 }
 
 // pause blocks until the job may have ended, or a poll has failed. Get then finds out which. pause
