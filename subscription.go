@@ -16,6 +16,7 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/preset"
 	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/typed"
@@ -48,6 +49,7 @@ type Subscription struct {
 	handler  Handler      // nil if batch is set
 	batch    BatchHandler // nil if handler is set
 	observer Observer
+	retries  preset.RetryObserver[*Delivery] // nil outside an app
 	logger   *slog.Logger
 	failFast bool          // Runtime.FailFast
 	values   runctx.Values // of Run, for handlers and for calls into the source
@@ -105,6 +107,7 @@ func (sub *Subscription) prepare(observing []Observer, logger *slog.Logger, fail
 	sub.logger = logger.With("source", sub.name)
 	sub.failFast = failFast
 	sub.observer = combineObservers(observing, sub.logger)
+	sub.retries = retryObserverAmong(observing)
 	if sub.options.DeadLetter == "" && body.IsDecoder(sub.handler) {
 		sub.logger.Warn("no dead-letter queue: messages with invalid JSON will be dropped", "hint", deadLetterHint)
 	}

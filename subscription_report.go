@@ -5,6 +5,9 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"time"
+
+	"github.com/settlemq/settle/internal/preset"
 )
 
 // This file reports a source's notices and all settlements to the observers and the log.
@@ -137,6 +140,23 @@ func (sub *Subscription) firstTime(key string) bool {
 	}
 	sub.logged[key] = true
 	return true
+}
+
+// retryObserverAmong returns the app's observer, or nil.
+func retryObserverAmong(observers []Observer) preset.RetryObserver[*Delivery] {
+	for _, o := range observers {
+		if retries, ok := o.(preset.RetryObserver[*Delivery]); ok {
+			return retries
+		}
+	}
+	return nil
+}
+
+// observeRetry reports the verdict of d to the app if it is a retry. hold is how long d waits in memory.
+func (sub *Subscription) observeRetry(d *Delivery, hold time.Duration) {
+	if v := &d.state.verdict; sub.retries != nil && v.Action == ActionRetry {
+		sub.retries.Retrying(d.observerContext(), d, v.Cause, max(v.Delay, hold))
+	}
 }
 
 // observeSettled reports the final result of a delivery to the observer and the log. The log gets

@@ -350,6 +350,7 @@ func (w *worker) submit() {
 		groupHold = max(groupHold, r.hold)
 		if !r.verdict.completes() {
 			w.sub.watchDecision(d, &r.decision)
+			w.sub.observeRetry(d, r.hold)
 		}
 		if r.delayErr != nil {
 			w.sub.notify(Notice{Kind: NoticeDelayTooLong, Delivery: d, Delay: r.tooLong, Err: r.delayErr}, true)
@@ -375,7 +376,11 @@ func (w *worker) submit() {
 // revoke takes the active deliveries from the worker and queues them for settlement. The handler
 // keeps running, and its outcome is ignored.
 func (w *worker) revoke() {
-	for i, d := range w.takeOver() {
+	revoked := w.takeOver()
+	for _, d := range revoked {
+		w.sub.observeRetry(d, 0)
+	}
+	for i, d := range revoked {
 		if i == 0 || !d.state.sess.traits.Whole {
 			d.state.sess.queueSettlement(d, true)
 		}

@@ -22,9 +22,10 @@ type Base struct {
 	// Runtime runs the handlers and services. Set its fields, such as DrainTimeout, before Run.
 	Runtime *settle.Runtime
 
-	ui      http.Handler
-	logging sync.WaitGroup // the goroutines that log the settings
-	warned  sync.Map       // the queues and job types whose long timeout was logged
+	ui       http.Handler
+	reporter *reporter      // nil without Config.OnFailure
+	logging  sync.WaitGroup // the goroutines that log the settings
+	warned   sync.Map       // the queues and job types whose long timeout was logged
 
 	mu      sync.Mutex // guards the fields below
 	state   state
@@ -55,14 +56,20 @@ func newBase(c Config) *Base {
 	if c.Telemetry != nil {
 		c.Telemetry.Observe(rt)
 	}
-	return &Base{Router: job.NewRouter(), Runtime: rt, ui: settleui.New(rt, c.UI)}
+	b := &Base{Router: job.NewRouter(), Runtime: rt, ui: settleui.New(rt, c.UI)}
+	if c.OnFailure != nil {
+		b.reporter = &reporter{onFailure: c.OnFailure, logger: b.logger}
+	}
+	rt.Observe(&failureObserver{reporter: b.reporter})
+	return b
 }
 
 // UI returns the web UI, which works under any path. It has no authentication, shows message bodies
 // and can change jobs, so serve it on a private port or behind your own authentication.
 func (b *Base) UI() http.Handler { return b.ui }
 
-// Health returns the handler of the health checks /readyz and /livez. See [health.Handler].
+// Health returns the handler of the health checks /readyz and /livez. See [health.Handler]. Serve it
+// only in a process that calls Run: in one that only enqueues, /readyz never succeeds.
 func (b *Base) Health() http.Handler { return health.Handler(b.Runtime) }
 
 // Run handles messages until ctx ends, and then shuts down as [settle.Runtime.Run] does. It returns
@@ -83,6 +90,9 @@ func (b *Base) Run(ctx context.Context) error {
 	b.state = stateEnded
 	b.mu.Unlock()
 	b.logging.Wait()
+	if b.reporter != nil {
+		b.reporter.flush()
+	}
 	return err
 }
 

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"context"
 	"log/slog"
 	"time"
 
@@ -11,11 +12,20 @@ import (
 	"github.com/settlemq/settle/sqlq/control"
 )
 
-// Config configures an app. The zero value is ready to use. Only Logger, Telemetry and UI are valid
-// without a database.
+// Config configures an app. The zero value is ready to use. Only Logger, OnFailure, Telemetry and UI
+// are valid without a database.
 type Config struct {
-	// Logger receives the logs of the runtime and its services. The default is slog.Default().
+	// Logger receives the logs of the runtime, its services and Migrate. Failed attempts are logged at
+	// the Info level, throttled per job type. The default is slog.Default().
 	Logger *slog.Logger
+	// OnFailure passes failed attempts to an error reporter such as Sentry: errors, timeouts, panics and
+	// failed commits, from every queue. Snoozes, drops and jobs that a shutdown cancels are not failures.
+	//
+	// It is called for one failure at a time, on a separate goroutine, so it cannot delay or change
+	// a message. A panic in it is logged. ctx has the values of the handler's context, such as its
+	// trace, and ends after 10 s. If 1,000 failures are waiting, further ones are dropped with a warning.
+	// Run waits up to 2 s for the last calls.
+	OnFailure func(ctx context.Context, f Failure)
 	// Telemetry records metrics and traces. Set it to the result of settleotel.New.
 	//
 	// [New] also installs it as the database's publish middleware, so call New before the database is
