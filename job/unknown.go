@@ -108,7 +108,8 @@ func (u *unknownTypes) see(d *settle.Delivery, grace, snooze time.Duration) (ove
 		j.first = now
 		j.earlier = 0
 		// After a restart, the snooze count shows how much of the grace has passed. A handler's own
-		// snoozes are counted too, so it is ignored at any other time, and if it is too high.
+		// snoozes are counted too, so it is ignored at any other time, and if it is too high. With the
+		// default grace, 180 snoozes leave 30 minutes, 350 leave the minimum of 6, and 360 the whole hour.
 		if now.Sub(ofType.first) <= grace/10+snooze && int64(d.Snoozes) < int64(grace/snooze) {
 			j.earlier = min(time.Duration(d.Snoozes)*snooze, grace-grace/10)
 		}
