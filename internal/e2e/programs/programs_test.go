@@ -41,6 +41,7 @@ func TestFirstProgram_SurvivesFailuresCrashesTimeoutsAndSIGTERM(t *testing.T) {
 			p.await("slow is done") // its first attempt would wait again, so the retry was stored
 			cancelsAHungHandler(t, b, p)
 			isolatesACrash(t, b, p)
+			exitsOnASecondInterrupt(t, b, p)
 		})
 	}
 }
@@ -49,6 +50,7 @@ func retriesAFailure(t *testing.T, b backend, p *process) {
 	require.Contains(t, p.output(), "max_attempts=25 longest_backoff=4h") // reaching the limit takes a day
 	b.publish(t, "failing")
 	p.await("failing is done in attempt 2\n")
+	assert.Regexp(t, `INFO attempt failed .* error="service unavailable"`, p.output())
 }
 
 func drainsOnSIGTERM(t *testing.T, b backend, p *process) {

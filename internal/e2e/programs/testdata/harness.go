@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -58,6 +59,9 @@ func withSessionTimeout(s *kafka.Subscription) *kafka.Subscription {
 
 var timedOut atomic.Bool
 
+// mayCrash keeps a duplicate of the crashing message from ending the process while another is stuck.
+var mayCrash sync.Mutex
+
 // handle acts as the message's name says, and prints what it does.
 func handle[T any](ctx context.Context, _ T, d *settle.Delivery) settle.Outcome {
 	var m struct{ Name string }
@@ -86,7 +90,12 @@ func handle[T any](ctx context.Context, _ T, d *settle.Delivery) settle.Outcome 
 		timedOut.Store(errors.Is(ctx.Err(), context.DeadlineExceeded))
 		fmt.Println("hanging has returned:", ctx.Err())
 		return settle.Retry(ctx.Err())
+	case m.Name == "stuck":
+		mayCrash.Lock()
+		fmt.Println("stuck is running")
+		select {}
 	case m.Name == "crashing":
+		mayCrash.Lock()
 		os.Exit(crashStatus)
 	}
 	work()
