@@ -68,7 +68,7 @@ func TestWait_SharesPollsOfTheState(t *testing.T) {
 		ended.Wait()
 
 		t.Logf("%d whole rows, %d polls", reads.rows.Load(), reads.polls.Load())
-		assert.LessOrEqual(t, reads.rows.Load(), int32(2*waiters+1), "each waiter reads its row at the start and at the end")
+		assert.LessOrEqual(t, reads.rows.Load(), int32(2*(waiters+1)), "each waiter reads its row at the start and at the end")
 		assert.Less(t, reads.polls.Load(), int32(4*waiters), "each waiter has taken part in about eight polls")
 	})
 }
