@@ -16,14 +16,12 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// This file joins and leaves the group, and takes and gives up partitions.
+// This file joins the group, and takes and gives up partitions.
 
 const (
 	// joinPatience is how long Open waits for the group to accept or reject the member. A rebalance can
 	// take far longer than a start may.
 	joinPatience = 2 * time.Second
-	// leavePatience is how long Close waits for the client library to leave the group.
-	leavePatience = time.Second
 	// cancelGrace is how long the cancelled handlers of a revoked partition get to return.
 	cancelGrace = time.Second
 )
@@ -32,8 +30,8 @@ const (
 func (c *consumer) join(ctx context.Context) (err error) {
 	s := c.source
 	var commits map[partitionID]kmsg.OffsetFetchResponseGroupTopicPartition // passed between two callbacks
-	options := slices.Concat(fetchOptions, s.Broker.clientOptions(
-		kgo.WithContext(c.ctx), kgo.WithHooks(c),
+	options := slices.Concat(fetchOptions, s.Broker.retryDefaults(), s.Broker.clientOptions(
+		kgo.WithContext(c.ctx), kgo.WithHooks(c), kgo.RetryTimeoutFn(s.retryTimeout),
 		kgo.ConsumerGroup(s.Group), kgo.ConsumeTopics(slices.Collect(maps.Keys(c.topics))...),
 		kgo.Balancers(s.balancer()), kgo.DisableAutoCommit(), kgo.KeepControlRecords(),
 		kgo.SessionTimeout(s.sessionTimeout()), kgo.RebalanceTimeout(s.rebalanceTimeout()),
@@ -92,27 +90,6 @@ func (c *consumer) join(ctx context.Context) (err error) {
 		}
 	}
 	return err
-}
-
-// leave leaves the group, so that its partitions move without waiting for the session timeout.
-func (c *consumer) leave(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, 5*leavePatience)
-	defer cancel()
-	c.goroutines.Go(func() {
-		defer cancel()
-		_ = c.client.LeaveGroupContext(ctx)
-	})
-	select {
-	case <-ctx.Done():
-		return
-	case <-time.After(leavePatience):
-	}
-	// The library first waits for a running join, which lasts as long as the slowest member needs.
-	request := kmsg.NewPtrLeaveGroupRequest()
-	request.Group = c.source.Group
-	request.MemberID, _ = c.client.GroupMetadata()
-	request.Members = []kmsg.LeaveGroupRequestMember{{MemberID: request.MemberID}}
-	_, _ = request.RequestWith(ctx, c.client)
 }
 
 // topicName returns the name of a topic in a response, which has only its ID in newer versions.
