@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -78,8 +79,9 @@ type Broker struct {
 	// producer sends batches. solo sends one record at a time, so that a rejection identifies its record.
 	producer, solo producer
 	responses      responseLog
-	removals       sync.Map // *removals by dead-letter topic
-	established    sync.Map // the keys are the groups that have had an assignment
+	removals       sync.Map    // *removals by dead-letter topic
+	established    sync.Map    // the keys are the groups that have had an assignment
+	lacksRange     atomic.Bool // the cluster has rejected its range assignor
 
 	ctx        context.Context // ends with Close
 	cancel     context.CancelFunc

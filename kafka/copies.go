@@ -78,7 +78,7 @@ func (d *delivery) copyTo(topic string, omit func(name string) bool) *kgo.Record
 	addText(r, HeaderTopic, origin)
 	addNumber(r, HeaderPartition, partition)
 	addNumber(r, HeaderOffset, offset)
-	if s := d.owner.source; s.RetryTopic != "" || s.RedriveTopic != "" {
+	if s := d.owner.source; s.consumesCopies() {
 		addText(r, headerSources, strings.Join(s.sourceTopics(), ","))
 	}
 	if !d.Published.IsZero() {

@@ -300,6 +300,7 @@ func (c *consumer) evict(context.Context, *kgo.Client, map[string][]int32) {
 
 // OnGroupManageError implements kgo.HookGroupManageError.
 func (c *consumer) OnGroupManageError(err error) {
+	c.source.noteMissingRange(err)
 	c.mu.Lock()
 	defer c.unlock()
 	c.lose(c.source.groupError(err))

@@ -59,41 +59,28 @@ func (c *consumer) busyKeys(p *partition) (busy map[string]bool) {
 	return busy
 }
 
-// balancer returns the assignor of the group.
-func (s *Subscription) balancer() kgo.GroupBalancer {
-	switch {
-	case !s.ordersRedrives():
-		return kgo.CooperativeStickyBalancer()
-	case s.Protocol == ConsumerProtocol: // the broker's range assignor keeps equal numbers together
-		return kgo.RangeBalancer()
-	}
-	return numberBalancer{kgo.CooperativeStickyBalancer()}
-}
-
 // numberBalancer is the cooperative-sticky assignor, except that partitions with the same number go to
 // the same member. It has the same protocol name, so a rolling deploy can introduce it.
-type numberBalancer struct{ kgo.GroupBalancer }
+type numberBalancer struct{ sourceBalancer }
 
 // MemberBalancer implements kgo.GroupBalancer.
 func (n numberBalancer) MemberBalancer(members []kmsg.JoinGroupResponseMember) (kgo.GroupMemberBalancer, map[string]struct{}, error) {
-	b, err := kgo.NewConsumerBalancer(n, members)
-	return b, b.MemberTopics(), err
+	return newMemberBalancer(n, members)
 }
 
 // Balance implements kgo.ConsumerBalancerBalance. It balances the topic with the most partitions, and
 // lets the others follow. If the members consume different topics, it balances them all as usual.
 func (n numberBalancer) Balance(b *kgo.ConsumerBalancer, partitions map[string]int32) kgo.IntoSyncAssignment {
-	sticky := n.GroupBalancer.(kgo.ConsumerBalancerBalance)
 	_, first := b.MemberAt(0)
 	alike := len(first.Topics) > 0
 	b.EachMember(func(_ *kmsg.JoinGroupResponseMember, other *kmsg.ConsumerMemberMetadata) {
 		alike = alike && slices.Equal(first.Topics, other.Topics)
 	})
 	if !alike {
-		return sticky.Balance(b, partitions)
+		return n.sourceBalancer.Balance(b, partitions)
 	}
 	lead := slices.MaxFunc(first.Topics, func(x, y string) int { return cmp.Compare(partitions[x], partitions[y]) })
-	owners := sticky.Balance(b, map[string]int32{lead: partitions[lead]}).(*kgo.BalancePlan).AsMemberIDMap()
+	owners := n.stickyOwners(b, map[string]int32{lead: partitions[lead]})
 	plan := b.NewPlan()
 	b.EachMember(func(member *kmsg.JoinGroupResponseMember, _ *kmsg.ConsumerMemberMetadata) {
 		for _, number := range owners[member.MemberID][lead] {

@@ -227,6 +227,7 @@ func (s *Subscription) open(ctx context.Context, r settle.Registration) (settle.
 	if err != nil {
 		return nil, err
 	}
+	s.warnOfUnevenSpread(r)
 	c := newConsumer(s, r, topics)
 	c.established = s.isEstablished(ctx)
 	if err := c.join(ctx); err != nil {
