@@ -76,7 +76,7 @@ type Broker struct {
 	client  *kgo.Client // for metadata, offsets and other admin requests
 	hooked  bool        // ClientOptions has hooks, which may keep published records
 
-	// producer sends batches. solo sends one record at a time, so that a rejection identifies its record.
+	// producer sends batches. solo sends one record per topic at a time, so that a rejection identifies its record.
 	producer, solo producer
 	responses      responseLog
 	removals       sync.Map    // *removals by dead-letter topic
@@ -123,7 +123,7 @@ func New(config Config) (*Broker, error) {
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.producer.broker = b
 	b.solo.broker = b
-	b.solo.turn = make(chan struct{}, 1)
+	b.solo.turns = new(sync.Map)
 	return b, nil
 }
 

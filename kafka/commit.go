@@ -259,10 +259,10 @@ func (c *consumer) takeSnapshots() (snapshots []*snapshot) {
 	for _, p := range c.partitions {
 		if p.mark >= 0 && (p.changes != p.saved || probe) {
 			snapshots = append(snapshots, &snapshot{partition: p, ledger: p.ledger(), changes: p.changes, uncommitted: p.uncommitted, unsaved: len(p.unsaved)})
-			probe = false
+			probe = probe && p.holdsCopies // its commit can be denied without ending the session
 		}
 	}
-	if probe { // no partition has a position, so there is nothing to fence
+	if probe && len(snapshots) == 0 { // no partition has a position, so there is nothing to fence
 		c.contact = time.Now()
 	}
 	c.sinceCommit = 0
@@ -306,7 +306,7 @@ func (c *consumer) commitFailure(topic string, err error) error {
 	case isEviction(err):
 		c.lose(err)
 		c.dropAll()
-	case endsSession(err):
+	case endsSession(err) && !c.deniesCopies(topic, err):
 		c.lose(err)
 	case !c.commitFailed && c.lost == nil:
 		c.commitFailed = true

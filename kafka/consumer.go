@@ -60,6 +60,7 @@ type consumer struct {
 	sinceCommit    int           // settlements since the latest commit began
 	contact        time.Time     // when the latest commit that proved the membership was sent
 	progressed     chan struct{} // see awaitCommit; nil if nobody waits
+	copyOverdue    time.Time     // when Settle last found an overdue copy
 	commitFailed   bool          // a failure was reported, and no commit has succeeded since
 }
 
@@ -128,7 +129,8 @@ func (c *consumer) Traits() settle.Traits {
 		StoreCrashes: c.storeCrashes,
 	}
 	if c.reg.DeadLetter != "" || c.source.RetryTopic != "" {
-		t.Settlers = 2 // one can wait for a copy while the other applies acks
+		t.Settlers = 2                                   // one can wait for a copy while the other applies acks
+		t.MaxHeld = max(c.reg.Prefetch, c.reg.MaxParked) // unconfirmed copies do not take the capacity of other records
 	}
 	if !ordered { // a key waits for its settlement
 		t.Gather = min(128, c.maxUncommitted/8)

@@ -113,6 +113,11 @@ func (s *Subscription) createTopic(ctx context.Context, logger *slog.Logger, use
 		return s.Broker.connectionError(s.Name(), fmt.Errorf("create topic %q: %w", use.name, err))
 	}
 	fix := fmt.Sprintf("create it with kafka-topics.sh --create --topic %s --partitions %d --config retention.ms=%s", use.name, shape.partitions, retention)
+	for _, name := range []string{"min.insync.replicas", "max.message.bytes"} {
+		if value := configs[name]; value != nil {
+			fix += fmt.Sprintf(" --config %s=%s", name, *value)
+		}
+	}
 	if errors.Is(err, kerr.TopicAuthorizationFailed) {
 		fix += ", or grant the Create permission on it"
 	}

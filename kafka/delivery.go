@@ -21,9 +21,10 @@ type delivery struct {
 	crashes   int32 // Delivery.Crashes, which a handler could change
 
 	// consumer.mu guards the fields below.
-	entry     *entry // nil once the delivery is settled or revoked
-	withdrawn bool   // it was revoked before its handler started, and is not settled yet
-	marked    bool   // storeCrashes was called
+	entry     *entry       // nil once the delivery is settled or revoked
+	withdrawn bool         // it was revoked before its handler started, and is not settled yet
+	marked    bool         // storeCrashes was called
+	copy      *pendingCopy // the copy whose result Settle has not returned yet
 }
 
 // As sets *target to the record if target is a **kgo.Record.

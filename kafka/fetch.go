@@ -205,6 +205,10 @@ func (c *consumer) fetchError(topic string, p *partition, err error) error {
 		return nil
 	}
 	err = c.topicError(topic, err)
+	if c.deniesCopies(topic, err) {
+		c.client.PauseFetchTopics(topic) // the client would retry without backoff; the watcher resumes it
+		return err
+	}
 	if endsSession(err) || errors.As(err, new(*kgo.ErrGroupSession)) {
 		c.lose(err)
 		return nil

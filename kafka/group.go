@@ -117,6 +117,13 @@ func endsSession(err error) bool {
 	return ok && (!config.MayPass || config.Setting == "Topic")
 }
 
+// deniesCopies reports whether err means that a permission on RetryTopic or RedriveTopic was withdrawn.
+// The session survives that, because the source topics do not depend on them.
+func (c *consumer) deniesCopies(topic string, err error) bool {
+	t := c.topics[topic]
+	return t != nil && t.holdsCopies && errors.Is(err, kerr.TopicAuthorizationFailed)
+}
+
 // readCommits returns the group's commits for newly assigned partitions. After an error for one
 // partition, the client library would silently not consume it.
 func (c *consumer) readCommits(response *kmsg.OffsetFetchResponse) (map[partitionID]kmsg.OffsetFetchResponseGroupTopicPartition, error) {

@@ -112,7 +112,8 @@ func isRecordError(err error) bool {
 // after errors that a client never recovers from: a recreated topic, or a denied producer ID.
 type producer struct {
 	broker *Broker
-	turn   chan struct{} // if not nil, it admits one send at a time
+	// turns, if not nil, admits one send at a time for each topic. Its values are channels with one slot.
+	turns *sync.Map
 	// connectErr is the result of the latest connection attempt. The library retries without returning it.
 	connectErr atomic.Pointer[error]
 
@@ -134,7 +135,7 @@ func (p *producer) acquire() (*producerClient, error) {
 	if p.current == nil {
 		options := p.broker.clientOptions(kgo.WithHooks(p), kgo.WithLogger(&p.broker.responses), kgo.WithContext(p.broker.ctx),
 			kgo.RecordPartitioner(p.broker.partitioner()))
-		if p.turn != nil {
+		if p.turns != nil {
 			limit := min(maxSoloSize, p.broker.client.OptValue(kgo.BrokerMaxWriteBytes).(int32))
 			options = append(options, kgo.ProducerBatchMaxBytes(limit), kgo.ProducerLinger(0))
 		}
@@ -208,10 +209,12 @@ func (p *producer) send(ctx context.Context, records []*kgo.Record, errs []error
 // sendSync blocks until the library has reported every record to OnProduceRecordUnbuffered. An error
 // means that no record was sent.
 func (p *producer) sendSync(ctx context.Context, records []*kgo.Record) error {
-	if p.turn != nil {
+	if p.turns != nil {
+		stored, _ := p.turns.LoadOrStore(records[0].Topic, make(chan struct{}, 1))
+		turn := stored.(chan struct{})
 		select {
-		case p.turn <- struct{}{}:
-			defer func() { <-p.turn }()
+		case turn <- struct{}{}:
+			defer func() { <-turn }()
 		case <-ctx.Done():
 		}
 	}

@@ -8,48 +8,43 @@ import (
 	"math"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
-
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/crash"
-	"github.com/settlemq/settle/internal/reason"
 )
 
 // This file applies verdicts to the partitions. The next commit makes them durable.
 
-// shortCause is the length of the cause in a dead letter that was too large with the whole cause.
-const shortCause = 64
-
 var errRevoked = fmt.Errorf("kafka: the partition has moved to another consumer, or the delivery is already settled: %w", settle.ErrLeaseLost)
-
-// pendingCopy is a settlement that needs a confirmed copy first.
-type pendingCopy struct {
-	*settle.Settlement
-	delivery *delivery
-	state    progress // of a retry copy
-}
 
 // Settle implements settle.Consumer.
 func (c *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
-	var copies []pendingCopy
+	copies := make(map[*settle.Settlement]*pendingCopy)
+	var unsent []*pendingCopy
 	c.mu.Lock()
 	for i := range batch {
 		s := &batch[i]
 		d, _ := s.Delivery.Native.(*delivery)
+		if d != nil && d.owner == c && d.copy != nil && d.copy.verdict.Action == s.Verdict.Action {
+			copies[s] = d.copy
+			continue
+		}
 		if s.Err = c.checkOwner(d); s.Err != nil {
 			continue
 		}
+		d.copy = nil
 		if d.withdrawn {
 			d.withdrawn = false
 		} else if state, needsCopy := c.apply(d, s); needsCopy {
-			copies = append(copies, pendingCopy{s, d, state})
+			d.copy = c.newCopy(d, s.Verdict, state)
+			copies[s] = d.copy
+			unsent = append(unsent, d.copy)
 		}
 	}
+	patience := c.startCopies(unsent)
 	c.afterSettle()
 	c.unlock()
 	if len(copies) > 0 {
-		c.settleCopies(ctx, copies)
+		c.awaitCopies(ctx, copies, patience)
 	}
 	if c.reg.MaxCrashes > 0 {
 		c.commitSuspects(ctx, batch)
@@ -168,54 +163,4 @@ func (d *delivery) release() {
 	d.partition.setCrashes(d.entry, d.crashes)
 	d.partition.requeue(d.entry, d.entry.progress)
 	d.entry = nil
-}
-
-// settleCopies publishes the copies, and finishes each original whose copy is confirmed.
-func (c *consumer) settleCopies(ctx context.Context, copies []pendingCopy) {
-	records := make([]*kgo.Record, len(copies))
-	for i, one := range copies {
-		if one.Verdict.Action == settle.ActionDeadLetter {
-			records[i] = one.delivery.deadCopy(one.Verdict.Cause, reason.MaxText)
-		} else {
-			records[i] = one.delivery.retryCopy(one.state)
-		}
-	}
-	errs := c.source.Broker.produce(ctx, records)
-	for i, one := range copies {
-		if cause := one.Verdict.Cause; one.Verdict.Action == settle.ActionDeadLetter && errors.Is(errs[i], kerr.MessageTooLarge) &&
-			cause != nil && len(cause.Error()) > shortCause {
-			errs[i] = c.source.Broker.produce(ctx, []*kgo.Record{one.delivery.deadCopy(cause, shortCause)})[0]
-		}
-	}
-
-	c.mu.Lock()
-	defer c.unlock()
-	for i, one := range copies {
-		d := one.delivery
-		isRetry := one.Verdict.Action != settle.ActionDeadLetter
-		d.withdrawn = false // if it was withdrawn during the copy, it now counts as revoked
-		if one.Err = c.checkOwner(d); one.Err != nil {
-			continue
-		}
-		refused, _ := errors.AsType[*settle.RefusedError](errs[i])
-		switch {
-		case errs[i] == nil:
-			c.finish(d)
-			if isRetry {
-				c.commitBy(time.UnixMilli(one.state.due))
-				c.warnOfDeletion(c.source.RetryTopic, time.Now(), one.state.due, one.Verdict.Delay)
-			}
-		case refused != nil && isRetry: // the ledger can hold it too
-			c.postpone(d, one.state, one.Verdict.Delay)
-			c.notify(settle.Notice{Kind: settle.NoticeRefused, Delivery: &d.Delivery, Err: refused})
-		case refused != nil: // without the mark of a permanent error, so that the runtime parks it
-			one.Err = refused
-		default:
-			one.Err = fmt.Errorf("cannot publish the copy: %w", errs[i])
-		}
-		if one.Err != nil {
-			d.partition.setState(d.entry, entryStalled)
-		}
-	}
-	c.afterSettle()
 }

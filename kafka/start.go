@@ -12,21 +12,33 @@ import (
 // This file starts the partitions that have no committed offset. Their start is committed, because the
 // next owner might otherwise start at the end and skip records.
 
+// copyLookupTimeout limits how long an unavailable RetryTopic or RedriveTopic delays an assignment.
+const copyLookupTimeout = time.Second
+
 // startOffsets returns where the partitions without a commit start. It leaves out those whose leader
 // is unavailable; their first record or the watcher then sets the position.
 func (c *consumer) startOffsets(commits map[partitionID]kmsg.OffsetFetchResponseGroupTopicPartition) map[partitionID]int64 {
-	b := c.source.Broker
-	ctx, cancel := context.WithTimeout(c.ctx, c.lookupTimeout())
-	defer cancel()
+	began := time.Now()
 	starts := make(map[partitionID]int64)
-	for name, numbers := range withoutOffset(commits) {
+	missing := withoutOffset(commits)
+	for _, name := range c.source.consumedTopics() {
+		numbers := missing[name]
+		if len(numbers) == 0 {
+			continue
+		}
 		if ends := c.topics[name].ends; ends != nil {
 			for _, number := range numbers {
 				starts[partitionID{name, number}] = ends[number].Offset // 0 if it was added after Open
 			}
 			continue
 		}
-		oldest, _ := kadm.NewClient(b.client).ListStartOffsets(ctx, name)
+		timeout := c.lookupTimeout()
+		if c.topics[name].holdsCopies {
+			timeout = min(timeout, copyLookupTimeout)
+		}
+		ctx, cancel := context.WithDeadline(c.ctx, began.Add(timeout))
+		oldest, _ := kadm.NewClient(c.source.Broker.client).ListStartOffsets(ctx, name)
+		cancel()
 		for _, number := range numbers {
 			if start, ok := oldest.Lookup(name, number); ok && start.Err == nil {
 				starts[partitionID{name, number}] = start.Offset

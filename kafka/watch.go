@@ -67,6 +67,7 @@ func (c *consumer) runWatcher() {
 		var errs []error
 		for name, t := range c.topics {
 			errs = append(errs, c.checkTopic(name, t))
+			c.client.ResumeFetchTopics(name) // after a denied fetch
 		}
 		topics.Record(c.ctx, c.reg.Logger, topicsTask, errors.Join(errs...))
 		c.checkLedgers(interval)
@@ -105,7 +106,7 @@ func (c *consumer) checkTopic(name string, t *topicInfo) error {
 	}
 	c.mu.Lock()
 	defer c.unlock()
-	if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == "Topic" {
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == "Topic" && !c.deniesCopies(name, err) {
 		c.lose(err)
 	} else if err == nil && metadata.TopicID != t.id {
 		c.lose(c.source.groupError(errRecreated))
