@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/faults"
 )
 
 // rewritingAll is like rewriting, for several kinds of request.
@@ -82,8 +83,13 @@ func TestCoordinator_RemovesAMemberThatCouldNotLeave(t *testing.T) {
 		s.Protocol = protocol
 		s.SessionTimeout = 20 * time.Minute
 		direct := s
-		broker, line := c.faultyBroker()
-		s.Broker = broker
+		var left atomic.Bool // so that a timeout of the broker does not pass for a leave
+		line := faults.Proxy(t, c.seeds[0])
+		s.Broker = c.broker(through(line.Addr(), rewritingAll(func(response kmsg.Response) {
+			if r, ok := response.(*kmsg.ConsumerGroupHeartbeatResponse); !ok || r.MemberEpoch == -1 {
+				left.Store(true)
+			}
+		}, kmsg.LeaveGroup, kmsg.ConsumerGroupHeartbeat)))
 		opened, err := c.open(s, "")
 		require.NoError(t, err)
 		c.awaitCommitted(s, 0, 0)
@@ -98,11 +104,10 @@ func TestCoordinator_RemovesAMemberThatCouldNotLeave(t *testing.T) {
 		require.Len(t, members, 1)
 
 		line.Restore()
-		c.fill(s.Topic, 0, 0, 1)
-		c.serve(s, settle.Options{}, acknowledge).awaitSettled(1)
+		c.eventually("the coordinator has answered a leave", left.Load)
 		c.eventually("the old member is gone", func() bool {
 			members, err := direct.readMembers(c.ctx())
-			return err == nil && len(members) == 1
+			return err == nil && len(members) == 0
 		})
 	})
 }

@@ -3,6 +3,7 @@ package kafka
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"net"
 	"slices"
 	"sync"
@@ -128,16 +129,18 @@ func TestCopies_UnavailableTopicHoldsUpOnlyItsRecords(t *testing.T) {
 
 			want = append(want, c.fill(s.Topic, 0, 3, 300)...)
 			v.awaitSettled(100)
-			v.awaitCalls(300)
 			v.awaitNotice(settle.NoticeSettleFailed, test.reason)
+			want = append(want, c.fill(s.Topic, 0, 300, 360)...)
+			v.awaitSettled(120)
+			v.awaitCalls(360)
 			assert.Less(t, c.committed(*s, 0).At, int64(4))
 
 			fault.end()
-			c.awaitCommitted(*s, 0, 300)
+			c.awaitCommitted(*s, 0, 360)
 			v.stop()
 			assert.ElementsMatch(t, want, v.handled())
-			assert.Len(t, c.records(s.RetryTopic), 100)
-			assert.Len(t, c.records(options.DeadLetter), 100)
+			assert.Len(t, c.records(s.RetryTopic), 120)
+			assert.Len(t, c.records(options.DeadLetter), 120)
 			_, lost := v.notice(settle.NoticeLost, "")
 			assert.False(t, lost)
 		})
@@ -256,4 +259,33 @@ func TestProbe_CommitsASourcePartition(t *testing.T) {
 	c.addPartition(partitionID{"orders", 0}, ledger{})
 	snapshots := c.takeSnapshots()
 	assert.Equal(t, "orders", snapshots[len(snapshots)-1].partition.topic)
+}
+
+func TestDepth_FailsInsteadOfOmittingALeaderlessTopic(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	s := c.subscription(1)
+	s.RetryTopic = c.topic(1)
+	dead := c.topic(1)
+	c.createTopic(dead+removedSuffix, 1, "cleanup.policy=compact")
+	for name, topic := range map[string]string{"retry": s.RetryTopic, "dead letters": dead, "markers": dead + removedSuffix} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := newCluster(t)
+			fault := &topicFault{kind: "leaderless", topics: []string{topic}}
+			fault.active.Store(true)
+			s := s
+			s.Broker = c.broker(through(c.seeds[0], fault.wrap), func(config *Config) { config.OperationTimeout = time.Second })
+			c.eventually("the depth names the cause", func() bool {
+				_, err := s.Depth(c.ctx(), dead)
+				require.Error(t, err)
+				return errors.Is(err, kerr.LeaderNotAvailable)
+			})
+			fault.end()
+			c.eventually("the depth is available", func() bool {
+				_, err := s.Depth(c.ctx(), dead)
+				return err == nil
+			})
+		})
+	}
 }
