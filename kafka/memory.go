@@ -7,7 +7,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// This file applies Subscription.MaxWaitingBytes.
+// This file applies Subscription.MaxWaitingBytes. Records that cannot move to RetryTopic, such as those in
+// the ledger of a newly assigned partition, can exceed it.
 
 // recordOverhead is the approximate memory of a fetched record, without its contents.
 const recordOverhead = 200

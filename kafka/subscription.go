@@ -20,7 +20,8 @@ const (
 	// ClassicProtocol uses the cooperative-sticky assignor, and works with every supported broker.
 	ClassicProtocol Protocol = iota
 	// ConsumerProtocol lets the broker assign partitions (KIP-848). It needs Kafka 4.0, and franz-go
-	// recommends it from 4.3.
+	// recommends it from 4.3. A subscription to one topic with a RetryTopic or a RedriveTopic asks for
+	// the broker's range assignor, which spreads each topic evenly.
 	ConsumerProtocol
 )
 
@@ -60,6 +61,8 @@ type Subscription struct {
 	// FromNow starts a new group at the end of each partition. By default it starts with the oldest
 	// record. It has no effect on a partition for which the group has committed an offset. If a
 	// transaction is open on a partition, the group starts with that transaction's first record.
+	// Running consumers find an added partition within 30 s; one that starts before then can skip its
+	// first records.
 	FromNow bool
 	// OrderByKey handles the records with the same key one at a time and in the order of their
 	// partition, also across retries, delays, restarts and rebalances. A record that waits blocks the
