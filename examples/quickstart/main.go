@@ -10,8 +10,11 @@
 // again, and it delivers the rest.
 //
 // With -ui it prints the address of the web UI and keeps running. It then also runs a sample shop
-// with typed jobs in every state, a shared limit, schedules and an outbox; see shop.go. The shop has
-// problems for the UI to report, such as a failing job type and a stalled queue; see shop_trouble.go.
+// with typed jobs in every state, batches, a shared limit, schedules and an outbox; see shop.go. The
+// shop is healthy, apart from a few dead letters and one failing job type.
+//
+// With -problems, which implies -ui, the shop also has a stalled queue, an open circuit breaker and
+// other problems; see shop_problems.go.
 package main
 
 import (
@@ -40,7 +43,7 @@ type settings struct {
 	workers                 int
 	attempts                int
 	timeout                 time.Duration
-	verbose, ui             bool
+	verbose, ui, problems   bool
 }
 
 // deadGroup is the dead-letter queue that the app gives the queue webhooks.
@@ -59,14 +62,17 @@ func main() {
 	flag.IntVar(&s.attempts, "attempts", 5, "attempts before an event is dead-lettered")
 	flag.DurationVar(&s.timeout, "timeout", time.Second, "timeout of one HTTP request")
 	flag.BoolVar(&s.ui, "ui", false, "serve the web UI with sample jobs, and keep running until Ctrl+C")
+	flag.BoolVar(&s.problems, "problems", false, "like -ui, with many more problems for the web UI to report")
 	flag.BoolVar(&s.verbose, "v", false, "write debug logs to standard error")
 	flag.Parse()
+	s.ui = s.ui || s.problems
 	if flag.NArg() > 0 {
 		fmt.Fprintf(os.Stderr, "quickstart: unexpected argument %q; -help lists the flags\n", flag.Arg(0))
 		os.Exit(2)
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+	context.AfterFunc(ctx, stop) // a second Ctrl+C exits immediately
 	if err := run(ctx, s, os.Stdout, os.Stderr); err != nil {
 		fmt.Fprintln(os.Stderr, "quickstart:", err)
 		os.Exit(1)
@@ -148,7 +154,7 @@ func run(ctx context.Context, s settings, out, errs io.Writer) (err error) {
 	running, done := context.WithCancel(ctx)
 	defer done()
 	if s.ui {
-		shop, err := startShop(running, logger, errs)
+		shop, err := startShop(running, s.problems, logger, errs)
 		if err != nil {
 			return fmt.Errorf("starting the sample shop: %w", err)
 		}

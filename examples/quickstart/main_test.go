@@ -91,8 +91,8 @@ func TestRun_EndsWithEmptyQueue(t *testing.T) {
 	assert.Contains(t, out.String(), "still queued      0")
 }
 
-// With -ui the command keeps running. A dead letter that is redriven in the web UI must be delivered,
-// and every page must show the sample shop's data.
+// With -problems the command keeps running. A dead letter that is redriven in the web UI must be
+// delivered, and every page must show the sample shop's data.
 func TestUI_RedrivesDeadLetter(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "events.jsonl")
@@ -104,7 +104,7 @@ func TestUI_RedrivesDeadLetter(t *testing.T) {
 		}
 		return http.StatusOK
 	})
-	cmd, _ := command("-events", file, "-url", to.URL, "-ui", "-timeout", "1m")
+	cmd, _ := command("-events", file, "-url", to.URL, "-problems", "-timeout", "1m")
 	cmd.Stdout = nil
 	out, err := cmd.StdoutPipe()
 	require.NoError(t, err)

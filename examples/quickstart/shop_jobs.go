@@ -35,9 +35,15 @@ var (
 	chargeCard  = job.Define[payment]("payment.charge", job.Backoff(settle.Backoff{Base: 10 * time.Minute, Max: time.Hour}))
 	trackParcel = job.Define[parcel]("parcel.track")
 	buildReport = job.Define[report]("report.build")
+
+	indexProduct = job.Define[struct{}]("product.index")
+	sendInvoice  = job.Define[struct{}]("invoice.send")
+	issueRefund  = job.Define[struct{}]("refund.issue")
 )
 
 func salesReport(at time.Time) report { return report{Name: "sales", Day: at.Format(time.DateOnly)} }
+
+func succeed(context.Context, struct{}, *settle.Delivery) error { return nil }
 
 // handleShopJobs adds handlers that only simulate their work. Reports end early when stop is closed.
 func handleShopJobs(router *job.Router, stop <-chan struct{}) {
@@ -49,19 +55,24 @@ func handleShopJobs(router *job.Router, stop <-chan struct{}) {
 	})
 	chargeCard.Work(router, func(_ context.Context, p payment, d *settle.Delivery) error {
 		switch {
-		case p.Cents > 12_000:
+		case p.Cents > 16_000:
 			return settle.Permanent(errors.New("card declined: amount is over the card's limit"))
-		case d.Attempt == 1:
+		case p.Order%4 == 0 && d.Attempt == 1:
 			return errors.New("payment gateway returned 503") // retried after the backoff
 		}
 		return nil
 	})
 	trackParcel.Work(router, func(context.Context, parcel, *settle.Delivery) error {
-		return job.Snooze(2 * time.Minute) // not delivered yet, which is not a failure
+		return job.Snooze(30 * time.Minute) // not delivered yet, which is not a failure
+	})
+	indexProduct.Work(router, succeed)
+	sendInvoice.Work(router, succeed)
+	issueRefund.Work(router, func(context.Context, struct{}, *settle.Delivery) error {
+		return errors.New("bank API returned 401: the client certificate has expired")
 	})
 	buildReport.Work(router, func(ctx context.Context, _ report, _ *settle.Delivery) error {
 		select {
-		case <-time.After(10 * time.Second):
+		case <-time.After(5 * time.Second):
 			return nil
 		case <-stop:
 			return job.Snooze(time.Second)
