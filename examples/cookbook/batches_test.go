@@ -3,9 +3,11 @@ package cookbook
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/settlemem"
 )
 
@@ -15,21 +17,17 @@ func Example_batches() {
 	if err := clicks.Publish(ctx, settle.Message{ID: "1"}, settle.Message{ID: "2"}, settle.Message{ID: "3"}); err != nil {
 		panic(err)
 	}
-	save := func(_ context.Context, clicks []*settle.Delivery) error { // INSERT .. VALUES (..), (..), (..) ON CONFLICT DO NOTHING
-		fmt.Println(len(clicks), "clicks saved in one statement")
+	options := settle.JobOptions(1, "clicks.dead") // set by hand, because the app has no batch handlers
+	options.Timeout = time.Minute
+	options.BatchSize = 500
+	options.BatchWait = time.Second
+	a := app.NewWithoutDB(app.Config{})
+	a.Runtime.HandleBatch(clicks, func(ctx context.Context, batch []*settle.Delivery) []settle.Outcome {
+		fmt.Println(len(batch), "clicks saved in one statement") // if it fails, return settle.Retry(err) for each
 		stop()
-		return nil
-	}
-	rt := &settle.Runtime{}
-	rt.HandleBatch(clicks, func(ctx context.Context, batch []*settle.Delivery) []settle.Outcome {
-		err := save(ctx, batch)
-		outcomes := make([]settle.Outcome, len(batch)) // one for each
-		for i, d := range batch {
-			outcomes[i] = settle.Backoff{}.Outcome(d.Attempt, err)
-		}
-		return outcomes
-	}, settle.Options{BatchSize: 500, BatchWait: time.Second, MaxAttempts: 20, DeadLetter: "clicks.dead"})
-	fmt.Println("ended:", rt.Run(ctx))
+		return slices.Repeat([]settle.Outcome{settle.Ack()}, len(batch)) // one for each message
+	}, options)
+	fmt.Println("ended:", a.Run(ctx))
 	// Output:
 	// 3 clicks saved in one statement
 	// ended: <nil>

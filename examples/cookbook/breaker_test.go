@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/settlemem"
 )
 
@@ -16,8 +17,9 @@ func Example_circuitBreaker() {
 	if err := payments.Publish(ctx, settle.Message{Body: []byte("30 EUR")}); err != nil {
 		panic(err)
 	}
-	rt := &settle.Runtime{}
-	rt.Handle(payments, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+	breaker := settle.Breaker{After: 2, Pause: 100 * time.Millisecond} // use seconds in production
+	a := app.NewWithoutDB(app.Config{})
+	a.Consume(payments, 1, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		if d.Attempt < 4 {
 			fmt.Println("the bank is unavailable")
 			return settle.Retry(errors.New("the bank is unavailable"))
@@ -25,11 +27,8 @@ func Example_circuitBreaker() {
 		fmt.Printf("%s paid\n", d.Body)
 		stop()
 		return settle.Ack()
-	}, settle.Options{
-		MaxAttempts: 10, DeadLetter: "payments.dead",
-		Breaker: settle.Breaker{After: 2, Pause: 100 * time.Millisecond}, // use seconds in production
-	})
-	fmt.Println("ended:", rt.Run(ctx))
+	}, app.With(settle.Options{Breaker: breaker, Backoff: settle.Backoff{Base: 10 * time.Millisecond}}))
+	fmt.Println("ended:", a.Run(ctx))
 	// Output:
 	// the bank is unavailable
 	// the bank is unavailable

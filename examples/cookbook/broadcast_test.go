@@ -18,7 +18,7 @@ func TestBroadcast_ReachesEveryInstance(t *testing.T) {
 	evicted := make(chan string, 2)
 	for range 2 { // two instances of a service, each with a temporary queue of its own
 		prices := &rabbit.BroadcastQueue{Broker: broker, Bindings: []rabbit.Binding{{Exchange: "amq.topic", Key: "price.*"}}}
-		rt := &settle.Runtime{}
+		rt := &settle.Runtime{} // no app: an eviction needs no retries or dead letters
 		rt.Handle(prices, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			evicted <- string(d.Body)
 			return settle.Ack()

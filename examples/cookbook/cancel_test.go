@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
@@ -17,9 +17,10 @@ func Example_cancel() {
 	if err != nil {
 		panic(err)
 	}
-	reminders := db.Queue(sqlq.Jobs("jobs", "reminders"))
+	a := app.New(db, app.Config{})
+	reminders := a.EnqueueOnly("reminders")
 	reminder := settle.Message{Delay: 24 * time.Hour, Unique: settle.Unique{Key: "basket-7"}}
-	if err := errors.Join(reminders.CreateTable(ctx), reminders.Publish(ctx, reminder)); err != nil {
+	if err := errors.Join(a.Migrate(ctx), reminders.Publish(ctx, reminder)); err != nil {
 		panic(err)
 	}
 	found, err := reminders.GetUnique(ctx, "basket-7")

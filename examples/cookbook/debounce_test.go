@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/settlemem"
 )
 
@@ -20,13 +21,13 @@ func Example_debounce() {
 		}
 	}
 	fmt.Println("jobs:", indexing.Len())
-	rt := &settle.Runtime{}
-	rt.Handle(indexing, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+	a := app.NewWithoutDB(app.Config{})
+	a.Consume(indexing, 1, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		fmt.Printf("indexed %q\n", d.Body)
 		stop()
 		return settle.Ack()
-	}, settle.Options{MaxAttempts: 5, DeadLetter: "indexing.dead"})
-	fmt.Println("ended:", rt.Run(ctx))
+	})
+	fmt.Println("ended:", a.Run(ctx))
 	// Output:
 	// jobs: 1
 	// indexed "Hello"

@@ -8,17 +8,20 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/settlemem"
 )
 
 func Example_gracefulShutdown() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT) // from Kubernetes and systemd; from Ctrl+C
+	context.AfterFunc(ctx, stop)                                                             // a second Ctrl+C exits immediately
 	parcels := new(settlemem.Broker).Queue("parcels")
 	if err := parcels.Publish(ctx, settle.Message{Body: []byte("parcel 7")}); err != nil {
 		panic(err)
 	}
-	rt := &settle.Runtime{DrainTimeout: 20 * time.Second}
-	rt.Handle(parcels, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+	a := app.NewWithoutDB(app.Config{})
+	a.Runtime.DrainTimeout = 20 * time.Second
+	a.Consume(parcels, 8, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 		stop() // the same as SIGTERM
 		select {
 		case <-time.After(200 * time.Millisecond): // the work
@@ -27,8 +30,8 @@ func Example_gracefulShutdown() {
 		case <-ctx.Done(): // DrainTimeout has passed: another process gets the message
 			return settle.Retry(context.Cause(ctx))
 		}
-	}, settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "parcels.dead"})
-	fmt.Println("ended:", rt.Run(ctx)) // until the signal, and then until all work is done
+	})
+	fmt.Println("ended:", a.Run(ctx)) // until the signal, and then until all work is done
 	// Output:
 	// parcel 7: packed
 	// ended: <nil>

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
@@ -16,24 +17,21 @@ func Example_archive() {
 	if err != nil {
 		panic(err)
 	}
-	table := sqlq.Standard("jobs", "invoices")
+	table := sqlq.Standard("jobs", "")
 	table.Events = map[string][]string{"archived": {
 		"INSERT INTO archive (body, reason) SELECT payload, :reason FROM jobs WHERE id = :id",
 		"DELETE FROM jobs WHERE id = :id",
 	}}
-	invoices := db.Queue(table)
+	a := app.New(db, app.Config{Table: table})
+	invoices := a.Queue("invoices", 1)
 	_, err = db.SQL().ExecContext(ctx, "CREATE TABLE IF NOT EXISTS archive (body BLOB, reason TEXT)")
-	if err := errors.Join(err, invoices.CreateTable(ctx), invoices.Publish(ctx, settle.Message{Body: []byte("30 EUR")})); err != nil {
+	if err := errors.Join(err, a.Migrate(ctx), invoices.Publish(ctx, settle.Message{Body: []byte("30 EUR")})); err != nil {
 		panic(err)
 	}
-	rt := &settle.Runtime{}
-	handled := rt.Handle(invoices, func(context.Context, *settle.Delivery) settle.Outcome {
+	a.Router.Untyped = func(context.Context, *settle.Delivery) settle.Outcome {
 		stop()
 		return settle.Event("archived", settle.Args{"reason": "paid"})
-	}, settle.Options{MaxAttempts: 5, DeadLetter: "invoices.dead"})
-	fmt.Println("ended:", rt.Run(ctx))
-	fmt.Println(handled.Status().Counts.Events)
-	// Output:
-	// ended: <nil>
-	// map[archived:1]
+	}
+	fmt.Println(a.Run(ctx), a.Runtime.Status()[0].Counts.Events)
+	// Output: <nil> map[archived:1]
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/settlemem"
 )
 
@@ -19,13 +20,13 @@ func Example_expiry() {
 	if err := errors.Join(first, second); err != nil {
 		panic(err)
 	}
-	rt := &settle.Runtime{}
-	rt.Handle(codes, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+	a := app.NewWithoutDB(app.Config{})
+	a.Consume(codes, 1, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		fmt.Printf("%s is sent\n", d.Body)
 		stop()
 		return settle.Ack()
-	}, settle.Options{MaxAttempts: 5, DeadLetter: "codes.dead"})
-	fmt.Println("ended:", rt.Run(ctx))
+	})
+	fmt.Println("ended:", a.Run(ctx))
 	// Output:
 	// code 2 is sent
 	// ended: <nil>

@@ -5,11 +5,11 @@ import (
 	"database/sql"
 	"errors"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq/inbox"
 	"github.com/settlemq/settle/sqlq/sqlite"
@@ -24,14 +24,14 @@ func TestInbox_ExactlyOnce(t *testing.T) {
 	booked := inbox.New(db, inbox.Options{Consumer: "booking", Skipped: func(*settle.Delivery) { stop() }})
 	payments := new(settlemem.Broker).Queue("payments") // in your service: RabbitMQ or Pulsar
 	payment := settle.Message{ID: "payment-7", Body: []byte("30 EUR")}
-	require.NoError(t, errors.Join(err, booked.CreateTable(ctx), payments.Publish(ctx, payment, payment))) // twice
-	rt := &settle.Runtime{}
+	a := app.New(db, app.Config{})
+	require.NoError(t, errors.Join(err, a.Migrate(ctx, booked.Migrations()), payments.Publish(ctx, payment, payment))) // twice
 	calls := 0
-	booked.Handle(rt, payments, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
+	app.ConsumeTx(a, payments, 1, booked, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
 		_, err := tx.ExecContext(ctx, "INSERT INTO payment VALUES (?, ?)", d.ID, string(d.Body))
 		calls++
 		return settle.Backoff{}.Outcome(d.Attempt, err) // an Ack commits
-	}, settle.Options{MaxAttempts: 5, DeadLetter: "payments.dead", Timeout: time.Minute})
-	require.NoError(t, rt.Run(ctx))
+	})
+	require.NoError(t, a.Run(ctx))
 	require.Equal(t, 1, calls) // the duplicate was skipped
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/settlemem"
 )
 
@@ -16,18 +17,15 @@ func Example_oneAtATimeForEachCustomer() {
 			panic(err)
 		}
 	}
-	rt := &settle.Runtime{}
-	rt.Handle(orders, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+	a := app.NewWithoutDB(app.Config{})
+	a.Consume(orders, 8, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		fmt.Printf("%s orders %s\n", d.Key, d.Body)
 		if string(d.Body) == "a spoon" {
 			stop()
 		}
 		return settle.Ack()
-	}, settle.Options{
-		Workers: 8, MaxAttempts: 5, DeadLetter: "orders.dead",
-		Lane: func(d *settle.Delivery) string { return d.Key },
-	})
-	fmt.Println("ended:", rt.Run(ctx))
+	}, app.With(settle.Options{Lane: func(d *settle.Delivery) string { return d.Key }}))
+	fmt.Println("ended:", a.Run(ctx))
 	// Output:
 	// ann orders a kettle
 	// ann orders a cup

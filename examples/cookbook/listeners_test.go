@@ -5,20 +5,21 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/job"
-	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-var OrderPlaced = job.Define[int]("order.placed") // each listener handles it in its own router
+var OrderPlaced = job.Define[int]("order.placed") // each listener is an app with its own handler for it
 
 func TestEvent_ReachesEveryListener(t *testing.T) {
 	ctx := t.Context()
 	db, err := sqlite.Open(t.TempDir()+"/shop.db", sqlite.Options{})
 	require.NoError(t, err)
 	defer db.Close()
-	listeners := []*sqlite.Queue{db.Queue(sqlq.Jobs("jobs", "billing")), db.Queue(sqlq.Jobs("jobs", "shipping"))}
-	require.NoError(t, listeners[0].CreateTable(ctx)) // the queues share one table
+	a := app.New(db, app.Config{})
+	listeners := []*sqlite.Queue{a.EnqueueOnly("billing"), a.EnqueueOnly("shipping")}
+	require.NoError(t, a.Migrate(ctx))
 
 	tx, err := db.SQL().BeginTx(ctx, nil) // add your own writes to tx
 	require.NoError(t, err)

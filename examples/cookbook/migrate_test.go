@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
@@ -15,15 +15,16 @@ func Example_migrate() {
 	if err != nil {
 		panic(err)
 	}
-	jobs := db.Queue(sqlq.Standard("jobs", "emails"))
-	created := jobs.CreateTable(ctx)
+	a := app.New(db, app.Config{})
+	jobs := a.EnqueueOnly("emails")
+	created := a.Migrate(ctx)
 	_, err = db.SQL().ExecContext(ctx, "ALTER TABLE jobs DROP COLUMN expires_at") // simulates an older release
 	if err := errors.Join(created, err); err != nil {
 		panic(err)
 	}
 	missing, err := jobs.Diff(ctx)
 	fmt.Print(missing, err, "\n")
-	if _, err := db.SQL().ExecContext(ctx, missing); err != nil { // better: put it into your next migration
+	if _, err := db.SQL().ExecContext(ctx, missing); err != nil { // for your migration tool; or call a.Migrate
 		panic(err)
 	}
 	missing, err = jobs.Diff(ctx)

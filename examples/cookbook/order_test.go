@@ -2,38 +2,35 @@ package cookbook
 
 import (
 	"context"
-	"errors"
-	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-func Example_inOrder() {
-	ctx, stop := context.WithCancel(context.Background())
-	db, err := sqlite.Open("moves.db", sqlite.Options{})
-	if err != nil {
-		panic(err)
-	}
-	table := sqlq.Standard("jobs", "moves")
-	table.FIFO = true // by Message.Key
-	moves := db.Queue(table)
-	messages := []settle.Message{{Key: "ann", Body: []byte("Rome")}, {Key: "ann", Body: []byte("Oslo")}}
-	if err := errors.Join(moves.CreateTable(ctx), moves.Publish(ctx, messages...)); err != nil {
-		panic(err)
-	}
-	rt := &settle.Runtime{}
-	rt.Handle(moves, func(_ context.Context, d *settle.Delivery) settle.Outcome {
-		fmt.Printf("%s moves to %s\n", d.Key, d.Body)
-		if string(d.Body) == "Oslo" {
+func TestFIFO_KeepsTheOrderOfAKey(t *testing.T) {
+	ctx, stop := context.WithCancel(t.Context())
+	db, err := sqlite.Open(t.TempDir()+"/moves.db", sqlite.Options{})
+	require.NoError(t, err)
+	defer db.Close()
+	table := sqlq.Standard("jobs", "")
+	table.FIFO = true // by Message.Key, in every queue of this app
+	a := app.New(db, app.Config{Table: table})
+	moves := a.Queue("moves", 8)
+	require.NoError(t, a.Migrate(ctx))
+	require.NoError(t, moves.Publish(ctx, settle.Message{Key: "ann", Body: []byte("Rome")}, settle.Message{Key: "ann", Body: []byte("Oslo")}))
+	cities := make(chan string, 2)
+	a.Router.Untyped = func(_ context.Context, d *settle.Delivery) settle.Outcome {
+		cities <- string(d.Body)
+		if len(cities) == 2 {
 			stop()
 		}
 		return settle.Ack()
-	}, settle.Options{Workers: 8, MaxAttempts: 10, DeadLetter: "moves.dead"})
-	fmt.Println("ended:", rt.Run(ctx))
-	// Output:
-	// ann moves to Rome
-	// ann moves to Oslo
-	// ended: <nil>
+	}
+	require.NoError(t, a.Run(ctx))
+	require.Equal(t, []string{"Rome", "Oslo"}, []string{<-cities, <-cities})
 }

@@ -5,11 +5,11 @@ import (
 	"database/sql"
 	"errors"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq/inbox"
 	"github.com/settlemq/settle/sqlq/outbox"
@@ -25,13 +25,13 @@ func TestOutbox_ConsumeWriteAndPublish(t *testing.T) {
 	var last outbox.Event
 	events := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Observe: func(e outbox.Event) { last = e; stop() }})
 	payments := new(settlemem.Broker).Queue("payments") // in your service: RabbitMQ or Pulsar
-	require.NoError(t, errors.Join(booked.CreateTable(ctx), events.CreateTable(ctx), payments.Publish(ctx, settle.Message{ID: "7"})))
-	rt := &settle.Runtime{}
-	rt.Add(&outbox.Relay{Box: events, Publisher: payments, Done: outbox.OnConfirm}) // sends committed records
-	booked.Handle(rt, payments, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
+	a := app.New(db, app.Config{})
+	require.NoError(t, errors.Join(a.Migrate(ctx, booked.Migrations(), events.Migrations()), payments.Publish(ctx, settle.Message{ID: "7"})))
+	a.Runtime.Add(&outbox.Relay{Box: events, Publisher: payments, Done: outbox.OnConfirm}) // sends committed records
+	app.ConsumeTx(a, payments, 1, booked, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
 		err := events.Record(ctx, sqlite.Tx(tx), settle.Message{To: "receipts", Body: d.Body}) // add your own writes to tx
 		return settle.Backoff{}.Outcome(d.Attempt, err)                                        // an Ack commits all
-	}, settle.Options{MaxAttempts: 5, DeadLetter: "payments.dead", Timeout: time.Minute})
-	require.NoError(t, rt.Run(ctx))
+	})
+	require.NoError(t, a.Run(ctx))
 	require.Equal(t, outbox.EventSent, last.Kind)
 }

@@ -8,18 +8,18 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/health"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/settlemem"
 )
 
 func Example_probes() {
 	ctx, stop := context.WithCancel(context.Background())
-	rt := &settle.Runtime{}
-	rt.Handle(new(settlemem.Broker).Queue("emails"), func(context.Context, *settle.Delivery) settle.Outcome {
+	a := app.NewWithoutDB(app.Config{})
+	a.Consume(new(settlemem.Broker).Queue("emails"), 8, func(context.Context, *settle.Delivery) settle.Outcome {
 		return settle.Ack()
-	}, settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "emails.dead"})
+	})
 
-	inside := httptest.NewServer(health.Handler(rt)) // in your service: http.ListenAndServe(":8081", health.Handler(rt))
+	inside := httptest.NewServer(a.Health()) // in your service: http.ListenAndServe(":8081", a.Health())
 	defer inside.Close()
 	go func() { // Kubernetes
 		for {
@@ -31,7 +31,7 @@ func Example_probes() {
 			time.Sleep(10 * time.Millisecond)
 		}
 	}()
-	fmt.Println("ended:", rt.Run(ctx))
+	fmt.Println("ended:", a.Run(ctx))
 	// Output:
 	// ready
 	// ended: <nil>

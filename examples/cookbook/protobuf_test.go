@@ -8,6 +8,7 @@ import (
 	pb "google.golang.org/protobuf/types/known/wrapperspb" // stands in for your generated package
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settlemem"
 )
@@ -21,18 +22,17 @@ var greet = job.DefineWith("greet", job.Codec[*pb.StringValue]{
 func Example_protobufJob() {
 	ctx, stop := context.WithCancel(context.Background())
 	queue := new(settlemem.Broker).Queue("greetings")
-	router := job.NewRouter()
-	rt := &settle.Runtime{}
+	a := app.NewWithoutDB(app.Config{})
 	if _, err := greet.Enqueue(ctx, queue, pb.String("ann")); err != nil {
 		panic(err)
 	}
-	greet.Work(router, func(_ context.Context, name *pb.StringValue, _ *settle.Delivery) error {
+	greet.Work(a.Router, func(_ context.Context, name *pb.StringValue, _ *settle.Delivery) error {
 		fmt.Println("hello,", name.GetValue())
 		stop()
 		return nil
 	})
-	rt.Handle(queue, router.Handler(), settle.Options{MaxAttempts: 5, DeadLetter: "greetings.dead"})
-	fmt.Println("ended:", rt.Run(ctx))
+	a.Consume(queue, 1, a.Router.Handler())
+	fmt.Println("ended:", a.Run(ctx))
 	// Output:
 	// hello, ann
 	// ended: <nil>

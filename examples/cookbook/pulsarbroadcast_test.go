@@ -19,7 +19,7 @@ func Example_pulsarBroadcast() {
 	// An instance misses the messages published while it is disconnected.
 	changes := &pulsar.Subscription{Broker: broker, Topic: "price-changes", SubscriptionName: "cache", Broadcast: true}
 	var prices sync.Map
-	rt := &settle.Runtime{}
+	rt := &settle.Runtime{} // no app: an eviction needs no retries or dead letters
 	rt.Handle(changes, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		prices.Delete(d.Key)
 		return settle.Ack()

@@ -7,6 +7,7 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/pulsar"
 )
 
@@ -16,10 +17,14 @@ func Example_pulsarTopicPattern() {
 		panic(err)
 	}
 	defer broker.Close(context.Background())
-	// A fixed list of topics.
-	listed := &pulsar.Subscription{Broker: broker, Topics: []string{"refunds", "chargebacks"}, SubscriptionName: "audit"}
-	// Every topic that matches a regular expression. New topics are found within DiscoveryInterval.
-	matched := &pulsar.Subscription{Broker: broker, TopicPattern: "public/default/orders-.*", SubscriptionName: "audit"}
+	listed := &pulsar.Subscription{
+		Broker: broker, SubscriptionName: "audit", DurableDelays: true, RetryTopic: "refunds-audit-retry",
+		Topics: []string{"refunds", "chargebacks"},
+	}
+	matched := &pulsar.Subscription{
+		Broker: broker, SubscriptionName: "audit", DurableDelays: true, RetryTopic: "audit-retry",
+		TopicPattern: "public/default/orders-.*", // new topics are found within DiscoveryInterval
+	}
 	audit := func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		var m client.Message
 		if d.As(&m) {
@@ -27,8 +32,8 @@ func Example_pulsarTopicPattern() {
 		}
 		return settle.Ack()
 	}
-	rt := &settle.Runtime{}
-	rt.Handle(listed, audit, settle.Options{})
-	rt.Handle(matched, audit, settle.Options{MaxAttempts: 5, DeadLetter: "audit-dead"})
-	fmt.Println("ended:", rt.Run(context.Background()))
+	a := app.NewWithoutDB(app.Config{})
+	a.Consume(listed, 8, audit)
+	a.Consume(matched, 8, audit)
+	fmt.Println("ended:", a.Run(context.Background()))
 }
