@@ -7,16 +7,17 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"log"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/examples/internal/program"
+	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
@@ -25,31 +26,30 @@ import (
 const workerEnv = "CRASHES_WORKER"
 
 func main() {
-	var err error
-	if path := os.Getenv(workerEnv); path != "" {
-		err = work(context.Background(), path)
-	} else {
-		err = supervise(context.Background(), os.Stdout)
-	}
-	if err != nil {
-		log.Fatal(err)
-	}
+	program.Main("crashes", "", func(ctx context.Context, out io.Writer) error {
+		if path := os.Getenv(workerEnv); path != "" {
+			return work(ctx, path)
+		}
+		return supervise(ctx, out)
+	})
 }
 
-func images(db *sqlite.DB) *sqlite.Queue {
-	table := sqlq.Standard("jobs", "images")
+var resizeImage = job.Define[string]("image.resize")
+
+func newApp(db *sqlite.DB) *app.App[*sqlite.Queue] {
+	table := sqlq.Jobs("jobs", "")
 	table.Form = sqlq.Lease{For: time.Second} // so that the example recovers quickly
-	return db.Queue(table)
+	return app.New(db, app.Config{Table: table})
 }
 
-func resize(_ context.Context, d *settle.Delivery) settle.Outcome {
-	if string(d.Body) == "huge.png" {
+func resize(_ context.Context, file string, _ *settle.Delivery) error {
+	if file == "huge.png" {
 		go func() { panic("out of memory") }() // nothing can recover a panic in another goroutine
 		select {}
 	}
 	time.Sleep(100 * time.Millisecond)
-	fmt.Printf("resized %s\n", d.Body)
-	return settle.Ack()
+	fmt.Printf("resized %s\n", file)
+	return nil
 }
 
 // work handles jobs until the queue is empty.
@@ -59,9 +59,9 @@ func work(ctx context.Context, path string) error {
 		return err
 	}
 	defer db.Close()
-	queue := images(db)
-	var rt settle.Runtime
-	rt.Handle(queue, resize, settle.Options{Workers: 8, MaxAttempts: 3, MaxCrashes: 2, DeadLetter: "images.dead"})
+	a := newApp(db)
+	resizeImage.Work(a.Router, resize)
+	queue := a.Queue("images", 8) // the app isolates crashes by default
 
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
@@ -72,7 +72,7 @@ func work(ctx context.Context, path string) error {
 			}
 		}
 	}()
-	return rt.Run(ctx)
+	return a.Run(ctx)
 }
 
 // supervise enqueues the jobs, restarts the worker after each crash and prints the dead letters.
@@ -88,11 +88,15 @@ func supervise(ctx context.Context, out io.Writer) error {
 		return err
 	}
 	defer db.Close()
-	jobs := []settle.Message{{Body: []byte("huge.png")}}
-	for i := range 11 {
-		jobs = append(jobs, settle.Message{Body: fmt.Appendf(nil, "photo%d.png", i)})
+	a := newApp(db)
+	if err := a.Migrate(ctx); err != nil {
+		return err
 	}
-	if err := errors.Join(images(db).CreateTable(ctx), images(db).Publish(ctx, jobs...)); err != nil {
+	files := []string{"huge.png"}
+	for i := range 11 {
+		files = append(files, fmt.Sprintf("photo%d.png", i))
+	}
+	if _, err := resizeImage.EnqueueMany(ctx, a.EnqueueOnly("images"), files); err != nil {
 		return err
 	}
 
@@ -101,6 +105,9 @@ func supervise(ctx context.Context, out io.Writer) error {
 		worker.Env = append(os.Environ(), workerEnv+"="+path)
 		worker.Stdout = out
 		err := worker.Run()
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
 		if err == nil {
 			break
 		}

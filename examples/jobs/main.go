@@ -1,6 +1,7 @@
 // Command jobs is a service with three job types on PostgreSQL: one that is enqueued in a
 // transaction, a unique one that reports its progress and result, and a periodic one.
-// bench/riverjobs is the same service on River.
+// The app adds retries, a timeout, crash isolation and retention. bench/riverjobs is the same service
+// on River.
 //
 //	id=$(curl -s -d email=ann@example.com localhost:8080/users)
 //	curl localhost:8080/jobs/$id         # the state and the progress
@@ -15,11 +16,13 @@ import (
 	"net/http"
 	"os"
 	"os/signal"
+	"syscall"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/postgres"
@@ -44,14 +47,16 @@ const shards = 10
 // rebuildShard stands for slow work.
 var rebuildShard = func(index string, shard int64) { time.Sleep(time.Second) }
 
-func routes() *job.Router {
-	router := job.NewRouter()
+func addHandlers(router *job.Router) {
 	sendEmail.Work(router, func(_ context.Context, e Email, _ *settle.Delivery) error {
 		log.Println("welcome,", e.To)
 		return nil
 	})
 	reindex.Work(router, func(ctx context.Context, r Reindex, _ *settle.Delivery) error {
 		for shard := range int64(shards) {
+			if ctx.Err() != nil { // the timeout, or a shutdown
+				return context.Cause(ctx)
+			}
 			rebuildShard(r.Index, shard)
 			if err := job.SetProgress(ctx, shard+1, shards, ""); err != nil {
 				return err
@@ -63,16 +68,14 @@ func routes() *job.Router {
 		log.Println("sending the daily report")
 		return nil
 	})
-	return router
 }
 
-func open(ctx context.Context, url string) (*postgres.DB, *postgres.Queue, error) {
-	db, err := postgres.Open(url, postgres.Options{})
-	if err != nil {
-		return nil, nil, err
-	}
-	queue := db.Queue(sqlq.Jobs("jobs", "default"))
-	return db, queue, queue.CreateTable(ctx)
+func newApp(db *postgres.DB) (*app.App[*postgres.Queue], *postgres.Queue) {
+	a := app.New(db, app.Config{})
+	addHandlers(a.Router)
+	queue := a.Queue("default", 8)
+	a.Schedule("report", schedule.Cron("0 6 * * *", "UTC"), queue, dailyReport.Periodic(nil))
+	return a, queue
 }
 
 // signUp enqueues the jobs for a new user in the caller's transaction, and returns the id of the
@@ -116,29 +119,21 @@ func reply(w http.ResponseWriter, value any, err error) {
 	}
 }
 
-func work(ctx context.Context, db *postgres.DB, queue *postgres.Queue) error {
-	scheduler := &schedule.Scheduler{DB: db, Entries: []schedule.Entry{
-		{Name: "report", When: schedule.Cron("0 6 * * *", "UTC"), To: queue, Message: dailyReport.Periodic(nil)},
-	}}
-	if err := scheduler.CreateTable(ctx); err != nil {
-		return err
-	}
-	rt := &settle.Runtime{}
-	rt.Handle(queue, routes().Handler(), settle.JobOptions(8, "default.dead"))
-	rt.Add(scheduler, queue.Retention(sqlq.Retention{KeepProcessed: 24 * time.Hour}))
-	return rt.Run(ctx)
-}
-
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	db, queue, err := open(ctx, os.Getenv("DATABASE_URL"))
+	context.AfterFunc(ctx, stop) // a second Ctrl+C exits immediately
+	db, err := postgres.Open(os.Getenv("DATABASE_URL"), postgres.Options{})
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer db.Close()
+	a, queue := newApp(db)
+	if err := a.Migrate(ctx); err != nil {
+		log.Fatal(err)
+	}
 	go func() { log.Fatal(http.ListenAndServe("localhost:8080", api(db, queue))) }()
-	if err := work(ctx, db, queue); err != nil {
+	if err := a.Run(ctx); err != nil {
 		log.Fatal(err)
 	}
 }

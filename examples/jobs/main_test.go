@@ -13,12 +13,15 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/job/jobtest"
+	"github.com/settlemq/settle/sqlq/postgres"
 )
 
 func TestSignUp_EnqueuesItsJobs(t *testing.T) {
-	db, queue, err := open(t.Context(), sqltest.NewDatabase(t, sqltest.Postgres))
+	db, err := postgres.Open(sqltest.NewDatabase(t, sqltest.Postgres), postgres.Options{})
 	require.NoError(t, err)
 	defer db.Close()
+	a, queue := newApp(db)
+	require.NoError(t, a.Migrate(t.Context()))
 	tx, err := db.Pool().Begin(t.Context())
 	require.NoError(t, err)
 	defer tx.Rollback(t.Context())
@@ -31,13 +34,15 @@ func TestSignUp_EnqueuesItsJobs(t *testing.T) {
 	require.NoError(t, err)
 	jobtest.RequireEnqueued(t, queue.In(tx), reindex) // only one
 
-	require.Equal(t, settle.Ack(), jobtest.Run(t, routes(), sendEmail, email.Args))
+	require.Equal(t, settle.Ack(), jobtest.Run(t, a.Router, sendEmail, email.Args))
 }
 
 func TestAPI_ShowsProgressAndResult(t *testing.T) {
-	db, queue, err := open(t.Context(), sqltest.NewDatabase(t, sqltest.Postgres))
+	db, err := postgres.Open(sqltest.NewDatabase(t, sqltest.Postgres), postgres.Options{})
 	require.NoError(t, err)
 	defer db.Close()
+	a, queue := newApp(db)
+	require.NoError(t, a.Migrate(t.Context()))
 	ctx, stop := context.WithCancel(t.Context())
 	proceed := make(chan struct{}, shards)
 	done := make(chan error)
@@ -47,7 +52,7 @@ func TestAPI_ShowsProgressAndResult(t *testing.T) {
 		case <-ctx.Done():
 		}
 	}
-	go func() { done <- work(ctx, db, queue) }()
+	go func() { done <- a.Run(ctx) }()
 	defer func() {
 		stop()
 		require.NoError(t, <-done)

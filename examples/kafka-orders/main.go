@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -21,6 +22,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/examples/internal/program"
 	"github.com/settlemq/settle/kafka"
@@ -48,7 +50,7 @@ func run(ctx context.Context, brokers []string, out io.Writer) error {
 		return err
 	}
 	defer broker.Close(context.WithoutCancel(ctx))
-	topic, remove, err := createTopics(ctx, brokers)
+	topic, remove, err := createTopic(ctx, brokers)
 	if err != nil {
 		return err
 	}
@@ -56,24 +58,25 @@ func run(ctx context.Context, brokers []string, out io.Writer) error {
 
 	publisher := &kafka.Publisher{Broker: broker, Topic: topic}
 	for _, o := range orders {
-		if err := settle.PublishJSON(ctx, publisher, o, settle.Message{Key: o.Customer}); err != nil {
+		if err := settle.PublishJSON(ctx, publisher, o, settle.Message{ID: fmt.Sprint("order-", o.ID), Key: o.Customer}); err != nil {
 			return err
 		}
 	}
 
-	rt := &settle.Runtime{}
-	sub := rt.Handle(&kafka.Subscription{Broker: broker, Topic: topic, Group: topic + "-billing", OrderByKey: true},
-		settle.JSON(func(_ context.Context, o order, d *settle.Delivery) settle.Outcome {
-			outcome := charge(o, d.Attempt)
-			fmt.Fprintf(out, "order %d of %s, attempt %d: %v\n", o.ID, o.Customer, d.Attempt, cmp.Or[any](outcome.Cause(), "charged"))
-			return outcome
-		}),
-		settle.Options{Workers: 8, MaxAttempts: 3, DeadLetter: topic + ".dead"})
-	if err := runUntilEmpty(ctx, rt, sub); err != nil {
+	billing := broker.Jobs(topic, topic+"-billing")
+	billing.OrderByKey = true
+	billing.RetryTopic = "" // an ordered record waits in its partition
+	a := app.NewWithoutDB(app.Config{})
+	a.Consume(billing, 8, settle.JSON(func(_ context.Context, o order, d *settle.Delivery) settle.Outcome {
+		outcome := charge(o, d.Attempt)
+		fmt.Fprintf(out, "order %d of %s, attempt %d: %v\n", o.ID, o.Customer, d.Attempt, cmp.Or[any](outcome.Cause(), "charged"))
+		return outcome
+	}), app.With(settle.Options{MaxAttempts: 3})) // the default retries for about a day
+	if err := program.RunUntilFinished(ctx, a, len(orders)); err != nil {
 		return err
 	}
 
-	letters, _, err := deadletter.List(ctx, broker.DeadLetters(topic+".dead"), deadletter.Query{})
+	letters, _, err := deadletter.List(ctx, broker.DeadLetters(billing.DeadLetterName()), deadletter.Query{})
 	for _, l := range letters {
 		fmt.Fprintf(out, "dead letter of %s after attempt %d: %s\n", l.Message.Key, l.Attempts, l.Cause)
 	}
@@ -91,36 +94,23 @@ func charge(o order, attempt int) settle.Outcome {
 	return settle.Ack()
 }
 
-// runUntilEmpty stops the runtime when the group has finished every order. A service just calls Run.
-func runUntilEmpty(ctx context.Context, rt *settle.Runtime, sub *settle.Subscription) error {
-	ended := make(chan error, 1)
-	go func() { ended <- rt.Run(ctx) }()
-	for {
-		select {
-		case err := <-ended:
-			return err
-		case <-time.After(200 * time.Millisecond):
-		}
-		if depth, err := sub.Depth(ctx); err == nil && (depth.Unsettled == nil || *depth.Unsettled == 0) {
-			return errors.Join(rt.Shutdown(ctx), <-ended)
-		}
-	}
-}
-
-// createTopics creates a temporary topic and its dead-letter topic. settle expects both to exist.
-func createTopics(ctx context.Context, brokers []string) (topic string, remove func(), err error) {
+// createTopic creates a temporary topic. remove deletes it, and the topics that settle derives from it.
+func createTopic(ctx context.Context, brokers []string) (topic string, remove func(), err error) {
 	admin, err := kadm.NewOptClient(kgo.SeedBrokers(brokers...), kgo.MetadataMinAge(100*time.Millisecond))
 	if err != nil {
 		return "", nil, err
 	}
 	topic = "settle-example-orders-" + rand.Text()[:6]
 	remove = func() {
-		_, _ = admin.DeleteTopics(context.WithoutCancel(ctx), topic, topic+".dead")
-		admin.Close()
+		defer admin.Close()
+		ctx := context.WithoutCancel(ctx)
+		all, _ := admin.ListTopics(ctx) // a leftover topic does no harm
+		own := slices.DeleteFunc(all.Names(), func(name string) bool { return !strings.HasPrefix(name, topic) })
+		_, _ = admin.DeleteTopics(ctx, own...)
 	}
-	created, err := admin.CreateTopics(ctx, 2, -1, nil, topic, topic+".dead")
+	created, err := admin.CreateTopics(ctx, 2, -1, nil, topic)
 	for err = cmp.Or(err, created.Error()); err == nil; err = ctx.Err() { // brokers learn of a new topic with a delay
-		if ends, err := admin.ListEndOffsets(ctx, topic, topic+".dead"); err == nil && ends.Error() == nil {
+		if ends, err := admin.ListEndOffsets(ctx, topic); err == nil && ends.Error() == nil {
 			return topic, remove, nil
 		}
 		time.Sleep(100 * time.Millisecond)

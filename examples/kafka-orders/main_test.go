@@ -13,7 +13,9 @@ import (
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/examples/internal/exampletest"
+	"github.com/settlemq/settle/examples/internal/program"
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/kafka"
 	"github.com/settlemq/settle/settleotel"
@@ -32,7 +34,7 @@ func TestRun(t *testing.T) {
 // This test is here because neither kafka nor settleotel may depend on the other.
 func TestTelemetry_TraceCrossesKafka(t *testing.T) {
 	brokers := services.URLs(t, services.Kafka)
-	topic, remove, err := createTopics(t.Context(), brokers)
+	topic, remove, err := createTopic(t.Context(), brokers)
 	require.NoError(t, err)
 	defer remove()
 	spans := tracetest.NewInMemoryExporter()
@@ -43,11 +45,9 @@ func TestTelemetry_TraceCrossesKafka(t *testing.T) {
 	defer broker.Close(t.Context())
 	require.NoError(t, (&kafka.Publisher{Broker: broker, Topic: topic}).Publish(t.Context(), settle.Message{}))
 
-	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
-	telemetry.Observe(rt)
-	sub := rt.Handle(&kafka.Subscription{Broker: broker, Topic: topic, Group: topic + "-billing"},
-		func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
-	require.NoError(t, runUntilEmpty(t.Context(), rt, sub))
+	a := app.NewWithoutDB(app.Config{Logger: slog.New(slog.DiscardHandler), Telemetry: telemetry})
+	a.Consume(broker.Jobs(topic, topic+"-billing"), 1, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() })
+	require.NoError(t, program.RunUntilFinished(t.Context(), a, 1))
 
 	all := spans.GetSpans()
 	require.Len(t, all, 3)

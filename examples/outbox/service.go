@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/rabbit"
 	"github.com/settlemq/settle/sqlq/outbox"
 	"github.com/settlemq/settle/sqlq/sqlite"
@@ -31,6 +32,7 @@ type service struct {
 	out    io.Writer
 	files  *sqlite.DB
 	box    *outbox.Box
+	app    *app.App[*sqlite.Queue]
 }
 
 type order struct {
@@ -38,21 +40,25 @@ type order struct {
 	Item string
 }
 
-// open creates the tables and the queue.
+// open creates the tables and the queues.
 func open(ctx context.Context, broker *rabbit.Broker, w work, out io.Writer) (*service, error) {
 	files, err := sqlite.Open(w.db, sqlite.Options{})
 	if err != nil {
 		return nil, err
 	}
 	s := &service{work: w, broker: broker, out: out, files: files, box: outbox.New(files, outbox.Standard("outbox"), outbox.Options{})}
+	s.app = app.New(files, app.Config{})
 	_, err = files.SQL().ExecContext(ctx, `
 		CREATE TABLE IF NOT EXISTS orders (id INTEGER PRIMARY KEY AUTOINCREMENT, item TEXT NOT NULL);
 		CREATE TABLE IF NOT EXISTS shipments (order_id INTEGER NOT NULL, item TEXT NOT NULL)`)
 	if err == nil {
-		err = s.box.CreateTable(ctx)
+		err = s.app.Migrate(ctx, s.box.Migrations())
 	}
-	if err == nil { // declare the queue before publishing; it expires a minute after the example exits
-		err = broker.Declare(ctx, rabbit.Topology{Queues: []rabbit.Queue{{Name: w.queue, Kind: rabbit.Classic, Expires: time.Minute}}})
+	if err == nil { // declare the queues before publishing; they expire a minute after the example exits
+		err = broker.Declare(ctx, rabbit.Topology{Queues: []rabbit.Queue{
+			{Name: w.queue, Kind: rabbit.Classic, Expires: time.Minute},
+			{Name: w.queue + ".dead", Kind: rabbit.Classic, Expires: time.Minute},
+		}})
 	}
 	if err != nil {
 		return nil, errors.Join(err, files.Close())
@@ -64,22 +70,26 @@ func (s *service) close() error { return s.files.Close() }
 
 // serve runs the service, orders the items, and returns when every event is marked.
 func (s *service) serve(ctx context.Context, items ...string) (err error) {
-	running, stop := context.WithCancel(ctx)
-	ended := make(chan error, 2)
-	relay := &outbox.Relay{
+	s.app.Runtime.Add(&outbox.Relay{
 		Box:       s.box,
 		Publisher: deadly{&rabbit.Publisher{Broker: s.broker}, s.at},
 		Lease:     time.Second, // how long a crashed relay's records stay claimed
-	}
-	go func() { ended <- relay.Run(running) }()
-	rt := &settle.Runtime{}
-	rt.Handle(&rabbit.ClassicQueue{Broker: s.broker, Queue: s.queue}, settle.JSON(s.ship), settle.Options{
-		Middleware: []settle.Middleware{s.box.Middleware()},
 	})
-	go func() { ended <- rt.Run(running) }()
+	// A service would use broker.Jobs and keep MaxCrashes. Both declare queues that would outlive this example.
+	orders := &rabbit.ClassicQueue{Broker: s.broker, Queue: s.queue}
+	s.app.Consume(orders, 1, settle.JSON(s.ship), app.With(settle.Options{
+		Middleware: []settle.Middleware{s.box.Middleware()},
+		MaxCrashes: app.Off,
+	}))
+	ctx, stop := context.WithCancel(ctx)
+	ended := make(chan error, 1)
+	go func() {
+		defer stop()
+		ended <- s.app.Run(ctx)
+	}()
 	defer func() {
 		stop()
-		err = errors.Join(err, <-ended, <-ended)
+		err = errors.Join(err, <-ended)
 	}()
 
 	listener, err := net.Listen("tcp", "127.0.0.1:0")

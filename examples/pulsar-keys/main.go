@@ -14,6 +14,8 @@ import (
 	"sync"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/examples/internal/program"
 	"github.com/settlemq/settle/examples/internal/pulsarserver"
 	"github.com/settlemq/settle/pulsar"
 )
@@ -28,25 +30,21 @@ var (
 func main() { pulsarserver.Main("pulsar-keys", run) }
 
 func run(ctx context.Context, broker *pulsar.Broker, out io.Writer) error {
-	log := &journeys{steps: make(map[string][]string), out: out, done: make(chan struct{})}
-	rt := &settle.Runtime{}
+	log := &journeys{steps: make(map[string][]string), out: out}
+	a := app.NewWithoutDB(app.Config{})
 	for _, clerk := range []string{"Ada", "Ben"} {
-		rt.Handle(&pulsar.Subscription{Broker: broker, Topic: events, SubscriptionName: "tracking", Type: pulsar.KeyShared},
-			func(_ context.Context, d *settle.Delivery) settle.Outcome {
-				log.note(clerk, d.Key, string(d.Body))
-				return settle.Ack()
-			},
-			settle.Options{Workers: 4, Lane: func(d *settle.Delivery) string { return d.Key }})
+		tracking := broker.Jobs(events, "tracking")
+		tracking.Type = pulsar.KeyShared
+		a.Consume(tracking, 4, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+			log.note(clerk, d.Key, string(d.Body))
+			return settle.Ack()
+		}, app.With(settle.Options{Lane: func(d *settle.Delivery) string { return d.Key }}))
 	}
-	ctx, stop := context.WithCancel(ctx)
-	defer stop()
-	running := make(chan error, 1)
-	go func() { running <- rt.Run(ctx) }()
 
 	var msgs []settle.Message
 	for _, step := range steps {
 		for _, parcel := range parcels {
-			msgs = append(msgs, settle.Message{Key: parcel, Body: []byte(step)})
+			msgs = append(msgs, settle.Message{ID: parcel + " " + step, Key: parcel, Body: []byte(step)})
 		}
 	}
 	// A batch goes to one consumer, so BatchByKey keeps different keys in different batches.
@@ -54,13 +52,7 @@ func run(ctx context.Context, broker *pulsar.Broker, out io.Writer) error {
 	if err := publisher.Publish(ctx, msgs...); err != nil {
 		return err
 	}
-	select {
-	case <-log.done:
-	case err := <-running:
-		return err
-	}
-	stop()
-	if err := <-running; err != nil {
+	if err := program.RunUntilFinished(ctx, a, len(msgs)); err != nil {
 		return err
 	}
 	for _, parcel := range parcels {
@@ -71,12 +63,10 @@ func run(ctx context.Context, broker *pulsar.Broker, out io.Writer) error {
 
 // journeys records the steps of each parcel in the order of delivery.
 type journeys struct {
-	out  io.Writer
-	done chan struct{} // closed when every step is recorded
+	out io.Writer
 
-	mu    sync.Mutex // guards the fields below
+	mu    sync.Mutex // guards steps
 	steps map[string][]string
-	came  int
 }
 
 func (j *journeys) note(clerk, parcel, step string) {
@@ -87,7 +77,4 @@ func (j *journeys) note(clerk, parcel, step string) {
 		return // a message may be delivered twice
 	}
 	j.steps[parcel] = append(j.steps[parcel], step)
-	if j.came++; j.came == len(parcels)*len(steps) {
-		close(j.done)
-	}
 }

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/examples/internal/program"
 	"github.com/settlemq/settle/examples/internal/rabbitserver"
 	"github.com/settlemq/settle/rabbit"
 )
@@ -18,7 +20,7 @@ import (
 const (
 	alerts   = "settle-example.alerts"
 	rest     = "settle-example.alerts.rest"
-	minute   = time.Minute // the server deletes unused example queues after this time
+	minute   = time.Minute // the server deletes the two queues when they are unused for this long
 	expected = 4
 )
 
@@ -55,28 +57,12 @@ func run(ctx context.Context, broker *rabbit.Broker, out io.Writer) error {
 		return err
 	}
 
-	ended := make(chan struct{}, expected)
-	rt := &settle.Runtime{}
-	handle := func(queue string) {
-		rt.Handle(&rabbit.ClassicQueue{Broker: broker, Queue: queue}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+	a := app.NewWithoutDB(app.Config{})
+	for _, queue := range []string{alerts, rest} {
+		a.Consume(broker.Jobs(queue), 1, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			fmt.Fprintf(out, "%s: %s\n", queue, d.ID)
-			ended <- struct{}{}
 			return settle.Ack()
-		}, settle.Options{Prefetch: 1}) // prefetched messages cannot be overtaken
+		}, app.With(settle.Options{Prefetch: 1})) // prefetched messages cannot be overtaken
 	}
-	handle(alerts)
-	handle(rest)
-	ctx, stop := context.WithCancel(ctx)
-	defer stop()
-	running := make(chan error, 1)
-	go func() { running <- rt.Run(ctx) }()
-	for range expected {
-		select {
-		case <-ended:
-		case err := <-running:
-			return err
-		}
-	}
-	stop()
-	return <-running
+	return program.RunUntilFinished(ctx, a, expected)
 }

@@ -26,6 +26,7 @@ func run(ctx context.Context, broker *rabbit.Broker, out io.Writer) error {
 	if err := broker.Declare(ctx, rabbit.Topology{Queues: []rabbit.Queue{queue}}); err != nil {
 		return err
 	}
+	// No app: a requester waits only for seconds, so delayed retries and dead letters are of no use.
 	rt := &settle.Runtime{}
 	rt.Handle(&rabbit.ClassicQueue{Broker: broker, Queue: prices}, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 		price, known := map[string]string{"apples": "3.20", "pears": "4.10"}[string(d.Body)]

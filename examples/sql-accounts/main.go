@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/examples/internal/dbserver"
 	"github.com/settlemq/settle/examples/internal/program"
 	"github.com/settlemq/settle/sqlq"
@@ -49,7 +50,7 @@ func main() {
 
 // payments is the standard table with the account as its key. Advisory locks need no lease column.
 func payments() sqlq.Table {
-	table := sqlq.Standard("settle_example_payments", "")
+	table := sqlq.Standard("settle_example_payments", "payments")
 	table.Key = "account_id"
 	table.LockedUntil = ""
 	table.Form = sqlq.AdvisoryLock{Key: "account-{account_id}"}
@@ -109,13 +110,13 @@ func run(ctx context.Context, dsn string, out io.Writer) (err error) {
 	defer stop()
 	running := make(chan error, len(services))
 	for i, s := range services {
-		rt := &settle.Runtime{}
-		rt.Handle(s.queue, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+		a := app.NewWithoutDB(app.Config{}) // needs no tables of its own
+		a.Consume(s.queue, workers, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 			return ledger.book(ctx, names[i], d)
-		}, settle.Options{Workers: workers})
+		})
 		go func() {
 			defer stop()
-			running <- rt.Run(ctx)
+			running <- a.Run(ctx)
 		}()
 	}
 	err = dbserver.Empty(ctx, first.queue)

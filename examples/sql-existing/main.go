@@ -7,7 +7,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,7 +16,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/examples/internal/dbserver"
+	"github.com/settlemq/settle/examples/internal/program"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/postgres"
 )
@@ -59,31 +60,26 @@ func run(ctx context.Context, db *postgres.DB, out io.Writer) error {
 	if _, err := db.Pool().Exec(ctx, old); err != nil {
 		return err
 	}
-	queue := db.Queue(tasks)
-	rt := &settle.Runtime{Observer: &advice{out: out}}
-	rt.Handle(queue, settle.JSON(func(_ context.Context, m mail, d *settle.Delivery) settle.Outcome {
+	a := app.NewWithoutDB(app.Config{}) // needs no tables of its own
+	a.Runtime.Observe(&advice{out: out})
+	a.Consume(db.Queue(tasks), 2, settle.JSON(func(_ context.Context, m mail, d *settle.Delivery) settle.Outcome {
 		outcome := send(m, d.Attempt)
 		fmt.Fprintf(out, "to %s, attempt %d: %v\n", m.To, d.Attempt, outcome)
 		return outcome
-	}), settle.Options{Workers: 2, MaxAttempts: attempts, DeadLetter: "failed"})
+	}), app.With(settle.Options{MaxAttempts: attempts, DeadLetter: "failed"}))
 
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	running := make(chan error, 1)
-	go func() {
-		defer stop()
-		running <- rt.Run(ctx)
-	}()
+	go func() { running <- program.RunUntilFinished(ctx, a, 5) }()
 	// Another application inserts a row without settle. The consumer finds it at its next poll.
 	if _, err := db.Pool().Exec(ctx, `INSERT INTO mail_tasks (document) VALUES ('{"to": "late"}')`); err != nil {
 		return err
 	}
-	err := dbserver.Empty(ctx, queue)
-	stop()
-	if err := cmp.Or(<-running, err); err != nil {
+	if err := <-running; err != nil {
 		return err
 	}
-	return report(context.WithoutCancel(ctx), db, out)
+	return report(ctx, db, out)
 }
 
 type mail struct{ To string }

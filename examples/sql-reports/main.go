@@ -9,7 +9,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,7 +16,10 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/examples/internal/dbserver"
+	"github.com/settlemq/settle/examples/internal/program"
+	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/postgres"
 )
@@ -28,39 +30,33 @@ const (
 	page  = 250 * time.Millisecond
 )
 
+var writeReport = job.Define[string]("report.write")
+
 func main() { dbserver.Postgres("sql-reports", run) }
 
 func run(ctx context.Context, db *postgres.DB, out io.Writer) error {
 	if _, err := db.Pool().Exec(ctx, "CREATE TABLE archive (report text PRIMARY KEY)"); err != nil {
 		return err
 	}
-	table := sqlq.Standard("reports", "")
+	table := sqlq.Jobs("reports", "")
 	table.Form = sqlq.Lease{For: lease} // the default of 30 s is too long for a demo
-	queue := db.Queue(table)
-	if err := queue.CreateTable(ctx); err != nil {
-		return err
-	}
-	if err := queue.Publish(ctx, settle.Message{Body: []byte("quarter")}, settle.Message{Body: []byte("year")}); err != nil {
-		return err
-	}
-
+	a := app.New(db, app.Config{Table: table})
 	p := &press{db: db, out: out}
-	rt := &settle.Runtime{Observer: p}
-	rt.Handle(queue, p.write, settle.Options{Workers: 3})
-	ctx, stop := context.WithCancel(ctx)
-	defer stop()
-	running := make(chan error, 1)
-	go func() {
-		defer stop()
-		running <- rt.Run(ctx)
-	}()
-	err := dbserver.Empty(ctx, queue)
-	stop()
-	if err := cmp.Or(<-running, err); err != nil {
+	a.Runtime.Observe(p)
+	writeReport.Handle(a.Router, p.write)
+	queue := a.Queue("reports", 3)
+	if err := a.Migrate(ctx); err != nil {
+		return err
+	}
+	reports, err := writeReport.EnqueueMany(ctx, queue, []string{"quarter", "year"})
+	if err != nil {
+		return err
+	}
+	if err := program.RunUntilFinished(ctx, a.Base, len(reports)); err != nil {
 		return err
 	}
 	var written int
-	err = db.Pool().QueryRow(context.WithoutCancel(ctx), "SELECT count(*) FROM archive").Scan(&written)
+	err = db.Pool().QueryRow(ctx, "SELECT count(*) FROM archive").Scan(&written)
 	fmt.Fprintf(out, "%d reports are in the archive\n", written)
 	return err
 }
@@ -71,22 +67,22 @@ type press struct {
 	out io.Writer
 }
 
-func (p *press) write(ctx context.Context, d *settle.Delivery) settle.Outcome {
+func (p *press) write(ctx context.Context, name string, d *settle.Delivery) settle.Outcome {
 	leases := make(map[time.Time]bool)
 	taken := false
 	for n := 1; n <= pages || taken; n++ { // without its lease, the handler runs until ctx is cancelled
 		select {
 		case <-time.After(page):
 		case <-ctx.Done():
-			fmt.Fprintf(p.out, "%s, attempt %d: stopped at page %d: %v\n", d.Body, d.Attempt, n, context.Cause(ctx))
+			fmt.Fprintf(p.out, "%s, attempt %d: stopped at page %d: %v\n", name, d.Attempt, n, context.Cause(ctx))
 			return settle.Retry(context.Cause(ctx))
 		}
 		var until time.Time
 		if err := p.db.Pool().QueryRow(ctx, "SELECT coalesce(locked_until, 'epoch') FROM reports WHERE id = $1::bigint", d.ID).Scan(&until); err == nil {
 			leases[until] = true
 		}
-		if string(d.Body) == "year" && d.Attempt == 1 && n == 2 {
-			fmt.Fprintf(p.out, "%s, attempt %d: lease revoked\n", d.Body, d.Attempt)
+		if name == "year" && d.Attempt == 1 && n == 2 {
+			fmt.Fprintf(p.out, "%s, attempt %d: lease revoked\n", name, d.Attempt)
 			if _, err := p.db.Pool().Exec(ctx, "UPDATE reports SET locked_until = NULL WHERE id = $1::bigint", d.ID); err != nil {
 				return settle.Retry(err)
 			}
@@ -94,17 +90,18 @@ func (p *press) write(ctx context.Context, d *settle.Delivery) settle.Outcome {
 		}
 	}
 	// A handler may notice a lost lease too late, so the insert must be idempotent.
-	if _, err := p.db.Pool().Exec(ctx, "INSERT INTO archive VALUES ($1) ON CONFLICT DO NOTHING", string(d.Body)); err != nil {
+	if _, err := p.db.Pool().Exec(ctx, "INSERT INTO archive VALUES ($1) ON CONFLICT DO NOTHING", name); err != nil {
 		return settle.RetryAfter(page, err)
 	}
-	fmt.Fprintf(p.out, "%s, attempt %d: written in %v, %v lease renewed %d times\n", d.Body, d.Attempt, pages*page, lease, len(leases)-1)
+	fmt.Fprintf(p.out, "%s, attempt %d: written in %v, %v lease renewed %d times\n", name, d.Attempt, pages*page, lease, len(leases)-1)
 	return settle.Ack()
 }
 
 // Settled implements settle.Observer.
 func (p *press) Settled(_ context.Context, s settle.Settled) {
 	if errors.Is(s.Err, settle.ErrLeaseLost) {
-		fmt.Fprintf(p.out, "%s, attempt %d: %v discarded\n", s.Delivery.Body, s.Delivery.Attempt, s.Verdict.Action)
+		name, _ := writeReport.Decode(s.Delivery) // the handler has decoded it before
+		fmt.Fprintf(p.out, "%s, attempt %d: %v discarded\n", name, s.Delivery.Attempt, s.Verdict.Action)
 	}
 }
 

@@ -7,9 +7,7 @@
 package main
 
 import (
-	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -19,7 +17,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/examples/internal/dbserver"
+	"github.com/settlemq/settle/examples/internal/program"
+	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/postgres"
 )
@@ -35,6 +36,8 @@ type transfer struct {
 	Amount   int
 }
 
+var moveMoney = job.Define[transfer]("money.move")
+
 var transfers = []transfer{
 	{"ann", "bob", 30},
 	{"bob", "cleo", 60},  // succeeds after the first transfer
@@ -49,60 +52,41 @@ func run(ctx context.Context, db *postgres.DB, out io.Writer) error {
 	if _, err := db.Pool().Exec(ctx, accounts); err != nil {
 		return err
 	}
-	table := sqlq.Standard("transfers", "transfers")
+	table := sqlq.Standard("transfers", "")
 	table.Form = sqlq.RowLock{}
 	table.LockedUntil = "" // a row lock needs no lease column
-	queue := db.Queue(table)
-	if err := queue.CreateTable(ctx); err != nil {
-		return err
-	}
-	for _, t := range transfers {
-		body, err := json.Marshal(t)
-		if err == nil {
-			err = queue.Publish(ctx, settle.Message{Body: body})
-		}
-		if err != nil {
-			return err
-		}
-	}
-
-	rt := &settle.Runtime{}
-	postgres.HandleTx(rt, queue, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
-		outcome := move(ctx, tx, d)
+	a := app.New(db, app.Config{Table: table})
+	router := job.NewTxRouter[pgx.Tx]()
+	job.HandleTx(router, moveMoney, func(ctx context.Context, tx pgx.Tx, t transfer, d *settle.Delivery) settle.Outcome {
+		outcome := move(ctx, tx, t, d.Attempt)
 		fmt.Fprintf(out, "%s, attempt %d: %v\n", d.Body, d.Attempt, outcome)
 		return outcome
-	}, settle.Options{Workers: 4, MaxAttempts: 3, DeadLetter: "transfers.dead"})
-
-	ctx, stop := context.WithCancel(ctx)
-	defer stop()
-	running := make(chan error, 2)
-	var audits atomic.Int64
-	for _, work := range []func() error{
-		func() error { return rt.Run(ctx) },
-		func() error { return audit(ctx, db, &audits) },
-	} {
-		go func() {
-			defer stop() // if one fails, stop the other
-			running <- work()
-		}()
+	})
+	queue := app.QueueTx(a, "transfers", 4, postgres.HandleTx, router.Handler(), app.With(settle.Options{MaxAttempts: 3}))
+	if err := a.Migrate(ctx); err != nil {
+		return err
 	}
-	err := dbserver.Empty(ctx, queue)
+	if _, err := moveMoney.EnqueueMany(ctx, queue, transfers); err != nil {
+		return err
+	}
+
+	auditing, stop := context.WithCancel(ctx)
+	audited := make(chan error, 1)
+	var audits atomic.Int64
+	go func() { audited <- audit(auditing, db, &audits) }()
+	err := program.RunUntilFinished(ctx, a.Base, len(transfers))
 	stop()
-	if err := cmp.Or(<-running, <-running, err); err != nil {
+	if err := errors.Join(err, <-audited); err != nil {
 		return err
 	}
 	fmt.Fprintf(out, "%d audits, total balance always %d\n", audits.Load(), total)
-	return report(context.WithoutCancel(ctx), db, out)
+	return report(ctx, db, out)
 }
 
 var errNoAccount = errors.New("there is no such account")
 
 // move performs one transfer. Its writes are rolled back unless it returns Ack.
-func move(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
-	var t transfer
-	if err := json.Unmarshal(d.Body, &t); err != nil {
-		return settle.DeadLetter(err)
-	}
+func move(ctx context.Context, tx pgx.Tx, t transfer, attempt int) settle.Outcome {
 	// Lock both accounts in a fixed order to avoid deadlocks.
 	if _, err := tx.Exec(ctx, "SELECT FROM accounts WHERE name IN ($1, $2) ORDER BY name FOR UPDATE", t.From, t.To); err != nil {
 		return settle.Retry(err)
@@ -111,7 +95,7 @@ func move(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
 	if _, err := tx.Exec(ctx, "UPDATE accounts SET balance = balance - $1 WHERE name = $2", t.Amount, t.From); err != nil {
 		return settle.RetryAfter(100*time.Millisecond, err)
 	}
-	if t.To == "cleo" && t.From == "ann" && d.Attempt == 1 {
+	if t.To == "cleo" && t.From == "ann" && attempt == 1 {
 		panic("in the middle of a transfer")
 	}
 	paid, err := tx.Exec(ctx, "UPDATE accounts SET balance = balance + $1 WHERE name = $2", t.Amount, t.To)

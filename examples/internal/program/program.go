@@ -1,4 +1,4 @@
-// Package program is the shared main function of the examples that need a server.
+// Package program has the main function and the endings that the example programs share.
 package program
 
 import (
@@ -22,6 +22,7 @@ func Main(name, absent string, run func(ctx context.Context, out io.Writer) erro
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+	context.AfterFunc(ctx, stop) // a second Ctrl+C exits immediately
 	level := slog.LevelError
 	if *verbose {
 		level = slog.LevelDebug

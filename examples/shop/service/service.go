@@ -50,6 +50,7 @@ func Main(name, inside string, program func(context.Context, *Service) error) {
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+	context.AfterFunc(ctx, stop) // a second Ctrl+C exits immediately
 	s, err := open(name, *dsn, *url)
 	if err == nil {
 		s.address = *address
