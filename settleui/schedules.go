@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/schedule"
 )
 
@@ -18,6 +19,8 @@ type scheduleRow struct {
 	schedule.Status
 	Scheduler string // its schedulerKey
 	Unstarted bool   // no scheduler has ever run with the entry
+
+	db *engine.Database
 }
 
 // schedulerKey identifies a scheduler in the same way on every replica.
@@ -31,9 +34,21 @@ func (h *handler) schedules(ctx context.Context) (rows []scheduleRow, errs []err
 		if err != nil {
 			errs = append(errs, err)
 		}
-		rows = append(rows, found...)
+		for _, row := range found {
+			switch i := slices.IndexFunc(rows, row.isStoredAs); {
+			case i < 0, row.Defined && rows[i].Defined:
+				rows = append(rows, row)
+			case row.Defined:
+				rows[i] = row
+			}
+		}
 	}
 	return rows, errs
+}
+
+// isStoredAs reports whether two rows describe one entry, as when two schedulers share a table.
+func (r scheduleRow) isStoredAs(other scheduleRow) bool {
+	return r.db == other.db && r.Scheduler == other.Scheduler && strings.EqualFold(r.Name, other.Name)
 }
 
 // scheduleRows returns the entries of a scheduler, and the overdue entries that only its table has.
@@ -56,11 +71,11 @@ func scheduleRows(ctx context.Context, s *schedule.Scheduler) (rows []scheduleRo
 		listed[name] = true
 		// A custom When may contain the separator of a row's id, which then yields a longer name.
 		begun := started[name] || slices.ContainsFunc(stored, func(row schedule.Status) bool { return strings.HasPrefix(row.Name, name+": ") })
-		rows = append(rows, scheduleRow{Status: e, Scheduler: schedulerKey(s), Unstarted: e.Defined && !begun})
+		rows = append(rows, scheduleRow{Status: e, Scheduler: schedulerKey(s), db: s.DB.Database(), Unstarted: e.Defined && !begun})
 	}
 	for _, e := range stored {
 		if e.Overdue && !listed[e.Name] {
-			rows = append(rows, scheduleRow{Status: e, Scheduler: schedulerKey(s)})
+			rows = append(rows, scheduleRow{Status: e, Scheduler: schedulerKey(s), db: s.DB.Database()})
 		}
 	}
 	return rows, nil
