@@ -78,7 +78,7 @@ const (
 )
 
 // unreported qualifies a statement about all workers.
-const unreported = " Processes without Runtime.Control do not report."
+const unreported = " Processes do not report unless they use app.New or Runtime.Control."
 
 // evidence collects the facts about one queue during a call of Fleet.
 type evidence struct {

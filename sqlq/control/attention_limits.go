@@ -71,7 +71,7 @@ func uncontrolled(q Queue, e *evidence) []Attention {
 		setting = "limit (" + nameLimits(q.Limits) + ")"
 	}
 	a := Attention{Kind: AttentionUncontrolled, Queue: q.Name}
-	a.Text = fmt.Sprintf("The shared %s has no effect, because no worker with Runtime.Control consumes this queue. Set Runtime.Control in every worker.", setting)
+	a.Text = fmt.Sprintf("The shared %s has no effect, because no worker with Runtime.Control consumes this queue. In every worker, use app.New with a database, or set Runtime.Control.", setting)
 	switch {
 	case !q.Known && (e == nil || !e.running):
 		a.Severity = settle.SeverityInfo
