@@ -28,7 +28,7 @@ func Example() {
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
-	tel.Observe(rt)
+	tel.Observe(rt) // in an app, set Config.Telemetry instead
 	rt.Handle(orders, func(context.Context, *settle.Delivery) settle.Outcome {
 		stop()
 		return settle.Ack()

@@ -2,10 +2,10 @@
 // the request that published a message to its last retry.
 //
 //	tel, err := settleotel.New(settleotel.Config{}) // uses the global providers
-//	broker, err := rabbit.New(rabbit.Config{URLs: urls, Middleware: tel.Publishing()})
-//	db, err := postgres.Open(dsn, postgres.Options{Middleware: tel.Publishing()})
-//	rt := &settle.Runtime{Logger: slog.New(settleotel.LogHandler(slog.Default().Handler()))}
-//	tel.Observe(rt)
+//	a := app.New(db, app.Config{Telemetry: tel})   // covers its handlers, queues and enqueues
+//
+// To cover the publishes of a broker, set its Config.Middleware to [Telemetry.Publishing]. [LogHandler]
+// adds the trace to logs. Without the app, call [Telemetry.Observe].
 //
 // Names follow version 1.45 of the semantic conventions for messaging. Additional names start with
 // "settle.". docs/telemetry.md lists the metrics.

@@ -8,26 +8,24 @@ import (
 	"net/http/httptest"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// Mount the UI behind your own authentication, before the runtime runs. Here every user who is
-// logged in can view the pages, and only "admin" may pause, redrive and delete.
-func ExampleNew() {
-	var broker settlemem.Broker
-	rt := &settle.Runtime{}
-	rt.Handle(broker.Queue("orders"), func(context.Context, *settle.Delivery) settle.Outcome {
-		return settle.Ack()
-	}, settle.Options{MaxAttempts: 5, DeadLetter: "orders.dead"})
-
+// Mount the UI behind your own authentication. Here every user who is logged in can
+// view the pages, and only "admin" may pause, redrive and delete.
+func Example() {
 	// A real service takes the user from its session.
 	user := func(r *http.Request) string { return r.Header.Get("X-User") }
-	ui := settleui.New(rt, settleui.Options{
+	a := app.NewWithoutDB(app.Config{UI: settleui.Options{
 		Title:     "Shop",
 		MayChange: func(r *http.Request) bool { return user(r) == "admin" },
+	}})
+	a.Consume(new(settlemem.Broker).Queue("orders"), 8, func(context.Context, *settle.Delivery) settle.Outcome {
+		return settle.Ack()
 	})
 	mux := http.NewServeMux()
 	mux.HandleFunc("/settle", func(w http.ResponseWriter, r *http.Request) {
@@ -35,7 +33,7 @@ func ExampleNew() {
 			http.Error(w, "log in first", http.StatusUnauthorized)
 			return
 		}
-		ui.ServeHTTP(w, r)
+		a.UI().ServeHTTP(w, r)
 	})
 
 	for _, method := range []string{http.MethodGet, http.MethodPost} {

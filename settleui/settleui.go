@@ -1,22 +1,25 @@
 // Package settleui is a web UI and job browser for settle. It lists queues with their counts,
 // searches jobs and dead letters, and runs, cancels, reprioritizes, edits and redrives them. It also
 // pauses queues, and shows shared limits, schedules, outboxes and the throughput of subscriptions.
-// It starts with what needs attention. With Runtime.Control that covers all processes, whose workers and
-// history it also shows.
+// It starts with what needs attention.
 //
-// Mount it under any path, before the runtime runs:
+// Mount an app's UI under any path, and pass [Options] in Config.UI:
 //
-//	mux.Handle("/settle", requireAdmin(settleui.New(rt, settleui.Options{})))
+//	a := app.New(db, app.Config{UI: settleui.Options{Title: "Shop"}})
+//	mux.Handle("/settle/", requireAdmin(a.UI()))
 //
-// [NewStandalone] serves the same pages for a database, without a runtime.
+// In an app with a database, the UI covers all processes: it lists their problems, workers and history,
+// and Pause applies to all of them. Otherwise it covers only the process that serves the request, unless
+// Runtime.Control is set.
+//
+// Without the app, call [New]. [NewStandalone] serves the same pages for a database, without a runtime.
 //
 // The handler does not authenticate, and it shows message bodies. Put it behind the authentication
 // of your service, and use [Options].ReadOnly or [Options].MayChange for read-only users.
 //
 // Only queue tables can list waiting jobs; for a broker the UI shows counts and dead letters, and
-// for Kafka also partitions with the offsets of their waiting records. Pause applies to all processes
-// if Runtime.Control is set, and otherwise to the process that serves the request. See docs/ui.md for
-// limits, replicas and proxy settings.
+// for Kafka also partitions with the offsets of their waiting records. See docs/ui.md for limits,
+// replicas and proxy settings.
 package settleui
 
 import (

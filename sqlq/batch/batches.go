@@ -1,12 +1,15 @@
 // Package batch groups jobs, and enqueues a completion job exactly once when all of them have ended.
 //
-//	batches := batch.New(jobs, batch.Options{}) // jobs is a queue of a sqlq.Jobs table
-//	err := batches.CreateTable(ctx)
-//	rt.Add(batches) // finishes batches; any number of processes may run it
+//	a := app.New(db, app.Config{})
+//	imports := a.Queue("imports", 8)
+//	err := a.Migrate(ctx)
 //
-//	b, err := batches.Create(ctx, batch.OnFinish(ImportDone, Import{ID: 7}))
+//	b, err := a.Batches(imports).Create(ctx, batch.OnFinish(ImportDone, Import{ID: 7}))
 //	_, err = ImportRow.EnqueueMany(ctx, b, rows)
 //	err = b.Close(ctx)
+//
+// Every running app finishes batches. Without the app, create the tables of [New], and pass its result
+// to Runtime.Add.
 //
 // The jobs of a batch are its members. A batch finishes once it is closed and no member is waiting
 // or running. The completion job reads the counts with [Finished].

@@ -2,18 +2,18 @@
 // source, including the brokers. Its state is one table in PostgreSQL, MySQL, MariaDB or
 // SQLite; there is no leader and no further server.
 //
-// Give every runtime the same table:
+// An app with a database obeys the table. Any process can change the pause and the limits at run time,
+// as can the settle command and the web UI:
 //
-//	ctl := control.New(db, control.Options{})
-//	err := ctl.CreateTable(ctx)
-//	rt := &settle.Runtime{Control: ctl}
+//	a := app.New(db, app.Config{})
+//	orders := control.NameOf(a.Queue("orders", 8))
+//	err := a.Migrate(ctx)
 //
-// Any process can then change the pause and the limits at run time, as can the settle command and
-// the web UI:
+//	err = a.Control.SetLimit(ctx, orders, control.Limit{Concurrency: 20})
+//	err = a.Control.SetLimit(ctx, orders, control.Limit{By: control.ByHeader("tenant"), Concurrency: 2, Rate: 5})
+//	err = a.Control.PauseUntil(ctx, orders, time.Now().Add(time.Hour))
 //
-//	err = ctl.SetLimit(ctx, "orders", control.Limit{Concurrency: 20})
-//	err = ctl.SetLimit(ctx, "orders", control.Limit{By: control.ByHeader("tenant"), Concurrency: 2, Rate: 5})
-//	err = ctl.PauseUntil(ctx, "orders", time.Now().Add(time.Hour))
+// Without the app, create the table of [New], and set Runtime.Control to its result in every process.
 //
 // [NameOf] returns a queue's name: the name of a RabbitMQ queue, "topic/subscription" on Pulsar,
 // "topic/group" on Kafka, and "table", "table/group" or "schema:table/group" for a queue table. See

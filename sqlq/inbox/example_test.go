@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/rabbit"
 	"github.com/settlemq/settle/sqlq/inbox"
 	"github.com/settlemq/settle/sqlq/outbox"
@@ -14,7 +15,7 @@ import (
 )
 
 // Each order from RabbitMQ is invoiced once, and its event is recorded in the same transaction.
-func ExampleBox_Handle() {
+func Example() {
 	ctx := context.Background()
 	broker, err := rabbit.New(rabbit.Config{URLs: []string{"amqp://localhost:5672/"}})
 	if err != nil {
@@ -26,13 +27,12 @@ func ExampleBox_Handle() {
 	}
 	out := outbox.New(db, outbox.Standard("outbox"), outbox.Options{}) // its relay runs elsewhere
 	box := inbox.New(db, inbox.Options{Consumer: "billing"})
-	if err := box.CreateTable(ctx); err != nil {
+	a := app.New(db, app.Config{})
+	if err := a.Migrate(ctx, box.Migrations(), out.Migrations()); err != nil {
 		log.Fatal(err)
 	}
 
-	rt := &settle.Runtime{}
-	orders := &rabbit.QuorumQueue{Broker: broker, Queue: "orders", DeclareTopology: true}
-	box.Handle(rt, orders, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
+	app.ConsumeTx(a, broker.Jobs("orders"), 8, box, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
 		if _, err := tx.Exec(ctx, "INSERT INTO invoices (order_data) VALUES ($1)", d.Body); err != nil {
 			return settle.Retry(err)
 		}
@@ -40,8 +40,8 @@ func ExampleBox_Handle() {
 			return settle.Retry(err)
 		}
 		return settle.Ack()
-	}, settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "orders.dead"})
-	if err := rt.Run(ctx); err != nil {
+	})
+	if err := a.Run(ctx); err != nil {
 		log.Fatal(err)
 	}
 }

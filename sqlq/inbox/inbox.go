@@ -5,17 +5,18 @@
 // transaction that the handler writes in. A message whose id is already stored is acknowledged
 // without running the handler.
 //
-//	db, err := postgres.Open(dsn, postgres.Options{}) // or mysql.Open, sqlite.Open
+//	a := app.New(db, app.Config{}) // PostgreSQL here; MySQL, MariaDB and SQLite use *sql.Tx
 //	box := inbox.New(db, inbox.Options{Consumer: "billing"})
-//	err = box.CreateTable(ctx)
-//
-//	orders := &rabbit.QuorumQueue{Broker: broker, Queue: "orders", DeclareTopology: true}
-//	box.Handle(rt, orders, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
+//	app.ConsumeTx(a, broker.Jobs("orders"), 8, box, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
 //		if _, err := tx.Exec(ctx, "INSERT INTO invoices ...", d.Body); err != nil {
 //			return settle.Retry(err)
 //		}
 //		return settle.Ack()
-//	}, settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "orders.dead"})
+//	})
+//	err := a.Migrate(ctx, box.Migrations())
+//	err = a.Run(ctx)
+//
+// Without the app, call [Box.CreateTable] and [Box.Handle].
 //
 // # Guarantees
 //

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq/outbox"
 	"github.com/settlemq/settle/sqlq/sqlite"
@@ -54,19 +55,14 @@ func Example() {
 
 	var broker settlemem.Broker // in place of RabbitMQ or Pulsar
 	orders := broker.Queue("orders")
-	relayed := make(chan error)
-	go func() { relayed <- (&outbox.Relay{Box: box, Publisher: orders}).Run(ctx) }()
-
-	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
-	rt.Handle(orders, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+	a := app.NewWithoutDB(app.Config{Logger: slog.New(slog.DiscardHandler)}) // or app.New, to also run jobs
+	a.Runtime.Add(&outbox.Relay{Box: box, Publisher: orders})
+	a.Consume(orders, 1, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		fmt.Println(string(d.Body))
 		stop()
 		return settle.Ack()
-	}, settle.Options{Middleware: []settle.Middleware{box.Middleware()}})
-	if err := rt.Run(ctx); err != nil {
-		log.Fatal(err)
-	}
-	if err := <-relayed; err != nil {
+	}, app.With(settle.Options{Middleware: []settle.Middleware{box.Middleware()}}))
+	if err := a.Run(ctx); err != nil {
 		log.Fatal(err)
 	}
 	// Output: order 17 placed

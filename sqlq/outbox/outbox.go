@@ -7,8 +7,9 @@
 // A [Box] lives in a PostgreSQL, MySQL, MariaDB or SQLite database. The message is committed with
 // the transaction, or not at all:
 //
+//	a := app.New(db, app.Config{})
 //	box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{})
-//	err := box.CreateTable(ctx)
+//	err := a.Migrate(ctx, box.Migrations())
 //
 //	err = box.Record(ctx, postgres.Tx(tx), settle.Message{To: "orders", Key: customer, Body: body})
 //	err = tx.Commit(ctx)
@@ -17,14 +18,18 @@
 //
 // Run one or more [Relay] values, in this process or another:
 //
-//	rt.Add(&outbox.Relay{Box: box, Publisher: &rabbit.Publisher{Broker: broker}}) // or relay.Run(ctx)
+//	a.Runtime.Add(&outbox.Relay{Box: box, Publisher: &rabbit.Publisher{Broker: broker}})
+//	err = a.Run(ctx)
+//
+// Without the app, call [Box.CreateTable] and [Relay.Run].
 //
 // # Marking
 //
 // By default the relay resends a record until a consumer marks it as processed, with
 // [Box.Middleware] or [Box.MarkIn]:
 //
-//	rt.Handle(queue, handler, settle.Options{Middleware: []settle.Middleware{box.Middleware()}})
+//	marking := settle.Options{Middleware: []settle.Middleware{box.Middleware()}}
+//	a.Consume(broker.Jobs("orders"), 8, handler, app.With(marking))
 //
 // If the consumer cannot reach this database, set Relay.Done to [OnConfirm]. A record is then done
 // once the broker confirms it.

@@ -7,7 +7,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq/outbox"
 	"github.com/settlemq/settle/sqlq/postgres"
 	"github.com/settlemq/settle/sqlq/schedule"
@@ -15,33 +16,31 @@ import (
 
 // Invoices are enqueued on weekdays at 6:30 Berlin time, and a price refresh goes to a broker every
 // 15 minutes. Every process of the service runs this code.
-func ExampleScheduler() {
+func Example() {
 	ctx := context.Background()
 	db, err := postgres.Open("postgres://localhost/app", postgres.Options{})
 	if err != nil {
 		log.Fatal(err)
 	}
-	invoices := db.Queue(sqlq.Standard("jobs", "invoices"))
+	a := app.New(db, app.Config{})
+	invoices := a.EnqueueOnly("invoices")                              // or a.Queue, to also run its jobs
 	box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{}) // whose relay sends to RabbitMQ or Pulsar
 
-	scheduler := &schedule.Scheduler{DB: db, Entries: []schedule.Entry{
-		{
-			Name: "invoices", When: schedule.Cron("30 6 * * mon-fri", "Europe/Berlin"), To: invoices,
-			Message: func(at time.Time) settle.Message {
-				return settle.Message{Body: []byte(at.Format(time.DateOnly))}
-			},
+	sendInvoices := job.Define[struct{}]("invoices.send")
+	a.Schedule("invoices", schedule.Cron("30 6 * * mon-fri", "Europe/Berlin"), invoices, sendInvoices.Periodic(nil))
+	err = a.Scheduler.Add(schedule.Entry{ // has more settings than a.Schedule
+		Name: "prices", When: schedule.Every(15 * time.Minute), To: box, Missed: schedule.MissedNone,
+		Message: func(time.Time) settle.Message {
+			return settle.Message{To: "prices.refresh", Unique: settle.Unique{Key: "refresh"}} // prevents overlapping runs
 		},
-		{
-			Name: "prices", When: schedule.Every(15 * time.Minute), To: box, Missed: schedule.MissedNone,
-			Message: func(time.Time) settle.Message {
-				return settle.Message{To: "prices.refresh", Unique: settle.Unique{Key: "refresh"}} // prevents overlapping runs
-			},
-		},
-	}}
-	if err := scheduler.CreateTable(ctx); err != nil {
+	})
+	if err != nil {
 		log.Fatal(err)
 	}
-	if err := scheduler.Run(ctx); err != nil { // alongside Runtime.Run, until ctx ends
+	if err := a.Migrate(ctx, box.Migrations()); err != nil {
+		log.Fatal(err)
+	}
+	if err := a.Run(ctx); err != nil {
 		log.Fatal(err)
 	}
 }

@@ -2,16 +2,16 @@
 // published once per entry name, however many processes run the scheduler. There is no leader
 // election.
 //
-//	scheduler := &schedule.Scheduler{DB: db, Entries: []schedule.Entry{{
-//		Name: "invoices",
-//		When: schedule.Cron("30 6 * * mon-fri", "Europe/Berlin"),
-//		To:   invoices, // a queue table, or an outbox for a broker
-//		Message: func(at time.Time) settle.Message {
-//			return settle.Message{Body: []byte(at.Format(time.DateOnly))}
-//		},
-//	}}}
-//	err := scheduler.CreateTable(ctx)
-//	rt.Add(scheduler) // or scheduler.Run(ctx)
+// An app with a database runs a scheduler:
+//
+//	a := app.New(db, app.Config{})
+//	invoices := a.Queue("invoices", 4) // for a broker, schedule to an outbox instead
+//	a.Schedule("invoices", schedule.Cron("30 6 * * mon-fri", "Europe/Berlin"), invoices, SendInvoices.Periodic(nil))
+//	err := a.Migrate(ctx)
+//	err = a.Run(ctx)
+//
+// For more settings, pass an [Entry] to a.Scheduler.Add. Without the app, create a [Scheduler] and its
+// table, and pass it to Runtime.Add.
 //
 // A table stores the last instant of each entry. A scheduler advances that instant and publishes
 // the message in one transaction, so a crash neither skips nor repeats a run. The database's clock
