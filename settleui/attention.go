@@ -99,7 +99,7 @@ func (v *overview) unchecked() (all []string) {
 	switch {
 	case v.Shared:
 	case len(v.Cards) > 0:
-		add("other processes, new dead letters and trends, which need Runtime.Control")
+		add("other processes, new dead letters and trends, which need an app with a database (app.New) or Runtime.Control")
 	default:
 		add("failing jobs, hung handlers, new dead letters, pauses and trends, which need a control table")
 	}

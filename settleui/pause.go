@@ -27,9 +27,9 @@ func (h *handler) pauseQueue(r *http.Request, q queue, do string) error {
 	shared := h.control() != nil && q.box == nil
 	switch {
 	case !shared && q.sub == nil:
-		return inputError{fmt.Errorf("%s: this process does not consume the queue; set settleui.Options.Control to pause it in other processes", q.Name)}
+		return inputError{fmt.Errorf("%s: this process does not consume the queue; to pause it in other processes, use app.New with a database, or set settleui.Options.Control", q.Name)}
 	case !shared && r.PostFormValue("for")+r.PostFormValue("until") != "":
-		return inputError{errors.New("a pause with an end time needs shared control; set Runtime.Control")}
+		return inputError{errors.New("a pause with an end time needs shared control; use app.New with a database, or set Runtime.Control")}
 	case do == "pause" && !shared:
 		ctx, cancel := context.WithTimeout(r.Context(), time.Second)
 		defer cancel()
