@@ -27,6 +27,7 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settleotel"
 )
@@ -113,6 +114,8 @@ func TestMonitoring_CoversStoppedAndPublishOnlyServices(t *testing.T) {
 	server.await(listed, func() bool { return server.value(listed) })
 }
 
+var refund = job.Define[int]("refund.issue")
+
 // startFaultyService runs a service until the test ends. It returns a function that triggers the
 // failures.
 func startFaultyService(t *testing.T, tel *settleotel.Telemetry) func() {
@@ -143,6 +146,12 @@ func startFaultyService(t *testing.T, tel *settleotel.Telemetry) func() {
 		}
 		return settle.Ack()
 	}, settle.Options{DeadLetter: "orders.dead"})
+	router := job.NewRouter()
+	refund.Handle(router, func(context.Context, int, *settle.Delivery) settle.Outcome {
+		return settle.RetryAfter(time.Second, errFlaky) // a rate needs a count that keeps rising
+	})
+	refunds := broker.Queue("refunds")
+	rt.Handle(refunds, router.Handler(), settle.Options{})
 	paused := rt.Handle(broker.Queue("paused"), func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
 	tel.Depth(settle.Place{Broker: "postgres", Queue: "outbox"}, func(context.Context) (settle.Depth, error) {
 		return settle.Depth{Ready: new(5), Age: new(time.Hour)}, nil
@@ -165,6 +174,8 @@ func startFaultyService(t *testing.T, tel *settleotel.Telemetry) func() {
 				return now.State == settle.StateOpen && now.Since != before
 			}, time.Minute, time.Millisecond)
 		}
+		_, err := refund.Enqueue(ctx, refunds, 7)
+		require.NoError(t, err)
 		require.Error(t, queue.Publish(ctx, settle.Message{ID: "lost"}))
 		for _, body := range []string{"good", "bad", "parked", "later"} {
 			require.NoError(t, queue.Publish(ctx, settle.Message{Body: []byte(body)}))
