@@ -9,6 +9,7 @@ import (
 	"log"
 	"os"
 	"os/signal"
+	"syscall"
 	"time"
 
 	client "github.com/apache/pulsar-client-go/pulsar"
@@ -20,8 +21,9 @@ import (
 
 // Consume a topic until the process is interrupted, with retries and a dead-letter topic.
 func Example() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+	context.AfterFunc(ctx, stop) // a second Ctrl+C exits immediately
 	broker, err := pulsar.New(pulsar.Config{URL: "pulsar://localhost:6650"})
 	if err != nil {
 		log.Fatal(err)

@@ -18,6 +18,7 @@ import (
 func Example() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+	context.AfterFunc(ctx, stop) // a second Ctrl+C exits immediately
 	broker, err := rabbit.New(rabbit.Config{URLs: []string{"amqp://guest:guest@localhost:5672/"}})
 	if err != nil {
 		log.Fatal(err)

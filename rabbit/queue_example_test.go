@@ -32,6 +32,7 @@ func ExampleQuorumQueue_singleActiveConsumer() {
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+	context.AfterFunc(ctx, stop) // a second Ctrl+C exits immediately
 	// Close the broker only after Run has returned the prefetched messages.
 	if err := errors.Join(rt.Run(ctx), broker.Close(context.Background())); err != nil {
 		log.Print(err)
