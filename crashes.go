@@ -12,7 +12,14 @@ import (
 
 // This file implements Options.MaxCrashes. A dying process can record nothing, so a worker stores a
 // message's next crash count before the handler starts, and the settlement takes it back. The higher
-// its count, the fewer interrupted messages run alongside a message, until a crash points to it alone.
+// its count, the fewer interrupted messages run alongside a message, until a crash points to it alone:
+//
+//	0  It runs as usual, also during the search.
+//	1  It runs at full concurrency. From here on, the next count is stored before the handler starts.
+//	2  It is a suspect. Suspects start one at a time; each that finishes lets one more run concurrently.
+//	3  It is isolated: it runs after those with lower counts, and with no other interrupted message.
+//
+// crashes_survived.go discounts the interruptions that were no crashes.
 
 // The values of Delivery.Crashes at which the concurrency of a message is restricted.
 const (
@@ -82,7 +89,7 @@ func (c *crashSlots) free(crashes int, finished bool) {
 func (d *Delivery) freeCrashSlot() {
 	if d.state.crashSlot {
 		d.state.crashSlot = false
-		processSlots.free(d.Crashes, d.state.verdict.Action != ActionRelease)
+		processSlots.free(d.crashes(), d.state.verdict.Action != ActionRelease)
 	}
 }
 
@@ -121,23 +128,13 @@ func (s *session) checkMaxCrashes() error {
 // sequential reports whether the handler sees all messages in the source's order.
 func (s *session) sequential() bool { return s.traits.Sequential && s.sub.reg.Workers == 1 }
 
-// overCrashLimit reports whether d must be dead-lettered without reaching the handler.
-func overCrashLimit(d *Delivery, limit int) bool {
-	return limit > 0 && d.Crashes >= isolatedCrashes+limit
-}
-
-func crashVerdict(d *Delivery) Verdict {
-	cause := fmt.Errorf("%w: %d crashes, the last %d with no other suspect running", ErrCrashed, d.Crashes, d.Crashes-isolatedCrashes)
-	return Verdict{Action: ActionDeadLetter, Cause: cause}
-}
-
 // takeCrashSlots takes a slot for each interrupted delivery in active[from:to], or defers it.
 func (w *worker) takeCrashSlots(from, to int) {
 	for i := from; i < to; i++ {
 		d := w.active[i]
 		r := &w.results[i]
-		crashes := d.Crashes
-		if overCrashLimit(d, w.sub.reg.MaxCrashes) {
+		crashes := d.crashes()
+		if d.state.crashCount.overLimit {
 			crashes = 1 // only keep isolated messages away, whose crash could duplicate the dead letter
 		} else if crashes == 0 || w.skip(d, r) {
 			continue
@@ -180,12 +177,16 @@ func (w *worker) raiseCrashCounts(from, to int) {
 // without it, because a healthy message would otherwise never run.
 func (w *worker) raiseCrashCount(d *Delivery, r *result) {
 	for tries := 1; !w.skip(d, r); tries++ {
-		if err := d.storeCrashes(d.Crashes + 1); err != nil && !IsRefused(err) {
+		crashes := d.crashes()
+		switch err := d.storeCrashes(crashes + 1); {
+		case err == nil:
+			w.sub.survivals.noteStart(d)
+		case !IsRefused(err):
 			waitOrDefer(d, r, tries)
 			continue
 		}
-		if d.Crashes >= suspectCrashes {
-			log := d.Crashes >= isolatedCrashes || w.sub.firstTime("suspect") // there can be thousands
+		if crashes >= suspectCrashes {
+			log := crashes >= isolatedCrashes || w.sub.firstTime("suspect") // there can be thousands
 			w.sub.notify(Notice{Kind: NoticeSuspect, Delivery: d}, log)
 		}
 		return

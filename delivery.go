@@ -37,8 +37,9 @@ type Delivery struct {
 	// Snoozes is how often handlers have snoozed the message; see [Snooze]. It is always 0 if the
 	// backend cannot store the count.
 	Snoozes int
-	// Crashes is how often the message was interrupted since a handler last finished with it. A lost
-	// connection or lease can count too. It is always 0 without Options.MaxCrashes.
+	// Crashes is how often the message was interrupted since a handler last finished with it. Lost
+	// connections and leases can count too, but the runtime discounts them for Options.MaxCrashes. It is
+	// always 0 without that option.
 	Crashes int
 
 	state deliveryState
@@ -120,11 +121,12 @@ type deliveryState struct {
 	settleFailures int
 	stage          atomic.Int32 // stageQueued, stageStarted or stageWithdrawn
 	groupSize      int32        // the size of its group when it was held or parked
-	wait           waitKind     // guarded by session.waitMu
-	predecided     bool         // the verdict was set on receipt; the handler is skipped
-	lanePanicked   bool         // Options.Lane panicked with verdict.Cause; the handler is skipped
-	crashSlot      bool         // it holds one of processSlots
-	unfinished     bool         // the drain ended before the handler or the settlement
+	crashCount     crashCount
+	wait           waitKind // guarded by session.waitMu
+	predecided     bool     // the verdict was set on receipt; the handler is skipped
+	lanePanicked   bool     // Options.Lane panicked with verdict.Cause; the handler is skipped
+	crashSlot      bool     // it holds one of processSlots
+	unfinished     bool     // the drain ended before the handler or the settlement
 }
 
 // The values of deliveryState.stage. A worker and Registration.Withdraw compete to change stageQueued.

@@ -87,6 +87,10 @@ type Options struct {
 	// Pulsar one more for each further process. Healthy messages are safe from up to MaxCrashes such
 	// messages at a time.
 	//
+	// A process that outlives a lost session or lease does not count it as a crash. A message that loses
+	// MaxCrashes+27 in a row in one process is dead-lettered with another cause. Among many processes,
+	// lost sessions can weaken both bounds; see docs/troubleshooting.md.
+	//
 	// Set it on every subscription of the process. It requires DeadLetter, and is not valid with
 	// Lane. A source that cannot count crashes fails to open.
 	MaxCrashes int

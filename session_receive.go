@@ -62,6 +62,9 @@ func (s *session) receive(ctx context.Context) {
 // endReceiveOutage reports that a receive outage of the given length has ended. Zero means that
 // there was none.
 func (s *session) endReceiveOutage(after time.Duration) {
+	if after >= shortestLease {
+		s.sub.survivals.noteLoss(time.Now().Add(-after))
+	}
 	if after > 0 {
 		s.receiveFailure.Store(nil)
 		s.sub.notify(Notice{Kind: NoticeReceiving, Delay: after}, true)
@@ -86,8 +89,11 @@ func (s *session) accept(got []*Delivery, capacity int) {
 		w.sess = s
 		w.received = now
 		d.Final = isLastAttempt(d.Attempt, limit)
+		if d.Crashes > 0 && s.sub.reg.MaxCrashes > 0 {
+			w.crashCount = s.sub.survivals.count(d, s.sub.reg.MaxCrashes)
+		}
 		switch {
-		case overCrashLimit(d, s.sub.reg.MaxCrashes):
+		case w.crashCount.overLimit:
 			w.predecided = true
 			w.verdict = crashVerdict(d)
 			s.sub.rt.execution.board.NoteCrashed(d.Type)

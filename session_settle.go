@@ -285,6 +285,9 @@ func (s *session) resolve(d *Delivery, err error) {
 	}
 	s.freeLane(d)
 	d.freeCrashSlot()
+	if errors.Is(err, ErrLeaseLost) {
+		s.sub.survivals.noteLoss(s.epoch.Add(d.state.received))
+	}
 	s.sub.recordHistory(d, err)
 	s.sub.countSettled(d, err)
 	s.sub.observeSettled(d, err)

@@ -269,8 +269,9 @@ type Traits struct {
 	// StoreCrashes is required for Registration.MaxCrashes. It durably stores n as the Delivery.Crashes
 	// that the message has if d is never settled. Workers call it concurrently, also during Settle and
 	// Close, but only if d.Crashes is positive: with d.Crashes+1 before the handler, and with 0 before
-	// a handled delivery is held for a delay. After an error, d is deferred. After a [*RefusedError],
-	// its handler runs anyway.
+	// a handled delivery is held for a delay. If this process has outlived an earlier run of the message,
+	// the first n is d.Crashes. After an error, d is deferred. After a [*RefusedError], its handler runs
+	// anyway.
 	//
 	// With MaxCrashes, the source must also follow these rules:
 	//

@@ -68,6 +68,7 @@ type Subscription struct {
 
 	rejections rejectionLog
 	history    retryHistory
+	survivals  survivals
 	watch      symptom.Queue
 	depthDue   time.Time // when watchSymptoms may read the backlog again
 	depthCheck outage.Check
@@ -209,6 +210,7 @@ func (sub *Subscription) markEnded(why error) {
 // handleLoss reports and closes a lost session. It returns an error only if FailFast forbids
 // reopening.
 func (sub *Subscription) handleLoss(s *session) error {
+	sub.survivals.noteLoss(time.Now())
 	sub.setState(StateLost, nil, s.lostErr)
 	sub.notify(Notice{Kind: NoticeLost, Err: s.lostErr}, true)
 	sub.closeSession(s)

@@ -334,7 +334,7 @@ func (w *worker) submit() {
 		w.sub.logger.Warn("handler returned after its message was released", "deliveries", len(active))
 		for i, d := range active {
 			if w.results[i].crashSlot {
-				processSlots.free(d.Crashes, false)
+				processSlots.free(d.crashes(), false)
 			}
 		}
 		clear(active)

@@ -19,7 +19,8 @@
 // validates options as a production source would.
 //
 // The broker counts an attempt at delivery. A lost session therefore spends an attempt, and a
-// release refunds it. With Options.MaxCrashes, a lost session counts as a crash instead.
+// release refunds it. With Options.MaxCrashes, a lost session raises Delivery.Crashes instead. It
+// counts as a crash only if another Runtime receives the message.
 package settlemem
 
 import (

@@ -28,7 +28,8 @@ func (s *core) storeCrashes(ctx context.Context, d *settle.Delivery, n int) erro
 }
 
 // noteStart stores the next crash count of an interrupted row before its handler's transaction takes
-// the only write lock. The caller holds the gate.
+// the only write lock. That precedes the runtime's refund of a lost lease, so the stored count keeps
+// rising, although the process that lost the lease does not act on it. The caller holds the gate.
 func (s *handlerTxs) noteStart(ctx context.Context, r *row) error {
 	if r.Crashes == 0 {
 		return nil
