@@ -154,15 +154,36 @@ func checkCrashes(h *History, report report) {
 				letters = max(letters, e.Count, 1)
 			}
 		}
+		crashes := len(slices.DeleteFunc(slices.Clone(m.runs), h.fenced)) // a process has outlived the others
 		switch {
-		case letters > 0 && !m.Kills && !h.BadDeploy:
+		case letters > 0 && !m.Kills && !h.BadDeploy && !h.allLived(m, never):
 			report(h.story(m, never), "message %d was dead-lettered for crashes that it did not cause", m.id)
-		case m.Kills && len(m.runs) > h.CrashBound()*max(letters, 1):
-			report(m.events, "message %d started %d times, with a bound of %d crashes", m.id, len(m.runs), h.CrashBound())
+		case m.Kills && crashes > h.CrashBound()*max(letters, 1):
+			report(m.events, "message %d killed %d processes, with a bound of %d", m.id, crashes, h.CrashBound())
 		case m.Kills && letters == 0:
 			report(m.events, "message %d was not dead-lettered for its crashes", m.id)
 		}
 	}
+}
+
+// checkLostSessions finds a message that is dead-lettered for crashes although every process lived on.
+// It assumes fewer than five processes, because the single losses of more can look like crashes.
+func checkLostSessions(h *History, report report) {
+	for _, m := range h.messages {
+		for _, at := range m.events {
+			if e := &h.Events[at]; e.Kind == Dead && e.causedBy(settle.ErrCrashed) && h.allLived(m, at) {
+				report(h.story(m, at), "message %d was dead-lettered for crashes, but no process died", m.id)
+				break
+			}
+		}
+	}
+}
+
+// allLived reports whether no process died between the publishing of m and a position.
+func (h *History) allLived(m *message, at int) bool {
+	return !slices.ContainsFunc(h.faults, func(f fault) bool {
+		return (f.kind == Kill || f.kind == Crash) && h.overlaps(f, m.published, at)
+	})
 }
 
 // checkDelays finds a handler call before the delay of the message, its retry or its snooze is over.

@@ -38,6 +38,7 @@ var rules = []struct {
 	{"only failures spend attempts", checkAttempts},
 	{"retries are bounded", checkBounded},
 	{"a crashing message is dead-lettered alone", checkCrashes},
+	{"a lost session is not a crash", checkLostSessions},
 	{"no delivery is early", checkDelays},
 	{"a message expires on time", checkExpiry},
 	{"order holds", checkOrder},
