@@ -160,16 +160,30 @@ func TestCrashes_DeadLetterOnlyTheirCause(t *testing.T) {
 	}
 	options := settle.Options{Workers: 4, MaxAttempts: 1, MaxCrashes: 1, DeadLetter: c.topic(1)}
 	var sameKey events
-	v := c.serve(s, options, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+	crashing := make(chan *consumer, 1)
+	handle := func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 		if d.Key == "0" {
 			sameKey.add("%s", d.Body)
 		}
 		if string(d.Body) == "0" {
-			d.Native.(*delivery).owner.crash()
+			crashing <- d.Native.(*delivery).owner
+			<-ctx.Done()
 			return settle.Snooze(time.Hour)
 		}
 		return settle.Ack()
-	})
+	}
+	for range options.MaxCrashes + 3 {
+		dying := c.serve(s, options, handle)
+		select {
+		case session := <-crashing:
+			dying.cancel() // a runtime that lives on has only lost its session
+			session.crash()
+		case <-c.ctx().Done():
+			require.Fail(t, "the record is not redelivered")
+		}
+		require.NoError(t, dying.result())
+	}
+	v := c.serve(s, options, handle)
 	c.awaitCommitted(s, 0, 20)
 	v.stop()
 	assert.Equal(t, []string{"0", "0", "0", "0", "4", "8", "12", "16"}, sameKey.await(c, 8))

@@ -187,7 +187,7 @@ func startFaultyService(t *testing.T, tel *settleotel.Telemetry) func() {
 func startSymptoms(t *testing.T, tel *settleotel.Telemetry) {
 	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler), Attention: settle.Attention{After: 2 * time.Second}}
 	tel.Observe(rt)
-	var broker, crashing settlemem.Broker
+	var broker settlemem.Broker
 	filled := func(b *settlemem.Broker, name string, n int) *settlemem.Queue {
 		require.NoError(t, b.Queue(name).Publish(t.Context(), make([]settle.Message, n)...))
 		return b.Queue(name)
@@ -203,10 +203,7 @@ func startSymptoms(t *testing.T, tel *settleotel.Telemetry) {
 	}
 	rt.Handle(filled(&broker, "hung", 2), takes(time.Hour), settle.Options{Timeout: time.Second})
 	rt.Handle(filled(&broker, "failing", 1), fail, settle.Options{})
-	rt.Handle(filled(&crashing, "crashing", 1), func(context.Context, *settle.Delivery) settle.Outcome {
-		crashing.Sever()
-		return settle.Ack()
-	}, settle.Options{MaxAttempts: 1, MaxCrashes: 1, DeadLetter: "dead"})
+	rt.Handle(withCrashes(t, filled(&broker, "crashing", 2), 2, 4), takes(0), settle.Options{MaxAttempts: 1, MaxCrashes: 1, DeadLetter: "dead"})
 	rt.Add(failingService{})
 
 	rt.Handle(oldQueue{filled(&broker, "exempt", 10)}, fail, settle.Options{MaxAttempts: 5, DeadLetter: "dead", Attention: settle.Attention{Disabled: true}})
@@ -216,6 +213,20 @@ func startSymptoms(t *testing.T, tel *settleotel.Telemetry) {
 	ended := make(chan error, 1)
 	go func() { ended <- rt.Run(t.Context()) }()
 	t.Cleanup(func() { assert.NoError(t, <-ended) })
+}
+
+// withCrashes leaves the first messages of q as crashed processes do, each with one of the counts.
+func withCrashes(t *testing.T, q *settlemem.Queue, counts ...int) *settlemem.Queue {
+	c, err := q.Open(t.Context(), settle.Registration{MaxCrashes: 1, Notify: func(settle.Notice) {}})
+	require.NoError(t, err)
+	for _, n := range counts {
+		var got [1]*settle.Delivery
+		_, err := c.Receive(t.Context(), got[:])
+		require.NoError(t, err)
+		require.NoError(t, c.Traits().StoreCrashes(t.Context(), got[0], n))
+	}
+	require.NoError(t, c.Close(t.Context()))
+	return q
 }
 
 // oldQueue is a queue whose messages were published an hour earlier.
