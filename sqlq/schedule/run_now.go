@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/settlemq/settle/internal/brokerjobs"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
@@ -36,7 +37,7 @@ func (s *Scheduler) RunNow(ctx context.Context, name string) error {
 	return panics.Call(fmt.Sprintf("schedule: the Message or To of entry %q", entry.Name), func() error {
 		m := entry.Message(now)
 		m.Unique.Tell = m.Unique.Key != "" && !m.Unique.Replace
-		err := r.table.DB.Commit(ctx, func(ex driver.Execer) error { return entry.To.PublishIn(ctx, ex, m) })
+		err := r.table.DB.Commit(ctx, func(ex driver.Execer) error { return entry.To.PublishIn(brokerjobs.Scheduled(ctx), ex, m) })
 		if err != nil {
 			return fmt.Errorf("schedule: publishing %q: %w", entry.Name, err)
 		}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/brokerjobs"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
@@ -137,8 +138,12 @@ var errJobCrashed = errors.New("a job of the same type was just dead-lettered af
 // crashes again.
 type startTarget struct{ Target }
 
-// PublishIn implements [Target]. It checks after the insert, because the key may be freed until then.
+// PublishIn implements [Target]. It checks after the insert, because the key may be freed until then. A
+// broker cannot roll back, so there it checks before.
 func (t startTarget) PublishIn(ctx context.Context, tx driver.Execer, msgs ...settle.Message) error {
+	if _, onBroker := t.Target.(brokerjobs.Source); onBroker && symptom.CrashedWithin(ctx, msgs[0].Type, startWindow) {
+		return errJobCrashed
+	}
 	if err := t.Target.PublishIn(ctx, tx, msgs...); err != nil {
 		return err
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/brokerjobs"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/internal/symptom"
@@ -371,7 +372,7 @@ func (r *runner) publish(ctx context.Context, to Target, changes []change, msgs 
 		if len(msgs) == 0 {
 			return nil
 		}
-		return to.PublishIn(schema.CountSkips(ctx, &skips), ex, msgs...)
+		return to.PublishIn(schema.CountSkips(brokerjobs.Scheduled(ctx), &skips), ex, msgs...)
 	})
 	return int(skips.Load()), err
 }

@@ -47,6 +47,9 @@ type DB interface{ Database() *engine.Database }
 
 // Target publishes messages in a transaction of its database. The queues of postgres, mysql and
 // sqlite implement it, and so does [github.com/settlemq/settle/sqlq/outbox.Box].
+//
+// The result of a broker's Jobs method is a Target too, but cannot join the transaction. A failure
+// between the broker's confirm and the commit repeats a run.
 type Target interface {
 	PublishIn(ctx context.Context, tx engine.Execer, msgs ...settle.Message) error
 	Wake()
@@ -59,7 +62,7 @@ type Entry struct {
 	// When defines the instants: [Cron], [Every] or a custom implementation. A new entry, or one
 	// whose instants have changed, starts when it first runs and has no backlog.
 	When When
-	// To receives the messages. It must belong to the scheduler's DB.
+	// To receives the messages. A table or an outbox must belong to the scheduler's DB.
 	To Target
 	// Message builds the message for an instant. It may run concurrently with other entries, and
 	// more than once per instant. Give the message a Unique key to skip instants while the previous

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/brokerjobs"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/consume"
@@ -107,10 +108,10 @@ func (r *runner) watchRivals(ctx context.Context, p *entryState, rows map[string
 }
 
 // describeTarget returns a target's table and queue, as in "public.jobs/emails". The result is empty
-// for a custom target.
+// for a custom target and for a broker.
 func (r *runner) describeTarget(ctx context.Context, to Target) (string, error) {
 	located, ok := to.(interface{ Place() settle.Place })
-	if !ok {
+	if _, onBroker := to.(brokerjobs.Source); !ok || onBroker {
 		return "", nil
 	}
 	place := located.Place()
