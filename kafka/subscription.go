@@ -90,8 +90,8 @@ type Subscription struct {
 	// RetryTopic, the command needs the flag -to.
 	RedriveTopic string
 	// CreateTopics creates RetryTopic, RedriveTopic and the dead-letter topic if they are missing when a
-	// session opens, which needs the Create permission on them. It never changes an existing topic, and
-	// never creates Topic or Topics.
+	// session opens, which needs the Create permission on them. It never changes an existing topic.
+	// Only [Subscription.Prepare] creates Topic.
 	//
 	// The new topics get the replication and the record size limit of the source topics. The retry and
 	// redrive topics also get their partition count, and keep records for 30 days. The dead-letter topic

@@ -86,6 +86,8 @@ type Broker struct {
 	schemas   schemas
 	keyKinds  keyKinds
 
+	enqueueTargets sync.Map // *enqueueTarget by enqueueKey, for Subscription.Publish
+
 	inspected sync.Once     // runs clientlib.CheckConsumer
 	major     atomic.Uint64 // the broker's major version; 0 if unknown
 

@@ -100,6 +100,7 @@ type Broker struct {
 	rejections            rejectionCache               // recent rejections of published messages
 	channelLimit          atomic.Pointer[channelLimit] // the server's channel limit; nil until it is hit
 	walking               sync.Map                     // the names of the queues whose dead letters are being read
+	queuePublishers       sync.Map                     // *Publisher by publisherKey, for QuorumQueue.Publish
 
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc

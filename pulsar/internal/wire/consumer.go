@@ -31,6 +31,8 @@ type Subscription struct {
 	// subscription is durable, a missing one is created at the oldest entry, and the consumer has the
 	// lowest priority, so that it never becomes active on Failover.
 	NonDurableFrom *Position
+	// FromLatest creates a missing durable subscription after the last entry instead.
+	FromLatest bool
 }
 
 // Subscribe joins a subscription without receiving messages. It does not create a missing topic.
@@ -50,7 +52,10 @@ func (c *Conn) Subscribe(s Subscription) error {
 		start := message(nil).varint(ledgerField, uint64(from.Ledger)).varint(entryField, uint64(from.Entry))
 		request = request.varint(durableField, 0).bytes(startField, start)
 	} else {
-		request = request.varint(priorityField, math.MaxInt32).varint(initialField, earliest)
+		request = request.varint(priorityField, math.MaxInt32)
+		if !s.FromLatest { // the protocol's default
+			request = request.varint(initialField, earliest)
+		}
 	}
 	_, _, err := c.roundTrip(commandSubscribe, request, commandSuccess)
 	return err
