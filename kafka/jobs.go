@@ -7,13 +7,16 @@ import (
 )
 
 // Jobs returns a subscription for [settle.JobOptions], with a RetryTopic, a RedriveTopic and
-// CreateTopics. Long delays do not hold its committed offset back, and it publishes nothing to the
+// CreateTopics. Long delays do not hold its committed offset back, and its retries bypass the
 // topic, so other groups are not disturbed. You may change the result before its first use. To set
 // OrderByKey or OrderByPartition, also clear RetryTopic.
 //
-// The topic must exist. For the topic "orders" and the group "billing", the subscription creates
-// "orders.billing.retry", "orders.billing.redrive" and its dead-letter topic if they are missing. Jobs
-// does not connect; invalid arguments are reported when the runtime starts.
+// For the topic "orders" and the group "billing", the subscription creates "orders.billing.retry",
+// "orders.billing.redrive" and its dead-letter topic if they are missing. Jobs does not connect; invalid
+// arguments are reported when the runtime starts.
+//
+// The topic must exist, or be created by [Subscription.Prepare]. The subscription is also the target of
+// an enqueue or a schedule; see [Subscription.Publish].
 func (b *Broker) Jobs(topic, group string) *Subscription {
 	s := &Subscription{Broker: b, Topic: topic, Group: group, CreateTopics: true}
 	s.RetryTopic = s.derivedTopic("retry")

@@ -8,12 +8,15 @@ import (
 )
 
 // Jobs returns a Shared subscription for [settle.JobOptions], with DurableDelays and a RetryTopic. Its
-// retries survive restarts, and it publishes nothing to the topic, so other subscriptions are not
+// retries survive restarts, and bypass the topic, so other subscriptions are not
 // disturbed. You may change the result before its first use.
 //
 // For the topic "orders" and the subscription "billing", the retry topic is "orders-billing-retry", in
 // the same namespace. The broker creates it, unless automatic topic creation is disabled. Jobs does not
 // connect; invalid arguments are reported when the runtime starts.
+//
+// The subscription is also the target of an enqueue or a schedule; see [Subscription.Prepare] and
+// [Subscription.Publish].
 func (b *Broker) Jobs(topic, subscription string) *Subscription {
 	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscription, DurableDelays: true}
 	s.RetryTopic = s.derivedTopic("retry")

@@ -9,6 +9,9 @@ import "github.com/settlemq/settle"
 // The source consumes an existing quorum or classic queue as it is, and declares a missing queue as a
 // quorum queue; see [QuorumQueue].UseExisting. It also declares the dead-letter queue, and
 // [DelayLevels] in which retries wait for up to 4 hours.
+//
+// The source is also the target of an enqueue or a schedule; see [QuorumQueue.Prepare] and
+// [QuorumQueue.Publish].
 func (b *Broker) Jobs(queue string) *QuorumQueue {
 	return &QuorumQueue{
 		Broker:          b,

@@ -1,0 +1,100 @@
+package pulsar
+
+import (
+	"context"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/pulsar/internal/wire"
+)
+
+// Prepare creates Topic and the subscription on each of its partitions, unless they exist. Without a
+// subscription, the broker would discard what is published before the first consumer has run. In an
+// app, call the app's Prepare, which waits for an unavailable broker. No option affects the result.
+//
+// Creating the topic needs the produce permission. Without the consume permission, Prepare cannot check
+// the subscription and logs a warning.
+//
+// A [*settle.ConfigError] names the setting or permission to fix. After any other error, call it again.
+func (s *Subscription) Prepare(ctx context.Context, _ settle.Options) error {
+	target, err := s.target()
+	if err != nil {
+		return err
+	}
+	return s.prepare(ctx, target)
+}
+
+func (s *Subscription) prepare(ctx context.Context, target *enqueueTarget) error {
+	set := &settings{Subscription: s}
+	if err := set.check(); err != nil {
+		return err
+	}
+	topic := set.topics[0]
+	err := s.subscribeParts(ctx, topic)
+	if isDenied(err) || hasServerError(err, wire.TopicNotFound, "") {
+		// A producer makes the broker create the topic, and shows that the role may at least enqueue.
+		if err := target.connect(ctx, topic); err != nil {
+			return set.openError("Topic", &permissionError{permProduce, err})
+		}
+		err = s.subscribeParts(ctx, topic)
+	}
+	switch {
+	case isDenied(err) || isTopicFull(err):
+		s.Broker.logger.Warn("pulsar: cannot check whether the subscription exists", "topic", topic, "subscription", s.SubscriptionName,
+			"error", err, "hint", `jobs are lost unless it exists; create it with pulsar-admin topics create-subscription, or grant the role "consume"`)
+	case err != nil:
+		return set.openError("SubscriptionName", err)
+	}
+	target.prepared.Store(true)
+	return nil
+}
+
+// connect creates the producer for a topic's full name.
+func (t *enqueueTarget) connect(ctx context.Context, topic string) error {
+	if err := t.publisher.init(); err != nil {
+		return err
+	}
+	to, err := t.publisher.sender(topic)
+	if err != nil {
+		return err
+	}
+	_, err = to.ready(ctx)
+	return err
+}
+
+func isDenied(err error) bool {
+	return hasServerError(err, wire.AuthorizationError, "") || hasServerError(err, wire.NotAllowed, msgPermission)
+}
+
+// isTopicFull reports whether the topic admits no further consumer, whichever subscriptions it has.
+func isTopicFull(err error) bool { return hasServerError(err, wire.ConsumerBusy, msgTopicConsumers) }
+
+// subscribeParts creates the subscription on each partition that lacks it.
+func (s *Subscription) subscribeParts(ctx context.Context, topic string) error {
+	parts, err := s.Broker.parts(ctx, topic)
+	if err != nil {
+		return err
+	}
+	for _, part := range parts {
+		// Shared comes first, because it takes no keys or partitions from a running consumer.
+		_, err := withAllowedType([]Type{Shared, s.Type}, func(t Type) error { return s.subscribeBriefly(ctx, part, t) })
+		if err != nil && (!isConsumerBusy(err) || isTopicFull(err)) {
+			return err
+		}
+	}
+	return nil
+}
+
+// subscribeBriefly joins the subscription on one partition without receiving a message.
+func (s *Subscription) subscribeBriefly(ctx context.Context, part string, t Type) error {
+	ctx, cancel := context.WithTimeout(ctx, s.Broker.config.OperationTimeout)
+	defer cancel()
+	conn, err := s.Broker.connectToOwner(ctx, part)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	if err := conn.Subscribe(wire.Subscription{Topic: part, Name: s.SubscriptionName, Type: int(t.native()), FromLatest: s.FromNow}); err != nil {
+		return err
+	}
+	return conn.CloseConsumer()
+}

@@ -1,0 +1,83 @@
+package pulsar
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/brokerjobs"
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+// This file makes a Subscription the target of an enqueue or a schedule.
+
+var _ brokerjobs.Source = (*Subscription)(nil)
+
+// Publish enqueues messages to Topic, as a [Publisher] does. Every subscription of that topic receives
+// them. It first calls [Subscription.Prepare], unless that has succeeded on this Broker. It is safe for
+// concurrent use, and [Broker.Close] is the only clean-up.
+//
+// A message fails permanently if it has a Priority, a Unique key, or a To that names another topic. A
+// Delay needs a Shared or KeyShared subscription, and can end up to a second early.
+func (s *Subscription) Publish(ctx context.Context, msgs ...settle.Message) error {
+	target, err := s.target()
+	if err != nil {
+		return err
+	}
+	if !target.prepared.Load() && !settle.IsDryRun(ctx) {
+		if err := s.prepare(ctx, target); err != nil {
+			return err
+		}
+	}
+	return brokerjobs.Publish(ctx, s, &target.publisher, s.checkDelay, msgs)
+}
+
+// PublishIn lets a schedule enqueue to Topic. The messages are confirmed before the scheduler's
+// transaction commits, so a failure in between repeats a run. For any other caller it returns a
+// permanent error: use an outbox to enqueue in a transaction.
+func (s *Subscription) PublishIn(ctx context.Context, _ engine.Execer, msgs ...settle.Message) error {
+	return brokerjobs.PublishScheduled(ctx, s, msgs)
+}
+
+// Wake does nothing. The target of a schedule must have it.
+func (s *Subscription) Wake() {}
+
+// enqueueTarget is what the sources of one topic and subscription share. The Broker keeps it, so that
+// calling Jobs for each enqueue creates no further producer.
+type enqueueTarget struct {
+	publisher Publisher
+	prepared  atomic.Bool
+}
+
+type enqueueKey struct{ topic, subscription string }
+
+// target returns a ConfigError unless the subscription has one destination that retains new messages.
+func (s *Subscription) target() (*enqueueTarget, error) {
+	set := &settings{Subscription: s}
+	switch {
+	case s.Broker == nil:
+		return nil, set.check()
+	case s.Topic == "" || len(s.Topics) > 0 || s.TopicPattern != "":
+		return nil, set.invalid("Topic", "enqueuing needs exactly one topic", "use the result of Jobs for that topic")
+	case s.Broadcast:
+		return nil, set.invalid("Broadcast", "no subscription would retain an enqueued message", "publish with a Publisher, or remove Broadcast")
+	}
+	key := enqueueKey{s.Topic, s.SubscriptionName}
+	target, ok := s.Broker.enqueueTargets.Load(key)
+	if !ok {
+		target, _ = s.Broker.enqueueTargets.LoadOrStore(key, &enqueueTarget{publisher: Publisher{Broker: s.Broker, Topic: s.Topic}})
+	}
+	return target.(*enqueueTarget), nil
+}
+
+func (s *Subscription) checkDelay(d time.Duration) error {
+	switch {
+	case s.Type != Shared && s.Type != KeyShared:
+		return fmt.Errorf("Delay (%v) has no effect on %v subscriptions; use Shared or KeyShared, or enqueue through an outbox", d, s.Type)
+	case d > maxDelay:
+		return fmt.Errorf("Delay (%v) exceeds 100 years; use a shorter one", d)
+	}
+	return nil
+}
