@@ -27,6 +27,8 @@ type Base struct {
 	logging  sync.WaitGroup // the goroutines that log the settings
 	warned   sync.Map       // the queues and job types whose long timeout was logged
 
+	consumers sync.Map // the *settings of each broker's queue by settle.Place, for Prepare
+
 	mu      sync.Mutex // guards the fields below
 	state   state
 	invalid []error  // the errors of registrations before Run

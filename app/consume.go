@@ -75,6 +75,7 @@ func (b *Base) subscribe(s *settings, handler any, register registerFunc) *settl
 		preset.OptionalMaxCrashes(&o, func(reason error) { notIsolated = reason })
 	}
 	sub := register(o)
+	b.noteConsumer(sub.Source(), s)
 	b.duringRun(func() {
 		if sub.WaitOpen(context.Background()) != nil {
 			return // the runtime reports the error

@@ -1,0 +1,108 @@
+package app
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/brokerjobs"
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/preset"
+)
+
+// Prepare creates what a broker needs to keep the jobs that are enqueued to source, even if no consumer
+// has ever run. It is to the result of a broker's Jobs method what [App.Migrate] is to tables. Call it
+// before the first enqueue, also in a process that never calls Run.
+//
+// RabbitMQ stores the dead-letter queue and the attempt limit in a new queue. If this app consumes the
+// queue, call Prepare after Consume, whose options then apply. Otherwise, pass the options that the
+// consumer uses.
+//
+// Replicas may call Prepare concurrently and while others run. Existing objects stay unchanged, and need
+// no permission to create them. Like Run, it waits up to Runtime.StartTimeout for an unavailable broker.
+// A wrong setting, such as the password, fails immediately.
+func (b *Base) Prepare(ctx context.Context, source settle.Source, options ...Option) error {
+	jobs, ok := source.(brokerjobs.Source)
+	if !ok {
+		return &settle.ConfigError{
+			Source: "app", Setting: "Source", Reason: fmt.Sprintf("%T cannot be prepared", source),
+			Fix: "pass the result of a broker's Jobs method, or call Migrate for a table",
+		}
+	}
+	s, err := b.consumerSettings(source, options)
+	if err != nil {
+		return err
+	}
+	o := s.Options
+	if o.Lane != nil && !s.explicitCrashes {
+		o.MaxCrashes = 0
+	}
+	err = b.prepare(ctx, jobs, o)
+	if !s.explicitCrashes && rejectsMaxCrashes(err) { // Run leaves that default out too
+		o.MaxCrashes = 0
+		err = b.prepare(ctx, jobs, o)
+	}
+	return err
+}
+
+// noteConsumer records the settings of a broker's consumer for Prepare.
+func (b *Base) noteConsumer(source settle.Source, s *settings) {
+	if _, ok := source.(brokerjobs.Source); ok {
+		b.consumers.Store(source.Place(), s)
+	}
+}
+
+// consumerSettings returns the settings of this app's consumer of source, or else those that options give.
+func (b *Base) consumerSettings(source settle.Source, options []Option) (*settings, error) {
+	if s, ok := b.consumers.Load(source.Place()); ok {
+		return s.(*settings), nil
+	}
+	workers := 1
+	var c choices
+	for _, option := range options {
+		if option != nil {
+			option(&c)
+		}
+	}
+	if len(c.with) > 0 {
+		workers = max(c.with[0].Workers, 1)
+	}
+	return resolve(source, workers, defaults{timeout: defaultTimeout}, options)
+}
+
+// rejectsMaxCrashes reports whether err means that the source's settings exclude crash isolation.
+func rejectsMaxCrashes(err error) bool {
+	config, ok := errors.AsType[*settle.ConfigError](err)
+	return ok && config.Setting == "MaxCrashes" && config.Err == nil
+}
+
+// prepare calls the source's Prepare until the broker is available.
+func (b *Base) prepare(ctx context.Context, source brokerjobs.Source, o settle.Options) error {
+	timeout := cmp.Or(b.Runtime.StartTimeout, preset.StartTimeout)
+	starting, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	log := outage.Log{Failure: func(err error) {
+		b.logger().Warn("broker unavailable for Prepare; retrying", "error", err, "start_timeout", timeout.String())
+	}}
+	var cause error
+	for try := 1; starting.Err() == nil; try++ {
+		err := source.Prepare(starting, o)
+		if config, ok := errors.AsType[*settle.ConfigError](err); err == nil || ok && !config.MayPass {
+			return err
+		}
+		if starting.Err() != nil { // err may only be the timeout
+			cause = errors.Join(cause, err)
+			break
+		}
+		cause = err
+		log.Failed(err)
+		ctxtime.Sleep(starting, migrateBackoff.Delay(try))
+	}
+	if ctx.Err() != nil {
+		return errors.Join(ctxtime.Err(ctx), cause)
+	}
+	return errors.Join(cause, fmt.Errorf("%s: not prepared within %v; check the broker's address, or raise Runtime.StartTimeout", source.Name(), timeout))
+}
