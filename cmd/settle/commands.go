@@ -158,6 +158,7 @@ func (s *shell) commands() *cli.Command {
 				&cli.StringFlag{Name: "tables", Value: appTableKinds, Usage: "migrate `LIST`: all, or some of " + tableKinds + ", each with an optional =NAME"},
 			}),
 			schema,
+			s.definitionsCommand(),
 		},
 	}
 }

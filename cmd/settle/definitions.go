@@ -1,0 +1,78 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	amqp "github.com/rabbitmq/amqp091-go"
+	"github.com/urfave/cli/v3"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/rabbit"
+)
+
+func (s *shell) definitionsCommand() *cli.Command {
+	defaults := settle.JobOptions(1, "")
+	return s.command("definitions", "print what an app declares for a RabbitMQ queue, as a definitions file", "QUEUE", s.definitions, []cli.Flag{
+		&cli.StringFlag{Name: "vhost", Usage: "virtual host `NAME` (default: that of -url, or /)"},
+		&cli.StringFlag{Name: "dead", Usage: "the app's Options.DeadLetter, as `DLQ` (default: QUEUE.dead)"},
+		&cli.IntFlag{Name: "max-attempts", Value: defaults.MaxAttempts, Usage: "the app's Options.MaxAttempts, as `N`; 0 means no limit"},
+		&cli.DurationFlag{Name: "max-delay", Value: defaults.Backoff.Max, Usage: "the source's DelayLevels.Max, as `DURATION`"},
+		&cli.IntFlag{Name: "server-version", Value: 4, Usage: "the `MAJOR` version of RabbitMQ, 3 or 4"},
+	})
+}
+
+// definitions is `settle definitions`. It needs no server.
+func (s *shell) definitions(ctx context.Context, cmd *cli.Command) error {
+	queue := cmd.Args().First()
+	switch {
+	case cmd.NArg() != 1 || queue == "":
+		return usageErrorf("name one queue: settle definitions QUEUE")
+	case cmd.Int("max-attempts") < 0:
+		return usageErrorf("-max-attempts is negative; use 0 for no limit")
+	case cmd.Int("server-version") != 3 && cmd.Int("server-version") != 4:
+		return usageErrorf("invalid -server-version; use 3 or 4")
+	}
+	if err := misplacedURL(queue); err != nil {
+		return err
+	}
+	vhost, err := definitionsVhost(cmd)
+	if err != nil {
+		return err
+	}
+	broker, err := rabbit.New(rabbit.Config{URLs: []string{"amqp://localhost/"}}) // it never connects
+	if err != nil {
+		return err
+	}
+	defer broker.Close(ctx)
+	source := broker.Jobs(queue)
+	source.Delay = rabbit.DelayLevels{Max: cmd.Duration("max-delay")}
+	topology, err := source.Topology(settle.Options{
+		MaxAttempts: cmd.Int("max-attempts"),
+		DeadLetter:  cmp.Or(cmd.String("dead"), queue+".dead"),
+		MaxCrashes:  1, // any limit needs the same queue
+	})
+	if err != nil {
+		return usageErrorf("%w", err)
+	}
+	file, err := topology.Definitions(vhost, cmd.Int("server-version"))
+	if err != nil {
+		return usageErrorf("%w", err)
+	}
+	_, err = fmt.Fprintf(s.out, "%s\n", file)
+	return err
+}
+
+// definitionsVhost returns -vhost, or else the virtual host of a RabbitMQ -url, or else the default one.
+func definitionsVhost(cmd *cli.Command) (string, error) {
+	kind, address, _ := parseURL(cmd.String("url")) // the URL is optional
+	if cmd.String("vhost") != "" || kind != kindRabbit {
+		return cmp.Or(cmd.String("vhost"), "/"), nil
+	}
+	uri, err := amqp.ParseURI(address)
+	if err != nil { // it may quote the password
+		return "", usageErrorf("cannot read the virtual host from -url; correct it, or set -vhost")
+	}
+	return uri.Vhost, nil
+}
