@@ -1,0 +1,240 @@
+// Package move runs the README's job on every backend, and checks docs/moving-to-a-broker.md.
+package move
+
+import (
+	"context"
+	"crypto/rand"
+	"log/slog"
+	"net/http"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	amqp "github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/kafka"
+	"github.com/settlemq/settle/pulsar"
+	"github.com/settlemq/settle/rabbit"
+	"github.com/settlemq/settle/sqlq/schedule"
+	"github.com/settlemq/settle/sqlq/sqlite"
+)
+
+// queue is a queue of a table, or the result of a broker's Jobs.
+type queue interface {
+	settle.Source
+	settle.Publisher
+	schedule.Target
+}
+
+// jobsFunc is the Jobs method of one client of a broker.
+type jobsFunc func(name string) queue
+
+// brokers has, by the column of the manual's table, a function that returns a new client.
+var brokers = map[string]func(*testing.T) jobsFunc{
+	"RabbitMQ": func(t *testing.T) jobsFunc {
+		broker := openRabbit(t, services.URL(t, services.Rabbit))
+		return func(name string) queue { return broker.Jobs(name) }
+	},
+	"Kafka": func(t *testing.T) jobsFunc {
+		broker := openKafka(t, kafka.Config{Brokers: services.URLs(t, services.Kafka)})
+		return func(name string) queue { return broker.Jobs(name, name) }
+	},
+	"Pulsar": func(t *testing.T) jobsFunc {
+		broker := openPulsar(t, pulsar.Config{Token: services.PulsarToken(t)})
+		return func(name string) queue { return broker.Jobs(name, "mailer") }
+	},
+}
+
+func closeLater(t *testing.T, broker interface{ Close(context.Context) error }) {
+	t.Cleanup(func() { assert.NoError(t, broker.Close(context.Background())) })
+}
+
+func openRabbit(t *testing.T, url string) *rabbit.Broker {
+	broker, err := rabbit.New(rabbit.Config{URLs: []string{url}, Logger: logger(t)})
+	require.NoError(t, err)
+	closeLater(t, broker)
+	return broker
+}
+
+func openKafka(t *testing.T, c kafka.Config) *kafka.Broker {
+	c.OperationTimeout = time.Minute
+	c.Logger = logger(t)
+	broker, err := kafka.New(c)
+	require.NoError(t, err)
+	closeLater(t, broker)
+	return broker
+}
+
+func openPulsar(t *testing.T, c pulsar.Config) *pulsar.Broker {
+	c.URL = services.URL(t, services.Pulsar)
+	c.OperationTimeout = time.Minute
+	broker, err := pulsar.New(c)
+	require.NoError(t, err)
+	closeLater(t, broker)
+	return broker
+}
+
+func kafkaAdmin(t *testing.T) *kadm.Client {
+	admin, err := kadm.NewOptClient(kgo.SeedBrokers(services.URLs(t, services.Kafka)...), kgo.MetadataMinAge(20*time.Millisecond))
+	require.NoError(t, err)
+	t.Cleanup(admin.Close)
+	return admin
+}
+
+// newName returns the name of a queue that the broker does not have, and deletes its objects after the test.
+func newName(t *testing.T, broker string) string {
+	name := "emails-" + rand.Text()
+	switch broker {
+	case "RabbitMQ":
+		url := services.URL(t, services.Rabbit)
+		topology, err := openRabbit(t, url).Jobs(name).Topology(settle.Options{MaxCrashes: 1, DeadLetter: name + ".dead"})
+		require.NoError(t, err)
+		t.Cleanup(func() { deleteTopology(t, url, topology) })
+	case "Kafka":
+		admin := kafkaAdmin(t)
+		own := name + "." + name
+		t.Cleanup(func() {
+			if _, err := admin.DeleteTopics(context.Background(), name, own+".retry", own+".redrive", own+".dead"); err != nil {
+				t.Log("the topics remain:", err)
+			}
+		})
+	case "Pulsar":
+		services.URL(t, services.Pulsar)
+		name = services.PulsarTopic(name)
+		t.Cleanup(func() {
+			for _, suffix := range []string{"", "-mailer-retry", "-mailer-dead", "-mailer-dead-crashes"} {
+				_, _ = services.CallPulsar(t, services.Pulsar, http.MethodDelete, "persistent/"+name+suffix+"?force=true", nil) // it may not exist
+			}
+		})
+	}
+	return name
+}
+
+func deleteTopology(t *testing.T, url string, topology rabbit.Topology) {
+	conn, err := amqp.Dial(url)
+	require.NoError(t, err)
+	defer conn.Close()
+	channel, err := conn.Channel()
+	require.NoError(t, err)
+	for _, q := range topology.Queues {
+		_, err := channel.QueueDelete(q.Name, false, false, false)
+		assert.NoError(t, err)
+	}
+	for _, e := range topology.Exchanges {
+		assert.NoError(t, channel.ExchangeDelete(e.Name, false, false))
+	}
+}
+
+func logger(t *testing.T) *slog.Logger {
+	return slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn}))
+}
+
+func patience() time.Duration { return services.Patience(2 * time.Minute) }
+
+func newBase(t *testing.T) *app.Base {
+	a := app.NewWithoutDB(app.Config{Logger: logger(t)})
+	a.Runtime.StartTimeout = patience()
+	return a
+}
+
+func openSQLite(t *testing.T) *sqlite.DB {
+	db, err := sqlite.Open(sqltest.NewDatabase(t, sqltest.SQLite), sqlite.Options{BusyTimeout: time.Minute})
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, db.Close()) })
+	return db
+}
+
+// run runs the app until the test ends, and returns once it is consuming.
+func run(t *testing.T, a *app.Base) {
+	var running sync.WaitGroup
+	running.Go(func() { assert.NoError(t, a.Run(t.Context())) })
+	t.Cleanup(running.Wait)
+	for _, sub := range a.Runtime.Subscriptions() {
+		require.NoError(t, sub.WaitOpen(t.Context()))
+	}
+}
+
+func await(t *testing.T, what string, done func() bool) {
+	t.Helper()
+	deadline := time.After(patience())
+	ticks := time.Tick(50 * time.Millisecond)
+	for !done() {
+		select {
+		case <-ticks:
+		case <-deadline:
+			require.FailNow(t, "timed out", "waiting for %s", what)
+		}
+	}
+}
+
+// journal lists what handlers have done.
+type journal struct {
+	mu      sync.Mutex // guards entries
+	entries []string
+}
+
+func (j *journal) add(entry string) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.entries = append(j.entries, entry)
+}
+
+// index returns the position of the first entry with the prefix, or -1.
+func (j *journal) index(prefix string) int {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	for i, entry := range j.entries {
+		if strings.HasPrefix(entry, prefix) {
+			return i
+		}
+	}
+	return -1
+}
+
+func (j *journal) has(prefix string) bool { return j.index(prefix) >= 0 }
+
+func (j *journal) await(t *testing.T, prefix string) {
+	t.Helper()
+	await(t, prefix, func() bool { return j.has(prefix) })
+}
+
+// recipients makes the app's handler of Welcome note each recipient.
+func recipients(a *app.Base) *journal {
+	seen := new(journal)
+	Welcome.Work(a.Router, func(_ context.Context, e Email, _ *settle.Delivery) error {
+		seen.add(e.To)
+		return nil
+	})
+	return seen
+}
+
+// findDead returns the dead letter of a recipient, or nil.
+func findDead(t *testing.T, dead deadletter.Queue, to string) *deadletter.Letter {
+	letters, _, err := deadletter.List(t.Context(), dead, deadletter.Query{})
+	require.NoError(t, err)
+	for _, letter := range letters {
+		if strings.Contains(string(letter.Message.Body), `"`+to+`"`) {
+			return letter
+		}
+	}
+	return nil
+}
+
+func awaitDead(t *testing.T, dead deadletter.Queue, to string) (letter *deadletter.Letter) {
+	t.Helper()
+	await(t, "the dead letter of "+to, func() bool {
+		letter = findDead(t, dead, to)
+		return letter != nil
+	})
+	return letter
+}
