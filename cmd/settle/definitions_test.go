@@ -46,6 +46,7 @@ func (o *operator) call(method, path, body string) string {
 	request, err := http.NewRequest(method, o.api+"/api/"+path, strings.NewReader(body))
 	require.NoError(o.t, err)
 	request.Header.Set("Content-Type", "application/json")
+	request.Close = true // the package checks for leaked goroutines
 	response, err := http.DefaultClient.Do(request)
 	require.NoError(o.t, err)
 	defer response.Body.Close()
@@ -92,23 +93,27 @@ func patientApp() *app.Base {
 	return a
 }
 
-func TestDefinitions_EqualWhatTheAppDeclares(t *testing.T) {
+// The virtual hosts are deleted together, because deleting a quorum queue right after its declaration can
+// stop dead-lettering on the whole server.
+func TestDefinitions_StandInForTheAppsDeclarations(t *testing.T) {
 	t.Parallel()
-	o := newOperator(t)
+	equalsWhatTheAppDeclares(t, newOperator(t))
+	needsNoConfigurePermission(t, newOperator(t))
+}
+
+func equalsWhatTheAppDeclares(t *testing.T, o *operator) {
 	require.NoError(t, patientApp().Prepare(t.Context(), o.connect(".*", ".*", ".*").Jobs("emails")))
 	declared := definedObjects(t, o.call(http.MethodGet, "definitions/"+o.vhost, ""))
 	assert.ElementsMatch(t, declared, definedObjects(t, mustCall(t, "definitions", "emails")))
 }
 
-func TestDefinitions_LetAnAppRunWithoutTheConfigurePermission(t *testing.T) {
-	t.Parallel()
+func needsNoConfigurePermission(t *testing.T, o *operator) {
 	ctx, cancel := context.WithTimeout(t.Context(), services.Patience(4*time.Minute))
 	defer cancel()
 	page, err := os.ReadFile("../../docs/command-line.md")
 	require.NoError(t, err)
 	granted := regexp.MustCompile(`set_permissions .* '(\^\$)' '(.*)' '(.*)'`).FindStringSubmatch(string(page))
 	require.NotNil(t, granted)
-	o := newOperator(t)
 	broker := o.connect(granted[1], granted[2], granted[3])
 	assert.ErrorContains(t, patientApp().Prepare(ctx, broker.Jobs("emails")), `"settle definitions emails"`)
 

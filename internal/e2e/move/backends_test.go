@@ -4,6 +4,7 @@ package move
 import (
 	"context"
 	"crypto/rand"
+	"fmt"
 	"log/slog"
 	"net/http"
 	"strings"
@@ -91,7 +92,7 @@ func kafkaAdmin(t *testing.T) *kadm.Client {
 	return admin
 }
 
-// newName returns the name of a queue that the broker does not have, and deletes its objects after the test.
+// newName returns the name of a queue that the broker does not have, and deletes its objects afterwards.
 func newName(t *testing.T, broker string) string {
 	name := "emails-" + rand.Text()
 	switch broker {
@@ -99,7 +100,7 @@ func newName(t *testing.T, broker string) string {
 		url := services.URL(t, services.Rabbit)
 		topology, err := openRabbit(t, url).Jobs(name).Topology(settle.Options{MaxCrashes: 1, DeadLetter: name + ".dead"})
 		require.NoError(t, err)
-		t.Cleanup(func() { deleteTopology(t, url, topology) })
+		declared.Store(&topology, url)
 	case "Kafka":
 		admin := kafkaAdmin(t)
 		own := name + "." + name
@@ -120,19 +121,40 @@ func newName(t *testing.T, broker string) string {
 	return name
 }
 
-func deleteTopology(t *testing.T, url string, topology rabbit.Topology) {
+// declared has the RabbitMQ objects of all tests: a *rabbit.Topology as the key, and its server's URL.
+// Deleting a quorum queue right after its declaration can stop dead-lettering on the whole server.
+var declared sync.Map
+
+func TestMain(m *testing.M) {
+	m.Run()
+	for topology, url := range declared.Range {
+		if err := deleteTopology(url.(string), topology.(*rabbit.Topology)); err != nil {
+			fmt.Println("queues remain:", err)
+		}
+	}
+}
+
+func deleteTopology(url string, topology *rabbit.Topology) error {
 	conn, err := amqp.Dial(url)
-	require.NoError(t, err)
+	if err != nil {
+		return err
+	}
 	defer conn.Close()
 	channel, err := conn.Channel()
-	require.NoError(t, err)
+	if err != nil {
+		return err
+	}
 	for _, q := range topology.Queues {
-		_, err := channel.QueueDelete(q.Name, false, false, false)
-		assert.NoError(t, err)
+		if _, err := channel.QueueDelete(q.Name, false, false, false); err != nil {
+			return err
+		}
 	}
 	for _, e := range topology.Exchanges {
-		assert.NoError(t, channel.ExchangeDelete(e.Name, false, false))
+		if err := channel.ExchangeDelete(e.Name, false, false); err != nil {
+			return err
+		}
 	}
+	return nil
 }
 
 func logger(t *testing.T) *slog.Logger {

@@ -98,7 +98,7 @@ func TestPrepare_DeclaresTheRabbitQueueOfTheConsumer(t *testing.T) {
 			url := services.URL(t, services.Rabbit)
 			name := newName(t, "RabbitMQ")
 			o := settle.Options{DeadLetter: name + "-failed", MaxAttempts: 40, Workers: 2}
-			t.Cleanup(func() { deleteTopology(t, url, rabbit.Topology{Queues: []rabbit.Queue{{Name: o.DeadLetter}}}) })
+			declared.Store(&rabbit.Topology{Queues: []rabbit.Queue{{Name: o.DeadLetter}}}, url)
 			broker := openRabbit(t, url)
 			a := newBase(t)
 			if process == "worker" {
