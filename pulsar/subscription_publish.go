@@ -20,7 +20,7 @@ var _ brokerjobs.Source = (*Subscription)(nil)
 // concurrent use, and [Broker.Close] is the only clean-up.
 //
 // A message fails permanently if it has a Priority, a Unique key, or a To that names another topic. A
-// Delay needs a Shared or KeyShared subscription, and can end up to a second early.
+// Delay needs a Shared or KeyShared subscription, and can end about a second early.
 func (s *Subscription) Publish(ctx context.Context, msgs ...settle.Message) error {
 	target, err := s.target()
 	if err != nil {

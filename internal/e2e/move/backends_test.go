@@ -240,10 +240,8 @@ func recipients(a *app.Base) *journal {
 	return seen
 }
 
-// findDead returns the dead letter of a recipient, or nil.
-func findDead(t *testing.T, dead deadletter.Queue, to string) *deadletter.Letter {
-	letters, _, err := deadletter.List(t.Context(), dead, deadletter.Query{})
-	require.NoError(t, err)
+// find returns the dead letter of a recipient, or nil.
+func find(letters []*deadletter.Letter, to string) *deadletter.Letter {
 	for _, letter := range letters {
 		if strings.Contains(string(letter.Message.Body), `"`+to+`"`) {
 			return letter
@@ -252,11 +250,26 @@ func findDead(t *testing.T, dead deadletter.Queue, to string) *deadletter.Letter
 	return nil
 }
 
-func awaitDead(t *testing.T, dead deadletter.Queue, to string) (letter *deadletter.Letter) {
+// awaitDead returns all dead letters once they include that of a recipient.
+func awaitDead(t *testing.T, dead deadletter.Queue, to string) (letters []*deadletter.Letter) {
 	t.Helper()
 	await(t, "the dead letter of "+to, func() bool {
-		letter = findDead(t, dead, to)
-		return letter != nil
+		var err error
+		if letters, _, err = deadletter.List(t.Context(), dead, deadletter.Query{}); err != nil {
+			t.Log("cannot list the dead letters yet:", err)
+		}
+		return err == nil && find(letters, to) != nil
 	})
-	return letter
+	return letters
+}
+
+// redriveUntil redrives until the journal has an entry. A broker may not have requeued a listed dead letter yet.
+func redriveUntil(t *testing.T, dead deadletter.Queue, filter deadletter.Filter, seen *journal, entry string) {
+	t.Helper()
+	await(t, entry, func() bool {
+		if _, err := deadletter.Redrive(t.Context(), dead, filter, deadletter.Options{}); err != nil {
+			t.Log("cannot redrive yet:", err)
+		}
+		return seen.has(entry)
+	})
 }

@@ -228,6 +228,7 @@ func TestPrepare_NeedsOnlyWriteOnAnExistingKafkaTopic(t *testing.T) {
 
 	_, err = admin.CreateTopic(ctx, 2, -1, nil, name)
 	require.NoError(t, err)
+	await(t, "the topic", func() bool { return (&kafka.Publisher{Broker: guest, Topic: name}).Check(ctx) == nil })
 	require.NoError(t, newBase(t).Prepare(ctx, emails))
 	mustEnqueue(t, emails, "ann")
 	assert.ErrorContains(t, newBase(t).Prepare(ctx, fromNow(guest.Jobs(name, name))), "remove FromNow")

@@ -122,16 +122,12 @@ func TestReadmeJob_IsRetriedDeadLetteredAndRedrivenOnEveryBackend(t *testing.T) 
 		run(t, p.Base)
 
 		dead := p.deadLetters(t)
-		letter := awaitDead(t, dead, "ann")
+		letter := awaitDead(t, dead, "ann")[0]
 		assert.Equal(t, 2, letter.Attempts)
 		assert.Contains(t, letter.Cause, "mail server gone")
 
 		fixed.Store(true)
-		await(t, "the redrive", func() bool { // a broker may not have requeued the listed dead letter yet
-			_, err = deadletter.Redrive(ctx, dead, deadletter.Filter{}, deadletter.Options{})
-			require.NoError(t, err)
-			return seen.has("ann welcomed in attempt 1")
-		})
+		redriveUntil(t, dead, deadletter.Filter{}, &seen, "ann welcomed in attempt 1")
 	})
 }
 
