@@ -22,6 +22,8 @@ type sourceState struct {
 	// everOpened is set by the first session. After that a missing queue is a temporary failure, and
 	// not a configuration error.
 	everOpened atomic.Bool
+	// declaredByOperator is set if Prepare has found the queues, but may not declare them.
+	declaredByOperator atomic.Bool
 	// timedOut is set once a session may have ended because of the consumer timeout.
 	timedOut atomic.Bool
 	// snoozeRejected is set once the rejected copy of a snoozed message was reported.

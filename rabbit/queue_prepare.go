@@ -13,7 +13,8 @@ import (
 // before one has run. In an app, call the app's Prepare, which supplies the options and waits for an
 // unavailable server. The Broker repeats the declarations after each reconnect.
 //
-// If the user may not declare, Prepare checks that the queue and its wait queues exist.
+// If the user may not declare, Prepare checks that the queue and its wait queues exist. A source with
+// UseExisting and without Settings or Bindings then also consumes them without the configure permission.
 //
 // A [*settle.ConfigError] names the setting or permission to fix. After any other error, call it again.
 func (q *QuorumQueue) Prepare(ctx context.Context, o settle.Options) error {
@@ -29,10 +30,16 @@ func (q *QuorumQueue) Prepare(ctx context.Context, o settle.Options) error {
 		return fmt.Errorf("%s: %w", s.name(), err)
 	}
 	err = preparing.ensureTopology(ctx, queue)
-	if isCode(err, amqp.AccessRefused) {
-		return preparing.checkOperatorsQueues(ctx, err)
+	if !isCode(err, amqp.AccessRefused) {
+		return err
 	}
-	return err
+	if err := preparing.checkOperatorsQueues(ctx, err); err != nil {
+		return err
+	}
+	s.mustExist = true
+	_, needsDeclaration := s.check() // Settings and Bindings do
+	q.state.declaredByOperator.Store(q.UseExisting && needsDeclaration == nil)
+	return nil
 }
 
 // checkOperatorsQueues checks the queues that a publish needs, after the server has denied a

@@ -108,7 +108,9 @@ func (q *QuorumQueue) Check(r settle.Registration) error {
 
 // Open implements [settle.Source].
 func (q *QuorumQueue) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
-	return open(ctx, q.settings(r))
+	s := q.settings(r)
+	s.mustExist = s.mustExist || q.state.declaredByOperator.Load()
+	return open(ctx, s)
 }
 
 // Topology returns the queues, exchanges and bindings that the source declares with these options.
