@@ -43,13 +43,18 @@ var (
 	punctuation = regexp.MustCompile(`[^\pL\pN_ -]`)
 )
 
-// checkTarget checks that the file exists and has a heading with the anchor, as GitHub derives it.
+// anchorOf returns the anchor of a heading, as GitHub derives it.
+func anchorOf(title string) string {
+	return strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(title), ""), " ", "-")
+}
+
+// checkTarget checks that the file exists and has a heading with the anchor.
 func checkTarget(t *testing.T, from, file, anchor string) {
 	if _, err := os.Stat(file); !assert.NoError(t, err, "a link in %s", from) || anchor == "" {
 		return
 	}
 	for _, h := range heading.FindAllStringSubmatch(fenced.ReplaceAllString(read(t, file), ""), -1) {
-		if strings.ReplaceAll(punctuation.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-") == anchor {
+		if anchorOf(h[1]) == anchor {
 			return
 		}
 	}
