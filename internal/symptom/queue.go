@@ -23,6 +23,8 @@ type Queue struct {
 	passed    time.Time   // since when the oldest due message is passed over
 	head      Depth       // the reading with which the backlog last moved
 
+	busyChecks int // consecutive checks at which the process could not start another message
+
 	unread      Finding // describes the failures of the depth query
 	unreadCount int     // consecutive failures
 	interrupted []Call  // cancelled by a drain, and not yet taken
@@ -79,6 +81,7 @@ func (q *Queue) Check(s State) []Finding {
 	found = append(found, q.checkEpisodes(s.Thresholds, now)...)
 	found = append(found, q.checkSnoozes(s.Thresholds, now)...)
 	found = append(found, q.checkUnread()...)
+	q.countBusy(&s)
 	q.ended = 0
 	return found
 }

@@ -143,6 +143,22 @@ func (q *Queue) checkBacklog(s *State, now time.Time) []Finding {
 // hasPrefetched reports whether deliveries wait in the process for a handler.
 func (s *State) hasPrefetched() bool { return s.InFlight > len(s.Calls)*s.Batch }
 
+// countBusy updates busyChecks. The caller holds mu.
+func (q *Queue) countBusy(s *State) {
+	if s.hasPrefetched() || s.Limited || len(s.Calls) == s.Workers {
+		q.busyChecks++
+	} else {
+		q.busyChecks = 0
+	}
+}
+
+// IsSaturated reports whether a due message would have had to wait at each of the last two checks.
+func (q *Queue) IsSaturated() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.busyChecks >= 2
+}
+
 // standsStill reports whether work has waited for this process since the last check, and none has ended.
 func (q *Queue) standsStill(s *State, d Depth, moved bool) bool {
 	busy := len(s.Calls)

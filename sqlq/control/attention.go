@@ -92,8 +92,9 @@ type evidence struct {
 	lastSeen      time.Time     // the latest report of a process that consumed the queue
 	after         time.Duration // the GrowthWindow of that report
 	shared        Queue
-	samples       []sample // oldest first
-	previous      sample   // the Last of the previous step that had one
+	samples       []sample  // oldest first
+	previous      sample    // the Last of the previous step that had one
+	delayedAt     time.Time // the last sample whose backlog may consist of delayed messages
 	// counted is the new dead letters that workers reported. arrived is the rise of the dead-letter
 	// queue, which includes those of other processes.
 	counted, arrived int
@@ -136,6 +137,9 @@ func (e *evidence) addStep(t *tally, recent bool) {
 	}
 	e.counted += int(total.DeadLettered)
 	e.addSample(t.Last)
+	if t.Last.Backlog != nil && *t.Last.Backlog > 0 && t.mayBeDelayed() {
+		e.delayedAt = t.Last.At
+	}
 }
 
 // addDepth adds a reading of the caller.
@@ -162,11 +166,21 @@ func (e *evidence) crashes(now time.Time) (n int) {
 
 func (e *evidence) addSample(s sample) {
 	if s.Backlog != nil {
+		s.Backlog = new(*s.Backlog - s.Delayed)
 		e.samples = append(e.samples, s)
 		e.Backlog = s.Backlog
 		e.Age = s.Age
 		e.Sampled = s.At
 	}
+}
+
+// trend returns the direction of the backlog. Delayed messages do not make it grow.
+func (e *evidence) trend(now time.Time) Trend {
+	t := trendOf(e.samples, e.Recent, now)
+	if t.Growing && e.Sampled.Sub(e.delayedAt) < time.Minute {
+		return Trend{}
+	}
+	return t
 }
 
 // attention returns the conditions of the queue that need attention.

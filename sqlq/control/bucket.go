@@ -96,12 +96,13 @@ func (all tallies) add(other tallies) {
 
 // tally is the activity of one queue in a period. The zero value is empty.
 type tally struct {
-	Types   map[string]Counts `json:"types,omitempty"`
-	Times   map[int]int64     `json:"times,omitempty"`   // handler calls by timeClass
-	Backlog *int              `json:"backlog,omitempty"` // the peak, as is Age
-	Age     *time.Duration    `json:"age,omitempty"`
-	Last    sample            `json:"last,omitzero"`
-	LongRun bool              `json:"long_run,omitempty"` // see [symptom.Queue.HasLongRun]
+	Types     map[string]Counts `json:"types,omitempty"`
+	Times     map[int]int64     `json:"times,omitempty"`   // handler calls by timeClass
+	Backlog   *int              `json:"backlog,omitempty"` // the peak, as is Age
+	Age       *time.Duration    `json:"age,omitempty"`
+	Last      sample            `json:"last,omitzero"`
+	LongRun   bool              `json:"long_run,omitempty"`  // see [symptom.Queue.HasLongRun]
+	Saturated bool              `json:"saturated,omitempty"` // see [symptom.Queue.IsSaturated]
 }
 
 // sample is one reading of a queue's depth.
@@ -110,6 +111,7 @@ type sample struct {
 	By       string         `json:"by,omitempty"` // the Worker.ID; empty unless it consumes the queue
 	Backlog  *int           `json:"backlog,omitempty"`
 	Age      *time.Duration `json:"age,omitempty"`
+	Delayed  int            `json:"delayed,omitempty"` // the part of Backlog that is known not to be due
 	Dead     *int           `json:"dead,omitempty"`
 	Depth    symptom.Depth  `json:"depth"`
 	Progress string         `json:"progress,omitempty"` // see [reporter.readProgress]
@@ -125,7 +127,19 @@ func (s sample) depth() symptom.Depth {
 }
 
 func newSample(d settle.Depth, at time.Time, by string) sample {
-	return sample{At: at, By: by, Backlog: cmp.Or(d.Ready, d.Unsettled), Age: d.Age, Dead: d.Dead, Depth: symptom.Counts(d).Depth(at)}
+	s := sample{At: at, By: by, Backlog: cmp.Or(d.Ready, d.Unsettled), Age: d.Age, Dead: d.Dead, Depth: symptom.Counts(d).Depth(at)}
+	if d.Ready == nil && d.Unsettled != nil && d.Delayed != nil && *d.Unsettled != depthLimit {
+		s.Delayed = min(*d.Delayed, *d.Unsettled)
+	}
+	return s
+}
+
+// mayBeDelayed reports whether the whole backlog of a step may consist of delayed messages. Pulsar counts
+// them with the due ones, so only busy workers or the age of a message show that some are due.
+func (t *tally) mayBeDelayed() bool {
+	counted := !t.Last.Depth.Inexact || t.Last.Depth.Due > 0
+	late := t.Age != nil && *t.Age >= reportEvery && !t.LongRun // the oldest may be a running job
+	return !counted && !late && !t.Saturated
 }
 
 func (t *tally) add(other *tally) {
@@ -137,6 +151,7 @@ func (t *tally) add(other *tally) {
 	}
 	t.Backlog = peak(t.Backlog, other.Backlog)
 	t.LongRun = t.LongRun || other.LongRun
+	t.Saturated = t.Saturated || other.Saturated
 	t.Age = peak(t.Age, other.Age)
 	if other.Last.At.After(t.Last.At) {
 		t.Last = other.Last

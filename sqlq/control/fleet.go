@@ -213,7 +213,7 @@ func (c *Control) Fleet(ctx context.Context, o FleetOptions) (Fleet, error) {
 		if covered[name] && len(e.live) == 0 && !e.lost && !e.stopped {
 			continue
 		}
-		e.Trend = trendOf(e.samples, e.Recent, f.Now)
+		e.Trend = e.trend(f.Now)
 		f.Attention = append(f.Attention, e.attention(&f)...)
 		f.Queues = append(f.Queues, e.QueueHealth)
 		f.Points[name] = pointsOf(name, slots, steps)

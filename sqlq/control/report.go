@@ -243,7 +243,8 @@ func (r *reporter) collect(at time.Time) (open []*queueGate) {
 		r.noteInterrupted(g, at)
 		t := g.activity.take()
 		t.LongRun = g.member.Watch.HasLongRun()
-		if len(t.Types) > 0 || t.LongRun {
+		t.Saturated = g.member.Watch.IsSaturated()
+		if len(t.Types) > 0 || t.LongRun || t.Saturated {
 			r.record(at, g.member.Queue, t)
 		}
 	}

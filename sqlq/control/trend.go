@@ -18,7 +18,8 @@ const (
 
 // Trend is the direction of a backlog over the last 5 minutes, or since it last turned.
 type Trend struct {
-	// Known is false without two recent samples, and while a queue table has too many rows to count.
+	// Known is false without two recent samples, and while a queue table has too many rows to count. It
+	// is also false while delayed messages may explain a rise, because Pulsar counts them with the due ones.
 	Known bool
 	// Growing reports a rise that is more than noise: at least 10 messages and 2%, to a backlog that
 	// takes the workers more than 10 s. If the rows are too many to count, it reports a rising age.
