@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"strconv"
 	"sync"
 
@@ -22,7 +21,7 @@ import (
 //
 // The library's automatic reconnect is disabled, because it would send earlier acks on the new
 // connection, when another consumer may already have the message. A lost connection or topic ends the
-// session instead, and the runtime opens a new one.
+// session instead, and the runtime opens a new one. Side topics are the exception; see sideTopic.
 type consumer struct {
 	set        *settings
 	broker     *Broker
@@ -39,6 +38,11 @@ type consumer struct {
 	crashes    *crashLog    // nil without MaxCrashes
 	resets     outage.Check // of crash counts
 	permits    clientlib.PermitCorrector
+
+	retries sideTopic       // unused without RetryTopic
+	linkCtx context.Context // ends when the links must close
+	unlink  context.CancelFunc
+	linking sync.WaitGroup // the goroutines that keep the links
 
 	seniority int // its priority level on Failover
 	messages  chan client.ConsumerMessage
@@ -80,6 +84,7 @@ func newConsumer(set *settings, at *hostClients, name string) *consumer {
 		origins:  make(map[string]*origin),
 		lost:     make(chan struct{}), stopping: make(chan struct{}), released: make(chan struct{}),
 	}
+	c.linkCtx, c.unlink = context.WithCancel(context.Background())
 	c.tracker = newTracker(set.AckTimeout, c.expired)
 	c.tracker.shared = set.Type.countsRedeliveries()
 	if set.AckTimeout > 0 {
@@ -167,8 +172,10 @@ func (c *consumer) reconnect() backoff.Policy {
 
 // BeforeConsume, OnAcknowledge and OnNegativeAcksSend implement the library's
 // ConsumerInterceptor.
-func (c *consumer) BeforeConsume(m client.ConsumerMessage) {
-	c.permits.Received(m.Topic(), m.ID())
+func (c *consumer) BeforeConsume(m client.ConsumerMessage) { c.intercept(m, &c.permits) }
+
+func (c *consumer) intercept(m client.ConsumerMessage, permits *clientlib.PermitCorrector) {
+	permits.Received(m.Topic(), m.ID())
 	if c.gaps != nil && c.gaps.receive(m.Topic(), entryOf(m.ID())) {
 		c.reportGap(m.Topic())
 	}
@@ -295,9 +302,13 @@ func (c *consumer) arrive(m client.ConsumerMessage) {
 func (c *consumer) origin(m client.ConsumerMessage) *origin {
 	topic := m.Topic()
 	o := c.origins[topic]
-	if o == nil {
+	if o == nil || o.isUnlinked() && o.native != m.Consumer {
+		number := int32(len(c.origins))
+		if o != nil {
+			number = o.number
+		}
 		o = &origin{
-			owner: c, topic: topic, number: int32(len(c.origins)), native: m.Consumer,
+			owner: c, topic: topic, number: number, native: m.Consumer,
 			copyTopic: c.set.copyTopic(topic), target: targetOf(c.set.SubscriptionName, topic),
 		}
 		c.origins[topic] = o
@@ -375,11 +386,9 @@ func (c *consumer) shut(live bool) {
 
 // closeNatives closes the library's consumers of an ended session.
 func (c *consumer) closeNatives() {
-	natives := slices.Clone(c.natives)
-	if c.crashes != nil {
-		natives = append(natives, c.crashes.reader)
-	}
-	closeAll(natives)
+	c.unlink()
+	closeAll(c.natives)
+	c.linking.Wait()
 }
 
 // dropMessages frees the messages of a closed session. After a chunked message, the library keeps its

@@ -190,6 +190,8 @@ func (c *consumer) parseAckError(err error) ackErrors {
 	}
 	for id, err := range failed {
 		switch {
+		case errors.Is(err, errLinkLost):
+			continue
 		case clientlib.IsAckResponse(err):
 			failed[id] = c.ackRejection(err)
 			continue

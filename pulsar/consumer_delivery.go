@@ -32,7 +32,8 @@ type delivery struct {
 	marked bool // storeCrashes was called, so the settlement must reset the count
 }
 
-// origin is a session's state for one topic or partition. It lives as long as the session.
+// origin is a session's state for one topic or partition. It lives as long as the session, or on the
+// retry topic as long as the link.
 type origin struct {
 	owner     *consumer
 	topic     string

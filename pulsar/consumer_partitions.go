@@ -35,7 +35,7 @@ func (s *settings) partitions(at *hostClients, topic string) (int, error) {
 }
 
 // watchPartitions ends the session when the partition count of a topic changes. Each poll also checks
-// the dead-letter subscription.
+// the retry topic and the dead-letter subscription.
 func (c *consumer) watchPartitions(first, every time.Duration) {
 	at := c.clients
 	timer := time.NewTimer(first)
@@ -60,6 +60,7 @@ func (c *consumer) watchPartitions(first, every time.Duration) {
 				return
 			}
 		}
+		c.checkRetryPartitions()
 		c.ensureDeadLetterSubscription(at)
 	}
 }

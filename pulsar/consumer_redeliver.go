@@ -168,12 +168,19 @@ func (r *redelivery) take(into []*delivery, limit int) []*delivery {
 
 // dropTopic removes the waiting deliveries of a topic.
 func (r *redelivery) dropTopic(topic string) {
+	r.drop(func(o *origin) bool { return o.topic == topic })
+}
+
+// drop removes the waiting deliveries of the matching origins.
+func (r *redelivery) drop(matches func(*origin) bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	kept := r.waiting[:0]
 	for _, w := range r.waiting {
-		if w.d.from.topic != topic {
+		if !matches(w.d.from) {
 			kept = append(kept, w)
+		} else if w.held {
+			r.held.Add(-1)
 		}
 	}
 	clear(r.waiting[len(kept):])

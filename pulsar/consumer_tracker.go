@@ -42,8 +42,8 @@ func newTracker(timeout time.Duration, expired func([]*delivery)) *tracker {
 }
 
 // admit starts tracking the arrived deliveries and returns them in admitted. It drops duplicates, and
-// messages of an inactive topic or an earlier epoch. Duplicates of acknowledged messages are returned
-// in done.
+// messages of an inactive topic, an earlier epoch or a lost link. Duplicates of acknowledged messages
+// are returned in done.
 //
 // If any other message is already in flight, the broker has redelivered it. The new delivery then owns
 // the message, and the old one is finished and returned in revoked.
@@ -53,7 +53,7 @@ func (w *tracker) admit(arrived []*delivery) (admitted, revoked, done []*deliver
 	defer w.mu.Unlock()
 	admitted = arrived[:0]
 	for _, d := range arrived {
-		if _, lost := w.inactive[d.from.topic]; lost || d.epoch != w.epochs[d.from.topic] {
+		if _, lost := w.inactive[d.from.topic]; lost || d.epoch != w.epochs[d.from.topic] || d.from.isUnlinked() {
 			continue
 		}
 		switch inFlight, acked := w.duplicate(d); {
@@ -114,8 +114,13 @@ func (w *tracker) deactivate(topic string) (revoked []*delivery) {
 	}
 	w.inactive[topic] = false
 	w.epochs[topic]++
+	return w.revoke(func(o *origin) bool { return o.topic == topic })
+}
+
+// revoke finishes and returns the deliveries of the matching origins. The caller holds mu.
+func (w *tracker) revoke(matches func(*origin) bool) (revoked []*delivery) {
 	for d := range w.owners.all() {
-		if d.from.topic == topic {
+		if matches(d.from) {
 			revoked = append(revoked, d)
 		}
 	}

@@ -110,6 +110,9 @@ func (k *copier) copy(ctx context.Context, s *settleCall) {
 func (k *copier) send(ctx context.Context, s *settleCall, h *copyGroup) {
 	all := h.all
 	trying, err := k.admit(h.to)
+	if err == nil && h.to.topic() == k.c.set.retryTopic && k.c.retries.current.Load() == nil {
+		err = fmt.Errorf("pulsar: topic %q: %w", h.to.topic(), errRetriesUnlinked)
+	}
 	if err == nil && trying {
 		err = k.attempt(ctx, s, h, all[:1])
 		all = all[1:]

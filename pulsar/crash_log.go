@@ -3,6 +3,7 @@ package pulsar
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -36,13 +37,19 @@ type crashLog struct {
 	topic   string
 	source  string // crashRecord.Source
 	session string // also the name of the reader's subscription
-	reader  client.Consumer
+	side    sideTopic
 	state   *crashState
+
+	located  atomic.Bool // topic is final: it names the first partition, if there are any
+	searched bool        // findLost has succeeded; only open uses it
+	applied  entryID     // the last entry that was read; only read uses it
 
 	announced atomic.Int64  // the last Sequence that was written
 	caughtUp  atomic.Int64  // the highest Sequence that was read back
 	progress  chan struct{} // signalled when caughtUp grows
 }
+
+var errCrashLogUnavailable = errors.New("the crash log is unavailable")
 
 // openCrashLog reads the log, announces the session, and records the sessions that have died.
 func (c *consumer) openCrashLog(ctx context.Context) error {
@@ -54,58 +61,84 @@ func (c *consumer) openCrashLog(ctx context.Context) error {
 		state: newCrashState(), progress: make(chan struct{}, 1),
 	}
 	c.crashes = l
-	if err := l.open(ctx); err != nil {
+	l.side.effect = fmt.Sprintf("crashes are not counted until the crash log %q is available", topic)
+	l.side.open = l.open
+	if err := c.keepLinked(ctx, &l.side); err != nil {
 		return c.set.openError("MaxCrashes", fmt.Errorf("crash log %q: %w", topic, err))
 	}
 	c.traits.StoreCrashes = c.storeCrashes
 	return nil
 }
 
-func (l *crashLog) open(ctx context.Context) (err error) {
-	c := l.c
-	l.reader, err = c.set.subscribe(ctx, c.clients, func() (client.ConsumerOptions, error) {
-		parts, err := c.set.partitions(c.clients, l.topic)
+// open opens a reader, and waits until the state is current.
+func (l *crashLog) open(ctx context.Context) (*link, error) {
+	topic := l.topic
+	if err := l.c.broker.checkServed(ctx, topic); err != nil {
+		return nil, err
+	}
+	reader, err := l.c.openLink(ctx, topic, func(parts int) client.ConsumerOptions {
+		options := retainingOptions(topic, l.session, Exclusive)
 		if parts > 0 { // the records need one order
-			l.topic += partitionMark + "0"
+			options.Topic += partitionMark + "0"
 		}
-		options := retainingOptions(l.topic, l.session, Exclusive)
 		options.SubscriptionMode = client.NonDurable
-		options.Name = c.name
 		options.ReceiverQueueSize = maxQueue
 		options.AckGroupingOptions = &client.AckGroupingOptions{MaxSize: maxQueue, MaxTime: time.Minute}
-		options.BackOffPolicyFunc = c.reconnect
-		return options, err
+		return options
 	})
 	if err != nil {
-		return err
+		return nil, err
 	}
+	if !l.located.Load() {
+		l.topic = reader.topic
+		l.located.Store(true)
+	}
+	if err := l.join(ctx, reader); err != nil {
+		reader.close()
+		return nil, err
+	}
+	return reader, nil
+}
+
+// join starts the goroutines of a new reader and announces the session. Only the first reader looks for
+// sessions that have died, because an outage of the log disconnects the live ones too.
+func (l *crashLog) join(ctx context.Context, reader *link) error {
+	c := l.c
 	retainer, err := l.retain(ctx)
 	if err != nil {
 		return err
 	}
-	if !c.broker.start(l.read) || !c.broker.startCall(func() { l.maintain(retainer) }) {
+	reader.start(func() { l.read(reader) })
+	if !c.broker.startCall(func() { l.maintain(retainer, reader) }) {
 		return closedError() // Broker.Close closes the retainer with its client
 	}
-	if err = l.catchUp(ctx); err == nil {
-		err = l.findLost(ctx)
+	if err = l.catchUpWith(ctx, reader); err == nil && !l.searched {
+		err = l.findLost(ctx, reader)
+		l.searched = err == nil
 	}
-	if settle.IsRefused(err) && (c.set.openedBefore() || classify(err, permProduce).blocked) {
+	if settle.IsRefused(err) && (c.set.openedBefore() || l.searched || classify(err, permProduce).blocked) {
 		c.set.warn(fmt.Errorf("pulsar: the crash log is not writable, so crashes are not counted: %w", err))
 		return nil
 	}
 	return err
 }
 
-// read applies the records of the log until the session ends. It skips messages that are not records.
-func (l *crashLog) read() {
+// read applies the records of the log until the reader is lost. It skips messages that are not
+// records, and those that an earlier reader has applied.
+func (l *crashLog) read(reader *link) {
+	applied := l.applied
 	for {
 		var m client.ConsumerMessage
 		select {
-		case m = <-l.reader.Chan():
-		case <-l.c.lost:
+		case m = <-reader.Chan():
+		case <-reader.lost:
 			return
 		}
-		_ = l.reader.AckCumulative(m.Message) // only lets the broker delete trimmed records
+		_ = reader.AckCumulative(m.Message) // only lets the broker delete trimmed records
+		if applied != (entryID{}) && !applied.before(entryOf(m.ID())) {
+			continue
+		}
+		l.applied = entryOf(m.ID())
 		var r crashRecord
 		if json.Unmarshal(m.Payload(), &r) != nil || r.Source != l.source {
 			continue
@@ -123,6 +156,9 @@ func (l *crashLog) read() {
 
 // write appends records and waits for their confirmation. A rejection is a RefusedError.
 func (l *crashLog) write(ctx context.Context, records ...crashRecord) error {
+	if !l.located.Load() {
+		return errCrashLogUnavailable
+	}
 	ctx, cancel := context.WithTimeout(ctx, l.c.broker.config.OperationTimeout)
 	defer cancel()
 	msgs := make([]*client.ProducerMessage, len(records))
@@ -156,17 +192,34 @@ func (l *crashLog) announce(ctx context.Context) (int64, error) {
 }
 
 // catchUp waits until the state includes every record that was confirmed before the call. Calls must
-// not overlap.
+// not overlap. If the log does not respond, later calls fail immediately until it has been reopened.
 func (l *crashLog) catchUp(ctx context.Context) error {
+	reader := l.side.current.Load()
+	if reader == nil {
+		return errCrashLogUnavailable
+	}
+	err := l.catchUpWith(ctx, reader)
+	if err != nil && !settle.IsRefused(err) && ctx.Err() == nil {
+		reader.lose()
+	}
+	return err
+}
+
+func (l *crashLog) catchUpWith(ctx context.Context, reader *link) error {
 	sequence, err := l.announce(ctx)
 	if err != nil {
 		return err
+	}
+	if reader.isLost() { // progress belongs to the next reader
+		return errCrashLogUnavailable
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	for l.caughtUp.Load() < sequence {
 		select {
 		case <-l.progress:
+		case <-reader.lost:
+			return errCrashLogUnavailable
 		case <-l.c.lost:
 			return l.c.lostErr
 		case <-ctx.Done():
@@ -177,13 +230,13 @@ func (l *crashLog) catchUp(ctx context.Context) error {
 }
 
 // findLost writes a recordLost if sessions have disconnected without a recordClosed.
-func (l *crashLog) findLost(ctx context.Context) error {
+func (l *crashLog) findLost(ctx context.Context, reader *link) error {
 	sessions, window := l.state.openSessions()
 	connected, err := queryEach(sessions, func(session string) (bool, error) { return l.isConnected(ctx, session) })
 	if err != nil || !slices.Contains(connected, false) {
 		return err
 	}
-	if err := l.catchUp(ctx); err != nil { // a session may have closed in the meantime
+	if err := l.catchUpWith(ctx, reader); err != nil { // a session may have closed in the meantime
 		return err
 	}
 	stillOpen, _ := l.state.openSessions()
@@ -205,7 +258,7 @@ func (l *crashLog) findLost(ctx context.Context) error {
 	if err := l.write(ctx, r); err != nil {
 		return err
 	}
-	return l.catchUp(ctx)
+	return l.catchUpWith(ctx, reader)
 }
 
 // isConnected reports whether a session still reads the log. The probe is Shared, so that two probes
@@ -230,6 +283,10 @@ func (l *crashLog) isConnected(ctx context.Context, session string) (bool, error
 func (c *consumer) partitionEnds(ctx context.Context) (map[string][2]int64, error) {
 	var names []string
 	topics, parts := c.subscribedTopics()
+	if l := c.retries.current.Load(); l != nil {
+		topics = append(slices.Clip(topics), l.topic)
+		parts = append(slices.Clip(parts), l.parts)
+	}
 	for i, topic := range topics {
 		if parts[i] == 0 {
 			names = append(names, topic)
@@ -268,20 +325,24 @@ func queryEach[T any](names []string, request func(string) (T, error)) ([]T, err
 
 // retain joins the durable subscription that retains the records, and creates it if needed.
 func (l *crashLog) retain(ctx context.Context) (client.Consumer, error) {
-	return l.c.set.subscribe(ctx, l.c.clients, func() (client.ConsumerOptions, error) {
+	at, err := l.c.broker.reach(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return l.c.set.subscribe(ctx, at, func() (client.ConsumerOptions, error) {
 		options := retainingOptions(l.topic, l.c.set.SubscriptionName+crashLogSuffix, Shared)
 		options.ReceiverQueueSize = 100
 		return options, nil
 	})
 }
 
-// maintain trims the log and keeps the session's announcement in it, until the session ends.
-func (l *crashLog) maintain(retainer client.Consumer) {
+// maintain trims the log and keeps the session's announcement in it, until the reader is lost.
+func (l *crashLog) maintain(retainer client.Consumer, reader *link) {
 	l.trim(retainer, time.Now().Add(-crashLogRetention))
 	for {
 		select {
 		case <-time.After(crashLogRenewal):
-		case <-l.c.lost:
+		case <-reader.lost:
 			return
 		}
 		retainer, err := l.retain(l.c.broker.ctx)

@@ -55,7 +55,9 @@ type sender struct {
 	// retainers are the subscriptions that retain the topic's messages. They are recreated with each
 	// producer, because the topic may have been deleted in the meantime.
 	retainers map[string]struct{}
-	isolated  *sender // see isolatedSender; nil until needed
+	// retainersChanged means that a running connect may have missed a subscription that does not exist.
+	retainersChanged bool
+	isolated         *sender // see isolatedSender; nil until needed
 	// isolatedSlot is full while a message is in flight. Only an isolated sender has one.
 	isolatedSlot chan struct{}
 }
@@ -125,6 +127,7 @@ func (s *sender) ready(ctx context.Context) (*producerState, error) {
 			return nil, closedError()
 		}
 		s.connecting = connecting
+		s.retainersChanged = false
 	}
 	s.mu.Unlock()
 	select {
@@ -172,6 +175,9 @@ func (s *sender) connect(done chan struct{}) {
 		return clientlib.NoBackoff{}
 	}
 	at, err := s.broker.reach(s.broker.ctx)
+	if err == nil && s.copying {
+		err = s.broker.checkServed(s.broker.ctx, s.topic())
+	}
 	if err == nil {
 		began := time.Now()
 		from := at.producing
@@ -203,7 +209,7 @@ func (s *sender) connect(done chan struct{}) {
 	}
 	s.mu.Lock()
 	s.connecting = nil
-	late := err == nil && (s.closed || made.disconnected)
+	late := err == nil && (s.closed || made.disconnected || s.retainersChanged)
 	switch {
 	case err != nil:
 		s.err = fmt.Errorf("pulsar: topic %q: create producer: %w", s.topic(), wrapBlocked(err))
@@ -271,6 +277,17 @@ func (s *sender) addRetainer(keeper string) {
 		s.retainers = make(map[string]struct{})
 	}
 	s.retainers[keeper] = struct{}{}
+}
+
+// requireRetainer is like addRetainer for a subscription that may not exist. It replaces the producer,
+// so that nothing is sent before the subscription is created.
+func (s *sender) requireRetainer(keeper string) {
+	s.addRetainer(keeper)
+	s.mu.Lock()
+	s.retainersChanged = true
+	current := s.current
+	s.mu.Unlock()
+	s.discard(current)
 }
 
 // ensureRetainers creates the registered subscriptions that are missing.

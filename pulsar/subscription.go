@@ -191,6 +191,8 @@ type Subscription struct {
 	// opened holds the dead-letter topic ("" for none) of each registration that has had a session.
 	// For those registrations, a missing resource may come back.
 	opened sync.Map
+	// retriesSubscribed is like opened, for the subscription on the retry topic.
+	retriesSubscribed sync.Map
 	// deleted holds the topics that were reported as deleted, until a session opens again.
 	deleted sync.Map
 }

@@ -16,8 +16,8 @@ import (
 
 // reportDeleted reports each topic of an earlier session that no longer exists or has lost the
 // subscription, once per deletion. A deletion goes unnoticed if the broker does not respond.
-func (s *settings) reportDeleted(ctx context.Context) {
-	for _, topic := range s.consumedTopics() {
+func (s *settings) reportDeleted(ctx context.Context, topics ...string) {
+	for _, topic := range topics {
 		var exists, stored bool
 		err := whenReady(ctx, s.Broker.config.OperationTimeout, func() (err error) {
 			if exists, err = s.Broker.exists(ctx, topic); exists {

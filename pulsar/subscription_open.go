@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -36,9 +37,9 @@ func (s *settings) open(ctx context.Context) (settle.Consumer, error) {
 	}
 	if s.openedBefore() {
 		if s.pattern == nil && !s.Broadcast {
-			s.reportDeleted(ctx)
+			s.reportDeleted(ctx, s.topics...)
 		}
-		for _, topic := range s.consumedTopics() {
+		for _, topic := range s.topics {
 			s.Broker.schemas.forget(topic)
 		}
 	}
@@ -56,7 +57,9 @@ func (s *settings) open(ctx context.Context) (settle.Consumer, error) {
 				s.warn(errBroadcastGap)
 			}
 			s.opened.Store(s.deadLetter, true)
-			s.deleted.Clear()
+			for _, topic := range s.topics {
+				s.deleted.Delete(topic)
+			}
 			return c, nil
 		}
 		if classify(err, permConsume).kind == kindUnavailable {
@@ -97,6 +100,9 @@ func (s *settings) session(ctx context.Context, at *hostClients) (*consumer, err
 		})
 	}
 	err := c.subscribe(ctx)
+	if err == nil {
+		err = c.consumeRetries(ctx)
+	}
 	if err == nil && s.reg.MaxCrashes > 0 {
 		err = c.openCrashLog(ctx)
 	}
@@ -133,7 +139,7 @@ func (c *consumer) subscribe(ctx context.Context) error {
 	if s.Type == Failover {
 		c.seniority = seniority(ctx)
 	}
-	c.topics = s.consumedTopics()
+	c.topics = slices.Clone(s.topics)
 	c.natives = make([]client.Consumer, len(c.topics))
 	c.parts = make([]int, len(c.topics))
 	errs := make([]error, len(c.topics))
@@ -155,22 +161,25 @@ const maxSubscribing = 32
 // subscribeTo subscribes to one topic. It also returns the number of partitions, which is read first
 // so that watchPartitions notices a change in between.
 func (c *consumer) subscribeTo(ctx context.Context, at *hostClients, topic string, from client.SubscriptionInitialPosition) (client.Consumer, int, error) {
-	if topic == c.set.retryTopic { // FromNow must not skip copies
-		from = client.SubscriptionPositionEarliest
-	}
 	var parts int
 	native, err := c.set.subscribe(ctx, at, func() (options client.ConsumerOptions, err error) {
 		parts, err = c.set.partitions(at, topic)
 		options = c.options(topic, from)
-		if c.set.SingleActive || parts == 0 && partitionOf(topic) < 0 {
-			options.PriorityLevel = c.seniority
-		}
+		options.PriorityLevel = c.priority(topic, parts)
 		return options, err
 	})
 	if err != nil {
 		return nil, 0, err
 	}
 	return native, parts, nil
+}
+
+// priority returns the session's priority level on a topic with the given partition count.
+func (c *consumer) priority(topic string, parts int) int {
+	if c.set.SingleActive || parts == 0 && partitionOf(topic) < 0 {
+		return c.seniority
+	}
+	return 0
 }
 
 // closeAll closes the library's consumers concurrently, skipping nil elements.
@@ -196,17 +205,36 @@ func (s *settings) consumerName() string {
 var compactionTask = outage.Task{Name: "checking for compaction", Effect: "if the topic is compacted, a counted copy replaces any newer message with its key", Once: true}
 
 // prepareCopies creates the producers for copies, so that an unwritable topic is reported at the
-// start. It also creates the subscription that retains the dead letters.
+// start. It also creates the subscription that retains the dead letters. A topic that is full or
+// unavailable causes only a warning: a message is not acknowledged before its copy is stored.
 func (s *settings) prepareCopies(ctx context.Context, at *hostClients) error {
 	if s.openedBefore() {
 		return nil // on a reopen, a failed copy is reported when it is sent, and consuming continues
 	}
-	if err := s.prepareRetries(ctx); err != nil {
+	if err := s.tolerate(ctx, "retries wait in the process until their topic accepts them", s.prepareRetries(ctx)); err != nil {
 		return err
 	}
 	if s.deadLetter == "" {
 		return nil
 	}
+	err := s.prepareDeadLetters(ctx, at)
+	if isPassing(err) && !s.NoDeadLetterSubscription {
+		s.Broker.copySender(s.deadLetter).requireRetainer(s.deadLetterSubscription())
+	}
+	return s.tolerate(ctx, "dead letters wait in the process until their topic accepts them", err)
+}
+
+// tolerate reports a passing fault and returns nil. It returns any other error.
+func (s *settings) tolerate(ctx context.Context, effect string, err error) error {
+	if !isPassing(err) || ctx.Err() != nil {
+		return err
+	}
+	s.warnOutage(effect, err)
+	return nil
+}
+
+// prepareDeadLetters creates the producer and the subscription of the dead-letter topic.
+func (s *settings) prepareDeadLetters(ctx context.Context, at *hostClients) error {
 	to, err := s.prepareDestination(ctx, "DeadLetter", s.deadLetter)
 	if err != nil {
 		return err
@@ -346,6 +374,9 @@ func (s *settings) subscribe(ctx context.Context, at *hostClients, prepare func(
 		var native client.Consumer
 		if err == nil {
 			native, err = at.consuming.Subscribe(options)
+		}
+		if classify(err, permConsume).kind != kindUnavailable {
+			err = fmt.Errorf("subscription %q on topic %q: %w", options.SubscriptionName, options.Topic, err)
 		}
 		select {
 		case results <- result{native, err}:
