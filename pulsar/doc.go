@@ -87,11 +87,13 @@
 // changes (checked every minute). Handler contexts end with ErrSessionLost, and their messages are
 // redelivered. The client library's own reconnect is disabled, because it could ack a message that
 // another consumer now holds. If a topic or subscription was deleted, a warning says where
-// consumption restarts.
+// consumption restarts. Losing the retry topic ends only the handlers of its messages, with
+// ErrLeaseLost, and losing the dead-letter topic or the crash log ends none.
 //
 // At start, a wrong token, permission, namespace or type is a [*settle.ConfigError], and so is an
-// unwritable dead-letter topic. An unavailable broker, a reached limit or a failing TokenSource is
-// retried until StartTimeout. Later, every error is logged and retried.
+// terminated dead-letter topic. An unavailable broker, a reached limit or a failing TokenSource is
+// retried until StartTimeout. A retry topic, dead-letter topic or crash log that is full or unavailable
+// causes only a warning. Later, every error is logged and retried.
 //
 // When a terminated topic is fully consumed, the client library closes the connection, and every
 // subscription of the Broker reconnects once. Give such topics their own Broker.
