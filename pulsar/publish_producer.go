@@ -196,7 +196,7 @@ func (s *sender) connect(done chan struct{}) {
 	if err == nil {
 		// Subscribe only after the producer exists, which rules out a terminated topic. The broker
 		// notifies the consumers of an empty terminated topic, and the library then closes the
-		// connection with every session on it.
+		// connection with every producer on it.
 		if err = s.ensureRetainers(at); err == nil && !s.seeding {
 			err = s.learnLimit()
 		}
@@ -290,7 +290,8 @@ func (s *sender) requireRetainer(keeper string) {
 	s.discard(current)
 }
 
-// ensureRetainers creates the registered subscriptions that are missing.
+// ensureRetainers creates the registered subscriptions that are missing. It uses the producers'
+// connection, because the library may close it if the topic is moving.
 func (s *sender) ensureRetainers(at *hostClients) error {
 	s.mu.Lock()
 	keepers := slices.Collect(maps.Keys(s.retainers))
@@ -298,7 +299,7 @@ func (s *sender) ensureRetainers(at *hostClients) error {
 	for _, keeper := range keepers {
 		var native client.Consumer
 		_, err := withAllowedType(deadLetterTypes, func(t Type) (err error) {
-			native, err = at.consuming.Subscribe(retainingOptions(s.topic(), keeper, t))
+			native, err = at.producing.Subscribe(retainingOptions(s.topic(), keeper, t))
 			return err
 		})
 		switch {

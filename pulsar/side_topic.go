@@ -24,6 +24,16 @@ func isPassing(err error) bool {
 	return f.kind == kindUnavailable || f.blocked
 }
 
+// mayStartDespite reports whether a registration's first session may open after a side topic has failed.
+// The first outage fails the attempt, so that a brief one does not skip the checks of the configuration.
+func (s *settings) mayStartDespite(err error) bool {
+	if !isPassing(err) {
+		return false
+	}
+	_, repeated := s.startInterrupted.LoadOrStore(s.deadLetter, true)
+	return repeated || classify(err, permProduce).blocked
+}
+
 // checkServed returns an error if no broker serves a topic at the moment. Other errors are left to the
 // request that follows.
 //
@@ -60,7 +70,7 @@ type sideTopic struct {
 	current atomic.Pointer[link]                 // nil during an outage
 
 	// Only keepLinked and its goroutine use the fields below.
-	failing bool
+	failure error // of the last attempt
 	symptom *symptom.Reporter
 }
 
@@ -74,7 +84,7 @@ const (
 // It returns only an error that must fail the start. Others are reported, and retried in the background.
 func (c *consumer) keepLinked(ctx context.Context, side *sideTopic) error {
 	first, err := side.open(ctx)
-	if err != nil && (ctx.Err() != nil || !c.set.openedBefore() && !isPassing(err)) {
+	if err != nil && (ctx.Err() != nil || !c.set.openedBefore() && !c.set.mayStartDespite(err)) {
 		return err
 	}
 	side.symptom = symptom.NewReporter(ctx)
@@ -93,12 +103,12 @@ func (c *consumer) recordLink(side *sideTopic, l *link, err error) {
 		err = c.set.openError("", err)
 	}
 	switch {
-	case err == nil && side.failing:
+	case err == nil && side.failure != nil:
 		c.logger.Info("pulsar: topic is available again", "topic", l.topic)
-	case err != nil && !side.failing:
+	case err != nil && (side.failure == nil || isPassing(side.failure) && !isPassing(err)):
 		c.set.warnOutage(side.effect, err)
 	}
-	side.failing = err != nil
+	side.failure = err
 	report := side.symptom.Warn
 	if side.urgent {
 		report = side.symptom.Result

@@ -193,6 +193,8 @@ type Subscription struct {
 	opened sync.Map
 	// retriesSubscribed is like opened, for the subscription on the retry topic.
 	retriesSubscribed sync.Map
+	// startInterrupted is like opened, for a start that met a passing fault of a side topic.
+	startInterrupted sync.Map
 	// deleted holds the topics that were reported as deleted, until a session opens again.
 	deleted sync.Map
 }

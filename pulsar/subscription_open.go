@@ -226,7 +226,7 @@ func (s *settings) prepareCopies(ctx context.Context, at *hostClients) error {
 
 // tolerate reports a passing fault and returns nil. It returns any other error.
 func (s *settings) tolerate(ctx context.Context, effect string, err error) error {
-	if !isPassing(err) || ctx.Err() != nil {
+	if ctx.Err() != nil || !s.mayStartDespite(err) {
 		return err
 	}
 	s.warnOutage(effect, err)
