@@ -72,8 +72,8 @@ type Config struct {
 
 // Broker is a client for one RabbitMQ server or cluster, shared by sources, publishers and
 // requesters. It has one connection for consuming and one for publishing. Each is dialled on first
-// use and again after it is lost, and the Broker then redeclares its topology. A Broker is safe for
-// concurrent use.
+// use and again after it is lost, and the Broker then redeclares its topology. A third connection is open
+// while interrupted messages run or a wait queue is kept alive. A Broker is safe for concurrent use.
 //
 // At start, a wrong login, an unknown vhost or a rejected certificate fails immediately. An
 // unavailable server or a reached connection, channel or queue limit is retried until
@@ -95,6 +95,8 @@ type Broker struct {
 	management *management // nil without Config.ManagementURL
 
 	consuming, publishing *link
+	side                  *sideLink // see connection_side.go
+	stallLimits           stallLimits
 	replies               *sender                      // publishes for Reply
 	declared              declarations                 // redeclared after a reconnect
 	rejections            rejectionCache               // recent rejections of published messages
@@ -164,6 +166,8 @@ func New(config Config) (*Broker, error) {
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.consuming = newLink(b, "consuming")
 	b.publishing = newLink(b, "publishing")
+	b.side = &sideLink{broker: b}
+	b.stallLimits = stallLimits{confirm: copyTimeout, probe: copyTimeout}
 	b.replies = newSender(b, defaultWindow)
 	return b, nil
 }
@@ -187,6 +191,7 @@ func (b *Broker) Close(ctx context.Context) error {
 	for _, l := range []*link{b.publishing, b.consuming} {
 		closing.Go(func() { l.close(graceful) })
 	}
+	closing.Go(func() { b.side.close(graceful) })
 	closing.Wait()
 	gone := make(chan struct{})
 	go func() {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -23,11 +24,12 @@ const minRedial = 50 * time.Millisecond
 const warnInterval = time.Minute
 
 // link is a connection that is dialled on first use, and again on the first use after a loss. Failed
-// attempts back off. A Broker owns two links for its lifetime. Probes and walks create temporary
-// ones.
+// attempts back off. A Broker owns two links for its lifetime. Probes, walks and the sideLink create
+// temporary ones.
 type link struct {
 	broker *Broker
 	role   string // such as "consuming"; for logs and the connection name
+	near   *link  // if set, the node of its connection is tried first
 	conns  onDemand[*conn]
 
 	failed atomic.Pointer[error] // the error of the latest attempt; nil if it succeeded
@@ -72,7 +74,7 @@ func (l *link) timeoutError(ctx context.Context) error {
 	return fmt.Errorf("rabbit: timed out waiting for the %s connection: %w", l.role, context.Cause(ctx))
 }
 
-// dial makes one attempt: each node once, beginning at a random one.
+// dial makes one attempt: each node once.
 func (l *link) dial(ctx context.Context) (*conn, error) {
 	if !ctxtime.Sleep(ctx, time.Until(l.next)) {
 		return nil, ctx.Err()
@@ -107,7 +109,7 @@ func (l *link) dial(ctx context.Context) (*conn, error) {
 
 func (l *link) tryNodes(ctx context.Context) (*conn, error) {
 	nodes := l.broker.nodes
-	first := rand.IntN(len(nodes))
+	first := l.firstNode()
 	var errs []error
 	for i := range nodes {
 		n := &nodes[(first+i)%len(nodes)]
@@ -121,6 +123,16 @@ func (l *link) tryNodes(ctx context.Context) (*conn, error) {
 		}
 	}
 	return nil, errors.Join(errs...)
+}
+
+// firstNode returns the index of the node to try first.
+func (l *link) firstNode() int {
+	if l.near != nil {
+		if c, ok := l.near.conns.current(); ok {
+			return slices.IndexFunc(l.broker.nodes, func(n node) bool { return n.addr == c.addr })
+		}
+	}
+	return rand.IntN(len(l.broker.nodes))
 }
 
 // adopt wraps a new connection, and starts to watch it, redeclare the topology and refresh its
@@ -197,6 +209,7 @@ type conn struct {
 
 	// blocked is set while the server blocks publishing.
 	blocked atomic.Pointer[blockedPeriod]
+	alarms  atomic.Int64 // how often blocked has changed
 
 	done  chan struct{} // closed when the connection is gone
 	cause error         // nil after Close; read it after done is closed
@@ -252,6 +265,7 @@ func (c *conn) watch(closes <-chan *amqp.Error, blocks <-chan amqp.Blocking) {
 }
 
 func (c *conn) block(active bool, reason string) {
+	c.alarms.Add(1)
 	old := c.blocked.Load()
 	if !active {
 		c.blocked.Store(nil)

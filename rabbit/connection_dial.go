@@ -139,6 +139,7 @@ func (b *Broker) loginError(n *node, user string, reply *amqp.Error) *settle.Con
 	case reply.Code != amqp.NotAllowed:
 		return nil // 541 if the vhost is down, among others
 	case strings.Contains(words, "limit (") && strings.HasSuffix(words, "is reached"):
+		b.side.shared.Store(true)
 		// The server may still count a connection that this client has lost.
 		return &settle.ConfigError{MayPass: true, Reason: "connection limit reached", Fix: "raise the limit of the user, vhost or node, or close other connections"}
 	case strings.HasSuffix(words, "not found"):

@@ -25,7 +25,8 @@ type delivery struct {
 	pendingCopy *outgoing    // a published copy whose confirm is outstanding, or nil
 	parked      bool         // it is counted in chain.parked
 
-	mark atomic.Pointer[delivery] // set once a copy in the crash queue has replaced it
+	mark     atomic.Pointer[delivery] // set once a copy in the crash queue has replaced it
+	replaces *settle.Delivery         // of a mark: the delivery that the runtime has
 
 	// owner.open.mu guards the fields below.
 	prev, next *delivery // its neighbours in owner.open

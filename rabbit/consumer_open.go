@@ -49,9 +49,6 @@ func open(ctx context.Context, s settings) (settle.Consumer, error) {
 	if l, ok := asLevels(s.delay); ok {
 		c.background.start(func(ctx context.Context) { c.watchLevels(ctx, l) })
 	}
-	if c.marker != nil {
-		c.background.start(c.marker.sweepLoop)
-	}
 	reporter := symptom.NewReporter(ctx)
 	c.background.start(func(ctx context.Context) { c.watchPolicies(ctx, reporter) })
 	o.reportWarnings(queue)

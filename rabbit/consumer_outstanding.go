@@ -86,6 +86,12 @@ func (o *openDeliveries) unclaim(d *delivery) {
 	d.state = unsettled
 }
 
+func (o *openDeliveries) isEmpty() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.n == 0
+}
+
 // unsettled returns the unclaimed deliveries that match, in tag order.
 func (o *openDeliveries) unsettled(match func(*delivery) bool) (all []*delivery) {
 	o.mu.Lock()

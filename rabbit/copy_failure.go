@@ -1,7 +1,6 @@
 package rabbit
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -46,8 +45,8 @@ const maxNacks = 4
 // unsettled.
 func (c *consumer) handleFailedCopy(ctx context.Context, s *settleCall, i int, o *outgoing, err error) {
 	reason := ""
-	never := true                       // retrying the same copy cannot succeed
-	target := cmp.Or(o.exchange, o.key) // a delay level's queue is named after its exchange
+	never := true // retrying the same copy cannot succeed
+	target := o.target()
 	var undeclared *settle.RefusedError
 	switch {
 	case o.rejectedBy != nil:

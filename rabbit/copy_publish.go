@@ -14,7 +14,7 @@ import (
 // This file publishes the copies of one Settle call. copy_failure.go handles those that fail.
 
 // copyTimeout bounds the wait for the confirms of copies. The next Settle call checks an unconfirmed
-// copy again, and publishes no second copy while the first may still arrive.
+// copy again, and publishes no second copy until the first one's channel is closed or has stalled.
 const copyTimeout = 10 * time.Second
 
 // copyState is the state that a session needs to publish copies.
@@ -54,7 +54,7 @@ func (c *consumer) publishCopies(ctx context.Context, s *settleCall) {
 			c.ackCopied(s, i, key)
 			continue
 		case pending:
-			c.leaveUnsettled(s, i, fmt.Errorf("rabbit: %w: still waiting for the confirm of the republished message", settle.ErrUnconfirmed))
+			c.awaitCopy(s, i)
 			continue
 		}
 		v := d.effective(s.batch[i].Verdict)
@@ -66,6 +66,10 @@ func (c *consumer) publishCopies(ctx context.Context, s *settleCall) {
 				o.msg.Expiration = expiration(v.Delay)
 				o.setDue(v.Delay)
 			}
+		}
+		if !c.copies.targets.silent.admit(o.target()) {
+			c.handleFailedCopy(ctx, s, i, &o, silentError(o.target()))
+			continue
 		}
 		if err := c.copies.targets.ensure(ctx, o.key, v); err != nil {
 			c.handleFailedCopy(ctx, s, i, &o, err)
@@ -81,6 +85,9 @@ func (c *consumer) publishCopies(ctx context.Context, s *settleCall) {
 		if errs != nil {
 			err = errs[j]
 		}
+		if out[j].target() != c.policy.queue {
+			c.copies.targets.silent.record(&out[j])
+		}
 		if out[j].rejectedBy == nil && settle.IsPermanent(err) {
 			err = c.copyWithFewerHeaders(ctx, d.effective(s.batch[i].Verdict), d, err)
 		}
@@ -88,8 +95,8 @@ func (c *consumer) publishCopies(ctx context.Context, s *settleCall) {
 			c.ackCopied(s, i, out[j].key)
 			continue
 		}
-		if o := &out[j]; errors.Is(err, settle.ErrUnconfirmed) && o.confirm != nil && !o.channel.IsClosed() {
-			d.pendingCopy = &outgoing{exchange: o.exchange, key: o.key, channel: o.channel, serial: o.serial, confirm: o.confirm}
+		if out[j].isOverdue() {
+			d.pendingCopy = out[j].pending()
 		}
 		c.handleFailedCopy(ctx, s, i, &out[j], err)
 	}

@@ -17,6 +17,7 @@ import (
 type copyTargets struct {
 	settings     *settings
 	levelsBroken chan struct{} // holds a token when watchLevels should redeclare the levels
+	silent       silentTargets
 
 	mu       sync.Mutex // guards the maps
 	missing  map[string]bool
@@ -61,7 +62,7 @@ func (f *copyTargets) ensure(ctx context.Context, name string, v settle.Verdict)
 	if there {
 		return nil
 	}
-	at := s.declarer() // uses its own channel, because the session's may be busy stopping
+	at := s.sideDeclarer()
 	defer at.close()
 	var err error
 	if waits {
@@ -81,7 +82,7 @@ func (f *copyTargets) ensure(ctx context.Context, name string, v settle.Verdict)
 
 // deadLetter checks that the dead-letter queue exists, and declares it with DeclareTopology.
 func (f *copyTargets) deadLetter(ctx context.Context) error {
-	at := f.settings.declarer()
+	at := f.settings.sideDeclarer()
 	defer at.close()
 	return undeclared(f.settings.reg.DeadLetter, f.settings.ensureDeadLetter(ctx, at))
 }

@@ -33,11 +33,10 @@ const (
 	// markHeader identifies a mark: its time in Unix milliseconds, a dot and a random text.
 	markHeader = "x-settle-mark"
 
-	markTimeout   = 3 * copyTimeout // for a copy and the requests around it
-	markTries     = 5
-	markGrowth    = 64          // bytes of the count headers that a quorum queue adds
-	maxMarkAge    = time.Minute // an older mark may have been shovelled, and is never discarded
-	sweepInterval = time.Second
+	markTimeout = 3 * copyTimeout // for a copy and the requests around it
+	markTries   = 5
+	markGrowth  = 64          // bytes of the count headers that a quorum queue adds
+	maxMarkAge  = time.Minute // an older mark may have been shovelled, and is never discarded
 )
 
 var (
@@ -55,11 +54,11 @@ func (s *settings) crashQueue() *Queue {
 // marker holds the marks of one session.
 type marker struct {
 	session *consumer
-	// holder settles the marks, and never subscribes. It has its own channel on the session's
-	// connection, because the session's multiple acks would cover the tags of basic.get.
-	holder *consumer
-	queue  string
-	turn   chan struct{} // holds a token while marks are made, swept or released
+	queue   string
+
+	turn     chan struct{} // holds a token while marks are made, swept or released; guards the fields below
+	current  *consumer     // the holder, or nil; see crash_holder.go
+	lastUsed time.Time     // when the holder last had marks
 }
 
 // openMarker prepares c for MaxCrashes, and requeues the marks of crashed processes.
@@ -73,15 +72,29 @@ func (o *opening) openMarker(ctx context.Context, c *consumer) error {
 	if err := o.checkCrashMargin(c.policy.returnLimit); err != nil {
 		return err
 	}
-	ch, err := c.ch.conn.channel(ctx)
-	if err != nil {
+	m := &marker{session: c, queue: o.crashQueue().Name, turn: make(chan struct{}, 1)}
+	if !o.state.everOpened.Load() {
+		if err := m.checkReadable(ctx, o.declarer()); err != nil && !isQueueDown(err) {
+			return o.nameSetting("MaxCrashes", declareError(o.name(), "reading queue "+strconv.Quote(m.queue), err))
+		}
+	}
+	poll := &declarer{broker: o.broker, open: c.ch.conn.channel}
+	if _, err := poll.channel(ctx); err != nil {
 		return fmt.Errorf("%s: %w", o.name(), err)
 	}
-	m := &marker{session: c, holder: newHolder(c, ch), queue: o.crashQueue().Name, turn: make(chan struct{}, 1)}
 	c.marker = m
 	o.state.noCrashQueue.Store(nil)
 	c.traits.StoreCrashes = m.store
-	return o.nameSetting("MaxCrashes", declareError(o.name(), "reading queue "+strconv.Quote(m.queue), m.sweep(ctx)))
+	m.startSweeps(ctx, poll)
+	return nil
+}
+
+// checkReadable fails without the read permission on the crash queue. It closes at. The server answers
+// without asking the queue, which therefore needs no leader.
+func (m *marker) checkReadable(ctx context.Context, at *declarer) error {
+	defer at.close()
+	_, err := at.probeKind(ctx, m.queue)
+	return err
 }
 
 // ensureCrashQueue declares the crash queue or checks that it exists, if the options need it.
@@ -103,20 +116,6 @@ func (o *opening) ensureCrashQueue(ctx context.Context) error {
 	return nil
 }
 
-// newHolder returns a consumer that makes the same copies as c, for a queue without a delivery limit
-// or a dead-letter route.
-func newHolder(c *consumer, ch *channel) *consumer {
-	h := newConsumer(c.settings, ch)
-	h.background.cancel()
-	h.copies.targets = c.copies.targets
-	h.acks.each = true
-	h.policy.inCrashQueue = true
-	h.policy.before43 = false
-	h.policy.requeueLimit = noLimit
-	h.policy.route = routeUnknown
-	return h
-}
-
 // exclusively runs f while it holds the turn. The end of ctx does not
 // interrupt f, because an abandoned request closes the channel, which counts a crash for every mark.
 func (m *marker) exclusively(ctx context.Context, f func(context.Context) error) error {
@@ -126,9 +125,6 @@ func (m *marker) exclusively(ctx context.Context, f func(context.Context) error)
 		return context.Cause(ctx)
 	}
 	defer func() { <-m.turn }()
-	if m.holder.isClosed() {
-		return m.holder.ch.lost()
-	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), markTimeout)
 	defer cancel()
 	return f(ctx)
@@ -140,6 +136,9 @@ func (m *marker) store(ctx context.Context, of *settle.Delivery, n int) error {
 	if m.session.policy.quorum.Load() && max(n, d.Crashes+1) <= crash.Suspect {
 		return nil // the server's count is enough
 	}
+	if !m.session.copies.targets.silent.admit(m.queue) {
+		return m.silentError()
+	}
 	for try := 1; ; try++ {
 		err := m.exclusively(ctx, func(ctx context.Context) error { return m.replace(ctx, d, n) })
 		pause := settle.Backoff{Base: 20 * time.Millisecond}.Delay(try)
@@ -149,30 +148,50 @@ func (m *marker) store(ctx context.Context, of *settle.Delivery, n int) error {
 	}
 }
 
+// silentError defers a message while the crash queue confirms nothing. A RefusedError would let its
+// handler run without a count.
+func (m *marker) silentError() error {
+	return fmt.Errorf("rabbit: queue %q does not confirm messages and may have no leader: %w", m.queue, settle.ErrUnconfirmed)
+}
+
 // replace replaces d, or its current mark, by a mark with the count n.
 func (m *marker) replace(ctx context.Context, d *delivery, n int) error {
+	old := d
+	if previous := d.mark.Load(); previous != nil {
+		old = previous
+	}
+	switch {
+	case m.session.isClosed():
+		return m.session.ch.lost()
+	case old.owner.isClosed():
+		return m.markLost(old.owner.ch.lost())
+	case m.session.copies.targets.silent.waits(m.queue): // since this call began to wait for its turn
+		return m.silentError()
+	}
+	if err := m.openHolder(ctx); isCode(err, amqp.AccessRefused) {
+		return &settle.RefusedError{Reason: fmt.Sprintf("queue %q, which the user may not read", m.queue), Err: err}
+	} else if err != nil {
+		return copyError(err)
+	}
 	id := strconv.FormatInt(time.Now().UnixMilli(), 10) + "." + rand.Text()
 	if err := m.publish(ctx, d, n, id); err != nil {
 		return err
 	}
 	mark, err := m.find(ctx, id)
 	if err != nil {
-		return err
+		return copyError(err)
 	}
 	if mark == nil {
 		return errMarkTaken
 	}
 	mark.Crashes = d.Crashes // a release undoes the mark
-	old := d
-	if previous := d.mark.Load(); previous != nil {
-		old = previous
-	}
+	mark.replaces = &d.Delivery
 	ack := []settle.Settlement{{Delivery: &old.Delivery, Verdict: settle.Verdict{Action: settle.ActionAck}}}
 	old.owner.settleOwn(ctx, ack)
 	if err := ack[0].Err; err != nil {
 		return err // the ack may have arrived, so the next sweep requeues the mark
 	}
-	m.holder.outstanding.handOut(mark)
+	m.current.outstanding.handOut(mark)
 	d.mark.Store(mark)
 	if err := old.owner.ch.flush(ctx); err != nil {
 		return writeError(err)
@@ -183,9 +202,6 @@ func (m *marker) replace(ctx context.Context, d *delivery, n int) error {
 // publish publishes the mark of d and waits for its confirm.
 func (m *marker) publish(ctx context.Context, d *delivery, n int, id string) error {
 	c := m.session
-	if c.isClosed() {
-		return c.ch.lost()
-	}
 	if c.copies.publisher.broker.blocked() {
 		return fmt.Errorf("rabbit: cannot republish the message: %w", settle.ErrBlocked)
 	}
@@ -199,6 +215,7 @@ func (m *marker) publish(ctx context.Context, d *delivery, n int, id string) err
 	o.msg.Headers[markHeader] = id
 	out := []outgoing{o}
 	err := errors.Join(c.copies.publisher.publish(ctx, out)...)
+	c.copies.targets.silent.record(&out[0])
 	if out[0].rejectedBy != nil || settle.IsPermanent(err) || errors.Is(err, errNack) {
 		return &settle.RefusedError{Reason: fmt.Sprintf("queue %q", m.queue), Err: unclassified(err)}
 	}
@@ -208,7 +225,7 @@ func (m *marker) publish(ctx context.Context, d *delivery, n int, id string) err
 // find takes marks until it has the one with the given ID, or returns nil if the queue is empty. All
 // marks that it keeps are retained, for the next sweep.
 func (m *marker) find(ctx context.Context, id string) (*delivery, error) {
-	h := m.holder
+	h := m.current
 	for {
 		d := &delivery{from: new(serverConsumer), received: time.Since(h.opened), retained: true}
 		found := false
@@ -237,41 +254,6 @@ func isRecentMark(id string) bool {
 	return err == nil && time.Since(time.UnixMilli(ms)) < maxMarkAge
 }
 
-// sweep moves the marks of lost sessions to the consumed queue. Those whose copies fail stay retained.
-// The caller holds the turn, unless the session is still opening.
-func (m *marker) sweep(ctx context.Context) error {
-	if _, err := m.find(ctx, ""); err != nil {
-		return err
-	}
-	return m.release(ctx, isRetained)
-}
-
-// release moves the matching marks to the consumed queue. The caller holds the turn.
-func (m *marker) release(ctx context.Context, match func(*delivery) bool) error {
-	marks := m.holder.outstanding.unsettled(match)
-	if len(marks) == 0 {
-		return nil
-	}
-	m.holder.settleAll(ctx, settle.ActionRelease, marks)
-	if left := m.holder.outstanding.unsettled(match); len(left) > 0 && !m.session.stopped() {
-		m.session.notify(settle.Notice{Kind: settle.NoticeWeakened, ID: left[0].ID, Err: fmt.Errorf(
-			"rabbit: interrupted messages wait in queue %q, because the consumed queue is full or publishing is blocked", m.queue)})
-	}
-	return m.holder.ch.flush(ctx)
-}
-
-// sweepLoop sweeps until the session ends. It ends the session if the holder's channel fails.
-func (m *marker) sweepLoop(ctx context.Context) {
-	for ctxtime.Sleep(ctx, sweepInterval) {
-		if err := m.exclusively(ctx, m.sweep); err != nil {
-			if ctx.Err() == nil && !m.session.isClosed() {
-				m.session.notify(settle.Notice{Kind: settle.NoticeLost, Err: fmt.Errorf("rabbit: %w: reading queue %q: %w", settle.ErrSessionLost, m.queue, err)})
-			}
-			return
-		}
-	}
-}
-
 // markOf returns the mark that has replaced a delivery of this session, or nil.
 func (m *marker) markOf(of *settle.Delivery) *delivery {
 	if d, ok := of.Native.(*delivery); ok && d.owner == m.session {
@@ -298,11 +280,15 @@ func (m *marker) settleMark(ctx context.Context, mark *delivery, v settle.Verdic
 		v = settle.Verdict{Action: settle.ActionDeadLetter, Cause: errDropped} // the consumed queue would have kept it
 	}
 	one := []settle.Settlement{{Delivery: &mark.Delivery, Verdict: v}}
-	m.holder.settleOwn(ctx, one)
-	if one[0].Err == nil && mark.Crashes >= crash.Suspect {
-		_ = m.exclusively(ctx, m.holder.ch.flush) // the frame is written, so the verdict cannot be repeated
+	mark.owner.settleOwn(ctx, one)
+	err := one[0].Err
+	if errors.Is(err, settle.ErrSessionLost) && !m.session.isClosed() {
+		return m.markLost(err)
 	}
-	return one[0].Err
+	if err == nil && mark.Crashes >= crash.Suspect {
+		_ = m.exclusively(ctx, mark.owner.ch.flush) // the frame is written, so the verdict cannot be repeated
+	}
+	return err
 }
 
 // close releases the remaining marks and closes the holder's channel. It returns when ctx ends.
@@ -311,9 +297,12 @@ func (m *marker) close(ctx context.Context) {
 	started := m.session.settings.broker.start(func() {
 		defer close(done)
 		_ = m.exclusively(context.WithoutCancel(ctx), func(ctx context.Context) error {
+			if m.current == nil {
+				return nil
+			}
 			_ = m.release(ctx, anyDelivery) // the server requeues the others
-			m.holder.life.enter(phaseClosed)
-			return m.holder.ch.close(ctx)
+			m.current.life.enter(phaseClosed)
+			return m.current.ch.close(ctx)
 		})
 	})
 	if !started {

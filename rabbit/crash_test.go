@@ -77,7 +77,9 @@ func (f *crashFixture) open() *consumer {
 func (f *crashFixture) restart(c *consumer) *consumer {
 	c.background.close(within(f.t))
 	require.NoError(f.t, c.ch.Close())
-	require.NoError(f.t, c.marker.holder.ch.Close())
+	if h := c.marker.current; h != nil {
+		require.NoError(f.t, h.ch.Close())
+	}
 	return f.open()
 }
 
@@ -264,8 +266,10 @@ func TestMaxCrashes_RecreatesItsQueue(t *testing.T) {
 	s.opened(1)
 	_, err := f.ch.QueueDelete(f.queue+crashSuffix, false, false, false)
 	require.NoError(t, err)
-	s.opened(2)
+	server := dialServer(t, f.url)
+	eventually(t, func() bool { return queueError(server, f.queue+crashSuffix) == nil }, "the queue is declared again")
 	assert.Zero(t, ready(t, f.ch, f.queue+crashSuffix))
+	assert.Zero(t, s.noticed(settle.NoticeLost))
 	assert.Zero(t, s.noticed(settle.NoticeWeakened))
 }
 

@@ -67,8 +67,6 @@ func (m *sourceState) forgetWait(queue string, seen time.Time) {
 
 // keepWaitQueuesAlive runs until the session ends.
 func (c *consumer) keepWaitQueuesAlive(ctx context.Context) {
-	at := c.settings.declarer()
-	defer at.close()
 	ticks := time.NewTicker(keepaliveInterval(c.ch.server))
 	defer ticks.Stop()
 	for {
@@ -77,9 +75,11 @@ func (c *consumer) keepWaitQueuesAlive(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
+		at := c.settings.sideDeclarer()
 		for queue, seen := range c.settings.state.waiting() {
 			c.touch(ctx, at, queue, seen)
 		}
+		at.close()
 	}
 }
 
@@ -155,7 +155,7 @@ func (c *consumer) keepLevelsAlive(ctx context.Context, e *expiringLevels, until
 		if time.Since(e.touched) < e.interval {
 			continue
 		}
-		at := c.settings.declarer()
+		at := c.settings.sideDeclarer()
 		for _, name := range e.names {
 			c.touch(ctx, at, name, time.Now())
 			e.touched = time.Now()

@@ -132,9 +132,11 @@ func (c *consumer) repairLevels(ctx context.Context, l DelayLevels, broken bool)
 	if !broken {
 		return
 	}
-	err := c.settings.declareLevels(ctx, at, &t)
+	side := c.settings.sideDeclarer()
+	defer side.close()
+	err := c.settings.declareLevels(ctx, side, &t)
 	if err == nil {
-		err = c.settings.ensureBypass(ctx, at, l)
+		err = c.settings.ensureBypass(ctx, side, l)
 	}
 	if err != nil && isUnavailable(err) {
 		c.copies.targets.markLevelsBroken() // the next check would not notice missing bindings

@@ -30,6 +30,9 @@ type confirmChannel struct {
 	serials atomic.Int64
 	maxBody int // bytes, of users' messages
 
+	probing atomic.Bool // replaceIfStalled is testing the connection
+	stalled atomic.Bool // its overdue confirms are no longer awaited
+
 	// returns has capacity for the whole window, so amqp091-go never blocks on it.
 	returns chan amqp.Return
 
@@ -193,12 +196,8 @@ func (p *confirmChannel) await(ctx context.Context, o *outgoing) bool {
 // pollConfirm reports whether a message whose caller timed out has a result by now. It must not be
 // called again after it has returned true.
 func (o *outgoing) pollConfirm() bool {
-	select {
-	case <-o.confirm.Done():
-	default:
-		if !o.channel.IsClosed() {
-			return false
-		}
+	if o.awaitsConfirm() {
+		return false
 	}
 	o.err = nil
 	o.channel.resolve(o)

@@ -93,7 +93,7 @@ func (p *Publisher) ensureDelayTarget(ctx context.Context, o *outgoing, d time.D
 		return nil
 	}
 	err := retryUnavailable(ctx, func(ctx context.Context) error {
-		at := p.Broker.declarer(p.Broker.consuming).remembering(nil) // the publishing connection may be blocked
+		at := p.Broker.sideDeclarer().remembering(nil) // the publishing connection may be blocked
 		defer at.close()
 		if err := at.hasQueue(ctx, queueName(o.delayedFor), o.delayedFor); err != nil {
 			return err

@@ -1,6 +1,7 @@
 package rabbit
 
 import (
+	"errors"
 	"fmt"
 	"regexp"
 	"strconv"
@@ -53,6 +54,12 @@ func isTemporary(reply *amqp.Error) bool {
 		return !reAbsent.MatchString(reply.Reason)
 	}
 	return false
+}
+
+// isQueueDown reports whether err says that a queue exists, but its process or node is not running.
+func isQueueDown(err error) bool {
+	reply, ok := errors.AsType[*amqp.Error](err)
+	return ok && reply.Server && reply.Code == amqp.NotFound && isTemporary(reply)
 }
 
 // defaultExchangeName is the name of the default exchange in permissions and errors.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -67,6 +68,8 @@ type sender struct {
 	setUp    func(*amqp.Channel) error
 	channels onDemand[*confirmChannel]
 
+	lastStall atomic.Pointer[stall] // nil if no channel has stalled
+
 	next time.Time // the earliest time for a new channel; only open uses it
 }
 
@@ -124,6 +127,7 @@ func (s *sender) publishSome(ctx context.Context, out []outgoing, from origin, a
 		return 0, err
 	}
 	done = p.send(ctx, out[:n], from)
+	s.watchOverdue(p, out[:done])
 	s.release(p, out[:done])
 	if p.IsClosed() {
 		done = s.isolate(ctx, p, out[:done], from, alone)
