@@ -62,7 +62,7 @@ func (o *opening) session(ctx context.Context, queue *Queue) (*consumer, error) 
 		return nil, fmt.Errorf("%s: %w", o.name(), err)
 	}
 	err := o.ensureTopology(ctx, queue)
-	if o.mustExist && isCode(err, amqp.AccessRefused) {
+	if o.declare && !o.queueSettings.exclusive && isCode(err, amqp.AccessRefused) {
 		err = o.useOperatorsTopology(ctx, err)
 	}
 	if err != nil {
@@ -134,18 +134,14 @@ func (o *opening) ensureTopology(ctx context.Context, queue *Queue) error {
 	return o.delay.open(ctx, o)
 }
 
-// useOperatorsTopology lets a source with only UseExisting continue without declaring anything, after
-// the server has denied a declaration. It returns denied if a declaration is needed.
-func (o *opening) useOperatorsTopology(ctx context.Context, denied error) error {
-	o.declare = false
-	if _, err := o.check(); err != nil {
-		return denied
+// toleratingDown returns err, unless it says that a queue alongside the source is down, as a classic
+// queue is with its node. The server then nacks the copies for that queue, and other messages continue.
+func (o *opening) toleratingDown(queue string, err error) error {
+	if !isQueueDown(err) {
+		return err
 	}
-	err := o.ensureTopology(ctx, nil)
-	if isCode(err, amqp.NotFound) {
-		return denied
-	}
-	return err
+	o.warn("the queue %q is down, so its arguments are unchecked and the messages for it wait; start its node", queue)
+	return nil
 }
 
 // deadLetter ensures the dead-letter queue, if the options name one.
@@ -153,7 +149,7 @@ func (o *opening) deadLetter(ctx context.Context) error {
 	if o.reg.DeadLetter == "" {
 		return nil
 	}
-	return o.nameSetting("DeadLetter", o.ensureDeadLetter(ctx, o.decl))
+	return o.nameSetting("DeadLetter", o.toleratingDown(o.reg.DeadLetter, o.ensureDeadLetter(ctx, o.decl)))
 }
 
 // ensureDeadLetter checks that the dead-letter queue exists. With DeclareTopology it declares a

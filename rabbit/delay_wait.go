@@ -71,7 +71,8 @@ func (w WaitQueue) open(ctx context.Context, o *opening) error {
 	case o.declare:
 		return o.nameSetting("Delay", o.decl.queue(ctx, w.waitQueue(o.queue, 0)))
 	default:
-		return o.requireQueue(ctx, "Delay", w.name(o.queue, 0))
+		name := w.name(o.queue, 0)
+		return o.toleratingDown(name, o.requireQueue(ctx, "Delay", name))
 	}
 }
 

@@ -50,10 +50,12 @@ func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay
 			break // its queues cannot be listed
 		}
 		n, err := at.messages(ctx, queue+waitSuffix)
-		if err != nil && !isCode(err, amqp.NotFound) {
+		switch {
+		case err == nil, isCode(err, amqp.NotFound):
+			d.Delayed = &n
+		case !isQueueDown(err): // otherwise only this count is unknown
 			return d, declareError(queueName(queue), "reading the depth of its wait queue", err)
 		}
-		d.Delayed = &n
 	}
 	if l, ok := asLevels(delay); ok {
 		if d.Delayed, err = l.depth(ctx, at, queue); err != nil {
@@ -62,16 +64,18 @@ func depth(ctx context.Context, b *Broker, queue, deadLetter string, delay Delay
 	}
 	if deadLetter != "" {
 		n, err := at.messages(ctx, deadLetter)
-		if err != nil && !isCode(err, amqp.NotFound) {
+		switch {
+		case err == nil, isCode(err, amqp.NotFound):
+			d.Dead = &n
+		case !isQueueDown(err):
 			return d, declareError(queueName(queue), "reading the depth of its dead-letter queue", err)
 		}
-		d.Dead = &n
 	}
 	if source == nil {
 		return d, nil
 	}
 	suspects, err := source.suspects(ctx, at, queue)
-	if err != nil {
+	if err != nil && !isQueueDown(err) {
 		return d, declareError(queueName(queue), "reading the number of its interrupted messages", err)
 	}
 	*d.Ready += suspects
