@@ -14,9 +14,10 @@ import (
 
 // usedQueues describes the queues of one source.
 type usedQueues struct {
-	consumed    string
-	deadLetter  string // may be empty
-	maxAttempts int    // 0 if there is no limit, or if it is unknown
+	consumed      string
+	deadLetter    string // may be empty
+	maxAttempts   int    // 0 if there is no limit, or if it is unknown
+	copiesRetries bool   // retries do not count toward the delivery limit; false if that is unknown
 }
 
 func (u usedQueues) isWaitQueue(name string) bool {
@@ -62,10 +63,8 @@ func (u usedQueues) hazards(q, consumed *managedQueue) (all []hazard) {
 		}
 		return all
 	case q.Name == u.consumed && forwards:
-		limit, _ := q.limit("delivery-limit")
-		_, declared := q.Arguments.limit(limitArgument)
-		if limited && (declared || limit+1 < int64(u.maxAttempts)) {
-			all = append(all, hazard{"delivery-limit", "dead-letters messages before their last attempt"})
+		if effect := u.deliveryLimitEffect(q); limited && effect != "" {
+			all = append(all, hazard{"delivery-limit", effect})
 		}
 		return all
 	case q.Name == u.deadLetter && !forwards:
@@ -81,6 +80,28 @@ func (u usedQueues) hazards(q, consumed *managedQueue) (all []hazard) {
 		all = append(all, hazard{"delivery-limit", "removes messages that are requeued too often"})
 	}
 	return all
+}
+
+// safeDeliveryLimit is the lowest delivery limit that the app's search for a crashing message does not reach.
+const safeDeliveryLimit = 6
+
+// deliveryLimitEffect describes the harm of the consumed queue's delivery limit, or returns "".
+func (u usedQueues) deliveryLimitEffect(q *managedQueue) string {
+	limit, _ := q.limit("delivery-limit")
+	declared, _ := q.Arguments.limit(limitArgument)
+	attempts := int64(u.maxAttempts)
+	copiesRetries := u.copiesRetries
+	if attempts == 0 { // Depth does not know the options, but the declared limit reflects them
+		attempts = declared + 1
+		copiesRetries = copiesRetries || declared >= spareDeliveries
+	}
+	switch {
+	case copiesRetries && limit < safeDeliveryLimit:
+		return "lets a few crashes dead-letter healthy messages"
+	case !copiesRetries && limit+1 < attempts:
+		return "dead-letters messages before their last attempt"
+	}
+	return ""
 }
 
 func overflowHazards(q *managedQueue) (all []hazard) {

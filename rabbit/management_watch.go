@@ -31,7 +31,7 @@ func (c *consumer) watchPolicies(ctx context.Context, reporter *symptom.Reporter
 	}
 	defer reporter.Set()
 	began := time.Now()
-	used := usedQueues{consumed: s.queue, deadLetter: s.reg.DeadLetter, maxAttempts: s.reg.MaxAttempts}
+	used := usedQueues{consumed: s.queue, deadLetter: s.reg.DeadLetter, maxAttempts: s.reg.MaxAttempts, copiesRetries: s.counted()}
 	var reported []backlog.Risk
 	var levels expiringLevels
 	for ctx.Err() == nil {
