@@ -110,7 +110,14 @@ func (w *walk) checkByteLimit(ctx context.Context, info *queueInfo, managed *man
 		limit, drops = managed.limit("max-length-bytes")
 		drops = drops && managed.dropsHead()
 	}
-	if !drops || !w.ch.server.atLeast(4, 3) || w.query.AllowLoss {
+	if !w.ch.server.atLeast(4, 3) || w.query.AllowLoss {
+		return nil
+	}
+	if !drops {
+		if managed == nil && info.truncated {
+			w.broker.logger.Warn("rabbit: cannot check the queue's byte limit", "queue", w.queue, "hint",
+				"long queue and vhost names hide its arguments; reading a queue near its x-max-length-bytes can drop messages; set Config.ManagementURL")
+		}
 		return nil
 	}
 	letters := int64(w.left)

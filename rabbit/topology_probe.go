@@ -36,6 +36,7 @@ var (
 type queueInfo struct {
 	kind         string           // "classic", "quorum" or "stream"; empty if unknown
 	guessed      bool             // a long name truncated the reply before the kind
+	truncated    bool             // a long name truncated a reply, so some arguments are unknown
 	deadLetter   *DeadLetterRoute // nil if there is none
 	limitKnown   bool             // limit is known
 	limit        int              // x-delivery-limit of a quorum queue; noLimit if undeclared
@@ -99,7 +100,7 @@ func (d *declarer) probeQueue(ctx context.Context, queue string) (f queueInfo, e
 		_, again := args[arg]
 		switch {
 		case !ok:
-			return queueInfo{}, nil
+			return queueInfo{truncated: strings.Contains(reply.Reason, "inequivalent arg")}, nil
 		case arg == "x-queue-type":
 			f.kind, _ = value.(string)
 			f.guessed = !has && !strings.HasSuffix(how, "current is none")
@@ -122,6 +123,7 @@ func (d *declarer) probeQueue(ctx context.Context, queue string) (f queueInfo, e
 		case arg == "auto_delete" && !f.autoDelete:
 			f.autoDelete = true
 		case !has || again: // a long name truncated the reply
+			f.truncated = true
 			f.singleActive = f.singleActive || arg == "x-single-active-consumer"
 			return f, nil
 		default:
