@@ -34,6 +34,8 @@ type sourceState struct {
 	info     atomic.Pointer[queueInfo] // of a queue declared elsewhere; nil until it is probed
 	reported atomic.Pointer[queueInfo] // the info that warnings were last reported for
 
+	silent silentTargets
+
 	mu     sync.Mutex           // guards the fields below
 	waits  map[string]time.Time // the wait queues in use, and when each last had messages
 	copies *sender              // sends the copies; nil before the first session
@@ -173,11 +175,7 @@ func (o *opening) checkCanPublish(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, shortTimeout) // the server may have an alarm that it has not announced yet
 	defer cancel()
 	s := newSender(by.broker, 1)
-	defer func() {
-		if p, ok := s.channels.current(); ok {
-			p.discard()
-		}
-	}()
+	defer s.closeChannel()
 	out := []outgoing{{}}
 	if _, exchange := o.delay.(DelayedExchange); exchange {
 		out = append(out, outgoing{exchange: delayExchange(o.queue)})

@@ -67,7 +67,7 @@ func (c *consumer) publishCopies(ctx context.Context, s *settleCall) {
 				o.setDue(v.Delay)
 			}
 		}
-		if !c.copies.targets.silent.admit(o.target()) {
+		if !c.settings.state.silent.admit(o.target()) {
 			c.handleFailedCopy(ctx, s, i, &o, silentError(o.target()))
 			continue
 		}
@@ -75,6 +75,7 @@ func (c *consumer) publishCopies(ctx context.Context, s *settleCall) {
 			c.handleFailedCopy(ctx, s, i, &o, err)
 			continue
 		}
+		c.settings.state.silent.route(&o, c.copies.publisher.broker)
 		out = append(out, o)
 		ready = append(ready, i)
 	}
@@ -86,7 +87,7 @@ func (c *consumer) publishCopies(ctx context.Context, s *settleCall) {
 			err = errs[j]
 		}
 		if out[j].target() != c.policy.queue {
-			c.copies.targets.silent.record(&out[j])
+			c.settings.state.silent.record(&out[j])
 		}
 		if out[j].rejectedBy == nil && settle.IsPermanent(err) {
 			err = c.copyWithFewerHeaders(ctx, d.effective(s.batch[i].Verdict), d, err)

@@ -14,6 +14,9 @@ import (
 // from holding up the messages that do not need it. Each copy for it would occupy a settler or a worker
 // until its timeout, and its original would occupy the prefetch. So once a copy is overdue, further
 // copies for that destination are rejected without being published, and their originals are parked.
+//
+// The server also blocks a whole channel on its first message for a silent quorum queue. So later
+// attempts use a channel of their own, until the destination answers.
 
 // silentTargets are the destinations with an overdue copy, other than the consumed queue.
 type silentTargets struct {
@@ -25,6 +28,7 @@ type silentTargets struct {
 type silence struct {
 	overdue *outgoing
 	tried   time.Time // when a copy was admitted after the channel of overdue was given up
+	trials  *sender   // publishes those copies; nil before the first
 }
 
 // target returns the queue that o goes to. A delay level's queue is named after its exchange.
@@ -39,14 +43,37 @@ func (o *outgoing) pending() *outgoing {
 func (t *silentTargets) record(o *outgoing) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !o.isOverdue() || errors.Is(o.err, settle.ErrBlocked) {
+	s := t.all[o.target()]
+	switch {
+	case o.isOverdue() && !errors.Is(o.err, settle.ErrBlocked):
+		if s == nil {
+			s = new(silence)
+		}
+		if t.all == nil {
+			t.all = make(map[string]*silence)
+		}
+		s.overdue = o.pending()
+		t.all[o.target()] = s
+	case s != nil && (o.err == nil || errors.Is(o.err, errNack) || errors.Is(o.err, settle.ErrUnroutable)):
 		delete(t.all, o.target())
+		if s.trials != nil {
+			s.trials.closeChannel()
+		}
+	}
+}
+
+// route gives o the separate sender of its target, if that has not answered since it fell silent.
+func (t *silentTargets) route(o *outgoing, b *Broker) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s := t.all[o.target()]
+	if s == nil || s.overdue.confirm.Acked() {
 		return
 	}
-	if t.all == nil {
-		t.all = make(map[string]*silence)
+	if s.trials == nil {
+		s.trials = newSender(b, defaultWindow)
 	}
-	t.all[o.target()] = &silence{overdue: o.pending()}
+	o.via = s.trials
 }
 
 // waits reports whether the target has yet to confirm an overdue copy.
@@ -82,7 +109,7 @@ func silentError(target string) error {
 func (c *consumer) awaitCopy(s *settleCall, i int) {
 	d := s.delivery(i)
 	target := d.pendingCopy.target()
-	if !c.copies.targets.silent.waits(target) {
+	if !c.settings.state.silent.waits(target) {
 		c.leaveUnsettled(s, i, fmt.Errorf("rabbit: %w: still waiting for the confirm of the republished message", settle.ErrUnconfirmed))
 		return
 	}

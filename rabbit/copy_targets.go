@@ -17,7 +17,6 @@ import (
 type copyTargets struct {
 	settings     *settings
 	levelsBroken chan struct{} // holds a token when watchLevels should redeclare the levels
-	silent       silentTargets
 
 	mu       sync.Mutex // guards the maps
 	missing  map[string]bool

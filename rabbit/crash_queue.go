@@ -106,7 +106,7 @@ func (o *opening) ensureCrashQueue(ctx context.Context) error {
 		return o.nameSetting("MaxCrashes", o.decl.queue(ctx, o.crashQueue()))
 	}
 	q := o.crashQueue()
-	if err := o.requireQueue(ctx, "MaxCrashes", q.Name); err != nil || o.state.everOpened.Load() {
+	if err := o.toleratingDown(q.Name, o.requireQueue(ctx, "MaxCrashes", q.Name)); err != nil || o.state.everOpened.Load() {
 		return err
 	}
 	if arg, how, differs := inequivalent(o.decl.compare(ctx, q)); differs && arg != timeoutArgument {
@@ -136,7 +136,7 @@ func (m *marker) store(ctx context.Context, of *settle.Delivery, n int) error {
 	if m.session.policy.quorum.Load() && max(n, d.Crashes+1) <= crash.Suspect {
 		return nil // the server's count is enough
 	}
-	if !m.session.copies.targets.silent.admit(m.queue) {
+	if !m.session.settings.state.silent.admit(m.queue) {
 		return m.silentError()
 	}
 	for try := 1; ; try++ {
@@ -165,7 +165,7 @@ func (m *marker) replace(ctx context.Context, d *delivery, n int) error {
 		return m.session.ch.lost()
 	case old.owner.isClosed():
 		return m.markLost(old.owner.ch.lost())
-	case m.session.copies.targets.silent.waits(m.queue): // since this call began to wait for its turn
+	case m.session.settings.state.silent.waits(m.queue): // since this call began to wait for its turn
 		return m.silentError()
 	}
 	if err := m.openHolder(ctx); isCode(err, amqp.AccessRefused) {
@@ -213,9 +213,10 @@ func (m *marker) publish(ctx context.Context, d *delivery, n int, id string) err
 	o.msg.Expiration = "" // the crash queue would drop it silently
 	o.msg.Headers[crash.Header] = int64(n)
 	o.msg.Headers[markHeader] = id
+	c.settings.state.silent.route(&o, c.copies.publisher.broker)
 	out := []outgoing{o}
 	err := errors.Join(c.copies.publisher.publish(ctx, out)...)
-	c.copies.targets.silent.record(&out[0])
+	c.settings.state.silent.record(&out[0])
 	if out[0].rejectedBy != nil || settle.IsPermanent(err) || errors.Is(err, errNack) {
 		return &settle.RefusedError{Reason: fmt.Sprintf("queue %q", m.queue), Err: unclassified(err)}
 	}

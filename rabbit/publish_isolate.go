@@ -50,12 +50,12 @@ func (s *sender) isolate(ctx context.Context, p *confirmChannel, sent []outgoing
 }
 
 // shareable returns how many leading messages may use the shared channel. It stops at a message that
-// has closed a channel before, or that matches an expired rejection.
+// has closed a channel before, matches an expired rejection, or names another sender.
 func (s *sender) shareable(out []outgoing) int {
 	some := s.broker.rejections.nonEmpty.Load()
 	for i := range out {
 		o := &out[i]
-		if o.isolatedBy != nil {
+		if o.isolatedBy != nil || o.via != nil && o.via != s {
 			return i
 		}
 		if some {
@@ -135,11 +135,8 @@ func (a *isolator) close(ctx context.Context) {
 		return
 	}
 	for _, on := range []*sender{a.soft, a.hard} {
-		if on == nil {
-			continue
-		}
-		if p, ok := on.channels.current(); ok {
-			p.discard()
+		if on != nil {
+			on.closeChannel()
 		}
 	}
 	if a.hard != nil {

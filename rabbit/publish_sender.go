@@ -34,6 +34,7 @@ type outgoing struct {
 	delayedFor    string // the final queue of a delayed message; otherwise empty
 	growth        int    // bytes of headers that the server will add
 	msg           amqp.Publishing
+	via           *sender // if set, the message uses that sender's channel; see copy_silent.go
 
 	channel    *confirmChannel            // nil until it is sent
 	serial     string                     // the value of returnHeader; empty if not mandatory
@@ -115,6 +116,9 @@ func (s *sender) publish(ctx context.Context, out []outgoing, from origin) []err
 // publishSome sends the leading messages that can share a channel, or else the first one in
 // isolation. It returns how many are finished. An error means that the server is unreachable.
 func (s *sender) publishSome(ctx context.Context, out []outgoing, from origin, alone *isolator) (done int, err error) {
+	if via := out[0].via; via != nil && via != s {
+		return via.publishSome(ctx, out[:1], from, alone)
+	}
 	n := s.shareable(out)
 	if n == 0 {
 		if err := alone.send(ctx, &out[0], from, out[0].isolatedBy != nil && out[0].isolatedBy.hard); err != nil {
@@ -172,6 +176,13 @@ func (s *sender) acquire(ctx context.Context) (*confirmChannel, error) {
 func (s *sender) release(p *confirmChannel, sent []outgoing) {
 	if s.setUp == nil || len(sent) == 0 || sent[0].err != nil {
 		p.release()
+	}
+}
+
+// closeChannel closes the current channel, if there is one, without waiting.
+func (s *sender) closeChannel() {
+	if p, ok := s.channels.current(); ok {
+		p.discard()
 	}
 }
 
