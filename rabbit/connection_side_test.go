@@ -14,6 +14,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/crash"
+	"github.com/settlemq/settle/internal/faults"
 	"github.com/settlemq/settle/internal/services"
 )
 
@@ -31,13 +32,25 @@ var (
 	}
 )
 
+// faultServer reserves the server on which queue faults run, and returns its URL.
+func faultServer(t *testing.T) string {
+	url := services.URL(t, services.RabbitFault)
+	faults.Exclusive(t, string(services.RabbitFault))
+	return url
+}
+
 // apply begins the fault, which lasts until the returned function is called or the test ends.
-func (f queueFault) apply(t *testing.T, server services.Service, queues ...string) (end func()) {
+//
+// It refuses a queue that dead-letters at least once, such as a delay level. Stopping one orphans its
+// dead-letter worker, whose crash minutes later breaks all such queues on the server.
+func (f queueFault) apply(t *testing.T, queues ...string) (end func()) {
 	t.Helper()
 	run := func(expression string) {
-		services.Ctl(t, server, "eval", fmt.Sprintf(`lists:foreach(fun(Name) ->
-			{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<%q>>, queue, Name)), P = amqqueue:get_pid(Q), ok = %s end, [<<"%s">>]).`,
-			services.RabbitVhost(t, server), expression, strings.Join(queues, `">>, <<"`)))
+		services.Ctl(t, services.RabbitFault, "eval", fmt.Sprintf(`lists:foreach(fun(Name) ->
+			{ok, Q} = rabbit_amqqueue:lookup(rabbit_misc:r(<<%q>>, queue, Name)),
+			false = lists:keymember(<<"x-dead-letter-strategy">>, 1, amqqueue:get_arguments(Q)),
+			P = amqqueue:get_pid(Q), ok = %s end, [<<"%s">>]).`,
+			services.RabbitVhost(t, services.RabbitFault), expression, strings.Join(queues, `">>, <<"`)))
 	}
 	run(f.begin)
 	end = sync.OnceFunc(func() { run(f.end) })
@@ -52,7 +65,6 @@ type sideFixture struct {
 	broker     *Broker
 	log        *logBuffer
 	ch         *amqp.Channel
-	sides      []string
 }
 
 func newSideFixture(t *testing.T, url string) *sideFixture {
@@ -61,9 +73,6 @@ func newSideFixture(t *testing.T, url string) *sideFixture {
 	require.NoError(t, err)
 	for _, q := range topology.Queues {
 		removeByName(t, url, q.Name)
-		if q.Name != f.queue {
-			f.sides = append(f.sides, q.Name)
-		}
 	}
 	removeByName(t, url, f.queue+waitSuffix+".0s")
 	require.NoError(t, newBroker(t, url).Declare(within(t), topology))
@@ -111,35 +120,29 @@ func byID(_ context.Context, d *settle.Delivery) settle.Outcome {
 }
 
 func TestSideQueues_WithoutLeaders(t *testing.T) {
-	t.Parallel()
-	eachVersion(t, func(t *testing.T, url string) {
-		t.Parallel()
-		f := newSideFixture(t, url)
-		running := serve(t, f.source(f.broker), crashOptions(f.queue), byID)
-		running.opened(1)
-		end := leaderless.apply(t, serverOf(t), f.sides...)
-		f.awaitPolls(t, 1)
-		starting := serve(t, f.source(f.broker), crashOptions(f.queue), byID)
-		starting.opened(1)
-		starting.stop()
+	f := newSideFixture(t, faultServer(t))
+	running := serve(t, f.source(f.broker), crashOptions(f.queue), byID)
+	running.opened(1)
+	end := leaderless.apply(t, f.queue+".dead", f.queue+crashSuffix)
+	f.awaitPolls(t, 1)
+	starting := serve(t, f.source(f.broker), crashOptions(f.queue), byID)
+	starting.opened(1)
+	starting.stop()
 
-		publishTo(t, f.ch, f.queue, amqp.Publishing{MessageId: "dead"}, amqp.Publishing{MessageId: "late"}, amqp.Publishing{MessageId: "healthy"})
-		eventually(t, func() bool { return running.byID(settle.ActionAck)["healthy"] == 1 }, "a healthy message is acked")
-		eventually(t, func() bool { return running.noticed(settle.NoticeRefused) > 0 }, "the fault is reported")
-		_, err := f.source(f.broker).Depth(within(t), f.queue+".dead")
-		assert.NoError(t, err)
+	publishTo(t, f.ch, f.queue, amqp.Publishing{MessageId: "dead"}, amqp.Publishing{MessageId: "healthy"})
+	eventually(t, func() bool { return running.byID(settle.ActionAck)["healthy"] == 1 }, "a healthy message is acked")
+	eventually(t, func() bool { return running.noticed(settle.NoticeRefused) > 0 }, "the fault is reported")
+	_, err := f.source(f.broker).Depth(within(t), f.queue+".dead")
+	assert.NoError(t, err)
 
-		end()
-		eventually(t, func() bool { return running.byID(settle.ActionAck)["late"] > 0 }, "the retry runs")
-		assert.Equal(t, "dead", drain(t, f.ch, f.queue+".dead", 1)[0].MessageId)
-		assert.Zero(t, running.noticed(settle.NoticeLost))
-		assert.NotContains(t, f.log.String(), "connection lost")
-	})
+	end()
+	assert.Equal(t, "dead", drain(t, f.ch, f.queue+".dead", 1)[0].MessageId)
+	assert.Zero(t, running.noticed(settle.NoticeLost))
+	assert.NotContains(t, f.log.String(), "connection lost")
 }
 
 func TestSideQueues_SilentOnesHoldUpNoOtherMessage(t *testing.T) {
-	t.Parallel()
-	f := newSideFixture(t, services.URL(t, services.Rabbit))
+	f := newSideFixture(t, faultServer(t))
 	f.broker.stallLimits.confirm = time.Hour
 	c := f.open(t)
 	dead := settle.Verdict{Action: settle.ActionDeadLetter}
@@ -148,7 +151,7 @@ func TestSideQueues_SilentOnesHoldUpNoOtherMessage(t *testing.T) {
 	require.NoError(t, c.Traits().StoreCrashes(within(t), first, 3))
 	require.NoError(t, settleOne(t, c, first, dead))
 
-	end := silent.apply(t, services.Rabbit, f.queue+".dead", f.queue+crashSuffix)
+	end := silent.apply(t, f.queue+".dead", f.queue+crashSuffix)
 	var letters []*settle.Delivery
 	for i := range 2 * c.settings.prefetch() {
 		publishTo(t, f.ch, f.queue, amqp.Publishing{})
@@ -183,10 +186,9 @@ func TestSideQueues_SilentOnesHoldUpNoOtherMessage(t *testing.T) {
 }
 
 func TestSideQueues_SilentFromTheStart(t *testing.T) {
-	t.Parallel()
-	f := newSideFixture(t, services.URL(t, services.Rabbit))
+	f := newSideFixture(t, faultServer(t))
 	f.broker.stallLimits = stallLimits{confirm: 50 * time.Millisecond, probe: patience}
-	end := silent.apply(t, services.Rabbit, f.sides...)
+	end := silent.apply(t, f.queue+".dead", f.queue+crashSuffix)
 	c := f.open(t)
 	publishTo(t, f.ch, f.queue, amqp.Publishing{}, amqp.Publishing{})
 	both := receive(t, c, 2)
@@ -223,8 +225,7 @@ func TestSideQueues_FullOnesHoldUpNoOtherMessage(t *testing.T) {
 }
 
 func TestSideQueues_StartWhileTheirNodeIsDown(t *testing.T) {
-	t.Parallel()
-	url := services.URL(t, services.Rabbit)
+	url := faultServer(t)
 	queue, ch := rawQueue(t, url, nil)
 	sides := []string{queue + ".dead", queue + crashSuffix, queue + waitSuffix}
 	for _, name := range sides {
@@ -232,7 +233,7 @@ func TestSideQueues_StartWhileTheirNodeIsDown(t *testing.T) {
 		_, err := ch.QueueDeclare(name, true, false, false, false, nil)
 		require.NoError(t, err)
 	}
-	nodeDown.apply(t, services.Rabbit, sides...)
+	nodeDown.apply(t, sides...)
 	q := &ClassicQueue{Broker: newBroker(t, url), Queue: queue, Delay: WaitQueue{}}
 	s := serve(t, q, crashOptions(queue), acks)
 	publishTo(t, ch, queue, amqp.Publishing{})
@@ -332,17 +333,19 @@ func TestSideConnection_YieldsToAConnectionLimit(t *testing.T) {
 	eventually(t, func() bool { return s.byID(settle.ActionAck)["suspect"] == 1 }, "the suspect is acked")
 }
 
-func TestKeepalive_WaitQueueWithoutALeader(t *testing.T) {
-	t.Parallel()
-	url := services.URL(t, services.Rabbit)
-	queue := unique(t, url, "q")
+func TestSideQueues_WaitQueueWithoutALeader(t *testing.T) {
+	url := faultServer(t)
+	queue, ch := rawQueue(t, url, nil)
 	removeByName(t, url, queue+waitSuffix)
+	_, err := ch.QueueDeclare(queue+waitSuffix, true, false, false, false, amqp.Table{
+		"x-queue-type": "quorum", "x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue,
+	})
+	require.NoError(t, err)
+	leaderless.apply(t, queue+waitSuffix)
 	b, log := testBroker(t, url, nil)
-	s := serve(t, &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true, Delay: WaitQueue{}}, settle.Options{}, acks)
-	s.opened(1)
-	leaderless.apply(t, services.Rabbit, queue+waitSuffix)
+	s := serve(t, &ClassicQueue{Broker: b, Queue: queue, Delay: WaitQueue{}}, settle.Options{}, byID)
 	eventually(t, func() bool { return strings.Contains(log.String(), "connection lost") }, "the server rejects a keepalive")
-	publishTo(t, rawChannel(t, url), queue, amqp.Publishing{})
-	s.awaitSettled(1)
+	publishTo(t, ch, queue, amqp.Publishing{MessageId: "late"}, amqp.Publishing{MessageId: "healthy"})
+	eventually(t, func() bool { return len(s.byID(settle.ActionAck)) == 2 }, "the retry waits in the process")
 	assert.Zero(t, s.noticed(settle.NoticeLost))
 }
