@@ -84,6 +84,7 @@
 //   - A full quorum queue rejects retry copies, and interrupted messages wait in "<queue>.suspects"
 //     until the consumed queue accepts them. A suspect that is released meanwhile can keep one crash
 //     too many.
+//   - A crash between a copy and its ack duplicates the message, and each duplicate has its own count.
 //
 // # Handover of a single active consumer
 //
@@ -95,7 +96,7 @@
 // On 4.3, a handover spends no attempt if it has a message to ack. It has none with an open breaker, or
 // when a message reaches an idle queue during the handover. Each prefetched message then spends one
 // attempt. If one of them is snoozed or at its limit, none does, and the last one can lose its
-// position instead.
+// position instead. A kill during the stop redelivers the message whose ack the handover withholds.
 //
 // # Rejected copies
 //
@@ -103,6 +104,10 @@
 // loses its cause. A parked dead letter of a quorum queue with MaxAttempts is left to the server,
 // which retries the move every three minutes. During a memory or disk alarm, copies wait and
 // acks continue.
+//
+// If a copy fails during a stop before 4.3, the prefetched message is handled instead of requeued.
+// These messages are acked together at the end, so a kill before then redelivers them. The server
+// counts a failure for those that remain after half of DrainTimeout, or behind an open circuit breaker.
 //
 // If the copy of a snoozed message is rejected, the message is requeued, and Delivery.Snoozes does
 // not grow. On a quorum queue before 4.3 it stays unacknowledged instead, and the same process
