@@ -178,7 +178,7 @@ func TestSideQueues_SilentOnesHoldUpNoOtherMessage(t *testing.T) {
 
 	end()
 	for _, d := range letters {
-		settleEventually(t, c, d, dead)
+		eventually(t, func() bool { return settleWithin(patience, c, d, dead) == nil }, "the dead letter is confirmed")
 	}
 	ctx := within(t)
 	eventually(t, func() bool { return c.Traits().StoreCrashes(ctx, suspect, 3) == nil }, "the count is stored")
@@ -257,7 +257,7 @@ func TestSideQueues_ForbiddenSuspectsQueue(t *testing.T) {
 	s.opened(1)
 	a.setPermissions(".*", ".*", "^q$")
 	publishTo(t, ch, "q", interrupted("q", "suspect"), amqp.Publishing{MessageId: "healthy"})
-	s.awaitSettled(2)
+	eventually(t, func() bool { return len(s.byID(settle.ActionAck)) == 2 }, "both messages are acked")
 	assert.ErrorContains(t, s.notice(settle.NoticeRefused).Err, "may not read")
 	assert.Zero(t, s.noticed(settle.NoticeLost))
 	assert.Zero(t, ready(t, ch, "q"+crashSuffix))
@@ -313,7 +313,7 @@ func TestSideConnection_LossCancelsOnlySuspects(t *testing.T) {
 		}
 		return settle.Ack()
 	})
-	publishTo(t, f.ch, f.queue, amqp.Publishing{MessageId: "suspect", Headers: interrupted(f.queue, "").Headers})
+	publishTo(t, f.ch, f.queue, interrupted(f.queue, "suspect"))
 	eventually(t, func() bool { return len(cancelled) == 1 }, "the handler is cancelled")
 	assert.ErrorIs(t, <-cancelled, settle.ErrLeaseLost)
 	eventually(t, func() bool { return len(seen.deliveries()) > 1 }, "the suspect runs again")
@@ -343,7 +343,7 @@ func TestSideQueues_WaitQueueWithoutALeader(t *testing.T) {
 	require.NoError(t, err)
 	leaderless.apply(t, queue+waitSuffix)
 	b, log := testBroker(t, url, nil)
-	s := serve(t, &ClassicQueue{Broker: b, Queue: queue, Delay: WaitQueue{}}, settle.Options{}, byID)
+	s := serve(t, &ClassicQueue{Broker: b, Queue: queue, Delay: WaitQueue{}}, settle.Options{MaxAttempts: 3}, byID)
 	eventually(t, func() bool { return strings.Contains(log.String(), "connection lost") }, "the server rejects a keepalive")
 	publishTo(t, ch, queue, amqp.Publishing{MessageId: "late"}, amqp.Publishing{MessageId: "healthy"})
 	eventually(t, func() bool { return len(s.byID(settle.ActionAck)) == 2 }, "the retry waits in the process")

@@ -59,6 +59,8 @@ func (t *silentTargets) record(o *outgoing) {
 		if s.trials != nil {
 			s.trials.closeChannel()
 		}
+	case s != nil:
+		s.tried = time.Time{} // the attempt showed nothing about the target
 	}
 }
 

@@ -82,7 +82,8 @@ func (u usedQueues) hazards(q, consumed *managedQueue) (all []hazard) {
 	return all
 }
 
-// safeDeliveryLimit is the lowest delivery limit that the app's search for a crashing message does not reach.
+// safeDeliveryLimit is the lowest delivery limit that the app's search for a crashing message does
+// not reach.
 const safeDeliveryLimit = 6
 
 // deliveryLimitEffect describes the harm of the consumed queue's delivery limit, or returns "".

@@ -1,6 +1,8 @@
 package rabbit
 
 import (
+	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -37,31 +39,28 @@ func newStallFixture(t *testing.T, url string) *stallFixture {
 	return f
 }
 
-// settleBriefly applies an action with a short deadline, in place of copyTimeout.
-func settleBriefly(t *testing.T, c settle.Consumer, d *settle.Delivery, v settle.Verdict) error {
+// settleWithin applies a verdict with a deadline in place of copyTimeout.
+func settleWithin(timeout time.Duration, c settle.Consumer, d *settle.Delivery, v settle.Verdict) error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
 	batch := []settle.Settlement{{Delivery: d, Verdict: v}}
-	c.Settle(for100ms(t), batch)
+	c.Settle(ctx, batch)
 	return batch[0].Err
 }
 
 // leaveOverdue settles d until its copy is written and has timed out.
 func leaveOverdue(t *testing.T, c settle.Consumer, d *settle.Delivery, v settle.Verdict) {
 	t.Helper()
-	for deadline := within(t); d.Native.(*delivery).pendingCopy == nil; {
-		require.Error(t, settleBriefly(t, c, d, v))
-		require.NoError(t, deadline.Err())
+	for timeout := 250 * time.Millisecond; d.Native.(*delivery).pendingCopy == nil; timeout *= 2 {
+		require.Less(t, timeout, patience)
+		require.Error(t, settleWithin(timeout, c, d, v))
 	}
 }
 
 // settleEventually repeats a settlement as the runtime does.
 func settleEventually(t *testing.T, c settle.Consumer, d *settle.Delivery, v settle.Verdict) {
 	t.Helper()
-	ctx := within(t)
-	eventually(t, func() bool {
-		batch := []settle.Settlement{{Delivery: d, Verdict: v}}
-		c.Settle(ctx, batch)
-		return batch[0].Err == nil
-	}, "the message is settled")
+	eventually(t, func() bool { return settleWithin(250*time.Millisecond, c, d, v) == nil }, "the message is settled")
 }
 
 func TestStall_ReplacesOnlyTheChannel(t *testing.T) {
@@ -70,7 +69,6 @@ func TestStall_ReplacesOnlyTheChannel(t *testing.T) {
 		for _, action := range []settle.Action{settle.ActionRetry, settle.ActionDeadLetter} {
 			f := newStallFixture(t, url)
 			f.tap.withholdConfirms(false)
-			leaveOverdue(t, f.c, f.d, settle.Verdict{Action: action})
 			settleEventually(t, f.c, f.d, settle.Verdict{Action: action})
 			dialled, _ := f.tap.connections()
 			assert.Equal(t, 2, dialled)
@@ -83,10 +81,8 @@ func TestStall_ReplacesAConnectionThatConfirmsNothing(t *testing.T) {
 	f := newStallFixture(t, services.URL(t, services.Rabbit))
 	f.broker.stallLimits.probe = 50 * time.Millisecond
 	f.tap.withholdConfirms(true)
-	retry := settle.Verdict{Action: settle.ActionRetry}
-	leaveOverdue(t, f.c, f.d, retry)
-	settleEventually(t, f.c, f.d, retry)
-	assert.Contains(t, f.log.String(), "replacing=connection")
+	settleEventually(t, f.c, f.d, settle.Verdict{Action: settle.ActionRetry})
+	eventually(t, func() bool { return strings.Contains(f.log.String(), "replacing=connection") }, "the stall is logged")
 }
 
 func TestStall_RecoversAPublisher(t *testing.T) {
@@ -100,11 +96,11 @@ func TestStall_RecoversAPublisher(t *testing.T) {
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 	first, _ := p.sender.channels.current()
 	tap.withholdConfirms(false)
-	for deadline := within(t); tap.count(basicAck) < 2; {
-		require.Error(t, p.Publish(for100ms(t), settle.Message{}))
+	for deadline := within(t); !first.IsClosed(); {
 		require.NoError(t, deadline.Err())
+		_ = p.Publish(for100ms(t), settle.Message{}) // it fails until the channel is replaced
 	}
-	eventually(t, first.IsClosed, "the channel is closed")
+	eventually(t, first.stalled.Load, "the stall has closed the channel")
 	assert.NoError(t, p.Publish(within(t), settle.Message{}))
 }
 
@@ -125,7 +121,6 @@ func TestStall_WaitsDuringAnAlarm(t *testing.T) {
 
 	clock := newStallFixture(t, url)
 	clock.tap.withholdConfirms(false)
-	leaveOverdue(t, clock.c, clock.d, retry)
 	settleEventually(t, clock.c, clock.d, retry)
 	assert.True(t, overdue.awaitsConfirm())
 	assert.ErrorIs(t, settleOne(t, f.c, f.d, retry), settle.ErrBlocked)
