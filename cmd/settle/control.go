@@ -71,7 +71,7 @@ func newControl(cmd *cli.Command, db control.DB) *control.Control {
 func controlledQueues(ctx context.Context, cmd *cli.Command, ctl *control.Control) ([]control.Queue, error) {
 	all, err := ctl.Queues(ctx)
 	if errors.Is(err, control.ErrNoTable) {
-		err = usageErrorf("control table %q not found; create it with settle migrate -tables control (or the SQL from settle init -control) and set Runtime.Control in the service, or select it with -table-prefix, -schema or -control-table", controlTable(cmd))
+		err = usageErrorf("control table %q not found; create it with settle migrate -tables control (or the SQL from settle init -control) and use app.New or Runtime.Control in the service, or select it with -table-prefix, -schema or -control-table", controlTable(cmd))
 	}
 	return all, err
 }
@@ -105,7 +105,7 @@ func (s *shell) withQueue(ctx context.Context, cmd *cli.Command, do func(context
 			return err
 		}
 		if !q.Known {
-			s.note("warning: no consumer has used the name %q, so it may be a typo; it takes effect only in a service that sets Runtime.Control", q.Name)
+			s.note("warning: no consumer has used the name %q, so it may be a typo; it takes effect only in a service that uses app.New or Runtime.Control", q.Name)
 		}
 		return do(ctx, ctl, q)
 	})
@@ -150,7 +150,7 @@ func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Que
 	for _, q := range all {
 		known = append(known, q.Name)
 	}
-	hint := "no service has set Runtime.Control yet"
+	hint := "no service with app.New or Runtime.Control has run yet"
 	if known = spelling.Closest(full, known); len(known) > 0 {
 		hint = "closest: " + line(strings.Join(known[:min(len(known), maxSuggestions)], ", "), 3*wide)
 	}

@@ -129,7 +129,7 @@ func (s *shell) printLimits(cmd *cli.Command, queues []control.Queue) error {
 	case len(rows) > 0:
 		s.print(table.Row{"queue", "paused", "by", "key", "concurrency", "rate", "burst", "running", "waiting", "note"}, rows)
 	case !cmd.Bool("json"):
-		s.note("no queues; a queue is listed once a service with Runtime.Control has consumed it")
+		s.note("no queues; a queue is listed once a service with app.New or Runtime.Control has consumed it")
 	}
 	return nil
 }

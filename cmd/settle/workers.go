@@ -13,7 +13,7 @@ import (
 	"github.com/settlemq/settle/sqlq/control"
 )
 
-const noReports = "no process has reported; only those that set Runtime.Control do"
+const noReports = "no process has reported; only those that use app.New or Runtime.Control do"
 
 // workers is `settle workers`.
 func (s *shell) workers(ctx context.Context, cmd *cli.Command) error {
