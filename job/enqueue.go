@@ -131,6 +131,9 @@ func (t *Type[T]) Periodic(args func(at time.Time) T, options ...Option) func(at
 // UniqueKey returns the Unique.Key that is stored for a key of this type, which GetUnique takes. It
 // includes the type's name, so equal keys of different types do not conflict. A name that contains
 // a colon is escaped, unless the type has [UnescapedUniqueKeys].
+//
+// For [UniquePer], the stored key also includes the period. Read it from Unique.Key in the result of
+// [Type.Message].
 func (t *Type[T]) UniqueKey(key string) string {
 	if t.unescaped {
 		return jobkey.Plain(t.name, key)
@@ -173,6 +176,10 @@ func Key(key string) Option { return set(func(m *settle.Message) { m.Key = key }
 func ID(id string) Option { return set(func(m *settle.Message) { m.ID = id }) }
 
 // To sets the destination: a routing key, a topic, or a group in a queue table.
+//
+// In a table, the job then belongs to the named queue. On another queue, Cancel, Reschedule,
+// SetPriority and [Wait] return an sqlq.ErrNotFound that names the job's queue. Lookups by unique key
+// or Message.ID search only their own queue.
 func To(destination string) Option { return set(func(m *settle.Message) { m.To = destination }) }
 
 // Header adds a header, such as a tenant id.

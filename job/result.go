@@ -81,7 +81,8 @@ func SetProgress(ctx context.Context, done, total int64, message string) error {
 //   - [ErrNotFinished] if the job has not ended yet;
 //   - an [*EndedError] if the job was dropped, was cancelled, expired or is dead;
 //   - [ErrNoResult] if the job succeeded without a result, unless R is struct{};
-//   - [sqlq.ErrNotFound] if id is empty or the queue does not have the job, as after a purge;
+//   - [sqlq.ErrNotFound] if id is empty or the queue does not have the job: it was purged or deleted,
+//     is in another queue or a dead-letter table, or its enqueue has not committed;
 //   - [ErrNoRecord] if the table, or the worker that finished the job, keeps no record.
 func Result[R any](ctx context.Context, queue sqlq.Queue, id string) (result R, err error) {
 	return readResult[R](ctx, queue, id, sqlq.Queue.Get)

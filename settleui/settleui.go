@@ -13,6 +13,7 @@
 // Runtime.Control is set.
 //
 // Without the app, call [New]. [NewStandalone] serves the same pages for a database, without a runtime.
+// The package imports no database driver and no broker client.
 //
 // The handler does not authenticate, and it shows message bodies. Put it behind the authentication
 // of your service, and use [Options].ReadOnly or [Options].MayChange for read-only users.
@@ -85,6 +86,16 @@ type Options struct {
 //
 // The handler works under any path, because its URLs differ only in their query. GET requests change
 // nothing. Cross-origin POST requests are rejected.
+//
+// The list of problems has the symptoms, pauses and breakers of this process, and the unconsumed queues
+// and overdue schedules in the runtime's own tables. Options add to it:
+//
+//   - Control, or Runtime.Control, adds all other processes, new dead letters and trends.
+//   - Tables and Sources add the backlog of queues in other tables and on brokers.
+//   - Batches, Schedulers and Outboxes add stalled batches, overdue schedules, and an outbox's late
+//     records and dead letters.
+//
+// The last two need no live worker, and use the same checks as "settle status".
 func New(rt *settle.Runtime, o Options) http.Handler {
 	h := newHandler(o)
 	h.rt = rt
