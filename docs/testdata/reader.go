@@ -37,7 +37,6 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-	sdkmetric "go.opentelemetry.io/otel/sdk/metric"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
@@ -127,11 +126,7 @@ func _() {
 // consumers.md
 func _() {
 	var send func(context.Context, []byte) error
-	var exportReady bool
 	var saveClicks settle.BatchHandler
-	var sub *settle.Subscription
-	var migrate func(context.Context) error
-	var tenantQueue settle.Source
 }
 
 // from-asynq.md
@@ -307,11 +302,6 @@ func _() {
 	var cancelOrder func(context.Context, Order) error
 	var file *os.File
 	var importRows func(ctx context.Context, tx pgx.Tx, file *os.File, offset, limit int) (int, error)
-}
-
-// telemetry.md
-func _() {
-	var reader sdkmetric.Reader
 }
 
 // ui.md
