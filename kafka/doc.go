@@ -42,6 +42,27 @@
 // are deferred. Without RetryTopic, they can fill the ledger and pause their partition until that
 // handler ends.
 //
+// If several hundred records of a partition wait, each handover can extend a delay by 2% or 65 ms.
+//
+// FromNow starts at the oldest open transaction, which can include the end of an overlapping one.
+//
+// # Assignors
+//
+// With ConsumerProtocol, [Broker.Jobs] asks for the range assignor, which applies to the whole group.
+// It moves more partitions in a rebalance than the broker's default.
+//
+// A consumer can get only retry and redrive partitions while another client leads the group and
+// assigns its partitions. With ConsumerProtocol, the same happens with several Topics, or on a broker
+// without the range assignor; settle then logs a warning. Use one subscription for each topic, or
+// ClassicProtocol.
+//
+// # Failures of one partition or topic
+//
+// A fetch error on one partition is logged and sent to observers, but does not fail the health check.
+//
+// If a permission on the retry, redrive or dead-letter topic is withdrawn, only the records that need
+// that topic wait. A consumer cannot start or take over the topic's partitions without it.
+//
 // # Shared retry topics
 //
 // If two subscriptions of one group share a retry or redrive topic, settle warns, and they take turns
@@ -58,6 +79,11 @@
 // If a hosted service limits the size of a request, pass that limit as kgo.BrokerMaxWriteBytes in
 // ClientOptions; a larger message then fails permanently. If a topic's max.message.bytes is below
 // 1 MB, pass it as kgo.ProducerBatchMaxBytes, or the records of large batches are resent individually.
+//
+// Some hosted services, such as Azure Event Hubs, throttle commits. Raise CommitInterval for them.
+//
+// In addition to MaxWaitingBytes, fetched records take 16 MiB of memory, or 512 KiB per partition if
+// that is more, plus one decompressed fetch per partition.
 //
 // A ledger takes up to 4 KiB per commit. Beyond 32 full ledgers, each adds 4 KiB/s to a consumer's
 // commits. Commits above 256 KiB are split.

@@ -38,6 +38,11 @@
 // the count in the broker, as the day of retries of [settle.JobOptions] needs. Set RetryTopic to keep
 // retries away from the topic's other subscriptions. [Broker.Jobs] sets both.
 //
+// While delays wait in the process, keep MaxHeld, MaxParked and the prefetch together below the broker's
+// maxUnackedMessagesPerConsumer (50,000), or the broker stops delivering. You can enable DurableDelays
+// in a rolling deploy; an instance without it may handle a copy a few seconds early. Without RetryTopic,
+// a waiting copy counts in the depth of every Shared and KeyShared subscription of the topic.
+//
 // [Broker.DeadLetters] returns a dead-letter queue to list or redrive with package deadletter:
 //
 //	dead := broker.DeadLetters("orders-billing-dead", "billing")
@@ -49,6 +54,12 @@
 //
 //	publisher := &pulsar.Publisher{Broker: broker, Topic: "orders"}
 //	err := publisher.Publish(ctx, settle.Message{Key: "customer-7", Body: body})
+//
+// The first publish to a topic fails immediately if no broker is reachable. It waits up to
+// OperationTimeout for a topic that is moving to another broker.
+//
+// The headers of a delivery can be forwarded. Those that describe a copy, such as REAL_TOPIC, are
+// omitted.
 //
 // # Deliveries
 //
@@ -90,13 +101,22 @@
 // consumption restarts. Losing the retry topic ends only the handlers of its messages, with
 // ErrLeaseLost, and losing the dead-letter topic or the crash log ends none.
 //
-// At start, a wrong token, permission, namespace or type is a [*settle.ConfigError], and so is an
+// A retry topic that stops responding can delay other acks once, by OperationTimeout. The warning about
+// a deleted subscription can miss a deletion that is still in progress at the reconnect.
+//
+// A TopicPattern never matches a topic whose name starts with two underscores, such as "__orders",
+// because that counts as a system topic.
+//
+// At start, a wrong token, permission, namespace or type is a [*settle.ConfigError], and so is a
 // terminated dead-letter topic. An unavailable broker, a reached limit or a failing TokenSource is
 // retried until StartTimeout. A retry topic, dead-letter topic or crash log that is full or unavailable
 // causes only a warning. Later, every error is logged and retried.
 //
 // When a terminated topic is fully consumed, the client library closes the connection, and every
 // subscription of the Broker reconnects once. Give such topics their own Broker.
+//
+// Failover prefers the consumer that subscribed first only if the hosts' clocks are roughly
+// synchronized. A consumer of another client with the default priority always wins.
 //
 // With Failover, keep the broker's activeConsumerFailoverDelayTimeMillis below 5 s. A broker can fail
 // to announce a takeover, so an inactive consumer that receives messages for 5 s reconnects.

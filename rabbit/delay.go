@@ -14,6 +14,10 @@ import (
 //
 // With a nil Delay, the delivery waits unacknowledged in this process. That needs no other queue,
 // but the delay ends early with the session, and waiting messages occupy the prefetch.
+//
+// A delay in the process must be below the consumer timeout. WaitQueue and DelayedExchange hold up to
+// 49 days. A longer delay becomes an immediate retry, and is reported as [settle.ErrDelayTooLong].
+// DelayLevels has no limit for retries and snoozes.
 type Delay interface {
 	// place returns where the delay is spent, and the exclusive limit of its length, or 0 for none.
 	place() (settle.DelayPlace, time.Duration)

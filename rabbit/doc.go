@@ -13,6 +13,14 @@
 //	defer broker.Close(context.Background())
 //
 // Use an amqps:// URL for TLS, and [Config].Credentials for rotating passwords or OAuth 2 tokens.
+// A URL can have these query parameters:
+//
+//   - heartbeat, in seconds, overrides Config.Heartbeat. 0 accepts the server's value.
+//   - connection_timeout, in milliseconds, overrides Config.DialTimeout.
+//   - channel_max and frame_max are upper bounds for the values negotiated with the server.
+//   - auth_mechanism is plain (the default), amqplain or external, and may be repeated.
+//   - cacertfile, certfile and keyfile name PEM files for TLS.
+//   - server_name_indication is the name expected in the server's certificate.
 //
 // # Consuming
 //
@@ -41,6 +49,9 @@
 //	publisher := &rabbit.Publisher{Broker: broker, RoutingKey: "orders"}
 //	err = publisher.Publish(ctx, settle.Message{ID: "1", Body: body})
 //
+// After the server rejects a message, those with the same size, exchange or routing key fail for a
+// short time without being sent.
+//
 // [Requester] and [Broker.Reply] implement request and reply (RPC).
 //
 // # Topology and dead letters
@@ -58,6 +69,48 @@
 // default prefetch starts with one message per worker and widens only when workers wait. This does
 // not apply with MaxHeld or a single active consumer. After a consumer timeout, later sessions
 // prefetch one message per worker.
+//
+// The client cannot decode headers that are nested deeper than 32, have a list or table of more than
+// 8,192 items, exceed one frame, or use the field type L on RabbitMQ 3.10. Each delivery of such a
+// message closes the Broker's consuming connection.
+//
+// # Changing MaxAttempts
+//
+// With [Broker.Jobs] or UseExisting, MaxAttempts can change in any deploy. On a [QuorumQueue] with
+// DeclareTopology alone, it determines the queue's x-delivery-limit. To lower it, deploy the new
+// value. To raise it, also set UseExisting. That includes a switch to the 25 attempts of package app
+// or settle.JobOptions.
+//
+// # Layout of the delay levels
+//
+// "settle definitions" prints the objects of [DelayLevels]. To create them in another tool, declare
+// these durable quorum queues for the queue Q. N is 2, 4, 8 and so on, until the sum of all levels
+// exceeds Max in seconds: up to 8192 for 4 h, and 2097152 by default.
+//
+//	queue         x-message-ttl  x-dead-letter-exchange  x-dead-letter-routing-key
+//	Q.retry.100   101            ""                      Q
+//	Q.retry.1s    1000           ""                      Q.retry.100
+//	Q.retry.<N>s  N * 1000       Q.retry.<N/2>s          none
+//
+// Each also has x-overflow: reject-publish, x-dead-letter-strategy: at-least-once and, from 4.0 on,
+// x-delivery-limit: -1. Each level has a topic exchange with two bindings:
+//
+//	exchange    to the queue of the same name  second binding
+//	Q.retry.1s  1.#                            0.# to the queue Q.retry.100
+//	Q.retry.2s  *.1.#                          *.0.# to the exchange Q.retry.1s
+//	Q.retry.4s  *.*.1.#                        *.*.0.# to the exchange Q.retry.2s, and so on
+//
+// Two more exchanges form the bypass. Without it the start logs a warning, because a policy with
+// dead-letter-routing-key would strand retries in the levels. Create it in this order:
+//
+//  1. The fanout exchange Q.retry.100, bound to the queue of the same name.
+//  2. The topic exchange Q.retry.0s with alternate-exchange: Q.retry.100, bound to itself with 0.#
+//     and with 1.#.
+//  3. A binding with # from each level's exchange, except the highest, to the exchange Q.retry.0s.
+//
+// Consumers and publishers need the write permission on amq.default and Q.retry.*. DeclareTopology
+// also needs configure and read on Q.retry.*. Without it, the start checks that the objects exist. If
+// the user has those two permissions, it also checks the arguments and adds missing bindings.
 //
 // # Queues that are declared elsewhere
 //
@@ -99,6 +152,10 @@
 // position instead. A kill during the stop redelivers the message whose ack the handover withholds.
 //
 // # Rejected copies
+//
+// If the server rejects a copy, a delayed retry waits in the process. Other retries and dead letters
+// are parked, and are handled again if that lasts for half the consumer timeout. A message whose copy
+// shared the channel may be handled twice.
 //
 // A dead letter that can never be copied uses the queue's dead-letter exchange if there is one, and
 // loses its cause. A parked dead letter of a quorum queue with MaxAttempts is left to the server,
