@@ -155,11 +155,6 @@ func _() {
 	var ship message.HandlerFunc
 }
 
-// from-watermill.md#move-a-kafka-group
-func _() {
-	var broker *kafka.Broker
-}
-
 // job-record.md
 func _() {
 	var filter sqlq.JobFilter
