@@ -193,6 +193,9 @@ func (s *shell) export(ctx context.Context, q deadletter.Queue, query deadletter
 	return len(page), s.exportListed(ctx, q, page, encode)
 }
 
+// messageIDHint follows an unknown ID, because a broker's dead letter does not have its message's ID.
+const messageIDHint = "to find a message by the ID in the log, pass -id to settle dead list"
+
 // exportListed is export for messages that were listed with previews.
 func (s *shell) exportListed(ctx context.Context, q deadletter.Queue, listed []*deadletter.Letter, encode func(*deadletter.Letter) *letter) error {
 	for _, l := range listed {
@@ -232,6 +235,9 @@ func (s *shell) deadShow(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	l, err := deadletter.Get(ctx, queue, args[1])
+	if errors.Is(err, deadletter.ErrNotFound) {
+		return fmt.Errorf("%w; %s", err, messageIDHint)
+	}
 	if err != nil {
 		return err
 	}

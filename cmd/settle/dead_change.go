@@ -199,7 +199,7 @@ func (s *shell) report(cmd *cli.Command, dlq, done string, r deadletter.Result, 
 	case r.Refused > 0:
 		return partialError(fmt.Sprintf("%s: %s could not be %s", dlq, deadLetters(r.Refused), done))
 	case gone > 0:
-		return fmt.Errorf("%s: %d of %d IDs: %w", dlq, gone, asked, deadletter.ErrNotFound)
+		return fmt.Errorf("%s: %d of %d IDs: %w; %s", dlq, gone, asked, deadletter.ErrNotFound, messageIDHint)
 	}
 	return nil
 }

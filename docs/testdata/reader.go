@@ -200,6 +200,11 @@ func _() {
 	var sqlDB *sql.DB
 }
 
+// moving-to-a-broker.md
+func _() {
+	var box *outbox.Box
+}
+
 // mysql.md
 func _() {
 	var pool *sql.DB

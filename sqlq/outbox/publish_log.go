@@ -33,7 +33,7 @@ func (s *session) logFailures(records []*record) {
 	for _, t := range all {
 		var attrs []slog.Attr
 		if t.first.verdict.Action == settle.ActionDeadLetter {
-			attrs = append(attrs, slog.String("hint", "fix the cause, then redrive them with Box.SendAgain"))
+			attrs = append(attrs, slog.String("hint", "fix the cause, then redrive them with settle dead redrive, the web UI or Box.SendAgain"))
 		}
 		s.Box.log.report(t.level, t.what, t.n, t.first.idText, t.first.verdict.Cause, attrs...)
 		if t.first.verdict.Action == actionDefer {

@@ -336,7 +336,7 @@ func (s *session) warnUnmarked(ctx context.Context, records []*record) {
 	}
 	if len(again) > 0 && s.lastError(ctx, again[0]) == "" {
 		s.Box.log.report(slog.LevelWarn, "resending unmarked records", len(again), again[0].idText,
-			fmt.Errorf("no consumer marked them, so each is sent up to %d times; if the consumer is running, add Box.Middleware or Box.MarkIn to it, or set Relay.Done to OnConfirm", s.MaxSends))
+			fmt.Errorf("no consumer marked them, so each is sent up to %d times; that is expected while they wait for a retry, and otherwise, add Box.Middleware or Box.MarkIn to it, or set Relay.Done to OnConfirm", s.MaxSends))
 	}
 }
 

@@ -196,8 +196,8 @@ func TestRemedies_WorkOnEveryBroker(t *testing.T) {
 			emails := jobs(names[0])
 			urgent := jobs(names[1])
 			box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{})
-			a.Runtime.Add(&outbox.Relay{Box: box, Publisher: emails})
-			a.Consume(emails, 1, a.Router.Handler(), app.With(settle.Options{Middleware: []settle.Middleware{box.Middleware()}}))
+			a.Runtime.Add(&outbox.Relay{Box: box, Publisher: emails, Done: outbox.OnConfirm})
+			a.Consume(emails, 1, a.Router.Handler())
 			a.Consume(urgent, 1, a.Router.Handler())
 			require.NoError(t, errors.Join(a.Migrate(ctx, box.Migrations()), a.Prepare(ctx, emails), a.Prepare(ctx, urgent)))
 
