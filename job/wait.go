@@ -17,6 +17,7 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/fallback"
 	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -24,8 +25,8 @@ import (
 // Wait is like [Result], but waits until the job ends, in whichever process it runs. It polls the
 // job's state with a backoff of up to a second, and keeps trying while the database is unavailable. If
 // ctx ends first, the error matches both [ErrNotFinished] and ctx.Err(), and the job continues. The
-// error then includes the job's last error, which Wait takes up to 250 ms more to read. Other errors,
-// such as a TLS mismatch or the error of a pool's hook, are returned immediately.
+// error then includes the job's last error, which Wait reads at the start and shortly before the deadline
+// of ctx. Other errors, such as a TLS mismatch or the error of a pool's hook, are returned immediately.
 //
 // Calls with the same queue value share their polls. A custom implementation of [sqlq.Queue] is polled
 // through its Get method instead.
@@ -38,7 +39,6 @@ func Wait[R any](ctx context.Context, queue sqlq.Queue, id string) (R, error) {
 		case unfinished && w.pause(ctx):
 			continue
 		case unfinished:
-			w.refreshCause(ctx)
 			err = w.withCause(fmt.Errorf("%w: %w", err, ctxtime.Err(ctx)))
 		case err != nil && ctx.Err() != nil:
 			err = w.withCause(fmt.Errorf("job %s: %w: %w (last read: %v)", id, ErrNotFinished, ctxtime.Err(ctx), err))
@@ -112,37 +112,27 @@ func (w *waiter) get(queue sqlq.Queue, ctx context.Context, id string) (info sql
 	return info, err
 }
 
-// causeTimeout is how long Wait may outlast its context.
-const causeTimeout = 250 * time.Millisecond
-
-// causeReads limits the concurrent reads of refreshCause, because thousands of waiters can end together.
-var causeReads = make(chan struct{}, 2)
-
-// refreshCause reads the job's last error after ctx has ended, because a table's polls read only
-// states. If the read fails, the earlier cause stays.
-func (w *waiter) refreshCause(ctx context.Context) {
-	if tableOf(w.queue) == nil {
-		return
-	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), causeTimeout)
-	defer cancel()
-	select {
-	case causeReads <- struct{}{}:
-		defer func() { <-causeReads }()
-	case <-ctx.Done():
-		return
-	}
-	if info, err := w.queue.Get(ctx, w.id); err == nil {
-		w.cause = info.Cause
-	}
-}
-
 // withCause adds the job's last error to err.
 func (w *waiter) withCause(err error) error {
 	if w.cause == "" {
 		return err
 	}
 	return fmt.Errorf("%w; the job's last error: %s", err, w.cause)
+}
+
+// causeLead is how long before its deadline Wait reads the job's last error, which a table's polls omit.
+const causeLead = 250 * time.Millisecond
+
+// refreshCause reads the job's last error. If that fails or outlasts ctx, the earlier one stays.
+func (w *waiter) refreshCause(ctx context.Context) {
+	if ctx.Err() != nil {
+		return
+	}
+	// On SQLite, Get can outlast its context.
+	info, err := panics.Await(ctx, "reading the job", func() (sqlq.Info, error) { return w.queue.Get(ctx, w.id) })
+	if err == nil {
+		w.cause = info.Cause
+	}
 }
 
 // pause blocks until the job may have ended, or a poll has failed. Get then finds out which. pause
@@ -153,6 +143,19 @@ func (w *waiter) pause(ctx context.Context) bool {
 		w.polls++
 		return ctxtime.Sleep(ctx, pollPauses.Delay(w.polls))
 	}
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) > causeLead {
+		early, cancel := context.WithDeadline(ctx, deadline.Add(-causeLead))
+		defer cancel()
+		if w.poll(early, table) {
+			return true
+		}
+		w.refreshCause(ctx)
+	}
+	return w.poll(ctx, table)
+}
+
+// poll is like pause for a table, and reads only the job's state.
+func (w *waiter) poll(ctx context.Context, table tableQueue) bool {
 	for {
 		interval := backoff.Double(firstPollInterval, maxPollInterval, w.polls)
 		w.polls++
