@@ -24,13 +24,14 @@ const (
 	sentKey = "settle.sent "
 )
 
-// SessionRole implements schema.RoleSwitcher.
-func (dialect) SessionRole() string { return "SELECT current_setting('role')" }
+// SessionRole implements schema.RoleSwitcher. The setting "role" is usually "none", which would select
+// another user on a pool with another login.
+func (dialect) SessionRole() string { return "SELECT current_user::text" }
 
-// SwitchRole implements schema.RoleSwitcher. After SET SESSION AUTHORIZATION, the user may not be a member
-// of the role.
+// SwitchRole implements schema.RoleSwitcher. With another login, or after SET SESSION AUTHORIZATION, the
+// user may not be a member of the role.
 func (dialect) SwitchRole() string {
-	return `SELECT current_setting('role'), set_config('role', $1::text, true) WHERE current_setting('role') <> $1::text
+	return `SELECT current_setting('role'), set_config('role', $1::text, true) WHERE current_user::text <> $1::text
 		AND pg_has_role(session_user, NULLIF($1::text, 'none')::name, 'MEMBER') IS NOT FALSE`
 }
 
