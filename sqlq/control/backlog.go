@@ -125,7 +125,7 @@ func (r *reporter) sample(running context.Context) {
 			continue
 		}
 		s := newSample(d, r.store.now().UTC(), q.by)
-		s.Shared = r.sharedCountsOf(q, d)
+		s.Shared = r.sharedCountsOf(ctx, q, d)
 		if q.by == "" && s.Depth.Running > 0 && !s.depth().MovedSince(last.depth()) {
 			s.Progress = r.readProgress(ctx, name, q)
 		}

@@ -2,6 +2,7 @@ package control
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
@@ -27,27 +29,46 @@ var samplesTask = outage.Task{Name: "reading the backlog that other processes ha
 
 // sharedCounts has the parts of a queue table's depth that a sample otherwise lacks.
 type sharedCounts struct {
+	Of      string    `json:"of"` // see [store.countedRows]
 	Delayed *int      `json:"delayed,omitempty"`
 	Counted time.Time `json:"counted,omitzero"` // of the oldest cached count, by the database's clock
 }
 
 // sharedCountsOf returns nil unless d is what every consumer of the queue would read.
-func (r *reporter) sharedCountsOf(q depthSource, d settle.Depth) *sharedCounts {
-	if q.by == "" || !sharesDepth(q.Source) {
+func (r *reporter) sharedCountsOf(ctx context.Context, q depthSource, d settle.Depth) *sharedCounts {
+	if q.by == "" {
 		return nil
 	}
-	shared := &sharedCounts{Delayed: d.Delayed}
+	rows := r.store.countedRows(ctx, q.Source, q.DeadLetter)
+	if rows == "" {
+		return nil
+	}
+	shared := &sharedCounts{Of: rows, Delayed: d.Delayed}
 	if counted := countcache.UsageOf(q.values).Oldest(); !counted.IsZero() {
 		shared.Counted = r.store.now().UTC().Add(-time.Since(counted))
 	}
 	return shared
 }
 
-// sharesDepth reports whether source is a table whose sessions all see the same rows. The samples of a
-// broker have other figures than its metrics.
-func sharesDepth(source any) bool {
-	table, ok := source.(DB)
-	return ok && !table.Database().SessionsVary
+// countedRows identifies the rows that the depth of source counts. The queue's name does not, because
+// shards may use one name to share a limit.
+//
+// The result is empty unless source is a table in the control table's database, and all sessions see the
+// same rows. The samples of a broker have other figures than its metrics.
+func (s *store) countedRows(ctx context.Context, source any, deadLetter string) string {
+	queue, ok := source.(interface {
+		DB
+		Table() sqlq.Table
+	})
+	if !ok || queue.Database() != s.DB || s.DB.SessionsVary {
+		return ""
+	}
+	t := queue.Table()
+	home, err := s.DB.SchemaOf(ctx, s.DB.DB, t.Schema, t.Name)
+	if err != nil { // the caller's own count reports it
+		return ""
+	}
+	return digest(fmt.Sprintf("%q", []string{home, t.Name, t.GroupValue, deadLetter}))
 }
 
 // SharedDepth implements [gate.Gate]. It ignores the samples of this process, so the metrics of a single
@@ -55,7 +76,8 @@ func sharesDepth(source any) bool {
 func (g *queueGate) SharedDepth(ctx context.Context, request *gate.DepthRequest) (symptom.Counts, bool) {
 	c := g.control
 	sub := g.subscription()
-	if !sharesDepth(sub.Source()) {
+	rows := c.store.countedRows(ctx, sub.Source(), sub.DeadLetter())
+	if rows == "" {
 		return symptom.Counts{}, false
 	}
 	s := c.latestSample(ctx, g.member.Queue)
@@ -63,8 +85,8 @@ func (g *queueGate) SharedDepth(ctx context.Context, request *gate.DepthRequest)
 	own := s.By == c.reports.id
 	c.reports.mu.Unlock()
 	now := c.store.now()
-	sameDeadLetters := (s.Dead != nil) == (sub.DeadLetter() != "")
-	if s.Shared == nil || own || !sameDeadLetters || now.Sub(s.At).Abs() >= request.MaxAge {
+	lacksDead := s.Dead == nil && sub.DeadLetter() != ""
+	if s.Shared == nil || s.Shared.Of != rows || own || lacksDead || now.Sub(s.At).Abs() >= request.MaxAge {
 		return symptom.Counts{}, false
 	}
 	request.Taken = time.Now().Add(s.At.Sub(now))
