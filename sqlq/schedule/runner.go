@@ -111,11 +111,13 @@ func (r *runner) run(ctx context.Context) error {
 	for try := 1; ; try++ {
 		var wait time.Duration
 		var err error
-		if !started {
-			err = r.checkAtStart(ctx)
+		round := ctx
+		if !started { // a failed start stops the runtime
+			round = consume.BeforeHandlers(ctx, r.table.DB)
+			err = r.checkAtStart(round)
 		}
 		if err == nil {
-			wait, err = r.poll(ctx)
+			wait, err = r.poll(round)
 		}
 		if ctx.Err() != nil {
 			return nil

@@ -37,6 +37,8 @@ const (
 	maxWaitingPolls = 8
 	// With more than maxWaitingUpkeep, as when thousands of queues are counted, waiting only wastes their time.
 	maxWaitingUpkeep = 256
+	// A waiting start checks its pace at least startChecks times before its deadline, however near that is.
+	startChecks = 30
 	// unlimitedPool stands in for the size of a pool without a limit.
 	unlimitedPool = 16
 )
@@ -72,6 +74,11 @@ type turnKey struct{ of *Turns }
 // BelongsToCall implements runctx.CallKey, so that work which outlives the chore takes its own turns.
 func (turnKey) BelongsToCall() {}
 
+// Exempt returns a context under which Take does not wait.
+func (t *Turns) Exempt(ctx context.Context) context.Context {
+	return context.WithValue(ctx, turnKey{t}, true)
+}
+
 // Take waits for the turn of a chore, and returns the chore's context and a function that cancels it. The
 // turn lasts until that context ends, and Take does not wait under it. If ctx ends first, so has the result.
 //
@@ -90,7 +97,7 @@ func (t *Turns) Take(ctx context.Context, chore Chore, limit time.Duration) (_ c
 		ctx, cancel = withLimit(ctx, limit)
 	}
 	stop := context.AfterFunc(ctx, release) // the chore may be stuck in a user's function
-	return context.WithValue(ctx, turnKey{t}, true), func() {
+	return t.Exempt(ctx), func() {
 		stop()
 		release()
 		cancel()
@@ -139,8 +146,9 @@ func (t *Turns) untilLate(ctx context.Context) (_ context.Context, begin func())
 	ctx, cancel := context.WithCancel(ctx)
 	var watching sync.WaitGroup
 	if deadline, ok := ctx.Deadline(); ok {
+		every := min(maxTurn, time.Until(deadline)/startChecks)
 		watching.Go(func() {
-			for ctxtime.Sleep(ctx, maxTurn) {
+			for ctxtime.Sleep(ctx, every) {
 				pace := time.Since(asked) / time.Duration(t.startTurns.Load()-before+1)
 				if pace*time.Duration(t.waitingStarts.Load()) > time.Until(deadline)/2 {
 					cancel()
