@@ -30,7 +30,7 @@ type Delivery struct {
 	// CorrelationID, Type and ContentType are the values that the publisher set, or empty.
 	CorrelationID, Type, ContentType string
 	// Native is the source's own record of the delivery. Only sources use it; handlers call
-	// [Delivery.As].
+	// [Delivery.As]. A record that embeds the Delivery must define its own As method.
 	Native any
 	// ContentEncoding and ReplyTo are the values that the publisher set, or empty. See [Message].
 	ContentEncoding, ReplyTo string

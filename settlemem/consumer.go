@@ -29,6 +29,9 @@ type delivery struct {
 	session *consumer // nil once it is settled or lost
 }
 
+// As has no type to offer. It hides the method of the embedded Delivery, which would call itself.
+func (*delivery) As(any) bool { return false }
+
 // deliveryBlock is the number of deliveries that are allocated at a time.
 const deliveryBlock = 16
 
