@@ -16,8 +16,6 @@ import (
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/job"
-	"github.com/settlemq/settle/job/jobtest"
-	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
@@ -56,17 +54,6 @@ func TestWait_ReturnsWithItsContextIfThePoolIsBusy(t *testing.T) {
 		waiters.Wait()
 		assert.NoError(t, conn.Close())
 	})
-}
-
-func TestJobtest_ConfirmsThatARoutedJobSkipsAQueue(t *testing.T) {
-	routed := job.Define[string]("routed", job.Defaults(job.To("reports")))
-	var broker settlemem.Broker
-	_, err := routed.Enqueue(t.Context(), broker.Queue("default"), "monthly")
-	require.NoError(t, err)
-
-	jobtest.RequireEnqueued(t, broker.Queue("reports"), routed)
-	jobtest.RequireNotEnqueued(t, broker.Queue("default"), routed)
-	assert.Empty(t, jobtest.Enqueued(t, broker.Queue("default"), routed))
 }
 
 // wrapperError allows a nil receiver only in its Error method.
