@@ -29,7 +29,8 @@ func (c *consumer) consumeRetries(ctx context.Context) error {
 	return c.keepLinked(ctx, &c.retries)
 }
 
-// linkRetries subscribes to the retry topic, and passes its messages to Receive.
+// linkRetries subscribes to the retry topic, and passes its messages to Receive. The link has the
+// session's consumer name, by which a KeyShared subscription assigns the keys of each topic.
 func (c *consumer) linkRetries(ctx context.Context) (*link, error) {
 	s := c.set
 	if err := c.broker.checkServed(ctx, s.retryTopic); err != nil {
@@ -54,6 +55,15 @@ func (c *consumer) linkRetries(ctx context.Context) (*link, error) {
 	s.deleted.Delete(s.retryTopic)
 	l.start(func() { c.forward(l, messages) })
 	return l, nil
+}
+
+// closedByBroker handles the loss of the consumer of a topic or partition.
+func (c *consumer) closedByBroker(topic string) {
+	if c.set.retryTopic == "" || wholeTopic(topic) != c.set.retryTopic {
+		c.lose(errDisconnected)
+	} else if l := c.retries.current.Load(); l != nil {
+		l.lose()
+	}
 }
 
 // retryInterceptor corrects the permits of one link, which must not inherit those of an earlier one.

@@ -82,6 +82,7 @@ func (l *crashLog) open(ctx context.Context) (*link, error) {
 			options.Topic += partitionMark + "0"
 		}
 		options.SubscriptionMode = client.NonDurable
+		options.Name = l.c.name + crashLogSuffix // the session must not end with it
 		options.ReceiverQueueSize = maxQueue
 		options.AckGroupingOptions = &client.AckGroupingOptions{MaxSize: maxQueue, MaxTime: time.Minute}
 		return options

@@ -2,7 +2,6 @@ package pulsar
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"sync"
@@ -21,8 +20,7 @@ type link struct {
 	client.Consumer
 	broker *Broker
 	topic  string
-	parts  int // the topic's partition count when it was subscribed
-	name   string
+	parts  int           // the topic's partition count when it was subscribed
 	lost   chan struct{} // closed by lose
 
 	mu    sync.Mutex     // guards closing lost, and adding to users
@@ -37,13 +35,11 @@ func (c *consumer) openLink(ctx context.Context, topic string, options func(part
 	if err != nil {
 		return nil, err
 	}
-	l := &link{broker: c.broker, name: c.name + "-" + rand.Text()[:8], lost: make(chan struct{})}
-	c.broker.clientLog.WatchConsumer(l.name, l.lose)
+	l := &link{broker: c.broker, lost: make(chan struct{})}
 	native, err := c.set.subscribe(ctx, at, func() (_ client.ConsumerOptions, err error) {
 		l.parts, err = c.set.partitions(at, topic)
 		o := options(l.parts)
 		l.topic = o.Topic
-		o.Name = l.name
 		o.BackOffPolicyFunc = func() backoff.Policy { // called when the library wants to reconnect
 			l.lose()
 			return clientlib.NoBackoff{}
@@ -51,7 +47,6 @@ func (c *consumer) openLink(ctx context.Context, topic string, options func(part
 		return o, err
 	})
 	if err != nil {
-		c.broker.clientLog.UnwatchConsumer(l.name)
 		return nil, err
 	}
 	l.Consumer = native
@@ -94,7 +89,6 @@ func (l *link) close() {
 	l.users.Wait()
 	l.Consumer.Close()
 	clientlib.DropPrefetched(l.Consumer)
-	l.broker.clientLog.UnwatchConsumer(l.name)
 }
 
 // AckIDList is like the library's method. Without a response it loses the link and fails every ID with

@@ -93,7 +93,7 @@ func (s *settings) warnOldKeyShared() {
 // session makes one attempt to subscribe, and starts the session's background goroutines.
 func (s *settings) session(ctx context.Context, at *hostClients) (*consumer, error) {
 	c := newConsumer(s, at, s.consumerName())
-	s.Broker.clientLog.WatchConsumer(c.name, func() { c.lose(errDisconnected) })
+	s.Broker.clientLog.WatchConsumer(c.name, c.closedByBroker)
 	if s.browsing != nil {
 		s.Broker.clientLog.KeepUnreadable(c.name, func(id string) {
 			c.notify(settle.Notice{Kind: settle.NoticeRefused, ID: id, Err: errCorrupt})

@@ -35,7 +35,7 @@ func TestLibrary_MatchesSource(t *testing.T) {
 	for _, text := range []string{
 		serverErrorPrefix, ackErrorPrefix, connectionClosed, connectionError, tooLarge, timedOut,
 		sendErrorFormat, discardedLine, consumerClosedLine, dialFailedLine, handshakeFailedLine, connectRefusedFormat,
-		`"` + consumerField + `":`, `"` + hostField + `":`, `"` + messageField + `":`, metadataField + " *pb.MessageMetadata",
+		`"` + consumerField + `":`, `"` + topicField + `":`, `"` + hostField + `":`, `"` + messageField + `":`, metadataField + " *pb.MessageMetadata",
 	} {
 		assert.True(t, strings.Contains(source.String(), text), "%s %s no longer contains %q", modulePath, version, text)
 	}

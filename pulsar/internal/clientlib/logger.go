@@ -27,6 +27,7 @@ const (
 	connectRefusedFormat = "Failed to establish connection with broker: '%s'"
 
 	consumerField = "name"
+	topicField    = "topic"
 	hostField     = "remote_addr"
 	causeField    = "error"
 	messageField  = "msgID"
@@ -45,16 +46,17 @@ type Logger struct {
 	onSendError func(error) // nil: not watched
 
 	// From the fields of this entry.
-	onClosed     func()          // of the consumer that it is about; nil: none, or not watched
-	onUnreadable func(id string) // likewise
-	messageID    proto.Message   // of the message that it is about; may be nil
+	onClosed     func(topic string) // of the consumer that it is about; nil: none, or not watched
+	onUnreadable func(id string)    // likewise
+	topic        string             // of that consumer
+	messageID    proto.Message      // of the message that it is about; may be nil
 	host, cause  string
 }
 
 // logState is shared by all loggers derived from one NewLogger.
 type logState struct {
 	mu           sync.Mutex // guards the fields below
-	onClosed     map[string]func()
+	onClosed     map[string]func(topic string)
 	onUnreadable map[string]func(id string)
 	failures     []connectFailure // the most recent
 }
@@ -67,17 +69,17 @@ type connectFailure struct {
 // NewLogger returns a Logger that writes to the given logger. A broker's reason for rejecting a
 // connection passes through redact, because it can quote the credentials.
 func NewLogger(to *slog.Logger, redact func(string) string) *Logger {
-	shared := &logState{onClosed: make(map[string]func()), onUnreadable: make(map[string]func(string))}
+	shared := &logState{onClosed: make(map[string]func(string)), onUnreadable: make(map[string]func(string))}
 	return &Logger{to: to.With("by", "pulsar-client-go"), redact: redact, shared: shared}
 }
 
-// WatchConsumer calls closed when the broker closes the named consumer, as it does when a topic is
-// unloaded. Call it before subscribing, and [Logger.UnwatchConsumer] afterwards.
+// WatchConsumer calls closed when the broker closes the named consumer on a topic or partition, as it
+// does when that is unloaded. Call it before subscribing, and [Logger.UnwatchConsumer] afterwards.
 //
 // Client gap: the library handles that event only while the consumer is idle, and a consumer that waits
 // for an ack response is busy for the whole operation timeout. Delete this when pending requests fail
 // as soon as the consumer is closed.
-func (l *Logger) WatchConsumer(name string, closed func()) {
+func (l *Logger) WatchConsumer(name string, closed func(topic string)) {
 	l.shared.mu.Lock()
 	defer l.shared.mu.Unlock()
 	l.shared.onClosed[name] = closed
@@ -176,6 +178,7 @@ func (l *Logger) with(fields map[string]any) *Logger {
 		derived.cause = fmt.Sprint(cause)
 	}
 	if name, ok := fields[consumerField].(string); ok {
+		derived.topic, _ = fields[topicField].(string)
 		l.shared.mu.Lock()
 		derived.onClosed = l.shared.onClosed[name]
 		derived.onUnreadable = l.shared.onUnreadable[name]
@@ -219,7 +222,7 @@ func (l *Logger) Debug(args ...any) {
 		return
 	}
 	if text, ok := args[0].(string); ok && text == consumerClosedLine {
-		l.onClosed()
+		l.onClosed(l.topic)
 	}
 }
 
