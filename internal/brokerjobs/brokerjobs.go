@@ -21,7 +21,8 @@ type Source interface {
 }
 
 // Publish publishes the messages that source can honour with to, and fails the others permanently.
-// checkDelay returns why a positive delay is not possible, or nil.
+// checkDelay returns why a positive delay is not possible, or nil. For a scheduler it publishes all
+// messages or none.
 func Publish(ctx context.Context, source settle.Source, to settle.Publisher, checkDelay func(time.Duration) error, msgs []settle.Message) error {
 	queue := source.Place().Queue
 	var rejected []settle.FailedMessage
@@ -36,6 +37,9 @@ func Publish(ctx context.Context, source settle.Source, to settle.Publisher, che
 	}
 	if rejected == nil {
 		return to.Publish(ctx, msgs...)
+	}
+	if ctx.Value(scheduledKey{}) != nil { // the scheduler repeats the whole call until it succeeds
+		return rejected[0].Err
 	}
 	return publishOthers(ctx, to, msgs, rejected)
 }

@@ -51,3 +51,10 @@ func TestPublishScheduled_GivesTheMessageAnID(t *testing.T) {
 	require.NoError(t, PublishScheduled(Scheduled(t.Context()), to, []settle.Message{{}}))
 	assert.NotEmpty(t, to.published[0].ID)
 }
+
+func TestPublish_RejectsAllRunsOfAScheduleTogether(t *testing.T) {
+	to := new(emails)
+	err := Publish(Scheduled(t.Context()), to, to, nil, []settle.Message{{Priority: 1}, {ID: "a"}})
+	assert.ErrorContains(t, err, "Priority")
+	assert.Empty(t, to.published)
+}
