@@ -73,7 +73,7 @@ type Config struct {
 // Broker is a client for one RabbitMQ server or cluster, shared by sources, publishers and
 // requesters. It has one connection for consuming and one for publishing. Each is dialled on first
 // use and again after it is lost, and the Broker then redeclares its topology. A third connection is open
-// while interrupted messages run or a wait queue is kept alive. A Broker is safe for concurrent use.
+// while interrupted messages run, or briefly to maintain a queue. A Broker is safe for concurrent use.
 //
 // At start, a wrong login, an unknown vhost or a rejected certificate fails immediately. An
 // unavailable server or a reached connection, channel or queue limit is retried until

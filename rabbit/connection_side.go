@@ -17,12 +17,17 @@ import (
 // sideLinger is how long the side connection, and a channel for marks, outlast their last use.
 const sideLinger = 5 * time.Second
 
+// sideRedial is how long the consuming connection stands in after a failed dial. Open connections keep
+// working if Config.Credentials fails, the password has changed, or a proxy admits no further client.
+const sideRedial = 30 * time.Second
+
 // sideLink is a connection that exists only while it has channels.
 type sideLink struct {
 	broker *Broker
 	// shared is set once the server has enforced a connection limit. From then on the channels are
 	// opened on the consuming connection, so that this one cannot displace the other two.
 	shared atomic.Bool
+	failed lastTime // when a dial failed
 
 	mu    sync.Mutex // guards the fields below
 	link  *link      // nil without users
@@ -31,17 +36,25 @@ type sideLink struct {
 
 // channel opens a channel. The caller must close it as soon as it is idle.
 func (s *sideLink) channel(ctx context.Context) (*channel, error) {
-	if !s.shared.Load() {
+	if s.isAvailable() {
 		ch, err := s.ownChannel(ctx)
-		if err == nil || !s.shared.Load() {
+		if err == nil || s.isAvailable() {
 			return ch, err
 		}
 	}
 	return s.broker.consuming.channel(ctx)
 }
 
+func (s *sideLink) isAvailable() bool { return !s.shared.Load() && !s.failed.within(sideRedial) }
+
 func (s *sideLink) ownChannel(ctx context.Context) (*channel, error) {
-	ch, err := s.acquire().channel(ctx)
+	var ch *channel
+	c, err := s.acquire().get(ctx)
+	if err == nil {
+		ch, err = c.channel(ctx)
+	} else {
+		s.failed.mark()
+	}
 	s.broker.start(func() {
 		if err == nil {
 			select {
@@ -96,3 +109,13 @@ func (b *Broker) sideDeclarer() *declarer { return &declarer{broker: b, open: b.
 
 // sideDeclarer returns a declarer for the source's objects on the side connection.
 func (s *settings) sideDeclarer() *declarer { return s.remembered(s.broker.sideDeclarer()) }
+
+// lastTime is when an event last happened. It is safe for concurrent use.
+type lastTime struct{ at atomic.Pointer[time.Time] }
+
+func (t *lastTime) mark() { t.at.Store(new(time.Now())) }
+
+func (t *lastTime) within(d time.Duration) bool {
+	at := t.at.Load()
+	return at != nil && time.Since(*at) < d
+}

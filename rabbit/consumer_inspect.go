@@ -34,7 +34,8 @@ type sourceState struct {
 	info     atomic.Pointer[queueInfo] // of a queue declared elsewhere; nil until it is probed
 	reported atomic.Pointer[queueInfo] // the info that warnings were last reported for
 
-	silent silentTargets
+	silent          silentTargets
+	keepaliveFailed lastTime
 
 	mu     sync.Mutex           // guards the fields below
 	waits  map[string]time.Time // the wait queues in use, and when each last had messages

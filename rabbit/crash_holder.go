@@ -2,6 +2,7 @@ package rabbit
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -33,6 +34,10 @@ func (m *marker) openHolder(ctx context.Context) error {
 	m.dropUnusedHolder()
 	if m.current != nil {
 		return nil
+	}
+	// Under a connection limit, the holder could take the slot that its marks need to be released.
+	if _, err := m.session.copies.publisher.broker.publishing.get(ctx); err != nil {
+		return errors.New(err.Error()) // a rejected login is no missing read permission
 	}
 	b := m.session.settings.broker
 	if err := m.checkReadable(ctx, b.sideDeclarer()); err != nil {

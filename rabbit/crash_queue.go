@@ -58,7 +58,7 @@ type marker struct {
 
 	turn     chan struct{} // holds a token while marks are made, swept or released; guards the fields below
 	current  *consumer     // the holder, or nil; see crash_holder.go
-	lastUsed time.Time     // when the holder last had marks
+	lastUsed time.Time     // when the holder last had marks or looked for them
 }
 
 // openMarker prepares c for MaxCrashes, and requeues the marks of crashed processes.
@@ -72,7 +72,7 @@ func (o *opening) openMarker(ctx context.Context, c *consumer) error {
 	if err := o.checkCrashMargin(c.policy.returnLimit); err != nil {
 		return err
 	}
-	m := &marker{session: c, queue: o.crashQueue().Name, turn: make(chan struct{}, 1)}
+	m := &marker{session: c, queue: o.crashQueue().Name, turn: make(chan struct{}, 1), lastUsed: time.Now()}
 	if !o.state.everOpened.Load() {
 		if err := m.checkReadable(ctx, o.declarer()); err != nil && !isQueueDown(err) {
 			return o.nameSetting("MaxCrashes", declareError(o.name(), "reading queue "+strconv.Quote(m.queue), err))
@@ -301,7 +301,10 @@ func (m *marker) close(ctx context.Context) {
 			if m.current == nil {
 				return nil
 			}
-			_ = m.release(ctx, anyDelivery) // the server requeues the others
+			// A release takes the count back, which would never stop a message that breaks the connection.
+			if !m.session.ch.conn.unusable() {
+				_ = m.release(ctx, anyDelivery) // the server requeues the others
+			}
 			m.current.life.enter(phaseClosed)
 			return m.current.ch.close(ctx)
 		})

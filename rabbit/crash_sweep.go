@@ -23,6 +23,9 @@ const (
 	sweepInterval    = time.Second
 	maxSweepInterval = 30 * time.Second // while sweeps fail; the server logs each rejected request
 	maxFirstSweep    = 5 * time.Second  // how long Open waits for the first sweep
+	// maxUnused is how long a crash queue that the source cannot declare again stays unread. Polling its
+	// length does not keep a policy with expires from deleting it.
+	maxUnused = 5 * time.Minute
 )
 
 var sweepTask = outage.Task{Name: "reading the suspects queue", Effect: "messages that a crash interrupted wait there"}
@@ -68,7 +71,7 @@ func (m *marker) sweep(ctx context.Context, poll *declarer) error {
 	ready, countErr := m.count(ctx, poll)
 	err := m.exclusively(ctx, func(ctx context.Context) error {
 		m.dropUnusedHolder()
-		if ready > 0 {
+		if ready > 0 || !m.session.settings.declare && time.Since(m.lastUsed) > maxUnused {
 			if err := m.openHolder(ctx); err != nil {
 				return err
 			}

@@ -75,12 +75,21 @@ func (c *consumer) keepWaitQueuesAlive(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		at := c.settings.sideDeclarer()
+		at := c.keepaliveDeclarer()
 		for queue, seen := range c.settings.state.waiting() {
 			c.touch(ctx, at, queue, seen)
 		}
 		at.close()
 	}
+}
+
+// keepaliveDeclarer uses the side connection only after a failure, as of a queue without a leader. The
+// keepalive never pauses for long, and a permanent third connection could lock other processes out.
+func (c *consumer) keepaliveDeclarer() *declarer {
+	if c.settings.state.keepaliveFailed.within(keepaliveLinger) {
+		return c.settings.sideDeclarer()
+	}
+	return c.settings.declarer()
 }
 
 // maxStale is how long after its delay a message may normally remain in its wait queue.
@@ -127,6 +136,8 @@ func (c *consumer) touch(ctx context.Context, at *declarer, queue string, seen t
 		c.settings.state.noteWait(queue)
 	case isCode(err, amqp.NotFound), err == nil && time.Since(seen) > keepaliveLinger:
 		c.settings.state.forgetWait(queue, seen)
+	case err != nil:
+		c.settings.state.keepaliveFailed.mark()
 	}
 }
 
