@@ -65,8 +65,11 @@ func (m *sourceState) forgetWait(queue string, seen time.Time) {
 	}
 }
 
-// keepWaitQueuesAlive runs until the session ends.
+// keepWaitQueuesAlive runs until the session ends. It uses the side connection only after a failure, as of
+// a queue without a leader, because a permanent third connection could lock other processes out.
 func (c *consumer) keepWaitQueuesAlive(ctx context.Context) {
+	usual := c.settings.declarer()
+	defer usual.close()
 	ticks := time.NewTicker(keepaliveInterval(c.ch.server))
 	defer ticks.Stop()
 	for {
@@ -75,21 +78,17 @@ func (c *consumer) keepWaitQueuesAlive(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		at := c.keepaliveDeclarer()
+		at := usual
+		if c.settings.state.keepaliveFailed.within(keepaliveLinger) {
+			at = c.settings.sideDeclarer()
+		}
 		for queue, seen := range c.settings.state.waiting() {
 			c.touch(ctx, at, queue, seen)
 		}
-		at.close()
+		if at != usual {
+			at.close()
+		}
 	}
-}
-
-// keepaliveDeclarer uses the side connection only after a failure, as of a queue without a leader. The
-// keepalive never pauses for long, and a permanent third connection could lock other processes out.
-func (c *consumer) keepaliveDeclarer() *declarer {
-	if c.settings.state.keepaliveFailed.within(keepaliveLinger) {
-		return c.settings.sideDeclarer()
-	}
-	return c.settings.declarer()
 }
 
 // maxStale is how long after its delay a message may normally remain in its wait queue.
