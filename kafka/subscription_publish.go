@@ -56,5 +56,5 @@ func (s *Subscription) checkEnqueue() error {
 }
 
 func rejectDelay(d time.Duration) error {
-	return fmt.Errorf("Delay (%v) is not supported; enqueue through an outbox", d)
+	return fmt.Errorf("the option Delay (%v) is not supported; enqueue through an outbox", d)
 }

@@ -75,9 +75,9 @@ func (s *Subscription) target() (*enqueueTarget, error) {
 func (s *Subscription) checkDelay(d time.Duration) error {
 	switch {
 	case s.Type != Shared && s.Type != KeyShared:
-		return fmt.Errorf("Delay (%v) has no effect on %v subscriptions; use Shared or KeyShared, or enqueue through an outbox", d, s.Type)
+		return fmt.Errorf("the option Delay (%v) has no effect on %v subscriptions; use Shared or KeyShared, or enqueue through an outbox", d, s.Type)
 	case d > maxDelay:
-		return fmt.Errorf("Delay (%v) exceeds 100 years; use a shorter one", d)
+		return fmt.Errorf("the option Delay (%v) exceeds 100 years; use a shorter one", d)
 	}
 	return nil
 }

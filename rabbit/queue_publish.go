@@ -76,7 +76,7 @@ func (q *QuorumQueue) serverDelay() Delay {
 func (q *QuorumQueue) checkDelay(d time.Duration) error {
 	delay := q.serverDelay()
 	if delay == nil {
-		return fmt.Errorf("Delay (%v) needs wait queues on the server; set the source's Delay to DelayLevels, or enqueue through an outbox", d)
+		return fmt.Errorf("the option Delay (%v) needs wait queues on the server; set the source's Delay to DelayLevels, or enqueue through an outbox", d)
 	}
 	_, limit := delay.place()
 	if d < limit {
@@ -86,5 +86,5 @@ func (q *QuorumQueue) checkDelay(d time.Duration) error {
 	if _, ok := asLevels(delay); ok && d <= maxLevelsDelay {
 		fix = "raise DelayLevels.Max in the source's Delay, or " + fix
 	}
-	return fmt.Errorf("Delay (%v) must be under %v; %s", d, limit, fix)
+	return fmt.Errorf("the option Delay (%v) must be under %v; %s", d, limit, fix)
 }

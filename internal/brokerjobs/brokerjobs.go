@@ -48,15 +48,15 @@ func Publish(ctx context.Context, source settle.Source, to settle.Publisher, che
 func check(m *settle.Message, queue string) error {
 	switch {
 	case m.To != "" && m.To != queue:
-		return fmt.Errorf("To (%q) names another queue; remove it, and enqueue to the result of Jobs for that queue", m.To)
+		return fmt.Errorf("the option To (%q) names another queue; remove it, and enqueue to the result of Jobs for that queue", m.To)
 	case m.Priority != 0:
-		return fmt.Errorf("Priority (%d) is not supported; remove it, and give urgent jobs a separate queue with its own workers", m.Priority)
+		return fmt.Errorf("the option Priority (%d) is not supported; remove it, and give urgent jobs a separate queue with its own workers", m.Priority)
 	case m.Unique.Key == "":
 		return nil
 	case m.Unique.Replace || m.Unique.Scope == settle.UniqueWhileWaiting:
-		return errors.New("Debounce and UniqueWhileWaiting are not supported; keep this job type in a queue table")
+		return errors.New("the options Debounce and UniqueWhileWaiting are not supported; keep this job type in a queue table")
 	}
-	return errors.New("Unique is not supported; enqueue through an outbox, or keep this job type in a queue table")
+	return errors.New("the option Unique is not supported; enqueue through an outbox, or keep this job type in a queue table")
 }
 
 // publishOthers publishes the messages that are not rejected, and returns all failures.
