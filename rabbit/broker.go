@@ -95,7 +95,7 @@ type Broker struct {
 	management *management // nil without Config.ManagementURL
 
 	consuming, publishing *link
-	side                  *sideLink // see connection_side.go
+	side                  sideLink // see connection_side.go
 	stallLimits           stallLimits
 	replies               *sender                      // publishes for Reply
 	declared              declarations                 // redeclared after a reconnect
@@ -166,7 +166,7 @@ func New(config Config) (*Broker, error) {
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.consuming = newLink(b, "consuming")
 	b.publishing = newLink(b, "publishing")
-	b.side = &sideLink{broker: b}
+	b.side.broker = b
 	b.stallLimits = stallLimits{confirm: copyTimeout, probe: copyTimeout}
 	b.replies = newSender(b, defaultWindow)
 	return b, nil
