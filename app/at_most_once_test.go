@@ -86,7 +86,8 @@ func runInterruptedWorker(args []string) error {
 		return ctx.Err()
 	})
 	err = a.Run(ctx)
-	if _, unfinished := errors.AsType[*settle.DrainError](err); unfinished {
+	// The app's services can also miss a deadline of a millisecond.
+	if _, unfinished := errors.AsType[*settle.DrainError](err); unfinished || errors.Is(err, settle.ErrDraining) {
 		return nil
 	}
 	return err
