@@ -141,8 +141,7 @@ func (s *survivals) explains(d *Delivery) bool {
 
 // crashVerdict returns the verdict of a delivery that is over the limit.
 func crashVerdict(d *Delivery) Verdict {
-	cause := fmt.Errorf("%w: %d crashes, the last %d with no other suspect running; sessions that other processes lost can be among them",
-		ErrCrashed, d.Crashes, d.Crashes-isolatedCrashes)
+	cause := fmt.Errorf("%w: %d crashes, the last %d with no other suspect running", ErrCrashed, d.Crashes, d.Crashes-isolatedCrashes)
 	if d.state.crashCount.exhausted() {
 		cause = fmt.Errorf("settle: the session or lease was lost whenever the message ran, more than %d times in a row; "+
 			"check whether its handler outlasts a timeout of the server or breaks the connection", maxRefunds)
