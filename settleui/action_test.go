@@ -221,6 +221,8 @@ func TestProgress_BehindALoadBalancer(t *testing.T) {
 	close(proceed)
 	direct := &visitor{t: t, page: s.page}
 	direct.await(address, "Stopped before completion")
+	// The progress page has that text shortly before it redirects to the result.
+	require.Eventually(t, func() bool { return direct.open(address).address != address }, timeout, 10*tick)
 	result := wrong.open(direct.open(address).address).text()
 	assert.Contains(t, result, "2 dead letters redriven")
 	assert.Contains(t, result, "The operation ended early")
