@@ -32,6 +32,11 @@ func TestApp_SurvivesLostSessions(t *testing.T) {
 			times = pulsarPartitions
 		}
 		w.interruptJob(times)
+		if !w.Config.has(onQuorum, onClassic, onKafka, onPulsar) {
+			// A worker learns of the UPDATE only at its next renewal. Until then it trusts its lease, and
+			// would take a row that its successor has finished for a cancelled one.
+			w.awaitRecovery(func() bool { return w.count(history.Start)-w.count(history.Return) <= 1 })
+		}
 		w.openGate(handlerGate)
 		w.awaitRecovery(w.recovered)
 		w.finish()
