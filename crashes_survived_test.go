@@ -169,12 +169,12 @@ func TestMaxCrashes_LossesMakeNoSuspect(t *testing.T) {
 	})
 }
 
-// No process can tell these losses from crashes, so the cause mentions both.
+// No process can tell these losses from crashes. The manual states this limit.
 func TestMaxCrashes_SingleLossesOfSixProcessesCount(t *testing.T) {
 	withReplicas(t, 10, func(t *testing.T, r *replicas) {
 		assert.Equal(t, 6, r.inTurn(func(i int, _ *Delivery) { cut(r.all[i]) }))
 		assert.ErrorIs(t, r.cause, ErrCrashed)
-		assert.ErrorContains(t, r.cause, "sessions that other processes lost")
+		assert.ErrorContains(t, r.cause, "6 crashes, the last 3 with no other suspect running")
 	})
 }
 
