@@ -6,7 +6,7 @@ replace github.com/settlemq/settle => ../
 
 require (
 	github.com/ThreeDotsLabs/watermill v1.5.0
-	github.com/settlemq/settle v0.0.0-20270101200010-9e2cfa8ad4c0
+	github.com/settlemq/settle v0.0.0-20270101203815-8fc7dd3989d4
 	github.com/stretchr/testify v1.12.1
 )
 
