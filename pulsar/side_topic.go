@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/settlemq/settle/internal/backoff"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/symptom"
 )
@@ -119,7 +120,7 @@ func (c *consumer) recordLink(side *sideTopic, l *link, err error) {
 // relink replaces lost links, and closes the last one when the session closes.
 func (c *consumer) relink(side *sideTopic) {
 	defer side.symptom.Set()
-	for pause := minRelinkPause; ; pause = min(2*pause, maxRelinkPause) {
+	for pause := minRelinkPause; ; pause = backoff.Next(pause, maxRelinkPause) {
 		if l := side.current.Load(); l != nil {
 			select {
 			case <-l.lost:
