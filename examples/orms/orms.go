@@ -2,12 +2,13 @@
 // write in a handler's transaction, and how to publish a message in a transaction that the ORM
 // began. Both go through *sql.Tx:
 //
-//	orders := app.QueueTx(a, "orders", 8, postgres.HandleSQLTx, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
+//	bill := func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
 //		if err := orm.Bill(ctx, tx, string(d.Body)); err != nil {
 //			return settle.Retry(err)
 //		}
 //		return settle.Ack()
-//	})
+//	}
+//	orders := app.QueueTx(a, "orders", 8, postgres.HandleSQLTx, bill)
 //
 // For an inbox, pass db.WithSQLTx() to inbox.New. For an outbox, pass postgres.SQLTx(tx) to Record.
 package orms

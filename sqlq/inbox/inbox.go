@@ -7,12 +7,13 @@
 //
 //	a := app.New(db, app.Config{}) // PostgreSQL here; MySQL, MariaDB and SQLite use *sql.Tx
 //	box := inbox.New(db, inbox.Options{Consumer: "billing"})
-//	app.ConsumeTx(a, broker.Jobs("orders"), 8, box, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
+//	bill := func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
 //		if _, err := tx.Exec(ctx, "INSERT INTO invoices ...", d.Body); err != nil {
 //			return settle.Retry(err)
 //		}
 //		return settle.Ack()
-//	})
+//	}
+//	app.ConsumeTx(a, broker.Jobs("orders"), 8, box, bill)
 //	err := a.Migrate(ctx, box.Migrations())
 //	err = a.Run(ctx)
 //
