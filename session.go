@@ -121,6 +121,7 @@ func newSession(sub *Subscription, c Consumer) *session {
 	s.settleQueue.startSettler = func() { s.settlers.Go(s.runSettler) }
 	if sub.lanes.key == nil { // gathering would stall a lane, which waits for its settlement
 		s.settleQueue.gather = t.Gather
+		s.settleQueue.pause = s.slowServerPause
 	}
 	s.idleTimer = time.AfterFunc(idleAfter, s.stopIdleGoroutines)
 	s.holds.epoch = s.epoch

@@ -22,7 +22,7 @@ func (s *session) receive(ctx context.Context) {
 	failures := 0
 	hasToken := false
 	for hasToken || s.sub.waitRate(ctx) {
-		capacity := s.sub.intake.reserve(s.receiveLimit(s.sizer.limit(len(buf))), &s.reserved, stopped)
+		capacity := s.reserve(ctx, len(buf), stopped)
 		if capacity == 0 {
 			return
 		}
@@ -57,6 +57,31 @@ func (s *session) receive(ctx context.Context) {
 			ctxtime.Sleep(ctx, backoffDelay(receiveBackoff, maxBackoff, failures))
 		}
 	}
+}
+
+// reserve waits for the capacity of one Receive, up to most. It returns 0 if the receiver must stop.
+func (s *session) reserve(ctx context.Context, most int, stopped func() bool) int {
+	limit := s.receiveLimit(s.sizer.limit(most))
+	capacity := s.sub.intake.reserve(limit, &s.reserved, stopped)
+	pause := s.slowServerPause()
+	if pause == 0 || capacity == 0 || capacity == limit {
+		return capacity
+	}
+	s.sub.intake.endReservation(capacity, &s.reserved)
+	s.sub.intake.put(nil, capacity)
+	ctxtime.Sleep(ctx, pause)
+	return s.sub.intake.reserve(s.receiveLimit(s.sizer.limit(most)), &s.reserved, stopped)
+}
+
+// slowServerPause returns how long a Receive or a Settle waits for more work to share the call. It is 0
+// unless the source gathers settlements and reports a slow server, on which each call is expensive.
+func (s *session) slowServerPause() time.Duration {
+	const slow, share, most = 200 * time.Millisecond, 4, 500 * time.Millisecond
+	server, ok := s.consumer.(interface{ ServerLatency() time.Duration })
+	if !ok || s.traits.Gather == 0 || server.ServerLatency() < slow {
+		return 0
+	}
+	return min(server.ServerLatency()/share, most)
 }
 
 // endReceiveOutage reports that a receive outage of the given length has ended. Zero means that

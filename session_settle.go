@@ -345,7 +345,8 @@ type settleQueue struct {
 	putters      int // workers waiting on space
 	unstarted    int // how many more settlers may start
 	startSettler func()
-	idle         bool // settlers exit when the queue is empty
+	pause        func() time.Duration // see [session.slowServerPause]; may be nil
+	idle         bool                 // settlers exit when the queue is empty
 	closed       bool
 
 	gather    int         // see [Traits.Gather]
@@ -416,7 +417,7 @@ func (s *settleQueue) wakeSettler() {
 func (s *settleQueue) take(into []*Delivery) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for !s.due() && !s.closed {
+	for !s.closed && !(s.due() && s.dueAfterPause()) {
 		if s.idle && s.items.n == 0 {
 			s.unstarted++
 			return 0
@@ -433,6 +434,18 @@ func (s *settleQueue) take(into []*Delivery) int {
 		s.updateGathering(n)
 	}
 	return n
+}
+
+// dueAfterPause lets more deliveries arrive if the server is slow, and reports whether another settler has
+// left any. The caller holds mu, which is released meanwhile.
+func (s *settleQueue) dueAfterPause() bool {
+	if s.pause == nil || s.pause() == 0 {
+		return true
+	}
+	s.mu.Unlock()
+	time.Sleep(s.pause())
+	s.mu.Lock()
+	return s.due() || s.closed
 }
 
 // updateGathering turns gathering on if the n deliveries just taken arrived in quick succession,

@@ -81,20 +81,19 @@ func (c *Clock) noteCancel(pid uint32) {
 	c.cancelled[pid] = time.Now()
 }
 
-// isNeededBy reports whether a statement that has been silent since the given time needs fake time to
-// pass. It does while it sleeps, or waits for a lock of another session of this test.
-func (c *Clock) isNeededBy(pid uint32, since time.Time) bool {
+// waitOf reports why a statement that has been silent since the given time needs fake time to pass: it waits
+// for a lock of another session of this test, or it sleeps.
+func (c *Clock) waitOf(pid uint32, since time.Time) (locked, sleeps bool) {
 	const query = `SELECT EXISTS (SELECT FROM unnest(pg_blocking_pids($1)) AS holder, pg_stat_get_activity(holder)
-			WHERE application_name = current_setting('application_name'))
-		OR pg_sequence_last_value('clock') < pg_sequence_last_value('alarm')
+			WHERE application_name = current_setting('application_name')),
+		pg_sequence_last_value('clock') < pg_sequence_last_value('alarm')
 			AND EXISTS (SELECT FROM pg_stat_get_activity($1) WHERE wait_event = 'PgSleep')`
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.cancelled[pid].After(since) { // the statement ends as soon as its process runs
-		return false
+		return false, false
 	}
-	var waits bool
-	err := c.conn.QueryRow(context.Background(), query, pid).Scan(&waits)
+	err := c.conn.QueryRow(context.Background(), query, pid).Scan(&locked, &sleeps)
 	assert.NoError(c.t, err, "checking whether a statement waits")
-	return waits
+	return locked, sleeps
 }

@@ -19,12 +19,15 @@ const (
 	// Silence drops the traffic of the open connections, while new ones work. Their sessions keep their
 	// locks until the fault ends and closes them, as a TCP keepalive would.
 	Silence FaultKind = "silence"
+	// Slow delays every round trip, as Fault.Slowness describes. A login counts as one.
+	Slow FaultKind = "slow server"
 )
 
 // A Fault disturbs connections between two times of a [Clock]. The zero value disturbs nothing.
 type Fault struct {
 	Kind        FaultKind
 	From, Until time.Duration
+	Slowness    *Slowness // for the kind Slow
 }
 
 // Is reports whether the fault is of the given kind, and in effect at the given time.

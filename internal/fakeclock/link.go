@@ -60,6 +60,7 @@ func (l *link) relay(requests <-chan []byte) {
 		defer time.AfterFunc(l.fault.Until-l.opened, func() { l.client.Close() }).Stop()
 	}
 	for request := range requests {
+		l.delay(request)
 		if !l.cross(false) {
 			return
 		}
@@ -73,6 +74,19 @@ func (l *link) relay(requests <-chan []byte) {
 		}
 	}
 	l.cross(false) // the server notices the close only when traffic flows
+}
+
+// delay holds a request back while the server is slow.
+func (l *link) delay(request []byte) {
+	const password, terminate = 'p', 'X'
+	_, cancels := cancelledProcess(request)
+	switch {
+	case !l.fault.Is(Slow, l.clock.Now()), request[0] == password, request[0] == terminate:
+	case cancels:
+		l.fault.Slowness.CountCancel()
+	default:
+		time.Sleep(l.fault.Slowness.Next())
+	}
 }
 
 // cross waits for as long as the fault holds traffic, and reports whether the traffic arrives.

@@ -27,9 +27,8 @@ const headerSize = 5
 // the server closes the connection.
 func (s *session) exchange(request []byte) (reply []byte, err error) {
 	s.clock.publish()
-	var cancel pgproto3.CancelRequest
-	if request[0] == 0 && cancel.Decode(request[4:]) == nil {
-		s.clock.noteCancel(cancel.ProcessID)
+	if pid, ok := cancelledProcess(request); ok {
+		s.clock.noteCancel(pid)
 	}
 	if _, err := s.Write(request); err != nil {
 		return nil, err
@@ -59,8 +58,8 @@ func (s *session) exchange(request []byte) (reply []byte, err error) {
 	return reply, nil
 }
 
-// Read waits for the server. Fake time passes only while the session sleeps or waits for a lock. At first it
-// passes more slowly than real time, in which the server measures lock_timeout.
+// Read waits for the server. Fake time passes only while the session sleeps or waits for a lock. In the first
+// second of a lock wait it passes more slowly than real time, in which the server measures lock_timeout.
 func (s *session) Read(b []byte) (int, error) {
 	const realStep = 10 * time.Millisecond // a socket's deadline ignores the fake clock
 	began := time.Now()
@@ -72,8 +71,13 @@ func (s *session) Read(b []byte) (int, error) {
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			return n, err
 		}
-		if s.clock.isNeededBy(s.pid, began) {
-			time.Sleep(min(time.Millisecond+time.Since(began)/5, 250*time.Millisecond))
+		locked, sleeps := s.clock.waitOf(s.pid, began)
+		step := min(time.Millisecond+time.Since(began)/5, 250*time.Millisecond)
+		if locked && time.Since(began) < time.Second {
+			step = min(step, realStep)
+		}
+		if locked || sleeps {
+			time.Sleep(step)
 			s.clock.publish()
 		}
 	}
@@ -84,6 +88,13 @@ func (s *session) end() {
 	// An error means that the server has ended the session already.
 	_, _ = s.exchange([]byte{'X', 0, 0, 0, 4}) // Terminate
 	_ = s.Close()
+}
+
+// cancelledProcess returns the target of a cancel request, and false for any other request.
+func cancelledProcess(request []byte) (pid uint32, ok bool) {
+	var cancel pgproto3.CancelRequest
+	ok = request[0] == 0 && cancel.Decode(request[4:]) == nil
+	return cancel.ProcessID, ok
 }
 
 // turnsOf returns how many times the server will wait for the client after a request.

@@ -4,17 +4,7 @@ package sqlcall
 
 import "context"
 
-type (
-	urgentKey struct{}
-	pollKey   struct{}
-)
-
-// Urgent marks a write that keeps a lease. If the application has exhausted the pool, a driver may run
-// it on an additional connection.
-func Urgent(ctx context.Context) context.Context { return context.WithValue(ctx, urgentKey{}, true) }
-
-// IsUrgent reports whether ctx was marked by [Urgent].
-func IsUrgent(ctx context.Context) bool { return ctx.Value(urgentKey{}) != nil }
+type pollKey struct{}
 
 // Poll marks a query for due rows. Like a claim, it must read an index in order even if the planner
 // considers the table small.

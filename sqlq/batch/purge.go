@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/purgepass"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -29,7 +30,7 @@ func (at *purgePosition) purgeOld(ctx context.Context, s *store) (time.Duration,
 	if at.NextRound(every) || at.CheapToRepeat() {
 		*at = purgePosition{}
 	}
-	ctx, end := consume.TakeTurn(ctx, s.db, driver.Purge)
+	ctx, end := consume.Admit(ctx, s.db, admission.Purge, s.Name(), 0)
 	defer end()
 	_, err := s.purge(ctx, s.options.Keep, at)
 	return at.Pause(every), cmp.Or(err, at.Rejection)

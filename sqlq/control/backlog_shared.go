@@ -7,13 +7,13 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
-	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file lets the metrics of all replicas use the backlog that one of them has read for the history.
@@ -118,7 +118,9 @@ func (c *Control) latestSample(ctx context.Context, queue string) sample {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if time.Since(l.read) >= keepSamples {
-		call, end := consume.Housekeeping(ctx, c.store.DB, driver.Poll, samplesTimeout)
+		brief, cancel := context.WithTimeout(ctx, samplesTimeout)
+		defer cancel()
+		call, end := consume.Admit(brief, c.store.DB, admission.Poll, c.store.Name, 0)
 		defer end()
 		_, steps, err := c.store.recent(call, Hour, 2, c.store.now())
 		l.check.Record(ctx, c.logger, samplesTask, err)

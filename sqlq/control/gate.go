@@ -9,12 +9,12 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/consume"
-	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -73,7 +73,7 @@ func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (ga
 	if c.invalid != nil {
 		return nil, c.invalid
 	}
-	ctx, end := consume.TakeTurn(ctx, c.store.DB, driver.Start)
+	ctx, end := consume.Admit(ctx, c.store.DB, admission.Start, c.store.Name, 0)
 	defer end()
 	var warnings []error
 	if !c.checked.Load() {

@@ -8,17 +8,22 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/consume"
-	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
-// pollEvery is the interval at which a process reads changes of pauses and limits.
-const pollEvery = 500 * time.Millisecond
+const (
+	// pollEvery is the interval at which a process reads changes of pauses and limits.
+	pollEvery = 500 * time.Millisecond
+	// While every poll takes slowPoll or longer, the database is listed as slow.
+	slowPoll = time.Second
+)
 
 // poller reads the state of all queues of a Control with one query. It runs while there are gates.
 type poller struct {
-	unreachable atomic.Bool // the last poll failed, and so did a query that reads no table
+	unreachable atomic.Bool // the last poll failed, and the server does not answer
 
 	mu    sync.Mutex // guards the fields below
 	gates []*queueGate
@@ -35,7 +40,7 @@ func (p *poller) add(c *Control, g *queueGate) {
 	ctx, cancel := context.WithCancel(context.Background())
 	kick := make(chan struct{}, 1)
 	var running sync.WaitGroup
-	running.Go(func() { p.run(ctx, c, kick) })
+	running.Go(func() { p.run(ctx, c, kick, symptom.NewReporter(g.values)) })
 	p.kick = kick
 	p.stop = func() {
 		cancel()
@@ -64,10 +69,11 @@ func (p *poller) wake() {
 	}
 }
 
-func (p *poller) run(ctx context.Context, c *Control, kick <-chan struct{}) {
+func (p *poller) run(ctx context.Context, c *Control, kick <-chan struct{}, slowness *symptom.Reporter) {
 	ticker := time.NewTicker(pollEvery)
 	defer ticker.Stop()
 	var failing outage.Memory
+	defer slowness.Set()
 	for {
 		select {
 		case <-ticker.C:
@@ -81,9 +87,11 @@ func (p *poller) run(ctx context.Context, c *Control, kick <-chan struct{}) {
 		if len(gates) == 0 { // the poller is about to be stopped
 			continue
 		}
-		call, end := consume.Housekeeping(gates[0].values.AddTo(ctx), c.store.DB, driver.Poll, callTimeout)
+		began := time.Now()
+		call, end := consume.Admit(gates[0].values.AddTo(ctx), c.store.DB, admission.Poll, c.store.Name, callTimeout)
 		err := c.poll(call, gates)
 		end()
+		took := time.Since(began)
 		if ctx.Err() != nil {
 			return
 		}
@@ -98,7 +106,12 @@ func (p *poller) run(ctx context.Context, c *Control, kick <-chan struct{}) {
 		for _, g := range gates {
 			g.report(&g.pollErr, err)
 		}
-		p.unreachable.Store(err != nil && !c.store.Reachable(gates[0].values.AddTo(ctx)))
+		p.unreachable.Store(err != nil && !consume.Reachable(gates[0].values.AddTo(ctx), c.store.DB))
+		var slow error
+		if took >= slowPoll && !p.unreachable.Load() {
+			slow = fmt.Errorf("a short query took %v, including its wait for a connection; check the server's load and locks, and the size of the pool", took.Round(time.Second))
+		}
+		slowness.Warn(c.store.Source, "The database is slow, so jobs are delayed.", slow)
 	}
 }
 

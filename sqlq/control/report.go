@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/backlog"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
@@ -20,7 +21,6 @@ import (
 	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/throttle"
 	"github.com/settlemq/settle/sqlq/internal/consume"
-	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -267,7 +267,7 @@ func (r *reporter) keep(s slot, queues tallies) {
 // write stores one report, and deletes the rows of processes that ended long ago. Counts stay pending
 // if it fails, or if another process changes their row first.
 func (r *reporter) write(ctx context.Context) error {
-	ctx, end := consume.Housekeeping(ctx, r.store.DB, driver.Poll, callTimeout) // slow counts must not make the process look lost
+	ctx, end := consume.Admit(ctx, r.store.DB, admission.Poll, r.store.Name, callTimeout) // slow counts must not make the process look lost
 	defer end()
 	now := r.store.now()
 	w := &r.worker

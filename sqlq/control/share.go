@@ -6,10 +6,9 @@ import (
 	"errors"
 	"time"
 
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/sqlq/internal/consume"
-	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file lets the replicas of a service share one list of problems. The first to find it out of date
@@ -48,8 +47,7 @@ func (c *Control) share(ctx context.Context, id string, build func() (any, error
 	if c.invalid != nil {
 		return nil, c.invalid
 	}
-	ctx, end := consume.TakeTurn(ctx, c.store.DB, driver.Upkeep)
-	defer end()
+	ctx = admission.As(ctx, admission.Call{Class: admission.Chore, Table: c.store.Name}) // build needs slots of its own
 	snap, err := c.store.read(ctx, problemsParent, id)
 	if err != nil {
 		return nil, err

@@ -9,11 +9,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/consume"
-	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file leases permits and takes tokens for a gate, and returns those that it does not use.
@@ -73,9 +73,9 @@ func (g *queueGate) run(ctx context.Context) {
 			}
 			continue
 		}
-		call, cancel := context.WithTimeout(ctx, callTimeout)
+		call, end := consume.Admit(ctx, g.control.store.DB, g.syncClass(), g.control.store.Name, callTimeout)
 		complete, err := g.sync(call, due)
-		cancel()
+		end()
 		startSweeping()
 		if ctx.Err() != nil {
 			return
@@ -93,6 +93,18 @@ func (g *queueGate) run(ctx context.Context) {
 	}
 }
 
+// syncClass returns the class of the next sync. Handlers that hold permits are cancelled if it is late.
+func (g *queueGate) syncClass() admission.Class {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, s := range g.scopes {
+		if s.leased() {
+			return admission.Lease
+		}
+	}
+	return admission.Claim
+}
+
 var sweepTask = outage.Task{Name: "deleting expired usage of limits", Effect: "the control table grows"}
 
 // sweep deletes expired rows until ctx ends. It has its own goroutine, because many keys make it too
@@ -100,7 +112,7 @@ var sweepTask = outage.Task{Name: "deleting expired usage of limits", Effect: "t
 func (g *queueGate) sweep(ctx context.Context) {
 	var check outage.Check
 	for ctx.Err() == nil {
-		call, end := consume.Housekeeping(ctx, g.control.store.DB, driver.Purge, sweepEvery)
+		call, end := consume.Admit(ctx, g.control.store.DB, admission.Purge, g.control.store.Name, sweepEvery)
 		err := g.control.store.sweep(call, g.usageID())
 		end()
 		check.Record(ctx, g.member.Logger, sweepTask, err)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
@@ -33,7 +34,7 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 		var sets bool
 		err := q.call(ctx, "publishing", func() error {
 			return q.insertShared(ctx, in, todo, func() error {
-				return q.db.Insert(ctx, keyed, func() (steps []Step) {
+				return q.db.Insert(admission.As(ctx, admission.Call{Class: admission.App, Table: q.table.Name}), keyed, func() (steps []Step) {
 					steps, of, sets = in.insertions(todo)
 					return steps
 				})

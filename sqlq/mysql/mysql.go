@@ -70,6 +70,7 @@ import (
 	mysqldriver "github.com/go-sql-driver/mysql"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -245,8 +246,12 @@ func (o Options) check() (Options, error) {
 func (d *DB) setUp(o Options, claims *sql.DB, multi bool, database string) {
 	d.shared = &engine.Shared{}
 	own := &pool{db: claims, multi: multi, killer: &d.killer}
+	own.line = newLine(claims)
 	d.killer.pool = claims
-	lent := &pool{db: d.pool, forHandlers: true, killer: &d.killer}
+	lent := &pool{db: d.pool, forHandlers: true, killer: &d.killer, line: own.line}
+	if d.pool != claims {
+		lent.line = newLine(d.pool)
+	}
 	for at, p := range map[*engine.Database]*pool{&d.db: own, &d.tx: lent} {
 		at.Dialect = dialect{database: database}
 		at.DB = p
@@ -264,6 +269,10 @@ func (d *DB) setUp(o Options, claims *sql.DB, multi bool, database string) {
 		at.Room = &engine.Room{Most: func() int { return p.db.Stats().MaxOpenConnections }}
 		at.Shared = func(context.Context) (*engine.Shared, error) { return d.shared, nil }
 	}
+}
+
+func newLine(p *sql.DB) *admission.Line {
+	return admission.New(func() int { return p.Stats().MaxOpenConnections }, 0)
 }
 
 // SQL returns a pool for the application's queries and transactions.

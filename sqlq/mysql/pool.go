@@ -13,6 +13,7 @@ import (
 
 	mysqldriver "github.com/go-sql-driver/mysql"
 
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/fallback"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -27,6 +28,7 @@ type pool struct {
 	db          *sql.DB
 	multi       bool // its connections accept several statements in one text
 	forHandlers bool // its transactions are passed to handlers
+	line        *admission.Line
 	killer      *killer
 	sessions    sessionCache // of a wrapped pool's connections
 
@@ -53,19 +55,62 @@ type querier interface {
 	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
 }
 
+// Line returns the line in which the pool's statements wait.
+func (p *pool) Line() *admission.Line { return p.line }
+
+// begin waits for the slot of a statement for which database/sql takes the connection.
+func (p *pool) begin(ctx context.Context) (*admission.Statement, error) {
+	use, err := p.line.Begin(ctx)
+	use.Connected()
+	return use, err
+}
+
 func (p *pool) Exec(ctx context.Context, text string, args ...any) (int64, error) {
+	use, err := p.begin(ctx)
+	if err != nil {
+		return 0, err
+	}
 	defer p.failover.checkIfTimedOut(ctx)
 	n, err := exec(ctx, p.db, p.multi, text, args)
+	use.End(err == nil)
 	p.failover.observe(err)
 	return n, err
 }
 
-func (p *pool) Query(ctx context.Context, text string, args ...any) (engine.Rows, error) {
+func (p *pool) Query(ctx context.Context, text string, args ...any) (found engine.Rows, err error) {
+	use, err := p.begin(ctx)
+	if err != nil {
+		return nil, err
+	}
 	defer p.failover.checkIfTimedOut(ctx)
 	if p.noAutocommit.Load() {
-		return p.queryInTx(ctx, text, args)
+		found, err = p.queryInTx(ctx, text, args)
+	} else {
+		found, err = query(ctx, p.db, p.multi, text, args)
 	}
-	return query(ctx, p.db, p.multi, text, args)
+	if err != nil {
+		use.End(false)
+		return nil, err
+	}
+	return pooledRows{found.(namedRows), use}, nil
+}
+
+// namedRows is a result that has the names of its columns.
+type namedRows interface {
+	engine.Rows
+	Columns() ([]string, error)
+}
+
+// pooledRows holds a slot in the line until Close.
+type pooledRows struct {
+	namedRows
+	use *admission.Statement
+}
+
+func (r pooledRows) Close() error {
+	err := r.namedRows.Close()
+	r.use.End(err == nil && r.Err() == nil)
+	return err
 }
 
 // Batch implements engine.DB. If a row is rejected in a multi-statement text, it sends the steps
@@ -89,20 +134,30 @@ func (p *pool) Batch(ctx context.Context, steps []engine.Step) error {
 			return err == nil
 		})
 	}
-	return errors.Join(err, c.Close())
+	return errors.Join(err, c.close(err == nil))
 }
 
 func (p *pool) Conn(ctx context.Context) (engine.Conn, error) { return p.take(ctx) }
 
 func (p *pool) take(ctx context.Context) (*conn, error) {
-	c := &conn{pool: p, multi: p.multi}
-	return c, c.connect(ctx)
+	use, err := p.line.Begin(ctx)
+	if err != nil {
+		return nil, &connectError{err}
+	}
+	c := &conn{pool: p, use: use, multi: p.multi}
+	if err := c.connect(ctx); err != nil {
+		use.End(false)
+		return nil, err
+	}
+	use.Connected()
+	return c, nil
 }
 
 // conn implements engine.Conn. It holds a connection of its pool until Close. The fields that other
 // goroutines use, as in Kill, are atomic.
 type conn struct {
 	pool       *pool
+	use        *admission.Statement
 	c          *sql.Conn
 	driverConn *driverConn // nil in a wrapped pool
 	sessionInfo
@@ -214,6 +269,9 @@ func (c *conn) call(ctx context.Context, do func() error) error {
 		if c.used || begun || stale == maxStale || !errors.Is(err, driver.ErrBadConn) {
 			c.bad.Store(true)
 			if ctx.Err() != nil && c.id != 0 { // or the statement would keep running and keep its locks
+				if !c.pool.forHandlers { // on a full pool, the KILL needs this connection's place
+					discard(c.c)
+				}
 				c.pool.killer.killAndWait(c.sessionInfo)
 			}
 			c.pool.failover.checkIfTimedOut(ctx)
@@ -403,7 +461,11 @@ func (c *conn) abort() {
 	}
 }
 
-func (c *conn) Close() error {
+func (c *conn) Close() error { return c.close(false) }
+
+// close returns the connection and its slot. succeeded is passed to [admission.Statement.End].
+func (c *conn) close(succeeded bool) error {
+	defer c.use.End(succeeded)
 	if t := c.handlerTx.Load(); t != nil { // database/sql would wait for it, even on a killed connection
 		_ = t.Rollback(context.Background())
 	}

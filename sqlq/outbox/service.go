@@ -9,6 +9,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 )
 
 var _ settle.Service = (*Relay)(nil)
@@ -24,7 +25,7 @@ func (r *Relay) Name() string {
 // databaseFailure returns the error to report for a failed statement, or nil for nil. Only an unreachable
 // database fails readiness.
 func (r *Relay) databaseFailure(ctx context.Context, err error) error {
-	if err == nil || !r.Box.store.Reachable(ctx) {
+	if err == nil || !consume.Reachable(ctx, r.Box.db) {
 		return err
 	}
 	return symptom.Tolerate(err)

@@ -56,7 +56,7 @@ func HandleSQLTx(rt *settle.Runtime, q *Queue, handler func(context.Context, *sq
 
 // transactionalSQL returns the source and the handler that HandleSQLTx registers.
 func transactionalSQL(q *Queue, handler func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
-	return engine.Transactional(q.Queue, engine.TxRules{Conns: q.db.lendingPool(pool{p: q.db.pool, failover: q.db.failover})}, nil, handler)
+	return engine.Transactional(q.Queue, engine.TxRules{Conns: q.db.lendingPool(pool{p: q.db.pool, failover: q.db.failover, line: q.db.line})}, nil, handler)
 }
 
 // SQLHandlers is a [DB] whose handler transactions are *sql.Tx values. See [DB.WithSQLTx].

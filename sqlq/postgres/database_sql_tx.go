@@ -25,13 +25,18 @@ type lendingPool struct {
 }
 
 func (l *lendingPool) Conn(ctx context.Context) (engine.Conn, error) {
+	use, err := l.line.Begin(ctx)
+	if err != nil {
+		return nil, err
+	}
 	c, err := stdlib.GetPoolConnector(l.p).Connect(ctx)
 	if err != nil {
+		use.End(false)
 		return nil, err
 	}
 	std := c.(*stdlib.Conn)
 	l.failover.inspect(std.Conn())
-	return &conn{native: std.Conn(), lent: &lentConn{Conn: std, lender: l.lender}}, nil
+	return &conn{use: use, native: std.Conn(), lent: &lentConn{Conn: std, lender: l.lender}}, nil
 }
 
 // lentConn is the driver.Conn that database/sql gets. Its transaction is already open, and only the

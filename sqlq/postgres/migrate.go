@@ -85,11 +85,12 @@ func (dialect) TryMigration(ctx context.Context, db engine.DB, t *engine.Table, 
 	if !ok {
 		return false, fmt.Errorf("the pool is not from Open or Wrap: %w", errors.ErrUnsupported)
 	}
-	c, err := p.acquire(ctx)
+	pooled, err := p.acquire(ctx)
 	if err != nil {
 		return false, err
 	}
-	defer c.Release() // does nothing after Hijack
+	defer pooled.release(false) // also after Hijack
+	c := pooled.Conn
 	if !alone {
 		return inMigrationTx(ctx, c.Conn(), t, func() error { return work(&conn{native: c.Conn()}) })
 	}

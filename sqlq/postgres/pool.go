@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -11,8 +12,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/connlimit"
-	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -49,53 +50,63 @@ type pool struct {
 	failover *failover
 	demand   connlimit.Pools // of the whole DB, for the start-up checks
 	overflow *overflow       // nil unless p is the application's pool
+	line     *admission.Line // nil if p serves only the application's transactions
 }
+
+// Line returns the line in which the pool's statements wait.
+func (p *pool) Line() *admission.Line { return p.line }
 
 // Overflows reports whether lease renewals can run while the pool is exhausted.
 func (p *pool) Overflows() bool { return p.overflow != nil }
 
-func (p *pool) acquire(ctx context.Context) (*pgxpool.Conn, error) {
-	defer p.failover.checkIfTimedOut(ctx)
-	from, done := p.overflow.choose(ctx, p.p)
-	defer done()
-	c, err := from.Acquire(ctx)
-	if err == nil {
-		p.failover.inspect(c.Conn())
-	}
-	return c, err
+// pooledConn is a connection with its slot in the line.
+type pooledConn struct {
+	*pgxpool.Conn
+	use *admission.Statement
 }
 
-func (p *pool) Exec(ctx context.Context, sql string, args ...any) (int64, error) {
+// release returns the connection and its slot. It may be called more than once.
+func (c pooledConn) release(succeeded bool) {
+	c.Release()
+	c.use.End(succeeded)
+}
+
+func (p *pool) acquire(ctx context.Context) (pooledConn, error) {
+	use, err := p.line.Begin(ctx)
+	if err != nil {
+		return pooledConn{}, err
+	}
+	c, err := p.overflow.acquire(ctx, p.p)
+	if err != nil {
+		use.End(false)
+		p.failover.checkIfTimedOut(ctx)
+		return pooledConn{}, err
+	}
+	use.Connected()
+	p.failover.inspect(c.Conn())
+	return pooledConn{c, use}, nil
+}
+
+func (p *pool) Exec(ctx context.Context, sql string, args ...any) (_ int64, err error) {
+	c, err := p.acquire(ctx)
+	if err != nil {
+		return 0, err
+	}
 	defer p.failover.checkIfTimedOut(ctx)
-	on, done := p.overflow.choose(ctx, p.p)
-	defer done()
-	tag, err := on.Exec(ctx, sql, args...)
+	defer func() { c.release(err == nil) }()
+	tag, err := c.Exec(ctx, sql, args...)
 	p.failover.observe(err)
 	return affected(tag, err)
 }
 
-func (p *pool) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
-	defer p.failover.checkIfTimedOut(ctx)
-	if sqlcall.IsPoll(ctx) {
-		return p.poll(ctx, sql, args)
-	}
-	on, done := p.overflow.choose(ctx, p.p)
-	defer done()
-	found, err := on.Query(ctx, sql, args...)
-	if err == nil {
-		p.failover.inspect(found.Conn())
-	}
-	return rowsOf(found, err)
-}
-
-func (p *pool) Batch(ctx context.Context, steps []engine.Step) error {
+func (p *pool) Batch(ctx context.Context, steps []engine.Step) (err error) {
 	c, err := p.acquire(ctx)
 	if err != nil {
 		return err
 	}
 	defer p.failover.checkIfTimedOut(ctx)
-	defer c.Release()
-	native := c.Conn()
+	defer func() { c.release(err == nil) }()
+	native := c.Conn.Conn()
 	defer engine.Connected(ctx, func(ctx context.Context) { cancelQuery(ctx, native) })()
 	delete(native.PgConn().CustomData(), unreplicatedKey)
 	if err := p.batch(ctx, native, steps); err != nil || !p.durable {
@@ -105,19 +116,20 @@ func (p *pool) Batch(ctx context.Context, steps []engine.Step) error {
 }
 
 func (p *pool) batch(ctx context.Context, native *pgx.Conn, steps []engine.Step) error {
+	first := lockSteps(ctx)
 	if durable, fixed := native.PgConn().CustomData()[fixedKey].(bool); fixed && (durable || !p.durable) {
 		var err error
-		if p.durable && len(steps) == 1 {
+		if p.durable && len(first)+len(steps) == 1 {
 			err = autocommit(ctx, native, &steps[0])
 		} else {
-			err = pipeline(ctx, native, steps)
+			err = pipeline(ctx, native, steps, first...)
 		}
 		if err != nil {
 			return errors.Join(commitError(err), rollbackAfter(native, err))
 		}
 		return nil
 	}
-	first := plannerSteps(native, steps)
+	first = append(first, plannerSteps(native, steps)...)
 	if p.durable {
 		first = append(first, durable...)
 	}
@@ -129,12 +141,13 @@ func (p *pool) Conn(ctx context.Context) (engine.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &conn{c: c, native: c.Conn()}, nil
+	return &conn{c: c.Conn, use: c.use, native: c.Conn.Conn()}, nil
 }
 
 // conn implements engine.Conn. It holds a pooled connection until Close or Kill.
 type conn struct {
 	c      *pgxpool.Conn
+	use    *admission.Statement
 	native *pgx.Conn
 	lent   *lentConn // replaces c if handlers receive a *sql.Tx
 
@@ -159,7 +172,7 @@ func (c *conn) Batch(ctx context.Context, steps []engine.Step) error {
 }
 
 func (c *conn) Begin(ctx context.Context, first ...engine.Step) (engine.Tx, error) {
-	first = append(plannerSteps(c.native, first), first...)
+	first = slices.Concat(lockSteps(ctx), plannerSteps(c.native, first), first)
 	var b pgx.Batch
 	b.BeginTx(pgx.TxOptions{BeginQuery: begin})
 	queueSteps(&b, first)
@@ -209,6 +222,7 @@ func (c *conn) Kill() {
 	c.killed = c.killed || !over
 	if !over && c.lent == nil {
 		c.c.Hijack()
+		c.use.End(false)
 	}
 	c.mu.Unlock()
 	if over {
@@ -223,6 +237,7 @@ func (c *conn) Kill() {
 func (c *conn) closeSocket() { _ = c.native.PgConn().Conn().Close() }
 
 func (c *conn) Close() error {
+	defer c.use.End(false)
 	c.mu.Lock()
 	c.closed = true
 	killed := c.killed

@@ -2,22 +2,27 @@ package postgres
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"sync"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/settlemq/settle/internal/admission"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/sqlcall"
 )
 
 const (
-	// overflowAfter is how long an urgent call waits for an exhausted pool.
+	// overflowAfter is how long a call waits only for an exhausted pool.
 	overflowAfter = 100 * time.Millisecond
 	// maxOverflow bounds the additional connections of a DB. With two, a write that waits for a lock
 	// does not hold up the renewals of other queues.
 	maxOverflow = 2
+	// overflowIdle is how long an additional connection stays open without use, and how often that is checked.
+	overflowIdle = 5 * time.Second
 )
 
 var overflowTask = outage.Task{
@@ -26,93 +31,136 @@ var overflowTask = outage.Task{
 	Once:   true,
 }
 
-// overflow keeps leases alive while handlers hold every connection of a wrapped pool. Each additional
-// connection has a pool of its own, because that applies all hooks as the wrapped pool does. A nil
-// overflow does nothing.
+// overflow keeps leases alive while handlers hold every connection of a wrapped pool. The additional
+// connections have a pool of their own, because that applies all hooks as the wrapped pool does. A nil
+// overflow has no connections.
 type overflow struct {
-	logger  *slog.Logger
-	slots   chan struct{} // one token per additional connection
-	check   outage.Check
-	closing sync.WaitGroup
+	logger   *slog.Logger
+	failover *failover
+	check    outage.Check
+
+	mu     sync.Mutex    // guards the fields below
+	pool   *pgxpool.Pool // nil until its first use
+	closed bool
 }
 
-func newOverflow(logger *slog.Logger) *overflow {
-	return &overflow{logger: logger, slots: make(chan struct{}, maxOverflow)}
+func (o *overflow) size() int {
+	if o == nil {
+		return 0
+	}
+	return maxOverflow
 }
 
-// choose returns the pool for one call, which is the wrapped pool unless the call is urgent and would
-// have to wait. Call done once the call has its connection; it may keep that for longer.
-func (o *overflow) choose(ctx context.Context, wrapped *pgxpool.Pool) (_ *pgxpool.Pool, done func()) {
-	for o != nil && sqlcall.IsUrgent(ctx) && ctx.Err() == nil && isExhausted(ctx, wrapped) {
-		select {
-		case o.slots <- struct{}{}:
-			return o.open(ctx, wrapped)
-		default:
+// acquire takes a connection of the wrapped pool. While that is exhausted, a call of the class
+// admission.Lease also waits for an additional connection, and takes the first that it gets.
+func (o *overflow) acquire(ctx context.Context, wrapped *pgxpool.Pool) (*pgxpool.Conn, error) {
+	if o == nil || admission.CallOf(ctx).Class != admission.Lease {
+		return wrapped.Acquire(ctx)
+	}
+	waiting, stop := context.WithCancel(ctx)
+	defer stop()
+	additional := make(chan *pgxpool.Conn, 1)
+	timer := time.AfterFunc(overflowAfter, func() {
+		c := o.acquireIfExhausted(waiting, wrapped)
+		if c != nil {
+			stop()
+		}
+		additional <- c
+	})
+	c, err := wrapped.Acquire(waiting)
+	if timer.Stop() {
+		return c, err
+	}
+	stop()
+	switch other := <-additional; {
+	case other == nil:
+	case err != nil:
+		return other, nil
+	default:
+		other.Release()
+	}
+	return c, err
+}
+
+// acquireIfExhausted returns an additional connection once the wrapped pool is exhausted. It returns nil
+// if that fails, or if ctx ends first.
+func (o *overflow) acquireIfExhausted(ctx context.Context, wrapped *pgxpool.Pool) *pgxpool.Conn {
+	for stat := wrapped.Stat(); stat.AcquiredConns() < stat.MaxConns(); stat = wrapped.Stat() {
+		if !ctxtime.Sleep(ctx, overflowAfter) {
+			return nil
 		}
 	}
-	return wrapped, func() {}
-}
-
-// open implements choose for a caller that has a slot.
-func (o *overflow) open(ctx context.Context, wrapped *pgxpool.Pool) (_ *pgxpool.Pool, done func()) {
-	own, err := singlePool(ctx, wrapped.Config())
+	var c *pgxpool.Conn
+	pool, err := o.open(wrapped)
 	if err == nil {
-		err = pingBriefly(ctx, own)
+		c, err = pool.Acquire(ctx)
 	}
 	o.check.Record(ctx, o.logger, overflowTask, err)
-	done = func() {
-		o.closing.Go(func() {
-			if own != nil {
-				own.Close() // waits for the release of the connection
-			}
-			<-o.slots
-		})
-	}
-	if err != nil {
-		return wrapped, done
-	}
-	return own, done
+	return c
 }
+
+// open returns the pool of the additional connections.
+func (o *overflow) open(wrapped *pgxpool.Pool) (_ *pgxpool.Pool, err error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	switch {
+	case o.closed:
+		return nil, errOverflowClosed
+	case o.pool != nil:
+		return o.pool, nil
+	}
+	if o.pool, err = newOverflowPool(wrapped.Config()); err == nil {
+		o.failover.watch(o.pool)
+	}
+	return o.pool, err
+}
+
+var errOverflowClosed = errors.New("closed pool")
 
 func (o *overflow) close() {
-	if o != nil {
-		o.closing.Wait()
+	if o == nil {
+		return
+	}
+	o.mu.Lock()
+	o.closed = true
+	pool := o.pool
+	o.mu.Unlock()
+	if pool != nil {
+		pool.Close()
 	}
 }
 
-// isExhausted reports whether all connections of p stay in use for overflowAfter.
-func isExhausted(ctx context.Context, p *pgxpool.Pool) bool {
-	if stat := p.Stat(); stat.AcquiredConns() < stat.MaxConns() {
-		return false
-	}
-	brief, cancel := context.WithTimeout(ctx, overflowAfter)
-	defer cancel()
-	err := p.AcquireFunc(brief, func(*pgxpool.Conn) error { return nil })
-	return err != nil && brief.Err() != nil
-}
-
-// pingBriefly checks that p works, and leaves half of the caller's time for the wrapped pool. A pooler
-// that is full accepts the login, and holds back the first query.
-func pingBriefly(ctx context.Context, p *pgxpool.Pool) error {
-	limit := idlePingTimeout
-	if end, ok := ctx.Deadline(); ok {
-		limit = time.Until(end) / 2
-	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	return p.Ping(ctx)
-}
-
-// singlePool returns a pool of one connection with the settings of config, which it modifies.
-func singlePool(ctx context.Context, config *pgxpool.Config) (*pgxpool.Pool, error) {
+// newOverflowPool returns a small pool with the settings of config, which it modifies.
+func newOverflowPool(config *pgxpool.Config) (*pgxpool.Pool, error) {
 	if options := config.New2Options; options != nil {
-		options.MaxConns = 1
+		options.MaxConns = maxOverflow
 		options.MinConns = new(int32)
 		options.MinIdleConns = new(int32)
-		return pgxpool.New2(ctx, config.ConnString(), *options)
+		options.MaxConnIdleTime = new(overflowIdle)
+		options.HealthCheckPeriod = overflowIdle
+		options.AfterConnect = pingAfter(options.AfterConnect)
+		return pgxpool.New2(context.Background(), config.ConnString(), *options)
 	}
-	config.MaxConns = 1
+	config.MaxConns = maxOverflow
 	config.MinConns = 0
 	config.MinIdleConns = 0
-	return pgxpool.NewWithConfig(ctx, config)
+	config.MaxConnIdleTime = overflowIdle
+	config.HealthCheckPeriod = overflowIdle
+	config.AfterConnect = pingAfter(config.AfterConnect)
+	return pgxpool.NewWithConfig(context.Background(), config)
+}
+
+// pingAfter adds a ping to an AfterConnect hook, which may be nil. A pooler that is full accepts the login,
+// and holds back the first query.
+func pingAfter(hook func(context.Context, *pgx.Conn) error) func(context.Context, *pgx.Conn) error {
+	return func(ctx context.Context, c *pgx.Conn) error {
+		if hook != nil {
+			if err := hook(ctx, c); err != nil {
+				return err
+			}
+		}
+		ctx, cancel := context.WithTimeout(ctx, defaultConnectTimeout)
+		defer cancel()
+		return c.Ping(ctx)
+	}
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/services"
-	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -27,6 +27,10 @@ func exhaust(t *testing.T, db *DB) *pgxpool.Conn {
 	require.NoError(t, err)
 	t.Cleanup(held.Release)
 	return held
+}
+
+func asLease(t *testing.T) context.Context {
+	return admission.As(t.Context(), admission.Call{Class: admission.Lease})
 }
 
 func TestWrap_RunsUrgentCallsOutsideAnExhaustedPool(t *testing.T) {
@@ -44,7 +48,7 @@ func TestWrap_RunsUrgentCallsOutsideAnExhaustedPool(t *testing.T) {
 	}
 	eachPoolConstructor(t, address+"?pool_max_conns=1&pool_min_conns=1", hooks, Options{}, func(t *testing.T, db *DB) {
 		held := exhaust(t, db)
-		ctx := sqlcall.Urgent(t.Context())
+		ctx := asLease(t)
 		const settings = "current_setting('app.connected') || current_setting('app.prepared')"
 		var pid int
 		var got string
@@ -89,7 +93,7 @@ func TestWrap_WaitsForItsPoolAtTheConnectionLimit(t *testing.T) {
 	defer db.Close()
 	held = exhaust(t, db)
 
-	_, err = db.db.DB.Exec(sqlcall.Urgent(t.Context()), "SELECT 1")
+	_, err = db.db.DB.Exec(asLease(t), "SELECT 1")
 	assert.NoError(t, err)
 	assert.Contains(t, warning, "too many connections")
 	assert.Contains(t, warning, "jobs can run twice")

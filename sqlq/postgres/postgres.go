@@ -74,6 +74,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/connlimit"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq"
@@ -129,9 +130,10 @@ const (
 
 // DB is a PostgreSQL database. It is safe for concurrent use.
 type DB struct {
-	pool     *pgxpool.Pool // for consumers and publishers
-	appPool  *pgxpool.Pool // for the application; equal to pool after Wrap
-	room     *engine.Room  // the connection budget of appPool
+	pool     *pgxpool.Pool   // for consumers and publishers
+	appPool  *pgxpool.Pool   // for the application; equal to pool after Wrap
+	line     *admission.Line // of pool
+	room     *engine.Room    // the connection budget of appPool
 	db       engine.Database
 	shared   *engine.Shared
 	notifier *notifier // nil without Notify
@@ -220,8 +222,9 @@ func Open(dsn string, o Options) (*DB, error) {
 // one connection for each worker that uses [sqlq.RowLock], [sqlq.AdvisoryLock] or a transaction,
 // plus two. It is reset when one of its sessions turns out to be read-only.
 //
-// While the pool is exhausted, leased jobs are renewed and settled on up to two additional
-// connections. They have the pool's configuration and hooks, and are closed after each use.
+// While the pool is exhausted, leased jobs and the permits of shared limits are renewed and settled on up
+// to two additional connections. They have the pool's configuration and hooks, and are closed after 5 to 10 s
+// without use.
 //
 // If a handler's query is cancelled by its context, pgx closes the connection unless the pool's
 // BuildContextWatcherHandler sends a cancel request. The attempt is counted either way.
@@ -236,7 +239,8 @@ func Wrap(pool *pgxpool.Pool, o Options) (*DB, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &DB{pool: pool, appPool: pool, failover: new(failover), overflow: newOverflow(o.Logger)}
+	d := &DB{pool: pool, appPool: pool, failover: new(failover)}
+	d.overflow = &overflow{logger: o.Logger, failover: d.failover}
 	d.failover.watch(pool)
 	d.setUp(o)
 	d.db.Lent = true
@@ -264,11 +268,13 @@ var durable = []engine.Step{{SQL: "SELECT set_config('synchronous_commit', 'on',
 
 func (d *DB) setUp(o Options) {
 	d.shared = &engine.Shared{}
+	size := int(d.pool.Config().MaxConns)
+	d.line = admission.New(func() int { return size }, d.overflow.size())
 	d.db = engine.Database{
 		Dialect: dialect{}, Poll: cmp.Or(o.Poll, defaultPoll), Middleware: o.Middleware,
 		SessionsVary: o.IsolateCallers || hasSessionHook(d.pool.Config()), Logger: o.Logger,
-		DB:      &pool{p: d.pool, failover: d.failover, demand: d.demand(o), overflow: d.overflow},
-		Durable: &pool{p: d.pool, failover: d.failover, durable: true},
+		DB:      &pool{p: d.pool, failover: d.failover, demand: d.demand(o), overflow: d.overflow, line: d.line},
+		Durable: &pool{p: d.pool, failover: d.failover, durable: true, overflow: d.overflow, line: d.line},
 		OnError: d.failover.observe,
 		Server:  serverOf(d.pool.Config().ConnConfig),
 		Room:    roomOf(d.pool),

@@ -3,9 +3,11 @@ package postgres
 import (
 	"context"
 	"slices"
+	"strconv"
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -73,6 +75,20 @@ func plannerSteps(c *pgx.Conn, steps []engine.Step) []engine.Step {
 		return []engine.Step{{SQL: settlePlanner}}
 	}
 	return nil
+}
+
+// LimitsLockWaits tells the engine that the pool applies lockSteps.
+func (dialect) LimitsLockWaits() {}
+
+// lockSteps returns the step that sets the lock timeout of the call under ctx, if it has one. The setting
+// ends with the transaction, so it is safe on a wrapped pool and behind a pooler.
+func lockSteps(ctx context.Context) []engine.Step {
+	timeout := admission.CallOf(ctx).LockTimeout
+	if timeout == 0 {
+		return nil
+	}
+	millis := strconv.FormatInt(max(timeout.Milliseconds(), 1), 10)
+	return []engine.Step{{SQL: "SELECT set_config('lock_timeout', $1, true)", Args: []any{millis}}}
 }
 
 // HandlerSettings implements engine.Dialect.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/brokerjobs"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/panics"
@@ -111,13 +112,10 @@ func (r *runner) run(ctx context.Context) error {
 	for try := 1; ; try++ {
 		var wait time.Duration
 		var err error
-		round := ctx
-		if !started { // a failed start stops the runtime
-			round = consume.BeforeHandlers(ctx, r.table.DB)
-			err = r.checkAtStart(round)
-		}
-		if err == nil {
-			wait, err = r.poll(round)
+		if started {
+			wait, err = r.poll(ctx)
+		} else {
+			wait, err = r.start(ctx)
 		}
 		if ctx.Err() != nil {
 			return nil
@@ -136,7 +134,7 @@ func (r *runner) run(ctx context.Context) error {
 			if after := readOutage.Ends(); after > 0 {
 				r.Logger.InfoContext(ctx, "schedule: database recovered", "after", after)
 			}
-		case !started && (errors.As(err, &config) && !config.MayPass || time.Since(began) >= r.StartTimeout):
+		case !started && (errors.As(err, &config) && !config.MayPass || time.Since(began) >= r.StartTimeout && !r.outwaits(ctx, err)):
 			return err
 		default:
 			switch first := readOutage.Begins(); {
@@ -156,6 +154,30 @@ func (r *runner) run(ctx context.Context) error {
 		case <-time.After(wait):
 		}
 	}
+}
+
+// start runs the start-up checks and the first poll.
+func (r *runner) start(ctx context.Context) (time.Duration, error) {
+	if r.table.DB.Lent { // behind the starts of the queues, their handlers could exhaust the pool first
+		var leave func()
+		ctx, leave = consume.Admit(ctx, r.table.DB, admission.App, "", 0)
+		defer leave()
+	}
+	if err := r.checkAtStart(ctx); err != nil {
+		return 0, err
+	}
+	return r.poll(ctx)
+}
+
+// outwaits reports whether a start that has failed with err continues after StartTimeout. A slow server or
+// an exhausted pool must not stop the queues of a runtime.
+func (r *runner) outwaits(ctx context.Context, err error) bool {
+	db := r.table.DB
+	if !errors.Is(err, context.DeadlineExceeded) {
+		return false
+	}
+	shared, err := db.Shared(ctx)
+	return err == nil && consume.ConsumesAny(shared) && (db.Lent || consume.Reachable(ctx, db))
 }
 
 // health joins the error of a poll with the errors of the failing entries.
@@ -186,7 +208,7 @@ func (r *runner) warnAtStart(ctx context.Context) {
 	for _, weak := range r.weak {
 		r.Logger.WarnContext(ctx, "schedule: guarantee weakened", "error", weak)
 	}
-	call, end := consume.Housekeeping(ctx, r.table.DB, driver.Upkeep, callTimeout)
+	call, end := consume.Admit(ctx, r.table.DB, admission.Chore, r.table.Name, callTimeout)
 	defer end()
 	reason, fix, _, err := r.table.DB.Dialect.Unsafe(call, r.table.DB.DB, r.table.Schema, r.Table)
 	new(outage.Check).Record(ctx, r.Logger, durabilityTask, err)
@@ -273,7 +295,7 @@ func (r *runner) pollEntry(ctx context.Context, p *entryState, known map[string]
 
 // read returns the database's time and the last time of each entry.
 func (r *runner) read(ctx context.Context) (now time.Time, known map[string]stamp, err error) {
-	ctx, end := consume.Housekeeping(ctx, r.table.DB, driver.Poll, callTimeout)
+	ctx, end := consume.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, callTimeout)
 	defer end()
 	if now, err = r.clock(ctx); err != nil {
 		return now, nil, r.table.Explain("reading the clock", err)
@@ -359,9 +381,12 @@ var errOvertaken = errors.New("another process advanced the entry")
 // row has changed since it was read. skipped is the number of messages that were duplicates.
 func (r *runner) publish(ctx context.Context, to Target, changes []change, msgs []settle.Message) (skipped int, err error) {
 	var skips atomic.Int64
+	if located, ok := to.(interface{ Place() settle.Place }); ok {
+		ctx = admission.As(ctx, admission.Call{Class: admission.App, Table: tableOf(located.Place().Queue)})
+	}
 	err = r.table.DB.Commit(ctx, func(ex driver.Execer) error {
 		skips.Store(0) // the transaction may be repeated
-		moving, cancel := context.WithTimeout(ctx, r.lockTimeout)
+		moving, cancel := consume.Line(r.table.DB).Limit(ctx, r.lockTimeout)
 		defer cancel()
 		for _, c := range changes {
 			switch moved, err := r.move(moving, ex, c); {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/brokerjobs"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/symptom"
@@ -59,7 +60,7 @@ func (o rival) isService() bool {
 // watchRivals maintains the entry's target row, and notes the other targets that are in use. next is the
 // entry's next instant.
 func (r *runner) watchRivals(ctx context.Context, p *entryState, rows map[string]stamp, now, next time.Time) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, r.lockTimeout)
+	ctx, cancel := consume.Line(r.table.DB).Limit(ctx, r.lockTimeout)
 	defer cancel()
 	if p.target == "" {
 		if p.target, err = r.describeTarget(ctx, p.To); p.target == "" {
@@ -99,7 +100,7 @@ func (r *runner) watchRivals(ctx context.Context, p *entryState, rows map[string
 			return nil
 		}
 	}
-	ctx, end := consume.TakeTurn(ctx, r.table.DB, driver.Poll)
+	ctx, end := consume.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, 0)
 	defer end()
 	return r.table.DB.Transact(ctx, r.table.DB.DB, func(ex driver.Execer) error {
 		_, err := r.set(ctx, ex, id, row, now) // another replica may have done so

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -72,7 +73,7 @@ func (r *runner) allRows(ctx context.Context) (map[string]stamp, error) {
 // missing quoted column as a string, and a missing UPDATE privilege would show only when a message
 // is due.
 func (r *runner) checkAtStart(ctx context.Context) error {
-	ctx, end := consume.Housekeeping(ctx, r.table.DB, driver.Upkeep, r.lockTimeout)
+	ctx, end := consume.Admit(ctx, r.table.DB, admission.Chore, r.table.Name, r.lockTimeout)
 	defer end()
 	r.weak = r.table.PoolWarnings(ctx)
 	home, err := r.table.Locate(ctx)
@@ -96,7 +97,7 @@ func (r *runner) checkAtStart(ctx context.Context) error {
 
 // insertRow inserts an entry's row. It also succeeds if another process has inserted the row first.
 func (r *runner) insertRow(ctx context.Context, p *entryState, at time.Time) error {
-	ctx, end := consume.TakeTurn(ctx, r.table.DB, driver.Poll)
+	ctx, end := consume.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, 0)
 	defer end()
 	q := r.table.DB.Dialect.Quote
 	err := r.table.DB.Transact(ctx, r.table.DB.Durable, func(ex driver.Execer) error {

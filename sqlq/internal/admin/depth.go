@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/backlog"
 	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/sqlq/internal/consume"
@@ -40,7 +41,7 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 	}
 	if countcache.UsageOf(ctx) != nil { // the caller polls
 		var end func()
-		ctx, end = consume.TakeTurn(ctx, q.db, driver.Upkeep)
+		ctx, end = consume.Admit(ctx, q.db, admission.Chore, q.table.Name, 0)
 		defer end()
 	}
 	// Tenants see different rows, and SQLite has no round trips to save.

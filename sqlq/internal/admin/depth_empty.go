@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -68,7 +67,7 @@ type depthCall struct {
 
 // emptyQueues holds the empty queues of one table.
 type emptyQueues struct {
-	mu     sync.Mutex // guards queues; held during queries
+	turn   chan struct{} // guards queues; held during queries
 	queues map[depthCall]*emptyQueue
 	check  outage.Check
 }
@@ -79,10 +78,14 @@ func (q *Queue) depthInRound(ctx context.Context, round *backlog.Round, deadLett
 		db           *consume.Database
 		schema, name string
 	}
-	kept, _ := round.Kept.LoadOrStore(tableKey{q.db, q.table.Schema, q.table.Name}, &emptyQueues{queues: make(map[depthCall]*emptyQueue)})
+	kept, _ := round.Kept.LoadOrStore(tableKey{q.db, q.table.Schema, q.table.Name}, &emptyQueues{turn: make(chan struct{}, 1), queues: make(map[depthCall]*emptyQueue)})
 	empty := kept.(*emptyQueues)
-	empty.mu.Lock()
-	defer empty.mu.Unlock()
+	select {
+	case empty.turn <- struct{}{}:
+		defer func() { <-empty.turn }()
+	case <-ctx.Done():
+		return settle.Depth{}, q.depthError(ctx.Err())
+	}
 	call := depthCall{q, deadLetter}
 	if e := empty.queues[call]; e != nil && e.round != round {
 		empty.confirm(ctx, round, call)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/outage"
@@ -17,7 +18,6 @@ import (
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
-	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -165,11 +165,11 @@ func (r *retention) deadKey() schema.QueueKey {
 // prepare reads the tables and returns their purges. If the dead letters cannot be purged, it still
 // returns the purge of processed rows. first adds the checks that run only at start.
 func (r *retention) prepare(ctx context.Context, at *progress, first bool) (all []*purge, err error) {
-	chore := driver.Purge
+	class := admission.Purge
 	if first { // readiness waits for it
-		chore = driver.Upkeep
+		class = admission.Chore
 	}
-	ctx, end := consume.Housekeeping(ctx, r.q.db, chore, purgeTimeout)
+	ctx, end := consume.Admit(ctx, r.q.db, class, r.q.table.Name, purgeTimeout)
 	defer end()
 	if r.KeepDead > 0 {
 		var dead *purge

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -21,7 +22,7 @@ func (r *retention) skipRound(ctx context.Context, purges []*purge) bool {
 	if len(purges) == 0 {
 		return false
 	}
-	ctx, end := consume.Housekeeping(ctx, r.q.db, driver.Purge, consume.PingTimeout)
+	ctx, end := consume.Admit(ctx, r.q.db, admission.Purge, r.q.table.Name, consume.PingTimeout)
 	defer end()
 	if r.KeepDead > 0 && r.checkDeadQueue(ctx) != nil { // the full round reports the error
 		return false

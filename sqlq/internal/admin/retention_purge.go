@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/purgepass"
@@ -169,7 +170,7 @@ func (p *purge) cutoff() string { return p.db.Dialect.Later(p.l.Column(p.time), 
 // begin returns the context for one query or transaction.
 func (p *purge) begin(ctx context.Context) (_ context.Context, end func()) {
 	if p.background {
-		return consume.Housekeeping(ctx, p.db, driver.Purge, purgeTimeout)
+		return consume.Admit(ctx, p.db, admission.Purge, p.l.Name, purgeTimeout)
 	}
 	return context.WithTimeout(ctx, purgeTimeout)
 }

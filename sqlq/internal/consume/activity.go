@@ -6,18 +6,14 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/internal/admission"
 )
 
-// This file counts the claims of a quiet queue as housekeeping. All queues claim when they start, and
+// This file counts the claims of a quiet queue as polls. All queues claim when they start, and
 // every replica may answer a notification, so most of those claims find nothing.
 
-const (
-	// busyAfterRow is how long after its last row a queue without a backlog counts as busy.
-	busyAfterRow = 100 * time.Millisecond
-	// claimTurn is the longest that a later claim waits for a turn. It then continues without one.
-	claimTurn = 2 * time.Second
-)
+// busyAfterRow is how long after its last row a queue without a backlog counts as busy.
+const busyAfterRow = 100 * time.Millisecond
 
 // activity is what the claims of a session have found. It is safe for concurrent use.
 type activity struct {
@@ -38,18 +34,27 @@ func (a *activity) record(found, most int) {
 	}
 }
 
-// turnIfQuiet is like [Housekeeping] for a claim or a poll. For a busy queue, it returns ctx.
-func (s *consumer) turnIfQuiet(ctx context.Context, limit time.Duration) (_ context.Context, end func()) {
+// claimCall describes the session's next claim, or a query that precedes it.
+func (s *core) claimCall() admission.Call {
 	a := &s.activity
 	a.mu.Lock()
-	busy := a.backlog || time.Since(a.lastRow) < busyAfterRow
-	first := a.lastRow.IsZero() && !a.polled.Load()
-	a.mu.Unlock()
+	defer a.mu.Unlock()
+	call := admission.Call{Class: admission.Poll, Table: s.queue.Table.Name}
 	switch {
-	case busy:
-		return ctx, func() {}
-	case first:
-		return Housekeeping(ctx, s.queue.DB, driver.FirstPoll, callTimeout)
+	case a.backlog || time.Since(a.lastRow) < Line(s.queue.DB).Patience(busyAfterRow):
+		call.Class = admission.Claim
+	case a.lastRow.IsZero() && !a.polled.Load(): // all queues make their first one together
+		call.Within = callTimeout / 2
 	}
-	return Housekeeping(ctx, s.queue.DB, driver.Poll, limit)
+	return call
+}
+
+// admitCall is like [core.callContext], but first waits for one slot for all statements of the call.
+func (s *core) admitCall(ctx context.Context) (_ context.Context, end func()) {
+	ctx, leave := Line(s.queue.DB).Enter(ctx, s.claimCall(), 0)
+	ctx, cancel := s.callContext(ctx)
+	return ctx, func() {
+		cancel()
+		leave()
+	}
 }

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -74,7 +74,7 @@ func (s *core) findCancelled(ctx context.Context, rows []*row, held func(context
 
 // missing returns the rows that are no longer in the queue. After an error, there may be more.
 func (s *core) missing(ctx context.Context, rows []*row) (gone []*row, err error) {
-	ctx, end := Housekeeping(ctx, s.queue.DB, driver.Poll, PingTimeout)
+	ctx, end := Admit(ctx, s.queue.DB, admission.Poll, s.queue.Table.Name, PingTimeout)
 	defer end()
 	if s.stmts.Existing == nil { // SQLite uses the index for one id but scans the table for a list
 		for _, r := range rows {

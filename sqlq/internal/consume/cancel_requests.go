@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -25,7 +25,7 @@ type cancelRequests interface {
 
 // pollRequests notifies the handlers whose messages have a cancellation request.
 func (s *core) pollRequests(ctx context.Context) {
-	call, end := Housekeeping(ctx, s.queue.DB, driver.Poll, PingTimeout)
+	call, end := Admit(ctx, s.queue.DB, admission.Poll, s.queue.Table.Name, PingTimeout)
 	open, err := s.queue.Requests.List(call)
 	end()
 	s.checks.requests.Record(ctx, s.reg.Logger, requestsTask, err)
@@ -75,9 +75,7 @@ func (s *core) acceptCancelRequests(ctx context.Context, jobs []job) (drops []re
 
 // accept reports whether a request was still pending and is now accepted.
 func (s *core) accept(ctx context.Context, r *row, request string) (accepted bool) {
-	var share leaseShare
-	share.add(s, r.flight.Lease())
-	err := share.run(ctx, 1, func(ctx context.Context) (err error) {
+	err := s.withLimit(ctx, s.shareOf(r).limit(1), func(ctx context.Context) (err error) {
 		accepted, err = s.queue.Requests.Accept(ctx, request)
 		return err
 	})

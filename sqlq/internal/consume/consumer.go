@@ -24,7 +24,6 @@ type consumer struct {
 	poller       *tablePoller // polls while idle; if nil, the consumer polls
 	idleWait     idleWait
 	lull         lull
-	activity     activity
 	checkRevived chan struct{} // signalled by the poller; nil if the table hides no rows
 	statistics   statistics
 	settled      chan struct{} // signalled when a row leaves flight
@@ -40,6 +39,9 @@ type consumer struct {
 
 // Traits implements settle.Consumer.
 func (s *consumer) Traits() settle.Traits { return s.traits }
+
+// ServerLatency lets the runtime form larger claims and settlements while the server is slow.
+func (s *consumer) ServerLatency() time.Duration { return Line(s.queue.DB).Latency() }
 
 // Receive implements settle.Consumer.
 func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, error) {
@@ -71,11 +73,9 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 		if err != nil {
 			return 0, err
 		}
-		_, endTurn := s.turnIfQuiet(ctx, claimTurn)
 		s.expire(ctx)
 		s.claims.readLevels(ctx)
 		rows, err := s.claimAwake(ctx, most)
-		endTurn()
 		s.activity.record(len(rows), most)
 		s.statistics.claimed.Add(int64(len(rows)))
 		if seen == pollUnannounced && len(rows) > 0 {
@@ -161,7 +161,17 @@ func (s *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 	for i := 0; s.ahead != nil && i < len(batch); i++ {
 		s.ahead.handled(batch[i].Delivery)
 	}
-	jobs := s.beginSettlements(ctx, batch)
+	ctx = s.asLease(ctx)
+	jobs, queued := s.beginSettlements(batch)
+	s.settleJobs(ctx, jobs)
+	if len(queued) > 0 { // last, because the other rows would not be renewed meanwhile
+		s.settleJobs(ctx, s.awaitRenewals(ctx, queued))
+	}
+	s.releaseCancelHolds(batch)
+}
+
+// settleJobs applies the verdicts of rows that are granted to their settlements.
+func (s *consumer) settleJobs(ctx context.Context, jobs []job) {
 	drops := s.acceptCancelRequests(ctx, jobs)
 	s.warnOfUncountedSnoozes(jobs)
 	s.pace(jobs)
@@ -178,7 +188,7 @@ func (s *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 		if j.s.Err == nil && !s.paces(j) {
 			s.quarantine.forget(j.row.id)
 		}
-		overran = overran || j.s.Err != nil && j.overruns > 0
+		overran = overran || errors.Is(j.s.Err, ErrWaited) || errors.Is(j.s.Err, errRenewFirst)
 		if s.endSettlement(j) {
 			select {
 			case s.settled <- struct{}{}:
@@ -191,7 +201,6 @@ func (s *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 	}
 	s.wake(jobs)
 	s.answerCancelRequests(drops)
-	s.releaseCancelHolds(batch)
 }
 
 // warnOfUncountedSnoozes reports, at the session's first snooze, that Delivery.Snoozes stays 0.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/internal/replay"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -57,8 +58,8 @@ type Database struct {
 	tenants     sync.Map // like homes, if sessions vary; the schema in which each table was last found
 	reported    sync.Map // what Logger reports only once
 	opening     replay.Group
-	turnsOnce   sync.Once
-	turns       *driver.Turns // nil if OneWriter; see [Housekeeping]
+	lineOnce    sync.Once
+	line        *admission.Line // see [Line]
 	pollers     tablePollers
 	unannounced atomic.Int64 // when a poll last found a row without a notification, in Unix nanoseconds
 }

@@ -63,8 +63,8 @@ func (r *Room) Reserve(source, setting, what, fix string, n int) (release func()
 	}), nil
 }
 
-// overflower is a pool that runs calls marked by sqlcall.Urgent on an additional connection if it
-// is exhausted.
+// overflower is a pool that runs the calls of admission.Lease on an additional connection if it is
+// exhausted.
 type overflower interface{ Overflows() bool }
 
 // warnOfStarvation warns if the handlers of all open queues together can exhaust the application's

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -44,9 +43,7 @@ func openLease(s *session) *lease {
 
 func (l *lease) claim(ctx context.Context, n int, in scope) ([]*row, error) {
 	s := l.s
-	call, cancel := s.callContext(ctx)
-	defer cancel()
-	rows, began, err := l.claimRows(call, n, in)
+	rows, began, err := l.claimRows(ctx, n, in)
 	if err != nil {
 		return nil, err
 	}
@@ -56,6 +53,8 @@ func (l *lease) claim(ctx context.Context, n int, in scope) ([]*row, error) {
 
 // claimRows claims up to n rows and commits. The session owns the rows once it returns.
 func (l *lease) claimRows(ctx context.Context, n int, in scope) (rows []*row, began time.Duration, err error) {
+	ctx, end := l.s.admitCall(ctx)
+	defer end()
 	look := in.scan(&l.s.cursor, in.Claim)
 	for second := false; ; {
 		rows, began, err = l.claimBy(ctx, in, second, &look, n)
@@ -147,7 +146,7 @@ func (l *lease) claimSingle(ctx context.Context, steps func(single bool) []drive
 // changes the Group or ProcessedAt of its own row keeps the fence, and continues.
 func (l *lease) wasCancelled(ctx context.Context, r *row) bool {
 	s := l.s
-	ctx, cancel := context.WithTimeout(ctx, PingTimeout)
+	ctx, cancel := Line(s.queue.DB).Limit(ctx, PingTimeout)
 	defer cancel()
 	err := s.fenced(ctx, r, func(vs *schema.Values) (bool, error) {
 		return s.counts(ctx, s.queue.DB.DB, s.stmts.StillFenced, vs)
@@ -159,32 +158,7 @@ func (l *lease) wasCancelled(ctx context.Context, r *row) bool {
 // ours reports whether the lease of r is certain not to have expired.
 func (l *lease) ours(r *row) bool { return l.s.now()-r.flight.Lease().Written < l.s.span }
 
-// settle settles rows within a share of the lease that remains, because they are not renewed meanwhile.
-func (l *lease) settle(ctx context.Context, jobs []job) {
-	s := l.s
-	var share leaseShare
-	overruns := 0
-	repeated := false
-	for _, j := range jobs {
-		share.add(s.core, j.row.flight.Lease())
-		overruns = max(overruns, j.overruns)
-		repeated = repeated || j.tried
-		j.tried = true
-	}
-	if repeated { // the first try may have waited for an exhausted pool
-		ctx = sqlcall.Urgent(ctx)
-	}
-	err := share.run(ctx, overruns, func(ctx context.Context) error {
-		s.settleTogether(ctx, jobs)
-		return ctx.Err()
-	})
-	if !errors.Is(err, ErrWaited) {
-		return
-	}
-	for _, j := range jobs {
-		j.overruns++
-	}
-}
+func (l *lease) settle(ctx context.Context, jobs []job) { l.s.settleTogether(ctx, jobs) }
 
 func (l *lease) abandon(ctx context.Context, left []*row) error {
 	return l.s.freeAll(ctx, left)

@@ -1,6 +1,7 @@
 package consume
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -209,11 +210,8 @@ func (f *leaseTx) freed(r *row) {
 
 // rollback rolls back a handler's transaction. If that takes long, closing the connection does the same.
 func (f *leaseTx) rollback(ctx context.Context, r *row, tx driver.Tx) {
-	ctx, cancel := context.WithTimeout(ctx, PingTimeout)
-	defer cancel()
-	var share leaseShare
-	share.add(f.s.core, r.flight.Lease())
-	if share.run(ctx, 0, tx.Rollback) != nil {
+	limit := min(cmp.Or(f.s.shareOf(r).limit(0), PingTimeout), PingTimeout)
+	if f.s.withLimit(ctx, limit, tx.Rollback) != nil {
 		r.pinned.conn.Kill()
 	}
 }

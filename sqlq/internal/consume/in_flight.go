@@ -41,14 +41,12 @@ type job struct {
 
 // tries is what a settlement keeps from one try to the next.
 type tries struct {
-	tried    bool   // under a lease, a try has begun
 	unsure   bool   // a try may have committed
 	asks     int    // tries spent waiting to count the attempt
 	fit      fit    // how much of a cause to store
-	waits    bool   // the last try waited for a lock
+	waits    bool   // it may have blocked its last try, so it is settled alone
 	locked   bool   // another session was seen to hold the row's lock
-	timeouts int    // how often a statement timed out for this row alone
-	overruns int    // how many tries used up their share of the lease
+	timeouts int    // how many tries have reached their time limit
 	failed   int64  // settler.accepted plus one when the row first failed alone, or 0
 	accepted string // the cancellation request that was accepted
 	undone   bool   // the handler's transaction did not commit
@@ -56,17 +54,17 @@ type tries struct {
 	owed     error  // why the row must still be deferred, or nil
 }
 
-// beginSettlements returns a job for each settlement that has its row, and sets the errors of the
-// others. It waits for at most one renewal of each row.
-func (s *core) beginSettlements(ctx context.Context, batch []settle.Settlement) []job {
-	turns := make([]inflight.Turn[tries], len(batch))
+// queuedJob is a settlement that waits for the renewal of its row.
+type queuedJob struct {
+	job
+	renewed <-chan struct{}
+}
+
+// beginSettlements returns a job for each settlement that has its row, and those that must be passed to
+// awaitRenewals. It sets the errors of the others.
+func (s *core) beginSettlements(batch []settle.Settlement) (jobs []job, queued []queuedJob) {
+	jobs = make([]job, 0, len(batch))
 	for i := range batch {
-		if r, ok := s.rowOf(batch[i].Delivery); ok {
-			turns[i] = r.flight.BeginSettlement()
-		}
-	}
-	jobs := make([]job, 0, len(batch))
-	for i, turn := range turns {
 		one := &batch[i]
 		r, ok := s.rowOf(one.Delivery)
 		if !ok {
@@ -74,26 +72,44 @@ func (s *core) beginSettlements(ctx context.Context, batch []settle.Settlement) 
 			continue
 		}
 		one.Err = nil
-		if turn.Answer == inflight.Queued {
-			one.Err = awaitRenewal(ctx, turn.Renewed)
-			turn = r.flight.EndWait()
+		j := job{s: one, row: r}
+		if turn := r.flight.BeginSettlement(); turn.Answer == inflight.Queued {
+			queued = append(queued, queuedJob{j, turn.Renewed})
+		} else if s.granted(&j, turn) {
+			jobs = append(jobs, j)
 		}
-		switch turn.Answer {
-		case inflight.Granted:
-			one.Err = nil
-			jobs = append(jobs, job{tries: turn.Settlement, s: one, row: r})
-		case inflight.Busy:
-			if one.Err == nil {
-				one.Err = fmt.Errorf("%s: row %s is already being settled", s.source, schema.IDText(r.id))
-			}
-		case inflight.Forfeited:
-			s.holder.freed(r)
-			one.Err = s.goneError(r)
-		default:
-			one.Err = s.goneError(r)
+	}
+	return jobs, queued
+}
+
+// awaitRenewals is like beginSettlements, and waits for one renewal of each row.
+func (s *core) awaitRenewals(ctx context.Context, queued []queuedJob) (jobs []job) {
+	for _, q := range queued {
+		q.s.Err = awaitRenewal(ctx, q.renewed)
+		if s.granted(&q.job, q.row.flight.EndWait()) {
+			jobs = append(jobs, q.job)
 		}
 	}
 	return jobs
+}
+
+// granted reports whether a turn gives j its row, and otherwise sets the error of j.
+func (s *core) granted(j *job, turn inflight.Turn[tries]) bool {
+	switch turn.Answer {
+	case inflight.Granted:
+		j.s.Err = nil
+		j.tries = turn.Settlement
+	case inflight.Busy:
+		if j.s.Err == nil {
+			j.s.Err = fmt.Errorf("%s: row %s is already being settled", s.source, schema.IDText(j.row.id))
+		}
+	case inflight.Forfeited:
+		s.holder.freed(j.row)
+		j.s.Err = s.goneError(j.row)
+	default:
+		j.s.Err = s.goneError(j.row)
+	}
+	return turn.Answer == inflight.Granted
 }
 
 // rowOf returns the row of a delivery of this session.

@@ -2,14 +2,28 @@ package consume
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"time"
 
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// minTry is the shortest time limit that a lease imposes. It exceeds the time after which a server
-// ends a lock wait by itself.
-const minTry = 1500 * time.Millisecond
+// This file limits the time of settlements and renewals. The server reports a lock, so that one locked
+// row does not delay the others. The lease limits everything else, such as a silent connection.
+
+const (
+	// minTry is the shortest time limit that a lease imposes.
+	minTry = 1500 * time.Millisecond
+	// ownLockReport is how long a server that ends lock waits by itself may need. MySQL checks its limit of
+	// one second once a second.
+	ownLockReport = 3 * time.Second
+)
+
+// lockLimiter is a dialect whose driver passes admission.Call.LockTimeout to the server.
+type lockLimiter interface{ LimitsLockWaits() }
 
 // leaseShare limits a write of leased rows to a share of the lease that remains, so that a silent
 // connection leaves time to try another. The zero value imposes no limit.
@@ -48,11 +62,83 @@ func (sh leaseShare) limit(timeouts int) time.Duration {
 	return max(share, 2*sh.took, minTry)
 }
 
-// run runs the write under its limit, and returns [ErrWaited] if it takes too long.
-func (sh leaseShare) run(ctx context.Context, timeouts int, write func(context.Context) error) error {
-	limit := sh.limit(timeouts)
-	if limit == 0 {
-		return write(ctx)
+// shareOf returns the share of the leases of some rows.
+func (s *core) shareOf(rows ...*row) (share leaseShare) {
+	for _, r := range rows {
+		share.add(s, r.flight.Lease())
 	}
-	return withTimeout(ctx, limit, write)
+	return share
+}
+
+// asLease marks the statements that belong to a settlement or a renewal.
+func (s *core) asLease(ctx context.Context) context.Context {
+	return admission.As(ctx, admission.Call{Class: admission.Lease, Table: s.queue.Table.Name})
+}
+
+// admitWrite waits for the slot of a write of leased rows.
+func (s *core) admitWrite(ctx context.Context) (_ context.Context, leave func()) {
+	return Line(s.queue.DB).Enter(ctx, admission.Call{Class: admission.Lease, Table: s.queue.Table.Name, LockTimeout: s.lockTimeout()}, 0)
+}
+
+// lockTimeout returns how long such a write waits for a lock.
+func (s *core) lockTimeout() time.Duration {
+	const least, most = 250 * time.Millisecond, time.Second
+	return min(max(s.span/10, least), s.span/8, most)
+}
+
+// writeLeased runs one transaction about rows whose writes have timed out that often. Its time starts when
+// it has its slot. locked reports that it has failed for what may be a lock.
+func (s *core) writeLeased(ctx context.Context, rows []*row, timeouts int, write func(context.Context) error) (locked bool, err error) {
+	server, ok := s.queue.DB.Dialect.(schema.Server)
+	if !ok {
+		return false, write(ctx)
+	}
+	ctx, leave := s.admitWrite(ctx)
+	defer leave()
+	share := s.shareOf(rows...)
+	limit := share.limit(timeouts)
+	_, limitsLocks := server.(lockLimiter)
+	unreported := false // a lock would outlast the limit
+	switch {
+	case limitsLocks:
+	case server.EndsWaits():
+		unreported = limit < ownLockReport
+	case timeouts == 0: // the application's session has its own lock timeout, so the first try is short
+		limit = max(s.lockTimeout(), 2*share.took)
+		unreported = true
+	}
+	err = s.withLimit(ctx, limit, write)
+	switch class := s.classify(err); {
+	case errors.Is(err, ErrWaited):
+		return unreported, err
+	case limitsLocks && class.Locked && !class.RejectsRow:
+		return true, fmt.Errorf("%w: %w", ErrWaited, err)
+	default:
+		return class.Waited, err
+	}
+}
+
+// timedOut reports whether err means that a write has reached its time limit, and not a lock timeout.
+func (s *core) timedOut(err error) bool { return errors.Is(err, ErrWaited) && !s.classify(err).Locked }
+
+// withLimit runs an operation under an [admission.Line.Limit], and returns [ErrWaited] if it takes too long.
+func (s *core) withLimit(ctx context.Context, limit time.Duration, do func(context.Context) error) error {
+	brief, cancel := Line(s.queue.DB).Limit(ctx, limit)
+	defer cancel()
+	err := do(brief)
+	if err != nil && brief.Err() != nil && ctx.Err() == nil {
+		return fmt.Errorf("%w: %w", ErrWaited, err)
+	}
+	return err
+}
+
+// withDeadlineShare runs a write on the connection that holds its rows. A lock timeout would roll back a
+// handler's work too early, so each try gets a third of the remaining time.
+func (s *core) withDeadlineShare(ctx context.Context, do func(context.Context) error) error {
+	end, timed := ctx.Deadline()
+	server, ok := s.queue.DB.Dialect.(schema.Server)
+	if !timed || !ok || server.EndsWaits() {
+		return do(ctx)
+	}
+	return s.withLimit(ctx, time.Until(end)/3, do)
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -68,8 +69,8 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	var endTurn func()
 	err = q.shareChecks(ctx, func(sharing context.Context) (err error) {
 		// One turn covers the rest of Open. Taken earlier, it would keep queues from sharing their checks.
-		ctx, endTurn = TakeTurn(ctx, q.DB, driver.Start)
-		found, err = q.inspect(sharing, r, transactional)
+		ctx, endTurn = Admit(ctx, q.DB, admission.Start, q.Table.Name, 0)
+		found, err = q.inspect(runctx.Of(sharing).AddTo(ctx), r, transactional)
 		return err
 	})
 	defer endTurn()

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 )
@@ -132,7 +133,7 @@ func (f *pinnedSet) acquire(ctx context.Context) (*pinned, error) {
 	}
 	call, cancel := f.s.callContext(ctx)
 	defer cancel()
-	conn, err := f.s.conns.Conn(call)
+	conn, err := f.s.conns.Conn(admission.As(call, admission.Call{Class: admission.Claim})) // a long use is no sign of a locked table
 	if err != nil {
 		<-f.slots
 		return nil, fmt.Errorf("acquiring a connection: %w", err)
@@ -273,7 +274,7 @@ func (f *pinnedSet) ping(ctx context.Context, pin *pinned) {
 	if pin.dead != nil || gone {
 		return
 	}
-	call, cancel := context.WithTimeout(context.WithoutCancel(ctx), PingTimeout)
+	call, cancel := Line(f.s.queue.DB).Limit(context.WithoutCancel(ctx), PingTimeout)
 	err := pin.conn.Ping(call)
 	cancel()
 	if err == nil {

@@ -129,9 +129,7 @@ func (s *consumer) due(ctx context.Context, all bool) (next, later time.Duration
 	}
 	look.bind(&v)
 	var at [2]*int64
-	ctx, cancel := s.callContext(ctx)
-	defer cancel()
-	ctx, end := s.turnIfQuiet(ctx, callTimeout)
+	ctx, end := s.admitCall(ctx)
 	defer end()
 	defer s.activity.polled.Store(true)
 	found, err := driver.QueryOne(sqlcall.Poll(ctx), s.queue.DB.DB, in.Due.SQL, in.Due.Args(&v), &at[0], &at[1])

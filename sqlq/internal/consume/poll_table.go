@@ -9,6 +9,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/sqlcall"
@@ -208,7 +209,7 @@ func (r *tablePoller) dueConsumers(idle []*consumer, rest time.Duration, of func
 	groups, _ := json.Marshal(names) // strings cannot fail to encode
 	// Stopping the poller does not cancel the query, which could cost a connection. All consumers
 	// see the same rows, so the context values of any will do.
-	ctx, end := Housekeeping(idle[0].background, r.db, driver.Poll, PingTimeout)
+	ctx, end := Admit(idle[0].background, r.db, admission.Poll, idle[0].queue.Table.Name, PingTimeout)
 	defer end()
 	vs := schema.Values{Now: time.Now().UnixMicro(), Delay: schema.Micros(rest + min(rest, time.Second)), Groups: string(groups)}
 	found, err := r.poll(ctx, &vs)

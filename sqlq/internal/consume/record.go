@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -134,8 +135,8 @@ func (s *core) writeProgress(ctx context.Context, r *row, p record.Progress) (fa
 		return false, false
 	}
 	report := &schema.RecordValues{schema.RecordReport: p.Encode()}
-	limit := s.progressLimit.atLeast(progressInterval) // the handler may have locked the row
-	err := s.progressLimit.run(ctx, min(limit, PingTimeout), func(ctx context.Context) error {
+	ctx = admission.As(ctx, admission.Call{Class: admission.App, LockTimeout: progressInterval}) // the handler may have locked the row
+	err := s.withLimit(ctx, PingTimeout, func(ctx context.Context) error {
 		return s.fenced(ctx, r, func(vs *schema.Values) (written bool, err error) {
 			vs.Record = report
 			step := driver.Step{SQL: s.stmts.Progress.SQL, Args: s.stmts.Progress.Args(vs), ByID: true, Touched: func(n int64) { written = n > 0 }}

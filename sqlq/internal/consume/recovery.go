@@ -32,6 +32,9 @@ func (s *consumer) receiveError(ctx context.Context, doing string, err error) er
 		if s.classify(err).Misconfigured() { // the probe has succeeded, so a trigger fails for particular rows
 			return symptom.Tolerate(err)
 		}
+		if (errors.Is(err, ErrWaited) || errors.Is(err, context.DeadlineExceeded)) && Reachable(ctx, s.queue.DB) {
+			return symptom.Tolerate(err) // the server is slow, the table is locked, or the pool is exhausted
+		}
 		return err
 	case limit != nil && !s.inFlight.Empty(): // ending the session would lose finished work
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeFailed, Err: limit})

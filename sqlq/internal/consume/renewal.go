@@ -10,7 +10,6 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -22,9 +21,8 @@ const renewSteps = 10
 
 // renewer extends the leases of a session's in-flight rows.
 type renewer struct {
-	s     *session
-	late  outage.Memory // leases that could not be renewed
-	limit timeLimit     // not that of settlements, which a fast renewal would lower while they are slow
+	s    *session
+	late outage.Memory // leases that could not be renewed
 }
 
 // renewal is the renewal of one row.
@@ -58,16 +56,24 @@ func (l *renewer) renewDue(ctx context.Context, _ bool) {
 		return // renewal would wait for a handler whose settlement waits for renewal
 	}
 	age := s.span/2 - s.span/renewSteps
+	due := s.inFlight.Renewable(s.now() - age)
+	if len(due) == 0 {
+		return
+	}
+	round, cancel := context.WithTimeout(s.asLease(ctx), l.roundLimit(due))
+	defer cancel()
+	// The rows are taken after the wait, so that they can be settled meanwhile.
+	admitted, leave := s.admitWrite(round)
 	var all []renewal
 	for _, r := range s.inFlight.BeginRenewal(s.now() - age) {
 		all = append(all, renewal{row: r, lease: r.flight.Lease()})
 	}
 	if len(all) == 0 {
+		leave()
 		return
 	}
-	round, cancel := context.WithTimeout(sqlcall.Urgent(ctx), l.roundLimit(all))
-	defer cancel()
-	began := l.write(round, all)
+	began := l.write(admitted, all)
+	leave()
 	if slices.ContainsFunc(all, isKept) {
 		s.accepted.Add(1)
 	}
@@ -82,16 +88,15 @@ func (l *renewer) renewDue(ctx context.Context, _ bool) {
 // stalled database serves no other consumer either, so a renewal can still succeed after the lease.
 func (l *renewer) stallPatience() time.Duration { return l.s.span * 3 / 2 }
 
-// roundLimit returns the time for all tries of a renewal. It ends in time to notify the next handler
-// whose lease expires in a stall.
-func (l *renewer) roundLimit(all []renewal) time.Duration {
-	limit := l.s.span / 2
-	for _, r := range all {
-		if left := r.lease.Written + l.stallPatience() - l.s.now(); left > 0 {
-			limit = min(limit, max(left, minTry))
+// roundLimit returns the time for a renewal of tokens that were written at the given times, including its
+// wait for a slot. It ends in time to notify the next handler whose lease expires in a stall.
+func (l *renewer) roundLimit(written []time.Duration) time.Duration {
+	for _, at := range written {
+		if left := at + l.stallPatience() - l.s.now(); left > 0 {
+			return max(left, minTry)
 		}
 	}
-	return limit
+	return l.s.span / 2
 }
 
 // write writes new tokens and sets the results. It returns the time that the tokens stand for.
@@ -104,24 +109,15 @@ func (l *renewer) write(ctx context.Context, all []renewal) (began time.Duration
 		}
 	}
 	advance() // the later tries need tokens even if the first transaction never begins
-	wanted := s.lockTimeout(&l.limit)
-	limit := min(wanted, s.span/4)
-	skipsLocked := s.stmts.LockFreeToRenew != nil
-	unlocked := func() error {
-		return l.try(ctx, all, 1, s.span/2, func(ctx context.Context) error { return l.renewUnlocked(ctx, all) })
-	}
-	var err error
-	if skipsLocked && wanted > limit { // a short try would only use up the lease
-		err = unlocked()
-	} else {
-		// Try all rows together first. Then skip rows that others have locked.
-		err = l.try(ctx, all, 0, limit, func(ctx context.Context) error { return l.renewSome(ctx, all, advance) })
-		if skipsLocked && s.classify(err).Waited {
-			s.operation("renew").Failed(len(all), err).Repeat(func() bool {
-				err = unlocked()
-				return err == nil && allKept(all)
-			})
-		}
+	locked, err := l.try(ctx, all, 0, func(ctx context.Context) error { return l.renewSome(ctx, all, advance) })
+	switch {
+	case locked && s.stmts.LockFreeToRenew != nil:
+		s.operation("renew").Failed(len(all), err).Repeat(func() bool {
+			_, err = l.try(ctx, all, 1, func(ctx context.Context) error { return l.renewUnlocked(ctx, all) })
+			return err == nil && allKept(all)
+		})
+	case s.timedOut(err) && (len(all) == 1 || !s.classify(err).EndedByServer()): // the connection may have been silent
+		_, err = l.try(ctx, all, 1, func(ctx context.Context) error { return l.renewSome(ctx, all, func() {}) })
 	}
 	if err == nil {
 		return began
@@ -130,7 +126,8 @@ func (l *renewer) write(ctx context.Context, all []renewal) (began time.Duration
 	s.operation("renew").Failed(len(all), err).Repeat(func() bool {
 		errs := s.queue.DB.bisect(len(all), err, func(from, to int) error {
 			part := all[from:to]
-			return l.try(ctx, part, 1, limit, func(ctx context.Context) error { return l.renewSome(ctx, part, func() {}) })
+			_, err := l.try(ctx, part, 0, func(ctx context.Context) error { return l.renewSome(ctx, part, func() {}) })
+			return err
 		})
 		for i := range all {
 			all[i].err = errs[i]
@@ -140,15 +137,14 @@ func (l *renewer) write(ctx context.Context, all []renewal) (began time.Duration
 	return began
 }
 
-// try runs one transaction of a renewal, after the given number of failed ones.
-func (l *renewer) try(ctx context.Context, part []renewal, failures int, lockLimit time.Duration, write func(context.Context) error) error {
-	var share leaseShare
-	for _, r := range part {
-		share.add(l.s.core, r.lease)
+// try is [core.writeLeased] for a renewal.
+func (l *renewer) try(ctx context.Context, part []renewal, timeouts int, write func(context.Context) error) (locked bool, err error) {
+	rows := make([]*row, len(part))
+	for i, r := range part {
+		rows[i] = r.row
 	}
-	err := l.s.withLockTimeout(ctx, &l.limit, lockLimit, func(ctx context.Context) error { return share.run(ctx, failures, write) })
-	if err == nil {
-		return nil
+	if locked, err = l.s.writeLeased(ctx, rows, timeouts, write); err == nil {
+		return false, nil
 	}
 	for i, r := range part {
 		part[i].kept = false
@@ -156,7 +152,7 @@ func (l *renewer) try(ctx context.Context, part []renewal, failures int, lockLim
 			r.row.flight.Propose(r.next)
 		}
 	}
-	return err
+	return locked, err
 }
 
 // renewSome renews rows in one transaction. It calls first when the transaction begins.

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -86,7 +87,7 @@ func (r *tablePoller) hiding() (all []*consumer) {
 
 // mayHaveRevived returns the consumers that need a check of their own. After an error, that is all.
 func (r *tablePoller) mayHaveRevived(all []*consumer) (some []*consumer) {
-	ctx, end := Housekeeping(all[0].background, r.db, driver.Upkeep, PingTimeout)
+	ctx, end := Admit(all[0].background, r.db, admission.Chore, all[0].queue.Table.Name, PingTimeout)
 	defer end()
 	layouts := make([]*schema.Layout, len(all))
 	for i, c := range all {
@@ -108,7 +109,7 @@ func (r *tablePoller) mayHaveRevived(all []*consumer) (some []*consumer) {
 // restoreRevived makes the queue's revived rows due, and wakes its consumers.
 func (s *core) restoreRevived(ctx context.Context) error {
 	db := s.queue.DB
-	ctx, end := Housekeeping(ctx, db, driver.Upkeep, callTimeout)
+	ctx, end := Admit(ctx, db, admission.Chore, s.queue.Table.Name, callTimeout)
 	defer end()
 	for {
 		ids, err := schema.FindRevived(s.statementContext(ctx), s.layout, db.DB, reviveRows)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/symptom"
@@ -41,13 +42,13 @@ type core struct {
 	renewals      *flightLoop // nil without a lease
 	watcher       *flightLoop // see [session.watch]
 	ahead         *aheadGuard // nil without Table.ClaimAhead
+	activity      activity
 	cursor        cursor
 	levels        knownLevels
 	checks        backgroundChecks
 	quarantine    *quarantine      // of this queue in this process
 	deadTable     deadTableRefresh // statements that move rows to the dead-letter table
 	progressTurn  chan struct{}    // held during a write of progress, so that those use one connection
-	progressLimit timeLimit        // of those writes
 	stepCommits   GroupCommit[struct{}, *stepWrite]
 	role          atomic.Pointer[string] // of its connections; nil until [core.loadRole] has read it
 
@@ -73,7 +74,7 @@ func (s *core) callContext(ctx context.Context) (context.Context, context.Cancel
 	if s.queue.DB.OneWriter {
 		return ctx, func() {}
 	}
-	return ctxtime.Detach(ctx, callTimeout, callGrace)
+	return ctxtime.Detach(admission.As(ctx, s.claimCall()), callTimeout, callGrace)
 }
 
 // statementContext returns the context that a statement runs under. On a single-writer database it
@@ -147,9 +148,9 @@ func (c *periodicTask) do(ctx context.Context, s *core, by cadence, ask func(con
 	if int64(began) < next || !c.next.CompareAndSwap(next, math.MaxInt64) {
 		return
 	}
-	ctx, cancel := s.callContext(ctx)
-	defer cancel()
-	ctx, cancel = context.WithTimeout(ctx, by.limit)
+	ctx, end := s.admitCall(ctx)
+	defer end()
+	ctx, cancel := Line(s.queue.DB).Limit(ctx, by.limit)
 	defer cancel()
 	ask(ctx)
 	ended := s.now()

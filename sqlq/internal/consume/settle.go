@@ -25,7 +25,6 @@ type settler struct {
 	acksRejected atomic.Bool   // the database rejects every ack
 	unacked      unacked       // evidence for that from failed acks
 	reductions   throttle.Gate // the warning about a settlement that stored less
-	writeLimit   timeLimit     // of settlements of leased rows
 }
 
 // settleTogether settles rows in one transaction. If a row is rejected, the others are settled
@@ -35,37 +34,73 @@ func (s *settler) settleTogether(ctx context.Context, jobs []job) {
 		return
 	}
 	todo := pointers(jobs)
-	limit := s.lockTimeout(&s.writeLimit) // for the whole call, or each wait for one locked row would double it
+	var until time.Duration // when the rows need a renewal, or 0
+	if limit := s.shareOf(rowsOf(todo)...).limit(1); limit > 0 {
+		until = s.now() + limit
+	}
 	if !slices.ContainsFunc(todo, waits) {
-		s.settleGroup(ctx, todo, limit)
+		s.settleGroup(ctx, todo, until)
 		return
 	}
 	late := slices.DeleteFunc(slices.Clone(todo), func(j *job) bool { return !waits(j) })
 	if todo = slices.DeleteFunc(todo, waits); len(todo) > 0 {
-		s.settleGroup(ctx, todo, limit)
+		s.settleGroup(ctx, todo, until)
 	}
-	s.settleEach(ctx, late, limit)
+	slices.SortStableFunc(late, func(a, b *job) int { return a.timeouts - b.timeouts })
+	s.settleEach(ctx, late, until)
 }
 
-// waits reports whether a row's last settlement waited for a lock. Such rows are settled last.
+// waits reports whether a row may have blocked its last settlement. Such rows are settled last.
 func waits(j *job) bool { return j.waits }
 
-func (s *settler) settleGroup(ctx context.Context, todo []*job, limit time.Duration) {
-	err := s.withLockTimeout(ctx, &s.writeLimit, limit, func(ctx context.Context) error { return s.settleOnce(ctx, todo) })
+func rowsOf(todo []*job) []*row {
+	rows := make([]*row, len(todo))
+	for i, j := range todo {
+		rows[i] = j.row
+	}
+	return rows
+}
+
+// write is [core.writeLeased] for the rows of some jobs.
+func (s *settler) write(ctx context.Context, todo []*job, write func(context.Context) error) (locked bool, err error) {
+	timeouts := 0
+	for _, j := range todo {
+		timeouts = max(timeouts, j.timeouts)
+	}
+	return s.writeLeased(ctx, rowsOf(todo), timeouts, write)
+}
+
+func (s *settler) settleGroup(ctx context.Context, todo []*job, until time.Duration) {
+	locked, err := s.write(ctx, todo, func(ctx context.Context) error { return s.settleOnce(ctx, todo) })
 	switch {
 	case err == nil:
 		s.conclude(ctx, todo)
-	case s.classify(err).Waited && s.stmts.LockFree != nil:
+	case locked && s.stmts.LockFree != nil:
 		for _, j := range todo {
 			j.unsure = j.unsure || driver.IsUnsure(err)
 		}
 		s.failedSettlement(todo, err).Repeat(func() bool {
-			s.settleUnlocked(ctx, slices.Clone(todo), limit)
+			s.settleUnlocked(ctx, slices.Clone(todo), until)
 			return allSettled(todo)
 		})
+	case !locked && s.timedOut(err):
+		s.failTimedOut(todo, err)
 	default:
 		s.rejectsAllAcks(ctx, err) // check early, because claims continue meanwhile
-		s.settleBisecting(todo, s.failedSettlement(todo, err), s.alone(ctx, limit))
+		s.settleBisecting(todo, s.failedSettlement(todo, err), s.alone(ctx, until))
+	}
+}
+
+// failTimedOut fails a group that has reached its time limit. One row may be slow if the server has
+// confirmed the cancellation, or if another connection was no faster. The rows then continue one by one.
+func (s *settler) failTimedOut(todo []*job, err error) {
+	s.fail(todo, err)
+	for _, j := range todo {
+		j.timeouts++
+		if len(todo) > 1 && (s.classify(err).EndedByServer() || j.timeouts > 1) {
+			j.waits = true
+			j.timeouts = 0
+		}
 	}
 }
 
@@ -78,15 +113,21 @@ func pointers[T any](of []T) []*T {
 	return all
 }
 
-// alone settles rows in a separate transaction.
-func (s *settler) alone(ctx context.Context, limit time.Duration) settleFunc {
+// errRenewFirst ends a long series of transactions, because rows are not renewed while they are being settled.
+var errRenewFirst = errors.New("postponed until the lease is renewed")
+
+// alone settles rows in a separate transaction, unless the time until has passed.
+func (s *settler) alone(ctx context.Context, until time.Duration) settleFunc {
 	ctx = context.WithValue(ctx, bisectingKey{}, true)
 	return func(todo []*job) error {
-		err := s.withLockTimeout(ctx, &s.writeLimit, s.rowTimeout(todo[0], limit), func(ctx context.Context) error { return s.settleOnce(ctx, todo) })
-		if len(todo) == 1 {
-			todo[0].waits = s.classify(err).Waited
-			if errors.Is(err, ErrWaited) {
-				todo[0].timeouts++
+		if until > 0 && s.now() > until {
+			return errRenewFirst
+		}
+		_, err := s.write(ctx, todo, func(ctx context.Context) error { return s.settleOnce(ctx, todo) })
+		if j := todo[0]; len(todo) == 1 {
+			j.waits = s.classify(err).Waited
+			if s.timedOut(err) && !j.locked {
+				j.timeouts++
 			}
 		}
 		if err == nil {

@@ -393,14 +393,14 @@ func (s *settler) lockFreeStep(st *schema.Statement, e *entries) (driver.Step, *
 }
 
 // settleUnlocked settles the rows that nobody else has locked, and leaves the others for a retry.
-func (s *settler) settleUnlocked(ctx context.Context, todo []*job, limit time.Duration) {
+func (s *settler) settleUnlocked(ctx context.Context, todo []*job, until time.Duration) {
 	e := &entries{}
 	for _, j := range todo {
 		j.touched = false
 		e.addRow(j, j.row)
 	}
 	var free, locked []*job
-	err := s.withLockTimeout(ctx, &s.writeLimit, limit, func(ctx context.Context) error {
+	_, err := s.write(ctx, todo, func(ctx context.Context) error {
 		return s.run.run(ctx, func(ex driver.Execer) error {
 			free = free[:0]
 			locked = locked[:0]
@@ -422,8 +422,11 @@ func (s *settler) settleUnlocked(ctx context.Context, todo []*job, limit time.Du
 			return s.applyAll(ctx, ex, free)
 		})
 	})
-	if err != nil && len(free) == 0 {
+	if err != nil && len(free) == 0 { // no row is at fault, because that query waits for none
 		s.fail(todo, err)
+		for i := 0; i < len(todo) && s.timedOut(err); i++ {
+			todo[i].timeouts++
+		}
 		return
 	}
 	for _, j := range locked {
@@ -434,11 +437,11 @@ func (s *settler) settleUnlocked(ctx context.Context, todo []*job, limit time.Du
 	switch {
 	case err != nil && s.classify(err).Waited:
 		s.failedSettlement(free, err).Repeat(func() bool {
-			s.settleEach(ctx, free, limit)
+			s.settleEach(ctx, free, until)
 			return allSettled(free)
 		})
 	case err != nil:
-		s.settleBisecting(free, s.failedSettlement(free, err), s.alone(ctx, limit))
+		s.settleBisecting(free, s.failedSettlement(free, err), s.alone(ctx, until))
 	}
 	s.conclude(ctx, slices.DeleteFunc(todo, func(j *job) bool {
 		return slices.Contains(locked, j) || err != nil && slices.Contains(free, j)
@@ -451,8 +454,8 @@ const maxWaits = 3
 
 // settleEach settles rows one by one, so that a row that waits for a lock does not block the
 // others.
-func (s *settler) settleEach(ctx context.Context, todo []*job, limit time.Duration) {
-	by := s.alone(ctx, limit)
+func (s *settler) settleEach(ctx context.Context, todo []*job, until time.Duration) {
+	by := s.alone(ctx, until)
 	waits := 0
 	for i, j := range todo {
 		err := by([]*job{j})

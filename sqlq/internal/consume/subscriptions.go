@@ -10,6 +10,9 @@ import (
 // Consumes reports whether this process has an open session on the queue.
 func Consumes(s *Shared, queue schema.QueueKey) bool { return len(s.hub.sessions(queue)) > 0 }
 
+// ConsumesAny reports whether this process has an open session of any queue.
+func ConsumesAny(s *Shared) bool { return len(s.hub.queues()) > 0 }
+
 // SessionValues returns the context values of any open session, or else of the last one that closed.
 // They are for statements that touch no table, on a pool that requires a tenant.
 func SessionValues(s *Shared) runctx.Values {

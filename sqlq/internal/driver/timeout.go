@@ -3,12 +3,14 @@ package driver
 import (
 	"context"
 	"time"
+
+	"github.com/settlemq/settle/internal/admission"
 )
 
 type TimeLimitKey struct{}
 
 // WithTimeLimit returns a context under which the server cancels statements that exceed the time
-// limit.
+// limit. The limit grows while the server is slow; see [admission.Line.Patience].
 func WithTimeLimit(ctx context.Context, most time.Duration) context.Context {
 	return context.WithValue(ctx, TimeLimitKey{}, most)
 }
@@ -21,15 +23,23 @@ func Connected(ctx context.Context, cancel func(context.Context)) (over func()) 
 	if !ok {
 		return func() {}
 	}
+	began := time.Now()
+	ended := make(chan struct{})
 	asked := make(chan struct{})
 	timer := time.AfterFunc(most, func() {
 		defer close(asked)
+		select {
+		case <-ended:
+			return
+		case <-time.After(admission.PatienceOf(ctx, most) - time.Since(began)):
+		}
 		ctx, stop := context.WithTimeout(context.WithoutCancel(ctx), cancelTimeout)
 		defer stop()
 		cancel(ctx)
 	})
 	return func() {
 		if !timer.Stop() {
+			close(ended)
 			<-asked // the cancellation must not hit the connection's next statement
 		}
 	}

@@ -5,6 +5,18 @@ import "time"
 // This file has the events of a renewal. [Set.BeginRenewal] starts one, and exactly one of Renewed,
 // Missed and Failed ends it for each row. They do nothing for a row that was abandoned meanwhile.
 
+// Renewable returns the times of the tokens that [Set.BeginRenewal] would renew, oldest first.
+func (s *Set[D, S]) Renewable(upTo time.Duration) (written []time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for r := range s.writtenUpTo(upTo) {
+		if r.state.Phase == Running {
+			written = append(written, r.lease.Written)
+		}
+	}
+	return written
+}
+
 // BeginRenewal starts the renewal of the running rows whose token was written up to the given time,
 // and returns them.
 func (s *Set[D, S]) BeginRenewal(upTo time.Duration) (due []D) {

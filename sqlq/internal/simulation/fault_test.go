@@ -24,5 +24,8 @@ func (f fault) String() string {
 	if f.Kind == fakeclock.NoFault {
 		return string(f.Kind)
 	}
+	if f.Kind == fakeclock.Slow {
+		return fmt.Sprintf("%s (%v each, %d per second) from %v until %v for processes %v", f.Kind, f.Slowness.Delay, f.Slowness.PerSecond, f.From, f.Until, f.processes)
+	}
 	return fmt.Sprintf("%s from %v until %v for processes %v", f.Kind, f.From, f.Until, f.processes)
 }

@@ -12,6 +12,7 @@ import (
 // The limits of docs/guarantees.md, docs/sql-failover.md and docs/sql-publishing.md, for the app's defaults.
 const (
 	coveredOutage = 12 * time.Second // the manual says "about 15 s"
+	slowStatement = 2 * time.Second  // repeats no job, however long it lasts
 	cancelDelay   = 3 * time.Second  // the manual says "about 2 s"
 	drainTimeout  = 15 * time.Second
 	gracePeriod   = 30 * time.Second // within which a shutdown ends
@@ -45,13 +46,16 @@ func (s scenario) claimsHold() bool {
 	}
 	leased := s.form == lease || s.form == customRenew
 	stopsInOutage := s.shutdown > 0 && s.disturbed(0, s.shutdown, s.shutdown+gracePeriod)
+	if s.fault.Kind == fakeclock.Slow {
+		return !stopsInOutage
+	}
 	return leased && s.fault.Until-s.fault.From <= coveredOutage && !stopsInOutage
 }
 
 // outcomesHold reports whether the manual also promises that every outcome is stored. The transaction of
 // HandleTx ends with its connection.
 func (s scenario) outcomesHold() bool {
-	return s.fault.Kind == fakeclock.NoFault || s.claimsHold() && !s.handleTx
+	return s.fault.Kind == fakeclock.NoFault || s.claimsHold() && (!s.handleTx || s.fault.Kind == fakeclock.Slow)
 }
 
 // disturbed reports whether a process suffers or recovers from the fault between two times.

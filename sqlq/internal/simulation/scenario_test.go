@@ -67,7 +67,22 @@ func newScenario(seed uint64) scenario {
 	s.cancel = oneOf(r, 0, between(r, time.Second, 20*time.Second))
 	s.shutdown = oneOf(r, 0, between(r, time.Second, 20*time.Second))
 	s.starts = oneOf(r, [2]time.Duration{0, 0}, [2]time.Duration{0, time.Millisecond}, [2]time.Duration{time.Millisecond, 0})
+	if seed%7 == 3 {
+		s.fault = slowFault(r, s.fault)
+	}
 	return s
+}
+
+// slowFault makes the server slow from the start of f, for up to two leases.
+func slowFault(r *rand.Rand, f fault) fault {
+	f.Kind = fakeclock.Slow
+	f.Until = f.From + between(r, 10*time.Second, time.Minute)
+	f.Slowness = oneOf(r,
+		&fakeclock.Slowness{Delay: slowStatement},
+		&fakeclock.Slowness{Delay: between(r, 0, slowStatement)},
+		&fakeclock.Slowness{PerSecond: 8 + r.IntN(30)},
+	)
+	return f
 }
 
 // newFault returns a fault that spans a renewal, or the claim, the steps or the settlement of j.

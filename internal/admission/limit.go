@@ -1,0 +1,142 @@
+package admission
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+const (
+	// A time limit covers at least this many of the server's recent response times. A call on a new
+	// connection needs several round trips.
+	patienceFactor = 8
+	maxPatience    = 30 * time.Second
+)
+
+// Patience returns a time limit, or a longer one while the server is slow. Cancelling a statement that
+// is only slow would lose its work and add to the load.
+func (l *Line) Patience(limit time.Duration) time.Duration {
+	return max(limit, min(patienceFactor*l.Latency(), maxPatience))
+}
+
+// PatienceOf is [Line.Patience] for the line that ctx has entered, if there is one.
+func PatienceOf(ctx context.Context, limit time.Duration) time.Duration {
+	return markOf(ctx).line.Patience(limit)
+}
+
+// Limit is like [context.WithTimeout], but its time starts again whenever a statement gets a connection,
+// and grows with [Line.Patience]. Zero means no limit.
+func (l *Line) Limit(ctx context.Context, length time.Duration) (context.Context, context.CancelFunc) {
+	switch {
+	case length == 0:
+		return ctx, func() {}
+	case l == nil:
+		return context.WithTimeout(ctx, length)
+	}
+	return l.newLimit(ctx, length, false)
+}
+
+// limit is the context of [Line.Limit]. It has the deadline and the values of its parent.
+type limit struct {
+	context.Context
+	line   *Line
+	length time.Duration // 0 is unlimited
+	outer  *limit        // may be nil
+	ends   context.Context
+	cancel context.CancelCauseFunc
+
+	mu    sync.Mutex // guards the fields below
+	began time.Time
+	timer *time.Timer // nil until it is needed
+}
+
+type limitKey struct{}
+
+// BelongsToCall implements runctx.CallKey.
+func (limitKey) BelongsToCall() {}
+
+func limitOf(ctx context.Context) *limit {
+	c, _ := ctx.Value(limitKey{}).(*limit)
+	return c
+}
+
+// newLimit returns a limit. With lenient, a running statement may outlast the deadline of parent.
+func (l *Line) newLimit(parent context.Context, length time.Duration, lenient bool) (context.Context, context.CancelFunc) {
+	c := &limit{Context: parent, line: l, length: length, outer: limitOf(parent), began: time.Now()}
+	stop := func() bool { return false }
+	if _, timed := parent.Deadline(); lenient && timed && parent.Err() == nil {
+		c.ends, c.cancel = context.WithCancelCause(context.WithoutCancel(parent))
+		stop = context.AfterFunc(parent, c.check)
+	} else {
+		c.ends, c.cancel = context.WithCancelCause(parent)
+	}
+	if length > 0 {
+		c.check()
+	}
+	return c, func() {
+		stop()
+		c.cancel(nil)
+		c.check()
+	}
+}
+
+// check ends the context if its time has passed, and otherwise sets the timer.
+func (c *limit) check() {
+	length := c.length
+	ended := c.Context.Err()
+	switch ended {
+	case context.Canceled:
+		c.cancel(ended)
+	case context.DeadlineExceeded:
+		length = 0
+	}
+	length = c.line.Patience(length)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	left := time.Until(c.began.Add(length))
+	switch {
+	case c.ends.Err() != nil:
+		if c.timer != nil {
+			c.timer.Stop()
+		}
+	case left <= 0:
+		c.cancel(context.DeadlineExceeded)
+	case c.timer == nil:
+		c.timer = time.AfterFunc(left, c.check)
+	default:
+		c.timer.Reset(left)
+	}
+}
+
+// restart starts the time again for the next statement, unless the parent has ended. c may be nil.
+func (c *limit) restart() {
+	for ; c != nil; c = c.outer {
+		if err := c.Context.Err(); err != nil {
+			c.cancel(err)
+		}
+		c.mu.Lock()
+		c.began = time.Now()
+		c.mu.Unlock()
+	}
+}
+
+func (c *limit) Done() <-chan struct{} { return c.ends.Done() }
+
+// Err implements context.Context. The standard library can report an exceeded deadline only for a fixed time.
+func (c *limit) Err() error {
+	err := c.ends.Err()
+	if err != nil && context.Cause(c.ends) == context.DeadlineExceeded {
+		return context.DeadlineExceeded
+	}
+	return err
+}
+
+// AfterFunc lets derived contexts follow c without a goroutine.
+func (c *limit) AfterFunc(f func()) (stop func() bool) { return context.AfterFunc(c.ends, f) }
+
+func (c *limit) Value(key any) any {
+	if key == (limitKey{}) {
+		return c
+	}
+	return c.Context.Value(key)
+}
