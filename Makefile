@@ -78,7 +78,7 @@ BASE ?= main
 COUNT ?= 10
 
 # make compat runs the tests of the last release.
-RELEASE ?= 51f87df
+RELEASE ?= e234b5ce
 COMPAT_SERVICES = rabbit postgres pgbouncer mysql pulsar kafka
 
 BENCH_SERVICES = rabbit postgres mysql mariadb pulsar kafka
