@@ -84,6 +84,8 @@ func (x *execution) outcome(o settle.Outcome) settle.Outcome {
 		return settle.DeadLetter(stopped)
 	case !sleeps.wake.IsZero():
 		return x.sleepOutcome(&sleeps, o)
+	case sleeps.interrupted && o.Action() != settle.ActionRetry && o.Action() != settle.ActionSnooze:
+		return settle.Snooze(0) // o would end the job without its sleep
 	}
 	return o
 }

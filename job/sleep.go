@@ -31,6 +31,7 @@ import (
 // stored. A deadline or a shutdown does not end a sleep. On the handler's own goroutine, neither does a
 // context that is cancelled before the call, such as that of an errgroup after Wait.
 func Sleep(ctx context.Context, name string, d time.Duration) (err error) {
+	defer func() { noteInterruptedSleep(ctx, err) }()
 	cancellable := ctx.Err() == nil || !onHandlerGoroutine()
 	c, err := beginStep(ctx, name, steplog.Sleep)
 	if err != nil {
@@ -65,7 +66,8 @@ type sleepState struct {
 	wake time.Time // zero unless the job is suspended
 	errs []error   // those that Sleep has returned to suspend it
 
-	cancelled []cancelledSleep
+	cancelled   []cancelledSleep
+	interrupted bool // a Sleep has returned the cancellation of the whole run, as in a shutdown
 
 	failures []stepFailure
 	cutShort bool // the handler's context was cancelled during a step, as in a shutdown

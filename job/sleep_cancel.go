@@ -42,6 +42,19 @@ func (c *stepCall) cancelSleep(ctx context.Context, until time.Time) error {
 	return err
 }
 
+// noteInterruptedSleep records that a Sleep returns err because the whole run was cancelled before the
+// sleep could begin. The handler cannot tell that error from a cancellation of its own, and may ignore it.
+func noteInterruptedSleep(ctx context.Context, err error) {
+	x, ok := ctx.Value(executionKey{}).(*execution)
+	if !ok || x.steps.Load() == nil || !errors.Is(err, context.Canceled) || x.Err() == nil {
+		return
+	}
+	s := x.steps.Load()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.sleeps.interrupted = true
+}
+
 // resumeCancelled suspends the job for each cancelled sleep whose error the handler has returned. Such a
 // handler treats every error of Sleep as a snooze, and would otherwise fail on each attempt.
 func (z *sleepState) resumeCancelled(returned error) {
