@@ -36,6 +36,7 @@ func TestContract(t *testing.T) {
 func fixture(newBroker func() *settlemem.Broker) settletest.Fixture {
 	return settletest.Fixture{
 		CountsSnoozes: true,
+		CountsCrashes: true,
 		Lease:         50 * time.Millisecond, // deliveries have no lease
 		New: func(_ testing.TB, spec settletest.Spec) *settletest.Queue {
 			broker := newBroker()
@@ -44,6 +45,7 @@ func fixture(newBroker func() *settlemem.Broker) settletest.Fixture {
 			made := &settletest.Queue{
 				Source:    queue,
 				Publish:   queue.Publish,
+				Publisher: queue,
 				Remaining: func(context.Context) (int, error) { return queue.Len(), nil },
 				Sever: func(context.Context) error {
 					broker.Sever()

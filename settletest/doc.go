@@ -24,7 +24,8 @@
 //
 // A failure states the broken rule and the events that the suite observed. A rule that needs an
 // optional field of [Queue] fails until the field is set or the rule is listed in Fixture.Gaps. A
-// source that promises order across consumers should also set Fixture.Ordered.
+// source that promises order across consumers should also set Fixture.Ordered, and a backend with a
+// publisher should set Queue.Publisher.
 //
 // # Lease renewal
 //
@@ -90,4 +91,27 @@
 // If the connection fails during Settle, the source cannot know whether the broker applied the verdict.
 // It reports [settle.ErrSessionLost], and the suite accepts both results: the message is gone, or it is
 // redelivered. A delivery that Queue.Sever took away before Settle was called must be redelivered.
+//
+// # Crash counts
+//
+// Options.MaxCrashes dead-letters a message that keeps killing its process. A source supports it by
+// setting StoreCrashes in [settle.Traits], whose documentation has the rules. Keep the count on the
+// server. If it is lost with the process, the message never reaches the limit, and crashes the service
+// at every start.
+//
+// [RuleCrashes] opens the source with Registration.MaxCrashes, imitates crashes with Queue.Sever, and
+// reads the count through Queue.Second as well. The rule is skipped if the source rejects MaxCrashes or
+// has no StoreCrashes, or if the fixture has no Sever or no dead-letter queue. It is also skipped if Sever
+// ends only a lease, and the source counts an attempt instead of a crash: Sever may have cleared the
+// lease, which no crash does. Set Fixture.CountsCrashes to make each of these a failure.
+//
+// # Publishers
+//
+// A [settle.Publisher] must apply Message.Delay and Message.Unique, or reject the message with an error
+// that is marked by [settle.Permanent]. It may support some settings of [settle.Unique] and reject
+// others. A publisher that ignored them would run jobs early or twice, and report no error.
+//
+// [RulePublisher] tests Queue.Publisher. A message with a short delay must arrive, and one with a delay
+// of ten minutes must stay in the queue. The rule does not measure the precision of a delay. It also
+// publishes duplicates with a plain key, and with Unique.For, Tell, Scope and Replace.
 package settletest

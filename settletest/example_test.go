@@ -22,6 +22,7 @@ func ExampleRun() {
 				queue := &settletest.Queue{
 					Source:    orders,
 					Publish:   orders.Publish,
+					Publisher: orders,
 					Remaining: func(context.Context) (int, error) { return orders.Len(), nil },
 					DeadLetters: func(context.Context) ([]settletest.DeadLetter, error) {
 						var all []settletest.DeadLetter

@@ -35,6 +35,10 @@ type Fixture struct {
 	// also accepts a count that is always 0.
 	CountsSnoozes bool
 
+	// CountsCrashes declares that the source supports Options.MaxCrashes, and that Queue.Sever looks
+	// like a crash to it. [RuleCrashes] then fails where it would otherwise be skipped.
+	CountsCrashes bool
+
 	// Gaps maps each unsupported rule to the reason. These rules are skipped and listed in the
 	// output. An unknown rule or an empty reason fails the suite.
 	//
@@ -110,6 +114,11 @@ type Queue struct {
 	// CorrelationID, Type and ContentType. [RuleExpires] sets Expires, and [RuleHandover] sets Key.
 	Publish func(ctx context.Context, msgs ...settle.Message) error
 
+	// Publisher opts in to [RulePublisher]. It is the backend's own publisher, with this queue as its
+	// destination. The suite calls it after Source has been open once, and sets only Body, Delay and
+	// Unique. If Publisher is nil, the rule is skipped.
+	Publisher settle.Publisher
+
 	// Remaining counts ready, delayed and unsettled messages. It may lag, but must become exact
 	// once no consumer is open. If it is nil, the suite publishes a final message and checks that
 	// no other arrives before it.
@@ -121,7 +130,7 @@ type Queue struct {
 
 	// Sever takes the deliveries in flight away from the consumer, like a broken connection or an
 	// expired lease, and returns when that is done. If it is nil, list the rules for lost sessions
-	// in Gaps.
+	// in Gaps. For [RuleCrashes], it must make a lease expire instead of clearing it.
 	Sever func(ctx context.Context) error
 
 	// PublishAttempt publishes a message whose next delivery has the given attempt, 2 or more. If

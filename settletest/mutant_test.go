@@ -2,6 +2,7 @@ package settletest
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -30,6 +31,8 @@ type mutant struct {
 	settled func(m *mutated, s *settle.Settlement) // changes its result after Settle
 	stop    func(m *mutated, ctx context.Context) error
 	close   func(m *mutated, ctx context.Context) error
+	store   func(m *mutated, ctx context.Context, d *settle.Delivery, n int) error // replaces Traits.StoreCrashes
+	enqueue func(m *mutated, ctx context.Context, msg settle.Message) error        // replaces Queue.Publisher
 	walk    walk
 	depth   func(d *settle.Depth) // modifies the result of Depth
 }
@@ -92,6 +95,7 @@ type shared struct {
 	after     context.Context // outlives the case; ends with the enclosing test
 	sessions  atomic.Int32    // opened so far
 	unsettled atomic.Int64
+	receives  atomic.Int64  // the calls that paced has counted
 	single    chan struct{} // the active session holds its token; nil: all sessions receive
 	once      atomic.Bool   // for faults that occur only once
 	severed   atomic.Bool   // set by Queue.Sever
@@ -123,6 +127,9 @@ func (m *mutated) openReal(ctx context.Context, r settle.Registration) (settle.C
 
 func (m *mutated) Traits() settle.Traits {
 	t := m.Consumer.Traits()
+	if m.store != nil {
+		t.StoreCrashes = func(ctx context.Context, d *settle.Delivery, n int) error { return m.store(m, ctx, d, n) }
+	}
 	if m.traits != nil {
 		m.traits(m, &t)
 	}
@@ -191,6 +198,18 @@ func (m *mutated) Close(ctx context.Context) error {
 	return m.Consumer.Close(ctx)
 }
 
+// Publish implements settle.Publisher.
+func (m *mutated) Publish(ctx context.Context, msgs ...settle.Message) error {
+	if m.enqueue == nil {
+		return m.queue.Publish(ctx, msgs...)
+	}
+	var errs []error
+	for _, msg := range msgs {
+		errs = append(errs, m.enqueue(m, ctx, msg))
+	}
+	return errors.Join(errs...)
+}
+
 // publish puts a message into a queue of the broker.
 func (m *mutated) publish(to string, msg settle.Message) {
 	_ = m.broker.Queue(to).Publish(context.Background(), msg)
@@ -226,6 +245,7 @@ func (b mutant) fixture(t testing.TB, deadline time.Duration) Fixture {
 			q := &Queue{
 				Source:    m,
 				Publish:   m.queue.Publish,
+				Publisher: m,
 				Remaining: func(context.Context) (int, error) { return m.queue.Len(), nil },
 				Sever: func(context.Context) error {
 					m.broker.Sever()

@@ -116,6 +116,28 @@ var mutants = []struct {
 			d.Expires = time.Now()
 		}
 	}}},
+	{RulePublisher, "Delay is ignored", `handled "long delay"`, changeMessage(func(msg *settle.Message) { msg.Delay = 0 })},
+	{RulePublisher, "a delayed message is lost", `accepted ["short delay" "last"]`, losesDelayed(0)},
+	{RulePublisher, "a message with a long delay is lost", "0 messages are in the queue, and 1 should be", losesDelayed(time.Minute)},
+	{RulePublisher, "Unique is ignored", `handled "Key: duplicate"`, changeMessage(func(msg *settle.Message) { msg.Unique = settle.Unique{} })},
+	{RulePublisher, "Unique.For is ignored", `handled "For: after the ack"`, changeMessage(func(msg *settle.Message) { msg.Unique.For = 0 })},
+	{RulePublisher, "Unique.Tell is ignored", `publishing "Tell: duplicate" returned <nil>`, changeMessage(func(msg *settle.Message) { msg.Unique.Tell = false })},
+	{RulePublisher, "Unique.Scope is ignored", `"Scope: during a run"`, changeMessage(func(msg *settle.Message) { msg.Unique.Scope = settle.UniqueUntilDone })},
+	{RulePublisher, "Unique.Replace is ignored", `handled "Replace: first"`, changeMessage(func(msg *settle.Message) { msg.Unique.Replace = false })},
+	{RulePublisher, "a key is never freed", `accepted ["Key: after the ack"`, changeMessage(func(msg *settle.Message) {
+		if msg.Unique.Key == "Key" {
+			msg.Unique.For = time.Hour
+		}
+	})},
+	{RulePublisher, "a rejection is not permanent", "mark a rejection with settle.Permanent", rejectsOptions(errors.New("not supported"))},
+	{RulePublisher, "a rejected message is published", `only ["last"] should have been delivered`, mutant{enqueue: func(m *mutated, ctx context.Context, msg settle.Message) error {
+		if msg.Delay == 0 {
+			return m.queue.Publish(ctx, msg)
+		}
+		m.publish(mutantQueue, settle.Message{Body: msg.Body})
+		return errUnsupported
+	}}},
+	{RulePublisher, "every message is rejected", "has only a body", mutant{enqueue: func(*mutated, context.Context, settle.Message) error { return errUnsupported }}},
 	{RuleBatch, "the first outcome settles all", "", mutant{settle: func(m *mutated, ctx context.Context, batch []settle.Settlement) {
 		for i := range batch {
 			batch[i].Verdict = batch[0].Verdict
@@ -178,6 +200,24 @@ var mutants = []struct {
 		return n
 	})},
 	{RuleReopen, "there is no second session", "after the session was lost 1 time", noSecondSession},
+	{RuleCrashes, "no crash is counted", "after a crash Delivery.Crashes is 0", changeCrashes(func(int) int { return 0 })},
+	{RuleCrashes, "StoreCrashes stores nothing", "after StoreCrashes and a crash Delivery.Crashes is 1", storesNoCrashes},
+	{RuleCrashes, "the count stops at 2", "is 2, and should be at least 3", changeCrashes(func(n int) int { return min(n, 2) })},
+	{RuleCrashes, "one crash counts as three", "is 3, and should be at most 2", changeCrashes(func(n int) int { return 3 * n })},
+	{RuleCrashes, "StoreCrashes fails", "StoreCrashes returned busy", mutant{store: func(*mutated, context.Context, *settle.Delivery, int) error {
+		return errors.New("busy")
+	}}},
+	{RuleCrashes, "a crash spends an attempt", "has attempt 2, and should still have 1", mutant{arrive: func(_ *mutated, d *settle.Delivery) {
+		d.Attempt += d.Crashes
+	}}},
+	{RuleCrashes, "a release resets the count", "and a release Delivery.Crashes is 0", countsReleases},
+	{RuleCrashes, "a release keeps the raised count", "and a release Delivery.Crashes is 5", mutant{verdict: func(_ *mutated, s *settle.Settlement) {
+		s.Delivery.Crashes++
+	}}},
+	{RuleCrashes, "a deferral resets the count", "and a deferral Delivery.Crashes is 0", mutant{verdict: func(_ *mutated, s *settle.Settlement) {
+		s.Verdict.Deferred = false
+	}}},
+	{RuleCrashes, "a retry keeps the count", "and a retry Delivery.Crashes is 4", replaceAction(settle.ActionRetry, settle.ActionRelease)},
 	{RuleRefusedAck, "a refusal is told as an outage", "no NoticeRefused reports it", onRefusal(func(_ *mutated, s *settle.Settlement) {
 		s.Err = errors.New("busy")
 	})},
@@ -376,6 +416,18 @@ func replaceAction(from, to settle.Action) mutant {
 	}}
 }
 
+// paced makes every tenth Receive of a mutant take time, because an endless redelivery loop would stop
+// the fake clock. The first redeliveries take no time, so they precede the next poll of the case.
+func paced(b mutant) mutant {
+	b.receive = func(m *mutated, ctx context.Context, buf []*settle.Delivery) (int, error) {
+		if m.receives.Add(1)%10 == 0 {
+			time.Sleep(10 * time.Millisecond)
+		}
+		return m.Consumer.Receive(ctx, buf)
+	}
+	return b
+}
+
 // ignores returns a mutant that reports success for the action a without applying it.
 func ignores(a settle.Action) mutant {
 	return mutant{settle: func(m *mutated, ctx context.Context, batch []settle.Settlement) {
@@ -463,19 +515,16 @@ var (
 	countsReleases      = replaceAction(settle.ActionRelease, settle.ActionRetry)
 	losesReleases       = replaceAction(settle.ActionRelease, settle.ActionAck)
 	losesDeadLetters    = replaceAction(settle.ActionDeadLetter, settle.ActionAck)
-	releasesDeadLetters = replaceAction(settle.ActionDeadLetter, settle.ActionRelease)
+	releasesDeadLetters = paced(replaceAction(settle.ActionDeadLetter, settle.ActionRelease))
 
-	neverCounts = changeAttempt(func(*mutated, int) int {
-		time.Sleep(time.Millisecond) // slow down the endless retry loop
-		return 1
-	})
+	neverCounts    = paced(changeAttempt(func(*mutated, int) int { return 1 }))
 	countsFromZero = changeAttempt(func(_ *mutated, n int) int { return n - 1 })
 	countsFromTwo  = changeAttempt(func(_ *mutated, n int) int { return n + 1 })
 
-	requeuesRejected = onRefusal(func(m *mutated, s *settle.Settlement) {
+	requeuesRejected = paced(onRefusal(func(m *mutated, s *settle.Settlement) {
 		m.settleInstead(s, settle.ActionRelease)
 		s.Err = &settle.RefusedError{Reason: "a rule", PutOff: true}
-	})
+	}))
 	dropsRejected = onRefusal(func(m *mutated, s *settle.Settlement) {
 		m.settleInstead(s, settle.ActionDrop)
 		s.Err = nil

@@ -29,6 +29,7 @@ const (
 	RuleSnoozeCount       Rule = "snooze-count"
 	RuleSnoozeRestart     Rule = "snooze-restart"
 	RuleExpires           Rule = "expires"
+	RulePublisher         Rule = "publisher"
 	RuleBatch             Rule = "batch"
 	RuleBatchLength       Rule = "batch-length"
 	RuleBatchPanic        Rule = "batch-panic"
@@ -56,6 +57,7 @@ const (
 	RuleSeverContext      Rule = "sever-context"
 	RuleSeverAttempt      Rule = "sever-attempt"
 	RuleReopen            Rule = "reopen"
+	RuleCrashes           Rule = "crashes"
 	RuleRefusedAck        Rule = "refused-ack"
 	RuleRefusedRetry      Rule = "refused-retry"
 	RuleRefusedDeadLetter Rule = "refused-dead-letter"
@@ -132,6 +134,7 @@ var rules = []struct {
 	{RuleSnoozeCount, "a source with Traits.Snoozes counts each snooze in Delivery.Snoozes, keeps the count across retries, and does not count a deferral"},
 	{RuleSnoozeRestart, "a snooze spends no attempt across a restart, and its delay survives wherever that of a RetryAfter does"},
 	{RuleExpires, "an expired message reaches no handler, even as a retry; a dead letter does not expire"},
+	{RulePublisher, "a publisher applies Message.Delay and Message.Unique or rejects them with a permanent error, and never ignores them"},
 	{RuleBatch, "each delivery of a batch gets its own outcome"},
 	{RuleBatchLength, "a batch handler that returns the wrong number of outcomes has failed for the whole batch"},
 	{RuleBatchPanic, "a batch handler that panics has failed for the whole batch"},
@@ -159,6 +162,7 @@ var rules = []struct {
 	{RuleSeverContext, "the context of a handler whose session or lease is lost ends with that cause"},
 	{RuleSeverAttempt, "the attempt does not decrease when a session is lost"},
 	{RuleReopen, "after a lost session the consumer recovers and handles both queued and new messages"},
+	{RuleCrashes, "a source with Traits.StoreCrashes keeps a crash count across lost sessions and releases, spends no attempt on a crash, and resets the count after a retry"},
 	{RuleRefusedAck, "a message whose ack is rejected is reported with the reason, blocks no other, is neither looped nor dead-lettered, and is acknowledged once the server allows it"},
 	{RuleRefusedRetry, "a message whose retry is rejected is reported with the reason, blocks no other, does not loop, survives the end of its session, and is retried once the server allows it"},
 	{RuleRefusedDeadLetter, "a message whose dead letter is rejected is reported with the reason, blocks no other, does not loop, survives the end of its session, and is dead-lettered once the server allows it"},

@@ -28,18 +28,27 @@ func (c *testCase) registration() settle.Registration {
 	}
 }
 
-// session opens the queue's source, and retries as the runtime does, because a source may not have
-// noticed a severed connection yet. The session is closed at the latest when the case ends.
+// session opens the queue's source, or ends the case.
 func (c *testCase) session() *session {
 	c.Helper()
-	ctx, cancel := c.deadlineContext()
-	defer cancel()
-	consumer, err := c.queue.Source.Open(ctx, c.registration())
-	for err != nil && !errors.As(err, new(*settle.ConfigError)) && ctxtime.Sleep(ctx, 50*time.Millisecond) {
-		consumer, err = c.queue.Source.Open(ctx, c.registration())
-	}
+	s, err := c.trySession(c.queue.Source, c.registration())
 	if err != nil {
 		c.fatal("Open returned %v", err)
+	}
+	return s
+}
+
+// trySession opens a source, and retries as the runtime does, because a source may not have noticed a
+// severed connection yet. The session is closed at the latest when the case ends.
+func (c *testCase) trySession(source settle.Source, r settle.Registration) (*session, error) {
+	ctx, cancel := c.deadlineContext()
+	defer cancel()
+	consumer, err := source.Open(ctx, r)
+	for err != nil && !errors.As(err, new(*settle.ConfigError)) && ctxtime.Sleep(ctx, 50*time.Millisecond) {
+		consumer, err = source.Open(ctx, r)
+	}
+	if err != nil {
+		return nil, err
 	}
 	s := &session{c: c, Consumer: consumer, traits: consumer.Traits()}
 	c.Cleanup(func() {
@@ -49,7 +58,7 @@ func (c *testCase) session() *session {
 			_ = s.Close(ctx)
 		}
 	})
-	return s
+	return s, nil
 }
 
 // receive waits for n deliveries, one at a time.
