@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -22,7 +23,9 @@ func get(h http.Handler, path string) (int, string) {
 	return w.Code, w.Body.String()
 }
 
-func TestHandler(t *testing.T) {
+func TestHandler(t *testing.T) { synctest.Test(t, testHandler) }
+
+func testHandler(t *testing.T) {
 	var broker settlemem.Broker
 	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
 	reg := rt.Handle(broker.Queue("orders"), func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})

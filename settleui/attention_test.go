@@ -22,8 +22,7 @@ import (
 
 // inBubble runs a test on a fake clock.
 func inBubble(t *testing.T, test func(*testing.T, *database)) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) { test(t, newDatabase(t)) })
+	onFakeClock(t, func(t *testing.T) { test(t, newDatabase(t)) })
 }
 
 // eachViewpoint runs a test for the UI of a worker without shared control, and for a standalone UI that
@@ -155,20 +154,20 @@ func TestAttention_BackgroundWorkNeedsNeitherWorkersNorControl(t *testing.T) {
 }
 
 func TestAttention_FailedChecksAreNotGoodNews(t *testing.T) {
-	t.Parallel()
-	d := newDatabase(t)
-	for want, o := range map[string]settleui.Options{
-		"An outbox could not be checked":              {Outboxes: []*outbox.Box{outbox.New(d.DB, outbox.Standard("absent"), outbox.Options{})}},
-		"The schedules could not be checked":          {Schedulers: []*schedule.Scheduler{{DB: d.DB}}},
-		"The batches of absent could not be checked":  {Batches: []*batch.Batches{batch.New(d.Queue(sqlq.Jobs("absent", "a")), batch.Options{})}},
-		"Other processes could not be checked":        {Control: control.New(d.DB, control.Options{Table: "absent"})},
-		"The backlog of orders could not be checked:": {Sources: sourcesOf(&brokerQueue{err: errors.New("connection refused")})},
-	} {
-		text := d.standalone(o).open("").text()
-		assert.Contains(t, text, want)
-		assert.Contains(t, text, "Some checks failed")
-		assert.NotContains(t, text, "Nothing needs attention")
-	}
+	inBubble(t, func(t *testing.T, d *database) {
+		for want, o := range map[string]settleui.Options{
+			"An outbox could not be checked":              {Outboxes: []*outbox.Box{outbox.New(d.DB, outbox.Standard("absent"), outbox.Options{})}},
+			"The schedules could not be checked":          {Schedulers: []*schedule.Scheduler{{DB: d.DB}}},
+			"The batches of absent could not be checked":  {Batches: []*batch.Batches{batch.New(d.Queue(sqlq.Jobs("absent", "a")), batch.Options{})}},
+			"Other processes could not be checked":        {Control: control.New(d.DB, control.Options{Table: "absent"})},
+			"The backlog of orders could not be checked:": {Sources: sourcesOf(&brokerQueue{err: errors.New("connection refused")})},
+		} {
+			text := d.standalone(o).open("").text()
+			assert.Contains(t, text, want)
+			assert.Contains(t, text, "Some checks failed")
+			assert.NotContains(t, text, "Nothing needs attention")
+		}
+	})
 }
 
 func TestAttention_NamesQueuesWhoseWorkersDoNotReport(t *testing.T) {

@@ -16,34 +16,34 @@ import (
 )
 
 func TestOutbox_ShowsItsBacklog(t *testing.T) {
-	t.Parallel()
-	d := newDatabase(t)
-	box := outbox.New(d.DB, outbox.Standard("events"), outbox.Options{})
-	require.NoError(t, box.CreateTable(t.Context()))
-	require.NoError(t, box.Publisher().Publish(t.Context(), settle.Message{To: "a"}, settle.Message{To: "a"}, settle.Message{To: "a", Delay: time.Hour}))
-	page := d.standalone(settleui.Options{Outboxes: []*outbox.Box{box}}).open("").follow("Outbox")
-	assert.Contains(t, page.text(), "events sqlite Ready 2 Running 0 Scheduled 1 Oldest")
-	assert.Contains(t, page.follow("0 dead letters").text(), "No dead letters.")
+	inBubble(t, func(t *testing.T, d *database) {
+		box := outbox.New(d.DB, outbox.Standard("events"), outbox.Options{})
+		require.NoError(t, box.CreateTable(t.Context()))
+		require.NoError(t, box.Publisher().Publish(t.Context(), settle.Message{To: "a"}, settle.Message{To: "a"}, settle.Message{To: "a", Delay: time.Hour}))
+		page := d.standalone(settleui.Options{Outboxes: []*outbox.Box{box}}).open("").follow("Outbox")
+		assert.Contains(t, page.text(), "events sqlite Ready 2 Running 0 Scheduled 1 Oldest")
+		assert.Contains(t, page.follow("0 dead letters").text(), "No dead letters.")
+	})
 }
 
 func TestSchedules_ShowLastAndNextRun(t *testing.T) {
-	t.Parallel()
-	d := newDatabase(t)
-	scheduler := &schedule.Scheduler{DB: d.DB, Logger: d.log.logger(), Entries: []schedule.Entry{{
-		Name: "digest", When: schedule.Every(time.Second), To: d.emails, Message: func(time.Time) settle.Message { return settle.Message{} },
-	}}}
-	v := d.standalone(settleui.Options{Schedulers: []*schedule.Scheduler{scheduler}})
-	assert.Contains(t, v.open("").follow("Schedules").text(), "table does not exist")
-	require.NoError(t, scheduler.CreateTable(t.Context()))
-	assert.Regexp(t, `digest every 1s – .* UTC`, v.open("?view=schedules").text())
+	inBubble(t, func(t *testing.T, d *database) {
+		scheduler := &schedule.Scheduler{DB: d.DB, Logger: d.log.logger(), Entries: []schedule.Entry{{
+			Name: "digest", When: schedule.Every(time.Second), To: d.emails, Message: func(time.Time) settle.Message { return settle.Message{} },
+		}}}
+		v := d.standalone(settleui.Options{Schedulers: []*schedule.Scheduler{scheduler}})
+		assert.Contains(t, v.open("").follow("Schedules").text(), "table does not exist")
+		require.NoError(t, scheduler.CreateTable(t.Context()))
+		assert.Regexp(t, `digest every 1s – .* UTC`, v.open("?view=schedules").text())
 
-	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan error)
-	go func() { done <- scheduler.Run(ctx) }()
-	v.await("", "jobs/emails") // the first job was enqueued
-	cancel()
-	require.NoError(t, <-done)
-	assert.Regexp(t, `digest every 1s [^–]* UTC [^–]* UTC`, v.open("?view=schedules").text())
+		ctx, cancel := context.WithCancel(t.Context())
+		done := make(chan error)
+		go func() { done <- scheduler.Run(ctx) }()
+		v.await("", "jobs/emails") // the first job was enqueued
+		cancel()
+		require.NoError(t, <-done)
+		assert.Regexp(t, `digest every 1s [^–]* UTC [^–]* UTC`, v.open("?view=schedules").text())
+	})
 }
 
 type failingService struct{}
@@ -58,8 +58,9 @@ func (failingService) Serve(ctx context.Context, report func(error)) error {
 }
 
 func TestServices_ShowTheirStateAndError(t *testing.T) {
-	t.Parallel()
-	v := newDatabase(t).consume(nil, failingService{})
-	v.await(v.open("").follow("Services").address, "disk full")
-	assert.Contains(t, v.open("?view=services").text(), "exporter lost for")
+	onFakeClock(t, func(t *testing.T) {
+		v := newDatabase(t).consume(nil, failingService{})
+		v.await(v.open("").follow("Services").address, "disk full")
+		assert.Contains(t, v.open("?view=services").text(), "exporter lost for")
+	})
 }

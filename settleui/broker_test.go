@@ -41,18 +41,19 @@ func sourcesOf(q *brokerQueue) func(context.Context) ([]control.Watched, error) 
 }
 
 func TestBroker_RowHasTheDetailsWhileAllConsumersAreDown(t *testing.T) {
-	t.Parallel()
-	q := &brokerQueue{details: backlog.Details{Consumers: new(0), Retrying: new(4)}, depth: func() settle.Depth {
-		return settle.Depth{Ready: new(121), Delayed: new(6), InWork: new(0), Age: new(2 * time.Minute)}
-	}}
-	v := newDatabase(t).standalone(settleui.Options{Sources: sourcesOf(q)})
-	text := v.open("").text()
-	assert.Contains(t, text, "orders The queue has no consumer, and its backlog is 121.")
-	assert.Regexp(t, `0 consumers 121 2 4 0 – .* 2 min`, text)
-	q.details.Consumers = new(1)
-	assert.Contains(t, v.open("").text(), "Nothing needs attention in what could be checked")
-	q.details.Missing = true
-	assert.Regexp(t, `could not be checked: .* does not exist`, v.open("").text())
+	onFakeClock(t, func(t *testing.T) {
+		q := &brokerQueue{details: backlog.Details{Consumers: new(0), Retrying: new(4)}, depth: func() settle.Depth {
+			return settle.Depth{Ready: new(121), Delayed: new(6), InWork: new(0), Age: new(2 * time.Minute)}
+		}}
+		v := newDatabase(t).standalone(settleui.Options{Sources: sourcesOf(q)})
+		text := v.open("").text()
+		assert.Contains(t, text, "orders The queue has no consumer, and its backlog is 121.")
+		assert.Regexp(t, `0 consumers 121 2 4 0 – .* 2 min`, text)
+		q.details.Consumers = new(1)
+		assert.Contains(t, v.open("").text(), "Nothing needs attention in what could be checked")
+		q.details.Missing = true
+		assert.Regexp(t, `could not be checked: .* does not exist`, v.open("").text())
+	})
 }
 
 func TestBroker_UnknownConsumersAreJudgedByTwoReadings(t *testing.T) {

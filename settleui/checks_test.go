@@ -66,44 +66,46 @@ func serveLossy(t *testing.T, reads bool) (*visitor, *settlemem.Broker) {
 }
 
 func TestDeadLetters_NoPageOverridesLossCheck(t *testing.T) {
-	t.Parallel()
-	v, _ := serveLossy(t, true)
-	for _, page := range [][]string{
-		{},
-		{"state", "dead"},
-		{"state", "dead", "text", "order"},
-		{"letter", "1"},
-		{"letter", "1", "edit", ""},
-		{"letter", "1", "body", ""},
-		{"ask", "delete"},
-		{"ask", "send back"},
-	} {
-		shown := v.open(dead(append(page, "allow-loss", "on")...))
-		assert.Equal(t, http.StatusConflict, shown.code, page)
-		assert.Contains(t, shown.text(), "change its policy, or use the settle command with -allow-loss", page)
-	}
-	assert.Equal(t, http.StatusOK, v.open("").code)
+	onFakeClock(t, func(t *testing.T) {
+		v, _ := serveLossy(t, true)
+		for _, page := range [][]string{
+			{},
+			{"state", "dead"},
+			{"state", "dead", "text", "order"},
+			{"letter", "1"},
+			{"letter", "1", "edit", ""},
+			{"letter", "1", "body", ""},
+			{"ask", "delete"},
+			{"ask", "send back"},
+		} {
+			shown := v.open(dead(append(page, "allow-loss", "on")...))
+			assert.Equal(t, http.StatusConflict, shown.code, page)
+			assert.Contains(t, shown.text(), "change its policy, or use the settle command with -allow-loss", page)
+		}
+		assert.Equal(t, http.StatusOK, v.open("").code)
+	})
 }
 
 func TestRedrive_ConfirmationOffersLossOverride(t *testing.T) {
-	t.Parallel()
-	const warning = `change its policy, or tick "Allow data loss"`
-	for name, open := range map[string]func(*visitor) view{
-		"all":    func(v *visitor) view { return v.post(dead(), "ask", "send back", "all", "on") },
-		"letter": func(v *visitor) view { return v.open(dead("letter", "1")).follow("Redrive…") },
-		"editor": func(v *visitor) view { return v.open(dead("letter", "1")).follow("Edit and redrive") },
-	} {
-		v, broker := serveLossy(t, false)
-		page := open(v)
-		assert.Contains(t, page.text(), warning, name)
-		assert.Contains(t, page.html, `name="allow-loss" required`, name)
+	onFakeClock(t, func(t *testing.T) {
+		const warning = `change its policy, or tick "Allow data loss"`
+		for name, open := range map[string]func(*visitor) view{
+			"all":    func(v *visitor) view { return v.post(dead(), "ask", "send back", "all", "on") },
+			"letter": func(v *visitor) view { return v.open(dead("letter", "1")).follow("Redrive…") },
+			"editor": func(v *visitor) view { return v.open(dead("letter", "1")).follow("Edit and redrive") },
+		} {
+			v, broker := serveLossy(t, false)
+			page := open(v)
+			assert.Contains(t, page.text(), warning, name)
+			assert.Contains(t, page.html, `name="allow-loss" required`, name)
 
-		assert.Contains(t, page.confirm("body", "order"), warning, name)
-		assert.Zero(t, broker.Queue("orders").Len(), name)
+			assert.Contains(t, page.confirm("body", "order"), warning, name)
+			assert.Zero(t, broker.Queue("orders").Len(), name)
 
-		assert.Contains(t, page.confirm("body", "order", "allow-loss", "on"), "1 dead letter redriven", name)
-		assert.Equal(t, 1, broker.Queue("orders").Len(), name)
-	}
-	v, _ := serveLossy(t, false)
-	assert.NotContains(t, v.post(dead(), "ask", "delete", "all", "on").html, "allow-loss")
+			assert.Contains(t, page.confirm("body", "order", "allow-loss", "on"), "1 dead letter redriven", name)
+			assert.Equal(t, 1, broker.Queue("orders").Len(), name)
+		}
+		v, _ := serveLossy(t, false)
+		assert.NotContains(t, v.post(dead(), "ask", "delete", "all", "on").html, "allow-loss")
+	})
 }

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -43,6 +44,13 @@ func newDatabase(t *testing.T) *database {
 	d := &database{DB: db, t: t, emails: db.Queue(table)}
 	require.NoError(t, d.emails.CreateTable(t.Context()))
 	return d
+}
+
+// onFakeClock runs a parallel test on the fake clock. A page limits its queries, and a POST waits only
+// briefly for its operation. In real time, a slow machine would therefore get other pages.
+func onFakeClock(t *testing.T, test func(*testing.T)) {
+	t.Parallel()
+	synctest.Test(t, test)
 }
 
 // standalone serves the database without a runtime.

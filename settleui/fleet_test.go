@@ -18,29 +18,30 @@ import (
 )
 
 func TestOverview_QueueWithoutALiveWorkerIsNeverActive(t *testing.T) {
-	t.Parallel()
-	d := newDatabase(t)
-	d.publish(3, settle.Message{})
-	v := d.standalone(settleui.Options{Control: newControl(d)})
-	for _, address := range []string{"", d.at("state", "ready"), limitsOfEmails} {
-		assert.NotContains(t, v.open(address).html, "state open", address)
-	}
-	assert.Regexp(t, `Needs attention jobs/emails No live worker.* do not report.* no live worker Pause`, v.open("").text())
-	assert.Contains(t, v.open("").follow("Workers of jobs/emails").text(), "No worker has reported for this queue")
+	inBubble(t, func(t *testing.T, d *database) {
+		d.publish(3, settle.Message{})
+		v := d.standalone(settleui.Options{Control: newControl(d)})
+		for _, address := range []string{"", d.at("state", "ready"), limitsOfEmails} {
+			assert.NotContains(t, v.open(address).html, "state open", address)
+		}
+		assert.Regexp(t, `Needs attention jobs/emails No live worker.* do not report.* no live worker Pause`, v.open("").text())
+		assert.Contains(t, v.open("").follow("Workers of jobs/emails").text(), "No worker has reported for this queue")
 
-	d.consume(newControl(d))
-	v.await("", "active Pause")
-	v.await("", "Nothing needs attention")
-	assert.Contains(t, v.open(d.at("state", "ready")).text(), "active History")
-	assert.Regexp(t, `pid \d+ live .* jobs/emails \d of 4 busy`, v.open("?view=workers").text())
+		d.consume(newControl(d))
+		v.await("", "active Pause")
+		v.await("", "Nothing needs attention")
+		assert.Contains(t, v.open(d.at("state", "ready")).text(), "active History")
+		assert.Regexp(t, `pid \d+ live .* jobs/emails \d of 4 busy`, v.open("?view=workers").text())
+	})
 }
 
 func TestFleetPages_NeedControl(t *testing.T) {
-	t.Parallel()
-	v := newDatabase(t).consume(nil)
-	assert.Contains(t, v.open("").text(), "Not checked: other processes")
-	assert.Equal(t, http.StatusNotFound, v.open("?view=workers").code)
-	assert.Equal(t, http.StatusNotFound, v.open("?view=history").code)
+	onFakeClock(t, func(t *testing.T) {
+		v := newDatabase(t).consume(nil)
+		assert.Contains(t, v.open("").text(), "Not checked: other processes")
+		assert.Equal(t, http.StatusNotFound, v.open("?view=workers").code)
+		assert.Equal(t, http.StatusNotFound, v.open("?view=history").code)
+	})
 }
 
 // The queue is on a broker, and the UI runs in another process that cannot reach that broker.

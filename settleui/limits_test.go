@@ -23,94 +23,95 @@ func newControl(d *database) *control.Control {
 }
 
 func TestPause_AppliesToAllReplicas(t *testing.T) {
-	t.Parallel()
-	d := newDatabase(t)
-	ctl := newControl(d)
-	first := d.consume(ctl)
-	second := d.consume(newControl(d))
-	first.await("", "active Pause")
-	assert.Contains(t, first.open("").text(), "Pause and Resume apply to all processes")
+	inBubble(t, func(t *testing.T, d *database) {
+		ctl := newControl(d)
+		first := d.consume(ctl)
+		second := d.consume(newControl(d))
+		first.await("", "active Pause")
+		assert.Contains(t, first.open("").text(), "Pause and Resume apply to all processes")
 
-	assert.Contains(t, first.open("").submit().text(), "paused Resume")
-	assert.Contains(t, second.open("").text(), "paused Resume", "the shared state shows immediately")
-	first.await("", "paused in all processes")
-	second.await("", "paused in all processes")
-	assert.Contains(t, second.open("").submit().text(), "active Pause")
-	first.await("", "open for")
+		assert.Contains(t, first.open("").submit().text(), "paused Resume")
+		assert.Contains(t, second.open("").text(), "paused Resume", "the shared state shows immediately")
+		first.await("", "paused in all processes")
+		second.await("", "paused in all processes")
+		assert.Contains(t, second.open("").submit().text(), "active Pause")
+		first.await("", "open for")
 
-	until := time.Now().UTC().Add(48 * time.Hour).Truncate(time.Minute)
-	assert.Contains(t, first.post(limitsOfEmails, "do", "pause", "until", until.Format("2006-01-02T15:04")).text(), "paused, resumes in 2 d")
-	for _, bad := range [][]string{{"until", "2001-01-01T00:00"}, {"until", "soon"}, {"for", "-5m"}} {
-		assert.Equal(t, http.StatusBadRequest, first.post(limitsOfEmails, append(bad, "do", "pause")...).code, bad)
-	}
-	shared, err := ctl.Queue(t.Context(), "jobs/emails")
-	require.NoError(t, err)
-	assert.True(t, until.Equal(shared.PausedUntil))
-	assert.Contains(t, second.post(limitsOfEmails, "do", "pause", "for", "2h").text(), "paused, resumes in 2 h")
-	for _, want := range []string{`msg="queue paused in all processes from web UI" queue=jobs/emails until=`, `msg="queue resumed in all processes from web UI"`} {
-		assert.Contains(t, d.log.String(), want)
-	}
+		until := time.Now().UTC().Add(48 * time.Hour).Truncate(time.Minute)
+		assert.Contains(t, first.post(limitsOfEmails, "do", "pause", "until", until.Format("2006-01-02T15:04")).text(), "paused, resumes in 2 d")
+		for _, bad := range [][]string{{"until", "1999-01-01T00:00"}, {"until", "soon"}, {"for", "-5m"}} {
+			assert.Equal(t, http.StatusBadRequest, first.post(limitsOfEmails, append(bad, "do", "pause")...).code, bad)
+		}
+		shared, err := ctl.Queue(t.Context(), "jobs/emails")
+		require.NoError(t, err)
+		assert.True(t, until.Equal(shared.PausedUntil))
+		assert.Contains(t, second.post(limitsOfEmails, "do", "pause", "for", "2h").text(), "paused, resumes in 2 h")
+		for _, want := range []string{`msg="queue paused in all processes from web UI" queue=jobs/emails until=`, `msg="queue resumed in all processes from web UI"`} {
+			assert.Contains(t, d.log.String(), want)
+		}
+	})
 }
 
 func TestPause_WithoutControlSaysThatItIsLocal(t *testing.T) {
-	t.Parallel()
-	v := &visitor{t: t, page: serve(t, settleui.Options{}).page}
-	assert.Contains(t, v.open("").text(), "Pause apply to this process only")
-	assert.Contains(t, v.post(dead(), "do", "pause", "for", "5m").text(), "needs shared control")
+	onFakeClock(t, func(t *testing.T) {
+		v := &visitor{t: t, page: serve(t, settleui.Options{}).page}
+		assert.Contains(t, v.open("").text(), "Pause apply to this process only")
+		assert.Contains(t, v.post(dead(), "do", "pause", "for", "5m").text(), "needs shared control")
+	})
 }
 
 func TestLimits_AreChangedAndShowTheirUse(t *testing.T) {
-	t.Parallel()
-	d := newDatabase(t)
-	ctl := newControl(d)
-	v := d.standalone(settleui.Options{Control: ctl})
-	limits := func() []control.Limit {
-		shared, err := ctl.Queue(t.Context(), "jobs/emails")
-		require.NoError(t, err)
-		return shared.Limits
-	}
-	set := func(fields ...string) view { return v.post(limitsOfEmails, append(fields, "do", "set limit")...) }
-	assert.Contains(t, set("by", "header", "header", "tenant", "concurrency", "2").text(), "No consumer with Runtime.Control")
-	set("by", "header", "header", "tenant", "key", "big", "concurrency", "1", "rate", "50.5", "burst", "3")
-	for want, fields := range map[string][]string{
-		"neither Concurrency nor Rate": {"by", "key"},
-		"needs a header name":          {"by", "header", "concurrency", "1"},
-		"must be whole numbers":        {"concurrency", "1.5"},
-		"NaN is out of range":          {"rate", "NaN"},
-	} {
-		page := set(fields...)
-		assert.Equal(t, http.StatusBadRequest, page.code)
-		assert.Contains(t, page.text(), want)
-	}
-	general := control.Limit{By: control.ByHeader("tenant"), Concurrency: 2}
-	assert.Equal(t, []control.Limit{general, {By: general.By, Key: "big", Concurrency: 1, Rate: 50.5, Burst: 3}}, limits())
+	inBubble(t, func(t *testing.T, d *database) {
+		ctl := newControl(d)
+		v := d.standalone(settleui.Options{Control: ctl})
+		limits := func() []control.Limit {
+			shared, err := ctl.Queue(t.Context(), "jobs/emails")
+			require.NoError(t, err)
+			return shared.Limits
+		}
+		set := func(fields ...string) view { return v.post(limitsOfEmails, append(fields, "do", "set limit")...) }
+		assert.Contains(t, set("by", "header", "header", "tenant", "concurrency", "2").text(), "No consumer with Runtime.Control")
+		set("by", "header", "header", "tenant", "key", "big", "concurrency", "1", "rate", "50.5", "burst", "3")
+		for want, fields := range map[string][]string{
+			"neither Concurrency nor Rate": {"by", "key"},
+			"needs a header name":          {"by", "header", "concurrency", "1"},
+			"must be whole numbers":        {"concurrency", "1.5"},
+			"NaN is out of range":          {"rate", "NaN"},
+		} {
+			page := set(fields...)
+			assert.Equal(t, http.StatusBadRequest, page.code)
+			assert.Contains(t, page.text(), want)
+		}
+		general := control.Limit{By: control.ByHeader("tenant"), Concurrency: 2}
+		assert.Equal(t, []control.Limit{general, {By: general.By, Key: "big", Concurrency: 1, Rate: 50.5, Burst: 3}}, limits())
 
-	d.publish(1, settle.Message{Type: "hang", Headers: settle.Headers{"tenant": "big"}})
-	d.publish(2, settle.Message{Type: "hang", Headers: settle.Headers{"tenant": "small"}})
-	d.consume(ctl)
-	d.await(sqlq.JobRunning, 3)
-	v.await("?view=limits", "each header tenant 2 – 2 of 2 running small at limit Edit")
-	v.await("?view=limits", "header tenant = big 1 50.5/s, burst 3 1 of 1 running big")
+		d.publish(1, settle.Message{Type: "hang", Headers: settle.Headers{"tenant": "big"}})
+		d.publish(2, settle.Message{Type: "hang", Headers: settle.Headers{"tenant": "small"}})
+		d.consume(ctl)
+		d.await(sqlq.JobRunning, 3)
+		v.await("?view=limits", "each header tenant 2 – 2 of 2 running small at limit Edit")
+		v.await("?view=limits", "header tenant = big 1 50.5/s, burst 3 1 of 1 running big")
 
-	edit := v.open("").follow("2 limits").follow("Edit the limit for header tenant = big")
-	assert.Contains(t, edit.html, `name="rate" min="0" step="any" value="50.5"`)
-	v.post(edit.address, "do", "remove limit")
-	assert.Equal(t, []control.Limit{general}, limits())
-	assert.Equal(t, http.StatusNotFound, v.post(edit.address, "do", "remove limit").code)
-	for _, want := range []string{`msg="limit set from web UI" queue=jobs/emails by=header:tenant key=big concurrency=1 rate=50.5`, `msg="limit removed from web UI"`} {
-		assert.Contains(t, d.log.String(), want)
-	}
+		edit := v.open("").follow("2 limits").follow("Edit the limit for header tenant = big")
+		assert.Contains(t, edit.html, `name="rate" min="0" step="any" value="50.5"`)
+		v.post(edit.address, "do", "remove limit")
+		assert.Equal(t, []control.Limit{general}, limits())
+		assert.Equal(t, http.StatusNotFound, v.post(edit.address, "do", "remove limit").code)
+		for _, want := range []string{`msg="limit set from web UI" queue=jobs/emails by=header:tenant key=big concurrency=1 rate=50.5`, `msg="limit removed from web UI"`} {
+			assert.Contains(t, d.log.String(), want)
+		}
+	})
 }
 
 func TestQueues_AreListedWhileControlIsUnavailable(t *testing.T) {
-	t.Parallel()
-	d := newDatabase(t)
-	d.publish(1, settle.Message{})
-	v := d.standalone(settleui.Options{Control: control.New(d.DB, control.Options{})}) // its table is missing
-	home := v.open("")
-	assert.Contains(t, home.text(), "settle_control")
-	assert.NotContains(t, home.text(), "active")
-	assert.Len(t, home.follow("1 ready").ids(), 1)
-	assert.Equal(t, http.StatusBadGateway, v.post(d.at(), "do", "pause").code)
-	assert.Contains(t, d.log.String(), "change from web UI failed")
+	inBubble(t, func(t *testing.T, d *database) {
+		d.publish(1, settle.Message{})
+		v := d.standalone(settleui.Options{Control: control.New(d.DB, control.Options{})}) // its table is missing
+		home := v.open("")
+		assert.Contains(t, home.text(), "settle_control")
+		assert.NotContains(t, home.text(), "active")
+		assert.Len(t, home.follow("1 ready").ids(), 1)
+		assert.Equal(t, http.StatusBadGateway, v.post(d.at(), "do", "pause").code)
+		assert.Contains(t, d.log.String(), "change from web UI failed")
+	})
 }

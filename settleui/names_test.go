@@ -56,51 +56,53 @@ func checkLinksIdentifyQueue(t *testing.T, a, b *engine.Queue) {
 }
 
 func TestAddress_IdentifiesTheSchema(t *testing.T) {
-	t.Parallel()
-	db, err := postgres.Open(sqltest.NewDatabase(t, sqltest.Postgres), postgres.Options{})
-	require.NoError(t, err)
-	t.Cleanup(func() { assert.NoError(t, db.Close()) })
-	var queues []*engine.Queue
-	var boxes []*outbox.Box
-	for range 2 {
-		table := sqlq.Standard("jobs", "emails")
-		box := outbox.Standard("outbox")
-		table.Schema = "ui_" + strings.ToLower(strings.ReplaceAll(engine.NewID(), "-", ""))
-		box.Schema = table.Schema
-		_, err := db.Database().DB.Exec(t.Context(), "CREATE SCHEMA "+table.Schema)
+	onFakeClock(t, func(t *testing.T) {
+		db, err := postgres.Open(sqltest.NewDatabase(t, sqltest.Postgres), postgres.Options{})
 		require.NoError(t, err)
-		t.Cleanup(func() {
-			_, err := db.Database().DB.Exec(context.Background(), "DROP SCHEMA "+table.Schema+" CASCADE")
-			assert.NoError(t, err)
-		})
-		queues = append(queues, engine.NewQueue(db.Database(), table))
-		boxes = append(boxes, outbox.New(db, box, outbox.Options{}))
-	}
-	checkLinksIdentifyQueue(t, queues[0], queues[1])
+		t.Cleanup(func() { assert.NoError(t, db.Close()) })
+		var queues []*engine.Queue
+		var boxes []*outbox.Box
+		for range 2 {
+			table := sqlq.Standard("jobs", "emails")
+			box := outbox.Standard("outbox")
+			table.Schema = "ui_" + strings.ToLower(strings.ReplaceAll(engine.NewID(), "-", ""))
+			box.Schema = table.Schema
+			_, err := db.Database().DB.Exec(t.Context(), "CREATE SCHEMA "+table.Schema)
+			require.NoError(t, err)
+			t.Cleanup(func() {
+				_, err := db.Database().DB.Exec(context.Background(), "DROP SCHEMA "+table.Schema+" CASCADE")
+				assert.NoError(t, err)
+			})
+			queues = append(queues, engine.NewQueue(db.Database(), table))
+			boxes = append(boxes, outbox.New(db, box, outbox.Options{}))
+		}
+		checkLinksIdentifyQueue(t, queues[0], queues[1])
 
-	ctl := control.New(db, control.Options{})
-	require.NoError(t, ctl.CreateTable(t.Context()))
-	v := &visitor{t: t, page: settleui.NewStandalone(settleui.Options{Outboxes: boxes, Tables: []sqlq.Browser{queues[1]}, Control: ctl})}
-	assert.Contains(t, v.open("?"+form("source", boxes[0].Name()).Encode()).text(), "several queues are named")
+		ctl := control.New(db, control.Options{})
+		require.NoError(t, ctl.CreateTable(t.Context()))
+		v := &visitor{t: t, page: settleui.NewStandalone(settleui.Options{Outboxes: boxes, Tables: []sqlq.Browser{queues[1]}, Control: ctl})}
+		assert.Contains(t, v.open("?"+form("source", boxes[0].Name()).Encode()).text(), "several queues are named")
 
-	unqualified := db.Queue(sqlq.Standard("jobs", "emails"))
-	require.NoError(t, unqualified.CreateTable(t.Context()))
-	rt := &settle.Runtime{Control: ctl, Logger: new(logBuffer).logger()}
-	rt.Handle(unqualified, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
-	run(t, rt)
-	require.Eventually(t, func() bool { return rt.Ready() == nil }, timeout, tick)
-	assert.Contains(t, v.post("?"+form("source", queues[1].Name()).Encode(), "do", "pause").text(), `if its consumers use "jobs/emails"`)
-	assert.Contains(t, v.open("?view=limits&queue=emails").text(), "The closest known name is jobs/emails")
+		unqualified := db.Queue(sqlq.Standard("jobs", "emails"))
+		require.NoError(t, unqualified.CreateTable(t.Context()))
+		rt := &settle.Runtime{Control: ctl, Logger: new(logBuffer).logger()}
+		rt.Handle(unqualified, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
+		run(t, rt)
+		require.Eventually(t, func() bool { return rt.Ready() == nil }, timeout, tick)
+		assert.Contains(t, v.post("?"+form("source", queues[1].Name()).Encode(), "do", "pause").text(), `if its consumers use "jobs/emails"`)
+		assert.Contains(t, v.open("?view=limits&queue=emails").text(), "The closest known name is jobs/emails")
+	})
 }
 
 func TestAddress_IdentifiesTheControlName(t *testing.T) {
-	t.Parallel()
-	var queues []*engine.Queue
-	for _, name := range []string{"a", "b"} {
-		d := newDatabase(t)
-		table := d.emails.Table()
-		table.ControlName = name
-		queues = append(queues, engine.NewQueue(d.Database(), table))
-	}
-	checkLinksIdentifyQueue(t, queues[0], queues[1])
+	onFakeClock(t, func(t *testing.T) {
+		var queues []*engine.Queue
+		for _, name := range []string{"a", "b"} {
+			d := newDatabase(t)
+			table := d.emails.Table()
+			table.ControlName = name
+			queues = append(queues, engine.NewQueue(d.Database(), table))
+		}
+		checkLinksIdentifyQueue(t, queues[0], queues[1])
+	})
 }

@@ -32,12 +32,12 @@ func TestRunningJobs_ShowForHowLongAndWhere(t *testing.T) {
 }
 
 func TestRunningJobs_WithoutARecordShowOnlyTheLease(t *testing.T) {
-	t.Parallel()
-	d := newDatabase(t)
-	v := d.consume(nil)
-	d.publish(1, settle.Message{Type: "hang"})
-	d.await(sqlq.JobRunning, 1)
-	text := v.open(d.at("state", "running")).text()
-	assert.Contains(t, text, "Arguments Attempts Lease ends")
-	assert.Contains(t, text, "Only the job record")
+	inBubble(t, func(t *testing.T, d *database) {
+		v := d.consume(nil)
+		d.publish(1, settle.Message{Type: "hang"})
+		d.await(sqlq.JobRunning, 1)
+		text := v.open(d.at("state", "running")).text()
+		assert.Contains(t, text, "Arguments Attempts Lease ends")
+		assert.Contains(t, text, "Only the job record")
+	})
 }

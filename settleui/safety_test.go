@@ -26,19 +26,20 @@ func idle(t *testing.T, source settle.Source, deadLetter string, o settleui.Opti
 }
 
 func TestDeadLetters_LiveQueueIsNotDeleted(t *testing.T) {
-	t.Parallel()
-	var broker settlemem.Broker
-	refunds := broker.Queue("refunds")
-	require.NoError(t, refunds.Publish(t.Context(), settle.Message{Body: []byte("pending")}))
+	onFakeClock(t, func(t *testing.T) {
+		var broker settlemem.Broker
+		refunds := broker.Queue("refunds")
+		require.NoError(t, refunds.Publish(t.Context(), settle.Message{Body: []byte("pending")}))
 
-	s := idle(t, broker.Queue("orders"), "refunds", settleui.Options{})
-	view := s.finish(dead(), "delete")
-	assert.Contains(t, view, "is a live queue")
-	assert.NotContains(t, view, "<button")
-	assert.Equal(t, 1, refunds.Len())
+		s := idle(t, broker.Queue("orders"), "refunds", settleui.Options{})
+		view := s.finish(dead(), "delete")
+		assert.Contains(t, view, "is a live queue")
+		assert.NotContains(t, view, "<button")
+		assert.Equal(t, 1, refunds.Len())
 
-	s = idle(t, broker.Queue("orders"), "refunds", settleui.Options{AllowLive: true})
-	assert.Contains(t, s.finish(dead(), "delete"), "1 dead letter deleted")
+		s = idle(t, broker.Queue("orders"), "refunds", settleui.Options{AllowLive: true})
+		assert.Contains(t, s.finish(dead(), "delete"), "1 dead letter deleted")
+	})
 }
 
 // previewOnlySource is a source that fails the test if whole bodies are requested.
@@ -62,46 +63,49 @@ func (p previewOnlyLetters) Walk(ctx context.Context, query deadletter.Query, vi
 }
 
 func TestDeadLetters_ListAsksOnlyForPreviews(t *testing.T) {
-	t.Parallel()
-	var broker settlemem.Broker
-	require.NoError(t, broker.Queue("orders.dead").Publish(t.Context(), settle.Message{Body: []byte(strings.Repeat("é", 1<<20))}))
-	s := idle(t, previewOnlySource{broker.Queue("orders"), t}, "orders.dead", settleui.Options{})
-	s.awaitText(dead(), "ééé…")
-	assert.Contains(t, s.finish(dead("reason", ""), "delete"), "1 dead letter deleted")
+	onFakeClock(t, func(t *testing.T) {
+		var broker settlemem.Broker
+		require.NoError(t, broker.Queue("orders.dead").Publish(t.Context(), settle.Message{Body: []byte(strings.Repeat("é", 1<<20))}))
+		s := idle(t, previewOnlySource{broker.Queue("orders"), t}, "orders.dead", settleui.Options{})
+		s.awaitText(dead(), "ééé…")
+		assert.Contains(t, s.finish(dead("reason", ""), "delete"), "1 dead letter deleted")
+	})
 }
 
 func TestDeadLetter_PageIsBounded(t *testing.T) {
-	t.Parallel()
-	s := serve(t, settleui.Options{})
-	large := strings.Repeat("x", 4*display.Limit)
-	wide := strings.Repeat("[", 40) + strings.Repeat("1,", 100_000) + "1" + strings.Repeat("]", 40)
-	require.NoError(t, s.Queue("orders.dead").Publish(t.Context(), settle.Message{
-		ID: large, Body: []byte(wide), Headers: settle.Headers{"a": large, settle.HeaderDeadCause: large},
-	}))
-	for _, query := range []string{dead(), dead("letter", "1")} {
-		code, view := s.get(query)
-		assert.Equal(t, http.StatusOK, code)
-		assert.Less(t, len(view), 2*display.Limit)
-	}
+	onFakeClock(t, func(t *testing.T) {
+		s := serve(t, settleui.Options{})
+		large := strings.Repeat("x", 4*display.Limit)
+		wide := strings.Repeat("[", 40) + strings.Repeat("1,", 100_000) + "1" + strings.Repeat("]", 40)
+		require.NoError(t, s.Queue("orders.dead").Publish(t.Context(), settle.Message{
+			ID: large, Body: []byte(wide), Headers: settle.Headers{"a": large, settle.HeaderDeadCause: large},
+		}))
+		for _, query := range []string{dead(), dead("letter", "1")} {
+			code, view := s.get(query)
+			assert.Equal(t, http.StatusOK, code)
+			assert.Less(t, len(view), 2*display.Limit)
+		}
+	})
 }
 
 func TestPost_BehindProxyThatDropsThePort(t *testing.T) {
-	t.Parallel()
-	const origin = "http://admin.example:8080"
-	request := func() *http.Request {
-		r := post(dead(), "pause")
-		r.Header.Del("Sec-Fetch-Site") // as over plain HTTP
-		r.Header.Set("Origin", origin)
-		r.Host = "admin.example"
-		return r
-	}
-	w := serve(t, settleui.Options{}).do(request())
-	assert.Equal(t, http.StatusForbidden, w.Code)
-	for _, want := range []string{`Origin "` + origin + `" does not match Host "admin.example"`, "including the port", "TrustedOrigins"} {
-		assert.Contains(t, html.UnescapeString(w.Body.String()), want)
-	}
-	assert.Equal(t, http.StatusSeeOther, serve(t, settleui.Options{TrustedOrigins: []string{origin}}).do(request()).Code)
-	assert.Panics(t, func() { settleui.New(new(settle.Runtime), settleui.Options{TrustedOrigins: []string{"admin.example"}}) })
+	onFakeClock(t, func(t *testing.T) {
+		const origin = "http://admin.example:8080"
+		request := func() *http.Request {
+			r := post(dead(), "pause")
+			r.Header.Del("Sec-Fetch-Site") // as over plain HTTP
+			r.Header.Set("Origin", origin)
+			r.Host = "admin.example"
+			return r
+		}
+		w := serve(t, settleui.Options{}).do(request())
+		assert.Equal(t, http.StatusForbidden, w.Code)
+		for _, want := range []string{`Origin "` + origin + `" does not match Host "admin.example"`, "including the port", "TrustedOrigins"} {
+			assert.Contains(t, html.UnescapeString(w.Body.String()), want)
+		}
+		assert.Equal(t, http.StatusSeeOther, serve(t, settleui.Options{TrustedOrigins: []string{origin}}).do(request()).Code)
+		assert.Panics(t, func() { settleui.New(new(settle.Runtime), settleui.Options{TrustedOrigins: []string{"admin.example"}}) })
+	})
 }
 
 func TestQueues_ShowsPercentiles(t *testing.T) {

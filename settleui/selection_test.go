@@ -21,44 +21,47 @@ func withDeadLetters(t *testing.T, n int) (*database, *visitor) {
 }
 
 func TestDelete_RejectsAddressThatWouldSelectEverything(t *testing.T) {
-	t.Parallel()
-	d, v := withDeadLetters(t, 2)
-	for _, selection := range [][]string{{"letter", ""}, {"id", " "}, {"type", ""}, {"key", ""}, {"text", ""}, {"job", "1"}, {"pick", "1"}} {
-		assert.Equal(t, http.StatusBadRequest, v.post(d.at(selection...), "do", "delete").code, selection)
-	}
-	assert.Equal(t, 2, d.count(sqlq.JobDead))
+	onFakeClock(t, func(t *testing.T) {
+		d, v := withDeadLetters(t, 2)
+		for _, selection := range [][]string{{"letter", ""}, {"id", " "}, {"type", ""}, {"key", ""}, {"text", ""}, {"job", "1"}, {"pick", "1"}} {
+			assert.Equal(t, http.StatusBadRequest, v.post(d.at(selection...), "do", "delete").code, selection)
+		}
+		assert.Equal(t, 2, d.count(sqlq.JobDead))
+	})
 }
 
 func TestConfirmation_RejectsTooManyTickedLetters(t *testing.T) {
-	t.Parallel()
-	d, v := withDeadLetters(t, 1002)
-	page := []string{"ask", "delete"}
-	for id := 1; id <= 1001; id++ {
-		page = append(page, "pick", fmt.Sprint(id))
-	}
-	assert.Equal(t, http.StatusBadRequest, v.open(d.at(page...)).code)
+	onFakeClock(t, func(t *testing.T) {
+		d, v := withDeadLetters(t, 1002)
+		page := []string{"ask", "delete"}
+		for id := 1; id <= 1001; id++ {
+			page = append(page, "pick", fmt.Sprint(id))
+		}
+		assert.Equal(t, http.StatusBadRequest, v.open(d.at(page...)).code)
+	})
 }
 
 func TestConfirmation_ShowsOnlyFiltersThatApply(t *testing.T) {
-	t.Parallel()
-	d := newDatabase(t)
-	d.publish(1, settle.Message{})
-	page := d.standalone(settleui.Options{}).open(d.at("state", "ready", "reason", "timeout", "ask", "cancel"))
-	assert.Contains(t, page.text(), "Cancel 1 ready job")
-	assert.NotContains(t, page.text(), "Cause: timeout")
+	inBubble(t, func(t *testing.T, d *database) {
+		d.publish(1, settle.Message{})
+		page := d.standalone(settleui.Options{}).open(d.at("state", "ready", "reason", "timeout", "ask", "cancel"))
+		assert.Contains(t, page.text(), "Cancel 1 ready job")
+		assert.NotContains(t, page.text(), "Cause: timeout")
+	})
 }
 
 func TestDelete_SparesAndReportsLettersThatFailedAgain(t *testing.T) {
-	t.Parallel()
-	d, v := withDeadLetters(t, 2)
-	confirmation := v.post(d.at(), "ask", "delete", "all", "on")
-	letter := v.open(d.at("letter", "2"))
-	_, err := d.SQL().Exec("UPDATE jobs SET retry_after = retry_after + 1000000 WHERE id = 2")
-	require.NoError(t, err)
+	onFakeClock(t, func(t *testing.T) {
+		d, v := withDeadLetters(t, 2)
+		confirmation := v.post(d.at(), "ask", "delete", "all", "on")
+		letter := v.open(d.at("letter", "2"))
+		_, err := d.SQL().Exec("UPDATE jobs SET retry_after = retry_after + 1000000 WHERE id = 2")
+		require.NoError(t, err)
 
-	report := confirmation.confirm()
-	assert.Contains(t, report, "1 dead letter deleted")
-	assert.Contains(t, report, "1 dead letter could not be deleted")
-	assert.Contains(t, letter.confirm(), "1 dead letter could not be redriven")
-	assert.Equal(t, 1, d.count(sqlq.JobDead))
+		report := confirmation.confirm()
+		assert.Contains(t, report, "1 dead letter deleted")
+		assert.Contains(t, report, "1 dead letter could not be deleted")
+		assert.Contains(t, letter.confirm(), "1 dead letter could not be redriven")
+		assert.Equal(t, 1, d.count(sqlq.JobDead))
+	})
 }

@@ -137,16 +137,17 @@ func dead(more ...string) string {
 }
 
 func TestOverview_ShowsQueueAndCounts(t *testing.T) {
-	t.Parallel()
-	s := serve(t, settleui.Options{Title: "Shop"}, "a", "b")
-	s.awaitText("", ">2 dead</span>")
-	code, view := s.get("")
-	assert.Equal(t, http.StatusOK, code)
-	for _, want := range []string{"Shop", `>orders <span class="chip">`, "open", "0 completed", "<dt>In flight here</dt><dd>0<", ">Ready<", ">2<span class=\"unseen\"> dead letters of"} {
-		assert.Contains(t, view, want)
-	}
-	code, _ = s.get("?source=nobody")
-	assert.Equal(t, http.StatusNotFound, code)
+	onFakeClock(t, func(t *testing.T) {
+		s := serve(t, settleui.Options{Title: "Shop"}, "a", "b")
+		s.awaitText("", ">2 dead</span>")
+		code, view := s.get("")
+		assert.Equal(t, http.StatusOK, code)
+		for _, want := range []string{"Shop", `>orders <span class="chip">`, "open", "0 completed", "<dt>In flight here</dt><dd>0<", ">Ready<", ">2<span class=\"unseen\"> dead letters of"} {
+			assert.Contains(t, view, want)
+		}
+		code, _ = s.get("?source=nobody")
+		assert.Equal(t, http.StatusNotFound, code)
+	})
 }
 
 // backlogOnly is a source that reports only the size of its backlog, as Pulsar does.
@@ -159,17 +160,18 @@ func (backlogOnly) Depth(context.Context, string) (settle.Depth, error) {
 // Queue a reports only its backlog, and queue b reports no depth. The overview must not show the
 // unknown figures as 0.
 func TestOverview_OmitsUnreportedDepths(t *testing.T) {
-	t.Parallel()
-	var broker settlemem.Broker
-	var rt settle.Runtime
-	rt.Handle(backlogOnly{broker.Queue("a")}, nil, settle.Options{})
-	rt.Handle(struct{ settle.Source }{broker.Queue("b")}, nil, settle.Options{})
-	w := httptest.NewRecorder()
-	settleui.New(&rt, settleui.Options{}).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/", nil))
-	assert.Contains(t, w.Body.String(), "<dt>Backlog</dt><dd>1,234<")
-	assert.Contains(t, w.Body.String(), "<dt>Oldest</dt><dd>–<")
-	assert.Equal(t, 1, strings.Count(w.Body.String(), "<dt>Oldest"))
-	assert.NotContains(t, w.Body.String(), "<dt>Ready")
+	onFakeClock(t, func(t *testing.T) {
+		var broker settlemem.Broker
+		var rt settle.Runtime
+		rt.Handle(backlogOnly{broker.Queue("a")}, nil, settle.Options{})
+		rt.Handle(struct{ settle.Source }{broker.Queue("b")}, nil, settle.Options{})
+		w := httptest.NewRecorder()
+		settleui.New(&rt, settleui.Options{}).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/", nil))
+		assert.Contains(t, w.Body.String(), "<dt>Backlog</dt><dd>1,234<")
+		assert.Contains(t, w.Body.String(), "<dt>Oldest</dt><dd>–<")
+		assert.Equal(t, 1, strings.Count(w.Body.String(), "<dt>Oldest"))
+		assert.NotContains(t, w.Body.String(), "<dt>Ready")
+	})
 }
 
 // The UI may be mounted with or without http.StripPrefix, and a proxy may change the path. Links
@@ -213,84 +215,88 @@ func newFormRequest(t *testing.T, address, do string) *http.Request {
 }
 
 func TestPauseAndResume(t *testing.T) {
-	t.Parallel()
-	s := serve(t, settleui.Options{})
-	assert.Contains(t, s.press(dead(), "pause"), ">Resume<")
-	assert.Equal(t, settle.StatePaused, s.sub.Status().State)
-	assert.Contains(t, s.press(dead(), "resume"), ">Pause<")
-	require.Eventually(t, func() bool { return s.sub.Status().State == settle.StateOpen }, timeout, tick)
+	onFakeClock(t, func(t *testing.T) {
+		s := serve(t, settleui.Options{})
+		assert.Contains(t, s.press(dead(), "pause"), ">Resume<")
+		assert.Equal(t, settle.StatePaused, s.sub.Status().State)
+		assert.Contains(t, s.press(dead(), "resume"), ">Pause<")
+		require.Eventually(t, func() bool { return s.sub.Status().State == settle.StateOpen }, timeout, tick)
+	})
 }
 
 // A cross-site request carries the user's credentials, so it must not change anything. Neither may
 // a GET, HEAD or OPTIONS request. A same-origin POST is accepted.
 func TestCrossSiteRequests_ChangeNothing(t *testing.T) {
-	t.Parallel()
-	s := serve(t, settleui.Options{}, "a")
-	for name, headers := range map[string]http.Header{
-		"another site":              {"Sec-Fetch-Site": {"cross-site"}},
-		"a sibling of its domain":   {"Sec-Fetch-Site": {"same-site"}},
-		"an old browser":            {"Origin": {"https://evil.example"}},
-		"a page without an address": {"Origin": {"null"}},
-	} {
-		for _, do := range []string{"pause", "resume", "send back", "delete", "stop"} {
-			r := post(dead(), do)
-			r.Header.Del("Sec-Fetch-Site")
-			for name := range headers {
-				r.Header.Set(name, headers.Get(name))
+	onFakeClock(t, func(t *testing.T) {
+		s := serve(t, settleui.Options{}, "a")
+		for name, headers := range map[string]http.Header{
+			"another site":              {"Sec-Fetch-Site": {"cross-site"}},
+			"a sibling of its domain":   {"Sec-Fetch-Site": {"same-site"}},
+			"an old browser":            {"Origin": {"https://evil.example"}},
+			"a page without an address": {"Origin": {"null"}},
+		} {
+			for _, do := range []string{"pause", "resume", "send back", "delete", "stop"} {
+				r := post(dead(), do)
+				r.Header.Del("Sec-Fetch-Site")
+				for name := range headers {
+					r.Header.Set(name, headers.Get(name))
+				}
+				assert.Equal(t, http.StatusForbidden, s.do(r).Code, "%s: %s", name, do)
 			}
-			assert.Equal(t, http.StatusForbidden, s.do(r).Code, "%s: %s", name, do)
 		}
-	}
-	for _, method := range []string{http.MethodGet, http.MethodHead, http.MethodOptions} {
-		r := httptest.NewRequest(method, "/settle"+dead("do", "delete"), strings.NewReader("do=delete"))
-		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-		s.do(r)
-	}
-	assert.False(t, s.sub.Status().PauseAsked)
-	assert.Equal(t, 1, s.Queue("orders.dead").Len())
+		for _, method := range []string{http.MethodGet, http.MethodHead, http.MethodOptions} {
+			r := httptest.NewRequest(method, "/settle"+dead("do", "delete"), strings.NewReader("do=delete"))
+			r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+			s.do(r)
+		}
+		assert.False(t, s.sub.Status().PauseAsked)
+		assert.Equal(t, 1, s.Queue("orders.dead").Len())
 
-	r := post(dead(), "pause")
-	r.Header.Del("Sec-Fetch-Site") // as over plain HTTP
-	r.Header.Set("Origin", "http://"+r.Host)
-	assert.Equal(t, http.StatusSeeOther, s.do(r).Code)
+		r := post(dead(), "pause")
+		r.Header.Del("Sec-Fetch-Site") // as over plain HTTP
+		r.Header.Set("Origin", "http://"+r.Host)
+		assert.Equal(t, http.StatusSeeOther, s.do(r).Code)
+	})
 }
 
 func TestMayChange_RestrictsChangesPerRequest(t *testing.T) {
-	t.Parallel()
-	s := serve(t, settleui.Options{MayChange: func(r *http.Request) bool { return r.Header.Get("Role") == "admin" }}, "a")
-	for _, query := range []string{"", dead(), dead("letter", "1")} {
-		code, view := s.get(query)
-		assert.Equal(t, http.StatusOK, code)
-		assert.NotContains(t, view, "<button")
-	}
-	assert.Equal(t, http.StatusForbidden, s.do(post(dead(), "delete")).Code)
-	assert.Equal(t, 1, s.Queue("orders.dead").Len())
-	admin := post(dead(), "delete")
-	admin.Header.Set("Role", "admin")
-	assert.Equal(t, http.StatusSeeOther, s.do(admin).Code)
-	assert.Zero(t, s.Queue("orders.dead").Len())
+	onFakeClock(t, func(t *testing.T) {
+		s := serve(t, settleui.Options{MayChange: func(r *http.Request) bool { return r.Header.Get("Role") == "admin" }}, "a")
+		for _, query := range []string{"", dead(), dead("letter", "1")} {
+			code, view := s.get(query)
+			assert.Equal(t, http.StatusOK, code)
+			assert.NotContains(t, view, "<button")
+		}
+		assert.Equal(t, http.StatusForbidden, s.do(post(dead(), "delete")).Code)
+		assert.Equal(t, 1, s.Queue("orders.dead").Len())
+		admin := post(dead(), "delete")
+		admin.Header.Set("Role", "admin")
+		assert.Equal(t, http.StatusSeeOther, s.do(admin).Code)
+		assert.Zero(t, s.Queue("orders.dead").Len())
+	})
 }
 
 // Pages and assets have their content type and the security headers. Unknown assets, methods and
 // actions are rejected.
 func TestResponses_HaveContentTypeAndSecurityHeaders(t *testing.T) {
-	t.Parallel()
-	s := serve(t, settleui.Options{})
-	for query, kind := range map[string]string{"": "text/html", "?asset=style.css": "text/css", "?asset=script.js": "text/javascript", "?asset=icon.svg": "image/svg+xml"} {
-		w := s.do(httptest.NewRequest(http.MethodGet, "/"+query, nil))
-		assert.Equal(t, http.StatusOK, w.Code)
-		assert.Contains(t, w.Header().Get("Content-Type"), kind)
-		assert.Equal(t, "nosniff", w.Header().Get("X-Content-Type-Options"))
-		policy := w.Header().Get("Content-Security-Policy")
-		assert.Contains(t, policy, "default-src 'none'")
-		assert.NotContains(t, policy, "unsafe")
-		assert.NotContains(t, w.Body.String(), "style=")
-	}
-	for _, name := range []string{"frame.html", "../settleui.go", "absent"} {
-		code, _ := s.get("?asset=" + name)
-		assert.Equal(t, http.StatusNotFound, code, name)
-	}
-	w := s.do(httptest.NewRequest(http.MethodDelete, "/", nil))
-	assert.Equal(t, http.StatusMethodNotAllowed, w.Code)
-	assert.Equal(t, http.StatusBadRequest, s.do(post(dead(), "dance")).Code)
+	onFakeClock(t, func(t *testing.T) {
+		s := serve(t, settleui.Options{})
+		for query, kind := range map[string]string{"": "text/html", "?asset=style.css": "text/css", "?asset=script.js": "text/javascript", "?asset=icon.svg": "image/svg+xml"} {
+			w := s.do(httptest.NewRequest(http.MethodGet, "/"+query, nil))
+			assert.Equal(t, http.StatusOK, w.Code)
+			assert.Contains(t, w.Header().Get("Content-Type"), kind)
+			assert.Equal(t, "nosniff", w.Header().Get("X-Content-Type-Options"))
+			policy := w.Header().Get("Content-Security-Policy")
+			assert.Contains(t, policy, "default-src 'none'")
+			assert.NotContains(t, policy, "unsafe")
+			assert.NotContains(t, w.Body.String(), "style=")
+		}
+		for _, name := range []string{"frame.html", "../settleui.go", "absent"} {
+			code, _ := s.get("?asset=" + name)
+			assert.Equal(t, http.StatusNotFound, code, name)
+		}
+		w := s.do(httptest.NewRequest(http.MethodDelete, "/", nil))
+		assert.Equal(t, http.StatusMethodNotAllowed, w.Code)
+		assert.Equal(t, http.StatusBadRequest, s.do(post(dead(), "dance")).Code)
+	})
 }
