@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"database/sql"
 	"fmt"
 	"html"
@@ -197,7 +198,7 @@ func TestEvents_MalformedFileEnqueuesNothing(t *testing.T) {
 	assert.Empty(t, to.counts())
 
 	require.NoError(t, os.WriteFile(file, []byte("\xff\xfe[\x001\x00,\x00\r\x00\n\x002\x00]\x00"), 0o600))
-	cmd, out := command("-events", file, "-format", "json", "-url", to.URL)
+	cmd, out := command("-events", file, "-format", "json", "-url", to.URL, "-timeout", "1m")
 	require.NoError(t, cmd.Run(), out.String())
 	assert.Len(t, to.counts(), 2)
 }
@@ -215,8 +216,13 @@ func TestRun_ResumesAfterKill(t *testing.T) {
 		fmt.Fprintf(&lines, "{\"event\":%d}\n", i)
 	}
 	require.NoError(t, os.WriteFile(file, []byte(lines.String()), 0o600))
+	var requests atomic.Int32
+	killed, markKilled := context.WithCancel(t.Context())
+	defer markKilled()
 	to := newReceiver(t, func(string) int {
-		time.Sleep(5 * time.Millisecond) // slow enough to kill the process partway
+		if requests.Add(1) > total/2 {
+			<-killed.Done() // so that the process cannot finish, however late the kill is
+		}
 		return http.StatusOK
 	})
 	args := []string{"-db", path, "-events", file, "-url", to.URL, "-timeout", "1m"}
@@ -226,6 +232,7 @@ func TestRun_ResumesAfterKill(t *testing.T) {
 	require.Eventually(t, func() bool { return len(to.counts()) > total/4 }, services.Patience(30*time.Second), time.Millisecond, "%s", out)
 	require.NoError(t, first.Process.Kill())
 	_ = first.Wait()
+	markKilled()
 	before := to.counts()
 	require.Less(t, len(before), total, "the process must be killed before it finishes")
 	left := queued(t, path)
