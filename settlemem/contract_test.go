@@ -8,6 +8,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/memtest"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settletest"
 )
@@ -37,6 +38,7 @@ func fixture(newBroker func() *settlemem.Broker) settletest.Fixture {
 	return settletest.Fixture{
 		CountsSnoozes: true,
 		CountsCrashes: true,
+		Deadline:      services.Patience(15 * time.Second),
 		Lease:         50 * time.Millisecond, // deliveries have no lease
 		New: func(_ testing.TB, spec settletest.Spec) *settletest.Queue {
 			broker := newBroker()

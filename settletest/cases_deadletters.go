@@ -147,6 +147,8 @@ func caseDeadFilter(c *testCase) {
 	left := names(6)[1:]
 	change := func(f deadletter.Filter, want int, by func(context.Context, deadletter.Queue, deadletter.Filter, deadletter.Options) (deadletter.Result, error)) {
 		c.Helper()
+		ctx, cancel := c.deadlineContext()
+		defer cancel()
 		r, err := by(ctx, q, f, deadletter.Options{})
 		if err != nil || r.Done != want || r.Refused != 0 {
 			c.fatal("%d dead letters were processed and %d rejected, with the error %v, and %d should go", r.Done, r.Refused, err, want)
@@ -220,7 +222,8 @@ func caseDeadAgain(c *testCase) {
 	all := names(30)
 	c.publish(all...)
 	s := c.serve(serviceConfig{handler: deadLetterHandler})
-	c.await(func() bool { return c.journal.allEnded(all) && len(c.listDead(q, deadletter.Query{})) == len(all) }, "not every message was dead-lettered")
+	c.awaitEnded(all, len(all), "not every message has ended")
+	c.await(func() bool { return len(c.listDead(q, deadletter.Query{})) == len(all) }, "not every message was dead-lettered")
 	ctx, cancel := c.deadlineContext()
 	defer cancel()
 	r, err := deadletter.Redrive(ctx, q, deadletter.Filter{}, deadletter.Options{Progress: func(r deadletter.Result) {
@@ -243,7 +246,8 @@ func caseDeadStopped(c *testCase) {
 	all := names(40)
 	c.publish(all...)
 	s := c.serve(serviceConfig{handler: deadLetterHandler})
-	c.await(func() bool { return c.journal.allEnded(all) && len(c.listDead(q, deadletter.Query{})) == len(all) }, "not every message was dead-lettered")
+	c.awaitEnded(all, len(all), "not every message has ended")
+	c.await(func() bool { return len(c.listDead(q, deadletter.Query{})) == len(all) }, "not every message was dead-lettered")
 	s.stop()
 	for range 3 {
 		ctx, cancel := c.deadlineContext()

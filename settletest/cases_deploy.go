@@ -4,7 +4,6 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/settlemq/settle"
 )
@@ -32,7 +31,7 @@ func caseRestarts(c *testCase) {
 		s.stop()
 	}
 	s := c.serve(serviceConfig{options: c.options(8), handler: ack})
-	c.await(func() bool { return c.journal.allEnded(all) }, "messages are missing after %d restarts", restarts)
+	c.awaitEnded(all, len(all), "not every message has ended after the restarts")
 	s.stop()
 	c.expectCalls(1, all...)
 	if !c.fixture.hasGap(RuleAttempt) {
@@ -97,8 +96,7 @@ func (c *testCase) handover() {
 	}
 	// linger gives the other consumer time to start a message that it must not get yet.
 	linger := func(n int) {
-		until := time.Now().Add(c.fixture.Delay)
-		c.eventually(func() bool { return c.journal.callCount() > n+1 || time.Now().After(until) })
+		c.within(c.fixture.Delay, func() bool { return c.journal.callCount() > n+1 })
 		c.expectInOrder(all[:n+1])
 	}
 
@@ -117,7 +115,7 @@ func (c *testCase) handover() {
 	pauseAt.open()
 	paused()
 
-	c.await(func() bool { return c.journal.allEnded(all) }, "the remaining consumer did not handle the backlog")
+	c.awaitEnded(all, len(all), "not every message has ended with the remaining consumer")
 	services[0].stop()
 	services[1].stop()
 	c.expectInOrder(all)

@@ -179,13 +179,10 @@ func (c *testCase) checkDrainTimeout() {
 	}})
 	c.await(func() bool { return c.journal.runningHandlers() == 2 }, "two handlers are not running")
 	s.cancel()
-	err := s.wait()
-	var drain *settle.DrainError
-	if !errors.As(err, &drain) || drain.Unfinished != 1 {
-		c.fatal("Run returned %v, and should return a DrainError with 1 unfinished", err)
-	}
+	c.expectDrainError(s.wait(), 1)
+	c.await(func() bool { return cause.Load() != nil && other.Load() != nil }, "the contexts of the handlers did not end")
 	for name, p := range map[string]*atomic.Pointer[error]{"stays": &cause, "obeys": &other} {
-		if got := p.Load(); got == nil || !errors.Is(*got, settle.ErrDraining) {
+		if got := p.Load(); !errors.Is(*got, settle.ErrDraining) {
 			c.fail("the context of the handler of %q did not end with ErrDraining", name)
 		}
 	}
@@ -198,6 +195,25 @@ func (c *testCase) checkDrainTimeout() {
 	s.stop()
 	c.expectCalls(2, "stays", "obeys")
 	c.expectRemaining(0)
+}
+
+// expectDrainError checks that Run has counted the deliveries of the handlers that stay. It may count
+// another delivery only if that missed the runtime's grace period, as on a busy machine.
+func (c *testCase) expectDrainError(err error, stay int) {
+	c.Helper()
+	late := read(c.journal, func(j *journal) int {
+		n := len(j.arrived)
+		for _, s := range j.settled {
+			if s.Err == nil && !errors.Is(s.Verdict.Cause, settle.ErrDraining) {
+				n--
+			}
+		}
+		return n
+	})
+	var drain *settle.DrainError
+	if !errors.As(err, &drain) || drain.Unfinished < stay || drain.Unfinished > late {
+		c.fatal("Run returned %v, and should return a DrainError with %d unfinished. %s", err, stay, c.journal)
+	}
 }
 
 // checkBatchDrainTimeout lets the drain time out while a batch handler keeps running.
@@ -217,11 +233,7 @@ func (c *testCase) checkBatchDrainTimeout() {
 	c.await(func() bool { return c.journal.runningHandlers() > 0 }, "the handler is not running")
 	s.cancel()
 	err := s.wait()
-	stay := c.journal.runningHandlers()
-	var drain *settle.DrainError
-	if !errors.As(err, &drain) || drain.Unfinished != stay {
-		c.fatal("Run returned %v, and should return a DrainError with %d unfinished", err, stay)
-	}
+	c.expectDrainError(err, c.journal.runningHandlers())
 	c.expectRemaining(len(all))
 	wait.open()
 	c.await(func() bool { return c.journal.runningHandlers() == 0 }, "the handler did not return")

@@ -69,10 +69,8 @@ func (c *testCase) publishExpiring() (name string) {
 	c.Helper()
 	for lasts := c.fixture.Delay; lasts < 2*c.fixture.Deadline; lasts *= 2 {
 		name = "for " + lasts.String()
-		over := time.Now().Add(2 * lasts)
 		c.send(settle.Message{Body: body(name), Expires: lasts})
-		c.eventually(func() bool { return c.journal.handled(name) > 0 || time.Now().After(over) })
-		if c.journal.handled(name) > 0 {
+		if c.within(min(2*lasts, c.fixture.Deadline), func() bool { return c.journal.handled(name) > 0 }) {
 			return name
 		}
 	}

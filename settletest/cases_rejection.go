@@ -124,6 +124,8 @@ func (c *testCase) checkRejection(workers int, spec Spec, action settle.Action, 
 		c.fatal("the server rejects the %s of %q, and it was handled %s in %v", what, rejectedName, plural(n, "time"), took)
 	}
 	end()
+	// The backoff of the message has grown with the time that the server rejected it.
+	c.within(2*time.Since(began), func() bool { return seen.hasEnded(rejectedName) })
 	c.await(func() bool { return seen.ended(rejectedName) > 0 }, "the server accepts the %s of %q again, and it does not end", what, rejectedName)
 	s.stop()
 	c.expectRejectionNotices(rejectedName)
@@ -179,7 +181,7 @@ func (c *testCase) checkRejectedSettle(action settle.Action) {
 		batch = append(batch, settlement(d, action))
 	}
 	for part := range slices.Chunk(batch, s.settleLimit(len(batch))) {
-		s.settleAll(part...)
+		s.settleWithRetry(part...)
 	}
 	deferred := 0
 	var reasons []string

@@ -3,7 +3,6 @@ package settletest
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -143,17 +142,26 @@ func (s *session) settleAll(batch ...settle.Settlement) []settle.Settlement {
 }
 
 // settleWithRetry is like settleAll, but retries transient errors, such as those of a slow server,
-// until the deadline.
+// until the deadline. It retries them together, so that a source still fails if one message spoils a batch.
 func (s *session) settleWithRetry(batch ...settle.Settlement) []settle.Settlement {
 	s.c.Helper()
 	s.settleAll(batch...)
 	s.c.eventually(func() bool {
-		for i := range batch {
-			if isTransient(batch[i].Err) {
-				s.settleAll(batch[i : i+1]...)
+		var again []settle.Settlement
+		var indexes []int
+		for i, one := range batch {
+			if isTransient(one.Err) {
+				again = append(again, one)
+				indexes = append(indexes, i)
 			}
 		}
-		return !slices.ContainsFunc(batch, func(one settle.Settlement) bool { return isTransient(one.Err) })
+		if len(again) == 0 {
+			return true
+		}
+		for n, one := range s.settleAll(again...) {
+			batch[indexes[n]].Err = one.Err
+		}
+		return false
 	})
 	return batch
 }
@@ -175,10 +183,10 @@ func (s *session) settle(batch ...settle.Settlement) {
 	}
 }
 
-// settleOne settles one delivery and returns the error.
+// settleOne is like settleWithRetry for one delivery, and returns the error.
 func (s *session) settleOne(d *settle.Delivery, a settle.Action) error {
 	s.c.Helper()
-	return s.settleAll(settlement(d, a))[0].Err
+	return s.settleWithRetry(settlement(d, a))[0].Err
 }
 
 // settlement returns a Settlement that applies a to d.

@@ -141,8 +141,11 @@ func (c *testCase) await(cond func() bool, missing string, args ...any) {
 }
 
 // eventually reports whether cond becomes true before the deadline.
-func (c *testCase) eventually(cond func() bool) bool {
-	deadline := time.Now().Add(c.fixture.Deadline)
+func (c *testCase) eventually(cond func() bool) bool { return c.within(c.fixture.Deadline, cond) }
+
+// within reports whether cond becomes true within d.
+func (c *testCase) within(d time.Duration, cond func() bool) bool {
+	deadline := time.Now().Add(d)
 	for pause := time.Millisecond; !cond(); pause = min(2*pause, 20*time.Millisecond) {
 		if time.Now().After(deadline) {
 			return cond()
