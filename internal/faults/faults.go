@@ -1,6 +1,8 @@
 // Package faults provides an in-process TCP proxy that resets, stalls, delays and refuses connections
-// on demand. The one proxy library that we know leaks goroutines whenever it cuts a connection under
-// load, which would fail every test's leak check.
+// on demand. A [Database] also slows down the statements of PostgreSQL, MySQL and MariaDB.
+//
+// The one proxy library that we know leaks goroutines whenever it cuts a connection under load, which
+// would fail every test's leak check.
 package faults
 
 import (
@@ -22,6 +24,7 @@ type Line struct {
 	given    string // the caller's argument: an address, or a URL that contains one
 	upstream string // host:port
 	listener net.Listener
+	database *Database      // nil unless the line belongs to one
 	running  sync.WaitGroup // every goroutine of the line
 	trips    atomic.Int64
 
@@ -37,6 +40,7 @@ type conditions struct {
 	hole   bool
 	refuse bool
 	delay  time.Duration
+	slow   Slowness
 }
 
 // Proxy starts a proxy for upstream, which is host:port, or a URL or DSN that contains it. The proxy
@@ -60,6 +64,16 @@ func ProxyAt(t testing.TB, listen, upstream string) *Line {
 
 // Listen is like ProxyAt for a program other than a test. The caller must close the line.
 func Listen(listen, upstream string) (*Line, error) {
+	l, err := newLine(listen, upstream)
+	if err != nil {
+		return nil, err
+	}
+	l.running.Go(l.accept)
+	return l, nil
+}
+
+// newLine returns a line that does not accept connections yet.
+func newLine(listen, upstream string) (*Line, error) {
 	server, ok := address(upstream)
 	if !ok {
 		return nil, errors.New("there is no host:port in the upstream that was given") // not printed: it may hold a password
@@ -68,12 +82,10 @@ func Listen(listen, upstream string) (*Line, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &Line{
+	return &Line{
 		given: upstream, upstream: server, listener: listener,
 		changed: make(chan struct{}), links: make(map[*link]struct{}),
-	}
-	l.running.Go(l.accept)
-	return l, nil
+	}, nil
 }
 
 // Addr returns the host:port that the line listens on.
@@ -169,14 +181,21 @@ func (l *Line) connect(client net.Conn) {
 		return
 	}
 	k.server = server
+	requests := chunksOf(client)
+	replies := chunksOf(server)
+	if l.database != nil {
+		k.session = newSession(l.database.protocol, client, server)
+		requests = k.session.nextRequest
+		replies = k.session.nextReply
+	}
 	if !l.add(k) {
 		k.reset()
 		return
 	}
 	defer l.remove(k)
 	var directions sync.WaitGroup
-	directions.Go(func() { l.carry(k, client, server) })
-	directions.Go(func() { l.carry(k, server, client) })
+	directions.Go(func() { l.carry(k, requests, client, server) })
+	directions.Go(func() { l.carry(k, replies, server, client) })
 	directions.Wait()
 	k.end()
 }

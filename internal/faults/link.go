@@ -2,6 +2,7 @@ package faults
 
 import (
 	"bytes"
+	"io"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -11,6 +12,7 @@ import (
 // link is one proxied connection: its client side and its server side.
 type link struct {
 	client, server net.Conn // server is nil until it is dialled
+	session        *session // nil unless the line belongs to a Database
 	once           sync.Once
 	done           chan struct{} // closed when the link ends
 	asking         atomic.Bool   // the latest data came from the client
@@ -21,6 +23,16 @@ type link struct {
 type chunk struct {
 	bytes []byte
 	at    time.Time
+	kind  requestKind // set only for the requests to a Database
+}
+
+// chunksOf returns a function that reads the next chunk. Like Read, it can return data with an error.
+func chunksOf(from io.Reader) func() (chunk, error) {
+	buffer := make([]byte, 16<<10)
+	return func() (chunk, error) {
+		n, err := from.Read(buffer)
+		return chunk{bytes: bytes.Clone(buffer[:n])}, err
+	}
 }
 
 // maxBuffered is the number of delayed or stalled chunks that one direction buffers.
@@ -48,20 +60,20 @@ func (k *link) end() {
 	})
 }
 
-// carry copies data from one side to the other under the line's conditions. It returns when the
-// source is exhausted and all its data is delivered, or when the link has ended.
-func (l *Line) carry(k *link, from, to net.Conn) {
+// carry copies data from one side to the other under the line's conditions, and reads it with next.
+// It returns when the source is exhausted and all its data is delivered, or when the link has ended.
+func (l *Line) carry(k *link, next func() (chunk, error), from, to net.Conn) {
 	way := make(chan chunk, maxBuffered)
 	var reader sync.WaitGroup
 	reader.Go(func() {
 		defer close(way)
-		buffer := make([]byte, 16<<10)
 		for {
-			n, err := from.Read(buffer)
-			if n > 0 {
+			c, err := next()
+			if len(c.bytes) > 0 {
+				c.at = time.Now()
 				l.count(k, from)
 				select {
-				case way <- chunk{bytes.Clone(buffer[:n]), time.Now()}:
+				case way <- c:
 				case <-k.done:
 					return
 				}
@@ -74,6 +86,9 @@ func (l *Line) carry(k *link, from, to net.Conn) {
 	for c := range way {
 		if !l.pass(k, c.at) {
 			break
+		}
+		if c.kind != otherData {
+			c.bytes = l.database.admit(k, c)
 		}
 		if _, err := to.Write(c.bytes); err != nil && !k.silent.Load() {
 			k.reset()
