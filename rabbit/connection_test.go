@@ -276,19 +276,25 @@ func TestConnection_IsRedialledAfterLoss(t *testing.T) {
 // An unanswered channel request returns when its context ends.
 func TestRequestHonoursContext(t *testing.T) {
 	line := faults.Proxy(t, services.URL(t, services.Rabbit))
-	b, _ := testBroker(t, line.URL(), func(c *Config) { c.Heartbeat = time.Second })
-	ch, err := b.consuming.channel(within(t))
-	require.NoError(t, err)
+	defer line.Sever()
+	open := func(heartbeat time.Duration) *channel {
+		b, _ := testBroker(t, line.URL(), func(c *Config) { c.Heartbeat = heartbeat })
+		ch, err := b.consuming.channel(within(t))
+		require.NoError(t, err)
+		return ch
+	}
+	ch := open(time.Hour)
+	watched := open(time.Second)
 	line.Blackhole()
-	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
-	defer cancel()
+	ctx := for100ms(t)
 	require.ErrorIs(t, ch.close(ctx), context.DeadlineExceeded)
-	_, err = ch.conn.channel(ctx)
+	_, err := ch.conn.channel(ctx)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 
-	// The heartbeat detects the dead connection.
+	// The heartbeat detects the dead connection, and so ends an unanswered request.
+	_ = watched.close(ctx) // its result depends on whether that has happened already
 	select {
-	case <-ch.done:
+	case <-watched.done:
 	case <-within(t).Done():
 		require.Fail(t, "the heartbeat did not close the connection")
 	}

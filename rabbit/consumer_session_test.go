@@ -172,13 +172,19 @@ func TestDeletedQueue(t *testing.T) {
 
 // A delivery that stays unsettled past the consumer timeout ends the session, on 4.3 by
 // basic.cancel. The message is redelivered without spending an attempt, and consuming continues.
+//
+// The server applies the timeout to the first session only. Otherwise a stall of the machine would
+// end the second session too.
 func TestConsumerTimeout(t *testing.T) {
 	t.Parallel()
-	url := services.URL(t, services.Rabbit)
+	a := newAccount(t, services.Rabbit)
+	a.putPolicy("policy", "timeout", "^q$", `{"consumer-timeout":1000}`)
+	url := a.guest()
 	b, _ := testBroker(t, url, nil)
-	queue := unique(t, url, "q")
+	const queue = "q"
 	var slow atomic.Bool
-	source := &capturingSource{Source: &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true, Settings: Queue{Arguments: map[string]any{"x-consumer-timeout": 1000}}}}
+	source := &gatedSource{reopen: make(chan struct{})}
+	source.Source = &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true, ConsumerTimeout: time.Second}
 	s := serve(t, source,
 		settle.Options{Workers: 2}, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 			if string(d.Body) == "slow" && !slow.Swap(true) {
@@ -195,12 +201,16 @@ func TestConsumerTimeout(t *testing.T) {
 	s.opened(1)
 	ch := rawChannel(t, url)
 	publishTo(t, ch, queue, amqp.Publishing{Body: []byte("slow")})
-	require.Eventually(t, func() bool { return s.noticed(settle.NoticeOpened) == 2 }, 3*time.Minute, 50*time.Millisecond)
+	require.Eventually(t, func() bool { return s.noticed(settle.NoticeLost) > 0 }, 3*time.Minute, 50*time.Millisecond)
+	a.putPolicy("policy", "timeout", "^q$", `{"consumer-timeout":3600000}`)
+	close(source.reopen)
+	s.opened(2)
 	assert.ErrorIs(t, s.notice(settle.NoticeLost).Err, settle.ErrSessionLost)
 	assert.EqualValues(t, 2, source.last.Load().window.size.Load(), "the prefetch shrinks to the number of workers, so that no message waits for one")
 	publishTo(t, ch, queue, amqp.Publishing{Body: []byte("next")})
 	s.awaitSettled(3)
 	s.stop()
+	assert.Equal(t, 2, s.noticed(settle.NoticeOpened))
 	assert.Zero(t, ready(t, ch, queue))
 }
 

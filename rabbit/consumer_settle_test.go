@@ -6,7 +6,6 @@ import (
 	"net"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
@@ -229,7 +228,7 @@ func TestCountIsForOneQueue(t *testing.T) {
 		second, _ := rawQueue(t, url, nil)
 		first := unique(t, url, "first")
 		dead := unique(t, url, "dead")
-		source := &ClassicQueue{Broker: b, Queue: first, DeclareTopology: true, Settings: Queue{TTL: 200 * time.Millisecond, DeadLetter: &DeadLetterRoute{Key: second}}}
+		source := &ClassicQueue{Broker: b, Queue: first, DeclareTopology: true, Settings: Queue{DeadLetter: &DeadLetterRoute{Key: second}}}
 		c, err := source.Open(within(t), registration(5, dead))
 		require.NoError(t, err)
 		publishTo(t, ch, first, amqp.Publishing{Body: []byte("m")})
@@ -241,6 +240,10 @@ func TestCountIsForOneQueue(t *testing.T) {
 		require.NoError(t, c.Stop(within(t)))
 		require.NoError(t, settleOne(t, c, d, settle.Verdict{Action: settle.ActionRetry}))
 		require.NoError(t, c.Close(within(t)))
+		// The copy expires only now, because a TTL of the queue could also end an earlier attempt.
+		copied := drain(t, ch, first, 1)[0]
+		require.EqualValues(t, 3, copied.Headers[CountHeader])
+		publishTo(t, ch, first, amqp.Publishing{Headers: copied.Headers, Body: copied.Body, Expiration: "1"})
 		var seen callLog
 		s := serve(t, &ClassicQueue{Broker: b, Queue: second}, settle.Options{}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			seen.next(d)

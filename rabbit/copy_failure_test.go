@@ -309,10 +309,10 @@ func TestRejectedCopy_ConsumerTimeout(t *testing.T) {
 		b, _ := testBroker(t, url, nil)
 		for name, source := range map[string]func(string) settle.Source{
 			"classic": func(q string) settle.Source {
-				return &ClassicQueue{Broker: b, Queue: q, DeclareTopology: true, ConsumerTimeout: 2 * time.Second}
+				return &ClassicQueue{Broker: b, Queue: q, DeclareTopology: true, ConsumerTimeout: time.Hour}
 			},
 			"quorum": func(q string) settle.Source {
-				return &QuorumQueue{Broker: b, Queue: q, DeclareTopology: true, ConsumerTimeout: 2 * time.Second}
+				return &QuorumQueue{Broker: b, Queue: q, DeclareTopology: true, ConsumerTimeout: time.Hour}
 			},
 		} {
 			t.Run(name, func(t *testing.T) {
@@ -329,6 +329,7 @@ func TestRejectedCopy_ConsumerTimeout(t *testing.T) {
 					require.ErrorAs(t, settleOne(t, c, d, last), &refused)
 					require.False(t, refused.PutOff)
 				}
+				all[0].Native.(*delivery).failure.since = time.Now().Add(-59 * time.Minute) // shortly before the timeout
 				eventually(t, func() bool {
 					err = settleOne(t, c, all[0], last)
 					return err == nil || errors.As(err, &refused) && refused.PutOff

@@ -157,16 +157,23 @@ func TestWaitQueue_HeadOfLineBlocking(t *testing.T) {
 		for _, perDelay := range []bool{false, true} {
 			b, _ := testBroker(t, url, nil)
 			queue := unique(t, url, "q")
-			remove(t, url, queue+".retry", queue+".retry.1500", queue+".retry.10")
+			delay := WaitQueue{PerDelay: perDelay}
+			long := 1500 * time.Millisecond
+			want := []string{"short", "long"}
+			if perDelay { // the short delay ends while the long one is still running
+				long = time.Hour
+				want = []string{"short"}
+			}
+			remove(t, url, delay.name(queue, long), delay.name(queue, 10*time.Millisecond))
 			var order []string // needs no lock: there is one worker
-			s := serve(t, &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true, Delay: WaitQueue{PerDelay: perDelay}}, settle.Options{Workers: 1}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+			s := serve(t, &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true, Delay: delay}, settle.Options{Workers: 1}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 				body := string(d.Body)
 				switch {
 				case d.Attempt > 1:
 					order = append(order, body)
 					return settle.Ack()
 				case body == "long":
-					return settle.RetryAfter(1500*time.Millisecond, errFault)
+					return settle.RetryAfter(long, errFault)
 				default:
 					return settle.RetryAfter(10*time.Millisecond, errFault)
 				}
@@ -176,13 +183,11 @@ func TestWaitQueue_HeadOfLineBlocking(t *testing.T) {
 			publishTo(t, ch, queue, amqp.Publishing{Body: []byte("long")})
 			s.awaitSettled(1)
 			publishTo(t, ch, queue, amqp.Publishing{Body: []byte("short")})
-			s.awaitSettled(4)
+			s.awaitSettled(2 + len(want))
 			s.stop()
-			if perDelay {
-				assert.Equal(t, []string{"short", "long"}, order)
-			} else {
-				assert.ElementsMatch(t, []string{"short", "long"}, order)
-			}
+			assert.ElementsMatch(t, want, order)
+			waiting := 2 - len(want)
+			eventually(t, func() bool { return ready(t, ch, delay.name(queue, long)) == waiting }, "the other messages still wait")
 		}
 	})
 }

@@ -250,7 +250,7 @@ func TestRedrive_SurvivesKill(t *testing.T) {
 			for range 2 {
 				before := ready(t, ch, source)
 				child := exec.Command(os.Args[0])
-				child.Env = append(os.Environ(), envRedriveQueue+"="+dead, killedURL+"="+url)
+				child.Env = append(os.Environ(), envRedriveQueue+"="+dead, killedURL+"="+url, envRedriveLimit+"="+strconv.Itoa(2*n/5))
 				child.Stderr = os.Stderr
 				require.NoError(t, child.Start())
 				require.Eventually(t, func() bool { return ready(t, ch, source) > before+n/5 }, 6*patience, 10*time.Millisecond, "the child process is redriving")
@@ -330,15 +330,28 @@ func TestDeadLetters_ListWaitsForSlowRequeue(t *testing.T) {
 const (
 	envRedriveQueue = "SETTLE_TEST_SEND_BACK"
 	killedURL       = "SETTLE_TEST_SEND_BACK_URL"
+	envRedriveLimit = "SETTLE_TEST_SEND_BACK_LIMIT"
 )
 
-// redriveUntilKilled is the main function of that child process.
+// redriveUntilKilled is the main function of that child process. It hangs after envRedriveLimit dead
+// letters, so that some remain however late the kill is.
 func redriveUntilKilled() error {
 	b, err := New(Config{URLs: []string{os.Getenv(killedURL)}})
 	if err != nil {
 		return err
 	}
-	_, err = deadletter.Redrive(context.Background(), b.DeadLetters(os.Getenv(envRedriveQueue)), deadletter.Filter{}, deadletter.Options{})
+	left, err := strconv.Atoi(os.Getenv(envRedriveLimit))
+	if err != nil {
+		return err
+	}
+	limited := deadletter.Filter{Only: func(*deadletter.Letter) bool {
+		if left == 0 {
+			time.Sleep(time.Hour)
+		}
+		left--
+		return true
+	}}
+	_, err = deadletter.Redrive(context.Background(), b.DeadLetters(os.Getenv(envRedriveQueue)), limited, deadletter.Options{})
 	return err
 }
 

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -17,12 +18,15 @@ import (
 // Server policies on wait queues do no harm. An expires policy loses no delayed message, and a
 // message-ttl policy that shortens the delay does not bring a message to the handler early. Each
 // message is redelivered once, as attempt 2.
+//
+// The server's clock decides the expiry. It is therefore nearly as long as the delay, so that a late
+// keepalive is still in time.
 func TestPoliciesOnWaitQueues(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))
 		a.ctl("eval", fmt.Sprintf(`[rabbit_policy:set(<<%q>>, Name, Pattern, [{Key, N}], 0, <<"all">>, <<"test">>) ||
-			{Name, Pattern, Key, N} <- [{<<"e">>, <<"^expires.*retry">>, <<"expires">>, 1500}, {<<"t">>, <<"^ttl.*retry">>, <<"message-ttl">>, 300}]].`, a.vhost))
+			{Name, Pattern, Key, N} <- [{<<"e">>, <<"^expires.*retry">>, <<"expires">>, 4000}, {<<"t">>, <<"^ttl.*retry">>, <<"message-ttl">>, 300}]].`, a.vhost))
 		const wait = 5 * time.Second
 		type run struct {
 			queue string
@@ -73,10 +77,12 @@ func TestPoliciesOnWaitQueues(t *testing.T) {
 // The due header holds the time at which the wait queue releases the copy. With PerDelay, that is
 // later than the requested delay.
 func TestWaitQueue_DueHeaderMatchesActualDelay(t *testing.T) {
-	for _, w := range []WaitQueue{{}, {PerDelay: true}} {
-		var out outgoing
-		w.send("q", &out, 101*time.Second)
-		due := time.UnixMilli(out.msg.Headers[dueHeader].(int64))
-		assert.WithinDuration(t, time.Now().Add(w.actualDelay(101*time.Second)), due, clockSkew, "%+v", w)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		for _, w := range []WaitQueue{{}, {PerDelay: true}} {
+			var out outgoing
+			w.send("q", &out, 101*time.Second)
+			due := time.UnixMilli(out.msg.Headers[dueHeader].(int64))
+			assert.WithinDuration(t, time.Now().Add(w.actualDelay(101*time.Second)), due, time.Millisecond, "%+v", w)
+		}
+	})
 }

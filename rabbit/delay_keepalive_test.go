@@ -14,9 +14,11 @@ import (
 )
 
 // The keepalive stops a wait queue with x-expires from expiring, and leaves its message in place.
+// The server's clock decides, and it checks the expiry of a quorum queue every five seconds.
 func TestKeepalive_PreventsQueueExpiry(t *testing.T) {
 	t.Parallel()
-	const expires = time.Second
+	const expires = 4 * time.Second
+	const firstCheck = 5 * time.Second
 	eachVersion(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
 		queue, ch := rawQueue(t, url, nil)
@@ -30,7 +32,7 @@ func TestKeepalive_PreventsQueueExpiry(t *testing.T) {
 		c := made.(*consumer)
 		at := c.settings.declarer()
 		defer at.close()
-		for until := time.Now().Add(3 * expires); time.Now().Before(until); time.Sleep(expires / 10) {
+		for until := time.Now().Add(firstCheck + time.Second); time.Now().Before(until); time.Sleep(100 * time.Millisecond) {
 			c.touch(within(t), at, queue+waitSuffix, time.Now())
 		}
 		eventually(t, func() bool { return ready(t, ch, queue+waitSuffix) == 1 }, "the message is still in the wait queue")

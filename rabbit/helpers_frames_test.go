@@ -2,15 +2,17 @@ package rabbit
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"encoding/binary"
 	"io"
 	"net"
 	"sync"
 	"sync/atomic"
+	"testing"
 )
 
-// This file observes and filters the AMQP methods that a Broker receives.
+// This file observes and filters the AMQP methods that a Broker receives, and observes its publishes.
 
 // method is the class and method ID of an AMQP method.
 type method uint32
@@ -19,6 +21,7 @@ const (
 	channelOpenOK  method = 20<<16 | 11
 	queueDeclareOK method = 50<<16 | 11
 	basicConsumeOK method = 60<<16 | 21
+	basicPublish   method = 60<<16 | 40
 	basicGetOK     method = 60<<16 | 71
 	basicGetEmpty  method = 60<<16 | 72
 	basicAck       method = 60<<16 | 80
@@ -29,6 +32,9 @@ type wiretap struct {
 	mu    sync.Mutex // guards the fields below, and the channels of each connection
 	seen  map[method]int
 	conns []*tappedConn
+
+	unwritten int    // how many more messages are written before expire is called
+	expire    func() // nil unless a context of untilWritten is waiting
 }
 
 type tappedConn struct {
@@ -85,6 +91,36 @@ func (w *wiretap) withholdConfirms(wholeConnection bool) {
 			c.withheld[channel] = true
 		}
 	}
+}
+
+// untilWritten returns a context that times out when the Broker begins to write the last of n more
+// messages. Its cause is then context.DeadlineExceeded.
+func (w *wiretap) untilWritten(t testing.TB, n int) context.Context {
+	ctx, cancel := context.WithCancelCause(within(t))
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.unwritten = n
+	w.expire = func() { cancel(context.DeadlineExceeded) }
+	return ctx
+}
+
+// noteWrite counts the messages that begin in p.
+func (w *wiretap) noteWrite(p []byte) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.expire == nil {
+		return
+	}
+	w.unwritten -= bytes.Count(p, binary.BigEndian.AppendUint32(nil, uint32(basicPublish)))
+	if w.unwritten <= 0 {
+		w.expire()
+		w.expire = nil
+	}
+}
+
+func (c *tappedConn) Write(p []byte) (int, error) {
+	c.tap.noteWrite(p)
+	return c.Conn.Write(p)
 }
 
 func (c *tappedConn) Close() error {

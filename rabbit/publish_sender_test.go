@@ -22,8 +22,8 @@ import (
 	"github.com/settlemq/settle/internal/services"
 )
 
-// for100ms returns a context that ends after 100 ms. A test that needs a message written within
-// that time must not be parallel.
+// for100ms returns a context that ends after 100 ms. A test that needs a message to be written before
+// the deadline uses wiretap.untilWritten instead.
 func for100ms(t testing.TB) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
 	t.Cleanup(cancel)
@@ -35,13 +35,14 @@ func TestPublish_WindowLimit(t *testing.T) {
 	server := services.URL(t, services.Rabbit)
 	queue, raw := rawQueue(t, server, nil)
 	line := faults.Proxy(t, server)
-	b, _ := testBroker(t, line.URL(), nil)
+	var tap wiretap
+	b, _ := testBroker(t, line.URL(), tap.install)
 	p := &Publisher{Broker: b, RoutingKey: queue, Window: 8}
 	require.NoError(t, p.Publish(within(t), make([]settle.Message, 100)...), "a call may be larger than the window")
 	drain(t, raw, queue, 100)
 
 	line.Blackhole()
-	err := p.Publish(for100ms(t), make([]settle.Message, 100)...)
+	err := p.Publish(tap.untilWritten(t, p.Window), make([]settle.Message, 100)...)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	assert.Len(t, settle.PublishErrors(err, 100), 100)
 	line.Restore()
@@ -60,17 +61,18 @@ func TestConfirmChannel_Retires(t *testing.T) {
 	server := services.URL(t, services.Rabbit)
 	queue, raw := rawQueue(t, server, nil)
 	line := faults.Proxy(t, server)
-	b, _ := testBroker(t, line.URL(), nil)
+	var tap wiretap
+	b, _ := testBroker(t, line.URL(), tap.install)
 	p := &Publisher{Broker: b, RoutingKey: queue, Window: 4}
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 	first, _ := p.sender.channels.current()
 
 	line.Blackhole()
-	require.ErrorIs(t, p.Publish(for100ms(t), settle.Message{}), context.DeadlineExceeded)
+	require.ErrorIs(t, p.Publish(tap.untilWritten(t, 1), settle.Message{}), context.DeadlineExceeded)
 	now, ok := p.sender.channels.current()
 	require.True(t, ok)
 	require.Same(t, first, now, "one of four slots has leaked")
-	require.ErrorIs(t, p.Publish(for100ms(t), settle.Message{}), context.DeadlineExceeded)
+	require.ErrorIs(t, p.Publish(tap.untilWritten(t, 1), settle.Message{}), context.DeadlineExceeded)
 	_, ok = p.sender.channels.current()
 	require.False(t, ok, "two of four slots have leaked")
 
@@ -92,15 +94,16 @@ func TestConfirmChannel_RetiresAfterLastCall(t *testing.T) {
 	server := services.URL(t, services.Rabbit)
 	queue, raw := rawQueue(t, server, nil)
 	line := faults.Proxy(t, server)
-	b, _ := testBroker(t, line.URL(), nil)
+	var tap wiretap
+	b, _ := testBroker(t, line.URL(), tap.install)
 	p := &Publisher{Broker: b, RoutingKey: queue, Window: 4}
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
-	first, _ := p.sender.channels.current()
 	line.Blackhole()
+	written := tap.untilWritten(t, 1)
 	var patient sync.WaitGroup
 	patient.Go(func() { assert.NoError(t, p.Publish(within(t), settle.Message{ID: "patient"})) })
-	eventually(t, func() bool { return len(first.window) == 1 }, "the message is written")
-	require.Error(t, p.Publish(for100ms(t), make([]settle.Message, 2)...))
+	<-written.Done()
+	require.Error(t, p.Publish(tap.untilWritten(t, 2), make([]settle.Message, 2)...))
 	_, ok := p.sender.channels.current()
 	require.False(t, ok, "retired")
 	line.Restore()
@@ -145,12 +148,16 @@ func TestPublish_BodyMayBeReused(t *testing.T) {
 	server := services.URL(t, services.Rabbit)
 	queue, raw := rawQueue(t, server, nil)
 	line := faults.Proxy(t, server)
-	b, _ := testBroker(t, line.URL(), func(c *Config) { c.Heartbeat = time.Minute }) // the connection must survive the blackhole
+	var tap wiretap
+	b, _ := testBroker(t, line.URL(), func(c *Config) {
+		tap.install(c)
+		c.Heartbeat = time.Minute // the connection must survive the blackhole
+	})
 	p := &Publisher{Broker: b, RoutingKey: queue}
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 	drain(t, raw, queue, 1)
 
-	written := len(stallWrite(t, p, line).window)
+	written := len(stallWrite(t, p, line, &tap).window)
 	line.Restore()
 	for range written {
 		got := drain(t, raw, queue, 1)[0].Body
@@ -161,7 +168,7 @@ func TestPublish_BodyMayBeReused(t *testing.T) {
 
 // stallWrite blackholes the proxy, publishes more than the socket buffers hold until Publish times
 // out, and then zeroes the bodies.
-func stallWrite(t testing.TB, p *Publisher, line *faults.Line) *confirmChannel {
+func stallWrite(t testing.TB, p *Publisher, line *faults.Line, tap *wiretap) *confirmChannel {
 	t.Helper()
 	ch, ok := p.sender.channels.current()
 	require.True(t, ok)
@@ -171,7 +178,7 @@ func stallWrite(t testing.TB, p *Publisher, line *faults.Line) *confirmChannel {
 		msgs[i].Body = bytes.Repeat([]byte("a"), large)
 	}
 	line.Blackhole()
-	require.ErrorIs(t, p.Publish(for100ms(t), msgs...), context.DeadlineExceeded)
+	require.ErrorIs(t, p.Publish(tap.untilWritten(t, 1), msgs...), context.DeadlineExceeded)
 	require.Less(t, len(ch.window), len(msgs), "a write is stuck")
 	for i := range msgs {
 		clear(msgs[i].Body)
@@ -185,13 +192,17 @@ func TestStuckWrite(t *testing.T) {
 	server := services.URL(t, services.Rabbit)
 	queue, _ := rawQueue(t, server, nil)
 	line := faults.Proxy(t, server)
-	b, _ := testBroker(t, line.URL(), func(c *Config) { c.Heartbeat = time.Minute }) // the heartbeat must not be the reason that calls return
+	var tap wiretap
+	b, _ := testBroker(t, line.URL(), func(c *Config) {
+		tap.install(c)
+		c.Heartbeat = time.Minute // the heartbeat must not be the reason that calls return
+	})
 	p := &Publisher{Broker: b, RoutingKey: queue}
 	other := &Publisher{Broker: b, RoutingKey: queue}
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 	require.NoError(t, other.Publish(within(t), settle.Message{}))
 
-	stallWrite(t, p, line)
+	stallWrite(t, p, line, &tap)
 	require.ErrorIs(t, p.Publish(for100ms(t), settle.Message{}), context.DeadlineExceeded)
 	require.ErrorIs(t, other.Publish(for100ms(t), settle.Message{}), context.DeadlineExceeded)
 	// The test's cleanup checks that Broker.Close ends the stuck write.
@@ -203,12 +214,16 @@ func TestStuckWriteEndsByHeartbeat(t *testing.T) {
 	server := services.URL(t, services.Rabbit)
 	queue, _ := rawQueue(t, server, nil)
 	line := faults.Proxy(t, server)
-	b, _ := testBroker(t, line.URL(), func(c *Config) { c.Heartbeat = 4 * time.Second })
+	var tap wiretap
+	b, _ := testBroker(t, line.URL(), func(c *Config) {
+		tap.install(c)
+		c.Heartbeat = 4 * time.Second
+	})
 	p := &Publisher{Broker: b, RoutingKey: queue}
 	require.NoError(t, p.Publish(within(t), settle.Message{}))
 	conn, _ := b.publishing.conns.current()
 
-	ch := stallWrite(t, p, line)
+	ch := stallWrite(t, p, line, &tap)
 	const stuckInIt = " was not closed by the heartbeat while a write was stuck"
 	select {
 	case <-conn.done:
@@ -262,7 +277,7 @@ func TestPublish_DuringAlarm(t *testing.T) {
 		require.ErrorIs(t, (&Publisher{Broker: b}).Publish(ctx, settle.Message{To: queue}), settle.ErrBlocked, "a publisher without a channel is blocked too")
 		cancel()
 	}
-	assert.Less(t, runtime.NumGoroutine(), goroutines+10, "goroutines do not accumulate")
+	eventually(t, func() bool { return runtime.NumGoroutine() < goroutines+10 }, "goroutines do not accumulate")
 	require.ErrorIs(t, newSender(b, defaultWindow).publish(for100ms(t), []outgoing{{key: queue}}, fromSource)[0], settle.ErrBlocked)
 	require.NoError(t, consuming.do(within(t), func(ch *amqp.Channel) error {
 		_, _, err := ch.Get(queue, true)
