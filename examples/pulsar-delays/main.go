@@ -36,8 +36,8 @@ func run(ctx context.Context, broker *pulsar.Broker, out io.Writer) error {
 		}
 		// The subscription is open now, so these arrive on time.
 		err := publisher.Send(ctx,
-			pulsar.Message{Message: settle.Message{ID: "Cid, in four seconds", Delay: 4 * time.Second}},
 			pulsar.Message{Message: settle.Message{ID: "Bea, at a fixed time"}, DeliverAt: time.Now().Add(2 * time.Second)},
+			pulsar.Message{Message: settle.Message{ID: "Cid, in four seconds", Delay: 4 * time.Second}},
 		)
 		if err != nil {
 			return settle.Retry(err)
