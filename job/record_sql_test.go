@@ -19,6 +19,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/fakeclock"
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/job"
@@ -32,6 +33,8 @@ import (
 type shop struct {
 	database
 	kind       string
+	url        string
+	fakeClock  bool           // see onFakeClock
 	deadLetter string         // replaces that of shopOptions
 	workers    int            // likewise
 	backoff    settle.Backoff // likewise
@@ -49,9 +52,20 @@ func eachShop(t *testing.T, lease time.Duration, test func(*testing.T, *shop)) {
 			t.Parallel()
 			table := sqlq.Jobs("jobs", "default")
 			table.Form = sqlq.Lease{For: lease}
-			s := &shop{database: openTable(t, kind, table), kind: kind}
+			url := sqltest.NewDatabase(t, kind)
+			s := &shop{database: openTableAt(t, kind, url, table), kind: kind, url: url}
 			sqltest.Exec(t, s.Database(), "CREATE TABLE ledger (n integer)")
 			test(t, s)
+		})
+	}
+}
+
+// onFakeClock adapts a test of eachShop, so that settle's timers use the fake clock. That stands still
+// while a statement runs. The servers keep real time, so the test must not wait for a delay or a lease.
+func onFakeClock(test func(*testing.T, *shop)) func(*testing.T, *shop) {
+	return func(t *testing.T, s *shop) {
+		fakeclock.Test(t, func(t *testing.T) { // the pools must be created in the bubble
+			test(t, &shop{database: openTableAt(t, s.kind, s.url, s.queue.Table()), kind: s.kind, url: s.url, fakeClock: true})
 		})
 	}
 }

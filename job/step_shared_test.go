@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -70,9 +71,9 @@ func startCrowd(t *testing.T, s *shop) *crowd {
 }
 
 // finishAll lets the functions return. The first jobs occupy the transactions that may run in
-// parallel, so that the others form a group.
+// parallel, so that the others form a group. In real time, a slow job can miss the group.
 func (c *crowd) finishAll(t *testing.T, s *shop) {
-	parallel := int32(4)
+	parallel := int32(2)
 	if s.Database().OneWriter {
 		parallel = 1
 	}
@@ -85,6 +86,9 @@ func (c *crowd) finishAll(t *testing.T, s *shop) {
 		close(finish)
 	}
 	c.ended.Wait()
+	if s.fakeClock {
+		synctest.Wait() // until each job has joined the group
+	}
 	close(c.release)
 }
 
@@ -108,12 +112,12 @@ func (c *crowd) assertOthersStored(t *testing.T, s *shop, except int) {
 }
 
 func TestSteps_ShareCommits(t *testing.T) {
-	eachShop(t, 5*time.Minute, func(t *testing.T, s *shop) {
+	eachShop(t, 5*time.Minute, onFakeClock(func(t *testing.T, s *shop) {
 		c := startCrowd(t, s)
 		c.finishAll(t, s)
 		c.assertOthersStored(t, s, -1)
 		assert.Less(t, c.commits.Load(), int32(crowdSize/2))
-	})
+	}))
 }
 
 func TestSteps_ShareNoCommitsIfSessionsVary(t *testing.T) {
@@ -161,7 +165,7 @@ func TestSharedSteps_FailOnlyTheRejectedRow(t *testing.T) {
 }
 
 func TestSharedSteps_SkipALockedRow(t *testing.T) {
-	eachShop(t, 5*time.Minute, func(t *testing.T, s *shop) {
+	eachShop(t, 5*time.Minute, onFakeClock(func(t *testing.T, s *shop) {
 		if s.kind == sqltest.SQLite {
 			t.Skip("SQLite has no row locks")
 		}
@@ -177,7 +181,7 @@ func TestSharedSteps_SkipALockedRow(t *testing.T) {
 		assert.Empty(t, c.results[locked])
 		require.NoError(t, tx.Rollback())
 		c.assertStored(t, s, locked)
-	})
+	}))
 }
 
 func TestSharedSteps_DoNotWaitForTheTriggerOfOneRow(t *testing.T) {

@@ -42,7 +42,7 @@ func (r *waitReads) awaitPolls(t *testing.T, more int32) {
 }
 
 func TestWait_SharesPollsOfTheState(t *testing.T) {
-	eachShop(t, 5*time.Minute, func(t *testing.T, s *shop) {
+	eachShop(t, 5*time.Minute, onFakeClock(func(t *testing.T, s *shop) {
 		const waiters = 100
 		var ids []string
 		for range waiters {
@@ -70,7 +70,7 @@ func TestWait_SharesPollsOfTheState(t *testing.T) {
 		t.Logf("%d whole rows, %d polls", reads.rows.Load(), reads.polls.Load())
 		assert.LessOrEqual(t, reads.rows.Load(), int32(2*(waiters+1)), "each waiter reads its row at the start and at the end")
 		assert.Less(t, reads.polls.Load(), int32(4*waiters), "each waiter has taken part in about eight polls")
-	})
+	}))
 }
 
 type tenantKey struct{}
