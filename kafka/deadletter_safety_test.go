@@ -11,7 +11,6 @@ import (
 
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/faults"
-	"github.com/settlemq/settle/internal/services"
 )
 
 // Each step grants only what the manual's table lists for the next operation.
@@ -76,21 +75,23 @@ func TestDeadLetters_CutConnectionEndsChangeWithError(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			c := newCluster(t)
-			origin := c.topic(1)
+			origin := c.topic(1, "retention.ms=-1") // the fake clock gives the copies old timestamps
 			dead := c.topic(1)
 			all := c.bury(dead, origin, 1, walkBatch+50)
 			line := faults.Proxy(t, c.seeds[0])
-			b := c.broker(through(line.Addr(), nil), func(config *Config) { config.OperationTimeout = services.Patience(3 * time.Second) })
-			change := deadletter.Redrive
-			if name == "delete" {
-				change = deadletter.Delete
-			}
-			r, err := change(c.ctx(), b.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{Progress: func(deadletter.Result) {
-				line.Refuse()
-				line.Sever()
-			}})
-			require.Error(t, err)
-			require.Equal(t, walkBatch, r.Done, "%v", err)
+			c.onFakeClock(t, func(t *testing.T, c *cluster) {
+				b := c.broker(through(line.Addr(), nil), func(config *Config) { config.OperationTimeout = 3 * time.Second })
+				change := deadletter.Redrive
+				if name == "delete" {
+					change = deadletter.Delete
+				}
+				r, err := change(c.ctx(), b.DeadLetters(dead), deadletter.Filter{}, deadletter.Options{Progress: func(deadletter.Result) {
+					line.Refuse()
+					line.Sever()
+				}})
+				require.Error(t, err)
+				require.Equal(t, walkBatch, r.Done, "%v", err)
+			})
 
 			q := c.broker().DeadLetters(dead)
 			left, _ := c.listAll(q, deadletter.Query{})

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -73,6 +74,13 @@ func (c *cluster) broker(edits ...func(*Config)) *Broker {
 	require.NoError(c.t, err)
 	c.t.Cleanup(func() { assert.NoError(c.t, b.Close(c.ctx())) })
 	return b
+}
+
+// onFakeClock runs part of a test on the fake clock, which stands still while a client waits for a
+// response. OperationTimeout therefore passes only in the pauses between requests. The part must create
+// its own Brokers and must not join a group, whose timeouts the server measures.
+func (c *cluster) onFakeClock(t *testing.T, part func(t *testing.T, c *cluster)) {
+	synctest.Test(t, func(t *testing.T) { part(t, &cluster{t: t, service: c.service, seeds: c.seeds}) })
 }
 
 // uniqueName returns a new name for a topic, group or user.

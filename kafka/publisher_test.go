@@ -273,15 +273,33 @@ func TestPublisher_ResendAfterLostConfirmationIsNoDuplicate(t *testing.T) {
 	assert.Equal(t, []string{"once"}, valuesOf(c.records(p.Topic)))
 }
 
+// watchedWrites is a connection that calls see before each write.
+type watchedWrites struct {
+	net.Conn
+	see func([]byte)
+}
+
+func (w watchedWrites) Write(p []byte) (int, error) {
+	w.see(p)
+	return w.Conn.Write(p)
+}
+
 func TestPublisher_ReturnsUnconfirmedWhenContextEnds(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	line := faults.Proxy(t, c.seeds[0])
-	p := &Publisher{Topic: c.topic(1), Broker: c.broker(through(line.Addr(), nil))}
+	ctx, cancel := context.WithCancelCause(c.ctx())
+	defer cancel(nil)
+	expireOnceSent := func(conn net.Conn) net.Conn {
+		return watchedWrites{conn, func(request []byte) {
+			if bytes.Contains(request, []byte("maybe")) {
+				cancel(context.DeadlineExceeded)
+			}
+		}}
+	}
+	p := &Publisher{Topic: c.topic(1), Broker: c.broker(through(line.Addr(), expireOnceSent))}
 	require.NoError(t, p.Publish(c.ctx(), settle.Message{Body: []byte("first")}))
 	line.Blackhole()
-	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-	defer cancel()
 	body := []byte("maybe")
 	err := p.Publish(ctx, settle.Message{Body: body})
 	copy(body, "WRONG")

@@ -16,7 +16,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/services"
 )
 
 // rewriting returns a wrapper for through that edits the responses to one kind of request.
@@ -88,11 +87,13 @@ func TestDeadLetters_EmptyFetchIsRetriedAndThenFails(t *testing.T) {
 	}))
 
 	empty.Store(1 << 20)
-	impatient := c.broker(emptying, func(config *Config) { config.OperationTimeout = services.Patience(time.Second) }).DeadLetters(dead)
-	_, _, err := deadletter.List(c.ctx(), impatient, deadletter.Query{})
-	assert.ErrorContains(t, err, "returned no records from offset 0, although it ends at 20")
-	_, err = deadletter.Redrive(c.ctx(), impatient, deadletter.Filter{}, deadletter.Options{})
-	assert.ErrorContains(t, err, "returned no records")
+	c.onFakeClock(t, func(t *testing.T, c *cluster) {
+		impatient := c.broker(emptying, func(config *Config) { config.OperationTimeout = time.Second }).DeadLetters(dead)
+		_, _, err := deadletter.List(c.ctx(), impatient, deadletter.Query{})
+		assert.ErrorContains(t, err, "returned no records from offset 0, although it ends at 20")
+		_, err = deadletter.Redrive(c.ctx(), impatient, deadletter.Filter{}, deadletter.Options{})
+		assert.ErrorContains(t, err, "returned no records")
+	})
 
 	q := c.broker(emptying).DeadLetters(dead)
 	for _, newest := range []bool{false, true} {
