@@ -5,7 +5,10 @@ import (
 	"net/http"
 	"regexp"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	client "github.com/apache/pulsar-client-go/pulsar"
@@ -279,26 +282,33 @@ func TestExclusive_WaitsForOtherConsumerToLeave(t *testing.T) {
 	other, err := v.raw.Subscribe(client.ConsumerOptions{Topic: topic, SubscriptionName: subscriptionName, Type: client.Exclusive})
 	require.NoError(t, err)
 	s := &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName, Type: Exclusive}
-	for range 20 { // repeat, because StartTimeout can replace ConsumerBusy with a deadline error
-		if err = runOnce(t, s, settle.Options{}, time.Second); err == nil || strings.Contains(err.Error(), "ConsumerBusy") {
-			break
-		}
-	}
-	require.ErrorContains(t, err, "ConsumerBusy")
-	result := make(chan error, 1)
-	go func() { result <- runOnce(t, s, settle.Options{}, time.Minute) }()
-	other.Close()
-	assert.NoError(t, receive(t, result))
+	leave := sync.OnceFunc(other.Close)
+	defer leave()
+	var busy atomic.Bool
+	j := newJournal()
+	run(t, j, s, ack, settle.Options{}, func(rt *settle.Runtime) {
+		rt.StartTimeout = time.Hour
+		rt.Observe(observer{noticed: func(n settle.Notice) {
+			if n.Kind == settle.NoticeFailed && strings.Contains(n.Err.Error(), "ConsumerBusy") {
+				busy.Store(true)
+				leave()
+			}
+		}})
+	})
+	assert.True(t, busy.Load(), "the session opened while the other consumer was connected")
 }
 
 func TestOpen_RetriesUntilStartTimeout(t *testing.T) {
 	address := unusedAddress(t)
-	s := &Subscription{Broker: brokerAt(t, nil, address), Topic: "orders", SubscriptionName: subscriptionName}
-	start := time.Now()
-	err := runOnce(t, s, settle.Options{}, 300*time.Millisecond)
-	require.Error(t, err)
-	require.Regexp(t, "dial tcp "+regexp.QuoteMeta(address)+": .*connection refused", err.Error())
-	assert.GreaterOrEqual(t, time.Since(start), 300*time.Millisecond)
+	synctest.Test(t, func(t *testing.T) { // the clock stands still during a dial
+		const timeout = 10 * time.Second
+		s := &Subscription{Broker: brokerAt(t, nil, address), Topic: "orders", SubscriptionName: subscriptionName}
+		start := time.Now()
+		err := runOnce(t, s, settle.Options{}, timeout)
+		require.Error(t, err)
+		require.Regexp(t, "dial tcp "+regexp.QuoteMeta(address)+": .*connection refused", err.Error())
+		assert.GreaterOrEqual(t, time.Since(start), timeout)
+	})
 }
 
 // The network drops all traffic. Open returns at its deadline, and TestMain checks that the

@@ -168,10 +168,11 @@ func TestMaxCrashes_SettlementTakesCountBack(t *testing.T) {
 func TestMaxCrashes_AckTimeoutIsNoCrash(t *testing.T) {
 	t.Parallel()
 	f := newCrashFixture(t, 0, "m")
-	f.ackTimeout = services.Patience(time.Second)
+	f.ackTimeout = ackTimeout
 	kill(f.open())
 	c := f.open()
-	f.start(c, 1)
+	d := f.start(c, 1)
+	elapse(d, ackTimeout)
 	f.start(c, 0)
 }
 

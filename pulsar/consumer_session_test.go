@@ -156,9 +156,9 @@ func TestSession_EndsImmediatelyOnUnload(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
-	b := v.broker(func(c *Config) { c.OperationTimeout = 10 * time.Second })
 	publish(t, &Publisher{Broker: v.broker(), Topic: topic}, numbered(scaled(1200, 3000))...)
 	for round := range scaled(2, 5) {
+		b, line := v.proxied(func(c *Config) { c.OperationTimeout = time.Hour }) // the ack never times out
 		j := newJournal()
 		c := open(t, &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}, j)
 		ctx, cancel := context.WithCancel(context.Background())
@@ -180,7 +180,9 @@ func TestSession_EndsImmediatelyOnUnload(t *testing.T) {
 		})
 		await(t, "nothing was acknowledged", func() bool { return acked.Load() > 20 })
 		v.unload(topic)
-		awaitFor(t, 5*time.Second, "the session did not end before the pending ack timed out", c.isLost)
+		await(t, "the session did not end while an ack was pending", c.isLost)
+		assert.NotErrorIs(t, c.lostErr, errNoAnswer)
+		line.Sever() // Close waits for the pending ack
 		cancel()
 		working.Wait()
 		t.Logf("round %d: %d acknowledged before", round, acked.Load())

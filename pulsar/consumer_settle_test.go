@@ -315,8 +315,30 @@ func TestDeadLetterSubscription_ConsumedBySameRuntime(t *testing.T) {
 	}
 }
 
-// ackTimeout is long enough that only a hanging handler exceeds it, even on a busy machine.
-const ackTimeout = 4 * time.Second
+// ackTimeout is longer than any test, so it passes only through elapse.
+const ackTimeout = time.Hour
+
+// elapse advances the clock by which the session of d measures AckTimeout. The deliveries that have
+// timed out are revoked when it returns.
+func elapse(d *settle.Delivery, by time.Duration) {
+	w := trackerOf(d)
+	w.mu.Lock()
+	for timed := w.oldest; timed != nil; timed = timed.extra.newer {
+		timed.extra.since -= int64(by)
+	}
+	w.mu.Unlock()
+	w.expire()
+}
+
+func trackerOf(d *settle.Delivery) *tracker { return d.Native.(*delivery).from.owner.tracker }
+
+// isTimed reports whether AckTimeout is running for d.
+func isTimed(d *settle.Delivery) bool {
+	w := trackerOf(d)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return d.Native.(*delivery).extra.timed
+}
 
 // AckTimeout revokes the delivery of a hanging handler. The handler's late ack has no effect, and
 // the redelivery counts as the next attempt.
@@ -342,6 +364,10 @@ func TestAckTimeout_RevokesHangingHandler(t *testing.T) {
 			late := make(chan struct{})
 			r := run(t, j, s, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 				if string(d.Body) == "m" && d.Attempt == 1 {
+					await(t, "the other message was not acknowledged", func() bool { return j.ackedOf([]string{"other"}) == 1 })
+					elapse(d, ackTimeout/2)
+					assert.True(t, isTimed(d), "the delivery was revoked early")
+					elapse(d, ackTimeout/2)
 					<-ctx.Done()
 					cause.Store(context.Cause(ctx))
 					<-late // until the redelivery reaches its handler
@@ -360,8 +386,6 @@ func TestAckTimeout_RevokesHangingHandler(t *testing.T) {
 			assert.ErrorIs(t, j.errors()[0], settle.ErrLeaseLost)
 			assert.Equal(t, []int{1, 2}, j.attemptsOf("m"))
 			assert.Equal(t, []int{1}, j.attemptsOf("other"), "the other message of the batch is not redelivered")
-			times := j.timesOf("m")
-			assert.GreaterOrEqual(t, times[1].Sub(times[0]), ackTimeout)
 			v.awaitEmptyBacklog(topic)
 		})
 	}
@@ -374,21 +398,28 @@ func TestAckTimeout_IgnoresHeldMessage(t *testing.T) {
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
 	publish(t, &Publisher{Broker: b, Topic: topic}, "m")
-	const wait = 2*ackTimeout + 200*time.Millisecond
+	const short = 200 * time.Millisecond
+	held := make(chan *settle.Delivery, 1)
 	j := newJournal()
 	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, AckTimeout: ackTimeout}
 	r := run(t, j, s, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		if d.Attempt == 1 {
-			return settle.RetryAfter(wait, errFault)
+			return settle.RetryAfter(short, errFault)
 		}
-		return settle.Ack()
+		held <- d
+		return settle.RetryAfter(3*ackTimeout, errFault)
 	}, settle.Options{})
-	await(t, "the message was not acknowledged", func() bool { return j.ackedOf([]string{"m"}) == 1 })
+	d := receive(t, held)
+	await(t, "the timeout did not stop", func() bool { return !isTimed(d) })
+	elapse(d, 2*ackTimeout)
 	r.stop()
 	times := j.timesOf("m")
 	require.Len(t, times, 2)
-	assert.GreaterOrEqual(t, times[1].Sub(times[0]), wait)
+	assert.GreaterOrEqual(t, times[1].Sub(times[0]), short)
 	assert.Zero(t, j.noticeCount(settle.NoticeLeaseLost))
+	assert.Empty(t, j.errors())
+
+	run(t, j, s, ack, settle.Options{})
 	v.awaitEmptyBacklog(topic)
 }
 
@@ -399,14 +430,18 @@ func TestAckTimeout_IgnoresPrefetchedMessages(t *testing.T) {
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
 	b := v.broker()
-	all := numbered(60)
+	all := numbered(30)
 	publish(t, &Publisher{Broker: b, Topic: topic}, all...)
-	options := settle.Options{Workers: 2, Prefetch: 64, MaxAttempts: 1, DeadLetter: topic + "-dead"}
+	options := settle.Options{Workers: 1, Prefetch: 64, MaxAttempts: 1, DeadLetter: topic + "-dead"}
 	t.Cleanup(func() { v.remove(options.DeadLetter, 0) })
 	j := newJournal()
 	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName, AckTimeout: ackTimeout}
-	r := run(t, j, s, func(context.Context, *settle.Delivery) settle.Outcome {
-		time.Sleep(200 * time.Millisecond) // thirty of these in a row take longer than AckTimeout
+	handled := 0 // needs no lock: there is one worker
+	r := run(t, j, s, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+		// The timeout of an earlier message runs until its settlement begins.
+		await(t, "an earlier message was not acknowledged", func() bool { return j.ackedOf(all) == handled })
+		handled++
+		elapse(d, ackTimeout/4) // a message that waited for four others would time out
 		return settle.Ack()
 	}, options)
 	await(t, "not every message was acknowledged", func() bool { return j.ackedOf(all) == len(all) })

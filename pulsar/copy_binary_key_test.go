@@ -93,7 +93,7 @@ func TestHasBinaryKey_CompletesOnSlowBroker(t *testing.T) {
 	k := newCopier(&consumer{broker: slowBroker(t, 100*time.Millisecond, shown)})
 	d := deliveryOf(m, 1)
 	d.extra = new(deliveryExtra)
-	awaitFor(t, 20*time.Second, "the key flag was not read", func() bool {
+	await(t, "the key flag was not read", func() bool {
 		patience, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
 		binaryKey, err := k.hasBinaryKey(patience, d)

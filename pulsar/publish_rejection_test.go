@@ -174,6 +174,7 @@ func TestAckTimeout_IgnoresParkedMessage(t *testing.T) {
 			return settle.DeadLetter(errFault)
 		}
 		if d.Attempt == 1 {
+			elapse(d, ackTimeout)
 			<-ctx.Done()
 		}
 		return settle.Ack()

@@ -78,6 +78,7 @@ func TestPublish_DelayedMessageIsNotEarly(t *testing.T) {
 	start := time.Now()
 	at := start.Add(2 * time.Second)
 	require.NoError(t, p.Send(testContext(t),
+		Message{Message: settle.Message{Body: []byte("later"), Delay: time.Hour}},
 		Message{Message: settle.Message{Body: []byte("after"), Delay: 2 * time.Second}},
 		Message{Message: settle.Message{Body: []byte("at")}, DeliverAt: at},
 		Message{Message: settle.Message{Body: []byte("now")}},
@@ -90,7 +91,7 @@ func TestPublish_DelayedMessageIsNotEarly(t *testing.T) {
 		assert.GreaterOrEqual(t, came.Sub(start), 2*time.Second-time.Millisecond, name)
 		t.Logf("%q came %v late", name, came.Sub(at).Round(time.Millisecond))
 	}
-	assert.True(t, j.timesOf("now")[0].Before(j.timesOf("at")[0]))
+	assert.Empty(t, j.timesOf("later"), "the other messages overtake it")
 }
 
 // PublishError lists each unpublishable message with a permanent error. The others are published.
