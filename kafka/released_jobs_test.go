@@ -16,11 +16,11 @@ import (
 
 // restoreReleasedJobs repeats the topics, records and commits that the app of a release left, and
 // returns the consumed topic and its group. See internal/compat/testdata/generate.sh.
-func (c *cluster) restoreReleasedJobs() (topic, group string) {
+func (c *cluster) restoreReleasedJobs(release string) (topic, group string) {
 	topic = uniqueName()
 	group = topic + "-billing"
 	c.t.Cleanup(func() { _, _ = c.admin.DeleteGroup(c.ctx(), group) })
-	text, err := os.ReadFile("testdata/released-51f87df.json")
+	text, err := os.ReadFile("testdata/released-" + release + ".json")
 	require.NoError(c.t, err)
 	var fixture map[string]struct {
 		Settings []string
@@ -54,7 +54,7 @@ func (c *cluster) restoreReleasedJobs() (topic, group string) {
 func TestReleasedJobs_DeliverRetriesAndDeadLetters(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
-	topic, group := c.restoreReleasedJobs()
+	topic, group := c.restoreReleasedJobs("51f87df")
 	s := c.broker().Jobs(topic, group)
 	options := settle.JobOptions(1, s.DeadLetterName())
 	options.MaxCrashes = 3

@@ -17,9 +17,9 @@ import (
 
 // restoreReleasedJobs repeats the topics, subscriptions and messages that the app of a release left, and
 // returns the consumed topic. See internal/compat/testdata/generate.sh.
-func (v *server) restoreReleasedJobs() string {
+func (v *server) restoreReleasedJobs(release string) string {
 	topic := newName()
-	text, err := os.ReadFile("testdata/released-51f87df.json")
+	text, err := os.ReadFile("testdata/released-" + release + ".json")
 	require.NoError(v.t, err)
 	var fixture map[string]struct {
 		Subscriptions []string
@@ -42,7 +42,7 @@ func (v *server) restoreReleasedJobs() string {
 func TestReleasedJobs_DeliverRetriesAndDeadLetters(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
-	topic := v.restoreReleasedJobs()
+	topic := v.restoreReleasedJobs("51f87df")
 	s := v.broker().Jobs(topic, "billing")
 	opened, err := s.Open(testContext(t), settle.Registration{
 		Workers: 1, Prefetch: 16, Batch: 1, MaxAttempts: 25, MaxCrashes: 3, DeadLetter: s.DeadLetterName(),

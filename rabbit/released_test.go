@@ -29,6 +29,8 @@ func restoreReleased(t *testing.T, url, release string) string {
 		Bindings          []Binding
 		Messages          []struct {
 			Exchange, RoutingKey, ID, Body string
+			Type, ContentType, Expiration  string
+			Timestamp                      time.Time
 			Headers                        amqp.Table
 		}
 	}
@@ -53,7 +55,10 @@ func restoreReleased(t *testing.T, url, release string) string {
 		}
 	}
 	for _, m := range fixture.Messages {
-		msg := amqp.Publishing{MessageId: m.ID, Body: []byte(m.Body), Headers: withIntegers(m.Headers), DeliveryMode: amqp.Persistent}
+		msg := amqp.Publishing{
+			MessageId: m.ID, Body: []byte(m.Body), Headers: withIntegers(m.Headers), DeliveryMode: amqp.Persistent,
+			Type: m.Type, ContentType: m.ContentType, Expiration: m.Expiration, Timestamp: m.Timestamp,
+		}
 		require.NoError(t, ch.PublishWithContext(within(t), m.Exchange, m.RoutingKey, false, false, msg))
 	}
 	return queue

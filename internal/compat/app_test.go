@@ -23,41 +23,47 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-func TestReleasedApp_KeepsItsEffects(t *testing.T) {
+func TestReleasedApp_KeepsItsEffects(t *testing.T) { testAppTables(t, "app-51f87df", "") }
+
+func TestReleasedApp_OpensPrefixedTables(t *testing.T) { testAppTables(t, "app-e234b5ce", "billing_") }
+
+func testAppTables(t *testing.T, name, prefix string) {
 	for _, kind := range kinds {
 		for _, mode := range []string{"unchanged", "migrated"} {
 			t.Run(kind+"/"+mode, func(t *testing.T) {
 				t.Parallel()
-				dsn, _ := restore(t, kind, "app-51f87df")
+				dsn, _ := restore(t, kind, name)
 				switch kind {
 				case sqltest.SQLite:
 					db, err := sqlite.Open(dsn, sqlite.Options{})
 					require.NoError(t, err)
-					testApp(t, db, db.Close, mode)
+					testApp(t, db, db.Close, prefix, mode)
 				case sqltest.Postgres:
 					db, err := postgres.Open(dsn, postgres.Options{})
 					require.NoError(t, err)
-					testApp(t, db, db.Close, mode)
+					testApp(t, db, db.Close, prefix, mode)
 				default:
 					db, err := mysql.Open(dsn, mysql.Options{})
 					require.NoError(t, err)
-					testApp(t, db, db.Close, mode)
+					testApp(t, db, db.Close, prefix, mode)
 				}
 			})
 		}
 	}
 }
 
-// appFixture is an app with the default Config on the tables that the app of a release wrote.
+// appFixture is an app on the tables that the app of a release wrote.
 type appFixture[Q app.Queue] struct {
 	*app.App[Q]
-	db  *engine.Database
-	ran log // the attempts of each job, by its argument
+	db     *engine.Database
+	prefix string // of the tables
+	ran    log    // the attempts of each job, by its argument
 }
 
-func testApp[Q app.Queue](t *testing.T, db app.DB[Q], closeDB func() error, mode string) {
+func testApp[Q app.Queue](t *testing.T, db app.DB[Q], closeDB func() error, prefix, mode string) {
 	defer func() { assert.NoError(t, closeDB()) }()
-	f := &appFixture[Q]{App: app.New(db, app.Config{Logger: sqltest.Quiet}), db: db.Database()}
+	config := app.Config{Logger: sqltest.Quiet, TablePrefix: prefix}
+	f := &appFixture[Q]{App: app.New(db, config), db: db.Database(), prefix: prefix}
 	if mode == "migrated" {
 		require.NoError(t, f.Migrate(t.Context()))
 	}
@@ -113,8 +119,8 @@ func (f *appFixture[Q]) scheduleStarts(t *testing.T) {
 		{"Recent Start", time.Now().Add(50 * time.Second)}, // allows for a slow start of the app
 		{"Old Start", time.Now().Add(-time.Hour)},
 	} {
-		const move = "UPDATE schedules SET last_at = '%s' WHERE entry LIKE lower('_start %s')"
-		sqltest.Exec(t, f.db, fmt.Sprintf(move, entry.lastRun.UTC().Format(time.RFC3339Nano), entry.name))
+		const move = "UPDATE %sschedules SET last_at = '%s' WHERE entry LIKE lower('_start %s')"
+		sqltest.Exec(t, f.db, fmt.Sprintf(move, f.prefix, entry.lastRun.UTC().Format(time.RFC3339Nano), entry.name))
 		require.NoError(t, f.Scheduler.Add(schedule.Entry{
 			Name: entry.name, When: schedule.Every(century), To: f.EnqueueOnly("starts"),
 			Message: task.Periodic(func(time.Time) string { return entry.name }), RunOnStart: true,

@@ -67,7 +67,12 @@ func restore(t *testing.T, kind, name string) (dsn string, dump []byte) {
 }
 
 func load(t *testing.T, kind string, version int) fixture {
-	dsn, dump := restore(t, kind, fmt.Sprint("v", version))
+	return loadNamed(t, kind, fmt.Sprint("v", version), version)
+}
+
+// loadNamed restores and opens a fixture whose highest migration is version.
+func loadNamed(t *testing.T, kind, name string, version int) fixture {
+	dsn, dump := restore(t, kind, name)
 	switch kind {
 	case sqltest.SQLite:
 		db, err := sqlite.Open(dsn, sqlite.Options{})

@@ -19,7 +19,7 @@ build() {
     # The current versions of the dependencies are already in the build cache.
     git -C ../../.. archive HEAD '*go.mod' '*go.sum' go.work go.work.sum | tar -x -C "$tree"
   fi
-  [[ $program != brokerwriter && $program != jobswriter ]] || cp rabbit_export.go "$tree/rabbit"
+  [[ $program == writer || $program == appwriter ]] || cp rabbit_export.go "$tree/rabbit"
   mkdir -p "$tree/$program"
   cp "$@" "$tree/$program"
   go -C "$tree/$program" build -o "$program" .
@@ -52,19 +52,26 @@ done <<'EOF'
 20 9cb5f17 unique v5 v6 v16 v20 crash
 EOF
 
-for kind in "${!dsn[@]}"; do
-  file=app-51f87df-$kind.sql
-  [[ ! -e $file ]] || continue
-  build 51f87df appwriter appwriter/*.go writer/dump.go
-  write_tables "$file" 51f87df appwriter "$kind"
-done
+# Each line is a commit whose app writes its tables, and the writer's files for features that commit has.
+while read -r commit features; do
+  for kind in "${!dsn[@]}"; do
+    file=app-$commit-$kind.sql
+    [[ ! -e $file ]] || continue
+    build "$commit" appwriter $(printf 'appwriter/%s.go ' main jobs $features) writer/dump.go
+    write_tables "$file" "$commit" appwriter "$kind"
+  done
+done <<'EOF'
+51f87df
+e234b5ce prefixed
+EOF
 
-# A broker's fixtures are in its package, which has the tests that read them. Each line is a commit and its writer.
-while read -r commit program; do
+# A broker's fixtures are in its package, which has the tests that read them. Each line is a commit, its writer,
+# and further files of that writer.
+while read -r commit program files; do
   for broker in rabbit kafka pulsar; do
     file=../../../$broker/testdata/released-$commit.json
     [[ ! -e $file ]] || continue
-    build "$commit" "$program" $(printf '%s\n' "$program"/*.go brokerwriter/main.go writer/crash.go | sort -u)
+    build "$commit" "$program" $(printf '%s\n' "$program"/*.go $files brokerwriter/main.go writer/crash.go | sort -u)
     "$scratch/$commit/$program/$program" "$broker" >"$scratch/dump"
     mkdir -p "${file%/*}"
     mv "$scratch/dump" "$file"
@@ -72,7 +79,8 @@ while read -r commit program; do
   done
 done <<'EOF'
 9cb5f17 brokerwriter
-51f87df jobswriter
+51f87df jobswriter brokerdump/*.go
+e234b5ce enqueuewriter brokerdump/*.go
 EOF
 
 ledger=../../../kafka/testdata/ledger-v1.json

@@ -20,9 +20,15 @@ const century = 100 * 365 * 24 * time.Hour
 
 var task = job.Define[string]("task")
 
-// write runs an app with its defaults, and prints the definitions of its tables.
+// A file that only later releases can build changes these in its init function.
+var (
+	config   app.Config
+	features []func(s *schedule.Scheduler, queue func(name string) schedule.Target)
+)
+
+// write runs an app, and prints the definitions of its tables.
 func write[Q app.Queue](db app.DB[Q]) {
-	a := app.New(db, app.Config{})
+	a := app.New(db, config)
 	check(a.Migrate(ctx))
 	emails := a.Queue("emails", 1)
 	fmt.Println(engine.NewQueue(db.Database(), emails.Table()).Schema())
@@ -49,6 +55,9 @@ func write[Q app.Queue](db app.DB[Q]) {
 	b := must(a.Batches(members).Create(ctx, batch.OnFinish(task, "completion")))
 	must(task.Enqueue(ctx, b, "member"))
 	check(b.Close(ctx))
+	for _, feature := range features {
+		feature(a.Scheduler, func(name string) schedule.Target { return a.EnqueueOnly(name) })
+	}
 }
 
 // writeUniquePer leaves three keys whose periods are in 2126. The job "completed" is due immediately.

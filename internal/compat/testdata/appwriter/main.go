@@ -1,5 +1,5 @@
-// Command appwriter lets the app of a released commit create and fill its tables with their default
-// names, and prints them as SQL. See ../generate.sh.
+// Command appwriter lets the app of a released commit create and fill its tables, and prints them
+// as SQL. See ../generate.sh.
 package main
 
 import (

@@ -1,5 +1,6 @@
 // Command jobswriter lets the app of a released commit consume from a broker's Jobs, and prints what the
-// broker then holds as JSON. It is built with ../brokerwriter/main.go. See ../generate.sh.
+// broker then holds as JSON. It is built with ../brokerwriter/main.go and ../brokerdump. See
+// ../generate.sh.
 package main
 
 import (

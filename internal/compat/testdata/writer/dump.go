@@ -30,7 +30,7 @@ func dump(db *sql.DB, driver string) {
 			fmt.Printf("INSERT INTO %s (%s) VALUES (%s);\n", table, strings.Join(names, ", "), values)
 		}
 		check(rows.Err())
-		if driver == "pgx" && (table == "jobs" || table == "tasks") {
+		if driver == "pgx" && (strings.HasSuffix(table, "jobs") || table == "tasks") {
 			fmt.Printf("SELECT setval(pg_get_serial_sequence('%s', 'id'), max(id)) FROM %[1]s;\n", table)
 		}
 	}
