@@ -30,7 +30,9 @@ func caseCrashes(c *testCase) {
 	if r.s.traits.Snoozes {
 		r.checkUndone(settle.Verdict{Action: settle.ActionSnooze, Deferred: true, Cause: settle.ErrLimited}, "a deferral")
 	}
-	r.moveToSecond()
+	if c.queue.Second != nil && !c.fixture.hasGap(RuleTwoConsumers) { // finds a count that is kept in memory
+		r.moveTo(c.queue.Second, "Queue.Second")
+	}
 	r.checkReset()
 	r.s.end()
 }
@@ -49,6 +51,9 @@ func (c *testCase) startCrashRun() *crashRun {
 	c.Helper()
 	if c.fixture.hasGap(RuleDeadLetter) {
 		c.skipCrashes("MaxCrashes needs a dead-letter queue, and RuleDeadLetter is a gap")
+	}
+	if c.fixture.hasGap(RuleRelease) {
+		c.skipCrashes("MaxCrashes needs releases, and RuleRelease is a gap")
 	}
 	c.open(c.limitSpec(20))
 	if !c.canSever() {
@@ -90,7 +95,7 @@ func (r *crashRun) reopen(source settle.Source) {
 }
 
 // crash ends the delivery unsettled, and receives the message again. It reports whether the session was
-// lost. Otherwise only the lease was.
+// lost. Otherwise only the lease was, and the caller must replace the session, which holds the message twice.
 func (r *crashRun) crash() (sessionLost bool) {
 	r.c.Helper()
 	r.c.sever()
@@ -98,7 +103,6 @@ func (r *crashRun) crash() (sessionLost bool) {
 	again, err := r.s.tryReceive(1)
 	switch {
 	case len(again) > 0:
-		_ = r.s.settleOne(r.d, settle.ActionRelease) // fails, and lets the session forget the lost delivery
 		r.d = again[0]
 		return false
 	case !isLost(err):
@@ -113,11 +117,15 @@ func (r *crashRun) crash() (sessionLost bool) {
 func (r *crashRun) checkFirstCrash() {
 	r.c.Helper()
 	attempt := r.d.Attempt
-	if sessionLost := r.crash(); !sessionLost && r.d.Crashes == 0 && r.d.Attempt > attempt {
+	sessionLost := r.crash()
+	if !sessionLost && r.d.Crashes == 0 && r.d.Attempt > attempt {
 		// A Sever that clears a lease, instead of letting it expire, looks the same with a correct source.
 		r.c.skipCrashes("the source does not count the lease that Queue.Sever ended as a crash")
 	}
 	r.expect("a crash", attempt, 1, crash.Suspect)
+	if !sessionLost {
+		r.moveTo(r.c.queue.Source, "the next session")
+	}
 }
 
 // checkStoredCrash crashes after it has raised the count.
@@ -125,8 +133,11 @@ func (r *crashRun) checkStoredCrash() {
 	r.c.Helper()
 	attempt := r.d.Attempt
 	stored := r.raise()
-	r.crash()
+	sessionLost := r.crash()
 	r.expect("StoreCrashes and a crash", attempt, stored, stored)
+	if !sessionLost {
+		r.moveTo(r.c.queue.Source, "the next session")
+	}
 }
 
 // checkUndone checks that a verdict takes back the raised count, and keeps the earlier crashes.
@@ -139,18 +150,15 @@ func (r *crashRun) checkUndone(v settle.Verdict, what string) {
 	r.expectCrashes("StoreCrashes and "+what, crashes, crashes)
 }
 
-// moveToSecond passes the message to another process, which finds a count that the source keeps in memory.
-func (r *crashRun) moveToSecond() {
+// moveTo releases the message to a new session of source, and checks that it keeps its count.
+func (r *crashRun) moveTo(source settle.Source, name string) {
 	r.c.Helper()
-	if r.c.queue.Second == nil || r.c.fixture.hasGap(RuleTwoConsumers) {
-		return
-	}
 	crashes := r.d.Crashes
 	r.s.stop()
 	r.s.settle(settlement(r.d, settle.ActionRelease))
 	r.s.close()
-	r.reopen(r.c.queue.Second)
-	r.expectCrashes("a release to Queue.Second", crashes, crashes)
+	r.reopen(source)
+	r.expectCrashes("a release to "+name, crashes, crashes)
 }
 
 // checkReset checks that a message whose handler has returned starts without crashes.

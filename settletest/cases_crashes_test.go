@@ -81,6 +81,7 @@ func TestCrashesRule_IsSkippedUnlessTheFixtureDeclaresCounts(t *testing.T) {
 		}}, unchanged},
 		"without Queue.Sever":              {mutant{}, changeQueues(func(q *Queue) { q.Sever = nil })},
 		"needs a dead-letter queue":        {mutant{}, func(f *Fixture) { f.Gaps = map[Rule]string{RuleDeadLetter: "there is none"} }},
+		"needs releases":                   {mutant{}, func(f *Fixture) { f.Gaps = map[Rule]string{RuleRelease: "there are none"} }},
 		"the lease that Queue.Sever ended": {leased, severLease},
 	} {
 		t.Run(reason, func(t *testing.T) {

@@ -101,9 +101,9 @@
 //
 // [RuleCrashes] opens the source with Registration.MaxCrashes, imitates crashes with Queue.Sever, and
 // reads the count through Queue.Second as well. The rule is skipped if the source rejects MaxCrashes or
-// has no StoreCrashes, or if the fixture has no Sever or no dead-letter queue. It is also skipped if Sever
-// ends only a lease, and the source counts an attempt instead of a crash: Sever may have cleared the
-// lease, which no crash does. Set Fixture.CountsCrashes to make each of these a failure.
+// has no StoreCrashes, if Sever is nil, or if dead letters or releases are gaps. It is also skipped if
+// Sever ends only a lease, and the source counts an attempt instead of a crash: Sever may have cleared
+// the lease, which no crash does. Set Fixture.CountsCrashes to make each of these a failure.
 //
 // # Publishers
 //
