@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -140,28 +141,30 @@ func (r countedRows) Scan(dest ...any) error {
 
 func TestExclude_ReadsBacklogOnce(t *testing.T) {
 	t.Parallel()
-	db := open(t, sqltest.SQLite)
-	counter := &rowCounter{DB: db.DB}
-	db.DB = counter
-	q := sqltest.Create(t, db, sqlq.Standard("jobs", "main"))
-	const doublings, rounds = 14, 12
-	backlog(t, db, q, keyed("big"), doublings)
-	c := sqltest.Open(t, q, settle.Registration{})
-	for range rounds { // a key at its limit enters and leaves the set with every job
-		exclude(c)
-		assert.Equal(t, []string{"big"}, sqltest.Drain(t, c, 1))
-		d := sqltest.Receive(t, c, 1)[0]
-		exclude(c, byKey("big"))
-		settleAll(t, c, deferral(0), d)
-		require.NoError(t, q.Publish(t.Context(), keyed("small")))
-		assert.Equal(t, []string{"small"}, sqltest.Drain(t, c, 1))
-	}
-	assert.Less(t, counter.rows.Load(), int64(3<<doublings), "one pass, and at most two sweep pages per claim")
+	synctest.Test(t, func(t *testing.T) {
+		db := open(t, sqltest.SQLite)
+		counter := &rowCounter{DB: db.DB}
+		db.DB = counter
+		q := sqltest.Create(t, db, sqlq.Standard("jobs", "main"))
+		const doublings, rounds = 14, 12
+		backlog(t, db, q, keyed("big"), doublings)
+		c := sqltest.Open(t, q, settle.Registration{})
+		for range rounds { // a key at its limit enters and leaves the set with every job
+			exclude(c)
+			assert.Equal(t, []string{"big"}, sqltest.Drain(t, c, 1))
+			d := sqltest.Receive(t, c, 1)[0]
+			exclude(c, byKey("big"))
+			settleAll(t, c, deferral(0), d)
+			require.NoError(t, q.Publish(t.Context(), keyed("small")))
+			assert.Equal(t, []string{"small"}, sqltest.Drain(t, c, 1))
+		}
+		assert.Less(t, counter.rows.Load(), int64(3<<doublings), "one pass, and at most two sweep pages per claim")
 
-	before := counter.queries.Load()
-	began := time.Now()
-	sqltest.RequireNoDelivery(t, c, "only excluded rows remain")
-	assert.Less(t, counter.queries.Load()-before, 10+time.Since(began).Milliseconds()/2, "an idle consumer does not spin")
+		before := counter.queries.Load()
+		began := time.Now()
+		sqltest.RequireNoDelivery(t, c, "only excluded rows remain")
+		assert.Less(t, counter.queries.Load()-before, 10+time.Since(began).Milliseconds()/2, "an idle consumer does not spin")
+	})
 }
 
 func TestExclude_SkipsRejectedRow(t *testing.T) {

@@ -81,7 +81,7 @@ func (n *noticeLog) kinds(d *settle.Delivery) (all []settle.NoticeKind) {
 // notified, and settling with any verdict must fail with ErrCancelled.
 func cancelInFlight(t *testing.T, db *engine.Database, table sqlq.Table, kept bool) {
 	if Leased(table) {
-		table.Form = sqlq.Lease{For: 10 * time.Second} // a renewal detects the cancellation
+		table.Form = sqlq.Lease{For: time.Minute}
 	}
 	q := Create(t, db, table)
 	here := q
@@ -222,7 +222,7 @@ func (l *outcomeCounter) Settled(_ context.Context, s settle.Settled) {
 // exceeds MaxAttempts, and the next message of its lane must run.
 func cancelEndsHandlerContext(t *testing.T, db *engine.Database, table sqlq.Table) {
 	if Leased(table) {
-		table.Form = sqlq.Lease{For: 6 * time.Second}
+		table.Form = sqlq.Lease{For: time.Minute}
 	}
 	q := Create(t, db, table)
 	l := newOutcomeCounter()
@@ -249,13 +249,15 @@ func cancelEndsHandlerContext(t *testing.T, db *engine.Database, table sqlq.Tabl
 	assert.Zero(t, One[int](t, db, "SELECT count(*) FROM jobs"))
 }
 
-// cancelTimesOut lets Cancel time out because the handler does not return. The cancellation is then
-// withdrawn: the interrupted message must be redelivered and acked.
+// cancelTimesOut ends the context of Cancel once the handler is interrupted, and before the handler
+// returns. The cancellation is then withdrawn: the message must be redelivered and acked.
 func cancelTimesOut(t *testing.T, db *engine.Database, table sqlq.Table) {
 	q := Create(t, db, table)
 	l := newOutcomeCounter()
 	ids := make(chan string)
 	goOn := make(chan struct{})
+	waiting, giveUp := context.WithCancelCause(t.Context())
+	defer giveUp(nil)
 	stop := Serve(t, func(rt *settle.Runtime) {
 		rt.Observer = l
 		rt.Handle(q, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
@@ -265,15 +267,14 @@ func cancelTimesOut(t *testing.T, db *engine.Database, table sqlq.Table) {
 				return settle.Ack()
 			}
 			<-ctx.Done()
+			giveUp(context.DeadlineExceeded)
 			<-goOn
 			return settle.Retry(ctx.Err())
 		}, settle.Options{Workers: 1, MaxAttempts: 1, DeadLetter: "main.dead"})
 	})
 	Publish(t, q, "a")
 	id := <-ids
-	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
-	defer cancel()
-	require.ErrorIs(t, q.Cancel(ctx, id), sqlq.ErrInFlight)
+	require.ErrorIs(t, q.Cancel(waiting, id), sqlq.ErrInFlight)
 	close(goOn)
 	Eventually(t, db, 0, "SELECT count(*) FROM jobs")
 	require.NoError(t, stop())

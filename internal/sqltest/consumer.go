@@ -201,10 +201,11 @@ func Bodies(ds []*settle.Delivery) []string {
 	return all
 }
 
-// Serve sets up a runtime with register, and runs it until stop is called or the test ends.
+// Serve sets up a runtime with register, and runs it until stop is called or the test ends. stop
+// waits for running handlers until Deadline. The end of the test gives them 5 seconds.
 func Serve(t testing.TB, register func(*settle.Runtime)) (stop func() error) {
 	t.Helper()
-	rt := &settle.Runtime{Logger: Quiet, DrainTimeout: 5 * time.Second}
+	rt := &settle.Runtime{Logger: Quiet, DrainTimeout: Deadline}
 	register(rt)
 	done := make(chan error, 1)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -219,7 +220,12 @@ func Serve(t testing.TB, register func(*settle.Runtime)) (stop func() error) {
 		}
 		return result
 	}
-	t.Cleanup(func() { _ = stop() })
+	t.Cleanup(func() {
+		brief, giveUp := context.WithTimeout(context.Background(), 5*time.Second)
+		defer giveUp()
+		_ = rt.Shutdown(brief)
+		_ = stop()
+	})
 	return stop
 }
 

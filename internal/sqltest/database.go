@@ -40,14 +40,18 @@ func Eventually[T comparable](t testing.TB, db *engine.Database, want T, sql str
 }
 
 // throttled wraps a polled condition. After a failed check it sleeps in proportion to the check's
-// duration, so that counting a large table does not starve the code under test.
+// duration, so that counting a large table does not starve the code under test. A check takes no
+// time on the fake clock, so the sleep also grows with the time that has been waited.
 func throttled(holds func() bool) func() bool {
+	first := time.Now()
 	return func() bool {
 		began := time.Now()
 		if holds() {
 			return true
 		}
-		time.Sleep(min(4*time.Since(began), time.Second))
+		forCheck := min(4*time.Since(began), time.Second)
+		forWait := min(time.Since(first)/10, 50*time.Millisecond)
+		time.Sleep(max(forCheck, forWait))
 		return false
 	}
 }

@@ -90,7 +90,7 @@ func WakeActions() map[string]func(t *testing.T, db *engine.Database, q *engine.
 
 // FindsRowAfterCommit publishes in a transaction, whose commit sends no notification. A consumer
 // with a poll interval of an hour must still find the row. While the transaction is open, it may
-// only send read-only polls, with exponential backoff.
+// only send read-only polls, with exponential backoff. Call it on the fake clock.
 func FindsRowAfterCommit(t *testing.T, db *engine.Database, q *engine.Queue) {
 	db.Poll = time.Hour
 	plain := db.DB

@@ -64,6 +64,21 @@ func Worker(handle Handle) error {
 	return rt.Run(context.Background())
 }
 
+// Victim is a [Worker] whose handlers block after their share of the rows of [KilledWorkers]. However
+// late it is killed, it leaves rows for the processes after it.
+func Victim(handle Handle) error {
+	rows, kills := killPlan()
+	var handled atomic.Int64
+	return Worker(func(rt *settle.Runtime, onDelivery func(*settle.Delivery), o settle.Options) {
+		handle(rt, func(d *settle.Delivery) {
+			if handled.Add(1) > int64(rows/(kills+1)) {
+				select {}
+			}
+			onDelivery(d)
+		}, o)
+	})
+}
+
 // CrashingWorker runs in a child process. On the message "poison", it prints the attempt number and
 // kills its own process. It returns when the queue is empty.
 func CrashingWorker(q *engine.Queue) error {
@@ -97,17 +112,26 @@ func KillTable(f sqlq.Form) sqlq.Table {
 	return t
 }
 
-// KillRoles returns the child process roles that run [Worker] and [CrashingWorker] against a database
-// server. Their arguments are the DSN and the form, as [Spawner] passes them. open returns the
-// table's queue and the function that registers its handler.
+// PoisonTable returns the standard table in the form f. Its lease ends only when [Poison] expires it.
+func PoisonTable(f sqlq.Form) sqlq.Table {
+	t := In(sqlq.Standard("jobs", "main"), f)
+	if Leased(t) {
+		return LongLease()
+	}
+	return t
+}
+
+// KillRoles returns the child process roles that run [Worker], [Victim] and [CrashingWorker] against a
+// database server. Their arguments are the DSN and the form, as [Spawner] passes them. open returns
+// the table's queue and the function that registers its handler.
 func KillRoles(forms []sqlq.Form, open func(dsn string, table sqlq.Table) (*engine.Queue, Handle, error)) map[string]func(args []string) error {
-	role := func(play func(*engine.Queue, Handle) error) func(args []string) error {
+	role := func(table func(sqlq.Form) sqlq.Table, play func(*engine.Queue, Handle) error) func(args []string) error {
 		return func(args []string) error {
 			for _, f := range forms {
 				if fmt.Sprintf("%T", f) != args[1] {
 					continue
 				}
-				q, handle, err := open(args[0], KillTable(f))
+				q, handle, err := open(args[0], table(f))
 				if err != nil {
 					return err
 				}
@@ -117,8 +141,9 @@ func KillRoles(forms []sqlq.Form, open func(dsn string, table sqlq.Table) (*engi
 		}
 	}
 	return map[string]func(args []string) error{
-		"worker":  role(func(_ *engine.Queue, handle Handle) error { return Worker(handle) }),
-		"suicide": role(func(q *engine.Queue, _ Handle) error { return CrashingWorker(q) }),
+		"worker":  role(KillTable, func(_ *engine.Queue, handle Handle) error { return Worker(handle) }),
+		"victim":  role(KillTable, func(_ *engine.Queue, handle Handle) error { return Victim(handle) }),
+		"suicide": role(PoisonTable, func(q *engine.Queue, _ Handle) error { return CrashingWorker(q) }),
 	}
 }
 
@@ -127,15 +152,19 @@ func Spawner(t *testing.T, role, dsn string, q *engine.Queue) func() *Process {
 	return func() *Process { return Spawn(t, role, dsn, fmt.Sprintf("%T", q.Table().Form)) }
 }
 
-// KilledWorkers repeatedly kills busy workers, and checks that every row is acked exactly once in
-// the end. spawn starts a [Worker].
-func KilledWorkers(t *testing.T, db *engine.Database, q *engine.Queue, handle Handle, spawn func() *Process) {
-	rows := 600
-	kills := 3
+// killPlan returns the number of rows and of kills in [KilledWorkers].
+func killPlan() (rows, kills int) {
 	if services.All() {
-		rows = 5_000
-		kills = 10
-	} else {
+		return 5_000, 10
+	}
+	return 600, 3
+}
+
+// KilledWorkers repeatedly kills busy workers, and checks that every row is acked exactly once in
+// the end. spawn starts a [Victim].
+func KilledWorkers(t *testing.T, db *engine.Database, q *engine.Queue, handle Handle, spawn func() *Process) {
+	rows, kills := killPlan()
+	if !services.All() {
 		t.Logf("%d kills over %d rows; SETTLE_TEST_ALL=1 has 10 over 5,000", kills, rows)
 	}
 	CreateAcked(t, db)
@@ -154,7 +183,7 @@ func KilledWorkers(t *testing.T, db *engine.Database, q *engine.Queue, handle Ha
 
 // Poison tests a message whose handler kills its process. With a lease or an advisory lock, each
 // crash counts as an attempt, so the message is dead-lettered at MaxAttempts. With a row lock, the
-// attempt is rolled back and stays 1. spawn starts a [CrashingWorker] on the queue.
+// attempt is rolled back and stays 1. spawn starts a [CrashingWorker] on a [PoisonTable].
 func Poison(t *testing.T, db *engine.Database, q *engine.Queue, spawn func() *Process) {
 	Publish(t, q, "poison", "good", "good")
 	var attempts []string
@@ -163,6 +192,9 @@ func Poison(t *testing.T, db *engine.Database, q *engine.Queue, spawn func() *Pr
 		attempts = append(attempts, p.Lines(1)...)
 		if p.Wait() == nil {
 			break
+		}
+		if Leased(q.Table()) { // expire the crashed process's lease
+			Exec(t, db, "UPDATE jobs SET locked_until = created_at WHERE locked_until IS NOT NULL")
 		}
 	}
 	if _, rows := q.Table().Form.(sqlq.RowLock); rows {

@@ -20,15 +20,15 @@ import (
 )
 
 // Record checks the job record. open returns an empty database, and a function that registers a
-// HandleTx handler on it with the dead-letter queue main.dead and a MaxAttempts of 2.
-func Record(t *testing.T, open func(testing.TB) (*engine.Database, RegisterTx)) {
+// HandleTx handler on it with the dead-letter queue main.dead and a MaxAttempts of 2. onFakeClock runs
+// a test with an empty database on the fake clock.
+func Record(t *testing.T, open func(testing.TB) (*engine.Database, RegisterTx), onFakeClock func(*testing.T, func(*testing.T, *engine.Database))) {
 	for name, test := range map[string]func(*testing.T, *engine.Database){
 		"grouped settlements":  recordsGroups,
 		"cancellation":         recordsCancellation,
 		"FIFO":                 recordsFIFO,
 		"crash loop":           boundsHistory,
 		"lost lease":           fencesRecord,
-		"progress":             writesProgress,
 		"redrive from a group": func(t *testing.T, db *engine.Database) { redrivesRecord(t, db, "main.dead") },
 		"redrive from a table": func(t *testing.T, db *engine.Database) { redrivesRecord(t, db, "table:buried") },
 		"other workers":        ignoresStaleState,
@@ -53,6 +53,10 @@ func Record(t *testing.T, open func(testing.TB) (*engine.Database, RegisterTx)) 
 			test(t, db)
 		})
 	}
+	t.Run("progress", func(t *testing.T) {
+		t.Parallel()
+		onFakeClock(t, writesProgress)
+	})
 	t.Run("HandleTx", func(t *testing.T) {
 		t.Parallel()
 		db, register := open(t)

@@ -97,7 +97,7 @@ func TestConsumer_StopsClaimingWithoutDeletePrivilege(t *testing.T) {
 		dsn := h.user(t, db, "")
 		grant := func(text string) { sqltest.Exec(t, &db.db, fmt.Sprintf(text, h.name, user)) }
 		grant("GRANT SELECT, INSERT, UPDATE, DELETE ON %s.jobs TO %s")
-		theirs := openDSN(t, dsn, Options{}).Queue(sqltest.In(q.Table(), shortLease))
+		theirs := openDSN(t, dsn, Options{}).Queue(sqltest.In(q.Table(), sqlq.Lease{For: time.Hour}))
 		sqltest.StopsClaimingWhenAcksFail(t, &db.db, q, theirs.Queue, func() { grant("REVOKE DELETE ON %s.jobs FROM %s") }, func() { grant("GRANT DELETE ON %s.jobs TO %s") })
 	})
 }

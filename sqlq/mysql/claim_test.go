@@ -94,22 +94,23 @@ func TestLeasesInColumnsOfAnyPrecision(t *testing.T) {
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for _, kind := range []string{"DATETIME", "DATETIME(1)", "DATETIME(3)", "DATETIME(6)", "TIMESTAMP NULL", "TIMESTAMP(3) NULL", "TIMESTAMP(6) NULL"} {
 			t.Run(kind, func(t *testing.T) {
-				db := openFresh(t, s, Options{})
-				sqltest.Exec(t, &db.db, fmt.Sprintf("CREATE TABLE own (id INT AUTO_INCREMENT PRIMARY KEY, body TEXT, try INT DEFAULT 1, due %s, until %s)", kind, kind))
-				q := db.Queue(sqlq.Table{Name: "own", ID: "id", Payload: "body", Attempt: "try", RetryAfter: "due", LockedUntil: "until", Form: sqlq.Lease{For: 2 * time.Second}})
-				sqltest.Publish(t, q.Queue, "a", "b", "c", "d")
-				c := sqltest.Open(t, q, settle.Registration{Workers: 4})
-				ds := sqltest.Receive(t, c, 1)
-				for len(ds) < 4 {
-					ds = append(ds, sqltest.Receive(t, c, 4-len(ds))...)
-				}
-				var before string
-				sqltest.Eventually(t, &db.db, 4, "SELECT COUNT(*) FROM own WHERE until IS NOT NULL")
-				before = sqltest.One[string](t, &db.db, "SELECT CAST(MIN(until) AS CHAR) FROM own")
-				sqltest.Eventually(t, &db.db, 1, "SELECT MIN(until) > ? FROM own", before)
-				assert.Equal(t, make([]error, 2), sqltest.SettleAll(c, sqltest.RetryAfter(time.Hour), ds[:2]...))
-				assert.Equal(t, make([]error, 2), sqltest.SettleAll(c, ack, ds[2:]...))
-				assert.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT COUNT(*) FROM own WHERE due >= NOW(6) + INTERVAL 3590 SECOND"), "the retry must not be due early")
+				onFakeClock(t, newTestDB(t, s).dsn, func(t *testing.T, db *DB) {
+					sqltest.Exec(t, &db.db, fmt.Sprintf("CREATE TABLE own (id INT AUTO_INCREMENT PRIMARY KEY, body TEXT, try INT DEFAULT 1, due %s, until %s)", kind, kind))
+					q := db.Queue(sqlq.Table{Name: "own", ID: "id", Payload: "body", Attempt: "try", RetryAfter: "due", LockedUntil: "until", Form: sqlq.Lease{For: 2 * time.Second}})
+					sqltest.Publish(t, q.Queue, "a", "b", "c", "d")
+					c := sqltest.Open(t, q, settle.Registration{Workers: 4})
+					ds := sqltest.Receive(t, c, 1)
+					for len(ds) < 4 {
+						ds = append(ds, sqltest.Receive(t, c, 4-len(ds))...)
+					}
+					var before string
+					sqltest.Eventually(t, &db.db, 4, "SELECT COUNT(*) FROM own WHERE until IS NOT NULL")
+					before = sqltest.One[string](t, &db.db, "SELECT CAST(MIN(until) AS CHAR) FROM own")
+					sqltest.Eventually(t, &db.db, 1, "SELECT MIN(until) > ? FROM own", before)
+					assert.Equal(t, make([]error, 2), sqltest.SettleAll(c, sqltest.RetryAfter(time.Hour), ds[:2]...))
+					assert.Equal(t, make([]error, 2), sqltest.SettleAll(c, ack, ds[2:]...))
+					assert.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT COUNT(*) FROM own WHERE due >= NOW(6) + INTERVAL 3590 SECOND"), "the retry must not be due early")
+				})
 			})
 		}
 	})

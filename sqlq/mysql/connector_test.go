@@ -120,7 +120,7 @@ func TestSessionCache_ReleasesClosedConnections(t *testing.T) {
 	require.Eventually(t, func() bool {
 		runtime.GC()
 		return len(gone) == cap(gone)
-	}, 10*time.Second, time.Millisecond)
+	}, deadline, time.Millisecond)
 	assert.Len(t, theirs.known, 2)
 }
 

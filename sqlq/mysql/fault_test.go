@@ -126,9 +126,9 @@ func TestDeadlocksWithOthers(t *testing.T) {
 	eachForm(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue) {
 		consumeDuringFault(t, db, q, 400, func(done func() int) {
 			for done() < 300 {
-				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-				tx, err := db.SQL().BeginTx(ctx, nil)
+				tx, err := db.SQL().BeginTx(t.Context(), nil)
 				require.NoError(t, err)
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				_, err = tx.ExecContext(ctx, "UPDATE jobs SET msg_key = 'x' ORDER BY id DESC LIMIT 20")
 				if err == nil {
 					_, _ = tx.ExecContext(ctx, "UPDATE jobs SET msg_key = 'y' ORDER BY id LIMIT 20")

@@ -213,7 +213,9 @@ func eachShape(t *testing.T, o Options, test func(*testing.T, *DB, sqltest.IdleS
 // nothing notifies the consumer.
 func TestPublishTx_IsDeliveredSoonAfterCommit(t *testing.T) {
 	t.Parallel()
-	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.FindsRowAfterCommit(t, &db.db, q.Queue) })
+	eachFormWithDB(t, func(t *testing.T, h testDB, _ *DB, q *Queue) {
+		onFakeClock(t, h.dsn, func(t *testing.T, db *DB) { sqltest.FindsRowAfterCommit(t, &db.db, db.Queue(q.Table()).Queue) })
+	})
 }
 
 func TestClaim_FindsRowBehindManyInFlight(t *testing.T) {

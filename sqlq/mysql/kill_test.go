@@ -42,7 +42,7 @@ func recordingHandler(q *Queue) sqltest.Handle {
 func TestKilledWorkersLoseNothingAndSettleNothingTwice(t *testing.T) {
 	t.Parallel()
 	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
-		sqltest.KilledWorkers(t, &db.db, q.Queue, recordingHandler(q), sqltest.Spawner(t, "worker", h.dsn, q.Queue))
+		sqltest.KilledWorkers(t, &db.db, q.Queue, recordingHandler(q), sqltest.Spawner(t, "victim", h.dsn, q.Queue))
 	})
 }
 

@@ -28,6 +28,8 @@ func TestJobRecord_KeepsWhatHappened(t *testing.T) {
 				return HandleTx(rt, db.Queue(table), func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome { return h(ctx, Tx(tx), d) },
 					settle.Options{Workers: 2, MaxAttempts: 2, DeadLetter: "main.dead"})
 			}
+		}, func(t *testing.T, test func(*testing.T, *engine.Database)) {
+			onFakeClock(t, newTestDB(t, s).dsn, func(t *testing.T, db *DB) { test(t, &db.db) })
 		})
 	})
 }

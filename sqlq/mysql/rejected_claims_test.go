@@ -171,9 +171,10 @@ func (h testDB) wrap(t testing.TB) *DB {
 func TestSession_DoesNotReclaimInFlightRows(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := openFresh(t, s, Options{})
-		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second}))
-		sqltest.DoesNotReclaimInFlight(t, &db.db, q.Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", signal))
+		onFakeClock(t, newTestDB(t, s).dsn, func(t *testing.T, db *DB) {
+			q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second}))
+			sqltest.DoesNotReclaimInFlight(t, &db.db, q.Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", signal))
+		})
 	})
 }
 
@@ -182,10 +183,11 @@ func TestSession_DoesNotReclaimInFlightRows(t *testing.T) {
 func TestFIFO_KeepsOrderAfterLeaseExpiry(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := openFresh(t, s, Options{})
-		table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second})
-		table.FIFO = true
-		table.Key = ""
-		sqltest.ExpiredLeaseKeepsOrder(t, &db.db, newQueue(t, db, table).Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", signal))
+		onFakeClock(t, newTestDB(t, s).dsn, func(t *testing.T, db *DB) {
+			table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second})
+			table.FIFO = true
+			table.Key = ""
+			sqltest.ExpiredLeaseKeepsOrder(t, &db.db, newQueue(t, db, table).Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", signal))
+		})
 	})
 }

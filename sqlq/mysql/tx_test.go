@@ -181,11 +181,11 @@ func TestHandleTx_TimeoutKillsRunningQuery(t *testing.T) {
 		sqltest.Publish(t, q.Queue, "a")
 		stop := handleTx(t, q, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
 			if d.Attempt > 1 {
-				return write(ackIt)(ctx, tx, d)
+				return write(ackIt)(context.WithoutCancel(ctx), tx, d) // the Timeout is not meant for this attempt
 			}
 			_, err := tx.ExecContext(ctx, "DO SLEEP(600)") // longer than the test waits
 			return settle.Retry(err)
-		}, settle.Options{MaxAttempts: 3, DeadLetter: "main.dead", Timeout: services.Patience(500 * time.Millisecond)})
+		}, settle.Options{MaxAttempts: 3, DeadLetter: "main.dead", Timeout: 500 * time.Millisecond})
 		sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
 		require.NoError(t, stop())
 		assert.Regexp(t, "^a/[23]$", sqltest.One[string](t, &db.db, entries), "with RowLock, the row may be redelivered before its attempt is counted")
@@ -209,27 +209,28 @@ func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
 func TestAHandlerThatLosesItsLease(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := openFresh(t, s, Options{})
-		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: services.Patience(time.Second)}))
-		sqltest.Exec(t, &db.db, "CREATE TABLE ledger (entry VARCHAR(40) PRIMARY KEY)")
-		sqltest.Publish(t, q.Queue, "a", "b", "c")
-		var lost atomic.Int64
-		stop := handleTx(t, q, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
-			out := write(ackIt)(ctx, tx, d)
-			if d.Attempt == 1 {
-				sqltest.Exec(t, &db.db, "UPDATE jobs SET locked_until = NULL, attempt = attempt + 1 WHERE id = "+d.ID)
-				<-ctx.Done()
-				if errors.Is(context.Cause(ctx), settle.ErrLeaseLost) {
-					lost.Add(1)
+		onFakeClock(t, newTestDB(t, s).dsn, func(t *testing.T, db *DB) {
+			q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second}))
+			sqltest.Exec(t, &db.db, "CREATE TABLE ledger (entry VARCHAR(40) PRIMARY KEY)")
+			sqltest.Publish(t, q.Queue, "a", "b", "c")
+			var lost atomic.Int64
+			stop := handleTx(t, q, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
+				out := write(ackIt)(ctx, tx, d)
+				if d.Attempt == 1 {
+					sqltest.Exec(t, &db.db, "UPDATE jobs SET locked_until = NULL, attempt = attempt + 1 WHERE id = "+d.ID)
+					<-ctx.Done()
+					if errors.Is(context.Cause(ctx), settle.ErrLeaseLost) {
+						lost.Add(1)
+					}
 				}
-			}
-			return out
-		}, settle.Options{MaxAttempts: 9, DeadLetter: "main.dead"})
-		sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
-		require.NoError(t, stop())
-		assert.EqualValues(t, 3, lost.Load())
-		assert.Equal(t, "a/3 b/3 c/3", sqltest.One[string](t, &db.db, entries), "the writes of the first attempts must be rolled back")
-		require.Eventually(t, func() bool { return db.SQL().Stats().InUse == 0 }, deadline, time.Millisecond, "a connection is left behind")
+				return out
+			}, settle.Options{MaxAttempts: 9, DeadLetter: "main.dead"})
+			sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
+			require.NoError(t, stop())
+			assert.EqualValues(t, 3, lost.Load())
+			assert.Equal(t, "a/3 b/3 c/3", sqltest.One[string](t, &db.db, entries), "the writes of the first attempts must be rolled back")
+			require.Eventually(t, func() bool { return db.SQL().Stats().InUse == 0 }, deadline, time.Millisecond, "a connection is left behind")
+		})
 	})
 }
 
@@ -293,30 +294,31 @@ func TestHandleTx_ReadOnlyServerUsesNoAttempt(t *testing.T) {
 	t.Parallel()
 	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	eachServer(t, func(t *testing.T, s services.Service) {
-		db := openFresh(t, s, Options{})
-		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: services.Patience(3 * time.Second)}))
-		sqltest.Exec(t, &db.db, "CREATE TABLE ledger (entry VARCHAR(40) PRIMARY KEY)")
-		sqltest.Publish(t, q.Queue, "a")
-		events := []string{"UPDATE", "DELETE"}
-		var calls atomic.Int64
-		var readOnly atomic.Bool
-		stop := handleTx(t, q, write(func(*settle.Delivery) settle.Outcome {
-			if calls.Add(1) == 1 {
-				for _, event := range events { // imitates read_only, which would affect the whole server
-					sqltest.Exec(t, &db.db, fmt.Sprintf("CREATE TRIGGER no_%s BEFORE %[1]s ON jobs FOR EACH ROW SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = %d, MESSAGE_TEXT = 'read-only'", event, erReadOnly))
+		onFakeClock(t, newTestDB(t, s).dsn, func(t *testing.T, db *DB) {
+			q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: 3 * time.Second}))
+			sqltest.Exec(t, &db.db, "CREATE TABLE ledger (entry VARCHAR(40) PRIMARY KEY)")
+			sqltest.Publish(t, q.Queue, "a")
+			events := []string{"UPDATE", "DELETE"}
+			var calls atomic.Int64
+			var readOnly atomic.Bool
+			stop := handleTx(t, q, write(func(*settle.Delivery) settle.Outcome {
+				if calls.Add(1) == 1 {
+					for _, event := range events { // imitates read_only, which would affect the whole server
+						sqltest.Exec(t, &db.db, fmt.Sprintf("CREATE TRIGGER no_%s BEFORE %[1]s ON jobs FOR EACH ROW SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = %d, MESSAGE_TEXT = 'read-only'", event, erReadOnly))
+					}
+					readOnly.Store(true)
 				}
-				readOnly.Store(true)
+				return settle.Ack()
+			}), settle.Options{MaxAttempts: 3, DeadLetter: "main.dead"})
+			require.Eventually(t, readOnly.Load, deadline, time.Millisecond)
+			time.Sleep(500 * time.Millisecond)
+			for _, event := range slices.Backward(events) { // in this order, so that the ack is never the only rejected write
+				sqltest.Exec(t, &db.db, "DROP TRIGGER no_"+event)
 			}
-			return settle.Ack()
-		}), settle.Options{MaxAttempts: 3, DeadLetter: "main.dead"})
-		require.Eventually(t, readOnly.Load, deadline, time.Millisecond)
-		time.Sleep(500 * time.Millisecond)
-		for _, event := range slices.Backward(events) { // in this order, so that the ack is never the only rejected write
-			sqltest.Exec(t, &db.db, "DROP TRIGGER no_"+event)
-		}
-		sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
-		require.NoError(t, stop())
-		assert.Equal(t, "a/1", sqltest.One[string](t, &db.db, entries))
+			sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
+			require.NoError(t, stop())
+			assert.Equal(t, "a/1", sqltest.One[string](t, &db.db, entries))
+		})
 	})
 }
 
@@ -329,9 +331,11 @@ func TestAHandlerThatIsIdleForTooLong(t *testing.T) {
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Minute}))
 		sqltest.Publish(t, q.Queue, "a")
 		stop := handleTx(t, q, func(ctx context.Context, tx *sql.Tx, _ *settle.Delivery) settle.Outcome {
+			var session int64
+			assert.NoError(t, tx.QueryRowContext(ctx, "SELECT CONNECTION_ID()").Scan(&session))
 			_, err := tx.ExecContext(ctx, "SET SESSION wait_timeout = 1")
 			assert.NoError(t, err)
-			time.Sleep(2500 * time.Millisecond)
+			sqltest.Eventually(t, &db.db, 0, "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE ID = ?", session)
 			return settle.Ack()
 		}, settle.Options{MaxAttempts: 2, DeadLetter: "main.dead"})
 		sqltest.Eventually(t, &db.db, "main.dead", "SELECT queue FROM jobs")

@@ -27,9 +27,13 @@ import (
 // its statements read.
 func metered(t *testing.T, url string) (*DB, *atomic.Int64) {
 	t.Helper()
+	return meteredConfig(t, parseConfig(t, url))
+}
+
+// meteredConfig is metered for a pool's configuration.
+func meteredConfig(t *testing.T, config *pgxpool.Config) (*DB, *atomic.Int64) {
+	t.Helper()
 	var pages atomic.Int64
-	config, err := pgxpool.ParseConfig(url)
-	require.NoError(t, err)
 	for name, value := range map[string]string{
 		"session_preload_libraries": "auto_explain", "auto_explain.log_min_duration": "0", "auto_explain.log_analyze": "on", "auto_explain.log_timing": "off",
 		"auto_explain.log_buffers": "on", "auto_explain.log_format": "json", "auto_explain.log_level": "notice", "client_min_messages": "notice",
@@ -55,13 +59,7 @@ func metered(t *testing.T, url string) (*DB, *atomic.Int64) {
 		}
 	}
 	config.MaxConns = 20
-	pool, err := pgxpool.NewWithConfig(t.Context(), config)
-	require.NoError(t, err)
-	t.Cleanup(pool.Close)
-	db, err := Wrap(pool, Options{})
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = db.Close() })
-	return db, &pages
+	return wrapConfig(t, config, Options{}), &pages
 }
 
 // medianPages returns the median number of pages read to claim and ack one row.
@@ -185,27 +183,28 @@ func TestClaim_CostIsIndependentOfStaleStatistics(t *testing.T) {
 // statistics say that the index on the lease is empty.
 func TestSettle_FindsRowsByID(t *testing.T) {
 	t.Parallel()
-	table := sqlq.Standard("jobs", "main")
-	table.IDType = "varchar(32)"
-	table.FIFO = true
-	table.Runs = true
-	table.Form = sqlq.Lease{For: time.Minute}
-	db := fresh(t, Options{})
-	newQueue(t, db, table)
-	const batch = 256
-	sqltest.Exec(t, &db.db, "INSERT INTO jobs (id, queue, payload) SELECT md5(i::text), 'main', 'x' FROM generate_series(1, 10000) AS i")
-	_, err := db.Pool().Exec(t.Context(), "VACUUM ANALYZE jobs")
-	require.NoError(t, err)
-	theirs, pages := metered(t, db.Pool().Config().ConnString())
-	c := sqltest.Open(t, theirs.Queue(table), settle.Registration{Workers: 1, Batch: batch})
-	for range 10 { // the server switches to a generic plan after a few runs
-		ds := sqltest.Receive(t, c, batch)
-		before := pages.Load()
-		for _, err := range sqltest.SettleAll(c, ack, ds...) {
-			require.NoError(t, err)
+	onFakeClock(t, func(t *testing.T, db *DB) {
+		table := sqlq.Standard("jobs", "main")
+		table.IDType = "varchar(32)"
+		table.FIFO = true
+		table.Runs = true
+		table.Form = sqlq.Lease{For: time.Minute}
+		newQueue(t, db, table)
+		const batch = 256
+		sqltest.Exec(t, &db.db, "INSERT INTO jobs (id, queue, payload) SELECT md5(i::text), 'main', 'x' FROM generate_series(1, 10000) AS i")
+		_, err := db.Pool().Exec(t.Context(), "VACUUM ANALYZE jobs")
+		require.NoError(t, err)
+		theirs, pages := meteredOnFakeClock(t, db)
+		c := sqltest.Open(t, theirs.Queue(table), settle.Registration{Workers: 1, Batch: batch})
+		for range 10 { // the server switches to a generic plan after a few runs
+			ds := sqltest.Receive(t, c, batch)
+			before := pages.Load()
+			for _, err := range sqltest.SettleAll(c, ack, ds...) {
+				require.NoError(t, err)
+			}
+			assert.Less(t, pages.Load()-before, int64(6*batch), "pages read")
 		}
-		assert.Less(t, pages.Load()-before, int64(6*batch), "pages read")
-	}
+	})
 }
 
 // The check for in-flight rows of a key must search by key, even if the statistics say that no row
@@ -261,13 +260,9 @@ func TestClaimAndSettle_UseGenericPlans(t *testing.T) {
 // inserted before the claim position must still be found.
 func TestClaim_SkipsDeadTuplesPinnedByOldSnapshot(t *testing.T) {
 	gone := scaled(6_000, 150_000)
-	eachForm(t, func(table *sqlq.Table) {
-		if sqltest.Leased(*table) {
-			table.Form = sqlq.Lease{For: time.Minute}
-		}
-	}, func(t *testing.T, db *DB, q *Queue) {
+	eachFormOnFakeClock(t, func(t *testing.T, db *DB, q *Queue) {
 		const insert = "INSERT INTO jobs (queue, payload) SELECT 'main', 'x' FROM generate_series(1, $1)"
-		theirs, pages := metered(t, db.Pool().Config().ConnString())
+		theirs, pages := meteredOnFakeClock(t, db)
 		const batch = 500
 		c := sqltest.Open(t, theirs.Queue(q.Table()), settle.Registration{Workers: 1, Batch: batch})
 		sqltest.Exec(t, &db.db, insert, 1000)
@@ -292,7 +287,7 @@ func TestClaim_SkipsDeadTuplesPinnedByOldSnapshot(t *testing.T) {
 			d := sqltest.Receive(t, c, 1)[0]
 			require.NoError(t, sqltest.Settle(c, d, ack))
 			return string(d.Body) == "below"
-		}, deadline, time.Millisecond, "the row arrives before the backlog is drained")
+		}, deadline, 10*time.Millisecond, "the row arrives before the backlog is drained")
 		left := sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs")
 		assert.NotZero(t, left)
 		for left > 0 {
@@ -373,9 +368,9 @@ func TestOpen_WarnsOfMissingIndexes(t *testing.T) {
 
 // A session with a message in flight polls for cancel requests. That poll must not scan the table.
 func TestCancel_PollUsesIndex(t *testing.T) {
-	inForm(t, sqlq.RowLock{}, processed, func(t *testing.T, db *DB, q *Queue) {
+	inFormOnFakeClock(t, sqlq.RowLock{}, processed, func(t *testing.T, db *DB, q *Queue) {
 		fill(t, db, q.Table(), 10_000)
-		theirs, pages := metered(t, db.Pool().Config().ConnString())
+		theirs, pages := meteredOnFakeClock(t, db)
 		queue := theirs.Queue(q.Table())
 		c := sqltest.Open(t, queue, settle.Registration{})
 		d := sqltest.Receive(t, c, 1)[0]

@@ -1,7 +1,6 @@
 package postgres
 
 import (
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -17,27 +16,26 @@ import (
 // The first statement of the dead-lettering, which reads the columns, takes 1.2 s.
 func TestDeadLetter_KeepsNewColumnsOnASlowDatabase(t *testing.T) {
 	t.Parallel()
-	db := fresh(t, Options{Poll: time.Microsecond}) // reread the columns for each dead letter
-	var armed atomic.Bool
-	var slow sync.Once
-	db.Database().DB = hookedDB{db.Database().DB, func(_ string, run func() error) error {
-		if armed.Load() {
-			slow.Do(func() {
-				_, err := db.Pool().Exec(t.Context(), "SELECT pg_sleep(1.2)")
-				assert.NoError(t, err)
-			})
-		}
-		return run()
-	}}
-	q := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
-	sqltest.Create(t, db.Database(), sqlq.Standard("buried", "main"))
-	c := sqltest.Open(t, q, settle.Registration{MaxAttempts: 3, DeadLetter: "table:buried"})
-	sqltest.Exec(t, db.Database(), "ALTER TABLE buried ADD tenant int")
-	sqltest.Exec(t, db.Database(), "ALTER TABLE jobs ADD tenant int DEFAULT 7")
-	sqltest.Publish(t, q, "a")
-	d := sqltest.Receive(t, c, 1)[0]
+	onFakeClock(t, func(t *testing.T, db *DB) {
+		db.db.Poll = 10 * time.Millisecond
+		var armed atomic.Bool
+		db.Database().DB = hookedDB{db.Database().DB, func(_ string, run func() error) error {
+			if armed.CompareAndSwap(true, false) {
+				time.Sleep(1200 * time.Millisecond)
+			}
+			return run()
+		}}
+		q := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
+		sqltest.Create(t, db.Database(), sqlq.Standard("buried", "main"))
+		c := sqltest.Open(t, q, settle.Registration{MaxAttempts: 3, DeadLetter: "table:buried"})
+		sqltest.Exec(t, db.Database(), "ALTER TABLE buried ADD tenant int")
+		sqltest.Exec(t, db.Database(), "ALTER TABLE jobs ADD tenant int DEFAULT 7")
+		sqltest.Publish(t, q, "a")
+		d := sqltest.Receive(t, c, 1)[0]
 
-	armed.Store(true)
-	require.NoError(t, sqltest.Settle(c, d, sqltest.DeadLetter))
-	assert.Equal(t, 1, sqltest.One[int](t, db.Database(), "SELECT count(*) FROM buried WHERE tenant = 7"))
+		time.Sleep(20 * db.db.Poll) // the interval at which the columns are read again
+		armed.Store(true)
+		require.NoError(t, sqltest.Settle(c, d, sqltest.DeadLetter))
+		assert.Equal(t, 1, sqltest.One[int](t, db.Database(), "SELECT count(*) FROM buried WHERE tenant = 7"))
+	})
 }

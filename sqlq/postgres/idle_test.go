@@ -39,20 +39,12 @@ func (c *counter) TraceBatchQuery(context.Context, *pgx.Conn, pgx.TraceBatchQuer
 func (c *counter) TraceBatchEnd(context.Context, *pgx.Conn, pgx.TraceBatchEndData)     {}
 
 // traced opens a database whose round trips are counted.
-func traced(t *testing.T, url string, o Options) (*DB, *counter) {
+func traced(t *testing.T, config *pgxpool.Config, o Options) (*DB, *counter) {
 	t.Helper()
 	var c counter
-	config, err := pgxpool.ParseConfig(url)
-	require.NoError(t, err)
 	config.MaxConns = 40
 	config.ConnConfig.Tracer = &c
-	pool, err := pgxpool.NewWithConfig(t.Context(), config)
-	require.NoError(t, err)
-	t.Cleanup(pool.Close)
-	db, err := Wrap(pool, o)
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = db.Close() })
-	return db, &c
+	return wrapConfig(t, config, o), &c
 }
 
 func TestIdle_CostsOneQueryPerPoll(t *testing.T) {
@@ -95,7 +87,7 @@ func TestIdle_PollSkipsGroupsThatColumnRejects(t *testing.T) {
 	home := fresh(t, Options{})
 	table := groupedBy(t, home, "bigint")
 	table.GroupValue = "7"
-	db, calls := traced(t, home.Pool().Config().ConnString(), Options{Poll: 2 * time.Millisecond})
+	db, calls := traced(t, parseConfig(t, home.Pool().Config().ConnString()), Options{Poll: 2 * time.Millisecond})
 	sqltest.Serve(t, func(rt *settle.Runtime) {
 		rt.Handle(db.Queue(table), func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
 	})
@@ -153,25 +145,26 @@ func eachShape(t *testing.T, test func(*testing.T, *DB, sqltest.IdleShape)) {
 
 // The consumer is not notified of the commit, but must find the row soon after it.
 func TestIdle_PollsSoonAfterPublishTx(t *testing.T) {
-	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.FindsRowAfterCommit(t, &db.db, q.Queue) })
+	eachFormOnFakeClock(t, func(t *testing.T, db *DB, q *Queue) { sqltest.FindsRowAfterCommit(t, &db.db, q.Queue) })
 }
 
 // TestRoundTrips pins the number of round trips per message for each claim form.
 func TestRoundTrips(t *testing.T) {
 	for _, f := range forms() {
-		db := fresh(t, Options{})
-		q := newQueue(t, db, sqltest.KillTable(f))
-		sqltest.Publish(t, q, "a", "b")
-		theirs, sent := traced(t, db.Pool().Config().ConnString(), Options{})
-		c := sqltest.Open(t, theirs.Queue(q.Table()), settle.Registration{})
-		d := sqltest.Receive(t, c, 1)[0] // which prepares statements
-		require.NoError(t, sqltest.Settle(c, d, ack))
-		before := sent.sent.Load()
-		d = sqltest.Receive(t, c, 1)[0]
-		require.NoError(t, sqltest.Settle(c, d, ack))
-		want := map[string]int64{"sqlq.Lease": 2, "sqlq.RowLock": 2, "sqlq.AdvisoryLock": 3}
-		name := fmt.Sprintf("%T", f)
-		assert.Equal(t, want[name], sent.sent.Load()-before, name)
+		onFakeClock(t, func(t *testing.T, db *DB) {
+			q := newQueue(t, db, sqltest.KillTable(f))
+			sqltest.Publish(t, q, "a", "b")
+			theirs, sent := traced(t, plainConfig(t, db), Options{})
+			c := sqltest.Open(t, theirs.Queue(q.Table()), settle.Registration{})
+			d := sqltest.Receive(t, c, 1)[0] // which prepares statements
+			require.NoError(t, sqltest.Settle(c, d, ack))
+			before := sent.sent.Load()
+			d = sqltest.Receive(t, c, 1)[0]
+			require.NoError(t, sqltest.Settle(c, d, ack))
+			want := map[string]int64{"sqlq.Lease": 2, "sqlq.RowLock": 2, "sqlq.AdvisoryLock": 3}
+			name := fmt.Sprintf("%T", f)
+			assert.Equal(t, want[name], sent.sent.Load()-before, name)
+		})
 	}
 }
 

@@ -43,7 +43,7 @@ func handleKilled(q *Queue) sqltest.Handle {
 
 func TestKilledWorkersLoseNothingAndSettleNothingTwice(t *testing.T) {
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
-		sqltest.KilledWorkers(t, &db.db, q.Queue, handleKilled(q), sqltest.Spawner(t, "worker", db.Pool().Config().ConnString(), q.Queue))
+		sqltest.KilledWorkers(t, &db.db, q.Queue, handleKilled(q), sqltest.Spawner(t, "victim", db.Pool().Config().ConnString(), q.Queue))
 	})
 }
 

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle/internal/services"
@@ -93,6 +94,25 @@ func openURL(t testing.TB, url string, o Options) *DB {
 	require.NoError(t, err)
 	sqltest.FailOnFallback(t, &db.db)
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
+	return db
+}
+
+func parseConfig(t testing.TB, url string) *pgxpool.Config {
+	t.Helper()
+	config, err := pgxpool.ParseConfig(url)
+	require.NoError(t, err)
+	return config
+}
+
+// wrapConfig wraps a new pool, which is closed when the test ends.
+func wrapConfig(t testing.TB, config *pgxpool.Config, o Options) *DB {
+	t.Helper()
+	pool, err := pgxpool.NewWithConfig(t.Context(), config)
+	require.NoError(t, err)
+	t.Cleanup(pool.Close)
+	db, err := Wrap(pool, o)
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = db.Close() })
 	return db
 }
 

@@ -63,7 +63,7 @@ func TestOrder_WithNullTimesAndPriorities(t *testing.T) {
 }
 
 func fifoQueue(t *testing.T, db *DB, key string) *Queue {
-	table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: 2 * time.Second})
+	table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Minute})
 	table.FIFO = true
 	table.Key = key
 	return newQueue(t, db, table)

@@ -29,6 +29,8 @@ func TestJobRecord_KeepsWhatHappened(t *testing.T) {
 			return HandleTx(rt, db.Queue(table), func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome { return h(ctx, Tx(tx), d) },
 				settle.Options{Workers: 2, MaxAttempts: 2, DeadLetter: "main.dead"})
 		}
+	}, func(t *testing.T, test func(*testing.T, *engine.Database)) {
+		onFakeClock(t, func(t *testing.T, db *DB) { test(t, &db.db) })
 	})
 }
 

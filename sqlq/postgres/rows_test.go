@@ -128,9 +128,10 @@ func TestTimesOfEveryPrecision(t *testing.T) {
 				var d *settle.Delivery
 				require.Eventually(t, func() bool { d = sqltest.Receive(t, c, 1)[0]; return true }, deadline, time.Millisecond)
 				const delay = 1500 * time.Millisecond
+				before := sqltest.One[time.Time](t, &db.db, "SELECT statement_timestamp()")
 				require.NoError(t, sqltest.Settle(c, d, settle.Verdict{Action: settle.ActionRetry, Delay: delay}), "the rounded lease token still matches")
-				left := sqltest.One[float64](t, &db.db, "SELECT extract(epoch FROM due"+zone+" - statement_timestamp()) FROM own WHERE done IS NULL")
-				assert.Greater(t, left, delay.Seconds()-0.5, "the delay is not shortened, apart from the elapsed time")
+				left := sqltest.One[float64](t, &db.db, "SELECT extract(epoch FROM due"+zone+" - $1::timestamptz) FROM own WHERE done IS NULL", before)
+				assert.GreaterOrEqual(t, left, delay.Seconds(), "the delay is not shortened")
 				assert.GreaterOrEqual(t, sqltest.One[float64](t, &db.db, "SELECT extract(epoch FROM due"+zone+") FROM own WHERE done IS NULL"), 0.0)
 				sqltest.Exec(t, &db.db, "UPDATE own SET due = NULL WHERE done IS NULL")
 				require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], ack))

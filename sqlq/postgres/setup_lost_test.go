@@ -161,7 +161,7 @@ func TestConnectionLimit_AckIsRetried(t *testing.T) {
 // The work that handlers have already finished must still count.
 func TestConsumer_StopsClaimingWithoutAckPrivilege(t *testing.T) {
 	t.Parallel()
-	for name, form := range map[string]sqlq.Form{"lease": sqlq.Lease{For: 2 * time.Second}, "row lock": sqlq.RowLock{}, "advisory lock": sqlq.AdvisoryLock{}} {
+	for name, form := range map[string]sqlq.Form{"lease": sqlq.Lease{For: time.Hour}, "row lock": sqlq.RowLock{}, "advisory lock": sqlq.AdvisoryLock{}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			h := newHome(t, services.Postgres)

@@ -74,11 +74,11 @@ func TestSettle_CachedPlanScalesAfterBurst(t *testing.T) {
 func TestSettle_ScansIndexAtMostOnce(t *testing.T) {
 	t.Parallel()
 	const together = 50
-	inForm(t, sqlq.Lease{For: time.Minute}, nil, func(t *testing.T, db *DB, q *Queue) {
+	inFormOnFakeClock(t, sqlq.Lease{For: time.Minute}, nil, func(t *testing.T, db *DB, q *Queue) {
 		analyzeSmall(t, db, 0)
 		insertDue(t, db, burst)
 		indexes := sqltest.One[int64](t, &db.db, "SELECT pg_indexes_size('jobs') / 8192")
-		theirs, pages := metered(t, db.Pool().Config().ConnString())
+		theirs, pages := meteredOnFakeClock(t, db)
 		c := sqltest.Open(t, theirs.Queue(q.Table()), settle.Registration{Workers: together})
 		ds := sqltest.Receive(t, c, together)
 		before := pages.Load()

@@ -53,7 +53,7 @@ func TestTableLock_DeliveriesKeepTheirRows(t *testing.T) {
 		for _, n := range []int{1, 5} {
 			t.Run(fmt.Sprintf("%T %d", f, n), func(t *testing.T) {
 				t.Parallel()
-				inForm(t, f, nil, func(t *testing.T, db *DB, q *Queue) {
+				inFormOnFakeClock(t, f, nil, func(t *testing.T, db *DB, q *Queue) {
 					for i := range n {
 						sqltest.Publish(t, q, fmt.Sprint(i))
 					}
@@ -92,7 +92,7 @@ func TestTableLock_RollsBackHandlerWithoutUsingAttempt(t *testing.T) {
 	for _, f := range []sqlq.Form{sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"}} {
 		t.Run(fmt.Sprintf("%T", f), func(t *testing.T) {
 			t.Parallel()
-			inForm(t, f, nil, func(t *testing.T, db *DB, q *Queue) {
+			inFormOnFakeClock(t, f, nil, func(t *testing.T, db *DB, q *Queue) {
 				withLedger(t, db)
 				sqltest.Publish(t, q, "a")
 				source, handle := engine.Transactional(q.Queue, engine.TxRules{}, nil, write(ackIt))

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -44,34 +43,32 @@ func TestHandleTx_RedeliversAfterRawCommit(t *testing.T) {
 func TestHandleTx_TimeoutThatClosesConnectionUsesAttempt(t *testing.T) {
 	t.Parallel()
 	eachKind(t, func(t *testing.T, handle register) {
-		h := newHome(t, "postgres")
-		pool, err := pgxpool.New(t.Context(), withParam(h.url, "pool_max_conns", "8"))
-		require.NoError(t, err)
-		defer pool.Close()
-		db, err := Wrap(pool, Options{})
-		require.NoError(t, err)
-		defer db.Close()
-		for i, f := range forms() {
-			table := sqltest.In(sqlq.Standard(fmt.Sprint("jobs", i), "main"), f)
-			q := newQueue(t, db, table)
-			sqltest.Publish(t, q, "a")
-			stop := handle.serve(t, q, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
-				_, err := tx.Exec(ctx, "SELECT pg_sleep(60)")
-				return settle.Retry(err)
-			}, settle.Options{Timeout: 100 * time.Millisecond, MaxAttempts: 3, DeadLetter: "main.dead"})
-			sqltest.Eventually(t, &db.db, "main.dead", "SELECT queue FROM "+table.Name)
-			require.NoError(t, stop())
-			got := sqltest.One[int](t, &db.db, "SELECT attempt FROM "+table.Name)
-			switch f.(type) {
-			case sqlq.Lease:
-				assert.Equal(t, 4, got)
-			case sqlq.AdvisoryLock:
-				assert.Equal(t, 5, got)
-			default: // another worker may have taken the row before its attempt was counted
-				assert.GreaterOrEqual(t, got, 5)
-				assert.LessOrEqual(t, got, 20)
+		onFakeClock(t, func(t *testing.T, opened *DB) {
+			config := plainConfig(t, opened)
+			config.MaxConns = 8
+			db := wrapConfig(t, config, Options{})
+			for i, f := range forms() {
+				table := sqltest.In(sqlq.Standard(fmt.Sprint("jobs", i), "main"), f)
+				q := newQueue(t, db, table)
+				sqltest.Publish(t, q, "a")
+				stop := handle.serve(t, q, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
+					_, err := tx.Exec(ctx, "SELECT pg_sleep(60)")
+					return settle.Retry(err)
+				}, settle.Options{Timeout: 100 * time.Millisecond, MaxAttempts: 3, DeadLetter: "main.dead"})
+				sqltest.Eventually(t, &db.db, "main.dead", "SELECT queue FROM "+table.Name)
+				require.NoError(t, stop())
+				got := sqltest.One[int](t, &db.db, "SELECT attempt FROM "+table.Name)
+				switch f.(type) {
+				case sqlq.Lease:
+					assert.Equal(t, 4, got)
+				case sqlq.AdvisoryLock:
+					assert.Equal(t, 5, got)
+				default: // another worker may have taken the row before its attempt was counted
+					assert.GreaterOrEqual(t, got, 5)
+					assert.LessOrEqual(t, got, 20)
+				}
 			}
-		}
+		})
 	})
 }
 
@@ -129,21 +126,24 @@ func TestHandleTx_AckAfterFailedStatementUsesOneAttempt(t *testing.T) {
 // retry waits for the lease to expire.
 func TestHandleTx_HandlerThatDeletesItsRowFails(t *testing.T) {
 	t.Parallel()
-	eachTx(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue, handle register) {
-		withLedger(t, db)
-		sqltest.Publish(t, q, "a")
-		var calls atomic.Int64
-		stop := handle.serve(t, q, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
-			calls.Add(1)
-			if _, err := tx.Exec(ctx, "DELETE FROM jobs"); err != nil {
-				return settle.Retry(err)
-			}
-			return write(ackIt)(ctx, tx, d)
-		}, settle.Options{Workers: 2, MaxAttempts: 3, DeadLetter: "main.dead"})
-		sqltest.Eventually(t, &db.db, "main.dead", "SELECT queue FROM jobs")
-		require.NoError(t, stop())
-		assert.Empty(t, sqltest.One[string](t, &db.db, entries))
-		assert.EqualValues(t, 3, calls.Load())
+	eachKind(t, func(t *testing.T, handle register) {
+		eachFormOnFakeClock(t, func(t *testing.T, db *DB, q *Queue) {
+			q = db.Queue(sqltest.KillTable(q.Table().Form))
+			withLedger(t, db)
+			sqltest.Publish(t, q, "a")
+			var calls atomic.Int64
+			stop := handle.serve(t, q, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
+				calls.Add(1)
+				if _, err := tx.Exec(ctx, "DELETE FROM jobs"); err != nil {
+					return settle.Retry(err)
+				}
+				return write(ackIt)(ctx, tx, d)
+			}, settle.Options{Workers: 2, MaxAttempts: 3, DeadLetter: "main.dead"})
+			sqltest.Eventually(t, &db.db, "main.dead", "SELECT queue FROM jobs")
+			require.NoError(t, stop())
+			assert.Empty(t, sqltest.One[string](t, &db.db, entries))
+			assert.EqualValues(t, 3, calls.Load())
+		})
 	})
 }
 

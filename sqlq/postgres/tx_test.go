@@ -149,25 +149,27 @@ func TestHandleTx_RejectsCommitAndRollbackByHandler(t *testing.T) {
 // A handler's timeout cancels its query and leaves the transaction to be settled.
 func TestATimeoutCancelsTheQueryOnly(t *testing.T) {
 	t.Parallel()
-	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
-		sqltest.Publish(t, q, "a")
-		var backend atomic.Int64
-		stop := handle.serve(t, q, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
-			if d.Attempt == 1 {
-				var pid int64
-				if err := tx.QueryRow(ctx, "SELECT pg_backend_pid()").Scan(&pid); err != nil {
-					return settle.DeadLetter(err)
+	eachKind(t, func(t *testing.T, handle register) {
+		eachFormOnFakeClock(t, func(t *testing.T, db *DB, q *Queue) {
+			sqltest.Publish(t, q, "a")
+			var backend atomic.Int64
+			stop := handle.serve(t, q, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
+				if d.Attempt == 1 {
+					var pid int64
+					if err := tx.QueryRow(ctx, "SELECT pg_backend_pid()").Scan(&pid); err != nil {
+						return settle.DeadLetter(err)
+					}
+					backend.Store(pid)
+					_, err := tx.Exec(ctx, "SELECT pg_sleep(60)")
+					return settle.Retry(err)
 				}
-				backend.Store(pid)
-				_, err := tx.Exec(ctx, "SELECT pg_sleep(60)")
-				return settle.Retry(err)
-			}
-			return settle.Ack()
-		}, settle.Options{Timeout: 200 * time.Millisecond, MaxAttempts: 3, DeadLetter: "main.dead"})
-		sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
-		require.NoError(t, stop())
-		assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
-		assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT count(*) FROM pg_stat_activity WHERE pid = $1", backend.Load()), "the connection was given up")
+				return settle.Ack()
+			}, settle.Options{Timeout: 200 * time.Millisecond, MaxAttempts: 3, DeadLetter: "main.dead"})
+			sqltest.Eventually(t, &db.db, 0, sqltest.Queued)
+			require.NoError(t, stop())
+			assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
+			assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT count(*) FROM pg_stat_activity WHERE pid = $1", backend.Load()), "the connection was given up")
+		})
 	})
 }
 
@@ -399,7 +401,7 @@ func TestHandleTx_LostLeaseReleasesConnection(t *testing.T) {
 		select {
 		case body := <-handled:
 			assert.Equal(t, "b", body)
-		case <-time.After(30 * time.Second):
+		case <-time.After(deadline):
 			assert.Fail(t, "the only worker is stuck")
 		}
 		require.NoError(t, stop())
@@ -408,7 +410,7 @@ func TestHandleTx_LostLeaseReleasesConnection(t *testing.T) {
 		select {
 		case err := <-closed:
 			require.NoError(t, err)
-		case <-time.After(30 * time.Second):
+		case <-time.After(deadline):
 			require.Fail(t, "a connection is still taken")
 		}
 	})

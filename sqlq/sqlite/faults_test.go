@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -103,23 +104,25 @@ func TestLostReply_RepeatedSettlementSucceeds(t *testing.T) {
 // The ack's reply is lost, the lease expires, and another consumer claims the row. Repeating the
 // ack fails with ErrLeaseLost.
 func TestLostReply_ReclaimedRowIsLeaseLost(t *testing.T) {
-	db := openFile(t, Options{})
-	q := newQueue(t, db, leased(200*time.Millisecond))
-	var lose atomic.Int32
-	db.db.DB = lossy{db.db.DB, &lose}
-	sqltest.Publish(t, q, "a")
-	c := sqltest.Open(t, q, settle.Registration{})
-	d := sqltest.Receive(t, c, 1)[0]
-	lose.Store(uncommitted) // renewals fail too
-	require.ErrorIs(t, sqltest.Settle(c, d, ack), errReplyLost)
-	ended := func() bool {
-		return sqltest.One[int](t, &db.db, "SELECT locked_until < ? FROM jobs", time.Now().UnixMicro()) == 1
-	}
-	require.Eventually(t, ended, deadline, time.Millisecond)
-	sqltest.Exec(t, &db.db, "UPDATE jobs SET attempt = attempt + 1, locked_until = locked_until + 60000000")
-	lose.Store(replies)
-	require.ErrorIs(t, sqltest.Settle(c, d, ack), settle.ErrLeaseLost)
-	assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
+	synctest.Test(t, func(t *testing.T) {
+		db := openFile(t, Options{})
+		q := newQueue(t, db, leased(200*time.Millisecond))
+		var lose atomic.Int32
+		db.db.DB = lossy{db.db.DB, &lose}
+		sqltest.Publish(t, q, "a")
+		c := sqltest.Open(t, q, settle.Registration{})
+		d := sqltest.Receive(t, c, 1)[0]
+		lose.Store(uncommitted) // renewals fail too
+		require.ErrorIs(t, sqltest.Settle(c, d, ack), errReplyLost)
+		ended := func() bool {
+			return sqltest.One[int](t, &db.db, "SELECT locked_until < ? FROM jobs", time.Now().UnixMicro()) == 1
+		}
+		require.Eventually(t, ended, deadline, time.Millisecond)
+		sqltest.Exec(t, &db.db, "UPDATE jobs SET attempt = attempt + 1, locked_until = locked_until + 60000000")
+		lose.Store(replies)
+		require.ErrorIs(t, sqltest.Settle(c, d, ack), settle.ErrLeaseLost)
+		assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
+	})
 }
 
 // After a renewal loses its reply, the row may have either of two tokens. Neither a settlement nor
@@ -127,27 +130,29 @@ func TestLostReply_ReclaimedRowIsLeaseLost(t *testing.T) {
 func TestLostReply_RenewalKeepsLease(t *testing.T) {
 	for name, mode := range map[string]int32{"committed": committed, "not committed": uncommitted} {
 		t.Run(name, func(t *testing.T) {
-			db := openFile(t, Options{})
-			q := newQueue(t, db, leased(400*time.Millisecond))
-			var lose atomic.Int32
-			db.db.DB = lossy{db.db.DB, &lose}
-			sqltest.Publish(t, q, "a", "b")
-			lost := make(chan settle.Notice, 10)
-			c := sqltest.Open(t, q, settle.Registration{Workers: 2, Notify: func(n settle.Notice) { lost <- n }})
-			ds := sqltest.Receive(t, c, 2)
-			token := sqltest.One[int64](t, &db.db, "SELECT max(locked_until) FROM jobs")
-			lose.Store(mode)
-			if mode == committed {
-				require.Eventually(t, func() bool { return sqltest.One[int64](t, &db.db, "SELECT max(locked_until) FROM jobs") > token }, deadline, time.Millisecond)
-			} else {
-				time.Sleep(250 * time.Millisecond) // long enough for a renewal; the test also holds if none ran
-			}
-			lose.Store(replies)
-			require.NoError(t, sqltest.Settle(c, ds[0], ack))
-			now := sqltest.One[int64](t, &db.db, "SELECT max(locked_until) FROM jobs")
-			require.Eventually(t, func() bool { return sqltest.One[int64](t, &db.db, "SELECT max(locked_until) FROM jobs") > now }, deadline, time.Millisecond, "renewals must continue")
-			require.NoError(t, sqltest.Settle(c, ds[1], ack))
-			assert.Empty(t, lost)
+			synctest.Test(t, func(t *testing.T) {
+				db := openFile(t, Options{})
+				q := newQueue(t, db, leased(400*time.Millisecond))
+				var lose atomic.Int32
+				db.db.DB = lossy{db.db.DB, &lose}
+				sqltest.Publish(t, q, "a", "b")
+				lost := make(chan settle.Notice, 10)
+				c := sqltest.Open(t, q, settle.Registration{Workers: 2, Notify: func(n settle.Notice) { lost <- n }})
+				ds := sqltest.Receive(t, c, 2)
+				token := sqltest.One[int64](t, &db.db, "SELECT max(locked_until) FROM jobs")
+				lose.Store(mode)
+				if mode == committed {
+					require.Eventually(t, func() bool { return sqltest.One[int64](t, &db.db, "SELECT max(locked_until) FROM jobs") > token }, deadline, time.Millisecond)
+				} else {
+					time.Sleep(250 * time.Millisecond) // long enough for a renewal
+				}
+				lose.Store(replies)
+				require.NoError(t, sqltest.Settle(c, ds[0], ack))
+				now := sqltest.One[int64](t, &db.db, "SELECT max(locked_until) FROM jobs")
+				require.Eventually(t, func() bool { return sqltest.One[int64](t, &db.db, "SELECT max(locked_until) FROM jobs") > now }, deadline, time.Millisecond, "renewals must continue")
+				require.NoError(t, sqltest.Settle(c, ds[1], ack))
+				assert.Empty(t, lost)
+			})
 		})
 	}
 }
@@ -155,21 +160,23 @@ func TestLostReply_RenewalKeepsLease(t *testing.T) {
 // Several renewals in a row lose their replies, and only the first took effect. The ack still
 // succeeds.
 func TestLostReply_SeveralRenewalsKeepLease(t *testing.T) {
-	db := openFile(t, Options{})
-	q := newQueue(t, db, leased(2*time.Second))
-	var lose atomic.Int32
-	db.db.DB = lossy{db.db.DB, &lose}
-	sqltest.Publish(t, q, "a")
-	c := sqltest.Open(t, q, settle.Registration{})
-	d := sqltest.Receive(t, c, 1)[0]
-	const token = "SELECT locked_until FROM jobs"
-	claimed := sqltest.One[int64](t, &db.db, token)
-	lose.Store(committed)
-	require.Eventually(t, func() bool { return sqltest.One[int64](t, &db.db, token) > claimed }, deadline, time.Millisecond)
-	lose.Store(uncommitted)
-	time.Sleep(500 * time.Millisecond) // long enough for two more renewals
-	lose.Store(replies)
-	require.NoError(t, sqltest.Settle(c, d, ack))
+	synctest.Test(t, func(t *testing.T) {
+		db := openFile(t, Options{})
+		q := newQueue(t, db, leased(2*time.Second))
+		var lose atomic.Int32
+		db.db.DB = lossy{db.db.DB, &lose}
+		sqltest.Publish(t, q, "a")
+		c := sqltest.Open(t, q, settle.Registration{})
+		d := sqltest.Receive(t, c, 1)[0]
+		const token = "SELECT locked_until FROM jobs"
+		claimed := sqltest.One[int64](t, &db.db, token)
+		lose.Store(committed)
+		require.Eventually(t, func() bool { return sqltest.One[int64](t, &db.db, token) > claimed }, deadline, time.Millisecond)
+		lose.Store(uncommitted)
+		time.Sleep(500 * time.Millisecond) // long enough for two more renewals
+		lose.Store(replies)
+		require.NoError(t, sqltest.Settle(c, d, ack))
+	})
 }
 
 // A claim that loses its reply may have used an attempt. The row is delivered once its lease
@@ -177,20 +184,22 @@ func TestLostReply_SeveralRenewalsKeepLease(t *testing.T) {
 func TestLostReply_ClaimedRowIsRedelivered(t *testing.T) {
 	for name, mode := range map[string]int32{"committed": committed, "not committed": uncommitted} {
 		t.Run(name, func(t *testing.T) {
-			db := openFile(t, Options{})
-			q := newQueue(t, db, leased(100*time.Millisecond))
-			var lose atomic.Int32
-			db.db.DB = lossy{db.db.DB, &lose}
-			sqltest.Publish(t, q, "a")
-			c := sqltest.Open(t, q, settle.Registration{})
-			lose.Store(mode)
-			n, err := c.Receive(t.Context(), make([]*settle.Delivery, 1))
-			require.ErrorIs(t, err, errReplyLost)
-			require.Zero(t, n)
-			lose.Store(replies)
-			d := sqltest.Receive(t, c, 1)[0]
-			assert.Equal(t, map[int32]int{committed: 2, uncommitted: 1}[mode], d.Attempt)
-			require.NoError(t, sqltest.Settle(c, d, ack))
+			synctest.Test(t, func(t *testing.T) {
+				db := openFile(t, Options{})
+				q := newQueue(t, db, leased(100*time.Millisecond))
+				var lose atomic.Int32
+				db.db.DB = lossy{db.db.DB, &lose}
+				sqltest.Publish(t, q, "a")
+				c := sqltest.Open(t, q, settle.Registration{})
+				lose.Store(mode)
+				n, err := c.Receive(t.Context(), make([]*settle.Delivery, 1))
+				require.ErrorIs(t, err, errReplyLost)
+				require.Zero(t, n)
+				lose.Store(replies)
+				d := sqltest.Receive(t, c, 1)[0]
+				assert.Equal(t, map[int32]int{committed: 2, uncommitted: 1}[mode], d.Attempt)
+				require.NoError(t, sqltest.Settle(c, d, ack))
+			})
 		})
 	}
 }

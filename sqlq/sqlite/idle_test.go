@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -86,8 +87,10 @@ func TestAConsumerIsWokenByThisProcess(t *testing.T) {
 // A message published in an application's transaction is delivered soon after the commit, although
 // nothing notifies the consumer.
 func TestPublishTx_IsDeliveredSoonAfterCommit(t *testing.T) {
-	db := openFile(t, Options{})
-	sqltest.FindsRowAfterCommit(t, &db.db, newQueue(t, db, leased(time.Minute)).Queue)
+	synctest.Test(t, func(t *testing.T) {
+		db := openFile(t, Options{})
+		sqltest.FindsRowAfterCommit(t, &db.db, newQueue(t, db, leased(time.Minute)).Queue)
+	})
 }
 
 // A dead-letter group is an ordinary queue: a new dead letter wakes its consumer.

@@ -21,7 +21,8 @@ import (
 // roles are the programs that a child process can run. Each takes the database path.
 var roles = map[string]func(args []string) error{
 	"worker":   role(func(db *DB) error { return sqltest.Worker(recordingHandler(db.Queue(killTable()))) }),
-	"suicide":  role(func(db *DB) error { return sqltest.CrashingWorker(db.Queue(leased(200 * time.Millisecond)).Queue) }),
+	"victim":   role(func(db *DB) error { return sqltest.Victim(recordingHandler(db.Queue(killTable()))) }),
+	"suicide":  role(func(db *DB) error { return sqltest.CrashingWorker(db.Queue(sqltest.LongLease()).Queue) }),
 	"advisory": role(childAdvisory),
 }
 
@@ -65,11 +66,11 @@ func newSharedFile(t *testing.T, table sqlq.Table) (path string, db *DB, q *Queu
 
 func TestKilledWorkersLoseNothingAndSettleNothingTwice(t *testing.T) {
 	path, db, q := newSharedFile(t, killTable())
-	sqltest.KilledWorkers(t, &db.db, q.Queue, recordingHandler(q), func() *sqltest.Process { return sqltest.Spawn(t, "worker", path) })
+	sqltest.KilledWorkers(t, &db.db, q.Queue, recordingHandler(q), func() *sqltest.Process { return sqltest.Spawn(t, "victim", path) })
 }
 
 func TestPoisonMessage_IsDeadLetteredAtMaxAttempts(t *testing.T) {
-	path, db, q := newSharedFile(t, leased(200*time.Millisecond))
+	path, db, q := newSharedFile(t, sqltest.LongLease())
 	sqltest.Poison(t, &db.db, q.Queue, func() *sqltest.Process { return sqltest.Spawn(t, "suicide", path) })
 }
 

@@ -6,13 +6,13 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -168,20 +168,22 @@ func TestExpiredLease_IsRedeliveredAsNextAttempt(t *testing.T) {
 }
 
 func TestALeaseIsRenewedAsLongAsItsHandlerWorks(t *testing.T) {
-	db := openFile(t, Options{})
-	q := newQueue(t, db, leased(200*time.Millisecond))
-	sqltest.Publish(t, q, "a")
-	c := sqltest.Open(t, q, settle.Registration{})
-	other := sqltest.Open(t, q, settle.Registration{})
-	d := sqltest.Receive(t, c, 1)[0]
-	first := sqltest.One[int64](t, &db.db, "SELECT locked_until FROM jobs")
-	// Wait until renewals have extended the lease by five times its duration.
-	require.Eventually(t, func() bool {
-		return sqltest.One[int64](t, &db.db, "SELECT locked_until FROM jobs") > first+time.Second.Microseconds()
-	}, deadline, 10*time.Millisecond)
-	sqltest.RequireNoDelivery(t, other, "the row is still leased")
-	require.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT attempt FROM jobs"), "a renewal must not use an attempt")
-	require.NoError(t, sqltest.Settle(c, d, ack))
+	synctest.Test(t, func(t *testing.T) {
+		db := openFile(t, Options{})
+		q := newQueue(t, db, leased(200*time.Millisecond))
+		sqltest.Publish(t, q, "a")
+		c := sqltest.Open(t, q, settle.Registration{})
+		other := sqltest.Open(t, q, settle.Registration{})
+		d := sqltest.Receive(t, c, 1)[0]
+		first := sqltest.One[int64](t, &db.db, "SELECT locked_until FROM jobs")
+		// Wait until renewals have extended the lease by five times its duration.
+		require.Eventually(t, func() bool {
+			return sqltest.One[int64](t, &db.db, "SELECT locked_until FROM jobs") > first+time.Second.Microseconds()
+		}, deadline, 10*time.Millisecond)
+		sqltest.RequireNoDelivery(t, other, "the row is still leased")
+		require.Equal(t, 2, sqltest.One[int](t, &db.db, "SELECT attempt FROM jobs"), "a renewal must not use an attempt")
+		require.NoError(t, sqltest.Settle(c, d, ack))
+	})
 }
 
 func TestLeaseRenewal_ReportsLostRow(t *testing.T) {
@@ -190,24 +192,26 @@ func TestLeaseRenewal_ReportsLostRow(t *testing.T) {
 		"UPDATE jobs SET locked_until = NULL WHERE payload = 'a'": {Kind: settle.NoticeLeaseLost, Err: settle.ErrLeaseLost},
 	} {
 		t.Run(gone, func(t *testing.T) {
-			db := openFile(t, Options{})
-			q := newQueue(t, db, leased(services.Patience(200*time.Millisecond)))
-			sqltest.Publish(t, q, "a", "b")
-			lost := make(chan settle.Notice, 8)
-			c := sqltest.Open(t, q, settle.Registration{Workers: 2, Notify: func(n settle.Notice) { lost <- n }})
-			ds := sqltest.Receive(t, c, 2)
-			sqltest.Exec(t, &db.db, gone)
-			select {
-			case n := <-lost:
-				assert.Equal(t, want.Kind, n.Kind)
-				assert.Same(t, ds[0], n.Delivery)
-				assert.ErrorIs(t, n.Err, want.Err)
-			case <-time.After(deadline):
-				require.Fail(t, "no notice was reported")
-			}
-			require.ErrorIs(t, sqltest.Settle(c, ds[0], ack), want.Err)
-			require.NoError(t, sqltest.Settle(c, ds[1], ack), "the other row must keep its lease")
-			assert.Empty(t, lost, "each loss must be reported once")
+			synctest.Test(t, func(t *testing.T) {
+				db := openFile(t, Options{})
+				q := newQueue(t, db, leased(200*time.Millisecond))
+				sqltest.Publish(t, q, "a", "b")
+				lost := make(chan settle.Notice, 8)
+				c := sqltest.Open(t, q, settle.Registration{Workers: 2, Notify: func(n settle.Notice) { lost <- n }})
+				ds := sqltest.Receive(t, c, 2)
+				sqltest.Exec(t, &db.db, gone)
+				select {
+				case n := <-lost:
+					assert.Equal(t, want.Kind, n.Kind)
+					assert.Same(t, ds[0], n.Delivery)
+					assert.ErrorIs(t, n.Err, want.Err)
+				case <-time.After(deadline):
+					require.Fail(t, "no notice was reported")
+				}
+				require.ErrorIs(t, sqltest.Settle(c, ds[0], ack), want.Err)
+				require.NoError(t, sqltest.Settle(c, ds[1], ack), "the other row must keep its lease")
+				assert.Empty(t, lost, "each loss must be reported once")
+			})
 		})
 	}
 }
@@ -215,59 +219,63 @@ func TestLeaseRenewal_ReportsLostRow(t *testing.T) {
 // Another writer blocks renewals until the lease expires, which is reported. No other consumer
 // claimed the row, so the ack succeeds once the writer is gone.
 func TestLeaseRenewal_ReportsExpiry(t *testing.T) {
-	db := openFile(t, Options{BusyTimeout: 50 * time.Millisecond})
-	q := newQueue(t, db, leased(200*time.Millisecond))
-	sqltest.Publish(t, q, "a")
-	lost := make(chan settle.Notice, 8)
-	c := sqltest.Open(t, q, settle.Registration{Notify: func(n settle.Notice) { lost <- n }})
-	d := sqltest.Receive(t, c, 1)[0]
-	tx, err := db.SQL().Begin() // holds the write lock
-	require.NoError(t, err)
-	select {
-	case n := <-lost:
-		assert.Equal(t, settle.NoticeLeaseLost, n.Kind)
-		assert.ErrorIs(t, n.Err, settle.ErrLeaseLost)
-	case <-time.After(deadline):
-		require.Fail(t, "no notice was reported")
-	}
-	err = sqltest.Settle(c, d, ack)
-	require.Error(t, err)
-	require.NotErrorIs(t, err, settle.ErrLeaseLost, "a busy database is a retryable error")
-	require.NoError(t, tx.Rollback())
-	require.NoError(t, sqltest.Settle(c, d, ack))
+	synctest.Test(t, func(t *testing.T) {
+		db := openFile(t, Options{BusyTimeout: 50 * time.Millisecond})
+		q := newQueue(t, db, leased(200*time.Millisecond))
+		sqltest.Publish(t, q, "a")
+		lost := make(chan settle.Notice, 8)
+		c := sqltest.Open(t, q, settle.Registration{Notify: func(n settle.Notice) { lost <- n }})
+		d := sqltest.Receive(t, c, 1)[0]
+		tx, err := db.SQL().Begin() // holds the write lock
+		require.NoError(t, err)
+		select {
+		case n := <-lost:
+			assert.Equal(t, settle.NoticeLeaseLost, n.Kind)
+			assert.ErrorIs(t, n.Err, settle.ErrLeaseLost)
+		case <-time.After(deadline):
+			require.Fail(t, "no notice was reported")
+		}
+		err = sqltest.Settle(c, d, ack)
+		require.Error(t, err)
+		require.NotErrorIs(t, err, settle.ErrLeaseLost, "a busy database is a retryable error")
+		require.NoError(t, tx.Rollback())
+		require.NoError(t, sqltest.Settle(c, d, ack))
+	})
 }
 
 // Renewals race with settlements of the same rows. No lease may be reported as lost.
 func TestRenewalAndSettlementKeepOutOfEachOthersWay(t *testing.T) {
-	const rows = 400
-	db := openFile(t, Options{})
-	lease := services.Patience(300 * time.Millisecond)
-	q := newQueue(t, db, leased(lease))
-	all := make([]string, rows)
-	for i := range all {
-		all[i] = fmt.Sprint(i)
-	}
-	sqltest.Publish(t, q, all...)
-	var lost atomic.Int64
-	c := sqltest.Open(t, q, settle.Registration{Workers: rows, Notify: func(n settle.Notice) {
-		if n.Kind == settle.NoticeLeaseLost {
-			lost.Add(1)
+	synctest.Test(t, func(t *testing.T) {
+		const rows = 400
+		db := openFile(t, Options{})
+		const lease = 300 * time.Millisecond
+		q := newQueue(t, db, leased(lease))
+		all := make([]string, rows)
+		for i := range all {
+			all[i] = fmt.Sprint(i)
 		}
-	}})
-	ds := sqltest.Receive(t, c, rows)
-	require.Len(t, ds, rows)
-	var settling sync.WaitGroup
-	for i := range 4 {
-		settling.Go(func() {
-			for j := i; j < rows; j += 4 {
-				assert.NoError(t, sqltest.Settle(c, ds[j], ack))
-				time.Sleep(lease / 100) // spreads the settlements over several renewals
+		sqltest.Publish(t, q, all...)
+		var lost atomic.Int64
+		c := sqltest.Open(t, q, settle.Registration{Workers: rows, Notify: func(n settle.Notice) {
+			if n.Kind == settle.NoticeLeaseLost {
+				lost.Add(1)
 			}
-		})
-	}
-	settling.Wait()
-	assert.Zero(t, lost.Load())
-	assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
+		}})
+		ds := sqltest.Receive(t, c, rows)
+		require.Len(t, ds, rows)
+		var settling sync.WaitGroup
+		for i := range 4 {
+			settling.Go(func() {
+				for j := i; j < rows; j += 4 {
+					assert.NoError(t, sqltest.Settle(c, ds[j], ack))
+					time.Sleep(lease / 100) // spreads the settlements over several renewals
+				}
+			})
+		}
+		settling.Wait()
+		assert.Zero(t, lost.Load())
+		assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
+	})
 }
 
 func TestClaimsComeInOrderAndNoMoreThanAsked(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -25,5 +26,7 @@ func TestJobRecord_KeepsWhatHappened(t *testing.T) {
 			return HandleTx(rt, db.Queue(table), func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome { return h(ctx, Tx(tx), d) },
 				settle.Options{Timeout: 10 * time.Second, MaxAttempts: 2, DeadLetter: "main.dead"})
 		}
+	}, func(t *testing.T, test func(*testing.T, *engine.Database)) {
+		synctest.Test(t, func(t *testing.T) { test(t, &openFile(t, Options{}).db) })
 	})
 }

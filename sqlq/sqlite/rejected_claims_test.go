@@ -2,6 +2,7 @@ package sqlite
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -93,28 +94,32 @@ func TestRejectedClaim_BlocksNoTxHandler(t *testing.T) {
 	for name, when := range map[string]string{"claim": onClaim, "begin": "NEW.locked_until = OLD.locked_until"} {
 		t.Run(name, func(t *testing.T) {
 			db := openFile(t, Options{})
-			q := newQueue(t, db, sqlq.Standard("jobs", "main"))
+			q := newQueue(t, db, leased(longLease))
 			o := sqltest.ClaimFault{Setup: rejectTrigger(when, "ABORT, 'no'"), Teardown: []string{dropTrigger}}
-			sqltest.CheckRejectedClaimsInTx(t, q.Queue, &o, sharedTx(q), settle.Options{Timeout: time.Second})
+			sqltest.CheckRejectedClaimsInTx(t, q.Queue, &o, sharedTx(q), settle.Options{Timeout: longTimeout})
 		})
 	}
 }
 
 // A trigger rejects lease renewals. The session must not claim its own in-flight rows again.
 func TestSession_DoesNotReclaimInFlightRows(t *testing.T) {
-	db := openFile(t, Options{})
-	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second}))
-	sqltest.DoesNotReclaimInFlight(t, &db.db, q.Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "ABORT, 'no'"))
+	synctest.Test(t, func(t *testing.T) {
+		db := openFile(t, Options{})
+		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second}))
+		sqltest.DoesNotReclaimInFlight(t, &db.db, q.Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "ABORT, 'no'"))
+	})
 }
 
 // A FIFO queue without keys keeps its order when the first row's lease expires before it is
 // settled.
 func TestFIFO_KeepsOrderAfterLeaseExpiry(t *testing.T) {
-	db := openFile(t, Options{})
-	table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second})
-	table.FIFO = true
-	table.Key = ""
-	sqltest.ExpiredLeaseKeepsOrder(t, &db.db, newQueue(t, db, table).Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "ABORT, 'no'"))
+	synctest.Test(t, func(t *testing.T) {
+		db := openFile(t, Options{})
+		table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second})
+		table.FIFO = true
+		table.Key = ""
+		sqltest.ExpiredLeaseKeepsOrder(t, &db.db, newQueue(t, db, table).Queue, rejectTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "ABORT, 'no'"))
+	})
 }
 
 // A trigger whose table was dropped makes every ack fail. The consumer stops claiming until the

@@ -3,6 +3,7 @@ package sqlite
 import (
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -70,17 +71,19 @@ func TestCustomStatements_ReplaceGeneratedOnes(t *testing.T) {
 	})
 
 	t.Run("renewed", func(t *testing.T) {
-		db := openFile(t, Options{})
-		sqltest.Exec(t, &db.db, ownDDL)
-		sqltest.Exec(t, &db.db, "CREATE TABLE log (line TEXT)")
-		sqltest.Exec(t, &db.db, "INSERT INTO own (body) VALUES ('x')")
-		table := table
-		table.Form = sqlq.Lease{For: 200 * time.Millisecond}
-		consumer := sqltest.Open(t, db.Queue(table), settle.Registration{})
-		d := sqltest.Receive(t, consumer, 1)[0]
-		first := sqltest.One[int64](t, &db.db, "SELECT lock FROM own")
-		require.Eventually(t, func() bool { return sqltest.One[int64](t, &db.db, "SELECT lock FROM own") > first+500_000 }, deadline, 10*time.Millisecond)
-		require.NoError(t, sqltest.Settle(consumer, d, ack))
+		synctest.Test(t, func(t *testing.T) {
+			db := openFile(t, Options{})
+			sqltest.Exec(t, &db.db, ownDDL)
+			sqltest.Exec(t, &db.db, "CREATE TABLE log (line TEXT)")
+			sqltest.Exec(t, &db.db, "INSERT INTO own (body) VALUES ('x')")
+			table := table
+			table.Form = sqlq.Lease{For: 200 * time.Millisecond}
+			consumer := sqltest.Open(t, db.Queue(table), settle.Registration{})
+			d := sqltest.Receive(t, consumer, 1)[0]
+			first := sqltest.One[int64](t, &db.db, "SELECT lock FROM own")
+			require.Eventually(t, func() bool { return sqltest.One[int64](t, &db.db, "SELECT lock FROM own") > first+500_000 }, deadline, 10*time.Millisecond)
+			require.NoError(t, sqltest.Settle(consumer, d, ack))
+		})
 	})
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -35,9 +36,16 @@ func write(outcome func(d *settle.Delivery) settle.Outcome) txHandler {
 	}
 }
 
+// longLease and longTimeout are for transactional handlers that must not reach either limit, however
+// slow the machine is. A Timeout must be less than half the lease.
+const (
+	longLease   = time.Hour
+	longTimeout = 20 * time.Minute
+)
+
 func handleTx(t testing.TB, q *Queue, h txHandler, o settle.Options) (stop func() error) {
 	if o.Timeout == 0 {
-		o.Timeout = time.Second
+		o.Timeout = longTimeout
 	}
 	return sqltest.Serve(t, func(rt *settle.Runtime) { HandleTx(rt, q, h, o) })
 }
@@ -79,7 +87,7 @@ func TestTransactionalOutcomes(t *testing.T) {
 		}, "a/2", ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			db, q := ledger(t, Options{}, 10*time.Second)
+			db, q := ledger(t, Options{}, longLease)
 			sqltest.Publish(t, q, "a")
 			stop := handleTx(t, q, write(c.outcome), settle.Options{MaxAttempts: 3, DeadLetter: "main.dead"})
 			sqltest.Eventually(t, &db.db, 0, "SELECT count(*) FROM jobs WHERE queue = 'main'")
@@ -106,26 +114,28 @@ func txSource(q *Queue) settle.Source {
 // A handler that outlives its lease is rolled back, although its open transaction kept other
 // consumers from claiming the row.
 func TestAHandlerThatOutlivesItsLeaseIsUndone(t *testing.T) {
-	db, q := ledger(t, Options{}, 200*time.Millisecond)
-	sqltest.Publish(t, q, "a")
-	done := make(chan error, 10)
-	observer := observerFunc(func(s settle.Settled) { done <- s.Err })
-	rt := &settle.Runtime{Logger: sqltest.Quiet, Observer: observer}
-	HandleTx(rt, q, write(func(d *settle.Delivery) settle.Outcome {
-		if d.Attempt == 1 {
-			time.Sleep(300 * time.Millisecond) // ignores its context
-		}
-		return settle.Ack()
-	}), settle.Options{Timeout: 50 * time.Millisecond})
-	ctx, cancel := context.WithCancel(t.Context())
-	ran := make(chan error, 1)
-	go func() { ran <- rt.Run(ctx) }()
-	require.ErrorIs(t, <-done, settle.ErrLeaseLost)
-	require.NoError(t, <-done, "the redelivery must be acked")
-	cancel()
-	require.NoError(t, <-ran)
-	assert.Equal(t, "a/2", sqltest.One[string](t, &db.db, entries))
-	assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
+	synctest.Test(t, func(t *testing.T) {
+		db, q := ledger(t, Options{}, 200*time.Millisecond)
+		sqltest.Publish(t, q, "a")
+		done := make(chan error, 10)
+		observer := observerFunc(func(s settle.Settled) { done <- s.Err })
+		rt := &settle.Runtime{Logger: sqltest.Quiet, Observer: observer}
+		HandleTx(rt, q, write(func(d *settle.Delivery) settle.Outcome {
+			if d.Attempt == 1 {
+				time.Sleep(300 * time.Millisecond) // ignores its context
+			}
+			return settle.Ack()
+		}), settle.Options{Timeout: 50 * time.Millisecond})
+		ctx, cancel := context.WithCancel(t.Context())
+		ran := make(chan error, 1)
+		go func() { ran <- rt.Run(ctx) }()
+		require.ErrorIs(t, <-done, settle.ErrLeaseLost)
+		require.NoError(t, <-done, "the redelivery must be acked")
+		cancel()
+		require.NoError(t, <-ran)
+		assert.Equal(t, "a/2", sqltest.One[string](t, &db.db, entries))
+		assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"))
+	})
 }
 
 type observerFunc func(settle.Settled)
@@ -138,7 +148,7 @@ func (f observerFunc) Noticed(settle.Notice)                                    
 // second try.
 func TestACommitThatFailsBringsTheMessageAgain(t *testing.T) {
 	t.Parallel()
-	db, q := ledger(t, Options{}, time.Minute)
+	db, q := ledger(t, Options{}, longLease)
 	sqltest.Exec(t, &db.db, "CREATE TABLE parent (id INTEGER PRIMARY KEY)")
 	sqltest.Exec(t, &db.db, "CREATE TABLE child (id INTEGER REFERENCES parent DEFERRABLE INITIALLY DEFERRED)")
 	sqltest.Publish(t, q, "a")
@@ -153,7 +163,7 @@ func TestACommitThatFailsBringsTheMessageAgain(t *testing.T) {
 			}
 		}
 		return write(func(*settle.Delivery) settle.Outcome { return settle.Ack() })(ctx, tx, d)
-	}, settle.Options{Timeout: time.Second})
+	}, settle.Options{Timeout: longTimeout})
 	pool := db.pool
 	_, err := pool.Exec("PRAGMA foreign_keys = ON")
 	require.NoError(t, err)
@@ -176,7 +186,7 @@ func TestAHandlerThatEndsItsTransactionItself(t *testing.T) {
 	t.Parallel()
 	for _, end := range []string{"commit", "rollback"} {
 		t.Run(end, func(t *testing.T) {
-			db, q := ledger(t, Options{}, time.Minute)
+			db, q := ledger(t, Options{}, longLease)
 			sqltest.Publish(t, q, "a")
 			stop := handleTx(t, q, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
 				out := write(func(*settle.Delivery) settle.Outcome { return settle.Ack() })(ctx, tx, d)
@@ -222,21 +232,23 @@ func TestTransactionalRegistrationsThatAreRefused(t *testing.T) {
 // runtime from settling that transaction, so the settlement fails and can be repeated.
 func TestASettlementBesideAnOpenTransactionDoesNotWait(t *testing.T) {
 	t.Parallel()
-	_, q := ledger(t, Options{}, 300*time.Millisecond)
-	sqltest.Publish(t, q, "a")
-	lost := make(chan settle.Notice, 10)
-	c := txConsumer(t, q, settle.Registration{Timeout: 100 * time.Millisecond, Notify: func(n settle.Notice) { lost <- n }})
-	assert.Equal(t, 1, c.Traits().Prefetch, "one at a time")
-	late := sqltest.Receive(t, c, 1)[0]
-	for n := range lost {
-		if n.Kind == settle.NoticeLeaseLost {
-			break // its transaction has been rolled back too
+	synctest.Test(t, func(t *testing.T) {
+		_, q := ledger(t, Options{}, 300*time.Millisecond)
+		sqltest.Publish(t, q, "a")
+		lost := make(chan settle.Notice, 10)
+		c := txConsumer(t, q, settle.Registration{Timeout: 100 * time.Millisecond, Notify: func(n settle.Notice) { lost <- n }})
+		assert.Equal(t, 1, c.Traits().Prefetch, "one at a time")
+		late := sqltest.Receive(t, c, 1)[0]
+		for n := range lost {
+			if n.Kind == settle.NoticeLeaseLost {
+				break // its transaction has been rolled back too
+			}
 		}
-	}
-	again := sqltest.Receive(t, c, 1)[0]
-	require.ErrorContains(t, sqltest.Settle(c, late, retry), "transaction is open")
-	require.NoError(t, sqltest.Settle(c, again, ack))
-	require.ErrorIs(t, sqltest.Settle(c, late, retry), settle.ErrLeaseLost)
+		again := sqltest.Receive(t, c, 1)[0]
+		require.ErrorContains(t, sqltest.Settle(c, late, retry), "transaction is open")
+		require.NoError(t, sqltest.Settle(c, again, ack))
+		require.ErrorIs(t, sqltest.Settle(c, late, retry), settle.ErrLeaseLost)
+	})
 }
 
 // A row whose settlement is rejected in a handler's transaction is rolled back and deferred. The
@@ -261,8 +273,8 @@ func TestARefusedSettlementInATransaction(t *testing.T) {
 // attempt.
 func TestHandleTx_DrainTimeoutRollsBack(t *testing.T) {
 	t.Parallel()
-	db, q := ledger(t, Options{}, time.Minute)
-	err := sqltest.CheckDrainRollsBack(t, q, sharedTx(q), settle.Options{Timeout: 10 * time.Second}, func() {})
+	db, q := ledger(t, Options{}, longLease)
+	err := sqltest.CheckDrainRollsBack(t, q, sharedTx(q), settle.Options{Timeout: longTimeout}, func() {})
 	require.ErrorIs(t, err, sql.ErrTxDone)
 	assert.Empty(t, sqltest.One[string](t, &db.db, entries))
 	assert.Equal(t, "1 free", sqltest.One[string](t, &db.db, "SELECT attempt || iif(locked_until IS NULL, ' free', ' held') FROM jobs"))
@@ -270,7 +282,7 @@ func TestHandleTx_DrainTimeoutRollsBack(t *testing.T) {
 
 func TestPublishInTheHandlersTransaction(t *testing.T) {
 	t.Parallel()
-	_, q := ledger(t, Options{}, time.Minute)
+	_, q := ledger(t, Options{}, longLease)
 	sqltest.CheckPublishInHandlerTx(t, q.Queue, q.PublishTx, func(h func(context.Context, *sql.Tx, *settle.Delivery) settle.Outcome) func() error {
 		return handleTx(t, q, h, settle.Options{})
 	})
@@ -280,7 +292,7 @@ func TestPublishInTheHandlersTransaction(t *testing.T) {
 // open.
 func TestHandleTx_SkipsRowPastMaxAttempts(t *testing.T) {
 	t.Parallel()
-	_, q := ledger(t, Options{}, time.Minute)
+	_, q := ledger(t, Options{}, longLease)
 	sqltest.CheckAttemptLimitInTx(t, q.Queue, entries, func(o settle.Options) func() error {
 		return handleTx(t, q, write(func(*settle.Delivery) settle.Outcome { return settle.Ack() }), o)
 	})
