@@ -113,27 +113,29 @@ func TestControl_ReadsVersion1(t *testing.T) {
 }
 
 func TestPause_AppliesToAllProcessesAndSurvivesRestarts(t *testing.T) {
-	eachDatabase(t, func(t *testing.T, f *fleet) {
-		paused := func(r *replica) bool { s := r.Status(); return s.State == settle.StatePaused && s.SharedPause }
-		a := f.start(ack, options(2))
-		b := f.start(ack, options(2))
-		require.NoError(t, f.ctl.Pause(t.Context(), "jobs"))
-		f.await("both to pause", func() bool { return paused(a) && paused(b) })
-		f.publish(5, settle.Message{})
+	eachDatabase(t, func(_ *testing.T, f *fleet) {
+		f.onFakeClock(func(t *testing.T, f *fleet, _ func() (DB, *sqltest.ClockLine)) {
+			paused := func(r *replica) bool { s := r.Status(); return s.State == settle.StatePaused && s.SharedPause }
+			a := f.start(ack, options(2))
+			b := f.start(ack, options(2))
+			require.NoError(t, f.ctl.Pause(t.Context(), "jobs"))
+			f.await("both to pause", func() bool { return paused(a) && paused(b) })
+			f.publish(5, settle.Message{})
 
-		a.stop()
-		a = f.start(ack, options(2))
-		b.Resume() // a local resume does not lift it
-		f.await("the new process to be paused", func() bool { return paused(a) && paused(b) })
-		assert.Equal(t, 5, f.queue.Len())
+			a.stop()
+			a = f.start(ack, options(2))
+			b.Resume() // a local resume does not lift it
+			f.await("the new process to be paused", func() bool { return paused(a) && paused(b) })
+			assert.Equal(t, 5, f.queue.Len())
 
-		require.NoError(t, b.Pause(t.Context()))
-		until := time.Now().Add(time.Second)
-		require.NoError(t, f.ctl.PauseUntil(t.Context(), "jobs", until))
-		f.finished()
-		assert.False(t, time.Now().Before(until), "the pause ended early")
-		f.await("the shared pause to end", func() bool { return !b.Status().SharedPause })
-		assert.Equal(t, settle.StatePaused, b.Status().State, "the local pause outlasts the shared one")
-		assert.Zero(t, b.Status().Counts.Ack)
+			require.NoError(t, b.Pause(t.Context()))
+			until := time.Now().Add(time.Second)
+			require.NoError(t, f.ctl.PauseUntil(t.Context(), "jobs", until))
+			f.finished()
+			assert.False(t, time.Now().Before(until), "the pause ended early")
+			f.await("the shared pause to end", func() bool { return !b.Status().SharedPause })
+			assert.Equal(t, settle.StatePaused, b.Status().State, "the local pause outlasts the shared one")
+			assert.Zero(t, b.Status().Counts.Ack)
+		})
 	})
 }

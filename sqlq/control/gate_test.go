@@ -7,15 +7,14 @@ import (
 	"strconv"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/faults"
 	"github.com/settlemq/settle/internal/gate"
-	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/sqlite"
@@ -236,59 +235,62 @@ func TestRate_ARaisedRateAppliesImmediately(t *testing.T) {
 
 func TestBatch_CountsOnceForConcurrencyAndEachMessageForRate(t *testing.T) {
 	t.Parallel()
-	f := newFleet(t, sqltest.SQLite)
-	m := newMeter()
-	close(m.proceed)
-	const messages, rate, size = 40, 50, 8
-	f.limit(Limit{Concurrency: 1, Rate: rate, Burst: 2}) // a burst below the batch size
-	f.publish(messages, settle.Message{})
-	began := time.Now()
-	f.run(f.ctl, func(rt *settle.Runtime) *settle.Subscription {
-		return rt.HandleBatch(f.queue, func(ctx context.Context, batch []*settle.Delivery) []settle.Outcome {
-			return slices.Repeat([]settle.Outcome{m.handle(ctx, batch[0])}, len(batch))
-		}, settle.Options{Workers: 3, BatchSize: size, BatchWait: time.Second, MaxAttempts: 1, DeadLetter: "jobs.dead"})
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t, sqltest.SQLite)
+		m := newMeter()
+		close(m.proceed)
+		const messages, rate, size = 40, 50, 8
+		f.limit(Limit{Concurrency: 1, Rate: rate, Burst: 2}) // a burst below the batch size
+		f.publish(messages, settle.Message{})
+		began := time.Now()
+		f.run(f.ctl, func(rt *settle.Runtime) *settle.Subscription {
+			return rt.HandleBatch(f.queue, func(ctx context.Context, batch []*settle.Delivery) []settle.Outcome {
+				return slices.Repeat([]settle.Outcome{m.handle(ctx, batch[0])}, len(batch))
+			}, settle.Options{Workers: 3, BatchSize: size, BatchWait: time.Second, MaxAttempts: 1, DeadLetter: "jobs.dead"})
+		})
+		f.finished()
+		assert.Equal(t, 1, m.get(m.peak, ""))
+		assert.Less(t, m.get(m.done, ""), messages/2)
+		assert.GreaterOrEqual(t, time.Since(began), (messages-size)*time.Second/rate)
 	})
-	f.finished()
-	assert.Equal(t, 1, m.get(m.peak, ""))
-	assert.Less(t, m.get(m.done, ""), messages/2)
-	assert.GreaterOrEqual(t, time.Since(began), (messages-size)*time.Second/rate)
 }
 
 func TestOutage_LimitedQueuesWaitAndOthersContinue(t *testing.T) {
 	t.Parallel()
-	f := newFleet(t, sqltest.Postgres)
-	m := newMeter()
-	line := faults.Proxy(t, f.url)
-	f.limit(Limit{Concurrency: 1})
-	other := f.broker.Queue("other")
-	causes := make(chan error, 10)
-	ctl := New(f.open(line.URL()), Options{Lease: services.Patience(time.Second), Logger: silent})
-	r := f.run(ctl, func(rt *settle.Runtime) *settle.Subscription {
-		rt.Handle(other, ack, settle.Options{})
-		return rt.Handle(f.queue, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
-			o := m.handle(ctx, d)
-			causes <- o.Cause()
-			return o
-		}, options(2))
+	newFleet(t, sqltest.Postgres).onFakeClock(func(t *testing.T, f *fleet, connect func() (DB, *sqltest.ClockLine)) {
+		m := newMeter()
+		db, line := connect()
+		f.limit(Limit{Concurrency: 1})
+		other := f.broker.Queue("other")
+		causes := make(chan error, 10)
+		ctl := New(db, Options{Lease: time.Second, Logger: silent})
+		r := f.run(ctl, func(rt *settle.Runtime) *settle.Subscription {
+			rt.Handle(other, ack, settle.Options{})
+			return rt.Handle(f.queue, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+				o := m.handle(ctx, d)
+				causes <- o.Cause()
+				return o
+			}, options(2))
+		})
+		f.publish(3, settle.Message{})
+		f.await("one to run", m.runs("", 1))
+
+		line.Refuse()
+		line.Sever()
+		assert.ErrorIs(t, <-causes, settle.ErrPermitLost)
+		f.await("the status", func() bool { return r.Status().State == settle.StateLost })
+		assert.ErrorContains(t, r.Status().Err, "waiting for the control database")
+		require.NoError(t, other.Publish(t.Context(), settle.Message{}))
+		require.NoError(t, other.WaitEmpty(t.Context()))
+		assert.Equal(t, settle.StateOpen, r.rt.Status()[0].State)
+		assert.Equal(t, 1, m.get(m.done, ""))
+		assert.Zero(t, m.get(m.running, ""))
+
+		line.Restore()
+		close(m.proceed)
+		f.finished()
+		f.await("the recovery", func() bool { return r.Status().State == settle.StateOpen })
 	})
-	f.publish(3, settle.Message{})
-	f.await("one to run", m.runs("", 1))
-
-	line.Refuse()
-	line.Sever()
-	assert.ErrorIs(t, <-causes, settle.ErrPermitLost)
-	f.await("the status", func() bool { return r.Status().State == settle.StateLost })
-	assert.ErrorContains(t, r.Status().Err, "waiting for the control database")
-	require.NoError(t, other.Publish(t.Context(), settle.Message{}))
-	require.NoError(t, other.WaitEmpty(t.Context()))
-	assert.Equal(t, settle.StateOpen, r.rt.Status()[0].State)
-	assert.Equal(t, 1, m.get(m.done, ""))
-	assert.Zero(t, m.get(m.running, ""))
-
-	line.Restore()
-	close(m.proceed)
-	f.finished()
-	f.await("the recovery", func() bool { return r.Status().State == settle.StateOpen })
 }
 
 // A handler's transaction on SQLite begins with the claim, and blocks the writes that get a permit.

@@ -71,9 +71,35 @@ func eachDatabase(t *testing.T, test func(*testing.T, *fleet)) {
 	}
 }
 
+// onFakeClock runs a test with the fleet's database on the fake clock. Each call of connect opens
+// another DB, and returns it with the line that carries its connections.
+func (f *fleet) onFakeClock(test func(t *testing.T, f *fleet, connect func() (DB, *sqltest.ClockLine))) {
+	sqltest.OnFakeClock(f.t, f.kind, f.url, func(t *testing.T, newLine func() *sqltest.ClockLine) {
+		inside := &fleet{t: t, kind: f.kind, broker: &settlemem.Broker{Delay: settle.DelayBySource}}
+		connect := func() (DB, *sqltest.ClockLine) {
+			line := newLine()
+			if f.kind != sqltest.Postgres {
+				return inside.open(line.DSN), line
+			}
+			db, err := postgres.Wrap(line.Pool, postgres.Options{})
+			require.NoError(t, err)
+			return inside.adopt(db), line
+		}
+		inside.db, _ = connect()
+		inside.queue = inside.broker.Queue("jobs")
+		inside.ctl = New(inside.db, Options{Logger: silent})
+		test(t, inside, connect)
+	})
+}
+
 func (f *fleet) open(url string) DB {
 	db, err := openURL(f.kind, url)
 	require.NoError(f.t, err)
+	return f.adopt(db)
+}
+
+// adopt closes db when the test ends.
+func (f *fleet) adopt(db closingDB) DB {
 	sqltest.FailOnFallback(f.t, db.Database())
 	f.t.Cleanup(func() { assert.NoError(f.t, db.Close()) })
 	return db

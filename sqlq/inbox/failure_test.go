@@ -44,52 +44,70 @@ func everyServer(t *testing.T, test func(t *testing.T, direct, db *database, lin
 	})
 }
 
+// onFakeClockServer runs a test on the fake clock, unless the database has no server. db connects
+// through line, and direct bypasses it.
+func (db *database) onFakeClockServer(t *testing.T, test func(t *testing.T, direct, db *database, line *sqltest.ClockLine)) {
+	if db.kind == sqltest.SQLite {
+		t.Skip("it has no server")
+	}
+	sqltest.OnFakeClock(t, db.kind, db.url, func(t *testing.T, connect func() *sqltest.ClockLine) {
+		direct := db.openOnFakeClock(t, connect())
+		sqltest.FailOnFallback(t, direct.Database)
+		line := connect()
+		test(t, direct, db.openOnFakeClock(t, line), line)
+	})
+}
+
 // The mark shows that the commit succeeded, so the handler does not run again and no attempt is
 // used.
 func TestHandle_ResolvesLostCommitReplyByMark(t *testing.T) {
 	t.Parallel()
-	everyServer(t, func(t *testing.T, direct, db *database, line *faults.Line) {
-		b := db.newInbox(t, billing())
-		var broker settlemem.Broker
-		q := broker.Queue("orders")
-		var calls atomic.Int64
-		serve(t, b, q, db.writer(func(*settle.Delivery) settle.Outcome {
-			calls.Add(1)
-			line.Delay(time.Second) // delay the reply to the commit
-			return settle.Ack()
-		}), settle.Options{MaxAttempts: 1, DeadLetter: "dead"})
-		publish(t, q, "m")
-		sqltest.Eventually(t, direct.Database, 1, "SELECT count(*) FROM inbox")
-		assert.Equal(t, 1, q.Len(), "the message is not acked before the reply")
-		line.Restore()
-		line.Sever()
-		awaitEmpty(t, q)
-		assert.EqualValues(t, 1, calls.Load())
-		assert.Equal(t, 1, direct.count(t, "effects"))
-		assert.Zero(t, broker.Queue("dead").Len())
+	everyKind(t, func(t *testing.T, db *database) {
+		db.onFakeClockServer(t, func(t *testing.T, direct, db *database, line *sqltest.ClockLine) {
+			b := db.newInbox(t, billing())
+			var broker settlemem.Broker
+			q := broker.Queue("orders")
+			var calls atomic.Int64
+			serve(t, b, q, db.writer(func(*settle.Delivery) settle.Outcome {
+				calls.Add(1)
+				line.DelayReplies(time.Second) // including the reply to the commit
+				return settle.Ack()
+			}), settle.Options{MaxAttempts: 1, DeadLetter: "dead"})
+			publish(t, q, "m")
+			sqltest.Eventually(t, direct.Database, 1, "SELECT count(*) FROM inbox")
+			assert.Equal(t, 1, q.Len(), "the message is not acked before the reply")
+			line.Restore()
+			line.Sever()
+			awaitEmpty(t, q)
+			assert.EqualValues(t, 1, calls.Load())
+			assert.Equal(t, 1, direct.count(t, "effects"))
+			assert.Zero(t, broker.Queue("dead").Len())
+		})
 	})
 }
 
 // The outage is longer than the handler's Timeout, but uses no attempt.
 func TestHandle_WaitsOutDatabaseOutage(t *testing.T) {
 	t.Parallel()
-	everyServer(t, func(t *testing.T, _, db *database, line *faults.Line) {
-		b := db.newInbox(t, billing())
-		var broker settlemem.Broker
-		q := broker.Queue("orders")
-		timeout := services.Patience(500 * time.Millisecond)
-		serve(t, b, q, db.writer(ack), settle.Options{Workers: 4, MaxAttempts: 1, DeadLetter: "dead", Timeout: timeout})
-		publish(t, q, "before")
-		awaitEmpty(t, q)
-		line.Refuse()
-		line.Sever()
-		publish(t, q, ids(0, 10)...)
-		time.Sleep(2 * timeout) // the length of the outage
-		assert.Equal(t, 10, q.Len())
-		line.Restore()
-		awaitEmpty(t, q)
-		assert.Zero(t, broker.Queue("dead").Len())
-		assert.Equal(t, 11, db.count(t, "effects"))
+	everyKind(t, func(t *testing.T, db *database) {
+		db.onFakeClockServer(t, func(t *testing.T, _, db *database, line *sqltest.ClockLine) {
+			b := db.newInbox(t, billing())
+			var broker settlemem.Broker
+			q := broker.Queue("orders")
+			const timeout = 500 * time.Millisecond
+			serve(t, b, q, db.writer(ack), settle.Options{Workers: 4, MaxAttempts: 1, DeadLetter: "dead", Timeout: timeout})
+			publish(t, q, "before")
+			awaitEmpty(t, q)
+			line.Refuse()
+			line.Sever()
+			publish(t, q, ids(0, 10)...)
+			time.Sleep(2 * timeout) // the length of the outage
+			assert.Equal(t, 10, q.Len())
+			line.Restore()
+			awaitEmpty(t, q)
+			assert.Zero(t, broker.Queue("dead").Len())
+			assert.Equal(t, 11, db.count(t, "effects"))
+		})
 	})
 }
 
@@ -353,28 +371,32 @@ func TestHandle_HungHandlerUsesAttemptAtShutdown(t *testing.T) {
 		if db.variant != sqltest.SQLite && db.variant != sqltest.Postgres {
 			return // this tests the runtime, so two databases are enough
 		}
-		b := db.newInbox(t, billing())
-		var broker settlemem.Broker
-		q := broker.Queue("orders")
-		begun := make(chan struct{})
-		proceed := make(chan struct{})
-		rt := &settle.Runtime{Logger: sqltest.Quiet, DrainTimeout: 1500 * time.Millisecond}
-		b.handle(rt, q, func(context.Context, engine.Execer, *settle.Delivery) settle.Outcome {
-			close(begun)
-			<-proceed
-			return settle.Ack()
-		}, settle.Options{MaxAttempts: 1, DeadLetter: "dead", Timeout: time.Millisecond})
-		ctx, cancel := context.WithCancel(t.Context())
-		ended := make(chan error, 1)
-		go func() { ended <- rt.Run(ctx) }()
-		publish(t, q, "m")
-		<-begun
-		cancel()
-		<-ended
-		close(proceed)
-		dead := broker.Queue("dead").Messages()
-		require.Len(t, dead, 1)
-		assert.Contains(t, dead[0].Headers.Get(settle.HeaderDeadCause), settle.ErrTimeout.Error())
+		sqltest.OnFakeClock(t, db.kind, db.url, func(t *testing.T, connect func() *sqltest.ClockLine) {
+			db := db.openOnFakeClock(t, connect())
+			sqltest.FailOnFallback(t, db.Database)
+			b := db.newInbox(t, billing())
+			var broker settlemem.Broker
+			q := broker.Queue("orders")
+			begun := make(chan struct{})
+			proceed := make(chan struct{})
+			rt := &settle.Runtime{Logger: sqltest.Quiet, DrainTimeout: 1500 * time.Millisecond}
+			b.handle(rt, q, func(context.Context, engine.Execer, *settle.Delivery) settle.Outcome {
+				close(begun)
+				<-proceed
+				return settle.Ack()
+			}, settle.Options{MaxAttempts: 1, DeadLetter: "dead", Timeout: time.Millisecond})
+			ctx, cancel := context.WithCancel(t.Context())
+			ended := make(chan error, 1)
+			go func() { ended <- rt.Run(ctx) }()
+			publish(t, q, "m")
+			<-begun
+			cancel()
+			<-ended
+			close(proceed)
+			dead := broker.Queue("dead").Messages()
+			require.Len(t, dead, 1)
+			assert.Contains(t, dead[0].Headers.Get(settle.HeaderDeadCause), settle.ErrTimeout.Error())
+		})
 	})
 }
 

@@ -58,7 +58,7 @@ func newPipeline(t *testing.T, db *database) *pipeline {
 	l.broker, err = openBroker(l.server)
 	require.NoError(t, err)
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), sqltest.Deadline)
 		defer cancel()
 		require.NoError(t, l.broker.Close(ctx))
 	})

@@ -100,6 +100,23 @@ func open(variant, url string) (*database, error) {
 	return databaseOf(variant, url, db, mysql.Tx, db.Close), nil
 }
 
+// openOnFakeClock opens the database again, through a line on the fake clock.
+func (db *database) openOnFakeClock(t *testing.T, line *sqltest.ClockLine) *database {
+	t.Helper()
+	var opened *database
+	if db.kind == sqltest.Postgres {
+		wrapped, err := postgres.Wrap(line.Pool, postgres.Options{})
+		require.NoError(t, err)
+		opened = ofPostgres(db.variant, db.url, wrapped, wrapped.Close)
+	} else {
+		var err error
+		opened, err = open(db.variant, line.DSN)
+		require.NoError(t, err)
+	}
+	t.Cleanup(func() { require.NoError(t, opened.close()) })
+	return opened
+}
+
 // wrap is like open, but wraps a pool that the caller created.
 func wrap(variant, url string) (*database, error) {
 	kind := kindOf(variant)

@@ -69,8 +69,11 @@ func TestRun_ValidatesTableAndOptions(t *testing.T) {
 			ctx, cancel := context.WithTimeout(context.Background(), sqltest.Deadline)
 			db.inbox(c.o).handle(rt, new(settlemem.Broker).Queue("orders"), func(context.Context, engine.Execer, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{Workers: c.workers, Timeout: timeout})
 			if c.wantErr == "" {
-				time.AfterFunc(100*time.Millisecond, cancel)
-				assert.NoError(t, rt.Run(ctx), name)
+				ran := make(chan error, 1)
+				go func() { ran <- rt.Run(ctx) }()
+				assert.Eventually(t, func() bool { return len(ran) > 0 || rt.Ready() == nil }, sqltest.Deadline, time.Millisecond, name)
+				cancel()
+				assert.NoError(t, <-ran, name)
 			} else {
 				err := rt.Run(ctx)
 				var config *settle.ConfigError

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -67,17 +68,19 @@ func (db *database) blockMarks(t testing.TB) (allow func()) {
 }
 
 func TestRelay_RetriesFailedMarkWithoutResending(t *testing.T) {
-	db, box, log := standard(t, newStore(t, inSQLite))
-	allow := db.blockMarks(t)
-	db.record(t, box, texts(5, "m")...)
-	p := &fakePublisher{}
-	start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm, Pause: time.Millisecond, Lease: time.Second})
-	require.Eventually(t, func() bool { return strings.Contains(log.log(), "marking failed") }, sqltest.Deadline, time.Millisecond)
-	time.Sleep(1500 * time.Millisecond) // longer than a lease, so the relay must renew
-	awaitCounts(t, box, outbox.Counts{Waiting: 5})
-	allow()
-	awaitCounts(t, box, outbox.Counts{})
-	assert.Len(t, p.copies(), 5)
+	synctest.Test(t, func(t *testing.T) {
+		db, box, log := standard(t, newStore(t, inSQLite))
+		allow := db.blockMarks(t)
+		db.record(t, box, texts(5, "m")...)
+		p := &fakePublisher{}
+		start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm, Pause: time.Millisecond, Lease: time.Second})
+		require.Eventually(t, func() bool { return strings.Contains(log.log(), "marking failed") }, sqltest.Deadline, time.Millisecond)
+		time.Sleep(1500 * time.Millisecond) // longer than a lease, so the relay must renew
+		awaitCounts(t, box, outbox.Counts{Waiting: 5})
+		allow()
+		awaitCounts(t, box, outbox.Counts{})
+		assert.Len(t, p.copies(), 5)
+	})
 }
 
 func TestRelay_ResendsRecordLeftUnmarkedAtStop(t *testing.T) {
@@ -106,7 +109,7 @@ func TestRelay_WaitsForUnavailableDatabase(t *testing.T) {
 	db.record(t, box, text("m"))
 	proxy := faults.Proxy(t, s.url)
 	proxy.Refuse()
-	proxied := store{s.kind, proxy.URL()}.open(t)
+	proxied := store{kind: s.kind, url: proxy.URL()}.open(t)
 	proxiedBox := outbox.New(proxied, outbox.Standard("outbox"), new(events).options())
 	p := &fakePublisher{}
 	began := time.Now()
@@ -127,7 +130,7 @@ func TestMiddleware_RunsHandlerDuringDatabaseOutage(t *testing.T) {
 	t.Parallel()
 	s := newStore(t, inPostgres)
 	proxy := faults.Proxy(t, s.url)
-	db := store{s.kind, proxy.URL()}.open(t)
+	db := store{kind: s.kind, url: proxy.URL()}.open(t)
 	log := new(events)
 	box := newBox(t, db, outbox.Standard("outbox"), log)
 	d := sentOne(t, db, box)
@@ -150,7 +153,7 @@ func (db *database) as(t testing.TB, s store, privileges string) store {
 	role := sqltest.One[string](t, db.Database(), "SELECT current_schema()::text")
 	db.exec(t, fmt.Sprintf("CREATE ROLE %[1]s LOGIN PASSWORD 'settle'; GRANT USAGE ON SCHEMA %[1]s TO %[1]s; GRANT %s ON outbox, outbox_relay TO %[1]s", role, privileges))
 	t.Cleanup(func() { db.exec(t, "DROP OWNED BY "+role+"; DROP ROLE "+role) })
-	return store{s.kind, strings.Replace(s.url, "://settle:settle@", "://"+role+":settle@", 1)}
+	return store{kind: s.kind, url: strings.Replace(s.url, "://settle:settle@", "://"+role+":settle@", 1)}
 }
 
 // If the tables exist, CreateTable needs no DDL privilege and does not wait for an open transaction

@@ -33,7 +33,7 @@ func (l *pipeline) spawn(t *testing.T, role string) *sqltest.Process {
 
 // child opens the pipeline's database and broker in a child process.
 func child(args []string) (*database, *rabbit.Broker, error) {
-	db, err := connect(store{args[0], args[1]})
+	db, err := connect(store{kind: args[0], url: args[1]})
 	if err != nil {
 		return nil, nil, err
 	}

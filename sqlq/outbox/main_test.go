@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -28,7 +29,10 @@ import (
 func TestMain(m *testing.M) { sqltest.Main(m, roles) }
 
 // store is the kind and URL of a database that is private to one test.
-type store struct{ kind, url string }
+type store struct {
+	kind, url string
+	pool      *pgxpool.Pool // of PostgreSQL on the fake clock
+}
 
 // database is an open store.
 type database struct {
@@ -51,8 +55,7 @@ const (
 	inMariaDB  = sqltest.MariaDB
 )
 
-// lease is for tests that count the attempts of parked records. It is long enough not to expire on
-// a busy machine.
+// lease is for tests on the fake clock that count the attempts of parked records.
 const lease = 2 * time.Second
 
 // eachStore runs a test on SQLite and PostgreSQL. In make test-all it adds MySQL and MariaDB.
@@ -89,7 +92,23 @@ func (s store) some(n int) int {
 // newStore creates an empty database of the given kind.
 func newStore(t testing.TB, kind string) store {
 	t.Helper()
-	return store{kind, sqltest.NewDatabase(t, kind)}
+	return store{kind: kind, url: sqltest.NewDatabase(t, kind)}
+}
+
+// onFakeClock runs a test with an empty store on the fake clock.
+func (s store) onFakeClock(t *testing.T, test func(t *testing.T, s store)) {
+	t.Helper()
+	sqltest.OnFakeClock(t, s.kind, s.url, func(t *testing.T, connect func() *sqltest.ClockLine) {
+		line := connect()
+		test(t, store{kind: s.kind, url: line.DSN, pool: line.Pool})
+	})
+}
+
+func (s store) openPostgres(o postgres.Options) (*postgres.DB, error) {
+	if s.pool != nil {
+		return postgres.Wrap(s.pool, o)
+	}
+	return postgres.Open(s.url, o)
 }
 
 // connect opens a store.
@@ -108,7 +127,7 @@ func connect(s store) (*database, error) {
 			return transaction{engine.SQLTx(tx), tx.Commit, tx.Rollback}, nil
 		}}, nil
 	case inPostgres:
-		db, err := postgres.Open(s.url, postgres.Options{Poll: 50 * time.Millisecond})
+		db, err := s.openPostgres(postgres.Options{Poll: 50 * time.Millisecond})
 		if err != nil {
 			return nil, err
 		}
@@ -331,8 +350,8 @@ func awaitCounts(t testing.TB, box *outbox.Box, want outbox.Counts) {
 		return err == nil && got == want
 	}
 	deadline := time.Now().Add(sqltest.Deadline)
-	for !ok() && time.Now().Before(deadline) {
-		time.Sleep(5 * time.Millisecond)
+	for pause := 5 * time.Millisecond; !ok() && time.Now().Before(deadline); pause = min(pause*5/4, 100*time.Millisecond) {
+		time.Sleep(pause)
 	}
 	require.Equal(t, want, got)
 }

@@ -354,21 +354,23 @@ func TestMiddleware_ReadsLegacyHeader(t *testing.T) {
 
 // The lookup blocks on a table lock. The handler must still get most of its timeout.
 func TestMiddleware_LimitsMarkLookupTime(t *testing.T) {
-	db, box, log := standard(t, newStore(t, inPostgres))
-	d := sentOne(t, db, box)
-	tx, err := db.begin(context.Background())
-	require.NoError(t, err)
-	_, err = tx.Exec(context.Background(), "LOCK TABLE outbox")
-	require.NoError(t, err)
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
-	defer cancel()
-	left := time.Duration(0)
-	box.Middleware()(func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
-		end, _ := ctx.Deadline()
-		left = time.Until(end)
-		return settle.Retry(nil)
-	})(ctx, d)
-	assert.Greater(t, left, time.Second)
-	assert.Contains(t, log.log(), "mark lookup failed")
-	require.NoError(t, tx.rollback())
+	newStore(t, inPostgres).onFakeClock(t, func(t *testing.T, s store) {
+		db, box, log := standard(t, s)
+		d := sentOne(t, db, box)
+		tx, err := db.begin(context.Background())
+		require.NoError(t, err)
+		_, err = tx.Exec(context.Background(), "LOCK TABLE outbox")
+		require.NoError(t, err)
+		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+		defer cancel()
+		left := time.Duration(0)
+		box.Middleware()(func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
+			end, _ := ctx.Deadline()
+			left = time.Until(end)
+			return settle.Retry(nil)
+		})(ctx, d)
+		assert.Greater(t, left, time.Second)
+		assert.Contains(t, log.log(), "mark lookup failed")
+		require.NoError(t, tx.rollback())
+	})
 }

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -28,22 +29,24 @@ func (c keyRequiredPublisher) Publish(ctx context.Context, msgs ...settle.Messag
 // Observe always panics, and the publisher panics for one record. The other records are sent.
 func TestRelay_SurvivesPanicsInCallbacks(t *testing.T) {
 	t.Parallel()
-	db := newStore(t, inSQLite).open(t)
-	log := new(events)
-	observe := func(outbox.Event) { panic("no metrics") }
-	box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Observe: observe, Logger: slog.New(slog.NewTextHandler(log, nil))})
-	require.NoError(t, box.CreateTable(t.Context()))
-	p := keyRequiredPublisher{new(fakePublisher)}
-	db.record(t, box, settle.Message{To: "orders", Key: "a", Body: []byte("a")}, settle.Message{To: "orders", Body: []byte("odd")}, settle.Message{To: "orders", Key: "b", Body: []byte("b")})
-	start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm, Lease: lease, MaxSends: 2})
-	assert.ElementsMatch(t, []string{"a", "b"}, bodies(p.await(t, 2)))
-	awaitCounts(t, box, outbox.Counts{SetAside: 1})
-	aside, err := box.SetAside(t.Context(), 1)
-	require.NoError(t, err)
-	assert.Contains(t, aside[0].Reason, "panicked")
-	assert.Len(t, p.copies(), 2)
-	require.Eventually(t, func() bool { return strings.Contains(log.log(), `callback="outbox: Options.Observe"`) }, sqltest.Deadline, time.Millisecond)
-	assert.Equal(t, 1, strings.Count(log.log(), "callback panicked"))
+	synctest.Test(t, func(t *testing.T) {
+		db := newStore(t, inSQLite).open(t)
+		log := new(events)
+		observe := func(outbox.Event) { panic("no metrics") }
+		box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Observe: observe, Logger: slog.New(slog.NewTextHandler(log, nil))})
+		require.NoError(t, box.CreateTable(t.Context()))
+		p := keyRequiredPublisher{new(fakePublisher)}
+		db.record(t, box, settle.Message{To: "orders", Key: "a", Body: []byte("a")}, settle.Message{To: "orders", Body: []byte("odd")}, settle.Message{To: "orders", Key: "b", Body: []byte("b")})
+		start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm, Lease: lease, MaxSends: 2})
+		assert.ElementsMatch(t, []string{"a", "b"}, bodies(p.await(t, 2)))
+		awaitCounts(t, box, outbox.Counts{SetAside: 1})
+		aside, err := box.SetAside(t.Context(), 1)
+		require.NoError(t, err)
+		assert.Contains(t, aside[0].Reason, "panicked")
+		assert.Len(t, p.copies(), 2)
+		require.Eventually(t, func() bool { return strings.Contains(log.log(), `callback="outbox: Options.Observe"`) }, sqltest.Deadline, time.Millisecond)
+		assert.Equal(t, 1, strings.Count(log.log(), "callback panicked"))
+	})
 }
 
 // panicMiddlewarePublisher has a middleware that panics after the broker accepts the messages.
@@ -86,12 +89,14 @@ func (v panicAfterSendPublisher) Publish(ctx context.Context, msgs ...settle.Mes
 
 func TestRelay_LimitsSendsWhenPublisherAlwaysPanics(t *testing.T) {
 	t.Parallel()
-	db := newStore(t, inSQLite).open(t)
-	box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Logger: slog.New(slog.DiscardHandler)})
-	require.NoError(t, box.CreateTable(t.Context()))
-	db.record(t, box, settle.Message{To: "orders", Body: []byte("a")})
-	p := panicAfterSendPublisher{new(fakePublisher)}
-	start(t, &outbox.Relay{Box: box, Publisher: p, Lease: lease, MaxSends: 2})
-	awaitCounts(t, box, outbox.Counts{SetAside: 1})
-	assert.Len(t, p.copies(), 2)
+	synctest.Test(t, func(t *testing.T) {
+		db := newStore(t, inSQLite).open(t)
+		box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Logger: slog.New(slog.DiscardHandler)})
+		require.NoError(t, box.CreateTable(t.Context()))
+		db.record(t, box, settle.Message{To: "orders", Body: []byte("a")})
+		p := panicAfterSendPublisher{new(fakePublisher)}
+		start(t, &outbox.Relay{Box: box, Publisher: p, Lease: lease, MaxSends: 2})
+		awaitCounts(t, box, outbox.Counts{SetAside: 1})
+		assert.Len(t, p.copies(), 2)
+	})
 }

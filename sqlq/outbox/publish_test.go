@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -47,85 +48,89 @@ func TestRelay_DeadLettersOnlyFirstLoneRejection(t *testing.T) {
 // Timeouts count against a record only after another record succeeds, even in a separate batch.
 func TestRelay_DeadLettersTimeoutsOnceOthersSucceed(t *testing.T) {
 	t.Parallel()
-	db, box, log := standard(t, newStore(t, inSQLite))
-	p := &fakePublisher{answer: func(m settle.Message) error {
-		if string(m.Body) == "good" {
-			return nil
-		}
-		return fmt.Errorf("no answer: %w", context.DeadlineExceeded)
-	}}
-	start(t, &outbox.Relay{Box: box, Publisher: p, MaxSends: 1, Lease: time.Second, MaxBackoff: 100 * time.Millisecond, Batch: 1})
-	db.record(t, box, text("never"))
-	require.Eventually(t, func() bool { return log.count(outbox.EventHeld) > 3 }, sqltest.Deadline, time.Millisecond)
-	awaitCounts(t, box, outbox.Counts{Waiting: 1})
-	db.record(t, box, text("good"))
-	awaitCounts(t, box, outbox.Counts{Waiting: 1, SetAside: 1})
+	synctest.Test(t, func(t *testing.T) {
+		db, box, log := standard(t, newStore(t, inSQLite))
+		p := &fakePublisher{answer: func(m settle.Message) error {
+			if string(m.Body) == "good" {
+				return nil
+			}
+			return fmt.Errorf("no answer: %w", context.DeadlineExceeded)
+		}}
+		start(t, &outbox.Relay{Box: box, Publisher: p, MaxSends: 1, Lease: time.Second, MaxBackoff: 100 * time.Millisecond, Batch: 1})
+		db.record(t, box, text("never"))
+		require.Eventually(t, func() bool { return log.count(outbox.EventHeld) > 3 }, sqltest.Deadline, time.Millisecond)
+		awaitCounts(t, box, outbox.Counts{Waiting: 1})
+		db.record(t, box, text("good"))
+		awaitCounts(t, box, outbox.Counts{Waiting: 1, SetAside: 1})
+	})
 }
 
 // The publisher returns random transient errors, and permanent errors for some records. Those
 // records are dead-lettered. All others are sent, in order per key.
 func TestRelay_KeepsKeyOrderUnderRandomErrors(t *testing.T) {
-	const records, keys = 80, 4
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
-	random := rand.New(rand.NewPCG(seed, 0))
-	db, box, log := standard(t, newStore(t, inSQLite))
-	passing := []error{
-		errors.New("nack"), settle.ErrBlocked, settle.ErrSessionLost, context.DeadlineExceeded, settle.ErrUnconfirmed,
-		&settle.ConfigError{Source: "p", Reason: "a limit", MayPass: true}, fmt.Errorf("%w: %w", settle.ErrSessionLost, settle.ErrUnconfirmed),
-	}
-	final := []error{errPermission, settle.ErrUnroutable, settle.Permanent(errBroken), &settle.ConfigError{Source: "p", Reason: "no exchange"}}
-	p := &fakePublisher{answer: func(m settle.Message) error { // called with the publisher's lock held
-		var n int
-		_, _ = fmt.Sscan(string(m.Body), &n)
-		switch {
-		case m.To == "bad":
-			return final[n%len(final)]
-		case random.IntN(15) == 0:
-			return passing[random.IntN(len(passing))]
+	synctest.Test(t, func(t *testing.T) {
+		const records, keys = 80, 4
+		seed := rand.Uint64()
+		t.Logf("seed %d", seed)
+		random := rand.New(rand.NewPCG(seed, 0))
+		db, box, log := standard(t, newStore(t, inSQLite))
+		passing := []error{
+			errors.New("nack"), settle.ErrBlocked, settle.ErrSessionLost, context.DeadlineExceeded, settle.ErrUnconfirmed,
+			&settle.ConfigError{Source: "p", Reason: "a limit", MayPass: true}, fmt.Errorf("%w: %w", settle.ErrSessionLost, settle.ErrUnconfirmed),
 		}
-		return nil
-	}}
-	bad := 0
-	var msgs []settle.Message
-	for n := range records {
-		m := settle.Message{To: "good", Key: []string{"", "a", "b", "c"}[n%keys], Body: fmt.Append(nil, n)}
-		// Each key ends with a good record. Only a later success proves that a ConfigError is not an outage.
-		if n < records-keys && random.IntN(8) == 0 {
-			m.To = "bad"
-			bad++
+		final := []error{errPermission, settle.ErrUnroutable, settle.Permanent(errBroken), &settle.ConfigError{Source: "p", Reason: "no exchange"}}
+		p := &fakePublisher{answer: func(m settle.Message) error { // called with the publisher's lock held
+			var n int
+			_, _ = fmt.Sscan(string(m.Body), &n)
+			switch {
+			case m.To == "bad":
+				return final[n%len(final)]
+			case random.IntN(15) == 0:
+				return passing[random.IntN(len(passing))]
+			}
+			return nil
+		}}
+		bad := 0
+		var msgs []settle.Message
+		for n := range records {
+			m := settle.Message{To: "good", Key: []string{"", "a", "b", "c"}[n%keys], Body: fmt.Append(nil, n)}
+			// Each key ends with a good record. Only a later success proves that a ConfigError is not an outage.
+			if n < records-keys && random.IntN(8) == 0 {
+				m.To = "bad"
+				bad++
+			}
+			msgs = append(msgs, m)
 		}
-		msgs = append(msgs, m)
-	}
-	msgs = append(msgs, settle.Message{To: "good", Body: fmt.Append(nil, records)}) // at least one record succeeds
-	db.record(t, box, msgs...)
-	for range 2 {
-		start(t, &outbox.Relay{Box: box, Publisher: p, Batch: 20, Lease: time.Second, MaxSends: 1000, MaxBackoff: 100 * time.Millisecond})
-	}
-	awaitCounts(t, box, outbox.Counts{Waiting: len(msgs) - bad, SetAside: bad})
-	require.Eventually(t, func() bool {
-		first := make(map[string]bool)
+		msgs = append(msgs, settle.Message{To: "good", Body: fmt.Append(nil, records)}) // at least one record succeeds
+		db.record(t, box, msgs...)
+		for range 2 {
+			start(t, &outbox.Relay{Box: box, Publisher: p, Batch: 20, Lease: time.Second, MaxSends: 1000, MaxBackoff: 100 * time.Millisecond})
+		}
+		awaitCounts(t, box, outbox.Counts{Waiting: len(msgs) - bad, SetAside: bad})
+		require.Eventually(t, func() bool {
+			first := make(map[string]bool)
+			for _, c := range p.copies() {
+				first[string(c.Body)] = true
+			}
+			return len(first) == len(msgs)-bad
+		}, 2*sqltest.Deadline, 10*time.Millisecond)
+		last := make(map[string]int)
+		seen := make(map[string]bool)
 		for _, c := range p.copies() {
-			first[string(c.Body)] = true
+			var n int
+			_, err := fmt.Sscan(string(c.Body), &n)
+			require.NoError(t, err)
+			if seen[string(c.Body)] {
+				continue
+			}
+			seen[string(c.Body)] = true
+			if c.Key != "" {
+				assert.GreaterOrEqual(t, n, last[c.Key], "key %s", c.Key)
+				last[c.Key] = n
+			}
 		}
-		return len(first) == len(msgs)-bad
-	}, 2*sqltest.Deadline, 10*time.Millisecond)
-	last := make(map[string]int)
-	seen := make(map[string]bool)
-	for _, c := range p.copies() {
-		var n int
-		_, err := fmt.Sscan(string(c.Body), &n)
-		require.NoError(t, err)
-		if seen[string(c.Body)] {
-			continue
-		}
-		seen[string(c.Body)] = true
-		if c.Key != "" {
-			assert.GreaterOrEqual(t, n, last[c.Key], "key %s", c.Key)
-			last[c.Key] = n
-		}
-	}
-	assert.LessOrEqual(t, strings.Count(log.log(), "\n"), 30, "each reason is logged once: %s", log.log())
+		assert.LessOrEqual(t, strings.Count(log.log(), "\n"), 30, "each reason is logged once: %s", log.log())
+	})
 }
 
 // No database error ends a running relay, even if its next session finds an unusable table.

@@ -67,7 +67,7 @@ func newBroker(t testing.TB, server string) *rabbit.Broker {
 	b, err := openBroker(server)
 	require.NoError(t, err)
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), sqltest.Deadline)
 		defer cancel()
 		require.NoError(t, b.Close(ctx))
 	})
@@ -246,8 +246,8 @@ func TestRabbit_SurvivesBrokerOutageAtStart(t *testing.T) {
 		l.consume(t, newBroker(t, l.server), 4)
 		l.record(t, 0, records/2)
 		time.Sleep(10 * time.Second) // the length of the outage
+		require.Eventually(t, func() bool { return l.log.count(outbox.EventHeld) > 0 }, sqltest.Deadline, time.Millisecond)
 		assert.Zero(t, l.log.count(outbox.EventSent))
-		assert.NotEmpty(t, l.log.of(outbox.EventHeld))
 		proxy.Restore()
 		l.record(t, records/2, records)
 		l.awaitAllMarked(t, records)

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -95,39 +96,41 @@ func TestPublisher_RecordsAllMessagesOrNone(t *testing.T) {
 
 // The poll interval is an hour, so only a wake-up can deliver the records in time.
 func TestRelay_WakesOnRecordInSameProcess(t *testing.T) {
-	raw, err := sqlite.Open(filepath.Join(t.TempDir(), "outbox.db"), sqlite.Options{Poll: time.Hour})
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, raw.Close()) })
-	box := outbox.New(raw, outbox.Standard("outbox"), new(events).options())
-	require.NoError(t, box.CreateTable(context.Background()))
-	p := &fakePublisher{}
-	start(t, &outbox.Relay{Box: box, Publisher: p})
-	for n := range 3 {
-		require.NoError(t, box.Publisher().Publish(context.Background(), text("m")))
-		p.await(t, n+1)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		raw, err := sqlite.Open(filepath.Join(t.TempDir(), "outbox.db"), sqlite.Options{Poll: time.Hour})
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, raw.Close()) })
+		box := outbox.New(raw, outbox.Standard("outbox"), new(events).options())
+		require.NoError(t, box.CreateTable(context.Background()))
+		p := &fakePublisher{}
+		start(t, &outbox.Relay{Box: box, Publisher: p})
+		for n := range 3 {
+			require.NoError(t, box.Publisher().Publish(context.Background(), text("m")))
+			p.await(t, n+1)
+		}
 
-	// A commit needs no call of Wake.
-	tx, err := raw.SQL().BeginTx(t.Context(), nil)
-	require.NoError(t, err)
-	require.NoError(t, box.Record(t.Context(), sqlite.Tx(tx), text("m")))
-	require.NoError(t, tx.Commit())
-	p.await(t, 4)
+		// A commit needs no call of Wake.
+		tx, err := raw.SQL().BeginTx(t.Context(), nil)
+		require.NoError(t, err)
+		require.NoError(t, box.Record(t.Context(), sqlite.Tx(tx), text("m")))
+		require.NoError(t, tx.Commit())
+		p.await(t, 4)
 
-	// Nor does a transactional handler, which returns before its commit and could not call Wake.
-	jobs := raw.Queue(sqlq.Standard("jobs", "jobs"))
-	require.NoError(t, jobs.CreateTable(context.Background()))
-	sqltest.Serve(t, func(rt *settle.Runtime) {
-		sqlite.HandleTx(rt, jobs, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
-			return settle.Backoff{}.Outcome(d.Attempt, box.Record(ctx, sqlite.Tx(tx), text("m")))
-		}, settle.Options{Timeout: 3 * time.Second})
+		// Nor does a transactional handler, which returns before its commit and could not call Wake.
+		jobs := raw.Queue(sqlq.Standard("jobs", "jobs"))
+		require.NoError(t, jobs.CreateTable(context.Background()))
+		sqltest.Serve(t, func(rt *settle.Runtime) {
+			sqlite.HandleTx(rt, jobs, func(ctx context.Context, tx *sql.Tx, d *settle.Delivery) settle.Outcome {
+				return settle.Backoff{}.Outcome(d.Attempt, box.Record(ctx, sqlite.Tx(tx), text("m")))
+			}, settle.Options{Timeout: 3 * time.Second})
+		})
+		began := time.Now()
+		for n := range 3 {
+			sqltest.Publish(t, jobs, "job")
+			p.await(t, n+5)
+		}
+		assert.Less(t, time.Since(began), 20*time.Second, "the relay must not wait for its 30 s fallback poll")
 	})
-	began := time.Now()
-	for n := range 3 {
-		sqltest.Publish(t, jobs, "job")
-		p.await(t, n+5)
-	}
-	assert.Less(t, time.Since(began), sqltest.Deadline*2/3, "the relay must not wait for its 30 s fallback poll")
 }
 
 // No consumer runs. The pause between resends doubles up to MaxPause.
@@ -212,44 +215,46 @@ func TestRelay_DeadLettersPermanentFailureImmediately(t *testing.T) {
 func TestRelay_TransientFailureBlocksOnlyItsKey(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
-		db, box, log := standard(t, s)
-		for key := range 3 {
-			for i := range 4 {
-				db.record(t, box, settle.Message{To: "orders", Key: fmt.Sprint(key), Body: fmt.Append(nil, key, "-", i)})
+		s.onFakeClock(t, func(t *testing.T, s store) {
+			db, box, log := standard(t, s)
+			for key := range 3 {
+				for i := range 4 {
+					db.record(t, box, settle.Message{To: "orders", Key: fmt.Sprint(key), Body: fmt.Append(nil, key, "-", i)})
+				}
 			}
-		}
-		refusals := map[string]int{"0-1": 2, "1-0": 1 << 20}
-		tries := make(map[string][]time.Time)
-		p := &fakePublisher{answer: func(m settle.Message) error {
-			if refusals[string(m.Body)] > 0 {
-				refusals[string(m.Body)]--
-				tries[string(m.Body)] = append(tries[string(m.Body)], time.Now())
-				return errors.New("the queue is full")
+			refusals := map[string]int{"0-1": 2, "1-0": 1 << 20}
+			tries := make(map[string][]time.Time)
+			p := &fakePublisher{answer: func(m settle.Message) error {
+				if refusals[string(m.Body)] > 0 {
+					refusals[string(m.Body)]--
+					tries[string(m.Body)] = append(tries[string(m.Body)], time.Now())
+					return errors.New("the queue is full")
+				}
+				return nil
+			}}
+			stop := start(t, &outbox.Relay{Box: box, Publisher: p, Lease: lease, MaxSends: 3})
+			got := p.await(t, 11)
+			awaitCounts(t, box, outbox.Counts{Waiting: 11, SetAside: 1})
+			byKey := make(map[string][]string)
+			for _, c := range got {
+				byKey[c.Key] = append(byKey[c.Key], string(c.Body))
 			}
-			return nil
-		}}
-		stop := start(t, &outbox.Relay{Box: box, Publisher: p, Lease: lease, MaxSends: 3})
-		got := p.await(t, 11)
-		awaitCounts(t, box, outbox.Counts{Waiting: 11, SetAside: 1})
-		byKey := make(map[string][]string)
-		for _, c := range got {
-			byKey[c.Key] = append(byKey[c.Key], string(c.Body))
-		}
-		assert.Equal(t, map[string][]string{
-			"0": {"0-0", "0-1", "0-2", "0-3"},
-			"1": {"1-1", "1-2", "1-3"},
-			"2": {"2-0", "2-1", "2-2", "2-3"},
-		}, byKey)
-		stop()
-		at := tries["1-0"]
-		require.Len(t, at, 3)
-		assert.GreaterOrEqual(t, at[1].Sub(at[0]), lease)
-		assert.GreaterOrEqual(t, at[2].Sub(at[1]), 2*lease, "the pause doubles")
-		assert.Len(t, log.of(outbox.EventParked), 5)
-		aside, err := box.SetAside(context.Background(), 1)
-		require.NoError(t, err)
-		assert.Equal(t, "failed after 3 tries; last error: the queue is full", aside[0].Reason)
-		assert.Equal(t, 3, aside[0].Sends)
+			assert.Equal(t, map[string][]string{
+				"0": {"0-0", "0-1", "0-2", "0-3"},
+				"1": {"1-1", "1-2", "1-3"},
+				"2": {"2-0", "2-1", "2-2", "2-3"},
+			}, byKey)
+			stop()
+			at := tries["1-0"]
+			require.Len(t, at, 3)
+			assert.GreaterOrEqual(t, at[1].Sub(at[0]), lease)
+			assert.GreaterOrEqual(t, at[2].Sub(at[1]), 2*lease, "the pause doubles")
+			assert.Len(t, log.of(outbox.EventParked), 5)
+			aside, err := box.SetAside(context.Background(), 1)
+			require.NoError(t, err)
+			assert.Equal(t, "failed after 3 tries; last error: the queue is full", aside[0].Reason)
+			assert.Equal(t, 3, aside[0].Sends)
+		})
 	})
 }
 
@@ -260,18 +265,20 @@ func TestRelay_OneFailingDestinationIsNoOutage(t *testing.T) {
 	for name, alone := range map[string]error{"late": context.DeadlineExceeded, "nowhere": &settle.ConfigError{Source: "pulsar", Reason: "no topic"}} {
 		t.Run(name, func(t *testing.T) {
 			eachStore(t, func(t *testing.T, s store) {
-				db, box, log := standard(t, s)
-				db.record(t, box, append(texts(20, "m"), text("alone"))...)
-				p := &fakePublisher{answer: func(m settle.Message) error {
-					if string(m.Body) == "alone" {
-						return alone
-					}
-					return nil
-				}}
-				start(t, &outbox.Relay{Box: box, Publisher: p, Lease: lease, MaxSends: 1})
-				p.await(t, 20)
-				assert.Empty(t, log.of(outbox.EventHeld))
-				awaitCounts(t, box, outbox.Counts{Waiting: 20, SetAside: 1})
+				s.onFakeClock(t, func(t *testing.T, s store) {
+					db, box, log := standard(t, s)
+					db.record(t, box, append(texts(20, "m"), text("alone"))...)
+					p := &fakePublisher{answer: func(m settle.Message) error {
+						if string(m.Body) == "alone" {
+							return alone
+						}
+						return nil
+					}}
+					start(t, &outbox.Relay{Box: box, Publisher: p, Lease: lease, MaxSends: 1})
+					p.await(t, 20)
+					assert.Empty(t, log.of(outbox.EventHeld))
+					awaitCounts(t, box, outbox.Counts{Waiting: 20, SetAside: 1})
+				})
 			})
 		})
 	}
@@ -287,32 +294,33 @@ func TestRelay_BrokerOutageCountsNoSends(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			eachStore(t, func(t *testing.T, s store) {
-				db, box, log := standard(t, s)
-				var msgs []settle.Message
-				for i := range 10 {
-					msgs = append(msgs, settle.Message{To: "orders", Key: "one", Body: fmt.Append(nil, i)})
-				}
-				db.record(t, box, msgs...)
-				var tries []time.Time
-				p := &fakePublisher{answer: func(settle.Message) error {
-					// Fail five tries, or fewer on a slow machine: a configuration error is
-					// tolerated for 5 s.
-					if tries = append(tries, time.Now()); len(tries) <= 5 && tries[len(tries)-1].Sub(tries[0]) < time.Second {
-						return outage
+				s.onFakeClock(t, func(t *testing.T, s store) {
+					db, box, log := standard(t, s)
+					var msgs []settle.Message
+					for i := range 10 {
+						msgs = append(msgs, settle.Message{To: "orders", Key: "one", Body: fmt.Append(nil, i)})
 					}
-					return nil
-				}}
-				start(t, &outbox.Relay{Box: box, Publisher: p, MaxSends: 1, MaxBackoff: 200 * time.Millisecond})
-				got := p.await(t, 10)
-				assert.Equal(t, []string{"0", "1", "2", "3", "4", "5", "6", "7", "8", "9"}, bodies(got))
-				assert.NotEmpty(t, log.of(outbox.EventHeld))
-				for _, e := range log.of(outbox.EventSent) {
-					assert.Equal(t, 1, e.Sends)
-				}
-				p.mu.Lock()
-				defer p.mu.Unlock()
-				const least = 50 * time.Millisecond // between two tries of a lane, of which there are four
-				assert.GreaterOrEqual(t, tries[5].Sub(tries[0]), least)
+					db.record(t, box, msgs...)
+					var tries []time.Time
+					p := &fakePublisher{answer: func(settle.Message) error {
+						tries = append(tries, time.Now())
+						if len(tries) <= 5 {
+							return outage
+						}
+						return nil
+					}}
+					start(t, &outbox.Relay{Box: box, Publisher: p, MaxSends: 1, MaxBackoff: 200 * time.Millisecond})
+					got := p.await(t, 10)
+					assert.Equal(t, []string{"0", "1", "2", "3", "4", "5", "6", "7", "8", "9"}, bodies(got))
+					assert.NotEmpty(t, log.of(outbox.EventHeld))
+					for _, e := range log.of(outbox.EventSent) {
+						assert.Equal(t, 1, e.Sends)
+					}
+					p.mu.Lock()
+					defer p.mu.Unlock()
+					const least = 50 * time.Millisecond // between two tries of a lane, of which there are four
+					assert.GreaterOrEqual(t, tries[5].Sub(tries[0]), least)
+				})
 			})
 		})
 	}
@@ -427,36 +435,38 @@ func TestOnConfirm_StripsRecordIDHeaders(t *testing.T) {
 func TestRelay_FailureBackoffIgnoresEarlierSends(t *testing.T) {
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
-		db, box, log := standard(t, s)
-		const sends = 20
-		var mu sync.Mutex  // guards at and refused
-		var at []time.Time // when m was offered
-		refused := 0       // which of these offers was refused
-		p := publishFunc(func(_ context.Context, msgs ...settle.Message) error {
-			mu.Lock()
-			defer mu.Unlock()
-			i := slices.IndexFunc(msgs, func(m settle.Message) bool { return string(m.Body) == "m" })
-			if i < 0 {
-				return nil
-			}
-			if at = append(at, time.Now()); len(at) <= sends || refused > 0 || len(msgs) == 1 { // other records must succeed to rule out an outage
-				return nil
-			}
-			refused = len(at) - 1
-			return &settle.PublishError{Total: len(msgs), Failed: []settle.FailedMessage{{Index: i, Err: errors.New("the queue is full")}}}
+		s.onFakeClock(t, func(t *testing.T, s store) {
+			db, box, log := standard(t, s)
+			const sends, lease = 20, 100 * time.Millisecond
+			var mu sync.Mutex  // guards at and refused
+			var at []time.Time // when m was offered
+			refused := 0       // which of these offers was refused
+			p := publishFunc(func(_ context.Context, msgs ...settle.Message) error {
+				mu.Lock()
+				defer mu.Unlock()
+				i := slices.IndexFunc(msgs, func(m settle.Message) bool { return string(m.Body) == "m" })
+				if i < 0 {
+					return nil
+				}
+				if at = append(at, time.Now()); len(at) <= sends || refused > 0 || len(msgs) == 1 { // other records must succeed to rule out an outage
+					return nil
+				}
+				refused = len(at) - 1
+				return &settle.PublishError{Total: len(msgs), Failed: []settle.FailedMessage{{Index: i, Err: errors.New("the queue is full")}}}
+			})
+			db.record(t, box, append(texts(7, "other"), text("m"))...)
+			stop := start(t, &outbox.Relay{Box: box, Publisher: p, Lease: lease, Pause: lease / 10, MaxPause: lease / 10, MaxSends: 1_000_000})
+			require.Eventually(t, func() bool {
+				mu.Lock()
+				defer mu.Unlock()
+				return refused > 0 && len(at) > refused+1
+			}, sqltest.Deadline+sends*lease, 5*time.Millisecond)
+			stop()
+			assert.Len(t, log.of(outbox.EventParked), 1)
+			pause := at[refused+1].Sub(at[refused])
+			assert.GreaterOrEqual(t, pause, lease)
+			assert.Less(t, pause, sends/2*lease)
 		})
-		db.record(t, box, append(texts(7, "other"), text("m"))...)
-		stop := start(t, &outbox.Relay{Box: box, Publisher: p, Lease: lease, Pause: time.Millisecond, MaxPause: time.Millisecond, MaxSends: 1_000_000})
-		require.Eventually(t, func() bool {
-			mu.Lock()
-			defer mu.Unlock()
-			return refused > 0 && len(at) > refused+1
-		}, sqltest.Deadline+sends*lease, 5*time.Millisecond)
-		stop()
-		assert.Len(t, log.of(outbox.EventParked), 1)
-		pause := at[refused+1].Sub(at[refused])
-		assert.GreaterOrEqual(t, pause, lease)
-		assert.Less(t, pause, sends/2*lease)
 	})
 }
 

@@ -113,7 +113,7 @@ func TestUniqueKeys_HeldUntilMarkInCommits(t *testing.T) {
 		require.NoError(t, err)
 		_, err = box.MarkIn(t.Context(), tx, d)
 		require.NoError(t, err)
-		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
 		defer cancel()
 		assert.ErrorIs(t, box.Publisher().Publish(ctx, keyed), settle.ErrDuplicate)
 		require.NoError(t, tx.commit())

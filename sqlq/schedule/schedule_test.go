@@ -12,11 +12,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/outbox"
+	"github.com/settlemq/settle/sqlq/postgres"
 )
 
 var noon = time.Date(2026, 12, 17, 12, 0, 0, 0, time.UTC)
@@ -262,28 +262,33 @@ func TestScheduler_PublishesMissedFinalRun(t *testing.T) {
 
 func TestScheduler_LockedEntryDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
-	db := open(t, sqltest.Postgres, sqltest.NewDatabase(t, sqltest.Postgres))
-	jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
-	now := noon
-	var entries []Entry
-	for _, name := range []string{"locked", "free"} {
-		entries = append(entries, Entry{Name: name, When: Every(time.Hour), To: jobs, Message: func(time.Time) settle.Message { return settle.Message{Body: []byte(name)} }})
-	}
-	s := &Scheduler{DB: db, Entries: entries}
-	require.NoError(t, s.CreateTable(t.Context()))
-	r := prepare(t, s, &now)
-	r.lockTimeout = services.Patience(500 * time.Millisecond) // it also limits the free entry's update
-	pollOnce(t, r)
-	now = now.Add(time.Hour)
-	on := db.Database()
-	require.NoError(t, on.Transact(t.Context(), on.DB, func(ex engine.Execer) error {
-		_, err := ex.Exec(t.Context(), "SELECT 1 FROM schedules WHERE entry LIKE 'locked%' FOR UPDATE")
-		assert.Less(t, pollOnce(t, r), maxPollInterval, "it is tried again soon")
-		assert.Equal(t, []string{"free"}, published(t, on))
-		return err
-	}))
-	pollOnce(t, r)
-	assert.Equal(t, []string{"free", "locked"}, published(t, on))
+	sqltest.OnFakeClock(t, sqltest.Postgres, sqltest.NewDatabase(t, sqltest.Postgres), func(t *testing.T, connect func() *sqltest.ClockLine) {
+		db, err := postgres.Wrap(connect().Pool, postgres.Options{})
+		require.NoError(t, err)
+		t.Cleanup(func() { require.NoError(t, db.Close()) })
+		sqltest.FailOnFallback(t, db.Database())
+		jobs := sqltest.Create(t, db.Database(), sqlq.Standard("jobs", "main"))
+		now := noon
+		var entries []Entry
+		for _, name := range []string{"locked", "free"} {
+			entries = append(entries, Entry{Name: name, When: Every(time.Hour), To: jobs, Message: func(time.Time) settle.Message { return settle.Message{Body: []byte(name)} }})
+		}
+		s := &Scheduler{DB: db, Entries: entries}
+		require.NoError(t, s.CreateTable(t.Context()))
+		r := prepare(t, s, &now)
+		r.lockTimeout = 500 * time.Millisecond
+		pollOnce(t, r)
+		now = now.Add(time.Hour)
+		on := db.Database()
+		require.NoError(t, on.Transact(t.Context(), on.DB, func(ex engine.Execer) error {
+			_, err := ex.Exec(t.Context(), "SELECT 1 FROM schedules WHERE entry LIKE 'locked%' FOR UPDATE")
+			assert.Less(t, pollOnce(t, r), maxPollInterval, "it is tried again soon")
+			assert.Equal(t, []string{"free"}, published(t, on))
+			return err
+		}))
+		pollOnce(t, r)
+		assert.Equal(t, []string{"free", "locked"}, published(t, on))
+	})
 }
 
 func TestScheduler_PublishesToOutbox(t *testing.T) {
