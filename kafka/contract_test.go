@@ -129,6 +129,7 @@ func (p profile) fixture(t *testing.T) settletest.Fixture {
 			settletest.RuleReceiveNone:    "a Receive that fails ends its session",
 		},
 		CountsSnoozes: true,
+		CountsCrashes: true,
 		Lease:         250 * time.Millisecond, // Kafka has no leases; a short value keeps RuleLease fast
 		Concurrency:   6,
 		Parallel:      true,
@@ -157,7 +158,7 @@ func (p profile) queue(t testing.TB, spec settletest.Spec) *settletest.Queue {
 	source := &tracked{Subscription: &first}
 	publisher := &Publisher{Broker: settings.Broker, Topic: topic}
 	q := &settletest.Queue{
-		Source: source, Second: &second, Publish: publisher.Publish, Nowhere: uniqueName(),
+		Source: source, Second: &second, Publish: publisher.Publish, Publisher: publisher, Nowhere: uniqueName(),
 		Remaining: func(ctx context.Context) (int, error) {
 			n, err := settings.countUnfinished(ctx)
 			return int(n), err

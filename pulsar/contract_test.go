@@ -50,6 +50,7 @@ func (p profile) fixture(t testing.TB, s services.Service) settletest.Fixture {
 		},
 		Gaps:          p.gaps(),
 		CountsSnoozes: p.copies,
+		CountsCrashes: p.kind == Shared || p.kind == KeyShared,
 		Lease:         250 * time.Millisecond, // deliveries have no lease
 		Concurrency:   6,
 		Echoes:        p.kind == Shared, // see consumer_duplicates.go
@@ -74,6 +75,7 @@ func (p profile) queue(t testing.TB, v *server, spec settletest.Spec) *settletes
 		Source:    p.source(broken, topic),
 		Second:    p.source(v.broker(), topic),
 		Publish:   publisher.Publish,
+		Publisher: publisher,
 		Nowhere:   "public/settle-nowhere/dead",
 		Remaining: func(context.Context) (int, error) { return v.remaining(topic, p) },
 		Sever: func(context.Context) error {
@@ -83,6 +85,14 @@ func (p profile) queue(t testing.TB, v *server, spec settletest.Spec) *settletes
 		PublishAttempt: func(ctx context.Context, attempt int, m settle.Message) error {
 			return v.publishCopy(ctx, topic, attempt, m)
 		},
+	}
+	if p.kind == Exclusive || p.kind == Failover {
+		// The broker ignores delays on these types. Only the subscription knows its type, and rejects them.
+		q.Publisher = p.source(direct, topic)
+	}
+	if strings.HasSuffix(t.Name(), "/"+string(settletest.RulePublisher)) {
+		// countByReceiving would miss a delayed message. The rule publishes no batches, so the backlog is exact.
+		q.Remaining = func(context.Context) (int, error) { return v.remaining(topic, profile{partitions: p.partitions}) }
 	}
 	q.Revoke = func(context.Context) (func(context.Context) error, error) {
 		return v.exhaustConsumerLimit(t, topic, line), nil
@@ -95,6 +105,7 @@ func (p profile) queue(t testing.TB, v *server, spec settletest.Spec) *settletes
 			return func(context.Context) error { v.setMaxMessageSize(q.DeadLetter, 1<<20); return nil }, nil
 		}
 		t.Cleanup(func() { v.remove(q.DeadLetter, 0) })
+		t.Cleanup(func() { v.remove(q.DeadLetter+crashLogSuffix, 0) })
 		q.DeadLetters = func(context.Context) ([]settletest.DeadLetter, error) { return v.deadLetters(q.DeadLetter) }
 	}
 	return q

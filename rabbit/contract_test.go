@@ -39,6 +39,18 @@ func (p profile) source(b *Broker, name string) settle.Source {
 
 func (p profile) settings() Queue { return Queue{SingleActiveConsumer: p.single} }
 
+// publishDelay returns the profile's Publisher.Delay. Of the two default profiles, one delays messages and
+// the other rejects them.
+func (p profile) publishDelay() Delay {
+	switch {
+	case p.delay == Delay(NoDelay{}):
+		return nil
+	case p.delay == nil && p.quorum:
+		return WaitQueue{PerDelay: true} // the publisher declares these wait queues
+	}
+	return p.delay
+}
+
 // publishToNewQueue publishes to a queue that its consumer may still be declaring, and retries
 // nacks. RabbitMQ 3.10 can nack messages in the first milliseconds of a quorum queue, even after it
 // has answered a second declare.
@@ -68,7 +80,7 @@ func (p profile) fixture(url string, gaps map[settletest.Rule]string) settletest
 			if l, ok := asLevels(p.delay); ok {
 				waits = server.removeLevels(l, name)
 			}
-			server.remove(append(waits, name, name+".dead")...)
+			server.remove(append(waits, name, name+".dead", name+crashSuffix)...)
 			publisher := &Publisher{Broker: direct, RoutingKey: name}
 			var revoked atomic.Bool
 			q := &settletest.Queue{
@@ -101,6 +113,7 @@ func (p profile) fixture(url string, gaps map[settletest.Rule]string) settletest
 				revoked.Store(true)
 				return server.replace(name)
 			}
+			q.Publisher = &Publisher{Broker: direct, RoutingKey: name, Delay: p.publishDelay()}
 			q.Nowhere = name + ".nowhere"
 			q.PublishAttempt = func(ctx context.Context, attempt int, m settle.Message) error {
 				m.Headers = settle.Headers{CountHeader: attempt - 1}
@@ -127,6 +140,7 @@ func (p profile) fixture(url string, gaps map[settletest.Rule]string) settletest
 		},
 		Gaps:          withRabbitGaps(gaps),
 		CountsSnoozes: true,
+		CountsCrashes: p.pace == DelayedRetry{},
 		Lease:         250 * time.Millisecond, // deliveries have no lease
 		Deadline:      services.Patience(15 * time.Second),
 		Concurrency:   6,

@@ -209,6 +209,7 @@ func (b *Broker) contract(t *testing.T, s Shape) {
 			Gaps:        gaps,
 
 			CountsSnoozes: s.Table.Snoozes != "" && (s.DDL == "" || strings.Contains(s.DDL, s.Table.Snoozes)),
+			CountsCrashes: Leased(s.Table) && s.Table.Attempt != "" && s.Table.Cause != "" && s.Table.RetryAfter != "",
 
 			Delay:    200 * time.Millisecond,
 			Lease:    time.Second,
@@ -261,7 +262,7 @@ func (b *Broker) queue(t testing.TB, s Shape, spec settletest.Spec) *settletest.
 		injector.table.LockedUntil = "" // only a lease writes this column
 	}
 	made := &settletest.Queue{
-		Source: q, Publish: q.Publish, Remaining: q.Len,
+		Source: q, Publish: q.Publish, Publisher: q, Remaining: q.Len,
 		Refuse: injector.refuse, Revoke: injector.revoke,
 		Second: engine.NewQueue(open(), s.Table), Nowhere: "a group\x00that no column has",
 	}
@@ -269,12 +270,11 @@ func (b *Broker) queue(t testing.TB, s Shape, spec settletest.Spec) *settletest.
 		made.DeadLetter = s.Dead
 		made.DeadLetters = b.deadLetters(t, &s, db)
 	}
-	quote := db.Dialect.Quote
 	switch {
 	case Leased(s.Table):
 		made.Sever = func(ctx context.Context) error {
 			defer q.Wake()
-			return injector.exec(ctx, fmt.Sprintf("UPDATE %s SET %s = NULL", quote(s.Table.Name), quote(s.Table.LockedUntil)))
+			return injector.exec(ctx, leaseExpiry(db, s.Table))
 		}
 	case b.Sever != nil:
 		made.Sever = func(ctx context.Context) error {
@@ -289,6 +289,17 @@ func (b *Broker) queue(t testing.TB, s Shape, spec settletest.Spec) *settletest.
 		}
 	}
 	return made
+}
+
+// leaseExpiry returns a statement that makes every lease of the table expire. A cleared lease would
+// look like a release instead of a crash.
+func leaseExpiry(db *engine.Database, table sqlq.Table) string {
+	past := "'2000-01-01 00:00:00'"
+	if db.Dialect.Name() == "sqlite" {
+		past = "1" // in microseconds
+	}
+	quote := db.Dialect.Quote
+	return fmt.Sprintf("UPDATE %s SET %s = %s WHERE %[2]s IS NOT NULL", quote(table.Name), quote(table.LockedUntil), past)
 }
 
 func (s *Shape) create(t testing.TB, db *engine.Database, name string) {
