@@ -15,7 +15,8 @@ import (
 // waits in the proxy, so it takes its locks and has its effect at the end of its time. These requests
 // never wait:
 //
-//   - A login, including the queries that follow it to set or read the session's variables.
+//   - A login, including the queries that follow it to set or read the session's variables. See
+//     [Slowness.SessionSetUp].
 //   - The preparation of a statement, which would double the time of its first execution.
 //   - A cancel request or a KILL.
 //
@@ -32,13 +33,16 @@ type Database struct {
 	busy    time.Time // the capacity is taken until then
 }
 
-// Slowness describes a slow server. If both fields are set, their times add up.
+// Slowness describes a slow server. The times of Delay and PerSecond add up.
 type Slowness struct {
 	// Delay is the time that each statement takes, however many run concurrently.
 	Delay time.Duration
 	// PerSecond is the number of statements that all connections together complete in a second, in the
 	// order of their arrival. A cancelled statement uses its share too. Zero means no limit.
 	PerSecond int
+	// SessionSetUp treats the queries that set up a new session as statements, so that opening a
+	// connection takes several delays.
+	SessionSetUp bool
 }
 
 // Load is what the clients have sent to a slow server.
@@ -107,6 +111,10 @@ func (d *Database) admit(k *link, request chunk) []byte {
 	switch request.kind {
 	case statement:
 		return d.delay(k, request.bytes, w.slow)
+	case setUp:
+		if w.slow.SessionSetUp {
+			return d.delay(k, request.bytes, w.slow)
+		}
 	case login:
 		d.increment(&d.load.Logins)
 	case kill:

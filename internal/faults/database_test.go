@@ -91,6 +91,14 @@ func TestSlow_DelaysStatementsButNoLogin(t *testing.T) {
 	})
 }
 
+func TestSlow_DelaysSessionSetUpOnRequest(t *testing.T) {
+	d := ProxyDatabase(t, services.URL(t, services.Postgres))
+	d.Slow(Slowness{Delay: time.Millisecond, SessionSetUp: true})
+	_, err := connectPostgres(t, d).Exec(patient(t), "SET jit = off")
+	require.NoError(t, err)
+	assert.Equal(t, Load{Statements: 1, MostAtOnce: 1, Logins: 1}, d.Load())
+}
+
 func TestSlow_SharesTheCapacityBetweenConnections(t *testing.T) {
 	onServers(t, allServers, func(t *testing.T, d *Database, pool *sql.DB) {
 		ctx := patient(t)

@@ -15,6 +15,7 @@ type requestKind int
 const (
 	otherData     requestKind = iota // passes, and is not counted
 	login                            // the first request of a session
+	setUp                            // a query that sets or reads the variables of a new session
 	statement                        // waits
 	cancelRequest                    // of PostgreSQL
 	kill                             // of MySQL and MariaDB
@@ -96,7 +97,7 @@ var (
 // kindOfQuery distinguishes a statement from the queries that set up a new session.
 func (s *session) kindOfQuery(text []byte) requestKind {
 	if !s.working.Load() && usesVariables.Match(text) && !usesTables.Match(text) {
-		return otherData
+		return setUp
 	}
 	return statement
 }
