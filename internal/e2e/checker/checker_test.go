@@ -59,7 +59,7 @@ func TestHistory(t *testing.T) {
 	slots := make(chan struct{}, concurrentRuns)
 	for ; ; seed++ {
 		numbers := make(map[feature]int)
-		for i, c := range slices.Concat(appRuns, runsOf(seed), rabbitRuns) {
+		for i, c := range slices.Concat(appRuns, slowRuns(seed), runsOf(seed), rabbitRuns) {
 			slots <- struct{}{}
 			if !deadline.IsZero() && time.Now().After(deadline) {
 				return

@@ -43,7 +43,8 @@ type cluster struct {
 	kafka   *kgo.Client // nil on other backends
 
 	proxied                  setup
-	databaseLine, brokerLine *faults.Line // nil for SQLite, and in TestHistory for Pulsar and Kafka
+	databaseLine, brokerLine *faults.Line     // nil for SQLite, and in TestHistory for Pulsar and Kafka
+	slowLine                 *faults.Database // databaseLine, in a run with slowDatabase
 
 	processes    []*process // the live ones
 	spawned      int
@@ -88,8 +89,13 @@ func newCluster(t *testing.T, c config, server services.Service, random *rand.Ra
 		s.Name = "public/default/" + s.Name
 	}
 	cl := &cluster{setup: s, proxied: s, server: server, t: t, random: random, history: history.New(s.model())}
-	if s.Database != sqltest.SQLite {
+	if c.has(slowDatabase) {
+		cl.slowLine = faults.ProxyDatabase(t, s.DatabaseURL)
+		cl.databaseLine = cl.slowLine.Line
+	} else if s.Database != sqltest.SQLite {
 		cl.databaseLine = faults.Proxy(t, s.DatabaseURL)
+	}
+	if cl.databaseLine != nil {
 		cl.proxied.DatabaseURL = cl.databaseLine.URL()
 	}
 	switch {
@@ -120,7 +126,7 @@ func newCluster(t *testing.T, c config, server services.Service, random *rand.Ra
 	t.Cleanup(cl.close)
 
 	ctx := t.Context()
-	require.NoError(t, cl.db.queue(probeTable(0)).CreateTable(ctx))
+	require.NoError(t, cl.db.queue(s.probeTable(0)).CreateTable(ctx))
 	if !c.has(inApp) { // an app creates its own tables
 		require.NoError(t, cl.db.control(cl.setup).CreateTable(ctx))
 	}
@@ -221,7 +227,7 @@ func (cl *cluster) check() {
 
 func (cl *cluster) spawn(outdated bool) {
 	cl.spawned++
-	require.NoError(cl.t, cl.db.queue(probeTable(cl.spawned)).Publish(cl.t.Context(), settle.Message{}))
+	require.NoError(cl.t, cl.db.queue(cl.probeTable(cl.spawned)).Publish(cl.t.Context(), settle.Message{}))
 	args, err := json.Marshal(worker{setup: cl.proxied, Process: cl.spawned, Outdated: outdated, Broken: cl.broken})
 	require.NoError(cl.t, err)
 	cl.journal.Record(history.Event{Kind: history.Up, Process: cl.spawned})

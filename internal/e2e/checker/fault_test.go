@@ -16,9 +16,9 @@ import (
 )
 
 // This file has the fault scenario. Two apps keep even their default lease and session timeout, and
-// their handlers finish while the backend is unavailable.
+// their handlers finish while the backend is unavailable or slow.
 
-// fault makes the backend unavailable. The function that it returns ends the fault.
+// fault makes the backend unavailable or slow. The function that it returns ends the fault.
 type fault func(w *workload) (end func())
 
 func TestApp_SurvivesOutage(t *testing.T) {
@@ -96,8 +96,20 @@ func kill(server services.Service) fault {
 // claim them again.
 const heldJobs = 2
 
+// checkFault runs the scenario with a fault that the rules treat as an outage.
 func checkFault(t *testing.T, backend feature, server services.Service, begin fault) {
-	c := appOn(backend, noLimit, defaultTimes)
+	checkApps(t, appOn(backend, noLimit, defaultTimes), server, func(w *workload) func() {
+		w.record(history.Cut, 0)
+		end := begin(w)
+		return func() {
+			end()
+			w.record(history.Heal, 0)
+		}
+	})
+}
+
+// checkApps runs the scenario with a fault that records its own events.
+func checkApps(t *testing.T, c config, server services.Service, begin fault) {
 	w := newWorkload(newCluster(t, c, server, rand.New(rand.NewPCG(fixedSeed, 0))))
 	defer func() {
 		if t.Failed() {
@@ -105,23 +117,19 @@ func checkFault(t *testing.T, backend feature, server services.Service, begin fa
 		}
 	}()
 	w.deployApps(false)
-	w.held = true
-	w.publish(heldJobs, direct)
-	w.held = false
+	w.publishHeld(heldJobs)
 	w.awaitRecovery(func() bool { return len(w.history.Running()) == heldJobs && !w.history.LacksRunAtStart() })
 	w.awaitRounds(10)      // an ack that hangs for the length of a lease then outlasts it
 	if c.has(brokers...) { // on a table, a claim whose reply is lost would delay the test by a lease
 		w.publish(backlog, direct)
 	}
 
-	w.record(history.Cut, 0)
 	end := begin(w)
 	w.openGate(handlerGate)
 	w.awaitRecovery(func() bool {
 		return !slices.ContainsFunc(w.history.Running(), func(id int) bool { return id <= heldJobs })
 	})
 	end()
-	w.record(history.Heal, 0)
 
 	w.awaitRecovery(w.recovered)
 	w.publish(backlog/3, direct)

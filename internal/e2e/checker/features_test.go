@@ -91,7 +91,10 @@ const (
 	// These occur only with appOn.
 	inApp        feature = "the app"
 	inProduction feature = "a table prefix and `Notify`" // as in docs/production.md
+
+	// These occur only with appOn and in slowRuns.
 	defaultTimes feature = "the default lease and session timeout"
+	slowDatabase feature = "a slow database" // with the default pools and polls, or those of inProduction
 )
 
 // dimensions lists the choices of a configuration. The empty feature leaves a dimension off.

@@ -96,8 +96,7 @@ func (cl *cluster) partitionTopic() {
 // interruptJob publishes a job that waits for handlerGate, and interrupts that many of its runs. It
 // returns their number, which is lower if the job is dead-lettered.
 func (w *workload) interruptJob(times int) int {
-	w.held = true
-	w.publish(1, direct)
+	w.publishHeld(1)
 	deadLettered := func(e history.Event) bool { return e.Kind == history.Settled && e.Outcome == history.DeadLetter }
 	ended := func() bool { return slices.ContainsFunc(w.history.Events, deadLettered) }
 	starts := 0

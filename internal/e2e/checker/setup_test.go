@@ -44,6 +44,12 @@ const (
 // lease, and one that keeps its position needs several round trips to a server that other tests load.
 const longRowLease = 6 * time.Second
 
+// The settings of docs/production.md.
+const (
+	guideWorkers = 8
+	guideConns   = 3
+)
+
 var silent = slog.New(slog.DiscardHandler)
 
 // setup turns a configuration into settle's types. The test passes it to its workers as JSON.
@@ -64,6 +70,8 @@ func (s setup) workers() int {
 	switch {
 	case s.Config.has(manyWorkers):
 		return 20
+	case s.Config.has(inApp) && s.Config.has(slowDatabase):
+		return guideWorkers
 	case s.Config.has(severalWorkers):
 		return 3
 	}
@@ -83,6 +91,14 @@ func (s setup) deadLetter() string {
 	return s.Name + ".dead"
 }
 
+// lease returns the claim form of the tables that no app configures.
+func (s setup) lease() sqlq.Lease {
+	if s.Config.has(slowDatabase) {
+		return sqlq.Lease{For: appLease}
+	}
+	return sqlq.Lease{For: rowLease}
+}
+
 func (s setup) table() sqlq.Table {
 	c := s.Config
 	t := sqlq.Standard(s.tablePrefix()+"jobs", s.Name)
@@ -90,12 +106,12 @@ func (s setup) table() sqlq.Table {
 		t = sqlq.Jobs(s.tablePrefix()+"jobs", s.Name)
 		t.Priority = ""
 	}
-	t.Form = sqlq.Lease{For: rowLease}
+	t.Form = s.lease()
 	t.FIFO = c.has(fifo, strictOrder)
 	t.StrictOrder = c.has(strictOrder)
 	switch {
 	case t.FIFO && c.has(onMySQL, onMariaDB):
-		t.Form = sqlq.Lease{For: longRowLease}
+		t.Form = sqlq.Lease{For: max(s.lease().For, longRowLease)}
 	case c.has(rowLock):
 		t.Form = sqlq.RowLock{}
 	case c.has(advisoryLock):
@@ -177,6 +193,9 @@ func (s setup) model() history.Model {
 	m.SlowRecovery = c.has(defaultTimes)
 	if c.has(defaultTimes) && c.has(lease) {
 		m.CoveredOutage = appLease / 2
+	}
+	if c.has(slowDatabase) {
+		m.CoveredDelay = coveredDelay
 	}
 	if c.has(onPulsar) && c.has(severalProcesses) {
 		m.UnawareProcesses = 1
@@ -262,8 +281,19 @@ func adapt[Q, T any, DB interface {
 	}
 }
 
+// poolSettings returns the options Poll and MaxConns. Zero selects the default.
+func (s setup) poolSettings() (time.Duration, int) {
+	switch {
+	case !s.Config.has(slowDatabase):
+		return poll, 14
+	case s.Config.has(inProduction):
+		return 0, guideConns
+	}
+	return 0, 0
+}
+
 func (s setup) openDatabase() (*database, error) {
-	const connections = 14
+	poll, connections := s.poolSettings()
 	switch s.Database {
 	case sqltest.SQLite:
 		db, err := sqlite.Open(s.DatabaseURL, sqlite.Options{Poll: poll})
@@ -288,7 +318,11 @@ func (s setup) openDatabase() (*database, error) {
 func (db *database) queue(t sqlq.Table) *engine.Queue { return engine.NewQueue(db.Database(), t) }
 
 func (db *database) control(s setup) *control.Control {
-	return control.New(db, control.Options{Table: s.tablePrefix() + control.DefaultTable, Lease: permitLease, Logger: silent})
+	o := control.Options{Table: s.tablePrefix() + control.DefaultTable, Logger: silent}
+	if !s.Config.has(defaultTimes) {
+		o.Lease = permitLease
+	}
+	return control.New(db, o)
 }
 
 // backend is the queue under test.

@@ -136,11 +136,11 @@ func (w *worker) run(ctx context.Context) error {
 }
 
 // probe runs a queue with one job that snoozes indefinitely. The job records a tick whenever the
-// subscription is able to work; see history.History.Rounds. It also runs the completion jobs and
-// the jobs at start.
+// subscription is able to work; see history.History.Rounds. It also runs the completion jobs,
+// the jobs at start and the busy queues.
 func (w *worker) probe(ctx context.Context, db *database) error {
 	rt := &settle.Runtime{Logger: silent, StartTimeout: 2 * time.Minute}
-	rt.Handle(db.queue(probeTable(w.Process)), func(context.Context, *settle.Delivery) settle.Outcome {
+	rt.Handle(db.queue(w.probeTable(w.Process)), func(context.Context, *settle.Delivery) settle.Outcome {
 		if state := w.sub.Load().Status().State; state == settle.StateOpen || state == settle.StatePaused {
 			w.journal.Record(history.Event{Kind: history.Tick})
 		}
@@ -156,12 +156,18 @@ func (w *worker) probe(ctx context.Context, db *database) error {
 		starts.GroupValue = startQueue
 		rt.Handle(db.queue(starts), w.ranAtStart, settle.Options{})
 	}
+	if w.Config.has(inApp) && w.Config.has(slowDatabase) {
+		ack := func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }
+		for _, queue := range busyQueues {
+			rt.Handle(db.queue(w.busyTable(queue)), ack, settle.Options{Workers: guideWorkers})
+		}
+	}
 	return rt.Run(ctx)
 }
 
-func probeTable(process int) sqlq.Table {
+func (s setup) probeTable(process int) sqlq.Table {
 	t := sqlq.Standard("probes", strconv.Itoa(process))
-	t.Form = sqlq.Lease{For: rowLease}
+	t.Form = s.lease()
 	return t
 }
 
@@ -301,7 +307,7 @@ func (w *worker) perform(ctx context.Context, tx engine.Execer, batch ...*settle
 	}
 	outcomes := make([]settle.Outcome, len(batch))
 	for i, d := range batch {
-		e := history.Event{Kind: history.Return, Outcome: steps[i]}
+		e := history.Event{Kind: history.Return, Outcome: steps[i], Interrupted: ctx.Err() != nil}
 		switch {
 		case err != nil:
 			e.Outcome = history.Retry

@@ -32,7 +32,8 @@ type workload struct {
 	poison    map[int]bool // the messages that crash their process
 	effects   map[int]int
 	limit     history.Limit
-	held      bool // new messages wait for handlerGate
+	simple    bool // new messages succeed in their first run, and have no expiry or time limit
+	held      bool // they also wait for handlerGate
 
 	jobBatch    *batch.Batch // receives the new messages; nil without job batches
 	batchNumber int
@@ -52,7 +53,7 @@ func (w *workload) run() {
 		w.finish()
 		return
 	}
-	if w.chance(2) {
+	if w.chance(2) && !c.has(slowDatabase) {
 		w.poison[1+w.random.IntN(backlog)] = true
 	}
 	for c.has(crashLimit) && len(w.poison) < poisonCount {
@@ -125,7 +126,12 @@ func pick[T any](random *rand.Rand, values ...T) T { return values[random.IntN(l
 // because the rules are stricter without it.
 func (w *workload) operations(tight history.Limit) []func() {
 	all := []func(){w.pause, func() { w.listDead(true) }, func() { w.restart(w.anyProcess) }}
-	for _, fault := range []func(){w.kill, w.cut, w.slowDown, w.resubscribe} {
+	faults := []func(){w.kill, w.cut, w.slowDown, w.resubscribe}
+	if w.Config.has(slowDatabase) { // a kill or a cut could delay the run by a default lease
+		faults = []func(){w.resubscribe}
+		all = append(all, w.outlastSlowness)
+	}
+	for _, fault := range faults {
 		if w.chance(2) {
 			all = append(all, fault)
 		}
@@ -270,7 +276,11 @@ func (w *workload) drain() bool {
 	pending := -1
 	spawned := w.spawned
 	progressed := 0
-	for round := 0; round-progressed <= 2*history.Starvation; round++ {
+	patience := 2 * history.Starvation
+	if w.Config.has(slowDatabase) { // a claim that timed out can keep its rows for a lease
+		patience += int(appLease / probeEvery)
+	}
+	for round := 0; round-progressed <= patience; round++ {
 		w.recordEffects()
 		if round%5 == 0 {
 			w.listDead(false)
@@ -391,6 +401,20 @@ func (w *workload) publish(n int, mode publishMode) {
 	}
 }
 
+// publishSimple publishes n messages that succeed in their first run.
+func (w *workload) publishSimple(n int) {
+	w.simple = true
+	w.publish(n, direct)
+	w.simple = false
+}
+
+// publishHeld publishes n simple messages that wait for handlerGate.
+func (w *workload) publishHeld(n int) {
+	w.held = true
+	w.publishSimple(n)
+	w.held = false
+}
+
 // newMessage returns a random message, and records that it is about to be published.
 func (w *workload) newMessage(relayed bool) settle.Message {
 	w.published++
@@ -429,11 +453,11 @@ func (w *workload) newMessage(relayed bool) settle.Message {
 	if kills {
 		jobType = oldType // an outdated worker would survive it, which resets its count
 	}
-	if plain && !w.held {
+	if plain && !w.simple {
 		options = append(options, w.extend(&s, relayed)...)
 	}
 	var own history.Message
-	if plain && c.has(inApp) && !w.held {
+	if plain && c.has(inApp) && !w.simple {
 		options = append(options, w.extendInApp(&s, jobType.Name(), &own)...)
 	}
 	attemptLimit := 0
@@ -487,8 +511,8 @@ func (w *workload) newScript(id int) script {
 		unusual = append(unusual, []history.Outcome{history.RetryAfter, ack}, []history.Outcome{history.Drop})
 	}
 	switch {
-	case w.held:
-		s.Held = true
+	case w.simple:
+		s.Held = w.held
 	case w.poison[id] && w.Config.has(crashLimit):
 		s.Sleep = false
 		s.Steps = append(slices.Repeat([]history.Outcome{crash}, 4*w.history.CrashBound()), ack) // the ack ends a failed search

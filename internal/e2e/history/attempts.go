@@ -3,6 +3,7 @@ package history
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"github.com/settlemq/settle"
 )
@@ -55,8 +56,20 @@ func (h *History) deadOnPurpose(m *message, at int) bool {
 	return slices.ContainsFunc(m.events, func(i int) bool {
 		e := &h.Events[i]
 		return i > from && i < at && (e.Kind == Return && (e.Outcome == DeadLetter || e.Outcome == Drop && h.KeepsDrops) ||
-			e.Kind == Refuse && e.At.Sub(h.Events[refused].At) >= h.UnknownGrace*9/10)
+			e.Kind == Refuse && h.decidedBy(m, i, at).Sub(h.Events[refused].At) >= h.UnknownGrace*9/10)
 	})
+}
+
+// decidedBy returns a time by which a router had read its clock for a refusal: that of the delivery's
+// settlement, or else of the dead letter. The Refuse event can precede the reading by any stall.
+func (h *History) decidedBy(m *message, refusal, dead int) time.Time {
+	refuse := &h.Events[refusal]
+	for _, at := range m.events {
+		if e := &h.Events[at]; e.Kind == Settled && e.Process == refuse.Process && e.Delivery == refuse.Delivery && at > refusal {
+			return e.At
+		}
+	}
+	return h.Events[dead].At
 }
 
 // chargeable returns the most attempts that m may have spent before a position.

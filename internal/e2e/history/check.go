@@ -58,6 +58,7 @@ var rules = []struct {
 	{"a handler gets its time limit", checkTimeLimits},
 	{"concurrent migrations succeed", checkMigrations},
 	{"an outage within the manual's limit repeats no finished job", checkOutages},
+	{"a slow database repeats no finished job and cancels no handler", checkSlowness},
 }
 
 // Bounds of a report. One defect often breaks a rule for many messages.
@@ -89,13 +90,18 @@ func (h *History) Check() []Violation {
 
 // story returns the events of m up to a position, with the faults in that time.
 func (h *History) story(m *message, to int) []int {
-	positions := slices.DeleteFunc(slices.Clone(m.events), func(at int) bool { return at > to })
+	positions := m.eventsUntil(to)
 	for _, f := range h.faults {
 		if h.overlaps(f, m.published, to) {
 			positions = append(positions, f.from)
 		}
 	}
 	return positions
+}
+
+// eventsUntil returns the events of m up to a position.
+func (m *message) eventsUntil(to int) []int {
+	return slices.DeleteFunc(slices.Clone(m.events), func(at int) bool { return at > to })
 }
 
 // groupBy returns the items for each key except the empty one, in their order.

@@ -140,6 +140,8 @@ func parseFields(t *testing.T, words []string) Event {
 			e.Note = settle.ErrCrashed.Error()
 		case "partition":
 			e.Place = &Place{Partition: int32(n), Offset: int64(e.ID)}
+		case "interrupted":
+			e.Interrupted = true
 		case "paused":
 			e.Limit.Paused = true
 		default:
@@ -187,6 +189,11 @@ var doctored = []struct {
 	{"only failures spend attempts", "redrive", Model{}, "put 1; run 1 o=retry; run 1 a=2 o=dead-letter; dead 1; redrive 1; run 1 a=%s", "1", "2"},
 	{"only failures spend attempts", "dead letter", Model{}, "put 1; run 1 o=retry; run 1 a=2 o=retry; %s; dead 1", "run 1 a=3 o=panic", "info"},
 	{"only failures spend attempts", "unknown type", Model{UnknownGrace: time.Second}, "put 1; refuse 1; wait %s; refuse 1; dead 1", "1s", "100ms"},
+	{
+		"only failures spend attempts", "stall before the router",
+		Model{UnknownGrace: time.Second},
+		"put 1; refuse 1; settled 1 o=snooze; refuse 1; %s; dead 1", "wait 1s; settled 1 o=dead-letter", "settled 1 o=dead-letter; wait 1s",
+	},
 	{
 		"only failures spend attempts", "claimed ahead",
 		Model{CrashCost: CrashCostsAhead},
@@ -296,7 +303,19 @@ var doctored = []struct {
 		Model{CoveredOutage: 15 * time.Second},
 		"put 1; start 1; cut; heal; end 1 o=%s err=timeout; run 1 p=2 a=2", "retry", "ack",
 	},
+	{slowRule, "delay", coversSlowness, "put 1; slow %s; start 1; return 1; fast; run 1 p=2 a=2; settled 1 err=lost", "3s", "2s"},
+	{slowRule, "outcome", coversSlowness, "put 1; start 1; slow 2s; end 1 o=%s err=timeout; run 1 p=2 a=2", "retry", "ack"},
+	{slowRule, "earlier slowness", coversSlowness, "put 1; slow 2s; %s; end 1 err=lost; run 1 p=2 a=2", "fast; start 1", "start 1; fast"},
+	{slowRule, "other fault", coversSlowness, "put 1; start 1; slow 2s; %s; end 1 err=lost; run 1 p=2 a=2", "cut; heal", "lost"},
+	{slowRule, "lost lease", coversSlowness, "put 1; start 1; slow 2s; lost; end 1 o=retry err=lost %s; run 1 p=2 a=2", "", "interrupted"},
+	{slowRule, "cancelled job", coversSlowness, "put 1; start 1; slow 2s; %s; end 1 o=drop interrupted", "cancel 1", "info"},
+	{slowRule, "shutdown", coversSlowness, "put 1; start 1; slow 2s; %s; end 1 interrupted", "stop", "info"},
+	{slowRule, "time limit", coversSlowness, "put 1 seconds=1; start 1 seconds=1; slow 2s; wait %s; end 1 interrupted", "1s", "900ms"},
 }
+
+const slowRule = "a slow database repeats no finished job and cancels no handler"
+
+var coversSlowness = Model{CoveredDelay: 2 * time.Second}
 
 func TestCheck_FindsDoctoredHistories(t *testing.T) {
 	tested := map[string]bool{}

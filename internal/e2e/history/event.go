@@ -64,6 +64,8 @@ const (
 	Down  Kind = "down"  // after a process has ended
 	Cut   Kind = "cut"   // before an outage begins
 	Heal  Kind = "heal"  // after the outage is over
+	Slow  Kind = "slow"  // before the database begins to take up to Delay for each statement
+	Fast  Kind = "fast"  // after that slowness is over
 	Lost  Kind = "lost"  // after a worker lost its session or a lease, or could not receive or settle
 	Info  Kind = "info"  // context for the reader, which no rule uses
 )
@@ -110,6 +112,8 @@ type Event struct {
 	Place    *Place        `json:",omitempty"` // in a Start event, if partitions are strictly ordered
 	Deadline time.Time     `json:",omitzero"`  // in a Start event, that of the handler's context
 	Instant  time.Time     `json:",omitzero"`  // in a RunAtStart event, the time that the entry's Message got
+
+	Interrupted bool `json:",omitempty"` // in a Return event, the handler's context had ended
 }
 
 // Place is the location of a Kafka record.
@@ -188,6 +192,7 @@ func (e Event) String() string {
 	add(e.Place != nil, "place", e.Place)
 	add(!e.Deadline.IsZero(), "timeout", e.Deadline.Sub(e.At).Round(time.Millisecond))
 	add(!e.Instant.IsZero(), "instant", e.Instant)
+	add(e.Interrupted, "interrupted", true)
 	add(e.Err != "", "err", e.Err)
 	add(e.Note != "", "note", e.Note)
 	return b.String()

@@ -20,6 +20,7 @@ type History struct {
 	unsettled map[deliveryKey]*run
 	processes map[int]*process
 	faults    []fault
+	slowness  []period // no fault, because it excuses nothing
 	changes   []change
 	rounds    []int // the position at which each round was complete
 }
@@ -63,6 +64,9 @@ type fault struct {
 	process  int
 	busy     bool // every worker of the process had a message
 }
+
+// period is the time between two positions.
+type period struct{ from, to int }
 
 // change is one call that sets the limit and the pause.
 type change struct {
@@ -108,6 +112,10 @@ func (h *History) Append(e Event) {
 				f.to = at
 			}
 		}
+	case Slow:
+		h.slowness = append(h.slowness, period{from: at, to: never})
+	case Fast:
+		h.slowness[len(h.slowness)-1].to = at
 	case Change:
 		h.changes = append(h.changes, change{Limit: *e.Limit, called: at, returned: never})
 	case Changed:

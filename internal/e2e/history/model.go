@@ -48,6 +48,9 @@ type Model struct {
 	// CoveredOutage is the longest outage that a lease outlasts, which is half the lease. It is zero
 	// without a lease, with HandleTx, and if the lease is so short that a loaded machine can lose it.
 	CoveredOutage time.Duration
+	// CoveredDelay is the time that each statement may take without a repeated job or a cancelled
+	// handler. With zero, that is not checked.
+	CoveredDelay time.Duration
 	// SlowRecovery means that a message may wait longer than Starvation after a fault, as it does for
 	// a default lease or session timeout.
 	SlowRecovery bool

@@ -14,14 +14,19 @@ func checkOutages(h *History, report report) {
 				continue
 			}
 			r := m.runs[i-1]
-			finished := h.outcome(r).final() && h.lifeStart(m, next.start) < r.start
-			lived := r.process.died > next.start
 			length, interrupted := h.outageBetween(r.start, next.start)
-			if finished && lived && interrupted && length <= h.CoveredOutage {
+			if h.repeats(next, r) && interrupted && length <= h.CoveredOutage {
 				report(h.story(m, next.start), "message %d was finished, and ran again after an outage of %v", m.id, length)
 			}
 		}
 	}
+}
+
+// repeats reports whether a run follows one that finished the job, without a redrive or the death of
+// that run's process in between.
+func (h *History) repeats(next, r *run) bool {
+	finished := h.outcome(r).final() && h.lifeStart(r.message, next.start) < r.start
+	return finished && r.process.died > next.start
 }
 
 // outageBetween returns the total length of the outages that overlap the time between two positions,
