@@ -166,7 +166,7 @@ func (l fleetLoad) run(ctx context.Context, library string, scale int) (measured
 	var load sync.WaitGroup
 	measuring, endLoad := context.WithCancel(ctx)
 	load.Go(func() { connections, offerErr = l.offer(measuring, f, 0) })
-	load.Go(func() { scrapeErr = f.scrape(measuring) })
+	load.Go(func() { scrapeErr = f.scrape(measuring, l.processes) })
 	readings, err := l.play(ctx, f, t, server, library, scale)
 	endLoad()
 	load.Wait()
@@ -213,15 +213,16 @@ func (l fleetLoad) play(ctx context.Context, f *fleet, t *queueTable, server ser
 }
 
 // scrape collects the metrics of each replica once in scrapeEvery, evenly spread, until ctx ends.
-func (f *fleet) scrape(ctx context.Context) error {
+// replicas is the number of workers that the run starts with.
+func (f *fleet) scrape(ctx context.Context, replicas int) error {
 	for i := 0; ; i++ {
-		ready := f.reported().publishers
+		ready := f.reported().workers
 		if len(ready) > 0 {
 			if _, err := fmt.Fprintln(ready[i%len(ready)].in, scrapeCommand); err != nil {
 				return err
 			}
 		}
-		wait(ctx, scrapeEvery/time.Duration(max(len(ready), fleetReplicas)))
+		wait(ctx, scrapeEvery/time.Duration(max(len(ready), replicas)))
 		if ctx.Err() != nil {
 			return nil
 		}

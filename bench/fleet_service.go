@@ -77,7 +77,7 @@ func mysqlService(ctx context.Context, r replica, dsn string) (*jobClient, error
 }
 
 // startService returns where the guide's program begins to serve requests: after Migrate, as Run starts.
-// A replica that does not work only migrates.
+// A replica that does not work only migrates and enqueues.
 func startService[Q app.Queue](ctx context.Context, r replica, db app.DB[Q], closeDB func() error, signUp signUp[Q]) (*jobClient, error) {
 	metrics := sdkmetric.NewManualReader()
 	tel, err := settleotel.New(settleotel.Config{MeterProvider: sdkmetric.NewMeterProvider(sdkmetric.WithReader(metrics)), Logger: r.logger()})
@@ -89,7 +89,7 @@ func startService[Q app.Queue](ctx context.Context, r replica, db app.DB[Q], clo
 	for i := range r.queues {
 		queues = append(queues, a.Queue(queueName(i), presetWorkers))
 	}
-	timedJob.Work(a.Router, func(_ context.Context, args timedArgs, _ *settle.Delivery) error { return r.work(args) })
+	timedJob.Work(a.Router, func(ctx context.Context, args timedArgs, _ *settle.Delivery) error { return r.work(ctx, args) })
 	a.Schedule("yearly", schedule.Cron("0 0 1 1 *", "UTC"), queues[0], timedJob.Periodic(nil))
 	err = a.Migrate(ctx)
 	if err == nil && r.limit > 0 {
@@ -98,8 +98,9 @@ func startService[Q app.Queue](ctx context.Context, r replica, db app.DB[Q], clo
 	if err != nil {
 		return nil, errors.Join(err, closeDB())
 	}
+	enqueue := func(ctx context.Context, queue int, args timedArgs) error { return signUp(ctx, queues[queue], args) }
 	if !r.works {
-		return &jobClient{stop: closeDB}, nil
+		return &jobClient{enqueue: enqueue, stop: closeDB}, nil
 	}
 	go func() {
 		if err := a.Run(ctx); err != nil {
@@ -107,7 +108,7 @@ func startService[Q app.Queue](ctx context.Context, r replica, db app.DB[Q], clo
 		}
 	}()
 	return &jobClient{
-		enqueue: func(ctx context.Context, queue int, args timedArgs) error { return signUp(ctx, queues[queue], args) },
+		enqueue: enqueue,
 		scrape:  func(ctx context.Context) error { return metrics.Collect(ctx, new(metricdata.ResourceMetrics)) },
 		stop: func() error {
 			err := a.Runtime.Shutdown(ctx)

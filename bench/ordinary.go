@@ -49,10 +49,11 @@ type ordinaryLoad struct {
 	steady    bool    // it uses steadyWarmUp
 	libraries []string
 
-	// Only the fleet sets the fields below.
+	// Only the fleet and the slow database set the fields below.
 	service   bool          // it is the whole service of docs/production.md
 	connLimit int           // optional: the most connections of all processes
 	compute   time.Duration // optional: what a job needs of its process's simulated core
+	slow      bool          // its database becomes slow
 }
 
 func ordinaryLoads() []ordinaryLoad {
@@ -117,7 +118,7 @@ func ordinaryRows(series []figures.Series) (rows [][]string) {
 }
 
 func figureText(s figures.Series) string {
-	if s.Figure == figureCPU || s.Figure == figureTrips {
+	if s.Figure == figureCPU || s.Figure == figureTrips || s.Figure == figureFinished {
 		return fmt.Sprintf("%.1f", median(s.Values))
 	}
 	return thousands(median(s.Values))

@@ -19,10 +19,11 @@ type jobTimes struct{ enqueued, started, ended time.Time }
 
 // fleet is the parent's side of the replicas of one run.
 type fleet struct {
-	line     *faults.Line
-	children []*child
-	enqueued int
-	readers  sync.WaitGroup
+	line         *faults.Line
+	publisherDSN string // optional: replicas that only enqueue use it instead of the line
+	children     []*child
+	enqueued     int
+	readers      sync.WaitGroup
 
 	mu     sync.Mutex // guards events
 	events fleetEvents
@@ -32,6 +33,8 @@ type fleet struct {
 type fleetEvents struct {
 	ready      int
 	publishers []*child // the ready replicas that enqueue
+	workers    []*child // the ready replicas that run jobs
+	cancelled  int      // handlers
 	restarts   int
 	failed     int // enqueues
 	jobs       []jobTimes
@@ -59,7 +62,11 @@ func (l ordinaryLoad) replicas(library string) []replica {
 // add starts replicas within one second. It does not wait until they are ready.
 func (f *fleet) add(ctx context.Context, replicas []replica) error {
 	for _, r := range replicas {
-		c, err := startChild(ctx, r.id(), f.line.URL())
+		dsn := f.line.URL()
+		if !r.works && f.publisherDSN != "" {
+			dsn = f.publisherDSN
+		}
+		c, err := startChild(ctx, r.id(), dsn)
 		if err != nil {
 			return err
 		}
@@ -90,6 +97,11 @@ func (e *fleetEvents) record(c *child, r replica, line string) {
 		if r.inTx || !r.works {
 			e.publishers = append(e.publishers, c)
 		}
+		if r.works {
+			e.workers = append(e.workers, c)
+		}
+	case eventCancelled:
+		e.cancelled++
 	case eventRestart:
 		e.restarts++
 	case eventFailed:
@@ -113,6 +125,13 @@ func (f *fleet) reported() fleetEvents {
 func (f *fleet) enqueue(publisher *child, queue int) error {
 	f.enqueued++
 	_, err := fmt.Fprintln(publisher.in, queue)
+	return err
+}
+
+// enqueueLong enqueues a job that runs until takes has passed since its enqueue.
+func (f *fleet) enqueueLong(publisher *child, queue int, takes time.Duration) error {
+	f.enqueued++
+	_, err := fmt.Fprintln(publisher.in, queue, takes)
 	return err
 }
 

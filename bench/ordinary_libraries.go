@@ -38,9 +38,9 @@ var (
 	errorLogger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 )
 
-// logger discards the logs under a connection limit, which causes hundreds of expected errors.
+// logger discards the logs under a connection limit or slowness, which cause hundreds of expected errors.
 func (r replica) logger() *slog.Logger {
-	if r.connLimit > 0 {
+	if r.connLimit > 0 || r.slow {
 		return slog.New(slog.DiscardHandler)
 	}
 	return errorLogger
@@ -123,7 +123,7 @@ func (r replica) startSettle(ctx context.Context, dsn string) (*jobClient, error
 func (t serviceTables) runtime(r replica) *settle.Runtime {
 	const day = 24 * time.Hour
 	router := job.NewRouter()
-	timedJob.Work(router, func(_ context.Context, args timedArgs, _ *settle.Delivery) error { return r.work(args) })
+	timedJob.Work(router, func(ctx context.Context, args timedArgs, _ *settle.Delivery) error { return r.work(ctx, args) })
 	rt := &settle.Runtime{Logger: errorLogger, Control: t.control}
 	rt.Add(t.scheduler)
 	for i, q := range t.queues {
@@ -154,7 +154,7 @@ func (r replica) startRiver(ctx context.Context, dsn string) (*jobClient, error)
 	config := &river.Config{Logger: r.logger()}
 	if r.works {
 		config.Workers = river.NewWorkers()
-		river.AddWorker(config.Workers, river.WorkFunc(func(_ context.Context, j *river.Job[timedArgs]) error { return r.work(j.Args) }))
+		river.AddWorker(config.Workers, river.WorkFunc(func(ctx context.Context, j *river.Job[timedArgs]) error { return r.work(ctx, j.Args) }))
 		config.Queues = make(map[string]river.QueueConfig)
 		for i := range r.queues {
 			config.Queues[queueName(i)] = river.QueueConfig{MaxWorkers: presetWorkers}

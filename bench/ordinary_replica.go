@@ -7,21 +7,24 @@ import (
 	"log"
 	"os"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 )
 
 // This file is the program of one process under an ordinary load. Each line of its standard input is
-// scrapeCommand, or the number of a queue that gets a job. Each line of its output is an event.
+// scrapeCommand, or the number of a queue that gets a job. The duration of a long job follows that
+// number. Each line of its output is an event.
 
 const scrapeCommand = "scrape"
 
 // The events of a replica.
 const (
-	eventReady   = "ready"   // it accepts commands
-	eventRestart = "restart" // its start has failed, and it tries again
-	eventFailed  = "failed"  // an enqueue has failed
-	eventJob     = "job"     // a job has ended; the times of its enqueue, start and end follow
+	eventReady     = "ready"     // it accepts commands
+	eventRestart   = "restart"   // its start has failed, and it tries again
+	eventFailed    = "failed"    // an enqueue has failed
+	eventJob       = "job"       // a job has ended; the times of its enqueue, start and end follow
+	eventCancelled = "cancelled" // the context of a handler has ended before its work
 )
 
 // replica is the configuration of one process.
@@ -35,7 +38,7 @@ type replica struct {
 func (r replica) id() string { return fmt.Sprintf("%s/%s/%t", r.name, r.library, r.works) }
 
 func findReplica(id string) (replica, bool) {
-	loads := ordinaryLoads()
+	loads := append(ordinaryLoads(), slowLoad())
 	for _, l := range fleetLoads() {
 		loads = append(loads, l.ordinaryLoad)
 	}
@@ -97,11 +100,16 @@ func (r replica) obey(ctx context.Context, client *jobClient, command string) er
 		}
 		return client.scrape(ctx)
 	}
-	queue, err := strconv.Atoi(command)
+	number, takes, long := strings.Cut(command, " ")
+	queue, err := strconv.Atoi(number)
+	args := newTimedArgs()
+	if err == nil && long {
+		args.Takes, err = time.ParseDuration(takes)
+	}
 	if err != nil {
 		return err
 	}
-	err = client.enqueue(ctx, queue, newTimedArgs())
+	err = client.enqueue(ctx, queue, args)
 	if r.connLimit > 0 && tooManyConnections(err) {
 		_, err = fmt.Println(eventFailed)
 	}
@@ -112,6 +120,8 @@ func (r replica) obey(ctx context.Context, client *jobClient, command string) er
 type timedArgs struct {
 	Enqueued time.Time
 	Body     []byte
+	// Takes makes it a long job. It counts from Enqueued, so that a repeat does not prolong the run.
+	Takes time.Duration `json:",omitempty"`
 }
 
 // newTimedArgs returns arguments of about 200 bytes in JSON.
@@ -120,12 +130,19 @@ func newTimedArgs() timedArgs { return timedArgs{Enqueued: time.Now(), Body: pay
 func (timedArgs) Kind() string { return "timed" }
 
 // work is the body of the job's handler.
-func (r replica) work(args timedArgs) error {
+func (r replica) work(ctx context.Context, args timedArgs) error {
 	started := time.Now()
-	if r.compute > 0 {
+	switch {
+	case args.Takes > 0:
+		wait(ctx, time.Until(args.Enqueued.Add(args.Takes)))
+	case r.compute > 0:
 		useCore(r.compute)
-	} else {
+	default:
 		time.Sleep(ordinaryHandler)
+	}
+	if r.slow && ctx.Err() != nil {
+		fmt.Println(eventCancelled)
+		return context.Cause(ctx)
 	}
 	_, err := fmt.Println(eventJob, args.Enqueued.UnixNano(), started.UnixNano(), time.Now().UnixNano())
 	return err

@@ -43,7 +43,7 @@ type reference struct {
 func newPage(f *figures.File) *page {
 	p := &page{Tables: make(map[string]string), lines: make(map[string][]line)}
 	headline := slices.DeleteFunc(slices.Clone(parts), func(one part) bool { return !one.headline() })
-	var fleet, ordinary, lists, open [][]string
+	var fleet, slow, ordinary, lists, open [][]string
 	for _, one := range headline {
 		measured, ok := f.Parts[one.name]
 		if !ok {
@@ -53,6 +53,10 @@ func newPage(f *figures.File) *page {
 		p.addToRun(one.name, measured)
 		if one.set == fleetSet {
 			fleet = append(fleet, fleetRows(measured.Series)...)
+			continue
+		}
+		if one.set == slowSet {
+			slow = append(slow, slowRows(measured.Series)...)
 			continue
 		}
 		if one.set == ordinarySet {
@@ -77,6 +81,7 @@ func newPage(f *figures.File) *page {
 		}
 	}
 	p.addTable(fleetSet, fleetHeader, fleet)
+	p.addTable(slowSet, slowHeader, slow)
 	p.addTable(ordinarySet, ordinaryHeader, ordinary)
 	p.addLines(networkSet, "Work", "settle", "Compared with")
 	p.addLines(presetsSet, "Work", "settle", "Raw client", "Peer")
