@@ -1,4 +1,5 @@
-// Package purgepass paces the deletion of old rows around those that the database protects.
+// Package purgepass paces the deletion of old rows. It sizes the transactions, and limits the cost of
+// rows that the database protects.
 package purgepass
 
 import (

@@ -34,6 +34,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/purgepass"
 	"github.com/settlemq/settle/internal/throttle"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -85,6 +86,7 @@ type Batches struct {
 
 	outageWarnings           throttle.Gate
 	postponeCheck, noteCheck outage.Check
+	purgeSize                purgepass.Sizer
 }
 
 // New returns the batches of the table that jobs is in, which needs the columns of [sqlq.Jobs].

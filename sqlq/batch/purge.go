@@ -14,7 +14,7 @@ import (
 
 // This file deletes finished batches.
 
-const purgeRows = 100 // batches deleted per transaction
+const purgeRows = 100 // batches per search, and the most per transaction
 
 // purgePosition is the last batch that a purge has tried to delete. The zero value is the beginning.
 type purgePosition struct {
@@ -23,14 +23,20 @@ type purgePosition struct {
 	id       string
 }
 
+// begin returns the context for one query or transaction. The service's purge first waits for its turn.
+func (at *purgePosition) begin(ctx context.Context, s *store) (_ context.Context, end func()) {
+	if at.OneRound {
+		return context.WithTimeout(ctx, callTimeout)
+	}
+	return consume.Housekeeping(ctx, s.db, driver.Purge, callTimeout)
+}
+
 // purgeOld is one round of the service's purge.
 func (at *purgePosition) purgeOld(ctx context.Context, s *store) (time.Duration, error) {
 	every := min(max(s.options.Keep, s.options.Every), time.Minute)
 	if at.NextRound(every) || at.CheapToRepeat() {
 		*at = purgePosition{}
 	}
-	ctx, end := consume.TakeTurn(ctx, s.db, driver.Purge)
-	defer end()
 	_, err := s.purge(ctx, s.options.Keep, at)
 	return at.Pause(every), cmp.Or(err, at.Rejection)
 }
@@ -65,26 +71,28 @@ func (s *store) purge(ctx context.Context, age time.Duration, at *purgePosition)
 
 // purgePage deletes up to purgeRows batches, and reports whether the purge should continue.
 func (s *store) purgePage(ctx context.Context, age time.Duration, at *purgePosition) (deleted int64, more bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
 	const after = "b.finished_at >= :finished AND (b.finished_at > :finished OR b.id > :id)"
 	find := fmt.Sprintf("SELECT b.id, b.finished_at FROM %s AS b WHERE %s AND b.finished_at <= %s - :age AND NOT (%s) ORDER BY b.finished_at, b.id LIMIT %d",
 		s.batches, after, s.side.Clock(), exists(s.batches+" AS p WHERE p.id = b.parent_id AND p.finished_at IS NULL"), purgeRows)
 	var ids []string
 	var last int64
-	err = s.query(ctx, s.db.DB, find, schema.Args{"age": age.Microseconds(), "finished": at.finished, "id": at.id}, func(rows driver.Rows) error {
+	search, end := at.begin(ctx, s)
+	err = s.query(search, s.db.DB, find, schema.Args{"age": age.Microseconds(), "finished": at.finished, "id": at.id}, func(rows driver.Rows) error {
 		ids = append(ids, "")
 		return rows.Scan(&ids[len(ids)-1], &last)
 	})
+	end()
 	if err != nil || len(ids) == 0 {
 		return 0, false, err
 	}
 	op := consume.Operation{DB: s.db, Name: "batch purge", Table: s.side.Name, Logger: s.logger(ctx)}
-	errs := op.Apart(len(ids), func(from, to int) error {
-		n, err := s.deleteBatches(ctx, ids[from:to])
+	errs := op.Apart(len(ids), s.purgeSize.Split(func(from, to int) error {
+		ctx, end := at.begin(ctx, s)
+		defer end()
+		n, err := s.purgeSize.Measure(func() (int64, error) { return s.deleteBatches(ctx, ids[from:to]) })
 		deleted += n
 		return err
-	})
+	}))
 	for i, err := range errs {
 		switch {
 		case err == nil:

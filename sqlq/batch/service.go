@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	callTimeout = time.Minute      // for one poll, one finish or one round of a purge
+	callTimeout = time.Minute      // for one poll, one finish or one transaction of a purge
 	stallEvery  = 30 * time.Second // the interval of checks for stalled batches
 	// pollRest is the shortest pause after a poll, in multiples of its duration. It bounds the load
 	// that very many closed batches cause.

@@ -17,6 +17,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/purgepass"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/internal/table"
@@ -43,6 +44,8 @@ type store struct {
 	table.Table
 	bound atomic.Pointer[string] // the result of ref
 	skew  atomic.Int64           // how far the database's clock was ahead at the last read
+
+	sweepSize purgepass.Sizer
 }
 
 // now estimates the database's time without a query.
@@ -211,13 +214,13 @@ func (s *store) sweep(ctx context.Context, queueID string) error {
 	for id, r := range snap.rows {
 		changes = append(changes, &change{parent: queueID, id: id, from: r.revision})
 	}
-	for part := range slices.Chunk(changes, maxIDs) {
-		if err == nil {
-			began := time.Now()
-			err = s.swap(ctx, part)
-			if s.DB.OneWriter { // other processes need the write lock for their renewals
-				ctxtime.Sleep(ctx, time.Since(began))
-			}
+	for len(changes) > 0 && err == nil {
+		part := changes[:s.sweepSize.Rows(min(len(changes), maxIDs))]
+		changes = changes[len(part):]
+		began := time.Now()
+		_, err = s.sweepSize.Measure(func() (int64, error) { return int64(len(part)), s.swap(ctx, part) })
+		if s.DB.OneWriter { // other processes need the write lock for their renewals
+			ctxtime.Sleep(ctx, time.Since(began))
 		}
 	}
 	return err

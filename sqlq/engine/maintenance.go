@@ -43,7 +43,7 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 // Retention returns a service that deletes this queue's old processed rows and dead letters.
 // Register it with [settle.Runtime.Add].
 //
-// The service deletes 500 rows per transaction and skips locked rows, so any number of processes
+// The service deletes up to 500 rows per transaction and skips locked rows, so any number of processes
 // can run it. It never deletes a row that is new, delayed or leased. An invalid configuration stops
 // the runtime with a [*settle.ConfigError]. Later failures are logged, retried and listed in
 // [settle.Runtime.Symptoms]. They do not fail [settle.Runtime.Ready].

@@ -201,8 +201,8 @@ func (q *Queue) Len(ctx context.Context) (int, error) {
 	return q.admin.Len(ctx)
 }
 
-// Purge deletes this queue's rows that were processed more than olderThan ago, 500 per transaction,
-// and returns their number. The table must have a ProcessedAt column.
+// Purge deletes this queue's rows that were processed more than olderThan ago, up to 500 per
+// transaction, and returns their number. The table must have a ProcessedAt column.
 //
 // If a foreign key or trigger protects some rows, Purge deletes the others. It then returns an error
 // if the database rejected a deletion, or silently skipped 500 or more. For fewer, it logs a warning.

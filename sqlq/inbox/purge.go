@@ -4,6 +4,9 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"reflect"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,7 +21,7 @@ import (
 )
 
 const (
-	// purgeRows is how many marks one transaction deletes.
+	// purgeRows is the most marks that one transaction deletes.
 	purgeRows = 500
 	// purgeEach is the number of messages between two purges. It is below purgeRows, so that
 	// purging keeps up.
@@ -29,21 +32,38 @@ const (
 	minPurgeEvery, maxPurgeEvery = 100 * time.Millisecond, time.Minute
 )
 
-// purger counts messages up to the next purge.
-type purger struct{ since atomic.Int64 }
+// purger is the state that the purges of an inbox share.
+type purger struct {
+	since atomic.Int64 // counts messages up to the next purge
+	size  purgepass.Sizer
+}
 
-// purgeByCount deletes one batch of old marks on every purgeEach-th call. It only logs a failure.
+// purgeBriefly deletes about purgeRows old marks for a caller that waits, or fewer if that is slow. It
+// reports whether old marks remain.
+func (b *Box[T]) purgeBriefly(ctx context.Context, t *layout) (more bool, err error) {
+	began := time.Now()
+	for deleted := int64(0); deleted < purgeRows && time.Since(began) < purgeTimeout/2; {
+		batch, err := b.purge(ctx, t, b.o.Keep, nil)
+		if err != nil || batch.skipped > 0 || !batch.more {
+			return batch.skipped > 0, err
+		}
+		deleted += batch.deleted
+	}
+	return true, nil
+}
+
+// purgeByCount deletes some old marks on every purgeEach-th call. It only logs a failure.
 func (b *Box[T]) purgeByCount(ctx context.Context, t *layout) {
 	if b.o.Keep == 0 || b.purger.since.Add(1)%purgeEach != 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), purgeTimeout)
 	defer cancel()
-	_, err := b.purge(ctx, t, b.o.Keep, nil)
+	_, err := b.purgeBriefly(ctx, t)
 	b.purgeFailed(err)
 }
 
-// purgeByTime deletes one batch of old marks now, so that a short-lived process purges too. It
+// purgeByTime deletes some old marks now, so that a short-lived process purges too. It
 // deletes the rest in the background, and again at intervals until stop is called.
 func (b *Box[T]) purgeByTime(ctx context.Context) (stop func()) {
 	if b.o.Keep == 0 {
@@ -51,10 +71,10 @@ func (b *Box[T]) purgeByTime(ctx context.Context) (stop func()) {
 	}
 	first, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
-	var batch purged
+	var more bool
 	t, err := b.open(first)
 	if err == nil {
-		batch, err = b.purge(first, t, b.o.Keep, nil)
+		more, err = b.purgeBriefly(first, t)
 	}
 	if ctx.Err() == nil {
 		b.purgeFailed(err)
@@ -65,7 +85,7 @@ func (b *Box[T]) purgeByTime(ctx context.Context) (stop func()) {
 	loop.Go(func() {
 		every := min(max(b.o.Keep, minPurgeEvery), maxPurgeEvery)
 		pause := every
-		if batch.deleted >= purgeRows || batch.skipped > 0 || b.db.Refuses(err) {
+		if more || b.db.Refuses(err) {
 			pause = 0
 		}
 		failures := symptom.NewReporter(ctx)
@@ -95,7 +115,7 @@ func (b *Box[T]) purgeFailed(err error) {
 	}
 }
 
-// Purge deletes this consumer's ids that are older than olderThan, about 500 per transaction, and
+// Purge deletes this consumer's ids that are older than olderThan, up to 500 per transaction, and
 // returns their number. A message that is redelivered afterwards is handled again.
 //
 // If a foreign key or trigger protects some ids, Purge deletes the others. It returns an error if the
@@ -159,7 +179,7 @@ func (b *Box[T]) purgeNext(ctx context.Context, t *layout, olderThan time.Durati
 			return rows.Scan(&ids[len(ids)-1])
 		})
 	}
-	if err == nil {
+	if err == nil && !batch.partial {
 		at.after = batch.until
 		at.pending = ids
 	}
@@ -179,9 +199,12 @@ func (b *Box[T]) purgePending(ctx context.Context, t *layout, at *purgePosition)
 		steps[i].Touched = func(n int64) { touched[i] = n }
 	}
 	op := consume.Operation{DB: b.db, Name: "inbox purge", Table: b.store.Name, Logger: b.log}
-	errs := op.Apart(len(ids), func(from, to int) error {
-		return b.db.Batch(ctx, b.db.DB, func() []driver.Step { return steps[from:to] })
-	})
+	errs := op.Apart(len(ids), b.purger.size.Split(func(from, to int) error {
+		_, err := b.purger.size.Measure(func() (int64, error) {
+			return int64(to - from), b.db.Batch(ctx, b.db.DB, func() []driver.Step { return steps[from:to] })
+		})
+		return err
+	}))
 	for i, failed := range errs {
 		switch {
 		case failed == nil:
@@ -219,39 +242,91 @@ type purged struct {
 	deleted int64
 	skipped int64 // marks that the DELETE left behind without an error
 	until   any   // the time of the last mark; nil if there were none
+	partial bool  // other marks of that time have not been tried
+	more    bool  // the search has found further old marks
 }
 
-// purge deletes the oldest marks that are later than after, which may be nil. It finds the time of
-// the last one and deletes up to that time. An index serves both, and no list of ids is sent.
+// purge deletes the oldest marks that are later than after, which may be nil. It deletes up to the time
+// of the last one, so that no list of ids is sent. If further marks have that time, as after a bulk
+// insert, it deletes by id.
 func (b *Box[T]) purge(ctx context.Context, t *layout, olderThan time.Duration, after any) (batch purged, err error) {
+	rows := b.purger.size.Rows(purgeRows)
+	for tried := []string(nil); ; {
+		ids, times, err := b.oldestMarks(ctx, t, olderThan, after, rows+1)
+		if err != nil || len(ids) == 0 {
+			return purged{}, err
+		}
+		batch.more = len(ids) > rows
+		ids = ids[:min(len(ids), rows)]
+		batch.until = times[len(ids)-1]
+		args := schema.Args{"consumer": b.o.Consumer, "after": after, "until": batch.until}
+		marks := fmt.Sprintf("FROM %s WHERE %s AND %s", t.Ref(), b.marksAfter(t, after), b.marksUntil(t))
+		tied := batch.more && reflect.DeepEqual(times[rows], batch.until)
+		if !tied || slices.Contains(tried, ids[0]) { // only the time can move past marks that a trigger keeps
+			batch.deleted, batch.skipped, err = b.deleteMarks(ctx, marks, args, int64(len(ids)))
+			return batch, err
+		}
+		batch.deleted, err = b.purger.size.Measure(func() (int64, error) {
+			return b.store.Write(ctx, "DELETE "+marks+" AND "+markAmong(t, ids, args), args)
+		})
+		if err != nil || batch.deleted > 0 {
+			batch.partial = err == nil
+			return batch, err
+		}
+		tried = ids
+	}
+}
+
+// oldestMarks returns the ids and times of up to n old marks that are later than after, oldest first.
+func (b *Box[T]) oldestMarks(ctx context.Context, t *layout, olderThan time.Duration, after any, n int) (ids []string, times []any, err error) {
 	d := b.db.Dialect
 	at := t.Column(schema.RoleCreatedAt)
-	column := t.Q(schema.RoleCreatedAt)
-	mine := b.marksAfter(t, after)
+	column := "t." + t.Q(schema.RoleCreatedAt)
+	query := fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s AND %s < %s ORDER BY %[5]s",
+		t.Q(schema.RoleKey), d.Out(schema.RoleLockedUntil, at, column), t.Ref(), b.marksAfter(t, after), column, d.Later(at, ":ago"))
 	args := schema.Args{"consumer": b.o.Consumer, "ago": -olderThan.Microseconds(), "after": after}
-	old := d.First(fmt.Sprintf("SELECT %s AS a FROM %s WHERE %s AND %s < %s ORDER BY %s", column, t.Ref(), mine, column, d.Later(at, ":ago"), column), purgeRows)
-	var found int64
-	_, err = b.store.QueryRow(ctx, b.db.DB, fmt.Sprintf("SELECT %s, count(*) FROM (%s) AS t", d.Out(schema.RoleLockedUntil, at, "max(a)"), old), args, &batch.until, &found)
-	if err != nil || batch.until == nil {
-		return purged{}, err
+	err = b.store.Query(ctx, b.db.DB, d.First(query, n), args, func(rows driver.Rows) error {
+		ids = append(ids, "")
+		times = append(times, nil)
+		return rows.Scan(&ids[len(ids)-1], &times[len(times)-1])
+	})
+	return ids, times, err
+}
+
+// markAmong returns the condition that a mark has one of the ids, and adds them to args.
+func markAmong(t *layout, ids []string, args schema.Args) string {
+	list := make([]string, len(ids))
+	for i, id := range ids {
+		name := fmt.Sprint("id", i)
+		args[name] = id
+		list[i] = t.In(schema.RoleKey, ":"+name)
 	}
-	args["until"] = batch.until
-	marks := fmt.Sprintf("FROM %s WHERE %s AND %s", t.Ref(), mine, b.marksUntil(t))
+	return t.Q(schema.RoleKey) + " IN (" + strings.Join(list, ", ") + ")"
+}
+
+// deleteMarks deletes the marks of a FROM clause, of which a search has found the given number.
+func (b *Box[T]) deleteMarks(ctx context.Context, marks string, args schema.Args, found int64) (deleted, skipped int64, err error) {
 	// Marks that remain may have been committed after the DELETE, while another process deleted the
 	// ones that were found. They count as skipped only if a second DELETE leaves them all.
 	for repeated := false; found > 0; repeated = true {
-		deleted, err := b.store.Write(ctx, "DELETE "+marks, args)
-		batch.deleted += deleted
-		if err != nil || deleted >= found {
-			return batch, err
+		var n int64
+		_, err := b.purger.size.Measure(func() (_ int64, err error) {
+			n, err = b.store.Write(ctx, "DELETE "+marks, args)
+			if repeated && n == 0 { // the trigger has run for each of them
+				return found, err
+			}
+			return n, err
+		})
+		deleted += n
+		if err != nil || n >= found {
+			return deleted, 0, err
 		}
 		if _, err := b.store.QueryRow(ctx, b.db.DB, "SELECT count(*) "+marks, args, &found); err != nil {
-			return batch, err
+			return deleted, 0, err
 		}
-		if repeated && deleted == 0 {
-			batch.skipped = found
-			break
+		if repeated && n == 0 {
+			return deleted, found, nil
 		}
 	}
-	return batch, nil
+	return deleted, 0, nil
 }

@@ -146,8 +146,8 @@ func (q Queue) Publish(ctx context.Context, msgs ...settle.Message) error {
 	return q.Queue.Publish(ctx, msgs...)
 }
 
-// Purge deletes this queue's rows that were processed more than olderThan ago, 500 per transaction, and returns their
-// number. See [engine.Queue.Purge].
+// Purge deletes this queue's rows that were processed more than olderThan ago, up to 500 per transaction, and returns
+// their number. See [engine.Queue.Purge].
 func (q Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, error) {
 	return q.Queue.Purge(ctx, olderThan)
 }

@@ -168,11 +168,11 @@ func (b *Box) unmarkDead(ctx context.Context, t *tables, ids []any) error {
 	return err
 }
 
-// purgeRows is how many records one transaction of Purge deletes.
+// purgeRows is the most records that one transaction of Purge deletes.
 const purgeRows = 500
 
-// Purge deletes the records that finished more than olderThan ago, in transactions of a few
-// hundred, and returns their number. That includes records that expired or that a consumer dropped
+// Purge deletes the records that finished more than olderThan ago, in transactions of up to
+// 500, and returns their number. That includes records that expired or that a consumer dropped
 // or dead-lettered, but not those set aside. It needs an index on ProcessedAt, which CreateTable
 // creates for a new table.
 //
@@ -265,11 +265,11 @@ func (p *purge) deletePage(ctx context.Context) (n int64, more bool, err error) 
 	if err != nil || len(ids) == 0 {
 		return 0, false, err
 	}
-	errs := b.operation(ctx, "outbox purge").Apart(len(ids), func(from, to int) error {
-		some, err := b.remove(ctx, p.t, p.finishedSet, ids[from:to])
+	errs := b.operation(ctx, "outbox purge").Apart(len(ids), b.purgeSize.Split(func(from, to int) error {
+		some, err := b.purgeSize.Measure(func() (int64, error) { return b.remove(ctx, p.t, p.finishedSet, ids[from:to]) })
 		n += some
 		return err
-	})
+	}))
 	if n == 0 && len(ids) == purgeRows { // otherwise the next page would be the same
 		p.after = ids[len(ids)-1]
 	}

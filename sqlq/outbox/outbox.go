@@ -63,6 +63,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/purgepass"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/consume"
@@ -145,6 +146,7 @@ type Box struct {
 	log       throttledLog
 	ownLogger *slog.Logger   // Options.Logger as the caller has set it
 	watcher   panics.Watcher // recovers panics of Options.Observe
+	purgeSize purgepass.Sizer
 
 	mu     sync.Mutex // guards tables
 	tables *tables    // nil until the tables are read

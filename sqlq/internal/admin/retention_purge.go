@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/purgepass"
 	"github.com/settlemq/settle/sqlq/internal/consume"
@@ -24,7 +23,7 @@ import (
 // live row at the end of its range.
 
 const (
-	purgeRows    = 500              // rows deleted per transaction
+	purgeRows    = 500              // rows per search, and the most per transaction
 	purgeTimeout = 30 * time.Second // for one query or transaction
 )
 
@@ -47,11 +46,13 @@ type purge struct {
 
 	background bool  // run by the service, so it takes turns with other housekeeping
 	skipped    int64 // deletions that left their row behind without an error
+	rest       purgepass.Rest
 }
 
 // purgePosition is where the next purge of one kind starts.
 type purgePosition struct {
 	purgepass.Pass
+	size   purgepass.Sizer
 	time   any          // like purgeCursor.time
 	ranges []indexRange // together they contain the rows to delete
 	walk   *purgeWalk   // nil unless the last purge was interrupted
@@ -202,9 +203,8 @@ func (p *purge) args(more schema.Args) schema.Args {
 	return more
 }
 
-// run deletes the rows and returns their number. After each batch it rests for as long as the batch
-// took, so that a backlog does not crowd out other writers. After a failure, the next purge starts at
-// the beginning, unless it would have to pass protected rows again.
+// run deletes the rows and returns their number. It rests between transactions. After a failure, the
+// next purge starts at the beginning, unless it would have to pass protected rows again.
 func (p *purge) run(ctx context.Context) (deleted int64, err error) {
 	start := p.start
 	defer func() {
@@ -224,7 +224,7 @@ func (p *purge) run(ctx context.Context) (deleted int64, err error) {
 		if start.Interrupted() {
 			return deleted, nil
 		}
-		began := time.Now()
+		p.rest.Begin()
 		ids, last, err := p.find(ctx, w.ranges[0], w.at)
 		if err != nil {
 			return deleted, err
@@ -240,8 +240,8 @@ func (p *purge) run(ctx context.Context) (deleted int64, err error) {
 			continue
 		}
 		w.at.advance(last, len(ids)-int(n))
-		if !ctxtime.Sleep(ctx, time.Since(began)) {
-			return deleted, context.Cause(ctx)
+		if err := p.rest.Wait(ctx); err != nil {
+			return deleted, err
 		}
 	}
 	start.time = start.walk.cutoff
@@ -308,11 +308,20 @@ func (p *purge) deleteEach(ctx context.Context, ids []any) (deleted int64, err e
 		return 0, nil
 	}
 	op := consume.Operation{DB: p.db, Name: "purge", Table: p.l.Name, Logger: logs.Of(ctx)}
-	for _, failed := range op.Apart(len(ids), func(from, to int) error {
+	deleteRange := p.start.size.Split(func(from, to int) error {
 		n, err := p.delete(ctx, ids[from:to])
-		if err == nil {
-			deleted += n
-		} else if !p.db.OneWriter && consume.Classify(p.db, err).Locked {
+		if err != nil {
+			return err
+		}
+		deleted += n
+		if to == len(ids) { // run rests, if there is another page
+			return nil
+		}
+		return p.rest.Wait(ctx)
+	})
+	for _, failed := range op.Apart(len(ids), func(from, to int) error {
+		err := deleteRange(from, to)
+		if err != nil && !p.db.OneWriter && consume.Classify(p.db, err).Locked {
 			return nil // a later purge tries again
 		}
 		return err
@@ -359,7 +368,11 @@ func (p *purge) delete(ctx context.Context, ids []any) (n int64, err error) {
 	steps[len(steps)-1].Touched = func(rows int64) { n = rows }
 	ctx, end := p.begin(ctx)
 	defer end()
-	if err = p.db.Batch(ctx, p.db.DB, func() []driver.Step { return steps }); err == nil && n < due {
+	_, err = p.start.size.Measure(func() (int64, error) {
+		err := p.db.Batch(ctx, p.db.DB, func() []driver.Step { return steps })
+		return max(n, due), err
+	})
+	if err == nil && n < due {
 		p.skipped += due - n
 	}
 	return n, err
