@@ -7,7 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"path"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -165,9 +167,8 @@ func FIFO() Shape {
 func (b *Broker) Contract(t *testing.T, shapes []Shape) {
 	rare := make(map[reflect.Type][]Shape)
 	for _, s := range shapes {
-		// Some rules wait for a lost lease, so use the shortest one that a slow machine can keep.
 		if Leased(s.Table) {
-			s.Table.Form = sqlq.Lease{For: 4 * time.Second}
+			s.Table.Form = sqlq.Lease{} // leaseFor chooses the duration for each rule
 		}
 		if s.Rare {
 			form := reflect.TypeOf(s.Table.Form)
@@ -237,13 +238,31 @@ func (b *Broker) invalidMaxAttempts(t testing.TB, s *Shape) (settle.Source, sett
 	return Create(t, b.Home(t)(), In(table, s.Table.Form)), settle.Options{MaxAttempts: 3, DeadLetter: "table:bare_dead"}
 }
 
+// severingRules are the rules that call Queue.Sever. They may wait for a renewal to find the lease lost.
+var severingRules = []settletest.Rule{
+	settletest.RuleSever, settletest.RuleSeverContext, settletest.RuleSeverAttempt, settletest.RuleReopen, settletest.RulePauseSever,
+	settletest.RuleCrashes, settletest.RuleOutOfOrder, settletest.RuleRefusedRetry, settletest.RuleRefusedDeadLetter, settletest.RuleGoroutines,
+}
+
+// leaseFor returns the lease for a rule. It is short only if the rule waits for it, because a stall
+// of the machine can outlast a short lease.
+func leaseFor(rule settletest.Rule, spec settletest.Spec) sqlq.Lease {
+	switch {
+	case spec.Lease > 0:
+		return sqlq.Lease{For: spec.Lease}
+	case slices.Contains(severingRules, rule):
+		return sqlq.Lease{For: 4 * time.Second}
+	}
+	return sqlq.Lease{}
+}
+
 // queue creates a queue of the shape for one test case.
 func (b *Broker) queue(t testing.TB, s Shape, spec settletest.Spec) *settletest.Queue {
 	if lock, ok := s.Table.Form.(sqlq.AdvisoryLock); ok { // on PostgreSQL all schemas share the lock names
 		s.Table.Form = sqlq.AdvisoryLock{Key: rand.Text() + lock.Key}
 	}
-	if Leased(s.Table) && spec.Lease > 0 {
-		s.Table.Form = sqlq.Lease{For: spec.Lease}
+	if Leased(s.Table) {
+		s.Table.Form = leaseFor(settletest.Rule(path.Base(t.Name())), spec)
 	}
 	var open func() *engine.Database
 	var db, user *engine.Database // db sets up the case, and user runs it
