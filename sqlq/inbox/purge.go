@@ -174,10 +174,7 @@ func (b *Box[T]) purgeNext(ctx context.Context, t *layout, olderThan time.Durati
 	if b.db.Refuses(err) {
 		query := fmt.Sprintf("SELECT %s FROM %s WHERE %s AND %s", t.Q(schema.RoleKey), t.Ref(), b.marksAfter(t, at.after), b.marksUntil(t))
 		args := schema.Args{"consumer": b.o.Consumer, "after": at.after, "until": batch.until}
-		err = b.store.Query(ctx, b.db.DB, query, args, func(rows driver.Rows) error {
-			ids = append(ids, "")
-			return rows.Scan(&ids[len(ids)-1])
-		})
+		ids, err = b.markIDs(ctx, query, args)
 	}
 	if err == nil && !batch.partial {
 		at.after = batch.until
@@ -252,18 +249,24 @@ type purged struct {
 func (b *Box[T]) purge(ctx context.Context, t *layout, olderThan time.Duration, after any) (batch purged, err error) {
 	rows := b.purger.size.Rows(purgeRows)
 	for tried := []string(nil); ; {
-		ids, times, err := b.oldestMarks(ctx, t, olderThan, after, rows+1)
-		if err != nil || len(ids) == 0 {
+		var found int
+		var tied bool
+		batch.until, found, tied, err = b.findMarks(ctx, t, olderThan, after, rows)
+		if err != nil || found == 0 {
 			return purged{}, err
 		}
-		batch.more = len(ids) > rows
-		ids = ids[:min(len(ids), rows)]
-		batch.until = times[len(ids)-1]
+		batch.more = found > rows
 		args := schema.Args{"consumer": b.o.Consumer, "after": after, "until": batch.until}
 		marks := fmt.Sprintf("FROM %s WHERE %s AND %s", t.Ref(), b.marksAfter(t, after), b.marksUntil(t))
-		tied := batch.more && reflect.DeepEqual(times[rows], batch.until)
-		if !tied || slices.Contains(tried, ids[0]) { // only the time can move past marks that a trigger keeps
-			batch.deleted, batch.skipped, err = b.deleteMarks(ctx, marks, args, int64(len(ids)))
+		var ids []string
+		if tied {
+			query := fmt.Sprintf("SELECT %s %s ORDER BY %s", t.Q(schema.RoleKey), marks, t.Q(schema.RoleCreatedAt))
+			if ids, err = b.markIDs(ctx, b.db.Dialect.First(query, rows), args); err != nil {
+				return purged{}, err
+			}
+		}
+		if len(ids) == 0 || slices.Contains(tried, ids[0]) { // only the time can move past marks that a trigger keeps
+			batch.deleted, batch.skipped, err = b.deleteMarks(ctx, marks, args, int64(min(found, rows)))
 			return batch, err
 		}
 		batch.deleted, err = b.purger.size.Measure(func() (int64, error) {
@@ -277,20 +280,28 @@ func (b *Box[T]) purge(ctx context.Context, t *layout, olderThan time.Duration, 
 	}
 }
 
-// oldestMarks returns the ids and times of up to n old marks that are later than after, oldest first.
-func (b *Box[T]) oldestMarks(ctx context.Context, t *layout, olderThan time.Duration, after any, n int) (ids []string, times []any, err error) {
+// findMarks counts up to rows+1 old marks that are later than after. until is the time of the last of
+// the first rows marks, and tied reports whether the next mark has that time too.
+func (b *Box[T]) findMarks(ctx context.Context, t *layout, olderThan time.Duration, after any, rows int) (until any, found int, tied bool, err error) {
 	d := b.db.Dialect
 	at := t.Column(schema.RoleCreatedAt)
-	column := "t." + t.Q(schema.RoleCreatedAt)
-	query := fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE %s AND %s < %s ORDER BY %[5]s",
-		t.Q(schema.RoleKey), d.Out(schema.RoleLockedUntil, at, column), t.Ref(), b.marksAfter(t, after), column, d.Later(at, ":ago"))
+	column := t.Q(schema.RoleCreatedAt)
+	old := d.First(fmt.Sprintf("SELECT %s AS a FROM %s WHERE %s AND %[1]s < %[4]s ORDER BY %[1]s", column, t.Ref(), b.marksAfter(t, after), d.Later(at, ":ago")), rows+1)
+	query := fmt.Sprintf("SELECT %s, %s, count(*) FROM (SELECT a, row_number() OVER (ORDER BY a) AS n FROM (%s) AS o) AS t",
+		d.Out(schema.RoleLockedUntil, at, fmt.Sprintf("max(CASE WHEN n <= %d THEN a END)", rows)), d.Out(schema.RoleLockedUntil, at, "max(a)"), old)
 	args := schema.Args{"consumer": b.o.Consumer, "ago": -olderThan.Microseconds(), "after": after}
-	err = b.store.Query(ctx, b.db.DB, d.First(query, n), args, func(rows driver.Rows) error {
+	var next any
+	_, err = b.store.QueryRow(ctx, b.db.DB, query, args, &until, &next, &found)
+	return until, found, found > rows && reflect.DeepEqual(until, next), err
+}
+
+// markIDs returns the ids that a query selects.
+func (b *Box[T]) markIDs(ctx context.Context, query string, args schema.Args) (ids []string, err error) {
+	err = b.store.Query(ctx, b.db.DB, query, args, func(rows driver.Rows) error {
 		ids = append(ids, "")
-		times = append(times, nil)
-		return rows.Scan(&ids[len(ids)-1], &times[len(times)-1])
+		return rows.Scan(&ids[len(ids)-1])
 	})
-	return ids, times, err
+	return ids, err
 }
 
 // markAmong returns the condition that a mark has one of the ids, and adds them to args.
