@@ -8,6 +8,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/memtest"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settletest"
 )
@@ -36,6 +37,8 @@ func TestContract(t *testing.T) {
 func fixture(newBroker func() *settlemem.Broker) settletest.Fixture {
 	return settletest.Fixture{
 		CountsSnoozes: true,
+		CountsCrashes: true,
+		Deadline:      services.Patience(15 * time.Second),
 		Lease:         50 * time.Millisecond, // deliveries have no lease
 		New: func(_ testing.TB, spec settletest.Spec) *settletest.Queue {
 			broker := newBroker()
@@ -44,6 +47,7 @@ func fixture(newBroker func() *settlemem.Broker) settletest.Fixture {
 			made := &settletest.Queue{
 				Source:    queue,
 				Publish:   queue.Publish,
+				Publisher: queue,
 				Remaining: func(context.Context) (int, error) { return queue.Len(), nil },
 				Sever: func(context.Context) error {
 					broker.Sever()

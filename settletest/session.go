@@ -3,7 +3,6 @@ package settletest
 import (
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -28,18 +27,27 @@ func (c *testCase) registration() settle.Registration {
 	}
 }
 
-// session opens the queue's source, and retries as the runtime does, because a source may not have
-// noticed a severed connection yet. The session is closed at the latest when the case ends.
+// session opens the queue's source, or ends the case.
 func (c *testCase) session() *session {
 	c.Helper()
-	ctx, cancel := c.deadlineContext()
-	defer cancel()
-	consumer, err := c.queue.Source.Open(ctx, c.registration())
-	for err != nil && !errors.As(err, new(*settle.ConfigError)) && ctxtime.Sleep(ctx, 50*time.Millisecond) {
-		consumer, err = c.queue.Source.Open(ctx, c.registration())
-	}
+	s, err := c.trySession(c.queue.Source, c.registration())
 	if err != nil {
 		c.fatal("Open returned %v", err)
+	}
+	return s
+}
+
+// trySession opens a source, and retries as the runtime does, because a source may not have noticed a
+// severed connection yet. The session is closed at the latest when the case ends.
+func (c *testCase) trySession(source settle.Source, r settle.Registration) (*session, error) {
+	ctx, cancel := c.deadlineContext()
+	defer cancel()
+	consumer, err := source.Open(ctx, r)
+	for err != nil && !errors.As(err, new(*settle.ConfigError)) && ctxtime.Sleep(ctx, 50*time.Millisecond) {
+		consumer, err = source.Open(ctx, r)
+	}
+	if err != nil {
+		return nil, err
 	}
 	s := &session{c: c, Consumer: consumer, traits: consumer.Traits()}
 	c.Cleanup(func() {
@@ -49,7 +57,7 @@ func (c *testCase) session() *session {
 			_ = s.Close(ctx)
 		}
 	})
-	return s
+	return s, nil
 }
 
 // receive waits for n deliveries, one at a time.
@@ -134,17 +142,26 @@ func (s *session) settleAll(batch ...settle.Settlement) []settle.Settlement {
 }
 
 // settleWithRetry is like settleAll, but retries transient errors, such as those of a slow server,
-// until the deadline.
+// until the deadline. It retries them together, so that a source still fails if one message spoils a batch.
 func (s *session) settleWithRetry(batch ...settle.Settlement) []settle.Settlement {
 	s.c.Helper()
 	s.settleAll(batch...)
 	s.c.eventually(func() bool {
-		for i := range batch {
-			if isTransient(batch[i].Err) {
-				s.settleAll(batch[i : i+1]...)
+		var again []settle.Settlement
+		var indexes []int
+		for i, one := range batch {
+			if isTransient(one.Err) {
+				again = append(again, one)
+				indexes = append(indexes, i)
 			}
 		}
-		return !slices.ContainsFunc(batch, func(one settle.Settlement) bool { return isTransient(one.Err) })
+		if len(again) == 0 {
+			return true
+		}
+		for n, one := range s.settleAll(again...) {
+			batch[indexes[n]].Err = one.Err
+		}
+		return false
 	})
 	return batch
 }
@@ -166,10 +183,10 @@ func (s *session) settle(batch ...settle.Settlement) {
 	}
 }
 
-// settleOne settles one delivery and returns the error.
+// settleOne is like settleWithRetry for one delivery, and returns the error.
 func (s *session) settleOne(d *settle.Delivery, a settle.Action) error {
 	s.c.Helper()
-	return s.settleAll(settlement(d, a))[0].Err
+	return s.settleWithRetry(settlement(d, a))[0].Err
 }
 
 // settlement returns a Settlement that applies a to d.

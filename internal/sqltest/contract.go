@@ -7,7 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"path"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -165,9 +167,8 @@ func FIFO() Shape {
 func (b *Broker) Contract(t *testing.T, shapes []Shape) {
 	rare := make(map[reflect.Type][]Shape)
 	for _, s := range shapes {
-		// Some rules wait for a lost lease, so use the shortest one that a slow machine can keep.
 		if Leased(s.Table) {
-			s.Table.Form = sqlq.Lease{For: 4 * time.Second}
+			s.Table.Form = sqlq.Lease{} // leaseFor chooses the duration for each rule
 		}
 		if s.Rare {
 			form := reflect.TypeOf(s.Table.Form)
@@ -209,6 +210,7 @@ func (b *Broker) contract(t *testing.T, s Shape) {
 			Gaps:        gaps,
 
 			CountsSnoozes: s.Table.Snoozes != "" && (s.DDL == "" || strings.Contains(s.DDL, s.Table.Snoozes)),
+			CountsCrashes: Leased(s.Table) && s.Table.Attempt != "" && s.Table.Cause != "" && s.Table.RetryAfter != "",
 
 			Delay:    200 * time.Millisecond,
 			Lease:    time.Second,
@@ -236,13 +238,31 @@ func (b *Broker) invalidMaxAttempts(t testing.TB, s *Shape) (settle.Source, sett
 	return Create(t, b.Home(t)(), In(table, s.Table.Form)), settle.Options{MaxAttempts: 3, DeadLetter: "table:bare_dead"}
 }
 
+// severingRules are the rules that call Queue.Sever. They may wait for a renewal to find the lease lost.
+var severingRules = []settletest.Rule{
+	settletest.RuleSever, settletest.RuleSeverContext, settletest.RuleSeverAttempt, settletest.RuleReopen, settletest.RulePauseSever,
+	settletest.RuleCrashes, settletest.RuleOutOfOrder, settletest.RuleRefusedRetry, settletest.RuleRefusedDeadLetter, settletest.RuleGoroutines,
+}
+
+// leaseFor returns the lease for a rule. It is short only if the rule waits for it, because a stall
+// of the machine can outlast a short lease.
+func leaseFor(rule settletest.Rule, spec settletest.Spec) sqlq.Lease {
+	switch {
+	case spec.Lease > 0:
+		return sqlq.Lease{For: spec.Lease}
+	case slices.Contains(severingRules, rule):
+		return sqlq.Lease{For: 4 * time.Second}
+	}
+	return sqlq.Lease{}
+}
+
 // queue creates a queue of the shape for one test case.
 func (b *Broker) queue(t testing.TB, s Shape, spec settletest.Spec) *settletest.Queue {
 	if lock, ok := s.Table.Form.(sqlq.AdvisoryLock); ok { // on PostgreSQL all schemas share the lock names
 		s.Table.Form = sqlq.AdvisoryLock{Key: rand.Text() + lock.Key}
 	}
-	if Leased(s.Table) && spec.Lease > 0 {
-		s.Table.Form = sqlq.Lease{For: spec.Lease}
+	if Leased(s.Table) {
+		s.Table.Form = leaseFor(settletest.Rule(path.Base(t.Name())), spec)
 	}
 	var open func() *engine.Database
 	var db, user *engine.Database // db sets up the case, and user runs it
@@ -261,7 +281,7 @@ func (b *Broker) queue(t testing.TB, s Shape, spec settletest.Spec) *settletest.
 		injector.table.LockedUntil = "" // only a lease writes this column
 	}
 	made := &settletest.Queue{
-		Source: q, Publish: q.Publish, Remaining: q.Len,
+		Source: q, Publish: q.Publish, Publisher: q, Remaining: q.Len,
 		Refuse: injector.refuse, Revoke: injector.revoke,
 		Second: engine.NewQueue(open(), s.Table), Nowhere: "a group\x00that no column has",
 	}
@@ -269,12 +289,11 @@ func (b *Broker) queue(t testing.TB, s Shape, spec settletest.Spec) *settletest.
 		made.DeadLetter = s.Dead
 		made.DeadLetters = b.deadLetters(t, &s, db)
 	}
-	quote := db.Dialect.Quote
 	switch {
 	case Leased(s.Table):
 		made.Sever = func(ctx context.Context) error {
 			defer q.Wake()
-			return injector.exec(ctx, fmt.Sprintf("UPDATE %s SET %s = NULL", quote(s.Table.Name), quote(s.Table.LockedUntil)))
+			return injector.exec(ctx, leaseExpiry(db, s.Table))
 		}
 	case b.Sever != nil:
 		made.Sever = func(ctx context.Context) error {
@@ -289,6 +308,17 @@ func (b *Broker) queue(t testing.TB, s Shape, spec settletest.Spec) *settletest.
 		}
 	}
 	return made
+}
+
+// leaseExpiry returns a statement that makes every lease of the table expire. A cleared lease would
+// look like a release instead of a crash.
+func leaseExpiry(db *engine.Database, table sqlq.Table) string {
+	past := "'2000-01-01 00:00:00'"
+	if db.Dialect.Name() == "sqlite" {
+		past = "1" // in microseconds
+	}
+	quote := db.Dialect.Quote
+	return fmt.Sprintf("UPDATE %s SET %s = %s WHERE %[2]s IS NOT NULL", quote(table.Name), quote(table.LockedUntil), past)
 }
 
 func (s *Shape) create(t testing.TB, db *engine.Database, name string) {

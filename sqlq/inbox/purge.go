@@ -4,6 +4,9 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"reflect"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,7 +21,7 @@ import (
 )
 
 const (
-	// purgeRows is how many marks one transaction deletes.
+	// purgeRows is the most marks that one transaction deletes.
 	purgeRows = 500
 	// purgeEach is the number of messages between two purges. It is below purgeRows, so that
 	// purging keeps up.
@@ -29,21 +32,38 @@ const (
 	minPurgeEvery, maxPurgeEvery = 100 * time.Millisecond, time.Minute
 )
 
-// purger counts messages up to the next purge.
-type purger struct{ since atomic.Int64 }
+// purger is the state that the purges of an inbox share.
+type purger struct {
+	since atomic.Int64 // counts messages up to the next purge
+	size  purgepass.Sizer
+}
 
-// purgeByCount deletes one batch of old marks on every purgeEach-th call. It only logs a failure.
+// purgeBriefly deletes about purgeRows old marks for a caller that waits, or fewer if that is slow. It
+// reports whether old marks remain.
+func (b *Box[T]) purgeBriefly(ctx context.Context, t *layout) (more bool, err error) {
+	began := time.Now()
+	for deleted := int64(0); deleted < purgeRows && time.Since(began) < purgeTimeout/2; {
+		batch, err := b.purge(ctx, t, b.o.Keep, nil)
+		if err != nil || batch.skipped > 0 || !batch.more {
+			return batch.skipped > 0, err
+		}
+		deleted += batch.deleted
+	}
+	return true, nil
+}
+
+// purgeByCount deletes some old marks on every purgeEach-th call. It only logs a failure.
 func (b *Box[T]) purgeByCount(ctx context.Context, t *layout) {
 	if b.o.Keep == 0 || b.purger.since.Add(1)%purgeEach != 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), purgeTimeout)
 	defer cancel()
-	_, err := b.purge(ctx, t, b.o.Keep, nil)
+	_, err := b.purgeBriefly(ctx, t)
 	b.purgeFailed(err)
 }
 
-// purgeByTime deletes one batch of old marks now, so that a short-lived process purges too. It
+// purgeByTime deletes some old marks now, so that a short-lived process purges too. It
 // deletes the rest in the background, and again at intervals until stop is called.
 func (b *Box[T]) purgeByTime(ctx context.Context) (stop func()) {
 	if b.o.Keep == 0 {
@@ -51,10 +71,10 @@ func (b *Box[T]) purgeByTime(ctx context.Context) (stop func()) {
 	}
 	first, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()
-	var batch purged
+	var more bool
 	t, err := b.open(first)
 	if err == nil {
-		batch, err = b.purge(first, t, b.o.Keep, nil)
+		more, err = b.purgeBriefly(first, t)
 	}
 	if ctx.Err() == nil {
 		b.purgeFailed(err)
@@ -65,7 +85,7 @@ func (b *Box[T]) purgeByTime(ctx context.Context) (stop func()) {
 	loop.Go(func() {
 		every := min(max(b.o.Keep, minPurgeEvery), maxPurgeEvery)
 		pause := every
-		if batch.deleted >= purgeRows || batch.skipped > 0 || b.db.Refuses(err) {
+		if more || b.db.Refuses(err) {
 			pause = 0
 		}
 		failures := symptom.NewReporter(ctx)
@@ -95,7 +115,7 @@ func (b *Box[T]) purgeFailed(err error) {
 	}
 }
 
-// Purge deletes this consumer's ids that are older than olderThan, about 500 per transaction, and
+// Purge deletes this consumer's ids that are older than olderThan, up to 500 per transaction, and
 // returns their number. A message that is redelivered afterwards is handled again.
 //
 // If a foreign key or trigger protects some ids, Purge deletes the others. It returns an error if the
@@ -154,12 +174,9 @@ func (b *Box[T]) purgeNext(ctx context.Context, t *layout, olderThan time.Durati
 	if b.db.Refuses(err) {
 		query := fmt.Sprintf("SELECT %s FROM %s WHERE %s AND %s", t.Q(schema.RoleKey), t.Ref(), b.marksAfter(t, at.after), b.marksUntil(t))
 		args := schema.Args{"consumer": b.o.Consumer, "after": at.after, "until": batch.until}
-		err = b.store.Query(ctx, b.db.DB, query, args, func(rows driver.Rows) error {
-			ids = append(ids, "")
-			return rows.Scan(&ids[len(ids)-1])
-		})
+		ids, err = b.markIDs(ctx, query, args)
 	}
-	if err == nil {
+	if err == nil && !batch.partial {
 		at.after = batch.until
 		at.pending = ids
 	}
@@ -179,9 +196,12 @@ func (b *Box[T]) purgePending(ctx context.Context, t *layout, at *purgePosition)
 		steps[i].Touched = func(n int64) { touched[i] = n }
 	}
 	op := consume.Operation{DB: b.db, Name: "inbox purge", Table: b.store.Name, Logger: b.log}
-	errs := op.Apart(len(ids), func(from, to int) error {
-		return b.db.Batch(ctx, b.db.DB, func() []driver.Step { return steps[from:to] })
-	})
+	errs := op.Apart(len(ids), b.purger.size.Split(func(from, to int) error {
+		_, err := b.purger.size.Measure(func() (int64, error) {
+			return int64(to - from), b.db.Batch(ctx, b.db.DB, func() []driver.Step { return steps[from:to] })
+		})
+		return err
+	}))
 	for i, failed := range errs {
 		switch {
 		case failed == nil:
@@ -219,39 +239,105 @@ type purged struct {
 	deleted int64
 	skipped int64 // marks that the DELETE left behind without an error
 	until   any   // the time of the last mark; nil if there were none
+	partial bool  // other marks of that time have not been tried
+	more    bool  // the search has found further old marks
 }
 
-// purge deletes the oldest marks that are later than after, which may be nil. It finds the time of
-// the last one and deletes up to that time. An index serves both, and no list of ids is sent.
+// purge deletes the oldest marks that are later than after, which may be nil. It deletes up to the time
+// of the last one, so that no list of ids is sent. If further marks have that time, as after a bulk
+// insert, it deletes by id.
 func (b *Box[T]) purge(ctx context.Context, t *layout, olderThan time.Duration, after any) (batch purged, err error) {
+	rows := b.purger.size.Rows(purgeRows)
+	for tried := []string(nil); ; {
+		var found int
+		var tied bool
+		batch.until, found, tied, err = b.findMarks(ctx, t, olderThan, after, rows)
+		if err != nil || found == 0 {
+			return purged{}, err
+		}
+		batch.more = found > rows
+		args := schema.Args{"consumer": b.o.Consumer, "after": after, "until": batch.until}
+		marks := fmt.Sprintf("FROM %s WHERE %s AND %s", t.Ref(), b.marksAfter(t, after), b.marksUntil(t))
+		var ids []string
+		if tied {
+			query := fmt.Sprintf("SELECT %s %s ORDER BY %s", t.Q(schema.RoleKey), marks, t.Q(schema.RoleCreatedAt))
+			if ids, err = b.markIDs(ctx, b.db.Dialect.First(query, rows), args); err != nil {
+				return purged{}, err
+			}
+		}
+		if len(ids) == 0 || slices.Contains(tried, ids[0]) { // only the time can move past marks that a trigger keeps
+			batch.deleted, batch.skipped, err = b.deleteMarks(ctx, marks, args, int64(min(found, rows)))
+			return batch, err
+		}
+		batch.deleted, err = b.purger.size.Measure(func() (int64, error) {
+			return b.store.Write(ctx, "DELETE "+marks+" AND "+markAmong(t, ids, args), args)
+		})
+		if err != nil || batch.deleted > 0 {
+			batch.partial = err == nil
+			return batch, err
+		}
+		tried = ids
+	}
+}
+
+// findMarks counts up to rows+1 old marks that are later than after. until is the time of the last of
+// the first rows marks, and tied reports whether the next mark has that time too.
+func (b *Box[T]) findMarks(ctx context.Context, t *layout, olderThan time.Duration, after any, rows int) (until any, found int, tied bool, err error) {
 	d := b.db.Dialect
 	at := t.Column(schema.RoleCreatedAt)
 	column := t.Q(schema.RoleCreatedAt)
-	mine := b.marksAfter(t, after)
+	old := d.First(fmt.Sprintf("SELECT %s AS a FROM %s WHERE %s AND %[1]s < %[4]s ORDER BY %[1]s", column, t.Ref(), b.marksAfter(t, after), d.Later(at, ":ago")), rows+1)
+	query := fmt.Sprintf("SELECT %s, %s, count(*) FROM (SELECT a, row_number() OVER (ORDER BY a) AS n FROM (%s) AS o) AS t",
+		d.Out(schema.RoleLockedUntil, at, fmt.Sprintf("max(CASE WHEN n <= %d THEN a END)", rows)), d.Out(schema.RoleLockedUntil, at, "max(a)"), old)
 	args := schema.Args{"consumer": b.o.Consumer, "ago": -olderThan.Microseconds(), "after": after}
-	old := d.First(fmt.Sprintf("SELECT %s AS a FROM %s WHERE %s AND %s < %s ORDER BY %s", column, t.Ref(), mine, column, d.Later(at, ":ago"), column), purgeRows)
-	var found int64
-	_, err = b.store.QueryRow(ctx, b.db.DB, fmt.Sprintf("SELECT %s, count(*) FROM (%s) AS t", d.Out(schema.RoleLockedUntil, at, "max(a)"), old), args, &batch.until, &found)
-	if err != nil || batch.until == nil {
-		return purged{}, err
+	var next any
+	_, err = b.store.QueryRow(ctx, b.db.DB, query, args, &until, &next, &found)
+	return until, found, found > rows && reflect.DeepEqual(until, next), err
+}
+
+// markIDs returns the ids that a query selects.
+func (b *Box[T]) markIDs(ctx context.Context, query string, args schema.Args) (ids []string, err error) {
+	err = b.store.Query(ctx, b.db.DB, query, args, func(rows driver.Rows) error {
+		ids = append(ids, "")
+		return rows.Scan(&ids[len(ids)-1])
+	})
+	return ids, err
+}
+
+// markAmong returns the condition that a mark has one of the ids, and adds them to args.
+func markAmong(t *layout, ids []string, args schema.Args) string {
+	list := make([]string, len(ids))
+	for i, id := range ids {
+		name := fmt.Sprint("id", i)
+		args[name] = id
+		list[i] = t.In(schema.RoleKey, ":"+name)
 	}
-	args["until"] = batch.until
-	marks := fmt.Sprintf("FROM %s WHERE %s AND %s", t.Ref(), mine, b.marksUntil(t))
+	return t.Q(schema.RoleKey) + " IN (" + strings.Join(list, ", ") + ")"
+}
+
+// deleteMarks deletes the marks of a FROM clause, of which a search has found the given number.
+func (b *Box[T]) deleteMarks(ctx context.Context, marks string, args schema.Args, found int64) (deleted, skipped int64, err error) {
 	// Marks that remain may have been committed after the DELETE, while another process deleted the
 	// ones that were found. They count as skipped only if a second DELETE leaves them all.
 	for repeated := false; found > 0; repeated = true {
-		deleted, err := b.store.Write(ctx, "DELETE "+marks, args)
-		batch.deleted += deleted
-		if err != nil || deleted >= found {
-			return batch, err
+		var n int64
+		_, err := b.purger.size.Measure(func() (_ int64, err error) {
+			n, err = b.store.Write(ctx, "DELETE "+marks, args)
+			if repeated && n == 0 { // the trigger has run for each of them
+				return found, err
+			}
+			return n, err
+		})
+		deleted += n
+		if err != nil || n >= found {
+			return deleted, 0, err
 		}
 		if _, err := b.store.QueryRow(ctx, b.db.DB, "SELECT count(*) "+marks, args, &found); err != nil {
-			return batch, err
+			return deleted, 0, err
 		}
-		if repeated && deleted == 0 {
-			batch.skipped = found
-			break
+		if repeated && n == 0 {
+			return deleted, found, nil
 		}
 	}
-	return batch, nil
+	return deleted, 0, nil
 }
