@@ -83,9 +83,9 @@ func (l *link) delay(request []byte) {
 	switch {
 	case !l.fault.Is(Slow, l.clock.Now()), request[0] == password, request[0] == terminate:
 	case cancels:
-		l.fault.Slowness.CountCancel()
+		l.fault.Slowness.countCancel()
 	default:
-		time.Sleep(l.fault.Slowness.Next())
+		time.Sleep(l.fault.Slowness.next())
 	}
 }
 

@@ -18,8 +18,8 @@ type Slowness struct {
 	cancels int
 }
 
-// Next returns the time that a round trip takes if it begins now.
-func (s *Slowness) Next() time.Duration {
+// next returns the time that a round trip takes if it begins now.
+func (s *Slowness) next() time.Duration {
 	if s.PerSecond == 0 {
 		return s.Delay
 	}
@@ -30,8 +30,8 @@ func (s *Slowness) Next() time.Duration {
 	return wait + s.Delay
 }
 
-// CountCancel records a request to cancel a statement.
-func (s *Slowness) CountCancel() {
+// countCancel records a request to cancel a statement.
+func (s *Slowness) countCancel() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.cancels++

@@ -12,7 +12,6 @@ import (
 	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/backlog"
 	"github.com/settlemq/settle/internal/countcache"
-	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/internal/symptom"
@@ -160,13 +159,24 @@ func (r *reporter) warnUnread(name string, err error, hint string) {
 	}
 }
 
-// callWith calls f with the values of another context. It returns when ctx ends, even if f does not.
+// callWith calls f with the values of another context and the deadline of ctx. It returns when ctx ends, even
+// if f does not. f is not cancelled after the deadline, so that a slow statement can finish.
 func callWith[T any](ctx, values context.Context, f func(context.Context) (T, error)) (T, error) {
-	call, cancel := ctxtime.Outlive(values, ctx, 0)
-	defer cancel()
-	if deadline, ok := ctx.Deadline(); ok { // it bounds the wait for other housekeeping
-		call, cancel = context.WithDeadline(call, deadline)
+	call, cancel := context.WithCancel(values)
+	stop := context.AfterFunc(ctx, func() {
+		if errors.Is(ctx.Err(), context.Canceled) {
+			cancel()
+		}
+	})
+	return panics.Await(ctx, "reading the backlog", func() (T, error) {
 		defer cancel()
-	}
-	return panics.Await(ctx, "reading the backlog", func() (T, error) { return f(call) })
+		defer stop()
+		deadline, ok := ctx.Deadline()
+		if !ok {
+			return f(call)
+		}
+		limited, end := context.WithDeadline(call, deadline)
+		defer end()
+		return f(limited)
+	})
 }

@@ -30,7 +30,7 @@ const (
 )
 
 var (
-	slowStatements = faults.Slowness{Delay: coveredDelay}
+	slowStatements = faults.Slowness{Delay: coveredDelay, SessionSetUp: true}
 	// fixedCapacity takes coveredDelay for a statement if all connections are busy.
 	fixedCapacity = faults.Slowness{PerSecond: defaultPools / int(coveredDelay/time.Second)}
 )

@@ -101,7 +101,7 @@ func (s *core) missing(ctx context.Context, rows []*row) (gone []*row, err error
 		known[schema.MapKey(id)] = true
 	}
 	for _, r := range rows {
-		if !known[schema.MapKey(r.id)] {
+		if !known[schema.MapKey(r.id)] && r.flight.State().Phase.Held() { // otherwise it was settled meanwhile
 			gone = append(gone, r)
 		}
 	}

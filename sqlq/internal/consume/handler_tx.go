@@ -293,8 +293,7 @@ func (s *handlerTxs) unclaim(r *row, why error) {
 	ctx, cancel := context.WithTimeout(s.background, 5*time.Second)
 	defer cancel()
 	one := []settle.Settlement{{Delivery: &r.Delivery, Verdict: settle.Verdict{Action: settle.ActionRelease}}}
-	jobs, queued := s.beginSettlements(one)
-	jobs = append(jobs, s.awaitRenewals(ctx, queued)...)
+	jobs := s.awaitSettlements(ctx, one)
 	if len(jobs) > 0 && !isGone(why) && s.queue.DB.Answered(why) {
 		one[0].Err = s.deferRow(ctx, r, why)
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeRefused, ID: schema.IDText(r.id), Err: one[0].Err})

@@ -93,6 +93,12 @@ func (s *core) awaitRenewals(ctx context.Context, queued []queuedJob) (jobs []jo
 	return jobs
 }
 
+// awaitSettlements is beginSettlements followed by awaitRenewals.
+func (s *core) awaitSettlements(ctx context.Context, batch []settle.Settlement) []job {
+	jobs, queued := s.beginSettlements(batch)
+	return append(jobs, s.awaitRenewals(ctx, queued)...)
+}
+
 // granted reports whether a turn gives j its row, and otherwise sets the error of j.
 func (s *core) granted(j *job, turn inflight.Turn[tries]) bool {
 	switch turn.Answer {

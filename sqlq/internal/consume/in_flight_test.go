@@ -58,7 +58,7 @@ func TestInFlight_SettlementWaitsForOnlyOneRenewal(t *testing.T) {
 		})
 		synctest.Wait()
 
-		jobs := s.beginSettlements(ctx, acksOf(rows))
+		jobs := s.awaitSettlements(ctx, acksOf(rows))
 		assert.Len(t, jobs, len(rows), "rows that may be settled")
 		assert.Equal(t, renewal, s.now())
 
@@ -78,11 +78,11 @@ func TestInFlight_SettlementThatStopsWaitingCanBeRepeated(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	batch := acksOf(rows)
-	assert.Empty(t, s.beginSettlements(ended, batch))
+	assert.Empty(t, s.awaitSettlements(ended, batch))
 	assert.ErrorIs(t, batch[0].Err, context.Canceled)
 
 	rows[0].flight.Renewed(int64(20), 1, 1)
-	assert.Len(t, s.beginSettlements(t.Context(), batch), 1)
+	assert.Len(t, s.awaitSettlements(t.Context(), batch), 1)
 	assert.NoError(t, batch[0].Err)
 }
 
@@ -108,7 +108,7 @@ func TestFenced_WaitsForARunningRenewal(t *testing.T) {
 // The watcher can find a row missing because its ack has just deleted it.
 func TestNotifyCancelled_LeavesSettlingRowAlone(t *testing.T) {
 	s, rows := claimedRows(1)
-	jobs := s.beginSettlements(t.Context(), acksOf(rows))
+	jobs := s.awaitSettlements(t.Context(), acksOf(rows))
 	require.Len(t, jobs, 1)
 	jobs[0].touched = true
 	s.notifyCancelled(rows[0])

@@ -107,7 +107,12 @@ func (s *core) writeLeased(ctx context.Context, rows []*row, timeouts int, write
 		limit = max(s.lockTimeout(), 2*share.took)
 		unreported = true
 	}
+	began := s.now()
 	err = s.withLimit(ctx, limit, write)
+	// On a slow server, ordinary transactions hold their locks for longer than the lock timeout.
+	for s.classify(err).Locked && s.serverIsSlow() && s.now()-began < s.span/4 {
+		err = s.withLimit(ctx, limit, write)
+	}
 	switch class := s.classify(err); {
 	case errors.Is(err, ErrWaited):
 		return unreported, err
@@ -117,6 +122,9 @@ func (s *core) writeLeased(ctx context.Context, rows []*row, timeouts int, write
 		return class.Waited, err
 	}
 }
+
+// serverIsSlow reports whether a transaction of two statements outlasts the lock timeout.
+func (s *core) serverIsSlow() bool { return 2*Line(s.queue.DB).Latency() > time.Second }
 
 // timedOut reports whether err means that a write has reached its time limit, and not a lock timeout.
 func (s *core) timedOut(err error) bool { return errors.Is(err, ErrWaited) && !s.classify(err).Locked }

@@ -263,14 +263,22 @@ func (s *core) expire(ctx context.Context) {
 	defer cancel()
 	vs := s.values()
 	vs.Unique = &schema.UniqueKey{Group: schema.HoldGroup(s.queue.Table.GroupValue)}
-	vs.Limit = expireRows
-	var n int64
-	err := s.run.run(ctx, func(ex driver.Execer) (err error) {
-		n, err = s.stmts.Expire.Exec(s.statementContext(ctx), ex, &vs)
-		return err
-	})
+	var err error
+	more := true
+	for began := time.Now(); more && time.Since(began) < time.Second; { // claims wait meanwhile
+		vs.Limit = int64(s.expirySize.Rows(expireRows))
+		var n int64
+		n, err = s.expirySize.Measure(func() (n int64, err error) {
+			err = s.run.run(ctx, func(ex driver.Execer) (err error) {
+				n, err = s.stmts.Expire.Exec(s.statementContext(ctx), ex, &vs)
+				return err
+			})
+			return n, err
+		})
+		more = err == nil && n == vs.Limit
+	}
 	s.expiryFailures.Warn(s.source, "Deleting expired unique keys keeps failing.", err)
-	if err == nil && n == expireRows { // there may be more, so the next call continues
+	if more { // the next call continues
 		s.expired.Store(last)
 	}
 }

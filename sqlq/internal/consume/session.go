@@ -11,6 +11,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/purgepass"
 	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -53,6 +54,7 @@ type core struct {
 	role          atomic.Pointer[string] // of its connections; nil until [core.loadRole] has read it
 
 	expiryFailures *symptom.Reporter // of deleting expired key holds
+	expirySize     purgepass.Sizer
 
 	uncountedSnoozes error // why Delivery.Snoozes stays 0 although Table.Snoozes is set, or nil
 

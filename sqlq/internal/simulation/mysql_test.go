@@ -1,10 +1,8 @@
 package simulation
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
-	"database/sql"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -44,29 +42,9 @@ func newMySQL(t *testing.T) mysqlDatabase {
 	return mysqlDatabase{config, address}
 }
 
-// open returns a DB on the fake clock, whose connections are subject to a stall, silence or slowness. The
-// times of f count from now.
+// open returns a DB on the fake clock, whose connections are subject to a stall or to silence. The times
+// of f count from now.
 func (d mysqlDatabase) open(t *testing.T, f fakeclock.Fault) *mysql.DB {
-	db, err := mysql.Open(d.dsn(t, f), mysql.Options{})
-	require.NoError(t, err)
-	t.Cleanup(func() { assert.NoError(t, db.Close()) })
-	return db
-}
-
-// wrap is like open, but with the application's pool of the given size.
-func (d mysqlDatabase) wrap(t *testing.T, f fakeclock.Fault, size int) *mysql.DB {
-	pool, err := sql.Open("mysql", d.dsn(t, f))
-	require.NoError(t, err)
-	t.Cleanup(func() { assert.NoError(t, pool.Close()) })
-	pool.SetMaxOpenConns(size)
-	pool.SetMaxIdleConns(size)
-	db, err := mysql.Wrap(pool, mysql.Options{})
-	require.NoError(t, err)
-	t.Cleanup(func() { assert.NoError(t, db.Close()) })
-	return db
-}
-
-func (d mysqlDatabase) dsn(t *testing.T, f fakeclock.Fault) string {
 	start := time.Now()
 	config := d.config.Clone()
 	config.Net = rand.Text()
@@ -78,7 +56,10 @@ func (d mysqlDatabase) dsn(t *testing.T, f fakeclock.Fault) string {
 		return &mysqlConn{Conn: server, fault: f, start: start, opened: time.Since(start), closed: make(chan struct{})}, nil
 	})
 	t.Cleanup(func() { mysqldriver.DeregisterDialContext(config.Net) })
-	return config.FormatDSN()
+	db, err := mysql.Open(config.FormatDSN(), mysql.Options{})
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, db.Close()) })
+	return db
 }
 
 // A mysqlConn sets its session's time before each statement. Fake time stands still until the reply has
@@ -112,9 +93,6 @@ func (c *mysqlConn) Write(packet []byte) (int, error) {
 		}
 	}
 	if command == comQuery || command == comStmtExecute {
-		if err := c.delay(packet); err != nil {
-			return 0, err
-		}
 		if err := c.setTime(); err != nil {
 			return 0, err
 		}
@@ -137,22 +115,6 @@ func (c *mysqlConn) cross() error {
 	case <-c.closed:
 	}
 	return &net.OpError{Op: "write", Net: "tcp", Err: net.ErrClosed}
-}
-
-// delay holds a statement back while the server is slow.
-func (c *mysqlConn) delay(packet []byte) error {
-	if !c.fault.Is(fakeclock.Slow, time.Since(c.start)) {
-		return nil
-	}
-	if bytes.HasPrefix(packet[packetHeader+1:], []byte("KILL")) {
-		c.fault.Slowness.CountCancel()
-	}
-	select {
-	case <-time.After(c.fault.Slowness.Next()):
-		return nil
-	case <-c.closed:
-		return &net.OpError{Op: "write", Net: "tcp", Err: net.ErrClosed}
-	}
 }
 
 // setTime runs SET timestamp, and consumes its reply.
