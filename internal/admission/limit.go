@@ -19,7 +19,7 @@ func (l *Line) Patience(limit time.Duration) time.Duration {
 	return max(limit, min(patienceFactor*l.Latency(), maxPatience))
 }
 
-// PatienceOf is [Line.Patience] for the line that ctx has entered, if there is one.
+// PatienceOf is [Line.Patience] for the line of the call under ctx, if there is one.
 func PatienceOf(ctx context.Context, limit time.Duration) time.Duration {
 	return markOf(ctx).line.Patience(limit)
 }
@@ -27,13 +27,18 @@ func PatienceOf(ctx context.Context, limit time.Duration) time.Duration {
 // Limit is like [context.WithTimeout], but its time starts again whenever a statement gets a connection,
 // and grows with [Line.Patience]. Zero means no limit.
 func (l *Line) Limit(ctx context.Context, length time.Duration) (context.Context, context.CancelFunc) {
+	return l.LimitUpTo(ctx, length, maxPatience)
+}
+
+// LimitUpTo is like [Line.Limit], but a slow server stretches the time only up to most.
+func (l *Line) LimitUpTo(ctx context.Context, length, most time.Duration) (context.Context, context.CancelFunc) {
 	switch {
 	case length == 0:
 		return ctx, func() {}
 	case l == nil:
 		return context.WithTimeout(ctx, length)
 	}
-	return l.newLimit(ctx, length, false)
+	return (&limit{Context: ctx, line: l, length: length, most: most}).start(false)
 }
 
 // limit is the context of [Line.Limit]. It has the deadline and the values of its parent.
@@ -41,6 +46,7 @@ type limit struct {
 	context.Context
 	line   *Line
 	length time.Duration // 0 is unlimited
+	most   time.Duration // to which length is stretched
 	outer  *limit        // may be nil
 	ends   context.Context
 	cancel context.CancelCauseFunc
@@ -60,9 +66,11 @@ func limitOf(ctx context.Context) *limit {
 	return c
 }
 
-// newLimit returns a limit. With lenient, a running statement may outlast the deadline of parent.
-func (l *Line) newLimit(parent context.Context, length time.Duration, lenient bool) (context.Context, context.CancelFunc) {
-	c := &limit{Context: parent, line: l, length: length, outer: limitOf(parent), began: time.Now()}
+// start returns the context. With lenient, a running statement may outlast the deadline of the parent.
+func (c *limit) start(lenient bool) (context.Context, context.CancelFunc) {
+	parent := c.Context
+	c.outer = limitOf(parent)
+	c.began = time.Now()
 	stop := func() bool { return false }
 	if _, timed := parent.Deadline(); lenient && timed && parent.Err() == nil {
 		c.ends, c.cancel = context.WithCancelCause(context.WithoutCancel(parent))
@@ -70,7 +78,7 @@ func (l *Line) newLimit(parent context.Context, length time.Duration, lenient bo
 	} else {
 		c.ends, c.cancel = context.WithCancelCause(parent)
 	}
-	if length > 0 {
+	if c.length > 0 {
 		c.check()
 	}
 	return c, func() {
@@ -90,7 +98,7 @@ func (c *limit) check() {
 	case context.DeadlineExceeded:
 		length = 0
 	}
-	length = c.line.Patience(length)
+	length = max(length, min(c.line.Patience(0), c.most))
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	left := time.Until(c.began.Add(length))

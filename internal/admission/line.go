@@ -50,8 +50,8 @@ func New(size func() int, overflow int) *Line {
 // mark is the context value of a call.
 type mark struct {
 	Call
-	line   *Line   // nil unless the call has entered one
-	ticket *ticket // in that line
+	line   *Line   // may be nil
+	ticket *ticket // nil unless the call has entered that line
 }
 
 type markKey struct{}
@@ -68,7 +68,7 @@ func markOf(ctx context.Context) mark {
 
 // hasSlot reports whether the call has entered a line, and has not left it.
 func (m mark) hasSlot() bool {
-	if m.line == nil {
+	if m.ticket == nil {
 		return false
 	}
 	m.line.mu.Lock()
@@ -78,38 +78,39 @@ func (m mark) hasSlot() bool {
 
 // As returns a context whose statements each wait for a slot as the given call. If ctx has a slot, they
 // use that one instead.
-func As(ctx context.Context, c Call) context.Context {
+func (l *Line) As(ctx context.Context, c Call) context.Context {
 	if markOf(ctx).hasSlot() {
 		return ctx
 	}
-	return context.WithValue(ctx, markKey{}, &mark{Call: c})
+	return context.WithValue(ctx, markKey{}, &mark{Call: c, line: l})
 }
 
 // CallOf returns the call that ctx belongs to.
 func CallOf(ctx context.Context) Call { return markOf(ctx).Call }
 
 // Enter waits for a slot, unless ctx has one. All statements under the returned context use that slot, until
-// the context ends or leave is called. If ctx ends first, so has the result.
+// the context ends or leave is called. If ctx ends first, so has the result. It has also ended if the call
+// has given up, because the server has answered nothing for as long as the call itself may take.
 //
-// limit is a [Line.Limit] that starts with the slot, or 0 for none. If the deadline of ctx passes during a
+// length is that of a [Line.Limit] that starts with the slot, or 0 for none. If the deadline of ctx passes during a
 // statement of a poll or a chore, the statement may still take as long as a slow server needs.
-func (l *Line) Enter(ctx context.Context, c Call, limit time.Duration) (_ context.Context, leave func()) {
+func (l *Line) Enter(ctx context.Context, c Call, length time.Duration) (_ context.Context, leave func()) {
 	if m := markOf(ctx); l == nil || m.line == l && m.hasSlot() {
-		return l.Limit(ctx, limit)
+		return l.Limit(ctx, length)
 	}
-	t := l.await(ctx, c)
+	t := l.await(ctx, c, length)
 	if t == nil {
-		return ctx, func() {}
+		return context.WithTimeout(ctx, 0)
 	}
 	ctx = context.WithValue(ctx, markKey{}, &mark{Call: c, line: l, ticket: t})
 	if c.Class < Poll {
-		ctx, cancel := l.Limit(ctx, limit)
+		ctx, cancel := l.Limit(ctx, length)
 		return ctx, func() {
 			cancel()
 			l.leave(t)
 		}
 	}
-	ctx, cancel := l.newLimit(ctx, limit, true)
+	ctx, cancel := (&limit{Context: ctx, line: l, length: length, most: maxPatience}).start(true)
 	stop := context.AfterFunc(ctx, func() { l.leave(t) }) // the call may be stuck in a user's function
 	return ctx, func() {
 		stop()
@@ -118,8 +119,8 @@ func (l *Line) Enter(ctx context.Context, c Call, limit time.Duration) (_ contex
 	}
 }
 
-// await returns a ticket that has a slot, or nil if ctx ends first.
-func (l *Line) await(ctx context.Context, c Call) *ticket {
+// await returns a ticket that has a slot, or nil if ctx ends or the call gives up.
+func (l *Line) await(ctx context.Context, c Call, limit time.Duration) *ticket {
 	now := time.Now()
 	t := &ticket{Call: c, arrived: now, due: c.due(ctx, now)}
 	size := l.poolSize()
@@ -134,10 +135,8 @@ func (l *Line) await(ctx context.Context, c Call) *ticket {
 	}
 	t.ready = make(chan struct{})
 	l.mu.Unlock()
-	select {
-	case <-t.ready:
+	if l.wait(ctx, t, limit) {
 		return t
-	case <-ctx.Done():
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -148,6 +147,34 @@ func (l *Line) await(ctx context.Context, c Call) *ticket {
 		l.dispatch(time.Now())
 	}
 	return nil
+}
+
+// wait reports whether a ticket gets its slot. A frozen server can block every slot, and the calls that
+// would notice must fail. Other calls without a limit wait for as long as their context allows.
+func (l *Line) wait(ctx context.Context, t *ticket, limit time.Duration) bool {
+	switch t.Class {
+	case Claim, Poll:
+		limit = cmp.Or(limit, maxPatience)
+	case Purge:
+		limit = 0
+	}
+	for {
+		var check <-chan time.Time
+		if limit > 0 {
+			left := l.Patience(limit) - min(time.Since(t.arrived), l.silence())
+			if left <= 0 {
+				return false
+			}
+			check = time.After(left)
+		}
+		select {
+		case <-t.ready:
+			return true
+		case <-ctx.Done():
+			return false
+		case <-check:
+		}
+	}
 }
 
 // due returns when a poll or a chore must have ended.

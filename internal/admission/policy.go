@@ -53,7 +53,7 @@ type table struct {
 	running [classCount]int
 	slots   int       // the sum of running
 	asking  int       // statements at the server that should be short
-	silent  time.Time // since when none of them has succeeded; zero after a success that leaves none
+	silent  time.Time // since when all of them seem blocked, or zero
 }
 
 // policy is the state of a line. Its owner guards it.
@@ -236,11 +236,11 @@ func (t *table) ask(now time.Time) {
 	}
 }
 
-// answer records the end of a statement. A table stays silent until one succeeds.
-func (t *table) answer(succeeded bool, now time.Time) {
+// answer records the end of a statement. A table stays silent until one is not blocked.
+func (t *table) answer(unblocked bool, now time.Time) {
 	t.asking--
 	switch {
-	case !succeeded:
+	case !unblocked:
 	case t.asking > 0:
 		t.silent = now
 	default:

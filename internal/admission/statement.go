@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -32,10 +33,10 @@ func (l *Line) Begin(ctx context.Context) (*Statement, error) {
 	s := &Statement{line: m.line, ticket: m.ticket, own: !m.hasSlot(), limit: limitOf(ctx)}
 	if s.own {
 		s.line = l
-		s.ticket = l.await(ctx, m.Call)
+		s.ticket = l.await(ctx, m.Call, 0)
 	}
 	if s.ticket == nil {
-		return nil, fmt.Errorf("waiting for a connection: %w", ctx.Err())
+		return nil, fmt.Errorf("waiting for a connection: %w", cmp.Or(ctx.Err(), context.DeadlineExceeded))
 	}
 	s.limit.restart()
 	return s, nil
@@ -50,13 +51,16 @@ func (s *Statement) Connected() {
 	s.line.mu.Lock()
 	defer s.line.mu.Unlock()
 	s.sent = time.Now()
-	if s.showsTable() {
+	if s.isTimed() && s.ticket.table != nil {
 		s.ticket.table.ask(s.sent)
 	}
 }
 
-// showsTable reports whether a lack of an answer suggests a lock. A chore may be slow by itself.
-func (s *Statement) showsTable() bool { return s.ticket.table != nil && s.ticket.Class <= Poll }
+// isTimed reports whether the statement was sent, and should be short. A chore may be slow by itself, and
+// a call of the application may wait for a lock that no other call needs.
+func (s *Statement) isTimed() bool {
+	return !s.sent.IsZero() && s.ticket.Class <= Poll && s.ticket.Class != App
+}
 
 // End frees the statement's slot. succeeded is false after an error, and if the result is unknown. End
 // may be called more than once, and concurrently.
@@ -72,14 +76,15 @@ func (s *Statement) End(succeeded bool) {
 	}
 	s.ended = true
 	now := time.Now()
-	if !s.sent.IsZero() && s.showsTable() {
-		s.ticket.table.answer(succeeded, now)
+	took := now.Sub(s.sent)
+	if s.isTimed() && s.ticket.table != nil {
+		s.ticket.table.answer(succeeded || took < overdueAfter/2, now)
 	}
 	if succeeded {
 		l.answered = now
 	}
-	if class := s.ticket.Class; succeeded && class <= Poll && class != App {
-		l.latency.Store(int64(max(now.Sub(s.sent), l.Latency()/2)))
+	if succeeded && s.isTimed() {
+		l.latency.Store(int64(max(took, l.Latency()/2)))
 	}
 	if s.own {
 		l.release(s.ticket)
@@ -97,11 +102,11 @@ func (l *Line) Latency() time.Duration {
 }
 
 // Responsive reports whether a statement has succeeded within the last 5 s.
-func (l *Line) Responsive() bool {
-	if l == nil {
-		return false
-	}
+func (l *Line) Responsive() bool { return l != nil && l.silence() < responsiveFor }
+
+// silence returns the time since a statement has last succeeded.
+func (l *Line) silence() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return time.Since(l.answered) < responsiveFor
+	return time.Since(l.answered)
 }

@@ -160,7 +160,7 @@ func (r *reporter) warnUnread(name string, err error, hint string) {
 }
 
 // callWith calls f with the values of another context and the deadline of ctx. It returns when ctx ends, even
-// if f does not. f is not cancelled after the deadline, so that a slow statement can finish.
+// if f does not. At the deadline f is not cancelled, so a chore may finish its statement.
 func callWith[T any](ctx, values context.Context, f func(context.Context) (T, error)) (T, error) {
 	call, cancel := context.WithCancel(values)
 	stop := context.AfterFunc(ctx, func() {

@@ -90,6 +90,7 @@ type Options struct {
 	Schema string
 	// Lease is how long a killed process keeps its concurrency permits. Running handlers survive a
 	// database outage of at least a third of it. The default is 15 s and the minimum 500 ms.
+	// It is doubled while statements take more than a tenth of it, and at least 500 ms.
 	Lease time.Duration
 	// Logger receives warnings and errors. The default is the Logger of the runtime that uses the
 	// Control, or slog.Default().

@@ -34,7 +34,7 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 		var sets bool
 		err := q.call(ctx, "publishing", func() error {
 			return q.insertShared(ctx, in, todo, func() error {
-				return q.db.Insert(admission.As(ctx, admission.Call{Class: admission.App, Table: q.table.Name}), keyed, func() (steps []Step) {
+				return q.db.Insert(consume.Line(q.db).As(ctx, admission.Call{Class: admission.App, Table: q.table.Name}), keyed, func() (steps []Step) {
 					steps, of, sets = in.insertions(todo)
 					return steps
 				})

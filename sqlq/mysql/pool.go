@@ -61,8 +61,14 @@ func (p *pool) Line() *admission.Line { return p.line }
 // begin waits for the slot of a statement for which database/sql takes the connection.
 func (p *pool) begin(ctx context.Context) (*admission.Statement, error) {
 	use, err := p.line.Begin(ctx)
-	use.Connected()
+	if !p.wrapped || !isExhausted(p.db.Stats()) { // the wait for the application would count as the server's time
+		use.Connected()
+	}
 	return use, err
+}
+
+func isExhausted(s sql.DBStats) bool {
+	return s.MaxOpenConnections > 0 && s.InUse >= s.MaxOpenConnections
 }
 
 func (p *pool) Exec(ctx context.Context, text string, args ...any) (int64, error) {

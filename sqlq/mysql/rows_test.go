@@ -133,7 +133,7 @@ func TestSettle_LockedRowBlocksNoOtherRow(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := openFresh(t, s, Options{})
-		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: 2 * time.Second}))
+		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Hour}))
 		sqltest.Publish(t, q.Queue, "a", "b", "c", "d")
 		c := sqltest.Open(t, q, settle.Registration{Workers: 4})
 		var ds []*settle.Delivery
@@ -146,11 +146,7 @@ func TestSettle_LockedRowBlocksNoOtherRow(t *testing.T) {
 		require.NoError(t, tx.QueryRowContext(t.Context(), "SELECT id FROM jobs WHERE id = ? FOR UPDATE", ds[1].ID).Scan(&id))
 		errs := sqltest.SettleOnce(c, ack, ds...)
 		require.ErrorContains(t, errs[1], "locked by another session")
-		for i, d := range ds { // a cancelled statement may still be finishing
-			if i != 1 && errs[i] != nil {
-				require.NoError(t, sqltest.Settle(c, d, ack), "after %v", errs[i])
-			}
-		}
+		require.Equal(t, []error{nil, errs[1], nil, nil}, errs)
 		assert.Equal(t, 1, sqltest.One[int](t, &db.db, "SELECT COUNT(*) FROM jobs"))
 		require.NoError(t, tx.Rollback())
 		require.NoError(t, sqltest.Settle(c, ds[1], ack))

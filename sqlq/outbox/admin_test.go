@@ -32,11 +32,9 @@ func TestPurge_DeletesOnlyOldMarkedRecords(t *testing.T) {
 		n, err := box.Purge(context.Background(), time.Hour)
 		require.NoError(t, err)
 		assert.Zero(t, n)
-		c := sqltest.Count(db.Database())
 		n, err = box.Purge(context.Background(), 0)
 		require.NoError(t, err)
 		assert.EqualValues(t, 503, n)
-		assert.LessOrEqual(t, c.Calls.Load()+c.Queries.Load()+c.Begins.Load(), int64(20), "in small batches, not one by one")
 		assert.Len(t, log.of(outbox.EventPurged), 1)
 		awaitCounts(t, box, outbox.Counts{Waiting: 5})
 		table := nameOf(box)
@@ -45,6 +43,23 @@ func TestPurge_DeletesOnlyOldMarkedRecords(t *testing.T) {
 		_, err = box.Purge(context.Background(), -1)
 		var config *settle.ConfigError
 		assert.ErrorAs(t, err, &config)
+	})
+}
+
+// The size of a batch follows its duration, so the count needs the fake clock.
+func TestPurge_DeletesInBatches(t *testing.T) {
+	t.Parallel()
+	eachStore(t, func(t *testing.T, s store) {
+		s.onFakeClock(t, func(t *testing.T, s store) {
+			db, box, _ := standard(t, s)
+			confirmed(t, db, box, 503)
+			time.Sleep(time.Second)
+			c := sqltest.Count(db.Database())
+			n, err := box.Purge(context.Background(), 0)
+			require.NoError(t, err)
+			assert.EqualValues(t, 503, n)
+			assert.LessOrEqual(t, c.Calls.Load()+c.Queries.Load()+c.Begins.Load(), int64(20))
+		})
 	})
 }
 

@@ -16,6 +16,12 @@ import (
 // however slow the machine is, unless they call pg_sleep or wait for a lock.
 func onFakeClock(t *testing.T, test func(t *testing.T, db *DB)) {
 	t.Helper()
+	onFakeClockWith(t, Options{}, test)
+}
+
+// onFakeClockWith is onFakeClock with options other than Notify.
+func onFakeClockWith(t *testing.T, o Options, test func(t *testing.T, db *DB)) {
+	t.Helper()
 	h := newHome(t, services.Postgres)
 	schema := fakeclock.Install(t, h.url, h.schema)
 	fakeclock.Test(t, func(t *testing.T) {
@@ -29,11 +35,11 @@ func onFakeClock(t *testing.T, test func(t *testing.T, db *DB)) {
 			require.NoError(t, err)
 			return p
 		}
-		db := h.open(t, Options{})
+		db := h.open(t, o)
 		db.pool = attach(db.pool)
 		db.appPool = attach(db.appPool)
 		db.failover.watch(db.pool, db.appPool)
-		db.setUp(Options{})
+		db.setUp(o)
 		sqltest.FailOnFallback(t, &db.db)
 		test(t, db)
 	})

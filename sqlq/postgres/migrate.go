@@ -101,7 +101,10 @@ func (dialect) TryMigration(ctx context.Context, db engine.DB, t *engine.Table, 
 	if direct {
 		return inMigrationSession(ctx, c, t, work)
 	}
-	return besideMigrationTx(ctx, c, t, func() error { return work(p) })
+	return besideMigrationTx(ctx, c, t, func() error {
+		pooled.use.End(false) // c has left the pool
+		return work(p)
+	})
 }
 
 // besideMigrationTx is for a pooler, which keeps no session. An idle transaction on c holds the

@@ -50,7 +50,7 @@ type pool struct {
 	failover *failover
 	demand   connlimit.Pools // of the whole DB, for the start-up checks
 	overflow *overflow       // nil unless p is the application's pool
-	line     *admission.Line // nil if p serves only the application's transactions
+	line     *admission.Line // nil for the transactions of DB.HandlerTx, which are the application's
 }
 
 // Line returns the line in which the pool's statements wait.

@@ -21,8 +21,8 @@ const (
 	// maxOverflow bounds the additional connections of a DB. With two, a write that waits for a lock
 	// does not hold up the renewals of other queues.
 	maxOverflow = 2
-	// overflowIdle is how long an additional connection stays open without use, and how often that is checked.
-	overflowIdle = 5 * time.Second
+	// overflowIdle is how long an additional connection stays open without use.
+	overflowIdle = 3 * time.Second
 )
 
 var overflowTask = outage.Task{
@@ -137,7 +137,7 @@ func newOverflowPool(config *pgxpool.Config) (*pgxpool.Pool, error) {
 		options.MinConns = new(int32)
 		options.MinIdleConns = new(int32)
 		options.MaxConnIdleTime = new(overflowIdle)
-		options.HealthCheckPeriod = overflowIdle
+		options.HealthCheckPeriod = time.Second
 		options.AfterConnect = pingAfter(options.AfterConnect)
 		return pgxpool.New2(context.Background(), config.ConnString(), *options)
 	}
@@ -145,7 +145,7 @@ func newOverflowPool(config *pgxpool.Config) (*pgxpool.Pool, error) {
 	config.MinConns = 0
 	config.MinIdleConns = 0
 	config.MaxConnIdleTime = overflowIdle
-	config.HealthCheckPeriod = overflowIdle
+	config.HealthCheckPeriod = time.Second
 	config.AfterConnect = pingAfter(config.AfterConnect)
 	return pgxpool.NewWithConfig(context.Background(), config)
 }

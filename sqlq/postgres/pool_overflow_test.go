@@ -30,7 +30,7 @@ func exhaust(t *testing.T, db *DB) *pgxpool.Conn {
 }
 
 func asLease(t *testing.T) context.Context {
-	return admission.As(t.Context(), admission.Call{Class: admission.Lease})
+	return new(admission.Line).As(t.Context(), admission.Call{Class: admission.Lease})
 }
 
 func TestWrap_RunsUrgentCallsOutsideAnExhaustedPool(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
 )
 
 // behindPooler opens the database through PgBouncer and returns a table in a new schema. The table
@@ -31,6 +32,22 @@ func behindPooler(t *testing.T, sessions bool, f sqlq.Form) (*DB, sqlq.Table) {
 	sqltest.Exec(t, &db.db, "CREATE SCHEMA "+table.Schema)
 	t.Cleanup(func() { sqltest.Exec(t, &db.db, "DROP SCHEMA "+table.Schema+" CASCADE") })
 	return db, table
+}
+
+// A concurrent index build needs a second connection, while the first holds the migration lock.
+func TestPooler_MigratesOnAPoolOfOne(t *testing.T) {
+	t.Parallel()
+	_, table := behindPooler(t, false, sqlq.Lease{})
+	db := openURL(t, services.URL(t, services.PgBouncer), Options{MaxConns: 1})
+	ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
+	defer cancel()
+	alone := func(ex engine.Execer) error {
+		_, err := ex.Exec(ctx, "SELECT 1")
+		return err
+	}
+	migrated, err := dialect{}.TryMigration(ctx, db.db.DB, &engine.Table{Table: table}, true, alone)
+	require.NoError(t, err)
+	assert.True(t, migrated)
 }
 
 // inDatabase returns the URL of another database on the same server.

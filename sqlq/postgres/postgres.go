@@ -223,7 +223,7 @@ func Open(dsn string, o Options) (*DB, error) {
 // plus two. It is reset when one of its sessions turns out to be read-only.
 //
 // While the pool is exhausted, leased jobs and the permits of shared limits are renewed and settled on up
-// to two additional connections. They have the pool's configuration and hooks, and are closed after 5 to 10 s
+// to two additional connections. They have the pool's configuration and hooks, and are closed after about 3 s
 // without use.
 //
 // If a handler's query is cancelled by its context, pgx closes the connection unless the pool's

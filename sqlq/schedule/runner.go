@@ -382,7 +382,7 @@ var errOvertaken = errors.New("another process advanced the entry")
 func (r *runner) publish(ctx context.Context, to Target, changes []change, msgs []settle.Message) (skipped int, err error) {
 	var skips atomic.Int64
 	if located, ok := to.(interface{ Place() settle.Place }); ok {
-		ctx = admission.As(ctx, admission.Call{Class: admission.App, Table: tableOf(located.Place().Queue)})
+		ctx = consume.Line(r.table.DB).As(ctx, admission.Call{Class: admission.App, Table: tableOf(located.Place().Queue)})
 	}
 	err = r.table.DB.Commit(ctx, func(ex driver.Execer) error {
 		skips.Store(0) // the transaction may be repeated

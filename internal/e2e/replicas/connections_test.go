@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -16,21 +17,26 @@ import (
 	"github.com/settlemq/settle/internal/sqltest"
 )
 
-// A pool keeps an unused connection for at least 15 s, so the count at the end shows the peak.
+// A pool keeps an unused connection for at least 15 s, so the count at the end shows the peak. On the fake
+// clock no poll is late, which would let it open another connection.
 func TestStart_TenReplicasOpenFewConnections(t *testing.T) {
-	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
+	for kind, listeners := range map[string]int{sqltest.Postgres: 10, sqltest.MySQL: 0, sqltest.MariaDB: 0} {
 		t.Run(kind, func(t *testing.T) {
-			s := newService(t, kind, -1)
-			replicas := s.newReplicas(10)
-			s.start(replicas, nil)
-			s.awaitReady(replicas)
-			for n, r := range replicas {
-				require.NoError(t, r.signUp(t.Context(), n))
-				s.await("the job has run", func() bool { return s.handled.Load() > int64(n) })
-			}
-			open := s.line.Connections()
-			t.Log(open, "connections")
-			assert.LessOrEqual(t, open, 70)
+			synctest.Test(t, func(t *testing.T) {
+				s := newDirectService(t, kind, -1)
+				replicas := s.newReplicas(10)
+				s.start(replicas, nil)
+				s.awaitReady(replicas)
+				began := time.Now()
+				for n, r := range replicas {
+					require.NoError(t, r.signUp(t.Context(), n))
+					s.await("the job has run", func() bool { return s.handled.Load() > int64(n) })
+				}
+				require.Less(t, time.Since(began), 10*time.Second, "on the fake clock")
+				open := s.sessions() + listeners
+				t.Log(open, "connections")
+				assert.LessOrEqual(t, open, 70)
+			})
 		})
 	}
 }

@@ -5,6 +5,7 @@ package replicas
 import (
 	"context"
 	"crypto/rand"
+	"database/sql"
 	"fmt"
 	"log/slog"
 	"net/url"
@@ -50,22 +51,48 @@ var (
 type service struct {
 	t        *testing.T
 	kind     string
-	ownerDSN string // does not pass the proxy
-	line     *faults.Line
+	ownerDSN string       // does not pass the proxy
+	dsn      string       // of the replicas
+	line     *faults.Line // nil on the fake clock
 	maxConns int
 	handled  atomic.Int64
 }
 
-// newService creates a database. On PostgreSQL, the replicas' account may open limit connections.
-func newService(t *testing.T, kind string, limit int) *service {
+// newDirectService creates a database. On PostgreSQL, the replicas' account may open limit connections.
+// The replicas have neither a proxy nor a listener, whose reads would stop a fake clock.
+func newDirectService(t *testing.T, kind string, limit int) *service {
 	s := &service{t: t, kind: kind, ownerDSN: sqltest.NewDatabase(t, kind)}
-	dsn := s.ownerDSN
+	s.dsn = s.ownerDSN
 	if kind == sqltest.Postgres {
-		dsn = s.limitedAccount(limit)
+		s.dsn = s.limitedAccount(limit)
 	}
-	s.line = faults.Proxy(t, dsn)
-	s.line.Delay(roundTrip / 2)
 	return s
+}
+
+// newService is like newDirectService, but the replicas connect through a proxy and use Notify.
+func newService(t *testing.T, kind string, limit int) *service {
+	s := newDirectService(t, kind, limit)
+	s.line = faults.Proxy(t, s.dsn)
+	s.line.Delay(roundTrip / 2)
+	s.dsn = s.line.URL()
+	return s
+}
+
+// sessions returns how many connections the server has from the replicas of a direct service.
+func (s *service) sessions() (n int) {
+	if s.kind == sqltest.Postgres {
+		dsn, err := url.Parse(s.dsn)
+		require.NoError(s.t, err)
+		const query = "SELECT count(*) FROM pg_stat_activity WHERE usename = $1"
+		require.NoError(s.t, s.connectAsOwner().QueryRow(s.t.Context(), query, dsn.User.Username()).Scan(&n))
+		return n
+	}
+	owner, err := sql.Open("mysql", s.ownerDSN)
+	require.NoError(s.t, err)
+	defer owner.Close()
+	const query = "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE DB = DATABASE() AND ID <> CONNECTION_ID()"
+	require.NoError(s.t, owner.QueryRowContext(s.t.Context(), query).Scan(&n))
+	return n
 }
 
 // limitedAccount creates an account with a connection limit, and returns its DSN.
@@ -115,7 +142,7 @@ func (s *service) newReplicas(n int) []*replica {
 }
 
 func (s *service) newPostgresReplica() *replica {
-	db, err := postgres.Open(s.line.URL(), postgres.Options{Notify: true, MaxConns: s.maxConns, Logger: silent})
+	db, err := postgres.Open(s.dsn, postgres.Options{Notify: s.line != nil, MaxConns: s.maxConns, Logger: silent})
 	require.NoError(s.t, err)
 	s.t.Cleanup(func() { assert.NoError(s.t, db.Close()) })
 	r, queues := newReplica(s, db)
@@ -129,7 +156,7 @@ func (s *service) newPostgresReplica() *replica {
 }
 
 func (s *service) newMySQLReplica() *replica {
-	db, err := mysql.Open(s.line.URL(), mysql.Options{MaxConns: s.maxConns, Logger: silent})
+	db, err := mysql.Open(s.dsn, mysql.Options{MaxConns: s.maxConns, Logger: silent})
 	require.NoError(s.t, err)
 	s.t.Cleanup(func() { assert.NoError(s.t, db.Close()) })
 	r, queues := newReplica(s, db)

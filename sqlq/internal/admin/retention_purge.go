@@ -45,7 +45,7 @@ type purge struct {
 	own   string         // the group of the queue whose dead letters these are
 	start *purgePosition // run advances it
 
-	background bool  // run by the service, so it takes turns with other housekeeping
+	background bool  // run by the service, so it yields to other calls
 	skipped    int64 // deletions that left their row behind without an error
 	rest       purgepass.Rest
 }

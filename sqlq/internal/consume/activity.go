@@ -52,6 +52,9 @@ func (s *core) claimCall() admission.Call {
 // admitCall is like [core.callContext], but first waits for one slot for all statements of the call.
 func (s *core) admitCall(ctx context.Context) (_ context.Context, end func()) {
 	ctx, leave := Line(s.queue.DB).Enter(ctx, s.claimCall(), 0)
+	if ctx.Err() != nil {
+		return ctx, leave
+	}
 	ctx, cancel := s.callContext(ctx)
 	return ctx, func() {
 		cancel()

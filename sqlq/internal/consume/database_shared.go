@@ -56,7 +56,7 @@ func InsertShared[K comparable, T any](ctx context.Context, op Operation, groups
 		Parallel: db.parallelCommits(), Hint: hint, Size: in.Size, MaxSize: maxSharedSize, Alone: in.Alone, Join: in.Join,
 		Commit: func(ctx context.Context, parts func() []T) error {
 			var calls []T
-			err := db.Batch(admission.As(ctx, admission.Call{Class: admission.App, Table: op.Table}), db.Durable, func() []driver.Step {
+			err := db.Batch(Line(db).As(ctx, admission.Call{Class: admission.App, Table: op.Table}), db.Durable, func() []driver.Step {
 				calls = parts()
 				steps := in.Steps(calls)
 				if in.LockTimeout != "" {

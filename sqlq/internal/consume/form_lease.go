@@ -43,7 +43,9 @@ func openLease(s *session) *lease {
 
 func (l *lease) claim(ctx context.Context, n int, in scope) ([]*row, error) {
 	s := l.s
-	rows, began, err := l.claimRows(ctx, n, in)
+	call, end := s.admitCall(ctx)
+	defer end()
+	rows, began, err := l.claimRows(call, n, in)
 	if err != nil {
 		return nil, err
 	}
@@ -53,8 +55,8 @@ func (l *lease) claim(ctx context.Context, n int, in scope) ([]*row, error) {
 
 // claimRows claims up to n rows and commits. The session owns the rows once it returns.
 func (l *lease) claimRows(ctx context.Context, n int, in scope) (rows []*row, began time.Duration, err error) {
-	ctx, end := l.s.admitCall(ctx)
-	defer end()
+	ctx, leave := Line(l.s.queue.DB).Enter(ctx, l.s.claimCall(), 0)
+	defer leave()
 	look := in.scan(&l.s.cursor, in.Claim)
 	for second := false; ; {
 		rows, began, err = l.claimBy(ctx, in, second, &look, n)

@@ -51,7 +51,9 @@ func (f *leaseTx) claim(ctx context.Context, n int, in scope) ([]*row, error) {
 	rows, began, err := f.claimShared(call, n, in)
 	if err == nil && len(rows) > 0 {
 		if pin.tx, err = pin.conn.Begin(call, f.s.handlerSettings()...); err != nil {
-			err = errors.Join(err, f.s.releaseClaimed(call, rows))
+			release, cancel := f.s.callContext(context.WithoutCancel(ctx))
+			defer cancel()
+			err = errors.Join(err, f.s.releaseClaimed(release, rows))
 		}
 	}
 	if err != nil || len(rows) == 0 {

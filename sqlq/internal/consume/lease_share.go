@@ -14,13 +14,8 @@ import (
 // This file limits the time of settlements and renewals. The server reports a lock, so that one locked
 // row does not delay the others. The lease limits everything else, such as a silent connection.
 
-const (
-	// minTry is the shortest time limit that a lease imposes.
-	minTry = 1500 * time.Millisecond
-	// ownLockReport is how long a server that ends lock waits by itself may need. MySQL checks its limit of
-	// one second once a second.
-	ownLockReport = 3 * time.Second
-)
+// minTry is the shortest time limit that a lease imposes.
+const minTry = 1500 * time.Millisecond
 
 // lockLimiter is a dialect whose driver passes admission.Call.LockTimeout to the server.
 type lockLimiter interface{ LimitsLockWaits() }
@@ -72,7 +67,7 @@ func (s *core) shareOf(rows ...*row) (share leaseShare) {
 
 // asLease marks the statements that belong to a settlement or a renewal.
 func (s *core) asLease(ctx context.Context) context.Context {
-	return admission.As(ctx, admission.Call{Class: admission.Lease, Table: s.queue.Table.Name})
+	return Line(s.queue.DB).As(ctx, admission.Call{Class: admission.Lease, Table: s.queue.Table.Name})
 }
 
 // admitWrite waits for the slot of a write of leased rows.
@@ -89,33 +84,26 @@ func (s *core) lockTimeout() time.Duration {
 // writeLeased runs one transaction about rows whose writes have timed out that often. Its time starts when
 // it has its slot. locked reports that it has failed for what may be a lock.
 func (s *core) writeLeased(ctx context.Context, rows []*row, timeouts int, write func(context.Context) error) (locked bool, err error) {
-	server, ok := s.queue.DB.Dialect.(schema.Server)
-	if !ok {
+	if _, ok := s.queue.DB.Dialect.(schema.Server); !ok {
 		return false, write(ctx)
 	}
 	ctx, leave := s.admitWrite(ctx)
 	defer leave()
 	share := s.shareOf(rows...)
 	limit := share.limit(timeouts)
-	_, limitsLocks := server.(lockLimiter)
-	unreported := false // a lock would outlast the limit
-	switch {
-	case limitsLocks:
-	case server.EndsWaits():
-		unreported = limit < ownLockReport
-	case timeouts == 0: // the application's session has its own lock timeout, so the first try is short
+	if !s.reportsLocks() && timeouts == 0 { // the application's session has its own lock timeout
 		limit = max(s.lockTimeout(), 2*share.took)
-		unreported = true
 	}
-	began := s.now()
-	err = s.withLimit(ctx, limit, write)
-	// On a slow server, ordinary transactions hold their locks for longer than the lock timeout.
-	for s.classify(err).Locked && s.serverIsSlow() && s.now()-began < s.span/4 {
-		err = s.withLimit(ctx, limit, write)
+	most := share.left * 2 / 3 // on a slow server too, a silent connection must leave time for another
+	err = s.withLimitUpTo(ctx, limit, most, write)
+	slow := 2*Line(s.queue.DB).Latency() > time.Second // ordinary transactions outlast the lock timeout
+	if slow && s.classify(err).Locked {
+		err = s.withLimitUpTo(ctx, limit, most, write)
 	}
+	_, limitsLocks := s.queue.DB.Dialect.(lockLimiter)
 	switch class := s.classify(err); {
-	case errors.Is(err, ErrWaited):
-		return unreported, err
+	case errors.Is(err, ErrWaited): // the report may be late, or the abandoned statement may hold the locks
+		return !slow, err
 	case limitsLocks && class.Locked && !class.RejectsRow:
 		return true, fmt.Errorf("%w: %w", ErrWaited, err)
 	default:
@@ -123,15 +111,24 @@ func (s *core) writeLeased(ctx context.Context, rows []*row, timeouts int, write
 	}
 }
 
-// serverIsSlow reports whether a transaction of two statements outlasts the lock timeout.
-func (s *core) serverIsSlow() bool { return 2*Line(s.queue.DB).Latency() > time.Second }
+// reportsLocks reports whether the server ends a lock wait after a second or so.
+func (s *core) reportsLocks() bool {
+	_, limitsLocks := s.queue.DB.Dialect.(lockLimiter)
+	server, ok := s.queue.DB.Dialect.(schema.Server)
+	return limitsLocks || ok && server.EndsWaits()
+}
 
 // timedOut reports whether err means that a write has reached its time limit, and not a lock timeout.
 func (s *core) timedOut(err error) bool { return errors.Is(err, ErrWaited) && !s.classify(err).Locked }
 
 // withLimit runs an operation under an [admission.Line.Limit], and returns [ErrWaited] if it takes too long.
 func (s *core) withLimit(ctx context.Context, limit time.Duration, do func(context.Context) error) error {
-	brief, cancel := Line(s.queue.DB).Limit(ctx, limit)
+	return s.withLimitUpTo(ctx, limit, callTimeout, do)
+}
+
+// withLimitUpTo is withLimit with an [admission.Line.LimitUpTo].
+func (s *core) withLimitUpTo(ctx context.Context, limit, most time.Duration, do func(context.Context) error) error {
+	brief, cancel := Line(s.queue.DB).LimitUpTo(ctx, limit, most)
 	defer cancel()
 	err := do(brief)
 	if err != nil && brief.Err() != nil && ctx.Err() == nil {

@@ -66,14 +66,14 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		return nil, q.DB.Dialect.Explain(q.Name, err)
 	}
 	var found inspection
-	var endTurn func()
+	var leave func()
 	err = q.shareChecks(ctx, func(sharing context.Context) (err error) {
-		// One turn covers the rest of Open. Taken earlier, it would keep queues from sharing their checks.
-		ctx, endTurn = Admit(ctx, q.DB, admission.Start, q.Table.Name, 0)
+		// One slot covers the rest of Open. Taken earlier, it would keep queues from sharing their checks.
+		ctx, leave = Admit(ctx, q.DB, admission.Start, q.Table.Name, 0)
 		found, err = q.inspect(runctx.Of(sharing).AddTo(ctx), r, transactional)
 		return err
 	})
-	defer endTurn()
+	defer leave()
 	if err != nil {
 		return nil, err
 	}

@@ -133,7 +133,7 @@ func (f *pinnedSet) acquire(ctx context.Context) (*pinned, error) {
 	}
 	call, cancel := f.s.callContext(ctx)
 	defer cancel()
-	conn, err := f.s.conns.Conn(admission.As(call, admission.Call{Class: admission.Claim})) // a long use is no sign of a locked table
+	conn, err := f.s.conns.Conn(Line(f.s.queue.DB).As(call, admission.Call{Class: admission.Claim})) // a long use is no sign of a locked table
 	if err != nil {
 		<-f.slots
 		return nil, fmt.Errorf("acquiring a connection: %w", err)

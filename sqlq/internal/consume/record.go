@@ -135,8 +135,12 @@ func (s *core) writeProgress(ctx context.Context, r *row, p record.Progress) (fa
 		return false, false
 	}
 	report := &schema.RecordValues{schema.RecordReport: p.Encode()}
-	ctx = admission.As(ctx, admission.Call{Class: admission.App, LockTimeout: progressInterval}) // the handler may have locked the row
-	err := s.withLimit(ctx, PingTimeout, func(ctx context.Context) error {
+	ctx = Line(s.queue.DB).As(ctx, admission.Call{Class: admission.App, LockTimeout: progressInterval}) // the handler may have locked the row
+	limit := PingTimeout
+	if !s.reportsLocks() {
+		limit = max(progressInterval, 2*r.flight.Lease().Took)
+	}
+	err := s.withLimit(ctx, limit, func(ctx context.Context) error {
 		return s.fenced(ctx, r, func(vs *schema.Values) (written bool, err error) {
 			vs.Record = report
 			step := driver.Step{SQL: s.stmts.Progress.SQL, Args: s.stmts.Progress.Args(vs), ByID: true, Touched: func(n int64) { written = n > 0 }}

@@ -116,7 +116,7 @@ func (l *renewer) write(ctx context.Context, all []renewal) (began time.Duration
 			_, err = l.try(ctx, all, 1, func(ctx context.Context) error { return l.renewUnlocked(ctx, all) })
 			return err == nil && allKept(all)
 		})
-	case s.timedOut(err) && (len(all) == 1 || !s.classify(err).EndedByServer()): // the connection may have been silent
+	case s.timedOut(err): // the connection may have been silent
 		_, err = l.try(ctx, all, 1, func(ctx context.Context) error { return l.renewSome(ctx, all, func() {}) })
 	}
 	if err == nil {

@@ -111,7 +111,7 @@ func (s *core) restoreRevived(ctx context.Context) error {
 	db := s.queue.DB
 	ctx, end := Admit(ctx, db, admission.Chore, s.queue.Table.Name, callTimeout)
 	defer end()
-	for {
+	for until := time.Now().Add(callTimeout); time.Now().Before(until); { // the next check continues
 		ids, err := schema.FindRevived(s.statementContext(ctx), s.layout, db.DB, reviveRows)
 		if err != nil || len(ids) == 0 {
 			return err
@@ -127,7 +127,8 @@ func (s *core) restoreRevived(ctx context.Context) error {
 		}
 		WakeQueue(s.shared, s.queue.Key, 0)
 		if restored < reviveRows {
-			return nil
+			break
 		}
 	}
+	return nil
 }

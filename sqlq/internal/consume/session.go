@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/purgepass"
 	"github.com/settlemq/settle/internal/runctx"
@@ -76,7 +75,7 @@ func (s *core) callContext(ctx context.Context) (context.Context, context.Cancel
 	if s.queue.DB.OneWriter {
 		return ctx, func() {}
 	}
-	return ctxtime.Detach(admission.As(ctx, s.claimCall()), callTimeout, callGrace)
+	return ctxtime.Detach(Line(s.queue.DB).As(ctx, s.claimCall()), callTimeout, callGrace)
 }
 
 // statementContext returns the context that a statement runs under. On a single-writer database it

@@ -91,13 +91,13 @@ func (s *settler) settleGroup(ctx context.Context, todo []*job, until time.Durat
 	}
 }
 
-// failTimedOut fails a group that has reached its time limit. One row may be slow if the server has
-// confirmed the cancellation, or if another connection was no faster. The rows then continue one by one.
+// failTimedOut fails a group that has reached its time limit. If that happens twice, one row may be at
+// fault, so the rows continue one by one.
 func (s *settler) failTimedOut(todo []*job, err error) {
 	s.fail(todo, err)
 	for _, j := range todo {
 		j.timeouts++
-		if len(todo) > 1 && (s.classify(err).EndedByServer() || j.timeouts > 1) {
+		if len(todo) > 1 && j.timeouts > 1 {
 			j.waits = true
 			j.timeouts = 0
 		}

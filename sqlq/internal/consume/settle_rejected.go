@@ -436,6 +436,9 @@ func (s *settler) settleUnlocked(ctx context.Context, todo []*job, until time.Du
 	s.fail(locked, ErrForeign)
 	switch {
 	case err != nil && s.classify(err).Waited:
+		for _, j := range free {
+			j.waits = true
+		}
 		s.failedSettlement(free, err).Repeat(func() bool {
 			s.settleEach(ctx, free, until)
 			return allSettled(free)

@@ -64,7 +64,7 @@ func Classify(d schema.Dialect, err error) Class {
 		c.Kind = schema.Away
 		c.Reason = "a lock held by another session, or a slow trigger or database"
 	}
-	c.Waited = errors.Is(err, ErrWaited) || c.EndedByServer()
+	c.Waited = errors.Is(err, ErrWaited) || c.endedByServer()
 
 	if settle.IsRefused(err) {
 		c.Answered = true
@@ -82,15 +82,15 @@ func Classify(d schema.Dialect, err error) Class {
 	return c
 }
 
-// EndedByServer reports whether the server has confirmed that it ended a statement for waiting.
-func (c Class) EndedByServer() bool {
+// endedByServer reports whether the server has confirmed that it ended a statement for waiting.
+func (c Class) endedByServer() bool {
 	server, ok := c.dialect.(schema.Server)
 	return ok && server.Waited(c.err)
 }
 
 // Undone reports whether the transaction is rolled back, for a reason that a smaller transaction may
 // not have.
-func (c Class) Undone() bool { return !c.Uncertain && (c.Answered || c.EndedByServer()) }
+func (c Class) Undone() bool { return !c.Uncertain && (c.Answered || c.endedByServer()) }
 
 // Transient reports whether the server failed a statement for a temporary reason, such as a deadlock,
 // a serialization failure or a lock timeout.
