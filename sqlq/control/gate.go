@@ -60,6 +60,7 @@ type queueGate struct {
 	overflow  time.Time // when a key last could not be excluded
 	contested time.Time // when this process and another last wanted the same permit
 	throttle  int
+	latency   time.Duration // of the database, as of the last read
 	watchdog  *time.Timer
 	pollErr   error
 	syncErr   error

@@ -128,7 +128,9 @@ type demand []int
 // plan is the outcome of a sync for one scope, which applies once its change is stored.
 type plan struct {
 	scope       *scope
-	change      *change // nil: nothing to store
+	change      *change       // nil: nothing to store
+	renewal     *renewal      // the fallback of change; may be nil
+	lease       time.Duration // of the holder in change
 	stored      holder
 	allowed     int
 	tokens      int // to add to those of the scope
@@ -145,7 +147,7 @@ type plan struct {
 // whether u must be stored. Anything that the scope gives up is removed immediately, because other
 // processes may use it as soon as u is stored. With yield, the scope takes no tokens.
 func (s *scope) plan(u *usageState, g *queueGate, need demand, yield bool, now time.Time, dbNow int64) (p plan, store bool) {
-	p = plan{scope: s, morePermits: math.MaxInt32, moreTokens: math.MaxInt32}
+	p = plan{scope: s, lease: g.lease(), morePermits: math.MaxInt32, moreTokens: math.MaxInt32}
 	u.expire(dbNow)
 	was := u.Holders[g.id]
 	startable := len(need)
@@ -174,9 +176,21 @@ func (s *scope) plan(u *usageState, g *queueGate, need demand, yield bool, now t
 	s.allowed = min(s.allowed, p.allowed)
 	s.returning = false
 	if s.limit.Rate > 0 {
+		if g.slow() && startable > s.limit.burst() { // the backlog has outlasted the last sync, and gets maxCredit
+			s.markFull(now)
+		}
 		store = s.planTokens(u, &p, need[:startable], yield, now, dbNow)
 	} else {
 		s.tokens = 0
+	}
+	age := now.Sub(s.written)
+	// On a slow database, a write that no message waits for would defeat the swaps that take tokens.
+	if g.slow() && s.limit.Rate > 0 && s.limit.Concurrency == 0 && len(need) == 0 && age < g.control.lease/2 {
+		s.tokens = 0
+		p.tokens = 0
+		p.spare = 0
+		p.stored = was
+		return p, false
 	}
 
 	next := holder{Held: max(p.allowed, s.running), Running: s.running, Waiting: len(need) - startable, Spare: p.spare}
@@ -189,21 +203,23 @@ func (s *scope) plan(u *usageState, g *queueGate, need demand, yield bool, now t
 		delete(u.Holders, g.id)
 		return p, store || was != holder{}
 	}
-	age := now.Sub(s.written)
 	changed := next.Running != was.Running || next.Waiting != was.Waiting
+	tooShort := s.leased() && was.Expires-was.Updated < p.lease.Microseconds()
 	store = store || was != s.stored || next.Held != was.Held || (next.Waiting > 0) != (was.Waiting > 0) ||
-		age >= g.control.lease/4 || age >= slowTick && (changed || next.Waiting > 0)
+		age >= g.control.lease/4 || tooShort || age >= slowTick && (changed || next.Waiting > 0)
 	if !store {
 		p.stored = was
 		return p, false
 	}
 	next.Updated = dbNow
-	next.Expires = dbNow + g.control.lease.Microseconds()
+	// A lease is never shortened, because validUntil stays as it is if the result of the write is unknown.
+	next.Expires = max(was.Expires, dbNow+p.lease.Microseconds())
 	if u.Holders == nil {
 		u.Holders = make(map[string]holder)
 	}
 	u.Holders[g.id] = next
 	p.stored = next
+	p.renewal = s.planRenewal(g, was, next, now)
 	return p, true
 }
 
@@ -259,12 +275,17 @@ func (s *scope) planTokens(u *usageState, p *plan, need demand, yield bool, now 
 	return take > 0 || had > 0 || limitChanged
 }
 
+// extendLease records that the holder was stored. The last fifth of the lease is for handlers to stop
+// after their contexts are cancelled.
+func (s *scope) extendLease(lease time.Duration, began time.Time) {
+	s.written = began
+	s.validUntil = began.Add(lease - lease/5)
+}
+
 // apply adopts a plan. began is a time before the database's clock was read.
 func (s *scope) apply(p *plan, lease time.Duration, began, now time.Time) {
 	if p.change != nil {
-		// The last fifth of the lease is for handlers to stop after their contexts are cancelled.
-		s.written = began
-		s.validUntil = began.Add(lease - lease/5)
+		s.extendLease(p.lease, began)
 	}
 	if s.allowed == 0 {
 		s.turn = now

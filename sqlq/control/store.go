@@ -64,6 +64,8 @@ type change struct {
 	state      string
 	expires    int64 // when the row may be deleted, in microseconds; 0: never
 	applied    bool  // set by swap
+
+	renewal *renewal // may be nil
 }
 
 func digest(parts ...string) string {
@@ -174,8 +176,13 @@ func (s *store) query(ctx context.Context, state, condition string, args schema.
 	return snap, s.Explain("reading the table", err)
 }
 
-// swap applies, in one transaction, each change whose row still has the expected revision. After an
-// error it is unknown which were applied.
+// renewHolder is the statement of a [renewal], after the table's name.
+const renewHolder = " SET revision = :to, state = REPLACE(state, :old, :new)," +
+	" expires_at = CASE WHEN expires_at > :expires THEN expires_at ELSE :expires END" +
+	" WHERE parent = :parent AND id = :id AND REPLACE(state, :old, '') <> state"
+
+// swap applies, in one transaction, each change whose row still has the expected revision, or else
+// its renewal. After an error it is unknown which were applied.
 func (s *store) swap(ctx context.Context, changes []*change) error {
 	ref, err := s.ref(ctx)
 	if err != nil {
@@ -183,8 +190,16 @@ func (s *store) swap(ctx context.Context, changes []*change) error {
 	}
 	slices.SortFunc(changes, func(a, b *change) int { return strings.Compare(a.id, b.id) }) // one lock order
 	const unchanged = " WHERE parent = :parent AND id = :id AND revision = :from"
-	steps := make([]driver.Step, len(changes))
-	for i, c := range changes {
+	steps := make([]driver.Step, 0, len(changes))
+	add := func(query string, args schema.Args, applied *bool) error {
+		// Revisions are random, so a row that was deleted and inserted again has a new one.
+		args["to"] = 1 + rand.Int64N(1<<62)
+		step, err := s.Step(query, args)
+		step.Touched = func(n int64) { *applied = n > 0 }
+		steps = append(steps, step)
+		return err
+	}
+	for _, c := range changes {
 		query := "UPDATE " + ref + " SET revision = :to, expires_at = :expires, state = :state" + unchanged
 		switch {
 		case c.state == "":
@@ -192,13 +207,15 @@ func (s *store) swap(ctx context.Context, changes []*change) error {
 		case c.from == 0:
 			query = s.DB.Dialect.InsertNew("INSERT INTO "+ref+" (parent, id, revision, expires_at, state) VALUES (:parent, :id, :to, :expires, :state)", "parent", "id")
 		}
-		// Revisions are random, so a row that was deleted and inserted again has a new one.
-		to := 1 + rand.Int64N(1<<62)
-		steps[i], err = s.Step(query, schema.Args{"parent": c.parent, "id": c.id, "from": c.from, "to": to, "expires": c.expires, "state": c.state})
+		err := add(query, schema.Args{"parent": c.parent, "id": c.id, "from": c.from, "expires": c.expires, "state": c.state}, &c.applied)
+		if r := c.renewal; r != nil && err == nil { // it matches nothing if the change has replaced the holder
+			err = add("UPDATE "+ref+renewHolder, schema.Args{
+				"parent": c.parent, "id": c.id, "expires": r.to.Expires, "old": encodeHolder(r.id, r.from), "new": encodeHolder(r.id, r.to),
+			}, &r.applied)
+		}
 		if err != nil {
 			return err
 		}
-		steps[i].Touched = func(n int64) { c.applied = n > 0 }
 	}
 	pool := s.DB.Durable
 	if s.DB.OneWriter && changes[0].parent != queuesParent {

@@ -206,6 +206,10 @@ func (g *queueGate) sync(ctx context.Context, scopes []*scope) (complete bool, e
 			}
 		default:
 			complete = false
+			if r := p.change.renewal; r != nil && r.applied {
+				p.scope.stored = r.to
+				p.scope.extendLease(p.lease, began)
+			}
 		}
 	}
 	g.armWatchdog()
@@ -217,6 +221,7 @@ func (g *queueGate) plan(scopes []*scope, snap snapshot) (plans []plan, changes 
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	now := time.Now()
+	g.latency = consume.Line(g.control.store.DB).Latency()
 	demands := make(map[*scope]demand)
 	for _, p := range g.waiting {
 		for _, n := range p.needs {
@@ -239,7 +244,7 @@ func (g *queueGate) plan(scopes []*scope, snap snapshot) (plans []plan, changes 
 		}
 		p, store := s.plan(&state, g, demands[s], s.yields(&turn, g.id, snap.now), now, snap.now)
 		if store {
-			p.change = &change{parent: g.queueID, id: s.id, from: was.revision, expires: state.expires()}
+			p.change = &change{parent: g.queueID, id: s.id, from: was.revision, expires: state.expires(), renewal: p.renewal}
 			if p.change.expires > snap.now || was.revision == 0 {
 				encoded, err := json.Marshal(state)
 				if err != nil {

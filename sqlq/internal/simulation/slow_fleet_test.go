@@ -138,10 +138,19 @@ func TestSlowServer_RepeatsNoJob(t *testing.T) {
 
 func TestSlowServer_AdvancesAQueueWithASharedLimit(t *testing.T) {
 	t.Parallel()
-	for name, limit := range map[string]control.Limit{"rate": {Rate: 50}, "concurrency": {Concurrency: 20}} {
-		t.Run(name, func(t *testing.T) {
-			f := fleet{slowness: &fakeclock.Slowness{Delay: time.Second}, limit: limit}
-			f.run(t, guidePool, func(t *testing.T, r fleetResult) { assert.Greater(t, r.pace(0), 0.25) })
+	for _, c := range []struct {
+		name  string
+		limit control.Limit
+		delay time.Duration
+		pace  float64
+	}{
+		{"rate", control.Limit{Rate: 50}, time.Second, 0.45},
+		{"concurrency", control.Limit{Concurrency: 20}, time.Second, 0.5},
+		{"concurrency", control.Limit{Concurrency: 20}, slowStatement, 0.1},
+	} {
+		t.Run(fmt.Sprint(c.name, "/", c.delay), func(t *testing.T) {
+			f := fleet{slowness: &fakeclock.Slowness{Delay: c.delay}, limit: c.limit}
+			f.run(t, guidePool, func(t *testing.T, r fleetResult) { assert.Greater(t, r.pace(0), c.pace) })
 		})
 	}
 }
