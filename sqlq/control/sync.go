@@ -112,9 +112,11 @@ var sweepTask = outage.Task{Name: "deleting expired usage of limits", Effect: "t
 func (g *queueGate) sweep(ctx context.Context) {
 	var check outage.Check
 	for ctx.Err() == nil {
-		call, end := consume.Admit(ctx, g.control.store.DB, admission.Purge, g.control.store.Name, sweepEvery)
+		admitted, leave := consume.Admit(ctx, g.control.store.DB, admission.Purge, g.control.store.Name, 0)
+		call, cancel := context.WithTimeout(admitted, sweepEvery)
 		err := g.control.store.sweep(call, g.usageID())
-		end()
+		cancel()
+		leave()
 		check.Record(ctx, g.member.Logger, sweepTask, err)
 		ctxtime.Sleep(ctx, sweepEvery)
 	}
