@@ -190,7 +190,7 @@ func (m *messages) dropConfirmed(ctx context.Context, request string) bool {
 
 // takeBack withdraws the caller's request, even if the caller's context has ended.
 func (m *messages) takeBack(ctx context.Context, request string) (there bool, err error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), consume.PingTimeout)
+	ctx, cancel := consume.Line(m.q.db).Limit(context.WithoutCancel(ctx), consume.PingTimeout)
 	defer cancel()
 	return m.removeRequest(ctx, request)
 }

@@ -93,7 +93,7 @@ func (s *core) answerCancelRequests(drops []requestedDrop) {
 		case d.accepted == "" && d.s.Err == nil:
 			d.s.Err = fmt.Errorf("%s: row %s: the cancel request was withdrawn: %w", s.source, schema.IDText(d.id), settle.ErrLeaseLost)
 		case d.accepted != "" && (dropped || errors.Is(d.s.Err, settle.ErrLeaseLost)):
-			ctx, cancel := context.WithTimeout(s.background, PingTimeout)
+			ctx, cancel := Line(s.queue.DB).Limit(s.background, PingTimeout)
 			err := s.queue.Requests.Answer(ctx, d.accepted, dropped)
 			cancel()
 			s.checks.accept.Record(s.background, s.reg.Logger, acceptTask, err)

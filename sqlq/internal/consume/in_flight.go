@@ -45,7 +45,7 @@ type tries struct {
 	asks     int    // tries spent waiting to count the attempt
 	fit      fit    // how much of a cause to store
 	waits    bool   // it may have blocked its last try, so it is settled alone
-	locked   bool   // another session was seen to hold the row's lock
+	locked   bool   // another session held the row's lock at the last check
 	timeouts int    // how many tries have reached their time limit
 	failed   int64  // settler.accepted plus one when the row first failed alone, or 0
 	accepted string // the cancellation request that was accepted

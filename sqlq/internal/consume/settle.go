@@ -42,9 +42,13 @@ func (s *settler) settleTogether(ctx context.Context, jobs []job) {
 		s.settleGroup(ctx, todo, until)
 		return
 	}
-	late := slices.DeleteFunc(slices.Clone(todo), func(j *job) bool { return !waits(j) })
+	late := slices.DeleteFunc(slices.Clone(todo), func(j *job) bool { return !j.waits || j.locked })
+	locked := slices.DeleteFunc(slices.Clone(todo), func(j *job) bool { return !j.locked })
 	if todo = slices.DeleteFunc(todo, waits); len(todo) > 0 {
 		s.settleGroup(ctx, todo, until)
+	}
+	if len(locked) > 0 { // check again, because the lock may have belonged to an abandoned try
+		s.settleUnlocked(ctx, locked, until)
 	}
 	slices.SortStableFunc(late, func(a, b *job) int { return a.timeouts - b.timeouts })
 	s.settleEach(ctx, late, until)
@@ -126,7 +130,7 @@ func (s *settler) alone(ctx context.Context, until time.Duration) settleFunc {
 		_, err := s.write(ctx, todo, func(ctx context.Context) error { return s.settleOnce(ctx, todo) })
 		if j := todo[0]; len(todo) == 1 {
 			j.waits = s.classify(err).Waited
-			if s.timedOut(err) && !j.locked {
+			if s.timedOut(err) {
 				j.timeouts++
 			}
 		}

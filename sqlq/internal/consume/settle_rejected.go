@@ -429,6 +429,9 @@ func (s *settler) settleUnlocked(ctx context.Context, todo []*job, until time.Du
 		}
 		return
 	}
+	for _, j := range free {
+		j.locked = false
+	}
 	for _, j := range locked {
 		j.waits = true
 		j.locked = true
@@ -469,7 +472,7 @@ func (s *settler) settleEach(ctx context.Context, todo []*job, until time.Durati
 		if !j.waits || settle.IsRefused(j.s.Err) { // a trigger may raise the same error
 			continue
 		}
-		if j.locked || s.classify(err).Locked {
+		if s.classify(err).Locked {
 			j.s.Err = fmt.Errorf("%w: %w", ErrForeign, j.s.Err)
 		}
 		if waits++; waits == maxWaits {

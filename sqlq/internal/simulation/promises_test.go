@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/fakeclock"
 )
 
@@ -133,11 +134,13 @@ func (w *world) checkNotRepeated(r result) {
 	assert.LessOrEqual(w.t, r.count(failed), w.jobs[r.job].failures, "job %d repeated a failed attempt", r.job)
 }
 
-// checkNotInterrupted checks that only the end of a drain interrupts a handler.
+// checkNotInterrupted checks that only the end of a drain interrupts a handler. On a slow server, so may a
+// Cancel that stops waiting before the consumer can accept its request.
 func (w *world) checkNotInterrupted(r result) {
 	for _, one := range r.runs {
 		drained := one.process == 0 && w.shutdown > 0 && one.ended >= w.shutdown+drainTimeout
-		assert.True(w.t, finished(one) || failed(one) || drained, "job %d was interrupted: %v", r.job, one.err)
+		requested := w.withdrawn && w.fault.Kind == fakeclock.Slow && errors.Is(one.err, settle.ErrCancelled)
+		assert.True(w.t, finished(one) || failed(one) || drained || requested, "job %d was interrupted: %v", r.job, one.err)
 	}
 }
 

@@ -35,6 +35,10 @@ var fixedSeeds = []uint64{
 	28,         // AdvisoryLock, HandleTx: silence and a shutdown
 	2768494199, // RowLock: the consumer stalls after it has accepted a cancellation
 	33,         // AdvisoryLock, HandleTx: a cancellation and a shutdown
+	24,         // Lease, HandleTx: a slow server and a cancellation
+	45,         // Lease, steps: a server at its capacity, a cancellation and a shutdown
+	38,         // RowLock: a cancellation that a slow server delays beyond the wait of Cancel
+	31,         // AdvisoryLock, HandleTx: 2 s for each statement
 }
 
 // TestSimulation_KeepsPromises runs the fixed seeds. With SETTLE_SEED it runs that seed, and with

@@ -38,6 +38,7 @@ type world struct {
 	ids         []string      // the row id of each job
 	cancelled   time.Duration // when Cancel succeeded or returned unconfirmed, or 0
 	unconfirmed bool          // Cancel has said that it may have taken effect
+	withdrawn   bool          // Cancel has stopped waiting for the handler
 }
 
 // simulate runs a scenario and checks its results. synctest then fails if a goroutine remains.
@@ -131,6 +132,7 @@ func (w *world) cancelFirstJob(queue *postgres.Queue) {
 		w.unconfirmed = true
 	case errors.Is(err, sqlq.ErrNotFound):
 	case errors.Is(err, sqlq.ErrInFlight) && w.form == rowLock:
+		w.withdrawn = true
 	default:
 		w.t.Errorf("Cancel failed: %v", err)
 	}
