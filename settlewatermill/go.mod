@@ -6,7 +6,7 @@ replace github.com/settlemq/settle => ../
 
 require (
 	github.com/ThreeDotsLabs/watermill v1.5.0
-	github.com/settlemq/settle v0.0.0-20270101204654-5e1045c6ccad
+	github.com/settlemq/settle v0.0.0-20270102060922-f9ff03505c6a
 	github.com/stretchr/testify v1.12.1
 )
 
