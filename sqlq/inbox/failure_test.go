@@ -16,7 +16,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/faults"
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/settlemem"
@@ -28,21 +27,6 @@ import (
 )
 
 // This file tests database failures and misbehaving handlers.
-
-// everyServer runs a test on each database server. db connects through a fault proxy, and direct
-// bypasses it.
-func everyServer(t *testing.T, test func(t *testing.T, direct, db *database, line *faults.Line)) {
-	everyKind(t, func(t *testing.T, direct *database) {
-		if direct.kind == sqltest.SQLite {
-			t.Skip("it has no server")
-		}
-		line := faults.Proxy(t, direct.url)
-		db, err := open(direct.variant, line.URL())
-		require.NoError(t, err)
-		t.Cleanup(func() { require.NoError(t, db.close()) })
-		test(t, direct, db, line)
-	})
-}
 
 // onFakeClockServer runs a test on the fake clock, unless the database has no server. db connects
 // through line, and direct bypasses it.
