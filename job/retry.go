@@ -17,10 +17,9 @@ const firstTryTimeout = 5 * time.Second
 // pollPauses are the pauses between the tries of a statement, and between the polls of a custom queue.
 var pollPauses = settle.Backoff{Min: 10 * time.Millisecond, Base: 20 * time.Millisecond, Max: time.Second}
 
-// retryStatement calls statement until it succeeds, ctx ends, or retryable rejects its error.
-func retryStatement(ctx context.Context, log *outage.Log, statement func(context.Context) error, retryable func(error) bool) error {
-	retry := outage.Retry{Timeout: firstTryTimeout, Pause: pollPauses.Delay, Retryable: retryable, Log: log}
-	return retry.Do(ctx, statement)
+// statementRetry repeats a statement until it succeeds, or retryable rejects its error.
+func statementRetry(log *outage.Log, retryable func(error) bool) outage.Retry {
+	return outage.Retry{Timeout: firstTryTimeout, Pause: pollPauses.Delay, Retryable: retryable, Log: log}
 }
 
 // outageLog returns the log for one statement or transaction of a step.

@@ -80,7 +80,11 @@ func (s *stepper) endTurn() { <-s.turn }
 
 // retry calls statement until the database answers, or ctx or the lease ends.
 func (s *stepper) retry(ctx context.Context, statement func(context.Context) error) error {
-	return retryStatement(ctx, s.outageLog(), statement, s.column.Retryable)
+	retry := statementRetry(s.outageLog(), s.column.Retryable)
+	if limiter, ok := s.column.(steplog.Limiter); ok {
+		retry.Limit = limiter.Limit
+	}
+	return retry.Do(ctx, statement)
 }
 
 // writeContext returns a context with the values of ctx, which outlives the handler's.

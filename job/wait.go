@@ -57,9 +57,10 @@ func getWithRetries(queue sqlq.Queue, ctx context.Context, id string) (info sqlq
 		info, err = queue.Get(ctx, id)
 		return err
 	}
-	err = retryStatement(ctx, waitOutageLog(ctx, table.Database()), get, func(err error) bool {
+	retry := statementRetry(waitOutageLog(ctx, table.Database()), func(err error) bool {
 		return !errors.Is(err, sqlq.ErrNotFound) && table.Database().Unavailable(err)
 	})
+	err = retry.Do(ctx, get)
 	return info, err
 }
 

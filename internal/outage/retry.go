@@ -22,6 +22,8 @@ type Retry struct {
 	// Timeout limits a try, because a frozen server never answers. The limit doubles each time that
 	// it is reached, so that a slow server still makes progress.
 	Timeout time.Duration
+	// Limit applies Timeout to a try. The default is [context.WithTimeout].
+	Limit func(context.Context, time.Duration) (context.Context, context.CancelFunc)
 	// MayBeSlow is for a call that can take any time on a healthy server. Its limit grows without
 	// bound. If the context has a deadline, that alone limits the first try, because too little time
 	// might remain for a second.
@@ -46,7 +48,7 @@ func (r Retry) Do(ctx context.Context, try func(context.Context) error) error {
 		if n == 1 && r.MayBeSlow && hasDeadline {
 			err = try(ctx)
 		} else {
-			err = tryWithin(ctx, timeout, try)
+			err = r.tryWithin(ctx, timeout, try)
 		}
 		if err == nil {
 			r.Log.Succeeded()
@@ -74,13 +76,18 @@ func (r Retry) longer(timeout time.Duration) time.Duration {
 	return backoff.Next(timeout, maxTimeoutFactor*r.Timeout)
 }
 
-func tryWithin(ctx context.Context, timeout time.Duration, try func(context.Context) error) error {
-	deadline := time.Now().Add(timeout)
-	limited, cancel := context.WithDeadline(ctx, deadline)
+func (r Retry) tryWithin(ctx context.Context, timeout time.Duration, try func(context.Context) error) error {
+	limit := r.Limit
+	if limit == nil {
+		limit = context.WithTimeout
+	}
+	limited, cancel := limit(ctx, timeout)
 	defer cancel()
 	err := try(limited)
-	// A connection's deadline can fire before the context's timer, so ask the clock.
-	if err != nil && ctx.Err() == nil && !time.Now().Before(deadline) {
+	// A connection's deadline can fire before the context's timer, so also ask the clock.
+	deadline, timed := limited.Deadline()
+	expired := limited.Err() != nil || timed && !time.Now().Before(deadline)
+	if err != nil && ctx.Err() == nil && expired {
 		return fmt.Errorf("%w (%w)", err, ErrTryTimeout)
 	}
 	return err

@@ -27,6 +27,12 @@ type Store interface {
 	Retryable(err error) bool
 }
 
+// Limiter is implemented by a [Store] that knows how slow its database is.
+type Limiter interface {
+	// Limit is like [context.WithTimeout], but allows a slow database more time.
+	Limit(ctx context.Context, length time.Duration) (context.Context, context.CancelFunc)
+}
+
 // HeadLength is the number of characters in a [Head].
 const HeadLength = 24
 

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/internal/steplog"
@@ -149,6 +150,11 @@ func (st *stepStore) Retryable(err error) bool {
 	class := r.sess.classify(err)
 	// The same settings have claimed this job, so a rejected login may pass, as after a password rotation.
 	return (class.Retryable() || class.LoginRejected()) && st.leased()
+}
+
+// Limit implements [steplog.Limiter].
+func (st *stepStore) Limit(ctx context.Context, length time.Duration) (context.Context, context.CancelFunc) {
+	return Line(st.r.sess.queue.DB).Limit(ctx, length)
 }
 
 // leased reports whether the delivery still has its lease, as far as this process knows.

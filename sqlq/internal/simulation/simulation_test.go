@@ -64,6 +64,16 @@ func TestSimulation_KeepsPromises(t *testing.T) {
 	}
 }
 
+// TestSlowServer_CancelsNoWriteOfAStep runs a scenario whose steps each take longer than their first time limit.
+func TestSlowServer_CancelsNoWriteOfAStep(t *testing.T) {
+	s := newScenario(180764160)
+	require.True(t, s.steps && s.fault.Kind == fakeclock.Slow, "the seed has another scenario: %v", s)
+	db := newDatabase(t, s.form)
+	fakeclock.Test(t, func(t *testing.T) {
+		require.NotContains(t, simulate(t, s, db).history.String(), "step delayed")
+	})
+}
+
 func runSeed(t *testing.T, seed uint64) {
 	repeat := fmt.Sprintf("to repeat this run: SETTLE_SEED=%d go test -count=1 -run '^%s$' ./sqlq/internal/simulation", seed, t.Name())
 	t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {

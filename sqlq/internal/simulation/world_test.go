@@ -97,7 +97,11 @@ func (w *world) open(f fakeclock.Fault) *postgres.DB {
 func (w *world) newApp(process int) *app.App[*postgres.Queue] {
 	h := handler{world: w, process: process, db: w.open(w.fault.of(process))}
 	a := app.New(h.db, app.Config{Table: w.database.table, Logger: w.history.logger(process)})
-	retries := app.With(settle.Options{MaxAttempts: maxAttempts, Backoff: settle.Backoff{Base: time.Second, Max: 2 * time.Second}})
+	options := settle.Options{MaxAttempts: maxAttempts, Backoff: settle.Backoff{Base: time.Second, Max: 2 * time.Second}}
+	if w.steps && w.fault.Kind == fakeclock.Slow {
+		options.Timeout = 2 * time.Minute // the writes of its steps count towards a job's own time limit
+	}
+	retries := app.With(options)
 	if w.handleTx {
 		router := job.NewTxRouter[pgx.Tx]()
 		job.WorkTx(router, plannedJob, h.workTx)
