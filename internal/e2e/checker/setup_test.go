@@ -218,6 +218,7 @@ func (s setup) model() history.Model {
 	case c.has(pulsarJobs) && c.has(severalProcesses): // the retry topic can give a key to another process
 	case c.has(singleActive, keyShared, ledger) && sequential:
 		m.Order = history.HandoverOrder
+	case c.has(onSQLite) && c.has(handleTx) && c.has(concurrencyLimit, rateLimit): // a limit defers the message
 	case c.has(lanes) && !c.has(severalProcesses, priorities):
 		m.Order = history.ArrivalOrder
 	}
