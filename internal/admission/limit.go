@@ -116,6 +116,10 @@ func (c *limit) check() {
 	}
 }
 
+// Restart starts the time of the [Line.Limit] of ctx again. Call it when the server has answered a
+// statement of a transaction that has more.
+func Restart(ctx context.Context) { limitOf(ctx).restart() }
+
 // restart starts the time again for the next statement, unless the parent has ended. c may be nil.
 func (c *limit) restart() {
 	for ; c != nil; c = c.outer {

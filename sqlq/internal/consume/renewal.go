@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
@@ -205,6 +206,7 @@ func (l *renewer) renewOn(ctx context.Context, ex driver.Execer, part []*renewal
 			if err != nil {
 				return err
 			}
+			admission.Restart(ctx)
 			if r.kept = n > 0; r.kept {
 				break
 			}

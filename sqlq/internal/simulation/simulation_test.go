@@ -37,6 +37,7 @@ var fixedSeeds = []uint64{
 	33,         // AdvisoryLock, HandleTx: a cancellation and a shutdown
 	24,         // Lease, HandleTx: a slow server and a cancellation
 	45,         // Lease, steps: a server at its capacity, a cancellation and a shutdown
+	3490172066, // Statements.Renew, HandleTx: a slow renewal on a connection that has prepared nothing
 	38,         // RowLock: a cancellation that a slow server delays beyond the wait of Cancel
 	31,         // AdvisoryLock, HandleTx: 2 s for each statement
 }
