@@ -87,6 +87,31 @@ func TestFloor_NextRowOfKeyIsClaimedPromptly(t *testing.T) {
 	}
 }
 
+// A claim can get the advisory lock of a row that another consumer has just settled.
+func TestFloor_KeyOfAnUnusedLockIsClaimedNext(t *testing.T) {
+	onFakeClock(t, func(t *testing.T, db *DB) {
+		table := sqlq.Standard("jobs", "main")
+		table.Form = sqlq.AdvisoryLock{Key: "key-{msg_key}"}
+		table.LockedUntil = ""
+		q := newQueue(t, db, table)
+		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, msg_key) VALUES ('main', 'settled', 'a'), ('main', 'next', 'a'), ('main', 'b', 'b'), ('main', 'c', 'c')")
+		c := sqltest.Open(t, q, settle.Registration{Workers: 4})
+		other, err := db.Pool().Begin(t.Context())
+		require.NoError(t, err)
+		defer other.Rollback(context.Background())
+		_, err = other.Exec(t.Context(), "DELETE FROM jobs WHERE payload = 'settled'")
+		require.NoError(t, err)
+
+		buf := make([]*settle.Delivery, 2)
+		n, err := c.Receive(t.Context(), buf)
+		require.NoError(t, err)
+		require.Equal(t, 1, n)
+		require.Equal(t, "b", string(buf[0].Body))
+		require.NoError(t, other.Commit(t.Context()))
+		assert.Equal(t, "next", string(sqltest.Receive(t, c, 1)[0].Body))
+	})
+}
+
 func TestFloor_HandlesMinusInfinity(t *testing.T) {
 	onFakeClock(t, func(t *testing.T, db *DB) {
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: 20 * time.Second}))

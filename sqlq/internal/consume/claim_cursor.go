@@ -97,8 +97,8 @@ func (f *cursor) scan(st *schema.Statement, claims bool) cursorScan {
 	return l
 }
 
-// wantFullScan treats the next claim like the repetition of an empty one, because no empty claim may
-// follow it.
+// wantFullScan treats the next claim like the repetition of an empty one. Call it if rows may lie behind
+// the cursor, and no empty claim may follow.
 func (f *cursor) wantFullScan() {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -130,6 +130,7 @@ func (f *advisoryLock) lock(ctx context.Context, pin *pinned, n int, in scope) (
 		if err := f.unlockOthers(ctx, pin, rows, ids, locks); err != nil {
 			return nil, err
 		}
+		s.cursor.wantFullScan() // claims have passed the other rows of those locks, and no settlement will rewind
 	}
 	f.remember(rows, ids, locks)
 	look.found(rows)
