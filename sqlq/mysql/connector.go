@@ -106,7 +106,8 @@ type driverConn struct {
 	nativeConn
 	socket net.Conn // nil on a network that is registered with the driver
 	sessionInfo
-	galera bool // wsrep_on is set; read only if the connection allows multiple statements
+	galera         bool // wsrep_on is set; read only if the connection allows multiple statements
+	hadLongerWaits bool // see [conn.withLockTimeout]
 
 	failover *failover
 	readOnly atomic.Bool

@@ -73,3 +73,33 @@ func TestTimeout_KillsTheStatementOnAFullPool(t *testing.T) {
 	require.Error(t, <-ended)
 	await(0)
 }
+
+// A claim of another consumer can hold the locks of leased rows for a round trip.
+func TestSettle_OutwaitsARoundTripOnASlowServer(t *testing.T) {
+	eachServer(t, func(t *testing.T, s services.Service) {
+		sqltest.OnFakeClock(t, sqltest.MySQL, sqltest.NewDatabaseOn(t, sqltest.MySQL, s), func(t *testing.T, connect func() *sqltest.ClockLine) {
+			const roundTrip = 2 * time.Second
+			line := connect()
+			db := openDSN(t, line.DSN, Options{MaxConns: 1})
+			q := newQueue(t, db, sqlq.Standard("jobs", "main"))
+			sqltest.Exec(t, &db.db, "CREATE TABLE acks (id SERIAL, lock_timeout INT)")
+			sqltest.Exec(t, &db.db, "CREATE TRIGGER acked AFTER DELETE ON jobs FOR EACH ROW INSERT INTO acks (lock_timeout) VALUES (@@innodb_lock_wait_timeout)")
+			c := sqltest.Open(t, q, settle.Registration{Workers: 1})
+			lockTimeoutOfAck := func() time.Duration {
+				sqltest.Publish(t, q.Queue, "a")
+				require.NoError(t, sqltest.Settle(c, sqltest.Receive(t, c, 1)[0], ack))
+				return time.Duration(sqltest.One[int](t, &db.db, "SELECT lock_timeout FROM acks ORDER BY id DESC LIMIT 1")) * time.Second
+			}
+			assert.Equal(t, time.Second, lockTimeoutOfAck())
+
+			line.DelayReplies(roundTrip)
+			assert.Greater(t, lockTimeoutOfAck(), roundTrip)
+
+			line.Restore()
+			for range 3 { // the response time halves with each fast statement
+				lockTimeoutOfAck()
+			}
+			assert.Equal(t, time.Second, lockTimeoutOfAck())
+		})
+	})
+}

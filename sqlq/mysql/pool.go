@@ -313,7 +313,7 @@ func (c *conn) Batch(ctx context.Context, steps []engine.Step) error { return c.
 func (c *conn) send(ctx context.Context, head []string, steps []engine.Step) error {
 	return c.call(ctx, func() error {
 		if c.multi {
-			return c.closeOnCancel(ctx, func(ctx context.Context) error { return c.sendChunks(ctx, head, steps) })
+			return c.closeOnCancel(ctx, func(ctx context.Context) error { return c.sendChunks(ctx, c.withLockTimeout(ctx, head), steps) })
 		}
 		return runEach(ctx, c.sender(), head, steps)
 	})

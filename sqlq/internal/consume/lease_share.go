@@ -17,7 +17,7 @@ import (
 // minTry is the shortest time limit that a lease imposes.
 const minTry = 1500 * time.Millisecond
 
-// lockLimiter is a dialect whose driver passes admission.Call.LockTimeout to the server.
+// lockLimiter is a dialect whose driver applies admission.Call.LockTimeout precisely, in any pool.
 type lockLimiter interface{ LimitsLockWaits() }
 
 // leaseShare limits a write of leased rows to a share of the lease that remains, so that a silent
@@ -75,10 +75,12 @@ func (s *core) admitWrite(ctx context.Context) (_ context.Context, leave func())
 	return Line(s.queue.DB).Enter(ctx, admission.Call{Class: admission.Lease, Table: s.queue.Table.Name, LockTimeout: s.lockTimeout()}, 0)
 }
 
-// lockTimeout returns how long such a write waits for a lock.
+// lockTimeout returns how long such a write waits for a lock. On a slow server, it outlasts an ordinary
+// transaction: on MariaDB, each claim keeps the leased rows that it has passed locked until it commits.
 func (s *core) lockTimeout() time.Duration {
 	const least, most = 250 * time.Millisecond, time.Second
-	return min(max(s.span/10, least), s.span/8, most)
+	usual := min(max(s.span/10, least), s.span/8, most)
+	return max(usual, min(2*Line(s.queue.DB).Latency(), s.span/6))
 }
 
 // writeLeased runs one transaction about rows whose writes have timed out that often. Its time starts when
@@ -96,10 +98,7 @@ func (s *core) writeLeased(ctx context.Context, rows []*row, timeouts int, write
 	}
 	most := share.left * 2 / 3 // on a slow server too, a silent connection must leave time for another
 	err = s.withLimitUpTo(ctx, limit, most, write)
-	slow := 2*Line(s.queue.DB).Latency() > time.Second // ordinary transactions outlast the lock timeout
-	if slow && s.classify(err).Locked {
-		err = s.withLimitUpTo(ctx, limit, most, write)
-	}
+	slow := 2*Line(s.queue.DB).Latency() > time.Second
 	_, limitsLocks := s.queue.DB.Dialect.(lockLimiter)
 	switch class := s.classify(err); {
 	case errors.Is(err, ErrWaited): // the report may be late, or the abandoned statement may hold the locks

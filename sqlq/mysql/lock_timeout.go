@@ -1,0 +1,24 @@
+package mysql
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/settlemq/settle/internal/admission"
+)
+
+// withLockTimeout returns head, which may begin a transaction, with the lock timeout of the call under ctx.
+// The sessions of the consumers' pool start with one second. The server has no setting that ends with the
+// transaction, so a session that has had a longer timeout sets it for each transaction from then on.
+func (c *conn) withLockTimeout(ctx context.Context, head []string) []string {
+	if len(head) == 0 || c.driverConn == nil {
+		return head
+	}
+	seconds := max(1, int(admission.CallOf(ctx).LockTimeout/time.Second))
+	if seconds == 1 && !c.driverConn.hadLongerWaits {
+		return head
+	}
+	c.driverConn.hadLongerWaits = true
+	return append([]string{fmt.Sprint("SET SESSION innodb_lock_wait_timeout = ", seconds)}, head...)
+}
