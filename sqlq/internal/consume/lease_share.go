@@ -70,17 +70,18 @@ func (s *core) asLease(ctx context.Context) context.Context {
 	return Line(s.queue.DB).As(ctx, admission.Call{Class: admission.Lease, Table: s.queue.Table.Name})
 }
 
-// admitWrite waits for the slot of a write of leased rows.
-func (s *core) admitWrite(ctx context.Context) (_ context.Context, leave func()) {
-	return Line(s.queue.DB).Enter(ctx, admission.Call{Class: admission.Lease, Table: s.queue.Table.Name, LockTimeout: s.lockTimeout()}, 0)
+// admitWrite waits for the slot of a write of leased rows. claimTook is the duration of their claim, or 0.
+func (s *core) admitWrite(ctx context.Context, claimTook time.Duration) (_ context.Context, leave func()) {
+	return Line(s.queue.DB).Enter(ctx, admission.Call{Class: admission.Lease, Table: s.queue.Table.Name, LockTimeout: s.lockTimeout(claimTook)}, 0)
 }
 
 // lockTimeout returns how long such a write waits for a lock. On a slow server, it outlasts an ordinary
 // transaction: on MariaDB, each claim keeps the leased rows that it has passed locked until it commits.
-func (s *core) lockTimeout() time.Duration {
+func (s *core) lockTimeout(claimTook time.Duration) time.Duration {
 	const least, most = 250 * time.Millisecond, time.Second
 	usual := min(max(s.span/10, least), s.span/8, most)
-	return max(usual, min(2*Line(s.queue.DB).Latency(), s.span/6))
+	transaction := max(2*Line(s.queue.DB).Latency(), claimTook)
+	return max(usual, min(transaction, s.span/6))
 }
 
 // writeLeased runs one transaction about rows whose writes have timed out that often. Its time starts when
@@ -89,12 +90,12 @@ func (s *core) writeLeased(ctx context.Context, rows []*row, timeouts int, write
 	if _, ok := s.queue.DB.Dialect.(schema.Server); !ok {
 		return false, write(ctx)
 	}
-	ctx, leave := s.admitWrite(ctx)
+	ctx, leave := s.admitWrite(ctx, rows[0].flight.Lease().Took)
 	defer leave()
 	share := s.shareOf(rows...)
 	limit := share.limit(timeouts)
 	if !s.reportsLocks() && timeouts == 0 { // the application's session has its own lock timeout
-		limit = max(s.lockTimeout(), 2*share.took)
+		limit = max(s.lockTimeout(0), 2*share.took)
 	}
 	most := share.left * 2 / 3 // on a slow server too, a silent connection must leave time for another
 	err = s.withLimitUpTo(ctx, limit, most, write)
