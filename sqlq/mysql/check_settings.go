@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -88,7 +89,8 @@ func (k *checker) checkSettings(ctx context.Context) error {
 	case old:
 		return k.configError("database", fmt.Sprintf("server version %s is too old; %s or newer is required", s["version"], least), "upgrade the server")
 	case !strings.Contains(s["sql_mode"], "STRICT_"):
-		return k.configError("sql_mode", "the mode is not strict, so the server silently truncates values that are too long", "add STRICT_TRANS_TABLES to the sql_mode of the session")
+		return k.configError("sql_mode", "the mode is not strict, so the server silently truncates values that are too long",
+			"add STRICT_TRANS_TABLES to the server's sql_mode, or this parameter to the DSN: sql_mode="+strictMode(s["sql_mode"]))
 	case strings.Contains(s["sql_mode"], "EMPTY_STRING_IS_NULL"):
 		return k.configError("sql_mode", "EMPTY_STRING_IS_NULL stores an empty body or key as NULL", "remove it from the sql_mode of the session")
 	case s["character_set_client"] != utf8mb4 || s["character_set_results"] != utf8mb4:
@@ -121,6 +123,11 @@ func (k *checker) checkSettings(ctx context.Context) error {
 		k.warn("column %q has %d fractional digits and the table has no Attempt column, so two claims of a row in quick succession look the same; use DATETIME(6)", c.Name, c.Digits)
 	}
 	return nil
+}
+
+// strictMode returns a mode with STRICT_TRANS_TABLES, as the value of a DSN parameter.
+func strictMode(mode string) string {
+	return url.QueryEscape("'" + strings.TrimPrefix(mode+",STRICT_TRANS_TABLES", ",") + "'")
 }
 
 // checkPoolSettings warns about DSN settings that Open replaced, and about a wrapped pool that does

@@ -45,7 +45,7 @@ func (dialect) Explain(source string, err error) error {
 	case c == codeNoPrivilege:
 		return configError("database", "permission denied", "grant SELECT, INSERT, UPDATE and DELETE on the table and USAGE on its schema; to create tables or indexes, call Migrate or CreateTable as the owner of the schema and its tables")
 	case c == codeReadOnly:
-		return fmt.Errorf("%s: the database is read-only; connect to the primary, or turn off default_transaction_read_only: %w", source, err)
+		return fmt.Errorf("%s: the database is read-only; connect to the primary (in PgCat, default_role = \"primary\"), or turn off default_transaction_read_only: %w", source, err)
 	case c == "3D000":
 		return configError("database", "there is no such database", "correct the name")
 	case c == "3F000":
@@ -59,8 +59,8 @@ func (dialect) Explain(source string, err error) error {
 		}
 	case c == codeTooManyConns:
 		return &settle.ConfigError{
-			Source: source, Setting: "database", Reason: "the connection limit of the server, database or user is reached", Err: err, MayPass: true,
-			Fix: "raise max_connections or the CONNECTION LIMIT, or lower the pools' MaxConns, keeping two more than the workers that hold a connection",
+			Source: source, Setting: "database", Reason: "the connection limit of the server, database or user is reached, or that of a pooler", Err: err, MayPass: true,
+			Fix: "raise max_connections or the CONNECTION LIMIT or the pooler's pool size, or lower the pools' MaxConns, keeping two more than the workers that hold a connection",
 		}
 	default:
 		return fmt.Errorf("%s: %w", source, err)

@@ -26,7 +26,7 @@ const codeQueryCanceled = "57014"
 // another driver than pgx.
 func serverError(err error) *pgconn.PgError {
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok || err == nil {
-		return e
+		return withStandardCode(e)
 	}
 	var (
 		pq    interface{ Get(byte) string }   // lib/pq
@@ -44,10 +44,20 @@ func serverError(err error) *pgconn.PgError {
 	default:
 		return nil
 	}
-	return &pgconn.PgError{
+	return withStandardCode(&pgconn.PgError{
 		Severity: field('S'), Code: field('C'), Message: field('M'), Where: field('W'), Routine: field('R'),
 		SchemaName: field('s'), ColumnName: field('c'), ConstraintName: field('n'),
+	})
+}
+
+// withStandardCode gives the connection limit of Supabase's pooler the server's code for it. e may be nil.
+func withStandardCode(e *pgconn.PgError) *pgconn.PgError {
+	if e == nil || e.Code != codeInternal || !isFatal(e) || !strings.Contains(e.Message, "EMAXCONN") {
+		return e
 	}
+	standard := *e
+	standard.Code = codeTooManyConns
+	return &standard
 }
 
 // sqlState returns the SQLSTATE of err, or "" if err is not a response from the server.
@@ -188,6 +198,7 @@ const (
 	codeDuplicateKey  = "23505"
 	codeNoPrivilege   = "42501"
 	codeTooManyConns  = "53300" // the limit of the server, database or user
+	codeInternal      = "XX000"
 	codeUnsupported   = "0A000" // also reported for an outdated cached plan
 	codeWrongState    = "55000" // on connect: the database does not allow connections
 	// Behind a pooler, a statement may have been prepared by another client, or on another server

@@ -46,7 +46,7 @@ func (f *failover) hook(config *pgconn.Config) {
 	next := config.OnPgError
 	config.OnPgError = func(c *pgconn.PgConn, err *pgconn.PgError) bool {
 		f.observe(err)
-		if err.Code == codeTooManyConns && isFatal(err) {
+		if sqlState(err) == codeTooManyConns && isFatal(err) {
 			f.shrink()
 		}
 		return next(c, err)

@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -132,15 +133,25 @@ func tryCommit(ctx context.Context, c *pgx.Conn, head, steps, after []engine.Ste
 // commitError returns the error of a pipelined commit. It marks the result as unknown unless the
 // transaction has certainly not committed.
 func commitError(err error) error {
-	var refused *pgconn.PgError // class 57 includes a shutdown, which may follow the commit
-	switch {
-	case errors.Is(err, pgx.ErrTxCommitRollback), pgconn.SafeToRetry(err):
+	refused, answered := errors.AsType[*pgconn.PgError](err)
+	if errors.Is(err, pgx.ErrTxCommitRollback) || pgconn.SafeToRetry(err) || answered && rulesOutCommit(refused) {
 		return err
-	case errors.As(err, &refused) && refused.SeverityUnlocalized != "PANIC" && (refused.Code == codeQueryCanceled || refused.Code[:2] != "57" && refused.Code[:2] != "08"):
-		return err // the server reported the failure
-	default:
-		return engine.Unsure(err)
 	}
+	return engine.Unsure(err)
+}
+
+// rulesOutCommit reports whether an error proves that its transaction has not committed. A shutdown may
+// follow the commit, and so may the FATAL error of a pooler that has lost its server, whatever its code.
+func rulesOutCommit(e *pgconn.PgError) bool {
+	code := sqlState(e)
+	class := (code + "  ")[:2]
+	switch {
+	case cmp.Or(e.SeverityUnlocalized, e.Severity) == "PANIC":
+		return false
+	case isFatal(e): // a transaction's timeout, a conflict, or a login that a pooler has deferred
+		return class == "25" || class == "40" || class == "28" || class == "3D" || code == codeTooManyConns
+	}
+	return code == codeQueryCanceled || class != "57" && class != "08"
 }
 
 func queueSteps(b *pgx.Batch, steps []engine.Step) {
