@@ -18,6 +18,7 @@ import (
 	"github.com/settlemq/settle/internal/fallback"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/panics"
+	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -47,6 +48,9 @@ func Wait[R any](ctx context.Context, queue sqlq.Queue, id string) (R, error) {
 	}
 }
 
+// maxReplicaAnswers limits the tries to confirm a missing job, because the pool may have no primary.
+const maxReplicaAnswers = 10
+
 // getWithRetries is a [getFunc] that waits for an unavailable database.
 func getWithRetries(queue sqlq.Queue, ctx context.Context, id string) (info sqlq.Info, err error) {
 	table, ok := queue.(interface{ Database() *engine.Database })
@@ -57,7 +61,12 @@ func getWithRetries(queue sqlq.Queue, ctx context.Context, id string) (info sqlq
 		info, err = queue.Get(ctx, id)
 		return err
 	}
+	replicas := 0
 	retry := statementRetry(waitOutageLog(ctx, table.Database()), func(err error) bool {
+		if errors.Is(err, sqlcall.ErrReplica) {
+			replicas++
+			return replicas < maxReplicaAnswers
+		}
 		return !errors.Is(err, sqlq.ErrNotFound) && table.Database().Unavailable(err)
 	})
 	err = retry.Do(ctx, get)

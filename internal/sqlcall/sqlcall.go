@@ -2,7 +2,13 @@
 // differently. A driver that ignores the marks still works.
 package sqlcall
 
-import "context"
+import (
+	"context"
+	"errors"
+)
+
+// ErrReplica reports that a read which needed the primary reached a replica, so its answer is unknown.
+var ErrReplica = errors.New("the server is a read-only replica and may lag")
 
 type pollKey struct{}
 

@@ -190,7 +190,7 @@ func (s *store) cancelJobs(ctx context.Context, id, condition string) error {
 	text := fmt.Sprintf("SELECT %s, %s FROM %s LIMIT %d", s.layout.Out(schema.RoleID, "t"), s.group(), s.pendingIf(":id", condition, "DESC"), cancelRows)
 	for {
 		byQueue := make(map[string][]string)
-		err := s.query(ctx, s.db.DB, text, schema.Args{"id": id}, func(rows driver.Rows) error {
+		err := s.query(ctx, consume.Primary(s.db), text, schema.Args{"id": id}, func(rows driver.Rows) error {
 			var row any
 			var queue string
 			err := rows.Scan(&row, &queue)

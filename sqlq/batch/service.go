@@ -156,7 +156,11 @@ func cancelAll(ctx context.Context, s *store) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*callTimeout)
 	defer cancel()
 	poll, end := consume.Admit(ctx, s.db, admission.Poll, s.Name(), callTimeout)
-	ids, err := s.ids(poll, fmt.Sprintf("SELECT id FROM %s WHERE state = '%s'", s.batches, Cancelling), schema.Args{})
+	cancelling := fmt.Sprintf("SELECT id FROM %s WHERE state = '%s'", s.batches, Cancelling)
+	ids, err := s.ids(poll, cancelling, schema.Args{})
+	if len(ids) > 0 { // a batch may have finished since, and its dead members may be redriven
+		ids, err = s.idsIn(poll, consume.Primary(s.db), cancelling, schema.Args{})
+	}
 	end()
 	for _, id := range ids {
 		if failed := s.resumeCancel(ctx, id); failed != nil && err == nil {

@@ -5,12 +5,15 @@ import (
 	"context"
 	"database/sql"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -177,11 +180,17 @@ func (s *store) rows(ctx context.Context, ex driver.Execer, text string, args sc
 
 // row returns one batch, or ErrNotFound.
 func (s *store) row(ctx context.Context, id string) (row, error) {
-	rows, err := s.rows(ctx, s.db.DB, s.selectRows("id = :id"), schema.Args{"id": id})
-	if err != nil || len(rows) == 0 {
-		return row{}, cmp.Or(err, settle.Permanent(ErrNotFound))
+	r, err := consume.Confirm(s.db, ErrNotFound, func(ex driver.Execer) (row, error) {
+		rows, err := s.rows(ctx, ex, s.selectRows("id = :id"), schema.Args{"id": id})
+		if err != nil || len(rows) == 0 {
+			return row{}, cmp.Or(err, ErrNotFound)
+		}
+		return rows[0], nil
+	})
+	if errors.Is(err, ErrNotFound) && !errors.Is(err, sqlcall.ErrReplica) {
+		err = settle.Permanent(err)
 	}
-	return rows[0], nil
+	return r, err
 }
 
 // status adds the current counts to an unfinished batch.

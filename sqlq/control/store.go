@@ -18,6 +18,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/purgepass"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/internal/table"
@@ -130,6 +131,10 @@ const maxIDs = 256
 
 // read returns the rows of parent with the given ids, or all of them if there are no ids.
 func (s *store) read(ctx context.Context, parent string, ids ...string) (snapshot, error) {
+	return s.readOn(ctx, consume.Reader(s.DB), parent, ids...)
+}
+
+func (s *store) readOn(ctx context.Context, ex driver.Execer, parent string, ids ...string) (snapshot, error) {
 	args := schema.Args{"parent": parent}
 	condition := ""
 	if len(ids) > 0 {
@@ -142,7 +147,7 @@ func (s *store) read(ctx context.Context, parent string, ids ...string) (snapsho
 		}
 		condition = " AND id IN (" + strings.Join(names, ", ") + ")"
 	}
-	return s.query(ctx, "state", condition, args)
+	return s.queryOn(ctx, ex, "state", condition, args)
 }
 
 // revisions is like read for all queues, without their documents.
@@ -151,11 +156,15 @@ func (s *store) revisions(ctx context.Context) (snapshot, error) {
 }
 
 func (s *store) query(ctx context.Context, state, condition string, args schema.Args) (snapshot, error) {
+	return s.queryOn(ctx, consume.Reader(s.DB), state, condition, args)
+}
+
+func (s *store) queryOn(ctx context.Context, ex driver.Execer, state, condition string, args schema.Args) (snapshot, error) {
 	snap := snapshot{rows: make(map[string]row)}
 	ref, err := s.ref(ctx)
 	if err == nil {
 		query := fmt.Sprintf("SELECT id, revision, %s FROM %s WHERE parent = :parent%s UNION ALL SELECT '', %s, ''", state, ref, condition, s.Clock())
-		err = s.Query(ctx, s.DB.DB, query, args, func(rows driver.Rows) error {
+		err = s.Query(ctx, ex, query, args, func(rows driver.Rows) error {
 			var id string
 			var r row
 			err := rows.Scan(&id, &r.revision, &r.state)

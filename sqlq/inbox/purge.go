@@ -332,7 +332,7 @@ func (b *Box[T]) deleteMarks(ctx context.Context, marks string, args schema.Args
 		if err != nil || n >= found {
 			return deleted, 0, err
 		}
-		if _, err := b.store.QueryRow(ctx, b.db.DB, "SELECT count(*) "+marks, args, &found); err != nil {
+		if _, err := b.store.QueryRow(ctx, consume.Primary(b.db), "SELECT count(*) "+marks, args, &found); err != nil {
 			return deleted, 0, err
 		}
 		if repeated && n == 0 {

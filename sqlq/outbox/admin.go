@@ -10,6 +10,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/purgepass"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -158,7 +159,7 @@ func (b *Box) unmarkDead(ctx context.Context, t *tables, ids []any) error {
 	which := fmt.Sprintf("%s IS NOT NULL AND %s IN (SELECT %s FROM %s WHERE %s)", at, records.Q(schema.RoleID),
 		side.Q(schema.RoleID), side.Ref(), b.among(side, "", ids, args)+andUnindexed(t.in(":dead")))
 	marked := false
-	err := b.store.Query(ctx, b.db.DB, fmt.Sprintf("SELECT 1 FROM %s WHERE %s", records.Ref(), which), args, func(driver.Rows) error {
+	err := b.store.Query(ctx, consume.Primary(b.db), fmt.Sprintf("SELECT 1 FROM %s WHERE %s", records.Ref(), which), args, func(driver.Rows) error {
 		marked = true
 		return nil
 	})
@@ -198,15 +199,15 @@ func (b *Box) purgeFrom(ctx context.Context, olderThan time.Duration, at *purgeP
 	}
 	var ends []finishedSet
 	for _, end := range []string{":done", ":dropped", ":dead", ":expired"} {
-		ends = append(ends, finishedSet{t.side, schema.RoleRetryAfter, t.in(end)})
+		ends = append(ends, finishedSet{t.side, schema.RoleRetryAfter, t.in(end), &olderThan})
 	}
 	if !t.marksInSide {
-		ends = append(ends, finishedSet{t.records, schema.RoleProcessedAt, t.records.Q(schema.RoleProcessedAt) + " IS NOT NULL"})
+		ends = append(ends, finishedSet{t.records, schema.RoleProcessedAt, t.records.Q(schema.RoleProcessedAt) + " IS NOT NULL", &olderThan})
 	}
 	var all int64
 	var failure error // the first failed deletion that is not a rejection
 	for i, end := range ends {
-		p := purge{Box: b, t: t, olderThan: olderThan, finishedSet: end, pass: &at.Pass, after: at.after[i]}
+		p := purge{Box: b, t: t, finishedSet: end, pass: &at.Pass, after: at.after[i]}
 		for more := true; more && !at.Interrupted(); {
 			var n int64
 			n, more, err = p.deletePage(ctx)
@@ -228,20 +229,29 @@ func (b *Box) purgeFrom(ctx context.Context, olderThan time.Duration, at *purgeP
 // the column with the time. Each state of the side table is queried separately, because the state
 // is the first column of its index.
 type finishedSet struct {
-	of    *schema.Layout
-	at    schema.Role
-	which string
+	of        *schema.Layout
+	at        schema.Role
+	which     string
+	olderThan *time.Duration // nil for any age
+}
+
+// condition returns the condition that a row is in the set, and adds its parameters to args.
+func (s finishedSet) condition(args schema.Args) string {
+	if s.olderThan == nil {
+		return s.which
+	}
+	args["ago"] = -s.olderThan.Microseconds()
+	return fmt.Sprintf("%s AND %s < %s", s.which, s.of.Q(s.at), schema.DialectOf(s.of).Later(s.of.Column(s.at), ":ago"))
 }
 
 // purge is one round over a finishedSet, oldest first.
 type purge struct {
 	*Box
 	finishedSet
-	t         *tables
-	olderThan time.Duration
-	after     any   // the id of the last record that could not be deleted
-	failure   error // the last error that may pass, such as a lock timeout
-	pass      *purgepass.Pass
+	t       *tables
+	after   any   // the id of the last record that could not be deleted
+	failure error // the last error that may pass, such as a lock timeout
+	pass    *purgepass.Pass
 }
 
 // deletePage deletes one page of records, and skips those that the database rejects. It reports whether
@@ -249,18 +259,17 @@ type purge struct {
 func (p *purge) deletePage(ctx context.Context) (n int64, more bool, err error) {
 	b := p.Box
 	of := p.of
-	which := p.which
+	args := schema.Args{}
+	which := p.condition(args)
 	at := "t." + of.Q(p.at)
 	id := "t." + of.Q(schema.RoleID)
-	args := schema.Args{"ago": -p.olderThan.Microseconds()}
 	if p.after != nil { // continue after that record
 		this := of.In(schema.RoleID, ":stays")
 		args["stays"] = p.after
 		which += fmt.Sprintf(" AND (%s > %s OR %[1]s = %[2]s AND %[3]s > %[4]s)", at,
 			fmt.Sprintf("(SELECT x.%s FROM %s AS x WHERE x.%s = %s)", of.Q(p.at), of.Ref(), of.Q(schema.RoleID), this), id, this)
 	}
-	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND %s < %s ORDER BY %s, %s",
-		of.Out(schema.RoleID, "t"), of.Ref(), which, at, b.db.Dialect.Later(of.Column(p.at), ":ago"), at, id)
+	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY %s, %s", of.Out(schema.RoleID, "t"), of.Ref(), which, at, id)
 	ids, err := b.ids(ctx, b.db.DB, b.db.Dialect.First(text, purgeRows), args)
 	if err != nil || len(ids) == 0 {
 		return 0, false, err
@@ -312,7 +321,7 @@ func (b *Box) remove(ctx context.Context, t *tables, end finishedSet, ids []any)
 			return 0, err
 		}
 		args := schema.Args{}
-		still, unread := b.ids(ctx, b.db.DB, fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", end.of.Out(schema.RoleID, "t"), end.of.Ref(), b.among(end.of, "t", ids, args)+andUnindexed(end.which)), args)
+		still, unread := b.ids(ctx, consume.Primary(b.db), fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", end.of.Out(schema.RoleID, "t"), end.of.Ref(), b.among(end.of, "t", ids, args)+andUnindexed(end.condition(args))), args)
 		if unread != nil || len(still) == len(ids) {
 			return 0, cmp.Or(unread, err)
 		}
@@ -328,7 +337,7 @@ func (b *Box) removeAll(ctx context.Context, t *tables, end finishedSet, ids []a
 			args := schema.Args{}
 			which := b.among(l, "", ids, args)
 			if l == end.of {
-				which += andUnindexed(end.which)
+				which += andUnindexed(end.condition(args))
 			}
 			gone, err := b.store.Exec(ctx, ex, fmt.Sprintf("DELETE FROM %s WHERE %s", l.Ref(), which), args)
 			if err != nil {

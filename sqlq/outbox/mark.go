@@ -91,7 +91,10 @@ func (b *Box) isDone(ctx context.Context, id string) bool {
 	}
 	lookup, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	done, _, err := b.lookUp(lookup, id)
+	done, _, err := b.lookUp(lookup, consume.Reader(b.db), id)
+	if done { // the mark may have been cleared since, to send the record again
+		done, _, err = b.lookUp(lookup, consume.Primary(b.db), id)
+	}
 	if err != nil && ctx.Err() == nil {
 		b.log.report(slog.LevelWarn, "mark lookup failed; calling the handler anyway", 1, id, err)
 	}
@@ -99,13 +102,13 @@ func (b *Box) isDone(ctx context.Context, id string) bool {
 }
 
 // lookUp reads whether a record is marked, and whether it exists.
-func (b *Box) lookUp(ctx context.Context, id string) (done, found bool, err error) {
+func (b *Box) lookUp(ctx context.Context, ex driver.Execer, id string) (done, found bool, err error) {
 	t, value, err := b.recordOf(ctx, b.db.DB, id)
 	if err != nil {
 		return false, false, err
 	}
 	marked := 0
-	err = b.store.Query(ctx, b.db.DB, t.marked, schema.Args{"id": value}, func(rows driver.Rows) error {
+	err = b.store.Query(ctx, ex, t.marked, schema.Args{"id": value}, func(rows driver.Rows) error {
 		found = true
 		return rows.Scan(&marked)
 	})
@@ -153,7 +156,7 @@ func (b *Box) markNow(ctx context.Context, id string, end ending, cause error) (
 		touched, err = b.runMark(ctx, t.mark[end], value, cause)
 	}
 	if err == nil && touched == 0 {
-		done, found, err := b.lookUp(ctx, id)
+		done, found, err := b.lookUp(ctx, consume.Primary(b.db), id)
 		switch {
 		case err != nil:
 			return nil, err

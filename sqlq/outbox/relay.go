@@ -295,7 +295,7 @@ func (s *session) checkPrivileges(ctx context.Context) error {
 	none := []*record{{}} // its id is NULL
 	b := s.Box
 	t := s.t
-	if err := s.read(ctx, none, true, nil); isConfigError(err) {
+	if err := s.read(ctx, s.Box.db.DB, none, true, nil); isConfigError(err) {
 		return err
 	}
 	try := func(text func(which string) string) error {

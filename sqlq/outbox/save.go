@@ -233,7 +233,7 @@ func (s *session) unmarked(ctx context.Context, records []*record) (map[string]b
 	args := schema.Args{}
 	left := make(map[string]bool)
 	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND NOT (%s)", t.Out(schema.RoleID, "t"), t.Ref(), s.Box.among(t, "t", idsOf(records), args), s.t.isMarked())
-	err := s.Box.store.Query(ctx, s.Box.db.DB, text, args, func(rows driver.Rows) error {
+	err := s.Box.store.Query(ctx, consume.Primary(s.Box.db), text, args, func(rows driver.Rows) error {
 		var id any
 		err := rows.Scan(&id)
 		left[schema.IDText(id)] = true

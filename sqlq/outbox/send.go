@@ -13,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -146,7 +147,12 @@ func (s *session) readAll(ctx context.Context, records []*record, whole bool) er
 	call, done := detached(ctx, defaultTimeout)
 	defer done()
 	db := s.Box.db
-	errs := s.Box.operation(ctx, "outbox read").Apart(len(records), func(from, to int) error { return s.read(call, records[from:to], whole, byID) })
+	errs := s.Box.operation(ctx, "outbox read").Apart(len(records), func(from, to int) error {
+		if err := s.read(call, consume.Reader(db), records[from:to], whole, byID); err != nil {
+			return err
+		}
+		return s.confirmEnds(call, records[from:to], whole, byID)
+	})
 	othersSucceeded := slices.Contains(errs, nil)
 	for i, err := range errs {
 		switch {
@@ -181,6 +187,24 @@ func (s *session) readAll(ctx context.Context, records []*record, whole bool) er
 	return nil
 }
 
+// confirmEnds reads those records again on the primary that would end without being sent. An operator may
+// have cleared a mark or repaired a record.
+func (s *session) confirmEnds(ctx context.Context, records []*record, whole bool, byID map[string]*record) error {
+	var ending []*record
+	for _, r := range records {
+		if r.marked || r.unreadable != nil {
+			r.found = false
+			r.marked = false
+			r.unreadable = nil
+			ending = append(ending, r)
+		}
+	}
+	if len(ending) == 0 {
+		return nil
+	}
+	return s.read(ctx, consume.Primary(s.Box.db), ending, whole, byID)
+}
+
 var errReplicaLag = errors.New("the read went to a lagging replica; route the relay's reads to the primary")
 
 // dropOrphans deletes the side table rows of deleted records. The DELETE checks again that the
@@ -213,7 +237,7 @@ func (s *session) dropOrphans(ctx context.Context, missing []*record) error {
 }
 
 // read reads records with one query.
-func (s *session) read(ctx context.Context, records []*record, whole bool, byID map[string]*record) error {
+func (s *session) read(ctx context.Context, ex driver.Execer, records []*record, whole bool, byID map[string]*record) error {
 	b := s.Box
 	t := s.t.records
 	payload := t.Out(schema.RolePayload, "t")
@@ -240,7 +264,7 @@ func (s *session) read(ctx context.Context, records []*record, whole bool, byID 
 	}
 	args := schema.Args{}
 	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", strings.Join(columns, ", "), t.Ref(), b.among(t, "t", idsOf(records), args))
-	err := b.store.Query(ctx, b.db.DB, text, args, func(rows driver.Rows) error {
+	err := b.store.Query(ctx, ex, text, args, func(rows driver.Rows) error {
 		body = nil
 		headers = nil
 		if err := rows.Scan(dest...); err != nil {

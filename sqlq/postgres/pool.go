@@ -117,6 +117,9 @@ func (p *pool) Batch(ctx context.Context, steps []engine.Step) (err error) {
 
 func (p *pool) batch(ctx context.Context, native *pgx.Conn, steps []engine.Step) error {
 	first := lockSteps(ctx)
+	if needsPrimary(steps) { // Pgpool-II can hang if it sends a BEGIN to two servers and the rest to one
+		return pipeline(ctx, native, steps, append(first, plannerSteps(native, steps)...)...)
+	}
 	if durable, fixed := native.PgConn().CustomData()[fixedKey].(bool); fixed && (durable || !p.durable) {
 		var err error
 		if p.durable && len(first)+len(steps) == 1 {

@@ -36,7 +36,7 @@ func (r *runner) runOnStart(ctx context.Context, p *entryState, rows map[string]
 		p.startedAt = now
 	}
 	err := r.publishStart(ctx, p, rows, now)
-	if err != nil && !errors.Is(err, errOvertaken) {
+	if err != nil && !isOvertaken(err) {
 		return r.table.Explain(fmt.Sprintf("publishing %q at start", p.Name), err)
 	}
 	p.ranOnStart = true
@@ -48,7 +48,7 @@ func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[strin
 	known, exists := rows[id]
 	if !exists {
 		never := time.Unix(0, 0)
-		if err := r.insertRow(ctx, &entryState{id: id}, never); err != nil {
+		if err := r.insertRow(ctx, &entryState{id: id}, never); err != nil && !isOvertaken(err) {
 			return err
 		}
 		known = stamp(formatTime(never))
@@ -121,7 +121,7 @@ func holderHasFinished(ctx context.Context, to Target, m settle.Message) bool {
 // mayRejectKey reports whether a publish that has failed with err may succeed without its unique key. An
 // error that looks temporary counts only after an earlier poll has failed too.
 func (r *runner) mayRejectKey(err error, failedPolls int) bool {
-	if err == nil || errors.Is(err, errOvertaken) || errors.Is(err, errJobCrashed) {
+	if err == nil || isOvertaken(err) || errors.Is(err, errJobCrashed) {
 		return false
 	}
 	return settle.IsPermanent(err) || consume.Classify(r.table.DB, err).Recurs() || failedPolls > 0

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -307,6 +308,22 @@ func (r *runner) read(ctx context.Context) (now time.Time, known map[string]stam
 // advance publishes an entry's due messages, unless another process does so first. It returns when
 // to poll the entry again, or zero if it has no further instant.
 func (r *runner) advance(ctx context.Context, p *entryState, rows map[string]stamp, now time.Time) (next time.Time, err error) {
+	for {
+		next, err = r.advanceFrom(ctx, p, rows, now)
+		newer, ok := errors.AsType[*overtakenError](err)
+		switch {
+		case !ok:
+			return next, err
+		case newer.is == rows[newer.id]: // an empty time looks like a missing row
+			return next, nil
+		}
+		rows = maps.Clone(rows) // later instants may still be due
+		rows[newer.id] = newer.is
+	}
+}
+
+// advanceFrom is like advance, but fails if one of the rows is outdated.
+func (r *runner) advanceFrom(ctx context.Context, p *entryState, rows map[string]stamp, now time.Time) (next time.Time, err error) {
 	known := rows[p.id]
 	siblings := p.siblings(rows, now)
 	if known == "" {
@@ -336,8 +353,8 @@ func (r *runner) advance(ctx context.Context, p *entryState, rows map[string]sta
 	}
 	skipped, err := r.publish(ctx, p.To, p.changes(change{p.id, known, until}, slots, siblings), msgs)
 	switch {
-	case errors.Is(err, errOvertaken):
-		more = more || len(siblings) > 0 // the winner may have published other slots
+	case isOvertaken(err):
+		return next, err
 	case err != nil:
 		return next, r.table.Explain(fmt.Sprintf("publishing %q", p.Name), err)
 	case len(msgs) > 0:
@@ -375,9 +392,7 @@ func skipHint(w When, unique settle.Unique) string {
 	return "the unique key is still held for an earlier job; remove it, because each run is enqueued once without a key, or use job.Unique to prevent overlap"
 }
 
-var errOvertaken = errors.New("another process advanced the entry")
-
-// publish applies the changes and publishes msgs in one transaction. It returns errOvertaken if a
+// publish applies the changes and publishes msgs in one transaction. It returns an [*overtakenError] if a
 // row has changed since it was read. skipped is the number of messages that were duplicates.
 func (r *runner) publish(ctx context.Context, to Target, changes []change, msgs []settle.Message) (skipped int, err error) {
 	var skips atomic.Int64
@@ -389,11 +404,8 @@ func (r *runner) publish(ctx context.Context, to Target, changes []change, msgs 
 		moving, cancel := consume.Line(r.table.DB).Limit(ctx, r.lockTimeout)
 		defer cancel()
 		for _, c := range changes {
-			switch moved, err := r.move(moving, ex, c); {
-			case err != nil:
+			if err := r.move(moving, ex, c); err != nil {
 				return err
-			case !moved:
-				return errOvertaken
 			}
 		}
 		if len(msgs) == 0 {

@@ -91,7 +91,10 @@ func (r *runner) watchRivals(ctx context.Context, p *entryState, rows map[string
 
 	row, exists := rows[id]
 	if !exists {
-		return r.insertRow(ctx, &entryState{id: id}, now)
+		if err := r.insertRow(ctx, &entryState{id: id}, now); !isOvertaken(err) {
+			return err
+		}
+		return nil
 	}
 	if written, err := row.time(); err == nil {
 		uncontested := written.Sub(latest) >= targetLifetime

@@ -53,9 +53,13 @@ func (r *runner) lastTimes(ctx context.Context) (map[string]stamp, error) {
 
 // allRows returns the last time of every row, by id.
 func (r *runner) allRows(ctx context.Context) (map[string]stamp, error) {
+	return r.allRowsOn(ctx, consume.Reader(r.table.DB))
+}
+
+func (r *runner) allRowsOn(ctx context.Context, ex driver.Execer) (map[string]stamp, error) {
 	q := r.table.DB.Dialect.Quote
 	all := make(map[string]stamp)
-	err := r.table.Query(ctx, r.table.DB.DB, fmt.Sprintf("SELECT %s, %s FROM %s", q("entry"), q("last_at"), r.table.Ref()), schema.Args{}, func(rows driver.Rows) error {
+	err := r.table.Query(ctx, ex, fmt.Sprintf("SELECT %s, %s FROM %s", q("entry"), q("last_at"), r.table.Ref()), schema.Args{}, func(rows driver.Rows) error {
 		var id, at string
 		err := rows.Scan(&id, &at)
 		all[id] = stamp(at)
@@ -95,7 +99,7 @@ func (r *runner) checkAtStart(ctx context.Context) error {
 	return nil
 }
 
-// insertRow inserts an entry's row. It also succeeds if another process has inserted the row first.
+// insertRow inserts an entry's row. It returns an [*overtakenError] if the row exists.
 func (r *runner) insertRow(ctx context.Context, p *entryState, at time.Time) error {
 	ctx, end := consume.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, 0)
 	defer end()
@@ -110,28 +114,45 @@ func (r *runner) insertRow(ctx context.Context, p *entryState, at time.Time) err
 	if err == nil {
 		return nil
 	}
-	known, readErr := r.allRows(ctx)
-	if _, begun := known[p.id]; begun {
-		return nil
+	known, readErr := r.allRowsOn(ctx, consume.Primary(r.table.DB))
+	if is, begun := known[p.id]; begun {
+		return &overtakenError{p.id, is}
 	}
 	return errors.Join(err, readErr)
 }
 
-// move applies a change. It reports false if another process has changed the row first.
-func (r *runner) move(ctx context.Context, ex driver.Execer, c change) (bool, error) {
-	if c.to.IsZero() {
-		is, err := r.lock(ctx, ex, c.id)
-		return is == c.from, err
-	}
-	n, err := r.set(ctx, ex, c.id, c.from, c.to)
-	if err != nil || formatTime(c.to) == string(c.from) {
-		return n > 0, err
+// overtakenError reports that a row is not as it was read. Another process has changed it, or a replica
+// has answered the read.
+type overtakenError struct {
+	id string
+	is stamp // empty if the row is missing
+}
+
+func (*overtakenError) Error() string { return "another process advanced the entry" }
+
+func isOvertaken(err error) bool {
+	_, ok := errors.AsType[*overtakenError](err)
+	return ok
+}
+
+// move applies a change, or returns an [*overtakenError].
+func (r *runner) move(ctx context.Context, ex driver.Execer, c change) (err error) {
+	var n int64
+	if !c.to.IsZero() {
+		if n, err = r.set(ctx, ex, c.id, c.from, c.to); err != nil {
+			return err
+		}
 	}
 	is, err := r.lock(ctx, ex, c.id)
-	if err == nil && is == c.from { // otherwise the instant would be published repeatedly, or never
-		err = errors.New("last_at is unchanged after the UPDATE: a trigger, rule or policy suppresses it; allow updates of this table")
+	switch {
+	case err != nil:
+		return err
+	case n == 0 && is != c.from:
+		return &overtakenError{c.id, is}
+	case is == c.from && !c.to.IsZero() && formatTime(c.to) != string(is): // the instant would be published repeatedly, or never
+		return errors.New("last_at is unchanged after the UPDATE: a trigger, rule or policy suppresses it; allow updates of this table")
 	}
-	return n > 0 && err == nil, err
+	return nil
 }
 
 // lock locks a row and returns its last time.

@@ -100,7 +100,7 @@ func (q *Queue) cancelByRequest(ctx context.Context, id string, busy error) erro
 	if err != nil || m.requests == nil {
 		return errors.Join(busy, err)
 	}
-	info, err := q.GetIn(ctx, q.db.DB, id) // for the ID as the consumer formats it
+	info, err := q.GetIn(ctx, consume.Primary(q.db), id) // for the ID as the consumer formats it
 	switch {
 	case errors.Is(err, sqlq.ErrNotFound):
 		return err
@@ -178,7 +178,7 @@ func (m *messages) dropConfirmed(ctx context.Context, request string) bool {
 	find := m.requests.find
 	for {
 		var name string
-		found, err := driver.QueryOne(consume.StatementContext(ctx, m.q.db), m.q.db.DB, find.SQL, find.Args(vs), &name)
+		found, err := driver.QueryOne(consume.StatementContext(ctx, m.q.db), consume.Primary(m.q.db), find.SQL, find.Args(vs), &name)
 		if err == nil && (!found || name == request) {
 			return !found
 		}

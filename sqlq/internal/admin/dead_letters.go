@@ -179,13 +179,17 @@ func (d *deadLetters) open(ctx context.Context, body []byte) (*deadStore, error)
 
 // run runs a query on the dead letters.
 func (at *deadStore) run(ctx context.Context, text string, vs *schema.Values, scan func(driver.Rows) error) error {
+	return at.runOn(ctx, at.q.db.DB, text, vs, scan)
+}
+
+func (at *deadStore) runOn(ctx context.Context, ex driver.Execer, text string, vs *schema.Values, scan func(driver.Rows) error) error {
 	st, err := schema.CompileStatement(schema.DialectOf(at.l), text)
 	if err != nil {
 		return err
 	}
 	vs.Group = schema.FirstOf(vs.Group, at.l.GroupValue)
 	vs.Now = time.Now().UnixMicro()
-	rows, err := at.q.db.DB.Query(ctx, st.SQL, st.Args(vs)...)
+	rows, err := ex.Query(ctx, st.SQL, st.Args(vs)...)
 	if err != nil {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -86,13 +87,33 @@ func (s *core) missing(ctx context.Context, rows []*row) (gone []*row, err error
 		}
 		return gone, err
 	}
+	if gone, err = s.absent(ctx, s.queue.DB.DB, rows); len(gone) == 0 {
+		return nil, err
+	}
+	suspected := len(gone)
+	if gone, err = s.absent(ctx, Primary(s.queue.DB), gone); err != nil {
+		return nil, err
+	}
+	if len(gone) < suspected {
+		s.queue.DB.checkForReplica(ctx)
+	}
+	if len(gone) > 0 {
+		if err := s.hiddenRowsError(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return gone, nil
+}
+
+// absent returns the rows that ex does not find in the queue.
+func (s *core) absent(ctx context.Context, ex driver.Execer, rows []*row) (gone []*row, err error) {
 	ids := make([]any, len(rows))
 	for i, r := range rows {
 		ids[i] = r.id
 	}
 	vs := s.values()
 	vs.Among = s.queue.DB.Dialect.List(ids)
-	there, err := s.stmts.Existing.Column(ctx, s.queue.DB.DB, &vs)
+	there, err := s.stmts.Existing.Column(ctx, ex, &vs)
 	if err != nil {
 		return nil, err
 	}
@@ -103,11 +124,6 @@ func (s *core) missing(ctx context.Context, rows []*row) (gone []*row, err error
 	for _, r := range rows {
 		if !known[schema.MapKey(r.id)] && r.flight.State().Phase.Held() { // otherwise it was settled meanwhile
 			gone = append(gone, r)
-		}
-	}
-	if len(gone) > 0 {
-		if err := s.hiddenRowsError(ctx); err != nil {
-			return nil, err
 		}
 	}
 	return gone, nil

@@ -62,6 +62,8 @@ type Database struct {
 	line        *admission.Line // see [Line]
 	pollers     tablePollers
 	unannounced atomic.Int64 // when a poll last found a row without a notification, in Unix nanoseconds
+
+	readsReplica atomic.Bool // a replica has answered a read
 }
 
 // Through calls publish through the Middleware.

@@ -151,7 +151,7 @@ func (l *lease) wasCancelled(ctx context.Context, r *row) bool {
 	ctx, cancel := Line(s.queue.DB).Limit(ctx, PingTimeout)
 	defer cancel()
 	err := s.fenced(ctx, r, func(vs *schema.Values) (bool, error) {
-		return s.counts(ctx, s.queue.DB.DB, s.stmts.StillFenced, vs)
+		return s.counts(ctx, Primary(s.queue.DB), s.stmts.StillFenced, vs)
 	})
 	undisturbed := inflight.State{Phase: inflight.Running, Standing: inflight.Owned}
 	return errors.Is(err, settle.ErrLeaseLost) && r.flight.State() == undisturbed && l.ours(r)

@@ -185,6 +185,7 @@ func (q *Queue) inspect(ctx context.Context, r settle.Registration, transactiona
 	if err != nil {
 		return inspection{}, q.DB.Dialect.Explain(q.Name, err)
 	}
+	q.DB.checkForReplica(ctx)
 	return inspection{layout: l, stmts: stmts, weak: weak, filtered: hidden != ""}, nil
 }
 

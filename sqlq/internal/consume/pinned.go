@@ -218,7 +218,7 @@ func (f *pinnedSet) ended(ctx context.Context, mark sql.NullString) (known *int,
 	}
 	vs := s.values()
 	vs.Transaction = mark.String
-	_, err = driver.QueryOne(ctx, s.queue.DB.DB, s.stmts.Committed.SQL, s.stmts.Committed.Args(&vs), &known)
+	_, err = driver.QueryOne(ctx, Primary(s.queue.DB), s.stmts.Committed.SQL, s.stmts.Committed.Args(&vs), &known)
 	if s.queue.DB.Refuses(err) { // the server was a standby then and does not know the transaction
 		return new(over), nil
 	}

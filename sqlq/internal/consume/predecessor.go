@@ -30,7 +30,7 @@ func (s *consumer) startable(ctx context.Context, rows []*row) []*row {
 	if s.stmts.Predecessors.Running == nil || !slices.ContainsFunc(rows, func(r *row) bool { return r.unique != "" }) {
 		return rows
 	}
-	unended, err := s.unendedPredecessors(ctx, rows[0])
+	unended, err := s.unendedPredecessors(ctx, rows)
 	s.reportOrdering(err)
 	var withheld []settle.Settlement
 	var blocked []string                                             // FIFO keys with a deferred row; with Table.Runs, later rows of theirs follow
@@ -83,14 +83,16 @@ func predecessorOf(unended map[string]predecessor, unique string) (p predecessor
 	return p, found
 }
 
-// unendedPredecessors returns the queue's predecessors by their keys. first is a claimed row, whose
-// transaction may hold the last connection of a single-writer database.
-func (s *core) unendedPredecessors(ctx context.Context, first *row) (map[string]predecessor, error) {
+// unendedPredecessors returns the queue's predecessors by their keys.
+func (s *core) unendedPredecessors(ctx context.Context, claimed []*row) (map[string]predecessor, error) {
 	ctx, cancel := s.callContext(ctx)
 	defer cancel()
-	var ex driver.Execer = s.queue.DB.DB
-	if first.tx != nil {
-		ex = first.tx.exec
+	ex := Reader(s.queue.DB)
+	switch {
+	case claimed[0].tx != nil: // it may hold the last connection of a single-writer database
+		ex = claimed[0].tx.exec
+	case slices.ContainsFunc(claimed, func(r *row) bool { return schema.IsPredecessorKey(r.unique) }): // it may be dropped
+		ex = Primary(s.queue.DB)
 	}
 	vs := s.values()
 	vs.Unique = &schema.UniqueKey{Group: schema.HoldGroup(vs.Group)}

@@ -252,7 +252,7 @@ func (l *renewer) explainMiss(ctx context.Context, r *renewal) {
 	if r.kept || r.err != nil || r.row.standing() == inflight.Unconfirmed {
 		return
 	}
-	there, err := s.stillClaimed(ctx, s.queue.DB.DB, r.row)
+	there, err := s.stillClaimed(ctx, Primary(s.queue.DB), r.row)
 	if there || err != nil {
 		r.err = cmp.Or(err, ErrSuppressed)
 		return

@@ -257,7 +257,7 @@ func (s *core) rowGone(ctx context.Context, r *row) (bool, error) {
 	vs := s.valuesOf(r)
 	vs.Token = nil // a renewal may be changing it
 	var n int
-	_, err := driver.QueryOne(s.statementContext(ctx), s.queue.DB.DB, s.stmts.Present.SQL, s.stmts.Present.Args(&vs), &n)
+	_, err := driver.QueryOne(s.statementContext(ctx), Primary(s.queue.DB), s.stmts.Present.SQL, s.stmts.Present.Args(&vs), &n)
 	if err == nil && n == 0 {
 		err = s.hiddenRowsError(ctx)
 	}

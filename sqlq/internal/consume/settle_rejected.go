@@ -127,7 +127,9 @@ func (s *settler) setRejection(j *job, err error) {
 }
 
 // conclude marks touched rows as settled and determines what happened to the others.
-func (s *settler) conclude(ctx context.Context, todo []*job) { s.concludeOn(ctx, s.queue.DB.DB, todo) }
+func (s *settler) conclude(ctx context.Context, todo []*job) {
+	s.concludeOn(ctx, Primary(s.queue.DB), todo)
+}
 
 func (s *settler) concludeOn(ctx context.Context, ex driver.Execer, todo []*job) {
 	passed := false

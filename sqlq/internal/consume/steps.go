@@ -53,7 +53,7 @@ func (st *stepStore) Load(ctx context.Context) ([]byte, error) {
 	text := string(initial)
 	err = st.fenced(ctx, func(vs *schema.Values) (found bool, err error) {
 		if st.r.Attempt > 1 || st.r.Snoozes > 0 { // the job probably has steps
-			st.stored, found, err = st.read(ctx, nil, vs)
+			st.stored, found, err = st.read(ctx, nil, vs, true) // a replica with this claim has all earlier steps
 		}
 		if err == nil && !found {
 			st.stored, found, err = st.replace(ctx, nil, vs, steplog.Whole("", text), text)
@@ -121,7 +121,7 @@ func (st *stepStore) replace(ctx context.Context, tx driver.Execer, vs *schema.V
 	case found:
 		return text, true, nil
 	}
-	column, found, err = st.read(ctx, tx, vs)
+	column, found, err = st.read(ctx, tx, vs, false)
 	if err == nil && p.OldSize > 0 && steplog.Head(column) == p.OldHead { // an operator or a trigger has edited it
 		return st.replace(ctx, tx, vs, steplog.Whole(p.OldHead, text), text)
 	}
@@ -129,15 +129,21 @@ func (st *stepStore) replace(ctx context.Context, tx driver.Execer, vs *schema.V
 }
 
 // read returns the column. Its results are those of [stepStore.replace].
-func (st *stepStore) read(ctx context.Context, tx driver.Execer, vs *schema.Values) (column string, found bool, err error) {
-	read := st.r.sess.stmts.Steps.Read
-	err = st.run(ctx, tx, driver.Step{SQL: read.SQL, Args: read.Args(vs), ByID: true, Rows: func(rows driver.Rows) error {
+func (st *stepStore) read(ctx context.Context, tx driver.Execer, vs *schema.Values, mayLag bool) (column string, found bool, err error) {
+	s := st.r.sess
+	read := s.stmts.Steps.Read
+	step := driver.Step{SQL: read.SQL, Args: read.Args(vs), ByID: true, Rows: func(rows driver.Rows) error {
 		found = rows.Next()
 		if !found {
 			return nil
 		}
 		return rows.Scan(&column)
-	}})
+	}}
+	if tx != nil || mayLag || s.queue.DB.OneWriter {
+		err = st.run(ctx, tx, step)
+	} else {
+		err = Primary(s.queue.DB).Batch(ctx, []driver.Step{step})
+	}
 	return column, found, err
 }
 

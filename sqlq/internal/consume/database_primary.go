@@ -1,0 +1,124 @@
+package consume
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+
+	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+)
+
+// A proxy may send a plain read to a replica that lags. No such read may end, drop or delete anything:
+// either the write repeats its condition, or the read goes through [Primary]. A locking read, and any read
+// that follows it or a write in a transaction, reaches the primary by itself.
+
+// replicator is a dialect whose servers can have replicas.
+type replicator interface {
+	// OnPrimary returns the steps of a transaction that runs reads on the primary, or fails.
+	OnPrimary(reads []driver.Step) []driver.Step
+	// ReadOnly reports whether err is such a failure.
+	ReadOnly(err error) bool
+	// ReplicaCheck returns a query that a proxy treats as a plain read. Its result is true on a replica.
+	ReplicaCheck() string
+	// ReplicaFix names the settings that keep reads on the primary.
+	ReplicaFix() string
+}
+
+// Primary returns an Execer whose reads see every commit. If one reaches a replica anyway, its error
+// matches [sqlcall.ErrReplica].
+func Primary(db *Database) driver.Execer {
+	if d, ok := db.Dialect.(replicator); ok {
+		return primary{db.DB, d}
+	}
+	return db.DB
+}
+
+// Reader returns the Execer for frequent reads that are safe on a replica, but would delay work or
+// weaken its order. It is [Primary] once a replica is known to answer reads.
+func Reader(db *Database) driver.Execer {
+	if db.readsReplica.Load() {
+		return Primary(db)
+	}
+	return db.DB
+}
+
+// Confirm calls read on the pool, and again on the primary if its error matches missing. If only a replica
+// answers, the result matches both missing and [sqlcall.ErrReplica].
+func Confirm[T any](db *Database, missing error, read func(driver.Execer) (T, error)) (T, error) {
+	found, err := read(db.DB)
+	if _, replicates := db.Dialect.(replicator); !replicates || !errors.Is(err, missing) {
+		return found, err
+	}
+	confirmed, failed := read(Primary(db))
+	if errors.Is(failed, sqlcall.ErrReplica) {
+		return found, fmt.Errorf("%w, but %w", err, sqlcall.ErrReplica)
+	}
+	return confirmed, failed
+}
+
+type primary struct {
+	driver.Execer
+	dialect replicator
+}
+
+func (p primary) Batch(ctx context.Context, reads []driver.Step) error {
+	err := p.Execer.Batch(ctx, p.dialect.OnPrimary(reads))
+	if p.dialect.ReadOnly(err) {
+		return fmt.Errorf("%w: %w", sqlcall.ErrReplica, err)
+	}
+	if unsure, ok := errors.AsType[*driver.UnsureError](err); ok { // there was nothing to commit
+		return unsure.Unwrap()
+	}
+	return err
+}
+
+// Query needs one round trip, like Batch. It suspends that call while the caller reads the rows.
+func (p primary) Query(ctx context.Context, sql string, args ...any) (driver.Rows, error) {
+	r := new(suspendedRows)
+	next, resume := iter.Pull(func(yield func(driver.Rows) bool) {
+		r.result = p.Batch(ctx, []driver.Step{{SQL: sql, Args: args, Rows: func(rows driver.Rows) error {
+			yield(rows)
+			return nil
+		}}})
+	})
+	r.resume = resume
+	if r.Rows, _ = next(); r.Rows == nil {
+		return nil, r.Close()
+	}
+	return r, nil
+}
+
+type suspendedRows struct {
+	driver.Rows
+	resume func()
+	result error // of the batch; set by resume
+}
+
+func (r *suspendedRows) Close() error {
+	r.resume()
+	return r.result
+}
+
+// checkForReplica warns once if a plain read reaches a replica, while the primary is available. A proxy may
+// route only some reads there, so call it again when a read has proved to be old.
+func (db *Database) checkForReplica(ctx context.Context) {
+	d, ok := db.Dialect.(replicator)
+	if !ok || db.readsReplica.Load() {
+		return
+	}
+	var replica bool
+	_, err := driver.QueryOne(ctx, sharedQueries{db.DB}, d.ReplicaCheck(), nil, &replica)
+	if err == nil && replica { // a privileged user can also work on a read-only server
+		_, err = driver.QueryOne(ctx, Primary(db), d.ReplicaCheck(), nil, &replica)
+		if err == nil && !replica && !db.readsReplica.Swap(true) {
+			logs.For(ctx, cmp.Or(logs.Of(ctx), db.Logger)).Warn("reads reach a replica; its lag delays jobs", "hint", d.ReplicaFix())
+		}
+	}
+	if db.Answered(err) && !errors.Is(err, sqlcall.ErrReplica) { // the next statement reports an outage
+		WarnOnce(db, "", "cannot check whether reads reach a replica", "error", err, "hint", d.ReplicaFix())
+	}
+}
