@@ -20,7 +20,7 @@ SQL_PKGS = ./sqlq/outbox ./sqlq/internal/... ./sqlq/control ./sqlq/inbox ./sqlq/
 
 postgres_PKGS = ./sqlq/postgres $(SQL_PKGS) ./examples/sql-... ./examples/orms
 postgres_SERVICES = postgres pgbouncer
-postgres_LONG = postgres-15 postgres-fault
+postgres_LONG = postgres-15 postgres-fault pgpool
 
 mysql_PKGS = ./sqlq/mysql $(SQL_PKGS)
 mysql_SERVICES = mysql
@@ -37,7 +37,7 @@ sqlite_PKGS = ./sqlq/sqlite $(SQL_PKGS)
 shared_PKGS = ./sqlq/outbox ./internal/e2e/checker ./job ./docs ./sqlq/inbox \
 	$(filter-out $(shell go list ./rabbit ./pulsar/... ./kafka/... ./sqlq/postgres ./sqlq/mysql ./sqlq/sqlite $(soak_PKGS)),$(shell go list work))
 shared_SERVICES = rabbit rabbit-310 rabbit-40 rabbit-fault postgres mysql mariadb pulsar kafka chromium
-shared_LONG = postgres-cluster rabbit-cluster kafka-cluster prometheus postgres-fault mysql-fault mariadb-fault rabbit-soak pulsar-soak
+shared_LONG = postgres-cluster pgpool rabbit-cluster kafka-cluster prometheus postgres-fault mysql-fault mariadb-fault rabbit-soak pulsar-soak
 
 # The soak test runs in the long suite only.
 soak_PKGS = ./internal/e2e/soak

@@ -63,6 +63,9 @@ const (
 	// database "sessions", where it pools sessions.
 	PgBouncer Service = "pgbouncer"
 
+	// Pgpool is Pgpool-II. It sends every read that it can to a standby that lags by 2 s.
+	Pgpool Service = "pgpool"
+
 	Pulsar   Service = "pulsar" // requires a token: see PulsarToken
 	Pulsar30 Service = "pulsar-30"
 
@@ -112,6 +115,7 @@ var variables = map[Service]string{
 	MariaDBSoak:   "SETTLE_MARIADB_SOAK_DSN",
 	PulsarSoak:    "SETTLE_PULSAR_SOAK_URL",
 	PgBouncer:     "SETTLE_PGBOUNCER_DSN",
+	Pgpool:        "SETTLE_PGPOOL_DSN",
 	Pulsar:        "SETTLE_PULSAR_URL",
 	Pulsar30:      "SETTLE_PULSAR_30_URL",
 	PulsarFault:   "SETTLE_PULSAR_FAULT_URL",

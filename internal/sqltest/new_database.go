@@ -46,8 +46,12 @@ func NewDatabaseOn(t testing.TB, kind string, server services.Service) string {
 		return filepath.Join(t.TempDir(), "home.db")
 	case Postgres:
 		url := services.URL(t, server)
+		direct := url
+		if server == services.Pgpool { // it can hang on a text with several statements
+			direct = BehindPgpool(t, url)
+		}
 		run := func(text string) {
-			c, err := pgx.Connect(context.Background(), url)
+			c, err := pgx.Connect(context.Background(), direct)
 			require.NoError(t, err)
 			defer c.Close(context.Background())
 			_, err = c.Exec(context.Background(), text)
@@ -72,4 +76,11 @@ func NewDatabaseOn(t testing.TB, kind string, server services.Service) string {
 	run("CREATE DATABASE " + name)
 	t.Cleanup(func() { run("DROP DATABASE " + name) })
 	return url[:strings.LastIndexByte(url, '/')+1] + name
+}
+
+// BehindPgpool returns the address of the primary behind a URL of [services.Pgpool]. It has the next port.
+func BehindPgpool(t testing.TB, url string) string {
+	config, err := pgx.ParseConfig(url)
+	require.NoError(t, err)
+	return strings.Replace(url, fmt.Sprint(":", config.Port), fmt.Sprint(":", config.Port+1), 1)
 }

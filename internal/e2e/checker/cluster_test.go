@@ -89,10 +89,14 @@ func newCluster(t *testing.T, c config, server services.Service, random *rand.Ra
 		s.Name = "public/default/" + s.Name
 	}
 	cl := &cluster{setup: s, proxied: s, server: server, t: t, random: random, history: history.New(s.model())}
-	if c.has(slowDatabase) {
+	switch {
+	case c.has(slowDatabase):
 		cl.slowLine = faults.ProxyDatabase(t, s.DatabaseURL)
 		cl.databaseLine = cl.slowLine.Line
-	} else if s.Database != sqltest.SQLite {
+	case c.has(laggingReads):
+		cl.databaseLine = faults.Proxy(t, behindStandby(t, &cl.setup, server))
+		s = cl.setup
+	case s.Database != sqltest.SQLite:
 		cl.databaseLine = faults.Proxy(t, s.DatabaseURL)
 	}
 	if cl.databaseLine != nil {

@@ -95,6 +95,9 @@ const (
 	// These occur only with appOn and in slowRuns.
 	defaultTimes feature = "the default lease and session timeout"
 	slowDatabase feature = "a slow database" // with the default pools and polls, or those of inProduction
+
+	// This occurs only in TestHistory_WithLaggingReads.
+	laggingReads feature = "a lagging standby"
 )
 
 // dimensions lists the choices of a configuration. The empty feature leaves a dimension off.
