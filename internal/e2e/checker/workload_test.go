@@ -274,6 +274,7 @@ func (w *workload) recordEffects() {
 // rules then explain.
 func (w *workload) drain() bool {
 	pending := -1
+	spent := 0 // a message may need longer than the patience to use all of its attempts
 	spawned := w.spawned
 	progressed := 0
 	patience := 2 * history.Starvation
@@ -295,8 +296,9 @@ func (w *workload) drain() bool {
 		if left == 0 && !w.history.LacksRunAtStart() {
 			return true
 		}
-		if left != pending || w.Config.has(crashLimit) && w.spawned != spawned {
+		if left != pending || w.history.SpentAttempts() > spent || w.Config.has(crashLimit) && w.spawned != spawned {
 			spawned = w.spawned
+			spent = w.history.SpentAttempts()
 			pending = left
 			progressed = round
 		}

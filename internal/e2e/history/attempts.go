@@ -35,6 +35,18 @@ func checkAttempts(h *History, report report) {
 
 func (h *History) attemptLimit(m *message) int { return cmp.Or(m.AttemptLimit, h.MaxAttempts) }
 
+// SpentAttempts returns the attempts that all messages have used, each up to its limit.
+func (h *History) SpentAttempts() (total int) {
+	for _, m := range h.messages {
+		highest := 0
+		for _, r := range m.runs {
+			highest = max(highest, h.Events[r.start].Attempt)
+		}
+		total += min(highest, h.attemptLimit(m))
+	}
+	return total
+}
+
 // lifeStart returns the position from which the attempts of m count at a later position.
 func (h *History) lifeStart(m *message, at int) int {
 	start := m.published
