@@ -24,8 +24,6 @@ const (
 	// depthTimeout limits the depth queries, so that an unavailable server does not block a
 	// collection.
 	depthTimeout = 3 * time.Second
-	// depthSpread is the time within which all depth queries of a collection start.
-	depthSpread = time.Second
 )
 
 // depthQuery reads the depth of one queue. Each collection works on a copy, which holds the result.
@@ -199,29 +197,20 @@ func (t *Telemetry) observeConsumers(o metric.Observer, p *place, s *totals) {
 
 var depthTask = outage.Task{Name: "reading the backlog for metrics", Effect: "the queue's depth and age are missing from the metrics"}
 
-// readDepths queries the servers concurrently. Tables take turns unless they are slow, because each
-// concurrent query would keep a connection open in an idle process.
+// readDepths queries the servers concurrently. The queues of a table then share their statements.
 func (t *Telemetry) readDepths(ctx context.Context, depths []depthQuery) {
 	limited, cancel := context.WithTimeout(ctx, depthTimeout)
 	defer cancel()
 	var queries sync.WaitGroup
 	for i := range depths {
 		d := &depths[i]
-		done := make(chan struct{})
 		queries.Go(func() {
-			defer close(done)
 			d.depthResult = d.place.depth.get(limited, func(query context.Context) (settle.Depth, error) {
 				depth, err := d.read(query)
 				d.place.depthCheck.Record(ctx, t.queues.logger.With("queue", d.place.name), depthTask, err)
 				return depth, err
 			})
 		})
-		if backends[d.place.Broker].table {
-			select {
-			case <-done:
-			case <-time.After(depthSpread / time.Duration(len(depths))):
-			}
-		}
 	}
 	queries.Wait()
 }

@@ -3,7 +3,6 @@ package settleotel_test
 import (
 	"context"
 	"fmt"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -32,18 +31,15 @@ func TestDepth_ReusesLargeCountsAndReportsTheirAge(t *testing.T) {
 	})
 }
 
-func TestDepth_QueriesTablesInTurnAndPassesABlockedOne(t *testing.T) {
+func TestDepth_PassesABlockedTable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newMeasured(t)
 		m.Depth(settle.Place{Broker: "postgres", Queue: "locked"}, func(ctx context.Context) (settle.Depth, error) {
 			<-ctx.Done()
 			return settle.Depth{}, ctx.Err()
 		})
-		var running atomic.Int64
 		for i := range 10 {
 			m.Depth(settle.Place{Broker: "postgres", Queue: fmt.Sprint("jobs", i)}, func(ctx context.Context) (settle.Depth, error) {
-				assert.EqualValues(t, 1, running.Add(1), "concurrent queries")
-				defer running.Add(-1)
 				time.Sleep(10 * time.Millisecond)
 				return settle.Depth{Ready: new(1)}, ctx.Err()
 			})

@@ -79,11 +79,13 @@ func TestCachedCounts_AreCurrentWithoutPermissionAndAfterAnOperatorsChange(t *te
 		q := sqltest.Create(t, db, sqlq.Jobs("jobs", "main"))
 		addJobs(t, q, 1100)
 		ctx, usage := countcache.Allow(t.Context())
+		began := time.Now()
 		counts(t, ctx, q)
+		counted := time.Now()
 		addJobs(t, q, 100)
 		assert.Equal(t, []int{1200, 1200, 1200, 1200, 1200}, counts(t, t.Context(), q))
 		assert.Equal(t, []int{1100, 1100, 1100, 1100, 1100}, counts(t, ctx, engine.NewQueue(db, q.Table())))
-		assert.Equal(t, time.Now(), usage.Oldest())
+		assert.WithinRange(t, usage.Oldest(), began, counted)
 
 		first := func(state sqlq.JobState) []string {
 			page, err := q.Jobs(ctx, sqlq.JobQuery{JobFilter: sqlq.JobFilter{State: state, DeadLetter: "main.dead"}, Limit: 1})

@@ -30,9 +30,11 @@ func TestPolledDepth_ReusesTheLayout(t *testing.T) {
 			require.Equal(t, []int{1, 0}, []int{*depth.Ready, *depth.Dead})
 			return counter.Calls.Swap(0)
 		}
+		alone := queries(t.Context())
+		time.Sleep(time.Minute)
 		full := queries(polling)
 		assert.Less(t, queries(polling), full)
-		assert.Equal(t, full, queries(t.Context()), "other callers")
+		assert.Equal(t, alone, queries(t.Context()), "other callers")
 		time.Sleep(time.Minute)
 		assert.Equal(t, full, queries(polling), "the layout expires")
 

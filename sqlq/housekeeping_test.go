@@ -19,6 +19,7 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/schedule"
 )
@@ -76,6 +77,7 @@ func (p slowPool) Conn(ctx context.Context) (engine.Conn, error) {
 // that of digest.
 func runSlowApp(t *testing.T, db *engine.Database, server *slowServer, queues int, handle func(context.Context)) *app.App[*engine.Queue] {
 	m := newAppDB(db)
+	m.db.SessionsVary = db.SessionsVary
 	m.db.DB = slowPool{db.DB, server}
 	m.db.Durable = slowPool{db.Durable, server}
 	a := app.New(m, app.Config{Logger: sqltest.Quiet, KeepDead: time.Hour})
@@ -113,10 +115,11 @@ func TestHousekeeping_OfManyQueuesTakesTwoConnections(t *testing.T) {
 	})
 }
 
-// Taking turns would need longer than Runtime.StartTimeout.
+// Queues whose sessions vary share no statement, and taking turns would need longer than Runtime.StartTimeout.
 func TestHousekeeping_StartsInTimeOnASlowDatabase(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := open(t, sqltest.Postgres)
+		db.SessionsVary = true
 		server := &slowServer{delay: func(string) time.Duration { return 150 * time.Millisecond }}
 		runSlowApp(t, db, server, 40, func(context.Context) {})
 		assert.Greater(t, server.takePeak(), 2)
@@ -126,6 +129,10 @@ func TestHousekeeping_StartsInTimeOnASlowDatabase(t *testing.T) {
 func TestHousekeeping_HungPurgesDelayNoJobOrCancellation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := open(t, sqltest.Postgres)
+		for i := range 12 {
+			require.NoError(t, sqltest.Create(t, db, sqlq.Jobs("jobs", fmt.Sprint("q", i))).Publish(t.Context(), settle.Message{}))
+		}
+		sqltest.Exec(t, db, "UPDATE jobs SET processed_at = '1999-01-01', final_state = 'succeeded'")
 		var hung atomic.Int64
 		server := &slowServer{delay: func(text string) time.Duration {
 			if strings.Contains(text, "processed_at") && strings.Contains(text, "ORDER BY t.") && strings.Contains(text, "LIMIT 500") {

@@ -3,6 +3,7 @@ package sqlq_test
 import (
 	"context"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -13,7 +14,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
-	readings "github.com/settlemq/settle/internal/backlog"
+	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -82,37 +83,42 @@ func TestIdleApp_CostDoesNotGrowWithQueues(t *testing.T) {
 	assert.Less(t, idleAppCalls(t, 2+more), idleAppCalls(t, 2)+5*more, "separate readings cost 18 calls per queue")
 }
 
-func TestIdleDepth_SharesAQueryAndStaysCurrent(t *testing.T) {
+func TestIdleDepth_SharesQueriesAndStaysCurrent(t *testing.T) {
 	onEachServer(t, func(t *testing.T, db *engine.Database, m *appDB) {
 		queues := make(map[string]*engine.Queue)
-		for _, name := range []string{"a", "b", "c"} {
+		for _, name := range []string{"a", "b", "c", "d", "e"} {
 			queues[name] = m.Queue(sqlq.Jobs("jobs", name))
 		}
-		var series readings.Series
-		round := func() (calls int) {
-			ctx := readings.WithRound(t.Context(), series.Next())
-			for name, q := range queues {
-				want, err := q.Depth(t.Context(), name+".dead")
+		polling, _ := countcache.Allow(t.Context())
+		poll := func(names ...string) (calls int64) {
+			want := make([]settle.Depth, len(names))
+			for i, name := range names {
+				var err error
+				want[i], err = queues[name].Depth(t.Context(), name+".dead")
 				require.NoError(t, err)
-				m.calls.Store(0)
-				got, err := q.Depth(ctx, name+".dead")
-				require.NoError(t, err)
-				assert.Equal(t, want, got, name)
-				calls += int(m.calls.Load())
 			}
-			return calls
+			m.calls.Store(0)
+			var readers sync.WaitGroup
+			for i, name := range names {
+				readers.Go(func() {
+					got, err := queues[name].Depth(polling, name+".dead")
+					assert.NoError(t, err)
+					assert.Equal(t, want[i], got, name)
+				})
+			}
+			readers.Wait()
+			return m.calls.Load()
 		}
-		round()
 		dead := m.Queue(sqlq.Jobs("jobs", "a.dead"))
 		require.NoError(t, dead.Publish(t.Context(), settle.Message{}))
-		assert.Equal(t, 1, round())
+		assert.Equal(t, poll("a"), poll("a", "b", "c", "d", "e"))
 
 		require.NoError(t, dead.Publish(t.Context(), make([]settle.Message, 210)...))
 		require.NoError(t, queues["b"].Publish(t.Context(), settle.Message{Delay: time.Hour}))
-		round()
+		poll("a", "b", "c", "d", "e")
 
 		sqltest.Exec(t, db, "DROP TABLE jobs")
-		_, err := queues["c"].Depth(readings.WithRound(t.Context(), series.Next()), "c.dead")
+		_, err := queues["c"].Depth(polling, "c.dead")
 		assert.ErrorContains(t, err, "no such table")
 	})
 }

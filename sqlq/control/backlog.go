@@ -6,6 +6,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -27,6 +28,8 @@ const (
 	sampleBudget  = time.Second      // of each report; the remaining queues go first in the next
 	sampleTimeout = 4 * time.Second
 	sampleBackoff = 30 * time.Second // after an error
+
+	sampledTogether = 32 // queues; those of one table share their statements
 )
 
 var (
@@ -103,33 +106,52 @@ func (r *reporter) sample(running context.Context) {
 		g.inform(slots, steps)
 	}
 	steps[0].add(steps[1])
-	began := time.Now()
-	round := r.readings.Next()
 	maps.DeleteFunc(r.due, func(name string, _ time.Time) bool { return sources[name].Source == nil })
-	for _, name := range slices.SortedFunc(maps.Keys(sources), func(a, b string) int { return r.due[a].Compare(r.due[b]) }) {
-		last := cmp.Or(steps[0][name], new(tally)).Last
-		q := sources[name]
-		q.values = backlog.WithRound(q.values, round)
-		taken := last.By != "" && last.By != q.by && r.store.now().Sub(last.At) < takeOverAfter
-		if taken || began.Before(r.due[name]) || time.Since(began) > sampleBudget {
-			continue
+	last := func(name string) sample { return cmp.Or(steps[0][name], new(tally)).Last }
+	began := time.Now()
+	names := slices.SortedFunc(maps.Keys(sources), func(a, b string) int { return r.due[a].Compare(r.due[b]) })
+	names = slices.DeleteFunc(names, func(name string) bool {
+		s := last(name)
+		taken := s.By != "" && s.By != sources[name].by && r.store.now().Sub(s.At) < takeOverAfter
+		return taken || began.Before(r.due[name])
+	})
+	for part := range slices.Chunk(names, sampledTogether) {
+		if time.Since(began) > sampleBudget {
+			return
 		}
-		d, err := r.readDepth(ctx, name, q)
-		r.due[name] = time.Now()
-		if err != nil {
-			r.due[name] = time.Now().Add(sampleBackoff)
-			if q.watch != nil {
-				q.watch.DepthFailed(err)
+		depths := make([]settle.Depth, len(part))
+		errs := make([]error, len(part))
+		var reading sync.WaitGroup
+		for i, name := range part {
+			reading.Go(func() { depths[i], errs[i] = r.readDepth(ctx, name, sources[name]) })
+		}
+		reading.Wait()
+		for i, name := range part {
+			if errs[i] != nil {
+				r.sampleFailed(name, sources[name], errs[i])
+			} else {
+				r.recordDepth(ctx, name, sources[name], depths[i], last(name))
 			}
-			continue
 		}
-		s := newSample(d, r.store.now().UTC(), q.by)
-		s.Shared = r.sharedCountsOf(ctx, q, d)
-		if q.by == "" && s.Depth.Running > 0 && !s.depth().MovedSince(last.depth()) {
-			s.Progress = r.readProgress(ctx, name, q)
-		}
-		r.record(s.At, name, &tally{Backlog: s.Backlog, Age: s.Age, Last: s})
 	}
+}
+
+func (r *reporter) sampleFailed(name string, q depthSource, err error) {
+	r.due[name] = time.Now().Add(sampleBackoff)
+	if q.watch != nil {
+		q.watch.DepthFailed(err)
+	}
+}
+
+// recordDepth adds the sample that follows last to a queue's history.
+func (r *reporter) recordDepth(ctx context.Context, name string, q depthSource, d settle.Depth, last sample) {
+	r.due[name] = time.Now()
+	s := newSample(d, r.store.now().UTC(), q.by)
+	s.Shared = r.sharedCountsOf(ctx, q, d)
+	if q.by == "" && s.Depth.Running > 0 && !s.depth().MovedSince(last.depth()) {
+		s.Progress = r.readProgress(ctx, name, q)
+	}
+	r.record(s.At, name, &tally{Backlog: s.Backlog, Age: s.Age, Last: s})
 }
 
 // readDepth returns the depth of a queue, and warns of a failure. If only the dead letters cannot be

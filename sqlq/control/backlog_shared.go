@@ -3,7 +3,6 @@ package control
 import (
 	"context"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -107,7 +106,7 @@ func (g *queueGate) SharedDepth(ctx context.Context, request *gate.DepthRequest)
 type latestSamples struct {
 	check outage.Check
 
-	mu     sync.Mutex // guards the fields below; held during the query
+	turn   chan struct{} // its token guards the fields below, and is held during the query
 	read   time.Time
 	queues tallies
 }
@@ -115,8 +114,12 @@ type latestSamples struct {
 // latestSample returns the latest sample of a queue. It is zero if there is none, or after an error.
 func (c *Control) latestSample(ctx context.Context, queue string) sample {
 	l := &c.samples
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	select {
+	case l.turn <- struct{}{}:
+		defer func() { <-l.turn }()
+	case <-ctx.Done():
+		return sample{}
+	}
 	if time.Since(l.read) >= keepSamples {
 		brief, cancel := context.WithTimeout(ctx, samplesTimeout)
 		defer cancel()

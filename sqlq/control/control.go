@@ -62,6 +62,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/gather"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq"
@@ -115,7 +116,9 @@ type Control struct {
 	checked atomic.Bool // the warnings about the pool were logged
 	unknown sync.Map    // the unknown names that were logged
 
-	sourceCheck, shareCheck, listCheck outage.Check
+	joining gather.Group[struct{}, *registration]
+
+	sourceCheck, shareCheck, listCheck, insertCheck outage.Check
 }
 
 var _ settle.Control = (*Control)(nil)
@@ -129,8 +132,9 @@ func New(db DB, o Options) *Control {
 		store: store{Table: table.Table{
 			Schema: o.Schema, Name: cmp.Or(o.Table, DefaultTable), Kind: "control", Columns: columns, ErrMissing: ErrNoTable,
 		}},
-		lease:  cmp.Or(o.Lease, defaultLease),
-		logger: logs.OrInherited(o.Logger),
+		samples: latestSamples{turn: make(chan struct{}, 1)},
+		lease:   cmp.Or(o.Lease, defaultLease),
+		logger:  logs.OrInherited(o.Logger),
 	}
 	c.reports.disabled = o.DisableReports
 	c.reports.version = o.Version

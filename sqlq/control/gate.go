@@ -9,12 +9,10 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/symptom"
-	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -74,30 +72,19 @@ func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (ga
 	if c.invalid != nil {
 		return nil, c.invalid
 	}
-	ctx, end := consume.Admit(ctx, c.store.DB, admission.Start, c.store.Name, 0)
-	defer end()
-	var warnings []error
-	if !c.checked.Load() {
-		warnings = c.store.PoolWarnings(ctx)
-	}
-	state, err := c.register(ctx, m)
+	state, snap, err := c.register(ctx, m)
 	if isInvalidRow(err) { // load reports it
 		state = queueState{Name: text(m.Queue)}
 		state.addFormer(text(m.Former))
 	} else if err != nil {
 		return nil, err
 	}
-	if !c.checked.Swap(true) {
-		for _, w := range warnings {
-			c.logger.Warn("control: guarantee weakened", "error", w)
-		}
-	}
 	g := &queueGate{
 		control: c, member: m, id: schema.NewID(), state: state, throttle: gate.NoThrottle,
 		kick: make(chan struct{}, 1), stopped: make(chan struct{}), scopes: make(map[scopeKey]*scope),
 		invalidRow: symptom.NewReporter(ctx),
 	}
-	if err := c.load(ctx, []*queueGate{g}); err != nil {
+	if err := c.apply(ctx, snap, g); err != nil {
 		return nil, err
 	}
 	c.recordSource(ctx, g)

@@ -5,11 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/spelling"
 )
 
@@ -75,7 +75,23 @@ func (q *queueState) absorb(other queueState) {
 // skips invalid rows, which only concern their own queues.
 func (c *Control) states(ctx context.Context, ids ...string) (all []queueState, revision int64, err error) {
 	snap, err := c.store.read(ctx, queuesParent, ids...)
-	for id, r := range snap.rows {
+	if err != nil {
+		return nil, 0, err
+	}
+	return c.statesIn(snap, ids...)
+}
+
+// statesIn is like states for the rows of a snapshot.
+func (c *Control) statesIn(snap snapshot, ids ...string) (all []queueState, revision int64, err error) {
+	wanted := ids
+	if len(ids) == 0 {
+		wanted = slices.Collect(maps.Keys(snap.rows))
+	}
+	for _, id := range wanted {
+		r, exists := snap.rows[id]
+		if !exists {
+			continue
+		}
 		var state queueState
 		if invalid := c.store.decode(id, r, &state); invalid == nil {
 			all = append(all, state)
@@ -85,18 +101,23 @@ func (c *Control) states(ctx context.Context, ids ...string) (all []queueState, 
 		}
 	}
 	slices.SortFunc(all, func(a, b queueState) int { return cmp.Compare(a.Name, b.Name) })
-	return all, revision, err
+	return all, revision, nil
 }
 
 // inherit adds the state of q's former names to q, and returns the sum of their revisions. usageID
 // is the parent of q's usage rows: a former name with limits is counted together with the processes
-// of the older release.
-func (c *Control) inherit(ctx context.Context, q *queueState) (usageID string, revision int64, err error) {
+// of the older release. snap is used if it has all queues.
+func (c *Control) inherit(ctx context.Context, snap snapshot, q *queueState) (usageID string, revision int64, err error) {
 	ids := q.ids()
 	if len(ids) == 1 {
 		return ids[0], 0, nil
 	}
-	formers, revision, err := c.states(ctx, ids[1:]...)
+	if !snap.whole {
+		if snap, err = c.store.read(ctx, queuesParent, ids[1:]...); err != nil {
+			return "", 0, err
+		}
+	}
+	formers, revision, err := c.statesIn(snap, ids[1:]...)
 	for _, former := range formers {
 		if len(former.Limits) > 0 {
 			usageID = cmp.Or(usageID, digest(string(former.Name)))
@@ -105,52 +126,6 @@ func (c *Control) inherit(ctx context.Context, q *queueState) (usageID string, r
 		q.absorb(former)
 	}
 	return cmp.Or(usageID, ids[0]), revision, err
-}
-
-// register records that a runtime consumes the member's queue, and returns the queue's state. The
-// write may fail if the queue is already known, so that a consumer with read access obeys its pause.
-func (c *Control) register(ctx context.Context, m gate.Member[*settle.Delivery]) (own queueState, err error) {
-	all, _, err := c.states(ctx)
-	if err != nil {
-		return own, err
-	}
-	// Other spellings matter only if the spelling has just changed. Otherwise their rows are obsolete.
-	isNew := !slices.ContainsFunc(all, func(q queueState) bool { return q.Known && (q.Name == text(m.Queue) || q.Name == text(m.Former)) })
-	former := []text{text(m.Former)}
-	for _, q := range all {
-		if isNew && m.IsSpelling != nil && m.IsSpelling(string(q.Name)) {
-			former = append(former, q.Name)
-		}
-	}
-	writeErr := c.update(ctx, m.Queue, func(q *queueState) error {
-		q.addFormer(former...)
-		q.Known = true
-		q.Current = true
-		own = *q
-		return nil
-	})
-	if writeErr != nil && (isNew || !own.Known) {
-		return own, writeErr
-	}
-	all, _, err = c.states(ctx) // of two queues that register concurrently, at least one sees the other
-	if err != nil {
-		return own, err
-	}
-	if writeErr != nil {
-		c.logger.Warn("control: recording the queue's name failed", "queue", m.Queue, "error", writeErr,
-			"hint", "pauses apply, but limits and worker reports need write access to the control table")
-	}
-	inUse := slices.ContainsFunc(all, func(q queueState) bool { return own.obeys(q.Name) && (q.Current || q.Paused || len(q.Limits) > 0) })
-	if i := slices.IndexFunc(all, own.shares); i >= 0 && (inUse || all[i].obeys(own.Name)) {
-		c.logger.Warn("control: a former name applies to several queues", "queue", m.Queue, "other", string(all[i].Name),
-			"hint", "move its pause and limits to each queue's own name; if it is the name of a table without Schema, set ControlName on the other table")
-	}
-	for _, q := range all {
-		if !q.Known && isPart(q.Name, own.Name) && !slices.ContainsFunc(all, func(other queueState) bool { return other.obeys(q.Name) }) {
-			c.warnUnknown(q.Name, m.Queue)
-		}
-	}
-	return own, nil
 }
 
 var errHasFormer = errors.New("control: the queue has former names")

@@ -154,6 +154,11 @@ func (c *Control) load(ctx context.Context, gates []*queueGate) error {
 	if err != nil {
 		return err
 	}
+	return c.apply(ctx, snap, gates...)
+}
+
+// apply is the part of load that follows the read.
+func (c *Control) apply(ctx context.Context, snap snapshot, gates ...*queueGate) error {
 	for _, g := range gates {
 		err := g.load(ctx, snap)
 		switch {
@@ -189,7 +194,7 @@ func (g *queueGate) load(ctx context.Context, snap snapshot) error {
 	g.mu.Lock()
 	state.addFormer(g.state.Former...) // the older release may have dropped them
 	g.mu.Unlock()
-	usageID, revision, err := g.control.inherit(ctx, &state)
+	usageID, revision, err := g.control.inherit(ctx, snap, &state)
 	if err != nil {
 		return err
 	}

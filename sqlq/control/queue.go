@@ -12,7 +12,6 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/sqlq/internal/consume"
 )
 
 // ErrNoLimit reports that the limit to remove does not exist.
@@ -128,7 +127,7 @@ func (c *Control) update(ctx context.Context, queue string, edit func(*queueStat
 	}
 	id := digest(queue)
 	for try := 1; try <= maxConflicts; try++ {
-		snap, err := c.store.readOn(ctx, consume.Primary(c.store.DB), queuesParent, id) // an old row may seem to need no edit
+		snap, err := c.store.readLatest(ctx, queuesParent, id) // an old row may seem to need no edit
 		if err != nil {
 			return err
 		}
@@ -306,7 +305,7 @@ func (c *Control) describe(ctx context.Context, ids ...string) ([]Queue, error) 
 		if err := c.store.decode(id, r, &state); err != nil {
 			return nil, err
 		}
-		usageID, _, err := c.inherit(ctx, &state)
+		usageID, _, err := c.inherit(ctx, snap, &state)
 		if err != nil {
 			return nil, err
 		}

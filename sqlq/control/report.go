@@ -14,7 +14,6 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/admission"
-	"github.com/settlemq/settle/internal/backlog"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
@@ -152,7 +151,6 @@ type reporter struct {
 
 	depthWarnings throttle.Keyed // by queue
 	historyCheck  outage.Check
-	readings      backlog.Series
 }
 
 // storedReport is the document of a row under workersParent.

@@ -18,6 +18,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/purgepass"
+	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -122,8 +123,9 @@ func (s *store) ref(ctx context.Context) (string, error) {
 
 // snapshot is the result of a read: rows by id, and the database's time in microseconds.
 type snapshot struct {
-	rows map[string]row
-	now  int64
+	rows  map[string]row
+	now   int64
+	whole bool // it has all rows of its parent
 }
 
 // maxIDs is the most rows that one read or swap names.
@@ -147,8 +149,22 @@ func (s *store) readOn(ctx context.Context, ex driver.Execer, parent string, ids
 		}
 		condition = " AND id IN (" + strings.Join(names, ", ") + ")"
 	}
-	return s.queryOn(ctx, ex, "state", condition, args)
+	snap, err := s.queryOn(ctx, ex, "state", condition, args)
+	snap.whole = len(ids) == 0
+	return snap, err
 }
+
+// readLatest is like read, but sees every commit. A consumer that only obeys pauses may have just a replica.
+func (s *store) readLatest(ctx context.Context, parent string, ids ...string) (snapshot, error) {
+	snap, err := s.readOn(ctx, consume.Primary(s.DB), parent, ids...)
+	if errors.Is(err, sqlcall.ErrReplica) {
+		return s.readOn(ctx, s.DB.DB, parent, ids...)
+	}
+	return snap, err
+}
+
+// newRevision is random, so that a row that was deleted and inserted again has a new one.
+func newRevision() int64 { return 1 + rand.Int64N(1<<62) }
 
 // revisions is like read for all queues, without their documents.
 func (s *store) revisions(ctx context.Context) (snapshot, error) {
@@ -201,8 +217,7 @@ func (s *store) swap(ctx context.Context, changes []*change) error {
 	const unchanged = " WHERE parent = :parent AND id = :id AND revision = :from"
 	steps := make([]driver.Step, 0, len(changes))
 	add := func(query string, args schema.Args, applied *bool) error {
-		// Revisions are random, so a row that was deleted and inserted again has a new one.
-		args["to"] = 1 + rand.Int64N(1<<62)
+		args["to"] = newRevision()
 		step, err := s.Step(query, args)
 		step.Touched = func(n int64) { *applied = n > 0 }
 		steps = append(steps, step)

@@ -67,3 +67,10 @@ func (q *Queue) sibling(name string) *Queue {
 func (q *Queue) Queues(ctx context.Context) ([]sqlq.TableQueue, error) {
 	return q.admin.Queues(ctx)
 }
+
+// QueuesWithJob is like [Queue.Queues], but returns only the queues that have a job or a dead letter with the
+// given row id or Message.ID. It sends at most two queries, however many queues there are. Finding a Message.ID
+// scans the table, unless its ID column is text. After an error, the result has the queues found until then.
+func (q *Queue) QueuesWithJob(ctx context.Context, id string) ([]sqlq.TableQueue, error) {
+	return q.admin.QueuesWithJob(ctx, id)
+}

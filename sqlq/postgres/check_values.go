@@ -118,7 +118,7 @@ func (k *checker) groups(ctx context.Context) error {
 			err = l.Named(ctx, k.queries(), k.source, p.Table, p.Column)
 		}
 	}
-	if err != nil || l.Use.Dead == "" {
+	if err != nil || l.Use.Dead == "" || c.Exact == "text" && l.Use.Dead == l.GroupValue+".dead" { // no collation ignores letters
 		return err
 	}
 	var same bool

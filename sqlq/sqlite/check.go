@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/replay"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -54,7 +55,7 @@ func (d dialect) Check(ctx context.Context, db engine.DB, l *engine.Layout, sour
 	if err != nil {
 		return nil, d.Explain(source, err)
 	}
-	warnings, err := d.check(ctx, conn, l, source)
+	warnings, err := d.check(ctx, sharedQueries{conn}, l, source)
 	if err := errors.Join(err, conn.Close()); err != nil {
 		return nil, err
 	}
@@ -72,20 +73,38 @@ func (d dialect) CheckPool(ctx context.Context, db engine.DB, source string) ([]
 	return k.warnings, err
 }
 
-func (d dialect) check(ctx context.Context, conn engine.Conn, l *engine.Layout, source string) ([]error, error) {
-	tx, err := conn.Begin(ctx)
-	if err != nil {
-		return nil, d.Explain(source, err)
-	}
-	// An empty transaction detects neither a read-only file nor a trigger that refers to a missing
-	// object, so run writes that match no row.
-	_, err = tx.Exec(ctx, fmt.Sprintf("DELETE FROM %s WHERE 0", l.Ref()))
+// sharedQueries is a connection whose results are shared by the queues of a table that start together.
+type sharedQueries struct{ engine.Conn }
+
+func (c sharedQueries) Query(ctx context.Context, sql string, args ...any) (engine.Rows, error) {
+	return replay.Query(ctx, sql, args, func() (replay.Rows, error) { return c.Conn.Query(ctx, sql, args...) })
+}
+
+// checkWrites runs writes that match no row. An empty transaction detects neither a read-only file nor
+// a trigger that refers to a missing object.
+func checkWrites(ctx context.Context, conn engine.Conn, l *engine.Layout) error {
+	writes := []string{fmt.Sprintf("DELETE FROM %s WHERE 0", l.Ref())}
 	for _, r := range []engine.Role{engine.RoleAttempt, engine.RoleRetryAfter, engine.RoleLockedUntil, engine.RoleProcessedAt} {
-		if err == nil && l.Has(r) {
-			_, err = tx.Exec(ctx, fmt.Sprintf("UPDATE %s SET %s = NULL WHERE 0", l.Ref(), l.Q(r)))
+		if l.Has(r) {
+			writes = append(writes, fmt.Sprintf("UPDATE %s SET %s = NULL WHERE 0", l.Ref(), l.Q(r)))
 		}
 	}
-	if err := errors.Join(err, tx.Rollback(ctx)); err != nil {
+	return replay.Check(ctx, strings.Join(writes, "; "), func() error {
+		tx, err := conn.Begin(ctx)
+		if err != nil {
+			return err
+		}
+		for _, write := range writes {
+			if _, err = tx.Exec(ctx, write); err != nil {
+				break
+			}
+		}
+		return errors.Join(err, tx.Rollback(ctx))
+	})
+}
+
+func (d dialect) check(ctx context.Context, conn engine.Conn, l *engine.Layout, source string) (_ []error, err error) {
+	if err := checkWrites(ctx, conn, l); err != nil {
 		if missingObject.MatchString(err.Error()) {
 			return nil, &settle.ConfigError{
 				Source: source, Setting: "database", Reason: "rows cannot be updated or deleted: a trigger refers to a missing object", Fix: "create the object that the error names, or drop the trigger", Err: err,
@@ -133,7 +152,7 @@ func (k *checker) checkGroup(ctx context.Context) error {
 
 // checkTimes warns of time columns that contain text.
 func (k *checker) checkTimes(ctx context.Context) error {
-	texts, err := k.d.textTimes(ctx, k.c, k.l)
+	texts, err := k.textTimes(ctx)
 	for _, column := range texts {
 		k.warn("column %q contains text in waiting rows, so they never become due; store microseconds since 1970", column)
 	}
@@ -154,22 +173,12 @@ func queryString(ctx context.Context, db engine.Execer, query string) (string, e
 
 // textTimes returns the time columns in which it finds text. It checks RetryAfter at the end of the
 // index, and LockedUntil in the first due rows.
-func (d dialect) textTimes(ctx context.Context, db engine.Execer, l *engine.Layout) ([]string, error) {
+func (k *checker) textTimes(ctx context.Context) (found []string, err error) {
+	l := k.l
 	const latest = "9223372036854775807" // text sorts after every number
-	var found []string
-	probe := func(r engine.Role, query string) error {
-		s, args, err := engine.CompileFor(d, l, query)
-		if err != nil {
-			return err
-		}
-		rows, err := db.Query(ctx, s, args...)
-		if err != nil {
-			return err
-		}
-		if rows.Next() {
-			found = append(found, l.Column(r).Name)
-		}
-		return errors.Join(rows.Err(), rows.Close())
+	var probes []string
+	probe := func(r engine.Role, query string) {
+		probes = append(probes, fmt.Sprintf("SELECT %d WHERE EXISTS (%s)", r, query))
 	}
 	if l.Has(engine.RoleRetryAfter) {
 		c := "t." + l.Q(engine.RoleRetryAfter)
@@ -178,17 +187,22 @@ func (d dialect) textTimes(ctx context.Context, db engine.Execer, l *engine.Layo
 			query = levels(l) + fmt.Sprintf("SELECT 1 FROM settle_levels AS v WHERE EXISTS (SELECT 1 FROM %s AS t WHERE %s AND t.%s IS v.p AND %s > %s) LIMIT 1",
 				l.Ref(), l.Mine("t"), l.Q(engine.RolePriority), c, latest)
 		}
-		if err := probe(engine.RoleRetryAfter, query); err != nil {
-			return nil, err
-		}
+		probe(engine.RoleRetryAfter, query)
 	}
 	if l.Has(engine.RoleLockedUntil) {
 		first := strings.ReplaceAll(selectDue(l, "", "t."+l.Q(engine.RoleLockedUntil)), ":limit", fmt.Sprint(maxDueScan))
-		if err := probe(engine.RoleLockedUntil, fmt.Sprintf("SELECT 1 FROM (%s) WHERE a > %s LIMIT 1", first, latest)); err != nil {
-			return nil, err
-		}
+		probe(engine.RoleLockedUntil, fmt.Sprintf("SELECT 1 FROM (%s) WHERE a > %s LIMIT 1", first, latest))
 	}
-	return found, nil
+	if len(probes) == 0 {
+		return nil, nil
+	}
+	query, args, err := engine.CompileFor(k.d, l, strings.Join(probes, " UNION ALL "))
+	if err != nil {
+		return nil, err
+	}
+	var role int
+	err = k.eachRow(ctx, []any{&role}, func() { found = append(found, l.Column(engine.Role(role)).Name) }, query, args...)
+	return found, err
 }
 
 // missingIndexes returns the indexes that the table needs and lacks, judging by the query plans.

@@ -163,6 +163,12 @@ func (q Queue) QueueNames(ctx context.Context) ([]string, error) { return q.Queu
 // Use Queues to pair each queue with its dead-letter queue, and [Queue.QueueNames] for a flat list of names.
 func (q Queue) Queues(ctx context.Context) ([]sqlq.TableQueue, error) { return q.Queue.Queues(ctx) }
 
+// QueuesWithJob is like [Queue.Queues], but returns only the queues that have a job or a dead letter with the given row
+// id or Message.ID. See [engine.Queue.QueuesWithJob].
+func (q Queue) QueuesWithJob(ctx context.Context, id string) ([]sqlq.TableQueue, error) {
+	return q.Queue.QueuesWithJob(ctx, id)
+}
+
 // ReleaseUnique frees a key that was published with [settle.Unique].For, so that the next message with that key is
 // enqueued. See [engine.Queue.ReleaseUnique].
 func (q Queue) ReleaseUnique(ctx context.Context, key string) error {

@@ -17,15 +17,15 @@ import (
 // inUnfinishedBatch returns the condition that a row t is a member of an unfinished batch. jobs is
 // the job table, and t may be in its dead-letter table. The condition is empty if the job table has
 // no batches. It looks for the column itself, because a queue's description may omit it.
-func (q *Queue) inUnfinishedBatch(ctx context.Context, jobs, rows *schema.Layout) (condition, column string, err error) {
+func (q *Queue) inUnfinishedBatch(ctx context.Context, ex driver.Execer, jobs, rows *schema.Layout) (condition, column string, err error) {
 	column = schema.FirstOf(q.table.Batch, "batch_id")
 	if _, ok := schema.ColumnsOf(rows)[column]; !ok {
 		return "", "", nil
 	}
 	d := q.db.Dialect
 	batches, parts := schema.BatchTables(jobs.Name)
-	found, err := d.Found(ctx, q.db.DB, jobs.Place(), parts) // the second table to be created
-	if errors.As(err, new(*settle.ConfigError)) {            // no table can have that name
+	found, err := d.Found(ctx, ex, jobs.Place(), parts) // the second table to be created
+	if errors.As(err, new(*settle.ConfigError)) {       // no table can have that name
 		return "", "", nil
 	} else if err != nil || len(found) == 0 {
 		return "", "", err
@@ -37,8 +37,8 @@ func (q *Queue) inUnfinishedBatch(ctx context.Context, jobs, rows *schema.Layout
 
 // spareBatches makes a purge keep the members of unfinished batches, whose final states are yet to
 // be counted.
-func (q *Queue) spareBatches(ctx context.Context, jobs *schema.Layout, p *purge) (*purge, error) {
-	member, _, err := q.inUnfinishedBatch(ctx, jobs, p.l)
+func (q *Queue) spareBatches(ctx context.Context, ex driver.Execer, jobs *schema.Layout, p *purge) (*purge, error) {
+	member, _, err := q.inUnfinishedBatch(ctx, ex, jobs, p.l)
 	if err != nil {
 		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("looking for batches: %w", err))
 	}
@@ -60,7 +60,7 @@ func (at *deadStore) extendBatches(ctx context.Context, todo []*deadRow) error {
 	if len(byQueue) == 0 {
 		return nil
 	}
-	member, column, err := at.q.inUnfinishedBatch(ctx, at.home, at.l)
+	member, column, err := at.q.inUnfinishedBatch(ctx, at.q.db.DB, at.home, at.l)
 	if member == "" {
 		return err
 	}

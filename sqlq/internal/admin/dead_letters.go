@@ -136,6 +136,10 @@ type deadRow struct {
 
 // open reads the tables. If body is not nil, a redrive writes it.
 func (d *deadLetters) open(ctx context.Context, body []byte) (*deadStore, error) {
+	return d.openOn(ctx, d.q.db.DB, body)
+}
+
+func (d *deadLetters) openOn(ctx context.Context, ex driver.Execer, body []byte) (*deadStore, error) {
 	if d.q.invalid != nil {
 		return nil, d.q.invalid
 	}
@@ -145,7 +149,7 @@ func (d *deadLetters) open(ctx context.Context, body []byte) (*deadStore, error)
 	t.Form = nil
 	t.FIFO = false
 	t.Runs = false
-	home, err := schema.LoadLayout(ctx, db.DB, db.Dialect, t, d.q.name)
+	home, err := schema.LoadLayout(ctx, ex, db.Dialect, t, d.q.name)
 	if err != nil {
 		return nil, err
 	}
@@ -162,7 +166,7 @@ func (d *deadLetters) open(ctx context.Context, body []byte) (*deadStore, error)
 		return nil, schema.ConfigError(d.q.name, "DeadLetter", "must not be empty", "pass the group or table named in Options.DeadLetter")
 	case isTable:
 		t.Name = name
-		if at.l, err = schema.LoadLayout(ctx, db.DB, db.Dialect, t, d.Name()); err != nil {
+		if at.l, err = schema.LoadLayout(ctx, ex, db.Dialect, t, d.Name()); err != nil {
 			return nil, err
 		}
 	default:

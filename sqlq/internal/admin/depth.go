@@ -1,13 +1,15 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
+	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/admission"
-	"github.com/settlemq/settle/internal/backlog"
 	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -39,17 +41,30 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 	if q.invalid != nil {
 		return settle.Depth{}, q.invalid
 	}
-	if countcache.UsageOf(ctx) != nil { // the caller polls
-		var end func()
-		ctx, end = consume.Admit(ctx, q.db, admission.Chore, q.table.Name, 0)
-		defer end()
+	known := q.depthLayout.Load()
+	polls := countcache.UsageOf(ctx) != nil
+	if polls && !q.db.SessionsVary && known != nil && time.Since(known.loaded) < keepDepthLayout {
+		depth, err := q.countDepth(ctx, known.Layout, deadLetter)
+		if err == nil || ctx.Err() != nil {
+			return depth, err
+		}
 	}
-	// Tenants see different rows, and SQLite has no round trips to save.
-	if round := backlog.RoundOf(ctx); round != nil && !q.db.SessionsVary && !q.db.OneWriter {
-		return q.depthInRound(ctx, round, deadLetter)
+	var l *schema.Layout
+	load := func(ctx context.Context, db driver.DB) (err error) {
+		l, err = q.loadDepthLayout(ctx, db)
+		return err
 	}
-	r, err := q.readDepth(ctx, deadLetter)
-	return r.Depth, err
+	var err error
+	if polls {
+		err = consume.ReadTable(ctx, q.db, &q.table, "depth", admission.Chore, load)
+	} else {
+		err = load(ctx, q.db.DB)
+	}
+	if err != nil {
+		return settle.Depth{}, err
+	}
+	q.depthLayout.Store(&depthLayout{l, time.Now()})
+	return q.countDepth(ctx, l, deadLetter)
 }
 
 // keepDepthLayout is how long callers that poll the depth reuse the table's layout.
@@ -61,77 +76,103 @@ type depthLayout struct {
 	loaded time.Time
 }
 
-// readDepth counts the queue's rows. It loads the table's layout, unless the caller polls and the
-// previous layout still works.
-func (q *Queue) readDepth(ctx context.Context, deadLetter string) (reading, error) {
-	known := q.depthLayout.Load()
-	polls := countcache.UsageOf(ctx) != nil && !q.db.SessionsVary
-	if polls && known != nil && time.Since(known.loaded) < keepDepthLayout {
-		r, err := q.countDepth(ctx, new(*known.Layout), deadLetter)
-		if err == nil || ctx.Err() != nil {
-			return r, err
-		}
-	}
+func (q *Queue) loadDepthLayout(ctx context.Context, db driver.DB) (*schema.Layout, error) {
 	t := q.table
 	t.Form = nil
-	l, err := schema.LoadLayout(ctx, q.db.DB, q.db.Dialect, t, q.name)
+	l, err := schema.LoadLayout(ctx, db, q.db.Dialect, t, q.name)
 	if err != nil {
-		return reading{}, err
+		return nil, err
 	}
-	if l.Index, err = schema.DialectOf(l).Index(ctx, q.db.DB, l); err != nil {
-		return reading{}, q.depthError(err)
+	if l.Index, err = schema.DialectOf(l).Index(ctx, db, l); err != nil {
+		return nil, q.depthError(err)
 	}
-	q.depthLayout.Store(&depthLayout{new(*l), time.Now()})
-	return q.countDepth(ctx, l, deadLetter)
+	return l, nil
 }
 
 func (q *Queue) depthError(err error) error {
 	return q.db.Dialect.Explain(q.name, fmt.Errorf("reading the depth: %w", err))
 }
 
-// countDepth counts the queue's rows. It changes l.
-func (q *Queue) countDepth(ctx context.Context, l *schema.Layout, deadLetter string) (reading, error) {
-	c := &depthCounter{q: q, db: q.db.DB, l: l}
-	d := reading{live: new(*l)}
+// countDepth counts the queue's rows.
+func (q *Queue) countDepth(ctx context.Context, l *schema.Layout, deadLetter string) (d settle.Depth, _ error) {
+	c := depthCounter{q: q, db: q.db.DB, l: l, polls: countcache.UsageOf(ctx) != nil}
+	if c.polls {
+		c.db = consume.Merged(q.db, admission.Chore, q.table.Name)
+	}
 	due, delayed := c.ranges(ctx)
-	d.Delayed = c.count(ctx, delayed, "")
+	var waitingInPlace int
+	counts := []func(*depthCounter){
+		func(c *depthCounter) { d.Delayed = c.count(ctx, delayed, "") },
+		func(c *depthCounter) { d.Dead = c.dead(ctx, deadLetter) },
+	}
 	if schema.LeaseOf(&q.table) > 0 {
 		free := fmt.Sprintf(" AND (t.%s IS NULL OR %s)", l.Q(schema.RoleLockedUntil), c.toNow(schema.RoleLockedUntil, "<="))
 		running := c.toNow(schema.RoleLockedUntil, ">")
 		if q.table.FIFO && schema.CanMark(l) {
 			running += " AND NOT " + schema.Marked(l, "t.")
-			*d.Delayed = min(*d.Delayed+*c.leased(ctx, due, waitsInPlace(l)), maxDepth)
+			counts = append(counts, func(c *depthCounter) { waitingInPlace = *c.leased(ctx, due, waitsInPlace(l)) })
 		}
-		d.InWork = c.leased(ctx, due, running)
-		d.Ready = c.count(ctx, due, free)
-		d.Age = c.age(ctx, due, free)
+		counts = append(counts,
+			func(c *depthCounter) { d.InWork = c.leased(ctx, due, running) },
+			func(c *depthCounter) { d.Ready = c.count(ctx, due, free) },
+			func(c *depthCounter) { d.Age = c.age(ctx, due, free) })
 	} else {
-		d.Unsettled = c.count(ctx, []indexRange{{}}, "")
+		counts = append(counts, func(c *depthCounter) { d.Unsettled = c.count(ctx, []indexRange{{}}, "") })
 	}
-	if name, isTable := schema.DeadTarget(&q.table, deadLetter); name != "" {
-		if isTable {
-			l.Index = schema.IndexNames{}
-			if c.err == nil {
-				c.err = schema.Rebind(ctx, &l.Table, c.db, name)
-			}
-		} else {
-			l.GroupValue = name
-		}
-		d.dead = l
-		d.Dead = c.count(ctx, []indexRange{{}}, "")
+	if err := c.each(counts); err != nil {
+		return settle.Depth{}, q.depthError(err)
 	}
-	if c.err != nil {
-		return reading{}, q.depthError(c.err)
-	}
+	*d.Delayed = min(*d.Delayed+waitingInPlace, maxDepth)
 	return d, nil
+}
+
+// each runs independent counts, and returns the first error. Those of a caller that polls run concurrently,
+// so that they share round trips.
+func (c *depthCounter) each(counts []func(*depthCounter)) error {
+	if !c.polls || c.q.db.SessionsVary || c.q.db.OneWriter {
+		for _, count := range counts {
+			count(c)
+		}
+		return c.err
+	}
+	copies := slices.Repeat([]depthCounter{*c}, len(counts))
+	var counting sync.WaitGroup
+	for i, count := range counts {
+		counting.Go(func() { count(&copies[i]) })
+	}
+	counting.Wait()
+	for _, done := range copies {
+		c.err = cmp.Or(c.err, done.err)
+	}
+	return c.err
+}
+
+// dead counts the rows of a dead-letter queue. The result is nil without one.
+func (c *depthCounter) dead(ctx context.Context, deadLetter string) *int {
+	name, isTable := schema.DeadTarget(&c.q.table, deadLetter)
+	if name == "" || c.err != nil {
+		return nil
+	}
+	dead := *c
+	dead.l = new(*c.l)
+	if isTable {
+		dead.l.Index = schema.IndexNames{}
+		dead.err = schema.Rebind(ctx, &dead.l.Table, c.db, name)
+	} else {
+		dead.l.GroupValue = name
+	}
+	n := dead.count(ctx, []indexRange{{}}, "")
+	c.err = dead.err
+	return n
 }
 
 // depthCounter counts the rows of a queue. It stops querying after an error.
 type depthCounter struct {
-	q   *Queue
-	db  driver.Execer
-	l   *schema.Layout
-	err error
+	q     *Queue
+	db    driver.Execer
+	l     *schema.Layout
+	polls bool // the caller asks periodically, for many queues together
+	err   error
 }
 
 // indexRange is a contiguous range of rows t in the claim index, which a query reads without
@@ -202,7 +243,14 @@ func (c *depthCounter) matching(ctx context.Context, field, rest string, level a
 	key := countKey(c.first(maxDepth, field, rest), c.l.GroupValue, level)
 	counts, c.err = c.q.countRows(ctx, key, func(limit int) (countcache.Counts, error) {
 		var n, matching int
-		c.one(ctx, "SELECT COUNT(*), COUNT(c.settle_n) FROM ("+c.first(limit, field, rest)+") AS c", level, &n, &matching)
+		text := "SELECT COUNT(*) AS settle_a, COUNT(c.settle_n) AS settle_b FROM (" + c.first(limit, field, rest) + ") AS c"
+		if limit == maxDepth && c.polls { // it would delay the other queues of a merged query
+			call, end := consume.Admit(ctx, c.q.db, admission.Chore, c.q.table.Name, 0)
+			defer end()
+			_, c.err = schema.QueryLevel(call, c.l, c.q.db.DB, text, level, &n, &matching)
+		} else {
+			c.one(ctx, text, level, &n, &matching)
+		}
 		return countcache.Counts{matchingRows: matching, otherRows: n - matching}, c.err
 	})
 	return counts[matchingRows]
@@ -228,7 +276,7 @@ func (c *depthCounter) age(ctx context.Context, due []indexRange, where string) 
 	var age time.Duration
 	for _, s := range due {
 		var at int64
-		c.one(ctx, c.first(1, since, s.where+where+c.order()), s.level, &at)
+		c.one(ctx, c.first(1, since+" AS settle_a", s.where+where+c.order()), s.level, &at)
 		if at > 0 {
 			age = max(age, time.Since(time.UnixMicro(at)))
 		}

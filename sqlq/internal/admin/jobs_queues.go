@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"maps"
 	"regexp"
@@ -32,6 +33,48 @@ func (q *Queue) Queues(ctx context.Context) ([]sqlq.TableQueue, error) {
 	if err != nil {
 		return nil, m.failed("listing queues", err)
 	}
+	return queuesOf(groups), nil
+}
+
+// QueuesWithJob returns the queues of the table whose rows or dead letters have id as their row id or
+// Message.ID. After an error, the result may be incomplete.
+func (q *Queue) QueuesWithJob(ctx context.Context, id string) ([]sqlq.TableQueue, error) {
+	m, err := q.messages(ctx, q.db.DB, "")
+	if err != nil {
+		return nil, err
+	}
+	l := m.l
+	if !l.Has(schema.RoleGroup) {
+		return []sqlq.TableQueue{{}}, nil
+	}
+	var groups []string
+	find := func(step driver.Step, where string, args schema.Args) error {
+		text := fmt.Sprintf("SELECT DISTINCT %s FROM %s AS t WHERE %s", l.Out(schema.RoleGroup, "t"), l.Ref(), where)
+		return (&jobs{messages: m, l: l}).run(ctx, step, text, args, func(rows driver.Rows) error {
+			var group sql.NullString
+			err := rows.Scan(&group)
+			groups = append(groups, group.String)
+			return err
+		})
+	}
+	if ids := l.ParseIDs([]string{id}); len(ids) > 0 {
+		err = find(driver.Step{ByID: true}, l.Among("t"), schema.Args{"among": q.db.Dialect.List(ids)})
+	}
+	c := l.Column(schema.RoleID)
+	isHeader := l.Has(schema.RoleHeaders) && (!q.db.Dialect.TakesID(c) || c.ReadOnly) && schema.InvalidText(id) == ""
+	switch d, readsHeaders := q.db.Dialect.(schema.HeaderReader); {
+	case err != nil || !isHeader:
+	case readsHeaders:
+		err = find(driver.Step{}, d.Header(l.Column(schema.RoleHeaders), "t."+l.Q(schema.RoleHeaders), sqlq.MessageIDHeader)+" = :id", schema.Args{"id": id})
+	default:
+		err = errors.ErrUnsupported
+	}
+	slices.Sort(groups)
+	return queuesOf(slices.Compact(groups)), m.failed(fmt.Sprintf("looking for job %q", id), err)
+}
+
+// queuesOf pairs sorted groups with their dead-letter groups.
+func queuesOf(groups []string) []sqlq.TableQueue {
 	dead := make(map[string]string) // by queue name
 	for _, group := range groups {  // a queue sorts before its dead-letter group
 		if match := deadGroup.FindStringSubmatch(group); match != nil && dead[match[1]] == "" {
@@ -44,7 +87,7 @@ func (q *Queue) Queues(ctx context.Context) ([]sqlq.TableQueue, error) {
 	for _, name := range slices.Sorted(maps.Keys(dead)) {
 		all = append(all, sqlq.TableQueue{Name: name, DeadLetter: dead[name]})
 	}
-	return all, nil
+	return all
 }
 
 // groups returns the sorted groups that hold messages, and the queues that have held keys or cancel

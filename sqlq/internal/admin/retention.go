@@ -18,6 +18,7 @@ import (
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -74,8 +75,9 @@ func (r *retention) Serve(ctx context.Context, report func(error)) error {
 	for started := false; ; at.nextRound(r.Every) {
 		var purges []*purge
 		var err error
+		first := !started
 		if !r.skipRound(ctx, last) {
-			purges, err = r.prepare(ctx, &at, !started)
+			purges, err = r.prepare(ctx, &at, first)
 			last = purges
 		}
 		var config *settle.ConfigError
@@ -86,6 +88,9 @@ func (r *retention) Serve(ctx context.Context, report func(error)) error {
 			report(nil) // the first purge may take long
 		case errors.As(err, &config) && !config.MayPass && ctx.Err() == nil:
 			return err
+		}
+		if first && r.skipRound(ctx, purges) {
+			purges = nil
 		}
 		for _, p := range purges {
 			err = errors.Join(err, r.run(ctx, p))
@@ -169,19 +174,28 @@ func (r *retention) prepare(ctx context.Context, at *progress, first bool) (all 
 	if first { // readiness waits for it
 		class = admission.Chore
 	}
-	ctx, end := consume.Admit(ctx, r.q.db, class, r.q.table.Name, purgeTimeout)
-	defer end()
+	err = consume.ReadTable(ctx, r.q.db, &r.q.table, fmt.Sprint("retention ", first), class, func(ctx context.Context, db driver.DB) (err error) {
+		ctx, cancel := consume.Line(r.q.db).Limit(ctx, purgeTimeout)
+		defer cancel()
+		all, err = r.purges(ctx, db, at, first)
+		return err
+	})
+	return all, err
+}
+
+// purges is the part of prepare that reads db.
+func (r *retention) purges(ctx context.Context, db driver.DB, at *progress, first bool) (all []*purge, err error) {
 	if r.KeepDead > 0 {
 		var dead *purge
 		if err = r.checkDeadQueue(ctx); err == nil {
-			dead, err = r.q.deadPurge(ctx, r.DeadLetter, r.KeepDead, &at.dead)
+			dead, err = r.q.deadPurge(ctx, db, r.DeadLetter, r.KeepDead, &at.dead)
 		}
 		if err == nil {
 			all = append(all, dead)
 		}
 	}
 	if r.KeepProcessed > 0 {
-		processed, failed := r.q.processedPurge(ctx, r.KeepProcessed, &at.processed)
+		processed, failed := r.q.processedPurge(ctx, db, r.KeepProcessed, &at.processed)
 		err = errors.Join(err, failed)
 		if failed == nil {
 			all = append(all, processed)

@@ -8,11 +8,11 @@ import (
 	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/consume"
-	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file skips the rounds of retention that have nothing to delete. Only this check reuses a layout.
+// This file skips the rounds of retention that have nothing to delete. The queues of a table share the
+// statements of this check. Only this check reuses a layout.
 // A round that deletes reads the tables again, because they may have gained batches.
 
 var idleTask = outage.Task{Name: "checking whether retention has rows to delete", Effect: "every round reads the table's layout again"}
@@ -22,8 +22,6 @@ func (r *retention) skipRound(ctx context.Context, purges []*purge) bool {
 	if len(purges) == 0 {
 		return false
 	}
-	ctx, end := consume.Admit(ctx, r.q.db, admission.Purge, r.q.table.Name, consume.PingTimeout)
-	defer end()
 	if r.KeepDead > 0 && r.checkDeadQueue(ctx) != nil { // the full round reports the error
 		return false
 	}
@@ -39,9 +37,9 @@ func (r *retention) skipRound(ctx context.Context, purges []*purge) bool {
 }
 
 // advanceIfIdle moves the position to the cutoff if there is no row to delete between the two. It sends
-// one query, and none after a rewind or an interruption.
+// one query, and none after an interruption.
 func (p *purge) advanceIfIdle(ctx context.Context) (idle bool, err error) {
-	if p.start.time == nil || p.start.walk != nil {
+	if p.start.walk != nil {
 		return false, nil
 	}
 	d := p.db.Dialect
@@ -53,22 +51,21 @@ func (p *purge) advanceIfIdle(ctx context.Context) (idle bool, err error) {
 		r.where = strings.ReplaceAll(r.where, ":level", ":"+level)
 		searches = append(searches, d.First(p.search("1 AS settle_n", r, p.start.time), 1))
 	}
-	if len(searches) == 0 { // there were no dead letters, so the first one brings a new priority
-		searches = append(searches, (&depthCounter{l: p.l}).first(1, "1 AS settle_n", indexOrder(p.l)))
+	if p.needsRanges() { // any dead letter may bring a new priority
+		searches = []string{(&depthCounter{l: p.l}).first(1, "1 AS settle_n", schema.IndexOrder(p.l))}
 	}
 	for i, search := range searches {
 		searches[i] = "(SELECT COUNT(*) FROM (" + search + ") AS c)"
 	}
-	text := fmt.Sprintf("SELECT %s, %s", d.Out(schema.RoleLockedUntil, p.l.Column(p.time), p.cutoff()), strings.Join(searches, " + "))
-	query, values, err := schema.Bind(d, text, args)
-	if err != nil {
-		return false, err
-	}
+	text := fmt.Sprintf("SELECT %s AS settle_a, %s AS settle_b", d.Out(schema.RoleLockedUntil, p.l.Column(p.time), p.cutoff()), strings.Join(searches, " + "))
 	var cutoff any
 	var found int
-	_, err = driver.QueryOne(consume.StatementContext(ctx, p.db), p.db.DB, query, values, &cutoff, &found)
+	_, err = schema.QueryNamed(ctx, d, consume.Merged(p.db, admission.Purge, p.l.Name), text, args, &cutoff, &found)
 	if err != nil || found > 0 {
 		return false, err
+	}
+	if p.needsRanges() {
+		p.start.ranges = nil
 	}
 	p.start.time = cutoff
 	return true, nil

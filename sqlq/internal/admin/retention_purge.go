@@ -14,6 +14,7 @@ import (
 	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/purgepass"
+	"github.com/settlemq/settle/internal/replay"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -76,7 +77,7 @@ func (q *Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, erro
 	case olderThan < 0:
 		return 0, schema.ConfigError(q.name, "Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the rows to delete")
 	}
-	p, err := q.processedPurge(ctx, olderThan, &purgePosition{Pass: purgepass.Pass{OneRound: true}})
+	p, err := q.processedPurge(ctx, q.db.DB, olderThan, &purgePosition{Pass: purgepass.Pass{OneRound: true}})
 	if err != nil {
 		return 0, err
 	}
@@ -94,8 +95,8 @@ func (q *Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, erro
 }
 
 // processedPurge returns the purge of the queue's processed rows.
-func (q *Queue) processedPurge(ctx context.Context, age time.Duration, start *purgePosition) (*purge, error) {
-	l, err := schema.LoadLayout(ctx, q.db.DB, q.db.Dialect, q.table, q.name)
+func (q *Queue) processedPurge(ctx context.Context, db driver.DB, age time.Duration, start *purgePosition) (*purge, error) {
+	l, err := schema.LoadLayout(ctx, db, q.db.Dialect, q.table, q.name)
 	if err != nil {
 		return nil, err
 	}
@@ -105,12 +106,12 @@ func (q *Queue) processedPurge(ctx context.Context, age time.Duration, start *pu
 	if l.Has(schema.RoleGroup) {
 		p.where += fmt.Sprintf(" AND t.%s = %s", l.Q(schema.RoleGroup), l.In(schema.RoleGroup, ":group"))
 	}
-	return q.spareBatches(ctx, l, p)
+	return q.spareBatches(ctx, db, l, p)
 }
 
 // deadPurge returns the purge of the dead-letter queue with the given name.
-func (q *Queue) deadPurge(ctx context.Context, name string, age time.Duration, start *purgePosition) (*purge, error) {
-	at, err := (&deadLetters{q: q, at: name}).open(ctx, nil)
+func (q *Queue) deadPurge(ctx context.Context, db driver.DB, name string, age time.Duration, start *purgePosition) (*purge, error) {
+	at, err := (&deadLetters{q: q, at: name}).openOn(ctx, db, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -118,17 +119,10 @@ func (q *Queue) deadPurge(ctx context.Context, name string, age time.Duration, s
 	if err := l.Misfit(schema.RoleGroup, l.GroupValue); err != nil {
 		return nil, schema.ConfigError(q.name, "DeadLetter", fmt.Sprintf("%q is not a valid group: %v", name, err), "use the name in Options.DeadLetter")
 	}
-	counter := &depthCounter{q: q, db: q.db.DB, l: l}
-	l.Index, counter.err = q.db.Dialect.Index(ctx, q.db.DB, l)
-	if start.time == nil || len(start.ranges) == 0 { // finding the priorities reads the deleted rows too
-		if ranges := counter.levels(ctx); counter.err == nil && len(ranges) > 0 {
-			start.ranges = ranges
-		}
+	if l.Index, err = q.db.Dialect.Index(ctx, db, l); err != nil {
+		return nil, at.failed("reading the table's indexes", err)
 	}
 	p := &purge{db: q.db, l: l, kind: "dead letters", age: age, time: schema.RoleRetryAfter, index: "claim", from: q.db.Dialect.Walked(l), start: start}
-	if counter.err != nil {
-		return nil, at.failed("reading the priorities", counter.err)
-	}
 	// A time that is not after the epoch is a column's default, so the age is unknown.
 	p.where = fmt.Sprintf("%s AND %s AND %s > 0%s", l.Mine("t"), p.old(), l.Out(schema.RoleRetryAfter, "t"), at.unheld("t."))
 	p.own = q.table.GroupValue
@@ -138,7 +132,7 @@ func (q *Queue) deadPurge(ctx context.Context, name string, age time.Duration, s
 	if !at.moves { // a collation may equate the two groups
 		p.where += fmt.Sprintf(" AND (t.%s = %s) IS NOT TRUE", l.Q(schema.RoleGroup), l.In(schema.RoleGroup, ":own"))
 	}
-	return q.spareBatches(ctx, at.home, p)
+	return q.spareBatches(ctx, db, at.home, p)
 }
 
 // sqlClock matches an expression for the current time in any dialect.
@@ -192,8 +186,29 @@ func (p *purge) readCutoff(ctx context.Context) (cutoff any, err error) {
 // indexed reports false if the table is known to lack the index that the purge needs.
 func (p *purge) indexed(ctx context.Context) bool {
 	all := p.l.Indexes()
-	there, _, err := p.db.Dialect.Indexed(ctx, p.db.DB, p.l, &all[slices.IndexFunc(all, func(i schema.Index) bool { return i.Suffix == p.index })])
+	index := &all[slices.IndexFunc(all, func(i schema.Index) bool { return i.Suffix == p.index })]
+	there, err := replay.Value(ctx, fmt.Sprint("index of ", p.l.Ref(), index), nil, func() (bool, error) {
+		there, _, err := p.db.Dialect.Indexed(ctx, p.db.DB, p.l, index)
+		return there, err
+	})
 	return there || err != nil
+}
+
+// needsRanges reports whether the purge is one of dead letters, and must list their priorities. That reads
+// the deleted rows too, so later rounds of a pass reuse the list.
+func (p *purge) needsRanges() bool {
+	return p.time == schema.RoleRetryAfter && (p.start.time == nil || len(p.start.ranges) == 0)
+}
+
+// readRanges lists the priorities of the dead letters.
+func (p *purge) readRanges(ctx context.Context) error {
+	ctx, end := p.begin(ctx)
+	defer end()
+	counter := &depthCounter{db: p.db.DB, l: p.l}
+	if ranges := counter.levels(consume.StatementContext(ctx, p.db)); counter.err == nil && len(ranges) > 0 {
+		p.start.ranges = ranges
+	}
+	return counter.err
 }
 
 func (p *purge) args(more schema.Args) schema.Args {
@@ -214,6 +229,11 @@ func (p *purge) run(ctx context.Context) (deleted int64, err error) {
 			start.walk = nil
 		}
 	}()
+	if start.walk == nil && p.needsRanges() {
+		if err := p.readRanges(ctx); err != nil {
+			return 0, err
+		}
+	}
 	if start.walk == nil {
 		cutoff, err := p.readCutoff(ctx) // other processes may delete the rows up to here
 		if err != nil {

@@ -14,6 +14,6 @@ var (
 	progressTask = outage.Task{Name: "storing the progress of a job", Effect: "its progress is shown late"}
 	scanTask     = outage.Task{Name: "skipping messages whose limit is reached", Effect: "they are claimed and deferred, which is slower"}
 	holdTask     = outage.Task{Name: "holding the unique key of a cancelled message", Effect: "the next message with the key may start early or late"}
-	revivedTask  = outage.Task{Name: "checking a table for revived rows", Effect: "each queue checks separately"}
+	probeTask    = outage.Task{Name: "reading the first rows of a queue", Effect: "each check for revived rows takes several queries"}
 	levelsTask   = outage.Task{Name: "reading the priorities of delayed messages", Effect: "claims may be slow"}
 )

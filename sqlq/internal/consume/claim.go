@@ -286,15 +286,16 @@ func (s *claims) peek(ctx context.Context, in scope, n int, hold bool) (ids []an
 // It has only the levels with delayed rows, because each entry adds cost. The list affects the
 // speed of claims, never their result.
 type knownLevels struct {
-	list atomic.Value // encoded as a statement argument
-	read periodicTask
+	list     atomic.Value // encoded as a statement argument
+	read     periodicTask
+	sufficed atomic.Bool // the last claim was fast, so the list needs no refresh
 }
 
 var levelsCadence = cadence{least: time.Second, most: busyShare * maxCost, limit: PingTimeout}
 
-// An idle poll that takes slowPoll or longer may have scanned a level that is missing from the
+// A claim or a poll that takes slowScan or longer may have scanned a level that is missing from the
 // list.
-const slowPoll = 10 * time.Millisecond
+const slowScan = 10 * time.Millisecond
 
 // set replaces the list. It is never empty, because on MySQL nothing is NOT IN an empty list.
 func (k *knownLevels) set(d schema.Dialect, levels []any) {

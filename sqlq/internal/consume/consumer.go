@@ -30,6 +30,8 @@ type consumer struct {
 	sawAt        time.Time     // last check that rows are visible; owned by the idle receiver
 	recovering   chan struct{} // holds a token while a receiver is in awaitRecovery
 	stopOnce     sync.Once
+	probeCheck   outage.Check
+	beginsIdle   atomic.Bool // the queue was empty at Open, and nothing has waited for it yet
 
 	failedPoll atomic.Pointer[fallback.Group] // the poller's query that the next poll repeats, or nil
 
@@ -50,7 +52,10 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 	defer s.sleeper.standby.receivers.Add(-1)
 	s.analyze(ctx)
 	seen := pollEmpty
-	if s.lull.left() > 0 {
+	if s.beginsIdle.Load() {
+		s.reg.Notify(settle.Notice{Kind: settle.NoticeReceiving})
+	}
+	if s.lull.left() > 0 || s.beginsIdle.Load() {
 		var err error
 		if seen, err = s.idle(ctx, false); err != nil {
 			return 0, err
@@ -74,8 +79,12 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			return 0, err
 		}
 		s.expire(ctx)
-		s.claims.readLevels(ctx)
+		if !s.levels.sufficed.Load() {
+			s.claims.readLevels(ctx)
+		}
+		began := time.Now()
 		rows, err := s.claimAwake(ctx, most)
+		s.levels.sufficed.Store(time.Since(began) < slowScan+2*s.ServerLatency())
 		s.activity.record(len(rows), most)
 		s.statistics.claimed.Add(int64(len(rows)))
 		if seen == pollUnannounced && len(rows) > 0 {

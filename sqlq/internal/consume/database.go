@@ -10,6 +10,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/countcache"
+	"github.com/settlemq/settle/internal/gather"
 	"github.com/settlemq/settle/internal/replay"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -58,6 +59,7 @@ type Database struct {
 	tenants     sync.Map // like homes, if sessions vary; the schema in which each table was last found
 	reported    sync.Map // what Logger reports only once
 	opening     replay.Group
+	merges      gather.Group[admission.Call, *mergedQuery]
 	lineOnce    sync.Once
 	line        *admission.Line // see [Line]
 	pollers     tablePollers

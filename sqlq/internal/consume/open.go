@@ -66,14 +66,10 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		return nil, q.DB.Dialect.Explain(q.Name, err)
 	}
 	var found inspection
-	var leave func()
-	err = q.shareChecks(ctx, func(sharing context.Context) (err error) {
-		// One slot covers the rest of Open. Taken earlier, it would keep queues from sharing their checks.
-		ctx, leave = Admit(ctx, q.DB, admission.Start, q.Table.Name, 0)
-		found, err = q.inspect(runctx.Of(sharing).AddTo(ctx), r, transactional)
+	err = ReadTable(ctx, q.DB, &q.Table, "open", admission.Start, func(ctx context.Context, _ driver.DB) (err error) {
+		found, err = q.inspect(ctx, r, transactional)
 		return err
 	})
-	defer leave()
 	if err != nil {
 		return nil, err
 	}
@@ -113,7 +109,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 			}
 		}
 	}
-	if c.holder, err = f.open(ctx, s); err != nil {
+	if c.holder, err = f.open(Line(q.DB).As(ctx, admission.Call{Class: admission.Start, Table: q.Table.Name}), s); err != nil {
 		return nil, err
 	}
 	c.atEnd = append([]func() error{giveBack}, c.atEnd...)
@@ -146,9 +142,9 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	if out.poller != nil {
 		out.sleeper.recheck = func(until time.Time) { out.poller.recheck(out, until) }
 	}
-	out.watchRevived(ctx)
 	out.sleeper.alone = out.poller == nil
 	out.leave = shared.join(q.Key, out.sleeper)
+	out.begin(ctx)
 	if r.DeadLetter == "" {
 		return out, nil
 	}

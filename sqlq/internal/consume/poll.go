@@ -43,6 +43,10 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 	}
 	rest := s.lull.left()
 	covered := rest > 0 && s.poller != nil && s.shared.listening() && s.sleeper.standby.hears()
+	if s.beginsIdle.Swap(false) {
+		covered = true
+		rest = never
+	}
 	if covered { // new rows are announced, and the shared poll finds the others
 		s.poller.recheck(s, time.Now())
 		rest = max(rest, s.cursor.untilFullScan())
@@ -106,7 +110,7 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 			timely = true
 		}
 		until := time.Now().Add(wait)
-		if time.Since(began) >= slowPoll {
+		if time.Since(began) >= slowScan {
 			s.claims.readLevels(ctx)
 		}
 		told, err := s.sleeper.sleep(ctx, s.stopped, until)

@@ -11,7 +11,6 @@ import (
 
 	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -31,8 +30,6 @@ type tablePoller struct {
 	ask    *schema.Statement
 	tasks  *tasks
 	asked  chan struct{} // signalled by recheck
-
-	revivedCheck outage.Check
 
 	mu        sync.Mutex              // guards the fields below
 	consumers map[*consumer]bool      // true if idle
@@ -102,6 +99,13 @@ func (r *tablePoller) set(c *consumer, idle bool) {
 	if _, joined := r.consumers[c]; joined { // a Receive may return after Close
 		r.consumers[c] = idle
 	}
+}
+
+// hasSeveral reports whether the poller serves more than one consumer.
+func (r *tablePoller) hasSeveral() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.consumers) > 1
 }
 
 // idle returns the idle consumers.

@@ -2,7 +2,6 @@ package consume
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"github.com/settlemq/settle/internal/admission"
@@ -15,18 +14,30 @@ import (
 // This file makes rows due again whose ProcessedAt was cleared by SQL; see [schema.FindRevived].
 
 const (
-	reviveEvery  = 30 * time.Second
-	reviveRows   = 500 // per transaction
-	reviveQueues = 50  // per query of the table poller
+	reviveEvery = 30 * time.Second
+	reviveRows  = 500 // per transaction
 )
 
+// probe reads the queue's first rows, in one statement with the other queues that do so. After an error, the
+// result calls for the queue's own claim and check, which report it.
+func (s *consumer) probe(ctx context.Context, class admission.Class) schema.Probe {
+	found, err := schema.ProbeRows(ctx, s.layout, Merged(s.queue.DB, class, s.queue.Table.Name))
+	if err == nil || s.queue.DB.Answered(err) { // claims report an outage
+		s.probeCheck.Record(ctx, s.reg.Logger, probeTask, err)
+	}
+	return found
+}
+
 // watchRevived restores revived rows now, and then periodically until the session ends.
-func (s *consumer) watchRevived(ctx context.Context) {
+func (s *consumer) watchRevived(ctx context.Context, first schema.Probe) {
 	if s.checkRevived == nil {
 		return
 	}
 	var failing outage.Memory
-	check := func(ctx context.Context) (pause time.Duration) {
+	check := func(ctx context.Context, found schema.Probe) (pause time.Duration) {
+		if !found.MayBeRevived {
+			return 0
+		}
 		began := time.Now()
 		switch err := s.restoreRevived(ctx); {
 		case err == nil:
@@ -37,10 +48,10 @@ func (s *consumer) watchRevived(ctx context.Context) {
 		}
 		return busyShare * time.Since(began)
 	}
-	pause := check(ctx)
+	pause := check(ctx, first)
 	s.tasks.start(func(ctx context.Context) {
 		for s.awaitRevived(ctx, pause) {
-			pause = check(ctx)
+			pause = check(ctx, s.probe(ctx, admission.Chore))
 		}
 	})
 }
@@ -59,51 +70,18 @@ func (s *consumer) awaitRevived(ctx context.Context, pause time.Duration) bool {
 	}
 }
 
-// watchRevived periodically signals the consumers that may have revived rows, until ctx ends.
+// watchRevived periodically signals all consumers together, so that they share a probe. It returns when ctx ends.
 func (r *tablePoller) watchRevived(ctx context.Context) {
 	for ctxtime.Sleep(ctx, reviveEvery) {
-		for part := range slices.Chunk(r.hiding(), reviveQueues) {
-			for _, c := range r.mayHaveRevived(part) {
-				select {
-				case c.checkRevived <- struct{}{}:
-				default:
-				}
+		r.mu.Lock()
+		for c := range r.consumers {
+			select {
+			case c.checkRevived <- struct{}{}:
+			default:
 			}
 		}
+		r.mu.Unlock()
 	}
-}
-
-// hiding returns the consumers that hide completed rows.
-func (r *tablePoller) hiding() (all []*consumer) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for c := range r.consumers {
-		if c.checkRevived != nil {
-			all = append(all, c)
-		}
-	}
-	return all
-}
-
-// mayHaveRevived returns the consumers that need a check of their own. After an error, that is all.
-func (r *tablePoller) mayHaveRevived(all []*consumer) (some []*consumer) {
-	ctx, end := Admit(all[0].background, r.db, admission.Chore, all[0].queue.Table.Name, PingTimeout)
-	defer end()
-	layouts := make([]*schema.Layout, len(all))
-	for i, c := range all {
-		layouts[i] = c.layout
-	}
-	found, err := schema.MayHaveRevived(StatementContext(ctx, r.db), r.db.DB, layouts)
-	if err == nil || r.db.Answered(err) { // claims report an outage
-		r.revivedCheck.Record(all[0].background, all[0].reg.Logger, revivedTask, err)
-	}
-	if err != nil {
-		return all
-	}
-	for _, i := range found {
-		some = append(some, all[i])
-	}
-	return some
 }
 
 // restoreRevived makes the queue's revived rows due, and wakes its consumers.

@@ -406,7 +406,7 @@ func (l *Layout) Grouped(ctx context.Context, db driver.Execer, source string) e
 			return l.Unfit(source, dead, "cannot store", err)
 		}
 	}
-	if l.Use.Dead == "" {
+	if !l.mayEquateGroups() {
 		return nil
 	}
 	g := l.Q(RoleGroup)
@@ -416,6 +416,14 @@ func (l *Layout) Grouped(ctx context.Context, db driver.Execer, source string) e
 		return l.SameGroup(source)
 	}
 	return err
+}
+
+// mayEquateGroups reports whether the Group column may take the dead-letter group for the queue's own. No
+// collation ignores the usual suffix.
+func (l *Layout) mayEquateGroups() bool {
+	c := l.Column(RoleGroup)
+	isText := c.Kind == KindText || strings.EqualFold(c.Type, "text")
+	return l.Use.Dead != "" && (!isText || l.Use.Dead != l.GroupValue+".dead")
 }
 
 // Named rejects a group that is missing from the table and column that the Group column references.

@@ -657,6 +657,17 @@ func PriorityRanges(ctx context.Context, l *Layout, db driver.Execer) (all []Pri
 	return all, err
 }
 
+// IndexOrder returns an ORDER BY that steers the planner to the claim index.
+func IndexOrder(l *Layout) string {
+	switch {
+	case l.Has(RolePriority):
+		return " ORDER BY t." + l.Q(RolePriority) + " DESC"
+	case l.Has(RoleRetryAfter):
+		return " ORDER BY t." + l.Q(RoleRetryAfter) + ", t." + l.Q(RoleID)
+	}
+	return " ORDER BY t." + l.Q(RoleID)
+}
+
 // DelayedLevels returns the levels that have delayed rows.
 func DelayedLevels(ctx context.Context, l *Layout, db driver.Execer) (all []any, err error) {
 	levels, err := Levels(ctx, l, db)
@@ -674,11 +685,7 @@ func DelayedLevels(ctx context.Context, l *Layout, db driver.Execer) (all []any,
 // QueryLevel reads the result row of a query about the queue, if there is one. The query may use
 // :level.
 func QueryLevel(ctx context.Context, l *Layout, db driver.Execer, text string, level any, into ...any) (found bool, err error) {
-	sql, args, err := Bind(l.d, text, Args{"group": l.GroupValue, "now": time.Now().UnixMicro(), "level": level})
-	if err != nil {
-		return false, err
-	}
-	return driver.QueryOne(ctx, db, sql, args, into...)
+	return QueryNamed(ctx, l.d, db, text, Args{"group": l.GroupValue, "now": time.Now().UnixMicro(), "level": level}, into...)
 }
 
 // MaxLevels is the number of priorities that claims and depth counts treat separately.

@@ -34,37 +34,25 @@ func (l *Layout) stillHidden() string {
 	return condition
 }
 
-// probedRows is the number of rows per queue that MayHaveRevived reads.
+// probedRows is the number of rows that ProbeRows reads.
 const probedRows = 200
 
-// MayHaveRevived returns the indexes of the queues that have a revived row, or too many rows to tell.
-// It sends one query.
-func MayHaveRevived(ctx context.Context, db driver.Execer, queues []*Layout) (found []int, err error) {
-	args := Args{"now": time.Now().UnixMicro()}
-	probes := make([]string, len(queues))
-	weights := make([]int64, len(queues)) // a revived row weighs as much as probedRows others
-	into := make([]any, len(queues))
-	for i, l := range queues {
-		name := fmt.Sprint("group", i)
-		args[name] = l.GroupValue
-		rows := fmt.Sprintf("SELECT CASE WHEN %s THEN %d ELSE 1 END AS settle_n FROM %s WHERE %s",
-			l.stillHidden(), probedRows, l.d.Walked(l), l.InRound(":"+name).Mine("t"))
-		probes[i] = fmt.Sprintf("(SELECT COALESCE(SUM(c.settle_n), 0) FROM (%s) AS c)", l.d.First(rows, probedRows))
-		into[i] = &weights[i]
+// Probe is what the first unprocessed rows of a queue show.
+type Probe struct {
+	Empty        bool
+	MayBeRevived bool // a row is revived, or there are too many to tell
+}
+
+// ProbeRows reads the first unprocessed rows of the queue with one query.
+func ProbeRows(ctx context.Context, l *Layout, db driver.Execer) (Probe, error) {
+	each := "1"
+	if HidesCompleted(l) { // a revived row weighs as much as probedRows others
+		each = fmt.Sprintf("CASE WHEN %s THEN %d ELSE 1 END", l.stillHidden(), probedRows)
 	}
-	query, values, err := Bind(queues[0].d, "SELECT "+strings.Join(probes, ", "), args)
-	if err != nil {
-		return nil, err
-	}
-	if _, err := driver.QueryOne(ctx, db, query, values, into...); err != nil {
-		return nil, err
-	}
-	for i, weight := range weights {
-		if weight >= probedRows {
-			found = append(found, i)
-		}
-	}
-	return found, nil
+	rows := fmt.Sprintf("SELECT %s AS settle_n FROM %s WHERE %s%s", each, l.d.Walked(l), l.Mine("t"), IndexOrder(l))
+	var weight int64
+	_, err := QueryLevel(ctx, l, db, "SELECT COALESCE(SUM(c.settle_n), 0) AS settle_a FROM ("+l.d.First(rows, probedRows)+") AS c", nil, &weight)
+	return Probe{Empty: err == nil && weight == 0, MayBeRevived: err != nil || weight >= probedRows}, err
 }
 
 // FindRevived returns the ids of up to limit revived rows. It reads one range of the claim index per

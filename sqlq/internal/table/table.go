@@ -198,3 +198,33 @@ func (t *Table) QueryRow(ctx context.Context, ex driver.Execer, text string, arg
 	}
 	return driver.QueryOne(ctx, ex, s.SQL, s.Args, dest...)
 }
+
+// maxInserted is the most rows of one statement of InsertMissing.
+const maxInserted = 256
+
+// InsertMissing inserts rows into the table ref, and skips those whose key is taken. The key consists of
+// that many leading columns. Sort the rows by it, so that concurrent calls cannot deadlock.
+func (t *Table) InsertMissing(ctx context.Context, ref string, columns []string, key int, rows [][]any) error {
+	for part := range slices.Chunk(rows, maxInserted) {
+		args := schema.Args{}
+		lists := make([]string, len(part))
+		for i, row := range part {
+			names := make([]string, len(row))
+			for j, value := range row {
+				name := fmt.Sprint("v", i, "_", j)
+				args[name] = value
+				names[j] = ":" + name
+			}
+			lists[i] = "(" + strings.Join(names, ", ") + ")"
+		}
+		insert := fmt.Sprintf("INSERT INTO %s (%s) VALUES %s", ref, strings.Join(columns, ", "), strings.Join(lists, ", "))
+		step, err := t.Step(t.DB.Dialect.InsertNew(insert, columns[:key]...), args)
+		if err != nil {
+			return err
+		}
+		if err := t.DB.Batch(ctx, t.DB.Durable, func() []driver.Step { return []driver.Step{step} }); err != nil {
+			return err
+		}
+	}
+	return nil
+}

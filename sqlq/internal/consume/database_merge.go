@@ -1,0 +1,142 @@
+package consume
+
+import (
+	"context"
+	"errors"
+	"reflect"
+	"slices"
+
+	"github.com/settlemq/settle/internal/admission"
+	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file merges the queries that several queues of a table send together, each about its own rows.
+
+const (
+	maxUnited = 32  // queries of one statement
+	maxMerged = 160 // queries of one round trip
+)
+
+// Merged returns an Execer for [schema.QueryNamed]. Concurrent queries share one slot of the given class, and one
+// pipeline if the driver has any. Those with the same text share a statement. The caller must hold no slot, or
+// the others could not join.
+func Merged(db *Database, class admission.Class, table string) driver.Execer {
+	return merged{db.DB, db, admission.Call{Class: class, Table: table}}
+}
+
+type merged struct {
+	driver.Execer
+	db   *Database
+	call admission.Call
+}
+
+// mergedQuery is one caller's part of a statement. It has its own values to scan into, because the caller
+// may give up first.
+type mergedQuery struct {
+	text   string
+	args   schema.Args
+	values []any
+	found  bool
+}
+
+// QueryNamed implements [schema.NamedQuerier].
+func (m merged) QueryNamed(ctx context.Context, text string, args schema.Args, into ...any) (found bool, err error) {
+	alone := func() error {
+		ctx, leave := Line(m.db).Enter(ctx, m.call, callTimeout)
+		defer leave()
+		found, err = schema.QueryNamed(StatementContext(ctx, m.db), m.db.Dialect, m.db.DB, text, args, into...)
+		return err
+	}
+	if m.db.SessionsVary { // each caller may see different rows
+		err = alone()
+		return found, err
+	}
+	own := &mergedQuery{text: text, args: args, values: newLike(into)}
+	err = m.db.merges.Do(ctx, m.call, own, maxMerged, func(take func() []*mergedQuery) error { return m.send(ctx, take) })
+	if group := groupOf(err); group != nil && group.Size > 1 && ctx.Err() == nil && (group.Routine || m.db.Answered(err)) {
+		err = repeatAlone(err, alone)
+		return found, err
+	}
+	if err != nil || !own.found {
+		return false, err
+	}
+	for i, value := range own.values {
+		reflect.ValueOf(into[i]).Elem().Set(reflect.ValueOf(value).Elem())
+	}
+	return true, nil
+}
+
+// newLike returns pointers to new values of the same types.
+func newLike(pointers []any) []any {
+	all := make([]any, len(pointers))
+	for i, p := range pointers {
+		all[i] = reflect.New(reflect.TypeOf(p).Elem()).Interface()
+	}
+	return all
+}
+
+// send runs all queries that arrive until it has its slot.
+func (m merged) send(ctx context.Context, take func() []*mergedQuery) error {
+	call, leave := Line(m.db).Enter(ctx, m.call, callTimeout)
+	defer leave()
+	all := take()
+	err := m.run(StatementContext(call, m.db), all)
+	if err == nil || len(all) == 1 {
+		return err
+	}
+	group := Operation{DB: m.db, Name: "query several queues", Table: m.call.Table, Logger: logs.Of(ctx)}.Failed(len(all), err)
+	group.Routine = ctx.Err() != nil // the other callers may have more time
+	return sharedFailure{group}
+}
+
+func (m merged) run(ctx context.Context, all []*mergedQuery) error {
+	byText := make(map[string][]*mergedQuery)
+	for _, q := range all {
+		byText[q.text] = append(byText[q.text], q)
+	}
+	var steps []driver.Step
+	for _, same := range byText {
+		for part := range slices.Chunk(same, maxUnited) {
+			step, err := m.union(part)
+			if err != nil {
+				return err
+			}
+			steps = append(steps, step)
+		}
+	}
+	if len(steps) == 1 {
+		return driver.Sequence(ctx, m.db.DB, steps)
+	}
+	conn, err := m.db.DB.Conn(ctx) // the pool's Batch would begin a transaction
+	if err != nil {
+		return err
+	}
+	return errors.Join(conn.Batch(ctx, steps), conn.Close())
+}
+
+// union returns the step of queries that have the same text.
+func (m merged) union(all []*mergedQuery) (step driver.Step, err error) {
+	sets := make([]schema.Args, len(all))
+	for i, q := range all {
+		sets[i] = q.args
+	}
+	step.Rows = func(rows driver.Rows) error {
+		for rows.Next() {
+			var set int
+			values := newLike(all[0].values)
+			if err := rows.Scan(append([]any{&set}, values...)...); err != nil {
+				return err
+			}
+			if set < 0 || set >= len(all) {
+				return errors.New("statement returned an out-of-range row number")
+			}
+			all[set].values = values
+			all[set].found = true
+		}
+		return nil
+	}
+	step.SQL, step.Args, err = schema.BindUnion(m.db.Dialect, all[0].text, sets)
+	return step, err
+}
