@@ -25,6 +25,9 @@ const (
 	startWindow = time.Minute
 )
 
+// neverStarted is the time of a new start row.
+var neverStarted = time.Unix(0, 0)
+
 func startID(e *Entry) string { return startPrefix + escape(e.Name) }
 
 // runOnStart publishes the entry's run at start, unless this process or another has done so.
@@ -47,11 +50,10 @@ func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[strin
 	id := startID(&p.Entry)
 	known, exists := rows[id]
 	if !exists {
-		never := time.Unix(0, 0)
-		if err := r.insertRow(ctx, &entryState{id: id}, never); err != nil && !isOvertaken(err) {
+		if err := r.insertRow(ctx, &entryState{id: id}, neverStarted); err != nil && !isOvertaken(err) {
 			return err
 		}
-		known = stamp(formatTime(never))
+		known = stamp(formatTime(neverStarted))
 	}
 	if p.servedBy(known, now) {
 		return nil

@@ -46,7 +46,7 @@ type runner struct {
 	report     func(error)    // see [settle.Service]
 	weak       []error        // the warnings of the start-up checks
 	readiness
-	rivalCheck outage.Check
+	rivalCheck, insertCheck outage.Check
 }
 
 // entryState is an entry with its run-time state. Only the goroutine that has set busy may use failed,
@@ -228,15 +228,20 @@ func (r *runner) poll(ctx context.Context) (time.Duration, error) {
 	}
 	entries := r.current()
 	waits := make(chan time.Duration, len(entries))
+	var free []*entryState
 	for _, p := range entries {
 		r.warnOfOddStep(ctx, p)
 		if p.busy.Swap(true) {
 			waits <- busyWait
-			continue
+		} else {
+			free = append(free, p)
 		}
+	}
+	rows := r.insertNew(ctx, free, indexRows(known), now)
+	for _, p := range free {
 		r.goroutines.Go(func() {
 			r.tokens <- struct{}{}
-			wait := r.pollEntry(ctx, p, known, now)
+			wait := r.pollEntry(ctx, p, rows.of(p), now)
 			<-r.tokens
 			p.busy.Store(false)
 			waits <- wait
@@ -284,10 +289,7 @@ func (r *runner) pollEntry(ctx context.Context, p *entryState, known map[string]
 	p.failed = 0
 	p.lastErr = nil
 	p.failure.Store(nil)
-	err = panics.Call(fmt.Sprintf("schedule: the To of entry %q", p.Name), func() error {
-		return r.watchRivals(ctx, p, known, now, next)
-	})
-	r.rivalCheck.Record(ctx, r.Logger, sharedNameTask, err)
+	r.rivalCheck.Record(ctx, r.Logger, sharedNameTask, r.watchRivals(ctx, p, known, now, next))
 	if next.IsZero() {
 		return maxPollInterval
 	}

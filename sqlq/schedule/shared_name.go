@@ -10,6 +10,7 @@ import (
 	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/brokerjobs"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -59,13 +60,11 @@ func (o rival) isService() bool {
 
 // watchRivals maintains the entry's target row, and notes the other targets that are in use. next is the
 // entry's next instant.
-func (r *runner) watchRivals(ctx context.Context, p *entryState, rows map[string]stamp, now, next time.Time) (err error) {
+func (r *runner) watchRivals(ctx context.Context, p *entryState, rows map[string]stamp, now, next time.Time) error {
 	ctx, cancel := consume.Line(r.table.DB).Limit(ctx, r.lockTimeout)
 	defer cancel()
-	if p.target == "" {
-		if p.target, err = r.describeTarget(ctx, p.To); p.target == "" {
-			return err
-		}
+	if err := r.findTarget(ctx, p); p.target == "" {
+		return err
 	}
 	prefix := targetRows(p.Name)
 	id := prefix + p.target
@@ -107,6 +106,17 @@ func (r *runner) watchRivals(ctx context.Context, p *entryState, rows map[string
 	defer end()
 	return r.table.DB.Transact(ctx, r.table.DB.DB, func(ex driver.Execer) error {
 		_, err := r.set(ctx, ex, id, row, now) // another replica may have done so
+		return err
+	})
+}
+
+// findTarget sets the entry's target, if it is not known yet.
+func (r *runner) findTarget(ctx context.Context, p *entryState) error {
+	if p.target != "" {
+		return nil
+	}
+	return panics.Call(fmt.Sprintf("schedule: the To of entry %q", p.Name), func() (err error) {
+		p.target, err = r.describeTarget(ctx, p.To)
 		return err
 	})
 }

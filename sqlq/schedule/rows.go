@@ -1,0 +1,74 @@
+package schedule
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle/internal/admission"
+	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+)
+
+// This file handles the rows of all entries together, so that a poll's cost does not grow with their square.
+
+// rowIndex is the rows of the table, with their ids in order.
+type rowIndex struct {
+	all map[string]stamp
+	ids []string
+}
+
+func indexRows(all map[string]stamp) rowIndex { return rowIndex{all, slices.Sorted(maps.Keys(all))} }
+
+// of returns the rows that concern an entry: its own, its siblings, its start row and its target rows.
+func (x rowIndex) of(p *entryState) map[string]stamp {
+	rows := make(map[string]stamp)
+	for _, prefix := range []string{p.id, escape(p.Name + separator), startID(&p.Entry), targetRows(p.Name)} {
+		at, _ := slices.BinarySearch(x.ids, prefix)
+		for ; at < len(x.ids) && strings.HasPrefix(x.ids[at], prefix); at++ {
+			rows[x.ids[at]] = x.all[x.ids[at]]
+		}
+	}
+	return rows
+}
+
+var insertTask = outage.Task{Name: "inserting the rows of several schedules together", Effect: "each schedule inserts its own", Once: true}
+
+// insertNew inserts the rows of the new entries, and returns all rows. An entry inserts those that are still
+// missing afterwards, and reports any error. The caller has set busy for the entries.
+func (r *runner) insertNew(ctx context.Context, entries []*entryState, known rowIndex, now time.Time) rowIndex {
+	entries = slices.DeleteFunc(slices.Clone(entries), func(p *entryState) bool {
+		return p.failed > 0 || p.removed.Load() || len(known.of(p)) > 0 // a sibling decides when an entry begins
+	})
+	if len(entries) < 2 {
+		return known
+	}
+	ctx, end := consume.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, r.lockTimeout)
+	defer end()
+	var rows [][]any
+	for _, p := range entries {
+		rows = append(rows, []any{p.id, formatTime(now)})
+		if p.RunOnStart {
+			rows = append(rows, []any{startID(&p.Entry), formatTime(neverStarted)})
+		}
+		if r.findTarget(ctx, p) == nil && p.target != "" {
+			rows = append(rows, []any{targetRows(p.Name) + p.target, formatTime(now)})
+		}
+	}
+	slices.SortFunc(rows, func(a, b []any) int { return strings.Compare(a[0].(string), b[0].(string)) })
+	q := r.table.DB.Dialect.Quote
+	err := r.table.InsertMissing(ctx, r.table.Ref(), []string{q("entry"), q("last_at")}, 1, rows)
+	var all map[string]stamp
+	if err == nil {
+		all, err = r.allRowsOn(ctx, consume.Primary(r.table.DB))
+	}
+	if err != nil {
+		if r.table.DB.Answered(err) {
+			r.insertCheck.Record(ctx, r.Logger, insertTask, err)
+		}
+		return known
+	}
+	return indexRows(all)
+}
