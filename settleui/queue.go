@@ -100,6 +100,11 @@ func numbered(key string, n int) string {
 // queues returns the subscribed queues, followed by the other queues of Options.Tables and
 // Options.Sources. It returns an error for each of those that it cannot read.
 func (h *handler) queues(ctx context.Context) (all []queue, errs []error) {
+	return h.queuesOf(ctx, func(table sqlq.Browser) ([]sqlq.TableQueue, error) { return table.Queues(ctx) })
+}
+
+// queuesOf is like queues, but calls list for the queues of each of Options.Tables.
+func (h *handler) queuesOf(ctx context.Context, list func(sqlq.Browser) ([]sqlq.TableQueue, error)) (all []queue, errs []error) {
 	all = h.subscribed()
 	add := func(q queue) {
 		if !slices.ContainsFunc(all, func(known queue) bool { return known.covers(q) }) {
@@ -107,7 +112,7 @@ func (h *handler) queues(ctx context.Context) (all []queue, errs []error) {
 		}
 	}
 	for _, table := range h.options.Tables {
-		found, err := table.Queues(ctx)
+		found, err := list(table)
 		if err != nil {
 			errs = append(errs, err)
 		}

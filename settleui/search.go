@@ -64,8 +64,12 @@ func (h *handler) showSearch(w http.ResponseWriter, r *http.Request, at address)
 func (h *handler) search(ctx context.Context, view *searchPage, states []sqlq.JobState) {
 	ctx, cancel := context.WithTimeout(ctx, 2*listTimeout)
 	defer cancel()
-	queues, errs := h.queues(ctx)
-	view.Errs = errs
+	var queues []queue
+	if view.At.ID != "" && view.At.Queue == "" {
+		queues, view.Errs = h.queuesWithID(ctx, view.At.ID)
+	} else {
+		queues, view.Errs = h.queues(ctx)
+	}
 	if name := view.At.Queue; name != "" {
 		queues = slices.DeleteFunc(queues, func(q queue) bool { return q.Label != name })
 		if len(queues) == 0 {
