@@ -70,6 +70,10 @@ func fleetLoads() []fleetLoad {
 	compute.limit = 0
 	compute.compute = 200 * time.Millisecond
 
+	single := service("cpu-one-queue", "PostgreSQL, one queue, 15 jobs/s", pg, 15, settleLibrary, riverLibrary)
+	single.queues = 1
+	single.limit = 0
+
 	failures := []string{figureFailed, figureRestarts}
 	cost := func(large bool, l ordinaryLoad) fleetLoad {
 		return fleetLoad{ordinaryLoad: l, then: 30 * time.Second, large: large, figures: []string{figureStartCPU, figureSteadyCPU, figureTrips}}
@@ -82,6 +86,7 @@ func fleetLoads() []fleetLoad {
 		{ordinaryLoad: compute, then: 15 * time.Second, figures: []string{figureEndP50, figureEndP99}},
 		cost(false, service("cpu-postgres", "PostgreSQL, 20 jobs/s", pg, 20, settleLibrary, riverLibrary)),
 		cost(true, service("large-postgres", history, pg, 20, settleLibrary)),
+		cost(false, single),
 		cost(false, service("cpu-mysql", "MySQL, 20 jobs/s", mysqlDatabase, 20, settleLibrary)),
 		cost(true, service("large-mysql", history, mysqlDatabase, 20, settleLibrary)),
 	}

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -47,6 +48,7 @@ type ordinaryLoad struct {
 	inTx      bool    // these processes also enqueue, in transactions
 	limit     float64 // optional: a shared rate limit
 	steady    bool    // it uses steadyWarmUp
+	instant   bool    // its jobs take no time
 	libraries []string
 
 	// Only the fleet and the slow database set the fields below.
@@ -71,6 +73,7 @@ func ordinaryLoads() []ordinaryLoad {
 		{name: "queues", database: pg, processes: 20, rate: 100, queues: 10, libraries: both, steady: true, variant: "ten queues"},
 		{name: "mysql-2", database: mysqlDatabase, processes: 2, rate: 100, queues: 1, libraries: alone},
 		{name: "mysql-20", database: mysqlDatabase, processes: 20, rate: 100, queues: 1, libraries: alone},
+		{name: "mysql-busy", database: mysqlDatabase, processes: 1, rate: 1200, queues: 1, libraries: alone, instant: true, variant: "empty handlers"},
 	}
 }
 
@@ -83,6 +86,9 @@ func ordinaryParts() (all []part) {
 
 func (l ordinaryLoad) title() string {
 	title := fmt.Sprintf("%s, %s jobs/s, %d processes", l.database.title, thousands(l.rate), l.processes)
+	if l.processes == 1 {
+		title = strings.TrimSuffix(title, "es")
+	}
 	if l.variant != "" {
 		title += ", " + l.variant
 	}
@@ -102,23 +108,26 @@ const (
 var ordinaryHeader = []string{"Load", "Library", figureRate, figureCPU, figureTrips, figureConnections, figureP50, figureP99}
 
 // ordinaryRows returns a table row for each library of one load.
-func ordinaryRows(series []figures.Series) (rows [][]string) {
+func ordinaryRows(series []figures.Series) [][]string { return libraryRows(ordinaryHeader, series) }
+
+// libraryRows returns a row for each library. The header has the measurement, the library and the figures.
+func libraryRows(header []string, series []figures.Series) (rows [][]string) {
 	for i, s := range series {
 		if i == 0 || s.Row != series[i-1].Row {
-			rows = append(rows, make([]string, len(ordinaryHeader)))
+			rows = append(rows, make([]string, len(header)))
 		}
 		row := rows[len(rows)-1]
 		if i == 0 {
 			row[0] = s.Measurement
 		}
 		row[1] = s.Row
-		row[slices.Index(ordinaryHeader, s.Figure)] = figureText(s)
+		row[slices.Index(header, s.Figure)] = figureText(s)
 	}
 	return rows
 }
 
 func figureText(s figures.Series) string {
-	if s.Figure == figureCPU || s.Figure == figureTrips || s.Figure == figureFinished {
+	if s.Figure == figureCPU || s.Figure == figureTrips || s.Figure == figureFinished || s.Figure == figureSeconds {
 		return fmt.Sprintf("%.1f", median(s.Values))
 	}
 	return thousands(median(s.Values))

@@ -137,7 +137,7 @@ func (r replica) work(ctx context.Context, args timedArgs) error {
 		wait(ctx, time.Until(args.Enqueued.Add(args.Takes)))
 	case r.compute > 0:
 		useCore(r.compute)
-	default:
+	case !r.instant:
 		time.Sleep(ordinaryHandler)
 	}
 	if r.slow && ctx.Err() != nil {

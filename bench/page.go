@@ -43,7 +43,7 @@ type reference struct {
 func newPage(f *figures.File) *page {
 	p := &page{Tables: make(map[string]string), lines: make(map[string][]line)}
 	headline := slices.DeleteFunc(slices.Clone(parts), func(one part) bool { return !one.headline() })
-	var fleet, slow, ordinary, lists, open [][]string
+	var fleet, slow, ordinary, start, lists, open [][]string
 	for _, one := range headline {
 		measured, ok := f.Parts[one.name]
 		if !ok {
@@ -61,6 +61,10 @@ func newPage(f *figures.File) *page {
 		}
 		if one.set == ordinarySet {
 			ordinary = append(ordinary, ordinaryRows(measured.Series)...)
+			continue
+		}
+		if one.set == startSet {
+			start = append(start, startRows(measured.Series)...)
 			continue
 		}
 		if one.set == listsSet {
@@ -83,6 +87,7 @@ func newPage(f *figures.File) *page {
 	p.addTable(fleetSet, fleetHeader, fleet)
 	p.addTable(slowSet, slowHeader, slow)
 	p.addTable(ordinarySet, ordinaryHeader, ordinary)
+	p.addTable(startSet, startHeader, start)
 	p.addLines(networkSet, "Work", "settle", "Compared with")
 	p.addLines(presetsSet, "Work", "settle", "Raw client", "Peer")
 	p.addLines(enqueueSet, "Enqueue", "settle", "Raw client", "Peer")
