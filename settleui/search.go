@@ -62,12 +62,14 @@ func (h *handler) showSearch(w http.ResponseWriter, r *http.Request, at address)
 
 // search fills in the lists that have matches, or that were not searched to their end.
 func (h *handler) search(ctx context.Context, view *searchPage, states []sqlq.JobState) {
+	var queues []queue
+	byID := view.At.ID != "" && view.At.Queue == ""
+	if byID { // a slow look-up must leave the lists their time
+		queues, view.Errs = h.queuesWithID(ctx, view.At.ID)
+	}
 	ctx, cancel := context.WithTimeout(ctx, 2*listTimeout)
 	defer cancel()
-	var queues []queue
-	if view.At.ID != "" && view.At.Queue == "" {
-		queues, view.Errs = h.queuesWithID(ctx, view.At.ID)
-	} else {
+	if !byID {
 		queues, view.Errs = h.queues(ctx)
 	}
 	if name := view.At.Queue; name != "" {

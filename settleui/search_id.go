@@ -12,7 +12,7 @@ import (
 
 // This file narrows a search by id to the queues that have the job, with one look-up per table.
 
-// lookUpTime limits the look-up in one table. After that, all of its queues are searched.
+// lookUpTime limits the look-ups of a search. After that, all queues of the remaining tables are searched.
 const lookUpTime = 3 * time.Second
 
 // jobFinder is a queue that can look for an id in its whole table.
@@ -24,6 +24,7 @@ type jobFinder interface {
 // idLookup remembers the look-ups of one search.
 type idLookup struct {
 	id     string
+	until  time.Time
 	tables map[tableKey]idResult
 }
 
@@ -47,7 +48,7 @@ func (l *idLookup) in(ctx context.Context, jobs sqlq.Browser) idResult {
 	key := tableKey{finder.Database(), t.Schema, t.Name, t.ID, t.Group, t.Headers}
 	result, known := l.tables[key]
 	if !known {
-		ctx, cancel := context.WithTimeout(ctx, lookUpTime)
+		ctx, cancel := context.WithDeadline(ctx, l.until)
 		defer cancel()
 		found, err := finder.QueuesWithJob(ctx, l.id) // the search of each queue reports an error
 		result = idResult{found, err == nil}
@@ -58,16 +59,18 @@ func (l *idLookup) in(ctx context.Context, jobs sqlq.Browser) idResult {
 
 // has reports whether the job is in one of the queue's groups. A collation may ignore case.
 func (r idResult) has(q queue) bool {
-	return slices.ContainsFunc(r.queues, func(found sqlq.TableQueue) bool {
-		return strings.EqualFold(found.Name, q.jobs.Table().GroupValue) ||
-			q.deadLetter != "" && (strings.EqualFold(found.Name, q.deadLetter) || strings.EqualFold(found.DeadLetter, q.deadLetter))
-	})
+	isOwn := func(group string) bool {
+		return strings.EqualFold(group, q.jobs.Table().GroupValue) || group != "" && strings.EqualFold(group, q.deadLetter)
+	}
+	return slices.ContainsFunc(r.queues, func(found sqlq.TableQueue) bool { return isOwn(found.Name) || isOwn(found.DeadLetter) })
 }
 
 // queuesWithID is like [handler.queues], without the queues that are known to lack a job. Those that are
 // known to have it come first.
 func (h *handler) queuesWithID(ctx context.Context, id string) (all []queue, errs []error) {
-	lookup := idLookup{id: id, tables: make(map[tableKey]idResult)}
+	ctx, cancel := context.WithTimeout(ctx, 2*listTimeout)
+	defer cancel()
+	lookup := idLookup{id: id, until: time.Now().Add(lookUpTime), tables: make(map[tableKey]idResult)}
 	candidates, errs := h.queuesOf(ctx, func(table sqlq.Browser) ([]sqlq.TableQueue, error) {
 		if result := lookup.in(ctx, table); result.whole {
 			return result.queues, nil

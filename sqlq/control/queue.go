@@ -12,6 +12,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 )
 
 // ErrNoLimit reports that the limit to remove does not exist.
@@ -127,7 +128,7 @@ func (c *Control) update(ctx context.Context, queue string, edit func(*queueStat
 	}
 	id := digest(queue)
 	for try := 1; try <= maxConflicts; try++ {
-		snap, err := c.store.readLatest(ctx, queuesParent, id) // an old row may seem to need no edit
+		snap, err := c.store.readOn(ctx, consume.Primary(c.store.DB), queuesParent, id) // an old row may seem to need no edit
 		if err != nil {
 			return err
 		}

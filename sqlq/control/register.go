@@ -31,22 +31,20 @@ var insertTask = outage.Task{Name: "recording several queues together", Effect: 
 // the queue is already known, so that a consumer with read access obeys its pause.
 func (c *Control) register(ctx context.Context, m gate.Member[*settle.Delivery]) (own queueState, _ snapshot, err error) {
 	r := &registration{member: m}
-	work := func(take func() []*registration) error {
-		ctx, end := consume.Admit(ctx, c.store.DB, admission.Start, c.store.Name, 0)
-		defer end()
-		return c.registerTogether(ctx, take())
-	}
+	work := consume.SharedWork(ctx, c.store.DB, admission.Call{Class: admission.Start, Table: c.store.Name}, maxIDs, c.registerTogether)
 	if c.store.DB.SessionsVary {
-		err = work(func() []*registration { return []*registration{r} })
+		call, leave := work.Enter(ctx)
+		err = c.registerTogether(call, []*registration{r})
+		leave()
 	} else {
-		err = c.joining.Do(ctx, struct{}{}, r, maxIDs, work) // after an error, the runtime tries again
+		err = c.joining.Do(ctx, struct{}{}, r, work)
 	}
 	if err != nil {
 		return own, snapshot{}, err
 	}
 	own, encoded, err := c.registered(r)
 	if err == nil && encoded != r.snap.rows[digest(m.Queue)].state {
-		own, err = c.registerAlone(ctx, r)
+		err = c.registerAlone(ctx, r, &own)
 	}
 	if err == nil {
 		c.warnOfNames(r.all, own)
@@ -87,10 +85,9 @@ func (c *Control) registerTogether(ctx context.Context, batch []*registration) e
 	if err == nil {
 		err = c.store.InsertMissing(ctx, ref, columns, 2, rows)
 	}
-	if err != nil && !c.store.DB.Answered(err) {
-		return c.store.Explain("writing the table", err)
+	if err == nil || c.store.DB.Answered(err) { // each new queue reports any other error of its own write
+		c.insertCheck.Record(ctx, c.logger, insertTask, err)
 	}
-	c.insertCheck.Record(ctx, c.logger, insertTask, err)
 	return c.readAll(ctx, batch) // of two queues that register concurrently, at least one sees the other
 }
 
@@ -140,26 +137,26 @@ func (c *Control) registered(r *registration) (state queueState, encoded string,
 	return state, string(document), err
 }
 
-// registerAlone writes the queue's row, and reads all rows again.
-func (c *Control) registerAlone(ctx context.Context, r *registration) (own queueState, err error) {
+// registerAlone writes the queue's row, updates own, and reads all rows again.
+func (c *Control) registerAlone(ctx context.Context, r *registration, own *queueState) error {
 	ctx, end := consume.Admit(ctx, c.store.DB, admission.Start, c.store.Name, 0)
 	defer end()
 	writeErr := c.update(ctx, r.member.Queue, func(q *queueState) error {
 		r.mark(q)
-		own = *q
+		*own = *q
 		return nil
 	})
-	if writeErr != nil && (r.isNew || !own.Known) {
-		return own, writeErr
+	if writeErr != nil && r.isNew {
+		return writeErr
 	}
 	if err := c.readAll(ctx, []*registration{r}); err != nil {
-		return own, err
+		return err
 	}
 	if writeErr != nil {
 		c.logger.Warn("control: recording the queue's name failed", "queue", r.member.Queue, "error", writeErr,
 			"hint", "pauses apply, but limits and worker reports need write access to the control table")
 	}
-	return own, nil
+	return nil
 }
 
 // warnOfNames logs a former name that applies to other queues too, and unused names that resemble own's.

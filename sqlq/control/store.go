@@ -155,10 +155,10 @@ func (s *store) readOn(ctx context.Context, ex driver.Execer, parent string, ids
 }
 
 // readLatest is like read, but sees every commit. A consumer that only obeys pauses may have just a replica.
-func (s *store) readLatest(ctx context.Context, parent string, ids ...string) (snapshot, error) {
-	snap, err := s.readOn(ctx, consume.Primary(s.DB), parent, ids...)
+func (s *store) readLatest(ctx context.Context, parent string) (snapshot, error) {
+	snap, err := s.readOn(ctx, consume.Primary(s.DB), parent)
 	if errors.Is(err, sqlcall.ErrReplica) {
-		return s.readOn(ctx, s.DB.DB, parent, ids...)
+		return s.readOn(ctx, s.DB.DB, parent)
 	}
 	return snap, err
 }

@@ -69,7 +69,7 @@ func (q *Queue) Queues(ctx context.Context) ([]sqlq.TableQueue, error) {
 }
 
 // QueuesWithJob is like [Queue.Queues], but returns only the queues that have a job or a dead letter with the
-// given row id or Message.ID. It sends at most two queries, however many queues there are. Finding a Message.ID
+// given row id or Message.ID. Its number of queries does not depend on that of the queues. Finding a Message.ID
 // scans the table, unless its ID column is text. After an error, the result has the queues found until then.
 func (q *Queue) QueuesWithJob(ctx context.Context, id string) ([]sqlq.TableQueue, error) {
 	return q.admin.QueuesWithJob(ctx, id)

@@ -43,6 +43,11 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 	}
 	known := q.depthLayout.Load()
 	polls := countcache.UsageOf(ctx) != nil
+	if polls && q.db.SessionsVary { // it shares nothing, so it needs a slot of its own
+		var end func()
+		ctx, end = consume.Admit(ctx, q.db, admission.Chore, q.table.Name, 0)
+		defer end()
+	}
 	if polls && !q.db.SessionsVary && known != nil && time.Since(known.loaded) < keepDepthLayout {
 		depth, err := q.countDepth(ctx, known.Layout, deadLetter)
 		if err == nil || ctx.Err() != nil {
@@ -95,7 +100,7 @@ func (q *Queue) depthError(err error) error {
 
 // countDepth counts the queue's rows.
 func (q *Queue) countDepth(ctx context.Context, l *schema.Layout, deadLetter string) (d settle.Depth, _ error) {
-	c := depthCounter{q: q, db: q.db.DB, l: l, polls: countcache.UsageOf(ctx) != nil}
+	c := depthCounter{q: q, db: q.db.DB, l: l, polls: countcache.UsageOf(ctx) != nil && !q.db.SessionsVary}
 	if c.polls {
 		c.db = consume.Merged(q.db, admission.Chore, q.table.Name)
 	}
@@ -129,7 +134,7 @@ func (q *Queue) countDepth(ctx context.Context, l *schema.Layout, deadLetter str
 // each runs independent counts, and returns the first error. Those of a caller that polls run concurrently,
 // so that they share round trips.
 func (c *depthCounter) each(counts []func(*depthCounter)) error {
-	if !c.polls || c.q.db.SessionsVary || c.q.db.OneWriter {
+	if !c.polls || c.q.db.OneWriter {
 		for _, count := range counts {
 			count(c)
 		}
@@ -157,6 +162,9 @@ func (c *depthCounter) dead(ctx context.Context, deadLetter string) *int {
 	dead.l = new(*c.l)
 	if isTable {
 		dead.l.Index = schema.IndexNames{}
+		if c.polls { // a lock or a missing privilege must affect only the queues that use this table
+			dead.db = consume.Merged(c.q.db, admission.Chore, name)
+		}
 		dead.err = schema.Rebind(ctx, &dead.l.Table, c.db, name)
 	} else {
 		dead.l.GroupValue = name
@@ -201,9 +209,6 @@ func (c *depthCounter) ranges(ctx context.Context) (due, delayed []indexRange) {
 // levels returns one range per priority, highest first. If there are many, the lowest share one
 // range.
 func (c *depthCounter) levels(ctx context.Context) (all []indexRange) {
-	if c.err != nil {
-		return []indexRange{{}}
-	}
 	var ranges []schema.PriorityRange
 	ranges, c.err = schema.PriorityRanges(ctx, c.l, c.db)
 	for _, r := range ranges {

@@ -47,10 +47,11 @@ func (q *Queue) QueuesWithJob(ctx context.Context, id string) ([]sqlq.TableQueue
 	if !l.Has(schema.RoleGroup) {
 		return []sqlq.TableQueue{{}}, nil
 	}
+	j := &jobs{messages: m, l: l}
 	var groups []string
 	find := func(step driver.Step, where string, args schema.Args) error {
 		text := fmt.Sprintf("SELECT DISTINCT %s FROM %s AS t WHERE %s", l.Out(schema.RoleGroup, "t"), l.Ref(), where)
-		return (&jobs{messages: m, l: l}).run(ctx, step, text, args, func(rows driver.Rows) error {
+		return j.run(ctx, step, text, args, func(rows driver.Rows) error {
 			var group sql.NullString
 			err := rows.Scan(&group)
 			groups = append(groups, group.String)
@@ -70,7 +71,12 @@ func (q *Queue) QueuesWithJob(ctx context.Context, id string) ([]sqlq.TableQueue
 		err = errors.ErrUnsupported
 	}
 	slices.Sort(groups)
-	return queuesOf(slices.Compact(groups)), m.failed(fmt.Sprintf("looking for job %q", id), err)
+	groups = slices.DeleteFunc(slices.Compact(groups), func(group string) bool {
+		internal, failed := j.internal(ctx, group)
+		err = errors.Join(err, failed)
+		return internal || group == ""
+	})
+	return queuesOf(groups), m.failed(fmt.Sprintf("looking for job %q", id), err)
 }
 
 // queuesOf pairs sorted groups with their dead-letter groups.

@@ -3,10 +3,13 @@ package consume
 import (
 	"context"
 	"errors"
+	"fmt"
 	"reflect"
 	"slices"
+	"time"
 
 	"github.com/settlemq/settle/internal/admission"
+	"github.com/settlemq/settle/internal/gather"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -19,9 +22,9 @@ const (
 	maxMerged = 160 // queries of one round trip
 )
 
-// Merged returns an Execer for [schema.QueryNamed]. Concurrent queries share one slot of the given class, and one
-// pipeline if the driver has any. Those with the same text share a statement. The caller must hold no slot, or
-// the others could not join.
+// Merged returns an Execer for [schema.QueryNamed]. Concurrent and successive queries share one slot of the given
+// class, and concurrent ones a pipeline if the driver has any. Those with the same text share a statement. The
+// caller must hold no slot, or the others could not join.
 func Merged(db *Database, class admission.Class, table string) driver.Execer {
 	return merged{db.DB, db, admission.Call{Class: class, Table: table}}
 }
@@ -54,8 +57,8 @@ func (m merged) QueryNamed(ctx context.Context, text string, args schema.Args, i
 		return found, err
 	}
 	own := &mergedQuery{text: text, args: args, values: newLike(into)}
-	err = m.db.merges.Do(ctx, m.call, own, maxMerged, func(take func() []*mergedQuery) error { return m.send(ctx, take) })
-	if group := groupOf(err); group != nil && group.Size > 1 && ctx.Err() == nil && (group.Routine || m.db.Answered(err)) {
+	err = m.db.merges.Do(ctx, m.call, own, SharedWork(ctx, m.db, m.call, maxMerged, m.send))
+	if group := groupOf(err); group != nil && (group.Routine || m.db.Answered(err) || errors.Is(err, errUnreadable)) {
 		err = repeatAlone(err, alone)
 		return found, err
 	}
@@ -77,18 +80,28 @@ func newLike(pointers []any) []any {
 	return all
 }
 
-// send runs all queries that arrive until it has its slot.
-func (m merged) send(ctx context.Context, take func() []*mergedQuery) error {
-	call, leave := Line(m.db).Enter(ctx, m.call, callTimeout)
-	defer leave()
-	all := take()
-	err := m.run(StatementContext(call, m.db), all)
+// SharedWork returns the work whose batches of up to most items share a slot. ctx is that of its first call.
+func SharedWork[T any](ctx context.Context, db *Database, call admission.Call, most int, batch func(context.Context, []T) error) gather.Work[T] {
+	if deadline, ok := ctx.Deadline(); ok {
+		call.Within = time.Until(deadline)
+	}
+	return gather.Work[T]{
+		Most: most, Batch: batch,
+		Enter: func(shared context.Context) (context.Context, func()) {
+			return Line(db).Enter(shared, call, callTimeout)
+		},
+		Grace: func() time.Duration { return Line(db).Patience(0) },
+	}
+}
+
+var errUnreadable = errors.New("reading the result")
+
+func (m merged) send(ctx context.Context, all []*mergedQuery) error {
+	err := m.run(StatementContext(ctx, m.db), all)
 	if err == nil || len(all) == 1 {
 		return err
 	}
-	group := Operation{DB: m.db, Name: "query several queues", Table: m.call.Table, Logger: logs.Of(ctx)}.Failed(len(all), err)
-	group.Routine = ctx.Err() != nil // the other callers may have more time
-	return sharedFailure{group}
+	return sharedFailure{Operation{DB: m.db, Name: "query several queues", Table: m.call.Table, Logger: logs.Of(ctx)}.Failed(len(all), err)}
 }
 
 func (m merged) run(ctx context.Context, all []*mergedQuery) error {
@@ -106,14 +119,10 @@ func (m merged) run(ctx context.Context, all []*mergedQuery) error {
 			steps = append(steps, step)
 		}
 	}
-	if len(steps) == 1 {
+	if len(steps) == 1 || m.db.OneWriter { // there, a batch would take the write lock
 		return driver.Sequence(ctx, m.db.DB, steps)
 	}
-	conn, err := m.db.DB.Conn(ctx) // the pool's Batch would begin a transaction
-	if err != nil {
-		return err
-	}
-	return errors.Join(conn.Batch(ctx, steps), conn.Close())
+	return m.db.DB.Batch(ctx, steps)
 }
 
 // union returns the step of queries that have the same text.
@@ -127,7 +136,7 @@ func (m merged) union(all []*mergedQuery) (step driver.Step, err error) {
 			var set int
 			values := newLike(all[0].values)
 			if err := rows.Scan(append([]any{&set}, values...)...); err != nil {
-				return err
+				return fmt.Errorf("%w: %w", errUnreadable, err)
 			}
 			if set < 0 || set >= len(all) {
 				return errors.New("statement returned an out-of-range row number")

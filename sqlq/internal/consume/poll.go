@@ -33,6 +33,7 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 	}
 	defer s.idleWait.leave()
 	defer s.lull.awake()
+	begins := s.beginsIdle.Swap(false)
 	if s.claims.excluder.active() {
 		s.sleeper.standby.activate() // its claims are empty because of a limit
 		return pollEmpty, s.idleExcluding(ctx)
@@ -43,7 +44,7 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 	}
 	rest := s.lull.left()
 	covered := rest > 0 && s.poller != nil && s.shared.listening() && s.sleeper.standby.hears()
-	if s.beginsIdle.Swap(false) {
+	if begins {
 		covered = true
 		rest = never
 	}

@@ -92,7 +92,7 @@ func newFault(r *rand.Rand, j jobPlan) fault {
 	f.processes = oneOf(r, [2]bool{true, false}, [2]bool{false, true}, [2]bool{true, true})
 	length := between(r, time.Second, oneOf(r, 4*time.Second, coveredOutage, 45*time.Second))
 	moment := oneOf(r, firstRenewal, firstRenewal, j.delay, j.delay+j.length/2, j.delay+j.length)
-	f.From = max(moment-between(r, 0, length), 2*time.Millisecond) // after the apps have started
+	f.From = max(moment-between(r, 0, length), 20*time.Millisecond) // after the apps have started
 	f.Until = f.From + length
 	return f
 }
