@@ -164,8 +164,9 @@ stress: ## Repeat the tests that changed since BASE (main) COUNT (10) times unde
 	@SETTLE_REQUIRE_SERVICES="$(or $(SERVICES),none)" $(SERVICES_SH) with $(SERVICES) -- \
 		bash scripts/stress.sh '$(BASE)' go $(RUN_TOOL) $(TESTLIST) -isolate -count=$(COUNT) -timeout $(TIMEOUT)
 
-explore: ## Run the SQL simulation and the history checker with new seeds, for EXPLORE (10m) each, without the race detector.
-	@SETTLE_EXPLORE=$(EXPLORE) SETTLE_REQUIRE_SERVICES="$(CHECKER_SERVICES)" bash scripts/services.sh with $(CHECKER_SERVICES) -- \
+explore: ## Run the SQL simulation and the history checker with new seeds, for EXPLORE (10m) each. ROLLING=1 mixes in RELEASE.
+	@set -e; $(if $(ROLLING),SETTLE_RELEASED_WORKER=$$(bash scripts/build-released-worker.sh $(RELEASE)); export SETTLE_RELEASED_WORKER;) \
+		SETTLE_EXPLORE=$(EXPLORE) SETTLE_REQUIRE_SERVICES="$(CHECKER_SERVICES)" bash scripts/services.sh with $(CHECKER_SERVICES) -- \
 		go test -vet=off -count=1 -p 1 -timeout 0 -v -run '^(TestSimulation_KeepsPromises|TestHistory)$$' \
 		./sqlq/internal/simulation ./internal/e2e/checker
 

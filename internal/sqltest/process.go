@@ -51,9 +51,15 @@ type Process struct {
 // Spawn starts a process, which is killed when the test ends.
 func Spawn(t testing.TB, role string, args ...string) *Process {
 	t.Helper()
+	return SpawnFrom(t, os.Args[0], role, args...)
+}
+
+// SpawnFrom is like [Spawn] for another build of the tests.
+func SpawnFrom(t testing.TB, program, role string, args ...string) *Process {
+	t.Helper()
 	list, err := json.Marshal(args)
 	require.NoError(t, err)
-	cmd := exec.Command(os.Args[0])
+	cmd := exec.Command(program)
 	cmd.Env = append(os.Environ(), childRole+"="+role, childArgs+"="+string(list))
 	cmd.Stderr = t.Output() // so that a failure shows a panic or a data race of the process
 	out, err := cmd.StdoutPipe()

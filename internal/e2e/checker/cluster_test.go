@@ -229,13 +229,22 @@ func (cl *cluster) check() {
 	}
 }
 
+// program returns the program of the newest process. With SETTLE_RELEASED_WORKER, every second process is an
+// earlier release, so each restart is an upgrade or a rollback. e234b5ce does not survive a slow database.
+func (cl *cluster) program() string {
+	if released := os.Getenv("SETTLE_RELEASED_WORKER"); released != "" && cl.spawned%2 == 1 && !cl.Config.has(slowDatabase) {
+		return released
+	}
+	return os.Args[0]
+}
+
 func (cl *cluster) spawn(outdated bool) {
 	cl.spawned++
 	require.NoError(cl.t, cl.db.queue(cl.probeTable(cl.spawned)).Publish(cl.t.Context(), settle.Message{}))
 	args, err := json.Marshal(worker{setup: cl.proxied, Process: cl.spawned, Outdated: outdated, Broken: cl.broken})
 	require.NoError(cl.t, err)
 	cl.journal.Record(history.Event{Kind: history.Up, Process: cl.spawned})
-	p := &process{Process: sqltest.Spawn(cl.t, "worker", string(args)), id: cl.spawned, outdated: outdated}
+	p := &process{Process: sqltest.SpawnFrom(cl.t, cl.program(), "worker", string(args)), id: cl.spawned, outdated: outdated}
 	cl.processes = append(cl.processes, p)
 	go func() {
 		for p.Line() { // its output ends when it exits

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/inbox"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/outbox"
@@ -240,4 +242,38 @@ func TestStaleRead_LosesNoResume(t *testing.T) {
 		require.NoError(t, err)
 		assert.False(t, queue.Paused)
 	})
+}
+
+// onlyReplica is a pool without access to the primary.
+type onlyReplica struct{ engine.DB }
+
+func (onlyReplica) Batch(context.Context, []engine.Step) error {
+	return &pgconn.PgError{Code: "25006", Message: "cannot execute this in a read-only transaction"}
+}
+
+func TestControl_OnAReplicaIsObeyedButNotEdited(t *testing.T) {
+	t.Parallel()
+	r := newReplica(t, sqltest.Postgres)
+	_, q := r.queue(sqlq.Jobs("jobs", "main"))
+	direct := control.New(r.direct, control.Options{Logger: sqltest.Quiet})
+	require.NoError(t, direct.CreateTable(t.Context()))
+	serve := func(ctl *control.Control) (sub *settle.Subscription, stop func() error) {
+		stop = sqltest.Serve(t, func(rt *settle.Runtime) {
+			rt.Control = ctl
+			sub = rt.Handle(q, func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
+		})
+		return sub, stop
+	}
+	sub, stop := serve(direct)
+	require.Eventually(t, func() bool { return sub.Status().State == settle.StateOpen }, sqltest.Deadline, 10*time.Millisecond)
+	require.NoError(t, stop())
+
+	db := r.Database()
+	db.DB = onlyReplica{db.DB}
+	db.Durable = onlyReplica{db.Durable}
+	reader := control.New(r, control.Options{Logger: sqltest.Quiet})
+	assert.Error(t, reader.Resume(t.Context(), control.NameOf(q)), "the replica may not have a pause yet")
+	require.NoError(t, direct.Pause(t.Context(), control.NameOf(q)))
+	sub, _ = serve(reader)
+	require.Eventually(t, func() bool { return sub.Status().State == settle.StatePaused }, sqltest.Deadline, 10*time.Millisecond)
 }
