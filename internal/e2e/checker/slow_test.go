@@ -82,6 +82,10 @@ func slowUnderBacklog(s faults.Slowness) fault {
 
 // beSlow slows the database down and calls during. It returns when the held jobs should finish.
 func (w *workload) beSlow(s faults.Slowness, during func()) (end func()) {
+	if w.Config.has(onMySQL, onMariaDB) && w.Config.has(handleTx) { // a renewal takes five statements, and may take 4 s
+		s.Delay = s.Delay * 2 / 5
+		s.PerSecond = s.PerSecond * 5 / 2
+	}
 	w.journal.Record(history.Event{Kind: history.Slow, Delay: coveredDelay})
 	w.slowLine.Slow(s)
 	began := time.Now()
