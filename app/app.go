@@ -111,7 +111,7 @@ func jobTable(c Config) sqlq.Table {
 
 // Schedule enqueues a periodic job on a queue, or on an outbox for a broker. Every replica may make the
 // same call: each run is enqueued once. Get message from a job type's Periodic method. The target may also
-// be the result of a broker's Jobs method, where a failure can enqueue a run twice.
+// be the result of a broker's Jobs method, where a failure can leave several copies of a run, with one ID.
 //
 // Schedule may be called while the app runs. An invalid entry fails Run, or is logged if Run has begun.
 func (a *App[Q]) Schedule(name string, when schedule.When, to schedule.Target, message func(at time.Time) settle.Message) {

@@ -4,7 +4,6 @@ package brokerjobs
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"slices"
@@ -81,31 +80,4 @@ func publishOthers(ctx context.Context, to settle.Publisher, msgs []settle.Messa
 	}
 	slices.SortFunc(failed, func(a, b settle.FailedMessage) int { return a.Index - b.Index })
 	return &settle.PublishError{Failed: failed, Total: len(msgs)}
-}
-
-type scheduledKey struct{}
-
-// Scheduled marks ctx as that of a scheduler, which accepts that a broker cannot join its transaction.
-func Scheduled(ctx context.Context) context.Context {
-	return context.WithValue(ctx, scheduledKey{}, true)
-}
-
-// scheduledTimeout limits how long an unavailable broker keeps the scheduler's transaction open.
-const scheduledTimeout = 5 * time.Second
-
-// PublishScheduled implements PublishIn. It fails for any caller but a scheduler, because a rollback
-// would not take the messages back.
-func PublishScheduled(ctx context.Context, to Source, msgs []settle.Message) error {
-	if ctx.Value(scheduledKey{}) == nil {
-		return settle.Permanent(fmt.Errorf("%s: a broker cannot join a database transaction; enqueue through an outbox", to.Name()))
-	}
-	msgs = slices.Clone(msgs)
-	for i := range msgs {
-		if msgs[i].ID == "" { // an inbox needs one
-			msgs[i].ID = rand.Text()
-		}
-	}
-	ctx, cancel := context.WithTimeout(ctx, scheduledTimeout)
-	defer cancel()
-	return to.Publish(ctx, msgs...)
 }

@@ -51,7 +51,7 @@ func (r *runner) insertNew(ctx context.Context, entries []*entryState, known row
 	for _, p := range entries {
 		rows = append(rows, []any{p.id, formatTime(now)})
 		if p.RunOnStart {
-			rows = append(rows, []any{startID(&p.Entry), formatTime(neverStarted)})
+			rows = append(rows, []any{startID(&p.Entry), formatTime(randomPast())})
 		}
 		if r.findTarget(ctx, p) == nil && p.target != "" {
 			rows = append(rows, []any{targetRows(p.Name) + p.target, formatTime(now)})

@@ -2,6 +2,7 @@ package schedule
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"slices"
@@ -37,7 +38,8 @@ func (s *Scheduler) RunNow(ctx context.Context, name string) error {
 	return panics.Call(fmt.Sprintf("schedule: the Message or To of entry %q", entry.Name), func() error {
 		m := entry.Message(now)
 		m.Unique.Tell = m.Unique.Key != "" && !m.Unique.Replace
-		err := r.table.DB.Commit(ctx, func(ex driver.Execer) error { return entry.To.PublishIn(brokerjobs.Scheduled(ctx), ex, m) })
+		ctx := brokerjobs.Scheduled(ctx, brokerjobs.Run{Target: entry.To, Name: rand.Text()}) // the transaction may be repeated
+		err := r.table.DB.Commit(ctx, func(ex driver.Execer) error { return entry.To.PublishIn(ctx, ex, m) })
 		if err != nil {
 			return fmt.Errorf("schedule: publishing %q: %w", entry.Name, err)
 		}

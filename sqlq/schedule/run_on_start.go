@@ -15,7 +15,8 @@ import (
 )
 
 // This file implements Entry.RunOnStart. An additional row, the start row, stores when an entry last ran
-// at a start. The process that advances it publishes the message in the same transaction.
+// at a start. The process that advances it publishes the message in the same transaction. The time that
+// it replaces names the run, so a new start row has a random time in the past.
 
 const (
 	// startPrefix begins the id of a start row. No result of escape begins with it, so no release takes
@@ -24,9 +25,6 @@ const (
 	// startWindow is how long one run serves the processes that start after it.
 	startWindow = time.Minute
 )
-
-// neverStarted is the time of a new start row.
-var neverStarted = time.Unix(0, 0)
 
 func startID(e *Entry) string { return startPrefix + escape(e.Name) }
 
@@ -50,10 +48,10 @@ func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[strin
 	id := startID(&p.Entry)
 	known, exists := rows[id]
 	if !exists {
-		if err := r.insertRow(ctx, &entryState{id: id}, neverStarted); err != nil && !isOvertaken(err) {
+		var err error
+		if known, err = r.ensureRow(ctx, id, randomPast()); err != nil {
 			return err
 		}
-		known = stamp(formatTime(neverStarted))
 	}
 	if p.servedBy(known, now) {
 		return nil
@@ -67,7 +65,7 @@ func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[strin
 	if err != nil {
 		return err
 	}
-	err = r.publishStartJob(ctx, p, changes, msgs[0])
+	err = r.publishStartJob(r.scheduled(ctx, p, "start after "+string(known)), p, changes, msgs[0])
 	if errors.Is(err, errJobCrashed) {
 		r.logSkippedStart(ctx, p, errJobCrashed.Error())
 		_, err = r.publish(ctx, p.To, changes, nil)

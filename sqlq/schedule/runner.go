@@ -13,7 +13,6 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/admission"
-	"github.com/settlemq/settle/internal/brokerjobs"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/internal/symptom"
@@ -46,7 +45,9 @@ type runner struct {
 	report     func(error)    // see [settle.Service]
 	weak       []error        // the warnings of the start-up checks
 	readiness
-	rivalCheck, insertCheck outage.Check
+	identity atomic.Pointer[stamp] // see tableIdentity; nil until it is known
+
+	rivalCheck, insertCheck, identityCheck outage.Check
 }
 
 // entryState is an entry with its run-time state. Only the goroutine that has set busy may use failed,
@@ -353,7 +354,11 @@ func (r *runner) advanceFrom(ctx context.Context, p *entryState, rows map[string
 		slots = slots[:len(msgs)]
 		until = slots[len(slots)-1] // the next poll starts with the instant that failed
 	}
-	skipped, err := r.publish(ctx, p.To, p.changes(change{p.id, known, until}, slots, siblings), msgs)
+	instants := make([]string, len(slots))
+	for i, at := range slots {
+		instants[i] = formatTime(at)
+	}
+	skipped, err := r.publish(r.scheduled(ctx, p, instants...), p.To, p.changes(change{p.id, known, until}, slots, siblings), msgs)
 	switch {
 	case isOvertaken(err):
 		return next, err
@@ -395,7 +400,8 @@ func skipHint(w When, unique settle.Unique) string {
 }
 
 // publish applies the changes and publishes msgs in one transaction. It returns an [*overtakenError] if a
-// row has changed since it was read. skipped is the number of messages that were duplicates.
+// row has changed since it was read. skipped is the number of messages that were duplicates. To publish
+// a message, ctx must come from scheduled.
 func (r *runner) publish(ctx context.Context, to Target, changes []change, msgs []settle.Message) (skipped int, err error) {
 	var skips atomic.Int64
 	if located, ok := to.(interface{ Place() settle.Place }); ok {
@@ -413,7 +419,7 @@ func (r *runner) publish(ctx context.Context, to Target, changes []change, msgs 
 		if len(msgs) == 0 {
 			return nil
 		}
-		return to.PublishIn(schema.CountSkips(brokerjobs.Scheduled(ctx), &skips), ex, msgs...)
+		return to.PublishIn(schema.CountSkips(ctx, &skips), ex, msgs...)
 	})
 	return int(skips.Load()), err
 }

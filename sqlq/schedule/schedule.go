@@ -49,7 +49,8 @@ type DB interface{ Database() *engine.Database }
 // sqlite implement it, and so does [github.com/settlemq/settle/sqlq/outbox.Box].
 //
 // The result of a broker's Jobs method is a Target too, but cannot join the transaction. A failure
-// between the broker's confirm and the commit repeats a run.
+// before the commit can therefore repeat a run. All its copies have one Message.ID, unless a custom
+// Target wraps the broker's.
 type Target interface {
 	PublishIn(ctx context.Context, tx engine.Execer, msgs ...settle.Message) error
 	Wake()

@@ -4,36 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+
+	"github.com/settlemq/settle/internal/sqlexec"
 )
 
 // Execer runs SQL on a pool, on one connection or in a transaction.
-type Execer interface {
-	// Exec runs a statement and returns the number of affected rows.
-	Exec(ctx context.Context, sql string, args ...any) (int64, error)
-	// Query runs a statement that returns rows. The caller closes them.
-	Query(ctx context.Context, sql string, args ...any) (Rows, error)
-	// Batch runs steps in order, in as few round trips as the driver allows. It stops at the first
-	// failure and returns a [*StepError].
-	Batch(ctx context.Context, steps []Step) error
-}
+type Execer = sqlexec.Execer
 
 // Step is one statement of a batch.
-type Step struct {
-	SQL  string
-	Args []any
-	// Rows reads the result and need not close it. Nil discards the result.
-	Rows func(Rows) error
-	// Touched, if set, receives the number of affected rows.
-	Touched func(int64)
-	// InsertID, if set, receives the id that the server reports with the result of an INSERT, or 0.
-	// Only a driver whose protocol has such an id calls it.
-	InsertID func(uint64)
-	// Walk marks a statement that scans rows in claim order. It must use an index even if the
-	// planner considers the table small.
-	Walk bool
-	// ByID is like Walk for a statement that looks up rows by id.
-	ByID bool
-}
+type Step = sqlexec.Step
 
 // StepError reports which step of a batch failed.
 type StepError struct {
@@ -46,24 +25,19 @@ func (e *StepError) Error() string { return e.Err.Error() }
 func (e *StepError) Unwrap() error { return e.Err }
 
 // Rows is the result of a query. [*sql.Rows] implements it.
-type Rows interface {
-	Next() bool
-	Scan(dest ...any) error
-	Err() error
-	Close() error
-}
+type Rows = sqlexec.Rows
 
 // Sequence runs steps one by one. It implements Batch for drivers without pipelining.
 func Sequence(ctx context.Context, ex Execer, steps []Step) error {
 	for i := range steps {
-		if err := steps[i].run(ctx, ex); err != nil {
+		if err := runStep(ctx, ex, &steps[i]); err != nil {
 			return &StepError{Index: i, Err: err}
 		}
 	}
 	return nil
 }
 
-func (s *Step) run(ctx context.Context, ex Execer) error {
+func runStep(ctx context.Context, ex Execer, s *Step) error {
 	if s.Rows == nil {
 		n, err := ex.Exec(ctx, s.SQL, s.Args...)
 		if err == nil && s.Touched != nil {
