@@ -79,7 +79,7 @@ func (l *link) dial(ctx context.Context) (*conn, error) {
 	if !ctxtime.Sleep(ctx, time.Until(l.next)) {
 		return nil, ctx.Err()
 	}
-	c, err := l.tryNodes(ctx)
+	c, err := l.connect(ctx)
 	switch {
 	case err == nil:
 		if l.failures > 0 {
@@ -107,29 +107,42 @@ func (l *link) dial(ctx context.Context) (*conn, error) {
 	return c, err
 }
 
-func (l *link) tryNodes(ctx context.Context) (*conn, error) {
+// connect opens a connection that redeclares the topology, if that is due.
+func (l *link) connect(ctx context.Context) (*conn, error) {
+	n, d, err := l.tryNodes(ctx, l.firstNode(), len(l.broker.nodes))
+	if err != nil {
+		return nil, err
+	}
+	var due []declaration
+	if l == l.broker.consuming || l == l.broker.publishing {
+		due = l.broker.declared.due(l.everConnected.Load())
+	}
+	return l.adopt(n, d, due)
+}
+
+// tryNodes dials up to count nodes in turn, beginning with the index first.
+func (l *link) tryNodes(ctx context.Context, first, count int) (*node, dialed, error) {
 	nodes := l.broker.nodes
-	first := l.firstNode()
 	var errs []error
-	for i := range nodes {
+	for i := range count {
 		n := &nodes[(first+i)%len(nodes)]
 		d, err := l.broker.dialNode(ctx, n, l.broker.config.Name+" ("+l.role+")")
 		if err == nil {
-			return l.adopt(n, d)
+			return n, d, nil
 		}
 		errs = append(errs, err)
 		if ctx.Err() != nil {
 			break
 		}
 	}
-	return nil, errors.Join(errs...)
+	return nil, dialed{}, errors.Join(errs...)
 }
 
 // firstNode returns the index of the node to try first.
 func (l *link) firstNode() int {
 	if l.near != nil {
 		if c, ok := l.near.conns.current(); ok {
-			return slices.IndexFunc(l.broker.nodes, func(n node) bool { return n.addr == c.addr })
+			return c.nodeIndex()
 		}
 	}
 	return rand.IntN(len(l.broker.nodes))
@@ -137,7 +150,7 @@ func (l *link) firstNode() int {
 
 // adopt wraps a new connection, and starts to watch it, redeclare the topology and refresh its
 // token.
-func (l *link) adopt(n *node, d dialed) (*conn, error) {
+func (l *link) adopt(n *node, d dialed, due []declaration) (*conn, error) {
 	client := d.client
 	raw := d.raw
 	c := &conn{
@@ -152,10 +165,6 @@ func (l *link) adopt(n *node, d dialed) (*conn, error) {
 	}
 	closes := client.NotifyClose(make(chan *amqp.Error, 1))
 	blocks := client.NotifyBlocked(make(chan amqp.Blocking, 16))
-	var due []declaration
-	if l == l.broker.consuming || l == l.broker.publishing {
-		due = l.broker.declared.due(l.everConnected.Load())
-	}
 	if len(due) > 0 {
 		c.usable = make(chan struct{})
 	}
@@ -211,6 +220,11 @@ type conn struct {
 	blocked atomic.Pointer[blockedPeriod]
 	alarms  atomic.Int64 // how often blocked has changed
 
+	// See connection_move.go.
+	probing atomic.Bool  // moveIfSilent is testing it
+	left    atomic.Bool  // its link has moved to another node
+	callers atomic.Int64 // of its confirmChannels
+
 	done  chan struct{} // closed when the connection is gone
 	cause error         // nil after Close; read it after done is closed
 }
@@ -219,6 +233,11 @@ type conn struct {
 type blockedPeriod struct {
 	reason string
 	over   chan struct{} // closed when the period or the connection ends
+}
+
+// nodeIndex returns the index of the connection's node in Broker.nodes.
+func (c *conn) nodeIndex() int {
+	return slices.IndexFunc(c.broker.nodes, func(n node) bool { return n.addr == c.addr })
 }
 
 func (c *conn) discard() { c.raw.Close() }

@@ -70,6 +70,17 @@ func (o *onDemand[T]) get(ctx context.Context) (none T, err error) {
 	}
 }
 
+// replace stores next if the current resource is usable and isOld accepts it. It reports whether it did.
+func (o *onDemand[T]) replace(isOld func(T) bool, next T) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if !o.has || o.value.unusable() || !isOld(o.value) {
+		return false
+	}
+	o.value = next
+	return true
+}
+
 // join returns the running attempt, or starts one.
 func (o *onDemand[T]) join() (*attempt[T], error) {
 	o.mu.Lock()

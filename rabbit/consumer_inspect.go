@@ -28,6 +28,8 @@ type sourceState struct {
 	timedOut atomic.Bool
 	// snoozeRejected is set once the rejected copy of a snoozed message was reported.
 	snoozeRejected atomic.Bool
+	// topicsDenied is set once missing topic permissions were reported.
+	topicsDenied atomic.Bool
 	// noCrashQueue is when Depth last found no crash queue, or nil.
 	noCrashQueue atomic.Pointer[time.Time]
 

@@ -253,6 +253,10 @@ func (o *opening) reportUnsafeQueue(f *queueInfo, report func(string)) {
 		report("rabbit: " + dropHeadWarning + "; declare it with x-overflow reject-publish in addition to " + by)
 	}
 	if o.useExisting {
+		if o.queueSettings.SingleActiveConsumer && f.lacksSingleActive() {
+			report("rabbit: the queue exists without SingleActiveConsumer, so messages can overtake each other; " +
+				"drain and delete it, and give its Settings to every process that calls Prepare")
+		}
 		limit := o.deliveryLimit(o.decl.ch.server)
 		if f.limitKnown && limit >= 0 && f.deadLetter == nil && !o.countsCrashes() {
 			report(fmt.Sprintf("rabbit: the queue has no dead-letter exchange: unless a policy sets one, the server drops a message "+

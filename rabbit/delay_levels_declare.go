@@ -2,6 +2,7 @@ package rabbit
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -40,14 +41,24 @@ func (l DelayLevels) open(ctx context.Context, o *opening) error {
 // declareLevels declares t. Without DeclareTopology it declares only the bindings, which AMQP cannot
 // check, and only if the user has the permissions.
 func (s *settings) declareLevels(ctx context.Context, at *declarer, t *Topology) error {
-	if s.declare {
-		return at.topology(ctx, t)
+	if !s.declare {
+		t = &Topology{Bindings: t.Bindings}
 	}
-	err := at.topology(ctx, &Topology{Bindings: t.Bindings})
-	if isCode(err, amqp.AccessRefused) {
+	err := at.topology(ctx, t)
+	if isTopicDenial(err) && !s.state.topicsDenied.Swap(true) {
+		s.reg.Logger.Warn("rabbit: topic permissions do not cover the delay levels", "queue", s.queue, "error", err, "hint",
+			`the server may reject every retry; with OAuth 2, grant the read and write scopes as */*/*; otherwise allow all routing keys with set_topic_permissions`)
+	}
+	if !s.declare && isCode(err, amqp.AccessRefused) {
 		return nil
 	}
 	return err
+}
+
+// isTopicDenial reports whether the user may use a topic exchange, but not with a routing key.
+func isTopicDenial(err error) bool {
+	reply, ok := errors.AsType[*amqp.Error](err)
+	return ok && reply.Code == amqp.AccessRefused && strings.Contains(reply.Reason, "access to topic '")
 }
 
 // hasAll returns a ConfigError if a queue or exchange of t does not exist. It skips those that the

@@ -73,7 +73,7 @@ func startConfirmChannel(ch *channel, window, maxBody int) (*confirmChannel, err
 func (p *confirmChannel) unusable() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.retired || p.IsClosed()
+	return p.retired || p.IsClosed() || p.conn.left.Load()
 }
 
 func (p *confirmChannel) discard() { p.conn.broker.start(func() { _ = p.Close() }) }
@@ -82,7 +82,9 @@ func (p *confirmChannel) discard() { p.conn.broker.start(func() { _ = p.Close() 
 func (p *confirmChannel) acquire() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.retired || p.IsClosed() {
+	p.conn.callers.Add(1) // before left is read, so that closeAfterCalls cannot miss this caller
+	if p.retired || p.IsClosed() || p.conn.left.Load() {
+		p.conn.callers.Add(-1)
 		return false
 	}
 	p.callers++
@@ -90,6 +92,7 @@ func (p *confirmChannel) acquire() bool {
 }
 
 func (p *confirmChannel) release() {
+	p.conn.callers.Add(-1)
 	p.mu.Lock()
 	p.callers--
 	over := p.retired && p.callers == 0

@@ -164,6 +164,7 @@ func (s *sender) acquire(ctx context.Context) (*confirmChannel, error) {
 			return p, nil
 		case err == nil: // it closed or retired in the meantime
 		case ctx.Err() != nil:
+			s.link.moveIfSilent()
 			return nil, s.timeoutError(ctx)
 		default:
 			return nil, err

@@ -102,10 +102,14 @@ func (s *sender) replaceIfStalled(p *confirmChannel, confirms []*amqp.DeferredCo
 	}
 }
 
-// replace gives up p, and also its connection unless that still answers.
+// replace gives up p, and also its connection unless that still answers. It continues on another node if
+// there is one.
 func (s *sender) replace(p *confirmChannel, wait time.Duration, answers bool) {
 	s.lastStall.Store(&stall{at: time.Now(), wait: wait})
 	replacing := "channel"
+	if s.link.moveFrom(p.conn) {
+		replacing = "node"
+	}
 	if !answers {
 		replacing = "connection"
 		p.conn.discard()

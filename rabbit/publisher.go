@@ -3,6 +3,7 @@ package rabbit
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"math"
@@ -62,6 +63,7 @@ type Publisher struct {
 	// to the server's default: 16 MiB from RabbitMQ 4.0, and 128 MiB before.
 	MaxBody int
 
+	forJobs      bool // it belongs to a QuorumQueue, and gives each message an ID
 	once         sync.Once
 	sender       *sender
 	err          error // set by init for invalid settings
@@ -87,12 +89,16 @@ func (p *Publisher) Publish(ctx context.Context, msgs ...settle.Message) error {
 		return err
 	}
 	if through := p.Broker.config.Middleware; len(through) > 0 || settle.IsDryRun(ctx) {
-		to := settle.Place{Broker: system, Exchange: p.Exchange, Queue: p.RoutingKey}
-		return settle.PublishThrough(settle.WithServer(ctx, p.Broker.server()), through, to, msgs, func(ctx context.Context, _ settle.Place, msgs []settle.Message) error {
+		return settle.PublishThrough(settle.WithServer(ctx, p.Broker.server()), through, p.Destination(), msgs, func(ctx context.Context, _ settle.Place, msgs []settle.Message) error {
 			return p.send(ctx, msgs)
 		})
 	}
 	return p.send(ctx, msgs)
+}
+
+// Destination returns Exchange and RoutingKey. An outbox compares the destinations of its relays.
+func (p *Publisher) Destination() settle.Place {
+	return settle.Place{Broker: system, Exchange: p.Exchange, Queue: p.RoutingKey}
 }
 
 func (p *Publisher) send(ctx context.Context, msgs []settle.Message) error {
@@ -226,6 +232,9 @@ func (p *Publisher) encode(m *settle.Message, now time.Time) (outgoing, error) {
 		Timestamp:       now,
 		Type:            m.Type,
 		Body:            m.Body,
+	}
+	if p.forJobs && m.ID == "" {
+		o.msg.MessageId = rand.Text()
 	}
 	o.setExpiry(m.Expires, now)
 	if p.Transient {

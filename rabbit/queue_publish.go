@@ -8,7 +8,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/brokerjobs"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/internal/sqlexec"
 )
 
 // This file makes a QuorumQueue the target of an enqueue or a schedule.
@@ -17,7 +17,7 @@ var _ brokerjobs.Source = (*QuorumQueue)(nil)
 
 // Publish enqueues messages to the queue, as a [Publisher] with the source's Delay does. Call
 // [QuorumQueue.Prepare] first, unless the queue exists. It is safe for concurrent use, and
-// [Broker.Close] is the only clean-up.
+// [Broker.Close] is the only clean-up. A message without an ID gets one, which all its copies share.
 //
 // A message fails permanently if it has a Priority, a Unique key, a To that names another queue, or a
 // longer Delay than the source's Delay allows. That is about 4.5 hours for [Broker.Jobs].
@@ -25,6 +25,7 @@ func (q *QuorumQueue) Publish(ctx context.Context, msgs ...settle.Message) error
 	if q.Broker == nil || q.Queue == "" {
 		return q.Check(forOptions(settle.Options{}))
 	}
+	defer q.Broker.enqueueWaits.Watch(q.Broker.logger, q)()
 	err := brokerjobs.Publish(ctx, q, q.publisher(), q.checkDelay, msgs)
 	if errors.Is(err, settle.ErrUnroutable) {
 		return fmt.Errorf("%w; the app's Prepare declares the queue and its wait queues", err)
@@ -33,9 +34,9 @@ func (q *QuorumQueue) Publish(ctx context.Context, msgs ...settle.Message) error
 }
 
 // PublishIn lets a schedule enqueue to the queue. The messages are confirmed before the scheduler's
-// transaction commits, so a failure in between repeats a run. For any other caller it returns a
-// permanent error: use an outbox to enqueue in a transaction.
-func (q *QuorumQueue) PublishIn(ctx context.Context, _ engine.Execer, msgs ...settle.Message) error {
+// transaction commits, so a failure in between repeats a run under the same ID. For any other caller it
+// returns a permanent error: use an outbox to enqueue in a transaction.
+func (q *QuorumQueue) PublishIn(ctx context.Context, _ sqlexec.Execer, msgs ...settle.Message) error {
 	return brokerjobs.PublishScheduled(ctx, q, msgs)
 }
 
@@ -54,7 +55,7 @@ func (q *QuorumQueue) publisher() *Publisher {
 	key := publisherKey{queue: q.Queue, delay: q.serverDelay()}
 	p, ok := q.Broker.queuePublishers.Load(key)
 	if !ok {
-		p, _ = q.Broker.queuePublishers.LoadOrStore(key, &Publisher{Broker: q.Broker, RoutingKey: key.queue, Delay: key.delay})
+		p, _ = q.Broker.queuePublishers.LoadOrStore(key, &Publisher{Broker: q.Broker, RoutingKey: key.queue, Delay: key.delay, forJobs: true})
 	}
 	return p.(*Publisher)
 }

@@ -65,6 +65,11 @@ func (f *queueInfo) lifetimeWarning() string {
 	return ""
 }
 
+// lacksSingleActive reports whether the queue is known to have no single active consumer.
+func (f *queueInfo) lacksSingleActive() bool {
+	return !f.singleActive && f.kind != "" && !f.truncated && !f.inferred
+}
+
 // dropHeadLimit returns the argument at whose limit the queue drops its oldest message, or "".
 func (f *queueInfo) dropHeadLimit() string {
 	if !dropsHead(f.kind, f.overflow) {
