@@ -17,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/brokerjobs"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
@@ -87,6 +88,7 @@ type Broker struct {
 	keyKinds  keyKinds
 
 	enqueueTargets sync.Map // *enqueueTarget by enqueueKey, for Subscription.Publish
+	enqueueWaits   brokerjobs.Waits
 
 	inspected sync.Once     // runs clientlib.CheckConsumer
 	major     atomic.Uint64 // the broker's major version; 0 if unknown

@@ -3,6 +3,7 @@ package pulsar
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"slices"
@@ -61,6 +62,7 @@ type Publisher struct {
 	// minimum is 32.
 	Window int
 
+	jobs *Subscription // whose Publish it serves; nil for a user's Publisher
 	once sync.Once
 	err  error // the result of init
 
@@ -122,9 +124,8 @@ func (p *Publisher) Send(ctx context.Context, msgs ...Message) error {
 	for i := range msgs {
 		plain[i] = msgs[i].Message
 	}
-	to := settle.Place{Broker: system, Queue: p.Topic}
 	ctx = settle.WithServer(ctx, p.Broker.server())
-	return settle.PublishThrough(ctx, through, to, plain, func(ctx context.Context, _ settle.Place, plain []settle.Message) error {
+	return settle.PublishThrough(ctx, through, p.Destination(), plain, func(ctx context.Context, _ settle.Place, plain []settle.Message) error {
 		passed := slices.Clone(msgs)
 		for i := range passed {
 			passed[i].Message = plain[i]
@@ -132,6 +133,9 @@ func (p *Publisher) Send(ctx context.Context, msgs ...Message) error {
 		return p.send(ctx, passed)
 	})
 }
+
+// Destination returns Topic. An outbox compares the destinations of its relays.
+func (p *Publisher) Destination() settle.Place { return settle.Place{Broker: system, Queue: p.Topic} }
 
 func (p *Publisher) send(ctx context.Context, msgs []Message) error {
 	errs := make([]error, len(msgs))
@@ -144,7 +148,11 @@ func (p *Publisher) send(ctx context.Context, msgs []Message) error {
 	encoded := make([]client.ProducerMessage, len(msgs))
 	for i := range msgs {
 		m := &encoded[i]
-		to, err := e.encode(m, &msgs[i])
+		message := msgs[i]
+		if p.jobs != nil && message.ID == "" {
+			message.ID = rand.Text()
+		}
+		to, err := e.encode(m, &message)
 		if err != nil {
 			errs[i] = settle.Permanent(err)
 			continue
@@ -188,6 +196,9 @@ func (p *Publisher) send(ctx context.Context, msgs []Message) error {
 func publishError(topic string, err error) error {
 	if err == nil {
 		return nil
+	}
+	if resend, ok := errors.AsType[*resendError](err); ok {
+		return fmt.Errorf("%w: the connection was lost, and resending failed: %w", settle.ErrUnconfirmed, publishError(topic, resend.error))
 	}
 	f := classify(err, permProduce)
 	switch {
@@ -268,6 +279,7 @@ func (p *Publisher) sender(topic string) (*sender, error) {
 			options.BatcherBuilderType = client.KeyBasedBatchBuilder
 		}
 		s = newSender(p.Broker, options)
+		s.jobs = p.jobs
 		p.senders[topic] = s
 	}
 	return s, nil

@@ -41,6 +41,8 @@ type sender struct {
 	nextPartition atomic.Uint32 // round-robin counter for messages without a key
 	copying       bool          // it publishes copies
 	seeding       bool          // it only registers a schema, and sends nothing
+	// jobs is the subscription that must exist before a producer sends. It may be nil.
+	jobs *Subscription
 	// enforced is true if the topic accepts only messages with a schema.
 	enforced atomic.Bool
 	limit    atomic.Int64                 // the largest message that the topic's broker accepts, with its properties
@@ -197,7 +199,11 @@ func (s *sender) connect(done chan struct{}) {
 		// Subscribe only after the producer exists, which rules out a terminated topic. The broker
 		// notifies the consumers of an empty terminated topic, and the library then closes the
 		// connection with every producer on it.
-		if err = s.ensureRetainers(at); err == nil && !s.seeding {
+		err = s.ensureRetainers(at)
+		if err == nil && s.jobs != nil {
+			err = s.jobs.resubscribe(s.broker.ctx, s.topic())
+		}
+		if err == nil && !s.seeding {
 			err = s.learnLimit()
 		}
 		if err != nil {

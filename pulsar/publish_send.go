@@ -211,7 +211,7 @@ func (s *sender) deliver(ctx context.Context, msgs []*client.ProducerMessage) []
 			if maybeRejected(err) {
 				err = s.sendIsolated(ctx, ctx, msgs[j])
 			}
-			errs[i] = err
+			errs[i] = afterEarlierTry(errs[i], err)
 			broken = broken || errors.Is(err, errUnsent)
 			if broken && isTransient(err) {
 				msgs[left] = msgs[j]
@@ -225,6 +225,21 @@ func (s *sender) deliver(ctx context.Context, msgs []*client.ProducerMessage) []
 			return errs
 		}
 	}
+}
+
+// resendError is the failure to resend a message that may have arrived before.
+type resendError struct{ error }
+
+func (e *resendError) Unwrap() error { return e.error }
+
+// afterEarlierTry returns the result of a message from those of its latest two tries. Once it may have
+// arrived, only a confirmation or a rejection of the message itself removes that doubt.
+func afterEarlierTry(earlier, err error) error {
+	inDoubt := errors.Is(earlier, errUnsent) || errors.As(earlier, new(*resendError))
+	if !inDoubt || err == nil || errors.Is(err, errUnsent) || isMessageError(err) {
+		return err
+	}
+	return &resendError{err}
 }
 
 // isTransient reports whether a reconnect may clear an error.

@@ -48,6 +48,25 @@ func (s *Subscription) prepare(ctx context.Context, target *enqueueTarget) error
 	return nil
 }
 
+// resubscribe creates the subscription where it is missing. Each new producer calls it, because it may just
+// have recreated a deleted topic. It tolerates the errors of which Prepare warns.
+func (s *Subscription) resubscribe(ctx context.Context, topic string) error {
+	parts, err := s.Broker.parts(ctx, topic)
+	for _, part := range parts {
+		if err != nil {
+			break
+		}
+		var exists bool // joining an existing one could keep out a worker of another type
+		if exists, err = s.Broker.subscribed(ctx, part, s.SubscriptionName); !exists {
+			err = s.subscribePart(ctx, part)
+		}
+	}
+	if isDenied(err) || isTopicFull(err) {
+		return nil
+	}
+	return err
+}
+
 // connect creates the producer for a topic's full name.
 func (t *enqueueTarget) connect(ctx context.Context, topic string) error {
 	if err := t.publisher.init(); err != nil {
@@ -75,13 +94,21 @@ func (s *Subscription) subscribeParts(ctx context.Context, topic string) error {
 		return err
 	}
 	for _, part := range parts {
-		// Shared comes first, because it takes no keys or partitions from a running consumer.
-		_, err := withAllowedType([]Type{Shared, s.Type}, func(t Type) error { return s.subscribeBriefly(ctx, part, t) })
-		if err != nil && (!isConsumerBusy(err) || isTopicFull(err)) {
+		if err := s.subscribePart(ctx, part); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// subscribePart creates the subscription on one partition, unless it exists.
+func (s *Subscription) subscribePart(ctx context.Context, part string) error {
+	// Shared comes first, because it takes no keys or partitions from a running consumer.
+	_, err := withAllowedType([]Type{Shared, s.Type}, func(t Type) error { return s.subscribeBriefly(ctx, part, t) })
+	if isConsumerBusy(err) && !isTopicFull(err) {
+		return nil
+	}
+	return err
 }
 
 // subscribeBriefly joins the subscription on one partition without receiving a message.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/brokerjobs"
-	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/internal/sqlexec"
 )
 
 // This file makes a Subscription the target of an enqueue or a schedule.
@@ -16,8 +16,9 @@ import (
 var _ brokerjobs.Source = (*Subscription)(nil)
 
 // Publish enqueues messages to Topic, as a [Publisher] does. Every subscription of that topic receives
-// them. It first calls [Subscription.Prepare], unless that has succeeded on this Broker. It is safe for
-// concurrent use, and [Broker.Close] is the only clean-up.
+// them. It first calls [Subscription.Prepare], unless that has succeeded on this Broker. If the topic
+// was deleted since, it recreates the subscription too. It is safe for concurrent use, and [Broker.Close]
+// is the only clean-up. A message without an ID gets one, which all its copies share.
 //
 // A message fails permanently if it has a Priority, a Unique key, or a To that names another topic. A
 // Delay needs a Shared or KeyShared subscription, and can end about a second early.
@@ -26,6 +27,7 @@ func (s *Subscription) Publish(ctx context.Context, msgs ...settle.Message) erro
 	if err != nil {
 		return err
 	}
+	defer s.Broker.enqueueWaits.Watch(s.Broker.logger, s)()
 	if !target.prepared.Load() && !settle.IsDryRun(ctx) {
 		if err := s.prepare(ctx, target); err != nil {
 			return err
@@ -35,9 +37,9 @@ func (s *Subscription) Publish(ctx context.Context, msgs ...settle.Message) erro
 }
 
 // PublishIn lets a schedule enqueue to Topic. The messages are confirmed before the scheduler's
-// transaction commits, so a failure in between repeats a run. For any other caller it returns a
-// permanent error: use an outbox to enqueue in a transaction.
-func (s *Subscription) PublishIn(ctx context.Context, _ engine.Execer, msgs ...settle.Message) error {
+// transaction commits, so a failure in between repeats a run under the same ID. For any other caller it
+// returns a permanent error: use an outbox to enqueue in a transaction.
+func (s *Subscription) PublishIn(ctx context.Context, _ sqlexec.Execer, msgs ...settle.Message) error {
 	return brokerjobs.PublishScheduled(ctx, s, msgs)
 }
 
@@ -67,7 +69,7 @@ func (s *Subscription) target() (*enqueueTarget, error) {
 	key := enqueueKey{s.Topic, s.SubscriptionName}
 	target, ok := s.Broker.enqueueTargets.Load(key)
 	if !ok {
-		target, _ = s.Broker.enqueueTargets.LoadOrStore(key, &enqueueTarget{publisher: Publisher{Broker: s.Broker, Topic: s.Topic}})
+		target, _ = s.Broker.enqueueTargets.LoadOrStore(key, &enqueueTarget{publisher: Publisher{Broker: s.Broker, Topic: s.Topic, jobs: s}})
 	}
 	return target.(*enqueueTarget), nil
 }
