@@ -39,10 +39,11 @@ func TestBalance_SpreadsTheSourcePartitions(t *testing.T) {
 			c := newCluster(t)
 			s := c.jobs(c.broker(), c.topic(6))
 			s.Protocol = protocol
-			for _, want := range [][]int{{6}, {3, 3}, {2, 2, 2}, {1, 1, 2, 2}} {
+			retries := [][]int{{18}, {9, 9}, {6, 6, 6}, {4, 4, 5, 5}}
+			for i, want := range [][]int{{6}, {3, 3}, {2, 2, 2}, {1, 1, 2, 2}} {
 				v := c.serve(*s, settle.Options{}, acknowledge)
 				c.awaitSpread(s, s.Topic, want...)
-				c.awaitSpread(s, s.RetryTopic, want...)
+				c.awaitSpread(s, s.RetryTopic, retries[i]...)
 				assert.NotContains(t, v.logged(), unevenWarning)
 			}
 		})
@@ -53,10 +54,10 @@ func TestBalance_SharesAGroupWithAnotherClient(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	s := c.jobs(c.broker(), c.topic(6))
-	c.serve(*s, settle.Options{}, acknowledge).awaitPartitions(18) // so it leads the group
+	c.serve(*s, settle.Options{}, acknowledge).awaitPartitions(6 + 18 + 6) // so it leads the group
 	c.consumePlainly(*s)
 	c.awaitSpread(s, s.Topic, 3, 3)
-	c.awaitSpread(s, s.RetryTopic, 0, 6)
+	c.awaitSpread(s, s.RetryTopic, 0, 18)
 }
 
 // The leader consumes "orders". Members join one at a time, and each rebalance takes two rounds.

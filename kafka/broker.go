@@ -21,6 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/brokerjobs"
 	"github.com/settlemq/settle/internal/panics"
 )
 
@@ -82,6 +83,7 @@ type Broker struct {
 	removals       sync.Map    // *removals by dead-letter topic
 	established    sync.Map    // the keys are the groups that have had an assignment
 	lacksRange     atomic.Bool // the cluster has rejected its range assignor
+	enqueueWaits   brokerjobs.Waits
 
 	ctx        context.Context // ends with Close
 	cancel     context.CancelFunc
@@ -106,6 +108,7 @@ func New(config Config) (*Broker, error) {
 		kgo.RetryTimeout(config.OperationTimeout),
 		kgo.MetadataMinAge(time.Second), // find a new leader sooner than the default of 5 s
 		kgo.DisableClientMetrics(),
+		kgo.RecordPartitioner(defaultPartitioner),
 		kgo.WithLogger(clientLogger{b}),
 	}, b.securityOptions(), config.ClientOptions)
 	var err error

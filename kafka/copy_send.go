@@ -73,7 +73,7 @@ func (c *consumer) startCopies(copies []*pendingCopy) (patience time.Duration) {
 	return 0
 }
 
-// sendCopies publishes copies until they are confirmed or rejected, or the session closes.
+// sendCopies publishes copies to one topic until they are confirmed or rejected, or the session closes.
 func (c *consumer) sendCopies(copies []*pendingCopy) {
 	b := c.source.Broker
 	timer := time.AfterFunc(b.config.OperationTimeout, func() { c.stallCopies(copies) })
@@ -86,7 +86,11 @@ func (c *consumer) sendCopies(copies []*pendingCopy) {
 			records[i] = p.delivery.deadCopy(p.verdict.Cause, reason.MaxText)
 		}
 	}
-	errs := b.produce(c.ctx, records)
+	ctx := c.ctx
+	if copies[0].isRetry() && c.hasRanges() {
+		ctx = placed(ctx, byDelay)
+	}
+	errs := b.produce(ctx, records)
 	for i, p := range copies {
 		cause := p.verdict.Cause
 		if !p.isRetry() && errors.Is(errs[i], kerr.MessageTooLarge) && cause != nil && len(reason.Text(cause)) > shortCause {

@@ -54,9 +54,28 @@ func (s *Subscription) createTopics(ctx context.Context, r settle.Registration) 
 	}
 	var errs []error
 	for _, use := range missing {
-		errs = append(errs, s.createTopic(ctx, r.Logger, use, shape))
+		if use.name == s.RetryTopic {
+			errs = append(errs, s.createRetryTopic(ctx, r.Logger, use, shape))
+		} else {
+			errs = append(errs, s.createTopic(ctx, r.Logger, use, shape))
+		}
 	}
 	return errors.Join(errs...)
+}
+
+// createRetryTopic creates the retry topic with partitions for ranges of delays, if the cluster allows that many.
+func (s *Subscription) createRetryTopic(ctx context.Context, logger *slog.Logger, use topicUse, shape topicShape) error {
+	if s.Protocol == ConsumerProtocol && !s.prefersRange() { // the broker would give some members nothing but those partitions
+		return s.createTopic(ctx, logger, use, shape)
+	}
+	ranged := shape
+	ranged.partitions = rangedPartitions(shape.partitions)
+	err := s.createTopic(ctx, logger, use, ranged)
+	if !errors.Is(err, kerr.PolicyViolation) && !errors.Is(err, kerr.InvalidPartitions) {
+		return err
+	}
+	logger.Warn("kafka: the retry topic gets no partitions for ranges of delays", "topic", use.name, "error", err)
+	return s.createTopic(ctx, logger, use, shape)
 }
 
 // sourceShape returns the highest values among the source topics.

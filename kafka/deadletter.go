@@ -249,7 +249,7 @@ func (w *walk) apply(ctx context.Context, actions []walkAction) {
 	}
 	sending, cancel := context.WithTimeout(ctx, 3*w.broker.config.OperationTimeout)
 	defer cancel()
-	for i, err := range w.broker.produce(toOriginalPartitions(sending), copies) {
+	for i, err := range w.broker.produce(placed(sending, byOrigin), copies) {
 		sent[i].err = err
 	}
 	var positions []position

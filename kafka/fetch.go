@@ -88,12 +88,13 @@ func (c *consumer) awaitDemand() bool {
 		var needy, stocked bool
 		c.mu.Lock()
 		for _, p := range c.partitions {
-			if !p.paused && (overdue && p.buffered >= c.bufferLimit() || p.restoreBlocked()) {
+			delayed := p.crowded(c.capacity()) // its buffer drains only as delays end, so the others do not wait for that
+			if !p.paused && ((overdue || delayed) && p.buffered >= c.bufferLimit() || p.restoreBlocked()) {
 				p.paused = true
 				c.client.PauseFetchPartitions(map[string][]int32{p.topic: {p.number}})
 			}
 			needy = needy || !p.stocked() && !p.paused
-			stocked = stocked || p.stocked() && !p.paused
+			stocked = stocked || p.stocked() && !p.paused && !delayed
 		}
 		lost := c.lost != nil
 		c.unlock()

@@ -64,7 +64,7 @@ func TestJobs_JoinsAnExistingGroupAndAddsNothingToItsTopic(t *testing.T) {
 		}
 		return settle.DeadLetter(errors.New("card declined"))
 	})
-	v.awaitPartitions(2) // of the retry and redrive topics
+	v.awaitPartitions(rangedPartitions(1) + 1) // of the retry and redrive topics
 	other.stop()
 	c.fill(s.Topic, 0, 1, 3)
 	c.awaitCommitted(*s, 0, 3)
@@ -86,7 +86,7 @@ func TestCreateTopics_ConcurrentStartsFollowTheSourceTopic(t *testing.T) {
 	}
 	starts.Wait()
 	for name, want := range map[string]topicInfo{
-		s.RetryTopic:   {partitions: 2, retention: copyRetention.Milliseconds(), minInSync: 1, maxBytes: 3000000 + copyHeadroom},
+		s.RetryTopic:   {partitions: 18, retention: copyRetention.Milliseconds(), minInSync: 1, maxBytes: 3000000 + copyHeadroom},
 		r.DeadLetter:   {partitions: 1, retention: -1, minInSync: 1, maxBytes: 3000000 + copyHeadroom},
 		s.RedriveTopic: {partitions: 1, retention: 60000, minInSync: 1, maxBytes: 5000},
 	} {

@@ -134,7 +134,7 @@ func (p *producer) acquire() (*producerClient, error) {
 	defer p.mu.Unlock()
 	if p.current == nil {
 		options := p.broker.clientOptions(kgo.WithHooks(p), kgo.WithLogger(&p.broker.responses), kgo.WithContext(p.broker.ctx),
-			kgo.RecordPartitioner(p.broker.partitioner()))
+			kgo.RecordPartitioner(placingPartitioner{p.broker.clientPartitioner()}))
 		if p.turns != nil {
 			limit := min(maxSoloSize, p.broker.client.OptValue(kgo.BrokerMaxWriteBytes).(int32))
 			options = append(options, kgo.ProducerBatchMaxBytes(limit), kgo.ProducerLinger(0))
@@ -181,6 +181,7 @@ func (p *producer) retire(c *producerClient) {
 // error is then ErrUnconfirmed, and the library still owns them.
 func (p *producer) send(ctx context.Context, records []*kgo.Record, errs []error) {
 	call := &sendCall{Context: ctx, slots: make([]sendSlot, len(records))}
+	call.placement, _ = ctx.Value(placementKey{}).(placement)
 	for i, r := range records {
 		call.slots[i].sendCall = call
 		r.Context = &call.slots[i]
@@ -269,6 +270,8 @@ func (p *producer) OnProduceRecordUnbuffered(r *kgo.Record, err error) {
 // sendCall collects the results of one send.
 type sendCall struct {
 	context.Context
+	placement placement
+
 	mu    sync.Mutex // guards the results in slots
 	slots []sendSlot
 }

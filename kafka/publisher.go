@@ -66,15 +66,22 @@ func (p *Publisher) Check(ctx context.Context) error {
 // When the broker rejects one message, the others of its batch are resent individually. Later messages
 // of the same call can then overtake them.
 func (p *Publisher) Publish(ctx context.Context, msgs ...settle.Message) error {
+	return p.throughMiddleware(ctx, msgs, p.publish)
+}
+
+// Destination returns Topic. An outbox compares the destinations of its relays.
+func (p *Publisher) Destination() settle.Place { return settle.Place{Broker: system, Queue: p.Topic} }
+
+// throughMiddleware passes msgs through Config.Middleware to publish.
+func (p *Publisher) throughMiddleware(ctx context.Context, msgs []settle.Message, publish settle.PublishFunc) error {
 	b := p.Broker
 	if b.usable("") != nil {
 		return b.usable(publisherName(p.Topic))
 	}
 	if len(b.config.Middleware) == 0 && !settle.IsDryRun(ctx) {
-		return p.publish(ctx, settle.Place{}, msgs)
+		return publish(ctx, settle.Place{}, msgs)
 	}
-	to := settle.Place{Broker: system, Queue: p.Topic}
-	return settle.PublishThrough(settle.WithServer(ctx, b.server()), b.config.Middleware, to, msgs, p.publish)
+	return settle.PublishThrough(settle.WithServer(ctx, b.server()), b.config.Middleware, p.Destination(), msgs, publish)
 }
 
 func (p *Publisher) publish(ctx context.Context, _ settle.Place, msgs []settle.Message) error {

@@ -128,13 +128,14 @@ func (p progress) after(v *settle.Verdict) progress {
 	return p
 }
 
-// movesToRetryTopic reports whether d waits in the retry topic instead of its ledger. A full ledger of
-// the retry topic is no reason, because the copy would only come back. The caller holds mu.
+// movesToRetryTopic reports whether d waits in the retry topic instead of its ledger. A crowded ledger of
+// the retry topic is a reason only if that has ranges, because the copy could otherwise end up behind much
+// longer delays. The caller holds mu.
 func (c *consumer) movesToRetryTopic(d *delivery, due int64, delay time.Duration) bool {
 	p := d.partition
-	overflows := p.crowded(c.capacity()) || p.memoryCrowded(d.record)
+	overflows := (p.crowded(c.capacity()) || p.memoryCrowded(d.record)) && (p.topic != c.source.RetryTopic || c.hasRanges())
 	return c.source.RetryTopic != "" && delay > 0 &&
-		(delay >= cmp.Or(c.source.LongDelay, defaultLongDelay) || p.expiresBy(d.record.Timestamp, due) || p.topic != c.source.RetryTopic && overflows)
+		(delay >= cmp.Or(c.source.LongDelay, defaultLongDelay) || p.expiresBy(d.record.Timestamp, due) || overflows)
 }
 
 // finish ends a delivery and its entry. The caller holds mu.

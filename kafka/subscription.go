@@ -93,9 +93,10 @@ type Subscription struct {
 	// session opens, which needs the Create permission on them. It never changes an existing topic.
 	// Only [Subscription.Prepare] creates Topic.
 	//
-	// The new topics get the replication and the record size limit of the source topics. The retry and
-	// redrive topics also get their partition count, and keep records for 30 days. The dead-letter topic
-	// has one partition, and keeps records until you set its retention.ms.
+	// The new topics get the replication and the record size limit of the source topics. The redrive
+	// topic also gets their partition count. The retry topic gets more, and at least 18, so that short delays
+	// do not wait behind long ones. Both keep records for 30 days. The dead-letter topic has one partition,
+	// and keeps records until you set its retention.ms.
 	CreateTopics bool
 	// LongDelay is the shortest delay that moves a record to RetryTopic. The default is 1 min.
 	LongDelay time.Duration

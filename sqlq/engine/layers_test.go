@@ -17,7 +17,7 @@ func imports(t *testing.T, dir string) []string {
 	t.Helper()
 	pkg, err := build.ImportDir("../"+dir, 0)
 	require.NoError(t, err)
-	require.NotEmpty(t, pkg.Imports)
+	require.NotEmpty(t, pkg.GoFiles)
 	return slices.DeleteFunc(pkg.Imports, func(path string) bool {
 		first, _, _ := strings.Cut(path, "/")
 		return !strings.Contains(first, ".")
@@ -55,4 +55,26 @@ func TestLayers_AreUsedOnlyThroughTheEngine(t *testing.T) {
 			assert.NotContains(t, path, module+"/sqlq/internal/", "sqlq/%s must use sqlq/engine", dir)
 		}
 	}
+}
+
+// A program that uses only a broker must not compile the SQL engine.
+func TestLayers_KeepSQLOutOfTheBrokers(t *testing.T) {
+	seen := make(map[string]bool)
+	var walk func(dir, via string)
+	walk = func(dir, via string) {
+		require.False(t, strings.HasPrefix(dir, "/sqlq"), "%s imports %s", via, dir)
+		if seen[dir] {
+			return
+		}
+		seen[dir] = true
+		for _, path := range imports(t, ".."+dir) {
+			if own, ok := strings.CutPrefix(path, module); ok {
+				walk(own, dir)
+			}
+		}
+	}
+	for _, broker := range []string{"/rabbit", "/kafka", "/pulsar"} {
+		walk(broker, "")
+	}
+	assert.Contains(t, seen, "/internal/brokerjobs")
 }
