@@ -97,9 +97,7 @@ func (o *publishRun) attempt(ctx context.Context, records ...*record) []error {
 // callPublisher returns the publisher's error for each message. If the whole call fails with an error that
 // one message can cause, such as a panic, it publishes each message separately.
 func (o *publishRun) callPublisher(ctx context.Context, msgs []settle.Message) []error {
-	err := settle.PublishThrough(ctx, nil, settle.Place{}, msgs, func(ctx context.Context, _ settle.Place, msgs []settle.Message) error {
-		return o.Publisher.Publish(ctx, msgs...)
-	})
+	err := publishGuarded(ctx, o.Publisher, msgs)
 	errs := settle.PublishErrors(err, len(msgs))
 	a := classify(err)
 	var each *settle.PublishError
@@ -118,6 +116,13 @@ func (o *publishRun) callPublisher(ctx context.Context, msgs []settle.Message) [
 		})
 	}
 	return errs
+}
+
+// publishGuarded publishes msgs, and converts a panic into an error.
+func publishGuarded(ctx context.Context, to settle.Publisher, msgs []settle.Message) error {
+	return settle.PublishThrough(ctx, nil, settle.Place{}, msgs, func(ctx context.Context, _ settle.Place, msgs []settle.Message) error {
+		return to.Publish(ctx, msgs...)
+	})
 }
 
 // sendWave publishes a wave and evaluates each result.

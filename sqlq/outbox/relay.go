@@ -31,8 +31,8 @@ const (
 )
 
 // Relay sends the records of an outbox. Several relays may share an outbox, in one process or many;
-// each record is leased to one of them. Set the fields before calling Run. Box and Publisher are
-// required.
+// each record is leased to any one of them, so all must have the same destination. For several queues,
+// use [ByQueue]. Set the fields before calling Run. Box and Publisher are required.
 //
 // A relay holds no database connection while it publishes. A graceful shutdown releases unsent
 // records without counting a send, and gives running publishes 5 s.
@@ -93,8 +93,10 @@ type Relay struct {
 	// StartTimeout is how long Run waits for the database at start. The default is 30 s.
 	StartTimeout time.Duration
 
-	history *publishHistory // set by Serve on its copy of the Relay
-	health  *health
+	// Serve sets the fields below on its copy of the Relay.
+	history     *publishHistory
+	health      *health
+	destination string // see noteDestination
 }
 
 const (
@@ -197,6 +199,7 @@ func (r *Relay) Serve(ctx context.Context, report func(error)) error {
 		return err
 	}
 	logs.Inherit(ctx, own.Box.o.Logger)
+	defer own.noteDestination()()
 	own.history = new(publishHistory)
 	own.health = &health{report: report}
 	began := time.Now()

@@ -1,0 +1,85 @@
+package outbox
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/settlemq/settle"
+)
+
+// ByQueue returns a [Relay.Publisher] for an outbox that serves several queues. It passes each message to
+// the queue that its To names. The queues are results of a broker's Jobs method:
+//
+//	relay := &outbox.Relay{Box: box, Publisher: outbox.ByQueue(emails, reports), Done: outbox.OnConfirm}
+//
+// A message whose To names none of the queues fails permanently, so the relay dead-letters it. To may be
+// empty only if there is one queue. The result is safe for concurrent use.
+func ByQueue[Q interface {
+	settle.Publisher
+	Place() settle.Place
+}](queues ...Q) settle.Publisher {
+	r := make(router)
+	for _, q := range queues {
+		r[q.Place().Queue] = q
+	}
+	return r
+}
+
+// router holds the publishers of ByQueue by the name of their queue.
+type router map[string]settle.Publisher
+
+func (r router) names() []string { return slices.Sorted(maps.Keys(r)) }
+
+// Publish implements [settle.Publisher]. It publishes to the queues concurrently, so that one which does
+// not answer leaves the others their time.
+func (r router) Publish(ctx context.Context, msgs ...settle.Message) error {
+	errs := make([]error, len(msgs))
+	indexes := make(map[string][]int) // by queue
+	for i := range msgs {
+		var name string
+		if name, errs[i] = r.queueOf(&msgs[i]); errs[i] == nil {
+			indexes[name] = append(indexes[name], i)
+		}
+	}
+	var publishing sync.WaitGroup
+	for name, at := range indexes {
+		own := make([]settle.Message, len(at))
+		for j, i := range at {
+			own[j] = msgs[i]
+			own[j].To = ""
+		}
+		publishing.Go(func() {
+			for j, err := range settle.PublishErrors(publishGuarded(ctx, r[name], own), len(own)) {
+				errs[at[j]] = err
+			}
+		})
+	}
+	publishing.Wait()
+	result := &settle.PublishError{Total: len(msgs)}
+	for i, err := range errs {
+		if err != nil {
+			result.Failed = append(result.Failed, settle.FailedMessage{Index: i, Err: err})
+		}
+	}
+	if result.Failed == nil {
+		return nil
+	}
+	return result
+}
+
+// queueOf returns the name of the queue that m is meant for.
+func (r router) queueOf(m *settle.Message) (string, error) {
+	switch {
+	case r[m.To] != nil:
+		return m.To, nil
+	case m.To != "":
+		return "", settle.Permanent(fmt.Errorf("outbox: the relay has no queue %q, only %q; pass that queue to ByQueue, and redrive the record", m.To, r.names()))
+	case len(r) != 1:
+		return "", settle.Permanent(fmt.Errorf("outbox: the message names none of the queues %q; enqueue with job.To, "+
+			"and redrive this record after writing a queue to its To column", r.names()))
+	}
+	return r.names()[0], nil
+}
