@@ -67,6 +67,7 @@ func (s setup) tablePrefix() string {
 // workerApp hides the queue type of an app.
 type workerApp struct {
 	*app.Base
+	scheduler *schedule.Scheduler
 	migrate   func(context.Context) error
 	addQueue  func()
 	stopQueue func(context.Context) error
@@ -108,6 +109,7 @@ func newAppOn[Q app.Queue](w *worker, db app.DB[Q]) (*workerApp, error) {
 	})
 	return &workerApp{
 		Base:      a.Base,
+		scheduler: a.Scheduler,
 		migrate:   func(ctx context.Context) error { return a.Migrate(ctx) },
 		addQueue:  func() { a.Queue(w.Name, w.workers()) },
 		stopQueue: func(ctx context.Context) error { return a.StopQueue(ctx, w.Name) },

@@ -41,6 +41,8 @@ type cluster struct {
 	db      *database
 	backend backend
 	kafka   *kgo.Client // nil on other backends
+	// enqueuer is the test's client. In an app on a broker, it publishes through Jobs and the workers' proxy.
+	enqueuer backend
 
 	proxied                  setup
 	databaseLine, brokerLine *faults.Line     // nil for SQLite, and in TestHistory for Pulsar and Kafka
@@ -128,6 +130,13 @@ func newCluster(t *testing.T, c config, server services.Service, random *rand.Ra
 	cl.backend, err = s.openBackend(cl.db)
 	require.NoError(t, err)
 	t.Cleanup(cl.close)
+	cl.enqueuer = cl.backend
+	if c.enqueuesToJobs() {
+		cl.enqueuer, err = cl.proxied.openBackend(cl.db)
+		require.NoError(t, err)
+		cl.enqueuer.publisher = cl.enqueuer.source.(jobsQueue)
+		t.Cleanup(func() { assert.NoError(t, cl.enqueuer.close(context.Background())) })
+	}
 
 	ctx := t.Context()
 	require.NoError(t, cl.db.queue(s.probeTable(0)).CreateTable(ctx))
@@ -157,6 +166,7 @@ func (cl *cluster) close() {
 	switch {
 	case cl.Config.has(onPulsar):
 		cl.pulsarAdmin(http.MethodDelete, cl.Name+"?force=true")
+		cl.pulsarAdmin(http.MethodDelete, cl.secondName()+"?force=true")
 		cl.pulsarAdmin(http.MethodDelete, cl.Name+"-checker-retry?force=true")
 		cl.pulsarAdmin(http.MethodDelete, cl.deadLetter()+"?force=true")
 		cl.pulsarAdmin(http.MethodDelete, cl.deadLetter()+"-crashes?force=true")
@@ -184,7 +194,7 @@ func (cl *cluster) deleteQueues() {
 	require.NoError(cl.t, err)
 	var names []string
 	if cl.Config.has(useExisting, inApp) {
-		names = append(names, cl.Name)
+		names = append(names, cl.Name, cl.secondName())
 	}
 	topology, err := cl.backend.source.(interface {
 		Topology(settle.Options) (rabbit.Topology, error)
@@ -368,6 +378,7 @@ func (cl *cluster) resubscribe() {
 // instead.
 func (cl *cluster) cut() {
 	cl.record(history.Cut, 0)
+	cl.disconnected = cl.disconnected || cl.Config.enqueuesToJobs()
 	for _, line := range []*faults.Line{cl.databaseLine, cl.brokerLine} {
 		if line != nil {
 			line.Sever()

@@ -116,6 +116,9 @@ func checkApps(t *testing.T, c config, server services.Service, begin fault) {
 			t.Logf("all events: %s", keepEvents(t, w.history))
 		}
 	}()
+	if c.enqueuesToJobs() {
+		defer w.startRelay()()
+	}
 	w.deployApps(false)
 	w.publishHeld(heldJobs)
 	w.awaitRecovery(func() bool { return len(w.history.Running()) == heldJobs && !w.history.LacksRunAtStart() })
@@ -126,6 +129,9 @@ func checkApps(t *testing.T, c config, server services.Service, begin fault) {
 
 	end := begin(w)
 	w.openGate(handlerGate)
+	if c.enqueuesToJobs() {
+		w.enqueueInOutage()
+	}
 	w.awaitRecovery(func() bool {
 		return !slices.ContainsFunc(w.history.Running(), func(id int) bool { return id <= heldJobs })
 	})

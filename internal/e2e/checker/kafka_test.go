@@ -26,8 +26,8 @@ func (cl *cluster) createTopics() {
 	topics := []string{cl.Name, cl.Name + "-retry", cl.deadLetter()}
 	removed := append(topics, cl.deadLetter()+".removed")
 	if cl.Config.has(inApp) { // it creates the other topics
-		topics = []string{cl.Name}
-		removed = append(removed, cl.Name+"."+cl.Name+".retry", cl.Name+"."+cl.Name+".redrive")
+		topics = []string{cl.Name, cl.secondName()}
+		removed = append(removed, cl.secondName(), cl.Name+"."+cl.Name+".retry", cl.Name+"."+cl.Name+".redrive")
 	}
 	cl.t.Cleanup(func() {
 		_, _ = admin.DeleteTopics(context.Background(), removed...) // a topic that remains breaks no rule

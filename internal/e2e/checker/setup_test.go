@@ -331,14 +331,22 @@ type backend struct {
 	source    settle.Source
 	publisher settle.Publisher
 	close     func(context.Context) error
+	second    jobsQueue // on a broker; only an app uses it
 }
 
 func (s setup) nodes() []string { return append([]string{s.BrokerURL}, s.OtherNodes...) }
 
 func (s setup) openBackend(db *database) (backend, error) {
+	var middleware []settle.PublishMiddleware
+	if s.Config.enqueuesToJobs() {
+		middleware = append(middleware, loseConfirms)
+	}
 	switch c := s.Config; {
 	case c.has(onKafka):
-		broker, err := kafka.New(kafka.Config{Brokers: s.nodes(), Logger: silent, OperationTimeout: time.Minute, ClientOptions: s.kafkaOptions()})
+		broker, err := kafka.New(kafka.Config{
+			Brokers: s.nodes(), Logger: silent, OperationTimeout: time.Minute, ClientOptions: s.kafkaOptions(), Middleware: middleware,
+		})
+		second := &kafka.Subscription{Broker: broker, Topic: s.secondName(), Group: s.secondName()}
 		source := &kafka.Subscription{Broker: broker, Topic: s.Name, Group: s.Name, OrderByKey: c.has(orderByKey)}
 		source.OrderByPartition = c.has(orderByPartition)
 		if c.has(retryTopic) {
@@ -351,13 +359,14 @@ func (s setup) openBackend(db *database) (backend, error) {
 		if !c.has(defaultTimes) {
 			source.SessionTimeout = groupSession
 		}
-		return backend{source, &kafka.Publisher{Broker: broker, Topic: s.Name}, broker.Close}, err
+		return backend{source, &kafka.Publisher{Broker: broker, Topic: s.Name}, broker.Close, second}, err
 	case c.has(onPulsar):
-		settings := pulsar.Config{URL: s.BrokerURL, Token: s.BrokerToken, Logger: silent, OperationTimeout: time.Minute}
+		settings := pulsar.Config{URL: s.BrokerURL, Token: s.BrokerToken, Logger: silent, OperationTimeout: time.Minute, Middleware: middleware}
 		if s.ViaProxy {
 			settings.Listener = "proxied"
 		}
 		broker, err := pulsar.New(settings)
+		second := &pulsar.Subscription{Broker: broker, Topic: s.secondName(), SubscriptionName: "checker"}
 		source := &pulsar.Subscription{Broker: broker, Topic: s.Name, SubscriptionName: "checker", CountedCopies: c.has(countedCopies)}
 		source.DurableDelays = c.has(durableDelays)
 		if c.has(pulsarJobs) {
@@ -366,9 +375,10 @@ func (s setup) openBackend(db *database) (backend, error) {
 		if c.has(keyShared) {
 			source.Type = pulsar.KeyShared
 		}
-		return backend{source, &pulsar.Publisher{Broker: broker, Topic: s.Name}, broker.Close}, err
+		return backend{source, &pulsar.Publisher{Broker: broker, Topic: s.Name}, broker.Close, second}, err
 	case c.has(rabbitMQ...):
-		broker, err := rabbit.New(rabbit.Config{URLs: s.nodes(), Logger: silent})
+		broker, err := rabbit.New(rabbit.Config{URLs: s.nodes(), Logger: silent, Middleware: middleware})
+		second := &rabbit.QuorumQueue{Broker: broker, Queue: s.secondName(), DeclareTopology: true}
 		delays := map[feature]rabbit.Delay{waitQueue: rabbit.WaitQueue{}, queuePerDelay: rabbit.WaitQueue{PerDelay: true}, noDelay: rabbit.NoDelay{}}
 		delay := delays[c[1]]
 		publisher := &rabbit.Publisher{Broker: broker, RoutingKey: s.Name}
@@ -385,12 +395,10 @@ func (s setup) openBackend(db *database) (backend, error) {
 			source = &rabbit.QuorumQueue{Broker: broker, Queue: s.Name, UseExisting: true, DeclareTopology: c.has(badDeploy), Delay: delay}
 		}
 		if c.has(inApp) {
-			jobs := broker.Jobs(s.Name)
-			source = jobs
-			publisher.Delay = jobs.Delay
+			source = broker.Jobs(s.Name)
 		}
-		return backend{source, publisher, broker.Close}, err
+		return backend{source, publisher, broker.Close, second}, err
 	}
 	queue := db.queue(s.table())
-	return backend{queue, queue, func(context.Context) error { return nil }}, nil
+	return backend{queue, queue, func(context.Context) error { return nil }, nil}, nil
 }

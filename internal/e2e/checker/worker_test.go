@@ -101,6 +101,11 @@ func (w *worker) run(ctx context.Context) error {
 		if w.app, err = w.newApp(); err != nil {
 			return err
 		}
+		if w.Config.enqueuesToJobs() {
+			if err := w.scheduleTo(queue.second); err != nil {
+				return err
+			}
+		}
 		if err := w.migrate(ctx); err != nil {
 			return err
 		}

@@ -27,13 +27,14 @@ type workload struct {
 	*cluster
 	outbox *outbox.Box // for transactions, if the queue is on a broker
 
-	published int
-	rowIDs    map[int]string
-	poison    map[int]bool // the messages that crash their process
-	effects   map[int]int
-	limit     history.Limit
-	simple    bool // new messages succeed in their first run, and have no expiry or time limit
-	held      bool // they also wait for handlerGate
+	published  int
+	secondJobs int // the jobs of the second queue
+	rowIDs     map[int]string
+	poison     map[int]bool // the messages that crash their process
+	effects    map[int]int
+	limit      history.Limit
+	simple     bool // new messages succeed in their first run, and have no expiry or time limit
+	held       bool // they also wait for handlerGate
 
 	jobBatch    *batch.Batch // receives the new messages; nil without job batches
 	batchNumber int
@@ -43,7 +44,11 @@ type workload struct {
 const backlog = 30
 
 func newWorkload(cl *cluster) *workload {
-	return &workload{cluster: cl, rowIDs: map[int]string{}, effects: map[int]int{}, poison: map[int]bool{}}
+	w := &workload{cluster: cl, rowIDs: map[int]string{}, effects: map[int]int{}, poison: map[int]bool{}}
+	if cl.Config.enqueuesToJobs() {
+		cl.t.Cleanup(w.consumeSecond())
+	}
+	return w
 }
 
 func (w *workload) run() {
@@ -107,6 +112,9 @@ func (w *workload) finish() {
 	if w.drain() {
 		w.listDead(true)
 		w.drain()
+	}
+	if w.Config.enqueuesToJobs() {
+		w.drainSecond()
 	}
 	for w.awaitReady(); len(w.processes) > 0; w.awaitReady() {
 		w.end(w.processes[0], history.Stop)
@@ -277,6 +285,7 @@ func (w *workload) drain() bool {
 	spent := 0 // a message may need longer than the patience to use all of its attempts
 	spawned := w.spawned
 	progressed := 0
+	mayUnload := w.Config.has(keyShared)
 	patience := 2 * history.Starvation
 	if w.Config.has(slowDatabase) { // a claim that timed out can keep its rows for a lease
 		patience += int(appLease / probeEvery)
@@ -301,6 +310,11 @@ func (w *workload) drain() bool {
 			spent = w.history.SpentAttempts()
 			pending = left
 			progressed = round
+		}
+		if mayUnload && round-progressed > history.Starvation/2 { // the manual's remedy for a defect of the tested broker
+			w.t.Logf("unloading the topic, because these messages have stalled: %v", w.history.Pending())
+			mayUnload = false
+			w.cut()
 		}
 		w.awaitRounds(1)
 	}
@@ -331,9 +345,12 @@ func (w *workload) startRelay() (stop func()) {
 	require.NoError(w.t, w.outbox.CreateTable(w.t.Context()))
 	ctx, cancel := context.WithCancel(w.t.Context())
 	done := make(chan error, 1)
-	go func() {
-		done <- (&outbox.Relay{Box: w.outbox, Publisher: w.backend.publisher, Done: outbox.OnConfirm}).Run(ctx)
-	}()
+	relay := &outbox.Relay{Box: w.outbox, Publisher: w.backend.publisher, Done: outbox.OnConfirm}
+	if w.Config.enqueuesToJobs() {
+		relay.Publisher = outbox.ByQueue(w.enqueuer.source.(jobsQueue), w.enqueuer.second)
+		relay.MaxBackoff = time.Second
+	}
+	go func() { done <- relay.Run(ctx) }()
 	return func() {
 		cancel()
 		require.NoError(w.t, <-done)
@@ -352,8 +369,12 @@ const (
 var errRollBack = errors.New("roll back")
 
 // publish publishes n new messages in one call.
-func (w *workload) publish(n int, mode publishMode) {
-	ctx := w.t.Context()
+func (w *workload) publish(n int, mode publishMode) { w.publishIn(w.t.Context(), n, mode) }
+
+func (w *workload) publishIn(ctx context.Context, n int, mode publishMode) {
+	if w.Config.enqueuesToJobs() {
+		defer w.enqueueSecond(ctx, mode)
+	}
 	first := w.published + 1
 	queue, onTable := w.backend.source.(*engine.Queue)
 	msgs := make([]settle.Message, n)
@@ -383,15 +404,18 @@ func (w *workload) publish(n int, mode publishMode) {
 	case onTable:
 		receipts, err = queue.Enqueue(ctx, msgs...)
 	default:
-		err = w.backend.publisher.Publish(ctx, msgs...)
+		err = w.enqueuer.publisher.Publish(ctx, msgs...)
 	}
 	for i := range msgs {
 		switch id := first + i; {
 		case mode == rolledBack:
 			require.ErrorIs(w.t, err, errRollBack)
 			w.record(history.Aborted, id)
-		case err != nil: // the result is unknown
+		case err != nil: // the result is usually unknown
 			require.True(w.t, w.disconnected && !settle.IsPermanent(err), "publishing message %d: %v", id, err)
+			if own := settle.PublishErrors(err, n)[i]; own != nil && w.isCertainFailure(own) {
+				w.record(history.Aborted, id)
+			}
 		case receipts[i].Duplicate && !msgs[i].Unique.Replace:
 			w.record(history.Duplicate, id)
 		default:

@@ -55,6 +55,8 @@ var rules = []struct {
 	{"a job batch finishes once, after its members", checkJobBatches},
 	{"one job per key and period is stored", checkPeriods},
 	{"starts within a minute share one run", checkRunsAtStart},
+	{"a job runs in its own queue", checkSecondQueue},
+	{"the copies of a scheduled run share an ID", checkRunIDs},
 	{"a handler gets its time limit", checkTimeLimits},
 	{"concurrent migrations succeed", checkMigrations},
 	{"an outage within the manual's limit repeats no finished job", checkOutages},

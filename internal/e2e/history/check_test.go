@@ -55,7 +55,9 @@ func parse(t *testing.T, m Model, text string) *History {
 			e.At = now
 			e.Finish.At = now
 			e.Message.Due = now
-			e.Instant = now
+			if kind != ScheduledRan {
+				e.Instant = now
+			}
 			if kind == Start && e.Message.TimeLimit > 0 {
 				e.Deadline = now.Add(e.Message.TimeLimit)
 			}
@@ -89,6 +91,8 @@ func parseFields(t *testing.T, words []string) Event {
 			e.Err = value
 		case "count":
 			e.Count = n
+		case "instant":
+			e.Instant = time.Unix(int64(n), 0)
 		case "sees":
 			e.Visible = []int{n}
 		case "batch":
@@ -303,6 +307,10 @@ var doctored = []struct {
 		Model{CoveredOutage: 15 * time.Second},
 		"put 1; start 1; cut; heal; end 1 o=%s err=timeout; run 1 p=2 a=2", "retry", "ack",
 	},
+	{"a job runs in its own queue", "missing", Model{}, "second-accepted count=2; second-ran count=%s", "2", "1"},
+	{"a job runs in its own queue", "misrouted", Model{}, "put 1; run 1; %s", "info", "misrouted 1"},
+	{runIDRule, "two IDs", Model{}, "scheduled-ran instant=1 note=a; scheduled-ran instant=1 note=%s", "a", "b"},
+	{runIDRule, "two runs", Model{}, "scheduled-ran instant=1 note=a; scheduled-ran instant=2 note=%s", "b", "a"},
 	{slowRule, "delay", coversSlowness, "put 1; slow %s; start 1; return 1; fast; run 1 p=2 a=2; settled 1 err=lost", "3s", "2s"},
 	{slowRule, "outcome", coversSlowness, "put 1; start 1; slow 2s; end 1 o=%s err=timeout; run 1 p=2 a=2", "retry", "ack"},
 	{slowRule, "earlier slowness", coversSlowness, "put 1; slow 2s; %s; end 1 err=lost; run 1 p=2 a=2", "fast; start 1", "start 1; fast"},
@@ -312,6 +320,8 @@ var doctored = []struct {
 	{slowRule, "shutdown", coversSlowness, "put 1; start 1; slow 2s; %s; end 1 interrupted", "stop", "info"},
 	{slowRule, "time limit", coversSlowness, "put 1 seconds=1; start 1 seconds=1; slow 2s; wait %s; end 1 interrupted", "1s", "900ms"},
 }
+
+const runIDRule = "the copies of a scheduled run share an ID"
 
 const slowRule = "a slow database repeats no finished job and cancels no handler"
 

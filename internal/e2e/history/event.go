@@ -22,7 +22,7 @@ const (
 	Publish   Kind = "publish"   // before the call; without one of the next three, the result is unknown
 	Accepted  Kind = "accepted"  // after the message was confirmed or committed
 	Duplicate Kind = "duplicate" // after the message was skipped because of its unique key
-	Aborted   Kind = "aborted"   // after the transaction rolled back
+	Aborted   Kind = "aborted"   // after the transaction rolled back, or an error said that it was not published
 	Cancel    Kind = "cancel"    // before the call
 	Cancelled Kind = "cancelled" // after the call succeeded
 	Dead      Kind = "dead"      // after the message was seen in the dead-letter queue, Count times in one listing
@@ -33,6 +33,14 @@ const (
 	Recorded  Kind = "recorded"  // after the job's record was read, when all workers had stopped
 	Close     Kind = "close"     // before the job batch with the number Count is closed
 	StepWrite Kind = "written"   // after Count committed writes of the job's durable step were seen
+)
+
+// Events of a second queue, which shares the outbox and gets the runs of a schedule. Count numbers its jobs.
+const (
+	SecondAccepted Kind = "second-accepted" // after a job for it was confirmed or committed
+	SecondRan      Kind = "second-ran"      // after its handler got such a job
+	Misrouted      Kind = "misrouted"       // after its handler got the message ID of the first queue
+	ScheduledRan   Kind = "scheduled-ran"   // after its handler got the run of Instant; the id is in Note
 )
 
 // Events of workers.
@@ -111,7 +119,7 @@ type Event struct {
 	Finish   *Finish       `json:",omitempty"`
 	Place    *Place        `json:",omitempty"` // in a Start event, if partitions are strictly ordered
 	Deadline time.Time     `json:",omitzero"`  // in a Start event, that of the handler's context
-	Instant  time.Time     `json:",omitzero"`  // in a RunAtStart event, the time that the entry's Message got
+	Instant  time.Time     `json:",omitzero"`  // in a RunAtStart or ScheduledRan event, the time that the entry's Message got
 
 	Interrupted bool `json:",omitempty"` // in a Return event, the handler's context had ended
 }
