@@ -200,11 +200,6 @@ func _() {
 	var sqlDB *sql.DB
 }
 
-// moving-to-a-broker.md
-func _() {
-	var box *outbox.Box
-}
-
 // mysql.md
 func _() {
 	var pool *sql.DB

@@ -2,6 +2,7 @@
 package move
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -40,20 +41,59 @@ type queue interface {
 // jobsFunc is the Jobs method of one client of a broker.
 type jobsFunc func(name string) queue
 
+// clientOption changes the settings that the clients of all brokers have.
+type clientOption func(*clientSettings)
+
+type clientSettings struct {
+	logger     *slog.Logger
+	middleware []settle.PublishMiddleware
+	close      *func(context.Context) error // receives the client's Close
+}
+
+func through(m settle.PublishMiddleware) clientOption {
+	return func(s *clientSettings) { s.middleware = append(s.middleware, m) }
+}
+
+func settingsOf(t *testing.T, options []clientOption) clientSettings {
+	s := clientSettings{logger: logger(t), close: new(func(context.Context) error)}
+	for _, option := range options {
+		option(&s)
+	}
+	return s
+}
+
 // brokers has, by the column of the manual's table, a function that returns a new client.
-var brokers = map[string]func(*testing.T) jobsFunc{
-	"RabbitMQ": func(t *testing.T) jobsFunc {
-		broker := openRabbit(t, services.URL(t, services.Rabbit))
+var brokers = map[string]func(*testing.T, ...clientOption) jobsFunc{
+	"RabbitMQ": func(t *testing.T, options ...clientOption) jobsFunc {
+		s := settingsOf(t, options)
+		broker, err := rabbit.New(rabbit.Config{URLs: services.URLs(t, services.Rabbit), Logger: s.logger, Middleware: s.middleware})
+		require.NoError(t, err)
+		closeLater(t, broker)
+		*s.close = broker.Close
 		return func(name string) queue { return broker.Jobs(name) }
 	},
-	"Kafka": func(t *testing.T) jobsFunc {
-		broker := openKafka(t, kafka.Config{Brokers: services.URLs(t, services.Kafka)})
+	"Kafka": func(t *testing.T, options ...clientOption) jobsFunc {
+		s := settingsOf(t, options)
+		broker := openKafka(t, kafka.Config{Brokers: services.URLs(t, services.Kafka), Logger: s.logger, Middleware: s.middleware})
+		*s.close = broker.Close
 		return func(name string) queue { return broker.Jobs(name, name) }
 	},
-	"Pulsar": func(t *testing.T) jobsFunc {
-		broker := openPulsar(t, pulsar.Config{Token: services.PulsarToken(t)})
+	"Pulsar": func(t *testing.T, options ...clientOption) jobsFunc {
+		s := settingsOf(t, options)
+		broker := openPulsar(t, pulsar.Config{Token: services.PulsarToken(t), Logger: s.logger, Middleware: s.middleware})
+		*s.close = broker.Close
 		return func(name string) queue { return broker.Jobs(name, "mailer") }
 	},
+}
+
+// onEveryBroker runs a test for each key of brokers.
+func onEveryBroker(t *testing.T, test func(t *testing.T, broker string)) {
+	for broker := range brokers {
+		t.Run(broker, func(t *testing.T) {
+			t.Parallel()
+			test(t, broker)
+		})
+	}
 }
 
 func closeLater(t *testing.T, broker interface{ Close(context.Context) error }) {
@@ -69,7 +109,7 @@ func openRabbit(t *testing.T, url string) *rabbit.Broker {
 
 func openKafka(t *testing.T, c kafka.Config) *kafka.Broker {
 	c.OperationTimeout = time.Minute
-	c.Logger = logger(t)
+	c.Logger = cmp.Or(c.Logger, logger(t))
 	broker, err := kafka.New(c)
 	require.NoError(t, err)
 	closeLater(t, broker)
