@@ -127,6 +127,9 @@ func libraryRows(header []string, series []figures.Series) (rows [][]string) {
 }
 
 func figureText(s figures.Series) string {
+	if s.Figure == figureAttemptCPU {
+		return fmt.Sprintf("%.2f", median(s.Values))
+	}
 	if s.Figure == figureCPU || s.Figure == figureTrips || s.Figure == figureFinished || s.Figure == figureSeconds {
 		return fmt.Sprintf("%.1f", median(s.Values))
 	}

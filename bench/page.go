@@ -43,7 +43,7 @@ type reference struct {
 func newPage(f *figures.File) *page {
 	p := &page{Tables: make(map[string]string), lines: make(map[string][]line)}
 	headline := slices.DeleteFunc(slices.Clone(parts), func(one part) bool { return !one.headline() })
-	var fleet, slow, ordinary, start, lists, open [][]string
+	var fleet, slow, ordinary, retries, start, lists, open [][]string
 	for _, one := range headline {
 		measured, ok := f.Parts[one.name]
 		if !ok {
@@ -61,6 +61,10 @@ func newPage(f *figures.File) *page {
 		}
 		if one.set == ordinarySet {
 			ordinary = append(ordinary, ordinaryRows(measured.Series)...)
+			continue
+		}
+		if one.set == retriesSet {
+			retries = append(retries, retriesRows(measured.Series)...)
 			continue
 		}
 		if one.set == startSet {
@@ -87,6 +91,7 @@ func newPage(f *figures.File) *page {
 	p.addTable(fleetSet, fleetHeader, fleet)
 	p.addTable(slowSet, slowHeader, slow)
 	p.addTable(ordinarySet, ordinaryHeader, ordinary)
+	p.addTable(retriesSet, retriesHeader, retries)
 	p.addTable(startSet, startHeader, start)
 	p.addLines(networkSet, "Work", "settle", "Compared with")
 	p.addLines(presetsSet, "Work", "settle", "Raw client", "Peer")

@@ -13,6 +13,9 @@ import (
 
 // This file reads the CPU time of a database server from Linux's /proc.
 
+// procTick is the unit of the times in /proc.
+const procTick = 10 * time.Millisecond
+
 // serverProcess is the id of a server's main process.
 type serverProcess string
 
@@ -80,13 +83,12 @@ func (p serverProcess) cpu() (total time.Duration, err error) {
 	if err != nil {
 		return 0, err
 	}
-	const tick = 10 * time.Millisecond
 	for _, field := range strings.Fields(string(text))[13:17] { // utime, stime, cutime and cstime
 		ticks, err := strconv.ParseInt(field, 10, 64)
 		if err != nil {
 			return 0, err
 		}
-		total += time.Duration(ticks) * tick
+		total += time.Duration(ticks) * procTick
 	}
 	return total, nil
 }
