@@ -39,7 +39,7 @@ func TestBalance_SpreadsTheSourcePartitions(t *testing.T) {
 			c := newCluster(t)
 			s := c.jobs(c.broker(), c.topic(6))
 			s.Protocol = protocol
-			retries := [][]int{{18}, {9, 9}, {6, 6, 6}, {4, 4, 5, 5}}
+			retries := [][]int{{21}, {10, 11}, {7, 7, 7}, {5, 5, 5, 6}}
 			for i, want := range [][]int{{6}, {3, 3}, {2, 2, 2}, {1, 1, 2, 2}} {
 				v := c.serve(*s, settle.Options{}, acknowledge)
 				c.awaitSpread(s, s.Topic, want...)
@@ -54,10 +54,10 @@ func TestBalance_SharesAGroupWithAnotherClient(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	s := c.jobs(c.broker(), c.topic(6))
-	c.serve(*s, settle.Options{}, acknowledge).awaitPartitions(6 + 18 + 6) // so it leads the group
+	c.serve(*s, settle.Options{}, acknowledge).awaitPartitions(6 + 21 + 6) // so it leads the group
 	c.consumePlainly(*s)
 	c.awaitSpread(s, s.Topic, 3, 3)
-	c.awaitSpread(s, s.RetryTopic, 0, 18)
+	c.awaitSpread(s, s.RetryTopic, 0, 21)
 }
 
 // The leader consumes "orders". Members join one at a time, and each rebalance takes two rounds.

@@ -248,8 +248,8 @@ func (c *consumer) noteFull(p *partition) {
 	case !p.crowded(c.capacity()):
 	case c.source.RetryTopic == "" && !c.source.OrderByKey:
 		c.reportFull(p, "is paused because its ledger is full of waiting records; set Subscription.RetryTopic, or use shorter delays")
-	case p.topic == c.source.RetryTopic && !c.hasRanges():
-		c.reportFull(p, "is paused because its ledger is full of waiting records; "+c.addRangesFix())
+	case p.topic == c.source.RetryTopic && c.source.allowsRanges():
+		c.reportFull(p, "is paused because its ledger is full of waiting records; "+c.addPartitionsFix())
 	default:
 		c.reportFull(p, "is paused because its ledger is full of waiting records; use shorter delays or more partitions")
 	}

@@ -65,7 +65,7 @@ func (s *Subscription) createTopics(ctx context.Context, r settle.Registration) 
 
 // createRetryTopic creates the retry topic with partitions for ranges of delays, if the cluster allows that many.
 func (s *Subscription) createRetryTopic(ctx context.Context, logger *slog.Logger, use topicUse, shape topicShape) error {
-	if s.Protocol == ConsumerProtocol && !s.prefersRange() { // the broker would give some members nothing but those partitions
+	if !s.allowsRanges() {
 		return s.createTopic(ctx, logger, use, shape)
 	}
 	ranged := shape

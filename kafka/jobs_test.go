@@ -86,7 +86,7 @@ func TestCreateTopics_ConcurrentStartsFollowTheSourceTopic(t *testing.T) {
 	}
 	starts.Wait()
 	for name, want := range map[string]topicInfo{
-		s.RetryTopic:   {partitions: 18, retention: copyRetention.Milliseconds(), minInSync: 1, maxBytes: 3000000 + copyHeadroom},
+		s.RetryTopic:   {partitions: 21, retention: copyRetention.Milliseconds(), minInSync: 1, maxBytes: 3000000 + copyHeadroom},
 		r.DeadLetter:   {partitions: 1, retention: -1, minInSync: 1, maxBytes: 3000000 + copyHeadroom},
 		s.RedriveTopic: {partitions: 1, retention: 60000, minInSync: 1, maxBytes: 5000},
 	} {

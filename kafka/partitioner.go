@@ -88,8 +88,8 @@ func (p *placingTopicPartitioner) RequiresConsistency(r *kgo.Record) bool {
 		if _, ok := originalPartition(r); ok {
 			return true
 		}
-	case byDelay:
-		return true
+	case byDelay: // a neighbouring range is better than a wait for a leader
+		return false
 	}
 	return p.TopicPartitioner.RequiresConsistency(r)
 }
@@ -101,7 +101,7 @@ func (p *placingTopicPartitioner) PartitionByBackup(r *kgo.Record, n int, backup
 		if partition, ok := originalPartition(r); ok && partition < n {
 			return partition
 		}
-	case rule == byDelay && n >= delayRanges: // the topic may have been recreated with fewer
+	case rule == byDelay && n >= delayRanges:
 		first, count := partitionsForDelay(remainingDelay(r), n)
 		return first + rand.N(count)
 	case rule == inTurn && r.Key == nil && !p.custom:

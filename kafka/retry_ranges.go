@@ -11,13 +11,14 @@ import (
 // record only when an earlier one has finished. Copies with similar delays are due in about the order of
 // their offsets, so that costs little.
 //
-// A topic has ranges if it has enough partitions, and more than its source. The division is not stored, and
-// a consumer handles a copy in any partition.
+// A topic has ranges if its partition count is a large enough multiple of their number, and exceeds that of
+// its source. Other topics keep spreading all copies over all partitions. The division is not stored, and a
+// consumer handles a copy in any partition.
 
 const (
 	// The shortest range ends at firstRangeEnd. Each further one ends rangeFactor times later, except that
 	// the last has no end.
-	delayRanges   = 6
+	delayRanges   = 7
 	firstRangeEnd = 15 * time.Second
 	rangeFactor   = 4
 
@@ -25,9 +26,8 @@ const (
 )
 
 // rangedPartitions returns the partition count of a retry topic with ranges, for a source with that many.
-func rangedPartitions(source int) int {
-	return delayRanges * max(minRangePartitions, source/delayRanges+1)
-}
+// A range is consumed by up to half as many processes as the source.
+func rangedPartitions(source int) int { return delayRanges * max(minRangePartitions, (source+1)/2) }
 
 // partitionsForDelay returns the partitions of a delay's range, in a topic with n of them. The longest
 // delays come first, because those fill the old partitions of a topic that was extended.
@@ -56,11 +56,19 @@ func (c *consumer) sourcePartitions() (n int) {
 // hasRanges reports whether the retry topic had the partitions for ranges when the session opened.
 func (c *consumer) hasRanges() bool {
 	t := c.topics[c.source.RetryTopic]
-	return t != nil && t.partitions >= delayRanges*minRangePartitions && t.partitions > c.sourcePartitions()
+	return t != nil && t.partitions%delayRanges == 0 && t.partitions >= rangedPartitions(1) && t.partitions > c.sourcePartitions()
 }
 
-// addRangesFix returns the advice for a retry topic without ranges whose ledger is full.
-func (c *consumer) addRangesFix() string {
-	return fmt.Sprintf("short retries wait behind them; run kafka-topics.sh --alter --topic %s --partitions %d, and restart the consumers",
-		c.source.RetryTopic, rangedPartitions(c.sourcePartitions()))
+// addPartitionsFix returns the advice for a retry topic whose ledger is full.
+func (c *consumer) addPartitionsFix() string {
+	now := c.topics[c.source.RetryTopic].partitions
+	more := max(rangedPartitions(c.sourcePartitions()), (now/delayRanges+1)*delayRanges)
+	return fmt.Sprintf("shorter retries can wait behind them; run kafka-topics.sh --alter --topic %s --partitions %d, and restart the consumers",
+		c.source.RetryTopic, more)
+}
+
+// allowsRanges reports whether the assignor spreads the source's partitions evenly, however many the retry
+// topic has.
+func (s *Subscription) allowsRanges() bool {
+	return s.Protocol == ClassicProtocol || s.prefersRange() && !s.Broker.lacksRange.Load()
 }

@@ -14,8 +14,8 @@ import (
 )
 
 func TestRanges_DivideEveryPartitionCount(t *testing.T) {
-	delays := []time.Duration{24 * time.Hour, time.Hour, 10 * time.Minute, 70 * time.Second, 30 * time.Second, -time.Second}
-	for _, n := range []int{18, 19, 23, 60} {
+	delays := []time.Duration{24 * time.Hour, 4 * time.Hour, time.Hour, 10 * time.Minute, 70 * time.Second, 30 * time.Second, -time.Second}
+	for _, n := range []int{21, 22, 27, 70} {
 		next := 0
 		for _, delay := range delays {
 			first, count := partitionsForDelay(delay, n)
@@ -25,7 +25,7 @@ func TestRanges_DivideEveryPartitionCount(t *testing.T) {
 		}
 		assert.Equal(t, n, next)
 	}
-	for source, want := range map[int]int{1: 18, 17: 18, 18: 24, 50: 54} {
+	for source, want := range map[int]int{1: 21, 6: 21, 7: 28, 50: 175} {
 		assert.Equal(t, want, rangedPartitions(source))
 	}
 }
@@ -59,13 +59,13 @@ func TestRetryTopic_ShortRetryDoesNotWaitForLongOnes(t *testing.T) {
 		v := c.serve(*s, settle.Options{Workers: 8}, shortAfterLong(&ran))
 		c.awaitCommitted(*s, 0, waiting)
 		if existing {
-			v.awaitNotice(settle.NoticeHoldsFull, "kafka-topics.sh --alter --topic "+s.RetryTopic+" --partitions 18")
+			v.awaitNotice(settle.NoticeHoldsFull, "kafka-topics.sh --alter --topic "+s.RetryTopic+" --partitions 21")
 			v.stop()
-			_, err := c.admin.UpdatePartitions(c.ctx(), 18, s.RetryTopic)
+			_, err := c.admin.UpdatePartitions(c.ctx(), 21, s.RetryTopic)
 			require.NoError(t, err)
 			c.eventually("the partitions exist", func() bool {
 				ends, err := listed(c.admin.ListEndOffsets(c.ctx(), s.RetryTopic))
-				return err == nil && len(ends[s.RetryTopic]) == 18
+				return err == nil && len(ends[s.RetryTopic]) == 21
 			})
 			s.Broker = c.broker()
 			c.serve(*s, settle.Options{Workers: 8}, shortAfterLong(&ran))

@@ -94,7 +94,7 @@ type Subscription struct {
 	// Only [Subscription.Prepare] creates Topic.
 	//
 	// The new topics get the replication and the record size limit of the source topics. The redrive
-	// topic also gets their partition count. The retry topic gets more, and at least 18, so that short delays
+	// topic also gets their partition count. The retry topic gets more, and at least 21, so that short delays
 	// do not wait behind long ones. Both keep records for 30 days. The dead-letter topic has one partition,
 	// and keeps records until you set its retention.ms.
 	CreateTopics bool

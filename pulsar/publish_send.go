@@ -209,6 +209,9 @@ func (s *sender) deliver(ctx context.Context, msgs []*client.ProducerMessage) []
 				err = s.unconfirmed(ctx)
 			}
 			if maybeRejected(err) {
+				if !errors.Is(err, client.ErrMessageTooLarge) { // the rejection may have concerned another message
+					errs[i] = errUnsent
+				}
 				err = s.sendIsolated(ctx, ctx, msgs[j])
 			}
 			errs[i] = afterEarlierTry(errs[i], err)

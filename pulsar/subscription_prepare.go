@@ -61,6 +61,9 @@ func (s *Subscription) resubscribe(ctx context.Context, topic string) error {
 			err = s.subscribePart(ctx, part)
 		}
 	}
+	if hasServerError(err, wire.NotAllowed, msgNonDurableExists) { // another process is making the same check
+		return errUnsent // the caller tries again
+	}
 	if isDenied(err) || isTopicFull(err) {
 		return nil
 	}

@@ -221,9 +221,10 @@ type conn struct {
 	alarms  atomic.Int64 // how often blocked has changed
 
 	// See connection_move.go.
-	probing atomic.Bool  // moveIfSilent is testing it
-	left    atomic.Bool  // its link has moved to another node
-	callers atomic.Int64 // of its confirmChannels
+	probing   atomic.Bool  // moveIfSilent is testing it
+	left      atomic.Bool  // its link has moved to another node
+	callers   atomic.Int64 // of its confirmChannels
+	confirmed atomic.Int64 // when its node last accepted a message, in Unix nanoseconds
 
 	done  chan struct{} // closed when the connection is gone
 	cause error         // nil after Close; read it after done is closed

@@ -94,6 +94,18 @@ func TestMove_StaysIfNoOtherNodeAnswers(t *testing.T) {
 	assert.False(t, n.first.unusable())
 }
 
+func TestMove_StaysOnANodeThatConfirmsForOtherQueues(t *testing.T) {
+	t.Parallel()
+	n, p := newTwoNodes(t)
+	require.Positive(t, n.first.confirmed.Load())
+	n.first.confirmed.Store(time.Now().Add(time.Hour).UnixNano()) // as if confirms kept arriving
+	stalling, _ := p.sender.channels.current()
+	n.tap.withholdConfirms(false)
+	require.ErrorIs(t, p.Publish(n.tap.untilWritten(t, 2), settle.Message{}, settle.Message{}), settle.ErrUnconfirmed)
+	eventually(t, stalling.stalled.Load, "the channel is replaced")
+	assert.False(t, n.first.left.Load())
+}
+
 func TestMove_LeavesANodeThatIsCutOffFromItsCluster(t *testing.T) {
 	services.TestAll(t)
 	urls := services.URLs(t, services.RabbitCluster)

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
@@ -214,6 +215,7 @@ func (p *confirmChannel) resolve(o *outgoing) {
 	<-p.window
 	switch {
 	case o.confirm.Acked():
+		p.conn.confirmed.Store(time.Now().UnixNano())
 		if reason, returned := p.wasReturned(o.serial); returned {
 			why := "no binding of the exchange matches"
 			if o.exchange == "" {

@@ -96,20 +96,19 @@ func (s *sender) replaceIfStalled(p *confirmChannel, confirms []*amqp.DeferredCo
 		}
 		answers := p.conn.answers()
 		if unblocked() && stalled() { // the probe may have revealed an alarm
+			if !answers || time.Since(time.Unix(0, p.conn.confirmed.Load())) >= wait { // otherwise the node serves other queues
+				s.link.moveFrom(p.conn)
+			}
 			s.replace(p, wait, answers)
 		}
 		p.probing.Store(false)
 	}
 }
 
-// replace gives up p, and also its connection unless that still answers. It continues on another node if
-// there is one.
+// replace gives up p, and also its connection unless that still answers.
 func (s *sender) replace(p *confirmChannel, wait time.Duration, answers bool) {
 	s.lastStall.Store(&stall{at: time.Now(), wait: wait})
 	replacing := "channel"
-	if s.link.moveFrom(p.conn) {
-		replacing = "node"
-	}
 	if !answers {
 		replacing = "connection"
 		p.conn.discard()

@@ -16,26 +16,62 @@ import (
 //	relay := &outbox.Relay{Box: box, Publisher: outbox.ByQueue(emails, reports), Done: outbox.OnConfirm}
 //
 // A message whose To names none of the queues fails permanently, so the relay dead-letters it. To may be
-// empty only if there is one queue. The result is safe for concurrent use.
+// empty only if there is one queue. The queues must have different names. The result is safe for concurrent use.
 func ByQueue[Q interface {
 	settle.Publisher
 	Place() settle.Place
 }](queues ...Q) settle.Publisher {
 	r := make(router)
 	for _, q := range queues {
-		r[q.Place().Queue] = q
+		name := q.Place().Queue
+		if _, taken := r[name]; taken {
+			r[name] = nil
+		} else {
+			r[name] = q
+		}
 	}
 	return r
 }
 
-// router holds the publishers of ByQueue by the name of their queue.
+// router holds the publishers of ByQueue by the name of their queue. A name that occurs twice has nil.
 type router map[string]settle.Publisher
 
 func (r router) names() []string { return slices.Sorted(maps.Keys(r)) }
 
-// Publish implements [settle.Publisher]. It publishes to the queues concurrently, so that one which does
-// not answer leaves the others their time.
+const byQueueFix = "pass each queue once, and use a separate outbox for each broker"
+
+// check returns why r cannot route, or "".
+func (r router) check() string {
+	if len(r) == 0 {
+		return "ByQueue has no queue"
+	}
+	for _, name := range r.names() {
+		if r[name] == nil {
+			return fmt.Sprintf("ByQueue has two queues named %q", name)
+		}
+	}
+	return ""
+}
+
+// Publish implements [settle.Publisher].
 func (r router) Publish(ctx context.Context, msgs ...settle.Message) error {
+	result := &settle.PublishError{Total: len(msgs)}
+	for i, err := range r.route(msgs, func(to settle.Publisher, own []settle.Message) []error {
+		return settle.PublishErrors(publishGuarded(ctx, to, own), len(own))
+	}) {
+		if err != nil {
+			result.Failed = append(result.Failed, settle.FailedMessage{Index: i, Err: err})
+		}
+	}
+	if result.Failed == nil {
+		return nil
+	}
+	return result
+}
+
+// route calls publish with the messages of each queue, and returns the error of each message. The calls are
+// concurrent, so that a queue which does not answer leaves the others their time.
+func (r router) route(msgs []settle.Message, publish func(settle.Publisher, []settle.Message) []error) []error {
 	errs := make([]error, len(msgs))
 	indexes := make(map[string][]int) // by queue
 	for i := range msgs {
@@ -52,29 +88,23 @@ func (r router) Publish(ctx context.Context, msgs ...settle.Message) error {
 			own[j].To = ""
 		}
 		publishing.Go(func() {
-			for j, err := range settle.PublishErrors(publishGuarded(ctx, r[name], own), len(own)) {
+			for j, err := range publish(r[name], own) {
 				errs[at[j]] = err
 			}
 		})
 	}
 	publishing.Wait()
-	result := &settle.PublishError{Total: len(msgs)}
-	for i, err := range errs {
-		if err != nil {
-			result.Failed = append(result.Failed, settle.FailedMessage{Index: i, Err: err})
-		}
-	}
-	if result.Failed == nil {
-		return nil
-	}
-	return result
+	return errs
 }
 
 // queueOf returns the name of the queue that m is meant for.
 func (r router) queueOf(m *settle.Message) (string, error) {
-	switch {
-	case r[m.To] != nil:
+	if r[m.To] != nil {
 		return m.To, nil
+	}
+	switch reason := r.check(); {
+	case reason != "":
+		return "", &settle.ConfigError{Source: "outbox: relay", Setting: "Publisher", Reason: reason, Fix: byQueueFix}
 	case m.To != "":
 		return "", settle.Permanent(fmt.Errorf("outbox: the relay has no queue %q, only %q; pass that queue to ByQueue, and redrive the record", m.To, r.names()))
 	case len(r) != 1:

@@ -79,7 +79,7 @@ func (o *publishRun) attempt(ctx context.Context, records ...*record) []error {
 	}
 	call, done := detached(ctx, o.PublishTimeout)
 	defer done()
-	errs := o.callPublisher(call, msgs)
+	errs := o.callPublisher(call, o.Publisher, msgs)
 	for i, r := range records {
 		if errors.Is(errs[i], settle.ErrDuplicate) && (r.message.ID == r.idText || r.d.Attempt > 1) {
 			errs[i] = nil // a queue table stored it on an earlier try
@@ -96,8 +96,11 @@ func (o *publishRun) attempt(ctx context.Context, records ...*record) []error {
 
 // callPublisher returns the publisher's error for each message. If the whole call fails with an error that
 // one message can cause, such as a panic, it publishes each message separately.
-func (o *publishRun) callPublisher(ctx context.Context, msgs []settle.Message) []error {
-	err := publishGuarded(ctx, o.Publisher, msgs)
+func (o *publishRun) callPublisher(ctx context.Context, to settle.Publisher, msgs []settle.Message) []error {
+	if queues, ok := to.(router); ok { // each queue's call fails separately
+		return queues.route(msgs, func(to settle.Publisher, own []settle.Message) []error { return o.callPublisher(ctx, to, own) })
+	}
+	err := publishGuarded(ctx, to, msgs)
 	errs := settle.PublishErrors(err, len(msgs))
 	a := classify(err)
 	var each *settle.PublishError
@@ -111,7 +114,7 @@ func (o *publishRun) callPublisher(ctx context.Context, msgs []settle.Message) [
 	group := o.Box.operation(ctx, "outbox publish").Failed(len(msgs), err)
 	for i := range msgs {
 		group.RepeatPart(func() bool {
-			errs[i] = o.callPublisher(ctx, msgs[i:i+1])[0]
+			errs[i] = o.callPublisher(ctx, to, msgs[i:i+1])[0]
 			return errs[i] == nil
 		})
 	}

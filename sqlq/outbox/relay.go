@@ -136,6 +136,9 @@ func (r Relay) settings() (Relay, error) {
 	case r.Lease > 0 && r.Lease < 100*time.Millisecond:
 		return refuse("Lease", fmt.Sprintf("%v is too short", r.Lease), "use at least 100ms")
 	}
+	if queues, ok := r.Publisher.(router); ok && queues.check() != "" {
+		return refuse("Publisher", queues.check(), byQueueFix)
+	}
 	if p, ours := r.Publisher.(publisher); ours && p.b.db == r.Box.db && p.b.table == r.Box.table {
 		return refuse("Publisher", "is the outbox's own publisher, which would record every message again", "set it to the broker's publisher")
 	}

@@ -23,21 +23,24 @@ const identityRow = startPrefix + `\id`
 var identityTask = outage.Task{Name: "storing the identity of the schedule table", Effect: "the copies of a run on a broker get different IDs"}
 
 // scheduled returns the context with which an entry publishes some runs. Each element of runs distinguishes
-// one of them from the entry's other runs.
-func (r *runner) scheduled(ctx context.Context, p *entryState, runs ...string) context.Context {
+// one of them from the entry's other runs. The runs get no names if the database rejects the identity row.
+func (r *runner) scheduled(ctx context.Context, p *entryState, runs ...string) (context.Context, error) {
 	if _, onBroker := p.To.(brokerjobs.Source); !onBroker || len(runs) == 0 {
-		return brokerjobs.Scheduled(ctx)
+		return brokerjobs.Scheduled(ctx), nil
 	}
 	identity, err := r.tableIdentity(ctx)
+	if err != nil && (ctx.Err() != nil || r.table.DB.Unavailable(err)) {
+		return nil, err
+	}
 	r.identityCheck.Record(ctx, r.Logger, identityTask, err)
 	if err != nil {
-		return brokerjobs.Scheduled(ctx)
+		return brokerjobs.Scheduled(ctx), nil
 	}
 	named := make([]brokerjobs.Run, len(runs))
 	for i, run := range runs {
 		named[i] = brokerjobs.Run{Target: p.To, Name: fmt.Sprintf("%s %q %q %s", identity, r.Table, escape(p.Name), run)}
 	}
-	return brokerjobs.Scheduled(ctx, named...)
+	return brokerjobs.Scheduled(ctx, named...), nil
 }
 
 // tableIdentity returns the time in the identity row, and inserts that row if it is missing.

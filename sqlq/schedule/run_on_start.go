@@ -65,7 +65,10 @@ func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[strin
 	if err != nil {
 		return err
 	}
-	err = r.publishStartJob(r.scheduled(ctx, p, "start after "+string(known)), p, changes, msgs[0])
+	if ctx, err = r.scheduled(ctx, p, "start after "+string(known)); err != nil {
+		return err
+	}
+	err = r.publishStartJob(ctx, p, changes, msgs[0])
 	if errors.Is(err, errJobCrashed) {
 		r.logSkippedStart(ctx, p, errJobCrashed.Error())
 		_, err = r.publish(ctx, p.To, changes, nil)

@@ -358,7 +358,10 @@ func (r *runner) advanceFrom(ctx context.Context, p *entryState, rows map[string
 	for i, at := range slots {
 		instants[i] = formatTime(at)
 	}
-	skipped, err := r.publish(r.scheduled(ctx, p, instants...), p.To, p.changes(change{p.id, known, until}, slots, siblings), msgs)
+	if ctx, err = r.scheduled(ctx, p, instants...); err != nil {
+		return next, err
+	}
+	skipped, err := r.publish(ctx, p.To, p.changes(change{p.id, known, until}, slots, siblings), msgs)
 	switch {
 	case isOvertaken(err):
 		return next, err
