@@ -129,7 +129,7 @@ func (s *shell) printMembers(heading string, members []batch.Member) {
 	for _, m := range members {
 		rows = append(rows, table.Row{
 			line(m.ID, narrow), line(m.Group, narrow), cmp.Or(string(m.Final), string(m.Status)), line(m.Message.Type, narrow),
-			m.Attempts, line(m.Cause, narrow), preview(m.Message.Body, len(m.Message.Body)),
+			m.Attempts, line(m.Cause, causeWidth), preview(m.Message.Body, len(m.Message.Body)),
 		})
 	}
 	s.print(table.Row{heading, "queue", "state", "type", "attempts", "last error", "body"}, rows)

@@ -139,12 +139,12 @@ func (s *shell) commands() *cli.Command {
 				allowLossFlag(),
 			}),
 			publish,
-			s.command("pause", "pause a queue in all processes", "QUEUE", s.pause, []cli.Flag{
+			s.command("pause", "pause queues in all processes", "QUEUE...", s.pause, []cli.Flag{
 				&cli.DurationFlag{Name: "for", HideDefault: true, Usage: "resume automatically after `DURATION`, such as 30m"},
 				&cli.StringFlag{Name: "until", Usage: "resume automatically at `TIME`, such as 2026-12-17T03:00:00Z"},
-				dryRunFlag(),
+				queueFlag(), dryRunFlag(),
 			}),
-			s.command("resume", "resume a paused queue in all processes", "QUEUE", s.resume, []cli.Flag{dryRunFlag()}),
+			s.command("resume", "resume paused queues in all processes", "QUEUE...", s.resume, []cli.Flag{queueFlag(), dryRunFlag()}),
 			s.limitsCommand(),
 			s.command("outbox", "print the backlog of outboxes", "[TABLE...]", s.outbox, nil),
 			s.command("schedules", "print the last and next run of each periodic job", "[TABLE...]", s.schedules, scheduleFlags()),
@@ -199,6 +199,7 @@ func selectionFlags() []cli.Flag {
 		fromFlag(),
 		&cli.StringFlag{Name: "since", Usage: "select those dead-lettered at or after `TIME`: 2026-12-17T03:00:00Z, or 2h for two hours ago"},
 		&cli.StringFlag{Name: "until", Usage: "select those dead-lettered before `TIME`"},
+		queueFlag(),
 		allowLiveFlag(),
 		allowLossFlag(),
 	}, searchFlags()...)

@@ -17,12 +17,21 @@ import (
 	"github.com/settlemq/settle/internal/spelling"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/engine"
 )
 
 // This file pauses and resumes queues in all processes. limits.go changes their limits.
 
 // openControl returns the control table in -control-url, or else in -url. It does not connect.
 func openControl(cmd *cli.Command) (_ *control.Control, end func(), err error) {
+	db, end, err := openControlDatabase(cmd)
+	if err != nil {
+		return nil, nil, err
+	}
+	return newControl(cmd, &sqlBackend{db: db}), end, nil
+}
+
+func openControlDatabase(cmd *cli.Command) (_ *engine.Database, end func(), err error) {
 	if err := misplacedURL(cmd.String("control-table")); err != nil {
 		return nil, nil, err
 	}
@@ -40,7 +49,7 @@ func openControl(cmd *cli.Command) (_ *control.Control, end func(), err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	return newControl(cmd, &sqlBackend{db: db}), func() { _ = closeDB() }, nil
+	return db, func() { _ = closeDB() }, nil
 }
 
 // optionalControl is like openControl, but returns nil for a broker without -control-url.
@@ -71,7 +80,7 @@ func newControl(cmd *cli.Command, db control.DB) *control.Control {
 func controlledQueues(ctx context.Context, cmd *cli.Command, ctl *control.Control) ([]control.Queue, error) {
 	all, err := ctl.Queues(ctx)
 	if errors.Is(err, control.ErrNoTable) {
-		err = usageErrorf("control table %q not found; create it with settle migrate -tables control (or the SQL from settle init -control) and use app.New or Runtime.Control in the service, or select it with -table-prefix, -schema or -control-table", controlTable(cmd))
+		err = missingControl(ctx, cmd)
 	}
 	return all, err
 }
@@ -100,26 +109,79 @@ func (s *shell) withQueue(ctx context.Context, cmd *cli.Command, do func(context
 		return err
 	}
 	return withControl(ctx, cmd, func(ctx context.Context, ctl *control.Control, all []control.Queue) error {
-		q, err := s.resolve(ctx, cmd, all, args[0])
+		q, err := s.resolveWithWarning(ctx, cmd, all, args[0])
 		if err != nil {
 			return err
-		}
-		if !q.Known {
-			s.note("warning: no consumer has used the name %q, so it may be a typo; it takes effect only in a service that uses app.New or Runtime.Control", q.Name)
 		}
 		return do(ctx, ctl, q)
 	})
 }
 
-// resolve finds a queue by its name in the control table, or by the name that the other commands take.
-func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Queue, name string) (control.Queue, error) {
+// withQueues calls do for each queue that the arguments or -queue select. It checks all names first.
+// Each call has its own requestTimeout.
+func (s *shell) withQueues(ctx context.Context, cmd *cli.Command, do func(context.Context, *control.Control, control.Queue) error) error {
+	if !coversSeveral(cmd) {
+		args, err := arguments(cmd, "QUEUE...")
+		if err != nil {
+			return err
+		}
+		if slices.Contains(args, "") {
+			return usageErrorf("an argument is empty; usage: %s", usage(cmd))
+		}
+	}
+	return withControl(ctx, cmd, func(lookup context.Context, ctl *control.Control, all []control.Queue) error {
+		queues, err := s.selectControlled(lookup, cmd, all)
+		if err != nil {
+			return err
+		}
+		for i, q := range queues {
+			request, cancel := context.WithTimeout(ctx, requestTimeout)
+			err := do(request, ctl, q)
+			cancel()
+			if err != nil && len(queues) > 1 {
+				return fmt.Errorf("queue %q: %w; run the command again for the remaining %s", q.Name, err, count(len(queues)-i, "queue", "queues"))
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// selectControlled returns the queues that -queue selects, or else those of the arguments.
+func (s *shell) selectControlled(ctx context.Context, cmd *cli.Command, all []control.Queue) (queues []control.Queue, err error) {
+	if coversSeveral(cmd) {
+		return s.controlQueues(ctx, cmd, all)
+	}
+	for _, name := range cmd.Args().Slice() {
+		q, err := s.resolveWithWarning(ctx, cmd, all, name)
+		if err != nil {
+			return nil, err
+		}
+		queues = append(queues, q)
+	}
+	return queues, nil
+}
+
+// resolveWithWarning is like resolve, and warns of a name that no consumer has used.
+func (s *shell) resolveWithWarning(ctx context.Context, cmd *cli.Command, all []control.Queue, name string) (control.Queue, error) {
+	q, err := s.resolve(ctx, cmd, all, name)
+	if err == nil && !q.Known {
+		s.note("warning: no consumer has used the name %q, so it may be a typo; it takes effect only in a service that uses app.New or Runtime.Control", q.Name)
+	}
+	return q, err
+}
+
+// controlNames returns the control name of a queue in the command's table or subscription. unqualified
+// is the name that a service stores without a schema, or in release 6133a07.
+func controlNames(cmd *cli.Command, name string) (qualified, unqualified string) {
 	place := settle.Place{Queue: name}
 	kind, _, _ := parseURL(cmd.String("url"))
-	isTable := placeholderAddresses[kind] != ""
 	broker, _ := brokerOf(kind)
-	unqualified := name // the name that a service stores without a schema, or in release 6133a07
+	unqualified = name
 	switch schema, table := splitName(queueTable(cmd)); {
-	case isTable:
+	case placeholderAddresses[kind] != "":
 		unqualified = table + "/" + name
 		place.Schema = schema
 		place.Queue = unqualified
@@ -128,8 +190,16 @@ func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Que
 		place.Subscription = cmd.String("subscription")
 		unqualified += "/" + place.Subscription
 	}
+	return place.ControlName(), unqualified
+}
+
+// resolve finds a queue by its name in the control table, or by the name that the other commands take.
+func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Queue, name string) (control.Queue, error) {
+	kind, _, _ := parseURL(cmd.String("url"))
+	isTable := placeholderAddresses[kind] != ""
+	qualified, unqualified := controlNames(cmd, name)
 	name = currentName(all, name, name)
-	full := currentName(all, place.ControlName(), unqualified)
+	full := currentName(all, qualified, unqualified)
 	found := slices.DeleteFunc(slices.Clone(all), func(q control.Queue) bool { return q.Name != name && q.Name != full })
 	if len(found) == 2 && found[0].Known != found[1].Known {
 		found = slices.DeleteFunc(found, func(q control.Queue) bool { return !q.Known })
@@ -207,7 +277,7 @@ func (s *shell) pause(ctx context.Context, cmd *cli.Command) error {
 			return usageErrorf("invalid -until %q; write a future time in the form 2026-12-17T03:00:00Z, or use -for 2h", cmd.String("until"))
 		}
 	}
-	return s.withQueue(ctx, cmd, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
+	return s.withQueues(ctx, cmd, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
 		if cmd.IsSet("for") {
 			until = time.Now().Add(cmd.Duration("for"))
 		}
@@ -219,7 +289,7 @@ func (s *shell) pause(ctx context.Context, cmd *cli.Command) error {
 
 // resume is `settle resume`.
 func (s *shell) resume(ctx context.Context, cmd *cli.Command) error {
-	return s.withQueue(ctx, cmd, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
+	return s.withQueues(ctx, cmd, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
 		done := "resumed"
 		if !q.Paused {
 			done = "not paused"

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,63 +20,72 @@ import (
 
 // deadList is `settle dead list`.
 func (s *shell) deadList(ctx context.Context, cmd *cli.Command) error {
-	args, err := s.queueArguments(ctx, cmd, "DLQ")
 	each := cmd.Bool("each") || cmd.String("text") != ""
 	switch {
-	case err != nil:
-		return err
 	case !each && (cmd.Bool("newest") || cmd.IsSet("limit") || cmd.IsSet("after")):
 		return usageErrorf("-newest, -limit and -after need -each")
 	case cmd.Int("limit") < 0:
 		return usageErrorf("-limit must not be negative; 0 lists all")
 	}
-	srv, err := s.open(cmd)
+	d, err := s.openDead(ctx, cmd, "DLQ")
 	if err != nil {
 		return err
 	}
-	defer srv.close()
-	c, err := selectDead(ctx, srv, cmd, args[0], nil)
-	if err != nil {
-		return err
-	}
+	defer d.close()
 	var listed int
-	if each {
-		listed, err = s.listEach(ctx, cmd, c)
-	} else {
-		listed, err = s.listCauses(ctx, cmd, c, args[0], s.progressTotal(ctx, srv, args[0], c))
+	switch {
+	case !each:
+		listed, err = s.listCauses(ctx, cmd, d)
+	case coversSeveral(cmd):
+		listed, err = s.listEachOfSeveral(ctx, cmd, d.parts())
+	default:
+		listed, err = s.listEach(ctx, cmd, &d.deadSelection)
 	}
 	if err != nil || listed > 0 {
 		return err
 	}
-	if err := s.checkDeadName(ctx, cmd, srv, args[0]); err != nil {
+	if err := s.checkDeadName(ctx, cmd, d.server, d.dlq); err != nil {
 		return err
 	}
 	switch {
 	case cmd.Bool("json"):
-	case c.all:
-		s.note("%s: no dead letters", c.queue.Name())
+	case d.all && !coversSeveral(cmd):
+		s.note("%s: no dead letters", d.name)
 	default:
-		s.note("%s: no dead letters match", c.queue.Name())
+		s.note("%s: no dead letters match", d.name)
 	}
 	return nil
 }
 
-// checkDeadName reports a misspelled dead-letter queue, after nothing was found in it.
+// checkDeadName reports a misspelled dead-letter queue in the argument, after nothing was found in it.
 func (s *shell) checkDeadName(ctx context.Context, cmd *cli.Command, srv server, dlq string) error {
-	if strings.HasPrefix(dlq, outboxPrefix) || strings.HasPrefix(dlq, tablePrefix) {
+	if coversSeveral(cmd) || strings.HasPrefix(dlq, outboxPrefix) || strings.HasPrefix(dlq, tablePrefix) {
 		return nil
 	}
 	return s.checkName(ctx, cmd, srv, dlq, acceptUnknown)
 }
 
-// listCauses prints a row for each cause, and commands that act on the first row.
-func (s *shell) listCauses(ctx context.Context, cmd *cli.Command, c *deadSelection, dlq string, total int) (rows int, err error) {
-	step, end := s.progress("reading", total)
-	all, err := groupByCause(ctx, c, step)
-	end()
-	if err != nil || len(all) == 0 {
-		return 0, err
+// listCauses prints a row for each cause of each part, and commands that act on the first row.
+func (s *shell) listCauses(ctx context.Context, cmd *cli.Command, d *deadScope) (rows int, err error) {
+	var all []*causeGroup
+	partOf := make(map[*causeGroup]*deadSelection)
+	step, end := s.progress("reading", s.progressTotal(ctx, d))
+	for _, c := range d.parts() {
+		groups, err := groupByCause(ctx, c, step)
+		if err != nil {
+			end()
+			return 0, err
+		}
+		for _, g := range groups {
+			partOf[g] = c
+		}
+		all = append(all, groups...)
 	}
+	end()
+	if len(all) == 0 {
+		return 0, nil
+	}
+	slices.SortStableFunc(all, func(a, b *causeGroup) int { return cmp.Compare(b.Letters, a.Letters) })
 	if cmd.Bool("json") {
 		for _, g := range all {
 			err = errors.Join(err, s.printJSON(g))
@@ -83,34 +93,43 @@ func (s *shell) listCauses(ctx context.Context, cmd *cli.Command, c *deadSelecti
 		return len(all), err
 	}
 	s.printCauses(all)
+	s.suggestRedrive(cmd, partOf[all[0]], all[0])
+	return len(all), nil
+}
+
+// suggestRedrive prints commands that act on the first row, whose dead letters are in c.
+func (s *shell) suggestRedrive(cmd *cli.Command, c *deadSelection, first *causeGroup) {
 	again := "settle" + repeatedFlags(cmd) + " dead"
-	target := ""
-	if from := cmd.String("from"); from != "" {
-		target += " -from " + shellQuote(from)
-	}
+	target := flagIfSet("from", c.filter.From)
 	if cmd.Bool("allow-live") {
 		target += " -allow-live"
 	}
-	if strings.HasPrefix(dlq, "-") || strings.HasPrefix(all[0].Example, "-") {
+	if strings.HasPrefix(c.dlq, "-") || strings.HasPrefix(first.Example, "-") {
 		target += " --"
 	}
-	target += " " + shellQuote(dlq)
-	s.note("\nshow the example:      %s show%s %s", again, target, shellQuote(all[0].Example))
-	s.note("redrive the first row: %s redrive -cause-id %s%s%s", again, all[0].ID, c.flags(cmd), target)
-	return len(all), nil
+	target += " " + shellQuote(c.dlq)
+	s.note("\nshow the example:      %s show%s %s", again, target, shellQuote(first.Example))
+	s.note("redrive the first row: %s redrive -cause-id %s%s%s", again, first.ID, c.flags(cmd), target)
+	if coversSeveral(cmd) {
+		queues := ""
+		for _, pattern := range cmd.StringSlice("queue") {
+			queues += flagIfSet("queue", pattern)
+		}
+		s.note("in all these queues:   %s redrive -cause-id %s%s%s", again, first.ID, c.flags(cmd), queues)
+	}
 }
 
 // progressTotal returns the number of dead letters to read, for the progress bar. It returns 0 if the
 // number is unknown or no bar is shown.
-func (s *shell) progressTotal(ctx context.Context, srv server, dlq string, c *deadSelection) int {
-	if !s.showProgress || !c.all {
+func (s *shell) progressTotal(ctx context.Context, d *deadScope) int {
+	if !s.showProgress || !d.all || d.dlq == "" {
 		return 0
 	}
-	d, err := srv.depth(ctx, dlq, "")
-	if err != nil || d.Ready == nil {
+	depth, err := d.depth(ctx, d.dlq, "")
+	if err != nil || depth.Ready == nil {
 		return 0
 	}
-	return *d.Ready
+	return *depth.Ready
 }
 
 // listEach prints a row for each dead letter: a page, or all.
@@ -133,7 +152,7 @@ func (s *shell) listEach(ctx context.Context, cmd *cli.Command, c *deadSelection
 	if err != nil || len(letters) == 0 {
 		return 0, err
 	}
-	s.printLetters(letters)
+	s.printLetters(cmd, letters)
 	if next != "" {
 		s.note("\nfor the next page, add -after %s", shellQuote(next))
 	}
@@ -150,7 +169,7 @@ func (s *shell) search(ctx context.Context, cmd *cli.Command, q deadletter.Queue
 	if cmd.Bool("json") {
 		err = errors.Join(err, s.exportListed(ctx, q, page.Letters, letterOf))
 	} else if len(page.Letters) > 0 {
-		s.printLetters(page.Letters)
+		s.printLetters(cmd, page.Letters)
 	}
 	if err == nil && query.Newest && !page.Newest {
 		s.note("%s: the oldest are first; the broker cannot search from the newest", q.Name())
@@ -165,12 +184,16 @@ func (s *shell) search(ctx context.Context, cmd *cli.Command, q deadletter.Queue
 	return len(page.Letters), err
 }
 
-func (s *shell) printLetters(letters []*deadletter.Letter) {
+func (s *shell) printLetters(cmd *cli.Command, letters []*deadletter.Letter) {
 	rows := make([]table.Row, len(letters))
 	for i, l := range letters {
-		rows[i] = table.Row{line(l.ID, narrow), formatTime(l.At), line(l.Message.Type, narrow), l.Attempts, nonZero(l.Snoozes), causePattern(l.Cause), preview(l.Message.Body, l.Size)}
+		queue := ""
+		if coversSeveral(cmd) {
+			queue = l.To
+		}
+		rows[i] = table.Row{line(queue, wide), line(l.ID, narrow), formatTime(l.At), line(l.Message.Type, narrow), l.Attempts, nonZero(l.Snoozes), causePattern(l.Cause), preview(l.Message.Body, l.Size)}
 	}
-	s.print(table.Row{"id", "failed at", "type", "attempts", "snoozes", "cause", "body"}, rows)
+	s.print(table.Row{"from", "id", "failed at", "type", "attempts", "snoozes", "cause", "body"}, rows)
 }
 
 // export prints messages as JSON with their whole bodies, holding one body at a time.
@@ -230,7 +253,7 @@ func (s *shell) deadShow(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	defer srv.close()
-	queue, err := deadQueue(ctx, srv, cmd, args[0])
+	queue, err := deadQueue(ctx, srv, cmd, args[0], cmd.String("from"))
 	if err != nil {
 		return err
 	}

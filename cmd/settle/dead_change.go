@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -32,67 +31,75 @@ func (s *shell) deadDelete(ctx context.Context, cmd *cli.Command) error {
 }
 
 func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange) error {
-	args, err := s.queueArguments(ctx, cmd, "DLQ", "ID...")
-	if err != nil {
-		return err
-	}
 	for _, flag := range append([]string{"cause", "cause-id", "from", "since", "until"}, searchNames...) {
 		// An unset shell variable must not widen the selection.
 		if cmd.IsSet(flag) && cmd.String(flag) == "" && !cmd.Bool("all") {
 			return usageErrorf("-%s is empty; give it a value or remove it", flag)
 		}
 	}
-	srv, err := s.open(cmd)
+	d, err := s.openDead(ctx, cmd, "DLQ", "ID...")
 	if err != nil {
 		return err
 	}
-	defer srv.close()
-	var ids []string
-	if len(args) > 1 {
-		ids = slices.Compact(slices.Sorted(slices.Values(args[1:])))
-	}
-	c, err := selectDead(ctx, srv, cmd, args[0], ids)
+	defer d.close()
 	switch {
-	case err != nil:
-		return err
-	case c.all && !cmd.Bool("all") && cmd.String("from") != "":
-		return usageErrorf("%s: -from does not filter here, it only names the original queue; select dead letters by ID, -cause, -cause-id, -type, -key, -id, -text, -since or -until, or add -all", c.queue.Name())
-	case c.all != cmd.Bool("all"):
-		return usageErrorf("select dead letters either by ID, -cause, -cause-id, -type, -key, -id, -text, -from, -since or -until, or with -all alone")
-	case !to.redrives && !c.all && c.filter.From != "" && !srv.recordsOrigin(args[0]):
+	case d.all && !cmd.Bool("all") && cmd.String("from") != "":
+		return usageErrorf("%s: -from does not filter here, it only names the original queue; select dead letters by ID, -cause, -cause-id, -type, -key, -id, -text, -since or -until, or add -all", d.name)
+	case d.all != cmd.Bool("all"):
+		return usageErrorf("select dead letters either by ID, -cause, -cause-id, -type, -key, -id, -text, -from, -since or -until, or with -all alone; for several queues, use -queue")
+	case !to.redrives && !d.all && d.filter.From != "" && !d.recordsOrigin(d.dlq):
 		s.note("warning: -from does not filter here, because a row does not record its original queue")
 	}
 	if to.redrives {
-		if err := s.checkDestination(ctx, cmd, srv, args[0]); err != nil {
+		if err := s.checkDestination(ctx, cmd, d.server, d.dlq); err != nil {
 			return err
 		}
 	}
-	total := cmp.Or(len(ids), s.progressTotal(ctx, srv, args[0], c))
-	dryRun := cmd.Bool("dry-run")
-	asked := len(ids)
-	if dryRun {
-		to.doing = "counting"
-	} else if to.confirms {
-		if total, err = s.confirmDelete(ctx, c, total); err != nil {
+	asked := len(d.filter.IDs)
+	total := cmp.Or(asked, s.progressTotal(ctx, d))
+	confirms := to.confirms && !cmd.Bool("dry-run")
+	if confirms {
+		if total, err = s.confirmDelete(ctx, &d.deadSelection, total); err != nil {
 			return err
 		}
 		asked = max(asked, total)
 	}
-	step, end := s.progress(to.doing, total)
-	r, err := to.do(ctx, c.queue, c.filter, deadletter.Options{
-		To: cmd.String("to"), DryRun: dryRun, Preview: 1, Progress: func(deadletter.Result) { step() },
-	})
-	end()
+	r, byQueue, err := s.applyToDead(ctx, cmd, d, to, total)
+	if coversSeveral(cmd) && !confirms { // the question has listed them
+		s.noteShares(byQueue, deadLetters)
+	}
 	if r.Done+r.Refused == 0 {
 		if err == nil {
-			err = s.checkDeadName(ctx, cmd, srv, args[0])
+			err = s.checkDeadName(ctx, cmd, d.server, d.dlq)
 		}
 		if err != nil {
 			return err
 		}
 	}
 	// The error comes first: after an early end, the other IDs were not checked.
-	return cmp.Or(err, s.report(cmd, c.queue.Name(), to.done, r, asked))
+	return cmp.Or(err, s.report(cmd, d.name, to.done, r, asked))
+}
+
+// applyToDead changes the parts of d in turn, and stops at the first error.
+func (s *shell) applyToDead(ctx context.Context, cmd *cli.Command, d *deadScope, to deadChange, total int) (sum deadletter.Result, byQueue shares, err error) {
+	dryRun := cmd.Bool("dry-run")
+	if dryRun {
+		to.doing = "counting"
+	}
+	step, end := s.progress(to.doing, total)
+	defer end()
+	o := deadletter.Options{To: cmd.String("to"), DryRun: dryRun, Preview: 1, Progress: func(deadletter.Result) { step() }}
+	for _, c := range d.parts() {
+		r, err := to.do(ctx, c.queue, c.filter, o)
+		sum.Done += r.Done
+		sum.Refused += r.Refused
+		sum.Refusals = append(sum.Refusals, r.Refusals...)
+		byQueue.add(c.origin, r.Done)
+		if err != nil {
+			return sum, byQueue, err
+		}
+	}
+	return sum, byQueue, nil
 }
 
 // checkDestination rejects a redrive to a queue that nobody reads.
@@ -112,36 +119,61 @@ func (s *shell) checkDestination(ctx context.Context, cmd *cli.Command, srv serv
 	return nil
 }
 
-// confirmDelete confirms a deletion and returns the number of dead letters it covers. It restricts c
-// to those that were counted, so that messages dead-lettered since then are kept, even under a
-// counted ID.
-func (s *shell) confirmDelete(ctx context.Context, c *deadSelection, total int) (int, error) {
+// confirmDelete confirms a deletion and returns the number of dead letters it covers. It restricts d
+// to those that were counted.
+func (s *shell) confirmDelete(ctx context.Context, d *deadSelection, total int) (int, error) {
 	if !s.interactive {
-		// The advice to add -yes must not be given for a live queue.
-		_, _, err := deadletter.List(ctx, c.queue, deadletter.Query{Limit: 1, Preview: 1})
-		return 0, cmp.Or(err, usageErrorf("delete needs confirmation, but the input is not a terminal; add -yes, or -dry-run to count only"))
+		for _, c := range d.parts() { // the advice to add -yes must not be given for a live queue
+			if _, _, err := deadletter.List(ctx, c.queue, deadletter.Query{Limit: 1, Preview: 1}); err != nil {
+				return 0, err
+			}
+		}
+		return 0, usageErrorf("delete needs confirmation, but the input is not a terminal; add -yes, or -dry-run to count only")
 	}
+	var byQueue shares
+	sum := 0
+	step, end := s.progress("counting", total)
+	for _, c := range d.parts() {
+		n, err := c.restrictToPresent(ctx, step)
+		if err != nil {
+			end()
+			return 0, err
+		}
+		byQueue.add(c.origin, n)
+		sum += n
+	}
+	end()
+	if sum == 0 {
+		return 0, nil
+	}
+	subject := byQueue.subject()
+	if d.queue != nil {
+		subject = d.queue.Name()
+	} else {
+		s.noteShares(byQueue, deadLetters)
+	}
+	if !s.askYesNo(fmt.Sprintf("%s: permanently delete %s?", subject, deadLetters(sum))) {
+		return 0, errors.New("nothing was deleted")
+	}
+	return sum, nil
+}
+
+// restrictToPresent counts the selected dead letters, and excludes from c the messages that are
+// dead-lettered later, even under a counted ID. It calls step after each one.
+func (c *deadSelection) restrictToPresent(ctx context.Context, step func()) (int, error) {
 	counted := make(map[string]time.Time) // when each was dead-lettered, by ID
 	n := 0                                // identical messages may share an ID
-	step, end := s.progress("counting", total)
 	err := c.queue.Walk(ctx, deadletter.Query{Filter: c.filter, Preview: 1}, func(l *deadletter.Letter) deadletter.Action {
 		counted[l.ID] = l.At
 		n++
 		step()
 		return deadletter.ActionKeep
 	})
-	end()
 	c.filter.Only = func(l *deadletter.Letter) bool {
 		at, ok := counted[l.ID]
 		return ok && at.Equal(l.At)
 	}
-	if err != nil || n == 0 {
-		return 0, err
-	}
-	if !s.askYesNo(fmt.Sprintf("%s: permanently delete %s?", c.queue.Name(), deadLetters(n))) {
-		return 0, errors.New("nothing was deleted")
-	}
-	return n, nil
+	return n, err
 }
 
 // askYesNo asks the user a yes-or-no question.

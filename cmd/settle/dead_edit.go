@@ -32,7 +32,7 @@ func (s *shell) deadEdit(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	defer srv.close()
-	queue, err := deadQueue(ctx, srv, cmd, args[0])
+	queue, err := deadQueue(ctx, srv, cmd, args[0], cmd.String("from"))
 	if err != nil {
 		return err
 	}

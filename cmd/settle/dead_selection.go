@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -17,13 +18,109 @@ import (
 
 // deadSelection is a dead-letter queue and the filter that one command's flags and arguments set.
 type deadSelection struct {
+	dlq    string // its name in a command line
+	origin string // the queue that -queue has selected; empty without that flag
 	queue  deadletter.Queue
 	filter deadletter.Filter
-	all    bool // the filter excludes nothing
+	all    bool // the flags and arguments exclude nothing
+
+	// byQueue has a selection for each queue of -queue. With that flag, this one has no dlq and no queue.
+	byQueue []*deadSelection
 }
 
-// selectDead returns the selection in the dead-letter queue dlq, from ids and the command's flags.
-func selectDead(ctx context.Context, srv server, cmd *cli.Command, dlq string, ids []string) (*deadSelection, error) {
+// parts returns the selections that have a dead-letter queue.
+func (c *deadSelection) parts() []*deadSelection {
+	if c.queue == nil {
+		return c.byQueue
+	}
+	return []*deadSelection{c}
+}
+
+// deadScope is what a command covers: the dead-letter queue in its argument, or those of -queue.
+type deadScope struct {
+	server
+	deadSelection
+	name string // for messages
+}
+
+// openDead returns the dead letters that a command selects. names are those of its arguments. The caller
+// closes the result.
+func (s *shell) openDead(ctx context.Context, cmd *cli.Command, names ...string) (_ *deadScope, err error) {
+	var args []string
+	if coversSeveral(cmd) {
+		_, err = queuePatterns(cmd)
+	} else {
+		args, err = s.queueArguments(ctx, cmd, names...)
+	}
+	if err != nil {
+		return nil, err
+	}
+	var ids []string
+	if len(args) > 1 {
+		ids = slices.Compact(slices.Sorted(slices.Values(args[1:])))
+	}
+	c, err := selectDead(cmd, ids)
+	if err != nil {
+		return nil, err
+	}
+	scope := &deadScope{deadSelection: *c}
+	if scope.server, err = s.open(cmd); err != nil {
+		return nil, err
+	}
+	if coversSeveral(cmd) {
+		err = s.addDeadOfQueues(ctx, cmd, scope)
+	} else {
+		err = scope.addArgument(ctx, cmd, args[0])
+	}
+	if err != nil {
+		scope.close()
+		return nil, err
+	}
+	return scope, nil
+}
+
+// addArgument makes dlq the only part of the scope.
+func (d *deadScope) addArgument(ctx context.Context, cmd *cli.Command, dlq string) (err error) {
+	if d.queue, err = deadQueue(ctx, d.server, cmd, dlq, d.filter.From); err != nil {
+		return err
+	}
+	d.dlq = dlq
+	d.name = d.queue.Name()
+	d.all = d.all && (d.filter.From == "" || !d.recordsOrigin(dlq))
+	return nil
+}
+
+// addDeadOfQueues adds a part for each queue that -queue selects and that has dead letters.
+func (s *shell) addDeadOfQueues(ctx context.Context, cmd *cli.Command, d *deadScope) error {
+	t, isDatabase := d.server.(*sqlBackend)
+	if !isDatabase {
+		return usageErrorf("-queue needs a queue table; on a broker, run the command once for each dead-letter queue")
+	}
+	b, err := t.browser(ctx)
+	if err != nil {
+		return err
+	}
+	queues, err := s.tableQueues(ctx, cmd, t, b, true)
+	if err != nil {
+		return err
+	}
+	d.name = fmt.Sprintf("table %q", queueTable(cmd))
+	for _, q := range queues {
+		if q.DeadLetter == "" {
+			continue
+		}
+		part := deadSelection{dlq: q.DeadLetter, origin: t.nameOf(q), filter: d.filter, all: d.all}
+		part.filter.From = q.Name
+		if part.queue, err = deadQueue(ctx, t, cmd, part.dlq, q.Name); err != nil {
+			return err
+		}
+		d.byQueue = append(d.byQueue, &part)
+	}
+	return nil
+}
+
+// selectDead returns the filter from ids and the command's flags, without a queue.
+func selectDead(cmd *cli.Command, ids []string) (*deadSelection, error) {
 	c := &deadSelection{filter: deadletter.Filter{
 		IDs: ids, From: cmd.String("from"), Type: cmd.String("type"), Key: cmd.String("key"), ID: cmd.String("id"), Text: cmd.String("text"),
 	}}
@@ -32,9 +129,6 @@ func selectDead(ctx context.Context, srv server, cmd *cli.Command, dlq string, i
 		return nil, err
 	}
 	if c.filter.Until, err = parseTimeFlag("until", cmd.String("until")); err != nil {
-		return nil, err
-	}
-	if c.queue, err = deadQueue(ctx, srv, cmd, dlq); err != nil {
 		return nil, err
 	}
 	cause := cmd.String("cause")
@@ -48,8 +142,7 @@ func selectDead(ctx context.Context, srv server, cmd *cli.Command, dlq string, i
 			return matchesPattern(l.Cause, cause) && (id == "" || causeID(l.Cause) == id)
 		}
 	}
-	narrowed := c.filter.From != "" && srv.recordsOrigin(dlq)
-	c.all = ids == nil && !narrowed && !searches(cmd) && id == "" && c.filter.Cause == "" && c.filter.Since.IsZero() && c.filter.Until.IsZero()
+	c.all = ids == nil && !searches(cmd) && id == "" && c.filter.Cause == "" && c.filter.Since.IsZero() && c.filter.Until.IsZero()
 	return c, nil
 }
 
@@ -83,9 +176,9 @@ func matchesPattern(cause, pattern string) bool {
 	return true
 }
 
-// deadQueue returns the dead-letter queue that a command names.
-func deadQueue(ctx context.Context, srv server, cmd *cli.Command, name string) (deadletter.Queue, error) {
-	q, err := srv.dead(ctx, name, cmd.String("from"))
+// deadQueue returns the dead-letter queue that a command names. from is the original queue, or empty.
+func deadQueue(ctx context.Context, srv server, cmd *cli.Command, name, from string) (deadletter.Queue, error) {
+	q, err := srv.dead(ctx, name, from)
 	// Completed jobs would pass for live ones.
 	if t, ok := srv.(*sqlBackend); ok && t.roleErr != nil && cmd.Bool("allow-live") {
 		return nil, errUnknownRole

@@ -34,7 +34,10 @@ var columnQueries = map[string]string{
 const deadTableSuffix = "_dead"
 
 // inventory lists the tables of a [tableScope] that have the standard columns, sorted by name.
-type inventory struct{ queues, outboxes, schedules []string }
+type inventory struct {
+	queues, outboxes, schedules []string
+	controls                    []string // of every prefix, without the schema
+}
 
 func (t *sqlBackend) discover(ctx context.Context) (found inventory, err error) {
 	kind := t.db.Dialect.Name()
@@ -60,6 +63,8 @@ func (t *sqlBackend) discover(ctx context.Context) (found inventory, err error) 
 		name := t.scope.qualify(table)
 		switch {
 		case strings.Contains(table, "."): // it would be read as SCHEMA.TABLE
+		case has(table, "parent", "id", "revision", "expires_at", "state"):
+			found.controls = append(found.controls, table)
 		case !strings.HasPrefix(table, t.scope.prefix):
 		case has(table, "id", "name", "payload") && has(table+"_relay", "id"):
 			found.outboxes = append(found.outboxes, name)

@@ -37,6 +37,7 @@ func (s *shell) jobsCommand() *cli.Command {
 		return slices.Concat([]cli.Flag{
 			&cli.StringFlag{Name: "state", Usage: "select the jobs in `STATE`: " + stateNames},
 			&cli.StringFlag{Name: "job-key", Usage: "select the `KEY` that job.Unique was given; needs -type"},
+			queueFlag(),
 		}, searchFlags(), more)
 	}
 	changing := func(more ...cli.Flag) []cli.Flag {
@@ -48,7 +49,7 @@ func (s *shell) jobsCommand() *cli.Command {
 		s.command("list", "list or search the jobs of one queue, or of all queues of the table", "[QUEUE]", s.jobsList, selection(dead(),
 			&cli.IntFlag{Name: "limit", Aliases: []string{"n"}, Value: 20, Usage: "list at most `N` jobs; 0 lists all"},
 			&cli.StringFlag{Name: "after", Usage: "continue at the `POSITION` that the previous page printed"}, timeoutFlag())),
-		s.command("causes", "count retrying jobs by their last error, in one queue or in all", "[QUEUE]", s.jobsCauses, append(searchFlags(), dead(),
+		s.command("causes", "count retrying jobs by their last error, in one queue or in all", "[QUEUE]", s.jobsCauses, append(searchFlags(), dead(), queueFlag(),
 			&cli.StringFlag{Name: "state", Value: string(sqlq.JobRetrying), Usage: "count the jobs in `STATE`"})),
 		s.command("show", "print one job with its arguments, attempts, progress, steps and result", "QUEUE ID", s.jobsShow, []cli.Flag{
 			dead(), &cli.BoolFlag{Name: "raw", Usage: "print only the body, whole and unchanged"},
@@ -172,9 +173,10 @@ func (q *jobQueue) filter(cmd *cli.Command) (sqlq.JobFilter, error) {
 	return f, err
 }
 
-// openJobQueues returns the queue that the argument names, or without one every queue of the table.
+// openJobQueues returns the queue that the argument names, those that -queue selects, or else every queue
+// of the table.
 func (s *shell) openJobQueues(ctx context.Context, cmd *cli.Command) (queues []*jobQueue, done func(), err error) {
-	if cmd.NArg() > 0 || cmd.IsSet("dead") {
+	if !coversSeveral(cmd) && (cmd.NArg() > 0 || cmd.IsSet("dead")) {
 		args, err := s.queueArguments(ctx, cmd, "QUEUE")
 		if err != nil {
 			return nil, nil, err
@@ -192,14 +194,14 @@ func (s *shell) openJobQueues(ctx context.Context, cmd *cli.Command) (queues []*
 	var all []sqlq.TableQueue
 	b, err := t.browser(ctx)
 	if err == nil {
-		all, err = b.Queues(ctx)
+		all, err = s.tableQueues(ctx, cmd, t, b, false)
 	}
 	if err != nil {
 		t.close()
 		return nil, nil, err
 	}
 	for _, q := range all {
-		queues = append(queues, &jobQueue{Browser: b.WithQueue(q.Name), sqlBackend: t, name: cmp.Or(q.Name, t.table.Name), deadLetter: q.DeadLetter})
+		queues = append(queues, &jobQueue{Browser: b.WithQueue(q.Name), sqlBackend: t, name: t.nameOf(q), deadLetter: q.DeadLetter})
 	}
 	return queues, t.close, nil
 }
@@ -251,7 +253,7 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 		m := &job.Message
 		rows = append(rows, table.Row{
 			line(queue, wide), line(job.ID, narrow), stateText(job), line(m.Type, narrow), line(m.Key, narrow), nonZero(m.Priority), q.attempts(job), nonZero(job.Snoozes),
-			formatTime(cmp.Or(job.Processed, job.Due)), line(progressText(job.Progress), narrow), line(job.Cause, narrow), preview(m.Body, job.Size),
+			formatTime(cmp.Or(job.Processed, job.Due)), line(progressText(job.Progress), narrow), line(job.Cause, causeWidth), preview(m.Body, job.Size),
 		})
 		return nil
 	})

@@ -50,54 +50,107 @@ func (s *shell) jobsPriority(ctx context.Context, cmd *cli.Command) error {
 // selectedJobs are jobs that were in one state when they were selected. The state is empty for IDs
 // that were given without -state.
 type selectedJobs struct {
+	queue *jobQueue
 	state sqlq.JobState
 	ids   []string
 }
 
-func (s *shell) changeJobs(ctx context.Context, cmd *cli.Command, to jobChange) error {
+// openChanged validates the selection of a change, and returns its queues and the IDs in the arguments.
+func (s *shell) openChanged(ctx context.Context, cmd *cli.Command) (queues []*jobQueue, ids []string, done func(), err error) {
+	if coversSeveral(cmd) {
+		_, err := queuePatterns(cmd)
+		if err = cmp.Or(err, checkJobSelection(cmd, nil)); err != nil {
+			return nil, nil, nil, err
+		}
+		queues, done, err = s.openJobQueues(ctx, cmd)
+		return queues, nil, done, err
+	}
 	args, err := s.queueArguments(ctx, cmd, "QUEUE", "ID...")
 	if err != nil {
-		return err
+		return nil, nil, nil, err
 	}
-	ids := slices.Compact(slices.Sorted(slices.Values(args[1:])))
+	ids = slices.Compact(slices.Sorted(slices.Values(args[1:])))
 	if err := checkJobSelection(cmd, ids); err != nil {
-		return err
+		return nil, nil, nil, err
 	}
 	q, err := s.openJobs(ctx, cmd, args[0])
 	if err != nil {
-		return err
+		return nil, nil, nil, err
 	}
-	defer q.close()
+	return []*jobQueue{q}, ids, q.close, nil
+}
+
+// checkChange rejects a change that the queue's table cannot apply.
+func (q *jobQueue) checkChange(ctx context.Context, c sqlq.JobChange) error {
 	if q.roleErr != nil {
 		return errUnknownRole
 	}
-	if to.Action == sqlq.JobSetPriority && q.Table().Priority == "" {
+	if c.Action == sqlq.JobSetPriority && q.Table().Priority == "" {
 		return usageErrorf("table %q has no priority column; set Table.Priority in the service and migrate, or name the column with -column Priority=NAME", q.table.Name)
 	}
-	if _, err := q.ChangeJobs(ctx, nil, to.JobChange); err != nil { // rejects an impossible change before asking
-		return err
-	}
-	_, end := s.progress("selecting", 0)
-	selected, r, err := q.selectJobs(ctx, cmd, to, ids)
-	end()
+	_, err := q.ChangeJobs(ctx, nil, c)
+	return err
+}
+
+func (s *shell) changeJobs(ctx context.Context, cmd *cli.Command, to jobChange) error {
+	queues, ids, done, err := s.openChanged(ctx, cmd)
 	if err != nil {
 		return err
 	}
-	total := 0
-	for _, part := range selected {
-		total += len(part.ids)
+	defer done()
+	if len(queues) > 0 { // they share a table
+		if err := queues[0].checkChange(ctx, to.JobChange); err != nil {
+			return err
+		}
 	}
+	var selected []selectedJobs
+	var r sqlq.JobResult
+	var byQueue shares
+	_, end := s.progress("selecting", 0)
+	for _, q := range queues {
+		parts, skipped, err := q.selectJobs(ctx, cmd, to, ids)
+		if err != nil {
+			end()
+			return err
+		}
+		selected = append(selected, parts...)
+		addResult(&r, skipped)
+		byQueue.add(q.name, countSelected(parts))
+	}
+	end()
+	if coversSeveral(cmd) {
+		s.noteShares(byQueue, jobs)
+	}
+	total := countSelected(selected)
 	if cmd.Bool("dry-run") {
 		r.Done = total
 	} else if total > 0 {
-		if err := s.confirm(cmd, fmt.Sprintf("queue %q: %s?", q.name, fmt.Sprintf(to.question, jobs(total)))); err != nil {
+		subject := fmt.Sprintf("queue %q", queues[0].name)
+		if coversSeveral(cmd) {
+			subject = byQueue.subject()
+		}
+		if err := s.confirm(cmd, fmt.Sprintf("%s: %s?", subject, fmt.Sprintf(to.question, jobs(total)))); err != nil {
 			return err
 		}
-		err = s.applyChange(ctx, q, to.JobChange, selected, total, &r)
+		err = s.applyChange(ctx, to.JobChange, selected, total, &r)
 	}
 	// A job that a filter selected, and that has moved on since, no longer needs to be made due.
 	skipFails := len(ids) > 0 || to.Action != sqlq.JobRunNow
 	return cmp.Or(err, s.reportJobs(cmd, to.done, r, len(ids) > 0, skipFails))
+}
+
+func countSelected(selected []selectedJobs) (n int) {
+	for _, part := range selected {
+		n += len(part.ids)
+	}
+	return n
+}
+
+func addResult(sum *sqlq.JobResult, r sqlq.JobResult) {
+	sum.Done += r.Done
+	sum.Skipped += r.Skipped
+	sum.Failed += r.Failed
+	sum.Errors = append(sum.Errors, r.Errors...)
 }
 
 // checkJobSelection rejects a selection that could include more jobs than intended.
@@ -110,7 +163,7 @@ func checkJobSelection(cmd *cli.Command, ids []string) error {
 	filters := searches(cmd)
 	all := cmd.Bool("all")
 	if len(ids) > 0 && (filters || all) || filters && all || len(ids) == 0 && !filters && !all && cmd.String("state") == "" {
-		return usageErrorf("select jobs either by ID, or with -state, -type, -key, -id or -text, or with -all")
+		return usageErrorf("select jobs either by ID, or with -state, -type, -key, -id or -text, or with -all; for several queues, use -queue")
 	}
 	return nil
 }
@@ -132,7 +185,7 @@ func (q *jobQueue) selectJobs(ctx context.Context, cmd *cli.Command, to jobChang
 		to.states = slices.DeleteFunc(slices.Clone(to.states), func(s sqlq.JobState) bool { return s == sqlq.JobRunning })
 	}
 	if len(ids) > 0 {
-		named := selectedJobs{state: f.State}
+		named := selectedJobs{queue: q, state: f.State}
 		for _, id := range ids {
 			job, err := q.Job(ctx, id, q.deadLetter)
 			switch {
@@ -164,13 +217,13 @@ func (q *jobQueue) selectJobs(ctx context.Context, cmd *cli.Command, to jobChang
 		for _, id := range ids {
 			seen[id] = true
 		}
-		selected = append(selected, selectedJobs{f.State, ids})
+		selected = append(selected, selectedJobs{q, f.State, ids})
 	}
 	return selected, r, nil
 }
 
 // applyChange changes the selected jobs and adds the outcome to sum.
-func (s *shell) applyChange(ctx context.Context, q *jobQueue, c sqlq.JobChange, selected []selectedJobs, total int, sum *sqlq.JobResult) error {
+func (s *shell) applyChange(ctx context.Context, c sqlq.JobChange, selected []selectedJobs, total int, sum *sqlq.JobResult) error {
 	step, end := s.progress("changing", total)
 	defer end()
 	left := total
@@ -182,11 +235,8 @@ func (s *shell) applyChange(ctx context.Context, q *jobQueue, c sqlq.JobChange, 
 				step()
 			}
 		}
-		r, err := q.ChangeJobs(ctx, part.ids, c)
-		sum.Done += r.Done
-		sum.Skipped += r.Skipped
-		sum.Failed += r.Failed
-		sum.Errors = append(sum.Errors, r.Errors...)
+		r, err := part.queue.ChangeJobs(ctx, part.ids, c)
+		addResult(sum, r)
 		left -= r.Done + r.Skipped + r.Failed
 		if err != nil {
 			return fmt.Errorf("%w; run the command again for the remaining %s", err, jobs(left))

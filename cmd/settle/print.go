@@ -27,6 +27,10 @@ const (
 	wide   = 80
 )
 
+// causeWidth is the maximum width of an error. Wrapping puts its reason last, so it needs more than other
+// columns.
+const causeWidth = 3 * wide
+
 // previewBytes is how much of a body a list reads: enough for a wide column.
 const previewBytes = utf8.UTFMax * wide
 
@@ -93,7 +97,7 @@ var changedByLine = regexp.MustCompile(`( *[^\pL\pM\pN\pP\pS ])+ *| {2,}`)
 // causePattern formats a cause as one line that -cause accepts. Text that cannot be shown unchanged is
 // replaced by ….
 func causePattern(cause string) string {
-	return line(changedByLine.ReplaceAllLiteralString(strings.ToValidUTF8(cause, reason.Gap), reason.Gap), wide)
+	return line(changedByLine.ReplaceAllLiteralString(strings.ToValidUTF8(cause, reason.Gap), reason.Gap), causeWidth)
 }
 
 // formatBody returns a body as printable multi-line text. JSON is indented.

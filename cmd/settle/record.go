@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -80,6 +81,41 @@ func stateText(job *sqlq.Job) string {
 
 func progressText(p sqlq.Progress) string { return display.Progress(p.Done, p.Total, p.Message) }
 
+// outcomeText describes how the attempt at position i of the job's history ended.
+func outcomeText(job *sqlq.Job, i int) string {
+	a := job.History[i]
+	ran := a.Duration.Round(time.Microsecond)
+	switch a.Outcome {
+	case "":
+		return display.Outcome("", job.Status == sqlq.JobRunning && i == len(job.History)-1)
+	case "retried", "snoozed", "released":
+	default:
+		return fmt.Sprintf("%s after %v", a.Outcome, ran)
+	}
+	next := nextStart(job, i)
+	if next.IsZero() {
+		return fmt.Sprintf("ran for %v, %s", ran, a.Outcome)
+	}
+	delay := max(next.Sub(a.Start.Add(a.Duration)), 0).Round(time.Millisecond)
+	if a.Outcome == "retried" {
+		return fmt.Sprintf("ran for %v, retried after %v", ran, delay)
+	}
+	return fmt.Sprintf("ran for %v, %s for %v", ran, a.Outcome, delay)
+}
+
+// nextStart returns when the attempt after position i began or is due, or zero if that is unknown. The
+// history does not store the delay itself.
+func nextStart(job *sqlq.Job, i int) time.Time {
+	isLast := i == len(job.History)-1
+	switch {
+	case isLast && slices.Contains(waitingStates, job.Status):
+		return job.Due
+	case isLast, job.History[i+1].AfterGap:
+		return time.Time{}
+	}
+	return job.History[i+1].Start
+}
+
 // recordText returns the attempts, the steps and the result of a job as printable text.
 func recordText(job *sqlq.Job) string {
 	var out strings.Builder
@@ -91,11 +127,7 @@ func recordText(job *sqlq.Job) string {
 		if a.AfterGap {
 			out.WriteString("  (attempts omitted)\n")
 		}
-		outcome := display.Outcome(a.Outcome, job.Status == sqlq.JobRunning && i == len(job.History)-1)
-		if a.Outcome != "" {
-			outcome += " after " + a.Duration.Round(time.Microsecond).String()
-		}
-		fmt.Fprintf(&out, "  %d  %s  %s  %s\n", a.Number, formatTime(a.Start), line(a.Worker, wide), line(outcome, wide))
+		fmt.Fprintf(&out, "  %d  %s  %s  %s\n", a.Number, formatTime(a.Start), line(a.Worker, wide), line(outcomeText(job, i), wide))
 		for text := range strings.Lines(strings.TrimSpace(a.Error + "\n" + a.Stack)) {
 			fmt.Fprintf(&out, "     %s\n", strings.TrimSuffix(text, "\n"))
 		}

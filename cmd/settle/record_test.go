@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"strings"
 	"testing"
 	"time"
 
@@ -73,4 +74,26 @@ func TestJobs_ShowTheRecord(t *testing.T) {
 	crashed := &sqlq.Job{Status: sqlq.JobReady, Info: sqlq.Info{History: []sqlq.Attempt{{Number: 1}}}}
 	assert.Contains(t, recordText(crashed), "no end: the worker crashed")
 	assert.Nil(t, recordOf(crashed).History[0].Seconds)
+}
+
+func TestJobsShow_SeparatesTheDelayFromTheRunTime(t *testing.T) {
+	t.Parallel()
+	start := time.Date(2026, 12, 17, 3, 0, 0, 0, time.UTC)
+	attempt := func(outcome string, at time.Duration) sqlq.Attempt {
+		return sqlq.Attempt{Outcome: outcome, Start: start.Add(at), Duration: time.Second}
+	}
+	j := &sqlq.Job{Status: sqlq.JobRetrying}
+	j.Due = start.Add(time.Hour + time.Second)
+	j.History = []sqlq.Attempt{attempt("retried", 0), attempt("snoozed", 31*time.Second), attempt("retried", 40*time.Second), attempt("retried", 50*time.Minute)}
+	j.History[3].AfterGap = true
+	assert.Regexp(t, `(?s)ran for 1s, retried after 30s\n.*ran for 1s, snoozed for 8s\n.*ran for 1s, retried\n.*ran for 1s, retried after 10m0s\n`, recordText(j))
+}
+
+func TestLists_ShowTheReasonOfALongError(t *testing.T) {
+	const reason = "EmailArguments.order of type int"
+	const cause = `job "email.send": cannot decode the body into main.EmailArguments: json: cannot unmarshal string into Go struct field ` + reason
+	newQueueFile(t, sqlq.Standard("jobs", "orders"), "orders.dead", cause)
+	for _, command := range []string{"dead list orders.dead", "dead list -each orders.dead", "jobs causes -state dead", "jobs list orders", "tail orders.dead"} {
+		assert.Contains(t, mustCall(t, strings.Fields(command)...), reason, command)
+	}
 }

@@ -84,11 +84,20 @@ func queueSchema(cmd *cli.Command, name string) (up, down string, err error) {
 	}
 	t, err := namedTable(name, cmd.StringMap("column"))
 	queue := engine.NewQueue(db, t)
-	if steps := queue.Migrations(); steps != nil {
-		up = withGuard(queue.Schema(), steps[0])
-		down = dropTableSQL(steps[0])
+	if err = cmp.Or(err, checkSettings(queue)); err == nil {
+		first := queue.Migrations()[0]
+		up = withGuard(queue.Schema(), first)
+		down = dropTableSQL(first)
 	}
 	return up, down, errors.Join(err, end())
+}
+
+// checkSettings returns the reason why a queue's table is invalid, or nil. It does no I/O.
+func checkSettings(queue *engine.Queue) error {
+	if queue.Schema() != "" {
+		return nil
+	}
+	return queue.CreateTable(context.Background()) // it only returns the reason
 }
 
 func controlSchema(cmd *cli.Command, name string) (up, down string, err error) {

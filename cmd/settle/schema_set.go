@@ -106,6 +106,9 @@ func parseTableItem(cmd *cli.Command, db *engine.Database, item string) (*tableI
 			return nil, err
 		}
 		queue := engine.NewQueue(db, t)
+		if err := checkSettings(queue); err != nil && table != "" {
+			return nil, err
+		}
 		steps = queue.Migrations()
 		if kind == "batch" {
 			steps = batch.New(queue, batch.Options{}).Migrations()

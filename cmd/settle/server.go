@@ -112,7 +112,11 @@ func arguments(cmd *cli.Command, names ...string) ([]string, error) {
 }
 
 func usage(cmd *cli.Command) string {
-	return fmt.Sprintf("%s [flags] %s", cmd.FullName(), cmd.ArgsUsage)
+	text := fmt.Sprintf("%s [flags] %s", cmd.FullName(), cmd.ArgsUsage)
+	if slices.ContainsFunc(cmd.Flags, func(f cli.Flag) bool { return f.Names()[0] == "queue" }) {
+		text += ", or with -queue PATTERN for several queues"
+	}
+	return text
 }
 
 // repeatedFlags returns the flags that a suggested command needs to reach the same queues. It omits

@@ -44,6 +44,7 @@ type statusReport struct {
 	facts     triage.Facts                        // read from -url
 	sources   map[string]control.Source           // the queues that were read, by name
 	steps     map[string]string                   // the command that helps with a batch or an outbox, by Attention.Name
+	unread    unreadServices
 	unchecked []string
 	err       error // the first failure that makes the report unreliable
 }
@@ -90,9 +91,21 @@ func (s *shell) status(ctx context.Context, cmd *cli.Command) error {
 		return cmd.Bool("check") && a.Severity != settle.SeverityInfo || cmd.Bool("check-urgent") && a.Severity == settle.SeverityUrgent
 	}
 	if err == nil && slices.ContainsFunc(r.fleet.Attention, fails) {
-		return errAttention
+		err = errAttention
+	}
+	if err == nil && r.checksNoService() && (cmd.Bool("check") || cmd.Bool("check-urgent")) {
+		return r.unread.err()
+	}
+	if unread := r.unread.err(); unread != nil {
+		s.note("warning: %v", unread)
 	}
 	return err
+}
+
+// checksNoService reports whether the database's services all have another prefix. A service on a broker
+// may have only a control table, but one that no process has used belongs to no service.
+func (r *statusReport) checksNoService() bool {
+	return r.unread.ownAll && len(r.known) == 0 && len(r.fleet.Workers) == 0
 }
 
 func (r *statusReport) fail(err error) { r.err = cmp.Or(r.err, err) }

@@ -103,8 +103,9 @@ func (s *shell) readDatabase(ctx context.Context, cmd *cli.Command, t *sqlBacken
 		return err
 	}
 	if len(found.shown) == 0 && r.ctl == nil {
-		return errNoTables
+		return noTables(found.controls)
 	}
+	r.unread = found.unread
 	var recorded []control.Source
 	if r.ctl != nil {
 		recorded, err = r.ctl.Sources(ctx)

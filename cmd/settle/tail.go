@@ -130,7 +130,7 @@ func (s *shell) printMessages(ctx context.Context, cmd *cli.Command, queue deadl
 	}
 	var rows []table.Row
 	for _, l := range messages {
-		rows = append(rows, table.Row{line(l.ID, narrow), formatTime(l.At), line(l.Message.Type, narrow), l.Attempts, nonZero(l.Snoozes), line(l.Cause, narrow), preview(l.Message.Body, l.Size)})
+		rows = append(rows, table.Row{line(l.ID, narrow), formatTime(l.At), line(l.Message.Type, narrow), l.Attempts, nonZero(l.Snoozes), line(l.Cause, causeWidth), preview(l.Message.Body, l.Size)})
 	}
 	if len(rows) > 0 {
 		s.print(table.Row{"id", "due", "type", "attempts", "snoozes", "last error", "body"}, rows)

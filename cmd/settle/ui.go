@@ -112,6 +112,8 @@ type uiContent struct {
 	settleui.Options
 	backends map[string]*sqlBackend // of Tables, by name
 	shown    []string               // a description of each part
+	controls []string               // the control tables of all services in the schema
+	unread   unreadServices
 }
 
 var errNoTables = usageErrorf("no queue table, outbox, schedule table or control table found; check -table-prefix and -schema, or name a table with -table or -control-table, or for settle ui with -outbox or -schedules")
@@ -130,6 +132,11 @@ func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, srv server, ctl
 		o, err = s.findTables(ctx, cmd, t, skip)
 		if err != nil {
 			return o, err
+		}
+		if o.unread.ownAll {
+			skip("%v", o.unread.err())
+		} else if err := o.unread.err(); err != nil {
+			s.note("warning: %v", err)
 		}
 	} else if cmd.IsSet("outbox") || cmd.IsSet("schedules") {
 		return o, usageErrorf("-outbox and -schedules need a database in -url")
@@ -154,7 +161,7 @@ func (s *shell) uiOptions(ctx context.Context, cmd *cli.Command, srv server, ctl
 		s.note("warning: pauses and limits are not shown: %v", err)
 	}
 	if isDatabase && len(o.shown) == 0 {
-		return o, errNoTables
+		return o, noTables(o.controls)
 	}
 	return o, nil
 }
@@ -173,6 +180,8 @@ func (s *shell) findTables(ctx context.Context, cmd *cli.Command, t *sqlBackend,
 	if named {
 		found.queues = []string{queueTable(cmd)}
 	}
+	o.controls = found.controls
+	o.unread = findUnreadServices(cmd, found)
 	for _, name := range found.queues {
 		table, err := namedTable(name, t.columnNames)
 		if err != nil {

@@ -1,0 +1,96 @@
+package main
+
+import (
+	"context"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v3"
+
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/display"
+)
+
+// This file pages through the dead letters of several queues, one queue after another.
+
+// position returns the value of -after that continues after the dead letter id, or at the first one if id
+// is empty.
+func (c *deadSelection) position(id string) string { return url.QueryEscape(c.origin) + "/" + id }
+
+// listEachOfSeveral is listEach for -queue.
+func (s *shell) listEachOfSeveral(ctx context.Context, cmd *cli.Command, parts []*deadSelection) (listed int, err error) {
+	var letters []*deadletter.Letter
+	next, err := listDead(ctx, cmd, parts, func(c *deadSelection, page []*deadletter.Letter) error {
+		listed += len(page)
+		if cmd.Bool("json") {
+			return s.exportListed(ctx, c.queue, page, letterOf)
+		}
+		letters = append(letters, page...)
+		return nil
+	})
+	if len(letters) > 0 {
+		s.printLetters(cmd, letters)
+	}
+	if next != "" {
+		s.note("\nfor the next page, add -after %s", shellQuote(next))
+	}
+	return listed, err
+}
+
+// listDead visits the dead letters of one page, and returns the position of the next page.
+func listDead(ctx context.Context, cmd *cli.Command, parts []*deadSelection, visit func(*deadSelection, []*deadletter.Letter) error) (next string, err error) {
+	query := deadletter.Query{Newest: cmd.Bool("newest"), Preview: previewBytes}
+	if cmd.Bool("json") {
+		query.Preview = display.Limit
+	}
+	if after := cmd.String("after"); after != "" {
+		at := slices.IndexFunc(parts, func(c *deadSelection) bool { return strings.HasPrefix(after, c.position("")) })
+		if at < 0 {
+			return "", usageErrorf("invalid -after, or its queue has no dead letters left; copy it from the previous page and keep the same -queue, or start again without it")
+		}
+		parts = parts[at:]
+		query.After = strings.TrimPrefix(after, parts[0].position(""))
+	}
+	limit := cmd.Int("limit")
+	deadline := time.Now().Add(cmd.Duration("timeout"))
+	listed := 0
+	scanned := 0
+	for len(parts) > 0 {
+		c := parts[0]
+		query.Filter = c.filter
+		query.Limit = jobsPerCall
+		if limit > 0 {
+			query.Limit = min(max(limit-listed, 1), jobsPerCall)
+		}
+		var page deadletter.Page
+		if searches(cmd) && limit > 0 {
+			page, err = deadletter.Search(ctx, c.queue, query, max(time.Until(deadline), 1))
+		} else {
+			page.Letters, page.Next, err = deadletter.List(ctx, c.queue, query)
+		}
+		if err != nil {
+			return "", err
+		}
+		full := limit > 0 && listed == limit // one more dead letter shows whether there is another page
+		if full && (len(page.Letters) > 0 || page.Next != "") {
+			return c.position(""), nil
+		}
+		if err := visit(c, page.Letters); err != nil {
+			return "", err
+		}
+		listed += len(page.Letters)
+		scanned += page.Scanned
+		query.After = page.Next
+		switch {
+		case page.Next == "":
+			parts = parts[1:]
+		case page.Stopped:
+			return "", stoppedEarly(cmd, scanned, c.position(page.Next))
+		case limit > 0 && listed == limit:
+			return c.position(page.Next), nil
+		}
+	}
+	return "", nil
+}
