@@ -48,8 +48,11 @@ func recipe(t *testing.T, name string) string {
 	return string(program)
 }
 
+// longRecipes define functions for the reader's service in addition to their test.
+var longRecipes = map[string]int{"encrypted_test.go": 130, "removal_test.go": 130}
+
 // docs/cookbook.md must link to every program and quote programs unchanged. Each program must have
-// fewer than 40 lines.
+// fewer than 40 lines, except for longRecipes.
 func TestPage(t *testing.T) {
 	page := filepath.Join(here, "../../docs/cookbook.md")
 	text, err := os.ReadFile(page)
@@ -72,6 +75,6 @@ func TestPage(t *testing.T) {
 			continue
 		}
 		assert.Contains(t, string(text), "(../examples/cookbook/"+name+")")
-		assert.Less(t, strings.Count(recipe(t, name), "\n"), 40, name)
+		assert.Less(t, strings.Count(recipe(t, name), "\n"), max(40, longRecipes[name]), name)
 	}
 }
