@@ -47,7 +47,8 @@ type App[Q Queue] struct {
 	keep    ages
 	batches *batchService
 
-	invalidPrefix error // returned by Migrate and Run
+	invalidPrefix error    // returned by Migrate and Run
+	unretained    sync.Map // the queues whose missing retention was logged
 
 	queuesMu sync.Mutex // guards queues
 	queues   map[string]*consumed
@@ -77,6 +78,7 @@ func New[Q Queue](db DB[Q], c Config) *App[Q] {
 		c.UI.Batches = append(slices.Clip(c.UI.Batches), a.batches.Batches)
 	}
 	a.Base = newBase(c)
+	a.checkRetention = a.warnOfMissingRetention
 	if err := tableprefix.Check(c.TablePrefix); err != nil {
 		a.invalidPrefix = &settle.ConfigError{
 			Source: "app", Setting: "Config.TablePrefix", Reason: err.Error(),

@@ -27,6 +27,8 @@ type Base struct {
 	logging  sync.WaitGroup // the goroutines that log the settings
 	warned   sync.Map       // the queues and job types whose long timeout was logged
 
+	checkRetention func(*settle.Subscription) // does nothing without a database
+
 	consumers sync.Map // the *settings of each broker's queue by settle.Place, for Prepare
 
 	mu      sync.Mutex // guards the fields below
@@ -59,6 +61,7 @@ func newBase(c Config) *Base {
 		c.Telemetry.Observe(rt)
 	}
 	b := &Base{Router: job.NewRouter(), Runtime: rt, ui: settleui.New(rt, c.UI)}
+	b.checkRetention = func(*settle.Subscription) {}
 	if c.OnFailure != nil {
 		b.reporter = &reporter{onFailure: c.OnFailure, logger: b.logger}
 	}
@@ -86,6 +89,9 @@ func (b *Base) Run(ctx context.Context) error {
 	if len(b.Runtime.Subscriptions()) == 0 && !b.Runtime.StartEmpty {
 		b.logger().Warn("app consumes no queue", "hint", "call Queue or Consume, or set Runtime.StartEmpty if that is intended")
 		b.Runtime.StartEmpty = true
+	}
+	for _, sub := range b.Runtime.Subscriptions() { // includes those that were added to the runtime directly
+		b.checkRetention(sub)
 	}
 	err := b.Runtime.Run(ctx)
 	b.mu.Lock()

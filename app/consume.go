@@ -12,6 +12,7 @@ import (
 
 // Consume handles the messages of a source with the app's defaults. Get the source from the Jobs method
 // of a RabbitMQ, Kafka or Pulsar broker. For typed jobs, pass Router.Handler() as the handler.
+// For a queue of the app's table, use [App.Queue] instead, because Consume deletes no finished jobs.
 //
 // The dead-letter queue is the queue's name followed by ".dead", unless the source names another with
 // a method DeadLetterName. Consume may be called while the app runs. Errors are returned by Run, or
@@ -80,6 +81,7 @@ func (b *Base) subscribe(s *settings, handler any, register registerFunc) *settl
 		if sub.WaitOpen(context.Background()) != nil {
 			return // the runtime reports the error
 		}
+		b.checkRetention(sub)
 		b.logSettings(s, notIsolated)
 		b.warnOfLongTimeouts(s, typed.RoutesOf(handler))
 	})

@@ -96,7 +96,7 @@ func resolve(source settle.Source, workers int, d defaults, options []Option) (*
 	case s.Workers != 0 && s.Workers != workers:
 		return invalid("Workers", fmt.Sprintf("it is %d in With, but the argument is %d", s.Workers, workers), "remove it from With")
 	case c.keep != (ages{}) && d.keep == nil:
-		return invalid("KeepCompleted or KeepDead", "it applies only to the queues of the app's table", "use the broker's retention, or add a custom table's Retention to the runtime")
+		return invalid("KeepCompleted or KeepDead", "it applies only to the queues of the app's table", "for such a queue, call Queue instead of Consume; otherwise use the broker's retention, or add a custom table's Retention to the runtime")
 	}
 
 	jobs := settle.JobOptions(workers, deadLetterName(source))

@@ -54,7 +54,7 @@ func Combine(tables ...Migrations) (Migrations, error) {
 // checkArgument validates an argument of Combine.
 func checkArgument(steps Migrations, position int) error {
 	if steps == nil {
-		return fmt.Errorf("sqlq: Combine: table %d has invalid settings; its CreateTable method reports them", position)
+		return fmt.Errorf("sqlq: Combine: table %d has invalid settings; its Migrations method has logged them, and its CreateTable method returns them", position)
 	}
 	for _, m := range steps {
 		if m.Version < 1 || m.Version >= setPosition {

@@ -12,6 +12,7 @@ import (
 const (
 	Jobs      = "jobs"
 	Schedules = "schedules"
+	Control   = "settle_control"
 )
 
 // maxLength keeps the longest default name, jobs_batch_parts, within PostgreSQL's 63 bytes. The server

@@ -196,6 +196,7 @@ func (e *evidence) attention(f *Fleet) (all []Attention) {
 		}
 	case fresh && *e.Backlog > 0:
 		add(AttentionNoWorkers, "", "No live worker reports this queue, and its backlog is %d.%s", *e.Backlog, unreported)
+	case !e.shared.Known: // Forget has removed the queue, or no worker ever reported it
 	case !fresh && (e.lost || e.stopped && f.Workers[0].State != WorkerLive): // a deploy may remove a queue
 		add(AttentionNoWorkers, "", "No live worker reports this queue, and its backlog is unknown.%s", unreported)
 	}

@@ -67,6 +67,7 @@ import (
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/table"
 )
@@ -139,15 +140,16 @@ func New(db DB, o Options) *Control {
 	c.reports.disabled = o.DisableReports
 	c.reports.version = o.Version
 	c.store.Source = fmt.Sprintf("control: table %q", c.store.Name)
+	if db != nil {
+		c.store.DB = db.Database()
+	}
 	switch {
-	case db == nil || db.Database() == nil:
+	case c.store.DB == nil:
 		c.invalid = c.store.Reject("db", "it is nil", "pass the result of postgres.Open, mysql.Open or sqlite.Open")
 	case strings.ContainsRune(o.Schema+o.Table, 0):
 		c.invalid = c.store.Reject("Table", "the name contains a NUL byte", "remove it")
 	case c.lease < minLease:
 		c.invalid = c.store.Reject("Lease", fmt.Sprintf("%v is too short", c.lease), fmt.Sprintf("use at least %v, or zero for %v", minLease, defaultLease))
-	default:
-		c.store.DB = db.Database()
 	}
 	return c
 }
@@ -163,7 +165,7 @@ func (c *Control) Schema() string {
 // Migrations returns the table's schema as versioned steps for a migration tool.
 func (c *Control) Migrations() sqlq.Migrations {
 	if c.invalid != nil {
-		return nil
+		return consume.NoMigrations(c.store.DB, c.invalid)
 	}
 	return c.store.Migrations(c.store.create())
 }

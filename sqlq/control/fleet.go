@@ -159,6 +159,7 @@ func (c *Control) Fleet(ctx context.Context, o FleetOptions) (Fleet, error) {
 		return Fleet{}, err
 	}
 	var stored []storedReport
+	queueServices := make(map[string][]string)
 	for _, r := range snap.rows {
 		var w storedReport
 		if json.Unmarshal([]byte(r.state), &w) == nil {
@@ -167,6 +168,7 @@ func (c *Control) Fleet(ctx context.Context, o FleetOptions) (Fleet, error) {
 			}
 			w.Attention = append(w.Attention, w.Notes...)
 			stored = append(stored, w)
+			queueServices[w.ID] = w.QueueServices
 			f.Workers = append(f.Workers, w.Worker)
 		}
 	}
@@ -222,7 +224,7 @@ func (c *Control) Fleet(ctx context.Context, o FleetOptions) (Fleet, error) {
 		// All workers' types together give a better answer, so a report can only confirm it.
 		return a.Kind == AttentionUnhandled && !slices.ContainsFunc(f.Attention, a.sameSubject)
 	})
-	f.complete(o, slices.Concat(reported, lostServices(f.Workers, f.Now), restartingJobs(stored, f.Now)))
+	f.complete(o, slices.Concat(reported, lostServices(f.Workers, queueServices, f.Now), restartingJobs(stored, f.Now)))
 	f.Attention = slices.DeleteFunc(f.Attention, func(a Attention) bool { return exempt.rows[digest(a.Queue)].revision != 0 })
 	return f, nil
 }

@@ -147,7 +147,8 @@ type reporter struct {
 	due      map[string]time.Time // when the depth of each queue may be read again
 	exempt   map[string]bool      // by queue, as it was last found in the table
 
-	interrupted []interruption
+	interrupted   []interruption
+	queueServices []string
 
 	depthWarnings throttle.Keyed // by queue
 	historyCheck  outage.Check
@@ -161,10 +162,13 @@ type storedReport struct {
 	Notes       []Attention    `json:"notes,omitempty"`
 	Interrupted []interruption `json:"interrupted,omitempty"`
 	LongRuns    []jobRef       `json:"long_runs,omitempty"`
+	// QueueServices are the Services that accompany one of the worker's queues. They end when the queue is
+	// removed, and a queue that has lost its workers gets an item of its own.
+	QueueServices []string `json:"queue_services,omitempty"`
 }
 
 func (r *reporter) document(open []*queueGate) storedReport {
-	stored := storedReport{Worker: r.worker, Interrupted: r.interrupted, LongRuns: longRuns(open)}
+	stored := storedReport{Worker: r.worker, Interrupted: r.interrupted, LongRuns: longRuns(open), QueueServices: r.queueServices}
 	stored.Attention = nil
 	for _, a := range r.worker.Attention {
 		if a.Severity == settle.SeverityInfo {

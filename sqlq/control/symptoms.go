@@ -66,6 +66,7 @@ func (r *reporter) describeRuntimes() {
 	w.ReportsSymptoms = true
 	w.Attention = nil
 	w.Services = nil
+	r.queueServices = nil
 	for key, value := range r.reports.runtimes.Range {
 		if value.(watchedRuntime).exempt {
 			continue
@@ -78,6 +79,11 @@ func (r *reporter) describeRuntimes() {
 				continue // every app runs one, and it replaces no scheduler that has stopped
 			}
 			w.Services = append(w.Services, s.Source)
+		}
+		for _, sub := range rt.Subscriptions() {
+			if name := symptom.RetentionName(sub.Status().Source); slices.Contains(w.Services, name) {
+				r.queueServices = append(r.queueServices, name)
+			}
 		}
 	}
 	w.Attention = w.Attention[:min(len(w.Attention), maxSymptoms)]
@@ -183,8 +189,9 @@ func reportedAttention(workers []Worker) (all []Attention) {
 	return all
 }
 
-// lostServices returns the services whose last process was lost.
-func lostServices(workers []Worker, now time.Time) (all []Attention) {
+// lostServices returns the services whose last process was lost. It omits the QueueServices of each
+// worker, which are given by its ID.
+func lostServices(workers []Worker, queueServices map[string][]string, now time.Time) (all []Attention) {
 	for _, w := range workers {
 		if w.State != WorkerLost {
 			continue
@@ -193,7 +200,7 @@ func lostServices(workers []Worker, now time.Time) (all []Attention) {
 			replaced := slices.ContainsFunc(workers, func(other Worker) bool {
 				return other.State == WorkerLive && slices.Contains(other.Services, name)
 			})
-			if !replaced {
+			if !replaced && !slices.Contains(queueServices[w.ID], name) {
 				text := fmt.Sprintf("No live process runs this service. %s (pid %d) did, and is lost.", w.Host, w.PID)
 				severity := urgentIf(now.Sub(w.Seen) >= symptom.DefaultAfter) // it may be restarting
 				all = append(all, Attention{Kind: AttentionService, Name: name, Text: text, Since: w.Seen, Severity: severity})

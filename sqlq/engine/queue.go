@@ -275,7 +275,7 @@ func (q *Queue) SQL(ctx context.Context, o settle.Options) (string, error) {
 // tool.
 func (q *Queue) Migrations() sqlq.Migrations {
 	if q.invalid != nil {
-		return nil
+		return consume.NoMigrations(q.db, q.invalid)
 	}
 	return schema.QueueMigrations(&q.table, q.db.Dialect)
 }

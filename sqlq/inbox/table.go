@@ -8,6 +8,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -111,6 +112,7 @@ func (b *Box[T]) read(ctx context.Context, ex driver.Execer) (*layout, error) {
 	var config *settle.ConfigError
 	if errors.As(err, &config) {
 		config.Setting = "Table"
+		schema.AdviseOwnMigrations(err)
 	}
 	if err != nil {
 		return nil, err
@@ -204,7 +206,7 @@ func (b *Box[T]) Schema() string {
 // tool.
 func (b *Box[T]) Migrations() sqlq.Migrations {
 	if b.invalid != nil {
-		return nil
+		return consume.NoMigrations(b.db, b.invalid)
 	}
 	t := schema.Table{Table: b.definition()}
 	return sqlq.Migrations{t.First(b.db.Dialect, 1)}

@@ -392,3 +392,8 @@ func matchingIndex(all []foundIndex, t *engine.Table, i *engine.Index) string {
 	}
 	return ""
 }
+
+// TablesQuery implements schema.TableLister.
+func (dialect) TablesQuery() string {
+	return `SELECT TABLE_NAME FROM information_schema.TABLES WHERE TABLE_SCHEMA = COALESCE(NULLIF(?, ''), DATABASE())`
+}

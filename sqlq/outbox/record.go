@@ -246,7 +246,7 @@ func (b *Box) stepOf(t *tables, a *pendingInsert, n int) (driver.Step, error) {
 func (b *Box) expiring(t *tables, m *settle.Message) ([]string, error) {
 	if t.expiring == nil {
 		b.invalidate() // the column may be added before the next call
-		return nil, fmt.Errorf("Message.Expires is set, but table %q has no column %q; call Migrate or run the SQL that Diff returns", t.side.Name, expiresColumn)
+		return nil, fmt.Errorf("Message.Expires is set, but table %q has no column %q; pass the outbox's Migrations to Migrate, or run the SQL that Diff returns", t.side.Name, expiresColumn)
 	}
 	return t.expiring, lifetime.Check(m)
 }

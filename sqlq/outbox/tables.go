@@ -130,6 +130,7 @@ func (b *Box) read(ctx context.Context, ex driver.Execer) (*tables, error) {
 	t := &tables{}
 	var err error
 	if t.records, err = b.db.Layout(ctx, ex, b.recordsTable(), b.name); err != nil {
+		schema.AdviseOwnMigrations(err)
 		return nil, asRecordsError(err)
 	}
 	all, err := b.db.Dialect.Found(ctx, ex, t.records.Place(), b.table.Name)
@@ -250,6 +251,6 @@ func asSideError(err error, side string) error {
 	}
 	config.Setting = "Side"
 	config.Reason = fmt.Sprintf("table %q: %s", side, config.Reason)
-	config.Fix = "call Migrate, or create it with CreateTable or the SQL from Schema; if it is your application's table, set Side to another name"
+	config.Fix = "pass the outbox's Migrations to Migrate, or create it with CreateTable or the SQL from Schema; if it is your application's table, set Side to another name"
 	return config
 }

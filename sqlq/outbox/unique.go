@@ -38,7 +38,7 @@ func (t *tables) buildKeyed(ctx context.Context, ex driver.Execer, d schema.Dial
 		return err
 	}
 	if !apart {
-		t.errNoKeys = fmt.Errorf("table %q has no unique index on %s and %s; call Migrate or run the SQL that Diff returns", t.side.Name, t.side.Group, uniqueColumn)
+		t.errNoKeys = fmt.Errorf("table %q has no unique index on %s and %s; pass the outbox's Migrations to Migrate, or run the SQL that Diff returns", t.side.Name, t.side.Group, uniqueColumn)
 		return nil
 	}
 	reason, err := d.Keyless(ctx, ex, t.side)

@@ -32,6 +32,7 @@ var (
 	_ schema.RecordTuner        = dialect{}
 	_ schema.PathSearcher       = dialect{}
 	_ schema.VacuumExcluder     = dialect{}
+	_ schema.TableLister        = dialect{}
 	_ schema.Migrator           = dialect{}
 	_ schema.ServerMigrator     = dialect{}
 )

@@ -38,6 +38,7 @@ import (
 	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/table"
 )
@@ -231,8 +232,11 @@ func (s *Scheduler) Schema() string {
 // Migrations returns the table's schema as versioned steps for a migration tool.
 func (s *Scheduler) Migrations() sqlq.Migrations {
 	r, err := s.settings()
+	if err != nil && s.DB == nil {
+		return consume.NoMigrations(nil, err)
+	}
 	if err != nil {
-		return nil
+		return consume.NoMigrations(s.DB.Database(), err)
 	}
 	return r.table.Migrations(r.create())
 }

@@ -182,3 +182,8 @@ func (dialect) uniqueColumns(ctx context.Context, db engine.Execer, schema any, 
 	}
 	return all, rows.Close()
 }
+
+// TablesQuery implements schema.TableLister.
+func (dialect) TablesQuery() string {
+	return `SELECT name FROM pragma_table_list WHERE schema = COALESCE(NULLIF(?1, ''), 'main')`
+}

@@ -59,7 +59,7 @@ func (p *progress) nextRound(every time.Duration) {
 }
 
 // Name implements [settle.Service].
-func (r *retention) Name() string { return r.q.name + ": retention" }
+func (r *retention) Name() string { return symptom.RetentionName(r.q.name) }
 
 // Serve implements [settle.Service].
 func (r *retention) Serve(ctx context.Context, report func(error)) error {

@@ -66,6 +66,8 @@ type Database struct {
 	unannounced atomic.Int64 // when a poll last found a row without a notification, in Unix nanoseconds
 
 	readsReplica atomic.Bool // a replica has answered a read
+
+	invalidTable atomic.Pointer[error] // the latest reason of NoMigrations
 }
 
 // Through calls publish through the Middleware.

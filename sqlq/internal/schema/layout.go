@@ -350,7 +350,7 @@ func LoadLayout(ctx context.Context, db driver.Execer, d Dialect, t Table, sourc
 		return nil, d.Explain(source, fmt.Errorf("reading the table's columns: %w", err))
 	}
 	if len(columns) == 0 {
-		return nil, ConfigError(source, "Name", "there is no such table", "call Migrate, create it with CreateTable or the SQL from Schema, or correct the name")
+		return nil, missingTable(ctx, db, d, &t, source)
 	}
 	t.home = home
 	l := &Layout{Table: t, d: d, read: time.Now(), found: byName(columns)}

@@ -80,7 +80,7 @@ func (t *Table) Check(ctx context.Context) (invalid, err error) {
 // CheckColumns is like Check, for columns that the caller has read.
 func (t *Table) CheckColumns(found []schema.Column) error {
 	if len(found) == 0 {
-		err := t.Reject("Table", "table does not exist", "call Migrate, create it with CreateTable or the SQL from Schema, or correct the name")
+		err := t.Reject("Table", "table does not exist", "call Migrate, create it with CreateTable or the SQL from Schema, or correct the name; "+schema.IfPrefixedFix)
 		if t.ErrMissing != nil {
 			err.Reason = "cannot be read"
 			err.Err = t.ErrMissing

@@ -1,0 +1,49 @@
+package control
+
+import (
+	"context"
+
+	"github.com/settlemq/settle/sqlq/internal/consume"
+)
+
+// Forget deletes what the table stores about a queue that was removed: its pause, its limits and their
+// defaults, its exemption, and the record that it was consumed. A later queue of that name starts like a
+// new one. The queue's history and the reports of its workers expire by themselves.
+//
+// Stop the queue's consumers first, because they would run without the pause and the limits. Forget
+// changes no message, and does nothing for an unknown name. After an error, call it again.
+func (c *Control) Forget(ctx context.Context, queue string) error {
+	known, err := c.describe(ctx, digest(queue))
+	if err != nil {
+		return err
+	}
+	if len(known) > 0 && len(known[0].Former) > 0 { // the rows of its former names may hold the settings
+		if err := c.change(ctx, queue, clearSettings); err != nil {
+			return err
+		}
+	}
+	id := digest(queue)
+	for _, parent := range []string{sourcesParent, exemptParent} {
+		snap, err := c.store.readOn(ctx, consume.Primary(c.store.DB), parent, id)
+		if err != nil {
+			return err
+		}
+		if row, exists := snap.rows[id]; exists {
+			if err := c.store.swap(ctx, []*change{{parent: parent, id: id, from: row.revision}}); err != nil {
+				return err
+			}
+		}
+	}
+	return c.update(ctx, queue, func(q *queueState) error {
+		q.Known = false // an unknown queue without settings has no row
+		return clearSettings(q)
+	})
+}
+
+func clearSettings(q *queueState) error {
+	q.Paused = false
+	q.Until = 0
+	q.Limits = nil
+	q.Defaults = nil
+	return nil
+}
