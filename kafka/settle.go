@@ -78,19 +78,20 @@ func (c *consumer) apply(d *delivery, s *settle.Settlement) (state progress, nee
 	p.setState(d.entry, entryRunning)
 	p.setCrashes(d.entry, d.crashes)
 	state = d.entry.progress
-	switch {
-	case v.Action == settle.ActionAck, v.Action == settle.ActionDrop:
-		c.finish(d)
-	case p.phase == phaseExpired, d.failedWithBatch(v): // the handler was cancelled, so its failure does not count
+	succeeded := v.Action == settle.ActionAck || v.Action == settle.ActionDrop
+	if !succeeded && (p.phase == phaseExpired || d.failedWithBatch(v)) { // the handler was cancelled, so its failure does not count
 		d.release()
 		s.Err = errRevoked
-	case v.Action == settle.ActionRelease:
+		return state, false
+	}
+	switch operationFor(*v, c.reg.DeadLetter != "") {
+	case opFinish:
+		c.finish(d)
+	case opRelease:
 		d.release()
-	case v.Action == settle.ActionDeadLetter:
-		if needsCopy = c.reg.DeadLetter != ""; !needsCopy {
-			c.finish(d)
-		}
-	case v.Action == settle.ActionRetry, v.Action == settle.ActionSnooze:
+	case opDeadLetter:
+		needsCopy = true
+	case opPostpone:
 		state = state.after(v)
 		// A suspect stays in the ledger, because the next crash could duplicate it during the move.
 		needsCopy = state.crashes < crash.Suspect && c.movesToRetryTopic(d, state.due, v.Delay)

@@ -72,7 +72,7 @@ func (c *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 	}
 }
 
-// claim claims every delivery of the batch and sorts them by the action that they need.
+// claim claims every delivery of the batch and sorts them by the operation that they need.
 func (c *consumer) claim(s *settleCall) {
 	nowhere := -1 // the index of a dead letter that has no dead-letter topic
 	c.tracker.mu.Lock()
@@ -86,27 +86,29 @@ func (c *consumer) claim(s *settleCall) {
 		if b.Err = c.tracker.claim(d); b.Err != nil {
 			continue
 		}
-		switch v := b.Verdict; {
-		case v.Action == settle.ActionAck, v.Action == settle.ActionDrop:
+		op := c.set.operationFor(b.Verdict)
+		if b.Verdict.Action == settle.ActionRelease && d.isCopied() {
+			op = opAck // the copy is confirmed, and only the ack of the original failed
+		}
+		switch op {
+		case opAck:
 			s.ack(i)
-		case v.Action == settle.ActionRelease && d.isCopied():
-			s.ack(i) // the copy is confirmed, and only the ack of the original failed
-		case v.Action == settle.ActionDeadLetter && c.set.deadLetter == "":
+		case opDiscard:
 			nowhere = i
 			s.ack(i)
-		case v.Action == settle.ActionDeadLetter, c.set.copiesRetries() && (v.Action == settle.ActionRetry || countsAsSnooze(v)):
+		case opCopy:
 			s.copies = append(s.copies, i)
-		case v.Action == settle.ActionRetry:
+		case opNack:
 			c.tracker.finish(d)
 			s.failed = append(s.failed, d)
-		case v.Action == settle.ActionRelease, v.Action == settle.ActionSnooze:
+		case opRelease:
 			c.tracker.finish(d)
 			if !c.isStopping() { // otherwise closing the session releases it, without an attempt
 				s.released = append(s.released, i)
 			}
 		default:
 			c.tracker.unclaim(d)
-			b.Err = settle.Permanent(fmt.Errorf("pulsar: unsupported action: %v", v.Action))
+			b.Err = settle.Permanent(fmt.Errorf("pulsar: unsupported action: %v", b.Verdict.Action))
 		}
 	}
 	c.tracker.mu.Unlock()

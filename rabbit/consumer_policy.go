@@ -52,8 +52,8 @@ const (
 	routeSafe                 // to the dead-letter queue, at least once
 )
 
-// frame returns the usual frame for a verdict. writeFrames applies the exceptions.
-func (p *policy) frame(v settle.Verdict) frame {
+// frameFor maps a verdict to its usual frame. writeFrames applies the exceptions.
+func (p *policy) frameFor(v settle.Verdict) frame {
 	switch v.Action {
 	case settle.ActionAck:
 		return frameAck

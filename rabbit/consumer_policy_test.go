@@ -58,6 +58,6 @@ func TestPolicy_FrameForEachVerdict(t *testing.T) {
 		{"quorum: release", quorum(5, "dead", nil), release, frameRelease},
 		{"no such verdict", quorum(5, "dead", nil), settle.Verdict{}, frameNone},
 	} {
-		assert.Equal(t, c.want, c.policy.frame(c.verdict), c.name)
+		assert.Equal(t, c.want, c.policy.frameFor(c.verdict), c.name)
 	}
 }

@@ -142,7 +142,7 @@ func (c *consumer) writeFrames(s *settleCall) {
 		if b.Verdict.Deferred {
 			b.Verdict.Delay = c.policy.deferral(b.Verdict.Delay)
 		}
-		f := c.policy.frame(d.effective(b.Verdict))
+		f := c.policy.frameFor(d.effective(b.Verdict))
 		if f == frameRelease && d.failure != nil {
 			f = c.policy.releaseFrame(d.failure)
 		}

@@ -163,7 +163,7 @@ func (s *core) wrapError(j *job, err error) error {
 
 // event returns the event that applies the verdict of j.
 func (s *core) event(j *job) schema.Event {
-	e := schema.EventOf(j.s.Verdict, s.reg.DeadLetter != "")
+	e := schema.EventFor(j.s.Verdict, s.reg.DeadLetter != "")
 	if e == schema.EventRelease && j.fit != fitAll {
 		return schema.EventFree
 	}
