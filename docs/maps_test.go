@@ -29,6 +29,20 @@ func TestVersions_ListsEveryPublishedModule(t *testing.T) {
 }
 
 // The map in CONTRIBUTING.md names each package, and none that does not exist.
+func TestExamples_ReadmeHasEveryProgram(t *testing.T) {
+	readme := read(t, "../examples/README.md")
+	programs := 0
+	for _, file := range filesNamed(t, ".go") {
+		path := strings.TrimPrefix(filepath.ToSlash(file), "..")
+		if strings.HasPrefix(path, "/examples/") && strings.Contains(read(t, file), "\nfunc main() {") {
+			programs++
+			command := "go run ." + filepath.ToSlash(filepath.Dir(path)) + "`"
+			assert.True(t, strings.Contains(readme, command), "examples/README.md lacks `%s", command)
+		}
+	}
+	assert.Positive(t, programs)
+}
+
 func TestPackageMap_IsComplete(t *testing.T) {
 	page, err := os.ReadFile("../CONTRIBUTING.md")
 	require.NoError(t, err)
