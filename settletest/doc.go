@@ -2,7 +2,8 @@
 // to writing one. To unit test a service that uses settle, see package settlemem instead.
 //
 // A backend implements [settle.Source] and [settle.Consumer], whose documentation is the contract. The
-// sections below explain the parts that most brokers do not provide by themselves.
+// sections below explain the parts that most brokers do not provide by themselves. Package settlemem is
+// the smallest complete backend, so start from it.
 //
 // # Running the suite
 //
@@ -114,4 +115,15 @@
 // [RulePublisher] tests Queue.Publisher. A message with a short delay must arrive, and one with a delay
 // of ten minutes must stay in the queue. The rule does not measure the precision of a delay. It also
 // publishes duplicates with a plain key, and with Unique.For, Tell, Scope and Replace.
+//
+// # Use with the app
+//
+// The app's Consume takes any source. Its other calls need more methods on the same type:
+//
+//   - A job type's Enqueue needs [settle.Publisher].
+//   - Prepare also needs Prepare(context.Context, settle.Options) error, which creates whatever keeps a
+//     message before any consumer has run. The app calls it again after an error, unless that is a
+//     [*settle.ConfigError] without MayPass.
+//   - Schedule needs schedule.Target. A broker's PublishIn ignores the transaction and publishes
+//     directly, and its Wake does nothing. A run can then be published twice.
 package settletest

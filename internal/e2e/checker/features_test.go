@@ -80,7 +80,7 @@ const (
 	// These are in no dimension either; see runsOf.
 	delayLevels      feature = "`DelayLevels`"
 	durableDelays    feature = "`DurableDelays`"
-	pulsarJobs       feature = "`Broker.Jobs`"
+	pulsarJobs       feature = "`Subscription.RetryTopic`"
 	orderByPartition feature = "`OrderByPartition`"
 	crashLimit       feature = "`MaxCrashes`"
 
