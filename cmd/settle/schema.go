@@ -86,7 +86,7 @@ func queueSchema(cmd *cli.Command, name string) (up, down string, err error) {
 	queue := engine.NewQueue(db, t)
 	if err = cmp.Or(err, checkSettings(queue)); err == nil {
 		first := queue.Migrations()[0]
-		up = withGuard(queue.Schema(), first)
+		up, err = withGuard(queue.Schema(), first)
 		down = dropTableSQL(first)
 	}
 	return up, down, errors.Join(err, end())
@@ -131,9 +131,14 @@ func (s *shell) outboxSchema(ctx context.Context, cmd *cli.Command, name string)
 	schema, _ := splitName(name)
 	creations := t.outbox(name).Migrations()[:2] // each is named after its table
 	for _, creation := range slices.Backward(creations) {
-		up = withGuard(up, creation)
 		columns, err := t.db.Dialect.Found(ctx, t.db.DB, schema, creation.Name)
 		if err != nil {
+			return "", "", err
+		}
+		switch guarded, err := withGuard(up, creation); {
+		case err == nil:
+			up = guarded
+		case len(columns) == 0: // the script leaves out only a table that exists
 			return "", "", err
 		}
 		if len(columns) == 0 || cmd.String("dir") == "" { // a down file drops only what its up file creates
@@ -144,17 +149,16 @@ func (s *shell) outboxSchema(ctx context.Context, cmd *cli.Command, name string)
 }
 
 // withGuard makes a script fail if a different table has the name of the table that a step creates.
-// The step's second statement checks that, and goes after the script's CREATE TABLE, if there is one.
-func withGuard(script string, creation sqlq.Migration) string {
+// The step's second statement checks that, and goes after the script's CREATE TABLE. It is an error if the
+// script has none.
+func withGuard(script string, creation sqlq.Migration) (string, error) {
 	head, _, _ := strings.Cut(creation.Up[0], "\n")
-	var all []string
-	for statement := range strings.SplitSeq(strings.TrimSuffix(script, ";\n"), ";\n\n") {
-		all = append(all, statement)
-		if strings.HasPrefix(statement, head) {
-			all = append(all, creation.Up[1])
-		}
+	statements := strings.Split(strings.TrimSuffix(script, ";\n"), ";\n\n")
+	at := slices.IndexFunc(statements, func(statement string) bool { return strings.HasPrefix(statement, head) })
+	if at < 0 {
+		return "", fmt.Errorf("cannot add the check for a name collision: no statement starts with %q; create the table with settle migrate instead", head)
 	}
-	return sqlq.SQL(all)
+	return sqlq.SQL(slices.Insert(statements, at+1, creation.Up[1])), nil
 }
 
 // dropTableSQL returns the SQL that reverts the creation of a table. It is one line, because the sqlite3
