@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/settingname"
 )
 
 // This file implements Options.MaxCrashes. A dying process can record nothing, so a worker stores a
@@ -98,18 +99,18 @@ func (o *Options) checkMaxCrashes(invalid func(setting, reason, fix string)) {
 	switch {
 	case o.MaxCrashes <= 0:
 	case o.MaxCrashes > maxCrashLimit:
-		invalid("MaxCrashes", fmt.Sprintf("%d is too large", o.MaxCrashes), fmt.Sprintf("use at most %d", maxCrashLimit))
+		invalid(settingname.MaxCrashes, fmt.Sprintf("%d is too large", o.MaxCrashes), fmt.Sprintf("use at most %d", maxCrashLimit))
 	case o.DeadLetter == "":
-		invalid("MaxCrashes", "it is set without a dead-letter queue", "set DeadLetter, or remove MaxCrashes")
+		invalid(settingname.MaxCrashes, "it is set without a dead-letter queue", "set DeadLetter, or remove MaxCrashes")
 	case o.Lane != nil:
-		invalid("MaxCrashes", "a suspect that waits for its turn would lose its position in its Lane",
+		invalid(settingname.MaxCrashes, "a suspect that waits for its turn would lose its position in its Lane",
 			"replace Lane with a FIFO queue table or Kafka's OrderByKey, or remove MaxCrashes")
 	}
 }
 
 // checkMaxCrashes returns a ConfigError if the session cannot support Options.MaxCrashes.
 func (s *session) checkMaxCrashes() error {
-	invalid := &ConfigError{Source: s.sub.name, Setting: "MaxCrashes"}
+	invalid := &ConfigError{Source: s.sub.name, Setting: settingname.MaxCrashes}
 	switch {
 	case s.sub.reg.MaxCrashes == 0:
 		return nil

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/preset"
+	"github.com/settlemq/settle/internal/settingname"
 )
 
 // Options configures one subscription. The zero value of each field selects its default. Run
@@ -138,7 +139,7 @@ func (o *Options) check(source string, batch bool) []error {
 		{"Workers", int64(o.Workers)},
 		{"Prefetch", int64(o.Prefetch)},
 		{"MaxAttempts", int64(o.MaxAttempts)},
-		{"MaxCrashes", int64(o.MaxCrashes)},
+		{settingname.MaxCrashes, int64(o.MaxCrashes)},
 		{"MaxParked", int64(o.MaxParked)},
 		{"Timeout", int64(o.Timeout)},
 		{"BatchSize", int64(o.BatchSize)},

@@ -4,6 +4,7 @@ import (
 	"errors"
 
 	"github.com/settlemq/settle/internal/preset"
+	"github.com/settlemq/settle/internal/settingname"
 )
 
 // This file leaves out a default of package app that the source rejects. The app cannot decide that
@@ -20,7 +21,7 @@ func (sub *Subscription) leaveOutMaxCrashes(err error) bool {
 		return false
 	}
 	config, ok := errors.AsType[*ConfigError](err)
-	if !ok || config.MayPass || config.Err != nil || config.Setting != "MaxCrashes" {
+	if !ok || config.MayPass || config.Err != nil || config.Setting != settingname.MaxCrashes {
 		return false
 	}
 	sub.reg.MaxCrashes = 0

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -65,28 +65,31 @@ func (s *batchService) Serve(ctx context.Context, report func(error)) error {
 // serveIfPossible serves until ctx ends. If the tables are unusable, it logs that and waits. It retries
 // a rejected login, because the first call of [App.Batches] may come during a password rotation.
 func (s *batchService) serveIfPossible(ctx context.Context, batches *batch.Batches, report func(error)) {
+	if ctx.Err() != nil {
+		return
+	}
 	logger := logs.For(ctx, nil)
-	log := outage.Log{Failure: func(err error) {
-		logger.Warn("job batches cannot connect; retrying", "error", err)
-	}}
-	for ctx.Err() == nil {
-		switch err := batches.Serve(ctx, report); {
-		case err == nil:
-			return
-		case isRejectedLogin(s.db, err):
-			log.Failed(err)
-			report(symptom.Tolerate(err))
-			ctxtime.Sleep(ctx, loginRetryInterval)
-		default:
-			logger.Warn("job batches disabled", "reason", err, "hint", "to use batches, call Migrate and restart")
-			report(nil)
-			<-ctx.Done()
-		}
+	retry := outage.Retry{
+		Pause: func(int) time.Duration { return loginRetryInterval },
+		Retryable: func(err error) bool {
+			rejected := isRejectedLogin(s.db, err)
+			if rejected {
+				report(symptom.Tolerate(err))
+			}
+			return rejected
+		},
+		Log: &outage.Log{Failure: func(err error) { logger.Warn("job batches cannot connect; retrying", "error", err) }},
+	}
+	err := retry.Do(ctx, func(ctx context.Context) error { return batches.Serve(ctx, report) })
+	if err != nil && ctx.Err() == nil {
+		logger.Warn("job batches disabled", "reason", err, "hint", "to use batches, call Migrate and restart")
+		report(nil)
+		<-ctx.Done()
 	}
 }
 
 // isRejectedLogin reports whether the server has rejected a connection, and not a statement.
 func isRejectedLogin(db *engine.Database, err error) bool {
 	config, ok := errors.AsType[*settle.ConfigError](err)
-	return ok && config.Setting == "database" && config.Err != nil && !db.Answered(err)
+	return ok && config.Setting == settingname.Database && config.Err != nil && !db.Answered(err)
 }

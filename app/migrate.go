@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/preset"
@@ -35,25 +34,22 @@ func (a *App[Q]) Migrate(ctx context.Context, more ...sqlq.Migrations) error {
 	db := a.db.Database()
 	sets := append(a.Migrations(), more...)
 	timeout := cmp.Or(a.Runtime.StartTimeout, preset.StartTimeout)
-	log := outage.Log{Failure: func(err error) {
-		a.logger().Warn("database unavailable for the migration; retrying", "error", err, "start_timeout", timeout.String())
-	}}
-	var firstFailure time.Time // the timeout does not limit the migration, because an index build can take long
-	for try := 1; ; try++ {
-		err := db.Migrate(ctx, sets...)
-		if ctx.Err() != nil || !isOutage(db, err) {
-			return err
-		}
-		firstFailure = cmp.Or(firstFailure, time.Now())
-		left := timeout - time.Since(firstFailure)
-		if left <= 0 {
-			return fmt.Errorf("%w; the database was unavailable for %v: check its address, or raise Runtime.StartTimeout", err, timeout)
-		}
-		log.Failed(err)
-		if !ctxtime.Sleep(ctx, min(left, migrateBackoff.Delay(try))) {
-			return fmt.Errorf("%w, after: %w", ctxtime.Err(ctx), err)
-		}
+	var deadline time.Time // of the retries; an index build can take longer
+	retry := outage.Retry{
+		Pause: func(try int) time.Duration { return min(time.Until(deadline), migrateBackoff.Delay(try)) },
+		Retryable: func(err error) bool {
+			deadline = cmp.Or(deadline, time.Now().Add(timeout))
+			return isOutage(db, err) && time.Now().Before(deadline)
+		},
+		Log: &outage.Log{Failure: func(err error) {
+			a.logger().Warn("database unavailable for the migration; retrying", "error", err, "start_timeout", timeout.String())
+		}},
 	}
+	err := retry.Do(ctx, func(ctx context.Context) error { return db.Migrate(ctx, sets...) })
+	if ctx.Err() == nil && isOutage(db, err) {
+		return fmt.Errorf("%w; the database was unavailable for %v: check its address, or raise Runtime.StartTimeout", err, timeout)
+	}
+	return err
 }
 
 // isOutage reports whether err shows a server that is unreachable or still starting.

@@ -8,9 +8,9 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/brokerjobs"
-	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/preset"
+	"github.com/settlemq/settle/internal/settingname"
 )
 
 // Prepare creates what a broker needs to keep the jobs that are enqueued to source, even if no consumer
@@ -76,7 +76,7 @@ func (b *Base) consumerSettings(source settle.Source, options []Option) (*settin
 // rejectsMaxCrashes reports whether err means that the source's settings exclude crash isolation.
 func rejectsMaxCrashes(err error) bool {
 	config, ok := errors.AsType[*settle.ConfigError](err)
-	return ok && config.Setting == "MaxCrashes" && config.Err == nil
+	return ok && config.Setting == settingname.MaxCrashes && config.Err == nil
 }
 
 // prepare calls the source's Prepare until the broker is available.
@@ -84,25 +84,32 @@ func (b *Base) prepare(ctx context.Context, source brokerjobs.Source, o settle.O
 	timeout := cmp.Or(b.Runtime.StartTimeout, preset.StartTimeout)
 	starting, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	log := outage.Log{Failure: func(err error) {
-		b.logger().Warn("broker unavailable for Prepare; retrying", "error", err, "start_timeout", timeout.String())
-	}}
-	var cause error
-	for try := 1; starting.Err() == nil; try++ {
-		err := source.Prepare(starting, o)
-		if config, ok := errors.AsType[*settle.ConfigError](err); err == nil || ok && !config.MayPass {
-			return err
-		}
-		if starting.Err() != nil { // err may only be the timeout
-			cause = errors.Join(cause, err)
-			break
-		}
-		cause = err
-		log.Failed(err)
-		ctxtime.Sleep(starting, migrateBackoff.Delay(try))
+	var cause error // of the last complete try; a later error may only be the timeout
+	retry := outage.Retry{
+		Pause: migrateBackoff.Delay,
+		Retryable: func(err error) bool {
+			cause = err
+			return mayPass(err)
+		},
+		Log: &outage.Log{Failure: func(err error) {
+			b.logger().Warn("broker unavailable for Prepare; retrying", "error", err, "start_timeout", timeout.String())
+		}},
+	}
+	err := retry.Do(starting, func(ctx context.Context) error { return source.Prepare(ctx, o) })
+	if err == nil || !mayPass(err) {
+		return err
+	}
+	if !errors.Is(err, cause) {
+		err = errors.Join(cause, err)
 	}
 	if ctx.Err() != nil {
-		return errors.Join(ctxtime.Err(ctx), cause)
+		return err
 	}
-	return errors.Join(cause, fmt.Errorf("%s: not prepared within %v; check the broker's address, or raise Runtime.StartTimeout", source.Name(), timeout))
+	return errors.Join(err, fmt.Errorf("%s: not prepared within %v; check the broker's address, or raise Runtime.StartTimeout", source.Name(), timeout))
+}
+
+// mayPass reports whether a start that failed with err can succeed without a change of settings.
+func mayPass(err error) bool {
+	config, ok := errors.AsType[*settle.ConfigError](err)
+	return !ok || config.MayPass
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/settingname"
 )
 
 // Publisher publishes messages and waits until all in-sync replicas have them. It implements
@@ -47,7 +48,7 @@ func (p *Publisher) Check(ctx context.Context) error {
 		return err
 	}
 	return retryWhileMissing(ctx, func() error {
-		_, err := p.Broker.describeTopic(ctx, publisherName(p.Topic), "Topic", p.Topic, kmsg.ACLOperationWrite)
+		_, err := p.Broker.describeTopic(ctx, publisherName(p.Topic), settingname.Topic, p.Topic, kmsg.ACLOperationWrite)
 		return err
 	})
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/brokerjobs"
+	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/internal/sqlexec"
 )
 
@@ -56,7 +57,7 @@ func (s *Subscription) checkEnqueue() error {
 		return err
 	}
 	if s.Topic == "" || len(s.Topics) > 0 {
-		return s.invalid("Topic", "enqueuing needs exactly one topic", "use the result of Jobs for that topic")
+		return s.invalid(settingname.Topic, "enqueuing needs exactly one topic", "use the result of Jobs for that topic")
 	}
 	return nil
 }

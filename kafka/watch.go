@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/settingname"
 )
 
 // This file warns of records that retention can delete while they wait, and reports those that it has
@@ -98,7 +99,7 @@ func (c *consumer) checkTopic(name string, t *topicInfo) error {
 	b := c.source.Broker
 	ctx, cancel := context.WithTimeout(c.ctx, b.config.OperationTimeout)
 	defer cancel()
-	metadata, err := b.describeTopic(ctx, c.source.Name(), "Topic", name)
+	metadata, err := b.describeTopic(ctx, c.source.Name(), settingname.Topic, name)
 	var starts kadm.ListedOffsets
 	var startsErr error
 	if err == nil {
@@ -106,7 +107,7 @@ func (c *consumer) checkTopic(name string, t *topicInfo) error {
 	}
 	c.mu.Lock()
 	defer c.unlock()
-	if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == "Topic" && !c.deniesCopies(name, err) {
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == settingname.Topic && !c.deniesCopies(name, err) {
 		c.lose(err)
 	} else if err == nil && metadata.TopicID != t.id {
 		c.lose(c.source.groupError(errRecreated))

@@ -11,6 +11,7 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
@@ -177,7 +178,7 @@ func (s *settings) seedSchemas(ctx context.Context, setting, destination string)
 	for _, topic := range s.topics {
 		schema, err := s.Broker.schema(ctx, topic, nil)
 		if err != nil {
-			return nil, s.openError("Topic", err)
+			return nil, s.openError(settingname.Topic, err)
 		}
 		if schema == nil {
 			continue

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
@@ -33,7 +34,7 @@ func (s *Subscription) prepare(ctx context.Context, target *enqueueTarget) error
 	if isDenied(err) || hasServerError(err, wire.TopicNotFound, "") {
 		// A producer makes the broker create the topic, and shows that the role may at least enqueue.
 		if err := target.connect(ctx, topic); err != nil {
-			return set.openError("Topic", &permissionError{permProduce, err})
+			return set.openError(settingname.Topic, &permissionError{permProduce, err})
 		}
 		err = s.subscribeParts(ctx, topic)
 	}

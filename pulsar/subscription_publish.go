@@ -8,6 +8,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/brokerjobs"
+	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/internal/sqlexec"
 )
 
@@ -62,7 +63,7 @@ func (s *Subscription) target() (*enqueueTarget, error) {
 	case s.Broker == nil:
 		return nil, set.check()
 	case s.Topic == "" || len(s.Topics) > 0 || s.TopicPattern != "":
-		return nil, set.invalid("Topic", "enqueuing needs exactly one topic", "use the result of Jobs for that topic")
+		return nil, set.invalid(settingname.Topic, "enqueuing needs exactly one topic", "use the result of Jobs for that topic")
 	case s.Broadcast:
 		return nil, set.invalid("Broadcast", "no subscription would retain an enqueued message", "publish with a Publisher, or remove Broadcast")
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/crash"
+	"github.com/settlemq/settle/internal/settingname"
 )
 
 // This file reads Delivery.Crashes for Options.MaxCrashes, and keeps a quorum queue's delivery limit
@@ -29,12 +30,12 @@ func (s *settings) checkMaxCrashes() error {
 	switch {
 	case !s.countsCrashes():
 	case s.queueSettings.exclusive:
-		return s.configError("MaxCrashes", "a broadcast queue ends with its process, so no message returns after a crash", "remove MaxCrashes")
+		return s.configError(settingname.MaxCrashes, "a broadcast queue ends with its process, so no message returns after a crash", "remove MaxCrashes")
 	case s.singleActive():
-		return s.configError("MaxCrashes", "it moves interrupted messages to the end of the queue, which breaks the order of a single active consumer",
+		return s.configError(settingname.MaxCrashes, "it moves interrupted messages to the end of the queue, which breaks the order of a single active consumer",
 			"remove MaxCrashes, or use a queue without a single active consumer")
 	case s.delayedRetry.set():
-		return s.configError("MaxCrashes", "it republishes every retry, so DelayedRetry would not delay them", "replace DelayedRetry with Options.Backoff and DelayLevels")
+		return s.configError(settingname.MaxCrashes, "it republishes every retry, so DelayedRetry would not delay them", "replace DelayedRetry with Options.Backoff and DelayLevels")
 	case s.reg.DeadLetter == s.crashQueue().Name:
 		return s.configError("DeadLetter", "MaxCrashes uses that queue for interrupted messages", "name another queue")
 	}
@@ -51,7 +52,7 @@ func (o *opening) checkCrashMargin(limit int) error {
 	case limit < limitMargin && o.useExisting:
 		o.warn("%s; %s", reason, fix)
 	case limit < limitMargin:
-		return o.configError("MaxCrashes", reason, fix)
+		return o.configError(settingname.MaxCrashes, reason, fix)
 	case limit < ample:
 		o.warn("%s if they follow each other too quickly for MaxCrashes to republish those messages; %s", reason, fix)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/crash"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/settingname"
 )
 
 // This file implements Traits.StoreCrashes. A count in the consumed queue would not distinguish a
@@ -75,7 +76,7 @@ func (o *opening) openMarker(ctx context.Context, c *consumer) error {
 	m := &marker{session: c, queue: o.crashQueue().Name, turn: make(chan struct{}, 1), lastUsed: time.Now()}
 	if !o.state.everOpened.Load() {
 		if err := m.checkReadable(ctx, o.declarer()); err != nil && !isQueueDown(err) {
-			return o.nameSetting("MaxCrashes", declareError(o.name(), "reading queue "+strconv.Quote(m.queue), err))
+			return o.nameSetting(settingname.MaxCrashes, declareError(o.name(), "reading queue "+strconv.Quote(m.queue), err))
 		}
 	}
 	poll := &declarer{broker: o.broker, open: c.ch.conn.channel}
@@ -103,10 +104,10 @@ func (o *opening) ensureCrashQueue(ctx context.Context) error {
 	case !o.countsCrashes():
 		return nil
 	case o.declare:
-		return o.nameSetting("MaxCrashes", o.decl.queue(ctx, o.crashQueue()))
+		return o.nameSetting(settingname.MaxCrashes, o.decl.queue(ctx, o.crashQueue()))
 	}
 	q := o.crashQueue()
-	if err := o.toleratingDown(q.Name, o.requireQueue(ctx, "MaxCrashes", q.Name)); err != nil || o.state.everOpened.Load() {
+	if err := o.toleratingDown(q.Name, o.requireQueue(ctx, settingname.MaxCrashes, q.Name)); err != nil || o.state.everOpened.Load() {
 		return err
 	}
 	if arg, how, differs := inequivalent(o.decl.compare(ctx, q)); differs && arg != timeoutArgument {

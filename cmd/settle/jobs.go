@@ -15,6 +15,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -341,7 +342,7 @@ func listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQueue, visit f
 			query.Timeout = max(time.Until(deadline), 1)
 		}
 		page, err := q.Jobs(ctx, query)
-		if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == "After" {
+		if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == settingname.After {
 			return "", errAfter
 		}
 		if err != nil && (filter.State != "" || !errors.Is(err, errors.ErrUnsupported)) {

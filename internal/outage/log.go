@@ -14,7 +14,7 @@ const logInterval = time.Minute
 type Log struct {
 	// Failure logs the first error, and then one per minute.
 	Failure func(err error)
-	// Recovery logs the first success after a logged failure.
+	// Recovery logs the first success after a logged failure. It may be nil.
 	Recovery func(after time.Duration)
 	// Shared, if set, throttles several logs together.
 	Shared *throttle.Gate
@@ -36,7 +36,7 @@ func (l *Log) Succeeded() {
 	if l == nil {
 		return
 	}
-	if after := l.logged.Ends(); after > 0 {
+	if after := l.logged.Ends(); after > 0 && l.Recovery != nil {
 		l.Recovery(after.Round(time.Millisecond))
 	}
 }

@@ -20,7 +20,7 @@ const maxTimeoutFactor = 8
 // Retry repeats a call while its server is unavailable.
 type Retry struct {
 	// Timeout limits a try, because a frozen server never answers. The limit doubles each time that
-	// it is reached, so that a slow server still makes progress.
+	// it is reached, so that a slow server still makes progress. Zero means no limit.
 	Timeout time.Duration
 	// Limit applies Timeout to a try. The default is [context.WithTimeout].
 	Limit func(context.Context, time.Duration) (context.Context, context.CancelFunc)
@@ -45,7 +45,7 @@ func (r Retry) Do(ctx context.Context, try func(context.Context) error) error {
 	_, hasDeadline := ctx.Deadline()
 	for n := 1; ; n++ {
 		var err error
-		if n == 1 && r.MayBeSlow && hasDeadline {
+		if timeout == 0 || n == 1 && r.MayBeSlow && hasDeadline {
 			err = try(ctx)
 		} else {
 			err = r.tryWithin(ctx, timeout, try)

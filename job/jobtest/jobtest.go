@@ -28,6 +28,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/internal/typed"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settlemem"
@@ -102,7 +103,7 @@ func requireNotRouted[T any](t testing.TB, queue settle.Publisher, typ *job.Type
 		return
 	}
 	all, err := pendingAt(context.Background(), queue, to)
-	if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == "Group" {
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == settingname.Group {
 		return // the table holds only one queue
 	}
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/connlimit"
+	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -87,7 +88,7 @@ func (k *checker) checkSettings(ctx context.Context) error {
 		// The limit may have truncated the variables too.
 		return k.configError("sql_select_limit", fmt.Sprintf("the limit is below %d, so the server silently truncates results", minRows), "set sql_select_limit=DEFAULT for this user")
 	case old:
-		return k.configError("database", fmt.Sprintf("server version %s is too old; %s or newer is required", s["version"], least), "upgrade the server")
+		return k.configError(settingname.Database, fmt.Sprintf("server version %s is too old; %s or newer is required", s["version"], least), "upgrade the server")
 	case !strings.Contains(s["sql_mode"], "STRICT_"):
 		return k.configError("sql_mode", "the mode is not strict, so the server silently truncates values that are too long",
 			"add STRICT_TRANS_TABLES to the server's sql_mode, or this parameter to the DSN: sql_mode="+strictMode(s["sql_mode"]))

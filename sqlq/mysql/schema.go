@@ -10,6 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -278,7 +279,7 @@ func requireDatabase(ctx context.Context, db engine.Execer, schema string) error
 
 // noDatabase returns the error for a DSN without a database name.
 func noDatabase(source string, err error) error {
-	return &settle.ConfigError{Source: source, Setting: "database", Reason: "the DSN names no database", Fix: "add its name after the slash, or set Table.Schema", Err: err}
+	return &settle.ConfigError{Source: source, Setting: settingname.Database, Reason: "the DSN names no database", Fix: "add its name after the slash, or set Table.Schema", Err: err}
 }
 
 // foundIndex is an index as SHOW INDEX reports it.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/replay"
+	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -132,7 +133,7 @@ func (k *checker) privileges(ctx context.Context) error {
 		WHERE CASE WHEN p = 'DELETE' OR NOT by_column THEN true WHEN c = '' THEN false ELSE NOT has_column_privilege(t, c, p) END
 		GROUP BY t, p, by_column ORDER BY t DESC, p DESC`, tables, privileges, columns)
 	if err == nil && len(missing) > 0 {
-		return k.configError("database", "the user lacks "+strings.Join(missing, ", "), "grant it")
+		return k.configError(settingname.Database, "the user lacks "+strings.Join(missing, ", "), "grant it")
 	}
 	return err
 }

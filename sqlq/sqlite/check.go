@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/replay"
+	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -25,7 +26,7 @@ func (d dialect) Explain(source string, err error) error {
 		err = fmt.Errorf("file %q: %w", d.path, err)
 	}
 	configError := func(reason, fix string) error {
-		return &settle.ConfigError{Source: source, Setting: "database", Reason: reason, Fix: fix, Err: err}
+		return &settle.ConfigError{Source: source, Setting: settingname.Database, Reason: reason, Fix: fix, Err: err}
 	}
 	if err != nil && strings.Contains(err.Error(), "unknown database") { // it has no code of its own
 		return fmt.Errorf("%s: no database of that name is attached; remove Table.Schema, and use app.Config.TablePrefix to separate tables: %w", source, err)
@@ -107,7 +108,7 @@ func (d dialect) check(ctx context.Context, conn engine.Conn, l *engine.Layout, 
 	if err := checkWrites(ctx, conn, l); err != nil {
 		if missingObject.MatchString(err.Error()) {
 			return nil, &settle.ConfigError{
-				Source: source, Setting: "database", Reason: "rows cannot be updated or deleted: a trigger refers to a missing object", Fix: "create the object that the error names, or drop the trigger", Err: err,
+				Source: source, Setting: settingname.Database, Reason: "rows cannot be updated or deleted: a trigger refers to a missing object", Fix: "create the object that the error names, or drop the trigger", Err: err,
 			}
 		}
 		return nil, d.Explain(source, err)

@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
@@ -34,7 +35,7 @@ func (d *DB) share(ctx context.Context, db engine.DB) (*engine.Shared, error) {
 		return nil, err
 	}
 	if path == "" {
-		return nil, &settle.ConfigError{Source: "sqlite", Setting: "database", Reason: inMemory, Fix: fixInMemory}
+		return nil, &settle.ConfigError{Source: "sqlite", Setting: settingname.Database, Reason: inMemory, Fix: fixInMemory}
 	}
 	files.mu.Lock()
 	shared := files.byPath[path]

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/search"
+	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -134,7 +135,7 @@ func (q *Queue) newSearch(ctx context.Context, f sqlq.JobFilter, after string) (
 	}
 	s.streams, s.levels, err = j.resume(ctx, f.State, after)
 	if errors.Is(err, errCursor) {
-		return nil, schema.ConfigError(q.name, "After", "it is not a position in this list", "pass the Next value of the previous page, with the same State")
+		return nil, schema.ConfigError(q.name, settingname.After, "it is not a position in this list", "pass the Next value of the previous page, with the same State")
 	}
 	return s, j.failed("reading the priorities", err)
 }

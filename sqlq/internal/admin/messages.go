@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -356,7 +357,7 @@ func (m *messages) step(ctx context.Context, ex driver.Execer, s sqlq.Selection,
 	vs := schema.Values{}
 	if s.After != "" {
 		if vs.ID, err = m.key(s.After); err != nil {
-			return nil, "", schema.ConfigError(m.q.name, "After", fmt.Sprintf("%q is not a valid row id", s.After), "pass the next value that the previous page returned")
+			return nil, "", schema.ConfigError(m.q.name, settingname.After, fmt.Sprintf("%q is not a valid row id", s.After), "pass the next value that the previous page returned")
 		}
 		where = fmt.Sprintf(" WHERE t.%s %s %s", id, than, l.In(schema.RoleID, ":id"))
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backoff"
+	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -215,7 +216,7 @@ func (s *consumer) waitForAcks(ctx context.Context) error {
 		if none := s.claims.probe(ctx); s.queue.DB.Answered(none) { // claims fail as well
 			return s.receiveError(ctx, "claiming rows", none)
 		}
-		err = schema.ConfigErrorFrom(s.source, "database", "every ack is rejected, so no rows are claimed", "restore the privilege or object that the error names", s.queue.DB.Dialect.Explain(s.source, err))
+		err = schema.ConfigErrorFrom(s.source, settingname.Database, "every ack is rejected, so no rows are claimed", "restore the privilege or object that the error names", s.queue.DB.Dialect.Explain(s.source, err))
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeFailed, Err: err})
 		select {
 		case <-s.stopped:
@@ -299,7 +300,7 @@ func (s *consumer) claimLimit(ctx context.Context, most int) (int, error) {
 			return 1, nil
 		}
 		reason := s.classify(why).Reason
-		config := schema.ConfigError(s.source, "database", fmt.Sprintf("%d consecutive acks failed (%s), so rows are claimed one at a time", maxAlike, reason),
+		config := schema.ConfigError(s.source, settingname.Database, fmt.Sprintf("%d consecutive acks failed (%s), so rows are claimed one at a time", maxAlike, reason),
 			"fix that cause or grant the missing privilege")
 		config.Err = innermost(why)
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeFailed, Err: config})
@@ -334,7 +335,7 @@ func (s *core) hiddenRowsError(ctx context.Context) error {
 	if err != nil || reason == "" {
 		return err
 	}
-	return &settle.RefusedError{Reason: "row level security", Err: fmt.Errorf("%w: %w", ErrSuppressed, schema.ConfigError(s.source, "database", reason, fix))}
+	return &settle.RefusedError{Reason: "row level security", Err: fmt.Errorf("%w: %w", ErrSuppressed, schema.ConfigError(s.source, settingname.Database, reason, fix))}
 }
 
 // endBlindSessions ends idle sessions that can no longer see rows. Reopening them reports the fix.
