@@ -7,6 +7,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
 )
 
 // Off turns a default off. In [With], it is valid for Timeout, MaxAttempts, MaxCrashes and Backoff.Base.
@@ -31,6 +32,17 @@ type Option func(*choices)
 type choices struct {
 	with []settle.Options
 	keep ages
+	fair *control.By // nil without FairBy
+}
+
+// choose applies the options.
+func choose(options []Option) (c choices) {
+	for _, option := range options {
+		if option != nil {
+			option(&c)
+		}
+	}
+	return c
 }
 
 // ages are how long finished jobs are kept.
@@ -56,6 +68,18 @@ func KeepDead(age time.Duration) Option {
 	return func(c *choices) { c.keep.dead = age }
 }
 
+// FairBy makes the tenants of a queue take turns, so that one tenant's backlog does not delay the others.
+// by is the field that identifies a tenant, such as control.ByKey or control.ByHeader("tenant"):
+//
+//	a.Queue("imports", 16, app.FairBy(control.ByHeader("tenant")))
+//
+// Jobs without the field count as one tenant. Priorities, shared limits and the order within a tenant keep
+// their effect. FairBy applies to the queues of the app's table; for any other source, Run fails with a
+// [*settle.ConfigError].
+func FairBy(by control.By) Option {
+	return func(c *choices) { c.fair = &by }
+}
+
 // settings are the effective settings of one queue.
 type settings struct {
 	settle.Options
@@ -79,12 +103,7 @@ func resolve(source settle.Source, workers int, d defaults, options []Option) (*
 	invalid := func(setting, reason, fix string) (*settings, error) {
 		return nil, &settle.ConfigError{Source: s.source, Setting: setting, Reason: reason, Fix: fix}
 	}
-	var c choices
-	for _, option := range options {
-		if option != nil {
-			option(&c)
-		}
-	}
+	c := choose(options)
 	if len(c.with) > 0 {
 		s.Options = c.with[0]
 	}
@@ -97,6 +116,10 @@ func resolve(source settle.Source, workers int, d defaults, options []Option) (*
 		return invalid("Workers", fmt.Sprintf("it is %d in With, but the argument is %d", s.Workers, workers), "remove it from With")
 	case c.keep != (ages{}) && d.keep == nil:
 		return invalid("KeepCompleted or KeepDead", "it applies only to the queues of the app's table", "for such a queue, call Queue instead of Consume; otherwise use the broker's retention, or add a custom table's Retention to the runtime")
+	case c.fair != nil && *c.fair == control.ByQueue:
+		return invalid("FairBy", "it names no field", `pass control.ByKey or control.ByHeader("tenant")`)
+	case c.fair != nil && d.keep == nil:
+		return invalid("FairBy", "it applies only to the queues of the app's table", fairnessElsewhere(source))
 	}
 
 	jobs := settle.JobOptions(workers, deadLetterName(source))
@@ -112,6 +135,14 @@ func resolve(source settle.Source, workers int, d defaults, options []Option) (*
 		s.keep.dead = limit(c.keep.dead, d.keep.dead)
 	}
 	return s, nil
+}
+
+// fairnessElsewhere returns what separates the tenants of a source that is not a queue of the app's table.
+func fairnessElsewhere(source settle.Source) string {
+	if _, ok := source.(sqlq.Queue); ok {
+		return "use App.Queue, or set FairBy in the source's Table"
+	}
+	return "a broker delivers in order, so give busy tenants their own queue, or set a shared limit for each tenant with Control"
 }
 
 // limit returns the chosen limit or else the default, with zero for Off.

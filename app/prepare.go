@@ -61,13 +61,7 @@ func (b *Base) consumerSettings(source settle.Source, options []Option) (*settin
 		return s.(*settings), nil
 	}
 	workers := 1
-	var c choices
-	for _, option := range options {
-		if option != nil {
-			option(&c)
-		}
-	}
-	if len(c.with) > 0 {
+	if c := choose(options); len(c.with) > 0 {
 		workers = max(c.with[0].Workers, 1)
 	}
 	return resolve(source, workers, defaults{timeout: defaultTimeout}, options)

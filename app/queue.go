@@ -22,7 +22,7 @@ type consumed struct {
 // Call Queue once per name, before or while the app runs. Errors are returned by Run, or logged if it
 // has begun. Enqueuing works without Run.
 func (a *App[Q]) Queue(name string, workers int, options ...Option) Q {
-	q := a.EnqueueOnly(name)
+	q := a.consumedQueue(name, options)
 	handler := a.Router.Handler()
 	a.addQueue(q, workers, defaultTimeout, options, handler, func(o settle.Options) *settle.Subscription {
 		return a.Runtime.Handle(q, handler, o)
@@ -41,7 +41,7 @@ func (a *App[Q]) Queue(name string, workers int, options ...Option) Q {
 func QueueTx[Q Queue, Handler any](a *App[Q], name string, workers int,
 	handleTx func(*settle.Runtime, Q, Handler, settle.Options) *settle.Subscription, handler Handler, options ...Option,
 ) Q {
-	q := a.EnqueueOnly(name)
+	q := a.consumedQueue(name, options)
 	a.addQueue(q, workers, a.txTimeout(), options, handler, func(o settle.Options) *settle.Subscription {
 		return handleTx(a.Runtime, q, handler, o)
 	})
@@ -52,6 +52,16 @@ func QueueTx[Q Queue, Handler any](a *App[Q], name string, workers int,
 func (a *App[Q]) EnqueueOnly(name string) Q {
 	t := a.table
 	t.GroupValue = name
+	return a.db.Queue(t)
+}
+
+// consumedQueue returns the named queue with the options that belong to its table.
+func (a *App[Q]) consumedQueue(name string, options []Option) Q {
+	t := a.table
+	t.GroupValue = name
+	if by := choose(options).fair; by != nil {
+		t.FairBy = string(*by)
+	}
 	return a.db.Queue(t)
 }
 

@@ -166,6 +166,12 @@ type Table struct {
 	// at most one attempt. A later attempt is claimed only for an idle worker, and the process claims
 	// nothing ahead while it runs. A waiting row counts as running.
 	ClaimAhead int
+	// FairBy makes tenants take turns while the queue has a backlog, so that one tenant's jobs do not delay
+	// the others. It names the field that identifies a tenant: "key", "type", or "header:" and a header's
+	// name. The default of "" starts the oldest job first. In an app, use its option FairBy.
+	//
+	// FairBy requires [Lease] and the built-in claim, and excludes FIFO. It changes nothing that is stored.
+	FairBy string
 	// Statements replaces parts of the built-in SQL.
 	Statements Statements
 	// Events defines custom outcomes by name. If a handler returns [settle.Event], that event's SQL

@@ -23,10 +23,10 @@ import (
 // appRuns are the first run of each backend. Their queues come from App.Queue or Broker.Jobs, and get
 // no options. On tables, they have enough workers that the runtime splits their claims.
 var appRuns = []config{
-	appOn(onPostgres, manyWorkers, concurrencyLimit, byKey, inProduction),
-	appOn(onMySQL, manyWorkers, noLimit, uniqueUntilDone),
+	appOn(onPostgres, manyWorkers, concurrencyLimit, byKey, inProduction, fair),
+	appOn(onMySQL, manyWorkers, noLimit, uniqueUntilDone, fair),
 	appOn(onMariaDB, manyWorkers, rateLimit, byQueue),
-	appOn(onSQLite, manyWorkers, noLimit),
+	appOn(onSQLite, manyWorkers, noLimit, fair),
 	appOn(onQuorum, noLimit, useExisting),
 	appOn(onClassic, noLimit, useExisting),
 	appOn(onPulsar, noLimit),
@@ -111,9 +111,17 @@ func newAppOn[Q app.Queue](w *worker, db app.DB[Q]) (*workerApp, error) {
 		Base:      a.Base,
 		scheduler: a.Scheduler,
 		migrate:   func(ctx context.Context) error { return a.Migrate(ctx) },
-		addQueue:  func() { a.Queue(w.Name, w.workers()) },
+		addQueue:  func() { a.Queue(w.Name, w.workers(), w.queueOptions()...) },
 		stopQueue: func(ctx context.Context) error { return a.StopQueue(ctx, w.Name) },
 	}, err
+}
+
+// queueOptions returns the options of the queue under test. A limit by key then has another field than FairBy.
+func (s setup) queueOptions() []app.Option {
+	if !s.Config.has(fair) {
+		return nil
+	}
+	return []app.Option{app.FairBy(control.ByHeader("tenant"))}
 }
 
 // consumeInApp adds the queue under test to the app.

@@ -90,6 +90,7 @@ const (
 
 	// These occur only with appOn.
 	inApp        feature = "the app"
+	fair         feature = "`FairBy`"
 	inProduction feature = "a table prefix and `Notify`" // as in docs/production.md
 
 	// These occur only with appOn and in slowRuns.

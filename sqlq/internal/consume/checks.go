@@ -4,7 +4,7 @@ import "github.com/settlemq/settle/internal/outage"
 
 // backgroundChecks reports the failures of a session's work that no claim or settlement depends on.
 type backgroundChecks struct {
-	missing, requests, accept, extendHold, releaseHold, levels, progress, scan outage.Check
+	missing, requests, accept, extendHold, releaseHold, levels, progress, scan, fair outage.Check
 }
 
 var (

@@ -27,6 +27,7 @@ type claims struct {
 	lastCheck atomic.Int64 // time of the last check for suppressed rows, in nanoseconds since the session began
 	slow      atomic.Int32 // consecutive slow claims for which no bad row was found
 	excluder  excluder
+	fair      *fairness // nil without Table.FairBy
 }
 
 func newClaims(c *core) *claims {
@@ -73,6 +74,14 @@ func (s *claims) claimOnce(ctx context.Context, n int) ([]*row, error) {
 			return rows, err
 		}
 	}
+	if s.fair != nil {
+		return s.claimFairly(ctx, n)
+	}
+	return s.claimInOrder(ctx, n)
+}
+
+// claimInOrder claims the first rows in claim order that are not excluded.
+func (s *claims) claimInOrder(ctx context.Context, n int) ([]*row, error) {
 	if set := s.excluder.set.Load(); set != nil {
 		if rows, done, err := s.claimUnexcluded(ctx, n, set); done {
 			return rows, err
@@ -87,7 +96,7 @@ func (s *claims) claimOnce(ctx context.Context, n int) ([]*row, error) {
 	switch {
 	case err == nil || ctx.Err() != nil || !s.queue.DB.Answered(err):
 		return rows, err
-	case own:
+	case s.layout.Statements.Claim != "":
 		return s.claimFewer(ctx, n, in, err)
 	}
 	return s.isolate(ctx, n, in, err)

@@ -51,8 +51,10 @@ type position struct {
 	id  any
 }
 
-func (p position) before(q position) bool {
-	return cmp.Or(cmp.Compare(p.due, q.due), schema.CompareIDs(p.id, q.id)) < 0
+func (p position) before(q position) bool { return p.compare(q) < 0 }
+
+func (p position) compare(q position) int {
+	return cmp.Or(cmp.Compare(p.due, q.due), schema.CompareIDs(p.id, q.id))
 }
 
 const (

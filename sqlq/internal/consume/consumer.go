@@ -162,7 +162,7 @@ func (s *consumer) claimAwake(ctx context.Context, most int) ([]*row, error) {
 // claimsAllDue reports whether a claim that returns fewer rows than its limit has left none behind.
 func (s *consumer) claimsAllDue() bool {
 	plain := s.span > 0 && !s.rules.unblocks && s.layout.Statements.Claim == ""
-	return plain && !s.claims.excluder.active() && s.quarantine.next() == never
+	return plain && !s.claims.fair.takesTurns() && !s.claims.excluder.active() && s.quarantine.next() == never
 }
 
 // Settle implements settle.Consumer.

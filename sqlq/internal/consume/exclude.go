@@ -19,6 +19,25 @@ import (
 // limitKey is one excluded value. An empty header stands for Message.Key.
 type limitKey struct{ header, value string }
 
+// stored returns the value of k's field in a row with the given Key and Headers columns.
+func (k limitKey) stored(key string, headers []byte) string {
+	if k.header == "" {
+		return key
+	}
+	return string(schema.HeaderValue(headers, k.header))
+}
+
+// of returns the value of k's field in a delivery that no handler has seen.
+func (k limitKey) of(d *settle.Delivery) string {
+	switch k.header {
+	case "":
+		return d.Key
+	case settle.HeaderType:
+		return d.Type
+	}
+	return d.Headers.Get(k.header)
+}
+
 // exclusions is an immutable set of excluded values.
 type exclusions struct {
 	fields       []string // the distinct headers of values
@@ -79,27 +98,20 @@ func (set *exclusions) matchStored(key string, headers []byte) (k limitKey, ok b
 			return k, true
 		}
 	}
-	switch field := set.fields[0]; {
-	case !set.everyRow:
+	if !set.everyRow {
 		return limitKey{}, false
-	case field == "":
-		return limitKey{"", key}, true
-	default:
-		return limitKey{field, string(schema.HeaderValue(headers, field))}, true
 	}
+	k = limitKey{header: set.fields[0]}
+	k.value = k.stored(key, headers)
+	return k, true
 }
 
 // matchDelivery is like matchStored for a delivery that no handler has seen. If no value excludes the
 // delivery, it returns its value of the first field.
 func (set *exclusions) matchDelivery(d *settle.Delivery) (k limitKey, excluded bool) {
 	for _, field := range slices.Backward(set.fields) {
-		k = limitKey{field, d.Headers.Get(field)}
-		switch field {
-		case "":
-			k.value = d.Key
-		case settle.HeaderType:
-			k.value = d.Type
-		}
+		k.header = field
+		k.value = k.of(d)
 		if set.has(k) {
 			return k, true
 		}
@@ -113,7 +125,7 @@ type excluder struct {
 	used atomic.Bool                // set has been non-nil
 	next atomic.Int64               // when the scan has more to do, relative to the session's start
 
-	turn chan struct{} // holds a token while a receiver uses scan
+	turn chan struct{} // holds a token while a receiver uses scan, or the rotations of a fair queue
 	scan skipScan
 
 	mu       sync.Mutex // guards returned
@@ -151,6 +163,26 @@ func (s *consumer) exclude(all []settle.Exclusion) {
 		}
 	}
 }
+
+func (x *excluder) awaitTurn(ctx context.Context) error {
+	select {
+	case x.turn <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (x *excluder) tryTurn() bool {
+	select {
+	case x.turn <- struct{}{}:
+		return true
+	default:
+		return false
+	}
+}
+
+func (x *excluder) endTurn() { <-x.turn }
 
 // active reports whether claims use the scan.
 func (x *excluder) active() bool { return x.set.Load() != nil }
@@ -198,12 +230,10 @@ func (x *excluder) takeReturned(f *search) {
 // once, unless a sweep finds it again.
 func (s *claims) candidates(ctx context.Context, n int, set *exclusions) ([]any, error) {
 	x := &s.excluder
-	select {
-	case x.turn <- struct{}{}:
-	case <-ctx.Done():
-		return nil, ctx.Err()
+	if err := x.awaitTurn(ctx); err != nil {
+		return nil, err
 	}
-	defer func() { <-x.turn }()
+	defer x.endTurn()
 	f := &search{s: s, by: s.variants.Load(), set: set, want: n, aside: s.aside(), next: time.Now().Add(excludingPoll)}
 	x.takeReturned(f)
 	err := x.scan.run(ctx, f)
@@ -227,16 +257,22 @@ func (s *claims) claimUnexcluded(ctx context.Context, n int, set *exclusions) (r
 		if len(ids) == 0 {
 			return nil, err == nil || stopError(ctx, s.stopped) != nil, err
 		}
-		rows, err = s.usual(ctx, n, scope{Statements: listed, ids: s.queue.DB.Dialect.List(ids), alone: true, routine: true})
-		if err != nil {
-			rows, err = s.afterFailedClaim(ctx, n, ids, err)
-		}
+		rows, err = s.claimListed(ctx, n, listed, ids)
 		if len(rows) > 0 || err != nil {
 			return rows, true, err
 		}
 	}
 	s.excluder.next.Store(int64(s.now() + lostClaimWait))
 	return nil, true, nil
+}
+
+// claimListed claims those of the rows that are still claimable.
+func (s *claims) claimListed(ctx context.Context, n int, listed *schema.Statements, ids []any) ([]*row, error) {
+	rows, err := s.usual(ctx, n, scope{Statements: listed, ids: s.queue.DB.Dialect.List(ids), alone: true, routine: true})
+	if err != nil {
+		return s.afterFailedClaim(ctx, n, ids, err)
+	}
+	return rows, nil
 }
 
 // afterFailedClaim isolates the bad rows among ids, and offers the unclaimed ones again.

@@ -156,11 +156,15 @@ func nullableDue(l *schema.Layout) bool {
 	return l.Has(schema.RoleRetryAfter) && !l.Column(schema.RoleRetryAfter).NotNull
 }
 
+// segmentOf returns the segment that r was claimed from.
+func segmentOf(l *schema.Layout, r *row) segmentKey {
+	return segmentKey{schema.Window{NullDue: nullableDue(l) && r.due == math.MinInt64}, r.priority}
+}
+
 // markRow records that r, which has the value, is claimable again. It returns false if the scan does
 // not know the row's segment.
 func (k *skipScan) markRow(l *schema.Layout, r *row, value limitKey) bool {
-	window := schema.Window{NullDue: nullableDue(l) && r.due == math.MinInt64}
-	g := k.segments[segmentKey{window, r.priority}]
+	g := k.segments[segmentOf(l, r)]
 	if g != nil {
 		g.mark(value, position{r.due, r.id})
 	}
@@ -281,11 +285,38 @@ func (g *segment) sweep(ctx context.Context, f *search, w *sweep, from bound, sh
 // read reads up to size rows from the bound and moves it past those that it handled. It marks the
 // rows in skip and adds the others to the search. It reports whether the segment has no more rows.
 func (g *segment) read(ctx context.Context, f *search, skip *exclusions, at *bound, size int) (end bool, err error) {
+	var marked limitKey // the value of the last mark; later rows cannot lower it
+	hasMark := false
+	columns := schema.WindowQuery{Key: skip.key, Headers: skip.headers}
+	return f.readPage(ctx, g.segmentKey, columns, at, size, func(p position, key string, headers []byte) bool {
+		if f.full() {
+			return false
+		}
+		value, excluded := skip.matchStored(key, headers)
+		if excluded && !at.before(g.frontier) {
+			g.backlogs[value]++
+		}
+		if !excluded {
+			f.add(p.id)
+		} else if !hasMark || value != marked {
+			g.mark(value, p)
+			marked = value
+			hasMark = true
+		}
+		return true
+	})
+}
+
+// readPage passes up to size claimable rows from the bound to accept, with the columns that q selects. It
+// moves the bound past each row until accept returns false. It reports whether the segment has no more rows.
+func (f *search) readPage(ctx context.Context, in segmentKey, q schema.WindowQuery, at *bound, size int,
+	accept func(p position, key string, headers []byte) bool,
+) (end bool, err error) {
 	from := *at
-	q := schema.WindowQuery{Window: g.window, Key: skip.key, Headers: skip.headers}
+	q.Window = in.window
 	q.From = from.id != nil
 	vs := f.s.values()
-	vs.Priority = g.priority
+	vs.Priority = in.priority
 	vs.Floor = from.due
 	vs.FloorID = from.id
 	vs.Limit = int64(size)
@@ -294,31 +325,18 @@ func (g *segment) read(ctx context.Context, f *search, skip *exclusions, at *bou
 			p       position
 			key     sql.NullString
 			headers []byte
-			marked  limitKey // the value of the last mark; later rows cannot lower it
-			hasMark bool
 		)
 		dest := []any{&p.id, &p.due, &key, &headers}
 		n := 0
 		for end = false; rows.Next(); n++ {
-			if f.full() {
-				return nil
-			}
 			if err := rows.Scan(dest...); err != nil {
 				return err
 			}
 			if n == 0 && from.after && p.is(from.position) {
 				continue
 			}
-			value, excluded := skip.matchStored(key.String, headers)
-			if excluded && !at.before(g.frontier) {
-				g.backlogs[value]++
-			}
-			if !excluded {
-				f.add(p.id)
-			} else if !hasMark || value != marked {
-				g.mark(value, p)
-				marked = value
-				hasMark = true
+			if !accept(p, key.String, headers) {
+				return nil
 			}
 			*at = bound{p, true}
 		}

@@ -74,6 +74,10 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		return nil, err
 	}
 	l := found.layout
+	fair, err := newFairness(l, q.Name)
+	if err != nil {
+		return nil, err
+	}
 	texts := found.stmts
 	q.rowKey = q.Key
 	q.rowKey.Schema, _ = q.DB.Dialect.OneName(l.Place(), l.Name)
@@ -100,6 +104,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		c.run = &writer{db: q.DB.DB, gate: shared.Gate, op: c.operation("commit")}
 	}
 	s := &session{settler: &settler{core: c}, claims: newClaims(c)}
+	s.claims.fair = fair
 	if transactional {
 		c.conns = cmp.Or(tx.conns, c.conns)
 		if tx.begin != nil {
