@@ -37,10 +37,11 @@ type database struct {
 // queueTable is the table bench_jobs, with separate pools for settle and for hand-written SQL.
 type queueTable struct {
 	database
-	queue sqlq.Queue
-	sql   *sql.DB
-	pgx   *pgxpool.Pool // behind sql; PostgreSQL only
-	end   func()
+	queue   sqlq.Queue
+	another func(sqlq.Table) sqlq.Queue // returns another queue on settle's pool
+	sql     *sql.DB
+	pgx     *pgxpool.Pool // behind sql; PostgreSQL only
+	end     func()
 }
 
 var (
@@ -123,6 +124,11 @@ func sqlCount(db *sql.DB, from string) counter {
 	}
 }
 
+// queuesOf hides the queue type of a database's Queue method.
+func queuesOf[Q sqlq.Queue](queue func(sqlq.Table) Q) func(sqlq.Table) sqlq.Queue {
+	return func(t sqlq.Table) sqlq.Queue { return queue(t) }
+}
+
 func openPostgres() (*sql.DB, error) {
 	dsn, err := postgresDSN()
 	if err != nil {
@@ -142,7 +148,7 @@ func connectPostgres(ctx context.Context, table sqlq.Table) (*queueTable, error)
 		return nil, err
 	}
 	raw := stdlib.OpenDBFromPool(pool)
-	return &queueTable{queue: db.Queue(table), sql: raw, pgx: pool, end: func() {
+	return &queueTable{queue: db.Queue(table), another: queuesOf(db.Queue), sql: raw, pgx: pool, end: func() {
 		db.Close()
 		raw.Close()
 		pool.Close()
@@ -159,7 +165,7 @@ func (s mysqlServer) database(title string) database {
 			if err != nil {
 				return nil, err
 			}
-			return &queueTable{queue: db.Queue(table), sql: raw, end: func() {
+			return &queueTable{queue: db.Queue(table), another: queuesOf(db.Queue), sql: raw, end: func() {
 				db.Close()
 				raw.Close()
 			}}, nil
@@ -183,7 +189,7 @@ func connectSQLite(_ context.Context, table sqlq.Table) (*queueTable, error) {
 		remove()
 		return nil, err
 	}
-	return &queueTable{queue: db.Queue(table), sql: raw, end: func() {
+	return &queueTable{queue: db.Queue(table), another: queuesOf(db.Queue), sql: raw, end: func() {
 		db.Close()
 		raw.Close()
 		remove()

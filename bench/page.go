@@ -43,7 +43,7 @@ type reference struct {
 func newPage(f *figures.File) *page {
 	p := &page{Tables: make(map[string]string), lines: make(map[string][]line)}
 	headline := slices.DeleteFunc(slices.Clone(parts), func(one part) bool { return !one.headline() })
-	var fleet, slow, ordinary, retries, start, lists, open [][]string
+	var fleet, slow, ordinary, retries, fair, fairCost, start, lists, open [][]string
 	for _, one := range headline {
 		measured, ok := f.Parts[one.name]
 		if !ok {
@@ -65,6 +65,14 @@ func newPage(f *figures.File) *page {
 		}
 		if one.set == retriesSet {
 			retries = append(retries, retriesRows(measured.Series)...)
+			continue
+		}
+		if one.set == fairSet {
+			fair = fairRows(measured.Series)
+			continue
+		}
+		if one.set == fairCostSet {
+			fairCost = append(fairCost, fairCostRows(measured.Series)...)
 			continue
 		}
 		if one.set == startSet {
@@ -92,6 +100,8 @@ func newPage(f *figures.File) *page {
 	p.addTable(slowSet, slowHeader, slow)
 	p.addTable(ordinarySet, ordinaryHeader, ordinary)
 	p.addTable(retriesSet, retriesHeader, retries)
+	p.addTable(fairSet, fairHeader, fair)
+	p.addTable(fairCostSet, fairCostHeader, fairCost)
 	p.addTable(startSet, startHeader, start)
 	p.addLines(networkSet, "Work", "settle", "Compared with")
 	p.addLines(presetsSet, "Work", "settle", "Raw client", "Peer")

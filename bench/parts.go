@@ -14,20 +14,22 @@ var openParts, longOpenPart = openTransactionParts()
 
 // parts lists everything that can be measured, in the order of the reports.
 var parts = slices.Concat(
-	fleetParts(), []part{slowPart()}, ordinaryParts(), retriesParts(), startParts(), networkParts(),
+	fleetParts(), []part{slowPart()}, ordinaryParts(), retriesParts(), fairParts(), startParts(), networkParts(),
 	presetParts(), enqueueParts(), []part{kafkaEnqueuePart()}, consumeParts(), kafkaConsumeParts(), openParts, limitsParts(),
 	[]part{postgresDatabase.listPart(), sqliteDatabase.listPart()},
 	[]part{runtimePart, postgresPart, oncePart, batchPart, longOpenPart, publishMemoryPart, telemetryPart, waitingPart, storagePart},
 )
 
-// The sets of parts. The headline set is the union of fleet, slow, ordinary, retries, start, network,
-// presets, enqueue, consume, open-transaction, limits and lists.
+// The sets of parts. The headline set is the union of fleet, slow, ordinary, retries, fair, fair-cost, start,
+// network, presets, enqueue, consume, open-transaction, limits and lists.
 const (
 	headlineSet = "headline"
 	fleetSet    = "fleet"
 	slowSet     = "slow"
 	ordinarySet = "ordinary"
 	retriesSet  = "retries"
+	fairSet     = "fair"
+	fairCostSet = "fair-cost"
 	startSet    = "start"
 	networkSet  = "network"
 	presetsSet  = "presets"
@@ -69,12 +71,15 @@ func headlinePart(set, name string, about func(context.Context) (string, error),
 
 // headline reports whether p runs by default and appears on the headline page.
 func (p part) headline() bool {
-	return slices.Contains([]string{fleetSet, slowSet, ordinarySet, retriesSet, startSet, networkSet, presetsSet, enqueueSet, consumeSet, openSet, limitsSet, listsSet}, p.set)
+	return slices.Contains([]string{
+		fleetSet, slowSet, ordinarySet, retriesSet, fairSet, fairCostSet, startSet,
+		networkSet, presetsSet, enqueueSet, consumeSet, openSet, limitsSet, listsSet,
+	}, p.set)
 }
 
 // hasReplicas reports whether p runs several libraries in turn, each as a deployed service.
 func (p part) hasReplicas() bool {
-	return p.set == fleetSet || p.set == slowSet || p.set == ordinarySet || p.set == retriesSet || p.set == startSet
+	return slices.Contains([]string{fleetSet, slowSet, ordinarySet, retriesSet, fairCostSet, startSet}, p.set)
 }
 
 func (p part) sets() []string {
