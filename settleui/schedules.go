@@ -5,14 +5,18 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/schedule"
 )
+
+// This file reads the entries of the schedulers, and runs and forgets them.
 
 // scheduleRow is one periodic job.
 type scheduleRow struct {
@@ -20,23 +24,39 @@ type scheduleRow struct {
 	Scheduler string // its schedulerKey
 	Unstarted bool   // no scheduler has ever run with the entry
 
-	db *engine.Database
+	db      *engine.Database
+	history schedule.History
+}
+
+// scheduleIdentity is equal for rows that describe one entry, as when two schedulers share a table.
+type scheduleIdentity struct {
+	db              *engine.Database
+	scheduler, name string
 }
 
 // schedulerKey identifies a scheduler in the same way on every replica.
 func schedulerKey(s *schedule.Scheduler) string { return s.TableSchema + "." + s.Name() }
 
-func (h *handler) schedules(ctx context.Context) (rows []scheduleRow, errs []error) {
+// schedules returns the entries of all schedulers with their histories. tables has a queue of each table.
+func (h *handler) schedules(ctx context.Context, tables []sqlq.Browser) (rows []scheduleRow, errs []error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
+	positions := make(map[scheduleIdentity]int)
 	for _, scheduler := range h.options.Schedulers {
 		found, err := scheduleRows(ctx, scheduler)
+		var histories map[string]schedule.History
+		if err == nil {
+			histories, err = scheduler.History(ctx, tables...)
+		}
 		if err != nil {
 			errs = append(errs, err)
 		}
 		for _, row := range found {
-			switch i := slices.IndexFunc(rows, row.isStoredAs); {
-			case i < 0, row.Defined && rows[i].Defined:
+			identity := scheduleIdentity{row.db, row.Scheduler, strings.ToLower(row.Name)}
+			row.history = histories[identity.name]
+			switch i, listed := positions[identity]; {
+			case !listed, row.Defined && rows[i].Defined:
+				positions[identity] = len(rows)
 				rows = append(rows, row)
 			case row.Defined:
 				rows[i] = row
@@ -44,11 +64,6 @@ func (h *handler) schedules(ctx context.Context) (rows []scheduleRow, errs []err
 		}
 	}
 	return rows, errs
-}
-
-// isStoredAs reports whether two rows describe one entry, as when two schedulers share a table.
-func (r scheduleRow) isStoredAs(other scheduleRow) bool {
-	return r.db == other.db && r.Scheduler == other.Scheduler && strings.EqualFold(r.Name, other.Name)
 }
 
 // scheduleRows returns the entries of a scheduler, and the overdue entries that only its table has.
@@ -90,24 +105,6 @@ func (h *handler) checkSchedules(ctx context.Context, f *findings) {
 	}
 }
 
-func (h *handler) showSchedules(w http.ResponseWriter, r *http.Request, at address) {
-	view := struct {
-		frame
-		Entries []scheduleRow
-		Errs    []error
-		CanRun  bool
-		Ran     string // the entry that was just run
-	}{frame: h.frame("Schedules", r)}
-	view.Entries, view.Errs = h.schedules(r.Context())
-	for _, entry := range view.Entries {
-		view.CanRun = view.CanRun || view.MayChange && entry.Defined
-		if entry.Name == at.Result { // not just any text, because anyone can write a link
-			view.Ran = entry.Name
-		}
-	}
-	h.render(w, http.StatusOK, "schedules", view)
-}
-
 // runSchedule enqueues one job of the entry that the form names.
 func (h *handler) runSchedule(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
@@ -125,7 +122,7 @@ func (h *handler) runSchedule(w http.ResponseWriter, r *http.Request) {
 	case err != nil:
 		h.fail(w, r, err)
 	default:
-		redirect(w, address{View: "schedules", Result: name}.String())
+		redirect(w, readScheduleQuery(r).String()+"&result="+url.QueryEscape(name))
 	}
 }
 
@@ -144,5 +141,5 @@ func (h *handler) forgetSchedule(w http.ResponseWriter, r *http.Request) {
 		h.fail(w, r, err)
 		return
 	}
-	redirect(w, address{View: "schedules"}.String())
+	redirect(w, readScheduleQuery(r).String())
 }

@@ -71,7 +71,7 @@ type Options struct {
 	Sources func(context.Context) ([]control.Watched, error)
 	// Outboxes are shown with their backlog and dead letters.
 	Outboxes []*outbox.Box
-	// Schedulers are shown with the last and next run of each entry. They need not run in this
+	// Schedulers are shown with the queue, recent runs and next run of each entry. They need not run in this
 	// process.
 	Schedulers []*schedule.Scheduler
 	// Batches are shown with their progress and failed members. They need not run in this process.

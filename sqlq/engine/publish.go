@@ -49,7 +49,7 @@ func (q *Queue) Publish(ctx context.Context, msgs ...settle.Message) error {
 // process poll a few times with exponential backoff from 1 ms; call [Queue.Wake] after the commit
 // to avoid that delay.
 func (q *Queue) PublishIn(ctx context.Context, tx Execer, msgs ...settle.Message) error {
-	return q.publishIn(ctx, tx, msgs, nil)
+	return q.publishIn(ctx, tx, msgs, schema.TakeReceipts(ctx, q.name, len(msgs)))
 }
 
 func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message, receipts []sqlq.Receipt) error {

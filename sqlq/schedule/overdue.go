@@ -57,14 +57,17 @@ func (r *runner) storedEntries(ctx context.Context) (all []storedEntry, err erro
 	for _, p := range r.entries {
 		defined[p.id] = p
 	}
+	var parser entryState
 	for _, id := range slices.Sorted(maps.Keys(rows)) {
 		if strings.HasPrefix(id, startPrefix) {
 			continue
 		}
-		st := storedStatus(id, rows[id], now)
+		var st Status
 		if p := defined[id]; p != nil {
 			st = Status{Name: p.Name, Defined: true}
 			st.fill(p.When, rows[id], now)
+		} else {
+			st = storedStatus(id, rows[id], now, &parser)
 		}
 		all = append(all, storedEntry{st, id, rows[id]})
 	}
@@ -102,7 +105,8 @@ func (s *Scheduler) lateEntries(ctx context.Context) (late []symptom.LateEntry, 
 }
 
 // Forget deletes the overdue rows of an entry that was removed or renamed, so that it is no longer
-// reported. If the entry is added again, it starts like a new one, and does not make up for missed instants.
+// reported. Its [History] goes with its last row. If the entry is added again, it starts like a new one, and
+// does not make up for missed instants.
 //
 // Forget keeps rows that are on time, and those of s.Entries. It returns [ErrNoEntry] if it deletes
 // nothing. It needs the DELETE privilege, and is safe for concurrent use.
@@ -121,9 +125,13 @@ func (s *Scheduler) Forget(ctx context.Context, name string) error {
 	}
 	q := r.table.DB.Dialect.Quote
 	statement := fmt.Sprintf("DELETE FROM %s WHERE %s = :id AND %s = :last", r.table.Ref(), q("entry"), q("last_at"))
-	var deleted int64
+	var deleted, named int64
 	for _, e := range all {
-		if e.Defined || !e.Overdue || !strings.EqualFold(e.Name, name) {
+		if !strings.EqualFold(e.Name, name) {
+			continue
+		}
+		named++
+		if e.Defined || !e.Overdue {
 			continue
 		}
 		err := r.table.DB.Transact(ctx, r.table.DB.Durable, func(ex driver.Execer) error {
@@ -138,5 +146,16 @@ func (s *Scheduler) Forget(ctx context.Context, name string) error {
 	if deleted == 0 {
 		return fmt.Errorf("%w: table %q has no retired entry %q; check the name, remove the entry from every scheduler, and wait until it is overdue", ErrNoEntry, r.Table, name)
 	}
-	return r.table.Explain(fmt.Sprintf("deleting the target rows of %q", name), r.forgetTargets(ctx, name))
+	err = r.deleteUnder(ctx, targetRows(name)) // a scheduler that still has the entry inserts its row again
+	if err == nil && deleted == named { // otherwise the entry continues with other times
+		err = r.deleteUnder(ctx, runRows(name))
+	}
+	return r.table.Explain(fmt.Sprintf("deleting the targets and runs of %q", name), err)
+}
+
+// deleteUnder deletes the rows whose ids begin with prefix.
+func (r *runner) deleteUnder(ctx context.Context, prefix string) error {
+	statement := fmt.Sprintf("DELETE FROM %s WHERE substr(%s, 1, %d) = :prefix", r.table.Ref(), r.table.DB.Dialect.Quote("entry"), len(prefix))
+	_, err := r.table.Write(ctx, statement, schema.Args{"prefix": prefix})
+	return err
 }

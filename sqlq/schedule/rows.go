@@ -22,10 +22,15 @@ type rowIndex struct {
 
 func indexRows(all map[string]stamp) rowIndex { return rowIndex{all, slices.Sorted(maps.Keys(all))} }
 
-// of returns the rows that concern an entry: its own, its siblings, its start row and its target rows.
+// of returns the rows that concern an entry: its own, its siblings, and its start, target and run rows.
 func (x rowIndex) of(p *entryState) map[string]stamp {
+	return x.under(p.id, escape(p.Name+separator), startID(&p.Entry), targetRows(p.Name), runRows(p.Name))
+}
+
+// under returns the rows whose ids begin with one of the prefixes.
+func (x rowIndex) under(prefixes ...string) map[string]stamp {
 	rows := make(map[string]stamp)
-	for _, prefix := range []string{p.id, escape(p.Name + separator), startID(&p.Entry), targetRows(p.Name)} {
+	for _, prefix := range prefixes {
 		at, _ := slices.BinarySearch(x.ids, prefix)
 		for ; at < len(x.ids) && strings.HasPrefix(x.ids[at], prefix); at++ {
 			rows[x.ids[at]] = x.all[x.ids[at]]

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/brokerjobs"
 	"github.com/settlemq/settle/internal/panics"
-	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // ErrNoEntry reports that a scheduler has no entry with the given name.
@@ -20,7 +20,7 @@ var ErrNoEntry = errors.New("no such entry")
 // entry's last and next run do not change, and the scheduler need not be running.
 //
 // RunNow returns [ErrNoEntry] unless the name is in s.Entries. If the message has a unique key that
-// another job holds, RunNow publishes nothing and returns [github.com/settlemq/settle.ErrDuplicate].
+// another job holds, RunNow publishes nothing and returns [settle.ErrDuplicate].
 func (s *Scheduler) RunNow(ctx context.Context, name string) error {
 	r, err := s.settings()
 	if err != nil {
@@ -39,11 +39,13 @@ func (s *Scheduler) RunNow(ctx context.Context, name string) error {
 		m := entry.Message(now)
 		m.Unique.Tell = m.Unique.Key != "" && !m.Unique.Replace
 		ctx := brokerjobs.Scheduled(ctx, brokerjobs.Run{Target: entry.To, Name: rand.Text()}) // the transaction may be repeated
-		err := r.table.DB.Commit(ctx, func(ex driver.Execer) error { return entry.To.PublishIn(ctx, ex, m) })
+		msgs := []settle.Message{m}
+		result, err := r.publish(ctx, entry, entry.To, nil, msgs)
 		if err != nil {
 			return fmt.Errorf("schedule: publishing %q: %w", entry.Name, err)
 		}
 		entry.To.Wake()
+		r.recordRuns(ctx, entry, nil, result.runs(msgs, TriggerManual, now))
 		return nil
 	})
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/brokerjobs"
 	"github.com/settlemq/settle/internal/symptom"
-	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
@@ -56,69 +55,72 @@ func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[strin
 	if p.servedBy(known, now) {
 		return nil
 	}
-	changes := []change{{id, known, now}}
-	if p.hasDueInstant(rows, now) { // that instant is the run at start
-		_, err := r.publish(ctx, p.To, changes, nil)
-		return err
-	}
 	msgs, err := p.messages([]time.Time{now})
 	if err != nil {
+		return err
+	}
+	changes := []change{{id, known, now}}
+	if p.hasDueInstant(rows, now) { // that instant is the run at start, but its key may be taken
+		if _, err = r.publish(ctx, p, p.To, changes, nil); err == nil {
+			r.retryHolder(ctx, p, msgs[0])
+		}
 		return err
 	}
 	if ctx, err = r.scheduled(ctx, p, "start after "+string(known)); err != nil {
 		return err
 	}
-	err = r.publishStartJob(ctx, p, changes, msgs[0])
+	result, err := r.publishStartJob(ctx, p, changes, msgs[0])
 	if errors.Is(err, errJobCrashed) {
 		r.logSkippedStart(ctx, p, errJobCrashed.Error())
-		_, err = r.publish(ctx, p.To, changes, nil)
+		result, err = r.publish(ctx, p, p.To, changes, nil)
 	}
-	if err == nil {
-		p.To.Wake()
+	if err != nil {
+		return err
 	}
-	return err
+	p.To.Wake()
+	if result.skipped == 0 { // restarts would otherwise displace the runs that have a job
+		r.recordRuns(ctx, p, rows, result.runs(msgs, TriggerStart, now))
+	}
+	return nil
 }
 
 // publishStartJob publishes m, unless the job of an earlier start is unfinished. A job that kills its
 // process would otherwise add another at each restart.
-func (r *runner) publishStartJob(ctx context.Context, p *entryState, changes []change, m settle.Message) error {
+func (r *runner) publishStartJob(ctx context.Context, p *entryState, changes []change, m settle.Message) (publication, error) {
 	to := startTarget{p.To}
 	if m.Unique != (settle.Unique{}) || m.Expires != 0 { // a key that is held until the job ends excludes Expires
 		// A duplicate needs no warning: a unique key is how an entry limits its runs at start.
-		_, err := r.publish(ctx, to, changes, []settle.Message{m})
-		return err
+		result, err := r.publish(ctx, p, to, changes, []settle.Message{m})
+		if err == nil && result.skipped > 0 {
+			r.retryHolder(ctx, p, m)
+		}
+		return result, err
 	}
 	keyed := m
 	keyed.Unique.Key = "schedule-start-" + digest(r.table.Ref()+escape(p.Name))
-	skipped, keyErr := r.publish(ctx, to, changes, []settle.Message{keyed})
-	switch {
-	case r.mayRejectKey(keyErr, p.failed):
-	case keyErr != nil, skipped == 0:
-		return keyErr
-	case holderHasFinished(ctx, p.To, keyed):
+	result, keyErr := r.publish(ctx, p, to, changes, []settle.Message{keyed})
+	if !r.mayRejectKey(keyErr, p.failed) {
+		if keyErr != nil || result.skipped == 0 {
+			return result, keyErr
+		}
+		switch r.retryHolder(ctx, p, keyed) {
+		case holderLeft:
+			r.logSkippedStart(ctx, p, "the job of an earlier start has not finished")
+			return result, nil
+		case holderMadeDue:
+			return result, nil
+		}
+		// Custom SQL can finish a job without freeing its key, which must not prevent every later run at start.
 		keyErr = fmt.Errorf("a finished job still holds the key %q; SQL that finishes a job must set its Unique column to NULL", keyed.Unique.Key)
 		changes = nil // they are committed
-	default:
-		r.logSkippedStart(ctx, p, "the job of an earlier start has not finished")
-		return nil
 	}
-	if _, err := r.publish(ctx, to, changes, []settle.Message{m}); err != nil {
-		return err
+	result, err := r.publish(ctx, p, to, changes, []settle.Message{m})
+	if err != nil {
+		return result, err
 	}
 	r.Logger.WarnContext(ctx, "schedule: run at start published without a unique key", "entry", p.Name, "reason", keyErr,
 		"hint", "each start adds a job, even if the previous one is unfinished; to prevent that, fix the reason")
-	return nil
-}
-
-// holderHasFinished reports whether the target knows that no unfinished job has the key of m, a duplicate.
-// Custom SQL can finish a job without freeing its key, which must not prevent every later run at start.
-func holderHasFinished(ctx context.Context, to Target, m settle.Message) bool {
-	queue, ok := to.(sqlq.Queue)
-	if !ok || m.To != "" && m.To != queue.Table().GroupValue {
-		return false
-	}
-	_, err := queue.GetUnique(ctx, m.Unique.Key)
-	return errors.Is(err, sqlq.ErrNotFound)
+	return result, nil
 }
 
 // mayRejectKey reports whether a publish that has failed with err may succeed without its unique key. An

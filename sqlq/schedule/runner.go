@@ -18,8 +18,6 @@ import (
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/throttle"
 	"github.com/settlemq/settle/sqlq/internal/consume"
-	"github.com/settlemq/settle/sqlq/internal/driver"
-	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
@@ -47,11 +45,13 @@ type runner struct {
 	readiness
 	identity atomic.Pointer[stamp] // see tableIdentity; nil until it is known
 
-	rivalCheck, insertCheck, identityCheck outage.Check
+	rivalCheck, insertCheck, identityCheck, recordCheck outage.Check
+
+	warnedOfIDs sync.Once
 }
 
 // entryState is an entry with its run-time state. Only the goroutine that has set busy may use failed,
-// parsed, startedAt, ranOnStart, target and the errorThrottle.
+// parsed, startedAt, ranOnStart, withoutIDs, target and the errorThrottle.
 type entryState struct {
 	Entry
 	id     string          // the key of its row
@@ -66,6 +66,7 @@ type entryState struct {
 	startedAt  time.Time      // the database's time at its first poll, with RunOnStart
 	ranOnStart bool           // its run at start was published, by any process
 	skips      throttle.Keyed // its instants that were skipped as duplicates
+	withoutIDs bool           // its table accepts only publishes that read no row ids
 
 	target string                           // describes To; empty until it is known
 	rivals atomic.Pointer[map[string]rival] // the other targets of its name; may be nil
@@ -361,7 +362,7 @@ func (r *runner) advanceFrom(ctx context.Context, p *entryState, rows map[string
 	if ctx, err = r.scheduled(ctx, p, instants...); err != nil {
 		return next, err
 	}
-	skipped, err := r.publish(ctx, p.To, p.changes(change{p.id, known, until}, slots, siblings), msgs)
+	result, err := r.publish(ctx, p, p.To, p.changes(change{p.id, known, until}, slots, siblings), msgs)
 	switch {
 	case isOvertaken(err):
 		return next, err
@@ -369,7 +370,8 @@ func (r *runner) advanceFrom(ctx context.Context, p *entryState, rows map[string
 		return next, r.table.Explain(fmt.Sprintf("publishing %q", p.Name), err)
 	case len(msgs) > 0:
 		p.To.Wake()
-		r.warnOfSkips(ctx, p, skipped, msgs[0].Unique)
+		r.warnOfSkips(ctx, p, result.skipped, msgs[0].Unique)
+		r.recordRuns(ctx, p, rows, result.runs(msgs, TriggerDue, now))
 	}
 	if more {
 		return now, nil
@@ -400,31 +402,6 @@ func skipHint(w When, unique settle.Unique) string {
 		return "the unique key is still held; remove it, or pass job.UniquePer to Periodic with the schedule's interval"
 	}
 	return "the unique key is still held for an earlier job; remove it, because each run is enqueued once without a key, or use job.Unique to prevent overlap"
-}
-
-// publish applies the changes and publishes msgs in one transaction. It returns an [*overtakenError] if a
-// row has changed since it was read. skipped is the number of messages that were duplicates. To publish
-// a message, ctx must come from scheduled.
-func (r *runner) publish(ctx context.Context, to Target, changes []change, msgs []settle.Message) (skipped int, err error) {
-	var skips atomic.Int64
-	if located, ok := to.(interface{ Place() settle.Place }); ok {
-		ctx = consume.Line(r.table.DB).As(ctx, admission.Call{Class: admission.App, Table: tableOf(located.Place().Queue)})
-	}
-	err = r.table.DB.Commit(ctx, func(ex driver.Execer) error {
-		skips.Store(0) // the transaction may be repeated
-		moving, cancel := consume.Line(r.table.DB).Limit(ctx, r.lockTimeout)
-		defer cancel()
-		for _, c := range changes {
-			if err := r.move(moving, ex, c); err != nil {
-				return err
-			}
-		}
-		if len(msgs) == 0 {
-			return nil
-		}
-		return to.PublishIn(schema.CountSkips(ctx, &skips), ex, msgs...)
-	})
-	return int(skips.Load()), err
 }
 
 // messages builds the messages for slots. It stops at the first panic.

@@ -78,6 +78,7 @@ type Entry struct {
 	//
 	// The run is skipped while the job of an earlier start is unfinished, provided that To supports
 	// unique keys and the message has no Expires. A message's own Unique key replaces that rule.
+	// If the job that holds the key waits for a retry in a queue table, it becomes due.
 	RunOnStart bool
 }
 

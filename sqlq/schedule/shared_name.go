@@ -14,7 +14,6 @@ import (
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
-	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file finds services that use the same entry name in one table, and so take each other's runs.
@@ -128,7 +127,11 @@ func (r *runner) describeTarget(ctx context.Context, to Target) (string, error) 
 	if _, onBroker := to.(brokerjobs.Source); !ok || onBroker {
 		return "", nil
 	}
-	place := located.Place()
+	return r.describePlace(ctx, located.Place())
+}
+
+// describePlace is like describeTarget for a queue table or an outbox.
+func (r *runner) describePlace(ctx context.Context, place settle.Place) (string, error) {
 	home, err := r.table.DB.SchemaOf(ctx, r.table.DB.DB, place.Schema, tableOf(place.Queue))
 	if err != nil || home == "" { // the table may be created later
 		return "", err
@@ -183,12 +186,4 @@ func (r *runner) sharedNames() (found []symptom.Finding) {
 		}
 	}
 	return found
-}
-
-// forgetTargets deletes a name's target rows. A scheduler that still has the entry inserts its row again.
-func (r *runner) forgetTargets(ctx context.Context, name string) error {
-	prefix := targetRows(name)
-	statement := fmt.Sprintf("DELETE FROM %s WHERE substr(%s, 1, %d) = :prefix", r.table.Ref(), r.table.DB.Dialect.Quote("entry"), len(prefix))
-	_, err := r.table.Write(ctx, statement, schema.Args{"prefix": prefix})
-	return err
 }

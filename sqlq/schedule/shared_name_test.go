@@ -143,7 +143,7 @@ func TestSharedName_RowsAreNoEntries(t *testing.T) {
 		assert.Len(t, all, 2)
 		for id, row := range d.rows() { // a release without RunOnStart lists every row
 			if strings.HasPrefix(id, `\start `) {
-				assert.False(t, storedStatus(id, row, d.now.AddDate(1, 0, 0)).Overdue, id)
+				assert.False(t, storedStatus(id, row, d.now.AddDate(1, 0, 0), new(entryState)).Overdue, id)
 			}
 		}
 

@@ -63,23 +63,28 @@ func (s *Scheduler) Status(ctx context.Context) ([]Status, error) {
 	if len(r.entries) > 0 || changed {
 		return all, nil
 	}
+	var parser entryState
 	for _, id := range slices.Sorted(maps.Keys(rows)) {
-		all = append(all, storedStatus(id, rows[id], now))
+		all = append(all, storedStatus(id, rows[id], now, &parser))
 	}
 	return all, nil
 }
 
-// storedStatus describes an entry by its row alone.
-func storedStatus(id string, row stamp, now time.Time) Status {
-	name := id
-	spelling := ""
-	if at := strings.LastIndex(id, separator); at >= 0 {
-		name = id[:at]
-		spelling = id[at+len(separator):]
-	}
-	st := Status{Name: unescape(name), When: unescape(spelling)}
-	st.fill(new(entryState).parse(spelling), row, now)
+// storedStatus describes an entry by its row alone. parser caches the spellings, whose time zones are slow to load.
+func storedStatus(id string, row stamp, now time.Time, parser *entryState) Status {
+	name, spelling := splitID(id)
+	st := Status{Name: name, When: unescape(spelling)}
+	st.fill(parser.parse(spelling), row, now)
 	return st
+}
+
+// splitID returns the name in the id of an entry's row, and the spelling of its When as it is stored.
+func splitID(id string) (name, spelling string) {
+	at := strings.LastIndex(id, separator)
+	if at < 0 {
+		return unescape(id), ""
+	}
+	return unescape(id[:at]), id[at+len(separator):]
 }
 
 // fill sets the times from an entry's row. w is nil if the instants are unknown.

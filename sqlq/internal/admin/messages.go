@@ -188,14 +188,17 @@ func (m *messages) prepare() (err error) {
 }
 
 // stateCondition returns an expression for the [sqlq.State] of a row t, as a number.
-func stateCondition(l *schema.Layout) string {
+func stateCondition(l *schema.Layout) string { return stateExpression(l, true) }
+
+// stateExpression is like stateCondition. Without ownGroup, the rows of other groups have their own states.
+func stateExpression(l *schema.Layout, ownGroup bool) string {
 	var when []string
 	add := func(r schema.Role, than string, s sqlq.State) {
 		if l.Has(r) {
 			when = append(when, fmt.Sprintf("WHEN t.%s %s THEN %d", l.Q(r), than, s))
 		}
 	}
-	if l.Has(schema.RoleGroup) {
+	if ownGroup && l.Has(schema.RoleGroup) {
 		when = append(when, fmt.Sprintf("WHEN t.%s <> %s THEN %d", l.Q(schema.RoleGroup), l.In(schema.RoleGroup, ":group"), sqlq.StateElsewhere))
 	}
 	if column := schema.CompletedColumn(l); column != "" {

@@ -1,0 +1,82 @@
+package schedule
+
+import (
+	"context"
+	"errors"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/admission"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file has the transaction that advances an entry's rows and publishes its messages.
+
+// publication is the result of that transaction.
+type publication struct {
+	skipped  int            // the messages that were duplicates
+	receipts []sqlq.Receipt // one for each message, or nil if the target gives none
+}
+
+// publish applies the changes and publishes msgs in one transaction. to is p.To or wraps it. publish returns
+// an [*overtakenError] if a row has changed since it was read. To publish a message, ctx must come from
+// scheduled.
+func (r *runner) publish(ctx context.Context, p *entryState, to Target, changes []change, msgs []settle.Message) (publication, error) {
+	queue, onTable := p.To.(sqlq.Queue)
+	if !onTable || p.withoutIDs || len(msgs) == 0 {
+		return r.commit(ctx, to, changes, msgs, "")
+	}
+	result, idErr := r.commit(ctx, to, changes, msgs, queue.Name())
+	if !r.mayRejectIDs(idErr) {
+		return result, idErr
+	}
+	result, err := r.commit(ctx, to, changes, msgs, "")
+	if err == nil {
+		p.withoutIDs = true
+		r.warnedOfIDs.Do(func() {
+			r.Logger.WarnContext(ctx, "schedule: runs published without their job ids", "entry", p.Name, "reason", idErr,
+				"hint", "the web UI shows no recent runs; to fix that, grant SELECT on the queue table and restart")
+		})
+	}
+	return result, err
+}
+
+// mayRejectIDs reports whether a transaction that has failed with err may succeed if it reads no row ids.
+// Reading them needs a privilege that publishing does not, and a rule or policy can prevent it.
+func (r *runner) mayRejectIDs(err error) bool {
+	if err == nil || isOvertaken(err) {
+		return false
+	}
+	class := consume.Classify(r.table.DB, err)
+	rejected := class.Reason != "" && !class.Uncertain && !class.Unavailable()
+	return rejected || errors.Is(err, errors.ErrUnsupported)
+}
+
+// commit runs the transaction of publish. If queue is not empty, it asks the queue of that name for receipts.
+func (r *runner) commit(ctx context.Context, to Target, changes []change, msgs []settle.Message, queue string) (result publication, err error) {
+	if located, ok := to.(interface{ Place() settle.Place }); ok {
+		ctx = consume.Line(r.table.DB).As(ctx, admission.Call{Class: admission.App, Table: tableOf(located.Place().Queue)})
+	}
+	err = r.table.DB.Commit(ctx, func(ex driver.Execer) error {
+		moving, cancel := consume.Line(r.table.DB).Limit(ctx, r.lockTimeout)
+		defer cancel()
+		for _, c := range changes {
+			if err := r.move(moving, ex, c); err != nil {
+				return err
+			}
+		}
+		if len(msgs) == 0 {
+			return nil
+		}
+		report := &schema.PublishReport{Queue: queue}
+		if queue != "" {
+			report.Receipts = make([]sqlq.Receipt, len(msgs))
+		}
+		err := to.PublishIn(schema.WithReport(ctx, report), ex, msgs...)
+		result = publication{int(report.Skips.Load()), report.Receipts}
+		return err
+	})
+	return result, err
+}

@@ -1,0 +1,70 @@
+package schedule
+
+import (
+	"context"
+	"errors"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// This file deals with the job that holds the unique key of a run at start. If that job waits for a retry, it
+// becomes due, because the process that starts may have the fix. It keeps its attempts and crashes.
+
+// holderState is what has become of the job that holds a key.
+type holderState int
+
+const (
+	holderLeft    holderState = iota // it is unchanged, or its state is unknown
+	holderMadeDue                    // it was waiting for a retry
+	holderMissing                    // no unfinished job has the key
+)
+
+// retryHolder makes the job with the key of m due, if it waits for a retry. It logs a failure, because the
+// start is already committed.
+func (r *runner) retryHolder(ctx context.Context, p *entryState, m settle.Message) holderState {
+	queue, ok := queueOf(p.To, m)
+	if !ok || m.Unique.Key == "" || m.Unique.For > 0 {
+		return holderLeft
+	}
+	holder, err := queue.GetUnique(ctx, m.Unique.Key)
+	switch {
+	case errors.Is(err, sqlq.ErrNotFound):
+		return holderMissing
+	case err == nil && !waitsForRetry(&holder):
+		return holderLeft
+	case err == nil:
+		err = queue.Reschedule(ctx, holder.ID, 0)
+	}
+	switch {
+	case err == nil:
+		r.Logger.InfoContext(ctx, "schedule: waiting retry made due at start", "entry", p.Name, "job", holder.ID)
+		return holderMadeDue
+	case errors.Is(err, sqlq.ErrNotFound), errors.Is(err, sqlq.ErrInFlight), ctx.Err() != nil:
+	default:
+		r.Logger.WarnContext(ctx, "schedule: checking the unfinished job at start failed", "entry", p.Name, "error", err,
+			"hint", "a waiting retry keeps its delay; to run it at start, the scheduler needs SELECT and UPDATE on the queue table")
+	}
+	return holderLeft
+}
+
+// queueOf returns the queue table that receives m.
+func queueOf(to Target, m settle.Message) (sqlq.Queue, bool) {
+	if table, ok := to.(sqlq.Browser); ok && m.To != "" {
+		return table.WithQueue(m.To), true
+	}
+	queue, ok := to.(sqlq.Queue)
+	return queue, ok && (m.To == "" || m.To == queue.Table().GroupValue)
+}
+
+// waitsForRetry reports whether a job is delayed by a failed attempt, and not by a sleep or its own delay.
+// Without the job record, a job that has ever slept may be sleeping.
+func waitsForRetry(job *sqlq.Info) bool {
+	switch {
+	case job.State != sqlq.StateDelayed || job.Attempts == 0:
+		return false
+	case len(job.History) == 0:
+		return job.Snoozes == 0
+	}
+	return job.History[len(job.History)-1].Outcome == "retried"
+}
