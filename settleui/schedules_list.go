@@ -68,9 +68,6 @@ type listedSchedule struct {
 	Runs                []scheduleRun // newest first; only the first, unless the entry is on the page
 }
 
-// HasRuns reports whether the entry's runs are recorded.
-func (s *listedSchedule) HasRuns() bool { return s.history.Jobs != nil }
-
 // is reports whether the entry belongs to one of scheduleStates.
 func (s *listedSchedule) is(state string) bool {
 	if state == scheduleOverdue {

@@ -23,7 +23,7 @@ import (
 
 const schedulesView = "?view=schedules"
 
-var scheduleName = regexp.MustCompile(`<th scope="row" class="name">([^<]*)</th>`)
+var scheduleName = regexp.MustCompile(`<th scope="row" class="name">([^<]*) <span`)
 
 func (p view) scheduleNames() (names []string) {
 	for _, found := range scheduleName.FindAllStringSubmatch(p.html, -1) {
@@ -35,7 +35,7 @@ func (p view) scheduleNames() (names []string) {
 // scheduleRow returns the part of the page with one schedule.
 func (p view) scheduleRow(name string) view {
 	p.visitor.t.Helper()
-	_, rest, found := strings.Cut(p.html, `class="name">`+name+"</th>")
+	_, rest, found := strings.Cut(p.html, `class="name">`+name+" <span")
 	require.True(p.visitor.t, found, "%s in %s", name, p.text())
 	p.html, _, _ = strings.Cut(rest, "</tr>")
 	return p
@@ -135,7 +135,9 @@ func TestSchedules_ShowASkippedRunWithTheJobThatHasItsKey(t *testing.T) {
 	inBubble(t, func(t *testing.T, d *database) {
 		_, v := d.runSchedules(d.emails, "emails.dead", schedule.Entry{
 			Name: "sync", When: schedule.Every(4 * time.Second), To: d.emails,
-			Message: func(time.Time) settle.Message { return settle.Message{Type: "retrying", Unique: settle.Unique{Key: "all"}} },
+			Message: func(time.Time) settle.Message {
+				return settle.Message{Type: "retrying", Unique: settle.Unique{Key: "all"}}
+			},
 		})
 		assert.Contains(t, v.open(schedulesView+"&state=skipped").scheduleRow("sync").follow("skipped").text(), "secret error")
 	})
@@ -148,7 +150,7 @@ func TestSchedules_ShowWhatIsKnownOfOtherTargets(t *testing.T) {
 		require.NoError(t, errors.Join(box.CreateTable(t.Context()), elsewhere.CreateTable(t.Context())))
 		s, _ := d.runSchedules(d.emails, "emails.dead", startEntry("relayed", box), startEntry("foreign", elsewhere))
 		page := d.standalone(settleui.Options{Outboxes: []*outbox.Box{box}, Schedulers: []*schedule.Scheduler{s}}).open(schedulesView)
-		assert.Contains(t, page.scheduleRow("relayed").text(), "events Outcomes need a queue table")
+		assert.Contains(t, page.scheduleRow("relayed").text(), "events No runs recorded")
 		assert.Equal(t, http.StatusOK, page.scheduleRow("relayed").follow("events").code)
 		assert.Contains(t, page.scheduleRow("foreign").text(), "elsewhere/main ready")
 		assert.NotContains(t, page.scheduleRow("foreign").html, "href", "the UI has no pages for that table")

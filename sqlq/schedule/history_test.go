@@ -216,7 +216,7 @@ func TestHistory_IsOmittedIfIDsCannotBeRead(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ privileges, statements string }{
 		"privilege": {"INSERT", "SELECT 1"},
-		"rule": {"SELECT, INSERT", "CREATE RULE never AS ON INSERT TO jobs WHERE new.queue = 'other' DO INSTEAD NOTHING"},
+		"rule":      {"SELECT, INSERT", "CREATE RULE never AS ON INSERT TO jobs WHERE new.queue = 'other' DO INSTEAD NOTHING"},
 		"policy":    {"SELECT, INSERT", "ALTER TABLE jobs ENABLE ROW LEVEL SECURITY; CREATE POLICY only_inserts ON jobs FOR INSERT WITH CHECK (true)"},
 	} {
 		t.Run(name, func(t *testing.T) {

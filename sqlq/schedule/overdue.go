@@ -147,7 +147,7 @@ func (s *Scheduler) Forget(ctx context.Context, name string) error {
 		return fmt.Errorf("%w: table %q has no retired entry %q; check the name, remove the entry from every scheduler, and wait until it is overdue", ErrNoEntry, r.Table, name)
 	}
 	err = r.deleteUnder(ctx, targetRows(name)) // a scheduler that still has the entry inserts its row again
-	if err == nil && deleted == named { // otherwise the entry continues with other times
+	if err == nil && deleted == named {        // otherwise the entry continues with other times
 		err = r.deleteUnder(ctx, runRows(name))
 	}
 	return r.table.Explain(fmt.Sprintf("deleting the targets and runs of %q", name), err)

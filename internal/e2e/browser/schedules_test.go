@@ -117,6 +117,7 @@ func TestSchedules_Of300QueuesStayShortAndFitAPhone(t *testing.T) {
 		keepScreenshot(tab, fmt.Sprint("all-", screen.width))
 		assert.LessOrEqual(t, evaluate(tab, chromedp.Evaluate[int64](`document.documentElement.scrollWidth`)), screen.width)
 		assert.Less(t, evaluate(tab, chromedp.Evaluate[int64](`document.documentElement.scrollHeight`)), screen.height)
+		assert.Zero(t, evaluate(tab, chromedp.Evaluate[int64](`(p => p.scrollWidth - p.clientWidth)(document.querySelector(".panel"))`)), "the table is clipped")
 		tab.checkAccessibility()
 	}
 
