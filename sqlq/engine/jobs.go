@@ -3,7 +3,9 @@ package engine
 import (
 	"context"
 
+	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/admin"
 )
 
 // This file declares the methods of [sqlq.Browser]. Package admin implements them.
@@ -46,6 +48,9 @@ func (q *Queue) ChangeJobs(ctx context.Context, ids []string, c sqlq.JobChange) 
 	}
 	return q.admin.ChangeJobs(ctx, ids, c)
 }
+
+// TableJobs returns a reader for the jobs of all queues in the table. It is meant for package settleui.
+func (q *Queue) TableJobs() tablejobs.Reader { return admin.TableJobs{Queue: q.admin} }
 
 // WithQueue implements [sqlq.Browser].
 func (q *Queue) WithQueue(name string) sqlq.Browser { return q.sibling(name) }

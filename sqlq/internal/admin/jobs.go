@@ -109,6 +109,13 @@ func (j *jobs) status(s sqlq.State, attempt int64) sqlq.JobState {
 		return ""
 	case j.dead:
 		return sqlq.JobDead
+	}
+	return liveStatus(s, attempt)
+}
+
+// liveStatus is like [jobs.status] for a row of a queue that holds no dead letters.
+func liveStatus(s sqlq.State, attempt int64) sqlq.JobState {
+	switch {
 	case s == sqlq.StateProcessed:
 		return sqlq.JobCompleted
 	case s == sqlq.StateInWork:

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,6 +29,11 @@ type stream struct {
 	// byOffset reports that rows with equal keys are in the order of the index, and are skipped by
 	// their number.
 	byOffset bool
+
+	// These fields are set only for a stream over several groups, which is not one range.
+	args         schema.Args // of where
+	group        string      // the expression for a row's group
+	sortInMemory bool        // the rows are too rare to find by walking the primary key
 
 	position
 	rows    []*candidate // read, but not yet consumed
@@ -188,6 +194,7 @@ func (j *jobs) streams(state sqlq.JobState, levels []int64) (all []*stream) {
 func (s *stream) selection(l *schema.Layout, fields string, depth int, after []any, sorted bool) (string, schema.Args) {
 	where := []string{s.where}
 	args := schema.Args{"level": s.level}
+	maps.Copy(args, s.args)
 	var order []string
 	for i, k := range s.keys {
 		column := "t." + l.Q(k.role)
@@ -210,6 +217,9 @@ func (s *stream) selection(l *schema.Layout, fields string, depth int, after []a
 			k.from = column + than + " " + l.In(k.role, ":"+name)
 		}
 		where = append(where, k.from, k.to)
+		if s.sortInMemory && l.Column(k.role).Kind == schema.KindInteger {
+			column += " + 0" // no index has this order
+		}
 		order = append(order, column+way)
 	}
 	where = slices.DeleteFunc(where, func(c string) bool { return c == "" })

@@ -106,17 +106,37 @@ type candidate struct {
 	priority, at  sql.NullString // the sort keys, as text
 	state         int64          // a [sqlq.State], in a type that drivers scan without reflection
 	unique, cause sql.NullString
-	final         sql.NullString
+	final, group  sql.NullString
 	size          int
 	matches       bool
 }
 
-func (q *Queue) newSearch(ctx context.Context, f sqlq.JobFilter, after string) (*jobSearch, error) {
+// checkState returns an error unless the table can list the state of f.
+func (q *Queue) checkState(f sqlq.JobFilter) error {
 	if !slices.Contains(sqlq.JobStates(), f.State) {
-		return nil, schema.ConfigError(q.name, "State", fmt.Sprintf("%q is not a job state", f.State), fmt.Sprintf("use one of %v", sqlq.JobStates()))
+		return schema.ConfigError(q.name, "State", fmt.Sprintf("%q is not a job state", f.State), fmt.Sprintf("use one of %v", sqlq.JobStates()))
 	}
 	if why := q.unknown(f.State, f.DeadLetter); why != "" {
-		return nil, fmt.Errorf("%s: cannot list %s jobs: %s: %w", q.name, f.State, why, errors.ErrUnsupported)
+		return fmt.Errorf("%s: cannot list %s jobs: %s: %w", q.name, f.State, why, errors.ErrUnsupported)
+	}
+	return nil
+}
+
+// newSearch returns a search without streams.
+func (j *jobs) newSearch(f sqlq.JobFilter) (*jobSearch, error) {
+	if err := j.checkFinal(f); err != nil {
+		return nil, err
+	}
+	existed, ok := j.parseAsOf(f.AsOf)
+	if !ok {
+		return nil, schema.ConfigError(j.q.name, "AsOf", fmt.Sprintf("%q is not valid for this table", f.AsOf), "pass the AsOf value of a page")
+	}
+	return &jobSearch{jobs: j, filter: f, text: search.New(f.Text), existed: existed}, nil
+}
+
+func (q *Queue) newSearch(ctx context.Context, f sqlq.JobFilter, after string) (*jobSearch, error) {
+	if err := q.checkState(f); err != nil {
+		return nil, err
 	}
 	if f.State != sqlq.JobDead {
 		f.DeadLetter = ""
@@ -125,13 +145,9 @@ func (q *Queue) newSearch(ctx context.Context, f sqlq.JobFilter, after string) (
 	if err != nil {
 		return nil, err
 	}
-	if err := j.checkFinal(f); err != nil {
+	s, err := j.newSearch(f)
+	if err != nil {
 		return nil, err
-	}
-	s := &jobSearch{jobs: j, filter: f, text: search.New(f.Text)}
-	var ok bool
-	if s.existed, ok = j.parseAsOf(f.AsOf); !ok {
-		return nil, schema.ConfigError(q.name, "AsOf", fmt.Sprintf("%q is not valid for this table", f.AsOf), "pass the AsOf value of a page")
 	}
 	s.streams, s.levels, err = j.resume(ctx, f.State, after)
 	if errors.Is(err, errCursor) {
@@ -436,7 +452,11 @@ func (s *jobSearch) columns(st *stream, c *candidate) (fields string, dest []any
 		all = append(all, s.q.db.Dialect.Out(schema.RoleKey, l.Column(k.role), "t."+l.Q(k.role)))
 		dest = append(dest, into)
 	}
-	add(len(s.streams) > 1 && f.State != sqlq.JobReady, schema.RoleRetryAfter, &c.Due)
+	if st.group != "" {
+		all = append(all, st.group)
+		dest = append(dest, &c.group)
+	}
+	add(len(s.streams) > 1 && f.State != sqlq.JobReady || s.dead && st.group != "", schema.RoleRetryAfter, &c.Due)
 	add(l.Column(schema.RoleID).Kind != schema.KindInteger, schema.RoleCreatedAt, &c.Created)
 	add(f.Type+f.ID+f.Text != "", schema.RoleHeaders, &c.Headers)
 	add(f.Key+f.Text != "", schema.RoleKey, &c.Key)

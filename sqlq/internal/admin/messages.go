@@ -158,19 +158,25 @@ func (q *Queue) messages(ctx context.Context, ex driver.Execer, deadLetter strin
 	return m, nil
 }
 
-func (m *messages) prepare() (err error) {
-	l := m.l
-	m.details = stateCondition(l)
+// detailFields returns the value of messages.details.
+func detailFields(l *schema.Layout) string {
+	fields := stateCondition(l)
 	for _, r := range []schema.Role{schema.RoleGroup, schema.RoleCause} {
 		if l.Has(r) {
-			m.details += ", " + l.Out(r, "t")
+			fields += ", " + l.Out(r, "t")
 		}
 	}
 	for _, r := range []schema.Role{schema.RoleProcessedAt, schema.RoleLockedUntil} {
 		if l.Has(r) { // as a number
-			m.details += ", " + schema.DialectOf(l).Out(schema.RoleRetryAfter, l.Column(r), "t."+l.Q(r))
+			fields += ", " + schema.DialectOf(l).Out(schema.RoleRetryAfter, l.Column(r), "t."+l.Q(r))
 		}
 	}
+	return fields
+}
+
+func (m *messages) prepare() (err error) {
+	l := m.l
+	m.details = detailFields(l)
 	m.fields = l.Fields("t") + ", " + m.details + recordFields(l, false)
 	if m.byID, err = schema.CompileStatement(schema.DialectOf(l), fmt.Sprintf("SELECT %s FROM %s AS t WHERE t.%s = %s", m.fields, l.Ref(), l.Q(schema.RoleID), l.In(schema.RoleID, ":id"))); err != nil {
 		return err

@@ -1,0 +1,327 @@
+package admin
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle/internal/search"
+	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file lists the jobs of all queues of a table. One statement counts the unfinished rows by group and
+// state. The search of jobs_search.go then reads the groups that have the wanted state as one stream.
+
+// maxSorted is the most jobs of a state that are found by index and sorted. More are found sooner by
+// walking the primary key.
+const maxSorted = 20_000
+
+// TableJobs implements [tablejobs.Reader] for the table of a queue.
+type TableJobs struct{ Queue *Queue }
+
+// tableSearch is one scan for the jobs that match a filter in any group.
+type tableSearch struct {
+	*jobSearch                // its layout has no Group column, so that no row is in another queue
+	grouped    *schema.Layout // the layout with the Group column
+	bounds     tablejobs.Filter
+	args       schema.Args // of the conditions
+
+	counts []sqlq.JobCount
+	groups map[string]bool // those with unfinished jobs in the wanted state
+}
+
+// Page implements [tablejobs.Reader].
+func (t TableJobs) Page(ctx context.Context, f tablejobs.Filter, after string, limit, preview int) (page tablejobs.Page, err error) {
+	s, err := t.newSearch(ctx, f, after)
+	if err != nil {
+		return page, err
+	}
+	page, err = s.page(ctx, limit, preview)
+	return page, s.failed(fmt.Sprintf("listing the %s jobs of all queues", f.State), err)
+}
+
+// Select implements [tablejobs.Reader].
+func (t TableJobs) Select(ctx context.Context, f tablejobs.Filter) (parts []tablejobs.Part, err error) {
+	s, err := t.newSearch(ctx, f, "")
+	if err != nil {
+		return nil, err
+	}
+	found, err := s.find(ctx, math.MaxInt)
+	if err != nil {
+		return nil, s.failed(fmt.Sprintf("selecting the %s jobs of all queues", f.State), err)
+	}
+	byGroup := make(map[string]tablejobs.Part)
+	for _, row := range slices.Backward(found) { // copies of the jobs keep their order
+		part := byGroup[row.group]
+		part.IDs = append(part.IDs, schema.IDText(row.id))
+		if failed := timeOf(row.due); failed.After(part.Latest) {
+			part.Latest = failed
+		}
+		byGroup[row.group] = part
+	}
+	for _, group := range slices.Sorted(maps.Keys(byGroup)) {
+		part := byGroup[group]
+		part.Group = group
+		part.Queue = s.queueOf(group)
+		parts = append(parts, part)
+	}
+	return parts, nil
+}
+
+func (t TableJobs) newSearch(ctx context.Context, f tablejobs.Filter, after string) (*tableSearch, error) {
+	q := t.Queue
+	f.DeadLetter = "any" // every dead-letter group is listed
+	if err := q.checkState(f.JobFilter); err != nil {
+		return nil, err
+	}
+	m, err := q.messages(ctx, q.db.DB, "")
+	switch {
+	case err != nil:
+		return nil, err
+	case !m.l.Has(schema.RoleGroup):
+		return nil, fmt.Errorf("%s: the table has no Group column, so it has only one queue: %w", q.name, errors.ErrUnsupported)
+	case !m.l.Has(schema.RoleRetryAfter) && (!f.Since.IsZero() || !f.Until.IsZero()):
+		return nil, fmt.Errorf("%s: cannot filter by time, because the table has no RetryAfter column: %w", q.name, errors.ErrUnsupported)
+	}
+	l := *m.l
+	l.Group = ""
+	all := &messages{q: q, l: &l, dead: f.State == sqlq.JobDead, details: detailFields(&l)}
+	s := &tableSearch{grouped: m.l, bounds: f, groups: make(map[string]bool)}
+	if s.jobSearch, err = (&jobs{messages: all, l: &l}).newSearch(f.JobFilter); err != nil {
+		return nil, err
+	}
+	s.args = schema.Args{"since": max(f.Since.UnixMicro(), 1), "until": int64(math.MaxInt64)} // NULL is read as negative
+	if !f.Until.IsZero() {
+		s.args["until"] = f.Until.Add(time.Microsecond - 1).UnixMicro()
+	}
+	rows := &stream{table: l.Ref() + " AS t", keys: []sortKey{{role: schema.RoleID, descending: true}}, args: s.args, group: m.l.Out(schema.RoleGroup, "t")}
+	if after != "" {
+		rows.After = []string{after}
+	}
+	if _, err := rows.values(&l); err != nil {
+		return nil, schema.ConfigError(q.name, "After", "it is not a position in this list", "start at the first page")
+	}
+	s.streams = []*stream{rows}
+	return s, nil
+}
+
+func (s *tableSearch) page(ctx context.Context, limit, preview int) (page tablejobs.Page, err error) {
+	if page.AsOf, err = s.asOf(ctx); err != nil {
+		return page, err
+	}
+	matches, err := s.find(ctx, limit)
+	if err != nil {
+		return page, err
+	}
+	var ids []any
+	groups := make(map[string]string)
+	for _, row := range matches {
+		ids = append(ids, row.id)
+		groups[schema.IDText(row.id)] = row.group
+	}
+	found, err := s.byIDs(ctx, ids, preview)
+	if err != nil {
+		return page, err
+	}
+	for _, job := range found {
+		if job.Status == s.filter.State { // it may have changed since
+			job.Group = groups[job.ID]
+			page.Jobs = append(page.Jobs, tablejobs.Job{Job: job, Queue: s.queueOf(job.Group)})
+		}
+	}
+	if rows := s.streams[0]; !rows.Done {
+		page.Next = rows.After[0]
+	}
+	page.Counts = s.counts
+	page.Stopped = s.stopped
+	return page, nil
+}
+
+// tableMatch is a row that matches the filter.
+type tableMatch struct {
+	id    any
+	group string
+	due   int64 // read only for dead letters
+}
+
+// find returns up to n matching rows. Unless n is math.MaxInt, it also has a time limit.
+func (s *tableSearch) find(ctx context.Context, n int) (all []tableMatch, err error) {
+	if err := s.countAll(ctx); err != nil {
+		return nil, err
+	}
+	rows := s.streams[0]
+	total := s.countOf(s.filter.State).N
+	rows.Done = total == 0
+	rows.where = s.inState()
+	rows.sortInMemory = total <= maxSorted
+	if n < math.MaxInt {
+		s.deadline = time.Now().Add(search.DefaultTimeout)
+	}
+	for len(all) < n {
+		found, err := s.advance(ctx, rows, true)
+		if err != nil || !found {
+			return all, err
+		}
+		row := rows.rows[0]
+		all = append(all, tableMatch{row.ID, row.group.String, row.Due})
+		s.consume(rows)
+	}
+	_, err = s.advance(ctx, rows, false) // avoids an empty last page
+	return all, err
+}
+
+// queueOf returns the queue that a group belongs to. It is another name only for a dead-letter group.
+func (s *tableSearch) queueOf(group string) string {
+	if queue, ok := s.bounds.DeadLetters[group]; ok {
+		return queue
+	}
+	if match := deadGroup.FindStringSubmatch(group); match != nil {
+		return match[1]
+	}
+	return group
+}
+
+func (s *tableSearch) countOf(state sqlq.JobState) *sqlq.JobCount {
+	return &s.counts[slices.Index(sqlq.JobStates(), state)]
+}
+
+// countAll sets s.counts and s.groups.
+func (s *tableSearch) countAll(ctx context.Context) error {
+	for _, state := range sqlq.JobStates() {
+		s.counts = append(s.counts, sqlq.JobCount{State: state, Unknown: s.q.unknown(state, s.filter.DeadLetter)})
+	}
+	if len(s.bounds.IDs) > 0 {
+		ids := s.l.ParseIDs(s.bounds.IDs)
+		if len(ids) == 0 {
+			return nil
+		}
+		s.args["among"] = s.q.db.Dialect.List(ids)
+	}
+	if err := s.countUnfinished(ctx); err != nil || !s.l.Has(schema.RoleProcessedAt) {
+		return err
+	}
+	completed := s.countOf(sqlq.JobCompleted)
+	first := s.q.db.Dialect.First(fmt.Sprintf("SELECT 1 AS settle_n FROM %s AS t WHERE %s", s.l.Ref(), s.completed()), maxDepth)
+	err := s.query(ctx, "SELECT COUNT(*) FROM ("+first+") AS c", s.args, func(rows driver.Rows) error { return rows.Scan(&completed.N) })
+	completed.AtLeast = completed.N == maxDepth
+	return err
+}
+
+func (s *tableSearch) countUnfinished(ctx context.Context) error {
+	const columns = "c.settle_group, c.settle_state, c.settle_attempt, c.settle_hold"
+	text := fmt.Sprintf("SELECT %s, COUNT(*) FROM (SELECT %s AS settle_group, %s AS settle_state, %s AS settle_attempt, %s AS settle_hold FROM %s AS t WHERE %s) AS c GROUP BY %[1]s",
+		columns, s.grouped.Out(schema.RoleGroup, "t"), stateCondition(s.l), s.firstOrRetry(), s.looksLikeHold(), s.l.Ref(), s.unfinished())
+	return s.query(ctx, text, s.args, func(rows driver.Rows) error {
+		var group sql.NullString
+		var state, attempt, hold int64
+		var n int
+		if err := rows.Scan(&group, &state, &attempt, &hold, &n); err != nil {
+			return err
+		}
+		if hold == 1 && IsInternalName(group.String) {
+			return nil
+		}
+		status := liveStatus(sqlq.State(state), attempt)
+		if s.queueOf(group.String) != group.String {
+			status = sqlq.JobDead
+		}
+		s.countOf(status).N += n
+		if status == s.filter.State {
+			s.groups[group.String] = true
+		}
+		return nil
+	})
+}
+
+// firstOrRetry returns an expression that is 2 if a row t has spent an attempt, and otherwise 1.
+func (s *tableSearch) firstOrRetry() string {
+	if !s.l.Has(schema.RoleAttempt) {
+		return "1"
+	}
+	return fmt.Sprintf("CASE WHEN t.%s > 1 THEN 2 ELSE 1 END", s.l.Q(schema.RoleAttempt))
+}
+
+// looksLikeHold returns an expression that is 1 if a row t may be a [schema.HoldRow], and otherwise 0.
+func (s *tableSearch) looksLikeHold() string {
+	l := s.l
+	if !l.Has(schema.RoleUnique) {
+		return "0"
+	}
+	condition := "t." + l.Q(schema.RoleUnique) + " IS NOT NULL"
+	if l.Has(schema.RolePayload) && !l.Column(schema.RolePayload).ReadOnly {
+		_, size := l.PayloadPrefix(0)
+		condition += fmt.Sprintf(" AND %s = %d", size, len("null"))
+	}
+	return "CASE WHEN " + condition + " THEN 1 ELSE 0 END"
+}
+
+// inState returns the condition that a row t has the wanted state. It requires s.groups.
+func (s *tableSearch) inState() string {
+	if s.filter.State == sqlq.JobCompleted {
+		return s.completed()
+	}
+	var names []string
+	for i, group := range slices.Sorted(maps.Keys(s.groups)) {
+		name := "group" + strconv.Itoa(i)
+		s.args[name] = group
+		names = append(names, s.grouped.In(schema.RoleGroup, ":"+name))
+	}
+	where := fmt.Sprintf("%s AND t.%s IN (%s)", s.unfinished(), s.grouped.Q(schema.RoleGroup), strings.Join(names, ", "))
+	has := func(state sqlq.State) string { return fmt.Sprintf("%s AND %s = %d", where, stateCondition(s.l), state) }
+	switch s.filter.State {
+	case sqlq.JobReady:
+		return has(sqlq.StateReady)
+	case sqlq.JobRunning:
+		return has(sqlq.StateInWork)
+	case sqlq.JobScheduled:
+		return has(sqlq.StateDelayed) + " AND " + s.firstOrRetry() + " = 1"
+	case sqlq.JobRetrying:
+		return has(sqlq.StateDelayed) + " AND " + s.firstOrRetry() + " = 2"
+	}
+	return where
+}
+
+// unfinished returns the condition that a row t is within the bounds and not completed.
+func (s *tableSearch) unfinished() string {
+	l := s.l
+	var due string
+	if l.Has(schema.RoleRetryAfter) {
+		due = s.micros(schema.RoleRetryAfter)
+	}
+	if schema.CanMark(l) {
+		due = fmt.Sprintf("CASE WHEN %s THEN %s ELSE %s END", waitsInPlace(l), s.micros(schema.RoleLockedUntil), due)
+	}
+	return l.Mine("t") + s.withinBounds(due)
+}
+
+// completed returns the condition that a row t is within the bounds and completed.
+func (s *tableSearch) completed() string {
+	return "t." + s.l.Q(schema.RoleProcessedAt) + " IS NOT NULL" + s.withinBounds(s.micros(schema.RoleProcessedAt))
+}
+
+// withinBounds returns conditions on a row t with the given time, each preceded by AND.
+func (s *tableSearch) withinBounds(micros string) string {
+	where := " AND " + s.grouped.Out(schema.RoleGroup, "t") + " <> ''"
+	if len(s.bounds.IDs) > 0 {
+		where += " AND " + s.l.Among("t")
+	}
+	if !s.bounds.Since.IsZero() || !s.bounds.Until.IsZero() {
+		where += fmt.Sprintf(" AND %s >= :since AND %[1]s < :until", micros)
+	}
+	return where
+}
+
+// micros returns a time column of a row t as a number.
+func (s *tableSearch) micros(r schema.Role) string {
+	return s.q.db.Dialect.Out(schema.RoleRetryAfter, s.l.Column(r), "t."+s.l.Q(r))
+}
