@@ -102,25 +102,40 @@ func (h *handler) letterTask(r *http.Request, q queue, at address, a *action) (t
 		filter = deadletter.Filter{IDs: []string{at.Letter}}
 	}
 	filter.AllowLoss = allowsLoss(r)
-	if before := r.PostFormValue("before"); before != "" {
-		if filter.Until, err = time.Parse(time.RFC3339Nano, before); err != nil {
-			return nil, inputError{fmt.Errorf("invalid time %q: confirm the action again", cut(before, excerptSize))}
-		}
+	if filter.Until, err = formTime(r, "before"); err != nil {
+		return nil, err
 	}
+	return func(ctx context.Context, update func(tally)) error {
+		return changeLetters(ctx, dead, filter, a, update)
+	}, nil
+}
+
+// formTime returns the time that a confirmation has put in a field, or zero if the field is empty.
+func formTime(r *http.Request, field string) (time.Time, error) {
+	text := r.PostFormValue(field)
+	if text == "" {
+		return time.Time{}, nil
+	}
+	t, err := time.Parse(time.RFC3339Nano, text)
+	if err != nil {
+		return t, inputError{fmt.Errorf("invalid time %q: confirm the action again", cut(text, excerptSize))}
+	}
+	return t, nil
+}
+
+func changeLetters(ctx context.Context, dead deadletter.Queue, filter deadletter.Filter, a *action, update func(tally)) error {
 	change := deadletter.Redrive
 	if a == deleteLetters {
 		change = deadletter.Delete
 	}
-	return func(ctx context.Context, update func(tally)) error {
-		progress := func(r deadletter.Result) { update(letterTally(r, 0)) }
-		result, err := change(ctx, dead, filter, deadletter.Options{Preview: 1, Progress: progress})
-		missing := 0
-		if err == nil {
-			missing = max(len(filter.IDs)-result.Done-result.Refused, 0)
-		}
-		update(letterTally(result, missing))
-		return err
-	}, nil
+	progress := func(r deadletter.Result) { update(letterTally(r, 0)) }
+	result, err := change(ctx, dead, filter, deadletter.Options{Preview: 1, Progress: progress})
+	missing := 0
+	if err == nil {
+		missing = max(len(filter.IDs)-result.Done-result.Refused, 0)
+	}
+	update(letterTally(result, missing))
+	return err
 }
 
 // checkLetterAddress rejects an address that looks like a selection of dead letters, but whose
@@ -152,40 +167,77 @@ func letterTally(r deadletter.Result, missing int) tally {
 // jobTask returns the task that changes the jobs that a confirmation selected: by their ids, or by
 // the filter as of the time of the confirmation. It never changes more jobs than were confirmed.
 func jobTask(r *http.Request, q queue, at address, a *action) (task, error) {
-	ids := r.PostForm["pick"]
+	selected, err := readSelection(r)
+	if err != nil {
+		return nil, err
+	}
+	change, err := readJobChange(r, at, a)
+	if err != nil {
+		return nil, err
+	}
 	filter := at.jobFilter()
-	if filter.AsOf = r.PostFormValue("before"); len(ids) == 0 && filter.AsOf == "" {
-		return nil, inputError{errors.New("no jobs are selected")}
-	}
-	confirmed, _ := strconv.Atoi(r.PostFormValue("total")) // 0 if it is missing
-	change := sqlq.JobChange{Action: sqlq.JobAction(a.Do), IfState: filter.State}
-	if a == setPriority {
-		var err error
-		if change.Priority, err = strconv.Atoi(r.PostFormValue("priority")); err != nil {
-			return nil, inputError{fmt.Errorf("invalid priority %q: enter a whole number", cut(r.PostFormValue("priority"), excerptSize))}
-		}
-	}
+	filter.AsOf = selected.asOf
 	return func(ctx context.Context, update func(tally)) (err error) {
+		ids := selected.ids
 		if len(ids) == 0 {
 			if ids, err = q.jobs.SelectJobs(ctx, filter); err != nil {
 				return err
 			}
-			if len(ids) > confirmed {
-				return fmt.Errorf("nothing was changed: %s match now, but %s were confirmed; select and confirm them again, or pause the queue first",
-					many(len(ids), "job"), number(confirmed))
+			if err := selected.checkCount(len(ids)); err != nil {
+				return err
 			}
 		}
-		change.Progress = func(r sqlq.JobResult) {
-			t := tally{total: r.Total, done: r.Done, refused: r.Skipped + r.Failed}
-			for _, e := range r.Errors {
-				t.reasons = append(t.reasons, jobReason(e))
-			}
-			update(t)
-		}
-		result, err := q.jobs.ChangeJobs(ctx, ids, change)
-		change.Progress(result)
-		return err
+		return changeJobs(ctx, q, ids, change, update)
 	}, nil
+}
+
+// jobSelection is the jobs that the form of a confirmation names.
+type jobSelection struct {
+	ids       []string
+	asOf      string // see sqlq.JobFilter
+	confirmed int
+}
+
+func readSelection(r *http.Request) (jobSelection, error) {
+	s := jobSelection{ids: r.PostForm["pick"], asOf: r.PostFormValue("before")}
+	if len(s.ids) == 0 && s.asOf == "" {
+		return s, inputError{errors.New("no jobs are selected")}
+	}
+	s.confirmed, _ = strconv.Atoi(r.PostFormValue("total")) // 0 if it is missing
+	return s, nil
+}
+
+// checkCount returns an error if more jobs match than were confirmed.
+func (s jobSelection) checkCount(matching int) error {
+	if matching <= s.confirmed {
+		return nil
+	}
+	return fmt.Errorf("nothing was changed: %s match now, but %s were confirmed; select and confirm them again, or pause the queue first",
+		many(matching, "job"), number(s.confirmed))
+}
+
+func readJobChange(r *http.Request, at address, a *action) (change sqlq.JobChange, err error) {
+	change = sqlq.JobChange{Action: sqlq.JobAction(a.Do), IfState: sqlq.JobState(at.State)}
+	if a != setPriority {
+		return change, nil
+	}
+	if change.Priority, err = strconv.Atoi(r.PostFormValue("priority")); err != nil {
+		return change, inputError{fmt.Errorf("invalid priority %q: enter a whole number", cut(r.PostFormValue("priority"), excerptSize))}
+	}
+	return change, nil
+}
+
+func changeJobs(ctx context.Context, q queue, ids []string, change sqlq.JobChange, update func(tally)) error {
+	change.Progress = func(r sqlq.JobResult) {
+		t := tally{total: r.Total, done: r.Done, refused: r.Skipped + r.Failed}
+		for _, e := range r.Errors {
+			t.reasons = append(t.reasons, jobReason(e))
+		}
+		update(t)
+	}
+	result, err := q.jobs.ChangeJobs(ctx, ids, change)
+	change.Progress(result)
+	return err
 }
 
 var (

@@ -19,11 +19,15 @@ type activity struct {
 	Failing     bool   // the failures need attention
 	Chart       *chart // the outcomes; nil if nothing records them
 	Backlog     string // the SVG path of the backlog, on its own scale
+
+	age         time.Duration // Oldest and FailureRate, for sorting
+	failureRate float64
 }
 
 // activity describes a queue in all processes, or else in this one.
 func (h *handler) activity(s summary, f *fleet) (a activity) {
 	if age := cmp.Or(s.depth.Age, s.Health.Age); age != nil {
+		a.age = *age
 		a.Oldest = span(*age)
 	}
 	points := f.Points[s.Label]
@@ -37,7 +41,8 @@ func (h *handler) activity(s summary, f *fleet) (a activity) {
 		}
 	}
 	if recent.Completed+recent.Dropped+recent.Retried+recent.DeadLettered > 0 {
-		a.FailureRate = percent(recent.FailureRate())
+		a.failureRate = recent.FailureRate()
+		a.FailureRate = percent(a.failureRate)
 		a.Failing = f.has(s.Label, control.AttentionFailingJobs) || f.has(s.Label, control.AttentionBreaker)
 	}
 	if len(points) < 2 {

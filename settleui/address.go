@@ -13,16 +13,20 @@ import (
 // address holds everything that its page needs, so any replica can serve it.
 type address struct {
 	View  string // a section other than the queues, such as workers; with Source, partitions or causes
-	Queue string // with View search, workers, history or limits: one queue, by its control name
+	Queue string // in the overview, or with View search, workers, history or limits: one queue, by its control name
 	Span  string // with View history: a control.Span
 	By    string // with Queue and Limit: the control.By of one limit, whose key is Key
 	Limit bool   // By is given, though it may be empty
+
+	Name string // in the overview: a part of the queues' names
+	Sort string // in the overview: one of queueOrders
 
 	Source string // a queue, by queue.Key
 	State  string // a sqlq.JobState; without it, the dead letters grouped by cause
 	After  string // the cursor of a page
 
 	Type, Key, ID, Text string // the filters of a list
+	Since, Until        string // with the Source of a whole table: times in UTC, as inputTime
 	Final               string // with State completed: a sqlq.FinalState
 	Reason              string // the dead letters with one cause, as reason.Of returns it
 	Known               bool   // Reason is given, though it may be empty
@@ -55,6 +59,8 @@ func (a *address) parameters() []parameter {
 		{"queue", &a.Queue, nil},
 		{"span", &a.Span, nil},
 		{"by", &a.By, &a.Limit},
+		{"name", &a.Name, nil},
+		{"sort", &a.Sort, nil},
 		{"source", &a.Source, nil},
 		{"state", &a.State, nil},
 		{"after", &a.After, nil},
@@ -62,6 +68,8 @@ func (a *address) parameters() []parameter {
 		{"key", &a.Key, nil},
 		{"id", &a.ID, nil},
 		{"text", &a.Text, nil},
+		{"since", &a.Since, nil},
+		{"until", &a.Until, nil},
 		{"final", &a.Final, nil},
 		{"reason", &a.Reason, &a.Known},
 		{"job", &a.Job, nil},
@@ -112,7 +120,12 @@ func (a address) String() string {
 
 // list returns the first page of the list that a belongs to, with its filters.
 func (a address) list() address {
-	return address{Source: a.Source, State: a.State, Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text, Final: a.Final}
+	return address{Source: a.Source, State: a.State, Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text, Final: a.Final, Since: a.Since, Until: a.Until}
+}
+
+// overview returns the page of the queues that a has the parameters of.
+func (a address) overview() address {
+	return address{Queue: a.Queue, Name: a.Name, Sort: a.Sort, After: a.After}
 }
 
 // selection is like list, but keeps the cause.
@@ -128,7 +141,9 @@ func (a address) isDead() bool { return a.State == "" || a.State == string(sqlq.
 
 // filters returns the filters that are set, for display.
 func (a address) filters() (set []figure) {
-	for _, f := range []figure{{"Text", a.Text}, {"Type", a.Type}, {"Key", a.Key}, {"ID", a.ID}, {"Final state", a.Final}} {
+	for _, f := range []figure{
+		{"Text", a.Text}, {"Type", a.Type}, {"Key", a.Key}, {"ID", a.ID}, {"Final state", a.Final}, {"From (UTC)", strings.Replace(a.Since, "T", " ", 1)}, {"Until (UTC)", strings.Replace(a.Until, "T", " ", 1)},
+	} {
 		if f.Text != "" {
 			set = append(set, f)
 		}

@@ -24,6 +24,14 @@ type alert struct {
 	Job     string // the address of the affected message, or empty
 }
 
+// On returns the alert for the page with the given heading, which needs no link to itself.
+func (a alert) On(heading string) alert {
+	if a.Help.Text == heading {
+		a.Help = pageLink{}
+	}
+	return a
+}
+
 // newAlert describes a. s is zero if this process does not know the queue.
 func (h *handler) newAlert(ctx context.Context, a control.Attention, s summary) alert {
 	item := alert{Attention: a, Subject: a.Queue}
@@ -48,7 +56,7 @@ func (h *handler) newAlert(ctx context.Context, a control.Attention, s summary) 
 		item.Help = h.sectionLink("Workers", address{View: "workers", Queue: a.Queue})
 	}
 	if item.Help == (pageLink{}) && s.sub != nil {
-		item.Help = pageLink{"Subscription", "?#" + s.Anchor}
+		item.Help = pageLink{"Subscription", h.cardAddress(s.queue)}
 	}
 	return item
 }
@@ -98,7 +106,7 @@ func (h *handler) queueLink(ctx context.Context, a control.Attention, s summary)
 	case kind == control.AttentionDeadLetters, kind == control.AttentionGrowing:
 		return h.sectionLink("History", address{View: "history", Queue: a.Queue})
 	case failing && jobs.State == string(sqlq.JobRetrying):
-		jobs.View = "causes"
+		jobs.View = "causes" // it redirects to the list if errors are hidden
 		return pageLink{"Retrying jobs", jobs.String()}
 	case jobs.State != "":
 		return pageLink{title(jobs.State) + " jobs", jobs.String()}

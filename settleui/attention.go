@@ -3,6 +3,7 @@ package settleui
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -94,11 +95,11 @@ func (h *handler) checkBacklogs(ctx context.Context, rows []summary) findings {
 }
 
 // unchecked lists what the attention list does not cover, and why.
-func (v *overview) unchecked() (all []string) {
+func (v *overview) unchecked(rows []summary) (all []string) {
 	add := func(format string, args ...any) { all = append(all, fmt.Sprintf(format, args...)) }
 	switch {
 	case v.Shared:
-	case len(v.Cards) > 0:
+	case slices.ContainsFunc(rows, func(s summary) bool { return s.sub != nil }):
 		add("other processes, new dead letters and trends, which need an app with a database (app.New) or Runtime.Control")
 	default:
 		add("failing jobs, hung handlers, new dead letters, pauses and trends, which need a control table")
@@ -109,14 +110,14 @@ func (v *overview) unchecked() (all []string) {
 		}
 	}
 	var unreported []string
-	for _, s := range v.Rows {
+	for _, s := range rows {
 		hasWork := s.depth != settle.Depth{} && !symptom.Counts(s.depth).Depth(v.Now).Empty
 		if v.Known && hasWork && s.sub == nil && s.Health.Processes == 0 && !v.has(s.Label, control.AttentionNoWorkers) {
 			unreported = append(unreported, s.Label)
 		}
 	}
 	if len(unreported) > 0 {
-		add("failing jobs and hung handlers of %s, which no worker reports", strings.Join(unreported, ", "))
+		add("failing jobs and hung handlers of %s, which no worker reports", someOf(unreported))
 	}
 	for _, q := range v.uncounted {
 		if q.Backlog == nil {
@@ -126,4 +127,12 @@ func (v *overview) unchecked() (all []string) {
 		}
 	}
 	return all
+}
+
+// someOf joins the first names, and counts the others.
+func someOf(names []string) string {
+	if len(names) <= unfolded {
+		return strings.Join(names, ", ")
+	}
+	return strings.Join(names[:unfolded], ", ") + " and " + many(len(names)-unfolded, "more queue")
 }

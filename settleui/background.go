@@ -29,11 +29,14 @@ func (h *handler) showOutboxes(w http.ResponseWriter, r *http.Request) {
 	h.render(w, http.StatusOK, "outbox", view)
 }
 
-func (h *handler) services() []settle.Status {
+func (h *handler) services() (all []settle.Status) {
 	if h.rt == nil {
 		return nil
 	}
-	return h.rt.Services()
+	for _, s := range h.rt.Services() {
+		all = append(all, h.sees.status(s))
+	}
+	return all
 }
 
 func (h *handler) showServices(w http.ResponseWriter, r *http.Request) {

@@ -37,9 +37,9 @@ type memberList struct {
 
 type memberRow struct {
 	row
-	Queue, Status string
-	Attempts      int
-	Due           time.Time // zero unless the member is waiting
+	Status   string
+	Attempts int
+	Due      time.Time // zero unless the member is waiting
 }
 
 func (h *handler) showBatch(w http.ResponseWriter, r *http.Request, bs *batch.Batches, at address) error {
@@ -71,7 +71,7 @@ func (h *handler) showBatch(w http.ResponseWriter, r *http.Request, bs *batch.Ba
 	}
 	if s := view.Stall; s != nil {
 		s.Text = escapeBidi(s.Text)
-		s.Err = escapeBidi(s.Err)
+		s.Err = escapeBidi(h.sees.cause(s.Err))
 		view.StalledJob = memberAddress(memberQueue(bs, queues, s.Queue), s.Job)
 	}
 
@@ -91,7 +91,7 @@ func (h *handler) showBatch(w http.ResponseWriter, r *http.Request, bs *batch.Ba
 		}
 		for _, m := range members {
 			in := memberQueue(bs, queues, m.Group)
-			row := newMemberRow(&m, memberAddress(in, m.ID))
+			row := h.sees.newMemberRow(&m, memberAddress(in, m.ID))
 			row.Limit = limits.of(in, m.Message.Type)
 			list.Rows = append(list.Rows, row)
 		}
@@ -101,8 +101,9 @@ func (h *handler) showBatch(w http.ResponseWriter, r *http.Request, bs *batch.Ba
 	return nil
 }
 
-func newMemberRow(m *batch.Member, link string) memberRow {
-	r := memberRow{row: newRow(address{}, &m.Message, m.Cause), Queue: cut(m.Group, excerptSize), Attempts: m.Attempts}
+func (v visibility) newMemberRow(m *batch.Member, link string) memberRow {
+	r := memberRow{row: v.newRow(address{}, &m.Message, m.Cause), Attempts: m.Attempts}
+	r.Queue = cut(m.Group, excerptSize)
 	r.Name = cut(m.ID, excerptSize)
 	r.Address = link
 	r.Status = cmp.Or(string(m.Final), string(m.Status))

@@ -86,7 +86,7 @@ func (v *causesPage) load(ctx context.Context, q queue) error {
 		}
 		similar := v.At
 		similar.Text = reason.Part(reason.Of(g.Cause))
-		if similar.Text != "" {
+		if similar.Text != "" && v.Sees.All {
 			row.Similar = similar.String()
 		}
 		v.Causes = append(v.Causes, row)

@@ -38,6 +38,10 @@ type confirmation struct {
 	more   bool     // more than ids may match
 	total  int      // the exact number of matches if more is set; 0 if it is unknown
 	before string   // excludes later arrivals; empty if the backend has no such bound
+
+	// These fields are set only for all queues of a table.
+	queues int       // how many have selected jobs
+	failed time.Time // when the newest of the selected dead letters failed, or zero
 }
 
 // ask redirects a submitted selection to its confirmation, which can then be reloaded safely.
@@ -69,10 +73,17 @@ func (h *handler) showConfirmation(w http.ResponseWriter, r *http.Request, q que
 	}
 	from := at.selection()
 	view := confirmation{Action: a, Label: q.Label, Back: from.String(), Form: from.String(), Filters: at.filters()}
+	view.frame = h.frame("", r)
 	view.TimeTitle = timeTitle(at.State)
-	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
+	timeout := listTimeout
+	if q.whole != nil {
+		timeout = tableTimeout
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), timeout)
 	defer cancel()
 	switch {
+	case q.whole != nil:
+		err = h.selectInTable(ctx, q, at, &view)
 	case at.isDead():
 		err = h.selectLetters(ctx, q, at, &view)
 	case len(at.Picks) > 0:
@@ -84,9 +95,11 @@ func (h *handler) showConfirmation(w http.ResponseWriter, r *http.Request, q que
 		h.fail(w, r, err)
 		return
 	}
-	h.attemptLimits(ctx).apply(q, view.Rows)
+	if q.whole == nil {
+		h.attemptLimits(ctx).apply(q, view.Rows)
+	}
 	view.finish(r.Context(), q, at)
-	view.frame = h.frame(view.Button+"?", r)
+	view.Heading = view.Button + "?"
 	h.render(w, http.StatusOK, "confirm", view)
 }
 
@@ -100,6 +113,9 @@ func (c *confirmation) finish(ctx context.Context, q queue, at address) {
 	objects := many(c.Count, noun)
 	if c.before != "" {
 		c.Hidden = append(c.Hidden, figure{"before", c.before})
+	}
+	if !c.failed.IsZero() {
+		c.Hidden = append(c.Hidden, figure{"failed-before", boundAfter(c.failed)})
 	}
 	switch {
 	case c.more && c.Count == 0:
@@ -118,6 +134,9 @@ func (c *confirmation) finish(ctx context.Context, q queue, at address) {
 			objects = "all " + total + " " + noun + "s"
 			c.Note = ""
 		}
+	}
+	if c.queues > 0 {
+		objects += " in " + many(c.queues, "queue")
 	}
 	for _, id := range c.ids {
 		c.Hidden = append(c.Hidden, figure{"pick", id})
@@ -150,7 +169,7 @@ func (c *confirmation) pickJobs(ctx context.Context, q queue, at address) error 
 			c.Note = fmt.Sprintf("Jobs that are no longer %s were left out.", at.State)
 		default:
 			c.ids = append(c.ids, j.ID)
-			c.Rows = append(c.Rows, jobRow(at, &j))
+			c.Rows = append(c.Rows, c.Sees.jobRow(at, &j))
 		}
 	}
 	return nil
@@ -162,7 +181,7 @@ func (c *confirmation) selectJobs(ctx context.Context, q queue, at address) erro
 	for i := range page.Jobs {
 		c.ids = append(c.ids, page.Jobs[i].ID)
 		if i < sampleSize {
-			c.Rows = append(c.Rows, jobRow(at, &page.Jobs[i]))
+			c.Rows = append(c.Rows, c.Sees.jobRow(at, &page.Jobs[i]))
 		}
 	}
 	if c.more = page.Next != ""; err != nil || !c.more || page.AsOf == "" {
@@ -202,7 +221,7 @@ func (h *handler) selectLetters(ctx context.Context, q queue, at address, c *con
 		}
 		c.ids = append(c.ids, l.ID)
 		if len(c.Rows) < max(sampleSize, len(at.Picks)) {
-			c.Rows = append(c.Rows, letterRow(at, l))
+			c.Rows = append(c.Rows, c.Sees.letterRow(at, l))
 		}
 		timed = timed && !l.At.IsZero()
 		if l.At.After(latest) {

@@ -37,13 +37,14 @@ type moment struct {
 	At   time.Time
 }
 
-// describe adds the cause and the message's own fields.
+// describe adds the cause and the message's own fields. It requires d.frame.
 func (d *details) describe(at address, m *settle.Message, cause string) {
+	m = d.Sees.message(*m)
 	at.Body = true
 	d.Type = cut(m.Type, excerptSize)
 	d.Body = readBody(m.Body)
 	d.Raw = at.String()
-	d.Cause = d.take(cause)
+	d.Cause = d.take(d.Sees.cause(cause))
 	d.fact("Type", m.Type)
 	d.fact("Key", m.Key)
 	d.fact("Message ID", m.ID)

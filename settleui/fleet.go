@@ -30,6 +30,7 @@ func (h *handler) readFleet(ctx context.Context, counted []summary, found findin
 	if !f.Known {
 		f.Fleet, _ = h.buildReport(ctx, nil, counted, found) // only the control table can fail
 	}
+	h.sees.fleet(&f.Fleet)
 	f.uncounted = triage.HideOldFigures(&f.Fleet)
 	queues := make(map[string]summary)
 	for _, s := range slices.Backward(counted) {
@@ -66,6 +67,9 @@ func (h *handler) buildReport(ctx context.Context, ctl *control.Control, counted
 	}
 	return triage.Build(ctx, ctl, facts)
 }
+
+// AlertLists returns the most urgent problems, and the others.
+func (f fleet) AlertLists() folded[alert] { return fold(f.Alerts) }
 
 // has reports whether a queue has an item of the given kind.
 func (f fleet) has(name string, kind control.AttentionKind) bool {

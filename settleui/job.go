@@ -47,10 +47,12 @@ func (h *handler) showJob(w http.ResponseWriter, r *http.Request, q queue, at ad
 	}
 	view.fact("Running", runningText(&j))
 	view.State = cmp.Or(cut(string(j.Final), excerptSize), view.State)
-	view.Record = newRecord(&j)
+	view.Record = h.sees.newRecord(&j)
 	view.fact("Attempts", attempts(j.Attempts, h.attemptLimits(ctx).of(q, j.Message.Type)))
 	view.fact("Snoozes", number(j.Snoozes))
-	view.fact("Unique key", j.UniqueKey)
+	if h.sees.UniqueKeys() {
+		view.fact("Unique key", j.UniqueKey)
+	}
 	view.Batches = h.batchFacts(q, &j)
 	view.describe(at, &j.Message, j.Cause)
 	view.time("Enqueued", j.Published)

@@ -97,10 +97,10 @@ func (h *handler) showLetter(w http.ResponseWriter, r *http.Request, q queue, at
 		view.describe(at, &l.Message, l.Cause)
 		view.time("Failed", l.At)
 		if j := deadJob(r.Context(), q, l.ID); j != nil {
-			view.Record = newRecord(j)
+			view.Record = h.sees.newRecord(j)
 			view.Batches = h.batchFacts(q, j)
 		}
-		if readOnly == nil {
+		if readOnly == nil && h.sees.All {
 			at.Edit = true
 			view.Edit = at.String()
 		}

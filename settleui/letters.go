@@ -86,7 +86,7 @@ func (v *letters) load(ctx context.Context, q deadletter.Queue) error {
 			if more = len(rows) == pageSize; more {
 				return deadletter.ActionStop
 			}
-			rows = append(rows, causedRow{letterRow(v.At, l), strings.Clone(display.Cut(l.Cause, causeSize))})
+			rows = append(rows, causedRow{v.Sees.letterRow(v.At, l), strings.Clone(display.Cut(l.Cause, causeSize))})
 		}
 		last = l.ID
 		return deadletter.ActionKeep

@@ -30,7 +30,7 @@ type limitedQueue struct {
 // limitRow is one limit and its current use.
 type limitRow struct {
 	control.Limit
-	Address  string
+	Address  string          // empty if its key is hidden
 	Use      []control.Usage // the busiest keys first
 	MoreKeys int
 }
@@ -64,7 +64,7 @@ func (l limitRow) RateText() string {
 
 func headerOf(by control.By) (name string, ok bool) { return strings.CutPrefix(string(by), "header:") }
 
-func newLimitedQueue(q control.Queue, mayChange bool) limitedQueue {
+func (v visibility) newLimitedQueue(q control.Queue, mayChange bool) limitedQueue {
 	at := address{View: "limits", Queue: q.Name}
 	view := limitedQueue{Name: q.Name, Address: at.String(), Known: q.Known, Closest: q.Closest, Pause: pauseOf(q), MayChange: mayChange}
 	for _, limit := range q.Limits {
@@ -76,8 +76,15 @@ func newLimitedQueue(q control.Queue, mayChange bool) limitedQueue {
 			own := func(l control.Limit) bool { return l.By == use.By && l.Key == use.Key }
 			if own(limit) || use.By == limit.By && limit.Key == "" && !slices.ContainsFunc(q.Limits, own) {
 				use.Key = cut(use.Key, excerptSize)
+				if !v.limitKeys(use.By) {
+					use.Key = ""
+				}
 				row.Use = append(row.Use, use)
 			}
+		}
+		if limit.Key != "" && !v.limitKeys(limit.By) {
+			row.Key = hiddenText
+			row.Address = ""
 		}
 		if len(row.Use) > keysShown {
 			row.MoreKeys = len(row.Use) - keysShown
@@ -106,7 +113,7 @@ func (h *handler) showLimits(w http.ResponseWriter, r *http.Request) {
 		Queues []limitedQueue
 	}{frame: h.frame("Limits", r)}
 	for _, q := range shared {
-		view.Queues = append(view.Queues, newLimitedQueue(q, view.MayChange))
+		view.Queues = append(view.Queues, h.sees.newLimitedQueue(q, view.MayChange))
 	}
 	h.render(w, http.StatusOK, "limits", view)
 }
@@ -169,7 +176,7 @@ func (h *handler) showControl(w http.ResponseWriter, r *http.Request, at address
 		Input limitInput
 		Err   error
 	}{frame: h.frame("Pause and limits", r), Err: rejected}
-	view.Queue = newLimitedQueue(shared, view.MayChange)
+	view.Queue = h.sees.newLimitedQueue(shared, view.MayChange)
 	if rejected != nil {
 		view.Input = readLimitInput(r)
 		h.render(w, statusOf(rejected), "control", view)
@@ -210,6 +217,9 @@ func (h *handler) setLimit(ctx context.Context, queue string, in limitInput) err
 	l, err := in.limit()
 	if err != nil {
 		return inputError{err}
+	}
+	if l.Key != "" && !h.sees.limitKeys(l.By) { // its use would show whether the key exists
+		return h.sees.deny("a limit for one value")
 	}
 	err = h.control().SetLimit(ctx, queue, l)
 	if _, invalid := errors.AsType[*settle.ConfigError](err); invalid {

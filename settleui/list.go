@@ -41,19 +41,13 @@ func (h *handler) showList(w http.ResponseWriter, r *http.Request, q queue, at a
 		h.fail(w, r, err)
 		return
 	}
-	view := list{Form: at.list().String(), Empty: "No " + at.State + " jobs."}
-	view.At = at
-	view.frame = h.frame(title(at.State)+" jobs", r)
-	view.State = at.State
-	view.TimeTitle = timeTitle(at.State)
+	view := h.newList(r, q, at)
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
 	polling, cached := countcache.Allow(ctx)
 	wait := h.loadTabs(polling, &view.tabs, q)
 	var next string
 	if at.isDead() {
-		view.Heading = "Dead letters"
-		view.Empty = "No dead letters."
 		next, view.Err = h.searchLetters(ctx, q, &view)
 	} else {
 		next, view.Err = searchJobs(ctx, q, &view)
@@ -62,24 +56,43 @@ func (h *handler) showList(w http.ResponseWriter, r *http.Request, q queue, at a
 	view.Summary.Counted = cached.Oldest()
 	view.limits.apply(q, view.Rows)
 	view.Work = h.latestReport(q, at)
-	if view.MayChange {
-		view.Actions = q.actions(at.State)
-	}
-	page := at.list()
-	if len(page.filters()) > 0 {
-		view.Clear = q.listOf(sqlq.JobState(at.State))
-	}
 	if at.ID != "" && q.jobs != nil {
 		view.ByID = address{Source: q.Key, Job: at.ID}.String()
 	}
-	if at.After != "" {
-		view.First = page.String()
+	view.linkPages(next)
+	h.render(w, statusOf(view.Err), "list", view)
+}
+
+// newList returns the list at, without rows and counts.
+func (h *handler) newList(r *http.Request, q queue, at address) list {
+	view := list{Form: at.list().String(), Empty: "No " + at.State + " jobs."}
+	view.At = at
+	view.frame = h.frame(title(at.State)+" jobs", r)
+	view.State = at.State
+	view.TimeTitle = timeTitle(at.State)
+	if at.isDead() {
+		view.Heading = "Dead letters"
+		view.Empty = "No dead letters."
+	}
+	if view.MayChange {
+		view.Actions = q.actions(at.State)
+	}
+	if len(at.list().filters()) > 0 {
+		view.Clear = q.listOf(sqlq.JobState(at.State))
+	}
+	return view
+}
+
+// linkPages sets First and Next. next is the cursor of the next page, or empty.
+func (l *list) linkPages(next string) {
+	page := l.At.list()
+	if l.At.After != "" {
+		l.First = page.String()
 	}
 	if next != "" {
 		page.After = next
-		view.Next = page.String()
+		l.Next = page.String()
 	}
-	h.render(w, statusOf(view.Err), "list", view)
 }
 
 // checkState returns an error if q cannot list the given state.
@@ -100,7 +113,7 @@ func unknownState(state string) error {
 func searchJobs(ctx context.Context, q queue, view *list) (next string, err error) {
 	page, err := q.jobs.Jobs(ctx, sqlq.JobQuery{JobFilter: view.At.jobFilter(), After: view.At.After, Limit: listSize, Preview: previewSize})
 	for i := range page.Jobs {
-		view.Rows = append(view.Rows, jobRow(view.At, &page.Jobs[i]))
+		view.Rows = append(view.Rows, view.Sees.jobRow(view.At, &page.Jobs[i]))
 	}
 	switch view.StoppedEarly = page.Stopped; sqlq.JobState(view.State) {
 	case sqlq.JobReady:
@@ -124,7 +137,7 @@ func (h *handler) searchLetters(ctx context.Context, q queue, view *list) (next 
 		return "", inputError{errors.New("the previous page ended with a dead letter that has since been redriven or deleted; start at the first page")}
 	}
 	for _, l := range page.Letters {
-		view.Rows = append(view.Rows, letterRow(view.At, l))
+		view.Rows = append(view.Rows, h.sees.letterRow(view.At, l))
 	}
 	view.StoppedEarly = page.Stopped
 	view.Order = "oldest first"

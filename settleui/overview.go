@@ -18,18 +18,34 @@ import (
 // connections for the workers.
 const parallelCounts = 4
 
+const (
+	cardsShown = 4 // a page with more subscriptions links to their cards
+	unfolded   = 6 // the items of a folded list that are shown
+)
+
+// folded is a list of which a page shows the start, and the rest on request.
+type folded[T any] struct{ Shown, Rest []T }
+
+func fold[T any](all []T) folded[T] {
+	n := min(len(all), unfolded)
+	return folded[T]{all[:n], all[n:]}
+}
+
 // overview is the first page: what needs attention, the queues, and a card for each subscription.
 type overview struct {
 	frame
 	fleet
+	queueList
+	At          address
 	States      []string
-	Rows        []summary
+	Orders      []string
 	Cards       []card
+	LinksCards  bool // the rows link to the cards, which are too many to show
 	Shared      bool // shared control is configured
 	HasBrokers  bool
 	HasActivity bool
-	Errs        []error  // what could not be read
-	Unchecked   []string // what this configuration cannot check
+	Errs        folded[error]  // what could not be read
+	Unchecked   folded[string] // what this configuration cannot check
 }
 
 // card is one subscription of this process.
@@ -47,10 +63,15 @@ type card struct {
 // figure is a named value. Text is empty if the server does not report it.
 type figure struct{ Name, Text string }
 
-func (h *handler) showOverview(w http.ResponseWriter, r *http.Request) {
+func (h *handler) showOverview(w http.ResponseWriter, r *http.Request, at address) {
+	skip, err := checkQueueList(at)
+	if err != nil {
+		h.fail(w, r, err)
+		return
+	}
 	ctx, cancel := context.WithTimeout(r.Context(), 2*listTimeout)
 	defer cancel()
-	view := overview{frame: h.frame("Queues", r), Shared: h.control() != nil}
+	view := overview{frame: h.frame("Queues", r), At: at, Orders: queueOrders(), Shared: h.control() != nil}
 	for _, state := range sqlq.JobStates() {
 		view.States = append(view.States, title(string(state)))
 	}
@@ -62,25 +83,22 @@ func (h *handler) showOverview(w http.ResponseWriter, r *http.Request) {
 		asking.Go(func() { shared, sharedErr = h.sharedQueues(ctx) })
 	}
 	asking.Go(func() { found = h.checkBackground(ctx) })
-	view.Rows, view.Errs = h.summaries(ctx, "", summarizeWithDepth)
-	backlogs := h.checkBacklogs(r.Context(), view.Rows)
+	all, errs := h.summaries(ctx, "", summarizeBacklog)
+	backlogs := h.checkBacklogs(r.Context(), all)
 	asking.Wait()
 	found.add(backlogs)
 	found.survey = true
 	var fleetErr error
-	view.fleet, fleetErr = h.readFleet(r.Context(), view.Rows, found)
+	view.fleet, fleetErr = h.readFleet(r.Context(), all, found)
 	found.fail("Other processes", cmp.Or(sharedErr, fleetErr))
-	view.Errs = append(view.Errs, found.errs...)
+	errs = append(errs, found.errs...)
 	for _, q := range view.Queues { // such as the broker queues of other services
-		if !slices.ContainsFunc(view.Rows, func(s summary) bool { return s.Label == q.Name }) {
-			view.Rows = append(view.Rows, summary{queue: queue{Label: q.Name}})
+		if !slices.ContainsFunc(all, func(s summary) bool { return s.Label == q.Name }) {
+			all = append(all, summary{queue: queue{Label: q.Name}})
 		}
 	}
-	for i := range view.Rows {
-		s := &view.Rows[i]
-		if s.sub != nil {
-			view.Cards = append(view.Cards, h.card(*s, &view))
-		}
+	for i := range all {
+		s := &all[i]
 		if shared != nil || view.Known {
 			q := control.Queue{Name: s.Label}
 			if i := slices.IndexFunc(shared, func(c control.Queue) bool { return c.Name == s.Label }); i >= 0 {
@@ -94,8 +112,58 @@ func (h *handler) showOverview(w http.ResponseWriter, r *http.Request) {
 		view.HasActivity = view.HasActivity || view.Shared || s.Activity.Chart != nil
 		view.HasBrokers = view.HasBrokers || s.Key != "" && s.IsBroker()
 	}
-	view.Unchecked = view.unchecked()
+	view.Unchecked = fold(view.unchecked(all))
+	view.Errs = fold(errs)
+
+	ctx, cancel = context.WithTimeout(r.Context(), 2*listTimeout)
+	defer cancel()
+	rows := filterQueues(all, at)
+	if at.sortsByCount() {
+		countTables(ctx, rows)
+	}
+	sortQueues(rows, at.Sort)
+	view.queueList = pageOfQueues(rows, at, skip)
+	view.Total = len(all)
+	countTables(ctx, view.Rows)
+	h.addCards(&view)
 	h.render(w, http.StatusOK, "overview", view)
+}
+
+// addCards adds the cards of the page's subscriptions, unless they are too many.
+func (h *handler) addCards(view *overview) {
+	own := slices.DeleteFunc(slices.Clone(view.Rows), func(s summary) bool { return s.sub == nil })
+	if view.LinksCards = len(own) > cardsShown && view.At.Queue == ""; view.LinksCards {
+		return
+	}
+	for _, s := range own {
+		view.Cards = append(view.Cards, h.card(s, view))
+	}
+}
+
+// Card returns the address of a page with the card of the queue's subscription, or "" if it has none.
+func (q queue) Card() string {
+	if q.sub == nil {
+		return ""
+	}
+	return address{Queue: q.Label}.String() + "#" + q.Anchor
+}
+
+// cardAddress is like [queue.Card], but prefers the first page.
+func (h *handler) cardAddress(q queue) string {
+	if len(h.rt.Subscriptions()) <= cardsShown {
+		return "?#" + q.Anchor
+	}
+	return q.Card()
+}
+
+// FormOf returns the address that pauses a queue and then returns to this page.
+func (v overview) FormOf(s summary) string {
+	if s.Key == "" {
+		return s.Control()
+	}
+	to := v.At.overview()
+	to.Source = s.Key
+	return to.String()
 }
 
 // summaries reads the queues concurrently, and accepts cached counts. If label is not empty, it reads
@@ -106,21 +174,43 @@ func (h *handler) summaries(ctx context.Context, label string, read func(context
 	queues, errs := h.queues(ctx)
 	queues = slices.DeleteFunc(queues, func(q queue) bool { return label != "" && q.Label != label })
 	all := make([]summary, len(queues))
+	for i, q := range queues {
+		all[i].queue = q
+	}
+	readEach(ctx, all, func(ctx context.Context, s *summary) { *s = read(ctx, s.queue) })
+	return all, errs
+}
+
+// readEach calls read for the rows concurrently, and notes the age of the cached counts that it used.
+func readEach(ctx context.Context, rows []summary, read func(context.Context, *summary)) {
 	slots := make(chan struct{}, parallelCounts)
 	var asking sync.WaitGroup
-	for i, q := range queues {
+	for i := range rows {
+		s := &rows[i]
 		asking.Go(func() {
-			if q.jobs != nil {
+			if s.jobs != nil {
 				slots <- struct{}{}
 				defer func() { <-slots }()
 			}
 			ctx, cached := countcache.Allow(ctx)
-			all[i] = read(ctx, q)
-			all[i].Counted = cached.Oldest()
+			read(ctx, s)
+			if oldest := cached.Oldest(); !oldest.IsZero() && (s.Counted.IsZero() || oldest.Before(s.Counted)) {
+				s.Counted = oldest
+			}
 		})
 	}
 	asking.Wait()
-	return all, errs
+}
+
+// countTables adds the counts that [summarizeBacklog] has left out.
+func countTables(ctx context.Context, rows []summary) {
+	readEach(ctx, rows, func(ctx context.Context, s *summary) {
+		if s.jobs != nil && s.Counts == nil {
+			counted := summarize(ctx, s.queue)
+			s.Counts = counted.Counts
+			s.Err = counted.Err
+		}
+	})
 }
 
 // summarizeDepth reads only the depth, which stays zero after an error.
@@ -130,17 +220,16 @@ func summarizeDepth(ctx context.Context, q queue) summary {
 	return s
 }
 
-// summarizeWithDepth also reads the depth of a table, which has the age of its backlog.
-func summarizeWithDepth(ctx context.Context, q queue) summary {
-	s := summarize(ctx, q)
+// summarizeBacklog reads what the list of problems needs. That is only the depth of a table.
+func summarizeBacklog(ctx context.Context, q queue) summary {
 	if q.jobs != nil {
-		s.readDepth(ctx)
+		return summarizeDepth(ctx, q)
 	}
-	return s
+	return summarize(ctx, q)
 }
 
 func (h *handler) card(s summary, view *overview) card {
-	c := card{Status: s.sub.Status(), Anchor: s.Anchor, Label: s.Label, Form: s.Form(), Traffic: newTraffic(h.recorder.last(s.Name, time.Now()))}
+	c := card{Status: h.sees.status(s.sub.Status()), Anchor: s.Anchor, Label: s.Label, Form: s.Form(), Traffic: newTraffic(h.recorder.last(s.Name, time.Now()))}
 	switch {
 	case !view.MayChange:
 	case c.PauseAsked:

@@ -10,12 +10,13 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
 // queue is something that has pages in the UI: the source of a subscription, a queue in one of
-// Options.Tables, one of Options.Sources, or an outbox.
+// Options.Tables, one of Options.Sources, an outbox, or all queues of a table.
 type queue struct {
 	Name   string // the Name of the source or outbox
 	Key    string // Name and suffix, for addresses; further subscriptions to the same source get a number
@@ -28,6 +29,7 @@ type queue struct {
 	source     settle.Source        // nil for an outbox
 	jobs       sqlq.Browser         // nil unless it is a queue table
 	box        *outbox.Box          // nil unless it is an outbox
+	whole      tablejobs.Reader     // nil unless it stands for all queues of the table of jobs
 	deadLetter string
 }
 
@@ -196,6 +198,20 @@ func outboxQueue(box *outbox.Box) queue {
 
 // errNoQueue reports that an address names an unknown queue.
 var errNoQueue = errors.New("queue not found")
+
+// findAt returns the queue or the whole table that an address names.
+func (h *handler) findAt(ctx context.Context, at address) (queue, error) {
+	for _, table := range h.wholeTables() {
+		if table.Key == at.Source {
+			return table, table.checkScope(at)
+		}
+	}
+	q, err := h.find(ctx, at.Source)
+	if err != nil {
+		return q, err
+	}
+	return q, q.checkScope(at)
+}
 
 // find returns the queue with the given key. It also accepts a key without the suffix, as in older
 // links, unless that could mean several queues.

@@ -38,7 +38,8 @@ type step struct {
 	Excerpt string
 }
 
-func newRecord(j *sqlq.Job) jobRecord {
+func (v visibility) newRecord(j *sqlq.Job) jobRecord {
+	j = v.record(*j)
 	r := jobRecord{Progress: newProgress(j.Progress)}
 	if len(j.Result) > 0 {
 		r.Result = new(readBody(display.Unescape(j.Result)))

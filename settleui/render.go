@@ -9,7 +9,10 @@ import (
 	"html/template"
 	"net/http"
 	"path"
+	"slices"
 	"time"
+
+	"github.com/settlemq/settle/sqlq"
 )
 
 // Pages are rendered on the server by html/template, from embedded files.
@@ -19,7 +22,7 @@ var files embed.FS
 
 var views = template.Must(template.New("").Funcs(template.FuncMap{
 	"number": number, "span": span, "ago": ago, "many": many, "since": time.Since, "relative": relative, "stamp": stamp,
-	"total": total, "optional": optional, "attempts": attempts,
+	"total": total, "optional": optional, "attempts": attempts, "title": title,
 	"add":     func(a, b int) int { return a + b },
 	"version": func() string { return version },
 }).ParseFS(files, "page/*.html"))
@@ -63,6 +66,7 @@ type frame struct {
 	Host           string
 	Began          time.Time
 	MayChange      bool
+	Sees           visibility
 	Working        bool // the page shows a running operation
 	Sections       []section
 }
@@ -74,15 +78,20 @@ type section struct {
 }
 
 func (h *handler) frame(heading string, r *http.Request) frame {
-	f := frame{Title: h.options.Title, Heading: heading, Host: h.host, Began: h.began, MayChange: h.allows(r)}
+	f := frame{Title: h.options.Title, Heading: heading, Host: h.host, Began: h.began, MayChange: h.allows(r), Sees: h.sees}
 	current := r.URL.Query().Get("view")
 	if r.URL.Query().Has("source") { // a page of one queue
 		current = ""
 	}
+	tables := h.wholeTables()
+	isWhole := slices.ContainsFunc(tables, func(q queue) bool { return q.Key == r.URL.Query().Get("source") })
 	for _, view := range []string{"", "search", "batches", "workers", "history", "limits", "schedules", "outbox", "services"} {
 		if h.hasSection(view) {
-			f.Sections = append(f.Sections, section{title(cmp.Or(view, "queues")), address{View: view}.String(), view == current})
+			f.Sections = append(f.Sections, section{title(cmp.Or(view, "queues")), address{View: view}.String(), view == current && !isWhole})
 		}
+	}
+	if len(tables) > 0 {
+		f.Sections = slices.Insert(f.Sections, 1, section{"All jobs", tables[0].listOf(sqlq.JobReady), isWhole})
 	}
 	return f
 }

@@ -11,6 +11,8 @@ import (
 	"time"
 )
 
+const endedEarlyText = "The operation ended early. The log of the process that ran it has the reason."
+
 // report is the progress or the result of an operation.
 type report struct {
 	Action               *action
@@ -73,7 +75,7 @@ func parseSummary(text string) *report {
 		if a.Do == fields[1] && doneErr == nil && refusedErr == nil {
 			r := &report{id: fields[0], Action: a, Done: done, Refused: refused}
 			if fields[4] == "true" {
-				r.Err = "The operation ended early. The log of the process that ran it has the reason."
+				r.Err = endedEarlyText
 			}
 			return r
 		}
@@ -87,7 +89,7 @@ func (h *handler) latestReport(q queue, at address) *report {
 	place := h.placeOf(q, at)
 	if linked := parseSummary(at.Result); linked != nil {
 		if w := h.findWork(place, linked.id); w != nil && linked.id != "" {
-			return new(w.report())
+			return h.sees.report(w.report())
 		}
 		return linked
 	}
@@ -101,5 +103,5 @@ func (h *handler) latestReport(q queue, at address) *report {
 	} else if time.Since(r.Ended) > showsDone {
 		return nil
 	}
-	return &r
+	return h.sees.report(r)
 }

@@ -6,6 +6,7 @@ import (
 	"net/http"
 
 	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/schedule"
@@ -22,12 +23,21 @@ const (
 
 // ServeHTTP implements http.Handler.
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	own := handler{h.server, newVisibility(r, h.options.MaySee)}
+	own.serve(w, r)
+}
+
+func (h *handler) serve(w http.ResponseWriter, r *http.Request) {
 	header := w.Header()
 	header.Set("Content-Security-Policy", policy)
 	header.Set("X-Content-Type-Options", "nosniff")
 	header.Set("Referrer-Policy", "same-origin") // with no-referrer, browsers would hide the origin of a POST
 	header.Set("Cache-Control", "no-store")
 	at := readAddress(r.URL.Query())
+	if err := h.sees.check(at); err != nil {
+		h.fail(w, r, err)
+		return
+	}
 	switch r.Method {
 	case http.MethodGet, http.MethodHead:
 		if name := r.URL.Query().Get("asset"); name != "" {
@@ -69,12 +79,16 @@ func (h *handler) show(w http.ResponseWriter, r *http.Request, at address) {
 		h.showSection(w, r, at)
 		return
 	}
-	q, err := h.find(r.Context(), at.Source)
+	q, err := h.findAt(r.Context(), at)
 	switch {
 	case err != nil:
 		h.fail(w, r, err)
 	case at.View == "partitions":
 		h.showPartitions(w, r, q, at)
+	case at.View == "causes" && !h.sees.Errors:
+		at.View = ""
+		at.State = string(sqlq.JobRetrying)
+		redirect(w, at.String())
 	case at.View == "causes":
 		h.showCauses(w, r, q, at)
 	case at.Working:
@@ -85,8 +99,13 @@ func (h *handler) show(w http.ResponseWriter, r *http.Request, at address) {
 		h.showJob(w, r, q, at)
 	case at.Letter != "":
 		h.showLetter(w, r, q, at)
+	case q.whole != nil:
+		h.showTable(w, r, q, at)
 	case at.State != "":
 		h.showList(w, r, q, at)
+	case !h.sees.Errors: // the groups would reveal them
+		at.State = string(sqlq.JobDead)
+		redirect(w, at.String())
 	default:
 		h.showLetters(w, r, q, at)
 	}
@@ -116,7 +135,7 @@ func (h *handler) showSection(w http.ResponseWriter, r *http.Request, at address
 	case at.View == "services":
 		h.showServices(w, r)
 	default:
-		h.showOverview(w, r)
+		h.showOverview(w, r, at)
 	}
 }
 
@@ -166,22 +185,26 @@ func (h *handler) change(w http.ResponseWriter, r *http.Request, at address) {
 		h.changeBatch(w, r, at, do)
 		return
 	}
-	q, err := h.find(r.Context(), at.Source)
+	q, err := h.findAt(r.Context(), at)
 	switch {
 	case err != nil:
 		h.fail(w, r, err)
 	case r.PostForm.Has("ask"):
 		h.ask(w, r, at, r.PostFormValue("ask"))
+	case q.whole != nil && (do == "pause" || do == "resume" || do == "edit"):
+		h.fail(w, r, unknownAction(do))
 	case do == "pause" || do == "resume":
 		if err := h.pauseQueue(r, q, do); err != nil {
 			h.fail(w, r, err)
 		} else if h.control() != nil {
-			redirect(w, "?")
+			redirect(w, at.overview().String())
 		} else {
-			redirect(w, "?#"+q.Anchor)
+			redirect(w, h.cardAddress(q))
 		}
 	case do == "stop":
 		h.serveWork(w, r, q, at, true)
+	case do == "edit" && !h.sees.All:
+		h.fail(w, r, h.sees.deny("editing"))
 	case do == "edit":
 		h.editLetter(w, r, q, at)
 	default:
@@ -201,6 +224,8 @@ func statusOf(err error) int {
 		return http.StatusOK
 	case errors.Is(err, errNoQueue), errors.Is(err, control.ErrNoLimit), errors.Is(err, schedule.ErrNoEntry), errors.Is(err, batch.ErrNotFound):
 		return http.StatusNotFound
+	case errors.Is(err, errHidden):
+		return http.StatusForbidden
 	case errors.As(err, new(lossError)):
 		return http.StatusConflict
 	case input, errors.Is(err, errors.ErrUnsupported):

@@ -30,6 +30,7 @@ type row struct {
 	ID, Name, Address string
 	Type, SameType    string // SameType and SameKey are the addresses of quick filters
 	Key, SameKey      string
+	Queue, QueueList  string // in the list of all queues: the job's queue, and the address of its list
 	Excerpt, Cause    string
 	Attempts, Snoozes int
 	Limit             int // of the attempts; 0 if it is unknown
@@ -41,6 +42,9 @@ type row struct {
 
 	jobType string // uncut
 }
+
+// HasQueues reports whether the table needs a Queue column.
+func (t table) HasQueues() bool { return len(t.Rows) > 0 && t.Rows[0].Queue != "" }
 
 // HasKeys reports whether the table needs a Key column.
 func (t table) HasKeys() bool {
@@ -69,12 +73,19 @@ func (t table) Types() (types []string) {
 }
 
 // newRow describes a message of the list at.
-func newRow(at address, m *settle.Message, cause string) row {
-	r := row{Type: cut(m.Type, excerptSize), Key: cut(m.Key, excerptSize), Priority: m.Priority, Cause: cut(cause, 2*excerptSize)}
+func (v visibility) newRow(at address, m *settle.Message, cause string) row {
+	m = v.message(*m)
+	r := row{Type: cut(m.Type, excerptSize), Key: cut(m.Key, excerptSize), Priority: m.Priority}
+	if v.Errors {
+		r.Cause = cut(cause, 2*excerptSize)
+	}
 	r.jobType = m.Type
-	if preview := m.Body[:min(len(m.Body), previewSize)]; isText(preview) {
+	switch preview := m.Body[:min(len(m.Body), previewSize)]; {
+	case !v.Arguments:
+		r.Excerpt = hiddenText
+	case isText(preview):
 		r.Excerpt = cut(strings.ToValidUTF8(string(preview), ""), excerptSize)
-	} else {
+	default:
 		r.Excerpt = "(binary)"
 	}
 	at = at.list()
@@ -84,7 +95,7 @@ func newRow(at address, m *settle.Message, cause string) row {
 		byType.Type = m.Type
 		r.SameType = byType.String()
 	}
-	if fitsFilter(m.Key) {
+	if fitsFilter(m.Key) && v.UniqueKeys() {
 		byKey := at
 		byKey.Key = m.Key
 		r.SameKey = byKey.String()
@@ -97,8 +108,9 @@ func fitsFilter(value string) bool {
 	return value != "" && len(value) <= previewSize && utf8.ValidString(value)
 }
 
-func jobRow(at address, j *sqlq.Job) row {
-	r := newRow(at, &j.Message, j.Cause)
+func (v visibility) jobRow(at address, j *sqlq.Job) row {
+	j = v.record(*j)
+	r := v.newRow(at, &j.Message, j.Cause)
 	r.ID = j.ID
 	r.Name = cut(j.ID, excerptSize)
 	r.Attempts = j.Attempts
@@ -132,8 +144,8 @@ func runningText(j *sqlq.Job) string {
 	return "for " + span(max(time.Since(last.Start).Round(time.Second), 0)) + " on " + cut(last.Worker, excerptSize)
 }
 
-func letterRow(at address, l *deadletter.Letter) row {
-	r := newRow(at, &l.Message, l.Cause)
+func (v visibility) letterRow(at address, l *deadletter.Letter) row {
+	r := v.newRow(at, &l.Message, l.Cause)
 	r.ID = l.ID
 	r.Name = cut(cmp.Or(l.Message.ID, l.ID), excerptSize)
 	r.Attempts = l.Attempts

@@ -53,6 +53,10 @@ func (h *handler) showSearch(w http.ResponseWriter, r *http.Request, at address)
 		}
 		states = []sqlq.JobState{sqlq.JobState(at.State)}
 	}
+	if err := (queue{}).checkScope(at); err != nil {
+		h.fail(w, r, err)
+		return
+	}
 	view.Searched = at.State != "" || len(at.list().filters()) > 0
 	if view.Searched {
 		h.search(r.Context(), &view, states)
@@ -94,7 +98,7 @@ func (h *handler) search(ctx context.Context, view *searchPage, states []sqlq.Jo
 			slots <- struct{}{}
 			asking.Go(func() {
 				defer func() { <-slots }()
-				view.Lists[i*len(states)+j] = findMatches(ctx, q, at, limits)
+				view.Lists[i*len(states)+j] = h.findMatches(ctx, q, at, limits)
 			})
 		}
 	}
@@ -102,7 +106,7 @@ func (h *handler) search(ctx context.Context, view *searchPage, states []sqlq.Jo
 	view.Lists = slices.DeleteFunc(view.Lists, func(m matches) bool { return len(m.Rows) == 0 && !m.Stopped && m.Err == nil })
 }
 
-func findMatches(ctx context.Context, q queue, at address, limits attemptLimits) matches {
+func (h *handler) findMatches(ctx context.Context, q queue, at address, limits attemptLimits) matches {
 	m := matches{Label: q.Label, State: at.State, Address: at.String()}
 	m.TimeTitle = timeTitle(at.State)
 	query := sqlq.JobQuery{JobFilter: at.jobFilter(), Limit: matchesShown, Preview: previewSize, Timeout: scanTime}
@@ -119,7 +123,7 @@ func findMatches(ctx context.Context, q queue, at address, limits attemptLimits)
 		m.More = page.Next != ""
 	}
 	for i := range page.Jobs {
-		m.Rows = append(m.Rows, jobRow(at, &page.Jobs[i]))
+		m.Rows = append(m.Rows, h.sees.jobRow(at, &page.Jobs[i]))
 	}
 	limits.apply(q, m.Rows)
 	return m

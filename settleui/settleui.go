@@ -16,7 +16,8 @@
 // The package imports no database driver and no broker client.
 //
 // The handler does not authenticate, and it shows message bodies. Put it behind the authentication
-// of your service, and use [Options].ReadOnly or [Options].MayChange for read-only users.
+// of your service. Use [Options].ReadOnly or [Options].MayChange for read-only users, and
+// [Options].MaySee to hide personal data.
 //
 // Only queue tables can list waiting jobs; for a broker the UI shows counts and dead letters, and
 // for Kafka also partitions with the offsets of their waiting records. See docs/ui.md for limits,
@@ -50,6 +51,12 @@ type Options struct {
 	// MayChange reports whether a request may make changes. If it returns false, the page has no
 	// buttons and a POST is rejected. Nil allows every request.
 	MayChange func(*http.Request) bool
+	// MaySee reports whether a request may see a field of jobs and messages, on any page. It is called
+	// once for each field and request, concurrently. Nil shows everything.
+	//
+	// If it hides any field, the server rejects the request's text searches, downloads and edits, and the
+	// filters that would reveal that field. Other actions depend on MayChange.
+	MaySee func(r *http.Request, f Field) bool
 	// TrustedOrigins lists origins, such as "http://admin.example.com:8080", whose POST requests are
 	// accepted. It is needed only over plain HTTP behind a proxy that changes the Host header.
 	TrustedOrigins []string
@@ -63,7 +70,8 @@ type Options struct {
 	Logger *slog.Logger
 
 	// Tables adds every queue of these tables, including queues that the runtime does not consume.
-	// Pass any one queue of each table. The runtime's own queues are always shown.
+	// Pass any one queue of each table. The runtime's own queues are always shown. Each of these tables
+	// also gets one list of the jobs in all of its queues.
 	Tables []sqlq.Browser
 	// Sources returns further queues, such as those on a broker that this process does not consume. They
 	// are shown with their depth, dead letters and partitions, also while every consumer is down. Most
@@ -108,7 +116,14 @@ func New(rt *settle.Runtime, o Options) http.Handler {
 // invalid options, as [New] does.
 func NewStandalone(o Options) http.Handler { return newHandler(o) }
 
+// handler serves requests. ServeHTTP makes a copy for each, with what that request may see.
 type handler struct {
+	*server
+	sees visibility
+}
+
+// server is the state that all requests share.
+type server struct {
 	rt       *settle.Runtime // nil for NewStandalone
 	options  Options
 	host     string
@@ -124,7 +139,7 @@ func newHandler(o Options) *handler {
 	if slices.Contains(o.Tables, nil) || slices.Contains(o.Outboxes, nil) || slices.Contains(o.Schedulers, nil) || slices.Contains(o.Batches, nil) {
 		panic("settleui: Options.Tables, Outboxes, Schedulers and Batches must not contain nil")
 	}
-	h := &handler{options: o, began: time.Now()}
+	h := &handler{server: &server{options: o, began: time.Now()}}
 	if o.Title == "" {
 		h.options.Title = filepath.Base(os.Args[0])
 	}

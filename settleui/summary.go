@@ -43,6 +43,8 @@ type count struct {
 	Address string // empty if the jobs cannot be listed
 	Unknown string // why a table cannot count or list them
 	Except  string // how many of the completed jobs did not succeed
+
+	n int
 }
 
 // Title returns the state as a heading.
@@ -87,6 +89,13 @@ func summarize(ctx context.Context, q queue) summary {
 	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		s.Err = err.Error()
 	}
+	s.Counts = s.tabulate(known)
+	return s
+}
+
+// tabulate returns one count for each state, and sets s.dead.
+func (s *summary) tabulate(known []sqlq.JobCount) (all []count) {
+	q := s.queue
 	for _, state := range sqlq.JobStates() {
 		c := count{State: string(state)}
 		listed := q.jobs != nil
@@ -95,6 +104,7 @@ func summarize(ctx context.Context, q queue) summary {
 		}
 		for _, n := range known {
 			if n.State == state {
+				c.n = n.N
 				c.Except = display.Unsuccessful(n.Dropped, n.Cancelled, n.Expired)
 			}
 			switch {
@@ -114,9 +124,9 @@ func summarize(ctx context.Context, q queue) summary {
 		if listed {
 			c.Address = q.listOf(state)
 		}
-		s.Counts = append(s.Counts, c)
+		all = append(all, c)
 	}
-	return s
+	return all
 }
 
 // readDepth reads the backlog of a source or an outbox. It stays zero after an error, and if the source

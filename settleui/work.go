@@ -48,6 +48,8 @@ func (h *handler) startWork(w http.ResponseWriter, r *http.Request, q queue, at 
 	var run task
 	switch {
 	case err != nil:
+	case q.whole != nil:
+		run, err = h.tableTask(r, q, at, a)
 	case at.isDead():
 		run, err = h.letterTask(r, q, at, a)
 	default:
@@ -106,6 +108,8 @@ func workAttrs(r *http.Request, at address, w *work) []any {
 		{"key", at.Key},
 		{"id", at.ID},
 		{"text", at.Text},
+		{"since", at.Since},
+		{"until", at.Until},
 		{"before", r.PostFormValue("before")},
 		{"priority", r.PostFormValue("priority")},
 	} {
@@ -208,7 +212,7 @@ func (h *handler) serveWork(w http.ResponseWriter, r *http.Request, q queue, at 
 		showEnd(w, r, at, made)
 		return
 	default:
-		view.Report = new(made.report())
+		view.Report = h.sees.report(made.report())
 		page.Work = made.id
 	}
 	view.Working = true

@@ -302,6 +302,7 @@ func _() {
 // ui.md
 func _() {
 	var requireAdmin func(http.Handler) http.Handler
+	var isAdmin func(*http.Request) bool
 	var orders settle.DepthSource
 }
 

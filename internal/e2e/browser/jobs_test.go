@@ -149,7 +149,7 @@ func (o *jobService) views() map[string]string {
 		"dead": source + "&state=dead", "letters": source, "edit": source + "&letter=10&edit=",
 		"limits": o.url + "?view=limits", "control": o.url + "?view=limits&queue=jobs/emails",
 		"workers": o.url + "?view=workers", "history": o.url + "?view=history",
-		"search": o.url + "?view=search&text=a", "causes": source + "&state=retrying&view=causes",
+		"search": o.url + "?view=search&text=a", "causes": source + "&state=retrying&view=causes", "table": o.url + "?source=table+jobs&state=scheduled",
 		"schedules": o.url + "?view=schedules", "outbox": o.url + "?view=outbox", "services": o.url + "?view=services",
 	}
 }

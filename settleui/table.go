@@ -1,0 +1,222 @@
+package settleui
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// This file lists the jobs of all queues of a table. table_actions.go changes them.
+
+const (
+	// tableTimeout limits the queries of a page, which scan the table's unfinished rows.
+	tableTimeout = 2 * listTimeout
+	// inputTime is the format of a datetime-local input.
+	inputTime = "2006-01-02T15:04"
+)
+
+// wholeTables returns a queue that stands for all queues of a table, for each of Options.Tables that can
+// have several.
+func (h *handler) wholeTables() (all []queue) {
+	for _, jobs := range h.options.Tables {
+		source, ok := jobs.(tablejobs.Source)
+		if t := jobs.Table(); ok && t.Group != "" {
+			name := strings.TrimPrefix(t.Schema+"."+t.Name, ".")
+			q := queue{Name: "table " + name, Key: "table " + name, Label: "All queues in table " + name, jobs: jobs, whole: source.TableJobs()}
+			if !slices.ContainsFunc(all, func(known queue) bool { return known.Key == q.Key }) {
+				all = append(all, q)
+			}
+		}
+	}
+	return all
+}
+
+// checkScope rejects an address with parameters that the pages of q would ignore, so that no action
+// selects more than its page says.
+func (q queue) checkScope(at address) error {
+	switch {
+	case q.whole == nil && at.Since+at.Until != "":
+		return inputError{errors.New("only the list of all queues has a filter by time; open All jobs")}
+	case q.whole == nil:
+		return nil
+	case at.View+at.ID+at.Job+at.Letter != "" || at.Known:
+		return inputError{errors.New("the list of all queues has no such page or filter; open a queue, or use Search to find an ID")}
+	}
+	return q.checkState(at.State)
+}
+
+// tableMembers knows the queues that this process consumes in a table.
+type tableMembers struct {
+	table    queue
+	consumed map[string]queue    // by group
+	owners   map[string][]string // the queues that use each dead-letter group
+}
+
+func (h *handler) membersOf(table queue) tableMembers {
+	m := tableMembers{table: table, consumed: make(map[string]queue), owners: make(map[string][]string)}
+	for _, q := range h.subscribed() {
+		if q.jobs == nil {
+			continue
+		}
+		group := q.jobs.Table().GroupValue
+		if _, known := m.consumed[group]; known || tableQueue(table.jobs.WithQueue(group), "").Key != q.Key {
+			continue
+		}
+		m.consumed[group] = q
+		if q.deadLetter != "" && q.deadLetter != group && !strings.HasPrefix(q.deadLetter, "table:") {
+			m.owners[q.deadLetter] = append(m.owners[q.deadLetter], group)
+		}
+	}
+	return m
+}
+
+// queue returns the queue with the given name. group is the same name, or that of its dead-letter group.
+func (m tableMembers) queue(name, group string) queue {
+	q, ok := m.consumed[name]
+	if !ok {
+		q = tableQueue(m.table.jobs.WithQueue(name), "")
+	}
+	if group != name {
+		q.deadLetter = group
+	}
+	return q
+}
+
+// filter returns the jobs that an address selects.
+func (m tableMembers) filter(at address) (f tablejobs.Filter, err error) {
+	f = tablejobs.Filter{JobFilter: at.jobFilter(), DeadLetters: make(map[string]string)}
+	for group, owners := range m.owners {
+		f.DeadLetters[group] = owners[0]
+	}
+	if f.Since, err = parseInputTime(at.Since); err != nil {
+		return f, err
+	}
+	if f.Until, err = parseInputTime(at.Until); err != nil {
+		return f, err
+	}
+	if !f.Until.IsZero() && !f.Since.Before(f.Until) {
+		return f, inputError{fmt.Errorf("invalid period: From (%s) must be before Until (%s)", at.Since, at.Until)}
+	}
+	return f, nil
+}
+
+// parseInputTime returns zero for an empty text.
+func parseInputTime(text string) (time.Time, error) {
+	if text == "" {
+		return time.Time{}, nil
+	}
+	t, err := time.Parse(inputTime, text)
+	if err != nil || t.Year() < 1970 {
+		return t, inputError{fmt.Errorf("invalid time %q: enter a time in UTC, such as %s", cut(text, excerptSize), time.Now().UTC().Format(inputTime))}
+	}
+	return t, nil
+}
+
+// tableRows describes jobs of the list at. Each row links to the job's own queue.
+func (h *handler) tableRows(ctx context.Context, m tableMembers, at address, jobs []tablejobs.Job) (rows []row) {
+	limits := h.attemptLimits(ctx)
+	for _, j := range jobs {
+		q := m.queue(j.Queue, j.Group)
+		r := h.sees.jobRow(at, &j.Job)
+		r.Address = address{Source: q.Key, Job: j.ID}.String()
+		r.Queue = cut(j.Queue, excerptSize)
+		r.QueueList = q.listOf(j.Status)
+		r.Limit = limits.of(q, j.Message.Type)
+		switch j.Status {
+		case sqlq.JobRunning:
+			r.At = j.Due
+		case sqlq.JobDead:
+			r.Final = "" // the tab says it
+		}
+		if len(m.owners[j.Group]) > 1 {
+			r.Queue = cut(j.Group, excerptSize)
+			r.QueueList = ""
+		}
+		rows = append(rows, r)
+	}
+	return rows
+}
+
+// tableTimeTitle names the time that the list of all queues shows and filters by.
+func tableTimeTitle(state string) string {
+	if state == string(sqlq.JobRunning) {
+		return "Due"
+	}
+	return timeTitle(state)
+}
+
+// tablePage is the list of the jobs in one state in all queues of a table.
+type tablePage struct {
+	list
+	Label           string
+	Tables, Periods []section
+	Counts          []count
+}
+
+func (h *handler) showTable(w http.ResponseWriter, r *http.Request, q queue, at address) {
+	view := tablePage{list: h.newList(r, q, at), Label: q.Label, Periods: periods(at)}
+	view.Summary.queue = q
+	view.TimeTitle = tableTimeTitle(at.State)
+	view.Order = "by descending ID"
+	view.Work = h.latestReport(q, at)
+	for _, other := range h.wholeTables() {
+		view.Tables = append(view.Tables, section{other.Label, other.listOf(sqlq.JobReady), other.Key == q.Key})
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), tableTimeout)
+	defer cancel()
+	members := h.membersOf(q)
+	var page tablejobs.Page
+	filter, err := members.filter(at)
+	if err == nil {
+		page, err = q.whole.Page(ctx, filter, at.After, listSize, previewSize)
+	}
+	view.Err = explainTableError(ctx, err)
+	view.Rows = h.tableRows(ctx, members, at, page.Jobs)
+	view.StoppedEarly = page.Stopped
+	view.Counts = view.Summary.tabulate(page.Counts)
+	view.linkPages(page.Next)
+	h.render(w, statusOf(view.Err), "table", view)
+}
+
+// explainTableError adds the fix to an error of a query that ran under ctx.
+func explainTableError(ctx context.Context, err error) error {
+	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return fmt.Errorf("reading all queues took more than %v; open a single queue, or keep fewer jobs: %w", tableTimeout, err)
+	}
+	if _, invalid := errors.AsType[*settle.ConfigError](err); invalid {
+		return inputError{err}
+	}
+	return err
+}
+
+// periods returns links that set the filter by time. They have fixed times, so a confirmation selects
+// what the list has shown.
+func periods(at address) []section {
+	to := at.list()
+	to.Since = ""
+	to.Until = ""
+	links := []section{{"Any time", to.String(), at.Since+at.Until == ""}}
+	now := time.Now().UTC()
+	for _, period := range []struct {
+		name   string
+		length time.Duration
+	}{{"hour", time.Hour}, {"day", 24 * time.Hour}, {"week", 7 * 24 * time.Hour}} {
+		text := "Last "
+		if at.State == string(sqlq.JobScheduled) || at.State == string(sqlq.JobRetrying) {
+			text = "Next "
+			to.Until = now.Add(period.length).Format(inputTime)
+		} else {
+			to.Since = now.Add(-period.length).Format(inputTime)
+		}
+		links = append(links, section{text + period.name, to.String(), to.Since == at.Since && to.Until == at.Until})
+	}
+	return links
+}

@@ -1,0 +1,173 @@
+package settleui
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/tablejobs"
+)
+
+// This file confirms and applies an action across the queues of a table. It changes one queue after the
+// other, as that queue's own page would.
+
+// selectInTable selects the ticked jobs or dead letters, or all that match.
+func (h *handler) selectInTable(ctx context.Context, q queue, at address, c *confirmation) error {
+	members := h.membersOf(q)
+	filter, err := members.filter(at)
+	if err != nil {
+		return err
+	}
+	filter.IDs = at.Picks
+	page, err := q.whole.Page(ctx, filter, "", maxPicks, previewSize)
+	if err != nil {
+		return explainTableError(ctx, err)
+	}
+	c.TimeTitle = tableTimeTitle(at.State)
+	c.Rows = h.tableRows(ctx, members, at, page.Jobs[:min(len(page.Jobs), max(sampleSize, len(at.Picks)))])
+	queues := make(map[string]bool)
+	var latest time.Time
+	for _, j := range page.Jobs {
+		c.ids = append(c.ids, j.ID)
+		queues[j.Queue] = true
+		if j.Due.After(latest) {
+			latest = j.Due
+		}
+	}
+	c.queues = len(queues)
+	c.more = page.Next != ""
+	if len(c.ids) < len(at.Picks) {
+		c.Note = fmt.Sprintf("Jobs that are no longer %s were left out.", at.State)
+	}
+	if at.isDead() {
+		c.failed = latest
+	}
+	if !c.more || page.AsOf == "" {
+		return nil
+	}
+	filter.AsOf = page.AsOf
+	return c.countInTable(ctx, q, filter)
+}
+
+// countInTable confirms a selection of more than maxPicks by its count, and excludes later arrivals. If
+// counting takes too long, only the jobs found so far are offered.
+func (c *confirmation) countInTable(ctx context.Context, q queue, filter tablejobs.Filter) error {
+	parts, err := q.whole.Select(ctx, filter)
+	if err != nil && ctx.Err() == nil {
+		return err
+	}
+	if err != nil || len(parts) == 0 {
+		return nil
+	}
+	c.before = filter.AsOf
+	c.total = sizeOf(parts)
+	c.queues = len(parts)
+	for _, part := range parts {
+		if part.Latest.After(c.failed) {
+			c.failed = part.Latest
+		}
+	}
+	return nil
+}
+
+func sizeOf(parts []tablejobs.Part) (n int) {
+	for _, part := range parts {
+		n += len(part.IDs)
+	}
+	return n
+}
+
+// partTask changes the selected jobs of one queue.
+type partTask func(ctx context.Context, part tablejobs.Part, update func(tally)) error
+
+// tableTask is like [jobTask] for the jobs or dead letters of all queues.
+func (h *handler) tableTask(r *http.Request, q queue, at address, a *action) (task, error) {
+	members := h.membersOf(q)
+	filter, err := members.filter(at)
+	if err != nil {
+		return nil, err
+	}
+	selected, err := readSelection(r)
+	if err != nil {
+		return nil, err
+	}
+	filter.IDs = slices.Compact(slices.Sorted(slices.Values(selected.ids)))
+	filter.AsOf = selected.asOf
+	failedBefore, err := formTime(r, "failed-before")
+	if err != nil {
+		return nil, err
+	}
+	if !failedBefore.IsZero() && (filter.Until.IsZero() || failedBefore.Before(filter.Until)) {
+		filter.Until = failedBefore
+	}
+	change := h.changeLettersOf(members, a, filter.Until)
+	if !at.isDead() {
+		c, err := readJobChange(r, at, a)
+		if err != nil {
+			return nil, err
+		}
+		change = func(ctx context.Context, part tablejobs.Part, update func(tally)) error {
+			return changeJobs(ctx, members.queue(part.Queue, part.Group), part.IDs, c, update)
+		}
+	}
+	return func(ctx context.Context, update func(tally)) error {
+		parts, err := q.whole.Select(ctx, filter)
+		if err != nil {
+			return err
+		}
+		if len(filter.IDs) == 0 {
+			if err := selected.checkCount(sizeOf(parts)); err != nil {
+				return err
+			}
+		}
+		return changeParts(ctx, parts, max(len(filter.IDs)-sizeOf(parts), 0), change, update)
+	}, nil
+}
+
+var errNotListed = errors.New("the job had changed its state or was gone")
+
+// changeParts changes one queue after the other, until one fails. missing is the number of confirmed jobs
+// that no longer match.
+func changeParts(ctx context.Context, parts []tablejobs.Part, missing int, change partTask, update func(tally)) error {
+	sum := tally{total: sizeOf(parts) + missing, refused: missing, reasons: slices.Repeat([]error{errNotListed}, missing)}
+	update(sum)
+	for _, part := range parts {
+		for ids := range slices.Chunk(part.IDs, maxPicks) { // a filter of dead letters is slow with more
+			part.IDs = ids
+			before := sum
+			err := change(ctx, part, func(t tally) {
+				sum.done = before.done + t.done
+				sum.refused = before.refused + t.refused
+				if len(before.reasons) < maxPicks {
+					sum.reasons = slices.Concat(before.reasons, t.reasons)
+				}
+				update(sum)
+			})
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// changeLettersOf returns the task that redrives or deletes the dead letters of one group.
+func (h *handler) changeLettersOf(m tableMembers, a *action, until time.Time) partTask {
+	return func(ctx context.Context, part tablejobs.Part, update func(tally)) error {
+		if owners := m.owners[part.Group]; a == redrive && len(owners) > 1 {
+			why := fmt.Errorf("the queues %s share the dead-letter group %q; redrive from the page of the right queue", strings.Join(owners, ", "), part.Group)
+			update(tally{refused: len(part.IDs), reasons: []error{why}})
+			return nil
+		}
+		dead, err := h.deadLetters(m.queue(part.Queue, part.Group))
+		if err != nil {
+			return err
+		}
+		return changeLetters(ctx, dead, deadletter.Filter{IDs: part.IDs, Until: until}, a, update)
+	}
+}

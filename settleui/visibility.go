@@ -1,0 +1,205 @@
+package settleui
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
+)
+
+// This file applies Options.MaySee.
+
+// Field is a part of jobs and messages that [Options].MaySee can hide. Later releases may add fields, so
+// let MaySee name the visible ones.
+type Field string
+
+// The fields that can be hidden. IDs, types, times and the names of queues and batches are always shown.
+const (
+	// FieldArguments is the body. Hiding it also hides unique keys, which may contain arguments.
+	FieldArguments Field = "arguments"
+	// FieldKeys is Message.Key, unique keys, and the keys in shared limits.
+	FieldKeys Field = "keys"
+	// FieldHeaders is the headers, their values in shared limits, CorrelationID and ReplyTo.
+	FieldHeaders Field = "headers"
+	// FieldProgress is the progress that a handler reports.
+	FieldProgress Field = "progress"
+	// FieldSteps is the names, results and cursors of durable steps.
+	FieldSteps Field = "steps"
+	// FieldResults is the result that a handler stores.
+	FieldResults Field = "results"
+	// FieldErrors is the errors and stack traces of jobs, and the errors of subscriptions and services.
+	FieldErrors Field = "errors"
+)
+
+// These texts replace a value where its absence would mislead.
+const (
+	hiddenText  = "(hidden)"
+	hiddenError = "(error hidden)"
+)
+
+// visibility is what one request may see. The zero value hides everything.
+type visibility struct {
+	Arguments, Keys, Headers, Progress, Steps, Results, Errors bool
+
+	All    bool
+	Hidden string // the names of the hidden fields, for display
+}
+
+func newVisibility(r *http.Request, maySee func(*http.Request, Field) bool) visibility {
+	var hidden []string
+	sees := func(f Field) bool {
+		if maySee == nil || maySee(r, f) {
+			return true
+		}
+		hidden = append(hidden, string(f))
+		return false
+	}
+	v := visibility{
+		Arguments: sees(FieldArguments), Keys: sees(FieldKeys), Headers: sees(FieldHeaders), Progress: sees(FieldProgress),
+		Steps: sees(FieldSteps), Results: sees(FieldResults), Errors: sees(FieldErrors),
+	}
+	v.All = len(hidden) == 0
+	v.Hidden = strings.Join(hidden, ", ")
+	return v
+}
+
+// UniqueKeys reports whether unique keys are visible. The Key filter needs that, because it matches them.
+func (v visibility) UniqueKeys() bool { return v.Keys && v.Arguments }
+
+// limitKeys reports whether the values that a limit distinguishes are visible.
+func (v visibility) limitKeys(by control.By) bool {
+	if _, isHeader := headerOf(by); isHeader {
+		return v.Headers
+	}
+	return v.Keys || by != control.ByKey
+}
+
+// errHidden reports a request that would reveal a hidden field.
+var errHidden = errors.New("some fields are hidden from you")
+
+func (v visibility) deny(what string) error {
+	return fmt.Errorf("%s is not available, because %w (%s); see settleui.Options.MaySee", what, errHidden, v.Hidden)
+}
+
+// check rejects an address whose answer would depend on hidden text.
+func (v visibility) check(at address) error {
+	selectsJobs := at.Source != "" || at.View == "search"
+	switch {
+	case v.All:
+	case at.Body:
+		return v.deny("downloading")
+	case at.Edit:
+		return v.deny("editing")
+	case selectsJobs && at.Text != "":
+		return v.deny("text search")
+	case selectsJobs && at.Key != "" && !v.UniqueKeys():
+		return v.deny("the filter by key")
+	case at.Known && !v.Errors:
+		return v.deny("the filter by cause")
+	case at.Key != "" && !v.limitKeys(control.By(at.By)):
+		return v.deny("a limit for one value")
+	}
+	return nil
+}
+
+// message returns a copy of m without the hidden fields.
+func (v visibility) message(m settle.Message) *settle.Message {
+	if !v.Arguments {
+		m.Body = nil
+	}
+	if !v.Keys {
+		m.Key = ""
+	}
+	if !v.Headers {
+		m.Headers = nil
+		m.CorrelationID = ""
+		m.ReplyTo = ""
+	}
+	return &m
+}
+
+// record returns a copy of j without the hidden parts of its record.
+func (v visibility) record(j sqlq.Job) *sqlq.Job {
+	if !v.Progress {
+		j.Progress = sqlq.Progress{}
+	}
+	if !v.Steps {
+		j.Steps = nil
+	}
+	if !v.Results {
+		j.Result = nil
+	}
+	if !v.Errors {
+		history := j.History
+		j.History = nil
+		for _, a := range history {
+			a.Error = v.cause(a.Error)
+			a.Stack = ""
+			j.History = append(j.History, a)
+		}
+	}
+	return &j
+}
+
+// cause returns the text of an error, or hiddenError.
+func (v visibility) cause(text string) string {
+	if v.Errors || text == "" {
+		return text
+	}
+	return hiddenError
+}
+
+func (v visibility) status(s settle.Status) settle.Status {
+	if !v.Errors && s.Err != nil {
+		s.Err = errors.New(hiddenError)
+	}
+	return s
+}
+
+// fleet removes the hidden text from the problems and the workers of f.
+func (v visibility) fleet(f *control.Fleet) {
+	for i, a := range f.Attention {
+		f.Attention[i].Text = v.problemText(a)
+		f.Attention[i].Err = v.cause(a.Err)
+	}
+	for _, w := range f.Workers {
+		for i, q := range w.Queues {
+			w.Queues[i].Err = v.cause(q.Err)
+		}
+	}
+}
+
+// problemText returns a.Text. Some kinds end with an error after a colon, and others name limits.
+func (v visibility) problemText(a control.Attention) string {
+	seesLimits := v.Keys && v.Headers
+	switch a.Kind {
+	case control.AttentionFailing, control.AttentionBreaker, control.AttentionPaused:
+		if before, _, hasError := strings.Cut(a.Text, ": "); hasError && !v.Errors {
+			return before + "."
+		}
+	case control.AttentionLimited:
+		if !seesLimits {
+			return "Messages arrive faster than a limit admits them."
+		}
+	case control.AttentionUncontrolled:
+		if !seesLimits {
+			return "A shared limit or pause has no effect, because no worker with Runtime.Control consumes this queue."
+		}
+	}
+	return a.Text
+}
+
+// report returns r without the errors of an operation, which may quote any field.
+func (v visibility) report(r report) *report {
+	if !v.All {
+		r.Refusals = nil
+		if r.Err != "" {
+			r.Err = endedEarlyText
+		}
+	}
+	return &r
+}
