@@ -37,6 +37,7 @@ func TestStatus_NamesAMissingTablePrefix(t *testing.T) {
 			expect(exitUsage, true, command)
 		}
 		expect(exitOK, true, "status")
+		expect(exitOK, true, "status -check -table billing_jobs") // it checks that table's backlog
 		expect(exitOK, false, "status -check-urgent -control-table billing_settle_control")
 
 		ctl := control.New(s.db, control.Options{})

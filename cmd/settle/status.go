@@ -93,7 +93,8 @@ func (s *shell) status(ctx context.Context, cmd *cli.Command) error {
 	if err == nil && slices.ContainsFunc(r.fleet.Attention, fails) {
 		err = errAttention
 	}
-	if err == nil && r.checksNoService() && (cmd.Bool("check") || cmd.Bool("check-urgent")) {
+	checks := cmd.Bool("check") || cmd.Bool("check-urgent")
+	if err == nil && checks && r.checksNoService() && !cmd.IsSet("table") {
 		return r.unread.err()
 	}
 	if unread := r.unread.err(); unread != nil {

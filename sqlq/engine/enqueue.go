@@ -55,13 +55,19 @@ func newReturning(l *Layout) (all *returning, err error) {
 	return all, err
 }
 
-// identifyRow gives a row an id if the database would generate one that it cannot report.
-func identifyRow(l *Layout, v *schema.Values) {
+// hidesIDs reports whether the database generates ids that it cannot report.
+func hidesIDs(l *Layout) bool {
 	c := l.Column(RoleID)
-	if d, ok := schema.DialectOf(l).(schema.IDReturner); !ok || v.ID != nil || c.ReadOnly || c.Kind == KindInteger || d.ReturnsID(c) {
+	d, ok := schema.DialectOf(l).(schema.IDReturner)
+	return ok && !c.ReadOnly && c.Kind != KindInteger && !d.ReturnsID(c)
+}
+
+// identifyRow gives a row an id if the database would hide it.
+func identifyRow(l *Layout, v *schema.Values) {
+	if v.ID != nil || !hidesIDs(l) {
 		return
 	}
-	if id, err := c.NewID(); err == nil && l.Misfit(RoleID, id) == nil {
+	if id, err := l.Column(RoleID).NewID(); err == nil && l.Misfit(RoleID, id) == nil {
 		v.ID = id
 	}
 }

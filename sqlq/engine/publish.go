@@ -110,6 +110,9 @@ func (q *Queue) insert(ctx context.Context, db Execer, msgs []settle.Message, re
 	if err != nil {
 		return err
 	}
+	if schema.OnlyReports(ctx, receipts) && hidesIDs(in.layout) {
+		receipts = nil // the rows keep the column's default
+	}
 	msgs, err = in.layout.AdoptPlainKeys(consume.StatementContext(ctx, q.db), db, msgs, func(m *settle.Message, key string) (string, string) {
 		return cmp.Or(m.To, q.table.GroupValue), key
 	})

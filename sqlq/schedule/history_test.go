@@ -205,6 +205,16 @@ func TestHistory_OfOtherTargets(t *testing.T) {
 	assert.Equal(t, 1, extended.calls)
 }
 
+func TestHistory_KeepsTheDefaultOfAnIDThatMySQLCannotReport(t *testing.T) {
+	t.Parallel()
+	d := deploy(t, open(t, sqltest.MySQL, sqltest.NewDatabase(t, sqltest.MySQL)))
+	db := d.db.Database()
+	sqltest.Exec(t, db, "ALTER TABLE jobs MODIFY id VARCHAR(64) NOT NULL DEFAULT (CONCAT('job_', UUID()))")
+	d.runFor(3, d.service("a", Every(time.Minute), engine.NewQueue(db, d.jobs.Table())))
+	assert.Equal(t, 2, sqltest.One[int](t, db, "SELECT count(*) FROM jobs WHERE id LIKE 'job%'"))
+	assert.Empty(t, d.stored("a").Runs)
+}
+
 func TestHistory_NeedsNoDeletePrivilege(t *testing.T) {
 	t.Parallel()
 	d, limited := deployWithRole(t, "SELECT, INSERT")

@@ -55,15 +55,13 @@ func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[strin
 	if p.servedBy(known, now) {
 		return nil
 	}
-	msgs, err := p.messages([]time.Time{now})
-	if err != nil {
+	changes := []change{{id, known, now}}
+	if p.hasDueInstant(rows, now) { // that instant is the run at start
+		_, err := r.publish(ctx, p, p.To, changes, nil)
 		return err
 	}
-	changes := []change{{id, known, now}}
-	if p.hasDueInstant(rows, now) { // that instant is the run at start, but its key may be taken
-		if _, err = r.publish(ctx, p, p.To, changes, nil); err == nil {
-			r.retryHolder(ctx, p, msgs[0])
-		}
+	msgs, err := p.messages([]time.Time{now})
+	if err != nil {
 		return err
 	}
 	if ctx, err = r.scheduled(ctx, p, "start after "+string(known)); err != nil {
@@ -90,11 +88,7 @@ func (r *runner) publishStartJob(ctx context.Context, p *entryState, changes []c
 	to := startTarget{p.To}
 	if m.Unique != (settle.Unique{}) || m.Expires != 0 { // a key that is held until the job ends excludes Expires
 		// A duplicate needs no warning: a unique key is how an entry limits its runs at start.
-		result, err := r.publish(ctx, p, to, changes, []settle.Message{m})
-		if err == nil && result.skipped > 0 {
-			r.retryHolder(ctx, p, m)
-		}
-		return result, err
+		return r.publish(ctx, p, to, changes, []settle.Message{m})
 	}
 	keyed := m
 	keyed.Unique.Key = "schedule-start-" + digest(r.table.Ref()+escape(p.Name))

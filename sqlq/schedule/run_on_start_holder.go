@@ -8,8 +8,9 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// This file deals with the job that holds the unique key of a run at start. If that job waits for a retry, it
-// becomes due, because the process that starts may have the fix. It keeps its attempts and crashes.
+// This file deals with the job that holds the key that the scheduler gives a run at start. If that job
+// waits for a retry, it becomes due, because the process that starts may have the fix. It keeps its
+// attempts and crashes.
 
 // holderState is what has become of the job that holds a key.
 type holderState int
@@ -24,7 +25,7 @@ const (
 // start is already committed.
 func (r *runner) retryHolder(ctx context.Context, p *entryState, m settle.Message) holderState {
 	queue, ok := queueOf(p.To, m)
-	if !ok || m.Unique.Key == "" || m.Unique.For > 0 {
+	if !ok {
 		return holderLeft
 	}
 	holder, err := queue.GetUnique(ctx, m.Unique.Key)

@@ -46,8 +46,7 @@ func TestRunOnStart_MakesAWaitingRetryDue(t *testing.T) {
 		}{
 			"retry":                {recorded, nil, []settle.Outcome{failing}, time.Hour, sqlq.StateReady},
 			"retry after a sleep":  {recorded, nil, []settle.Outcome{sleeping, failing}, time.Hour, sqlq.StateReady},
-			"own key":              {recorded, []job.Option{job.Unique("all")}, []settle.Outcome{failing}, time.Hour, sqlq.StateReady},
-			"own key, due instant": {recorded, []job.Option{job.Unique("all")}, []settle.Outcome{failing}, 24 * time.Hour, sqlq.StateReady},
+			"own key":              {recorded, []job.Option{job.Unique("all")}, []settle.Outcome{failing}, time.Hour, sqlq.StateDelayed},
 			"retry without record": {d.jobs, nil, []settle.Outcome{failing}, time.Hour, sqlq.StateReady},
 			"same deploy":          {recorded, nil, []settle.Outcome{failing}, time.Second, sqlq.StateDelayed},
 			"sleep":                {recorded, nil, []settle.Outcome{sleeping}, time.Hour, sqlq.StateDelayed},

@@ -41,3 +41,12 @@ func TakeReceipts(ctx context.Context, queue string, n int) []sqlq.Receipt {
 	}
 	return report.Receipts
 }
+
+// OnlyReports reports whether receipts came from [TakeReceipts]. Filling those must not change the rows.
+func OnlyReports(ctx context.Context, receipts []sqlq.Receipt) bool {
+	if len(receipts) == 0 {
+		return false
+	}
+	report, ok := ctx.Value(reportKey{}).(*PublishReport)
+	return ok && len(report.Receipts) > 0 && &report.Receipts[0] == &receipts[0]
+}
