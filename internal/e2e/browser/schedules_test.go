@@ -23,14 +23,14 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// openTenantSchedules returns the Schedules page of a service with 300 queues and eight schedules for each. The
+// openTenantSchedules returns the Schedules page of a service with many queues and eight schedules for each. The
 // invoices of the first tenants have run several times.
-func openTenantSchedules(t *testing.T) (url string) {
-	const tenants, active, runs = 300, 6, 5
-	db, err := sqlite.Open(filepath.Join(t.TempDir(), "app.db"), sqlite.Options{})
+func openTenantSchedules(t *testing.T, tenants int) (url string) {
+	const active, runs = 6, 5
+	db, err := sqlite.Open(filepath.Join(t.TempDir(), "app.db"), sqlite.Options{BusyTimeout: timeout})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, db.Close()) })
-	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
+	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler), StartTimeout: timeout}
 	scheduler := &schedule.Scheduler{DB: db, Logger: rt.Logger}
 	when := schedule.Cron(fmt.Sprintf("30 6 * * %d", time.Now().AddDate(0, 0, 3).Weekday()), "Europe/Berlin") // not during the test
 	handled := make(chan struct{}, active*(runs+1))
@@ -103,16 +103,17 @@ func keepScreenshot(tab *tab, name string) {
 	}
 }
 
-func TestSchedules_Of300QueuesStayShortAndFitAPhone(t *testing.T) {
+func TestSchedules_OfManyQueuesStayShortAndFitAPhone(t *testing.T) {
 	tab := newTab(t)
-	url := openTenantSchedules(t)
+	url := openTenantSchedules(t, tenantCount())
+	total := map[int]string{20: "161", 300: "2,401"}[tenantCount()]
 	for _, screen := range []struct {
 		scheme        string
 		width, height int64
 	}{{"dark", 360, 5500}, {"light", 900, 2500}, {"light", 1200, 2000}} {
 		tab.emulate(screen.scheme, screen.width)
 		tab.do(chromedp.Navigate(url))
-		tab.awaitText(".tabs", "All 2,401 Overdue 1 Failed 2 Unfinished 1 Succeeded 3")
+		tab.awaitText(".tabs", "All "+total+" Overdue 1 Failed 2 Unfinished 1 Succeeded 3")
 		tab.awaitText("tbody tr", "retired")
 		keepScreenshot(tab, fmt.Sprint("all-", screen.width))
 		assert.LessOrEqual(t, evaluate(tab, chromedp.Evaluate[int64](`document.documentElement.scrollWidth`)), screen.width)

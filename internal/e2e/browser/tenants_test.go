@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
@@ -25,22 +26,31 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// openTenants serves 300 queues of one table, and consumes the first 30. Each has three scheduled jobs,
+// tenantCount returns the number of queues for the tests of many queues. The UI limits its reads in real time,
+// so only the long suite has hundreds.
+func tenantCount() int {
+	if services.All() {
+		return 300
+	}
+	return 20
+}
+
+// openTenants serves n queues of one table, and consumes the first tenth. Each has three scheduled jobs,
 // and a dead letter if it is consumed, or else ready jobs. The path /support/ shows only progress.
-func openTenants(t *testing.T) (url string) {
+func openTenants(t *testing.T, n int) (url string) {
 	t.Helper()
 	ctx := t.Context()
 	quiet := slog.New(slog.DiscardHandler)
-	db, err := sqlite.Open(filepath.Join(t.TempDir(), "app.db"), sqlite.Options{})
+	db, err := sqlite.Open(filepath.Join(t.TempDir(), "app.db"), sqlite.Options{BusyTimeout: timeout})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, db.Close()) })
 	table := db.Queue(sqlq.Jobs("jobs", "default"))
 	ctl := control.New(db, control.Options{Logger: quiet})
 	require.NoError(t, errors.Join(table.CreateTable(ctx), ctl.CreateTable(ctx)))
-	rt := &settle.Runtime{Logger: quiet, Control: ctl}
+	rt := &settle.Runtime{Logger: quiet, Control: ctl, StartTimeout: timeout}
 	samples := emails()
 	var jobs []settle.Message
-	for i := range 300 {
+	for i := range n {
 		name := fmt.Sprintf("tenant-%03d", i)
 		add := func(to string, delay time.Duration) {
 			m := samples[len(jobs)%len(samples)]
@@ -48,16 +58,16 @@ func openTenants(t *testing.T) (url string) {
 			m.Delay = delay
 			jobs = append(jobs, m)
 		}
-		for n := range 3 {
-			add(name, time.Duration(2+n*30)*time.Hour)
+		for j := range 3 {
+			add(name, time.Duration(2+j*30)*time.Hour)
 		}
 		add(name, 0)
-		if i < 30 {
+		if i < n/10 {
 			rt.Handle(db.Queue(sqlq.Jobs("jobs", name)), func(_ context.Context, d *settle.Delivery) settle.Outcome {
 				return settle.DeadLetter(errors.New("smtp: 550 no such user " + d.Key))
 			}, settle.JobOptions(1, name+".dead"))
 		}
-		if i == 299 {
+		if i == n-1 {
 			for range 5 {
 				add(name, 0)
 			}
@@ -76,7 +86,7 @@ func openTenants(t *testing.T) (url string) {
 	t.Cleanup(func() { assert.NoError(t, <-done) })
 	require.Eventually(t, func() bool {
 		page, err := table.TableJobs().Page(ctx, deadLetters, "", 50, 1)
-		return err == nil && len(page.Jobs) == 30
+		return err == nil && len(page.Jobs) == n/10
 	}, timeout, 100*time.Millisecond)
 	return server.URL
 }
@@ -86,7 +96,7 @@ var deadLetters = tablejobs.Filter{JobFilter: sqlq.JobFilter{State: sqlq.JobDead
 // inspect checks the current page, and saves a screenshot if SETTLE_PAGE_SHOTS names a directory.
 func (tab *tab) inspect(name string) {
 	tab.t.Helper()
-	tab.run(`document.querySelector(".renew input")?.click()`) // refreshing 300 queues would slow the checks down
+	tab.run(`document.querySelector(".renew input")?.click()`) // refreshing many queues would slow the checks down
 	assert.Empty(tab.t, evaluate(tab, chromedp.Evaluate[[]string](overflowing)), "content of %s is cut off", name)
 	tab.checkAccessibility()
 	if folder := os.Getenv("SETTLE_PAGE_SHOTS"); folder != "" {
@@ -95,7 +105,10 @@ func (tab *tab) inspect(name string) {
 }
 
 func TestManyQueues_PagesStayShortAndUsable(t *testing.T) {
-	url := openTenants(t)
+	n := tenantCount()
+	ready := n - n/10 + 5
+	last := fmt.Sprintf("tenant-%03d", n-1)
+	url := openTenants(t, n)
 	tab := newTab(t)
 	const allJobs = `.top nav a[href*="table"]`
 	for _, screen := range []struct {
@@ -104,26 +117,26 @@ func TestManyQueues_PagesStayShortAndUsable(t *testing.T) {
 	}{{"desktop", "light", 1200, 2500}, {"phone", "dark", 360, 5000}} {
 		tab.emulate(screen.scheme, screen.width)
 		tab.do(chromedp.Navigate(url))
-		tab.awaitText(".paging", "Queues 1 to 10 of 300")
+		tab.awaitText(".paging", fmt.Sprint("Queues 1 to 10 of ", n))
 		assert.Less(t, evaluate(tab, chromedp.Evaluate[int64](`document.documentElement.scrollHeight`)), screen.height)
 		tab.inspect("overview-" + screen.name)
 
 		tab.run(`document.querySelector("[name=sort]").value = "ready"`)
-		tab.do(chromedp.SendKeys(`input[name="name"]`, "-29"), chromedp.Click(`.filters [type="submit"]`))
-		tab.awaitText(".queues tbody tr", "tenant-299")
+		tab.do(chromedp.SendKeys(`input[name="name"]`, last[:len(last)-1]), chromedp.Click(`.filters [type="submit"]`))
+		tab.awaitText(".queues tbody tr", last)
 		tab.inspect("overview-sorted-" + screen.name)
 
 		tab.do(chromedp.Click(allJobs))
-		tab.awaitText(".tabs", "Ready 275 Scheduled 900 Retrying 0 Running 0 Completed 0 Dead 30")
+		tab.awaitText(".tabs", fmt.Sprintf("Ready %d Scheduled %d Retrying 0 Running 0 Completed 0 Dead %d", ready, 3*n, n/10))
 		tab.inspect("all-jobs-" + screen.name)
 
 		tab.do(chromedp.Click(`.tabs a[href*="scheduled"]`))
 		tab.awaitText("h1", "Scheduled jobs")
 		tab.run(fmt.Sprintf(`document.querySelector("[name=until]").value = %q`, time.Now().UTC().Add(12*time.Hour).Format("2006-01-02T15:04")))
 		tab.do(chromedp.Click(`.filters [type="submit"]`))
-		tab.awaitText(".tabs", "Scheduled 300")
+		tab.awaitText(".tabs", fmt.Sprint("Scheduled ", n))
 		tab.do(chromedp.Click(`input[name="all"]`), chromedp.Click(`button[value="cancel"]`))
-		tab.awaitText("h1", "Cancel 300 scheduled jobs in 300 queues?")
+		tab.awaitText("h1", fmt.Sprintf("Cancel %d scheduled jobs in %[1]d queues?", n))
 		tab.inspect("confirm-" + screen.name)
 
 		tab.do(chromedp.Navigate(url + "/support/?source=table+jobs&state=dead"))
@@ -139,5 +152,5 @@ func TestManyQueues_PagesStayShortAndUsable(t *testing.T) {
 	tab.awaitText("h1", "Cancel 2 ready jobs in 2 queues?")
 	tab.do(chromedp.Click("button.primary"))
 	tab.awaitText(".report", "2 jobs cancelled")
-	tab.awaitText(".tabs", "Ready 273")
+	tab.awaitText(".tabs", fmt.Sprint("Ready ", ready-2))
 }
