@@ -67,6 +67,7 @@ func TestFloor_NextRowOfKeyIsClaimedPromptly(t *testing.T) {
 				done := make(chan struct{})
 				stop := sqltest.Serve(t, func(rt *settle.Runtime) {
 					rt.Handle(q, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+						time.Sleep(5 * time.Millisecond) // on a clock that stands still, no periodic scan would follow a failed claim
 						if string(d.Body) == "other" {
 							passed.Add(1)
 						} else if left.Add(-1) == 0 {
