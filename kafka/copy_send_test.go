@@ -54,7 +54,9 @@ func (f *topicFault) edit(response kmsg.Response) {
 		code := map[string]*kerr.Error{"leaderless": kerr.NotLeaderForPartition, "full": kerr.NotEnoughReplicasAfterAppend}[f.kind]
 		for _, t := range r.Topics {
 			if _, affected := f.ids.Load(t.TopicID); affected && code != nil && f.active.Load() {
-				t.Partitions[0].ErrorCode = code.Code
+				for i := range t.Partitions {
+					t.Partitions[i].ErrorCode = code.Code
+				}
 				f.rejected.Store(true)
 			}
 		}
