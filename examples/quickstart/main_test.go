@@ -126,7 +126,7 @@ func TestUI_RedrivesDeadLetter(t *testing.T) {
 		require.NoError(t, err)
 		return html.UnescapeString(string(text))
 	}
-	letters := regexp.MustCompile(`<dd><a href="([^"]*webhooks[^"]*)"`).FindStringSubmatch(view(http.Get(address)))
+	letters := regexp.MustCompile(`<a href="([^"]*)">\w+<span class="unseen"> dead in [^<]*webhooks`).FindStringSubmatch(view(http.Get(address)))
 	require.NotEmpty(t, letters)
 	view(http.PostForm(address+letters[1], url.Values{"do": {"send back"}}))
 	assert.Eventually(t, func() bool {
