@@ -3,6 +3,7 @@ package schedule
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -148,7 +149,7 @@ func (s *Scheduler) Forget(ctx context.Context, name string) error {
 	}
 	err = r.deleteUnder(ctx, targetRows(name)) // a scheduler that still has the entry inserts its row again
 	if err == nil && deleted == named {        // otherwise the entry continues with other times
-		err = r.deleteUnder(ctx, runRows(name))
+		err = errors.Join(r.deleteUnder(ctx, runRows(name)), r.deleteUnder(ctx, seedRow(name)))
 	}
 	return r.table.Explain(fmt.Sprintf("deleting the targets and runs of %q", name), err)
 }

@@ -7,59 +7,59 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/brokerjobs"
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/sqlq/internal/consume"
 )
 
 // This file names the runs that go to a broker. A broker cannot roll back, so each failed try may leave a
 // copy. The name gives all copies one ID, whichever process publishes them.
 
-// identityRow is the id of the row whose time distinguishes the table from those of other services. No
-// release takes it for a row of an entry.
-const identityRow = startPrefix + `\id`
+// seedPrefix begins the id of an entry's seed row, whose random time is part of the names of its next runs.
+// The transaction that publishes them replaces the seed. A run that an operator repeats thus gets a new name,
+// and so does the same instant in the table of another service. Earlier releases treat the row as a start row.
+const seedPrefix = startPrefix + `\seed `
 
-var identityTask = outage.Task{Name: "storing the identity of the schedule table", Effect: "the copies of a run on a broker get different IDs"}
+var seedTask = outage.Task{Name: "storing the seed of a schedule's IDs", Effect: "the copies of a run on a broker get different IDs"}
+
+func seedRow(name string) string { return seedPrefix + digest(escape(name)) }
+
+// nameInstants returns the context with which an entry publishes some instants, and the change that replaces
+// its seed. The runs get no names if the database rejects the seed row.
+func (r *runner) nameInstants(ctx context.Context, p *entryState, rows map[string]stamp, instants []time.Time) (context.Context, []change, error) {
+	if _, onBroker := p.To.(brokerjobs.Source); !onBroker || len(instants) == 0 {
+		return r.scheduled(ctx, p), nil, nil
+	}
+	id := seedRow(p.Name)
+	seed := rows[id]
+	if seed == "" {
+		var err error
+		seed, err = r.ensureRow(ctx, id, randomPast())
+		if err != nil && (ctx.Err() != nil || r.table.DB.Unavailable(err)) {
+			return nil, nil, err
+		}
+		r.seedCheck.Record(ctx, r.Logger, seedTask, err)
+		if err != nil {
+			return r.scheduled(ctx, p), nil, nil
+		}
+	}
+	runs := make([]string, len(instants))
+	for i, at := range instants {
+		runs[i] = formatTime(at) + " with " + string(seed)
+	}
+	return r.scheduled(ctx, p, runs...), []change{{id, seed, randomPast()}}, nil
+}
 
 // scheduled returns the context with which an entry publishes some runs. Each element of runs distinguishes
-// one of them from the entry's other runs. The runs get no names if the database rejects the identity row.
-func (r *runner) scheduled(ctx context.Context, p *entryState, runs ...string) (context.Context, error) {
-	if _, onBroker := p.To.(brokerjobs.Source); !onBroker || len(runs) == 0 {
-		return brokerjobs.Scheduled(ctx), nil
-	}
-	identity, err := r.tableIdentity(ctx)
-	if err != nil && (ctx.Err() != nil || r.table.DB.Unavailable(err)) {
-		return nil, err
-	}
-	r.identityCheck.Record(ctx, r.Logger, identityTask, err)
-	if err != nil {
-		return brokerjobs.Scheduled(ctx), nil
+// one of them from the entry's other runs.
+func (r *runner) scheduled(ctx context.Context, p *entryState, runs ...string) context.Context {
+	if _, onBroker := p.To.(brokerjobs.Source); !onBroker {
+		return brokerjobs.Scheduled(ctx)
 	}
 	named := make([]brokerjobs.Run, len(runs))
 	for i, run := range runs {
-		named[i] = brokerjobs.Run{Target: p.To, Name: fmt.Sprintf("%s %q %q %s", identity, r.Table, escape(p.Name), run)}
+		named[i] = brokerjobs.Run{Target: p.To, Name: fmt.Sprintf("%q %q %s", r.Table, escape(p.Name), run)}
 	}
-	return brokerjobs.Scheduled(ctx, named...), nil
-}
-
-// tableIdentity returns the time in the identity row, and inserts that row if it is missing.
-func (r *runner) tableIdentity(ctx context.Context) (stamp, error) {
-	if known := r.identity.Load(); known != nil {
-		return *known, nil
-	}
-	reading, end := consume.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, 0)
-	rows, err := r.allRows(reading)
-	end()
-	identity := rows[identityRow]
-	if err == nil && identity == "" {
-		identity, err = r.ensureRow(ctx, identityRow, randomPast())
-	}
-	if err != nil {
-		return "", err
-	}
-	r.identity.Store(&identity)
-	return identity, nil
+	return brokerjobs.Scheduled(ctx, named...)
 }
 
 // ensureRow inserts a row unless it exists, and returns its time.

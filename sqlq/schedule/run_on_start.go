@@ -64,9 +64,7 @@ func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[strin
 	if err != nil {
 		return err
 	}
-	if ctx, err = r.scheduled(ctx, p, "start after "+string(known)); err != nil {
-		return err
-	}
+	ctx = r.scheduled(ctx, p, "start after "+string(known))
 	result, err := r.publishStartJob(ctx, p, changes, msgs[0])
 	if errors.Is(err, errJobCrashed) {
 		r.logSkippedStart(ctx, p, errJobCrashed.Error())

@@ -43,9 +43,8 @@ type runner struct {
 	report     func(error)    // see [settle.Service]
 	weak       []error        // the warnings of the start-up checks
 	readiness
-	identity atomic.Pointer[stamp] // see tableIdentity; nil until it is known
 
-	rivalCheck, insertCheck, identityCheck, recordCheck outage.Check
+	rivalCheck, insertCheck, seedCheck, recordCheck outage.Check
 
 	warnedOfIDs sync.Once
 }
@@ -355,14 +354,12 @@ func (r *runner) advanceFrom(ctx context.Context, p *entryState, rows map[string
 		slots = slots[:len(msgs)]
 		until = slots[len(slots)-1] // the next poll starts with the instant that failed
 	}
-	instants := make([]string, len(slots))
-	for i, at := range slots {
-		instants[i] = formatTime(at)
-	}
-	if ctx, err = r.scheduled(ctx, p, instants...); err != nil {
+	ctx, reseed, err := r.nameInstants(ctx, p, rows, slots)
+	if err != nil {
 		return next, err
 	}
-	result, err := r.publish(ctx, p, p.To, p.changes(change{p.id, known, until}, slots, siblings), msgs)
+	changes := append(p.changes(change{p.id, known, until}, slots, siblings), reseed...) // every scheduler locks the seed last
+	result, err := r.publish(ctx, p, p.To, changes, msgs)
 	switch {
 	case isOvertaken(err):
 		return next, err

@@ -44,7 +44,7 @@ func (s stamp) time() (time.Time, error) {
 	return at, err
 }
 
-// lastTimes is like allRows without the start, target and run rows, which describe no entry.
+// lastTimes is like allRows without the start, seed, target and run rows, which describe no entry.
 func (r *runner) lastTimes(ctx context.Context) (map[string]stamp, error) {
 	rows, err := r.allRows(ctx)
 	maps.DeleteFunc(rows, func(id string, _ stamp) bool { return strings.HasPrefix(id, startPrefix) })

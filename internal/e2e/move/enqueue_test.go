@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/rabbit"
 	"github.com/settlemq/settle/sqlq/outbox"
@@ -187,6 +189,23 @@ func TestSchedule_GivesTheCopiesOfARunOneID(t *testing.T) {
 			return len(ids) >= 6
 		})
 	})
+}
+
+// An inbox must not skip a run that an operator repeats, however often.
+func TestSchedule_GivesARepeatedRunANewID(t *testing.T) {
+	t.Parallel()
+	q := prepared(t, "RabbitMQ")
+	seen := bodiesAndIDs(t, q)
+	db := openSQLite(t)
+	entry := schedule.Entry{When: instantOnce{time.Date(2021, 1, 1, 0, 0, 0, 0, time.UTC)}, To: q}
+	for runs := 1; runs <= 3; runs++ {
+		scheduleDue(t, db, entry, "run") // its first poll sees the operator's change
+		await(t, "the commit", func() bool {
+			return sqltest.One[string](t, db.Database(), "SELECT substr(last_at, 1, 4) FROM schedules WHERE entry = 'sales: once'") != "2020"
+		})
+		await(t, "a new ID", func() bool { return len(slices.Compact(slices.Sorted(slices.Values(seen.after("run="))))) >= runs })
+		sqltest.Exec(t, db.Database(), "UPDATE schedules SET last_at = '2020-01-01T00:00:00Z' WHERE entry = 'sales: once'")
+	}
 }
 
 func TestJobs_GivesAMessageAnIDAfterTheMiddleware(t *testing.T) {
