@@ -12,7 +12,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/internal/sqlcall"
 )
 
 // ErrNoLimit reports that the limit to remove does not exist.
@@ -118,6 +118,9 @@ func isInvalidRow(err error) bool { return errors.As(err, new(invalidRowError)) 
 // maxConflicts bounds the tries of an update, in case a trigger or policy discards it.
 const maxConflicts = 100
 
+// errSeemsUnchanged reports an edit that changes nothing in a row that may be outdated.
+var errSeemsUnchanged = fmt.Errorf("control: cannot tell whether the change is needed: %w; connect to the primary", sqlcall.ErrReplica)
+
 // update applies edit to the state of a queue. It repeats edit if another process was faster.
 func (c *Control) update(ctx context.Context, queue string, edit func(*queueState) error) error {
 	switch {
@@ -128,7 +131,7 @@ func (c *Control) update(ctx context.Context, queue string, edit func(*queueStat
 	}
 	id := digest(queue)
 	for try := 1; try <= maxConflicts; try++ {
-		snap, err := c.store.readOn(ctx, consume.Primary(c.store.DB), queuesParent, id) // an old row may seem to need no edit
+		snap, lagging, err := c.store.readLatest(ctx, queuesParent, id)
 		if err != nil {
 			return err
 		}
@@ -146,6 +149,9 @@ func (c *Control) update(ctx context.Context, queue string, edit func(*queueStat
 		}
 		if !state.Known && !state.Paused && len(state.Limits)+len(state.Defaults) == 0 { // forget a misspelled name
 			encoded = nil
+		}
+		if string(encoded) == was.state && lagging {
+			return errSeemsUnchanged
 		}
 		if string(encoded) == was.state {
 			return nil
@@ -234,7 +240,7 @@ func (c *Control) setLimit(ctx context.Context, queue string, l Limit, isDefault
 	if setting, reason, fix := l.invalid(); reason != "" {
 		return &settle.ConfigError{Source: source, Setting: setting, Reason: reason, Fix: fix}
 	}
-	return c.change(ctx, queue, func(q *queueState) error {
+	err := c.change(ctx, queue, func(q *queueState) error {
 		stored := storedLimit{By: text(l.By), Key: text(l.Key), Concurrency: l.Concurrency, Rate: l.Rate, Burst: l.Burst}
 		switch i, found := q.find(l.By, l.Key); {
 		case isDefault && !q.adopt(stored):
@@ -247,6 +253,11 @@ func (c *Control) setLimit(ctx context.Context, queue string, l Limit, isDefault
 		}
 		return nil
 	})
+	if errors.Is(err, errSeemsUnchanged) { // a process with only a replica may set its limits at each start
+		c.logger.Warn("control: limit confirmed only by a replica", "queue", queue, "hint", "to change a limit, connect to the primary")
+		return nil
+	}
+	return err
 }
 
 // RemoveLimit removes the queue's limit with the given By and Key. It returns [ErrNoLimit] if there

@@ -93,7 +93,7 @@ func (c *Control) registerTogether(ctx context.Context, batch []*registration) e
 
 // readAll gives each registration the current rows.
 func (c *Control) readAll(ctx context.Context, batch []*registration) error {
-	snap, err := c.store.readLatest(ctx, queuesParent)
+	snap, _, err := c.store.readLatest(ctx, queuesParent)
 	if err != nil {
 		return err
 	}

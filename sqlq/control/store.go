@@ -154,13 +154,14 @@ func (s *store) readOn(ctx context.Context, ex driver.Execer, parent string, ids
 	return snap, err
 }
 
-// readLatest is like read, but sees every commit. A consumer that only obeys pauses may have just a replica.
-func (s *store) readLatest(ctx context.Context, parent string) (snapshot, error) {
-	snap, err := s.readOn(ctx, consume.Primary(s.DB), parent)
-	if errors.Is(err, sqlcall.ErrReplica) {
-		return s.readOn(ctx, s.DB.DB, parent)
+// readLatest is like read, but sees every commit unless it sets lagging. A consumer that only obeys pauses
+// may have just a replica.
+func (s *store) readLatest(ctx context.Context, parent string, ids ...string) (snap snapshot, lagging bool, err error) {
+	snap, err = s.readOn(ctx, consume.PrimaryIfAny(s.DB), parent, ids...)
+	if lagging = errors.Is(err, sqlcall.ErrReplica); lagging {
+		snap, err = s.readOn(ctx, s.DB.DB, parent, ids...)
 	}
-	return snap, err
+	return snap, lagging, err
 }
 
 // newRevision is random, so that a row that was deleted and inserted again has a new one.

@@ -19,6 +19,9 @@ func (dialect) ReplicaCheck() string {
 	return "SELECT CONCAT(@@read_only) NOT IN ('0', 'OFF') OR CONCAT(@@innodb_read_only) NOT IN ('0', 'OFF')"
 }
 
+// PrimaryCheck is like ReplicaCheck. It locks nothing, but proxies take it for a write.
+func (d dialect) PrimaryCheck() string { return d.ReplicaCheck() + " FOR UPDATE" }
+
 // ReplicaFix names the settings that keep reads on the primary.
 func (dialect) ReplicaFix() string {
 	return "route all statements to the primary: in ProxySQL, add a query rule for this user with the writer's hostgroup; in MaxScale, use readconnroute with router_options=master"

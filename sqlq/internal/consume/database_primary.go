@@ -28,13 +28,27 @@ type replicator interface {
 	ReplicaFix() string
 }
 
+// primaryAsker is a replicator whose pool reconnects when OnPrimary fails, because that suggests a failover.
+type primaryAsker interface {
+	// PrimaryCheck is like ReplicaCheck, but a proxy sends the query to the primary.
+	PrimaryCheck() string
+}
+
 // Primary returns an Execer whose reads see every commit. If one reaches a replica anyway, its error
 // matches [sqlcall.ErrReplica].
 func Primary(db *Database) driver.Execer {
 	if d, ok := db.Dialect.(replicator); ok {
-		return primary{db.DB, d}
+		return primary{Execer: db.DB, dialect: d}
 	}
 	return db.DB
+}
+
+// PrimaryIfAny is like [Primary] for a caller that may have only a replica, whose connections must stay open.
+func PrimaryIfAny(db *Database) driver.Execer {
+	if d, ok := db.Dialect.(primaryAsker); ok {
+		return primary{Execer: db.DB, dialect: db.Dialect.(replicator), check: d.PrimaryCheck()}
+	}
+	return Primary(db)
 }
 
 // Reader returns the Execer for frequent reads that are safe on a replica, but would delay work or
@@ -53,7 +67,7 @@ func Confirm[T any](db *Database, missing error, read func(driver.Execer) (T, er
 	if _, replicates := db.Dialect.(replicator); !replicates || !errors.Is(err, missing) {
 		return found, err
 	}
-	confirmed, failed := read(Primary(db))
+	confirmed, failed := read(PrimaryIfAny(db))
 	if errors.Is(failed, sqlcall.ErrReplica) {
 		return found, fmt.Errorf("%w, but %w", err, sqlcall.ErrReplica)
 	}
@@ -63,9 +77,19 @@ func Confirm[T any](db *Database, missing error, read func(driver.Execer) (T, er
 type primary struct {
 	driver.Execer
 	dialect replicator
+	check   string // a PrimaryCheck that precedes each call, or empty
 }
 
 func (p primary) Batch(ctx context.Context, reads []driver.Step) error {
+	if p.check != "" {
+		var replica bool
+		if _, err := driver.QueryOne(ctx, p.Execer, p.check, nil, &replica); err != nil {
+			return err
+		}
+		if replica {
+			return sqlcall.ErrReplica
+		}
+	}
 	err := p.Execer.Batch(ctx, p.dialect.OnPrimary(reads))
 	if p.dialect.ReadOnly(err) {
 		return fmt.Errorf("%w: %w", sqlcall.ErrReplica, err)
@@ -76,7 +100,7 @@ func (p primary) Batch(ctx context.Context, reads []driver.Step) error {
 	return err
 }
 
-// Query needs one round trip, like Batch. It suspends that call while the caller reads the rows.
+// Query needs no more round trips than Batch. It suspends that call while the caller reads the rows.
 func (p primary) Query(ctx context.Context, sql string, args ...any) (driver.Rows, error) {
 	r := new(suspendedRows)
 	next, resume := iter.Pull(func(yield func(driver.Rows) bool) {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"log/slog"
 	"strings"
@@ -144,6 +145,32 @@ func TestReplica_WarnsOnceOnMySQL(t *testing.T) {
 		})
 	}
 }
+
+// A pool reconnects after the server has rejected a write, so a reader must not try one.
+func TestReplica_LookUpStartsNoWriteOnMySQL(t *testing.T) {
+	for _, kind := range []string{sqltest.MySQL, sqltest.MariaDB} {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			db, err := mysql.Open(sqltest.NewDatabase(t, kind), mysql.Options{})
+			require.NoError(t, err)
+			t.Cleanup(func() { _ = db.Close() })
+			q := sqltest.Create(t, db.Database(), sqlq.Jobs("jobs", "main"))
+			_, err = q.Get(t.Context(), "1")
+			require.ErrorIs(t, err, sqlq.ErrNotFound)
+			assert.NotContains(t, err.Error(), "replica")
+
+			db.Database().DB = dropsWriters{readOnlyReads{db.Database().DB}}
+			_, err = q.Get(t.Context(), "1")
+			assert.ErrorIs(t, err, sqlq.ErrNotFound)
+			assert.ErrorContains(t, err, "replica")
+		})
+	}
+}
+
+// dropsWriters fails a transaction as the driver does on a read-only server, with rejectReadOnly.
+type dropsWriters struct{ engine.DB }
+
+func (dropsWriters) Batch(context.Context, []engine.Step) error { return driver.ErrBadConn }
 
 // onStandby sends every transaction that needs the primary to a standby, as PgCat can.
 type onStandby struct {

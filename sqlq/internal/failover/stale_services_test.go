@@ -273,6 +273,9 @@ func TestControl_OnAReplicaIsObeyedButNotEdited(t *testing.T) {
 	db.Durable = onlyReplica{db.Durable}
 	reader := control.New(r, control.Options{Logger: sqltest.Quiet})
 	assert.Error(t, reader.Resume(t.Context(), control.NameOf(q)), "the replica may not have a pause yet")
+	limit := control.Limit{Concurrency: 2}
+	require.NoError(t, direct.SetDefaultLimit(t.Context(), control.NameOf(q), limit))
+	assert.NoError(t, reader.SetDefaultLimit(t.Context(), control.NameOf(q), limit), "the limit is already stored")
 	require.NoError(t, direct.Pause(t.Context(), control.NameOf(q)))
 	sub, _ = serve(reader)
 	require.Eventually(t, func() bool { return sub.Status().State == settle.StatePaused }, sqltest.Deadline, 10*time.Millisecond)
