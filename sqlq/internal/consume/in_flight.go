@@ -46,7 +46,7 @@ type tries struct {
 	fit      fit    // how much of a cause to store
 	waits    bool   // it may have blocked its last try, so it is settled alone
 	locked   bool   // another session held the row's lock at the last check
-	timeouts int    // how many tries have reached their time limit
+	timeouts int    // how many tries have reached their time limit, or alone their lock timeout
 	failed   int64  // settler.accepted plus one when the row first failed alone, or 0
 	accepted string // the cancellation request that was accepted
 	undone   bool   // the handler's transaction did not commit

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/admission"
+	"github.com/settlemq/settle/internal/backoff"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -70,13 +71,14 @@ func (s *core) asLease(ctx context.Context) context.Context {
 	return Line(s.queue.DB).As(ctx, admission.Call{Class: admission.Lease, Table: s.queue.Table.Name})
 }
 
-// admitWrite waits for the slot of a write of leased rows. claimTook is the duration of their claim, or 0.
-func (s *core) admitWrite(ctx context.Context, claimTook time.Duration) (_ context.Context, leave func()) {
-	return Line(s.queue.DB).Enter(ctx, admission.Call{Class: admission.Lease, Table: s.queue.Table.Name, LockTimeout: s.lockTimeout(claimTook)}, 0)
+// admitWrite waits for the slot of a write of leased rows.
+func (s *core) admitWrite(ctx context.Context, lockTimeout time.Duration) (_ context.Context, leave func()) {
+	return Line(s.queue.DB).Enter(ctx, admission.Call{Class: admission.Lease, Table: s.queue.Table.Name, LockTimeout: lockTimeout}, 0)
 }
 
-// lockTimeout returns how long such a write waits for a lock. On a slow server, it outlasts an ordinary
-// transaction: on MariaDB, each claim keeps the leased rows that it has passed locked until it commits.
+// lockTimeout returns how long such a write waits for a lock. claimTook is the duration of the rows' claim, or 0.
+// On a slow server, it outlasts an ordinary transaction: on MariaDB, each claim keeps the leased rows that it
+// has passed locked until it commits.
 func (s *core) lockTimeout(claimTook time.Duration) time.Duration {
 	const least, most = 250 * time.Millisecond, time.Second
 	usual := min(max(s.span/10, least), s.span/8, most)
@@ -90,7 +92,12 @@ func (s *core) writeLeased(ctx context.Context, rows []*row, timeouts int, write
 	if _, ok := s.queue.DB.Dialect.(schema.Server); !ok {
 		return false, write(ctx)
 	}
-	ctx, leave := s.admitWrite(ctx, rows[0].flight.Lease().Took)
+	lockTimeout := s.lockTimeout(rows[0].flight.Lease().Took)
+	_, limitsLocks := s.queue.DB.Dialect.(lockLimiter)
+	if limitsLocks && timeouts > 1 { // each try joins the end of a contended lock's queue
+		lockTimeout = backoff.Double(lockTimeout, s.span/3, timeouts-1)
+	}
+	ctx, leave := s.admitWrite(ctx, lockTimeout)
 	defer leave()
 	share := s.shareOf(rows...)
 	limit := share.limit(timeouts)
@@ -100,7 +107,6 @@ func (s *core) writeLeased(ctx context.Context, rows []*row, timeouts int, write
 	most := share.left * 2 / 3 // on a slow server too, a silent connection must leave time for another
 	err = s.withLimitUpTo(ctx, limit, most, write)
 	slow := 2*Line(s.queue.DB).Latency() > time.Second
-	_, limitsLocks := s.queue.DB.Dialect.(lockLimiter)
 	switch class := s.classify(err); {
 	case errors.Is(err, ErrWaited): // the report may be late, or the abandoned statement may hold the locks
 		return !slow, err

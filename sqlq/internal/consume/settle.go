@@ -130,7 +130,7 @@ func (s *settler) alone(ctx context.Context, until time.Duration) settleFunc {
 		_, err := s.write(ctx, todo, func(ctx context.Context) error { return s.settleOnce(ctx, todo) })
 		if j := todo[0]; len(todo) == 1 {
 			j.waits = s.classify(err).Waited
-			if s.timedOut(err) {
+			if errors.Is(err, ErrWaited) {
 				j.timeouts++
 			}
 		}

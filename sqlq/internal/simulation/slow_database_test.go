@@ -75,6 +75,28 @@ func TestSlowTrigger_DoesNotPreventSettlement(t *testing.T) {
 	})
 }
 
+// The trigger imitates a counter whose lock is granted only to those who wait for over a second.
+func TestContendedLock_DoesNotPreventSettlement(t *testing.T) {
+	d := newDatabase(t, lease)
+	fakeclock.Test(t, func(t *testing.T) {
+		db := wrap(t, d.newConfig(d.Start(t), fakeclock.Fault{})).Database()
+		holder, err := db.DB.Conn(t.Context())
+		require.NoError(t, err)
+		defer holder.Close()
+		sqltest.Exec(t, db, "CREATE TABLE counter AS SELECT 0 AS n")
+		_, err = holder.Exec(t.Context(), "SELECT pg_advisory_lock('counter'::regclass::oid::bigint)")
+		require.NoError(t, err)
+		assertSettlesDespite(t, db, 4*time.Second, `
+			CREATE FUNCTION count_job() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+				IF current_setting('lock_timeout')::interval BETWEEN '1ms' AND '1s' THEN
+					PERFORM pg_advisory_xact_lock('counter'::regclass::oid::bigint);
+				END IF;
+				RETURN OLD;
+			END $$;
+			CREATE TRIGGER count_job BEFORE DELETE ON slow FOR EACH ROW EXECUTE FUNCTION count_job()`)
+	})
+}
+
 // assertSettlesDespite checks that the first attempt of a message is acked, in a table with a trigger.
 func assertSettlesDespite(t *testing.T, db *engine.Database, lease time.Duration, trigger string) {
 	q := sqltest.Create(t, db, sqltest.In(sqlq.Standard("slow", queueName), sqlq.Lease{For: lease}))
