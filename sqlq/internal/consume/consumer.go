@@ -84,7 +84,7 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 		}
 		began := time.Now()
 		rows, err := s.claimAwake(ctx, most)
-		s.levels.sufficed.Store(time.Since(began) < slowScan+2*s.ServerLatency())
+		s.levels.sufficed.Store(time.Since(began) < slowScan)
 		s.activity.record(len(rows), most)
 		s.statistics.claimed.Add(int64(len(rows)))
 		if seen == pollUnannounced && len(rows) > 0 {
