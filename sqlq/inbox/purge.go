@@ -261,8 +261,13 @@ func (b *Box[T]) purge(ctx context.Context, t *layout, olderThan time.Duration, 
 		var ids []string
 		if tied {
 			query := fmt.Sprintf("SELECT %s %s ORDER BY %s", t.Q(schema.RoleKey), marks, t.Q(schema.RoleCreatedAt))
-			if ids, err = b.markIDs(ctx, b.db.Dialect.First(query, rows), args); err != nil {
+			ids, err = b.markIDs(ctx, b.db.Dialect.First(query, rows), args)
+			if err != nil && !b.db.Answered(err) {
 				return purged{}, err
+			}
+			if err != nil { // deleting by time needs no privilege on the id
+				consume.WarnOnce(b.db, t.Ref(), "inbox: purging all ids of one time together", "error", err, "hint", "grant SELECT on the whole table")
+				ids = nil
 			}
 		}
 		if len(ids) == 0 || slices.Contains(tried, ids[0]) { // only the time can move past marks that a trigger keeps

@@ -3,7 +3,9 @@ package inbox_test
 import (
 	"context"
 	"log/slog"
+	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -47,6 +49,36 @@ func TestPurge_WarnsOfFewSkippedMarks(t *testing.T) {
 		assert.EqualValues(t, 2, n)
 		assert.Contains(t, log.String(), "purge skipped protected ids")
 		assert.Contains(t, log.String(), "ids=1")
+	})
+}
+
+// hiddenIDs rejects the queries of a purge that select ids, as column privileges can.
+type hiddenIDs struct {
+	engine.DB
+	rejected *atomic.Bool
+}
+
+func (db hiddenIDs) Query(ctx context.Context, text string, args ...any) (engine.Rows, error) {
+	if regexp.MustCompile(`^SELECT .id. FROM`).MatchString(text) {
+		db.rejected.Store(true)
+		return db.DB.Query(ctx, "SELECT id FROM forbidden")
+	}
+	return db.DB.Query(ctx, text, args...)
+}
+
+func TestPurge_NeedsNoPrivilegeOnTheID(t *testing.T) {
+	t.Parallel()
+	everyKind(t, func(t *testing.T, db *database) {
+		b := db.newInbox(t, billing())
+		db.mark(t, b, ids(0, 50)...)
+		db.age(t)
+		db.exec(t, "UPDATE inbox SET handled_at = (SELECT oldest FROM (SELECT min(handled_at) AS oldest FROM inbox) AS t)")
+		var rejected atomic.Bool
+		db.DB = hiddenIDs{db.DB, &rejected}
+		n, err := b.Purge(t.Context(), time.Microsecond)
+		assert.NoError(t, err)
+		assert.EqualValues(t, 50, n)
+		assert.True(t, rejected.Load(), "the marks have one time, so the purge must have asked for ids")
 	})
 }
 
