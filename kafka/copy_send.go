@@ -87,8 +87,8 @@ func (c *consumer) sendCopies(copies []*pendingCopy) {
 		}
 	}
 	ctx := c.ctx
-	if copies[0].isRetry() && c.hasRanges() {
-		ctx = placed(ctx, byDelay)
+	if copies[0].isRetry() {
+		ctx = placed(ctx, c.retryPlacement())
 	}
 	errs := b.produce(ctx, records)
 	for i, p := range copies {

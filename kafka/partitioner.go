@@ -21,6 +21,8 @@ const (
 	byOrigin
 	// byDelay sends a retry copy to the partitions of its delay; see retry_ranges.go.
 	byDelay
+	// byDelayInterleaved is like byDelay, but the partitions of a delay are not adjacent.
+	byDelayInterleaved
 	// inTurn gives each record without a key the next partition. The default partitioner would send 64 KiB
 	// of jobs to one consumer.
 	inTurn
@@ -88,7 +90,7 @@ func (p *placingTopicPartitioner) RequiresConsistency(r *kgo.Record) bool {
 		if _, ok := originalPartition(r); ok {
 			return true
 		}
-	case byDelay: // a neighbouring range is better than a wait for a leader
+	case byDelay, byDelayInterleaved: // a neighbouring range is better than a wait for a leader
 		return false
 	}
 	return p.TopicPartitioner.RequiresConsistency(r)
@@ -104,6 +106,8 @@ func (p *placingTopicPartitioner) PartitionByBackup(r *kgo.Record, n int, backup
 	case rule == byDelay && n >= delayRanges:
 		first, count := partitionsForDelay(remainingDelay(r), n)
 		return first + rand.N(count)
+	case rule == byDelayInterleaved && n >= delayRanges:
+		return interleavedPartition(remainingDelay(r), n)
 	case rule == inTurn && r.Key == nil && !p.custom:
 		p.turn = (p.turn + 1) % n
 		return p.turn

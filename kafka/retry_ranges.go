@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -29,15 +30,38 @@ const (
 // A range is consumed by up to half as many processes as the source.
 func rangedPartitions(source int) int { return delayRanges * max(minRangePartitions, (source+1)/2) }
 
-// partitionsForDelay returns the partitions of a delay's range, in a topic with n of them. The longest
-// delays come first, because those fill the old partitions of a topic that was extended.
-func partitionsForDelay(delay time.Duration, n int) (first, count int) {
+// rangeOf returns the index of a delay's range. The longest delays come first, because those fill the old
+// partitions of a topic that was extended.
+func rangeOf(delay time.Duration) int {
 	index := delayRanges - 1
 	for end := firstRangeEnd; index > 0 && delay >= end; end *= rangeFactor {
 		index--
 	}
+	return index
+}
+
+// partitionsForDelay returns the adjacent partitions of a delay's range, in a topic with n of them.
+func partitionsForDelay(delay time.Duration, n int) (first, count int) {
+	index := rangeOf(delay)
 	first = index * n / delayRanges
 	return first, (index+1)*n/delayRanges - first
+}
+
+// interleavedPartition returns one of a range's partitions, which are spread over a topic with n of them.
+func interleavedPartition(delay time.Duration, n int) int {
+	return rangeOf(delay) + delayRanges*rand.N(n/delayRanges)
+}
+
+// retryPlacement returns the rule for retry copies. The broker's range assignor gives adjacent partitions to
+// one member, which would then run all retries of a delay.
+func (c *consumer) retryPlacement() placement {
+	switch {
+	case !c.hasRanges():
+		return byClient
+	case c.source.Protocol == ConsumerProtocol:
+		return byDelayInterleaved
+	}
+	return byDelay
 }
 
 // remainingDelay returns the time until a retry copy is due.

@@ -2,6 +2,8 @@ package kafka
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -27,6 +29,16 @@ func TestRanges_DivideEveryPartitionCount(t *testing.T) {
 	}
 	for source, want := range map[int]int{1: 21, 6: 21, 7: 28, 50: 175} {
 		assert.Equal(t, want, rangedPartitions(source))
+	}
+}
+
+func TestRanges_InterleavedReachEveryBlockOfPartitions(t *testing.T) {
+	for delay, want := range map[time.Duration][]int{24 * time.Hour: {0, 7, 14}, 70 * time.Second: {4, 11, 18}, 0: {6, 13, 20}} {
+		chosen := make(map[int]bool)
+		for range 200 {
+			chosen[interleavedPartition(delay, 21)] = true
+		}
+		assert.Equal(t, want, slices.Sorted(maps.Keys(chosen)), delay)
 	}
 }
 
