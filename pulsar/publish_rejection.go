@@ -152,6 +152,7 @@ func (s *sender) isolatedSender() *sender {
 		s.isolated.isolatedSlot = make(chan struct{}, 1)
 		s.isolated.closed = s.closed
 		s.isolated.copying = s.copying
+		s.isolated.jobs = s.jobs
 	}
 	return s.isolated
 }

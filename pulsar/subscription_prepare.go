@@ -2,8 +2,10 @@ package pulsar
 
 import (
 	"context"
+	"errors"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
@@ -29,6 +31,16 @@ func (s *Subscription) prepare(ctx context.Context, target *enqueueTarget) error
 	if err := set.check(); err != nil {
 		return err
 	}
+	for tries := 1; ; tries++ { // another process's new producer briefly uses the subscription's name
+		err := s.tryPrepare(ctx, set, target)
+		passing := errors.Is(err, errUnsent) || hasServerError(err, wire.NotAllowed, msgNonDurableExists)
+		if !passing || tries == typeTries || !ctxtime.Sleep(ctx, typePause) {
+			return err
+		}
+	}
+}
+
+func (s *Subscription) tryPrepare(ctx context.Context, set *settings, target *enqueueTarget) error {
 	topic := set.topics[0]
 	err := s.subscribeParts(ctx, topic)
 	if isDenied(err) || hasServerError(err, wire.TopicNotFound, "") {
