@@ -24,7 +24,8 @@ const (
 
 	fairTenants = 1000 // each has 1,000 jobs
 	// fairWarmUp outlasts the first reading of a million jobs.
-	fairWarmUp = 15 * time.Second
+	fairWarmUp   = 15 * time.Second
+	unfairWarmUp = 4 * time.Second
 )
 
 // The figures of a fair queue.
@@ -213,9 +214,9 @@ func (d database) measureFairCost(ctx context.Context, w *sheet, scale int) erro
 		})
 		return rate, err
 	}
-	before, beforeErr := rate(control.ByQueue, time.Second)
+	before, beforeErr := rate(control.ByQueue, unfairWarmUp)
 	fair, fairErr := rate(control.ByKey, fairWarmUp)
-	after, afterErr := rate(control.ByQueue, time.Second)
+	after, afterErr := rate(control.ByQueue, unfairWarmUp)
 	if err := errors.Join(beforeErr, fairErr, afterErr); err != nil {
 		return err
 	}

@@ -83,6 +83,7 @@ func (s *claims) claimFairly(ctx context.Context, n int) ([]*row, error) {
 		}
 	}
 	fair.turns.Store(0)
+	excluding := s.excluder.active() // a tenant at its limit enters and leaves the set with every job
 	rows, err := s.claimInOrder(ctx, n)
 	if len(rows) == n {
 		fair.level.Store(new(segmentOf(s.layout, slices.MinFunc(rows, byPriority))))
@@ -90,7 +91,7 @@ func (s *claims) claimFairly(ctx context.Context, n int) ([]*row, error) {
 	}
 	if err == nil && s.excluder.tryTurn() {
 		defer s.excluder.endTurn()
-		fair.noteClaim(s.layout, rows, s.excluder.active())
+		fair.noteClaim(s.layout, rows, excluding || s.excluder.active())
 	}
 	return rows, err
 }

@@ -18,6 +18,10 @@ type rotation struct {
 	order   list.List // of *tenant; a new one comes first, and one that was served last
 	rows    int
 
+	// A turn has up to perTurn rows; see noteTaken.
+	perTurn, taken int
+	takenSince     time.Time
+
 	// The recent sweep finds new rows. The full one finds those that appear earlier, such as the rows of a
 	// long transaction.
 	full, recent sweep
@@ -44,12 +48,14 @@ const (
 	fullSweepEvery   = 5 * time.Second
 	lateCommit       = time.Second // the recent sweep finds commits that are at least this late
 
+	longestRound = 4 * time.Second // turns have several rows only while all turns together take less
+
 	// The first sweep and the recent ones take at most these parts of the time, and later full ones busyShare.
 	firstShare, recentShare = 2, 4
 )
 
 func newRotation(key segmentKey, field limitKey) *rotation {
-	return &rotation{segmentKey: key, field: field, tenants: make(map[string]*tenant)}
+	return &rotation{segmentKey: key, field: field, tenants: make(map[string]*tenant), perTurn: 1, takenSince: time.Now()}
 }
 
 // survey continues the sweeps that are due.
@@ -167,16 +173,17 @@ func (r *rotation) keepOnly(t *tenant, n int, keep map[any]bool) {
 	r.drop(t, gone)
 }
 
-// next returns up to n tenants whose turn it is, without those that have reached a shared limit. It returns
+// next returns the tenants whose turns have n rows, without those that have reached a shared limit. It returns
 // none if there is only one tenant, whom the usual claim serves as well.
 func (r *rotation) next(n int, limited *exclusions) (tenants []*tenant) {
 	if len(r.tenants) < 2 {
 		return nil
 	}
-	for e := r.order.Front(); e != nil && len(tenants) < n; e = e.Next() {
+	for e := r.order.Front(); e != nil && n > 0; e = e.Next() {
 		t := e.Value.(*tenant)
 		if limited == nil || !limited.has(limitKey{r.field.header, t.value}) {
 			tenants = append(tenants, t)
+			n -= min(r.perTurn, len(t.waiting))
 		}
 	}
 	return tenants
@@ -195,4 +202,19 @@ func (r *rotation) take(f *search, tenants []*tenant) {
 			}
 		}
 	}
+	r.noteTaken(len(f.ids))
+}
+
+// noteTaken sets the length of a turn from the recent rate of claims. A tenant's next rows often share a page of
+// the table, so longer turns write fewer pages.
+func (r *rotation) noteTaken(n int) {
+	r.taken += n
+	elapsed := time.Since(r.takenSince)
+	if elapsed < time.Second {
+		return
+	}
+	perRound := float64(r.taken) * longestRound.Seconds() / elapsed.Seconds()
+	r.perTurn = max(1, int(perRound)/max(len(r.tenants), 1))
+	r.taken = 0
+	r.takenSince = time.Now()
 }
