@@ -17,7 +17,10 @@ var pageTemplate string
 
 // page is the data of the headline page.
 type page struct {
-	Runs    []*pageRun
+	Runs []*pageRun
+	// Servers and Versions describe the servers and the modules of all runs.
+	Servers, Versions []string
+
 	Tables  map[string]string // by set
 	Notes   []string          // how each row was measured
 	Missing []string          // parts without figures

@@ -11,10 +11,9 @@ import (
 // pageRun lists the parts that were measured on the same day, commit and machine, with the same rounds.
 type pageRun struct {
 	figures.Conditions
-	Rounds  int           // of its comparisons; zero if it has none
-	Round   time.Duration // the target length of a round
-	Parts   []string
-	Servers []string
+	Rounds int           // of its comparisons; zero if it has none
+	Round  time.Duration // the target length of a round
+	Parts  []string
 }
 
 // addToRun records where the figures of a part came from.
@@ -31,12 +30,15 @@ func (p *page) addToRun(name string, measured figures.Part) {
 	r := p.Runs[i]
 	r.Rounds = max(r.Rounds, own.Rounds)
 	r.Parts = append(r.Parts, "`"+name+"`")
-	for server := range strings.SplitSeq(measured.Server, "; ") {
-		if server != "" && !slices.Contains(r.Servers, server) {
-			r.Servers = append(r.Servers, server)
-		}
-	}
-	slices.Sort(r.Servers)
+	p.Servers = union(p.Servers, strings.Split(measured.Server, "; "))
+	p.Versions = union(p.Versions, measured.Versions)
+}
+
+// union returns the distinct texts of two lists in order, without the empty one.
+func union(a, b []string) []string {
+	all := slices.DeleteFunc(slices.Concat(a, b), func(text string) bool { return text == "" })
+	slices.Sort(all)
+	return slices.Compact(all)
 }
 
 // Date returns the day of the run.

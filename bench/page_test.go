@@ -92,6 +92,18 @@ func TestPage_OpensWithTheOrdinaryLoadAndNamesEachMachine(t *testing.T) {
 	}
 }
 
+func TestPage_ListsEachModuleOnce(t *testing.T) {
+	dir := t.TempDir()
+	for part, commit := range map[string]string{"presets-postgres": "older", "consume-postgres": "newer"} {
+		measured := measuredAt(commit, "River")
+		measured.Versions = []string{"example.com/peer v1.2.3"}
+		storePart(t, dir, part, "", measured)
+	}
+	if page := readFile(t, dir, "RESULTS.md"); strings.Count(page, "example.com/peer v1.2.3") != 1 {
+		t.Errorf("the page must list the module once:\n%s", page)
+	}
+}
+
 func TestDetails_RerunReplacesOnlyItsSection(t *testing.T) {
 	dir := t.TempDir()
 	storePart(t, dir, "once", "## once\n\nfirst", measuredAt("older", "raw"))
