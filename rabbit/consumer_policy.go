@@ -29,7 +29,7 @@ const (
 type policy struct {
 	copyMaker
 	quorum         *atomic.Bool // it is a quorum queue; a delivery may correct this, see inferQueueType
-	retriesByCopy  bool         // a retry is a copy that carries the count
+	retriesByCopy  bool         // a retry is a copy that carries the count; see settings.counted
 	countsCrashes  bool         // MaxCrashes is set
 	inCrashQueue   bool         // the deliveries are marks, see crash_queue.go
 	limit          int          // the x-delivery-limit declared for MaxAttempts; negative if none
