@@ -237,7 +237,7 @@ screenshots: ## Regenerate the screenshots in docs/ui.md.
 	@bash scripts/services.sh with chromium -- \
 		env SETTLE_SCREENSHOTS="$(CURDIR)/docs/ui" go test -count=1 -run TestPictures ./internal/e2e/browser
 
-bench: ## Run the benchmarks and write bench/RESULTS.md. Needs an idle machine and 40 minutes. ONLY=fleet runs one set or part.
+bench: ## Run the benchmarks and write bench/RESULTS.md. Needs an idle machine and an hour. ONLY=fleet runs one set or part.
 	@SETTLE_DURABLE=1 bash scripts/services.sh with $(BENCH_SERVICES) -- \
 		sh -c 'cd bench && go run . $(if $(ONLY),-only $(ONLY)) -rounds $(ROUNDS) $(if $(DURATION),-duration $(DURATION)) -out RESULTS.md -json results.json'
 
