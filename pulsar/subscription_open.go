@@ -19,7 +19,6 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
-	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
 // This file opens a session: it finds a host, prepares the producers for copies, and subscribes.
@@ -68,7 +67,7 @@ func (s *settings) open(ctx context.Context) (settle.Consumer, error) {
 		}
 		// Two conflicts clear by themselves. Another registration subscribes as Shared while it
 		// creates its dead-letter subscription, and a check for deletion briefly uses our name.
-		if !isTypeConflict(err) && !hasServerError(err, wire.NotAllowed, msgNonDurableExists) || tries == typeTries || !ctxtime.Sleep(ctx, typePause) {
+		if !isTypeConflict(err) && !isNameInUse(err) || tries == typeTries || !ctxtime.Sleep(ctx, typePause) {
 			return nil, s.openError("", err)
 		}
 	}

@@ -33,7 +33,7 @@ func (s *Subscription) prepare(ctx context.Context, target *enqueueTarget) error
 	}
 	for tries := 1; ; tries++ { // another process's new producer briefly uses the subscription's name
 		err := s.tryPrepare(ctx, set, target)
-		passing := errors.Is(err, errUnsent) || hasServerError(err, wire.NotAllowed, msgNonDurableExists)
+		passing := errors.Is(err, errUnsent) || isNameInUse(err)
 		if !passing || tries == typeTries || !ctxtime.Sleep(ctx, typePause) {
 			return err
 		}
@@ -74,7 +74,7 @@ func (s *Subscription) resubscribe(ctx context.Context, topic string) error {
 			err = s.subscribePart(ctx, part)
 		}
 	}
-	if hasServerError(err, wire.NotAllowed, msgNonDurableExists) { // another process is making the same check
+	if isNameInUse(err) { // another process is making the same check
 		return errUnsent // the caller tries again
 	}
 	if isDenied(err) || isTopicFull(err) {
@@ -99,6 +99,9 @@ func (t *enqueueTarget) connect(ctx context.Context, topic string) error {
 func isDenied(err error) bool {
 	return hasServerError(err, wire.AuthorizationError, "") || hasServerError(err, wire.NotAllowed, msgPermission)
 }
+
+// isNameInUse reports whether a non-durable subscription has the name, as during another process's check.
+func isNameInUse(err error) bool { return hasServerError(err, wire.NotAllowed, msgNonDurableExists) }
 
 // isTopicFull reports whether the topic admits no further consumer, whichever subscriptions it has.
 func isTopicFull(err error) bool { return hasServerError(err, wire.ConsumerBusy, msgTopicConsumers) }

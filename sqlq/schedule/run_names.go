@@ -50,11 +50,8 @@ func (r *runner) nameInstants(ctx context.Context, p *entryState, rows map[strin
 }
 
 // scheduled returns the context with which an entry publishes some runs. Each element of runs distinguishes
-// one of them from the entry's other runs.
+// one of them from the entry's other runs. Only a broker's target uses the names.
 func (r *runner) scheduled(ctx context.Context, p *entryState, runs ...string) context.Context {
-	if _, onBroker := p.To.(brokerjobs.Source); !onBroker {
-		return brokerjobs.Scheduled(ctx)
-	}
 	named := make([]brokerjobs.Run, len(runs))
 	for i, run := range runs {
 		named[i] = brokerjobs.Run{Target: p.To, Name: fmt.Sprintf("%q %q %s", r.Table, escape(p.Name), run)}
