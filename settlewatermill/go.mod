@@ -6,7 +6,7 @@ replace github.com/settlemq/settle => ../
 
 require (
 	github.com/ThreeDotsLabs/watermill v1.5.0
-	github.com/settlemq/settle v0.0.0-20270102180152-18f0fee6ebd8
+	github.com/settlemq/settle v0.0.0-20270102191944-ded7789b0eac
 	github.com/stretchr/testify v1.12.1
 )
 
