@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 )
 
 // ErrNoLimit reports that the limit to remove does not exist.
@@ -121,6 +122,13 @@ const maxConflicts = 100
 // errSeemsUnchanged reports an edit that changes nothing in a row that may be outdated.
 var errSeemsUnchanged = fmt.Errorf("control: cannot tell whether the change is needed: %w; connect to the primary", sqlcall.ErrReplica)
 
+// isCurrent reports whether the primary confirms a queue's row. A privileged user can reach the primary on a
+// server that looks like a replica.
+func (c *Control) isCurrent(ctx context.Context, id string, was row) bool {
+	snap, err := c.store.readOn(ctx, consume.Primary(c.store.DB), queuesParent, id)
+	return err == nil && snap.rows[id].revision == was.revision
+}
+
 // update applies edit to the state of a queue. It repeats edit if another process was faster.
 func (c *Control) update(ctx context.Context, queue string, edit func(*queueState) error) error {
 	switch {
@@ -150,10 +158,10 @@ func (c *Control) update(ctx context.Context, queue string, edit func(*queueStat
 		if !state.Known && !state.Paused && len(state.Limits)+len(state.Defaults) == 0 { // forget a misspelled name
 			encoded = nil
 		}
-		if string(encoded) == was.state && lagging {
-			return errSeemsUnchanged
-		}
 		if string(encoded) == was.state {
+			if lagging && !c.isCurrent(ctx, id, was) {
+				return errSeemsUnchanged
+			}
 			return nil
 		}
 		next := &change{parent: queuesParent, id: id, from: was.revision, state: string(encoded)}

@@ -23,6 +23,7 @@ import (
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/postgres"
@@ -165,6 +166,18 @@ func TestReplica_LookUpStartsNoWriteOnMySQL(t *testing.T) {
 			assert.ErrorContains(t, err, "replica")
 		})
 	}
+}
+
+func TestControl_PrivilegedUserEditsOnAReadOnlyMySQL(t *testing.T) {
+	t.Parallel()
+	db, err := mysql.Open(sqltest.NewDatabase(t, sqltest.MySQL), mysql.Options{})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = db.Close() })
+	db.Database().DB = readOnlyReads{db.Database().DB}
+	ctl := control.New(db, control.Options{Logger: sqltest.Quiet})
+	require.NoError(t, ctl.CreateTable(t.Context()))
+	require.NoError(t, ctl.Pause(t.Context(), "jobs/main"))
+	assert.NoError(t, ctl.Pause(t.Context(), "jobs/main"), "it changes nothing")
 }
 
 // dropsWriters fails a transaction as the driver does on a read-only server, with rejectReadOnly.
