@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"net"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -135,7 +136,7 @@ func (l *ClockLine) Refuse() {
 	l.refused = true
 }
 
-// DelayReplies adds a latency of d to the server's replies.
+// DelayReplies adds a latency of d to each round trip.
 func (l *ClockLine) DelayReplies(d time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -155,14 +156,22 @@ type lineConn struct {
 	net.Conn
 	line    *ClockLine
 	severed chan struct{}
+	asked   atomic.Bool // the next read begins a reply
 }
 
+func (c *lineConn) Write(b []byte) (int, error) {
+	c.asked.Store(true)
+	return c.Conn.Write(b)
+}
+
+// Read delays only the first part of a reply, because the number of parts depends on the machine's speed.
 func (c *lineConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
+	first := c.asked.Swap(false)
 	c.line.mu.Lock()
 	delay := c.line.delay
 	c.line.mu.Unlock()
-	if err != nil || delay == 0 {
+	if err != nil || delay == 0 || !first {
 		return n, err
 	}
 	select {
