@@ -53,18 +53,8 @@ func TestDeadLetterTopic_UnwritableThenRepaired(t *testing.T) {
 			})
 			return release
 		}, "producer limit"},
-		"full": {func(t *testing.T, v *server, dead string) func() {
-			publish(t, &Publisher{Broker: v.broker(), Topic: dead}, "more than ten bytes")
-			v.do(http.MethodPost, path(dead)+"/backlogQuota?backlogQuotaType=destination_storage", map[string]any{"limitSize": 10, "limitTime": -1, "policy": "producer_exception"})
-			await(t, "the backlog quota did not take effect", func() bool {
-				v.unload(dead)
-				held, err := v.raw.CreateProducer(client.ProducerOptions{Topic: dead, SendTimeout: -1})
-				if err == nil {
-					held.Close()
-				}
-				return err != nil
-			})
-			return func() { v.do(http.MethodPost, path(dead)+"/subscription/"+subscriptionName+"/skip_all", nil) }
+		"full": {func(_ *testing.T, v *server, dead string) func() {
+			return v.fill(dead, "producer_exception")
 		}, "backlog quota"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -182,6 +182,25 @@ func (v *server) unload(name string) {
 	v.do(http.MethodPut, path(name)+"/unload", nil)
 }
 
+// fill exceeds the backlog quota of a topic, and returns a function that removes the quota. Emptying
+// the topic would not last: later messages can fill it again before the broker's next check.
+func (v *server) fill(topic, policy string) (lift func()) {
+	v.do(http.MethodPut, path(topic)+"/subscription/other", map[string]any{"ledgerId": -1, "entryId": -1, "partitionIndex": -1})
+	v.sendRaw(topic, &client.ProducerMessage{Payload: make([]byte, 20_000)})
+	v.do(http.MethodPost, path(topic)+"/backlogQuota?backlogQuotaType=destination_storage", map[string]any{"limitSize": 10_000, "limitTime": -1, "policy": policy})
+	await(v.t, "the backlog quota did not take effect", func() bool {
+		v.unload(topic)
+		p, err := v.raw.CreateProducer(client.ProducerOptions{Topic: topic, SendTimeout: -1})
+		if err == nil {
+			p.Close()
+		}
+		return classify(err, permProduce).blocked || policy == "consumer_backlog_eviction"
+	})
+	return func() {
+		v.do(http.MethodDelete, path(topic)+"/backlogQuota?backlogQuotaType=destination_storage", nil)
+	}
+}
+
 // await polls cond until it is true. After a timeout, it fails the test with the given message.
 func await(t testing.TB, what string, cond func() bool) {
 	t.Helper()

@@ -114,24 +114,6 @@ func (f *sideFixture) requireRecovered() {
 	assert.Zero(f.t, f.j.noticeCount(settle.NoticeLost))
 }
 
-// fill exceeds the backlog quota of a topic, and returns a function that empties the topic.
-func (f *sideFixture) fill(topic, policy string) (empty func()) {
-	f.do(http.MethodPut, path(topic)+"/subscription/other", map[string]any{"ledgerId": -1, "entryId": -1, "partitionIndex": -1})
-	f.sendRaw(topic, &client.ProducerMessage{Payload: make([]byte, 20_000)})
-	f.do(http.MethodPost, path(topic)+"/backlogQuota?backlogQuotaType=destination_storage", map[string]any{"limitSize": 10_000, "limitTime": -1, "policy": policy})
-	await(f.t, "the backlog quota did not take effect", func() bool {
-		f.unload(topic)
-		p, err := f.raw.CreateProducer(client.ProducerOptions{Topic: topic, SendTimeout: -1})
-		if err == nil {
-			p.Close()
-		}
-		return classify(err, permProduce).blocked || policy == "consumer_backlog_eviction"
-	})
-	return func() {
-		f.do(http.MethodDelete, path(topic)+"/backlogQuota?backlogQuotaType=destination_storage", nil)
-	}
-}
-
 func TestSideTopic_FullAtStart(t *testing.T) {
 	t.Parallel()
 	policies := []string{"producer_exception", "producer_request_hold", "consumer_backlog_eviction"}
@@ -140,7 +122,7 @@ func TestSideTopic_FullAtStart(t *testing.T) {
 			t.Run(kind+" "+policy, func(t *testing.T) {
 				t.Parallel()
 				f := newSideFixture(t)
-				empty := f.fill(f.side[kind], policy)
+				lift := f.fill(f.side[kind], policy)
 				f.run()
 				if policy != "consumer_backlog_eviction" {
 					f.awaitWarning("backlog quota")
@@ -148,7 +130,7 @@ func TestSideTopic_FullAtStart(t *testing.T) {
 				}
 				f.send("retried", "dead", "healthy")
 				f.awaitAcked("healthy", "retried")
-				empty()
+				lift()
 				f.requireRecovered()
 			})
 		}
@@ -164,10 +146,10 @@ func TestSideTopic_FullLater(t *testing.T) {
 				t.Parallel()
 				f := newSideFixture(t)
 				f.run()
-				empty := f.fill(f.side[kind], policy)
+				lift := f.fill(f.side[kind], policy)
 				f.send("retried", "dead", "healthy")
 				f.awaitAcked("healthy", "retried")
-				empty()
+				lift()
 				f.requireRecovered()
 			})
 		}
