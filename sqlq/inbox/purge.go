@@ -262,12 +262,12 @@ func (b *Box[T]) purge(ctx context.Context, t *layout, olderThan time.Duration, 
 		if tied {
 			query := fmt.Sprintf("SELECT %s %s ORDER BY %s", t.Q(schema.RoleKey), marks, t.Q(schema.RoleCreatedAt))
 			ids, err = b.markIDs(ctx, b.db.Dialect.First(query, rows), args)
-			if err != nil && !b.db.Answered(err) {
-				return purged{}, err
-			}
-			if err != nil { // deleting by time needs no privilege on the id
+			switch class := consume.Classify(b.db, err); {
+			case class.Answered && class.Recurs(): // deleting by time needs no privilege on the id
 				consume.WarnOnce(b.db, t.Ref(), "inbox: purging all ids of one time together", "error", err, "hint", "grant SELECT on the whole table")
 				ids = nil
+			case err != nil:
+				return purged{}, err
 			}
 		}
 		if len(ids) == 0 || slices.Contains(tried, ids[0]) { // only the time can move past marks that a trigger keeps

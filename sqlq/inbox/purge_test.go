@@ -13,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/dberr"
 )
 
 func TestPurge_ContinuesPastKeptMarks(t *testing.T) {
@@ -52,18 +53,23 @@ func TestPurge_WarnsOfFewSkippedMarks(t *testing.T) {
 	})
 }
 
-// hiddenIDs rejects the queries of a purge that select ids, as column privileges can.
-type hiddenIDs struct {
+// failingIDs fails the queries of a purge that select ids.
+type failingIDs struct {
 	engine.DB
-	rejected *atomic.Bool
+	fail func() error
 }
 
-func (db hiddenIDs) Query(ctx context.Context, text string, args ...any) (engine.Rows, error) {
+func (db failingIDs) Query(ctx context.Context, text string, args ...any) (engine.Rows, error) {
 	if regexp.MustCompile(`^SELECT .id. FROM`).MatchString(text) {
-		db.rejected.Store(true)
-		return db.DB.Query(ctx, "SELECT id FROM forbidden")
+		return nil, db.fail()
 	}
 	return db.DB.Query(ctx, text, args...)
+}
+
+// markTogether gives all marks of the table one old time, as a bulk insert does.
+func (db *database) markTogether(t *testing.T) {
+	db.age(t)
+	db.exec(t, "UPDATE inbox SET handled_at = (SELECT oldest FROM (SELECT min(handled_at) AS oldest FROM inbox) AS t)")
 }
 
 func TestPurge_NeedsNoPrivilegeOnTheID(t *testing.T) {
@@ -71,14 +77,31 @@ func TestPurge_NeedsNoPrivilegeOnTheID(t *testing.T) {
 	everyKind(t, func(t *testing.T, db *database) {
 		b := db.newInbox(t, billing())
 		db.mark(t, b, ids(0, 50)...)
-		db.age(t)
-		db.exec(t, "UPDATE inbox SET handled_at = (SELECT oldest FROM (SELECT min(handled_at) AS oldest FROM inbox) AS t)")
+		db.markTogether(t)
+		_, denied := db.DB.Exec(t.Context(), "SELECT id FROM forbidden")
 		var rejected atomic.Bool
-		db.DB = hiddenIDs{db.DB, &rejected}
+		db.DB = failingIDs{db.DB, func() error {
+			rejected.Store(true)
+			return denied
+		}}
 		n, err := b.Purge(t.Context(), time.Microsecond)
 		assert.NoError(t, err)
 		assert.EqualValues(t, 50, n)
 		assert.True(t, rejected.Load(), "the marks have one time, so the purge must have asked for ids")
+	})
+}
+
+// Deleting by time has no bound on its rows, so it would make a slow database slower.
+func TestPurge_KeepsItsBatchesSmallAfterATimeout(t *testing.T) {
+	t.Parallel()
+	everyKind(t, func(t *testing.T, db *database) {
+		b := db.newInbox(t, billing())
+		db.mark(t, b, ids(0, 50)...)
+		db.markTogether(t)
+		db.DB = failingIDs{db.DB, func() error { return dberr.ErrWaited }}
+		n, err := b.Purge(t.Context(), time.Microsecond)
+		assert.ErrorIs(t, err, dberr.ErrWaited)
+		assert.Zero(t, n)
 	})
 }
 
