@@ -37,6 +37,10 @@ done
 
 status=0
 for dir in $(cut -d ' ' -f 1 <<<"$tests" | sort -u); do
+  if [[ -z $(go list -e -f '{{.Dir}}' "$dir") ]]; then
+    echo "stress: $dir: skipped, because it is not in go.work; run go test there with GOWORK=off"
+    continue
+  fi
   names=$(awk -v dir="$dir" '$1 == dir { print $2 }' <<<"$tests" | paste -s -d '|' -)
   echo "stress: $dir: $names"
   "$@" -run "^($names)\$" -- "$dir" || status=1
