@@ -61,11 +61,12 @@ func TestHistory_ShowsOtherProcessesByTypeAndPeriod(t *testing.T) {
 			return settle.Ack()
 		}, settle.Options{Workers: 1, DeadLetter: "orders.dead"})
 		run(t, rt)
+		time.Sleep(250 * time.Millisecond) // reports are written at whole seconds, and must not fall between two jobs
 		require.NoError(t, orders.Publish(t.Context(), settle.Message{Type: "refund"}, settle.Message{Type: "refund"}))
 		for range 398 {
 			require.NoError(t, orders.Publish(t.Context(), settle.Message{Type: "<b>charge"}))
 		}
-		time.Sleep(100*time.Second + 500*time.Millisecond)
+		time.Sleep(100*time.Second + 250*time.Millisecond)
 
 		overview := v.open("")
 		assert.Regexp(t, `orders Backlog of \d+, reported .* empty in about 5 min of orders active`, overview.text())
