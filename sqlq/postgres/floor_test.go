@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"context"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -43,6 +42,9 @@ func TestFloor_RowBelowIsFoundAfterBlockedClaim(t *testing.T) {
 
 // The next row of a key is claimed as soon as its predecessor is settled, however far claims of
 // other keys have advanced.
+//
+// The test runs one claim at a time. Concurrent FIFO claims wait for each other's lock, and such a
+// claim may not return until the fake clock advances, which a busy runtime prevents.
 func TestFloor_NextRowOfKeyIsClaimedPromptly(t *testing.T) {
 	for name, form := range map[string]func(*sqlq.Table){
 		"advisory lock": func(t *sqlq.Table) {
@@ -59,30 +61,16 @@ func TestFloor_NextRowOfKeyIsClaimedPromptly(t *testing.T) {
 				table := sqlq.Standard("jobs", "main")
 				form(&table)
 				q := newQueue(t, db, table)
-				const first, others = 40, 20_000
+				const first, others = 40, 200 // other rows remain, so no empty claim causes a full scan
 				sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, msg_key) SELECT 'main', 'first', 'first' FROM generate_series(1, $1)", first)
-				sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, msg_key) SELECT 'main', 'other', 'other' || (i % 500) FROM generate_series(1, $1) AS i", others)
-				var left, passed atomic.Int64
-				left.Store(first)
-				done := make(chan struct{})
-				stop := sqltest.Serve(t, func(rt *settle.Runtime) {
-					rt.Handle(q, func(_ context.Context, d *settle.Delivery) settle.Outcome {
-						time.Sleep(5 * time.Millisecond) // on a clock that stands still, no periodic scan would follow a failed claim
-						if string(d.Body) == "other" {
-							passed.Add(1)
-						} else if left.Add(-1) == 0 {
-							close(done)
-						}
-						return settle.Ack()
-					}, settle.Options{Workers: 4})
-				})
-				select {
-				case <-done:
-				case <-time.After(time.Minute):
+				sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, msg_key) SELECT 'main', 'other', 'other' || i FROM generate_series(1, $1) AS i", others)
+				c := sqltest.Open(t, q, settle.Registration{Workers: 4})
+				for i := range first {
+					next := sqltest.Receive(t, c, 1)[0]
+					require.Equal(t, "first", string(next.Body), "after %d rows of the key", i)
+					require.Equal(t, []string{"other", "other"}, sqltest.Drain(t, c, 2))
+					require.NoError(t, sqltest.Settle(c, next, ack))
 				}
-				assert.Zero(t, left.Load())
-				assert.Less(t, passed.Load(), int64(others/4), "rows of other keys that ran first")
-				require.NoError(t, stop())
 			})
 		})
 	}
