@@ -63,6 +63,7 @@ while read -r commit features; do
 done <<'EOF'
 51f87df
 e234b5ce prefixed
+3f0a98dc runs
 EOF
 
 # A broker's fixtures are in its package, which has the tests that read them. Each line is a commit, its writer,
@@ -82,6 +83,14 @@ done <<'EOF'
 51f87df jobswriter brokerdump/*.go
 e234b5ce enqueuewriter brokerdump/*.go
 EOF
+
+ranges=../../../kafka/testdata/retry-ranges-v1.json
+if [[ ! -e $ranges ]]; then
+  build 3f0a98dc rangewriter rangewriter/*.go brokerdump/kafka_dump.go brokerwriter/main.go writer/crash.go
+  "$scratch/3f0a98dc/rangewriter/rangewriter" kafka >"$scratch/dump"
+  mv "$scratch/dump" "$ranges"
+  echo "$ranges"
+fi
 
 ledger=../../../kafka/testdata/ledger-v1.json
 if [[ ! -e $ledger ]]; then

@@ -17,6 +17,7 @@ type kafkaTopic struct {
 type kafkaRecord struct {
 	Key, Value string
 	Headers    map[string]string
+	Partition  int32 `json:",omitempty"`
 }
 
 type kafkaCommit struct {
@@ -68,7 +69,7 @@ func readRecords(address, topic string, n int) (records []kafkaRecord) {
 			for _, h := range r.Headers {
 				headers[h.Key] = string(h.Value)
 			}
-			records = append(records, kafkaRecord{string(r.Key), string(r.Value), headers})
+			records = append(records, kafkaRecord{string(r.Key), string(r.Value), headers, r.Partition})
 		}
 	}
 	return records
