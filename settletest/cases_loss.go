@@ -104,7 +104,8 @@ func (c *testCase) checkSettleAfterLoss() {
 	if err != nil && !isLost(err) {
 		c.fatal("after the session was lost Receive returned %v", err)
 	}
-	if got := s.settleOne(d, settle.ActionAck); !isLost(got) {
+	// The first statement on a severed connection can fail before the source is certain of the loss.
+	if got := s.settleWithRetry(settlement(d, settle.ActionAck))[0].Err; !isLost(got) {
 		c.fail("the source settled a delivery that was lost, with the error %v", got)
 	}
 	if len(again) > 0 {

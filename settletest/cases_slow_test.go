@@ -56,9 +56,7 @@ func TestRules_PassSlowSources(t *testing.T) {
 		rules  []Rule
 	}{
 		"settlements outlast the grace period": {settlesAfter(5 * time.Second), []Rule{RuleDrainOverstay}},
-		"settlements time out": {timesOutFirst(), []Rule{
-			RuleSettleAgain, RuleSettleClosed, RuleSettleForeign, RuleRefusedSettle, RuleSever, RuleCrashes,
-		}},
+		"settlements time out": {timesOutFirst(), []Rule{RuleRefusedSettle, RuleSever, RuleCrashes}},
 		"a backlog outlasts the deadline": {receivesOneEvery(longDeadline / 25), []Rule{RuleRestarts, RuleHandover}},
 	} {
 		for _, rule := range tt.rules {
@@ -84,4 +82,26 @@ func TestRefusedSettleRule_FailsSourceWhoseBatchFailsForOneMessage(t *testing.T)
 	}}
 	failures, _ := recordInBubble(t, spoilsBatch, RuleRefusedSettle, nil)
 	assert.Contains(t, failures, "the statement failed")
+}
+
+// These rules cut no connection, so the source has no reason to be uncertain of the loss.
+func TestStaleSettleRules_FailSourceThatFirstReturnsATransientError(t *testing.T) {
+	uncertain := mutant{settle: func(m *mutated, ctx context.Context, batch []settle.Settlement) {
+		m.Consumer.Settle(ctx, batch)
+		for i := range batch {
+			if isLost(batch[i].Err) && !m.once.Swap(!m.once.Load()) {
+				batch[i].Err = errors.New("try again")
+			}
+		}
+	}}
+	for rule, want := range map[Rule]string{
+		RuleSettleAgain:   "after an ack returned try again",
+		RuleSettleClosed:  "after Close returned try again",
+		RuleSettleForeign: "of another session's delivery returned try again",
+	} {
+		t.Run(string(rule), func(t *testing.T) {
+			failures, _ := recordInBubble(t, uncertain, rule, nil)
+			assert.Contains(t, failures, want)
+		})
+	}
 }

@@ -183,10 +183,10 @@ func (s *session) settle(batch ...settle.Settlement) {
 	}
 }
 
-// settleOne is like settleWithRetry for one delivery, and returns the error.
+// settleOne settles one delivery, without a retry, and returns the error.
 func (s *session) settleOne(d *settle.Delivery, a settle.Action) error {
 	s.c.Helper()
-	return s.settleWithRetry(settlement(d, a))[0].Err
+	return s.settleAll(settlement(d, a))[0].Err
 }
 
 // settlement returns a Settlement that applies a to d.
