@@ -1,6 +1,7 @@
 package checker
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,8 +34,9 @@ type workload struct {
 	poison     map[int]bool // the messages that crash their process
 	effects    map[int]int
 	limit      history.Limit
-	simple     bool // new messages succeed in their first run, and have no expiry or time limit
-	held       bool // they also wait for handlerGate
+	simple     bool   // new messages succeed in their first run, and have no expiry or time limit
+	held       bool   // they also wait for handlerGate
+	key        string // replaces the random key of new messages
 
 	jobBatch    *batch.Batch // receives the new messages; nil without job batches
 	batchNumber int
@@ -285,7 +287,7 @@ func (w *workload) drain() bool {
 	spent := 0 // a message may need longer than the patience to use all of its attempts
 	spawned := w.spawned
 	progressed := 0
-	mayUnload := w.Config.has(keyShared)
+	brokerMayStall := w.Config.has(keyShared)
 	patience := 2 * history.Starvation
 	if w.Config.has(slowDatabase) { // a claim that timed out can keep its rows for a lease
 		patience += int(appLease / probeEvery)
@@ -311,15 +313,24 @@ func (w *workload) drain() bool {
 			pending = left
 			progressed = round
 		}
-		if mayUnload && round-progressed > history.Starvation/2 { // the manual's remedy for a defect of the tested broker
-			w.t.Logf("unloading the topic, because these messages have stalled: %v", w.history.Pending())
-			mayUnload = false
-			w.cut()
+		if brokerMayStall && round-progressed > history.Starvation/2 {
+			brokerMayStall = false
+			w.wakeDispatcher()
 		}
 		w.awaitRounds(1)
 	}
 	w.t.Errorf("the queue did not become empty; these messages have not ended: %v", w.history.Pending())
 	return false
+}
+
+// wakeDispatcher publishes one message with an unused key. Pulsar 4.0.7 can stall a key that has moved,
+// also with the plain client, until it dispatches another key. The workers keep their sessions, so
+// the remedy does not hide a message that a session has lost.
+func (w *workload) wakeDispatcher() {
+	w.t.Logf("publishing a message with another key, because these messages have stalled: %v", w.history.Pending())
+	w.key = "unused"
+	w.publishSimple(1)
+	w.key = ""
 }
 
 // outlastCrashes waits until MaxCrashes has stopped the poison messages and their duplicates, because
@@ -448,7 +459,7 @@ func (w *workload) newMessage(relayed bool) settle.Message {
 	r := w.random
 	s := w.newScript(w.published)
 	jobType := pick(r, oldType, oldType, newType)
-	key := pick(r, "a", "a", "b", "c", "d")
+	key := cmp.Or(w.key, pick(r, "a", "a", "b", "c", "d"))
 	tenant := pick(r, "big", "big", "big", "small")
 	// Random ids show whether the order depends on them.
 	options := []job.Option{job.ID(fmt.Sprintf("%08x-%d", r.Uint32(), s.ID)), job.Key(key), job.Header("tenant", tenant)}
