@@ -38,6 +38,7 @@ func TestMigrate_WaitsForTheDatabase(t *testing.T) {
 		testMigrateWaits(t, line, openPostgresAt(t, line.URL()))
 	})
 	t.Run(sqltest.MySQL, func(t *testing.T) {
+		services.Extended(t)
 		line := faults.Proxy(t, sqltest.NewDatabase(t, sqltest.MySQL))
 		testMigrateWaits(t, line, openMySQLAt(t, line.URL()))
 	})

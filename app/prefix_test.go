@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
@@ -76,7 +77,10 @@ func TestTablePrefix_SeparatesServices(t *testing.T) {
 		testSeparateServices(t, openPostgresAt(t, sqltest.NewDatabase(t, sqltest.Postgres)))
 	})
 	for _, kind := range []string{sqltest.MySQL, sqltest.MariaDB} {
-		t.Run(kind, func(t *testing.T) { testSeparateServices(t, openMySQLAt(t, sqltest.NewDatabase(t, kind))) })
+		t.Run(kind, func(t *testing.T) {
+			services.Extended(t)
+			testSeparateServices(t, openMySQLAt(t, sqltest.NewDatabase(t, kind)))
+		})
 	}
 }
 
@@ -125,7 +129,10 @@ func TestTablePrefix_AdoptsRenamedTables(t *testing.T) {
 	t.Run(sqltest.Postgres, func(t *testing.T) {
 		testRenamedTables(t, openPostgresAt(t, sqltest.NewDatabase(t, sqltest.Postgres)))
 	})
-	t.Run(sqltest.MySQL, func(t *testing.T) { testRenamedTables(t, openMySQLAt(t, sqltest.NewDatabase(t, sqltest.MySQL))) })
+	t.Run(sqltest.MySQL, func(t *testing.T) {
+		services.Extended(t)
+		testRenamedTables(t, openMySQLAt(t, sqltest.NewDatabase(t, sqltest.MySQL)))
+	})
 }
 
 func testRenamedTables[Q app.Queue](t *testing.T, db app.DB[Q]) {

@@ -18,6 +18,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/internal/services"
 )
 
 // readerFile declares the names that the fragments assume the reader to have.
@@ -42,6 +44,7 @@ type fragment struct {
 }
 
 func TestFragments_Compile(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	pages, err := filepath.Glob("*.md")
 	require.NoError(t, err)

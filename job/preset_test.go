@@ -11,11 +11,13 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settlemem"
 )
 
 func TestJobOptions_RetriesForAboutADay(t *testing.T) {
+	services.Extended(t)
 	failure := errors.New("unavailable")
 	work := func(fail func() error, settings ...job.Setting) settle.Handler {
 		router := job.NewRouter()

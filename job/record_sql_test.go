@@ -49,6 +49,7 @@ func eachShop(t *testing.T, lease time.Duration, test func(*testing.T, *shop)) {
 	t.Parallel()
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			t.Parallel()
 			table := sqlq.Jobs("jobs", "default")
 			table.Form = sqlq.Lease{For: lease}

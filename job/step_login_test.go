@@ -35,6 +35,7 @@ func eachRotation(t *testing.T, test func(*testing.T, rotation)) {
 	t.Parallel()
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			t.Parallel()
 			sqltest.AllowFallbacks(t)
 			table := sqlq.Jobs("jobs", "default")

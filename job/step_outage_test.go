@@ -24,6 +24,7 @@ func eachProxiedShop(t *testing.T, lease time.Duration, test func(*testing.T, *s
 	t.Parallel()
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			t.Parallel()
 			line := faults.Proxy(t, sqltest.NewDatabase(t, kind))
 			table := sqlq.Jobs("jobs", "default")

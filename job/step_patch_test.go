@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/internal/steplog"
 	"github.com/settlemq/settle/job"
@@ -28,6 +29,7 @@ func (s *shop) storedSteps(t *testing.T, id string) steplog.Log {
 }
 
 func TestSteps_SendOnlyTheirChanges(t *testing.T) {
+	services.Extended(t)
 	const steps = 400
 	const result = `a "quoted" \ résumé`
 	step := func(ctx context.Context, n int) error {

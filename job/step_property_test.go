@@ -30,6 +30,7 @@ import (
 // write and commit, and after every effect. Its result, effects and keys must be those of a run
 // without faults, and that run must match a plain evaluation of the handler.
 func TestSteps_SurviveAFaultAtEveryPoint(t *testing.T) {
+	services.Extended(t)
 	checkPrograms(t, 20, 6)
 }
 

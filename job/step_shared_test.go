@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -131,6 +132,7 @@ func TestSteps_ShareNoCommitsIfSessionsVary(t *testing.T) {
 }
 
 func TestSharedSteps_CheckEachFenceAndRevision(t *testing.T) {
+	services.Extended(t)
 	for name, change := range map[string]string{
 		"claimed again": "attempt = attempt + 1",
 		"reverted":      `steps = '{"rev":"AAAAAAAAAAAA","seed":"0123"}'`,

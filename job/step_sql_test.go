@@ -17,6 +17,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
@@ -89,6 +90,7 @@ func TestSleep_KeepsItsPositionOnlyWithStrictOrder(t *testing.T) {
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL} {
 		for _, strict := range []bool{false, true} {
 			t.Run(fmt.Sprint(kind, " ", strict), func(t *testing.T) {
+				sqltest.ExtendedOnMySQL.Declare(t, kind)
 				table := sqlq.Jobs("jobs", "default")
 				table.FIFO = true
 				table.StrictOrder = strict
@@ -166,6 +168,7 @@ func TestWait_DoesNotTakeAConsumedDeadLetterForASuccess(t *testing.T) {
 }
 
 func TestDebounce_LetsAJobWithStepsFinishFirst(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		for _, ordering := range []string{"unordered", "FIFO", "strict"} {

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 )
 
 const unevenWarning = "a consumer may get only retry and redrive partitions"
@@ -32,6 +33,7 @@ func (c *cluster) awaitSpread(s *Subscription, topic string, want ...int) {
 }
 
 func TestBalance_SpreadsTheSourcePartitions(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, protocol := range map[string]Protocol{"classic": ClassicProtocol, "consumer": ConsumerProtocol} {
 		t.Run(name, func(t *testing.T) {

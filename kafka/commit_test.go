@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 )
 
 // commitMeter counts the commit requests that clients send.
@@ -41,6 +42,7 @@ func withRareCommits(s Subscription) Subscription {
 }
 
 func TestCommit_VolumeIsBoundedInAnOutage(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, backoff := range map[string]settle.Backoff{"jobs": settle.JobOptions(1, "").Backoff, "no minimum delay": {Base: 2 * time.Second}} {
 		t.Run(name, func(t *testing.T) {
@@ -101,6 +103,7 @@ func TestCommit_IsEarlyOnlyForARetryThatIsDue(t *testing.T) {
 // The coordinator stores the group ID with each ledger. An ID longer than Check allows makes 56
 // partitions exceed the broker's message.max.bytes, which otherwise takes 260.
 func TestCommit_SplitsALargeRequest(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const partitions = 56
 	c := newCluster(t)

@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 )
 
 func TestSubscription_CheckNamesTheSetting(t *testing.T) {
@@ -73,6 +74,7 @@ func (c *cluster) open(s Subscription, deadLetter string) (settle.Consumer, erro
 }
 
 func TestOpen_NamesTheFix(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)
@@ -496,6 +498,7 @@ func TestFromNow_SkipsOnlyTheBacklogOfANewGroup(t *testing.T) {
 }
 
 func TestConsumer_FollowsARecreatedTopic(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)
@@ -516,6 +519,7 @@ func TestConsumer_FollowsARecreatedTopic(t *testing.T) {
 
 // It measures the heap, so it does not run in parallel.
 func TestConsumer_KeepsNoFinishedRecordsBehindStuckOnes(t *testing.T) {
+	services.Extended(t)
 	c := newCluster(t)
 	s := c.subscription(1)
 	const total, size = 20_000, 2 << 10
@@ -551,6 +555,7 @@ func TestConsumer_KeepsNoFinishedRecordsBehindStuckOnes(t *testing.T) {
 }
 
 func TestOrderByKey_ReportsALedgerThatAHangingHandlerFills(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)

@@ -106,7 +106,7 @@ type profile struct {
 	partitions int
 	orderByKey bool
 	retryTopic bool
-	only       []settletest.Rule // the rules that run in CI, or nil for all; make test-all runs the others too
+	only       []settletest.Rule // the rules that make check runs, or nil for all; make test-all runs the others too
 }
 
 func (p profile) fixture(t *testing.T) settletest.Fixture {
@@ -242,6 +242,7 @@ func TestContract_RetryTopic(t *testing.T) {
 }
 
 func TestContract_ConsumerProtocol(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	settletest.Run(t, profile{service: services.Kafka, protocol: ConsumerProtocol, partitions: 3, only: []settletest.Rule{
 		settletest.RuleHandover, settletest.RuleSever, settletest.RuleTwoConsumers, settletest.RuleSnoozeRestart,

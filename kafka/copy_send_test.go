@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 )
 
 // topicFault makes some one-partition topics of a healthy broker seem unavailable, while it is active.
@@ -101,6 +102,7 @@ func failTwoOfThree(ctx context.Context, d *settle.Delivery) settle.Outcome {
 
 // Far more copies wait than the runtime prefetches.
 func TestCopies_UnavailableTopicHoldsUpOnlyItsRecords(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, test := range []struct {
 		kind, when string
@@ -150,6 +152,7 @@ func TestCopies_UnavailableTopicHoldsUpOnlyItsRecords(t *testing.T) {
 }
 
 func TestCopies_UnconfirmedOneDoesNotBlockARebalance(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	fault := &topicFault{kind: "silent"}
@@ -168,6 +171,7 @@ func TestCopies_UnconfirmedOneDoesNotBlockARebalance(t *testing.T) {
 }
 
 func TestCopies_WithdrawnPermissionsHoldUpOnlyTheirRecords(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	user, login := c.user()

@@ -17,6 +17,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/services"
 )
 
 // bury publishes n dead letters of the group "billing" on origin, spread over the partitions, and
@@ -91,6 +92,7 @@ func TestDeadLetters_ListInTimeOrderAndHideRemoved(t *testing.T) {
 }
 
 func TestDeadLetters_RedriveKeepsTheRecord(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	origin := c.topic(1)

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 )
 
 // fetchCounter counts the records that clients fetch.
@@ -20,6 +21,7 @@ type fetchCounter struct{ atomic.Int64 }
 func (n *fetchCounter) OnFetchRecordBuffered(*kgo.Record) { n.Add(1) }
 
 func TestFetch_NewOwnerSeeksPastFinishedRecords(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(2)
@@ -45,6 +47,7 @@ func TestFetch_NewOwnerSeeksPastFinishedRecords(t *testing.T) {
 }
 
 func TestFetch_TruncationAmongSkippedRecordsRewindsTheSeek(t *testing.T) {
+	services.Extended(t)
 	p := testPartition(ledger{mark: 90_000, epoch: 1, unfinished: []progress{{offset: 3}}}, false)
 	c := &consumer{byID: map[partitionID]*partition{p.partitionID: p}, poll: new(poll)}
 	fetch := func(records []*kgo.Record) int64 {
@@ -59,6 +62,7 @@ func TestFetch_TruncationAmongSkippedRecordsRewindsTheSeek(t *testing.T) {
 }
 
 func TestFetch_BacklogDoesNotDelayAnotherPartition(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(2)

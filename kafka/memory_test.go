@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 )
 
 // fillLarge publishes 60 records of 100 KiB with one key to partition 0.
@@ -35,6 +36,7 @@ func (v *service) bodyBytes() (n int) {
 }
 
 func TestMaxWaitingBytes_PausesOnlyThePartitionThatUsesIt(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, prepare := range map[string]func(*cluster, *Subscription){
 		"delays":      func(*cluster, *Subscription) {},

@@ -22,6 +22,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/faults"
+	"github.com/settlemq/settle/internal/services"
 )
 
 func deliveryOf(r *kgo.Record) *settle.Delivery {
@@ -170,6 +171,7 @@ func TestPublisher_FailsOnlyTheMessageAtFault(t *testing.T) {
 }
 
 func TestPublisher_SendsLargeRecordsInOrder(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	topic := c.topic(1, "max.message.bytes=3000000")

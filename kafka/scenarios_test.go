@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 )
 
 // This file tests ten failures that users of other Kafka libraries have reported.
@@ -29,6 +30,9 @@ func bothProtocols(t *testing.T, test func(*testing.T, *cluster, Protocol)) {
 	t.Parallel()
 	for name, protocol := range map[string]Protocol{"classic": ClassicProtocol, "consumer": ConsumerProtocol} {
 		t.Run(name, func(t *testing.T) {
+			if protocol == ConsumerProtocol { // it mostly repeats the classic one
+				services.Extended(t)
+			}
 			t.Parallel()
 			test(t, newCluster(t), protocol)
 		})
@@ -36,6 +40,7 @@ func bothProtocols(t *testing.T, test func(*testing.T, *cluster, Protocol)) {
 }
 
 func TestScenario_CommitDuringRevocationSkipsNothing(t *testing.T) {
+	services.Extended(t)
 	bothProtocols(t, func(t *testing.T, c *cluster, protocol Protocol) {
 		s := c.subscription(4)
 		s.Protocol = protocol
@@ -94,6 +99,7 @@ func TestScenario_CommitDuringRevocationSkipsNothing(t *testing.T) {
 }
 
 func TestScenario_ReturningPartitionHasNoStaleEntries(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(2)
@@ -124,6 +130,7 @@ func TestScenario_ReturningPartitionHasNoStaleEntries(t *testing.T) {
 }
 
 func TestScenario_ForeignMetadataIsIgnored(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	otherOffset, _ := ledger{mark: 6, unfinished: []progress{{offset: 1, failures: 2}}}.encode(0, maxLedger)
@@ -141,6 +148,7 @@ func TestScenario_ForeignMetadataIsIgnored(t *testing.T) {
 }
 
 func TestScenario_DeletedRecordDoesNotPinTheOffset(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, deleted := range map[string]int64{"the log is empty": 10, "the log has later records": 5} {
 		t.Run(name, func(t *testing.T) {
@@ -173,6 +181,7 @@ func TestScenario_DeletedRecordDoesNotPinTheOffset(t *testing.T) {
 
 // It measures the heap, so it does not run in parallel.
 func TestScenario_FullLedgerPausesOnlyItsPartition(t *testing.T) {
+	services.Extended(t)
 	c := newCluster(t)
 	s := c.subscription(2)
 	const backlog, size = 12_000, 4 << 10
@@ -216,6 +225,7 @@ func liveHeap() int64 {
 }
 
 func TestScenario_PausedPartitionResumesAfterItReturns(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(3)
@@ -256,6 +266,7 @@ func TestScenario_PausedPartitionResumesAfterItReturns(t *testing.T) {
 }
 
 func TestScenario_CopiesDoNotGrow(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)
@@ -334,6 +345,7 @@ func TestScenario_FailedCopyKeepsTheRecord(t *testing.T) {
 }
 
 func TestScenario_OldOwnerStartsNoPrefetchedRecord(t *testing.T) {
+	services.Extended(t)
 	bothProtocols(t, func(t *testing.T, c *cluster, protocol Protocol) {
 		s := c.subscription(2)
 		s.Protocol = protocol
@@ -363,6 +375,7 @@ func TestScenario_OldOwnerStartsNoPrefetchedRecord(t *testing.T) {
 }
 
 func TestScenario_TransactionMarkersLeaveNoLag(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	c := newCluster(t)
 	s := c.subscription(1)

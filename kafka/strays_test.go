@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 )
 
 func retryFirstAttempt(_ context.Context, d *settle.Delivery) settle.Outcome {
@@ -20,6 +21,7 @@ func retryFirstAttempt(_ context.Context, d *settle.Delivery) settle.Outcome {
 }
 
 func TestSharedRetryTopic_SubscriptionsTakeTurns(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, protocol := range map[string]Protocol{"classic": ClassicProtocol, "consumer": ConsumerProtocol} {
 		t.Run(name, func(t *testing.T) {

@@ -21,6 +21,7 @@ import (
 // A session ends during the third attempt. The broker resets its redelivery count on an unload, and
 // on a disconnect unless another consumer stays connected. A counted copy always keeps the count.
 func TestAttemptCount_AfterSessionEnds(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for name, c := range map[string]struct {
@@ -75,6 +76,7 @@ func sever(_ *server, _ string, line *faults.Line) { line.Sever() }
 // The connection breaks while a message is held for RetryAfter. Another consumer receives the
 // message immediately, and the lost session adds no attempt.
 func TestHeldMessage_RedeliveredAfterSessionLoss(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -104,6 +106,7 @@ func TestHeldMessage_RedeliveredAfterSessionLoss(t *testing.T) {
 // 4.0 it receives messages immediately. On 3.0 it receives none until the hold ends, and the source
 // warns about that at startup.
 func TestKeyShared_JoinWhileMessageIsHeld(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, c := range []struct {
 		on    services.Service
@@ -160,6 +163,7 @@ func TestKeyShared_JoinWhileMessageIsHeld(t *testing.T) {
 // Thirty messages always fail. Each gets exactly MaxAttempts attempts, so the retry of one message
 // does not count against another.
 func TestMaxAttempts_IsExact(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for _, kind := range []Type{Shared, KeyShared} {
@@ -197,6 +201,7 @@ func TestMaxAttempts_IsExact(t *testing.T) {
 // The runtime stops and the Broker closes while the server is unreachable. TestMain checks for
 // leaked goroutines.
 func TestStop_WhileBrokerIsUnavailable(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for name, disconnect := range map[string]func(*faults.Line){
@@ -234,6 +239,7 @@ func TestStop_WhileBrokerIsUnavailable(t *testing.T) {
 // The broker honours a publish delay only for Shared and KeyShared. The other types receive the
 // message immediately.
 func TestDelay_IgnoredByExclusiveAndFailover(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for _, kind := range []Type{Exclusive, Failover} {
@@ -249,6 +255,7 @@ func TestDelay_IgnoredByExclusiveAndFailover(t *testing.T) {
 // A dead-letter topic without a subscription loses its messages once it is unloaded. That is why
 // the source creates one, and it is the risk of NoDeadLetterSubscription.
 func TestDeadLetterTopic_LosesMessagesWithoutSubscription(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -273,6 +280,7 @@ func TestDeadLetterTopic_LosesMessagesWithoutSubscription(t *testing.T) {
 
 // Messages held for RetryAfter count towards the broker's limit on unacknowledged messages.
 func TestHeldMessage_CountsAsUnacked(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -289,6 +297,7 @@ func TestHeldMessage_CountsAsUnacked(t *testing.T) {
 
 // A paused consumer releases its prefetched and held messages to the other consumers.
 func TestPause_ReleasesPrefetchedAndHeldMessages(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)

@@ -28,6 +28,7 @@ func (v *server) setPolicy(topic, name string, value any) {
 // A topic's consumer or producer limit is reached at startup. Open returns a temporary ConfigError
 // that names the limit, and succeeds once a slot is free.
 func TestOpen_TopicLimitIsTemporary(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		policy   string
@@ -78,6 +79,7 @@ func holdProducer(t *testing.T, v *server, topic string) func() {
 
 // At the topic's producer limit, Publish returns a retryable error that names the limit.
 func TestPublish_ProducerLimitIsRetryable(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
@@ -93,6 +95,7 @@ func TestPublish_ProducerLimitIsRetryable(t *testing.T) {
 
 // A rejected token is a ConfigError. It is not permanent, because no message caused it.
 func TestPublish_RejectedTokenIsConfigError(t *testing.T) {
+	services.Extended(t)
 	b := brokerAt(t, func(c *Config) { c.Token = "old" }, mockServer(t, authRejected))
 	err := (&Publisher{Broker: b, Topic: "orders"}).Publish(testContext(t), settle.Message{})
 	var config *settle.ConfigError
@@ -103,6 +106,7 @@ func TestPublish_RejectedTokenIsConfigError(t *testing.T) {
 
 // A TokenSource that returns an error or panics produces a temporary ConfigError.
 func TestOpen_TokenSourceFailureIsTemporary(t *testing.T) {
+	services.Extended(t)
 	for wantText, fail := range map[string]func() (string, error){
 		errFault.Error():              func() (string, error) { return "", errFault },
 		"Config.TokenSource panicked": func() (string, error) { panic("no vault") },

@@ -53,6 +53,7 @@ func TestChunks_RetriedAndDeadLetteredAsOneMessage(t *testing.T) {
 // The client library's multi-topic consumer does not ack chunked messages. A Subscription with
 // several topics must ack them anyway.
 func TestChunks_AckedWithSeveralTopics(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	expectLeak(leakOfChunks)
 	v := serverOf(t, services.Pulsar)
@@ -100,6 +101,7 @@ func TestChunks_SurviveRetriesBeyondChunkWait(t *testing.T) {
 // A 12 MiB message is rejected only if its properties leave too little of the broker's size limit
 // for a chunk.
 func TestChunks_SizeCheckUsesBrokerLimit(t *testing.T) {
+	services.Extended(t)
 	for name, c := range map[string]struct {
 		most       int64
 		properties int
@@ -114,6 +116,7 @@ func TestChunks_SizeCheckUsesBrokerLimit(t *testing.T) {
 
 // A chunked message that times out waiting for the send window frees the slots that it had taken.
 func TestChunks_ReleaseWindowAfterTimeout(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	expectLeak(leakOfChunks)
 	v := serverOf(t, services.Pulsar)
@@ -138,6 +141,7 @@ func TestChunks_ReleaseWindowAfterTimeout(t *testing.T) {
 
 // Concurrent chunked messages that do not fit into the send window together are sent in turn.
 func TestChunks_ConcurrentSendsDoNotDeadlock(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
@@ -156,6 +160,7 @@ func TestChunks_ConcurrentSendsDoNotDeadlock(t *testing.T) {
 
 // The first chunks of all messages arrive before any second chunk. Every message is reassembled.
 func TestChunks_ManyIncompleteMessages(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	expectLeak(leakOfChunks)
 	v := serverOf(t, services.Pulsar)
@@ -209,6 +214,7 @@ func (h *halves) Encrypt(_ []string, _ crypto.KeyReader, of crypto.MessageMetada
 // The client library's goroutine for a chunked message outlives the session. It must not keep the
 // session's prefetched messages in memory.
 func TestChunks_ClosedSessionRetainsNoBodies(t *testing.T) {
+	services.Extended(t)
 	expectLeak(leakOfChunks)
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)

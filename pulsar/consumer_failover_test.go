@@ -48,6 +48,7 @@ func TestFailover_TakeoverRevokesDeliveries(t *testing.T) {
 // Messages that were prefetched before a takeover are dropped, even after the topic returns. The
 // other consumer has handled them, or the broker redelivers them.
 func TestFailover_TakeoverDropsPrefetchedMessages(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(1, subscriptionName) // on a partition, the consumer whose name sorts first is active
@@ -80,6 +81,7 @@ func TestFailover_TakeoverDropsPrefetchedMessages(t *testing.T) {
 // The session ends, and the next one receives them. The broker does this only in a race of a few
 // milliseconds, so the test injects the notification.
 func TestFailover_WrongInactiveNoticeEndsSession(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(2, subscriptionName)
@@ -102,6 +104,7 @@ func TestFailover_WrongInactiveNoticeEndsSession(t *testing.T) {
 
 // A redelivery request from an inactive consumer does not disturb the active one.
 func TestFailover_InactiveRedeliveryRequestIsHarmless(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(1, subscriptionName)
@@ -125,6 +128,7 @@ func TestFailover_InactiveRedeliveryRequestIsHarmless(t *testing.T) {
 // The broker may send messages before it announces that the consumer is active again. The session
 // survives if a notification follows within announceWait.
 func TestFailover_WaitsForLateNotification(t *testing.T) {
+	services.Extended(t)
 	for name, word := range map[string]func(*tracker){
 		"ours":                func(w *tracker) { w.activate("t") },
 		"another's once more": func(w *tracker) { w.deactivate("t") },

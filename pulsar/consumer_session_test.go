@@ -153,6 +153,7 @@ func TestRedelivery_RevokesOlderDelivery(t *testing.T) {
 // An unload ends the session immediately, even while an ack waits for a response that the broker
 // will never send.
 func TestSession_EndsImmediatelyOnUnload(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -192,6 +193,7 @@ func TestSession_EndsImmediatelyOnUnload(t *testing.T) {
 // RetryAfter holds a message in the process, unacknowledged. It is not redelivered early to any
 // consumer. When the process stops, another consumer receives it immediately.
 func TestRetryAfter_HoldsMessageUntilDueOrStop(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -230,6 +232,7 @@ func TestRetryAfter_HoldsMessageUntilDueOrStop(t *testing.T) {
 // Ten thousand held messages use less than 11 MB, bodies included, and do not block a later
 // message.
 func TestRetryAfter_TenThousandHeldMessages(t *testing.T) {
+	services.Extended(t)
 	v := serverOf(t, services.Pulsar)
 	for name, batch := range scaled(map[string]int{"batches": 100}, map[string]int{"alone": 0, "batches": 100}) {
 		t.Run(name, func(t *testing.T) {
@@ -326,6 +329,7 @@ func TestClose_WhileRuntimeIsRunning(t *testing.T) {
 
 // The runtime stops while acks are in flight. It waits for them, so no round hangs or leaks.
 func TestStop_WithAcksInFlight(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	rounds := 5
 	if testing.Short() {

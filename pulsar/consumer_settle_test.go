@@ -72,6 +72,7 @@ func (v *server) awaitEmptyBacklog(topic string) {
 // A retry redelivers only its own message, also on Exclusive and Failover and within a batch. It
 // does not disturb a running handler or a message held for RetryAfter.
 func TestRetry_RedeliversOnlyThatMessage(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for name, c := range map[string]struct {
@@ -167,6 +168,7 @@ func TestAttemptCount_ResetsWithLastConsumer(t *testing.T) {
 }
 
 func TestCountedCopies_KeepCountAcrossRestarts(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for _, kind := range []Type{Shared, KeyShared, Exclusive, Failover} {
@@ -293,6 +295,7 @@ func TestDeadLetterSubscription_InUseWithAnotherType(t *testing.T) {
 // One runtime both writes dead letters and consumes them as Exclusive. Both sources start, although
 // creating the dead-letter subscription briefly connects a consumer of another type.
 func TestDeadLetterSubscription_ConsumedBySameRuntime(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	for range scaled(2, 5) {
@@ -393,6 +396,7 @@ func TestAckTimeout_RevokesHangingHandler(t *testing.T) {
 
 // A RetryAfter delay longer than AckTimeout is honoured, because no handler runs during it.
 func TestAckTimeout_IgnoresHeldMessage(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -426,6 +430,7 @@ func TestAckTimeout_IgnoresHeldMessage(t *testing.T) {
 // With AckTimeout set, messages do not queue for a worker, so none times out before its handler
 // starts.
 func TestAckTimeout_IgnoresPrefetchedMessages(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)

@@ -42,6 +42,7 @@ func (s *script) seen() []int {
 }
 
 func TestSnooze_SpendsNoAttempt(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	times := scaled(5, 30)
 	for _, p := range []profile{

@@ -241,6 +241,7 @@ func TestContractShared(t *testing.T) {
 }
 
 func TestContractKeyShared(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	f := profile{kind: KeyShared, copies: true}.fixture(t, services.Pulsar)
 	f.Ordered = ordered(services.Pulsar)
@@ -251,6 +252,7 @@ func TestContractKeyShared(t *testing.T) {
 }
 
 func TestContractDurableDelays(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, p := range []profile{
 		{kind: Shared, copies: true, delays: true},

@@ -40,6 +40,7 @@ func (j *journal) awaitSettled(t testing.TB, names ...string) {
 }
 
 func TestDurableDelays_SurviveRestartAndUnload(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const delay = 3 * time.Second
 	for _, kind := range []Type{Shared, KeyShared} {
@@ -168,6 +169,7 @@ func TestDurableDelays_RejectedCopyWaitsInProcess(t *testing.T) {
 // The broker does not know of a failure whose delay passed in the process, so the next retry must not
 // use its count.
 func TestDurableDelays_RejectedCopyKeepsAttempts(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const delay = 3 * time.Second
 	v := serverOf(t, services.Pulsar)

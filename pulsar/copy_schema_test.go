@@ -80,6 +80,7 @@ func (v *server) publishOrders(topic string, schema client.Schema, names ...stri
 // Each dead letter has the schema version of its original, with and without enforcement. A consumer
 // with that schema can subscribe before the first dead letter is written.
 func TestDeadLetters_KeepSchemaVersion(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for kind, schemaOf := range schemaKinds {
 		for _, enforced := range []bool{false, true} {
@@ -139,6 +140,7 @@ func (j *journal) acks() (all []string) {
 
 // A counted copy has the schema version of its original, with enforcement and without.
 func TestCountedCopies_KeepSchemaVersion(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, enforced := range []bool{false, true} {
 		t.Run(map[bool]string{true: "enforced", false: "not enforced"}[enforced], func(t *testing.T) {
@@ -173,6 +175,7 @@ func TestCountedCopies_KeepSchemaVersion(t *testing.T) {
 // The dead-letter topic has an incompatible schema. With enforcement, the start fails with a
 // ConfigError. Without it, the source warns and writes dead letters without a schema.
 func TestDeadLetterTopic_IncompatibleSchema(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, enforced := range []bool{false, true} {
 		t.Run(map[bool]string{true: "enforced", false: "not enforced"}[enforced], func(t *testing.T) {
@@ -246,6 +249,7 @@ func (j *journal) noticesOf(kind settle.NoticeKind) (all []settle.Notice) {
 // On a slow connection, looking up a key flag or a schema takes longer than one settlement waits.
 // The dead letters are still written.
 func TestCopies_WrittenOverSlowConnection(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -267,6 +271,7 @@ func TestCopies_WrittenOverSlowConnection(t *testing.T) {
 // Deleting the dead-letter topic deletes its schemas. The next dead letter on the recreated topic
 // can still be decoded.
 func TestDeadLetterTopic_SchemaSurvivesRecreation(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	space := v.namespace(false, true)
@@ -301,6 +306,7 @@ func TestDeadLetterTopic_SchemaSurvivesRecreation(t *testing.T) {
 
 // The broker treats definitions that differ only in formatting as one schema version.
 func TestDeadLetters_UseEquivalentSchemaVersion(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, partitions := range map[string]int{"non-partitioned": 0, "partitioned": 2} {
 		t.Run(name, func(t *testing.T) {
@@ -327,6 +333,7 @@ func TestDeadLetters_UseEquivalentSchemaVersion(t *testing.T) {
 
 // The broker stores no version for the bytes schema, so messages must not carry an empty one.
 func TestPublisher_BytesSchemaHasNoVersion(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)

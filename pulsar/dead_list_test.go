@@ -14,6 +14,7 @@ import (
 )
 
 func TestDeadLetters_WorkWithRestrictedSubscriptionTypes(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for kind, allowed := range map[Type][]string{Shared: {"Shared", "Key_Shared"}, KeyShared: {"Key_Shared"}, Failover: {"Failover"}, Exclusive: {"Exclusive"}} {
 		t.Run(kind.String(), func(t *testing.T) {
@@ -41,6 +42,7 @@ func TestDeadLetters_WorkWithRestrictedSubscriptionTypes(t *testing.T) {
 
 // The test measures the heap, so it does not run in parallel with others.
 func TestDeadLetters_ListDoesNotAccumulateBodies(t *testing.T) {
+	services.Extended(t)
 	const count, size = 16, 1 << 20
 	g := newDeadFixture(t, 0)
 	p := &Publisher{Broker: g.broker(), Topic: g.dead}
@@ -101,6 +103,7 @@ func TestDeadLetters_TimeSurvivesCountedRetry(t *testing.T) {
 
 // A long listing starts over with a prefetch. It still visits each letter once, in order.
 func TestDeadLetters_LongListKeepsOrder(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	g := newDeadFixture(t, 0)
 	names := numbered(sampleLetters + 100)

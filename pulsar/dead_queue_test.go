@@ -181,6 +181,7 @@ func TestDeadLetters_WrittenByAnotherClient(t *testing.T) {
 
 // On a partitioned dead-letter topic, each dead letter is listed once for any page size.
 func TestDeadLetters_PartitionedTopic(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	names := numbered(scaled(12, 40))
 	g := newDeadFixture(t, 3, names...)
@@ -205,6 +206,7 @@ func TestDeadLetters_PartitionedTopic(t *testing.T) {
 // Ten dead letters share a batch, and are redriven a few at a time. Each remaining one is still
 // listed once, and another subscription of the dead-letter topic sees no duplicates.
 func TestRedrive_PartOfABatch(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	g := newDeadFixture(t, 0)
 	g.letters = g.source.deadLetters(g.dead) // without the guard: these messages have no dead-letter properties
@@ -242,6 +244,7 @@ func TestRedrive_PartOfABatch(t *testing.T) {
 // The broker limits a consumer to 100 unacknowledged messages. All dead letters are still listed
 // and redriven.
 func TestDeadLetters_ExceedUnackedLimit(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	names := numbered(scaled(120, 300))
 	g := newDeadFixture(t, 0, names...)
@@ -263,6 +266,7 @@ func TestDeadLetters_ExceedUnackedLimit(t *testing.T) {
 
 // Each of several concurrent listings returns every dead letter.
 func TestDeadLetters_ConcurrentListings(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	names := numbered(scaled(12, 30))
 	g := newDeadFixture(t, 0, names...)
@@ -313,6 +317,7 @@ func TestDeadLetters_UnreadableQueueReportsReason(t *testing.T) {
 
 // A redriven message keeps its keys, event time, schema and properties, also on another topic.
 func TestRedrive_KeepsEveryField(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	g := newDeadFixture(t, 0)
 	binaryKey := base64.StdEncoding.EncodeToString([]byte{0, 0xff, 3})

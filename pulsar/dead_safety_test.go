@@ -70,6 +70,7 @@ func (v *server) grantGuest(topic string, permissions ...string) {
 }
 
 func TestRedrive_IntoCompactedTopicNeedsConfirmation(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	g := newDeadFixture(t, 0)
 	g.addLetters("ann", "bob", "eve")
@@ -200,6 +201,7 @@ func TestDeadLetters_ReadingAcknowledgesNothingOfALiveSubscription(t *testing.T)
 }
 
 func TestDeadLetters_ChangeFailsIfAnotherConsumerHoldsSome(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, late := range map[string]bool{"idle topic": false, "new dead letter": true} {
 		t.Run(name, func(t *testing.T) {
@@ -262,6 +264,7 @@ func TestDeadLetters_PartlyRemovedBatch(t *testing.T) {
 }
 
 func TestDeadLetters_InterruptedRedriveFailsAndLosesNothing(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, name := range []string{"cancel", "disconnect"} {
 		t.Run(name, func(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 // The dead-letter topic becomes unwritable, for a different reason in each case. Other messages are
 // still handled, and one notice gives the reason. The dead letters are written after the repair.
 func TestDeadLetterTopic_UnwritableThenRepaired(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		breakIt  func(t *testing.T, v *server, dead string) (repair func())

@@ -30,6 +30,7 @@ import (
 // A handler forwards the headers of a counted copy to another topic. There the new message is
 // delivered normally, at attempt 1 and with its own ID.
 func TestForwardedHeaders_StartNewMessage(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	first := v.topic(0, "billing")
@@ -81,6 +82,7 @@ func TestForwardedHeaders_StartNewMessage(t *testing.T) {
 // A message that is published with the headers of a dead letter gets its own ID. If it is
 // dead-lettered too, it is redriven to its own topic.
 func TestForwardedHeaders_OfDeadLetterStartNewMessage(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	orders := v.topic(0, subscriptionName)
@@ -107,6 +109,7 @@ func TestForwardedHeaders_OfDeadLetterStartNewMessage(t *testing.T) {
 
 // If a subscription consumes a single partition, its counted copies go to that partition.
 func TestCountedCopies_StayOnConsumedPartition(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(4, "")
@@ -126,6 +129,7 @@ func TestCountedCopies_StayOnConsumedPartition(t *testing.T) {
 
 // A lost session reopens and consumes messages although the dead-letter topic is terminated.
 func TestSession_ReopensWithUnwritableDeadLetterTopic(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -144,6 +148,7 @@ func TestSession_ReopensWithUnwritableDeadLetterTopic(t *testing.T) {
 // A new producer is disconnected before the waiting caller gets it. The caller receives an error,
 // not a nil producer.
 func TestSender_DisconnectWhileConnectingIsAnError(t *testing.T) {
+	services.Extended(t)
 	synctest.Test(t, func(t *testing.T) {
 		s := newSender(new(Broker), client.ProducerOptions{Topic: "t"})
 		made := &producerState{producer: noProducer{}, pending: make(map[*sendResult]struct{}), cancel: func() {}}
@@ -176,6 +181,7 @@ func (noProducer) Close() {}
 // A message near the size limit is dead-lettered even if the dead-letter properties do not fit. It
 // does not block the next message.
 func TestDeadLetter_NearSizeLimit(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	expectLeak(leakOfChunks)
 	v := serverOf(t, services.Pulsar)
@@ -208,6 +214,7 @@ func TestDeadLetter_NearSizeLimit(t *testing.T) {
 // If a counted copy would exceed the broker's size limit, the message is retried without a copy,
 // and the source warns once.
 func TestCountedCopies_TooLargeFallsBackToRedelivery(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -225,6 +232,7 @@ func TestCountedCopies_TooLargeFallsBackToRedelivery(t *testing.T) {
 // Encrypted messages are reported and left unacknowledged, and later messages are handled. By
 // default the client library would request them again until no other message got through.
 func TestEncryptedMessage_DoesNotBlockOthers(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -271,6 +279,7 @@ func (publicKey) PrivateKey(string, map[string]string) (*crypto.EncryptionKeyInf
 
 // The second host is used if the first is not ready, or accepts connections and never responds.
 func TestReach_SkipsUnresponsiveHost(t *testing.T) {
+	services.Extended(t)
 	starting := errorFrame(serviceNotReady, "not ready") // another host may be ready
 	assert.NoError(t, brokerAt(t, nil, mockServer(t, starting)+","+mockServer(t, connected)).reachError(context.Background()))
 	assert.ErrorContains(t, brokerAt(t, nil, mockServer(t, starting)).reachError(context.Background()), "not ready")
@@ -283,6 +292,7 @@ func TestReach_SkipsUnresponsiveHost(t *testing.T) {
 
 // An oversized message fails permanently, and the other messages of the same flush are published.
 func TestPublish_OversizedMessageDoesNotFailBatch(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")
@@ -307,6 +317,7 @@ func TestPublish_OversizedMessageDoesNotFailBatch(t *testing.T) {
 // A message just under the size limit does not fit into a batch. It is still published, and so are
 // the others.
 func TestPublish_MessageAtLimitWithBatching(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	p := &Publisher{Broker: v.broker(), Topic: v.topic(0, ""), Batch: 100, BatchByKey: true, BatchDelay: 50 * time.Millisecond}
@@ -322,6 +333,7 @@ func TestPublish_MessageAtLimitWithBatching(t *testing.T) {
 // The copy is confirmed, but the ack of the original fails once. Settling again sends no second
 // copy.
 func TestCountedCopies_SentOnceWhenAckFails(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -374,6 +386,7 @@ func (f *failFirstAck) AckIDList(ids []client.MessageID) (err error) {
 // Every dead-letter topic gets its subscription. That includes the topic of a second registration
 // of the same Subscription, and a deleted topic that the producer recreates.
 func TestDeadLetterTopic_AlwaysGetsSubscription(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -400,6 +413,7 @@ func TestDeadLetterTopic_AlwaysGetsSubscription(t *testing.T) {
 
 // A nil or zero Broker produces a ConfigError instead of a panic.
 func TestBroker_NilOrZeroIsConfigError(t *testing.T) {
+	services.Extended(t)
 	for _, b := range []*Broker{nil, {}} {
 		config := requireConfigError(t, &Subscription{Broker: b, Topic: "t", SubscriptionName: subscriptionName}, settle.Options{})
 		assert.Equal(t, "Broker", config.Setting)
@@ -410,6 +424,7 @@ func TestBroker_NilOrZeroIsConfigError(t *testing.T) {
 
 // Adding partitions ends the session, and the next session consumes all of them.
 func TestSession_EndsWhenPartitionsAreAdded(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(1, subscriptionName)

@@ -320,6 +320,7 @@ func (l *logLines) count(part string) int {
 
 // Two KeyShared consumers do not stall on messages with a publish delay or a RetryAfter.
 func TestKeyShared_DelaysDoNotStall(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -356,6 +357,7 @@ func TestKeyShared_DelaysDoNotStall(t *testing.T) {
 // After a service has acknowledged a backlog, a plain client on the same subscription receives only
 // new messages.
 func TestAck_RemovesMessageForOtherClients(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	w := newWorkload(t, services.Pulsar, 500, 0, 0)
 	r := w.serve(w.source(w.broker()))

@@ -18,6 +18,7 @@ import (
 
 // Headers either arrive as their text or are rejected permanently.
 func TestPublisher_HeadersArriveOrAreRejected(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)

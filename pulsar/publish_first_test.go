@@ -72,6 +72,7 @@ func TestFirstPublish_SurvivesClosedConnection(t *testing.T) {
 // A misconfigured topic is never ready. It must not block a caller without a deadline, or delay
 // every later call.
 func TestFirstPublish_StopsWaitingAfterOperationTimeout(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, "")

@@ -62,6 +62,7 @@ func TestPublish_TopicRejectsOneMessage(t *testing.T) {
 // One partition rejects an oversized message while all are being written to. Every partition
 // accepts later messages.
 func TestPublish_PartitionRejectsOneMessage(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(4, "")
@@ -87,6 +88,7 @@ func TestPublish_PartitionRejectsOneMessage(t *testing.T) {
 // A dead letter over the topic's size limit stays unsettled and is reported. The other dead letters
 // are written.
 func TestDeadLetterTopic_RejectsOneMessage(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -120,6 +122,7 @@ func TestDeadLetterTopic_RejectsOneMessage(t *testing.T) {
 // Many oversized dead letters are rejected one by one. They delay neither the acks of other
 // messages nor the dead letters that fit.
 func TestDeadLetterTopic_ManyRejectionsBlockNothing(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -159,6 +162,7 @@ func TestDeadLetterTopic_ManyRejectionsBlockNothing(t *testing.T) {
 // A message is parked because its dead letter was rejected. AckTimeout does not apply to it, and
 // its handler does not run again.
 func TestAckTimeout_IgnoresParkedMessage(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -192,6 +196,7 @@ func TestAckTimeout_IgnoresParkedMessage(t *testing.T) {
 // A message is confirmed slowly while the broker rejects other producers' messages. Those
 // rejections must not be attributed to it.
 func TestSender_SlowMessageIsNotTakenAsRejected(t *testing.T) {
+	services.Extended(t)
 	synctest.Test(t, func(t *testing.T) {
 		b := &Broker{clientLog: clientlib.NewLogger(quiet, nil)}
 		b.ctx, b.cancel = context.WithCancel(t.Context())
@@ -216,6 +221,7 @@ func TestSender_SlowMessageIsNotTakenAsRejected(t *testing.T) {
 // The sender never passes the client library more than MaxPendingMessages, because a send that
 // waits inside the library can block its connection.
 func TestSender_NeverExceedsWindow(t *testing.T) {
+	services.Extended(t)
 	synctest.Test(t, func(t *testing.T) {
 		b := &Broker{clientLog: clientlib.NewLogger(quiet, nil)}
 		s := newSender(b, client.ProducerOptions{Topic: "t", DisableBatching: true, MaxPendingMessages: 10})

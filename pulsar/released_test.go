@@ -48,6 +48,7 @@ func (v *server) restore(topic string, msgs ...releasedMessage) (last client.Mes
 }
 
 func TestReleasedCrashLog_KeepsCrashCounts(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	releasedLedger := loadReleased(t).Ledger
 	// The first count follows from a session that never closed. Later counts have their own records.

@@ -115,6 +115,7 @@ func (f *sideFixture) requireRecovered() {
 }
 
 func TestSideTopic_FullAtStart(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	policies := []string{"producer_exception", "producer_request_hold", "consumer_backlog_eviction"}
 	for _, kind := range sideKinds {
@@ -235,6 +236,7 @@ func (p *topicFault) serve(down net.Conn, behind string) {
 }
 
 func TestSideTopic_UnavailableAtStart(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, kind := range sideKinds {
 		for _, how := range scaled([]string{"moving"}, []string{"moving", "silent"}) {
@@ -256,6 +258,7 @@ func TestSideTopic_UnavailableAtStart(t *testing.T) {
 
 // A side topic leaves its broker, and no other serves it for a while. A running handler is not disturbed.
 func TestSideTopic_UnavailableLater(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, kind := range sideKinds {
 		for _, how := range scaled([]string{"moving"}, []string{"moving", "silent"}) {
@@ -317,6 +320,7 @@ func TestRetryTopic_UnconfirmedAckKeepsSession(t *testing.T) {
 }
 
 func TestSideTopic_Forbidden(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, kind := range sideKinds {
 		t.Run(kind, func(t *testing.T) {
@@ -349,6 +353,7 @@ func TestSideTopic_Forbidden(t *testing.T) {
 }
 
 func TestOpen_NamesMissingSubscription(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	namespace := v.namespace(false, true)

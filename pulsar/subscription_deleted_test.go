@@ -63,6 +63,7 @@ func TestDeletedTopic_IsReported(t *testing.T) {
 // The broker responds with ServiceNotReady while it deletes a topic. That moment is too short to
 // reproduce, so the test replays the responses of Pulsar 3.0.2.
 func TestWhenReady_RetriesWhileBrokerIsNotReady(t *testing.T) {
+	services.Extended(t)
 	notReady := &wire.ServerError{Code: wire.ServiceNotReady, Message: "Topic is temporarily unavailable"}
 	gone := &wire.ServerError{Code: wire.TopicNotFound, Message: "Topic does not exist"}
 	last := func(answers ...error) error {
@@ -103,6 +104,7 @@ func (s *lockedSubscription) withoutOpen(f func()) {
 // A subscription is deleted while it is consumed. It is recreated, and a warning says where it
 // starts.
 func TestDeletedSubscription_IsReported(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		service    services.Service
@@ -148,6 +150,7 @@ func TestDeletedSubscription_IsReported(t *testing.T) {
 // The dead-letter subscription has no consumer, so the broker or an operator may delete it. The
 // source recreates it and warns.
 func TestDeletedDeadLetterSubscription_IsRecreated(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -171,6 +174,7 @@ func TestDeletedDeadLetterSubscription_IsRecreated(t *testing.T) {
 // A topic is deleted where automatic creation is off. The source reports the missing topic, and
 // resumes once it is created again.
 func TestDeletedTopic_WaitsForRecreation(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	space := v.namespace(false, true)
@@ -194,6 +198,7 @@ func TestDeletedTopic_WaitsForRecreation(t *testing.T) {
 }
 
 func TestUnloadedTopic_IsNotReportedAsDeleted(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)

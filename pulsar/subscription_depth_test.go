@@ -13,6 +13,7 @@ import (
 
 // Depth is called repeatedly while handlers run. No message is redelivered and no session is lost.
 func TestDepth_DoesNotDisturbConsumers(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, kind := range []Type{Shared, Failover} {
 		for _, s := range []services.Service{services.Pulsar, services.Pulsar30} {

@@ -44,6 +44,7 @@ func TestTopicPattern_Parse(t *testing.T) {
 }
 
 func TestTopicPattern_FollowsTopics(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	space := v.namespace(false, true)

@@ -17,6 +17,7 @@ import (
 // After a first successful session, the broker rejects the consumer. Open returns a ConfigError
 // with the fix, and succeeds once the fix is applied.
 func TestReopen_RejectionNamesTheFix(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	var release func()
 	for name, c := range map[string]struct {
@@ -77,6 +78,7 @@ func TestReopen_RejectionNamesTheFix(t *testing.T) {
 // The broker rejects the token on a reconnect, as if it had expired. The notice names TokenSource,
 // and the source keeps retrying until it gets a valid token.
 func TestReopen_RecoversFromRejectedToken(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -107,6 +109,7 @@ func TestReopen_RecoversFromRejectedToken(t *testing.T) {
 // A terminated topic accepts no counted copies. At startup that is a ConfigError. If the topic is
 // terminated later, the session counts the retries itself, and they still reach MaxAttempts.
 func TestCountedCopies_OnTerminatedTopic(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)

@@ -17,6 +17,7 @@ import (
 
 // Each login error is mapped to a reason, and to whether it may clear without a config change.
 func TestDialError_ClassifiesLoginFailure(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	n := &node{addr: "host:5672", uri: amqp.URI{Username: "u", Vhost: "v"}}
 	for name, c := range map[string]struct {
@@ -55,6 +56,7 @@ func TestDialError_ClassifiesLoginFailure(t *testing.T) {
 // A connection limit is reported as a temporary ConfigError. Publishing and consuming work once the
 // limit is lifted.
 func TestConnectionLimit_IsTemporary(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))
@@ -95,6 +97,7 @@ func serverOf(t testing.TB) services.Service {
 // After one successful login, a publisher keeps retrying a rejected login until its context ends.
 // It publishes again once the password is restored.
 func TestPublisher_RetriesRejectedLogin(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	_, err := rawChannel(t, a.guest()).QueueDeclare("q", true, false, false, false, nil)
@@ -124,6 +127,7 @@ func TestPublisher_RetriesRejectedLogin(t *testing.T) {
 // The server closes the connection when a channel exceeds the user's limit. The Broker remembers
 // the limit, so that further attempts do not end the sessions that are open.
 func TestChannelLimit_KeepsOpenSessions(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	ch := rawChannel(t, a.guest())
@@ -183,6 +187,7 @@ func TestChannelLimit_KeepsOpenSessions(t *testing.T) {
 // If a connection limit prevents a separate probe connection, the Broker retries the channel on the
 // connection that needs it.
 func TestChannelLimit_WithConnectionLimit(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	a.userLimits(`{"max-channels":1,"max-connections":1}`)
@@ -203,6 +208,7 @@ func TestChannelLimit_WithConnectionLimit(t *testing.T) {
 
 // Each time a channel limit is hit again after it seemed lifted, it is cached for twice as long.
 func TestChannelLimit_CacheTimeDoubles(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	b := new(Broker)
 	for _, kept := range []time.Duration{minLimitTTL, 2 * minLimitTTL, 4 * minLimitTTL} {
@@ -217,6 +223,7 @@ func TestChannelLimit_CacheTimeDoubles(t *testing.T) {
 // A source that hits the vhost's queue limit reports it, and declares its queue once another queue
 // is deleted.
 func TestQueueLimit_IsTemporary(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))

@@ -17,6 +17,7 @@ import (
 // After a successful start, no login failure is fatal. The source keeps retrying and reports the
 // fix. The source and a publisher both recover once the fix is applied.
 func TestReconnect_RetriesRejectedLogin(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		if serverOf(t) != services.Rabbit {

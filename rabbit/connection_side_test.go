@@ -286,6 +286,7 @@ func TestSweep_TakesNothingWhileIdle(t *testing.T) {
 }
 
 func TestSideConnection_ClosesWhenIdle(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	f := newSideFixture(t, services.URL(t, services.Rabbit))
 	c := f.open(t)

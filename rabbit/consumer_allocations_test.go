@@ -43,6 +43,7 @@ func TestReceiveAllocatesOnce(t *testing.T) {
 // From delivery to ack, a runtime allocates about as much per message as a plain amqp091 loop.
 // Grouping acks saves most of the allocations that settle adds.
 func TestConsume_AllocationsNearClient(t *testing.T) {
+	services.Extended(t)
 	url := services.URL(t, services.Rabbit)
 	n := 2000
 	if services.All() {

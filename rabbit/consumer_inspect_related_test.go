@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 )
 
 // openWarnings opens and closes a source, and returns its NoticeWeakened messages.
@@ -31,6 +32,7 @@ func openWarnings(t testing.TB, source settle.Source, limit int, dead string) (w
 // Open inspects queues that were declared elsewhere. It warns about an argument that may lose or
 // loop messages, and fails if that is certain. "Q" stands for the consumed queue.
 func TestArgumentsThatLoseMessages(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const queue, dead, wait = "", ".dead", waitSuffix
 	back := amqp.Table{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "Q"}
@@ -122,6 +124,7 @@ func TestArgumentsThatLoseMessages(t *testing.T) {
 // With DeclareTopology, Open does not warn about queues that it declares, except for a length limit
 // that drops messages. It still inspects a dead-letter queue that already exists.
 func TestOpen_InspectsDeclaredQueues(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)

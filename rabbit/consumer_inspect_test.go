@@ -117,6 +117,7 @@ func TestStreamHeader_IgnoredOnQueue(t *testing.T) {
 
 // An auto-delete or non-durable queue is consumed, with a warning.
 func TestOpen_WarnsOfTransientQueue(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit310) // newer servers may not allow non-durable queues
 	b, _ := testBroker(t, url, nil)

@@ -167,6 +167,7 @@ func TestNoDelayPlugin(t *testing.T) {
 // DelayedRetry fails at startup on a server that lacks it. That server would accept the arguments
 // and ignore them.
 func TestDelayedRetryNeedsTheServer(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit310)
 	b, _ := testBroker(t, url, nil)

@@ -176,6 +176,7 @@ func TestDeletedQueue(t *testing.T) {
 // The server applies the timeout to the first session only. Otherwise a stall of the machine would
 // end the second session too.
 func TestConsumerTimeout(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	a.putPolicy("policy", "timeout", "^q$", `{"consumer-timeout":1000}`)
@@ -259,6 +260,7 @@ func TestOpen_WarnsOfLongTimeout(t *testing.T) {
 // The server applies the timeout to the first session only. Otherwise a stall of the machine would
 // end the second session too, whatever its prefetch.
 func TestConsumerTimeout_ShrinksPrefetch(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	a.putPolicy("policy", "timeout", "^q$", `{"consumer-timeout":1000}`)

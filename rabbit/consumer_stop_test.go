@@ -116,6 +116,7 @@ func publishNumbers(t testing.TB, ch *amqp.Channel, queue string, from, to int) 
 }
 
 func TestStop_KeepsPrefetchedMessages(t *testing.T) {
+	services.Extended(t)
 	eachCountingServer(t, func(t *testing.T, server services.Service) {
 		url := services.URL(t, server)
 		for name, c := range map[string]struct {
@@ -167,6 +168,7 @@ func TestStop_KeepsPrefetchedMessages(t *testing.T) {
 
 // No client can see a limit that a policy sets, and a consumer may lack the permission to publish.
 func TestStop_PolicyLimitAndReadOnlyUser(t *testing.T) {
+	services.Extended(t)
 	eachCountingServer(t, func(t *testing.T, server services.Service) {
 		a := newAccount(t, server)
 		a.ctl("eval", fmt.Sprintf(`ok = rabbit_policy:set(<<%[1]q>>, <<"limit">>, <<".*">>, [{<<"delivery-limit">>, 1}], 0, <<"queues">>, <<"test">>),
@@ -203,6 +205,7 @@ func TestStop_PolicyLimitAndReadOnlyUser(t *testing.T) {
 }
 
 func TestStop_FullQueueRejectsCopies(t *testing.T) {
+	services.Extended(t)
 	eachCountingServer(t, func(t *testing.T, server services.Service) {
 		url := services.URL(t, server)
 		queue, ch := rawQueue(t, url, amqp.Table{"x-queue-type": "quorum", "x-delivery-limit": 0, "x-max-length": 20, "x-overflow": "reject-publish"})
@@ -224,6 +227,7 @@ func TestStop_FullQueueRejectsCopies(t *testing.T) {
 
 // With fast handlers, acks and deliveries are in transit when the stop arrives.
 func TestStop_WhileDeliveriesAreInTransit(t *testing.T) {
+	services.Extended(t)
 	eachCountingServer(t, func(t *testing.T, server services.Service) {
 		url := services.URL(t, server)
 		b, _ := testBroker(t, url, nil)
@@ -257,6 +261,7 @@ func TestStop_WhileDeliveriesAreInTransit(t *testing.T) {
 }
 
 func TestStop_CopyKeepsTheMessage(t *testing.T) {
+	services.Extended(t)
 	eachCountingServer(t, func(t *testing.T, server services.Service) {
 		url := services.URL(t, server)
 		queue, ch := rawQueue(t, url, amqp.Table{"x-queue-type": "quorum"})
@@ -285,6 +290,7 @@ func TestStop_CopyKeepsTheMessage(t *testing.T) {
 
 // Repeated deploys would take the same prefetched messages to their limit.
 func TestHandover_KeepsOrderAtTheAttemptLimit(t *testing.T) {
+	services.Extended(t)
 	eachCountingServer(t, func(t *testing.T, server services.Service) {
 		for _, limit := range []int{1, 2, 3} {
 			t.Run(fmt.Sprint("MaxAttempts ", limit), func(t *testing.T) {
@@ -314,6 +320,9 @@ func TestHandover_WithoutARunningHandler(t *testing.T) {
 		"open breaker": {Breaker: settle.Breaker{After: 1, Pause: time.Minute}},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if name == "open breaker" {
+				services.Extended(t)
+			}
 			t.Parallel()
 			url := services.URL(t, services.Rabbit)
 			b, _ := testBroker(t, url, nil)
@@ -352,6 +361,7 @@ func TestHandover_QueueDeclaredElsewhere(t *testing.T) {
 	t.Parallel()
 	for _, server := range []services.Service{services.Rabbit, services.Rabbit40} {
 		t.Run(string(server), func(t *testing.T) {
+			olderServers.Declare(t, string(server))
 			t.Parallel()
 			a := newAccount(t, server)
 			a.setPermissions("^open$", "^$", ".*")

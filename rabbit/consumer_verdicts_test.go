@@ -72,6 +72,7 @@ func TestQuorum_MaxAttempts(t *testing.T) {
 // Without MaxAttempts, DeclareTopology declares the queue with no delivery limit. From 4.0 on, a
 // queue declared elsewhere has the server's default limit, which causes a warning.
 func TestQuorum_NoLimit(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const most = 60
 	eachVersion(t, func(t *testing.T, url string) {
@@ -121,6 +122,7 @@ func TestQuorum_NoLimit(t *testing.T) {
 
 // Releasing a message spends no attempt, however often it happens.
 func TestReleaseIsNotCounted(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, url string) {
 		version := dialServer(t, url).version
@@ -211,6 +213,7 @@ func TestDelayedRetryPaces(t *testing.T) {
 
 // Dead-lettering before the limit publishes a copy with the cause, and removes the original.
 func TestDeadLetterIsACopy(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, quorum := range []bool{false, true} {
@@ -296,6 +299,7 @@ func TestClassic_UncountedWithoutLimit(t *testing.T) {
 // The count header may be an integer of any AMQP type. Any other value is logged and ignored, and
 // the message is still handled.
 func TestCounterOfAnyType(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, quorum := range []bool{false, true} {
@@ -340,6 +344,7 @@ func TestCounterOfAnyType(t *testing.T) {
 // queue is ignored. From 4.0 on, the server's delivery count carries over between quorum queues, so
 // a message that is already past MaxAttempts gets one last attempt.
 func TestDeadLetters_FreshAttempts(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, url string) {
 		for _, quorum := range []bool{false, true} {

@@ -66,6 +66,7 @@ func TestCrash_SpendsOnlyRunningAttempts(t *testing.T) {
 // The prefetch window widens when held messages fill it or handlers are fast, so every message is
 // handled.
 func TestTheWindowWidens(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	for name, c := range map[string]struct {

@@ -341,7 +341,10 @@ func (p profile) contract(t *testing.T, server services.Service) {
 	settletest.Run(t, f)
 }
 
-func TestContractClassic(t *testing.T) { profile{}.contract(t, services.Rabbit) }
+func TestContractClassic(t *testing.T) {
+	services.Extended(t)
+	profile{}.contract(t, services.Rabbit)
+}
 
 // These rules run before the parallel tests, so that their leak check sees every goroutine.
 func TestContractLeaks(t *testing.T) {
@@ -359,7 +362,10 @@ func TestContractLeaks(t *testing.T) {
 func TestContractQuorum(t *testing.T) { profile{quorum: true}.contract(t, services.Rabbit) }
 
 // Before 4.3 a quorum queue counts every return.
-func TestContractQuorum40(t *testing.T) { profile{quorum: true}.contract(t, services.Rabbit40) }
+func TestContractQuorum40(t *testing.T) {
+	services.Extended(t)
+	profile{quorum: true}.contract(t, services.Rabbit40)
+}
 
 var noDelay = map[settletest.Rule]string{
 	settletest.RuleDelay:      "NoDelay{} does not delay, and reports that",

@@ -46,6 +46,7 @@ func (s *service) byID(action settle.Action) map[string]int {
 // queues they stay until the limit is raised. Small messages are not blocked, and are handled at
 // most one extra time.
 func TestCopy_OverMaxMessageSize(t *testing.T) {
+	services.Extended(t)
 	url := services.URL(t, services.RabbitFault)
 	const small, large = 400, 12
 	raw := rawChannel(t, url)
@@ -134,6 +135,7 @@ func TestCopy_OverMaxMessageSize(t *testing.T) {
 // Messages that wait for a full dead-letter queue do not block others, even with a small prefetch.
 // They are reported as dead-lettered only after the queue has accepted them.
 func TestDeadLetter_FullQueueBlocksNoOther(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		const bad, good = 60, 60
@@ -195,6 +197,7 @@ func TestDeadLetter_FullQueueBlocksNoOther(t *testing.T) {
 // With a single active consumer, two processes never handle messages concurrently, even when
 // rejected dead letters use up the prefetch.
 func TestDeadLetter_RejectedKeepsSingleConsumer(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		const bad, good = 9, 6
@@ -250,6 +253,7 @@ func TestDeadLetter_RejectedKeepsSingleConsumer(t *testing.T) {
 // The dead-letter queue is deleted before messages of a quorum queue reach MaxAttempts. Other
 // messages are not blocked, and each dead letter arrives in the redeclared queue.
 func TestDeadLetter_QueueDeletedAtMaxAttempts(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		const bad, good = 5, 20
@@ -304,6 +308,7 @@ func TestDeadLetter_QueueDeletedAtMaxAttempts(t *testing.T) {
 // which would end the whole session. A classic queue redelivers it. A quorum queue with MaxAttempts
 // dead-letters it on the server, as it does when the session ends.
 func TestRejectedCopy_ConsumerTimeout(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
@@ -358,6 +363,7 @@ func ids(deliveries []*settle.Delivery) (all []string) {
 // If the user may not declare the wait queue, delayed messages are parked in the process and
 // retried after their delay. They block no other message.
 func TestWaitQueue_DeclareIsDenied(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))

@@ -20,6 +20,7 @@ import (
 // The rejection is reported with its reason, and the messages are dead-lettered once the cause is
 // fixed.
 func TestSettle_IsolatesRejectedCopy(t *testing.T) {
+	services.Extended(t)
 	const all, every = 200, 20
 	odd := func(i int) bool { return i%every == 7 }
 	allowWrite := func(a *account, write string) {

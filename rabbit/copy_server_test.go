@@ -96,6 +96,7 @@ func remove(t testing.TB, url string, queues ...string) { dialServer(t, url).rem
 // The server does not drop a repeatedly delayed message as a dead-letter cycle, and x-death does
 // not grow.
 func TestWaitQueue_RepeatedDelays(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		for _, quorum := range []bool{false, true} {
@@ -477,6 +478,7 @@ func TestCountHeader_Custom(t *testing.T) {
 }
 
 func TestLargeBodyIsCopied(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)

@@ -37,6 +37,7 @@ func limitedDeadQueue(t *testing.T, limit, n int) (deadletter.Queue, []string) {
 }
 
 func TestDeadLetters_PagingIsCompleteWhileMessagesMove(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, newest := range map[string]bool{"oldest first": false, "newest first": true} {
 		t.Run(name, func(t *testing.T) {
@@ -53,6 +54,7 @@ func TestDeadLetters_PagingIsCompleteWhileMessagesMove(t *testing.T) {
 }
 
 func TestDeadLetters_IDSelectsMovedLetter(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	q, _ := limitedDeadQueue(t, 2, 2)
 	listed, _, err := deadletter.List(within(t), q, deadletter.Query{})

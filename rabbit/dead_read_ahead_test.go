@@ -31,6 +31,7 @@ func (c meteredConn) Read(p []byte) (int, error) {
 
 // Small dead letters widen the prefetch first. The large ones behind them are still read singly.
 func TestDeadLetters_LargeBodiesAreReadOneAtATime(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const small, large, size = 20, 4, 4 << 20
 	url := services.URL(t, services.Rabbit)

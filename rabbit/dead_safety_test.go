@@ -38,6 +38,7 @@ func eachDeadFixture(t *testing.T, write string, test func(t *testing.T, f deadF
 	t.Parallel()
 	for _, s := range []services.Service{services.Rabbit, services.Rabbit40, services.Rabbit42, services.Rabbit310} {
 		t.Run(string(s), func(t *testing.T) {
+			olderServers.Declare(t, string(s))
 			if s == services.Rabbit42 {
 				services.TestAll(t)
 			}
@@ -293,6 +294,7 @@ func TestDeadLetters_FullQueue(t *testing.T) {
 // Each operation is interrupted halfway, more often than the delivery limit allows returns. To the
 // server, a cut connection that cannot be redialled is the same as a killed process.
 func TestDeadLetters_InterruptionLosesNothing(t *testing.T) {
+	services.Extended(t)
 	actions := map[string]deadletter.Action{"list": deadletter.ActionKeep, "redrive": deadletter.ActionRedrive, "delete": deadletter.ActionDelete}
 	eachDeadFixture(t, defaultOnly, func(t *testing.T, f deadFixture) {
 		for name, action := range actions {

@@ -120,6 +120,7 @@ func TestDeadLetters_ForeignOrigin(t *testing.T) {
 
 // Listing keeps the order on every server, and spends no attempt from 4.3 on.
 func TestDeadLetters_ListKeepsOrder(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, url string) {
 		for _, kind := range []QueueKind{Classic, Quorum} {
@@ -175,6 +176,7 @@ func TestDeadLetters_IdenticalMessages(t *testing.T) {
 
 // Listing a queue that is being consumed terminates, and the consumer still receives every message.
 func TestDeadLetters_ListWhileConsumed(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	for _, kind := range []QueueKind{Classic, Quorum} {
@@ -234,6 +236,7 @@ func TestDeadLetters_MissingQueue(t *testing.T) {
 // A redrive is killed twice with SIGKILL and then run to completion. Every message arrives once or
 // twice.
 func TestRedrive_SurvivesKill(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	n := 10_000
@@ -293,6 +296,7 @@ func TestRedrive_SurvivesKill(t *testing.T) {
 // A quorum queue that is too busy to answer reports a length of 0. Its dead letters are still
 // redriven.
 func TestRedrive_BusyQueueIsNotEmpty(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _, dead := deadQueue(t, url, Quorum, 3)
@@ -306,6 +310,7 @@ func TestRedrive_BusyQueueIsNotEmpty(t *testing.T) {
 
 // A listing waits until a slow server has requeued the dead letters, so the next page finds them.
 func TestDeadLetters_ListWaitsForSlowRequeue(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _, dead := deadQueue(t, url, Quorum, 3)
@@ -358,6 +363,7 @@ func redriveUntilKilled() error {
 // Listing requeues messages, and a queue with a delivery limit drops messages that are requeued too
 // often. Listing more often than the limit must lose nothing.
 func TestDeadLetters_ListPastLimit(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachVersion(t, func(t *testing.T, url string) {
 		b, _ := testBroker(t, url, nil)
@@ -377,6 +383,7 @@ func TestDeadLetters_ListPastLimit(t *testing.T) {
 // requeued. A walk must lose none of them, whether they were visited, prefetched or left over after
 // an interruption. Each keeps its source, cause and key.
 func TestDeadLetters_WalkKeepsMessagesPastLimit(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	const n = 100

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 )
 
 // Server policies on wait queues do no harm. An expires policy loses no delayed message, and a
@@ -22,6 +23,7 @@ import (
 // The server's clock decides the expiry. It is therefore nearly as long as the delay, so that a late
 // keepalive is still in time.
 func TestPoliciesOnWaitQueues(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		a := newAccount(t, serverOf(t))

@@ -16,6 +16,7 @@ import (
 // The keepalive stops a wait queue with x-expires from expiring, and leaves its message in place.
 // The server's clock decides, and it checks the expiry of a quorum queue every five seconds.
 func TestKeepalive_PreventsQueueExpiry(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const expires = 4 * time.Second
 	const firstCheck = 5 * time.Second

@@ -113,6 +113,7 @@ func TestDelayLevels_InvalidSettings(t *testing.T) {
 
 // One message is published with a delay, retried and snoozed, while an earlier one waits for an hour.
 func TestDelayLevels_WithJobOptions(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, server := range []services.Service{services.Rabbit, services.Rabbit42, services.Rabbit40, services.Rabbit313, services.Rabbit310} {
 		t.Run(string(server), func(t *testing.T) {
@@ -174,6 +175,7 @@ func TestDelayLevels_EarlyMessageWaitsAgain(t *testing.T) {
 }
 
 func TestDelayLevels_RedeclaresADeletedLevel(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	for name, remove := range map[string]func(*amqp.Channel, string) error{
@@ -203,6 +205,7 @@ func TestDelayLevels_RedeclaresADeletedLevel(t *testing.T) {
 }
 
 func TestDelayLevels_DeclaredElsewhere(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	for name, c := range map[string]struct {
@@ -238,6 +241,7 @@ func TestDelayLevels_DeclaredElsewhere(t *testing.T) {
 }
 
 func TestDelayLevels_LeastPermissions(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	l := DelayLevels{Max: time.Second}
@@ -282,6 +286,7 @@ func TestDelayLevels_AreNotTakenForDeadLetterQueues(t *testing.T) {
 // A message passes all levels, whose TTLs are shortened. Headers that outgrew a frame on the way would
 // close the consumer's connection.
 func TestDelayLevels_ReservesSpaceForDeathHeaders(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	q := levelsQueue(t, url, 0)

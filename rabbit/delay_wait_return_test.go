@@ -18,6 +18,7 @@ func TestWaitQueue_ReturnsMessagesThatExpireDuringAKeepalive(t *testing.T) {
 	t.Parallel()
 	for _, s := range []services.Service{services.Rabbit, services.Rabbit40} {
 		t.Run(string(s), func(t *testing.T) {
+			olderServers.Declare(t, string(s))
 			url := services.URL(t, s)
 			b, _ := testBroker(t, url, nil)
 			queue, ch := rawQueue(t, url, nil)

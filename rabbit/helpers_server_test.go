@@ -35,11 +35,17 @@ func eachServer(t *testing.T, test func(t *testing.T, url string)) {
 	}
 }
 
+// olderServers leaves the older versions to make check. make test does not start them.
+var olderServers = services.Tiers{string(services.Rabbit40): services.Extended, string(services.Rabbit310): services.Extended}
+
 // eachVersion runs a test on the newest and the oldest server. It is for behaviour that differs
 // between them.
 func eachVersion(t *testing.T, test func(t *testing.T, url string)) {
 	for _, s := range []services.Service{services.Rabbit, services.Rabbit310} {
-		t.Run(string(s), func(t *testing.T) { test(t, services.URL(t, s)) })
+		t.Run(string(s), func(t *testing.T) {
+			olderServers.Declare(t, string(s))
+			test(t, services.URL(t, s))
+		})
 	}
 }
 

@@ -132,6 +132,7 @@ func TestPolicies_Hazards(t *testing.T) {
 }
 
 func TestPolicies_StartWarnsWithAWorkingPattern(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	a := newAccount(t, services.Rabbit)
 	a.setPermissions(noName, noName, noName)

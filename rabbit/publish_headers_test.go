@@ -56,6 +56,7 @@ func TestHeaders_OverTheLimitAreRejectedOnEveryPath(t *testing.T) {
 
 // A publish either fails permanently, or a consumer decodes the same headers.
 func TestHeaders_AcceptedAreDelivered(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)

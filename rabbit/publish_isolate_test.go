@@ -86,6 +86,7 @@ func (a *account) guest() string {
 // The server rejects one message of a batch by closing the channel or the connection. Only that
 // message fails permanently. The others are confirmed or reported as unconfirmed, and none is lost.
 func TestPublish_IsolatesRejectedMessage(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
 		server := serverOf(t)

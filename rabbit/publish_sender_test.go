@@ -188,6 +188,7 @@ func stallWrite(t testing.TB, p *Publisher, line *faults.Line, tap *wiretap) *co
 
 // A write that is stuck in the socket blocks neither callers past their deadline nor Broker.Close.
 func TestStuckWrite(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	queue, _ := rawQueue(t, server, nil)
@@ -210,6 +211,7 @@ func TestStuckWrite(t *testing.T) {
 
 // The heartbeat ends a connection in which a write is stuck.
 func TestStuckWriteEndsByHeartbeat(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	server := services.URL(t, services.Rabbit)
 	queue, _ := rawQueue(t, server, nil)
@@ -320,6 +322,7 @@ func alarm(t testing.TB, on bool) {
 // The connection is cut repeatedly. Every message that Publish reported as confirmed is in the
 // queue.
 func TestPublish_ConfirmedIsNotLost(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	total := int64(2_000)
 	if services.All() {

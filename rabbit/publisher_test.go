@@ -156,6 +156,7 @@ func TestHeadersFillTheFrame(t *testing.T) {
 
 // Before 4.0, a server with default settings accepts bodies of up to 128 MiB.
 func TestLargeBody(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	server := services.URL(t, services.Rabbit310)
 	queue, raw := rawQueue(t, server, nil)

@@ -86,6 +86,7 @@ func interruptSession(t *testing.T, q *QuorumQueue, maxCrashes int) *settle.Deli
 }
 
 func TestUseExisting_OnEveryKindOfQueue(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, server := range []services.Service{services.Rabbit, services.Rabbit40, services.Rabbit310} {
 		t.Run(string(server), func(t *testing.T) {
@@ -182,6 +183,7 @@ func consumeOneJob(t *testing.T, url string, q *QuorumQueue, maxCrashes int) *se
 }
 
 func TestJobs_DeclaresAQueueThatDeclareTopologyAccepts(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	q := levelsQueue(t, url, 4*time.Hour)

@@ -19,6 +19,7 @@ import (
 // A release prepared the queue and enqueued "expired", "plain" and "options". No consumer has run.
 // It also left "delayed" in a delay level of a second, and "later" in one of over two hours.
 func TestReleasedJobs_RunEnqueuedJobs(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	queue := restoreReleased(t, url, "e234b5ce")

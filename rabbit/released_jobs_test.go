@@ -15,6 +15,7 @@ import (
 // The app of a release left "retried" in a delay level of a second, "backing-off" in one of over two
 // hours, and "dead" in the dead-letter queue.
 func TestReleasedJobs_DeliverRetriesAndDeadLetters(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	queue := restoreReleased(t, url, "51f87df")

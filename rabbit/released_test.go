@@ -76,6 +76,7 @@ func withIntegers(table amqp.Table) amqp.Table {
 
 // A release left "killer" in the crash queue, and four messages in its delay levels.
 func TestReleasedQueues_DeliverWaitingAndInterruptedMessages(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	for _, setting := range []string{"DeclareTopology", "UseExisting", "neither"} {

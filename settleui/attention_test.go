@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
@@ -85,6 +86,7 @@ func TestAttention_HandlerPastItsTimeoutLinksToTheRunningJobs(t *testing.T) {
 }
 
 func TestAttention_HealthyQueueIsQuiet(t *testing.T) {
+	services.Extended(t)
 	eachViewpoint(t, func(t *testing.T, d *database, v *visitor) {
 		d.publish(5, settle.Message{})
 		d.publish(5, settle.Message{Delay: time.Hour})
@@ -107,6 +109,7 @@ func (brokenExporter) Serve(ctx context.Context, report func(error)) error {
 }
 
 func TestAttention_FailingServiceIsNamed(t *testing.T) {
+	services.Extended(t)
 	eachViewpoint(t, func(t *testing.T, _ *database, v *visitor) {
 		time.Sleep(4 * time.Minute)
 		overview := v.open("")
@@ -181,6 +184,7 @@ func TestAttention_NamesQueuesWhoseWorkersDoNotReport(t *testing.T) {
 }
 
 func TestAttention_RelaysItemReplacesThatOfItsOutbox(t *testing.T) {
+	services.Extended(t)
 	inBubble(t, func(t *testing.T, d *database) {
 		box := outbox.New(d.DB, outbox.Standard("events"), outbox.Options{Logger: d.log.logger()})
 		require.NoError(t, box.CreateTable(t.Context()))

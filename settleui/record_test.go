@@ -10,12 +10,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
 )
 
 func TestJobPages_ShowTheRecord(t *testing.T) {
+	services.Extended(t)
 	onFakeClock(t, func(t *testing.T) {
 		const markup = "<img src=x>é\u202e"
 		d := newDatabase(t)

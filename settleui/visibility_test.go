@@ -18,6 +18,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settleui"
@@ -186,6 +187,7 @@ func pagesWith(pages []view, text string) (addresses []string) {
 }
 
 func TestMaySee_NoRouteLeaksAHiddenField(t *testing.T) {
+	services.Extended(t)
 	onFakeClock(t, func(t *testing.T) {
 		ui := plantMarkers(t)
 		start := []string{"?", "?view=search&state=retrying", "?view=search&state=dead"}

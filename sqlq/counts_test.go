@@ -49,6 +49,7 @@ func TestCachedCounts_ReadNoMoreOfALargerTable(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			measure := func(n int) (current, cached int64) {
 				url := sqltest.NewDatabase(t, kind)
 				synctest.Test(t, func(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -23,6 +24,7 @@ var countingCrashes = settle.Registration{MaxAttempts: 9, MaxCrashes: 2, DeadLet
 const expireLeases = "UPDATE jobs SET locked_until = created_at WHERE locked_until IS NOT NULL"
 
 func TestMaxCrashes_CountAfterEachEnding(t *testing.T) {
+	services.Extended(t)
 	var crash settle.Verdict
 	release := settle.Verdict{Action: settle.ActionRelease}
 	deferral := settle.Verdict{Action: settle.ActionSnooze, Deferred: true, Delay: time.Millisecond}
@@ -123,6 +125,7 @@ func TestMaxCrashes_CustomCauseColumn(t *testing.T) {
 	} {
 		for i, change := range changes {
 			t.Run(fmt.Sprint(kind, "/", i), func(t *testing.T) {
+				sqltest.ExtendedOnMySQL.Declare(t, kind)
 				t.Parallel()
 				db := open(t, kind)
 				q := sqltest.Create(t, db, fifoTable("main"))

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -64,6 +65,7 @@ func TestExclude_OtherKeysOvertakeBacklog(t *testing.T) {
 }
 
 func TestExclude_FindsRowsBehindTheScan(t *testing.T) {
+	services.Extended(t)
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
 		q := sqltest.Create(t, db, sqlq.Standard("jobs", "main"))
 		require.NoError(t, q.Publish(t.Context(), keyed("small"), keyed("big"), keyed("big")))
@@ -140,6 +142,7 @@ func (r countedRows) Scan(dest ...any) error {
 }
 
 func TestExclude_ReadsBacklogOnce(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		db := open(t, sqltest.SQLite)

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
@@ -64,6 +65,7 @@ func failingOnce(ran chan<- string, fail func() settle.Outcome) settle.Handler {
 }
 
 func TestFIFO_OrderAfterADelay(t *testing.T) {
+	services.Extended(t)
 	const delay = 50 * time.Millisecond
 	step := job.Define[int]("step", job.Backoff(settle.Backoff{Base: delay, Min: delay}))
 	retry := func() settle.Outcome { return settle.Retry(errDeclined) }
@@ -136,6 +138,7 @@ func TestFIFO_TransactionalJobStaysFirst(t *testing.T) {
 	step := job.Define[int]("step", job.Backoff(settle.Backoff{Base: 50 * time.Millisecond}))
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			db, handleTx := openTx(t, kind)
 			q := sqltest.Create(t, db, fifoTable("main"))
 			ran := make(chan string, 8)

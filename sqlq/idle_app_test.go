@@ -45,6 +45,7 @@ func newAppDB(db *engine.Database) *appDB {
 func onEachServer(t *testing.T, test func(*testing.T, *engine.Database, *appDB)) {
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			synctest.Test(t, func(t *testing.T) {
 				db := open(t, kind)
 				sqltest.Create(t, db, sqlq.Jobs("jobs", "q0"))

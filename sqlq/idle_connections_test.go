@@ -66,6 +66,7 @@ func TestIdleProcess_KeepsFewConnections(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			url := sqltest.NewDatabase(t, kind)
 			synctest.Test(t, func(t *testing.T) {
 				var db pooledDB

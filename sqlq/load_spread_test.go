@@ -106,6 +106,7 @@ func TestLoad_FewPollsFollowAJob(t *testing.T) {
 		{sqltest.MySQL, 2, 3}, // without notifications, polls also find the commit
 	} {
 		t.Run(c.kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, c.kind)
 			synctest.Test(t, func(t *testing.T) {
 				const jobs = 80
 				d := deploy(t, c.kind, c.processes, 5)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -206,6 +207,7 @@ func (d *deployment) started(wait time.Duration) []time.Duration {
 }
 
 func TestLoad_CostFollowsJobsNotProcesses(t *testing.T) {
+	services.Extended(t)
 	const warmUp, jobs = 80, 150
 	for _, c := range []struct {
 		name, kind string
@@ -270,6 +272,7 @@ func TestIdle_CostDoesNotGrowWithQueues(t *testing.T) {
 	const queues = 30
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			synctest.Test(t, func(t *testing.T) {
 				d := deploy(t, kind, 1, queues)
 				require.NoError(t, d.queues[0][1].Publish(t.Context(), settle.Message{Delay: time.Hour}))

@@ -20,6 +20,7 @@ func eachDatabase(t *testing.T, test func(t *testing.T, db *engine.Database)) {
 	t.Parallel()
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			t.Parallel()
 			test(t, open(t, kind))
 		})

@@ -58,6 +58,7 @@ func onSites(t *testing.T, kinds []string, test func(*testing.T, *site)) {
 	t.Parallel()
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				db := openWithForeignKeys(t, kind)

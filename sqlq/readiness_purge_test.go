@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
@@ -31,6 +32,7 @@ func (s *site) addOldJobs(queue string, n int) {
 
 // The app meets the rows in its first purge, as after a restart.
 func TestRetention_DeletesAroundReferencedJobs(t *testing.T) {
+	services.Extended(t)
 	onSites(t, allKinds, func(t *testing.T, s *site) {
 		s.addOldJobs("emails", 1300)
 		s.reference("jobs", "id", 1200)
@@ -44,6 +46,7 @@ func TestRetention_DeletesAroundReferencedJobs(t *testing.T) {
 }
 
 func TestRetention_DeletesAroundReferencedDeadLetters(t *testing.T) {
+	services.Extended(t)
 	onSites(t, allKinds, func(t *testing.T, s *site) {
 		kept := s.protectedRows()
 		s.addOldJobs("emails.dead", kept+100)
@@ -57,6 +60,7 @@ func TestRetention_DeletesAroundReferencedDeadLetters(t *testing.T) {
 }
 
 func TestRetention_LimitsTheCostOfReferencedJobs(t *testing.T) {
+	services.Extended(t)
 	onSites(t, onlySQLite, func(t *testing.T, s *site) {
 		s.addOldJobs("emails", 1600)
 		s.reference("jobs", "id", 1500)
@@ -126,6 +130,7 @@ func TestRetention_PurgesAQueueThatIsNoLongerConsumed(t *testing.T) {
 }
 
 func TestPurge_PassesAnyNumberOfReferencedJobs(t *testing.T) {
+	services.Extended(t)
 	onSites(t, onlySQLite, func(t *testing.T, s *site) {
 		s.addOldJobs("emails", 1300)
 		s.reference("jobs", "id", 1200)
@@ -164,6 +169,7 @@ func TestBatchService_DeletesAroundReferencedBatches(t *testing.T) {
 }
 
 func TestRelay_DeletesAroundReferencedRecords(t *testing.T) {
+	services.Extended(t)
 	onSites(t, allKinds, func(t *testing.T, s *site) {
 		kept := s.protectedRows()
 		box := s.newOutbox()

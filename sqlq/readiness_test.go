@@ -16,6 +16,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/internal/sqltest/reads"
 	"github.com/settlemq/settle/settlemem"
@@ -77,6 +78,7 @@ func (s *site) closeBatch(a *testApp) {
 
 // The data is there before the app starts, as it is for a replica that restarts.
 func TestReady_IgnoresBadData(t *testing.T) {
+	services.Extended(t)
 	const rejected = "rejected by the test"
 	consumeJobs := func(s *site, a *testApp, n int, outcome settle.Outcome) {
 		q := a.EnqueueOnly("emails")
@@ -173,6 +175,7 @@ func TestReady_IgnoresBadData(t *testing.T) {
 
 // The error code is that of a missing table, which usually concerns the whole queue.
 func TestReady_IgnoresARowTriggerThatIsBroken(t *testing.T) {
+	services.Extended(t)
 	onSites(t, []string{sqltest.Postgres}, func(t *testing.T, s *site) {
 		a := s.newApp(app.Config{})
 		require.NoError(t, a.Queue("emails", 1).Publish(t.Context(), make([]settle.Message, 10)...))
@@ -222,6 +225,7 @@ func TestReady_IgnoresLockedTables(t *testing.T) {
 }
 
 func TestReady_IgnoresRevokedPrivileges(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		url := sqltest.NewDatabase(t, sqltest.Postgres)
@@ -253,6 +257,7 @@ func TestReady_IgnoresRevokedPrivileges(t *testing.T) {
 }
 
 func TestReady_FailsDuringAnOutage(t *testing.T) {
+	services.Extended(t)
 	for want, add := range map[string]func(*site, *testApp){
 		`group "emails"`:   func(_ *site, a *testApp) { a.Queue("emails", 1) },
 		"schedule:":        func(s *site, a *testApp) { s.addSchedule(a, emailJob.Periodic(nil)) },

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/internal/sqltest/reads"
 	"github.com/settlemq/settle/sqlq"
@@ -48,6 +49,7 @@ func ageJobs(t *testing.T, db *engine.Database) {
 }
 
 func TestRetention_DoesNotRereadRowsThatAnOldSnapshotKeeps(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	measure := func(n int) (first, later int64) {
 		url := sqltest.NewDatabase(t, sqltest.Postgres)

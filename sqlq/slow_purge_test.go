@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/internal/fakeclock"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq"
@@ -103,6 +104,7 @@ func TestPurge_FinishesWhenDeletionIsSlow(t *testing.T) {
 }
 
 func TestBatchService_AdvancesWhenDeletionIsSlow(t *testing.T) {
+	services.Extended(t)
 	onPoolOfThree(t, func(t *testing.T, s *site) {
 		s.exec(`INSERT INTO jobs_batches (id, name, state, created_at, finished_at, dead_table, completions)
 			SELECT n, '', 'succeeded', 1, 1, '', '[]' FROM generate_series(1, 100) AS n`)
@@ -123,6 +125,7 @@ func TestRelay_AdvancesWhenDeletionIsSlow(t *testing.T) {
 }
 
 func TestInbox_AdvancesWhenDeletionIsSlow(t *testing.T) {
+	services.Extended(t)
 	for name, apart := range map[string]string{"distinct times": "1 second", "one time": "0"} {
 		t.Run(name, func(t *testing.T) {
 			onPoolOfThree(t, func(t *testing.T, s *site) {

@@ -241,6 +241,7 @@ func TestSnooze_RollsBackHandlerTransaction(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			t.Parallel()
 			db, handleTx := openTx(t, kind)
 			sqltest.Exec(t, db, "CREATE TABLE effects (form varchar(20), attempt int, snoozes int)")

@@ -10,12 +10,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
 func TestEnqueue_ConcurrentCallsAgreeOnEachUniqueKey(t *testing.T) {
+	services.Extended(t)
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
 		const rounds, callers, keys = 4, 4, 60
 		q := sqltest.Create(t, db, sqlq.Standard("jobs", "main"))

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -22,9 +23,15 @@ import (
 // eachAccount runs test on each database server. account creates a user with privileges on the table
 // jobs, and connects as that user.
 func eachAccount(t *testing.T, test func(t *testing.T, owner *engine.Database, account func(privileges string) *engine.Database)) {
+	eachAccountIn(t, nil, test)
+}
+
+// eachAccountIn is like eachAccount, with other tiers for the databases.
+func eachAccountIn(t *testing.T, tiers services.Tiers, test func(t *testing.T, owner *engine.Database, account func(privileges string) *engine.Database)) {
 	t.Parallel()
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			tiers.Declare(t, kind)
 			t.Parallel()
 			dsn := sqltest.NewDatabase(t, kind)
 			owner := connect(t, kind, dsn)
@@ -88,7 +95,7 @@ func startUniqueJob(t *testing.T, q *engine.Queue, key string) string {
 }
 
 func TestCancel_RunningUniqueJobNeedsNoInsertPrivilege(t *testing.T) {
-	eachAccount(t, func(t *testing.T, owner *engine.Database, account func(string) *engine.Database) {
+	eachAccountIn(t, sqltest.ExtendedOnMySQL, func(t *testing.T, owner *engine.Database, account func(string) *engine.Database) {
 		table := sqlq.Standard("jobs", "main")
 		q := sqltest.Create(t, owner, table)
 		db := account("SELECT, UPDATE, DELETE")

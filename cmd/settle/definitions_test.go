@@ -96,6 +96,7 @@ func patientApp() *app.Base {
 // The virtual hosts are deleted together, because deleting a quorum queue right after its declaration can
 // stop dead-lettering on the whole server.
 func TestDefinitions_StandInForTheAppsDeclarations(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	equalsWhatTheAppDeclares(t, newOperator(t))
 	needsNoConfigurePermission(t, newOperator(t))

@@ -29,6 +29,7 @@ func TestMain(m *testing.M) {
 // in exactly one queue at any time, so no message may be lost or duplicated. Packages rabbit and
 // pulsar, which redrive by copying, have their own versions of this test.
 func TestRedrive_SurvivesKill(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	n := 1_000
 	kills := 1

@@ -35,6 +35,7 @@ func withControlName(q source) settle.Source {
 }
 
 func TestControlName_IsAcceptedByEveryCommand(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for kind, sourceOf := range map[string]func(source) settle.Source{"default": consumedSource, "custom": withControlName} {
 		t.Run(kind, func(t *testing.T) {
@@ -43,7 +44,7 @@ func TestControlName_IsAcceptedByEveryCommand(t *testing.T) {
 				seedDeadLetters(t, q, queue+deadSuffix, "declined")
 				runEveryCommand(t, flags, reportOnce(t, sourceOf(q), queue+deadSuffix), queue, q.Place().Broker)
 			}
-			eachDatabase(t, test)
+			eachDatabaseIn(t, nil, test)
 			eachBroker(t, test)
 		})
 	}

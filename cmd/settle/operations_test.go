@@ -106,6 +106,7 @@ func (s *site) operatorUI() (ui http.Handler, orders string) {
 }
 
 func TestReading_NeedsOnlySelectAndChangesNothing(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachSite(t, func(t *testing.T, s *site) {
 		ids := s.seed()
@@ -167,6 +168,7 @@ func TestReading_LeavesSQLiteFileUnchanged(t *testing.T) {
 
 // Each change first runs with SELECT only, and then with the privileges that the manual lists.
 func TestChange_NeedsDocumentedPrivilegesAndTouchesOnlyItsSelection(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	type privileges = map[string]string
 	type rows = map[string]int

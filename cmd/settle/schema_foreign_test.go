@@ -18,6 +18,7 @@ func eachEmptyDatabase(t *testing.T, test func(t *testing.T, url string, db *eng
 	prefixes := map[string]string{sqltest.SQLite: "sqlite:", sqltest.Postgres: "", sqltest.MySQL: "mysql:", sqltest.MariaDB: "mysql:"}
 	for kind, prefix := range prefixes {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			t.Parallel()
 			url := prefix + sqltest.NewDatabase(t, kind)
 			db, end, err := openForMigration(url)

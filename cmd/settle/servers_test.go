@@ -39,7 +39,7 @@ func uniqueName() string { return fmt.Sprintf("cli_%d_%d", os.Getpid(), names.Ad
 // eachServer runs a test on every database, on RabbitMQ and on Pulsar. The test receives the flags
 // that connect the command to the server, and a new queue with its name.
 func eachServer(t *testing.T, test func(t *testing.T, flags []string, queue string, q source)) {
-	eachDatabase(t, test)
+	eachDatabaseIn(t, sqltest.ExtendedOnMySQL, test) // keeps the command on MariaDB in make check
 	rabbits := []services.Service{services.Rabbit}
 	if services.All() { // the command has no version-specific code; package rabbit tests each version
 		rabbits = append(rabbits, services.Rabbit310)
@@ -59,6 +59,11 @@ func eachServer(t *testing.T, test func(t *testing.T, flags []string, queue stri
 // eachDatabase is like eachServer, but runs the test only on the SQL databases. Each test gets an empty
 // database, because the command discovers tables that other tests or a benchmark have left.
 func eachDatabase(t *testing.T, test func(t *testing.T, flags []string, queue string, q source)) {
+	eachDatabaseIn(t, sqltest.LongOnMariaDB, test)
+}
+
+// eachDatabaseIn is like eachDatabase, with other tiers for the databases.
+func eachDatabaseIn(t *testing.T, tiers services.Tiers, test func(t *testing.T, flags []string, queue string, q source)) {
 	t.Run("sqlite", func(t *testing.T) {
 		t.Parallel()
 		file := filepath.Join(t.TempDir(), "app.db")
@@ -69,6 +74,7 @@ func eachDatabase(t *testing.T, test func(t *testing.T, flags []string, queue st
 	})
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			tiers.Declare(t, kind)
 			t.Parallel()
 			url := sqltest.NewDatabase(t, kind)
 			if kind != sqltest.Postgres {
@@ -155,6 +161,7 @@ func decodeAll[T any](t *testing.T, out string) (all []T) {
 // Follows an operator through an incident: group the dead letters by cause, inspect one, redrive
 // those that timed out, and delete the remaining one.
 func TestDead_ListsRedrivesAndDeletesOnEveryServer(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, flags []string, queue string, q source) {
 		dead := queue + deadSuffix

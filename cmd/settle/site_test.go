@@ -15,6 +15,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/control"
@@ -52,6 +53,7 @@ type site struct {
 func eachSite(t *testing.T, test func(*testing.T, *site)) {
 	for _, service := range []services.Service{kindSQLite, services.Postgres, services.MySQL, services.MariaDB} {
 		t.Run(string(service), func(t *testing.T) {
+			sqltest.LongOnMariaDB.Declare(t, string(service))
 			t.Parallel()
 			test(t, newSite(t, service))
 		})

@@ -19,6 +19,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
@@ -138,6 +139,7 @@ var statusDrills = []statusDrill{
 }
 
 func TestStatusDrills_CommandPageAndMetricAgree(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, drill := range statusDrills {
 		t.Run(drill.name, func(t *testing.T) {

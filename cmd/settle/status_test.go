@@ -34,6 +34,7 @@ type printedStatus struct {
 }
 
 func TestStatus_ShowsABacklogAfterTheWorkersStop(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	test := func(t *testing.T, flags []string, queue string, q source) {
 		path := filepath.Join(t.TempDir(), "control.db")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
@@ -108,6 +109,7 @@ func TestSchemaFlag_PlacesEveryTable(t *testing.T) {
 		testSchemaFlag(t, db, url, schema)
 	})
 	t.Run(sqltest.MySQL, func(t *testing.T) {
+		services.Extended(t)
 		url := sqltest.NewDatabase(t, sqltest.MySQL)
 		_, schema, _ := strings.Cut(sqltest.NewDatabase(t, sqltest.MySQL), ")/")
 		db, err := mysql.Open(url, mysql.Options{})

@@ -1,3 +1,5 @@
+//go:build !basic
+
 // Package shop tests the two programs in its folders as one system.
 package shop
 

@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq/batch"
@@ -23,14 +24,19 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-func TestReleasedApp_KeepsItsEffects(t *testing.T) { testAppTables(t, "app-51f87df", "") }
+func TestReleasedApp_KeepsItsEffects(t *testing.T) {
+	testAppTables(t, sqltest.ExtendedOnMySQL, "app-51f87df", "")
+}
 
-func TestReleasedApp_OpensPrefixedTables(t *testing.T) { testAppTables(t, "app-e234b5ce", "billing_") }
+func TestReleasedApp_OpensPrefixedTables(t *testing.T) {
+	testAppTables(t, nil, "app-e234b5ce", "billing_")
+}
 
-func testAppTables(t *testing.T, name, prefix string) {
+func testAppTables(t *testing.T, tiers services.Tiers, name, prefix string) {
 	for _, kind := range kinds {
 		for _, mode := range []string{"unchanged", "migrated"} {
 			t.Run(kind+"/"+mode, func(t *testing.T) {
+				tiers.Declare(t, kind)
 				t.Parallel()
 				dsn, _ := restore(t, kind, name)
 				switch kind {

@@ -140,6 +140,7 @@ func (l *log) await(t *testing.T, bodies int) {
 
 // The other versions exist only between migrations: each was released together with a later one.
 func TestReleasedTables_Open(t *testing.T) {
+	services.Extended(t)
 	for _, kind := range kinds {
 		for _, version := range []int{1, 2, 4, 5, 6, 16, 20} {
 			for _, mode := range []string{"unchanged", "migrated"} {

@@ -220,18 +220,6 @@ func PrometheusFiles(t testing.TB) string {
 	return lookup(t, Prometheus, "SETTLE_PROMETHEUS_FILES")
 }
 
-// All reports whether this is `make test-all`.
-func All() bool { return os.Getenv("SETTLE_TEST_ALL") == "1" }
-
-// TestAll skips the test unless `make test-all` runs it. Use it for long tests, and for versions and
-// combinations that CI omits.
-func TestAll(t testing.TB) {
-	t.Helper()
-	if !All() {
-		t.Skip("runs in make test-all (SETTLE_TEST_ALL=1)")
-	}
-}
-
 // inCI reports whether a test must fail if its server lacks something.
 func inCI() bool { return os.Getenv("CI") == "true" }
 

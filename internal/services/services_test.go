@@ -27,6 +27,8 @@ func (s *spy) Fatalf(format string, args ...any) {
 	runtime.Goexit()
 }
 
+func (s *spy) Skip(args ...any) { s.Skipf("%s", fmt.Sprint(args...)) }
+
 func (s *spy) Skipf(format string, args ...any) {
 	s.message = "skipped: " + fmt.Sprintf(format, args...)
 	runtime.Goexit()

@@ -45,7 +45,9 @@ type Shape struct {
 	DDL   string // a custom table's columns, in parentheses; if empty, CreateTable is used
 	Dead  string // Options.DeadLetter
 	Gaps  map[settletest.Rule]string
-	Rare  bool // runs in make test-all only
+
+	Extended bool // make test leaves it to make check
+	Rare     bool // runs in make test-all only
 }
 
 const (
@@ -192,6 +194,9 @@ func (b *Broker) contract(t *testing.T, s Shape) {
 	t.Run(s.Name, func(t *testing.T) {
 		if s.Rare {
 			services.TestAll(t)
+		}
+		if s.Extended {
+			services.Extended(t)
 		}
 		gaps := s.gaps()
 		if b.Sever == nil && !Leased(s.Table) {

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settlemem"
@@ -408,6 +409,7 @@ var healthy = []drill{
 }
 
 func TestDrills_IncidentIsReportedAndClears(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, d := range incidents {
 		onSites(t, d.name, d.needsControl, func(t *testing.T, s *site) {
@@ -448,6 +450,7 @@ func TestDrills_IncidentIsReportedAndClears(t *testing.T) {
 }
 
 func TestDrills_HealthySystemStaysQuiet(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, d := range healthy {
 		onSites(t, d.name, d.needsControl, func(t *testing.T, s *site) {

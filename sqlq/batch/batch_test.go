@@ -36,7 +36,7 @@ func (f *fixture) failures(b *Batch) (endings []string) {
 }
 
 func TestBatch_CountsEveryEnding(t *testing.T) {
-	eachDatabase(t, func(t *testing.T, f *fixture) {
+	eachDatabaseIn(t, nil, func(t *testing.T, f *fixture) {
 		ctx := t.Context()
 		b := f.closed("ok", "retry", "drop", "dead")
 		ids, err := member.EnqueueMany(ctx, b, []string{"later", "snooze"}, job.To("other"))

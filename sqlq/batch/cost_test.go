@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/internal/sqltest/reads"
 )
@@ -37,6 +38,7 @@ func (f *fixture) checkStalls() {
 // Each case sets up an unfinished batch and returns the periodic work that it causes. The first run of
 // that work may read all members. The clock is fake, so its result does not expire on a slow machine.
 func TestService_DoesNotRereadDeadMembers(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	cases := map[string]func(*fixture) (work func()){
 		"closed, with a pending member among them": func(f *fixture) func() {

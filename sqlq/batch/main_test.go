@@ -90,18 +90,28 @@ type fixture struct {
 }
 
 func eachDatabase(t *testing.T, test func(*testing.T, *fixture)) {
-	each(t, test, sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB)
+	eachDatabaseIn(t, sqltest.LongOnMariaDB, test)
+}
+
+// eachDatabaseIn is like eachDatabase, with other tiers for the databases.
+func eachDatabaseIn(t *testing.T, tiers services.Tiers, test func(*testing.T, *fixture)) {
+	eachIn(t, tiers, test, sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB)
 }
 
 // eachServer is for tests with concurrent transactions.
 func eachServer(t *testing.T, test func(*testing.T, *fixture)) {
-	each(t, test, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB)
+	eachIn(t, sqltest.ExtendedOnMySQL, test, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB)
 }
 
 func each(t *testing.T, test func(*testing.T, *fixture), kinds ...string) {
+	eachIn(t, nil, test, kinds...)
+}
+
+func eachIn(t *testing.T, tiers services.Tiers, test func(*testing.T, *fixture), kinds ...string) {
 	t.Parallel()
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
+			tiers.Declare(t, kind)
 			t.Parallel()
 			f := &fixture{t: t, kind: kind, url: sqltest.NewDatabase(t, kind)}
 			var err error

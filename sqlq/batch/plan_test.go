@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -16,6 +17,7 @@ import (
 // The statistics of a new table are those of an empty one, and may stay so after a large batch has
 // arrived. A plan without the index would read the job table once per closed batch.
 func TestPoll_UsesTheIndexWithoutStatistics(t *testing.T) {
+	services.Extended(t)
 	eachDatabase(t, func(t *testing.T, f *fixture) {
 		f.closed("ok")
 		s := f.store()

@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -83,6 +84,7 @@ func deposit(ctx context.Context, ex engine.Execer, _ *settle.Delivery) settle.O
 }
 
 func TestConcurrency_HoldsUntilTheCommit(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const deposits = 30
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {

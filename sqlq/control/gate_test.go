@@ -21,7 +21,7 @@ import (
 )
 
 func TestConcurrency_HoldsAcrossProcessesAndChanges(t *testing.T) {
-	eachDatabase(t, func(t *testing.T, f *fleet) {
+	eachDatabaseIn(t, nil, func(t *testing.T, f *fleet) {
 		m := newMeter()
 		f.limit(Limit{Concurrency: 2})
 		all := []*replica{f.start(m.handle, options(3)), f.start(m.handle, options(3)), f.start(m.handle, options(3))}

@@ -101,6 +101,7 @@ func replay(t *testing.T, path string) history {
 }
 
 func TestConcurrency_HoldsWhileProcessesAreKilled(t *testing.T) {
+	services.Extended(t)
 	eachDatabase(t, func(t *testing.T, f *fleet) {
 		const total, perKey, step = 3, 2, 20
 		kills := 4

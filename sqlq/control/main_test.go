@@ -62,9 +62,15 @@ func newFleet(t *testing.T, kind string) *fleet {
 }
 
 func eachDatabase(t *testing.T, test func(*testing.T, *fleet)) {
+	eachDatabaseIn(t, sqltest.LongOnMariaDB, test)
+}
+
+// eachDatabaseIn is like eachDatabase, with other tiers for the databases.
+func eachDatabaseIn(t *testing.T, tiers services.Tiers, test func(*testing.T, *fleet)) {
 	t.Parallel()
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			tiers.Declare(t, kind)
 			t.Parallel()
 			test(t, newFleet(t, kind))
 		})

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -17,6 +18,7 @@ import (
 // Each random table or subscription is spelled at random. Its parts may contain every separator,
 // except where docs/shared-limits.md lists an ambiguity.
 func TestNameOf_IsEqualExactlyForTheSameQueue(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db := newFleet(t, sqltest.SQLite).db.Database()
 	random := rand.New(rand.NewPCG(1, 2))

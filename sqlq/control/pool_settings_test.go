@@ -159,6 +159,8 @@ func TestStart_SideTablesWarnOfPoolSettings(t *testing.T) {
 	t.Parallel()
 	run := func(name string, test func(*testing.T)) {
 		t.Run(name, func(t *testing.T) {
+			kind, _, _ := strings.Cut(name, "/")
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			t.Parallel()
 			test(t)
 		})

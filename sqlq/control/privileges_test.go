@@ -72,6 +72,7 @@ func TestJoin_KnownQueueNeedsNoWriteAccess(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			kind, _, _ := strings.Cut(name, "/")
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			f := newFleet(t, kind)
 			require.NoError(t, f.ctl.update(t.Context(), "jobs", func(q *queueState) error {
 				q.Known = true

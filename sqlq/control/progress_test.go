@@ -15,6 +15,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -79,6 +80,7 @@ func acks(replicas ...*replica) (n int) {
 }
 
 func TestRate_ChangeAppliesUnderABacklog(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, c := range [][2]Limit{
 		{{Rate: 300}, {Rate: 1}},
@@ -113,6 +115,7 @@ func TestRate_ChangeAppliesUnderABacklog(t *testing.T) {
 }
 
 func TestRate_IsReachedWithASlowDatabase(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const rate, seconds = 15, 6
 	for _, table := range []bool{false, true} {
@@ -137,6 +140,7 @@ func TestRate_IsReachedWithASlowDatabase(t *testing.T) {
 }
 
 func TestRate_ProcessesTakeTurns(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, c := range []struct {
 		limit   Limit
@@ -167,6 +171,7 @@ func TestRate_ProcessesTakeTurns(t *testing.T) {
 }
 
 func TestSweep_DoesNotDelayPermits(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	onFakeClock(t, "slow sweep", func(t *testing.T, f *fleet) {
 		f.limit(Limit{By: ByKey, Rate: 1000})
@@ -217,6 +222,7 @@ func tenants(keys, n int) []settle.Message {
 }
 
 func TestFairness_ShortWaitsDoNotBlockOtherKeys(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, limit := range []Limit{{By: ByKey, Concurrency: 1}, {By: ByKey, Rate: 5}} {
 		onFakeClock(t, limit.String(), func(t *testing.T, f *fleet) {
@@ -233,6 +239,7 @@ func TestFairness_ShortWaitsDoNotBlockOtherKeys(t *testing.T) {
 }
 
 func TestFairness_TableSkipsManyKeys(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	onFakeClock(t, "all are skipped", func(t *testing.T, f *fleet) {
 		const keys = 300

@@ -14,6 +14,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -68,6 +69,7 @@ func quietWait(t *testing.T, f *fleet, noisy noisyTenants) time.Duration {
 }
 
 func TestFairness_RateLimitedTenantsDoNotStarveAQuietOne(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, noisy := range []noisyTenants{
 		{count: 600, rate: 0.05, jobs: 12},

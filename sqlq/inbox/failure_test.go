@@ -46,7 +46,7 @@ func (db *database) onFakeClockServer(t *testing.T, test func(t *testing.T, dire
 // used.
 func TestHandle_ResolvesLostCommitReplyByMark(t *testing.T) {
 	t.Parallel()
-	everyKind(t, func(t *testing.T, db *database) {
+	everyKindIn(t, services.Tiers{sqltest.MariaDB: services.TestAll}, func(t *testing.T, db *database) {
 		db.onFakeClockServer(t, func(t *testing.T, direct, db *database, line *sqltest.ClockLine) {
 			b := db.newInbox(t, billing())
 			var broker settlemem.Broker
@@ -72,6 +72,7 @@ func TestHandle_ResolvesLostCommitReplyByMark(t *testing.T) {
 
 // The outage is longer than the handler's Timeout, but uses no attempt.
 func TestHandle_WaitsOutDatabaseOutage(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		db.onFakeClockServer(t, func(t *testing.T, _, db *database, line *sqltest.ClockLine) {
@@ -96,6 +97,7 @@ func TestHandle_WaitsOutDatabaseOutage(t *testing.T) {
 }
 
 func TestHandle_WaitsWhileLoginsAreDenied(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
@@ -182,6 +184,7 @@ func lockableDatabase(t *testing.T, admin *database) (url string, shut, unlock f
 
 // The handler runs COMMIT or ROLLBACK itself. No message is lost or takes effect twice.
 func TestHandle_HandlerEndsOwnTransaction(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		b := db.newInbox(t, billing())
@@ -221,6 +224,7 @@ func TestHandle_HandlerEndsOwnTransaction(t *testing.T) {
 }
 
 func TestHandle_WaitsForMissingTable(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		b := db.newInbox(t, billing())
@@ -264,6 +268,7 @@ func (diskFullError) Error() string { return "database or disk is full" }
 func (diskFullError) Code() int     { return 13 }
 
 func TestHandle_WaitsWhileDiskIsFull(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	url := sqltest.NewDatabase(t, sqltest.SQLite)
 	on, err := sqlite.Open(url, sqlite.Options{})
@@ -297,6 +302,7 @@ type emptyRows struct{ engine.Rows }
 func (emptyRows) Next() bool { return false }
 
 func TestHandle_SkipsDuplicateDespiteReplicaLag(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		b := db.newInbox(t, billing())
@@ -313,6 +319,7 @@ func TestHandle_SkipsDuplicateDespiteReplicaLag(t *testing.T) {
 // The handler changes the search path of a pooled connection. All marks must still go to the
 // original table.
 func TestHandle_IgnoresSearchPathSetByHandler(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		b := db.newInbox(t, billing())
@@ -350,6 +357,7 @@ func TestHandle_IgnoresSearchPathSetByHandler(t *testing.T) {
 // A handler that ignores its Timeout counts as failed when Run ends. If its message were released,
 // it would hang every later process too.
 func TestHandle_HungHandlerUsesAttemptAtShutdown(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		if db.variant != sqltest.SQLite && db.variant != sqltest.Postgres {
@@ -386,6 +394,7 @@ func TestHandle_HungHandlerUsesAttemptAtShutdown(t *testing.T) {
 
 // The status shows the error as long as messages wait, even while the source delivers more.
 func TestStatus_ReportsWaitForDatabase(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		b := db.newInbox(t, billing())

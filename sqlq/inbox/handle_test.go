@@ -27,7 +27,7 @@ var errOops = errors.New("oops")
 // An ack commits the mark and the handler's writes. Every other outcome rolls both back.
 func TestHandle_CommitsOnlyOnAck(t *testing.T) {
 	t.Parallel()
-	everyKind(t, func(t *testing.T, db *database) {
+	everyKindIn(t, nil, func(t *testing.T, db *database) {
 		var snoozed atomic.Bool
 		for name, c := range map[string]struct {
 			outcome        func(*settle.Delivery) settle.Outcome

@@ -204,6 +204,7 @@ func (l *pipeline) finish(t *testing.T, n int) {
 }
 
 func TestKill_AtEachStepTakesEffectOnce(t *testing.T) {
+	services.Extended(t)
 	everyKind(t, func(t *testing.T, db *database) {
 		for _, point := range []string{received, marked, written, committed, skipped} {
 			t.Run(point, func(t *testing.T) {
@@ -222,6 +223,7 @@ func TestKill_AtEachStepTakesEffectOnce(t *testing.T) {
 
 // Every message is published twice, and the consumers are killed repeatedly.
 func TestKill_AtRandomTimesTakesEffectOnce(t *testing.T) {
+	services.Extended(t)
 	everyKind(t, func(t *testing.T, db *database) {
 		n := 300
 		kills := 3
@@ -284,6 +286,7 @@ func (l *pipeline) chain() *settle.Runtime {
 
 // Both stages of the chain take effect once per message, although the process is killed repeatedly.
 func TestKill_InboxWithOutboxTakesEffectOnce(t *testing.T) {
+	services.Extended(t)
 	everyKind(t, func(t *testing.T, db *database) {
 		const n = 60
 		l := newPipeline(t, db)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"maps"
 	"strings"
 	"testing"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq"
@@ -26,8 +28,16 @@ func TestMain(m *testing.M) { sqltest.Main(m, roles) }
 
 // everyKind runs a test on a fresh database of each kind.
 func everyKind(t *testing.T, test func(t *testing.T, db *database)) {
+	tiers := maps.Clone(sqltest.LongOnMariaDB)
+	tiers[postgresSQL] = services.Extended // it mostly repeats pgx
+	everyKindIn(t, tiers, test)
+}
+
+// everyKindIn is like everyKind, with other tiers for the variants.
+func everyKindIn(t *testing.T, tiers services.Tiers, test func(t *testing.T, db *database)) {
 	for _, variant := range []string{sqltest.SQLite, sqltest.Postgres, postgresSQL, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(variant, func(t *testing.T) {
+			tiers.Declare(t, variant)
 			t.Parallel() // most of a test is waiting
 			db, err := open(variant, sqltest.NewDatabase(t, kindOf(variant)))
 			require.NoError(t, err)

@@ -19,6 +19,7 @@ var shortLease = sqlq.Lease{For: 2 * time.Second}
 // The user loses its password, login or privileges while a consumer runs. The consumer resumes when
 // they are restored.
 func TestConsumer_ResumesWhenAccessIsRestored(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	for name, c := range map[string]struct{ take, give string }{
@@ -55,6 +56,7 @@ func TestConsumer_ResumesWhenAccessIsRestored(t *testing.T) {
 
 // In-flight messages survive when claims start to fail or have to use another index.
 func TestInFlightMessages_SurviveClaimFailures(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ take, give string }{
 		"rights":          {"REVOKE ALL ON %s.jobs FROM %s", "GRANT SELECT, INSERT, UPDATE, DELETE ON %s.jobs TO %s"},
@@ -88,6 +90,7 @@ func TestInFlightMessages_SurviveClaimFailures(t *testing.T) {
 // The user may claim rows but not delete them. The consumer stops claiming, and the results of its
 // handlers are not lost.
 func TestConsumer_StopsClaimingWithoutDeletePrivilege(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newTestDB(t, s)
@@ -104,6 +107,7 @@ func TestConsumer_StopsClaimingWithoutDeletePrivilege(t *testing.T) {
 
 // A connection limit below the number of workers only reduces concurrency.
 func TestConsumer_WorksWithFewerConnectionsThanWorkers(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for name, form := range map[string]sqlq.Form{"lease": sqlq.Lease{}, "row lock": sqlq.RowLock{}} {

@@ -9,6 +9,7 @@ import (
 )
 
 func TestBrowser_ListsAndChangesJobs(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.Browser(t, newTestDB(t, s).open(t, Options{MaxConns: 30}).Database(), "VARCHAR(64)", sqlq.RowLock{})

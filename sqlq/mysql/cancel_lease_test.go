@@ -11,6 +11,7 @@ import (
 )
 
 func TestCancel_ReachesAnotherProcessBeforeRenewal(t *testing.T) {
+	services.Extended(t)
 	eachServer(t, func(t *testing.T, s services.Service) {
 		q := newTestDB(t, s).open(t, Options{}).Queue(sqltest.LongLease())
 		sqltest.CancelBeforeRenewal(t, q.Queue, func(rt *settle.Runtime, h settle.Handler, o settle.Options) {

@@ -15,6 +15,7 @@ import (
 // Cancel locks the row first, but its DELETE can still time out on another lock, such as that of an
 // index entry. The trigger raises that error twice; AUTO_INCREMENT survives the rollbacks.
 func TestCancel_RetriesAfterALockTimeout(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := openFresh(t, s, Options{})

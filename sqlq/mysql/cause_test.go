@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 )
 
@@ -14,6 +15,7 @@ import (
 // character set lacks are replaced, and the text is truncated to the column's length in characters
 // or bytes.
 func TestCause_IsAdaptedToItsColumn(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		for _, c := range []struct {

@@ -28,6 +28,7 @@ func (noLockConn) Exec(context.Context, string, ...any) (int64, error) {
 // On a multi-primary cluster, tables that depend on node-local locks get a warning, and on Galera all
 // do. Tables that need GET_LOCK fail validation if the server rejects it.
 func TestOpen_ChecksLocksOnMultiPrimaryCluster(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := openFresh(t, s, Options{})
@@ -104,6 +105,7 @@ func (tx conflictTx) Commit(ctx context.Context, steps, after []engine.Step) err
 // A handler's commit fails with a cluster conflict. The message is redelivered without using an
 // attempt, although MaxAttempts is 1.
 func TestHandleTx_CommitConflictUsesNoAttempt(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		var armed atomic.Bool

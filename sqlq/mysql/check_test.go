@@ -42,6 +42,7 @@ func ownTable() sqlq.Table {
 
 // Open rejects an unusable table with an error that names the setting and the problem.
 func TestOpen_RejectsInvalidTables(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, c := range []struct {
 		name     string
@@ -92,6 +93,7 @@ func TestOpen_RejectsInvalidTables(t *testing.T) {
 }
 
 func TestOpen_RejectsTooSmallPool(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
 		small := h.open(t, Options{MaxConns: 8})
@@ -101,6 +103,7 @@ func TestOpen_RejectsTooSmallPool(t *testing.T) {
 
 // Open reports each missing privilege together with its table.
 func TestOpen_ReportsMissingPrivileges(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newTestDB(t, s)
@@ -135,6 +138,7 @@ func TestOpen_ReportsMissingPrivileges(t *testing.T) {
 
 // Open rejects a wrapped pool with unsafe session settings, and names the setting.
 func TestOpen_RejectsUnsafeSessionSettings(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, c := range []struct{ name, value, setting string }{
 		{"sql_mode", "%27%27", "sql_mode"},
@@ -168,6 +172,7 @@ func TestOpen_RejectsUnsafeSessionSettings(t *testing.T) {
 // A pool passed to Wrap, which sends one statement per round trip, supports transactional handlers,
 // acks, drops, releases and dead letters.
 func TestWrap_SupportsVerdicts(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
 		pool, err := sql.Open("mysql", h.dsn)
@@ -188,6 +193,7 @@ func TestWrap_SupportsVerdicts(t *testing.T) {
 }
 
 func TestOpen_RejectsInvalidOptionsAndDSNs(t *testing.T) {
+	services.Extended(t)
 	var config *settle.ConfigError
 	for _, o := range []Options{{Poll: -1}, {MaxConns: -1}} {
 		_, err := Open("tcp(127.0.0.1:1)/x", o)
@@ -204,6 +210,7 @@ func TestOpen_RejectsInvalidOptionsAndDSNs(t *testing.T) {
 // A rejected login is a configuration error. An unreachable server is not, so the runtime retries
 // it. Neither error contains the password.
 func TestOpen_ClassifiesConnectionErrors(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newTestDB(t, s)
@@ -234,6 +241,7 @@ func TestOpen_ClassifiesConnectionErrors(t *testing.T) {
 // Custom statements and events need the count of matched rows, so a wrapped pool must set
 // clientFoundRows.
 func TestWrap_CustomStatementsNeedClientFoundRows(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newTestDB(t, s)
@@ -263,6 +271,7 @@ func TestWrap_CustomStatementsNeedClientFoundRows(t *testing.T) {
 // A user who cannot create temporary tables can still use custom statements. Open warns that it
 // could not verify clientFoundRows.
 func TestWrap_WarnsWithoutTemporaryTablePrivilege(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newTestDB(t, s)
@@ -283,6 +292,7 @@ func TestWrap_WarnsWithoutTemporaryTablePrivilege(t *testing.T) {
 // A low max_join_size does not stop claims on a long queue. With a wrapped pool, Open warns about
 // sql_big_selects.
 func TestClaim_WorksUnderMaxJoinSize(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newTestDB(t, s)
@@ -303,6 +313,7 @@ func TestClaim_WorksUnderMaxJoinSize(t *testing.T) {
 // A message that fails with the same error every time is dead-lettered at MaxAttempts, with or
 // without clientFoundRows.
 func TestWrap_DeadLettersRepeatedFailure(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
 		for _, found := range []bool{false, true} {
@@ -326,6 +337,7 @@ func TestWrap_DeadLettersRepeatedFailure(t *testing.T) {
 // SetPriority and Reschedule succeed when they write the value that the row already has, although
 // the wrapped pool then reports no affected rows.
 func TestWrap_UnchangedUpdateSucceeds(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newTestDB(t, s)

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -31,6 +32,7 @@ func (d *levelsDB) Query(ctx context.Context, text string, args ...any) (engine.
 // A claim is slow if it scans the delayed rows of a priority that it does not know. A busy queue does
 // not poll, so its claims must cause the refresh.
 func TestClaim_RefreshesPrioritiesWhileItStaysSlow(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	sqltest.OnFakeClock(t, sqltest.MySQL, sqltest.NewDatabase(t, sqltest.MySQL), func(t *testing.T, connect func() *sqltest.ClockLine) {
 		const backlog = 100

@@ -17,6 +17,7 @@ import (
 // A row that was held back in the process is claimed by its id. A second consumer then passes it in
 // the claim index and keeps its own transaction open, which must not block the row's ack.
 func TestRowLock_AckOfRowClaimedByIDWaitsForNoOtherHandler(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	retry := func(t *testing.T, _ *DB, c settle.Consumer, d *settle.Delivery) {
 		require.NoError(t, sqltest.Settle(c, d, sqltest.RetryAfter(time.Millisecond)))

@@ -22,6 +22,7 @@ import (
 // Successive claims return successive rows, because a claim locks only the rows it takes. A claim
 // that sorted would lock all of them.
 func TestClaim_LocksOnlyItsOwnRows(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q.Queue, "a", "b", "c", "d", "e", "f")
@@ -35,6 +36,7 @@ func TestClaim_LocksOnlyItsOwnRows(t *testing.T) {
 // A table without the claim index still works. Open warns with the CREATE INDEX statement, and
 // running that statement removes the warning.
 func TestOpen_WarnsAboutMissingClaimIndex(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Exec(t, &db.db, "DROP INDEX jobs_claim ON jobs")
@@ -53,6 +55,7 @@ func TestOpen_WarnsAboutMissingClaimIndex(t *testing.T) {
 
 // A running consumer continues when the claim index is replaced by one with another name.
 func TestTheIndexOfClaimsIsReplaced(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
@@ -73,6 +76,7 @@ func TestTheIndexOfClaimsIsReplaced(t *testing.T) {
 // An in-flight row does not block inserts: claims take no gap locks, whatever the server's default
 // isolation level.
 func TestInFlightRows_BlockNoInserts(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q.Queue, "a", "b")
@@ -90,6 +94,7 @@ func TestInFlightRows_BlockNoInserts(t *testing.T) {
 
 // Leases are renewed and settled at every fractional-second precision of the time columns.
 func TestLeasesInColumnsOfAnyPrecision(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for _, kind := range []string{"DATETIME", "DATETIME(1)", "DATETIME(3)", "DATETIME(6)", "TIMESTAMP NULL", "TIMESTAMP(3) NULL", "TIMESTAMP(6) NULL"} {
@@ -119,6 +124,7 @@ func TestLeasesInColumnsOfAnyPrecision(t *testing.T) {
 // Rows can be retried and acked with IDs beyond int64, binary IDs, MariaDB UUIDs and text IDs in
 // other character sets.
 func TestIDsOfAllTypes(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, c := range []struct {
 		kind, values string
@@ -168,6 +174,7 @@ func TestIDsOfAllTypes(t *testing.T) {
 // MySQL lock names are server-wide, case-insensitive and limited to 64 characters. Even so, two
 // databases get separate locks, as do keys that differ only in case or after a long prefix.
 func TestAdvisoryLock_IsScopedToDatabaseAndKey(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		long := strings.Repeat("x", 200)
@@ -196,6 +203,7 @@ func TestAdvisoryLock_IsScopedToDatabaseAndKey(t *testing.T) {
 
 // Deleted rows stay in the index while an old snapshot is open. Claims must not scan them.
 func TestClaim_SkipsRowsKeptByOldSnapshot(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, f := range forms() {
 		t.Run(name, func(t *testing.T) {
@@ -268,6 +276,7 @@ func assertScanStartsAt(t *testing.T, db *DB, s services.Service, id int64, quer
 // An idle consumer's query for the next due time seeks to its queue's first delayed row and scans
 // no others.
 func TestPoll_SeeksToFirstDelayedRow(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, retry_after) WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 900) SELECT 'other', '', UTC_TIMESTAMP(6) + INTERVAL i HOUR FROM n")

@@ -37,6 +37,7 @@ func init() {
 // A network registered with the driver works like TCP. Publishing to a read-only server dials only
 // a few times, even though rejectReadOnly makes the driver discard each connection.
 func TestCustomNetwork_WorksAndLimitsReadOnlyRedials(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, s := range bothServers { // sequential, because they share dials
 		t.Run(string(s), func(t *testing.T) {
@@ -94,6 +95,7 @@ func TestPublish_RejectsMessageOverMaxAllowedPacket(t *testing.T) {
 }
 
 func TestPublish_RejectsOversizedMessage(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const most = 1 << 16
 	db := openDSN(t, with(newTestDB(t, services.MariaDB).dsn, "maxAllowedPacket", strconv.Itoa(most)), Options{})
@@ -107,6 +109,7 @@ func TestPublish_RejectsOversizedMessage(t *testing.T) {
 
 // The session cache does not keep closed connections from being garbage collected.
 func TestSessionCache_ReleasesClosedConnections(t *testing.T) {
+	services.Extended(t)
 	var theirs sessionCache
 	gone := make(chan int64, 2)
 	for id := range int64(2) {
@@ -152,6 +155,7 @@ func (r *oneNumber) Close() error { return nil }
 // Connections expire after a few minutes, so that an idle consumer leaves a server that is no
 // longer the primary.
 func TestOpen_LimitsConnectionLifetime(t *testing.T) {
+	services.Extended(t)
 	db := openDSN(t, "settle:settle@tcp(127.0.0.1:1)/settle", Options{})
 	for _, p := range db.owned {
 		life := reflect.ValueOf(p).Elem().FieldByName("maxLifetime").Int() // database/sql has no getter

@@ -59,6 +59,9 @@ func contract(t *testing.T, rare bool, servers ...services.Service) {
 				sqltest.Shape{Name: name + ", text id and JSON", Table: sqltest.In(json, f), DDL: jsonColumns, Dead: "main.dead", Gaps: sqltest.JSONOnly, Rare: true},
 			)
 		}
+		for i, shape := range shapes {
+			shapes[i].Extended = !sqltest.Leased(shape.Table)
+		}
 		broker := sqltest.Broker{
 			Home: func(t testing.TB) func() *engine.Database {
 				h := newTestDB(t, s)

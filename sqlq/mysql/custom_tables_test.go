@@ -12,6 +12,7 @@ import (
 
 // A queue works with common SQL modes and table customizations.
 func TestQueue_WorksWithCommonTablesAndSessions(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ mode, ddl, only string }{
 		"ANSI":                  {"ANSI,STRICT_ALL_TABLES", "", ""},

@@ -17,6 +17,7 @@ import (
 )
 
 func TestDSN_NeverLeaksThePassword(t *testing.T) {
+	services.Extended(t)
 	sqltest.Passwords(t, func(t *rapid.T, password string) {
 		config, _, err := parseDSN("app:" + password + "@tcp(db.test:3306)/app?parseTime=true")
 		require.NoError(t, err, password)
@@ -40,6 +41,7 @@ func TestDSN_NeverLeaksThePassword(t *testing.T) {
 }
 
 func TestDSN_RejectedWithItsCause(t *testing.T) {
+	services.Extended(t)
 	for dsn, cause := range map[string]string{
 		"mysql://u:p@tcp(db.test)/app":           "starts with mysql://",
 		"mariadb://u:p@db.test:3306/app":         "starts with mariadb://",
@@ -65,6 +67,7 @@ func TestDSN_RejectedWithItsCause(t *testing.T) {
 }
 
 func TestDSN_OverriddenSettingIsReported(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	h := newTestDB(t, services.MariaDB)
 	table := newQueue(t, h.open(t, Options{}), sqlq.Standard("jobs", "main")).Table()
@@ -76,6 +79,7 @@ func TestDSN_OverriddenSettingIsReported(t *testing.T) {
 
 // Driver settings that change how results are returned must not change how a queue works.
 func TestDSN_ResultSettingsAreHarmless(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		dsn := newTestDB(t, s).dsn + "?columnsWithAlias=true&parseTime=true&loc=Asia%2FTokyo&tinyInt1IsBool=true&rejectReadOnly=true"
@@ -102,6 +106,7 @@ func wrapDSN(t *testing.T, dsn string) *DB {
 }
 
 func TestWrap_WarnsAboutAPoolThatPreventsRecovery(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newTestDB(t, s)
@@ -113,6 +118,7 @@ func TestWrap_WarnsAboutAPoolThatPreventsRecovery(t *testing.T) {
 }
 
 func TestServer_IsTheFirstHostOfTheDSN(t *testing.T) {
+	services.Extended(t)
 	for dsn, want := range map[string]settle.Server{
 		"u@tcp(a.test)/app":            {Address: "a.test", Port: 3306},
 		"u@unix(/run/mysqld.sock)/app": {Address: "/run/mysqld.sock"},

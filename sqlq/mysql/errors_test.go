@@ -11,12 +11,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
 // Errors caused by a cluster, an idle timeout or overload mean that the server is unavailable. They
 // are not blamed on a row.
 func TestAnswer_ServerUnavailable(t *testing.T) {
+	services.Extended(t)
 	for _, n := range []uint16{
 		erReadOnly, erNotPrepared, erCommitHook, erCommitRolledBack, erInactive, erTimeout, erStatementTimeout, erLocksFull, erTableChanged, erTooManyTransactions, erOffline,
 		erTooManyPrepared, erHoldTimeout, erGroupStops, erSchemaReadOnly, 2013, 9001, 9501,
@@ -31,6 +33,7 @@ func TestAnswer_ServerUnavailable(t *testing.T) {
 // All error numbers for a full disk mean that the server is unavailable. The same number raised by
 // a trigger rejects the row.
 func TestAnswer_FullDisk(t *testing.T) {
+	services.Extended(t)
 	file := [5]byte([]byte("HY000"))
 	for _, n := range []uint16{1, 3, 5, 20, 23, erDiskFull, erCannotWrite, erEngine, erDamagedFile, erTableFull} {
 		a, _ := dialect{}.Answer(&mysqldriver.MySQLError{Number: n, SQLState: file})
@@ -42,6 +45,7 @@ func TestAnswer_FullDisk(t *testing.T) {
 
 // A login error is never blamed on a row, even if its number is unknown.
 func TestAnswer_LoginErrors(t *testing.T) {
+	services.Extended(t)
 	for n, want := range map[uint16]engine.Answer{
 		erAccessDenied: engine.SetUp, erHostBlocked: engine.SetUp, erAccountLocked: engine.SetUp, erAccountBlocked: engine.SetUp, erUserIsBlocked: engine.SetUp, 3159: engine.SetUp,
 		erTooManyConns: engine.SetUp, erUserConnections: engine.SetUp, erUserLimit: engine.SetUp,
@@ -56,6 +60,7 @@ func TestAnswer_LoginErrors(t *testing.T) {
 // A login that fails because of server, user or DSN settings is a ConfigError, even if the error
 // number is unknown.
 func TestExplain_LoginSettingsAreConfigErrors(t *testing.T) {
+	services.Extended(t)
 	for _, err := range []error{
 		&mysqldriver.MySQLError{Number: 3159}, &mysqldriver.MySQLError{Number: 1524}, &mysqldriver.MySQLError{Number: 1193}, &mysqldriver.MySQLError{Number: 9006},
 		&tls.CertificateVerificationError{Err: x509.UnknownAuthorityError{}}, mysqldriver.ErrNoTLS, mysqldriver.ErrCleartextPassword, mysqldriver.ErrUnknownPlugin,
@@ -71,6 +76,7 @@ func TestExplain_LoginSettingsAreConfigErrors(t *testing.T) {
 
 // Wrap has only one pool, so consumers and handlers share one connection budget.
 func TestWrap_SharesOneConnectionBudget(t *testing.T) {
+	services.Extended(t)
 	pool, err := sql.Open("mysql", "/")
 	require.NoError(t, err)
 	defer pool.Close()
@@ -80,6 +86,7 @@ func TestWrap_SharesOneConnectionBudget(t *testing.T) {
 }
 
 func TestAGeneratedColumnIsNotWidened(t *testing.T) {
+	services.Extended(t)
 	c := engine.Column{Name: "msg_key", Kind: engine.KindText, Length: 20, ReadOnly: true}
 	assert.Empty(t, dialect{}.Widen(&engine.Table{}, engine.RoleKey, c))
 	c.ReadOnly = false

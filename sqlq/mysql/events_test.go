@@ -13,6 +13,7 @@ import (
 )
 
 func TestEvents(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for _, f := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.RowLock{}, sqlq.AdvisoryLock{}} {
@@ -30,6 +31,7 @@ func TestEvents(t *testing.T) {
 }
 
 func TestEventsAtStart(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) { sqltest.EventValidation(t, &openFresh(t, s, Options{}).db) })
 }

@@ -12,6 +12,7 @@ import (
 
 // The context ends between the scan of a row and the conversion of its values.
 func TestRows_ReportCancellationAfterScan(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db := openFresh(t, services.MySQL, Options{})
 	ctx, cancel := context.WithCancel(t.Context())

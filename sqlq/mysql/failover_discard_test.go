@@ -10,6 +10,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/internal/services"
 )
 
 // inertConnector opens connections that can only be closed.
@@ -23,6 +25,7 @@ func (inertConn) Close() error { return nil }
 
 // A caller that retries slow transactions leaves its read-only connection idle only briefly.
 func TestFailover_DiscardsAConnectionThatIsBrieflyIdle(t *testing.T) {
+	services.Extended(t)
 	synctest.Test(t, func(t *testing.T) {
 		pool := sql.OpenDB(inertConnector{})
 		defer pool.Close()

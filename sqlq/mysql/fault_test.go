@@ -40,6 +40,7 @@ func openViaProxy(t *testing.T, h testDB, q *Queue) (*Queue, *faults.Line) {
 }
 
 func TestConnectionsAreSevered(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
 		theirs, line := openViaProxy(t, h, q)
@@ -122,6 +123,7 @@ func TestStatementsTimeOut(t *testing.T) {
 // Another transaction locks rows in the opposite order. Statements that deadlock with it are
 // retried.
 func TestDeadlocksWithOthers(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachForm(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue) {
 		consumeDuringFault(t, db, q, 400, func(done func() int) {

@@ -79,6 +79,7 @@ func openGalera(t *testing.T, wsrep string) (*DB, *galeraNode) {
 }
 
 func TestGalera_SendsCommitAlone(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, form := range forms() {
 		for _, wsrep := range []string{"ON", "OFF"} {
@@ -96,6 +97,7 @@ func TestGalera_SendsCommitAlone(t *testing.T) {
 }
 
 func TestGalera_RetriesCommitConflicts(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db, node := openGalera(t, "ON")
 	q := newQueue(t, db, sqltest.LongLease())

@@ -18,16 +18,19 @@ import (
 
 // With the poll interval of half a second, an idle queue costs two queries per second.
 func TestIdleQueue_CostsOneQueryPerPoll(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.IdleCost(t, &db.db, q.Queue) })
 }
 
 func TestIdleQueues_ShareOnePoll(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) { sqltest.IdleTable(t, &db.db, q.Table()) })
 }
 
 func TestIdleQueues_SharePollWithNonTextGroup(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachGroupType(t, Options{}, "", func(t *testing.T, db *DB, table sqlq.Table, groups []string) {
 		sqltest.IdleGroups(t, &db.db, table, groups)
@@ -35,6 +38,7 @@ func TestIdleQueues_SharePollWithNonTextGroup(t *testing.T) {
 }
 
 func TestSharedPoll_UsesIndexWithNonTextGroup(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, priority := range []string{"", "priority"} {
 		eachGroupType(t, Options{MaxConns: 3}, priority, func(t *testing.T, db *DB, table sqlq.Table, groups []string) {
@@ -76,16 +80,19 @@ func eachGroupType(t *testing.T, o Options, priority string, test func(*testing.
 }
 
 func TestIdleQueues_SharePollWithDelayedRows(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachShape(t, Options{}, func(t *testing.T, db *DB, shape sqltest.IdleShape) { sqltest.IdleDelayed(t, &db.db, shape) })
 }
 
 func TestSharedPoll_SkipsDelayedRows(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachShape(t, Options{MaxConns: 3}, func(t *testing.T, db *DB, shape sqltest.IdleShape) { assertPollSkipsDelayed(t, db, shape.Table, "due") })
 }
 
 func TestSharedPoll_SkipsDelayedRowsWithDescendingIndex(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachShape(t, Options{MaxConns: 3}, func(t *testing.T, db *DB, shape sqltest.IdleShape) {
 		declared, err := showCreateTable(t.Context(), db.db.DB, "", "jobs")
@@ -118,6 +125,7 @@ func assertPollSkipsDelayed(t *testing.T, db *DB, table sqlq.Table, due string) 
 // The shared poll returns a queue with many delayed rows if one row is due, at any priority. If no
 // row is due, it returns the queue only if the range of priorities is too wide to probe.
 func TestSharedPoll_FindsDueRowsAtAnyPriority(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const top, bottom = "9223372036854775807", "-9223372036854775808"
 	queues := []struct {
@@ -163,6 +171,7 @@ func TestSharedPoll_FindsDueRowsAtAnyPriority(t *testing.T) {
 }
 
 func TestSharedPoll_DistinguishesSimilarNames(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachShape(t, Options{}, func(t *testing.T, db *DB, shape sqltest.IdleShape) {
 		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload) VALUES ('a', ''), ('😀', '')")
@@ -212,6 +221,7 @@ func eachShape(t *testing.T, o Options, test func(*testing.T, *DB, sqltest.IdleS
 // A message published in an application's transaction is delivered soon after the commit, although
 // nothing notifies the consumer.
 func TestPublishTx_IsDeliveredSoonAfterCommit(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachFormWithDB(t, func(t *testing.T, h testDB, _ *DB, q *Queue) {
 		onFakeClock(t, h.dsn, func(t *testing.T, db *DB) { sqltest.FindsRowAfterCommit(t, &db.db, db.Queue(q.Table()).Queue) })
@@ -219,6 +229,7 @@ func TestPublishTx_IsDeliveredSoonAfterCommit(t *testing.T) {
 }
 
 func TestClaim_FindsRowBehindManyInFlight(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := openFresh(t, s, Options{})

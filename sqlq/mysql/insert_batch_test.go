@@ -12,6 +12,7 @@ import (
 )
 
 func TestSetRules_FollowTheTable(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := &newTestDB(t, s).open(t, Options{}).db

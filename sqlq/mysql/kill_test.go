@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -40,6 +41,7 @@ func recordingHandler(q *Queue) sqltest.Handle {
 }
 
 func TestKilledWorkersLoseNothingAndSettleNothingTwice(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
 		sqltest.KilledWorkers(t, &db.db, q.Queue, recordingHandler(q), sqltest.Spawner(t, "victim", h.dsn, q.Queue))
@@ -47,6 +49,7 @@ func TestKilledWorkersLoseNothingAndSettleNothingTwice(t *testing.T) {
 }
 
 func TestARowThatKillsItsProcess(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
 		sqltest.Poison(t, &db.db, q.Queue, sqltest.Spawner(t, "suicide", h.dsn, q.Queue))
@@ -54,6 +57,7 @@ func TestARowThatKillsItsProcess(t *testing.T) {
 }
 
 func TestTwoProcessesShareATable(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
 		sqltest.SharedTable(t, &db.db, q.Queue, sqltest.Spawner(t, "worker", h.dsn, q.Queue))

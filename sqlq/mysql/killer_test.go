@@ -19,6 +19,7 @@ import (
 // After a restart, or behind a proxy, a lost connection's ID can belong to another session. That
 // session must not be killed.
 func TestKill_SparesTheSessionThatHasTheIDNow(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newTestDB(t, s)

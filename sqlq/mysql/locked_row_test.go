@@ -32,6 +32,7 @@ func (d *lateReportDB) Batch(ctx context.Context, steps []engine.Step) error {
 
 // MySQL checks lock waits once a second, which can take longer than a short lease allows a try.
 func TestSettle_ReportsALockThatOutlastsAShortLease(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	onFakeClock(t, sqltest.NewDatabase(t, sqltest.MySQL), func(t *testing.T, db *DB) {
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: 4 * time.Second}))
@@ -54,6 +55,7 @@ func TestSettle_ReportsALockThatOutlastsAShortLease(t *testing.T) {
 }
 
 func TestTimeout_KillsTheStatementOnAFullPool(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db := openFresh(t, services.MySQL, Options{MaxConns: 1})
 	const sleeping = "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE DB = DATABASE() AND STATE = 'User sleep'"
@@ -76,6 +78,7 @@ func TestTimeout_KillsTheStatementOnAFullPool(t *testing.T) {
 
 // A claim of another consumer can hold the locks of leased rows for a round trip.
 func TestSettle_OutwaitsARoundTripOnASlowServer(t *testing.T) {
+	services.Extended(t)
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.OnFakeClock(t, sqltest.MySQL, sqltest.NewDatabaseOn(t, sqltest.MySQL, s), func(t *testing.T, connect func() *sqltest.ClockLine) {
 			const roundTrip = 2 * time.Second

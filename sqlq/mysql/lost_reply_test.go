@@ -64,6 +64,7 @@ func unanswered(err error) error {
 // After an outage the runtime retries only every few seconds. A committed ack must be recognized
 // without several such retries, or a drain would report it as unfinished.
 func TestAck_CommittedBeforeRestartIsRecognized(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for _, name := range []string{"row lock", "advisory lock"} {

@@ -156,6 +156,10 @@ func eachFormWithDB(t *testing.T, test func(t *testing.T, h testDB, db *DB, q *Q
 				continue
 			}
 			t.Run(name, func(t *testing.T) {
+				// In make check, the contract and the table-driven tests cover the lock forms on MariaDB.
+				if _, lease := f.(sqlq.Lease); !lease && s == services.MariaDB && !strings.Contains(parent, "/") {
+					services.TestAll(t)
+				}
 				t.Parallel()
 				table := sqltest.In(sqlq.Standard("jobs", "main"), f)
 				for _, c := range change {

@@ -15,6 +15,7 @@ import (
 
 // List, Reschedule and Cancel work with IDs beyond int64, which UUID_SHORT returns on some servers.
 func TestSingleMessagesWithHugeIDs(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := openFresh(t, s, Options{})
@@ -36,6 +37,7 @@ func TestSingleMessagesWithHugeIDs(t *testing.T) {
 }
 
 func TestSingleMessages(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.Messages(t, func(t testing.TB) *engine.Database { return newTestDB(t, s).open(t, Options{MaxConns: 30}).Database() }, sampleForms(s)...)

@@ -16,6 +16,7 @@ var (
 )
 
 func TestMigrations(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.Migrations(t, func(t testing.TB) *engine.Database { return &openFresh(t, s, Options{}).db })
@@ -23,6 +24,7 @@ func TestMigrations(t *testing.T) {
 }
 
 func TestUpgradeUnderLoad(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.Upgrade(t, func(t testing.TB) *engine.Database { return &openFresh(t, s, Options{}).db })
@@ -30,6 +32,7 @@ func TestUpgradeUnderLoad(t *testing.T) {
 }
 
 func TestDiff(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.Diff(t, func(t testing.TB) *engine.Database { return &openFresh(t, s, Options{}).db },

@@ -13,6 +13,7 @@ import (
 
 // Rows are claimed by highest priority, then earliest due time, then insertion order.
 func TestOrder(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, c := range []struct {
 		name     string
@@ -51,6 +52,7 @@ func TestOrder(t *testing.T) {
 
 // A claim that takes several rows of one key takes consecutive rows.
 func TestRunsKeepTheirOrder(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) { sqltest.Runs(t, openFresh(t, s, Options{}).Database()) })
 }

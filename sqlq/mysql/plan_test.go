@@ -20,6 +20,7 @@ import (
 // The number of rows that a FIFO claim reads does not grow with the backlog per key, or with other
 // rows in the table.
 func TestFIFOClaim_CostIsIndependentOfBacklog(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const few, many = 500, 5_000
 	tables := map[string]func(*sqlq.Table){
@@ -77,6 +78,7 @@ func TestFIFOClaim_CostIsIndependentOfBacklog(t *testing.T) {
 // A leftover lease on a processed row does not block its key, and does not hide an in-flight row of
 // that key.
 func TestFIFO_IgnoresLeaseOfProcessedRow(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		table := sqlq.Standard("jobs", "main")
@@ -94,6 +96,7 @@ func TestFIFO_IgnoresLeaseOfProcessedRow(t *testing.T) {
 // Open warns about each missing FIFO index and gives its CREATE statement. The order is kept
 // without the indexes.
 func TestOpen_WarnsAboutMissingFIFOIndexes(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		table := sqlq.Standard("jobs", "main")
@@ -157,6 +160,7 @@ func fillFIFO(t *testing.T, db *DB, table sqlq.Table, rows, keys int) {
 // The number of rows that claims and idle polls read does not grow with the number of delayed rows,
 // at any priority.
 func TestPriorityClaim_SkipsDelayedRows(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const few, many = 300, 3_000
 	tables := map[string]func(*sqlq.Table){
@@ -212,6 +216,7 @@ func TestPriorityClaim_SkipsDelayedRows(t *testing.T) {
 // Many delayed rows appear while a consumer is idle. Its polls must eventually skip them instead of
 // scanning them.
 func TestPoll_SkipsDelayedRowsAddedLater(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const many = 100_000
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -254,6 +259,7 @@ func TestPoll_SkipsDelayedRowsAddedLater(t *testing.T) {
 // Rows with a priority that the session has not seen yet are claimed in priority order, and when
 // they become due.
 func TestPriorityClaim_OrdersNewPriorities(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		table := sqlq.Standard("jobs", "main")
@@ -274,6 +280,7 @@ func TestPriorityClaim_OrdersNewPriorities(t *testing.T) {
 
 // Depth stops counting at a limit, so a larger backlog does not make it read more rows.
 func TestDepth_CostIsBounded(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const counted = 100_000
 	eachServer(t, func(t *testing.T, s services.Service) {

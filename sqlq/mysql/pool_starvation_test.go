@@ -15,6 +15,7 @@ import (
 )
 
 func TestWrap_WarnsIfAllWorkersTogetherCanExhaustThePool(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	h := newTestDB(t, services.MySQL)
 	newQueue(t, h.open(t, Options{}), sqlq.Standard("jobs", "a"))

@@ -18,6 +18,7 @@ import (
 // Values that a column would reject, or truncate outside strict mode, fail validation before
 // anything is written. The caller's transaction can still commit.
 func TestPublishTx_InvalidMessageKeepsTxUsable(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	long := strings.Repeat("é", 21)
 	for _, c := range []struct {
@@ -64,6 +65,7 @@ func TestPublishTx_InvalidMessageKeepsTxUsable(t *testing.T) {
 
 // If the server rejects a message in the caller's transaction, only that message fails.
 func TestPublishTx_RejectedMessageKeepsTxUsable(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for name, rule := range sqltest.PublishInTxTests {

@@ -12,10 +12,12 @@ import (
 )
 
 func TestPublishing_Open(t *testing.T) {
+	services.Extended(t)
 	publishing(t, func(t testing.TB, h testDB) *DB { return h.open(t, Options{MaxConns: 4, Poll: 50 * time.Millisecond}) })
 }
 
 func TestPublishing_Wrap(t *testing.T) {
+	services.Extended(t)
 	publishing(t, func(t testing.TB, h testDB) *DB {
 		pool, err := sql.Open("mysql", h.dsn)
 		require.NoError(t, err)

@@ -13,6 +13,7 @@ import (
 )
 
 func TestCompletedRows_NeverRunAgain(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.Completed(t, func(t testing.TB) *engine.Database { return &openFresh(t, s, Options{}).db }, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{})
@@ -20,6 +21,7 @@ func TestCompletedRows_NeverRunAgain(t *testing.T) {
 }
 
 func TestJobRecord_KeepsWhatHappened(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.Record(t, func(t testing.TB) (*engine.Database, sqltest.RegisterTx) {

@@ -29,6 +29,7 @@ const (
 // A row whose claim the database rejects does not block other rows. It is reported, and delivered
 // once the cause is fixed.
 func TestRejectedClaim_BlocksNoOtherRows(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, o := range []sqltest.ClaimFault{
 		{
@@ -64,6 +65,7 @@ func TestRejectedClaim_BlocksNoOtherRows(t *testing.T) {
 // Every claim fails with an error that could also mean a server problem. The rows are reported as
 // soon as the server accepts other writes.
 func TestRejectedClaims_AllRowsAreReported(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	o := sqltest.ClaimFault{
@@ -100,6 +102,7 @@ func eachWritingForm(t *testing.T, test func(t *testing.T, db *DB, q *Queue)) {
 
 // Every error code that a trigger raises during a claim is attributed to that row.
 func TestRejectedClaim_IsAlwaysBlamedOnItsOwnRow(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachWritingForm(t, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.SweepClaims(t, &db.db, q.Queue, sqltest.SweepErrors(&db.db))
@@ -109,6 +112,7 @@ func TestRejectedClaim_IsAlwaysBlamedOnItsOwnRow(t *testing.T) {
 // In a FIFO queue, a row whose claim is rejected blocks the later rows of its key, but no other
 // key.
 func TestRejectedClaim_BlocksOnlyItsFIFOKey(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, when := range map[string]string{"its time can be written": onClaim, "nothing can be": "true"} {
 		t.Run(name, func(t *testing.T) {
@@ -125,6 +129,7 @@ func TestRejectedClaim_BlocksOnlyItsFIFOKey(t *testing.T) {
 }
 
 func TestRejectedClaim_BlocksNoTxHandler(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	o := sqltest.ClaimFault{Setup: rejectTrigger(onClaim, signal), Teardown: []string{dropTrigger}}
 	eachWritingForm(t, func(t *testing.T, db *DB, q *Queue) {
@@ -134,6 +139,7 @@ func TestRejectedClaim_BlocksNoTxHandler(t *testing.T) {
 
 // A claim that waits for a lock on another table does not block the other rows.
 func TestBlockedClaim_BlocksNoOtherRow(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	odd := append(rejectTrigger(onClaim, "UPDATE customers SET seen = seen + 1"), "INSERT INTO customers VALUES (0)")
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -169,6 +175,7 @@ func (h testDB) wrap(t testing.TB) *DB {
 
 // A trigger rejects lease renewals. The session must not claim its own in-flight rows again.
 func TestSession_DoesNotReclaimInFlightRows(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		onFakeClock(t, newTestDB(t, s).dsn, func(t *testing.T, db *DB) {
@@ -181,6 +188,7 @@ func TestSession_DoesNotReclaimInFlightRows(t *testing.T) {
 // A FIFO queue without keys keeps its order when the first row's lease expires before it is
 // settled.
 func TestFIFO_KeepsOrderAfterLeaseExpiry(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		onFakeClock(t, newTestDB(t, s).dsn, func(t *testing.T, db *DB) {

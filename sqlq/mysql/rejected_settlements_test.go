@@ -22,6 +22,7 @@ import (
 // A row whose settlement is rejected does not block other rows, whatever the error code. If it
 // would hold a connection or a lock, it is deferred and handled again.
 func TestRejectedSettlement_BlocksNoOtherRow(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server services.Service) {
 		for name, f := range forms() {
@@ -61,6 +62,7 @@ func TestRejectedSettlement_BlocksNoOtherRow(t *testing.T) {
 
 // A row that cannot be deleted because of a foreign key does not block other rows.
 func TestForeignKey_RejectedAckBlocksNoOtherRows(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		_, lease := q.Table().Form.(sqlq.Lease)
@@ -115,6 +117,7 @@ func (t deadlockedTx) Exec(ctx context.Context, text string, args ...any) (int64
 // One ack of a batch is rejected, and deferring that row deadlocks. The server rolls back the whole
 // transaction, so no row of the batch may be reported as settled.
 func TestSettle_DeadlockWhileDeferringFailsBatch(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, server services.Service) {
 		db := openFresh(t, server, Options{})

@@ -8,6 +8,7 @@ import (
 )
 
 func TestRetention_DeletesOnlyOldFinishedRows(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.Retention(t, &openFresh(t, s, Options{}).db)

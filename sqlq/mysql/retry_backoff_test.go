@@ -12,6 +12,7 @@ import (
 // On a table without RetryAfter, a message that is retried indefinitely neither holds a connection
 // nor blocks other messages.
 func TestRetriesArePacedWithoutATimeColumn(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	plain := func(q *Queue) sqltest.Register {
 		return func(rt *settle.Runtime, h settle.Handler, o settle.Options) { rt.Handle(q, h, o) }

@@ -10,6 +10,7 @@ import (
 )
 
 func TestSharedPoll_ReadsFewDelayedRowsOfOnePriority(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := openFresh(t, s, Options{MaxConns: 3})

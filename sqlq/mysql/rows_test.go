@@ -19,6 +19,7 @@ import (
 
 // Rows with unusual values are delivered and can be settled, and do not block other rows.
 func TestUnusualRows_AreDeliveredAndSettled(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, c := range []struct {
 		name    string
@@ -71,6 +72,7 @@ func TestUnusualRows_AreDeliveredAndSettled(t *testing.T) {
 
 // Messages that do not fit the table fail permanently. The other messages of the call are stored.
 func TestPublish_RejectsOnlyMessagesThatDoNotFit(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachForm(t, func(table *sqlq.Table) { table.Payload = "payload" }, func(t *testing.T, db *DB, q *Queue) {
 		long := strings.Repeat("x", 10_000)
@@ -95,6 +97,7 @@ func TestPublish_RejectsOnlyMessagesThatDoNotFit(t *testing.T) {
 
 // A cause longer than its column is truncated, and the row is settled.
 func TestACauseIsCutToItsColumn(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Exec(t, &db.db, "ALTER TABLE jobs MODIFY cause VARCHAR(10) CHARACTER SET utf8mb4")
@@ -110,6 +113,7 @@ func TestACauseIsCutToItsColumn(t *testing.T) {
 
 // Bodies from empty to several megabytes are delivered unchanged.
 func TestLargeBodies(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := openFresh(t, s, Options{})
@@ -130,6 +134,7 @@ func TestLargeBodies(t *testing.T) {
 
 // A row locked by another session does not prevent the other rows from being settled.
 func TestSettle_LockedRowBlocksNoOtherRow(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := openFresh(t, s, Options{})
@@ -156,6 +161,7 @@ func TestSettle_LockedRowBlocksNoOtherRow(t *testing.T) {
 
 // No statement uses the process's clock.
 func TestTimesAreTheServers(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, g := range goldens() {
 		t.Run(g.Name, func(t *testing.T) {
@@ -169,6 +175,7 @@ func TestTimesAreTheServers(t *testing.T) {
 
 // Two tables can share a dead-letter table, even if their rows have the same IDs.
 func TestDeadLettersOfTwoTablesInOne(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		other := q.Table()
@@ -193,6 +200,7 @@ func TestDeadLettersOfTwoTablesInOne(t *testing.T) {
 }
 
 func TestTheRecommendedTable(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.Standard(t, func(t testing.TB) *engine.Database { return &openFresh(t, s, Options{}).db }, sampleForms(s)...)
@@ -200,6 +208,7 @@ func TestTheRecommendedTable(t *testing.T) {
 }
 
 func TestUniqueKeys(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.Unique(t, func(t testing.TB) *engine.Database { return &openFresh(t, s, Options{}).db }, sampleForms(s)...)
@@ -208,6 +217,7 @@ func TestUniqueKeys(t *testing.T) {
 
 // A column is added to both tables while a consumer runs. Dead letters keep its value.
 func TestDeadLetter_KeepsNewColumns(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.DeadLetterCopiesNewColumns(t, func(t testing.TB) *engine.Database { return &openFresh(t, s, Options{}).db }, sampleForms(s)...)
@@ -215,6 +225,7 @@ func TestDeadLetter_KeepsNewColumns(t *testing.T) {
 }
 
 func TestExpires(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.Expires(t, &openFresh(t, s, Options{}).db, "DATETIME(6)")

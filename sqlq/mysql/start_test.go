@@ -81,6 +81,7 @@ var startCases = []struct {
 // Open rejects, or warns about, schema objects that would reject or undo the queue's writes. The
 // message names the object and the fix.
 func TestOpen_ReportsSchemaProblems(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, c := range startCases {
 		eitherServer(t, c.name, func(t *testing.T, s services.Service) {
@@ -112,6 +113,7 @@ func TestOpen_ReportsSchemaProblems(t *testing.T) {
 // Open warns about session settings that would break a delivery, but only for the claim forms and
 // handlers that they affect.
 func TestOpen_WarnsAboutSessionSettings(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	lease := sqlq.Lease{}
 	row := sqlq.RowLock{}
@@ -167,6 +169,7 @@ func TestOpen_WarnsAboutSessionSettings(t *testing.T) {
 // Open warns about harmful server-wide settings. The test passes their values to the checker
 // instead of changing the server.
 func TestOpen_WarnsAboutServerSettings(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	table := sqlq.Standard("jobs", "main")
 	table.Form = sqlq.RowLock{}
@@ -204,6 +207,7 @@ func createDSTZone(t *testing.T, db *DB) string {
 // Open warns about a time zone that is at UTC today but not in six months, for both TIMESTAMP and
 // DATETIME columns.
 func TestOpen_WarnsAboutDaylightSavingTime(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newTestDB(t, s)
@@ -230,6 +234,7 @@ func (e otherZoneConn) Query(ctx context.Context, text string, args ...any) (eng
 // Open warns about a column that defaults to the server's local time, although the library's
 // sessions use UTC.
 func TestOpen_WarnsAboutLocalTimeDefault(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for column, wantText := range map[string]string{
@@ -259,6 +264,7 @@ func TestOpen_WarnsAboutLocalTimeDefault(t *testing.T) {
 
 // Reaching the connection limit is a temporary error (MayPass). A locked account is not.
 func TestOpen_ConnectionLimitIsTemporary(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newTestDB(t, s)

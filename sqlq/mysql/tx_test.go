@@ -65,6 +65,7 @@ func once(o settle.Outcome) func(*settle.Delivery) settle.Outcome {
 // An ack commits the handler's writes together with the settlement. Every other outcome rolls them
 // back and is still applied.
 func TestTransactionalOutcomes(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	boom := errors.New("boom")
 	first := func(do func(context.Context, *sql.Tx) error) txHandler {
@@ -120,6 +121,7 @@ func TestTransactionalOutcomes(t *testing.T) {
 // A deadlock rolls back the handler's transaction. The handler ignores the error, writes again and
 // acks. That write must not be autocommitted, and the message is redelivered.
 func TestAHandlerWhoseTransactionEndedByADeadlock(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Exec(t, &db.db, "CREATE TABLE account (id INT PRIMARY KEY, v INT)")
@@ -176,6 +178,7 @@ func TestAHandlerWhoseTransactionEndedByADeadlock(t *testing.T) {
 // When a handler times out, its running query is killed on the server, so that the retry does not
 // wait for it.
 func TestHandleTx_TimeoutKillsRunningQuery(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q.Queue, "a")
@@ -194,6 +197,7 @@ func TestHandleTx_TimeoutKillsRunningQuery(t *testing.T) {
 }
 
 func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.CloseWithOpenTx(t, q.Queue, func(then func(*settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
@@ -207,6 +211,7 @@ func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
 // A handler that loses its lease is cancelled with ErrLeaseLost and rolled back. Its worker
 // continues with the next message.
 func TestAHandlerThatLosesItsLease(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		onFakeClock(t, newTestDB(t, s).dsn, func(t *testing.T, db *DB) {
@@ -236,6 +241,7 @@ func TestAHandlerThatLosesItsLease(t *testing.T) {
 
 // A message published in a transaction is visible only after the commit.
 func TestPublishInATransaction(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		for _, commit := range []bool{false, true} {
@@ -262,6 +268,7 @@ func TestPublishInATransaction(t *testing.T) {
 // A handler's transaction stays usable after one of its queries times out, so the handler can still
 // ack.
 func TestHandleTx_SurvivesAQueryTimeout(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q.Queue, "a")
@@ -291,6 +298,7 @@ func TestHandleTx_SurvivesAQueryTimeout(t *testing.T) {
 // The server rejects both the ack and the deferral for a while. The message must not use up an
 // attempt.
 func TestHandleTx_ReadOnlyServerUsesNoAttempt(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -325,6 +333,7 @@ func TestHandleTx_ReadOnlyServerUsesNoAttempt(t *testing.T) {
 // A handler stays idle past wait_timeout on every attempt. Its message is dead-lettered at
 // MaxAttempts.
 func TestAHandlerThatIsIdleForTooLong(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := openFresh(t, s, Options{})
@@ -346,6 +355,7 @@ func TestAHandlerThatIsIdleForTooLong(t *testing.T) {
 // A savepoint set before the handler gets the transaction, as after a repeated claim, still exists
 // afterwards.
 func TestSavepointsOutliveTheHandler(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := openFresh(t, s, Options{})
@@ -367,6 +377,7 @@ func TestSavepointsOutliveTheHandler(t *testing.T) {
 // acks its own message, and no row of the other table is claimed. PublishTx on a transaction of the
 // other database writes to the queue's table.
 func TestAnotherDatabaseWithATableOfThatName(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachFormWithDB(t, func(t *testing.T, h testDB, db *DB, q *Queue) {
 		other := testDB{dsn: strings.Replace(h.dsn, h.name, h.name+"_other", 1), name: h.name + "_other"}
@@ -399,6 +410,7 @@ func TestAnotherDatabaseWithATableOfThatName(t *testing.T) {
 
 // Lock names must not change, because older versions may run alongside this one.
 func TestLockNames_AreStableAcrossVersions(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newTestDB(t, s)

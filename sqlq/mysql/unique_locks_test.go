@@ -82,6 +82,7 @@ func (k keyedTable) othersPublish(t *testing.T, queue string, keys ...string) {
 
 // The key k lies between the keys e and p, so j and l fall into the gaps next to it.
 func TestUniqueKey_OpenTransactionBlocksNoOtherKey(t *testing.T) {
+	services.Extended(t)
 	eachScope(t, func(t *testing.T, k keyedTable) {
 		distant := []string{"", "a", "x"}
 		for state, free := range map[string][]string{
@@ -114,6 +115,7 @@ func TestUniqueKey_OpenTransactionBlocksNoOtherKey(t *testing.T) {
 }
 
 func TestUniqueKey_WaitingTransactionBlocksNoOtherKey(t *testing.T) {
+	services.Extended(t)
 	eachScope(t, func(t *testing.T, k keyedTable) {
 		require.NoError(t, k.Publish(t.Context(), k.message("m", "e"), k.message("m", "p")))
 		holder := k.begin(t, 1)
@@ -142,6 +144,7 @@ func TestUniqueKey_WaitingTransactionBlocksNoOtherKey(t *testing.T) {
 }
 
 func TestUniqueKey_DistinctKeysAbortNoTransaction(t *testing.T) {
+	services.Extended(t)
 	eachScope(t, func(t *testing.T, k keyedTable) {
 		publish := func(key int) error {
 			tx, err := k.db.SQL().BeginTx(t.Context(), &sql.TxOptions{Isolation: k.level})
@@ -167,6 +170,7 @@ func TestUniqueKey_DistinctKeysAbortNoTransaction(t *testing.T) {
 // The ID of a key's row is returned through a session variable. This must work for every ID type,
 // even if the transaction's snapshot is older than the row.
 func TestUniqueReplace_FindsAnyTypeOfID(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		db := openFresh(t, s, Options{})

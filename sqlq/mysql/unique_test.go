@@ -8,6 +8,7 @@ import (
 )
 
 func TestUniqueWhileWaiting_MissesNoChange(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.UniqueWhileWaiting(t, &openFresh(t, s, Options{}).db)
@@ -15,6 +16,7 @@ func TestUniqueWhileWaiting_MissesNoChange(t *testing.T) {
 }
 
 func TestUniqueKey_OrdersItsMessages(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		sqltest.UniqueOrder(t, &openFresh(t, s, Options{}).db)

@@ -35,6 +35,7 @@ func wrapWith(t *testing.T, dsn string, o Options) *DB {
 }
 
 func TestPublish_LostCommitReplyIsUnconfirmed(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		for name, open := range map[string]func(*testing.T, string) *DB{
@@ -62,6 +63,7 @@ func accountWith(t *testing.T, h testDB, owner *DB, privileges string) string {
 }
 
 func TestEnqueue_ReportsIDsThatAHiddenTriggerSets(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newTestDB(t, s)
@@ -94,6 +96,7 @@ func TestEnqueue_ReportsIDsThatAHiddenTriggerSets(t *testing.T) {
 }
 
 func TestSetRules_ShareCommitsOnlyIfTriggersAreVisible(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
 		h := newTestDB(t, s)
@@ -131,6 +134,7 @@ func TestSetRules_ShareCommitsOnlyIfTriggersAreVisible(t *testing.T) {
 }
 
 func TestGrantsTrigger_ReadsShowGrants(t *testing.T) {
+	services.Extended(t)
 	for grants, want := range map[string]bool{
 		"GRANT USAGE ON *.* TO `u`@`%`":                                              false,
 		"GRANT ALL PRIVILEGES ON *.* TO `u`@`%`":                                     true,

@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/outbox"
@@ -110,6 +111,7 @@ func TestRelay_PurgesRecordsOlderThanKeep(t *testing.T) {
 
 // With 30,000 marked records in the table, claims, sends, marks and purges must all use indexes.
 func TestRelay_DoesNotScanMarkedRecords(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	s := newStore(t, inPostgres)
 	db, box, _ := standard(t, s)

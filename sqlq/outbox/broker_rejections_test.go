@@ -125,6 +125,7 @@ func (p byExchange) Publish(ctx context.Context, msgs ...settle.Message) error {
 }
 
 func TestRabbit_PermanentRejections(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	v := newVhost(t)
 	t.Run("one of twenty", func(t *testing.T) { testOneRecordRejected(t, v) })
@@ -236,6 +237,7 @@ func testAllRecordsRejected(t *testing.T, v *vhost) {
 
 // The backlog is larger than the number of records that the relay claims at a time.
 func TestRelay_SendsPastBacklogOfFailingRecords(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, answer := range map[string]error{
 		"refused": settle.Permanent(&settle.RefusedError{Reason: "a right"}), "unroutable": settle.ErrUnroutable, "full": errors.New("nack"),

@@ -68,6 +68,7 @@ func (db *database) isPermanent(r sqltest.TriggerError) bool {
 // A trigger rejects the marks of some confirmed records. The relay logs the record and marks it in
 // the side table instead, so the next record of its key is sent and Purge deletes it.
 func TestRelay_KeepsRejectedMarkInSideTable(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		for _, raise := range s.open(t).raises() {
@@ -104,6 +105,7 @@ func TestRelay_KeepsRejectedMarkInSideTable(t *testing.T) {
 
 // A lock timeout is transient, so the mark goes into the records table once the lock is gone.
 func TestRelay_RetriesMarkAfterLockTimeout(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db, box, log := standard(t, newStore(t, inMySQL))
 	allow := db.addRejectTrigger(t, "outbox", "UPDATE", "OLD.name = 'odd'", sqltest.TriggerError{SQL: "SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1205, MESSAGE_TEXT = 'locked'"})
@@ -123,6 +125,7 @@ func TestRelay_RetriesMarkAfterLockTimeout(t *testing.T) {
 
 // The state "expired" is stored in the side table. If that update is rejected, it is retried.
 func TestRelay_RetriesRejectedExpiryUpdate(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
@@ -139,6 +142,7 @@ func TestRelay_RetriesRejectedExpiryUpdate(t *testing.T) {
 
 // The record still counts as marked: duplicates skip the handler, and Purge deletes it.
 func TestMiddleware_KeepsRejectedMarkInSideTable(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		for _, raise := range s.open(t).raises() {
@@ -167,6 +171,7 @@ func TestMiddleware_KeepsRejectedMarkInSideTable(t *testing.T) {
 // The retry must write the mark to the records table. A trigger simulates the lock, so that the
 // lock ends at exactly the right moment.
 func TestMiddleware_RetriesMarkAfterSideTableLockTimeout(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db, box, log := standard(t, newStore(t, inMySQL))
 	d := sentOne(t, db, box)
@@ -180,6 +185,7 @@ func TestMiddleware_RetriesMarkAfterSideTableLockTimeout(t *testing.T) {
 
 // An update that a trigger skips must not be mistaken for a duplicate delivery.
 func TestMarkIn_FailsWhenTriggerSkipsUpdate(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for kind, raise := range map[string]sqltest.TriggerError{inSQLite: {SQL: "RAISE(IGNORE)"}, inPostgres: {SQL: "RETURN NULL"}} {
 		t.Run(kind, func(t *testing.T) {
@@ -199,6 +205,7 @@ func TestMarkIn_FailsWhenTriggerSkipsUpdate(t *testing.T) {
 // A trigger rejects the claim of some records, or the update after their send. The other records
 // are still sent, and each record is sent exactly once after the trigger is dropped.
 func TestRelay_IsolatesRejectedSideTableRow(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, when := range map[string]string{
 		"sent":  "UPDATE OLD.msg_key = 'odd' AND NEW.locked_until IS NULL",
@@ -243,6 +250,7 @@ func TestRelay_IsolatesRejectedSideTableRow(t *testing.T) {
 }
 
 func TestPurge_SkipsUndeletableRecord(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)
@@ -257,6 +265,7 @@ func TestPurge_SkipsUndeletableRecord(t *testing.T) {
 // A trigger keeps the oldest 510 records, with an error or silently. Purge must delete the 20 newer
 // records and return.
 func TestPurge_ContinuesPastManyUndeletableRecords(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		for _, raise := range []sqltest.TriggerError{sqltest.TriggerErrors(s.open(t).Database())[0], {Name: "swallowed", SQL: map[string]string{inSQLite: "RAISE(IGNORE)", inPostgres: "RETURN NULL"}[s.kind]}} {
@@ -278,6 +287,7 @@ func TestPurge_ContinuesPastManyUndeletableRecords(t *testing.T) {
 }
 
 func TestRecord_WarnsOfUnloggedTable(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, table := range []string{"outbox", "outbox_relay"} {
 		s := newStore(t, inPostgres)
@@ -295,6 +305,7 @@ func TestRecord_WarnsOfUnloggedTable(t *testing.T) {
 // A trigger silently discards one message's row in either table. That message fails, and the others
 // are sent.
 func TestRecord_FailsWhenTriggerDiscardsInsert(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, kind := range []string{inPostgres, inSQLite} {
 		for _, ids := range []string{"text", "counted"} {
@@ -345,6 +356,7 @@ func TestRecord_FailsWhenTriggerDiscardsInsert(t *testing.T) {
 
 // The trigger cancels the INSERT and inserts the row itself.
 func TestRecord_AcceptsRowWrittenByTrigger(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for kind, write := range map[string]string{
 		inPostgres: "IF pg_trigger_depth() > 1 THEN RETURN NEW; END IF; INSERT INTO outbox SELECT NEW.*;",

@@ -96,6 +96,7 @@ func TestDeadLetters_AllowDifferentIDCollations(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{inMySQL, inMariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			db := newStore(t, kind).open(t)
 			log := new(events)
 			db.exec(t, "CREATE TABLE events (id varchar(64) CHARACTER SET utf8mb4 COLLATE utf8mb4_unicode_ci PRIMARY KEY, name text, payload text)")

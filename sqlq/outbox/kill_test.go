@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/rabbit"
 	"github.com/settlemq/settle/sqlq/outbox"
@@ -94,6 +95,7 @@ func childConsumer(args []string, marked bool) error {
 }
 
 func TestKill_LosesNoRecordAtAnyStep(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const records = 40
 	for role, relays := range map[string]bool{

@@ -67,14 +67,22 @@ func eachStore(t *testing.T, test func(t *testing.T, s store)) {
 	onStores(t, kinds, test)
 }
 
+var allKinds = []string{inSQLite, inPostgres, inMySQL, inMariaDB}
+
 // everyStore runs a test on every kind of database.
 func everyStore(t *testing.T, test func(t *testing.T, s store)) {
-	onStores(t, []string{inSQLite, inPostgres, inMySQL, inMariaDB}, test)
+	onStoresIn(t, sqltest.LongOnMariaDB, allKinds, test)
 }
 
 func onStores(t *testing.T, kinds []string, test func(t *testing.T, s store)) {
+	onStoresIn(t, sqltest.ExtendedOnMySQL, kinds, test)
+}
+
+// onStoresIn is like onStores, with other tiers for the kinds.
+func onStoresIn(t *testing.T, tiers services.Tiers, kinds []string, test func(t *testing.T, s store)) {
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
+			tiers.Declare(t, kind)
 			t.Parallel() // most of a test is waiting
 			test(t, newStore(t, kind))
 		})

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/mysql"
@@ -33,16 +34,19 @@ func sentOne(t *testing.T, db *database, box *outbox.Box) *settle.Delivery {
 // mark is in the side table), and one with auto-increment ids.
 func eachTable(t *testing.T, test func(t *testing.T, db *database, box *outbox.Box, log *events)) {
 	eachStore(t, func(t *testing.T, s store) {
+		custom := services.Tiers{inPostgres: services.Extended} // it repeats SQLite
 		t.Run("marked in the table", func(t *testing.T) {
 			db, box, log := standard(t, s)
 			test(t, db, box, log)
 		})
 		t.Run("marked beside it", func(t *testing.T) {
+			custom.Declare(t, s.kind)
 			db := s.open(t)
 			log := new(events)
 			test(t, db, newBox(t, db, outbox.Table{Name: "bare", ID: "id", To: "name", Payload: "payload"}, log), log)
 		})
 		t.Run("counted", func(t *testing.T) {
+			custom.Declare(t, s.kind)
 			db := s.open(t)
 			log := new(events)
 			ids := map[string]string{inSQLite: "INTEGER PRIMARY KEY", inPostgres: "serial PRIMARY KEY", inMySQL: "int AUTO_INCREMENT PRIMARY KEY", inMariaDB: "int AUTO_INCREMENT PRIMARY KEY"}[s.kind]
@@ -192,6 +196,7 @@ func TestMarkIn_OnlyOneTransactionIsFirst(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{inPostgres, inMySQL, inMariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			db, box, _ := standard(t, newStore(t, kind))
 			d := sentOne(t, db, box)
 			begin := func() (engine.Execer, func() error) {

@@ -164,6 +164,9 @@ func (l *pipeline) awaitAllMarked(t *testing.T, n int) {
 func TestRabbit_MarksEveryRecordOnce(t *testing.T) {
 	t.Parallel()
 	everyStore(t, func(t *testing.T, s store) {
+		if s.kind == inSQLite {
+			services.Extended(t)
+		}
 		records := 400
 		if services.All() {
 			records = 3000
@@ -236,6 +239,7 @@ func TestRabbit_MarksEveryRecordOnce(t *testing.T) {
 
 // The broker is down for the first ten seconds. No record is lost, and no send is counted.
 func TestRabbit_SurvivesBrokerOutageAtStart(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		records := 60

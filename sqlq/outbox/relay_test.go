@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/outbox"
@@ -27,7 +28,7 @@ import (
 // The messages arrive unchanged, except for the header with the record id.
 func TestRelay_SendsOnlyCommittedRecords(t *testing.T) {
 	t.Parallel()
-	everyStore(t, func(t *testing.T, s store) {
+	onStoresIn(t, nil, allKinds, func(t *testing.T, s store) {
 		db, box, log := standard(t, s)
 		tx, err := db.begin(context.Background())
 		require.NoError(t, err)
@@ -486,6 +487,7 @@ func (h *sizePublisher) Publish(ctx context.Context, msgs ...settle.Message) err
 }
 
 func TestRelay_LimitsBatchSizeInBytes(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachStore(t, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)

@@ -6,12 +6,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
 // With stale statistics of a nearly empty table, the database scans the whole table for each batch.
 func TestRelay_AnalyzesGrownTable(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	onStores(t, []string{inSQLite, inPostgres}, func(t *testing.T, s store) {
 		db, box, _ := standard(t, s)

@@ -68,6 +68,7 @@ func TestCustomTables_RoundTrip(t *testing.T) {
 		"mariadb, uuid":      {inMariaDB, "CREATE TABLE `my events` (nr uuid PRIMARY KEY, topic varchar(40), data mediumblob, meta json, customer varchar(40), `done at` datetime(6))", full},
 	} {
 		t.Run(name, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, c.kind)
 			db := newStore(t, c.kind).open(t)
 			log := new(events)
 			db.exec(t, c.create)

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -162,6 +163,7 @@ func TestAdvisoryLock_SerializesKeyAcrossPools(t *testing.T) {
 }
 
 func TestAdvisoryLock_BacklogOfOneKeyDoesNotHideOthers(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	h := newHome(t, "postgres")
 	db := h.open(t, Options{})

@@ -3,11 +3,13 @@ package postgres
 import (
 	"testing"
 
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
 
 func TestBrowser_ListsAndChangesJobs(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	sqltest.Browser(t, fresh(t, Options{MaxConns: 30}).Database(), "text", sqlq.RowLock{})
 }

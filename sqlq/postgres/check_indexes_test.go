@@ -112,6 +112,7 @@ func fill(t *testing.T, db *DB, table sqlq.Table, rows int) {
 
 // The cost is the number of pages read, with 1,000 due rows and with many more.
 func TestClaim_CostIsIndependentOfBacklog(t *testing.T) {
+	services.Extended(t)
 	for name, change := range map[string]func(*sqlq.Table){
 		"plain": nil,
 		"full": func(table *sqlq.Table) {
@@ -150,6 +151,7 @@ func TestClaim_CostIsIndependentOfBacklog(t *testing.T) {
 
 // ANALYZE ran while all rows were delayed, so the planner believes that none is due.
 func TestClaim_CostIsIndependentOfStaleStatistics(t *testing.T) {
+	services.Extended(t)
 	const insert = "INSERT INTO jobs (queue, payload, msg_key, retry_after) SELECT 'main', 'x', 'k' || i %% 50, now() %s + i * interval '1 millisecond' FROM generate_series(1, 50000) AS i"
 	for name, change := range map[string]func(*sqlq.Table){
 		"plain": nil,
@@ -182,6 +184,7 @@ func TestClaim_CostIsIndependentOfStaleStatistics(t *testing.T) {
 // All rows of a claim have the same lease time. A batch ack must find them by id, even if the
 // statistics say that the index on the lease is empty.
 func TestSettle_FindsRowsByID(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	onFakeClock(t, func(t *testing.T, db *DB) {
 		table := sqlq.Standard("jobs", "main")
@@ -210,6 +213,7 @@ func TestSettle_FindsRowsByID(t *testing.T) {
 // The check for in-flight rows of a key must search by key, even if the statistics say that no row
 // has a key.
 func TestClaim_LooksUpBusyKeysByIndex(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	table := sqlq.Standard("jobs", "main")
 	table.FIFO = true
@@ -233,6 +237,7 @@ func TestClaim_LooksUpBusyKeysByIndex(t *testing.T) {
 }
 
 func TestClaimAndSettle_UseGenericPlans(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
@@ -259,6 +264,7 @@ func TestClaimAndSettle_UseGenericPlans(t *testing.T) {
 // Claims must not scan the deleted rows that an old snapshot keeps in the table. A row that is
 // inserted before the claim position must still be found.
 func TestClaim_SkipsDeadTuplesPinnedByOldSnapshot(t *testing.T) {
+	services.Extended(t)
 	gone := scaled(6_000, 150_000)
 	eachFormOnFakeClock(t, func(t *testing.T, db *DB, q *Queue) {
 		const insert = "INSERT INTO jobs (queue, payload) SELECT 'main', 'x' FROM generate_series(1, $1)"
@@ -303,6 +309,7 @@ func TestClaim_SkipsDeadTuplesPinnedByOldSnapshot(t *testing.T) {
 // The pool that Open creates disables scans and sorts for claims. Handlers and DB.Pool keep the
 // default settings.
 func TestPlannerSettings_ApplyOnlyToClaims(t *testing.T) {
+	services.Extended(t)
 	const set = "SELECT concat_ws(' ', current_setting('enable_seqscan'), current_setting('enable_bitmapscan'), current_setting('enable_sort'))"
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		assert.Equal(t, "off off off", sqltest.One[string](t, &db.db, set))
@@ -339,6 +346,7 @@ func TestPlannerSettings_ApplyOnlyToClaims(t *testing.T) {
 
 // Running the SQL in the warnings must resolve them.
 func TestOpen_WarnsOfMissingIndexes(t *testing.T) {
+	services.Extended(t)
 	for _, g := range goldens() {
 		if g.DDL != "" {
 			continue
@@ -368,6 +376,7 @@ func TestOpen_WarnsOfMissingIndexes(t *testing.T) {
 
 // A session with a message in flight polls for cancel requests. That poll must not scan the table.
 func TestCancel_PollUsesIndex(t *testing.T) {
+	services.Extended(t)
 	inFormOnFakeClock(t, sqlq.RowLock{}, processed, func(t *testing.T, db *DB, q *Queue) {
 		fill(t, db, q.Table(), 10_000)
 		theirs, pages := meteredOnFakeClock(t, db)
@@ -384,6 +393,7 @@ func TestCancel_PollUsesIndex(t *testing.T) {
 }
 
 func TestExplain_LeavesNoPreparedStatement(t *testing.T) {
+	services.Extended(t)
 	db := fresh(t, Options{})
 	c, err := db.pool.Acquire(t.Context())
 	require.NoError(t, err)
@@ -400,6 +410,7 @@ func TestExplain_LeavesNoPreparedStatement(t *testing.T) {
 // A batch ack waits for another transaction that updates all its rows. PostgreSQL then re-evaluates
 // each row, and only the row whose attempt changed loses its lease.
 func TestSettle_RechecksFenceAfterLockWait(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	inForm(t, sqlq.Lease{For: time.Minute}, nil, func(t *testing.T, db *DB, q *Queue) {
 		insertDue(t, db, 4)

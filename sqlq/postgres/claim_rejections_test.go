@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -27,6 +28,7 @@ const (
 
 // The rejected row is reported, and is delivered once the obstacle is removed.
 func TestClaim_RejectedRowDoesNotBlockOthers(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, o := range []sqltest.ClaimFault{
 		{
@@ -84,6 +86,7 @@ func TestClaim_RejectedRowDoesNotBlockOthers(t *testing.T) {
 }
 
 func TestClaim_ReportsSuppressedRowDespiteNewerRows(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	inForm(t, sqlq.Lease{}, nil, func(t *testing.T, db *DB, q *Queue) {
 		w, stop := sqltest.ServeAcked(t, q.Queue, 2)
@@ -104,6 +107,7 @@ func TestClaim_ReportsSuppressedRowDespiteNewerRows(t *testing.T) {
 }
 
 func TestClaim_BlamesRowForAnyTriggerErrorCode(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, f := range sqltest.WritingForms {
 		t.Run(sqltest.FormName(f), func(t *testing.T) {
@@ -117,6 +121,7 @@ func TestClaim_BlamesRowForAnyTriggerErrorCode(t *testing.T) {
 
 // The key keeps its order, and other keys continue.
 func TestFIFO_KeyWaitsBehindRejectedRow(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, odd := range map[string][]string{
 		"its time can be written": updateTrigger(onClaim, "RAISE EXCEPTION 'no'"),
@@ -134,6 +139,7 @@ func TestFIFO_KeyWaitsBehindRejectedRow(t *testing.T) {
 // A generated payload fails to compute for some rows. This also affects row locks, whose claims
 // write nothing.
 func TestClaim_IsolatesUnreadableRows(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	o := sqltest.ClaimFault{
 		Setup:    []string{"UPDATE jobs SET weight = 0 WHERE id IN (1, 7, 8, 100)"},
@@ -155,6 +161,7 @@ func TestClaim_IsolatesUnreadableRows(t *testing.T) {
 }
 
 func TestHandleTx_RejectedClaimDoesNotBlockOthers(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	o := sqltest.ClaimFault{Setup: updateTrigger(onClaim, "RAISE EXCEPTION 'no'"), Teardown: []string{dropTrigger}}
 	for _, f := range sqltest.WritingForms {

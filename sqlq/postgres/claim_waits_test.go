@@ -15,6 +15,7 @@ import (
 )
 
 func TestClaim_LockWaitInTriggerDoesNotBlockOthers(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	odd := append(updateTrigger(onClaim, "UPDATE customers SET seen = seen + 1"), "CREATE TABLE customers (seen int)", "INSERT INTO customers VALUES (0)")
 	for _, c := range []struct {
@@ -50,6 +51,7 @@ func (h home) wrap(t testing.TB) *DB {
 }
 
 func TestClaim_SkipsOwnInFlightRows(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	inFormOnFakeClock(t, sqlq.Lease{For: time.Second}, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.DoesNotReclaimInFlight(t, &db.db, q.Queue, updateTrigger("NEW.attempt = OLD.attempt AND NEW.locked_until > OLD.locked_until", "RAISE EXCEPTION 'no'"))
@@ -57,6 +59,7 @@ func TestClaim_SkipsOwnInFlightRows(t *testing.T) {
 }
 
 func TestFIFO_KeepsOrderWhenHeadLeaseExpires(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	line := func(t *sqlq.Table) {
 		t.FIFO = true
@@ -70,6 +73,7 @@ func TestFIFO_KeepsOrderWhenHeadLeaseExpires(t *testing.T) {
 // The claim commits, but its reply is late. Its rows must be delivered, not left leased with an
 // attempt used.
 func TestClaim_LateReplyStillDeliversRows(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, whose := range []string{"ours", "the caller's"} {
 		t.Run(whose, func(t *testing.T) {

@@ -51,7 +51,8 @@ func TestContract(t *testing.T) {
 		Sever: sever,
 	}
 	for i, s := range shapes {
-		// make test runs every rule on the other forms, and advisory_test.go covers the locks.
+		shapes[i].Extended = !sqltest.Leased(s.Table)
+		// make check runs every rule on the other forms, and advisory_test.go covers the locks.
 		if _, advisory := s.Table.Form.(sqlq.AdvisoryLock); advisory {
 			shapes[i].Rare = true
 		}

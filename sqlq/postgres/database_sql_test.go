@@ -20,7 +20,7 @@ import (
 // onceSQL runs a handler that writes to the ledger and acks. On the first attempt it also calls
 // first with its transaction. want is the expected ledger.
 func onceSQL(t *testing.T, want string, first func(context.Context, *sql.Tx) error) {
-	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
+	eachFormIn(t, nil, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Exec(t, &db.db, "CREATE TABLE ledger (entry text)")
 		sqltest.Publish(t, q, "a")
 		stop := sqltest.Serve(t, func(rt *settle.Runtime) {

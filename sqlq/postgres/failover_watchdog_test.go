@@ -100,6 +100,7 @@ func TestTimeout_PassesTheCallersValuesToPoolHooks(t *testing.T) {
 }
 
 func TestNotify_ListensOnSecondHostIfFirstIsFrozen(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	dsn, first, _ := twoHosts(t)
 	first.Blackhole()

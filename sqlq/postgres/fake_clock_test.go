@@ -57,8 +57,14 @@ func inFormOnFakeClock(t *testing.T, f sqlq.Form, change func(*sqlq.Table), test
 
 // eachFormOnFakeClock is eachForm on the fake clock.
 func eachFormOnFakeClock(t *testing.T, test func(t *testing.T, db *DB, q *Queue)) {
+	eachFormOnFakeClockIn(t, extendedLocks, test)
+}
+
+// eachFormOnFakeClockIn is like eachFormOnFakeClock, with other tiers for the forms.
+func eachFormOnFakeClockIn(t *testing.T, tiers services.Tiers, test func(t *testing.T, db *DB, q *Queue)) {
 	for _, f := range forms() {
 		t.Run(sqltest.FormName(f), func(t *testing.T) {
+			tiers.Declare(t, sqltest.FormName(f))
 			t.Parallel()
 			inFormOnFakeClock(t, f, nil, test)
 		})

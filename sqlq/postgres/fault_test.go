@@ -47,6 +47,7 @@ func viaProxy(t *testing.T, db *DB, q *Queue) (theirs *Queue, line interface {
 }
 
 func TestConnectionsAreSevered(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	cuts := scaled(2, 8)
 	eachForm(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue) {
@@ -77,6 +78,7 @@ func TestFault_NetworkPartition(t *testing.T) {
 }
 
 func TestBackendsAreTerminated(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	cuts := scaled(2, 8)
 	eachForm(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue) {
@@ -92,6 +94,7 @@ func TestBackendsAreTerminated(t *testing.T) {
 }
 
 func TestStatementsTimeOut(t *testing.T) {
+	services.Extended(t)
 	eachForm(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue) {
 		theirs := openURL(t, withParam(db.Pool().Config().ConnString(), "statement_timeout", "150"), Options{}).Queue(q.Table())
 		consumeUnderFault(t, db, theirs, 300, func(done func() int) {
@@ -112,6 +115,7 @@ func TestStatementsTimeOut(t *testing.T) {
 // Sessions default to SERIALIZABLE. The consumer must override that, and must not be disturbed by
 // other serializable transactions.
 func TestFault_SerializableByDefault(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachForm(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue) {
 		theirs := openURL(t, withParam(db.Pool().Config().ConnString(), "default_transaction_isolation", "serializable"), Options{}).Queue(q.Table())
@@ -132,6 +136,7 @@ func TestFault_SerializableByDefault(t *testing.T) {
 
 // Other transactions lock the same rows in a different order.
 func TestFault_DeadlocksAreRetried(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachForm(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue) {
 		theirs := openURL(t, withParam(db.Pool().Config().ConnString(), "deadlock_timeout", "20"), Options{}).Queue(q.Table())
@@ -173,6 +178,7 @@ func TestFault_ServerRestartOrCrash(t *testing.T) {
 }
 
 func TestFault_FailoverBehindProxy(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachForm(t, sqltest.ShortenLease, func(t *testing.T, db *DB, q *Queue) {
 		theirs, line := viaProxy(t, db, q)

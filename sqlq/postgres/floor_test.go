@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -46,6 +47,7 @@ func TestFloor_RowBelowIsFoundAfterBlockedClaim(t *testing.T) {
 // The test runs one claim at a time. Concurrent FIFO claims wait for each other's lock, and such a
 // claim may not return until the fake clock advances, which a busy runtime prevents.
 func TestFloor_NextRowOfKeyIsClaimedPromptly(t *testing.T) {
+	services.Extended(t)
 	for name, form := range map[string]func(*sqlq.Table){
 		"advisory lock": func(t *sqlq.Table) {
 			t.Form = sqlq.AdvisoryLock{Key: "key-{msg_key}"}
@@ -127,6 +129,7 @@ func TestFloor_NewHigherPriorityIsClaimedNext(t *testing.T) {
 }
 
 func TestFloor_HandlesDistinctPriorityPerRow(t *testing.T) {
+	services.Extended(t)
 	onFakeClock(t, func(t *testing.T, db *DB) {
 		table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: 20 * time.Second})
 		table.Priority = "priority"

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -49,6 +50,7 @@ func claimWithForeignLock(t *testing.T, db *DB, rows int, table sqlq.Table) (c s
 }
 
 func TestForeignLock_DelaysOnlyItsRow(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	onFakeClock(t, func(t *testing.T, db *DB) {
 		c, ds, _, foreign := claimWithForeignLock(t, db, 8, leasedFor(time.Minute))
@@ -94,6 +96,7 @@ func settleWithin(c settle.Consumer, within time.Duration, ds ...*settle.Deliver
 }
 
 func TestForeignLock_OnChildRowDelaysOnlyOneAck(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachFormOnFakeClock(t, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "1", "2", "3", "4", "5", "6", "7", "8")
@@ -124,6 +127,7 @@ func TestForeignLock_OnChildRowDelaysOnlyOneAck(t *testing.T) {
 // The ack of a transactional handler times out. Its transaction is rolled back and the row is
 // deferred.
 func TestForeignLock_OnChildRowUsesNoAttempt(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachFormOnFakeClock(t, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "1", "2", "3")
@@ -143,6 +147,7 @@ func TestForeignLock_OnChildRowUsesNoAttempt(t *testing.T) {
 }
 
 func TestForeignLock_LosesOnlyItsRowsLease(t *testing.T) {
+	services.Extended(t)
 	const own = "UPDATE jobs SET locked_until = CAST(:next_token AS timestamptz) WHERE id = :id AND attempt = :attempt AND locked_until = CAST(:token AS timestamptz)"
 	for name, c := range map[string]struct {
 		span time.Duration
@@ -219,6 +224,7 @@ func claimWithLateCommit(t *testing.T, db *DB, span time.Duration) (s *lateCommi
 
 // A renewal commits, but its caller times out. The acks must find the rows by the new tokens.
 func TestRenewal_LostReplyKeepsLeases(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	onFakeClock(t, func(t *testing.T, db *DB) {
 		s, c, ds, lost := claimWithLateCommit(t, db, 2*time.Second)
@@ -233,6 +239,7 @@ func TestRenewal_LostReplyKeepsLeases(t *testing.T) {
 }
 
 func TestSettle_LateCommitIsNoLostLease(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	onFakeClock(t, func(t *testing.T, db *DB) {
 		s, c, ds, lost := claimWithLateCommit(t, db, time.Minute)
@@ -250,6 +257,7 @@ func TestSettle_LateCommitIsNoLostLease(t *testing.T) {
 
 // A slow trigger, not a lock, makes the first tries time out.
 func TestSettle_RetriesAfterTimeout(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	onFakeClock(t, func(t *testing.T, db *DB) {
 		c, ds, lost, foreign := claimWithForeignLock(t, db, 4, leasedFor(time.Minute))
@@ -264,6 +272,7 @@ func TestSettle_RetriesAfterTimeout(t *testing.T) {
 }
 
 func TestRenewal_RejectionLosesOnlyOneLease(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	onFakeClock(t, func(t *testing.T, db *DB) {
 		sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
@@ -286,6 +295,7 @@ func TestRenewal_RejectionLosesOnlyOneLease(t *testing.T) {
 // After a lock conflict, a dead letter still stores its full cause, and a release still refunds its
 // attempt.
 func TestSettle_RetryAfterLockKeepsVerdictDetails(t *testing.T) {
+	services.Extended(t)
 	why := errors.New(strings.Repeat("why ", 50))
 	for _, c := range []struct {
 		verdict    settle.Verdict

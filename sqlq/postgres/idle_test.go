@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -70,6 +71,7 @@ func TestIdle_QueuesOfTableSharePoll(t *testing.T) {
 }
 
 func TestIdle_QueuesSharePollWithNonTextGroup(t *testing.T) {
+	services.Extended(t)
 	words := []string{"mail", "main", "größe"}
 	for as, groups := range map[string][]string{"bigint": sqltest.NumberGroups, "numeric(20)": sqltest.NumberGroups, "uuid": sqltest.UUIDGroups, "kind": words, "char(8)": words, "bytea": words} {
 		t.Run(as, func(t *testing.T) {
@@ -104,10 +106,12 @@ func groupedBy(t *testing.T, db *DB, as string) sqlq.Table {
 }
 
 func TestIdle_QueuesWithDelayedRowsSharePoll(t *testing.T) {
+	services.Extended(t)
 	eachShape(t, func(t *testing.T, db *DB, shape sqltest.IdleShape) { sqltest.IdleDelayed(t, &db.db, shape) })
 }
 
 func TestIdle_PollCostIsIndependentOfDelayedRows(t *testing.T) {
+	services.Extended(t)
 	eachShape(t, func(t *testing.T, db *DB, shape sqltest.IdleShape) {
 		theirs, pages := metered(t, db.Pool().Config().ConnString())
 		text, err := theirs.Queue(shape.Table).SQL(t.Context(), settle.Options{})
@@ -169,6 +173,7 @@ func TestRoundTrips(t *testing.T) {
 }
 
 func TestClaim_FindsRowBehindManyInFlight(t *testing.T) {
+	services.Extended(t)
 	db := fresh(t, Options{})
 	sqltest.FindsRowBehindInFlight(t, &db.db, newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Minute})).Queue)
 }

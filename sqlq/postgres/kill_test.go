@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -42,18 +43,21 @@ func handleKilled(q *Queue) sqltest.Handle {
 }
 
 func TestKilledWorkersLoseNothingAndSettleNothingTwice(t *testing.T) {
+	services.Extended(t)
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.KilledWorkers(t, &db.db, q.Queue, handleKilled(q), sqltest.Spawner(t, "victim", db.Pool().Config().ConnString(), q.Queue))
 	})
 }
 
 func TestARowThatKillsItsProcess(t *testing.T) {
+	services.Extended(t)
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Poison(t, &db.db, q.Queue, sqltest.Spawner(t, "suicide", db.Pool().Config().ConnString(), q.Queue))
 	})
 }
 
 func TestTwoProcessesShareATable(t *testing.T) {
+	services.Extended(t)
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.SharedTable(t, &db.db, q.Queue, sqltest.Spawner(t, "worker", db.Pool().Config().ConnString(), q.Queue))
 	})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
@@ -19,6 +20,7 @@ import (
 // On the pool of the production guide, another table is locked while it has running jobs, a backlog and a
 // publisher.
 func TestTableLock_DelaysNoOtherTable(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, locked := range []string{"others", "jobs_batches"} {
 		t.Run(locked, func(t *testing.T) {

@@ -135,10 +135,19 @@ func forms() []sqlq.Form {
 	return []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"}}
 }
 
+// extendedLocks leaves the lock forms to make check, because they mostly repeat Lease.
+var extendedLocks = services.Tiers{"RowLock": services.Extended, "AdvisoryLock": services.Extended}
+
 // eachForm runs a test on the recommended table in each form.
 func eachForm(t *testing.T, change func(*sqlq.Table), test func(t *testing.T, db *DB, q *Queue)) {
+	eachFormIn(t, extendedLocks, change, test)
+}
+
+// eachFormIn is like eachForm, with other tiers for the forms.
+func eachFormIn(t *testing.T, tiers services.Tiers, change func(*sqlq.Table), test func(t *testing.T, db *DB, q *Queue)) {
 	for _, f := range forms() {
-		t.Run(strings.TrimPrefix(fmt.Sprintf("%T", f), "sqlq."), func(t *testing.T) {
+		t.Run(sqltest.FormName(f), func(t *testing.T) {
+			tiers.Declare(t, sqltest.FormName(f))
 			t.Parallel()
 			inForm(t, f, change, test)
 		})

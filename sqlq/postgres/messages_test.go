@@ -11,12 +11,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
 func TestSingleMessages(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	sqltest.Messages(t, func(t testing.TB) *engine.Database { return fresh(t, Options{MaxConns: 30}).Database() }, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{})
 }

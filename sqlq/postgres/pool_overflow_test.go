@@ -34,6 +34,7 @@ func asLease(t *testing.T) context.Context {
 }
 
 func TestWrap_RunsUrgentCallsOutsideAnExhaustedPool(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	address, _, _ := strings.Cut(services.URL(t, services.Postgres), "?")
 	hooks := pgxpool.Options{

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -113,6 +114,7 @@ func (f *failingDB) Batch(ctx context.Context, steps []engine.Step) error {
 }
 
 func TestPublishTx_RejectedInsertKeepsTransactionUsable(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for kind, begin := range map[string]func(*DB) sqltest.Begin{"pgx": beginPGX, "sql": beginSQL} {
 		for name, rule := range sqltest.PublishInTxTests {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/record"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -22,6 +23,7 @@ func TestCompletedRows_NeverRunAgain(t *testing.T) {
 }
 
 func TestJobRecord_KeepsWhatHappened(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	sqltest.Record(t, func(t testing.TB) (*engine.Database, sqltest.RegisterTx) {
 		db := fresh(t, Options{})

@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -14,6 +15,7 @@ import (
 // The table has no RetryAfter column, so it cannot defer a message. An endlessly retried message
 // must not hold a connection or block other messages.
 func TestRetriesArePacedWithoutATimeColumn(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	plain := func(q *Queue) sqltest.Register {
 		return func(rt *settle.Runtime, h settle.Handler, o settle.Options) { rt.Handle(q, h, o) }

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -30,6 +31,7 @@ const oddDDL = `CREATE TABLE own (id bigserial PRIMARY KEY, body bytea, try %s, 
 
 // Every row is delivered and can be settled, and none blocks the others.
 func TestCustomTable_DeliversUnusualRows(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, c := range []struct {
 		name    string
@@ -76,6 +78,7 @@ func TestCustomTable_DeliversUnusualRows(t *testing.T) {
 }
 
 func TestIDsOfEveryType(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, c := range []struct {
 		ddl  string
@@ -109,6 +112,7 @@ func TestIDsOfEveryType(t *testing.T) {
 // TestTimesOfEveryPrecision uses time columns that round. The rounded lease must still match, and a
 // delay must not become shorter.
 func TestTimesOfEveryPrecision(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, typ := range []string{"timestamptz", "timestamp", "timestamptz(3)", "timestamptz(0)", "timestamp(1)"} {
 		t.Run(typ, func(t *testing.T) {
@@ -327,6 +331,7 @@ func TestTheRecommendedTable(t *testing.T) {
 }
 
 func TestUniqueKeys(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	sqltest.Unique(t, func(t testing.TB) *engine.Database { return &fresh(t, Options{}).db }, sqlq.Lease{}, sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"})
 }

@@ -25,6 +25,7 @@ var errLong = errors.New(strings.Repeat("Łódź 😀 ", 60))
 // A cause must never make a settlement fail. It is truncated by characters, or omitted if no length
 // is accepted.
 func TestCause_IsTruncatedToFitColumn(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, c := range []struct {
 		name, before, column string
@@ -51,6 +52,7 @@ func TestCause_IsTruncatedToFitColumn(t *testing.T) {
 // Unencodable characters are replaced. SQL_ASCII counts bytes, so there the cause is truncated by
 // bytes.
 func TestCause_IsConvertedToDatabaseEncoding(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, c := range []struct{ encoding, cause string }{
 		{"LATIN1", "?ód? ? ?ód"}, {"LATIN2", "Łódź ? Łód"}, {"SQL_ASCII", "Łódź "},
@@ -87,6 +89,7 @@ func TestCause_IsConvertedToDatabaseEncoding(t *testing.T) {
 // The commit fails because of the ack, not the handler's writes. The message is therefore
 // redelivered, not dead-lettered.
 func TestHandleTx_DeferredForeignKeyRejectsAck(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	eachKind(t, func(t *testing.T, handle register) {
@@ -124,6 +127,7 @@ func TestHandleTx_DeferredForeignKeyRejectsAck(t *testing.T) {
 }
 
 func TestRenewal_RejectedRowIsReportedAlone(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	inFormOnFakeClock(t, sqlq.Lease{For: time.Second}, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "a", "b", "c", "d")
@@ -151,6 +155,7 @@ func TestRenewal_RejectedRowIsReportedAlone(t *testing.T) {
 }
 
 func TestClose_RejectedReleaseDoesNotBlockOthers(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	inForm(t, sqlq.Lease{For: time.Minute}, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, make([]string, 10)...)
@@ -164,6 +169,7 @@ func TestClose_RejectedReleaseDoesNotBlockOthers(t *testing.T) {
 }
 
 func TestRowLock_LostLockCountsBeforeHandlerEnds(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	inForm(t, sqlq.RowLock{}, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q, "a")
@@ -187,6 +193,7 @@ func TestRowLock_LostLockCountsBeforeHandlerEnds(t *testing.T) {
 // The server ends the transaction each time. The handler runs MaxAttempts times, and the dead
 // letter names the timeout.
 func TestHandleTx_ServerTimeoutUsesAttempt(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	ends := func(t *testing.T, f sqlq.Form, setting, reason string, register func(*settle.Runtime, *Queue, settle.Handler, settle.Options)) {
 		t.Parallel()

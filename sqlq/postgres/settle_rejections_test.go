@@ -23,6 +23,7 @@ func rejections(db *DB) []sqltest.TriggerError {
 
 // A rejected row that would hold a connection or a lock is deferred and handled again.
 func TestSettle_RejectedRowDoesNotBlockOthers(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"}} {
 		_, lease := f.(sqlq.Lease)
@@ -50,6 +51,7 @@ func TestSettle_RejectedRowDoesNotBlockOthers(t *testing.T) {
 }
 
 func TestSettle_ForeignKeyRejectionDoesNotBlockOthers(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		_, lease := q.Table().Form.(sqlq.Lease)
@@ -64,6 +66,7 @@ func TestSettle_ForeignKeyRejectionDoesNotBlockOthers(t *testing.T) {
 
 // A trigger returns OLD for the claim of one row, so that row must not reach the handler.
 func TestHandleTx_SkipsRowWhoseClaimIsUndone(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	inForm(t, sqlq.Lease{}, nil, func(t *testing.T, db *DB, q *Queue) {
 		sqltest.Publish(t, q.Queue, make([]string, sqltest.RejectEvery)...)

@@ -21,6 +21,7 @@ import (
 var shortLease = sqlq.Lease{For: 2 * time.Second}
 
 func TestConsumer_RecoversWhenRoleIsRestored(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	for name, c := range map[string]struct{ take, give string }{
@@ -51,6 +52,7 @@ func TestConsumer_RecoversWhenRoleIsRestored(t *testing.T) {
 }
 
 func TestConsumer_KeepsInFlightWorkWhileClaimsFail(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	rights := [2]string{"REVOKE ALL ON jobs FROM %s", "GRANT ALL ON jobs TO %s"}
 	for name, c := range map[string]struct {
@@ -91,6 +93,7 @@ func limited(t *testing.T, f sqlq.Form, most int) (db *DB, q *Queue, limit func(
 }
 
 func TestConnectionLimit_IsReportedInStatus(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	_, q, limit := limited(t, sqlq.Lease{}, -1)
 	var sub *settle.Subscription
@@ -108,6 +111,7 @@ func TestConnectionLimit_IsReportedInStatus(t *testing.T) {
 }
 
 func TestConnectionLimit_BelowWorkersOnlyReducesConcurrency(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, form := range map[string]sqlq.Form{"lease": sqlq.Lease{}, "row lock": sqlq.RowLock{}} {
 		t.Run(name, func(t *testing.T) {
@@ -120,6 +124,7 @@ func TestConnectionLimit_BelowWorkersOnlyReducesConcurrency(t *testing.T) {
 
 // The limit does not count as a rejection of the ack, which is retried even during shutdown.
 func TestConnectionLimit_AckIsRetried(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db, q, limit := limited(t, sqlq.Lease{}, -1)
 	begun := make(chan struct{}, 2)
@@ -160,6 +165,7 @@ func TestConnectionLimit_AckIsRetried(t *testing.T) {
 
 // The work that handlers have already finished must still count.
 func TestConsumer_StopsClaimingWithoutAckPrivilege(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, form := range map[string]sqlq.Form{"lease": sqlq.Lease{For: time.Hour}, "row lock": sqlq.RowLock{}, "advisory lock": sqlq.AdvisoryLock{}} {
 		t.Run(name, func(t *testing.T) {
@@ -178,6 +184,7 @@ func TestConsumer_StopsClaimingWithoutAckPrivilege(t *testing.T) {
 // Row level security silently hides the rows of a running consumer. The consumer reports that, and
 // resumes when the rows are visible again.
 func TestRowLevelSecurity_EnabledAtRuntime(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	const on, off = "ALTER TABLE jobs ENABLE ROW LEVEL SECURITY", "ALTER TABLE jobs DISABLE ROW LEVEL SECURITY"
@@ -243,6 +250,7 @@ func TestRowLevelSecurity_EnabledAtRuntime(t *testing.T) {
 // A trigger writes to an archive table that is missing. This stops the consumer like a missing
 // privilege, although an ack that matches no row succeeds.
 func TestConsumer_StopsClaimingWhenTriggerRejectsEveryAck(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	sqltest.AllowFallbacks(t)                                                                                        // the fault may end between a group and its parts
 	for name, form := range map[string]sqlq.Form{"row lock": sqlq.RowLock{}, "advisory lock": sqlq.AdvisoryLock{}} { // with a lease, no handler would run again
@@ -261,6 +269,7 @@ func TestConsumer_StopsClaimingWhenTriggerRejectsEveryAck(t *testing.T) {
 
 // The change breaks pending acks and all claims until the consumer reads the table layout again.
 func TestConsumer_ReloadsLayoutWhenIDTypeChanges(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), shortLease))
@@ -283,6 +292,7 @@ func TestConsumer_ReloadsLayoutWhenIDTypeChanges(t *testing.T) {
 
 // The recovery is reported even if no message arrives.
 func TestStatus_ReportsOutageAndRecovery(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db := fresh(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))
@@ -307,6 +317,7 @@ func TestStatus_ReportsOutageAndRecovery(t *testing.T) {
 }
 
 func TestDeadTable_MissingTableBlocksOnlyDeadLetters(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	for _, form := range forms() {

@@ -9,6 +9,7 @@ import (
 )
 
 func TestQueue_WorksWithCommonTableAndSessionSetups(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ setting, value, ddl string }{
 		"old strings":          {"standard_conforming_strings", "off", ""},

@@ -108,6 +108,7 @@ var startCases = []startCase{
 // Constraints, triggers and rules that would reject or discard writes cause a warning or an error
 // that names the object and the fix.
 func TestOpen_DetectsObstaclesInSchema(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, service := range []services.Service{services.Postgres, services.Postgres15} {
 		t.Run(string(service), func(t *testing.T) {
@@ -207,6 +208,7 @@ func TestOpen_WarnsOfPolicyThatReadsSetting(t *testing.T) {
 // A timeout is reported only for the claim forms that it can break, and only if the handler's
 // timeout is not shorter.
 func TestOpen_WarnsOfServerTimeouts(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	lease := forms()[0]
 	row := forms()[1]
@@ -285,6 +287,7 @@ func encoded(t *testing.T, encoding string) *DB {
 }
 
 func TestPublishTx_UnencodableMessageKeepsTransactionUsable(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for encoding, m := range map[string]settle.Message{
 		"LATIN1": {Headers: settle.Headers{"name": "Łódź"}},
@@ -304,6 +307,7 @@ func TestPublishTx_UnencodableMessageKeepsTransactionUsable(t *testing.T) {
 }
 
 func TestEncoding_NonUTF8DatabaseWorks(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, encoding := range []string{"LATIN1", "SQL_ASCII", "WIN1252"} {
 		t.Run(encoding, func(t *testing.T) {
@@ -326,6 +330,7 @@ func TestEncoding_NonUTF8DatabaseWorks(t *testing.T) {
 // A wrapped pool without client_encoding would corrupt text in LATIN1. SQL_ASCII stores the bytes
 // unchanged, so it is accepted.
 func TestWrap_RejectsClientEncodingThatCorruptsText(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for encoding, damages := range map[string]bool{"LATIN1": true, "SQL_ASCII": false} {
 		t.Run(encoding, func(t *testing.T) {

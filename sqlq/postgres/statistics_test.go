@@ -45,6 +45,7 @@ func ackAll(t *testing.T, c settle.Consumer, ds ...*settle.Delivery) {
 // The plan was made for a small table. The test claims too few rows to trigger ANALYZE, and its
 // wrapped pool has the default planner settings.
 func TestSettle_CachedPlanScalesAfterBurst(t *testing.T) {
+	services.Extended(t)
 	for _, together := range []int{1, 4} {
 		t.Run(fmt.Sprint(together), func(t *testing.T) {
 			t.Parallel()
@@ -72,6 +73,7 @@ func TestSettle_CachedPlanScalesAfterBurst(t *testing.T) {
 // Without current statistics, the planner may pick any index to find the ids. It must scan that
 // index once per batch, not once per row.
 func TestSettle_ScansIndexAtMostOnce(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const together = 50
 	inFormOnFakeClock(t, sqlq.Lease{For: time.Minute}, nil, func(t *testing.T, db *DB, q *Queue) {
@@ -88,6 +90,7 @@ func TestSettle_ScansIndexAtMostOnce(t *testing.T) {
 }
 
 func TestClaim_CostRecoversAfterBurstOnEmptyTable(t *testing.T) {
+	services.Extended(t)
 	eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
 		analyzeSmall(t, db, 0)
 		theirs, pages := metered(t, db.Pool().Config().ConnString())
@@ -103,6 +106,7 @@ func TestClaim_CostRecoversAfterBurstOnEmptyTable(t *testing.T) {
 }
 
 func TestAnalyze_RunsWhenBacklogOutgrowsStatistics(t *testing.T) {
+	services.Extended(t)
 	for _, c := range []struct {
 		name        string
 		known, more int

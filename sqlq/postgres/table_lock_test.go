@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -48,6 +49,7 @@ func requireAckTimesOut(t *testing.T, c settle.Consumer, ds ...*settle.Delivery)
 // The table stays locked for longer than a settlement waits. No other consumer gets the rows, no
 // attempt is used, and the acks succeed after the lock is released.
 func TestTableLock_DeliveriesKeepTheirRows(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"}} {
 		for _, n := range []int{1, 5} {
@@ -88,6 +90,7 @@ func TestTableLock_DeliveriesKeepTheirRows(t *testing.T) {
 // The ack times out, so the handler's writes are rolled back. The message is redelivered only after
 // the table is unlocked and the row can be deferred.
 func TestTableLock_RollsBackHandlerWithoutUsingAttempt(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.RowLock{}, sqlq.AdvisoryLock{Key: "jobs-{id}"}} {
 		t.Run(fmt.Sprintf("%T", f), func(t *testing.T) {
@@ -119,6 +122,7 @@ func TestTableLock_RollsBackHandlerWithoutUsingAttempt(t *testing.T) {
 // A migration builds an index and then updates all rows, including one in flight. The consumer must
 // give up its row lock.
 func TestTableLock_MigrationWinsDeadlock(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db, q := rowLock(t, Options{})
 	theirs := openURL(t, withParam(db.Pool().Config().ConnString(), "deadlock_timeout", "20"), Options{}).Queue(q.Table())

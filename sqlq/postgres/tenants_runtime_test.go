@@ -151,6 +151,7 @@ func TestTenantRuntime_HandleTxWritesToItsTenant(t *testing.T) {
 // A job runs until it is cancelled, so that progress, renewals and the checks for cancellation occur.
 // Its message passes through an outbox, a relay and an inbox.
 func TestTenantRuntime_StepsAndServicesKeepTheirTenant(t *testing.T) {
+	services.Extended(t)
 	eachWrapping(t, func(t *testing.T, sites []tenantSite) {
 		table := sqlq.Jobs("jobs", "main")
 		table.Form = sqlq.Lease{For: 4 * time.Second}

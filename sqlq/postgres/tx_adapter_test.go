@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -24,13 +25,27 @@ type register func(*settle.Runtime, *Queue, txHandler, settle.Options) *settle.S
 // eachKind runs a test for handlers with a pgx.Tx and for those with a *sql.Tx.
 func eachKind(t *testing.T, test func(t *testing.T, handle register)) {
 	t.Run("pgx", func(t *testing.T) { test(t, HandleTx) })
-	t.Run("sql", func(t *testing.T) { test(t, handleSQLTx) })
+	t.Run("sql", func(t *testing.T) {
+		services.Extended(t) // it mostly repeats pgx
+		test(t, handleSQLTx)
+	})
 }
 
 // eachTx is eachForm for each kind.
 func eachTx(t *testing.T, edit func(*sqlq.Table), test func(t *testing.T, db *DB, q *Queue, handle register)) {
-	eachKind(t, func(t *testing.T, handle register) {
-		eachForm(t, edit, func(t *testing.T, db *DB, q *Queue) { test(t, db, q, handle) })
+	// The lock forms through database/sql run no code that the other combinations miss.
+	longLocks := services.Tiers{"RowLock": services.TestAll, "AdvisoryLock": services.TestAll}
+	eachTxIn(t, extendedLocks, longLocks, edit, test)
+}
+
+// eachTxIn is like eachTx, with other tiers for the forms of each kind of transaction.
+func eachTxIn(t *testing.T, pgxForms, sqlForms services.Tiers, edit func(*sqlq.Table), test func(*testing.T, *DB, *Queue, register)) {
+	t.Run("pgx", func(t *testing.T) {
+		eachFormIn(t, pgxForms, edit, func(t *testing.T, db *DB, q *Queue) { test(t, db, q, HandleTx) })
+	})
+	t.Run("sql", func(t *testing.T) {
+		services.Extended(t)
+		eachFormIn(t, sqlForms, edit, func(t *testing.T, db *DB, q *Queue) { test(t, db, q, handleSQLTx) })
 	})
 }
 

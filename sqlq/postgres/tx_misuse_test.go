@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -21,6 +22,7 @@ import (
 
 // The handler runs COMMIT itself, so its writes and the ack are not atomic.
 func TestHandleTx_RedeliversAfterRawCommit(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
 		sqltest.Publish(t, q, "a")
@@ -41,6 +43,7 @@ func TestHandleTx_RedeliversAfterRawCommit(t *testing.T) {
 // On a wrapped pool, a timeout may close the connection. A delivery that loses its lock this way
 // cannot be dead-lettered, so the next delivery, beyond MaxAttempts, is.
 func TestHandleTx_TimeoutThatClosesConnectionUsesAttempt(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachKind(t, func(t *testing.T, handle register) {
 		onFakeClock(t, func(t *testing.T, opened *DB) {
@@ -74,6 +77,7 @@ func TestHandleTx_TimeoutThatClosesConnectionUsesAttempt(t *testing.T) {
 
 // The handler runs exactly MaxAttempts times, whichever connection records the attempt.
 func TestHandleTx_FailedStatementUsesOneAttempt(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
 		const rows = 20
@@ -106,6 +110,7 @@ func TestHandleTx_FailedStatementUsesOneAttempt(t *testing.T) {
 }
 
 func TestHandleTx_AckAfterFailedStatementUsesOneAttempt(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
 		const rows = 10
@@ -125,6 +130,7 @@ func TestHandleTx_AckAfterFailedStatementUsesOneAttempt(t *testing.T) {
 // The ack finds no row, so the transaction is rolled back and the attempt fails. With a lease, the
 // retry waits for the lease to expire.
 func TestHandleTx_HandlerThatDeletesItsRowFails(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachKind(t, func(t *testing.T, handle register) {
 		eachFormOnFakeClock(t, func(t *testing.T, db *DB, q *Queue) {
@@ -148,6 +154,7 @@ func TestHandleTx_HandlerThatDeletesItsRowFails(t *testing.T) {
 }
 
 func TestHandleTx_HungHandlerDoesNotBlockClose(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	eachTx(t, nil, func(t *testing.T, db *DB, q *Queue, handle register) {
 		theirs, err := Open(db.Pool().Config().ConnString(), Options{})

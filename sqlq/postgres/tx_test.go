@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -111,7 +112,9 @@ func TestTransactionalOutcomes(t *testing.T) {
 		}, "a/2", ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			eachLedger(t, func(t *testing.T, db *DB, q *Queue, handle register) {
+			pgxForms := services.Tiers{"AdvisoryLock": services.Extended}
+			eachTxIn(t, pgxForms, nil, nil, func(t *testing.T, db *DB, q *Queue, handle register) {
+				withLedger(t, db)
 				sqltest.Exec(t, &db.db, "CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE child (id int REFERENCES parent DEFERRABLE INITIALLY DEFERRED)")
 				sqltest.Publish(t, q, "a")
 				stop := handle.serve(t, q, c.handler, settle.Options{Workers: 2, MaxAttempts: 3, DeadLetter: "main.dead"})
@@ -150,7 +153,7 @@ func TestHandleTx_RejectsCommitAndRollbackByHandler(t *testing.T) {
 func TestATimeoutCancelsTheQueryOnly(t *testing.T) {
 	t.Parallel()
 	eachKind(t, func(t *testing.T, handle register) {
-		eachFormOnFakeClock(t, func(t *testing.T, db *DB, q *Queue) {
+		eachFormOnFakeClockIn(t, nil, func(t *testing.T, db *DB, q *Queue) {
 			sqltest.Publish(t, q, "a")
 			var backend atomic.Int64
 			stop := handle.serve(t, q, func(ctx context.Context, tx pgx.Tx, d *settle.Delivery) settle.Outcome {
@@ -448,7 +451,7 @@ func TestASessionClosesOverAnOpenTransaction(t *testing.T) {
 		"sql": func(q *Queue, h txHandler) (settle.Source, settle.Handler) { return transactionalSQL(q, bySQL(h)) },
 	} {
 		t.Run(kind, func(t *testing.T) {
-			eachForm(t, nil, func(t *testing.T, db *DB, q *Queue) {
+			eachFormIn(t, nil, nil, func(t *testing.T, db *DB, q *Queue) {
 				withLedger(t, db)
 				sqltest.CloseWithOpenTx(t, q.Queue, func(then func(*settle.Delivery) settle.Outcome) (settle.Source, settle.Handler) {
 					return transactional(q, write(then))

@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -17,6 +18,7 @@ func TestUniqueWhileWaiting_MissesNoChange(t *testing.T) {
 }
 
 func TestUniqueKey_OrdersItsMessages(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	sqltest.UniqueOrder(t, &fresh(t, Options{}).db)
 }

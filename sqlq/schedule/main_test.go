@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/postgres"
@@ -15,8 +16,14 @@ func TestMain(m *testing.M) { sqltest.Main(m, nil) }
 
 // eachDatabase runs a test on a fresh database of each kind. The test may call open several times.
 func eachDatabase(t *testing.T, test func(t *testing.T, open func() DB)) {
+	eachDatabaseIn(t, sqltest.LongOnMariaDB, test)
+}
+
+// eachDatabaseIn is like eachDatabase, with other tiers for the databases.
+func eachDatabaseIn(t *testing.T, tiers services.Tiers, test func(t *testing.T, open func() DB)) {
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			tiers.Declare(t, kind)
 			t.Parallel() // most of a test is waiting
 			url := sqltest.NewDatabase(t, kind)
 			test(t, func() DB { return open(t, kind, url) })

@@ -79,6 +79,7 @@ func TestRunOnStart_DoesNotWaitForAJobThatLocksItsRow(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			t.Parallel()
 			d := deploy(t, open(t, kind, sqltest.NewDatabase(t, kind)))
 			queue := engine.NewQueue(d.db.Database(), sqltest.In(d.jobs.Table(), sqlq.RowLock{}))

@@ -61,7 +61,7 @@ func published(t testing.TB, db *engine.Database) []string {
 
 func TestScheduler_ConcurrentSchedulersPublishEachRunOnce(t *testing.T) {
 	t.Parallel()
-	eachDatabase(t, func(t *testing.T, open func() DB) {
+	eachDatabaseIn(t, nil, func(t *testing.T, open func() DB) {
 		now := noon
 		var all []*runner
 		var db *engine.Database

@@ -119,7 +119,7 @@ func TestSpellings_RunAlongsideTheReleasedVersion(t *testing.T) {
 	const row = "report: 0 * * * *"
 	for name, zone := range map[string]string{"unchanged": "", "respelled": "UTC"} {
 		t.Run(name, func(t *testing.T) {
-			eachDatabase(t, func(t *testing.T, open func() DB) {
+			eachDatabaseIn(t, nil, func(t *testing.T, open func() DB) {
 				d := deploy(t, open())
 				d.pollReleased(row)
 				next := d.release("Report", Cron("0 * * * *", zone), MissedAll)

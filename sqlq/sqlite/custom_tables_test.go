@@ -4,12 +4,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
 
 // A queue works with common table customizations.
 func TestQueue_WorksWithCommonTables(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const columns = `(id INTEGER PRIMARY KEY, queue TEXT NOT NULL, attempt INTEGER NOT NULL DEFAULT 1, priority INTEGER NOT NULL DEFAULT 0, retry_after INTEGER NOT NULL DEFAULT 0,
 		locked_until INTEGER, created_at INTEGER NOT NULL DEFAULT 0, msg_key TEXT, unique_key TEXT, headers TEXT, cause TEXT, payload TEXT NOT NULL)`

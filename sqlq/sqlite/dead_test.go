@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -137,6 +138,7 @@ func TestOpen_WarnsAboutSharedDeadLetterGroup(t *testing.T) {
 // Walking dead letters newest first reads them in pages, so allocations do not grow with their
 // number. Each is visited once, even if one is redriven during the walk.
 func TestDeadLetters_NewestFirstWalkIsPaged(t *testing.T) {
+	services.Extended(t)
 	const total, step = 30_000, 10_000
 	db := openFile(t, Options{})
 	q := newQueue(t, db, sqlq.Standard("jobs", "orders"))

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -29,11 +30,13 @@ func TestIdleQueues_ShareOnePoll(t *testing.T) {
 }
 
 func TestIdleQueues_SharePollWithDelayedRows(t *testing.T) {
+	services.Extended(t)
 	eachShape(t, func(t *testing.T, db *DB, shape sqltest.IdleShape) { sqltest.IdleDelayed(t, &db.db, shape) })
 }
 
 // The shared poll reads about as many pages whether few or many rows are delayed.
 func TestSharedPoll_SkipsDelayedRows(t *testing.T) {
+	services.Extended(t)
 	eachShape(t, func(t *testing.T, db *DB, shape sqltest.IdleShape) {
 		text, err := db.Queue(shape.Table).SQL(t.Context(), settle.Options{})
 		require.NoError(t, err)
@@ -129,6 +132,7 @@ func TestStopEndsAReceiveThatWaits(t *testing.T) {
 }
 
 func TestClaim_FindsRowBehindManyInFlight(t *testing.T) {
+	services.Extended(t)
 	db := openFile(t, Options{})
 	sqltest.FindsRowBehindInFlight(t, &db.db, newQueue(t, db, leased(time.Minute)).Queue)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -70,11 +71,13 @@ func TestKilledWorkersLoseNothingAndSettleNothingTwice(t *testing.T) {
 }
 
 func TestPoisonMessage_IsDeadLetteredAtMaxAttempts(t *testing.T) {
+	services.Extended(t)
 	path, db, q := newSharedFile(t, sqltest.LongLease())
 	sqltest.Poison(t, &db.db, q.Queue, func() *sqltest.Process { return sqltest.Spawn(t, "suicide", path) })
 }
 
 func TestTwoProcessesShareAFile(t *testing.T) {
+	services.Extended(t)
 	path, db, q := newSharedFile(t, killTable())
 	sqltest.SharedTable(t, &db.db, q.Queue, func() *sqltest.Process { return sqltest.Spawn(t, "worker", path) })
 }
@@ -82,6 +85,7 @@ func TestTwoProcessesShareAFile(t *testing.T) {
 // Advisory locks are held in memory, so a second process cannot consume the table until the first
 // has exited or been killed.
 func TestAdvisoryLock_ExcludesOtherProcesses(t *testing.T) {
+	services.Extended(t)
 	path := filepath.Join(t.TempDir(), "q.db")
 	db := openPath(t, path, Options{})
 	q := newQueue(t, db, advisory("{id}"))

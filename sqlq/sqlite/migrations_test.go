@@ -3,6 +3,7 @@ package sqlite
 import (
 	"testing"
 
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -18,6 +19,7 @@ func TestMigrations(t *testing.T) {
 }
 
 func TestUpgradeUnderLoad(t *testing.T) {
+	services.Extended(t)
 	sqltest.Upgrade(t, database)
 }
 

@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -176,6 +177,7 @@ func TestFIFOWaitsForTheEndOfALease(t *testing.T) {
 // Two consumers publish, claim and settle at random. A row is never delivered while an earlier row
 // of its key remains.
 func TestFIFOKeepsItsOrder(t *testing.T) {
+	services.Extended(t)
 	db := openFile(t, Options{})
 	newQueue(t, db, fifo(true))
 	runs := 0

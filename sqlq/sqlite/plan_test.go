@@ -11,12 +11,14 @@ import (
 	driver "modernc.org/sqlite"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 )
 
 // Open warns about a missing claim index and gives its CREATE statement. Running the statement
 // removes the warning.
 func TestOpen_WarnsAboutMissingClaimIndex(t *testing.T) {
+	services.Extended(t)
 	for _, p := range plans() {
 		t.Run(p.Name, func(t *testing.T) {
 			db := openFile(t, Options{})
@@ -52,6 +54,7 @@ func TestOpen_WarnsAboutMissingClaimIndex(t *testing.T) {
 
 // Open warns about a claim index that includes processed rows, because claims would scan them all.
 func TestOpen_WarnsAboutIndexWithProcessedRows(t *testing.T) {
+	services.Extended(t)
 	db := openFile(t, Options{})
 	table := leased(time.Minute)
 	table.ProcessedAt = "processed_at"
@@ -67,6 +70,7 @@ func TestOpen_WarnsAboutIndexWithProcessedRows(t *testing.T) {
 // A claim's limit is the number of free workers. It must not be compiled into the query program, or
 // SQLite would recompile the statement whenever the limit changes.
 func TestAClaimIsOneProgramForAllLimits(t *testing.T) {
+	services.Extended(t)
 	for _, p := range plans() {
 		t.Run(p.Name, func(t *testing.T) {
 			db := openFile(t, Options{})
@@ -119,6 +123,7 @@ func pages(t testing.TB, conn *sql.Conn, run func()) int {
 // Claims and polls read about as many pages with 1,000 waiting rows as with 100,000, whatever else
 // is in the table.
 func TestClaim_CostIsIndependentOfBacklog(t *testing.T) {
+	services.Extended(t)
 	now := time.Now().UnixMicro()
 	few := 1_000
 	many := 100_000
@@ -207,6 +212,7 @@ func fill(t testing.TB, db *DB, p sqltest.Golden, rows int, now int64) {
 
 // Deleted rows leave nothing behind that a claim has to scan.
 func TestClaimsReadNoMoreAfterManyRowsCameAndWent(t *testing.T) {
+	services.Extended(t)
 	db := openFile(t, Options{})
 	p := plans()[0]
 	q := p.Create(t, &db.db)
@@ -245,6 +251,7 @@ func TestClaimsReadNoMoreAfterManyRowsCameAndWent(t *testing.T) {
 // The condition for a list of IDs uses the primary key, whatever the IDs' types. Its negation
 // matches all other rows.
 func TestRowsOfAListAreFoundByTheirIDs(t *testing.T) {
+	services.Extended(t)
 	db := openFile(t, Options{})
 	sqltest.Exec(t, &db.db, "CREATE TABLE mixed (id PRIMARY KEY NOT NULL, name)")
 	sqltest.Exec(t, &db.db, `INSERT INTO mixed VALUES (7, 'number'), ('7', 'digit'), (X'37', 'byte'), ('["37"]', 'list'), ('it''s "é"', 'text'), (9007199254740993, 'huge'), (9007199254740992, 'near'), `+

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -24,6 +25,7 @@ const (
 // A row whose claim the database rejects does not block other rows. It is reported, and delivered
 // once the cause is fixed.
 func TestRejectedClaim_BlocksNoOtherRows(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, o := range []sqltest.ClaimFault{
 		{
@@ -59,6 +61,7 @@ func TestRejectedClaim_BlocksNoOtherRows(t *testing.T) {
 
 // Every kind of RAISE during a claim is attributed to the row that caused it.
 func TestRejectedClaim_IsAlwaysBlamedOnItsOwnRow(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, f := range sqltest.WritingForms {
 		t.Run(sqltest.FormName(f), func(t *testing.T) {
@@ -71,6 +74,7 @@ func TestRejectedClaim_IsAlwaysBlamedOnItsOwnRow(t *testing.T) {
 // In a FIFO queue, a row whose claim is rejected blocks the later rows of its key, but no other
 // key.
 func TestRejectedClaim_BlocksOnlyItsFIFOKey(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, odd := range map[string][]string{
 		"its time can be written": rejectTrigger(onClaim, "ABORT, 'no'"),
@@ -90,6 +94,7 @@ func TestRejectedClaim_BlocksOnlyItsFIFOKey(t *testing.T) {
 
 // The trigger rejects either the claim or the write that begins the handler's transaction.
 func TestRejectedClaim_BlocksNoTxHandler(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for name, when := range map[string]string{"claim": onClaim, "begin": "NEW.locked_until = OLD.locked_until"} {
 		t.Run(name, func(t *testing.T) {
@@ -103,6 +108,7 @@ func TestRejectedClaim_BlocksNoTxHandler(t *testing.T) {
 
 // A trigger rejects lease renewals. The session must not claim its own in-flight rows again.
 func TestSession_DoesNotReclaimInFlightRows(t *testing.T) {
+	services.Extended(t)
 	synctest.Test(t, func(t *testing.T) {
 		db := openFile(t, Options{})
 		q := newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second}))
@@ -113,6 +119,7 @@ func TestSession_DoesNotReclaimInFlightRows(t *testing.T) {
 // A FIFO queue without keys keeps its order when the first row's lease expires before it is
 // settled.
 func TestFIFO_KeepsOrderAfterLeaseExpiry(t *testing.T) {
+	services.Extended(t)
 	synctest.Test(t, func(t *testing.T) {
 		db := openFile(t, Options{})
 		table := sqltest.In(sqlq.Standard("jobs", "main"), sqlq.Lease{For: time.Second})
@@ -125,6 +132,7 @@ func TestFIFO_KeepsOrderAfterLeaseExpiry(t *testing.T) {
 // A trigger whose table was dropped makes every ack fail. The consumer stops claiming until the
 // table is restored.
 func TestATriggerThatLosesItsTable(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	sqltest.AllowFallbacks(t) // the fault may end between a group and its parts
 	const audit = "CREATE TABLE audit (id)"

@@ -12,12 +12,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
 
 // A row whose settlement a trigger rejects does not block other rows, for every kind of RAISE.
 func TestRejectedSettlement_BlocksNoOtherRow(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.AdvisoryLock{Key: "jobs-{id}"}} {
 		_, lease := f.(sqlq.Lease)
@@ -53,6 +55,7 @@ func withForeignKeys(t *testing.T) *DB {
 
 // A row that cannot be deleted because of a foreign key does not block other rows.
 func TestForeignKey_RejectedAckBlocksNoOtherRows(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, f := range []sqlq.Form{sqlq.Lease{For: time.Minute}, sqlq.AdvisoryLock{Key: "jobs-{id}"}} {
 		_, lease := f.(sqlq.Lease)
@@ -74,6 +77,7 @@ func TestForeignKey_RejectedAckBlocksNoOtherRows(t *testing.T) {
 // A deferred foreign key fails the commit of a batch of acks. Only the referenced row's ack is
 // reported as rejected.
 func TestACommitThatIsRefusedForOneRow(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	db := withForeignKeys(t)
 	q := newQueue(t, db, sqlq.Standard("jobs", "main"))

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 )
 
@@ -30,6 +31,7 @@ func ackBatches(t *testing.T, c settle.Consumer) {
 // Statistics from when the table was small cause full scans of a backlog. The consumer refreshes
 // them, and other connections benefit too.
 func TestStatistics_AreRefreshedForBacklog(t *testing.T) {
+	services.Extended(t)
 	db := openFile(t, Options{})
 	q := newQueue(t, db, leased(time.Minute))
 	insertBacklog(t, db, 3)
@@ -51,6 +53,7 @@ func TestStatistics_AreRefreshedForBacklog(t *testing.T) {
 }
 
 func TestATableWithoutStatisticsGetsNone(t *testing.T) {
+	services.Extended(t)
 	for name, change := range map[string]string{
 		"as recommended": "SELECT 1",
 		"no index serves its ids": "DROP INDEX jobs_claim; ALTER TABLE jobs RENAME TO old; CREATE TABLE jobs AS SELECT * FROM old; " +
@@ -70,6 +73,7 @@ func TestATableWithoutStatisticsGetsNone(t *testing.T) {
 // The statistics show a single priority, which makes the index look useless. Rows are still claimed
 // by due time.
 func TestRowsOfAPriorityKeepTheirOrderAfterAnAnalysis(t *testing.T) {
+	services.Extended(t)
 	for _, rows := range []int{1, 2, 5, 200} {
 		db := openFile(t, Options{})
 		table := leased(time.Minute)
@@ -85,6 +89,7 @@ func TestRowsOfAPriorityKeepTheirOrderAfterAnAnalysis(t *testing.T) {
 
 // Stale statistics that appear while a consumer is running are refreshed too.
 func TestStatisticsThatComeLaterAreRenewed(t *testing.T) {
+	services.Extended(t)
 	db := openFile(t, Options{})
 	c := sqltest.Open(t, newQueue(t, db, leased(time.Minute)), settle.Registration{Workers: 64})
 	insertBacklog(t, db, 130)

@@ -17,6 +17,7 @@ import (
 	modernc "modernc.org/sqlite"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 )
 
@@ -38,6 +39,7 @@ func init() {
 // conflict. A handler that ignores the error and acks has lost its writes, so its message must be
 // redelivered.
 func TestATransactionThatSQLiteEndedSettlesNothing(t *testing.T) {
+	services.Extended(t)
 	for name, fail := range map[string]func(context.Context, *sql.Tx) error{
 		"an interrupted statement": func(ctx context.Context, tx *sql.Tx) error {
 			short, cancel := context.WithCancel(ctx)
@@ -72,6 +74,7 @@ func TestATransactionThatSQLiteEndedSettlesNothing(t *testing.T) {
 // Transactional handlers of several queues in one file wait for each other. None loses its lease,
 // because a lease is measured from the start of the row's own transaction.
 func TestTransactionsOfSeveralQueuesWaitForEachOther(t *testing.T) {
+	services.Extended(t)
 	synctest.Test(t, func(t *testing.T) {
 		const queues = 6
 		db := openFile(t, Options{})
@@ -110,6 +113,7 @@ func TestTransactionsOfSeveralQueuesWaitForEachOther(t *testing.T) {
 // Two consumers share each queue, as during a deploy. While they wait for other queues' handlers,
 // they must not take over each other's messages, which would use up attempts.
 func TestAWaitForOtherHandlersSpendsNoAttempt(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const queues = 8
@@ -145,6 +149,7 @@ func TestAWaitForOtherHandlersSpendsNoAttempt(t *testing.T) {
 // A stuck handler blocks the file's other writers for no longer than its lease. The usual cause is
 // calling Publish instead of PublishTx.
 func TestAStuckHandlerKeepsOthersWaitingNoLongerThanItsLease(t *testing.T) {
+	services.Extended(t)
 	synctest.Test(t, func(t *testing.T) {
 		db, q := ledger(t, Options{}, 500*time.Millisecond)
 		elsewhere := leased(time.Minute)
@@ -178,6 +183,7 @@ func TestAStuckHandlerKeepsOthersWaitingNoLongerThanItsLease(t *testing.T) {
 
 // PublishTx uses only the caller's transaction, so it works on a pool of one connection.
 func TestPublishTxNeedsNoSecondConnection(t *testing.T) {
+	services.Extended(t)
 	db, q := ledger(t, Options{}, time.Minute)
 	pool, err := sql.Open("sqlite", "file:"+sqltest.One[string](t, &db.db, "SELECT file FROM pragma_database_list"))
 	require.NoError(t, err)

@@ -1,3 +1,5 @@
+//go:build !basic
+
 // Package browser tests settleui in a real browser, and takes the screenshots for the manual.
 package browser
 

@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle/internal/e2e/history"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 )
 
@@ -26,7 +27,7 @@ func TestMain(m *testing.M) {
 }
 
 const (
-	// fixedSeed selects the runs of make test and make test-extended.
+	// fixedSeed selects the runs of make test and make check.
 	fixedSeed = 1
 	// concurrentRuns is independent of -parallel, because a run mostly waits.
 	concurrentRuns = 4
@@ -68,15 +69,30 @@ func TestHistory(t *testing.T) {
 			backend := c[0]
 			numbers[backend]++
 			name := fmt.Sprintf("%d.%s.%d", seed, backendNames[backend], numbers[backend])
+			basic := isBasicRun(backend, numbers[backend])
 			runs.Go(func() {
 				defer func() { <-slots }()
-				t.Run(name, func(t *testing.T) { checkRun(t, c, seed, i-len(appRuns)) })
+				t.Run(name, func(t *testing.T) {
+					if !basic {
+						services.Extended(t)
+					}
+					checkRun(t, c, seed, i-len(appRuns))
+				})
 			})
 		}
 		if deadline.IsZero() {
 			return
 		}
 	}
+}
+
+// isBasicRun reports whether make test has a run. It has the app on PostgreSQL, and the first run of
+// each other backend whose runtime is assembled by hand.
+func isBasicRun(backend feature, number int) bool {
+	if backend == onPostgres {
+		return number == 1
+	}
+	return number == 2
 }
 
 // checkRun runs one configuration. The seed and the index in its plan select the workload.

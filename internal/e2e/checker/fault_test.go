@@ -22,6 +22,7 @@ import (
 type fault func(w *workload) (end func())
 
 func TestApp_SurvivesOutage(t *testing.T) {
+	services.Extended(t)
 	for _, backend := range []feature{onPostgres, onMySQL, onMariaDB, onSQLite, onQuorum, onPulsar, onKafka} {
 		t.Run(backendNames[backend], func(t *testing.T) {
 			t.Parallel()

@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/internal/services"
 )
 
 // feature is one value of a dimension, under its name in the manual.
@@ -259,6 +261,7 @@ func manualRows() (rows []string) {
 }
 
 func TestManual_ListsTheCheckedCombinations(t *testing.T) {
+	services.Extended(t)
 	page, err := os.ReadFile("../../../docs/guarantees.md")
 	require.NoError(t, err)
 	_, section, _ := strings.Cut(string(page), "\n## Which features combine\n")

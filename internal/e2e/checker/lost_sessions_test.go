@@ -25,6 +25,7 @@ const (
 )
 
 func TestApp_SurvivesLostSessions(t *testing.T) {
+	services.Extended(t)
 	onEachBackend(t, func(t *testing.T, w *workload) {
 		w.deployApps(false)
 		times := interruptions

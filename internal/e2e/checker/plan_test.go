@@ -7,6 +7,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle/internal/services"
 )
 
 // choice is one value of one dimension, and pair two of them in different dimensions.
@@ -156,6 +158,7 @@ func runsOf(seed uint64) []config {
 }
 
 func TestRuns_CrashBesideOtherMessagesOnEveryBackend(t *testing.T) {
+	services.Extended(t)
 	var backends []feature
 	for _, c := range slices.Concat(appRuns, runsOf(fixedSeed)) {
 		require.True(t, c.valid(), c)
@@ -167,6 +170,7 @@ func TestRuns_CrashBesideOtherMessagesOnEveryBackend(t *testing.T) {
 }
 
 func TestPlan_CoversEveryPair(t *testing.T) {
+	services.Extended(t)
 	configs := plan(fixedSeed)
 	covered := map[pair]bool{}
 	for _, c := range configs {

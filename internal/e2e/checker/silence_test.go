@@ -5,9 +5,11 @@ import (
 	"testing"
 
 	"github.com/settlemq/settle/internal/e2e/history"
+	"github.com/settlemq/settle/internal/services"
 )
 
 func TestApp_SurvivesSilentConnections(t *testing.T) {
+	services.Extended(t)
 	for _, backend := range servers {
 		t.Run(backendNames[backend], func(t *testing.T) {
 			t.Parallel()

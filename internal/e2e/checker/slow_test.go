@@ -10,6 +10,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/e2e/history"
 	"github.com/settlemq/settle/internal/faults"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -36,6 +37,7 @@ var (
 )
 
 func TestApp_SurvivesSlowDatabase(t *testing.T) {
+	services.Extended(t)
 	for _, backend := range servers {
 		t.Run(backendNames[backend], func(t *testing.T) {
 			t.Parallel()
@@ -49,6 +51,7 @@ func TestApp_SurvivesSlowDatabase(t *testing.T) {
 }
 
 func TestApp_SurvivesOverloadedDatabase(t *testing.T) {
+	services.Extended(t)
 	for _, backend := range servers {
 		t.Run(backendNames[backend], func(t *testing.T) {
 			t.Parallel()

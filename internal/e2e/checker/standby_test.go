@@ -18,6 +18,7 @@ import (
 const standbyLag = time.Second
 
 func TestHistory_WithLaggingReads(t *testing.T) {
+	services.Extended(t)
 	runs := map[string]config{"app": appOn(onPostgres, manyWorkers, noLimit, uniqueUntilDone)}
 	random := rand.New(rand.NewPCG(fixedSeed, 0))
 	for i, with := range []feature{durableSteps, jobBatches, advisoryLock} {

@@ -1,3 +1,5 @@
+//go:build !basic
+
 package guides_test
 
 import (

@@ -13,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -56,6 +57,7 @@ func TestSchedulesPage_DoesNotGrowWithSchedules(t *testing.T) {
 	const more = 30
 	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
 			assert.Less(t, schedulesPageCost(t, kind, 2+more), schedulesPageCost(t, kind, 2)+more/2, "only the number of connections varies")
 		})
 	}

@@ -1,3 +1,5 @@
+//go:build !basic
+
 // Package migrations runs settle's migrations with goose and golang-migrate, as docs/migrations.md
 // describes.
 package migrations

@@ -230,6 +230,7 @@ func TestJobs_GivesAMessageAnIDAfterTheMiddleware(t *testing.T) {
 }
 
 func TestEnqueue_WarnsWhileItWaits(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	var waiting sync.WaitGroup // the brokers share the ten seconds
 	for broker := range brokers {

@@ -1,3 +1,5 @@
+//go:build !basic
+
 // Package programs runs the first program that the manual teaches for each backend.
 package programs
 

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 )
 
@@ -22,6 +23,7 @@ import (
 func TestStart_TenReplicasOpenFewConnections(t *testing.T) {
 	for kind, listeners := range map[string]int{sqltest.Postgres: 10, sqltest.MySQL: 0, sqltest.MariaDB: 0} {
 		t.Run(kind, func(t *testing.T) {
+			sqltest.LongOnMariaDB.Declare(t, kind)
 			synctest.Test(t, func(t *testing.T) {
 				s := newDirectService(t, kind, -1)
 				replicas := s.newReplicas(10)
@@ -99,6 +101,7 @@ func (tr *traffic) finish() {
 }
 
 func TestStart_TenReplicasFitTheDefaultLimit(t *testing.T) {
+	services.Extended(t)
 	s := newService(t, sqltest.Postgres, defaultLimit)
 	replicas := s.newReplicas(10)
 	tr := s.newTraffic(1) // on a slow machine, the requests themselves must not fill the pools
@@ -125,6 +128,7 @@ func guideMaxConns(t *testing.T) int {
 }
 
 func TestGuide_PoolsFitATableLockDuringADeploy(t *testing.T) {
+	services.Extended(t)
 	s := newService(t, sqltest.Postgres, defaultLimit)
 	s.maxConns = guideMaxConns(t)
 	replicas := s.newReplicas(13)

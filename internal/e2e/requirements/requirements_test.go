@@ -1,3 +1,5 @@
+//go:build !basic
+
 // Package requirements_test checks what the library modules add to an application's build.
 package requirements_test
 

@@ -1,3 +1,5 @@
+//go:build !basic
+
 // Package soak runs an app on each backend for a long time, injects faults in random order, and
 // applies the rules of package history to each backend's record.
 //

@@ -1,3 +1,5 @@
+//go:build !basic
+
 // Package telemetry_test tests settleotel with exporters and servers. In that module, these tests
 // would add their requirements to every application.
 package telemetry_test

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -24,9 +25,15 @@ import (
 )
 
 func eachSite(t *testing.T, test func(*testing.T, *site)) {
+	eachSiteIn(t, nil, test)
+}
+
+// eachSiteIn is like eachSite, with other tiers for the servers.
+func eachSiteIn(t *testing.T, tiers services.Tiers, test func(*testing.T, *site)) {
 	t.Parallel()
 	for _, kind := range servers {
 		t.Run(string(kind.shared), func(t *testing.T) {
+			tiers.Declare(t, string(kind.shared))
 			t.Parallel()
 			test(t, newSite(t, kind, kind.shared, false))
 		})
@@ -125,7 +132,7 @@ func TestConnectionLimit_PublishWaitsForAConnection(t *testing.T) {
 }
 
 func TestTimeout_ClosesUnresponsiveIdleConnections(t *testing.T) {
-	eachSite(t, func(t *testing.T, s *site) {
+	eachSiteIn(t, sqltest.ExtendedOnMySQL, func(t *testing.T, s *site) {
 		s.wrap = true
 		c := s.connect(t)
 		c.SQL().SetMaxIdleConns(maxConns)

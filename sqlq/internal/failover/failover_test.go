@@ -34,6 +34,7 @@ const (
 
 // TestFailover_Sample runs the faults that affect one user and one database, on the shared servers.
 func TestFailover_Sample(t *testing.T) {
+	services.Extended(t)
 	for _, s := range servers {
 		t.Run(string(s.shared), func(t *testing.T) {
 			t.Parallel()

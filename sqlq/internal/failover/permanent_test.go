@@ -16,6 +16,7 @@ import (
 func TestPublishError_PermanentOnlyIfAboutTheRow(t *testing.T) {
 	for _, kind := range servers {
 		t.Run(string(kind.shared), func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, string(kind.shared))
 			t.Parallel()
 			raise := func(code string) string {
 				return fmt.Sprintf("SIGNAL SQLSTATE '%s' SET MYSQL_ERRNO = %s", code[:5], code[6:])

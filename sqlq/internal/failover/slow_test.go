@@ -12,6 +12,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/record"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -32,6 +33,7 @@ func TestSlowDatabase_SettlesEveryVerdict(t *testing.T) {
 		"mysql HandleTx": {server: servers[2], tx: true, delay: 40 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, string(c.server.shared))
 			t.Parallel()
 			s := newSite(t, c.server, c.server.shared, c.wrap)
 			db := s.connect(t)
@@ -75,6 +77,7 @@ func TestSlowDatabase_SettlesEveryVerdict(t *testing.T) {
 
 // A trigger makes each write of a running job slower than its first time limit.
 func TestSlowDatabase_RenewsLeaseAndStoresProgress(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for column, seconds := range map[string]string{"locked_until": "0.6", "progress": "1.2"} {
 		t.Run(column, func(t *testing.T) {
@@ -105,6 +108,7 @@ func TestSlowDatabase_RenewsLeaseAndStoresProgress(t *testing.T) {
 
 // One row's ack is slow while fast acks keep resetting the session's time limit.
 func TestSlowRow_SettlesAmongFastRows(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	s := newSite(t, servers[0], servers[0].shared, false)
 	db := s.connect(t).Database()

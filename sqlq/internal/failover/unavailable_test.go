@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
@@ -84,6 +85,7 @@ func TestWait_RetriesOnlyTheOutagesOfAWrapper(t *testing.T) {
 }
 
 func TestWait_RetriesATimeoutThatAWrapperHides(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	assert.NoError(t, waitAfter(t, openSQLite(t, sqltest.NewDatabase(t, sqltest.SQLite)), func(ctx context.Context) error {
 		<-ctx.Done()

@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/fakeclock"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
@@ -19,6 +20,7 @@ import (
 
 // A stall holds the table's poll when the consumer closes.
 func TestClose_WaitsForThePoll(t *testing.T) {
+	services.Extended(t)
 	d := newDatabase(t, lease)
 	fakeclock.Test(t, func(t *testing.T) {
 		db := wrap(t, d.newConfig(d.Start(t), fakeclock.Fault{Kind: fakeclock.Stall, From: 2200 * time.Millisecond, Until: 5 * time.Second}))
@@ -40,6 +42,7 @@ func TestClose_WaitsForThePoll(t *testing.T) {
 }
 
 func TestProgress_LogsARejectedWrite(t *testing.T) {
+	services.Extended(t)
 	d := newDatabase(t, lease)
 	fakeclock.Test(t, func(t *testing.T) {
 		db := wrap(t, d.newConfig(d.Start(t), fakeclock.Fault{}))

@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/fakeclock"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -18,6 +19,7 @@ import (
 // Process 0 loses its lock without noticing, and process 1 claims the job. Process 0 then accepts the
 // cancellation first. The request must still reach process 1.
 func TestCancel_ReachesNewOwnerOfLostRowLock(t *testing.T) {
+	services.Extended(t)
 	s := scenario{
 		form:     rowLock,
 		handleTx: true,
@@ -36,6 +38,7 @@ func TestCancel_ReachesNewOwnerOfLostRowLock(t *testing.T) {
 
 // A trigger interferes with the requests of a running job.
 func TestCancel_WithTriggerOnRequests(t *testing.T) {
+	services.Extended(t)
 	for name, c := range map[string]struct {
 		event, action string
 		want          string // in the error, or empty for success

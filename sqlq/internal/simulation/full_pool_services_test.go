@@ -14,12 +14,14 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/fakeclock"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/postgres"
 )
 
 // Four handlers each hold a transaction for longer than the permits' lease, on a wrapped pool of four.
 func TestFullPool_KeepsThePermitsOfALimit(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	const jobs = 4
 	d := newDatabase(t, lease)
@@ -58,6 +60,7 @@ func occupy(t *testing.T, pool *pgxpool.Pool, d time.Duration) (wait func()) {
 }
 
 func TestFullPool_LeavesTheProcessReady(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	d := newDatabase(t, lease)
 	fakeclock.Test(t, func(t *testing.T) {
@@ -104,6 +107,7 @@ func (s lateService) Serve(ctx context.Context, report func(error)) error {
 
 // The handlers fill the pool before the scheduler has started, and for longer than its StartTimeout.
 func TestFullPool_EndsOnlyASchedulerThatRunsAlone(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	d := newDatabase(t, lease)
 	fakeclock.Test(t, func(t *testing.T) {

@@ -17,12 +17,14 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/fakeclock"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/sqlq/postgres"
 )
 
 // Four handlers each hold a transaction for longer than the lease, on a wrapped pool of four. Their leases
 // must be renewed on another connection, which is set up like those of the pool.
 func TestFullPool_DoesNotStarveRenewals(t *testing.T) {
+	services.Extended(t)
 	const jobs = 4
 	d := newDatabase(t, lease)
 	fakeclock.Test(t, func(t *testing.T) {
@@ -118,6 +120,7 @@ func (c *countedConn) Close() error {
 
 // The application holds every connection when the jobs finish, and for longer than their lease.
 func TestFullPool_DoesNotStarveAcks(t *testing.T) {
+	services.Extended(t)
 	const jobs = 4
 	d := newDatabase(t, lease)
 	fakeclock.Test(t, func(t *testing.T) {
@@ -144,6 +147,7 @@ func TestFullPool_DoesNotStarveAcks(t *testing.T) {
 
 // The pool is busy but moves, and a further connection hangs, as behind a pooler of the same size.
 func TestFullPool_IsUsedIfNoOtherConnectionOpens(t *testing.T) {
+	services.Extended(t)
 	const size = 4
 	d := newDatabase(t, lease)
 	fakeclock.Test(t, func(t *testing.T) {
@@ -180,6 +184,7 @@ func TestFullPool_IsUsedIfNoOtherConnectionOpens(t *testing.T) {
 
 // The check for cancellations waits for the pool when the connection of an advisory lock ends.
 func TestFullPool_DoesNotDelayNoticeOfALostLock(t *testing.T) {
+	services.Extended(t)
 	const size, lostAt = 6, 3500 * time.Millisecond
 	d := newDatabase(t, advisoryLock)
 	fakeclock.Test(t, func(t *testing.T) {

@@ -6,11 +6,13 @@ import (
 
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/fakeclock"
+	"github.com/settlemq/settle/internal/services"
 )
 
 // Five seconds into the lease, the open connections of one process fall silent while new ones work, as
 // after a failover. Its jobs finish before any other call has noticed, so their acks meet the silence.
 func TestSilence_RepeatsNoFinishedJobOnMySQL(t *testing.T) {
+	services.Extended(t)
 	const jobs = 4
 	const length = 5200 * time.Millisecond // ends between two polls
 	d := newMySQL(t)

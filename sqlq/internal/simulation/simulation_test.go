@@ -67,6 +67,7 @@ func TestSimulation_KeepsPromises(t *testing.T) {
 
 // TestSlowServer_CancelsNoWriteOfAStep runs a scenario whose steps each take longer than their first time limit.
 func TestSlowServer_CancelsNoWriteOfAStep(t *testing.T) {
+	services.Extended(t)
 	s := newScenario(180764160)
 	require.True(t, s.steps && s.fault.Kind == fakeclock.Slow, "the seed has another scenario: %v", s)
 	db := newDatabase(t, s.form)

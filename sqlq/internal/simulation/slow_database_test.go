@@ -11,6 +11,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/fakeclock"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -20,6 +21,7 @@ import (
 // The stall outlasts the lease, but nobody else claims the jobs. Job 0 finishes during the stall. Job 1
 // keeps running, because the renewal that waits when its lease ends succeeds after the stall.
 func TestStall_SparesHandlersWithoutCompetitor(t *testing.T) {
+	services.Extended(t)
 	const jobs = 2
 	stall := fakeclock.Fault{Kind: fakeclock.Stall, From: claimTime + time.Second, Until: claimTime + 41*time.Second}
 	work := func(ctx context.Context, n int) error {
@@ -48,6 +50,7 @@ func TestStall_SparesHandlersWithoutCompetitor(t *testing.T) {
 
 // A trigger makes every ack take three quarters of the lease.
 func TestSlowTrigger_DoesNotPreventSettlement(t *testing.T) {
+	services.Extended(t)
 	t.Run("postgres", func(t *testing.T) {
 		d := newDatabase(t, lease)
 		fakeclock.Test(t, func(t *testing.T) {
@@ -77,6 +80,7 @@ func TestSlowTrigger_DoesNotPreventSettlement(t *testing.T) {
 
 // The trigger imitates a counter whose lock is granted only to those who wait for over a second.
 func TestContendedLock_DoesNotPreventSettlement(t *testing.T) {
+	services.Extended(t)
 	d := newDatabase(t, lease)
 	fakeclock.Test(t, func(t *testing.T) {
 		db := wrap(t, d.newConfig(d.Start(t), fakeclock.Fault{})).Database()

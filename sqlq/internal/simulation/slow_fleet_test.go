@@ -14,6 +14,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/fakeclock"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/postgres"
 )
@@ -137,6 +138,7 @@ func TestSlowServer_RepeatsNoJob(t *testing.T) {
 }
 
 func TestSlowServer_AdvancesAQueueWithASharedLimit(t *testing.T) {
+	services.Extended(t)
 	t.Parallel()
 	for _, c := range []struct {
 		name  string
@@ -156,6 +158,7 @@ func TestSlowServer_AdvancesAQueueWithASharedLimit(t *testing.T) {
 }
 
 func TestSlowServer_GetsNoCancelRequestsAtItsCapacity(t *testing.T) {
+	services.Extended(t)
 	f := fleet{slowness: &fakeclock.Slowness{PerSecond: 30}}
 	f.run(t, 16, func(t *testing.T, _ fleetResult) { assert.Zero(t, f.slowness.Cancels()) })
 }

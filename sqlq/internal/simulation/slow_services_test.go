@@ -15,6 +15,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/fakeclock"
+	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq/batch"
@@ -143,10 +144,12 @@ func runServices(t *testing.T, f fakeclock.Fault, disturb func(*testing.T, *post
 }
 
 func TestSlowServer_RepeatsNoWorkOfAService(t *testing.T) {
+	services.Extended(t)
 	slow := fakeclock.Fault{Kind: fakeclock.Slow, From: slowFrom, Until: slowUntil, Slowness: &fakeclock.Slowness{Delay: slowStatement}}
 	runServices(t, slow, func(*testing.T, *postgres.DB) func() { return func() {} })
 }
 
 func TestFullPool_RepeatsNoWorkOfAService(t *testing.T) {
+	services.Extended(t)
 	runServices(t, fakeclock.Fault{}, func(t *testing.T, db *postgres.DB) func() { return occupy(t, db.Pool(), 45*time.Second) })
 }
