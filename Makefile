@@ -36,7 +36,7 @@ sqlite_PKGS = ./sqlq/sqlite $(SQL_PKGS)
 # Its slowest packages start first.
 shared_PKGS = ./sqlq/outbox ./internal/e2e/checker ./job ./docs ./sqlq/inbox \
 	$(filter-out $(shell go list ./rabbit ./pulsar/... ./kafka/... ./sqlq/postgres ./sqlq/mysql ./sqlq/sqlite $(soak_PKGS)),$(shell go list work))
-shared_SERVICES = rabbit rabbit-310 rabbit-40 rabbit-fault postgres mysql mariadb pulsar kafka chromium
+shared_SERVICES = rabbit rabbit-310 rabbit-40 rabbit-fault postgres pgbouncer mysql mariadb pulsar kafka chromium
 shared_LONG = postgres-cluster pgpool rabbit-cluster kafka-cluster prometheus postgres-fault mysql-fault mariadb-fault rabbit-soak pulsar-soak
 
 # The soak test runs in the long suite only.
@@ -55,13 +55,9 @@ PKGS ?= $(if $(BACKEND),$($(BACKEND)_PKGS),$(ALL_PKGS))
 SERVICES ?= $(sort $(foreach b,$(or $(BACKEND),$(BACKENDS)),$($(b)_SERVICES)))
 LONG_SERVICES = $(sort $(SERVICES) $(foreach b,$(or $(BACKEND),$(BACKENDS)),$($(b)_LONG)))
 
-# make test-extended runs the tests in this list, and make test all others. Only the listed tests use these servers.
-EXTENDED_TESTS = internal/cmd/testlist/extended.txt
+# Only extended tests use these servers, so make test does not start them.
 EXTENDED_SERVICES = rabbit-310 rabbit-40 chromium
 BASIC_SERVICES = $(filter-out $(EXTENDED_SERVICES),$(SERVICES))
-
-# Of the suites, only make test-all runs the tests in this list.
-REPEATED_TESTS = internal/cmd/testlist/repeats.txt
 
 # Most tests wait for a server or a timer, so more run concurrently than there are cores, and still more without the race
 # detector. $(call parallel,N) runs N packages with N tests each, up to what the servers' connection limits allow.
@@ -75,10 +71,10 @@ CHECKER_SERVICES = rabbit postgres mysql mariadb pulsar kafka
 
 # make stress repeats the tests that changed since BASE.
 BASE ?= main
-COUNT ?= 10
+COUNT ?= 20
 
 # make compat runs the tests of the last release.
-RELEASE ?= e234b5ce
+RELEASE ?= 3f0a98dc
 COMPAT_SERVICES = rabbit postgres pgbouncer mysql pulsar kafka
 
 BENCH_SERVICES = rabbit postgres mysql mariadb pulsar kafka
@@ -104,26 +100,27 @@ TEST_EXEC = env -u GOGC -u GOMEMLIMIT $(if $(wildcard /proc/self/autogroup),bash
 # make lint runs go vet.
 TESTLIST = ./internal/cmd/testlist -vet=off
 
-# Every suite uses the race detector, except for make test without EXTENDED.
+# Every suite uses the race detector, except for make test.
 RACE = yes
-test: RACE = $(EXTENDED)
+test: RACE =
 
 # Outside CI, these targets leave out the servers that the machine cannot provide, and name them at the end.
 SERVICES_SH = bash scripts/services.sh
 ifneq ($(CI),true)
-test test-extended stress: SERVICES_SH += --if-possible
+test stress: SERVICES_SH += --if-possible
 endif
 
-# $(call suite,SERVERS,ARGUMENTS) starts the servers, runs the tests and stops the servers.
-# It saves the time of each test in .cache/TARGET.tsv.
-suite = SETTLE_REQUIRE_SERVICES="$(or $(1),none)" $(SERVICES_SH) with $(1) -- \
-	env $(TOOL_GC) go $(if $(RACE),$(RUN_TOOL),run) $(TESTLIST) -isolate -times=.cache/$@.tsv -count=1 -exec="$(TEST_EXEC)" $(2)
+# $(call run_tests,ARGUMENTS) runs the tests, and saves the time of each in .cache/TARGET.tsv.
+run_tests = env $(TOOL_GC) go $(if $(RACE),$(RUN_TOOL),run) $(TESTLIST) -times=.cache/$@.tsv -count=1 -exec="$(TEST_EXEC)" $(1)
 
-# $(call ci_suite,SERVERS,LIST) is a suite without the repeats. LIST is an optional -except or -only.
-ci_suite = $(call suite,$(1),-except=$(REPEATED_TESTS) $(2) $(PARALLEL) -timeout $(TIMEOUT) -- $(PKGS))
+# $(call suite,SERVERS,ARGUMENTS) starts the servers, runs the tests and stops the servers.
+suite = SETTLE_REQUIRE_SERVICES="$(or $(1),none)" $(SERVICES_SH) with $(1) -- $(call run_tests,-isolate $(2))
+
+# NO_SERVERS hides the servers' addresses from the next command, so that their tests are skipped.
+NO_SERVERS = unset $$(env | sed -n 's/^\(SETTLE_[A-Z0-9_]*\)=.*/\1/p');
 
 .DEFAULT_GOAL := help
-.PHONY: help quick check test test-extended test-latest test-all stress explore compat services install-services stop clean lint api \
+.PHONY: help quick test test-race check test-latest test-all stress explore compat services install-services stop clean lint api \
 	compile-tests api-snapshot install-check vulncheck tidy pin format fuzz screenshots bench bench-compare bench-against
 
 help: ## List the targets.
@@ -131,38 +128,32 @@ help: ## List the targets.
 	@echo "BACKEND is one of: $(BACKENDS)"
 
 quick: ## Run the tests that need no server, without the race detector.
-	@unset $$(env | sed -n 's/^\(SETTLE_[A-Z0-9_]*\)=.*/\1/p'); \
-		go run $(TESTLIST) -p 8 -parallel 8 -timeout $(TIMEOUT) $(PKGS)
+	@$(NO_SERVERS) go run $(TESTLIST) -p 8 -parallel 8 -timeout $(TIMEOUT) $(PKGS)
 
-check: ## Run make test EXTENDED=1 for one BACKEND, starting only its servers. A missing server is a failure.
-	@$(if $(BACKEND),,$(error make check needs BACKEND, one of: $(BACKENDS)))
-	@$(call ci_suite,$(SERVICES))
-
-test: ## Test every backend on its current server. EXTENDED=1 adds the race detector and make test-extended, as in CI.
-ifdef EXTENDED
-	@$(call ci_suite,$(SERVICES))
-else
+test: ## Run the basic tests of every backend on its current server, without the race detector.
 	@$(MAKE) -s -j 2 install-services compile-tests SERVICES="$(BASIC_SERVICES)" SERVICES_SH="$(SERVICES_SH)"
-	@$(call ci_suite,$(BASIC_SERVICES),-except=$(EXTENDED_TESTS))
-endif
+	@$(call suite,$(BASIC_SERVICES),-basic $(PARALLEL) -timeout $(TIMEOUT) -- $(PKGS))
 
 # Installing the servers mostly waits for downloads and disks, so make test compiles meanwhile.
 compile-tests:
 	@echo "compiling the tests"
-	@$(TOOL_GC) go run $(TESTLIST) -compile -except=$(EXTENDED_TESTS) -- $(PKGS)
+	@$(TOOL_GC) go run $(TESTLIST) -basic -compile -- $(PKGS)
 
-test-extended: ## Run the tests that make test omits, with the race detector: older servers and the expensive tests.
-	@$(call ci_suite,$(SERVICES),-only=$(EXTENDED_TESTS))
+test-race: ## Run the tests that need no server, with the race detector.
+	@$(NO_SERVERS) $(call run_tests,$(PARALLEL) -timeout $(TIMEOUT) -- $(PKGS))
 
-test-latest: ## Run make test EXTENDED=1 with the newest release of each direct dependency. Accepts BACKEND.
-	@bash scripts/latest.sh $(MAKE) test EXTENDED=1
+check: ## Run the basic and extended tests of one BACKEND, or of all, with the race detector. A missing server is a failure.
+	@$(call suite,$(SERVICES),$(PARALLEL) -timeout $(TIMEOUT) -- $(PKGS))
+
+test-latest: ## Run make check with the newest release of each direct dependency. Accepts BACKEND.
+	@bash scripts/latest.sh $(MAKE) check
 
 test-all: ## Run the long suite of one BACKEND, or of all: every server version, crashes and long runs.
 	@SETTLE_TEST_ALL=1 $(call suite,$(LONG_SERVICES),-p 3 -parallel 4 -timeout 180m -- $(PKGS))
 
-stress: ## Repeat the tests that changed since BASE (main) COUNT (10) times under CPU load. Accepts BACKEND or SERVICES.
+stress: ## Repeat the tests that changed since BASE (main) COUNT (20) times under CPU load, without and with the race detector. Accepts BACKEND or SERVICES.
 	@SETTLE_REQUIRE_SERVICES="$(or $(SERVICES),none)" $(SERVICES_SH) with $(SERVICES) -- \
-		bash scripts/stress.sh '$(BASE)' go $(RUN_TOOL) $(TESTLIST) -isolate -count=$(COUNT) -timeout $(TIMEOUT)
+		bash scripts/stress.sh '$(BASE)' $(TESTLIST) -isolate -count=$(COUNT) -timeout $(TIMEOUT)
 
 explore: ## Run the SQL simulation and the history checker with new seeds, for EXPLORE (10m) each. ROLLING=1 mixes in RELEASE.
 	@set -e; $(if $(ROLLING),SETTLE_RELEASED_WORKER=$$(bash scripts/build-released-worker.sh $(RELEASE)); export SETTLE_RELEASED_WORKER;) \

@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [lint, install-check, vulncheck]
+        target: [lint, install-check, test-race, vulncheck]
     runs-on: ubuntu-latest
     timeout-minutes: 30
     steps:
@@ -36,5 +36,5 @@ jobs:
         backend: [rabbit, pulsar, kafka, postgres, mysql, mariadb, sqlite, shared]
     uses: ./.github/workflows/backend.yml
     with:
-      target: check
+      target: test
       backend: ${{ matrix.backend }}

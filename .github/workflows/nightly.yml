@@ -1,4 +1,4 @@
-# The long suite (every server version, crashes and long runs), and the tests of CI with the newest dependencies.
+# The extended tests with the race detector, the long suite, and the extended tests with the newest dependencies.
 name: nightly
 on:
   schedule:
@@ -7,8 +7,18 @@ on:
 permissions:
   contents: read
 jobs:
-  test-all:
+  check:
     name: ${{ matrix.backend }}
+    strategy:
+      fail-fast: false
+      matrix:
+        backend: [rabbit, pulsar, kafka, postgres, mysql, mariadb, sqlite, shared]
+    uses: ./.github/workflows/backend.yml
+    with:
+      target: check
+      backend: ${{ matrix.backend }}
+  test-all:
+    name: ${{ matrix.backend }}, long suite
     strategy:
       fail-fast: false
       matrix:

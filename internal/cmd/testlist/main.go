@@ -4,16 +4,17 @@
 //
 // Usage:
 //
-//	testlist [-except=LIST]... [-only=LIST] [-times=FILE] [-isolate] [-compile] [go test flags] [--] packages
+//	testlist [-basic] [-times=FILE] [-isolate] [-compile] [go test flags] [--] packages
 //
-// -except leaves out the tests that the file LIST names, and -only runs no others. Both need "--"
-// before the packages. With -only, an entry that matches no test fails the run. extended.txt explains
-// the format of a list.
+// -basic runs only the tests of make test. It skips the tests that call services.Extended, and does not
+// build the packages whose tests have the constraint !basic.
 //
 // -times writes the result and duration of every test to FILE, and the CPU time of every package.
 //
 // -isolate gives each package its own database, virtual host or namespace on the shared servers.
-// -compile only compiles the selected packages, which needs no server. Both need "--" too.
+// -compile only compiles the selected packages, which needs no server.
+//
+// -basic, -isolate and -compile need "--" before the packages.
 package main
 
 import (
@@ -26,6 +27,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/settlemq/settle/internal/services"
 )
 
 // progressInterval is the time between two progress lines.
@@ -50,8 +53,7 @@ func main() {
 
 // options are the parsed arguments.
 type options struct {
-	except   []string // the paths of the lists
-	only     string
+	basic    bool
 	times    string
 	isolate  bool
 	compile  bool
@@ -59,8 +61,6 @@ type options struct {
 	flags    []string // the other arguments before "--"
 	packages []string
 }
-
-func (o options) hasList() bool { return o.only != "" || len(o.except) > 0 }
 
 func parseOptions(args []string) (options, error) {
 	var o options
@@ -70,16 +70,14 @@ func parseOptions(args []string) (options, error) {
 	}
 	for _, arg := range args {
 		switch name, value, hasValue := strings.Cut(arg, "="); {
+		case arg == "-basic":
+			o.basic = true
 		case arg == "-isolate":
 			o.isolate = true
 		case arg == "-compile":
 			o.compile = true
 		case !hasValue:
 			o.flags = append(o.flags, arg)
-		case name == "-except":
-			o.except = append(o.except, value)
-		case name == "-only":
-			o.only = value
 		case name == "-times":
 			o.times = value
 		case name == "-exec":
@@ -88,8 +86,8 @@ func parseOptions(args []string) (options, error) {
 			o.flags = append(o.flags, arg)
 		}
 	}
-	if (o.hasList() || o.isolate || o.compile) && len(o.packages) == 0 {
-		return o, errors.New(`-except, -only, -isolate and -compile need packages after "--"`)
+	if (o.basic || o.isolate || o.compile) && len(o.packages) == 0 {
+		return o, errors.New(`-basic, -isolate and -compile need packages after "--"`)
 	}
 	return o, nil
 }
@@ -100,23 +98,22 @@ func run(args []string, out io.Writer) (int, error) {
 		return 1, err
 	}
 	r := report{out: out}
-	selected := selection{packages: o.packages}
-	if o.hasList() {
-		if selected, err = selectTests(o); err != nil {
+	if o.basic {
+		if o.packages, err = basicPackages(o.packages); err != nil {
 			return 1, err
 		}
-		if len(selected.packages) == 0 {
-			fmt.Fprintln(out, "no test of these packages belongs to this run; see the lists in internal/cmd/testlist")
+		if len(o.packages) == 0 {
+			fmt.Fprintln(out, "the tests of these packages run in make check")
 			r.finish()
 			return 0, nil
 		}
 	}
 	if o.compile {
-		return 0, compile(selected.packages)
+		return 0, compile(o.packages)
 	}
 	// The wrapper is optional, because -exec disables the test cache.
-	if o.hasList() || o.times != "" || o.isolate {
-		wrapper, remove, err := newWrapper(selected, o.isolate)
+	if o.times != "" || o.isolate {
+		wrapper, remove, err := newWrapper(o.packages, o.isolate)
 		if err != nil {
 			return 1, err
 		}
@@ -127,12 +124,9 @@ func run(args []string, out io.Writer) (int, error) {
 		o.flags = append([]string{"-exec=" + o.exec}, o.flags...)
 	}
 
-	code, err := goTest(slices.Concat(o.flags, selected.packages), &r)
+	code, err := goTest(o, &r)
 	if err != nil {
 		return 1, err
-	}
-	if o.only != "" {
-		r.problems = append(r.problems, selected.staleEntries(r.results)...)
 	}
 	if o.times != "" {
 		if err := writeTimes(o.times, r.results); err != nil {
@@ -148,8 +142,11 @@ func run(args []string, out io.Writer) (int, error) {
 }
 
 // goTest runs go test, passes its events to r, and returns its exit code.
-func goTest(args []string, r *report) (int, error) {
-	cmd := exec.Command("go", append([]string{"test", "-json"}, args...)...)
+func goTest(o options, r *report) (int, error) {
+	cmd := exec.Command("go", slices.Concat([]string{"test", "-json"}, o.flags, o.packages)...)
+	if o.basic {
+		cmd.Env = append(os.Environ(), services.BasicVariable+"=1")
+	}
 	cmd.Stderr = os.Stderr
 	events, err := cmd.StdoutPipe()
 	if err != nil {

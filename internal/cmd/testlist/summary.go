@@ -61,6 +61,8 @@ func (r *report) printSkips() {
 			counts[reason]++
 		case strings.Contains(t.reason, "runs in make test-all"):
 			counts["runs in make test-all"]++
+		case strings.Contains(t.reason, "runs in make check"):
+			counts["runs in make check"]++
 		default:
 			counts["other reasons, such as a rule that does not apply to a backend"]++
 		}

@@ -13,7 +13,7 @@ import (
 	"github.com/settlemq/settle/internal/services/isolation"
 )
 
-// go test passes the same flags to every package, and it reports no CPU time. So testlist lets go test
+// go test passes the same environment to every package, and it reports no CPU time. So testlist lets go test
 // start each test binary through testlist itself: testlist -wrap PLANS BINARY ARGUMENT...
 const wrapFlag = "-wrap"
 
@@ -24,33 +24,35 @@ const cpuPrefix = "testlist: cpu "
 // a colon and the message follow.
 const warningPrefix = "testlist: warning "
 
-// plan is what the wrapper does for the test binary of one package.
-type plan struct {
-	Flags   []string           // additional flags
-	Servers []services.Service // those on which the package is isolated
+// plans has the servers on which each package is isolated, by directory.
+type plans map[string][]services.Service
+
+func makePlans(packages []string) (plans, error) {
+	imports, err := testImports(packages)
+	all := make(plans)
+	for dir := range imports {
+		all[dir] = isolation.Needed(imports[dir])
+	}
+	return all, err
 }
 
-// makePlans returns the plans by directory.
-func makePlans(selected selection, isolate bool) (map[string]plan, error) {
-	plans := make(map[string]plan)
-	for dir, flags := range selected.filters {
-		plans[dir] = plan{Flags: flags}
+// of returns the servers of the package in dir.
+func (all plans) of(dir string) []services.Service {
+	for path, servers := range all {
+		if sameDirectory(path, dir) {
+			return servers
+		}
 	}
-	if !isolate {
-		return plans, nil
-	}
-	imports, err := testImports(selected.packages)
-	for dir := range imports {
-		plans[dir] = plan{Flags: selected.filters[dir], Servers: isolation.Needed(imports[dir])}
-	}
-	return plans, err
+	return nil
 }
 
 // newWrapper returns the command for go test's -exec, and a function that removes its temporary file.
-func newWrapper(selected selection, isolate bool) (command string, remove func(), err error) {
-	plans, err := makePlans(selected, isolate)
-	if err != nil {
-		return "", nil, err
+func newWrapper(packages []string, isolate bool) (command string, remove func(), err error) {
+	var all plans
+	if isolate {
+		if all, err = makePlans(packages); err != nil {
+			return "", nil, err
+		}
 	}
 	self, err := os.Executable()
 	if err != nil {
@@ -62,7 +64,7 @@ func newWrapper(selected selection, isolate bool) (command string, remove func()
 	}
 	defer file.Close()
 	remove = func() { _ = os.Remove(file.Name()) }
-	if err := json.NewEncoder(file).Encode(plans); err != nil {
+	if err := json.NewEncoder(file).Encode(all); err != nil {
 		remove()
 		return "", nil, err
 	}
@@ -71,19 +73,18 @@ func newWrapper(selected selection, isolate bool) (command string, remove func()
 
 // wrap runs a test binary according to the plan of its package, and returns its exit code.
 func wrap(args []string) (int, error) {
-	p, err := readPlan(args[0])
+	all, err := readPlans(args[0])
 	if err != nil {
 		return 1, err
 	}
 	cmd := exec.Command(args[1], args[2:]...)
-	cmd.Args = append(cmd.Args, p.Flags...)
 	cmd.Stdout = os.Stdout
 	cmd.Stderr = os.Stderr
 
 	// go test sends SIGQUIT for the stacks of a binary that hangs.
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM, syscall.SIGQUIT)
-	env, remove := isolation.Create(p.Servers, warn)
+	env, remove := isolation.Create(all.of("."), warn)
 	defer remove()
 	cmd.Env = append(os.Environ(), env...)
 	if err := cmd.Start(); err != nil {
@@ -108,22 +109,14 @@ func warn(server services.Service, err error) {
 	fmt.Printf("%s%s: %s\n", warningPrefix, server, oneLine)
 }
 
-// readPlan returns the plan for the package in the working directory, if any.
-func readPlan(path string) (plan, error) {
+func readPlans(path string) (plans, error) {
 	content, err := os.ReadFile(path)
 	if err != nil {
-		return plan{}, err
+		return nil, err
 	}
-	var plans map[string]plan
-	if err := json.Unmarshal(content, &plans); err != nil {
-		return plan{}, err
-	}
-	for dir, p := range plans {
-		if sameDirectory(dir, ".") {
-			return p, nil
-		}
-	}
-	return plan{}, nil
+	var all plans
+	err = json.Unmarshal(content, &all)
+	return all, err
 }
 
 // sameDirectory compares directories regardless of symbolic links.

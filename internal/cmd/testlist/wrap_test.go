@@ -12,19 +12,11 @@ import (
 
 func TestPlans_IsolateOnlyServersThatAPackageCanUse(t *testing.T) {
 	t.Chdir(repository)
-	plans, err := makePlans(selection{packages: []string{"./sqlq/postgres", "./pulsar", "./internal/backoff"}}, true)
+	all, err := makePlans([]string{"./sqlq/postgres", "./pulsar", "./internal/backoff"})
 	require.NoError(t, err)
-	serversOf := func(dir string) []services.Service {
-		for path, p := range plans {
-			if sameDirectory(path, dir) {
-				return p.Servers
-			}
-		}
-		return nil
-	}
-	assert.Contains(t, serversOf("sqlq/postgres"), services.Postgres)
-	assert.Contains(t, serversOf("pulsar"), services.Pulsar)
-	assert.Empty(t, serversOf("internal/backoff"))
+	assert.Contains(t, all.of("sqlq/postgres"), services.Postgres)
+	assert.Contains(t, all.of("pulsar"), services.Pulsar)
+	assert.Empty(t, all.of("internal/backoff"))
 }
 
 func TestReport_PrintsOneWarningForEachServer(t *testing.T) {

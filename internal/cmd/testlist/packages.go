@@ -8,9 +8,10 @@ import (
 	"strings"
 )
 
-// listTestBinaries runs go list for the test binaries of the packages, with additional flags.
-func listTestBinaries(packages []string, flags ...string) (string, error) {
-	cmd := exec.Command("go", slices.Concat([]string{"list", "-test"}, flags, packages)...)
+// goList runs go list for the packages, with additional flags. It leaves a broken package for go test
+// to report.
+func goList(packages []string, flags ...string) (string, error) {
+	cmd := exec.Command("go", slices.Concat([]string{"list", "-e"}, flags, packages)...)
 	cmd.Stderr = os.Stderr
 	listed, err := cmd.Output()
 	if err != nil {
@@ -19,10 +20,17 @@ func listTestBinaries(packages []string, flags ...string) (string, error) {
 	return string(listed), nil
 }
 
+// basicPackages returns the packages in their order, without those whose test files all have the
+// constraint !basic.
+func basicPackages(packages []string) ([]string, error) {
+	const kept = "{{if or .TestGoFiles .XTestGoFiles (not .IgnoredGoFiles)}}{{.ImportPath}}{{end}}"
+	listed, err := goList(packages, "-find", "-tags=basic", "-f", kept)
+	return strings.Fields(listed), err
+}
+
 // testImports returns the direct and indirect imports of each test binary, by directory.
 func testImports(packages []string) (map[string][]string, error) {
-	// With -e, a broken package is left for go test to report.
-	listed, err := listTestBinaries(packages, "-e", "-f", "{{.ImportPath}}\t{{.Dir}}\t{{join .Deps \" \"}}")
+	listed, err := goList(packages, "-test", "-f", "{{.ImportPath}}\t{{.Dir}}\t{{join .Deps \" \"}}")
 	if err != nil {
 		return nil, err
 	}
@@ -36,8 +44,7 @@ func testImports(packages []string) (map[string][]string, error) {
 }
 
 // compile fills the build cache with everything that the test binaries need, and links nothing.
-// It leaves compilation errors for go test to report.
 func compile(packages []string) error {
-	_, err := listTestBinaries(packages, "-e", "-export")
+	_, err := goList(packages, "-test", "-export")
 	return err
 }

@@ -1,4 +1,6 @@
-package whole
+//go:build !basic
+
+package extended
 
 import "testing"
 
