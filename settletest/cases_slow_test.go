@@ -56,8 +56,8 @@ func TestRules_PassSlowSources(t *testing.T) {
 		rules  []Rule
 	}{
 		"settlements outlast the grace period": {settlesAfter(5 * time.Second), []Rule{RuleDrainOverstay}},
-		"settlements time out": {timesOutFirst(), []Rule{RuleRefusedSettle, RuleSever, RuleCrashes}},
-		"a backlog outlasts the deadline": {receivesOneEvery(longDeadline / 25), []Rule{RuleRestarts, RuleHandover}},
+		"settlements time out":                 {timesOutFirst(), []Rule{RuleRefusedSettle, RuleSever, RuleCrashes}},
+		"a backlog outlasts the deadline":      {receivesOneEvery(longDeadline / 25), []Rule{RuleRestarts, RuleHandover}},
 	} {
 		for _, rule := range tt.rules {
 			t.Run(name+"/"+string(rule), func(t *testing.T) {
