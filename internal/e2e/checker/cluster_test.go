@@ -240,9 +240,9 @@ func (cl *cluster) check() {
 }
 
 // program returns the program of the newest process. With SETTLE_RELEASED_WORKER, every second process is an
-// earlier release, so each restart is an upgrade or a rollback. e234b5ce does not survive a slow database.
+// earlier release, so each restart is an upgrade or a rollback.
 func (cl *cluster) program() string {
-	if released := os.Getenv("SETTLE_RELEASED_WORKER"); released != "" && cl.spawned%2 == 1 && !cl.Config.has(slowDatabase) {
+	if released := os.Getenv("SETTLE_RELEASED_WORKER"); released != "" && cl.spawned%2 == 1 {
 		return released
 	}
 	return os.Args[0]
