@@ -22,10 +22,10 @@ func eachCountingRule(t *testing.T, test func(t *testing.T, server services.Serv
 	t.Parallel()
 	for _, s := range []services.Service{services.Rabbit, services.Rabbit40, services.Rabbit310} {
 		t.Run(string(s), func(t *testing.T) {
-			olderServers.Declare(t, string(s))
 			if s == services.Rabbit310 {
 				services.TestAll(t)
 			}
+			olderServers.Declare(t, string(s))
 			t.Parallel()
 			test(t, s)
 		})

@@ -221,8 +221,10 @@ func TestPublish_InsertRuleRejectsOnlyUniqueMessages(t *testing.T) {
 
 func TestNames_AreQuotedAndGroupsAreBound(t *testing.T) {
 	t.Parallel()
-	for _, group := range []string{strings.Repeat("g", 10_000), `'; DROP TABLE jobs; --`, `$1 :group ?`, `\`} {
-		eachForm(t, func(table *sqlq.Table) {
+	long := strings.Repeat("g", 10_000)
+	tiers := map[string]services.Tiers{long: extendedLocks}
+	for _, group := range []string{long, `'; DROP TABLE jobs; --`, `$1 :group ?`, `\`} {
+		eachFormIn(t, tiers[group], func(table *sqlq.Table) {
 			table.Name = `t"; DROP TABLE x; --$1 :id $25`
 			table.GroupValue = group
 			table.Group = `q"'`
