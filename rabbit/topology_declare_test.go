@@ -295,12 +295,14 @@ func TestQueueSettings(t *testing.T) {
 				assert.NoError(t, errs[0])
 				assert.ErrorContains(t, errs[4], "nack")
 
-				gone := declared(t, b, server, Queue{Kind: kind, Expires: 100 * time.Millisecond})
-				// Each poll resets the queue's expiry, so the interval is longer than Expires.
+				// A quorum queue that expires during its own declaration crashes the channel.
+				gone := declared(t, b, server, Queue{Kind: kind, Expires: 3 * time.Second})
+				// Each poll resets the queue's expiry, so the interval is longer than Expires, and than
+				// the five seconds between the server's checks of a quorum queue.
 				require.Eventually(t, func() bool {
 					_, err := rawChannel(t, server).QueueDeclarePassive(gone, true, false, false, false, nil)
 					return isCode(err, amqp.NotFound)
-				}, patience, 500*time.Millisecond, "the queue expires")
+				}, patience, 6*time.Second, "the queue expires")
 
 				single := declared(t, b, server, Queue{Kind: kind, SingleActiveConsumer: true})
 				one, err := rawChannel(t, server).Consume(single, "", true, false, false, false, nil)
