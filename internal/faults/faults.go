@@ -37,10 +37,12 @@ type Line struct {
 
 // conditions are the faults that a line currently injects.
 type conditions struct {
-	hole   bool
-	refuse bool
-	delay  time.Duration
-	slow   Slowness
+	hole     bool
+	vanished bool           // the hole also hides that a side has closed
+	lastSent *regexp.Regexp // the request after which the line vanishes; may be nil
+	refuse   bool
+	delay    time.Duration
+	slow     Slowness
 }
 
 // Proxy starts a proxy for upstream, which is host:port, or a URL or DSN that contains it. The proxy
@@ -125,6 +127,27 @@ func (l *Line) Refuse() { l.change(func(w *conditions) { w.refuse = true }) }
 // data passes. A bounded amount of data is buffered and delivered after Restore, as TCP would
 // retransmit it.
 func (l *Line) Blackhole() { l.change(func(w *conditions) { w.hole = true }) }
+
+// Vanish simulates the loss of the clients' host. It is like Blackhole, but the server's sockets stay open
+// even if the clients close theirs or are killed. Sever and Close end them.
+func (l *Line) Vanish() {
+	l.change(func(w *conditions) {
+		w.hole = true
+		w.vanished = true
+	})
+}
+
+// VanishAfter calls Vanish at the first request that matches a regular expression. The server still
+// receives that request.
+func (l *Line) VanishAfter(request string) {
+	l.change(func(w *conditions) { w.lastSent = regexp.MustCompile(request) })
+}
+
+// Vanished reports whether the line has vanished.
+func (l *Line) Vanished() bool {
+	w, _ := l.now()
+	return w.vanished
+}
 
 // Delay adds a latency of d in each direction. It does not limit the bandwidth.
 func (l *Line) Delay(d time.Duration) { l.change(func(w *conditions) { w.delay = d }) }

@@ -90,10 +90,16 @@ func (l *Line) carry(k *link, next func() (chunk, error), from, to net.Conn) {
 		if c.kind != otherData {
 			c.bytes = l.database.admit(k, c)
 		}
-		if _, err := to.Write(c.bytes); err != nil && !k.silent.Load() {
+		if w, _ := l.now(); from == k.client && w.lastSent != nil && w.lastSent.Match(c.bytes) {
+			l.Vanish()
+		}
+		if _, err := to.Write(c.bytes); err != nil && !k.silent.Load() && !l.Vanished() {
 			k.reset()
 			break
 		}
+	}
+	if l.Vanished() {
+		l.pass(k, time.Time{})
 	}
 	// Close only the writing half, because the other direction may continue.
 	if tcp, ok := to.(*net.TCPConn); ok && !k.silent.Load() {
