@@ -37,12 +37,13 @@ type Line struct {
 
 // conditions are the faults that a line currently injects.
 type conditions struct {
-	hole     bool
-	vanished bool           // the hole also hides that a side has closed
-	lastSent *regexp.Regexp // the request after which the line vanishes; may be nil
-	refuse   bool
-	delay    time.Duration
-	slow     Slowness
+	hole      bool
+	vanished  bool           // the hole also hides that a side has closed
+	lastSent  *regexp.Regexp // the request after which the line vanishes; may be nil
+	lostReply *regexp.Regexp // the reply at which the line vanishes; may be nil
+	refuse    bool
+	delay     time.Duration
+	slow      Slowness
 }
 
 // Proxy starts a proxy for upstream, which is host:port, or a URL or DSN that contains it. The proxy
@@ -141,6 +142,12 @@ func (l *Line) Vanish() {
 // receives that request.
 func (l *Line) VanishAfter(request string) {
 	l.change(func(w *conditions) { w.lastSent = regexp.MustCompile(request) })
+}
+
+// VanishAtReply calls Vanish at the first reply that matches a regular expression. The client does not
+// receive that reply.
+func (l *Line) VanishAtReply(reply string) {
+	l.change(func(w *conditions) { w.lostReply = regexp.MustCompile(reply) })
 }
 
 // Vanished reports whether the line has vanished.

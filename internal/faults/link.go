@@ -84,6 +84,9 @@ func (l *Line) carry(k *link, next func() (chunk, error), from, to net.Conn) {
 		}
 	})
 	for c := range way {
+		if w, _ := l.now(); from == k.server && w.lostReply != nil && w.lostReply.Match(c.bytes) {
+			l.Vanish()
+		}
 		if !l.pass(k, c.at) {
 			break
 		}
