@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -17,6 +18,15 @@ const (
 // is only slow would lose its work and add to the load.
 func (l *Line) Patience(limit time.Duration) time.Duration {
 	return max(limit, min(patienceFactor*l.Latency(), maxPatience))
+}
+
+// DefaultIdleTimeout is how long the server waits for the next statement of a transaction that settle has
+// begun for itself. It exceeds a slow round trip, and is shorter than an outage that the default lease covers.
+const DefaultIdleTimeout = 10 * time.Second
+
+// IdleTimeout returns that time for the call under ctx. It grows while the server is slow.
+func (l *Line) IdleTimeout(ctx context.Context) time.Duration {
+	return l.Patience(cmp.Or(CallOf(ctx).IdleTimeout, DefaultIdleTimeout))
 }
 
 // PatienceOf is [Line.Patience] for the line of the call under ctx, if there is one.

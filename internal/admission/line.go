@@ -19,6 +19,8 @@ type Call struct {
 	// LockTimeout is how long the call's writes may wait for a lock, if the driver can tell the server.
 	// Zero keeps the session's setting.
 	LockTimeout time.Duration
+	// IdleTimeout replaces [DefaultIdleTimeout] for the call's transactions, unless it is zero.
+	IdleTimeout time.Duration
 }
 
 const (

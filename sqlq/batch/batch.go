@@ -195,7 +195,7 @@ func (s *store) state(ctx context.Context, ex engine.Execer, id string) (state S
 // not exist.
 func (b *Batch) Close(ctx context.Context) error {
 	return b.bs.runOnPool(ctx, b.doing("closing"), func(ctx context.Context, s *store) error {
-		return s.db.Commit(ctx, func(tx engine.Execer) error {
+		return consume.CommitLimited(ctx, s.db, func(tx engine.Execer) error {
 			_, err := s.move(ctx, tx, b.id, Closed, Open)
 			return err
 		})

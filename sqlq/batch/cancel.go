@@ -39,7 +39,7 @@ func (b *Batch) Cancel(ctx context.Context) error {
 
 func (s *store) cancel(ctx context.Context, id string) error {
 	var state State
-	err := s.db.Commit(ctx, func(tx engine.Execer) (err error) {
+	err := consume.CommitLimited(ctx, s.db, func(tx engine.Execer) (err error) {
 		state, err = s.move(ctx, tx, id, Cancelling, Open, Closed)
 		return err
 	})
@@ -96,7 +96,7 @@ func (s *store) cancelMembers(ctx context.Context, id string) error {
 // after that of the batch.
 func (s *store) cancelDescendants(ctx context.Context, id string) (tree []string, err error) {
 	text := fmt.Sprintf("SELECT id FROM %s WHERE parent_id = :id AND %s ORDER BY id", s.batches, in("state", Open, Closed, Cancelling))
-	err = s.db.Commit(ctx, func(tx engine.Execer) error {
+	err = consume.CommitLimited(ctx, s.db, func(tx engine.Execer) error {
 		tree = []string{id}
 		for i := 0; i < len(tree); i++ {
 			children, err := s.idsIn(ctx, tx, text, schema.Args{"id": tree[i]})
@@ -135,7 +135,7 @@ func (s *store) postpone(ctx context.Context, batches []string) bool {
 	update := fmt.Sprintf("UPDATE %s SET %s = %s WHERE %s", l.Ref(), l.Q(schema.RoleRetryAfter), s.afterDelay(), l.Among(""))
 	for {
 		var postponed int64
-		err := s.db.Commit(ctx, func(tx engine.Execer) error {
+		err := consume.CommitLimited(ctx, s.db, func(tx engine.Execer) error {
 			rows, err := s.lockWaiting(ctx, tx, batches)
 			if err != nil {
 				return err

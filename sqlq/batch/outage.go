@@ -66,7 +66,7 @@ func (b *Batch) commitOnce(ctx context.Context, doing, key string, work func(con
 		if done, err := committed(ctx, s); done || err != nil {
 			return err
 		}
-		failed := s.db.Commit(ctx, func(tx engine.Execer) error { return work(ctx, s, tx) })
+		failed := consume.CommitLimited(ctx, s.db, func(tx engine.Execer) error { return work(ctx, s, tx) })
 		if failed == nil {
 			return nil
 		}

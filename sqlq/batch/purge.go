@@ -110,7 +110,7 @@ func (s *store) purgePage(ctx context.Context, age time.Duration, at *purgePosit
 
 // deleteBatches deletes batches and their parts in one transaction.
 func (s *store) deleteBatches(ctx context.Context, ids []string) (deleted int64, err error) {
-	err = s.db.Commit(ctx, func(tx driver.Execer) error {
+	err = consume.CommitLimited(ctx, s.db, func(tx driver.Execer) error {
 		deleted = 0
 		for _, id := range ids {
 			n, err := s.exec(ctx, tx, "DELETE FROM "+s.batches+" WHERE id = :id", schema.Args{"id": id})

@@ -119,7 +119,7 @@ func (q *Queue) CreateTable(ctx context.Context) error {
 			_, err = q.fitting(ctx, q.db.DB)
 			return err
 		}
-		if err := q.db.Commit(ctx, func(ex Execer) error { return q.create(ctx, ex) }); err != nil {
+		if err := consume.CommitLimited(ctx, q.db, func(ex Execer) error { return q.create(ctx, ex) }); err != nil {
 			return err
 		}
 		q.forget()

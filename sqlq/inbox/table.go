@@ -155,7 +155,7 @@ func (b *Box[T]) probe(ctx context.Context, t *layout) error {
 	}
 	var invalid error
 	const fix = "recreate the table with CreateTable or the SQL from Schema"
-	err := b.db.Transact(ctx, b.db.DB, func(ex driver.Execer) error {
+	err := consume.TransactLimited(ctx, b.db, b.db.DB, func(ex driver.Execer) error {
 		for _, one := range []struct {
 			consumer, id string
 			touches      int64

@@ -254,7 +254,7 @@ func (k *checker) checkPrivileges(ctx context.Context) error {
 
 // tryPrivileges runs the statements of checkPrivileges, and rolls them back.
 func (k *checker) tryPrivileges(ctx context.Context, tries []struct{ privilege, sql string }) error {
-	tx, err := k.c.Begin(ctx)
+	tx, err := beginProbe(ctx, k.c)
 	if err != nil {
 		return err
 	}

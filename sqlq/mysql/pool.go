@@ -126,7 +126,10 @@ func (p *pool) Batch(ctx context.Context, steps []engine.Step) error {
 	if err != nil {
 		return err
 	}
-	err = c.Transact(ctx, steps, nil)
+	transact := func() error { return c.finish(ctx, c.beginLimited(p.line.IdleTimeout(ctx)), steps, nil) }
+	if len(steps) > 0 {
+		err = transact()
+	}
 	if c.multi && len(steps) > 1 && (dialect{}).rejectsRow(err) {
 		c.multi = false
 		group := &fallback.Group{
@@ -136,7 +139,7 @@ func (p *pool) Batch(ctx context.Context, steps []engine.Step) error {
 			Routine: dialect{}.AboutRow(err) || dialect{}.Taken(err),
 		}
 		group.Repeat(func() bool {
-			err = c.Transact(ctx, steps, nil)
+			err = transact()
 			return err == nil
 		})
 	}
@@ -169,6 +172,7 @@ type conn struct {
 	sessionInfo
 	multi     bool
 	used      bool         // the server has answered on it
+	limited   bool         // its idle timeouts may be lowered; it must not return to the pool
 	bad       atomic.Bool  // broken; it must not return to the pool
 	retired   atomic.Bool  // read-only; still usable, but it must not return to the pool
 	busy      atomic.Int32 // calls in progress
@@ -355,7 +359,12 @@ func (c *conn) Begin(ctx context.Context, first ...engine.Step) (engine.Tx, erro
 	if c.pool.forHandlers {
 		return c.beginHandlerTx(ctx, first)
 	}
-	if err := c.send(ctx, c.begin(), first); err != nil {
+	return c.beginWith(ctx, c.begin(), first)
+}
+
+// beginWith runs head, which starts a transaction, and then first.
+func (c *conn) beginWith(ctx context.Context, head []string, first []engine.Step) (engine.Tx, error) {
+	if err := c.send(ctx, head, first); err != nil {
 		return nil, errors.Join(err, c.rollback(ctx))
 	}
 	return &tx{c}, nil
@@ -374,7 +383,7 @@ func (c *conn) Transact(ctx context.Context, steps, after []engine.Step) error {
 // finish runs head and steps, commits, and then runs after.
 func (c *conn) finish(ctx context.Context, head []string, steps, after []engine.Step) error {
 	committed := false
-	all := append(append(make([]engine.Step, 0, len(steps)+len(after)+2), steps...), engine.Step{SQL: commit})
+	all := append(append(make([]engine.Step, 0, len(steps)+len(after)+3), steps...), engine.Step{SQL: commit})
 	if len(after) > 0 { // a marker separates errors before the commit from those after it
 		all = append(all, engine.Step{SQL: "SELECT 1", Rows: func(engine.Rows) error {
 			committed = true
@@ -382,12 +391,18 @@ func (c *conn) finish(ctx context.Context, head []string, steps, after []engine.
 		}})
 		all = append(all, after...)
 	}
+	if c.limited {
+		all = append(all, engine.Step{SQL: restoreIdleTimeouts})
+	}
 	err := c.send(ctx, head, all)
 	var at *engine.StepError
 	switch {
 	case err == nil:
+		c.limited = false
 		return nil
-	case committed, errors.As(err, &at) && at.Index > len(steps):
+	case errors.As(err, &at) && at.Index > len(steps) && len(after) == 0: // only the restoring has failed
+		return nil
+	case committed, at != nil && at.Index > len(steps):
 		return &engine.AfterError{Err: err}
 	}
 	why := commitError(err)
@@ -433,6 +448,10 @@ func (c *conn) rollback(ctx context.Context) error {
 		c.bad.Store(true)
 		return fmt.Errorf("rolling back: %w", err)
 	}
+	if c.limited {
+		_, err := c.Exec(ctx, restoreIdleTimeouts)
+		c.limited = err != nil
+	}
 	return nil
 }
 
@@ -474,6 +493,9 @@ func (c *conn) close(succeeded bool) error {
 	defer c.use.End(succeeded)
 	if t := c.handlerTx.Load(); t != nil { // database/sql would wait for it, even on a killed connection
 		_ = t.Rollback(context.Background())
+	}
+	if c.limited {
+		c.bad.Store(true)
 	}
 	if c.bad.Load() || c.retired.Load() {
 		discard(c.c)

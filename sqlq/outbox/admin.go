@@ -332,7 +332,7 @@ func (b *Box) remove(ctx context.Context, t *tables, end finishedSet, ids []any)
 
 // removeAll deletes all the given records or none. It returns errSuppressed if one was not deleted.
 func (b *Box) removeAll(ctx context.Context, t *tables, end finishedSet, ids []any) error {
-	return b.db.Transact(ctx, b.db.DB, func(ex driver.Execer) error {
+	return consume.TransactLimited(ctx, b.db, b.db.DB, func(ex driver.Execer) error {
 		for _, l := range []*schema.Layout{t.records, t.side} { // the same lock order as marking and unmarking
 			args := schema.Args{}
 			which := b.among(l, "", ids, args)

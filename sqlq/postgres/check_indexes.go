@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/replay"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -146,6 +147,10 @@ func explain(ctx context.Context, c *pgx.Conn, text string, args int) (*plan, er
 		_, _ = tx.Exec(context.WithoutCancel(ctx), "ROLLBACK TO SAVEPOINT settle_explain; DEALLOCATE settle_explain")
 		_ = tx.Rollback(context.WithoutCancel(ctx))
 	}()
+	limit := idleStep(admission.DefaultIdleTimeout)
+	if _, err := tx.Exec(ctx, limit.SQL, limit.Args...); err != nil {
+		return nil, err
+	}
 	params := strings.Repeat(", NULL", args)
 	for _, s := range []string{
 		"SET LOCAL enable_seqscan = off", "SET LOCAL enable_sort = off", "SET LOCAL enable_incremental_sort = off", "SET LOCAL enable_bitmapscan = off",

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -135,7 +136,7 @@ func (s *Scheduler) Forget(ctx context.Context, name string) error {
 		if e.Defined || !e.Overdue {
 			continue
 		}
-		err := r.table.DB.Transact(ctx, r.table.DB.Durable, func(ex driver.Execer) error {
+		err := consume.TransactLimited(ctx, r.table.DB, r.table.DB.Durable, func(ex driver.Execer) error {
 			n, err := r.table.Exec(ctx, ex, statement, schema.Args{"id": e.id, "last": string(e.last)})
 			deleted += n
 			return err

@@ -59,7 +59,7 @@ func (r *runner) commit(ctx context.Context, to Target, changes []change, msgs [
 	if located, ok := to.(interface{ Place() settle.Place }); ok {
 		ctx = consume.Line(r.table.DB).As(ctx, admission.Call{Class: admission.App, Table: tableOf(located.Place().Queue)})
 	}
-	err = r.table.DB.Commit(ctx, func(ex driver.Execer) error {
+	err = consume.CommitLimited(ctx, r.table.DB, func(ex driver.Execer) error {
 		moving, cancel := consume.Line(r.table.DB).Limit(ctx, r.lockTimeout)
 		defer cancel()
 		for _, c := range changes {

@@ -103,7 +103,7 @@ func (r *runner) watchRivals(ctx context.Context, p *entryState, rows map[string
 	}
 	ctx, end := consume.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, 0)
 	defer end()
-	return r.table.DB.Transact(ctx, r.table.DB.DB, func(ex driver.Execer) error {
+	return consume.TransactLimited(ctx, r.table.DB, r.table.DB.DB, func(ex driver.Execer) error {
 		_, err := r.set(ctx, ex, id, row, now) // another replica may have done so
 		return err
 	})

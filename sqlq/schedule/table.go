@@ -88,7 +88,7 @@ func (r *runner) checkAtStart(ctx context.Context) error {
 	if invalid, _ := r.table.Check(ctx); invalid != nil { // the next statement reports other errors
 		return invalid
 	}
-	err = r.table.Explain("checking the table", r.table.DB.Transact(ctx, r.table.DB.DB, func(ex driver.Execer) error {
+	err = r.table.Explain("checking the table", consume.TransactLimited(ctx, r.table.DB, r.table.DB.DB, func(ex driver.Execer) error {
 		_, err := r.set(ctx, ex, "", "", time.Unix(0, 0)) // matches no row
 		return err
 	}))
@@ -104,7 +104,7 @@ func (r *runner) insertRow(ctx context.Context, p *entryState, at time.Time) err
 	ctx, end := consume.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, 0)
 	defer end()
 	q := r.table.DB.Dialect.Quote
-	err := r.table.DB.Transact(ctx, r.table.DB.Durable, func(ex driver.Execer) error {
+	err := consume.TransactLimited(ctx, r.table.DB, r.table.DB.Durable, func(ex driver.Execer) error {
 		n, err := r.table.Exec(ctx, ex, fmt.Sprintf("INSERT INTO %s (%s, %s) VALUES (:id, :at)", r.table.Ref(), q("entry"), q("last_at")), schema.Args{"id": p.id, "at": formatTime(at)})
 		if err == nil && n == 0 {
 			return schema.KeptOut(r.Table) // otherwise the entry would restart on every poll and never publish

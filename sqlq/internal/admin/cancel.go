@@ -85,7 +85,7 @@ func (m *messages) renameRequest(ctx context.Context, from, to string) (there bo
 }
 
 func (m *messages) changeRequest(ctx context.Context, change *schema.Statement, vs *schema.Values) (there bool, err error) {
-	err = m.q.db.Transact(ctx, m.q.db.DB, func(ex driver.Execer) error {
+	err = consume.TransactLimited(ctx, m.q.db, m.q.db.DB, func(ex driver.Execer) error {
 		n, err := change.Exec(consume.StatementContext(ctx, m.q.db), ex, vs)
 		there = n > 0
 		return err
@@ -108,7 +108,7 @@ func (q *Queue) cancelByRequest(ctx context.Context, id string, busy error) erro
 		return errors.Join(busy, err)
 	}
 	request := info.ID + " " + schema.NewID()
-	err = q.db.Transact(ctx, q.db.DB, func(ex driver.Execer) error {
+	err = consume.TransactLimited(ctx, q.db, q.db.DB, func(ex driver.Execer) error {
 		vs := m.about(request)
 		if _, err := m.requests.expire.Exec(consume.StatementContext(ctx, q.db), ex, vs); err != nil {
 			return err

@@ -177,7 +177,7 @@ func (at *deadStore) apply(ctx context.Context, todo []*deadRow) error {
 	if !at.moves {
 		return db.Batch(ctx, db.Durable, func() []driver.Step { return at.steps(todo) })
 	}
-	return db.Commit(ctx, func(ex driver.Execer) error {
+	return consume.CommitLimited(ctx, db, func(ex driver.Execer) error {
 		if err := ex.Batch(consume.StatementContext(ctx, db), at.steps(todo)); err != nil {
 			return err
 		}

@@ -175,7 +175,7 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 		return nil
 	}
 	err = ctxtime.Finish(ctx, func(ctx context.Context) error {
-		return db.Commit(ctx, func(ex driver.Execer) error { return change(ctx, ex) })
+		return consume.CommitLimited(ctx, db, func(ex driver.Execer) error { return change(ctx, ex) })
 	})
 	switch {
 	case err == nil:

@@ -325,7 +325,7 @@ func (q *Queue) alter(ctx context.Context, a *alteration, tell func(s *consume.S
 // index entry which a row-lock claim passed over.
 func (q *Queue) commitAlteration(ctx context.Context, a *alteration) (row any, err error) {
 	for until := time.Now().Add(cancelWait); ; {
-		err = q.db.Commit(ctx, func(ex driver.Execer) (err error) {
+		err = consume.CommitLimited(ctx, q.db, func(ex driver.Execer) (err error) {
 			row, err = q.alterIn(ctx, ex, a)
 			return err
 		})

@@ -29,7 +29,7 @@ func (q *Queue) ReleaseUnique(ctx context.Context, key string) error {
 	if err != nil {
 		return err
 	}
-	return m.failed(fmt.Sprintf("releasing unique key %q", key), q.db.Commit(ctx, func(ex driver.Execer) error { return m.releaseHold(ctx, ex, key) }))
+	return m.failed(fmt.Sprintf("releasing unique key %q", key), consume.CommitLimited(ctx, q.db, func(ex driver.Execer) error { return m.releaseHold(ctx, ex, key) }))
 }
 
 // ReleaseUniqueIn is like [Queue.ReleaseUnique], but runs in the caller's transaction.

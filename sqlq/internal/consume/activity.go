@@ -39,7 +39,7 @@ func (s *core) claimCall() admission.Call {
 	a := &s.activity
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	call := admission.Call{Class: admission.Poll, Table: s.queue.Table.Name}
+	call := s.call(admission.Poll)
 	switch {
 	case a.backlog || time.Since(a.lastRow) < Line(s.queue.DB).Patience(busyAfterRow):
 		call.Class = admission.Claim

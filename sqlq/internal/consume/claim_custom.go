@@ -26,7 +26,7 @@ func (s *core) checkClaimShape(ctx context.Context) error {
 	}
 	var names []string
 	known := false
-	err := q.DB.Transact(ctx, q.DB.DB, func(ex driver.Execer) error {
+	err := TransactLimited(ctx, q.DB, q.DB.DB, func(ex driver.Execer) error {
 		vs := s.values()
 		rows, err := ex.Query(StatementContext(ctx, q.DB), claim.SQL, claim.Args(&vs)...)
 		if err != nil {
@@ -103,7 +103,7 @@ func (s *claims) blocks(ctx context.Context, id any) bool {
 	call, cancel := s.callContext(ctx)
 	defer cancel()
 	errGoes := errors.New("the claim goes without the row")
-	err := s.queue.DB.Transact(call, s.queue.DB.DB, func(ex driver.Execer) error {
+	err := TransactLimited(call, s.queue.DB, s.queue.DB.DB, func(ex driver.Execer) error {
 		vs := s.values()
 		vs.ID = id
 		vs.Limit = 1

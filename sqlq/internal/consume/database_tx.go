@@ -23,6 +23,16 @@ func (db *Database) Transact(ctx context.Context, on driver.DB, work func(driver
 	return driver.InTx(ctx, on, shared.Gate, work)
 }
 
+// TransactLimited is [Database.Transact] for a transaction of settle's own, which the server ends if the
+// process is lost. The methods have no such limit, because applications and migrations use them.
+func TransactLimited(ctx context.Context, db *Database, on driver.DB, work func(driver.Execer) error) error {
+	shared, err := db.Shared(ctx)
+	if err != nil {
+		return err
+	}
+	return driver.InLimitedTx(ctx, on, shared.Gate, Line(db).IdleTimeout(ctx), work)
+}
+
 // Batch runs steps in a new transaction, in as few round trips as possible. It calls steps again
 // for each retry.
 func (db *Database) Batch(ctx context.Context, on driver.DB, steps func() []driver.Step) error {
@@ -38,6 +48,13 @@ func (db *Database) Batch(ctx context.Context, on driver.DB, steps func() []driv
 func (db *Database) Commit(ctx context.Context, work func(driver.Execer) error) error {
 	return db.awaitConnection(ctx, func() error {
 		return RetryTx(ctx, db, func() error { return db.Transact(ctx, db.Durable, work) })
+	})
+}
+
+// CommitLimited is like [Database.Commit], but uses [TransactLimited].
+func CommitLimited(ctx context.Context, db *Database, work func(driver.Execer) error) error {
+	return db.awaitConnection(ctx, func() error {
+		return RetryTx(ctx, db, func() error { return TransactLimited(ctx, db, db.Durable, work) })
 	})
 }
 

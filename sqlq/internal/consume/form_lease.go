@@ -199,7 +199,7 @@ func (l *lease) writeClaim(ctx context.Context, conn driver.Conn, steps []driver
 	if s.stmts.Guard != nil && s.stmts.Unguard != nil {
 		steps[0].Rows = func(r driver.Rows) error { return driver.ScanOne(r, &guarded) }
 	}
-	tx, err := conn.Begin(ctx, steps...)
+	tx, err := driver.BeginLimited(ctx, conn, Line(s.queue.DB).IdleTimeout(ctx), steps...)
 	if err != nil {
 		return err
 	}

@@ -66,14 +66,29 @@ func (s *core) shareOf(rows ...*row) (share leaseShare) {
 	return share
 }
 
+// minIdleTimeout is the shortest idle timeout that a lease imposes. A busy process can stall for a second.
+const minIdleTimeout = 2 * time.Second
+
+// call describes a call of the session. If the process is lost during the call's transaction, its locks can
+// block the renewals of other processes. The server must therefore end it well within a lease.
+func (s *core) call(class admission.Class) admission.Call {
+	call := admission.Call{Class: class, Table: s.queue.Table.Name}
+	if s.span > 0 {
+		call.IdleTimeout = min(max(s.span/3, minIdleTimeout), admission.DefaultIdleTimeout)
+	}
+	return call
+}
+
 // asLease marks the statements that belong to a settlement or a renewal.
 func (s *core) asLease(ctx context.Context) context.Context {
-	return Line(s.queue.DB).As(ctx, admission.Call{Class: admission.Lease, Table: s.queue.Table.Name})
+	return Line(s.queue.DB).As(ctx, s.call(admission.Lease))
 }
 
 // admitWrite waits for the slot of a write of leased rows.
 func (s *core) admitWrite(ctx context.Context, lockTimeout time.Duration) (_ context.Context, leave func()) {
-	return Line(s.queue.DB).Enter(ctx, admission.Call{Class: admission.Lease, Table: s.queue.Table.Name, LockTimeout: lockTimeout}, 0)
+	call := s.call(admission.Lease)
+	call.LockTimeout = lockTimeout
+	return Line(s.queue.DB).Enter(ctx, call, 0)
 }
 
 // lockTimeout returns how long such a write waits for a lock. claimTook is the duration of the rows' claim, or 0.

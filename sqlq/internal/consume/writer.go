@@ -23,7 +23,7 @@ type runner interface {
 type pooled struct{ db *Database }
 
 func (p pooled) run(ctx context.Context, work func(driver.Execer) error) error {
-	return RetryTx(ctx, p.db, func() error { return driver.InTx(ctx, p.db.DB, nil, work) })
+	return RetryTx(ctx, p.db, func() error { return driver.InLimitedTx(ctx, p.db.DB, nil, Line(p.db).IdleTimeout(ctx), work) })
 }
 
 func (p pooled) batch(ctx context.Context, steps func() []driver.Step) error {

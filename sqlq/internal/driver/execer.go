@@ -136,7 +136,12 @@ func CommitOr(ctx context.Context, tx Tx, last []Step, back string) (open bool, 
 }
 
 // InTx runs work in a new transaction. It holds the gate if there is one.
-func InTx(ctx context.Context, db DB, gate *Gate, work func(Execer) error) (err error) {
+func InTx(ctx context.Context, db DB, gate *Gate, work func(Execer) error) error {
+	return withConn(ctx, db, gate, func(conn Conn) error { return OnConn(ctx, conn, work) })
+}
+
+// withConn runs work with a connection of db, and with the gate if there is one.
+func withConn(ctx context.Context, db DB, gate *Gate, work func(Conn) error) (err error) {
 	if err := LockGate(ctx, gate); err != nil {
 		return fmt.Errorf("%w; if your own transaction is the writer, use In(tx) or another method that takes the transaction", err)
 	}
@@ -147,7 +152,7 @@ func InTx(ctx context.Context, db DB, gate *Gate, work func(Execer) error) (err 
 	}
 	defer func() { err = errors.Join(err, conn.Close()) }() // also if work panics
 	defer Connected(ctx, conn.Cancel)()
-	return OnConn(ctx, conn, work)
+	return work(conn)
 }
 
 // OnConn runs work in a transaction on conn.
@@ -156,13 +161,18 @@ func OnConn(ctx context.Context, conn Conn, work func(Execer) error) error {
 	if err != nil {
 		return err
 	}
+	return commitAfter(ctx, tx, work)
+}
+
+// commitAfter runs work in tx and commits. It rolls back if work fails.
+func commitAfter(ctx context.Context, tx Tx, work func(Execer) error) error {
 	done := false
 	defer func() {
 		if !done { // work panicked: the connection must not stay in a transaction
 			_ = tx.Rollback(context.WithoutCancel(ctx))
 		}
 	}()
-	err = work(tx)
+	err := work(tx)
 	done = true
 	if err != nil {
 		return errors.Join(err, tx.Rollback(context.WithoutCancel(ctx)))

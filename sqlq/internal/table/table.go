@@ -98,7 +98,7 @@ func (t *Table) CheckColumns(found []schema.Column) error {
 // Create runs the statements from ddl if the table is missing. It only checks an existing table,
 // which needs no CREATE privilege.
 func (t *Table) Create(ctx context.Context, ddl func(driver.Execer) ([]string, error)) error {
-	return t.Explain("creating the table", t.DB.Commit(ctx, func(ex driver.Execer) error {
+	return t.Explain("creating the table", consume.CommitLimited(ctx, t.DB, func(ex driver.Execer) error {
 		found, err := t.DB.Dialect.Found(ctx, ex, t.Schema, t.Name)
 		if err != nil {
 			return err
