@@ -19,8 +19,8 @@ const (
 // A claim that ends before the handler starts leaves no Attempt. That covers a job that has expired, waits
 // for a shared limit or has no attempts left, and a waiting row that a shutdown releases.
 type Attempt struct {
-	// Number is the Delivery.Attempt of the run. It repeats after a snooze or a release, and starts
-	// again at 1 after a redrive.
+	// Number is the Delivery.Attempt of the run. It repeats after a snooze or a release, and when a
+	// schedule's RunOnStart runs a retry early. It starts again at 1 after a redrive.
 	Number int
 	// Start is when the handler started. For an attempt without an end, it is the time of the claim.
 	Start time.Time

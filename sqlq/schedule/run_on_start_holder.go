@@ -6,11 +6,14 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/admin"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file deals with the job that holds the key that the scheduler gives a run at start. If that job
-// waits for a retry, it becomes due, because the process that starts may have the fix. It keeps its
-// attempts and crashes.
+// waits for a retry, it becomes due, because the process that starts may have the fix. That run repeats the
+// attempt that has failed, so it is never the job's last, whichever limit its consumer has.
 
 // holderState is what has become of the job that holds a key.
 type holderState int
@@ -35,7 +38,7 @@ func (r *runner) retryHolder(ctx context.Context, p *entryState, m settle.Messag
 	case err == nil && !waitsForRetry(&holder):
 		return holderLeft
 	case err == nil:
-		err = queue.Reschedule(ctx, holder.ID, 0)
+		err = r.adminOf(queue).RepeatAttempt(ctx, holder.ID, holder.Attempts)
 	}
 	switch {
 	case err == nil:
@@ -47,6 +50,13 @@ func (r *runner) retryHolder(ctx context.Context, p *entryState, m settle.Messag
 			"hint", "a waiting retry keeps its delay; to run it at start, the scheduler needs SELECT and UPDATE on the queue table")
 	}
 	return holderLeft
+}
+
+// adminOf returns the administration of a queue in the scheduler's database.
+func (r *runner) adminOf(queue sqlq.Queue) *admin.Queue {
+	db := r.table.DB
+	table := consume.BindTable(db, queue.Table())
+	return admin.NewQueue(db, table, queue.Name(), schema.KeyOf(&table, db.Dialect), nil, nil)
 }
 
 // queueOf returns the queue table that receives m.

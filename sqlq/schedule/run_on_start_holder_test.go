@@ -68,7 +68,51 @@ func TestRunOnStart_MakesAWaitingRetryDue(t *testing.T) {
 			d.restart(c.after, entry)
 			after := onlyJob(t, queue)
 			assert.Equal(t, c.want, after.State, name)
-			assert.Equal(t, before.Attempts, after.Attempts, "%s: restarts must not extend the attempt limit", name)
+			if c.want == sqlq.StateReady {
+				handleOnce(t, queue, failing)
+			}
+			assert.Equal(t, before.Attempts, onlyJob(t, queue).Attempts, "%s: a start neither uses an attempt nor adds one", name)
+		}
+	})
+}
+
+func TestRunOnStart_RepeatsTheFailedAttemptInEachKindOfTable(t *testing.T) {
+	t.Parallel()
+	eachDatabase(t, func(t *testing.T, open func() DB) {
+		d := deploy(t, open())
+		custom := sqlq.Standard("custom", "main")
+		custom.Attempt = "try"
+		custom.Cause = ""
+		fifo := sqlq.Standard("fifo", "main")
+		fifo.FIFO = true
+		tables := []sqlq.Table{custom, fifo}
+		if _, ok := d.db.Database().Dialect.(engine.Server); ok {
+			tables = append(tables, sqltest.In(sqlq.Standard("locked", "main"), sqlq.RowLock{}), sqltest.In(sqlq.Standard("advisory", "main"), sqlq.AdvisoryLock{}))
+		}
+		for _, table := range tables {
+			queue := sqltest.Create(t, d.db.Database(), table)
+			options := settle.Options{Workers: 1, MaxAttempts: 3, DeadLetter: "main.dead", Backoff: settle.Backoff{Base: time.Hour, Min: time.Hour, Max: time.Hour}}
+			if table.FIFO { // its retry waits in place, which must not look like a crash
+				options.MaxCrashes = 1
+			}
+			type run struct{ attempt, crashes int }
+			var runs []run
+			fail := func(_ context.Context, d *settle.Delivery) settle.Outcome {
+				runs = append(runs, run{d.Attempt, d.Crashes})
+				return settle.Retry(assert.AnError)
+			}
+			entry := Entry{Name: table.Name, To: queue, Message: stamped}
+			d.restart(0, entry)
+			handleUntilDelayed(t, queue, fail, options)
+			require.NoError(t, queue.Reschedule(t.Context(), onlyJob(t, queue).ID, 0))
+			handleUntilDelayed(t, queue, fail, options)
+			for range 2 {
+				assert.Contains(t, d.restart(2*time.Minute, entry), "waiting retry made due", table.Name)
+				d.restart(2*time.Minute, entry) // the job is due already
+				require.Equal(t, 1, onlyJob(t, queue).Attempts, table.Name)
+				handleUntilDelayed(t, queue, fail, options)
+			}
+			assert.Equal(t, []run{{1, 0}, {2, 0}, {2, 0}, {2, 0}}, runs, table.Name)
 		}
 	})
 }
@@ -85,12 +129,14 @@ func TestRunOnStart_MakesARetryDueInTheQueueOfTheMessage(t *testing.T) {
 
 func TestRunOnStart_WarnsIfItMayNotMakeARetryDue(t *testing.T) {
 	t.Parallel()
-	d, limited := deployWithRole(t, "SELECT, INSERT")
-	entry := Entry{Name: "warm", To: limited.jobs, Message: stamped}
-	limited.restart(0, entry)
-	handleOnce(t, d.jobs, failing)
-	assert.Contains(t, limited.restart(time.Hour, entry), "needs SELECT and UPDATE")
-	assert.Equal(t, sqlq.StateDelayed, onlyJob(t, d.jobs).State)
+	for _, privileges := range []string{"SELECT, INSERT", "SELECT, INSERT, UPDATE (retry_after, locked_until)"} {
+		d, limited := deployWithRole(t, privileges)
+		entry := Entry{Name: "warm", To: limited.jobs, Message: stamped}
+		limited.restart(0, entry)
+		handleOnce(t, d.jobs, failing)
+		assert.Contains(t, limited.restart(time.Hour, entry), "needs SELECT and UPDATE", privileges)
+		assert.Equal(t, sqlq.StateDelayed, onlyJob(t, d.jobs).State, privileges)
+	}
 }
 
 // deployWithRole returns a deployment on PostgreSQL, and the same one for a role that has the given privileges
@@ -111,9 +157,13 @@ func deployWithRole(t *testing.T, privileges string) (owner, limited *deployment
 // handleOnce runs the queue's only job once, and waits until its outcome is stored.
 func handleOnce(t *testing.T, q *engine.Queue, outcome settle.Outcome) {
 	t.Helper()
-	stop := sqltest.Serve(t, func(rt *settle.Runtime) {
-		rt.Handle(q, func(context.Context, *settle.Delivery) settle.Outcome { return outcome }, settle.Options{Workers: 1})
-	})
+	handleUntilDelayed(t, q, func(context.Context, *settle.Delivery) settle.Outcome { return outcome }, settle.Options{Workers: 1})
+}
+
+// handleUntilDelayed consumes a queue until its only job is delayed.
+func handleUntilDelayed(t *testing.T, q *engine.Queue, handler settle.Handler, o settle.Options) {
+	t.Helper()
+	stop := sqltest.Serve(t, func(rt *settle.Runtime) { rt.Handle(q, handler, o) })
 	require.Eventually(t, func() bool {
 		delayed, _, err := q.List(t.Context(), sqlq.Selection{State: sqlq.StateDelayed})
 		return assert.NoError(t, err) && len(delayed) == 1
