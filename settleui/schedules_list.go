@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/settlemq/settle/sqlq"
 )
 
 // This file filters, sorts and pages the list of schedules.
@@ -65,13 +67,29 @@ var scheduleStates = []string{"", scheduleOverdue, runFailed, runSkipped, runUnf
 type listedSchedule struct {
 	scheduleRow
 	Queue, QueueAddress string
-	Runs                []scheduleRun // newest first; only the first, unless the entry is on the page
+	Runs                []scheduleRun // newest first; only the decidingRuns, unless the entry is on the page
 }
 
-// is reports whether the entry belongs to one of scheduleStates.
+// Failure returns the outcome of the job that makes the entry count as failed, or "".
+func (s *listedSchedule) Failure() string {
+	n := decidingRuns(s.history.Runs)
+	if n == 0 {
+		return ""
+	}
+	failure := s.Runs[n-1].failure
+	if n > 1 && failure != string(sqlq.JobRetrying) { // another job may have taken the key since, and succeeded
+		return ""
+	}
+	return failure
+}
+
+// is reports whether the entry belongs to one of scheduleStates. A skipped entry may also have failed.
 func (s *listedSchedule) is(state string) bool {
-	if state == scheduleOverdue {
+	switch state {
+	case scheduleOverdue:
 		return s.Overdue || s.Unstarted
+	case runFailed:
+		return s.Failure() != ""
 	}
 	return state == "" || len(s.Runs) > 0 && s.Runs[0].Class == state
 }
@@ -155,7 +173,7 @@ func (h *handler) showSchedules(w http.ResponseWriter, r *http.Request, at addre
 
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
-	view.Errs = append(view.Errs, queues.addRuns(ctx, listed, 1)...)
+	view.Errs = append(view.Errs, queues.addRuns(ctx, listed, decidingRuns)...)
 	view.countStates(listed)
 	listed = slices.DeleteFunc(listed, func(s *listedSchedule) bool { return !s.is(view.At.State) })
 	slices.SortStableFunc(listed, func(a, b *listedSchedule) int {

@@ -3,8 +3,8 @@ package settleui
 import (
 	"cmp"
 	"context"
-	"math"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -24,8 +24,6 @@ const (
 	runUnfinished = "unfinished"
 )
 
-const allRuns = math.MaxInt
-
 // scheduleRun is one run of an entry.
 type scheduleRun struct {
 	At      time.Time
@@ -34,8 +32,9 @@ type scheduleRun struct {
 	Class   string
 	Address string // of the job's page, or empty
 
-	job  sqlq.Job // zero if it was not found
-	home string   // the group of the queue whose pages show the job
+	job     sqlq.Job // zero if it was not found; of a skipped run, the job that held the key
+	home    string   // the group of the queue whose pages show the job
+	failure string   // the job's outcome, if its class is runFailed
 }
 
 var triggerTexts = map[schedule.Trigger]string{schedule.TriggerStart: "at start", schedule.TriggerManual: "manual"}
@@ -126,9 +125,19 @@ func (x *scheduleQueues) lookupKey(jobs sqlq.Browser) groupKey {
 	return keyOfGroup(jobs, deadLetter)
 }
 
-// addRuns extends the Runs of each entry to its latest n runs.
-func (x *scheduleQueues) addRuns(ctx context.Context, entries []*listedSchedule, n int) (errs []error) {
-	missing := func(s *listedSchedule) []schedule.Run { return s.history.Runs[len(s.Runs):min(n, len(s.history.Runs))] }
+// allRuns counts all of an entry's runs.
+func allRuns(runs []schedule.Run) int { return len(runs) }
+
+// decidingRuns counts the runs that decide an entry's state. That is the latest, unless it was skipped without
+// naming a job. The count then extends to the latest run that is not like that.
+func decidingRuns(runs []schedule.Run) int {
+	i := slices.IndexFunc(runs, func(run schedule.Run) bool { return !run.Skipped || run.JobID != "" })
+	return min(max(i, 0)+1, len(runs))
+}
+
+// addRuns extends the Runs of each entry to as many of its latest runs as count returns.
+func (x *scheduleQueues) addRuns(ctx context.Context, entries []*listedSchedule, count func([]schedule.Run) int) (errs []error) {
+	missing := func(s *listedSchedule) []schedule.Run { return s.history.Runs[len(s.Runs):count(s.history.Runs)] }
 	lookups := make(map[groupKey]*runLookup)
 	lookupOf := make(map[*listedSchedule]*runLookup)
 	for _, s := range entries {
@@ -172,9 +181,6 @@ func (x *scheduleQueues) describe(jobs sqlq.Browser, run schedule.Run, found map
 		r.home = x.homeOf(jobs, &r.job)
 	}
 	switch {
-	case run.Skipped:
-		r.Outcome = "skipped"
-		r.Class = runSkipped
 	case found == nil || run.JobID == "":
 		r.Outcome = "unknown"
 	case !exists:
@@ -185,6 +191,13 @@ func (x *scheduleQueues) describe(jobs sqlq.Browser, run schedule.Run, found map
 	default:
 		r.Outcome, r.Class = runOutcome(&r.job)
 	}
+	if r.Class == runFailed {
+		r.failure = r.Outcome
+	}
+	if run.Skipped {
+		r.Outcome = "skipped"
+		r.Class = runSkipped
+	}
 	return r
 }
 
@@ -193,6 +206,8 @@ func runOutcome(j *sqlq.Job) (outcome, class string) {
 	switch {
 	case j.Status == sqlq.JobDead, j.Status == sqlq.JobRetrying:
 		return string(j.Status), runFailed
+	case j.Status != sqlq.JobCompleted && (j.Attempts > 1 || j.Cause != ""): // its retry is due or running
+		return string(sqlq.JobRetrying), runFailed
 	case j.Status != sqlq.JobCompleted:
 		return string(j.Status), runUnfinished
 	}

@@ -143,6 +143,35 @@ func TestSchedules_ShowASkippedRunWithTheJobThatHasItsKey(t *testing.T) {
 	})
 }
 
+func TestSchedules_FollowTheHolderOfASkippedRun(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) {
+		ctx := t.Context()
+		held := settle.Message{Type: "retrying", Unique: settle.Unique{Key: "all"}}
+		require.NoError(t, d.emails.Publish(ctx, held)) // not by the schedule
+		s, own := d.runSchedules(d.emails, "emails.dead",
+			schedule.Entry{Name: "sync", When: schedule.Every(8 * time.Second), To: d.emails, Message: func(time.Time) settle.Message { return held }},
+			schedule.Entry{Name: "ended", When: schedule.Every(4 * time.Second), To: d.emails, Message: func(time.Time) settle.Message {
+				return settle.Message{Type: "dead", Unique: settle.Unique{Key: "timed", For: time.Hour}}
+			}},
+		)
+		for _, v := range []*visitor{own, d.standalone(settleui.Options{Schedulers: []*schedule.Scheduler{{DB: s.DB}}})} {
+			page := v.open(schedulesView)
+			assert.Equal(t, []string{"sync", "ended"}, page.scheduleNames(), "problems come first")
+			assert.Equal(t, []string{"sync"}, page.follow("Failed").scheduleNames(), "a timed key names no holder")
+			assert.Contains(t, page.scheduleRow("sync").text(), "skipped 2 s ago earlier job: retrying")
+		}
+
+		update := func(assignments string) view {
+			_, err := d.SQL().Exec("UPDATE jobs SET " + assignments + " WHERE id = 1")
+			require.NoError(t, err)
+			return own.open(schedulesView + "&state=failed")
+		}
+		assert.Contains(t, update("retry_after = created_at").text(), "earlier job: retrying", "the retry waits for a worker")
+		assert.Contains(t, update("queue = 'emails.dead'").text(), "earlier job: dead")
+		assert.Empty(t, update("queue = 'emails', processed_at = created_at").scheduleNames())
+	})
+}
+
 func TestSchedules_ShowWhatIsKnownOfOtherTargets(t *testing.T) {
 	inBubble(t, func(t *testing.T, d *database) {
 		box := outbox.New(d.DB, outbox.Standard("events"), outbox.Options{Logger: d.log.logger()})

@@ -18,7 +18,8 @@ type History struct {
 	// Jobs is the queue in whose table the runs are. It is nil if the target is no queue table, or if that
 	// table is unknown.
 	Jobs sqlq.Browser
-	// Runs has up to five runs, newest first. It is empty unless the target is a queue table.
+	// Runs has up to five runs, newest first. It is empty unless the target is a queue table. Skipped
+	// runs without a JobID never displace the latest other run, so runs may be missing before the fifth.
 	Runs []Run
 }
 
@@ -32,6 +33,7 @@ type Run struct {
 	// if the id is unknown, or too long to record.
 	JobID string
 	// Skipped reports that the message's unique key was taken. JobID is then the job that held the key.
+	// It is empty if the key is held for a time, as with job.UniqueFor and job.UniquePer.
 	Skipped bool
 }
 

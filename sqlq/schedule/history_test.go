@@ -144,6 +144,24 @@ func TestHistory_MarksSkippedRuns(t *testing.T) {
 	})
 }
 
+func TestHistory_KeepsTheLatestJobBehindSkipsThatNameNone(t *testing.T) {
+	t.Parallel()
+	eachDatabase(t, func(t *testing.T, open func() DB) {
+		d := deploy(t, open())
+		message := job.Define[int]("a").Periodic(nil, job.UniqueFor("all", 24*time.Hour))
+		s := &Scheduler{DB: d.db, Entries: []Entry{{Name: "a", When: hourly, To: d.jobs, Message: message, Missed: MissedAll}}}
+		r := prepare(t, s, &d.now)
+		d.pollAll(0, r)
+		d.pollAll(7*time.Hour, r) // one publish with six skips
+		for range maxRuns {
+			d.pollAll(time.Hour, r)
+		}
+		history := d.stored("a")
+		assert.Equal(t, []string{"", "", "", "", onlyJob(t, d.jobs).ID}, jobIDs(history))
+		assert.Equal(t, Run{At: d.now, Trigger: TriggerDue, Skipped: true}, history.Runs[0])
+	})
+}
+
 func TestHistory_FitsLongJobIDs(t *testing.T) {
 	t.Parallel()
 	uuid := Run{At: noon, Trigger: TriggerManual, JobID: "0191b2c4-7d3e-7a10-9c55-3f2a8e6d4b01"}

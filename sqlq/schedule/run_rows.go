@@ -64,8 +64,18 @@ func readRunRow(rows map[string]stamp, name string) (merged runRow) {
 		}
 	}
 	slices.SortStableFunc(merged.runs, func(a, b Run) int { return b.At.Compare(a.At) })
-	merged.runs = merged.runs[:min(len(merged.runs), maxRuns)]
+	merged.runs = recent(merged.runs)
 	return merged
+}
+
+// recent returns the first maxRuns of runs, which are newest first. If all of them were skipped without naming
+// a job, the last yields to the newest run that is not like that, because its job may still be retrying.
+func recent(runs []Run) []Run {
+	i := slices.IndexFunc(runs, func(run Run) bool { return !run.Skipped || run.JobID != "" })
+	if i >= maxRuns {
+		return append(slices.Clone(runs[:maxRuns-1]), runs[i])
+	}
+	return runs[:min(len(runs), maxRuns)]
 }
 
 // newestFirst returns the ids that begin with prefix, by descending time. Invalid times are last.
@@ -102,7 +112,7 @@ func parseRun(text string) (Run, bool) {
 // runRowID returns the id of a run row with the first runs that fit.
 func runRowID(name, table string, runs []Run) string {
 	id := runRows(name) + table
-	for i, run := range runs[:min(len(runs), maxRuns)] {
+	for i, run := range recent(runs) {
 		if i == 0 && len(id+" "+formatRun(run)) > maxName { // an older run must not appear to be the latest
 			run.JobID = ""
 		}

@@ -52,19 +52,25 @@ func (q *Queue) readStates(ctx context.Context, ids []string, deadLetter string,
 	if l.Has(schema.RoleFinalState) {
 		final = "t." + l.Q(schema.RoleFinalState)
 	}
-	text := fmt.Sprintf("SELECT %s, %s, %s, %s, %s FROM %s AS t WHERE %s",
-		l.Out(schema.RoleID, "t"), group, stateExpression(l, false), attempt, final, l.Ref(), l.Among("t"))
+	cause := "NULL"
+	if l.Has(schema.RoleCause) {
+		cause = l.Out(schema.RoleCause, "t")
+	}
+	text := fmt.Sprintf("SELECT %s, %s, %s, %s, %s, %s FROM %s AS t WHERE %s",
+		l.Out(schema.RoleID, "t"), group, stateExpression(l, false), attempt, final, cause, l.Ref(), l.Among("t"))
 	scan := func(rows driver.Rows) error {
 		var id any
-		var group, final sql.NullString
+		var group, final, cause sql.NullString
 		var state sqlq.State
 		var attempt sql.NullInt64
-		if err := rows.Scan(&id, &group, &state, &attempt, &final); err != nil {
+		if err := rows.Scan(&id, &group, &state, &attempt, &final, &cause); err != nil {
 			return err
 		}
 		job := sqlq.Job{Status: j.status(state, attempt.Int64)}
 		job.ID = schema.IDText(id)
 		job.Group = group.String
+		job.Attempts = int(max(0, attempt.Int64-1))
+		job.Cause = schema.Unmarked(cause.String)
 		job.Final = sqlq.FinalState(final.String)
 		if job.Status != "" {
 			found[job.ID] = job
