@@ -65,7 +65,7 @@ func (h *handler) showBatch(w http.ResponseWriter, r *http.Request, bs *batch.Ba
 		name := string(state)
 		view.States = append(view.States, batchLink{title(cmp.Or(name, "summary")), to(address{ID: st.ID, State: name}), name == at.State})
 	}
-	queues, _ := h.queues(ctx) // a member of a queue that is not shown gets no link
+	queues, _, _ := h.queues(ctx) // a member of a queue that is not shown gets no link
 	if view.Stall, err = b.Stalled(ctx); err != nil {
 		return err
 	}

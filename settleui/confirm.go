@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 
@@ -24,6 +26,7 @@ const (
 type confirmation struct {
 	frame
 	table
+	omissions
 	Action      *action
 	Label, Back string
 	Form        string
@@ -40,8 +43,9 @@ type confirmation struct {
 	before string   // excludes later arrivals; empty if the backend has no such bound
 
 	// These fields are set only for all queues of a table.
-	queues int       // how many have selected jobs
-	failed time.Time // when the newest of the selected dead letters failed, or zero
+	Queues []figure       // the queues that have selected jobs, with their counts
+	shares map[string]int // the same, by name
+	failed time.Time      // when the newest of the selected dead letters failed, or zero
 }
 
 // ask redirects a submitted selection to its confirmation, which can then be reloaded safely.
@@ -135,8 +139,11 @@ func (c *confirmation) finish(ctx context.Context, q queue, at address) {
 			c.Note = ""
 		}
 	}
-	if c.queues > 0 {
-		objects += " in " + many(c.queues, "queue")
+	if len(c.shares) > 0 {
+		objects += " in " + many(len(c.shares), "queue")
+	}
+	for _, name := range slices.Sorted(maps.Keys(c.shares)) {
+		c.Queues = append(c.Queues, figure{cut(name, excerptSize), number(c.shares[name])})
 	}
 	for _, id := range c.ids {
 		c.Hidden = append(c.Hidden, figure{"pick", id})

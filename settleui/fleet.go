@@ -118,7 +118,7 @@ func (f *fleet) only(name string) {
 
 // showWorkers lists all processes, or those of one queue.
 func (h *handler) showWorkers(w http.ResponseWriter, r *http.Request, at address) {
-	counted, _ := h.summaries(r.Context(), at.Queue, summarizeDepth) // the overview reports unreadable tables
+	counted, _, _ := h.summaries(r.Context(), at.Queue, summarizeDepth) // the overview reports unreadable tables
 	f, err := h.readFleet(r.Context(), counted, findings{})
 	if err != nil {
 		h.fail(w, r, err)

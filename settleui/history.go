@@ -31,7 +31,7 @@ func (h *handler) showHistory(w http.ResponseWriter, r *http.Request, at address
 		h.fail(w, r, inputError{fmt.Errorf("unknown span %q: use one of %v", cut(at.Span, excerptSize), spans)})
 		return
 	}
-	counted, _ := h.summaries(r.Context(), at.Queue, summarizeDepth) // the overview reports unreadable tables
+	counted, _, _ := h.summaries(r.Context(), at.Queue, summarizeDepth) // the overview reports unreadable tables
 	var err error
 	view.fleet, err = h.readFleet(r.Context(), counted, findings{})
 	if at.Queue == "" && len(view.Queues) > 0 {

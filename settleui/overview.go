@@ -36,6 +36,7 @@ type overview struct {
 	frame
 	fleet
 	queueList
+	omissions
 	At          address
 	States      []string
 	Orders      []string
@@ -83,7 +84,8 @@ func (h *handler) showOverview(w http.ResponseWriter, r *http.Request, at addres
 		asking.Go(func() { shared, sharedErr = h.sharedQueues(ctx) })
 	}
 	asking.Go(func() { found = h.checkBackground(ctx) })
-	all, errs := h.summaries(ctx, "", summarizeBacklog)
+	all, omitted, errs := h.summaries(ctx, "", summarizeBacklog)
+	view.omissions = omitted
 	backlogs := h.checkBacklogs(r.Context(), all)
 	asking.Wait()
 	found.add(backlogs)
@@ -168,17 +170,17 @@ func (v overview) FormOf(s summary) string {
 
 // summaries reads the queues concurrently, and accepts cached counts. If label is not empty, it reads
 // only that queue.
-func (h *handler) summaries(ctx context.Context, label string, read func(context.Context, queue) summary) ([]summary, []error) {
+func (h *handler) summaries(ctx context.Context, label string, read func(context.Context, queue) summary) ([]summary, omissions, []error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*listTimeout)
 	defer cancel()
-	queues, errs := h.queues(ctx)
+	queues, omitted, errs := h.queues(ctx)
 	queues = slices.DeleteFunc(queues, func(q queue) bool { return label != "" && q.Label != label })
 	all := make([]summary, len(queues))
 	for i, q := range queues {
 		all[i].queue = q
 	}
 	readEach(ctx, all, func(ctx context.Context, s *summary) { *s = read(ctx, s.queue) })
-	return all, errs
+	return all, omitted, errs
 }
 
 // readEach calls read for the rows concurrently, and notes the age of the cached counts that it used.

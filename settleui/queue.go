@@ -1,6 +1,7 @@
 package settleui
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/outbox"
 )
@@ -101,13 +103,14 @@ func numbered(key string, n int) string {
 
 // queues returns the subscribed queues, followed by the other queues of Options.Tables and
 // Options.Sources. It returns an error for each of those that it cannot read.
-func (h *handler) queues(ctx context.Context) (all []queue, errs []error) {
+func (h *handler) queues(ctx context.Context) (all []queue, omitted omissions, errs []error) {
 	return h.queuesOf(ctx, func(table sqlq.Browser) ([]sqlq.TableQueue, error) { return table.Queues(ctx) })
 }
 
 // queuesOf is like queues, but calls list for the queues of each of Options.Tables.
-func (h *handler) queuesOf(ctx context.Context, list func(sqlq.Browser) ([]sqlq.TableQueue, error)) (all []queue, errs []error) {
+func (h *handler) queuesOf(ctx context.Context, list func(sqlq.Browser) ([]sqlq.TableQueue, error)) (all []queue, omitted omissions, errs []error) {
 	all = h.subscribed()
+	d := h.directory(all)
 	add := func(q queue) {
 		if !slices.ContainsFunc(all, func(known queue) bool { return known.covers(q) }) {
 			all = append(all, q)
@@ -115,11 +118,15 @@ func (h *handler) queuesOf(ctx context.Context, list func(sqlq.Browser) ([]sqlq.
 	}
 	for _, table := range h.options.Tables {
 		found, err := list(table)
-		if err != nil {
+		groups, failed := d.Classify(ctx, table, found)
+		if err := cmp.Or(err, failed); err != nil {
 			errs = append(errs, err)
 		}
-		for _, one := range found {
-			add(tableQueue(table.WithQueue(one.Name), one.DeadLetter))
+		shown, skipped := triage.Shown(groups)
+		omitted.skip(table, skipped)
+		for _, g := range shown {
+			omitted.Unsure = omitted.Unsure || g.Kind == tablejobs.KindUnknown && g.DeadLetter == ""
+			add(groupQueue(table, g))
 		}
 	}
 	sources, err := h.sources(ctx)
@@ -129,7 +136,7 @@ func (h *handler) queuesOf(ctx context.Context, list func(sqlq.Browser) ([]sqlq.
 	for _, q := range sources {
 		add(q)
 	}
-	return all, errs
+	return all, omitted, errs
 }
 
 // sources returns the queues of Options.Sources.
@@ -166,6 +173,11 @@ func tableQueue(jobs sqlq.Browser, deadLetter string) queue {
 		q.deadLetter = group + ".dead"
 	}
 	return q
+}
+
+// groupQueue is like tableQueue for a group that has been classified.
+func groupQueue(table sqlq.Browser, g triage.Group) queue {
+	return tableQueue(g.Open(table), g.DeadLetter)
 }
 
 // tableQueues returns, for each of Options.Tables, the queue of the group that key names. The queues
@@ -244,10 +256,10 @@ func (h *handler) find(ctx context.Context, key string) (queue, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
-	found, err := jobs.Queues(ctx)
-	for _, one := range found {
-		if one.Name == jobs.Table().GroupValue {
-			return tableQueue(jobs, one.DeadLetter), nil
+	groups, err := h.directory(h.subscribed()).List(ctx, jobs)
+	for _, g := range groups {
+		if g.Name == jobs.Table().GroupValue {
+			return groupQueue(jobs, g), nil
 		}
 	}
 	return tableQueue(jobs, ""), err

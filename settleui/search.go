@@ -21,6 +21,7 @@ const (
 
 type searchPage struct {
 	frame
+	omissions
 	At         address
 	States     []sqlq.JobState
 	Searched   bool
@@ -69,12 +70,12 @@ func (h *handler) search(ctx context.Context, view *searchPage, states []sqlq.Jo
 	var queues []queue
 	byID := view.At.ID != "" && view.At.Queue == ""
 	if byID { // a slow look-up must leave the lists their time
-		queues, view.Errs = h.queuesWithID(ctx, view.At.ID)
+		queues, view.omissions, view.Errs = h.queuesWithID(ctx, view.At.ID)
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*listTimeout)
 	defer cancel()
 	if !byID {
-		queues, view.Errs = h.queues(ctx)
+		queues, view.omissions, view.Errs = h.queues(ctx)
 	}
 	if name := view.At.Queue; name != "" {
 		queues = slices.DeleteFunc(queues, func(q queue) bool { return q.Label != name })

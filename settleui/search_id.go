@@ -67,11 +67,11 @@ func (r idResult) has(q queue) bool {
 
 // queuesWithID is like [handler.queues], without the queues that are known to lack a job. Those that are
 // known to have it come first.
-func (h *handler) queuesWithID(ctx context.Context, id string) (all []queue, errs []error) {
+func (h *handler) queuesWithID(ctx context.Context, id string) (all []queue, omitted omissions, errs []error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*listTimeout)
 	defer cancel()
 	lookup := idLookup{id: id, until: time.Now().Add(lookUpTime), tables: make(map[tableKey]idResult)}
-	candidates, errs := h.queuesOf(ctx, func(table sqlq.Browser) ([]sqlq.TableQueue, error) {
+	candidates, omitted, errs := h.queuesOf(ctx, func(table sqlq.Browser) ([]sqlq.TableQueue, error) {
 		if result := lookup.in(ctx, table); result.whole {
 			return result.queues, nil
 		}
@@ -86,5 +86,5 @@ func (h *handler) queuesWithID(ctx context.Context, id string) (all []queue, err
 			unknown = append(unknown, q)
 		}
 	}
-	return append(all, unknown...), errs
+	return append(all, unknown...), omitted, errs
 }

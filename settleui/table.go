@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -53,29 +54,61 @@ func (q queue) checkScope(at address) error {
 	return q.checkState(at.State)
 }
 
-// tableMembers knows the queues that this process consumes in a table.
-type tableMembers struct {
-	table    queue
-	consumed map[string]queue    // by group
-	owners   map[string][]string // the queues that use each dead-letter group
+// directory returns what this process and the control table know about the consumers of tables.
+func (h *handler) directory(subscribed []queue) *triage.Directory {
+	d := &triage.Directory{Control: h.control(), Named: h.options.Tables}
+	for _, q := range subscribed {
+		if q.jobs != nil {
+			d.Consumers = append(d.Consumers, triage.Consumer{Jobs: q.jobs, DeadLetter: q.deadLetter})
+		}
+	}
+	return d
 }
 
-func (h *handler) membersOf(table queue) tableMembers {
-	m := tableMembers{table: table, consumed: make(map[string]queue), owners: make(map[string][]string)}
-	for _, q := range h.subscribed() {
+// tableMembers knows the queues of a table.
+type tableMembers struct {
+	table    queue
+	consumed map[string]queue // by this process, by group
+	groups   tablejobs.Groups
+	err      error // why the queues of other processes are unknown
+}
+
+func (h *handler) membersOf(ctx context.Context, table queue) tableMembers {
+	subscribed := h.subscribed()
+	d := h.directory(subscribed)
+	m := tableMembers{table: table, consumed: make(map[string]queue), groups: d.Groups(ctx, table.jobs)}
+	m.err = d.Err
+	for _, q := range subscribed {
 		if q.jobs == nil {
 			continue
 		}
 		group := q.jobs.Table().GroupValue
-		if _, known := m.consumed[group]; known || tableQueue(table.jobs.WithQueue(group), "").Key != q.Key {
-			continue
-		}
-		m.consumed[group] = q
-		if q.deadLetter != "" && q.deadLetter != group && !strings.HasPrefix(q.deadLetter, "table:") {
-			m.owners[q.deadLetter] = append(m.owners[q.deadLetter], group)
+		if _, known := m.consumed[group]; !known && tableQueue(table.jobs.WithQueue(group), "").Key == q.Key {
+			m.consumed[group] = q
 		}
 	}
 	return m
+}
+
+// omissions is what a page about several queues could not cover.
+type omissions struct {
+	Skipped    []section // the groups of custom tables that no consumer has used
+	Unsure     bool      // such groups are shown as queues, because the table has no known one
+	ControlErr error     // why the queues of other processes are unknown
+}
+
+func (o *omissions) skip(table sqlq.Browser, groups []string) {
+	for _, group := range groups {
+		q := tableQueue(table.WithQueue(group), "")
+		o.Skipped = append(o.Skipped, section{Text: cut(q.Label, excerptSize), Address: q.listOf(sqlq.JobReady)})
+	}
+}
+
+// omitting returns the omissions of a page that skips some groups.
+func (m tableMembers) omitting(groups []string) omissions {
+	o := omissions{ControlErr: m.err}
+	o.skip(m.table.jobs, groups)
+	return o
 }
 
 // queue returns the queue with the given name. group is the same name, or that of its dead-letter group.
@@ -92,10 +125,7 @@ func (m tableMembers) queue(name, group string) queue {
 
 // filter returns the jobs that an address selects.
 func (m tableMembers) filter(at address) (f tablejobs.Filter, err error) {
-	f = tablejobs.Filter{JobFilter: at.jobFilter(), DeadLetters: make(map[string]string)}
-	for group, owners := range m.owners {
-		f.DeadLetters[group] = owners[0]
-	}
+	f = tablejobs.Filter{JobFilter: at.jobFilter(), Groups: m.groups}
 	if f.Since, err = parseInputTime(at.Since); err != nil {
 		return f, err
 	}
@@ -125,6 +155,9 @@ func (h *handler) tableRows(ctx context.Context, m tableMembers, at address, job
 	limits := h.attemptLimits(ctx)
 	for _, j := range jobs {
 		q := m.queue(j.Queue, j.Group)
+		if _, hasName := tablejobs.QueueByName(j.Group); !hasName && q.sub == nil {
+			q = m.queue(j.Group, j.Group) // the page of its queue may show another dead-letter group
+		}
 		r := h.sees.jobRow(at, &j.Job)
 		r.Address = address{Source: q.Key, Job: j.ID}.String()
 		r.Queue = cut(j.Queue, excerptSize)
@@ -136,7 +169,7 @@ func (h *handler) tableRows(ctx context.Context, m tableMembers, at address, job
 		case sqlq.JobDead:
 			r.Final = "" // the tab says it
 		}
-		if len(m.owners[j.Group]) > 1 {
+		if len(m.groups.Owners[j.Group]) > 1 {
 			r.Queue = cut(j.Group, excerptSize)
 			r.QueueList = ""
 		}
@@ -156,6 +189,7 @@ func tableTimeTitle(state string) string {
 // tablePage is the list of the jobs in one state in all queues of a table.
 type tablePage struct {
 	list
+	omissions
 	Label           string
 	Tables, Periods []section
 	Counts          []count
@@ -172,7 +206,7 @@ func (h *handler) showTable(w http.ResponseWriter, r *http.Request, q queue, at 
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), tableTimeout)
 	defer cancel()
-	members := h.membersOf(q)
+	members := h.membersOf(ctx, q)
 	var page tablejobs.Page
 	filter, err := members.filter(at)
 	if err == nil {
@@ -181,6 +215,7 @@ func (h *handler) showTable(w http.ResponseWriter, r *http.Request, q queue, at 
 	view.Err = explainTableError(ctx, err)
 	view.Rows = h.tableRows(ctx, members, at, page.Jobs)
 	view.StoppedEarly = page.Stopped
+	view.omissions = members.omitting(page.Skipped)
 	view.Counts = view.Summary.tabulate(page.Counts)
 	view.linkPages(page.Next)
 	h.render(w, statusOf(view.Err), "table", view)

@@ -11,6 +11,8 @@ import (
 
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/sqlq"
 )
 
 // This file confirms and applies an action across the queues of a table. It changes one queue after the
@@ -18,7 +20,7 @@ import (
 
 // selectInTable selects the ticked jobs or dead letters, or all that match.
 func (h *handler) selectInTable(ctx context.Context, q queue, at address, c *confirmation) error {
-	members := h.membersOf(q)
+	members := h.membersOf(ctx, q)
 	filter, err := members.filter(at)
 	if err != nil {
 		return err
@@ -28,22 +30,30 @@ func (h *handler) selectInTable(ctx context.Context, q queue, at address, c *con
 	if err != nil {
 		return explainTableError(ctx, err)
 	}
+	if len(page.Jobs) < len(at.Picks) {
+		c.Note = fmt.Sprintf("Jobs that are no longer %s were left out.", at.State)
+	}
+	skipped := page.Skipped
+	page.Jobs = slices.DeleteFunc(page.Jobs, func(j tablejobs.Job) bool {
+		if members.skips(j.Status, j.Group) {
+			skipped = append(skipped, j.Group)
+			return true
+		}
+		return false
+	})
+	c.omissions = members.omitting(slices.Compact(slices.Sorted(slices.Values(skipped))))
 	c.TimeTitle = tableTimeTitle(at.State)
 	c.Rows = h.tableRows(ctx, members, at, page.Jobs[:min(len(page.Jobs), max(sampleSize, len(at.Picks)))])
-	queues := make(map[string]bool)
+	c.shares = make(map[string]int)
 	var latest time.Time
 	for _, j := range page.Jobs {
 		c.ids = append(c.ids, j.ID)
-		queues[j.Queue] = true
+		c.shares[members.nameOf(j.Queue, j.Group)]++
 		if j.Due.After(latest) {
 			latest = j.Due
 		}
 	}
-	c.queues = len(queues)
 	c.more = page.Next != ""
-	if len(c.ids) < len(at.Picks) {
-		c.Note = fmt.Sprintf("Jobs that are no longer %s were left out.", at.State)
-	}
 	if at.isDead() {
 		c.failed = latest
 	}
@@ -51,13 +61,34 @@ func (h *handler) selectInTable(ctx context.Context, q queue, at address, c *con
 		return nil
 	}
 	filter.AsOf = page.AsOf
-	return c.countInTable(ctx, q, filter)
+	return c.countInTable(ctx, members, filter)
 }
 
-// countInTable confirms a selection of more than maxPicks by its count, and excludes later arrivals. If
-// counting takes too long, only the jobs found so far are offered.
-func (c *confirmation) countInTable(ctx context.Context, q queue, filter tablejobs.Filter) error {
-	parts, err := q.whole.Select(ctx, filter)
+// skips reports whether actions leave out a listed job. Running a completed job again would enqueue its
+// copy in a group that may be no queue.
+func (m tableMembers) skips(state sqlq.JobState, group string) bool {
+	return state == sqlq.JobCompleted && m.groups.Kind(group, false) == tablejobs.KindUnknown
+}
+
+// nameOf returns the name that a confirmation gives to jobs of a queue in a group. A dead-letter group
+// that several queues share has its own name.
+func (m tableMembers) nameOf(queue, group string) string {
+	if len(m.groups.Owners[group]) > 1 {
+		return group
+	}
+	return queue
+}
+
+// selectParts returns the jobs that an action changes.
+func (m tableMembers) selectParts(ctx context.Context, filter tablejobs.Filter) ([]tablejobs.Part, error) {
+	parts, err := m.table.whole.Select(ctx, filter)
+	return slices.DeleteFunc(parts, func(p tablejobs.Part) bool { return m.skips(filter.State, p.Group) }), err
+}
+
+// countInTable confirms a selection of more than maxPicks by its count and its groups, and excludes later
+// arrivals. If counting takes too long, only the jobs found so far are offered.
+func (c *confirmation) countInTable(ctx context.Context, members tableMembers, filter tablejobs.Filter) error {
+	parts, err := members.selectParts(ctx, filter)
 	if err != nil && ctx.Err() == nil {
 		return err
 	}
@@ -66,8 +97,10 @@ func (c *confirmation) countInTable(ctx context.Context, q queue, filter tablejo
 	}
 	c.before = filter.AsOf
 	c.total = sizeOf(parts)
-	c.queues = len(parts)
+	clear(c.shares)
 	for _, part := range parts {
+		c.shares[members.nameOf(part.Queue, part.Group)] += len(part.IDs)
+		c.Hidden = append(c.Hidden, figure{"group", part.Group})
 		if part.Latest.After(c.failed) {
 			c.failed = part.Latest
 		}
@@ -87,7 +120,7 @@ type partTask func(ctx context.Context, part tablejobs.Part, update func(tally))
 
 // tableTask is like [jobTask] for the jobs or dead letters of all queues.
 func (h *handler) tableTask(r *http.Request, q queue, at address, a *action) (task, error) {
-	members := h.membersOf(q)
+	members := h.membersOf(r.Context(), q)
 	filter, err := members.filter(at)
 	if err != nil {
 		return nil, err
@@ -115,8 +148,9 @@ func (h *handler) tableTask(r *http.Request, q queue, at address, a *action) (ta
 			return changeJobs(ctx, members.queue(part.Queue, part.Group), part.IDs, c, update)
 		}
 	}
+	groups := r.PostForm["group"] // only a confirmation by count has them
 	return func(ctx context.Context, update func(tally)) error {
-		parts, err := q.whole.Select(ctx, filter)
+		parts, err := members.selectParts(ctx, filter)
 		if err != nil {
 			return err
 		}
@@ -125,6 +159,7 @@ func (h *handler) tableTask(r *http.Request, q queue, at address, a *action) (ta
 				return err
 			}
 		}
+		parts = slices.DeleteFunc(parts, func(p tablejobs.Part) bool { return groups != nil && !slices.Contains(groups, p.Group) })
 		return changeParts(ctx, parts, max(len(filter.IDs)-sizeOf(parts), 0), change, update)
 	}, nil
 }
@@ -159,12 +194,16 @@ func changeParts(ctx context.Context, parts []tablejobs.Part, missing int, chang
 // changeLettersOf returns the task that redrives or deletes the dead letters of one group.
 func (h *handler) changeLettersOf(m tableMembers, a *action, until time.Time) partTask {
 	return func(ctx context.Context, part tablejobs.Part, update func(tally)) error {
-		if owners := m.owners[part.Group]; a == redrive && len(owners) > 1 {
+		if owners := m.groups.Owners[part.Group]; a == redrive && len(owners) > 1 {
 			why := fmt.Errorf("the queues %s share the dead-letter group %q; redrive from the page of the right queue", strings.Join(owners, ", "), part.Group)
 			update(tally{refused: len(part.IDs), reasons: []error{why}})
 			return nil
 		}
-		dead, err := h.deadLetters(m.queue(part.Queue, part.Group))
+		q := m.queue(part.Queue, part.Group)
+		if part.Queue == part.Group { // their queue is unknown
+			q = groupQueue(m.table.jobs, triage.Group{TableQueue: sqlq.TableQueue{Name: part.Group, DeadLetter: part.Group}, Kind: tablejobs.KindDead})
+		}
+		dead, err := h.deadLetters(q)
 		if err != nil {
 			return err
 		}

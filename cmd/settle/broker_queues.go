@@ -13,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backlog"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -42,7 +43,7 @@ func readBroker(ctx context.Context, cmd *cli.Command, b brokerServer, ctl *cont
 	for _, name := range cmd.Args().Slice() {
 		place, complete := b.placeOf(name)
 		i := slices.IndexFunc(recorded, func(s control.Source) bool {
-			return s.Place.ControlName() == name || defaultName(s.Place) == place.ControlName()
+			return s.Place.ControlName() == name || triage.DefaultName(s.Place) == place.ControlName()
 		})
 		switch {
 		case i >= 0:
@@ -122,12 +123,6 @@ func recordedSources(ctx context.Context, b brokerServer, ctl *control.Control) 
 		}
 	}
 	return found, err
-}
-
-// defaultName returns the control name that a place would have without a custom one.
-func defaultName(p settle.Place) string {
-	p.Control = ""
-	return p.ControlName()
 }
 
 // readWithJobTopics reads the queue, and reads it again if it has job topics. In that order, an outage

@@ -15,6 +15,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/spelling"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -198,8 +199,8 @@ func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Que
 	kind, _, _ := parseURL(cmd.String("url"))
 	isTable := placeholderAddresses[kind] != ""
 	qualified, unqualified := controlNames(cmd, name)
-	name = currentName(all, name, name)
-	full := currentName(all, qualified, unqualified)
+	name = triage.CurrentName(all, name, name)
+	full := triage.CurrentName(all, qualified, unqualified)
 	found := slices.DeleteFunc(slices.Clone(all), func(q control.Queue) bool { return q.Name != name && q.Name != full })
 	if len(found) == 2 && found[0].Known != found[1].Known {
 		found = slices.DeleteFunc(found, func(q control.Queue) bool { return !q.Known })
@@ -229,23 +230,6 @@ func (s *shell) resolve(ctx context.Context, cmd *cli.Command, all []control.Que
 		fix += fmt.Sprintf(", and write a table's queue in full, as %q", full)
 	}
 	return control.Queue{}, usageErrorf("no consumer has used the name %q, so it is probably a typo (%s); if the queue is new, %s", name, hint, fix)
-}
-
-// currentName returns the name under which the control table stores a queue. That is name if it is
-// known. Otherwise it is the only queue with this former name, or else unqualified, unless that
-// belongs to another schema.
-func currentName(all []control.Queue, name, unqualified string) string {
-	has := func(name string) bool {
-		return slices.ContainsFunc(all, func(q control.Queue) bool { return q.Known && q.Name == name })
-	}
-	renamed := slices.DeleteFunc(slices.Clone(all), func(q control.Queue) bool { return !slices.Contains(q.Former, unqualified) })
-	switch {
-	case !has(name) && len(renamed) == 1 && name == unqualified:
-		return renamed[0].Name
-	case !has(name) && len(renamed) == 0 && has(unqualified):
-		return unqualified
-	}
-	return name
 }
 
 // tableHas reports whether the queue table has rows of the named queue.

@@ -14,6 +14,7 @@ import (
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/display"
 	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/internal/tablejobs"
 )
 
 // deadSelection is a dead-letter queue and the filter that one command's flags and arguments set.
@@ -100,7 +101,7 @@ func (s *shell) addDeadOfQueues(ctx context.Context, cmd *cli.Command, d *deadSc
 	if err != nil {
 		return err
 	}
-	queues, err := s.tableQueues(ctx, cmd, t, b, true)
+	queues, err := s.tableQueues(ctx, cmd, t, b, forDeadLetters)
 	if err != nil {
 		return err
 	}
@@ -109,9 +110,12 @@ func (s *shell) addDeadOfQueues(ctx context.Context, cmd *cli.Command, d *deadSc
 		if q.DeadLetter == "" {
 			continue
 		}
-		part := deadSelection{dlq: q.DeadLetter, origin: t.nameOf(q), filter: d.filter, all: d.all}
+		part := deadSelection{dlq: q.DeadLetter, origin: t.nameOf(q.TableQueue), filter: d.filter, all: d.all}
 		part.filter.From = q.Name
-		if part.queue, err = deadQueue(ctx, t, cmd, part.dlq, q.Name); err != nil {
+		if q.Kind == tablejobs.KindDead {
+			part.filter.From = q.Origin
+		}
+		if part.queue, err = deadQueue(ctx, t, cmd, part.dlq, part.filter.From); err != nil {
 			return err
 		}
 		d.byQueue = append(d.byQueue, &part)

@@ -16,6 +16,8 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/settingname"
+	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -128,25 +130,25 @@ func (s *shell) openJobs(ctx context.Context, cmd *cli.Command, name string) (_ 
 	if err != nil {
 		return nil, err
 	}
-	all, err := b.Queues(ctx)
+	all, _, err := tableGroups(ctx, cmd, b)
 	if err != nil {
 		return nil, err
 	}
 	q := &jobQueue{Browser: queue, sqlBackend: t, name: name, deadLetter: cmd.String("dead")}
-	known := false
-	for _, tq := range all {
-		switch {
-		case tq.Name == queue.Table().GroupValue:
-			known = true
-			q.deadLetter = cmp.Or(q.deadLetter, tq.DeadLetter)
-		case tq.DeadLetter == name:
-			return nil, usageErrorf("%q is the dead-letter queue of %q; use settle dead, or settle%s jobs list -state dead %s", name, tq.Name, repeatedFlags(cmd), shellQuote(tq.Name))
-		}
+	own := slices.IndexFunc(all, func(g triage.Group) bool { return g.Name == queue.Table().GroupValue })
+	owner := slices.IndexFunc(all, func(g triage.Group) bool { return g.DeadLetter == name })
+	switch {
+	case own >= 0 && all[own].Kind == tablejobs.KindDead:
+		s.warnOfDeadGroup(name)
+	case owner >= 0:
+		return nil, usageErrorf("%q is the dead-letter queue of %q; use settle dead, or settle%s jobs list -state dead %s", name, all[owner].Name, repeatedFlags(cmd), shellQuote(all[owner].Name))
+	case own >= 0:
+		q.deadLetter = cmp.Or(q.deadLetter, all[own].DeadLetter)
 	}
 	if t.table.Group != "" {
 		q.deadLetter = cmp.Or(q.deadLetter, name+deadSuffix)
 	}
-	if !known {
+	if own < 0 {
 		err = s.checkName(ctx, cmd, t, name, warnUnknown)
 	}
 	return q, err
@@ -176,7 +178,7 @@ func (q *jobQueue) filter(cmd *cli.Command) (sqlq.JobFilter, error) {
 
 // openJobQueues returns the queue that the argument names, those that -queue selects, or else every queue
 // of the table.
-func (s *shell) openJobQueues(ctx context.Context, cmd *cli.Command) (queues []*jobQueue, done func(), err error) {
+func (s *shell) openJobQueues(ctx context.Context, cmd *cli.Command, why purpose) (queues []*jobQueue, done func(), err error) {
 	if !coversSeveral(cmd) && (cmd.NArg() > 0 || cmd.IsSet("dead")) {
 		args, err := s.queueArguments(ctx, cmd, "QUEUE")
 		if err != nil {
@@ -192,17 +194,17 @@ func (s *shell) openJobQueues(ctx context.Context, cmd *cli.Command) (queues []*
 	if err != nil {
 		return nil, nil, err
 	}
-	var all []sqlq.TableQueue
+	var all []triage.Group
 	b, err := t.browser(ctx)
 	if err == nil {
-		all, err = s.tableQueues(ctx, cmd, t, b, false)
+		all, err = s.tableQueues(ctx, cmd, t, b, why)
 	}
 	if err != nil {
 		t.close()
 		return nil, nil, err
 	}
 	for _, q := range all {
-		queues = append(queues, &jobQueue{Browser: b.WithQueue(q.Name), sqlBackend: t, name: t.nameOf(q), deadLetter: q.DeadLetter})
+		queues = append(queues, &jobQueue{Browser: q.Open(b), sqlBackend: t, name: t.nameOf(q.TableQueue), deadLetter: q.DeadLetter})
 	}
 	return queues, t.close, nil
 }
@@ -218,7 +220,7 @@ func loadAttemptLimits(ctx context.Context, cmd *cli.Command, queues ...*jobQueu
 		fleet, _ := ctl.Fleet(ctx, control.FleetOptions{})
 		for _, q := range queues {
 			q.fleet = fleet
-			q.controlName = storedName(known, recorded, q.Place())
+			q.controlName = triage.StoredName(known, recorded, q.Place())
 		}
 	})
 }
@@ -236,7 +238,7 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 	if cmd.Int("limit") < 0 {
 		return usageErrorf("-limit must not be negative; 0 lists all")
 	}
-	queues, done, err := s.openJobQueues(ctx, cmd)
+	queues, done, err := s.openJobQueues(ctx, cmd, readingJobs)
 	if err != nil {
 		return err
 	}

@@ -17,7 +17,7 @@ import (
 
 // jobsCauses is `settle jobs causes`.
 func (s *shell) jobsCauses(ctx context.Context, cmd *cli.Command) error {
-	queues, done, err := s.openJobQueues(ctx, cmd)
+	queues, done, err := s.openJobQueues(ctx, cmd, readingJobs)
 	if err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/urfave/cli/v3"
 
+	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -62,7 +63,7 @@ func (s *shell) openChanged(ctx context.Context, cmd *cli.Command) (queues []*jo
 		if err = cmp.Or(err, checkJobSelection(cmd, nil)); err != nil {
 			return nil, nil, nil, err
 		}
-		queues, done, err = s.openJobQueues(ctx, cmd)
+		queues, done, err = s.openJobQueues(ctx, cmd, changingJobs)
 		return queues, nil, done, err
 	}
 	args, err := s.queueArguments(ctx, cmd, "QUEUE", "ID...")
@@ -105,7 +106,6 @@ func (s *shell) changeJobs(ctx context.Context, cmd *cli.Command, to jobChange) 
 	}
 	var selected []selectedJobs
 	var r sqlq.JobResult
-	var byQueue shares
 	_, end := s.progress("selecting", 0)
 	for _, q := range queues {
 		parts, skipped, err := q.selectJobs(ctx, cmd, to, ids)
@@ -115,10 +115,16 @@ func (s *shell) changeJobs(ctx context.Context, cmd *cli.Command, to jobChange) 
 		}
 		selected = append(selected, parts...)
 		addResult(&r, skipped)
-		byQueue.add(q.name, countSelected(parts))
 	}
 	end()
+	var byQueue shares
 	if coversSeveral(cmd) {
+		if err := s.spareDeadLetters(ctx, cmd, selected); err != nil {
+			return err
+		}
+		for _, part := range selected {
+			byQueue.add(part.queue.name, len(part.ids))
+		}
 		s.noteShares(byQueue, jobs)
 	}
 	total := countSelected(selected)
@@ -137,6 +143,42 @@ func (s *shell) changeJobs(ctx context.Context, cmd *cli.Command, to jobChange) 
 	// A job that a filter selected, and that has moved on since, no longer needs to be made due.
 	skipFails := len(ids) > 0 || to.Action != sqlq.JobRunNow
 	return cmp.Or(err, s.reportJobs(cmd, to.done, r, len(ids) > 0, skipFails))
+}
+
+// spareDeadLetters removes the rows whose final state is dead from the jobs that a pattern has selected.
+// A group has such rows if a program consumes its dead letters, or has published to it.
+func (s *shell) spareDeadLetters(ctx context.Context, cmd *cli.Command, selected []selectedJobs) error {
+	if countSelected(selected) == 0 {
+		return nil
+	}
+	t := selected[0].queue.sqlBackend
+	if t.table.FinalState == "" || t.table.Group == "" {
+		return nil
+	}
+	q, err := t.queue(ctx, selected[0].queue.name)
+	if err != nil {
+		return err
+	}
+	dead, err := q.TableJobs().Select(ctx, tablejobs.Filter{JobFilter: sqlq.JobFilter{State: sqlq.JobDead}})
+	if err != nil {
+		return err
+	}
+	isDead := make(map[string]bool)
+	for _, part := range dead {
+		for _, id := range part.IDs {
+			isDead[id] = true
+		}
+	}
+	for i, part := range selected {
+		if isNamed(cmd, part.queue.name) {
+			continue
+		}
+		selected[i].ids = slices.DeleteFunc(part.ids, func(id string) bool { return isDead[id] })
+		if n := len(part.ids) - len(selected[i].ids); n > 0 {
+			s.note("group %q: %s skipped; name the group to include them", part.queue.name, deadLetters(n))
+		}
+	}
+	return nil
 }
 
 func countSelected(selected []selectedJobs) (n int) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backlog"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -150,6 +151,9 @@ func locateInDatabase(ctx context.Context, cmd *cli.Command, t *sqlBackend, name
 	if !exists && source.Place.Control == "" || group == "" && other.table.Group != "" {
 		return nil
 	}
+	if source.Place.Control == "" { // the record of such a queue outlives a return to the usual name
+		source.DeadLetter = ""
+	}
 	dead = cmp.Or(source.DeadLetter, dead, strings.TrimSuffix(queue, deadSuffix)+deadSuffix)
 	return &location{queues: []string{queue}, flag: "table", value: tableName, deadLetter: dead}
 }
@@ -172,7 +176,7 @@ func (t *sqlBackend) findQueue(ctx context.Context, name string, known []control
 	if err != nil {
 		return "", false
 	}
-	stored := currentName(known, control.NameOf(q), q.Place().Queue)
+	stored := triage.CurrentName(known, control.NameOf(q), q.Place().Queue)
 	return "", slices.ContainsFunc(known, func(q control.Queue) bool { return q.Known && q.Name == stored })
 }
 

@@ -9,6 +9,8 @@ import (
 
 	"github.com/urfave/cli/v3"
 
+	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -60,46 +62,133 @@ func matching(names []string, patterns ...string) []string {
 	return nil
 }
 
-// tableQueues returns the queues of a table that -queue selects, or all without that flag. A pattern may
-// begin with the table, as a control name does. If forDead is true, it may also end in ".dead".
-func (s *shell) tableQueues(ctx context.Context, cmd *cli.Command, t *sqlBackend, b sqlq.Browser, forDead bool) ([]sqlq.TableQueue, error) {
-	all, err := b.Queues(ctx)
-	if err != nil || !coversSeveral(cmd) {
-		return all, err
+// purpose is what a command does with the queues that it selects.
+type purpose int
+
+const (
+	readingJobs purpose = iota
+	changingJobs
+	forDeadLetters
+)
+
+// tableGroups returns the groups of a table. unread is why the control table could not be read.
+func tableGroups(ctx context.Context, cmd *cli.Command, b sqlq.Browser) (all []triage.Group, unread, err error) {
+	ctl, end, unread := openControl(cmd)
+	if unread == nil {
+		defer end()
 	}
-	patterns, err := queuePatterns(cmd)
+	d := &triage.Directory{Control: ctl}
+	all, err = d.List(ctx, b)
+	return all, cmp.Or(unread, d.Err), err
+}
+
+// tableQueues returns the queues of a table that -queue selects, or all without that flag. A pattern may
+// begin with the table, as a control name does. For dead letters, it may also end in ".dead".
+func (s *shell) tableQueues(ctx context.Context, cmd *cli.Command, t *sqlBackend, b sqlq.Browser, why purpose) (queues []triage.Group, err error) {
+	all, unread, err := tableGroups(ctx, cmd, b)
 	if err != nil {
 		return nil, err
 	}
-	names := make([]string, len(all))
-	for i, q := range all {
-		names[i] = t.nameOf(q)
+	if unread != nil && why == changingJobs {
+		s.note("warning: cannot check which groups are queues and which hold dead letters: %v", unread)
 	}
-	var selected []string
+	patterns := []string{wildcard}
+	if coversSeveral(cmd) {
+		if patterns, err = queuePatterns(cmd); err != nil {
+			return nil, err
+		}
+	}
+	reaches, err := s.matchGroups(ctx, cmd, t, all, patterns, why)
+	if err != nil {
+		return nil, err
+	}
+	for _, g := range all {
+		reach := reaches[t.nameOf(g.TableQueue)]
+		isUnsure := g.Kind == tablejobs.KindUnknown && reach == byWildcard && why != forDeadLetters
+		switch {
+		case reach == unmatched:
+			continue
+		case isUnsure && (g.Hidden || why == changingJobs):
+			s.note("group %q skipped: no consumer is known, so its rows may have finished; name it to include it", g.Name)
+			continue
+		case isUnsure && g.DeadLetter == "":
+			s.note("warning: no consumer of group %q is known, so its rows may have finished", g.Name)
+		case g.Kind == tablejobs.KindDead && reach == byName && why != forDeadLetters:
+			s.warnOfDeadGroup(g.Name)
+			g = triage.Group{TableQueue: sqlq.TableQueue{Name: g.Name}}
+		}
+		queues = append(queues, g)
+	}
+	return queues, nil
+}
+
+// reach is how closely the patterns identify a group.
+type reach int
+
+const (
+	unmatched  reach = iota
+	byWildcard       // a pattern that matches any name
+	byPattern
+	byName
+)
+
+// matchGroups returns the closest match of each group, by name.
+func (s *shell) matchGroups(ctx context.Context, cmd *cli.Command, t *sqlBackend, all []triage.Group, patterns []string, why purpose) (map[string]reach, error) {
+	reaches := make(map[string]reach)
 	for _, pattern := range patterns {
-		if forDead {
+		if why == forDeadLetters {
 			pattern = strings.TrimSuffix(pattern, deadSuffix)
 		}
-		_, plain, _ := strings.Cut(pattern, "/")
-		if qualified, unqualified := controlNames(cmd, plain); pattern != qualified && pattern != unqualified {
-			plain = pattern
+		plain := plainPattern(cmd, pattern)
+		r := byPattern
+		if !strings.Contains(pattern, wildcard) {
+			r = byName
+		} else if strings.Trim(plain, wildcard) == "" {
+			r = byWildcard
+		}
+		var names []string
+		for _, g := range all {
+			isPaired := g.Kind == tablejobs.KindDead && g.Hidden // its queue stands for it
+			if !isPaired || r == byName && why != forDeadLetters {
+				names = append(names, t.nameOf(g.TableQueue))
+			}
 		}
 		found := matching(names, pattern, plain)
-		selected = append(selected, found...)
-		if len(found) == 0 {
+		for _, name := range found {
+			reaches[name] = max(reaches[name], r)
+		}
+		if len(found) == 0 && coversSeveral(cmd) {
 			if err := s.checkUnmatched(ctx, cmd, t, all, plain); err != nil {
 				return nil, err
 			}
 		}
 	}
-	return slices.DeleteFunc(all, func(q sqlq.TableQueue) bool { return !slices.Contains(selected, t.nameOf(q)) }), nil
+	return reaches, nil
+}
+
+// plainPattern returns a pattern without the table that it may begin with.
+func plainPattern(cmd *cli.Command, pattern string) string {
+	_, plain, _ := strings.Cut(pattern, "/")
+	if qualified, unqualified := controlNames(cmd, plain); pattern != qualified && pattern != unqualified {
+		return pattern
+	}
+	return plain
+}
+
+// isNamed reports whether -queue has the exact name of a queue.
+func isNamed(cmd *cli.Command, queue string) bool {
+	return slices.ContainsFunc(cmd.StringSlice("queue"), func(pattern string) bool { return pattern == queue || plainPattern(cmd, pattern) == queue })
+}
+
+func (s *shell) warnOfDeadGroup(name string) {
+	s.note("warning: group %q holds dead letters, which this command treats as jobs; see settle dead", name)
 }
 
 // checkUnmatched reports a pattern that matches no queue. That is not always an error, because a table
 // does not list an empty queue.
-func (s *shell) checkUnmatched(ctx context.Context, cmd *cli.Command, t *sqlBackend, all []sqlq.TableQueue, pattern string) error {
-	if i := slices.IndexFunc(all, func(q sqlq.TableQueue) bool { return q.DeadLetter == pattern }); i >= 0 {
-		return usageErrorf("%q is the dead-letter queue of %q; pass the name of that queue to -queue", pattern, t.nameOf(all[i]))
+func (s *shell) checkUnmatched(ctx context.Context, cmd *cli.Command, t *sqlBackend, all []triage.Group, pattern string) error {
+	if i := slices.IndexFunc(all, func(g triage.Group) bool { return g.DeadLetter == pattern && g.Name != pattern }); i >= 0 {
+		return usageErrorf("%q is the dead-letter queue of %q; pass the name of that queue to -queue", pattern, t.nameOf(all[i].TableQueue))
 	}
 	if !strings.Contains(pattern, wildcard) && t.table.Group != "" {
 		return s.checkName(ctx, cmd, t, pattern, warnUnknown)
@@ -165,8 +254,13 @@ type share struct {
 	count int
 }
 
+// add counts messages of a queue. Calls for the same queue must be consecutive.
 func (all *shares) add(queue string, n int) {
-	if n > 0 {
+	switch last := len(*all) - 1; {
+	case n == 0:
+	case last >= 0 && (*all)[last].queue == queue:
+		(*all)[last].count += n
+	default:
 		*all = append(*all, share{queue, n})
 	}
 }

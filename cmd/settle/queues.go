@@ -14,6 +14,7 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/schedule"
@@ -38,7 +39,7 @@ func (s *shell) queues(ctx context.Context, cmd *cli.Command) error {
 	if err != nil {
 		return err
 	}
-	queues, err := b.Queues(ctx)
+	queues, err := s.tableQueues(ctx, cmd, t, b, readingJobs)
 	if err != nil {
 		return err
 	}
@@ -46,13 +47,13 @@ func (s *shell) queues(ctx context.Context, cmd *cli.Command) error {
 	var rows []table.Row
 	var notes []string
 	for _, tq := range queues {
-		q := b.WithQueue(tq.Name)
+		q := tq.Open(b)
 		name := cmp.Or(tq.Name, t.table.Name)
 		counts, err := q.CountJobs(ctx, tq.DeadLetter)
 		if err != nil {
 			return err
 		}
-		state := shared[currentName(slices.Collect(maps.Values(shared)), q.Place().ControlName(), q.Place().Queue)]
+		state := shared[triage.CurrentName(slices.Collect(maps.Values(shared)), q.Place().ControlName(), q.Place().Queue)]
 		row := table.Row{line(name, wide)}
 		atLeast := []sqlq.JobState{}
 		value := map[string]any{"queue": name, "dead_letter": tq.DeadLetter, "paused": state.Paused}
@@ -91,10 +92,10 @@ func (s *shell) queues(ctx context.Context, cmd *cli.Command) error {
 	if cmd.Bool("json") {
 		return nil
 	}
-	if len(rows) == 0 {
-		s.note("table %q is empty; a queue is listed while it has rows", t.table.Name)
-	} else {
+	if len(rows) > 0 {
 		s.print(table.Row{"queue", "ready", "scheduled", "retrying", "running", "completed", "dead", "paused"}, rows)
+	} else if skipped, _ := b.Queues(ctx); len(skipped) == 0 {
+		s.note("table %q is empty; a queue is listed while it has rows", t.table.Name)
 	}
 	if found, err := t.discover(ctx); err == nil {
 		if others := slices.DeleteFunc(found.queues, func(name string) bool { return name == t.scope.qualify(t.table.Name) }); len(others) > 0 {

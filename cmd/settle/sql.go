@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/outbox"
@@ -180,12 +180,12 @@ func (t *sqlBackend) dead(ctx context.Context, dlq, from string) (deadletter.Que
 	if origin == "" && strings.HasPrefix(dlq, tablePrefix) {
 		return nil, usageErrorf("a dead-letter table can hold several queues; add -from QUEUE")
 	}
-	q, err := t.queue(ctx, cmp.Or(origin, unknownOrigin))
+	q, err := t.queue(ctx, cmp.Or(origin, triage.UnknownOrigin))
 	if err != nil {
 		return nil, err
 	}
 	if origin == "" {
-		return &originlessQueue{q.DeadLetters(dlq), fmt.Sprintf("%s: table %q: dead letters %q", t.db.Dialect.Name(), t.table.Name, dlq)}, nil
+		return triage.WithoutOrigin(q.DeadLetters(dlq), fmt.Sprintf("%s: table %q: dead letters %q", t.db.Dialect.Name(), t.table.Name, dlq)), nil
 	}
 	return q.DeadLetters(dlq), nil
 }
@@ -243,33 +243,3 @@ func (t *sqlBackend) publisher(ctx context.Context, queue string) (settle.Publis
 }
 
 func (t *sqlBackend) close() { _ = t.closeDB() }
-
-// originlessQueue is a dead-letter queue whose original queue is unknown, because a row that was moved
-// to another group does not record its old one.
-type originlessQueue struct {
-	deadletter.Queue
-	name string
-}
-
-// unknownOrigin stands in for the original queue of an originlessQueue. Nothing is written to it.
-const unknownOrigin = "(unknown)"
-
-// Name implements [deadletter.Queue].
-func (h *originlessQueue) Name() string { return h.name }
-
-// CanEdit implements [deadletter.Editor].
-func (h *originlessQueue) CanEdit() bool { return deadletter.CanEdit(h.Queue) }
-
-// Walk implements [deadletter.Queue].
-func (h *originlessQueue) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
-	return h.Queue.Walk(ctx, query, func(l *deadletter.Letter) deadletter.Action {
-		l.Source = ""
-		l.To = ""
-		action := visit(l)
-		if action == deadletter.ActionRedrive && l.To == "" {
-			query.Tell(l, errors.New("original queue unknown; add -from QUEUE"))
-			return deadletter.ActionKeep
-		}
-		return action
-	})
-}

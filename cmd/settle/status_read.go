@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"github.com/urfave/cli/v3"
@@ -111,10 +110,13 @@ func (s *shell) readDatabase(ctx context.Context, cmd *cli.Command, t *sqlBacken
 		recorded, err = r.ctl.Sources(ctx)
 		r.fail(err)
 	}
-	queues, err := triage.TableQueues(ctx, found.Tables, r.fleet.Queues)
+	queues, others, err := triage.TableQueues(ctx, &triage.Directory{Control: r.ctl}, found.Tables, r.fleet.Queues)
 	r.fail(err)
+	for _, name := range others {
+		r.skip("%s: no consumer is known, and its rows may be finished jobs or dead letters", name)
+	}
 	for _, q := range queues {
-		name := storedName(r.known, recorded, q.Source.Place())
+		name := triage.StoredName(r.known, recorded, q.Source.Place())
 		d, err := q.Source.Depth(ctx, q.DeadLetter)
 		r.fail(err)
 		r.addDepth(name, q, d)
@@ -142,19 +144,6 @@ func (s *shell) readDatabase(ctx context.Context, cmd *cli.Command, t *sqlBacken
 		r.facts.Late = append(r.facts.Late, late...)
 	}
 	return nil
-}
-
-// storedName returns the name under which workers report a queue of a table.
-func storedName(known []control.Queue, recorded []control.Source, p settle.Place) string {
-	name := currentName(known, p.ControlName(), p.Queue)
-	custom := slices.DeleteFunc(slices.Clone(recorded), func(s control.Source) bool {
-		return s.Place.Broker != p.Broker || defaultName(s.Place) != p.ControlName()
-	})
-	// Several names belong to tables in different databases, and any of them may be this one.
-	if len(custom) == 1 && !slices.ContainsFunc(known, func(q control.Queue) bool { return q.Known && q.Name == name }) {
-		return custom[0].Place.ControlName()
-	}
-	return name
 }
 
 // checkOutbox reports records that no relay sends, or else dead letters.

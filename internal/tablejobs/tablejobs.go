@@ -1,4 +1,5 @@
-// Package tablejobs is the interface through which the web UI reads the jobs of all queues of a table.
+// Package tablejobs is the interface through which the web UI and the settle command read the jobs of all
+// queues of a table.
 package tablejobs
 
 import (
@@ -21,6 +22,9 @@ type Reader interface {
 	Page(ctx context.Context, f Filter, after string, limit, preview int) (Page, error)
 	// Select returns the row ids of all jobs that match, by group.
 	Select(ctx context.Context, f Filter) ([]Part, error)
+	// HoldsDeadLetters reports whether some of the first unfinished rows of a group have the final state
+	// dead, and none is new, delayed or in flight. It reads a bounded number of rows.
+	HoldsDeadLetters(ctx context.Context, group string) (bool, error)
 }
 
 // Filter selects jobs. The embedded ID and DeadLetter must be empty.
@@ -31,9 +35,9 @@ type Filter struct {
 	Since, Until time.Time
 	// IDs, if not empty, selects among these row ids.
 	IDs []string
-	// DeadLetters maps a dead-letter group to its queue. Groups with the usual names need no entry; see
-	// [sqlq.TableQueue].
-	DeadLetters map[string]string
+	// Groups decides which unfinished rows are dead letters, and which are omitted. A row whose final
+	// state is dead is a dead letter in any group that this process does not consume.
+	Groups
 }
 
 // Page is one page of jobs.
@@ -41,13 +45,15 @@ type Page struct {
 	Jobs []Job
 	// Counts has one total for each of [sqlq.JobStates]. Only Since, Until and IDs apply to them.
 	Counts []sqlq.JobCount
+	// Skipped has the sorted groups of KindUnknown whose unfinished rows were omitted.
+	Skipped []string
 	// Next, Stopped and AsOf are as in [sqlq.JobPage].
 	Next    string
 	Stopped bool
 	AsOf    string
 }
 
-// Job is a job with the name of its queue, which differs from Group for a dead letter.
+// Job is a job with the name of its queue. For a dead letter, that is the result of [Groups.QueueOf].
 type Job struct {
 	sqlq.Job
 	Queue string

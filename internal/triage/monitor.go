@@ -126,7 +126,7 @@ func (m *Monitor) read(ctx context.Context, ctl *control.Control) (list []Proble
 
 // scope returns a key that is equal for runtimes whose surveys read the same tables.
 func (m *Monitor) scope() string {
-	tables, _ := tablesOf(m.Runtime)
+	tables, _, _ := tablesOf(m.Runtime)
 	names := slices.Collect(maps.Keys(tables))
 	names = slices.AppendSeq(names, maps.Keys(symptom.Schedulers(m.Runtime)))
 	slices.Sort(names)

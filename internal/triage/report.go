@@ -37,7 +37,7 @@ func Build(ctx context.Context, ctl *control.Control, facts Facts) (control.Flee
 	}
 	var found survey
 	if facts.Survey && facts.Runtime != nil && !facts.Runtime.Attention.Disabled {
-		found = surveyRuntime(ctx, facts, f)
+		found = surveyRuntime(ctx, ctl, facts, f)
 	}
 	maps.Copy(o.Depths, found.depths)
 	for name, d := range facts.Cached {

@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
@@ -27,7 +28,7 @@ type survey struct {
 	failures []control.Attention
 }
 
-func surveyRuntime(ctx context.Context, facts Facts, f control.Fleet) survey {
+func surveyRuntime(ctx context.Context, ctl *control.Control, facts Facts, f control.Fleet) survey {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 	s := survey{depths: make(map[string]settle.Depth)}
@@ -37,8 +38,8 @@ func surveyRuntime(ctx context.Context, facts Facts, f control.Fleet) survey {
 		s.fail("schedules", err)
 		s.late = append(s.late, late...)
 	}
-	tables, own := tablesOf(facts.Runtime)
-	queues, err := TableQueues(ctx, slices.Collect(maps.Values(tables)), f.Queues)
+	tables, consumers, own := tablesOf(facts.Runtime)
+	queues, _, err := TableQueues(ctx, &Directory{Control: ctl, Consumers: consumers}, slices.Collect(maps.Values(tables)), f.Queues)
 	for _, q := range queues {
 		name := control.NameOf(q.Source)
 		_, current := facts.Depths[name]
@@ -74,37 +75,44 @@ func (s *survey) hideHealthy(f *control.Fleet, before control.Fleet) {
 	})
 }
 
-// tablesOf returns the tables of rt that can hold several queues, by name. own has the names of its
-// queues and their dead-letter groups.
-func tablesOf(rt *settle.Runtime) (tables map[string]sqlq.Browser, own map[string]bool) {
+// tablesOf returns the tables of rt that can hold several queues, by name, and its subscriptions to
+// them. own has the names of its queues and their dead-letter groups.
+func tablesOf(rt *settle.Runtime) (tables map[string]sqlq.Browser, consumers []Consumer, own map[string]bool) {
 	tables = make(map[string]sqlq.Browser)
 	own = make(map[string]bool)
 	for _, sub := range rt.Subscriptions() {
 		own[sub.Status().Place.ControlName()] = true
 		if b, ok := sub.Source().(sqlq.Browser); ok && b.Table().GroupValue != "" {
 			tables[control.NameOf(b.WithQueue(""))] = b
+			consumers = append(consumers, Consumer{b, sub.DeadLetter()})
 			own[control.NameOf(b.WithQueue(sub.DeadLetter()))] = true
 		}
 	}
-	return tables, own
+	return tables, consumers, own
 }
 
-// TableQueues returns the queues of the tables that have rows or were reported, and the first error.
-func TableQueues(ctx context.Context, tables []sqlq.Browser, reported []control.QueueHealth) (all []control.Watched, err error) {
+// TableQueues returns the queues of the tables that have rows or were reported, and the first error. others
+// has the control names of the groups with rows that are no queues, unless they are a queue's DeadLetter.
+func TableQueues(ctx context.Context, d *Directory, tables []sqlq.Browser, reported []control.QueueHealth) (all []control.Watched, others []string, err error) {
 	for _, b := range tables {
-		queues, failed := b.Queues(ctx)
+		groups, failed := d.List(ctx, b)
 		err = cmp.Or(err, failed)
 		for _, q := range reported {
-			_, group, _ := strings.Cut(q.Name, "/")
-			if control.NameOf(b.WithQueue(group)) == q.Name && !slices.ContainsFunc(queues, func(q sqlq.TableQueue) bool { return q.Name == group }) {
-				queues = append(queues, sqlq.TableQueue{Name: group})
+			_, name, _ := strings.Cut(q.Name, "/")
+			if control.NameOf(b.WithQueue(name)) == q.Name && !slices.ContainsFunc(groups, func(g Group) bool { return g.Name == name }) {
+				groups = append(groups, Group{TableQueue: sqlq.TableQueue{Name: name}})
 			}
 		}
-		for _, q := range queues {
-			if source, ok := b.WithQueue(q.Name).(settle.DepthSource); ok {
-				all = append(all, control.Watched{Source: source, DeadLetter: q.DeadLetter})
+		for _, g := range groups {
+			jobs := b.WithQueue(g.Name)
+			switch source, ok := jobs.(settle.DepthSource); {
+			case g.Kind == tablejobs.KindDead && g.Hidden:
+			case g.Kind == tablejobs.KindDead, g.Hidden:
+				others = append(others, control.NameOf(jobs))
+			case ok:
+				all = append(all, control.Watched{Source: source, DeadLetter: g.DeadLetter})
 			}
 		}
 	}
-	return all, err
+	return all, others, err
 }

@@ -6,19 +6,16 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file lists the queues of a table.
-
-// deadGroup matches the name of a dead-letter group and captures the name of its queue.
-var deadGroup = regexp.MustCompile(`(?s)^(.+)[-._](?i:dead|dlq)$`)
 
 // Queues returns the queues of the table, each with its dead-letter group.
 func (q *Queue) Queues(ctx context.Context) ([]sqlq.TableQueue, error) {
@@ -83,8 +80,8 @@ func (q *Queue) QueuesWithJob(ctx context.Context, id string) ([]sqlq.TableQueue
 func queuesOf(groups []string) []sqlq.TableQueue {
 	dead := make(map[string]string) // by queue name
 	for _, group := range groups {  // a queue sorts before its dead-letter group
-		if match := deadGroup.FindStringSubmatch(group); match != nil && dead[match[1]] == "" {
-			dead[match[1]] = group
+		if queue, ok := tablejobs.QueueByName(group); ok && dead[queue] == "" {
+			dead[queue] = group
 		} else {
 			dead[group] = ""
 		}

@@ -36,8 +36,11 @@ type tableSearch struct {
 	bounds     tablejobs.Filter
 	args       schema.Args // of the conditions
 
-	counts []sqlq.JobCount
-	groups map[string]bool // those with unfinished jobs in the wanted state
+	counts  []sqlq.JobCount
+	skipped []string
+	// groups has the groups with unfinished jobs in the wanted state. The value reports that only the
+	// marked rows of the group are dead letters.
+	groups map[string]bool
 }
 
 // Page implements [tablejobs.Reader].
@@ -143,6 +146,7 @@ func (s *tableSearch) page(ctx context.Context, limit, preview int) (page tablej
 		page.Next = rows.After[0]
 	}
 	page.Counts = s.counts
+	page.Skipped = s.skipped
 	page.Stopped = s.stopped
 	return page, nil
 }
@@ -180,13 +184,10 @@ func (s *tableSearch) find(ctx context.Context, n int) (all []tableMatch, err er
 	return all, err
 }
 
-// queueOf returns the queue that a group belongs to. It is another name only for a dead-letter group.
+// queueOf returns the queue that the selected rows of a group belong to.
 func (s *tableSearch) queueOf(group string) string {
-	if queue, ok := s.bounds.DeadLetters[group]; ok {
-		return queue
-	}
-	if match := deadGroup.FindStringSubmatch(group); match != nil {
-		return match[1]
+	if s.dead || s.bounds.Kind(group, false) == tablejobs.KindDead {
+		return s.bounds.QueueOf(group)
 	}
 	return group
 }
@@ -195,7 +196,7 @@ func (s *tableSearch) countOf(state sqlq.JobState) *sqlq.JobCount {
 	return &s.counts[slices.Index(sqlq.JobStates(), state)]
 }
 
-// countAll sets s.counts and s.groups.
+// countAll sets s.counts, s.groups and s.skipped.
 func (s *tableSearch) countAll(ctx context.Context) error {
 	for _, state := range sqlq.JobStates() {
 		s.counts = append(s.counts, sqlq.JobCount{State: state, Unknown: s.q.unknown(state, s.filter.DeadLetter)})
@@ -217,30 +218,67 @@ func (s *tableSearch) countAll(ctx context.Context) error {
 	return err
 }
 
-func (s *tableSearch) countUnfinished(ctx context.Context) error {
-	const columns = "c.settle_group, c.settle_state, c.settle_attempt, c.settle_hold"
-	text := fmt.Sprintf("SELECT %s, COUNT(*) FROM (SELECT %s AS settle_group, %s AS settle_state, %s AS settle_attempt, %s AS settle_hold FROM %s AS t WHERE %s) AS c GROUP BY %[1]s",
-		columns, s.grouped.Out(schema.RoleGroup, "t"), stateCondition(s.l), s.firstOrRetry(), s.looksLikeHold(), s.l.Ref(), s.unfinished())
-	return s.query(ctx, text, s.args, func(rows driver.Rows) error {
+// rowClass is the unfinished rows of a group that are alike.
+type rowClass struct {
+	state, attempt, mark, inPeriod int64
+	n                              int
+}
+
+// readClasses returns the unfinished rows by group. It ignores the period, which must not change what a
+// group is taken for.
+func (s *tableSearch) readClasses(ctx context.Context) (map[string][]rowClass, error) {
+	const columns = "c.settle_group, c.settle_state, c.settle_attempt, c.settle_hold, c.settle_mark, c.settle_period"
+	text := fmt.Sprintf("SELECT %s, COUNT(*) FROM (SELECT %s AS settle_group, %s AS settle_state, %s AS settle_attempt, %s AS settle_hold, %s AS settle_mark, "+
+		"CASE WHEN %s THEN 1 ELSE 0 END AS settle_period FROM %s AS t WHERE %s AND %s) AS c GROUP BY %[1]s",
+		columns, s.grouped.Out(schema.RoleGroup, "t"), stateCondition(s.l), s.firstOrRetry(), s.looksLikeHold(), rowMark(s.l),
+		s.inPeriod(s.due()), s.l.Ref(), s.l.Mine("t"), s.inScope())
+	all := make(map[string][]rowClass)
+	err := s.query(ctx, text, s.args, func(rows driver.Rows) error {
 		var group sql.NullString
-		var state, attempt, hold int64
-		var n int
-		if err := rows.Scan(&group, &state, &attempt, &hold, &n); err != nil {
+		var hold int64
+		var c rowClass
+		if err := rows.Scan(&group, &c.state, &c.attempt, &hold, &c.mark, &c.inPeriod, &c.n); err != nil {
 			return err
 		}
-		if hold == 1 && IsInternalName(group.String) {
-			return nil
-		}
-		status := liveStatus(sqlq.State(state), attempt)
-		if s.queueOf(group.String) != group.String {
-			status = sqlq.JobDead
-		}
-		s.countOf(status).N += n
-		if status == s.filter.State {
-			s.groups[group.String] = true
+		if hold == 0 || !IsInternalName(group.String) {
+			all[group.String] = append(all[group.String], c)
 		}
 		return nil
 	})
+	return all, err
+}
+
+func (s *tableSearch) countUnfinished(ctx context.Context) error {
+	all, err := s.readClasses(ctx)
+	if err != nil {
+		return err
+	}
+	for _, group := range slices.Sorted(maps.Keys(all)) {
+		marks := make(rowMarks)
+		for _, c := range all[group] {
+			marks[c.mark] = true
+		}
+		kind := s.bounds.Kind(group, marks.areDeadLetters())
+		if kind == tablejobs.KindUnknown {
+			s.skipped = append(s.skipped, group)
+			continue
+		}
+		mixed := kind == tablejobs.KindQueue && marks[markedDead] && !s.bounds.Consumed[group]
+		for _, c := range all[group] {
+			if c.inPeriod == 0 {
+				continue
+			}
+			status := liveStatus(sqlq.State(c.state), c.attempt)
+			if kind == tablejobs.KindDead || mixed && c.mark == markedDead {
+				status = sqlq.JobDead
+			}
+			s.countOf(status).N += c.n
+			if status == s.filter.State {
+				s.groups[group] = mixed
+			}
+		}
+	}
+	return nil
 }
 
 // firstOrRetry returns an expression that is 2 if a row t has spent an attempt, and otherwise 1.
@@ -270,13 +308,7 @@ func (s *tableSearch) inState() string {
 	if s.filter.State == sqlq.JobCompleted {
 		return s.completed()
 	}
-	var names []string
-	for i, group := range slices.Sorted(maps.Keys(s.groups)) {
-		name := "group" + strconv.Itoa(i)
-		s.args[name] = group
-		names = append(names, s.grouped.In(schema.RoleGroup, ":"+name))
-	}
-	where := fmt.Sprintf("%s AND t.%s IN (%s)", s.unfinished(), s.grouped.Q(schema.RoleGroup), strings.Join(names, ", "))
+	where := fmt.Sprintf("%s AND %s AND %s AND %s", s.l.Mine("t"), s.inScope(), s.inPeriod(s.due()), s.inGroups())
 	has := func(state sqlq.State) string { return fmt.Sprintf("%s AND %s = %d", where, stateCondition(s.l), state) }
 	switch s.filter.State {
 	case sqlq.JobReady:
@@ -291,34 +323,62 @@ func (s *tableSearch) inState() string {
 	return where
 }
 
-// unfinished returns the condition that a row t is within the bounds and not completed.
-func (s *tableSearch) unfinished() string {
+// inGroups returns the condition that a row t is in s.groups, and is a dead letter only if those are wanted.
+func (s *tableSearch) inGroups() string {
+	var all, mixed []string
+	for i, group := range slices.Sorted(maps.Keys(s.groups)) {
+		name := "group" + strconv.Itoa(i)
+		s.args[name] = group
+		param := s.grouped.In(schema.RoleGroup, ":"+name)
+		all = append(all, param)
+		if s.groups[group] {
+			mixed = append(mixed, param)
+		}
+	}
+	column := "t." + s.grouped.Q(schema.RoleGroup)
+	where := fmt.Sprintf("%s IN (%s)", column, strings.Join(all, ", "))
+	if len(mixed) == 0 {
+		return where
+	}
+	operator := "<>"
+	if s.dead {
+		operator = "="
+	}
+	return fmt.Sprintf("%s AND (%s NOT IN (%s) OR %s %s %d)", where, column, strings.Join(mixed, ", "), rowMark(s.l), operator, markedDead)
+}
+
+// due returns when an unfinished row t is due, as a number. It is empty without a RetryAfter column.
+func (s *tableSearch) due() (micros string) {
 	l := s.l
-	var due string
 	if l.Has(schema.RoleRetryAfter) {
-		due = s.micros(schema.RoleRetryAfter)
+		micros = s.micros(schema.RoleRetryAfter)
 	}
 	if schema.CanMark(l) {
-		due = fmt.Sprintf("CASE WHEN %s THEN %s ELSE %s END", waitsInPlace(l), s.micros(schema.RoleLockedUntil), due)
+		micros = fmt.Sprintf("CASE WHEN %s THEN %s ELSE %s END", waitsInPlace(l), s.micros(schema.RoleLockedUntil), micros)
 	}
-	return l.Mine("t") + s.withinBounds(due)
+	return micros
 }
 
 // completed returns the condition that a row t is within the bounds and completed.
 func (s *tableSearch) completed() string {
-	return "t." + s.l.Q(schema.RoleProcessedAt) + " IS NOT NULL" + s.withinBounds(s.micros(schema.RoleProcessedAt))
+	return fmt.Sprintf("t.%s IS NOT NULL AND %s AND %s", s.l.Q(schema.RoleProcessedAt), s.inScope(), s.inPeriod(s.micros(schema.RoleProcessedAt)))
 }
 
-// withinBounds returns conditions on a row t with the given time, each preceded by AND.
-func (s *tableSearch) withinBounds(micros string) string {
-	where := " AND " + s.grouped.Out(schema.RoleGroup, "t") + " <> ''"
+// inScope returns the condition that a row t has a group and one of the filter's IDs.
+func (s *tableSearch) inScope() string {
+	where := s.grouped.Out(schema.RoleGroup, "t") + " <> ''"
 	if len(s.bounds.IDs) > 0 {
 		where += " AND " + s.l.Among("t")
 	}
-	if !s.bounds.Since.IsZero() || !s.bounds.Until.IsZero() {
-		where += fmt.Sprintf(" AND %s >= :since AND %[1]s < :until", micros)
-	}
 	return where
+}
+
+// inPeriod returns the condition that a time is within the filter's period.
+func (s *tableSearch) inPeriod(micros string) string {
+	if s.bounds.Since.IsZero() && s.bounds.Until.IsZero() {
+		return "1 = 1"
+	}
+	return fmt.Sprintf("%s >= :since AND %[1]s < :until", micros)
 }
 
 // micros returns a time column of a row t as a number.

@@ -1,0 +1,241 @@
+package triage
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
+)
+
+// This file decides which groups of a table are queues, for everything that covers a whole table.
+
+// controlTimeout leaves a caller time to read the queue table if the control table is unavailable.
+const controlTimeout = 3 * time.Second
+
+// Consumer is a subscription of this process to a queue table.
+type Consumer struct {
+	Jobs       sqlq.Browser
+	DeadLetter string
+}
+
+// Directory knows the consumers of queue tables. It reads the control table at most once, so use one for
+// each request. It is not safe for concurrent use.
+type Directory struct {
+	Control   *control.Control // may be nil
+	Consumers []Consumer
+	Named     []sqlq.Browser // further queues that the program names
+
+	// Err is why an existing control table could not be read. Other processes are then unknown.
+	Err error
+
+	read     bool
+	known    []control.Queue
+	recorded []control.Source
+}
+
+func (d *Directory) readControl(ctx context.Context) {
+	if d.read || d.Control == nil {
+		return
+	}
+	d.read = true
+	ctx, cancel := context.WithTimeout(ctx, controlTimeout)
+	defer cancel()
+	if d.known, d.Err = d.Control.Queues(ctx); d.Err == nil {
+		d.recorded, d.Err = d.Control.Sources(ctx)
+	}
+	if errors.Is(d.Err, control.ErrNoTable) {
+		d.Err = nil
+	}
+}
+
+// Groups returns what this process and the control table know about the groups of a table.
+func (d *Directory) Groups(ctx context.Context, table sqlq.Browser) tablejobs.Groups {
+	d.readControl(ctx)
+	return d.groups(table)
+}
+
+// groups is like Groups, with what has been read so far.
+func (d *Directory) groups(table sqlq.Browser) tablejobs.Groups {
+	g := tablejobs.Groups{
+		Custom: isCustom(table.Table()), Consumed: make(map[string]bool), Named: make(map[string]bool),
+		DeadLetters: make(map[string]string), Owners: make(map[string][]string),
+	}
+	for _, q := range d.Named {
+		if isIn(table, q) {
+			g.Named[q.Table().GroupValue] = true
+		}
+	}
+	deadLetters := d.recordedIn(table)
+	for _, c := range d.Consumers {
+		group := c.Jobs.Table().GroupValue
+		if g.Consumed[group] || !isIn(table, c.Jobs) {
+			continue
+		}
+		g.Consumed[group] = true
+		g.Custom = g.Custom || isCustom(c.Jobs.Table())
+		deadLetters[group] = c.DeadLetter
+	}
+	g.Used = make(map[string]bool)
+	for _, group := range slices.Sorted(maps.Keys(deadLetters)) {
+		g.Used[group] = true
+		dead := deadLetters[group]
+		if dead == "" || dead == group || strings.HasPrefix(dead, "table:") {
+			continue
+		}
+		g.Owners[dead] = append(g.Owners[dead], group)
+		if g.Consumed[group] {
+			g.DeadLetters[dead] = cmp.Or(g.DeadLetters[dead], group)
+		}
+	}
+	return g
+}
+
+// recordedIn returns the Options.DeadLetter of each queue of a table that the control table knows. A
+// consumer records that option only if it is not the usual name.
+func (d *Directory) recordedIn(table sqlq.Browser) map[string]string {
+	recorded := make(map[string]string)
+	for _, s := range d.recorded {
+		recorded[s.Place.ControlName()] = s.DeadLetter
+	}
+	deadLetters := make(map[string]string)
+	for _, q := range d.known {
+		for _, group, more := strings.Cut(q.Name, "/"); more && q.Known; _, group, more = strings.Cut(group, "/") {
+			if p := table.WithQueue(group).Place(); p.ControlName() == q.Name || StoredName(d.known, d.recorded, p) == q.Name {
+				deadLetters[group] = cmp.Or(recorded[q.Name], group+".dead")
+				break
+			}
+		}
+	}
+	return deadLetters
+}
+
+// isIn reports whether q is a queue of the table.
+func isIn(table, q sqlq.Browser) bool {
+	sibling := table.WithQueue(q.Table().GroupValue)
+	return sibling.Name() == q.Name() && control.NameOf(sibling) == control.NameOf(q)
+}
+
+// setsQueue matches SQL that may assign the Group column of a standard table.
+var setsQueue = regexp.MustCompile("(?i)\\bqueue[\"`]?\\s*=")
+
+// isCustom reports whether a group of the table may hold finished rows: its columns are not those of
+// [sqlq.Standard], or its custom SQL moves rows.
+func isCustom(t sqlq.Table) bool {
+	s := sqlq.Standard("", "any")
+	differs := func(column, standard string) bool { return column != "" && column != standard }
+	finishing := slices.Concat(append(slices.Collect(maps.Values(t.Events)), t.Statements.Ack, t.Statements.Drop)...)
+	return t.Group != "" && (t.Group != s.Group || t.ID != s.ID || differs(t.Payload, s.Payload) || differs(t.Attempt, s.Attempt) ||
+		differs(t.RetryAfter, s.RetryAfter) || differs(t.LockedUntil, s.LockedUntil) || slices.ContainsFunc(finishing, setsQueue.MatchString))
+}
+
+// Group is a group of a table that has rows, or whose dead-letter queue has.
+type Group struct {
+	// TableQueue has the group's name twice if Kind is KindDead.
+	sqlq.TableQueue
+	Kind tablejobs.Kind
+	// Origin is the queue that the dead letters of KindDead came from. It is empty if that is unknown,
+	// or if several queues share the group.
+	Origin string
+	// Hidden reports that a list of queues omits the group. A group of KindDead is then the DeadLetter
+	// of its origin. One of KindUnknown stays listed if the table has no known queue, because the list
+	// would otherwise always be empty.
+	Hidden bool
+}
+
+// Open returns the jobs of the group. Those of KindDead are never waiting.
+func (g Group) Open(table sqlq.Browser) sqlq.Browser {
+	jobs := table.WithQueue(g.Name)
+	if _, ok := jobs.(deadletter.Source); ok && g.Kind == tablejobs.KindDead {
+		return deadGroup{jobs, g.Origin}
+	}
+	return jobs
+}
+
+// List returns the groups of a table, sorted by name.
+func (d *Directory) List(ctx context.Context, table sqlq.Browser) ([]Group, error) {
+	found, err := table.Queues(ctx)
+	all, failed := d.Classify(ctx, table, found)
+	return all, cmp.Or(err, failed)
+}
+
+// Classify is like List for some of the results of [sqlq.Browser.Queues].
+func (d *Directory) Classify(ctx context.Context, table sqlq.Browser, found []sqlq.TableQueue) (all []Group, err error) {
+	g := d.groups(table)
+	isForeign := func(q sqlq.TableQueue) bool {
+		return q.Name != "" && !g.Consumed[q.Name] && g.DeadLetters[q.Name] == ""
+	}
+	if slices.ContainsFunc(found, isForeign) {
+		g = d.Groups(ctx, table)
+	}
+	source, readsRows := table.(tablejobs.Source)
+	for _, q := range found {
+		one := Group{TableQueue: q, Kind: g.Kind(q.Name, false)}
+		if one.Kind == tablejobs.KindDead && q.DeadLetter != "" { // its consumer has dead letters of its own
+			one.Kind = tablejobs.KindQueue
+		}
+		if readsRows && err == nil && q.DeadLetter == "" && q.Name != "" && g.Kind(q.Name, true) != one.Kind {
+			var marked bool
+			marked, err = source.TableJobs().HoldsDeadLetters(ctx, q.Name)
+			one.Kind = g.Kind(q.Name, marked)
+		}
+		switch one.Kind {
+		case tablejobs.KindDead:
+			one.DeadLetter = q.Name
+			if origin := g.QueueOf(q.Name); origin != q.Name && len(g.Owners[q.Name]) <= 1 {
+				one.Origin = origin
+			}
+		case tablejobs.KindUnknown:
+			one.Hidden = q.DeadLetter == "" && hasKnownQueue(g, table)
+		}
+		all = append(all, one)
+	}
+	return pairDeadGroups(all), err
+}
+
+// hasKnownQueue ignores a group that is named like the table, which stands for any queue.
+func hasKnownQueue(g tablejobs.Groups, table sqlq.Browser) bool {
+	return len(g.Used) > 0 || len(g.Named) > 1 || len(g.Named) == 1 && !g.Named[table.Table().Name]
+}
+
+// pairDeadGroups makes each group of KindDead the DeadLetter of its origin, unless that already has one.
+func pairDeadGroups(all []Group) []Group {
+	for i := range len(all) {
+		dead := all[i]
+		if dead.Origin == "" {
+			continue
+		}
+		at := slices.IndexFunc(all, func(g Group) bool { return g.Name == dead.Origin })
+		if at < 0 {
+			at = len(all)
+			all = append(all, Group{TableQueue: sqlq.TableQueue{Name: dead.Origin}})
+		}
+		if all[at].DeadLetter == "" {
+			all[at].DeadLetter = dead.Name
+			all[i].Hidden = true
+		}
+	}
+	slices.SortFunc(all, func(a, b Group) int { return cmp.Compare(a.Name, b.Name) })
+	return all
+}
+
+// Shown returns the groups that a list of queues has, and the names of those that it skips.
+func Shown(all []Group) (shown []Group, skipped []string) {
+	for _, g := range all {
+		switch {
+		case !g.Hidden:
+			shown = append(shown, g)
+		case g.Kind == tablejobs.KindUnknown:
+			skipped = append(skipped, g.Name)
+		}
+	}
+	return shown, skipped
+}

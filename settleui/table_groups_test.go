@@ -1,0 +1,126 @@
+package settleui_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/settleui"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/sqlite"
+)
+
+// createQueue creates another table in the database.
+func (d *database) createQueue(table sqlq.Table) *sqlite.Queue {
+	q := d.Queue(table)
+	require.NoError(d.t, q.CreateTable(d.t.Context()))
+	return q
+}
+
+// deadLetterOne dead-letters a new job of each queue into a group, in a process that then stops.
+func (d *database) deadLetterOne(control settle.Control, group string, queues ...sqlq.Browser) {
+	rt := &settle.Runtime{Logger: d.log.logger(), Control: control}
+	for _, q := range queues {
+		require.NoError(d.t, q.Publish(d.t.Context(), settle.Message{}))
+		rt.Handle(q, func(context.Context, *settle.Delivery) settle.Outcome {
+			return settle.DeadLetter(errors.New("rejected"))
+		}, settle.Options{MaxAttempts: 3, DeadLetter: group})
+	}
+	ctx, cancel := context.WithTimeout(d.t.Context(), 5*time.Second)
+	defer cancel()
+	require.NoError(d.t, rt.Run(ctx))
+}
+
+func inTasks(more ...string) string {
+	return "?" + form(append(more, "source", "table tasks")...).Encode()
+}
+
+func TestAllJobs_DoesNotGuessTheQueueOfADeadLetter(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) {
+		q := d.createQueue(sqlq.Jobs("tasks", "emails"))
+		d.deadLetterOne(nil, "failed", d.Queue(sqlq.Standard("tasks", "emails"))) // it sets no final state
+		time.Sleep(2 * time.Hour)
+		d.deadLetterOne(nil, "failed", q)
+		v := d.standalone(settleui.Options{Tables: []sqlq.Browser{q}})
+		dead := inTasks("state", "dead")
+
+		assert.Contains(t, v.open(dead).text(), "Ready 0 Scheduled 0 Retrying 0 Running 0 Completed 0 Dead 2")
+		earlier := time.Now().Add(-time.Hour).UTC().Format("2006-01-02T15:04")
+		assert.Contains(t, v.open(inTasks("state", "ready", "until", earlier)).text(), "Ready 0 ")
+		assert.Regexp(t, `tasks/failed sqlite 0 ready .* 2 dead`, v.open("").text())
+		letter := v.open(dead).follow("2")
+		assert.Contains(t, letter.text(), "Redrives to unknown")
+		assert.Contains(t, letter.confirm(), "original queue unknown")
+		assert.Contains(t, v.post(dead, "ask", "send back", "all", "on").confirm(), "original queue unknown")
+		assert.Contains(t, v.post(dead, "ask", "delete", "all", "on").confirm(), "2 dead letters deleted")
+	})
+}
+
+func TestAllJobs_KnowsTheDeadLetterGroupsOfOtherProcesses(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) { // the table has no final state
+		ctl := newControl(d)
+		d.deadLetterOne(ctl, "emails.dead", d.emails)
+		d.deadLetterOne(ctl, "bounced", d.emails)
+		d.deadLetterOne(ctl, "shared", d.emails.WithQueue("a"), d.emails.WithQueue("b"))
+		v := d.standalone(settleui.Options{Control: ctl})
+		dead := inTable("state", "dead")
+
+		assert.Contains(t, v.open(dead).text(), "Ready 0 Scheduled 0 Retrying 0 Running 0 Completed 0 Dead 4")
+		assert.Contains(t, v.open(dead).follow("2").text(), "Redrives to emails")
+		asked := v.post(dead, "ask", "send back", "all", "on")
+		assert.Contains(t, asked.text(), "Queues: emails: 2 shared: 2")
+		assert.Contains(t, asked.confirm(), `the queues a, b share the dead-letter group "shared"`)
+		assert.Equal(t, 2, d.count(sqlq.JobReady))
+	})
+}
+
+func TestAllJobs_IgnoresTheFinalStateOfARedrivenJob(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) {
+		q := d.createQueue(sqlq.Jobs("tasks", "emails"))
+		d.deadLetterOne(nil, "failed", q)
+		withoutRecord := d.Queue(sqlq.Standard("tasks", "emails"))
+		_, err := deadletter.Redrive(t.Context(), withoutRecord.DeadLetters("failed"), deadletter.Filter{}, deadletter.Options{})
+		require.NoError(t, err)
+		v := d.standalone(settleui.Options{Tables: []sqlq.Browser{q}})
+		assert.Contains(t, v.open(inTasks("state", "ready")).text(), "Ready 1 Scheduled 0 Retrying 0 Running 0 Completed 0 Dead 0")
+	})
+}
+
+func TestAllJobs_SkipsTheGroupsThatAnEventMovesRowsTo(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) {
+		table := d.emails.Table()
+		table.Events = map[string][]string{"archived": {"UPDATE jobs SET queue = 'archive', locked_until = NULL WHERE id = :id"}}
+		d.publish(2, settle.Message{To: "archive"})
+		d.publish(1, settle.Message{})
+		require.NoError(t, d.emails.WithQueue("archive").Cancel(t.Context(), "1"))
+		v := d.standalone(settleui.Options{Tables: []sqlq.Browser{d.Queue(table)}})
+
+		page := v.open(inTable("state", "ready"))
+		assert.Contains(t, page.text(), "Ready 1 Scheduled 0 Retrying 0 Running 0 Completed 1 ")
+		assert.Equal(t, []string{"2"}, page.follow("jobs/archive").ids(), "its own page still has it")
+		assert.Contains(t, v.post(inTable("state", "completed"), "ask", "again", "all", "on").text(), "Nothing matches")
+		assert.Contains(t, v.post(inTable("state", "ready"), "do", "cancel", "pick", "2").text(), "0 jobs cancelled")
+	})
+}
+
+func TestAllJobs_ChangesOnlyTheConfirmedQueues(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) {
+		d.publish(1, settle.Message{To: "other", Delay: time.Minute})
+		d.publish(1002, settle.Message{})
+		v := d.standalone(settleui.Options{})
+		asked := v.post(inTable("state", "ready"), "ask", "cancel", "all", "on")
+		assert.Contains(t, asked.text(), "Queues: emails: 1,002")
+
+		require.NoError(t, d.emails.Cancel(t.Context(), "2"))
+		time.Sleep(time.Minute)
+		text := asked.confirm()
+		assert.Contains(t, text, "1,001 jobs cancelled")
+		assert.Contains(t, text, "Ready 1 ")
+	})
+}
