@@ -59,6 +59,8 @@ type process struct {
 	*sqltest.Process
 	id              int
 	outdated, ready bool
+	released        bool         // its program is an earlier release
+	line            *faults.Line // replaces databaseLine in a run with lostHosts
 	exited          atomic.Bool
 }
 
@@ -249,18 +251,47 @@ func (cl *cluster) program() string {
 }
 
 func (cl *cluster) spawn(outdated bool) {
+	var line *faults.Line
+	if cl.Config.has(lostHosts) {
+		line = faults.Proxy(cl.t, cl.DatabaseURL)
+	}
+	cl.spawnBehind(line, outdated)
+}
+
+// spawnBehind starts a process with its own proxy to the database. If line is nil, it uses databaseLine.
+func (cl *cluster) spawnBehind(line *faults.Line, outdated bool) *process {
 	cl.spawned++
+	proxied := cl.proxied
+	if line != nil {
+		proxied.DatabaseURL = line.URL()
+	}
 	require.NoError(cl.t, cl.db.queue(cl.probeTable(cl.spawned)).Publish(cl.t.Context(), settle.Message{}))
-	args, err := json.Marshal(worker{setup: cl.proxied, Process: cl.spawned, Outdated: outdated, Broken: cl.broken})
+	args, err := json.Marshal(worker{setup: proxied, Process: cl.spawned, Outdated: outdated, Broken: cl.broken})
 	require.NoError(cl.t, err)
 	cl.journal.Record(history.Event{Kind: history.Up, Process: cl.spawned})
 	p := &process{Process: sqltest.SpawnFrom(cl.t, cl.program(), "worker", string(args)), id: cl.spawned, outdated: outdated}
+	p.released = cl.program() != os.Args[0]
+	p.line = line
 	cl.processes = append(cl.processes, p)
 	go func() {
 		for p.Line() { // its output ends when it exits
 		}
 		p.exited.Store(true)
 	}()
+	return p
+}
+
+// databaseLines returns the proxies between the live processes and their database.
+func (cl *cluster) databaseLines() (lines []*faults.Line) {
+	if cl.databaseLine != nil {
+		lines = append(lines, cl.databaseLine)
+	}
+	for _, p := range cl.processes {
+		if p.line != nil {
+			lines = append(lines, p.line)
+		}
+	}
+	return lines
 }
 
 // end records kind, which is Stop, Kill or Crash, and waits for the end of the process.
@@ -379,7 +410,7 @@ func (cl *cluster) resubscribe() {
 func (cl *cluster) cut() {
 	cl.record(history.Cut, 0)
 	cl.disconnected = cl.disconnected || cl.Config.enqueuesToJobs()
-	for _, line := range []*faults.Line{cl.databaseLine, cl.brokerLine} {
+	for _, line := range append(cl.databaseLines(), cl.brokerLine) {
 		if line != nil {
 			line.Sever()
 		}
@@ -396,12 +427,17 @@ func (cl *cluster) cut() {
 
 // slowDown adds latency to the database for a few rounds.
 func (cl *cluster) slowDown() {
-	if cl.databaseLine == nil {
+	lines := cl.databaseLines()
+	if len(lines) == 0 {
 		return
 	}
 	latency := time.Duration(2+cl.random.IntN(10)) * time.Millisecond
 	cl.journal.Record(history.Event{Kind: history.Info, Note: "latency to the database", Delay: latency})
-	cl.databaseLine.Delay(latency)
+	for _, line := range lines {
+		line.Delay(latency)
+	}
 	cl.awaitRounds(5)
-	cl.databaseLine.Restore()
+	for _, line := range lines {
+		line.Restore()
+	}
 }

@@ -99,6 +99,10 @@ const (
 	defaultTimes feature = "the default lease and session timeout"
 	slowDatabase feature = "a slow database" // with the default pools and polls, or those of inProduction
 
+	// These are in no dimension; see vanish_test.go.
+	lostHosts       feature = "hosts that vanish"
+	regularSchedule feature = "a regular schedule" // only with appOn, on a table
+
 	// This occurs only in TestHistory_WithLaggingReads.
 	laggingReads feature = "a lagging standby"
 )

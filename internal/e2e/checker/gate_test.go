@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 	"path/filepath"
+	"strconv"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -19,14 +20,20 @@ const (
 	handlerGate   gate = "finish" // for scripts with Held
 )
 
+// gateOf returns a gate that replaces handlerGate for one message.
+func gateOf(id int) gate { return handlerGate + gate(strconv.Itoa(id)) }
+
 func (cl *cluster) openGate(g gate) {
 	require.NoError(cl.t, os.WriteFile(filepath.Join(cl.Dir, string(g)), nil, 0o600))
 }
 
-func (w *worker) awaitGate(ctx context.Context, g gate) error {
+// awaitGate waits until one of the gates is open.
+func (w *worker) awaitGate(ctx context.Context, gates ...gate) error {
 	for {
-		if _, err := os.Stat(filepath.Join(w.Dir, string(g))); !os.IsNotExist(err) {
-			return err
+		for _, g := range gates {
+			if _, err := os.Stat(filepath.Join(w.Dir, string(g))); !os.IsNotExist(err) {
+				return err
+			}
 		}
 		if !ctxtime.Sleep(ctx, 2*time.Millisecond) {
 			return context.Cause(ctx)

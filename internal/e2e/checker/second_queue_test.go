@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle/internal/e2e/history"
 	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/schedule"
 )
@@ -37,6 +38,13 @@ func (c config) enqueuesToJobs() bool { return c.has(inApp) && c.has(brokers...)
 
 func (s setup) secondName() string { return s.Name + "-second" }
 
+// secondTable returns the second queue of a run with regularSchedule.
+func (s setup) secondTable() sqlq.Table {
+	t := s.table()
+	t.GroupValue = s.secondName()
+	return t
+}
+
 // loseConfirms fails half of the scheduler's publishes after the broker has confirmed them.
 func loseConfirms(next settle.PublishFunc) settle.PublishFunc {
 	return func(ctx context.Context, to settle.Place, msgs []settle.Message) error {
@@ -48,17 +56,19 @@ func loseConfirms(next settle.PublishFunc) settle.PublishFunc {
 	}
 }
 
-func (w *worker) scheduleTo(second jobsQueue) error {
+const scheduleEvery = 2 * time.Second
+
+func (w *worker) scheduleTo(second schedule.Target) error {
 	return w.app.scheduler.Add(schedule.Entry{
-		Name: "second", When: schedule.Every(2 * time.Second), To: second,
+		Name: "second", When: schedule.Every(scheduleEvery), To: second,
 		Message: scheduledJob.Periodic(func(at time.Time) time.Time { return at }),
 	})
 }
 
 // consumeSecond records the jobs of the second queue until stop is called.
-func (w *workload) consumeSecond() (stop func()) {
+func (w *workload) consumeSecond(second settle.Source) (stop func()) {
 	rt := &settle.Runtime{Logger: silent, StartTimeout: services.Patience(2 * time.Minute), DrainTimeout: time.Minute}
-	sub := rt.Handle(w.backend.second, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+	sub := rt.Handle(second, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		e := history.Event{Kind: history.Misrouted, ID: history.BodyID(d.Body)}
 		var err error
 		switch d.Type {

@@ -30,7 +30,7 @@ type script struct {
 	Steps  []history.Outcome // the outcome of each run; the last one repeats
 	Sleep  bool              // with durable steps, it sleeps after its step
 	AddsTo int               // the number of its job batch, if each run adds a member to it
-	Held   bool              // each run waits for handlerGate
+	Held   bool              // each run waits for handlerGate, or for the gate of its ID
 }
 
 // The steps that are no outcome.
@@ -103,6 +103,11 @@ func (w *worker) run(ctx context.Context) error {
 		}
 		if w.Config.enqueuesToJobs() {
 			if err := w.scheduleTo(queue.second); err != nil {
+				return err
+			}
+		}
+		if w.Config.has(regularSchedule) {
+			if err := w.scheduleTo(db.queue(w.secondTable())); err != nil {
 				return err
 			}
 		}
@@ -288,7 +293,7 @@ func (w *worker) perform(ctx context.Context, tx engine.Execer, batch ...*settle
 		steps[i] = s.Steps[min(step, len(s.Steps)-1)]
 		work = max(work, s.Work)
 		if s.Held {
-			err = w.awaitGate(ctx, handlerGate)
+			err = w.awaitGate(ctx, handlerGate, gateOf(s.ID))
 		}
 		if steps[i] == hang {
 			<-ctx.Done()

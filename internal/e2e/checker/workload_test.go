@@ -48,7 +48,7 @@ const backlog = 30
 func newWorkload(cl *cluster) *workload {
 	w := &workload{cluster: cl, rowIDs: map[int]string{}, effects: map[int]int{}, poison: map[int]bool{}}
 	if cl.Config.enqueuesToJobs() {
-		cl.t.Cleanup(w.consumeSecond())
+		cl.t.Cleanup(w.consumeSecond(cl.backend.second))
 	}
 	return w
 }
@@ -145,6 +145,9 @@ func (w *workload) operations(tight history.Limit) []func() {
 		if w.chance(2) {
 			all = append(all, fault)
 		}
+	}
+	if w.Config.has(lostHosts) {
+		all = append(all, w.vanish, w.vanish, w.vanish)
 	}
 	if w.Config.has(tables...) {
 		all = append(all, w.cancel, w.cancel, w.cancel)
@@ -496,6 +499,10 @@ func (w *workload) newMessage(relayed bool) settle.Message {
 	var own history.Message
 	if plain && c.has(inApp) && !w.simple {
 		options = append(options, w.extendInApp(&s, jobType.Name(), &own)...)
+	}
+	if w.held && c.has(lostHosts) { // it outlasts a default lease, on any machine
+		own.TimeLimit = time.Hour
+		options = append(options, job.TimeLimit(own.TimeLimit))
 	}
 	attemptLimit := 0
 	if c.routed() && !c.has(batches) && plain && s.ID%7 == 3 {

@@ -61,6 +61,7 @@ var rules = []struct {
 	{"concurrent migrations succeed", checkMigrations},
 	{"an outage within the manual's limit repeats no finished job", checkOutages},
 	{"a slow database repeats no finished job and cancels no handler", checkSlowness},
+	{"the transactions of a lost host end", checkLostHosts},
 }
 
 // Bounds of a report. One defect often breaks a rule for many messages.

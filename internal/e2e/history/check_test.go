@@ -319,7 +319,16 @@ var doctored = []struct {
 	{slowRule, "cancelled job", coversSlowness, "put 1; start 1; slow 2s; %s; end 1 o=drop interrupted", "cancel 1", "info"},
 	{slowRule, "shutdown", coversSlowness, "put 1; start 1; slow 2s; %s; end 1 interrupted", "stop", "info"},
 	{slowRule, "time limit", coversSlowness, "put 1 seconds=1; start 1 seconds=1; slow 2s; wait %s; end 1 interrupted", "1s", "900ms"},
+	{lostHostRule, "late", Model{}, "up p=2; kill; down; vanish; rounds %s p=2; freed", "399", "400"},
+	{lostHostRule, "never", Model{}, "up p=2; kill; down; vanish; %s; rounds 400 p=2", "freed", "info"},
+	{
+		"ready work is not starved", "lost host",
+		Model{},
+		"up p=2; put 1; kill; down; vanish; rounds 200 p=2; freed; rounds %s p=2; run 1 p=2", "90", "110",
+	},
 }
+
+const lostHostRule = "the transactions of a lost host end"
 
 const runIDRule = "the copies of a scheduled run share an ID"
 

@@ -76,6 +76,9 @@ const (
 	Fast  Kind = "fast"  // after that slowness is over
 	Lost  Kind = "lost"  // after a worker lost its session or a lease, or could not receive or settle
 	Info  Kind = "info"  // context for the reader, which no rule uses
+
+	Vanish Kind = "vanish" // after the Down of a process whose connections the database still has
+	Freed  Kind = "freed"  // after the database has ended the transactions of that process
 )
 
 // Outcome is the result of a handler in a Return event, or the action in a Settled event.

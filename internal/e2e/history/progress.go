@@ -17,14 +17,18 @@ func checkProgress(h *History, report report) {
 		}
 		since := m.answered
 		paused := false
+		locked := false // checkLostHosts bounds this wait
 		for at, e := range h.Events[:min(h.ended(m), len(h.Events))] {
 			if e.Kind == Change {
 				paused = e.Limit.Paused
 			}
+			if e.Kind == Vanish || e.Kind == Freed {
+				locked = e.Kind == Vanish
+			}
 			if at < since {
 				continue
 			}
-			if paused || h.restartsWait(m, &e) || e.Kind == Tick && !h.queued(m, at) {
+			if paused || locked || h.restartsWait(m, &e) || e.Kind == Tick && !h.queued(m, at) {
 				since = at
 			} else if e.Kind == Tick && at >= h.afterRounds(since, Starvation) {
 				evidence := append(append(h.story(m, at), h.changesBefore(at)...), since, at)
