@@ -24,6 +24,7 @@ type Clock struct {
 	mu        sync.Mutex // guards the fields below
 	conn      *pgx.Conn
 	server    time.Time
+	ahead     time.Duration        // the sum of the steps
 	cancelled map[uint32]time.Time // when the server last got a cancel request, by process
 	faultsEnd time.Duration
 }
@@ -62,14 +63,22 @@ func (c *Clock) Attach(config *pgx.ConnConfig, f Fault) {
 // Now returns the time since the clock has started.
 func (c *Clock) Now() time.Duration { return time.Since(c.start) }
 
+// Step moves the server's clock by d, which may be negative. The bubble's clock is not affected.
+func (c *Clock) Step(d time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.ahead += d
+}
+
 // publish sets the server's time.
 func (c *Clock) publish() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.server.Equal(time.Now()) {
+	now := time.Now().Add(c.ahead)
+	if c.server.Equal(now) {
 		return
 	}
-	c.server = time.Now()
+	c.server = now
 	_, err := c.conn.Exec(context.Background(), "SELECT setval('clock', $1)", c.server.UnixMicro())
 	assert.NoError(c.t, err, "setting the server's clock")
 }

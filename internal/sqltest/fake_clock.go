@@ -46,7 +46,7 @@ func postgresOnFakeClock(t *testing.T, dsn string, test func(*testing.T, func() 
 	fakeclock.Test(t, func(t *testing.T) {
 		clock := schema.Start(t)
 		test(t, func() *ClockLine {
-			l := new(ClockLine)
+			l := &ClockLine{StepClock: clock.Step}
 			config := base.Copy()
 			clock.Attach(config.ConnConfig, fakeclock.Fault{})
 			l.Carry(config)
@@ -66,15 +66,17 @@ func mysqlOnFakeClock(t *testing.T, dsn string, test func(*testing.T, func() *Cl
 	// The resolver has global state, which must stay outside the bubble.
 	address, err := net.ResolveTCPAddr("tcp", base.Addr)
 	require.NoError(t, err)
+	var ahead atomic.Int64
+	step := func(d time.Duration) { ahead.Add(int64(d)) }
 	fakeclock.Test(t, func(t *testing.T) {
 		test(t, func() *ClockLine {
 			config := base.Clone()
 			config.Net = rand.Text()
-			l := &ClockLine{DSN: config.FormatDSN()}
+			l := &ClockLine{DSN: config.FormatDSN(), StepClock: step}
 			mysqldriver.RegisterDialContext(config.Net, func(context.Context, string) (net.Conn, error) {
 				return l.dial(func() (net.Conn, error) {
 					server, err := net.DialTCP("tcp", nil, address)
-					return timestampConn{server}, err
+					return timestampConn{server, &ahead}, err
 				})
 			})
 			t.Cleanup(func() { mysqldriver.DeregisterDialContext(config.Net) })
@@ -88,6 +90,9 @@ func mysqlOnFakeClock(t *testing.T, dsn string, test func(*testing.T, func() *Cl
 type ClockLine struct {
 	DSN  string        // for Open of every kind but PostgreSQL
 	Pool *pgxpool.Pool // for Wrap of PostgreSQL, whose Open cannot take a dialer
+
+	// StepClock moves the server's clock for all lines. It is nil for SQLite.
+	StepClock func(time.Duration)
 
 	mu      sync.Mutex // guards the fields below
 	conns   []*lineConn

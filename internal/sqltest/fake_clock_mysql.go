@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"sync/atomic"
 	"time"
 )
 
@@ -17,7 +18,10 @@ const (
 
 // A timestampConn is a connection to MySQL or MariaDB that sets the session's time to that of the
 // bubble before each statement.
-type timestampConn struct{ net.Conn }
+type timestampConn struct {
+	net.Conn
+	ahead *atomic.Int64 // how far the server's clock is ahead of the bubble's, in nanoseconds
+}
 
 func (c timestampConn) Write(packet []byte) (int, error) {
 	isCommand := len(packet) > packetHeader && packet[packetHeader-1] == 0 // the first packet of an exchange
@@ -31,7 +35,7 @@ func (c timestampConn) Write(packet []byte) (int, error) {
 
 // setTime runs SET timestamp, and consumes its reply.
 func (c timestampConn) setTime() error {
-	now := time.Now()
+	now := time.Now().Add(time.Duration(c.ahead.Load()))
 	query := fmt.Appendf([]byte{comQuery}, "SET timestamp = %d.%06d", now.Unix(), now.Nanosecond()/1000)
 	header := binary.LittleEndian.AppendUint32(nil, uint32(len(query)))
 	if _, err := c.Conn.Write(append(header, query...)); err != nil {

@@ -163,7 +163,7 @@ func (c *Control) Fleet(ctx context.Context, o FleetOptions) (Fleet, error) {
 	for _, r := range snap.rows {
 		var w storedReport
 		if json.Unmarshal([]byte(r.state), &w) == nil {
-			if w.State == WorkerLive && f.Now.Sub(w.Seen) > lostAfter {
+			if w.State == WorkerLive && f.Now.Sub(w.Seen).Abs() > lostAfter { // the clock may have been set back
 				w.State = WorkerLost
 			}
 			w.Attention = append(w.Attention, w.Notes...)

@@ -140,7 +140,25 @@ func (c *Control) poll(ctx context.Context, gates []*queueGate) error {
 			return err
 		}
 	}
+	for _, g := range gates {
+		g.removeEndedPause(ctx, snap.now)
+	}
 	return nil
+}
+
+// removeEndedPause removes a pause that has run out, so that it does not apply again if the clock is set back.
+func (g *queueGate) removeEndedPause(ctx context.Context, dbNow int64) {
+	g.mu.Lock()
+	removed := g.state.removeEndedPause(dbNow)
+	g.mu.Unlock()
+	if !removed {
+		return
+	}
+	// The pause has ended even if this fails, as it does in a process that may only read.
+	_ = g.control.update(ctx, g.member.Queue, func(q *queueState) error {
+		q.removeEndedPause(dbNow)
+		return nil
+	})
 }
 
 // load reads and applies the pause and the limits of each gate. A gate whose row is invalid keeps its

@@ -83,6 +83,16 @@ type storedLimit struct {
 
 func (q *queueState) pausedAt(now int64) bool { return q.Paused && (q.Until == 0 || now < q.Until) }
 
+// removeEndedPause removes a pause that has run out, and reports whether there was one.
+func (q *queueState) removeEndedPause(now int64) bool {
+	if !q.Paused || q.pausedAt(now) {
+		return false
+	}
+	q.Paused = false
+	q.Until = 0
+	return true
+}
+
 func (q *queueState) limits() []Limit {
 	var all []Limit
 	for _, l := range q.Limits {
@@ -359,6 +369,7 @@ func (c *Control) usage(ctx context.Context, queueID string, r rules) ([]Usage, 
 			return nil, err
 		}
 		limit := r.of(scopeKey{By(state.By), string(state.Key)})
+		state.rewind(snap, &limit, 1)
 		if u := state.summary(limit, snap.now); !limit.unlimited() && (u.Running > 0 || u.Waiting > 0 || u.AtLimit) {
 			all = append(all, u)
 		}

@@ -183,6 +183,7 @@ func (s *scope) plan(u *usageState, g *queueGate, need demand, yield bool, now t
 	} else {
 		s.tokens = 0
 	}
+	store = store || u.rewound
 	age := now.Sub(s.written)
 	// On a slow database, a write that no message waits for would defeat the swaps that take tokens.
 	if g.slow() && s.limit.Rate > 0 && s.limit.Concurrency == 0 && len(need) == 0 && age < g.control.lease/2 {

@@ -125,7 +125,8 @@ func (s *store) ref(ctx context.Context) (string, error) {
 type snapshot struct {
 	rows  map[string]row
 	now   int64
-	whole bool // it has all rows of its parent
+	took  time.Duration // the rows may be this much newer than now
+	whole bool          // it has all rows of its parent
 }
 
 // maxIDs is the most rows that one read or swap names.
@@ -178,6 +179,7 @@ func (s *store) query(ctx context.Context, state, condition string, args schema.
 
 func (s *store) queryOn(ctx context.Context, ex driver.Execer, state, condition string, args schema.Args) (snapshot, error) {
 	snap := snapshot{rows: make(map[string]row)}
+	began := time.Now()
 	ref, err := s.ref(ctx)
 	if err == nil {
 		query := fmt.Sprintf("SELECT id, revision, %s FROM %s WHERE parent = :parent%s UNION ALL SELECT '', %s, ''", state, ref, condition, s.Clock())
@@ -194,6 +196,7 @@ func (s *store) queryOn(ctx context.Context, ex driver.Execer, state, condition 
 			return err
 		})
 	}
+	snap.took = time.Since(began)
 	if err != nil && s.DB.Answered(err) {
 		if invalid := cmp.Or(s.Check(ctx)); errors.As(invalid, new(*settle.ConfigError)) {
 			err = invalid

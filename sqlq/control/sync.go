@@ -244,8 +244,12 @@ func (g *queueGate) plan(scopes []*scope, snap snapshot) (plans []plan, changes 
 		if err := cmp.Or(g.control.store.decode(s.id, was, &state), g.control.store.decode(turnID, snap.rows[turnID], &turn)); err != nil {
 			return nil, nil, err
 		}
+		state.rewind(snap, &s.limit, g.member.Batch)
+		turn.rewind(snap)
+		s.blockedSince -= snap.stepSince(s.blockedSince)
 		p, store := s.plan(&state, g, demands[s], s.yields(&turn, g.id, snap.now), now, snap.now)
 		if store {
+			state.recordDebt(snap.now)
 			p.change = &change{parent: g.queueID, id: s.id, from: was.revision, expires: state.expires(), renewal: p.renewal}
 			if p.change.expires > snap.now || was.revision == 0 {
 				encoded, err := json.Marshal(state)

@@ -27,10 +27,14 @@ type usageState struct {
 	// Full is when the token bucket will be full again, and Interval the time per token.
 	Full     float64 `json:"full,omitempty"`
 	Interval float64 `json:"interval,omitempty"`
+	// Owed is how many tokens the bucket lacked when the row was written. An older process drops it.
+	Owed *float64 `json:"owed,omitempty"`
 	// Burst is the size of the bucket, and Lowered when a process first had a limit with a smaller
 	// one. Both are optional: an older process drops them when it writes the row.
 	Burst   int   `json:"burst,omitempty"`
 	Lowered int64 `json:"lowered,omitempty"`
+
+	rewound bool // rewind has changed the state, so it must be stored
 }
 
 // holder is the lease of one subscription in one process.
