@@ -208,6 +208,11 @@ func (dialect) AboutRow(err error) bool {
 	return slices.Contains(rowErrors, e.Number)
 }
 
+// ExceededTimeLimit reports whether a statement reached max_execution_time or max_statement_time.
+func (dialect) ExceededTimeLimit(err error) bool {
+	return errorNumber(err) == erTimeout || errorNumber(err) == erStatementTimeout
+}
+
 // parameterErrors are the errors of a session variable, character set or time zone in the DSN.
 var parameterErrors = []uint16{1064, 1115, 1193, 1229, 1231, 1232, 1238, 1273, 1298}
 

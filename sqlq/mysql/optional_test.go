@@ -13,6 +13,7 @@ var (
 	_ schema.KeyGuarder      = dialect{}
 	_ schema.OutageErrors    = dialect{}
 	_ schema.RowErrors       = dialect{}
+	_ schema.TimeLimitErrors = dialect{}
 	_ schema.Excluder        = dialect{}
 	_ schema.StepsWriter     = dialect{}
 	_ schema.HeaderReader    = dialect{}

@@ -95,6 +95,9 @@ func (dialect) AboutRow(err error) bool {
 	return false
 }
 
+// ExceededTimeLimit reports whether a statement gave up on a lock, as after the busy timeout.
+func (dialect) ExceededTimeLimit(err error) bool { return busy(err) }
+
 // MayBeOutage reports whether err may end without a change to the file or the program.
 func (dialect) MayBeOutage(err error) bool {
 	switch code(err) {

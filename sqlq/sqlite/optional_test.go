@@ -10,6 +10,7 @@ var (
 	_ schema.WaitingInserter = dialect{}
 	_ schema.OutageErrors    = dialect{}
 	_ schema.RowErrors       = dialect{}
+	_ schema.TimeLimitErrors = dialect{}
 	_ schema.Excluder        = dialect{}
 	_ schema.HeaderReader    = dialect{}
 	_ schema.IndexNamer      = dialect{}

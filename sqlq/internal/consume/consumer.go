@@ -104,7 +104,7 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			}
 		}
 		if err != nil {
-			if err = s.receiveError(ctx, "claiming rows", err); err != nil {
+			if err = s.receiveError(ctx, "claiming rows", began, err); err != nil {
 				return 0, err
 			}
 			continue

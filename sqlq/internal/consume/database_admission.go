@@ -38,5 +38,5 @@ func Reachable(ctx context.Context, db *Database) bool {
 	ctx, leave := Admit(ctx, db, admission.Lease, "", PingTimeout)
 	defer leave()
 	_, err := driver.QueryOne(ctx, db.DB, "SELECT 1", nil, new(int))
-	return err == nil
+	return err == nil || db.OneWriter && db.endedWait(err) // without a server, only a lock or the pool can delay it
 }

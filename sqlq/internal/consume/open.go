@@ -66,12 +66,13 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		return nil, q.DB.Dialect.Explain(q.Name, err)
 	}
 	var found inspection
+	began := time.Now()
 	err = ReadTable(ctx, q.DB, &q.Table, "open", admission.Start, func(ctx context.Context, _ driver.DB) (err error) {
 		found, err = q.inspect(ctx, r, transactional)
 		return err
 	})
 	if err != nil {
-		return nil, err
+		return nil, q.DB.tolerateWait(ctx, err, time.Since(began)) // the runtime ignores that for a first session
 	}
 	l := found.layout
 	fair, err := newFairness(l, q.Name)

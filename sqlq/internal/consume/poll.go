@@ -75,7 +75,7 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 			return err == nil
 		})
 		if err != nil {
-			return pollEmpty, s.receiveError(ctx, "polling for the next due row", err)
+			return pollEmpty, s.receiveError(ctx, "polling for the next due row", began, err)
 		}
 		s.sleeper.polled(time.Since(began))
 		if later != never {

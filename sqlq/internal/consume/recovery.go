@@ -19,8 +19,9 @@ import (
 // receiveError returns the error for a failed claim or poll in Receive, or nil to try again. A
 // setup error that affects every row ends the session once nothing is in flight, and opening the
 // next session reports the fix. A changed table also ends the session, so that the next one reloads
-// it.
-func (s *consumer) receiveError(ctx context.Context, doing string, err error) error {
+// it. began is when the failed call began.
+func (s *consumer) receiveError(ctx context.Context, doing string, began time.Time, err error) error {
+	took := time.Since(began)
 	limit := s.queue.DB.transientSetupError(s.source, err)
 	if limit != nil && s.makesProgress(ctx) {
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: limit})
@@ -33,10 +34,7 @@ func (s *consumer) receiveError(ctx context.Context, doing string, err error) er
 		if s.classify(err).Misconfigured() { // the probe has succeeded, so a trigger fails for particular rows
 			return symptom.Tolerate(err)
 		}
-		if (errors.Is(err, ErrWaited) || errors.Is(err, context.DeadlineExceeded)) && Reachable(ctx, s.queue.DB) {
-			return symptom.Tolerate(err) // the server is slow, the table is locked, or the pool is exhausted
-		}
-		return err
+		return s.queue.DB.tolerateWait(ctx, err, took)
 	case limit != nil && !s.inFlight.Empty(): // ending the session would lose finished work
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeFailed, Err: limit})
 		return nil
@@ -44,6 +42,26 @@ func (s *consumer) receiveError(ctx context.Context, doing string, err error) er
 		return nil
 	}
 	return errors.Join(settle.ErrSessionLost, err)
+}
+
+// longWait is how long a call must have taken for the loss of its connection to count as a timeout.
+const longWait = time.Second
+
+// tolerateWait keeps err from failing readiness if it has ended a wait, and the server is reachable. The
+// table is then locked, the server slow or the pool exhausted. took is the duration of the failed call.
+func (db *Database) tolerateWait(ctx context.Context, err error, took time.Duration) error {
+	class := Classify(db, err)
+	cutOff := took >= longWait && !class.Answered && class.Unavailable() // some timeouts close the connection
+	if (cutOff || db.endedWait(err)) && Reachable(ctx, db) {
+		return symptom.Tolerate(err)
+	}
+	return err
+}
+
+// endedWait reports whether err is a timeout, a cancellation or a deadlock.
+func (db *Database) endedWait(err error) bool {
+	class := Classify(db, err)
+	return class.Waited || class.Locked || class.Conflict || class.ExceededTimeLimit() || errors.Is(err, context.DeadlineExceeded)
 }
 
 // makesProgress is called by a receiver that hit a connection limit. It waits briefly, and returns
@@ -213,8 +231,9 @@ func (s *consumer) waitForAcks(ctx context.Context) error {
 			s.unacked.clear()
 			break
 		}
+		began := time.Now()
 		if none := s.claims.probe(ctx); s.queue.DB.Answered(none) { // claims fail as well
-			return s.receiveError(ctx, "claiming rows", none)
+			return s.receiveError(ctx, "claiming rows", began, none)
 		}
 		err = schema.ConfigErrorFrom(s.source, settingname.Database, "every ack is rejected, so no rows are claimed", "restore the privilege or object that the error names", s.queue.DB.Dialect.Explain(s.source, err))
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeFailed, Err: err})

@@ -88,6 +88,13 @@ func (c Class) endedByServer() bool {
 	return ok && server.Waited(c.err)
 }
 
+// ExceededTimeLimit reports whether the statement reached a time limit that Waited does not cover, such as
+// MySQL's max_execution_time or SQLite's busy timeout.
+func (c Class) ExceededTimeLimit() bool {
+	d, ok := c.dialect.(schema.TimeLimitErrors)
+	return ok && d.ExceededTimeLimit(c.err)
+}
+
 // Undone reports whether the transaction is rolled back, for a reason that a smaller transaction may
 // not have.
 func (c Class) Undone() bool { return !c.Uncertain && (c.Answered || c.endedByServer()) }

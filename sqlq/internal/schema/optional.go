@@ -166,6 +166,13 @@ type OutageErrors interface {
 	MayBeOutage(err error) bool
 }
 
+// TimeLimitErrors recognizes the timeouts that [Server.Waited] does not report. Without it, they count
+// as an outage.
+type TimeLimitErrors interface {
+	// ExceededTimeLimit reports whether the database ended a statement that had waited or run too long.
+	ExceededTimeLimit(err error) bool
+}
+
 // Consuming.
 
 // Excluder lets a consumer of a Lease queue skip the rows of keys that have reached a shared limit.
