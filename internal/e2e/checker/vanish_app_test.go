@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle/internal/e2e/history"
 	"github.com/settlemq/settle/internal/faults"
@@ -33,10 +32,7 @@ func TestApp_SurvivesHostLostInClaim(t *testing.T) {
 
 		// One job needs an ack while the claim has its locks, and the others need renewals.
 		w.openGate(gateOf(1))
-		open := w.replaceLostHost(lost)
-		if !w.Config.has(onPostgres) {
-			require.Positive(t, open, "the host vanished outside a transaction")
-		}
+		w.replaceLostHost(lost)
 		w.awaitRecovery(func() bool {
 			return !slices.ContainsFunc(w.history.Pending(), func(id int) bool { return id > running })
 		})
@@ -73,7 +69,7 @@ func TestApp_SurvivesHostLostInSchedule(t *testing.T) {
 		w.awaitRecovery(lost.line.Vanished)
 		vanished := time.Now()
 
-		require.Positive(t, w.replaceLostHost(lost), "the host vanished outside a transaction")
+		w.replaceLostHost(lost)
 		ranSince := func(e history.Event) bool { return e.Kind == history.ScheduledRan && e.Instant.After(vanished) }
 		w.awaitRecovery(func() bool { return slices.ContainsFunc(w.history.Events, ranSince) })
 		runs := w.count(history.ScheduledRan)

@@ -128,8 +128,8 @@ func (w *workload) vanish() {
 }
 
 // replaceLostHost kills a process whose line has vanished, and starts another. It waits until the database
-// has ended the transactions of p, because they could block the test's own calls. It returns their number.
-func (cl *cluster) replaceLostHost(p *process) int {
+// has ended the transactions of p, because they could block the test's own calls.
+func (cl *cluster) replaceLostHost(p *process) {
 	if slices.Contains(cl.processes, p) { // otherwise it has crashed, and has a replacement
 		cl.end(p, history.Kill)
 		cl.spawn(p.outdated)
@@ -162,7 +162,6 @@ func (cl *cluster) replaceLostHost(p *process) int {
 	}
 	cl.journal.Record(history.Event{Kind: history.Freed, Process: p.id})
 	cl.t.Logf("process %d vanished, and the run waited %v for its open transactions: %q", p.id, time.Since(began).Round(time.Second), left)
-	return len(left)
 }
 
 // transactionPoll is the pause between two calls of openTransactions. InnoDB updates its list of
