@@ -65,7 +65,7 @@ func (h *handler) selectInTable(ctx context.Context, q queue, at address, c *con
 }
 
 // skips reports whether actions leave out a listed job. Running a completed job again would enqueue its
-// copy in a group that may be no queue.
+// copy in a group that may not be a queue.
 func (m tableMembers) skips(state sqlq.JobState, group string) bool {
 	return state == sqlq.JobCompleted && m.groups.Kind(group, false) == tablejobs.KindUnknown
 }

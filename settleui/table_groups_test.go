@@ -124,3 +124,37 @@ func TestAllJobs_ChangesOnlyTheConfirmedQueues(t *testing.T) {
 		assert.Contains(t, text, "Ready 1 ")
 	})
 }
+
+func TestAllJobs_SkipsTheGroupsThatAnotherProcessMovesRowsTo(t *testing.T) {
+	move := []string{"UPDATE jobs SET queue = 'moved', locked_until = NULL WHERE id = :id AND attempt = :attempt AND locked_until = :token"}
+	for name, statements := range map[string]sqlq.Statements{"ack": {Ack: move}, "drop": {Drop: move}, "dead letter": {DeadLetter: move}} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T, d *database) {
+				ctl := newControl(d)
+				table := sqlq.Standard("jobs", "emails")
+				table.Statements = statements
+				d.deadLetterOne(ctl, "emails.dead", d.Queue(table))
+				d.publish(2, settle.Message{To: "moved"})
+				d.publish(1, settle.Message{})
+				v := d.standalone(settleui.Options{Control: ctl})
+
+				assert.Contains(t, v.post(inTable("state", "ready"), "ask", "cancel", "all", "on").confirm(), "1 job cancelled")
+			})
+		})
+	}
+}
+
+func TestAllJobs_ForgetsAFormerDeadLetterGroup(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) {
+		ctl := newControl(d)
+		d.deadLetterOne(ctl, "review", d.emails)
+		d.deadLetterOne(ctl, "emails.dead", d.emails)
+		d.publish(2, settle.Message{To: "review"})
+		v := d.standalone(settleui.Options{Control: ctl})
+
+		assert.Regexp(t, "Ready 3 .* Dead 1 ", v.open(inTable("state", "ready")).text(), "without a final state, the old dead letter waits too")
+		sources, err := ctl.Sources(t.Context())
+		require.NoError(t, err)
+		assert.Empty(t, sources, "the command of an earlier release would use a stale record")
+	})
+}

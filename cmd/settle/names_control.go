@@ -151,9 +151,6 @@ func locateInDatabase(ctx context.Context, cmd *cli.Command, t *sqlBackend, name
 	if !exists && source.Place.Control == "" || group == "" && other.table.Group != "" {
 		return nil
 	}
-	if source.Place.Control == "" { // the record of such a queue outlives a return to the usual name
-		source.DeadLetter = ""
-	}
 	dead = cmp.Or(source.DeadLetter, dead, strings.TrimSuffix(queue, deadSuffix)+deadSuffix)
 	return &location{queues: []string{queue}, flag: "table", value: tableName, deadLetter: dead}
 }

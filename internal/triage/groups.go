@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -40,6 +39,7 @@ type Directory struct {
 	read     bool
 	known    []control.Queue
 	recorded []control.Source
+	uses     []tablejobs.Use
 }
 
 func (d *Directory) readControl(ctx context.Context) {
@@ -51,6 +51,9 @@ func (d *Directory) readControl(ctx context.Context) {
 	defer cancel()
 	if d.known, d.Err = d.Control.Queues(ctx); d.Err == nil {
 		d.recorded, d.Err = d.Control.Sources(ctx)
+	}
+	if d.Err == nil {
+		d.uses, d.Err = tablejobs.UsesOf(ctx, d.Control)
 	}
 	if errors.Is(d.Err, control.ErrNoTable) {
 		d.Err = nil
@@ -74,7 +77,11 @@ func (d *Directory) groups(table sqlq.Browser) tablejobs.Groups {
 			g.Named[q.Table().GroupValue] = true
 		}
 	}
-	deadLetters := d.recordedIn(table)
+	deadLetters := make(map[string]string)
+	for group, use := range d.usesIn(table) {
+		deadLetters[group] = cmp.Or(use.DeadLetter, group+".dead")
+		g.Custom = g.Custom || use.MovesRows
+	}
 	for _, c := range d.Consumers {
 		group := c.Jobs.Table().GroupValue
 		if g.Consumed[group] || !isIn(table, c.Jobs) {
@@ -99,23 +106,22 @@ func (d *Directory) groups(table sqlq.Browser) tablejobs.Groups {
 	return g
 }
 
-// recordedIn returns the Options.DeadLetter of each queue of a table that the control table knows. A
-// consumer records that option only if it is not the usual name.
-func (d *Directory) recordedIn(table sqlq.Browser) map[string]string {
-	recorded := make(map[string]string)
-	for _, s := range d.recorded {
-		recorded[s.Place.ControlName()] = s.DeadLetter
+// usesIn returns the use of each queue of a table that the control table knows, by group.
+func (d *Directory) usesIn(table sqlq.Browser) map[string]tablejobs.Use {
+	recorded := make(map[string]tablejobs.Use)
+	for _, use := range d.uses {
+		recorded[use.Queue] = use
 	}
-	deadLetters := make(map[string]string)
+	byGroup := make(map[string]tablejobs.Use)
 	for _, q := range d.known {
 		for _, group, more := strings.Cut(q.Name, "/"); more && q.Known; _, group, more = strings.Cut(group, "/") {
 			if p := table.WithQueue(group).Place(); p.ControlName() == q.Name || StoredName(d.known, d.recorded, p) == q.Name {
-				deadLetters[group] = cmp.Or(recorded[q.Name], group+".dead")
+				byGroup[group] = recorded[q.Name]
 				break
 			}
 		}
 	}
-	return deadLetters
+	return byGroup
 }
 
 // isIn reports whether q is a queue of the table.
@@ -124,17 +130,13 @@ func isIn(table, q sqlq.Browser) bool {
 	return sibling.Name() == q.Name() && control.NameOf(sibling) == control.NameOf(q)
 }
 
-// setsQueue matches SQL that may assign the Group column of a standard table.
-var setsQueue = regexp.MustCompile("(?i)\\bqueue[\"`]?\\s*=")
-
 // isCustom reports whether a group of the table may hold finished rows: its columns are not those of
 // [sqlq.Standard], or its custom SQL moves rows.
 func isCustom(t sqlq.Table) bool {
 	s := sqlq.Standard("", "any")
 	differs := func(column, standard string) bool { return column != "" && column != standard }
-	finishing := slices.Concat(append(slices.Collect(maps.Values(t.Events)), t.Statements.Ack, t.Statements.Drop)...)
 	return t.Group != "" && (t.Group != s.Group || t.ID != s.ID || differs(t.Payload, s.Payload) || differs(t.Attempt, s.Attempt) ||
-		differs(t.RetryAfter, s.RetryAfter) || differs(t.LockedUntil, s.LockedUntil) || slices.ContainsFunc(finishing, setsQueue.MatchString))
+		differs(t.RetryAfter, s.RetryAfter) || differs(t.LockedUntil, s.LockedUntil) || tablejobs.MovesRows(t))
 }
 
 // Group is a group of a table that has rows, or whose dead-letter queue has.

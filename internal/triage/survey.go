@@ -92,7 +92,7 @@ func tablesOf(rt *settle.Runtime) (tables map[string]sqlq.Browser, consumers []C
 }
 
 // TableQueues returns the queues of the tables that have rows or were reported, and the first error. others
-// has the control names of the groups with rows that are no queues, unless they are a queue's DeadLetter.
+// has the control names of the groups with rows that are not queues, unless they are a queue's DeadLetter.
 func TableQueues(ctx context.Context, d *Directory, tables []sqlq.Browser, reported []control.QueueHealth) (all []control.Watched, others []string, err error) {
 	for _, b := range tables {
 		groups, failed := d.List(ctx, b)

@@ -65,6 +65,7 @@ import (
 	"github.com/settlemq/settle/internal/gather"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/consume"
@@ -119,7 +120,9 @@ type Control struct {
 
 	joining gather.Group[struct{}, *registration]
 
-	sourceCheck, shareCheck, listCheck, insertCheck outage.Check
+	useRegistry
+
+	sourceCheck, useCheck, shareCheck, listCheck, insertCheck outage.Check
 }
 
 var _ settle.Control = (*Control)(nil)
@@ -137,6 +140,7 @@ func New(db DB, o Options) *Control {
 		lease:   cmp.Or(o.Lease, defaultLease),
 		logger:  logs.OrInherited(o.Logger),
 	}
+	c.useRegistry = tablejobs.NewRegistry(c.readUses)
 	c.reports.disabled = o.DisableReports
 	c.reports.version = o.Version
 	c.store.Source = fmt.Sprintf("control: table %q", c.store.Name)

@@ -23,7 +23,7 @@ func (c *Control) Forget(ctx context.Context, queue string) error {
 		}
 	}
 	id := digest(queue)
-	for _, parent := range []string{sourcesParent, exemptParent} {
+	for _, parent := range []string{sourcesParent, usesParent, exemptParent} {
 		snap, err := c.store.readOn(ctx, consume.Primary(c.store.DB), parent, id)
 		if err != nil {
 			return err

@@ -66,6 +66,7 @@ func (c *Control) registerTogether(ctx context.Context, batch []*registration) e
 			c.logger.Warn("control: guarantee weakened", "error", w)
 		}
 	}
+	c.recordUses(ctx, batch)
 	missing := make(map[string][]any)
 	for _, r := range batch {
 		r.findFormerNames()

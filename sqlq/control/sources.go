@@ -5,12 +5,10 @@ import (
 	"context"
 	"encoding/json"
 	"slices"
-	"strings"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 )
 
@@ -23,9 +21,8 @@ type Source struct {
 	DeadLetter string       `json:"dead_letter"` // Options.DeadLetter
 }
 
-// Sources returns the consumed queues that are on a broker, have a custom ControlName, or have a
-// dead-letter group other than NAME.dead. They are sorted by control name. A process that sets
-// [Options].DisableReports or may not write the table records none.
+// Sources returns the consumed queues that are on a broker or have a custom ControlName, sorted by
+// control name. A process that sets [Options].DisableReports or may not write the table records none.
 func (c *Control) Sources(ctx context.Context) ([]Source, error) {
 	if c.invalid != nil {
 		return nil, c.invalid
@@ -44,17 +41,6 @@ func (c *Control) Sources(ctx context.Context) ([]Source, error) {
 
 var sourceTask = outage.Task{Name: "recording where a queue is", Effect: "tools cannot find the queue while no worker runs", Once: true}
 
-// hasCustomDeadGroup reports whether a subscription dead-letters into a group whose name does not lead
-// tools to its queue.
-func hasCustomDeadGroup(sub *settle.Subscription) bool {
-	q, isTable := sub.Source().(sqlq.Browser)
-	if !isTable || sub.DeadLetter() == "" {
-		return false
-	}
-	t := q.Table()
-	return t.Group != "" && sub.DeadLetter() != t.GroupValue+".dead" && !strings.HasPrefix(sub.DeadLetter(), "table:")
-}
-
 // recordSource stores the Source of a gate if it has changed. It only logs an error, because
 // consuming does not need the row.
 func (c *Control) recordSource(ctx context.Context, g *queueGate) {
@@ -63,7 +49,7 @@ func (c *Control) recordSource(ctx context.Context, g *queueGate) {
 		return
 	}
 	p := sub.Source().Place()
-	if p.Control == "" && !slices.Contains([]string{"rabbitmq", "kafka", "pulsar"}, p.Broker) && !hasCustomDeadGroup(sub) {
+	if p.Control == "" && !slices.Contains([]string{"rabbitmq", "kafka", "pulsar"}, p.Broker) {
 		return // tools find a table by its name
 	}
 	ctx, end := consume.Admit(ctx, c.store.DB, admission.Start, c.store.Name, 0)

@@ -29,7 +29,7 @@ import (
 // lock is held while a process computes, and a frozen process blocks no other.
 //
 // A row whose parent is queuesParent is the queueState of one queue. Rows under workersParent,
-// historyParent, sourcesParent and problemsParent hold reports.
+// historyParent, sourcesParent, usesParent and problemsParent hold reports.
 // Any other row is the usageState of one limit and key, and
 // its parent is the id of its queue. Names become digests in ids, which compare alike in every collation.
 

@@ -225,7 +225,7 @@ type rowClass struct {
 }
 
 // readClasses returns the unfinished rows by group. It ignores the period, which must not change what a
-// group is taken for.
+// group counts as.
 func (s *tableSearch) readClasses(ctx context.Context) (map[string][]rowClass, error) {
 	const columns = "c.settle_group, c.settle_state, c.settle_attempt, c.settle_hold, c.settle_mark, c.settle_period"
 	text := fmt.Sprintf("SELECT %s, COUNT(*) FROM (SELECT %s AS settle_group, %s AS settle_state, %s AS settle_attempt, %s AS settle_hold, %s AS settle_mark, "+
