@@ -7,7 +7,7 @@ replace github.com/settlemq/settle => ../../
 require (
 	entgo.io/ent v0.14.6
 	github.com/jmoiron/sqlx v1.4.0
-	github.com/settlemq/settle v0.0.0-20270103040841-5046178cc21d
+	github.com/settlemq/settle v0.0.0-20270103090701-ea760e3d21e3
 	github.com/stretchr/testify v1.12.1
 	github.com/uptrace/bun v1.3.0
 	github.com/uptrace/bun/dialect/pgdialect v1.3.0
