@@ -89,6 +89,8 @@ func parseFields(t *testing.T, words []string) Event {
 			e.Outcome = Outcome(value)
 		case "err":
 			e.Err = value
+		case "lease-lost":
+			e.Err = settle.ErrLeaseLost.Error()
 		case "count":
 			e.Count = n
 		case "instant":
@@ -189,6 +191,8 @@ var doctored = []struct {
 	{"only failures spend attempts", "snooze", Model{}, "put 1; run 1 o=%s; run 1 a=2", "retry", "snooze"},
 	{"only failures spend attempts", "graceful stop", Model{CrashCost: CrashCostsAll}, "put 1; %s; down; run 1 p=2 a=2", "kill", "stop"},
 	{"only failures spend attempts", "handover", Model{HandoverCosts: true}, "put 1; handover; run 1 a=%s", "2", "3"},
+	{"only failures spend attempts", "late report of a lost lease", Model{}, "put 1; run 1 p=2 a=2; lost %s", "lease-lost", "err=timeout"},
+	{"only failures spend attempts", "later loss of a lease", Model{}, "put 1; put 2; run 1 p=2 a=2; run 2 p=%s; lost lease-lost", "2", "1"},
 	{"only failures spend attempts", "row lock", Model{}, "put 1; start 1; kill; down; run 1 p=2 a=%s", "1", "2"},
 	{"only failures spend attempts", "redrive", Model{}, "put 1; run 1 o=retry; run 1 a=2 o=dead-letter; dead 1; redrive 1; run 1 a=%s", "1", "2"},
 	{"only failures spend attempts", "dead letter", Model{}, "put 1; run 1 o=retry; run 1 a=2 o=retry; %s; dead 1", "run 1 a=3 o=panic", "info"},

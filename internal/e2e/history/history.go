@@ -3,6 +3,9 @@ package history
 import (
 	"math"
 	"slices"
+	"strings"
+
+	"github.com/settlemq/settle"
 )
 
 // never is the position of an event that has not happened.
@@ -105,7 +108,7 @@ func (h *History) Append(e Event) {
 	case Cut:
 		h.faults = append(h.faults, fault{kind: Cut, from: at, to: never, process: e.Process})
 	case Lost:
-		h.faults = append(h.faults, fault{kind: Lost, from: at, to: at, process: e.Process})
+		h.faults = append(h.faults, fault{kind: Lost, from: h.beginningOfLoss(at), to: at, process: e.Process})
 	case Down, Heal:
 		for i := range h.faults {
 			if f := &h.faults[i]; f.to == never && f.process == e.Process {
@@ -259,6 +262,21 @@ func (h *History) overlaps(f fault, from, to int) bool {
 		f.to = h.afterRounds(f.to, aftermath)
 	}
 	return f.from <= to && f.to >= from
+}
+
+// beginningOfLoss returns the earliest position at which the loss that a Lost event reports may have happened.
+// A stalled process learns that a claim's lease has ended only after another process has taken the row.
+func (h *History) beginningOfLoss(at int) int {
+	lost := &h.Events[at]
+	if !strings.Contains(lost.Err, settle.ErrLeaseLost.Error()) {
+		return at
+	}
+	for i := at - 1; i >= 0; i-- {
+		if e := &h.Events[i]; e.Process == lost.Process && (e.Kind == Start || e.Kind == Up) {
+			return i
+		}
+	}
+	return at
 }
 
 // mayDuplicate reports whether the manual allows a second copy of m at the given position.
