@@ -6,7 +6,7 @@ replace github.com/settlemq/settle => ../
 
 require (
 	github.com/ThreeDotsLabs/watermill v1.5.0
-	github.com/settlemq/settle v0.0.0-20270103090701-ea760e3d21e3
+	github.com/settlemq/settle v0.0.0-20270103092843-283e61260a8e
 	github.com/stretchr/testify v1.12.1
 )
 
