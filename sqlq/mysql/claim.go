@@ -319,13 +319,20 @@ func (dialect) Candidates(*engine.Layout, string) string { return "" }
 // ClaimOne implements engine.Dialect. It is unused; see ClaimMany.
 func (dialect) ClaimOne(*engine.Layout) string { return "" }
 
+// saveClock stores the time, and savedClock makes conditions use it.
+const saveClock = "SET @settle_utc = UTC_TIMESTAMP(6), @settle_now = NOW(6)"
+
+var savedClock = strings.NewReplacer("UTC_TIMESTAMP(6)", "@settle_utc", "NOW(6)", "@settle_now")
+
 // ClaimMany implements engine.Server. The caller's advisory locks keep other consumers off the rows.
 func (dialect) ClaimMany(l *engine.Layout) string {
 	mine := where("t."+l.Q(engine.RoleID)+" IN :ids", l.Mine("t"), due(l, "t"))
-	take := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", l.Fields("t"), l.Ref(), mine)
+	take := fmt.Sprintf("SELECT %s FROM %s AS t WHERE ", l.Fields("t"), l.Ref())
 	if !l.Has(engine.RoleAttempt) {
-		return take
+		return take + mine
 	}
+	mine = savedClock.Replace(mine) // otherwise a row that becomes due after the UPDATE is returned uncounted
 	attempt := "t." + l.Q(engine.RoleAttempt)
-	return fmt.Sprintf("UPDATE %s AS t SET %s = %s WHERE %s;\n%s", l.Ref(), attempt, dialect{}.NextAttempt(l.Column(engine.RoleAttempt), attempt), mine, take)
+	count := fmt.Sprintf("UPDATE %s AS t SET %s = %s WHERE %s", l.Ref(), attempt, dialect{}.NextAttempt(l.Column(engine.RoleAttempt), attempt), mine)
+	return saveClock + ";\n" + count + ";\n" + take + mine
 }

@@ -14,8 +14,9 @@ SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY
 SELECT r.settle_a, r.settle_b FROM (SELECT q.settle_a, q.settle_b FROM (SELECT c.*, ROW_NUMBER() OVER (PARTITION BY settle_b ORDER BY settle_by0 DESC, settle_by1, settle_by2) AS settle_first FROM (SELECT t.`uuid` AS settle_a, CONCAT('settle:', SHA2(CONCAT(CAST(DATABASE() AS BINARY), '/key/', CONCAT(COALESCE(CAST('jobs-' AS BINARY), ''), COALESCE(CAST(t.`uuid` AS BINARY), ''))), 224)) AS settle_b, t.`try` IS NULL AS settle_row, t.`level` AS settle_by0, t.`due` AS settle_by1, t.`uuid` AS settle_by2 FROM `own ``jobs``` AS t WHERE t.`kind` = ? AND (t.`due` IS NULL OR t.`due` <= NOW(6)) AND ((t.`level` IN ? OR t.`level` IS NULL) AND (t.`due` IS NULL OR t.`due` <= NOW(6)) OR t.`level` NOT IN ?) AND (CONCAT('settle:', SHA2(CONCAT(CAST(DATABASE() AS BINARY), '/key/', CONCAT(COALESCE(CAST('jobs-' AS BINARY), ''), COALESCE(CAST(t.`uuid` AS BINARY), ''))), 224)) IN ?) IS NOT TRUE ORDER BY t.`level` DESC, t.`due`, t.`uuid` LIMIT ?) AS c) AS q WHERE q.settle_first = 1 ORDER BY settle_by0 DESC, settle_by1, settle_by2 LIMIT ?) AS r WHERE GET_LOCK(r.settle_b, 0) = 1 LIMIT ?;
 
 -- take :ids :group :ids :group
-UPDATE `own ``jobs``` AS t SET t.`try` = LEAST(GREATEST(COALESCE(t.`try`, 1), 1), 254) + 1 WHERE t.`uuid` IN ? AND t.`kind` = ? AND (t.`due` IS NULL OR t.`due` <= NOW(6));
-SELECT t.`uuid`, t.`body`, CAST(LEAST(GREATEST(COALESCE(t.`try`, 1), 1), 2147483647) AS SIGNED), COALESCE(CAST(UNIX_TIMESTAMP(t.`due`) * 1000000 AS SIGNED), -9223372036854775808), CAST(t.`level` AS SIGNED) FROM `own ``jobs``` AS t WHERE t.`uuid` IN ? AND t.`kind` = ? AND (t.`due` IS NULL OR t.`due` <= NOW(6));
+SET @settle_utc = UTC_TIMESTAMP(6), @settle_now = NOW(6);
+UPDATE `own ``jobs``` AS t SET t.`try` = LEAST(GREATEST(COALESCE(t.`try`, 1), 1), 254) + 1 WHERE t.`uuid` IN ? AND t.`kind` = ? AND (t.`due` IS NULL OR t.`due` <= @settle_now);
+SELECT t.`uuid`, t.`body`, CAST(LEAST(GREATEST(COALESCE(t.`try`, 1), 1), 2147483647) AS SIGNED), COALESCE(CAST(UNIX_TIMESTAMP(t.`due`) * 1000000 AS SIGNED), -9223372036854775808), CAST(t.`level` AS SIGNED) FROM `own ``jobs``` AS t WHERE t.`uuid` IN ? AND t.`kind` = ? AND (t.`due` IS NULL OR t.`due` <= @settle_now);
 
 -- unlock :lock
 SELECT RELEASE_LOCK(?);

@@ -26,8 +26,9 @@ SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY
 SELECT r.settle_a, r.settle_b FROM (SELECT q.settle_a, q.settle_b FROM (SELECT c.*, ROW_NUMBER() OVER (PARTITION BY settle_b ORDER BY settle_by0, settle_by1) AS settle_first FROM (SELECT t.`id` AS settle_a, CONCAT('settle:', SHA2(CONCAT(CAST(DATABASE() AS BINARY), '/key/', CONCAT(COALESCE(CAST('jobs-' AS BINARY), ''), COALESCE(CAST(t.`id` AS BINARY), ''))), 224)) AS settle_b, t.`attempt` IS NULL AS settle_row, t.`retry_after` AS settle_by0, t.`id` AS settle_by1 FROM `jobs` AS t FORCE INDEX FOR JOIN (`jobs_claim`) WHERE t.`queue` = ? AND t.`retry_after` <= UTC_TIMESTAMP(6) AND (? IS NULL OR ? = -9223372036854775808 OR t.`retry_after` > TIMESTAMPADD(MICROSECOND, ?, '1970-01-01 00:00:00') OR t.`retry_after` = TIMESTAMPADD(MICROSECOND, ?, '1970-01-01 00:00:00') AND t.`id` >= ?) AND (CONCAT('settle:', SHA2(CONCAT(CAST(DATABASE() AS BINARY), '/key/', CONCAT(COALESCE(CAST('jobs-' AS BINARY), ''), COALESCE(CAST(t.`id` AS BINARY), ''))), 224)) IN ?) IS NOT TRUE ORDER BY t.`retry_after`, t.`id` LIMIT ?) AS c) AS q WHERE q.settle_first = 1 ORDER BY settle_by0, settle_by1 LIMIT ?) AS r WHERE GET_LOCK(r.settle_b, 0) = 1 LIMIT ?;
 
 -- take :ids :group :ids :group
-UPDATE `jobs` AS t SET t.`attempt` = LEAST(GREATEST(COALESCE(t.`attempt`, 1), 1), 2147483646) + 1 WHERE t.`id` IN ? AND t.`queue` = ? AND t.`retry_after` <= UTC_TIMESTAMP(6);
-SELECT t.`id`, t.`payload`, CAST(LEAST(GREATEST(COALESCE(t.`attempt`, 1), 1), 2147483647) AS SIGNED), COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`retry_after`), -9223372036854775808), t.`headers`, t.`msg_key` FROM `jobs` AS t WHERE t.`id` IN ? AND t.`queue` = ? AND t.`retry_after` <= UTC_TIMESTAMP(6);
+SET @settle_utc = UTC_TIMESTAMP(6), @settle_now = NOW(6);
+UPDATE `jobs` AS t SET t.`attempt` = LEAST(GREATEST(COALESCE(t.`attempt`, 1), 1), 2147483646) + 1 WHERE t.`id` IN ? AND t.`queue` = ? AND t.`retry_after` <= @settle_utc;
+SELECT t.`id`, t.`payload`, CAST(LEAST(GREATEST(COALESCE(t.`attempt`, 1), 1), 2147483647) AS SIGNED), COALESCE(TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', t.`retry_after`), -9223372036854775808), t.`headers`, t.`msg_key` FROM `jobs` AS t WHERE t.`id` IN ? AND t.`queue` = ? AND t.`retry_after` <= @settle_utc;
 
 -- unlock :lock
 SELECT RELEASE_LOCK(?);
