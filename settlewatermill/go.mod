@@ -6,7 +6,7 @@ replace github.com/settlemq/settle => ../
 
 require (
 	github.com/ThreeDotsLabs/watermill v1.5.0
-	github.com/settlemq/settle v0.0.0-20270103092843-283e61260a8e
+	github.com/settlemq/settle v0.0.0-20270103101403-442d41cd9033
 	github.com/stretchr/testify v1.12.1
 )
 
