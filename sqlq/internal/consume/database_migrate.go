@@ -30,9 +30,7 @@ func (db *Database) Migrate(ctx context.Context, sets ...sqlq.Migrations) error 
 		Transact: func(ctx context.Context, work func(driver.Execer) error) error {
 			return db.Transact(ctx, db.Durable, work)
 		},
-		Retry: func(ctx context.Context, attempt func() error) error {
-			return db.awaitConnection(ctx, func() error { return RetryTx(ctx, db, attempt) })
-		},
+		Retry: db.retryPatiently,
 	}, sets)
 }
 

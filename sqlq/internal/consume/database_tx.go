@@ -46,16 +46,17 @@ func (db *Database) Batch(ctx context.Context, on driver.DB, steps func() []driv
 // transient failure, such as a deadlock or the concurrent creation of the same table, and waits
 // for a connection at the server's connection limit.
 func (db *Database) Commit(ctx context.Context, work func(driver.Execer) error) error {
-	return db.awaitConnection(ctx, func() error {
-		return RetryTx(ctx, db, func() error { return db.Transact(ctx, db.Durable, work) })
-	})
+	return db.retryPatiently(ctx, func() error { return db.Transact(ctx, db.Durable, work) })
 }
 
 // CommitLimited is like [Database.Commit], but uses [TransactLimited].
 func CommitLimited(ctx context.Context, db *Database, work func(driver.Execer) error) error {
-	return db.awaitConnection(ctx, func() error {
-		return RetryTx(ctx, db, func() error { return TransactLimited(ctx, db, db.Durable, work) })
-	})
+	return db.retryPatiently(ctx, func() error { return TransactLimited(ctx, db, db.Durable, work) })
+}
+
+// retryPatiently is like [RetryTx], but also waits for a connection at the server's connection limit.
+func (db *Database) retryPatiently(ctx context.Context, attempt func() error) error {
+	return db.awaitConnection(ctx, func() error { return RetryTx(ctx, db, attempt) })
 }
 
 const (
