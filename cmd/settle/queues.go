@@ -94,7 +94,9 @@ func (s *shell) queues(ctx context.Context, cmd *cli.Command) error {
 	}
 	if len(rows) > 0 {
 		s.print(table.Row{"queue", "ready", "scheduled", "retrying", "running", "completed", "dead", "paused"}, rows)
-	} else if skipped, _ := b.Queues(ctx); len(skipped) == 0 {
+	} else if skipped, err := b.Queues(ctx); err != nil {
+		return err
+	} else if len(skipped) == 0 {
 		s.note("table %q is empty; a queue is listed while it has rows", t.table.Name)
 	}
 	if found, err := t.discover(ctx); err == nil {

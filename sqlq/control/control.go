@@ -122,7 +122,7 @@ type Control struct {
 
 	useRegistry
 
-	sourceCheck, useCheck, shareCheck, listCheck, insertCheck outage.Check
+	sourceCheck, useCheck, pauseCheck, shareCheck, listCheck, insertCheck outage.Check
 }
 
 var _ settle.Control = (*Control)(nil)

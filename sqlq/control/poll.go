@@ -146,6 +146,10 @@ func (c *Control) poll(ctx context.Context, gates []*queueGate) error {
 	return nil
 }
 
+var endedPauseTask = outage.Task{
+	Name: "removing a pause that has ended", Effect: "the pause applies again if the database's clock is set back", Once: true,
+}
+
 // removeEndedPause removes a pause that has run out, so that it does not apply again if the clock is set back.
 func (g *queueGate) removeEndedPause(ctx context.Context, dbNow int64) {
 	g.mu.Lock()
@@ -154,11 +158,11 @@ func (g *queueGate) removeEndedPause(ctx context.Context, dbNow int64) {
 	if !removed {
 		return
 	}
-	// The pause has ended even if this fails, as it does in a process that may only read.
-	_ = g.control.update(ctx, g.member.Queue, func(q *queueState) error {
+	err := g.control.update(ctx, g.member.Queue, func(q *queueState) error {
 		q.removeEndedPause(dbNow)
 		return nil
 	})
+	g.control.pauseCheck.Record(ctx, g.control.logger, endedPauseTask, err)
 }
 
 // load reads and applies the pause and the limits of each gate. A gate whose row is invalid keeps its
