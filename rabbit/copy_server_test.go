@@ -250,6 +250,7 @@ func TestCopyTarget_IsRedeclared(t *testing.T) {
 				for n := range 2 {
 					publishTo(t, ch, queue, amqp.Publishing{})
 					s.awaitSettled(2 * (n + 1))
+					s.awaitDeadLettered(n + 1) // only then does a deleted dead-letter queue exist again
 					drain(t, ch, dead, 1)
 					if n == 1 {
 						// The consumer would declare the wait queue again just before the cleanup deletes it.

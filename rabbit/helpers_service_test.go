@@ -133,6 +133,22 @@ func (s *service) awaitSettled(n int) []settle.Settled {
 	return all
 }
 
+// awaitDeadLettered waits for n dead letters. Unlike awaitSettled, it ignores settlements that have failed.
+func (s *service) awaitDeadLettered(n int) {
+	s.t.Helper()
+	eventually(s.t, func() bool {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		found := 0
+		for _, one := range s.settled {
+			if one.Err == nil && one.Verdict.Action == settle.ActionDeadLetter {
+				found++
+			}
+		}
+		return found >= n
+	}, "the messages are dead-lettered")
+}
+
 // stop ends the service, which must drain cleanly.
 func (s *service) stop() {
 	s.t.Helper()
