@@ -7,7 +7,7 @@ replace github.com/settlemq/settle => ../../
 require (
 	entgo.io/ent v0.14.6
 	github.com/jmoiron/sqlx v1.4.0
-	github.com/settlemq/settle v0.0.0-20270103101403-442d41cd9033
+	github.com/settlemq/settle v0.0.0-20270103111422-efaf7fdbd1a0
 	github.com/stretchr/testify v1.12.1
 	github.com/uptrace/bun v1.3.0
 	github.com/uptrace/bun/dialect/pgdialect v1.3.0
