@@ -3,7 +3,7 @@ package sqlq
 import (
 	"slices"
 
-	"github.com/settlemq/settle/internal/migration"
+	"github.com/settlemq/settle/sqlq/internal/migration"
 )
 
 // This file adapts the migrations of queues that share a table. Each table, column and index belongs

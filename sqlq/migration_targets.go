@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/settlemq/settle/internal/migration"
+	"github.com/settlemq/settle/sqlq/internal/migration"
 )
 
 // This file links migrations to the tables that they build, which is what Migrate works from.

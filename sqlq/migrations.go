@@ -9,7 +9,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/internal/migration"
+	"github.com/settlemq/settle/sqlq/internal/migration"
 )
 
 // Migration is one versioned step of a table's schema.

@@ -34,10 +34,10 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/outage"
-	"github.com/settlemq/settle/internal/purgepass"
 	"github.com/settlemq/settle/internal/throttle"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/purgepass"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 

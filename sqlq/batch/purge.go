@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/settlemq/settle/internal/admission"
-	"github.com/settlemq/settle/internal/purgepass"
+	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/purgepass"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 

@@ -62,7 +62,6 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/gather"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/tablejobs"
@@ -70,6 +69,7 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/gather"
 	"github.com/settlemq/settle/sqlq/internal/table"
 )
 

@@ -6,9 +6,9 @@ import (
 	"errors"
 	"time"
 
-	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 )
 

@@ -24,6 +24,22 @@ func imports(t *testing.T, dir string) []string {
 	})
 }
 
+// helpers are the packages in sqlq/internal that belong to no layer. Every package below sqlq may import them.
+var helpers = []string{"admission", "connlimit", "gather", "migration", "purgepass", "replay"}
+
+// isHelper reports whether path is one of the helpers, or a package in the root's internal directory.
+func isHelper(path string) bool {
+	return strings.HasPrefix(path, module+"/internal/") || slices.Contains(helpers, strings.TrimPrefix(path, module+"/sqlq/internal/"))
+}
+
+func TestLayers_AreNotImportedByHelpers(t *testing.T) {
+	for _, name := range helpers {
+		for _, path := range imports(t, "internal/"+name) {
+			assert.True(t, isHelper(path), "sqlq/internal/%s imports %s", name, path)
+		}
+	}
+}
+
 func TestLayers_ImportOnlyLowerLayers(t *testing.T) {
 	const driver, schema, consume = "/sqlq/internal/driver", "/sqlq/internal/schema", "/sqlq/internal/consume"
 	const admin = "/sqlq/internal/admin"
@@ -41,7 +57,7 @@ func TestLayers_ImportOnlyLowerLayers(t *testing.T) {
 		"engine":            {"", "/sqlq", "/deadletter", driver, schema, consume, admin},
 	} {
 		for _, path := range imports(t, dir) {
-			if !strings.HasPrefix(path, module+"/internal/") {
+			if !isHelper(path) {
 				assert.Contains(t, allowed, strings.TrimPrefix(path, module), "sqlq/%s imports %s", dir, path)
 			}
 		}
@@ -51,7 +67,7 @@ func TestLayers_ImportOnlyLowerLayers(t *testing.T) {
 // A database package outside this module must be able to do everything that ours do.
 func TestLayers_AreUsedOnlyThroughTheEngine(t *testing.T) {
 	for _, dir := range []string{"postgres", "mysql", "sqlite"} {
-		for _, path := range imports(t, dir) {
+		for _, path := range slices.DeleteFunc(imports(t, dir), isHelper) {
 			assert.NotContains(t, path, module+"/sqlq/internal/", "sqlq/%s must use sqlq/engine", dir)
 		}
 	}

@@ -7,10 +7,10 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/replay"
 	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/replay"
 )
 
 // Stale implements engine.Dialect.

@@ -11,10 +11,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/connlimit"
 	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/connlimit"
 )
 
 // This file checks the server's version and the session's settings, which may come from the server,

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/admission"
 )
 
 // This file lets the server end a transaction whose client is lost. Even a text that includes its COMMIT

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/settlemq/settle/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/admission"
 )
 
 // withLockTimeout returns head, which may begin a transaction, with the lock timeout of the call under ctx.

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/internal/migration"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/migration"
 )
 
 // This file alters a live table. Statements name their algorithm, so that the server rejects a change

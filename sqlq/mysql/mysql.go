@@ -70,9 +70,9 @@ import (
 	mysqldriver "github.com/go-sql-driver/mysql"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/admission"
 )
 
 // Options configures a [DB]. Zero values select the defaults.

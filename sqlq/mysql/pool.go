@@ -13,10 +13,10 @@ import (
 
 	mysqldriver "github.com/go-sql-driver/mysql"
 
-	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/fallback"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/admission"
 )
 
 // This file adapts database/sql to the engine's DB, Conn and Tx. A batch is sent as one text if the

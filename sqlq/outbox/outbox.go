@@ -63,10 +63,10 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/panics"
-	"github.com/settlemq/settle/internal/purgepass"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/purgepass"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/internal/table"
 )

@@ -10,9 +10,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/settlemq/settle/internal/admission"
-	"github.com/settlemq/settle/internal/replay"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/replay"
 )
 
 // This file checks that claims have the indexes they need, using the catalog and query plans.

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/replay"
 	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/replay"
 )
 
 // This file checks the server and the effective session settings, whether those come from the

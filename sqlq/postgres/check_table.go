@@ -11,9 +11,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/replay"
 	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/replay"
 )
 
 // This file checks for properties of the table that can block claims and settlements: its

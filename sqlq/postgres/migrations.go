@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/settlemq/settle/internal/migration"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/migration"
 )
 
 // This file alters a table that is in use. Adding a column with a constant default rewrites no

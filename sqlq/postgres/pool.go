@@ -12,9 +12,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/settlemq/settle/internal/admission"
-	"github.com/settlemq/settle/internal/connlimit"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/connlimit"
 )
 
 // This file adapts pgx pools and connections to the engine's interfaces.

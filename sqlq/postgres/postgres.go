@@ -74,11 +74,11 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/admission"
-	"github.com/settlemq/settle/internal/connlimit"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/connlimit"
 )
 
 // Options configures a [DB]. Zero values select the defaults.

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )

@@ -11,12 +11,12 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/logs"
-	"github.com/settlemq/settle/internal/purgepass"
-	"github.com/settlemq/settle/internal/replay"
+	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/purgepass"
+	"github.com/settlemq/settle/sqlq/internal/replay"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"

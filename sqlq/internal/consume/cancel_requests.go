@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 

@@ -8,11 +8,11 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/countcache"
-	"github.com/settlemq/settle/internal/gather"
-	"github.com/settlemq/settle/internal/replay"
+	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/gather"
+	"github.com/settlemq/settle/sqlq/internal/replay"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/settlemq/settle/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 

@@ -8,10 +8,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/settlemq/settle/internal/admission"
-	"github.com/settlemq/settle/internal/gather"
 	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/gather"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/settlemq/settle/internal/admission"
 	"github.com/settlemq/settle/internal/backoff"
+	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )

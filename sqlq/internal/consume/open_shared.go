@@ -3,9 +3,9 @@ package consume
 import (
 	"context"
 
-	"github.com/settlemq/settle/internal/admission"
-	"github.com/settlemq/settle/internal/replay"
+	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/replay"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 

@@ -6,9 +6,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/settlemq/settle/internal/migration"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/migration"
 )
 
 // This file records how the standard tables have evolved. A table works without later columns, and

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/settlemq/settle/internal/migration"
+	"github.com/settlemq/settle/sqlq/internal/migration"
 )
 
 // This file writes the SQL that creates and drops one table, column or index, in its plain and its

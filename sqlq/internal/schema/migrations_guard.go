@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/settlemq/settle/internal/migration"
+	"github.com/settlemq/settle/sqlq/internal/migration"
 )
 
 // This file keeps migrations away from an application's table that has the name of one of settle's.

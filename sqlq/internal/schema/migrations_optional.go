@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/settlemq/settle/internal/migration"
+	"github.com/settlemq/settle/sqlq/internal/migration"
 )
 
 // This file builds migrations 7 to 12, which add the Priority and ProcessedAt columns.

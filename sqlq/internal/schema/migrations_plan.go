@@ -3,8 +3,8 @@ package schema
 import (
 	"slices"
 
-	"github.com/settlemq/settle/internal/migration"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/migration"
 )
 
 // plan collects the steps that build a table, in the order of their versions.
