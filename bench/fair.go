@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/figures"
+	"github.com/settlemq/settle/internal/testkit/figures"
 	"github.com/settlemq/settle/sqlq/control"
 )
 

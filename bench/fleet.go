@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/figures"
+	"github.com/settlemq/settle/internal/testkit/figures"
 )
 
 // This file measures the fleet: ten replicas of the service of docs/production.md under an ordinary

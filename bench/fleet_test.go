@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/settlemq/settle/internal/figures"
+	"github.com/settlemq/settle/internal/testkit/figures"
 )
 
 func TestPage_OpensWithTheFleet(t *testing.T) {

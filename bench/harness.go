@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/settlemq/settle/internal/figures"
+	"github.com/settlemq/settle/internal/testkit/figures"
 )
 
 // comparison runs several contestants on the same work. Each round runs every contestant once, in a

@@ -24,7 +24,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/figures"
+	"github.com/settlemq/settle/internal/testkit/figures"
 )
 
 // config holds the command's flags.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/faults"
+	"github.com/settlemq/settle/internal/testkit/faults"
 )
 
 // This file measures consumers that reach their server across a simulated network.

@@ -12,7 +12,7 @@ import (
 	"github.com/riverqueue/river"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/figures"
+	"github.com/settlemq/settle/internal/testkit/figures"
 	"github.com/settlemq/settle/sqlq/control"
 )
 

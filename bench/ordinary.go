@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/figures"
+	"github.com/settlemq/settle/internal/testkit/figures"
 )
 
 // This file measures an ordinary load: a nearly empty queue that many processes consume across a

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/faults"
+	"github.com/settlemq/settle/internal/testkit/faults"
 )
 
 // This file starts the replicas of an ordinary load, and collects their events.

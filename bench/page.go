@@ -8,7 +8,7 @@ import (
 	"strings"
 	"text/template"
 
-	"github.com/settlemq/settle/internal/figures"
+	"github.com/settlemq/settle/internal/testkit/figures"
 	"github.com/settlemq/settle/sqlq"
 )
 

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/figures"
+	"github.com/settlemq/settle/internal/testkit/figures"
 )
 
 // pageRun lists the parts that were measured on the same day, commit and machine, with the same rounds.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/settlemq/settle/internal/figures"
+	"github.com/settlemq/settle/internal/testkit/figures"
 )
 
 func storePart(t *testing.T, dir, name, section string, measured figures.Part) {

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/internal/figures"
+	"github.com/settlemq/settle/internal/testkit/figures"
 )
 
 var openParts, longOpenPart = openTransactionParts()

@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/figures"
+	"github.com/settlemq/settle/internal/testkit/figures"
 )
 
 // report writes a comparison's figures as Markdown that also reads well in a terminal.

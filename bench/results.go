@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/figures"
+	"github.com/settlemq/settle/internal/testkit/figures"
 )
 
 // The files in the directory of the headline page.

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/figures"
+	"github.com/settlemq/settle/internal/testkit/figures"
 )
 
 // This file measures an outage of something that some handlers need. Their jobs keep arriving, and every

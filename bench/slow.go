@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/faults"
-	"github.com/settlemq/settle/internal/figures"
+	"github.com/settlemq/settle/internal/testkit/faults"
+	"github.com/settlemq/settle/internal/testkit/figures"
 )
 
 // This file measures replicas of the fleet's service while their database is slow.

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/settlemq/settle/internal/figures"
+	"github.com/settlemq/settle/internal/testkit/figures"
 )
 
 func TestPage_ShowsTheSlowDatabase(t *testing.T) {

@@ -13,8 +13,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/internal/faults"
-	"github.com/settlemq/settle/internal/figures"
+	"github.com/settlemq/settle/internal/testkit/faults"
+	"github.com/settlemq/settle/internal/testkit/figures"
 	"github.com/settlemq/settle/sqlq/postgres"
 	"github.com/settlemq/settle/sqlq/schedule"
 )

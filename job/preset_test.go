@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settlemem"
 )

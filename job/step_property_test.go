@@ -20,8 +20,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/record"
-	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/steplog"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq/engine"
 )

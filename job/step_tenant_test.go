@@ -14,7 +14,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/postgres"

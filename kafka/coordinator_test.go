@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/faults"
+	"github.com/settlemq/settle/internal/testkit/faults"
 )
 
 // rewritingAll is like rewriting, for several kinds of request.

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/faults"
+	"github.com/settlemq/settle/internal/testkit/faults"
 )
 
 // Each step grants only what the manual's table lists for the next operation.

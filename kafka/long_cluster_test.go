@@ -19,8 +19,8 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/faults"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/faults"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // This file compares the manual's first program with a plain franz-go consumer while nodes fail.

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/outcometable"
+	"github.com/settlemq/settle/internal/testkit/outcometable"
 )
 
 func TestReadme_DescribesEachOutcome(t *testing.T) {

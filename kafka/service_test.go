@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/faults"
+	"github.com/settlemq/settle/internal/testkit/faults"
 )
 
 // service is a running Runtime with one subscription. It records its handler calls, notices and log.

@@ -20,8 +20,8 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/faults"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/faults"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // logText collects a log at debug level.

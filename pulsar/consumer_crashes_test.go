@@ -13,7 +13,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // crashFixture opens sessions with MaxCrashes, each as if in a new process. The history checker has

@@ -10,7 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 func TestDeadLetters_WorkWithRestrictedSubscriptionTypes(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // addLetters publishes dead letters of g.source, each with its name as the body, and a key.

@@ -17,7 +17,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 const (

@@ -19,7 +19,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )

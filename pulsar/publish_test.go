@@ -16,8 +16,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/publishlog"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/publishlog"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // testContext returns a context with a generous timeout. It is cancelled when the test ends.

@@ -11,7 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // socket records what is written to it.

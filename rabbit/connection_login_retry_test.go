@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // After a successful start, no login failure is fatal. The source keeps retrying and reports the

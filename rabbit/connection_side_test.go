@@ -14,8 +14,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/crash"
-	"github.com/settlemq/settle/internal/faults"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/faults"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // This file tests that a fault in a queue alongside a source holds up only the messages that need it.

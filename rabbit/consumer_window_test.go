@@ -11,8 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/faults"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/faults"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // publishN declares the source's topology and publishes n numbered messages to its queue.

@@ -16,7 +16,7 @@ import (
 
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // limitedDeadQueue returns a dead-letter queue whose delivery limit makes listings move its

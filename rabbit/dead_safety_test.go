@@ -14,8 +14,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/faults"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/faults"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // Permission patterns.

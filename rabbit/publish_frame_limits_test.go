@@ -16,7 +16,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // recorder records the bytes written to a connection.

@@ -16,7 +16,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/headers"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // nestedLists returns a value inside depth lists.

@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/publishlog"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/publishlog"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // Messages, requests and replies all pass through Config.Middleware.

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // briefJobs returns the result of Jobs with few delay levels, and deletes its objects afterwards.

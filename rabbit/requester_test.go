@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/faults"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/faults"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // startResponder consumes a new queue, calls answer for each request, and returns the queue's name.

@@ -181,7 +181,7 @@ status() (
 )
 
 # ours SERVICE VERB [ARGUMENT...] does to a service what a fault test asks for; only to one that was started here.
-# For another it exits with 77. The address may name the database or vhost of a package (internal/services/isolation).
+# For another it exits with 77. The address may name the database or vhost of a package (internal/testkit/services/isolation).
 ours() (
   load "$1"
   local own

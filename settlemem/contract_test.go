@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/memtest"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/memtest"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settletest"
 )

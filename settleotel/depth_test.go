@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/memtest"
+	"github.com/settlemq/settle/internal/testkit/memtest"
 )
 
 func TestDepth_ReusesLargeCountsAndReportsTheirAge(t *testing.T) {

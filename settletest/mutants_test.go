@@ -11,7 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/memtest"
+	"github.com/settlemq/settle/internal/testkit/memtest"
 )
 
 // mutants lists sources with one bug each. A row has the rule that must fail, a description of the

@@ -19,7 +19,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settleui"
 )

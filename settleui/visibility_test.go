@@ -18,7 +18,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settleui"

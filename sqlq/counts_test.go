@@ -13,8 +13,8 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/countcache"
-	"github.com/settlemq/settle/internal/sqltest"
-	"github.com/settlemq/settle/internal/sqltest/reads"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest/reads"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )

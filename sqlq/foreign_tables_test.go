@@ -10,7 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/engine"

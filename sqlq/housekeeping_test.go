@@ -18,7 +18,7 @@ import (
 	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/logs"
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/schedule"

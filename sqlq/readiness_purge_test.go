@@ -11,7 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 )
 
 // The first call of Batches starts the service again, at any time in the life of a process.

@@ -16,9 +16,9 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/internal/services"
-	"github.com/settlemq/settle/internal/sqltest"
-	"github.com/settlemq/settle/internal/sqltest/reads"
+	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest/reads"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"

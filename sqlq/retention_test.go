@@ -11,9 +11,9 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/settlemq/settle/internal/services"
-	"github.com/settlemq/settle/internal/sqltest"
-	"github.com/settlemq/settle/internal/sqltest/reads"
+	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest/reads"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )

@@ -13,7 +13,7 @@ import (
 	"github.com/riverqueue/river/rivertest"
 	"github.com/stretchr/testify/require"
 
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 )
 
 func TestSignUp_EnqueuesItsJobs(t *testing.T) {

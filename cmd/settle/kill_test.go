@@ -12,7 +12,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // asProgram is the environment variable that makes the test binary run main instead of the tests.

@@ -15,7 +15,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/display"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/postgres"
 	"github.com/settlemq/settle/sqlq/sqlite"

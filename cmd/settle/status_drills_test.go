@@ -19,7 +19,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"

@@ -18,7 +18,7 @@ import (
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/examples/internal/exampletest"
 	"github.com/settlemq/settle/examples/internal/program"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/kafka"
 	"github.com/settlemq/settle/settleotel"
 )

@@ -18,7 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/rabbit"
 )
 

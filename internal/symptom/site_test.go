@@ -22,7 +22,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settleui"

@@ -10,9 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/services"
-	"github.com/settlemq/settle/internal/sqltest"
-	"github.com/settlemq/settle/internal/sqltest/reads"
+	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest/reads"
 )
 
 // addDead inserts a dead member of b into a table for each row of the queue "seed". Updating real members

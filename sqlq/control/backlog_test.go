@@ -14,7 +14,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/countcache"
-	"github.com/settlemq/settle/internal/memtest"
+	"github.com/settlemq/settle/internal/testkit/memtest"
 	"github.com/settlemq/settle/settlemem"
 )
 

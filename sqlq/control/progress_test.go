@@ -15,8 +15,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/services"
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )

@@ -18,7 +18,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/driver"

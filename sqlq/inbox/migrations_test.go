@@ -3,7 +3,7 @@ package inbox_test
 import (
 	"testing"
 
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 )
 
 func TestMigrations(t *testing.T) {

@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/services"
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 )
 
 func TestCancel_ReachesAnotherProcessBeforeRenewal(t *testing.T) {

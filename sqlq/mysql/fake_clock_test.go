@@ -3,7 +3,7 @@ package mysql
 import (
 	"testing"
 
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 )
 
 // onFakeClock runs a test on the fake clock, with a DB that connects to dsn. Statements take no time,

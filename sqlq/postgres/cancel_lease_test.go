@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 )
 
 func TestCancel_ReachesAnotherProcessBeforeRenewal(t *testing.T) {

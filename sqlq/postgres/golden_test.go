@@ -3,7 +3,7 @@ package postgres
 import (
 	"testing"
 
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
 

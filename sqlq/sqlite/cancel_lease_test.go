@@ -3,7 +3,7 @@ package sqlite
 import (
 	"testing"
 
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 )
 
 func TestCancel_ReachesAnotherProcessBeforeRenewal(t *testing.T) {

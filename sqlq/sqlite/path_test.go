@@ -11,7 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 )
 

@@ -11,8 +11,8 @@ import (
 	driver "modernc.org/sqlite"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/services"
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 )
 
 // Open warns about a missing claim index and gives its CREATE statement. Running the statement

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 )
 
 func TestPublishing(t *testing.T) {

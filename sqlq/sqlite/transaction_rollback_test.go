@@ -17,8 +17,8 @@ import (
 	modernc "modernc.org/sqlite"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/services"
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 )
 
 // This file tests handler transactions that SQLite rolls back, that run too long, or that block

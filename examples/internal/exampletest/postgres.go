@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/settlemq/settle/examples/internal/dbserver"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // Postgres runs an example on the test server and returns its output.

@@ -28,7 +28,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // progressInterval is the time between two progress lines.

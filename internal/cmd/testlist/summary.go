@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // slowest is the number of tests in the list of the slowest. Tests that take less than a second are

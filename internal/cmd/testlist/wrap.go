@@ -9,8 +9,8 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/settlemq/settle/internal/services"
-	"github.com/settlemq/settle/internal/services/isolation"
+	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/services/isolation"
 )
 
 // go test passes the same environment to every package, and it reports no CPU time. So testlist lets go test

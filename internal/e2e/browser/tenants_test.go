@@ -20,8 +20,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"

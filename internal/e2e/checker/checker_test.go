@@ -18,8 +18,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle/internal/e2e/history"
-	"github.com/settlemq/settle/internal/services"
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 )
 
 func TestMain(m *testing.M) {

@@ -22,9 +22,9 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/e2e/history"
-	"github.com/settlemq/settle/internal/faults"
-	"github.com/settlemq/settle/internal/services"
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/faults"
+	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/rabbit"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/e2e/history"
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/kafka"
 	"github.com/settlemq/settle/pulsar"

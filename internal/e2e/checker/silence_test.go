@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/settlemq/settle/internal/e2e/history"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 func TestApp_SurvivesSilentConnections(t *testing.T) {

@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/settlemq/settle/internal/pooler"
-	"github.com/settlemq/settle/internal/services"
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/pooler"
+	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 )
 
 // This file has the runs whose workers read from a lagging standby. The test itself reads the primary.

@@ -19,7 +19,7 @@ import (
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/rabbit"
 	"github.com/settlemq/settle/settleotel"

@@ -25,7 +25,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/rabbit"
 	"github.com/settlemq/settle/settlewatermill"
 )

@@ -19,7 +19,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/countcache"
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settleotel"
 	"github.com/settlemq/settle/sqlq/engine"

@@ -14,7 +14,7 @@ import (
 	"github.com/pressly/goose/v3/database"
 	"github.com/stretchr/testify/require"
 
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/control"

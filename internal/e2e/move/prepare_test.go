@@ -15,8 +15,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/internal/faults"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/faults"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/kafka"
 	"github.com/settlemq/settle/pulsar"

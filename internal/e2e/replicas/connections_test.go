@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/settlemq/settle/internal/services"
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 )
 
 // A pool keeps an unused connection for at least 15 s, so the count at the end shows the peak. On the fake

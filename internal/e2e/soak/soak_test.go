@@ -30,7 +30,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/e2e/history"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // TestMain prints the seed first, so that it is known even if the run passes or hangs.

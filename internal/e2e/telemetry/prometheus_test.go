@@ -27,8 +27,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/internal/services"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settleotel"

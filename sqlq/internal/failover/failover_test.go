@@ -14,8 +14,8 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/faults"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/faults"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 func TestMain(m *testing.M) {

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // fault is something that happens to a database. begin returns the function that ends it.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 )

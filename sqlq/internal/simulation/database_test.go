@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/internal/fakeclock"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/fakeclock"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/postgres"
 )

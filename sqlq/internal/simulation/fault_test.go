@@ -3,7 +3,7 @@ package simulation
 import (
 	"fmt"
 
-	"github.com/settlemq/settle/internal/fakeclock"
+	"github.com/settlemq/settle/internal/testkit/fakeclock"
 )
 
 // A fault disturbs the connections of one or both processes.

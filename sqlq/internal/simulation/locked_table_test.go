@@ -14,10 +14,10 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/internal/faults"
-	"github.com/settlemq/settle/internal/services"
-	"github.com/settlemq/settle/internal/sqltest"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/testkit/faults"
+	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/postgres"
 	"github.com/settlemq/settle/sqlq/sqlite"

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/fakeclock"
+	"github.com/settlemq/settle/internal/testkit/fakeclock"
 )
 
 // The limits of docs/guarantees.md, docs/sql-failover.md and docs/sql-publishing.md, for the app's defaults.

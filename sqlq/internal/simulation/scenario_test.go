@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/fakeclock"
+	"github.com/settlemq/settle/internal/testkit/fakeclock"
 )
 
 const (

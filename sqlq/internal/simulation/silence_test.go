@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/internal/fakeclock"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/fakeclock"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // Five seconds into the lease, the open connections of one process fall silent while new ones work, as

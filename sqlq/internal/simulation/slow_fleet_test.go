@@ -13,8 +13,8 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/internal/fakeclock"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/fakeclock"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/postgres"
 )

@@ -15,7 +15,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
-	"github.com/settlemq/settle/internal/fakeclock"
+	"github.com/settlemq/settle/internal/testkit/fakeclock"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/postgres"

@@ -13,7 +13,7 @@ import (
 
 	"github.com/settlemq/settle/examples/internal/exampletest"
 	"github.com/settlemq/settle/examples/internal/pulsarserver"
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/pulsar"
 )
 

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	sqlitedriver "modernc.org/sqlite"
 
-	"github.com/settlemq/settle/internal/sqltest"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/postgres"

@@ -12,7 +12,7 @@ import (
 	"os"
 	"strings"
 
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 func createVhost(ctx context.Context, s services.Service, address, name string) (string, removeFunc, error) {

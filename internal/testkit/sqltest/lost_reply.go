@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/faults"
+	"github.com/settlemq/settle/internal/testkit/faults"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 

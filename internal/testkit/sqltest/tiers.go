@@ -1,6 +1,6 @@
 package sqltest
 
-import "github.com/settlemq/settle/internal/services"
+import "github.com/settlemq/settle/internal/testkit/services"
 
 // The usual tiers of the kinds of database, on which a test repeats itself. Creating a table is slow
 // on MySQL and MariaDB.

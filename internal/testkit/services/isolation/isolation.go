@@ -16,7 +16,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/services"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // prefix starts the name of everything that this package creates. scripts/services.sh knows it too.
@@ -48,7 +48,7 @@ var servers = []struct {
 
 // Needed returns the servers that a test binary with these direct and indirect imports can use.
 func Needed(imports []string) []services.Service {
-	if !slices.Contains(imports, "github.com/settlemq/settle/internal/services") {
+	if !slices.Contains(imports, "github.com/settlemq/settle/internal/testkit/services") {
 		return nil
 	}
 	var needed []services.Service

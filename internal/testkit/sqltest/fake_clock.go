@@ -14,7 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
 
-	"github.com/settlemq/settle/internal/fakeclock"
+	"github.com/settlemq/settle/internal/testkit/fakeclock"
 )
 
 // This file runs a test and a database of any kind on the fake clock of testing/synctest.
