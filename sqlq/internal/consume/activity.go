@@ -44,7 +44,7 @@ func (s *core) claimCall() admission.Call {
 	case a.backlog || time.Since(a.lastRow) < Line(s.queue.DB).Patience(busyAfterRow):
 		call.Class = admission.Claim
 	case a.lastRow.IsZero() && !a.polled.Load(): // all queues make their first one together
-		call.Within = callTimeout / 2
+		call.Within = CallTimeout / 2
 	}
 	return call
 }

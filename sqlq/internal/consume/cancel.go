@@ -95,7 +95,7 @@ func (s *core) missing(ctx context.Context, rows []*row) (gone []*row, err error
 		return nil, err
 	}
 	if len(gone) < suspected {
-		s.queue.DB.checkForReplica(ctx)
+		CheckForReplica(ctx, s.queue.DB)
 	}
 	if len(gone) > 0 {
 		if err := s.hiddenRowsError(ctx); err != nil {

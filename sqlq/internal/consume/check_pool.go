@@ -22,6 +22,6 @@ func (db *Database) CheckPool(ctx context.Context, source string) (weak []error,
 	if weak, err = d.CheckPool(ctx, db.DB, source); err != nil {
 		return nil, db.Dialect.Explain(source, err)
 	}
-	db.checkForReplica(ctx)
+	CheckForReplica(ctx, db)
 	return weak, nil
 }

@@ -115,8 +115,8 @@ func (s *claims) usual(ctx context.Context, n int, in scope) ([]*row, error) {
 func (s *claims) tryClaim(ctx context.Context, n int, in scope) ([]*row, error) {
 	most := partTime
 	if !in.alone || in.routine {
-		most = backoff.Double(claimTime, callTimeout, int(s.slow.Load())) // all claims may be slow, with no row at fault
-		most = max(most, min(4*s.cursor.scanCost(), callTimeout))         // and a full scan may pass many dead rows
+		most = backoff.Double(claimTime, CallTimeout, int(s.slow.Load())) // all claims may be slow, with no row at fault
+		most = max(most, min(4*s.cursor.scanCost(), CallTimeout))         // and a full scan may pass many dead rows
 	}
 	began := time.Now()
 	rows, err := s.holder.claim(driver.WithTimeLimit(ctx, most), n, in)

@@ -119,7 +119,7 @@ func (f *cursor) timedOut(claimBegan time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.levels) > 0 && !f.began.Before(claimBegan) {
-		f.cost = min(max(maxCost, 2*f.cost), callTimeout)
+		f.cost = min(max(maxCost, 2*f.cost), CallTimeout)
 	}
 }
 

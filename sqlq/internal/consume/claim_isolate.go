@@ -95,13 +95,13 @@ func (v *isolation) claimParts(ctx context.Context, ids []any, whole error) {
 	}
 	group := v.s.failedClaim(len(ids), whole)
 	group.Repeat(func() bool {
-		errs := v.s.queue.DB.bisect(len(ids), whole, func(from, to int) error {
+		errs := Bisect(v.s.queue.DB, len(ids), whole, func(from, to int) error {
 			err := v.try(ctx, ids[from:to])
 			exact = exact || err != nil
 			return err
 		})
 		if exact && len(v.rows)-before == len(ids) { // none of them is a bad row
-			group.Routine = v.s.queue.DB.contended(whole)
+			group.Routine = Contended(v.s.queue.DB, whole)
 		}
 		return cmp.Or(errs...) == nil
 	})

@@ -88,7 +88,7 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 		s.activity.record(len(rows), most)
 		s.statistics.claimed.Add(int64(len(rows)))
 		if seen == pollUnannounced && len(rows) > 0 {
-			s.queue.DB.noteUnannounced(s.shared)
+			s.shared.noteUnannounced()
 		}
 		if err == nil && len(rows) == 0 && seen != pollEmpty && !s.claims.excluder.active() {
 			rows, err = s.claims.claimSuspects(ctx, most)
@@ -250,7 +250,7 @@ func (s *consumer) wake(jobs []job) {
 		switch v := jobs[i].s.Verdict; v.Action {
 		case settle.ActionAck, settle.ActionEvent:
 			if h := jobs[i].row.handler; h != nil {
-				h.committed(s.shared)
+				h.Committed(s.shared.Shared)
 			}
 		case settle.ActionRetry, settle.ActionRelease, settle.ActionSnooze:
 			s.cursor.lower(jobs[i].row)
@@ -272,7 +272,7 @@ func (s *consumer) wake(jobs []job) {
 	if dead && s.fixed.Dead != "" && s.layout.DeadName() == "" {
 		key := s.queue.Key
 		key.Group = s.fixed.Dead
-		WakeQueue(s.shared, key, 0)
+		WakeQueue(s.shared.Shared, key, 0)
 	}
 }
 
@@ -281,7 +281,7 @@ func (s *consumer) wake(jobs []job) {
 func (s *consumer) announce(after time.Duration) {
 	select {
 	case <-s.stopped:
-		WakeQueue(s.shared, s.queue.Key, after)
+		WakeQueue(s.shared.Shared, s.queue.Key, after)
 	default:
 		s.shared.hub.wake(s.queue.Key, after)
 	}
@@ -306,7 +306,7 @@ func (s *consumer) Close(ctx context.Context) error {
 	s.pins.killAll()
 	err := s.releaseUnsettled(ctx)
 	s.leave()
-	polled := s.queue.DB.pollers.leave(ctx, s)
+	polled := s.shared.pollers.leave(ctx, s)
 	ended = ended || s.tasks.wait(ctx)
 	if !ended || !polled {
 		s.reg.Logger.Debug("consumer closed while a background query was still running")

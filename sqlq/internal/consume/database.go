@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/gather"
@@ -16,7 +15,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// Database is what a driver package passes to [NewQueue]. Set its fields before first use.
+// Database is what a driver package passes to engine.NewQueue. Set its fields before first use.
 type Database struct {
 	// Dialect provides the SQL.
 	Dialect schema.Dialect
@@ -55,15 +54,13 @@ type Database struct {
 
 	//lint:ignore U1000 package fallback calls its unexported method
 	fallbackReports
-	homes       sync.Map // from the name of a table without a schema to the schema it is bound to
-	tenants     sync.Map // like homes, if sessions vary; the schema in which each table was last found
-	reported    sync.Map // what Logger reports only once
-	opening     replay.Group
-	merges      gather.Group[admission.Call, *mergedQuery]
-	lineOnce    sync.Once
-	line        *admission.Line // see [Line]
-	pollers     tablePollers
-	unannounced atomic.Int64 // when a poll last found a row without a notification, in Unix nanoseconds
+	homes    sync.Map // from the name of a table without a schema to the schema it is bound to
+	tenants  sync.Map // like homes, if sessions vary; the schema in which each table was last found
+	reported sync.Map // what Logger reports only once
+	opening  replay.Group
+	merges   gather.Group[admission.Call, *mergedQuery]
+	lineOnce sync.Once
+	line     *admission.Line // see [Line]
 
 	readsReplica atomic.Bool // a replica has answered a read
 
@@ -96,40 +93,12 @@ func (db *Database) observe(err error) {
 	}
 }
 
-// StatementContext is like [core.statementContext] for calls outside a session.
+// StatementContext returns the context that a statement runs under. On a single-writer database it
+// is never cancelled: the transaction commits or rolls back as a whole, and the database bounds
+// lock waits.
 func StatementContext(ctx context.Context, db *Database) context.Context {
 	if db.OneWriter {
 		return context.Background()
 	}
 	return ctx
-}
-
-// Shared is the state shared by all users of one database in a process.
-type Shared struct {
-	// Gate serializes writers. It is nil for a database with concurrent writers.
-	Gate *driver.Gate
-	// Exclude reserves the advisory locks of a table for this process, and returns a function that
-	// releases the reservation. It is nil if the database holds the locks.
-	Exclude func(ctx context.Context, db driver.DB, schema, table string) (release func() error, err error)
-
-	// Bell carries wake-ups between processes. It may be nil.
-	Bell Bell
-
-	hub         hub
-	missed      signal // notifications may have been missed
-	locks       locks
-	uncounted   uncounted
-	quarantines quarantines
-	counts      countcache.Cache
-}
-
-// CachedCounts returns the cache for the large counts of a database.
-func CachedCounts(s *Shared) *countcache.Cache { return &s.counts }
-
-// ClearCounts discards the cached counts after an operator's change. It covers the whole database,
-// because a change can affect other queues and tables.
-func ClearCounts(ctx context.Context, db *Database) {
-	if shared, err := db.Shared(ctx); err == nil {
-		shared.counts.Clear()
-	}
 }

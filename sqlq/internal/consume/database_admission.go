@@ -10,6 +10,13 @@ import (
 
 // This file connects a database to the line of its pool; see package admission.
 
+const (
+	// CallTimeout bounds a call that settle initiates, such as a claim.
+	CallTimeout = 30 * time.Second
+	// PingTimeout bounds a short query, such as a ping or a background check.
+	PingTimeout = 5 * time.Second
+)
+
 // Line returns the line of db's pool. A driver that has none gets one that only its marked calls enter.
 // The result is nil for a single writer, whose connections cost no server anything.
 func Line(db *Database) *admission.Line {
@@ -38,5 +45,5 @@ func Reachable(ctx context.Context, db *Database) bool {
 	ctx, leave := Admit(ctx, db, admission.Lease, "", PingTimeout)
 	defer leave()
 	_, err := driver.QueryOne(ctx, db.DB, "SELECT 1", nil, new(int))
-	return err == nil || db.OneWriter && db.endedWait(err) // without a server, only a lock or the pool can delay it
+	return err == nil || db.OneWriter && EndedWait(db, err) // without a server, only a lock or the pool can delay it
 }

@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -67,27 +66,23 @@ func (r *Room) Reserve(source, setting, what, fix string, n int) (release func()
 // exhausted.
 type overflower interface{ Overflows() bool }
 
-// warnOfStarvation warns if the handlers of all open queues together can exhaust the application's
-// pool, so that leases are not renewed.
-func (s *core) warnOfStarvation() {
-	db := s.queue.DB
+// CountWorkers counts n workers that hold leases without a reserved connection, until release is called.
+// It returns a warning if the handlers of all open queues together can exhaust the application's pool, so
+// that leases are not renewed.
+func CountWorkers(db *Database, source string, n int) (release func() error, warning error) {
 	most := db.Room.most()
 	if pool, ok := db.DB.(overflower); !db.Lent || most == 0 || ok && pool.Overflows() {
-		return
+		return func() error { return nil }, nil
 	}
-	own := 0
-	if s.span > 0 && s.rules.connections == 0 {
-		own = s.reg.Workers
-	}
-	leased, reserved := db.Room.addWorkers(own)
-	s.atEnd = append(s.atEnd, func() error {
-		db.Room.addWorkers(-own)
-		return nil
-	})
+	leased, reserved := db.Room.addWorkers(n)
 	if all := leased + reserved; leased > 0 && all+spare > most {
-		s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("%s: the pool has only %d connections for the %d workers of its queues, "+
-			"so handlers can exhaust it and block lease renewal, and their jobs can then run twice; raise its size to %d or more", s.source, most, all, all+spare)})
+		warning = fmt.Errorf("%s: the pool has only %d connections for the %d workers of its queues, "+
+			"so handlers can exhaust it and block lease renewal, and their jobs can then run twice; raise its size to %d or more", source, most, all, all+spare)
 	}
+	return func() error {
+		db.Room.addWorkers(-n)
+		return nil
+	}, warning
 }
 
 // addWorkers counts n more workers with leases. It returns their total, and the reserved connections.
@@ -104,7 +99,7 @@ func (db *Database) awaitConnection(ctx context.Context, transact func() error) 
 	began := time.Now()
 	for try := 1; ; try++ {
 		err := transact()
-		if !Classify(db, err).ConnectionLimit || time.Since(began) >= callTimeout || !ctxtime.Sleep(ctx, lockWaits.Delay(try)) {
+		if !Classify(db, err).ConnectionLimit || time.Since(began) >= CallTimeout || !ctxtime.Sleep(ctx, lockWaits.Delay(try)) {
 			return err
 		}
 	}

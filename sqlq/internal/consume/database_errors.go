@@ -24,8 +24,6 @@ var (
 // Classify returns the class of an error of db.
 func Classify(db *Database, err error) dberr.Class { return dberr.Classify(db.Dialect, err) }
 
-func (s *core) classify(err error) dberr.Class { return Classify(s.queue.DB, err) }
-
 // Answered reports whether err is the database's response to a statement, and so may concern one of
 // its rows whatever the error code. It is false for a lost connection and for a server that is
 // starting or stopping.
@@ -38,6 +36,12 @@ func (db *Database) Unavailable(err error) bool { return Classify(db, err).Unava
 
 // Refuses reports whether the database rejected one row, so that other rows may still succeed.
 func (db *Database) Refuses(err error) bool { return Classify(db, err).RejectsRow }
+
+// EndedWait reports whether err is a timeout, a cancellation or a deadlock.
+func EndedWait(db *Database, err error) bool {
+	class := Classify(db, err)
+	return class.Waited || class.Locked || class.Conflict || class.ExceededTimeLimit() || errors.Is(err, context.DeadlineExceeded)
+}
 
 // PublishError returns the error to report for a message whose insert failed with err. The result
 // is marked with [settle.Permanent] only if err is known to be about the row. Servers use unknown
@@ -73,14 +77,4 @@ func InsertError(ctx context.Context, db *Database, ex driver.Execer, err error)
 		return fmt.Errorf("%w: sequence %s is behind its table, as after logical replication or an import; publish again after running: %s", err, name, fix)
 	}
 	return db.PublishError(err)
-}
-
-// transientSetupError returns a hint for a setup error that may be transient, such as a connection
-// limit. It returns nil for other errors.
-func (db *Database) transientSetupError(source string, err error) error {
-	var config *settle.ConfigError
-	if errors.As(db.Dialect.Explain(source, err), &config) && config.MayPass {
-		return config
-	}
-	return nil
 }

@@ -24,58 +24,53 @@ type Operation struct {
 	Logger *slog.Logger // the runtime's; nil means that of DB
 }
 
-// operation returns an operation of the session.
-func (s *core) operation(name string) Operation {
-	return Operation{DB: s.queue.DB, Name: name, Table: s.queue.Table.Name, Logger: s.reg.Logger}
-}
-
 // Failed returns a group of n parts that has failed with err.
 func (op Operation) Failed(n int, err error) *fallback.Group {
 	return &fallback.Group{
 		DB: op.DB, Operation: op.Name, Table: op.Table, Size: n, Err: err,
 		Logger:  panics.Logger(cmp.Or(op.Logger, op.DB.Logger, slog.Default())),
-		Routine: op.DB.contended(err),
+		Routine: Contended(op.DB, err),
 	}
 }
 
-// contended reports whether concurrent work can have caused err on a healthy database.
-func (db *Database) contended(err error) bool {
+// Contended reports whether concurrent work can have caused err on a healthy database.
+func Contended(db *Database, err error) bool {
 	class := Classify(db, err)
 	return class.Conflict || class.Waited || class.Locked || class.ConnectionLimit || errors.Is(err, context.DeadlineExceeded)
 }
 
-// sharedFailure carries a failed group to the callers that have shared its transaction.
-type sharedFailure struct{ group *fallback.Group }
+// SharedFailure carries a failed group to the callers that have shared its transaction.
+type SharedFailure struct{ Group *fallback.Group }
 
-func (f sharedFailure) Error() string { return f.group.Err.Error() }
-func (f sharedFailure) Unwrap() error { return f.group.Err }
+func (f SharedFailure) Error() string { return f.Group.Err.Error() }
+func (f SharedFailure) Unwrap() error { return f.Group.Err }
 
-// sharedError prepares the result of a transaction of n calls for [repeatAlone].
-func (op Operation) sharedError(n int, err error) error {
+// SharedError prepares the result of a transaction of n calls for [RepeatAlone].
+func (op Operation) SharedError(n int, err error) error {
 	if err == nil {
 		return nil
 	}
-	return sharedFailure{op.Failed(n, err)}
+	return SharedFailure{Group: op.Failed(n, err)}
 }
 
-// repeatAlone runs one call of a shared transaction that has failed with cause.
-func repeatAlone(cause error, alone func() error) (err error) {
-	groupOf(cause).RepeatPart(func() bool {
+// RepeatAlone runs one call of a shared transaction that has failed with cause.
+func RepeatAlone(cause error, alone func() error) (err error) {
+	GroupOf(cause).RepeatPart(func() bool {
 		err = alone()
 		return err == nil
 	})
 	return err
 }
 
-// groupOf returns the group in a result of [Operation.sharedError], or nil.
-func groupOf(err error) *fallback.Group {
-	failure, _ := errors.AsType[sharedFailure](err)
-	return failure.group
+// GroupOf returns the group in a result of [Operation.SharedError], or nil.
+func GroupOf(err error) *fallback.Group {
+	failure, _ := errors.AsType[SharedFailure](err)
+	return failure.Group
 }
 
-// maxAlike is the number of consecutive rows that must fail, with errors that may concern the whole
+// MaxAlike is the number of consecutive rows that must fail, with errors that may concern the whole
 // database, before the database is blamed.
-const maxAlike = 32
+const MaxAlike = 32
 
 // Apart runs an operation on n rows. If the database rejects it, Apart bisects the rows until only
 // the rejected ones fail. try must apply the operation to all rows in [from, to) or to none. Apart
@@ -91,16 +86,16 @@ func (op Operation) Apart(n int, try func(from, to int) error) (errs []error) {
 		return make([]error, n)
 	}
 	op.Failed(n, err).Repeat(func() bool {
-		errs = op.DB.bisect(n, err, try)
+		errs = Bisect(op.DB, n, err, try)
 		return cmp.Or(errs...) == nil
 	})
 	return errs
 }
 
-// bisect applies an operation to n rows in ever smaller parts until the rejected rows are isolated.
+// Bisect applies an operation to n rows in ever smaller parts until the rejected rows are isolated.
 // whole is the error for all rows together, and try runs the operation on a range. It returns each
 // row's result, and stops once the database does not respond.
-func (db *Database) bisect(n int, whole error, try func(from, to int) error) []error {
+func Bisect(db *Database, n int, whole error, try func(from, to int) error) []error {
 	errs := make([]error, n)
 	var gone error // the error for all remaining rows
 	alike := 0
@@ -125,7 +120,7 @@ func (db *Database) bisect(n int, whole error, try func(from, to int) error) []e
 			for i := from; i < to; i++ {
 				errs[i] = err
 			}
-			if alike++; alike >= maxAlike && !db.Refuses(err) {
+			if alike++; alike >= MaxAlike && !db.Refuses(err) {
 				gone = err
 			}
 			return

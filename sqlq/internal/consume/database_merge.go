@@ -47,7 +47,7 @@ type mergedQuery struct {
 // QueryNamed implements [schema.NamedQuerier].
 func (m merged) QueryNamed(ctx context.Context, text string, args schema.Args, into ...any) (found bool, err error) {
 	alone := func() error {
-		ctx, leave := Line(m.db).Enter(ctx, m.call, callTimeout)
+		ctx, leave := Line(m.db).Enter(ctx, m.call, CallTimeout)
 		defer leave()
 		found, err = schema.QueryNamed(StatementContext(ctx, m.db), m.db.Dialect, m.db.DB, text, args, into...)
 		return err
@@ -58,8 +58,8 @@ func (m merged) QueryNamed(ctx context.Context, text string, args schema.Args, i
 	}
 	own := &mergedQuery{text: text, args: args, values: newLike(into)}
 	err = m.db.merges.Do(ctx, m.call, own, SharedWork(ctx, m.db, m.call, maxMerged, m.send))
-	if group := groupOf(err); group != nil && (group.Routine || m.db.Answered(err) || errors.Is(err, errUnreadable)) {
-		err = repeatAlone(err, alone)
+	if group := GroupOf(err); group != nil && (group.Routine || m.db.Answered(err) || errors.Is(err, errUnreadable)) {
+		err = RepeatAlone(err, alone)
 		return found, err
 	}
 	if err != nil || !own.found {
@@ -88,7 +88,7 @@ func SharedWork[T any](ctx context.Context, db *Database, call admission.Call, m
 	return gather.Work[T]{
 		Most: most, Batch: batch,
 		Enter: func(shared context.Context) (context.Context, func()) {
-			return Line(db).Enter(shared, call, callTimeout)
+			return Line(db).Enter(shared, call, CallTimeout)
 		},
 		Grace: func() time.Duration { return Line(db).Patience(0) },
 	}
@@ -101,7 +101,7 @@ func (m merged) send(ctx context.Context, all []*mergedQuery) error {
 	if err == nil || len(all) == 1 {
 		return err
 	}
-	return sharedFailure{Operation{DB: m.db, Name: "query several queues", Table: m.call.Table, Logger: logs.Of(ctx)}.Failed(len(all), err)}
+	return SharedFailure{Group: Operation{DB: m.db, Name: "query several queues", Table: m.call.Table, Logger: logs.Of(ctx)}.Failed(len(all), err)}
 }
 
 func (m merged) run(ctx context.Context, all []*mergedQuery) error {

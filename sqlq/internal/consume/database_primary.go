@@ -127,15 +127,15 @@ func (r *suspendedRows) Close() error {
 	return r.result
 }
 
-// checkForReplica warns once if a plain read reaches a replica, while the primary is available. A proxy may
+// CheckForReplica warns once if a plain read reaches a replica, while the primary is available. A proxy may
 // route only some reads there, so call it again when a read has proved to be old.
-func (db *Database) checkForReplica(ctx context.Context) {
+func CheckForReplica(ctx context.Context, db *Database) {
 	d, ok := db.Dialect.(replicator)
 	if !ok || db.readsReplica.Load() {
 		return
 	}
 	var replica bool
-	_, err := driver.QueryOne(ctx, sharedQueries{db.DB}, d.ReplicaCheck(), nil, &replica)
+	_, err := driver.QueryOne(ctx, SharedQueries(db), d.ReplicaCheck(), nil, &replica)
 	if err == nil && replica { // a privileged user can also work on a read-only server
 		_, err = driver.QueryOne(ctx, Primary(db), d.ReplicaCheck(), nil, &replica)
 		if err == nil && !replica && !db.readsReplica.Swap(true) {

@@ -17,10 +17,10 @@ import (
 // This file lets concurrent publishers share a transaction.
 
 const (
-	// maxSharedCall is the size in bytes of the largest call that shares a transaction. A larger one
+	// MaxSharedCall is the size in bytes of the largest call that shares a transaction. A larger one
 	// gains little, and would slow down the others.
-	maxSharedCall = 32 << 10
-	maxSharedSize = 512 << 10
+	MaxSharedCall = 32 << 10
+	MaxSharedSize = 512 << 10
 	// parallelCommits is the number of transactions that a server runs before callers form a group.
 	// With fewer, a handful of callers would each wait for an additional round trip.
 	parallelCommits = 4
@@ -45,15 +45,15 @@ type SharedInsert[T any] struct {
 // results. If the database rejects a shared transaction, each of its calls runs again alone.
 func InsertShared[K comparable, T any](ctx context.Context, op Operation, groups *GroupCommit[K, T], key K, in SharedInsert[T]) (shared bool, err error) {
 	db := op.DB
-	if in.Size > maxSharedCall {
+	if in.Size > MaxSharedCall {
 		return false, in.Alone()
 	}
 	hint := ""
 	if db.OneWriter {
 		hint = "; if your own transaction is the writer, use In(tx) or another method that takes the transaction"
 	}
-	shared, err = groups.do(ctx, key, groupCall[T]{
-		Parallel: db.parallelCommits(), Hint: hint, Size: in.Size, MaxSize: maxSharedSize, Alone: in.Alone, Join: in.Join,
+	shared, err = CommitInGroup(ctx, groups, key, GroupCall[T]{
+		Parallel: ParallelCommits(db), Hint: hint, Size: in.Size, MaxSize: MaxSharedSize, Alone: in.Alone, Join: in.Join,
 		Commit: func(ctx context.Context, parts func() []T) error {
 			var calls []T
 			err := db.Batch(Line(db).As(ctx, admission.Call{Class: admission.App, Table: op.Table}), db.Durable, func() []driver.Step {
@@ -64,17 +64,17 @@ func InsertShared[K comparable, T any](ctx context.Context, op Operation, groups
 				}
 				return steps
 			})
-			return op.sharedError(len(calls), err)
+			return op.SharedError(len(calls), err)
 		},
 	})
 	if class := Classify(db, err); shared && (class.Undone() || class.ConnectionLimit) {
-		return false, repeatAlone(err, in.Alone)
+		return false, RepeatAlone(err, in.Alone)
 	}
 	return shared && err == nil, unconfirmed(err)
 }
 
-// parallelCommits returns the number of transactions that run before callers form a group.
-func (db *Database) parallelCommits() int {
+// ParallelCommits returns the number of transactions that run before callers form a group.
+func ParallelCommits(db *Database) int {
 	if db.OneWriter {
 		return 1
 	}

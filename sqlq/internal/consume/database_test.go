@@ -48,14 +48,14 @@ func TestBisect_IsolatesFailingItems(t *testing.T) {
 		{"one of many", 512, []int{300}, refused, []int{300}, 20},
 		{"the code says away", 16, []int{0, 7, 8, 15}, deadlock, []int{0, 7, 8, 15}, 24},
 		{"all", 5, []int{0, 1, 2, 3, 4}, refused, []int{0, 1, 2, 3, 4}, 10},
-		{"all, and the code says away", 512, seq(0, 512), deadlock, seq(0, 512), 3 * maxAlike},
+		{"all, and the code says away", 512, seq(0, 512), deadlock, seq(0, 512), 3 * MaxAlike},
 		{"no answer", 16, []int{3}, noReply, seq(0, 16), 0},
 		{"one alone", 1, []int{0}, refused, []int{0}, 0},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			done := make([]int, c.n)
 			calls := 0
-			errs := db.bisect(c.n, c.err, func(from, to int) error {
+			errs := Bisect(db, c.n, c.err, func(from, to int) error {
 				calls++
 				if slices.ContainsFunc(c.bad, func(i int) bool { return i >= from && i < to }) {
 					return c.err

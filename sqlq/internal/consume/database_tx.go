@@ -67,8 +67,12 @@ const (
 	txRetryPause        = 5 * time.Millisecond // the maximum pause, which grows by this much per try
 )
 
-// bisectingKey marks the context of such a part.
 type bisectingKey struct{}
+
+// Bisecting returns the context for such a part.
+func Bisecting(ctx context.Context) context.Context {
+	return context.WithValue(ctx, bisectingKey{}, true)
+}
 
 // RetryTx runs the transaction work, and repeats it if the database aborts it for a transient
 // reason.
@@ -155,4 +159,5 @@ func (db *Database) withSavepoint(ctx context.Context, tx driver.Execer, steps [
 	return TxAborted(err)
 }
 
+// TxAborted returns the error for a caller whose transaction has become unusable.
 func TxAborted(why error) error { return fmt.Errorf("%w: roll back and retry: %w", ErrTxAborted, why) }

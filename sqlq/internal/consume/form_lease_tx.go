@@ -77,18 +77,18 @@ func (f *leaseTx) claimShared(ctx context.Context, n int, in scope) ([]*row, tim
 		mine.rows, mine.began, err = f.claimRows(ctx, 1, in)
 		return err
 	}
-	shared, err := f.shares.do(ctx, in.Statements, groupCall[*claimShare]{
+	shared, err := CommitInGroup(ctx, &f.shares, in.Statements, GroupCall[*claimShare]{
 		Parallel: concurrentCalls, Size: 1, MaxSize: s.reg.Workers, Alone: alone,
 		Join: func() *claimShare { return mine },
 		Commit: func(wanted context.Context, parts func() []*claimShare) error {
-			call, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout) // keeps the claim's time limit
+			call, cancel := context.WithTimeout(context.WithoutCancel(ctx), CallTimeout) // keeps the claim's time limit
 			defer cancel()
 			defer context.AfterFunc(wanted, cancel)()
 			return s.tasks.do(func(context.Context) error { return f.claimFor(call, parts(), in) })
 		},
 	})
 	if shared && err != nil && s.queue.DB.Answered(err) { // the search for a bad row expects a claim of n
-		err = repeatAlone(err, alone)
+		err = RepeatAlone(err, alone)
 	}
 	if err != nil {
 		return nil, 0, err
@@ -103,7 +103,7 @@ func (f *leaseTx) claimFor(ctx context.Context, shares []*claimShare, in scope) 
 	}
 	rows, began, err := f.claimRows(ctx, len(shares), in)
 	if err != nil {
-		return sharedFailure{f.s.failedClaim(len(shares), err)}
+		return SharedFailure{Group: f.s.failedClaim(len(shares), err)}
 	}
 	for i, r := range rows {
 		*shares[i] = claimShare{[]*row{r}, began}

@@ -24,9 +24,9 @@ type GroupCommit[K comparable, T any] struct {
 	lanes map[K]*commitLane[T]
 }
 
-// groupCall is one call of [GroupCommit.do]. Calls with the same key must agree on Parallel,
+// GroupCall is one call of [CommitInGroup]. Calls with the same key must agree on Parallel,
 // MaxSize and Commit.
-type groupCall[T any] struct {
+type GroupCall[T any] struct {
 	Parallel      int    // the most transactions that run before calls form a group
 	Size, MaxSize int    // a group starts when the sizes of its calls reach MaxSize
 	Hint          string // is appended to the error of a caller that gives up before its part is sent
@@ -73,10 +73,10 @@ type commitMember[T any] struct {
 	sent bool // a transaction may contain the part
 }
 
-// do runs a call and returns the result of its transaction. shared reports that the transaction
-// was shared and has ended, so that the caller may read its part. If ctx ends first, do returns
+// CommitInGroup runs a call and returns the result of its transaction. shared reports that the transaction
+// was shared and has ended, so that the caller may read its part. If ctx ends first, it returns
 // immediately, with an error that is marked by [driver.Unsure] if the part may still be committed.
-func (c *GroupCommit[K, T]) do(ctx context.Context, key K, call groupCall[T]) (shared bool, err error) {
+func CommitInGroup[K comparable, T any](ctx context.Context, c *GroupCommit[K, T], key K, call GroupCall[T]) (shared bool, err error) {
 	if ctx.Err() != nil {
 		return false, call.Alone()
 	}

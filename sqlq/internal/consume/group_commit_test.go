@@ -40,7 +40,7 @@ func (h *heldCommits) run(ctx context.Context, parts []int) error {
 func (h *heldCommits) call(ctx context.Context, part int) <-chan error {
 	result := make(chan error, 1)
 	go func() {
-		_, err := h.groups.do(ctx, "queue", groupCall[int]{
+		_, err := CommitInGroup(ctx, &h.groups, "queue", GroupCall[int]{
 			Parallel: 1, Size: 1, MaxSize: 4,
 			Alone:  func() error { return h.run(ctx, []int{part}) },
 			Join:   func() int { return part },

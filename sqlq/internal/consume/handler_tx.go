@@ -54,7 +54,7 @@ func TxHandler[T any](source string, handle func(context.Context, T, *settle.Del
 	return func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 		r, ok := d.Native.(*row)
 		if ok {
-			r.handler = &handlerContext{Context: ctx}
+			r.handler = &HandlerContext{Context: ctx}
 			ctx = r.handler
 		}
 		switch {
@@ -147,17 +147,6 @@ func LendOne[T any](ctx context.Context, db *Database, begin func(context.Contex
 		return HandlerTx[T]{}, errors.Join(err, tx.Rollback())
 	}
 	return tx, nil
-}
-
-// Noting returns a context for a handler that has a transaction, and a function to call after the
-// commit. That function wakes the consumers of every queue that the handler published to.
-func (db *Database) Noting(ctx context.Context) (handler context.Context, committed func()) {
-	h := &handlerContext{Context: ctx}
-	return h, func() {
-		if shared, err := db.Shared(context.WithoutCancel(ctx)); err == nil {
-			h.committed(shared)
-		}
-	}
 }
 
 // openTx is the transaction of one delivery. It holds the gate.

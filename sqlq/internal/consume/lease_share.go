@@ -144,7 +144,7 @@ func (s *core) timedOut(err error) bool { return errors.Is(err, ErrWaited) && !s
 
 // withLimit runs an operation under an [admission.Line.Limit], and returns [ErrWaited] if it takes too long.
 func (s *core) withLimit(ctx context.Context, limit time.Duration, do func(context.Context) error) error {
-	return s.withLimitUpTo(ctx, limit, callTimeout, do)
+	return s.withLimitUpTo(ctx, limit, CallTimeout, do)
 }
 
 // withLimitUpTo is withLimit with an [admission.Line.LimitUpTo].

@@ -41,7 +41,7 @@ func (q *Queue) hidesRows(ctx context.Context) (reason, fix string, err error) {
 	if err := schema.Rebind(ctx, &t, q.DB.DB, t.Name); err != nil {
 		return "", "", err
 	}
-	return q.DB.Dialect.Hides(ctx, sharedQueries{q.DB.DB}, t.Place(), t.Name)
+	return q.DB.Dialect.Hides(ctx, SharedQueries(q.DB), t.Place(), t.Name)
 }
 
 // Open opens a consumer. tx describes the handlers' transactions, if they have any.
@@ -61,10 +61,11 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 			_ = giveBack()
 		}
 	}()
-	shared, err := q.DB.Shared(ctx)
+	process, err := q.DB.Shared(ctx)
 	if err != nil {
 		return nil, q.DB.Dialect.Explain(q.Name, err)
 	}
+	shared := registryOf(process)
 	var found inspection
 	began := time.Now()
 	err = ReadTable(ctx, q.DB, &q.Table, "open", admission.Start, func(ctx context.Context, _ driver.DB) (err error) {
@@ -72,7 +73,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		return err
 	})
 	if err != nil {
-		return nil, q.DB.tolerateWait(ctx, err, time.Since(began)) // the runtime ignores that for a first session
+		return nil, tolerateWait(ctx, q.DB, err, time.Since(began)) // the runtime ignores that for a first session
 	}
 	l := found.layout
 	fair, err := newFairness(l, q.Name)
@@ -139,12 +140,12 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	out.sleeper.of = c
 	out.sleeper.expectFor = q.DB.Poll
 	if shared.Bell != nil {
-		out.sleeper.expectFor = max(q.DB.Poll, notifiedPoll)
+		out.sleeper.expectFor = max(q.DB.Poll, NotifiedPoll)
 	}
 	if schema.HidesCompleted(l) {
 		out.checkRevived = make(chan struct{}, 1)
 	}
-	out.poller = q.DB.pollers.join(out)
+	out.poller = shared.pollers.join(out)
 	if out.poller != nil {
 		out.sleeper.recheck = func(until time.Time) { out.poller.recheck(out, until) }
 	}
@@ -187,7 +188,7 @@ func (q *Queue) inspect(ctx context.Context, r settle.Registration, transactiona
 	if err != nil {
 		return inspection{}, q.DB.Dialect.Explain(q.Name, err)
 	}
-	q.DB.checkForReplica(ctx)
+	CheckForReplica(ctx, q.DB)
 	return inspection{layout: l, stmts: stmts, weak: weak, filtered: hidden != ""}, nil
 }
 
@@ -215,7 +216,7 @@ func (q *Queue) check(ctx context.Context, l *schema.Layout, r settle.Registrati
 		weak = append(weak, fmt.Errorf("%s: with ClaimAhead and MaxAttempts 1, a crash dead-letters waiting rows that no handler has seen; raise MaxAttempts, or remove ClaimAhead", q.Name))
 	}
 	weak = append(weak, schema.RestrictionWarnings(l, q.Name)...)
-	old, err := schema.MigrationWarnings(ctx, &q.Table, sharedQueries{q.DB.DB}, l, q.Name)
+	old, err := schema.MigrationWarnings(ctx, &q.Table, SharedQueries(q.DB), l, q.Name)
 	return t, append(weak, old...), err
 }
 
@@ -275,14 +276,14 @@ func (q *Queue) CheckAttemptLimit(r settle.Registration) error {
 // LoadLayout reads the columns of the table, and of the dead-letter table if the registration names
 // one.
 func (q *Queue) LoadLayout(ctx context.Context, r settle.Registration) (*schema.Layout, error) {
-	l, err := schema.LoadLayout(ctx, sharedQueries{q.DB.DB}, q.DB.Dialect, q.Table, q.Name)
+	l, err := schema.LoadLayout(ctx, SharedQueries(q.DB), q.DB.Dialect, q.Table, q.Name)
 	if err != nil {
 		return nil, err
 	}
-	if l.Index, err = q.DB.Dialect.Index(ctx, sharedQueries{q.DB.DB}, l); err != nil {
+	if l.Index, err = q.DB.Dialect.Index(ctx, SharedQueries(q.DB), l); err != nil {
 		return nil, q.DB.Dialect.Explain(q.Name, err)
 	}
-	if err := schema.ReadRestrictions(ctx, sharedQueries{q.DB.DB}, l); err != nil {
+	if err := schema.ReadRestrictions(ctx, SharedQueries(q.DB), l); err != nil {
 		return nil, q.DB.Dialect.Explain(q.Name, err)
 	}
 	if r.MaxCrashes > 0 {
@@ -294,7 +295,7 @@ func (q *Queue) LoadLayout(ctx context.Context, r settle.Registration) (*schema.
 	if name == "" || !isTable || len(q.Table.Statements.DeadLetter) > 0 {
 		return l, nil
 	}
-	return schema.WithDeadTable(ctx, l, sharedQueries{q.DB.DB}, name, q.Name)
+	return schema.WithDeadTable(ctx, l, SharedQueries(q.DB), name, q.Name)
 }
 
 func (q *Queue) traits(r settle.Registration, own rules, transactional bool) settle.Traits {
@@ -331,3 +332,28 @@ const concurrentCalls = 2
 
 // maxGather is the most settlements that a busy session collects for one transaction.
 const maxGather = 256
+
+// begin restores the queue's revived rows. A further queue of a table that has no rows leaves its first claim
+// and poll to the table's poller. Call it once wake-ups reach the consumer.
+func (s *consumer) begin(ctx context.Context) {
+	mayIdle := s.poller != nil && s.poller.hasSeveral() && !s.queue.DB.SessionsVary
+	if !mayIdle && s.checkRevived == nil {
+		return
+	}
+	found := s.probe(ctx, admission.Start)
+	s.beginsIdle.Store(mayIdle && found.Empty)
+	s.watchRevived(ctx, found)
+}
+
+// warnOfStarvation counts the session's workers until it ends, and warns if the pool is too small for them.
+func (s *core) warnOfStarvation() {
+	workers := 0
+	if s.span > 0 && s.rules.connections == 0 {
+		workers = s.reg.Workers
+	}
+	release, warning := CountWorkers(s.queue.DB, s.source, workers)
+	s.atEnd = append(s.atEnd, release)
+	if warning != nil {
+		s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: warning})
+	}
+}

@@ -111,9 +111,6 @@ type pinnedSet struct {
 	open map[*pinned]struct{}
 }
 
-// PingTimeout bounds a short query, such as a ping or a background check.
-const PingTimeout = 5 * time.Second
-
 func newPinnedSet(s *session, room int) *pinnedSet {
 	s.pins = &pinnedSet{s: s, slots: make(chan struct{}, room), open: make(map[*pinned]struct{})}
 	return s.pins

@@ -96,7 +96,7 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 		wait := never
 		timely := false
 		if s.poller == nil {
-			wait = s.queue.DB.pollInterval(s.shared)
+			wait = s.shared.pollInterval(s.queue.DB)
 		}
 		if later < wait {
 			wait = later
@@ -222,29 +222,24 @@ func (l *idleWait) next() {
 }
 
 const (
-	// notifiedPoll is the poll interval of an empty table while notifications work.
-	notifiedPoll = 5 * time.Second
-	// notifyHorizon is the delay from which a row is not announced, because regular polls find it
-	// in time.
-	notifyHorizon = notifiedPoll + time.Second
 	// fastPollWindow is how long polling stays at Poll after a poll found a row without a
 	// notification.
 	fastPollWindow = time.Minute
 )
 
 // pollInterval returns the time until the next poll of an empty table.
-func (db *Database) pollInterval(shared *Shared) time.Duration {
-	if !shared.listening() || time.Since(time.Unix(0, db.unannounced.Load())) < fastPollWindow {
+func (s *registry) pollInterval(db *Database) time.Duration {
+	if !s.listening() || time.Since(time.Unix(0, s.unannounced.Load())) < fastPollWindow {
 		return db.Poll
 	}
-	return max(db.Poll, notifiedPoll)
+	return max(db.Poll, NotifiedPoll)
 }
 
 // noteUnannounced records that a poll found a row without a notification, which shows that some
 // publishers do not notify.
-func (db *Database) noteUnannounced(shared *Shared) {
-	if shared.listening() {
-		db.unannounced.Store(time.Now().UnixNano())
+func (s *registry) noteUnannounced() {
+	if s.listening() {
+		s.unannounced.Store(time.Now().UnixNano())
 	}
 }
 

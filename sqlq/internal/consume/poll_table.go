@@ -20,13 +20,19 @@ import (
 // Poll. A queue with a row that is due or nearly due then polls by itself.
 type tablePollers struct {
 	mu     sync.Mutex // guards the fields below; acquired before a tablePoller's
-	tables map[string]*tablePoller
+	tables map[pollerKey]*tablePoller
+}
+
+// pollerKey identifies a poller. Several pools can share a [registry], such as those of one SQLite file.
+type pollerKey struct {
+	db  *Database
+	sql string
 }
 
 // tablePoller polls for the consumers of one table whose queues fit into one statement.
 type tablePoller struct {
 	db     *Database
-	shared *Shared
+	shared *registry
 	ask    *schema.Statement
 	tasks  *tasks
 	asked  chan struct{} // signalled by recheck
@@ -48,15 +54,16 @@ func (r *tablePollers) join(c *consumer) *tablePoller {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	one := r.tables[ask.SQL]
+	key := pollerKey{c.queue.DB, ask.SQL}
+	one := r.tables[key]
 	if one == nil {
 		one = &tablePoller{db: c.queue.DB, shared: c.shared, ask: ask, tasks: newTasks(context.Background()), consumers: make(map[*consumer]bool)}
 		one.asked = make(chan struct{}, 1)
 		one.rechecks = make(map[*consumer]time.Time)
 		if r.tables == nil {
-			r.tables = make(map[string]*tablePoller)
+			r.tables = make(map[pollerKey]*tablePoller)
 		}
-		r.tables[ask.SQL] = one
+		r.tables[key] = one
 		one.tasks.start(one.run)
 		one.tasks.start(one.runRechecks)
 		one.tasks.start(one.watchRevived)
@@ -86,8 +93,8 @@ func (r *tablePollers) remove(c *consumer) (last bool) {
 	delete(c.poller.consumers, c)
 	delete(c.poller.rechecks, c)
 	last = len(c.poller.consumers) == 0
-	if last && r.tables[c.poller.ask.SQL] == c.poller {
-		delete(r.tables, c.poller.ask.SQL)
+	if key := (pollerKey{c.poller.db, c.poller.ask.SQL}); last && r.tables[key] == c.poller {
+		delete(r.tables, key)
 	}
 	return last
 }
@@ -131,14 +138,14 @@ func (r *tablePoller) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
-			if time.Since(looked) < r.db.pollInterval(r.shared)-r.db.Poll/2 { // a tick may be slightly early
+			if time.Since(looked) < r.shared.pollInterval(r.db)-r.db.Poll/2 { // a tick may be slightly early
 				continue
 			}
 		case <-missed:
 			missed = r.shared.missed.next() // subscribe before polling
 		}
 		idle := r.idle()
-		rest := r.db.pollInterval(r.shared)
+		rest := r.shared.pollInterval(r.db)
 		stirring := r.dueConsumers(idle, rest, func(group string) string { return group })
 		if time.Since(tidied) >= expireAfter*r.db.Poll { // consumers delete expired key holds before they poll
 			tidied = time.Now()
@@ -190,7 +197,7 @@ func (r *tablePoller) runRechecks(ctx context.Context) {
 		for again := true; again && ctxtime.Sleep(ctx, standbyPoll-rand.N(standbyPoll/5)); {
 			var waiting []*consumer
 			waiting, again = r.takeRechecks()
-			horizon := min(r.db.pollInterval(r.shared), notifiedPoll)
+			horizon := min(r.shared.pollInterval(r.db), NotifiedPoll)
 			for _, c := range r.dueConsumers(waiting, horizon, func(group string) string { return group }) {
 				c.sleeper.pollNow()
 			}

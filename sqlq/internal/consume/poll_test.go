@@ -26,20 +26,20 @@ func TestPoll_SlowsDownWhileNotificationsWork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := &Database{Poll: 500 * time.Millisecond}
 		bell := &fakeBell{hears: true}
-		shared := &Shared{Bell: bell}
-		assert.Equal(t, db.Poll, db.pollInterval(&Shared{}), "no notifications are configured")
-		assert.Equal(t, notifiedPoll, db.pollInterval(shared))
+		shared := registryOf(&Shared{Bell: bell})
+		assert.Equal(t, db.Poll, registryOf(&Shared{}).pollInterval(db), "no notifications are configured")
+		assert.Equal(t, NotifiedPoll, shared.pollInterval(db))
 		bell.hears = false
-		assert.Equal(t, db.Poll, db.pollInterval(shared), "the listener is down")
-		db.noteUnannounced(shared)
+		assert.Equal(t, db.Poll, shared.pollInterval(db), "the listener is down")
+		shared.noteUnannounced()
 		bell.hears = true
-		assert.Equal(t, notifiedPoll, db.pollInterval(shared), "a row found while the listener is down does not count as unannounced")
-		db.noteUnannounced(shared)
-		assert.Equal(t, db.Poll, db.pollInterval(shared))
+		assert.Equal(t, NotifiedPoll, shared.pollInterval(db), "a row found while the listener is down does not count as unannounced")
+		shared.noteUnannounced()
+		assert.Equal(t, db.Poll, shared.pollInterval(db))
 		time.Sleep(fastPollWindow)
-		assert.Equal(t, notifiedPoll, db.pollInterval(shared))
+		assert.Equal(t, NotifiedPoll, shared.pollInterval(db))
 		db.Poll = time.Hour
-		assert.Equal(t, time.Hour, db.pollInterval(shared))
+		assert.Equal(t, time.Hour, shared.pollInterval(db))
 	})
 }
 
@@ -59,7 +59,7 @@ type noReplyDialect struct{ fakeDialect }
 func (noReplyDialect) Answer(error) (schema.Answer, string) { return schema.Away, "" }
 
 func newTestPoller(poll time.Duration, n int, answer func(context.Context) error) *tablePoller {
-	r := &tablePoller{db: &Database{DB: stubDB{answer: answer}, Dialect: noReplyDialect{}, Poll: poll}, shared: &Shared{}, ask: &schema.Statement{}, consumers: make(map[*consumer]bool)}
+	r := &tablePoller{db: &Database{DB: stubDB{answer: answer}, Dialect: noReplyDialect{}, Poll: poll}, shared: registryOf(&Shared{}), ask: &schema.Statement{}, consumers: make(map[*consumer]bool)}
 	for range n {
 		c := &core{queue: &Queue{DB: r.db}}
 		r.consumers[&consumer{session: &session{settler: &settler{core: c}}, sleeper: newSleeper()}] = true
@@ -125,7 +125,7 @@ func TestPoller_IntervalStartsWhenPollEnds(t *testing.T) {
 
 func TestSleeper_WithoutPollerWakesOnMissedNotification(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		shared := &Shared{}
+		shared := registryOf(&Shared{})
 		s := newSleeper()
 		began := time.Now()
 		s.alone = true
@@ -140,10 +140,10 @@ func TestSleeper_WithoutPollerWakesOnMissedNotification(t *testing.T) {
 func TestPoller_IsSharedUnlessTenantsSeeDifferentRows(t *testing.T) {
 	shares := func(sessionsVary, filtered bool) bool {
 		db := &Database{Poll: time.Hour, SessionsVary: sessionsVary}
-		state := &core{queue: &Queue{DB: db}, shared: &Shared{}, stmts: &schema.Statements{DueGroups: &schema.Statement{}}, filtered: filtered}
+		state := &core{queue: &Queue{DB: db}, shared: registryOf(&Shared{}), stmts: &schema.Statements{DueGroups: &schema.Statement{}}, filtered: filtered}
 		c := &consumer{session: &session{settler: &settler{core: state}}}
-		c.poller = db.pollers.join(c)
-		defer db.pollers.leave(t.Context(), c)
+		c.poller = state.shared.pollers.join(c)
+		defer state.shared.pollers.leave(t.Context(), c)
 		return c.poller != nil
 	}
 	assert.False(t, shares(true, true))

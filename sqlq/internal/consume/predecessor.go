@@ -125,7 +125,7 @@ func (s *consumer) settleWithheld(ctx context.Context, batch []settle.Settlement
 	if len(batch) == 0 {
 		return
 	}
-	ctx, cancel := ctxtime.Detach(ctx, callTimeout, callGrace)
+	ctx, cancel := ctxtime.Detach(ctx, CallTimeout, callGrace)
 	defer cancel()
 	s.Settle(ctx, batch)
 	batch = slices.DeleteFunc(batch, func(one settle.Settlement) bool { return isFinal(one.Err) })

@@ -148,7 +148,7 @@ func (s *core) writeProgress(ctx context.Context, r *row, p record.Progress) (fa
 			return written, err
 		})
 	})
-	if err == nil || s.queue.DB.Answered(err) && !s.queue.DB.contended(err) { // renewals report an outage or a lost row
+	if err == nil || s.queue.DB.Answered(err) && !Contended(s.queue.DB, err) { // renewals report an outage or a lost row
 		s.checks.progress.Record(ctx, s.reg.Logger, progressTask, err)
 	}
 	return err != nil, true

@@ -22,7 +22,7 @@ import (
 // it. began is when the failed call began.
 func (s *consumer) receiveError(ctx context.Context, doing string, began time.Time, err error) error {
 	took := time.Since(began)
-	limit := s.queue.DB.transientSetupError(s.source, err)
+	limit := s.transientSetupError(err)
 	if limit != nil && s.makesProgress(ctx) {
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: limit})
 		return nil
@@ -34,7 +34,7 @@ func (s *consumer) receiveError(ctx context.Context, doing string, began time.Ti
 		if s.classify(err).Misconfigured() { // the probe has succeeded, so a trigger fails for particular rows
 			return symptom.Tolerate(err)
 		}
-		return s.queue.DB.tolerateWait(ctx, err, took)
+		return tolerateWait(ctx, s.queue.DB, err, took)
 	case limit != nil && !s.inFlight.Empty(): // ending the session would lose finished work
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeFailed, Err: limit})
 		return nil
@@ -44,24 +44,28 @@ func (s *consumer) receiveError(ctx context.Context, doing string, began time.Ti
 	return errors.Join(settle.ErrSessionLost, err)
 }
 
+// transientSetupError returns a hint for a setup error that may be transient, such as a connection
+// limit. It returns nil for other errors.
+func (s *core) transientSetupError(err error) error {
+	var config *settle.ConfigError
+	if errors.As(s.queue.DB.Dialect.Explain(s.source, err), &config) && config.MayPass {
+		return config
+	}
+	return nil
+}
+
 // longWait is how long a call must have taken for the loss of its connection to count as a timeout.
 const longWait = time.Second
 
 // tolerateWait keeps err from failing readiness if it has ended a wait, and the server is reachable. The
 // table is then locked, the server slow or the pool exhausted. took is the duration of the failed call.
-func (db *Database) tolerateWait(ctx context.Context, err error, took time.Duration) error {
+func tolerateWait(ctx context.Context, db *Database, err error, took time.Duration) error {
 	class := Classify(db, err)
 	cutOff := took >= longWait && !class.Answered && class.Unavailable() // some timeouts close the connection
-	if (cutOff || db.endedWait(err)) && Reachable(ctx, db) {
+	if (cutOff || EndedWait(db, err)) && Reachable(ctx, db) {
 		return symptom.Tolerate(err)
 	}
 	return err
-}
-
-// endedWait reports whether err is a timeout, a cancellation or a deadlock.
-func (db *Database) endedWait(err error) bool {
-	class := Classify(db, err)
-	return class.Waited || class.Locked || class.Conflict || class.ExceededTimeLimit() || errors.Is(err, context.DeadlineExceeded)
 }
 
 // makesProgress is called by a receiver that hit a connection limit. It waits briefly, and returns
@@ -264,7 +268,7 @@ func (u *unacked) add(id any, why error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.why = why
-	if len(u.ids) == maxAlike {
+	if len(u.ids) == MaxAlike {
 		return
 	}
 	if u.ids == nil {
@@ -293,7 +297,7 @@ func (u *unacked) turn() (wait time.Duration, why error) {
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if len(u.ids) < maxAlike {
+	if len(u.ids) < MaxAlike {
 		return 0, nil
 	}
 	if u.pause == 0 {
@@ -319,7 +323,7 @@ func (s *consumer) claimLimit(ctx context.Context, most int) (int, error) {
 			return 1, nil
 		}
 		reason := s.classify(why).Reason
-		config := schema.ConfigError(s.source, settingname.Database, fmt.Sprintf("%d consecutive acks failed (%s), so rows are claimed one at a time", maxAlike, reason),
+		config := schema.ConfigError(s.source, settingname.Database, fmt.Sprintf("%d consecutive acks failed (%s), so rows are claimed one at a time", MaxAlike, reason),
 			"fix that cause or grant the missing privilege")
 		config.Err = innermost(why)
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeFailed, Err: config})

@@ -125,7 +125,7 @@ func (l *renewer) write(ctx context.Context, all []renewal) (began time.Duration
 	}
 	// Bisect if a row is rejected.
 	s.operation("renew").Failed(len(all), err).Repeat(func() bool {
-		errs := s.queue.DB.bisect(len(all), err, func(from, to int) error {
+		errs := Bisect(s.queue.DB, len(all), err, func(from, to int) error {
 			part := all[from:to]
 			_, err := l.try(ctx, part, 0, func(ctx context.Context) error { return l.renewSome(ctx, part, func() {}) })
 			return err

@@ -87,9 +87,9 @@ func (r *tablePoller) watchRevived(ctx context.Context) {
 // restoreRevived makes the queue's revived rows due, and wakes its consumers.
 func (s *core) restoreRevived(ctx context.Context) error {
 	db := s.queue.DB
-	ctx, end := Admit(ctx, db, admission.Chore, s.queue.Table.Name, callTimeout)
+	ctx, end := Admit(ctx, db, admission.Chore, s.queue.Table.Name, CallTimeout)
 	defer end()
-	for until := time.Now().Add(callTimeout); time.Now().Before(until); { // the next check continues
+	for until := time.Now().Add(CallTimeout); time.Now().Before(until); { // the next check continues
 		ids, err := schema.FindRevived(s.statementContext(ctx), s.layout, db.DB, reviveRows)
 		if err != nil || len(ids) == 0 {
 			return err
@@ -103,7 +103,7 @@ func (s *core) restoreRevived(ctx context.Context) error {
 		if err := db.Batch(ctx, db.DB, func() []driver.Step { return []driver.Step{step} }); err != nil {
 			return err
 		}
-		WakeQueue(s.shared, s.queue.Key, 0)
+		WakeQueue(s.shared.Shared, s.queue.Key, 0)
 		if restored < reviveRows {
 			break
 		}

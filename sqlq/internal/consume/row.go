@@ -36,7 +36,7 @@ type row struct {
 	tx          *openTx   // the handler's transaction on a single-writer database, or nil
 	recorder    *recorder // nil unless the table has the job record
 
-	handler  *handlerContext // set by the handler that has its transaction, and read by an ack
+	handler  *HandlerContext // set by the handler that has its transaction, and read by an ack
 	dbLock   any             // its advisory lock in the database; guarded by advisoryLock.mu
 	occupies bool            // it is counted in aheadGuard.busy; guarded by aheadGuard.mu
 }

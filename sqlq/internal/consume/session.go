@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq/internal/dberr"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/purgepass"
@@ -35,7 +36,7 @@ type core struct {
 	holder        holder
 	run           runner
 	conns         driver.DB // supplies the connections of deliveries
-	shared        *Shared
+	shared        *registry
 	span          time.Duration // of a lease, or 0 if the form has none
 	inFlight      inflight.Set[*row, tries]
 	tasks         *tasks      // all background work; Close waits for it
@@ -63,10 +64,15 @@ type core struct {
 	atEnd   []func() error // release the session's database resources; run in reverse
 }
 
-const (
-	callTimeout = 30 * time.Second // for calls that the session initiates
-	callGrace   = 2 * time.Second  // extra time for a call after its context ends
-)
+func (s *core) classify(err error) dberr.Class { return Classify(s.queue.DB, err) }
+
+// operation returns an operation of the session.
+func (s *core) operation(name string) Operation {
+	return Operation{DB: s.queue.DB, Name: name, Table: s.queue.Table.Name, Logger: s.reg.Logger}
+}
+
+// callGrace is the extra time for a call after its context ends.
+const callGrace = 2 * time.Second
 
 // callContext returns the context for a database call under ctx. The call gets a grace period when
 // ctx ends, because aborting it would lose the connection and any rows already claimed. It also has
@@ -75,12 +81,10 @@ func (s *core) callContext(ctx context.Context) (context.Context, context.Cancel
 	if s.queue.DB.OneWriter {
 		return ctx, func() {}
 	}
-	return ctxtime.Detach(Line(s.queue.DB).As(ctx, s.claimCall()), callTimeout, callGrace)
+	return ctxtime.Detach(Line(s.queue.DB).As(ctx, s.claimCall()), CallTimeout, callGrace)
 }
 
-// statementContext returns the context that a statement runs under. On a single-writer database it
-// is never cancelled: the transaction commits or rolls back as a whole, and the database bounds
-// lock waits.
+// statementContext is [StatementContext] for the session's database.
 func (s *core) statementContext(ctx context.Context) context.Context {
 	return StatementContext(ctx, s.queue.DB)
 }

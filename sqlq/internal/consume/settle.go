@@ -122,7 +122,7 @@ var errRenewFirst = errors.New("postponed until the lease is renewed")
 
 // alone settles rows in a separate transaction, unless the time until has passed.
 func (s *settler) alone(ctx context.Context, until time.Duration) settleFunc {
-	ctx = context.WithValue(ctx, bisectingKey{}, true)
+	ctx = Bisecting(ctx)
 	return func(todo []*job) error {
 		if until > 0 && s.now() > until {
 			return errRenewFirst
@@ -267,7 +267,7 @@ func (s *core) rowGone(ctx context.Context, r *row) (bool, error) {
 // releaseClaimed releases rows that were claimed but cannot be delivered, and refunds their
 // attempts.
 func (s *settler) releaseClaimed(ctx context.Context, rows []*row) error {
-	ctx = driver.WithTimeLimit(ctx, callTimeout) // replace the claim's shorter limit
+	ctx = driver.WithTimeLimit(ctx, CallTimeout) // replace the claim's shorter limit
 	todo := make([]*job, len(rows))
 	for i, r := range rows {
 		one := settle.Settlement{Delivery: &r.Delivery, Verdict: settle.Verdict{Action: settle.ActionRelease}}

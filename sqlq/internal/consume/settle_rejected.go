@@ -36,7 +36,7 @@ func (s *settler) settleBisecting(todo []*job, group *fallback.Group, by settleF
 	before := s.accepted.Load()
 	var errs []error
 	group.Repeat(func() bool {
-		errs = s.queue.DB.bisect(len(todo), group.Err, func(from, to int) error {
+		errs = Bisect(s.queue.DB, len(todo), group.Err, func(from, to int) error {
 			err := by(todo[from:to])
 			if err == nil {
 				s.accepted.Add(1)

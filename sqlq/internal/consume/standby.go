@@ -32,8 +32,6 @@ const (
 	helpEvery = 250 * time.Millisecond
 	// helpPrefix precedes the group in such a call. The first releases know no such queue, and ignore it.
 	helpPrefix = "\x02"
-	// delayedPrefix precedes the group in a second notification for a row that is not due yet.
-	delayedPrefix = "\x03"
 )
 
 // load describes the running jobs of a consumer.

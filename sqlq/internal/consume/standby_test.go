@@ -40,7 +40,7 @@ func onStandby(t *testing.T) (*Shared, *sleeper) {
 	shared.Bell = loopBell{to: shared}
 	s := newSleeper()
 	s.standby.receivers.Add(1)
-	shared.join(mailQueue, s)
+	registryOf(shared).join(mailQueue, s)
 	for range standbyAfter {
 		assert.Zero(t, answer(shared, s))
 	}
@@ -62,7 +62,7 @@ func TestStandby_DefersUntilQuietOrSuccess(t *testing.T) {
 func TestStandby_BusyConsumerCallsOthersOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		shared, s := onStandby(t)
-		shared.join(mailQueue, newSleeper()) // active, but it never claims
+		registryOf(shared).join(mailQueue, newSleeper()) // active, but it never claims
 		assert.Zero(t, answer(shared, s))
 		assert.Zero(t, answer(shared, s), "the next notification")
 		time.Sleep(helpEvery)
@@ -76,7 +76,7 @@ func TestStandby_SlowClaimCallsNobody(t *testing.T) {
 		slow := newSleeper()
 		slow.standby.receivers.Add(1)
 		defer slow.standby.claiming()
-		shared.join(mailQueue, slow)
+		registryOf(shared).join(mailQueue, slow)
 		assert.Equal(t, standbyPoll, answer(shared, s))
 	})
 }

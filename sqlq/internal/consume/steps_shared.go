@@ -27,15 +27,15 @@ func (st *stepStore) write(ctx context.Context, tx driver.Execer, vs *schema.Val
 	s := st.r.sess
 	vs.Patch = schema.ValuesOfPatch(p)
 	alone := func() error { return st.run(ctx, tx, s.writeStepsOne(vs, &written)) }
-	if tx != nil || st.failed || p.Size() > maxSharedCall || !s.sharesSteps() {
+	if tx != nil || st.failed || p.Size() > MaxSharedCall || !s.sharesSteps() {
 		err = alone()
 		return written, err
 	}
 	var mine *stepWrite
-	shared, err := s.stepCommits.do(ctx, struct{}{}, groupCall[*stepWrite]{
-		Parallel: min(concurrentCalls, s.queue.DB.parallelCommits()),
+	shared, err := CommitInGroup(ctx, &s.stepCommits, struct{}{}, GroupCall[*stepWrite]{
+		Parallel: min(concurrentCalls, ParallelCommits(s.queue.DB)),
 		Size:     p.Size() + steplog.HeadLength,
-		MaxSize:  maxSharedSize,
+		MaxSize:  MaxSharedSize,
 		Alone:    alone,
 		Commit: func(ctx context.Context, parts func() []*stepWrite) error {
 			return s.tasks.do(func(context.Context) error { return s.commitSteps(ctx, parts) })
@@ -68,7 +68,7 @@ func (s *core) missedGroup(err error) *fallback.Group {
 	if err == nil {
 		return s.operation("write steps").Failed(1, errStepSkipped)
 	}
-	return groupOf(err)
+	return GroupOf(err)
 }
 
 // sharesSteps reports whether the steps of different jobs may share a transaction. On a server that
@@ -95,7 +95,7 @@ func (s *core) commitSteps(ctx context.Context, parts func() []*stepWrite) error
 		}
 		return statements
 	})
-	return s.operation("write steps").sharedError(len(writes), err)
+	return s.operation("write steps").SharedError(len(writes), err)
 }
 
 func (s *core) writeStepsOne(vs *schema.Values, written *bool) driver.Step {

@@ -164,7 +164,7 @@ func TestWakeIf_PollsAgainOnlyIfMoreMayFollow(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var all Shared
 			s := newSleeper()
-			all.hub.join(schema.QueueKey{Table: "t"}, s)
+			registryOf(&all).hub.join(schema.QueueKey{Table: "t"}, s)
 			all.WakeIf(more, func(_, table, _ string) bool { return table == "t" })
 			lasted, woken, err := timeSleep(s, time.Hour)
 			assert.NoError(t, err)
@@ -182,7 +182,7 @@ func TestWakeIf_PollsAgainOnlyIfMoreMayFollow(t *testing.T) {
 func TestSleeper_LimitsPollsForUncommittedRow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSleeper()
-		s.expectFor = notifiedPoll
+		s.expectFor = NotifiedPoll
 		s.expect(time.Now())
 		polls := 0
 		ctx := t.Context()
