@@ -10,7 +10,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -104,7 +104,7 @@ type insertFunc func(context.Context, engine.Execer, ...settle.Message) ([]sqlq.
 func (b *Batch) addAlone(ctx context.Context, msgs []settle.Message, insert insertFunc) ([]sqlq.Receipt, error) {
 	receipts := make([]sqlq.Receipt, len(msgs))
 	err := b.bs.db.Through(ctx, b.bs.jobs.Place(), msgs, func(ctx context.Context, msgs []settle.Message) error {
-		inserted, err := b.commitMembers(consume.WithoutMiddleware(ctx), msgs, insert)
+		inserted, err := b.commitMembers(database.WithoutMiddleware(ctx), msgs, insert)
 		copy(receipts, inserted)
 		return err
 	})
@@ -195,7 +195,7 @@ func (s *store) state(ctx context.Context, ex engine.Execer, id string) (state S
 // not exist.
 func (b *Batch) Close(ctx context.Context) error {
 	return b.bs.runOnPool(ctx, b.doing("closing"), func(ctx context.Context, s *store) error {
-		return consume.CommitLimited(ctx, s.db, func(tx engine.Execer) error {
+		return database.CommitLimited(ctx, s.db, func(tx engine.Execer) error {
 			_, err := s.move(ctx, tx, b.id, Closed, Open)
 			return err
 		})

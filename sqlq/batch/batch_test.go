@@ -166,7 +166,7 @@ func TestBatch_GrowsFromRunningMembers(t *testing.T) {
 			rt.Handle(f.jobs, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 				return grow(ctx, d, func(b *Batch) settle.Publisher { return b })
 			}, options)
-			f.database.handleTx(rt, sqlq.Jobs("jobs", "tx"), func(ctx context.Context, tx engine.Execer, d *settle.Delivery) settle.Outcome {
+			f.testDB.handleTx(rt, sqlq.Jobs("jobs", "tx"), func(ctx context.Context, tx engine.Execer, d *settle.Delivery) settle.Outcome {
 				return grow(ctx, d, func(b *Batch) settle.Publisher { return b.In(tx) })
 			}, options)
 		})

@@ -12,7 +12,7 @@ import (
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -39,7 +39,7 @@ func (b *Batch) Cancel(ctx context.Context) error {
 
 func (s *store) cancel(ctx context.Context, id string) error {
 	var state State
-	err := consume.CommitLimited(ctx, s.db, func(tx engine.Execer) (err error) {
+	err := database.CommitLimited(ctx, s.db, func(tx engine.Execer) (err error) {
 		state, err = s.move(ctx, tx, id, Cancelling, Open, Closed)
 		return err
 	})
@@ -96,7 +96,7 @@ func (s *store) cancelMembers(ctx context.Context, id string) error {
 // after that of the batch.
 func (s *store) cancelDescendants(ctx context.Context, id string) (tree []string, err error) {
 	text := fmt.Sprintf("SELECT id FROM %s WHERE parent_id = :id AND %s ORDER BY id", s.batches, in("state", Open, Closed, Cancelling))
-	err = consume.CommitLimited(ctx, s.db, func(tx engine.Execer) error {
+	err = database.CommitLimited(ctx, s.db, func(tx engine.Execer) error {
 		tree = []string{id}
 		for i := 0; i < len(tree); i++ {
 			children, err := s.idsIn(ctx, tx, text, schema.Args{"id": tree[i]})
@@ -135,7 +135,7 @@ func (s *store) postpone(ctx context.Context, batches []string) bool {
 	update := fmt.Sprintf("UPDATE %s SET %s = %s WHERE %s", l.Ref(), l.Q(schema.RoleRetryAfter), s.afterDelay(), l.Among(""))
 	for {
 		var postponed int64
-		err := consume.CommitLimited(ctx, s.db, func(tx engine.Execer) error {
+		err := database.CommitLimited(ctx, s.db, func(tx engine.Execer) error {
 			rows, err := s.lockWaiting(ctx, tx, batches)
 			if err != nil {
 				return err
@@ -147,7 +147,7 @@ func (s *store) postpone(ctx context.Context, batches []string) bool {
 				}
 				step.ByID = true
 				step.Touched = func(n int64) { postponed += n }
-				if err := tx.Batch(consume.StatementContext(ctx, s.db), []driver.Step{step}); err != nil {
+				if err := tx.Batch(database.StatementContext(ctx, s.db), []driver.Step{step}); err != nil {
 					return err
 				}
 			}
@@ -190,7 +190,7 @@ func (s *store) cancelJobs(ctx context.Context, id, condition string) error {
 	text := fmt.Sprintf("SELECT %s, %s FROM %s LIMIT %d", s.layout.Out(schema.RoleID, "t"), s.group(), s.pendingIf(":id", condition, "DESC"), cancelRows)
 	for {
 		byQueue := make(map[string][]string)
-		err := s.query(ctx, consume.Primary(s.db), text, schema.Args{"id": id}, func(rows driver.Rows) error {
+		err := s.query(ctx, database.Primary(s.db), text, schema.Args{"id": id}, func(rows driver.Rows) error {
 			var row any
 			var queue string
 			err := rows.Scan(&row, &queue)

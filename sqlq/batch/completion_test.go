@@ -167,7 +167,7 @@ func TestCompletion_AddsTheNextStageToAnOpenParent(t *testing.T) {
 			f.waits(flows[how])
 		}
 		f.start(func(rt *settle.Runtime) {
-			f.database.handleTx(rt, sqlq.Jobs("jobs", "next"), func(ctx context.Context, tx engine.Execer, d *settle.Delivery) settle.Outcome {
+			f.testDB.handleTx(rt, sqlq.Jobs("jobs", "next"), func(ctx context.Context, tx engine.Execer, d *settle.Delivery) settle.Outcome {
 				st, _ := Finished(d)
 				flow := f.Batch(st.Parent)
 				if st.State == Succeeded {

@@ -89,7 +89,7 @@ func readsOfSecondRun(t *testing.T, kind string, seeds int, setUp func(*fixture)
 	url := sqltest.NewDatabase(t, kind)
 	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{t: t, kind: kind, url: url}
-		f.database.Database = reads.Open(t, kind, url)
+		f.testDB.Database = reads.Open(t, kind, url)
 		f.Batches = New(f.queue("work"), Options{})
 		require.NoError(t, f.jobs.CreateTable(t.Context()))
 		require.NoError(t, f.CreateTable(t.Context()))

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -80,7 +80,7 @@ func (s *store) tryFinish(ctx context.Context, c candidate) (done bool, err erro
 // has finished it.
 func (s *store) finish(ctx context.Context, id string) (done bool, err error) {
 	var jobs []completion
-	err = consume.CommitLimited(ctx, s.db, func(tx engine.Execer) error {
+	err = database.CommitLimited(ctx, s.db, func(tx engine.Execer) error {
 		st, err := s.verdict(ctx, tx, id)
 		if done = st != nil; !done {
 			return err

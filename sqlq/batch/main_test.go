@@ -39,21 +39,21 @@ var (
 
 type txHandler = func(context.Context, engine.Execer, *settle.Delivery) settle.Outcome
 
-// database hides the differences between the database packages.
-type database struct {
+// testDB hides the differences between the database packages.
+type testDB struct {
 	*engine.Database
 	close    func() error
 	handleTx func(*settle.Runtime, sqlq.Table, txHandler, settle.Options)
 }
 
-func openDatabase(kind, url string) (database, error) {
+func openDatabase(kind, url string) (testDB, error) {
 	switch kind {
 	case sqltest.SQLite:
 		db, err := sqlite.Open(url, sqlite.Options{})
 		if err != nil {
-			return database{}, err
+			return testDB{}, err
 		}
-		return database{db.Database(), db.Close, func(rt *settle.Runtime, t sqlq.Table, h txHandler, o settle.Options) {
+		return testDB{db.Database(), db.Close, func(rt *settle.Runtime, t sqlq.Table, h txHandler, o settle.Options) {
 			o.Workers = 1
 			o.Timeout = 14 * time.Second
 			sqlite.HandleTx(rt, db.Queue(t), adapt(h, sqlite.Tx), o)
@@ -61,17 +61,17 @@ func openDatabase(kind, url string) (database, error) {
 	case sqltest.Postgres:
 		db, err := postgres.Open(url, postgres.Options{})
 		if err != nil {
-			return database{}, err
+			return testDB{}, err
 		}
-		return database{db.Database(), db.Close, func(rt *settle.Runtime, t sqlq.Table, h txHandler, o settle.Options) {
+		return testDB{db.Database(), db.Close, func(rt *settle.Runtime, t sqlq.Table, h txHandler, o settle.Options) {
 			postgres.HandleTx(rt, db.Queue(t), adapt(h, postgres.Tx), o)
 		}}, nil
 	}
 	db, err := mysql.Open(url, mysql.Options{})
 	if err != nil {
-		return database{}, err
+		return testDB{}, err
 	}
-	return database{db.Database(), db.Close, func(rt *settle.Runtime, t sqlq.Table, h txHandler, o settle.Options) {
+	return testDB{db.Database(), db.Close, func(rt *settle.Runtime, t sqlq.Table, h txHandler, o settle.Options) {
 		mysql.HandleTx(rt, db.Queue(t), adapt(h, mysql.Tx), o)
 	}}, nil
 }
@@ -86,7 +86,7 @@ type fixture struct {
 	*Batches
 	t         *testing.T
 	kind, url string
-	database  database
+	testDB    testDB
 }
 
 func eachDatabase(t *testing.T, test func(*testing.T, *fixture)) {
@@ -115,10 +115,10 @@ func eachIn(t *testing.T, tiers services.Tiers, test func(*testing.T, *fixture),
 			t.Parallel()
 			f := &fixture{t: t, kind: kind, url: sqltest.NewDatabase(t, kind)}
 			var err error
-			f.database, err = openDatabase(kind, f.url)
+			f.testDB, err = openDatabase(kind, f.url)
 			require.NoError(t, err)
-			sqltest.FailOnFallback(t, f.database.Database)
-			t.Cleanup(func() { assert.NoError(t, f.database.close()) })
+			sqltest.FailOnFallback(t, f.testDB.Database)
+			t.Cleanup(func() { assert.NoError(t, f.testDB.close()) })
 			f.Batches = New(f.queue("work"), Options{Every: 10 * time.Millisecond})
 			require.NoError(t, f.jobs.CreateTable(t.Context()))
 			require.NoError(t, f.CreateTable(t.Context()))
@@ -128,7 +128,7 @@ func eachIn(t *testing.T, tiers services.Tiers, test func(*testing.T, *fixture),
 }
 
 func (f *fixture) queue(name string) *engine.Queue {
-	return engine.NewQueue(f.database.Database, sqlq.Jobs("jobs", name))
+	return engine.NewQueue(f.testDB.Database, sqlq.Jobs("jobs", name))
 }
 
 // open creates a batch with every kind of completion job but OnUnknown, and adds members.

@@ -10,7 +10,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/dryrun"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // This file gives completion jobs their creator's context. Middleware must see such a job at the
@@ -178,7 +178,7 @@ func (s *store) enqueueCompletions(ctx context.Context, tx engine.Execer, jobs [
 	}
 	return orPrepared(s.through(ctx, s.db.Middleware, cloneMessages(msgs), restore, func(ctx context.Context, _ settle.Place, passed []settle.Message) error {
 		attempted = true
-		return s.jobs.PublishIn(consume.WithoutMiddleware(ctx), tx, passed...)
+		return s.jobs.PublishIn(database.WithoutMiddleware(ctx), tx, passed...)
 	}))
 }
 
@@ -188,7 +188,7 @@ func (s *store) enqueuePrepared(ctx context.Context, tx engine.Execer, jobs []co
 	for i, c := range jobs {
 		prepared[i] = *c.Prepared
 	}
-	return s.enqueueCompletions(consume.WithoutMiddleware(ctx), tx, prepared, st)
+	return s.enqueueCompletions(database.WithoutMiddleware(ctx), tx, prepared, st)
 }
 
 func cloneMessages(msgs []settle.Message) []settle.Message {

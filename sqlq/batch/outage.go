@@ -10,7 +10,7 @@ import (
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/overtime"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/dberr"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -60,13 +60,13 @@ func (b *Batch) commitOnce(ctx context.Context, doing, key string, work func(con
 		if !unsure {
 			return false, nil
 		}
-		return s.queryRow(ctx, consume.Primary(s.db), "SELECT 1 FROM "+s.parts+" WHERE batch_id = :id AND part_key = :key", schema.Args{"id": b.id, "key": key}, new(int))
+		return s.queryRow(ctx, database.Primary(s.db), "SELECT 1 FROM "+s.parts+" WHERE batch_id = :id AND part_key = :key", schema.Args{"id": b.id, "key": key}, new(int))
 	}
 	err := b.bs.runOnPool(ctx, doing, func(ctx context.Context, s *store) error {
 		if done, err := committed(ctx, s); done || err != nil {
 			return err
 		}
-		failed := consume.CommitLimited(ctx, s.db, func(tx engine.Execer) error { return work(ctx, s, tx) })
+		failed := database.CommitLimited(ctx, s.db, func(tx engine.Execer) error { return work(ctx, s, tx) })
 		if failed == nil {
 			return nil
 		}

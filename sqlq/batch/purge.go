@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/purgepass"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -29,7 +29,7 @@ func (at *purgePosition) begin(ctx context.Context, s *store) (_ context.Context
 	if at.OneRound {
 		return context.WithTimeout(ctx, callTimeout)
 	}
-	return consume.Admit(ctx, s.db, admission.Purge, s.Name(), callTimeout)
+	return database.Admit(ctx, s.db, admission.Purge, s.Name(), callTimeout)
 }
 
 // purgeOld is one round of the service's purge.
@@ -86,7 +86,7 @@ func (s *store) purgePage(ctx context.Context, age time.Duration, at *purgePosit
 	if err != nil || len(ids) == 0 {
 		return 0, false, err
 	}
-	op := consume.Operation{DB: s.db, Name: "batch purge", Table: s.side.Name, Logger: s.logger(ctx)}
+	op := database.Operation{DB: s.db, Name: "batch purge", Table: s.side.Name, Logger: s.logger(ctx)}
 	errs := op.Apart(len(ids), s.purgeSize.Split(func(from, to int) error {
 		ctx, end := at.begin(ctx, s)
 		defer end()
@@ -110,7 +110,7 @@ func (s *store) purgePage(ctx context.Context, age time.Duration, at *purgePosit
 
 // deleteBatches deletes batches and their parts in one transaction.
 func (s *store) deleteBatches(ctx context.Context, ids []string) (deleted int64, err error) {
-	err = consume.CommitLimited(ctx, s.db, func(tx driver.Execer) error {
+	err = database.CommitLimited(ctx, s.db, func(tx driver.Execer) error {
 		deleted = 0
 		for _, id := range ids {
 			n, err := s.exec(ctx, tx, "DELETE FROM "+s.batches+" WHERE id = :id", schema.Args{"id": id})

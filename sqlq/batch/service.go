@@ -14,7 +14,7 @@ import (
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -35,7 +35,7 @@ var _ settle.Service = (*Batches)(nil)
 // failures are logged, reported and retried. Once the service has read its tables, they do not fail
 // [settle.Runtime.Ready]. Every 30 s, it reports [Batches.Stalled] to the runtime.
 func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
-	start, end := consume.Admit(ctx, bs.db, admission.Chore, bs.Name(), callTimeout)
+	start, end := database.Admit(ctx, bs.db, admission.Chore, bs.Name(), callTimeout)
 	err := bs.run(start, bs.db.DB, "checking the tables", func(*store) error { return nil })
 	end()
 	if config, ok := errors.AsType[*settle.ConfigError](err); ok && !config.MayPass && ctx.Err() == nil {
@@ -89,7 +89,7 @@ func (bs *Batches) Serve(ctx context.Context, report func(error)) error {
 
 // canPoll reports whether the service can read its tables, which no single batch can prevent.
 func (bs *Batches) canPoll(ctx context.Context) bool {
-	ctx, end := consume.Admit(ctx, bs.db, admission.Poll, bs.Name(), callTimeout)
+	ctx, end := database.Admit(ctx, bs.db, admission.Poll, bs.Name(), callTimeout)
 	defer end()
 	err := bs.run(ctx, bs.db.DB, "checking the tables", func(s *store) error {
 		_, err := s.candidates(ctx)
@@ -106,7 +106,7 @@ func (bs *Batches) reportStalls(ctx context.Context) {
 	lastChecked := time.Now()
 	for ctxtime.Sleep(ctx, stallEvery) {
 		var found []symptom.Finding
-		call, end := consume.Admit(ctx, bs.db, admission.Chore, bs.Name(), callTimeout)
+		call, end := database.Admit(ctx, bs.db, admission.Chore, bs.Name(), callTimeout)
 		err := bs.run(call, bs.db.DB, checkingStalls, func(s *store) error {
 			stalls, now, err := s.stalled(call, "")
 			for _, stall := range stalls {
@@ -132,7 +132,7 @@ func (bs *Batches) reportStalls(ctx context.Context) {
 
 // finishAll finishes every batch that can finish. A batch that fails does not hold up the others.
 func finishAll(ctx context.Context, s *store) (pause time.Duration, err error) {
-	poll, end := consume.Admit(ctx, s.db, admission.Poll, s.Name(), callTimeout)
+	poll, end := database.Admit(ctx, s.db, admission.Poll, s.Name(), callTimeout)
 	began := time.Now()
 	all, err := s.candidates(poll)
 	end()
@@ -155,11 +155,11 @@ func finishAll(ctx context.Context, s *store) (pause time.Duration, err error) {
 func cancelAll(ctx context.Context, s *store) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*callTimeout)
 	defer cancel()
-	poll, end := consume.Admit(ctx, s.db, admission.Poll, s.Name(), callTimeout)
+	poll, end := database.Admit(ctx, s.db, admission.Poll, s.Name(), callTimeout)
 	cancelling := fmt.Sprintf("SELECT id FROM %s WHERE state = '%s'", s.batches, Cancelling)
 	ids, err := s.ids(poll, cancelling, schema.Args{})
 	if len(ids) > 0 { // a batch may have finished since, and its dead members may be redriven
-		ids, err = s.idsIn(poll, consume.Primary(s.db), cancelling, schema.Args{})
+		ids, err = s.idsIn(poll, database.Primary(s.db), cancelling, schema.Args{})
 	}
 	end()
 	for _, id := range ids {

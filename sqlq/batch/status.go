@@ -13,7 +13,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/job"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -180,7 +180,7 @@ func (s *store) rows(ctx context.Context, ex driver.Execer, text string, args sc
 
 // row returns one batch, or ErrNotFound.
 func (s *store) row(ctx context.Context, id string) (row, error) {
-	r, err := consume.Confirm(s.db, ErrNotFound, func(ex driver.Execer) (row, error) {
+	r, err := database.Confirm(s.db, ErrNotFound, func(ex driver.Execer) (row, error) {
 		rows, err := s.rows(ctx, ex, s.selectRows("id = :id"), schema.Args{"id": id})
 		if err != nil || len(rows) == 0 {
 			return row{}, cmp.Or(err, ErrNotFound)

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/internal/table"
@@ -74,17 +74,17 @@ func (bs *Batches) open(ctx context.Context, ex driver.Execer) (*store, error) {
 }
 
 func (s *store) exec(ctx context.Context, tx driver.Execer, text string, args schema.Args) (int64, error) {
-	return s.side.Exec(consume.StatementContext(ctx, s.db), tx, text, args)
+	return s.side.Exec(database.StatementContext(ctx, s.db), tx, text, args)
 }
 
 func (s *store) queryRow(ctx context.Context, ex driver.Execer, text string, args schema.Args, dest ...any) (bool, error) {
-	return s.side.QueryRow(consume.StatementContext(ctx, s.db), ex, text, args, dest...)
+	return s.side.QueryRow(database.StatementContext(ctx, s.db), ex, text, args, dest...)
 }
 
 // query calls scan for each row. The query uses indexes even if the statistics are outdated.
 func (s *store) query(ctx context.Context, ex driver.Execer, text string, args schema.Args, scan func(driver.Rows) error) error {
 	if !s.postgres() {
-		return s.side.Query(consume.StatementContext(ctx, s.db), ex, text, args, scan)
+		return s.side.Query(database.StatementContext(ctx, s.db), ex, text, args, scan)
 	}
 	step, err := s.side.Step(text, args)
 	if err != nil {

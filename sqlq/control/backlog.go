@@ -17,7 +17,7 @@ import (
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/throttle"
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // This file reads the depth of queues for the history. The process that wrote a queue's latest sample
@@ -95,7 +95,7 @@ func (r *reporter) sample(running context.Context) {
 			sources[g.member.Queue] = depthSource{Watched{source, sub.DeadLetter()}, values, r.worker.ID, g.member.Watch}
 		}
 	}
-	turn, end := consume.Admit(ctx, r.store.DB, admission.Poll, r.store.Name, 0)
+	turn, end := database.Admit(ctx, r.store.DB, admission.Poll, r.store.Name, 0)
 	slots, steps, err := r.store.recent(turn, Hour, 2, r.store.now())
 	end()
 	r.historyCheck.Record(running, r.logger, historyTask, err)

@@ -12,7 +12,7 @@ import (
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // This file lets the metrics of all replicas use the backlog that one of them has read for the history.
@@ -123,7 +123,7 @@ func (c *Control) latestSample(ctx context.Context, queue string) sample {
 	if time.Since(l.read) >= keepSamples {
 		brief, cancel := context.WithTimeout(ctx, samplesTimeout)
 		defer cancel()
-		call, end := consume.Admit(brief, c.store.DB, admission.Poll, c.store.Name, 0)
+		call, end := database.Admit(brief, c.store.DB, admission.Poll, c.store.Name, 0)
 		defer end()
 		_, steps, err := c.store.recent(call, Hour, 2, c.store.now())
 		l.check.Record(ctx, c.logger, samplesTask, err)

@@ -67,7 +67,7 @@ import (
 	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/gather"
 	"github.com/settlemq/settle/sqlq/internal/table"
@@ -169,7 +169,7 @@ func (c *Control) Schema() string {
 // Migrations returns the table's schema as versioned steps for a migration tool.
 func (c *Control) Migrations() sqlq.Migrations {
 	if c.invalid != nil {
-		return consume.NoMigrations(c.store.DB, c.invalid)
+		return database.NoMigrations(c.store.DB, c.invalid)
 	}
 	return c.store.Migrations(c.store.create())
 }

@@ -3,7 +3,7 @@ package control
 import (
 	"context"
 
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // Forget deletes what the table stores about a queue that was removed: its pause, its limits and their
@@ -24,7 +24,7 @@ func (c *Control) Forget(ctx context.Context, queue string) error {
 	}
 	id := digest(queue)
 	for _, parent := range []string{sourcesParent, usesParent, exemptParent} {
-		snap, err := c.store.readOn(ctx, consume.Primary(c.store.DB), parent, id)
+		snap, err := c.store.readOn(ctx, database.Primary(c.store.DB), parent, id)
 		if err != nil {
 			return err
 		}

@@ -11,7 +11,7 @@ import (
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 const (
@@ -88,7 +88,7 @@ func (p *poller) run(ctx context.Context, c *Control, kick <-chan struct{}, slow
 			continue
 		}
 		began := time.Now()
-		call, end := consume.Admit(gates[0].values.AddTo(ctx), c.store.DB, admission.Poll, c.store.Name, callTimeout)
+		call, end := database.Admit(gates[0].values.AddTo(ctx), c.store.DB, admission.Poll, c.store.Name, callTimeout)
 		err := c.poll(call, gates)
 		end()
 		took := time.Since(began)
@@ -106,7 +106,7 @@ func (p *poller) run(ctx context.Context, c *Control, kick <-chan struct{}, slow
 		for _, g := range gates {
 			g.report(&g.pollErr, err)
 		}
-		p.unreachable.Store(err != nil && !consume.Reachable(gates[0].values.AddTo(ctx), c.store.DB))
+		p.unreachable.Store(err != nil && !database.Reachable(gates[0].values.AddTo(ctx), c.store.DB))
 		var slow error
 		if took >= slowPoll && !p.unreachable.Load() {
 			slow = fmt.Errorf("a short query took %v, including its wait for a connection; check the server's load and locks, and the size of the pool", took.Round(time.Second))

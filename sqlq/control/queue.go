@@ -13,7 +13,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/sqlcall"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // ErrNoLimit reports that the limit to remove does not exist.
@@ -135,7 +135,7 @@ var errSeemsUnchanged = fmt.Errorf("control: cannot tell whether the change is n
 // isCurrent reports whether the primary confirms a queue's row. A privileged user can reach the primary on a
 // server that looks like a replica.
 func (c *Control) isCurrent(ctx context.Context, id string, was row) bool {
-	snap, err := c.store.readOn(ctx, consume.Primary(c.store.DB), queuesParent, id)
+	snap, err := c.store.readOn(ctx, database.Primary(c.store.DB), queuesParent, id)
 	return err == nil && snap.rows[id].revision == was.revision
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // This file records that a runtime consumes a queue. Queues that start together share three statements: a read,
@@ -31,7 +31,7 @@ var insertTask = outage.Task{Name: "recording several queues together", Effect: 
 // the queue is already known, so that a consumer with read access obeys its pause.
 func (c *Control) register(ctx context.Context, m gate.Member[*settle.Delivery]) (own queueState, _ snapshot, err error) {
 	r := &registration{member: m}
-	work := consume.SharedWork(ctx, c.store.DB, admission.Call{Class: admission.Start, Table: c.store.Name}, maxIDs, c.registerTogether)
+	work := database.SharedWork(ctx, c.store.DB, admission.Call{Class: admission.Start, Table: c.store.Name}, maxIDs, c.registerTogether)
 	if c.store.DB.SessionsVary {
 		call, leave := work.Enter(ctx)
 		err = c.registerTogether(call, []*registration{r})
@@ -140,7 +140,7 @@ func (c *Control) registered(r *registration) (state queueState, encoded string,
 
 // registerAlone writes the queue's row, updates own, and reads all rows again.
 func (c *Control) registerAlone(ctx context.Context, r *registration, own *queueState) error {
-	ctx, end := consume.Admit(ctx, c.store.DB, admission.Start, c.store.Name, 0)
+	ctx, end := database.Admit(ctx, c.store.DB, admission.Start, c.store.Name, 0)
 	defer end()
 	writeErr := c.update(ctx, r.member.Queue, func(q *queueState) error {
 		r.mark(q)

@@ -19,7 +19,7 @@ import (
 	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/throttle"
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -269,7 +269,7 @@ func (r *reporter) keep(s slot, queues tallies) {
 // write stores one report, and deletes the rows of processes that ended long ago. Counts stay pending
 // if it fails, or if another process changes their row first.
 func (r *reporter) write(ctx context.Context) error {
-	ctx, end := consume.Admit(ctx, r.store.DB, admission.Poll, r.store.Name, callTimeout) // slow counts must not make the process look lost
+	ctx, end := database.Admit(ctx, r.store.DB, admission.Poll, r.store.Name, callTimeout) // slow counts must not make the process look lost
 	defer end()
 	now := r.store.now()
 	w := &r.worker

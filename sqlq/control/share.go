@@ -9,7 +9,7 @@ import (
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // This file lets the replicas of a service share one list of problems. The first to find it out of date
@@ -48,7 +48,7 @@ func (c *Control) share(ctx context.Context, id string, build func() (any, error
 	if c.invalid != nil {
 		return nil, c.invalid
 	}
-	ctx = consume.Line(c.store.DB).As(ctx, admission.Call{Class: admission.Chore, Table: c.store.Name}) // build needs slots of its own
+	ctx = database.Line(c.store.DB).As(ctx, admission.Call{Class: admission.Chore, Table: c.store.Name}) // build needs slots of its own
 	snap, err := c.store.read(ctx, problemsParent, id)
 	if err != nil {
 		return nil, err

@@ -9,7 +9,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // sourcesParent is the parent of the rows that hold a Source. Unlike reports, they do not expire.
@@ -52,7 +52,7 @@ func (c *Control) recordSource(ctx context.Context, g *queueGate) {
 	if p.Control == "" && !slices.Contains([]string{"rabbitmq", "kafka", "pulsar"}, p.Broker) {
 		return // tools find a table by its name
 	}
-	ctx, end := consume.Admit(ctx, c.store.DB, admission.Start, c.store.Name, 0)
+	ctx, end := database.Admit(ctx, c.store.DB, admission.Start, c.store.Name, 0)
 	defer end()
 	id := digest(g.member.Queue)
 	state := encodeASCII(Source{p, sub.DeadLetter()})

@@ -18,7 +18,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/sqlcall"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/purgepass"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -134,7 +134,7 @@ const maxIDs = 256
 
 // read returns the rows of parent with the given ids, or all of them if there are no ids.
 func (s *store) read(ctx context.Context, parent string, ids ...string) (snapshot, error) {
-	return s.readOn(ctx, consume.Reader(s.DB), parent, ids...)
+	return s.readOn(ctx, database.Reader(s.DB), parent, ids...)
 }
 
 func (s *store) readOn(ctx context.Context, ex driver.Execer, parent string, ids ...string) (snapshot, error) {
@@ -158,7 +158,7 @@ func (s *store) readOn(ctx context.Context, ex driver.Execer, parent string, ids
 // readLatest is like read, but sees every commit unless it sets lagging. A consumer that only obeys pauses
 // may have just a replica.
 func (s *store) readLatest(ctx context.Context, parent string, ids ...string) (snap snapshot, lagging bool, err error) {
-	snap, err = s.readOn(ctx, consume.PrimaryIfAny(s.DB), parent, ids...)
+	snap, err = s.readOn(ctx, database.PrimaryIfAny(s.DB), parent, ids...)
 	if lagging = errors.Is(err, sqlcall.ErrReplica); lagging {
 		snap, err = s.readOn(ctx, s.DB.DB, parent, ids...)
 	}
@@ -174,7 +174,7 @@ func (s *store) revisions(ctx context.Context) (snapshot, error) {
 }
 
 func (s *store) query(ctx context.Context, state, condition string, args schema.Args) (snapshot, error) {
-	return s.queryOn(ctx, consume.Reader(s.DB), state, condition, args)
+	return s.queryOn(ctx, database.Reader(s.DB), state, condition, args)
 }
 
 func (s *store) queryOn(ctx context.Context, ex driver.Execer, state, condition string, args schema.Args) (snapshot, error) {

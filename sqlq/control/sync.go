@@ -13,7 +13,7 @@ import (
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // This file leases permits and takes tokens for a gate, and returns those that it does not use.
@@ -73,7 +73,7 @@ func (g *queueGate) run(ctx context.Context) {
 			}
 			continue
 		}
-		call, end := consume.Admit(ctx, g.control.store.DB, g.syncClass(), g.control.store.Name, callTimeout)
+		call, end := database.Admit(ctx, g.control.store.DB, g.syncClass(), g.control.store.Name, callTimeout)
 		complete, err := g.sync(call, due)
 		end()
 		startSweeping()
@@ -112,7 +112,7 @@ var sweepTask = outage.Task{Name: "deleting expired usage of limits", Effect: "t
 func (g *queueGate) sweep(ctx context.Context) {
 	var check outage.Check
 	for ctx.Err() == nil {
-		admitted, leave := consume.Admit(ctx, g.control.store.DB, admission.Purge, g.control.store.Name, 0)
+		admitted, leave := database.Admit(ctx, g.control.store.DB, admission.Purge, g.control.store.Name, 0)
 		call, cancel := context.WithTimeout(admitted, sweepEvery)
 		err := g.control.store.sweep(call, g.usageID())
 		cancel()
@@ -223,7 +223,7 @@ func (g *queueGate) plan(scopes []*scope, snap snapshot) (plans []plan, changes 
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	now := time.Now()
-	g.latency = consume.Line(g.control.store.DB).Latency()
+	g.latency = database.Line(g.control.store.DB).Latency()
 	demands := make(map[*scope]demand)
 	for _, p := range g.waiting {
 		for _, n := range p.needs {

@@ -4,32 +4,33 @@ import (
 	"context"
 
 	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // Database is what a driver package passes to [NewQueue]. Set its fields before first use.
-type Database = consume.Database
+type Database = database.Database
 
 // Shared is the state shared by all users of one database in a process.
-type Shared = consume.Shared
+type Shared = database.Shared
 
 // Room is the connection budget of a pool: its size and the connections reserved for deliveries. It
 // is safe for concurrent use.
-type Room = consume.Room
+type Room = database.Room
 
 // ErrForeign reports that a leased row could not be written because another session has locked it
 // or a related row. A retry may succeed.
-var ErrForeign = consume.ErrForeign
+var ErrForeign = database.ErrForeign
 
 // ErrWaited reports that a statement was cancelled because it took too long. It most likely waited
 // for a lock on a referencing row, or on a row that a trigger writes. Other rows may still succeed.
-var ErrWaited = consume.ErrWaited
+var ErrWaited = database.ErrWaited
 
 // ErrStaleStatistics is wrapped by the error of a [Dialect.Analyze] that could not refresh outdated
 // statistics.
 var ErrStaleStatistics = consume.ErrStaleStatistics
 
 // Bell sends and receives notifications about new rows between processes.
-type Bell = consume.Bell
+type Bell = database.Bell
 
 // HandlerTx is a transaction for a handler. T is the driver's transaction type.
 type HandlerTx[T any] = consume.HandlerTx[T]

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/settlemq/settle/internal/logs"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -58,28 +58,28 @@ func CompareIDs(a, b any) int { return schema.CompareIDs(a, b) }
 // zero value is ready to use.
 //
 // Deprecated: A database package does not need it, and settle no longer uses it.
-type GroupCommit[K comparable, T any] = consume.GroupCommit[K, T]
+type GroupCommit[K comparable, T any] = database.GroupCommit[K, T]
 
 // SharedInsert describes an insert that may share its transaction with concurrent ones. T holds the
 // rows of one call.
 //
 // Deprecated: A database package does not need it, and settle no longer uses it.
-type SharedInsert[T any] = consume.SharedInsert[T]
+type SharedInsert[T any] = database.SharedInsert[T]
 
 // InsertShared runs an insert. If shared is true, the rows from Join are committed and have their
 // results. If the database rejects a shared transaction, each of its calls runs again alone.
 //
 // Deprecated: A database package does not need it, and settle no longer uses it.
 func InsertShared[K comparable, T any](ctx context.Context, db *Database, groups *GroupCommit[K, T], key K, in SharedInsert[T]) (shared bool, err error) {
-	op := consume.Operation{DB: db, Name: "insert", Logger: logs.Of(ctx)}
-	return consume.InsertShared(ctx, op, groups, key, in)
+	op := database.Operation{DB: db, Name: "insert", Logger: logs.Of(ctx)}
+	return database.InsertShared(ctx, op, groups, key, in)
 }
 
 // Undone reports whether the database has answered that a transaction failed and is rolled back, for
 // a reason that a smaller transaction may not have.
 //
 // Deprecated: A database package does not need it, and settle no longer uses it.
-func Undone(db *Database, err error) bool { return consume.Classify(db, err).Undone() }
+func Undone(db *Database, err error) bool { return database.Classify(db, err).Undone() }
 
 // SessionsVary reports whether the pool sets up each session from the context of its caller. Its
 // callers must not share a transaction.

@@ -43,7 +43,7 @@ func TestLayers_AreNotImportedByHelpers(t *testing.T) {
 func TestLayers_ImportOnlyLowerLayers(t *testing.T) {
 	const driver, schema, consume = "/sqlq/internal/driver", "/sqlq/internal/schema", "/sqlq/internal/consume"
 	const admin = "/sqlq/internal/admin"
-	const dberr = "/sqlq/internal/dberr"
+	const dberr, database = "/sqlq/internal/dberr", "/sqlq/internal/database"
 	const inflight, migrate = "/sqlq/internal/inflight", "/sqlq/internal/migrate"
 	for dir, allowed := range map[string][]string{ // "" is the root package
 		"internal/driver":   {},
@@ -51,16 +51,23 @@ func TestLayers_ImportOnlyLowerLayers(t *testing.T) {
 		"internal/dberr":    {"", driver, schema},
 		"internal/inflight": {schema},
 		"internal/migrate":  {"", "/sqlq", driver, schema, dberr},
-		"internal/consume":  {"", "/sqlq", driver, schema, dberr, inflight, migrate},
-		"internal/table":    {"", "/sqlq", driver, schema, consume},
-		"internal/admin":    {"", "/sqlq", "/deadletter", driver, schema, consume},
-		"engine":            {"", "/sqlq", "/deadletter", driver, schema, consume, admin},
+		"internal/database": {"", "/sqlq", driver, schema, dberr, migrate},
+		"internal/consume":  {"", "/sqlq", driver, schema, dberr, database, inflight},
+		"internal/table":    {"", "/sqlq", driver, schema, database},
+		"internal/admin":    {"", "/sqlq", "/deadletter", driver, schema, database, consume},
+		"engine":            {"", "/sqlq", "/deadletter", driver, schema, database, consume, admin},
 	} {
 		for _, path := range imports(t, dir) {
 			if !isHelper(path) {
 				assert.Contains(t, allowed, strings.TrimPrefix(path, module), "sqlq/%s imports %s", dir, path)
 			}
 		}
+	}
+}
+
+func TestLayers_KeepTheConsumerOutOfOtherUsersOfTheDatabase(t *testing.T) {
+	for _, dir := range []string{"outbox", "control", "batch"} {
+		assert.NotContains(t, imports(t, dir), module+"/sqlq/internal/consume", "sqlq/%s must use sqlq/internal/database", dir)
 	}
 }
 

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // This file declares the methods that look up, cancel and change single messages.
@@ -14,7 +14,7 @@ import (
 // Get implements [sqlq.Queue]. id is the row id, not [settle.Message].ID; see [Queue.Enqueue] and
 // [Queue.FindByMessageID].
 func (q *Queue) Get(ctx context.Context, id string) (sqlq.Info, error) {
-	return consume.Confirm(q.db, sqlq.ErrNotFound, func(ex Execer) (sqlq.Info, error) { return q.GetIn(ctx, ex, id) })
+	return database.Confirm(q.db, sqlq.ErrNotFound, func(ex Execer) (sqlq.Info, error) { return q.GetIn(ctx, ex, id) })
 }
 
 // GetIn is like [Queue.Get], but reads in the caller's transaction.
@@ -31,7 +31,7 @@ func (q *Queue) Unfinished(ctx context.Context, ids []string) ([]string, error) 
 
 // GetUnique implements [sqlq.Queue].
 func (q *Queue) GetUnique(ctx context.Context, key string) (sqlq.Info, error) {
-	return consume.Confirm(q.db, sqlq.ErrNotFound, func(ex Execer) (sqlq.Info, error) { return q.GetUniqueIn(ctx, ex, key) })
+	return database.Confirm(q.db, sqlq.ErrNotFound, func(ex Execer) (sqlq.Info, error) { return q.GetUniqueIn(ctx, ex, key) })
 }
 
 // GetUniqueIn is like [Queue.GetUnique], but reads in the caller's transaction.
@@ -60,7 +60,7 @@ func (q *Queue) ListIn(ctx context.Context, tx Execer, s sqlq.Selection) (page [
 // Otherwise Message.ID is a header that need not be unique: FindByMessageID scans the queue's rows
 // and returns at most 1,000 matches. It finds processed rows, but not dead letters.
 func (q *Queue) FindByMessageID(ctx context.Context, id string) ([]sqlq.Info, error) {
-	return consume.Confirm(q.db, sqlq.ErrNotFound, func(ex Execer) ([]sqlq.Info, error) { return q.FindByMessageIDIn(ctx, ex, id) })
+	return database.Confirm(q.db, sqlq.ErrNotFound, func(ex Execer) ([]sqlq.Info, error) { return q.FindByMessageIDIn(ctx, ex, id) })
 }
 
 // FindByMessageIDIn is like [Queue.FindByMessageID], but reads in the caller's transaction.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -66,11 +66,11 @@ func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message,
 		}
 		if err := in.peek(ctx, tx, rows); err != nil {
 			q.forget()
-			return fmt.Errorf("%s: publishing: %w", q.name, consume.TxAborted(err))
+			return fmt.Errorf("%s: publishing: %w", q.name, database.TxAborted(err))
 		}
 		var besides []Step
 		q.eachQueue(rows, func(l schema.QueueKey, after time.Duration) {
-			besides = append(besides, consume.WakeOnCommit(ctx, q.db, l, after)...)
+			besides = append(besides, database.WakeOnCommit(ctx, q.db, l, after)...)
 		})
 		for todo := rows; len(todo) > 0; {
 			there, err := q.insertWithin(ctx, tx, in, todo, besides)
@@ -113,7 +113,7 @@ func (q *Queue) insert(ctx context.Context, db Execer, msgs []settle.Message, re
 	if schema.OnlyReports(ctx, receipts) && hidesIDs(in.layout) {
 		receipts = nil // the rows keep the column's default
 	}
-	msgs, err = in.layout.AdoptPlainKeys(consume.StatementContext(ctx, q.db), db, msgs, func(m *settle.Message, key string) (string, string) {
+	msgs, err = in.layout.AdoptPlainKeys(database.StatementContext(ctx, q.db), db, msgs, func(m *settle.Message, key string) (string, string) {
 		return cmp.Or(m.To, q.table.GroupValue), key
 	})
 	if err != nil {

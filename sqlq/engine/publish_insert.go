@@ -12,7 +12,7 @@ import (
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -34,7 +34,7 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 		var sets bool
 		err := q.call(ctx, "publishing", func() error {
 			return q.insertShared(ctx, in, todo, func() error {
-				return q.db.Insert(consume.Line(q.db).As(ctx, admission.Call{Class: admission.App, Table: q.table.Name}), keyed, func() (steps []Step) {
+				return q.db.Insert(database.Line(q.db).As(ctx, admission.Call{Class: admission.App, Table: q.table.Name}), keyed, func() (steps []Step) {
 					steps, of, sets = in.insertions(todo)
 					return steps
 				})
@@ -46,17 +46,17 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 		case err == nil:
 			again := q.reportResults(ctx, q.db.DB, in, todo)
 			if shared, err := q.db.Shared(ctx); err == nil {
-				q.eachQueue(todo, func(key schema.QueueKey, after time.Duration) { consume.WakeQueue(shared, key, after) })
+				q.eachQueue(todo, func(key schema.QueueKey, after time.Duration) { database.WakeQueue(shared, key, after) })
 			}
 			todo = again
 			continue
-		case sets && ctx.Err() == nil && consume.Classify(q.db, err).Undone():
+		case sets && ctx.Err() == nil && database.Classify(q.db, err).Undone():
 			separate(todo)
 			return q.commitParts(ctx, in, err, todo)
 		case noRow && !driver.IsUnsure(err) && !settle.IsRefused(err) && settle.IsPermanent(q.db.PublishError(err)): // the server blames some row
 			return q.commitHalves(ctx, in, todo, err)
 		case noRow || driver.IsUnsure(err) || !q.db.Refuses(err):
-			if class := consume.Classify(q.db, err); class.Kind == SetUp && class.Reason != "" {
+			if class := database.Classify(q.db, err); class.Kind == SetUp && class.Reason != "" {
 				q.forget() // the table may have changed
 			}
 			for i := range todo { // excludes rows that an earlier pass committed
@@ -103,8 +103,8 @@ func (q *Queue) commitParts(ctx context.Context, in *inserts, cause error, parts
 }
 
 // inserting returns the operation of a publish under ctx.
-func (q *Queue) inserting(ctx context.Context) consume.Operation {
-	return consume.Operation{DB: q.db, Name: "insert", Table: q.table.Name, Logger: logs.Of(ctx)}
+func (q *Queue) inserting(ctx context.Context) database.Operation {
+	return database.Operation{DB: q.db, Name: "insert", Table: q.table.Name, Logger: logs.Of(ctx)}
 }
 
 // reject fails a message whose row the database has rejected.
@@ -120,7 +120,7 @@ func (q *Queue) reject(ctx context.Context, ex Execer, in *inserts, o *outgoing,
 		o.fail(q.db.PublishError(err))
 		return
 	}
-	o.fail(consume.InsertError(ctx, q.db, ex, err))
+	o.fail(database.InsertError(ctx, q.db, ex, err))
 }
 
 // has reports whether the message's group has a row with its ID.
@@ -133,7 +133,7 @@ func (q *Queue) has(ctx context.Context, ex Execer, l *Layout, v *schema.Values)
 	if err != nil {
 		return false
 	}
-	found, err := driver.QueryOne(consume.StatementContext(ctx, q.db), ex, st.SQL, st.Args(v), new(int))
+	found, err := driver.QueryOne(database.StatementContext(ctx, q.db), ex, st.SQL, st.Args(v), new(int))
 	return err == nil && found
 }
 
@@ -235,7 +235,7 @@ func (q *Queue) insertWithin(ctx context.Context, tx Execer, in *inserts, rows [
 	}
 	if err != nil {
 		q.forget() // the table's constraints may have changed
-		return nil, consume.InsertError(ctx, q.db, tx, err)
+		return nil, database.InsertError(ctx, q.db, tx, err)
 	}
 	if cmp.Or(errs...) == nil {
 		return rows, nil
@@ -329,10 +329,10 @@ func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows 
 // warnIfReroutes reports whether a trigger or rule may store new rows elsewhere, and logs that once. It
 // returns false after an error, so that no message counts as published without a reason.
 func (q *Queue) warnIfReroutes(ctx context.Context, ex Execer, l *Layout) bool {
-	if lacks, err := l.Lacks(consume.StatementContext(ctx, q.db), ex); lacks || err != nil {
+	if lacks, err := l.Lacks(database.StatementContext(ctx, q.db), ex); lacks || err != nil {
 		return false
 	}
-	consume.WarnOnce(q.db, l.Ref(), "a trigger or rule may store new rows in another table",
+	database.WarnOnce(q.db, l.Ref(), "a trigger or rule may store new rows in another table",
 		"hint", "a message counts as published if it writes any row; set Table.Reroutes if it stores every message")
 	return true
 }

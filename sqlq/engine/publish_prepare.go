@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -27,7 +27,7 @@ type inserts struct {
 	columns [schema.RoleCount]Column // the zero value where the table has none
 	rules   schema.SetRules
 	sets    sync.Map // from shape to *setInsert
-	commits consume.GroupCommit[commitKey, *sharedRows]
+	commits database.GroupCommit[commitKey, *sharedRows]
 	nextNow atomic.Int64 // see [inserts.stamp]
 
 	returning func() (*returning, error) // built for the first Enqueue
@@ -85,7 +85,7 @@ func (q *Queue) readInserts(ctx context.Context, db Execer) (*inserts, error) {
 	if in.fragility, err = schema.DialectOf(l).Fragility(ctx, db, l); err != nil {
 		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the table's constraints: %w", err))
 	}
-	if in.rules, err = consume.ReadSetRules(ctx, q.db, db, l); err != nil {
+	if in.rules, err = database.ReadSetRules(ctx, q.db, db, l); err != nil {
 		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the table's triggers and rules: %w", err))
 	}
 	if in.lacks && in.rules.Rows == 0 {

@@ -7,7 +7,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/lifetime"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -70,7 +70,7 @@ func (in *inserts) row(q *Queue, m *settle.Message, checked *checkedValues) (sch
 		v.Group = m.To
 	}
 	if m.Priority != 0 && !l.Has(RolePriority) {
-		consume.WarnOfIgnoredPriority(q.db, l)
+		database.WarnOfIgnoredPriority(q.db, l)
 	}
 	if m.Delay > 0 {
 		if !l.Has(RoleRetryAfter) {

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"context"
 
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // This file lets concurrent calls of Publish and Enqueue share a commit.
@@ -33,7 +33,7 @@ func (q *Queue) insertShared(ctx context.Context, in *inserts, rows []outgoing, 
 	}
 	var mine *sharedRows
 	key := commitKey{rows[0].Group, rows[0].receipt != nil}
-	shared, err := consume.InsertShared(ctx, q.inserting(ctx), &in.commits, key, consume.SharedInsert[*sharedRows]{
+	shared, err := database.InsertShared(ctx, q.inserting(ctx), &in.commits, key, database.SharedInsert[*sharedRows]{
 		Size: size, LockTimeout: in.rules.LockTimeout, Alone: alone, Steps: in.sharedSteps,
 		Join: func() *sharedRows {
 			for i := range rows {

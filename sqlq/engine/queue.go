@@ -14,6 +14,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/admin"
 	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -39,7 +40,7 @@ var _ sqlq.Queue = (*Queue)(nil)
 // NewQueue returns the queue that table describes. It does no I/O. An invalid table is reported by
 // the first call that uses it.
 func NewQueue(db *Database, table sqlq.Table) *Queue {
-	t := consume.BindTable(db, table)
+	t := database.BindTable(db, table)
 	if t.Form == nil {
 		t.Form = sqlq.Lease{}
 	}
@@ -119,7 +120,7 @@ func (q *Queue) CreateTable(ctx context.Context) error {
 			_, err = q.fitting(ctx, q.db.DB)
 			return err
 		}
-		if err := consume.CommitLimited(ctx, q.db, func(ex Execer) error { return q.create(ctx, ex) }); err != nil {
+		if err := database.CommitLimited(ctx, q.db, func(ex Execer) error { return q.create(ctx, ex) }); err != nil {
 			return err
 		}
 		q.forget()
@@ -183,14 +184,14 @@ func (q *Queue) call(ctx context.Context, doing string, do func() error) error {
 func (q *Queue) Wake() {
 	shared, err := q.db.Shared(context.Background())
 	if err == nil {
-		consume.WakeQueue(shared, q.key, 0)
+		database.WakeQueue(shared, q.key, 0)
 	}
 }
 
 // WakeOnCommit makes consumers poll soon after a transaction that inserts rows with custom SQL
 // commits. Run the returned steps in that transaction.
 func (q *Queue) WakeOnCommit(ctx context.Context) []Step {
-	return consume.WakeOnCommit(ctx, q.db, q.key, 0)
+	return database.WakeOnCommit(ctx, q.db, q.key, 0)
 }
 
 // Len returns the number of ready, delayed and running messages. Processed rows are not counted. It
@@ -216,7 +217,7 @@ func (q *Queue) consumable() *consume.Queue {
 	table := q.table
 	requests := admin.CancelRequests{Queue: q.admin}
 	if q.db.SessionsVary {
-		table = consume.PinTable(q.db, q.table.Table)
+		table = database.PinTable(q.db, q.table.Table)
 		requests.Queue = admin.NewQueue(q.db, table, q.name, q.key, q.invalid, nil)
 	}
 	return &consume.Queue{DB: q.db, Table: table, Name: q.name, Key: q.key, Related: q.related, Requests: requests}
@@ -276,7 +277,7 @@ func (q *Queue) SQL(ctx context.Context, o settle.Options) (string, error) {
 // tool.
 func (q *Queue) Migrations() sqlq.Migrations {
 	if q.invalid != nil {
-		return consume.NoMigrations(q.db, q.invalid)
+		return database.NoMigrations(q.db, q.invalid)
 	}
 	return schema.QueueMigrations(&q.table, q.db.Dialect)
 }

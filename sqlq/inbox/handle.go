@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/overtime"
 	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -231,7 +232,7 @@ func (w *registration[T]) run(ctx context.Context, tx consume.HandlerTx[T], m ma
 			return o, stepDone
 		}
 		o = settle.Retry(w.store.Explain("committing the handler's transaction", err))
-		switch class := consume.Classify(w.db, err); {
+		switch class := database.Classify(w.db, err); {
 		case class.Uncertain, class.Transient():
 			return o, stepRerun
 		case class.Kind == schema.Away:
@@ -242,7 +243,7 @@ func (w *registration[T]) run(ctx context.Context, tx consume.HandlerTx[T], m ma
 	}
 	_ = tx.Rollback()
 	switch {
-	case o.Action() == settle.ActionRetry && consume.Classify(w.db, o.Cause()).Transient():
+	case o.Action() == settle.ActionRetry && database.Classify(w.db, o.Cause()).Transient():
 		return o, stepRerun
 	case err != nil && tx.Ended(err):
 		return w.endedByHandler(end, m, o, err), stepDone

@@ -49,7 +49,7 @@ import (
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
@@ -95,7 +95,7 @@ type Options struct {
 // Box is an inbox in a database. It is safe for concurrent use.
 type Box[T any] struct {
 	native  DB[T]
-	db      *consume.Database
+	db      *database.Database
 	o       Options
 	store   table.Table
 	invalid error // the validation error, returned by every call

@@ -14,7 +14,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/symptom"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/purgepass"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -195,7 +195,7 @@ func (b *Box[T]) purgePending(ctx context.Context, t *layout, at *purgePosition)
 		}
 		steps[i].Touched = func(n int64) { touched[i] = n }
 	}
-	op := consume.Operation{DB: b.db, Name: "inbox purge", Table: b.store.Name, Logger: b.log}
+	op := database.Operation{DB: b.db, Name: "inbox purge", Table: b.store.Name, Logger: b.log}
 	errs := op.Apart(len(ids), b.purger.size.Split(func(from, to int) error {
 		_, err := b.purger.size.Measure(func() (int64, error) {
 			return int64(to - from), b.db.Batch(ctx, b.db.DB, func() []driver.Step { return steps[from:to] })
@@ -262,9 +262,9 @@ func (b *Box[T]) purge(ctx context.Context, t *layout, olderThan time.Duration, 
 		if tied {
 			query := fmt.Sprintf("SELECT %s %s ORDER BY %s", t.Q(schema.RoleKey), marks, t.Q(schema.RoleCreatedAt))
 			ids, err = b.markIDs(ctx, b.db.Dialect.First(query, rows), args)
-			switch class := consume.Classify(b.db, err); {
+			switch class := database.Classify(b.db, err); {
 			case class.Answered && class.Recurs(): // deleting by time needs no privilege on the id
-				consume.WarnOnce(b.db, t.Ref(), "inbox: purging all ids of one time together", "error", err, "hint", "grant SELECT on the whole table")
+				database.WarnOnce(b.db, t.Ref(), "inbox: purging all ids of one time together", "error", err, "hint", "grant SELECT on the whole table")
 				ids = nil
 			case err != nil:
 				return purged{}, err
@@ -337,7 +337,7 @@ func (b *Box[T]) deleteMarks(ctx context.Context, marks string, args schema.Args
 		if err != nil || n >= found {
 			return deleted, 0, err
 		}
-		if _, err := b.store.QueryRow(ctx, consume.Primary(b.db), "SELECT count(*) "+marks, args, &found); err != nil {
+		if _, err := b.store.QueryRow(ctx, database.Primary(b.db), "SELECT count(*) "+marks, args, &found); err != nil {
 			return deleted, 0, err
 		}
 		if repeated && n == 0 {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -155,7 +155,7 @@ func (b *Box[T]) probe(ctx context.Context, t *layout) error {
 	}
 	var invalid error
 	const fix = "recreate the table with CreateTable or the SQL from Schema"
-	err := consume.TransactLimited(ctx, b.db, b.db.DB, func(ex driver.Execer) error {
+	err := database.TransactLimited(ctx, b.db, b.db.DB, func(ex driver.Execer) error {
 		for _, one := range []struct {
 			consumer, id string
 			touches      int64
@@ -206,7 +206,7 @@ func (b *Box[T]) Schema() string {
 // tool.
 func (b *Box[T]) Migrations() sqlq.Migrations {
 	if b.invalid != nil {
-		return consume.NoMigrations(b.db, b.invalid)
+		return database.NoMigrations(b.db, b.invalid)
 	}
 	t := schema.Table{Table: b.definition()}
 	return sqlq.Migrations{t.First(b.db.Dialect, 1)}

@@ -18,7 +18,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 func wrapWith(t *testing.T, dsn string, o Options) *DB {
@@ -111,7 +111,7 @@ func TestSetRules_ShareCommitsOnlyIfTriggersAreVisible(t *testing.T) {
 			require.NoError(t, db.Queue(table).Publish(t.Context(), settle.Message{}))
 			l, err := db.db.Layout(t.Context(), db.db.DB, table, "test")
 			require.NoError(t, err)
-			rules, err := consume.ReadSetRules(t.Context(), &db.db, db.db.DB, l)
+			rules, err := database.ReadSetRules(t.Context(), &db.db, db.db.DB, l)
 			require.NoError(t, err)
 			return rules.Shares
 		}

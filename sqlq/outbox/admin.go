@@ -9,7 +9,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/purgepass"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -159,7 +159,7 @@ func (b *Box) unmarkDead(ctx context.Context, t *tables, ids []any) error {
 	which := fmt.Sprintf("%s IS NOT NULL AND %s IN (SELECT %s FROM %s WHERE %s)", at, records.Q(schema.RoleID),
 		side.Q(schema.RoleID), side.Ref(), b.among(side, "", ids, args)+andUnindexed(t.in(":dead")))
 	marked := false
-	err := b.store.Query(ctx, consume.Primary(b.db), fmt.Sprintf("SELECT 1 FROM %s WHERE %s", records.Ref(), which), args, func(driver.Rows) error {
+	err := b.store.Query(ctx, database.Primary(b.db), fmt.Sprintf("SELECT 1 FROM %s WHERE %s", records.Ref(), which), args, func(driver.Rows) error {
 		marked = true
 		return nil
 	})
@@ -321,7 +321,7 @@ func (b *Box) remove(ctx context.Context, t *tables, end finishedSet, ids []any)
 			return 0, err
 		}
 		args := schema.Args{}
-		still, unread := b.ids(ctx, consume.Primary(b.db), fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", end.of.Out(schema.RoleID, "t"), end.of.Ref(), b.among(end.of, "t", ids, args)+andUnindexed(end.condition(args))), args)
+		still, unread := b.ids(ctx, database.Primary(b.db), fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", end.of.Out(schema.RoleID, "t"), end.of.Ref(), b.among(end.of, "t", ids, args)+andUnindexed(end.condition(args))), args)
 		if unread != nil || len(still) == len(ids) {
 			return 0, cmp.Or(unread, err)
 		}
@@ -332,7 +332,7 @@ func (b *Box) remove(ctx context.Context, t *tables, end finishedSet, ids []any)
 
 // removeAll deletes all the given records or none. It returns errSuppressed if one was not deleted.
 func (b *Box) removeAll(ctx context.Context, t *tables, end finishedSet, ids []any) error {
-	return consume.TransactLimited(ctx, b.db, b.db.DB, func(ex driver.Execer) error {
+	return database.TransactLimited(ctx, b.db, b.db.DB, func(ex driver.Execer) error {
 		for _, l := range []*schema.Layout{t.records, t.side} { // the same lock order as marking and unmarking
 			args := schema.Args{}
 			which := b.among(l, "", ids, args)

@@ -11,7 +11,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/ctxtime"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -87,7 +87,7 @@ func (d deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fun
 // apply redrives or deletes a dead letter whose record has the destination to. It spares a record that
 // was redriven and has failed again since it was read.
 func (d deadLetters) apply(ctx context.Context, t *tables, action deadletter.Action, id any, l *deadletter.Letter, to string) error {
-	defer consume.ClearCounts(ctx, d.db)
+	defer database.ClearCounts(ctx, d.db)
 	unchanged := deadletter.Filter{IDs: []string{l.ID}, Until: l.At.Add(time.Nanosecond)}
 	found, err := d.ids(ctx, t, &deadletter.Query{Filter: unchanged})
 	switch {

@@ -11,7 +11,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/throttle"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // throttledLog logs problems that can affect many records. It logs each reason at most once a minute, with
@@ -72,6 +72,6 @@ func reasonOf(err error) string {
 }
 
 // operation names work on many records under ctx, for the log of its fallbacks.
-func (b *Box) operation(ctx context.Context, name string) consume.Operation {
-	return consume.Operation{DB: b.db, Name: name, Table: b.table.Name, Logger: cmp.Or(b.ownLogger, logs.Of(ctx))}
+func (b *Box) operation(ctx context.Context, name string) database.Operation {
+	return database.Operation{DB: b.db, Name: name, Table: b.table.Name, Logger: cmp.Or(b.ownLogger, logs.Of(ctx))}
 }

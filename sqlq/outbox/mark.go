@@ -10,7 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -91,9 +91,9 @@ func (b *Box) isDone(ctx context.Context, id string) bool {
 	}
 	lookup, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	done, _, err := b.lookUp(lookup, consume.Reader(b.db), id)
+	done, _, err := b.lookUp(lookup, database.Reader(b.db), id)
 	if done { // the mark may have been cleared since, to send the record again
-		done, _, err = b.lookUp(lookup, consume.Primary(b.db), id)
+		done, _, err = b.lookUp(lookup, database.Primary(b.db), id)
 	}
 	if err != nil && ctx.Err() == nil {
 		b.log.report(slog.LevelWarn, "mark lookup failed; calling the handler anyway", 1, id, err)
@@ -156,7 +156,7 @@ func (b *Box) markNow(ctx context.Context, id string, end ending, cause error) (
 		touched, err = b.runMark(ctx, t.mark[end], value, cause)
 	}
 	if err == nil && touched == 0 {
-		done, found, err := b.lookUp(ctx, consume.Primary(b.db), id)
+		done, found, err := b.lookUp(ctx, database.Primary(b.db), id)
 		switch {
 		case err != nil:
 			return nil, err
@@ -168,7 +168,7 @@ func (b *Box) markNow(ctx context.Context, id string, end ending, cause error) (
 		rejection = errSuppressed
 	} else if err != nil && b.db.Answered(err) {
 		// If the statement also fails on no rows, the error is transient and not about this record.
-		if _, noRows := b.runMark(ctx, []string{t.mark[end][0] + " AND 1 = 0"}, value, cause); noRows == nil || consume.Classify(b.db, err).Recurs() {
+		if _, noRows := b.runMark(ctx, []string{t.mark[end][0] + " AND 1 = 0"}, value, cause); noRows == nil || database.Classify(b.db, err).Recurs() {
 			rejection = b.asRefused(err)
 		}
 	}
@@ -180,7 +180,7 @@ func (b *Box) markNow(ctx context.Context, id string, end ending, cause error) (
 		return nil, b.explain("marking a record", rejection)
 	}
 	// The first try may have waited for the relay's lock on the side table row, which is free now.
-	if err != nil && !consume.Classify(b.db, err).Recurs() {
+	if err != nil && !database.Classify(b.db, err).Recurs() {
 		if touched, err := b.runMark(ctx, t.mark[end], value, cause); err == nil && touched > 0 {
 			return nil, nil
 		}

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -13,7 +13,7 @@ import (
 // [Box.CreateTable] or [Box.Diff] instead of a tool.
 func (b *Box) Migrations() sqlq.Migrations {
 	if b.invalid != nil {
-		return consume.NoMigrations(b.db, b.invalid)
+		return database.NoMigrations(b.db, b.invalid)
 	}
 	records := schema.Table{Table: b.recordsTable()}
 	side := schema.Table{Table: b.sideTable(defaultIDType, 0)}

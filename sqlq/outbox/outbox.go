@@ -65,7 +65,7 @@ import (
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/purgepass"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/internal/table"
@@ -136,7 +136,7 @@ type Options struct {
 
 // Box is an outbox in a database. It is safe for concurrent use.
 type Box struct {
-	db        *consume.Database
+	db        *database.Database
 	table     Table
 	o         Options
 	name      string

@@ -11,7 +11,7 @@ import (
 	"github.com/settlemq/settle/internal/fallback"
 	"github.com/settlemq/settle/internal/lifetime"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -95,7 +95,7 @@ func (b *Box) insertError(ctx context.Context, ex driver.Execer, err error, of [
 	if errors.As(err, &step) && step.Index < len(of) {
 		doing = fmt.Sprintf("recording message %d", of[step.Index])
 	}
-	return consume.InsertError(ctx, b.db, ex, b.explain(doing, err))
+	return database.InsertError(ctx, b.db, ex, b.explain(doing, err))
 }
 
 // Publisher returns a publisher for callers without a transaction. Its Publish records the messages

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/fallback"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -20,7 +20,7 @@ import (
 type sets struct {
 	rules         schema.SetRules // the stricter of both tables
 	records, side *schema.Set
-	commits       consume.GroupCommit[struct{}, []*pendingInsert]
+	commits       database.GroupCommit[struct{}, []*pendingInsert]
 }
 
 // readSets returns the set statements, or nil if the tables need a statement per message.
@@ -29,11 +29,11 @@ func (b *Box) readSets(ctx context.Context, ex driver.Execer, t *tables, record,
 	if !ok || t.autoID { // a row of the side table needs the id of its record
 		return nil, nil
 	}
-	rules, err := consume.ReadSetRules(ctx, b.db, ex, t.records)
+	rules, err := database.ReadSetRules(ctx, b.db, ex, t.records)
 	if err != nil || rules.Rows == 0 {
 		return nil, err
 	}
-	other, err := consume.ReadSetRules(ctx, b.db, ex, t.side)
+	other, err := database.ReadSetRules(ctx, b.db, ex, t.side)
 	if err != nil || other.Rows == 0 {
 		return nil, err
 	}
@@ -139,7 +139,7 @@ func (b *Box) commitSets(ctx context.Context, t *tables, all []*pendingInsert, s
 			switch err := b.db.Insert(ctx, false, func() []driver.Step { return t.sets.steps(all) }); {
 			case err == nil:
 				return finish()
-			case ctx.Err() != nil || !consume.Classify(b.db, err).Undone():
+			case ctx.Err() != nil || !database.Classify(b.db, err).Undone():
 				return b.explain("recording messages", err)
 			default:
 				failed = op.Failed(len(all), err)
@@ -155,7 +155,7 @@ func (b *Box) commitSets(ctx context.Context, t *tables, all []*pendingInsert, s
 	for _, a := range all {
 		size += a.size()
 	}
-	shared, err := consume.InsertShared(ctx, op, &t.sets.commits, struct{}{}, consume.SharedInsert[[]*pendingInsert]{
+	shared, err := database.InsertShared(ctx, op, &t.sets.commits, struct{}{}, database.SharedInsert[[]*pendingInsert]{
 		Size: size, LockTimeout: t.sets.rules.LockTimeout, Alone: alone,
 		Steps: func(parts [][]*pendingInsert) []driver.Step { return t.sets.steps(slices.Concat(parts...)) },
 		Join: func() []*pendingInsert {

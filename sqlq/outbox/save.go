@@ -9,7 +9,7 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -77,7 +77,7 @@ func (s *session) settle(ctx context.Context, records []*record) (refused, left 
 	for i, r := range records {
 		var refusal *settle.RefusedError
 		err := batch[i].Err
-		r.locked = errors.Is(err, consume.ErrForeign)
+		r.locked = errors.Is(err, database.ErrForeign)
 		switch {
 		case err == nil, errors.Is(err, settle.ErrLeaseLost), errors.Is(err, settle.ErrSessionLost), errors.Is(err, settle.ErrCancelled), settle.IsPermanent(err):
 		case errors.As(err, &refusal) && refusal.PutOff: // the record will be claimed again
@@ -192,7 +192,7 @@ func (s *session) markInSide(ctx context.Context, records []*record) (left []*re
 	var permanent []*record
 	if s.Done == OnConfirm && !s.t.marksInSide {
 		for _, r := range records {
-			if consume.Classify(s.Box.db, r.rejection).Recurs() {
+			if database.Classify(s.Box.db, r.rejection).Recurs() {
 				permanent = append(permanent, r)
 			}
 		}
@@ -224,7 +224,7 @@ func (b *Box) asRefused(err error) error {
 	if settle.IsRefused(err) {
 		return err
 	}
-	return &settle.RefusedError{Reason: consume.Classify(b.db, err).Reason, Err: err}
+	return &settle.RefusedError{Reason: database.Classify(b.db, err).Reason, Err: err}
 }
 
 // unmarked returns the ids of the given records that exist and have no mark.
@@ -233,7 +233,7 @@ func (s *session) unmarked(ctx context.Context, records []*record) (map[string]b
 	args := schema.Args{}
 	left := make(map[string]bool)
 	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s AND NOT (%s)", t.Out(schema.RoleID, "t"), t.Ref(), s.Box.among(t, "t", idsOf(records), args), s.t.isMarked())
-	err := s.Box.store.Query(ctx, consume.Primary(s.Box.db), text, args, func(rows driver.Rows) error {
+	err := s.Box.store.Query(ctx, database.Primary(s.Box.db), text, args, func(rows driver.Rows) error {
 		var id any
 		err := rows.Scan(&id)
 		left[schema.IDText(id)] = true

@@ -13,7 +13,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -148,7 +148,7 @@ func (s *session) readAll(ctx context.Context, records []*record, whole bool) er
 	defer done()
 	db := s.Box.db
 	errs := s.Box.operation(ctx, "outbox read").Apart(len(records), func(from, to int) error {
-		if err := s.read(call, consume.Reader(db), records[from:to], whole, byID); err != nil {
+		if err := s.read(call, database.Reader(db), records[from:to], whole, byID); err != nil {
 			return err
 		}
 		return s.confirmEnds(call, records[from:to], whole, byID)
@@ -202,7 +202,7 @@ func (s *session) confirmEnds(ctx context.Context, records []*record, whole bool
 	if len(ending) == 0 {
 		return nil
 	}
-	return s.read(ctx, consume.Primary(s.Box.db), ending, whole, byID)
+	return s.read(ctx, database.Primary(s.Box.db), ending, whole, byID)
 }
 
 var errReplicaLag = errors.New("the read went to a lagging replica; route the relay's reads to the primary")

@@ -9,7 +9,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/symptom"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 var _ settle.Service = (*Relay)(nil)
@@ -25,7 +25,7 @@ func (r *Relay) Name() string {
 // databaseFailure returns the error to report for a failed statement, or nil for nil. Only an unreachable
 // database fails readiness.
 func (r *Relay) databaseFailure(ctx context.Context, err error) error {
-	if err == nil || !consume.Reachable(ctx, r.Box.db) {
+	if err == nil || !database.Reachable(ctx, r.Box.db) {
 		return err
 	}
 	return symptom.Tolerate(err)

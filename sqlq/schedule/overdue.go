@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/symptom"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -136,7 +136,7 @@ func (s *Scheduler) Forget(ctx context.Context, name string) error {
 		if e.Defined || !e.Overdue {
 			continue
 		}
-		err := consume.TransactLimited(ctx, r.table.DB, r.table.DB.Durable, func(ex driver.Execer) error {
+		err := database.TransactLimited(ctx, r.table.DB, r.table.DB.Durable, func(ex driver.Execer) error {
 			n, err := r.table.Exec(ctx, ex, statement, schema.Args{"id": e.id, "last": string(e.last)})
 			deleted += n
 			return err

@@ -7,7 +7,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -49,7 +49,7 @@ func (r *runner) mayRejectIDs(err error) bool {
 	if err == nil || isOvertaken(err) {
 		return false
 	}
-	class := consume.Classify(r.table.DB, err)
+	class := database.Classify(r.table.DB, err)
 	rejected := class.Reason != "" && !class.Uncertain && !class.Unavailable()
 	return rejected || errors.Is(err, errors.ErrUnsupported)
 }
@@ -57,10 +57,10 @@ func (r *runner) mayRejectIDs(err error) bool {
 // commit runs the transaction of publish. If queue is not empty, it asks the queue of that name for receipts.
 func (r *runner) commit(ctx context.Context, to Target, changes []change, msgs []settle.Message, queue string) (result publication, err error) {
 	if located, ok := to.(interface{ Place() settle.Place }); ok {
-		ctx = consume.Line(r.table.DB).As(ctx, admission.Call{Class: admission.App, Table: tableOf(located.Place().Queue)})
+		ctx = database.Line(r.table.DB).As(ctx, admission.Call{Class: admission.App, Table: tableOf(located.Place().Queue)})
 	}
-	err = consume.CommitLimited(ctx, r.table.DB, func(ex driver.Execer) error {
-		moving, cancel := consume.Line(r.table.DB).Limit(ctx, r.lockTimeout)
+	err = database.CommitLimited(ctx, r.table.DB, func(ex driver.Execer) error {
+		moving, cancel := database.Line(r.table.DB).Limit(ctx, r.lockTimeout)
 		defer cancel()
 		for _, c := range changes {
 			if err := r.move(moving, ex, c); err != nil {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/symptom"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // This file decides which failures of a scheduler fail the runtime's readiness: a set-up that has never
@@ -30,7 +30,7 @@ func (r *runner) reportHealth(ctx context.Context, pollErr error) {
 	}
 	err := r.health(pollErr)
 	neverWorked := misconfigured && !r.proven || pollErr != nil && !r.opened
-	if neverWorked || pollErr != nil && !consume.Reachable(ctx, r.table.DB) {
+	if neverWorked || pollErr != nil && !database.Reachable(ctx, r.table.DB) {
 		r.report(err)
 		return
 	}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // This file handles the rows of all entries together, so that a poll's cost does not grow with their square.
@@ -50,7 +50,7 @@ func (r *runner) insertNew(ctx context.Context, entries []*entryState, known row
 	if len(entries) < 2 {
 		return known
 	}
-	ctx, end := consume.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, r.lockTimeout)
+	ctx, end := database.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, r.lockTimeout)
 	defer end()
 	var rows [][]any
 	for _, p := range entries {
@@ -67,7 +67,7 @@ func (r *runner) insertNew(ctx context.Context, entries []*entryState, known row
 	err := r.table.InsertMissing(ctx, r.table.Ref(), []string{q("entry"), q("last_at")}, 1, rows)
 	var all map[string]stamp
 	if err == nil {
-		all, err = r.allRowsOn(ctx, consume.Primary(r.table.DB))
+		all, err = r.allRowsOn(ctx, database.Primary(r.table.DB))
 	}
 	if err != nil {
 		if r.table.DB.Answered(err) {

@@ -9,7 +9,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/brokerjobs"
 	"github.com/settlemq/settle/internal/symptom"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
@@ -121,7 +121,7 @@ func (r *runner) mayRejectKey(err error, failedPolls int) bool {
 	if err == nil || isOvertaken(err) || errors.Is(err, errJobCrashed) {
 		return false
 	}
-	return settle.IsPermanent(err) || consume.Classify(r.table.DB, err).Recurs() || failedPolls > 0
+	return settle.IsPermanent(err) || database.Classify(r.table.DB, err).Recurs() || failedPolls > 0
 }
 
 func (r *runner) logSkippedStart(ctx context.Context, p *entryState, reason string) {

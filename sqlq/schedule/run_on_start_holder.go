@@ -7,7 +7,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/admin"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -55,7 +55,7 @@ func (r *runner) retryHolder(ctx context.Context, p *entryState, m settle.Messag
 // adminOf returns the administration of a queue in the scheduler's database.
 func (r *runner) adminOf(queue sqlq.Queue) *admin.Queue {
 	db := r.table.DB
-	table := consume.BindTable(db, queue.Table())
+	table := database.BindTable(db, queue.Table())
 	return admin.NewQueue(db, table, queue.Name(), schema.KeyOf(&table, db.Dialect), nil, nil)
 }
 

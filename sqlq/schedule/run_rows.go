@@ -15,7 +15,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -141,7 +141,7 @@ func (r *runner) recordRuns(ctx context.Context, p *entryState, rows map[string]
 	if len(runs) == 0 {
 		return
 	}
-	call, end := consume.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, r.lockTimeout)
+	call, end := database.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, r.lockTimeout)
 	defer end()
 	r.recordCheck.Record(ctx, r.Logger, recordTask, r.writeRuns(call, p, rows, runs))
 }
@@ -154,7 +154,7 @@ func (r *runner) writeRuns(ctx context.Context, p *entryState, rows map[string]s
 	var unchanged string    // the row that the previous try has failed to replace
 	for range maxRuns + 1 { // by then, other runs have displaced these
 		if rows == nil {
-			if rows, err = r.allRowsOn(ctx, consume.Primary(r.table.DB)); err != nil {
+			if rows, err = r.allRowsOn(ctx, database.Primary(r.table.DB)); err != nil {
 				return err
 			}
 		}

@@ -18,6 +18,7 @@ import (
 	"github.com/settlemq/settle/internal/throttle"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
@@ -162,7 +163,7 @@ func (r *runner) run(ctx context.Context) error {
 func (r *runner) start(ctx context.Context) (time.Duration, error) {
 	if r.table.DB.Lent { // behind the starts of the queues, their handlers could exhaust the pool first
 		var leave func()
-		ctx, leave = consume.Admit(ctx, r.table.DB, admission.App, "", 0)
+		ctx, leave = database.Admit(ctx, r.table.DB, admission.App, "", 0)
 		defer leave()
 	}
 	if err := r.checkAtStart(ctx); err != nil {
@@ -179,7 +180,7 @@ func (r *runner) outwaits(ctx context.Context, err error) bool {
 		return false
 	}
 	shared, err := db.Shared(ctx)
-	return err == nil && consume.ConsumesAny(shared) && (db.Lent || consume.Reachable(ctx, db))
+	return err == nil && consume.ConsumesAny(shared) && (db.Lent || database.Reachable(ctx, db))
 }
 
 // health joins the error of a poll with the errors of the failing entries.
@@ -210,7 +211,7 @@ func (r *runner) warnAtStart(ctx context.Context) {
 	for _, weak := range r.weak {
 		r.Logger.WarnContext(ctx, "schedule: guarantee weakened", "error", weak)
 	}
-	call, end := consume.Admit(ctx, r.table.DB, admission.Chore, r.table.Name, callTimeout)
+	call, end := database.Admit(ctx, r.table.DB, admission.Chore, r.table.Name, callTimeout)
 	defer end()
 	reason, fix, _, err := r.table.DB.Dialect.Unsafe(call, r.table.DB.DB, r.table.Schema, r.Table)
 	new(outage.Check).Record(ctx, r.Logger, durabilityTask, err)
@@ -299,7 +300,7 @@ func (r *runner) pollEntry(ctx context.Context, p *entryState, known map[string]
 
 // read returns the database's time and the last time of each entry.
 func (r *runner) read(ctx context.Context) (now time.Time, known map[string]stamp, err error) {
-	ctx, end := consume.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, callTimeout)
+	ctx, end := database.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, callTimeout)
 	defer end()
 	if now, err = r.clock(ctx); err != nil {
 		return now, nil, r.table.Explain("reading the clock", err)

@@ -38,7 +38,7 @@ import (
 	"github.com/settlemq/settle/internal/tableprefix"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/table"
 )
@@ -236,10 +236,10 @@ func (s *Scheduler) Schema() string {
 func (s *Scheduler) Migrations() sqlq.Migrations {
 	r, err := s.settings()
 	if err != nil && s.DB == nil {
-		return consume.NoMigrations(nil, err)
+		return database.NoMigrations(nil, err)
 	}
 	if err != nil {
-		return consume.NoMigrations(s.DB.Database(), err)
+		return database.NoMigrations(s.DB.Database(), err)
 	}
 	return r.table.Migrations(r.create())
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/settlemq/settle/internal/panics"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
@@ -60,7 +60,7 @@ func (o rival) isService() bool {
 // watchRivals maintains the entry's target row, and notes the other targets that are in use. next is the
 // entry's next instant.
 func (r *runner) watchRivals(ctx context.Context, p *entryState, rows map[string]stamp, now, next time.Time) error {
-	ctx, cancel := consume.Line(r.table.DB).Limit(ctx, r.lockTimeout)
+	ctx, cancel := database.Line(r.table.DB).Limit(ctx, r.lockTimeout)
 	defer cancel()
 	if err := r.findTarget(ctx, p); p.target == "" {
 		return err
@@ -101,9 +101,9 @@ func (r *runner) watchRivals(ctx context.Context, p *entryState, rows map[string
 			return nil
 		}
 	}
-	ctx, end := consume.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, 0)
+	ctx, end := database.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, 0)
 	defer end()
-	return consume.TransactLimited(ctx, r.table.DB, r.table.DB.DB, func(ex driver.Execer) error {
+	return database.TransactLimited(ctx, r.table.DB, r.table.DB.DB, func(ex driver.Execer) error {
 		_, err := r.set(ctx, ex, id, row, now) // another replica may have done so
 		return err
 	})

@@ -10,7 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -53,7 +53,7 @@ func (r *runner) lastTimes(ctx context.Context) (map[string]stamp, error) {
 
 // allRows returns the last time of every row, by id.
 func (r *runner) allRows(ctx context.Context) (map[string]stamp, error) {
-	return r.allRowsOn(ctx, consume.Reader(r.table.DB))
+	return r.allRowsOn(ctx, database.Reader(r.table.DB))
 }
 
 func (r *runner) allRowsOn(ctx context.Context, ex driver.Execer) (map[string]stamp, error) {
@@ -77,7 +77,7 @@ func (r *runner) allRowsOn(ctx context.Context, ex driver.Execer) (map[string]st
 // missing quoted column as a string, and a missing UPDATE privilege would show only when a message
 // is due.
 func (r *runner) checkAtStart(ctx context.Context) error {
-	ctx, end := consume.Admit(ctx, r.table.DB, admission.Chore, r.table.Name, r.lockTimeout)
+	ctx, end := database.Admit(ctx, r.table.DB, admission.Chore, r.table.Name, r.lockTimeout)
 	defer end()
 	r.weak = r.table.PoolWarnings(ctx)
 	home, err := r.table.Locate(ctx)
@@ -88,7 +88,7 @@ func (r *runner) checkAtStart(ctx context.Context) error {
 	if invalid, _ := r.table.Check(ctx); invalid != nil { // the next statement reports other errors
 		return invalid
 	}
-	err = r.table.Explain("checking the table", consume.TransactLimited(ctx, r.table.DB, r.table.DB.DB, func(ex driver.Execer) error {
+	err = r.table.Explain("checking the table", database.TransactLimited(ctx, r.table.DB, r.table.DB.DB, func(ex driver.Execer) error {
 		_, err := r.set(ctx, ex, "", "", time.Unix(0, 0)) // matches no row
 		return err
 	}))
@@ -101,10 +101,10 @@ func (r *runner) checkAtStart(ctx context.Context) error {
 
 // insertRow inserts an entry's row. It returns an [*overtakenError] if the row exists.
 func (r *runner) insertRow(ctx context.Context, p *entryState, at time.Time) error {
-	ctx, end := consume.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, 0)
+	ctx, end := database.Admit(ctx, r.table.DB, admission.Poll, r.table.Name, 0)
 	defer end()
 	q := r.table.DB.Dialect.Quote
-	err := consume.TransactLimited(ctx, r.table.DB, r.table.DB.Durable, func(ex driver.Execer) error {
+	err := database.TransactLimited(ctx, r.table.DB, r.table.DB.Durable, func(ex driver.Execer) error {
 		n, err := r.table.Exec(ctx, ex, fmt.Sprintf("INSERT INTO %s (%s, %s) VALUES (:id, :at)", r.table.Ref(), q("entry"), q("last_at")), schema.Args{"id": p.id, "at": formatTime(at)})
 		if err == nil && n == 0 {
 			return schema.KeptOut(r.Table) // otherwise the entry would restart on every poll and never publish
@@ -114,7 +114,7 @@ func (r *runner) insertRow(ctx context.Context, p *entryState, at time.Time) err
 	if err == nil {
 		return nil
 	}
-	known, readErr := r.allRowsOn(ctx, consume.Primary(r.table.DB))
+	known, readErr := r.allRowsOn(ctx, database.Primary(r.table.DB))
 	if is, begun := known[p.id]; begun {
 		return &overtakenError{p.id, is}
 	}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -90,7 +90,7 @@ func (at *deadStore) anyMember(ctx context.Context, column string, todo []*deadR
 		ids[i] = b.id
 	}
 	text := fmt.Sprintf("SELECT 1 FROM %s AS t WHERE %s AND COALESCE(%s, %[3]s) IS NOT NULL", at.l.Ref(), at.l.Among("t"), column) // COALESCE rules out the index of batches
-	err = at.runOn(ctx, consume.Primary(at.q.db), text, &schema.Values{Among: at.q.db.Dialect.List(ids)}, func(driver.Rows) error {
+	err = at.runOn(ctx, database.Primary(at.q.db), text, &schema.Values{Among: at.q.db.Dialect.List(ids)}, func(driver.Rows) error {
 		found = true
 		return nil
 	})

@@ -10,6 +10,7 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -85,8 +86,8 @@ func (m *messages) renameRequest(ctx context.Context, from, to string) (there bo
 }
 
 func (m *messages) changeRequest(ctx context.Context, change *schema.Statement, vs *schema.Values) (there bool, err error) {
-	err = consume.TransactLimited(ctx, m.q.db, m.q.db.DB, func(ex driver.Execer) error {
-		n, err := change.Exec(consume.StatementContext(ctx, m.q.db), ex, vs)
+	err = database.TransactLimited(ctx, m.q.db, m.q.db.DB, func(ex driver.Execer) error {
+		n, err := change.Exec(database.StatementContext(ctx, m.q.db), ex, vs)
 		there = n > 0
 		return err
 	})
@@ -100,7 +101,7 @@ func (q *Queue) cancelByRequest(ctx context.Context, id string, busy error) erro
 	if err != nil || m.requests == nil {
 		return errors.Join(busy, err)
 	}
-	info, err := q.GetIn(ctx, consume.Primary(q.db), id) // for the ID as the consumer formats it
+	info, err := q.GetIn(ctx, database.Primary(q.db), id) // for the ID as the consumer formats it
 	switch {
 	case errors.Is(err, sqlq.ErrNotFound):
 		return err
@@ -108,12 +109,12 @@ func (q *Queue) cancelByRequest(ctx context.Context, id string, busy error) erro
 		return errors.Join(busy, err)
 	}
 	request := info.ID + " " + schema.NewID()
-	err = consume.TransactLimited(ctx, q.db, q.db.DB, func(ex driver.Execer) error {
+	err = database.TransactLimited(ctx, q.db, q.db.DB, func(ex driver.Execer) error {
 		vs := m.about(request)
-		if _, err := m.requests.expire.Exec(consume.StatementContext(ctx, q.db), ex, vs); err != nil {
+		if _, err := m.requests.expire.Exec(database.StatementContext(ctx, q.db), ex, vs); err != nil {
 			return err
 		}
-		_, err := m.requests.add.Exec(consume.StatementContext(ctx, q.db), ex, vs)
+		_, err := m.requests.add.Exec(database.StatementContext(ctx, q.db), ex, vs)
 		return err
 	})
 	if err != nil {
@@ -178,7 +179,7 @@ func (m *messages) dropConfirmed(ctx context.Context, request string) bool {
 	find := m.requests.find
 	for {
 		var name string
-		found, err := driver.QueryOne(consume.StatementContext(ctx, m.q.db), consume.Primary(m.q.db), find.SQL, find.Args(vs), &name)
+		found, err := driver.QueryOne(database.StatementContext(ctx, m.q.db), database.Primary(m.q.db), find.SQL, find.Args(vs), &name)
 		if err == nil && (!found || name == request) {
 			return !found
 		}
@@ -190,7 +191,7 @@ func (m *messages) dropConfirmed(ctx context.Context, request string) bool {
 
 // takeBack withdraws the caller's request, even if the caller's context has ended.
 func (m *messages) takeBack(ctx context.Context, request string) (there bool, err error) {
-	ctx, cancel := consume.Line(m.q.db).Limit(context.WithoutCancel(ctx), consume.PingTimeout)
+	ctx, cancel := database.Line(m.q.db).Limit(context.WithoutCancel(ctx), database.PingTimeout)
 	defer cancel()
 	return m.removeRequest(ctx, request)
 }
@@ -215,7 +216,7 @@ func (c CancelRequests) Accept(ctx context.Context, request string) (bool, error
 		return false, err
 	}
 	renamed, err := m.renameRequest(ctx, request, acceptedName(request))
-	class := consume.Classify(c.Queue.db, err)
+	class := database.Classify(c.Queue.db, err)
 	rejected := err != nil && class.Answered && class.Kind != schema.Away
 	if rejected || err == nil && !renamed { // a trigger or a policy may skip the update
 		return m.removeRequest(ctx, request)

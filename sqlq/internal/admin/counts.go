@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle/internal/countcache"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // This file connects the counts of Depth and CountJobs to package countcache.
@@ -33,5 +33,5 @@ func (q *Queue) countRows(ctx context.Context, key string, query func(limit int)
 	if err != nil {
 		return nil, err
 	}
-	return consume.CachedCounts(shared).Count(ctx, key, query)
+	return database.CachedCounts(shared).Count(ctx, key, query)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -148,7 +149,7 @@ func (at *deadStore) change(ctx context.Context, todo []*deadRow, query *deadlet
 		return err
 	}
 	db := at.q.db
-	defer consume.ClearCounts(ctx, db)
+	defer database.ClearCounts(ctx, db)
 	errs := at.q.operation(ctx, "change dead letters").Apart(len(fit), func(from, to int) error {
 		return ctxtime.Finish(ctx, func(ctx context.Context) error { return at.apply(ctx, fit[from:to]) })
 	})
@@ -177,8 +178,8 @@ func (at *deadStore) apply(ctx context.Context, todo []*deadRow) error {
 	if !at.moves {
 		return db.Batch(ctx, db.Durable, func() []driver.Step { return at.steps(todo) })
 	}
-	return consume.CommitLimited(ctx, db, func(ex driver.Execer) error {
-		if err := ex.Batch(consume.StatementContext(ctx, db), at.steps(todo)); err != nil {
+	return database.CommitLimited(ctx, db, func(ex driver.Execer) error {
+		if err := ex.Batch(database.StatementContext(ctx, db), at.steps(todo)); err != nil {
 			return err
 		}
 		for _, b := range todo {
@@ -280,6 +281,6 @@ func (at *deadStore) wake(group string) {
 		if at.home.Has(schema.RoleGroup) {
 			key.Group = group
 		}
-		consume.WakeQueue(shared, key, 0)
+		database.WakeQueue(shared, key, 0)
 	}
 }

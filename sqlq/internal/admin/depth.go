@@ -11,7 +11,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -45,7 +45,7 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 	polls := countcache.UsageOf(ctx) != nil
 	if polls && q.db.SessionsVary { // it shares nothing, so it needs a slot of its own
 		var end func()
-		ctx, end = consume.Admit(ctx, q.db, admission.Chore, q.table.Name, 0)
+		ctx, end = database.Admit(ctx, q.db, admission.Chore, q.table.Name, 0)
 		defer end()
 	}
 	if polls && !q.db.SessionsVary && known != nil && time.Since(known.loaded) < keepDepthLayout {
@@ -61,7 +61,7 @@ func (q *Queue) Depth(ctx context.Context, deadLetter string) (settle.Depth, err
 	}
 	var err error
 	if polls {
-		err = consume.ReadTable(ctx, q.db, &q.table, "depth", admission.Chore, load)
+		err = database.ReadTable(ctx, q.db, &q.table, "depth", admission.Chore, load)
 	} else {
 		err = load(ctx, q.db.DB)
 	}
@@ -102,7 +102,7 @@ func (q *Queue) depthError(err error) error {
 func (q *Queue) countDepth(ctx context.Context, l *schema.Layout, deadLetter string) (d settle.Depth, _ error) {
 	c := depthCounter{q: q, db: q.db.DB, l: l, polls: countcache.UsageOf(ctx) != nil && !q.db.SessionsVary}
 	if c.polls {
-		c.db = consume.Merged(q.db, admission.Chore, q.table.Name)
+		c.db = database.Merged(q.db, admission.Chore, q.table.Name)
 	}
 	due, delayed := c.ranges(ctx)
 	var waitingInPlace int
@@ -163,7 +163,7 @@ func (c *depthCounter) dead(ctx context.Context, deadLetter string) *int {
 	if isTable {
 		dead.l.Index = schema.IndexNames{}
 		if c.polls { // a lock or a missing privilege must affect only the queues that use this table
-			dead.db = consume.Merged(c.q.db, admission.Chore, name)
+			dead.db = database.Merged(c.q.db, admission.Chore, name)
 		}
 		dead.err = schema.Rebind(ctx, &dead.l.Table, c.db, name)
 	} else {
@@ -250,7 +250,7 @@ func (c *depthCounter) matching(ctx context.Context, field, rest string, level a
 		var n, matching int
 		text := "SELECT COUNT(*) AS settle_a, COUNT(c.settle_n) AS settle_b FROM (" + c.first(limit, field, rest) + ") AS c"
 		if limit == maxDepth && c.polls { // it would delay the other queues of a merged query
-			call, end := consume.Admit(ctx, c.q.db, admission.Chore, c.q.table.Name, 0)
+			call, end := database.Admit(ctx, c.q.db, admission.Chore, c.q.table.Name, 0)
 			defer end()
 			_, c.err = schema.QueryLevel(call, c.l, c.q.db.DB, text, level, &n, &matching)
 		} else {

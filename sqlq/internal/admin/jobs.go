@@ -12,7 +12,7 @@ import (
 
 	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -78,7 +78,7 @@ func (j *jobs) run(ctx context.Context, step driver.Step, text string, args sche
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	rows, err := db.DB.Query(consume.StatementContext(ctx, db), step.SQL, step.Args...) // a batch would take the write lock
+	rows, err := db.DB.Query(database.StatementContext(ctx, db), step.SQL, step.Args...) // a batch would take the write lock
 	if err != nil {
 		return err
 	}

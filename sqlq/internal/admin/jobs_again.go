@@ -8,7 +8,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // RunAgain applies [sqlq.JobRunAgain]. It publishes the copies one at a time, so that only one body
@@ -20,7 +20,7 @@ func (q *Queue) RunAgain(ctx context.Context, ids []string, c sqlq.JobChange, to
 	if err != nil {
 		return b.result, err
 	}
-	defer consume.ClearCounts(ctx, q.db)
+	defer database.ClearCounts(ctx, q.db)
 	for _, id := range ids {
 		err := b.publishCopy(ctx, id, to)
 		if err != nil && b.fatal(ctx, err) {

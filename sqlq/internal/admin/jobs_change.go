@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle/internal/fallback"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -51,7 +52,7 @@ func (q *Queue) ChangeJobs(ctx context.Context, ids []string, c sqlq.JobChange) 
 	if err != nil {
 		return b.result, err
 	}
-	defer consume.ClearCounts(ctx, q.db)
+	defer database.ClearCounts(ctx, q.db)
 	for batch := range slices.Chunk(ids, changeBatch) {
 		rest, failed, err := b.together(ctx, batch)
 		for i := 0; err == nil && i < len(rest); i++ {
@@ -119,10 +120,10 @@ func (b *bulkChange) skip(state sqlq.JobState) error {
 }
 
 // notify reports to consumers a committed change to a row.
-func (b *bulkChange) notify(s *consume.Shared, row any) {
+func (b *bulkChange) notify(s *database.Shared, row any) {
 	switch b.Action {
 	case sqlq.JobRunNow:
-		consume.WakeQueue(s, b.q.key, 0)
+		database.WakeQueue(s, b.q.key, 0)
 	case sqlq.JobCancel:
 		consume.NotifyCancelled(s, b.q.key, row)
 	}
@@ -166,7 +167,7 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 			if outcomes[id] != nil {
 				continue
 			}
-			if n, err := a.make(consume.StatementContext(ctx, db), ex, b.messages, b.values(schema.Values{ID: row.ID})); err != nil || n == 0 {
+			if n, err := a.make(database.StatementContext(ctx, db), ex, b.messages, b.values(schema.Values{ID: row.ID})); err != nil || n == 0 {
 				changeErr = err
 				return errors.Join(errOneByOne, err)
 			}
@@ -175,7 +176,7 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 		return nil
 	}
 	err = ctxtime.Finish(ctx, func(ctx context.Context) error {
-		return consume.CommitLimited(ctx, db, func(ex driver.Execer) error { return change(ctx, ex) })
+		return database.CommitLimited(ctx, db, func(ex driver.Execer) error { return change(ctx, ex) })
 	})
 	switch {
 	case err == nil:
@@ -215,7 +216,7 @@ func (b *bulkChange) lockAll(ctx context.Context, ex driver.Execer, ids []any) (
 	if err != nil {
 		return nil, err
 	}
-	err = ex.Batch(consume.StatementContext(ctx, db), []driver.Step{{SQL: text, Args: args, ByID: true, Rows: func(rows driver.Rows) error {
+	err = ex.Batch(database.StatementContext(ctx, db), []driver.Step{{SQL: text, Args: args, ByID: true, Rows: func(rows driver.Rows) error {
 		for rows.Next() {
 			c := &candidate{}
 			if err := rows.Scan(&c.ID, &c.state, &c.Attempt); err != nil {
@@ -269,7 +270,7 @@ func (b *bulkChange) fatal(ctx context.Context, err error) bool {
 	if ctx.Err() != nil || errors.As(err, new(*settle.ConfigError)) {
 		return true
 	}
-	return !isSkip(err) && !settle.IsPermanent(err) && !errors.As(err, new(*settle.RefusedError)) && !consume.Classify(db, err).Locked && !db.Answered(err)
+	return !isSkip(err) && !settle.IsPermanent(err) && !errors.As(err, new(*settle.RefusedError)) && !database.Classify(db, err).Locked && !db.Answered(err)
 }
 
 // record counts the outcome for one job.

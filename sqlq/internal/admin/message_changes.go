@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -32,7 +33,7 @@ func (q *Queue) Cancel(ctx context.Context, id string) error {
 
 // cancelNow cancels a message without involving its consumer.
 func (q *Queue) cancelNow(ctx context.Context, id string) error {
-	return q.alter(ctx, q.cancel(id), func(s *consume.Shared, row any) { consume.NotifyCancelled(s, q.key, row) })
+	return q.alter(ctx, q.cancel(id), func(s *database.Shared, row any) { consume.NotifyCancelled(s, q.key, row) })
 }
 
 // CancelIn cancels a message in the caller's transaction. It never waits for a handler.
@@ -43,7 +44,7 @@ func (q *Queue) CancelIn(ctx context.Context, tx driver.Execer, id string) error
 
 // Reschedule changes a message's due time.
 func (q *Queue) Reschedule(ctx context.Context, id string, after time.Duration) error {
-	return q.alter(ctx, q.reschedule(id, after), func(s *consume.Shared, _ any) { consume.WakeQueue(s, q.key, max(0, after)) })
+	return q.alter(ctx, q.reschedule(id, after), func(s *database.Shared, _ any) { database.WakeQueue(s, q.key, max(0, after)) })
 }
 
 // RescheduleIn is like [Queue.Reschedule], but runs in the caller's transaction.
@@ -51,7 +52,7 @@ func (q *Queue) RescheduleIn(ctx context.Context, tx driver.Execer, id string, a
 	if _, err := q.alterIn(ctx, tx, q.reschedule(id, after)); err != nil {
 		return err
 	}
-	if besides := consume.WakeOnCommit(ctx, q.db, q.key, max(0, after)); len(besides) > 0 {
+	if besides := database.WakeOnCommit(ctx, q.db, q.key, max(0, after)); len(besides) > 0 {
 		return tx.Batch(ctx, besides)
 	}
 	return nil
@@ -59,7 +60,7 @@ func (q *Queue) RescheduleIn(ctx context.Context, tx driver.Execer, id string, a
 
 // SetPriority changes a message's priority.
 func (q *Queue) SetPriority(ctx context.Context, id string, priority int) error {
-	return q.alter(ctx, q.prioritize(id, priority), func(*consume.Shared, any) {})
+	return q.alter(ctx, q.prioritize(id, priority), func(*database.Shared, any) {})
 }
 
 // SetPriorityIn is like [Queue.SetPriority], but runs in the caller's transaction.
@@ -210,10 +211,10 @@ func (m *messages) holdRunningKey(ctx context.Context, ex driver.Execer, vs sche
 	}
 	db := m.q.db
 	err = db.Within(ctx, ex, []driver.Step{{SQL: write.SQL, Args: write.Args(&vs)}}, schema.Fragile, true)
-	if class := consume.Classify(db, err); class.Kind == schema.Away || !class.Answered {
+	if class := database.Classify(db, err); class.Kind == schema.Away || !class.Answered {
 		return err
 	}
-	consume.WarnOnce(db, m.l.Ref(), "a cancelled job may overlap with the next job of its unique key", "error", err,
+	database.WarnOnce(db, m.l.Ref(), "a cancelled job may overlap with the next job of its unique key", "error", err,
 		"hint", fmt.Sprintf("grant the INSERT privilege, and allow rows in the group %q", vs.Unique.Group))
 	return nil
 }
@@ -300,14 +301,14 @@ func (m *messages) end(ctx context.Context, ex driver.Execer, vs *schema.Values)
 }
 
 // alter applies an alteration in a new transaction and then notifies consumers.
-func (q *Queue) alter(ctx context.Context, a *alteration, tell func(s *consume.Shared, row any)) error {
+func (q *Queue) alter(ctx context.Context, a *alteration, tell func(s *database.Shared, row any)) error {
 	if q.invalid != nil {
 		return q.invalid
 	}
 	row, err := q.commitAlteration(ctx, a)
 	switch stopped := ctx.Err(); {
 	case err == nil:
-	case stopped != nil && errors.Is(err, consume.ErrTxAborted): // that error mentions a transaction that the caller does not have
+	case stopped != nil && errors.Is(err, database.ErrTxAborted): // that error mentions a transaction that the caller does not have
 		return fmt.Errorf("%s: %s message %s: %w", q.name, a.doing, a.id, stopped)
 	case stopped == nil, errors.Is(err, stopped), errors.Is(err, sqlq.ErrNotFound), errors.Is(err, sqlq.ErrInFlight):
 		return err
@@ -325,11 +326,11 @@ func (q *Queue) alter(ctx context.Context, a *alteration, tell func(s *consume.S
 // index entry which a row-lock claim passed over.
 func (q *Queue) commitAlteration(ctx context.Context, a *alteration) (row any, err error) {
 	for until := time.Now().Add(cancelWait); ; {
-		err = consume.CommitLimited(ctx, q.db, func(ex driver.Execer) (err error) {
+		err = database.CommitLimited(ctx, q.db, func(ex driver.Execer) (err error) {
 			row, err = q.alterIn(ctx, ex, a)
 			return err
 		})
-		if err == nil || !consume.Classify(q.db, err).Locked || time.Now().After(until) || !ctxtime.Sleep(ctx, lockPause) {
+		if err == nil || !database.Classify(q.db, err).Locked || time.Now().After(until) || !ctxtime.Sleep(ctx, lockPause) {
 			return row, err
 		}
 	}
@@ -360,7 +361,7 @@ func (q *Queue) alterIn(ctx context.Context, ex driver.Execer, a *alteration) (a
 	}
 	if err == nil {
 		var n int64
-		if n, err = a.make(consume.StatementContext(ctx, q.db), ex, m, vs); err == nil && n == 0 {
+		if n, err = a.make(database.StatementContext(ctx, q.db), ex, m, vs); err == nil && n == 0 {
 			err = &settle.RefusedError{Reason: schema.SuppressorReason(m.l), Err: consume.ErrSuppressed}
 		}
 	}
@@ -386,7 +387,7 @@ func (m *messages) lock(ctx context.Context, ex driver.Execer, vs *schema.Values
 			return nil, 0, sqlq.ErrNotFound
 		case err == nil:
 			return row, state, nil
-		case errors.Is(err, consume.ErrTxAborted) || !schema.DialectOf(m.l).Taken(err):
+		case errors.Is(err, database.ErrTxAborted) || !schema.DialectOf(m.l).Taken(err):
 			return nil, 0, err
 		}
 		if time.Now().After(until) {

@@ -13,7 +13,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -260,7 +260,7 @@ func (m *messages) values(more schema.Values) *schema.Values {
 
 // read returns the messages that a statement finds.
 func (m *messages) read(ctx context.Context, ex driver.Execer, st *schema.Statement, vs *schema.Values) (all []sqlq.Info, err error) {
-	rows, err := ex.Query(consume.StatementContext(ctx, m.q.db), st.SQL, st.Args(m.values(*vs))...)
+	rows, err := ex.Query(database.StatementContext(ctx, m.q.db), st.SQL, st.Args(m.values(*vs))...)
 	if err != nil {
 		return nil, err
 	}
@@ -374,7 +374,7 @@ func (m *messages) step(ctx context.Context, ex driver.Execer, s sqlq.Selection,
 	if err != nil {
 		return nil, "", err
 	}
-	rows, err := ex.Query(consume.StatementContext(ctx, m.q.db), st.SQL, st.Args(m.values(vs))...)
+	rows, err := ex.Query(database.StatementContext(ctx, m.q.db), st.SQL, st.Args(m.values(vs))...)
 	if err != nil {
 		return nil, "", err
 	}

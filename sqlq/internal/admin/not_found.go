@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -49,6 +49,6 @@ func (m *messages) elsewhere(ctx context.Context, ex driver.Execer, ids []any) (
 		return rows.Err()
 	}
 	args := st.Args(m.values(schema.Values{Among: d.List(ids)}))
-	err = ex.Batch(consume.StatementContext(ctx, m.q.db), []driver.Step{{SQL: st.SQL, Args: args, ByID: true, Rows: scan}})
+	err = ex.Batch(database.StatementContext(ctx, m.q.db), []driver.Step{{SQL: st.SQL, Args: args, ByID: true, Rows: scan}})
 	return reasons, err
 }

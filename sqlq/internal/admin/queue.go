@@ -5,14 +5,14 @@ import (
 	"sync/atomic"
 
 	"github.com/settlemq/settle/internal/logs"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // Queue administers one queue in a SQL table. An engine.Queue owns it for life, and documents the
 // methods that it forwards. It is safe for concurrent use.
 type Queue struct {
-	db      *consume.Database
+	db      *database.Database
 	table   schema.Table
 	name    string          // the prefix of errors
 	key     schema.QueueKey // identifies the queue for wake-ups
@@ -25,7 +25,7 @@ type Queue struct {
 
 // NewQueue returns the Queue for a table. It does no I/O. If onStale is not nil, it is called when
 // the table may have changed, so that the owner can drop its own statements.
-func NewQueue(db *consume.Database, table schema.Table, name string, key schema.QueueKey, invalid error, onStale func()) *Queue {
+func NewQueue(db *database.Database, table schema.Table, name string, key schema.QueueKey, invalid error, onStale func()) *Queue {
 	return &Queue{db: db, table: table, name: name, key: key, invalid: invalid, onStale: onStale}
 }
 
@@ -44,6 +44,6 @@ func (q *Queue) stale() {
 }
 
 // operation names a change to many rows under ctx.
-func (q *Queue) operation(ctx context.Context, name string) consume.Operation {
-	return consume.Operation{DB: q.db, Name: name, Table: q.table.Name, Logger: logs.Of(ctx)}
+func (q *Queue) operation(ctx context.Context, name string) database.Operation {
+	return database.Operation{DB: q.db, Name: name, Table: q.table.Name, Logger: logs.Of(ctx)}
 }

@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -25,7 +25,7 @@ func (q *Queue) RepeatAttempt(ctx context.Context, id string, failed int) error 
 		}
 		return m.uncountAttempt(ctx, ex, vs, int64(failed))
 	}
-	return q.alter(ctx, a, func(s *consume.Shared, _ any) { consume.WakeQueue(s, q.key, 0) })
+	return q.alter(ctx, a, func(s *database.Shared, _ any) { database.WakeQueue(s, q.key, 0) })
 }
 
 // uncountAttempt sets the Attempt column of a locked row back to failed, the number of its last attempt.

@@ -17,6 +17,7 @@ import (
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/purgepass"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -174,8 +175,8 @@ func (r *retention) prepare(ctx context.Context, at *progress, first bool) (all 
 	if first { // readiness waits for it
 		class = admission.Chore
 	}
-	err = consume.ReadTable(ctx, r.q.db, &r.q.table, fmt.Sprint("retention ", first), class, func(ctx context.Context, db driver.DB) (err error) {
-		ctx, cancel := consume.Line(r.q.db).Limit(ctx, purgeTimeout)
+	err = database.ReadTable(ctx, r.q.db, &r.q.table, fmt.Sprint("retention ", first), class, func(ctx context.Context, db driver.DB) (err error) {
+		ctx, cancel := database.Line(r.q.db).Limit(ctx, purgeTimeout)
 		defer cancel()
 		all, err = r.purges(ctx, db, at, first)
 		return err

@@ -7,7 +7,7 @@ import (
 
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -60,7 +60,7 @@ func (p *purge) advanceIfIdle(ctx context.Context) (idle bool, err error) {
 	text := fmt.Sprintf("SELECT %s AS settle_a, %s AS settle_b", d.Out(schema.RoleLockedUntil, p.l.Column(p.time), p.cutoff()), strings.Join(searches, " + "))
 	var cutoff any
 	var found int
-	_, err = schema.QueryNamed(ctx, d, consume.Merged(p.db, admission.Purge, p.l.Name), text, args, &cutoff, &found)
+	_, err = schema.QueryNamed(ctx, d, database.Merged(p.db, admission.Purge, p.l.Name), text, args, &cutoff, &found)
 	if err != nil || found > 0 {
 		return false, err
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/purgepass"
 	"github.com/settlemq/settle/sqlq/internal/replay"
@@ -34,7 +34,7 @@ var errDeleteSkipped = &settle.RefusedError{Reason: "a trigger, rule or policy o
 
 // purge is one round over the rows of one kind.
 type purge struct {
-	db    *consume.Database
+	db    *database.Database
 	l     *schema.Layout
 	kind  string         // for logs and errors
 	age   time.Duration  // of the youngest row to delete
@@ -81,7 +81,7 @@ func (q *Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, erro
 	if err != nil {
 		return 0, err
 	}
-	defer consume.ClearCounts(ctx, q.db)
+	defer database.ClearCounts(ctx, q.db)
 	deleted, err := p.run(ctx)
 	switch {
 	case err == nil && p.start.Rejection != nil:
@@ -89,7 +89,7 @@ func (q *Queue) Purge(ctx context.Context, olderThan time.Duration) (int64, erro
 	case err != nil, p.skipped >= purgeRows:
 		return deleted, q.db.Dialect.Explain(q.name, fmt.Errorf("purging processed rows: %w", cmp.Or[error](err, errDeleteSkipped)))
 	case p.skipped > 0: // a trigger may protect a few rows on purpose
-		consume.Logger(q.db).Warn("purge skipped rows that the database would not delete", "table", p.l.Ref(), "rows", p.skipped, "error", errDeleteSkipped)
+		database.Logger(q.db).Warn("purge skipped rows that the database would not delete", "table", p.l.Ref(), "rows", p.skipped, "error", errDeleteSkipped)
 	}
 	return deleted, nil
 }
@@ -165,7 +165,7 @@ func (p *purge) cutoff() string { return p.db.Dialect.Later(p.l.Column(p.time), 
 // begin returns the context for one query or transaction.
 func (p *purge) begin(ctx context.Context) (_ context.Context, end func()) {
 	if p.background {
-		return consume.Admit(ctx, p.db, admission.Purge, p.l.Name, purgeTimeout)
+		return database.Admit(ctx, p.db, admission.Purge, p.l.Name, purgeTimeout)
 	}
 	return context.WithTimeout(ctx, purgeTimeout)
 }
@@ -179,7 +179,7 @@ func (p *purge) readCutoff(ctx context.Context) (cutoff any, err error) {
 	}
 	ctx, end := p.begin(ctx)
 	defer end()
-	_, err = driver.QueryOne(consume.StatementContext(ctx, p.db), p.db.DB, query, args, &cutoff)
+	_, err = driver.QueryOne(database.StatementContext(ctx, p.db), p.db.DB, query, args, &cutoff)
 	return cutoff, err
 }
 
@@ -205,7 +205,7 @@ func (p *purge) readRanges(ctx context.Context) error {
 	ctx, end := p.begin(ctx)
 	defer end()
 	counter := &depthCounter{db: p.db.DB, l: p.l}
-	if ranges := counter.levels(consume.StatementContext(ctx, p.db)); counter.err == nil && len(ranges) > 0 {
+	if ranges := counter.levels(database.StatementContext(ctx, p.db)); counter.err == nil && len(ranges) > 0 {
 		p.start.ranges = ranges
 	}
 	return counter.err
@@ -318,7 +318,7 @@ func (p *purge) find(ctx context.Context, r indexRange, at purgeCursor) (ids []a
 		}
 		return err
 	}}
-	err = driver.Sequence(consume.StatementContext(ctx, p.db), p.db.DB, []driver.Step{st})
+	err = driver.Sequence(database.StatementContext(ctx, p.db), p.db.DB, []driver.Step{st})
 	return ids[min(at.skip, len(ids)):], last, err
 }
 
@@ -328,7 +328,7 @@ func (p *purge) deleteEach(ctx context.Context, ids []any) (deleted int64, err e
 	if len(ids) == 0 {
 		return 0, nil
 	}
-	op := consume.Operation{DB: p.db, Name: "purge", Table: p.l.Name, Logger: logs.Of(ctx)}
+	op := database.Operation{DB: p.db, Name: "purge", Table: p.l.Name, Logger: logs.Of(ctx)}
 	deleteRange := p.start.size.Split(func(from, to int) error {
 		n, err := p.delete(ctx, ids[from:to])
 		if err != nil {
@@ -342,7 +342,7 @@ func (p *purge) deleteEach(ctx context.Context, ids []any) (deleted int64, err e
 	})
 	for _, failed := range op.Apart(len(ids), func(from, to int) error {
 		err := deleteRange(from, to)
-		if err != nil && !p.db.OneWriter && consume.Classify(p.db, err).Locked {
+		if err != nil && !p.db.OneWriter && database.Classify(p.db, err).Locked {
 			return nil // a later purge tries again
 		}
 		return err

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -34,7 +34,7 @@ func (m *messages) unfinished(ctx context.Context, keys []any) (ids []string, er
 	if err != nil {
 		return nil, err
 	}
-	found, err := st.Column(consume.StatementContext(ctx, m.q.db), m.q.db.DB, m.values(schema.Values{Among: d.List(keys)}))
+	found, err := st.Column(database.StatementContext(ctx, m.q.db), m.q.db.DB, m.values(schema.Values{Among: d.List(keys)}))
 	for _, key := range found {
 		ids = append(ids, schema.IDText(key))
 	}

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -29,7 +29,7 @@ func (q *Queue) ReleaseUnique(ctx context.Context, key string) error {
 	if err != nil {
 		return err
 	}
-	return m.failed(fmt.Sprintf("releasing unique key %q", key), consume.CommitLimited(ctx, q.db, func(ex driver.Execer) error { return m.releaseHold(ctx, ex, key) }))
+	return m.failed(fmt.Sprintf("releasing unique key %q", key), database.CommitLimited(ctx, q.db, func(ex driver.Execer) error { return m.releaseHold(ctx, ex, key) }))
 }
 
 // ReleaseUniqueIn is like [Queue.ReleaseUnique], but runs in the caller's transaction.
@@ -85,7 +85,7 @@ func (m *messages) findHold(ctx context.Context, ex driver.Execer, key, conditio
 		return nil, 0, err
 	}
 	vs := m.values(schema.Values{Unique: &schema.UniqueKey{Key: key, Group: group}})
-	_, err = driver.QueryOne(consume.StatementContext(ctx, m.q.db), ex, st.SQL, st.Args(vs), &id, &ends)
+	_, err = driver.QueryOne(database.StatementContext(ctx, m.q.db), ex, st.SQL, st.Args(vs), &id, &ends)
 	return id, ends, err
 }
 
@@ -103,7 +103,7 @@ func (m *messages) releaseHold(ctx context.Context, ex driver.Execer, key string
 	}
 	var deleted int64
 	for _, id := range ids {
-		n, err := st.Exec(consume.StatementContext(ctx, m.q.db), ex, &schema.Values{ID: id})
+		n, err := st.Exec(database.StatementContext(ctx, m.q.db), ex, &schema.Values{ID: id})
 		if err != nil {
 			return err
 		}

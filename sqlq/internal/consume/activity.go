@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // This file counts the claims of a quiet queue as polls. All queues claim when they start, and
@@ -41,17 +42,17 @@ func (s *core) claimCall() admission.Call {
 	defer a.mu.Unlock()
 	call := s.call(admission.Poll)
 	switch {
-	case a.backlog || time.Since(a.lastRow) < Line(s.queue.DB).Patience(busyAfterRow):
+	case a.backlog || time.Since(a.lastRow) < database.Line(s.queue.DB).Patience(busyAfterRow):
 		call.Class = admission.Claim
 	case a.lastRow.IsZero() && !a.polled.Load(): // all queues make their first one together
-		call.Within = CallTimeout / 2
+		call.Within = database.CallTimeout / 2
 	}
 	return call
 }
 
 // admitCall is like [core.callContext], but first waits for one slot for all statements of the call.
 func (s *core) admitCall(ctx context.Context) (_ context.Context, end func()) {
-	ctx, leave := Line(s.queue.DB).Enter(ctx, s.claimCall(), 0)
+	ctx, leave := database.Line(s.queue.DB).Enter(ctx, s.claimCall(), 0)
 	if ctx.Err() != nil {
 		return ctx, leave
 	}

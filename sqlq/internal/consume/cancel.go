@@ -7,6 +7,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -55,7 +56,7 @@ func (s *core) cancelled(id any) {
 	if !ok {
 		return
 	}
-	ctx, cancel := context.WithTimeout(s.background, PingTimeout)
+	ctx, cancel := context.WithTimeout(s.background, database.PingTimeout)
 	defer cancel()
 	if gone, err := s.rowGone(ctx, r); gone && err == nil { // the id may have been reused
 		s.notifyCancelled(r)
@@ -75,7 +76,7 @@ func (s *core) findCancelled(ctx context.Context, rows []*row, held func(context
 
 // missing returns the rows that are no longer in the queue. After an error, there may be more.
 func (s *core) missing(ctx context.Context, rows []*row) (gone []*row, err error) {
-	ctx, end := Admit(ctx, s.queue.DB, admission.Poll, s.queue.Table.Name, PingTimeout)
+	ctx, end := database.Admit(ctx, s.queue.DB, admission.Poll, s.queue.Table.Name, database.PingTimeout)
 	defer end()
 	if s.stmts.Existing == nil { // SQLite uses the index for one id but scans the table for a list
 		for _, r := range rows {
@@ -91,11 +92,11 @@ func (s *core) missing(ctx context.Context, rows []*row) (gone []*row, err error
 		return nil, err
 	}
 	suspected := len(gone)
-	if gone, err = s.absent(ctx, Primary(s.queue.DB), gone); err != nil {
+	if gone, err = s.absent(ctx, database.Primary(s.queue.DB), gone); err != nil {
 		return nil, err
 	}
 	if len(gone) < suspected {
-		CheckForReplica(ctx, s.queue.DB)
+		database.CheckForReplica(ctx, s.queue.DB)
 	}
 	if len(gone) > 0 {
 		if err := s.hiddenRowsError(ctx); err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -25,7 +26,7 @@ type cancelRequests interface {
 
 // pollRequests notifies the handlers whose messages have a cancellation request.
 func (s *core) pollRequests(ctx context.Context) {
-	call, end := Admit(ctx, s.queue.DB, admission.Poll, s.queue.Table.Name, PingTimeout)
+	call, end := database.Admit(ctx, s.queue.DB, admission.Poll, s.queue.Table.Name, database.PingTimeout)
 	open, err := s.queue.Requests.List(call)
 	end()
 	s.checks.requests.Record(ctx, s.reg.Logger, requestsTask, err)
@@ -93,7 +94,7 @@ func (s *core) answerCancelRequests(drops []requestedDrop) {
 		case d.accepted == "" && d.s.Err == nil:
 			d.s.Err = fmt.Errorf("%s: row %s: the cancel request was withdrawn: %w", s.source, schema.IDText(d.id), settle.ErrLeaseLost)
 		case d.accepted != "" && (dropped || errors.Is(d.s.Err, settle.ErrLeaseLost)):
-			ctx, cancel := Line(s.queue.DB).Limit(s.background, PingTimeout)
+			ctx, cancel := database.Line(s.queue.DB).Limit(s.background, database.PingTimeout)
 			err := s.queue.Requests.Answer(ctx, d.accepted, dropped)
 			cancel()
 			s.checks.accept.Record(s.background, s.reg.Logger, acceptTask, err)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/backoff"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -115,8 +116,8 @@ func (s *claims) usual(ctx context.Context, n int, in scope) ([]*row, error) {
 func (s *claims) tryClaim(ctx context.Context, n int, in scope) ([]*row, error) {
 	most := partTime
 	if !in.alone || in.routine {
-		most = backoff.Double(claimTime, CallTimeout, int(s.slow.Load())) // all claims may be slow, with no row at fault
-		most = max(most, min(4*s.cursor.scanCost(), CallTimeout))         // and a full scan may pass many dead rows
+		most = backoff.Double(claimTime, database.CallTimeout, int(s.slow.Load())) // all claims may be slow, with no row at fault
+		most = max(most, min(4*s.cursor.scanCost(), database.CallTimeout))         // and a full scan may pass many dead rows
 	}
 	began := time.Now()
 	rows, err := s.holder.claim(driver.WithTimeLimit(ctx, most), n, in)
@@ -128,7 +129,7 @@ func (s *claims) tryClaim(ctx context.Context, n int, in scope) ([]*row, error) 
 		err = u.Unwrap()
 	}
 	if class := s.classify(err); class.Waited && ctx.Err() == nil && (!class.Answered || time.Since(began) >= most) { // an earlier error with that code may come from a trigger
-		err = fmt.Errorf("%w: %w", ErrWaited, err)
+		err = fmt.Errorf("%w: %w", database.ErrWaited, err)
 		s.cursor.timedOut(began)
 	}
 	return rows, err
@@ -300,7 +301,7 @@ type knownLevels struct {
 	sufficed atomic.Bool // the last claim was fast, so the list needs no refresh
 }
 
-var levelsCadence = cadence{least: time.Second, most: busyShare * maxCost, limit: PingTimeout}
+var levelsCadence = cadence{least: time.Second, most: busyShare * maxCost, limit: database.PingTimeout}
 
 // A claim or a poll that takes slowScan or longer may have scanned a level that is missing from the
 // list.

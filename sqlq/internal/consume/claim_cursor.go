@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -119,7 +120,7 @@ func (f *cursor) timedOut(claimBegan time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.levels) > 0 && !f.began.Before(claimBegan) {
-		f.cost = min(max(maxCost, 2*f.cost), CallTimeout)
+		f.cost = min(max(maxCost, 2*f.cost), database.CallTimeout)
 	}
 }
 

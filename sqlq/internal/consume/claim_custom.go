@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -26,9 +27,9 @@ func (s *core) checkClaimShape(ctx context.Context) error {
 	}
 	var names []string
 	known := false
-	err := TransactLimited(ctx, q.DB, q.DB.DB, func(ex driver.Execer) error {
+	err := database.TransactLimited(ctx, q.DB, q.DB.DB, func(ex driver.Execer) error {
 		vs := s.values()
-		rows, err := ex.Query(StatementContext(ctx, q.DB), claim.SQL, claim.Args(&vs)...)
+		rows, err := ex.Query(database.StatementContext(ctx, q.DB), claim.SQL, claim.Args(&vs)...)
 		if err != nil {
 			return err
 		}
@@ -103,7 +104,7 @@ func (s *claims) blocks(ctx context.Context, id any) bool {
 	call, cancel := s.callContext(ctx)
 	defer cancel()
 	errGoes := errors.New("the claim goes without the row")
-	err := TransactLimited(call, s.queue.DB, s.queue.DB.DB, func(ex driver.Execer) error {
+	err := database.TransactLimited(call, s.queue.DB, s.queue.DB.DB, func(ex driver.Execer) error {
 		vs := s.values()
 		vs.ID = id
 		vs.Limit = 1

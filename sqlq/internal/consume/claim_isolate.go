@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/fallback"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -56,7 +57,7 @@ func (s *claims) isolate(ctx context.Context, n int, in scope, cause error) ([]*
 	switch {
 	case len(v.bad) > 0 && err == nil:
 		s.slow.Store(0)
-	case errors.Is(cause, ErrWaited) && (s.rules.joins || len(rows) == 0): // otherwise the bad row may be an untried one
+	case errors.Is(cause, database.ErrWaited) && (s.rules.joins || len(rows) == 0): // otherwise the bad row may be an untried one
 		s.slow.Add(1)
 	}
 	return rows, err
@@ -95,13 +96,13 @@ func (v *isolation) claimParts(ctx context.Context, ids []any, whole error) {
 	}
 	group := v.s.failedClaim(len(ids), whole)
 	group.Repeat(func() bool {
-		errs := Bisect(v.s.queue.DB, len(ids), whole, func(from, to int) error {
+		errs := database.Bisect(v.s.queue.DB, len(ids), whole, func(from, to int) error {
 			err := v.try(ctx, ids[from:to])
 			exact = exact || err != nil
 			return err
 		})
 		if exact && len(v.rows)-before == len(ids) { // none of them is a bad row
-			group.Routine = Contended(v.s.queue.DB, whole)
+			group.Routine = database.Contended(v.s.queue.DB, whole)
 		}
 		return cmp.Or(errs...) == nil
 	})
@@ -133,7 +134,7 @@ func (v *isolation) try(ctx context.Context, ids []any) error {
 	}
 	most := min(len(ids), v.n-len(v.rows))
 	rows, err := s.tryClaim(ctx, most, in)
-	if errors.Is(err, ErrWaited) {
+	if errors.Is(err, database.ErrWaited) {
 		if len(ids) == 1 && v.waits.IsZero() {
 			v.waits = time.Now()
 		}
@@ -233,7 +234,7 @@ func (s *claims) skipRow(ctx context.Context, id any, why error, mustWrite bool)
 	call, cancel := s.callContext(driver.WithTimeLimit(ctx, claimTime))
 	defer cancel()
 	in, err := s.these([]any{id})
-	if waited := errors.Is(why, ErrWaited); err == nil && (mustWrite || !waited) { // otherwise it would block again
+	if waited := errors.Is(why, database.ErrWaited); err == nil && (mustWrite || !waited) { // otherwise it would block again
 		err = s.run.run(call, func(ex driver.Execer) (err error) {
 			vs := s.values()
 			vs.ID = id

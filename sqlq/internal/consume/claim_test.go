@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -21,8 +22,8 @@ type unreachableRunner struct{ runner }
 func (unreachableRunner) run(context.Context, func(driver.Execer) error) error { return errGone }
 
 func TestClaim_TimeoutOnUnreachableServerIsNoLockWait(t *testing.T) {
-	s := newClaims(&core{queue: &Queue{DB: &Database{Dialect: noReplyDialect{}}}, run: unreachableRunner{}})
-	_, err := s.isolate(t.Context(), 1, scope{}, ErrWaited)
+	s := newClaims(&core{queue: &Queue{DB: &database.Database{Dialect: noReplyDialect{}}}, run: unreachableRunner{}})
+	_, err := s.isolate(t.Context(), 1, scope{}, database.ErrWaited)
 	assert.Equal(t, errGone, err)
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/fallback"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
 // consumer is an open consumer of a queue. It waits for rows and passes their settlements to the
@@ -43,7 +44,7 @@ type consumer struct {
 func (s *consumer) Traits() settle.Traits { return s.traits }
 
 // ServerLatency lets the runtime form larger claims and settlements while the server is slow.
-func (s *consumer) ServerLatency() time.Duration { return Line(s.queue.DB).Latency() }
+func (s *consumer) ServerLatency() time.Duration { return database.Line(s.queue.DB).Latency() }
 
 // Receive implements settle.Consumer.
 func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, error) {
@@ -197,7 +198,7 @@ func (s *consumer) settleJobs(ctx context.Context, jobs []job) {
 		if j.s.Err == nil && !s.paces(j) {
 			s.quarantine.forget(j.row.id)
 		}
-		overran = overran || errors.Is(j.s.Err, ErrWaited) || errors.Is(j.s.Err, errRenewFirst)
+		overran = overran || errors.Is(j.s.Err, database.ErrWaited) || errors.Is(j.s.Err, errRenewFirst)
 		if s.endSettlement(j) {
 			select {
 			case s.settled <- struct{}{}:
@@ -272,7 +273,7 @@ func (s *consumer) wake(jobs []job) {
 	if dead && s.fixed.Dead != "" && s.layout.DeadName() == "" {
 		key := s.queue.Key
 		key.Group = s.fixed.Dead
-		WakeQueue(s.shared.Shared, key, 0)
+		database.WakeQueue(s.shared.Shared, key, 0)
 	}
 }
 
@@ -281,7 +282,7 @@ func (s *consumer) wake(jobs []job) {
 func (s *consumer) announce(after time.Duration) {
 	select {
 	case <-s.stopped:
-		WakeQueue(s.shared.Shared, s.queue.Key, after)
+		database.WakeQueue(s.shared.Shared, s.queue.Key, after)
 	default:
 		s.shared.hub.wake(s.queue.Key, after)
 	}
@@ -294,7 +295,7 @@ func (s *consumer) Stop(context.Context) error {
 }
 
 // closeWait is how long Close waits for background work before it releases the rows regardless.
-const closeWait = PingTimeout
+const closeWait = database.PingTimeout
 
 // Close implements settle.Consumer. It waits for the session's background work until ctx ends.
 func (s *consumer) Close(ctx context.Context) error {

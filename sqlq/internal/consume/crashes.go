@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -12,7 +13,7 @@ import (
 // checkCauseReadable verifies the one privilege that claims need only with MaxCrashes.
 func (q *Queue) checkCauseReadable(ctx context.Context, l *schema.Layout) error {
 	probe := fmt.Sprintf("SELECT %s FROM %s WHERE 1 = 0", l.Q(schema.RoleCause), l.Ref())
-	if _, err := driver.QueryOne(ctx, SharedQueries(q.DB), probe, nil); err != nil {
+	if _, err := driver.QueryOne(ctx, database.SharedQueries(q.DB), probe, nil); err != nil {
 		return q.DB.Dialect.Explain(q.Name, fmt.Errorf("checking SELECT on column %q, which MaxCrashes needs: %w", l.Cause, err))
 	}
 	return nil

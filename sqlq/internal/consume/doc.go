@@ -1,5 +1,5 @@
-// Package consume implements settle.Consumer on a queue table. It owns the life of a claimed row,
-// and the per-process state of a [Database] that consumers share with publishers.
+// Package consume implements settle.Consumer on a queue table. It owns the life of a claimed row.
+// Package database has the pool and the state that consumers share with publishers.
 //
 // The files follow the stages of a delivery:
 //

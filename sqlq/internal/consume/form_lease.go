@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -55,7 +56,7 @@ func (l *lease) claim(ctx context.Context, n int, in scope) ([]*row, error) {
 
 // claimRows claims up to n rows and commits. The session owns the rows once it returns.
 func (l *lease) claimRows(ctx context.Context, n int, in scope) (rows []*row, began time.Duration, err error) {
-	ctx, leave := Line(l.s.queue.DB).Enter(ctx, l.s.claimCall(), 0)
+	ctx, leave := database.Line(l.s.queue.DB).Enter(ctx, l.s.claimCall(), 0)
 	defer leave()
 	look := in.scan(&l.s.cursor, in.Claim)
 	for second := false; ; {
@@ -148,10 +149,10 @@ func (l *lease) claimSingle(ctx context.Context, steps func(single bool) []drive
 // changes the Group or ProcessedAt of its own row keeps the fence, and continues.
 func (l *lease) wasCancelled(ctx context.Context, r *row) bool {
 	s := l.s
-	ctx, cancel := Line(s.queue.DB).Limit(ctx, PingTimeout)
+	ctx, cancel := database.Line(s.queue.DB).Limit(ctx, database.PingTimeout)
 	defer cancel()
 	err := s.fenced(ctx, r, func(vs *schema.Values) (bool, error) {
-		return s.counts(ctx, Primary(s.queue.DB), s.stmts.StillFenced, vs)
+		return s.counts(ctx, database.Primary(s.queue.DB), s.stmts.StillFenced, vs)
 	})
 	undisturbed := inflight.State{Phase: inflight.Running, Standing: inflight.Owned}
 	return errors.Is(err, settle.ErrLeaseLost) && r.flight.State() == undisturbed && l.ours(r)
@@ -172,7 +173,7 @@ func (l *lease) freed(*row) {}
 // statement. It uses one transaction and two round trips.
 func (l *lease) claimInTwoSteps(ctx context.Context, steps func() []driver.Step, rows *[]*row) error {
 	db := l.s.queue.DB
-	return RetryTx(ctx, db, func() error {
+	return database.RetryTx(ctx, db, func() error {
 		conn, err := db.DB.Conn(ctx)
 		if err != nil {
 			return err
@@ -199,7 +200,7 @@ func (l *lease) writeClaim(ctx context.Context, conn driver.Conn, steps []driver
 	if s.stmts.Guard != nil && s.stmts.Unguard != nil {
 		steps[0].Rows = func(r driver.Rows) error { return driver.ScanOne(r, &guarded) }
 	}
-	tx, err := driver.BeginLimited(ctx, conn, Line(s.queue.DB).IdleTimeout(ctx), steps...)
+	tx, err := driver.BeginLimited(ctx, conn, database.Line(s.queue.DB).IdleTimeout(ctx), steps...)
 	if err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -32,7 +33,7 @@ func (leaseTxForm) open(_ context.Context, s *session) (holder, error) {
 type leaseTx struct {
 	*lease
 	conns  *pinnedSet
-	shares GroupCommit[*schema.Statements, *claimShare]
+	shares database.GroupCommit[*schema.Statements, *claimShare]
 }
 
 // claimShare is what one receiver gets from a claim.
@@ -77,18 +78,18 @@ func (f *leaseTx) claimShared(ctx context.Context, n int, in scope) ([]*row, tim
 		mine.rows, mine.began, err = f.claimRows(ctx, 1, in)
 		return err
 	}
-	shared, err := CommitInGroup(ctx, &f.shares, in.Statements, GroupCall[*claimShare]{
+	shared, err := database.CommitInGroup(ctx, &f.shares, in.Statements, database.GroupCall[*claimShare]{
 		Parallel: concurrentCalls, Size: 1, MaxSize: s.reg.Workers, Alone: alone,
 		Join: func() *claimShare { return mine },
 		Commit: func(wanted context.Context, parts func() []*claimShare) error {
-			call, cancel := context.WithTimeout(context.WithoutCancel(ctx), CallTimeout) // keeps the claim's time limit
+			call, cancel := context.WithTimeout(context.WithoutCancel(ctx), database.CallTimeout) // keeps the claim's time limit
 			defer cancel()
 			defer context.AfterFunc(wanted, cancel)()
 			return s.tasks.do(func(context.Context) error { return f.claimFor(call, parts(), in) })
 		},
 	})
 	if shared && err != nil && s.queue.DB.Answered(err) { // the search for a bad row expects a claim of n
-		err = RepeatAlone(err, alone)
+		err = database.RepeatAlone(err, alone)
 	}
 	if err != nil {
 		return nil, 0, err
@@ -103,7 +104,7 @@ func (f *leaseTx) claimFor(ctx context.Context, shares []*claimShare, in scope) 
 	}
 	rows, began, err := f.claimRows(ctx, len(shares), in)
 	if err != nil {
-		return SharedFailure{Group: f.s.failedClaim(len(shares), err)}
+		return database.SharedFailure{Group: f.s.failedClaim(len(shares), err)}
 	}
 	for i, r := range rows {
 		*shares[i] = claimShare{[]*row{r}, began}
@@ -212,7 +213,7 @@ func (f *leaseTx) freed(r *row) {
 
 // rollback rolls back a handler's transaction. If that takes long, closing the connection does the same.
 func (f *leaseTx) rollback(ctx context.Context, r *row, tx driver.Tx) {
-	limit := min(cmp.Or(f.s.shareOf(r).limit(0), PingTimeout), PingTimeout)
+	limit := min(cmp.Or(f.s.shareOf(r).limit(0), database.PingTimeout), database.PingTimeout)
 	if f.s.withLimit(ctx, limit, tx.Rollback) != nil {
 		r.pinned.conn.Kill()
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -395,7 +396,7 @@ func (f *rowLock) settleRejected(ctx context.Context, pin *pinned, todo []*job, 
 			return
 		default:
 			told, failed := f.deferRow(ctx, pin, j, err)
-			if errors.Is(failed, ErrTxAborted) || failed != nil && s.classify(failed).Kind == schema.Away && errors.Is(first, ErrWaited) {
+			if errors.Is(failed, database.ErrTxAborted) || failed != nil && s.classify(failed).Kind == schema.Away && errors.Is(first, database.ErrWaited) {
 				f.keep(ctx, pin, first, failed, held)
 				return
 			}
@@ -418,7 +419,7 @@ func (f *rowLock) keep(ctx context.Context, pin *pinned, first, why error, todo 
 	s := f.s
 	back, cancel := cleanupContext(ctx)
 	defer cancel()
-	if !errors.Is(first, ErrWaited) || pin.tx.Batch(back, []driver.Step{{SQL: s.stmts.RollbackTo}}) != nil {
+	if !errors.Is(first, database.ErrWaited) || pin.tx.Batch(back, []driver.Step{{SQL: s.stmts.RollbackTo}}) != nil {
 		f.killUnsure(ctx, pin, why, todo)
 		return
 	}
@@ -459,7 +460,7 @@ func (f *rowLock) withSavepoint(ctx context.Context, pin *pinned, do func() erro
 		err = do()
 	}
 	if err != nil && pin.tx.Batch(ctx, []driver.Step{{SQL: f.s.stmts.UndoAttempt}}) != nil {
-		return fmt.Errorf("%w: %w", ErrTxAborted, err)
+		return fmt.Errorf("%w: %w", database.ErrTxAborted, err)
 	}
 	return err
 }
@@ -524,7 +525,7 @@ func (f *rowLock) deferRolledBack(ctx context.Context, pin *pinned, j *job, why 
 	s := f.s
 	one := []*job{j}
 	told, failed := f.deferRow(ctx, pin, j, why)
-	if errors.Is(failed, ErrWaited) && !errors.Is(failed, ErrTxAborted) {
+	if errors.Is(failed, database.ErrWaited) && !errors.Is(failed, database.ErrTxAborted) {
 		j.owed = why
 		s.quarantine.forget(j.row.id)
 		s.fail(one, failed)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -54,7 +55,7 @@ func TxHandler[T any](source string, handle func(context.Context, T, *settle.Del
 	return func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 		r, ok := d.Native.(*row)
 		if ok {
-			r.handler = &HandlerContext{Context: ctx}
+			r.handler = &database.HandlerContext{Context: ctx}
 			ctx = r.handler
 		}
 		switch {
@@ -118,7 +119,7 @@ func Lend[T any](ctx context.Context, on driver.DB, ended func(error) bool, firs
 
 // LendOne is like [Lend] for a database with one writer. begin opens the transaction, which blocks
 // the other writers of this process until it ends.
-func LendOne[T any](ctx context.Context, db *Database, begin func(context.Context) (HandlerTx[T], error), first ...driver.Step) (HandlerTx[T], error) {
+func LendOne[T any](ctx context.Context, db *database.Database, begin func(context.Context) (HandlerTx[T], error), first ...driver.Step) (HandlerTx[T], error) {
 	shared, err := db.Shared(ctx)
 	if err != nil {
 		return HandlerTx[T]{}, err

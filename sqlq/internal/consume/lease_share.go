@@ -8,6 +8,7 @@ import (
 
 	"github.com/settlemq/settle/internal/backoff"
 	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -81,14 +82,14 @@ func (s *core) call(class admission.Class) admission.Call {
 
 // asLease marks the statements that belong to a settlement or a renewal.
 func (s *core) asLease(ctx context.Context) context.Context {
-	return Line(s.queue.DB).As(ctx, s.call(admission.Lease))
+	return database.Line(s.queue.DB).As(ctx, s.call(admission.Lease))
 }
 
 // admitWrite waits for the slot of a write of leased rows.
 func (s *core) admitWrite(ctx context.Context, lockTimeout time.Duration) (_ context.Context, leave func()) {
 	call := s.call(admission.Lease)
 	call.LockTimeout = lockTimeout
-	return Line(s.queue.DB).Enter(ctx, call, 0)
+	return database.Line(s.queue.DB).Enter(ctx, call, 0)
 }
 
 // lockTimeout returns how long such a write waits for a lock. claimTook is the duration of the rows' claim, or 0.
@@ -97,7 +98,7 @@ func (s *core) admitWrite(ctx context.Context, lockTimeout time.Duration) (_ con
 func (s *core) lockTimeout(claimTook time.Duration) time.Duration {
 	const least, most = 250 * time.Millisecond, time.Second
 	usual := min(max(s.span/10, least), s.span/8, most)
-	transaction := max(2*Line(s.queue.DB).Latency(), claimTook)
+	transaction := max(2*database.Line(s.queue.DB).Latency(), claimTook)
 	return max(usual, min(transaction, s.span/6))
 }
 
@@ -121,12 +122,12 @@ func (s *core) writeLeased(ctx context.Context, rows []*row, timeouts int, write
 	}
 	most := share.left * 2 / 3 // on a slow server too, a silent connection must leave time for another
 	err = s.withLimitUpTo(ctx, limit, most, write)
-	slow := 2*Line(s.queue.DB).Latency() > time.Second
+	slow := 2*database.Line(s.queue.DB).Latency() > time.Second
 	switch class := s.classify(err); {
-	case errors.Is(err, ErrWaited): // the report may be late, or the abandoned statement may hold the locks
+	case errors.Is(err, database.ErrWaited): // the report may be late, or the abandoned statement may hold the locks
 		return !slow, err
 	case limitsLocks && class.Locked && !class.RejectsRow:
-		return true, fmt.Errorf("%w: %w", ErrWaited, err)
+		return true, fmt.Errorf("%w: %w", database.ErrWaited, err)
 	default:
 		return class.Waited, err
 	}
@@ -140,20 +141,22 @@ func (s *core) reportsLocks() bool {
 }
 
 // timedOut reports whether err means that a write has reached its time limit, and not a lock timeout.
-func (s *core) timedOut(err error) bool { return errors.Is(err, ErrWaited) && !s.classify(err).Locked }
+func (s *core) timedOut(err error) bool {
+	return errors.Is(err, database.ErrWaited) && !s.classify(err).Locked
+}
 
-// withLimit runs an operation under an [admission.Line.Limit], and returns [ErrWaited] if it takes too long.
+// withLimit runs an operation under an [admission.Line.Limit], and returns [database.ErrWaited] if it takes too long.
 func (s *core) withLimit(ctx context.Context, limit time.Duration, do func(context.Context) error) error {
-	return s.withLimitUpTo(ctx, limit, CallTimeout, do)
+	return s.withLimitUpTo(ctx, limit, database.CallTimeout, do)
 }
 
 // withLimitUpTo is withLimit with an [admission.Line.LimitUpTo].
 func (s *core) withLimitUpTo(ctx context.Context, limit, most time.Duration, do func(context.Context) error) error {
-	brief, cancel := Line(s.queue.DB).LimitUpTo(ctx, limit, most)
+	brief, cancel := database.Line(s.queue.DB).LimitUpTo(ctx, limit, most)
 	defer cancel()
 	err := do(brief)
 	if err != nil && brief.Err() != nil && ctx.Err() == nil {
-		return fmt.Errorf("%w: %w", ErrWaited, err)
+		return fmt.Errorf("%w: %w", database.ErrWaited, err)
 	}
 	return err
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 )
 
@@ -32,7 +33,7 @@ func TestLeaseShare_FollowsTheLeaseThatRemains(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				session := &core{epoch: time.Now(), span: 30 * s, queue: &Queue{DB: &Database{OneWriter: c.oneWriter}}}
+				session := &core{epoch: time.Now(), span: 30 * s, queue: &Queue{DB: &database.Database{OneWriter: c.oneWriter}}}
 				var share leaseShare
 				for _, age := range c.ages {
 					share.add(session, inflight.Lease{Written: -age, Took: c.took})

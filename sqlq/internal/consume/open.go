@@ -11,13 +11,14 @@ import (
 	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // Queue is all that a consumer knows of its queue.
 type Queue struct {
-	DB       *Database
+	DB       *database.Database
 	Table    schema.Table
 	Name     string           // prefixes errors
 	Key      schema.QueueKey  // identifies the queue in wake-ups and locks
@@ -36,12 +37,12 @@ type TxOptions struct {
 // hidesRows reports whether row-level security may hide rows of the table. It can be enabled while
 // a session is open, and a hidden row must not be mistaken for one that was cancelled or taken.
 func (q *Queue) hidesRows(ctx context.Context) (reason, fix string, err error) {
-	ctx = StatementContext(ctx, q.DB)
+	ctx = database.StatementContext(ctx, q.DB)
 	t := q.Table
 	if err := schema.Rebind(ctx, &t, q.DB.DB, t.Name); err != nil {
 		return "", "", err
 	}
-	return q.DB.Dialect.Hides(ctx, SharedQueries(q.DB), t.Place(), t.Name)
+	return q.DB.Dialect.Hides(ctx, database.SharedQueries(q.DB), t.Place(), t.Name)
 }
 
 // Open opens a consumer. tx describes the handlers' transactions, if they have any.
@@ -68,7 +69,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	shared := registryOf(process)
 	var found inspection
 	began := time.Now()
-	err = ReadTable(ctx, q.DB, &q.Table, "open", admission.Start, func(ctx context.Context, _ driver.DB) (err error) {
+	err = database.ReadTable(ctx, q.DB, &q.Table, "open", admission.Start, func(ctx context.Context, _ driver.DB) (err error) {
 		found, err = q.inspect(ctx, r, transactional)
 		return err
 	})
@@ -116,7 +117,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 			}
 		}
 	}
-	if c.holder, err = f.open(Line(q.DB).As(ctx, admission.Call{Class: admission.Start, Table: q.Table.Name}), s); err != nil {
+	if c.holder, err = f.open(database.Line(q.DB).As(ctx, admission.Call{Class: admission.Start, Table: q.Table.Name}), s); err != nil {
 		return nil, err
 	}
 	c.atEnd = append([]func() error{giveBack}, c.atEnd...)
@@ -140,7 +141,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	out.sleeper.of = c
 	out.sleeper.expectFor = q.DB.Poll
 	if shared.Bell != nil {
-		out.sleeper.expectFor = max(q.DB.Poll, NotifiedPoll)
+		out.sleeper.expectFor = max(q.DB.Poll, database.NotifiedPoll)
 	}
 	if schema.HidesCompleted(l) {
 		out.checkRevived = make(chan struct{}, 1)
@@ -188,7 +189,7 @@ func (q *Queue) inspect(ctx context.Context, r settle.Registration, transactiona
 	if err != nil {
 		return inspection{}, q.DB.Dialect.Explain(q.Name, err)
 	}
-	CheckForReplica(ctx, q.DB)
+	database.CheckForReplica(ctx, q.DB)
 	return inspection{layout: l, stmts: stmts, weak: weak, filtered: hidden != ""}, nil
 }
 
@@ -216,7 +217,7 @@ func (q *Queue) check(ctx context.Context, l *schema.Layout, r settle.Registrati
 		weak = append(weak, fmt.Errorf("%s: with ClaimAhead and MaxAttempts 1, a crash dead-letters waiting rows that no handler has seen; raise MaxAttempts, or remove ClaimAhead", q.Name))
 	}
 	weak = append(weak, schema.RestrictionWarnings(l, q.Name)...)
-	old, err := schema.MigrationWarnings(ctx, &q.Table, SharedQueries(q.DB), l, q.Name)
+	old, err := schema.MigrationWarnings(ctx, &q.Table, database.SharedQueries(q.DB), l, q.Name)
 	return t, append(weak, old...), err
 }
 
@@ -276,14 +277,14 @@ func (q *Queue) CheckAttemptLimit(r settle.Registration) error {
 // LoadLayout reads the columns of the table, and of the dead-letter table if the registration names
 // one.
 func (q *Queue) LoadLayout(ctx context.Context, r settle.Registration) (*schema.Layout, error) {
-	l, err := schema.LoadLayout(ctx, SharedQueries(q.DB), q.DB.Dialect, q.Table, q.Name)
+	l, err := schema.LoadLayout(ctx, database.SharedQueries(q.DB), q.DB.Dialect, q.Table, q.Name)
 	if err != nil {
 		return nil, err
 	}
-	if l.Index, err = q.DB.Dialect.Index(ctx, SharedQueries(q.DB), l); err != nil {
+	if l.Index, err = q.DB.Dialect.Index(ctx, database.SharedQueries(q.DB), l); err != nil {
 		return nil, q.DB.Dialect.Explain(q.Name, err)
 	}
-	if err := schema.ReadRestrictions(ctx, SharedQueries(q.DB), l); err != nil {
+	if err := schema.ReadRestrictions(ctx, database.SharedQueries(q.DB), l); err != nil {
 		return nil, q.DB.Dialect.Explain(q.Name, err)
 	}
 	if r.MaxCrashes > 0 {
@@ -295,7 +296,7 @@ func (q *Queue) LoadLayout(ctx context.Context, r settle.Registration) (*schema.
 	if name == "" || !isTable || len(q.Table.Statements.DeadLetter) > 0 {
 		return l, nil
 	}
-	return schema.WithDeadTable(ctx, l, SharedQueries(q.DB), name, q.Name)
+	return schema.WithDeadTable(ctx, l, database.SharedQueries(q.DB), name, q.Name)
 }
 
 func (q *Queue) traits(r settle.Registration, own rules, transactional bool) settle.Traits {
@@ -351,7 +352,7 @@ func (s *core) warnOfStarvation() {
 	if s.span > 0 && s.rules.connections == 0 {
 		workers = s.reg.Workers
 	}
-	release, warning := CountWorkers(s.queue.DB, s.source, workers)
+	release, warning := database.CountWorkers(s.queue.DB, s.source, workers)
 	s.atEnd = append(s.atEnd, release)
 	if warning != nil {
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: warning})

@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 )
@@ -130,7 +131,7 @@ func (f *pinnedSet) acquire(ctx context.Context) (*pinned, error) {
 	}
 	call, cancel := f.s.callContext(ctx)
 	defer cancel()
-	conn, err := f.s.conns.Conn(Line(f.s.queue.DB).As(call, admission.Call{Class: admission.Claim})) // a long use is no sign of a locked table
+	conn, err := f.s.conns.Conn(database.Line(f.s.queue.DB).As(call, admission.Call{Class: admission.Claim})) // a long use is no sign of a locked table
 	if err != nil {
 		<-f.slots
 		return nil, fmt.Errorf("acquiring a connection: %w", err)
@@ -215,7 +216,7 @@ func (f *pinnedSet) ended(ctx context.Context, mark sql.NullString) (known *int,
 	}
 	vs := s.values()
 	vs.Transaction = mark.String
-	_, err = driver.QueryOne(ctx, Primary(s.queue.DB), s.stmts.Committed.SQL, s.stmts.Committed.Args(&vs), &known)
+	_, err = driver.QueryOne(ctx, database.Primary(s.queue.DB), s.stmts.Committed.SQL, s.stmts.Committed.Args(&vs), &known)
 	if s.queue.DB.Refuses(err) { // the server was a standby then and does not know the transaction
 		return new(over), nil
 	}
@@ -271,7 +272,7 @@ func (f *pinnedSet) ping(ctx context.Context, pin *pinned) {
 	if pin.dead != nil || gone {
 		return
 	}
-	call, cancel := Line(f.s.queue.DB).Limit(context.WithoutCancel(ctx), PingTimeout)
+	call, cancel := database.Line(f.s.queue.DB).Limit(context.WithoutCancel(ctx), database.PingTimeout)
 	err := pin.conn.Ping(call)
 	cancel()
 	if err == nil {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/sqlcall"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -228,11 +229,11 @@ const (
 )
 
 // pollInterval returns the time until the next poll of an empty table.
-func (s *registry) pollInterval(db *Database) time.Duration {
+func (s *registry) pollInterval(db *database.Database) time.Duration {
 	if !s.listening() || time.Since(time.Unix(0, s.unannounced.Load())) < fastPollWindow {
 		return db.Poll
 	}
-	return max(db.Poll, NotifiedPoll)
+	return max(db.Poll, database.NotifiedPoll)
 }
 
 // noteUnannounced records that a poll found a row without a notification, which shows that some

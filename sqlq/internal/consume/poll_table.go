@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -25,13 +26,13 @@ type tablePollers struct {
 
 // pollerKey identifies a poller. Several pools can share a [registry], such as those of one SQLite file.
 type pollerKey struct {
-	db  *Database
+	db  *database.Database
 	sql string
 }
 
 // tablePoller polls for the consumers of one table whose queues fit into one statement.
 type tablePoller struct {
-	db     *Database
+	db     *database.Database
 	shared *registry
 	ask    *schema.Statement
 	tasks  *tasks
@@ -197,7 +198,7 @@ func (r *tablePoller) runRechecks(ctx context.Context) {
 		for again := true; again && ctxtime.Sleep(ctx, standbyPoll-rand.N(standbyPoll/5)); {
 			var waiting []*consumer
 			waiting, again = r.takeRechecks()
-			horizon := min(r.shared.pollInterval(r.db), NotifiedPoll)
+			horizon := min(r.shared.pollInterval(r.db), database.NotifiedPoll)
 			for _, c := range r.dueConsumers(waiting, horizon, func(group string) string { return group }) {
 				c.sleeper.pollNow()
 			}
@@ -220,7 +221,7 @@ func (r *tablePoller) dueConsumers(idle []*consumer, rest time.Duration, of func
 	groups, _ := json.Marshal(names) // strings cannot fail to encode
 	// Stopping the poller does not cancel the query, which could cost a connection. All consumers
 	// see the same rows, so the context values of any will do.
-	ctx, end := Admit(idle[0].background, r.db, admission.Poll, idle[0].queue.Table.Name, PingTimeout)
+	ctx, end := database.Admit(idle[0].background, r.db, admission.Poll, idle[0].queue.Table.Name, database.PingTimeout)
 	defer end()
 	vs := schema.Values{Now: time.Now().UnixMicro(), Delay: schema.Micros(rest + min(rest, time.Second)), Groups: string(groups)}
 	found, err := r.poll(ctx, &vs)

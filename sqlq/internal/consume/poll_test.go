@@ -9,13 +9,14 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // fakeBell is a Bell that implements only Hears.
 type fakeBell struct {
-	Bell
+	database.Bell
 	hears bool
 }
 
@@ -24,20 +25,20 @@ func (h *fakeBell) Hears() bool { return h.hears }
 // A poll that finds an unannounced row restores fast polling for fastPollWindow.
 func TestPoll_SlowsDownWhileNotificationsWork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		db := &Database{Poll: 500 * time.Millisecond}
+		db := &database.Database{Poll: 500 * time.Millisecond}
 		bell := &fakeBell{hears: true}
-		shared := registryOf(&Shared{Bell: bell})
-		assert.Equal(t, db.Poll, registryOf(&Shared{}).pollInterval(db), "no notifications are configured")
-		assert.Equal(t, NotifiedPoll, shared.pollInterval(db))
+		shared := registryOf(&database.Shared{Bell: bell})
+		assert.Equal(t, db.Poll, registryOf(&database.Shared{}).pollInterval(db), "no notifications are configured")
+		assert.Equal(t, database.NotifiedPoll, shared.pollInterval(db))
 		bell.hears = false
 		assert.Equal(t, db.Poll, shared.pollInterval(db), "the listener is down")
 		shared.noteUnannounced()
 		bell.hears = true
-		assert.Equal(t, NotifiedPoll, shared.pollInterval(db), "a row found while the listener is down does not count as unannounced")
+		assert.Equal(t, database.NotifiedPoll, shared.pollInterval(db), "a row found while the listener is down does not count as unannounced")
 		shared.noteUnannounced()
 		assert.Equal(t, db.Poll, shared.pollInterval(db))
 		time.Sleep(fastPollWindow)
-		assert.Equal(t, NotifiedPoll, shared.pollInterval(db))
+		assert.Equal(t, database.NotifiedPoll, shared.pollInterval(db))
 		db.Poll = time.Hour
 		assert.Equal(t, time.Hour, shared.pollInterval(db))
 	})
@@ -53,13 +54,20 @@ func (a stubDB) Query(ctx context.Context, _ string, _ ...any) (driver.Rows, err
 	return nil, a.answer(ctx)
 }
 
+// fakeDialect recognizes no error.
+type fakeDialect struct{ schema.Dialect }
+
+func (fakeDialect) Taken(error) bool                                   { return false }
+func (fakeDialect) Again(error) bool                                   { return false }
+func (fakeDialect) Answer(error) (answer schema.Answer, reason string) { return answer, reason }
+
 // noReplyDialect treats every error as a missing reply from the server.
 type noReplyDialect struct{ fakeDialect }
 
 func (noReplyDialect) Answer(error) (schema.Answer, string) { return schema.Away, "" }
 
 func newTestPoller(poll time.Duration, n int, answer func(context.Context) error) *tablePoller {
-	r := &tablePoller{db: &Database{DB: stubDB{answer: answer}, Dialect: noReplyDialect{}, Poll: poll}, shared: registryOf(&Shared{}), ask: &schema.Statement{}, consumers: make(map[*consumer]bool)}
+	r := &tablePoller{db: &database.Database{DB: stubDB{answer: answer}, Dialect: noReplyDialect{}, Poll: poll}, shared: registryOf(&database.Shared{}), ask: &schema.Statement{}, consumers: make(map[*consumer]bool)}
 	for range n {
 		c := &core{queue: &Queue{DB: r.db}}
 		r.consumers[&consumer{session: &session{settler: &settler{core: c}}, sleeper: newSleeper()}] = true
@@ -125,7 +133,7 @@ func TestPoller_IntervalStartsWhenPollEnds(t *testing.T) {
 
 func TestSleeper_WithoutPollerWakesOnMissedNotification(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		shared := registryOf(&Shared{})
+		shared := registryOf(&database.Shared{})
 		s := newSleeper()
 		began := time.Now()
 		s.alone = true
@@ -139,8 +147,8 @@ func TestSleeper_WithoutPollerWakesOnMissedNotification(t *testing.T) {
 
 func TestPoller_IsSharedUnlessTenantsSeeDifferentRows(t *testing.T) {
 	shares := func(sessionsVary, filtered bool) bool {
-		db := &Database{Poll: time.Hour, SessionsVary: sessionsVary}
-		state := &core{queue: &Queue{DB: db}, shared: registryOf(&Shared{}), stmts: &schema.Statements{DueGroups: &schema.Statement{}}, filtered: filtered}
+		db := &database.Database{Poll: time.Hour, SessionsVary: sessionsVary}
+		state := &core{queue: &Queue{DB: db}, shared: registryOf(&database.Shared{}), stmts: &schema.Statements{DueGroups: &schema.Statement{}}, filtered: filtered}
 		c := &consumer{session: &session{settler: &settler{core: state}}}
 		c.poller = state.shared.pollers.join(c)
 		defer state.shared.pollers.leave(t.Context(), c)

@@ -10,6 +10,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -87,12 +88,12 @@ func predecessorOf(unended map[string]predecessor, unique string) (p predecessor
 func (s *core) unendedPredecessors(ctx context.Context, claimed []*row) (map[string]predecessor, error) {
 	ctx, cancel := s.callContext(ctx)
 	defer cancel()
-	ex := Reader(s.queue.DB)
+	ex := database.Reader(s.queue.DB)
 	switch {
 	case claimed[0].tx != nil: // it may hold the last connection of a single-writer database
 		ex = claimed[0].tx.exec
 	case slices.ContainsFunc(claimed, func(r *row) bool { return schema.IsPredecessorKey(r.unique) }): // it may be dropped
-		ex = Primary(s.queue.DB)
+		ex = database.Primary(s.queue.DB)
 	}
 	vs := s.values()
 	vs.Unique = &schema.UniqueKey{Group: schema.HoldGroup(vs.Group)}
@@ -125,7 +126,7 @@ func (s *consumer) settleWithheld(ctx context.Context, batch []settle.Settlement
 	if len(batch) == 0 {
 		return
 	}
-	ctx, cancel := ctxtime.Detach(ctx, CallTimeout, callGrace)
+	ctx, cancel := ctxtime.Detach(ctx, database.CallTimeout, callGrace)
 	defer cancel()
 	s.Settle(ctx, batch)
 	batch = slices.DeleteFunc(batch, func(one settle.Settlement) bool { return isFinal(one.Err) })
@@ -141,7 +142,7 @@ func (s *core) changeCancelHold(st *schema.Statement, check *outage.Check, r *ro
 	if st == nil || r.unique == "" {
 		return
 	}
-	ctx, cancel := context.WithTimeout(s.background, PingTimeout)
+	ctx, cancel := context.WithTimeout(s.background, database.PingTimeout)
 	defer cancel()
 	vs := s.values()
 	vs.Unique = schema.CancelHold(&s.layout.Table, r.unique, r.id, cancelledHold)

@@ -10,6 +10,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backoff"
 	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -361,7 +362,7 @@ func (s *settler) postpone(r *row, why error, by func(*schema.Statement, *schema
 				break
 			}
 		}
-		if done = ok && failed == nil; done || errors.Is(failed, ErrTxAborted) || failed != nil && s.classify(failed).Kind == schema.Away {
+		if done = ok && failed == nil; done || errors.Is(failed, database.ErrTxAborted) || failed != nil && s.classify(failed).Kind == schema.Away {
 			break // a simpler statement would fail too, or cost an attempt if the server just recovered
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -135,8 +136,8 @@ func (s *core) writeProgress(ctx context.Context, r *row, p record.Progress) (fa
 		return false, false
 	}
 	report := &schema.RecordValues{schema.RecordReport: p.Encode()}
-	ctx = Line(s.queue.DB).As(ctx, admission.Call{Class: admission.App, LockTimeout: progressInterval}) // the handler may have locked the row
-	limit := PingTimeout
+	ctx = database.Line(s.queue.DB).As(ctx, admission.Call{Class: admission.App, LockTimeout: progressInterval}) // the handler may have locked the row
+	limit := database.PingTimeout
 	if !s.reportsLocks() {
 		limit = max(progressInterval, 2*r.flight.Lease().Took)
 	}
@@ -148,7 +149,7 @@ func (s *core) writeProgress(ctx context.Context, r *row, p record.Progress) (fa
 			return written, err
 		})
 	})
-	if err == nil || s.queue.DB.Answered(err) && !Contended(s.queue.DB, err) { // renewals report an outage or a lost row
+	if err == nil || s.queue.DB.Answered(err) && !database.Contended(s.queue.DB, err) { // renewals report an outage or a lost row
 		s.checks.progress.Record(ctx, s.reg.Logger, progressTask, err)
 	}
 	return err != nil, true

@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle/internal/backoff"
 	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -59,10 +60,10 @@ const longWait = time.Second
 
 // tolerateWait keeps err from failing readiness if it has ended a wait, and the server is reachable. The
 // table is then locked, the server slow or the pool exhausted. took is the duration of the failed call.
-func tolerateWait(ctx context.Context, db *Database, err error, took time.Duration) error {
-	class := Classify(db, err)
+func tolerateWait(ctx context.Context, db *database.Database, err error, took time.Duration) error {
+	class := database.Classify(db, err)
 	cutOff := took >= longWait && !class.Answered && class.Unavailable() // some timeouts close the connection
-	if (cutOff || EndedWait(db, err)) && Reachable(ctx, db) {
+	if (cutOff || database.EndedWait(db, err)) && database.Reachable(ctx, db) {
 		return symptom.Tolerate(err)
 	}
 	return err
@@ -268,7 +269,7 @@ func (u *unacked) add(id any, why error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.why = why
-	if len(u.ids) == MaxAlike {
+	if len(u.ids) == database.MaxAlike {
 		return
 	}
 	if u.ids == nil {
@@ -297,7 +298,7 @@ func (u *unacked) turn() (wait time.Duration, why error) {
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if len(u.ids) < MaxAlike {
+	if len(u.ids) < database.MaxAlike {
 		return 0, nil
 	}
 	if u.pause == 0 {
@@ -323,7 +324,7 @@ func (s *consumer) claimLimit(ctx context.Context, most int) (int, error) {
 			return 1, nil
 		}
 		reason := s.classify(why).Reason
-		config := schema.ConfigError(s.source, settingname.Database, fmt.Sprintf("%d consecutive acks failed (%s), so rows are claimed one at a time", MaxAlike, reason),
+		config := schema.ConfigError(s.source, settingname.Database, fmt.Sprintf("%d consecutive acks failed (%s), so rows are claimed one at a time", database.MaxAlike, reason),
 			"fix that cause or grant the missing privilege")
 		config.Err = innermost(why)
 		s.reg.Notify(settle.Notice{Kind: settle.NoticeFailed, Err: config})
@@ -363,7 +364,7 @@ func (s *core) hiddenRowsError(ctx context.Context) error {
 
 // endBlindSessions ends idle sessions that can no longer see rows. Reopening them reports the fix.
 func endBlindSessions(idle []*consumer) {
-	ctx, cancel := context.WithTimeout(context.Background(), PingTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), database.PingTimeout)
 	defer cancel()
 	var err error
 	for _, c := range idle {

@@ -11,6 +11,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -125,7 +126,7 @@ func (l *renewer) write(ctx context.Context, all []renewal) (began time.Duration
 	}
 	// Bisect if a row is rejected.
 	s.operation("renew").Failed(len(all), err).Repeat(func() bool {
-		errs := Bisect(s.queue.DB, len(all), err, func(from, to int) error {
+		errs := database.Bisect(s.queue.DB, len(all), err, func(from, to int) error {
 			part := all[from:to]
 			_, err := l.try(ctx, part, 0, func(ctx context.Context) error { return l.renewSome(ctx, part, func() {}) })
 			return err
@@ -235,7 +236,7 @@ func (l *renewer) renewUnlocked(ctx context.Context, all []renewal) error {
 			if ours {
 				free = append(free, of[n])
 			} else {
-				of[n].err = ErrForeign
+				of[n].err = database.ErrForeign
 			}
 		}
 		if len(free) == 0 {
@@ -252,7 +253,7 @@ func (l *renewer) explainMiss(ctx context.Context, r *renewal) {
 	if r.kept || r.err != nil || r.row.standing() == inflight.Unconfirmed {
 		return
 	}
-	there, err := s.stillClaimed(ctx, Primary(s.queue.DB), r.row)
+	there, err := s.stillClaimed(ctx, database.Primary(s.queue.DB), r.row)
 	if there || err != nil {
 		r.err = cmp.Or(err, ErrSuppressed)
 		return
@@ -277,7 +278,7 @@ func (l *renewer) end(all []renewal, began time.Duration) {
 			r.row.flight.Renewed(r.next, began, now)
 		case r.err == nil:
 			notify = r.row.flight.Missed()
-		case errors.Is(r.err, ErrWaited), errors.Is(r.err, context.DeadlineExceeded):
+		case errors.Is(r.err, database.ErrWaited), errors.Is(r.err, context.DeadlineExceeded):
 			notify = r.row.flight.Failed(now - l.stallPatience())
 		default:
 			notify = r.row.flight.Failed(now - s.span)

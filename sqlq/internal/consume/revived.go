@@ -7,6 +7,7 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -21,7 +22,7 @@ const (
 // probe reads the queue's first rows, in one statement with the other queues that do so. After an error, the
 // result calls for the queue's own claim and check, which report it.
 func (s *consumer) probe(ctx context.Context, class admission.Class) schema.Probe {
-	found, err := schema.ProbeRows(ctx, s.layout, Merged(s.queue.DB, class, s.queue.Table.Name))
+	found, err := schema.ProbeRows(ctx, s.layout, database.Merged(s.queue.DB, class, s.queue.Table.Name))
 	if err == nil || s.queue.DB.Answered(err) { // claims report an outage
 		s.probeCheck.Record(ctx, s.reg.Logger, probeTask, err)
 	}
@@ -87,9 +88,9 @@ func (r *tablePoller) watchRevived(ctx context.Context) {
 // restoreRevived makes the queue's revived rows due, and wakes its consumers.
 func (s *core) restoreRevived(ctx context.Context) error {
 	db := s.queue.DB
-	ctx, end := Admit(ctx, db, admission.Chore, s.queue.Table.Name, CallTimeout)
+	ctx, end := database.Admit(ctx, db, admission.Chore, s.queue.Table.Name, database.CallTimeout)
 	defer end()
-	for until := time.Now().Add(CallTimeout); time.Now().Before(until); { // the next check continues
+	for until := time.Now().Add(database.CallTimeout); time.Now().Before(until); { // the next check continues
 		ids, err := schema.FindRevived(s.statementContext(ctx), s.layout, db.DB, reviveRows)
 		if err != nil || len(ids) == 0 {
 			return err
@@ -103,7 +104,7 @@ func (s *core) restoreRevived(ctx context.Context) error {
 		if err := db.Batch(ctx, db.DB, func() []driver.Step { return []driver.Step{step} }); err != nil {
 			return err
 		}
-		WakeQueue(s.shared.Shared, s.queue.Key, 0)
+		database.WakeQueue(s.shared.Shared, s.queue.Key, 0)
 		if restored < reviveRows {
 			break
 		}

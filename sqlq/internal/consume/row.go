@@ -9,6 +9,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -36,9 +37,9 @@ type row struct {
 	tx          *openTx   // the handler's transaction on a single-writer database, or nil
 	recorder    *recorder // nil unless the table has the job record
 
-	handler  *HandlerContext // set by the handler that has its transaction, and read by an ack
-	dbLock   any             // its advisory lock in the database; guarded by advisoryLock.mu
-	occupies bool            // it is counted in aheadGuard.busy; guarded by aheadGuard.mu
+	handler  *database.HandlerContext // set by the handler that has its transaction, and read by an ack
+	dbLock   any                      // its advisory lock in the database; guarded by advisoryLock.mu
+	occupies bool                     // it is counted in aheadGuard.busy; guarded by aheadGuard.mu
 }
 
 func (r *row) standing() inflight.Standing { return r.flight.State().Standing }

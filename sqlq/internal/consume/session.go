@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/runctx"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/dberr"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
@@ -50,7 +51,7 @@ type core struct {
 	quarantine    *quarantine      // of this queue in this process
 	deadTable     deadTableRefresh // statements that move rows to the dead-letter table
 	progressTurn  chan struct{}    // held during a write of progress, so that those use one connection
-	stepCommits   GroupCommit[struct{}, *stepWrite]
+	stepCommits   database.GroupCommit[struct{}, *stepWrite]
 	role          atomic.Pointer[string] // of its connections; nil until [core.loadRole] has read it
 
 	expiryFailures *symptom.Reporter // of deleting expired key holds
@@ -64,11 +65,11 @@ type core struct {
 	atEnd   []func() error // release the session's database resources; run in reverse
 }
 
-func (s *core) classify(err error) dberr.Class { return Classify(s.queue.DB, err) }
+func (s *core) classify(err error) dberr.Class { return database.Classify(s.queue.DB, err) }
 
 // operation returns an operation of the session.
-func (s *core) operation(name string) Operation {
-	return Operation{DB: s.queue.DB, Name: name, Table: s.queue.Table.Name, Logger: s.reg.Logger}
+func (s *core) operation(name string) database.Operation {
+	return database.Operation{DB: s.queue.DB, Name: name, Table: s.queue.Table.Name, Logger: s.reg.Logger}
 }
 
 // callGrace is the extra time for a call after its context ends.
@@ -81,12 +82,12 @@ func (s *core) callContext(ctx context.Context) (context.Context, context.Cancel
 	if s.queue.DB.OneWriter {
 		return ctx, func() {}
 	}
-	return ctxtime.Detach(Line(s.queue.DB).As(ctx, s.claimCall()), CallTimeout, callGrace)
+	return ctxtime.Detach(database.Line(s.queue.DB).As(ctx, s.claimCall()), database.CallTimeout, callGrace)
 }
 
-// statementContext is [StatementContext] for the session's database.
+// statementContext is [database.StatementContext] for the session's database.
 func (s *core) statementContext(ctx context.Context) context.Context {
-	return StatementContext(ctx, s.queue.DB)
+	return database.StatementContext(ctx, s.queue.DB)
 }
 
 // values returns the current parameters common to all statements.
@@ -155,7 +156,7 @@ func (c *periodicTask) do(ctx context.Context, s *core, by cadence, ask func(con
 	}
 	ctx, end := s.admitCall(ctx)
 	defer end()
-	ctx, cancel := Line(s.queue.DB).Limit(ctx, by.limit)
+	ctx, cancel := database.Line(s.queue.DB).Limit(ctx, by.limit)
 	defer cancel()
 	ask(ctx)
 	ended := s.now()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -122,7 +123,7 @@ var errRenewFirst = errors.New("postponed until the lease is renewed")
 
 // alone settles rows in a separate transaction, unless the time until has passed.
 func (s *settler) alone(ctx context.Context, until time.Duration) settleFunc {
-	ctx = Bisecting(ctx)
+	ctx = database.Bisecting(ctx)
 	return func(todo []*job) error {
 		if until > 0 && s.now() > until {
 			return errRenewFirst
@@ -130,7 +131,7 @@ func (s *settler) alone(ctx context.Context, until time.Duration) settleFunc {
 		_, err := s.write(ctx, todo, func(ctx context.Context) error { return s.settleOnce(ctx, todo) })
 		if j := todo[0]; len(todo) == 1 {
 			j.waits = s.classify(err).Waited
-			if errors.Is(err, ErrWaited) {
+			if errors.Is(err, database.ErrWaited) {
 				j.timeouts++
 			}
 		}
@@ -257,7 +258,7 @@ func (s *core) rowGone(ctx context.Context, r *row) (bool, error) {
 	vs := s.valuesOf(r)
 	vs.Token = nil // a renewal may be changing it
 	var n int
-	_, err := driver.QueryOne(s.statementContext(ctx), Primary(s.queue.DB), s.stmts.Present.SQL, s.stmts.Present.Args(&vs), &n)
+	_, err := driver.QueryOne(s.statementContext(ctx), database.Primary(s.queue.DB), s.stmts.Present.SQL, s.stmts.Present.Args(&vs), &n)
 	if err == nil && n == 0 {
 		err = s.hiddenRowsError(ctx)
 	}
@@ -267,7 +268,7 @@ func (s *core) rowGone(ctx context.Context, r *row) (bool, error) {
 // releaseClaimed releases rows that were claimed but cannot be delivered, and refunds their
 // attempts.
 func (s *settler) releaseClaimed(ctx context.Context, rows []*row) error {
-	ctx = driver.WithTimeLimit(ctx, CallTimeout) // replace the claim's shorter limit
+	ctx = driver.WithTimeLimit(ctx, database.CallTimeout) // replace the claim's shorter limit
 	todo := make([]*job, len(rows))
 	for i, r := range rows {
 		one := settle.Settlement{Delivery: &r.Delivery, Verdict: settle.Verdict{Action: settle.ActionRelease}}

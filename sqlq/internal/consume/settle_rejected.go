@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/fallback"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -36,7 +37,7 @@ func (s *settler) settleBisecting(todo []*job, group *fallback.Group, by settleF
 	before := s.accepted.Load()
 	var errs []error
 	group.Repeat(func() bool {
-		errs = Bisect(s.queue.DB, len(todo), group.Err, func(from, to int) error {
+		errs = database.Bisect(s.queue.DB, len(todo), group.Err, func(from, to int) error {
 			err := by(todo[from:to])
 			if err == nil {
 				s.accepted.Add(1)
@@ -113,7 +114,7 @@ func (s *settler) setRejection(j *job, err error) {
 	switch {
 	case settle.IsRefused(err):
 		j.s.Err = err
-	case !class.Answered, errors.Is(err, ErrWaited):
+	case !class.Answered, errors.Is(err, database.ErrWaited):
 		s.fail([]*job{j}, err)
 	case class.Kind == schema.Refused || j.failed != 0 && j.failed < passed:
 		j.s.Err = &settle.RefusedError{Reason: class.Reason, Err: s.wrapError(j, err)}
@@ -128,7 +129,7 @@ func (s *settler) setRejection(j *job, err error) {
 
 // conclude marks touched rows as settled and determines what happened to the others.
 func (s *settler) conclude(ctx context.Context, todo []*job) {
-	s.concludeOn(ctx, Primary(s.queue.DB), todo)
+	s.concludeOn(ctx, database.Primary(s.queue.DB), todo)
 }
 
 func (s *settler) concludeOn(ctx context.Context, ex driver.Execer, todo []*job) {
@@ -369,7 +370,7 @@ func (s *settler) applyVerified(ctx context.Context, tx driver.Execer, todo []*j
 // cleanupContext returns a context for rollbacks and unlocks, which must run even if the settlement
 // timed out.
 func cleanupContext(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(context.WithoutCancel(ctx), PingTimeout)
+	return context.WithTimeout(context.WithoutCancel(ctx), database.PingTimeout)
 }
 
 // held is the result of a statement that skips locked rows.
@@ -438,7 +439,7 @@ func (s *settler) settleUnlocked(ctx context.Context, todo []*job, until time.Du
 		j.waits = true
 		j.locked = true
 	}
-	s.fail(locked, ErrForeign)
+	s.fail(locked, database.ErrForeign)
 	switch {
 	case err != nil && s.classify(err).Waited:
 		for _, j := range free {
@@ -475,7 +476,7 @@ func (s *settler) settleEach(ctx context.Context, todo []*job, until time.Durati
 			continue
 		}
 		if s.classify(err).Locked {
-			j.s.Err = fmt.Errorf("%w: %w", ErrForeign, j.s.Err)
+			j.s.Err = fmt.Errorf("%w: %w", database.ErrForeign, j.s.Err)
 		}
 		if waits++; waits == maxWaits {
 			s.fail(todo[i+1:], err)

@@ -28,7 +28,7 @@ type sleeper struct {
 
 func newSleeper() *sleeper { return &sleeper{ring: make(chan struct{}, 1), expectFor: never} }
 
-// notify handles a notification. more is as in [Shared.WakeIf].
+// notify handles a notification. more is as in [database.Shared.WakeIf].
 func (s *sleeper) notify(more bool) {
 	busy := s.load()
 	deferred, stuck := s.standby.notified(!more, busy)

@@ -7,13 +7,14 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // loopBell delivers notifications to its own process.
 type loopBell struct {
-	Bell
-	to *Shared
+	database.Bell
+	to *database.Shared
 }
 
 func (loopBell) Listen(_, _ string) func() { return func() {} }
@@ -25,7 +26,7 @@ func (b loopBell) Ring(_, _, group string) {
 var mailQueue = schema.QueueKey{Table: "jobs", Group: "mail"}
 
 // answer sends a notification, and returns how long s takes to wake. Its claim then finds nothing.
-func answer(shared *Shared, s *sleeper) time.Duration {
+func answer(shared *database.Shared, s *sleeper) time.Duration {
 	shared.Bell.Ring("", mailQueue.Table, mailQueue.Group)
 	lasted, _, _ := timeSleep(s, time.Hour)
 	s.clear()
@@ -35,8 +36,8 @@ func answer(shared *Shared, s *sleeper) time.Duration {
 	return lasted
 }
 
-func onStandby(t *testing.T) (*Shared, *sleeper) {
-	shared := new(Shared)
+func onStandby(t *testing.T) (*database.Shared, *sleeper) {
+	shared := new(database.Shared)
 	shared.Bell = loopBell{to: shared}
 	s := newSleeper()
 	s.standby.receivers.Add(1)
@@ -84,7 +85,7 @@ func TestStandby_SlowClaimCallsNobody(t *testing.T) {
 func TestStandby_AnswersItsOwnProcessImmediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		shared, s := onStandby(t)
-		WakeQueue(shared, mailQueue, 0)
+		database.WakeQueue(shared, mailQueue, 0)
 		lasted, _, _ := timeSleep(s, time.Hour)
 		assert.Zero(t, lasted)
 	})
@@ -94,9 +95,9 @@ func TestStandby_DoesNotBeginForDelayedRows(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		shared, s := onStandby(t)
 		s.standby.activate()
-		publisher := &Shared{Bell: shared.Bell}
+		publisher := &database.Shared{Bell: shared.Bell}
 		for range 2 * standbyAfter {
-			WakeQueue(publisher, mailQueue, time.Second)
+			database.WakeQueue(publisher, mailQueue, time.Second)
 			_, woken, _ := timeSleep(s, time.Hour)
 			assert.False(t, woken, "it polls for the row's due time")
 			s.clear()

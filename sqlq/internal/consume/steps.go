@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/internal/steplog"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -142,7 +143,7 @@ func (st *stepStore) read(ctx context.Context, tx driver.Execer, vs *schema.Valu
 	if tx != nil || mayLag || s.queue.DB.OneWriter {
 		err = st.run(ctx, tx, step)
 	} else {
-		err = Primary(s.queue.DB).Batch(ctx, []driver.Step{step})
+		err = database.Primary(s.queue.DB).Batch(ctx, []driver.Step{step})
 	}
 	return column, found, err
 }
@@ -160,7 +161,7 @@ func (st *stepStore) Retryable(err error) bool {
 
 // Limit implements [steplog.Limiter].
 func (st *stepStore) Limit(ctx context.Context, length time.Duration) (context.Context, context.CancelFunc) {
-	return Line(st.r.sess.queue.DB).Limit(ctx, length)
+	return database.Line(st.r.sess.queue.DB).Limit(ctx, length)
 }
 
 // leased reports whether the delivery still has its lease, as far as this process knows.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/settlemq/settle/internal/fallback"
 	"github.com/settlemq/settle/internal/steplog"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -27,15 +28,15 @@ func (st *stepStore) write(ctx context.Context, tx driver.Execer, vs *schema.Val
 	s := st.r.sess
 	vs.Patch = schema.ValuesOfPatch(p)
 	alone := func() error { return st.run(ctx, tx, s.writeStepsOne(vs, &written)) }
-	if tx != nil || st.failed || p.Size() > MaxSharedCall || !s.sharesSteps() {
+	if tx != nil || st.failed || p.Size() > database.MaxSharedCall || !s.sharesSteps() {
 		err = alone()
 		return written, err
 	}
 	var mine *stepWrite
-	shared, err := CommitInGroup(ctx, &s.stepCommits, struct{}{}, GroupCall[*stepWrite]{
-		Parallel: min(concurrentCalls, ParallelCommits(s.queue.DB)),
+	shared, err := database.CommitInGroup(ctx, &s.stepCommits, struct{}{}, database.GroupCall[*stepWrite]{
+		Parallel: min(concurrentCalls, database.ParallelCommits(s.queue.DB)),
 		Size:     p.Size() + steplog.HeadLength,
-		MaxSize:  MaxSharedSize,
+		MaxSize:  database.MaxSharedSize,
 		Alone:    alone,
 		Commit: func(ctx context.Context, parts func() []*stepWrite) error {
 			return s.tasks.do(func(context.Context) error { return s.commitSteps(ctx, parts) })
@@ -68,7 +69,7 @@ func (s *core) missedGroup(err error) *fallback.Group {
 	if err == nil {
 		return s.operation("write steps").Failed(1, errStepSkipped)
 	}
-	return GroupOf(err)
+	return database.GroupOf(err)
 }
 
 // sharesSteps reports whether the steps of different jobs may share a transaction. On a server that

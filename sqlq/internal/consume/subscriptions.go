@@ -5,12 +5,13 @@ import (
 	"sync/atomic"
 
 	"github.com/settlemq/settle/internal/runctx"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // registry is the state that the consumers of one database share in a process.
 type registry struct {
-	*Shared
+	*database.Shared
 	hub         hub
 	missed      signal // notifications may have been missed
 	pollers     tablePollers
@@ -21,19 +22,19 @@ type registry struct {
 }
 
 // registryOf returns the registry of s, and creates it at the first call.
-func registryOf(s *Shared) *registry { return Attach(s, &registry{Shared: s}) }
+func registryOf(s *database.Shared) *registry { return database.Attach(s, &registry{Shared: s}) }
 
 // Consumes reports whether this process has an open session on the queue.
-func Consumes(s *Shared, queue schema.QueueKey) bool {
+func Consumes(s *database.Shared, queue schema.QueueKey) bool {
 	return len(registryOf(s).hub.sessions(queue)) > 0
 }
 
 // ConsumesAny reports whether this process has an open session of any queue.
-func ConsumesAny(s *Shared) bool { return len(registryOf(s).hub.queues()) > 0 }
+func ConsumesAny(s *database.Shared) bool { return len(registryOf(s).hub.queues()) > 0 }
 
 // SessionValues returns the context values of any open session, or else of the last one that closed.
 // They are for statements that touch no table, on a pool that requires a tenant.
-func SessionValues(s *Shared) runctx.Values {
+func SessionValues(s *database.Shared) runctx.Values {
 	h := &registryOf(s).hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -47,6 +48,6 @@ func SessionValues(s *Shared) runctx.Values {
 
 // DeadLettersTo reports whether this process has an open session on the queue whose dead-letter
 // queue is dead.
-func DeadLettersTo(s *Shared, queue, dead schema.QueueKey) bool {
+func DeadLettersTo(s *database.Shared, queue, dead schema.QueueKey) bool {
 	return slices.ContainsFunc(registryOf(s).hub.sessions(queue), func(c *core) bool { return c.deadKey == dead })
 }

@@ -7,12 +7,13 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/runctx"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file passes wake-ups to the sessions of this process.
 
-// WakeIf implements [Consumers].
+// WakeIf implements [database.Consumers].
 func (s *registry) WakeIf(more bool, which func(schema, table, group string) bool) {
 	for _, l := range s.hub.queues() {
 		switch {
@@ -20,7 +21,7 @@ func (s *registry) WakeIf(more bool, which func(schema, table, group string) boo
 			for _, sleeper := range s.hub.sleepersOf(l) {
 				sleeper.notify(more)
 			}
-		case which(l.Schema, l.Table, DelayedPrefix+l.Group):
+		case which(l.Schema, l.Table, database.DelayedPrefix+l.Group):
 			for _, sleeper := range s.hub.sleepersOf(l) {
 				if sleeper.standby.excuse() {
 					sleeper.pollNow() // to learn when the row is due
@@ -35,16 +36,16 @@ func (s *registry) WakeIf(more bool, which func(schema, table, group string) boo
 	}
 }
 
-// Missed implements [Consumers].
+// Missed implements [database.Consumers].
 func (s *registry) Missed() {
 	s.missed.give()
 	s.hub.missed()
 }
 
-// Wake implements [Consumers].
+// Wake implements [database.Consumers].
 func (s *registry) Wake(l schema.QueueKey, after time.Duration) { s.hub.wake(l, after) }
 
-// Expect implements [Consumers].
+// Expect implements [database.Consumers].
 func (s *registry) Expect(l schema.QueueKey) { s.hub.expect(l) }
 
 // signal is a broadcast to all current waiters.
@@ -178,14 +179,14 @@ func (h *hub) missed() {
 }
 
 // NotifyCancelled notifies the queue's sessions that a message was cancelled.
-func NotifyCancelled(shared *Shared, l schema.QueueKey, id any) {
+func NotifyCancelled(shared *database.Shared, l schema.QueueKey, id any) {
 	for _, s := range registryOf(shared).hub.sessions(l) {
 		s.cancelled(id)
 	}
 }
 
 // NotifyCancelRequested notifies the queue's sessions of a cancellation request.
-func NotifyCancelRequested(shared *Shared, l schema.QueueKey) {
+func NotifyCancelRequested(shared *database.Shared, l schema.QueueKey) {
 	for _, s := range registryOf(shared).hub.sessions(l) {
 		s.watcher.wake()
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -162,7 +163,7 @@ func TestSleeper_EndsOnContextOrStop(t *testing.T) {
 func TestWakeIf_PollsAgainOnlyIfMoreMayFollow(t *testing.T) {
 	for more, lasts := range map[bool]time.Duration{false: time.Hour, true: firstPoll} {
 		synctest.Test(t, func(t *testing.T) {
-			var all Shared
+			var all database.Shared
 			s := newSleeper()
 			registryOf(&all).hub.join(schema.QueueKey{Table: "t"}, s)
 			all.WakeIf(more, func(_, table, _ string) bool { return table == "t" })
@@ -182,7 +183,7 @@ func TestWakeIf_PollsAgainOnlyIfMoreMayFollow(t *testing.T) {
 func TestSleeper_LimitsPollsForUncommittedRow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newSleeper()
-		s.expectFor = NotifiedPoll
+		s.expectFor = database.NotifiedPoll
 		s.expect(time.Now())
 		polls := 0
 		ctx := t.Context()

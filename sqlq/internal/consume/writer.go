@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
@@ -20,10 +21,10 @@ type runner interface {
 }
 
 // pooled runs each unit in its own transaction on any pooled connection.
-type pooled struct{ db *Database }
+type pooled struct{ db *database.Database }
 
 func (p pooled) run(ctx context.Context, work func(driver.Execer) error) error {
-	return RetryTx(ctx, p.db, func() error { return driver.InLimitedTx(ctx, p.db.DB, nil, Line(p.db).IdleTimeout(ctx), work) })
+	return database.RetryTx(ctx, p.db, func() error { return driver.InLimitedTx(ctx, p.db.DB, nil, database.Line(p.db).IdleTimeout(ctx), work) })
 }
 
 func (p pooled) batch(ctx context.Context, steps func() []driver.Step) error {
@@ -41,7 +42,7 @@ func (pooled) close() error { return nil }
 type writer struct {
 	db   driver.DB
 	gate *driver.Gate
-	op   Operation
+	op   database.Operation
 
 	mu     sync.Mutex // guards the fields below
 	queue  []*unit    // the first unit is the leader's, if there is a leader

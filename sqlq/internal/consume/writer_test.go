@@ -13,10 +13,11 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
-var commits = Operation{DB: &Database{Dialect: fakeDialect{}}, Name: "commit"}
+var commits = database.Operation{DB: &database.Database{Dialect: fakeDialect{}}, Name: "commit"}
 
 // fakeDB records the statements of each committed transaction. The statements are plain words. The
 // writer tests use a fake because a real database cannot be made to fail at a given step.

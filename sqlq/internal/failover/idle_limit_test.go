@@ -20,7 +20,7 @@ import (
 	"github.com/settlemq/settle/sqlq/batch"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/admission"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/postgres"
@@ -65,7 +65,7 @@ func (s idleSetting) write(t *testing.T, db *engine.Database, seconds int) {
 
 // inOwnTx reads the setting in a transaction of settle's own, which ends with result.
 func (s idleSetting) inOwnTx(t *testing.T, db *engine.Database, result error) (seconds int) {
-	err := consume.CommitLimited(t.Context(), db, func(tx engine.Execer) error {
+	err := database.CommitLimited(t.Context(), db, func(tx engine.Execer) error {
 		seconds = s.read(t, tx)
 		return result
 	})

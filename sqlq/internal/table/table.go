@@ -14,7 +14,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/migration"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -23,7 +23,7 @@ import (
 // Table is one side table. It holds no connection and caches nothing, so it is safe for concurrent
 // use while its fields do not change.
 type Table struct {
-	DB           *consume.Database
+	DB           *database.Database
 	Schema, Name string
 	Source       string      // names the table's owner in errors
 	Params       schema.Args // parameters that every statement may use, in addition to :now
@@ -51,7 +51,7 @@ func (t *Table) Explain(doing string, err error) error {
 // Ref returns the table's quoted name.
 func (t *Table) Ref() string { return schema.QuotedName(t.DB.Dialect, t.Schema, t.Name) }
 
-// Locate returns the schema that the table is bound to; see [consume.Database.SchemaOf].
+// Locate returns the schema that the table is bound to; see [database.Database.SchemaOf].
 func (t *Table) Locate(ctx context.Context) (string, error) {
 	return t.DB.SchemaOf(ctx, t.DB.DB, t.Schema, t.Name)
 }
@@ -98,7 +98,7 @@ func (t *Table) CheckColumns(found []schema.Column) error {
 // Create runs the statements from ddl if the table is missing. It only checks an existing table,
 // which needs no CREATE privilege.
 func (t *Table) Create(ctx context.Context, ddl func(driver.Execer) ([]string, error)) error {
-	return t.Explain("creating the table", consume.CommitLimited(ctx, t.DB, func(ex driver.Execer) error {
+	return t.Explain("creating the table", database.CommitLimited(ctx, t.DB, func(ex driver.Execer) error {
 		found, err := t.DB.Dialect.Found(ctx, ex, t.Schema, t.Name)
 		if err != nil {
 			return err

@@ -1,4 +1,4 @@
-package consume
+package database
 
 import (
 	"cmp"
@@ -152,7 +152,7 @@ func (db *Database) inspector() schema.Inspector {
 	return schema.Inspector{Dialect: db.Dialect, DB: db.DB}
 }
 
-// Lacks returns the statements of [Queue.Diff] for any table. source names the caller in errors.
+// Lacks returns the statements of engine.Queue.Diff for any table. source names the caller in errors.
 func (db *Database) Lacks(ctx context.Context, table sqlq.Table, source string) ([]string, error) {
 	return db.inspector().Lacks(ctx, table, source)
 }
@@ -168,7 +168,7 @@ func (db *Database) Made(ctx context.Context, t *schema.Table) (made bool, err e
 	return made, err
 }
 
-// CreateStatements returns the statements of [Dialect.Create] for a table. An index whose usual
+// CreateStatements returns the statements of [schema.Dialect.Create] for a table. An index whose usual
 // name belongs to another table gets a numbered name.
 func (db *Database) CreateStatements(ctx context.Context, ex driver.Execer, t *schema.Table) ([]string, error) {
 	return db.inspector().CreateStatements(ctx, ex, t)

@@ -1,4 +1,4 @@
-package consume
+package database
 
 import (
 	"github.com/settlemq/settle/sqlq/internal/schema"

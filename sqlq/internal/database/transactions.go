@@ -1,4 +1,4 @@
-package consume
+package database
 
 import (
 	"context"
@@ -98,7 +98,7 @@ var lockWaits = settle.Backoff{Base: 10 * time.Millisecond, Max: 500 * time.Mill
 
 // Insert runs steps that insert messages in a durable transaction of their own. While another
 // transaction holds one of their locks, Insert retries until ctx ends. It holds no connection and
-// no lock between tries. keyed reports that the steps include a Probe of [KeyGuards]; otherwise a
+// no lock between tries. keyed reports that the steps include a Probe of [schema.KeyGuards]; otherwise a
 // lock timeout that the user has configured is returned as an error.
 func (db *Database) Insert(ctx context.Context, keyed bool, steps func() []driver.Step) error {
 	server, ok := db.Dialect.(schema.Server)

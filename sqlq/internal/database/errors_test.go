@@ -1,4 +1,4 @@
-package consume_test
+package database_test
 
 import (
 	"context"
@@ -25,7 +25,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/postgres"
 	"github.com/settlemq/settle/sqlq/sqlite"
@@ -35,7 +35,7 @@ var update = flag.Bool("update", false, "rewrite the files in testdata")
 
 // describe returns the kind of err, the predicates that hold for it, and its reason.
 func describe(db *engine.Database, err error) string {
-	kind, reason, holds := consume.Predicates(db, err)
+	kind, reason, holds := database.Predicates(db, err)
 	holds["answered"] = db.Answered(err)
 	holds["permanent"] = settle.IsPermanent(db.PublishError(err))
 	holds["rejects-row"] = db.Refuses(err)
@@ -71,7 +71,7 @@ func checkClasses(t *testing.T, file string, db *engine.Database, errs map[strin
 		assert.Equal(t, describe(db, err), describe(db, fmt.Errorf("claiming: %w", err)), "%s, wrapped", name)
 		fmt.Fprintf(&table, "%-24s %s\n", name, describe(db, err))
 		fmt.Fprintf(&table, "%-24s %s\n", "  uncertain commit", describe(db, engine.Unsure(err)))
-		fmt.Fprintf(&table, "%-24s %s\n", "  aborted transaction", describe(db, consume.TxAborted(err)))
+		fmt.Fprintf(&table, "%-24s %s\n", "  aborted transaction", describe(db, database.TxAborted(err)))
 	}
 	path := filepath.Join("testdata", file)
 	if *update {

@@ -1,0 +1,8 @@
+// Package database owns what all users of one SQL database share: the connection pool and its
+// admission, transactions, group commit, merged and primary reads, table bindings and wake-ups.
+//
+// The engine exports [Database], [Shared], [Room] and [GroupCommit] through aliases, so their methods
+// are public API. Add a function instead of a method.
+//
+// The package knows no queue. Consumers receive its wake-ups through [Attach].
+package database
