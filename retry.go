@@ -212,3 +212,22 @@ func (r *retryHistory) forget(d *Delivery) {
 		r.used.Store(false)
 	}
 }
+
+// recordHistory updates the retry history with the result of a settlement. It stores a failure for
+// the cause of a later dead letter, and forgets a completed message.
+func (sub *Subscription) recordHistory(d *Delivery, err error) {
+	v := &d.state.verdict
+	switch {
+	case err == nil && v.Action != ActionRetry && v.Action != ActionRelease && v.Action != ActionSnooze:
+		if sub.reg.MaxAttempts == 0 || d.Attempt > 1 { // a first attempt has no entry, so skip the hash
+			sub.history.forget(d)
+		}
+	// Only overLimitVerdict reads the error, so it is not needed without an attempt limit.
+	case err != nil && sub.reg.MaxAttempts > 0 && v.Action != ActionRelease && !d.state.predecided:
+		why := fmt.Errorf("its %s was not settled: %w", v, err)
+		if v.Cause != nil {
+			why = fmt.Errorf("%w; handler error: %w", why, v.Cause)
+		}
+		sub.history.update(d, func(r *historyEntry) { r.settleErr = why })
+	}
+}

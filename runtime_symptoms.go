@@ -121,21 +121,6 @@ const (
 	SymptomUnchecked    SymptomKind = "unchecked"      // the backlog cannot be read
 )
 
-func init() {
-	symptom.Running = func(runtime any) (ctx context.Context, services []any) {
-		rt := runtime.(*Runtime)
-		rt.mu.Lock()
-		defer rt.mu.Unlock()
-		for _, s := range rt.services {
-			services = append(services, s.Service)
-		}
-		if rt.execution != nil {
-			ctx = rt.execution.ctx
-		}
-		return ctx, services
-	}
-}
-
 // Symptoms returns what needs attention in this process, as of a check within the last 15 s. The
 // runtime also logs each symptom above SeverityInfo every 5 minutes, and Runtime.Control and package
 // settleotel report them. Symptoms do not affect [Runtime.Ready].

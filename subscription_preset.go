@@ -3,16 +3,11 @@ package settle
 import (
 	"errors"
 
-	"github.com/settlemq/settle/internal/preset"
 	"github.com/settlemq/settle/internal/settingname"
 )
 
 // This file leaves out a default of package app that the source rejects. The app cannot decide that
 // itself, because some reasons are known only to the server.
-
-func init() {
-	preset.OptionalMaxCrashes = func(o any, leftOut func(error)) { o.(*Options).crashesLeftOut = leftOut }
-}
 
 // leaveOutMaxCrashes turns MaxCrashes off if it is a default and err rejects it. An error of the server,
 // such as a missing permission, still fails the start. Call it only before the first session starts.
