@@ -22,14 +22,14 @@ var _ sqlq.Enqueuer = (*Queue)(nil)
 // Reading the id needs the SELECT privilege on the ID column.
 func (q *Queue) Enqueue(ctx context.Context, msgs ...settle.Message) ([]sqlq.Receipt, error) {
 	receipts := make([]sqlq.Receipt, len(msgs))
-	return receipts, q.publish(ctx, q.db.DB, msgs, receipts, q.commitRows)
+	return receipts, q.publish(ctx, q.db.DB, msgs, wantedIDs{receipts: receipts}, q.commitRows)
 }
 
 // EnqueueIn is like [Queue.Enqueue], but inserts the messages in the caller's transaction. See
 // [Queue.PublishIn] for its errors.
 func (q *Queue) EnqueueIn(ctx context.Context, tx Execer, msgs ...settle.Message) ([]sqlq.Receipt, error) {
 	receipts := make([]sqlq.Receipt, len(msgs))
-	return receipts, q.publishIn(ctx, tx, msgs, receipts)
+	return receipts, q.publishIn(ctx, tx, msgs, wantedIDs{receipts: receipts})
 }
 
 // returning are the statements of [inserts] in the form that returns ids.
@@ -53,6 +53,14 @@ func newReturning(l *Layout) (all *returning, err error) {
 	}
 	all.once, err = compileUniqueInserts(l, d.OnceReturning)
 	return all, err
+}
+
+// wantedIDs says where a publish reports the ids of its rows. The zero value reports none.
+type wantedIDs struct {
+	receipts []sqlq.Receipt // nil, or one for each message
+	// optional leaves the receipts empty if the database hides its ids. Otherwise settle generates the ids
+	// of such a table, in place of the column's default.
+	optional bool
 }
 
 // hidesIDs reports whether the database generates ids that it cannot report.

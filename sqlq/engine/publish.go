@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -31,7 +30,7 @@ import (
 //
 // If an open transaction has published the same Unique key, Publish waits for it until ctx ends.
 func (q *Queue) Publish(ctx context.Context, msgs ...settle.Message) error {
-	return q.publish(ctx, q.db.DB, msgs, nil, q.commitRows)
+	return q.publish(ctx, q.db.DB, msgs, wantedIDs{}, q.commitRows)
 }
 
 // PublishIn is like [Queue.Publish], but inserts the messages in the caller's transaction. They
@@ -49,10 +48,10 @@ func (q *Queue) Publish(ctx context.Context, msgs ...settle.Message) error {
 // process poll a few times with exponential backoff from 1 ms; call [Queue.Wake] after the commit
 // to avoid that delay.
 func (q *Queue) PublishIn(ctx context.Context, tx Execer, msgs ...settle.Message) error {
-	return q.publishIn(ctx, tx, msgs, schema.TakeReceipts(ctx, q.name, len(msgs)))
+	return q.publishIn(ctx, tx, msgs, wantedIDs{receipts: schema.TakeReceipts(ctx, q.name, len(msgs)), optional: true})
 }
 
-func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message, receipts []sqlq.Receipt) error {
+func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message, want wantedIDs) error {
 	if tx == nil {
 		return fmt.Errorf("%s: the transaction is nil; pass one, or use Publish", q.name)
 	}
@@ -60,7 +59,7 @@ func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message,
 	if batch != nil {
 		tx = batch.Execer
 	}
-	return q.publish(ctx, tx, msgs, receipts, func(ctx context.Context, in *inserts, rows []outgoing) error {
+	return q.publish(ctx, tx, msgs, want, func(ctx context.Context, in *inserts, rows []outgoing) error {
 		for i := 0; batch != nil && i < len(rows); i++ {
 			rows[i].Batch = batch.ID
 		}
@@ -90,9 +89,9 @@ func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message,
 
 // publish validates messages and sends the valid ones. An error from send applies to all messages
 // for which send has not set their own.
-func (q *Queue) publish(ctx context.Context, db Execer, msgs []settle.Message, receipts []sqlq.Receipt, send sendFunc) error {
+func (q *Queue) publish(ctx context.Context, db Execer, msgs []settle.Message, want wantedIDs, send sendFunc) error {
 	return q.db.Through(ctx, q.Place(), msgs, func(ctx context.Context, msgs []settle.Message) error {
-		return q.insert(ctx, db, msgs, receipts, send)
+		return q.insert(ctx, db, msgs, want, send)
 	})
 }
 
@@ -100,17 +99,17 @@ func (q *Queue) publish(ctx context.Context, db Execer, msgs []settle.Message, r
 type sendFunc func(context.Context, *inserts, []outgoing) error
 
 // insert sends messages, and once more those that failed if the table has changed meanwhile.
-// receipts is nil, or has one for each message.
-func (q *Queue) insert(ctx context.Context, db Execer, msgs []settle.Message, receipts []sqlq.Receipt, send sendFunc) error {
+func (q *Queue) insert(ctx context.Context, db Execer, msgs []settle.Message, want wantedIDs, send sendFunc) error {
 	if len(msgs) == 0 {
 		return nil
 	}
+	receipts := want.receipts
 	clear(receipts) // a middleware may publish twice
 	in, err := q.prepareFor(ctx, db, msgs)
 	if err != nil {
 		return err
 	}
-	if schema.OnlyReports(ctx, receipts) && hidesIDs(in.layout) {
+	if want.optional && hidesIDs(in.layout) {
 		receipts = nil // the rows keep the column's default
 	}
 	msgs, err = in.layout.AdoptPlainKeys(database.StatementContext(ctx, q.db), db, msgs, func(m *settle.Message, key string) (string, string) {

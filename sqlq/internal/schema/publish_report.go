@@ -34,19 +34,11 @@ func NoteSkip(ctx context.Context) {
 }
 
 // TakeReceipts returns the receipts that a publish of n messages to the named queue must fill, or nil.
+// Filling them must not change the rows.
 func TakeReceipts(ctx context.Context, queue string, n int) []sqlq.Receipt {
 	report, ok := ctx.Value(reportKey{}).(*PublishReport)
 	if !ok || report.Queue != queue || len(report.Receipts) != n || report.taken.Swap(true) {
 		return nil
 	}
 	return report.Receipts
-}
-
-// OnlyReports reports whether receipts came from [TakeReceipts]. Filling those must not change the rows.
-func OnlyReports(ctx context.Context, receipts []sqlq.Receipt) bool {
-	if len(receipts) == 0 {
-		return false
-	}
-	report, ok := ctx.Value(reportKey{}).(*PublishReport)
-	return ok && len(report.Receipts) > 0 && &report.Receipts[0] == &receipts[0]
 }
