@@ -98,17 +98,23 @@ func (c *limit) start(lenient bool) (context.Context, context.CancelFunc) {
 	}
 }
 
+// statementTime returns how long a statement may run under a limit of the given length. A slow server, whose
+// statements deserve patience, stretches the time up to most. After the caller's deadline, only that time remains.
+func statementTime(length, most, patience time.Duration, afterDeadline bool) time.Duration {
+	stretched := min(patience, most)
+	if afterDeadline {
+		return stretched
+	}
+	return max(length, stretched)
+}
+
 // check ends the context if its time has passed, and otherwise sets the timer.
 func (c *limit) check() {
-	length := c.length
-	ended := c.Context.Err()
-	switch ended {
-	case context.Canceled:
-		c.cancel(ended)
-	case context.DeadlineExceeded:
-		length = 0
+	parentErr := c.Context.Err()
+	if parentErr == context.Canceled {
+		c.cancel(parentErr)
 	}
-	length = max(length, min(c.line.Patience(0), c.most))
+	length := statementTime(c.length, c.most, c.line.Patience(0), parentErr == context.DeadlineExceeded)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	left := time.Until(c.began.Add(length))

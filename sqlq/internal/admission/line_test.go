@@ -239,6 +239,24 @@ func TestLine_GivesUpOnlyIfTheServerAnswersNothing(t *testing.T) {
 	})
 }
 
+func TestStatementTime_IsStretchedByASlowServer(t *testing.T) {
+	const s = time.Second
+	for name, c := range map[string]struct {
+		length, most, patience time.Duration
+		afterDeadline          bool
+		want                   time.Duration
+	}{
+		"fast server":                     {3 * s, 20 * s, 8 * ms, false, 3 * s},
+		"slow server":                     {3 * s, 20 * s, 16 * s, false, 16 * s},
+		"very slow server":                {3 * s, 20 * s, 30 * s, false, 20 * s},
+		"most does not shorten the limit": {3 * s, s, 16 * s, false, 3 * s},
+		"fast server after the deadline":  {3 * s, 20 * s, 8 * ms, true, 8 * ms},
+		"slow server after the deadline":  {3 * s, 20 * s, 16 * s, true, 16 * s},
+	} {
+		assert.Equal(t, c.want, statementTime(c.length, c.most, c.patience, c.afterDeadline), name)
+	}
+}
+
 func TestLimit_StartsWithEachStatement(t *testing.T) {
 	onPool(t, 1, 0, func(t *testing.T, p *pool) {
 		p.start(30, Call{Class: Chore}, time.Second)

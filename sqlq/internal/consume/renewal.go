@@ -65,7 +65,7 @@ func (l *renewer) renewDue(ctx context.Context, _ bool) {
 	round, cancel := context.WithTimeout(s.asLease(ctx), l.roundLimit(due))
 	defer cancel()
 	// The rows are taken after the wait, so that they can be settled meanwhile.
-	admitted, leave := s.admitWrite(round, s.lockTimeout(0))
+	admitted, leave := s.admitWrite(round, s.lockTimeout())
 	var all []renewal
 	for _, r := range s.inFlight.BeginRenewal(s.now() - age) {
 		all = append(all, renewal{row: r, lease: r.flight.Lease()})

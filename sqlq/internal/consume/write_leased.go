@@ -6,29 +6,16 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/settlemq/settle/internal/backoff"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/inflight"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file limits the time of settlements and renewals. The server reports a lock, so that one locked
-// row does not delay the others. The lease limits everything else, such as a silent connection.
-
-// minTry is the shortest time limit that a lease imposes.
-const minTry = 1500 * time.Millisecond
+// This file runs settlements and renewals under the time limits of write_limits.go.
 
 // lockLimiter is a dialect whose driver applies admission.Call.LockTimeout precisely, in any pool.
 type lockLimiter interface{ LimitsLockWaits() }
-
-// leaseShare limits a write of leased rows to a share of the lease that remains, so that a silent
-// connection leaves time to try another. The zero value imposes no limit.
-type leaseShare struct {
-	left  time.Duration // of the lease that ends first, among those that have not ended
-	took  time.Duration // by the slowest write of a token, which shows how slow the table is
-	fresh bool          // more than half of that lease remains
-}
 
 // add includes a row of the write.
 func (sh *leaseShare) add(s *core, lease inflight.Lease) {
@@ -41,22 +28,6 @@ func (sh *leaseShare) add(s *core, lease inflight.Lease) {
 		sh.left = left
 		sh.fresh = left > s.span/2
 	}
-}
-
-// limit returns the time for a write that has timed out that often, or 0 for no limit.
-//
-// The first try is short, because its connection may have been dead in the pool. A timeout makes the
-// pool check its connections, so later tries get most of what remains. A write that has timed out twice
-// although its lease was renewed is slow, and gets the time that it needs.
-func (sh leaseShare) limit(timeouts int) time.Duration {
-	share := sh.left * 3 / 4
-	switch {
-	case sh.left == 0, timeouts >= 2 && sh.fresh:
-		return 0
-	case timeouts == 0:
-		share = sh.left / 4
-	}
-	return max(share, 2*sh.took, minTry)
 }
 
 // shareOf returns the share of the leases of some rows.
@@ -92,14 +63,13 @@ func (s *core) admitWrite(ctx context.Context, lockTimeout time.Duration) (_ con
 	return database.Line(s.queue.DB).Enter(ctx, call, 0)
 }
 
-// lockTimeout returns how long such a write waits for a lock. claimTook is the duration of the rows' claim, or 0.
-// On a slow server, it outlasts an ordinary transaction: on MariaDB, each claim keeps the leased rows that it
-// has passed locked until it commits.
-func (s *core) lockTimeout(claimTook time.Duration) time.Duration {
-	const least, most = 250 * time.Millisecond, time.Second
-	usual := min(max(s.span/10, least), s.span/8, most)
-	transaction := max(2*database.Line(s.queue.DB).Latency(), claimTook)
-	return max(usual, min(transaction, s.span/6))
+// lockTimeout returns how long such a write first waits for a lock.
+func (s *core) lockTimeout() time.Duration { return s.leasedWrite().limits().lock }
+
+// leasedWrite describes the first try of a write on the session's server.
+func (s *core) leasedWrite() leasedWrite {
+	_, limitsLocks := s.queue.DB.Dialect.(lockLimiter)
+	return leasedWrite{lease: s.span, latency: database.Line(s.queue.DB).Latency(), limitsLocks: limitsLocks, reportsLocks: s.reportsLocks()}
 }
 
 // writeLeased runs one transaction about rows whose writes have timed out that often. Its time starts when
@@ -108,25 +78,20 @@ func (s *core) writeLeased(ctx context.Context, rows []*row, timeouts int, write
 	if _, ok := s.queue.DB.Dialect.(schema.Server); !ok {
 		return false, write(ctx)
 	}
-	lockTimeout := s.lockTimeout(rows[0].flight.Lease().Took)
-	_, limitsLocks := s.queue.DB.Dialect.(lockLimiter)
-	if limitsLocks && timeouts > 1 { // each try joins the end of a contended lock's queue
-		lockTimeout = backoff.Double(lockTimeout, s.span/3, timeouts-1)
-	}
-	ctx, leave := s.admitWrite(ctx, lockTimeout)
+	w := s.leasedWrite()
+	w.timeouts = timeouts
+	w.claimTook = rows[0].flight.Lease().Took
+	ctx, leave := s.admitWrite(ctx, w.limits().lock)
 	defer leave()
-	share := s.shareOf(rows...)
-	limit := share.limit(timeouts)
-	if !s.reportsLocks() && timeouts == 0 { // the application's session has its own lock timeout
-		limit = max(s.lockTimeout(0), 2*share.took)
-	}
-	most := share.left * 2 / 3 // on a slow server too, a silent connection must leave time for another
-	err = s.withLimitUpTo(ctx, limit, most, write)
+	w.share = s.shareOf(rows...) // the wait for the slot has used up part of the leases
+	w.latency = database.Line(s.queue.DB).Latency()
+	limits := w.limits()
+	err = s.withLimitUpTo(ctx, limits.statement, limits.slowStatement, write)
 	slow := 2*database.Line(s.queue.DB).Latency() > time.Second
 	switch class := s.classify(err); {
 	case errors.Is(err, database.ErrWaited): // the report may be late, or the abandoned statement may hold the locks
 		return !slow, err
-	case limitsLocks && class.Locked && !class.RejectsRow:
+	case w.limitsLocks && class.Locked && !class.RejectsRow:
 		return true, fmt.Errorf("%w: %w", database.ErrWaited, err)
 	default:
 		return class.Waited, err
