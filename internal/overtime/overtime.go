@@ -1,5 +1,5 @@
-// Package overtime is between the runtime and packages that bound handlers by themselves, such as inbox. A handler that goes on although its
-// time is over hangs, which the runtime has to know when it drains.
+// Package overtime lets packages with their own handler timeouts, such as job and inbox, report them to the
+// runtime. During a drain, the runtime treats a handler that outlasts its timeout as hung, and stops waiting for it.
 package overtime
 
 import (
@@ -7,23 +7,26 @@ import (
 	"time"
 )
 
-// Handler is what a handler's context of the runtime has as the value of Key.
+// Handler is the runtime's record of one running handler. The handler's context returns it for [Key].
 type Handler interface {
-	// Takes says that the handler has so long from now on; 0: it has returned.
+	// Takes records that the handler should return within the given time, or with 0 that it has returned.
+	// It cancels no context.
 	Takes(time.Duration)
-	// Deadline returns the deadline of Options.Timeout.
+	// Deadline returns the deadline of Options.Timeout, if there is one.
 	Deadline() (time.Time, bool)
-	// Retime replaces that deadline. If the context is in use already, Retime only informs the drain,
-	// and returns a context that ends for every other reason. Otherwise it returns nil.
+	// Retime replaces Options.Timeout with the given time, and returns nil. That is impossible once Done or
+	// Err of the handler's context has been called. Retime then acts like Takes, and returns a context
+	// that ends like the handler's, such as at a shutdown or a lost lease, but has no deadline.
 	Retime(time.Duration) (untimed context.Context)
 }
 
 type key struct{}
 
-// Key is that of a Handler.
+// Key is the context key of the [Handler].
 var Key any = key{}
 
-// Begins says that the handler of ctx begins now and has so long, and returns what says that it has returned. It ends no context.
+// Begins records that the handler of ctx should return within timeout. Call returned when it has. The caller
+// enforces the timeout; Begins cancels no context, and does nothing outside a handler of the runtime.
 func Begins(ctx context.Context, timeout time.Duration) (returned func()) {
 	h, ok := ctx.Value(Key).(Handler)
 	if !ok {
@@ -34,23 +37,25 @@ func Begins(ctx context.Context, timeout time.Duration) (returned func()) {
 }
 
 // Replace returns a context that ends with cause after timeout, instead of after Options.Timeout.
-// Outside a handler of the runtime, or below another deadline, it is [context.WithTimeoutCause].
+// timeout may be the longer of the two. Outside a handler of the runtime, or if a middleware has set an
+// earlier deadline, Replace is [context.WithTimeoutCause].
 func Replace(ctx context.Context, timeout time.Duration, cause error) (context.Context, context.CancelFunc) {
 	h, ok := ctx.Value(Key).(Handler)
 	if !ok {
 		return context.WithTimeoutCause(ctx, timeout, cause)
 	}
 	ours, timed := h.Deadline()
-	if at, _ := ctx.Deadline(); !at.Equal(ours) {
+	if at, _ := ctx.Deadline(); !at.Equal(ours) { // ctx has another deadline than the runtime's
 		return context.WithTimeoutCause(ctx, timeout, cause)
 	}
 	untimed := h.Retime(timeout)
-	if _, inherited := ctx.Deadline(); untimed == nil && inherited {
+	if _, inherited := ctx.Deadline(); untimed == nil && inherited { // ctx now has the new deadline
 		return ctx, func() {}
 	}
-	if untimed == nil || !timed || timeout <= time.Until(ours) {
+	if untimed == nil || !timed || timeout <= time.Until(ours) { // no deadline precedes the new one
 		return context.WithTimeoutCause(ctx, timeout, cause)
 	}
+	// The old deadline would end ctx too early. Keep the values of ctx, and follow untimed instead.
 	detached, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(untimed, func() { cancel(context.Cause(untimed)) })
 	ctx, release := context.WithTimeoutCause(detached, timeout, cause)
