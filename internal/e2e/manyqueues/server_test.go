@@ -46,29 +46,11 @@ func onDistantServer(t *testing.T, kind string, roundTrip time.Duration, test fu
 	})
 }
 
-// distantConn delays each reply. After a slow write, pgx would read in the background and stop the fake clock.
-type distantConn struct {
-	net.Conn
-	roundTrip time.Duration
-	asked     atomic.Bool
-}
-
-func (c *distantConn) Write(request []byte) (int, error) {
-	c.asked.Store(true)
-	return c.Conn.Write(request)
-}
-
-func (c *distantConn) Read(reply []byte) (int, error) {
-	if c.asked.Swap(false) {
-		time.Sleep(c.roundTrip)
-	}
-	return c.Conn.Read(reply)
-}
-
 func openDistant(t *testing.T, kind, dsn string, roundTrip time.Duration) *engine.Database {
+	line := new(sqltest.ClockLine)
+	line.DelayReplies(roundTrip)
 	dial := func(_ context.Context, _, address string) (net.Conn, error) {
-		conn, err := net.Dial("tcp", address) // the context's deadline is on the fake clock
-		return &distantConn{Conn: conn, roundTrip: roundTrip}, err
+		return line.Dial(func() (net.Conn, error) { return net.Dial("tcp", address) }) // the context's deadline is on the fake clock
 	}
 	if kind == sqltest.Postgres {
 		config, err := pgxpool.ParseConfig(dsn)

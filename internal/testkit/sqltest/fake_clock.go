@@ -74,7 +74,7 @@ func mysqlOnFakeClock(t *testing.T, dsn string, test func(*testing.T, func() *Cl
 			config.Net = rand.Text()
 			l := &ClockLine{DSN: config.FormatDSN(), StepClock: step}
 			mysqldriver.RegisterDialContext(config.Net, func(context.Context, string) (net.Conn, error) {
-				return l.dial(func() (net.Conn, error) {
+				return l.Dial(func() (net.Conn, error) {
 					server, err := net.DialTCP("tcp", nil, address)
 					return timestampConn{server, &ahead}, err
 				})
@@ -104,11 +104,12 @@ type ClockLine struct {
 func (l *ClockLine) Carry(config *pgxpool.Config) {
 	dial := config.ConnConfig.DialFunc
 	config.ConnConfig.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
-		return l.dial(func() (net.Conn, error) { return dial(ctx, network, address) })
+		return l.Dial(func() (net.Conn, error) { return dial(ctx, network, address) })
 	}
 }
 
-func (l *ClockLine) dial(open func() (net.Conn, error)) (net.Conn, error) {
+// Dial routes the connection that open returns through the line.
+func (l *ClockLine) Dial(open func() (net.Conn, error)) (net.Conn, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.refused {
@@ -170,6 +171,7 @@ func (c *lineConn) Write(b []byte) (int, error) {
 }
 
 // Read delays only the first part of a reply, because the number of parts depends on the machine's speed.
+// Write has no delay: after a slow write, pgx would read in the background and stop the fake clock.
 func (c *lineConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	first := c.asked.Swap(false)
