@@ -10,7 +10,7 @@ import (
 // exceptions holds the lines of the file of accepted differences for one package.
 type exceptions struct {
 	reasons map[string]string // why a test's result may differ
-	renamed map[string]string // the current name of a private identifier
+	renamed map[string]string // the current name of a private identifier or import
 }
 
 var acceptedLine = regexp.MustCompile(`^(\S+) (\S+) (\S+) (corrected|wording|private|renamed): (.+)$`)

@@ -88,6 +88,42 @@ func TestCompare_ListsChangedResults(t *testing.T) {
 	assert.Contains(t, out.String(), "2 same, 1 accepted, 3 different, 1 not passing in the release, 1 not run")
 }
 
+func TestMixTrees_FollowsMovedPackages(t *testing.T) {
+	const root = `import "github.com/settlemq/settle/`
+	repository, released, mixed := t.TempDir(), t.TempDir(), t.TempDir()
+	write := func(tree, name, content string) {
+		path := filepath.Join(tree, name)
+		require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o755))
+		require.NoError(t, os.WriteFile(path, []byte(content), 0o644))
+	}
+	_, err := output(repository, "git", "init")
+	require.NoError(t, err)
+	write(repository, "internal/testkit/sqltest/open.go", "current")
+	write(repository, "internal/testkit/fakeclock/clock.go", "current")
+	write(released, "internal/sqltest/open.go", root+`internal/fakeclock"`)
+	write(released, "internal/fakeclock/clock.go", "released")
+	write(released, "job/job_test.go", root+`internal/sqltest/reads"`)
+	write(released, "sqlq/pool_test.go", root+`internal/admission"`)
+	write(released, "sqlq/e2e_test.go", root+`internal/migrations"`)
+	write(released, "sqlq/renamed_test.go", `import "old"`)
+
+	require.NoError(t, mixTrees(repository, released, mixed))
+	require.NoError(t, rename(filepath.Join(mixed, "sqlq"), map[string]string{`"old"`: `old "new"`}))
+	for name, want := range map[string]string{
+		"internal/testkit/sqltest/open.go":    root + `internal/testkit/fakeclock"`,
+		"internal/testkit/fakeclock/clock.go": "current",
+		"job/job_test.go":                     root + `internal/testkit/sqltest/reads"`,
+		"sqlq/pool_test.go":                   root + `sqlq/internal/admission"`,
+		"sqlq/e2e_test.go":                    root + `internal/migrations"`,
+		"sqlq/renamed_test.go":                `import old "new"`,
+	} {
+		got, err := os.ReadFile(filepath.Join(mixed, name))
+		require.NoError(t, err)
+		assert.Equal(t, want, string(got), name)
+	}
+	assert.NoDirExists(t, filepath.Join(mixed, "internal/sqltest"))
+}
+
 func TestReadAccepted_RejectsOtherReasons(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "accepted")
 	require.NoError(t, os.WriteFile(path, []byte("v1 . TestTax documented: see the upgrade guide\n"), 0o644))

@@ -20,7 +20,7 @@ const allErrors = "-gcflags=work=-e"
 
 var errorPosition = regexp.MustCompile(`(?m)^\s*(\S+\.go):(\d+):\d+: `)
 
-// rename replaces identifiers in the test files of a directory.
+// rename replaces identifiers and quoted import paths in the test files of a directory.
 func rename(dir string, renamed map[string]string) error {
 	paths, err := filepath.Glob(filepath.Join(dir, "*_test.go"))
 	if err != nil {
@@ -37,7 +37,7 @@ func rename(dir string, renamed map[string]string) error {
 		var rewritten []byte
 		copied := 0
 		for pos, kind, text := tokens.Scan(); kind != token.EOF; pos, kind, text = tokens.Scan() {
-			if name, ok := renamed[text]; ok && kind == token.IDENT {
+			if name, ok := renamed[text]; ok && (kind == token.IDENT || kind == token.STRING) {
 				rewritten = append(rewritten, source[copied:file.Offset(pos)]...)
 				rewritten = append(rewritten, name...)
 				copied = file.Offset(pos) + len(text)

@@ -13,7 +13,7 @@ import (
 
 // testFile matches the files that belong to a release's tests: test files, their data, and the
 // packages that only tests import.
-var testFile = regexp.MustCompile(`_test\.go$|(^|/)testdata/|^internal/(faults|memtest|publishlog|services|sqltest)/`)
+var testFile = regexp.MustCompile(`_test\.go$|(^|/)testdata/|^internal/testkit/(faults|memtest|publishlog|services|sqltest)/`)
 
 // unpublished matches the directories of packages that the compatibility promise does not cover.
 var unpublished = regexp.MustCompile(`(^|/)internal(/|$)|^(docs|examples)(/|$)`)
@@ -41,29 +41,32 @@ func mixTrees(repository, released, dir string) error {
 		if testFile.MatchString(name) {
 			continue
 		}
-		err := copyFile(repository, dir, name)
+		err := copyFile(filepath.Join(repository, name), filepath.Join(dir, name), strings.Clone)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) { // git also lists deleted files
 			return err
 		}
 	}
 	return fs.WalkDir(os.DirFS(released), ".", func(name string, entry fs.DirEntry, err error) error {
-		if err != nil || entry.IsDir() || !testFile.MatchString(name) {
+		if err != nil || entry.IsDir() || !testFile.MatchString(followMoves(name)) {
 			return err
 		}
-		return copyFile(released, dir, name)
+		return copyFile(filepath.Join(released, name), filepath.Join(dir, followMoves(name)), followMoves)
 	})
 }
 
-func copyFile(from, to, name string) error {
-	content, err := os.ReadFile(filepath.Join(from, name))
+// copyFile copies a file. The source of a Go file passes through edit.
+func copyFile(from, to string, edit func(string) string) error {
+	content, err := os.ReadFile(from)
 	if err != nil {
 		return err
 	}
-	path := filepath.Join(to, name)
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+	if filepath.Ext(from) == ".go" {
+		content = []byte(edit(string(content)))
+	}
+	if err := os.MkdirAll(filepath.Dir(to), 0o755); err != nil {
 		return err
 	}
-	return os.WriteFile(path, content, 0o644)
+	return os.WriteFile(to, content, 0o644)
 }
 
 // publicPackages returns the directories of the published packages in a tree.
