@@ -28,7 +28,6 @@ func TestVersions_ListsEveryPublishedModule(t *testing.T) {
 	}
 }
 
-// The map in CONTRIBUTING.md names each package, and none that does not exist.
 func TestExamples_ReadmeHasEveryProgram(t *testing.T) {
 	readme := read(t, "../examples/README.md")
 	programs := 0
@@ -43,6 +42,7 @@ func TestExamples_ReadmeHasEveryProgram(t *testing.T) {
 	assert.Positive(t, programs)
 }
 
+// The map in CONTRIBUTING.md covers each package, and names none that does not exist.
 func TestPackageMap_IsComplete(t *testing.T) {
 	page, err := os.ReadFile("../CONTRIBUTING.md")
 	require.NoError(t, err)
@@ -51,13 +51,17 @@ func TestPackageMap_IsComplete(t *testing.T) {
 	var named []string
 	for _, cell := range regexp.MustCompile(`(?m)^\|[^|]+\|`).FindAllString(table, -1) {
 		for _, name := range regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(cell, -1) {
-			assert.DirExists(t, filepath.Join("..", name[1]))
+			assert.DirExists(t, filepath.Join("..", strings.TrimSuffix(name[1], "/...")))
 			named = append(named, name[1])
 		}
 	}
 	for _, file := range filesNamed(t, ".go") {
 		folder := filepath.ToSlash(filepath.Dir(strings.TrimPrefix(file, "../")))
-		if !strings.HasPrefix(folder, "examples/") && !slices.Contains(named, folder) {
+		covers := func(name string) bool {
+			parent, isTree := strings.CutSuffix(name, "...")
+			return name == folder || isTree && strings.HasPrefix(folder+"/", parent)
+		}
+		if !slices.ContainsFunc(named, covers) {
 			t.Errorf("the package map lacks %s", folder)
 			named = append(named, folder)
 		}

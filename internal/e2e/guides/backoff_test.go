@@ -1,5 +1,6 @@
 //go:build !basic
 
+// Package guides tests the migration guides against the libraries that they describe.
 package guides_test
 
 import (

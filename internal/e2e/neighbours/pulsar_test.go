@@ -1,3 +1,4 @@
+// Package neighbours tests settle alongside other clients of the same queue or topic.
 package neighbours
 
 import (
