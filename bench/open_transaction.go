@@ -42,9 +42,27 @@ var openMethod = fmt.Sprintf("%d workers run %d ms jobs on PostgreSQL, completed
 // openQueueRun is a queue whose consumer has not started.
 type openQueueRun struct {
 	publish func(ctx context.Context, n int) error
-	consume func(ctx context.Context, handle func()) error // until ctx ends
-	pool    *pgxpool.Pool
+	consume func(ctx context.Context, handle func()) error    // until ctx ends
+	begin   func(ctx context.Context) (end func(), err error) // opens the long transaction
 	end     func()
+
+	handlerTime time.Duration
+}
+
+// beginWriting returns the begin function of a PostgreSQL queue.
+func beginWriting(pool *pgxpool.Pool) func(context.Context) (func(), error) {
+	return func(ctx context.Context) (func(), error) {
+		tx, err := pool.Begin(ctx)
+		if err != nil {
+			return nil, err
+		}
+		end := func() { _ = tx.Rollback(context.WithoutCancel(ctx)) }
+		if _, err := tx.Exec(ctx, "CREATE TEMPORARY TABLE bench_open AS SELECT 1"); err != nil {
+			end()
+			return nil, err
+		}
+		return end, nil
+	}
 }
 
 // openTransactionParts returns the headline parts, and the ten-minute run.
@@ -56,6 +74,7 @@ func openTransactionParts() (headline []part, long part) {
 				return err
 			}
 			defer q.end()
+			q.handlerTime = openHandler
 			rates, err := q.run(ctx, seconds, time.Second/time.Duration(scale))
 			if err == nil {
 				reportOpenTransaction(w, rates)
@@ -87,7 +106,7 @@ func (q openQueueRun) run(ctx context.Context, steps int, step time.Duration) (r
 	}
 	go background(func() error {
 		return q.consume(ctx, func() {
-			time.Sleep(openHandler)
+			time.Sleep(q.handlerTime)
 			handled.Add(1)
 		})
 	})
@@ -117,14 +136,11 @@ func (q openQueueRun) run(ctx context.Context, steps int, step time.Duration) (r
 	}
 	wait(ctx, openWarmUp*step)
 	watch(openWindow)
-	tx, err := q.pool.Begin(ctx)
+	endTransaction, err := q.begin(ctx)
 	if err != nil {
 		return nil, err
 	}
-	defer tx.Rollback(context.WithoutCancel(ctx))
-	if _, err := tx.Exec(ctx, "CREATE TEMPORARY TABLE bench_open AS SELECT 1"); err != nil {
-		return nil, err
-	}
+	defer endTransaction()
 	watch(steps)
 	return rates, ctx.Err()
 }
@@ -185,7 +201,7 @@ func settleUnderLoad(ctx context.Context, tenants bool) (openQueueRun, error) {
 		}
 	}
 	return openQueueRun{
-		pool: t.pgx, end: end,
+		begin: beginWriting(t.pgx), end: end,
 		publish: func(ctx context.Context, n int) error {
 			msgs := typedMessages(n)
 			for i := 0; tenants && i < n; i++ {
@@ -220,7 +236,7 @@ func riverUnderLoad(ctx context.Context) (openQueueRun, error) {
 		return openQueueRun{}, err
 	}
 	return openQueueRun{
-		pool: pool, end: pool.Close,
+		begin: beginWriting(pool), end: pool.Close,
 		publish: func(ctx context.Context, n int) error { return insertJobs(ctx, client, n) },
 		consume: func(ctx context.Context, h func()) error {
 			handle = h

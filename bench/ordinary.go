@@ -127,7 +127,7 @@ func libraryRows(header []string, series []figures.Series) (rows [][]string) {
 }
 
 func figureText(s figures.Series) string {
-	if s.Figure == figureAttemptCPU || s.Figure == figureFairRatio {
+	if slices.Contains([]string{figureAttemptCPU, figureFairRatio, figureOfPlain, figureKeptMiddle, figureKeptEnd}, s.Figure) {
 		return fmt.Sprintf("%.2f", median(s.Values))
 	}
 	if s.Figure == figureCPU || s.Figure == figureTrips || s.Figure == figureFinished || s.Figure == figureSeconds {

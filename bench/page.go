@@ -46,7 +46,7 @@ type reference struct {
 func newPage(f *figures.File) *page {
 	p := &page{Tables: make(map[string]string), lines: make(map[string][]line)}
 	headline := slices.DeleteFunc(slices.Clone(parts), func(one part) bool { return !one.headline() })
-	var fleet, slow, ordinary, retries, fair, fairCost, start, lists, open [][]string
+	var fleet, slow, ordinary, retries, fair, fairCost, start, lists, open, backup [][]string
 	for _, one := range headline {
 		measured, ok := f.Parts[one.name]
 		if !ok {
@@ -91,6 +91,10 @@ func newPage(f *figures.File) *page {
 			open = append(open, openRow(measured.Series[0]))
 			continue
 		}
+		if one.set == backupSet {
+			backup = append(backup, backupRows(measured.Series)...)
+			continue
+		}
 		c := one.comparisons()[0]
 		for _, result := range measured.Comparisons {
 			p.lines[one.set] = append(p.lines[one.set], c.lines(&result)...)
@@ -111,6 +115,7 @@ func newPage(f *figures.File) *page {
 	p.addLines(enqueueSet, "Enqueue", "settle", "Raw client", "Peer")
 	p.addLines(consumeSet, "Consume", "settle", "Raw client", "Peer")
 	p.addTable(openSet, []string{"Queue", "Before", fmt.Sprintf("After %d s", openFor-openWindow/2), "Ratio"}, open)
+	p.addTable(backupSet, backupHeader, backup)
 	p.addLines(limitsSet, "Queue", "With the limit", "Compared with")
 	p.addTable(listsSet, append([]string{"Database"}, listColumns()...), lists)
 	return p
@@ -218,10 +223,11 @@ func listRow(title string, series []figures.Series) []string {
 // markdown renders the page.
 func (p *page) markdown() (string, error) {
 	t, err := template.New("page").Funcs(template.FuncMap{
-		"join":       strings.Join,
-		"gib":        func(bytes int64) string { return fmt.Sprintf("%.0f GiB", float64(bytes)/(1<<30)) },
-		"openMethod": func() string { return openMethod },
-		"listMethod": func() string { return listMethod },
+		"join":         strings.Join,
+		"gib":          func(bytes int64) string { return fmt.Sprintf("%.0f GiB", float64(bytes)/(1<<30)) },
+		"openMethod":   func() string { return openMethod },
+		"backupMethod": func() string { return backupMethod },
+		"listMethod":   func() string { return listMethod },
 	}).Parse(pageTemplate)
 	if err != nil {
 		return "", err

@@ -15,13 +15,13 @@ var openParts, longOpenPart = openTransactionParts()
 // parts lists everything that can be measured, in the order of the reports.
 var parts = slices.Concat(
 	fleetParts(), []part{slowPart()}, ordinaryParts(), retriesParts(), fairParts(), startParts(), networkParts(),
-	presetParts(), enqueueParts(), []part{kafkaEnqueuePart()}, consumeParts(), kafkaConsumeParts(), openParts, limitsParts(),
+	presetParts(), enqueueParts(), []part{kafkaEnqueuePart()}, consumeParts(), kafkaConsumeParts(), openParts, backupParts(), limitsParts(),
 	[]part{postgresDatabase.listPart(), sqliteDatabase.listPart()},
 	[]part{runtimePart, postgresPart, oncePart, batchPart, longOpenPart, publishMemoryPart, telemetryPart, waitingPart, storagePart},
 )
 
 // The sets of parts. The headline set is the union of fleet, slow, ordinary, retries, fair, fair-cost, start,
-// network, presets, enqueue, consume, open-transaction, limits and lists.
+// network, presets, enqueue, consume, open-transaction, backup, limits and lists.
 const (
 	headlineSet = "headline"
 	fleetSet    = "fleet"
@@ -36,6 +36,7 @@ const (
 	enqueueSet  = "enqueue"
 	consumeSet  = "consume"
 	openSet     = "open-transaction"
+	backupSet   = "backup"
 	limitsSet   = "limits"
 	listsSet    = "lists"
 	detailsSet  = "details" // the parts without a set
@@ -73,13 +74,13 @@ func headlinePart(set, name string, about func(context.Context) (string, error),
 func (p part) headline() bool {
 	return slices.Contains([]string{
 		fleetSet, slowSet, ordinarySet, retriesSet, fairSet, fairCostSet, startSet,
-		networkSet, presetsSet, enqueueSet, consumeSet, openSet, limitsSet, listsSet,
+		networkSet, presetsSet, enqueueSet, consumeSet, openSet, backupSet, limitsSet, listsSet,
 	}, p.set)
 }
 
-// hasReplicas reports whether p runs several libraries in turn, each as a deployed service.
+// hasReplicas reports whether p runs several libraries in turn, each for a long time.
 func (p part) hasReplicas() bool {
-	return slices.Contains([]string{fleetSet, slowSet, ordinarySet, retriesSet, fairCostSet, startSet}, p.set)
+	return slices.Contains([]string{fleetSet, slowSet, ordinarySet, retriesSet, fairCostSet, startSet, backupSet}, p.set)
 }
 
 func (p part) sets() []string {
