@@ -137,7 +137,7 @@ func (s *session) start() {
 		return
 	}
 	s.started = true
-	s.sub.intake.setOverlap(s.sizer.overlap())
+	s.sub.intake.setClaimRule(claimRuleFor(&s.traits, &s.sub.reg))
 	s.sub.applyPrefetch(s.traits.Prefetch)
 	s.describeToGate()
 	// A rate limit and lanes need a single receiver. Several would each take a full burst, and

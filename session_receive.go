@@ -193,6 +193,28 @@ func (s *session) enterLane(d *Delivery) (now bool) {
 	return now
 }
 
+// claimsForIdleWorkers reports whether a source claims one delivery for each idle worker, and no more.
+func claimsForIdleWorkers(t *Traits, r *Registration) bool {
+	return t.Prefetch == r.Workers && r.Batch <= 1 && !t.Whole
+}
+
+// claimRule keeps the calls of such a source from splitting the idle workers. Each claim pays for a
+// commit, so many small ones cost the server more time than they save. The zero value delays no call.
+type claimRule struct {
+	// afterStarts lets workers take all queued deliveries before the next Receive. That takes no time,
+	// because each has an idle worker, but short handlers have returned by then. With many workers,
+	// half of them already fill a claim.
+	afterStarts bool
+	overlap     int // the least free capacity for a Receive while another is running
+}
+
+func claimRuleFor(t *Traits, r *Registration) claimRule {
+	if t.Receivers == 1 || !claimsForIdleWorkers(t, r) {
+		return claimRule{}
+	}
+	return claimRule{afterStarts: r.Workers <= minReceiveSize, overlap: min(r.Workers, t.MaxReceive) / 3}
+}
+
 // receiveSizer limits the deliveries per Receive of a source that claims only for idle workers.
 //
 // Workers that start together also finish together. Without a limit they would then all wait for one
@@ -217,7 +239,7 @@ const (
 // newReceiveSizer returns nil if the source prefetches, or its calls are small anyway.
 func newReceiveSizer(t *Traits, r *Registration) *receiveSizer {
 	least := max(r.Workers/maxReceives, minReceiveSize)
-	if t.Prefetch != r.Workers || r.Batch > 1 || t.Whole || least >= min(r.Workers, t.MaxReceive) {
+	if !claimsForIdleWorkers(t, r) || least >= min(r.Workers, t.MaxReceive) {
 		return nil
 	}
 	return &receiveSizer{workers: r.Workers, least: least}
@@ -234,15 +256,6 @@ func (z *receiveSizer) limit(capacity int) int {
 		return capacity
 	}
 	return min(capacity, max(z.least, int(float64(z.workers)*float64(receiving)/float64(receiving+handling))))
-}
-
-// overlap returns the least free capacity for a Receive while another is running. Many small
-// claims cost the server more time than they save.
-func (z *receiveSizer) overlap() int {
-	if z == nil {
-		return 1
-	}
-	return z.workers / 3
 }
 
 // now returns the start time for received.

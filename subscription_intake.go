@@ -22,9 +22,9 @@ type intake struct {
 	limit        int        // the prefetch
 	inFlight     int        // reserved by receivers, queued here or in a lane, or with a worker
 	reserved     int        // the part of inFlight that is reserved for running Receive calls
-	overlap      int        // the least free capacity for a Receive while another is running
-	excess       int        // held deliveries beyond Traits.MaxHeld, which lower the limit
-	throttle     int        // the bound that a shared limit imposes, if throttled
+	claims       claimRule
+	excess       int // held deliveries beyond Traits.MaxHeld, which lower the limit
+	throttle     int // the bound that a shared limit imposes, if throttled
 	throttled    bool
 	quiet        chan struct{} // closed when no delivery is in flight; nil without a waiter
 	filling      int           // deliveries in batches that are still filling
@@ -57,9 +57,9 @@ func (q *intake) setLimit(n int) {
 	q.mu.Unlock()
 }
 
-func (q *intake) setOverlap(n int) {
+func (q *intake) setClaimRule(rule claimRule) {
 	q.mu.Lock()
-	q.overlap = n
+	q.claims = rule
 	q.mu.Unlock()
 }
 
@@ -90,7 +90,7 @@ func (q *intake) bound() int {
 // free returns the capacity that a receiver may reserve, which may be negative. The caller holds mu.
 func (q *intake) free() int {
 	free := q.bound() - q.inFlight
-	if q.reserved > 0 && free < q.overlap {
+	if q.reserved > 0 && free < q.claims.overlap || q.items.n > 0 && q.claims.afterStarts {
 		return 0
 	}
 	return free

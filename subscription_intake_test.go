@@ -142,3 +142,37 @@ func TestIntake_WakesReceiverWhenEmpty(t *testing.T) {
 		<-got
 	})
 }
+
+func TestIntake_KeepsClaimsOfIdleWorkersTogether(t *testing.T) {
+	const workers = 9
+	q := newIntake(workers)
+	q.setClaimRule(claimRuleFor(&Traits{Prefetch: workers, Receivers: 2, MaxReceive: workers}, &Registration{Workers: workers}))
+	receive := func(want int) (end func()) {
+		res := new(reservation)
+		require.Equal(t, want, q.reserve(workers, res, func() bool { return false }))
+		return func() {
+			q.endReservation(want, res)
+			q.put(deliveries(make([]string, want)...), 0)
+		}
+	}
+	receive(workers)()
+
+	one := make([]*Delivery, 1)
+	q.next(0, one)
+	for range workers - 2 { // one worker runs short handlers
+		q.next(1, one)
+		assert.Zero(t, q.free(), "deliveries are still queued")
+	}
+	q.next(1, one)
+	end := receive(workers - 1)
+	q.put(nil, 1)
+	assert.Zero(t, q.free(), "one idle worker is not worth a second claim")
+	end()
+}
+
+func TestClaimRule_DelaysNoOtherSource(t *testing.T) {
+	r := &Registration{Workers: 9}
+	assert.Zero(t, claimRuleFor(&Traits{Prefetch: 18, Receivers: 2, MaxReceive: 9}, r), "it prefetches")
+	assert.Zero(t, claimRuleFor(&Traits{Prefetch: 9, Receivers: 1, MaxReceive: 9}, r), "it has one receiver")
+	assert.Zero(t, claimRuleFor(&Traits{Prefetch: 9, Receivers: 9, MaxReceive: 1}, r).overlap, "each worker claims for itself")
+}
