@@ -19,7 +19,7 @@ func (k *checker) checkGroup(ctx context.Context) error {
 	var parents [][2]string
 	err := k.eachRow(ctx, []any{&schema, &table, &column}, func() { parents = append(parents, [2]string{quote(schema) + "." + quote(table), quote(column)}) },
 		`SELECT REFERENCED_TABLE_SCHEMA, REFERENCED_TABLE_NAME, REFERENCED_COLUMN_NAME FROM information_schema.KEY_COLUMN_USAGE
-		WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ? AND COLUMN_NAME = ? AND REFERENCED_TABLE_NAME IS NOT NULL`, k.schema(), k.l.Name, k.l.Group)
+		WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ? AND COLUMN_NAME = ? AND REFERENCED_TABLE_NAME IS NOT NULL`, databaseOf(k.l), k.l.Name, k.l.Group)
 	for _, p := range parents {
 		if err == nil {
 			err = k.l.Named(ctx, sharedQueries{k.c}, k.source, p[0], p[1])

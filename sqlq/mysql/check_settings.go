@@ -276,7 +276,7 @@ func (k *checker) checkLocalDefaults(ctx context.Context, times []engine.Column)
 			found = column
 		}
 	}, `SELECT COLUMN_NAME FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ?
-		AND (LOWER(COLUMN_DEFAULT) LIKE '%current_timestamp%' OR LOWER(COLUMN_DEFAULT) LIKE '%now(%')`, k.schema(), k.l.Name)
+		AND (LOWER(COLUMN_DEFAULT) LIKE '%current_timestamp%' OR LOWER(COLUMN_DEFAULT) LIKE '%now(%')`, databaseOf(k.l), k.l.Name)
 	if found == "" || err != nil {
 		return err
 	}

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/settlemq/settle/sqlq/engine"
 )
 
 // This file checks for triggers, foreign keys and unique indexes that can make claims or settlements
@@ -23,7 +25,12 @@ func denied(err error) bool {
 // eachRow runs a query. For each row, it scans into the given values and calls row. A query that the
 // user may not run has no rows.
 func (k *checker) eachRow(ctx context.Context, into []any, row func(), query string, args ...any) error {
-	rows, err := sharedQueries{k.c}.Query(ctx, query, args...)
+	return eachRow(ctx, sharedQueries{k.c}, into, row, query, args...)
+}
+
+// eachRow is [checker.eachRow] on any connection or pool.
+func eachRow(ctx context.Context, db engine.Execer, into []any, row func(), query string, args ...any) error {
+	rows, err := db.Query(ctx, query, args...)
 	if denied(err) {
 		return nil
 	}
@@ -39,33 +46,38 @@ func (k *checker) eachRow(ctx context.Context, into []any, row func(), query str
 	return errors.Join(rows.Err(), rows.Close())
 }
 
-// schema returns the table's database as a parameter, or nil for the session's database.
-func (k *checker) schema() any {
-	if k.l.Place() == "" {
+// databaseOf returns the table's database as a parameter, or nil for the session's database.
+func databaseOf(l *engine.Layout) any {
+	if l.Place() == "" {
 		return nil
 	}
-	return k.l.Place()
+	return l.Place()
 }
 
 // checkTriggers warns of each trigger that runs for the queue's changes. The server lists only the
 // triggers that the account may see.
 func (k *checker) checkTriggers(ctx context.Context) error {
-	var name, event string
 	for _, table := range []string{k.l.Name, k.l.DeadName()} {
 		if table == "" {
 			continue
 		}
-		report := func() {
+		report := func(name, event string) {
 			if ours := table == k.l.Name; ours && (event == "UPDATE" || event == "DELETE" && k.l.Deletes()) || !ours && event == "INSERT" {
 				k.warnings = append(k.warnings, k.l.Triggered(k.source, fmt.Sprintf("%q of table %s", name, table), "may reject or undo a change"))
 			}
 		}
-		if err := k.eachRow(ctx, []any{&name, &event}, report, `SELECT TRIGGER_NAME, EVENT_MANIPULATION FROM information_schema.TRIGGERS
-			WHERE EVENT_OBJECT_SCHEMA = COALESCE(?, DATABASE()) AND EVENT_OBJECT_TABLE = ? ORDER BY TRIGGER_NAME`, k.schema(), table); err != nil {
+		if err := eachTrigger(ctx, sharedQueries{k.c}, k.l, table, report); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// eachTrigger calls found for each trigger of a table.
+func eachTrigger(ctx context.Context, db engine.Execer, l *engine.Layout, table string, found func(name, event string)) error {
+	var name, event string
+	return eachRow(ctx, db, []any{&name, &event}, func() { found(name, event) }, `SELECT TRIGGER_NAME, EVENT_MANIPULATION FROM information_schema.TRIGGERS
+		WHERE EVENT_OBJECT_SCHEMA = COALESCE(?, DATABASE()) AND EVENT_OBJECT_TABLE = ? ORDER BY TRIGGER_NAME`, databaseOf(l), table)
 }
 
 // checkForeignKeys warns of foreign keys to rows that an ack deletes, directly or by cascade. MariaDB
@@ -81,9 +93,9 @@ func (k *checker) checkForeignKeys(ctx context.Context) error {
 		before = "SET STATEMENT max_statement_time = 1 FOR "
 		of = "CONSTRAINT_SCHEMA = COALESCE(?, DATABASE()) AND "
 	}
-	args := []any{k.schema(), k.schema()}
+	args := []any{databaseOf(k.l), databaseOf(k.l)}
 	if of != "" {
-		args = append(args, k.schema())
+		args = append(args, databaseOf(k.l))
 	}
 	type key struct {
 		table, name, parent  string

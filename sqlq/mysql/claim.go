@@ -64,8 +64,12 @@ func claimedFields(l *engine.Layout) []string {
 
 // selectDue selects exprs from up to limit due rows in claim order. also is an extra condition.
 func selectDue(l *engine.Layout, limit, also, locking string, exprs ...string) string {
-	return fmt.Sprintf("SELECT %s FROM %s WHERE %s ORDER BY %s LIMIT %s%s", strings.Join(exprs, ", "), byClaimIndex(l),
-		where(l.Mine("t"), due(l, "t"), priorityRanges(l), aboveFloor(l, "t"), also), claimOrder(l, "t"), limit, locking)
+	rows := where(l.Mine("t"), due(l, "t"), priorityRanges(l), aboveFloor(l, "t"), also)
+	if locking != "" { // a plain read passes dead entries many times faster
+		rows = where(rows, skipEmptyPriorities(l, rows))
+	}
+	return fmt.Sprintf("SELECT %s%s FROM %s WHERE %s ORDER BY %s LIMIT %s%s", stopAtRangeEnd(l), strings.Join(exprs, ", "), byClaimIndex(l),
+		rows, claimOrder(l, "t"), limit, locking)
 }
 
 // due returns the condition that a row is due. NULLs come first in an index.
@@ -94,7 +98,7 @@ func priorityRanges(l *engine.Layout) string {
 	p := "t." + l.Q(engine.RolePriority)
 	named := p + " IN :levels"
 	if !l.Column(engine.RolePriority).NotNull {
-		named = fmt.Sprintf("(%s OR %s IS NULL)", named, p)
+		named = "(" + named + orNullPriority(l) + ")"
 	}
 	return fmt.Sprintf("(%s AND %s OR %s NOT IN :levels)", named, due(l, "t"), p)
 }
@@ -128,52 +132,6 @@ func where(conditions ...string) string {
 		}
 	}
 	return strings.Join(all, " AND ")
-}
-
-// supportsFloor reports whether claims can start at a floor. They cannot if the table has priorities,
-// or if Go and the server order its ids differently.
-func supportsFloor(l *engine.Layout) bool {
-	if l.Has(engine.RolePriority) || l.Index.Claim == "" {
-		return false
-	}
-	c := l.Column(engine.RoleID)
-	switch c.Kind {
-	case engine.KindInteger, engine.KindBytes:
-		return true
-	case engine.KindText:
-		return strings.HasSuffix(c.Collation, "_bin")
-	}
-	return false
-}
-
-// aboveFloor returns the condition that a row is not before :floor and :floor_id in claim order. It
-// is true if they are NULL. The condition yields two index ranges, so the server scans neither
-// earlier rows nor all the rows that share the floor's time.
-func aboveFloor(l *engine.Layout, alias string) string {
-	if !supportsFloor(l) {
-		return ""
-	}
-	return floorCondition(l, alias)
-}
-
-// floorCondition is aboveFloor without the check of supportsFloor.
-func floorCondition(l *engine.Layout, alias string) string {
-	id := fmt.Sprintf("%s.%s >= %s", alias, l.Q(engine.RoleID), l.In(engine.RoleID, ":floor_id"))
-	if !l.Has(engine.RoleRetryAfter) {
-		return "(:floor_id IS NULL OR " + id + ")"
-	}
-	c := l.Column(engine.RoleRetryAfter)
-	at := alias + "." + l.Q(engine.RoleRetryAfter)
-	floor := fmt.Sprintf("TIMESTAMPADD(MICROSECOND, :floor, %s)", epoch)
-	if isTimestamp(c) {
-		floor = "FROM_UNIXTIME(:floor * 0.000001)"
-	}
-	beyond := fmt.Sprintf("%s > %s OR %s = %s AND %s", at, floor, at, floor, id)
-	if c.NotNull {
-		// nullTime also stands for the invalid time 0000-00-00.
-		return fmt.Sprintf("(:floor IS NULL OR :floor = %s OR %s)", nullTime, beyond)
-	}
-	return fmt.Sprintf("(:floor IS NULL OR :floor = %s AND (%s IS NOT NULL OR %s IS NULL AND %s) OR :floor > %s AND (%s))", nullTime, at, at, id, nullTime, beyond)
 }
 
 // maxDueScan is the number of due rows that Due examines.
@@ -220,7 +178,7 @@ func nextDueByPriority(l *engine.Layout, later string) []string {
 	}
 	queries := []string{
 		fmt.Sprintf("SELECT %s AS settle_a FROM JSON_TABLE(JSON_ARRAY :levels, '$[*]' COLUMNS (p BIGINT PATH '$')) AS v", first(" = v.p", claimOrder(l, "t"))),
-		fmt.Sprintf("SELECT MIN(%s) AS settle_a FROM %s WHERE %s", next, byClaimIndex(l), where(l.Mine("t"), p+" NOT IN :levels", later)),
+		fmt.Sprintf("SELECT MIN(%s) AS settle_a FROM %s WHERE %s", next, byClaimIndex(l), where(l.Mine("t"), p+" NOT IN :levels", later, aboveFloor(l, "t"))),
 	}
 	if !l.Column(engine.RolePriority).NotNull { // with the priority in the order, MariaDB sorts all rows
 		queries = append(queries, "SELECT "+first(" IS NULL", "t."+l.Q(engine.RoleRetryAfter))+" AS settle_a")

@@ -70,6 +70,7 @@ const (
 	erTooManyTransactions   = 1637
 	erStatementBinlog       = 1665
 	erConcurrentDDL         = 1684 // the catalog cannot describe a table that is being altered
+	erDataOutOfRange        = 1690
 	erNoPassword            = 1698
 	erReadOnlyTx            = 1792
 	erPasswordExpired       = 1820

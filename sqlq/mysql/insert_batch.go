@@ -20,10 +20,7 @@ var _ engine.SetDialect = dialect{}
 // A foreign key, a trigger or a unique index can make one row wait for another transaction. The
 // shortest lock timeout is a second, which is too long for a shared transaction.
 func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout) (engine.SetRules, error) {
-	var home any
-	if l.Place() != "" {
-		home = l.Place()
-	}
+	home := databaseOf(l)
 	rows, err := db.Query(ctx, `SELECT CAST(@@max_allowed_packet AS SIGNED),
 		(SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ? AND ENGINE = 'InnoDB'),
 		(SELECT COUNT(*) FROM information_schema.KEY_COLUMN_USAGE WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ? AND REFERENCED_TABLE_NAME IS NOT NULL),

@@ -120,6 +120,11 @@ func inline(text string, args []any) ([]string, error) {
 // list is an argument that expands to a parenthesized list, as after IN.
 type list []any
 
+// fragment is an argument that expands to SQL whose length depends on its values.
+type fragment interface {
+	appendTo(out []byte) ([]byte, error)
+}
+
 // maxHexBytes is the length of the longest value that is written in hexadecimal. Longer values use
 // base64, which is a third shorter.
 const maxHexBytes = 1 << 10
@@ -139,7 +144,7 @@ func appendLiteral(out []byte, v any) ([]byte, error) {
 		return appendBytes(out, v), nil
 	case list:
 		return appendList(out, v)
-	case tuples:
+	case fragment:
 		return v.appendTo(out)
 	case bool:
 		if v {

@@ -6,6 +6,8 @@ import "github.com/settlemq/settle/sqlq/internal/schema"
 // assertions notice a signature that no longer matches.
 var (
 	_ schema.Server          = dialect{}
+	_ schema.FloorsEncoder   = dialect{}
+	_ schema.PlainSettler    = dialect{}
 	_ schema.SetDialect      = dialect{}
 	_ schema.IDReturner      = dialect{}
 	_ schema.IDReplier       = dialect{}

@@ -46,7 +46,11 @@ func (dialect) Stirring(l *engine.Layout) string {
 	default:
 		table = prioritySpans(l)
 		scan := fmt.Sprintf("IF(%s <= %d, FALSE, NOT (%s))", spanWidth, narrowSpan, deep)
-		hasDue = fmt.Sprintf("CASE WHEN %s THEN %s WHEN %s <= %d THEN %s ELSE TRUE END", scan, hasDue, spanWidth, maxSpan, dueInSpan(l))
+		empty := ""
+		if l.Column(engine.RolePriority).NotNull {
+			empty = "WHEN s.settle_high IS NULL THEN FALSE "
+		}
+		hasDue = fmt.Sprintf("CASE %sWHEN %s THEN %s WHEN %s <= %d THEN %s ELSE TRUE END", empty, scan, hasDue, spanWidth, maxSpan, dueInSpan(l))
 	}
 	return "SELECT s.settle_n - 1 FROM " + table + " WHERE " + hasDue
 }

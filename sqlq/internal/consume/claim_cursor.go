@@ -22,8 +22,11 @@ import (
 // An old snapshot makes such a scan slow, and its share of the time is bounded: if a scan takes 1 s under
 // a backlog, a row behind the cursor can wait 20 s. A scan that exceeds the claim's timeout finds nothing.
 type cursor struct {
+	encode func(positions []schema.Args) any // see [schema.FloorsEncoder]; may be nil
+
 	mu     sync.Mutex // guards the fields below
 	levels map[int64]position
+	latest int64         // the level of the last claimed row
 	looked time.Time     // time of the last full scan
 	cost   time.Duration // its duration; see maxCost
 	began  time.Time     // when the latest periodic full scan began
@@ -69,11 +72,12 @@ const (
 
 // cursorScan is one claim's view of the cursor. The zero value ignores the cursor.
 type cursorScan struct {
-	f     *cursor
-	began time.Time
-	text  *schema.Statement // of the claim
-	from  map[int64]position
-	at    int // the cursor's rewind count at the start
+	f      *cursor
+	began  time.Time
+	text   *schema.Statement // of the claim
+	from   map[int64]position
+	latest int64 // see cursor
+	at     int   // the cursor's rewind count at the start
 }
 
 // scan starts a scan for the statement. claims is false for a poll.
@@ -93,6 +97,7 @@ func (f *cursor) scan(st *schema.Statement, claims bool) cursorScan {
 	}
 	if len(f.levels) > 0 && min(l.began.Sub(f.looked), l.began.Sub(f.began)) < pause {
 		l.from = maps.Clone(f.levels)
+		l.latest = f.latest
 		f.denied = f.denied || wanted
 	} else if claims {
 		f.began = l.began // concurrent claims need not repeat it
@@ -128,7 +133,7 @@ func (f *cursor) timedOut(claimBegan time.Time) {
 func (f *cursor) idlePause() time.Duration { return idleShare * min(f.cost, maxCost) }
 
 // bind sets the cursor parameters: :floor and :floor_id, or :floors for tables with priorities.
-// :floors is a JSON list of [level, floor, id], highest level first.
+// Unless the dialect encodes it, :floors is a JSON list of [level, floor, id], highest level first.
 func (l *cursorScan) bind(vs *schema.Values) {
 	vs.Floor = nil
 	vs.FloorID = nil
@@ -144,6 +149,16 @@ func (l *cursorScan) bind(vs *schema.Values) {
 	}
 	levels := slices.Collect(maps.Keys(l.from))
 	slices.SortFunc(levels, func(a, b int64) int { return cmp.Compare(b, a) })
+	if l.f.encode != nil {
+		positions := make([]schema.Args, len(levels))
+		for i, level := range levels {
+			positions[i] = schema.Args{"priority": level, "floor": l.from[level].due, "floor_id": l.from[level].id}
+		}
+		vs.Priority = l.latest
+		vs.FloorID = l.from[l.latest].id
+		vs.Floors = l.f.encode(positions)
+		return
+	}
 	list := make([][3]string, len(levels))
 	for i, level := range levels {
 		p := l.from[level]
@@ -217,6 +232,7 @@ func (l *cursorScan) found(rows []*row) {
 	}
 	for _, r := range rows {
 		level := l.level(r)
+		f.latest = level
 		at := position{r.due, r.id}
 		if known, ok := f.levels[level]; ok && !all && at.before(known) {
 			continue

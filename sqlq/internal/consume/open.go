@@ -102,6 +102,9 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	if texts.Due.Names(schema.ParamLevels) {
 		c.levels.set(q.DB.Dialect, nil)
 	}
+	if d, ok := q.DB.Dialect.(schema.FloorsEncoder); ok {
+		c.cursor.encode = func(positions []schema.Args) any { return d.Floors(l, positions) }
+	}
 	c.run = pooled{q.DB}
 	if q.DB.OneWriter {
 		c.run = &writer{db: q.DB.DB, gate: shared.Gate, op: c.operation("commit")}
@@ -187,6 +190,9 @@ func (q *Queue) inspect(ctx context.Context, r settle.Registration, transactiona
 	}
 	hidden, _, err := q.hidesRows(ctx)
 	if err != nil {
+		return inspection{}, q.DB.Dialect.Explain(q.Name, err)
+	}
+	if err := q.excludeTriggers(ctx, l, stmts); err != nil {
 		return inspection{}, q.DB.Dialect.Explain(q.Name, err)
 	}
 	database.CheckForReplica(ctx, q.DB)

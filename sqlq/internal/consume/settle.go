@@ -144,10 +144,13 @@ func (s *settler) alone(ctx context.Context, until time.Duration) settleFunc {
 
 // settleOnce settles rows in one transaction.
 func (s *settler) settleOnce(ctx context.Context, todo []*job) error {
-	if s.inLists(todo) {
-		return s.run.batch(ctx, func() []driver.Step { return s.steps(todo) })
+	if !s.inLists(todo) {
+		return s.run.run(ctx, func(ex driver.Execer) error { return s.applyAll(ctx, ex, todo) })
 	}
-	return s.run.run(ctx, func(ex driver.Execer) error { return s.applyAll(ctx, ex, todo) })
+	if done, err := s.settlePlainly(ctx, todo); done {
+		return err
+	}
+	return s.run.batch(ctx, func() []driver.Step { return s.steps(todo) })
 }
 
 func (s *settler) fail(todo []*job, err error) {

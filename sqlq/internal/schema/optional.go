@@ -327,3 +327,26 @@ type IndexNamer interface {
 	// CreateIndex returns the statement of Dialect.Create that creates i.
 	CreateIndex(t *Table, i *Index) string
 }
+
+// FloorsEncoder is for a database that cannot seek to positions that it reads from a list. Without it,
+// :floors is JSON.
+type FloorsEncoder interface {
+	// Floors returns the argument :floors. Each position has a priority, and its floor and floor_id.
+	// The statement also gets the :priority and :floor_id of the position that moved last. In a full
+	// scan, :floor_id is NULL.
+	Floors(l *Layout, positions []Args) any
+}
+
+// PlainSettler is a [Server] whose Many costs much more than an ordinary UPDATE of the same rows. Leased
+// rows then try such a statement first. Without it, they always use Many.
+type PlainSettler interface {
+	// AllOrNone returns SQL that runs an UPDATE or a DELETE, and fails unless it matches :limit rows.
+	AllOrNone(statement string) string
+	// MatchedFewer reports whether err may be that failure.
+	MatchedFewer(err error) bool
+	// ByID returns an argument whose value is values[i] in the row with the id ids[i].
+	ByID(l *Layout, ids, values []any) any
+	// HasTriggers reports whether a trigger runs for the table's updates or deletions. Such a table uses
+	// only Many, so that no trigger runs twice for one settlement.
+	HasTriggers(ctx context.Context, ex driver.Execer, l *Layout) (bool, error)
+}

@@ -41,6 +41,7 @@ type Statements struct {
 
 	// The remaining statements exist only for a Server.
 	Many                      [EventCount]*Statement // batch variants of Events
+	Plain                     [EventCount]*Statement // cheaper than Many, but for all rows or none; see [PlainSettler]
 	Existing                  *Statement             // selects the ids in :among that are still in the queue
 	RenewMany                 *Statement
 	LockFree, LockFreeToRenew *Statement // skip locked rows before a settlement or renewal; if nil, wait
@@ -104,6 +105,7 @@ func (b *builder) settlement(e Event, mine []string) {
 		c, ok := ChangeFor(b.l, e, PerRow)
 		if ok && b.server != nil && (!c.Dead || !b.l.Has(RoleHistory)) {
 			b.Many[e] = b.make("", b.server.Many(b.l, c))
+			b.Plain[e] = b.make("", b.l.plainSettlement(e))
 		}
 		b.OnlyCause[e] = ok && len(c.Set) == 1 && slices.Equal(c.Lists, []string{"cause"})
 	}
@@ -144,6 +146,7 @@ func Build(l *Layout, batch int, source string) (*Statements, error) {
 	if len(t.Events[EventRetryAfter]) == 0 {
 		t.Events[EventRetryAfter] = t.Events[EventRetry]
 		t.Many[EventRetryAfter] = t.Many[EventRetry]
+		t.Plain[EventRetryAfter] = t.Plain[EventRetry]
 	}
 	for _, back := range []bool{true, false} {
 		if c, ok := l.deferral(back); ok {
@@ -343,6 +346,17 @@ func (l *Layout) settlement(e Event) []string {
 	}
 }
 
+// plainSettlement returns an event's statement of [Statements.Plain], or "". It is the statement for one
+// row, but selects the rows in :ids. Each of its other parameters can have a value per row.
+func (l *Layout) plainSettlement(e Event) string {
+	d, ok := l.d.(PlainSettler)
+	one := l.settlement(e)
+	if !ok || LeaseOf(&l.Table) == 0 || len(one) != 1 {
+		return ""
+	}
+	return d.AllOrNone(fmt.Sprintf("%s AND %s IN :ids", one[0], l.Q(RoleID)))
+}
+
 // update returns the statement that applies a change to one row.
 func (l *Layout) update(c Change) string {
 	return fmt.Sprintf("UPDATE %s SET %s WHERE %s", l.Ref(), strings.Join(c.Set, ", "), l.FencedOne())
@@ -512,6 +526,7 @@ func (l *Listing) AddAll(t *Statements, deadLetters bool) {
 		}
 		l.Add(strings.ToLower(eventNames[e]), t.Events[e]...)
 		l.Add(strings.ToLower(eventNames[e])+" many", t.Many[e])
+		l.Add(strings.ToLower(eventNames[e])+" plainly", t.Plain[e])
 	}
 	l.Add("put off", t.DeferClaimed...)
 	l.Add("set aside", t.DeferUnclaimed)

@@ -1,0 +1,129 @@
+package mysql
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+// This file starts claims at the consumer's cursor. They then skip the index entries of finished jobs,
+// which InnoDB keeps until it purges them, and for as long as an older snapshot is open.
+
+// supportsFloor reports whether claims can start at a floor. They cannot if Go and the server order
+// the table's ids differently.
+func supportsFloor(l *engine.Layout) bool {
+	if l.Index.Claim == "" {
+		return false
+	}
+	c := l.Column(engine.RoleID)
+	switch c.Kind {
+	case engine.KindInteger, engine.KindBytes:
+		return true
+	case engine.KindText:
+		return strings.HasSuffix(c.Collation, "_bin")
+	}
+	return false
+}
+
+// aboveFloor returns the condition that a row is not before :floor and :floor_id in claim order. It
+// is true if they are NULL. The condition yields two index ranges, so the server scans neither
+// earlier rows nor all the rows that share the floor's time. With priorities, it is that of [floors].
+// MariaDB uses only the floor of :priority, because each further range could repeat the walk described below.
+func aboveFloor(l *engine.Layout, alias string) string {
+	switch {
+	case !supportsFloor(l):
+		return ""
+	case l.Has(engine.RolePriority):
+		return fmt.Sprintf("(:floor_id IS NULL OR :floors OR %s.%s <> :priority AND /*M! NOT */ FALSE)", alias, l.Q(engine.RolePriority))
+	}
+	return floorCondition(l, alias)
+}
+
+// floorCondition is the condition of aboveFloor within one priority.
+func floorCondition(l *engine.Layout, alias string) string {
+	id := fmt.Sprintf("%s.%s >= %s", alias, l.Q(engine.RoleID), l.In(engine.RoleID, ":floor_id"))
+	if !l.Has(engine.RoleRetryAfter) {
+		return "(:floor_id IS NULL OR " + id + ")"
+	}
+	c := l.Column(engine.RoleRetryAfter)
+	at := alias + "." + l.Q(engine.RoleRetryAfter)
+	floor := fmt.Sprintf("TIMESTAMPADD(MICROSECOND, :floor, %s)", epoch)
+	if isTimestamp(c) {
+		floor = "FROM_UNIXTIME(:floor * 0.000001)"
+	}
+	beyond := fmt.Sprintf("%s > %s OR %s = %s AND %s", at, floor, at, floor, id)
+	if c.NotNull {
+		// nullTime also stands for the invalid time 0000-00-00.
+		return fmt.Sprintf("(:floor IS NULL OR :floor = %s OR %s)", nullTime, beyond)
+	}
+	return fmt.Sprintf("(:floor IS NULL OR :floor = %s AND (%s IS NOT NULL OR %s IS NULL AND %s) OR :floor > %s AND (%s))", nullTime, at, at, id, nullTime, beyond)
+}
+
+// InnoDB notices the end of an index range only at the next live entry. An empty range therefore walks
+// all dead entries that follow it, such as those before the floor of the next lower priority.
+
+// stopAtRangeEnd returns a hint that limits that walk to a page or two. MySQL checks for the end of the
+// range after each page, unless it pushes conditions down to the index. MariaDB has no such check.
+func stopAtRangeEnd(l *engine.Layout) string {
+	if !supportsFloor(l) {
+		return ""
+	}
+	return "/*+ NO_ICP(t) */ "
+}
+
+// skipEmptyPriorities returns a condition that all the given rows meet, and that removes the empty ranges
+// above :priority. Its subquery reads the index backward, away from the dead entries of that priority.
+// Both servers run it before they choose the ranges.
+func skipEmptyPriorities(l *engine.Layout, rows string) string {
+	if !supportsFloor(l) || !l.Has(engine.RolePriority) {
+		return ""
+	}
+	p := "t." + l.Q(engine.RolePriority)
+	next := fmt.Sprintf("SELECT %s%s FROM %s WHERE %s AND %[2]s > :priority ORDER BY %[2]s LIMIT 1", stopAtRangeEnd(l), p, byClaimIndex(l), rows)
+	return fmt.Sprintf("(:floor_id IS NULL OR %s <= :priority OR %[1]s >= (%s)%s)", p, next, orNullPriority(l))
+}
+
+// orNullPriority returns the further alternative that the priority of t is NULL, or "" if it cannot be.
+func orNullPriority(l *engine.Layout) string {
+	if l.Column(engine.RolePriority).NotNull {
+		return ""
+	}
+	return " OR t." + l.Q(engine.RolePriority) + " IS NULL"
+}
+
+// floors is the argument :floors. It stands for the condition that a row t is not before the floor of its
+// priority, if that has one. The server builds ranges only from constants, so each floor has its own term.
+type floors struct {
+	l         *engine.Layout
+	positions []engine.Args
+}
+
+// Floors implements schema.FloorsEncoder.
+func (dialect) Floors(l *engine.Layout, positions []engine.Args) any { return floors{l, positions} }
+
+func (f floors) appendTo(out []byte) (_ []byte, err error) {
+	priority := "t." + f.l.Q(engine.RolePriority)
+	term := priority + " = :priority AND " + floorCondition(f.l, "t") + " OR "
+	var listed list
+	for _, position := range f.positions {
+		if out, err = appendBound(out, term, position); err != nil {
+			return nil, err
+		}
+		listed = append(listed, position["priority"])
+	}
+	return appendBound(out, priority+" NOT IN :listed"+orNullPriority(f.l), engine.Args{"listed": listed})
+}
+
+// appendBound appends an expression, with literals in place of its named parameters.
+func appendBound(out []byte, expression string, args engine.Args) ([]byte, error) {
+	text, values, err := engine.Bind(dialect{}, expression, args)
+	if err != nil {
+		return nil, err
+	}
+	inlined, err := inline(text, values)
+	if err != nil {
+		return nil, err
+	}
+	return append(append(out, inlined[0]...), ' '), nil
+}

@@ -1,0 +1,54 @@
+package mysql
+
+import (
+	"context"
+	"reflect"
+	"slices"
+
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+// This file implements schema.PlainSettler. Many needs two joins with a JSON_TABLE, because an UPDATE
+// cannot return its rows.
+
+// AllOrNone checks the count on the server, so that the COMMIT can follow in the same round trip. Only a
+// stored program can signal an error, so the check causes an overflow: ~0 is the largest integer.
+func (dialect) AllOrNone(statement string) string {
+	return statement + ";\nSET @settle_matched = ~0 + (ROW_COUNT() <> :limit)"
+}
+
+// MatchedFewer reports whether err is an overflow.
+func (dialect) MatchedFewer(err error) bool { return errorNumber(err) == erDataOutOfRange }
+
+// ByID returns the value that all rows have, or else a CASE expression.
+func (dialect) ByID(l *engine.Layout, ids, values []any) any {
+	if slices.ContainsFunc(values, func(v any) bool { return !reflect.DeepEqual(v, values[0]) }) {
+		return caseByID{l.Q(engine.RoleID), ids, values}
+	}
+	return values[0]
+}
+
+// caseByID is an argument that has values[i] in the row whose column has the value ids[i].
+type caseByID struct {
+	column      string
+	ids, values []any
+}
+
+func (c caseByID) appendTo(out []byte) (_ []byte, err error) {
+	out = append(out, "CASE "+c.column...)
+	for i, id := range c.ids {
+		if out, err = appendLiteral(append(out, " WHEN "...), id); err != nil {
+			return nil, err
+		}
+		if out, err = appendLiteral(append(out, " THEN "...), c.values[i]); err != nil {
+			return nil, err
+		}
+	}
+	return append(out, " END"...), nil
+}
+
+// HasTriggers finds only the triggers that the account may see.
+func (dialect) HasTriggers(ctx context.Context, db engine.Execer, l *engine.Layout) (found bool, err error) {
+	err = eachTrigger(ctx, db, l, l.Name, func(_, event string) { found = found || event != "INSERT" })
+	return found, err
+}
