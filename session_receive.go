@@ -201,9 +201,9 @@ func claimsForIdleWorkers(t *Traits, r *Registration) bool {
 // claimRule keeps the calls of such a source from splitting the idle workers. Each claim pays for a
 // commit, so many small ones cost the server more time than they save. The zero value delays no call.
 type claimRule struct {
-	// afterStarts lets workers take all queued deliveries before the next Receive. That takes no time,
-	// because each has an idle worker, but short handlers have returned by then. With many workers,
-	// half of them already fill a claim.
+	// afterStarts lets workers take all queued deliveries before the next Receive. The wait is brief,
+	// because each delivery has an idle worker. It is long enough for short handlers to return. With many
+	// workers it is not needed, because half of them already fill a claim.
 	afterStarts bool
 	overlap     int // the least free capacity for a Receive while another is running
 }

@@ -28,8 +28,9 @@ func supportsFloor(l *engine.Layout) bool {
 
 // aboveFloor returns the condition that a row is not before :floor and :floor_id in claim order. It
 // is true if they are NULL. The condition yields two index ranges, so the server scans neither
-// earlier rows nor all the rows that share the floor's time. With priorities, it is that of [floors].
-// MariaDB uses only the floor of :priority, because each further range could repeat the walk described below.
+// earlier rows nor all the rows that share the floor's time. With priorities, each has its own floor
+// in :floors. The comment that only MariaDB runs makes it ignore all floors but that of :priority. There, each
+// further range could walk the same dead entries again; see stopAtRangeEnd.
 func aboveFloor(l *engine.Layout, alias string) string {
 	switch {
 	case !supportsFloor(l):

@@ -2,8 +2,10 @@ package mysql
 
 import (
 	"context"
+	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -13,8 +15,13 @@ import (
 
 // AllOrNone checks the count on the server, so that the COMMIT can follow in the same round trip. Only a
 // stored program can signal an error, so the check causes an overflow: ~0 is the largest integer.
-func (dialect) AllOrNone(statement string) string {
-	return statement + ";\nSET @settle_matched = ~0 + (ROW_COUNT() <> :limit)"
+func (dialect) AllOrNone(l *engine.Layout, c engine.Change, condition string) string {
+	const check = "SET @settle_matched = ~0 + (ROW_COUNT() <> :limit)"
+	change := "DELETE t FROM " + byID(l)
+	if len(c.Set) > 0 {
+		change = fmt.Sprintf("UPDATE %s SET %s", byID(l), strings.Join(c.Set, ", "))
+	}
+	return fmt.Sprintf("%s WHERE %s IN :ids AND %s;\n%s", change, l.Q(engine.RoleID), condition, check)
 }
 
 // MatchedFewer reports whether err is an overflow.
@@ -47,8 +54,8 @@ func (c caseByID) appendTo(out []byte) (_ []byte, err error) {
 	return append(out, " END"...), nil
 }
 
-// HasTriggers finds only the triggers that the account may see.
-func (dialect) HasTriggers(ctx context.Context, db engine.Execer, l *engine.Layout) (found bool, err error) {
+// MayHaveTriggers is also true if the account cannot see the table's triggers.
+func (dialect) MayHaveTriggers(ctx context.Context, db engine.Execer, l *engine.Layout) (found bool, err error) {
 	err = eachTrigger(ctx, db, l, l.Name, func(_, event string) { found = found || event != "INSERT" })
-	return found, err
+	return found || !seesTriggers(ctx, db, l.Place(), l.Name), err
 }

@@ -143,6 +143,49 @@ func TestPlainSettlement_IsNotHeldUpByALockedRow(t *testing.T) {
 	})
 }
 
+// A server that scanned the small table instead would wait for the uncommitted row.
+func TestPlainSettlement_DeletesItsRowsByID(t *testing.T) {
+	t.Parallel()
+	eachServer(t, func(t *testing.T, s services.Service) {
+		db := openFresh(t, s, Options{})
+		q := newQueue(t, db, sqltest.LongLease())
+		require.NoError(t, q.Publish(t.Context(), make([]settle.Message, 8)...))
+		sqltest.Exec(t, &db.db, "ANALYZE TABLE jobs")
+		c := sqltest.Open(t, q, settle.Registration{Workers: 8})
+		ds := sqltest.Receive(t, c, 8)
+		tx, err := db.SQL().BeginTx(t.Context(), nil)
+		require.NoError(t, err)
+		defer tx.Rollback()
+		require.NoError(t, q.In(tx).Publish(t.Context(), settle.Message{}))
+
+		log := &settlementLog{DB: db.db.DB}
+		db.db.DB = log
+		assert.NoError(t, errors.Join(sqltest.SettleOnce(c, ack, ds...)...))
+		assert.Equal(t, []string{"plain"}, log.kinds)
+		assert.Zero(t, sqltest.One[int](t, &db.db, "SELECT COUNT(*) FROM jobs"))
+	})
+}
+
+func TestPlainSettlement_TakesAnyTextInAnyCollation(t *testing.T) {
+	t.Parallel()
+	eachServer(t, func(t *testing.T, s services.Service) {
+		db := wrapWith(t, with(newTestDB(t, s).dsn, "collation", "utf8mb4_unicode_ci"), Options{})
+		sqltest.Exec(t, &db.db, "CREATE TABLE own (id VARCHAR(20) CHARACTER SET latin1 PRIMARY KEY, body TEXT, leased DATETIME(6), why TEXT)")
+		sqltest.Exec(t, &db.db, "INSERT INTO own (id, body) VALUES ('a', 'a'), ('b''s', 'b''s'), ('ü', 'ü')")
+		q := db.Queue(sqlq.Table{Name: "own", ID: "id", Payload: "body", LockedUntil: "leased", Cause: "why"})
+		c := sqltest.Open(t, q, settle.Registration{Workers: 3})
+		var batch []settle.Settlement
+		for _, d := range sqltest.Receive(t, c, 3) {
+			batch = append(batch, settle.Settlement{Delivery: d, Verdict: settle.Verdict{Action: settle.ActionRetry, Cause: errors.New(string(d.Body))}})
+		}
+		log := &settlementLog{DB: db.db.DB}
+		db.db.DB = log
+		c.Settle(t.Context(), batch)
+		assert.Equal(t, []string{"plain"}, log.kinds)
+		assert.Equal(t, 3, sqltest.One[int](t, &db.db, "SELECT COUNT(*) FROM own WHERE why = body AND leased IS NULL"))
+	})
+}
+
 func TestPlainSettlement_IsRecognizedAfterALostReply(t *testing.T) {
 	withPlainGroup(t, func(t *testing.T, g plainGroup) {
 		g.log.loseReply = true

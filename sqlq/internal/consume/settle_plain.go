@@ -12,13 +12,13 @@ import (
 // This file settles the usual group, in which every delivery still owns its row, with one plain statement
 // per event; see [schema.PlainSettler].
 
-// excludeTriggers removes the plain statements of a table that has triggers.
+// excludeTriggers removes the plain statements of a table that may have triggers.
 func (q *Queue) excludeTriggers(ctx context.Context, l *schema.Layout, stmts *schema.Statements) error {
 	d, ok := q.DB.Dialect.(schema.PlainSettler)
 	if !ok || schema.LeaseOf(&l.Table) == 0 {
 		return nil
 	}
-	found, err := d.HasTriggers(ctx, database.SharedQueries(q.DB), l)
+	found, err := d.MayHaveTriggers(ctx, database.SharedQueries(q.DB), l)
 	if found {
 		clear(stmts.Plain[:])
 	}

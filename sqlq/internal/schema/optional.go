@@ -340,13 +340,14 @@ type FloorsEncoder interface {
 // PlainSettler is a [Server] whose Many costs much more than an ordinary UPDATE of the same rows. Leased
 // rows then try such a statement first. Without it, they always use Many.
 type PlainSettler interface {
-	// AllOrNone returns SQL that runs an UPDATE or a DELETE, and fails unless it matches :limit rows.
-	AllOrNone(statement string) string
+	// AllOrNone returns SQL that applies a change to the rows in :ids that meet a condition. It fails
+	// unless there are :limit such rows.
+	AllOrNone(l *Layout, c Change, condition string) string
 	// MatchedFewer reports whether err may be that failure.
 	MatchedFewer(err error) bool
 	// ByID returns an argument whose value is values[i] in the row with the id ids[i].
 	ByID(l *Layout, ids, values []any) any
-	// HasTriggers reports whether a trigger runs for the table's updates or deletions. Such a table uses
-	// only Many, so that no trigger runs twice for one settlement.
-	HasTriggers(ctx context.Context, ex driver.Execer, l *Layout) (bool, error)
+	// MayHaveTriggers reports whether a trigger may run for the table's updates or deletions. Such a table
+	// uses only Many, so that no trigger runs twice for one settlement.
+	MayHaveTriggers(ctx context.Context, ex driver.Execer, l *Layout) (bool, error)
 }

@@ -346,15 +346,20 @@ func (l *Layout) settlement(e Event) []string {
 	}
 }
 
-// plainSettlement returns an event's statement of [Statements.Plain], or "". It is the statement for one
-// row, but selects the rows in :ids. Each of its other parameters can have a value per row.
+// plainSettlement returns an event's statement of [Statements.Plain], or "". It has the parameters of the
+// statement for one row, with :ids in place of :id. Each can have a value per row.
 func (l *Layout) plainSettlement(e Event) string {
 	d, ok := l.d.(PlainSettler)
-	one := l.settlement(e)
-	if !ok || LeaseOf(&l.Table) == 0 || len(one) != 1 {
+	c, changes := ChangeFor(l, e, NamedParam)
+	if !ok || !changes || c.Dead || LeaseOf(&l.Table) == 0 {
 		return ""
 	}
-	return d.AllOrNone(fmt.Sprintf("%s AND %s IN :ids", one[0], l.Q(RoleID)))
+	return d.AllOrNone(l, c, l.Fenced("", func(r Role, name string) string {
+		if r == RoleID {
+			return l.Q(r) // :ids selects the rows
+		}
+		return l.In(r, NamedParam(name))
+	}))
 }
 
 // update returns the statement that applies a change to one row.

@@ -39,8 +39,8 @@ DELETE FROM `jobs` WHERE `id` = ? AND (`locked_until` = ?) IS TRUE;
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 DELETE t FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE;
 
--- ack plainly :id :token :ids :limit
-DELETE FROM `jobs` WHERE `id` = ? AND (`locked_until` = ?) IS TRUE AND `id` IN ?;
+-- ack plainly :ids :token :limit
+DELETE t FROM `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) WHERE `id` IN ? AND `id` = `id` AND (`locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- drop :id :token
@@ -50,8 +50,8 @@ DELETE FROM `jobs` WHERE `id` = ? AND (`locked_until` = ?) IS TRUE;
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 DELETE t FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE;
 
--- drop plainly :id :token :ids :limit
-DELETE FROM `jobs` WHERE `id` = ? AND (`locked_until` = ?) IS TRUE AND `id` IN ?;
+-- drop plainly :ids :token :limit
+DELETE t FROM `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) WHERE `id` IN ? AND `id` = `id` AND (`locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- retry :id :token
@@ -61,8 +61,8 @@ UPDATE `jobs` SET `locked_until` = NULL WHERE `id` = ? AND (`locked_until` = ?) 
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `locked_until` = NULL;
 
--- retry plainly :id :token :ids :limit
-UPDATE `jobs` SET `locked_until` = NULL WHERE `id` = ? AND (`locked_until` = ?) IS TRUE AND `id` IN ?;
+-- retry plainly :ids :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `locked_until` = NULL WHERE `id` IN ? AND `id` = `id` AND (`locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- retryafter :id :token
@@ -72,8 +72,8 @@ UPDATE `jobs` SET `locked_until` = NULL WHERE `id` = ? AND (`locked_until` = ?) 
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `locked_until` = NULL;
 
--- retryafter plainly :id :token :ids :limit
-UPDATE `jobs` SET `locked_until` = NULL WHERE `id` = ? AND (`locked_until` = ?) IS TRUE AND `id` IN ?;
+-- retryafter plainly :ids :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `locked_until` = NULL WHERE `id` IN ? AND `id` = `id` AND (`locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- release :id :token
@@ -83,8 +83,8 @@ UPDATE `jobs` SET `locked_until` = NULL WHERE `id` = ? AND (`locked_until` = ?) 
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `locked_until` = NULL;
 
--- release plainly :id :token :ids :limit
-UPDATE `jobs` SET `locked_until` = NULL WHERE `id` = ? AND (`locked_until` = ?) IS TRUE AND `id` IN ?;
+-- release plainly :ids :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `locked_until` = NULL WHERE `id` IN ? AND `id` = `id` AND (`locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- free :id :token
@@ -94,8 +94,8 @@ UPDATE `jobs` SET `locked_until` = NULL WHERE `id` = ? AND (`locked_until` = ?) 
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `locked_until` = NULL;
 
--- free plainly :id :token :ids :limit
-UPDATE `jobs` SET `locked_until` = NULL WHERE `id` = ? AND (`locked_until` = ?) IS TRUE AND `id` IN ?;
+-- free plainly :ids :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `locked_until` = NULL WHERE `id` IN ? AND `id` = `id` AND (`locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- snooze :id :token
@@ -105,8 +105,8 @@ UPDATE `jobs` SET `locked_until` = NULL WHERE `id` = ? AND (`locked_until` = ?) 
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `locked_until` = NULL;
 
--- snooze plainly :id :token :ids :limit
-UPDATE `jobs` SET `locked_until` = NULL WHERE `id` = ? AND (`locked_until` = ?) IS TRUE AND `id` IN ?;
+-- snooze plainly :ids :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `locked_until` = NULL WHERE `id` IN ? AND `id` = `id` AND (`locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- defer :id :token
@@ -116,8 +116,8 @@ UPDATE `jobs` SET `locked_until` = NULL WHERE `id` = ? AND (`locked_until` = ?) 
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `locked_until` = NULL;
 
--- defer plainly :id :token :ids :limit
-UPDATE `jobs` SET `locked_until` = NULL WHERE `id` = ? AND (`locked_until` = ?) IS TRUE AND `id` IN ?;
+-- defer plainly :ids :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `locked_until` = NULL WHERE `id` IN ? AND `id` = `id` AND (`locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- put off :delay :id :token

@@ -55,8 +55,8 @@ DELETE FROM `jobs` WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS 
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 DELETE t FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE;
 
--- ack plainly :id :attempt :token :ids :limit
-DELETE FROM `jobs` WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE AND `id` IN ?;
+-- ack plainly :ids :attempt :token :limit
+DELETE t FROM `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- drop :id :attempt :token
@@ -66,8 +66,8 @@ DELETE FROM `jobs` WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS 
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 DELETE t FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE;
 
--- drop plainly :id :attempt :token :ids :limit
-DELETE FROM `jobs` WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE AND `id` IN ?;
+-- drop plainly :ids :attempt :token :limit
+DELETE t FROM `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- retry :cause :id :attempt :token
@@ -77,8 +77,8 @@ UPDATE `jobs` SET `locked_until` = NULL, `cause` = ? WHERE `id` = ? AND (`attemp
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `locked_until` = NULL, `cause` = s.settle_cause;
 
--- retry plainly :cause :id :attempt :token :ids :limit
-UPDATE `jobs` SET `locked_until` = NULL, `cause` = ? WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE AND `id` IN ?;
+-- retry plainly :cause :ids :attempt :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `locked_until` = NULL, `cause` = ? WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- retryafter :delay :cause :id :attempt :token
@@ -88,8 +88,8 @@ UPDATE `jobs` SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND),
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (s.settle_delay) MICROSECOND), `locked_until` = NULL, `cause` = s.settle_cause;
 
--- retryafter plainly :delay :cause :id :attempt :token :ids :limit
-UPDATE `jobs` SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), `locked_until` = NULL, `cause` = ? WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE AND `id` IN ?;
+-- retryafter plainly :delay :cause :ids :attempt :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), `locked_until` = NULL, `cause` = ? WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- deadletter :dead :cause :id :attempt :token
@@ -99,8 +99,8 @@ UPDATE `jobs` SET `queue` = ?, `locked_until` = NULL, `retry_after` = UTC_TIMEST
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `queue` = ?, `locked_until` = NULL, `retry_after` = UTC_TIMESTAMP(6), `cause` = s.settle_cause;
 
--- deadletter plainly :dead :cause :id :attempt :token :ids :limit
-UPDATE `jobs` SET `queue` = ?, `locked_until` = NULL, `retry_after` = UTC_TIMESTAMP(6), `cause` = ? WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE AND `id` IN ?;
+-- deadletter plainly :dead :cause :ids :attempt :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `queue` = ?, `locked_until` = NULL, `retry_after` = UTC_TIMESTAMP(6), `cause` = ? WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- release :attempt :id :attempt :token
@@ -110,8 +110,8 @@ UPDATE `jobs` SET `attempt` = ? - 1, `locked_until` = NULL WHERE `id` = ? AND (`
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `attempt` = s.settle_attempt - 1, `locked_until` = NULL;
 
--- release plainly :attempt :id :attempt :token :ids :limit
-UPDATE `jobs` SET `attempt` = ? - 1, `locked_until` = NULL WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE AND `id` IN ?;
+-- release plainly :attempt :ids :attempt :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `attempt` = ? - 1, `locked_until` = NULL WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- free :id :attempt :token
@@ -121,8 +121,8 @@ UPDATE `jobs` SET `locked_until` = NULL WHERE `id` = ? AND (`attempt` = ? AND `l
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `locked_until` = NULL;
 
--- free plainly :id :attempt :token :ids :limit
-UPDATE `jobs` SET `locked_until` = NULL WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE AND `id` IN ?;
+-- free plainly :ids :attempt :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `locked_until` = NULL WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- snooze :delay :attempt :id :attempt :token
@@ -132,8 +132,8 @@ UPDATE `jobs` SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND),
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (s.settle_delay) MICROSECOND), `attempt` = s.settle_attempt - 1, `locked_until` = NULL;
 
--- snooze plainly :delay :attempt :id :attempt :token :ids :limit
-UPDATE `jobs` SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), `attempt` = ? - 1, `locked_until` = NULL WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE AND `id` IN ?;
+-- snooze plainly :delay :attempt :ids :attempt :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), `attempt` = ? - 1, `locked_until` = NULL WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- defer :delay :attempt :id :attempt :token
@@ -143,8 +143,8 @@ UPDATE `jobs` SET `locked_until` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND)
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `locked_until` = (UTC_TIMESTAMP(6) + INTERVAL (s.settle_delay) MICROSECOND), `attempt` = s.settle_attempt - 1;
 
--- defer plainly :delay :attempt :id :attempt :token :ids :limit
-UPDATE `jobs` SET `locked_until` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), `attempt` = ? - 1 WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE AND `id` IN ?;
+-- defer plainly :delay :attempt :ids :attempt :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `locked_until` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), `attempt` = ? - 1 WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- retry in place :delay :cause :id :attempt :token

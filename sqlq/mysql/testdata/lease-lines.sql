@@ -62,8 +62,8 @@ UPDATE `jobs` SET `processed_at` = UTC_TIMESTAMP(6), `retry_after` = (CASE WHEN 
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `processed_at` = UTC_TIMESTAMP(6), `retry_after` = (CASE WHEN `retry_after` > CAST('1970-01-01 00:00:00' AS DATETIME(6)) THEN `retry_after` ELSE CAST('1970-01-01 00:00:00' AS DATETIME(6)) END + INTERVAL 1752000 HOUR), `locked_until` = NULL;
 
--- ack plainly :id :attempt :token :ids :limit
-UPDATE `jobs` SET `processed_at` = UTC_TIMESTAMP(6), `retry_after` = (CASE WHEN `retry_after` > CAST('1970-01-01 00:00:00' AS DATETIME(6)) THEN `retry_after` ELSE CAST('1970-01-01 00:00:00' AS DATETIME(6)) END + INTERVAL 1752000 HOUR), `locked_until` = NULL WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE AND `id` IN ?;
+-- ack plainly :ids :attempt :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `processed_at` = UTC_TIMESTAMP(6), `retry_after` = (CASE WHEN `retry_after` > CAST('1970-01-01 00:00:00' AS DATETIME(6)) THEN `retry_after` ELSE CAST('1970-01-01 00:00:00' AS DATETIME(6)) END + INTERVAL 1752000 HOUR), `locked_until` = NULL WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- drop :cause :id :attempt :token
@@ -73,8 +73,8 @@ UPDATE `jobs` SET `processed_at` = UTC_TIMESTAMP(6), `retry_after` = (CASE WHEN 
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `processed_at` = UTC_TIMESTAMP(6), `retry_after` = (CASE WHEN `retry_after` > CAST('1970-01-01 00:00:00' AS DATETIME(6)) THEN `retry_after` ELSE CAST('1970-01-01 00:00:00' AS DATETIME(6)) END + INTERVAL 1752000 HOUR), `locked_until` = NULL, `cause` = s.settle_cause;
 
--- drop plainly :cause :id :attempt :token :ids :limit
-UPDATE `jobs` SET `processed_at` = UTC_TIMESTAMP(6), `retry_after` = (CASE WHEN `retry_after` > CAST('1970-01-01 00:00:00' AS DATETIME(6)) THEN `retry_after` ELSE CAST('1970-01-01 00:00:00' AS DATETIME(6)) END + INTERVAL 1752000 HOUR), `locked_until` = NULL, `cause` = ? WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE AND `id` IN ?;
+-- drop plainly :cause :ids :attempt :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `processed_at` = UTC_TIMESTAMP(6), `retry_after` = (CASE WHEN `retry_after` > CAST('1970-01-01 00:00:00' AS DATETIME(6)) THEN `retry_after` ELSE CAST('1970-01-01 00:00:00' AS DATETIME(6)) END + INTERVAL 1752000 HOUR), `locked_until` = NULL, `cause` = ? WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- retry :cause :id :attempt :token
@@ -84,8 +84,8 @@ UPDATE `jobs` SET `locked_until` = NULL, `cause` = ? WHERE `id` = ? AND (`attemp
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `locked_until` = NULL, `cause` = s.settle_cause;
 
--- retry plainly :cause :id :attempt :token :ids :limit
-UPDATE `jobs` SET `locked_until` = NULL, `cause` = ? WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE AND `id` IN ?;
+-- retry plainly :cause :ids :attempt :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `locked_until` = NULL, `cause` = ? WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- retryafter :delay :cause :id :attempt :token
@@ -95,8 +95,8 @@ UPDATE `jobs` SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND),
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (s.settle_delay) MICROSECOND), `locked_until` = NULL, `cause` = s.settle_cause;
 
--- retryafter plainly :delay :cause :id :attempt :token :ids :limit
-UPDATE `jobs` SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), `locked_until` = NULL, `cause` = ? WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE AND `id` IN ?;
+-- retryafter plainly :delay :cause :ids :attempt :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), `locked_until` = NULL, `cause` = ? WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- deadletter :dead :cause :id :attempt :token
@@ -106,8 +106,8 @@ UPDATE `jobs` SET `queue` = ?, `locked_until` = NULL, `retry_after` = UTC_TIMEST
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `queue` = ?, `locked_until` = NULL, `retry_after` = UTC_TIMESTAMP(6), `cause` = s.settle_cause;
 
--- deadletter plainly :dead :cause :id :attempt :token :ids :limit
-UPDATE `jobs` SET `queue` = ?, `locked_until` = NULL, `retry_after` = UTC_TIMESTAMP(6), `cause` = ? WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE AND `id` IN ?;
+-- deadletter plainly :dead :cause :ids :attempt :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `queue` = ?, `locked_until` = NULL, `retry_after` = UTC_TIMESTAMP(6), `cause` = ? WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- release :attempt :id :attempt :token
@@ -117,8 +117,8 @@ UPDATE `jobs` SET `attempt` = ? - 1, `locked_until` = NULL WHERE `id` = ? AND (`
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `attempt` = s.settle_attempt - 1, `locked_until` = NULL;
 
--- release plainly :attempt :id :attempt :token :ids :limit
-UPDATE `jobs` SET `attempt` = ? - 1, `locked_until` = NULL WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE AND `id` IN ?;
+-- release plainly :attempt :ids :attempt :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `attempt` = ? - 1, `locked_until` = NULL WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- free :id :attempt :token
@@ -128,8 +128,8 @@ UPDATE `jobs` SET `locked_until` = NULL WHERE `id` = ? AND (`attempt` = ? AND `l
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `locked_until` = NULL;
 
--- free plainly :id :attempt :token :ids :limit
-UPDATE `jobs` SET `locked_until` = NULL WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE AND `id` IN ?;
+-- free plainly :ids :attempt :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `locked_until` = NULL WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- snooze :delay :attempt :id :attempt :token
@@ -139,8 +139,8 @@ UPDATE `jobs` SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND),
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (s.settle_delay) MICROSECOND), `attempt` = s.settle_attempt - 1, `locked_until` = NULL;
 
--- snooze plainly :delay :attempt :id :attempt :token :ids :limit
-UPDATE `jobs` SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), `attempt` = ? - 1, `locked_until` = NULL WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE AND `id` IN ?;
+-- snooze plainly :delay :attempt :ids :attempt :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), `attempt` = ? - 1, `locked_until` = NULL WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- defer :delay :attempt :id :attempt :token
@@ -150,8 +150,8 @@ UPDATE `jobs` SET `locked_until` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND)
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `locked_until` = (UTC_TIMESTAMP(6) + INTERVAL (s.settle_delay) MICROSECOND), `attempt` = s.settle_attempt - 1;
 
--- defer plainly :delay :attempt :id :attempt :token :ids :limit
-UPDATE `jobs` SET `locked_until` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), `attempt` = ? - 1 WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE AND `id` IN ?;
+-- defer plainly :delay :attempt :ids :attempt :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `locked_until` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), `attempt` = ? - 1 WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- retry in place :delay :cause :id :attempt :token

@@ -36,8 +36,8 @@ DELETE FROM `own ``jobs``` WHERE `uuid` = ? AND (`try` = ? AND `lock` = ?) IS TR
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`uuid` = CONVERT(s.settle_id USING latin1) COLLATE latin1_swedish_ci AND (t.`try` = s.settle_attempt AND t.`lock` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 DELETE t FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`uuid` = CONVERT(s.settle_id USING latin1) COLLATE latin1_swedish_ci AND (t.`try` = s.settle_attempt AND t.`lock` = CAST(s.settle_token AS DATETIME(6))) IS TRUE;
 
--- ack plainly :id :attempt :token :ids :limit
-DELETE FROM `own ``jobs``` WHERE `uuid` = ? AND (`try` = ? AND `lock` = ?) IS TRUE AND `uuid` IN ?;
+-- ack plainly :ids :attempt :token :limit
+DELETE t FROM `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) WHERE `uuid` IN ? AND `uuid` = `uuid` AND (`try` = ? AND `lock` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- drop :id :attempt :token
@@ -47,8 +47,8 @@ DELETE FROM `own ``jobs``` WHERE `uuid` = ? AND (`try` = ? AND `lock` = ?) IS TR
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`uuid` = CONVERT(s.settle_id USING latin1) COLLATE latin1_swedish_ci AND (t.`try` = s.settle_attempt AND t.`lock` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 DELETE t FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`uuid` = CONVERT(s.settle_id USING latin1) COLLATE latin1_swedish_ci AND (t.`try` = s.settle_attempt AND t.`lock` = CAST(s.settle_token AS DATETIME(6))) IS TRUE;
 
--- drop plainly :id :attempt :token :ids :limit
-DELETE FROM `own ``jobs``` WHERE `uuid` = ? AND (`try` = ? AND `lock` = ?) IS TRUE AND `uuid` IN ?;
+-- drop plainly :ids :attempt :token :limit
+DELETE t FROM `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) WHERE `uuid` IN ? AND `uuid` = `uuid` AND (`try` = ? AND `lock` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- retry :cause :id :attempt :token
@@ -58,8 +58,8 @@ UPDATE `own ``jobs``` SET `lock` = NULL, `why` = ? WHERE `uuid` = ? AND (`try` =
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`uuid` = CONVERT(s.settle_id USING latin1) COLLATE latin1_swedish_ci AND (t.`try` = s.settle_attempt AND t.`lock` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`uuid` = CONVERT(s.settle_id USING latin1) COLLATE latin1_swedish_ci AND (t.`try` = s.settle_attempt AND t.`lock` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `lock` = NULL, `why` = s.settle_cause;
 
--- retry plainly :cause :id :attempt :token :ids :limit
-UPDATE `own ``jobs``` SET `lock` = NULL, `why` = ? WHERE `uuid` = ? AND (`try` = ? AND `lock` = ?) IS TRUE AND `uuid` IN ?;
+-- retry plainly :cause :ids :attempt :token :limit
+UPDATE `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `lock` = NULL, `why` = ? WHERE `uuid` IN ? AND `uuid` = `uuid` AND (`try` = ? AND `lock` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- retryafter :delay :delay :cause :id :attempt :token
@@ -69,8 +69,8 @@ UPDATE `own ``jobs``` SET `due` = LEAST(((NOW(6) + INTERVAL (? + 999) MICROSECON
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`uuid` = CONVERT(s.settle_id USING latin1) COLLATE latin1_swedish_ci AND (t.`try` = s.settle_attempt AND t.`lock` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`uuid` = CONVERT(s.settle_id USING latin1) COLLATE latin1_swedish_ci AND (t.`try` = s.settle_attempt AND t.`lock` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `due` = LEAST(((NOW(6) + INTERVAL (s.settle_delay + 999) MICROSECOND) - INTERVAL (MICROSECOND((NOW(6) + INTERVAL (s.settle_delay + 999) MICROSECOND)) % 1000) MICROSECOND), CAST('2038-01-18 00:00:00' AS DATETIME(6))), `lock` = NULL, `why` = s.settle_cause;
 
--- retryafter plainly :delay :delay :cause :id :attempt :token :ids :limit
-UPDATE `own ``jobs``` SET `due` = LEAST(((NOW(6) + INTERVAL (? + 999) MICROSECOND) - INTERVAL (MICROSECOND((NOW(6) + INTERVAL (? + 999) MICROSECOND)) % 1000) MICROSECOND), CAST('2038-01-18 00:00:00' AS DATETIME(6))), `lock` = NULL, `why` = ? WHERE `uuid` = ? AND (`try` = ? AND `lock` = ?) IS TRUE AND `uuid` IN ?;
+-- retryafter plainly :delay :delay :cause :ids :attempt :token :limit
+UPDATE `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `due` = LEAST(((NOW(6) + INTERVAL (? + 999) MICROSECOND) - INTERVAL (MICROSECOND((NOW(6) + INTERVAL (? + 999) MICROSECOND)) % 1000) MICROSECOND), CAST('2038-01-18 00:00:00' AS DATETIME(6))), `lock` = NULL, `why` = ? WHERE `uuid` IN ? AND `uuid` = `uuid` AND (`try` = ? AND `lock` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- deadletter :dead :cause :id :attempt :token
@@ -80,8 +80,8 @@ UPDATE `own ``jobs``` SET `kind` = ?, `lock` = NULL, `due` = NOW(6), `why` = ? W
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`uuid` = CONVERT(s.settle_id USING latin1) COLLATE latin1_swedish_ci AND (t.`try` = s.settle_attempt AND t.`lock` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`uuid` = CONVERT(s.settle_id USING latin1) COLLATE latin1_swedish_ci AND (t.`try` = s.settle_attempt AND t.`lock` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `kind` = ?, `lock` = NULL, `due` = NOW(6), `why` = s.settle_cause;
 
--- deadletter plainly :dead :cause :id :attempt :token :ids :limit
-UPDATE `own ``jobs``` SET `kind` = ?, `lock` = NULL, `due` = NOW(6), `why` = ? WHERE `uuid` = ? AND (`try` = ? AND `lock` = ?) IS TRUE AND `uuid` IN ?;
+-- deadletter plainly :dead :cause :ids :attempt :token :limit
+UPDATE `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `kind` = ?, `lock` = NULL, `due` = NOW(6), `why` = ? WHERE `uuid` IN ? AND `uuid` = `uuid` AND (`try` = ? AND `lock` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- release :attempt :id :attempt :token
@@ -91,8 +91,8 @@ UPDATE `own ``jobs``` SET `try` = ? - 1, `lock` = NULL WHERE `uuid` = ? AND (`tr
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`uuid` = CONVERT(s.settle_id USING latin1) COLLATE latin1_swedish_ci AND (t.`try` = s.settle_attempt AND t.`lock` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`uuid` = CONVERT(s.settle_id USING latin1) COLLATE latin1_swedish_ci AND (t.`try` = s.settle_attempt AND t.`lock` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `try` = s.settle_attempt - 1, `lock` = NULL;
 
--- release plainly :attempt :id :attempt :token :ids :limit
-UPDATE `own ``jobs``` SET `try` = ? - 1, `lock` = NULL WHERE `uuid` = ? AND (`try` = ? AND `lock` = ?) IS TRUE AND `uuid` IN ?;
+-- release plainly :attempt :ids :attempt :token :limit
+UPDATE `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `try` = ? - 1, `lock` = NULL WHERE `uuid` IN ? AND `uuid` = `uuid` AND (`try` = ? AND `lock` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- free :id :attempt :token
@@ -102,8 +102,8 @@ UPDATE `own ``jobs``` SET `lock` = NULL WHERE `uuid` = ? AND (`try` = ? AND `loc
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`uuid` = CONVERT(s.settle_id USING latin1) COLLATE latin1_swedish_ci AND (t.`try` = s.settle_attempt AND t.`lock` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`uuid` = CONVERT(s.settle_id USING latin1) COLLATE latin1_swedish_ci AND (t.`try` = s.settle_attempt AND t.`lock` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `lock` = NULL;
 
--- free plainly :id :attempt :token :ids :limit
-UPDATE `own ``jobs``` SET `lock` = NULL WHERE `uuid` = ? AND (`try` = ? AND `lock` = ?) IS TRUE AND `uuid` IN ?;
+-- free plainly :ids :attempt :token :limit
+UPDATE `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `lock` = NULL WHERE `uuid` IN ? AND `uuid` = `uuid` AND (`try` = ? AND `lock` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- snooze :delay :delay :attempt :id :attempt :token
@@ -113,8 +113,8 @@ UPDATE `own ``jobs``` SET `due` = LEAST(((NOW(6) + INTERVAL (? + 999) MICROSECON
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`uuid` = CONVERT(s.settle_id USING latin1) COLLATE latin1_swedish_ci AND (t.`try` = s.settle_attempt AND t.`lock` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`uuid` = CONVERT(s.settle_id USING latin1) COLLATE latin1_swedish_ci AND (t.`try` = s.settle_attempt AND t.`lock` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `due` = LEAST(((NOW(6) + INTERVAL (s.settle_delay + 999) MICROSECOND) - INTERVAL (MICROSECOND((NOW(6) + INTERVAL (s.settle_delay + 999) MICROSECOND)) % 1000) MICROSECOND), CAST('2038-01-18 00:00:00' AS DATETIME(6))), `try` = s.settle_attempt - 1, `lock` = NULL;
 
--- snooze plainly :delay :delay :attempt :id :attempt :token :ids :limit
-UPDATE `own ``jobs``` SET `due` = LEAST(((NOW(6) + INTERVAL (? + 999) MICROSECOND) - INTERVAL (MICROSECOND((NOW(6) + INTERVAL (? + 999) MICROSECOND)) % 1000) MICROSECOND), CAST('2038-01-18 00:00:00' AS DATETIME(6))), `try` = ? - 1, `lock` = NULL WHERE `uuid` = ? AND (`try` = ? AND `lock` = ?) IS TRUE AND `uuid` IN ?;
+-- snooze plainly :delay :delay :attempt :ids :attempt :token :limit
+UPDATE `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `due` = LEAST(((NOW(6) + INTERVAL (? + 999) MICROSECOND) - INTERVAL (MICROSECOND((NOW(6) + INTERVAL (? + 999) MICROSECOND)) % 1000) MICROSECOND), CAST('2038-01-18 00:00:00' AS DATETIME(6))), `try` = ? - 1, `lock` = NULL WHERE `uuid` IN ? AND `uuid` = `uuid` AND (`try` = ? AND `lock` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- defer :delay :delay :attempt :id :attempt :token
@@ -124,8 +124,8 @@ UPDATE `own ``jobs``` SET `due` = LEAST(((NOW(6) + INTERVAL (? + 999) MICROSECON
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`uuid` = CONVERT(s.settle_id USING latin1) COLLATE latin1_swedish_ci AND (t.`try` = s.settle_attempt AND t.`lock` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
 UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id VARCHAR(4096) CHARACTER SET utf8mb4 PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`uuid` = CONVERT(s.settle_id USING latin1) COLLATE latin1_swedish_ci AND (t.`try` = s.settle_attempt AND t.`lock` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `due` = LEAST(((NOW(6) + INTERVAL (s.settle_delay + 999) MICROSECOND) - INTERVAL (MICROSECOND((NOW(6) + INTERVAL (s.settle_delay + 999) MICROSECOND)) % 1000) MICROSECOND), CAST('2038-01-18 00:00:00' AS DATETIME(6))), `try` = s.settle_attempt - 1, `lock` = NULL;
 
--- defer plainly :delay :delay :attempt :id :attempt :token :ids :limit
-UPDATE `own ``jobs``` SET `due` = LEAST(((NOW(6) + INTERVAL (? + 999) MICROSECOND) - INTERVAL (MICROSECOND((NOW(6) + INTERVAL (? + 999) MICROSECOND)) % 1000) MICROSECOND), CAST('2038-01-18 00:00:00' AS DATETIME(6))), `try` = ? - 1, `lock` = NULL WHERE `uuid` = ? AND (`try` = ? AND `lock` = ?) IS TRUE AND `uuid` IN ?;
+-- defer plainly :delay :delay :attempt :ids :attempt :token :limit
+UPDATE `own ``jobs``` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `due` = LEAST(((NOW(6) + INTERVAL (? + 999) MICROSECOND) - INTERVAL (MICROSECOND((NOW(6) + INTERVAL (? + 999) MICROSECOND)) % 1000) MICROSECOND), CAST('2038-01-18 00:00:00' AS DATETIME(6))), `try` = ? - 1, `lock` = NULL WHERE `uuid` IN ? AND `uuid` = `uuid` AND (`try` = ? AND `lock` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- put off :delay :delay :attempt :id :attempt :token
