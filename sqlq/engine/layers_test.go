@@ -42,7 +42,7 @@ func TestLayers_AreNotImportedByHelpers(t *testing.T) {
 
 func TestLayers_ImportOnlyLowerLayers(t *testing.T) {
 	const driver, schema, consume = "/sqlq/internal/driver", "/sqlq/internal/schema", "/sqlq/internal/consume"
-	const admin = "/sqlq/internal/admin"
+	const admin, pick = "/sqlq/internal/admin", "/sqlq/internal/pick"
 	const dberr, database = "/sqlq/internal/dberr", "/sqlq/internal/database"
 	const inflight, migrate = "/sqlq/internal/inflight", "/sqlq/internal/migrate"
 	for dir, allowed := range map[string][]string{ // "" is the root package
@@ -50,9 +50,10 @@ func TestLayers_ImportOnlyLowerLayers(t *testing.T) {
 		"internal/schema":   {"", "/sqlq", driver},
 		"internal/dberr":    {"", driver, schema},
 		"internal/inflight": {schema},
+		"internal/pick":     {"", schema},
 		"internal/migrate":  {"", "/sqlq", driver, schema, dberr},
 		"internal/database": {"", "/sqlq", driver, schema, dberr, migrate},
-		"internal/consume":  {"", "/sqlq", driver, schema, dberr, database, inflight},
+		"internal/consume":  {"", "/sqlq", driver, schema, dberr, database, inflight, pick},
 		"internal/table":    {"", "/sqlq", driver, schema, database},
 		"internal/admin":    {"", "/sqlq", "/deadletter", driver, schema, database, consume},
 		"engine":            {"", "/sqlq", "/deadletter", driver, schema, database, consume, admin},

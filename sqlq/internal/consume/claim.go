@@ -12,6 +12,7 @@ import (
 	"github.com/settlemq/settle/internal/backoff"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/pick"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -27,14 +28,15 @@ type claims struct {
 	txs       *handlerTxs  // only for leases on a single-writer database
 	lastCheck atomic.Int64 // time of the last check for suppressed rows, in nanoseconds since the session began
 	slow      atomic.Int32 // consecutive slow claims for which no bad row was found
-	excluder  excluder
-	fair      *fairness // nil without Table.FairBy
+	picker    *pick.Picker
+	nextScan  atomic.Int64 // when the picker has more to read, relative to the session's start
+	fair      *pick.Fair   // nil without Table.FairBy
 }
 
 func newClaims(c *core) *claims {
 	s := &claims{core: c}
 	s.current = s.scope
-	s.excluder.turn = make(chan struct{}, 1)
+	s.picker = pick.New(pageReader{s}, time.Now)
 	s.useStatements(c.layout, c.stmts)
 	return s
 }
@@ -83,8 +85,8 @@ func (s *claims) claimOnce(ctx context.Context, n int) ([]*row, error) {
 
 // claimInOrder claims the first rows in claim order that are not excluded.
 func (s *claims) claimInOrder(ctx context.Context, n int) ([]*row, error) {
-	if set := s.excluder.set.Load(); set != nil {
-		if rows, done, err := s.claimUnexcluded(ctx, n, set); done {
+	if s.picker.Excluding() {
+		if rows, done, err := s.claimUnexcluded(ctx, n); done {
 			return rows, err
 		}
 	}
@@ -199,8 +201,8 @@ type claimStatements struct {
 	usual        *schema.Statements
 	around, only func() (*schema.Statements, error) // exclude the listed rows, or select only them
 
-	listed func() (*schema.Statements, error) // claim the candidates of a skipScan
-	scans  map[any]*schema.Statement          // its queries; guarded by excluder.turn
+	listed func() (*schema.Statements, error) // claim the rows that the picker has chosen
+	scans  map[any]*schema.Statement          // the queries of its pageReader
 }
 
 // useStatements makes claims use the statements t of a layout.

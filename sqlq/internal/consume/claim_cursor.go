@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/sqlq/internal/database"
+	"github.com/settlemq/settle/sqlq/internal/pick"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -25,7 +26,7 @@ type cursor struct {
 	encode func(positions []schema.Args) any // see [schema.FloorsEncoder]; may be nil
 
 	mu     sync.Mutex // guards the fields below
-	levels map[int64]position
+	levels map[int64]pick.Position
 	latest int64         // the level of the last claimed row
 	looked time.Time     // time of the last full scan
 	cost   time.Duration // its duration; see maxCost
@@ -43,23 +44,11 @@ type cursor struct {
 type low struct {
 	at    int
 	level int64
-	place position
+	place pick.Position
 }
 
 // maxLows bounds the recorded rewinds.
 const maxLows = 1024
-
-// position is a position in claim order within one priority.
-type position struct {
-	due int64
-	id  any
-}
-
-func (p position) before(q position) bool { return p.compare(q) < 0 }
-
-func (p position) compare(q position) int {
-	return cmp.Or(cmp.Compare(p.due, q.due), schema.CompareIDs(p.id, q.id))
-}
 
 const (
 	fullScanEvery = 500 * time.Millisecond // the interval of full scans while there is work
@@ -75,7 +64,7 @@ type cursorScan struct {
 	f      *cursor
 	began  time.Time
 	text   *schema.Statement // of the claim
-	from   map[int64]position
+	from   map[int64]pick.Position
 	latest int64 // see cursor
 	at     int   // the cursor's rewind count at the start
 }
@@ -143,8 +132,8 @@ func (l *cursorScan) bind(vs *schema.Values) {
 	}
 	if !l.text.Names(schema.ParamFloors) {
 		p := l.from[0]
-		vs.Floor = p.due
-		vs.FloorID = p.id
+		vs.Floor = p.Due
+		vs.FloorID = p.ID
 		return
 	}
 	levels := slices.Collect(maps.Keys(l.from))
@@ -152,17 +141,17 @@ func (l *cursorScan) bind(vs *schema.Values) {
 	if l.f.encode != nil {
 		positions := make([]schema.Args, len(levels))
 		for i, level := range levels {
-			positions[i] = schema.Args{"priority": level, "floor": l.from[level].due, "floor_id": l.from[level].id}
+			positions[i] = schema.Args{"priority": level, "floor": l.from[level].Due, "floor_id": l.from[level].ID}
 		}
 		vs.Priority = l.latest
-		vs.FloorID = l.from[l.latest].id
+		vs.FloorID = l.from[l.latest].ID
 		vs.Floors = l.f.encode(positions)
 		return
 	}
 	list := make([][3]string, len(levels))
 	for i, level := range levels {
 		p := l.from[level]
-		list[i] = [3]string{strconv.FormatInt(level, 10), strconv.FormatInt(p.due, 10), schema.IDText(p.id)}
+		list[i] = [3]string{strconv.FormatInt(level, 10), strconv.FormatInt(p.Due, 10), schema.IDText(p.ID)}
 	}
 	text, _ := json.Marshal(list) // strings cannot fail to encode
 	vs.Floors = string(text)
@@ -226,19 +215,19 @@ func (l *cursorScan) found(rows []*row) {
 	if f.off {
 		return
 	}
-	var before map[int64]position
+	var before map[int64]pick.Position
 	if all {
 		before = maps.Clone(f.levels)
 	}
 	for _, r := range rows {
 		level := l.level(r)
 		f.latest = level
-		at := position{r.due, r.id}
-		if known, ok := f.levels[level]; ok && !all && at.before(known) {
+		at := r.position()
+		if known, ok := f.levels[level]; ok && !all && at.Before(known) {
 			continue
 		}
 		if f.levels == nil {
-			f.levels = make(map[int64]position, 1)
+			f.levels = make(map[int64]pick.Position, 1)
 		}
 		f.levels[level] = at
 	}
@@ -246,12 +235,12 @@ func (l *cursorScan) found(rows []*row) {
 		if w.at <= l.at {
 			break // the claim started after this rewind and all earlier ones
 		}
-		if known, ok := f.levels[w.level]; ok && w.place.before(known) {
+		if known, ok := f.levels[w.level]; ok && w.place.Before(known) {
 			f.levels[w.level] = w.place
 		}
 	}
 	for level, known := range before {
-		if at := f.levels[level]; at.before(known) { // a concurrent claim must not undo this
+		if at := f.levels[level]; at.Before(known) { // a concurrent claim must not undo this
 			f.recordRewind(level, at)
 		}
 	}
@@ -276,21 +265,21 @@ func (f *cursor) lower(r *row) {
 	if len(f.levels) == 0 {
 		return
 	}
-	at := position{r.due, r.id}
+	at := r.position()
 	for _, level := range []int64{0, r.priority} {
 		known, ok := f.levels[level]
 		if !ok {
 			continue
 		}
 		f.recordRewind(level, at)
-		if at.before(known) {
+		if at.Before(known) {
 			f.levels[level] = at
 		}
 	}
 }
 
 // recordRewind makes running claims leave the cursor at or before a position. The caller holds mu.
-func (f *cursor) recordRewind(level int64, to position) {
+func (f *cursor) recordRewind(level int64, to pick.Position) {
 	if len(f.lows) >= maxLows {
 		f.lows = append(f.lows[:0], f.lows[maxLows/2:]...)
 	}

@@ -145,7 +145,7 @@ func TestCursor_ConcurrentClaimKeepsTheRewindOfAFullScan(t *testing.T) {
 		concurrent := f.scan(st, true)
 		full.found([]*row{rowAt(10), rowAt(11)})
 		concurrent.found([]*row{rowAt(101)})
-		assert.EqualValues(t, 11, f.scan(st, true).from[0].due)
+		assert.EqualValues(t, 11, f.scan(st, true).from[0].Due)
 	})
 }
 

@@ -91,7 +91,7 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 		if seen == pollUnannounced && len(rows) > 0 {
 			s.shared.noteUnannounced()
 		}
-		if err == nil && len(rows) == 0 && seen != pollEmpty && !s.claims.excluder.active() {
+		if err == nil && len(rows) == 0 && seen != pollEmpty && !s.claims.picker.Excluding() {
 			rows, err = s.claims.claimSuspects(ctx, most)
 		}
 		rows = s.admit(ctx, most, rows)
@@ -163,7 +163,7 @@ func (s *consumer) claimAwake(ctx context.Context, most int) ([]*row, error) {
 // claimsAllDue reports whether a claim that returns fewer rows than its limit has left none behind.
 func (s *consumer) claimsAllDue() bool {
 	plain := s.span > 0 && !s.rules.unblocks && s.layout.Statements.Claim == ""
-	return plain && !s.claims.fair.takesTurns() && !s.claims.excluder.active() && s.quarantine.next() == never
+	return plain && !s.claims.fair.TakesTurns() && !s.claims.picker.Excluding() && s.quarantine.next() == never
 }
 
 // Settle implements settle.Consumer.
@@ -256,7 +256,7 @@ func (s *consumer) wake(jobs []job) {
 		case settle.ActionRetry, settle.ActionRelease, settle.ActionSnooze:
 			s.cursor.lower(jobs[i].row)
 			if v.Delay <= 0 && (v.Action != settle.ActionSnooze || v.Deferred) {
-				s.claims.excluder.released(jobs[i].row, v.Deferred)
+				s.claims.released(jobs[i].row, v.Deferred)
 			}
 			free = min(free, max(v.Delay, 0))
 		case settle.ActionDeadLetter:

@@ -5,7 +5,8 @@
 //
 //   - open.go validates the table and starts a session (session.go, consumer.go).
 //   - poll*.go and wake.go wait for rows.
-//   - claim*.go claim rows, and isolate those that the database rejects.
+//   - claim*.go claim rows, and isolate those that the database rejects. exclude.go and fair.go claim the
+//     rows that package pick chooses.
 //   - form*.go hold rows while handlers run, with one implementation per [sqlq.Form]. Package
 //     inflight has the rows' state, pinned.go their connections, and handler_tx.go their transactions.
 //   - renewal.go extends leases, and watch.go finds cancellations and lost connections. Like all

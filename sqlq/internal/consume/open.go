@@ -77,7 +77,7 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		return nil, tolerateWait(ctx, q.DB, err, time.Since(began)) // the runtime ignores that for a first session
 	}
 	l := found.layout
-	fair, err := newFairness(l, q.Name)
+	fairBy, err := fairField(l, q.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -110,7 +110,9 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 		c.run = &writer{db: q.DB.DB, gate: shared.Gate, op: c.operation("commit")}
 	}
 	s := &session{settler: &settler{core: c}, claims: newClaims(c)}
-	s.claims.fair = fair
+	if l.FairBy != "" {
+		s.claims.fair = s.claims.picker.FairBy(fairBy, r.Workers)
+	}
 	if transactional {
 		c.conns = cmp.Or(tx.conns, c.conns)
 		if tx.begin != nil {

@@ -35,7 +35,7 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 	defer s.idleWait.leave()
 	defer s.lull.awake()
 	begins := s.beginsIdle.Swap(false)
-	if s.claims.excluder.active() {
+	if s.claims.picker.Excluding() {
 		s.sleeper.standby.activate() // its claims are empty because of a limit
 		return pollEmpty, s.idleExcluding(ctx)
 	}

@@ -51,6 +51,8 @@ func CanExclude(l *Layout) bool {
 type WindowQuery struct {
 	Window
 	Key, Headers bool
+	// Listed selects the window's rows that are in :among, in any order.
+	Listed bool
 }
 
 // Compile returns the query for a layout that [CanExclude].
@@ -65,7 +67,14 @@ func (q WindowQuery) Compile(l *Layout) (*Statement, error) {
 	for i := range columns { // an ORDER BY must not resolve to these
 		columns[i] += fmt.Sprintf(" AS settle_%d", i)
 	}
-	return CompileStatement(l.d, l.d.(Excluder).ScanWindow(l, q.Window, strings.Join(columns, ", ")))
+	list := strings.Join(columns, ", ")
+	if !q.Listed {
+		return CompileStatement(l.d, l.d.(Excluder).ScanWindow(l, q.Window, list))
+	}
+	byID := *l
+	byID.Index.Claim = l.Column(RoleID).Index
+	const text = "SELECT %s FROM %s WHERE %s AND CASE WHEN %s THEN 1 ELSE 0 END = 1" // CASE keeps the planner from the claim index
+	return CompileStatement(l.d, fmt.Sprintf(text, list, l.d.Walked(&byID), l.Among("t"), q.Where(l)))
 }
 
 // NextLevel returns a query for the highest priority of the queue's rows, or with below, for the

@@ -1,0 +1,212 @@
+package pick
+
+import (
+	"container/list"
+	"context"
+	"iter"
+	"slices"
+	"time"
+
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// rotation lists the waiting rows of one segment by tenant, and decides whose turn is next.
+//
+// Newcomers go first, in order of arrival. They are the tenants with few rows that have had no turn. The
+// regulars follow in round-robin order. Only a claimable row uses up a turn, so processes need not know
+// which tenants the others have served.
+type rotation struct {
+	scanner
+	field      Field
+	nextSurvey time.Time
+
+	tenants             map[string]*tenant
+	newcomers, regulars list.List // of *tenant
+	rows                int
+
+	// depth is how many rows are verified for each that is chosen; see [verifier].
+	depth int
+
+	// A turn has up to turnLength rows; see [rotation.measureRate].
+	turnLength, taken int
+	takenSince        time.Time
+}
+
+// The usual claims also find the rows before the frontier, so full sweeps can be rare.
+var fairPace = pace{page: maxPage, lateCommit: time.Second, fullEvery: 5 * time.Second}
+
+const (
+	// These limits bound the memory to about 100 MB.
+	maxTenants  = 10_000
+	maxRotating = 2_000_000
+
+	turnTime      = 50 * time.Millisecond
+	maxTurnLength = 32
+)
+
+func newRotation(in Segment, field Field, now time.Time) *rotation {
+	return &rotation{scanner: newScanner(in, fairPace, now), field: field, tenants: make(map[string]*tenant), turnLength: 1, takenSince: now}
+}
+
+// choose fills the search with rows of each tenant in turn. It chooses none if a usual claim serves as
+// well. missed says that an earlier choice was outdated.
+func (r *rotation) choose(ctx context.Context, s *search, missed bool) error {
+	mixed := s.set.hasOtherThan(r.field) // any tenant may have excluded rows
+	if len(r.tenants) < 2 && !mixed {
+		return nil
+	}
+	defer r.measureRate(s)
+	v := r.newVerifier(s, missed || mixed)
+	defer v.end()
+	for !s.full() {
+		t := r.next(s.set)
+		if t == nil {
+			break
+		}
+		g := t.oldest(s.set)
+		if id := g.rows[0].ID; v.depth == 0 || v.claimable[schema.MapKey(id)] {
+			s.add(id)
+			r.charge(t)
+			r.drop(t, g, 1)
+			continue
+		}
+		if v.queries > 1 && s.since(v.began) >= maxSlice {
+			break
+		}
+		if err := v.verify(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// scan reads the rows that have appeared. The survey takes at most half of the time.
+func (r *rotation) scan(ctx context.Context, s *search) error {
+	page := func(at *bound) (bool, error) {
+		return r.read(ctx, s, r.field.columns(), at, r.page, func(row Row) bool {
+			return r.add(row.value(r.field).text, value{}, row.Position) || at != &r.frontier // a sweep continues
+		})
+	}
+	if !s.now().Before(r.nextSurvey) {
+		err := r.survey(s, r.hasCapacity, page)
+		r.nextSurvey = s.now().Add(scanEvery)
+		if err != nil {
+			return err
+		}
+	}
+	return r.revisit(s, page)
+}
+
+func (r *rotation) hasCapacity() bool { return len(r.tenants) < maxTenants && r.rows < maxRotating }
+
+// add records a waiting row in a tenant's group. It returns false if the rotation has no capacity.
+func (r *rotation) add(name string, limited value, p Position) bool {
+	if !r.hasCapacity() {
+		return false
+	}
+	t := r.tenants[name]
+	if t == nil {
+		t = &tenant{name: name}
+		t.moveTo(&r.newcomers)
+		r.tenants[name] = t
+	}
+	if !t.has(p) {
+		r.insert(t, limited, p)
+	}
+	if t.line == &r.newcomers && t.rows > smallBacklog { // its first turn follows those of the newcomers
+		t.moveTo(&r.regulars)
+		r.regulars.MoveToFront(t.place)
+	}
+	return true
+}
+
+func (r *rotation) insert(t *tenant, limited value, p Position) {
+	g := t.groupOf(limited)
+	at, _ := g.find(p)
+	g.rows = slices.Insert(g.rows, at, p)
+	t.rows++
+	r.rows++
+}
+
+// drop forgets the first n rows of a group, and its tenant if that has no others.
+func (r *rotation) drop(t *tenant, g *group, n int) {
+	clear(g.rows[:n])
+	g.rows = g.rows[n:]
+	t.rows -= n
+	r.rows -= n
+	if len(g.rows) == 0 {
+		t.groups = slices.DeleteFunc(t.groups, func(other *group) bool { return other == g })
+	}
+	if t.rows == 0 {
+		t.line.Remove(t.place)
+		delete(r.tenants, t.name)
+	}
+}
+
+// inTurn yields the tenants that have rows which may run, in the order of their turns.
+func (r *rotation) inTurn(set *exclusions) iter.Seq[*tenant] {
+	return func(yield func(*tenant) bool) {
+		for _, line := range []*list.List{&r.newcomers, &r.regulars} {
+			for e := line.Front(); e != nil; e = e.Next() {
+				t := e.Value.(*tenant)
+				if !set.has(value{r.field, t.name}) && t.oldest(set) != nil && !yield(t) {
+					return
+				}
+			}
+		}
+	}
+}
+
+func (r *rotation) next(set *exclusions) *tenant {
+	for t := range r.inTurn(set) {
+		return t
+	}
+	return nil
+}
+
+// charge counts one row toward a tenant's turn. A regular's last few rows share one turn, so that they do
+// not wait for a round each.
+func (r *rotation) charge(t *tenant) {
+	r.taken++
+	finishing := t.line == &r.regulars && t.served+t.rows <= smallBacklog
+	t.served++
+	if t.served >= r.turnLength && !finishing {
+		t.moveTo(&r.regulars)
+	}
+}
+
+// served records that a usual claim has taken the row at p. The tenant's earlier rows are then gone too,
+// unless the claim has skipped some of them.
+func (r *rotation) served(name string, p Position, excluded *exclusions) {
+	t := r.tenants[name]
+	if t == nil {
+		return
+	}
+	r.charge(t)
+	if excluded.hasOtherThan(r.field) {
+		return
+	}
+	for _, g := range slices.Clone(t.groups) {
+		at, known := g.find(p)
+		if known {
+			at++
+		}
+		r.drop(t, g, at)
+	}
+}
+
+// measureRate lets a turn have the rows that the process claims in turnTime. A tenant's next rows often
+// share a page of the table, so longer turns write fewer pages. Under a limit, they would only be deferred.
+func (r *rotation) measureRate(s *search) {
+	elapsed := s.since(r.takenSince)
+	switch {
+	case s.set != nil:
+		r.turnLength = 1
+	case elapsed < time.Second:
+		return
+	default:
+		r.turnLength = min(max(1, int(time.Duration(r.taken)*turnTime/elapsed)), maxTurnLength)
+	}
+	r.taken = 0
+	r.takenSince = s.now()
+}
