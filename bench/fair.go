@@ -16,6 +16,8 @@ import (
 // This file measures a fair queue: what tenants get from it, and what it costs.
 
 const (
+	fairTenantsPart = fairSet + "-tenants"
+
 	fairWorkers = 16
 	fairBacklog = 20_000
 	fairHandler = 40 * time.Millisecond
@@ -60,7 +62,10 @@ var fairSetUps = []fairSetUp{
 }
 
 func fairParts() []part {
-	all := []part{{name: fairSet + "-tenants", set: fairSet, about: aboutPostgres, extras: []extra{{"PostgreSQL", measureTenants}}}}
+	all := []part{{name: fairTenantsPart, set: fairSet, about: aboutPostgres, extras: []extra{{"PostgreSQL", measureTenants}}}}
+	for _, d := range []database{postgresDatabase, mysqlDatabase} {
+		all = append(all, part{name: fairSet + "-replicas-" + d.name, set: fairSet, about: d.about, extras: []extra{{d.title, d.measureFairReplicas}}})
+	}
 	for _, d := range []database{postgresDatabase, mysqlDatabase, mariadbDatabase, sqliteDatabase} {
 		all = append(all, part{name: fairCostSet + "-" + d.name, set: fairCostSet, about: d.about, extras: []extra{{d.title, d.measureFairCost}}})
 	}

@@ -46,7 +46,7 @@ type reference struct {
 func newPage(f *figures.File) *page {
 	p := &page{Tables: make(map[string]string), lines: make(map[string][]line)}
 	headline := slices.DeleteFunc(slices.Clone(parts), func(one part) bool { return !one.headline() })
-	var fleet, slow, ordinary, retries, fair, fairCost, start, lists, open, backup [][]string
+	var fleet, slow, ordinary, retries, fair, fairReplicas, fairCost, start, lists, open, backup [][]string
 	for _, one := range headline {
 		measured, ok := f.Parts[one.name]
 		if !ok {
@@ -70,8 +70,12 @@ func newPage(f *figures.File) *page {
 			retries = append(retries, retriesRows(measured.Series)...)
 			continue
 		}
-		if one.set == fairSet {
+		if one.name == fairTenantsPart {
 			fair = fairRows(measured.Series)
+			continue
+		}
+		if one.set == fairSet {
+			fairReplicas = append(fairReplicas, fairReplicasRows(measured.Series)...)
 			continue
 		}
 		if one.set == fairCostSet {
@@ -108,6 +112,7 @@ func newPage(f *figures.File) *page {
 	p.addTable(ordinarySet, ordinaryHeader, ordinary)
 	p.addTable(retriesSet, retriesHeader, retries)
 	p.addTable(fairSet, fairHeader, fair)
+	p.addTable("fair-replicas", fairReplicasHeader, fairReplicas)
 	p.addTable(fairCostSet, fairCostHeader, fairCost)
 	p.addTable(startSet, startHeader, start)
 	p.addLines(networkSet, "Work", "settle", "Compared with")
