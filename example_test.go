@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"log"
 	"log/slog"
 	"sync"
 	"time"
@@ -12,6 +13,8 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settlemem"
 )
 
@@ -26,38 +29,69 @@ func deliver(_ context.Context, e email) error {
 	return nil
 }
 
-// This service consumes one queue. The in-memory broker replaces a real one.
+// The app gives a queue retries for about a day, a dead-letter queue, a timeout and a crash limit. The
+// in-memory broker replaces a real one; for a database, see the example of package app.
 func Example() {
+	ctx, stop := context.WithCancel(context.Background()) // in a service: signal.NotifyContext
+	defer stop()
 	var broker settlemem.Broker
-	queue := broker.Queue("emails")
-	backoff := settle.Backoff{Base: time.Second}
+	emails := broker.Queue("emails") // on RabbitMQ: broker.Jobs("emails")
+	welcome := job.Define[email]("email.welcome")
 
-	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
-	rt.Handle(queue, settle.JSON(func(ctx context.Context, e email, d *settle.Delivery) settle.Outcome {
+	a := app.NewWithoutDB(app.Config{})
+	a.Consume(emails, 8, a.Router.Handler()) // 8 workers
+	welcome.Handle(a.Router, func(ctx context.Context, e email, _ *settle.Delivery) settle.Outcome {
 		switch err := deliver(ctx, e); {
 		case err == nil:
+			fmt.Println("welcome,", e.To)
 			return settle.Ack()
 		case errors.Is(err, errBad):
 			return settle.DeadLetter(err)
 		default:
-			return settle.RetryAfter(backoff.Delay(d.Attempt), err)
+			return settle.Retry(err) // with exponential backoff
 		}
-	}), settle.Options{Workers: 8, MaxAttempts: 5, DeadLetter: "emails.dead"})
-
-	ctx, stop := context.WithCancel(context.Background())
-	done := make(chan error)
-	go func() { done <- rt.Run(ctx) }()
-
-	_ = queue.Publish(ctx, settle.Message{Body: []byte(`{"To": "ann"}`)}, settle.Message{Body: []byte(`{"To": "nobody"}`)})
-	_ = queue.WaitEmpty(ctx)
+	})
+	if _, err := welcome.EnqueueMany(ctx, emails, []email{{To: "ann"}, {To: "nobody"}}); err != nil {
+		log.Fatal(err)
+	}
+	go func() {
+		_ = emails.WaitEmpty(ctx)
+		stop() // ends the example
+	}()
+	if err := a.Run(ctx); err != nil {
+		log.Fatal(err)
+	}
 	for _, m := range broker.Queue("emails.dead").Messages() {
 		fmt.Printf("dead: %s, because: %s\n", m.Body, m.Headers.Get(settle.HeaderDeadCause))
 	}
-	stop() // a service would use signal.NotifyContext
-	fmt.Println("drained:", <-done)
 	// Output:
-	// dead: {"To": "nobody"}, because: no such mailbox
-	// drained: <nil>
+	// welcome, ann
+	// dead: {"To":"nobody"}, because: no such mailbox
+}
+
+// A bare Runtime has no attempt limit, dead-letter queue, timeout or crash limit. These options set them
+// as the app does.
+func Example_withoutTheApp() {
+	ctx, stop := context.WithCancel(context.Background())
+	defer stop()
+	emails := new(settlemem.Broker).Queue("emails")
+
+	options := settle.JobOptions(8, "emails.dead") // 8 workers; 25 attempts in about a day
+	options.Timeout = time.Minute
+	options.MaxCrashes = 3
+	rt := new(settle.Runtime)
+	rt.Handle(emails, settle.JSON(func(_ context.Context, e email, _ *settle.Delivery) settle.Outcome {
+		fmt.Println("welcome,", e.To)
+		stop() // ends the example
+		return settle.Ack()
+	}), options)
+	if err := settle.PublishJSON(ctx, emails, email{To: "ann"}, settle.Message{}); err != nil {
+		log.Fatal(err)
+	}
+	if err := rt.Run(ctx); err != nil {
+		log.Fatal(err)
+	}
+	// Output: welcome, ann
 }
 
 // FromError suits handlers that return an error.
@@ -76,20 +110,24 @@ func ExampleRuntime_HandleBatch() {
 	ctx, stop := context.WithCancel(context.Background())
 	_ = queue.Publish(ctx, settle.Message{Body: []byte("a")}, settle.Message{Body: []byte("b")})
 
-	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
-	rt.HandleBatch(queue, func(_ context.Context, batch []*settle.Delivery) []settle.Outcome {
+	options := settle.JobOptions(1, "events.dead") // HandleBatch does not apply the app's defaults
+	options.Timeout = time.Minute
+	options.MaxCrashes = 3
+	options.BatchSize = 100
+	a := app.NewWithoutDB(app.Config{})
+	a.Runtime.HandleBatch(queue, func(_ context.Context, batch []*settle.Delivery) []settle.Outcome {
 		outcomes := make([]settle.Outcome, len(batch))
 		for i, d := range batch {
 			fmt.Printf("%s\n", d.Body)
 			outcomes[i] = settle.Ack()
 		}
 		return outcomes
-	}, settle.Options{BatchSize: 100})
+	}, options)
 	go func() {
 		_ = queue.WaitEmpty(ctx)
 		stop()
 	}()
-	fmt.Println(rt.Run(ctx))
+	fmt.Println(a.Run(ctx))
 	// Output:
 	// a
 	// b
@@ -137,19 +175,19 @@ func ExamplePublishMiddleware() {
 func ExampleMessage() {
 	var broker settlemem.Broker
 	queue := broker.Queue("orders")
-	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
-	rt.Handle(queue, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+	a := app.NewWithoutDB(app.Config{})
+	a.Consume(queue, 1, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		switch d.Type {
 		case "order.created", "order.paid":
 			fmt.Println(d.Type, "for", d.CorrelationID)
 			return settle.Ack()
 		}
 		return settle.DeadLetter(fmt.Errorf("no handler for type %q", d.Type))
-	}, settle.Options{})
+	})
 
 	ctx, stop := context.WithCancel(context.Background())
 	done := make(chan error)
-	go func() { done <- rt.Run(ctx) }()
+	go func() { done <- a.Run(ctx) }()
 	_ = settle.PublishJSON(ctx, queue, email{To: "ann"}, settle.Message{Type: "order.created", CorrelationID: "request 7"})
 	_ = queue.WaitEmpty(ctx)
 	stop()
@@ -165,13 +203,13 @@ func ExampleMessage_expires() {
 	_ = prices.Publish(ctx, settle.Message{Body: []byte("7.10"), Expires: time.Millisecond}, settle.Message{Body: []byte("7.20"), Expires: time.Hour})
 	time.Sleep(10 * time.Millisecond) // the consumer is down
 
-	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
-	rt.Handle(prices, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+	a := app.NewWithoutDB(app.Config{})
+	a.Consume(prices, 1, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		fmt.Printf("%s\n", d.Body)
 		return settle.Ack()
-	}, settle.Options{})
+	})
 	done := make(chan error)
-	go func() { done <- rt.Run(ctx) }()
+	go func() { done <- a.Run(ctx) }()
 	_ = prices.WaitEmpty(ctx)
 	stop()
 	<-done

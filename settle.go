@@ -20,10 +20,12 @@
 //	_, err = Welcome.Enqueue(ctx, emails, Email{To: "ann"}) // or emails.In(tx)
 //	err = a.Run(ctx) // blocks until ctx is cancelled, then shuts down gracefully
 //
-// Package [github.com/settlemq/settle/app] gives each queue retries for about a day, a dead-letter
-// queue, a timeout and crash isolation. The database or broker comes from a backend package:
-// sqlq/postgres, sqlq/mysql, sqlq/sqlite, rabbit, kafka or pulsar. Package settlemem has an in-memory
-// broker for unit tests. The same handler works on all.
+// Start with package [github.com/settlemq/settle/app], which gives each queue retries for about a day, a
+// dead-letter queue, a timeout and crash isolation. A bare [Runtime] has none of these until you set
+// them. Packages app and [github.com/settlemq/settle/job] have examples of the usual tasks.
+//
+// The database or broker comes from a backend package: sqlq/postgres, sqlq/mysql, sqlq/sqlite, rabbit,
+// kafka or pulsar. Package settlemem has an in-memory broker for unit tests. The same handler works on all.
 //
 // # The types you need
 //
@@ -57,6 +59,8 @@
 //		}
 //	}
 //
+// Register it with its job type's Handle, or use Work for a function that only needs to return an error.
+//
 // For messages without a job type, [JSON] decodes the body for such a function. [FromError] adapts a
 // function that returns an error, and [Runtime.HandleBatch] passes several messages to one call. A
 // panic counts as a failed attempt, and a [Snooze] does not.
@@ -66,6 +70,9 @@
 // [Options].MaxAttempts limits how often a message is tried. When the last attempt fails, the
 // message moves to the dead-letter queue (DLQ) named by [Options].DeadLetter, together with the
 // cause. Package deadletter lists, redrives and deletes dead letters.
+//
+// Set the limit for the queue, and use job.MaxAttempts only to lower it for one job type, or
+// job.AttemptLimit for one job.
 //
 // # Publishing
 //
@@ -85,7 +92,8 @@
 // [Options].Workers sets the concurrency, and [Options].Prefetch bounds the messages in the
 // process. [Options].Lane handles messages with the same key one at a time. [Rate] is a rate limit
 // and [Breaker] is a circuit breaker. [Subscription.Pause] stops one subscription. All of these
-// apply to one process. Package sqlq/control pauses and limits a queue across all processes.
+// apply to one process. Package sqlq/control pauses and limits a queue across all processes, and
+// app.FairBy makes the tenants of a queue take turns.
 //
 // # Graceful shutdown
 //

@@ -14,6 +14,12 @@
 //	a.Consume(broker.Jobs("orders"), 8, settle.JSON(ship))
 //	err := a.Run(ctx)
 //
+// # Adding a queue
+//
+// Use [App.Queue] for jobs in your database, [App.EnqueueOnly] if another process runs them, and Consume
+// for a broker or a custom table. If a handler's writes must commit exactly once, use [QueueTx] instead
+// of Queue, and [ConsumeTx] for a broker. If tenants share a queue, add [FairBy].
+//
 // # Defaults
 //
 //   - A failing message is tried 25 times in about a day, and then moves to a dead-letter queue.

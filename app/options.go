@@ -69,9 +69,11 @@ func KeepDead(age time.Duration) Option {
 }
 
 // FairBy makes the tenants of a queue take turns, so that one tenant's backlog does not delay the others.
-// by is the field that identifies a tenant, such as control.ByKey or control.ByHeader("tenant"):
+// by is the field that identifies a tenant. Prefer control.ByKey to control.ByHeader, because the web UI and
+// the command can select jobs by their key:
 //
-//	a.Queue("imports", 16, app.FairBy(control.ByHeader("tenant")))
+//	imports := a.Queue("imports", 16, app.FairBy(control.ByKey))
+//	id, err := ImportRow.Enqueue(ctx, imports, row, job.Key(customer))
 //
 // Jobs without the field count as one tenant. Priorities, shared limits and the order within a tenant keep
 // their effect. FairBy applies to the queues of the app's table; for any other source, Run fails with a

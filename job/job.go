@@ -14,8 +14,9 @@
 //
 // # Handling
 //
-// A [Router] passes each message to the handler of its type. [Type.Work] registers a function that
-// returns an error, and [Type.Handle] one that returns an outcome:
+// A [Router] passes each message to the handler of its type. Register a function that returns an error
+// with [Type.Work], and use [Type.Handle] only if it needs an outcome such as [settle.RetryAfter] or
+// [settle.Drop]:
 //
 //	a := app.New(db, app.Config{})
 //	emails := a.Queue("emails", 8)
@@ -27,6 +28,15 @@
 //
 // A job is an ordinary message: Message.Type is the name of its type, and the body is its arguments
 // in JSON, or in the format of a [Codec]. Programs in other languages can enqueue jobs too.
+//
+// # Attempts, timeouts and duplicates
+//
+// Set the attempt limit for the queue, in [settle.Options], and use [MaxAttempts] only to lower it for one
+// type, or [AttemptLimit] for one job. Likewise, use [Timeout] for a type and [TimeLimit] for one job;
+// these can also exceed the queue's timeout, except in a [TxRouter].
+//
+// To skip duplicates, use [Unique]. Use [UniqueWhileWaiting] if a change during a run needs another run,
+// [UniqueFor] or [UniquePer] for one job per period, and [Debounce] to run once after a burst.
 //
 // # Results, progress and steps
 //
