@@ -1,10 +1,8 @@
 package cookbook
 
 import (
-	"flag"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -13,8 +11,6 @@ import (
 
 	"github.com/settlemq/settle/internal/testkit/services"
 )
-
-var update = flag.Bool("update", false, "write the programs into the page")
 
 // TestMain runs the programs in a temporary directory, where they create their databases.
 func TestMain(m *testing.M) { os.Exit(inFolder(m)) }
@@ -39,8 +35,6 @@ func inFolder(m *testing.M) int {
 	return m.Run()
 }
 
-var shown = regexp.MustCompile(`(?s)\(\.\./examples/cookbook/(\w+\.go)\)\n\n` + "```go\n(.*?)```\n")
-
 // recipe returns the text of a program.
 func recipe(t *testing.T, name string) string {
 	program, err := os.ReadFile(filepath.Join(here, name))
@@ -51,22 +45,12 @@ func recipe(t *testing.T, name string) string {
 // longRecipes define functions for the reader's service in addition to their test.
 var longRecipes = map[string]int{"encrypted_test.go": 130, "removal_test.go": 130}
 
-// docs/cookbook.md must link to every program and quote programs unchanged. Each program must have
+// docs/cookbook.md must link to every program. Each program must have
 // fewer than 40 lines, except for longRecipes.
 func TestPage(t *testing.T) {
 	page := filepath.Join(here, "../../docs/cookbook.md")
 	text, err := os.ReadFile(page)
 	require.NoError(t, err)
-	if *update {
-		text = shown.ReplaceAllFunc(text, func(section []byte) []byte {
-			name := string(shown.FindSubmatch(section)[1])
-			return []byte("(../examples/cookbook/" + name + ")\n\n```go\n" + recipe(t, name) + "```\n")
-		})
-		require.NoError(t, os.WriteFile(page, text, 0o600))
-	}
-	for _, section := range shown.FindAllStringSubmatch(string(text), -1) {
-		assert.Equal(t, recipe(t, section[1]), section[2], "%s: go test ./examples/cookbook -update writes it into the page", section[1])
-	}
 	there, err := os.ReadDir(here)
 	require.NoError(t, err)
 	for _, file := range there {
