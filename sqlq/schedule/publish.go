@@ -49,9 +49,13 @@ func (r *runner) mayRejectIDs(err error) bool {
 	if err == nil || isOvertaken(err) {
 		return false
 	}
+	return r.isRejection(err) || errors.Is(err, errors.ErrUnsupported)
+}
+
+// isRejection reports whether an available database has rejected a statement, as for a missing privilege.
+func (r *runner) isRejection(err error) bool {
 	class := database.Classify(r.table.DB, err)
-	rejected := class.Reason != "" && !class.Uncertain && !class.Unavailable()
-	return rejected || errors.Is(err, errors.ErrUnsupported)
+	return class.Reason != "" && !class.Uncertain && !class.Unavailable()
 }
 
 // commit runs the transaction of publish. If queue is not empty, it asks the queue of that name for receipts.

@@ -38,7 +38,7 @@ func (r *runner) retryHolder(ctx context.Context, p *entryState, m settle.Messag
 	case err == nil && !waitsForRetry(&holder):
 		return holderLeft
 	case err == nil:
-		err = r.adminOf(queue).RepeatAttempt(ctx, holder.ID, holder.Attempts)
+		err = r.makeDue(ctx, p, queue, &holder)
 	}
 	switch {
 	case err == nil:
@@ -50,6 +50,20 @@ func (r *runner) retryHolder(ctx context.Context, p *entryState, m settle.Messag
 			"hint", "a waiting retry keeps its delay; to run it at start, the scheduler needs SELECT and UPDATE on the queue table")
 	}
 	return holderLeft
+}
+
+// makeDue repeats a job's failed attempt. If the database rejects that, the job's next attempt becomes due.
+func (r *runner) makeDue(ctx context.Context, p *entryState, queue sqlq.Queue, holder *sqlq.Info) error {
+	rejection := r.adminOf(queue).RepeatAttempt(ctx, holder.ID, holder.Attempts)
+	if !r.isRejection(rejection) {
+		return rejection
+	}
+	if err := queue.Reschedule(ctx, holder.ID, 0); err != nil {
+		return err
+	}
+	r.Logger.WarnContext(ctx, "schedule: the run at start uses up an attempt", "entry", p.Name, "reason", rejection,
+		"hint", "frequent starts can dead-letter the job; allow the scheduler to UPDATE the attempt and cause columns")
+	return nil
 }
 
 // adminOf returns the administration of a queue in the scheduler's database.

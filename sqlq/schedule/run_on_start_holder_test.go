@@ -129,13 +129,19 @@ func TestRunOnStart_MakesARetryDueInTheQueueOfTheMessage(t *testing.T) {
 
 func TestRunOnStart_WarnsIfItMayNotMakeARetryDue(t *testing.T) {
 	t.Parallel()
-	for _, privileges := range []string{"SELECT, INSERT", "SELECT, INSERT, UPDATE (retry_after, locked_until)"} {
+	for privileges, want := range map[string]struct {
+		warning string
+		state   sqlq.State
+	}{
+		"SELECT, INSERT": {"needs SELECT and UPDATE", sqlq.StateDelayed},
+		"SELECT, INSERT, UPDATE (retry_after, locked_until)": {"uses up an attempt", sqlq.StateReady},
+	} {
 		d, limited := deployWithRole(t, privileges)
 		entry := Entry{Name: "warm", To: limited.jobs, Message: stamped}
 		limited.restart(0, entry)
 		handleOnce(t, d.jobs, failing)
-		assert.Contains(t, limited.restart(time.Hour, entry), "needs SELECT and UPDATE", privileges)
-		assert.Equal(t, sqlq.StateDelayed, onlyJob(t, d.jobs).State, privileges)
+		assert.Contains(t, limited.restart(time.Hour, entry), want.warning, privileges)
+		assert.Equal(t, want.state, onlyJob(t, d.jobs).State, privileges)
 	}
 }
 
