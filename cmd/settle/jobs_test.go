@@ -175,3 +175,13 @@ func TestDeadEdit_RedrivesTheNewBodyOnEveryServer(t *testing.T) {
 		assert.JSONEq(t, `{"to":"other"}`, *left[0].Body)
 	})
 }
+
+func TestJobsCancel_SelectsOneTenantByItsKey(t *testing.T) {
+	t.Parallel()
+	eachSite(t, func(t *testing.T, s *site) {
+		s.enqueue(s.orders, 3, settle.Message{Key: "acme"})
+		s.enqueue(s.orders, 2, settle.Message{Key: "acme-labs"})
+		assert.Equal(t, "3 jobs cancelled\n", s.run("jobs cancel -yes -key acme orders").out)
+		assert.Equal(t, 2, s.countRows(waitingRows+" AND msg_key = 'acme-labs'"))
+	})
+}
