@@ -93,7 +93,7 @@ func (h *handler) membersOf(ctx context.Context, table queue) tableMembers {
 // omissions is what a page about several queues could not cover.
 type omissions struct {
 	Skipped    []section // the groups of custom tables that no consumer has used
-	Unsure     bool      // such groups are shown as queues, because the table has no known one
+	Unsure     bool      // such groups are shown as queues
 	ControlErr error     // why the queues of other processes are unknown
 }
 

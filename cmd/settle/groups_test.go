@@ -183,6 +183,22 @@ func TestAllJobs_SparesTheFinishedRowsOfACustomTable(t *testing.T) {
 	})
 }
 
+func TestQueues_ListsAQueueWithoutWorkersInATableWithRenamedColumns(t *testing.T) {
+	t.Parallel()
+	eachGroupSite(t, func(t *testing.T, s *site) {
+		table := sqlq.Standard("renamed", "emails")
+		table.Group = "topic"
+		emails := engine.NewQueue(s.db.Database(), table)
+		require.NoError(t, emails.CreateTable(t.Context()))
+		s.enqueue(emails, 1, settle.Message{})
+		a := s.newApp()
+		a.Consume(emails, 1, failOrAck)
+		s.runUntil(a, "renamed", 0)
+		s.enqueue(emails.WithQueue("orphan").(*engine.Queue), 1, settle.Message{})
+		assert.Contains(t, s.run("-table renamed -column Group=topic queues").out, "orphan")
+	})
+}
+
 func TestQueueFlag_SparesTheFinishedRowsOfACustomTable(t *testing.T) {
 	t.Parallel()
 	eachGroupSite(t, func(t *testing.T, s *site) {

@@ -17,6 +17,8 @@ const (
 type Groups struct {
 	// Custom reports that the Group column may hold a row's state instead of its queue.
 	Custom bool
+	// MovesRows reports that the SQL of a consumer is known to use it so.
+	MovesRows bool
 	// Consumed has the groups that this process consumes. Used also has those that any other has consumed.
 	Consumed, Used map[string]bool
 	// Named has the groups that the program has passed as queues.
@@ -48,7 +50,7 @@ func (g Groups) Kind(group string, marked bool) Kind {
 		return KindQueue
 	case marked, len(g.Owners[group]) > 0:
 		return KindDead
-	case g.Custom && !g.Named[group]:
+	case (g.Custom || g.MovesRows) && !g.Named[group]:
 		return KindUnknown
 	}
 	return KindQueue

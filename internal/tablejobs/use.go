@@ -5,6 +5,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/settlemq/settle/sqlq"
 )
@@ -16,14 +17,13 @@ type Use struct {
 	MovesRows  bool   `json:"moves_rows,omitempty"`  // see [MovesRows]
 }
 
-// setsQueue matches SQL that may assign the Group column of a standard table.
-var setsQueue = regexp.MustCompile("(?i)\\bqueue[\"`]?\\s*=")
-
-// MovesRows reports whether the custom SQL of a standard table may move finished rows to another group.
+// MovesRows reports whether the custom SQL of a table may move finished rows to another group.
 func MovesRows(t sqlq.Table) bool {
 	finishing := slices.Collect(maps.Values(t.Events))
 	finishing = append(finishing, t.Statements.Ack, t.Statements.Drop, t.Statements.DeadLetter)
-	return t.Group != "" && slices.ContainsFunc(slices.Concat(finishing...), setsQueue.MatchString)
+	column := regexp.QuoteMeta(strings.ToValidUTF8(t.Group, "\uFFFD"))
+	setsGroup := regexp.MustCompile(`(?i)\b` + column + "[\"`]?\\s*=")
+	return t.Group != "" && slices.ContainsFunc(slices.Concat(finishing...), setsGroup.MatchString)
 }
 
 // Registry lets [UsesOf] read a type that embeds it, without an exported method.

@@ -69,7 +69,8 @@ func (d *Directory) Groups(ctx context.Context, table sqlq.Browser) tablejobs.Gr
 // groups is like Groups, with what has been read so far.
 func (d *Directory) groups(table sqlq.Browser) tablejobs.Groups {
 	g := tablejobs.Groups{
-		Custom: isCustom(table.Table()), Consumed: make(map[string]bool), Named: make(map[string]bool),
+		Custom: isCustom(table.Table()), MovesRows: tablejobs.MovesRows(table.Table()),
+		Consumed: make(map[string]bool), Named: make(map[string]bool),
 		DeadLetters: make(map[string]string), Owners: make(map[string][]string),
 	}
 	for _, q := range d.Named {
@@ -80,7 +81,7 @@ func (d *Directory) groups(table sqlq.Browser) tablejobs.Groups {
 	deadLetters := make(map[string]string)
 	for group, use := range d.usesIn(table) {
 		deadLetters[group] = cmp.Or(use.DeadLetter, group+".dead")
-		g.Custom = g.Custom || use.MovesRows
+		g.MovesRows = g.MovesRows || use.MovesRows
 	}
 	for _, c := range d.Consumers {
 		group := c.Jobs.Table().GroupValue
@@ -89,6 +90,7 @@ func (d *Directory) groups(table sqlq.Browser) tablejobs.Groups {
 		}
 		g.Consumed[group] = true
 		g.Custom = g.Custom || isCustom(c.Jobs.Table())
+		g.MovesRows = g.MovesRows || tablejobs.MovesRows(c.Jobs.Table())
 		deadLetters[group] = c.DeadLetter
 	}
 	g.Used = make(map[string]bool)
@@ -130,13 +132,12 @@ func isIn(table, q sqlq.Browser) bool {
 	return sibling.Name() == q.Name() && control.NameOf(sibling) == control.NameOf(q)
 }
 
-// isCustom reports whether a group of the table may hold finished rows: its columns are not those of
-// [sqlq.Standard], or its custom SQL moves rows.
+// isCustom reports whether the table has groups, and other columns than [sqlq.Standard].
 func isCustom(t sqlq.Table) bool {
 	s := sqlq.Standard("", "any")
 	differs := func(column, standard string) bool { return column != "" && column != standard }
 	return t.Group != "" && (t.Group != s.Group || t.ID != s.ID || differs(t.Payload, s.Payload) || differs(t.Attempt, s.Attempt) ||
-		differs(t.RetryAfter, s.RetryAfter) || differs(t.LockedUntil, s.LockedUntil) || tablejobs.MovesRows(t))
+		differs(t.RetryAfter, s.RetryAfter) || differs(t.LockedUntil, s.LockedUntil))
 }
 
 // Group is a group of a table that has rows, or whose dead-letter queue has.
@@ -148,8 +149,8 @@ type Group struct {
 	// or if several queues share the group.
 	Origin string
 	// Hidden reports that a list of queues omits the group. A group of KindDead is then the DeadLetter
-	// of its origin. One of KindUnknown stays listed if the table has no known queue, because the list
-	// would otherwise always be empty.
+	// of its origin. One of KindUnknown may be a queue without workers, so it is omitted only if the table
+	// has a known queue, and SQL that moves finished rows.
 	Hidden bool
 }
 
@@ -196,7 +197,7 @@ func (d *Directory) Classify(ctx context.Context, table sqlq.Browser, found []sq
 				one.Origin = origin
 			}
 		case tablejobs.KindUnknown:
-			one.Hidden = q.DeadLetter == "" && hasKnownQueue(g, table)
+			one.Hidden = q.DeadLetter == "" && g.MovesRows && hasKnownQueue(g, table)
 		}
 		all = append(all, one)
 	}
