@@ -137,6 +137,7 @@ func (c *check) comparePackage(released, mixed, pkg string, selected *regexp.Reg
 		switch {
 		case before[name].action != "pass":
 			total.inconclusive++
+			fmt.Fprintf(c.out, "inconclusive: %s %s; in %s: %s\n%s", pkg, name, c.release, before[name].action, excerpt(before[name].output))
 		case isAccepted:
 			total.accepted++
 			fmt.Fprintf(c.out, "accepted: %s %s (%s)\n", pkg, name, reason)
