@@ -80,7 +80,7 @@ func TestFairBy_SkipsRowsThatALimitOnAnotherFieldExcludes(t *testing.T) {
 func TestFairBy_SharesACustomTableBetweenConsumers(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
 		at := map[string]string{"sqlite": "INTEGER", "postgres": "timestamptz", "mysql": "DATETIME(6)"}[db.Dialect.Name()]
-		sqltest.Exec(t, db, fmt.Sprintf("CREATE TABLE jobs (id varchar(40) PRIMARY KEY, payload text, meta text, due %s, held %[1]s)", at))
+		sqltest.Exec(t, db, fmt.Sprintf("CREATE TABLE jobs (id varchar(40) PRIMARY KEY, payload text, meta text, level int, due %s, held %[1]s)", at))
 		var rows, small []string
 		for i := range 50 {
 			rows = append(rows, fmt.Sprintf(`('a%02d', 'import', '{"tenant": "import"}')`, i))
@@ -91,12 +91,30 @@ func TestFairBy_SharesACustomTableBetweenConsumers(t *testing.T) {
 		}
 		sqltest.Exec(t, db, "INSERT INTO jobs (id, payload, meta) VALUES "+strings.Join(rows, ", "))
 		q := engine.NewQueue(db, sqlq.Table{
-			Name: "jobs", ID: "id", Payload: "payload", Headers: "meta", RetryAfter: "due", LockedUntil: "held", FairBy: "header:tenant",
+			Name: "jobs", ID: "id", Payload: "payload", Headers: "meta", Priority: "level",
+			RetryAfter: "due", LockedUntil: "held", FairBy: "header:tenant",
 		})
 		first := sqltest.Open(t, q, settle.Registration{})
 		second := sqltest.Open(t, q, settle.Registration{})
 		assert.Equal(t, small, drainInTurn(t, 3*len(small), first, second))
 	})
+}
+
+func TestFairBy_FillsEachBatch(t *testing.T) {
+	t.Parallel()
+	db := open(t, sqltest.SQLite)
+	q := fairQueue(t, db, "key")
+	backlog(t, db, q, keyed("import"), 6)
+	sqltest.Exec(t, db, "UPDATE jobs SET msg_key = 'acme' WHERE id > 32")
+	const batch = 4
+	c := sqltest.Open(t, q, settle.Registration{Batch: batch})
+	for range 6 {
+		got := make([]*settle.Delivery, batch)
+		n, err := c.Receive(t.Context(), got)
+		require.NoError(t, err)
+		require.Equal(t, batch, n)
+		settleAll(t, c, sqltest.Ack, got...)
+	}
 }
 
 func TestFairBy_WarnsOnceIfNoJobHasTheField(t *testing.T) {

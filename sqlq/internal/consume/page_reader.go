@@ -19,7 +19,7 @@ func (r *row) position() pick.Position { return pick.Position{Due: r.due, ID: r.
 
 // picked describes the row to package pick.
 func (r *row) picked() pick.Job {
-	in := pick.Segment{Priority: r.priority, NullDue: r.due == math.MinInt64 && nullable(r.sess.layout, schema.RoleRetryAfter)}
+	in := pick.Segment{Priority: r.priority, NullPriority: r.noPriority, NullDue: r.due == math.MinInt64 && nullable(r.sess.layout, schema.RoleRetryAfter)}
 	return pick.Job{Segment: in, Position: r.position(), Delivery: &r.Delivery}
 }
 

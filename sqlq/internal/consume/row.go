@@ -30,6 +30,7 @@ type row struct {
 	priority    int64
 	unique      string    // its unique key at the claim
 	batch       string    // the id of its job batch, or empty
+	noPriority  bool      // its Priority column is NULL
 	ordered     bool      // it belongs to a sequence of a FIFO queue
 	gated       bool      // its claim kept the [driver.Gate] for the handler's transaction
 	processLock string    // the name of its process lock, if any
@@ -85,6 +86,7 @@ func (s *core) newRow(scan *schema.Scanner) *row {
 	r := &row{sess: s, id: scan.ID, due: scan.Due, priority: scan.Priority.Int64, unique: scan.Unique.String, batch: scan.Batch.String}
 	r.flight.Init(&s.inFlight, r, scan.ID, scan.Attempt, scan.Token)
 	r.Native = r
+	r.noPriority = !scan.Priority.Valid && s.layout.Has(schema.RolePriority)
 	if s.stmts.Progress != nil {
 		r.recorder = &recorder{row: r}
 	}

@@ -14,31 +14,33 @@ import (
 // leases. So a [rotation] may be incomplete or out of date, and a queue without a backlog runs no further
 // statement.
 type Fair struct {
-	picker  *Picker
-	field   Field
-	workers int
+	picker         *Picker
+	field          Field
+	workers, batch int // each worker takes up to batch rows
 
 	backlog  atomic.Pointer[usualClaim] // the last usual claim, or nil unless it was full
 	missed   atomic.Bool                // a claim has found that one of its rows was gone
 	usual    mailbox[*usualClaim]
 	deferred mailbox[Job]
 
-	// Picker.turn guards the fields below.
+	// Picker.searching guards the fields below.
 	rotations    map[Segment]*rotation
 	claims, rows int  // chosen since the last usual claim
 	fieldChecked bool // a row had the field, or its absence was reported
 }
 
 const (
-	// fairTurns is the number of claims between two usual ones. While tenants without a backlog are
-	// waiting, there are more, up to this many rows per worker.
+	// A usual claim follows fairTurns claims in turn. Waiting newcomers postpone it, until each worker
+	// has had maxPostponed jobs or batches. That bounds the wait of a higher priority.
 	fairTurns    = 3
-	maxRotations = 16 // priorities may come and go
+	maxPostponed = 3
+
+	maxRotations = 16 // bounds the memory if jobs use many priorities
 )
 
 // FairBy makes the values of a field take turns. Call it before any other method.
-func (p *Picker) FairBy(field Field, workers int) *Fair {
-	p.fair = &Fair{picker: p, field: field, workers: workers, rotations: make(map[Segment]*rotation)}
+func (p *Picker) FairBy(field Field, workers, batch int) *Fair {
+	p.fair = &Fair{picker: p, field: field, workers: workers, batch: max(batch, 1), rotations: make(map[Segment]*rotation)}
 	return p.fair
 }
 
@@ -82,10 +84,10 @@ func (f *Fair) Next(ctx context.Context, n int) (Claim, error) {
 	f.readMail(s)
 	if backlog := f.backlog.Load(); backlog != nil {
 		r := f.rotationOf(s, backlog)
-		if f.claims < fairTurns || r.newcomers.Len() > 0 && f.rows+n <= fairTurns*f.workers {
+		if f.claims < fairTurns || r.newcomers.Len() > 0 && f.rows+n <= maxPostponed*f.workers*f.batch {
 			claim.FieldMissing, err = f.takeTurns(ctx, s, r)
 		} else {
-			claim.Limit = min(n, r.turnLength) // it is one more turn for the oldest backlog
+			claim.Limit = min(n, max(r.turnLength, f.batch)) // it is one more turn for the oldest backlog
 		}
 	}
 	claim.IDs = s.ids
@@ -115,7 +117,7 @@ func (f *Fair) Claimed(claim Claim, jobs []Job) {
 		}
 		return
 	}
-	// A tenant at its limit enters and leaves the set with every job.
+	// Exclusions change with every job, so those before and after the claim both count.
 	usual := &usualClaim{excluded: cmp.Or(f.picker.excluded.Load(), claim.excluded)}
 	for _, j := range jobs {
 		usual.rows = append(usual.rows, claimedRow{j.Segment, j.Position, j.value(f.field).text})
@@ -127,14 +129,24 @@ func (f *Fair) Claimed(claim Claim, jobs []Job) {
 		f.backlog.Store(usual)
 	}
 	f.usual.put(usual)
+	if len(jobs) == 0 && usual.excluded == nil {
+		f.forget()
+	}
+}
+
+// forget frees the rotations of an empty queue. If a search is running, that is left to its claim.
+func (f *Fair) forget() {
+	select {
+	case f.picker.searching <- struct{}{}:
+		clear(f.rotations)
+		<-f.picker.searching
+	default:
+	}
 }
 
 // readMail applies the usual claims and the deferrals since the last search.
 func (f *Fair) readMail(s *search) {
 	for _, usual := range f.usual.takeAll() {
-		if len(usual.rows) == 0 && usual.excluded == nil { // nothing waits
-			clear(f.rotations)
-		}
 		for _, row := range usual.rows {
 			f.fieldChecked = f.fieldChecked || row.tenant != ""
 			if r := f.rotations[row.Segment]; r != nil {
@@ -160,7 +172,7 @@ func (f *Fair) rotationOf(s *search, backlog *usualClaim) *rotation {
 		clear(f.rotations)
 	}
 	r := newRotation(in, f.field, s.now())
-	if backlog.excluded == nil { // like the claim's cursor, this skips the dead rows that a snapshot retains
+	if backlog.excluded == nil { // start at the claimed row, after the old row versions that a long transaction retains
 		r.frontier = bound{Position: backlog.last.Position}
 	}
 	f.rotations[in] = r

@@ -27,15 +27,15 @@ type Picker struct {
 	everExcluded atomic.Bool
 	returned     mailbox[returnedRow]
 
-	turn     chan struct{} // holds a token during a search, and guards skippers
-	skippers map[Segment]*skipper
+	searching chan struct{} // holds a token during a search, and guards skippers
+	skippers  map[Segment]*skipper
 
 	fair *Fair // may be nil
 }
 
 // New returns a Picker without exclusions.
 func New(reader Reader, now func() time.Time) *Picker {
-	return &Picker{reader: reader, now: now, turn: make(chan struct{}, 1), skippers: make(map[Segment]*skipper)}
+	return &Picker{reader: reader, now: now, searching: make(chan struct{}, 1), skippers: make(map[Segment]*skipper)}
 }
 
 // Exclude replaces the excluded values, and reports whether that has freed any. It does not block.
@@ -97,14 +97,14 @@ type search struct {
 // beginSearch waits for the previous search to end. The caller must call end.
 func (p *Picker) beginSearch(ctx context.Context, want int) (*search, error) {
 	select {
-	case p.turn <- struct{}{}:
+	case p.searching <- struct{}{}:
 		return &search{Picker: p, set: p.excluded.Load(), want: want, aside: p.reader.Withheld(), next: p.now().Add(scanEvery)}, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 }
 
-func (s *search) end() { <-s.turn }
+func (s *search) end() { <-s.searching }
 
 func (s *search) since(t time.Time) time.Duration { return s.now().Sub(t) }
 
@@ -118,7 +118,7 @@ func (s *search) add(id any) {
 }
 
 // mailbox keeps events for the next search, so that their senders do not wait for a query. It drops the
-// oldest beyond maxMail, because later reads reveal the same.
+// oldest beyond maxMail, because sweeps and claims correct an outdated list of rows.
 type mailbox[T any] struct {
 	mu     sync.Mutex // guards events
 	events []T

@@ -44,7 +44,7 @@ type Row struct {
 	Headers []byte // as stored
 }
 
-// Job is a claimed row. No handler may have seen its delivery.
+// Job is a claimed row. Its Delivery must be as it was claimed.
 type Job struct {
 	Segment
 	Position

@@ -23,6 +23,7 @@ type rotation struct {
 	tenants             map[string]*tenant
 	newcomers, regulars list.List // of *tenant
 	rows                int
+	streak              int // the rows of newcomers since the last row of a regular
 
 	// depth is how many rows are verified for each that is chosen; see [verifier].
 	depth int
@@ -33,12 +34,14 @@ type rotation struct {
 }
 
 // The usual claims also find the rows before the frontier, so full sweeps can be rare.
-var fairPace = pace{page: maxPage, lateCommit: time.Second, fullEvery: 5 * time.Second}
+var fairPace = pace{page: maxPage, slice: maxSlice, lateCommit: time.Second, fullEvery: 5 * time.Second}
 
 const (
 	// These limits bound the memory to about 100 MB.
 	maxTenants  = 10_000
 	maxRotating = 2_000_000
+
+	maxStreak = 32 // then a regular goes first, so that a stream of newcomers starves no backlog
 
 	turnTime      = 50 * time.Millisecond
 	maxTurnLength = 32
@@ -64,10 +67,8 @@ func (r *rotation) choose(ctx context.Context, s *search, missed bool) error {
 			break
 		}
 		g := t.oldest(s.set)
-		if id := g.rows[0].ID; v.depth == 0 || v.claimable[schema.MapKey(id)] {
-			s.add(id)
-			r.charge(t)
-			r.drop(t, g, 1)
+		if v.depth == 0 || v.claimable[schema.MapKey(g.rows[0].ID)] {
+			r.take(s, t, g)
 			continue
 		}
 		if v.queries > 1 && s.since(v.began) >= maxSlice {
@@ -80,11 +81,23 @@ func (r *rotation) choose(ctx context.Context, s *search, missed bool) error {
 	return nil
 }
 
+// take moves the first row of a group to the search.
+func (r *rotation) take(s *search, t *tenant, g *group) {
+	s.add(g.rows[0].ID)
+	r.streak++
+	if t.line == &r.regulars {
+		r.streak = 0
+	}
+	r.charge(t)
+	r.drop(t, g, 1)
+}
+
 // scan reads the rows that have appeared. The survey takes at most half of the time.
 func (r *rotation) scan(ctx context.Context, s *search) error {
 	page := func(at *bound) (bool, error) {
 		return r.read(ctx, s, r.field.columns(), at, r.page, func(row Row) bool {
-			return r.add(row.value(r.field).text, value{}, row.Position) || at != &r.frontier // a sweep continues
+			added := r.add(row.value(r.field).text, value{}, row.Position)
+			return added || at != &r.frontier // without capacity, the survey stops, but a sweep skips the row
 		})
 	}
 	if !s.now().Before(r.nextSurvey) {
@@ -146,7 +159,11 @@ func (r *rotation) drop(t *tenant, g *group, n int) {
 // inTurn yields the tenants that have rows which may run, in the order of their turns.
 func (r *rotation) inTurn(set *exclusions) iter.Seq[*tenant] {
 	return func(yield func(*tenant) bool) {
-		for _, line := range []*list.List{&r.newcomers, &r.regulars} {
+		lines := []*list.List{&r.newcomers, &r.regulars}
+		if r.streak >= maxStreak {
+			slices.Reverse(lines)
+		}
+		for _, line := range lines {
 			for e := line.Front(); e != nil; e = e.Next() {
 				t := e.Value.(*tenant)
 				if !set.has(value{r.field, t.name}) && t.oldest(set) != nil && !yield(t) {
@@ -196,7 +213,8 @@ func (r *rotation) served(name string, p Position, excluded *exclusions) {
 }
 
 // measureRate lets a turn have the rows that the process claims in turnTime. A tenant's next rows often
-// share a page of the table, so longer turns write fewer pages. Under a limit, they would only be deferred.
+// share a page of the table, so longer turns write fewer pages. While a limit is reached, a turn has one
+// row, because the further rows would probably be deferred.
 func (r *rotation) measureRate(s *search) {
 	elapsed := s.since(r.takenSince)
 	switch {

@@ -13,7 +13,7 @@ import (
 type scanner struct {
 	Segment
 	pace
-	frontier bound
+	frontier bound     // rows have been read up to here
 	endAt    time.Time // when the scan began, or last reached the end
 
 	full, recent sweep
@@ -24,7 +24,8 @@ type scanner struct {
 // pace sets how much a scanner reads.
 type pace struct {
 	page       int           // rows per query
-	lateCommit time.Duration // the recent sweep finds commits that are at least this late
+	slice      time.Duration // a sweep reads further pages in one search for this long
+	lateCommit time.Duration // the recent sweep finds commits that are up to this late
 	fullEvery  time.Duration // the least time between full sweeps
 }
 
@@ -33,7 +34,7 @@ const (
 	maxSlice  = 250 * time.Millisecond // claims wait for a search, so longer work continues in the next
 	maxPage   = 8192
 
-	// The sweeps take at most one of so many parts of the time.
+	// Full sweeps take at most 1/20 of the time, and recent sweeps 1/10.
 	fullShare, recentShare = 20, 10
 )
 
@@ -80,7 +81,7 @@ func (c *scanner) read(ctx context.Context, s *search, columns Columns, at *boun
 		}
 		return accepted
 	})
-	stuck := from.after && at.is(from.Position) // an invalid time cannot be resumed from
+	stuck := from.after && at.is(from.Position) // no page can start after an invalid time, such as MySQL's zero date
 	return err == nil && accepted && (rows < size || stuck), err
 }
 
@@ -112,7 +113,7 @@ func (c *scanner) reachedEnd(now time.Time) {
 	}
 }
 
-// sweep reads rows before the frontier again, one page per search.
+// sweep reads rows before the frontier again, a part in each search.
 type sweep struct {
 	at      bound
 	running bool
@@ -132,8 +133,8 @@ func (c *scanner) revisit(s *search, page pageFunc) error {
 	return c.sweep(s, &c.recent, c.trail, recentShare, scanEvery, page)
 }
 
-// sweep reads the next page of w if that is due. A sweep starts at from, takes at most 1/share of the
-// time, and rests for at least pause when it has reached the frontier.
+// sweep continues w if that is due. A sweep starts at from, takes at most 1/share of the
+// time, and rests for at least pause when it has reached the frontier or failed.
 func (c *scanner) sweep(s *search, w *sweep, from bound, share int, pause time.Duration, page pageFunc) error {
 	if !w.running && !from.before(c.frontier) {
 		return nil
@@ -142,16 +143,19 @@ func (c *scanner) sweep(s *search, w *sweep, from bound, share int, pause time.D
 		if !w.running {
 			w.at = from
 		}
-		end, err := page(&w.at)
-		w.running = !end && w.at.mayPrecede(c.frontier)
+		for more := true; more; more = w.running && s.since(began) < c.slice {
+			end, err := page(&w.at)
+			if err != nil {
+				w.next = s.now().Add(pause)
+				return err
+			}
+			w.running = !end && w.at.mayPrecede(c.frontier)
+		}
 		rest := time.Duration(share-1) * min(s.since(began), maxSlice) // a wait for a lock does not predict the next page
 		if !w.running {
 			rest = max(rest, pause)
 		}
 		w.next = s.now().Add(rest)
-		if err != nil {
-			return err
-		}
 	}
 	if w.next.Before(s.next) {
 		s.next = w.next

@@ -135,7 +135,7 @@ func TestSimulation_KeepsThePromisesOfAFairQueue(t *testing.T) {
 			assert.Zero(t, w.overtaken())
 			assert.Zero(t, w.neglected, "a worker was idle while a job could run")
 			assert.GreaterOrEqual(t, w.workersInUse(), 0.8)
-			assert.LessOrEqual(t, w.wait(1, func(j *simJob) bool { return j.priority > 0 }), (1+fairTurns)*w.takes)
+			assert.LessOrEqual(t, w.wait(1, func(j *simJob) bool { return j.priority > 0 }), (1+maxPostponed)*w.takes)
 			assert.Zero(t, w.warnings)
 			for _, j := range w.jobs {
 				if j.priority < 0 {
@@ -171,6 +171,15 @@ func TestFair_StartsSmallTenantsBeforeAThousandBacklogs(t *testing.T) {
 	w.enqueueSmall(50, 0.2)
 	w.run(t)
 	assert.LessOrEqual(t, w.wait(1, isSmall), 2*time.Second)
+}
+
+func TestFair_StarvesNoBacklogIfSmallTenantsNeedAllWorkers(t *testing.T) {
+	w := newWorld(1, 2, 200*ms)
+	w.enqueue(1000, simJob{tenant: "import 1"})
+	w.enqueue(1000, simJob{tenant: "import 2"})
+	w.enqueueSmall(5000, 1.2)
+	w.run(t)
+	assert.GreaterOrEqual(t, w.smallestShare(), 0.6)
 }
 
 func TestFair_ForgetsACancelledBacklog(t *testing.T) {

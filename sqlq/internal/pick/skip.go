@@ -67,7 +67,7 @@ func (s *search) takeReturned() {
 }
 
 func (s *search) searchSegments(ctx context.Context) error {
-	if len(s.skippers) > maxSkippers { // priorities may come and go
+	if len(s.skippers) > maxSkippers { // this bounds the memory if jobs use many priorities
 		clear(s.skippers)
 	}
 	for in, err := range s.reader.Segments(ctx) {

@@ -128,7 +128,7 @@ func (w *world) run(t *testing.T) {
 	for range w.replicas {
 		r := &replica{world: w, t: t, wakeAt: w.upTo(idlePoll), ends: make([]time.Duration, w.workers)}
 		r.picker = New(r, func() time.Time { return time.Unix(0, 0).Add(w.now) })
-		r.fair = r.picker.FairBy("", w.workers)
+		r.fair = r.picker.FairBy("", w.workers, 1)
 		resume, stop := iter.Pull(r.consume)
 		defer stop()
 		r.resume = resume
