@@ -18,7 +18,7 @@ type Fair struct {
 	field          Field
 	workers, batch int // each worker takes up to batch rows
 
-	backlog  atomic.Pointer[usualClaim] // the last usual claim, or nil unless it was full
+	backlog  atomic.Pointer[usualClaim] // the last usual claim that had rows, or nil without a backlog
 	missed   atomic.Bool                // a claim has found that one of its rows was gone
 	usual    mailbox[*usualClaim]
 	deferred mailbox[Job]
@@ -86,7 +86,7 @@ func (f *Fair) Next(ctx context.Context, n int) (Claim, error) {
 		r := f.rotationOf(s, backlog)
 		if f.claims < fairTurns || r.newcomers.Len() > 0 && f.rows+n <= maxPostponed*f.workers*f.batch {
 			claim.FieldMissing, err = f.takeTurns(ctx, s, r)
-		} else {
+		} else if s.set == nil { // with exclusions, processes would keep competing for the same single row
 			claim.Limit = min(n, max(r.turnLength, f.batch)) // it is one more turn for the oldest backlog
 		}
 	}
@@ -122,9 +122,9 @@ func (f *Fair) Claimed(claim Claim, jobs []Job) {
 	for _, j := range jobs {
 		usual.rows = append(usual.rows, claimedRow{j.Segment, j.Position, j.value(f.field).text})
 	}
-	if len(jobs) < claim.Limit {
+	if len(jobs) < claim.Limit && usual.excluded == nil { // with exclusions, it may only have lost rows to another process
 		f.backlog.Store(nil)
-	} else {
+	} else if len(jobs) > 0 {
 		usual.last = slices.MinFunc(usual.rows, func(a, b claimedRow) int { return cmp.Compare(a.Priority, b.Priority) })
 		f.backlog.Store(usual)
 	}

@@ -6,8 +6,6 @@ import (
 	"iter"
 	"slices"
 	"time"
-
-	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // rotation lists the waiting rows of one segment by tenant, and decides whose turn is next.
@@ -44,7 +42,7 @@ const (
 	maxStreak = 32 // then a regular goes first, so that a stream of newcomers starves no backlog
 
 	turnTime      = 50 * time.Millisecond
-	maxTurnLength = 32
+	maxTurnLength = 64
 )
 
 func newRotation(in Segment, field Field, now time.Time) *rotation {
@@ -67,7 +65,7 @@ func (r *rotation) choose(ctx context.Context, s *search, missed bool) error {
 			break
 		}
 		g := t.oldest(s.set)
-		if v.depth == 0 || v.claimable[schema.MapKey(g.rows[0].ID)] {
+		if v.trusts(t, g.rows[0]) {
 			r.take(s, t, g)
 			continue
 		}

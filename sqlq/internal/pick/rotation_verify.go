@@ -11,7 +11,8 @@ import (
 // them, their tenant may have cancelled them, or a limit on another field may exclude them.
 //
 // The rotation's depth adapts, so that one query usually suffices. It grows with each further query of a
-// search, and shrinks when most rows were claimable. At 0, as in a lone process, nothing is verified.
+// search, and shrinks when most rows were claimable. At 0, as in a lone process, only the start of
+// each turn is verified.
 type verifier struct {
 	*rotation
 	search    *search
@@ -34,6 +35,11 @@ func (r *rotation) newVerifier(s *search, required bool) *verifier {
 	return &verifier{rotation: r, search: s, began: s.now(), claimable: make(map[any]bool)}
 }
 
+// trusts reports whether a tenant's row may be chosen without a further query.
+func (v *verifier) trusts(t *tenant, p Position) bool {
+	return v.depth == 0 && t.served > 0 || v.claimable[schema.MapKey(p.ID)]
+}
+
 func (v *verifier) end() {
 	if v.queries == 1 && 4*v.removed < v.depth*v.search.want {
 		v.depth /= 2
@@ -51,6 +57,7 @@ type prefix struct {
 // verify reads the rows of the next turns. It forgets those that are gone, and regroups the excluded ones.
 func (v *verifier) verify(ctx context.Context) error {
 	s := v.search
+	v.depth = max(v.depth, 1)
 	if v.queries > 0 {
 		v.depth = min(4*v.depth, maxVerified)
 	}
@@ -75,8 +82,8 @@ func (v *verifier) verify(ctx context.Context) error {
 func (v *verifier) upcoming() (prefixes []prefix, ids []any) {
 	s := v.search
 	total := min(v.depth*s.want, maxVerified)
-	each := min(max(v.depth*v.turnLength, total/len(v.tenants)), total)
 	for t := range v.inTurn(s.set) {
+		each := min(max(v.depth*(v.turnLength-t.served), 1+(total-1)/len(v.tenants)), total)
 		for _, g := range t.groups {
 			if s.set.has(g.limited) {
 				continue

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/settlemq/settle"
 )
 
 var seeds = flag.Uint64("seeds", 10, "the number of random scenarios")
@@ -134,7 +136,7 @@ func TestSimulation_KeepsThePromisesOfAFairQueue(t *testing.T) {
 			assert.GreaterOrEqual(t, w.smallestShare(), 0.6)
 			assert.Zero(t, w.overtaken())
 			assert.Zero(t, w.neglected, "a worker was idle while a job could run")
-			assert.GreaterOrEqual(t, w.workersInUse(), 0.8)
+			assert.GreaterOrEqual(t, w.workersInUse(), w.takes.Seconds()/(w.takes+idlePoll).Seconds(), "claiming a job takes less than one poll")
 			assert.LessOrEqual(t, w.wait(1, func(j *simJob) bool { return j.priority > 0 }), (1+maxPostponed)*w.takes)
 			assert.Zero(t, w.warnings)
 			for _, j := range w.jobs {
@@ -196,6 +198,36 @@ func TestFair_ForgetsACancelledBacklog(t *testing.T) {
 	}
 }
 
+func TestFair_ForgetsACancelledBacklogAmongSeveral(t *testing.T) {
+	w := newWorld(1, 1, 200*ms)
+	w.length = 8 * time.Second
+	for i := range 20 {
+		w.enqueue(100, simJob{tenant: fmt.Sprint("import ", i)})
+	}
+	w.enqueue(5000, simJob{tenant: "canceller", cancelled: 3 * time.Second})
+	w.enqueue(5, simJob{tenant: "canceller", small: true, due: 3 * time.Second})
+	w.run(t)
+	assert.LessOrEqual(t, w.wait(1, isSmall), 2*time.Second)
+}
+
+func TestUnexcluded_LeavesALowerPriorityBehindADistantRow(t *testing.T) {
+	w := newWorld(1, 1, time.Second)
+	w.length = 0
+	w.enqueue(1, simJob{tenant: "near"})
+	w.enqueue(4*fillPage, simJob{tenant: w.cappedTenant})
+	w.enqueue(1, simJob{tenant: "distant"})
+	w.enqueue(1, simJob{tenant: "unimportant", priority: -1})
+	w.run(t)
+	r := w.fleet[0]
+	r.suspend = func(struct{}) bool { return true }
+	r.picker.Exclude([]settle.Exclusion{{Values: []string{w.cappedTenant}}})
+	var tenants []string
+	for _, j := range append(r.claimInOrder(2), r.claimInOrder(2)...) {
+		tenants = append(tenants, j.tenant)
+	}
+	assert.Equal(t, []string{"near", "distant", "unimportant"}, tenants)
+}
+
 func TestFair_SkipsTheRowsOfALimitedType(t *testing.T) {
 	w := newWorld(1, 1, 100*ms)
 	for i := range 5 {
@@ -218,7 +250,9 @@ func TestFair_SharesEquallyWhenReplicasCompeteForShortJobs(t *testing.T) {
 		}
 		w.run(t)
 		assert.GreaterOrEqual(t, w.smallestShare(), 0.6, "%d replicas", replicas)
-		assert.Equal(t, replicas > 1, w.verifications > 0, "a lone process verifies nothing")
+		if replicas == 1 {
+			assert.Less(t, w.verifications, w.capacity()/8, "a lone process verifies only the start of a turn")
+		}
 	}
 }
 

@@ -38,10 +38,7 @@ func (p *Picker) Unexcluded(ctx context.Context, n int) (ids []any, next time.Ti
 	if s.set == nil { // lifted during the wait
 		return nil, p.now(), nil
 	}
-	s.takeReturned()
-	if !s.full() {
-		err = s.searchSegments(ctx)
-	}
+	err = s.addUnexcluded(ctx)
 	return s.ids, s.next, err
 }
 
@@ -66,7 +63,12 @@ func (s *search) takeReturned() {
 	}
 }
 
-func (s *search) searchSegments(ctx context.Context) error {
+// addUnexcluded fills the search with the oldest rows that are not excluded.
+func (s *search) addUnexcluded(ctx context.Context) error {
+	s.takeReturned()
+	if s.full() {
+		return nil
+	}
 	if len(s.skippers) > maxSkippers { // this bounds the memory if jobs use many priorities
 		clear(s.skippers)
 	}
@@ -79,7 +81,7 @@ func (s *search) searchSegments(ctx context.Context) error {
 			k = &skipper{scanner: newScanner(in, skipPace, s.now()), marks: make(map[value]bound), backlogs: make(map[value]int)}
 			s.skippers[in] = k
 		}
-		if err := k.search(ctx, s); err != nil || s.full() {
+		if end, err := k.search(ctx, s); !end || s.full() { // a lower priority must not fill the search
 			return err
 		}
 	}
@@ -87,22 +89,23 @@ func (s *search) searchSegments(ctx context.Context) error {
 }
 
 // search continues the sweeps that are due, and then reads from the first row that may be claimable.
-func (k *skipper) search(ctx context.Context, s *search) error {
-	err := k.revisit(s, func(at *bound) (bool, error) {
+// It reports whether the segment has no more such rows.
+func (k *skipper) search(ctx context.Context, s *search) (end bool, err error) {
+	err = k.revisit(s, func(at *bound) (bool, error) {
 		marked := s.set.with(slices.Collect(maps.Keys(k.marks))) // their rows are claimed from the mark, in order
 		return k.readPage(ctx, s, marked, at, k.page)
 	})
 	if err != nil {
-		return err
+		return false, err
 	}
 	if err := k.overtake(ctx, s); err != nil {
-		return err
+		return false, err
 	}
 	return k.readExcept(ctx, s, s.set)
 }
 
-// readExcept adds the oldest rows whose values are not in skip.
-func (k *skipper) readExcept(ctx context.Context, s *search, skip *exclusions) error {
+// readExcept adds the oldest rows whose values are not in skip, and reports whether it has added all.
+func (k *skipper) readExcept(ctx context.Context, s *search, skip *exclusions) (bool, error) {
 	at := k.frontier
 	for v, mark := range k.marks {
 		if !skip.has(v) && mark.before(at) {
@@ -113,7 +116,7 @@ func (k *skipper) readExcept(ctx context.Context, s *search, skip *exclusions) e
 		leads := !at.before(k.frontier)
 		end, err := k.readPage(ctx, s, skip, &at, size)
 		if err != nil {
-			return err
+			return false, err
 		}
 		if leads { // even if the database orders text ids differently
 			k.frontier = at
@@ -121,10 +124,10 @@ func (k *skipper) readExcept(ctx context.Context, s *search, skip *exclusions) e
 		k.advance(skip, at, end)
 		if end {
 			k.reachedEnd(s.now())
-			break
+			return true, nil
 		}
 	}
-	return nil
+	return false, nil
 }
 
 // advance records that no row before the bound is claimable unless it is in the set. With end, the

@@ -31,7 +31,8 @@ func (k *skipper) overtake(ctx context.Context, s *search) error {
 	if len(large) == 0 {
 		return nil
 	}
-	return k.readExcept(ctx, s, s.set.with(large))
+	_, err := k.readExcept(ctx, s, s.set.with(large))
+	return err
 }
 
 // countBacklogs marks and counts the rows after the frontier, and chooses none.

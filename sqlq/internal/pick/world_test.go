@@ -24,6 +24,9 @@ const (
 	idlePoll  = 100 * ms
 	rowCost   = 2 * time.Microsecond
 	ratedType = "report"
+
+	maxLostClaims = 8 // these two are as in package consume
+	lostClaimWait = 10 * ms
 )
 
 // simJob is a row of the table.
@@ -210,6 +213,7 @@ type replica struct {
 
 	ends     []time.Duration // of each worker's job
 	excluded []value
+	outbid   bool // other replicas have won all tries of the last claim
 
 	mostRows, mostTenants int
 }
@@ -265,18 +269,20 @@ func (r *replica) consume(suspend func(struct{}) bool) {
 	r.suspend = suspend
 	for r.now < r.length {
 		slices.Sort(r.ends)
-		free, _ := slices.BinarySearch(r.ends, r.now+1)
-		if free == 0 {
+		if r.free() == 0 {
 			r.sleep(r.ends[0] - r.now)
 			continue
 		}
 		r.announceExclusions()
-		jobs := r.claimFairly(free)
+		jobs := r.claimFairly()
 		for worker, j := range jobs {
 			r.start(worker, j)
 		}
 		r.measureMemory()
-		if len(jobs) == 0 {
+		if r.outbid {
+			r.outbid = false
+			r.sleep(lostClaimWait)
+		} else if len(jobs) == 0 {
 			for _, j := range r.oldest(1, r.unlimited) {
 				r.neglected = max(r.neglected, r.now-j.ready())
 			}
@@ -285,9 +291,16 @@ func (r *replica) consume(suspend func(struct{}) bool) {
 	}
 }
 
-func (r *replica) claimFairly(n int) (claimed []*simJob) {
+// free returns the number of idle workers.
+func (r *replica) free() int {
+	n, _ := slices.BinarySearch(r.ends, r.now+1)
+	return n
+}
+
+// claimFairly counts the idle workers for each try, because a session's other receivers would claim for them.
+func (r *replica) claimFairly() (claimed []*simJob) {
 	for {
-		claim, err := r.fair.Next(r.t.Context(), n)
+		claim, err := r.fair.Next(r.t.Context(), r.free())
 		require.NoError(r.t, err)
 		if claim.FieldMissing {
 			r.warnings++
@@ -312,13 +325,15 @@ func (r *replica) claimInOrder(n int) []*simJob {
 	if !r.picker.Excluding() {
 		return r.commit(r.oldest(n, func(*simJob) bool { return true }))
 	}
-	for {
+	for range maxLostClaims {
 		ids, _, err := r.picker.Unexcluded(r.t.Context(), n)
 		require.NoError(r.t, err)
 		if claimed := r.commit(r.among(ids, (*simJob).claimable)); len(claimed) > 0 || len(ids) == 0 {
 			return claimed
 		}
 	}
+	r.outbid = true
+	return nil
 }
 
 // commit locks the jobs of a claim. Other replicas can still read them until it returns.
