@@ -3,17 +3,12 @@ package pulsar
 import (
 	"context"
 	"crypto/rand"
-	"errors"
 	"fmt"
-	"net/url"
 
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
 // This file inspects topics and subscriptions over short-lived connections of package wire.
-
-// maxRedirects limits how many brokers one lookup asks.
-const maxRedirects = 20
 
 // query runs a request that any broker can answer.
 func query[T any](ctx context.Context, b *Broker, request func(*wire.Conn) (T, error)) (none T, err error) {
@@ -29,58 +24,6 @@ func query[T any](ctx context.Context, b *Broker, request func(*wire.Conn) (T, e
 	}
 	defer conn.Close()
 	return request(conn)
-}
-
-// connectToOwner connects to the broker that serves a topic.
-func (b *Broker) connectToOwner(ctx context.Context, topic string) (*wire.Conn, error) {
-	at, err := b.reach(ctx)
-	if err != nil {
-		return nil, err
-	}
-	host := at.host
-	proxyTo := ""
-	authoritative := false
-	for range maxRedirects {
-		conn, err := b.connect(ctx, host, proxyTo)
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", host, err)
-		}
-		owner, err := conn.Lookup(topic, b.config.Listener, authoritative)
-		var nextHost, nextProxyTo string
-		if err == nil {
-			nextHost, nextProxyTo, err = b.routeTo(owner, at.host)
-		}
-		if err == nil && !owner.Redirect && nextHost == host && nextProxyTo == proxyTo {
-			return conn, nil
-		}
-		conn.Close()
-		if err != nil {
-			return nil, err
-		}
-		host = nextHost
-		proxyTo = nextProxyTo
-		authoritative = owner.Authoritative
-		if !owner.Redirect {
-			return b.connect(ctx, host, proxyTo)
-		}
-	}
-	return nil, errors.New("topic lookup: too many redirects")
-}
-
-// routeTo returns the host to dial for a lookup result, and the broker behind it if it is a proxy.
-func (b *Broker) routeTo(owner wire.Owner, serviceHost string) (host, proxyTo string, err error) {
-	address := owner.URL
-	if b.tls != nil {
-		address = owner.TLSURL
-	}
-	u, err := url.Parse(address)
-	switch {
-	case err != nil || u.Host == "":
-		return "", "", fmt.Errorf("topic lookup returned the invalid broker address %q", address)
-	case owner.Proxied && u.Host != serviceHost:
-		return serviceHost, u.Host, nil
-	}
-	return u.Host, "", nil
 }
 
 // join subscribes on a new connection, without receiving messages or creating the topic. See
@@ -147,6 +90,10 @@ func (b *Broker) subscribable(ctx context.Context, topic string) (bool, error) {
 
 // subscribed reports whether a topic, or its first partition, has a durable subscription with the given
 // name. It creates none: the broker rejects a non-durable subscription if a durable one has its name.
+//
+// Do not call it to decide whether to create the subscription. The broker removes the non-durable one
+// later, by name, and can then delete the cursor of a durable one that another process was creating.
+// That subscription accepts consumers, but delivers nothing until the topic is unloaded.
 func (b *Broker) subscribed(ctx context.Context, topic, name string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, b.config.OperationTimeout)
 	defer cancel()

@@ -29,6 +29,7 @@ const (
 	errorCode, errorMessage                          = 2, 3
 	authenticationError, serviceNotReady             = 3, 6
 	metadataError, tooManyRequests                   = 1, 14
+	subscribeDurable                                 = 8
 	statsBacklog                                     = 15
 	messageAt                                        = 2
 	metaBinaryKey                                    = 17

@@ -24,6 +24,8 @@ type mockProxy struct {
 	limit uint64      // announced on connections that name no broker
 	// edit changes each command from the broker. It may be nil.
 	edit func(kind uint64, content []byte) []byte
+	// observe receives each command from a client. It may be nil.
+	observe func(kind uint64, request wire.Fields)
 }
 
 // listen serves until the test ends and returns the URL.
@@ -64,10 +66,13 @@ func (f mockProxy) serve(down net.Conn) {
 	// In protobuf the last value of a field wins, so appending replaces it.
 	relaying.Go(func() {
 		relay(up, down, func(kind uint64, content []byte) []byte {
+			fields, _ := wire.Decode(content)
+			if f.observe != nil {
+				f.observe(kind, fields)
+			}
 			if kind != commandConnect {
 				return content
 			}
-			fields, _ := wire.Decode(content)
 			namesBroker.Store(fields.Has(connectProxyTo))
 			return withText(withText(content, connectAuthName, "token"), connectAuthData, f.to.token)
 		})

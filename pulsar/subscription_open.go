@@ -65,8 +65,8 @@ func (s *settings) open(ctx context.Context) (settle.Consumer, error) {
 			err = s.Broker.clientLog.Explain(err, began)
 			s.Broker.demote(at)
 		}
-		// Two conflicts clear by themselves. Another registration subscribes as Shared while it
-		// creates its dead-letter subscription, and a check for deletion briefly uses our name.
+		// Two conflicts clear by themselves. An enqueuer or another registration subscribes as Shared
+		// to create the subscription, and a check for deletion briefly uses our name.
 		if !isTypeConflict(err) && !isNameInUse(err) || tries == typeTries || !ctxtime.Sleep(ctx, typePause) {
 			return nil, s.openError("", err)
 		}

@@ -3,6 +3,9 @@ package pulsar
 import (
 	"context"
 	"errors"
+	"slices"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
@@ -31,7 +34,7 @@ func (s *Subscription) prepare(ctx context.Context, target *enqueueTarget) error
 	if err := set.check(); err != nil {
 		return err
 	}
-	for tries := 1; ; tries++ { // another process's new producer briefly uses the subscription's name
+	for tries := 1; ; tries++ { // another process's check briefly uses the subscription's name
 		err := s.tryPrepare(ctx, set, target)
 		passing := errors.Is(err, errUnsent) || isNameInUse(err)
 		if !passing || tries == typeTries || !ctxtime.Sleep(ctx, typePause) {
@@ -64,17 +67,8 @@ func (s *Subscription) tryPrepare(ctx context.Context, set *settings, target *en
 // resubscribe creates the subscription where it is missing. Each new producer calls it, because it may just
 // have recreated a deleted topic. It tolerates the errors of which Prepare warns.
 func (s *Subscription) resubscribe(ctx context.Context, topic string) error {
-	parts, err := s.Broker.parts(ctx, topic)
-	for _, part := range parts {
-		if err != nil {
-			break
-		}
-		var exists bool // joining an existing one could keep out a worker of another type
-		if exists, err = s.Broker.subscribed(ctx, part, s.SubscriptionName); !exists {
-			err = s.subscribePart(ctx, part)
-		}
-	}
-	if isNameInUse(err) { // another process is making the same check
+	err := s.subscribeParts(ctx, topic)
+	if isNameInUse(err) {
 		return errUnsent // the caller tries again
 	}
 	if isDenied(err) || isTopicFull(err) {
@@ -106,41 +100,61 @@ func isNameInUse(err error) bool { return hasServerError(err, wire.NotAllowed, m
 // isTopicFull reports whether the topic admits no further consumer, whichever subscriptions it has.
 func isTopicFull(err error) bool { return hasServerError(err, wire.ConsumerBusy, msgTopicConsumers) }
 
-// subscribeParts creates the subscription on each partition that lacks it.
+// partsPerGroup is how many partitions share their connections. Each takes three round trips in turn.
+const partsPerGroup = 4
+
+// subscribeParts creates the subscription on each partition that lacks it. It joins an existing one too,
+// because checking first is unsafe; see Broker.subscribed. A worker of another type retries meanwhile.
 func (s *Subscription) subscribeParts(ctx context.Context, topic string) error {
 	parts, err := s.Broker.parts(ctx, topic)
 	if err != nil {
 		return err
 	}
+	at, err := s.Broker.reach(ctx)
+	if err != nil {
+		return err
+	}
+	var groups errgroup.Group
+	groups.SetLimit(maxSubscribing)
+	for group := range slices.Chunk(parts, partsPerGroup) {
+		groups.Go(func() error { return s.subscribeGroup(ctx, at.host, group) })
+	}
+	return groups.Wait()
+}
+
+// subscribeGroup creates the subscription on some partitions, over one connection for each broker.
+func (s *Subscription) subscribeGroup(ctx context.Context, serviceHost string, parts []string) error {
+	ctx, cancel := context.WithTimeout(ctx, s.Broker.config.OperationTimeout)
+	defer cancel()
+	conns := newConnSet(s.Broker, serviceHost)
+	defer conns.close()
 	for _, part := range parts {
-		if err := s.subscribePart(ctx, part); err != nil {
+		if err := s.subscribePart(ctx, conns, part); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// subscribePart creates the subscription on one partition, unless it exists.
-func (s *Subscription) subscribePart(ctx context.Context, part string) error {
-	// Shared comes first, because it takes no keys or partitions from a running consumer.
-	_, err := withAllowedType([]Type{Shared, s.Type}, func(t Type) error { return s.subscribeBriefly(ctx, part, t) })
-	if isConsumerBusy(err) && !isTopicFull(err) {
-		return nil
-	}
-	return err
-}
-
-// subscribeBriefly joins the subscription on one partition without receiving a message.
-func (s *Subscription) subscribeBriefly(ctx context.Context, part string, t Type) error {
-	ctx, cancel := context.WithTimeout(ctx, s.Broker.config.OperationTimeout)
-	defer cancel()
-	conn, err := s.Broker.connectToOwner(ctx, part)
+// subscribePart briefly joins the subscription on one partition, without receiving a message.
+func (s *Subscription) subscribePart(ctx context.Context, conns *connSet, part string) error {
+	owner, err := conns.lookup(ctx, part)
 	if err != nil {
 		return err
 	}
-	defer conn.Close()
-	if err := conn.Subscribe(wire.Subscription{Topic: part, Name: s.SubscriptionName, Type: int(t.native()), FromLatest: s.FromNow}); err != nil {
+	conn, err := conns.get(ctx, owner)
+	if err != nil {
 		return err
 	}
-	return conn.CloseConsumer()
+	// Shared comes first, because it takes no keys or partitions from a running consumer.
+	_, err = withAllowedType([]Type{Shared, s.Type}, func(t Type) error {
+		return conn.Subscribe(wire.Subscription{Topic: part, Name: s.SubscriptionName, Type: int(t.native()), FromLatest: s.FromNow})
+	})
+	switch {
+	case err == nil:
+		return conn.CloseConsumer()
+	case isConsumerBusy(err) && !isTopicFull(err):
+		return nil
+	}
+	return err
 }

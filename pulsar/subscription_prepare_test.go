@@ -1,6 +1,8 @@
 package pulsar
 
 import (
+	"net/http"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -13,7 +15,7 @@ import (
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
-// The new producer of another process uses the subscription's name to check whether it exists.
+// Another process uses the subscription's name to check whether it exists.
 func TestPrepare_WaitsForTheSubscriptionName(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
@@ -53,4 +55,79 @@ func TestIsolatedSend_RecreatesTheSubscriptionOfJobs(t *testing.T) {
 		return to.sendIsolated(testContext(t), testContext(t), &client.ProducerMessage{Payload: []byte("kept")}) == nil
 	})
 	assert.Positive(t, v.backlogOf(topic))
+}
+
+// The broker removes a non-durable subscription by name. If another process is creating the durable one
+// just then, that one loses its cursor and delivers nothing.
+func TestEnqueue_OpensNoNonDurableSubscription(t *testing.T) {
+	t.Parallel()
+	v := serverOf(t, services.Pulsar)
+	topic := newName()
+	t.Cleanup(func() { v.remove(topic, 0) })
+	var durable, nonDurable atomic.Int64
+	url := mockProxy{to: v, observe: func(kind uint64, request wire.Fields) {
+		switch {
+		case kind != commandSubscribe:
+		case request.Has(subscribeDurable) && request.Varint(subscribeDurable) == 0:
+			nonDurable.Add(1)
+		default:
+			durable.Add(1)
+		}
+	}}.listen(t)
+	s := v.broker(func(c *Config) { c.URL = url }).Jobs(topic, subscriptionName)
+	s.FromNow = true
+
+	publish(t, s, "creates the topic")
+	v.remove(topic, 0)
+	publish(t, s, "recreates the topic")
+	assert.Positive(t, v.backlogOf(topic))
+	assert.Positive(t, durable.Load())
+	assert.Zero(t, nonDurable.Load())
+}
+
+func TestEnqueue_SharesConnectionsBetweenPartitions(t *testing.T) {
+	t.Parallel()
+	const partitions = 32
+	v := serverOf(t, services.Pulsar)
+	topic := v.topic(partitions, "")
+	var connections atomic.Int64
+	url := mockProxy{to: v, observe: func(kind uint64, _ wire.Fields) {
+		if kind == commandConnect {
+			connections.Add(1)
+		}
+	}}.listen(t)
+	s := v.broker(func(c *Config) {
+		c.URL = url
+		c.OperationTimeout = services.Patience(time.Minute)
+	}).Jobs(topic, subscriptionName)
+
+	require.NoError(t, s.Prepare(testContext(t), settle.Options{}))
+	assert.Less(t, connections.Swap(0), int64(partitions), "connections of Prepare")
+	publish(t, s, "a")
+	assert.Less(t, connections.Load(), int64(partitions), "connections of the first enqueue")
+}
+
+// The busy partition rejects the enqueuer, whose connection must still serve the next ones.
+func TestEnqueue_RecreatesTheSubscriptionOnEachPartition(t *testing.T) {
+	t.Parallel()
+	v := serverOf(t, services.Pulsar)
+	topic := v.topic(6, "")
+	s := v.jobs(topic)
+	require.NoError(t, s.Prepare(testContext(t), settle.Options{}))
+	parts, err := v.raw.TopicPartitions(topic)
+	require.NoError(t, err)
+	worker, err := v.raw.Subscribe(client.ConsumerOptions{Topic: parts[0], SubscriptionName: subscriptionName, Type: client.Exclusive})
+	require.NoError(t, err)
+	defer worker.Close()
+	for _, part := range parts[1:] {
+		v.do(http.MethodDelete, path(part)+"/subscription/"+subscriptionName, nil)
+	}
+
+	publish(t, s, "a")
+	for _, part := range parts[1:] {
+		now, err := v.stats(part, 0)
+		require.NoError(t, err)
+		assert.Contains(t, now.Subscriptions, subscriptionName, part)
+		assert.Empty(t, now.Subscriptions[subscriptionName].Consumers, part)
+	}
 }

@@ -37,6 +37,8 @@ type Conn struct {
 	conn net.Conn
 	ctx  context.Context // limits the life of the connection
 	stop func() bool
+
+	consumerID uint64 // of the last Subscribe
 }
 
 // Handshake takes over conn and logs in. The connection is usable until ctx ends. On failure, conn is

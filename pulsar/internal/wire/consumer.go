@@ -6,9 +6,6 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// consumerID identifies the only consumer of a Conn.
-const consumerID = 1
-
 // Position is where an entry is stored.
 type Position struct{ Ledger, Entry int64 }
 
@@ -46,8 +43,9 @@ func (c *Conn) Subscribe(s Subscription) error {
 		createField                                                      = 15
 		earliest                                                         = 1
 	)
+	c.consumerID++ // the broker can still hold the last ID after it has rejected that consumer
 	request := message(nil).text(topicField, s.Topic).text(nameField, s.Name).varint(subTypeField, uint64(s.Type)).
-		varint(consumerField, consumerID).varint(requestField, requestID).varint(createField, 0)
+		varint(consumerField, c.consumerID).varint(requestField, requestID).varint(createField, 0)
 	if from := s.NonDurableFrom; from != nil {
 		start := message(nil).varint(ledgerField, uint64(from.Ledger)).varint(entryField, uint64(from.Entry))
 		request = request.varint(durableField, 0).bytes(startField, start)
@@ -67,7 +65,7 @@ func (c *Conn) Subscribe(s Subscription) error {
 // permissions. Delete this when the library exposes consumer statistics.
 func (c *Conn) Backlog() (int, error) {
 	const requestField, consumerField, codeField, messageField, backlogField = 1, 4, 2, 3, 15
-	request := message(nil).varint(requestField, requestID).varint(consumerField, consumerID)
+	request := message(nil).varint(requestField, requestID).varint(consumerField, c.consumerID)
 	response, _, err := c.roundTrip(commandStats, request, commandStatsResponse)
 	if err == nil && response.Has(messageField) {
 		return 0, serverError(response, codeField, messageField)
@@ -79,7 +77,7 @@ func (c *Conn) Backlog() (int, error) {
 // subscription has acknowledged every entry. It accompanies [Conn.Backlog], and can be deleted with it.
 func (c *Conn) Positions() (last, acked Position, err error) {
 	const consumerField, requestField, lastField, markDeleteField = 1, 2, 1, 3
-	request := message(nil).varint(consumerField, consumerID).varint(requestField, requestID)
+	request := message(nil).varint(consumerField, c.consumerID).varint(requestField, requestID)
 	response, _, err := c.roundTrip(commandLastID, request, commandLastIDResponse)
 	if err != nil {
 		return Position{}, Position{}, err
@@ -94,7 +92,7 @@ func (c *Conn) Positions() (last, acked Position, err error) {
 // ReadEntry receives the next entry as the broker stores it, for [HasBinaryKey] and [DueTime].
 func (c *Conn) ReadEntry() (Position, []byte, error) {
 	const consumerField, permitsField, idField = 1, 2, 2
-	request := message(nil).varint(consumerField, consumerID).varint(permitsField, 1)
+	request := message(nil).varint(consumerField, c.consumerID).varint(permitsField, 1)
 	response, entry, err := c.roundTrip(commandFlow, request, commandMessage)
 	if err != nil {
 		return Position{}, nil, err
@@ -106,7 +104,7 @@ func (c *Conn) ReadEntry() (Position, []byte, error) {
 // CloseConsumer leaves the subscription and waits until the broker has removed the consumer.
 func (c *Conn) CloseConsumer() error {
 	const consumerField, requestField = 1, 2
-	request := message(nil).varint(consumerField, consumerID).varint(requestField, requestID)
+	request := message(nil).varint(consumerField, c.consumerID).varint(requestField, requestID)
 	_, _, err := c.roundTrip(commandCloseConsumer, request, commandSuccess)
 	return err
 }
