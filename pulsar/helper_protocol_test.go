@@ -43,6 +43,10 @@ func withText(to []byte, n protowire.Number, v string) []byte {
 	return protowire.AppendString(protowire.AppendTag(to, n, protowire.BytesType), v)
 }
 
+func isNonDurable(subscribe wire.Fields) bool {
+	return subscribe.Has(subscribeDurable) && subscribe.Varint(subscribeDurable) == 0
+}
+
 func frame(kind uint64, body []byte) []byte { return wire.Frame{Type: kind, Body: body}.Encode() }
 
 func errorFrame(code uint64, message string) []byte {

@@ -16,7 +16,9 @@ import (
 
 // reportDeleted reports each topic of an earlier session that no longer exists or has lost the
 // subscription, once per deletion. A deletion goes unnoticed if the broker does not respond.
+// After a deletion, it returns when the caller may subscribe again.
 func (s *settings) reportDeleted(ctx context.Context, topics ...string) {
+	missing := false
 	for _, topic := range topics {
 		var exists, stored bool
 		err := whenReady(ctx, s.Broker.config.OperationTimeout, func() (err error) {
@@ -29,6 +31,7 @@ func (s *settings) reportDeleted(ctx context.Context, topics ...string) {
 			}
 			return err
 		})
+		missing = missing || isMissing(stored, err)
 		format := "topic %q was deleted with its messages; the subscription restarts when the topic is recreated"
 		switch {
 		case err != nil, exists && stored:
@@ -43,7 +46,19 @@ func (s *settings) reportDeleted(ctx context.Context, topics ...string) {
 			s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("%s: "+format, s.Name(), topic)})
 		}
 	}
+	if missing {
+		awaitChecks(ctx)
+	}
 }
+
+// isMissing reports whether the result of Broker.subscribed means that there is no durable subscription.
+// The name is busy while another process makes the same check.
+func isMissing(stored bool, err error) bool { return !stored && (err == nil || isConsumerBusy(err)) }
+
+// awaitChecks delays the recreation of a subscription. All workers check for it at about the same time,
+// and a check can break a subscription that is being created; see Broker.subscribed. The broker does not
+// report when it has cleaned up after a check.
+func awaitChecks(ctx context.Context) { ctxtime.Sleep(ctx, typePause) }
 
 // readyPause is the interval between requests to a broker that is not ready.
 const readyPause = 100 * time.Millisecond
@@ -69,6 +84,9 @@ func (c *consumer) ensureDeadLetterSubscription(at *hostClients) {
 		return
 	}
 	there, err := s.Broker.subscribed(s.Broker.ctx, s.deadLetter, s.deadLetterSubscription())
+	if isMissing(there, err) {
+		awaitChecks(s.Broker.ctx)
+	}
 	to := s.Broker.copySender(s.deadLetter)
 	if err == nil {
 		_, err = to.ready(s.Broker.ctx) // fails for a terminated topic; see sender.connect

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -208,4 +209,31 @@ func TestUnloadedTopic_IsNotReportedAsDeleted(t *testing.T) {
 	await(t, "the session was not reopened", func() bool { return j.noticeCount(settle.NoticeOpened) > 1 })
 	r.stop()
 	assert.Zero(t, j.noticeCount(settle.NoticeWeakened))
+}
+
+// The broker removes the subscription of a check after it has responded. A subscription that is joined
+// meanwhile can lose its cursor.
+func TestDeletedSubscription_IsNotRecreatedRightAfterItsCheck(t *testing.T) {
+	t.Parallel()
+	v := serverOf(t, services.Pulsar)
+	topic := v.topic(0, subscriptionName)
+	var checked, joined atomic.Pointer[time.Time]
+	url := mockProxy{to: v, observe: func(kind uint64, request wire.Fields) {
+		switch {
+		case kind != commandSubscribe:
+		case isNonDurable(request):
+			checked.CompareAndSwap(nil, new(time.Now()))
+		case checked.Load() != nil:
+			joined.CompareAndSwap(nil, new(time.Now()))
+		}
+	}}.listen(t)
+	b := v.broker(func(c *Config) { c.URL = url })
+	source := &lockedSubscription{Subscription: &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}}
+	r := run(t, newJournal(), source, ack, settle.Options{})
+	source.withoutOpen(func() {
+		v.do(http.MethodDelete, path(topic)+"/subscription/"+subscriptionName+"?force=true", nil)
+	})
+	await(t, "the subscription was not recreated", func() bool { return joined.Load() != nil })
+	r.stop()
+	assert.GreaterOrEqual(t, joined.Load().Sub(*checked.Load()), typePause)
 }

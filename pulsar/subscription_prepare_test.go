@@ -68,7 +68,7 @@ func TestEnqueue_OpensNoNonDurableSubscription(t *testing.T) {
 	url := mockProxy{to: v, observe: func(kind uint64, request wire.Fields) {
 		switch {
 		case kind != commandSubscribe:
-		case request.Has(subscribeDurable) && request.Varint(subscribeDurable) == 0:
+		case isNonDurable(request):
 			nonDurable.Add(1)
 		default:
 			durable.Add(1)
