@@ -177,7 +177,7 @@ type Subscription struct {
 	MaxHeld int
 	// ReceiverQueue is how many messages the client library prefetches from each partition, in
 	// addition to Options.Prefetch. Other consumers cannot receive those messages. The default is
-	// Options.Prefetch, up to 1000.
+	// Options.Prefetch, up to 1000. The partitions also share a buffer of Options.Prefetch, up to 512.
 	ReceiverQueue int
 	// ChunkWait is how long the client library waits for the missing chunks of a message before it
 	// acknowledges and discards the chunks it has. Each chunked message keeps a goroutine alive for
