@@ -29,8 +29,8 @@ const (
 type Config struct {
 	// URLs lists the nodes of one server or cluster, one URL each, such as
 	// "amqp://user:password@host:5672/vhost". Each connection attempt starts at a random node and
-	// uses the first that answers. Percent-encode special characters in the user, password and
-	// vhost. Passwords never appear in logs or errors.
+	// uses the first that answers. A node that was lost is tried last. Percent-encode special characters
+	// in the user, password and vhost. Passwords never appear in logs or errors.
 	URLs []string
 	// TLS configures amqps:// connections. If it is nil, the URL's TLS parameters and the system's
 	// root certificates apply. It has no effect on amqp:// URLs, for which New logs a warning.
@@ -98,6 +98,7 @@ type Broker struct {
 	consuming, publishing *link
 	side                  sideLink // see connection_side.go
 	stallLimits           stallLimits
+	failedNodes           failedNodes
 	replies               *sender                      // publishes for Reply
 	declared              declarations                 // redeclared after a reconnect
 	rejections            rejectionCache               // recent rejections of published messages

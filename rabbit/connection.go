@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -33,6 +32,7 @@ type link struct {
 	conns  onDemand[*conn]
 
 	failed atomic.Pointer[error] // the error of the latest attempt; nil if it succeeded
+	newest atomic.Pointer[conn]  // the latest connection, even if it is gone
 
 	everConnected atomic.Bool // after the first connection, every dial error is temporary
 
@@ -109,7 +109,7 @@ func (l *link) dial(ctx context.Context) (*conn, error) {
 
 // connect opens a connection that redeclares the topology, if that is due.
 func (l *link) connect(ctx context.Context) (*conn, error) {
-	n, d, err := l.tryNodes(ctx, l.firstNode(), len(l.broker.nodes))
+	n, d, err := l.tryNodes(ctx, l.dialOrder())
 	if err != nil {
 		return nil, err
 	}
@@ -120,13 +120,12 @@ func (l *link) connect(ctx context.Context) (*conn, error) {
 	return l.adopt(n, d, due)
 }
 
-// tryNodes dials up to count nodes in turn, beginning with the index first.
-func (l *link) tryNodes(ctx context.Context, first, count int) (*node, dialed, error) {
-	nodes := l.broker.nodes
+// tryNodes dials the nodes in turn, until one accepts the connection.
+func (l *link) tryNodes(ctx context.Context, nodes []*node) (*node, dialed, error) {
 	var errs []error
-	for i := range count {
-		n := &nodes[(first+i)%len(nodes)]
+	for _, n := range nodes {
 		d, err := l.broker.dialNode(ctx, n, l.broker.config.Name+" ("+l.role+")")
+		l.broker.failedNodes.set(n.addr, err != nil)
 		if err == nil {
 			return n, d, nil
 		}
@@ -136,16 +135,6 @@ func (l *link) tryNodes(ctx context.Context, first, count int) (*node, dialed, e
 		}
 	}
 	return nil, dialed{}, errors.Join(errs...)
-}
-
-// firstNode returns the index of the node to try first.
-func (l *link) firstNode() int {
-	if l.near != nil {
-		if c, ok := l.near.conns.current(); ok {
-			return c.nodeIndex()
-		}
-	}
-	return rand.IntN(len(l.broker.nodes))
 }
 
 // adopt wraps a new connection, and starts to watch it, redeclare the topology and refresh its
@@ -185,6 +174,7 @@ func (l *link) adopt(n *node, d dialed, due []declaration) (*conn, error) {
 		raw.Close()
 		return nil, closedError()
 	}
+	l.newest.Store(c)
 	return c, nil
 }
 
@@ -228,6 +218,8 @@ type conn struct {
 
 	done  chan struct{} // closed when the connection is gone
 	cause error         // nil after Close; read it after done is closed
+
+	lossNoted sync.Once // see noteLoss
 }
 
 // blockedPeriod lasts from a connection.blocked to the matching connection.unblocked.
@@ -275,6 +267,7 @@ func (c *conn) watch(closes <-chan *amqp.Error, blocks <-chan amqp.Blocking) {
 			c.raw.Close()
 			c.block(false, "")
 			if err != nil {
+				c.noteLoss()
 				c.cause = explainClose(err)
 				logger.Warn("rabbit: connection lost", "error", c.cause)
 			}

@@ -20,7 +20,7 @@ func (l *link) moveFrom(old *conn) bool {
 	if len(b.nodes) < 2 || old.left.Load() {
 		return false
 	}
-	n, d, err := l.tryNodes(b.ctx, old.nodeIndex()+1, len(b.nodes)-1)
+	n, d, err := l.tryNodes(b.ctx, b.nodesFrom(old.nodeIndex())[1:])
 	var next *conn
 	if err == nil {
 		next, err = l.adopt(n, d, nil)
