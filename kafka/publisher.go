@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/missing"
 	"github.com/settlemq/settle/internal/settingname"
 )
 
@@ -22,7 +23,7 @@ import (
 //
 //   - To is the topic, which must exist.
 //   - Key is the record key. It selects the same partition as in the Java client. Messages without a
-//     key are spread over the partitions.
+//     key move to another partition after every 64 KiB. [Subscription.Publish] spreads them one by one.
 //   - Body is the value. A nil Body is a tombstone, which deletes the key on a compacted topic.
 //   - Header values must be strings, byte slices, numbers, booleans or nil. A [HeaderValues] or a
 //     []string repeats the key.
@@ -133,7 +134,7 @@ func (b *Broker) publishError(topic string, err error) error {
 	switch {
 	case errors.Is(err, settle.ErrUnconfirmed), errors.Is(err, errUnreachable):
 	case reason != "":
-		return refused(fmt.Sprintf("topic %q (%s)", topic, code.Message), reason+"; "+fix)
+		return missing.Mark(refused(fmt.Sprintf("topic %q (%s)", topic, code.Message), reason+"; "+fix))
 	case code == kerr.MessageTooLarge, code == kerr.RecordListTooLarge:
 		return refused(fmt.Sprintf("the size limit of topic %q (%s)", topic, code.Message),
 			"send a smaller message, or raise the topic's max.message.bytes and any kgo.BrokerMaxWriteBytes or kgo.MaxBufferedBytes")

@@ -12,6 +12,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/missing"
 )
 
 // returnHeader carries a serial number that matches a basic.return to its mandatory message. It is a
@@ -222,6 +223,9 @@ func (p *confirmChannel) resolve(o *outgoing) {
 				why = "the default exchange routes to the queue with this name, and there is none"
 			}
 			o.err = fmt.Errorf("rabbit: exchange %q, key %q: %w (%s): %s", o.exchange, o.key, settle.ErrUnroutable, reason, why)
+			if o.exchange == "" {
+				o.err = missing.Mark(o.err)
+			}
 		}
 	case p.IsClosed():
 		o.err = unconfirmedError{fmt.Errorf("%w: %w", p.closedBefore("confirm, so the message may or may not have arrived"), settle.ErrUnconfirmed)}

@@ -10,6 +10,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/missing"
 )
 
 // This file interprets the error with which the server closes a publishing channel or connection.
@@ -163,6 +164,9 @@ func (r *rejection) fail(o *outgoing) {
 	o.rejectedBy = r
 	if r.fix == "" {
 		o.err = settle.Permanent(fmt.Errorf("rabbit: exchange %q, key %q: %w", o.exchange, o.key, &settle.RefusedError{Reason: r.reason, Err: r.err}))
+		if r.err.Code == amqp.AccessRefused || r.err.Code == amqp.NotFound {
+			o.err = missing.Mark(o.err)
+		}
 		return
 	}
 	what := fmt.Sprintf("the server rejects messages published to exchange %q", o.exchange)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/missing"
 )
 
 // Source is the result of a broker's Jobs method.
@@ -47,7 +48,7 @@ func Publish(ctx context.Context, source settle.Source, to settle.Publisher, che
 func check(m *settle.Message, queue string) error {
 	switch {
 	case m.To != "" && m.To != queue:
-		return fmt.Errorf("the option To (%q) names another queue; remove it, and enqueue to the result of Jobs for that queue", m.To)
+		return missing.Mark(fmt.Errorf("the option To (%q) names another queue; remove it, and enqueue to the result of Jobs for that queue", m.To))
 	case m.Priority != 0:
 		return fmt.Errorf("the option Priority (%d) is not supported; remove it, and give urgent jobs a separate queue with its own workers", m.Priority)
 	case m.Unique.Key == "":
