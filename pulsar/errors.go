@@ -31,6 +31,7 @@ type diagnosis struct {
 	fix       string
 	temporary bool // it may clear without a configuration change
 	blocked   bool // the topic currently accepts no messages from anyone
+	missing   bool // a topic, subscription or permission does not exist
 }
 
 // errorRule is a row of errorRules. The first rule applies whose code is a prefix of the broker's
@@ -82,8 +83,8 @@ const (
 
 var errorRules = []errorRule{
 	{wire.AuthenticationError, "", diagnosis{kind: kindConfig, reason: "authentication failed", fix: "check Config.Token, TokenSource or Authentication: the credentials may be wrong or expired"}},
-	{wire.AuthorizationError, "", diagnosis{kind: kindConfig, reason: missingPermission, fix: grantFix}},
-	{wire.NotAllowed, msgPermission, diagnosis{kind: kindConfig, reason: missingPermission, fix: grantFix}},
+	{wire.AuthorizationError, "", diagnosis{kind: kindConfig, missing: true, reason: missingPermission, fix: grantFix}},
+	{wire.NotAllowed, msgPermission, diagnosis{kind: kindConfig, missing: true, reason: missingPermission, fix: grantFix}},
 	{wire.NotAllowed, msgTypeNotAllowed, diagnosis{kind: kindConfig, reason: "the subscription type is not allowed on the topic", fix: "use another Type, or add it to subscriptionTypesEnabled of the namespace or topic"}},
 	{wire.NotAllowed, msgNonDurableExists, diagnosis{kind: kindConfig, temporary: true, reason: "a non-durable subscription with the same name exists", fix: "use another SubscriptionName, or stop the reader"}},
 	{wire.ConsumerBusy, msgOtherType, diagnosis{kind: kindConfig, reason: "the subscription has consumers of another type", fix: "use the same Type, or another SubscriptionName"}},
@@ -95,8 +96,8 @@ var errorRules = []errorRule{
 	{"", msgSubscriptions, diagnosis{kind: kindConfig, temporary: true, reason: "the topic has reached its subscription limit", fix: "raise maxSubscriptionsPerTopic of the namespace or topic, or delete a subscription"}},
 	{"", msgTopics, diagnosis{kind: kindConfig, temporary: true, reason: "the namespace has reached its topic limit", fix: "raise maxTopicsPerNamespace, or delete a topic"}},
 	{wire.TooManyRequests, "", diagnosis{reason: "the broker has too many requests"}},
-	{wire.TopicNotFound, "", diagnosis{kind: kindConfig, reason: "the topic, namespace or tenant does not exist", fix: "create it, or correct the name"}},
-	{wire.SubscriptionNotFound, "", diagnosis{kind: kindConfig, reason: "the subscription does not exist and automatic creation is disabled", fix: "create it, or enable allowAutoSubscriptionCreation"}},
+	{wire.TopicNotFound, "", diagnosis{kind: kindConfig, missing: true, reason: "the topic, namespace or tenant does not exist", fix: "create it, or correct the name"}},
+	{wire.SubscriptionNotFound, "", diagnosis{kind: kindConfig, missing: true, reason: "the subscription does not exist and automatic creation is disabled", fix: "create it, or enable allowAutoSubscriptionCreation"}},
 	{wire.InvalidTopicName, "", diagnosis{kind: kindConfig, reason: "the broker rejected the topic name", fix: "correct the name"}},
 	{wire.TopicTerminated, "", diagnosis{kind: kindConfig, reason: "the topic is terminated and accepts no more messages", fix: "use another topic"}},
 	{wire.IncompatibleSchema, "", diagnosis{kind: kindConfig, reason: "the topic's schema is incompatible", fix: "set Publisher.Schema; for dead letters, allow the consumed topic's schema or disable schemaValidationEnforced"}},

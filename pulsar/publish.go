@@ -13,6 +13,7 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/missing"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
 
@@ -208,6 +209,8 @@ func publishError(topic string, err error) error {
 		return err
 	case f.kind == kindConfig && (f.temporary || f.code == wire.AuthenticationError): // affects every message
 		return f.configError(fmt.Sprintf("pulsar: publisher to %q", topic), "", err)
+	case f.missing:
+		return missing.Mark(settle.Permanent(f.asRefused(topic, err)))
 	case f.kind != kindUnavailable:
 		return settle.Permanent(f.asRefused(topic, err))
 	}
