@@ -158,7 +158,7 @@ func testOneRecordRejected(t *testing.T, v *vhost) {
 				}
 				q := v.sinkQueue(t)
 				db, box, log := standard(t, s)
-				defer start(t, &outbox.Relay{Box: box, Publisher: c.publisher})()
+				defer start(t, &outbox.Relay{Box: box, Publisher: c.publisher, MaxSends: 1})()
 				rounds := []struct {
 					bad int
 					key string
@@ -180,6 +180,10 @@ func testOneRecordRejected(t *testing.T, v *vhost) {
 					}
 					db.record(t, box, msgs...)
 					q.await(t, good)
+					require.Eventually(t, func() bool { // skips the wait of a parked record
+						db.exec(t, "UPDATE outbox_relay SET locked_until = NULL WHERE state = 'waiting' AND reason IS NOT NULL AND next_send = 2 AND id = '"+lastParked(log)+"'")
+						return log.count(outbox.EventSetAside) > aside
+					}, sqltest.Deadline, 50*time.Millisecond)
 					awaitCounts(t, box, outbox.Counts{Waiting: 19 * (aside + 1), SetAside: aside + 1})
 				}
 				q.once(t, good)
@@ -193,6 +197,14 @@ func testOneRecordRejected(t *testing.T, v *vhost) {
 			})
 		})
 	}
+}
+
+// lastParked returns the id of the record that was parked last, or "".
+func lastParked(log *events) (id string) {
+	for _, e := range log.of(outbox.EventParked) {
+		id = e.Record
+	}
+	return id
 }
 
 // testAllRecordsRejected revokes a permission that every record needs. No record is dead-lettered,

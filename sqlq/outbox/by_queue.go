@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/missing"
 )
 
 // ByQueue returns a [Relay.Publisher] for an outbox that serves several queues. It passes each message to
@@ -15,8 +16,9 @@ import (
 //
 //	relay := &outbox.Relay{Box: box, Publisher: outbox.ByQueue(emails, reports), Done: outbox.OnConfirm}
 //
-// A message whose To names none of the queues fails permanently, so the relay dead-letters it. To may be
-// empty only if there is one queue. The queues must have different names. The result is safe for concurrent use.
+// A message whose To names none of the queues fails permanently. The relay leaves such a record for a relay
+// that has the queue, as during a deploy, and dead-letters it after [Relay.MaxSends] tries. To may be empty
+// only if there is one queue. The queues must have different names. The result is safe for concurrent use.
 func ByQueue[Q interface {
 	settle.Publisher
 	Place() settle.Place
@@ -106,7 +108,8 @@ func (r router) queueOf(m *settle.Message) (string, error) {
 	case reason != "":
 		return "", &settle.ConfigError{Source: "outbox: relay", Setting: "Publisher", Reason: reason, Fix: byQueueFix}
 	case m.To != "":
-		return "", settle.Permanent(fmt.Errorf("outbox: the relay has no queue %q, only %q; pass that queue to ByQueue, and redrive the record", m.To, r.names()))
+		err := fmt.Errorf("outbox: the relay has no queue %q, only %q; pass that queue to ByQueue, or correct the record's To column", m.To, r.names())
+		return "", settle.Permanent(missing.Mark(err))
 	case len(r) != 1:
 		return "", settle.Permanent(fmt.Errorf("outbox: the message names none of the queues %q; enqueue with job.To, "+
 			"and redrive this record after writing a queue to its To column", r.names()))

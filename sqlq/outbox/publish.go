@@ -12,7 +12,7 @@ import (
 )
 
 // This file publishes a batch and finds out whether a rejection concerns one record or all. The
-// broker's error does not say: a missing permission may apply to one destination or to every one. A
+// broker's error does not say: a limit or a policy may apply to one destination or to every one. A
 // record is therefore at fault only if it is rejected, others are then accepted, and it is rejected
 // again.
 
@@ -23,7 +23,9 @@ type publishRun struct {
 	last    *record   // the last record that was accepted
 	blocked error     // why the lane must back off
 
-	began time.Time
+	began      time.Time
+	several    bool // the relay has several destinations, so the failure of one must not block the lane
+	background bool // no lane waits for it; see [publishRun.fork]
 }
 
 // publish publishes records in waves and sets their verdicts. A wave has at most one record per
@@ -32,14 +34,25 @@ type publishRun struct {
 // counted.
 func (s *session) publish(ctx context.Context, records []*record) (blocked error) {
 	o := &publishRun{session: s, pending: records, began: time.Now()}
-	for len(o.pending) > 0 && o.blocked == nil && ctx.Err() == nil {
-		wave := o.nextWave()
-		if len(wave) == 0 && !o.diagnose(ctx) {
-			break
-		}
-		o.sendWave(ctx, wave)
-	}
+	o.several = s.stalls != nil && s.stalls.hasSeveral(records)
+	o.sendPending(ctx)
 	return o.blocked
+}
+
+// sendPending publishes waves until no record can continue.
+func (o *publishRun) sendPending(ctx context.Context) {
+	for len(o.pending) > 0 && o.blocked == nil && ctx.Err() == nil {
+		switch wave := o.nextWave(); {
+		case len(wave) == 0:
+			if !o.diagnose(ctx) {
+				return
+			}
+		case o.several && !o.background && wave[0].rejection == nil: // rejected records may share a key
+			o.sendApart(ctx, wave)
+		default:
+			o.sendWave(ctx, wave)
+		}
+	}
 }
 
 // nextWave returns the next wave. Records that were rejected before others were accepted get their own
@@ -130,38 +143,55 @@ func publishGuarded(ctx context.Context, to settle.Publisher, msgs []settle.Mess
 
 // sendWave publishes a wave and evaluates each result.
 func (o *publishRun) sendWave(ctx context.Context, wave []*record) {
-	if len(wave) == 0 {
-		return
+	c := &call{records: wave}
+	o.perform(ctx, c)
+	o.evaluate(c, false)
+	o.prune()
+}
+
+// perform makes a call and stores its results.
+func (o *publishRun) perform(ctx context.Context, c *call) {
+	c.known = make([]bool, len(c.records))
+	for i, r := range c.records {
+		c.known[i] = o.history.succeededSince(r.idText)
 	}
-	known := make([]bool, len(wave)) // others were accepted since its rejection
-	for i, r := range wave {
-		known[i] = o.history.succeededSince(r.idText)
+	c.began = time.Now()
+	c.errs = o.attempt(ctx, c.records...)
+	if o.stalls != nil {
+		o.stalls.observe(c)
 	}
-	errs := o.attempt(ctx, wave...)
+}
+
+// evaluate applies the results of a call. othersAccepted is true if a concurrent call had a success.
+func (o *publishRun) evaluate(c *call, othersAccepted bool) {
 	lastTaken := -1
-	for i, err := range errs {
-		if classify(err) == resultAccepted {
+	for i, err := range c.errs {
+		if err == nil {
 			lastTaken = i
+			othersAccepted = true
 		}
 	}
-	for i, r := range wave {
-		err := errs[i]
-		switch a := classify(err); {
+	for i, r := range c.records {
+		err := c.errs[i]
+		switch a := resultOf(r, err); {
 		case a == resultAccepted:
 			o.last = r
 			o.accept(r)
-		case a == resultInvalid, a == resultRejected && known[i]:
+		case a == resultInvalid, a == resultRejected && c.known[i]:
 			o.deadLetter(r, r.d.Attempt-1, err)
 		case a == resultRejected:
 			r.rejection = err
 			o.history.recordRejection(r.idText, i < lastTaken)
 		case a == resultUnconfirmed && !r.repeated: // the rejected message may be another batch's on the same channel
 			r.repeated = true
+		case a == resultUnknownQueue:
+			o.holdDestination(r, err, o.park)
+		case a == resultMissing:
+			o.postponeMissing(r, err, othersAccepted)
 		default:
-			o.postpone(r, a, err, lastTaken >= 0)
+			o.postpone(r, a, err, othersAccepted)
 		}
 	}
-	o.prune()
 }
 
 // prune removes the records that have a verdict, and those behind a postponed record with the same
@@ -190,7 +220,7 @@ const configGrace = 5 * time.Second
 const outageBackoffs = 3
 
 // postpone sets the verdict of a record that failed but may succeed later. othersAccepted is true if
-// the broker accepted other records of the same call.
+// the broker accepted other records meanwhile.
 func (o *publishRun) postpone(r *record, a publishResult, err error, othersAccepted bool) {
 	r.postponed = true
 	strikes, fresh := o.history.strike(r.idText, othersAccepted)
@@ -199,6 +229,12 @@ func (o *publishRun) postpone(r *record, a publishResult, err error, othersAccep
 		o.park(r, err)
 	case a == resultBusy:
 		o.deferRecord(r, err)
+	case o.several && fresh: // the broker works, so the relay stays ready
+		r.verdict = settle.Verdict{Action: actionDefer, Delay: o.history.pause(), Cause: err}
+	case o.background, o.several && !isUnreachable(err):
+		o.logBlocked(err)
+		o.deferRecord(r, err)
+		r.verdict.Delay = min(r.verdict.Delay, o.MaxBackoff)
 	default:
 		o.blocked = err
 		if o.history.outage() > outageBackoffs*o.MaxBackoff {
@@ -207,13 +243,52 @@ func (o *publishRun) postpone(r *record, a publishResult, err error, othersAccep
 	}
 }
 
+// postponeMissing sets the verdict of a record that lacks its destination or a permission. The try counts
+// unless the broker may be rejecting every record.
+func (o *publishRun) postponeMissing(r *record, err error, othersAccepted bool) {
+	strikes, _ := o.history.strike(r.idText, othersAccepted)
+	if strikes == 0 {
+		for _, held := range o.sameDestination(r) {
+			o.history.recordRejection(held.idText, false)
+		}
+	}
+	switch {
+	case strikes > 0, !isConfigError(err) && o.history.blamesOne():
+		o.holdDestination(r, err, o.park)
+	case isConfigError(err) && o.history.outage() <= configGrace:
+		r.postponed = true
+		o.deferRecord(r, err)
+	default:
+		o.holdDestination(r, err, o.deferRecord)
+	}
+}
+
+// holdDestination calls hold for r and the records that must stay behind it. The key's records for other
+// destinations continue, because a misspelled one would block them for hours.
+func (o *publishRun) holdDestination(r *record, err error, hold func(*record, error)) {
+	for _, held := range o.sameDestination(r) {
+		hold(held, err)
+	}
+}
+
+// sameDestination returns r, and the later pending records with its key and destination.
+func (o *publishRun) sameDestination(r *record) []*record {
+	if r.message.Key == "" {
+		return []*record{r}
+	}
+	later := slices.Clone(o.pending[slices.Index(o.pending, r):])
+	return slices.DeleteFunc(later, func(other *record) bool {
+		return other.message.Key != r.message.Key || other.message.To != r.message.To
+	})
+}
+
 // diagnose runs when every pending record was rejected or waits behind a rejected one, and nothing
 // was accepted since. It publishes another record as a probe, if there is one, to see whether the
 // broker accepts any. It reports whether publishing should continue.
 func (o *publishRun) diagnose(ctx context.Context) bool {
 	suspects, behind := split(o.pending)
 	switch first := suspects[0]; {
-	case len(behind) > 0 && time.Since(o.began) < o.PublishTimeout && (!isConfigError(first.rejection) || o.history.outage() > configGrace):
+	case len(behind) > 0 && time.Since(o.began) < o.PublishTimeout:
 		next := behind[0]
 		o.sendWave(ctx, []*record{next})
 		if o.last != next {
@@ -226,7 +301,7 @@ func (o *publishRun) diagnose(ctx context.Context) bool {
 		}
 		o.prune()
 		return true
-	case !isConfigError(first.rejection) && !o.history.rejectsAll():
+	case !o.history.rejectsAll():
 		if o.history.blamesOne() {
 			o.deadLetter(first, first.d.Attempt-1, first.rejection)
 			return false

@@ -47,11 +47,11 @@ func (st *publishHistory) recordSuccess() (outage time.Duration) {
 	return outage
 }
 
-// hasSucceeded reports whether any record has been accepted.
-func (st *publishHistory) hasSucceeded() bool {
+// successCount returns the number of calls in which a record was accepted.
+func (st *publishHistory) successCount() int {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	return st.successes > 0
+	return st.successes
 }
 
 // markLogged records that the outage was logged.

@@ -36,7 +36,7 @@ func (p *evictingPublisher) Publish(_ context.Context, msgs ...settle.Message) e
 	failed := &settle.PublishError{Total: len(msgs)}
 	for i, m := range msgs {
 		if m.To == "bad" {
-			failed.Failed = append(failed.Failed, settle.FailedMessage{Index: i, Err: &settle.ConfigError{Source: "p", Reason: "no exchange"}})
+			failed.Failed = append(failed.Failed, settle.FailedMessage{Index: i, Err: &settle.RefusedError{Reason: "a limit"}})
 		}
 	}
 	p.forget("bad")
@@ -55,9 +55,11 @@ func TestPublish_DeadLettersRecordEvictedFromHistory(t *testing.T) {
 		return &record{d: &settle.Delivery{Attempt: 1}, idText: to, message: settle.Message{To: to}, verdict: settle.Verdict{Action: settle.ActionRelease}}
 	}
 	bad := one("bad")
+	other := one("bad") // a second rejection makes the relay send a probe
+	other.idText = "other"
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	assert.NoError(t, s.publish(ctx, []*record{one("good"), bad}))
+	assert.NoError(t, s.publish(ctx, []*record{one("good"), bad, other}))
 	assert.Equal(t, settle.ActionDeadLetter, bad.verdict.Action)
 	assert.Equal(t, 3, p.calls)
 }

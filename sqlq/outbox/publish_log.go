@@ -45,18 +45,22 @@ func (s *session) logFailures(records []*record) {
 // logLine returns the log level and message for a record's verdict, or "" to log nothing.
 func (s *session) logLine(r *record) (slog.Level, string) {
 	verdict := r.verdict
+	result := resultOf(r, verdict.Cause)
+	rejected := result == resultRejected || result == resultMissing
 	switch {
 	case verdict.Action == settle.ActionDeadLetter:
 		return slog.LevelError, "records dead-lettered"
-	case verdict.Action == settle.ActionRetry && classify(verdict.Cause) == resultPanicked:
+	case verdict.Action == settle.ActionRetry && result == resultPanicked:
 		return slog.LevelError, "publisher panicked; retrying later"
+	case verdict.Action == settle.ActionRetry && (result == resultMissing || result == resultUnknownQueue):
+		return slog.LevelError, "destination missing or forbidden; retrying later"
 	case verdict.Action == settle.ActionRetry && verdict.Delay <= 0:
 		return slog.LevelWarn, "broker did not accept some records; retrying later"
-	case verdict.Action == actionDefer && classify(verdict.Cause) == resultRejected && !isConfigError(verdict.Cause) && !s.history.rejectsAll():
+	case verdict.Action == actionDefer && rejected && !isConfigError(verdict.Cause) && !s.history.rejectsAll():
 		return 0, "" // later tries show whether the record is at fault
-	case verdict.Action == actionDefer && classify(verdict.Cause) == resultRejected:
+	case verdict.Action == actionDefer && rejected:
 		return slog.LevelError, "broker rejects every record; retrying"
-	case verdict.Action == actionDefer && classify(verdict.Cause) == resultBusy:
+	case verdict.Action == actionDefer && result == resultBusy:
 		return slog.LevelWarn, "broker is not accepting records; retrying"
 	}
 	return 0, "" // logBlocked reports an unavailable broker

@@ -7,6 +7,8 @@ import (
 	"net"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/missing"
+	"github.com/settlemq/settle/internal/outage"
 )
 
 // publishResult classifies the publisher's result for one message.
@@ -20,9 +22,12 @@ const (
 	resultPanicked
 	// The message can never be sent, for example because it cannot be encoded.
 	resultInvalid
-	// The broker rejected the message. The cause may be the message, its destination or a missing
-	// permission. The results of other messages show which.
+	// The broker rejected the message, and may reject all. The results of other messages show which.
 	resultRejected
+	// The broker lacks the destination, or a permission or setting is wrong. An operator can fix that.
+	resultMissing
+	// The publisher does not serve the message's queue. That of another relay may.
+	resultUnknownQueue
 	// The message may have arrived. Its confirm was lost because another message was rejected.
 	resultUnconfirmed
 	// The broker cannot accept the message now, for example because the queue is full.
@@ -44,12 +49,17 @@ func classify(err error) publishResult {
 	case errors.As(err, &p):
 		return resultPanicked
 	case errors.Is(err, settle.ErrUnroutable), settle.IsRefused(err):
+		if missing.Is(err) {
+			return resultMissing
+		}
 		return resultRejected
 	case errors.As(err, &config):
 		if config.MayPass {
 			return resultTimeout
 		}
-		return resultRejected
+		return resultMissing
+	case missing.Is(err):
+		return resultUnknownQueue
 	case settle.IsPermanent(err):
 		return resultInvalid
 	case errors.Is(err, settle.ErrBlocked), errors.As(err, &network):
@@ -65,6 +75,21 @@ func classify(err error) publishResult {
 		}
 	}
 	return resultBusy
+}
+
+// resultOf classifies the publish error of a record. An exchange may route a message nowhere because a binding
+// is missing, or because the event has no subscriber. Such a record is retried only if no key would wait for it.
+func resultOf(r *record, err error) publishResult {
+	result := classify(err)
+	if result == resultRejected && errors.Is(err, settle.ErrUnroutable) && r.message.Key == "" {
+		return resultMissing
+	}
+	return result
+}
+
+// isUnreachable reports whether err concerns the connection to the broker, and thus every destination.
+func isUnreachable(err error) bool {
+	return classify(err) == resultUnavailable && !errors.Is(err, settle.ErrBlocked) && outage.IsConnectionFailure(err)
 }
 
 // isConfigError reports whether err is caused by a setting or a permission rather than by a message.

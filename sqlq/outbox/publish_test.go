@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -78,7 +79,7 @@ func TestRelay_KeepsKeyOrderUnderRandomErrors(t *testing.T) {
 			errors.New("nack"), settle.ErrBlocked, settle.ErrSessionLost, context.DeadlineExceeded, settle.ErrUnconfirmed,
 			&settle.ConfigError{Source: "p", Reason: "a limit", MayPass: true}, fmt.Errorf("%w: %w", settle.ErrSessionLost, settle.ErrUnconfirmed),
 		}
-		final := []error{errPermission, settle.ErrUnroutable, settle.Permanent(errBroken), &settle.ConfigError{Source: "p", Reason: "no exchange"}}
+		final := []error{errPermission, settle.ErrUnroutable, settle.Permanent(errBroken), errPermission}
 		p := &fakePublisher{answer: func(m settle.Message) error { // called with the publisher's lock held
 			var n int
 			_, _ = fmt.Sscan(string(m.Body), &n)
@@ -94,7 +95,7 @@ func TestRelay_KeepsKeyOrderUnderRandomErrors(t *testing.T) {
 		var msgs []settle.Message
 		for n := range records {
 			m := settle.Message{To: "good", Key: []string{"", "a", "b", "c"}[n%keys], Body: fmt.Append(nil, n)}
-			// Each key ends with a good record. Only a later success proves that a ConfigError is not an outage.
+			// Each key ends with a good record. Only a later success proves that a rejection is not an outage.
 			if n < records-keys && random.IntN(8) == 0 {
 				m.To = "bad"
 				bad++
@@ -182,4 +183,27 @@ func TestRelay_LogsMissingTableWithRecordInFlight(t *testing.T) {
 		db.record(t, box, text("after"))
 		assert.Equal(t, []string{"before", "after"}, bodies(p.await(t, 2)))
 	})
+}
+
+// The records of a key for a missing destination share their tries, and let its other records pass.
+func TestRelay_DeadLettersMissingDestinationAfterMaxSends(t *testing.T) {
+	t.Parallel()
+	for to, reason := range map[string]string{"reports": "no exchange", "misspelled": `no queue "misspelled"`} {
+		synctest.Test(t, func(t *testing.T) {
+			db, box, log := standard(t, newStore(t, inSQLite))
+			db.record(t, box, slices.Repeat([]settle.Message{{To: to, Key: "one"}, {To: "emails", Key: "one"}}, 10)...)
+			emails := new(fakePublisher)
+			reports := &fakePublisher{answer: func(settle.Message) error { return errNoExchange }}
+			start(t, &outbox.Relay{Box: box, Publisher: twoQueues(emails, reports), Done: outbox.OnConfirm, Lease: lease, MaxSends: 2})
+			emails.await(t, 10)
+			assert.Empty(t, log.of(outbox.EventSetAside))
+			awaitCounts(t, box, outbox.Counts{SetAside: 10})
+			for _, e := range log.of(outbox.EventSetAside) {
+				assert.Equal(t, 2, e.Sends)
+				assert.ErrorContains(t, e.Err, reason)
+			}
+			assert.Len(t, emails.copies(), 10)
+			assert.Contains(t, log.log(), "destination missing or forbidden")
+		})
+	}
 }

@@ -279,7 +279,7 @@ func TestRabbit_SurvivesRepeatedDisconnects(t *testing.T) {
 	})
 }
 
-// An unroutable record is dead-lettered with the server's reason. A full queue blocks only the keys
+// An unroutable record is parked with the server's reason. A full queue blocks only the keys
 // of its own records.
 func TestRabbit_HandlesUnroutableRecordAndFullQueue(t *testing.T) {
 	t.Parallel()
@@ -299,11 +299,9 @@ func TestRabbit_HandlesUnroutableRecordAndFullQueue(t *testing.T) {
 			settle.Message{To: l.queue, Body: []byte("goes too")},
 		)
 		l.relay(t, b)
-		require.Eventually(t, func() bool { return l.log.count(outbox.EventParked) > 0 && l.log.count(outbox.EventSent) == 3 }, sqltest.Deadline, 5*time.Millisecond)
+		require.Eventually(t, func() bool { return l.log.count(outbox.EventParked) > 1 && l.log.count(outbox.EventSent) == 3 }, sqltest.Deadline, 5*time.Millisecond)
 		l.consume(t, b, 1)
-		awaitCounts(t, l.box, outbox.Counts{Waiting: 3, SetAside: 1})
-		aside, err := l.box.SetAside(context.Background(), 10)
-		require.NoError(t, err)
-		assert.Contains(t, aside[0].Reason, "there is none")
+		awaitCounts(t, l.box, outbox.Counts{Waiting: 4})
+		require.Eventually(t, func() bool { return strings.Contains(l.log.log(), "there is none") }, sqltest.Deadline, 5*time.Millisecond)
 	})
 }

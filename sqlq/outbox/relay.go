@@ -37,8 +37,9 @@ const (
 // A relay holds no database connection while it publishes. A graceful shutdown releases unsent
 // records without counting a send, and gives running publishes 5 s.
 //
-// When sends have failed for three times MaxBackoff, the relay also tries newer records, so one dead
-// destination does not block the others.
+// With [ByQueue] or a broker's Publisher, a destination that is slow or failing holds up the others for about
+// a second. Its records then wait in the background. With any other publisher, the relay tries newer records
+// when sends have failed for three times MaxBackoff.
 //
 // If nothing else is being sent, a destination that never answers looks like a broker outage, and its
 // record is retried indefinitely. A claim counts as a send, so a record that crashes its relay is
@@ -76,7 +77,7 @@ type Relay struct {
 
 	// Batch is the number of records per claim. The default is 256 and the maximum 512. A relay
 	// works on four batches concurrently, or one on SQLite. Each holds up to 16 MB of bodies in
-	// memory, or one larger body.
+	// memory, or one larger body. Each stalled destination can hold about as many batches again.
 	Batch int
 	// Lease is how long a crashed relay keeps its records. The default is 30 s and the minimum 100
 	// ms.
@@ -255,7 +256,8 @@ type session struct {
 	t          *tables
 	c          settle.Consumer
 	unsaved    unsavedQueue
-	goroutines sync.WaitGroup // the lanes and the background loops
+	stalls     *stalls        // nil if the lanes wait for every publish
+	goroutines sync.WaitGroup // the lanes and all background work
 	lost       chan struct{}  // closed when the session is lost
 	once       sync.Once      // closes lost
 
@@ -370,6 +372,7 @@ func (s *session) run(ctx context.Context) {
 	if s.Box.db.OneWriter {
 		n = 1
 	}
+	s.stalls = s.newStalls(n)
 	s.claiming = make(chan struct{}, receivers)
 	for range n {
 		s.goroutines.Go(func() {

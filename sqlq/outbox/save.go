@@ -23,7 +23,7 @@ func (s *session) saveResults(ctx context.Context, records []*record) {
 	records = s.confirm(ctx, records)
 	var alone, others []*record // parking statements run one by one, so they get their own call
 	for _, r := range records {
-		if v := r.verdict; v.Action == actionDefer || v.Action == settle.ActionRetry && v.Delay <= 0 {
+		if r.isHeld() {
 			alone = append(alone, r)
 		} else {
 			others = append(others, r)

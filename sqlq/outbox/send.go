@@ -22,7 +22,7 @@ import (
 // results.
 
 // record is a claimed record. It belongs to its lane until its result is saved or it moves to the
-// unsavedQueue.
+// unsavedQueue or the background.
 type record struct {
 	d          *settle.Delivery // its row in the side table
 	id         any
@@ -37,6 +37,7 @@ type record struct {
 	rejection error // from the publisher, until its cause is known (see publishRun), or from the database
 	repeated  bool  // it was published again after a lost confirm
 	postponed bool  // it is not published again in this batch
+	forked    bool  // it has moved to the background, and its lane must not use it
 	unsaved   bool  // its result could not be saved yet
 	locked    bool  // saving failed because another session has locked its row
 
@@ -44,6 +45,11 @@ type record struct {
 }
 
 func (r *record) expired() bool { return !r.d.Expires.IsZero() && !time.Now().Before(r.d.Expires) }
+
+// isHeld reports whether the record is parked or deferred.
+func (r *record) isHeld() bool {
+	return r.verdict.Action == actionDefer || r.verdict.Action == settle.ActionRetry && r.verdict.Delay <= 0
+}
 
 // send sends a batch and reports whether any record made progress. It returns an error if the lane
 // must back off, because the broker is unavailable or the records cannot be read. Unsent records
@@ -59,10 +65,11 @@ func (s *session) send(ctx context.Context, ds []*settle.Delivery) (moved bool, 
 		s.releaseUnread(ctx, records, blocked)
 		return false, blocked
 	}
+	held := make(map[string]bool) // the keys that have an unsent record in an earlier chunk
 	for len(records) > 0 && blocked == nil && ctx.Err() == nil {
 		n := chunkLen(records)
 		some := false
-		some, blocked = s.sendChunk(ctx, records[:n])
+		some, blocked = s.sendChunk(ctx, s.skipWaiting(ctx, records[:n], held), held)
 		moved = moved || some
 		clear(records[:n]) // frees their bodies
 		records = records[n:]
@@ -101,8 +108,35 @@ func (s *session) releaseUnread(ctx context.Context, records []*record, err erro
 	}
 }
 
-// sendChunk sends records whose bodies fit into memory together.
-func (s *session) sendChunk(ctx context.Context, records []*record) (moved bool, blocked error) {
+var errStalled = errors.New("the queue has not confirmed earlier records; check its state on the broker")
+
+// skipWaiting releases the records of held keys, and defers those that a stalled queue has no capacity for.
+// It returns the others.
+func (s *session) skipWaiting(ctx context.Context, records []*record, held map[string]bool) (others []*record) {
+	var skipped []*record
+	for _, r := range records {
+		var delay time.Duration
+		if s.stalls != nil {
+			delay = s.stalls.deferral(r.message.To)
+		}
+		switch {
+		case r.d.Key != "" && held[r.d.Key]:
+			skipped = append(skipped, r)
+		case delay > 0:
+			r.verdict = settle.Verdict{Action: actionDefer, Delay: delay, Cause: fmt.Errorf("queue %q: %w", r.message.To, errStalled)}
+			held[r.d.Key] = true
+			skipped = append(skipped, r)
+		default:
+			others = append(others, r)
+		}
+	}
+	s.logFailures(skipped)
+	s.saveResults(ctx, skipped)
+	return others
+}
+
+// sendChunk sends records whose bodies fit into memory together. It adds the keys of unsent records to held.
+func (s *session) sendChunk(ctx context.Context, records []*record, held map[string]bool) (moved bool, blocked error) {
 	var large []*record
 	for _, r := range records {
 		if r.size > smallBody {
@@ -129,10 +163,14 @@ func (s *session) sendChunk(ctx context.Context, records []*record) (moved bool,
 			s.health.setSending(s.publisherFailure(blocked))
 		}
 	}
-	s.logFailures(records)
 	for _, r := range records {
-		moved = moved || r.verdict.Action != settle.ActionRelease && r.verdict.Action != actionDefer
+		moved = moved || r.forked || r.verdict.Action != settle.ActionRelease && r.verdict.Action != actionDefer
+		if r.forked || r.isHeld() {
+			held[r.d.Key] = true
+		}
 	}
+	records = withoutForked(records)
+	s.logFailures(records)
 	s.saveResults(ctx, records)
 	return moved, blocked
 }

@@ -40,7 +40,7 @@ func (r *Relay) publisherFailure(err error) error {
 	case errors.Is(err, settle.ErrUnroutable), settle.IsRefused(err):
 	case result == resultUnavailable, result == resultTimeout, result == resultUnconfirmed, outage.IsConnectionFailure(err):
 		return err
-	case isConfigError(err) && !r.history.hasSucceeded():
+	case isConfigError(err) && r.history.successCount() == 0:
 		return err
 	}
 	return symptom.Tolerate(err)
