@@ -9,6 +9,8 @@ import (
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/missing"
+	"github.com/settlemq/settle/internal/typed"
 )
 
 var errNacked = errors.New("settlewatermill: the handler called Nack")
@@ -34,6 +36,9 @@ func Handler(handle message.NoPublishHandlerFunc, middleware ...message.HandlerM
 // PublishingHandler is like [Handler], and publishes the messages that handle returns to topic
 // before the ack. A failed publish counts as the handler's error, so a retry can publish a message
 // twice. The publisher can be a [Publisher] or any of Watermill's, and the caller closes it.
+//
+// A publish that fails for a missing topic or permission is retried if the subscription has an attempt
+// limit. Any other permanent error, including [settle.ErrUnroutable], dead-letters the input.
 func PublishingHandler(topic string, publisher message.Publisher, handle message.HandlerFunc, middleware ...message.HandlerMiddleware) settle.Handler {
 	if handle == nil {
 		return nil
@@ -47,23 +52,45 @@ func PublishingHandler(topic string, publisher message.Publisher, handle message
 		defer msg.Nack() // after a panic, wakes the goroutines that wait for Acked or Nacked
 		output, err := handle(msg)
 		if err == nil {
-			err = publishOutput(publisher, topic, output)
+			err = publishOutput(d, publisher, topic, output)
 		}
 		return finish(msg, d, err)
 	}, settle.Backoff{})
 }
 
-func publishOutput(publisher message.Publisher, topic string, output []*message.Message) error {
+func publishOutput(d *settle.Delivery, publisher message.Publisher, topic string, output []*message.Message) error {
 	if len(output) == 0 {
 		return nil
 	}
 	if publisher == nil {
 		return fmt.Errorf("settlewatermill: %w; use PublishingHandler with a publisher", message.ErrOutputInNoPublisherHandler)
 	}
-	if err := publisher.Publish(topic, output...); err != nil {
-		return fmt.Errorf("settlewatermill: publishing the handler's messages to %q: %w", topic, err)
+	err := publisher.Publish(topic, output...)
+	if err == nil {
+		return nil
 	}
-	return nil
+	if d.Attempt > 0 && typed.AttemptLimit(d) > 0 {
+		err = temporaryIfMissing(err, len(output))
+	}
+	return fmt.Errorf("settlewatermill: publishing the handler's messages to %q: %w", topic, err)
+}
+
+// temporaryIfMissing returns the error of a publish of n messages. Those that failed for a missing topic or
+// permission are no longer marked as permanent.
+func temporaryIfMissing(err error, n int) error {
+	if !missing.Is(err) || errors.Is(err, settle.ErrUnroutable) {
+		return err
+	}
+	result := &settle.PublishError{Total: n}
+	for i, err := range settle.PublishErrors(err, n) {
+		if refused, ok := errors.AsType[*settle.RefusedError](err); ok && missing.Is(err) {
+			err = refused
+		}
+		if err != nil {
+			result.Failed = append(result.Failed, settle.FailedMessage{Index: i, Err: err})
+		}
+	}
+	return result
 }
 
 // finish acks or nacks msg and returns the attempt's error. An earlier Ack or Nack wins.
