@@ -3,6 +3,7 @@ package outbox_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -62,5 +63,29 @@ func TestRuns_ClaimTakesPrefixOfKey(t *testing.T) {
 			n += len(got)
 		}
 		assert.Equal(t, map[string][]string{"a": {"a1", "a2", "a3"}, "b": {"b0", "b2", "b3"}}, byKey, "retried and released rows come first again")
+	})
+}
+
+// The waiting rows of the key outnumber those that a claim scans first.
+func TestRuns_ClaimFindsKeylessRowBehindABusyKey(t *testing.T) {
+	t.Parallel()
+	onStores(t, []string{inSQLite, inPostgres}, func(t *testing.T, s store) {
+		table := sqlq.Standard("jobs", "main")
+		table.FIFO = true
+		table.Runs = true
+		table.Form = sqlq.Lease{For: time.Hour}
+		q := sqltest.Create(t, s.open(t).Database(), table)
+		require.NoError(t, q.Publish(t.Context(), slices.Repeat([]settle.Message{{Key: "a", Body: []byte("busy")}}, 100)...))
+		require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("keyless")}))
+		require.NoError(t, q.Publish(t.Context(), settle.Message{Key: "b", Body: []byte("other")}))
+		c := sqltest.Open(t, q, settle.Registration{})
+		ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
+		defer cancel()
+		got := make([]*settle.Delivery, 3)
+		for i := range got {
+			_, err := c.Receive(ctx, got[i:i+1])
+			require.NoError(t, err)
+		}
+		assert.ElementsMatch(t, []string{"busy", "keyless", "other"}, sqltest.Bodies(got))
 	})
 }

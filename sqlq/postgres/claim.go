@@ -361,7 +361,19 @@ func pickKeyHeads(l *engine.Layout) string {
 		"SELECT t.%s FROM settle_lines AS k CROSS JOIN %s AS t WHERE t.%s = %s AND %s ORDER BY %s LIMIT %s",
 		next("t."+key+" IS NOT NULL"), next("t."+key+" > k.line"),
 		id, l.Ref(), id, headID(l, sameKey), where(unindexed(due(l, "t"), unleased(l, "t")), "NOT "+keyInFlight(l, sameKey)), order(l, "t"), cast(":limit", "bigint"))
+	if l.Runs {
+		heads = fmt.Sprintf("(%s) UNION ALL (%s) LIMIT %s", heads, pickKeyless(l), cast(":limit", "bigint"))
+	}
 	return lockIDs(l, heads)
+}
+
+// maxKeylessScan is the number of due rows that pickKeyless examines. No index lists the rows without a key.
+const maxKeylessScan = 20_000
+
+// pickKeyless selects rows without a key. An outbox needs it, because a key's rows can wait for hours.
+func pickKeyless(l *engine.Layout) string {
+	return fmt.Sprintf("SELECT c.id FROM (SELECT t.%s AS id, t.%s AS line FROM %s AS t WHERE %s ORDER BY %s LIMIT %d) AS c WHERE c.line IS NULL",
+		l.Q(engine.RoleID), l.Q(engine.RoleKey), l.Ref(), where(l.Mine("t"), due(l, "t"), unleased(l, "t")), order(l, "t"), maxKeylessScan)
 }
 
 // maxDueScan is the number of due rows that Due examines.

@@ -215,10 +215,23 @@ func pickKeys(l *engine.Layout) string {
 		return fmt.Sprintf("(SELECT t.%s FROM %s AS t WHERE %s ORDER BY t.%s LIMIT 1)", key, l.Ref(), where(l.Mine("t"), more), key)
 	}
 	same := "o." + key + " = k.line"
-	return fmt.Sprintf("WITH RECURSIVE settle_lines(line) AS NOT MATERIALIZED (SELECT %s UNION ALL SELECT %s FROM settle_lines AS k WHERE k.line IS NOT NULL) "+
+	heads := fmt.Sprintf("WITH RECURSIVE settle_lines(line) AS NOT MATERIALIZED (SELECT %s UNION ALL SELECT %s FROM settle_lines AS k WHERE k.line IS NOT NULL) "+
 		"SELECT t.%s FROM settle_lines AS k CROSS JOIN %s AS t WHERE t.%s = %s AND %s ORDER BY %s LIMIT +:limit",
 		next("t."+key+" IS NOT NULL"), next("t."+key+" > k.line"),
 		id, l.Ref(), id, lineHead(l, same), where(due(l, "t"), unleased(l, "t"), "NOT "+lineBusy(l, same)), claimOrder(l, "t"))
+	if l.Runs {
+		return fmt.Sprintf("SELECT * FROM (%s) UNION ALL %s LIMIT +:limit", heads, pickKeyless(l))
+	}
+	return heads
+}
+
+// maxKeylessScan is the number of due rows that pickKeyless examines. No index lists the rows without a key.
+const maxKeylessScan = 20_000
+
+// pickKeyless selects rows without a key. An outbox needs it, because a key's rows can wait for hours.
+func pickKeyless(l *engine.Layout) string {
+	return fmt.Sprintf("SELECT c.id FROM (SELECT t.%s AS id, t.%s AS line FROM %s AS t WHERE %s ORDER BY %s LIMIT %d) AS c WHERE c.line IS NULL",
+		l.Q(engine.RoleID), l.Q(engine.RoleKey), l.Ref(), where(l.Mine("t"), due(l, "t"), unleased(l, "t")), claimOrder(l, "t"), maxKeylessScan)
 }
 
 // maxDueScan is the number of due rows that Due examines.
