@@ -233,6 +233,7 @@ func (o *publishRun) postpone(r *record, a publishResult, err error, othersAccep
 		r.verdict = settle.Verdict{Action: actionDefer, Delay: o.history.pause(), Cause: err}
 	case o.background, o.several && !isUnreachable(err):
 		o.logBlocked(err)
+		o.Box.emit(Event{Kind: EventHeld, Records: 1, Err: err})
 		o.deferRecord(r, err)
 		r.verdict.Delay = min(r.verdict.Delay, o.MaxBackoff)
 	default:
@@ -246,14 +247,16 @@ func (o *publishRun) postpone(r *record, a publishResult, err error, othersAccep
 // postponeMissing sets the verdict of a record that lacks its destination or a permission. The try counts
 // unless the broker may be rejecting every record.
 func (o *publishRun) postponeMissing(r *record, err error, othersAccepted bool) {
-	strikes, _ := o.history.strike(r.idText, othersAccepted)
+	strikes, fresh := o.history.strike(r.idText, othersAccepted)
 	if strikes == 0 {
 		for _, held := range o.sameDestination(r) {
 			o.history.recordRejection(held.idText, false)
 		}
 	}
 	switch {
-	case strikes > 0, !isConfigError(err) && o.history.blamesOne():
+	case fresh && strikes == 1 && !r.repeated: // a denial of every record may just have ended
+		r.repeated = true
+	case fresh, strikes > 0 && !o.history.rejectsAll(), !isConfigError(err) && o.history.blamesOne():
 		o.holdDestination(r, err, o.park)
 	case isConfigError(err) && o.history.outage() <= configGrace:
 		r.postponed = true

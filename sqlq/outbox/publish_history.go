@@ -54,6 +54,13 @@ func (st *publishHistory) successCount() int {
 	return st.successes
 }
 
+// isFailing reports whether an outage has begun since the last success.
+func (st *publishHistory) isFailing() bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return !st.failingSince.IsZero()
+}
+
 // markLogged records that the outage was logged.
 func (st *publishHistory) markLogged() {
 	st.outage()

@@ -77,7 +77,8 @@ type Relay struct {
 
 	// Batch is the number of records per claim. The default is 256 and the maximum 512. A relay
 	// works on four batches concurrently, or one on SQLite. Each holds up to 16 MB of bodies in
-	// memory, or one larger body. Each stalled destination can hold about as many batches again.
+	// memory, or one larger body. Slow destinations together can hold about as many batches again,
+	// and so can each failing queue of ByQueue.
 	Batch int
 	// Lease is how long a crashed relay keeps its records. The default is 30 s and the minimum 100
 	// ms.

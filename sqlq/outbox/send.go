@@ -35,7 +35,7 @@ type record struct {
 	unreadable error // why it cannot be read
 
 	rejection error // from the publisher, until its cause is known (see publishRun), or from the database
-	repeated  bool  // it was published again after a lost confirm
+	repeated  bool  // it was published again after a lost confirm or a denial
 	postponed bool  // it is not published again in this batch
 	forked    bool  // it has moved to the background, and its lane must not use it
 	unsaved   bool  // its result could not be saved yet
@@ -164,7 +164,11 @@ func (s *session) sendChunk(ctx context.Context, records []*record, held map[str
 		}
 	}
 	for _, r := range records {
-		moved = moved || r.forked || r.verdict.Action != settle.ActionRelease && r.verdict.Action != actionDefer
+		if r.forked {
+			moved = moved || !s.history.isFailing()
+		} else {
+			moved = moved || r.verdict.Action != settle.ActionRelease && r.verdict.Action != actionDefer
+		}
 		if r.forked || r.isHeld() {
 			held[r.d.Key] = true
 		}

@@ -13,11 +13,12 @@ import (
 // them in the background; see publish_background.go. The lanes of a session share it.
 type stalls struct {
 	queues router        // nil unless the publisher is the result of ByQueue
-	limit  load          // for each destination
+	limit  load          // for each queue that may be skipped, and for all others together
 	memory time.Duration // how long a failure outweighs successes, as from a topic's other partitions
 
 	mu      sync.Mutex        // guards the fields below
 	byTo    map[string]*stall // by Message.To
+	total   load              // in the background
 	first   string            // the first To that was published
 	several bool              // the relay has more than one destination
 }
@@ -118,16 +119,16 @@ func (st *stalls) observe(c *call) {
 func (st *stalls) reserve(c *call, records []*record) (release func()) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	all := make(map[*stall]bool)
+	all := map[*load]bool{&st.total: true}
 	for _, r := range c.records {
 		one := st.byTo[r.message.To]
 		if one == nil || !c.stalled {
 			one = st.mark(r.message.To)
 		}
-		if one == nil || st.isFull(one) && !st.maySkip(one) {
+		if one == nil || st.isFull(st.total) && !st.maySkip(one) { // more calls could overload a slow broker
 			return nil
 		}
-		all[one] = true
+		all[&one.load] = true
 	}
 	var bytes int64
 	for _, r := range records {
@@ -152,14 +153,14 @@ func (st *stalls) deferral(to string) time.Duration {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	one := st.byTo[to]
-	if one == nil || !st.isFull(one) || !st.maySkip(one) {
+	if one == nil || !st.isFull(one.load) || !st.maySkip(one) {
 		return 0
 	}
 	return min(max(time.Since(one.since), lanePatience), maxDeferral)
 }
 
-// isFull reports whether a destination has reached its limit. The caller holds mu.
-func (st *stalls) isFull(one *stall) bool {
+// isFull reports whether a load has reached the limit.
+func (st *stalls) isFull(one load) bool {
 	return one.records >= st.limit.records || one.bytes >= st.limit.bytes
 }
 

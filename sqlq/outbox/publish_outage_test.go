@@ -1,0 +1,116 @@
+package outbox_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/sqlq/outbox"
+)
+
+// This file tests a relay with several destinations whose whole broker is slow or failing.
+
+func TestRelay_KeepsKeyOrderWhenADenialEndsDuringACall(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		db, box, log := standard(t, newStore(t, inSQLite))
+		db.record(t, box,
+			settle.Message{To: "created", Key: "one", Body: []byte("first")},
+			settle.Message{To: "created", Key: "two", Body: []byte("other")},
+			settle.Message{To: "paid", Key: "one", Body: []byte("second")},
+		)
+		var granted atomic.Bool
+		p := &fakePublisher{answer: func(settle.Message) error {
+			if granted.Swap(true) {
+				return nil
+			}
+			return errNoExchange
+		}}
+		start(t, &outbox.Relay{Box: box, Publisher: brokerPublisher{p}, Done: outbox.OnConfirm, Lease: lease})
+		assert.Equal(t, []string{"other", "first", "second"}, bodies(p.await(t, 3)))
+		assert.Empty(t, log.of(outbox.EventParked))
+	})
+}
+
+func TestRelay_EmitsHeldWhileEveryQueueIsBlocked(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		db, box, log := standard(t, newStore(t, inSQLite))
+		db.record(t, box, settle.Message{To: "emails"}, settle.Message{To: "reports"})
+		p := &fakePublisher{answer: func(settle.Message) error { return settle.ErrBlocked }}
+		start(t, &outbox.Relay{Box: box, Publisher: twoQueues(p, p)})
+		ctxtime.Sleep(t.Context(), time.Second)
+		held := log.of(outbox.EventHeld)
+		require.NotEmpty(t, held)
+		assert.ErrorIs(t, held[0].Err, settle.ErrBlocked)
+	})
+}
+
+func TestRelay_PausesBetweenBatchesWhileNothingIsAccepted(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		db, box, _ := standard(t, newStore(t, inSQLite))
+		db.record(t, box, slices.Repeat([]settle.Message{{To: "emails"}, {To: "reports"}}, 50)...)
+		var offered atomic.Int64
+		full := publishFunc(func(ctx context.Context, msgs ...settle.Message) error {
+			offered.Add(int64(len(msgs)))
+			ctxtime.Sleep(ctx, time.Millisecond)
+			return errors.New("nack")
+		})
+		start(t, &outbox.Relay{Box: box, Publisher: brokerPublisher{full}, Batch: 4})
+		ctxtime.Sleep(t.Context(), time.Second)
+		assert.Positive(t, offered.Load())
+		assert.LessOrEqual(t, offered.Load(), int64(4*21), "one batch in 50 ms")
+	})
+}
+
+// The broker stores two messages a second, so it confirms a batch well within PublishTimeout.
+func TestRelay_DoesNotOverloadASlowBroker(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const records = 96
+		db, box, log := standard(t, newStore(t, inSQLite))
+		for i := range records {
+			db.record(t, box, settle.Message{To: fmt.Sprint(i % 8)})
+		}
+		busy := make(chan struct{}, 1)
+		slow := publishFunc(func(ctx context.Context, msgs ...settle.Message) error {
+			busy <- struct{}{}
+			defer func() { <-busy }()
+			ctxtime.Sleep(ctx, time.Duration(len(msgs))*500*time.Millisecond)
+			return ctx.Err()
+		})
+		start(t, &outbox.Relay{Box: box, Publisher: brokerPublisher{slow}, Done: outbox.OnConfirm, Batch: 8})
+		require.Eventually(t, func() bool { return log.count(outbox.EventSent) == records }, 10*time.Minute, time.Second)
+		assert.Zero(t, log.count(outbox.EventParked))
+	})
+}
+
+func TestRelay_StopsCountingTriesWhenEveryRecordIsDenied(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		db, box, log := standard(t, newStore(t, inSQLite))
+		db.record(t, box, text("accepted"), text("denied in the same call"), text("later"), text("last"))
+		var revoked atomic.Bool
+		p := &fakePublisher{answer: func(settle.Message) error {
+			if revoked.Swap(true) {
+				return errNoExchange
+			}
+			return nil
+		}}
+		start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm, Batch: 2, Lease: time.Second, MaxSends: 2})
+		ctxtime.Sleep(t.Context(), 10*time.Second)
+		assert.NotEmpty(t, log.of(outbox.EventHeld))
+		assert.Empty(t, log.of(outbox.EventSetAside))
+	})
+}
