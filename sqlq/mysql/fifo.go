@@ -146,6 +146,13 @@ func pickKeys(l *engine.Layout) string {
 	lines := fmt.Sprintf("SELECT t.%s AS line FROM %s AS t WHERE %s GROUP BY %s", key, l.Ref(), where(l.Mine("t"), "t."+key+" IS NOT NULL"),
 		listOf(l, "t.%s", engine.RoleGroup, engine.RoleProcessedAt, engine.RoleKey))
 	same := "o." + key + " = k.line"
-	return fmt.Sprintf("SELECT t.%s AS settle_id FROM (%s) AS k STRAIGHT_JOIN %s AS t ON t.%s = %s WHERE %s ORDER BY %s LIMIT :limit",
+	heads := fmt.Sprintf("SELECT t.%s AS settle_id FROM (%s) AS k STRAIGHT_JOIN %s AS t ON t.%s = %s WHERE %s ORDER BY %s LIMIT :limit",
 		id, lines, l.Ref(), id, lineHead(l, same), where(due(l, "t"), unleased(l, "t"), lineIdle(l, same)), claimOrder(l, "t"))
+	if !l.Runs {
+		return heads
+	}
+	// An outbox also needs the rows without a key, because a key's rows can wait for hours.
+	keyless := fmt.Sprintf("SELECT t.%s FROM %s AS t WHERE %s ORDER BY %s LIMIT :limit",
+		id, l.Ref(), where(l.Mine("t"), "t."+key+" IS NULL", due(l, "t"), unleased(l, "t")), claimOrder(l, "t"))
+	return fmt.Sprintf("(%s) UNION ALL (%s) LIMIT :limit", heads, keyless)
 }

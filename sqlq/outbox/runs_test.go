@@ -69,7 +69,7 @@ func TestRuns_ClaimTakesPrefixOfKey(t *testing.T) {
 // The waiting rows of the key outnumber those that a claim scans first.
 func TestRuns_ClaimFindsKeylessRowBehindABusyKey(t *testing.T) {
 	t.Parallel()
-	onStores(t, []string{inSQLite, inPostgres}, func(t *testing.T, s store) {
+	everyStore(t, func(t *testing.T, s store) {
 		table := sqlq.Standard("jobs", "main")
 		table.FIFO = true
 		table.Runs = true
