@@ -30,8 +30,8 @@ type Fair struct {
 }
 
 const (
-	// A usual claim follows fairTurns claims in turn. Waiting newcomers postpone it, until each worker
-	// has had maxPostponed jobs or batches. That bounds the wait of a higher priority.
+	// A usual claim follows fairTurns claims in turn. Waiting newcomers and lost rows postpone it, until each
+	// worker has had maxPostponed jobs or batches. That bounds the wait of a higher priority.
 	fairTurns    = 3
 	maxPostponed = 3
 
@@ -84,7 +84,8 @@ func (f *Fair) Next(ctx context.Context, n int) (Claim, error) {
 	f.readMail(s)
 	if backlog := f.backlog.Load(); backlog != nil {
 		r := f.rotationOf(s, backlog)
-		if f.claims < fairTurns || r.newcomers.Len() > 0 && f.rows+n <= maxPostponed*f.workers*f.batch {
+		postpones := r.newcomers.Len() > 0 || f.missed.Load()
+		if f.claims < fairTurns || postpones && f.rows+n <= maxPostponed*f.workers*f.batch {
 			claim.FieldMissing, err = f.takeTurns(ctx, s, r)
 		} else if s.set == nil { // with exclusions, processes would keep competing for the same single row
 			claim.Limit = min(n, max(r.turnLength, f.batch)) // it is one more turn for the oldest backlog
