@@ -74,7 +74,7 @@ func (s *settings) open(ctx context.Context) (settle.Consumer, error) {
 }
 
 const (
-	typeTries = 4
+	typeTries = 12 // enough for the brief joins of enqueuers that start together
 	typePause = 250 * time.Millisecond
 )
 
