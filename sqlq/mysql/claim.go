@@ -163,6 +163,17 @@ func (dialect) Due(l *engine.Layout) string {
 	return fmt.Sprintf("SELECT MIN(settle_a), MIN(CASE WHEN settle_a > 0 THEN settle_a END) FROM (%s) AS a", strings.Join(queries, " UNION ALL "))
 }
 
+// DueSoon implements schema.ShortPoller. Unlike Due, it has one search and no temporary table.
+func (dialect) DueSoon(l *engine.Layout) string {
+	wait := "0"
+	for _, r := range []engine.Role{engine.RoleRetryAfter, engine.RoleLockedUntil} {
+		if l.Has(r) {
+			wait = fmt.Sprintf("GREATEST(%s, COALESCE(%s, 0))", wait, microsUntil(l, r))
+		}
+	}
+	return selectDue(l, ":limit", "", "", wait)
+}
+
 // microsUntil returns the microseconds until the time in a column of t.
 func microsUntil(l *engine.Layout, r engine.Role) string {
 	return fmt.Sprintf("TIMESTAMPDIFF(MICROSECOND, %s, t.%s)", now(l.Column(r)), l.Q(r))

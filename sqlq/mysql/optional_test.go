@@ -7,6 +7,7 @@ import "github.com/settlemq/settle/sqlq/internal/schema"
 var (
 	_ schema.Server          = dialect{}
 	_ schema.FloorsEncoder   = dialect{}
+	_ schema.ShortPoller     = dialect{}
 	_ schema.PlainSettler    = dialect{}
 	_ schema.SetDialect      = dialect{}
 	_ schema.IDReturner      = dialect{}

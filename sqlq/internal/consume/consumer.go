@@ -29,6 +29,7 @@ type consumer struct {
 	statistics   statistics
 	settled      chan struct{} // signalled when a row leaves flight
 	sawAt        time.Time     // last check that rows are visible; owned by the idle receiver
+	manyDueSoon  bool          // a short poll would probably be incomplete; owned by the idle receiver
 	recovering   chan struct{} // holds a token while a receiver is in awaitRecovery
 	stopOnce     sync.Once
 	probeCheck   outage.Check

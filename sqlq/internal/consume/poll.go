@@ -5,7 +5,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/settlemq/settle/internal/sqlcall"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -78,7 +77,9 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 		if err != nil {
 			return pollEmpty, s.receiveError(ctx, "polling for the next due row", began, err)
 		}
-		s.sleeper.polled(time.Since(began))
+		took := time.Since(began)
+		s.sleeper.polled(took)
+		s.levels.sufficed.Store(took < slowScan) // unlike a claim's time, this includes no commit
 		if later != never {
 			s.sleeper.noteDue(time.Now().Add(later))
 		}
@@ -112,7 +113,7 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 			timely = true
 		}
 		until := time.Now().Add(wait)
-		if time.Since(began) >= slowScan {
+		if took >= slowScan {
 			s.claims.readLevels(ctx)
 		}
 		told, err := s.sleeper.sleep(ctx, s.stopped, until)
@@ -121,34 +122,6 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 		}
 		tried = false
 	}
-}
-
-// due returns when the next row is claimable, and when the next delayed row is, or never. With all,
-// it ignores the cursor.
-func (s *consumer) due(ctx context.Context, all bool) (next, later time.Duration, err error) {
-	v := s.values()
-	in := s.claims.scope()
-	v.Among = in.ids
-	look := in.scan(&s.cursor, in.Due)
-	if s.cursor.checks() || all || s.sleeper.expects(s.queue.DB.Poll) {
-		look.from = nil // an expected row may sort before rows that were already claimed
-	}
-	look.bind(&v)
-	var at [2]*int64
-	ctx, end := s.admitCall(ctx)
-	defer end()
-	defer s.activity.polled.Store(true)
-	found, err := driver.QueryOne(sqlcall.Poll(ctx), s.queue.DB.DB, in.Due.SQL, in.Due.Args(&v), &at[0], &at[1])
-	if err != nil || !found {
-		return never, never, err
-	}
-	after := func(us *int64) time.Duration {
-		if us == nil {
-			return never
-		}
-		return time.Duration(min(*us, int64(time.Hour/time.Microsecond))) * time.Microsecond
-	}
-	return after(at[0]), after(at[1]), nil
 }
 
 // idleWait is where a session's receivers wait while the queue is empty. One receiver polls for

@@ -119,6 +119,7 @@ type Layout struct {
 	leased string     // the LockedUntil column if the form is not Lease, or empty
 	among  string     // an extra condition on the claim's rows t, or empty
 	group  string     // the expression that names the queue; empty: :group
+	early  bool       // see [Layout.Early]
 	read   time.Time
 
 	unnamed    unnamedColumn // marks completed rows although Table.ProcessedAt is empty
@@ -166,9 +167,16 @@ func (l *Layout) Mine(alias string) string { return l.mine(alias, "%s") }
 // InRound returns the layout for [Dialect.Stirring]: the expression group names the queue, and
 // [Layout.Early] is true.
 func (l *Layout) InRound(group string) *Layout {
-	round := *l
+	round := l.dueEarly()
 	round.group = group
-	return &round
+	return round
+}
+
+// dueEarly returns a layout for which [Layout.Early] is true.
+func (l *Layout) dueEarly() *Layout {
+	early := *l
+	early.early = true
+	return &early
 }
 
 // withoutRunning returns a layout whose rows t exclude those that stay leased for more than :delay. A
@@ -183,7 +191,7 @@ func (l *Layout) withoutRunning() *Layout {
 }
 
 // Early reports whether a row counts as due :delay microseconds early. See [Layout.InRound].
-func (l *Layout) Early() bool { return l.group != "" }
+func (l *Layout) Early() bool { return l.early }
 
 // Among returns the condition that a row's id is in the list :among; see [Dialect.List]. alias
 // qualifies the column and may be empty.

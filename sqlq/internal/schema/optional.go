@@ -337,6 +337,14 @@ type FloorsEncoder interface {
 	Floors(l *Layout, positions []Args) any
 }
 
+// ShortPoller is for a database in which [Dialect.Due] costs much more than one index scan, even in an empty
+// queue. Without it, every poll uses Due.
+type ShortPoller interface {
+	// DueSoon returns a query for up to :limit rows that are due within :delay microseconds, including
+	// leased rows. It selects the microseconds until each can be claimed.
+	DueSoon(l *Layout) string
+}
+
 // PlainSettler is a [Server] whose Many costs much more than an ordinary UPDATE of the same rows. Leased
 // rows then try such a statement first. Without it, they always use Many.
 type PlainSettler interface {

@@ -22,6 +22,7 @@ type Statements struct {
 	Single, WriteSingle              *Statement // claim one row; if nil, use Claim
 	Unguard                          *Statement // runs after a claim commits; if nil, the commit releases the guard
 	Due                              *Statement
+	DueSoon                          *Statement // cheaper than Due in a short queue; see [ShortPoller]
 	DueGroups                        *Statement // polls many queues; if nil, each polls separately
 	StillClaimed                     *Statement // counts a row that its delivery still owns
 	StillFenced                      *Statement // like StillClaimed, also if the row has left the queue
@@ -121,6 +122,9 @@ func Build(l *Layout, batch int, source string) (*Statements, error) {
 	server, _ := l.d.(Server)
 	b := &builder{Statements: t, l: l, server: server, batch: batch, source: source}
 	t.Due = b.make("", l.d.Due(l.forPolling()))
+	if d, ok := l.d.(ShortPoller); ok {
+		t.DueSoon = b.make("", d.DueSoon(l.dueEarly()))
+	}
 	if l.Has(RoleGroup) {
 		t.DueGroups = b.make("", l.d.Stirring(l.withoutRunning()))
 	}
@@ -505,6 +509,7 @@ func (l *Listing) Add(name string, all ...*Statement) {
 // AddAll adds all statements of a consumer.
 func (l *Listing) AddAll(t *Statements, deadLetters bool) {
 	l.Add("due", t.Due)
+	l.Add("due soon", t.DueSoon)
 	l.Add("due in which groups", t.DueGroups)
 	l.Add("guard", t.Guard)
 	l.Add("claim", t.Claim)

@@ -12,6 +12,9 @@ INSERT INTO `jobs` (`id`, `payload`) VALUES (?, ?);
 -- due :floor_id :floor_id
 SELECT MIN(settle_a), MIN(CASE WHEN settle_a > 0 THEN settle_a END) FROM (SELECT settle_a FROM (SELECT /*+ NO_ICP(t) */ 0 AS settle_a, t.`payload` IS NULL AS settle_row FROM `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) WHERE 1 = 1 AND (? IS NULL OR t.`id` >= ?) ORDER BY t.`id` LIMIT 1000) AS l0) AS a;
 
+-- due soon :floor_id :floor_id :limit
+SELECT /*+ NO_ICP(t) */ 0 FROM `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) WHERE 1 = 1 AND (? IS NULL OR t.`id` >= ?) ORDER BY t.`id` LIMIT ?;
+
 -- claim :floor_id :floor_id :limit
 SELECT /*+ NO_ICP(t) */ t.`id`, t.`payload`, CAST(CONNECTION_ID() AS CHAR) FROM `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) WHERE 1 = 1 AND (? IS NULL OR t.`id` >= ?) ORDER BY t.`id` LIMIT ? FOR UPDATE SKIP LOCKED;
 
