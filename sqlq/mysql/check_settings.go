@@ -28,7 +28,7 @@ var variableNames = []string{
 	"version", "sql_mode", "time_zone", "autocommit", "character_set_client", "character_set_results", "sql_safe_updates", "sql_select_limit", "sql_big_selects",
 	"transaction_read_only", "tx_read_only", "innodb_flush_log_at_trx_commit", "log_bin", "sync_binlog", "innodb_rollback_on_timeout", "lock_wait_timeout",
 	"wait_timeout", "idle_transaction_timeout", "idle_write_transaction_timeout", "max_execution_time", "max_statement_time",
-	"wsrep_on", "group_replication_single_primary_mode", "max_connections", "max_user_connections",
+	"wsrep_on", "group_replication_single_primary_mode", "max_connections", "max_user_connections", snapshotIsolation,
 }
 
 func readVariables(ctx context.Context, c engine.Execer) (variables, error) {

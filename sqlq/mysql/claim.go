@@ -45,7 +45,7 @@ func (dialect) Claim(l *engine.Layout) engine.Claim {
 		mark = fmt.Sprintf("%s = %s, %s", l.Q(engine.RoleAttempt), engine.ClaimedAttempt(l, ""), mark)
 	}
 	c := engine.Claim{
-		Rows:  selectDue(l, ":limit", unleased(l, "t"), skipLocked, claimedFields(l)...),
+		Rows:  lockDue(l, ":limit", unleased(l, "t"), claimedFields(l)...),
 		Write: fmt.Sprintf("UPDATE %s SET %s WHERE %s IN :ids", l.Ref(), engine.RecordClaim(l, "")+mark, l.Q(engine.RoleID)),
 	}
 	if l.FIFO {
@@ -63,13 +63,19 @@ func claimedFields(l *engine.Layout) []string {
 }
 
 // selectDue selects exprs from up to limit due rows in claim order. also is an extra condition.
-func selectDue(l *engine.Layout, limit, also, locking string, exprs ...string) string {
-	rows := where(l.Mine("t"), due(l, "t"), priorityRanges(l), aboveFloor(l, "t"), also)
-	if locking != "" { // a plain read passes dead entries many times faster
-		rows = where(rows, skipEmptyPriorities(l, rows))
-	}
-	return fmt.Sprintf("SELECT %s%s FROM %s WHERE %s ORDER BY %s LIMIT %s%s", stopAtRangeEnd(l), strings.Join(exprs, ", "), byClaimIndex(l),
-		rows, claimOrder(l, "t"), limit, locking)
+func selectDue(l *engine.Layout, limit, also string, exprs ...string) string {
+	return inClaimOrder(l, limit, dueRows(l, also), exprs...)
+}
+
+// dueRows returns the condition of selectDue.
+func dueRows(l *engine.Layout, also string) string {
+	return where(l.Mine("t"), due(l, "t"), priorityRanges(l), aboveFloor(l, "t"), also)
+}
+
+// inClaimOrder selects exprs from the first limit rows t that meet a condition.
+func inClaimOrder(l *engine.Layout, limit, condition string, exprs ...string) string {
+	return fmt.Sprintf("SELECT %s%s FROM %s WHERE %s ORDER BY %s LIMIT %s", stopAtRangeEnd(l), strings.Join(exprs, ", "), byClaimIndex(l),
+		condition, claimOrder(l, "t"), limit)
 }
 
 // due returns the condition that a row is due. NULLs come first in an index.
@@ -144,9 +150,9 @@ func (dialect) Due(l *engine.Layout) string {
 	if l.Has(engine.RoleLockedUntil) {
 		freed = "COALESCE(" + microsUntil(l, engine.RoleLockedUntil) + ", 0)"
 	}
-	queries := []string{selectDue(l, fmt.Sprint(maxDueScan), "", "", freed+" AS settle_a", uncoveredColumn(l))}
+	queries := []string{selectDue(l, fmt.Sprint(maxDueScan), "", freed+" AS settle_a", uncoveredColumn(l))}
 	if l.Has(engine.RoleLockedUntil) { // a free row may follow more than maxDueScan leased ones
-		queries = append(queries, selectDue(l, "1", unleased(l, "t"), "", "0 AS settle_a", uncoveredColumn(l)))
+		queries = append(queries, selectDue(l, "1", unleased(l, "t"), "0 AS settle_a", uncoveredColumn(l)))
 	}
 	if l.Has(engine.RoleRetryAfter) {
 		later := "t." + l.Q(engine.RoleRetryAfter) + " > " + now(l.Column(engine.RoleRetryAfter))
@@ -171,7 +177,7 @@ func (dialect) DueSoon(l *engine.Layout) string {
 			wait = fmt.Sprintf("GREATEST(%s, COALESCE(%s, 0))", wait, microsUntil(l, r))
 		}
 	}
-	return selectDue(l, ":limit", "", "", wait)
+	return selectDue(l, ":limit", "", wait)
 }
 
 // microsUntil returns the microseconds until the time in a column of t.
@@ -199,7 +205,7 @@ func nextDueByPriority(l *engine.Layout, later string) []string {
 
 // LockRows implements engine.Server.
 func (dialect) LockRows(l *engine.Layout, limit string) string {
-	return selectDue(l, limit, locksClaimEntry(l), skipLocked, append(l.FieldList("t"), transactionName)...)
+	return lockDue(l, limit, locksClaimEntry(l), append(l.FieldList("t"), transactionName)...)
 }
 
 // locksClaimEntry returns a condition that locks the entry of row t in the claim index, if the row was
@@ -224,11 +230,10 @@ func (dialect) Peek(l *engine.Layout, hold bool) []string {
 	id := l.Out(engine.RoleID, "t")
 	locking := ""
 	switch {
+	case !l.FIFO && hold:
+		return []string{lockDue(l, ":limit", unleased(l, "t"), id)}
 	case !l.FIFO:
-		if hold {
-			locking = skipLocked
-		}
-		return []string{selectDue(l, ":limit", unleased(l, "t"), locking, id)}
+		return []string{selectDue(l, ":limit", unleased(l, "t"), id)}
 	case hold:
 		locking = lockT + " SKIP LOCKED"
 	}
@@ -279,7 +284,7 @@ func (dialect) TryLocks(l *engine.Layout, name string) string {
 		"SELECT q.settle_a, q.settle_b FROM ("+
 		"SELECT c.*, ROW_NUMBER() OVER (PARTITION BY settle_b ORDER BY %s) AS settle_first FROM (%s) AS c) AS q "+
 		"WHERE q.settle_first = 1 ORDER BY %s LIMIT :scan) AS r WHERE GET_LOCK(r.settle_b, 0) = 1 LIMIT :limit",
-		order, selectDue(l, ":scan", "("+rowLockName(l, name)+" IN :held) IS NOT TRUE", "", exprs...), order)
+		order, selectDue(l, ":scan", "("+rowLockName(l, name)+" IN :held) IS NOT TRUE", exprs...), order)
 }
 
 // Candidates implements engine.Dialect. It is unused, because the server holds the locks.

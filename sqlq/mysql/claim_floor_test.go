@@ -63,7 +63,7 @@ func pagesVisited(t *testing.T, s services.Service, db *DB, claim *engine.Step) 
 	defer tx.Rollback()
 	var report, pattern string
 	if s == services.MariaDB {
-		require.NoError(t, tx.QueryRow("ANALYZE FORMAT=JSON "+texts[0]).Scan(&report))
+		require.NoError(t, tx.QueryRow(strings.Replace(texts[0], "SELECT", "ANALYZE FORMAT=JSON SELECT", 1)).Scan(&report))
 		pattern = `"pages_accessed": (\d+)`
 	} else {
 		var session string
@@ -90,8 +90,8 @@ func TestClaim_SkipsTheJobsThatASnapshotRetains(t *testing.T) {
 		direct := openDSN(t, dsn, Options{})
 		table := sqlq.Jobs("jobs", "main")
 		newQueue(t, direct, table)
-		const finished = 20_000
-		insertRows(t, direct, finished+10, "queue, payload, retry_after", "'main', 'usual', '1999-01-01'")
+		const finished = 30_000 // the first 200 have a higher priority
+		insertRows(t, direct, finished+10, "queue, payload, retry_after, priority", "'main', 'usual', '1999-01-01', n.i < 200")
 		snapshot, err := direct.SQL().BeginTx(t.Context(), &sql.TxOptions{Isolation: sql.LevelRepeatableRead})
 		require.NoError(t, err)
 		defer snapshot.Rollback()
@@ -114,6 +114,7 @@ func TestClaim_SkipsTheJobsThatASnapshotRetains(t *testing.T) {
 			recorded = append(recorded, claims.fromCursor.Swap(nil))
 		})
 		full := pagesVisited(t, s, direct, claims.fromStart.Load())
+		assert.Less(t, full, finished/50, "a full scan visits a page for each entry")
 		for i, claim := range recorded {
 			assert.Less(t, pagesVisited(t, s, direct, claim), full/4, "claim %d", i)
 		}

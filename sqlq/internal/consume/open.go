@@ -178,7 +178,7 @@ type inspection struct {
 
 // inspect reads the table and runs the start-up checks.
 func (q *Queue) inspect(ctx context.Context, r settle.Registration, transactional bool) (inspection, error) {
-	l, err := q.LoadLayout(ctx, r)
+	l, err := q.loadClaimLayout(ctx, r)
 	if err != nil {
 		return inspection{}, err
 	}
@@ -199,6 +199,18 @@ func (q *Queue) inspect(ctx context.Context, r settle.Registration, transactiona
 	}
 	database.CheckForReplica(ctx, q.DB)
 	return inspection{layout: l, stmts: stmts, weak: weak, filtered: hidden != ""}, nil
+}
+
+// loadClaimLayout is like LoadLayout, but adapts the claims to the server.
+func (q *Queue) loadClaimLayout(ctx context.Context, r settle.Registration) (*schema.Layout, error) {
+	l, err := q.LoadLayout(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	if err := schema.ReadLocking(ctx, database.SharedQueries(q.DB), l); err != nil {
+		return nil, q.DB.Dialect.Explain(q.Name, err)
+	}
+	return l, nil
 }
 
 // check compiles a session's statements and validates them and the table against the database. weak

@@ -138,7 +138,7 @@ func (s *consumer) awaitRecovery(ctx context.Context, cause error) bool {
 func (s *consumer) reloadLayout(ctx context.Context) (*schema.Layout, *schema.Statements, error) {
 	call, cancel := s.callContext(ctx)
 	defer cancel()
-	l, err := s.queue.LoadLayout(call, s.reg)
+	l, err := s.queue.loadClaimLayout(call, s.reg)
 	if err != nil {
 		return nil, nil, err
 	}

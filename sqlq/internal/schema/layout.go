@@ -125,7 +125,8 @@ type Layout struct {
 	unnamed    unnamedColumn // marks completed rows although Table.ProcessedAt is empty
 	restricted []Role        // see [ReadRestrictions]
 
-	countsCrashes bool // see [CountCrashes]
+	countsCrashes bool    // see [CountCrashes]
+	locking       Locking // see [ReadLocking]
 }
 
 // readAgain is the longest time until a publisher notices that a column was widened.

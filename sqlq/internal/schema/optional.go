@@ -337,6 +337,13 @@ type FloorsEncoder interface {
 	Floors(l *Layout, positions []Args) any
 }
 
+// LockingReader is for a dialect whose servers lock rows in different ways. Without it, a layout has the
+// zero [Locking].
+type LockingReader interface {
+	// ReadLocking asks the server.
+	ReadLocking(ctx context.Context, ex driver.Execer) (Locking, error)
+}
+
 // ShortPoller is for a database in which [Dialect.Due] costs much more than one index scan, even in an empty
 // queue. Without it, every poll uses Due.
 type ShortPoller interface {

@@ -1,0 +1,57 @@
+package mysql
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file locks the rows that a claim finds, in the way that suits the server.
+
+// snapshotIsolation is a setting of MariaDB that is on by default since 11.6. Even at READ COMMITTED, a
+// statement with a plain subquery then fails with error 1020 for a row that another claim has just changed.
+const snapshotIsolation = "innodb_snapshot_isolation"
+
+// earlySubqueries makes MariaDB run the subquery of skipEmptyPriorities before it chooses the ranges. By
+// default it does so only if it expects at most 100 index entries, including dead ones.
+const earlySubqueries = "expensive_subquery_limit = 4294967295"
+
+// ReadLocking implements schema.LockingReader.
+func (dialect) ReadLocking(ctx context.Context, db engine.Execer) (schema.Locking, error) {
+	vars, err := readVariables(ctx, db)
+	if err != nil || !vars.mariadb() {
+		return schema.Locking{}, err
+	}
+	settings := earlySubqueries
+	if _, ok := vars[snapshotIsolation]; ok { // its value can change while a consumer runs
+		settings += ", " + snapshotIsolation + " = OFF"
+	}
+	return schema.Locking{Prefix: "SET STATEMENT " + settings + " FOR ", SlowScans: true}, nil
+}
+
+// lockDue is like selectDue, but locks the rows and skips those that are locked. It returns a whole
+// statement. The rows of a Lease queue may be in any order.
+func lockDue(l *engine.Layout, limit, also string, exprs ...string) string {
+	locking := schema.LockingOf(l)
+	rows := dueRows(l, also)
+	rows = where(rows, skipEmptyPriorities(l, rows))
+	scansClaimIndex := l.Index.Claim != "" && l.Index.Bypassed == ""
+	if locking.SlowScans && scansClaimIndex && schema.LeaseOf(&l.Table) > 0 { // for RowLock, see locksClaimEntry
+		return locking.Prefix + lockByID(l, limit, rows, exprs)
+	}
+	return locking.Prefix + inClaimOrder(l, limit, rows, exprs...) + skipLocked
+}
+
+// lockByID scans the claim index without locks, and tries to lock each row that it finds by its id. The scan
+// sees a snapshot, so the outer query checks and reads the current version of each locked row.
+func lockByID(l *engine.Layout, limit, rows string, exprs []string) string {
+	id := l.Q(engine.RoleID)
+	claimable := where("e."+id+" = t."+id, l.Mine("e"), due(l, "e"), unleased(l, "e"))
+	locked := fmt.Sprintf("(SELECT 1 FROM %s AS e FORCE INDEX FOR JOIN (%s) WHERE %s LIMIT 1%s) IS NOT NULL",
+		l.Ref(), quote(l.Column(engine.RoleID).Index), claimable, skipLocked)
+	ids := inClaimOrder(l, limit, where(rows, locked), "t."+id+" AS settle_id")
+	return selectListed(l, ids, strings.Join(exprs, ", "), skipLocked)
+}
