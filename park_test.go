@@ -100,7 +100,7 @@ func TestRejectionLog_BoundsReasons(t *testing.T) {
 	for i := range 10 * maxReasons {
 		r.add(strconv.Itoa(i), 1)
 	}
-	count, _ := (&rejectionLog{}).add("of a message that was told for another reason", 0)
+	count, _ := (&rejectionLog{}).add("of a message that was reported for another reason", 0)
 	assert.Equal(t, 1, count)
 	count, report := r.add("another", 1)
 	assert.Equal(t, 9*maxReasons+1, count)

@@ -221,15 +221,21 @@ func (s *settler) apply(ctx context.Context, ex driver.Execer, j *job) (err erro
 	}
 	r := j.row
 	e := s.event(j)
-	vs := s.valuesOf(r)
-	vs.Delay = schema.Micros(j.s.Verdict.Delay)
-	vs.Cause = s.causeOf(j, s.markedCause(j))
-	vs.Record = r.recorder.values(e, j.s.Verdict)
+	vs := s.settlementValues(j, e, s.markedCause(j))
 	j.touched, err = s.exec(ctx, ex, e, r, &vs)
 	if errors.Is(err, ErrSuppressed) {
 		return s.suppressedError(j)
 	}
 	return err
+}
+
+// settlementValues returns the arguments of the statements that apply an event to one job's row.
+func (s *settler) settlementValues(j *job, e schema.Event, cause error) schema.Values {
+	vs := s.valuesOf(j.row)
+	vs.Delay = schema.Micros(j.s.Verdict.Delay)
+	vs.Cause = s.causeOf(j, cause)
+	vs.Record = j.row.recorder.values(e, j.s.Verdict)
+	return vs
 }
 
 // exec runs an event's statements for a row. The first is fenced. It fails if a dead letter was

@@ -62,10 +62,7 @@ func (s *settler) plainStep(d schema.PlainSettler, e schema.Event, jobs []*job) 
 	ids := make([]any, len(jobs))
 	rows := make([][]any, len(jobs)) // the arguments of each row alone
 	for i, j := range jobs {
-		vs := s.valuesOf(j.row)
-		vs.Record = j.row.recorder.values(e, j.s.Verdict)
-		vs.Delay = schema.Micros(j.s.Verdict.Delay)
-		vs.Cause = s.causeOf(j, j.s.Verdict.Cause)
+		vs := s.settlementValues(j, e, j.s.Verdict.Cause)
 		vs.Limit = int64(len(jobs))
 		ids[i] = j.row.id
 		rows[i] = st.Args(&vs)

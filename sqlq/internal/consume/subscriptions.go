@@ -22,7 +22,9 @@ type registry struct {
 }
 
 // registryOf returns the registry of s, and creates it at the first call.
-func registryOf(s *database.Shared) *registry { return database.Attach(s, &registry{Shared: s}) }
+func registryOf(s *database.Shared) *registry {
+	return database.Attach(s, func() *registry { return &registry{Shared: s} })
+}
 
 // Consumes reports whether this process has an open session on the queue.
 func Consumes(s *database.Shared, queue schema.QueueKey) bool {

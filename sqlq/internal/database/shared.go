@@ -36,9 +36,11 @@ type Consumers interface {
 	Expect(queue schema.QueueKey)
 }
 
-// Attach returns the receiver of the wake-ups of s. If s has none yet, c becomes its receiver.
-func Attach[T Consumers](s *Shared, c T) T {
-	s.consumers.CompareAndSwap(nil, c)
+// Attach returns the receiver of the wake-ups of s. If s has none yet, it calls create for one.
+func Attach[T Consumers](s *Shared, create func() T) T {
+	if _, ok := s.attached(); !ok {
+		s.consumers.CompareAndSwap(nil, create())
+	}
 	return s.consumers.Load().(T)
 }
 
