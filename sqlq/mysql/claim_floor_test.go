@@ -24,6 +24,7 @@ import (
 type claimRecorder struct {
 	engine.DB
 	fromCursor, fromStart atomic.Pointer[engine.Step]
+	conflicts             atomic.Int64 // claims that have failed with erRecordChanged
 }
 
 type claimRecorderConn struct {
@@ -48,7 +49,11 @@ func (c claimRecorderConn) Begin(ctx context.Context, first ...engine.Step) (eng
 			c.to.fromStart.Store(&step)
 		}
 	}
-	return c.Conn.Begin(ctx, first...)
+	tx, err := c.Conn.Begin(ctx, first...)
+	if errorNumber(err) == erRecordChanged {
+		c.to.conflicts.Add(1)
+	}
+	return tx, err
 }
 
 // pagesVisited runs a claim's query and counts the index pages that it has visited. The servers' counts

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -19,37 +20,40 @@ import (
 func TestClaim_CompetesWithSnapshotIsolation(t *testing.T) {
 	services.Extended(t)
 	t.Parallel()
-	const consumers, each = 4, 100
-	for name, form := range forms() {
-		t.Run(name, func(t *testing.T) {
-			dsn := sqltest.NewDatabaseOn(t, sqltest.MySQL, services.MariaDB)
-			db := openDSN(t, with(dsn, snapshotIsolation, "ON"), Options{})
-			table := sqlq.Standard("jobs", "main")
-			table.Priority = "priority"
-			q := newQueue(t, db, sqltest.In(table, form))
-			insertRows(t, db, consumers*each, "queue, payload", "'main', n.i")
-			var delivered sync.Map
-			var running sync.WaitGroup
-			defer running.Wait()
-			for range consumers {
-				c := sqltest.Open(t, q, settle.Registration{})
-				running.Go(func() {
-					got := make([]*settle.Delivery, 1)
-					for range each {
-						ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
-						_, err := c.Receive(ctx, got)
-						cancel()
-						if !assert.NoError(t, err) {
-							return
-						}
-						_, again := delivered.LoadOrStore(string(got[0].Body), true)
-						assert.False(t, again, "row %s was delivered twice", got[0].Body)
-						assert.NoError(t, sqltest.Settle(c, got[0], sqltest.Ack))
-					}
-				})
+	const consumers, each = 4, 25
+	dsn := sqltest.NewDatabaseOn(t, sqltest.MySQL, services.MariaDB)
+	db := openDSN(t, with(dsn, snapshotIsolation, "ON"), Options{})
+	claims := &claimRecorder{DB: db.db.DB}
+	q := newQueue(t, db, sqltest.In(sqlq.Jobs("jobs", "main"), sqlq.Lease{For: time.Hour}))
+	insertRows(t, db, consumers*each, "queue, payload", "'main', n.i")
+	// These rows prolong each claim, so that other consumers commit during it.
+	insertRows(t, db, 3000, "queue, payload, priority, locked_until", "'main', '', 1, UTC_TIMESTAMP(6) + INTERVAL 1 DAY")
+	db.db.DB = claims
+	var all []settle.Consumer
+	for range consumers {
+		all = append(all, sqltest.Open(t, q, settle.Registration{}))
+	}
+
+	var delivered sync.Map
+	var running sync.WaitGroup
+	for _, c := range all {
+		running.Go(func() {
+			got := make([]*settle.Delivery, 1)
+			for range each {
+				ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
+				_, err := c.Receive(ctx, got)
+				cancel()
+				if !assert.NoError(t, err) {
+					return
+				}
+				_, again := delivered.LoadOrStore(string(got[0].Body), true)
+				assert.False(t, again, "row %s was delivered twice", got[0].Body)
+				assert.NoError(t, sqltest.Settle(c, got[0], sqltest.Ack))
 			}
 		})
 	}
+	running.Wait()
+	assert.Zero(t, claims.conflicts.Load(), "after a failed claim, a consumer searches for a bad row")
 }
 
 // Each transaction here keeps its locks, as a slow claim of another process does.

@@ -41,9 +41,9 @@ func TestPoll_SearchesAShortQueueOnce(t *testing.T) {
 		q := newQueue(t, db, sqlq.Jobs("jobs", "main"))
 		insertRows(t, db, 500, "queue, payload, retry_after", "'main', '', UTC_TIMESTAMP(6) + INTERVAL 1 DAY")
 		insertRows(t, db, 1, "queue, payload, locked_until", "'main', '', UTC_TIMESTAMP(6) + INTERVAL 1 DAY")
-		c := sqltest.Open(t, q, settle.Registration{})
 		polls := pollRecorder{db.db.DB, make(chan engine.Step, 1)}
 		db.db.DB = polls
+		c := sqltest.Open(t, q, settle.Registration{})
 		ctx, stop := context.WithTimeout(t.Context(), sqltest.Deadline)
 		defer stop()
 		ended := make(chan error)
