@@ -39,13 +39,13 @@ func uncoveredColumn(l *engine.Layout) string {
 }
 
 // Claim implements engine.Dialect.
-func (dialect) Claim(l *engine.Layout) engine.Claim {
+func (d dialect) Claim(l *engine.Layout) engine.Claim {
 	mark := fmt.Sprintf("%s = :token", l.Q(engine.RoleLockedUntil))
 	if l.Has(engine.RoleAttempt) {
 		mark = fmt.Sprintf("%s = %s, %s", l.Q(engine.RoleAttempt), engine.ClaimedAttempt(l, ""), mark)
 	}
 	c := engine.Claim{
-		Rows:  lockDue(l, ":limit", unleased(l, "t"), claimedFields(l)...),
+		Rows:  d.lockDue(l, ":limit", unleased(l, "t"), claimedFields(l)...),
 		Write: fmt.Sprintf("UPDATE %s SET %s WHERE %s IN :ids", l.Ref(), engine.RecordClaim(l, "")+mark, l.Q(engine.RoleID)),
 	}
 	if l.FIFO {
@@ -204,8 +204,8 @@ func nextDueByPriority(l *engine.Layout, later string) []string {
 }
 
 // LockRows implements engine.Server.
-func (dialect) LockRows(l *engine.Layout, limit string) string {
-	return lockDue(l, limit, locksClaimEntry(l), append(l.FieldList("t"), transactionName)...)
+func (d dialect) LockRows(l *engine.Layout, limit string) string {
+	return d.lockDue(l, limit, locksClaimEntry(l), append(l.FieldList("t"), transactionName)...)
 }
 
 // locksClaimEntry returns a condition that locks the entry of row t in the claim index, if the row was
@@ -226,12 +226,12 @@ func locksClaimEntry(l *engine.Layout) string {
 }
 
 // Peek implements engine.Dialect.
-func (dialect) Peek(l *engine.Layout, hold bool) []string {
+func (d dialect) Peek(l *engine.Layout, hold bool) []string {
 	id := l.Out(engine.RoleID, "t")
 	locking := ""
 	switch {
 	case !l.FIFO && hold:
-		return []string{lockDue(l, ":limit", unleased(l, "t"), id)}
+		return []string{d.lockDue(l, ":limit", unleased(l, "t"), id)}
 	case !l.FIFO:
 		return []string{selectDue(l, ":limit", unleased(l, "t"), id)}
 	case hold:

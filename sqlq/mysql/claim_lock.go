@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file locks the rows that a claim finds, in the way that suits the server.
@@ -19,30 +19,33 @@ const snapshotIsolation = "innodb_snapshot_isolation"
 // default it does so only if it expects at most 100 index entries, including dead ones.
 const earlySubqueries = "expensive_subquery_limit = 4294967295"
 
-// ReadLocking implements schema.LockingReader.
-func (dialect) ReadLocking(ctx context.Context, db engine.Execer) (schema.Locking, error) {
+// ForServer implements schema.ClaimAdapter.
+func (d dialect) ForServer(ctx context.Context, db engine.Execer) (engine.Dialect, error) {
 	vars, err := readVariables(ctx, db)
 	if err != nil || !vars.mariadb() {
-		return schema.Locking{}, err
+		return d, err
 	}
-	settings := earlySubqueries
+	d.mariaDBSettings = earlySubqueries
 	if _, ok := vars[snapshotIsolation]; ok { // its value can change while a consumer runs
-		settings += ", " + snapshotIsolation + " = OFF"
+		d.mariaDBSettings += ", " + snapshotIsolation + " = OFF"
 	}
-	return schema.Locking{Prefix: "SET STATEMENT " + settings + " FOR ", SlowScans: true}, nil
+	return d, nil
 }
 
 // lockDue is like selectDue, but locks the rows and skips those that are locked. It returns a whole
-// statement. The rows of a Lease queue may be in any order.
-func lockDue(l *engine.Layout, limit, also string, exprs ...string) string {
-	locking := schema.LockingOf(l)
+// statement. MariaDB's locking scans read the row of each dead index entry, so its leases avoid them.
+func (d dialect) lockDue(l *engine.Layout, limit, also string, exprs ...string) string {
 	rows := dueRows(l, also)
 	rows = where(rows, skipEmptyPriorities(l, rows))
-	scansClaimIndex := l.Index.Claim != "" && l.Index.Bypassed == ""
-	if locking.SlowScans && scansClaimIndex && schema.LeaseOf(&l.Table) > 0 { // for RowLock, see locksClaimEntry
-		return locking.Prefix + lockByID(l, limit, rows, exprs)
+	query := inClaimOrder(l, limit, rows, exprs...) + skipLocked
+	if d.mariaDBSettings == "" {
+		return query
 	}
-	return locking.Prefix + inClaimOrder(l, limit, rows, exprs...) + skipLocked
+	_, leases := l.Form.(sqlq.Lease) // for RowLock, see locksClaimEntry
+	if leases && l.Index.Claim != "" && l.Index.Bypassed == "" {
+		query = lockByID(l, limit, rows, exprs)
+	}
+	return "SET STATEMENT " + d.mariaDBSettings + " FOR " + query
 }
 
 // lockByID scans the claim index without locks, and tries to lock each row that it finds by its id. The scan

@@ -16,6 +16,8 @@ type dialect struct {
 	engine.Plain
 	database       string // the DSN's database; empty if unknown
 	shortLockWaits bool   // lock waits time out after a second
+
+	mariaDBSettings string // set only by [dialect.ForServer], whose claims then need MariaDB
 }
 
 var _ engine.Server = dialect{}

@@ -8,7 +8,7 @@ var (
 	_ schema.Server          = dialect{}
 	_ schema.FloorsEncoder   = dialect{}
 	_ schema.ShortPoller     = dialect{}
-	_ schema.LockingReader   = dialect{}
+	_ schema.ClaimAdapter    = dialect{}
 	_ schema.PlainSettler    = dialect{}
 	_ schema.SetDialect      = dialect{}
 	_ schema.IDReturner      = dialect{}

@@ -207,7 +207,7 @@ func (q *Queue) loadClaimLayout(ctx context.Context, r settle.Registration) (*sc
 	if err != nil {
 		return nil, err
 	}
-	if err := schema.ReadLocking(ctx, database.SharedQueries(q.DB), l); err != nil {
+	if err := schema.AdaptClaims(ctx, database.SharedQueries(q.DB), l); err != nil {
 		return nil, q.DB.Dialect.Explain(q.Name, err)
 	}
 	return l, nil

@@ -125,8 +125,7 @@ type Layout struct {
 	unnamed    unnamedColumn // marks completed rows although Table.ProcessedAt is empty
 	restricted []Role        // see [ReadRestrictions]
 
-	countsCrashes bool    // see [CountCrashes]
-	locking       Locking // see [ReadLocking]
+	countsCrashes bool // see [CountCrashes]
 }
 
 // readAgain is the longest time until a publisher notices that a column was widened.
@@ -171,6 +170,19 @@ func (l *Layout) InRound(group string) *Layout {
 	round := l.dueEarly()
 	round.group = group
 	return round
+}
+
+// AdaptClaims adapts the claims of a consumer's layout to its server; see [ClaimAdapter].
+func AdaptClaims(ctx context.Context, ex driver.Execer, l *Layout) error {
+	d, ok := l.d.(ClaimAdapter)
+	if !ok {
+		return nil
+	}
+	adapted, err := d.ForServer(ctx, ex)
+	if err == nil {
+		l.d = adapted
+	}
+	return err
 }
 
 // dueEarly returns a layout for which [Layout.Early] is true.

@@ -337,11 +337,11 @@ type FloorsEncoder interface {
 	Floors(l *Layout, positions []Args) any
 }
 
-// LockingReader is for a dialect whose servers lock rows in different ways. Without it, a layout has the
-// zero [Locking].
-type LockingReader interface {
-	// ReadLocking asks the server.
-	ReadLocking(ctx context.Context, ex driver.Execer) (Locking, error)
+// ClaimAdapter is for a dialect whose servers lock rows in different ways. Without it, all servers get the
+// same claims.
+type ClaimAdapter interface {
+	// ForServer returns a dialect whose claims take the same rows, in the way that suits the server of ex.
+	ForServer(ctx context.Context, ex driver.Execer) (Dialect, error)
 }
 
 // ShortPoller is for a database in which [Dialect.Due] costs much more than one index scan, even in an empty
