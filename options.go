@@ -22,7 +22,7 @@ type Options struct {
 	//
 	// Messages held in memory for a RetryAfter count too, once they exceed the source's MaxHeld. A
 	// queue table claims only as many rows as its idle workers can use, whatever the prefetch, unless
-	// sqlq.Table.ClaimAhead is set.
+	// sqlq.Table.ClaimAhead is set. Pulsar's client buffers further messages; see its ReceiverQueue.
 	Prefetch int
 	// MaxAttempts is the attempt limit. If this attempt fails, the message is dead-lettered. A
 	// message that arrives with a higher attempt number is dead-lettered without reaching the

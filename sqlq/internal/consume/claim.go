@@ -300,7 +300,7 @@ func (s *claims) peek(ctx context.Context, in scope, n int, hold bool) (ids []an
 type knownLevels struct {
 	list     atomic.Value // encoded as a statement argument
 	read     periodicTask
-	sufficed atomic.Bool // the last claim was fast, so the list needs no refresh
+	sufficed atomic.Bool // the last claim or poll was fast, so the list needs no refresh
 }
 
 var levelsCadence = cadence{least: time.Second, most: busyShare * maxCost, limit: database.PingTimeout}
