@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -88,6 +89,24 @@ func pagesVisited(t *testing.T, s services.Service, db *DB, claim *engine.Step) 
 	return pages
 }
 
+// awaitOlderWriters waits until the write transactions that are open anywhere on a MariaDB server have ended.
+// While one is older than an index page's last change, a plain read also visits the row of each entry there.
+func awaitOlderWriters(t *testing.T, s services.Service, db *DB) {
+	t.Helper()
+	if s != services.MariaDB {
+		return
+	}
+	writer := regexp.MustCompile(`---TRANSACTION \d+,`) // a reader has no number
+	writers := func() []string {
+		var report string
+		assert.NoError(t, db.SQL().QueryRow("SHOW ENGINE INNODB STATUS").Scan(new(string), new(string), &report))
+		return writer.FindAllString(report, -1)
+	}
+	older := writers()
+	isOlder := func(name string) bool { return slices.Contains(older, name) }
+	require.Eventually(t, func() bool { return !slices.ContainsFunc(writers(), isOlder) }, services.Patience(3*time.Minute), 50*time.Millisecond)
+}
+
 func TestClaim_SkipsTheJobsThatASnapshotRetains(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, s services.Service) {
@@ -118,6 +137,7 @@ func TestClaim_SkipsTheJobsThatASnapshotRetains(t *testing.T) {
 			require.Equal(t, []string{"urgent", "high", "usual", "usual"}, sqltest.Drain(t, c, 4))
 			recorded = append(recorded, claims.fromCursor.Swap(nil))
 		})
+		awaitOlderWriters(t, s, direct)
 		full := pagesVisited(t, s, direct, claims.fromStart.Load())
 		assert.Less(t, full, finished/50, "a full scan visits a page for each entry")
 		for i, claim := range recorded {
