@@ -1,0 +1,98 @@
+package admin
+
+import (
+	"bytes"
+	"database/sql"
+	"strings"
+
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file decides whether a row matches a filter.
+
+// candidate is a row of a stream, with the columns that the filter needs.
+type candidate struct {
+	schema.Scanner
+	priority, at  sql.NullString // the sort keys, as text
+	state         int64          // a [sqlq.State], in a type that drivers scan without reflection
+	unique, cause sql.NullString
+	final, group  sql.NullString
+	size          int
+	matches       bool
+}
+
+// columns returns the select list of a stream, and the destinations in c.
+func (s *jobSearch) columns(st *stream, c *candidate) (fields string, dest []any) {
+	l := s.l
+	f := &s.filter
+	all := []string{l.Out(schema.RoleID, "t"), s.statusFields()}
+	dest = []any{&c.ID, &c.state, &c.Attempt}
+	add := func(needed bool, r schema.Role, into any) {
+		if needed && l.Has(r) {
+			all = append(all, l.Out(r, "t"))
+			dest = append(dest, into)
+		}
+	}
+	for _, k := range st.keys {
+		into := &c.at
+		switch k.role {
+		case schema.RoleID:
+			continue
+		case schema.RolePriority:
+			into = &c.priority
+		}
+		// A key is read as text, which a time column takes back unchanged.
+		all = append(all, s.q.db.Dialect.Out(schema.RoleKey, l.Column(k.role), "t."+l.Q(k.role)))
+		dest = append(dest, into)
+	}
+	if st.group != "" {
+		all = append(all, st.group)
+		dest = append(dest, &c.group)
+	}
+	add(len(s.streams) > 1 && f.State != sqlq.JobReady || s.dead && st.group != "", schema.RoleRetryAfter, &c.Due)
+	add(l.Column(schema.RoleID).Kind != schema.KindInteger, schema.RoleCreatedAt, &c.Created)
+	add(f.Type+f.ID+f.Text != "", schema.RoleHeaders, &c.Headers)
+	add(f.Key+f.Text != "", schema.RoleKey, &c.Key)
+	add(f.Key != "", schema.RoleUnique, &c.unique)
+	add(f.Text != "", schema.RoleCause, &c.cause)
+	add(f.Final != "", schema.RoleFinalState, &c.final)
+	if f.Text != "" {
+		prefix, size := l.PayloadPrefix(inlineText)
+		all = append(all, prefix, size)
+		dest = append(dest, &c.Payload, &c.size)
+	}
+	return strings.Join(all, ", "), dest
+}
+
+// match applies the filter to a row.
+func (s *jobSearch) match(c *candidate) bool {
+	f := &s.filter
+	if s.status(sqlq.State(c.state), c.Attempt) != f.State || !s.existed(c.ID, c.Created) ||
+		lacks(c.Headers, f.Type) || lacks(c.Headers, f.ID) || f.Key != "" && f.Key != c.Key.String && f.Key != c.unique.String {
+		c.size = 0 // its body does not matter
+		return false
+	}
+	if f.Text != "" && f.Type+f.ID == "" && bytes.IndexByte(c.Headers, '\\') < 0 && !s.text.In(c.Headers) {
+		c.Headers = nil // saves decoding them
+	}
+	job := sqlq.Job{Info: sqlq.Info{Cause: c.cause.String, Final: sqlq.FinalState(c.final.String), Message: c.Message(s.l)}, UniqueKey: c.unique.String}
+	if f.ID != "" && (f.ID != job.Message.ID || f.ID == schema.IDText(c.ID)) {
+		return false
+	}
+	return s.selects(&job)
+}
+
+// lacks reports whether encoded headers certainly do not contain a value. That saves decoding them.
+func lacks(headers []byte, value string) bool {
+	return value != "" && !bytes.Contains(headers, []byte(value)) && bytes.IndexByte(headers, '\\') < 0
+}
+
+// selects applies the filter's Type, Key, Text and Final.
+func (s *jobSearch) selects(job *sqlq.Job) bool {
+	f := &s.filter
+	m := &job.Message
+	return (f.Type == "" || f.Type == m.Type) && (f.Final == "" || f.Final == job.Final) &&
+		(f.Key == "" || f.Key == m.Key || f.Key == job.UniqueKey) &&
+		(f.Text == "" || s.text.InMessage(m, job.Cause))
+}
