@@ -29,9 +29,12 @@ type stream struct {
 	// byOffset reports that rows with equal keys are in the order of the index, and are skipped by
 	// their number.
 	byOffset bool
+	// narrow is an optional condition that a row t must also meet. No index needs to serve it, because
+	// it is applied to one window of the range at a time. Its parameters are in args.
+	narrow string
 
 	// These fields are set only for a stream over several groups, which is not one range.
-	args         schema.Args // of where
+	args         schema.Args // of where and narrow
 	group        string      // the expression for a row's group
 	sortInMemory bool        // the rows are too rare to find by walking the primary key
 
@@ -39,6 +42,7 @@ type stream struct {
 	rows    []*candidate // read, but not yet consumed
 	drained bool         // the range has no rows after those in rows
 	step    int          // the number of rows in the next read
+	window  window       // the latest window, if the stream is narrowed
 	scanned int
 }
 
@@ -54,6 +58,8 @@ type position struct {
 	After []string `json:"a,omitempty"` // the sort keys of the last row; nil at the start
 	Skip  int      `json:"o,omitempty"` // with byOffset, the consumed rows that have these keys
 	Done  bool     `json:"d,omitempty"`
+	// Narrowed reports that Skip counts only the rows that SQL selected as candidates.
+	Narrowed bool `json:"n,omitempty"`
 }
 
 // cursor is the content of [sqlq.JobPage].Next.
@@ -188,57 +194,132 @@ func (j *jobs) streams(state sqlq.JobState, levels []int64) (all []*stream) {
 	return all
 }
 
-// selection returns a query for fields of the stream's rows. If after is not nil, the rows equal it
-// in the keys before depth, and follow it in the key at depth. One query per depth keeps each a plain
-// index range on every database, even if a million rows have the same due time.
-func (s *stream) selection(l *schema.Layout, fields string, depth int, after []any, sorted bool) (string, schema.Args) {
-	where := []string{s.where}
-	args := schema.Args{"level": s.level}
-	maps.Copy(args, s.args)
-	var order []string
-	for i, k := range s.keys {
-		column := "t." + l.Q(k.role)
-		name := "key" + strconv.Itoa(i)
-		than := " >"
-		way := ""
-		if k.descending {
-			than = " <"
-			way = " DESC"
-		}
-		if s.byOffset {
-			than += "="
-		}
-		if after != nil && i <= depth {
-			args[name] = after[i]
-			if i < depth {
-				where = append(where, column+" = "+l.In(k.role, ":"+name))
-				continue
-			}
-			k.from = column + than + " " + l.In(k.role, ":"+name)
-		}
-		where = append(where, k.from, k.to)
-		if s.sortInMemory && l.Column(k.role).Kind == schema.KindInteger {
-			column += " + 0" // no index has this order
-		}
-		order = append(order, column+way)
+// span is a part of a stream that is a plain index range on every database, even if a million rows
+// have the same due time. The zero value is the whole stream.
+type span struct {
+	equal    []any // the values of the leading keys
+	from, to bound // of the next key
+}
+
+// bound is one end of a span. Without a value, the stream's own bound applies.
+type bound struct {
+	value     any
+	inclusive bool
+}
+
+// spanAfter returns the rows that equal after in the keys before depth, and follow it in the key at
+// depth. If after is nil, it returns the whole stream.
+func (s *stream) spanAfter(after []any, depth int) span {
+	if after == nil {
+		return span{}
 	}
-	where = slices.DeleteFunc(where, func(c string) bool { return c == "" })
-	text := fmt.Sprintf("SELECT %s FROM %s WHERE %s", fields, s.table, strings.Join(where, " AND "))
+	return span{equal: after[:depth], from: bound{after[depth], s.byOffset}}
+}
+
+// spansAfter returns the rows that follow the position after, in order.
+func (s *stream) spansAfter(after []any) (all []span) {
+	for depth := max(0, len(after)-1); depth >= 0; depth-- {
+		all = append(all, s.spanAfter(after, depth))
+	}
+	return all
+}
+
+// until returns the rows of p that precede the row with the keys end, in order. That row must be in p.
+func (p span) until(end []any, inclusive bool) (all []span) {
+	for depth := len(p.equal); depth < len(end); depth++ {
+		p.to = bound{end[depth], inclusive && depth == len(end)-1}
+		all = append(all, p)
+		p = span{equal: end[:depth+1]}
+	}
+	return all
+}
+
+// selection returns a query for fields of the rows of [stream.spanAfter].
+func (s *stream) selection(l *schema.Layout, fields string, depth int, after []any, sorted bool) (string, schema.Args) {
+	where, order, args := s.clauses(l, s.spanAfter(after, depth))
+	text := fmt.Sprintf("SELECT %s FROM %s WHERE %s", fields, s.table, where)
 	if sorted {
-		text += " ORDER BY " + strings.Join(order, ", ")
+		text += " ORDER BY " + order
 	}
 	return text, args
 }
 
+// clauses returns the condition that a row t is in a span, the order of those rows, and the parameters.
+func (s *stream) clauses(l *schema.Layout, p span) (where, order string, args schema.Args) {
+	conditions := []string{s.where}
+	args = schema.Args{"level": s.level}
+	maps.Copy(args, s.args)
+	var columns []string
+	for i, k := range s.keys {
+		column := "t." + l.Q(k.role)
+		compare := func(operator, name string, b bound) string {
+			if b.inclusive {
+				operator += "="
+			}
+			args[name] = b.value
+			return column + " " + operator + " " + l.In(k.role, ":"+name)
+		}
+		name := "key" + strconv.Itoa(i)
+		if i < len(p.equal) {
+			conditions = append(conditions, compare("=", name, bound{value: p.equal[i]}))
+			continue
+		}
+		follows := ">"
+		precedes := "<"
+		way := ""
+		if k.descending {
+			follows, precedes = precedes, follows
+			way = " DESC"
+		}
+		if i == len(p.equal) && p.from.value != nil {
+			k.from = compare(follows, name, p.from)
+		}
+		if i == len(p.equal) && p.to.value != nil {
+			k.to = compare(precedes, "key_end", p.to)
+		}
+		conditions = append(conditions, k.from, k.to)
+		if s.sortInMemory && l.Column(k.role).Kind == schema.KindInteger {
+			column += " + 0" // no index has this order
+		}
+		columns = append(columns, column+way)
+	}
+	return allOf(conditions...), strings.Join(columns, ", "), args
+}
+
+// allOf joins the conditions that are not empty with AND.
+func allOf(conditions ...string) string {
+	return strings.Join(slices.DeleteFunc(slices.Clone(conditions), func(c string) bool { return c == "" }), " AND ")
+}
+
+// appendKeys appends the sort keys of a row, in the form of position.After.
+func (s *stream) appendKeys(keys []string, c *candidate) []string {
+	for _, k := range s.keys {
+		switch k.role {
+		case schema.RoleID:
+			keys = append(keys, schema.IDText(c.ID))
+		case schema.RolePriority:
+			keys = append(keys, c.priority.String)
+		default:
+			keys = append(keys, c.at.String)
+		}
+	}
+	return keys
+}
+
 // values converts the stream's position to parameters. It returns nil at the start.
-func (s *stream) values(l *schema.Layout) (all []any, err error) {
+func (s *stream) values(l *schema.Layout) ([]any, error) {
 	if s.After == nil {
 		return nil, nil
 	}
 	if len(s.After) != len(s.keys) || s.Skip < 0 {
 		return nil, errCursor
 	}
-	for i, text := range s.After {
+	return s.parseKeys(l, s.After)
+}
+
+// parseKeys converts the sort keys of a row to parameters.
+func (s *stream) parseKeys(l *schema.Layout, keys []string) (all []any, err error) {
+	for i, text := range keys {
 		var value any = text
 		switch role := s.keys[i].role; {
 		case role == schema.RoleID:

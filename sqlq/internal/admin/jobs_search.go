@@ -18,8 +18,8 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file pages through the jobs of one state. It reads index ranges in short steps and applies the
-// filter in Go, so no statement is long and no user text reaches SQL.
+// This file pages through the jobs of one state. It reads index ranges in short steps, so no statement
+// is long. SQL may narrow the candidates (jobs_window.go), but the filter is always applied in Go.
 
 const (
 	firstPageRows = 6000 // rows scanned for an unfiltered first page
@@ -140,7 +140,28 @@ func (q *Queue) newSearch(ctx context.Context, f sqlq.JobFilter, after string) (
 	if errors.Is(err, errCursor) {
 		return nil, schema.ConfigError(q.name, settingname.After, "it is not a position in this list", "pass the Next value of the previous page, with the same State")
 	}
+	for _, st := range s.streams {
+		st.narrow = j.mayHaveState(f.State)
+	}
 	return s, j.failed("reading the priorities", err)
+}
+
+// mayHaveState returns a condition that the jobs of a state meet, if they may be rare in their range.
+func (j *jobs) mayHaveState(state sqlq.JobState) string {
+	l := j.l
+	var delayed string
+	if j.keepsPositions() {
+		delayed = fmt.Sprintf("%s = %d", stateCondition(l), sqlq.StateDelayed)
+	}
+	switch {
+	case state == sqlq.JobRunning && l.Has(schema.RoleLockedUntil):
+		return fmt.Sprintf("t.%s > %s", l.Q(schema.RoleLockedUntil), j.q.db.Dialect.Now(l.Column(schema.RoleLockedUntil)))
+	case state == sqlq.JobRetrying && l.Has(schema.RoleAttempt):
+		return allOf(delayed, fmt.Sprintf("t.%s > 1", l.Q(schema.RoleAttempt)))
+	case state == sqlq.JobScheduled && l.Has(schema.RoleAttempt):
+		return allOf(delayed, fmt.Sprintf("COALESCE(t.%s, 1) <= 1", l.Q(schema.RoleAttempt)))
+	}
+	return ""
 }
 
 // asOf returns the highest id of the table, or the database's time if ids do not increase.
@@ -280,6 +301,7 @@ func (s *jobSearch) before(a, b *candidate) bool {
 func (s *jobSearch) advance(ctx context.Context, st *stream, mayRead bool) (found bool, err error) {
 	for !st.Done {
 		if len(st.rows) == 0 {
+			s.leaveWindow(st)
 			if st.Done = st.drained; st.Done || !mayRead || s.exhausted(st) {
 				return false, nil
 			}
@@ -331,17 +353,7 @@ func (s *jobSearch) consume(st *stream) {
 		st.Skip++
 	}
 	st.rows = st.rows[1:]
-	st.After = st.After[:0]
-	for _, k := range st.keys {
-		switch k.role {
-		case schema.RoleID:
-			st.After = append(st.After, schema.IDText(c.ID))
-		case schema.RolePriority:
-			st.After = append(st.After, c.priority.String)
-		default:
-			st.After = append(st.After, c.at.String)
-		}
-	}
+	st.After = st.appendKeys(st.After[:0], c)
 	st.scanned++
 	s.scanned++
 }
@@ -356,10 +368,26 @@ func (s *jobSearch) read(ctx context.Context, st *stream) error {
 	if s.filter.Text != "" {
 		st.step = min(st.step, maxTextStep)
 	}
+	if narrowed := st.narrow != ""; st.byOffset && narrowed != st.Narrowed { // Skip counts other rows
+		st.Skip = 0
+		st.Narrowed = narrowed
+	}
+	if st.narrow != "" {
+		return s.readWindow(ctx, st, after)
+	}
+	full, err := s.readSpans(ctx, st, st.spansAfter(after))
+	st.drained = !full
+	return err
+}
+
+// readSpans appends the candidates in the spans to st.rows. It reports whether it stopped because one
+// query returned a whole step.
+func (s *jobSearch) readSpans(ctx context.Context, st *stream, spans []span) (full bool, err error) {
 	var row candidate
 	fields, dest := s.columns(st, &row)
-	for depth := len(after) - 1; ; depth-- {
-		text, args := st.selection(s.l, fields, depth, after, true)
+	for _, p := range spans {
+		where, order, args := st.clauses(s.l, p)
+		text := fmt.Sprintf("SELECT %s FROM %s WHERE %s ORDER BY %s", fields, st.table, allOf(where, unindexed(st.narrow)), order)
 		text = s.q.db.Dialect.First(text, st.step)
 		if st.byOffset {
 			text += " OFFSET :skip"
@@ -374,11 +402,8 @@ func (s *jobSearch) read(ctx context.Context, st *stream) error {
 			return err
 		})
 		if err != nil || len(st.rows)-before == st.step {
-			return err
-		}
-		if depth <= 0 {
-			st.drained = true
-			return nil
+			return true, err
 		}
 	}
+	return false, nil
 }
