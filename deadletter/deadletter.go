@@ -150,6 +150,9 @@ type Filter struct {
 	// Text occurs in the body, the cause, the type, the key, Message.ID or a header value, ignoring
 	// case. It has no wildcards. Whole bodies are read, whatever Query.Preview says.
 	Text string
+	// Argument is PATH=VALUE, such as Order=10444 or Items[0].SKU=A-7. It selects a body that is JSON and
+	// has the value at the path. Whole bodies are read, as for Text.
+	Argument string
 	// Only, if set, is called for each dead letter that matches the other fields, and selects it by
 	// returning true.
 	Only func(*Letter) bool
@@ -178,7 +181,19 @@ func (f *Filter) Match(l *Letter) bool {
 		(f.Key == "" || f.Key == l.Message.Key) &&
 		(f.ID == "" || f.ID == l.ID || f.ID == l.Message.ID) &&
 		(f.Text == "" || search.New(f.Text).InMessage(&l.Message, l.Cause)) &&
+		(f.Argument == "" || search.HasArgument(l.Message.Body, f.Argument)) &&
 		(f.Only == nil || f.Only(l))
+}
+
+// readsBody reports whether the filter needs whole bodies.
+func (f *Filter) readsBody() bool { return f.Text != "" || f.Argument != "" }
+
+// checkArgument returns an error if Argument is invalid.
+func (f *Filter) checkArgument(q Queue) error {
+	if _, err := search.ParseArgument(f.Argument); err != nil {
+		return fmt.Errorf("%s: invalid Filter.Argument: %w", q.Name(), err)
+	}
+	return nil
 }
 
 // Query selects dead letters and sets their order and paging.

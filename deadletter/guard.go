@@ -54,6 +54,9 @@ func (g *guard) CanEdit() bool { return CanEdit(g.Queue) }
 
 // Walk implements [Queue].
 func (g *guard) Walk(ctx context.Context, query Query, visit func(*Letter) Action) error {
+	if err := query.checkArgument(g); err != nil {
+		return err
+	}
 	query.stopAtLive = !g.trusted && !query.AllowLive
 	if checker, ok := g.Queue.(LiveChecker); ok && query.stopAtLive {
 		reason, err := checker.CheckLive(ctx)
@@ -65,7 +68,7 @@ func (g *guard) Walk(ctx context.Context, query Query, visit func(*Letter) Actio
 		}
 	}
 	preview := query.Preview
-	if query.Text != "" {
+	if query.readsBody() {
 		query.Preview = 0 // the filter needs whole bodies
 	}
 	var live error

@@ -35,12 +35,15 @@ func Search(ctx context.Context, q Queue, query Query, timeout time.Duration) (P
 	if query.Limit < 0 || timeout < 0 {
 		return Page{}, fmt.Errorf("%s: limit %d or timeout %v is negative; use zero for the default", q.Name(), query.Limit, timeout)
 	}
+	if err := query.checkArgument(q); err != nil {
+		return Page{}, err
+	}
 	size := cmp.Or(query.Limit, defaultPage)
 	filter := query.Filter
 	// The visitor applies the filter, so that it sees each dead letter and can stop on time.
 	all := Query{After: query.After, Newest: query.Newest, Preview: query.Preview}
 	all.Filter = Filter{AllowLive: filter.AllowLive, AllowLoss: filter.AllowLoss}
-	if filter.Text != "" {
+	if filter.readsBody() {
 		all.Preview = 0
 	}
 	if filter.Only == nil && filter.Match(&Letter{}) && filter.IDs == nil { // it selects all

@@ -153,7 +153,7 @@ func change(ctx context.Context, q Queue, query Query, o Options, visit func(*Le
 	}
 	query.Limit = len(query.IDs)
 	switch {
-	case query.Text != "":
+	case query.readsBody():
 		query.Preview = 0
 	case query.Only == nil:
 		query.Preview = 1 // nothing reads the body

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -51,6 +52,14 @@ var (
 		Effect: "The messages are deleted permanently. This cannot be undone.",
 	}
 )
+
+// purpose returns what a selection across queues must assume of the action.
+func (a *action) purpose() tablejobs.Purpose {
+	if a.Danger {
+		return tablejobs.Destroying
+	}
+	return tablejobs.Changing
+}
 
 // actions returns the actions that apply to the jobs of q in a state.
 func (q queue) actions(state string) (all []*action) {
@@ -145,7 +154,7 @@ func checkLetterAddress(query url.Values) error {
 		return errors.New(`nothing was changed: select dead letters with "letter" in the address, or with "pick" in the form`)
 	}
 	at := readAddress(query)
-	for _, f := range []figure{{"letter", at.Letter}, {"type", at.Type}, {"key", at.Key}, {"id", at.ID}, {"text", at.Text}} {
+	for _, f := range []figure{{"letter", at.Letter}, {"type", at.Type}, {"key", at.Key}, {"id", at.ID}, {"text", at.Text}, {"argument", at.Argument}, {"cause", at.Cause}} {
 		if query.Has(f.Name) && f.Text == "" {
 			return fmt.Errorf("nothing was changed: %q is empty in the address; give it a value or remove it", f.Name)
 		}

@@ -1,11 +1,13 @@
 package settleui
 
 import (
+	"fmt"
 	"net/url"
 	"strings"
 
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/internal/search"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -26,6 +28,9 @@ type address struct {
 	After  string // the cursor of a page
 
 	Type, Key, ID, Text string // the filters of a list
+	Argument            string // a filter of a list, as in sqlq.JobFilter
+	Cause               string // a filter of a list: an ID that reason.Has takes
+	Queues              string // with the Source of a whole table: a pattern of queues
 	Since, Until        string // with the Source of a whole table: times in UTC, as inputTime
 	Final               string // with State completed: a sqlq.FinalState
 	Reason              string // the dead letters with one cause, as reason.Of returns it
@@ -68,6 +73,9 @@ func (a *address) parameters() []parameter {
 		{"key", &a.Key, nil},
 		{"id", &a.ID, nil},
 		{"text", &a.Text, nil},
+		{"argument", &a.Argument, nil},
+		{"cause", &a.Cause, nil},
+		{"queues", &a.Queues, nil},
 		{"since", &a.Since, nil},
 		{"until", &a.Until, nil},
 		{"final", &a.Final, nil},
@@ -94,6 +102,7 @@ func readAddress(q url.Values) address {
 		}
 	}
 	a.ID = strings.TrimSpace(a.ID) // ids are usually pasted
+	a.Cause = strings.ToLower(strings.TrimSpace(a.Cause))
 	if a.State != string(sqlq.JobCompleted) {
 		a.Final = ""
 	}
@@ -102,6 +111,17 @@ func readAddress(q url.Values) address {
 		a.Known = false
 	}
 	return a
+}
+
+// checkFilters rejects a filter that is not well-formed.
+func (a address) checkFilters() error {
+	if a.Cause != "" && !reason.IsID(a.Cause) {
+		return inputError{fmt.Errorf("invalid cause ID %q: open a row of By cause instead", cut(a.Cause, excerptSize))}
+	}
+	if _, err := search.ParseArgument(a.Argument); err != nil {
+		return inputError{fmt.Errorf("invalid argument: %w", err)}
+	}
+	return nil
 }
 
 func (a address) String() string {
@@ -120,7 +140,10 @@ func (a address) String() string {
 
 // list returns the first page of the list that a belongs to, with its filters.
 func (a address) list() address {
-	return address{Source: a.Source, State: a.State, Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text, Final: a.Final, Since: a.Since, Until: a.Until}
+	return address{
+		Source: a.Source, State: a.State, Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text, Argument: a.Argument, Cause: a.Cause,
+		Queues: a.Queues, Final: a.Final, Since: a.Since, Until: a.Until,
+	}
 }
 
 // overview returns the page of the queues that a has the parameters of.
@@ -136,13 +159,25 @@ func (a address) selection() address {
 	return s
 }
 
+// HasCause reports whether the address selects one cause.
+func (a address) HasCause() bool { return a.Known || a.Cause != "" }
+
 // isDead reports whether the address refers to dead letters.
 func (a address) isDead() bool { return a.State == "" || a.State == string(sqlq.JobDead) }
 
 // filters returns the filters that are set, for display.
 func (a address) filters() (set []figure) {
 	for _, f := range []figure{
-		{"Text", a.Text}, {"Type", a.Type}, {"Key", a.Key}, {"ID", a.ID}, {"Final state", a.Final}, {"From (UTC)", strings.Replace(a.Since, "T", " ", 1)}, {"Until (UTC)", strings.Replace(a.Until, "T", " ", 1)},
+		{"Text", a.Text},
+		{"Type", a.Type},
+		{"Key", a.Key},
+		{"ID", a.ID},
+		{"Argument", a.Argument},
+		{"Cause ID", a.Cause},
+		{"Queues", a.Queues},
+		{"Final state", a.Final},
+		{"From (UTC)", strings.Replace(a.Since, "T", " ", 1)},
+		{"Until (UTC)", strings.Replace(a.Until, "T", " ", 1)},
 	} {
 		if f.Text != "" {
 			set = append(set, f)
@@ -155,14 +190,23 @@ func (a address) filters() (set []figure) {
 }
 
 func (a address) jobFilter() sqlq.JobFilter {
-	return sqlq.JobFilter{State: sqlq.JobState(a.State), Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text, Final: sqlq.FinalState(a.Final)}
+	return sqlq.JobFilter{
+		State: sqlq.JobState(a.State), Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text, Argument: a.Argument, CauseID: a.Cause,
+		Final: sqlq.FinalState(a.Final),
+	}
 }
 
 func (a address) letterFilter() deadletter.Filter {
-	f := deadletter.Filter{Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text}
+	f := deadletter.Filter{Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text, Argument: a.Argument}
 	if a.Known {
 		f.Cause = reason.Part(a.Reason)
-		f.Only = func(l *deadletter.Letter) bool { return reason.Of(l.Cause) == a.Reason }
+	}
+	if a.HasCause() {
+		f.Only = func(l *deadletter.Letter) bool { return a.selectsCause(l.Cause) }
 	}
 	return f
+}
+
+func (a address) selectsCause(cause string) bool {
+	return (!a.Known || reason.Of(cause) == a.Reason) && (a.Cause == "" || reason.Has(cause, a.Cause))
 }

@@ -1,13 +1,13 @@
 package settleui
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
 	"time"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/reason"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -34,7 +34,7 @@ type causeRow struct {
 	Text, Example string
 	Count         int
 	Types         []string
-	Job, Similar  string // addresses; Similar is empty if the cause has no text to search for
+	Job, List     string // the addresses of the example and of all its jobs
 }
 
 func (h *handler) showCauses(w http.ResponseWriter, r *http.Request, q queue, at address) {
@@ -44,7 +44,10 @@ func (h *handler) showCauses(w http.ResponseWriter, r *http.Request, q queue, at
 	}
 	var view causesPage
 	view.State = string(sqlq.JobRetrying)
-	view.At = address{Source: q.Key, State: view.State, Type: at.Type, Key: at.Key, ID: at.ID, Text: at.Text}
+	view.At = at.list()
+	view.At.Source = q.Key
+	view.At.State = view.State
+	view.At.Final = ""
 	view.frame = h.frame("Retrying jobs by cause", r)
 	view.Grouped = true
 	view.Filters = view.At.filters()
@@ -54,6 +57,13 @@ func (h *handler) showCauses(w http.ResponseWriter, r *http.Request, q queue, at
 	view.Err = view.load(ctx, q)
 	wait()
 	h.render(w, statusOf(view.Err), "causes", view)
+}
+
+// withCause returns the list of one row of a page of causes. A page that has a cause already shows only that
+// row, or a part of it.
+func (a address) withCause(id string) address {
+	a.Cause = cmp.Or(a.Cause, id)
+	return a
 }
 
 // load groups the jobs that are due first.
@@ -84,11 +94,7 @@ func (v *causesPage) load(ctx context.Context, q queue) error {
 		for _, name := range g.Types {
 			row.Types = append(row.Types, cut(name, excerptSize))
 		}
-		similar := v.At
-		similar.Text = reason.Part(reason.Of(g.Cause))
-		if similar.Text != "" && v.Sees.All {
-			row.Similar = similar.String()
-		}
+		row.List = v.At.withCause(g.ID).String()
 		v.Causes = append(v.Causes, row)
 	}
 	return nil

@@ -19,6 +19,10 @@ const (
 	maxPicks   = 1000
 	maxTicks   = 4 * listSize // more than a page, because ticked rows outlast a refresh
 	sampleSize = 10           // rows that a confirmation shows
+
+	// filteredSuffix follows an action on dead letters whose filter earlier releases would ignore. During a
+	// deploy, their replicas then reject the action instead of applying it to all dead letters.
+	filteredSuffix = " filtered"
 )
 
 // confirmation is the page that asks before an action. Its form fixes the selection, so that the
@@ -28,6 +32,7 @@ type confirmation struct {
 	table
 	omissions
 	Action      *action
+	Do          string // the value of the button
 	Label, Back string
 	Form        string
 	Hidden      []figure // the fields of the form
@@ -76,7 +81,10 @@ func (h *handler) showConfirmation(w http.ResponseWriter, r *http.Request, q que
 		return
 	}
 	from := at.selection()
-	view := confirmation{Action: a, Label: q.Label, Back: from.String(), Form: from.String(), Filters: at.filters()}
+	view := confirmation{Action: a, Do: a.Do, Label: q.Label, Back: from.String(), Form: from.String(), Filters: at.filters()}
+	if q.whole == nil && at.isDead() && at.Argument+at.Cause != "" {
+		view.Do += filteredSuffix
+	}
 	view.frame = h.frame("", r)
 	view.TimeTitle = timeTitle(at.State)
 	timeout := listTimeout

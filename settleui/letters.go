@@ -53,7 +53,7 @@ func (h *handler) showLetters(w http.ResponseWriter, r *http.Request, q queue, a
 		return
 	}
 	view := letters{Place: cmp.Or(q.deadLetter, "the outbox")}
-	view.At = address{Source: q.Key, Reason: at.Reason, Known: at.Known, After: at.After}
+	view.At = address{Source: q.Key, Reason: at.Reason, Known: at.Known, Cause: at.Cause, After: at.After}
 	view.frame = h.frame("Dead letters", r)
 	view.State = string(sqlq.JobDead)
 	view.Grouped = true
@@ -61,7 +61,7 @@ func (h *handler) showLetters(w http.ResponseWriter, r *http.Request, q queue, a
 	wait := h.loadTabs(r.Context(), &view.tabs, q)
 	view.Err = view.load(r.Context(), dead)
 	wait()
-	if !at.Known {
+	if !at.HasCause() {
 		view.Total = view.Summary.dead
 	}
 	h.render(w, statusOf(view.Err), "letters", view)
@@ -74,7 +74,7 @@ func (v *letters) load(ctx context.Context, q deadletter.Queue) error {
 	query := deadletter.Query{After: v.At.After, Preview: previewSize}
 	if v.At.Known {
 		query.Cause = reason.Part(v.At.Reason)
-	} else {
+	} else if v.At.Cause == "" {
 		query.Limit = pageSize + 1
 	}
 	var rows []causedRow
@@ -82,7 +82,7 @@ func (v *letters) load(ctx context.Context, q deadletter.Queue) error {
 	var more bool
 	var err error
 	v.Newest, err = walkNewest(ctx, q, query, func(l *deadletter.Letter) deadletter.Action {
-		if !v.At.Known || reason.Of(l.Cause) == v.At.Reason {
+		if v.At.selectsCause(l.Cause) {
 			if more = len(rows) == pageSize; more {
 				return deadletter.ActionStop
 			}
@@ -119,18 +119,33 @@ func walkNewest(ctx context.Context, q deadletter.Queue, query deadletter.Query,
 	return query.Newest, err
 }
 
+// addressOf returns the address of one group. It names the reason if that selects the same dead letters,
+// because a table can search for a reason's text.
+func (v *letters) addressOf(text, id string) string {
+	to := v.At.selection()
+	switch {
+	case to.HasCause(): // the page may show a part of the group
+	case id == reason.ID(text):
+		to.Reason = text
+		to.Known = true
+	default:
+		to.Cause = id
+	}
+	return to.String()
+}
+
 // group collects the rows by cause, in the order in which the causes first occur.
 func (v *letters) group(rows []causedRow) {
 	index := make(map[string]int)
 	for _, r := range rows {
-		why := reason.Of(r.cause)
-		i, ok := index[why]
+		why, id := reason.Group(r.cause)
+		i, ok := index[id]
 		if !ok {
 			i = len(v.Groups)
-			index[why] = i
+			index[id] = i
 			v.Groups = append(v.Groups, group{
 				table: table{TimeTitle: timeTitle(v.State)}, Text: r.cause, Whole: v.Further == "" && v.At.After == "",
-				Address: address{Source: v.At.Source, Reason: why, Known: true}.String(),
+				Address: v.addressOf(why, id),
 			})
 		}
 		g := &v.Groups[i]
@@ -138,7 +153,7 @@ func (v *letters) group(rows []causedRow) {
 			g.Text = why
 		}
 		g.Count++
-		if v.At.Known || len(g.Rows) < shownOfReason {
+		if v.At.HasCause() || len(g.Rows) < shownOfReason {
 			r.Cause = "" // it is in the heading
 			g.Rows = append(g.Rows, r.row)
 		}

@@ -1,6 +1,7 @@
 package settleui
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/http"
@@ -34,7 +35,7 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request) {
 	header.Set("Referrer-Policy", "same-origin") // with no-referrer, browsers would hide the origin of a POST
 	header.Set("Cache-Control", "no-store")
 	at := readAddress(r.URL.Query())
-	if err := h.sees.check(at); err != nil {
+	if err := cmp.Or(h.sees.check(at), at.checkFilters()); err != nil {
 		h.fail(w, r, err)
 		return
 	}
@@ -89,6 +90,8 @@ func (h *handler) show(w http.ResponseWriter, r *http.Request, at address) {
 		at.View = ""
 		at.State = string(sqlq.JobRetrying)
 		redirect(w, at.String())
+	case at.View == "causes" && q.whole != nil:
+		h.showTableCauses(w, r, q, at)
 	case at.View == "causes":
 		h.showCauses(w, r, q, at)
 	case at.Working:

@@ -18,7 +18,7 @@ import (
 // This file lists the jobs of all queues of a table. table_actions.go changes them.
 
 const (
-	// tableTimeout limits the queries of a page, which scan the table's unfinished rows.
+	// tableTimeout limits the queries of a page. Those of a confirmation may read every unfinished row.
 	tableTimeout = 2 * listTimeout
 	// inputTime is the format of a datetime-local input.
 	inputTime = "2006-01-02T15:04"
@@ -44,11 +44,11 @@ func (h *handler) wholeTables() (all []queue) {
 // selects more than its page says.
 func (q queue) checkScope(at address) error {
 	switch {
-	case q.whole == nil && at.Since+at.Until != "":
-		return inputError{errors.New("only the list of all queues has a filter by time; open All jobs")}
+	case q.whole == nil && at.Since+at.Until+at.Queues != "":
+		return inputError{errors.New("only the list of all queues has filters by time and by queue; open All jobs")}
 	case q.whole == nil:
 		return nil
-	case at.View+at.ID+at.Job+at.Letter != "" || at.Known:
+	case at.ID+at.Job+at.Letter != "" || at.Known || at.View != "" && at.View != "causes":
 		return inputError{errors.New("the list of all queues has no such page or filter; open a queue, or use Search to find an ID")}
 	}
 	return q.checkState(at.State)
@@ -92,9 +92,11 @@ func (h *handler) membersOf(ctx context.Context, table queue) tableMembers {
 
 // omissions is what a page about several queues could not cover.
 type omissions struct {
-	Skipped    []section // the groups of custom tables that no consumer has used
-	Unsure     bool      // such groups are shown as queues
-	ControlErr error     // why the queues of other processes are unknown
+	Skipped      []section // the groups of custom tables that no consumer has used
+	Spared       []section // the groups that an action leaves unchanged, because of SparedReason
+	SparedReason string
+	Unsure       bool  // such groups are shown as queues
+	ControlErr   error // why the queues of other processes are unknown
 }
 
 func (o *omissions) skip(table sqlq.Browser, groups []string) {
@@ -111,6 +113,16 @@ func (m tableMembers) omitting(groups []string) omissions {
 	return o
 }
 
+// spare adds the groups that an action on the list at leaves unchanged. Each links to that list for the group alone.
+func (o *omissions) spare(at address, groups []string) {
+	o.SparedReason = tablejobs.SparedReason(sqlq.JobState(at.State))
+	for _, group := range groups {
+		to := at.list()
+		to.Queues = group
+		o.Spared = append(o.Spared, section{Text: cut(group, excerptSize), Address: to.String()})
+	}
+}
+
 // queue returns the queue with the given name. group is the same name, or that of its dead-letter group.
 func (m tableMembers) queue(name, group string) queue {
 	q, ok := m.consumed[name]
@@ -125,7 +137,7 @@ func (m tableMembers) queue(name, group string) queue {
 
 // filter returns the jobs that an address selects.
 func (m tableMembers) filter(at address) (f tablejobs.Filter, err error) {
-	f = tablejobs.Filter{JobFilter: at.jobFilter(), Groups: m.groups}
+	f = tablejobs.Filter{JobFilter: at.jobFilter(), Groups: m.groups, Queues: m.patterns(at)}
 	if f.Since, err = parseInputTime(at.Since); err != nil {
 		return f, err
 	}
@@ -136,6 +148,19 @@ func (m tableMembers) filter(at address) (f tablejobs.Filter, err error) {
 		return f, inputError{fmt.Errorf("invalid period: From (%s) must be before Until (%s)", at.Since, at.Until)}
 	}
 	return f, nil
+}
+
+// patterns returns the ways to read the pattern of queues. As in the command, it may begin with the table, and
+// for dead letters it may end in ".dead".
+func (m tableMembers) patterns(at address) []string {
+	if at.Queues == "" {
+		return nil
+	}
+	all := []string{at.Queues, strings.TrimPrefix(at.Queues, m.table.jobs.Table().Name+"/")}
+	if at.isDead() && strings.Contains(at.Queues, tablejobs.Wildcard) {
+		all[1] = strings.TrimSuffix(all[1], tablejobs.DeadSuffix)
+	}
+	return slices.Compact(all)
 }
 
 // parseInputTime returns zero for an empty text.

@@ -26,22 +26,16 @@ func (h *handler) selectInTable(ctx context.Context, q queue, at address, c *con
 		return err
 	}
 	filter.IDs = at.Picks
+	filter.Purpose = c.Action.purpose()
 	page, err := q.whole.Page(ctx, filter, "", maxPicks, previewSize)
 	if err != nil {
 		return explainTableError(ctx, err)
 	}
-	if len(page.Jobs) < len(at.Picks) {
+	if len(page.Jobs) < len(at.Picks) && len(page.Spared) == 0 {
 		c.Note = fmt.Sprintf("Jobs that are no longer %s were left out.", at.State)
 	}
-	skipped := page.Skipped
-	page.Jobs = slices.DeleteFunc(page.Jobs, func(j tablejobs.Job) bool {
-		if members.skips(j.Status, j.Group) {
-			skipped = append(skipped, j.Group)
-			return true
-		}
-		return false
-	})
-	c.omissions = members.omitting(slices.Compact(slices.Sorted(slices.Values(skipped))))
+	c.omissions = members.omitting(page.Skipped)
+	c.spare(at, page.Spared)
 	c.TimeTitle = tableTimeTitle(at.State)
 	c.Rows = h.tableRows(ctx, members, at, page.Jobs[:min(len(page.Jobs), max(sampleSize, len(at.Picks)))])
 	c.shares = make(map[string]int)
@@ -64,12 +58,6 @@ func (h *handler) selectInTable(ctx context.Context, q queue, at address, c *con
 	return c.countInTable(ctx, members, filter)
 }
 
-// skips reports whether actions leave out a listed job. Running a completed job again would enqueue its
-// copy in a group that may not be a queue.
-func (m tableMembers) skips(state sqlq.JobState, group string) bool {
-	return state == sqlq.JobCompleted && m.groups.Kind(group, false) == tablejobs.KindUnknown
-}
-
 // nameOf returns the name that a confirmation gives to jobs of a queue in a group. A dead-letter group
 // that several queues share has its own name.
 func (m tableMembers) nameOf(queue, group string) string {
@@ -79,16 +67,10 @@ func (m tableMembers) nameOf(queue, group string) string {
 	return queue
 }
 
-// selectParts returns the jobs that an action changes.
-func (m tableMembers) selectParts(ctx context.Context, filter tablejobs.Filter) ([]tablejobs.Part, error) {
-	parts, err := m.table.whole.Select(ctx, filter)
-	return slices.DeleteFunc(parts, func(p tablejobs.Part) bool { return m.skips(filter.State, p.Group) }), err
-}
-
 // countInTable confirms a selection of more than maxPicks by its count and its groups, and excludes later
 // arrivals. If counting takes too long, only the jobs found so far are offered.
 func (c *confirmation) countInTable(ctx context.Context, members tableMembers, filter tablejobs.Filter) error {
-	parts, err := members.selectParts(ctx, filter)
+	parts, err := members.table.whole.Select(ctx, filter)
 	if err != nil && ctx.Err() == nil {
 		return err
 	}
@@ -131,6 +113,7 @@ func (h *handler) tableTask(r *http.Request, q queue, at address, a *action) (ta
 	}
 	filter.IDs = slices.Compact(slices.Sorted(slices.Values(selected.ids)))
 	filter.AsOf = selected.asOf
+	filter.Purpose = a.purpose()
 	failedBefore, err := formTime(r, "failed-before")
 	if err != nil {
 		return nil, err
@@ -150,7 +133,7 @@ func (h *handler) tableTask(r *http.Request, q queue, at address, a *action) (ta
 	}
 	groups := r.PostForm["group"] // only a confirmation by count has them
 	return func(ctx context.Context, update func(tally)) error {
-		parts, err := members.selectParts(ctx, filter)
+		parts, err := q.whole.Select(ctx, filter)
 		if err != nil {
 			return err
 		}

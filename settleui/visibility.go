@@ -98,7 +98,9 @@ func (v visibility) check(at address) error {
 		return v.deny("text search")
 	case selectsJobs && at.Key != "" && !v.UniqueKeys():
 		return v.deny("the filter by key")
-	case at.Known && !v.Errors:
+	case at.Argument != "" && !v.Arguments:
+		return v.deny("the filter by argument")
+	case at.HasCause() && !v.Errors:
 		return v.deny("the filter by cause")
 	case at.Key != "" && !v.limitKeys(control.By(at.By)):
 		return v.deny("a limit for one value")

@@ -194,7 +194,7 @@ func TestMaySee_NoRouteLeaksAHiddenField(t *testing.T) {
 		open := crawl(visitorWithout(t, ui), start)
 		for _, text := range []string{
 			"Last error: secret-error", "live subscriptions: ", "makes no progress", "Failed members", "has no effect",
-			"Retrying jobs by cause", "Edit and redrive ·", "All queues in table jobs", "Search jobs", "Schedules ·", "Workers ·", "Services ·",
+			"Retrying jobs by cause", "Retries and dead letters by cause", "Edit and redrive ·", "All queues in table jobs", "Search jobs", "Schedules ·", "Workers ·", "Services ·",
 		} {
 			assert.NotEmpty(t, pagesWith(open, text), "the crawl must reach %q", text)
 		}
@@ -236,11 +236,14 @@ func TestMaySee_RejectsRequestsThatWouldRevealAField(t *testing.T) {
 			d.at("state", "dead", "text", "a"), d.at("view", "causes", "text", "a"), inTable("state", "dead", "text", "a"),
 		}
 		byKey := []string{d.at("state", "ready", "key", "a"), "?view=search&key=a", inTable("state", "dead", "key", "a", "ask", "delete")}
+		byArgument := []string{d.at("state", "dead", "argument", "a=1"), "?view=search&argument=a%3D1", inTable("view", "causes", "state", "dead", "argument", "a=1")}
+		const cause = "0123456789"
+		byCause := []string{d.at("cause", cause), d.at("state", "retrying", "cause", cause), "?view=search&cause=" + cause, inTable("state", "dead", "cause", cause)}
 		more := map[settleui.Field][]string{
-			settleui.FieldArguments: byKey,
+			settleui.FieldArguments: append(byArgument, byKey...),
 			settleui.FieldKeys:      append(byKey, limitsOfEmails+"&by=key&key=a"),
 			settleui.FieldHeaders:   {limitsOfEmails + "&by=header:tenant&key=a"},
-			settleui.FieldErrors:    {d.at("reason", "a"), d.at("reason", "a", "ask", "delete")},
+			settleui.FieldErrors:    append(byCause, d.at("reason", "a"), d.at("reason", "a", "ask", "delete")),
 		}
 		for field := range markers {
 			v := without(field)

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 )
@@ -44,7 +45,7 @@ type work struct {
 
 // startWork applies an action to the jobs or dead letters that the address and the form select.
 func (h *handler) startWork(w http.ResponseWriter, r *http.Request, q queue, at address, do string) {
-	a, err := q.action(at, do)
+	a, err := q.action(at, strings.TrimSuffix(do, filteredSuffix))
 	var run task
 	switch {
 	case err != nil:
@@ -108,6 +109,9 @@ func workAttrs(r *http.Request, at address, w *work) []any {
 		{"key", at.Key},
 		{"id", at.ID},
 		{"text", at.Text},
+		{"argument", at.Argument},
+		{"cause_id", at.Cause},
+		{"queues", at.Queues},
 		{"since", at.Since},
 		{"until", at.Until},
 		{"before", r.PostFormValue("before")},

@@ -125,6 +125,12 @@ type JobFilter struct {
 	AsOf string
 	// Final equals Info.Final. It requires the state JobCompleted and a table with the job record.
 	Final FinalState
+	// CauseID selects the jobs whose last error is in one row of settle jobs causes, which prints the IDs.
+	CauseID string
+	// Argument is PATH=VALUE, such as Order=10444 or Items[0].SKU=A-7. It selects the jobs whose body is
+	// JSON that has the value at the path. The value is compared with a string, a number, true, false or
+	// null. Names and values are case-sensitive.
+	Argument string
 }
 
 // JobQuery selects a page of jobs.

@@ -3,13 +3,11 @@ package main
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
-	"regexp"
 	"strings"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/reason"
@@ -19,20 +17,26 @@ import (
 // causeGroup is one row of `settle dead list`.
 type causeGroup = triage.CauseGroup
 
-// causeID returns the ID of the `settle dead list` row that a cause belongs to. The row's text cannot
-// identify it, because the text is abridged and may occur in another cause.
+// causeID returns the ID of the row that a cause has in `settle dead list` and `settle jobs causes`.
 func causeID(cause string) string {
-	sum := sha256.Sum256([]byte(reason.Of(cause)))
-	return hex.EncodeToString(sum[:5])
+	_, id := reason.Group(cause)
+	return id
 }
 
-var causeIDForm = regexp.MustCompile(`^[0-9a-f]{10}$`)
+// parseCauseID returns the value of -cause-id. list is the command that prints the IDs.
+func parseCauseID(cmd *cli.Command, list string) (string, error) {
+	id := strings.ToLower(cmd.String("cause-id"))
+	if id != "" && !reason.IsID(id) {
+		return "", usageErrorf("invalid -cause-id %q; copy it from the CAUSE ID column of %s", id, list)
+	}
+	return id, nil
+}
 
 // groupByCause groups dead letters by cause, the most frequent first. It calls step after each one.
 func groupByCause(ctx context.Context, c *deadSelection, step func()) ([]*causeGroup, error) {
 	byCause := triage.CauseGroups{}
 	err := c.queue.Walk(ctx, deadletter.Query{Filter: c.filter, Preview: 1}, func(l *deadletter.Letter) deadletter.Action {
-		byCause.Add(l).ID = causeID(l.Cause)
+		byCause.Add(l)
 		step()
 		return deadletter.ActionKeep
 	})

@@ -12,6 +12,7 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/tablejobs"
 )
 
 // deadChange describes the operation of `settle dead redrive` or `settle dead delete`.
@@ -20,6 +21,13 @@ type deadChange struct {
 	confirms    bool
 	redrives    bool
 	do          func(context.Context, deadletter.Queue, deadletter.Filter, deadletter.Options) (deadletter.Result, error)
+}
+
+func (c deadChange) purpose() tablejobs.Purpose {
+	if c.redrives {
+		return tablejobs.Changing
+	}
+	return tablejobs.Destroying
 }
 
 func (s *shell) deadSendBack(ctx context.Context, cmd *cli.Command) error {
@@ -37,16 +45,16 @@ func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange)
 			return usageErrorf("-%s is empty; give it a value or remove it", flag)
 		}
 	}
-	d, err := s.openDead(ctx, cmd, "DLQ", "ID...")
+	d, err := s.openDead(ctx, cmd, to.purpose(), "DLQ", "ID...")
 	if err != nil {
 		return err
 	}
 	defer d.close()
 	switch {
 	case d.all && !cmd.Bool("all") && cmd.String("from") != "":
-		return usageErrorf("%s: -from does not filter here, it only names the original queue; select dead letters by ID, -cause, -cause-id, -type, -key, -id, -text, -since or -until, or add -all", d.name)
+		return usageErrorf("%s: -from does not filter here, it only names the original queue; select dead letters by ID, -cause, -cause-id, -type, -key, -id, -text, -argument, -since or -until, or add -all", d.name)
 	case d.all != cmd.Bool("all"):
-		return usageErrorf("select dead letters either by ID, -cause, -cause-id, -type, -key, -id, -text, -from, -since or -until, or with -all alone; for several queues, use -queue")
+		return usageErrorf("select dead letters either by ID, -cause, -cause-id, -type, -key, -id, -text, -argument, -from, -since or -until, or with -all alone; for several queues, use -queue")
 	case !to.redrives && !d.all && d.filter.From != "" && !d.recordsOrigin(d.dlq):
 		s.note("warning: -from does not filter here, because a row does not record its original queue")
 	}
@@ -214,7 +222,7 @@ func (s *shell) report(cmd *cli.Command, dlq, done string, r deadletter.Result, 
 			result["dry_run"] = true
 			result["matched"] = r.Done
 		}
-		if err := s.printJSON(result); err != nil {
+		if err := s.printResult(result); err != nil {
 			return err
 		}
 	} else {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -46,7 +45,7 @@ type deadScope struct {
 
 // openDead returns the dead letters that a command selects. names are those of its arguments. The caller
 // closes the result.
-func (s *shell) openDead(ctx context.Context, cmd *cli.Command, names ...string) (_ *deadScope, err error) {
+func (s *shell) openDead(ctx context.Context, cmd *cli.Command, why tablejobs.Purpose, names ...string) (_ *deadScope, err error) {
 	var args []string
 	if coversSeveral(cmd) {
 		_, err = queuePatterns(cmd)
@@ -69,7 +68,7 @@ func (s *shell) openDead(ctx context.Context, cmd *cli.Command, names ...string)
 		return nil, err
 	}
 	if coversSeveral(cmd) {
-		err = s.addDeadOfQueues(ctx, cmd, scope)
+		err = s.addDeadOfQueues(ctx, cmd, scope, why)
 	} else {
 		err = scope.addArgument(ctx, cmd, args[0])
 	}
@@ -91,42 +90,11 @@ func (d *deadScope) addArgument(ctx context.Context, cmd *cli.Command, dlq strin
 	return nil
 }
 
-// addDeadOfQueues adds a part for each queue that -queue selects and that has dead letters.
-func (s *shell) addDeadOfQueues(ctx context.Context, cmd *cli.Command, d *deadScope) error {
-	t, isDatabase := d.server.(*sqlBackend)
-	if !isDatabase {
-		return usageErrorf("-queue needs a queue table; on a broker, run the command once for each dead-letter queue")
-	}
-	b, err := t.browser(ctx)
-	if err != nil {
-		return err
-	}
-	queues, err := s.tableQueues(ctx, cmd, t, b, forDeadLetters)
-	if err != nil {
-		return err
-	}
-	d.name = fmt.Sprintf("table %q", queueTable(cmd))
-	for _, q := range queues {
-		if q.DeadLetter == "" {
-			continue
-		}
-		part := deadSelection{dlq: q.DeadLetter, origin: t.nameOf(q.TableQueue), filter: d.filter, all: d.all}
-		part.filter.From = q.Name
-		if q.Kind == tablejobs.KindDead {
-			part.filter.From = q.Origin
-		}
-		if part.queue, err = deadQueue(ctx, t, cmd, part.dlq, part.filter.From); err != nil {
-			return err
-		}
-		d.byQueue = append(d.byQueue, &part)
-	}
-	return nil
-}
-
 // selectDead returns the filter from ids and the command's flags, without a queue.
 func selectDead(cmd *cli.Command, ids []string) (*deadSelection, error) {
 	c := &deadSelection{filter: deadletter.Filter{
 		IDs: ids, From: cmd.String("from"), Type: cmd.String("type"), Key: cmd.String("key"), ID: cmd.String("id"), Text: cmd.String("text"),
+		Argument: cmd.String("argument"),
 	}}
 	var err error
 	if c.filter.Since, err = parseTimeFlag("since", cmd.String("since")); err != nil {
@@ -136,14 +104,14 @@ func selectDead(cmd *cli.Command, ids []string) (*deadSelection, error) {
 		return nil, err
 	}
 	cause := cmd.String("cause")
-	id := strings.ToLower(cmd.String("cause-id"))
-	if id != "" && !causeIDForm.MatchString(id) {
-		return nil, usageErrorf("invalid -cause-id %q; copy it from the CAUSE ID column of settle dead list", id)
+	id, err := parseCauseID(cmd, "settle dead list")
+	if err != nil {
+		return nil, err
 	}
 	c.filter.Cause = reason.Part(cause)
 	if id != "" || strings.Contains(cause, reason.Gap) {
 		c.filter.Only = func(l *deadletter.Letter) bool {
-			return matchesPattern(l.Cause, cause) && (id == "" || causeID(l.Cause) == id)
+			return matchesPattern(l.Cause, cause) && (id == "" || reason.Has(l.Cause, id))
 		}
 	}
 	c.all = ids == nil && !searches(cmd) && id == "" && c.filter.Cause == "" && c.filter.Since.IsZero() && c.filter.Until.IsZero()

@@ -144,7 +144,7 @@ func (p webPage) text() string {
 }
 
 // confirm submits a confirmation. The operation may continue after it returns.
-func (p webPage) confirm(t *testing.T) {
+func (p webPage) confirm(t *testing.T) (location string) {
 	t.Helper()
 	target := formTarget.FindStringSubmatch(p.html)
 	require.NotNil(t, target, p.text())
@@ -157,6 +157,19 @@ func (p webPage) confirm(t *testing.T) {
 	w := httptest.NewRecorder()
 	p.ui.ServeHTTP(w, r)
 	require.Equal(t, http.StatusSeeOther, w.Code, w.Body.String())
+	return w.Header().Get("Location")
+}
+
+// confirmAndWait is like confirm, but returns when the operation has ended.
+func (p webPage) confirmAndWait(t *testing.T) {
+	t.Helper()
+	location := p.confirm(t)
+	if !strings.Contains(location, "work=") {
+		return
+	}
+	require.Eventually(t, func() bool {
+		return !strings.Contains(visit(p.ui, "", location[1:]).html, "In progress")
+	}, services.Patience(time.Minute), 20*time.Millisecond)
 }
 
 func TestAllJobs_SparesTheFinishedRowsOfACustomTable(t *testing.T) {
@@ -262,7 +275,6 @@ func TestQueueFlag_TakesAGroupWithACustomNameForDeadLetters(t *testing.T) {
 	t.Parallel()
 	eachGroupSite(t, func(t *testing.T, s *site) {
 		s.seedFailed()
-		const withoutControl = "-control-table missing "
 		withoutRecord := "-column FinalState= "
 		for _, flags := range []string{"", withoutControl, withoutRecord} {
 			for pattern, want := range map[string]string{"*": "2 jobs", "emails*": "1 job", "emails.failed": "2 jobs"} {

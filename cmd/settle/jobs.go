@@ -15,6 +15,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/search"
 	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/internal/triage"
@@ -36,11 +37,14 @@ func (s *shell) jobsCommand() *cli.Command {
 	dead := func() cli.Flag {
 		return &cli.StringFlag{Name: "dead", Usage: "look for dead jobs in `DLQ` (default: QUEUE.dead)"}
 	}
+	byCause := func() cli.Flag {
+		return &cli.StringFlag{Name: "cause-id", Usage: "select exactly the row of settle jobs causes that has this `ID`"}
+	}
 	selection := func(more ...cli.Flag) []cli.Flag {
 		return slices.Concat([]cli.Flag{
 			&cli.StringFlag{Name: "state", Usage: "select the jobs in `STATE`: " + stateNames},
 			&cli.StringFlag{Name: "job-key", Usage: "select the `KEY` that job.Unique was given; needs -type"},
-			queueFlag(),
+			byCause(), queueFlag(),
 		}, searchFlags(), more)
 	}
 	changing := func(more ...cli.Flag) []cli.Flag {
@@ -70,11 +74,15 @@ func searchFlags() []cli.Flag {
 		&cli.StringFlag{Name: "key", Usage: "select the ordering `KEY` (for jobs, also a unique key)"},
 		&cli.StringFlag{Name: "id", Usage: "select the listed ID or message ID `ID`"},
 		&cli.StringFlag{Name: "text", Usage: "select those with `TEXT` in the body, error, type, key or a header, ignoring case"},
+		&cli.StringFlag{Name: "argument", Usage: "select those whose JSON arguments have `PATH=VALUE`, such as Order=10444", Validator: func(text string) error {
+			_, err := search.ParseArgument(text)
+			return err
+		}},
 	}
 }
 
 // searchNames are the names of searchFlags.
-var searchNames = []string{"type", "key", "id", "text"}
+var searchNames = []string{"type", "key", "id", "text", "argument"}
 
 // searches reports whether one of searchFlags has a value.
 func searches(cmd *cli.Command) bool {
@@ -130,10 +138,11 @@ func (s *shell) openJobs(ctx context.Context, cmd *cli.Command, name string) (_ 
 	if err != nil {
 		return nil, err
 	}
-	all, _, err := tableGroups(ctx, cmd, b)
+	found, err := tableGroups(ctx, cmd, b)
 	if err != nil {
 		return nil, err
 	}
+	all := found.groups
 	q := &jobQueue{Browser: queue, sqlBackend: t, name: name, deadLetter: cmd.String("dead")}
 	own := slices.IndexFunc(all, func(g triage.Group) bool { return g.Name == queue.Table().GroupValue })
 	owner := slices.IndexFunc(all, func(g triage.Group) bool { return g.DeadLetter == name })
@@ -154,11 +163,14 @@ func (s *shell) openJobs(ctx context.Context, cmd *cli.Command, name string) (_ 
 	return q, err
 }
 
-// filter returns the selection of the flags. Its State is empty without -state.
-func (q *jobQueue) filter(cmd *cli.Command) (sqlq.JobFilter, error) {
-	f := sqlq.JobFilter{
-		State: sqlq.JobState(strings.ToLower(cmd.String("state"))), DeadLetter: q.deadLetter,
-		Type: cmd.String("type"), Key: cmd.String("key"), ID: cmd.String("id"), Text: cmd.String("text"),
+// jobFilter returns the selection of the flags. Its State is empty without -state.
+func jobFilter(cmd *cli.Command) (f sqlq.JobFilter, err error) {
+	f = sqlq.JobFilter{
+		State: sqlq.JobState(strings.ToLower(cmd.String("state"))),
+		Type:  cmd.String("type"), Key: cmd.String("key"), ID: cmd.String("id"), Text: cmd.String("text"), Argument: cmd.String("argument"),
+	}
+	if f.CauseID, err = parseCauseID(cmd, "settle jobs causes"); err != nil {
+		return f, err
 	}
 	switch final := sqlq.FinalState(f.State); final {
 	case sqlq.FinalSucceeded, sqlq.FinalDropped, sqlq.FinalCancelled, sqlq.FinalExpired:
@@ -178,7 +190,7 @@ func (q *jobQueue) filter(cmd *cli.Command) (sqlq.JobFilter, error) {
 
 // openJobQueues returns the queue that the argument names, those that -queue selects, or else every queue
 // of the table.
-func (s *shell) openJobQueues(ctx context.Context, cmd *cli.Command, why purpose) (queues []*jobQueue, done func(), err error) {
+func (s *shell) openJobQueues(ctx context.Context, cmd *cli.Command) (queues []*jobQueue, done func(), err error) {
 	if !coversSeveral(cmd) && (cmd.NArg() > 0 || cmd.IsSet("dead")) {
 		args, err := s.queueArguments(ctx, cmd, "QUEUE")
 		if err != nil {
@@ -190,23 +202,34 @@ func (s *shell) openJobQueues(ctx context.Context, cmd *cli.Command, why purpose
 		}
 		return []*jobQueue{q}, q.close, nil
 	}
+	in, b, err := s.openTable(ctx, cmd)
+	if err != nil {
+		return nil, nil, err
+	}
+	return in.open(b, s.listedQueues(in, tablejobs.ByWildcard)...), in.close, nil
+}
+
+// openTable returns the command's table with the patterns of -queue. The caller closes the result.
+func (s *shell) openTable(ctx context.Context, cmd *cli.Command) (in *tableSelection, b sqlq.Browser, err error) {
 	t, err := s.openDatabase(cmd, brokerLimit)
 	if err != nil {
 		return nil, nil, err
 	}
-	var all []triage.Group
-	b, err := t.browser(ctx)
-	if err == nil {
-		all, err = s.tableQueues(ctx, cmd, t, b, why)
+	if b, err = t.browser(ctx); err == nil {
+		in, err = s.selectInTable(ctx, cmd, t, b, false)
 	}
 	if err != nil {
 		t.close()
-		return nil, nil, err
 	}
-	for _, q := range all {
-		queues = append(queues, &jobQueue{Browser: q.Open(b), sqlBackend: t, name: t.nameOf(q.TableQueue), deadLetter: q.DeadLetter})
+	return in, b, err
+}
+
+// open returns the jobs of some groups of the table b.
+func (t *sqlBackend) open(b sqlq.Browser, groups ...triage.Group) (queues []*jobQueue) {
+	for _, g := range groups {
+		queues = append(queues, &jobQueue{Browser: g.Open(b), sqlBackend: t, name: t.nameOf(g.TableQueue), deadLetter: g.DeadLetter})
 	}
-	return queues, t.close, nil
+	return queues
 }
 
 // loadAttemptLimits reads the attempt limits that workers report. They stay unknown after an error.
@@ -238,7 +261,7 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 	if cmd.Int("limit") < 0 {
 		return usageErrorf("-limit must not be negative; 0 lists all")
 	}
-	queues, done, err := s.openJobQueues(ctx, cmd, readingJobs)
+	queues, done, err := s.openJobQueues(ctx, cmd)
 	if err != nil {
 		return err
 	}
@@ -308,7 +331,7 @@ func listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQueue, visit f
 	if len(queues) == 0 {
 		return "", nil
 	}
-	filter, err := queues[0].filter(cmd)
+	filter, err := jobFilter(cmd)
 	if err != nil {
 		return "", err
 	}
@@ -441,6 +464,10 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 	if job.Status == sqlq.JobDead {
 		due = "failed at"
 	}
+	cause := ""
+	if job.Cause != "" {
+		cause = causeID(job.Cause)
+	}
 	return s.show(&job.Message, recordText(&job), [][2]string{
 		{"id", job.ID},
 		{"state", stateText(&job)},
@@ -448,6 +475,7 @@ func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
 		{"attempts", fmt.Sprint(q.attempts(&job))},
 		{"snoozes", nonZero(job.Snoozes)},
 		{"last error", job.Cause},
+		{"cause id", cause},
 		{"enqueued", formatTime(job.Published)},
 		{due, formatTime(job.Due)},
 		{"leased until", formatTime(job.Held)},

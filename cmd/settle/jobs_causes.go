@@ -10,14 +10,13 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/reason"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 )
 
 // jobsCauses is `settle jobs causes`.
 func (s *shell) jobsCauses(ctx context.Context, cmd *cli.Command) error {
-	queues, done, err := s.openJobQueues(ctx, cmd, readingJobs)
+	queues, done, err := s.openJobQueues(ctx, cmd)
 	if err != nil {
 		return err
 	}
@@ -40,7 +39,7 @@ func (s *shell) jobsCauses(ctx context.Context, cmd *cli.Command) error {
 	slices.SortStableFunc(all, func(a, b *causeGroup) int { return cmp.Compare(b.Letters, a.Letters) })
 	if cmd.Bool("json") {
 		for _, g := range all {
-			err = cmp.Or(err, s.printJSON(map[string]any{"queue": g.From, "cause": g.Cause, "jobs": g.Letters, "types": g.Types, "job": g.Example}))
+			err = cmp.Or(err, s.printJSON(map[string]any{"queue": g.From, "cause": g.Cause, "cause_id": g.ID, "jobs": g.Letters, "types": g.Types, "job": g.Example}))
 		}
 		return err
 	}
@@ -50,12 +49,19 @@ func (s *shell) jobsCauses(ctx context.Context, cmd *cli.Command) error {
 	}
 	rows := make([]table.Row, len(all))
 	for i, g := range all {
-		rows[i] = table.Row{g.Letters, cmp.Or(causePattern(g.Cause), "(none recorded)"), line(strings.Join(g.Types, ","), narrow), line(g.From, wide), line(g.Example, narrow)}
+		rows[i] = table.Row{g.Letters, cmp.Or(causePattern(g.Cause), "(none recorded)"), line(strings.Join(g.Types, ","), narrow), line(g.From, wide), line(g.Example, narrow), g.ID}
 	}
-	s.print(table.Row{"count", "cause", "type", "queue", "example"}, rows)
+	s.print(table.Row{"count", "cause", "type", "queue", "example", "cause id"}, rows)
 	again := "settle" + repeatedFlags(cmd) + " jobs"
-	selection := flagIfSet("state", cmd.String("state")) + flagIfSet("text", reason.Part(causePattern(all[0].Cause)))
-	s.note("\nshow the example:  %s show %s %s", again, shellQuote(all[0].From), shellQuote(all[0].Example))
-	s.note("list similar jobs: %s list%s %s", again, selection, shellQuote(all[0].From))
+	selection := flagIfSet("state", cmd.String("state")) + " -cause-id " + all[0].ID
+	for _, flag := range append([]string{"dead"}, searchNames...) {
+		selection += flagIfSet(flag, cmd.String(flag))
+	}
+	queue := shellQuote(all[0].From)
+	if strings.HasPrefix(all[0].From, "-") {
+		queue = "-- " + queue
+	}
+	s.note("\nshow the example:  %s show %s %s", again, queue, shellQuote(all[0].Example))
+	s.note("list its jobs:     %s list%s %s", again, selection, queue)
 	return nil
 }

@@ -9,7 +9,6 @@ import (
 
 	"github.com/urfave/cli/v3"
 
-	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -56,29 +55,44 @@ type selectedJobs struct {
 	ids   []string
 }
 
-// openChanged validates the selection of a change, and returns its queues and the IDs in the arguments.
-func (s *shell) openChanged(ctx context.Context, cmd *cli.Command) (queues []*jobQueue, ids []string, done func(), err error) {
-	if coversSeveral(cmd) {
-		_, err := queuePatterns(cmd)
-		if err = cmp.Or(err, checkJobSelection(cmd, nil)); err != nil {
-			return nil, nil, nil, err
-		}
-		queues, done, err = s.openJobQueues(ctx, cmd, changingJobs)
-		return queues, nil, done, err
-	}
+// changeSelection is the jobs of a change.
+type changeSelection struct {
+	jobs    []selectedJobs
+	skipped sqlq.JobResult // the given IDs that the change does not apply to
+	hasIDs  bool
+	close   func() // nil if nothing is open
+}
+
+// selectInQueue selects jobs of the queue in the arguments.
+func (s *shell) selectInQueue(ctx context.Context, cmd *cli.Command, to jobChange) (c changeSelection, err error) {
 	args, err := s.queueArguments(ctx, cmd, "QUEUE", "ID...")
 	if err != nil {
-		return nil, nil, nil, err
+		return c, err
 	}
-	ids = slices.Compact(slices.Sorted(slices.Values(args[1:])))
+	ids := slices.Compact(slices.Sorted(slices.Values(args[1:])))
 	if err := checkJobSelection(cmd, ids); err != nil {
-		return nil, nil, nil, err
+		return c, err
 	}
 	q, err := s.openJobs(ctx, cmd, args[0])
 	if err != nil {
-		return nil, nil, nil, err
+		return c, err
 	}
-	return []*jobQueue{q}, ids, q.close, nil
+	c = changeSelection{hasIDs: len(ids) > 0, close: q.close}
+	if err := q.checkChange(ctx, to.JobChange); err != nil {
+		return c, err
+	}
+	f, states, err := to.filter(cmd, c.hasIDs)
+	if err != nil {
+		return c, err
+	}
+	_, end := s.progress("selecting", 0)
+	defer end()
+	if c.hasIDs {
+		c.jobs, c.skipped, err = q.selectByID(ctx, f.State, states, ids)
+	} else {
+		c.jobs, err = selectInStates(ctx, f, states, q.selectJobs)
+	}
+	return c, err
 }
 
 // checkChange rejects a change that the queue's table cannot apply.
@@ -94,34 +108,21 @@ func (q *jobQueue) checkChange(ctx context.Context, c sqlq.JobChange) error {
 }
 
 func (s *shell) changeJobs(ctx context.Context, cmd *cli.Command, to jobChange) error {
-	queues, ids, done, err := s.openChanged(ctx, cmd)
+	selectJobs := s.selectInQueue
+	if coversSeveral(cmd) {
+		selectJobs = s.selectInQueues
+	}
+	c, err := selectJobs(ctx, cmd, to)
+	if c.close != nil {
+		defer c.close()
+	}
 	if err != nil {
 		return err
 	}
-	defer done()
-	if len(queues) > 0 { // they share a table
-		if err := queues[0].checkChange(ctx, to.JobChange); err != nil {
-			return err
-		}
-	}
-	var selected []selectedJobs
-	var r sqlq.JobResult
-	_, end := s.progress("selecting", 0)
-	for _, q := range queues {
-		parts, skipped, err := q.selectJobs(ctx, cmd, to, ids)
-		if err != nil {
-			end()
-			return err
-		}
-		selected = append(selected, parts...)
-		addResult(&r, skipped)
-	}
-	end()
+	selected := c.jobs
+	r := c.skipped
 	var byQueue shares
 	if coversSeveral(cmd) {
-		if err := s.spareDeadLetters(ctx, cmd, selected); err != nil {
-			return err
-		}
 		for _, part := range selected {
 			byQueue.add(part.queue.name, len(part.ids))
 		}
@@ -131,7 +132,7 @@ func (s *shell) changeJobs(ctx context.Context, cmd *cli.Command, to jobChange) 
 	if cmd.Bool("dry-run") {
 		r.Done = total
 	} else if total > 0 {
-		subject := fmt.Sprintf("queue %q", queues[0].name)
+		subject := fmt.Sprintf("queue %q", selected[0].queue.name)
 		if coversSeveral(cmd) {
 			subject = byQueue.subject()
 		}
@@ -141,44 +142,8 @@ func (s *shell) changeJobs(ctx context.Context, cmd *cli.Command, to jobChange) 
 		err = s.applyChange(ctx, to.JobChange, selected, total, &r)
 	}
 	// A job that a filter selected, and that has moved on since, no longer needs to be made due.
-	skipFails := len(ids) > 0 || to.Action != sqlq.JobRunNow
-	return cmp.Or(err, s.reportJobs(cmd, to.done, r, len(ids) > 0, skipFails))
-}
-
-// spareDeadLetters removes the rows whose final state is dead from the jobs that a pattern has selected.
-// A group has such rows if a program consumes its dead letters, or has published to it.
-func (s *shell) spareDeadLetters(ctx context.Context, cmd *cli.Command, selected []selectedJobs) error {
-	if countSelected(selected) == 0 {
-		return nil
-	}
-	t := selected[0].queue.sqlBackend
-	if t.table.FinalState == "" || t.table.Group == "" {
-		return nil
-	}
-	q, err := t.queue(ctx, selected[0].queue.name)
-	if err != nil {
-		return err
-	}
-	dead, err := q.TableJobs().Select(ctx, tablejobs.Filter{JobFilter: sqlq.JobFilter{State: sqlq.JobDead}})
-	if err != nil {
-		return err
-	}
-	isDead := make(map[string]bool)
-	for _, part := range dead {
-		for _, id := range part.IDs {
-			isDead[id] = true
-		}
-	}
-	for i, part := range selected {
-		if isNamed(cmd, part.queue.name) {
-			continue
-		}
-		selected[i].ids = slices.DeleteFunc(part.ids, func(id string) bool { return isDead[id] })
-		if n := len(part.ids) - len(selected[i].ids); n > 0 {
-			s.note("group %q: %s skipped; name the group to include them", part.queue.name, deadLetters(n))
-		}
-	}
-	return nil
+	skipFails := c.hasIDs || to.Action != sqlq.JobRunNow
+	return cmp.Or(err, s.reportJobs(cmd, to.done, r, c.hasIDs, skipFails))
 }
 
 func countSelected(selected []selectedJobs) (n int) {
@@ -197,71 +162,88 @@ func addResult(sum *sqlq.JobResult, r sqlq.JobResult) {
 
 // checkJobSelection rejects a selection that could include more jobs than intended.
 func checkJobSelection(cmd *cli.Command, ids []string) error {
-	for _, flag := range append([]string{"state"}, searchNames...) {
+	for _, flag := range append([]string{"state", "cause-id"}, searchNames...) {
 		if cmd.IsSet(flag) && cmd.String(flag) == "" { // an unset shell variable must not widen the selection
 			return usageErrorf("-%s is empty; give it a value or remove it", flag)
 		}
 	}
-	filters := searches(cmd)
+	filters := searches(cmd) || cmd.IsSet("cause-id")
 	all := cmd.Bool("all")
 	if len(ids) > 0 && (filters || all) || filters && all || len(ids) == 0 && !filters && !all && cmd.String("state") == "" {
-		return usageErrorf("select jobs either by ID, or with -state, -type, -key, -id or -text, or with -all; for several queues, use -queue")
+		return usageErrorf("select jobs either by ID, or with -state, -type, -key, -id, -text, -argument or -cause-id, or with -all; for several queues, use -queue")
 	}
 	return nil
 }
 
-// selectJobs returns the jobs to change. The result counts the given IDs that the change does not
-// apply to.
-func (q *jobQueue) selectJobs(ctx context.Context, cmd *cli.Command, to jobChange, ids []string) (selected []selectedJobs, r sqlq.JobResult, err error) {
-	f, err := q.filter(cmd)
+// filter returns the selection of the flags, and the states that it covers.
+func (c jobChange) filter(cmd *cli.Command, hasIDs bool) (f sqlq.JobFilter, states []sqlq.JobState, err error) {
+	f, err = jobFilter(cmd)
 	switch {
 	case err != nil:
-		return nil, r, err
+		return f, nil, err
 	case f.State == sqlq.JobDead:
-		return nil, r, usageErrorf("dead jobs are changed with settle dead redrive, edit and delete")
-	case f.State != "" && !slices.Contains(to.states, f.State):
-		return nil, r, usageErrorf("%s applies to jobs in the states %v, not to %s jobs", cmd.FullName(), to.states, f.State)
+		return f, nil, usageErrorf("dead jobs are changed with settle dead redrive, edit and delete")
+	case f.State != "" && !slices.Contains(c.states, f.State):
+		return f, nil, usageErrorf("%s applies to jobs in the states %v, not to %s jobs", cmd.FullName(), c.states, f.State)
 	case f.State != "":
-		to.states = []sqlq.JobState{f.State}
-	case len(ids) == 0: // running jobs are cancelled only on request
-		to.states = slices.DeleteFunc(slices.Clone(to.states), func(s sqlq.JobState) bool { return s == sqlq.JobRunning })
+		return f, []sqlq.JobState{f.State}, nil
+	case hasIDs:
+		return f, c.states, nil
 	}
-	if len(ids) > 0 {
-		named := selectedJobs{queue: q, state: f.State}
-		for _, id := range ids {
-			job, err := q.Job(ctx, id, q.deadLetter)
-			switch {
-			case errors.Is(err, sqlq.ErrNotFound):
-				err = noSuchJob{}
-			case err != nil:
-				return nil, r, err
-			case slices.Contains(to.states, job.Status):
-				named.ids = append(named.ids, job.ID)
-				continue
-			default:
-				err = fmt.Errorf("it is %s", job.Status)
-			}
-			r.Skipped++
-			r.Errors = append(r.Errors, sqlq.JobError{ID: id, Skipped: true, Err: err})
-		}
-		named.ids = slices.Compact(slices.Sorted(slices.Values(named.ids))) // "7" and "07" are one job
-		return []selectedJobs{named}, r, nil
-	}
-	// A job that changes its state between two scans is selected once. Ready jobs are scanned last, so
-	// that a job that becomes due meanwhile is not missed.
-	seen := make(map[string]bool)
-	for _, f.State = range slices.Backward(to.states) {
-		ids, err := q.SelectJobs(ctx, f)
-		if err != nil && (len(to.states) == 1 || !errors.Is(err, errors.ErrUnsupported)) {
+	// Running jobs are cancelled only on request.
+	return f, slices.DeleteFunc(slices.Clone(c.states), func(s sqlq.JobState) bool { return s == sqlq.JobRunning }), nil
+}
+
+// selectByID returns the jobs with the given IDs that are in one of the states. The result counts the
+// others. asked is the value of -state.
+func (q *jobQueue) selectByID(ctx context.Context, asked sqlq.JobState, states []sqlq.JobState, ids []string) (_ []selectedJobs, r sqlq.JobResult, err error) {
+	named := selectedJobs{queue: q, state: asked}
+	for _, id := range ids {
+		job, err := q.Job(ctx, id, q.deadLetter)
+		switch {
+		case errors.Is(err, sqlq.ErrNotFound):
+			err = noSuchJob{}
+		case err != nil:
 			return nil, r, err
+		case slices.Contains(states, job.Status):
+			named.ids = append(named.ids, job.ID)
+			continue
+		default:
+			err = fmt.Errorf("it is %s", job.Status)
 		}
-		ids = slices.DeleteFunc(ids, func(id string) bool { return seen[id] })
-		for _, id := range ids {
-			seen[id] = true
-		}
-		selected = append(selected, selectedJobs{q, f.State, ids})
+		r.Skipped++
+		r.Errors = append(r.Errors, sqlq.JobError{ID: id, Skipped: true, Err: err})
 	}
-	return selected, r, nil
+	named.ids = slices.Compact(slices.Sorted(slices.Values(named.ids))) // "7" and "07" are one job
+	return []selectedJobs{named}, r, nil
+}
+
+// jobSelector returns the jobs that match a filter with one state.
+type jobSelector func(context.Context, sqlq.JobFilter) ([]selectedJobs, error)
+
+func (q *jobQueue) selectJobs(ctx context.Context, f sqlq.JobFilter) ([]selectedJobs, error) {
+	ids, err := q.SelectJobs(ctx, f)
+	return []selectedJobs{{q, f.State, ids}}, err
+}
+
+// selectInStates selects in each state. A job that changes its state between two scans is selected once.
+// Ready jobs are scanned last, so that a job that becomes due meanwhile is not missed.
+func selectInStates(ctx context.Context, f sqlq.JobFilter, states []sqlq.JobState, selectJobs jobSelector) (selected []selectedJobs, err error) {
+	seen := make(map[string]bool)
+	for _, f.State = range slices.Backward(states) {
+		parts, err := selectJobs(ctx, f)
+		if err != nil && (len(states) == 1 || !errors.Is(err, errors.ErrUnsupported)) {
+			return nil, err
+		}
+		for _, part := range parts {
+			part.ids = slices.DeleteFunc(part.ids, func(id string) bool { return seen[id] })
+			for _, id := range part.ids {
+				seen[id] = true
+			}
+			selected = append(selected, part)
+		}
+	}
+	return selected, nil
 }
 
 // applyChange changes the selected jobs and adds the outcome to sum.
@@ -302,7 +284,7 @@ func (s *shell) reportJobs(cmd *cli.Command, done string, r sqlq.JobResult, name
 			result["dry_run"] = true
 			result["matched"] = r.Done
 		}
-		if err := s.printJSON(result); err != nil {
+		if err := s.printResult(result); err != nil {
 			return err
 		}
 	} else {

@@ -53,6 +53,8 @@ type shell struct {
 	out, errs    io.Writer
 	interactive  bool // in is a terminal, so the user can answer questions
 	showProgress bool // errs is a terminal
+
+	skippedGroups []string // that a pattern has matched, but not covered
 }
 
 func main() {

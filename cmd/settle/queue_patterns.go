@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -17,7 +16,7 @@ import (
 
 // This file selects several queues by the patterns of -queue.
 
-const wildcard = "*"
+const wildcard = tablejobs.Wildcard
 
 func queueFlag() cli.Flag {
 	return &cli.StringSliceFlag{Name: "queue", Usage: "instead of the arguments: cover every queue that matches `PATTERN`, in which * is any text (repeatable)"}
@@ -49,12 +48,7 @@ func queuePatterns(cmd *cli.Command) ([]string, error) {
 // matching returns the names that match the first of the patterns that matches any.
 func matching(names []string, patterns ...string) []string {
 	for _, pattern := range patterns {
-		parts := strings.Split(strings.ToValidUTF8(pattern, "\uFFFD"), wildcard)
-		for i, part := range parts {
-			parts[i] = regexp.QuoteMeta(part)
-		}
-		form := regexp.MustCompile("(?s)^" + strings.Join(parts, ".*") + "$")
-		found := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !form.MatchString(name) })
+		found := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !tablejobs.Matches(pattern, name) })
 		if len(found) > 0 {
 			return found
 		}
@@ -62,108 +56,121 @@ func matching(names []string, patterns ...string) []string {
 	return nil
 }
 
-// purpose is what a command does with the queues that it selects.
-type purpose int
-
-const (
-	readingJobs purpose = iota
-	changingJobs
-	forDeadLetters
-)
-
-// tableGroups returns the groups of a table. unread is why the control table could not be read.
-func tableGroups(ctx context.Context, cmd *cli.Command, b sqlq.Browser) (all []triage.Group, unread, err error) {
+// tableGroups returns the groups of a table, and what is known about their consumers.
+func tableGroups(ctx context.Context, cmd *cli.Command, b sqlq.Browser) (found tableSelection, err error) {
 	ctl, end, unread := openControl(cmd)
 	if unread == nil {
 		defer end()
 	}
 	d := &triage.Directory{Control: ctl}
-	all, err = d.List(ctx, b)
-	return all, cmp.Or(unread, d.Err), err
+	found.groups, err = d.List(ctx, b)
+	found.filter.Groups = d.Groups(ctx, b)
+	found.unread = cmp.Or(unread, d.Err)
+	if source, ok := b.(tablejobs.Source); ok && b.Table().Group != "" {
+		found.reader = source.TableJobs()
+	}
+	return found, err
 }
 
-// tableQueues returns the queues of a table that -queue selects, or all without that flag. A pattern may
-// begin with the table, as a control name does. For dead letters, it may also end in ".dead".
-func (s *shell) tableQueues(ctx context.Context, cmd *cli.Command, t *sqlBackend, b sqlq.Browser, why purpose) (queues []triage.Group, err error) {
-	all, unread, err := tableGroups(ctx, cmd, b)
+// tableSelection is a table, and the patterns that select among its groups.
+type tableSelection struct {
+	*sqlBackend
+	groups []triage.Group
+	filter tablejobs.Filter
+	reader tablejobs.Reader // nil if the table has no Group column
+	unread error            // why the control table could not be read
+}
+
+// selectInTable resolves -queue, which selects all queues if it is not set. A pattern may begin with the
+// table, as a control name does. For dead letters, it may also end in ".dead".
+func (s *shell) selectInTable(ctx context.Context, cmd *cli.Command, t *sqlBackend, b sqlq.Browser, isDead bool) (*tableSelection, error) {
+	in, err := tableGroups(ctx, cmd, b)
 	if err != nil {
 		return nil, err
 	}
-	if unread != nil && why == changingJobs {
-		s.note("warning: cannot check which groups are queues and which hold dead letters: %v", unread)
+	in.sqlBackend = t
+	if !coversSeveral(cmd) {
+		return &in, nil
 	}
-	patterns := []string{wildcard}
-	if coversSeveral(cmd) {
-		if patterns, err = queuePatterns(cmd); err != nil {
-			return nil, err
+	patterns, err := queuePatterns(cmd)
+	if err != nil {
+		return nil, err
+	}
+	for _, pattern := range patterns {
+		if isDead {
+			pattern = strings.TrimSuffix(pattern, deadSuffix)
 		}
+		var names []string
+		for _, g := range in.groups {
+			if !isPaired(g) || !isDead && !strings.Contains(pattern, wildcard) {
+				names = append(names, t.nameOf(g.TableQueue))
+			}
+		}
+		if len(matching(names, pattern)) == 0 {
+			pattern = plainPattern(cmd, pattern)
+		}
+		if len(matching(names, pattern)) == 0 {
+			if err := s.checkUnmatched(ctx, cmd, t, in.groups, pattern); err != nil {
+				return nil, err
+			}
+		}
+		in.filter.Queues = append(in.filter.Queues, pattern)
 	}
-	reaches, err := s.matchGroups(ctx, cmd, t, all, patterns, why)
+	return &in, nil
+}
+
+// isPaired reports whether a group holds the dead letters of a queue that stands for it.
+func isPaired(g triage.Group) bool { return g.Kind == tablejobs.KindDead && g.Hidden }
+
+func (in *tableSelection) reach(name string) tablejobs.Reach {
+	return in.filter.Reach(name, in.filter.Queues...)
+}
+
+// tableQueues returns the queues of a table that -queue selects, or all without that flag.
+func (s *shell) tableQueues(ctx context.Context, cmd *cli.Command, t *sqlBackend, b sqlq.Browser) ([]triage.Group, error) {
+	in, err := s.selectInTable(ctx, cmd, t, b, false)
 	if err != nil {
 		return nil, err
 	}
-	for _, g := range all {
-		reach := reaches[t.nameOf(g.TableQueue)]
-		isUnsure := g.Kind == tablejobs.KindUnknown && reach == byWildcard && why != forDeadLetters
+	return s.listedQueues(in, tablejobs.ByWildcard), nil
+}
+
+// listedQueues returns the queues that the patterns match, or only those that they name.
+func (s *shell) listedQueues(in *tableSelection, least tablejobs.Reach) (queues []triage.Group) {
+	for _, g := range in.groups {
+		reach := in.reach(in.nameOf(g.TableQueue))
+		isUnsure := g.Kind == tablejobs.KindUnknown && reach == tablejobs.ByWildcard
 		switch {
-		case reach == unmatched:
+		case reach < least, isPaired(g) && reach != tablejobs.ByName:
 			continue
-		case isUnsure && (g.Hidden || why == changingJobs):
-			s.note("group %q skipped: no consumer is known, so its rows may have finished; name it to include it", g.Name)
+		case isUnsure && g.Hidden:
+			s.skipGroup(g.Name, mayHaveFinished)
 			continue
 		case isUnsure && g.DeadLetter == "":
 			s.note("warning: no consumer of group %q is known, so its rows may have finished", g.Name)
-		case g.Kind == tablejobs.KindDead && reach == byName && why != forDeadLetters:
+		case g.Kind == tablejobs.KindDead && reach == tablejobs.ByName:
 			s.warnOfDeadGroup(g.Name)
 			g = triage.Group{TableQueue: sqlq.TableQueue{Name: g.Name}}
 		}
 		queues = append(queues, g)
 	}
-	return queues, nil
+	return queues
 }
 
-// reach is how closely the patterns identify a group.
-type reach int
+const mayHaveFinished = "no consumer is known, so its rows may have finished"
 
-const (
-	unmatched  reach = iota
-	byWildcard       // a pattern that matches any name
-	byPattern
-	byName
-)
+// skipGroup reports a group that a pattern matches, but does not cover.
+func (s *shell) skipGroup(name, why string) {
+	s.skippedGroups = append(s.skippedGroups, name)
+	s.note("group %q skipped: %s; name it to include it", name, why)
+}
 
-// matchGroups returns the closest match of each group, by name.
-func (s *shell) matchGroups(ctx context.Context, cmd *cli.Command, t *sqlBackend, all []triage.Group, patterns []string, why purpose) (map[string]reach, error) {
-	reaches := make(map[string]reach)
-	for _, pattern := range patterns {
-		if why == forDeadLetters {
-			pattern = strings.TrimSuffix(pattern, deadSuffix)
-		}
-		plain := plainPattern(cmd, pattern)
-		r := byPattern
-		if !strings.Contains(pattern, wildcard) {
-			r = byName
-		} else if strings.Trim(plain, wildcard) == "" {
-			r = byWildcard
-		}
-		var names []string
-		for _, g := range all {
-			isPaired := g.Kind == tablejobs.KindDead && g.Hidden // its queue stands for it
-			if !isPaired || r == byName && why != forDeadLetters {
-				names = append(names, t.nameOf(g.TableQueue))
-			}
-		}
-		found := matching(names, pattern, plain)
-		for _, name := range found {
-			reaches[name] = max(reaches[name], r)
-		}
-		if len(found) == 0 && coversSeveral(cmd) {
-			if err := s.checkUnmatched(ctx, cmd, t, all, plain); err != nil {
-				return nil, err
-			}
-		}
+// printResult prints the result of a change as JSON.
+func (s *shell) printResult(result map[string]any) error {
+	if len(s.skippedGroups) > 0 {
+		result["skipped_groups"] = s.skippedGroups
 	}
-	return reaches, nil
+	return s.printJSON(result)
 }
 
 // plainPattern returns a pattern without the table that it may begin with.
@@ -173,11 +180,6 @@ func plainPattern(cmd *cli.Command, pattern string) string {
 		return pattern
 	}
 	return plain
-}
-
-// isNamed reports whether -queue has the exact name of a queue.
-func isNamed(cmd *cli.Command, queue string) bool {
-	return slices.ContainsFunc(cmd.StringSlice("queue"), func(pattern string) bool { return pattern == queue || plainPattern(cmd, pattern) == queue })
 }
 
 func (s *shell) warnOfDeadGroup(name string) {

@@ -39,7 +39,7 @@ func (s *shell) queues(ctx context.Context, cmd *cli.Command) error {
 	if err != nil {
 		return err
 	}
-	queues, err := s.tableQueues(ctx, cmd, t, b, readingJobs)
+	queues, err := s.tableQueues(ctx, cmd, t, b)
 	if err != nil {
 		return err
 	}

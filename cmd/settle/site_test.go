@@ -188,10 +188,12 @@ func (s *site) addOutboxDeadLetters(n int, messageType string) {
 // snapshot is the content of every row, by table and first column, such as "jobs 7".
 type snapshot map[string]string
 
-func (s *site) snapshot() snapshot {
+func (s *site) snapshot() snapshot { return s.snapshotOf(siteTables...) }
+
+func (s *site) snapshotOf(tables ...string) snapshot {
 	s.t.Helper()
 	all := make(snapshot)
-	for _, table := range siteTables {
+	for _, table := range tables {
 		rows, err := s.db.SQL().Query("SELECT * FROM " + table)
 		require.NoError(s.t, err)
 		columns, err := rows.Columns()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -39,7 +40,7 @@ const outboxPrefix = "outbox:"
 const tablePrefix = "table:"
 
 // deadSuffix, appended to a queue's name, is the conventional name of its dead-letter queue.
-const deadSuffix = ".dead"
+const deadSuffix = tablejobs.DeadSuffix
 
 // tableNotFound is the Reason of the error for a missing queue table.
 const tableNotFound = "table not found"

@@ -2,6 +2,9 @@
 package reason
 
 import (
+	"crypto/sha256"
+	"encoding/hex"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode"
@@ -54,6 +57,39 @@ func digits(word string) (n int) {
 		}
 	}
 	return n
+}
+
+// ID returns the ID of the causes that have a reason. A list cannot show the reason instead, because it
+// abridges it.
+func ID(reason string) string {
+	sum := sha256.Sum256([]byte(reason))
+	return hex.EncodeToString(sum[:5])
+}
+
+var idForm = regexp.MustCompile(`^[0-9a-f]{10}$`)
+
+// IsID reports whether a text has the form of an ID.
+func IsID(text string) bool { return idForm.MatchString(text) }
+
+// address matches an email address in a reason.
+var address = regexp.MustCompile(`[\pL\pN…_%+.-]+@[\pL\pN…_-]+(\.[\pL\pN…_-]+)*\.\pL{2,}`)
+
+// Group returns the text and the ID of the row that a cause has in a list. Reasons that differ only in
+// email addresses share a row. Its ID is not that of any reason, so each of those still selects what it did.
+func Group(cause string) (text, id string) {
+	reason := Of(cause)
+	if strings.Contains(reason, "@") {
+		if text := address.ReplaceAllLiteralString(reason, Gap+"@"+Gap); text != reason {
+			return text, ID("\xff" + text) // a reason is valid UTF-8
+		}
+	}
+	return reason, ID(reason)
+}
+
+// Has reports whether id is that of a cause's reason or of its group.
+func Has(cause, id string) bool {
+	_, group := Group(cause)
+	return id == group || id == ID(Of(cause))
 }
 
 // Part returns the longest literal part of a reason, for use as a filter. Every cause with that

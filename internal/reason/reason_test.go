@@ -23,3 +23,19 @@ func TestOf(t *testing.T) {
 		assert.Contains(t, cause, Part(reason))
 	}
 }
+
+func TestGroup_JoinsEmailAddresses(t *testing.T) {
+	const ann = "mail to <ann@example.com>: bounced"
+	const bob = "mail to <bob.2024+x@mail.example.org>: bounced"
+	text, id := Group(ann)
+	assert.Equal(t, "mail to <…@…>: bounced", text)
+	assert.True(t, Has(bob, id))
+	assert.True(t, Has(ann, ID(ann)))
+	assert.False(t, Has(bob, ID(ann)), "the ID of a reason selects only that reason")
+	assert.False(t, Has(ann, ID(text)))
+	for _, cause := range []string{"user root@localhost denied", "module x@v1.2.3 not found", "order 48151: no stock"} {
+		text, id := Group(cause)
+		assert.Equal(t, Of(cause), text)
+		assert.Equal(t, ID(text), id)
+	}
+}

@@ -42,18 +42,7 @@ func QueueByName(group string) (queue string, ok bool) {
 // Kind returns what a group holds. marked reports that its rows look like dead letters; see
 // [Reader.HoldsDeadLetters].
 func (g Groups) Kind(group string, marked bool) Kind {
-	_, hasName := QueueByName(group)
-	switch {
-	case hasName, g.DeadLetters[group] != "":
-		return KindDead
-	case g.Used[group]:
-		return KindQueue
-	case marked, len(g.Owners[group]) > 0:
-		return KindDead
-	case (g.Custom || g.MovesRows) && !g.Named[group]:
-		return KindUnknown
-	}
-	return KindQueue
+	return g.Classify(map[string]Signs{group: {Dead: marked}})[0].Kind
 }
 
 // QueueOf returns the queue that the dead letters in a group came from, or one of several. It returns

@@ -14,20 +14,25 @@ type Source interface {
 	TableJobs() Reader
 }
 
-// Reader reads a table that has a Group column. The number of its statements does not depend on the
-// number of queues. Each call scans the table's unfinished rows, unless Filter.IDs is set.
+// Reader reads a table that has a Group column.
 type Reader interface {
 	// Page returns up to limit jobs, the highest row id first, with bodies of up to preview bytes. after
-	// is the Next value of the previous page, or empty.
+	// is the Next value of the previous page, or empty. The number of its statements does not depend on
+	// the number of queues. For [Listing], it reads a bounded number of rows.
 	Page(ctx context.Context, f Filter, after string, limit, preview int) (Page, error)
-	// Select returns the row ids of all jobs that match, by group.
+	// Select returns the row ids of all jobs that match, by group. It classifies groups from every row.
 	Select(ctx context.Context, f Filter) ([]Part, error)
+	// Survey returns the groups that have rows, sorted by name. It uses only the filter's Groups, Queues
+	// and Purpose. For [Listing], it reads a bounded number of rows.
+	Survey(ctx context.Context, f Filter) ([]Group, error)
 	// HoldsDeadLetters reports whether some of the first unfinished rows of a group have the final state
 	// dead, and none is new, delayed or in flight. It reads a bounded number of rows.
+	//
+	// Deprecated: Use Survey.
 	HoldsDeadLetters(ctx context.Context, group string) (bool, error)
 }
 
-// Filter selects jobs. The embedded ID and DeadLetter must be empty.
+// Filter selects jobs. The embedded DeadLetter must be empty, and only Select takes an ID.
 type Filter struct {
 	sqlq.JobFilter
 	// Since and Until bound Info.Processed of a completed job, and Info.Due of any other. Since is
@@ -35,18 +40,24 @@ type Filter struct {
 	Since, Until time.Time
 	// IDs, if not empty, selects among these row ids.
 	IDs []string
-	// Groups decides which unfinished rows are dead letters, and which are omitted. A row whose final
-	// state is dead is a dead letter in any group that this process does not consume.
+	// Groups decides which unfinished rows are dead letters, and which are omitted.
 	Groups
+	// Queues has patterns of queues, in which [Wildcard] is any text. Without any, all queues match.
+	Queues []string
+	// Purpose decides which groups are skipped; see [Filter.Scope].
+	Purpose Purpose
 }
 
 // Page is one page of jobs.
 type Page struct {
 	Jobs []Job
-	// Counts has one total for each of [sqlq.JobStates]. Only Since, Until and IDs apply to them.
+	// Counts has one total for each of [sqlq.JobStates]. Only Since, Until and Queues apply to them. They
+	// are complete for a small table, and otherwise only if AtLeast is false.
 	Counts []sqlq.JobCount
 	// Skipped has the sorted groups of KindUnknown whose unfinished rows were omitted.
 	Skipped []string
+	// Spared has the sorted groups whose scope is [Spared].
+	Spared []string
 	// Next, Stopped and AsOf are as in [sqlq.JobPage].
 	Next    string
 	Stopped bool

@@ -12,7 +12,7 @@ import (
 // CauseGroup summarizes the dead letters or jobs that share a cause. The command prints it as JSON.
 type CauseGroup struct {
 	Cause   string     `json:"cause"`
-	ID      string     `json:"cause_id"` // set by the command
+	ID      string     `json:"cause_id"`
 	Letters int        `json:"letters"`
 	From    string     `json:"from,omitempty"`  // the original queue of the first dead letter
 	Types   []string   `json:"types,omitempty"` // the first maxTypes job types
@@ -24,16 +24,16 @@ type CauseGroup struct {
 // maxTypes is how many job types a group names.
 const maxTypes = 10
 
-// CauseGroups holds the groups by their cause without its variable parts.
+// CauseGroups holds the groups by their ID.
 type CauseGroups map[string]*CauseGroup
 
 // Add counts a dead letter or a job, and returns its group.
 func (byCause CauseGroups) Add(l *deadletter.Letter) *CauseGroup {
-	text := reason.Of(l.Cause)
-	g := byCause[text]
+	text, id := reason.Group(l.Cause)
+	g := byCause[id]
 	if g == nil {
-		g = &CauseGroup{Cause: l.Cause, From: l.To}
-		byCause[text] = g
+		g = &CauseGroup{Cause: l.Cause, ID: id, From: l.To}
+		byCause[id] = g
 	}
 	if g.Cause != l.Cause {
 		g.Cause = text

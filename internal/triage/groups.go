@@ -20,6 +20,9 @@ import (
 // controlTimeout leaves a caller time to read the queue table if the control table is unavailable.
 const controlTimeout = 3 * time.Second
 
+// tablePrefix begins the name of a dead-letter queue that is a table, and not a group.
+const tablePrefix = "table:"
+
 // Consumer is a subscription of this process to a queue table.
 type Consumer struct {
 	Jobs       sqlq.Browser
@@ -97,7 +100,7 @@ func (d *Directory) groups(table sqlq.Browser) tablejobs.Groups {
 	for _, group := range slices.Sorted(maps.Keys(deadLetters)) {
 		g.Used[group] = true
 		dead := deadLetters[group]
-		if dead == "" || dead == group || strings.HasPrefix(dead, "table:") {
+		if dead == "" || dead == group || strings.HasPrefix(dead, tablePrefix) {
 			continue
 		}
 		g.Owners[dead] = append(g.Owners[dead], group)
@@ -173,35 +176,78 @@ func (d *Directory) List(ctx context.Context, table sqlq.Browser) ([]Group, erro
 // Classify is like List for some of the results of [sqlq.Browser.Queues].
 func (d *Directory) Classify(ctx context.Context, table sqlq.Browser, found []sqlq.TableQueue) (all []Group, err error) {
 	g := d.groups(table)
-	isForeign := func(q sqlq.TableQueue) bool {
-		return q.Name != "" && !g.Consumed[q.Name] && g.DeadLetters[q.Name] == ""
-	}
-	if slices.ContainsFunc(found, isForeign) {
+	names := groupNames(found)
+	if slices.ContainsFunc(names, func(name string) bool { return !g.Consumed[name] && g.DeadLetters[name] == "" }) {
 		g = d.Groups(ctx, table)
 	}
-	source, readsRows := table.(tablejobs.Source)
-	for _, q := range found {
-		one := Group{TableQueue: q, Kind: g.Kind(q.Name, false)}
+	kinds, err := kindsOf(ctx, table, g, names)
+	for _, q := range unpair(found, g, kinds) {
+		one := Group{TableQueue: q, Kind: kinds[q.Name]}
 		if one.Kind == tablejobs.KindDead && q.DeadLetter != "" { // its consumer has dead letters of its own
 			one.Kind = tablejobs.KindQueue
-		}
-		if readsRows && err == nil && q.DeadLetter == "" && q.Name != "" && g.Kind(q.Name, true) != one.Kind {
-			var marked bool
-			marked, err = source.TableJobs().HoldsDeadLetters(ctx, q.Name)
-			one.Kind = g.Kind(q.Name, marked)
 		}
 		switch one.Kind {
 		case tablejobs.KindDead:
 			one.DeadLetter = q.Name
-			if origin := g.QueueOf(q.Name); origin != q.Name && len(g.Owners[q.Name]) <= 1 {
-				one.Origin = origin
-			}
+			one.Origin = g.Origin(q.Name)
 		case tablejobs.KindUnknown:
 			one.Hidden = q.DeadLetter == "" && g.MovesRows && hasKnownQueue(g, table)
 		}
 		all = append(all, one)
 	}
 	return pairDeadGroups(all), err
+}
+
+// groupNames returns the names of the queues, and of their dead-letter groups.
+func groupNames(queues []sqlq.TableQueue) (names []string) {
+	for _, q := range queues {
+		names = append(names, q.Name, q.DeadLetter)
+	}
+	return slices.DeleteFunc(names, func(name string) bool { return name == "" || strings.HasPrefix(name, tablePrefix) })
+}
+
+// kindsOf classifies some groups. It reads their rows if what is known about consumers is not enough, and
+// then omits the groups that have none.
+func kindsOf(ctx context.Context, table sqlq.Browser, g tablejobs.Groups, names []string) (kinds map[string]tablejobs.Kind, err error) {
+	signs := make(map[string]tablejobs.Signs)
+	var unsure []string
+	for _, name := range names {
+		signs[name] = tablejobs.Signs{}
+		if g.NeedsRows(name, nil) || g.Used[name] && g.Origin(name) != "" {
+			unsure = append(unsure, name)
+		}
+	}
+	groups := g.Classify(signs)
+	if source, ok := table.(tablejobs.Source); ok && len(unsure) > 0 {
+		var surveyed []tablejobs.Group
+		if surveyed, err = source.TableJobs().Survey(ctx, tablejobs.Filter{Groups: g, Queues: unsure}); err == nil {
+			groups = surveyed
+		}
+	}
+	kinds = make(map[string]tablejobs.Kind)
+	for _, one := range groups {
+		kinds[one.Name] = one.Kind
+	}
+	return kinds, err
+}
+
+// unpair separates a queue from a group that is only named like its dead-letter group. If the queue has no
+// rows of its own, it does not exist.
+func unpair(found []sqlq.TableQueue, g tablejobs.Groups, kinds map[string]tablejobs.Kind) (all []sqlq.TableQueue) {
+	for _, q := range found {
+		kind, isGroup := kinds[q.DeadLetter]
+		if !isGroup || kind == tablejobs.KindDead && g.Origin(q.DeadLetter) == q.Name {
+			all = append(all, q)
+			continue
+		}
+		if _, hasRows := kinds[q.Name]; hasRows {
+			all = append(all, sqlq.TableQueue{Name: q.Name})
+		}
+		if !slices.ContainsFunc(found, func(other sqlq.TableQueue) bool { return other.Name == q.DeadLetter }) {
+			all = append(all, sqlq.TableQueue{Name: q.DeadLetter})
+		}
+	}
+	return all
 }
 
 // hasKnownQueue ignores a group that is named like the table, which stands for any queue.

@@ -5,6 +5,7 @@ import "github.com/settlemq/settle/sqlq/internal/schema"
 // The optional interfaces of this dialect. The engine detects them at run time, so only these
 // assertions notice a signature that no longer matches.
 var (
+	_ schema.GroupSkipper    = dialect{}
 	_ schema.SetDialect      = dialect{}
 	_ schema.IDReturner      = dialect{}
 	_ schema.WaitingInserter = dialect{}

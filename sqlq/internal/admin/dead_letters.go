@@ -303,6 +303,7 @@ func (at *deadStore) after(ctx context.Context, id, than string) (string, error)
 func (at *deadStore) readLarge(ctx context.Context, b *deadRow, filter deadletter.Filter, limit int) (*deadRow, error) {
 	filter.Only = nil
 	filter.Text = ""
+	filter.Argument = ""
 	if !filter.Match(b.letter) {
 		return nil, nil
 	}

@@ -3,8 +3,11 @@ package admin
 import (
 	"bytes"
 	"database/sql"
+	"fmt"
 	"strings"
 
+	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/internal/search"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -55,9 +58,9 @@ func (s *jobSearch) columns(st *stream, c *candidate) (fields string, dest []any
 	add(f.Type+f.ID+f.Text != "", schema.RoleHeaders, &c.Headers)
 	add(f.Key+f.Text != "", schema.RoleKey, &c.Key)
 	add(f.Key != "", schema.RoleUnique, &c.unique)
-	add(f.Text != "", schema.RoleCause, &c.cause)
+	add(f.Text+f.CauseID != "", schema.RoleCause, &c.cause)
 	add(f.Final != "", schema.RoleFinalState, &c.final)
-	if f.Text != "" {
+	if s.readsBody() {
 		prefix, size := l.PayloadPrefix(inlineText)
 		all = append(all, prefix, size)
 		dest = append(dest, &c.Payload, &c.size)
@@ -69,7 +72,8 @@ func (s *jobSearch) columns(st *stream, c *candidate) (fields string, dest []any
 func (s *jobSearch) match(c *candidate) bool {
 	f := &s.filter
 	if s.status(sqlq.State(c.state), c.Attempt) != f.State || !s.existed(c.ID, c.Created) ||
-		lacks(c.Headers, f.Type) || lacks(c.Headers, f.ID) || f.Key != "" && f.Key != c.Key.String && f.Key != c.unique.String {
+		lacks(c.Headers, f.Type) || lacks(c.Headers, f.ID) || f.Key != "" && f.Key != c.Key.String && f.Key != c.unique.String ||
+		f.CauseID != "" && !reason.Has(c.cause.String, f.CauseID) {
 		c.size = 0 // its body does not matter
 		return false
 	}
@@ -77,6 +81,9 @@ func (s *jobSearch) match(c *candidate) bool {
 		c.Headers = nil // saves decoding them
 	}
 	job := sqlq.Job{Info: sqlq.Info{Cause: c.cause.String, Final: sqlq.FinalState(c.final.String), Message: c.Message(s.l)}, UniqueKey: c.unique.String}
+	if f.Argument != "" && len(c.Payload) < c.size { // a part of the body may be other JSON
+		return false
+	}
 	if f.ID != "" && (f.ID != job.Message.ID || f.ID == schema.IDText(c.ID)) {
 		return false
 	}
@@ -88,11 +95,35 @@ func lacks(headers []byte, value string) bool {
 	return value != "" && !bytes.Contains(headers, []byte(value)) && bytes.IndexByte(headers, '\\') < 0
 }
 
-// selects applies the filter's Type, Key, Text and Final.
+// selects applies the filter, except for its State, ID and AsOf.
 func (s *jobSearch) selects(job *sqlq.Job) bool {
 	f := &s.filter
 	m := &job.Message
 	return (f.Type == "" || f.Type == m.Type) && (f.Final == "" || f.Final == job.Final) &&
 		(f.Key == "" || f.Key == m.Key || f.Key == job.UniqueKey) &&
-		(f.Text == "" || s.text.InMessage(m, job.Cause))
+		(f.Text == "" || s.text.InMessage(m, job.Cause)) &&
+		(f.CauseID == "" || reason.Has(job.Cause, f.CauseID)) &&
+		(f.Argument == "" || s.argument.In(m.Body))
+}
+
+// readsBody reports whether the filter needs the bodies.
+func (s *jobSearch) readsBody() bool { return s.filter.Text != "" || s.filter.Argument != "" }
+
+// isFiltered reports whether the filter selects by the content of jobs.
+func (s *jobSearch) isFiltered() bool {
+	f := s.filter
+	return f != sqlq.JobFilter{State: f.State, DeadLetter: f.DeadLetter, AsOf: f.AsOf}
+}
+
+// prepare validates and parses the parts of the filter that are decided in Go.
+func (s *jobSearch) prepare() (err error) {
+	f := &s.filter
+	if f.CauseID != "" && !reason.IsID(f.CauseID) {
+		return schema.ConfigError(s.q.name, "CauseID", fmt.Sprintf("%q is not the ID of a cause", f.CauseID), "copy it from the output of settle jobs causes")
+	}
+	if s.argument, err = search.ParseArgument(f.Argument); err != nil {
+		return schema.ConfigError(s.q.name, "Argument", err.Error(), "correct it, or leave it empty")
+	}
+	s.text = search.New(f.Text)
+	return nil
 }

@@ -86,11 +86,12 @@ func distinct(ids []string) []string {
 // jobSearch is one scan for the jobs that match a filter.
 type jobSearch struct {
 	*jobs
-	filter  sqlq.JobFilter
-	text    search.Text
-	existed func(id any, created int64) bool // applies filter.AsOf
-	streams []*stream
-	levels  []int64
+	filter   sqlq.JobFilter
+	text     search.Text
+	argument search.Argument
+	existed  func(id any, created int64) bool // applies filter.AsOf
+	streams  []*stream
+	levels   []int64
 
 	deadline time.Time // zero: none
 	rowLimit int       // per stream; 0: none
@@ -118,7 +119,8 @@ func (j *jobs) newSearch(f sqlq.JobFilter) (*jobSearch, error) {
 	if !ok {
 		return nil, schema.ConfigError(j.q.name, "AsOf", fmt.Sprintf("%q is not valid for this table", f.AsOf), "pass the AsOf value of a page")
 	}
-	return &jobSearch{jobs: j, filter: f, text: search.New(f.Text), existed: existed}, nil
+	s := &jobSearch{jobs: j, filter: f, existed: existed}
+	return s, s.prepare()
 }
 
 func (q *Queue) newSearch(ctx context.Context, f sqlq.JobFilter, after string) (*jobSearch, error) {
@@ -214,7 +216,7 @@ func (s *jobSearch) page(ctx context.Context, query sqlq.JobQuery) (page sqlq.Jo
 		if ids, err = s.byRowID(ctx); err != nil {
 			return page, err
 		}
-		if query.Timeout == 0 && (len(ids) > 0 || f.Type+f.Key+f.ID+f.Text+string(f.Final) == "") {
+		if query.Timeout == 0 && (len(ids) > 0 || !s.isFiltered()) {
 			s.rowLimit = firstPageRows / max(1, len(s.streams))
 		}
 	}
@@ -365,7 +367,7 @@ func (s *jobSearch) read(ctx context.Context, st *stream) error {
 		return err
 	}
 	st.step = min(max(firstStep, 4*st.step), maxStep)
-	if s.filter.Text != "" {
+	if s.readsBody() {
 		st.step = min(st.step, maxTextStep)
 	}
 	if narrowed := st.narrow != ""; st.byOffset && narrowed != st.Narrowed { // Skip counts other rows

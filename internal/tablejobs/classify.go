@@ -1,0 +1,144 @@
+package tablejobs
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/sqlq"
+)
+
+// This file decides what each group of a table holds.
+
+// DeadSuffix, appended to a queue's name, is the name of its default dead-letter group.
+const DeadSuffix = ".dead"
+
+// Signs is what the rows of a group show about it.
+type Signs struct {
+	Unfinished bool // it has rows that are not completed
+	Live       bool // a row is new, delayed or in flight, which no dead letter is
+	Dead       bool // another row has the final state dead
+	Completed  bool // a row is completed; read only if [Groups.NeedsCompleted] says so
+}
+
+// Group is a group that has rows.
+type Group struct {
+	Name string
+	Kind Kind
+	Signs
+	// Mixed reports that the group is a queue, but that its rows with the final state dead are dead letters.
+	Mixed bool
+	// ListedAs is the name that a pattern matches for the group's dead letters: that of their queue if the
+	// group is that queue's dead-letter queue, and otherwise Name.
+	ListedAs string
+	// MayWait reports that the group's dead letters may be the backlog of a consumer.
+	MayWait bool
+	// IsGuarded reports that [deadletter.Guard] rejects the group as a live queue.
+	IsGuarded bool
+	// MayBeDead reports that the group's waiting jobs may be dead letters.
+	MayBeDead bool
+}
+
+// HasDeadLetters reports whether the group is known to hold any.
+func (g Group) HasDeadLetters() bool { return g.Kind == KindDead && g.Unfinished || g.Mixed && g.Dead }
+
+// nameFor returns the name under which the group's rows in a state are listed.
+func (g Group) nameFor(state sqlq.JobState) string {
+	if state == sqlq.JobDead {
+		return g.ListedAs
+	}
+	return g.Name
+}
+
+// Classify returns the groups of a table, sorted by name. found has the signs of each.
+func (g Groups) Classify(found map[string]Signs) []Group {
+	hasDeadGroup := make(map[string]bool)
+	for name := range found {
+		if queue, ok := QueueByName(name); ok {
+			hasDeadGroup[queue] = true
+		}
+	}
+	var all []Group
+	for _, name := range slices.Sorted(maps.Keys(found)) {
+		all = append(all, g.classify(name, found, hasDeadGroup[name]))
+	}
+	g.pair(all)
+	return all
+}
+
+// classify is the one rule for what a group holds.
+func (g Groups) classify(name string, found map[string]Signs, hasDeadGroup bool) Group {
+	one := Group{Name: name, Signs: found[name], ListedAs: name}
+	_, hasName := QueueByName(name)
+	hasOwner := g.hasOwner(name, found)
+	hasConsumer := g.Used[name] || one.Live || one.Completed || hasDeadGroup
+	switch {
+	case hasName && (hasOwner || !hasConsumer), g.DeadLetters[name] != "":
+		one.Kind = KindDead
+	case hasName, g.Used[name]:
+		one.Kind = KindQueue
+	case hasOwner, one.Dead && !one.Live && !hasDeadGroup:
+		one.Kind = KindDead
+	case (g.Custom || g.MovesRows) && !g.Named[name]:
+		one.Kind = KindUnknown
+	}
+	one.Mixed = one.Kind == KindQueue && (hasName || !g.Consumed[name])
+	one.MayWait = !hasName && (hasConsumer || !hasOwner)
+	one.IsGuarded = !deadletter.IsQueueName(name) && (one.Live || found[name+DeadSuffix].Unfinished)
+	one.MayBeDead = hasName && one.Kind == KindQueue && !g.Used[name]
+	return one
+}
+
+// hasOwner reports whether a known queue dead-letters into a group. A queue that only its rows show is
+// assumed to have the default dead-letter group.
+func (g Groups) hasOwner(name string, found map[string]Signs) bool {
+	queue, _ := QueueByName(name)
+	_, hasRows := found[queue]
+	isDefault := name == queue+DeadSuffix && (hasRows || g.Named[queue] || g.Used[queue])
+	return isDefault || g.DeadLetters[name] != "" || len(g.Owners[name]) > 0
+}
+
+// NeedsRows reports whether the unfinished rows of a group can change how it is classified.
+func (g Groups) NeedsRows(name string, found map[string]Signs) bool {
+	if _, hasName := QueueByName(name); hasName && g.hasOwner(name, found) {
+		return false
+	}
+	return !g.Used[name]
+}
+
+// NeedsCompleted reports whether the completed rows of a group can change how it is classified.
+func (g Groups) NeedsCompleted(name string, found map[string]Signs) bool {
+	_, hasName := QueueByName(name)
+	return !g.Used[name] && hasName != g.hasOwner(name, found)
+}
+
+// Origin returns the queue that the dead letters of a group are listed under. It is empty if that is
+// unknown, or if several queues share a group that is named after none of them.
+func (g Groups) Origin(name string) string {
+	queue, _ := QueueByName(name)
+	switch owners := g.Owners[name]; {
+	case len(owners) == 1:
+		return owners[0]
+	case len(owners) == 0 && g.DeadLetters[name] != "":
+		return g.DeadLetters[name]
+	case len(owners) == 0 || slices.Contains(owners, queue):
+		return queue
+	}
+	return ""
+}
+
+// pair sets ListedAs. A queue has one dead-letter queue, and a group that is named after it comes first.
+func (g Groups) pair(all []Group) {
+	paired := make(map[string]bool)
+	for _, namedAfterIt := range []bool{true, false} {
+		for i, one := range all {
+			queue, hasName := QueueByName(one.Name)
+			origin := g.Origin(one.Name)
+			holds := one.Kind == KindDead || hasName && one.HasDeadLetters()
+			if holds && origin != "" && !paired[origin] && namedAfterIt == (origin == queue) {
+				paired[origin] = true
+				all[i].ListedAs = origin
+			}
+		}
+	}
+}

@@ -1,0 +1,108 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file selects the rows of an action across queues, for the web UI and the command. It reads the
+// index ranges of one group after the other, so completed jobs do not slow down a selection of others.
+
+// Select implements [tablejobs.Reader].
+func (t TableJobs) Select(ctx context.Context, f tablejobs.Filter) ([]tablejobs.Part, error) {
+	f.Purpose = max(f.Purpose, tablejobs.Changing)
+	s, scan, err := t.newSearch(ctx, f)
+	if err != nil {
+		return nil, err
+	}
+	found, err := s.selectAll(ctx, scan)
+	if err != nil {
+		return nil, s.failed(fmt.Sprintf("selecting the %s jobs of all queues", f.State), err)
+	}
+	return s.partsOf(found), nil
+}
+
+func (s *survey) selectAll(ctx context.Context, scan *jobSearch) (all []tableMatch, err error) {
+	if err := s.classify(ctx, maxSorted); err != nil {
+		return nil, err
+	}
+	if len(s.filter.IDs) > 0 {
+		return scan.take(ctx, s.among(position{}, s.filter.IDs), math.MaxInt)
+	}
+	if s.filter.AsOf == "" { // a busy queue must not prolong the scan
+		if s.filter.AsOf, err = s.asOf(ctx); err != nil {
+			return nil, err
+		}
+	}
+	if id := s.filter.ID; id != "" { // a scan finds only a Message.ID
+		scan.filter.ID = ""
+		if all, err = scan.take(ctx, s.among(position{}, []string{id}), 1); err != nil {
+			return nil, err
+		}
+		all = slices.DeleteFunc(all, func(row tableMatch) bool { return !strings.EqualFold(schema.IDText(row.id), id) })
+	}
+	for _, g := range s.wanted() {
+		found, err := s.selectIn(ctx, g)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, found...)
+	}
+	return all, nil
+}
+
+// selectIn returns the matches in one group.
+func (s *survey) selectIn(ctx context.Context, g tablejobs.Group) (all []tableMatch, err error) {
+	state := s.filter.State
+	l := *s.grouped
+	l.GroupValue = g.Name
+	scan, err := s.q.jobsIn(&l, state).newSearch(s.filter.JobFilter)
+	if err != nil {
+		return nil, err
+	}
+	streams, _, err := scan.resume(ctx, state, "")
+	if err != nil {
+		return nil, err
+	}
+	own := newTableSQL(&l, s.filter)
+	for _, rows := range streams {
+		rows.where = allOf(rows.where, unindexed(allOf(own.inState(state), own.hasMark(state, g))))
+		rows.args = own.args
+		rows.group = l.Out(schema.RoleGroup, "t")
+		found, err := scan.take(ctx, rows, math.MaxInt)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, found...)
+	}
+	return all, nil
+}
+
+// partsOf sorts matches by group and id, so that copies of the jobs keep their order.
+func (s *survey) partsOf(matches []tableMatch) (parts []tablejobs.Part) {
+	slices.SortFunc(matches, func(a, b tableMatch) int { return schema.CompareIDs(a.id, b.id) })
+	byGroup := make(map[string]tablejobs.Part)
+	for _, row := range matches {
+		part := byGroup[row.group]
+		part.IDs = append(part.IDs, schema.IDText(row.id))
+		if failed := timeOf(row.due); failed.After(part.Latest) {
+			part.Latest = failed
+		}
+		byGroup[row.group] = part
+	}
+	for _, group := range slices.Sorted(maps.Keys(byGroup)) {
+		part := byGroup[group]
+		part.Group = group
+		part.Queue = s.queueOf(group)
+		part.IDs = slices.Compact(part.IDs) // a job that is retried during the scan moves in the index
+		parts = append(parts, part)
+	}
+	return parts
+}

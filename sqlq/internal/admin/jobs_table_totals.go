@@ -1,0 +1,90 @@
+package admin
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file counts the jobs of all queues of a table. Large totals are counted again with a higher
+// limit, for as long as time allows.
+
+const (
+	totalsTime   = 400 * time.Millisecond
+	totalsGrowth = 4 // of the limit, and so of the time, from one round to the next
+)
+
+// totals returns the number of jobs in each state. elapsed is how long the survey has taken.
+func (s *survey) totals(ctx context.Context, elapsed time.Duration) ([]sqlq.JobCount, error) {
+	limit := min(maxSorted, maxDepth)
+	completed, err := s.countCompleted(ctx, limit)
+	if err != nil {
+		return nil, err
+	}
+	deadline := time.Now().Add(totalsTime)
+	limited, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	for s.filter.Purpose == tablejobs.Listing && totalsGrowth*elapsed < time.Until(deadline) {
+		large := s.uncounted()
+		isCapped := limit/max(len(large), 1) >= maxDepth
+		if isCapped || len(large) == 0 && !completed.AtLeast {
+			break
+		}
+		began := time.Now()
+		recounts := completed.AtLeast && limit < maxDepth
+		limit *= totalsGrowth
+		err := s.readClasses(limited, large, min(max(limit/max(len(large), 1), sampledRows), maxDepth))
+		if err == nil && recounts {
+			var more sqlq.JobCount
+			if more, err = s.countCompleted(limited, min(limit, maxDepth)); err == nil {
+				completed = more
+			}
+		}
+		if err != nil && time.Now().Before(deadline) {
+			return nil, err
+		}
+		elapsed = time.Since(began)
+	}
+	var counts []sqlq.JobCount
+	for _, state := range sqlq.JobStates() {
+		count := completed
+		if state != sqlq.JobCompleted {
+			count = s.countUnfinished(state)
+		}
+		count.State = state
+		count.Unknown = s.q.unknown(state, s.filter.DeadLetter)
+		counts = append(counts, count)
+	}
+	return counts, nil
+}
+
+// uncounted returns the groups whose unread rows belong to a total.
+func (s *survey) uncounted() []string {
+	covered := namesOf(slices.Concat(s.inScope(sqlq.JobReady, tablejobs.Covered), s.inScope(sqlq.JobDead, tablejobs.Covered)))
+	slices.Sort(covered)
+	return slices.DeleteFunc(slices.Compact(covered), func(group string) bool { return !s.partial[group] })
+}
+
+func (s *survey) countUnfinished(state sqlq.JobState) (count sqlq.JobCount) {
+	for _, g := range s.inScope(state, tablejobs.Covered) {
+		count.N += s.rowsIn(g, state)
+		count.AtLeast = count.AtLeast || s.partial[g.Name]
+	}
+	return count
+}
+
+func (s *survey) countCompleted(ctx context.Context, limit int) (count sqlq.JobCount, err error) {
+	groups := namesOf(s.inScope(sqlq.JobCompleted, tablejobs.Covered))
+	if len(groups) == 0 || !s.flat.Has(schema.RoleProcessedAt) {
+		return count, nil
+	}
+	first := s.d.First(s.completed("1 AS settle_n", groups...), limit)
+	err = s.query(ctx, "SELECT COUNT(*) FROM ("+first+") AS c", s.args, func(rows driver.Rows) error { return rows.Scan(&count.N) })
+	count.AtLeast = count.N == limit
+	return count, err
+}

@@ -1,0 +1,4 @@
+package mysql
+
+// SkipsInGroupBy implements schema.GroupSkipper.
+func (dialect) SkipsInGroupBy() bool { return true }

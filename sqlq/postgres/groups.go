@@ -1,0 +1,4 @@
+package postgres
+
+// SkipsInGroupBy implements schema.GroupSkipper.
+func (dialect) SkipsInGroupBy() bool { return false }

@@ -1,0 +1,4 @@
+package sqlite
+
+// SkipsInGroupBy implements schema.GroupSkipper.
+func (dialect) SkipsInGroupBy() bool { return false }
