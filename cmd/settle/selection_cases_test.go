@@ -1,0 +1,247 @@
+package main
+
+import (
+	"fmt"
+	"html"
+	"log/slog"
+	"net/http"
+	"net/url"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/settleui"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/engine"
+)
+
+// This file has examples of selections in the command and the web UI. model_test.go generates more.
+
+const withoutControl = "-control-table missing "
+
+func (s *site) queueOf(name string) *engine.Queue { return s.orders.WithQueue(name).(*engine.Queue) }
+
+// standaloneUI returns a UI that knows no consumer.
+func (s *site) standaloneUI() http.Handler {
+	return settleui.NewStandalone(settleui.Options{Tables: []sqlq.Browser{s.queueOf("jobs")}, Logger: slog.New(slog.DiscardHandler)})
+}
+
+// addFailed stores a job that has failed once. It is retrying if it has a delay.
+func (s *site) addFailed(m settle.Message, cause string) {
+	s.exec("UPDATE jobs SET attempt = 2, cause = '%s' WHERE id = %s", cause, s.enqueue(s.orders, 1, m)[0])
+}
+
+// sourceOf returns the parameter that opens a queue in the UI.
+func (s *site) sourceOf(queue string) string {
+	return "source=" + url.QueryEscape(s.queueOf(queue).Name())
+}
+
+// linkBefore returns the query of the last link that precedes a text.
+func (p webPage) linkBefore(t *testing.T, text string) string {
+	t.Helper()
+	before, _, found := strings.Cut(p.html, text)
+	require.True(t, found, p.text())
+	links := regexp.MustCompile(`(?:href|action)="\?([^"]*)"`).FindAllStringSubmatch(before, -1)
+	return html.UnescapeString(links[len(links)-1][1])
+}
+
+func TestCause_SelectsOnlyItsOwnRetries(t *testing.T) {
+	t.Parallel()
+	eachGroupSite(t, func(t *testing.T, s *site) {
+		for i := range 12 {
+			status := 503
+			if i < 5 {
+				status = 410
+			}
+			s.addFailed(settle.Message{Delay: time.Hour}, fmt.Sprintf(`Post "https://pay.example/orders/%d/capture": status %d`, 48100+i, status))
+		}
+		hint := causeHint.FindStringSubmatch(s.run("jobs causes").errs)
+		require.NotNil(t, hint)
+		assert.Len(t, s.origins(hint[1]), 7)
+		assert.Len(t, s.origins("jobs list -text pay.example orders"), 12)
+		gone := causeID(`Post "https://pay.example/orders/99999/capture": status 410`)
+		assert.Contains(t, s.run("jobs causes -json").out, `"cause_id":"`+gone+`"`)
+		assert.Contains(t, s.run("jobs cancel -dry-run -cause-id "+gone+" orders").out, "5 jobs")
+		assert.Contains(t, s.run("jobs cancel -yes -cause-id 410 orders").errs, "CAUSE ID column of settle jobs causes")
+		assert.Contains(t, s.run("jobs cancel -yes -state retrying -cause-id= orders").errs, "-cause-id is empty")
+
+		ui := s.standaloneUI()
+		list := visit(ui, "", s.sourceOf("orders")+"&state=retrying&view=causes").linkBefore(t, "status 410")
+		asked := visit(ui, "", list+"&ask=cancel")
+		assert.Contains(t, asked.text(), "Cancel 5 retrying jobs?")
+		asked.confirmAndWait(t)
+		assert.Equal(t, 7, s.countRows("jobs WHERE processed_at IS NULL AND cause LIKE '%503'"))
+		assert.Equal(t, 7, s.countRows("jobs WHERE processed_at IS NULL"))
+	})
+}
+
+func TestDeadDelete_SparesAQueueThatIsNamedLikeDeadLetters(t *testing.T) {
+	t.Parallel()
+	eachGroupSite(t, func(t *testing.T, s *site) {
+		a := s.newApp()
+		for _, name := range []string{"purge_dead", "prune-dead"} {
+			s.enqueue(s.queueOf(name), 5, settle.Message{Delay: time.Hour})
+			s.enqueue(s.queueOf(name), 1, settle.Message{})
+			a.Consume(s.queueOf(name), 2, failOrAck)
+		}
+		s.runUntil(a, "jobs WHERE processed_at IS NULL", 10)
+		for _, flags := range []string{"", withoutControl} {
+			s.addFailed(settle.Message{To: "removed_dlq"}, "without a final state")
+			assert.Equal(t, "1 dead letter deleted\n", s.run(flags+"dead delete -yes -all -queue *").out, flags)
+			assert.Regexp(t, `^QUEUE.*\nprune-dead +0 +5 .*\npurge_dead +0 +5 .*\s*$`, s.run(flags+"queues").out, flags)
+		}
+		for _, ui := range []http.Handler{s.newApp().UI(), s.standaloneUI()} {
+			s.addFailed(settle.Message{To: "removed_dlq"}, "without a final state")
+			assert.Contains(t, visit(ui, "jobs", "state=dead").text(), "Scheduled 10 Retrying 0 Running 0 Completed 2 Dead 1")
+			visit(ui, "jobs", "state=dead&ask=delete").confirmAndWait(t)
+			assert.Equal(t, 10, s.countRows("jobs WHERE processed_at IS NULL"))
+		}
+
+		unsure := s.run(withoutControl + "jobs cancel -yes -all -json -queue *")
+		assert.Contains(t, unsure.errs, `group "purge_dead" skipped: its rows may be dead letters`)
+		assert.Contains(t, unsure.out, `"skipped_groups":["prune-dead","purge_dead"]`)
+		assert.Equal(t, "5 jobs cancelled\n", s.run(withoutControl+"jobs cancel -yes -all purge_dead").out)
+		assert.Equal(t, "5 jobs cancelled\n", s.run("jobs cancel -yes -all -queue *").out)
+	})
+}
+
+func TestDeadDelete_CoversAConsumedDefaultGroup(t *testing.T) {
+	t.Parallel()
+	eachGroupSite(t, func(t *testing.T, s *site) {
+		s.enqueue(s.orders, 1, settle.Message{})
+		s.addFailed(settle.Message{To: "orders.dead"}, "rejected")
+		s.addFailed(settle.Message{To: "orders.dead", Delay: time.Hour}, "its consumer has failed too")
+		assert.Equal(t, "2 dead letters deleted\n", s.run("dead delete -yes -all -queue *").out)
+	})
+}
+
+func TestDeadDelete_SkipsACustomGroupWhoseQueueIsUnknown(t *testing.T) {
+	t.Parallel()
+	eachGroupSite(t, func(t *testing.T, s *site) {
+		fail := func() {
+			s.enqueue(s.orders, 3, settle.Message{Body: []byte("fail")})
+			a := s.newApp()
+			a.Consume(s.orders, 2, failOrAck, app.With(settle.Options{DeadLetter: "review"}))
+			s.runUntil(a, "jobs WHERE queue = 'review'", 3)
+		}
+		fail()
+		for _, pattern := range []string{"*", "r*"} {
+			skipped := s.run(withoutControl + "dead delete -yes -all -queue " + pattern)
+			assert.Equal(t, "0 dead letters deleted\n", skipped.out)
+			assert.Contains(t, skipped.errs, `group "review" skipped: its rows may be waiting for a consumer; name it to include it`)
+		}
+		assert.Len(t, s.origins(withoutControl+"dead list -each -queue *"), 3)
+		assert.Contains(t, visit(s.standaloneUI(), "jobs", "state=dead&ask=delete").text(), "The group review is skipped")
+		for _, selection := range []string{withoutControl + "dead delete -all -dry-run review", withoutControl + "dead delete -all -dry-run -queue review"} {
+			assert.Contains(t, s.run(selection).out, "3 dead letters", selection)
+		}
+		assert.Equal(t, "3 dead letters deleted\n", s.run("dead delete -yes -all -queue *").out, "the control table knows its queue")
+	})
+}
+
+func TestDeadDelete_ClassifiesALargeGroupFromEveryRow(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	s.enqueue(s.queueOf("purge_dead"), 21_000, settle.Message{})
+	s.exec("UPDATE jobs SET attempt = 2")
+	s.enqueue(s.queueOf("purge_dead"), 1, settle.Message{Delay: time.Hour}) // the last row of the index shows that it is live
+	assert.Contains(t, s.run("dead delete -dry-run -all -queue *").out, "0 dead letters")
+	assert.Contains(t, visit(s.standaloneUI(), "jobs", "state=dead&ask=delete&pick=1").text(), "The group purge_dead is skipped")
+}
+
+func TestQueueFlag_RunsAndPrioritizesJobsWithARenamedPayload(t *testing.T) {
+	t.Parallel()
+	eachGroupSite(t, func(t *testing.T, s *site) {
+		table := sqlq.Jobs("renamed", "emails")
+		table.Payload = "body"
+		emails := engine.NewQueue(s.db.Database(), table)
+		require.NoError(t, emails.CreateTable(t.Context()))
+		s.enqueue(emails, 2, settle.Message{Delay: time.Hour})
+		const flags = "-table renamed -column Payload=body jobs "
+		assert.Equal(t, "2 jobs set to priority 3\n", s.run(flags+"priority -to 3 -yes -all -queue *").out)
+		assert.Equal(t, "2 jobs made due now\n", s.run(flags+"run -yes -all -queue *").out)
+		assert.JSONEq(t, `{"done":0,"skipped":0,"refused":0,"refusals":[],"skipped_groups":["emails"]}`, s.run(flags+"cancel -yes -all -json -queue *").out)
+	})
+}
+
+func TestQueueFlag_SelectsAJobByItsID(t *testing.T) {
+	t.Parallel()
+	eachGroupSite(t, func(t *testing.T, s *site) {
+		id := s.enqueue(s.orders, 2, settle.Message{})[1]
+		s.enqueue(s.queueOf("emails"), 1, settle.Message{ID: "mail-7"})
+		assert.Equal(t, "1 job cancelled\n", s.run("jobs cancel -yes -id mail-7 -queue *").out)
+		assert.Equal(t, "0 jobs cancelled\n", s.run("jobs cancel -yes -queue * -id 0"+id).out)
+		assert.Equal(t, "1 job cancelled\n", s.run("jobs cancel -yes -queue * -id "+id).out)
+		assert.Equal(t, 1, s.countRows("jobs WHERE processed_at IS NULL"))
+	})
+}
+
+func TestDeadRedrive_DoesNotGuessTheQueueOfASharedDefaultGroup(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	a := s.newApp()
+	for _, name := range []string{"orders", "billing"} {
+		s.enqueue(s.queueOf(name), 1, settle.Message{Body: []byte("fail")})
+		a.Consume(s.queueOf(name), 1, failOrAck, app.With(settle.Options{DeadLetter: "orders.dead"}))
+	}
+	s.runUntil(a, "jobs WHERE queue = 'orders.dead'", 2)
+	assert.Contains(t, s.run("dead redrive -all -queue *").errs, "original queue unknown")
+	assert.Equal(t, "2 dead letters redriven\n", s.run("dead redrive -all -queue orders").out)
+}
+
+func TestArgument_SelectsJobsAndDeadLetters(t *testing.T) {
+	t.Parallel()
+	eachGroupSite(t, func(t *testing.T, s *site) {
+		padding := strings.Repeat("x", 70_000) // more than a search reads with a row
+		for _, to := range []string{"orders", "orders.dead"} {
+			for _, body := range []string{`{"Order":10444}`, `{"Note":"` + padding + `","Order":10444}`, `{"Order":104440}`, `Order=10444`, `{"Order":10444}` + strings.Repeat(" ", 70_000) + "x"} {
+				s.enqueue(s.orders, 1, settle.Message{To: to, Body: []byte(body), Headers: settle.Headers{"trace": "Order 10444"}})
+			}
+		}
+		assert.Len(t, s.origins("jobs list -argument Order=10444"), 4)
+		assert.Len(t, s.origins("dead list -each -argument Order=10444 -queue *"), 2)
+		assert.Contains(t, s.run("jobs list -argument Order").errs, "is not PATH=VALUE")
+
+		ui := s.standaloneUI()
+		for _, list := range []string{s.sourceOf("orders"), "source=table+jobs"} {
+			for _, state := range []string{"ready", "dead"} {
+				assert.Len(t, listed(ui, list+"&argument=Order%3D10444&state="+state), 2, list+state)
+			}
+		}
+		assert.Contains(t, visit(ui, "", "view=search&argument=%3Cb%3E").html, "&#34;&lt;b&gt;&#34; is not PATH=VALUE")
+		asked := visit(ui, "", s.sourceOf("orders")+"&state=dead&argument=Order%3D10444&ask=delete")
+		assert.NotContains(t, asked.html, `name="do" value="delete"`, "an earlier release would ignore the filter")
+		asked.confirmAndWait(t)
+		assert.Equal(t, "2 jobs cancelled\n", s.run("jobs cancel -yes -argument Order=10444 -queue *").out)
+		assert.Equal(t, 6, s.countRows("jobs WHERE processed_at IS NULL"))
+	})
+}
+
+func TestCause_GroupsEmailAddresses(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	const ann = "mail to ann@example.com bounced"
+	for _, cause := range []string{ann, "mail to bob.smith+1@mail.example.org bounced", "mail to 1234@5678 bounced"} {
+		s.addFailed(settle.Message{To: "orders.dead"}, cause)
+	}
+	assert.Regexp(t, `\n +2 +mail to …@… bounced +`+causeID(ann), s.run("dead list orders.dead").out)
+	assert.Contains(t, s.run("dead delete -dry-run -cause-id "+causeID(ann)+" orders.dead").out, "2 dead letters")
+	assert.Contains(t, s.run("dead delete -dry-run -cause-id "+reason.ID(ann)+" orders.dead").out, "1 dead letter ", "the ID of earlier releases")
+
+	ui := s.standaloneUI()
+	assert.Contains(t, visit(ui, "", s.sourceOf("orders")).text(), "2 mail to …@… bounced")
+	for filter, want := range map[string]string{
+		"cause=" + causeID(ann):                            "Delete 2 dead letters?",
+		"reason=" + url.QueryEscape(ann):                   "Delete 1 dead letter?",
+		"reason=" + url.QueryEscape("mail to …@… bounced"): "Delete 1 dead letter?",
+	} {
+		assert.Contains(t, visit(ui, "", s.sourceOf("orders")+"&ask=delete&"+filter).text(), want, filter)
+	}
+}
