@@ -74,7 +74,7 @@ BASE ?= main
 COUNT ?= 20
 
 # make compat runs the tests of the last release.
-RELEASE ?= 3f0a98dc
+RELEASE ?= f1d89a7a
 COMPAT_SERVICES = rabbit postgres pgbouncer mysql pulsar kafka
 
 BENCH_SERVICES = rabbit postgres mysql mariadb pulsar kafka
