@@ -64,6 +64,7 @@ done <<'EOF'
 51f87df
 e234b5ce prefixed
 3f0a98dc runs
+f1d89a7a control
 EOF
 
 # A broker's fixtures are in its package, which has the tests that read them. Each line is a commit, its writer,
