@@ -50,6 +50,11 @@ func (l limitRow) Scope() string {
 	return "each " + field
 }
 
+// Exempt reports whether the limit frees its key from the general limit.
+func (l limitRow) Exempt() bool { return isExemption(l.Limit) }
+
+func isExemption(l control.Limit) bool { return l.Concurrency == 0 && l.Rate == 0 }
+
 // RateText returns the rate limit, or "" if there is none.
 func (l limitRow) RateText() string {
 	if l.Rate == 0 {
@@ -118,8 +123,9 @@ func (h *handler) showLimits(w http.ResponseWriter, r *http.Request) {
 	h.render(w, http.StatusOK, "limits", view)
 }
 
-// limitInput is the content of the form that sets a limit.
-type limitInput struct{ By, Header, Key, Concurrency, Rate, Burst string }
+// limitInput is the content of the form that sets a limit. Effect is "limit" or "exempt". A script may
+// omit it, and the numbers then mean what they do in [control.Limit].
+type limitInput struct{ Effect, By, Header, Key, Concurrency, Rate, Burst string }
 
 func inputOf(l control.Limit) limitInput {
 	text := func(n float64) string {
@@ -133,12 +139,15 @@ func inputOf(l control.Limit) limitInput {
 		in.By = "header"
 		in.Header = name
 	}
+	if isExemption(l) {
+		in.Effect = "exempt"
+	}
 	return in
 }
 
 func readLimitInput(r *http.Request) limitInput {
 	field := func(name string) string { return strings.TrimSpace(r.PostFormValue(name)) }
-	return limitInput{field("by"), field("header"), r.PostFormValue("key"), field("concurrency"), field("rate"), field("burst")}
+	return limitInput{field("effect"), field("by"), field("header"), r.PostFormValue("key"), field("concurrency"), field("rate"), field("burst")}
 }
 
 // limit parses the form. Package control validates the combination of the values.
@@ -157,7 +166,32 @@ func (in limitInput) limit() (control.Limit, error) {
 	if errors.Join(errs[:]...) != nil {
 		return l, errors.New("invalid limit: concurrency and burst must be whole numbers, and the rate a number such as 0.5")
 	}
-	return l, nil
+	return l, in.checkEffect(l)
+}
+
+// checkEffect returns an error if the parsed limit would not have the effect that the operator chose.
+func (in limitInput) checkEffect(l control.Limit) error {
+	switch in.Effect {
+	case "":
+	case "limit":
+		if in.Concurrency != "" && l.Concurrency == 0 || in.Rate != "" && l.Rate == 0 {
+			return errors.New("the limit was not set: 0 would mean no limit, so enter a positive number or leave the field empty; " +
+				"to hold one value back, use a concurrency of 1 and a rate of 0.0000001; to stop the queue, pause it")
+		}
+		if isExemption(l) {
+			return errors.New("the limit was not set: enter a concurrency, a rate or both, or choose to exempt one value")
+		}
+	case "exempt":
+		if l.Key == "" {
+			return errors.New("nothing was changed: an exemption needs the value to exempt; to lift a general limit, remove it")
+		}
+		if in.Concurrency != "" || in.Rate != "" || in.Burst != "" {
+			return errors.New("nothing was changed: an exemption has no concurrency, rate or burst; clear them, or choose to limit")
+		}
+	default:
+		return fmt.Errorf("unknown effect %q: use limit or exempt", cut(in.Effect, excerptSize))
+	}
+	return nil
 }
 
 // showControl shows one queue with the forms that change it. rejected is the reason why the

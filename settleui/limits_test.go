@@ -2,6 +2,7 @@ package settleui_test
 
 import (
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
@@ -113,5 +114,61 @@ func TestQueues_AreListedWhileControlIsUnavailable(t *testing.T) {
 		assert.Len(t, home.follow("1 ready").ids(), 1)
 		assert.Equal(t, http.StatusBadGateway, v.post(d.at(), "do", "pause").code)
 		assert.Contains(t, d.log.String(), "change from web UI failed")
+	})
+}
+
+func TestLimitForm_OffersAnExemptionInsteadOfZero(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) {
+		ctl := newControl(d)
+		v := d.standalone(settleui.Options{Control: ctl})
+		set := func(fields string) view {
+			return v.post(limitsOfEmails, strings.Split("do,set limit,by,key,"+fields, ",")...)
+		}
+		stored := func() []control.Limit {
+			shared, err := ctl.Queue(t.Context(), "jobs/emails")
+			require.NoError(t, err)
+			return shared.Limits
+		}
+		form := v.open(limitsOfEmails).html
+		assert.Regexp(t, `<select name="effect">\s*<option value="limit">`, form)
+		assert.Contains(t, form, `name="concurrency" min="1"`)
+
+		for fields, want := range map[string]string{
+			"effect,limit,key,acme,concurrency,0":          "0 would mean no limit",
+			"effect,limit,key,acme,rate,0.0":               "0 would mean no limit",
+			"effect,limit,key,acme,concurrency,00,rate,5":  "0 would mean no limit",
+			"effect,limit,concurrency,2,rate,1e-400":       "0 would mean no limit",
+			"effect,limit,key,acme":                        "enter a concurrency, a rate or both",
+			"effect,exempt":                                "an exemption needs the value",
+			"effect,exempt,key,acme,concurrency,2":         "an exemption has no concurrency",
+			"effect,exempt,key,acme,concurrency,0,burst,1": "an exemption has no concurrency",
+			"effect,stop,key,acme":                         `unknown effect "stop"`,
+		} {
+			page := set(fields)
+			assert.Equal(t, http.StatusBadRequest, page.code, fields)
+			assert.Contains(t, page.text(), want, fields)
+		}
+		require.Empty(t, stored())
+
+		page := set("effect,exempt,key,acme")
+		assert.Equal(t, []control.Limit{{By: control.ByKey, Key: "acme"}}, stored())
+		assert.Contains(t, page.text(), "key = acme – – exempt")
+		assert.Contains(t, page.follow("Edit").html, `<option value="exempt" selected>`)
+		set("effect,limit,key,acme,concurrency,1,rate,0.0000001")
+		assert.Equal(t, []control.Limit{{By: control.ByKey, Key: "acme", Concurrency: 1, Rate: 1e-7}}, stored())
+	})
+}
+
+func TestLimitForm_AcceptsZeroWithoutAnEffect(t *testing.T) {
+	inBubble(t, func(t *testing.T, d *database) {
+		ctl := newControl(d)
+		v := d.standalone(settleui.Options{Control: ctl})
+		for _, fields := range [][]string{{"key", "a", "concurrency", "0"}, {"key", "b"}, {"key", "c", "concurrency", "2", "rate", "0"}} {
+			assert.Equal(t, http.StatusOK, v.post(limitsOfEmails, append(fields, "do", "set limit", "by", "key")...).code, fields)
+		}
+		shared, err := ctl.Queue(t.Context(), "jobs/emails")
+		require.NoError(t, err)
+		want := []control.Limit{{By: control.ByKey, Key: "a"}, {By: control.ByKey, Key: "b"}, {By: control.ByKey, Key: "c", Concurrency: 2}}
+		assert.Equal(t, want, shared.Limits)
 	})
 }

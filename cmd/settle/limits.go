@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -25,8 +26,8 @@ func (s *shell) limitsCommand() *cli.Command {
 	return s.command("limits", "show and change the concurrency and rate limits that all processes share", "", s.limitsList, nil,
 		s.command("list", "print pauses, limits and their current use", "[QUEUE]", s.limitsList, nil),
 		s.command("set", "add a limit, or replace the one with the same -by and -key", "QUEUE", s.limitsSet, limitFlags(
-			&cli.IntFlag{Name: "concurrency", HideDefault: true, Usage: "run at most `N` handlers at the same time"},
-			&cli.FloatFlag{Name: "rate", HideDefault: true, Usage: "start at most `N` messages per second, such as 0.5"},
+			&cli.IntFlag{Name: "concurrency", HideDefault: true, Usage: "run at most `N` handlers at the same time; 0 means no limit"},
+			&cli.FloatFlag{Name: "rate", HideDefault: true, Usage: "start at most `N` messages per second, such as 0.5; 0 means no limit"},
 			&cli.IntFlag{Name: "burst", HideDefault: true, Usage: "with -rate: let `N` messages start together after an idle period"})),
 		s.command("remove", "remove a limit", "QUEUE", s.limitsRemove, limitFlags()))
 }
@@ -71,6 +72,7 @@ func (s *shell) limitsSet(ctx context.Context, cmd *cli.Command) error {
 		return usageErrorf("-burst needs -rate")
 	}
 	return s.withQueue(ctx, cmd, func(ctx context.Context, ctl *control.Control, q control.Queue) error {
+		s.warnOfNoLimit(cmd, l, replacedLimit(q.Limits, l))
 		done := "limit set: " + l.String()
 		if i := slices.IndexFunc(q.Limits, sameLimit(l)); i >= 0 {
 			done += fmt.Sprintf(" (was %s)", q.Limits[i])
@@ -80,6 +82,46 @@ func (s *shell) limitsSet(ctx context.Context, cmd *cli.Command) error {
 		}
 		return s.applyControl(cmd, q, done, func() error { return ctl.SetLimit(ctx, q.Name, l) })
 	})
+}
+
+// replacedLimit returns the limit that has so far applied in the scope of l: the same one, or else the
+// general limit of its field. It returns the zero Limit if there is neither.
+func replacedLimit(all []control.Limit, l control.Limit) control.Limit {
+	for _, scope := range []control.Limit{l, {By: l.By}} {
+		if i := slices.IndexFunc(all, sameLimit(scope)); i >= 0 {
+			return all[i]
+		}
+	}
+	return control.Limit{}
+}
+
+// warnOfNoLimit warns if l leaves the concurrency or the rate unlimited, and the operator may not expect
+// that: the flag is 0, or it is omitted although the replaced limit has a value.
+func (s *shell) warnOfNoLimit(cmd *cli.Command, l, replaced control.Limit) {
+	var gaveZero bool
+	for _, f := range []struct {
+		name, unit string
+		value, was float64
+	}{
+		{"concurrency", "", float64(l.Concurrency), float64(replaced.Concurrency)},
+		{"rate", "/s", l.Rate, replaced.Rate},
+	} {
+		switch {
+		case f.value > 0:
+		case cmd.IsSet(f.name):
+			gaveZero = true
+			s.note("warning: -%s 0 means no %[1]s limit; it does not stop any job", f.name)
+		case f.was > 0:
+			was := strconv.FormatFloat(f.was, 'f', -1, 64)
+			s.note("warning: without -%s, the %[1]s limit of %s%s no longer applies; add -%[1]s %[2]s to keep it", f.name, was, f.unit)
+		}
+	}
+	switch {
+	case gaveZero && l.Key != "":
+		s.note("to hold back the jobs of %q, use -concurrency 1 -rate 0.0000001", l.Key)
+	case gaveZero:
+		s.note("to stop the queue, use settle pause")
+	}
 }
 
 // limitsRemove is `settle limits remove`.
@@ -144,6 +186,9 @@ func limitRows(q control.Queue) (rows []table.Row) {
 		row := table.Row{line(q.Name, wide), pauseText(q), line(cmp.Or(string(l.By), "queue"), narrow), key, cmp.Or(nonZero(l.Concurrency), "-"), "-", nonZero(l.Burst), "", "", note}
 		if l.Rate > 0 {
 			row[5] = fmt.Sprintf("%g/s", l.Rate)
+		}
+		if l.Concurrency == 0 && l.Rate == 0 {
+			row[9] = cmp.Or(note, "exempt")
 		}
 		if use != nil {
 			row[7] = fmt.Sprint(use.Running)

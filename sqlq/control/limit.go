@@ -80,14 +80,15 @@ type Limit struct {
 	// By gives each value of a field its own limit. Messages without a value are exempt. The default,
 	// ByQueue, limits the whole queue.
 	By By
-	// Key restricts the limit to one value of By, and replaces the general limit for that value. With
-	// a Key, a limit without Concurrency and Rate exempts that value.
+	// Key restricts the limit to one value of By, and replaces the whole general limit for that value.
+	// With a Key, a limit without Concurrency and Rate exempts that value. To hold the value's messages
+	// back instead, set Concurrency to 1 and Rate to 0.0000001.
 	Key string
 	// Concurrency is the most handlers that run at the same time. A batch counts once. Zero means no
 	// limit.
 	Concurrency int
 	// Rate is the sustained number of messages that start per second, by the database's clock. Zero
-	// means no limit.
+	// means no limit. The lowest rate is 0.0000001, which is one message in 115 days.
 	Rate float64
 	// Burst is how many messages may start together after an idle period. The default is 100 ms of
 	// messages, and at least one. Only the default makes up for the latency of the database.

@@ -1,0 +1,177 @@
+package main
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/app"
+	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/settlemem"
+	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/sqlite"
+)
+
+// newLimitsApp returns an app whose database the command uses.
+func newLimitsApp(t *testing.T) *app.App[*sqlite.Queue] {
+	t.Helper()
+	db, err := sqlite.Open("app.db", sqlite.Options{})
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, db.Close()) })
+	a := app.New(db, app.Config{Logger: slog.New(slog.DiscardHandler)})
+	require.NoError(t, a.Migrate(t.Context()))
+	return a
+}
+
+func useTemporaryDatabase(t *testing.T) {
+	t.Chdir(t.TempDir())
+	t.Setenv("SETTLE_URL", "sqlite:app.db")
+}
+
+func TestLimitsSet_WarnsWhenItLeavesNoLimit(t *testing.T) {
+	const (
+		acme          = "-by key -key acme "
+		zeroWorkers   = "-concurrency 0 means no concurrency limit"
+		zeroRate      = "-rate 0 means no rate limit"
+		liftsWorkers  = "without -concurrency, the concurrency limit of 2 no longer applies"
+		liftsRate     = "without -rate, the rate limit of 5/s no longer applies"
+		suggestsPause = "settle pause"
+		suggestsHold  = "-concurrency 1 -rate 0.0000001"
+	)
+	forAcme := func(concurrency int, rate float64) control.Limit {
+		return control.Limit{By: control.ByKey, Key: "acme", Concurrency: concurrency, Rate: rate}
+	}
+	general := []control.Limit{{By: control.ByKey, Concurrency: 2, Rate: 5}}
+	useTemporaryDatabase(t)
+	ctl := newLimitsApp(t).Control
+	for _, c := range []struct {
+		before []control.Limit
+		flags  string
+		want   control.Limit
+		warns  []string // a part of each line
+	}{
+		{general, acme + "-concurrency 0", forAcme(0, 0), []string{zeroWorkers, liftsRate, suggestsHold}},
+		{nil, acme + "-rate 0", forAcme(0, 0), []string{zeroRate, suggestsHold}},
+		{nil, acme + "-rate 1e-400", forAcme(0, 0), []string{zeroRate, suggestsHold}},
+		{nil, acme + "-concurrency 0 -rate 0 -json", forAcme(0, 0), []string{zeroWorkers, zeroRate, suggestsHold}},
+		{nil, acme + "-concurrency 0 -rate 3", forAcme(0, 3), []string{zeroWorkers, suggestsHold}},
+		{nil, "-concurrency 0 -rate 3", control.Limit{Rate: 3}, []string{zeroWorkers, suggestsPause}},
+		{nil, "-by type -concurrency 4 -rate 0", control.Limit{By: control.ByType, Concurrency: 4}, []string{zeroRate, suggestsPause}},
+		{general, acme + "-rate 3", forAcme(0, 3), []string{liftsWorkers}},
+		{general, "-by key -concurrency 1", control.Limit{By: control.ByKey, Concurrency: 1}, []string{liftsRate}},
+		{[]control.Limit{forAcme(2, 0)}, acme + "-rate 3", forAcme(0, 3), []string{liftsWorkers}},
+		{append(general, forAcme(0, 1)), acme + "-rate 3", forAcme(0, 3), nil},
+		{[]control.Limit{{Concurrency: 2}}, acme + "-rate 3", forAcme(0, 3), nil},
+		{general, acme + "-concurrency 1 -rate 3 -burst 0", forAcme(1, 3), nil},
+	} {
+		t.Run(c.flags, func(t *testing.T) {
+			source := new(settlemem.Broker).Queue(strings.ReplaceAll(t.Name(), "/", "."))
+			queue := control.NameOf(source)
+			registerSources(t, ctl, source)
+			for _, l := range c.before {
+				require.NoError(t, ctl.SetLimit(t.Context(), queue, l))
+			}
+			args := strings.Fields("limits set " + c.flags + " " + queue)
+			dryRun := call(t, "", append(args, "-dry-run")...)
+			result := call(t, "", args...)
+			require.Zero(t, result.code, result.errs)
+			assert.NotContains(t, result.out, "warning")
+			assert.Equal(t, result.errs, dryRun.errs)
+			require.Equal(t, len(c.warns), strings.Count(result.errs, "\n"), result.errs)
+			for _, want := range c.warns {
+				assert.Contains(t, result.errs, want)
+			}
+			state, err := ctl.Queue(t.Context(), queue)
+			require.NoError(t, err)
+			assert.Contains(t, state.Limits, c.want)
+		})
+	}
+}
+
+func TestLimitRows_MarkAnExemptKey(t *testing.T) {
+	t.Parallel()
+	rows := limitRows(control.Queue{Name: "q", Known: true, Limits: []control.Limit{{By: control.ByKey, Key: "vip"}}})
+	require.Len(t, rows, 1)
+	assert.Contains(t, rows[0], "exempt")
+}
+
+// These are the commands of "Hold one tenant back" in docs/shared-limits.md.
+func TestLimitsSet_HoldsOneTenantBack(t *testing.T) {
+	const backlog = 30
+	charge := job.Define[string]("charge")
+	for _, c := range []struct {
+		name, general string
+		options       []app.Option
+	}{
+		{name: "default"},
+		{name: "fair with a general limit", general: "-concurrency 2 -rate 100", options: []app.Option{app.FairBy(control.ByKey)}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			useTemporaryDatabase(t)
+			synctest.Test(t, func(t *testing.T) {
+				done := map[string]*atomic.Int64{"acme": {}, "other": {}}
+				deploy := func() (orders *sqlite.Queue, stop func()) {
+					a := newLimitsApp(t)
+					orders = a.Queue("orders", 4, c.options...)
+					charge.Work(a.Router, func(_ context.Context, tenant string, d *settle.Delivery) error {
+						assert.Equal(t, 1, d.Attempt)
+						done[tenant].Add(1)
+						return nil
+					})
+					ctx, cancel := context.WithCancel(t.Context())
+					result := make(chan error, 1)
+					go func() { result <- a.Run(ctx) }()
+					synctest.Wait()
+					return orders, func() {
+						cancel()
+						assert.NoError(t, <-result)
+					}
+				}
+				orders, stop := deploy()
+				defer func() { stop() }()
+				enqueue := func(tenants ...string) {
+					for _, tenant := range tenants {
+						for range backlog {
+							_, err := charge.Enqueue(t.Context(), orders, tenant, job.Key(tenant))
+							require.NoError(t, err)
+						}
+					}
+					time.Sleep(10 * time.Second)
+				}
+				limits := func(args string) {
+					result := call(t, "", strings.Fields("limits "+args+" orders")...)
+					require.Zero(t, result.code, result.errs)
+					assert.Empty(t, result.errs)
+					time.Sleep(2 * time.Second) // the time in which a change takes effect
+				}
+				time.Sleep(time.Second)
+				if c.general != "" {
+					limits("set -by key " + c.general)
+				}
+				enqueue("acme")
+				require.EqualValues(t, backlog, done["acme"].Swap(0))
+
+				limits("set -by key -key acme -concurrency 1 -rate 0.0000001")
+				enqueue("acme", "other")
+				assert.EqualValues(t, backlog, done["other"].Load())
+				stop()
+				orders, stop = deploy()
+				enqueue("other")
+				assert.EqualValues(t, 2*backlog, done["other"].Load())
+				assert.LessOrEqual(t, done["acme"].Load(), int64(1))
+
+				limits("remove -by key -key acme")
+				time.Sleep(5 * time.Second)
+				assert.EqualValues(t, backlog, done["acme"].Load())
+			})
+		})
+	}
+}
