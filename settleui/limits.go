@@ -24,6 +24,8 @@ type limitedQueue struct {
 	Closest       string // the most similar known name, if this one is unknown
 	Pause         *sharedPause
 	Limits        []limitRow
+	Page          listPage // of the limits for single values
+	Searched      bool     // a search has selected them
 	MayChange     bool
 }
 
@@ -69,10 +71,18 @@ func (l limitRow) RateText() string {
 
 func headerOf(by control.By) (name string, ok bool) { return strings.CutPrefix(string(by), "header:") }
 
-func (v visibility) newLimitedQueue(q control.Queue, mayChange bool) limitedQueue {
+// newLimitedQueue returns the general limits of q, and one page of the limits for single values that
+// match the search.
+func (v visibility) newLimitedQueue(q control.Queue, search string, skip, size int, mayChange bool) limitedQueue {
 	at := address{View: "limits", Queue: q.Name}
 	view := limitedQueue{Name: q.Name, Address: at.String(), Known: q.Known, Closest: q.Closest, Pause: pauseOf(q), MayChange: mayChange}
-	for _, limit := range q.Limits {
+	view.Searched = search != ""
+	at.Name = search
+	var shown []control.Limit
+	shown, view.Page = pageOf(v.findLimits(q.Limits, search), at, skip, size)
+	at = view.Page.at
+	general := slices.DeleteFunc(slices.Clone(q.Limits), func(l control.Limit) bool { return l.Key != "" })
+	for _, limit := range slices.Concat(general, shown) {
 		at.Limit = true
 		at.By = string(limit.By)
 		at.Key = limit.Key
@@ -104,23 +114,6 @@ func (h *handler) sharedQueues(ctx context.Context) ([]control.Queue, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	return h.control().Queues(ctx)
-}
-
-// showLimits lists every queue of the control table.
-func (h *handler) showLimits(w http.ResponseWriter, r *http.Request) {
-	shared, err := h.sharedQueues(r.Context())
-	if err != nil {
-		h.fail(w, r, err)
-		return
-	}
-	view := struct {
-		frame
-		Queues []limitedQueue
-	}{frame: h.frame("Limits", r)}
-	for _, q := range shared {
-		view.Queues = append(view.Queues, h.sees.newLimitedQueue(q, view.MayChange))
-	}
-	h.render(w, http.StatusOK, "limits", view)
 }
 
 // limitInput is the content of the form that sets a limit. Effect is "limit" or "exempt". A script may
@@ -197,6 +190,11 @@ func (in limitInput) checkEffect(l control.Limit) error {
 // showControl shows one queue with the forms that change it. rejected is the reason why the
 // submitted form was not applied, or nil.
 func (h *handler) showControl(w http.ResponseWriter, r *http.Request, at address, rejected error) {
+	skip, err := checkQueueList(address{After: at.After})
+	if err != nil {
+		h.fail(w, r, cmp.Or(rejected, err))
+		return
+	}
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
 	shared, err := h.control().Queue(ctx, at.Queue)
@@ -206,11 +204,12 @@ func (h *handler) showControl(w http.ResponseWriter, r *http.Request, at address
 	}
 	view := struct {
 		frame
+		At    address
 		Queue limitedQueue
 		Input limitInput
 		Err   error
-	}{frame: h.frame("Pause and limits", r), Err: rejected}
-	view.Queue = h.sees.newLimitedQueue(shared, view.MayChange)
+	}{frame: h.frame("Pause and limits", r), At: at, Err: rejected}
+	view.Queue = h.sees.newLimitedQueue(shared, at.Name, skip, limitsShown, view.MayChange)
 	if rejected != nil {
 		view.Input = readLimitInput(r)
 		h.render(w, statusOf(rejected), "control", view)
@@ -228,12 +227,18 @@ func (h *handler) showControl(w http.ResponseWriter, r *http.Request, at address
 func (h *handler) changeControl(w http.ResponseWriter, r *http.Request, at address, do string) {
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
+	next := address{View: at.View, Queue: at.Queue, Name: at.Name, After: at.After}
 	var err error
 	switch {
 	case do == "pause" || do == "resume":
 		err = h.pauseShared(r, at.Queue, do)
 	case do == "set limit":
-		err = h.setLimit(ctx, at.Queue, readLimitInput(r))
+		in := readLimitInput(r)
+		err = h.setLimit(ctx, at.Queue, in)
+		if err == nil && in.Key != "" && h.hasPagesOfLimits(ctx, at.Queue) {
+			next.Name = in.Key
+			next.After = ""
+		}
 	case do == "remove limit" && at.Limit:
 		err = h.control().RemoveLimit(ctx, at.Queue, control.By(at.By), at.Key)
 		err = h.logChange(ctx, err, "limit removed from web UI", "queue", at.Queue, "by", at.By, "key", at.Key)
@@ -244,7 +249,7 @@ func (h *handler) changeControl(w http.ResponseWriter, r *http.Request, at addre
 		h.showControl(w, r, at, err)
 		return
 	}
-	redirect(w, address{View: at.View, Queue: at.Queue}.String())
+	redirect(w, next.String())
 }
 
 func (h *handler) setLimit(ctx context.Context, queue string, in limitInput) error {

@@ -225,6 +225,10 @@ func (c *Control) Resume(ctx context.Context, queue string) error {
 // effect within 2 s. Running handlers are not interrupted, and a new limit does not count them. An
 // invalid limit is reported as a [*settle.ConfigError]. A queue that no consumer has used is accepted,
 // with a warning that names the closest known queue.
+//
+// A queue can have 10,000 limits; adding another returns a [*settle.ConfigError]. They are stored in one
+// row, so each change rewrites the whole list, and every consumer reads it again. Use one limit without
+// a Key for most keys.
 func (c *Control) SetLimit(ctx context.Context, queue string, l Limit) error {
 	return c.setLimit(ctx, queue, l, false)
 }
