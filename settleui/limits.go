@@ -24,6 +24,8 @@ type limitedQueue struct {
 	Closest       string // the most similar known name, if this one is unknown
 	Pause         *sharedPause
 	Limits        []limitRow
+	Page          listPage // of the limits for single values
+	Searched      bool     // a search has selected them
 	MayChange     bool
 }
 
@@ -50,6 +52,11 @@ func (l limitRow) Scope() string {
 	return "each " + field
 }
 
+// Exempt reports whether the limit frees its key from the general limit.
+func (l limitRow) Exempt() bool { return isExemption(l.Limit) }
+
+func isExemption(l control.Limit) bool { return l.Concurrency == 0 && l.Rate == 0 }
+
 // RateText returns the rate limit, or "" if there is none.
 func (l limitRow) RateText() string {
 	if l.Rate == 0 {
@@ -64,10 +71,18 @@ func (l limitRow) RateText() string {
 
 func headerOf(by control.By) (name string, ok bool) { return strings.CutPrefix(string(by), "header:") }
 
-func (v visibility) newLimitedQueue(q control.Queue, mayChange bool) limitedQueue {
+// newLimitedQueue returns the general limits of q, and one page of the limits for single values that
+// match the search.
+func (v visibility) newLimitedQueue(q control.Queue, search string, skip, size int, mayChange bool) limitedQueue {
 	at := address{View: "limits", Queue: q.Name}
 	view := limitedQueue{Name: q.Name, Address: at.String(), Known: q.Known, Closest: q.Closest, Pause: pauseOf(q), MayChange: mayChange}
-	for _, limit := range q.Limits {
+	view.Searched = search != ""
+	at.Name = search
+	var shown []control.Limit
+	shown, view.Page = pageOf(v.findLimits(q.Limits, search), at, skip, size)
+	at = view.Page.at
+	general := slices.DeleteFunc(slices.Clone(q.Limits), func(l control.Limit) bool { return l.Key != "" })
+	for _, limit := range slices.Concat(general, shown) {
 		at.Limit = true
 		at.By = string(limit.By)
 		at.Key = limit.Key
@@ -101,25 +116,9 @@ func (h *handler) sharedQueues(ctx context.Context) ([]control.Queue, error) {
 	return h.control().Queues(ctx)
 }
 
-// showLimits lists every queue of the control table.
-func (h *handler) showLimits(w http.ResponseWriter, r *http.Request) {
-	shared, err := h.sharedQueues(r.Context())
-	if err != nil {
-		h.fail(w, r, err)
-		return
-	}
-	view := struct {
-		frame
-		Queues []limitedQueue
-	}{frame: h.frame("Limits", r)}
-	for _, q := range shared {
-		view.Queues = append(view.Queues, h.sees.newLimitedQueue(q, view.MayChange))
-	}
-	h.render(w, http.StatusOK, "limits", view)
-}
-
-// limitInput is the content of the form that sets a limit.
-type limitInput struct{ By, Header, Key, Concurrency, Rate, Burst string }
+// limitInput is the content of the form that sets a limit. Effect is "limit" or "exempt". A script may
+// omit it, and the numbers then mean what they do in [control.Limit].
+type limitInput struct{ Effect, By, Header, Key, Concurrency, Rate, Burst string }
 
 func inputOf(l control.Limit) limitInput {
 	text := func(n float64) string {
@@ -133,12 +132,15 @@ func inputOf(l control.Limit) limitInput {
 		in.By = "header"
 		in.Header = name
 	}
+	if isExemption(l) {
+		in.Effect = "exempt"
+	}
 	return in
 }
 
 func readLimitInput(r *http.Request) limitInput {
 	field := func(name string) string { return strings.TrimSpace(r.PostFormValue(name)) }
-	return limitInput{field("by"), field("header"), r.PostFormValue("key"), field("concurrency"), field("rate"), field("burst")}
+	return limitInput{field("effect"), field("by"), field("header"), r.PostFormValue("key"), field("concurrency"), field("rate"), field("burst")}
 }
 
 // limit parses the form. Package control validates the combination of the values.
@@ -157,12 +159,42 @@ func (in limitInput) limit() (control.Limit, error) {
 	if errors.Join(errs[:]...) != nil {
 		return l, errors.New("invalid limit: concurrency and burst must be whole numbers, and the rate a number such as 0.5")
 	}
-	return l, nil
+	return l, in.checkEffect(l)
+}
+
+// checkEffect returns an error if the parsed limit would not have the effect that the operator chose.
+func (in limitInput) checkEffect(l control.Limit) error {
+	switch in.Effect {
+	case "":
+	case "limit":
+		if in.Concurrency != "" && l.Concurrency == 0 || in.Rate != "" && l.Rate == 0 {
+			return errors.New("the limit was not set: 0 would mean no limit, so enter a positive number or leave the field empty; " +
+				"to hold one value back, use a concurrency of 1 and a rate of 0.0000001; to stop the queue, pause it")
+		}
+		if isExemption(l) {
+			return errors.New("the limit was not set: enter a concurrency, a rate or both, or choose to exempt one value")
+		}
+	case "exempt":
+		if l.Key == "" {
+			return errors.New("nothing was changed: an exemption needs the value to exempt; to lift a general limit, remove it")
+		}
+		if in.Concurrency != "" || in.Rate != "" || in.Burst != "" {
+			return errors.New("nothing was changed: an exemption has no concurrency, rate or burst; clear them, or choose to limit")
+		}
+	default:
+		return fmt.Errorf("unknown effect %q: use limit or exempt", cut(in.Effect, excerptSize))
+	}
+	return nil
 }
 
 // showControl shows one queue with the forms that change it. rejected is the reason why the
 // submitted form was not applied, or nil.
 func (h *handler) showControl(w http.ResponseWriter, r *http.Request, at address, rejected error) {
+	skip, err := checkQueueList(address{After: at.After})
+	if err != nil {
+		h.fail(w, r, cmp.Or(rejected, err))
+		return
+	}
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
 	shared, err := h.control().Queue(ctx, at.Queue)
@@ -172,11 +204,12 @@ func (h *handler) showControl(w http.ResponseWriter, r *http.Request, at address
 	}
 	view := struct {
 		frame
+		At    address
 		Queue limitedQueue
 		Input limitInput
 		Err   error
-	}{frame: h.frame("Pause and limits", r), Err: rejected}
-	view.Queue = h.sees.newLimitedQueue(shared, view.MayChange)
+	}{frame: h.frame("Pause and limits", r), At: at, Err: rejected}
+	view.Queue = h.sees.newLimitedQueue(shared, at.Name, skip, limitsShown, view.MayChange)
 	if rejected != nil {
 		view.Input = readLimitInput(r)
 		h.render(w, statusOf(rejected), "control", view)
@@ -194,12 +227,18 @@ func (h *handler) showControl(w http.ResponseWriter, r *http.Request, at address
 func (h *handler) changeControl(w http.ResponseWriter, r *http.Request, at address, do string) {
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
+	next := address{View: at.View, Queue: at.Queue, Name: at.Name, After: at.After}
 	var err error
 	switch {
 	case do == "pause" || do == "resume":
 		err = h.pauseShared(r, at.Queue, do)
 	case do == "set limit":
-		err = h.setLimit(ctx, at.Queue, readLimitInput(r))
+		in := readLimitInput(r)
+		err = h.setLimit(ctx, at.Queue, in)
+		if err == nil && in.Key != "" && h.hasPagesOfLimits(ctx, at.Queue) {
+			next.Name = in.Key
+			next.After = ""
+		}
 	case do == "remove limit" && at.Limit:
 		err = h.control().RemoveLimit(ctx, at.Queue, control.By(at.By), at.Key)
 		err = h.logChange(ctx, err, "limit removed from web UI", "queue", at.Queue, "by", at.By, "key", at.Key)
@@ -210,7 +249,7 @@ func (h *handler) changeControl(w http.ResponseWriter, r *http.Request, at addre
 		h.showControl(w, r, at, err)
 		return
 	}
-	redirect(w, address{View: at.View, Queue: at.Queue}.String())
+	redirect(w, next.String())
 }
 
 func (h *handler) setLimit(ctx context.Context, queue string, in limitInput) error {
