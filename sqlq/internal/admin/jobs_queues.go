@@ -99,7 +99,8 @@ func (j *jobs) groups(ctx context.Context) (all, holding []string, err error) {
 	l := j.l
 	group := "t." + j.l.Q(schema.RoleGroup)
 	parts := []string{""}
-	if l.Has(schema.RoleProcessedAt) { // each part has its own index
+	_, indexesAll := j.q.db.Dialect.(schema.FullIndexer)
+	if l.Has(schema.RoleProcessedAt) && !indexesAll { // each part has its own index
 		parts = []string{" AND t." + l.Q(schema.RoleProcessedAt) + " IS NULL", " AND t." + l.Q(schema.RoleProcessedAt) + " IS NOT NULL"}
 	}
 	for _, part := range parts {

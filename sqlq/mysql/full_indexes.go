@@ -1,0 +1,4 @@
+package mysql
+
+// IndexesAllRows implements schema.FullIndexer.
+func (dialect) IndexesAllRows() {}
