@@ -206,10 +206,12 @@ func readEach(ctx context.Context, rows []summary, read func(context.Context, *s
 
 // countTables adds the counts that [summarizeBacklog] has left out.
 func countTables(ctx context.Context, rows []summary) {
+	deadline := time.Now().Add(countWait)
 	readEach(ctx, rows, func(ctx context.Context, s *summary) {
 		if s.jobs != nil && s.Counts == nil {
-			counted := summarize(ctx, s.queue)
+			counted := summarizeUntil(ctx, s.queue, deadline)
 			s.Counts = counted.Counts
+			s.Counting = counted.Counting
 			s.Err = counted.Err
 		}
 	})

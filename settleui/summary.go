@@ -10,13 +10,21 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/backlog"
+	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/internal/display"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
-// depthTimeout is how long a page waits for a broker's counts. A table gets listTimeout.
-const depthTimeout = 2 * time.Second
+const (
+	// depthTimeout is how long a page waits for a broker's counts. A table gets listTimeout.
+	depthTimeout = 2 * time.Second
+	// countWait is how long a page waits for the large counts of a table. A refresh shows the others.
+	countWait = 350 * time.Millisecond
+	// tabsWait is how long a finished list waits for its tabs, unless the list itself was slower.
+	tabsWait = time.Second
+)
 
 // summary is a queue with its counts, for the queue list and for the tabs above its pages.
 type summary struct {
@@ -29,7 +37,9 @@ type summary struct {
 	Health   control.QueueHealth
 	Activity activity
 	Counted  time.Time // when the oldest cached count was taken; zero if all are current
+	Counting bool      // some counts are lower bounds, because their queries are still running
 
+	known    []sqlq.JobCount
 	dead     int          // the exact number of dead letters, or 0 if it is unknown
 	depth    settle.Depth // summarize sets it unless the queue is a table
 	details  backlog.Details
@@ -84,12 +94,40 @@ func summarize(ctx context.Context, q queue) summary {
 		s.readDepth(ctx)
 		err = s.depthErr
 		known = countsOf(s.depth, s.details)
+		for i, c := range known {
+			known[i].AtLeast = q.box != nil && c.N == countcache.Limit
+		}
 		s.Backlog = optional(s.depth.Unsettled)
 	}
 	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		s.Err = err.Error()
 	}
+	s.known = known
 	s.Counts = s.tabulate(known)
+	return s
+}
+
+// summarizeUntil is like summarize for a page that refreshes. It accepts cached counts, and waits for
+// large ones only until the deadline. A backlog that was not counted to its end gets countWait more,
+// for an estimate.
+func summarizeUntil(ctx context.Context, q queue, deadline time.Time) summary {
+	ctx, cached := countcache.Allow(ctx)
+	counting, counts := countcache.AllowUntil(ctx, deadline)
+	if q.jobs == nil { // a Depth cannot be marked as incomplete
+		counting = ctx
+	}
+	s := summarize(counting, q)
+	estimating, estimates := countcache.AllowUntil(ctx, deadline.Add(countWait))
+	switch n, err := triage.EstimateFromCounts(estimating, q.jobs, s.known); {
+	case err != nil:
+		s.Err = err.Error()
+	case n > 0:
+		ready := &s.Counts[slices.Index(sqlq.JobStates(), sqlq.JobReady)]
+		ready.n = n
+		ready.Text = approximate(n)
+	}
+	s.Counted = cached.Oldest()
+	s.Counting = counts.Pending() || estimates.Pending()
 	return s
 }
 
@@ -213,39 +251,67 @@ func (t tabs) Tab(state string) string {
 }
 
 // loadTabs fills in t.Summary concurrently with the caller's own query. Call the returned function
-// before reading it.
+// before reading it. That function abandons the counts if they would hold up the list.
 func (h *handler) loadTabs(ctx context.Context, t *tabs, q queue) (wait func()) {
+	began := time.Now()
+	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		t.Summary = summarize(ctx, q)
-		if ctl := h.control(); ctl != nil && q.box == nil {
-			ctx, cancel := context.WithTimeout(ctx, depthTimeout)
-			defer cancel()
-			if shared, err := ctl.Queue(ctx, q.Label); err == nil {
-				counted := t.Summary
-				if q.jobs != nil {
-					counted.readDepth(ctx)
-				}
-				f, _ := h.readFleet(ctx, []summary{counted}, findings{}) // the status then omits the workers
-				t.limits.reported = f.Fleet
-				t.Summary.Pause = f.status(shared)
-			}
+		defer cancel()
+		deadline := began.Add(countWait)
+		t.Summary = summarizeUntil(ctx, q, deadline)
+		if t.Summary.Err != "" && ctx.Err() != nil {
+			t.Summary.Err = "the server did not answer in time"
 		}
+		h.loadStatus(ctx, t, deadline)
 	}()
 	if q.IsBroker() {
 		<-done // a broker does not count the dead letters that a listing holds
 	}
-	return func() { <-done }
+	return func() {
+		abandon := time.AfterFunc(max(tabsWait, time.Since(began)), cancel)
+		defer abandon.Stop()
+		<-done
+	}
 }
 
-// optional formats a number that the server may not report.
+// loadStatus adds the queue's state in all processes to the tabs.
+func (h *handler) loadStatus(ctx context.Context, t *tabs, deadline time.Time) {
+	counted := t.Summary
+	ctl := h.control()
+	if ctl == nil || counted.box != nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, depthTimeout)
+	defer cancel()
+	shared, err := ctl.Queue(ctx, counted.Label)
+	if err != nil {
+		return
+	}
+	if counted.jobs != nil {
+		partial, _ := countcache.AllowUntil(ctx, deadline) // the state does not depend on the size of a backlog
+		counted.readDepth(partial)
+		counted.jobs = nil // the tabs show no alerts, so readFleet need not search for their jobs
+	}
+	f, _ := h.readFleet(ctx, []summary{counted}, findings{}) // the status then omits the workers
+	t.limits.reported = f.Fleet
+	t.Summary.Pause = f.status(shared)
+}
+
+// optional formats a figure of a depth, which the server may not report. A table stops counting at a limit.
 func optional(n *int) string {
-	if n == nil {
+	switch {
+	case n == nil:
 		return ""
+	case *n == countcache.Limit:
+		return number(*n) + "+"
 	}
 	return number(*n)
 }
+
+// approximate formats an estimate.
+func approximate(n int) string { return "~" + number(n) }
 
 // title capitalizes an ASCII word.
 func title(word string) string { return strings.ToUpper(word[:1]) + word[1:] }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -31,18 +32,25 @@ func (c Counts) Total() (n int) {
 
 // Cache holds the large counts of one database. The zero value is empty. It is safe for concurrent use.
 type Cache struct {
-	mu      sync.Mutex // guards entries
+	mu      sync.Mutex // guards the fields below
 	entries map[string]*entry
+	slots   [laneCount]chan struct{} // see Cache.slot
 }
 
 // entry is the latest result of one query.
 type entry struct {
 	used time.Time // guarded by Cache.mu
 
-	turn  chan struct{} // guards the fields below; held during the query
+	turn chan struct{} // held during the query
+	last atomic.Pointer[result]
+}
+
+// result is the outcome of one query.
+type result struct {
 	taken time.Time
 	rows  int
 	tail  Counts // the rows after the head
+	err   error
 }
 
 // Count returns the result of query for up to Limit rows. key identifies the query. If ctx allows it,
@@ -60,25 +68,27 @@ func (c *Cache) Count(ctx context.Context, key string, query func(limit int) (Co
 		c.remove(key)
 		return head, nil
 	}
-	e := c.entry(key)
+	return c.entry(key).count(ctx, usage, head, func() (Counts, error) { return query(Limit) })
+}
+
+// count returns head plus the cached rest if usage accepts that, and otherwise the result of query.
+func (e *entry) count(ctx context.Context, usage *Usage, head Counts, query func() (Counts, error)) (Counts, error) {
 	select {
 	case e.turn <- struct{}{}:
 		defer func() { <-e.turn }()
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
-	if usage.accepts(e.rows, time.Since(e.taken)) {
-		usage.add(e.taken)
-		return sum(head, e.tail, 1), nil
+	if last := e.last.Load(); usage.accepts(last) {
+		return usage.reuse(last, head), nil
 	}
 	began := time.Now()
-	all, err := query(Limit)
+	all, err := query()
 	if err != nil {
+		e.last.Store(&result{taken: began, err: err})
 		return nil, err
 	}
-	e.taken = began
-	e.rows = all.Total()
-	e.tail = sum(all, head, -1)
+	e.last.Store(&result{taken: began, rows: all.Total(), tail: sum(all, head, -1)})
 	return all, nil
 }
 

@@ -244,20 +244,21 @@ func (c *depthCounter) matching(ctx context.Context, field, rest string, level a
 	if c.err != nil {
 		return 0
 	}
-	var counts countcache.Counts
 	key := countKey(c.first(maxDepth, field, rest), c.l.GroupValue, level)
-	counts, c.err = c.q.countRows(ctx, key, func(limit int) (countcache.Counts, error) {
+	counts, _, err := c.q.countRows(ctx, key, func(ctx context.Context, limit int) (countcache.Counts, error) {
+		db := c.db
+		if limit == maxDepth && c.polls { // it would delay the other queues of a merged query
+			var end func()
+			ctx, end = database.Admit(ctx, c.q.db, admission.Chore, c.q.table.Name, 0)
+			defer end()
+			db = c.q.db.DB
+		}
 		var n, matching int
 		text := "SELECT COUNT(*) AS settle_a, COUNT(c.settle_n) AS settle_b FROM (" + c.first(limit, field, rest) + ") AS c"
-		if limit == maxDepth && c.polls { // it would delay the other queues of a merged query
-			call, end := database.Admit(ctx, c.q.db, admission.Chore, c.q.table.Name, 0)
-			defer end()
-			_, c.err = schema.QueryLevel(call, c.l, c.q.db.DB, text, level, &n, &matching)
-		} else {
-			c.one(ctx, text, level, &n, &matching)
-		}
-		return countcache.Counts{matchingRows: matching, otherRows: n - matching}, c.err
+		_, err := schema.QueryLevel(ctx, c.l, db, text, level, &n, &matching)
+		return countcache.Counts{matchingRows: matching, otherRows: n - matching}, err
 	})
+	c.err = err
 	return counts[matchingRows]
 }
 

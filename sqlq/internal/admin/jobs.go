@@ -10,15 +10,14 @@ import (
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file reads and counts the jobs of a queue for [sqlq.Browser]. jobs_queues.go lists queues,
-// jobs_search.go and jobs_scan.go page through a state, and jobs_change.go changes jobs.
+// This file reads the jobs of a queue for [sqlq.Browser]. jobs_queues.go lists queues, jobs_counts.go
+// counts jobs, jobs_search.go and jobs_scan.go page through a state, and jobs_change.go changes jobs.
 
 // jobs reads the rows of a queue, or of its dead-letter queue.
 type jobs struct {
@@ -219,126 +218,7 @@ func (j *jobs) byIDs(ctx context.Context, ids []any, preview int) ([]sqlq.Job, e
 	return all, err
 }
 
-// CountJobs counts the jobs in each state.
-func (q *Queue) CountJobs(ctx context.Context, deadLetter string) ([]sqlq.JobCount, error) {
-	j, err := q.jobs(ctx, "")
-	if err != nil {
-		return nil, err
-	}
-	states := sqlq.JobStates()
-	counts := make([]sqlq.JobCount, len(states))
-	for i, s := range states {
-		counts[i] = sqlq.JobCount{State: s, Unknown: q.unknown(s, deadLetter)}
-	}
-	of := func(s sqlq.JobState) *sqlq.JobCount { return &counts[slices.Index(states, s)] }
-	if err := j.countLive(ctx, of); err != nil {
-		return nil, j.failed("counting jobs", err)
-	}
-	if deadLetter != "" {
-		if j, err = q.jobs(ctx, deadLetter); err != nil {
-			return nil, err
-		}
-		all := []*stream{{table: q.db.Dialect.Walked(j.l), where: j.l.Mine("t")}}
-		if err := j.count(ctx, all, of(sqlq.JobDead), nil, ""); err != nil {
-			return nil, j.failed("counting dead letters", err)
-		}
-	}
-	return counts, nil
-}
-
-// countLive counts the jobs in every known state except dead.
-func (j *jobs) countLive(ctx context.Context, of func(sqlq.JobState) *sqlq.JobCount) error {
-	l := j.l
-	levels, err := j.levels(ctx)
-	if err != nil {
-		return err
-	}
-	var running, retrying string
-	if of(sqlq.JobRunning).Unknown == "" {
-		running = fmt.Sprintf("t.%s > %s", l.Q(schema.RoleLockedUntil), j.q.db.Dialect.Now(l.Column(schema.RoleLockedUntil)))
-	}
-	if of(sqlq.JobRetrying).Unknown == "" {
-		retrying = fmt.Sprintf("t.%s > 1", l.Q(schema.RoleAttempt))
-	}
-	for _, pair := range []struct {
-		state, part sqlq.JobState
-		condition   string
-	}{{sqlq.JobReady, sqlq.JobRunning, running}, {sqlq.JobScheduled, sqlq.JobRetrying, retrying}, {sqlq.JobCompleted, sqlq.JobCompleted, ""}} {
-		if of(pair.state).Unknown != "" {
-			continue
-		}
-		if pair.state == sqlq.JobCompleted && l.Has(schema.RoleFinalState) {
-			err = j.countByFinalState(ctx, j.streams(pair.state, levels), of(pair.state))
-		} else {
-			err = j.count(ctx, j.streams(pair.state, levels), of(pair.state), of(pair.part), pair.condition)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	if !j.keepsPositions() {
-		return nil
-	}
-	for state, attempt := range map[sqlq.JobState]string{sqlq.JobScheduled: " <= 1", sqlq.JobRetrying: " > 1"} {
-		var due, waiting sqlq.JobCount // the waiting rows were counted as running
-		if err := j.count(ctx, j.streams(sqlq.JobReady, levels), &due, &waiting, waitsInPlace(l)+" AND t."+l.Q(schema.RoleAttempt)+attempt); err != nil {
-			return err
-		}
-		of(state).N += waiting.N
-		of(sqlq.JobRunning).N = max(0, of(sqlq.JobRunning).N-waiting.N)
-	}
-	return nil
-}
-
 // keepsPositions reports whether delayed jobs may wait in place, among the rows that are due.
 func (j *jobs) keepsPositions() bool {
 	return j.q.table.FIFO && j.l.Has(schema.RoleRetryAfter) && schema.CanMark(j.l)
-}
-
-// minCount is the number of rows that are counted in each stream after maxDepth is reached. Running
-// jobs are at the start of every priority.
-const minCount = 1000
-
-// count adds the rows of the streams to rest. If condition is not empty, the rows that meet it are
-// added to part instead.
-func (j *jobs) count(ctx context.Context, streams []*stream, rest, part *sqlq.JobCount, condition string) error {
-	field := "1"
-	limit := maxDepth
-	if condition != "" {
-		field = "CASE WHEN " + condition + " THEN 1 END"
-	}
-	for _, s := range streams {
-		counts, err := j.countStream(ctx, s, field, condition != "", limit)
-		if err != nil {
-			return err
-		}
-		n := counts.Total()
-		meeting := counts[matchingRows]
-		rest.N += n
-		rest.AtLeast = rest.AtLeast || n == limit
-		if condition != "" {
-			rest.N -= meeting
-			part.N += meeting
-			part.AtLeast = rest.AtLeast
-		}
-		if rest.N >= maxDepth || n == limit {
-			limit = minCount
-		}
-	}
-	return nil
-}
-
-// countStream counts the first rows of a stream, by whether field is NULL.
-func (j *jobs) countStream(ctx context.Context, s *stream, field string, sorted bool, limit int) (countcache.Counts, error) {
-	selection, args := s.selection(j.l, field+" AS settle_n", 0, nil, sorted)
-	query := func(limit int) (countcache.Counts, error) {
-		var n, matching int
-		text := "SELECT COUNT(*), COUNT(c.settle_n) FROM (" + j.q.db.Dialect.First(selection, limit) + ") AS c"
-		err := j.query(ctx, text, args, func(rows driver.Rows) error { return rows.Scan(&n, &matching) })
-		return countcache.Counts{matchingRows: matching, otherRows: n - matching}, err
-	}
-	if limit < maxDepth {
-		return query(limit)
-	}
-	return j.q.countRows(ctx, countKey(selection, j.l.GroupValue, s.level), query)
 }

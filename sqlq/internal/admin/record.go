@@ -1,16 +1,13 @@
 package admin
 
 import (
-	"context"
 	"database/sql"
 	"encoding/json"
 	"errors"
 	"fmt"
 
-	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/sqlq"
-	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -75,35 +72,6 @@ func (s *storedRecord) fill(info *sqlq.Info, l *schema.Layout) {
 	if steps.Valid {
 		info.Steps = json.RawMessage(steps.String)
 	}
-}
-
-// countByFinalState counts the completed jobs of a table with the record.
-func (j *jobs) countByFinalState(ctx context.Context, streams []*stream, c *sqlq.JobCount) error {
-	parts := map[sqlq.FinalState]*int{sqlq.FinalSucceeded: &c.Succeeded, sqlq.FinalDropped: &c.Dropped, sqlq.FinalCancelled: &c.Cancelled, sqlq.FinalExpired: &c.Expired}
-	for _, s := range streams {
-		selection, args := s.selection(j.l, "t."+j.l.Q(schema.RoleFinalState)+" AS settle_state", 0, nil, true)
-		counts, err := j.q.countRows(ctx, countKey(selection, j.l.GroupValue, s.level), func(limit int) (countcache.Counts, error) {
-			counts := make(countcache.Counts)
-			text := fmt.Sprintf("SELECT c.settle_state, COUNT(*) FROM (%s) AS c GROUP BY c.settle_state", j.q.db.Dialect.First(selection, limit))
-			err := j.query(ctx, text, args, func(rows driver.Rows) error {
-				var state sql.NullString
-				var n int
-				err := rows.Scan(&state, &n)
-				counts[state.String] += n
-				return err
-			})
-			return counts, err
-		})
-		if err != nil {
-			return err
-		}
-		for state, part := range parts {
-			*part += counts[string(state)]
-		}
-		c.N += counts.Total()
-	}
-	c.AtLeast = c.N >= maxDepth
-	return nil
 }
 
 // checkFinal validates the Final field of a filter.
