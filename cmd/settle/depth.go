@@ -74,16 +74,26 @@ func (s *shell) depthRows(ctx context.Context, cmd *cli.Command, name string, l 
 			}
 		}
 		age, seconds := ageOf(d)
+		var f depthFormat
+		if t, isDatabase := srv.(*sqlBackend); isDatabase {
+			q, err := t.queue(ctx, queue)
+			if err != nil {
+				return nil, err
+			}
+			f = s.tableFormat(ctx, q, d)
+		}
 		if cmd.Bool("json") {
-			if err := s.printJSON(map[string]any{"queue": name, "ready": d.Ready, "delayed": d.Delayed, "in_work": d.InWork, "unsettled": d.Unsettled, "dead": d.Dead, "age_seconds": seconds}); err != nil {
+			value := map[string]any{"queue": name, "ready": d.Ready, "delayed": d.Delayed, "in_work": d.InWork, "unsettled": d.Unsettled, "dead": d.Dead, "age_seconds": seconds}
+			f.addEstimate(value)
+			if err := s.printJSON(value); err != nil {
 				return nil, err
 			}
 		}
 		var sum any = ""
 		if d.Unsettled != nil {
-			sum = *d.Unsettled
+			sum = f.backlog(d.Unsettled)
 		}
-		rows = append(rows, table.Row{line(name, wide), numberOrDash(d.Ready), numberOrDash(d.Delayed), numberOrDash(d.InWork), sum, numberOrDash(d.Dead), age})
+		rows = append(rows, table.Row{line(name, wide), f.backlog(d.Ready), f.count(d.Delayed), f.count(d.InWork), sum, f.count(d.Dead), age})
 	}
 	return rows, nil
 }

@@ -35,6 +35,11 @@ func (s *shell) queues(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	defer t.close()
+	return s.printQueues(ctx, cmd, t)
+}
+
+// printQueues prints the counts of each queue in the table.
+func (s *shell) printQueues(ctx context.Context, cmd *cli.Command, t *sqlBackend) error {
 	b, err := t.browser(ctx)
 	if err != nil {
 		return err
@@ -57,6 +62,8 @@ func (s *shell) queues(ctx context.Context, cmd *cli.Command) error {
 		row := table.Row{line(name, wide)}
 		atLeast := []sqlq.JobState{}
 		value := map[string]any{"queue": name, "dead_letter": tq.DeadLetter, "paused": state.Paused}
+		f := s.formatWith(ctx, func(ctx context.Context) (int, error) { return triage.EstimateFromCounts(ctx, q, counts) })
+		f.addEstimate(value)
 		for _, c := range counts {
 			switch value[string(c.State)] = c.N; {
 			case c.Unknown != "":
@@ -65,6 +72,9 @@ func (s *shell) queues(ctx context.Context, cmd *cli.Command) error {
 				if c.State != sqlq.JobDead && !slices.Contains(notes, c.Unknown) {
 					notes = append(notes, c.Unknown)
 				}
+			case c.State == sqlq.JobReady && f.estimate > 0:
+				row = append(row, f.backlog(&c.N))
+				atLeast = append(atLeast, c.State)
 			case c.AtLeast:
 				row = append(row, fmt.Sprintf("%d+", c.N))
 				atLeast = append(atLeast, c.State)
@@ -158,7 +168,8 @@ func (s *shell) outbox(ctx context.Context, cmd *cli.Command) error {
 			return err
 		}
 		age, seconds := ageOf(d)
-		rows = append(rows, table.Row{line(name, wide), numberOrDash(d.Ready), numberOrDash(d.InWork), numberOrDash(d.Delayed), numberOrDash(d.Dead), age})
+		f := depthFormat{capped: true}
+		rows = append(rows, table.Row{line(name, wide), f.count(d.Ready), f.count(d.InWork), f.count(d.Delayed), f.count(d.Dead), age})
 		if cmd.Bool("json") {
 			if err := s.printJSON(map[string]any{"outbox": name, "ready": d.Ready, "in_work": d.InWork, "delayed": d.Delayed, "dead": d.Dead, "age_seconds": seconds}); err != nil {
 				return err

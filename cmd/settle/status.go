@@ -40,6 +40,7 @@ type statusReport struct {
 
 	server    server                              // nil unless -url is open
 	tables    map[string]sqlq.Browser             // by queue; nil for a broker's
+	formats   map[string]depthFormat              // by queue
 	states    map[control.Attention]sqlq.JobState // where the jobs of each item are
 	facts     triage.Facts                        // read from -url
 	sources   map[string]control.Source           // the queues that were read, by name
@@ -47,6 +48,14 @@ type statusReport struct {
 	unread    unreadServices
 	unchecked []string
 	err       error // the first failure that makes the report unreliable
+}
+
+func newStatusReport(cmd *cli.Command) *statusReport {
+	return &statusReport{
+		maxAge: cmd.Duration("max-age"), sources: make(map[string]control.Source), steps: make(map[string]string),
+		tables: make(map[string]sqlq.Browser), formats: make(map[string]depthFormat),
+		facts: triage.Facts{FleetOptions: control.FleetOptions{Depths: make(map[string]settle.Depth), Consumers: make(map[string]int)}},
+	}
 }
 
 // status is `settle status`. It prints what it could read, also if the rest fails.
@@ -62,11 +71,7 @@ func (s *shell) status(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	defer end()
-	r := &statusReport{
-		maxAge: cmd.Duration("max-age"), sources: make(map[string]control.Source), steps: make(map[string]string),
-		tables: make(map[string]sqlq.Browser),
-		facts:  triage.Facts{FleetOptions: control.FleetOptions{Depths: make(map[string]settle.Depth), Consumers: make(map[string]int)}},
-	}
+	r := newStatusReport(cmd)
 	if err := r.readControl(ctx, cmd, ctl); err != nil {
 		return err
 	}
@@ -81,6 +86,7 @@ func (s *shell) status(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	r.hideOldFigures()
+	s.estimateBacklogs(ctx, r)
 	r.applyFlags(cmd)
 	r.locateJobs(ctx)
 	if r.err != nil {
@@ -182,6 +188,17 @@ func (r *statusReport) hideOldFigures() {
 	}
 }
 
+// estimateBacklogs sets the format of each queue. A backlog that only workers report may be that of a table.
+func (s *shell) estimateBacklogs(ctx context.Context, r *statusReport) {
+	for _, q := range r.fleet.Queues {
+		d, wasRead := r.facts.Depths[q.Name]
+		r.formats[q.Name] = depthFormat{capped: !wasRead}
+		if source, isTable := r.tables[q.Name].(settle.DepthSource); isTable {
+			r.formats[q.Name] = s.tableFormat(ctx, source, d)
+		}
+	}
+}
+
 // applyFlags applies the thresholds and -ignore.
 func (r *statusReport) applyFlags(cmd *cli.Command) {
 	all := r.fleet.Attention
@@ -192,10 +209,10 @@ func (r *statusReport) applyFlags(cmd *cli.Command) {
 		add := func(format string, args ...any) {
 			all = append(all, control.Attention{Kind: attentionThreshold, Severity: settle.SeverityUrgent, Queue: q.Name, Text: fmt.Sprintf(format, args...)})
 		}
-		switch {
+		switch f := r.formats[q.Name]; {
 		case q.Backlog == nil, *q.Backlog == 0:
-		case cmd.IsSet("max-backlog") && *q.Backlog > cmd.Int("max-backlog"):
-			add("The backlog of %d exceeds -max-backlog.", *q.Backlog)
+		case cmd.IsSet("max-backlog") && max(*q.Backlog, f.estimate) > cmd.Int("max-backlog"):
+			add("The backlog of %v exceeds -max-backlog.", f.backlog(q.Backlog))
 		case r.maxAge > 0 && q.Age == nil:
 			r.skip("-max-age for %s: the server does not report an age; use -max-backlog", q.Name)
 		case r.maxAge > 0 && *q.Age >= r.maxAge:

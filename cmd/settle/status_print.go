@@ -69,9 +69,10 @@ func (s *shell) printStatus(cmd *cli.Command, r *statusReport) error {
 
 func (r *statusReport) row(q control.QueueHealth) table.Row {
 	age, _ := ageOf(settle.Depth{Age: q.Age})
-	waiting := numberOrDash(q.Backlog)
+	f := r.formats[q.Name]
+	waiting := f.backlog(q.Backlog)
 	if q.Backlog != nil && !q.Sampled.Equal(r.fleet.Now) {
-		waiting = fmt.Sprintf("%d (%s ago)", *q.Backlog, formatAge(r.fleet.Now.Sub(q.Sampled)))
+		waiting = fmt.Sprintf("%v (%s ago)", waiting, formatAge(r.fleet.Now.Sub(q.Sampled)))
 	}
 	workers := table.Row{"", ""} // empty columns are omitted
 	recent := table.Row{"", "", "", ""}
@@ -82,7 +83,7 @@ func (r *statusReport) row(q control.QueueHealth) table.Row {
 		trend = q.Trend.String()
 	}
 	d := r.facts.Depths[q.Name]
-	server := table.Row{"", numberOrDash(d.Delayed), numberOrDash(d.Dead), trend}
+	server := table.Row{"", f.count(d.Delayed), f.count(d.Dead), trend}
 	if len(r.facts.Consumers) > 0 {
 		server[0] = numberOrDash(r.consumers(q.Name))
 	}
@@ -106,6 +107,7 @@ func (r *statusReport) value(q control.QueueHealth) map[string]any {
 		}
 		value[key] = reported
 	}
+	r.formats[q.Name].addEstimate(value)
 	if q.Trend.Known {
 		value["change_per_minute"] = q.Trend.PerMinute
 	}
