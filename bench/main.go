@@ -175,6 +175,9 @@ func (c config) runIsolated(ctx context.Context, p part) error {
 			if p.hasReplicas() {
 				limit += runLimit
 			}
+			if strings.HasPrefix(p.name, largeListsPrefix) {
+				limit = largeListsLimit
+			}
 			defer time.AfterFunc(limit, func() {
 				log.Printf("%s did not finish in %v", p.name, limit)
 				cancel()

@@ -46,7 +46,7 @@ type reference struct {
 func newPage(f *figures.File) *page {
 	p := &page{Tables: make(map[string]string), lines: make(map[string][]line)}
 	headline := slices.DeleteFunc(slices.Clone(parts), func(one part) bool { return !one.headline() })
-	var fleet, slow, ordinary, retries, fair, fairReplicas, fairCost, start, lists, open, backup [][]string
+	var fleet, slow, ordinary, retries, fair, fairReplicas, fairCost, start, lists, largeLists, open, backup [][]string
 	for _, one := range headline {
 		measured, ok := f.Parts[one.name]
 		if !ok {
@@ -86,6 +86,10 @@ func newPage(f *figures.File) *page {
 			start = append(start, startRows(measured.Series)...)
 			continue
 		}
+		if strings.HasPrefix(one.name, largeListsPrefix) {
+			largeLists = append(largeLists, largeListsRows(measured.Series)...)
+			continue
+		}
 		if one.set == listsSet {
 			lists = append(lists, listRow(one.extras[0].name, measured.Series))
 			continue
@@ -123,6 +127,7 @@ func newPage(f *figures.File) *page {
 	p.addTable(backupSet, backupHeader, backup)
 	p.addLines(limitsSet, "Queue", "With the limit", "Compared with")
 	p.addTable(listsSet, append([]string{"Database"}, listColumns()...), lists)
+	p.addTable("lists-large", largeListsHeader, largeLists)
 	return p
 }
 
@@ -233,6 +238,7 @@ func (p *page) markdown() (string, error) {
 		"openMethod":   func() string { return openMethod },
 		"backupMethod": func() string { return backupMethod },
 		"listMethod":   func() string { return listMethod },
+		"largeMethod":  func() string { return largeListsMethod },
 	}).Parse(pageTemplate)
 	if err != nil {
 		return "", err
