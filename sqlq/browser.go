@@ -152,6 +152,9 @@ type JobPage struct {
 	Stopped bool
 	// Scanned is the number of rows that the call examined.
 	Scanned int
+	// MissingIndex is the CREATE INDEX statement that would let a search by Key finish without a
+	// scan. It is set only if the scan stopped early, and the table lacks that index.
+	MissingIndex string
 	// AsOf identifies the jobs that existed when the page was read; see [JobFilter].AsOf. It is empty
 	// if the table has neither an integer ID nor a CreatedAt column.
 	AsOf string
