@@ -21,6 +21,7 @@ var (
 	_ schema.Excluder        = dialect{}
 	_ schema.StepsWriter     = dialect{}
 	_ schema.HeaderReader    = dialect{}
+	_ schema.Searcher        = dialect{}
 	_ schema.LockSkipper     = dialect{}
 	_ schema.ConditionalDDL  = dialect{}
 	_ schema.ColumnInspector = dialect{}

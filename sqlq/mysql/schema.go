@@ -346,6 +346,9 @@ func (dialect) Index(ctx context.Context, db engine.Execer, l *engine.Layout) (n
 	for _, i := range neededIndexes(l) {
 		if name := nameFor(&names, &i); name != nil {
 			*name = matchingIndex(all, &l.Table, &i)
+		} else if i.Suffix == "processed" {
+			i.Columns = append(i.Columns, engine.RoleID) // the claim index begins with the same columns
+			names.Processed = matchingIndex(all, &l.Table, &i)
 		}
 	}
 	names.GroupsDescend = slices.ContainsFunc(all, func(x foundIndex) bool {
@@ -364,7 +367,7 @@ func neededIndexes(l *engine.Layout) []engine.Index {
 	return all
 }
 
-// nameFor returns the field of names for an index, or nil if no statement has a hint for it.
+// nameFor returns the field of names for an index, or nil if no claim has a hint for it.
 func nameFor(names *engine.IndexNames, i *engine.Index) *string {
 	return map[string]*string{"claim": &names.Claim, "line": &names.Line, "held": &names.Held}[i.Suffix]
 }

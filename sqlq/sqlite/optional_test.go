@@ -13,6 +13,7 @@ var (
 	_ schema.TimeLimitErrors = dialect{}
 	_ schema.Excluder        = dialect{}
 	_ schema.HeaderReader    = dialect{}
+	_ schema.Searcher        = dialect{}
 	_ schema.IndexNamer      = dialect{}
 	_ schema.ConditionalDDL  = dialect{}
 	_ schema.ColumnInspector = dialect{}

@@ -44,6 +44,8 @@ type stream struct {
 	step    int          // the number of rows in the next read
 	window  window       // the latest window, if the stream is narrowed
 	scanned int
+
+	listedKeys []string // see [jobSearch.readListedTies]
 }
 
 // sortKey is one column of a stream's order.
@@ -141,6 +143,9 @@ func (j *jobs) streams(state sqlq.JobState, levels []int64) (all []*stream) {
 		processed := sortKey{role: schema.RoleProcessedAt, descending: true, to: "t." + l.Q(schema.RoleProcessedAt) + " IS NOT NULL"}
 		where := j.inGroup() + " AND t." + l.Q(schema.RoleID) + " IS NOT NULL"
 		s := &stream{table: l.Ref() + " AS t", where: where, keys: []sortKey{processed, {role: schema.RoleID, descending: true}}}
+		if searcher, ok := d.(schema.Searcher); ok {
+			s.table = searcher.WalkedCompleted(l)
+		}
 		if heap, ok := d.(schema.HeapDialect); ok && heap.IndexesOmitID() {
 			s.keys = s.keys[:1]
 			s.byOffset = true

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"strconv"
@@ -19,7 +20,8 @@ import (
 )
 
 // This file pages through the jobs of one state. It reads index ranges in short steps, so no statement
-// is long. SQL may narrow the candidates (jobs_window.go), but the filter is always applied in Go.
+// is long. SQL may narrow the candidates (jobs_window.go and jobs_exact.go), but
+// the filter is always applied in Go.
 
 const (
 	firstPageRows = 6000 // rows scanned for an unfiltered first page
@@ -91,6 +93,10 @@ type jobSearch struct {
 	existed func(id any, created int64) bool // applies filter.AsOf
 	streams []*stream
 	levels  []int64
+	exact   *exactPlan // nil until the first read
+
+	// afterRead, if set, is called with the rows of each read.
+	afterRead func(context.Context, []*candidate) error
 
 	deadline time.Time // zero: none
 	rowLimit int       // per stream; 0: none
@@ -218,13 +224,9 @@ func (s *jobSearch) page(ctx context.Context, query sqlq.JobQuery) (page sqlq.Jo
 			s.rowLimit = firstPageRows / max(1, len(s.streams))
 		}
 	}
-	if ids, err = s.collect(ctx, ids, cmp.Or(query.Limit, listLimit)); err != nil {
+	if page.Jobs, err = s.collectJobs(ctx, ids, cmp.Or(query.Limit, listLimit), query.Preview); err != nil {
 		return page, err
 	}
-	if page.Jobs, err = s.byIDs(ctx, ids, query.Preview); err != nil {
-		return page, err
-	}
-	page.Jobs = slices.DeleteFunc(page.Jobs, func(job sqlq.Job) bool { return job.Status != f.State }) // it may have changed since
 	next := cursor{State: f.State, Levels: s.levels}
 	for _, st := range s.streams {
 		next.Positions = append(next.Positions, st.position)
@@ -234,6 +236,7 @@ func (s *jobSearch) page(ctx context.Context, query sqlq.JobQuery) (page sqlq.Jo
 	}
 	page.Stopped = s.stopped
 	page.Scanned = s.scanned
+	page.MissingIndex = s.missingIndex()
 	return page, nil
 }
 
@@ -305,7 +308,11 @@ func (s *jobSearch) advance(ctx context.Context, st *stream, mayRead bool) (foun
 			if st.Done = st.drained; st.Done || !mayRead || s.exhausted(st) {
 				return false, nil
 			}
-			if err := s.read(ctx, st); err != nil {
+			err := s.read(ctx, st)
+			if err == nil && s.afterRead != nil {
+				err = s.afterRead(ctx, st.rows)
+			}
+			if err != nil {
 				return false, err
 			}
 			continue
@@ -368,16 +375,38 @@ func (s *jobSearch) read(ctx context.Context, st *stream) error {
 	if s.filter.Text != "" {
 		st.step = min(st.step, maxTextStep)
 	}
-	if narrowed := st.narrow != ""; st.byOffset && narrowed != st.Narrowed { // Skip counts other rows
+	if s.exact == nil {
+		if err := s.planExact(ctx); err != nil {
+			return err
+		}
+	}
+	narrowed := s.narrowing(st) != ""
+	if st.byOffset && narrowed != st.Narrowed { // Skip counts other rows
 		st.Skip = 0
 		st.Narrowed = narrowed
 	}
-	if st.narrow != "" {
+	switch listed := s.exact.isListed; {
+	case listed && len(s.exact.ids) == 0:
+		st.drained = true
+		return nil
+	case listed && st.byOffset:
+		return s.readListedTies(ctx, st, after)
+	case narrowed && !listed:
 		return s.readWindow(ctx, st, after)
 	}
 	full, err := s.readSpans(ctx, st, st.spansAfter(after))
 	st.drained = !full
 	return err
+}
+
+// candidatesIn returns the FROM, WHERE and ORDER BY clauses for the candidates in a span.
+func (s *jobSearch) candidatesIn(st *stream, p span) (string, schema.Args) {
+	if s.exact.isListed && !st.byOffset {
+		return s.amongListed(st, p)
+	}
+	where, order, args := st.clauses(s.l, p)
+	maps.Copy(args, s.exact.args)
+	return fmt.Sprintf("FROM %s WHERE %s ORDER BY %s", st.table, allOf(where, unindexed(s.narrowing(st))), order), args
 }
 
 // readSpans appends the candidates in the spans to st.rows. It reports whether it stopped because one
@@ -386,9 +415,8 @@ func (s *jobSearch) readSpans(ctx context.Context, st *stream, spans []span) (fu
 	var row candidate
 	fields, dest := s.columns(st, &row)
 	for _, p := range spans {
-		where, order, args := st.clauses(s.l, p)
-		text := fmt.Sprintf("SELECT %s FROM %s WHERE %s ORDER BY %s", fields, st.table, allOf(where, unindexed(st.narrow)), order)
-		text = s.q.db.Dialect.First(text, st.step)
+		rest, args := s.candidatesIn(st, p)
+		text := s.q.db.Dialect.First("SELECT "+fields+" "+rest, st.step)
 		if st.byOffset {
 			text += " OFFSET :skip"
 			args["skip"] = st.Skip

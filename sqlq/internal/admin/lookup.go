@@ -10,7 +10,8 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file finds messages by the ID that their publisher gave them, and the queues of a table.
+// This file finds messages by the ID that their publisher gave them, the queue of a row, and the queues of
+// a table.
 
 // FindByMessageIDIn returns the messages that were published with a Message.ID.
 func (q *Queue) FindByMessageIDIn(ctx context.Context, tx driver.Execer, id string) ([]sqlq.Info, error) {
@@ -54,6 +55,45 @@ func (m *messages) byMessageID(ctx context.Context, ex driver.Execer, id string)
 		return nil, err
 	}
 	return m.read(ctx, ex, st, &schema.Values{Key: id})
+}
+
+// QueuesWithRow returns the queue whose rows or dead letters have a row id, if there is one. isSlow reports
+// that [Queue.QueuesWithJob] would also scan more rows than a first page does.
+func (t TableJobs) QueuesWithRow(ctx context.Context, id string) (queues []sqlq.TableQueue, isSlow bool, err error) {
+	q := t.Queue
+	m, err := q.messages(ctx, q.db.DB, "")
+	if err != nil {
+		return nil, false, err
+	}
+	l := m.l
+	j := &jobs{messages: m, l: l}
+	what := fmt.Sprintf("looking for job %q", id)
+	if c := l.Column(schema.RoleID); l.Has(schema.RoleHeaders) && (!q.db.Dialect.TakesID(c) || c.ReadOnly) {
+		text := q.db.Dialect.First(fmt.Sprintf("SELECT 1 FROM %s AS t ORDER BY t.%s DESC", l.Ref(), l.Q(schema.RoleID)), 1)
+		err := j.query(ctx, text+" OFFSET :skip", schema.Args{"skip": int64(firstPageRows)}, func(driver.Rows) error {
+			isSlow = true
+			return nil
+		})
+		if err != nil {
+			return nil, false, m.failed(what, err)
+		}
+	}
+	if !l.Has(schema.RoleGroup) {
+		return []sqlq.TableQueue{{}}, isSlow, nil
+	}
+	rows, err := q.StatesOf(ctx, []string{id}, "")
+	if err != nil {
+		return nil, false, err
+	}
+	for _, row := range rows {
+		switch internal, err := j.internal(ctx, row.Group); {
+		case err != nil:
+			return nil, false, m.failed(what, err)
+		case !internal && row.Group != "":
+			queues = queuesOf([]string{row.Group})
+		}
+	}
+	return queues, isSlow, nil
 }
 
 // QueueNames returns the sorted groups of the table that have messages or held keys.

@@ -29,6 +29,8 @@ type IndexNames struct {
 	Line  string // orders the rows of each key
 	Held  string // orders the rows of each key by lease expiry
 
+	Processed string // orders completed rows by time
+
 	// Bypassed is the claim index in a layout that finds listed rows by id. Claim then names the index
 	// of ids.
 	Bypassed string

@@ -1,0 +1,81 @@
+package sqlite
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file implements schema.Searcher.
+
+// MayEqual lists each storage class that is read as the value. It excludes other declared types, such as
+// DATE, because drivers convert their values.
+func (dialect) MayEqual(c engine.Column, ref, param, _ string) string {
+	switch {
+	case textAffinity(c.Type):
+		return fmt.Sprintf("%s IN (%s, CAST(%[2]s AS BLOB))", ref, param)
+	case c.Type == "", c.Kind != engine.KindOther:
+		return fmt.Sprintf("%s IN (%s, CAST(%[2]s AS BLOB), CAST(%[2]s AS NUMERIC))", ref, param)
+	}
+	return ""
+}
+
+// MayHaveHeader searches the text, which need not be valid JSON.
+func (dialect) MayHaveHeader(_ engine.Column, ref, _, param string) string {
+	return fmt.Sprintf("(instr(%s, %s) > 0 OR instr(%[1]s, char(92)) > 0)", ref, param)
+}
+
+// WalkedCompleted needs no hint.
+func (dialect) WalkedCompleted(l *engine.Layout) string { return l.Ref() + " AS t" }
+
+// KeyLookups asks the planner, because the catalog does not show whether an index has the collation of its
+// column, or what a partial index omits.
+func (dialect) KeyLookups(ctx context.Context, ex engine.Execer, l *engine.Layout) (found schema.KeyLookups, err error) {
+	if l.Has(engine.RoleKey) {
+		found.ByKey, err = indexedBy(ctx, ex, l, l.Key)
+	}
+	if err != nil || !l.Has(engine.RoleUnique) {
+		return found, err
+	}
+	found.ByUnique, err = indexedBy(ctx, ex, l, l.Unique)
+	if err != nil || found.ByUnique != "" || !l.Has(engine.RoleGroup) {
+		return found, err
+	}
+	found.ByUnique, err = indexedBy(ctx, ex, l, l.Group, l.Unique)
+	if found.ByUnique != "" {
+		found.AnyGroup = fmt.Sprintf("t.%s IN (%s)", l.Q(engine.RoleGroup), schema.GroupsWithUniqueKeys(l, found.ByUnique))
+	}
+	return found, err
+}
+
+// indexedBy returns a FROM clause that names an index which begins with the columns, or "" if there is none.
+func indexedBy(ctx context.Context, ex engine.Execer, l *engine.Layout, columns ...string) (table string, err error) {
+	var conditions, planned []string
+	for _, name := range columns {
+		conditions = append(conditions, "t."+quote(name)+" = ''")
+		planned = append(planned, name+"=?")
+	}
+	rows, err := ex.Query(ctx, fmt.Sprintf("EXPLAIN QUERY PLAN SELECT 1 FROM %s AS t WHERE %s", l.Ref(), strings.Join(conditions, " AND ")))
+	if err != nil {
+		return "", err
+	}
+	var detail string // as in "SEARCH t USING COVERING INDEX name (a=? AND b=?)"
+	if rows.Next() {
+		err = rows.Scan(new(any), new(any), new(any), &detail)
+	}
+	_, detail, _ = strings.Cut(detail, " INDEX ")
+	if name, ok := strings.CutSuffix(detail, " ("+strings.Join(planned, " AND ")+")"); ok {
+		table = l.Ref() + " AS t INDEXED BY " + quote(name)
+	}
+	return table, errors.Join(err, rows.Err(), rows.Close())
+}
+
+// CreateKeyLookup omits the rows without a key.
+func (dialect) CreateKeyLookup(l *engine.Layout) string {
+	name := indexName(&l.Table, &engine.Index{Suffix: schema.KeyLookupSuffix})
+	return fmt.Sprintf("CREATE INDEX %s ON %s (%s) WHERE %[3]s IS NOT NULL", name, quote(l.Name), l.Q(engine.RoleKey))
+}
