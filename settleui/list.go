@@ -29,6 +29,8 @@ type list struct {
 	Order, Empty string
 	ByID         string // the address of the job that the ID filter names, in whichever state
 	StoppedEarly bool
+	Scanned      int    // the rows that the search examined; 0 if unknown
+	MissingIndex string // as in sqlq.JobPage
 	Err          error
 }
 
@@ -115,6 +117,8 @@ func searchJobs(ctx context.Context, q queue, view *list) (next string, err erro
 	for i := range page.Jobs {
 		view.Rows = append(view.Rows, view.Sees.jobRow(view.At, &page.Jobs[i]))
 	}
+	view.Scanned = page.Scanned
+	view.MissingIndex = page.MissingIndex
 	switch view.StoppedEarly = page.Stopped; sqlq.JobState(view.State) {
 	case sqlq.JobReady:
 		view.Order = "next to run first"
@@ -140,6 +144,7 @@ func (h *handler) searchLetters(ctx context.Context, q queue, view *list) (next 
 		view.Rows = append(view.Rows, h.sees.letterRow(view.At, l))
 	}
 	view.StoppedEarly = page.Stopped
+	view.Scanned = page.Scanned
 	view.Order = "oldest first"
 	if page.Newest {
 		view.Order = "newest first"

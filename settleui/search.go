@@ -28,6 +28,9 @@ type searchPage struct {
 	HasBrokers bool
 	Lists      []matches
 	Errs       []error
+
+	ByMessageID    string   // the address that continues a search which has only looked up a row id
+	MissingIndexes []string // of the lists, without repeats
 }
 
 // matches is the result for one state of one queue.
@@ -36,6 +39,9 @@ type matches struct {
 	Label, State  string
 	Address       string // of the list with the same filters
 	More, Stopped bool
+	Scanned       int
+	Next          string // the address that continues a search that stopped
+	missingIndex  string
 	Err           error
 }
 
@@ -59,7 +65,7 @@ func (h *handler) showSearch(w http.ResponseWriter, r *http.Request, at address)
 		return
 	}
 	view.Searched = at.State != "" || len(at.list().filters()) > 0
-	if view.Searched {
+	if view.Searched && !h.searchRowID(r.Context(), &view, states) {
 		h.search(r.Context(), &view, states)
 	}
 	h.render(w, http.StatusOK, "search", view)
@@ -70,7 +76,7 @@ func (h *handler) search(ctx context.Context, view *searchPage, states []sqlq.Jo
 	var queues []queue
 	byID := view.At.ID != "" && view.At.Queue == ""
 	if byID { // a slow look-up must leave the lists their time
-		queues, view.omissions, view.Errs = h.queuesWithID(ctx, view.At.ID)
+		queues, view.omissions, view.Errs = h.queuesWithID(ctx, newIDLookup(view.At.ID))
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*listTimeout)
 	defer cancel()
@@ -96,36 +102,61 @@ func (h *handler) search(ctx context.Context, view *searchPage, states []sqlq.Jo
 			at := view.At.list()
 			at.Source = q.Key
 			at.State = string(state)
+			if view.At.Queue != "" && view.At.State != "" && view.At.After != afterRowID {
+				at.After = view.At.After
+			}
 			slots <- struct{}{}
 			asking.Go(func() {
 				defer func() { <-slots }()
-				view.Lists[i*len(states)+j] = h.findMatches(ctx, q, at, limits)
+				view.Lists[i*len(states)+j] = h.findMatches(ctx, q, at, matchesShown, limits)
 			})
 		}
 	}
 	asking.Wait()
 	view.Lists = slices.DeleteFunc(view.Lists, func(m matches) bool { return len(m.Rows) == 0 && !m.Stopped && m.Err == nil })
+	for _, m := range view.Lists {
+		if m.missingIndex != "" && !slices.Contains(view.MissingIndexes, m.missingIndex) {
+			view.MissingIndexes = append(view.MissingIndexes, m.missingIndex)
+		}
+	}
 }
 
-func (h *handler) findMatches(ctx context.Context, q queue, at address, limits attemptLimits) matches {
-	m := matches{Label: q.Label, State: at.State, Address: at.String()}
+// findMatches returns up to n jobs of the list at.
+func (h *handler) findMatches(ctx context.Context, q queue, at address, n int, limits attemptLimits) matches {
+	m := matches{Label: q.Label, State: at.State, Address: at.list().String()}
 	m.TimeTitle = timeTitle(at.State)
-	query := sqlq.JobQuery{JobFilter: at.jobFilter(), Limit: matchesShown, Preview: previewSize, Timeout: scanTime}
+	query := sqlq.JobQuery{JobFilter: at.jobFilter(), After: at.After, Limit: n, Preview: previewSize, Timeout: scanTime}
 	query.DeadLetter = q.deadLetter
 	page, err := q.jobs.Jobs(ctx, query)
 	switch {
 	case errors.Is(err, errors.ErrUnsupported): // the table does not record this state
 	case err != nil && ctx.Err() != nil:
 		m.Stopped = true
+		m.Next = continuation(q, at, at.After)
 	case err != nil:
 		m.Err = err
 	default:
 		m.Stopped = page.Stopped
 		m.More = page.Next != ""
+		m.Scanned = page.Scanned
+		m.Next = continuation(q, at, page.Next)
+		m.missingIndex = page.MissingIndex
 	}
 	for i := range page.Jobs {
 		m.Rows = append(m.Rows, h.sees.jobRow(at, &page.Jobs[i]))
 	}
 	limits.apply(q, m.Rows)
 	return m
+}
+
+// continuation returns the address that searches the list at from a cursor of [sqlq.Browser.Jobs]. The list
+// of dead letters has other cursors, so their search continues on the search page.
+func continuation(q queue, at address, after string) string {
+	at.After = after
+	if at.isDead() {
+		at.Source = ""
+		at.View = "search"
+		at.Queue = q.Label
+	}
+	return at.String()
 }

@@ -6,17 +6,29 @@ import (
 	"strings"
 	"time"
 
+	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
 
-// This file narrows a search by id to the queues that have the job, with one look-up per table.
+// This file narrows a search by id to the queues that have the job, with one look-up per table. In a
+// large table, it shows the job with that row id before it looks for message IDs.
 
 // lookUpTime limits the look-ups of a search. After that, all queues of the remaining tables are searched.
 const lookUpTime = 3 * time.Second
 
+// afterRowID is the cursor that continues a search whose match by row id has been shown.
+const afterRowID = "row"
+
+// rowFinder is a [tablejobs.Reader] that can look for a row id alone. isSlow reports that looking for a message
+// ID would scan many rows.
+type rowFinder interface {
+	QueuesWithRow(ctx context.Context, id string) (queues []sqlq.TableQueue, isSlow bool, err error)
+}
+
 // jobFinder is a queue that can look for an id in its whole table.
 type jobFinder interface {
+	tablejobs.Source
 	Database() *engine.Database
 	QueuesWithJob(ctx context.Context, id string) ([]sqlq.TableQueue, error)
 }
@@ -26,6 +38,13 @@ type idLookup struct {
 	id     string
 	until  time.Time
 	tables map[tableKey]idResult
+
+	rowsOnly bool // message IDs are ignored
+	isSlow   bool // with rowsOnly, the result of a rowFinder
+}
+
+func newIDLookup(id string) *idLookup {
+	return &idLookup{id: id, until: time.Now().Add(lookUpTime), tables: make(map[tableKey]idResult)}
 }
 
 // tableKey identifies a table, and the columns that a look-up reads.
@@ -50,11 +69,21 @@ func (l *idLookup) in(ctx context.Context, jobs sqlq.Browser) idResult {
 	if !known {
 		ctx, cancel := context.WithDeadline(ctx, l.until)
 		defer cancel()
-		found, err := finder.QueuesWithJob(ctx, l.id) // the search of each queue reports an error
+		found, err := l.find(ctx, finder) // the search of each queue reports an error
 		result = idResult{found, err == nil}
 		l.tables[key] = result
 	}
 	return result
+}
+
+func (l *idLookup) find(ctx context.Context, finder jobFinder) ([]sqlq.TableQueue, error) {
+	rows, ok := finder.TableJobs().(rowFinder)
+	if !ok || !l.rowsOnly {
+		return finder.QueuesWithJob(ctx, l.id)
+	}
+	found, isSlow, err := rows.QueuesWithRow(ctx, l.id)
+	l.isSlow = l.isSlow || isSlow
+	return found, err
 }
 
 // has reports whether the job is in one of the queue's groups. A collation may ignore case.
@@ -67,10 +96,9 @@ func (r idResult) has(q queue) bool {
 
 // queuesWithID is like [handler.queues], without the queues that are known to lack a job. Those that are
 // known to have it come first.
-func (h *handler) queuesWithID(ctx context.Context, id string) (all []queue, omitted omissions, errs []error) {
+func (h *handler) queuesWithID(ctx context.Context, lookup *idLookup) (all []queue, omitted omissions, errs []error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*listTimeout)
 	defer cancel()
-	lookup := idLookup{id: id, until: time.Now().Add(lookUpTime), tables: make(map[tableKey]idResult)}
 	candidates, omitted, errs := h.queuesOf(ctx, func(table sqlq.Browser) ([]sqlq.TableQueue, error) {
 		if result := lookup.in(ctx, table); result.whole {
 			return result.queues, nil
@@ -87,4 +115,45 @@ func (h *handler) queuesWithID(ctx context.Context, id string) (all []queue, omi
 		}
 	}
 	return append(all, unknown...), omitted, errs
+}
+
+// searchRowID fills in the jobs whose row id is searched for, if a search for message IDs would delay them. It
+// reports whether it has found any. It leaves errors to the whole search, which follows otherwise.
+func (h *handler) searchRowID(ctx context.Context, view *searchPage, states []sqlq.JobState) bool {
+	if view.At.ID == "" || view.At.After != "" {
+		return false
+	}
+	lookup := newIDLookup(view.At.ID)
+	lookup.rowsOnly = true
+	queues, omitted, errs := h.queuesWithID(ctx, lookup)
+	if !lookup.isSlow {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	limits := h.attemptLimits(ctx)
+	for _, q := range queues {
+		if q.jobs == nil || view.At.Queue != "" && q.Label != view.At.Queue {
+			continue
+		}
+		job, err := q.jobs.Job(ctx, view.At.ID, q.deadLetter)
+		if err != nil || !slices.Contains(states, job.Status) {
+			continue
+		}
+		at := view.At.list()
+		at.Source = q.Key
+		at.State = string(job.Status)
+		if m := h.findMatches(ctx, q, at, 1, limits); len(m.Rows) > 0 && strings.EqualFold(m.Rows[0].ID, job.ID) { // the row comes first
+			view.Lists = append(view.Lists, m)
+		}
+	}
+	if len(view.Lists) == 0 {
+		return false
+	}
+	rest := view.At
+	rest.After = afterRowID
+	view.ByMessageID = rest.String()
+	view.omissions = omitted
+	view.Errs = errs
+	return true
 }
