@@ -97,8 +97,7 @@ func yesFlag() cli.Flag { return &cli.BoolFlag{Name: "yes", Usage: "do not ask f
 
 // stoppedEarly returns the error for a search that ran out of time.
 func stoppedEarly(cmd *cli.Command, scanned int, next string) error {
-	return partialError(fmt.Sprintf("the search stopped after %v and %s, so there may be more matches; raise -timeout, or continue with -after %s",
-		cmd.Duration("timeout"), count(scanned, "row", "rows"), shellQuote(next)))
+	return stoppedWithoutIndex(cmd, scanned, next, "")
 }
 
 // jobQueue is the queue that a jobs command names.
@@ -245,6 +244,13 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 	defer done()
 	loadAttemptLimits(ctx, cmd, queues...)
 	var rows []table.Row
+	printed := 0
+	flush := func() {
+		if len(rows) > printed {
+			s.print(table.Row{"queue", "id", "state", "type", "key", "priority", "attempts", "snoozes", "time", "progress", "last error", "body"}, rows[printed:])
+		}
+		printed = len(rows)
+	}
 	next, err := listJobs(ctx, cmd, queues, func(q *jobQueue, job *sqlq.Job) error {
 		queue := ""
 		if cmd.NArg() == 0 {
@@ -258,11 +264,12 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 			line(queue, wide), line(job.ID, narrow), stateText(job), line(m.Type, narrow), line(m.Key, narrow), nonZero(m.Priority), q.attempts(job), nonZero(job.Snoozes),
 			formatTime(cmp.Or(job.Processed, job.Due)), line(progressText(job.Progress), narrow), line(job.Cause, causeWidth), preview(m.Body, job.Size),
 		})
+		if job.ID == cmd.String("id") { // the search for message IDs may take long
+			flush()
+		}
 		return nil
 	})
-	if len(rows) > 0 {
-		s.print(table.Row{"queue", "id", "state", "type", "key", "priority", "attempts", "snoozes", "time", "progress", "last error", "body"}, rows)
-	}
+	flush()
 	switch {
 	case err != nil:
 		return err
@@ -317,6 +324,10 @@ func listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQueue, visit f
 	if cmd.Bool("json") {
 		query.Preview = tailPreview
 	}
+	row, err := findRowMatch(ctx, sections, query)
+	if err != nil {
+		return "", err
+	}
 	if after := cmd.String("after"); after != "" {
 		at := slices.IndexFunc(sections, func(s jobSection) bool { return strings.HasPrefix(after, s.prefix) })
 		if at < 0 {
@@ -327,6 +338,12 @@ func listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQueue, visit f
 	}
 	limit := cmd.Int("limit")
 	listed := 0
+	if row.queue != nil && cmd.String("after") == "" {
+		if err := visit(row.queue, &row.job); err != nil {
+			return "", err
+		}
+		listed++
+	}
 	scanned := 0
 	deadline := time.Now().Add(cmd.Duration("timeout"))
 	timed := limit > 0 || cmd.IsSet("timeout")
@@ -350,6 +367,7 @@ func listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQueue, visit f
 		if err != nil && (filter.State != "" || !errors.Is(err, errors.ErrUnsupported)) {
 			return "", err
 		}
+		page.Jobs = row.removeFrom(q, page.Jobs)
 		if full && (len(page.Jobs) > 0 || page.Next != "") {
 			return q.prefix, nil
 		}
@@ -365,7 +383,7 @@ func listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQueue, visit f
 		case page.Next == "":
 			sections = sections[1:]
 		case page.Stopped && timed:
-			return "", stoppedEarly(cmd, scanned, next)
+			return "", stoppedWithoutIndex(cmd, scanned, next, page.MissingIndex)
 		case limit > 0 && listed == limit:
 			return next, nil
 		}
