@@ -23,6 +23,7 @@ var (
 	_ schema.StepsWriter     = dialect{}
 	_ schema.HeaderReader    = dialect{}
 	_ schema.FullIndexer     = dialect{}
+	_ schema.Searcher        = dialect{}
 	_ schema.LockSkipper     = dialect{}
 	_ schema.ConditionalDDL  = dialect{}
 	_ schema.ColumnInspector = dialect{}
