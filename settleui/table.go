@@ -240,6 +240,8 @@ func (h *handler) showTable(w http.ResponseWriter, r *http.Request, q queue, at 
 	view.Err = explainTableError(ctx, err)
 	view.Rows = h.tableRows(ctx, members, at, page.Jobs)
 	view.StoppedEarly = page.Stopped
+	view.Scanned = page.Scanned
+	view.MissingIndex = page.MissingIndex
 	view.omissions = members.omitting(page.Skipped)
 	view.Counts = view.Summary.tabulate(page.Counts)
 	view.linkPages(page.Next)

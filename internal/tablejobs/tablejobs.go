@@ -58,10 +58,13 @@ type Page struct {
 	Skipped []string
 	// Spared has the sorted groups whose scope is [Spared].
 	Spared []string
-	// Next, Stopped and AsOf are as in [sqlq.JobPage].
-	Next    string
-	Stopped bool
-	AsOf    string
+	// The other fields are as in [sqlq.JobPage]. A first page that has stopped may also have jobs that
+	// later pages list again.
+	Scanned      int
+	MissingIndex string
+	Next         string
+	Stopped      bool
+	AsOf         string
 }
 
 // Job is a job with the name of its queue. For a dead letter, that is the result of [Groups.QueueOf].

@@ -152,6 +152,7 @@ func (o *jobService) views() map[string]string {
 		"limits": o.url + "?view=limits", "control": o.url + "?view=limits&queue=jobs/emails",
 		"workers": o.url + "?view=workers", "history": o.url + "?view=history",
 		"search": o.url + "?view=search&text=a", "causes": source + "&state=retrying&view=causes", "table": o.url + "?source=table+jobs&state=scheduled",
+		"all-causes": o.url + "?source=table+jobs&state=retrying&view=causes", "all-dead": o.url + "?source=table+jobs&state=dead&queues=e*",
 		"schedules": o.url + "?view=schedules", "outbox": o.url + "?view=outbox", "services": o.url + "?view=services",
 	}
 }

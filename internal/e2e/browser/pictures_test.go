@@ -50,7 +50,7 @@ func TestPictures(t *testing.T) {
 	require.NoError(t, os.MkdirAll(folder, 0o755))
 	tab := newTab(t)
 	tab.emulate("light", 1100)
-	for _, name := range []string{"queues", "workers", "history", "jobs", "job", "letters", "control"} {
+	for _, name := range []string{"queues", "workers", "history", "all-causes", "jobs", "job", "letters", "control"} {
 		tab.do(chromedp.Navigate(views[name]))
 		tab.run(`document.querySelector(".process").textContent = "shop-1, up for 1 h"`)
 		tab.run(`document.querySelectorAll(".alerts span").forEach(e => e.innerHTML = e.innerHTML.replace(/by \S+ \(pid/, "by shop-1 (pid"))`)

@@ -9,22 +9,26 @@ import (
 	"github.com/settlemq/settle/internal/search"
 	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file lists the jobs of all queues of a table. jobs_table_survey.go finds the groups that have the
 // wanted state. The search of jobs_search.go then reads those groups as one stream.
 
-const (
-	// maxSorted is the most jobs of a state that a search finds by index and sorts for each of its steps.
-	// More are found sooner by walking the primary key.
-	maxSorted = 20_000
-	// maxHeads is the most large groups whose first rows fill a page that has stopped early.
-	maxHeads = 50
-)
+// maxHeads is the most large groups whose first rows fill a page that has stopped early.
+const maxHeads = 50
 
 // TableJobs implements [tablejobs.Reader] for the table of a queue.
-type TableJobs struct{ Queue *Queue }
+type TableJobs struct {
+	Queue *Queue
+	// MaxRows is the most rows that a list walks, or counts in one group. The default is maxDepth.
+	MaxRows int
+}
+
+// maxSorted is the most jobs of a state that a search finds by index and sorts for each of its steps.
+// More are found sooner by walking the primary key.
+func (s *survey) maxSorted() int { return s.maxRows / 5 }
 
 // tableMatch is a row that matches the filter.
 type tableMatch struct {
@@ -69,7 +73,7 @@ func (s *survey) page(ctx context.Context, scan *jobSearch, from position, limit
 		return page, err
 	}
 	began := time.Now()
-	if err := s.classify(ctx, maxSorted); err != nil {
+	if err := s.classify(ctx, s.maxSorted()); err != nil {
 		return page, err
 	}
 	if page.Counts, err = s.totals(ctx, time.Since(began)); err != nil {
@@ -85,7 +89,7 @@ func (s *survey) page(ctx context.Context, scan *jobSearch, from position, limit
 	rows := s.listed(from, page.Counts[slices.Index(sqlq.JobStates(), state)], isPlain)
 	scan.deadline = time.Now().Add(search.DefaultTimeout)
 	if from.After == nil && isPlain {
-		scan.rowLimit = maxDepth
+		scan.rowLimit = s.maxRows
 	}
 	matches, err := scan.take(ctx, rows, limit)
 	if err != nil {
@@ -95,13 +99,12 @@ func (s *survey) page(ctx context.Context, scan *jobSearch, from position, limit
 		page.Next = rows.After[0]
 	}
 	page.Stopped = scan.stopped
+	page.Scanned = scan.scanned
+	page.MissingIndex = scan.missingIndex()
 	if page.Stopped && from.After == nil && !rows.sortInMemory {
-		scan.deadline = time.Now().Add(totalsTime)
-		more, err := scan.take(ctx, s.heads(rows.position), limit-len(matches))
-		if err != nil {
+		if matches, err = s.fill(ctx, scan, rows.position, matches, limit); err != nil {
 			return page, err
 		}
-		matches = append(matches, more...)
 	}
 	page.Jobs, err = s.describe(ctx, matches, preview)
 	return page, err
@@ -117,7 +120,12 @@ func (s *survey) byID(from position) *stream {
 
 // selected returns the condition that a row t is listed with the groups, of which there is at least one.
 func (s *survey) selected(groups []tablejobs.Group) string {
-	return allOf(s.inGroups(namesOf(groups)...), s.inState(s.filter.State), s.hasMark(s.filter.State, groups...))
+	return allOf(s.inGroups(namesOf(groups)...), s.hasState(groups))
+}
+
+// hasState is like selected for a row t that is known to be in one of the groups.
+func (s *survey) hasState(groups []tablejobs.Group) string {
+	return allOf(s.inState(s.filter.State), s.hasMark(s.filter.State, groups...))
 }
 
 // listed returns the stream of a page. total is the count of its state. isPlain reports that one step
@@ -131,10 +139,11 @@ func (s *survey) listed(from position, total sqlq.JobCount, isPlain bool) *strea
 	switch {
 	case len(groups) == 0, total.N == 0 && !total.AtLeast:
 		rows.Done = true
-	case total.AtLeast, total.N > maxDepth, total.N > maxSorted && !isPlain:
+	case total.AtLeast, total.N > s.maxRows, total.N > s.maxSorted() && !isPlain:
 		rows.narrow = s.selected(groups)
 	case s.filter.State == sqlq.JobCompleted:
-		rows = s.byIndex(from, s.completed(s.column(schema.RoleID)+" AS settle_id", namesOf(groups)...))
+		rows.where = s.isCompleted(namesOf(groups)...)
+		rows.sortInMemory = true
 	default:
 		rows.table = s.d.Walked(s.grouped)
 		rows.where = s.selected(groups)
@@ -156,30 +165,44 @@ func (s *survey) among(from position, texts []string) *stream {
 	return rows
 }
 
-// byIndex returns the stream of the selected rows among the values of settle_id in some queries.
-func (s *survey) byIndex(from position, queries ...string) *stream {
-	rows := s.byID(from)
-	rows.table = fmt.Sprintf("(%s) AS h JOIN %s ON %s = h.settle_id", unionOf(queries), rows.table, s.column(schema.RoleID))
-	rows.where = unindexed(s.selected(s.wanted()))
-	rows.sortInMemory = true
-	return rows
+// heads returns the ids of the selected rows among the first of each group, the highest first. Running
+// jobs are at the start of a backlog, which a walk from the highest id reaches last.
+func (s *survey) heads(ctx context.Context, limit int) (ids []string, err error) {
+	wanted := s.wanted()
+	groups := namesOf(wanted)
+	fields := fmt.Sprintf("%s, CASE WHEN %s THEN 1 ELSE 0 END AS settle_selected", s.column(schema.RoleID), s.hasState(wanted))
+	var queries []string
+	if s.filter.State == sqlq.JobCompleted {
+		for _, group := range groups {
+			queries = append(queries, s.d.First(s.completed(fields, group)+" ORDER BY "+s.column(schema.RoleProcessedAt)+" DESC", sampledRows))
+		}
+	} else {
+		queries = s.firstRows(fields, groups, sampledRows, s.dead)
+	}
+	queries = queries[max(len(queries)-maxHeads, 0):] // the last one has the small groups
+	text := fmt.Sprintf("SELECT %s FROM (%s) AS t WHERE t.settle_selected = 1 ORDER BY %s DESC", s.flat.Out(schema.RoleID, "t"), unionOf(queries), s.column(schema.RoleID))
+	err = s.query(ctx, s.d.First(text, limit), s.args, func(rows driver.Rows) error {
+		var id any
+		err := rows.Scan(&id)
+		ids = append(ids, schema.IDText(id))
+		return err
+	})
+	return ids, err
 }
 
-// heads returns the selected rows among the first of each group, after the position of a walk that has
-// stopped. Running jobs are at the start of a backlog, which a walk from the highest id reaches last.
-// The walk lists these rows again if it continues.
-func (s *survey) heads(from position) *stream {
-	id := s.column(schema.RoleID) + " AS settle_id"
-	groups := namesOf(s.wanted())
-	if s.filter.State != sqlq.JobCompleted {
-		queries := s.firstRows(id, groups, sampledRows, s.dead)
-		return s.byIndex(from, queries[max(len(queries)-maxHeads, 0):]...)
+// fill completes a page whose walk has stopped at a position. The walk lists the added rows again if it continues.
+func (s *survey) fill(ctx context.Context, scan *jobSearch, from position, matches []tableMatch, limit int) ([]tableMatch, error) {
+	candidates := limit
+	if scan.isFiltered() {
+		candidates = max(limit, sampledRows)
 	}
-	var queries []string
-	for _, group := range groups[:min(len(groups), maxHeads)] {
-		queries = append(queries, s.d.First(s.completed(id, group)+" ORDER BY "+s.column(schema.RoleProcessedAt)+" DESC", sampledRows))
+	ids, err := s.heads(ctx, candidates)
+	if err != nil {
+		return nil, err
 	}
-	return s.byIndex(from, queries...)
+	scan.deadline = time.Now().Add(totalsTime)
+	more, err := scan.take(ctx, s.among(from, ids), limit-len(matches))
+	return append(matches, more...), err
 }
 
 // take returns the next n matches of a stream, or fewer if it ends or a limit stops it.

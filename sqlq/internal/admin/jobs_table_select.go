@@ -30,7 +30,7 @@ func (t TableJobs) Select(ctx context.Context, f tablejobs.Filter) ([]tablejobs.
 }
 
 func (s *survey) selectAll(ctx context.Context, scan *jobSearch) (all []tableMatch, err error) {
-	if err := s.classify(ctx, maxSorted); err != nil {
+	if err := s.classify(ctx, s.maxSorted()); err != nil {
 		return nil, err
 	}
 	if len(s.filter.IDs) > 0 {
@@ -73,7 +73,7 @@ func (s *survey) selectIn(ctx context.Context, g tablejobs.Group) (all []tableMa
 	}
 	own := newTableSQL(&l, s.filter)
 	for _, rows := range streams {
-		rows.where = allOf(rows.where, unindexed(allOf(own.inState(state), own.hasMark(state, g))))
+		rows.narrow = allOf(own.inState(state), own.hasMark(state, g))
 		rows.args = own.args
 		rows.group = l.Out(schema.RoleGroup, "t")
 		found, err := scan.take(ctx, rows, math.MaxInt)

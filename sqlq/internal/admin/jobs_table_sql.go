@@ -119,9 +119,14 @@ func (s *tableSQL) head(fields, group string, limit int, last bool) string {
 	return s.d.First(query, limit)
 }
 
-// completed returns a query for fields of the completed rows t of the groups, within the period. The
-// period also bounds the range of the index, with a margin for the column's precision.
+// completed returns a query for fields of the rows t that meet [tableSQL.isCompleted].
 func (s *tableSQL) completed(fields string, groups ...string) string {
+	return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", fields, s.grouped.Ref(), s.isCompleted(groups...))
+}
+
+// isCompleted returns the condition that a row t of the groups was completed within the period. The period
+// also bounds the range of the index, with a margin for the column's precision.
+func (s *tableSQL) isCompleted(groups ...string) string {
 	c := s.grouped.Column(schema.RoleProcessedAt)
 	at := func(param string, margin time.Duration) string {
 		return s.d.Later(c, fmt.Sprintf("(%s - %s + %d)", param, s.d.Out(schema.RoleRetryAfter, c, s.d.Now(c)), margin.Microseconds()))
@@ -133,7 +138,7 @@ func (s *tableSQL) completed(fields string, groups ...string) string {
 	if !s.until.IsZero() && s.until.Before(time.Now()) {
 		where += " AND " + s.column(schema.RoleProcessedAt) + " <= " + at(":until", 2*time.Second)
 	}
-	return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", fields, s.grouped.Ref(), where)
+	return where
 }
 
 // maxUnion keeps a union below SQLite's limit of 500 terms.

@@ -29,7 +29,8 @@ const everyRow = math.MaxInt
 type survey struct {
 	*jobs // its layout is tableSQL.flat
 	*tableSQL
-	filter tablejobs.Filter
+	filter  tablejobs.Filter
+	maxRows int
 
 	signs   map[string]tablejobs.Signs
 	classes map[string][]rowClass // of the unfinished rows that were read
@@ -85,7 +86,7 @@ func (t TableJobs) newSurvey(ctx context.Context, f tablejobs.Filter) (*survey, 
 	if l.Index, err = q.db.Dialect.Index(ctx, q.db.DB, &l); err != nil {
 		return nil, m.failed("reading the table's indexes", err)
 	}
-	s := &survey{tableSQL: newTableSQL(&l, f), filter: f}
+	s := &survey{tableSQL: newTableSQL(&l, f), filter: f, maxRows: cmp.Or(t.MaxRows, maxDepth)}
 	s.jobs = q.jobsIn(s.flat, f.State)
 	s.signs = make(map[string]tablejobs.Signs)
 	s.classes = make(map[string][]rowClass)

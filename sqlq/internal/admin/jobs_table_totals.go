@@ -21,7 +21,7 @@ const (
 
 // totals returns the number of jobs in each state. elapsed is how long the survey has taken.
 func (s *survey) totals(ctx context.Context, elapsed time.Duration) ([]sqlq.JobCount, error) {
-	limit := min(maxSorted, maxDepth)
+	limit := s.maxSorted()
 	completed, err := s.countCompleted(ctx, limit)
 	if err != nil {
 		return nil, err
@@ -31,17 +31,17 @@ func (s *survey) totals(ctx context.Context, elapsed time.Duration) ([]sqlq.JobC
 	defer cancel()
 	for s.filter.Purpose == tablejobs.Listing && totalsGrowth*elapsed < time.Until(deadline) {
 		large := s.uncounted()
-		isCapped := limit/max(len(large), 1) >= maxDepth
+		isCapped := limit/max(len(large), 1) >= s.maxRows
 		if isCapped || len(large) == 0 && !completed.AtLeast {
 			break
 		}
 		began := time.Now()
-		recounts := completed.AtLeast && limit < maxDepth
+		recounts := completed.AtLeast && limit < s.maxRows
 		limit *= totalsGrowth
-		err := s.readClasses(limited, large, min(max(limit/max(len(large), 1), sampledRows), maxDepth))
+		err := s.readClasses(limited, large, min(max(limit/max(len(large), 1), sampledRows), s.maxRows))
 		if err == nil && recounts {
 			var more sqlq.JobCount
-			if more, err = s.countCompleted(limited, min(limit, maxDepth)); err == nil {
+			if more, err = s.countCompleted(limited, min(limit, s.maxRows)); err == nil {
 				completed = more
 			}
 		}
