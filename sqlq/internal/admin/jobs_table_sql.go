@@ -67,7 +67,7 @@ func (s *tableSQL) listGroups(size int) string {
 		isLarge = fmt.Sprintf("(%s OFFSET %d)", s.d.First(rows, 1), size)
 	}
 	with := ""
-	groups := fmt.Sprintf("SELECT t.%s FROM %s GROUP BY t.%[1]s", group, s.d.Walked(l))
+	groups := fmt.Sprintf("SELECT t.%s FROM %s AS t GROUP BY t.%[1]s", group, l.Ref()) // MariaDB cannot skip in the claim index
 	if ok && !skipper.SkipsInGroupBy() {
 		with, groups = s.recurseGroups()
 	}
