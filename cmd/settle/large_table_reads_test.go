@@ -27,6 +27,7 @@ var firstPages = map[string]func(*largeTable){
 	"retrying list":  queueList(sqlq.JobRetrying),
 	"running list":   queueList(sqlq.JobRunning),
 	"completed list": queueList(sqlq.JobCompleted),
+	"dead list":      queueList(sqlq.JobDead),
 	"settle queues":  onBackend("queues", (*shell).printQueues),
 	"settle status":  onBackend("status", readStatus),
 }

@@ -246,15 +246,19 @@ func (at *deadStore) ids(ctx context.Context, query *deadletter.Query) ([]any, e
 		where += " AND " + after
 		vs.ID, _ = schema.ParseID(&l, query.After)
 	}
-	text := fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s ORDER BY t.%s%s", l.Out(schema.RoleID, "t"), l.Ref(), where, strings.Join(at.order, way+", t."), way)
+	limit := 0
 	switch {
 	case query.Limit > 0 && query.IDs == nil && query.Cause == "" && query.Only == nil && query.Filter.Match(&deadletter.Letter{}):
-		text = schema.DialectOf(&l).First(text, query.Limit)
+		limit = query.Limit
 	case query.Newest:
-		text = schema.DialectOf(&l).First(text, deadStep)
+		limit = deadStep
+	}
+	text, err := at.sortedIDs(ctx, &l, where, way, limit, query.IDs == nil)
+	if err != nil {
+		return nil, err
 	}
 	var all []any
-	err := at.run(ctx, text, &vs, func(rows driver.Rows) error {
+	err = at.run(ctx, text, &vs, func(rows driver.Rows) error {
 		var id any
 		err := rows.Scan(&id)
 		all = append(all, id)
