@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/settlemq/settle/internal/countcache"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq/control"
 )
 
@@ -20,6 +22,7 @@ type historyPage struct {
 	control.History
 	Health                         control.QueueHealth
 	Counted                        time.Time // see summary.Counted
+	Estimate                       string    // of a backlog that Health has not counted to its end
 	Span                           control.Span
 	Spans                          []control.Span
 	Backlog, Age, Throughput, Time chart
@@ -40,6 +43,9 @@ func (h *handler) showHistory(w http.ResponseWriter, r *http.Request, at address
 	if i := slices.IndexFunc(counted, func(s summary) bool { return s.Label == at.Queue }); i >= 0 && view.health(at.Queue).Sampled.Equal(view.Now) {
 		view.Counted = counted[i].Counted
 	}
+	if i := slices.IndexFunc(counted, func(s summary) bool { return s.Label == at.Queue }); i >= 0 {
+		view.estimate(r.Context(), counted[i])
+	}
 	if err == nil && at.Queue != "" {
 		err = view.load(r.Context(), h.control(), at.Queue)
 	}
@@ -48,6 +54,15 @@ func (h *handler) showHistory(w http.ResponseWriter, r *http.Request, at address
 		return
 	}
 	h.render(w, http.StatusOK, "history", view)
+}
+
+// estimate sets Estimate if it is available in time.
+func (p *historyPage) estimate(ctx context.Context, s summary) {
+	ctx, cached := countcache.AllowUntil(ctx, time.Now().Add(2*countWait))
+	if n, _ := triage.EstimateFromDepth(ctx, s.jobs, s.depth); n > 0 { // the overview reports a failure
+		p.Estimate = approximate(n)
+		p.Counted = cached.Oldest()
+	}
 }
 
 // load reads the history of a queue and draws its charts.

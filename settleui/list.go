@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -46,8 +45,7 @@ func (h *handler) showList(w http.ResponseWriter, r *http.Request, q queue, at a
 	view := h.newList(r, q, at)
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
-	polling, cached := countcache.Allow(ctx)
-	wait := h.loadTabs(polling, &view.tabs, q)
+	wait := h.loadTabs(ctx, &view.tabs, q)
 	var next string
 	if at.isDead() {
 		next, view.Err = h.searchLetters(ctx, q, &view)
@@ -55,7 +53,6 @@ func (h *handler) showList(w http.ResponseWriter, r *http.Request, q queue, at a
 		next, view.Err = searchJobs(ctx, q, &view)
 	}
 	wait()
-	view.Summary.Counted = cached.Oldest()
 	view.limits.apply(q, view.Rows)
 	view.Work = h.latestReport(q, at)
 	if at.ID != "" && q.jobs != nil {

@@ -58,10 +58,14 @@ func TestBacklog_IsEstimatedBeyondTheLimit(t *testing.T) {
 		assert.EqualValues(t, 104_020, health["backlog_estimate"])
 
 		assert.Contains(t, l.get("?"), ">~104,020<")
+		assert.Contains(t, l.get("?view=history"), ">~104,020<")
 		l.add("orders", sqlq.JobReady, 5)
 		assert.Contains(t, l.get(l.listOf(sqlq.JobReady)), ">~104,020<", "the estimate is cached")
 		l.clearCounts()
 		assert.Contains(t, l.get(l.listOf(sqlq.JobReady)), ">~104,025<")
+
+		sqltest.Exec(t, l.db, "DELETE FROM jobs WHERE locked_until IS NOT NULL")
+		assert.Contains(t, run("status"), "its backlog is at least 100000.")
 	})
 }
 

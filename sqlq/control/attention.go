@@ -195,7 +195,7 @@ func (e *evidence) attention(f *Fleet) (all []Attention) {
 			add(AttentionStalled, "", "The oldest due message has waited for %v, and no consumer of this queue reports why.", e.Age.Round(time.Second))
 		}
 	case fresh && *e.Backlog > 0:
-		add(AttentionNoWorkers, "", "No live worker reports this queue, and its backlog is %d.%s", *e.Backlog, unreported)
+		add(AttentionNoWorkers, "", "No live worker reports this queue, and its backlog is %s.%s", backlogText(*e.Backlog), unreported)
 	case !e.shared.Known: // Forget has removed the queue, or no worker ever reported it
 	case !fresh && (e.lost || e.stopped && f.Workers[0].State != WorkerLive): // a deploy may remove a queue
 		add(AttentionNoWorkers, "", "No live worker reports this queue, and its backlog is unknown.%s", unreported)
@@ -230,7 +230,7 @@ func (e *evidence) attention(f *Fleet) (all []Attention) {
 	case !e.paused() && slices.ContainsFunc(e.live, func(q WorkerQueue) bool { return q.Limited }):
 		all = append(all, e.limitedAttention())
 	default:
-		add(AttentionGrowing, "", "The backlog has reached %d and is %v.", *e.Backlog, e.Trend)
+		add(AttentionGrowing, "", "The backlog has reached %s and is %v.", backlogText(*e.Backlog), e.Trend)
 	}
 	if n := max(e.counted, e.arrived); n > 0 {
 		add(AttentionDeadLetters, "", "New dead letters in the last 15 minutes: %d.", n)
@@ -244,6 +244,14 @@ func (e *evidence) attention(f *Fleet) (all []Attention) {
 		some(AttentionPaused, "The queue is paused", func(q WorkerQueue) bool { return q.Paused })
 	}
 	return all
+}
+
+// backlogText formats a backlog, which a queue table counts only up to a limit.
+func backlogText(n int) string {
+	if n == depthLimit {
+		return fmt.Sprint("at least ", n)
+	}
+	return fmt.Sprint(n)
 }
 
 func sentenceEnd(err string) string {

@@ -18,8 +18,8 @@ const maxNamedLimits = 3
 func (e *evidence) limitedAttention() Attention {
 	a := Attention{Kind: AttentionLimited, Queue: e.Name, Severity: settle.SeverityInfo}
 	reached := e.shared.reachedLimits()
-	a.Text = fmt.Sprintf("Messages arrive faster than a limit admits them (%s). The backlog has reached %d and is %v.",
-		cmp.Or(nameLimits(reached), "Options.Rate"), *e.Backlog, e.Trend)
+	a.Text = fmt.Sprintf("Messages arrive faster than a limit admits them (%s). The backlog has reached %s and is %v.",
+		cmp.Or(nameLimits(reached), "Options.Rate"), backlogText(*e.Backlog), e.Trend)
 	// A limit for each key or tenant exists to hold back the busiest, and Options.Rate is part of the program.
 	suspect := slices.ContainsFunc(reached, func(l Limit) bool { return l.By == ByQueue || l.By == ByType || l.Key != "" })
 	if suspect && keepsGrowing(e.samples, 3*e.patience()) && e.waitedFor(3*e.patience()) {

@@ -243,7 +243,7 @@ func Assess(o FleetOptions) Fleet {
 		switch {
 		case e.Backlog == nil, *e.Backlog == 0, e.running:
 		case counted:
-			text := fmt.Sprintf("The queue has no consumer, and its backlog is %d.", *e.Backlog)
+			text := fmt.Sprintf("The queue has no consumer, and its backlog is %s.", backlogText(*e.Backlog))
 			f.Attention = append(f.Attention, Attention{Kind: AttentionNoWorkers, Queue: name, Text: text, Severity: urgentIf(e.abandoned(f.Now))})
 		case d.InWork != nil && d.Age != nil && *d.Age >= symptom.DefaultAfter:
 			text := fmt.Sprintf("The oldest due message has waited for %v, and none is running.", d.Age.Round(time.Second))
