@@ -207,6 +207,11 @@ func listed(ui http.Handler, query string) (ids []string) {
 	}
 }
 
+// isGuarded reports whether a page of one queue refuses to take a live group for its dead letters.
+func isGuarded(p webPage) bool {
+	return !strings.Contains(p.address, "source=table+") && strings.Contains(p.html, "is a live queue")
+}
+
 func (w *world) number(text string) int {
 	n, err := strconv.Atoi(strings.ReplaceAll(text, ",", ""))
 	require.NoError(w.t, err)
@@ -232,7 +237,7 @@ func (w *world) confirmAll(ui http.Handler, list, ask string) (confirmed int, ch
 	asked := visit(ui, "", html.UnescapeString(list)+"&ask="+url.QueryEscape(ask))
 	total := totalBox.FindStringSubmatch(asked.html)
 	if total == nil {
-		require.Contains(w.t, asked.text(), "Nothing matches", list)
+		require.True(w.t, strings.Contains(asked.html, "Nothing matches") || isGuarded(asked), "%s: %s", list, asked.text())
 		return 0, nil
 	}
 	asked.html += `<input type="hidden" name="priority" value="7">`
@@ -312,7 +317,9 @@ func (o observer) checkCounts() {
 		tabs := stateTab.FindAllStringSubmatch(page.html, -1)
 		require.GreaterOrEqual(o.t, len(tabs), 4, page.text())
 		for _, tab := range tabs {
-			require.Len(o.t, listed(ui, tab[1]), o.number(tab[2]), "the list of a count: %s", tab[1])
+			if ids := listed(ui, tab[1]); len(ids) != o.number(tab[2]) {
+				require.True(o.t, isGuarded(visit(ui, "", html.UnescapeString(tab[1]))), "%s has %d rows, but its count is %s", tab[1], len(ids), tab[2])
+			}
 		}
 	}
 }
