@@ -20,8 +20,8 @@ const (
 	maxTicks   = 4 * listSize // more than a page, because ticked rows outlast a refresh
 	sampleSize = 10           // rows that a confirmation shows
 
-	// filteredSuffix follows an action on dead letters whose filter earlier releases would ignore. During a
-	// deploy, their replicas then reject the action instead of applying it to all dead letters.
+	// filteredSuffix follows an action whose filter earlier releases would ignore. During a
+	// deploy, their replicas then reject the action instead of applying it to other jobs.
 	filteredSuffix = " filtered"
 )
 
@@ -82,7 +82,7 @@ func (h *handler) showConfirmation(w http.ResponseWriter, r *http.Request, q que
 	}
 	from := at.selection()
 	view := confirmation{Action: a, Do: a.Do, Label: q.Label, Back: from.String(), Form: from.String(), Filters: at.filters()}
-	if q.whole == nil && at.isDead() && at.Argument+at.Cause != "" {
+	if at.Argument+at.Cause+at.Queues != "" {
 		view.Do += filteredSuffix
 	}
 	view.frame = h.frame("", r)
@@ -209,9 +209,18 @@ func (c *confirmation) selectJobs(ctx context.Context, q queue, at address) erro
 	if err != nil && ctx.Err() == nil {
 		return err
 	}
-	if err == nil && len(all) > 0 { // otherwise only the jobs found so far are offered
+	switch {
+	case err != nil: // only the jobs found so far are offered
+	case len(all) > maxPicks:
 		c.before = page.AsOf
 		c.total = len(all)
+	default: // the page had stopped early
+		c.more = false
+		c.Rows = nil
+		at.Picks = all[:min(len(all), sampleSize)]
+		err := c.pickJobs(ctx, q, at)
+		c.ids = all
+		return err
 	}
 	return nil
 }

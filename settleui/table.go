@@ -113,13 +113,15 @@ func (m tableMembers) omitting(groups []string) omissions {
 	return o
 }
 
-// spare adds the groups that an action on the list at leaves unchanged. Each links to that list for the group alone.
-func (o *omissions) spare(at address, groups []string) {
-	o.SparedReason = tablejobs.SparedReason(sqlq.JobState(at.State))
+// spare adds the groups that an action on the list at leaves unchanged.
+func (o *omissions) spare(table sqlq.Browser, at address, groups []string) {
+	state := sqlq.JobState(at.State)
+	o.SparedReason = tablejobs.SparedReason(state)
+	if at.isDead() { // the group's own page may list its rows as jobs
+		state = sqlq.JobReady
+	}
 	for _, group := range groups {
-		to := at.list()
-		to.Queues = group
-		o.Spared = append(o.Spared, section{Text: cut(group, excerptSize), Address: to.String()})
+		o.Spared = append(o.Spared, section{Text: cut(group, excerptSize), Address: tableQueue(table.WithQueue(group), "").listOf(state)})
 	}
 }
 

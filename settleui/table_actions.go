@@ -27,7 +27,7 @@ func (h *handler) selectInTable(ctx context.Context, q queue, at address, c *con
 	}
 	filter.IDs = at.Picks
 	filter.Purpose = c.Action.purpose()
-	page, err := q.whole.Page(ctx, filter, "", maxPicks, previewSize)
+	page, parts, err := selectionOf(ctx, q.whole, filter)
 	if err != nil {
 		return explainTableError(ctx, err)
 	}
@@ -35,7 +35,7 @@ func (h *handler) selectInTable(ctx context.Context, q queue, at address, c *con
 		c.Note = fmt.Sprintf("Jobs that are no longer %s were left out.", at.State)
 	}
 	c.omissions = members.omitting(page.Skipped)
-	c.spare(at, page.Spared)
+	c.spare(q.jobs, at, page.Spared)
 	c.TimeTitle = tableTimeTitle(at.State)
 	c.Rows = h.tableRows(ctx, members, at, page.Jobs[:min(len(page.Jobs), max(sampleSize, len(at.Picks)))])
 	c.shares = make(map[string]int)
@@ -51,11 +51,37 @@ func (h *handler) selectInTable(ctx context.Context, q queue, at address, c *con
 	if at.isDead() {
 		c.failed = latest
 	}
-	if !c.more || page.AsOf == "" {
-		return nil
+	if parts != nil {
+		c.countInTable(members, page.AsOf, parts)
+	}
+	return nil
+}
+
+// selectionOf returns the first maxPicks jobs that match. If there are more, parts has them all, unless
+// selecting takes too long.
+func selectionOf(ctx context.Context, table tablejobs.Reader, filter tablejobs.Filter) (page tablejobs.Page, parts []tablejobs.Part, err error) {
+	page, err = table.Page(ctx, filter, "", maxPicks, previewSize)
+	if err != nil || page.Next == "" || page.AsOf == "" {
+		return page, nil, err
 	}
 	filter.AsOf = page.AsOf
-	return c.countInTable(ctx, members, filter)
+	parts, err = table.Select(ctx, filter)
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return page, nil, nil
+	case err != nil, sizeOf(parts) > maxPicks:
+		return page, parts, err
+	}
+	// The page had stopped early. A count would let other jobs take the places of these few.
+	filter.IDs = nil
+	for _, part := range parts {
+		filter.IDs = append(filter.IDs, part.IDs...)
+	}
+	if len(filter.IDs) == 0 {
+		return tablejobs.Page{Skipped: page.Skipped, Spared: page.Spared}, nil, nil
+	}
+	page, err = table.Page(ctx, filter, "", maxPicks, previewSize)
+	return page, nil, err
 }
 
 // nameOf returns the name that a confirmation gives to jobs of a queue in a group. A dead-letter group
@@ -68,16 +94,9 @@ func (m tableMembers) nameOf(queue, group string) string {
 }
 
 // countInTable confirms a selection of more than maxPicks by its count and its groups, and excludes later
-// arrivals. If counting takes too long, only the jobs found so far are offered.
-func (c *confirmation) countInTable(ctx context.Context, members tableMembers, filter tablejobs.Filter) error {
-	parts, err := members.table.whole.Select(ctx, filter)
-	if err != nil && ctx.Err() == nil {
-		return err
-	}
-	if err != nil || len(parts) == 0 {
-		return nil
-	}
-	c.before = filter.AsOf
+// arrivals.
+func (c *confirmation) countInTable(members tableMembers, asOf string, parts []tablejobs.Part) {
+	c.before = asOf
 	c.total = sizeOf(parts)
 	clear(c.shares)
 	for _, part := range parts {
@@ -87,7 +106,6 @@ func (c *confirmation) countInTable(ctx context.Context, members tableMembers, f
 			c.failed = part.Latest
 		}
 	}
-	return nil
 }
 
 func sizeOf(parts []tablejobs.Part) (n int) {

@@ -61,7 +61,7 @@ func TestAllJobs_DoesNotGuessTheQueueOfADeadLetter(t *testing.T) {
 		asked := v.post(dead, "ask", "delete", "all", "on")
 		assert.Contains(t, asked.text(), "The group failed is skipped, because its rows may be waiting for a consumer")
 		assert.Contains(t, asked.text(), "Nothing matches")
-		assert.Equal(t, []string{"2", "1"}, asked.follow("failed").ids())
+		assert.Equal(t, []string{"2", "1"}, asked.follow("failed").follow("Dead").ids())
 		assert.Contains(t, v.post(inTasks("state", "dead", "queues", "failed"), "ask", "delete", "all", "on").confirm(), "2 dead letters deleted")
 	})
 }

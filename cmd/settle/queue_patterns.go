@@ -157,12 +157,17 @@ func (s *shell) listedQueues(in *tableSelection, least tablejobs.Reach) (queues 
 	return queues
 }
 
-const mayHaveFinished = "no consumer is known, so its rows may have finished"
+// Why a pattern skips a group, and how to include it.
+var (
+	mayHaveFinished = "no consumer is known, so its rows may have finished; name it to include it"
+	mayBeDead       = tablejobs.SparedReason(sqlq.JobReady) + "; name it to include it"
+	mayBeWaiting    = tablejobs.SparedReason(sqlq.JobDead) + "; if they are dead letters, pass the group as the argument"
+)
 
 // skipGroup reports a group that a pattern matches, but does not cover.
 func (s *shell) skipGroup(name, why string) {
 	s.skippedGroups = append(s.skippedGroups, name)
-	s.note("group %q skipped: %s; name it to include it", name, why)
+	s.note("group %q skipped: %s", name, why)
 }
 
 // printResult prints the result of a change as JSON.

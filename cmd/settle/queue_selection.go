@@ -88,7 +88,7 @@ func (s *shell) coverJobs(ctx context.Context, in *tableSelection, action sqlq.J
 		case scope == tablejobs.Skipped:
 			s.skipGroup(g.Name, mayHaveFinished)
 		case scope == tablejobs.Spared:
-			s.skipGroup(g.Name, tablejobs.SparedReason(sqlq.JobReady))
+			s.skipGroup(g.Name, mayBeDead)
 		case scope == tablejobs.Covered && g.HasDeadLetters() && in.reach(g.Name) != tablejobs.ByName:
 			ids, err := in.deadLettersIn(ctx, g.Name)
 			if err != nil {
@@ -189,7 +189,7 @@ func (s *shell) deadGroups(ctx context.Context, in *tableSelection, whole deadSe
 		reach := in.reach(g.ListedAs)
 		isListed := scope == tablejobs.Covered && reach != tablejobs.Unmatched && !in.listsAsJobs(g)
 		if scope == tablejobs.Spared || isListed && g.IsGuarded && reach != tablejobs.ByName {
-			s.skipGroup(g.Name, tablejobs.SparedReason(sqlq.JobDead))
+			s.skipGroup(g.Name, mayBeWaiting)
 			continue
 		}
 		if !isListed {

@@ -17,6 +17,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -76,6 +77,7 @@ func TestCause_SelectsOnlyItsOwnRetries(t *testing.T) {
 		list := visit(ui, "", s.sourceOf("orders")+"&state=retrying&view=causes").linkBefore(t, "status 410")
 		asked := visit(ui, "", list+"&ask=cancel")
 		assert.Contains(t, asked.text(), "Cancel 5 retrying jobs?")
+		assert.NotContains(t, asked.html, `name="do" value="cancel"`, "an earlier release would ignore the cause")
 		asked.confirmAndWait(t)
 		assert.Equal(t, 7, s.countRows("jobs WHERE processed_at IS NULL AND cause LIKE '%503'"))
 		assert.Equal(t, 7, s.countRows("jobs WHERE processed_at IS NULL"))
@@ -104,6 +106,7 @@ func TestDeadDelete_SparesAQueueThatIsNamedLikeDeadLetters(t *testing.T) {
 			assert.Equal(t, 10, s.countRows("jobs WHERE processed_at IS NULL"))
 		}
 
+		assert.Contains(t, s.run(withoutControl+"dead redrive -all -queue *").errs, `group "purge_dead" skipped`)
 		unsure := s.run(withoutControl + "jobs cancel -yes -all -json -queue *")
 		assert.Contains(t, unsure.errs, `group "purge_dead" skipped: its rows may be dead letters`)
 		assert.Contains(t, unsure.out, `"skipped_groups":["prune-dead","purge_dead"]`)
@@ -135,7 +138,7 @@ func TestDeadDelete_SkipsACustomGroupWhoseQueueIsUnknown(t *testing.T) {
 		for _, pattern := range []string{"*", "r*"} {
 			skipped := s.run(withoutControl + "dead delete -yes -all -queue " + pattern)
 			assert.Equal(t, "0 dead letters deleted\n", skipped.out)
-			assert.Contains(t, skipped.errs, `group "review" skipped: its rows may be waiting for a consumer; name it to include it`)
+			assert.Contains(t, skipped.errs, `group "review" skipped: its rows may be waiting for a consumer; if they are dead letters, pass the group as the argument`)
 		}
 		assert.Len(t, s.origins(withoutControl+"dead list -each -queue *"), 3)
 		assert.Contains(t, visit(s.standaloneUI(), "jobs", "state=dead&ask=delete").text(), "The group review is skipped")
@@ -144,6 +147,22 @@ func TestDeadDelete_SkipsACustomGroupWhoseQueueIsUnknown(t *testing.T) {
 		}
 		assert.Equal(t, "3 dead letters deleted\n", s.run("dead delete -yes -all -queue *").out, "the control table knows its queue")
 	})
+}
+
+func TestDeadList_SkipsALiveGroupWithACustomName(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	s.seedFailed()
+	s.enqueue(s.queueOf("emails.failed"), 1, settle.Message{Delay: time.Hour})
+	s.addFailed(settle.Message{To: "orders.dead"}, "rejected")
+	assert.Equal(t, []string{"orders"}, s.origins("dead list -each -queue *"))
+
+	parts, err := s.orders.TableJobs().Select(t.Context(), tablejobs.Filter{JobFilter: sqlq.JobFilter{State: sqlq.JobDead}})
+	require.NoError(t, err)
+	assert.Len(t, parts, 2, "the command of an earlier release spares these rows when it cancels")
+	redriven := s.run("dead redrive -all -queue *")
+	assert.Equal(t, "1 dead letter redriven\n", redriven.out)
+	assert.Contains(t, redriven.errs, `group "emails.failed" skipped`)
 }
 
 func TestDeadDelete_ClassifiesALargeGroupFromEveryRow(t *testing.T) {

@@ -116,7 +116,7 @@ func (f Filter) Scope(g Group, state sqlq.JobState) Scope {
 		return Spared
 	case state != sqlq.JobDead:
 		return Covered
-	case !g.HasDeadLetters() && f.Purpose == Destroying && g.MayBeDead:
+	case !g.HasDeadLetters() && g.MayBeDead:
 		return Spared
 	case !g.HasDeadLetters():
 		return Outside

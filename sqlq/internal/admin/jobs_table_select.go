@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -17,11 +18,11 @@ import (
 
 // Select implements [tablejobs.Reader].
 func (t TableJobs) Select(ctx context.Context, f tablejobs.Filter) ([]tablejobs.Part, error) {
-	f.Purpose = max(f.Purpose, tablejobs.Changing)
 	s, scan, err := t.newSearch(ctx, f)
 	if err != nil {
 		return nil, err
 	}
+	s.readsEveryRow = true
 	found, err := s.selectAll(ctx, scan)
 	if err != nil {
 		return nil, s.failed(fmt.Sprintf("selecting the %s jobs of all queues", f.State), err)
@@ -67,9 +68,13 @@ func (s *survey) selectIn(ctx context.Context, g tablejobs.Group) (all []tableMa
 	if err != nil {
 		return nil, err
 	}
-	streams, _, err := scan.resume(ctx, state, "")
+	streams, levels, err := scan.resume(ctx, state, "")
 	if err != nil {
 		return nil, err
+	}
+	mayBeFIFO := schema.CanMark(&l) && l.Has(schema.RoleRetryAfter) && !l.Has(schema.RolePriority) && !scan.keepsPositions()
+	if mayBeFIFO && (state == sqlq.JobScheduled || state == sqlq.JobRetrying) { // another queue's jobs may wait in place
+		streams = append(streams, scan.jobs.streams(sqlq.JobReady, levels)...)
 	}
 	own := newTableSQL(&l, s.filter)
 	for _, rows := range streams {

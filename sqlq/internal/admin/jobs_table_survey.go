@@ -31,6 +31,8 @@ type survey struct {
 	*tableSQL
 	filter  tablejobs.Filter
 	maxRows int
+	// readsEveryRow reports that no group is classified by its first rows alone.
+	readsEveryRow bool
 
 	signs   map[string]tablejobs.Signs
 	classes map[string][]rowClass // of the unfinished rows that were read
@@ -86,7 +88,7 @@ func (t TableJobs) newSurvey(ctx context.Context, f tablejobs.Filter) (*survey, 
 	if l.Index, err = q.db.Dialect.Index(ctx, q.db.DB, &l); err != nil {
 		return nil, m.failed("reading the table's indexes", err)
 	}
-	s := &survey{tableSQL: newTableSQL(&l, f), filter: f, maxRows: cmp.Or(t.MaxRows, maxDepth)}
+	s := &survey{tableSQL: newTableSQL(&l, f), filter: f, maxRows: cmp.Or(t.MaxRows, maxDepth), readsEveryRow: f.Purpose != tablejobs.Listing}
 	s.jobs = q.jobsIn(s.flat, f.State)
 	s.signs = make(map[string]tablejobs.Signs)
 	s.classes = make(map[string][]rowClass)
@@ -111,7 +113,7 @@ func (s *survey) classify(ctx context.Context, budget int) error {
 	}
 	s.groups = s.filter.Classify(s.signs)
 	err := s.readClasses(ctx, matched, max(budget/max(len(s.partial), 1), sampledRows))
-	if err != nil || s.filter.Purpose == tablejobs.Listing {
+	if err != nil || !s.readsEveryRow {
 		return err
 	}
 	unsure := slices.DeleteFunc(matched, func(group string) bool { return !s.partial[group] || !s.filter.NeedsRows(group, s.signs) })
