@@ -17,6 +17,9 @@ import (
 // seedPrefix begins the id of an entry's seed row, whose random time is part of the names of its next runs.
 // The transaction that publishes them replaces the seed. A run that an operator repeats thus gets a new name,
 // and so does the same instant in the table of another service. Earlier releases treat the row as a start row.
+//
+// The seed stays if a later instant is due by the time that the entry's row is locked. Another process may
+// have sent a copy of that run and then rolled back, and the next try must give it the same name.
 const seedPrefix = startPrefix + `\seed `
 
 var seedTask = outage.Task{Name: "storing the seed of a schedule's IDs", Effect: "the copies of a run on a broker get different IDs"}
@@ -46,7 +49,8 @@ func (r *runner) nameInstants(ctx context.Context, p *entryState, rows map[strin
 	for i, at := range instants {
 		runs[i] = formatTime(at) + " with " + string(seed)
 	}
-	return r.scheduled(ctx, p, runs...), []change{{id, seed, randomPast()}}, nil
+	reseed := change{id: id, from: seed, to: randomPast(), before: p.When.Next(instants[len(instants)-1])}
+	return r.scheduled(ctx, p, runs...), []change{reseed}, nil
 }
 
 // scheduled returns the context with which an entry publishes some runs. Each element of runs distinguishes

@@ -55,7 +55,7 @@ func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[strin
 	if p.servedBy(known, now) {
 		return nil
 	}
-	changes := []change{{id, known, now}}
+	changes := []change{{id: id, from: known, to: now}}
 	if p.hasDueInstant(rows, now) { // that instant is the run at start
 		_, err := r.publish(ctx, p, p.To, changes, nil)
 		return err

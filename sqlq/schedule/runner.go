@@ -359,7 +359,8 @@ func (r *runner) advanceFrom(ctx context.Context, p *entryState, rows map[string
 	if err != nil {
 		return next, err
 	}
-	changes := append(p.changes(change{p.id, known, until}, slots, siblings), reseed...) // every scheduler locks the seed last
+	own := change{id: p.id, from: known, to: until}
+	changes := append(p.changes(own, slots, siblings), reseed...) // every scheduler locks the seed last
 	result, err := r.publish(ctx, p, p.To, changes, msgs)
 	switch {
 	case isOvertaken(err):

@@ -52,6 +52,9 @@ type DB interface{ Database() *engine.Database }
 // The result of a broker's Jobs method is a Target too, but cannot join the transaction. A failure
 // before the commit can therefore repeat a run. All its copies have one Message.ID, unless a custom
 // Target wraps the broker's.
+//
+// If a custom Target keeps a result of tx open, or calls its Native method, a database server ends the
+// transaction after about 10 s without a statement.
 type Target interface {
 	PublishIn(ctx context.Context, tx engine.Execer, msgs ...settle.Message) error
 	Wake()

@@ -106,6 +106,8 @@ type change struct {
 	id   string
 	from stamp
 	to   time.Time
+	// before, if not zero, is the database's time from which the change only locks and checks the row.
+	before time.Time
 }
 
 // changes advance p's own row, and each sibling to the last slot that it shares. They are sorted
@@ -118,7 +120,7 @@ func (p *entryState) changes(own change, slots []time.Time, siblings []sibling) 
 				if !p.covers(s, at) {
 					at = time.Time{} // it has other instants to publish first, and skips ours then
 				}
-				all = append(all, change{s.id, s.stamp, at})
+				all = append(all, change{id: s.id, from: s.stamp, to: at})
 				break
 			}
 		}

@@ -27,9 +27,13 @@ func (r *runner) create() string {
 func formatTime(at time.Time) string { return at.UTC().Format(time.RFC3339Nano) }
 
 // databaseTime reads the database's clock.
-func (r *runner) databaseTime(ctx context.Context) (now time.Time, err error) {
+func (r *runner) databaseTime(ctx context.Context) (time.Time, error) {
+	return r.timeOn(ctx, r.table.DB.DB)
+}
+
+func (r *runner) timeOn(ctx context.Context, ex driver.Execer) (time.Time, error) {
 	var us int64
-	_, err = r.table.QueryRow(ctx, r.table.DB.DB, "SELECT "+r.table.Clock(), schema.Args{}, &us)
+	_, err := r.table.QueryRow(ctx, ex, "SELECT "+r.table.Clock(), schema.Args{}, &us)
 	return time.UnixMicro(us), err
 }
 
@@ -137,6 +141,15 @@ func isOvertaken(err error) bool {
 
 // move applies a change, or returns an [*overtakenError].
 func (r *runner) move(ctx context.Context, ex driver.Execer, c change) (err error) {
+	if !c.before.IsZero() {
+		now, err := r.timeOn(ctx, ex)
+		if err != nil {
+			return err
+		}
+		if !now.Before(c.before) {
+			c.to = time.Time{}
+		}
+	}
 	var n int64
 	if !c.to.IsZero() {
 		if n, err = r.set(ctx, ex, c.id, c.from, c.to); err != nil {
