@@ -108,6 +108,7 @@ func New(config Config) (*Broker, error) {
 		kgo.RetryTimeout(config.OperationTimeout),
 		kgo.MetadataMinAge(time.Second), // find a new leader sooner than the default of 5 s
 		kgo.DisableClientMetrics(),
+		kgo.MaxBufferedRecords(unlimitedBuffer),
 		kgo.RecordPartitioner(defaultPartitioner),
 		kgo.WithLogger(clientLogger{b}),
 	}, b.securityOptions(), config.ClientOptions)
@@ -125,6 +126,7 @@ func New(config Config) (*Broker, error) {
 	b.responses.retried = make(map[partitionID]*kerr.Error)
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.producer.broker = b
+	b.producer.abandoned.allowance = allowanceOf(b.client)
 	b.solo.broker = b
 	b.solo.turns = new(sync.Map)
 	return b, nil

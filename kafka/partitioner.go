@@ -37,7 +37,7 @@ func placed(ctx context.Context, rule placement) context.Context {
 
 // placementOf returns the rule for a record that a producer is sending.
 func placementOf(r *kgo.Record) placement {
-	if slot, ok := r.Context.Value(sendSlotKey{}).(*sendSlot); ok {
+	if slot := slotOf(r); slot != nil {
 		return slot.placement
 	}
 	return byClient
@@ -97,7 +97,24 @@ func (p *placingTopicPartitioner) RequiresConsistency(r *kgo.Record) bool {
 }
 
 // PartitionByBackup implements kgo.TopicBackupPartitioner. The library calls it in place of Partition.
+// It keeps records out of blocked partitions; see abandoned.go.
 func (p *placingTopicPartitioner) PartitionByBackup(r *kgo.Record, n int, backup kgo.TopicBackupIter) int {
+	to := partitionChoice{topic: r.Topic, index: p.choose(r, n, backup), candidates: n}
+	slot := slotOf(r)
+	if slot == nil {
+		return to.index
+	}
+	for others := n - 1; others > 0 && slot.abandoned.block(to) && !p.RequiresConsistency(r); others-- {
+		to.index = (to.index + 1) % n
+	}
+	if !slot.assign(to) {
+		return -1 // the library fails only this record
+	}
+	return to.index
+}
+
+// choose returns the index of the partition that r belongs in.
+func (p *placingTopicPartitioner) choose(r *kgo.Record, n int, backup kgo.TopicBackupIter) int {
 	switch rule := placementOf(r); {
 	case rule == byOrigin:
 		if partition, ok := originalPartition(r); ok && partition < n {

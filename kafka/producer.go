@@ -61,34 +61,45 @@ func isLarge(r *kgo.Record) bool {
 
 // produceBatch sends records together. One record can fail all that are buffered for its partition,
 // including those of other callers. They are resent: individually if the broker rejected one of them,
-// and otherwise together, at most resends times.
+// and otherwise together, at most resends times. Records of a blocked partition wait until ctx ends.
 func (b *Broker) produceBatch(ctx context.Context, records []*kgo.Record, errs []error, resends int) {
 	b.producer.send(ctx, records, errs)
 	var again []*kgo.Record
 	var at []int
+	var awaited []partitionChoice
 	for i, err := range errs {
 		if err == nil || errors.Is(err, settle.ErrUnconfirmed) || errors.Is(err, errUnreachable) {
 			continue
 		}
 		// The library fails a batch when the context of its first record ends.
 		cancelled := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
+		blocked, isBlocked := errors.AsType[blockedError](err)
 		switch rejected := isRecordError(err); {
-		case !rejected && !cancelled && !errors.Is(err, kerr.UnknownTopicID):
+		case !rejected && !cancelled && !isBlocked && !errors.Is(err, kerr.UnknownTopicID):
 		case ctx.Err() != nil:
 			errs[i] = b.producer.unconfirmed(ctx)
 		case rejected:
 			errs[i] = b.produceSolo(ctx, records[i])
+		case isBlocked:
+			awaited = append(awaited, blocked.partitionChoice)
+			fallthrough
 		case resends > 0:
 			again = append(again, records[i])
 			at = append(at, i)
 		}
 	}
-	if again != nil {
-		results := make([]error, len(again))
-		b.produceBatch(ctx, again, results, resends-1)
-		for j, i := range at {
-			errs[i] = results[j]
-		}
+	if again == nil {
+		return
+	}
+	if len(awaited) == len(again) {
+		b.producer.abandoned.awaitAny(ctx, slices.Compact(awaited))
+	} else {
+		resends--
+	}
+	results := make([]error, len(again))
+	b.produceBatch(ctx, again, results, resends)
+	for j, i := range at {
+		errs[i] = results[j]
 	}
 }
 
@@ -116,6 +127,7 @@ type producer struct {
 	turns *sync.Map
 	// connectErr is the result of the latest connection attempt. The library retries without returning it.
 	connectErr atomic.Pointer[error]
+	abandoned  abandonedRecords
 
 	mu      sync.Mutex // guards current
 	current *producerClient
@@ -180,36 +192,24 @@ func (p *producer) retire(c *producerClient) {
 // send publishes records and sets errs. It returns when ctx ends, even if records are in flight; their
 // error is then ErrUnconfirmed, and the library still owns them.
 func (p *producer) send(ctx context.Context, records []*kgo.Record, errs []error) {
-	call := &sendCall{Context: ctx, slots: make([]sendSlot, len(records))}
-	call.placement, _ = ctx.Value(placementKey{}).(placement)
-	for i, r := range records {
-		call.slots[i].sendCall = call
-		r.Context = &call.slots[i]
-	}
+	call := newSendCall(ctx, &p.abandoned, records)
 	var failure error
 	done := make(chan error, 1)
-	go func() { done <- p.sendSync(ctx, records) }()
+	go func() { done <- p.sendSync(ctx, call, records) }()
 	select {
 	case failure = <-done:
 	case <-ctx.Done():
 	}
-	call.mu.Lock()
-	defer call.mu.Unlock()
-	for i, slot := range call.slots {
-		switch {
-		case slot.answered:
-			errs[i] = slot.err
-		case failure != nil:
-			errs[i] = failure
-		default:
-			errs[i] = p.unconfirmed(ctx)
+	call.finish(errs, func() error {
+		if failure != nil {
+			return failure
 		}
-	}
+		return p.unconfirmed(ctx)
+	})
 }
 
-// sendSync blocks until the library has reported every record to OnProduceRecordUnbuffered. An error
-// means that no record was sent.
-func (p *producer) sendSync(ctx context.Context, records []*kgo.Record) error {
+// sendSync blocks until every record has its result in call. An error means that no record was sent.
+func (p *producer) sendSync(ctx context.Context, call *sendCall, records []*kgo.Record) error {
 	if p.turns != nil {
 		stored, _ := p.turns.LoadOrStore(records[0].Topic, make(chan struct{}, 1))
 		turn := stored.(chan struct{})
@@ -233,7 +233,7 @@ func (p *producer) sendSync(ctx context.Context, records []*kgo.Record) error {
 		}
 		c.reached.Store(true)
 	}
-	for _, result := range c.ProduceSync(ctx, records...) {
+	for _, result := range c.ProduceSync(ctx, call.start(records)...) {
 		if errors.Is(result.Err, kerr.UnknownTopicID) || errors.Is(result.Err, kerr.ClusterAuthorizationFailed) {
 			p.retire(c)
 		}
@@ -259,35 +259,7 @@ func (p *producer) OnBrokerConnect(_ kgo.BrokerMetadata, _ time.Duration, _ net.
 // OnProduceRecordUnbuffered implements kgo.HookProduceRecordUnbuffered. ProduceSync sends a call's
 // records as one batch without lingering, but only this hook reports each result as it arrives.
 func (p *producer) OnProduceRecordUnbuffered(r *kgo.Record, err error) {
-	if slot, ok := r.Context.Value(sendSlotKey{}).(*sendSlot); ok {
-		slot.mu.Lock()
-		slot.answered = true
-		slot.err = err
-		slot.mu.Unlock()
+	if slot := slotOf(r); slot != nil {
+		slot.answer(err)
 	}
-}
-
-// sendCall collects the results of one send.
-type sendCall struct {
-	context.Context
-	placement placement
-
-	mu    sync.Mutex // guards the results in slots
-	slots []sendSlot
-}
-
-// sendSlot is the context of one record, and holds its result.
-type sendSlot struct {
-	*sendCall
-	answered bool
-	err      error
-}
-
-type sendSlotKey struct{}
-
-func (s *sendSlot) Value(key any) any {
-	if key == (sendSlotKey{}) {
-		return s
-	}
-	return s.Context.Value(key)
 }
