@@ -87,6 +87,9 @@ type Broker struct {
 	schemas   schemas
 	keyKinds  keyKinds
 
+	distrusted sync.Map // the keys are subscriptionIDs; see Broker.distrust
+	expected   sync.Map // a deadline by subscriptionID; see settings.expectSession
+
 	enqueueTargets sync.Map // *enqueueTarget by enqueueKey, for Subscription.Publish
 	enqueueWaits   brokerjobs.Waits
 

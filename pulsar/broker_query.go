@@ -93,7 +93,8 @@ func (b *Broker) subscribable(ctx context.Context, topic string) (bool, error) {
 //
 // Do not call it to decide whether to create the subscription. The broker removes the non-durable one
 // later, by name, and can then delete the cursor of a durable one that another process was creating.
-// That subscription accepts consumers, but delivers nothing until the topic is unloaded.
+// That subscription accepts consumers, but delivers nothing until the topic is unloaded. The protocol has
+// no other way to ask, so consumer_stalls.go reports such a subscription.
 func (b *Broker) subscribed(ctx context.Context, topic, name string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, b.config.OperationTimeout)
 	defer cancel()
@@ -108,6 +109,7 @@ func (b *Broker) subscribed(ctx context.Context, topic, name string) (bool, erro
 		return false, err
 	}
 	defer conn.Close()
+	b.distrust(topic, name)
 	return false, conn.CloseConsumer() // the name must be free before the caller subscribes
 }
 
@@ -134,7 +136,7 @@ type topicPart struct {
 // subscribedParts returns the partitions that have a durable subscription with the given name. Joining
 // the subscription on another partition would create it there, and it would then retain messages.
 func (b *Broker) subscribedParts(ctx context.Context, topic, name string) (found []topicPart, err error) {
-	stored, err := b.subscribed(ctx, topic, name) // first, because parts can create a missing topic
+	stored, err := b.consumedOrSubscribed(ctx, topic, name) // first, because parts can create a missing topic
 	if err != nil {
 		return nil, err
 	}
@@ -144,7 +146,7 @@ func (b *Broker) subscribedParts(ctx context.Context, topic, name string) (found
 	}
 	for i, part := range parts {
 		if i > 0 {
-			stored, err = b.subscribed(ctx, part, name)
+			stored, err = b.consumedOrSubscribed(ctx, part, name)
 		}
 		if err != nil && !hasServerError(err, wire.TopicNotFound, "") { // a partition can be created lazily
 			return nil, err
@@ -161,6 +163,11 @@ type partBacklog struct {
 	left  int           // unacknowledged entries, including those that consumers hold
 	last  entryID       // the topic's last entry
 	acked wire.Position // every entry up to it is acknowledged
+}
+
+// oldest returns the position from which to read the oldest unacknowledged entry.
+func (p partBacklog) oldest() wire.Position {
+	return wire.Position{Ledger: p.acked.Ledger, Entry: p.acked.Entry + 1}
 }
 
 // backlog joins a subscription briefly, because the broker reports the backlog only to consumers. A

@@ -38,6 +38,7 @@ type consumer struct {
 	crashes    *crashLog    // nil without MaxCrashes
 	resets     outage.Check // of crash counts
 	permits    clientlib.PermitCorrector
+	stalls     stallWatch
 
 	retries sideTopic       // unused without RetryTopic
 	linkCtx context.Context // ends when the links must close
@@ -92,6 +93,7 @@ func newConsumer(set *settings, at *hostClients, name string) *consumer {
 	}
 	c.redelivery = newRedelivery(set.retryDelay())
 	c.copier = newCopier(c)
+	c.stalls.parts = make(map[string]*watchedPart)
 	if set.Broadcast {
 		c.gaps = &gaps{topics: make(map[string]*progress)}
 	}
@@ -166,6 +168,7 @@ func (c *consumer) isLost() bool {
 // reconnect is called by the library when it wants to reconnect. MaxReconnectToBroker forbids the
 // reconnect itself, so the call only signals that the connection is lost.
 func (c *consumer) reconnect() backoff.Policy {
+	c.set.expectSession()
 	c.lose(errDisconnected)
 	return clientlib.NoBackoff{}
 }
@@ -312,6 +315,7 @@ func (c *consumer) origin(m client.ConsumerMessage) *origin {
 			copyTopic: c.set.copyTopic(topic), target: targetOf(c.set.SubscriptionName, topic),
 		}
 		c.origins[topic] = o
+		c.stalls.working.Store(topic, true)
 	}
 	return o
 }
@@ -368,6 +372,7 @@ func (c *consumer) shut(live bool) {
 		if live {
 			c.nacks.wait(3 * c.set.retryDelay())
 			c.recordClose()
+			c.set.expectNoSession()
 		}
 		c.end(errSessionClosed)
 		c.mu.Lock()

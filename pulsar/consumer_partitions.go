@@ -35,8 +35,9 @@ func (s *settings) partitions(at *hostClients, topic string) (int, error) {
 }
 
 // watchPartitions ends the session when the partition count of a topic changes. Each poll also checks
-// the retry topic and the dead-letter subscription.
+// the retry topic, the dead-letter subscription, and that a new subscription delivers.
 func (c *consumer) watchPartitions(first, every time.Duration) {
+	defer c.stalls.reporter.Set()
 	at := c.clients
 	timer := time.NewTimer(first)
 	defer timer.Stop()
@@ -62,5 +63,6 @@ func (c *consumer) watchPartitions(first, every time.Duration) {
 		}
 		c.checkRetryPartitions()
 		c.ensureDeadLetterSubscription(at)
+		c.checkStalls()
 	}
 }

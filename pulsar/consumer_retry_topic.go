@@ -59,6 +59,7 @@ func (c *consumer) linkRetries(ctx context.Context) (*link, error) {
 
 // closedByBroker handles the loss of the consumer of a topic or partition.
 func (c *consumer) closedByBroker(topic string) {
+	c.set.expectSession()
 	if c.set.retryTopic == "" || wholeTopic(topic) != c.set.retryTopic {
 		c.lose(errDisconnected)
 	} else if l := c.retries.current.Load(); l != nil {

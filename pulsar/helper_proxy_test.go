@@ -24,6 +24,8 @@ type mockProxy struct {
 	limit uint64      // announced on connections that name no broker
 	// edit changes each command from the broker. It may be nil.
 	edit func(kind uint64, content []byte) []byte
+	// editRequest changes each command from a client. It may be nil.
+	editRequest func(kind uint64, content []byte) []byte
 	// observe receives each command from a client. It may be nil.
 	observe func(kind uint64, request wire.Fields)
 }
@@ -69,6 +71,9 @@ func (f mockProxy) serve(down net.Conn) {
 			fields, _ := wire.Decode(content)
 			if f.observe != nil {
 				f.observe(kind, fields)
+			}
+			if f.editRequest != nil {
+				content = f.editRequest(kind, content)
 			}
 			if kind != commandConnect {
 				return content

@@ -31,7 +31,10 @@ func (s *settings) reportDeleted(ctx context.Context, topics ...string) {
 			}
 			return err
 		})
-		missing = missing || isMissing(stored, err)
+		if isMissing(stored, err) {
+			missing = true
+			s.Broker.distrust(topic, s.SubscriptionName)
+		}
 		format := "topic %q was deleted with its messages; the subscription restarts when the topic is recreated"
 		switch {
 		case err != nil, exists && stored:

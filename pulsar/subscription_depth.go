@@ -124,7 +124,7 @@ func (b *Broker) countUnacked(ctx context.Context, subscription string, types []
 			}
 			sum += now.left
 			if now.left > 0 {
-				first[part.topic] = wire.Position{Ledger: now.acked.Ledger, Entry: now.acked.Entry + 1}
+				first[part.topic] = now.oldest()
 			}
 		}
 	}

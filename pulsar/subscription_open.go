@@ -18,6 +18,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/pulsar/internal/clientlib"
 )
 
@@ -34,6 +35,7 @@ func (s *settings) open(ctx context.Context) (settle.Consumer, error) {
 			return nil, err
 		}
 	}
+	s.expectSession()
 	if s.openedBefore() {
 		if s.pattern == nil && !s.Broadcast {
 			s.reportDeleted(ctx, s.topics...)
@@ -117,6 +119,7 @@ func (s *settings) session(ctx context.Context, at *hostClients) (*consumer, err
 	if len(c.natives) > 0 {
 		s.Broker.inspected.Do(func() { clientlib.CheckConsumer(s.Broker.logger, c.natives[0]) })
 	}
+	c.stalls.reporter = symptom.NewReporter(ctx)
 	s.Broker.startCall(func() { c.watchPartitions(partitionsFirst, partitionsEvery) })
 	if s.Broadcast {
 		s.Broker.start(c.watchGaps)
