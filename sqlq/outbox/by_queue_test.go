@@ -35,8 +35,8 @@ func newQuietBox(t *testing.T) *Box {
 }
 
 func TestByQueue_FailsOnlyTheInvalidMessageOfACall(t *testing.T) {
-	run := &publishRun{session: &session{Relay: Relay{Box: newQuietBox(t)}}}
-	errs := run.callPublisher(t.Context(), ByQueue[strictQueue]("a", "b"), []settle.Message{{To: "a"}, {To: "b"}, {To: "a", Body: []byte("bad")}})
+	s := &session{Relay: Relay{Box: newQuietBox(t)}}
+	errs := s.callPublisher(t.Context(), ByQueue[strictQueue]("a", "b"), []settle.Message{{To: "a"}, {To: "b"}, {To: "a", Body: []byte("bad")}})
 	assert.NoError(t, errors.Join(errs[:2]...))
 	assert.True(t, settle.IsPermanent(errs[2]))
 }

@@ -9,87 +9,64 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/missing"
 	"github.com/settlemq/settle/internal/outage"
-)
-
-// publishResult classifies the publisher's result for one message.
-type publishResult uint8
-
-const (
-	// The broker confirmed the message.
-	resultAccepted publishResult = iota
-	// User code panicked, and the broker may have the message. Each try counts as a send, so the
-	// record is not resent indefinitely.
-	resultPanicked
-	// The message can never be sent, for example because it cannot be encoded.
-	resultInvalid
-	// The broker rejected the message, and may reject all. The results of other messages show which.
-	resultRejected
-	// The broker lacks the destination, or a permission or setting is wrong. An operator can fix that.
-	resultMissing
-	// The publisher does not serve the message's queue. That of another relay may.
-	resultUnknownQueue
-	// The message may have arrived. Its confirm was lost because another message was rejected.
-	resultUnconfirmed
-	// The broker cannot accept the message now, for example because the queue is full.
-	resultBusy
-	// The publish timed out, or a temporary limit was reached.
-	resultTimeout
-	// The broker is unreachable or blocks all publishes.
-	resultUnavailable
+	"github.com/settlemq/settle/sqlq/internal/dispatch"
 )
 
 // classify classifies the publish error of one message.
-func classify(err error) publishResult {
+func classify(err error) dispatch.Kind {
 	var config *settle.ConfigError
 	var network *net.OpError
 	var p *settle.PanicError
 	switch {
 	case err == nil:
-		return resultAccepted
+		return dispatch.Accepted
 	case errors.As(err, &p):
-		return resultPanicked
+		return dispatch.Panicked
 	case errors.Is(err, settle.ErrUnroutable), settle.IsRefused(err):
 		if missing.Is(err) {
-			return resultMissing
+			return dispatch.Missing
 		}
-		return resultRejected
+		return dispatch.Rejected
 	case errors.As(err, &config):
 		if config.MayPass {
-			return resultTimeout
+			return dispatch.Timeout
 		}
-		return resultMissing
+		return dispatch.Misconfigured
 	case missing.Is(err):
-		return resultUnknownQueue
+		return dispatch.UnknownQueue
 	case settle.IsPermanent(err):
-		return resultInvalid
+		return dispatch.Invalid
 	case errors.Is(err, settle.ErrBlocked), errors.As(err, &network):
-		return resultUnavailable
+		return dispatch.Unavailable
 	case errors.Is(err, context.DeadlineExceeded):
-		return resultTimeout
+		return dispatch.Timeout
 	case errors.Is(err, settle.ErrUnconfirmed):
-		return resultUnconfirmed
+		return dispatch.Unconfirmed
 	}
 	for _, e := range []error{settle.ErrSessionLost, io.EOF, io.ErrUnexpectedEOF, net.ErrClosed, context.Canceled} {
 		if errors.Is(err, e) {
-			return resultUnavailable
+			return dispatch.Unavailable
 		}
 	}
-	return resultBusy
+	return dispatch.Busy
 }
 
-// resultOf classifies the publish error of a record. An exchange may route a message nowhere because a binding
-// is missing, or because the event has no subscriber. Such a record is retried only if no key would wait for it.
-func resultOf(r *record, err error) publishResult {
-	result := classify(err)
-	if result == resultRejected && errors.Is(err, settle.ErrUnroutable) && r.message.Key == "" {
-		return resultMissing
+// resultOf classifies the publish error of a record.
+func resultOf(r *record, err error) dispatch.Result {
+	kind := classify(err)
+	switch {
+	case errors.Is(err, settle.ErrDuplicate) && (r.message.ID == r.idText || r.d.Attempt > 1):
+		return dispatch.Result{Kind: dispatch.Accepted} // a queue table stored it on an earlier try
+	case kind == dispatch.Rejected && errors.Is(err, settle.ErrUnroutable) && r.message.Key == "":
+		// An exchange may route a message nowhere because a binding is missing, or because the event has
+		// no subscriber. Such a record is retried only if no key would wait for it.
+		kind = dispatch.Missing
+	case kind == dispatch.Missing && isConfigError(err):
+		kind = dispatch.Misconfigured
+	case kind == dispatch.Unavailable && !errors.Is(err, settle.ErrBlocked) && outage.IsConnectionFailure(err):
+		kind = dispatch.Unreachable
 	}
-	return result
-}
-
-// isUnreachable reports whether err concerns the connection to the broker, and thus every destination.
-func isUnreachable(err error) bool {
-	return classify(err) == resultUnavailable && !errors.Is(err, settle.ErrBlocked) && outage.IsConnectionFailure(err)
+	return dispatch.Result{Kind: kind, Err: err}
 }
 
 // isConfigError reports whether err is caused by a setting or a permission rather than by a message.

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -15,6 +16,8 @@ import (
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
+	"github.com/settlemq/settle/sqlq/internal/dispatch"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
@@ -38,8 +41,9 @@ const (
 // records without counting a send, and gives running publishes 5 s.
 //
 // With [ByQueue] or a broker's Publisher, a destination that is slow or failing holds up the others for about
-// a second. Its records then wait in the background. With any other publisher, the relay tries newer records
-// when sends have failed for three times MaxBackoff.
+// a second. Its records then wait in the background or in the table. Each destination gets up to four concurrent
+// calls, or one on SQLite. Any other publisher gets that many in all, and the relay tries newer records when its
+// sends have failed for three times MaxBackoff.
 //
 // If nothing else is being sent, a destination that never answers looks like a broker outage, and its
 // record is retried indefinitely. A claim counts as a send, so a record that crashes its relay is
@@ -77,8 +81,7 @@ type Relay struct {
 
 	// Batch is the number of records per claim. The default is 256 and the maximum 512. A relay
 	// works on four batches concurrently, or one on SQLite. Each holds up to 16 MB of bodies in
-	// memory, or one larger body. Slow destinations together can hold about as many batches again,
-	// and so can each failing queue of ByQueue.
+	// memory, or one larger body. A slow or failing destination can hold about as many batches again.
 	Batch int
 	// Lease is how long a crashed relay keeps its records. The default is 30 s and the minimum 100
 	// ms.
@@ -96,7 +99,6 @@ type Relay struct {
 	StartTimeout time.Duration
 
 	// Serve sets the fields below on its copy of the Relay.
-	history     *publishHistory
 	health      *health
 	destination string // see noteDestination
 }
@@ -205,7 +207,6 @@ func (r *Relay) Serve(ctx context.Context, report func(error)) error {
 	}
 	logs.Inherit(ctx, own.Box.o.Logger)
 	defer own.noteDestination()()
-	own.history = new(publishHistory)
 	own.health = &health{report: report}
 	began := time.Now()
 	started := false
@@ -257,12 +258,13 @@ type session struct {
 	t          *tables
 	c          settle.Consumer
 	unsaved    unsavedQueue
-	stalls     *stalls        // nil if the lanes wait for every publish
+	sender     *sender
 	goroutines sync.WaitGroup // the lanes and all background work
 	lost       chan struct{}  // closed when the session is lost
 	once       sync.Once      // closes lost
 
-	claiming chan struct{} // a semaphore for the lanes that call Receive
+	claiming     chan struct{} // a semaphore for the lanes that call Receive
+	outageLogged atomic.Bool   // so its end is logged too
 }
 
 // open checks the tables and starts a session.
@@ -284,16 +286,23 @@ func (r *Relay) open(ctx context.Context) (*session, error) {
 	if err := s.checkPrivileges(ctx); err != nil {
 		return nil, err
 	}
-	side := b.sideTable("", r.Lease)
-	side.Statements.Retry = []string{parkSQL(t.side, b.db.Dialect, true)}
-	side.Statements.Drop = []string{parkSQL(t.side, b.db.Dialect, false)}
-	queue := engine.NewQueue(b.db, side)
+	queue := engine.NewQueue(b.db, b.sideTable("", r.Lease))
 	queue.ReadsBeside(t.records)
 	s.c, err = queue.Open(ctx, settle.Registration{
 		Workers: lanes, Batch: r.Batch, Prefetch: lanes * r.Batch, MaxAttempts: math.MaxInt32, DeadLetter: stateAside,
 		Logger: b.o.Logger, Notify: s.notify,
 	})
-	return s, err
+	if err != nil {
+		return nil, err
+	}
+	err = errors.Join(
+		consume.ReplaceChange(s.c, schema.EventDrop, s.parkChange(true)),
+		consume.ReplaceChange(s.c, schema.EventDefer, s.parkChange(false)),
+	)
+	if err != nil {
+		return nil, errors.Join(err, s.c.Close(ctx))
+	}
+	return s, nil
 }
 
 // checkPrivileges runs the relay's statements on no rows, to report a missing privilege before anything is
@@ -326,23 +335,6 @@ func (s *session) checkPrivileges(ctx context.Context) error {
 	return nil
 }
 
-// parkSQL returns the statement that parks an unsent record. The record keeps its position, so
-// later records with its key cannot overtake it. If atFault is true, the try counts toward
-// MaxSends, and the record waits for one lease, or for one lease per try if its previous try failed
-// too. Otherwise it waits for :delay and the try does not count.
-func parkSQL(l *schema.Layout, d schema.Dialect, atFault bool) string {
-	attempt := l.In(schema.RoleAttempt, ":attempt")
-	until := ":delay"
-	count := fmt.Sprintf("%s = %s - 1, ", l.Q(schema.RoleAttempt), attempt)
-	if atFault {
-		until = fmt.Sprintf("%s * CASE WHEN %s IS NULL THEN 1 ELSE %s - 1 END", l.In(schema.RoleAttempt, ":lease"), l.Q(schema.RoleCause), attempt)
-		count = ""
-	}
-	return fmt.Sprintf("UPDATE %s SET %s%s = %s, %s = %s WHERE %s", l.Ref(), count,
-		l.Q(schema.RoleLockedUntil), d.Later(l.Column(schema.RoleLockedUntil), until),
-		l.Q(schema.RoleCause), l.In(schema.RoleCause, ":cause"), l.FencedOne())
-}
-
 // notify receives the consumer's notices.
 func (s *session) notify(n settle.Notice) {
 	switch n.Kind {
@@ -356,7 +348,7 @@ func (s *session) notify(n settle.Notice) {
 		s.logConfigError(n.Err)
 		s.health.setDatabase(symptom.Tolerate(n.Err))
 	case settle.NoticeReceiving:
-		s.health.idle(s.PublishTimeout + s.MaxBackoff + maxDeferral)
+		s.health.idle(s.PublishTimeout + s.MaxBackoff + dispatch.MaxDeferral)
 	case settle.NoticeLost:
 		s.once.Do(func() { close(s.lost) })
 	}
@@ -373,7 +365,7 @@ func (s *session) run(ctx context.Context) {
 	if s.Box.db.OneWriter {
 		n = 1
 	}
-	s.stalls = s.newStalls(n)
+	s.sender = s.newSender(n)
 	s.claiming = make(chan struct{}, receivers)
 	for range n {
 		s.goroutines.Go(func() {
@@ -381,6 +373,7 @@ func (s *session) run(ctx context.Context) {
 			cancel()
 		})
 	}
+	s.goroutines.Go(func() { s.saveFinished(inner) })
 	s.goroutines.Go(func() { s.retryUnsaved(inner) })
 	s.goroutines.Go(func() { s.watchUnsent(inner) })
 	s.goroutines.Go(func() { s.watchDeadLetters(inner) })
@@ -423,10 +416,11 @@ func (s *session) lane(ctx context.Context) {
 				sends++
 				s.Box.emit(Event{Kind: EventHeld, Records: n, Err: blocked})
 				s.wait(ctx, sends)
-			case !moved: // the whole batch was deferred, and the next may be too
+			case !moved: // no record was visible yet, and the next batch may be the same
 				s.wait(ctx, 1)
 			default:
 				sends = 0
+				ctxtime.Sleep(ctx, s.outagePause())
 			}
 		}
 		switch {
@@ -448,16 +442,6 @@ func (s *session) claim(ctx context.Context, buf []*settle.Delivery) (int, error
 	s.claiming <- struct{}{} // needs no select: every holder returns when ctx ends
 	defer func() { <-s.claiming }()
 	return s.c.Receive(ctx, buf)
-}
-
-// logBlocked logs the error that blocks a lane.
-func (s *session) logBlocked(blocked error) {
-	s.history.markLogged()
-	if isConfigError(blocked) {
-		s.Box.log.report(slog.LevelError, "publishing blocked by a configuration error; retrying", 1, "", blocked)
-		return
-	}
-	s.Box.log.report(slog.LevelWarn, "broker unavailable; retrying", 1, "", blocked)
 }
 
 // purge periodically deletes the finished records that are older than Keep.

@@ -20,17 +20,7 @@ import (
 // saveResults saves the results of records. The caller must not use the records afterwards, because
 // the unsavedQueue may own them.
 func (s *session) saveResults(ctx context.Context, records []*record) {
-	records = s.confirm(ctx, records)
-	var alone, others []*record // parking statements run one by one, so they get their own call
-	for _, r := range records {
-		if r.isHeld() {
-			alone = append(alone, r)
-		} else {
-			others = append(others, r)
-		}
-	}
-	s.settleAll(ctx, others)
-	s.settleAll(ctx, alone)
+	s.settleAll(ctx, s.confirm(ctx, records))
 }
 
 // settleAll applies the verdicts. It retries until each is saved or in the unsavedQueue, or ctx
@@ -56,6 +46,9 @@ func (s *session) settleAll(ctx context.Context, records []*record) {
 		}
 	}
 }
+
+// maxStrikes is how often the database must fail a statement before a record counts as the cause.
+const maxStrikes = 3
 
 // keepsFailing reports whether the database has failed a statement maxStrikes times. Even an error that
 // looks transient, such as a deadlock, may then be caused by one record, which must not block the

@@ -120,7 +120,7 @@ func (s *session) saveAgain(ctx context.Context, some []*unsavedRecord) {
 	for _, r := range records {
 		// Fall back to a statement that writes less. The attempt then stays counted.
 		if !r.locked && (r.verdict.Action == settle.ActionRelease || r.verdict.Action == actionDefer) {
-			r.verdict = settle.Verdict{Action: settle.ActionRetry, Cause: r.verdict.Cause}
+			r.verdict = settle.Verdict{Action: actionPark, Cause: r.verdict.Cause}
 		}
 		r.unsaved = false
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/database"
+	"github.com/settlemq/settle/sqlq/internal/dispatch"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -22,7 +23,7 @@ import (
 // results.
 
 // record is a claimed record. It belongs to its lane until its result is saved or it moves to the
-// unsavedQueue or the background.
+// unsavedQueue or the dispatcher.
 type record struct {
 	d          *settle.Delivery // its row in the side table
 	id         any
@@ -34,48 +35,42 @@ type record struct {
 	message    settle.Message
 	unreadable error // why it cannot be read
 
-	rejection error // from the publisher, until its cause is known (see publishRun), or from the database
-	repeated  bool  // it was published again after a lost confirm or a denial
-	postponed bool  // it is not published again in this batch
-	forked    bool  // it has moved to the background, and its lane must not use it
+	rejection error // of its mark, by the database
 	unsaved   bool  // its result could not be saved yet
 	locked    bool  // saving failed because another session has locked its row
 
-	verdict settle.Verdict // ActionRelease until the record has a result
+	entry   dispatch.Record // zero unless it was passed to the dispatcher
+	verdict settle.Verdict  // ActionRelease until the record has a result
 }
 
 func (r *record) expired() bool { return !r.d.Expires.IsZero() && !time.Now().Before(r.d.Expires) }
 
-// isHeld reports whether the record is parked or deferred.
-func (r *record) isHeld() bool {
-	return r.verdict.Action == actionDefer || r.verdict.Action == settle.ActionRetry && r.verdict.Delay <= 0
-}
-
-// send sends a batch and reports whether any record made progress. It returns an error if the lane
-// must back off, because the broker is unavailable or the records cannot be read. Unsent records
-// are then released without counting a send.
-func (s *session) send(ctx context.Context, ds []*settle.Delivery) (moved bool, blocked error) {
+// send sends a batch and reports whether any record made progress. If the records cannot be read, it releases
+// them without counting a send, and returns an error.
+func (s *session) send(ctx context.Context, ds []*settle.Delivery) (moved bool, err error) {
 	records := make([]*record, len(ds))
 	var row sqlq.Row
 	for i, d := range ds {
 		d.As(&row)
 		records[i] = &record{d: d, id: row.ID, idText: schema.IDText(row.ID), verdict: settle.Verdict{Action: settle.ActionRelease}}
 	}
-	if blocked = s.readAll(ctx, records, false); blocked != nil {
-		s.releaseUnread(ctx, records, blocked)
-		return false, blocked
+	if err := s.readAll(ctx, records, false); err != nil {
+		s.releaseUnread(ctx, records, err)
+		return false, err
 	}
-	held := make(map[string]bool) // the keys that have an unsent record in an earlier chunk
-	for len(records) > 0 && blocked == nil && ctx.Err() == nil {
-		n := chunkLen(records)
-		some := false
-		some, blocked = s.sendChunk(ctx, s.skipWaiting(ctx, records[:n], held), held)
-		moved = moved || some
-		clear(records[:n]) // frees their bodies
-		records = records[n:]
+	for complete := true; complete && len(records) > 0 && ctx.Err() == nil; {
+		chunk := records[:chunkLen(records)]
+		if err := s.readLarge(ctx, chunk); err != nil {
+			s.releaseUnread(ctx, records, err)
+			return moved, err
+		}
+		moved = moved || slices.ContainsFunc(chunk, func(r *record) bool { return r.found || r.deleted })
+		complete = s.sendChunk(ctx, chunk)
+		clear(chunk) // frees their bodies
+		records = records[len(chunk):]
 	}
 	s.saveResults(ctx, records)
-	return moved, blocked
+	return moved, nil
 }
 
 const (
@@ -108,35 +103,8 @@ func (s *session) releaseUnread(ctx context.Context, records []*record, err erro
 	}
 }
 
-var errStalled = errors.New("the queue has not confirmed earlier records; check its state on the broker")
-
-// skipWaiting releases the records of held keys, and defers those that a stalled queue has no capacity for.
-// It returns the others.
-func (s *session) skipWaiting(ctx context.Context, records []*record, held map[string]bool) (others []*record) {
-	var skipped []*record
-	for _, r := range records {
-		var delay time.Duration
-		if s.stalls != nil {
-			delay = s.stalls.deferral(r.message.To)
-		}
-		switch {
-		case r.d.Key != "" && held[r.d.Key]:
-			skipped = append(skipped, r)
-		case delay > 0:
-			r.verdict = settle.Verdict{Action: actionDefer, Delay: delay, Cause: fmt.Errorf("queue %q: %w", r.message.To, errStalled)}
-			held[r.d.Key] = true
-			skipped = append(skipped, r)
-		default:
-			others = append(others, r)
-		}
-	}
-	s.logFailures(skipped)
-	s.saveResults(ctx, skipped)
-	return others
-}
-
-// sendChunk sends records whose bodies fit into memory together. It adds the keys of unsent records to held.
-func (s *session) sendChunk(ctx context.Context, records []*record, held map[string]bool) (moved bool, blocked error) {
+// readLarge reads the bodies that were too large to be read with their batch.
+func (s *session) readLarge(ctx context.Context, records []*record) error {
 	var large []*record
 	for _, r := range records {
 		if r.size > smallBody {
@@ -144,39 +112,31 @@ func (s *session) sendChunk(ctx context.Context, records []*record, held map[str
 			large = append(large, r)
 		}
 	}
-	if len(large) > 0 {
-		if err := s.readAll(ctx, large, true); err != nil {
-			s.releaseUnread(ctx, records, err)
-			return false, err
-		}
+	if len(large) == 0 {
+		return nil
 	}
-	var outgoing []*record
+	return s.readAll(ctx, large, true)
+}
+
+// sendChunk sends records whose bodies fit into memory together. It returns false if one of them is still
+// unsent, because the next chunk could overtake it.
+func (s *session) sendChunk(ctx context.Context, records []*record) (complete bool) {
+	var outgoing, decided []*record
 	for _, r := range records {
 		if s.decide(ctx, r) {
 			outgoing = append(outgoing, r)
-		}
-	}
-	s.warnUnmarked(ctx, outgoing)
-	if blocked = s.publish(ctx, outgoing); blocked != nil {
-		s.logBlocked(blocked)
-		if ctx.Err() == nil {
-			s.health.setSending(s.publisherFailure(blocked))
-		}
-	}
-	for _, r := range records {
-		if r.forked {
-			moved = moved || !s.history.isFailing()
 		} else {
-			moved = moved || r.verdict.Action != settle.ActionRelease && r.verdict.Action != actionDefer
-		}
-		if r.forked || r.isHeld() {
-			held[r.d.Key] = true
+			decided = append(decided, r)
 		}
 	}
-	records = withoutForked(records)
-	s.logFailures(records)
-	s.saveResults(ctx, records)
-	return moved, blocked
+	s.reportFailures(decided)
+	s.warnUnmarked(ctx, outgoing)
+	finished := s.publish(ctx, outgoing)
+	complete = len(finished) == len(outgoing) && !slices.ContainsFunc(finished, func(r *record) bool {
+		return r.entry.Verdict.Action != dispatch.Sent && r.entry.Verdict.Action != dispatch.DeadLetter
+	})
+	s.saveResults(ctx, append(decided, finished...))
+	return complete
 }
 
 // readAll reads records, and skips large bodies unless whole is true. If only some records fail, it
@@ -375,13 +335,12 @@ func (s *session) decide(ctx context.Context, r *record) bool {
 		r.verdict = settle.Verdict{Action: settle.ActionAck}
 	case r.expired():
 		r.verdict = settle.Verdict{Action: settle.ActionAck}
-		s.history.forget(r.idText)
 		s.Box.o.Logger.Info("outbox: record expired", "outbox", s.Box.name, "record", r.idText, "sends", sends)
 		s.Box.emit(Event{Kind: EventExpired, Record: r.idText, Sends: sends})
 	case r.unreadable != nil:
-		s.deadLetter(r, sends, fmt.Errorf("unreadable record: %w", r.unreadable))
+		s.deadLetter(r, fmt.Errorf("unreadable record: %w", r.unreadable))
 	case sends >= s.MaxSends:
-		s.deadLetter(r, sends, s.limitError(ctx, r, sends))
+		s.deadLetter(r, s.limitError(ctx, r, sends))
 	default:
 		return true
 	}

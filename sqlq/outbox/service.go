@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -35,12 +36,12 @@ func (r *Relay) databaseFailure(ctx context.Context, err error) error {
 // broker fails readiness, and a publisher whose settings have never worked. A rejection or a full queue
 // may concern only the destinations of some records.
 func (r *Relay) publisherFailure(err error) error {
-	result := classify(err)
+	kind := classify(err)
 	switch {
 	case errors.Is(err, settle.ErrUnroutable), settle.IsRefused(err):
-	case result == resultUnavailable, result == resultTimeout, result == resultUnconfirmed, outage.IsConnectionFailure(err):
+	case kind.Unanswered(), outage.IsConnectionFailure(err):
 		return err
-	case isConfigError(err) && r.history.successCount() == 0:
+	case isConfigError(err) && !r.health.confirmed.Load():
 		return err
 	}
 	return symptom.Tolerate(err)
@@ -48,7 +49,8 @@ func (r *Relay) publisherFailure(err error) error {
 
 // health combines the results of claiming and sending into the report of one Serve call.
 type health struct {
-	report func(error)
+	report    func(error)
+	confirmed atomic.Bool // the publisher has confirmed a record
 
 	mu       sync.Mutex // guards the fields below
 	database error
