@@ -1,0 +1,176 @@
+package outbox_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"net"
+	"strconv"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/missing"
+)
+
+// This file has the broker of the simulation.
+
+// condition is the state of a destination during a fault.
+type condition string
+
+const (
+	healthy     condition = "healthy"
+	slow        condition = "slow"      // each confirm takes fault.latency
+	throttled   condition = "throttled" // it stores one message per fault.latency, even if its call has ended
+	silent      condition = "silent"    // it stores its messages when the fault ends, even if their call has ended
+	full        condition = "full"
+	absent      condition = "missing"
+	forbidden   condition = "forbidden"
+	unreachable condition = "unreachable"
+)
+
+// A fault affects the destination reports, or the whole broker, between two times of a simulation.
+type fault struct {
+	condition   condition
+	whole       bool          // it affects every destination
+	someKeys    bool          // it affects a third of the keys, as for one partition
+	latency     time.Duration // of a confirm or an error
+	from, until time.Duration
+}
+
+// covers reports whether the fault affects a message while it lasts.
+func (f fault) covers(m settle.Message) bool {
+	inPartition := crc32.ChecksumIEEE([]byte(m.Key))%3 == 0
+	return f.condition != healthy && (f.whole || m.To == "reports") && (!f.someKeys || inPartition)
+}
+
+// A trace is what happened to one record.
+type trace struct {
+	settle.Message
+	recorded time.Duration
+	copies   []time.Duration // when the broker stored each
+	sequence int             // orders the first copies
+	excused  int             // copies whose relay stopped or crashed before it could save the confirm
+	denied   bool            // its destination was missing or forbidden
+	parked   []time.Duration // the times of its counted tries
+	dead     bool
+	sends    int // at its dead-lettering
+}
+
+// The values of Message.Type for the records that are at fault themselves.
+const (
+	malformed = "malformed"
+	oversized = "oversized"
+)
+
+// A simulatedBroker stores messages whose ID is the index of their trace.
+type simulatedBroker struct {
+	fault fault
+	start time.Time
+
+	mu        sync.Mutex // guards the fields below
+	traces    []*trace
+	stored    int
+	busyUntil map[string]time.Duration // by destination
+	maxCalls  int                      // the most concurrent calls of one publisher
+}
+
+func (b *simulatedBroker) now() time.Duration { return time.Since(b.start) }
+
+// answer returns the broker's answer to a message and its time. The caller holds mu.
+func (b *simulatedBroker) answer(m settle.Message) (at time.Duration, err error) {
+	now := b.now()
+	f := b.fault
+	if m.Type == malformed {
+		return now, settle.Permanent(errBroken)
+	}
+	if m.Type == oversized {
+		return now, settle.Permanent(&settle.RefusedError{Reason: "the size limit"})
+	}
+	if !f.covers(m) || now < f.from || now >= f.until {
+		return now, nil
+	}
+	at = now + f.latency
+	switch f.condition {
+	case throttled:
+		at = min(max(now, b.busyUntil[m.To])+f.latency, f.until)
+		b.busyUntil[m.To] = at
+	case silent:
+		at = f.until
+	case full:
+		err = errors.New("nack")
+	case absent:
+		err = missing.Mark(settle.Permanent(settle.ErrUnroutable))
+	case forbidden:
+		err = &settle.ConfigError{Source: "broker", Reason: "access refused"}
+	case unreachable:
+		err = &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
+	}
+	return at, err
+}
+
+// A connection is one publisher of a relay.
+type connection struct {
+	*simulatedBroker
+	process *process
+	calls   int // guarded by mu
+}
+
+func (c *connection) Publish(ctx context.Context, msgs ...settle.Message) error {
+	if c.process.crashed.Load() {
+		return context.Canceled
+	}
+	traces := make([]*trace, len(msgs))
+	answers := make([]time.Duration, len(msgs))
+	errs := make([]error, len(msgs))
+	var last time.Duration
+	c.mu.Lock()
+	c.calls++
+	c.maxCalls = max(c.maxCalls, c.calls)
+	for i, m := range msgs {
+		n, _ := strconv.Atoi(m.ID)
+		t := c.traces[n]
+		traces[i] = t
+		answers[i], errs[i] = c.answer(t.Message)
+		last = max(last, answers[i])
+		if errs[i] == nil {
+			c.store(t, answers[i])
+		} else if c.fault.condition == absent || c.fault.condition == forbidden {
+			t.denied = true
+		}
+	}
+	c.mu.Unlock()
+	ctxtime.Sleep(ctx, last-c.now())
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.calls--
+	result := &settle.PublishError{Total: len(msgs)}
+	for i, err := range errs {
+		if answers[i] > c.now() {
+			err = fmt.Errorf("%w: %w", settle.ErrUnconfirmed, ctx.Err())
+		}
+		if errors.Is(err, context.Canceled) {
+			traces[i].excused++
+		}
+		if err != nil {
+			result.Failed = append(result.Failed, settle.FailedMessage{Index: i, Err: err})
+		}
+	}
+	if result.Failed == nil {
+		return nil
+	}
+	return result
+}
+
+// store adds a copy of a record. The caller holds mu.
+func (b *simulatedBroker) store(t *trace, at time.Duration) {
+	b.stored++
+	if len(t.copies) == 0 {
+		t.sequence = b.stored
+	}
+	t.copies = append(t.copies, at)
+}

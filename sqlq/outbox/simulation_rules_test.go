@@ -1,0 +1,159 @@
+package outbox_test
+
+import (
+	"slices"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+)
+
+// This file has the rules of the simulation.
+
+func (w *simulation) check() {
+	w.checkEndings()
+	w.checkKeyOrder()
+	w.checkDuplicates()
+	w.checkLatency()
+	w.checkBounds()
+	w.checkTries()
+}
+
+// checkEndings checks that no record is lost, and that only those at fault are dead-lettered.
+func (w *simulation) checkEndings() {
+	f := w.fault
+	fails := f.until > w.length+time.Hour && f.condition != slow && f.condition != throttled
+	var wrong []string
+	for _, t := range w.broker.traces {
+		var ok bool
+		switch {
+		case t.Type != "":
+			ok = t.dead && len(t.copies) == 0
+		case fails && f.covers(t.Message):
+			ok = t.dead && t.sends == w.maxSends
+		default:
+			ok = !t.dead && len(t.copies) > 0
+		}
+		if !ok {
+			wrong = append(wrong, t.ID)
+		}
+	}
+	assert.Empty(w.t, wrong, "records with a wrong ending")
+}
+
+// checkKeyOrder checks the first copies. Only a record for another destination may overtake a denied one.
+func (w *simulation) checkKeyOrder() {
+	earlier := make(map[string][]*trace)
+	for _, t := range w.broker.traces {
+		if t.Key == "" || len(t.copies) == 0 {
+			continue
+		}
+		for _, before := range earlier[t.Key] {
+			inOrder := before.sequence < t.sequence && slices.Min(before.copies) <= slices.Min(t.copies)
+			denied := slices.ContainsFunc(earlier[t.Key], func(e *trace) bool { return e.denied && e.To == before.To }) || len(before.parked) > 0 && w.denies()
+			if !inOrder && (before.To == t.To || !denied) {
+				w.t.Errorf("record %s overtook record %s of key %q", t.ID, before.ID, t.Key)
+				return
+			}
+		}
+		earlier[t.Key] = append(earlier[t.Key], t)
+	}
+}
+
+func (w *simulation) denies() bool {
+	return w.fault.condition == absent || w.fault.condition == forbidden
+}
+
+// checkDuplicates allows duplicates only after a crash, and where confirms take too long. A silent destination
+// may get those of the first calls, and then one for each probe.
+func (w *simulation) checkDuplicates() {
+	f := w.fault
+	duplicates := 0
+	for _, t := range w.broker.traces {
+		overloaded := f.condition == throttled && f.latency > leastRate || f.condition == silent && f.someKeys
+		if !overloaded || !f.covers(t.Message) {
+			duplicates += max(len(t.copies)-1-t.excused, 0)
+		}
+	}
+	allowed := 0
+	if f.condition == silent && !f.someKeys {
+		probes := int((f.until - f.from) / simulatedTimeout)
+		window := max(simulatedBatch, 2*w.reports, 2*w.emails) // twice what was in flight before
+		allowed = w.starts() * (window + probes)
+		if f.whole {
+			allowed *= 2
+		}
+	}
+	if !w.crash {
+		assert.LessOrEqual(w.t, duplicates, allowed, "duplicates")
+	}
+}
+
+// starts returns the number of relays that have run.
+func (w *simulation) starts() int {
+	if w.restart > 0 {
+		return w.relays + 1
+	}
+	return w.relays
+}
+
+// checkLatency checks the emails that share no key with a report, once the backlog is parked.
+func (w *simulation) checkLatency() {
+	const toPark = 2 * time.Second
+	if w.wiring == custom || w.fault.whole {
+		return
+	}
+	parked := w.fault.from + toPark
+	if w.wiring == ofBroker { // a relay that knows no other destination waits for the sick one at first
+		parked += 3 * simulatedBackoff
+	}
+	blocked := make(map[string]bool)
+	var latencies []time.Duration
+	for _, t := range w.broker.traces {
+		if t.To == "reports" || t.Type != "" {
+			blocked[t.Key] = t.Key != ""
+			continue
+		}
+		restarting := w.restart > 0 && t.recorded >= w.restart-time.Second && t.recorded <= w.restart+simulatedLease+toPark
+		if !blocked[t.Key] && t.recorded >= parked && !restarting && len(t.copies) > 0 {
+			latencies = append(latencies, t.copies[0]-t.recorded)
+		}
+	}
+	if len(latencies) > 0 {
+		slices.Sort(latencies)
+		assert.LessOrEqual(w.t, latencies[len(latencies)*99/100], 2*time.Second, "p99 of the emails")
+	}
+}
+
+// checkBounds checks the concurrent calls, and the records in memory: four batches in the lanes, and as many
+// for each destination.
+func (w *simulation) checkBounds() {
+	calls := simulatedLanes
+	if w.wiring == ofBroker { // both destinations share the publisher
+		calls *= 2
+	}
+	assert.LessOrEqual(w.t, w.broker.maxCalls, calls, "concurrent calls")
+	assert.LessOrEqual(w.t, w.maxHeld, w.starts()*3*simulatedLanes*simulatedBatch, "records in memory")
+}
+
+// checkTries checks that only a record of a failing destination spends tries, and that it waits one lease longer
+// after each. No try counts while the whole broker is silent or unreachable.
+func (w *simulation) checkTries() {
+	f := w.fault
+	harmless := f.condition == slow || f.condition == throttled && f.latency <= leastRate
+	outage := f.whole && (f.condition == silent || f.condition == unreachable)
+	for _, t := range w.broker.traces {
+		if len(t.parked) > 0 && (!f.covers(t.Message) || harmless || outage) {
+			w.t.Errorf("record %s was blamed at %v", t.ID, t.parked)
+			return
+		}
+		for n := 1; n < len(t.parked) && !w.crash; n++ {
+			wait := t.parked[n] - t.parked[n-1]
+			least := time.Duration(n) * simulatedLease
+			prompt := f.latency == 0 && f.condition != silent && !f.whole && w.keying == "" && w.relays == 1
+			if wait < least-time.Second || prompt && wait > least+2*time.Second {
+				w.t.Errorf("record %s waited %v after try %d", t.ID, wait, n)
+				return
+			}
+		}
+	}
+}
