@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -109,8 +110,19 @@ func (s *session) saveFinished(ctx context.Context) {
 			finished = d.TakeFinished()
 			ended = d.Ended()
 		})
-		s.saveResults(ctx, s.conclude(finished))
+		for batch := range slices.Chunk(s.conclude(finished), s.Batch) {
+			s.saveTimed(ctx, batch)
+		}
 	}
+}
+
+// saveTimed is like saveResults, and reports its duration to the dispatcher.
+func (s *session) saveTimed(ctx context.Context, records []*record) {
+	began := time.Now()
+	s.saveResults(ctx, records)
+	s.sender.mu.Lock()
+	defer s.sender.mu.Unlock()
+	s.sender.dispatcher.Saved(len(records), time.Since(began))
 }
 
 // outagePause returns how long a lane waits before its next claim.

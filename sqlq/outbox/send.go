@@ -135,7 +135,7 @@ func (s *session) sendChunk(ctx context.Context, records []*record) (complete bo
 	complete = len(finished) == len(outgoing) && !slices.ContainsFunc(finished, func(r *record) bool {
 		return r.entry.Verdict.Action != dispatch.Sent && r.entry.Verdict.Action != dispatch.DeadLetter
 	})
-	s.saveResults(ctx, append(decided, finished...))
+	s.saveTimed(ctx, append(decided, finished...))
 	return complete
 }
 

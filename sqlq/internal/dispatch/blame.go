@@ -87,7 +87,7 @@ type try struct {
 	call      *Call
 	beside    bool          // the call has confirmed other records
 	witnessed bool          // its destination had a witness before and after the call
-	spread    time.Duration // see destination.spread
+	spread    time.Duration // see Dispatcher.spread
 }
 
 // Finish applies the results of a call, one for each of its records. It returns the length of the outage that
@@ -259,7 +259,7 @@ func (d *Dispatcher) applyFailure(c *chain, t try, now time.Time) {
 		to.blamed = t.Result
 		to.blamedAt = now
 	}
-	to.spread(v, 1, now)
+	d.spread(to, v, 1, now)
 	d.hold(c, v, lacking)
 }
 

@@ -222,16 +222,23 @@ func (d *Dispatcher) unsentVerdict(to *destination, now time.Time) Verdict {
 // minGap is the least time between the ends of the waits of two records of a backlog.
 const minGap = 500 * time.Microsecond
 
+// Saved notes how long the verdicts of n records took to save. A slow database gets a backlog back more slowly.
+func (d *Dispatcher) Saved(n int, took time.Duration) {
+	if 2*n > d.Batch {
+		d.gap = max(2*took/time.Duration(n), minGap)
+	}
+}
+
 // spread delays the records that are parked after n others. A backlog is older than all other records, so
 // claims would find nothing else if all of its waits ended together. A slow destination gets its records back
 // twice as fast as it confirms them.
-func (to *destination) spread(v Verdict, n int, now time.Time) {
+func (d *Dispatcher) spread(to *destination, v Verdict, n int, now time.Time) {
 	if v.Err != nil {
-		to.retries.add(n, minGap, now)
+		to.retries.add(n, d.gap, now)
 	} else if to.failingSince.IsZero() && to.overflow.wait(now) < MaxDeferral/2 {
-		to.overflow.add(n, max(to.perRecord/2, minGap), now)
+		to.overflow.add(n, max(to.perRecord/2, d.gap), now)
 	} else {
-		to.overflow.add(n, minGap, now)
+		to.overflow.add(n, d.gap, now)
 	}
 }
 

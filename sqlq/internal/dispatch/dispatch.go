@@ -47,17 +47,18 @@ const (
 type Dispatcher struct {
 	Config
 	destinations map[string]*destination
-	others       *destination // the destinations that have no entry, or nil
-	ready        []*chain     // those that wait for a call, oldest first
-	calls        int          // that are running
-	finished     []*Record    // with a verdict, and without a lane
+	others       *destination  // the destinations that have no entry, or nil
+	ready        []*chain      // those that wait for a call, oldest first
+	calls        int           // that are running
+	finished     []*Record     // with a verdict, and without a lane
+	gap          time.Duration // see spread
 	stopped      bool
 	evidence     evidence
 }
 
 // New returns a dispatcher without records.
 func New(c Config) *Dispatcher {
-	d := &Dispatcher{Config: c, destinations: make(map[string]*destination)}
+	d := &Dispatcher{Config: c, gap: minGap, destinations: make(map[string]*destination)}
 	for _, name := range c.Queues {
 		d.destinations[name] = &destination{window: c.Batch}
 	}
@@ -182,7 +183,8 @@ func (d *Dispatcher) join(call *Call, c *chain) {
 func (d *Dispatcher) Leave(b *Batch, now time.Time) (finished []*Record, ok bool) {
 	b.prune()
 	worthWaiting := func(c *chain) bool {
-		return !d.Separate || now.Sub(b.added) < patience && !c.to.isSick(now)
+		behind := len(d.finished) >= d.Batch // the database is slower than the destination
+		return !d.Separate || behind || now.Sub(b.added) < patience && !c.to.isSick(now)
 	}
 	if slices.ContainsFunc(b.chains, worthWaiting) {
 		return nil, false
@@ -231,7 +233,7 @@ func (d *Dispatcher) parkUnsent(chains []*chain, now time.Time) {
 			v = d.unsentVerdict(c.to, now)
 			verdicts[c.to] = v
 		}
-		c.to.spread(v, len(c.records), now)
+		d.spread(c.to, v, len(c.records), now)
 		d.hold(c, v, v.Action == Park && v.Kind.lacksDestination())
 	}
 	parked := make(map[*chain]bool, len(chains))

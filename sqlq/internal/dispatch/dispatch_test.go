@@ -100,6 +100,26 @@ func TestLeave_SpreadsTheBacklogOfASickDestination(t *testing.T) {
 	assert.InDelta(t, 3, deferred[3999].Verdict.Delay.Seconds(), 0.01)
 }
 
+func TestLeave_WaitsWhileVerdictsAreNotSaved(t *testing.T) {
+	s := newScript("emails", "reports")
+	s.send("reports", 0, Missing)
+	for _, want := range []bool{true, false} {
+		b := s.add("reports", 4)
+		calls := s.Start(s.now)
+		_, ok := s.Leave(b, s.now)
+		assert.Equal(t, want, ok)
+		s.answer(calls, 0, Missing)
+	}
+	assert.Len(t, s.TakeFinished(), 4)
+}
+
+func TestSaved_SpreadsABacklogFurtherOnASlowDatabase(t *testing.T) {
+	s := newScript("emails", "reports")
+	s.Saved(4, 4*time.Second)
+	first := s.send("reports", 0, Busy)
+	assert.Equal(t, first.Delay+2*time.Second, s.send("reports", 0, Busy).Delay)
+}
+
 func TestLeave_WaitsIfNoOtherDestinationIsKnown(t *testing.T) {
 	s := newScript()
 	b := s.add("reports", 12)
