@@ -27,6 +27,8 @@ import (
 type workload struct {
 	*cluster
 	outbox *outbox.Box // for transactions, if the queue is on a broker
+	// relayed has the relay's destinations, in a run with a second queue.
+	relayed struct{ first, second destination }
 
 	published  int
 	secondJobs int // the jobs of the second queue
@@ -151,6 +153,9 @@ func (w *workload) operations(tight history.Limit) []func() {
 	}
 	if w.Config.has(tables...) {
 		all = append(all, w.cancel, w.cancel, w.cancel)
+	}
+	if w.Config.enqueuesToJobs() {
+		all = append(all, w.sicken(isMissing), w.sicken(isSlow), w.sicken(isSilent))
 	}
 	if w.Config.routed() {
 		all = append(all, w.upgrade)
@@ -361,7 +366,12 @@ func (w *workload) startRelay() (stop func()) {
 	done := make(chan error, 1)
 	relay := &outbox.Relay{Box: w.outbox, Publisher: w.backend.publisher, Done: outbox.OnConfirm}
 	if w.Config.enqueuesToJobs() {
-		relay.Publisher = outbox.ByQueue(w.enqueuer.source.(jobsQueue), w.enqueuer.second)
+		w.relayed.first.jobsQueue = w.enqueuer.source.(jobsQueue)
+		w.relayed.second.jobsQueue = w.enqueuer.second
+		w.relayed.second.journal = w.journal
+		relay.Publisher = outbox.ByQueue(&w.relayed.first, &w.relayed.second)
+		relay.Batch = relayBatch
+		relay.Lease = relayLease
 		relay.MaxBackoff = time.Second
 	}
 	go func() { done <- relay.Run(ctx) }()

@@ -56,6 +56,7 @@ var rules = []struct {
 	{"one job per key and period is stored", checkPeriods},
 	{"starts within a minute share one run", checkRunsAtStart},
 	{"a job runs in its own queue", checkSecondQueue},
+	{"the relay keeps the order of a key", checkRelayOrder},
 	{"the copies of a scheduled run share an ID", checkRunIDs},
 	{"a handler gets its time limit", checkTimeLimits},
 	{"concurrent migrations succeed", checkMigrations},

@@ -313,6 +313,8 @@ var doctored = []struct {
 	},
 	{"a job runs in its own queue", "missing", Model{}, "second-accepted count=2; second-ran count=%s", "2", "1"},
 	{"a job runs in its own queue", "misrouted", Model{}, "put 1; run 1; %s", "info", "misrouted 1"},
+	{"the relay keeps the order of a key", "overtaken", Model{}, "second-relayed count=2 note=a; second-relayed count=1 note=%s", "b", "a"},
+	{"the relay keeps the order of a key", "copy", Model{}, "second-relayed count=1 note=a; second-relayed count=3 note=a; second-relayed count=%s note=a", "1", "2"},
 	{runIDRule, "two IDs", Model{}, "scheduled-ran instant=1 note=a; scheduled-ran instant=1 note=%s", "a", "b"},
 	{runIDRule, "two runs", Model{}, "scheduled-ran instant=1 note=a; scheduled-ran instant=2 note=%s", "b", "a"},
 	{slowRule, "delay", coversSlowness, "put 1; slow %s; start 1; return 1; fast; run 1 p=2 a=2; settled 1 err=lost", "3s", "2s"},

@@ -38,6 +38,7 @@ const (
 // Events of a second queue, which shares the outbox and gets the runs of a schedule. Count numbers its jobs.
 const (
 	SecondAccepted Kind = "second-accepted" // after a job for it was confirmed or committed
+	SecondRelayed  Kind = "second-relayed"  // after the broker confirmed such a job to the relay; its key is in Note
 	SecondRan      Kind = "second-ran"      // after its handler got such a job
 	Misrouted      Kind = "misrouted"       // after its handler got the message ID of the first queue
 	ScheduledRan   Kind = "scheduled-ran"   // after its handler got the run of Instant; the id is in Note

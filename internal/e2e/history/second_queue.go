@@ -29,6 +29,22 @@ func checkSecondQueue(h *History, report report) {
 	}
 }
 
+// checkRelayOrder finds a job whose first confirm follows that of a later job with its key.
+func checkRelayOrder(h *History, report report) {
+	confirmed := make(map[int]bool)
+	latest := make(map[string]int) // the position of each key's latest first confirm
+	for at, e := range h.Events {
+		if e.Kind != SecondRelayed || confirmed[e.Count] {
+			continue
+		}
+		confirmed[e.Count] = true
+		if before, ok := latest[e.Note]; ok && h.Events[before].Count > e.Count {
+			report([]int{before, at}, "job %d of the second queue overtook job %d", h.Events[before].Count, e.Count)
+		}
+		latest[e.Note] = at
+	}
+}
+
 // checkRunIDs finds a scheduled run with two IDs, and two runs with one.
 func checkRunIDs(h *History, report report) {
 	var earlier []int
