@@ -34,8 +34,9 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 		var sets bool
 		err := q.call(ctx, "publishing", func() error {
 			return q.insertShared(ctx, in, todo, func() error {
-				return q.db.Insert(database.Line(q.db).As(ctx, admission.Call{Class: admission.App, Table: q.table.Name}), keyed, func() (steps []Step) {
-					steps, of, sets = in.insertions(todo)
+				ctx := database.Line(q.db).As(ctx, admission.Call{Class: admission.App, Table: q.table.Name})
+				return database.InsertOn(ctx, q.db, q.poolFor(in, keyed), keyed, func() (steps []Step) {
+					steps, of, sets = in.insertions(q.db.Durable, todo)
 					return steps
 				})
 			})
@@ -137,10 +138,11 @@ func (q *Queue) has(ctx context.Context, ex Execer, l *Layout, v *schema.Values)
 	return err == nil && found
 }
 
-// insertions returns the steps that insert rows, in order, and the first row of each step. sets
+// insertions returns the steps that insert rows on ex, in order, and the first row of each step. sets
 // reports whether any step inserts several rows.
-func (in *inserts) insertions(rows []outgoing) (steps []Step, of []int, sets bool) {
+func (in *inserts) insertions(ex Execer, rows []outgoing) (steps []Step, of []int, sets bool) {
 	in.stamp(rows)
+	replies := in.readsReplies(ex)
 	for i, n := 0, 0; i < len(rows); i += n {
 		o := &rows[i]
 		n = in.nextSet(rows[i:])
@@ -156,12 +158,14 @@ func (in *inserts) insertions(rows []outgoing) (steps []Step, of []int, sets boo
 		case o.Unique != nil && o.Unique.Waiting:
 			steps = o.whileWaiting(in, steps)
 		case n > 1:
-			steps = in.setSteps(steps, rows[i:i+n])
+			steps = in.setSteps(steps, rows[i:i+n], replies)
 			sets = true
-		case o.receipt != nil:
+		case o.receipt != nil && (o.Unique != nil || !replies):
 			steps = o.returned(in, steps)
 		case o.Unique != nil:
 			steps = o.keyed(in, steps)
+		case o.receipt != nil && o.ID == nil:
+			steps = in.setSteps(steps, rows[i:i+1], replies)
 		default:
 			st := in.plain[index(o.ID != nil)][index(o.Expires != nil)]
 			steps = append(steps, o.noted(Step{SQL: st.SQL, Args: st.Args(&o.Values)}, in.lacks))
@@ -207,7 +211,7 @@ func (q *Queue) insertWithin(ctx context.Context, tx Execer, in *inserts, rows [
 		if err != nil {
 			return err
 		}
-		steps, _, _ := in.insertions(rows[from:to])
+		steps, _, _ := in.insertions(tx, rows[from:to])
 		failed := q.db.Within(ctx, tx, append(steps, besides...), in.fragility, slices.ContainsFunc(rows[from:to], in.risky))
 		if failed != nil && !q.db.Refuses(failed) {
 			err = failed // stop trying

@@ -24,6 +24,8 @@ type inserts struct {
 	uncounted bool                    // a trigger or rule may reroute rows, and they cannot be counted
 	guards    guards                  // of once
 
+	autocommits bool // see [Queue.mayAutocommit]
+
 	columns [schema.RoleCount]Column // the zero value where the table has none
 	rules   schema.SetRules
 	sets    sync.Map // from shape to *setInsert
@@ -87,6 +89,9 @@ func (q *Queue) readInserts(ctx context.Context, db Execer) (*inserts, error) {
 	}
 	if in.rules, err = database.ReadSetRules(ctx, q.db, db, l); err != nil {
 		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the table's triggers and rules: %w", err))
+	}
+	if in.autocommits, err = q.mayAutocommit(ctx, db, in); err != nil {
+		return nil, q.db.Dialect.Explain(q.name, fmt.Errorf("checking the table's triggers: %w", err))
 	}
 	if in.lacks && in.rules.Rows == 0 {
 		reroutes := q.warnIfReroutes(ctx, db, l)

@@ -13,6 +13,7 @@ import (
 type shape struct {
 	withID, expires bool
 	ids             bool // the database must report the ids
+	replies         bool // the ids come from the server's reply
 	keyed, pins     bool
 }
 
@@ -87,7 +88,13 @@ func (in *inserts) setFor(s shape) *setInsert {
 	if s.pins {
 		form.Pin = l.KeyGuards().Pin
 	}
-	set := &setInsert{Set: schema.DialectOf(l).(schema.SetDialect).CompileSet(l, newInsertion(l, s.withID, s.expires || s.keyed), form), delay: -1}
+	row := newInsertion(l, s.withID, s.expires || s.keyed)
+	set := &setInsert{delay: -1}
+	if s.replies {
+		set.Set = schema.DialectOf(l).(schema.ReplyInserter).CompileReplySet(l, row)
+	} else {
+		set.Set = schema.DialectOf(l).(schema.SetDialect).CompileSet(l, row, form)
+	}
 	set.getters = set.Getters()
 	if spacesRows(l) && !slices.Contains(set.Names, "now") { // :now is each row's own
 		set.delay = slices.Index(set.Names, "delay")
@@ -96,9 +103,10 @@ func (in *inserts) setFor(s shape) *setInsert {
 	return set
 }
 
-// setSteps adds the steps that insert rows of one shape.
-func (in *inserts) setSteps(steps []Step, rows []outgoing) []Step {
+// setSteps adds the steps that insert rows of one shape. replies is [inserts.readsReplies].
+func (in *inserts) setSteps(steps []Step, rows []outgoing, replies bool) []Step {
 	s, _ := in.shapeOf(&rows[0])
+	s.replies = replies && s.ids && !s.keyed
 	set := in.setFor(s)
 	for i := range rows {
 		rows[i].found = OnceDone

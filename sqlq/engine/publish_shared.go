@@ -33,8 +33,9 @@ func (q *Queue) insertShared(ctx context.Context, in *inserts, rows []outgoing, 
 	}
 	var mine *sharedRows
 	key := commitKey{rows[0].Group, rows[0].receipt != nil}
-	shared, err := database.InsertShared(ctx, q.inserting(ctx), &in.commits, key, database.SharedInsert[*sharedRows]{
-		Size: size, LockTimeout: in.rules.LockTimeout, Alone: alone, Steps: in.sharedSteps,
+	shared, err := database.InsertSharedOn(ctx, q.inserting(ctx), q.poolFor(in, false), &in.commits, key, database.SharedInsert[*sharedRows]{
+		Size: size, LockTimeout: in.rules.LockTimeout, Alone: alone,
+		Steps: func(parts []*sharedRows) []Step { return in.sharedSteps(q.db.Durable, parts) },
 		Join: func() *sharedRows {
 			for i := range rows {
 				if body, ok := rows[i].Payload.([]byte); ok && ctx.Done() != nil {
@@ -54,9 +55,9 @@ func (q *Queue) insertShared(ctx context.Context, in *inserts, rows []outgoing, 
 	return err
 }
 
-// sharedSteps returns the steps that insert the rows of several calls. It copies the rows into one
-// slice, in which each call then finds its results.
-func (in *inserts) sharedSteps(parts []*sharedRows) []Step {
+// sharedSteps returns the steps that insert the rows of several calls on ex. It copies the rows into
+// one slice, in which each call then finds its results.
+func (in *inserts) sharedSteps(ex Execer, parts []*sharedRows) []Step {
 	n := 0
 	for _, p := range parts {
 		n += len(p.rows)
@@ -66,6 +67,6 @@ func (in *inserts) sharedSteps(parts []*sharedRows) []Step {
 		all = append(all, p.rows...)
 		p.rows = all[len(all)-len(p.rows):]
 	}
-	steps, _, _ := in.insertions(all)
+	steps, _, _ := in.insertions(ex, all)
 	return steps
 }

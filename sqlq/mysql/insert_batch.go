@@ -76,21 +76,29 @@ func (dialect) CompileSet(_ *engine.Layout, row *engine.Insertion, form engine.S
 	}}
 }
 
-// readSetIDs derives the id of each row from that of the first. InnoDB reserves the ids of a
-// statement together if it knows the number of rows, in every innodb_autoinc_lock_mode.
-// The result can be wrong if auto_increment_offset exceeds auto_increment_increment.
+// readSetIDs reads the first id and the increment, and reports the id of each row.
 func readSetIDs(found engine.Rows, rows engine.SetRows) error {
 	var first, increment uint64
 	if !found.Next() {
 		return nil
 	}
-	if err := found.Scan(&first, &increment); err != nil || first == 0 { // 0: the column is not AUTO_INCREMENT
+	if err := found.Scan(&first, &increment); err != nil {
 		return err
+	}
+	reportSetIDs(rows, first, increment)
+	return nil
+}
+
+// reportSetIDs derives the id of each row from that of the first. InnoDB reserves the ids of a
+// statement together if it knows the number of rows, in every innodb_autoinc_lock_mode.
+// The result can be wrong if auto_increment_offset exceeds auto_increment_increment.
+func reportSetIDs(rows engine.SetRows, first, increment uint64) {
+	if first == 0 { // the column is not AUTO_INCREMENT
+		return
 	}
 	for i := range rows.Len {
 		rows.Report(i, engine.OnceDone, idValue(first+uint64(i)*increment))
 	}
-	return nil
 }
 
 // idValue returns an id as a query would, or nil for 0.

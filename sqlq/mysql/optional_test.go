@@ -13,6 +13,8 @@ var (
 	_ schema.SetDialect      = dialect{}
 	_ schema.IDReturner      = dialect{}
 	_ schema.IDReplier       = dialect{}
+	_ schema.ReplyInserter   = dialect{}
+	_ schema.Autocommitter   = dialect{}
 	_ schema.WaitingInserter = dialect{}
 	_ schema.KeyGuarder      = dialect{}
 	_ schema.OutageErrors    = dialect{}

@@ -39,7 +39,8 @@ type pool struct {
 
 	// noAutocommit is set once CheckPool has found that the sessions of a wrapped pool have autocommit
 	// off. Each query then starts a transaction, whose snapshot hides later changes until it ends.
-	noAutocommit atomic.Bool
+	noAutocommit   atomic.Bool
+	warnedOfOpenTx atomic.Bool // see [conn.transactLimited]
 }
 
 const (
@@ -126,9 +127,8 @@ func (p *pool) Batch(ctx context.Context, steps []engine.Step) error {
 	if err != nil {
 		return err
 	}
-	transact := func() error { return c.finish(ctx, c.beginLimited(p.line.IdleTimeout(ctx)), steps, nil) }
 	if len(steps) > 0 {
-		err = transact()
+		err = c.transactLimited(ctx, steps)
 	}
 	if c.multi && len(steps) > 1 && (dialect{}).rejectsRow(err) {
 		c.multi = false
@@ -139,7 +139,7 @@ func (p *pool) Batch(ctx context.Context, steps []engine.Step) error {
 			Routine: dialect{}.AboutRow(err) || dialect{}.Taken(err),
 		}
 		group.Repeat(func() bool {
-			err = transact()
+			err = c.transactLimited(ctx, steps)
 			return err == nil
 		})
 	}

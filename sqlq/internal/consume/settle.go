@@ -150,7 +150,11 @@ func (s *settler) settleOnce(ctx context.Context, todo []*job) error {
 	if done, err := s.settlePlainly(ctx, todo); done {
 		return err
 	}
-	return s.run.batch(ctx, func() []driver.Step { return s.steps(todo) })
+	steps := func() []driver.Step { return s.steps(todo) }
+	if d, ok := s.autocommitter(todo); ok {
+		return s.queue.DB.Batch(ctx, d.Autocommit(s.queue.DB.DB), steps)
+	}
+	return s.run.batch(ctx, steps)
 }
 
 func (s *settler) fail(todo []*job, err error) {

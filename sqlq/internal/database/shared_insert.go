@@ -44,6 +44,11 @@ type SharedInsert[T any] struct {
 // InsertShared runs an insert. If shared is true, the rows from Join are committed and have their
 // results. If the database rejects a shared transaction, each of its calls runs again alone.
 func InsertShared[K comparable, T any](ctx context.Context, op Operation, groups *GroupCommit[K, T], key K, in SharedInsert[T]) (shared bool, err error) {
+	return InsertSharedOn(ctx, op, op.DB.Durable, groups, key, in)
+}
+
+// InsertSharedOn is like [InsertShared], but runs a shared transaction on a variant of the pool Durable.
+func InsertSharedOn[K comparable, T any](ctx context.Context, op Operation, on driver.DB, groups *GroupCommit[K, T], key K, in SharedInsert[T]) (shared bool, err error) {
 	db := op.DB
 	if in.Size > MaxSharedCall {
 		return false, in.Alone()
@@ -56,7 +61,7 @@ func InsertShared[K comparable, T any](ctx context.Context, op Operation, groups
 		Parallel: ParallelCommits(db), Hint: hint, Size: in.Size, MaxSize: MaxSharedSize, Alone: in.Alone, Join: in.Join,
 		Commit: func(ctx context.Context, parts func() []T) error {
 			var calls []T
-			err := db.Batch(Line(db).As(ctx, admission.Call{Class: admission.App, Table: op.Table}), db.Durable, func() []driver.Step {
+			err := db.Batch(Line(db).As(ctx, admission.Call{Class: admission.App, Table: op.Table}), on, func() []driver.Step {
 				calls = parts()
 				steps := in.Steps(calls)
 				if in.LockTimeout != "" {

@@ -101,10 +101,15 @@ var lockWaits = settle.Backoff{Base: 10 * time.Millisecond, Max: 500 * time.Mill
 // no lock between tries. keyed reports that the steps include a Probe of [schema.KeyGuards]; otherwise a
 // lock timeout that the user has configured is returned as an error.
 func (db *Database) Insert(ctx context.Context, keyed bool, steps func() []driver.Step) error {
+	return InsertOn(ctx, db, db.Durable, keyed, steps)
+}
+
+// InsertOn is like [Database.Insert], but runs on a variant of the pool Durable.
+func InsertOn(ctx context.Context, db *Database, on driver.DB, keyed bool, steps func() []driver.Step) error {
 	server, ok := db.Dialect.(schema.Server)
 	retries := ok && (keyed || server.EndsWaits())
 	for try := 1; ; try++ {
-		err := db.awaitConnection(ctx, func() error { return db.Batch(ctx, db.Durable, steps) })
+		err := db.awaitConnection(ctx, func() error { return db.Batch(ctx, on, steps) })
 		if class := Classify(db, err); !retries || class.Uncertain || !class.Locked {
 			return unconfirmed(err)
 		}
