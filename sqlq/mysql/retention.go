@@ -10,6 +10,8 @@ import (
 // the server materialize the subquery, and the hints keep it from scanning a small table, which
 // would wait for the rows of running handlers.
 func (dialect) DeleteUnlocked(l *engine.Layout, condition string) string {
-	return fmt.Sprintf("DELETE t FROM (SELECT DISTINCT t.%s AS settle_id FROM %s WHERE %s AND %s%s) AS s STRAIGHT_JOIN %[2]s ON t.%[1]s = s.settle_id",
-		l.Q(engine.RoleID), byID(l), l.Among("t"), condition, skipLocked)
+	id := l.Q(engine.RoleID)
+	unlocked := fmt.Sprintf("SELECT DISTINCT t.%s AS settle_id FROM %s WHERE %s AND %s%s", id, byID(l), l.Among("t"), condition, skipLocked)
+	name, table := deleteTarget(l, "t")
+	return fmt.Sprintf("DELETE %s FROM (%s) AS s STRAIGHT_JOIN %s ON %[1]s.%[4]s = s.settle_id", name, unlocked, table+idHint(l), id)
 }

@@ -40,22 +40,41 @@ func rowsOf(l *engine.Layout, names []string) string {
 
 // byID returns the table, aliased as t, with a hint for the index of ids. A server that scanned a
 // small table instead would lock all of its rows.
-func byID(l *engine.Layout) string {
-	return l.Ref() + " AS t FORCE INDEX FOR JOIN (" + quote(l.Column(engine.RoleID).Index) + ")"
+func byID(l *engine.Layout) string { return l.Ref() + " AS t" + idHint(l) }
+
+func idHint(l *engine.Layout) string {
+	return " FORCE INDEX FOR JOIN (" + quote(l.Column(engine.RoleID).Index) + ")"
+}
+
+// deleteTarget returns the name by which a DELETE with a join or a hint refers to the table, and the table's
+// entry in its FROM clause. A table with a Schema gets no alias. The server would look that up in the session's
+// database, which the DSN may then omit.
+func deleteTarget(l *engine.Layout, alias string) (name, table string) {
+	if l.Schema != "" {
+		return l.Ref(), l.Ref()
+	}
+	return alias, l.Ref() + " AS " + alias
 }
 
 // fenced joins :rows by id with the table's rows that still belong to their delivery.
-func fenced(l *engine.Layout) string {
+func fenced(l *engine.Layout) string { return fencedRows(l, rowValues(l)) }
+
+// rowValues returns the columns of :rows in a settlement.
+func rowValues(l *engine.Layout) []string {
 	if l.Has(engine.RoleHistory) {
-		return fencedRows(l, slices.Concat(perRow, perRecord))
+		return slices.Concat(perRow, perRecord)
 	}
-	return fencedRows(l, perRow)
+	return perRow
 }
 
 // fencedRows is like fenced for rows with the named values.
 func fencedRows(l *engine.Layout, names []string) string {
-	fence := l.Fenced("t.", func(r engine.Role, name string) string { return l.In(r, engine.PerRow(name)) })
-	return fmt.Sprintf("%s STRAIGHT_JOIN %s ON %s", rowsOf(l, names), byID(l), fence)
+	return fmt.Sprintf("%s STRAIGHT_JOIN %s ON %s", rowsOf(l, names), byID(l), fenceOf(l, "t"))
+}
+
+// fenceOf returns the condition that the row of a table still belongs to the delivery in s.
+func fenceOf(l *engine.Layout, table string) string {
+	return l.Fenced(table+".", func(r engine.Role, name string) string { return l.In(r, engine.PerRow(name)) })
 }
 
 // Many implements engine.Server. The first statement locks the rows and returns their positions, so
@@ -66,7 +85,8 @@ func (dialect) Many(l *engine.Layout, c engine.Change) string {
 		all = append(all, copyToDead(l))
 	}
 	if len(c.Set) == 0 {
-		all = append(all, "DELETE t FROM "+fenced(l))
+		name, table := deleteTarget(l, "t")
+		all = append(all, fmt.Sprintf("DELETE %s FROM %s STRAIGHT_JOIN %s ON %s", name, rowsOf(l, rowValues(l)), table+idHint(l), fenceOf(l, name)))
 	} else {
 		all = append(all, fmt.Sprintf("UPDATE %s SET %s", fenced(l), strings.Join(c.Set, ", ")))
 	}

@@ -17,7 +17,8 @@ import (
 // stored program can signal an error, so the check causes an overflow: ~0 is the largest integer.
 func (dialect) AllOrNone(l *engine.Layout, c engine.Change, condition string) string {
 	const check = "SET @settle_matched = ~0 + (ROW_COUNT() <> :limit)"
-	change := "DELETE t FROM " + byID(l)
+	name, table := deleteTarget(l, "t")
+	change := "DELETE " + name + " FROM " + table + idHint(l)
 	if len(c.Set) > 0 {
 		change = fmt.Sprintf("UPDATE %s SET %s", byID(l), strings.Join(c.Set, ", "))
 	}

@@ -179,6 +179,8 @@ func (dialect) KeepsApart(ctx context.Context, db engine.Execer, l *engine.Layou
 // Expire implements engine.Dialect.
 func (dialect) Expire(l *engine.Layout) string {
 	id := l.Q(engine.RoleID)
-	return fmt.Sprintf("DELETE o FROM %s AS o JOIN (SELECT t.%s AS settle_id FROM %s AS t WHERE t.%s = :hold_group AND t.%s IS NOT NULL AND t.%s <= %s LIMIT :limit%s) AS s ON o.%s = s.settle_id",
-		l.Ref(), id, l.Ref(), l.Q(engine.RoleGroup), l.Q(engine.RoleUnique), l.Q(engine.RoleRetryAfter), now(l.Column(engine.RoleRetryAfter)), skipLocked, id)
+	expired := fmt.Sprintf("SELECT t.%s AS settle_id FROM %s AS t WHERE t.%s = :hold_group AND t.%s IS NOT NULL AND t.%s <= %s LIMIT :limit%s",
+		id, l.Ref(), l.Q(engine.RoleGroup), l.Q(engine.RoleUnique), l.Q(engine.RoleRetryAfter), now(l.Column(engine.RoleRetryAfter)), skipLocked)
+	name, table := deleteTarget(l, "o")
+	return fmt.Sprintf("DELETE %s FROM %s JOIN (%s) AS s ON %[1]s.%[4]s = s.settle_id", name, table, expired, id)
 }
