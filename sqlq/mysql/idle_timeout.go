@@ -38,10 +38,15 @@ func setIdleTimeouts(assignments string) string {
 	return text + " */"
 }
 
-// beginLimited is like [conn.begin], but first lowers the session's idle timeouts.
+// beginLimited is like [conn.begin], but also lowers the session's idle timeouts. If each statement is sent
+// alone, the limit must come first. A text of several must not begin with SET: a proxy that routes it by its
+// first statement would send it to every server.
 func (c *conn) beginLimited(idle time.Duration) []string {
 	c.limited = true
 	lower := fmt.Sprintf(lowerIdleTimeouts, int(math.Ceil(idle.Seconds())))
+	if c.multi {
+		return append(c.begin(), lower)
+	}
 	return append([]string{lower}, c.begin()...)
 }
 

@@ -3,6 +3,7 @@ package mysql
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/settlemq/settle/sqlq/internal/admission"
@@ -20,5 +21,5 @@ func (c *conn) withLockTimeout(ctx context.Context, head []string) []string {
 		return head
 	}
 	c.driverConn.hadLongerWaits = true
-	return append([]string{fmt.Sprint("SET SESSION innodb_lock_wait_timeout = ", seconds)}, head...)
+	return append(slices.Clip(head), fmt.Sprint("SET SESSION innodb_lock_wait_timeout = ", seconds)) // last; see [conn.beginLimited]
 }
