@@ -187,15 +187,30 @@ func (t *handlerTx) restoreAutocommit(ctx context.Context) {
 type userTx struct{ tx *sql.Tx }
 
 func (t userTx) Exec(ctx context.Context, text string, args ...any) (int64, error) {
-	return exec(ctx, t.tx, false, text, args)
+	n, err := exec(ctx, t.tx, false, text, args)
+	return n, explainSnapshotConflict(err)
 }
 
 func (t userTx) Query(ctx context.Context, text string, args ...any) (engine.Rows, error) {
-	return query(ctx, t.tx, false, text, args)
+	found, err := query(ctx, t.tx, false, text, args)
+	return found, explainSnapshotConflict(err)
 }
 
 func (t userTx) Batch(ctx context.Context, steps []engine.Step) error {
-	return runEach(ctx, t.tx, nil, steps)
+	err := runEach(ctx, t.tx, nil, steps)
+	if at, ok := errors.AsType[*engine.StepError](err); ok {
+		at.Err = explainSnapshotConflict(at.Err)
+	}
+	return err
+}
+
+// explainSnapshotConflict adds the remedy to error 1020, with which MariaDB rolls back a transaction that
+// locks a row that has changed since its first read.
+func explainSnapshotConflict(err error) error {
+	if errorNumber(err) != erRecordChanged {
+		return err
+	}
+	return fmt.Errorf("%w; to avoid this conflict, begin the transaction at READ COMMITTED, or turn off %s", err, snapshotIsolation)
 }
 
 var _ engine.Tx = (*handlerTx)(nil)
