@@ -204,6 +204,7 @@ func TestWrap_RecognizesAnAckWhoseReplyIsLost(t *testing.T) {
 		c := sqltest.Open(t, q, settle.Registration{})
 		d := sqltest.Receive(t, c, 1)[0]
 		line.VanishAfter("UPDATE")
+		defer line.Restore() // also after a failure, so that the consumer can close
 		result := make(chan error, 1)
 		go func() { result <- sqltest.Settle(c, d, ack) }()
 		sqltest.Eventually(t, &s.owner.db, 1, "SELECT count(*) FROM jobs WHERE processed_at IS NOT NULL") // without a COMMIT

@@ -40,7 +40,7 @@
 //
 //	CONCAT('settle:', SHA2('DATABASE/key/NAME', 224))
 //
-// Statements run at READ COMMITTED, whatever the server's default. A transaction that ends in a
+// Transactions run at READ COMMITTED, whatever the server's default. One that ends in a
 // deadlock (error 1213) is retried. Consumers wait one second for a row lock, then settle the other
 // rows and retry the locked row later.
 //
@@ -199,7 +199,8 @@ func (d *DB) open(config *mysqldriver.Config, o Options, k *killer, setUp ...str
 }
 
 // Wrap returns a DB that uses the caller's pool and its settings. [DB.Close] leaves the pool open.
-// Each statement costs a round trip, whereas [Open] sends several at a time.
+// Each statement costs a round trip, whereas [Open] sends several at a time. The usual enqueue and a
+// single ack are one statement, which runs in autocommit at the session's isolation level.
 //
 // The pool needs one connection for each worker that uses [sqlq.RowLock], [sqlq.AdvisoryLock] or a
 // transaction, plus two. Set SetMaxIdleConns to the same number; with its default of two, the pool
