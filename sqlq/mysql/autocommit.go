@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"reflect"
-	"strings"
 
 	mysqldriver "github.com/go-sql-driver/mysql"
 
@@ -55,9 +54,12 @@ func (p autocommitPool) Batch(ctx context.Context, steps []engine.Step) error {
 	return errors.Join(err, c.close(err == nil))
 }
 
-// isOneWrite reports whether steps have one statement, apart from readIncrement.
+// isOneWrite reports whether steps have one statement, apart from a query for the ids that it generates.
 func isOneWrite(steps []engine.Step) bool {
-	return len(steps) == 1 && len(templateOf(strings.TrimPrefix(steps[0].SQL, readIncrement)).ends) == 1
+	if len(steps) == 2 && steps[1].SQL == selectSetIDs {
+		steps = steps[:1]
+	}
+	return len(steps) == 1 && len(templateOf(steps[0].SQL).ends) == 1
 }
 
 var errOpenTx = errors.New("mysql: a connection of the wrapped pool had an open transaction; " + openTxFix)
@@ -70,9 +72,12 @@ func (c *conn) autocommit(ctx context.Context, write []engine.Step) (sent bool, 
 		}
 		return runEach(ctx, c.sender(), nil, write)
 	})
+	at, _ := errors.AsType[*engine.StepError](err)
 	switch {
 	case !sent:
 		return false, err
+	case at != nil && at.Index > 0: // the write has succeeded, so no caller may repeat it
+		return true, engine.Unsure(err)
 	case err != nil:
 		return true, commitError(err)
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"fmt"
 	"log/slog"
 	"strconv"
@@ -12,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	mysqldriver "github.com/go-sql-driver/mysql"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -74,6 +76,30 @@ func TestWrap_CommitsEveryEnqueueWithoutAutocommit(t *testing.T) {
 			assert.Zero(t, sqltest.One[int](t, &q.db.db, "SELECT @@autocommit"))
 		}
 	})
+}
+
+// init_connect runs after the reply to the login, whose status still has autocommit on.
+func TestWrap_CommitsEveryEnqueueIfInitConnectTurnsAutocommitOff(t *testing.T) {
+	services.TestAll(t)
+	for _, s := range []services.Service{services.MySQLFault, services.MariaDBFault} {
+		t.Run(string(s), func(t *testing.T) {
+			services.URL(t, s)
+			faults.Exclusive(t, string(s))
+			h := newTestDB(t, s)
+			owner := h.open(t, Options{})
+			newQueue(t, owner, leasedJobs())
+			dsn := accountWith(t, h, owner, "SELECT, INSERT, TRIGGER")
+			sqltest.Exec(t, &owner.db, "SET GLOBAL init_connect = 'SET autocommit = 0'")
+			defer sqltest.Exec(t, &owner.db, "SET GLOBAL init_connect = ''")
+			for _, wrap := range []func(*testing.T, string, Options) *DB{wrapWith, wrapTraced} {
+				db := wrap(t, dsn, Options{Logger: sqltest.Quiet})
+				db.SQL().SetMaxIdleConns(0) // each write is the first on its session
+				require.Zero(t, sqltest.One[int](t, &db.db, "SELECT @@autocommit"))
+				sqltest.Publish(t, db.Queue(leasedJobs()), "a")
+			}
+			assert.Equal(t, 2, sqltest.One[int](t, &owner.db, "SELECT count(*) FROM jobs"))
+		})
+	}
 }
 
 // The application returns a connection to the pool in a state that would keep a write uncommitted.
@@ -191,6 +217,33 @@ func TestWrap_KillsAnInterruptedEnqueue(t *testing.T) {
 		sqltest.Eventually(t, &s.owner.db, 0, inserting)
 		require.NoError(t, holder.Rollback())
 		assert.Equal(t, 1, s.committed(t, "TRUE"))
+	})
+}
+
+// failingIDQuery is a connection that rejects the query for the ids of several rows.
+type failingIDQuery struct {
+	nativeConn
+	err error
+}
+
+func (c *failingIDQuery) QueryContext(ctx context.Context, text string, args []driver.NamedValue) (driver.Rows, error) {
+	if text == selectSetIDs {
+		return nil, c.err
+	}
+	return c.nativeConn.QueryContext(ctx, text, args)
+}
+
+func TestWrap_InsertsOnceIfTheQueryForIDsFails(t *testing.T) {
+	services.Extended(t)
+	t.Parallel()
+	eachServer(t, func(t *testing.T, s services.Service) {
+		for _, failure := range []error{driver.ErrBadConn, &mysqldriver.MySQLError{Number: erUserLimit}, &mysqldriver.MySQLError{Number: erDataOutOfRange}} {
+			db := wrapThrough(t, newTestDB(t, s).dsn, Options{}, func(c nativeConn) driver.Conn { return &failingIDQuery{c, failure} })
+			_, err := newQueue(t, db, leasedJobs()).Enqueue(t.Context(), make([]settle.Message, 3)...)
+			assert.ErrorIs(t, err, settle.ErrUnconfirmed, failure)
+			assert.False(t, settle.IsPermanent(err), failure)
+			assert.Equal(t, 3, sqltest.One[int](t, &db.db, "SELECT count(*) FROM jobs"), failure)
+		}
 	})
 }
 

@@ -70,13 +70,13 @@ func query(ctx context.Context, q querier, multi bool, text string, args []any) 
 			}
 			continue
 		}
-		return &rows{Rows: found, rest: func() (last sql.Result, err error) {
+		return &rows{Rows: found, rest: func() error {
 			for _, text := range all[i+1:] {
-				if last, err = q.ExecContext(ctx, text); err != nil {
-					return nil, err
+				if _, err := q.ExecContext(ctx, text); err != nil {
+					return err
 				}
 			}
-			return last, nil
+			return nil
 		}}, nil
 	}
 	return nil, errors.Join(errNotSent, errors.New("mysql: the statement is empty"))
@@ -86,9 +86,8 @@ func query(ctx context.Context, q querier, multi bool, text string, args []any) 
 // unless it is too large.
 type rows struct {
 	*sql.Rows
-	rest  func() (sql.Result, error) // runs the remaining statements; may be nil
-	last  sql.Result                 // of those statements, after Close; nil if there are none
-	types []string                   // database type of each column; nil until first needed
+	rest  func() error // runs the remaining statements; may be nil
+	types []string     // database type of each column; nil until first needed
 }
 
 func (r *rows) Scan(dest ...any) error {
@@ -157,7 +156,7 @@ func (r *rows) Close() error {
 	if err == nil && r.rest != nil {
 		rest := r.rest
 		r.rest = nil
-		r.last, err = rest()
+		err = rest()
 	}
 	return err
 }
@@ -191,14 +190,8 @@ func runStep(ctx context.Context, q querier, s *engine.Step) error {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(s.Rows(found), found.Close()); err != nil {
-		return err
-	}
-	if last := found.(*rows).last; last != nil && s.InsertID != nil {
-		id, _ := last.LastInsertId()
-		s.InsertID(uint64(id))
-	}
-	return nil
+	err = s.Rows(found)
+	return errors.Join(err, found.Close())
 }
 
 // report passes the result of a statement without rows to its step.

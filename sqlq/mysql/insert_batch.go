@@ -65,7 +65,7 @@ func (dialect) CompileSet(_ *engine.Layout, row *engine.Insertion, form engine.S
 	pieces := parseTemplate(tuple).pieces
 	text := row.Head() + " VALUES ?"
 	if form.IDs {
-		text = "DO LAST_INSERT_ID(0);\n" + text + ";\nSELECT LAST_INSERT_ID(), @@auto_increment_increment"
+		text = "DO LAST_INSERT_ID(0);\n" + text + ";\n" + selectSetIDs
 	}
 	return &engine.Set{Names: names, Steps: func(rows engine.SetRows) []engine.Step {
 		step := engine.Step{SQL: text, Args: []any{tuples{pieces, rows}}}
@@ -76,29 +76,24 @@ func (dialect) CompileSet(_ *engine.Layout, row *engine.Insertion, form engine.S
 	}}
 }
 
-// readSetIDs reads the first id and the increment, and reports the id of each row.
+// selectSetIDs is the query that readSetIDs reads.
+const selectSetIDs = "SELECT LAST_INSERT_ID(), @@auto_increment_increment"
+
+// readSetIDs derives the id of each row from that of the first. InnoDB reserves the ids of a
+// statement together if it knows the number of rows, in every innodb_autoinc_lock_mode.
+// The result can be wrong if auto_increment_offset exceeds auto_increment_increment.
 func readSetIDs(found engine.Rows, rows engine.SetRows) error {
 	var first, increment uint64
 	if !found.Next() {
 		return nil
 	}
-	if err := found.Scan(&first, &increment); err != nil {
+	if err := found.Scan(&first, &increment); err != nil || first == 0 { // 0: the column is not AUTO_INCREMENT
 		return err
-	}
-	reportSetIDs(rows, first, increment)
-	return nil
-}
-
-// reportSetIDs derives the id of each row from that of the first. InnoDB reserves the ids of a
-// statement together if it knows the number of rows, in every innodb_autoinc_lock_mode.
-// The result can be wrong if auto_increment_offset exceeds auto_increment_increment.
-func reportSetIDs(rows engine.SetRows, first, increment uint64) {
-	if first == 0 { // the column is not AUTO_INCREMENT
-		return
 	}
 	for i := range rows.Len {
 		rows.Report(i, engine.OnceDone, idValue(first+uint64(i)*increment))
 	}
+	return nil
 }
 
 // idValue returns an id as a query would, or nil for 0.

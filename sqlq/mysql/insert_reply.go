@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
 // This file takes new ids from the server's reply to an INSERT, where a query for them would cost a round trip.
@@ -20,30 +19,31 @@ func (dialect) ReadsReplies(ex engine.Execer) bool {
 	return false
 }
 
-// readIncrement precedes an INSERT of several rows, whose reply has only the first id.
-const readIncrement = "SELECT @@auto_increment_increment;\n"
-
-// CompileReplySet implements schema.ReplyInserter. The first value also clears LAST_INSERT_ID. Otherwise the
-// reply could repeat an earlier id, once the table has gained a trigger that sets ids.
+// CompileReplySet implements schema.ReplyInserter. Several rows still need a query: their reply has no
+// increment, and has the last id instead of the first if the table has gained a trigger that sets ids.
 func (d dialect) CompileReplySet(l *engine.Layout, row *engine.Insertion) *engine.Set {
+	one := d.CompileSet(l, row, engine.SetForm{})
+	if !d.ReturnsID(l.Column(engine.RoleID)) {
+		return one
+	}
+	several := d.CompileSet(l, clearingInsertID(row), engine.SetForm{})
+	return &engine.Set{Names: one.Names, Steps: func(rows engine.SetRows) []engine.Step {
+		if rows.Len > 1 {
+			read := func(found engine.Rows) error { return readSetIDs(found, rows) }
+			return append(several.Steps(rows), engine.Step{SQL: selectSetIDs, Rows: read})
+		}
+		steps := one.Steps(rows)
+		steps[0].InsertID = func(id uint64) { rows.Report(0, engine.OnceDone, idValue(id)) }
+		return steps
+	}}
+}
+
+// clearingInsertID returns an insertion that also resets LAST_INSERT_ID, in case it generates no id.
+func clearingInsertID(row *engine.Insertion) *engine.Insertion {
 	clearing := *row
 	clearing.Values = slices.Clone(row.Values)
 	if len(row.Values) > 0 {
 		clearing.Values[0] = "IF(LAST_INSERT_ID(0), NULL, " + row.Values[0] + ")"
 	}
-	set := d.CompileSet(l, &clearing, engine.SetForm{})
-	if !d.ReturnsID(l.Column(engine.RoleID)) {
-		return set
-	}
-	return &engine.Set{Names: set.Names, Steps: func(rows engine.SetRows) []engine.Step {
-		steps := set.Steps(rows)
-		insert := &steps[0]
-		var increment uint64
-		if rows.Len > 1 {
-			insert.SQL = readIncrement + insert.SQL
-			insert.Rows = func(found engine.Rows) error { return driver.ScanOne(found, &increment) }
-		}
-		insert.InsertID = func(first uint64) { reportSetIDs(rows, first, increment) }
-		return steps
-	}}
+	return &clearing
 }

@@ -21,24 +21,30 @@ import (
 	"github.com/settlemq/settle/sqlq"
 )
 
-// tracingConnector wraps the driver's connections, as a package for tracing does.
-type tracingConnector struct{ driver.Connector }
+// wrappingConnector wraps the driver's connections.
+type wrappingConnector struct {
+	driver.Connector
+	wrap func(nativeConn) driver.Conn
+}
 
-type tracedConn struct{ nativeConn }
-
-func (c tracingConnector) Connect(ctx context.Context) (driver.Conn, error) {
+func (c wrappingConnector) Connect(ctx context.Context) (driver.Conn, error) {
 	conn, err := c.Connector.Connect(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return &tracedConn{conn.(nativeConn)}, nil
+	return c.wrap(conn.(nativeConn)), nil
 }
 
-// wrapTraced is like wrapWith, but the pool has a tracingConnector.
+// wrapTraced is like wrapWith, but hides the driver's connections, as a package for tracing does.
 func wrapTraced(t *testing.T, dsn string, o Options) *DB {
+	return wrapThrough(t, dsn, o, func(c nativeConn) driver.Conn { return &struct{ nativeConn }{c} })
+}
+
+// wrapThrough is like wrapWith, but passes each connection through wrap.
+func wrapThrough(t *testing.T, dsn string, o Options, wrap func(nativeConn) driver.Conn) *DB {
 	connector, err := mysqldriver.MySQLDriver{}.OpenConnector(dsn)
 	require.NoError(t, err)
-	pool := sql.OpenDB(tracingConnector{connector})
+	pool := sql.OpenDB(wrappingConnector{connector, wrap})
 	db, err := Wrap(pool, o)
 	require.NoError(t, err)
 	t.Cleanup(func() {
@@ -203,6 +209,7 @@ func TestEnqueue_TakesTheRightIDsFromReplies(t *testing.T) {
 		_, err := db.SQL().ExecContext(t.Context(), "CREATE TRIGGER x BEFORE INSERT ON jobs FOR EACH ROW "+
 			"BEGIN UPDATE ids SET n = LAST_INSERT_ID(n + 1); SET NEW.id = LAST_INSERT_ID(); END")
 		require.NoError(t, err)
-		assert.Contains(t, []string{"", "100"}, enqueue(1)[0])
+		assert.Equal(t, []string{"100"}, enqueue(1))
+		assert.Equal(t, []string{"", "", ""}, enqueue(3))
 	})
 }

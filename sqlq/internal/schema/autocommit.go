@@ -26,6 +26,6 @@ type Autocommitter interface {
 type ReplyInserter interface {
 	// ReadsReplies reports whether ex runs the steps of CompileReplySet, and saves round trips with them.
 	ReadsReplies(ex driver.Execer) bool
-	// CompileReplySet is like CompileSet with [SetForm].IDs, and also suits a single row.
+	// CompileReplySet is like CompileSet with [SetForm].IDs, but has fewer statements. A single row needs one.
 	CompileReplySet(l *Layout, row *Insertion) *Set
 }
