@@ -32,6 +32,8 @@ func networkParts() []part {
 		postgresDatabase.networkPart(50),
 		mysqlDatabase.networkPart(presetWorkers),
 		mysqlDatabase.networkPart(50),
+		wrappedEnqueuePart(),
+		wrappedConsumePart(),
 		rabbitNetworkPart(),
 	}
 }
