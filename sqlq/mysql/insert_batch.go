@@ -65,7 +65,7 @@ func (dialect) CompileSet(_ *engine.Layout, row *engine.Insertion, form engine.S
 	pieces := parseTemplate(tuple).pieces
 	text := row.Head() + " VALUES ?"
 	if form.IDs {
-		text = "DO LAST_INSERT_ID(0);\n" + text + ";\nSELECT LAST_INSERT_ID(), @@auto_increment_increment"
+		text = "DO LAST_INSERT_ID(0);\n" + text + ";\n" + selectSetIDs
 	}
 	return &engine.Set{Names: names, Steps: func(rows engine.SetRows) []engine.Step {
 		step := engine.Step{SQL: text, Args: []any{tuples{pieces, rows}}}
@@ -75,6 +75,9 @@ func (dialect) CompileSet(_ *engine.Layout, row *engine.Insertion, form engine.S
 		return []engine.Step{step}
 	}}
 }
+
+// selectSetIDs is the query that readSetIDs reads.
+const selectSetIDs = "SELECT LAST_INSERT_ID(), @@auto_increment_increment"
 
 // readSetIDs derives the id of each row from that of the first. InnoDB reserves the ids of a
 // statement together if it knows the number of rows, in every innodb_autoinc_lock_mode.
