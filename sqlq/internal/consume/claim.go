@@ -237,7 +237,7 @@ func (s *claims) narrowed(of *schema.Layout, only bool) func() (*schema.Statemen
 func (s *claims) aside() []any {
 	aside := s.quarantine.excluded()
 	if s.span > 0 {
-		aside = append(aside, s.inFlight.Stale(s.now()-s.span*3/4)...) // leave time for the claim to reach the server
+		aside = append(aside, s.inFlight.Stale(s.staleUpTo())...)
 	}
 	return aside
 }

@@ -112,7 +112,9 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			continue
 		}
 		if len(rows) > 0 {
-			if rows = s.startable(ctx, rows); len(rows) == 0 {
+			rows = s.startable(ctx, rows)
+			rows = s.confirmLeases(ctx, rows) // last, because any earlier step can take long
+			if len(rows) == 0 {
 				seen = pollEmpty
 				continue
 			}

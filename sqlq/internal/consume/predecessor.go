@@ -62,7 +62,7 @@ func (s *consumer) reportOrdering(err error) {
 	if err == nil {
 		s.ordering.Ends()
 	} else if s.ordering.Begins() {
-		s.reg.Logger.Warn("unique jobs delayed by a database error", "error", err, "hint", "check the connection and the privileges on the table")
+		s.reg.Logger.Warn("claimed jobs delayed by a database error", "error", err, "hint", "check the connection and the privileges on the table")
 	}
 }
 

@@ -44,9 +44,9 @@ func allKept(all []renewal) bool {
 
 // renewLeases renews leases while rows are in flight.
 func (s *session) renewLeases() {
-	l := &renewer{s: s}
-	s.renewals = newFlightLoop(s.span/renewSteps, l.renewDue)
-	s.renewals.idle = l.reportRecovery
+	s.renewer = &renewer{s: s}
+	s.renewals = newFlightLoop(s.span/renewSteps, s.renewer.renewDue)
+	s.renewals.idle = s.renewer.reportRecovery
 }
 
 // renewDue renews the leases that are due, fenced like a settlement. It reports rows that were lost or
@@ -62,12 +62,18 @@ func (l *renewer) renewDue(ctx context.Context, _ bool) {
 	if len(due) == 0 {
 		return
 	}
-	round, cancel := context.WithTimeout(s.asLease(ctx), l.roundLimit(due))
+	l.renew(ctx, l.roundLimit(due), func() []*row { return s.inFlight.BeginRenewal(s.now() - age) })
+}
+
+// renew renews the rows whose renewal begin has started, within a time limit. It calls begin after the wait
+// for a slot, so that the rows can be settled meanwhile.
+func (l *renewer) renew(ctx context.Context, limit time.Duration, begin func() []*row) {
+	s := l.s
+	round, cancel := context.WithTimeout(s.asLease(ctx), limit)
 	defer cancel()
-	// The rows are taken after the wait, so that they can be settled meanwhile.
 	admitted, leave := s.admitWrite(round, s.lockTimeout())
 	var all []renewal
-	for _, r := range s.inFlight.BeginRenewal(s.now() - age) {
+	for _, r := range begin() {
 		all = append(all, renewal{row: r, lease: r.flight.Lease()})
 	}
 	if len(all) == 0 {

@@ -130,9 +130,10 @@ func (s *core) handlerSettings() []driver.Step {
 // session bundles the parts of an open consumer for its [holder].
 type session struct {
 	*settler
-	claims *claims
-	pins   *pinnedSet  // nil unless rows have dedicated connections
-	txs    *handlerTxs // nil except for handler transactions on a single-writer database
+	claims  *claims
+	renewer *renewer    // nil without a lease
+	pins    *pinnedSet  // nil unless rows have dedicated connections
+	txs     *handlerTxs // nil except for handler transactions on a single-writer database
 }
 
 // periodicTask is a database call that one of a session's receivers makes periodically, between

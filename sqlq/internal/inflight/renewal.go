@@ -2,7 +2,7 @@ package inflight
 
 import "time"
 
-// This file has the events of a renewal. [Set.BeginRenewal] starts one, and exactly one of Renewed,
+// This file has the events of a renewal. BeginRenewal starts one, and exactly one of Renewed,
 // Missed and Failed ends it for each row. They do nothing for a row that was abandoned meanwhile.
 
 // Renewable returns the times of the tokens that [Set.BeginRenewal] would renew, oldest first.
@@ -29,6 +29,27 @@ func (s *Set[D, S]) BeginRenewal(upTo time.Duration) (due []D) {
 		}
 	}
 	return due
+}
+
+// BeginRenewal starts the renewal of the row if it is [Running], and reports whether it did.
+func (r *Row[D, S]) BeginRenewal() bool {
+	r.set.mu.Lock()
+	defer r.set.mu.Unlock()
+	if r.state.Phase != Running {
+		return false
+	}
+	r.enter(Renewing)
+	return true
+}
+
+// RunningRenewal returns a channel that is closed when the row's renewal ends, or nil if none is running.
+func (r *Row[D, S]) RunningRenewal() <-chan struct{} {
+	r.set.mu.Lock()
+	defer r.set.mu.Unlock()
+	if !r.state.Phase.renewing() {
+		return nil
+	}
+	return r.endOfRenewal()
 }
 
 // Propose records a token that the running renewal may have written.

@@ -92,6 +92,12 @@ var events = []event{
 	{"renew", func(w *world) bool { return !w.renewing }, func(w *world) {
 		w.renewing = len(w.set.BeginRenewal(w.now)) > 0
 	}},
+	{"renew alone", nil, func(w *world) {
+		w.require((w.row.RunningRenewal() != nil) == (w.renewing && w.freed == 0), "only a running renewal is awaited")
+		began := w.row.BeginRenewal()
+		w.require(!began || !w.renewing, "one renewal at a time")
+		w.renewing = w.renewing || began
+	}},
 	endOfRenewal("renewed", func(w *world) {
 		w.stored++
 		w.notices["expired"] = 0

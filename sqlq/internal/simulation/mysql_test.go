@@ -25,6 +25,7 @@ import (
 type mysqlDatabase struct {
 	config  *mysqldriver.Config
 	address *net.TCPAddr
+	through func(net.Conn) net.Conn // wraps each connection; may be nil
 }
 
 // newMySQL creates a database that is dropped when the test ends. Call it outside the bubble.
@@ -39,7 +40,7 @@ func newMySQL(t *testing.T) mysqlDatabase {
 	config.TLSConfig = "false" // a mysqlConn writes the protocol
 	address, err := net.ResolveTCPAddr("tcp", config.Addr)
 	require.NoError(t, err)
-	return mysqlDatabase{config, address}
+	return mysqlDatabase{config: config, address: address}
 }
 
 // open returns a DB on the fake clock, whose connections are subject to a stall or to silence. The times
@@ -53,7 +54,11 @@ func (d mysqlDatabase) open(t *testing.T, f fakeclock.Fault) *mysql.DB {
 		if err != nil {
 			return nil, err
 		}
-		return &mysqlConn{Conn: server, fault: f, start: start, opened: time.Since(start), closed: make(chan struct{})}, nil
+		var conn net.Conn = &mysqlConn{Conn: server, fault: f, start: start, opened: time.Since(start), closed: make(chan struct{})}
+		if d.through != nil {
+			conn = d.through(conn)
+		}
+		return conn, nil
 	})
 	t.Cleanup(func() { mysqldriver.DeregisterDialContext(config.Net) })
 	db, err := mysql.Open(config.FormatDSN(), mysql.Options{})
