@@ -186,7 +186,7 @@ func (f *Fair) checkField(r *rotation) (missing bool) {
 		return false
 	}
 	found := len(r.tenants) > 1 || r.tenants[""] == nil
-	missing = !found && r.rows > smallBacklog && (!r.freshAt.IsZero() || !r.hasCapacity())
+	missing = !found && r.rows > smallBacklog && (len(r.trail) > 0 || !r.hasCapacity())
 	f.fieldChecked = found || missing
 	return missing
 }

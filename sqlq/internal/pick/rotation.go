@@ -31,8 +31,12 @@ type rotation struct {
 	takenSince        time.Time
 }
 
-// The usual claims also find the rows before the frontier, so full sweeps can be rare.
-var fairPace = pace{page: maxPage, slice: maxSlice, lateCommit: time.Second, fullEvery: 5 * time.Second}
+// The usual claims also find the rows before the frontier, so full sweeps can be rare. Slow transactions have
+// their own sweep, because during an import its range is too large to read often.
+var fairPace = pace{page: maxPage, slice: maxSlice, fullEvery: 5 * time.Second, recents: []sweepPace{
+	{lateCommit: time.Second, pause: scanEvery, share: 10},
+	{lateCommit: 5 * time.Second, pause: time.Second, share: 4},
+}}
 
 const (
 	// These limits bound the memory to about 100 MB.

@@ -111,7 +111,7 @@ func randomWorld(seed uint64) *world {
 		w.enqueue(500, simJob{tenant: "delayed", due: w.upTo(w.length)})
 		w.enqueue(500, simJob{tenant: "tomorrow", due: 24 * time.Hour})
 		at := w.upTo(w.length)
-		w.enqueue(1, simJob{tenant: "slow commit", small: true, due: at, committed: at + w.upTo(time.Second)})
+		w.enqueue(1, simJob{tenant: "slow commit", small: true, due: at, committed: at + w.upTo(5*time.Second)})
 	}
 	if sometimes() {
 		w.enqueue(100, simJob{tenant: "unimportant", priority: -1})

@@ -19,7 +19,9 @@ type skipper struct {
 }
 
 // While values are excluded, only the sweeps find expired leases, so they are frequent.
-var skipPace = pace{page: 1024, lateCommit: 5 * time.Second, fullEvery: 500 * time.Millisecond}
+var skipPace = pace{page: 1024, fullEvery: 500 * time.Millisecond, recents: []sweepPace{
+	{lateCommit: 5 * time.Second, pause: scanEvery, share: 10},
+}}
 
 const (
 	firstPage   = 32  // rows per query; pages grow while they yield too few rows
@@ -114,6 +116,7 @@ func (k *skipper) readExcept(ctx context.Context, s *search, skip *exclusions) (
 	}
 	for size := max(firstPage, s.want+1); !s.full() && (size <= fillPage || len(s.ids) == 0); size = min(4*size, max(size, maxPage)) {
 		leads := !at.before(k.frontier)
+		from := at
 		end, err := k.readPage(ctx, s, skip, &at, size)
 		if err != nil {
 			return false, err
@@ -123,7 +126,7 @@ func (k *skipper) readExcept(ctx context.Context, s *search, skip *exclusions) (
 		}
 		k.advance(skip, at, end)
 		if end {
-			k.reachedEnd(s.now())
+			k.reachedEnd(from, s.now())
 			return true, nil
 		}
 	}
