@@ -49,7 +49,7 @@ func (d dialect) Claim(l *engine.Layout) engine.Claim {
 		Write: fmt.Sprintf("UPDATE %s SET %s WHERE %s IN :ids", l.Ref(), engine.RecordClaim(l, "")+mark, l.Q(engine.RoleID)),
 	}
 	if l.FIFO {
-		addFIFO(l, &c)
+		d.addFIFO(l, &c)
 	}
 	return c
 }
@@ -228,21 +228,22 @@ func locksClaimEntry(l *engine.Layout) string {
 // Peek implements engine.Dialect.
 func (d dialect) Peek(l *engine.Layout, hold bool) []string {
 	id := l.Out(engine.RoleID, "t")
-	locking := ""
 	switch {
 	case !l.FIFO && hold:
 		return []string{d.lockDue(l, ":limit", unleased(l, "t"), id)}
 	case !l.FIFO:
 		return []string{selectDue(l, ":limit", unleased(l, "t"), id)}
-	case hold:
-		locking = lockT + " SKIP LOCKED"
 	}
 	lines := []string{pickLine(l)}
 	if l.Has(engine.RoleKey) {
 		lines = []string{pickHeads(l), pickKeys(l)}
 	}
 	for i, ids := range lines {
-		lines[i] = selectListed(l, ids, id, locking)
+		if hold {
+			lines[i] = d.lockListed(l, ids, id)
+		} else { // the runs of pickHeads lock their rows even so
+			lines[i] = d.withoutSnapshotCheck(selectListed(l, ids, id, ""))
+		}
 	}
 	return lines
 }

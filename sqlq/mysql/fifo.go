@@ -17,7 +17,7 @@ import (
 // guardSeconds is how long a claim waits for the guard.
 const guardSeconds = 10
 
-func addFIFO(l *engine.Layout, c *engine.Claim) {
+func (d dialect) addFIFO(l *engine.Layout, c *engine.Claim) {
 	group := "''"
 	if l.Has(engine.RoleGroup) {
 		group = ":group"
@@ -25,18 +25,19 @@ func addFIFO(l *engine.Layout, c *engine.Claim) {
 	name := lockName(l, "fifo", fmt.Sprintf("CAST(%s AS BINARY), '/', CAST(%s AS BINARY)", literal(l.Name), group))
 	c.Guard = fmt.Sprintf("SELECT GET_LOCK(%s, %d)", name, guardSeconds)
 	c.Unguard = fmt.Sprintf("SELECT RELEASE_LOCK(%s)", name)
+	fields := strings.Join(claimedFields(l), ", ")
 	if !l.Has(engine.RoleKey) {
-		c.Rows = lockListed(l, pickLine(l))
+		c.Rows = d.lockListed(l, pickLine(l), fields)
 		return
 	}
-	c.Rows = lockListed(l, pickHeads(l))
-	c.Second = lockListed(l, pickKeys(l))
+	c.Rows = d.lockListed(l, pickHeads(l), fields)
+	c.Second = d.lockListed(l, pickKeys(l), fields)
 }
 
 // lockListed locks the rows whose ids a query returns as settle_id, if they are still due and
 // unleased.
-func lockListed(l *engine.Layout, ids string) string {
-	return selectListed(l, ids, strings.Join(claimedFields(l), ", "), lockT+" SKIP LOCKED")
+func (d dialect) lockListed(l *engine.Layout, ids, fields string) string {
+	return d.withoutSnapshotCheck(selectListed(l, ids, fields, lockT+" SKIP LOCKED"))
 }
 
 // selectListed selects fields from the rows that lockListed describes.
