@@ -2,6 +2,7 @@ package mysql
 
 import (
 	"fmt"
+	"math"
 	"strings"
 
 	"github.com/settlemq/settle/sqlq/engine"
@@ -43,22 +44,31 @@ func aboveFloor(l *engine.Layout, alias string) string {
 
 // floorCondition is the condition of aboveFloor within one priority.
 func floorCondition(l *engine.Layout, alias string) string {
-	id := fmt.Sprintf("%s.%s >= %s", alias, l.Q(engine.RoleID), l.In(engine.RoleID, ":floor_id"))
+	id := fromFloorID(l, alias)
 	if !l.Has(engine.RoleRetryAfter) {
 		return "(:floor_id IS NULL OR " + id + ")"
 	}
-	c := l.Column(engine.RoleRetryAfter)
 	at := alias + "." + l.Q(engine.RoleRetryAfter)
-	floor := fmt.Sprintf("TIMESTAMPADD(MICROSECOND, :floor, %s)", epoch)
-	if isTimestamp(c) {
-		floor = "FROM_UNIXTIME(:floor * 0.000001)"
-	}
-	beyond := fmt.Sprintf("%s > %s OR %s = %s AND %s", at, floor, at, floor, id)
-	if c.NotNull {
+	beyond := fromTimedFloor(l, alias)
+	if l.Column(engine.RoleRetryAfter).NotNull {
 		// nullTime also stands for the invalid time 0000-00-00.
 		return fmt.Sprintf("(:floor IS NULL OR :floor = %s OR %s)", nullTime, beyond)
 	}
 	return fmt.Sprintf("(:floor IS NULL OR :floor = %s AND (%s IS NOT NULL OR %s IS NULL AND %s) OR :floor > %s AND (%s))", nullTime, at, at, id, nullTime, beyond)
+}
+
+func fromFloorID(l *engine.Layout, alias string) string {
+	return fmt.Sprintf("%s.%s >= %s", alias, l.Q(engine.RoleID), l.In(engine.RoleID, ":floor_id"))
+}
+
+// fromTimedFloor is floorCondition for a :floor that is a valid time.
+func fromTimedFloor(l *engine.Layout, alias string) string {
+	at := alias + "." + l.Q(engine.RoleRetryAfter)
+	floor := fmt.Sprintf("TIMESTAMPADD(MICROSECOND, :floor, %s)", epoch)
+	if isTimestamp(l.Column(engine.RoleRetryAfter)) {
+		floor = "FROM_UNIXTIME(:floor * 0.000001)"
+	}
+	return fmt.Sprintf("%s > %s OR %s = %s AND %s", at, floor, at, floor, fromFloorID(l, alias))
 }
 
 // InnoDB notices the end of an index range only at the next live entry. An empty range therefore walks
@@ -75,7 +85,7 @@ func stopAtRangeEnd(l *engine.Layout) string {
 
 // skipEmptyPriorities returns a condition that all the given rows meet, and that removes the empty ranges
 // above :priority. Its subquery reads the index backward, away from the dead entries of that priority.
-// Both servers run it before they choose the ranges.
+// MariaDB runs it before it chooses the ranges.
 func skipEmptyPriorities(l *engine.Layout, rows string) string {
 	if !supportsFloor(l) || !l.Has(engine.RolePriority) {
 		return ""
@@ -105,15 +115,23 @@ func (dialect) Floors(l *engine.Layout, positions []engine.Args) any { return fl
 
 func (f floors) appendTo(out []byte) (_ []byte, err error) {
 	priority := "t." + f.l.Q(engine.RolePriority)
-	term := priority + " = :priority AND " + floorCondition(f.l, "t") + " OR "
 	var listed list
 	for _, position := range f.positions {
-		if out, err = appendBound(out, term, position); err != nil {
+		if out, err = appendBound(out, priority+" = :priority AND "+f.condition(position)+" OR ", position); err != nil {
 			return nil, err
 		}
 		listed = append(listed, position["priority"])
 	}
 	return appendBound(out, priority+" NOT IN :listed"+orNullPriority(f.l), engine.Args{"listed": listed})
+}
+
+// condition returns the floorCondition of a position. The server plans every term for each claim, so a usual
+// position omits the cases that cannot apply.
+func (f floors) condition(position engine.Args) string {
+	if !f.l.Has(engine.RoleRetryAfter) || position["floor"] == int64(math.MinInt64) {
+		return floorCondition(f.l, "t")
+	}
+	return "(" + fromTimedFloor(f.l, "t") + ")"
 }
 
 // appendBound appends an expression, with literals in place of its named parameters.
