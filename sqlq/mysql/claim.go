@@ -45,7 +45,7 @@ func (d dialect) Claim(l *engine.Layout) engine.Claim {
 		mark = fmt.Sprintf("%s = %s, %s", l.Q(engine.RoleAttempt), engine.ClaimedAttempt(l, ""), mark)
 	}
 	c := engine.Claim{
-		Rows:  d.lockClaimable(l, ":limit", unleased(l, "t"), claimedFields(l)...),
+		Rows:  d.lockDue(l, ":limit", unleased(l, "t"), claimedFields(l)...),
 		Write: fmt.Sprintf("UPDATE %s SET %s WHERE %s IN :ids", l.Ref(), engine.RecordClaim(l, "")+mark, l.Q(engine.RoleID)),
 	}
 	if l.FIFO {
@@ -65,15 +65,6 @@ func claimedFields(l *engine.Layout) []string {
 // selectDue selects exprs from up to limit due rows in claim order. also is an extra condition.
 func selectDue(l *engine.Layout, limit, also string, exprs ...string) string {
 	return inClaimOrder(l, limit, dueRows(l, also), exprs...)
-}
-
-// lockClaimable is like selectDue, but locks the rows and skips those that are locked. MySQL does not need
-// skipEmptyPriorities, whose subquery would repeat the ranges of every floor and double a claim's cost.
-func (d dialect) lockClaimable(l *engine.Layout, limit, also string, exprs ...string) string {
-	if d.mariaDBSettings != "" {
-		return d.lockDue(l, limit, also, exprs...)
-	}
-	return selectDue(l, limit, also, exprs...) + skipLocked
 }
 
 // dueRows returns the condition of selectDue.
@@ -214,7 +205,7 @@ func nextDueByPriority(l *engine.Layout, later string) []string {
 
 // LockRows implements engine.Server.
 func (d dialect) LockRows(l *engine.Layout, limit string) string {
-	return d.lockClaimable(l, limit, locksClaimEntry(l), append(l.FieldList("t"), transactionName)...)
+	return d.lockDue(l, limit, locksClaimEntry(l), append(l.FieldList("t"), transactionName)...)
 }
 
 // locksClaimEntry returns a condition that locks the entry of row t in the claim index, if the row was
@@ -239,7 +230,7 @@ func (d dialect) Peek(l *engine.Layout, hold bool) []string {
 	id := l.Out(engine.RoleID, "t")
 	switch {
 	case !l.FIFO && hold:
-		return []string{d.lockClaimable(l, ":limit", unleased(l, "t"), id)}
+		return []string{d.lockDue(l, ":limit", unleased(l, "t"), id)}
 	case !l.FIFO:
 		return []string{selectDue(l, ":limit", unleased(l, "t"), id)}
 	}

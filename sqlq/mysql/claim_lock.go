@@ -35,12 +35,12 @@ func (d dialect) ForServer(ctx context.Context, db engine.Execer) (engine.Dialec
 // lockDue is like selectDue, but locks the rows and skips those that are locked. It returns a whole
 // statement. MariaDB's locking scans read the row of each dead index entry, so its leases avoid them.
 func (d dialect) lockDue(l *engine.Layout, limit, also string, exprs ...string) string {
+	if d.mariaDBSettings == "" { // on MySQL, skipEmptyPriorities would only repeat the ranges of every floor
+		return selectDue(l, limit, also, exprs...) + skipLocked
+	}
 	rows := dueRows(l, also)
 	rows = where(rows, skipEmptyPriorities(l, rows))
 	query := inClaimOrder(l, limit, rows, exprs...) + skipLocked
-	if d.mariaDBSettings == "" {
-		return query
-	}
 	_, leases := l.Form.(sqlq.Lease) // for RowLock, see locksClaimEntry
 	if leases && l.Index.Claim != "" && l.Index.Bypassed == "" {
 		query = lockByID(l, limit, rows, exprs)

@@ -25,7 +25,7 @@ func mixedStatements(t *testing.T, db *DB, table sqlq.Table) (mixed []*schema.St
 	built, err := schema.Build(l, 1, "test")
 	require.NoError(t, err)
 	require.NotNil(t, built.Claim)
-	all := []*schema.Statement{built.Claim, built.Second}
+	all := []*schema.Statement{built.Claim, built.Second, built.LockFree, built.LockFreeToRenew}
 	all = append(all, built.Peek...)
 	all = append(all, built.PeekLocked...)
 	for _, st := range all {
@@ -56,7 +56,10 @@ func TestSnapshotIsolation_SparesStatementsThatLockAChangedRow(t *testing.T) {
 			if table.Key != "" {
 				sqltest.Exec(t, &db.db, "UPDATE jobs SET msg_key = 'key'")
 			}
+			const expired = "2000-01-01 00:00:00"
+			sqltest.Exec(t, &db.db, "UPDATE jobs SET locked_until = ?", expired)
 			values := schema.Values{Group: "main", Lease: time.Minute.Microseconds(), Limit: 1, Scan: 1, Levels: list{int64(0)}}
+			values.Lists = &schema.RowLists{Rows: dialect{}.Pack([][]any{{int64(1), int64(1), expired}})}
 			for _, st := range statements {
 				texts, err := inline(st.SQL, st.Args(&values))
 				require.NoError(t, err)

@@ -74,12 +74,12 @@ func (dialect) Many(l *engine.Layout, c engine.Change) string {
 }
 
 // LockFree implements engine.Server.
-func (dialect) LockFree(l *engine.Layout, _ bool) string {
+func (d dialect) LockFree(l *engine.Layout, _ bool) string {
 	numbers := func(locking string) string { // LIMIT makes the server materialize the subquery
 		return fmt.Sprintf("SELECT s.settle_n - 1 AS settle_n FROM %s LIMIT 1000000%s", fenced(l), locking)
 	}
-	return fmt.Sprintf("SELECT m.settle_n, f.settle_n IS NOT NULL FROM (%s) AS m LEFT JOIN (%s) AS f ON f.settle_n = m.settle_n",
-		numbers(""), numbers(lockT+" SKIP LOCKED"))
+	return d.withoutSnapshotCheck(fmt.Sprintf("SELECT m.settle_n, f.settle_n IS NOT NULL FROM (%s) AS m LEFT JOIN (%s) AS f ON f.settle_n = m.settle_n",
+		numbers(""), numbers(lockT+" SKIP LOCKED")))
 }
 
 // WriteSteps implements engine.StepsWriter. An UPDATE cannot skip locked rows, so it joins those that a
