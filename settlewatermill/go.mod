@@ -6,7 +6,7 @@ replace github.com/settlemq/settle => ../
 
 require (
 	github.com/ThreeDotsLabs/watermill v1.5.0
-	github.com/settlemq/settle v0.0.0-20270103172920-c4db819a3d15
+	github.com/settlemq/settle v0.0.0-20270104051644-d0e05aa9f54b
 	github.com/stretchr/testify v1.12.1
 )
 
