@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/settlemq/settle/internal/keylookup"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file implements schema.Searcher.
@@ -17,7 +17,7 @@ func (dialect) MayEqual(c engine.Column, ref, param, value string) string {
 	isChecked := strings.HasPrefix(c.Charset, "utf") || charsets[c.Charset] != nil
 	switch {
 	case c.Kind == engine.KindInteger, c.Kind == engine.KindUUID:
-	case c.Kind == engine.KindText && (isChecked || schema.NeedsNoEscape(value)):
+	case c.Kind == engine.KindText && (isChecked || keylookup.NeedsNoEscape(value)):
 	case c.Kind == engine.KindBytes && !strings.Contains(value, "?"): // bytes that are not UTF-8 may be read as "?"
 	default:
 		return ""
@@ -45,7 +45,7 @@ func (dialect) WalkedCompleted(l *engine.Layout) string {
 }
 
 // KeyLookups also accepts an index on a prefix of the key.
-func (dialect) KeyLookups(ctx context.Context, ex engine.Execer, l *engine.Layout) (found schema.KeyLookups, err error) {
+func (dialect) KeyLookups(ctx context.Context, ex engine.Execer, l *engine.Layout) (found keylookup.Indexes, err error) {
 	all, err := indexesOf(ctx, ex, l.Place(), l.Name)
 	for _, x := range all {
 		table := l.Ref() + " AS t FORCE INDEX (" + quote(x.name) + ")"
@@ -73,5 +73,5 @@ func (dialect) CreateKeyLookup(l *engine.Layout) string {
 	if c := l.Column(engine.RoleKey); c.Bytes > maxIndexedBytes || strings.HasSuffix(c.Type, "text") || strings.HasSuffix(c.Type, "blob") {
 		column += fmt.Sprintf("(%d)", min(keyPrefix, c.Bytes/4))
 	}
-	return fmt.Sprintf("CREATE INDEX %s ON %s (%s) LOCK=NONE", quote(indexName(l.Name, schema.KeyLookupSuffix)), l.Ref(), column)
+	return fmt.Sprintf("CREATE INDEX %s ON %s (%s) LOCK=NONE", quote(indexName(l.Name, keylookup.Suffix)), l.Ref(), column)
 }

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/settlemq/settle/internal/keylookup"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file implements schema.Searcher.
@@ -18,7 +18,7 @@ func (d dialect) MayEqual(c engine.Column, ref, param, value string) string {
 	case c.Kind == engine.KindInteger, c.Kind == engine.KindUUID, len(c.Labels) > 0:
 	case c.Kind != engine.KindText && c.Type != "bpchar" && c.Type != "citext":
 		return ""
-	case c.Charset != "UTF8" && charsets[c.Charset] == nil && !schema.NeedsNoEscape(value):
+	case c.Charset != "UTF8" && charsets[c.Charset] == nil && !keylookup.NeedsNoEscape(value):
 		return ""
 	}
 	return ref + " = " + d.In(engine.RoleKey, c, param)
@@ -49,7 +49,7 @@ const keyLookupsSQL = `
 		WHERE i.indrelid = to_regclass($1::text) AND i.indisvalid AND m.amname IN ('btree', 'hash')) AS found`
 
 // KeyLookups ignores an index that is still being built, or that has another collation than its column.
-func (dialect) KeyLookups(ctx context.Context, ex engine.Execer, l *engine.Layout) (found schema.KeyLookups, err error) {
+func (dialect) KeyLookups(ctx context.Context, ex engine.Execer, l *engine.Layout) (found keylookup.Indexes, err error) {
 	rows, err := ex.Query(ctx, keyLookupsSQL, l.Ref(), l.Key, l.Unique, l.Group)
 	if err != nil {
 		return found, err
@@ -66,7 +66,7 @@ func (dialect) KeyLookups(ctx context.Context, ex engine.Execer, l *engine.Layou
 		found.ByUnique = table
 	}
 	if uniqueInGroup && !unique {
-		found.AnyGroup = fmt.Sprintf("t.%s = ANY(ARRAY(%s))", l.Q(engine.RoleGroup), schema.GroupsWithUniqueKeys(l, table))
+		found.AnyGroup = fmt.Sprintf("t.%s = ANY(ARRAY(%s))", l.Q(engine.RoleGroup), keylookup.GroupsWithUniqueKeys(table, l.Q(engine.RoleGroup), l.Q(engine.RoleUnique)))
 	}
 	return found, errors.Join(err, rows.Err(), rows.Close())
 }
@@ -77,5 +77,5 @@ func (dialect) CreateKeyLookup(l *engine.Layout) string {
 	if l.Column(engine.RoleKey).Parted {
 		how = ""
 	}
-	return fmt.Sprintf("CREATE INDEX%s %s ON %s (%s) WHERE %[4]s IS NOT NULL", how, quote(indexName(l.Name, schema.KeyLookupSuffix)), l.Ref(), l.Q(engine.RoleKey))
+	return fmt.Sprintf("CREATE INDEX%s %s ON %s (%s) WHERE %[4]s IS NOT NULL", how, quote(indexName(l.Name, keylookup.Suffix)), l.Ref(), l.Q(engine.RoleKey))
 }

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/settlemq/settle/internal/keylookup"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
 // This file implements schema.Searcher.
@@ -34,7 +34,7 @@ func (dialect) WalkedCompleted(l *engine.Layout) string { return l.Ref() + " AS 
 
 // KeyLookups asks the planner, because the catalog does not show whether an index has the collation of its
 // column, or what a partial index omits.
-func (dialect) KeyLookups(ctx context.Context, ex engine.Execer, l *engine.Layout) (found schema.KeyLookups, err error) {
+func (dialect) KeyLookups(ctx context.Context, ex engine.Execer, l *engine.Layout) (found keylookup.Indexes, err error) {
 	if l.Has(engine.RoleKey) {
 		found.ByKey, err = indexedBy(ctx, ex, l, l.Key)
 	}
@@ -47,7 +47,7 @@ func (dialect) KeyLookups(ctx context.Context, ex engine.Execer, l *engine.Layou
 	}
 	found.ByUnique, err = indexedBy(ctx, ex, l, l.Group, l.Unique)
 	if found.ByUnique != "" {
-		found.AnyGroup = fmt.Sprintf("t.%s IN (%s)", l.Q(engine.RoleGroup), schema.GroupsWithUniqueKeys(l, found.ByUnique))
+		found.AnyGroup = fmt.Sprintf("t.%s IN (%s)", l.Q(engine.RoleGroup), keylookup.GroupsWithUniqueKeys(found.ByUnique, l.Q(engine.RoleGroup), l.Q(engine.RoleUnique)))
 	}
 	return found, err
 }
@@ -76,6 +76,6 @@ func indexedBy(ctx context.Context, ex engine.Execer, l *engine.Layout, columns 
 
 // CreateKeyLookup omits the rows without a key.
 func (dialect) CreateKeyLookup(l *engine.Layout) string {
-	name := indexName(&l.Table, &engine.Index{Suffix: schema.KeyLookupSuffix})
+	name := indexName(&l.Table, &engine.Index{Suffix: keylookup.Suffix})
 	return fmt.Sprintf("CREATE INDEX %s ON %s (%s) WHERE %[3]s IS NOT NULL", name, quote(l.Name), l.Q(engine.RoleKey))
 }

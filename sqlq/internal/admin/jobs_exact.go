@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/keylookup"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -87,7 +88,7 @@ func (s *jobSearch) mayEqual(d schema.Searcher, r schema.Role, value string) str
 // mayHaveHeader is like mayEqual for a header.
 func (s *jobSearch) mayHaveHeader(d schema.Searcher, name, value string) string {
 	const r = schema.RoleHeaders
-	if value == "" || !s.l.Has(r) || !schema.NeedsNoEscape(value) {
+	if value == "" || !s.l.Has(r) || !keylookup.NeedsNoEscape(value) {
 		return ""
 	}
 	return d.MayHaveHeader(s.l.Column(r), "t."+s.l.Q(r), name, s.exact.bind(value))
