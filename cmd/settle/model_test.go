@@ -184,7 +184,7 @@ func (o observer) checkChanged(what string, a modelAction, c choice, changed []s
 var (
 	tickBox   = regexp.MustCompile(`type="checkbox" name="pick" value="(\d+)"`)
 	nextLink  = regexp.MustCompile(`href="\?([^"]*)" rel="next"`)
-	totalBox  = regexp.MustCompile(`name="total" value="(\d+)"`)
+	doButton  = regexp.MustCompile(`<button name="do"[^>]*>[^<\d]*([\d,]*)`)
 	stateTab  = regexp.MustCompile(`href="\?([^"]*)" class="[^"]*"[^>]*>\w+ <span class="chip">([\d,]+)</span>`)
 	causeLink = regexp.MustCompile(`(?s)<strong>(?P<count>[\d,]+)</strong>.*?href="\?(?P<query>[^"]*)"`)
 	causeForm = regexp.MustCompile(`(?s)<span class="count">(?P<count>[\d,]+)</span>.*?action="\?(?P<query>[^"]*)"`)
@@ -235,7 +235,7 @@ func (w *world) address(c choice) string {
 // confirmAll confirms an action on all that match a list. It returns the confirmed number and the changed rows.
 func (w *world) confirmAll(ui http.Handler, list, ask string) (confirmed int, changed []string) {
 	asked := visit(ui, "", html.UnescapeString(list)+"&ask="+url.QueryEscape(ask))
-	total := totalBox.FindStringSubmatch(asked.html)
+	total := doButton.FindStringSubmatch(asked.html)
 	if total == nil {
 		require.True(w.t, strings.Contains(asked.html, "Nothing matches") || isGuarded(asked), "%s: %s", list, asked.text())
 		return 0, nil
@@ -243,6 +243,9 @@ func (w *world) confirmAll(ui http.Handler, list, ask string) (confirmed int, ch
 	asked.html += `<input type="hidden" name="priority" value="7">`
 	asked.confirmAndWait(w.t)
 	changed, added := w.undo()
+	if total[1] == "" { // a large selection of dead letters is confirmed as all that match
+		total[1] = strconv.Itoa(len(listed(ui, list)))
+	}
 	confirmed = w.number(total[1])
 	require.LessOrEqual(w.t, len(changed)+added, confirmed, "%s changed more than was confirmed: %s", ask, list)
 	return confirmed, changed
