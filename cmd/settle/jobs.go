@@ -14,7 +14,6 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/search"
 	"github.com/settlemq/settle/internal/settingname"
 	"github.com/settlemq/settle/internal/tablejobs"
@@ -23,7 +22,7 @@ import (
 	"github.com/settlemq/settle/sqlq/control"
 )
 
-// This file lists and shows the jobs of a queue table. jobs_change.go changes them.
+// This file lists the jobs of a queue table. jobs_show.go shows one, and jobs_change.go changes them.
 
 const (
 	// searchTime is the default of -timeout.
@@ -412,94 +411,4 @@ func listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQueue, visit f
 		}
 	}
 	return "", nil
-}
-
-// printListed prints a listed job as JSON, with its whole body and record, which a list omits.
-func (s *shell) printListed(ctx context.Context, q *jobQueue, job *sqlq.Job, queue string) error {
-	if len(job.Message.Body) < job.Size || q.table.History != "" {
-		whole, err := q.Job(ctx, job.ID, q.deadLetter)
-		if errors.Is(err, sqlq.ErrNotFound) {
-			return nil // it finished since it was listed
-		} else if err != nil {
-			return err
-		}
-		job = &whole
-	}
-	return s.printJob(q, job, queue)
-}
-
-// printJob prints a job as JSON. queue is empty unless the output has several queues.
-func (s *shell) printJob(q *jobQueue, job *sqlq.Job, queue string) error {
-	out := letterOf(&deadletter.Letter{Message: job.Message, Cause: job.Cause, Attempts: job.Attempts, Snoozes: job.Snoozes})
-	out.Job = job.ID
-	out.From = queue
-	out.MaxAttempts = q.fleet.MaxAttempts(q.controlName, job.Message.Type)
-	out.State = job.Status
-	out.UniqueKey = job.UniqueKey
-	out.jobRecord = recordOf(job)
-	out.Enqueued = utc(job.Published)
-	out.LeasedUntil = utc(job.Held)
-	out.Completed = utc(job.Processed)
-	out.Expires = utc(job.Expires)
-	out.Due = utc(job.Due)
-	if job.Status == sqlq.JobDead {
-		out.Died = out.Due
-		out.Due = nil
-	}
-	return s.printJSON(out)
-}
-
-// jobsShow is `settle jobs show`.
-func (s *shell) jobsShow(ctx context.Context, cmd *cli.Command) error {
-	args, err := s.queueArguments(ctx, cmd, "QUEUE", "ID")
-	switch {
-	case err != nil:
-		return err
-	case len(args) < 2:
-		return usageErrorf("missing ID; usage: %s (settle jobs list prints the IDs)", usage(cmd))
-	case cmd.Bool("raw") && cmd.Bool("json"):
-		return usageErrorf("-raw and -json cannot be combined")
-	}
-	q, err := s.openJobs(ctx, cmd, args[0])
-	if err != nil {
-		return err
-	}
-	defer q.close()
-	loadAttemptLimits(ctx, cmd, q)
-	job, err := q.Job(ctx, args[1], q.deadLetter)
-	switch {
-	case errors.Is(err, sqlq.ErrNotFound):
-		return fmt.Errorf("%w; it may be in another queue, or have completed and been deleted; to find a message ID, use settle jobs list -id", err)
-	case err != nil:
-		return err
-	case cmd.Bool("json"):
-		return s.printJob(q, &job, "")
-	case cmd.Bool("raw"):
-		_, err = s.out.Write(job.Message.Body)
-		return err
-	}
-	due := "due"
-	if job.Status == sqlq.JobDead {
-		due = "failed at"
-	}
-	cause := ""
-	if job.Cause != "" {
-		cause = causeID(job.Cause)
-	}
-	return s.show(&job.Message, recordText(&job), [][2]string{
-		{"id", job.ID},
-		{"state", stateText(&job)},
-		{"progress", progressText(job.Progress)},
-		{"attempts", fmt.Sprint(q.attempts(&job))},
-		{"snoozes", nonZero(job.Snoozes)},
-		{"last error", job.Cause},
-		{"cause id", cause},
-		{"enqueued", formatTime(job.Published)},
-		{due, formatTime(job.Due)},
-		{"leased until", formatTime(job.Held)},
-		{"completed", formatTime(job.Processed)},
-		{"expires", formatTime(job.Expires)},
-		{"unique key", job.UniqueKey},
-		{"batch", job.Batch},
-	})
 }
