@@ -66,9 +66,7 @@ func tableGroups(ctx context.Context, cmd *cli.Command, b sqlq.Browser) (found t
 	found.groups, err = d.List(ctx, b)
 	found.filter.Groups = d.Groups(ctx, b)
 	found.unread = cmp.Or(unread, d.Err)
-	if source, ok := b.(tablejobs.Source); ok && b.Table().Group != "" {
-		found.reader = source.TableJobs()
-	}
+	found.reader = tablejobs.SurveyorOf(b)
 	return found, err
 }
 
@@ -77,8 +75,8 @@ type tableSelection struct {
 	*sqlBackend
 	groups []triage.Group
 	filter tablejobs.Filter
-	reader tablejobs.Reader // nil if the table has no Group column
-	unread error            // why the control table could not be read
+	reader tablejobs.Surveyor // nil if the table has no Group column
+	unread error              // why the control table could not be read
 }
 
 // selectInTable resolves -queue, which selects all queues if it is not set. A pattern may begin with the

@@ -22,14 +22,29 @@ type Reader interface {
 	Page(ctx context.Context, f Filter, after string, limit, preview int) (Page, error)
 	// Select returns the row ids of all jobs that match, by group. It classifies groups from every row.
 	Select(ctx context.Context, f Filter) ([]Part, error)
-	// Survey returns the groups that have rows, sorted by name. It uses only the filter's Groups, Queues
-	// and Purpose. For [Listing], it reads a bounded number of rows.
-	Survey(ctx context.Context, f Filter) ([]Group, error)
 	// HoldsDeadLetters reports whether some of the first unfinished rows of a group have the final state
 	// dead, and none is new, delayed or in flight. It reads a bounded number of rows.
 	//
-	// Deprecated: Use Survey.
+	// Deprecated: Use [Surveyor].
 	HoldsDeadLetters(ctx context.Context, group string) (bool, error)
+}
+
+// Surveyor is a [Reader] that can classify the groups of its table.
+type Surveyor interface {
+	Reader
+	// Survey returns the groups that have rows, sorted by name. It uses only the filter's Groups, Queues
+	// and Purpose. For [Listing], it reads a bounded number of rows.
+	Survey(ctx context.Context, f Filter) ([]Group, error)
+}
+
+// SurveyorOf returns the Surveyor of a queue's table, or nil if it has none.
+func SurveyorOf(table sqlq.Browser) Surveyor {
+	source, ok := table.(Source)
+	if !ok || table.Table().Group == "" {
+		return nil
+	}
+	surveyor, _ := source.TableJobs().(Surveyor)
+	return surveyor
 }
 
 // Filter selects jobs. The embedded DeadLetter must be empty, and only Select takes an ID.

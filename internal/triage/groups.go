@@ -218,9 +218,9 @@ func kindsOf(ctx context.Context, table sqlq.Browser, g tablejobs.Groups, names 
 		}
 	}
 	groups := g.Classify(signs)
-	if source, ok := table.(tablejobs.Source); ok && len(unsure) > 0 {
+	if reader := tablejobs.SurveyorOf(table); reader != nil && len(unsure) > 0 {
 		var surveyed []tablejobs.Group
-		if surveyed, err = source.TableJobs().Survey(ctx, tablejobs.Filter{Groups: g, Queues: unsure}); err == nil {
+		if surveyed, err = reader.Survey(ctx, tablejobs.Filter{Groups: g, Queues: unsure}); err == nil {
 			groups = surveyed
 		}
 	}

@@ -54,7 +54,9 @@ func (c rowClass) status(g tablejobs.Group) sqlq.JobState {
 	return liveStatus(sqlq.State(c.state), c.attempt)
 }
 
-// Survey implements [tablejobs.Reader].
+var _ tablejobs.Surveyor = TableJobs{}
+
+// Survey implements [tablejobs.Surveyor].
 func (t TableJobs) Survey(ctx context.Context, f tablejobs.Filter) ([]tablejobs.Group, error) {
 	s, err := t.newSurvey(ctx, f)
 	if err != nil {
