@@ -159,7 +159,7 @@ explore: ## Run the SQL simulation and the history checker with new seeds, for E
 	@set -e; $(if $(ROLLING),SETTLE_RELEASED_WORKER=$$(bash scripts/build-released-worker.sh $(RELEASE)); export SETTLE_RELEASED_WORKER;) \
 		SETTLE_EXPLORE=$(EXPLORE) SETTLE_REQUIRE_SERVICES="$(CHECKER_SERVICES)" bash scripts/services.sh with $(CHECKER_SERVICES) -- \
 		go test -vet=off -count=1 -p 1 -timeout 0 -v -run '^(TestSimulation_KeepsPromises|TestHistory)$$' \
-		./sqlq/internal/simulation ./internal/e2e/checker
+		./sqlq/internal/simulation ./sqlq/outbox ./internal/e2e/checker
 
 compat: ## Run the tests of RELEASE against the current code, and list those whose result differs. Accepts ONLY and RUN.
 	@bash scripts/services.sh with $(COMPAT_SERVICES) -- go run ./internal/cmd/compatcheck -release $(RELEASE) -run '$(value RUN)' $(ONLY)
