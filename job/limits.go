@@ -61,17 +61,24 @@ func (r *route) limitAttempts(d *settle.Delivery) (exceeded bool) {
 	case d.Attempt == limit:
 		d.Final = true // the runtime dead-letters a failure, and counts it for the breaker
 	case d.Attempt == 0, d.Final, cmp.Or(typed.AttemptLimit(d), limit) < limit:
-		once := &r.warnedOfMaxAttempts
-		message := "job type's MaxAttempts has no effect"
 		if own > 0 {
-			once = &r.warnedOfAttemptLimit
-			message = "job's AttemptLimit has no effect"
+			r.warnedOfAttemptLimit.Do(func() { warnOfIgnoredLimit(d, "job's AttemptLimit", limit) })
+		} else {
+			r.warnedOfMaxAttempts.Do(func() { warnOfIgnoredLimit(d, "job type's MaxAttempts", limit) })
 		}
-		once.Do(func() {
-			d.Logger().Warn(message, "max_attempts", limit, "hint", "set Options.MaxAttempts to at least this value")
-		})
 	}
 	return false
+}
+
+// warnOfIgnoredLimit logs that a setting's attempt limit cannot apply to d, and which limit applies instead.
+func warnOfIgnoredLimit(d *settle.Delivery, setting string, limit int) {
+	hint := fmt.Sprintf("set Options.MaxAttempts to at least %d", limit)
+	if d.Attempt == 0 {
+		d.Logger().Warn(setting+" has no effect: the queue does not count attempts", "max_attempts", limit, "hint", hint)
+		return
+	}
+	effective := cmp.Or(typed.AttemptLimit(d), d.Attempt) // outside a runtime, d is the final attempt
+	d.Logger().Warn(setting+" has no effect: the queue's lower limit applies", "max_attempts", limit, "effective", effective, "hint", hint)
 }
 
 // limitTime applies the timeout of d, if it has one, and warns if an earlier deadline cuts it short.

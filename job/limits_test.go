@@ -59,6 +59,48 @@ func TestLimits_ApplyToEveryAttemptOfOneJob(t *testing.T) {
 	}
 }
 
+func TestLimits_WarningNamesTheLimitThatApplies(t *testing.T) {
+	for setting, limit := range map[string]job.Setting{
+		"job's AttemptLimit":     job.Defaults(job.AttemptLimit(40)),
+		"job type's MaxAttempts": job.MaxAttempts(40),
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			patient := job.Define[int]("patient", limit)
+			r := job.NewRouter()
+			runs := 0
+			patient.Work(r, func(context.Context, int, *settle.Delivery) error {
+				runs++
+				return errBusy
+			})
+			w := newWorker()
+			enqueue(t, w.queue, patient, 1)
+			assert.Len(t, w.run(t, r, settle.Options{Workers: 1, MaxAttempts: 25}).causes(t), 1)
+			assert.Equal(t, 25, runs, setting)
+			assert.Equal(t, 1, w.logged(setting+" has no effect: the queue's lower limit applies"), setting)
+			assert.Equal(t, 1, w.logged(`max_attempts=40 effective=25 hint="set Options.MaxAttempts to at least 40"`), setting)
+		})
+	}
+}
+
+func TestLimits_WarningSaysIfAttemptsAreNotCounted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		limited := job.Define[int]("limited")
+		r := job.NewRouter()
+		limited.Work(r, func(context.Context, int, *settle.Delivery) error { return nil })
+		uncounted := func(next settle.Handler) settle.Handler {
+			return func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+				d.Attempt = 0
+				return next(ctx, d)
+			}
+		}
+		w := newWorker()
+		enqueue(t, w.queue, limited, 1, job.AttemptLimit(3))
+		assert.Empty(t, w.run(t, r, settle.Options{Middleware: []settle.Middleware{uncounted}}).causes(t))
+		assert.Equal(t, 1, w.logged("job's AttemptLimit has no effect: the queue does not count attempts"))
+		assert.Zero(t, w.logged("effective="))
+	})
+}
+
 func TestTimeout_WarnsOnceIfATransactionCutsIt(t *testing.T) {
 	for timeout, warnings := range map[time.Duration]int{time.Second: 0, time.Minute: 0, 5 * time.Minute: 1} {
 		for _, setting := range []job.Setting{job.Timeout(timeout), job.Defaults(job.TimeLimit(timeout))} {
