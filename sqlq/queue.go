@@ -64,10 +64,10 @@ type Queue interface {
 	// had already finished, or is in another queue.
 	//
 	// A running handler's context is cancelled with [settle.ErrCancelled], except in a batch. That
-	// happens immediately in this process. In other processes it takes up to half a [Lease], or
-	// about two seconds with an [AdvisoryLock]. Writes in a HandleTx transaction are rolled back.
-	// The next message with the same unique key waits for that handler, for at most one lease or 30
-	// seconds with an AdvisoryLock.
+	// happens immediately in this process, and within about two seconds in other processes. With a
+	// custom [Statements].Claim, it takes up to half a [Lease] there. Writes in a HandleTx transaction
+	// are rolled back. The next message with the same unique key waits for that handler, for at most
+	// one lease, or 30 seconds with an [AdvisoryLock].
 	//
 	// With a [RowLock] or in a FIFO queue, Cancel cancels the handler's context within about two
 	// seconds and waits up to ten seconds for the handler. It returns nil if the handler then
