@@ -17,3 +17,11 @@ func Predicates(db *Database, err error) (schema.Answer, string, map[string]bool
 		"waited":           c.Waited,
 	}
 }
+
+// The optional interfaces of a dialect and of a pool.
+type (
+	Replicator   = replicator
+	PrimaryAsker = primaryAsker
+	PoolChecker  = poolChecker
+	Overflower   = overflower
+)

@@ -6,9 +6,10 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/driver"
 )
 
-// This file holds the optional interfaces of a [Dialect], each with the fallback for a dialect that
-// lacks it. They are detected by type assertions, so a changed signature would silently select the
-// fallback. Each database package therefore lists its interfaces in optional_test.go.
+// This file holds most optional interfaces of a [Dialect], each with the fallback for a dialect that
+// lacks it. contributing/architecture.md says where the others are. They are detected by type
+// assertions, so a changed signature would silently select the fallback. Each database package
+// therefore asserts its interfaces in optional_test.go and migrations_test.go.
 
 // Server is the dialect of a database with concurrent writers, row locks and advisory locks.
 // Without it, RowLock is unavailable, advisory locks are held in the process, and rows are settled

@@ -1,0 +1,4 @@
+package consume
+
+// LockLimiter is exported for the tests that import the database packages.
+type LockLimiter = lockLimiter
