@@ -2,9 +2,11 @@ package job
 
 import "github.com/settlemq/settle/internal/steplog"
 
-// This file warns of a loop that retries a step in its next iteration, under another idempotency key.
+// This file detects a mistake in the function of a [Loop]: it ignores the error of a step, and calls that
+// step again in the next iteration. Each iteration gives its steps new idempotency keys, so an external
+// service cannot recognize the second call as a retry, and may repeat its effect.
 
-// iteration returns the innermost iteration of a loop around c, or nil.
+// iteration returns the running iteration of the innermost loop that encloses c, or nil outside a loop.
 func (c *stepCall) iteration() *runningStep {
 	r := c.outer
 	for r != nil && r.entry.Kind != steplog.Loop {
@@ -13,8 +15,8 @@ func (c *stepCall) iteration() *runningStep {
 	return r
 }
 
-// beginTry records that c is unfinished, and reports whether the previous iteration left a step of
-// the same name unfinished.
+// beginTry records that step c has begun in the current iteration of its loop. It reports whether a step
+// of the same name began in the previous iteration and did not finish, so that c probably retries it.
 func (c *stepCall) beginTry() (retries bool) {
 	r := c.iteration()
 	if r == nil {
@@ -29,18 +31,20 @@ func (c *stepCall) beginTry() (retries bool) {
 	previous := r.entry.Iterations - 1
 	last, found := r.call.unfinished[c.name]
 	r.call.unfinished[c.name] = r.entry.Iterations
-	// Of an earlier run, the log shows only the first use of each name.
+	// If the previous iteration ran in an earlier attempt of the job, only the stored log knows of it. Begun
+	// has one iteration per name, the first that used the name, so a retry in a later one goes unnoticed.
 	return found && last == previous || s.log.Begun[c.name] == iterationScope(r.entry.Name, previous)
 }
 
-// finishTry records that c has finished, unless its loop has gone on without it. The caller holds the
-// stepper's mutex.
+// finishTry records that step c has finished. It does nothing if the loop has already left the iteration
+// that called c. The caller holds the stepper's mutex.
 func (c *stepCall) finishTry() {
 	if r := c.iteration(); r != nil && r.call.entry.Iterations == r.entry.Iterations {
 		delete(r.call.unfinished, c.name)
 	}
 }
 
+// warnOfNewKey logs the mistake once per router and job type.
 func (c *stepCall) warnOfNewKey() {
 	x := c.stepper.execution
 	if _, warned := x.router.warnedOfNewKey.LoadOrStore(x.policy.name, nil); !warned {

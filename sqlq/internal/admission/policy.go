@@ -5,11 +5,12 @@ import (
 	"time"
 )
 
-// Class is the purpose of a call. Classes go in this order, and the calls of one class by arrival.
+// Class is the purpose of a call. A class that is declared earlier gets a free slot first. The calls of one
+// class get slots in order of arrival.
 type Class uint8
 
 const (
-	// Lease keeps or ends work that has begun: a settlement, a renewal, or the sync of held permits.
+	// Lease keeps or finishes running jobs: a settlement, or the renewal of leases or of permits.
 	Lease Class = iota
 	// Claim starts work on a busy queue.
 	Claim
@@ -17,11 +18,12 @@ const (
 	App
 	// Poll is short and must be on time, such as a check for new work or a heartbeat.
 	Poll
-	// Start is a chore that each queue needs before it runs. If it is late, it may use the whole pool.
+	// Start is a chore that each queue needs before it runs. If it is late (see [policy.markLate]), it may
+	// use the whole pool.
 	Start
 	// Chore is other background work, such as a count.
 	Chore
-	// Purge is a chore that is never late. Purges never run concurrently.
+	// Purge is a chore that deletes old rows. It can wait indefinitely. Purges never run concurrently.
 	Purge
 	classCount
 )
@@ -29,9 +31,10 @@ const (
 const (
 	// Every rotateEvery-th slot goes to the waiting classes in rotation, so that none starves.
 	rotateEvery = 4
-	// overdueAfter is the time after which a call may be blocked by a lock or a silent connection.
+	// overdueAfter is the running time after which a call is overdue: a lock or a dead connection may be
+	// blocking it, so other calls stop waiting for it.
 	overdueAfter = time.Second
-	// unlimitedPool stands in for the size of a pool without a limit, where a rule needs half of it.
+	// unlimitedPool is the size that the rules assume for a pool without a limit.
 	unlimitedPool = 16
 )
 
@@ -39,37 +42,37 @@ const (
 type ticket struct {
 	Call
 	table    *table        // nil without Call.Table
-	arrived  time.Time     // in the line
-	due      time.Time     // when it must have ended
-	passed   int           // policy.admitted of its class when it arrived
-	late     bool          // it does not wait for the other calls of its lane
+	arrived  time.Time     // when it began to wait
+	due      time.Time     // when a poll or a chore should have finished
+	passed   int           // the value of policy.admitted for its class when it arrived
+	late     bool          // it may run although its lane is busy; see [policy.markLate]
 	admitted time.Time     // zero unless it has a slot
-	overflow bool          // its slot is one of policy.overflow
+	overflow bool          // its slot is one of the additional ones for the class Lease
 	ready    chan struct{} // closed on admission; nil unless it has had to wait
 }
 
-// table is what the calls for one table have in common.
+// table tracks the calls on one database table, to detect that the table is locked.
 type table struct {
-	running [classCount]int
-	slots   int       // the sum of running
-	asking  int       // statements at the server that should be short
-	silent  time.Time // since when all of them seem blocked, or zero
+	running [classCount]int // the slots that its calls hold, by class
+	slots   int             // the sum of running
+	asking  int             // its running statements that should be short; see [Statement.isTimed]
+	silent  time.Time       // since when those statements have had no timely response, or zero
 }
 
-// policy is the state of a line. Its owner guards it.
+// policy decides which waiting ticket gets the next slot. The mutex of its [Line] guards it.
 type policy struct {
 	size        int // of the pool; 0 is unlimited
-	overflow    int // further slots for the class Lease
+	overflow    int // additional slots that only the class Lease may use
 	waiting     [classCount][]*ticket
-	late        [classCount]int // among waiting
+	late        [classCount]int // the number of waiting tickets that are late
 	running     []*ticket
-	overflowing int             // among running
-	admitted    [classCount]int // so far
-	grants      int             // of the slots of the pool itself
-	rotation    Class           // the class that has last had its turn in the rotation
+	overflowing int             // the number of running tickets that have an additional slot
+	admitted    [classCount]int // the number of tickets that have ever got a slot
+	grants      int             // the number of slots ever granted, without the additional ones
+	rotation    Class           // the class that got the last slot by rotation
 }
 
-// lane returns Poll for polls, Chore for all chores, and otherwise the class.
+// lane returns the class that names the lane of c. Start, Chore and Purge share the lane Chore.
 func (c Class) lane() Class {
 	if c > Poll {
 		return Chore
@@ -159,8 +162,12 @@ func (p *policy) free(class Class) int {
 	return p.size + p.overflowing - len(p.running)
 }
 
-// laneState keeps background work on few connections. Polls run one at a time, and so do chores: a lane is
-// busy while it has a call that is not overdue. It is full with half of the pool, or one more for polls.
+// laneState reports whether the lane of a class can take another call. It keeps background work on few
+// connections: normally one poll and one chore run at a time.
+//
+// The lane is busy while it runs a call that is not overdue. Only late tickets may then start. The lane is
+// full if it holds half of the pool, plus one slot for polls. Only a late Start may then start. For a purge,
+// the lane is also full while another purge runs. The classes before Poll have no such limits.
 func (p *policy) laneState(class Class, now time.Time) (busy, full bool) {
 	if class < Poll {
 		return false, false
@@ -183,9 +190,12 @@ func (p *policy) laneState(class Class, now time.Time) (busy, full bool) {
 	return busy, full
 }
 
-// tableAllows keeps a locked table from holding up the others. While a table does not answer, it runs one
-// poll at a time, and does not get the last slot in addition to two others. The application's calls have
-// no time limit, so those of one table always leave a slot.
+// tableAllows reports whether the table of t may take another slot. It keeps the calls on a locked table from
+// occupying the whole pool.
+//
+// A table that has not responded for overdueAfter runs only one poll at a time. If it already holds two slots,
+// it does not get the last free one. The application's calls have no time limit, so in a pool of more than
+// two connections, those on one table never hold every slot, even while the table responds.
 func (p *policy) tableAllows(t *ticket, now time.Time) bool {
 	of := t.table
 	switch {
@@ -201,8 +211,12 @@ func (p *policy) tableAllows(t *ticket, now time.Time) bool {
 	return p.free(t.Class) > 1 || of.slots < 2
 }
 
-// markLate finds the polls and chores that cannot wait for their lane. A ticket is late if, at the pace
-// since its arrival, its class would need more than half of the time that the ticket has left.
+// markLate flags the waiting polls and chores that would miss their due time if their lane kept running one
+// call at a time. Purges are never late.
+//
+// It estimates the time per call from the admissions of the ticket's class since the ticket arrived. The ticket
+// is late if all waiting calls of the class would take more than half of its remaining time. For example, ten
+// waiting polls at 50 ms each take 500 ms, so a poll that is due in less than a second is late.
 func (p *policy) markLate(now time.Time) {
 	for class := Poll; class < Purge; class++ {
 		for _, t := range p.waiting[class] {
@@ -215,7 +229,8 @@ func (p *policy) markLate(now time.Time) {
 	}
 }
 
-// dependsOnTime reports whether the passing of time alone can admit a ticket.
+// dependsOnTime reports whether a poll or a chore is waiting. Such a ticket can get a slot without any other
+// event, because it becomes late or a running call becomes overdue.
 func (p *policy) dependsOnTime() bool {
 	return slices.ContainsFunc(p.waiting[Poll:], func(all []*ticket) bool { return len(all) > 0 })
 }
@@ -228,7 +243,7 @@ func (t *table) count(class Class, n int) {
 	}
 }
 
-// ask records that a statement was sent.
+// ask records that a statement that should be short was sent to the server.
 func (t *table) ask(now time.Time) {
 	t.asking++
 	if t.silent.IsZero() {
@@ -236,7 +251,8 @@ func (t *table) ask(now time.Time) {
 	}
 }
 
-// answer records the end of a statement. A table stays silent until one is not blocked.
+// answer records the end of such a statement. unblocked means that it succeeded or failed quickly. Only then
+// does the table count as responding, because a slow failure may be a lock timeout.
 func (t *table) answer(unblocked bool, now time.Time) {
 	t.asking--
 	switch {
