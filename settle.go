@@ -90,10 +90,10 @@
 // # Concurrency and flow control
 //
 // [Options].Workers sets the concurrency, and [Options].Prefetch bounds the messages in the
-// process. [Options].Lane handles messages with the same key one at a time. [Rate] is a rate limit
-// and [Breaker] is a circuit breaker. [Subscription.Pause] stops one subscription. All of these
-// apply to one process. Package sqlq/control pauses and limits a queue across all processes, and
-// app.FairBy makes the tenants of a queue take turns.
+// process. With [Options].Lane, the messages of one key form a lane, and are handled one at a time.
+// [Rate] is a rate limit and [Breaker] is a circuit breaker. [Subscription.Pause] stops one
+// subscription. All of these apply to one process. Package sqlq/control pauses and limits a queue
+// across all processes, and app.FairBy makes the tenants of a queue take turns.
 //
 // # Graceful shutdown
 //

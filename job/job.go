@@ -52,6 +52,11 @@
 // worker has it; see [Router].UnknownGrace. To rename a type, use [FormerNames].
 //
 // Package job/jobtest has helpers for unit tests.
+//
+// # Terms in the source code
+//
+// The turn is the lock that lets one goroutine of a handler at a time read or write the job's stored
+// steps.
 package job
 
 import (

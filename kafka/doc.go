@@ -87,4 +87,11 @@
 //
 // A ledger takes up to 4 KiB per commit. Beyond 32 full ledgers, each adds 4 KiB/s to a consumer's
 // commits. Commits above 256 KiB are split.
+//
+// # Terms in the source code
+//
+// A partition's mark is the offset below which every record is finished, unless the ledger lists it. A
+// turn is a lock that is held during I/O or a callback, such as a commit. In a rotation over
+// partitions, it is the next partition. In strays.go, it is the time for which a member leaves a shared
+// retry or redrive topic to another subscription.
 package kafka

@@ -129,4 +129,9 @@
 // Pulsar 4.0.13 and 4.0.14 each fix a rare stall of KeyShared delivery.
 //
 // docs/pulsar.md in the repository covers ordering, retries and limits.
+//
+// # Terms in the source code
+//
+// A turn is the exclusive use of the producer that sends messages one at a time, to find out which of
+// them the broker rejects.
 package pulsar

@@ -175,4 +175,10 @@
 // own headers, and dead-letters a retry that cannot carry its count.
 //
 // The manual is in docs/rabbitmq.md, docs/rabbitmq-connections.md and docs/rabbitmq-publishing.md.
+//
+// # Terms in the source code
+//
+// With MaxCrashes, a mark is a copy of an interrupted message with a raised crash count. It waits in
+// the crash queue while the handler runs. In the dead-letter tools, a mark is a number by which one
+// pass over a queue recognizes the copies that it has made. A turn is a lock that is held during I/O.
 package rabbit

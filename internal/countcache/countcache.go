@@ -1,6 +1,10 @@
 // Package countcache lets callers that poll, such as metrics and the web UI, accept earlier counts of
 // large queue tables. The permission travels in the context, so it passes through wrappers, and every
 // other caller gets current counts.
+//
+// A lane is a kind of count that runs one query at a time: counts with a row limit have one lane, and
+// those without have another. An entry's turn is the lock that a caller holds while it runs that
+// entry's query.
 package countcache
 
 import (

@@ -1,6 +1,8 @@
 // Package missing marks the publish errors that a deploy or an operator can fix without changing the
 // message: a missing queue, topic or permission. They are permanent for the caller of Publish, but the
 // outbox relay and the Watermill adapter retry them.
+//
+// The mark is a wrapper around such an error, which [Is] detects.
 package missing
 
 import "errors"

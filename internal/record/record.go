@@ -1,5 +1,7 @@
 // Package record is the interface between handlers, the runtime and a queue that keeps a record of
 // each job. It also defines the stored format of that record.
+//
+// A line is the text of one attempt in a job's history.
 package record
 
 // MaxResult is the most bytes of a stored result.

@@ -1,5 +1,7 @@
 // Package sqlcall marks the contexts of the SQL consumer's calls, so that a driver can treat them
 // differently. A driver that ignores the marks still works.
+//
+// A mark is a context value that names the kind of call.
 package sqlcall
 
 import (

@@ -49,6 +49,12 @@
 // transaction that holds the lock for more than 15 s can make a process appear lost.
 //
 // See docs/shared-limits.md for fairness between keys, and docs/ui.md for the reports.
+//
+// # Terms in the source code
+//
+// A turn is the time in which one process has precedence at a scarce limit. At a rate limit, the
+// process has reserved the next tokens (turn.go). At a concurrency limit, it keeps its permit before it
+// yields to another (usage.go). In backlog_shared.go, a turn is a lock that is held during a query.
 package control
 
 import (

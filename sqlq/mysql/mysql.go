@@ -57,6 +57,12 @@
 //
 // When a session turns out to be read-only, idle connections are closed, so that the pools follow a
 // failover. The pools of [Open] also replace each connection after three minutes.
+//
+// # Terms in the source code
+//
+// A line is the rows of one key in a FIFO queue, or the whole queue if it has no keys. The line of a
+// pool is unrelated: it is the queue of calls that wait for a connection. A mark is the comment that a
+// migration puts on a column that it adds.
 package mysql
 
 import (

@@ -51,6 +51,11 @@
 // The records table holds the messages, and can be an existing table. A second table, [Table].Side,
 // holds the relay's state for unfinished records, so retained records do not slow the relay.
 // Relay.Keep or [Box.Purge] deletes old records.
+//
+// # Terms in the source code
+//
+// A mark records that a consumer has processed a record. A lane is one of the relay's goroutines, each
+// of which claims, publishes and saves one batch at a time.
 package outbox
 
 import (

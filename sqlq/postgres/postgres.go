@@ -57,6 +57,12 @@
 //
 // When a session turns out to be read-only, the pools reconnect, so that they follow a failover.
 // The pools of [Open] also leave a server that stops responding, once another host accepts writes.
+//
+// # Terms in the source code
+//
+// A line is the rows of one key in a FIFO queue, or the whole queue if it has no keys. The line of a
+// pool is unrelated: it is the queue of calls that wait for a connection. A mark is the comment that a
+// migration puts on a column that it adds.
 package postgres
 
 import (

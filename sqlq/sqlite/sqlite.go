@@ -40,6 +40,10 @@
 // SQLite has one writer at a time. Writers of this package in one process take turns. They wait up
 // to Options.BusyTimeout for any other writer. An open write transaction blocks every queue in the
 // file.
+//
+// # Terms in the source code
+//
+// A line is the rows of one key in a FIFO queue, or the whole queue if it has no keys.
 package sqlite
 
 import (

@@ -9,4 +9,8 @@
 //
 // The package may import settle, sqlq, deadletter, driver, schema and consume. It must not import
 // engine.
+//
+// The package uses "mark" for two things. In jobs_marks.go, it is what a row's columns show: that the
+// row is live, that it is a dead letter, or neither. Elsewhere it is the prefix of the Cause column
+// that identifies a FIFO row which waits for a retry; see package schema.
 package admin

@@ -7,4 +7,7 @@
 //
 // The type parameter D is the delivery that a row belongs to. S is what the row's settlement keeps
 // between its tries; only the holder of a [Turn] can reach it.
+//
+// A turn is the answer to one request to settle a row. If it is granted, the settlement has the row to
+// itself until that try ends.
 package inflight

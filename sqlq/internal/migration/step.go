@@ -1,5 +1,7 @@
 // Package migration describes what each step of a table's schema changes. Package sqlq needs that to
 // repeat a step, to merge steps, and to combine the steps of queues that share a table.
+//
+// A mark is the comment that a resumable step puts on a column that it adds; see [ColumnMark].
 package migration
 
 import "slices"

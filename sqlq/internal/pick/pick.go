@@ -4,6 +4,14 @@
 //
 // The package does no I/O and reads no clock. Its results are only candidates: the claim checks each
 // row again, so an outdated choice can delay a job, but cannot lose or repeat it.
+//
+// The package uses these terms:
+//
+//   - A turn is the run of rows that one tenant gets before the next tenant is served.
+//   - A line is one of the two lists in which tenants wait for their turn: the newcomers or the
+//     regulars.
+//   - A mark is the position of the first skipped row of an excluded value. Claims resume there once
+//     the value may run again.
 package pick
 
 import (

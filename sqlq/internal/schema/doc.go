@@ -11,4 +11,12 @@
 // To add a column, start in table.go and migrations.go. To add a database, start in dialect.go.
 //
 // The package may import settle, sqlq and driver. It must not import consume or engine.
+//
+// The package uses these terms:
+//
+//   - A line is the rows of one key in a FIFO queue. The line index orders them.
+//   - The mark of a row is the prefix "[waiting for attempt N]" in its Cause column. It shows that a
+//     FIFO row is waiting for a retry, and is not running (in_place.go).
+//   - The mark of a column is the comment that a resumable migration puts on a column that it adds
+//     (migrations_changes.go).
 package schema
