@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/exacttype"
 	"github.com/settlemq/settle/internal/missing"
 	"github.com/settlemq/settle/internal/settingname"
 )
@@ -31,11 +32,15 @@ import (
 //     as [HeaderID] and [settle.HeaderType].
 //   - Delay, Priority and Unique are rejected.
 type Publisher struct {
+	publisherMark
+
 	// Broker is required.
 	Broker *Broker
 	// Topic is the destination of messages whose To is empty.
 	Topic string
 }
+
+type publisherMark = exacttype.Mark[Publisher]
 
 var _ settle.Publisher = (*Publisher)(nil)
 

@@ -13,6 +13,7 @@ import (
 	client "github.com/apache/pulsar-client-go/pulsar"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/exacttype"
 	"github.com/settlemq/settle/internal/missing"
 	"github.com/settlemq/settle/pulsar/internal/wire"
 )
@@ -36,6 +37,8 @@ import (
 //
 // Use [Publisher.Send] for the fields that only Pulsar has.
 type Publisher struct {
+	publisherMark
+
 	// Broker is required.
 	Broker *Broker
 	// Topic is the destination of messages whose To is empty.
@@ -71,6 +74,8 @@ type Publisher struct {
 	closed  bool
 	senders map[string]*sender
 }
+
+type publisherMark = exacttype.Mark[Publisher]
 
 var _ settle.Publisher = (*Publisher)(nil)
 

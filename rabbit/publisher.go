@@ -14,6 +14,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/exacttype"
 	"github.com/settlemq/settle/internal/lifetime"
 )
 
@@ -34,6 +35,8 @@ const keyHeader = "x-settle-key"
 //     or later treats 0 as 4, so use 5 or more for urgent messages and 1 to 3 for the least urgent.
 //   - Delay needs Publisher.Delay.
 type Publisher struct {
+	publisherMark
+
 	// Broker is required.
 	Broker *Broker
 	// Exchange is the exchange to publish to. It must exist. Empty means the default exchange,
@@ -69,6 +72,8 @@ type Publisher struct {
 	err          error // set by init for invalid settings
 	delayTargets delayTargets
 }
+
+type publisherMark = exacttype.Mark[Publisher]
 
 var _ settle.Publisher = (*Publisher)(nil)
 

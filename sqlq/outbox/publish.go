@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/exacttype"
 	"github.com/settlemq/settle/sqlq/internal/dispatch"
 )
 
@@ -26,23 +27,17 @@ type sender struct {
 // recheckEvery is how often a waiting lane checks whether its destinations have become late.
 const recheckEvery = 250 * time.Millisecond
 
-// newSender returns the sender of a session with n lanes.
+// newSender returns the sender of a session with n lanes. A custom publisher, even one that embeds a broker's,
+// may rely on the lanes to limit its concurrent calls.
 func (r *Relay) newSender(n int) *sender {
 	queues, _ := r.Publisher.(router)
+	marked, ofBroker := exacttype.Check(r.Publisher)
+	_, hasDestination := r.Publisher.(interface{ Destination() settle.Place })
+	ambiguous := hasDestination && !marked // it is custom, or from an earlier release of a broker's module
 	return &sender{changed: make(chan struct{}), finished: make(chan struct{}, 1), dispatcher: dispatch.New(dispatch.Config{
 		Lanes: n, Batch: r.Batch, Bytes: maxBodies, PublishTimeout: r.PublishTimeout, MaxBackoff: r.MaxBackoff, Lease: r.Lease,
-		Separate: len(queues) > 1 || isOfBroker(r.Publisher), Queues: queues.names(),
+		Separate: len(queues) > 1 || ofBroker || ambiguous, OnlyIfSick: ambiguous, Queues: queues.names(),
 	})}
-}
-
-// isOfBroker reports whether p is a broker's Publisher. A custom publisher, even one that embeds a broker's, may
-// rely on the lanes to limit its concurrent calls.
-func isOfBroker(p settle.Publisher) bool {
-	if inner, ok := p.(interface{ SameAs(settle.Publisher) bool }); ok {
-		return inner.SameAs(p)
-	}
-	_, ok := p.(interface{ Destination() settle.Place }) // from an earlier release of a broker's module
-	return ok
 }
 
 // change calls apply with the dispatcher, and starts the calls that have become possible. It returns a channel
@@ -125,11 +120,26 @@ func (s *session) saveTimed(ctx context.Context, records []*record) {
 	s.sender.dispatcher.Saved(len(records), time.Since(began))
 }
 
-// outagePause returns how long a lane waits before its next claim.
-func (s *session) outagePause() time.Duration {
-	s.sender.mu.Lock()
-	defer s.sender.mu.Unlock()
-	return s.sender.dispatcher.Pause(time.Now())
+// pauseInOutage delays the next claim of a lane while nothing is being confirmed. A confirm ends the pause.
+func (s *session) pauseInOutage(ctx context.Context) {
+	var over <-chan time.Time
+	for {
+		var pause time.Duration
+		changed := s.change(ctx, false, func(d *dispatch.Dispatcher, now time.Time) { pause = d.Pause(now) })
+		if pause == 0 {
+			return
+		}
+		if over == nil {
+			over = time.After(pause)
+		}
+		select {
+		case <-changed:
+		case <-over:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
 }
 
 // perform makes a call, and passes its results to the dispatcher.
@@ -150,8 +160,9 @@ func (s *session) perform(ctx context.Context, call *dispatch.Call) {
 	for i, entry := range call.Records {
 		r := entry.Value.(*record)
 		results[i] = resultOf(r, errs[i])
-		if results[i].Kind == dispatch.Accepted {
-			confirmed = true
+		accepted := results[i].Kind == dispatch.Accepted
+		confirmed = confirmed || accepted
+		if accepted && !entry.Copy {
 			s.Box.emit(Event{Kind: EventSent, Record: r.idText, Sends: r.d.Attempt})
 		}
 	}

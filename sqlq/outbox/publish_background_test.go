@@ -16,6 +16,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/exacttype"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/sqlq/outbox"
 )
@@ -32,10 +33,18 @@ func twoQueues(emails, reports settle.Publisher) settle.Publisher {
 	return outbox.ByQueue(namedQueue{emails, "emails"}, namedQueue{reports, "reports"})
 }
 
-// brokerPublisher is like the Publisher of a broker, which serves all queues in one call.
-type brokerPublisher struct{ settle.Publisher }
+type markedPublisher struct {
+	exacttype.Mark[markedPublisher]
+	settle.Publisher
+}
 
-func (brokerPublisher) Destination() settle.Place { return settle.Place{} }
+// brokerPublisher makes p look like the Publisher of a broker, which serves all queues.
+func brokerPublisher(p settle.Publisher) settle.Publisher { return &markedPublisher{Publisher: p} }
+
+// unmarkedPublisher is like the Publisher of an earlier release of a broker's module, or a custom one with its method.
+type unmarkedPublisher struct{ settle.Publisher }
+
+func (unmarkedPublisher) Destination() settle.Place { return settle.Place{} }
 
 func silence(ctx context.Context, _ ...settle.Message) error {
 	<-ctx.Done()
@@ -73,7 +82,7 @@ func TestRelay_FailingQueueDelaysNoOther(t *testing.T) {
 					emails := new(fakePublisher)
 					p := twoQueues(emails, c.reports)
 					if c.plain {
-						p = brokerPublisher{p}
+						p = brokerPublisher(p)
 					}
 					report := settle.Message{To: "reports", Body: []byte("report")}
 					db.record(t, box, slices.Repeat([]settle.Message{report}, c.backlog)...)
@@ -91,6 +100,37 @@ func TestRelay_FailingQueueDelaysNoOther(t *testing.T) {
 					}
 					assert.Empty(t, log.of(outbox.EventSetAside))
 				})
+			})
+		})
+	}
+}
+
+func TestRelay_SlowDestinationAmongManyDelaysNoOther(t *testing.T) {
+	t.Parallel()
+	for name, wrap := range map[string]func(settle.Publisher) settle.Publisher{
+		"a broker's Publisher": brokerPublisher,
+		"an earlier release":   func(p settle.Publisher) settle.Publisher { return unmarkedPublisher{p} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				const destinations = 20
+				db, box, _ := standard(t, newStore(t, inSQLite))
+				broker := new(fakePublisher)
+				start(t, &outbox.Relay{Box: box, Publisher: wrap(publishFunc(func(ctx context.Context, msgs ...settle.Message) error {
+					if msgs[0].To == "reports" {
+						ctxtime.Sleep(ctx, 10*time.Second)
+					}
+					return broker.Publish(ctx, msgs...)
+				}))})
+				for i := range destinations {
+					db.record(t, box, settle.Message{To: fmt.Sprint(i)})
+				}
+				broker.await(t, destinations)
+				db.record(t, box, settle.Message{To: "reports"})
+				ctxtime.Sleep(t.Context(), 100*time.Millisecond)
+				db.record(t, box, settle.Message{To: "emails"})
+				ctxtime.Sleep(t.Context(), 2*time.Second)
+				assert.Len(t, broker.copies(), destinations+1)
 			})
 		})
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -58,6 +59,19 @@ func TestRelay_LimitsTheCallsOfAPublisherThatEmbedsABrokers(t *testing.T) {
 			stop()
 			assert.Equal(t, map[string]int{inSQLite: 1, inPostgres: 4}[s.kind], p.most)
 		})
+	})
+}
+
+func TestRelay_LimitsTheCallsOfAPublisherWithADestinationMethod(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		db, box, _ := standard(t, newStore(t, inSQLite))
+		db.record(t, box, settle.Message{To: "emails"}, settle.Message{To: "reports"})
+		p := new(fakePublisher)
+		stop := start(t, &outbox.Relay{Box: box, Publisher: unmarkedPublisher{p}})
+		p.await(t, 2)
+		stop()
+		assert.Equal(t, 1, p.calls)
 	})
 }
 

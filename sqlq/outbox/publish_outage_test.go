@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -36,7 +38,7 @@ func TestRelay_KeepsKeyOrderWhenADenialEndsDuringACall(t *testing.T) {
 			}
 			return errNoExchange
 		}}
-		start(t, &outbox.Relay{Box: box, Publisher: brokerPublisher{p}, Done: outbox.OnConfirm, Lease: lease})
+		start(t, &outbox.Relay{Box: box, Publisher: brokerPublisher(p), Done: outbox.OnConfirm, Lease: lease})
 		assert.Equal(t, []string{"other", "first", "second"}, bodies(p.await(t, 3)))
 		assert.Empty(t, log.of(outbox.EventParked))
 	})
@@ -67,7 +69,7 @@ func TestRelay_PausesBetweenBatchesWhileNothingIsAccepted(t *testing.T) {
 			ctxtime.Sleep(ctx, time.Millisecond)
 			return errors.New("nack")
 		})
-		start(t, &outbox.Relay{Box: box, Publisher: brokerPublisher{full}, Batch: 4})
+		start(t, &outbox.Relay{Box: box, Publisher: brokerPublisher(full), Batch: 4})
 		ctxtime.Sleep(t.Context(), time.Second)
 		assert.Positive(t, offered.Load())
 		assert.LessOrEqual(t, offered.Load(), int64(4*21), "one batch in 50 ms")
@@ -90,7 +92,7 @@ func TestRelay_DoesNotOverloadASlowBroker(t *testing.T) {
 			ctxtime.Sleep(ctx, time.Duration(len(msgs))*500*time.Millisecond)
 			return ctx.Err()
 		})
-		start(t, &outbox.Relay{Box: box, Publisher: brokerPublisher{slow}, Done: outbox.OnConfirm, Batch: 8})
+		start(t, &outbox.Relay{Box: box, Publisher: brokerPublisher(slow), Done: outbox.OnConfirm, Batch: 8})
 		require.Eventually(t, func() bool { return log.count(outbox.EventSent) == records }, 10*time.Minute, time.Second)
 		assert.Zero(t, log.count(outbox.EventParked))
 	})
@@ -112,5 +114,45 @@ func TestRelay_StopsCountingTriesWhenEveryRecordIsDenied(t *testing.T) {
 		ctxtime.Sleep(t.Context(), 10*time.Second)
 		assert.NotEmpty(t, log.of(outbox.EventHeld))
 		assert.Empty(t, log.of(outbox.EventSetAside))
+	})
+}
+
+func TestRelay_DeadLettersNothingWhenARejectionOfAllBeginsDuringACall(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		db, box, log := standard(t, newStore(t, inSQLite))
+		db.record(t, box, texts(5, "m")...)
+		var revoked atomic.Bool
+		p := &fakePublisher{answer: func(settle.Message) error {
+			if revoked.Swap(true) {
+				return errPermission
+			}
+			return nil
+		}}
+		start(t, &outbox.Relay{Box: box, Publisher: p, Done: outbox.OnConfirm})
+		ctxtime.Sleep(t.Context(), 3*time.Second)
+		assert.NotEmpty(t, log.of(outbox.EventHeld))
+		assert.Empty(t, log.of(outbox.EventSetAside))
+	})
+}
+
+func TestRelay_ResumesWithinMaxBackoffAfterAnOutage(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		db, box, _ := standard(t, newStore(t, inSQLite))
+		db.record(t, box, slices.Repeat([]settle.Message{{To: "emails"}, {To: "reports"}}, 8)...)
+		back := time.Now().Add(2 * time.Second)
+		p := &fakePublisher{answer: func(settle.Message) error {
+			if time.Now().Before(back) {
+				return &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
+			}
+			return nil
+		}}
+		slow := publishFunc(func(ctx context.Context, msgs ...settle.Message) error {
+			ctxtime.Sleep(ctx, time.Millisecond)
+			return p.Publish(ctx, msgs...)
+		})
+		start(t, &outbox.Relay{Box: box, Publisher: twoQueues(slow, slow), Batch: 4, MaxBackoff: 2 * time.Second})
+		assert.Less(t, p.await(t, 16)[15].at.Sub(back), 2*time.Second)
 	})
 }

@@ -46,6 +46,45 @@ func TestRelay_DeadLettersOnlyFirstLoneRejection(t *testing.T) {
 	awaitCounts(t, box, outbox.Counts{Waiting: 1, SetAside: 2})
 }
 
+// The broker confirms one record, and nothing is recorded afterwards.
+func TestRelay_DeadLettersTheLastRecordsOfAnIdleOutbox(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		to     string
+		err    error
+		copies int // of the confirmed record
+	}{
+		"rejected by the same queue": {"emails", errPermission, 2},
+		"rejected by another queue":  {"reports", errPermission, 1},
+		"missing":                    {"reports", errNoExchange, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				db, box, log := standard(t, newStore(t, inSQLite))
+				bad := settle.Message{To: c.to, Type: "bad"}
+				db.record(t, box, settle.Message{To: "emails"}, bad, bad)
+				emails := &fakePublisher{answer: func(m settle.Message) error {
+					if m.Type == "bad" {
+						return c.err
+					}
+					return nil
+				}}
+				reports := publishFunc(func(context.Context, ...settle.Message) error {
+					time.Sleep(time.Millisecond)
+					return c.err
+				})
+				start(t, &outbox.Relay{
+					Box: box, Publisher: twoQueues(emails, reports), Done: outbox.OnConfirm, Lease: time.Second, PublishTimeout: time.Second, MaxSends: 3,
+				})
+				time.Sleep(10 * time.Second)
+				assert.Equal(t, 2, log.count(outbox.EventSetAside))
+				assert.Equal(t, 1, log.count(outbox.EventSent))
+				assert.Len(t, emails.copies(), c.copies)
+			})
+		})
+	}
+}
+
 // Timeouts count against a record only after another record succeeds, even in a separate batch.
 func TestRelay_DeadLettersTimeoutsOnceOthersSucceed(t *testing.T) {
 	t.Parallel()

@@ -420,7 +420,7 @@ func (s *session) lane(ctx context.Context) {
 				s.wait(ctx, 1)
 			default:
 				sends = 0
-				ctxtime.Sleep(ctx, s.outagePause())
+				s.pauseInOutage(ctx)
 			}
 		}
 		switch {

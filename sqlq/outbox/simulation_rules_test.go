@@ -83,6 +83,11 @@ func (w *simulation) checkDuplicates() {
 			allowed *= 2
 		}
 	}
+	for _, t := range w.broker.traces {
+		if t.Type == oversized { // the relay may resend a confirmed record, to see whether the broker rejects all
+			allowed++
+		}
+	}
 	if !w.crash {
 		assert.LessOrEqual(w.t, duplicates, allowed, "duplicates")
 	}

@@ -115,6 +115,7 @@ func (d *Dispatcher) Finish(call *Call, results []Result, now time.Time) (outage
 		witnessed := s.witnessed && d.hasWitness(s.to, now)
 		if witnessed {
 			s.to.strikes++
+			e.refused = refusals{} // the broker does not refuse every record
 		}
 		tries[s.to] = try{call: call, witnessed: witnessed, spread: s.to.retries.wait(now)}
 	}
@@ -122,8 +123,9 @@ func (d *Dispatcher) Finish(call *Call, results []Result, now time.Time) (outage
 	for i, c := range call.chains {
 		t := tries[c.to]
 		t.Result = results[i]
-		// The end of a late call may just not have had its turn.
-		t.beside = i < lastConfirmed || lastConfirmed >= 0 && (!t.Kind.Unanswered() || now.Sub(call.began) < patience)
+		// The end of a late call may just not have had its turn, and a rejection of all may have begun in the call.
+		doubtful := t.Kind == Rejected || t.Kind.Unanswered() && now.Sub(call.began) >= patience
+		t.beside = i < lastConfirmed || lastConfirmed >= 0 && !doubtful
 		c.running = false
 		d.apply(c, t, now)
 		d.enqueue(c)
@@ -162,6 +164,8 @@ func (d *Dispatcher) parkBehindSilence(call *Call, results []Result, waiting []*
 func (d *Dispatcher) apply(c *chain, t try, now time.Time) {
 	r := c.records[0]
 	switch {
+	case r.Copy: // only its confirm matters
+		c.records = nil
 	case t.Kind == Accepted:
 		for _, overtaken := range c.suspects {
 			d.decide(c, overtaken, Verdict{Action: DeadLetter, Result: overtaken.Verdict.Result})
@@ -225,6 +229,35 @@ func (d *Dispatcher) applyRejection(c *chain, t try, now time.Time) {
 	}
 }
 
+// resendConfirmed publishes a copy of a batch's last confirmed record, if several records have been rejected since.
+// On an idle outbox, nothing else would show whether the broker still accepts any. It reports whether the lane
+// must wait for the copy, which happens once per batch.
+func (d *Dispatcher) resendConfirmed(b *Batch, now time.Time) bool {
+	if b.resent || d.stopped || !d.evidence.refused.several {
+		return false
+	}
+	var last *Record
+	unexplained := false
+	for _, r := range b.finished {
+		switch v := r.Verdict; {
+		case v.Action == Sent:
+			last = r
+		case v.Action == Defer && v.Kind == Rejected:
+			unexplained = unexplained || !d.hasWitness(d.destinationOf(r.To), now)
+		}
+	}
+	if last == nil || !unexplained {
+		return false
+	}
+	again := *last
+	again.Copy = true
+	c := &chain{records: []*Record{&again}, batch: b}
+	b.chains = append(b.chains, c)
+	b.resent = true
+	d.enqueue(c)
+	return true
+}
+
 // applyFailure parks or defers a record that may succeed later.
 func (d *Dispatcher) applyFailure(c *chain, t try, now time.Time) {
 	r := c.records[0]
@@ -249,7 +282,9 @@ func (d *Dispatcher) applyFailure(c *chain, t try, now time.Time) {
 	default: // these usually concern the whole broker
 		counts = struck && max(f.strikes, to.strikes) >= maxStrikes
 	}
-	d.isolate(r.To, now)
+	if own := d.isolate(r.To, now); own != nil && !t.Kind.Unanswered() {
+		own.failingSince = t.call.began
+	}
 	v := Verdict{Action: Park, Delay: t.spread, Result: t.Result}
 	if !counts {
 		v = d.deferral(t, now)

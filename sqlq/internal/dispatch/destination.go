@@ -15,8 +15,10 @@ type destination struct {
 
 	sickSince    time.Time     // when the first of consecutive late or failed calls began, or zero
 	failingSince time.Time     // since when it has failed without any confirm, or zero
+	answered     time.Time     // when its last call ended
 	confirmed    time.Time     // its last confirm
 	overtaken    time.Time     // when the latest call with a confirm began
+	took         time.Duration // the duration of that call
 	perRecord    time.Duration // the time per confirm, in that call
 
 	strikes  int       // the calls since failingSince that had a witness
@@ -57,7 +59,7 @@ func (to *destination) waited(now time.Time) time.Duration {
 }
 
 // A relay may have countless destinations, such as routing keys. The first get an entry immediately, and the
-// others when they fail. Those without an entry share one.
+// others when they fail, or while the entry that they share is sick.
 const (
 	firstDestinations = 16
 	maxDestinations   = 64
@@ -67,7 +69,7 @@ func (d *Dispatcher) destinationOf(name string) *destination {
 	if to := d.destinations[name]; to != nil {
 		return to
 	}
-	if len(d.destinations) < firstDestinations {
+	if len(d.destinations) < firstDestinations && !d.OnlyIfSick {
 		d.destinations[name] = &destination{window: d.Batch}
 		return d.destinations[name]
 	}
@@ -77,19 +79,22 @@ func (d *Dispatcher) destinationOf(name string) *destination {
 	return d.others
 }
 
-// isolate gives a destination that has failed its own entry, if possible.
-func (d *Dispatcher) isolate(name string, now time.Time) {
+// isolate gives a destination its own entry, and returns that. It returns nil if the destination has one already,
+// or if too many are in use.
+func (d *Dispatcher) isolate(name string, now time.Time) *destination {
 	limit := len(d.Queues) + maxDestinations
 	if d.destinations[name] != nil {
-		return
+		return nil
 	}
 	maps.DeleteFunc(d.destinations, func(other string, to *destination) bool {
 		idle := len(d.destinations) >= limit && to.inFlight == 0 && to.load.records == 0
-		return idle && !to.isSick(now) && !slices.Contains(d.Queues, other)
+		stale := now.Sub(to.answered) > d.PublishTimeout // it may never be used again
+		return idle && (stale || !to.isSick(now)) && !slices.Contains(d.Queues, other)
 	})
 	if len(d.destinations) < limit {
 		d.destinations[name] = &destination{window: d.Batch}
 	}
+	return d.destinations[name]
 }
 
 // all yields every entry.
@@ -169,6 +174,7 @@ func (d *Dispatcher) observe(call *Call, s share, results []Result, now time.Tim
 	case !unanswered:
 		to.window = d.grow(to.window, inFlight, took)
 	}
+	to.answered = now
 	to.inFlight -= s.records
 	to.calls = slices.DeleteFunc(to.calls, func(other *Call) bool { return other == call })
 
@@ -181,6 +187,7 @@ func (d *Dispatcher) observe(call *Call, s share, results []Result, now time.Tim
 	switch {
 	case confirmed > 0:
 		to.confirm(call, now)
+		to.took = took
 		to.perRecord = took / time.Duration(inFlight)
 	case !failed && !rejected, !to.failingSince.IsZero(), to.confirmed.After(call.began):
 	case unanswered: // a confirm during the call may precede an outage
@@ -198,6 +205,17 @@ func (d *Dispatcher) grow(window, inFlight int, took time.Duration) int {
 		next = int(float64(inFlight) * aim.Seconds() / took.Seconds())
 	}
 	return min(max(next, d.Batch), 2*window, d.Lanes*d.Batch)
+}
+
+// hasFullShare reports whether a call has enough records of a destination. If calls are slow enough to limit the
+// window, it is divided among all calls that may run. A publisher that sends a call's records one by one would
+// otherwise lose its concurrency.
+func (d *Dispatcher) hasFullShare(call *Call, to *destination) bool {
+	if to.took*time.Duration(d.Lanes) <= d.PublishTimeout/4 {
+		return false
+	}
+	s := call.shareOf(to)
+	return s != nil && s.records*d.Lanes >= to.window
 }
 
 func (to *destination) confirm(call *Call, now time.Time) {

@@ -28,6 +28,8 @@ type Config struct {
 	// Separate gives each destination its own calls, up to Lanes at a time. Otherwise all destinations share
 	// that many calls, and a lane waits for its whole batch.
 	Separate bool
+	// OnlyIfSick makes Separate wait until a shared call is late or has failed.
+	OnlyIfSick bool
 	// Queues are the destinations that are known in advance.
 	Queues []string
 }
@@ -108,6 +110,9 @@ func (d *Dispatcher) end(c *chain) {
 
 // decide gives a record its verdict.
 func (d *Dispatcher) decide(c *chain, r *Record, v Verdict) {
+	if r.Copy {
+		return
+	}
 	r.Verdict = v
 	if v.Action == Sent || v.Action == DeadLetter {
 		delete(d.evidence.failures, r.ID)
@@ -129,8 +134,12 @@ func (d *Dispatcher) Start(now time.Time) (calls []*Call) {
 		}
 	}
 	d.ready = slices.DeleteFunc(d.ready, func(c *chain) bool {
-		to := c.to
 		r := c.records[0]
+		if d.Separate && c.to == d.others && c.to.isSick(now) { // any of its destinations may be the cause
+			d.isolate(r.To, now)
+			c.to = d.destinationOf(r.To)
+		}
+		to := c.to
 		sick := to.isSick(now)
 		// Sick destinations share one limit, because the whole broker may be slow.
 		if to.inFlight >= to.window || sick && to.inFlight > 0 && sickInFlight >= d.Lanes*d.Batch {
@@ -143,7 +152,7 @@ func (d *Dispatcher) Start(now time.Time) (calls []*Call) {
 			running = len(to.calls)
 		}
 		call := open[group]
-		if call == nil || len(call.Records) == d.Batch || call.bytes+r.Size > d.Bytes {
+		if call == nil || len(call.Records) == d.Batch || call.bytes+r.Size > d.Bytes || d.hasFullShare(call, to) {
 			if running >= d.Lanes {
 				return false
 			}
@@ -185,7 +194,7 @@ func (d *Dispatcher) Leave(b *Batch, now time.Time) (finished []*Record, ok bool
 	b.prune()
 	worthWaiting := func(c *chain) bool {
 		behind := len(d.finished) >= d.Batch // the database is slower than the destination
-		return !d.Separate || behind || now.Sub(b.added) < patience && !c.to.isSick(now)
+		return !d.Separate || behind || c.records[0].Copy || now.Sub(b.added) < patience && !c.to.isSick(now)
 	}
 	if slices.ContainsFunc(b.chains, worthWaiting) {
 		return nil, false
@@ -201,7 +210,7 @@ func (d *Dispatcher) Leave(b *Batch, now time.Time) (finished []*Record, ok bool
 	}
 	d.parkUnsent(excess, now)
 	b.prune()
-	if len(b.chains) > 0 {
+	if len(b.chains) > 0 || d.resendConfirmed(b, now) {
 		return nil, false
 	}
 	return b.finished, true

@@ -155,10 +155,27 @@ func TestDestinations_AreLimitedAndIncludeThoseThatFail(t *testing.T) {
 	}
 	assert.Len(t, s.destinations, firstDestinations)
 	for i := range 1000 {
-		s.send(fmt.Sprint("missing", i), 0, Missing)
+		s.send(fmt.Sprint("missing", i), s.PublishTimeout/10, Missing)
 	}
 	assert.Contains(t, s.destinations, "missing999")
 	assert.Len(t, s.destinations, maxDestinations)
+}
+
+func TestBusy_CountsForADestinationThatHadNoEntry(t *testing.T) {
+	s := newScript()
+	for i := range firstDestinations {
+		s.send(fmt.Sprint("healthy", i), 0, Accepted)
+	}
+	require.Equal(t, Defer, s.send("reports", 0, Busy).Action)
+	s.now = s.now.Add(time.Second)
+	assert.Equal(t, Park, s.send("reports", 0, Busy).Action)
+}
+
+func TestWindow_IsDividedAmongSlowCalls(t *testing.T) {
+	s := newScript("reports")
+	s.add("reports", 40)
+	s.answer(s.Start(s.now), 12*time.Second, Accepted)
+	assert.Len(t, s.Start(s.now), s.Lanes)
 }
 
 func TestFailures_KeepTheNewestWhenFull(t *testing.T) {

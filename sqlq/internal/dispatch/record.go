@@ -64,6 +64,7 @@ type Record struct {
 	Size        int64 // of its body
 	Value       any   // the caller's data
 	Verdict     Verdict
+	Copy        bool // it repeats a confirmed record that its lane still holds, and gets no verdict
 
 	repeated bool         // it was published again after a lost confirm
 	charged  *destination // whose load includes it, once its lane has left it
@@ -74,6 +75,7 @@ type Batch struct {
 	added    time.Time
 	chains   []*chain  // those that the lane still waits for
 	finished []*Record // with a verdict
+	resent   bool      // see Dispatcher.resendConfirmed
 }
 
 // A chain is the unfinished records of one key in a batch, or one record without a key. Only its first record is
