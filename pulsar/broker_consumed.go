@@ -49,16 +49,28 @@ func (s *settings) expectNoSession() {
 
 // consumedOrSubscribed is like subscribed, but asks the broker only if no session has the answer.
 func (b *Broker) consumedOrSubscribed(ctx context.Context, topic, name string) (bool, error) {
-	for began := time.Now(); !b.consumes(topic, name); {
+	if b.awaitSession(ctx, topic, name) {
+		return true, nil
+	}
+	return b.subscribed(ctx, topic, name)
+}
+
+// awaitSession is like consumes, but waits for a session that is about to subscribe. It leaves at least half of
+// the time until ctx's deadline to the caller.
+func (b *Broker) awaitSession(ctx context.Context, topic, name string) bool {
+	grace := subscribeGrace
+	if deadline, ok := ctx.Deadline(); ok {
+		grace = min(grace, time.Until(deadline)/2)
+	}
+	ctx, cancel := context.WithTimeout(ctx, grace)
+	defer cancel()
+	for !b.consumes(topic, name) {
 		deadline, expected := b.expected.Load(subscriptionID{wholeTopic(topic), name})
-		if !expected || time.Now().After(deadline.(time.Time)) || time.Since(began) > subscribeGrace {
-			return b.subscribed(ctx, topic, name)
-		}
-		if !ctxtime.Sleep(ctx, readyPause) {
-			return false, context.Cause(ctx)
+		if !expected || time.Now().After(deadline.(time.Time)) || !ctxtime.Sleep(ctx, readyPause) {
+			return false
 		}
 	}
-	return true, nil
+	return true
 }
 
 // consumes reports whether a session is connected to a durable subscription on a topic or partition.

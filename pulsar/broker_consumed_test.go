@@ -72,3 +72,17 @@ func TestBroker_WaitsForALostSessionInsteadOfChecking(t *testing.T) {
 		assert.False(t, b.consumes(topic, "other"))
 	})
 }
+
+func TestBroker_LeavesTimeForTheCheckIfNoSessionComes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const topic = persistent + "public/default/orders"
+		b := new(Broker)
+		set := &settings{Subscription: &Subscription{Broker: b, SubscriptionName: subscriptionName}, topics: []string{topic}}
+		set.expectSession()
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		began := time.Now()
+		assert.False(t, b.awaitSession(ctx, topic, subscriptionName))
+		assert.Equal(t, time.Second, time.Since(began))
+	})
+}
