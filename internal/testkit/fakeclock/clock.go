@@ -27,6 +27,7 @@ type Clock struct {
 	ahead     time.Duration        // the sum of the steps
 	cancelled map[uint32]time.Time // when the server last got a cancel request, by process
 	faultsEnd time.Duration
+	replied   chan struct{} // see nextReply; nil while no listener waits
 }
 
 // Start starts the schema's clock. Call it inside the bubble, before anything that registers a cleanup.

@@ -2,7 +2,8 @@
 // The server follows that clock, and the clock stands still while the server works. Leases and timeouts
 // therefore cost no real time, and a slow machine cannot make them expire. Only tests import the package.
 //
-// The server's own timeouts, such as lock_timeout, still use real time. LISTEN does not work.
+// The server's own timeouts, such as lock_timeout, still use real time. A listener gets a notification
+// at the fake time of its commit, if the sender is on the same clock.
 package fakeclock
 
 import (

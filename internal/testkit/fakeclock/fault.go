@@ -21,6 +21,10 @@ const (
 	Silence FaultKind = "silence"
 	// Slow delays every round trip, as Fault.Slowness describes. A login counts as one.
 	Slow FaultKind = "slow server"
+	// LostNotifications drops the notifications for a listening connection, which stays open.
+	LostNotifications FaultKind = "lost notifications"
+	// LostListener closes the listening connections, and each connection that runs LISTEN.
+	LostListener FaultKind = "lost listener"
 )
 
 // A Fault disturbs connections between two times of a [Clock]. The zero value disturbs nothing.

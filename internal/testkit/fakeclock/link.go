@@ -17,6 +17,8 @@ type link struct {
 	opened time.Duration
 	client net.Conn
 	server session
+
+	replied <-chan struct{} // see [Clock.nextReply]; nil until the client listens
 }
 
 // dialLink opens a connection that is subject to f.
@@ -59,21 +61,36 @@ func (l *link) relay(requests <-chan []byte) {
 	if l.opened < l.fault.From && l.fault.Kind == Silence {
 		defer time.AfterFunc(l.fault.Until-l.opened, func() { l.client.Close() }).Stop()
 	}
-	for request := range requests {
-		l.delay(request)
-		if !l.cross(false) {
-			return
-		}
-		reply, closed := l.server.exchange(request)
-		if !l.cross(confirmsCommit(reply)) {
-			return
-		}
-		_, _ = l.client.Write(reply) // fails if the client has left, whose other requests still arrive
-		if closed != nil {
-			return
+	for open := true; open; {
+		select {
+		case <-l.replied:
+			open = l.forwardNotifications()
+		case request, ok := <-requests:
+			if !ok {
+				l.cross(false) // the server notices the close only when traffic flows
+				return
+			}
+			open = l.forward(request)
 		}
 	}
-	l.cross(false) // the server notices the close only when traffic flows
+}
+
+// forward relays one request and its reply, and reports whether the connection stays open.
+func (l *link) forward(request []byte) bool {
+	l.delay(request)
+	if !l.cross(false) {
+		return false
+	}
+	reply, closed := l.server.exchange(request)
+	l.clock.noteReply()
+	if confirmsListen(reply) && !l.listen() {
+		return false
+	}
+	if !l.cross(confirmsCommit(reply)) {
+		return false
+	}
+	_, _ = l.client.Write(reply) // fails if the client has left, whose other requests still arrive
+	return closed == nil
 }
 
 // delay holds a request back while the server is slow.

@@ -21,6 +21,7 @@ import (
 // A database is a migrated schema that is private to one simulation.
 type database struct {
 	fakeclock.Schema
+	name   string // of the schema
 	config *pgxpool.Config
 	table  sqlq.Table
 }
@@ -43,7 +44,7 @@ func newDatabase(t *testing.T, f form) database {
 		_, err := owner.Exec(ctx, "DROP SCHEMA "+schema+" CASCADE")
 		require.NoError(t, err)
 	})
-	d := database{Schema: fakeclock.Install(t, url, schema), config: config, table: tableOf(f, schema)}
+	d := database{Schema: fakeclock.Install(t, url, schema), name: schema, config: config, table: tableOf(f, schema)}
 
 	d.Use(config.ConnConfig)
 	pool, err := pgxpool.NewWithConfig(ctx, config.Copy())
@@ -83,10 +84,15 @@ func (d database) newConfig(c *fakeclock.Clock, f fakeclock.Fault) *pgxpool.Conf
 
 // wrap returns a DB on a new pool, and closes both when the test ends. postgres.Open cannot take a dialer.
 func wrap(t *testing.T, config *pgxpool.Config) *postgres.DB {
+	return wrapWith(t, config, postgres.Options{})
+}
+
+// wrapWith is like wrap, with options.
+func wrapWith(t *testing.T, config *pgxpool.Config, o postgres.Options) *postgres.DB {
 	pool, err := pgxpool.NewWithConfig(context.Background(), config)
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
-	db, err := postgres.Wrap(pool, postgres.Options{})
+	db, err := postgres.Wrap(pool, o)
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, db.Close()) })
 	return db

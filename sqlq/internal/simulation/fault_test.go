@@ -20,6 +20,11 @@ func (f fault) of(process int) fakeclock.Fault {
 	return f.Fault
 }
 
+// sparesStatements reports whether the fault affects at most the notifications.
+func (f fault) sparesStatements() bool {
+	return f.Kind == fakeclock.NoFault || f.Kind == fakeclock.LostNotifications || f.Kind == fakeclock.LostListener
+}
+
 func (f fault) String() string {
 	if f.Kind == fakeclock.NoFault {
 		return string(f.Kind)

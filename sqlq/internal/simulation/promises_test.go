@@ -28,6 +28,9 @@ func (w *world) check(r result) {
 	if r.cancelled {
 		w.checkCancellation(r)
 	}
+	if w.jobs[r.job].arrives() {
+		w.checkWait(r)
+	}
 	if w.claimsHold() {
 		w.checkOneOwner(r)
 	}
@@ -42,7 +45,7 @@ func (w *world) check(r result) {
 // claimsHold reports whether the manual promises that no running job loses its claim. A lease covers a
 // short outage, but a lock ends with its connection. A process that shuts down cannot outwait an outage.
 func (s scenario) claimsHold() bool {
-	if s.fault.Kind == fakeclock.NoFault {
+	if s.fault.sparesStatements() {
 		return true
 	}
 	leased := s.form == lease || s.form == customRenew
@@ -56,12 +59,12 @@ func (s scenario) claimsHold() bool {
 // outcomesHold reports whether the manual also promises that every outcome is stored. The transaction of
 // HandleTx ends with its connection.
 func (s scenario) outcomesHold() bool {
-	return s.fault.Kind == fakeclock.NoFault || s.claimsHold() && (!s.handleTx || s.fault.Kind == fakeclock.Slow)
+	return s.fault.sparesStatements() || s.claimsHold() && (!s.handleTx || s.fault.Kind == fakeclock.Slow)
 }
 
 // disturbed reports whether a process suffers or recovers from the fault between two times.
 func (s scenario) disturbed(process int, from, to time.Duration) bool {
-	return s.fault.processes[process] && s.fault.Overlaps(from-recovery, to)
+	return !s.fault.sparesStatements() && s.fault.processes[process] && s.fault.Overlaps(from-recovery, to)
 }
 
 func finished(r run) bool { return r.err == nil }
@@ -93,7 +96,7 @@ func (w *world) checkAttempts(r result) {
 		assert.LessOrEqual(w.t, one.attempt, maxAttempts, "job %d exceeds MaxAttempts", r.job)
 	}
 	// A claim whose reply is lost may spend an attempt, except on the default table.
-	exact := w.fault.Kind == fakeclock.NoFault || w.outcomesHold() && w.form == lease
+	exact := w.fault.sparesStatements() || w.outcomesHold() && w.form == lease
 	if !exact || r.cancelled {
 		return
 	}

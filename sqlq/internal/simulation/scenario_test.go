@@ -36,6 +36,8 @@ type scenario struct {
 	starts   [2]time.Duration // when each process starts; the earlier one claims the long jobs
 	cancel   time.Duration    // when job 0 is cancelled, or 0
 	shutdown time.Duration    // when process 0 shuts down, or 0
+	notify   bool             // all processes set Options.Notify
+	idle     bool             // jobs arrive while the apps run, and after an idle period
 }
 
 // A jobPlan describes a job.
@@ -43,7 +45,14 @@ type jobPlan struct {
 	delay    time.Duration
 	length   time.Duration // of one run
 	failures int           // the attempts up to this number fail
+
+	arrival   time.Duration // when the job is enqueued, or 0 for before the apps start
+	afterIdle bool          // arrival counts from the end of the idle period
+	inTx      time.Duration // how long the transaction that enqueues it stays open, or 0 for none
 }
+
+// arrives reports whether the job is enqueued while the apps run.
+func (j jobPlan) arrives() bool { return j.arrival > 0 }
 
 func newScenario(seed uint64) scenario {
 	r := rand.New(rand.NewPCG(seed, 0))
@@ -69,6 +78,9 @@ func newScenario(seed uint64) scenario {
 	s.starts = oneOf(r, [2]time.Duration{0, 0}, [2]time.Duration{0, time.Millisecond}, [2]time.Duration{time.Millisecond, 0})
 	if seed%7 == 3 {
 		s.fault = slowFault(r, s.fault)
+	}
+	if seed >= firstIdleSeed {
+		s.addIdleChoices(rand.New(rand.NewPCG(seed, 1)))
 	}
 	return s
 }
@@ -105,10 +117,13 @@ func between(r *rand.Rand, least, most time.Duration) time.Duration {
 
 func (s scenario) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s, HandleTx %t, steps %t, %v", s.form, s.handleTx, s.steps, s.fault)
+	fmt.Fprintf(&b, "%s, HandleTx %t, steps %t, Notify %t, %v", s.form, s.handleTx, s.steps, s.notify, s.fault)
 	fmt.Fprintf(&b, ", starts at %v, cancel at %v, shutdown at %v", s.starts, s.cancel, s.shutdown)
 	for n, j := range s.jobs {
 		fmt.Fprintf(&b, "\njob %d: delay %v, length %v, %d failures", n, j.delay, j.length, j.failures)
+		if j.arrives() {
+			fmt.Fprintf(&b, ", arrives at %v, after the idle period %t, transaction of %v", j.arrival, j.afterIdle, j.inTx)
+		}
 	}
 	return b.String()
 }

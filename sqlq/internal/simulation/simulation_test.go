@@ -14,7 +14,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/services"
 )
 
-// fixedSeeds are the seeds that CI runs. A change to newScenario gives them other scenarios.
+// fixedSeeds are the seeds that CI runs. A change to newScenario or addIdleChoices gives them other scenarios.
 var fixedSeeds = []uint64{
 	6,          // Lease, steps: a reset
 	35,         // Lease, steps: the replies to claims are lost
@@ -40,6 +40,12 @@ var fixedSeeds = []uint64{
 	3490172066, // Statements.Renew, HandleTx: a slow renewal on a connection that has prepared nothing
 	38,         // RowLock: a cancellation that a slow server delays beyond the wait of Cancel
 	31,         // AdvisoryLock, HandleTx: 2 s for each statement
+
+	5000000028, // Lease, arrivals: a reset of idle consumers
+	5000000056, // Lease, Notify, arrivals: the reply to a claim is lost
+	5000000061, // Lease, Notify, arrivals: a lost listener
+	5000000069, // RowLock, Notify, arrivals: a stall of one process
+	5000000087, // AdvisoryLock, Notify, arrivals between long jobs: lost notifications
 }
 
 // TestSimulation_KeepsPromises runs the fixed seeds. With SETTLE_SEED it runs that seed, and with
@@ -56,7 +62,7 @@ func TestSimulation_KeepsPromises(t *testing.T) {
 		length, err := time.ParseDuration(text)
 		require.NoError(t, err, "SETTLE_EXPLORE must be a duration, such as 30m")
 		for began := time.Now(); time.Since(began) < length; {
-			runSeed(t, uint64(rand.Uint32()))
+			runSeed(t, rand.Uint64N(8*firstIdleSeed))
 		}
 		return
 	}

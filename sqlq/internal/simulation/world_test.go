@@ -35,7 +35,10 @@ type world struct {
 	clock    *fakeclock.Clock
 	history  *history
 
-	ids         []string      // the row id of each job
+	ids        []string          // the row id of each job
+	enqueued   []time.Duration   // when each job was committed
+	statements [2]statementCount // of each process
+
 	cancelled   time.Duration // when Cancel succeeded or returned unconfirmed, or 0
 	unconfirmed bool          // Cancel has said that it may have taken effect
 	withdrawn   bool          // Cancel has stopped waiting for the handler
@@ -43,11 +46,16 @@ type world struct {
 
 // simulate runs a scenario and checks its results. synctest then fails if a goroutine remains.
 func simulate(t *testing.T, s scenario, d database) *world {
+	if s.notify {
+		d.table.Schema = d.name // it names the channel, which other tests of the database would share
+	}
 	w := &world{scenario: s, t: t, database: d, clock: d.Start(t)}
 	w.history = newHistory(t)
-	client := w.open(fakeclock.Fault{})
+	w.ids = make([]string, len(s.jobs))
+	w.enqueued = make([]time.Duration, len(s.jobs))
+	client := w.open(fakeclock.Fault{}, nil)
 	queue := app.New(client, app.Config{Table: d.table}).EnqueueOnly(queueName)
-	w.run(queue)
+	w.run(client, queue)
 	for n := range s.jobs {
 		w.check(w.resultOf(client, n))
 	}
@@ -55,15 +63,15 @@ func simulate(t *testing.T, s scenario, d database) *world {
 }
 
 // run runs both processes until the queue is empty.
-func (w *world) run(queue *postgres.Queue) {
+func (w *world) run(client *postgres.DB, queue *postgres.Queue) {
 	var background sync.WaitGroup
 	defer background.Wait()
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 	for n, plan := range w.jobs {
-		id, err := plannedJob.Enqueue(ctx, queue, n, job.Delay(plan.delay))
-		require.NoError(w.t, err)
-		w.ids = append(w.ids, id)
+		if !plan.arrives() {
+			require.NoError(w.t, w.enqueue(client, queue, n))
+		}
 	}
 	first, shutDown := context.WithCancel(ctx)
 	defer shutDown()
@@ -74,28 +82,43 @@ func (w *world) run(queue *postgres.Queue) {
 	if w.shutdown > 0 {
 		defer time.AfterFunc(w.shutdown, shutDown).Stop()
 	}
+	arrived := w.startArrivals(client, queue, false)
 	if w.cancel > 0 {
 		time.Sleep(w.cancel)
 		w.cancelFirstJob(queue)
 	}
-	for w.clock.Now() < timeLimit {
-		time.Sleep(2 * time.Second)
-		remaining, err := queue.Len(ctx)
-		require.NoError(w.t, err)
-		if remaining == 0 {
-			return
-		}
+	arrived()
+	if w.awaitEmpty(queue) && w.idle {
+		w.stayIdle()
+		arrived = w.startArrivals(client, queue, true)
+		arrived()
+		w.awaitEmpty(queue)
 	}
 }
 
-// open returns a DB whose connections are subject to f.
-func (w *world) open(f fakeclock.Fault) *postgres.DB {
-	return wrap(w.t, w.database.newConfig(w.clock, f))
+// awaitEmpty waits until the queue is empty, and reports false if timeLimit passes first.
+func (w *world) awaitEmpty(queue *postgres.Queue) bool {
+	for w.clock.Now() < timeLimit {
+		time.Sleep(2 * time.Second)
+		remaining, err := queue.Len(context.Background())
+		require.NoError(w.t, err)
+		if remaining == 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// open returns a DB whose connections are subject to f. tracer may be nil.
+func (w *world) open(f fakeclock.Fault, tracer pgx.QueryTracer) *postgres.DB {
+	config := w.database.newConfig(w.clock, f)
+	config.ConnConfig.Tracer = tracer
+	return wrapWith(w.t, config, postgres.Options{Notify: w.notify})
 }
 
 // newApp returns an app with the defaults, except for fewer and faster retries.
 func (w *world) newApp(process int) *app.App[*postgres.Queue] {
-	h := handler{world: w, process: process, db: w.open(w.fault.of(process))}
+	h := handler{world: w, process: process, db: w.open(w.fault.of(process), &w.statements[process])}
 	a := app.New(h.db, app.Config{Table: w.database.table, Logger: w.history.logger(process)})
 	options := settle.Options{MaxAttempts: maxAttempts, Backoff: settle.Backoff{Base: time.Second, Max: 2 * time.Second}}
 	if w.steps && w.fault.Kind == fakeclock.Slow {
@@ -131,7 +154,7 @@ func (w *world) cancelFirstJob(queue *postgres.Queue) {
 	switch {
 	case err == nil:
 		w.cancelled = w.clock.Now()
-	case w.fault.Kind != fakeclock.NoFault && strings.Contains(err.Error(), "did not confirm the cancellation"):
+	case !w.fault.sparesStatements() && strings.Contains(err.Error(), "did not confirm the cancellation"):
 		w.cancelled = w.clock.Now()
 		w.unconfirmed = true
 	case errors.Is(err, sqlq.ErrNotFound):
