@@ -17,7 +17,7 @@ import (
 // causeGroup is one row of `settle dead list`.
 type causeGroup = triage.CauseGroup
 
-// causeID returns the ID of the row that a cause has in `settle dead list` and `settle jobs causes`.
+// causeID returns the value of -cause-id that selects a cause, with any email addresses in it.
 func causeID(cause string) string {
 	_, id := reason.Group(cause)
 	return id

@@ -24,16 +24,24 @@ type CauseGroup struct {
 // maxTypes is how many job types a group names.
 const maxTypes = 10
 
-// CauseGroups holds the groups by their ID.
+// CauseGroups holds the groups by the ID from [reason.Group]. A group whose members have one reason gets
+// the ID of that reason, which selects no other email address.
 type CauseGroups map[string]*CauseGroup
 
 // Add counts a dead letter or a job, and returns its group.
 func (byCause CauseGroups) Add(l *deadletter.Letter) *CauseGroup {
 	text, id := reason.Group(l.Cause)
+	own := reason.Of(l.Cause)
+	ownID := reason.ID(own)
 	g := byCause[id]
 	if g == nil {
-		g = &CauseGroup{Cause: l.Cause, ID: id, From: l.To}
+		g = &CauseGroup{Cause: l.Cause, ID: ownID, From: l.To}
 		byCause[id] = g
+	}
+	if g.ID == ownID {
+		text = own
+	} else {
+		g.ID = id
 	}
 	if g.Cause != l.Cause {
 		g.Cause = text
