@@ -286,7 +286,7 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 			line(queue, wide), line(job.ID, narrow), stateText(job), line(m.Type, narrow), line(m.Key, narrow), nonZero(m.Priority), q.attempts(job), nonZero(job.Snoozes),
 			formatTime(cmp.Or(job.Processed, job.Due)), line(progressText(job.Progress), narrow), line(job.Cause, causeWidth), preview(m.Body, job.Size),
 		})
-		if job.ID == cmd.String("id") { // the search for message IDs may take long
+		if s.isWatched && job.ID == cmd.String("id") { // the search for message IDs may take long
 			flush()
 		}
 		return nil

@@ -27,6 +27,7 @@ func TestJobsList_ShowsARowIDBeforeItSearches(t *testing.T) {
 	assert.Equal(t, 1, strings.Count(stopped.out, "wanted"))
 
 	assert.Equal(t, []string{id, twin}, jobIDs(t, list("-timeout", "1h")...))
+	assert.Equal(t, 1, strings.Count(call(t, "", list("-timeout", "1h")...).out, "STATE"), "a script gets one table")
 	assert.Equal(t, []string{twin}, jobIDs(t, list("-timeout", "1h", "-state", "ready")...))
 	assert.Empty(t, jobIDs(t, list("-timeout", "1h", "-type", "other")...))
 

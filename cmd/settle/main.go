@@ -53,6 +53,7 @@ type shell struct {
 	out, errs    io.Writer
 	interactive  bool // in is a terminal, so the user can answer questions
 	showProgress bool // errs is a terminal
+	isWatched    bool // out is a terminal, so no program reads it
 
 	skippedGroups []string // that a pattern has matched, but not covered
 }
@@ -63,6 +64,7 @@ func main() {
 	isTerminal := func(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
 	s := &shell{in: os.Stdin, out: os.Stdout, errs: os.Stderr, showProgress: isTerminal(os.Stderr)}
 	s.interactive = s.showProgress && isTerminal(os.Stdin)
+	s.isWatched = isTerminal(os.Stdout)
 	os.Exit(s.run(ctx, os.Args))
 }
 
