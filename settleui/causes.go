@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -34,7 +36,7 @@ type causeRow struct {
 	Text, Example string
 	Count         int
 	Types         []string
-	Job, List     string // the addresses of the example and of all its jobs
+	Job, List     string // the addresses of the example and of all its jobs; List may be empty
 }
 
 func (h *handler) showCauses(w http.ResponseWriter, r *http.Request, q queue, at address) {
@@ -66,6 +68,20 @@ func (a address) withCause(id string) address {
 	return a
 }
 
+// listOf returns the address of the jobs with a cause. A custom [sqlq.Browser] may ignore CauseID, so its
+// list also searches for the text of the cause. The address is empty if that is not possible.
+func (v *causesPage) listOf(q queue, g *triage.CauseGroup) string {
+	to := v.At.withCause(g.ID)
+	if _, isBuiltIn := q.jobs.(tablejobs.Source); isBuiltIn {
+		return to.String()
+	}
+	to.Text = cmp.Or(to.Text, reason.Part(reason.Of(g.Cause)))
+	if to.Text == "" || !v.Sees.All {
+		return ""
+	}
+	return to.String()
+}
+
 // load groups the jobs that are due first.
 func (v *causesPage) load(ctx context.Context, q queue) error {
 	groups := triage.CauseGroups{}
@@ -94,7 +110,7 @@ func (v *causesPage) load(ctx context.Context, q queue) error {
 		for _, name := range g.Types {
 			row.Types = append(row.Types, cut(name, excerptSize))
 		}
-		row.List = v.At.withCause(g.ID).String()
+		row.List = v.listOf(q, g)
 		v.Causes = append(v.Causes, row)
 	}
 	return nil
