@@ -95,6 +95,8 @@ type omissions struct {
 	Skipped      []section // the groups of custom tables that no consumer has used
 	Spared       []section // the groups that an action leaves unchanged, because of SparedReason
 	SparedReason string
+	Doubtful     []section // the groups that an action includes, despite DoubtReason
+	DoubtReason  string
 	Unsure       bool  // such groups are shown as queues
 	ControlErr   error // why the queues of other processes are unknown
 }
@@ -113,16 +115,22 @@ func (m tableMembers) omitting(groups []string) omissions {
 	return o
 }
 
-// spare adds the groups that an action on the list at leaves unchanged.
-func (o *omissions) spare(table sqlq.Browser, at address, groups []string) {
+// explain adds the groups that an action on the list at leaves unchanged, or includes despite a doubt.
+func (o *omissions) explain(table sqlq.Browser, at address, page tablejobs.Page) {
 	state := sqlq.JobState(at.State)
 	o.SparedReason = tablejobs.SparedReason(state)
+	o.DoubtReason = tablejobs.DoubtReason(state)
 	if at.isDead() { // the group's own page may list its rows as jobs
 		state = sqlq.JobReady
 	}
-	for _, group := range groups {
-		o.Spared = append(o.Spared, section{Text: cut(group, excerptSize), Address: tableQueue(table.WithQueue(group), "").listOf(state)})
+	links := func(groups []string) (all []section) {
+		for _, group := range groups {
+			all = append(all, section{Text: cut(group, excerptSize), Address: tableQueue(table.WithQueue(group), "").listOf(state)})
+		}
+		return all
 	}
+	o.Spared = links(page.Spared)
+	o.Doubtful = links(page.Doubtful)
 }
 
 // queue returns the queue with the given name. group is the same name, or that of its dead-letter group.

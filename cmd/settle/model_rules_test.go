@@ -38,12 +38,14 @@ func (o observer) mayDelete(r *modelRow) bool {
 	switch g := r.group; {
 	case r.state == moved, r.state == sqlq.JobCompleted:
 		return false
+	case g.isQueue && strings.HasSuffix(g.name, deadSuffix): // it may be the default group of an empty queue
+		return !o.knows(g)
 	case g.isQueue:
 		return slices.Contains(deadLikeNames, g.name) && !o.showsConsumer(g)
 	case g.isUsual:
 		return true
 	default:
-		return o.knowsOwner(g) && !o.showsConsumer(g)
+		return !o.showsConsumer(g)
 	}
 }
 
@@ -66,8 +68,8 @@ func (o observer) mayCancel(r *modelRow) bool {
 		return true
 	case r.state == moved && o.pattern == wildcard:
 		return !o.table.renamed && !slices.ContainsFunc(o.groups, o.knows)
-	case r.state == moved: // a pattern that matches no known queue names the group
-		return !slices.ContainsFunc(o.groups, func(g *modelGroup) bool { return o.knows(g) && o.matches(g) })
+	case r.state == moved: // a narrower pattern names the group
+		return o.matches(g)
 	case g.isUsual, o.knowsOwner(g), slices.ContainsFunc(g.rows, func(r *modelRow) bool { return r.marked }):
 		return false
 	}
@@ -78,7 +80,9 @@ func (o observer) mayCancel(r *modelRow) bool {
 func (o observer) mustCancel(r *modelRow) bool {
 	g := r.group
 	isPlain := !o.table.renamed && !o.table.moves && !slices.Contains(deadLikeNames, g.name)
-	return g.isQueue && (o.knows(g) || isPlain)
+	isLikeDeadLetter := func(r *modelRow) bool { return r.state == dueRetry }
+	mayBeDead := slices.Contains(deadLikeNames, g.name) && slices.ContainsFunc(g.rows, isLikeDeadLetter)
+	return g.isQueue && !mayBeDead && (o.knows(g) || isPlain)
 }
 
 // isIn reports whether r has a state, if its group is a queue.

@@ -172,6 +172,10 @@ func (w *world) chooseRows(g *modelGroup) {
 		w.addRows(g, w.IntN(7), append(handled, sqlq.JobReady, sqlq.JobScheduled, sqlq.JobRetrying)...)
 		return
 	}
+	// The command would list such an owner both as a queue and as dead letters. An example covers that.
+	if owner := g.owners[0]; g.isUsual && strings.HasSuffix(owner.name, deadSuffix) && !owner.known {
+		return
+	}
 	w.addRows(g, w.IntN(5), sqlq.JobDead)
 	if g.consumed {
 		w.addRows(g, w.IntN(3), handled...)

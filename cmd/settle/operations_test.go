@@ -229,6 +229,21 @@ func TestChange_NeedsDocumentedPrivilegesAndTouchesOnlyItsSelection(t *testing.T
 	})
 }
 
+func TestQueues_NeedsNoPrivilegeOnTheContentOfJobs(t *testing.T) {
+	services.Extended(t)
+	t.Parallel()
+	s := newSite(t, services.Postgres)
+	s.enqueue(s.orders, 1, settle.Message{})
+	s.addFailed(settle.Message{To: "orders.dead"}, "rejected")
+	const columns = "id, queue, attempt, priority, retry_after, locked_until, processed_at, expires_at"
+	for flags, more := range map[string]string{"": ", final_state, cause", "-column FinalState= ": ""} {
+		s.grant(map[string]string{"jobs": "SELECT (" + columns + more + ")"})
+		listed := s.operate(withoutControl + flags + "queues")
+		assert.Zero(t, listed.code, listed.errs)
+		assert.Regexp(t, `orders +1 `, listed.out)
+	}
+}
+
 // checkChange checks that a command fails and changes nothing with SELECT only, and that it changes
 // the given numbers of rows with the privileges that it needs.
 func (s *site) checkChange(command string, needs map[string]string, changes map[string]int) {

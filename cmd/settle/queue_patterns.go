@@ -107,6 +107,9 @@ func (s *shell) selectInTable(ctx context.Context, cmd *cli.Command, t *sqlBacke
 		if len(matching(names, pattern)) == 0 {
 			pattern = plainPattern(cmd, pattern)
 		}
+		if isDead && len(matching(names, pattern)) == 0 {
+			pattern = cmp.Or(groupNamedAfter(in.groups, pattern), pattern)
+		}
 		if len(matching(names, pattern)) == 0 {
 			if err := s.checkUnmatched(ctx, cmd, t, in.groups, pattern); err != nil {
 				return nil, err
@@ -115,6 +118,17 @@ func (s *shell) selectInTable(ctx context.Context, cmd *cli.Command, t *sqlBacke
 		in.filter.Queues = append(in.filter.Queues, pattern)
 	}
 	return &in, nil
+}
+
+// groupNamedAfter returns the dead-letter group that has the usual name for a queue, but that other queues
+// share, such as all.dead for all. It returns "" if there is none.
+func groupNamedAfter(all []triage.Group, queue string) string {
+	for _, g := range all {
+		if name, _ := tablejobs.QueueByName(g.Name); name == queue && g.Kind == tablejobs.KindDead && !isPaired(g) {
+			return g.Name
+		}
+	}
+	return ""
 }
 
 // isPaired reports whether a group holds the dead letters of a queue that stands for it.
@@ -166,6 +180,11 @@ var (
 func (s *shell) skipGroup(name, why string) {
 	s.skippedGroups = append(s.skippedGroups, name)
 	s.note("group %q skipped: %s", name, why)
+}
+
+// warnOfDoubt reports a group that a pattern covers, although its rows may not be what they are listed as.
+func (s *shell) warnOfDoubt(name string, state sqlq.JobState) {
+	s.note("warning: group %q is included, but %s", name, tablejobs.DoubtReason(state))
 }
 
 // printResult prints the result of a change as JSON.

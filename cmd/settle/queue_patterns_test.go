@@ -116,7 +116,7 @@ func TestQueueFlag_CoversDeadLetters(t *testing.T) {
 		assert.Empty(t, s.changedSince(before))
 
 		screen, code := s.answer("dead delete -all -queue t-a -queue t-d", "y\n", func() {
-			s.addFailed(settle.Message{To: "t-d.dead"}, "later")
+			s.enqueue(s.orders, 1, settle.Message{To: "t-d.dead"})
 		})
 		assert.Zero(t, code, screen)
 		assert.Equal(t, "queue \"t-a\": 2 dead letters\nqueue \"t-d\": 2 dead letters\n2 queues: permanently delete 4 dead letters? [y/N] 4 dead letters deleted\n", screen)

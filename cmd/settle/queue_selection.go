@@ -49,8 +49,12 @@ func (s *shell) selectInQueues(ctx context.Context, cmd *cli.Command, to jobChan
 		selectors = append(selectors, q.selectJobs)
 	}
 	if in.reader != nil && slices.ContainsFunc(in.filter.Queues, func(pattern string) bool { return strings.Contains(pattern, wildcard) }) {
-		if err := s.coverJobs(ctx, in, to.Action); err != nil {
+		consumed, err := s.coverJobs(ctx, in, to.Action)
+		if err != nil {
 			return c, err
+		}
+		for _, q := range in.open(b, consumed...) {
+			selectors = append(selectors, q.selectJobs)
 		}
 		selectors = append(selectors, in.byPattern(b))
 	}
@@ -68,8 +72,10 @@ func (s *shell) selectInQueues(ctx context.Context, cmd *cli.Command, to jobChan
 }
 
 // coverJobs prepares the filter for an action, and reports the rows that the action skips. Only
-// cancelling can harm a finished row, so the other actions cover every queue that a list shows.
-func (s *shell) coverJobs(ctx context.Context, in *tableSelection, action sqlq.JobAction) error {
+// cancelling can harm a finished row, so the other actions cover every queue that a list shows. It returns
+// the dead-letter groups that the action covers too: those that are listed as queues, in a table whose rows
+// have no final state.
+func (s *shell) coverJobs(ctx context.Context, in *tableSelection, action sqlq.JobAction) (consumed []triage.Group, err error) {
 	in.filter.Purpose = tablejobs.Destroying
 	if action != sqlq.JobCancel {
 		in.filter.Purpose = tablejobs.Changing
@@ -81,23 +87,36 @@ func (s *shell) coverJobs(ctx context.Context, in *tableSelection, action sqlq.J
 	}
 	groups, err := in.reader.Survey(ctx, in.filter)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	for _, g := range groups {
+		isConsumed := g.Kind == tablejobs.KindDead && g.Unfinished && in.coversAsQueue(g.Name)
 		switch scope := in.filter.Scope(g, sqlq.JobReady); {
+		case isConsumed && in.table.FinalState == "":
+			s.warnOfDeadGroup(g.Name)
+			consumed = append(consumed, triage.Group{TableQueue: sqlq.TableQueue{Name: g.Name}})
 		case scope == tablejobs.Skipped:
 			s.skipGroup(g.Name, mayHaveFinished)
-		case scope == tablejobs.Spared:
+		case scope == tablejobs.Spared, isConsumed:
 			s.skipGroup(g.Name, mayBeDead)
+		case in.filter.Doubts(g, sqlq.JobReady):
+			s.warnOfDoubt(g.Name, sqlq.JobReady)
 		case scope == tablejobs.Covered && g.HasDeadLetters() && in.reach(g.Name) != tablejobs.ByName:
 			ids, err := in.deadLettersIn(ctx, g.Name)
 			if err != nil {
-				return err
+				return nil, err
 			}
 			s.note("group %q: %s skipped; name the group to include them", g.Name, deadLetters(len(ids)))
 		}
 	}
-	return nil
+	return consumed, nil
+}
+
+// coversAsQueue reports whether a group is listed as a queue, and a pattern matches it without naming it.
+func (in *tableSelection) coversAsQueue(name string) bool {
+	reach := in.reach(name)
+	isQueue := func(g triage.Group) bool { return g.Name == name && g.Kind == tablejobs.KindQueue }
+	return reach != tablejobs.Unmatched && reach != tablejobs.ByName && slices.ContainsFunc(in.groups, isQueue)
 }
 
 // byPattern selects the jobs of the groups that a pattern matches, and that none names.
@@ -159,9 +178,9 @@ func (s *shell) addDeadOfQueues(ctx context.Context, cmd *cli.Command, d *deadSc
 		if part.queue, err = deadQueue(ctx, t, cmd, part.dlq, part.filter.From); err != nil {
 			return err
 		}
-		isShared := len(in.filter.Owners[part.dlq]) > 1
-		if why == tablejobs.Changing && isShared && in.reach(part.origin) != tablejobs.ByName {
-			part.queue = triage.WithoutOrigin(part.queue, part.queue.Name())
+		owners := in.filter.Owners[part.dlq]
+		if why == tablejobs.Changing && len(owners) > 1 && part.filter.From != "" && !cmd.IsSet("to") {
+			s.note("warning: the queues %q share group %q; all its dead letters are redriven to %q", owners, part.dlq, part.filter.From)
 		}
 	}
 	return nil
@@ -194,6 +213,9 @@ func (s *shell) deadGroups(ctx context.Context, in *tableSelection, whole deadSe
 		}
 		if !isListed {
 			continue
+		}
+		if in.filter.Doubts(g, sqlq.JobDead) {
+			s.warnOfDoubt(g.Name, sqlq.JobDead)
 		}
 		part := whole.partIn(g.Name, g.ListedAs, in.filter.Origin(g.Name))
 		if g.Mixed {

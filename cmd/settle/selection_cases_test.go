@@ -125,16 +125,34 @@ func TestDeadDelete_CoversAConsumedDefaultGroup(t *testing.T) {
 	})
 }
 
-func TestDeadDelete_SkipsACustomGroupWhoseQueueIsUnknown(t *testing.T) {
+func TestDeadDelete_CoversTheDefaultGroupOfAnEmptyQueue(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	s.enqueue(s.orders, 2, settle.Message{To: "orders.dead"}) // as custom SQL may leave them, without an attempt or a cause
+	assert.Equal(t, []string{"orders", "orders"}, s.origins("dead list -each -queue orders"))
+	status := s.run("status -check -max-backlog 1")
+	assert.Zero(t, status.code, status.out)
+	deleted := s.run("dead delete -yes -all -queue *")
+	assert.Equal(t, "2 dead letters deleted\n", deleted.out)
+	assert.Contains(t, deleted.errs, `warning: group "orders.dead" is included, but its queue is unknown`)
+}
+
+func TestDeadDelete_SkipsACustomGroupOnlyIfItShowsAConsumer(t *testing.T) {
 	t.Parallel()
 	eachGroupSite(t, func(t *testing.T, s *site) {
-		fail := func() {
-			s.enqueue(s.orders, 3, settle.Message{Body: []byte("fail")})
-			a := s.newApp()
-			a.Consume(s.orders, 2, failOrAck, app.With(settle.Options{DeadLetter: "review"}))
-			s.runUntil(a, "jobs WHERE queue = 'review'", 3)
+		s.enqueue(s.orders, 3, settle.Message{Body: []byte("fail")})
+		a := s.newApp()
+		a.Consume(s.orders, 2, failOrAck, app.With(settle.Options{DeadLetter: "review"}))
+		s.runUntil(a, "jobs WHERE queue = 'review'", 3)
+		const warning = `warning: group "review" is included, but its queue is unknown, so its rows may be waiting for a consumer`
+		for flags, warns := range map[string]bool{withoutControl + "-queue *": true, withoutControl + "-queue review": false, "-queue *": false} {
+			covered := s.run("dead delete -all -dry-run " + flags)
+			assert.Contains(t, covered.out, "3 dead letters", flags)
+			assert.Equal(t, warns, strings.Contains(covered.errs, warning), flags)
 		}
-		fail()
+
+		handled := s.enqueue(s.queueOf("review"), 1, settle.Message{})[0]
+		s.exec("UPDATE jobs SET processed_at = retry_after WHERE id = %s", handled)
 		for _, pattern := range []string{"*", "r*"} {
 			skipped := s.run(withoutControl + "dead delete -yes -all -queue " + pattern)
 			assert.Equal(t, "0 dead letters deleted\n", skipped.out)
@@ -145,8 +163,30 @@ func TestDeadDelete_SkipsACustomGroupWhoseQueueIsUnknown(t *testing.T) {
 		for _, selection := range []string{withoutControl + "dead delete -all -dry-run review", withoutControl + "dead delete -all -dry-run -queue review"} {
 			assert.Contains(t, s.run(selection).out, "3 dead letters", selection)
 		}
-		assert.Equal(t, "3 dead letters deleted\n", s.run("dead delete -yes -all -queue *").out, "the control table knows its queue")
 	})
+}
+
+func TestQueueFlag_CoversUnknownGroupsWithANarrowPattern(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	tasks := s.seedTasks() // the consumer of the group new moves its rows
+	s.enqueue(tasks, 1, settle.Message{To: "new-eu"})
+	assert.Equal(t, []string{"new", "new", "new-eu"}, s.origins(tasksFlags+"jobs list -state ready -queue new*"))
+	assert.Contains(t, visit(s.newApp(tasks).UI(), "tasks", "state=ready&queues=new*&ask=cancel").text(), "The group new-eu is included")
+	cancelled := s.run(tasksFlags + "jobs cancel -yes -all -queue new*")
+	assert.Equal(t, "3 jobs cancelled\n", cancelled.out)
+	assert.Contains(t, cancelled.errs, `warning: group "new-eu" is included, but no consumer is known`)
+}
+
+func TestQueueFlag_ChangesAConsumedDeadLetterGroupWithoutTheRecord(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	s.addFailed(settle.Message{To: "orders.dead", Delay: time.Hour}, "its consumer retries it")
+	s.addFailed(settle.Message{To: "orders.dead.dead"}, "its consumer has rejected it")
+	recorded := s.run("jobs run -yes -all -queue *")
+	assert.Equal(t, "0 jobs made due now\n", recorded.out)
+	assert.Contains(t, recorded.errs, `group "orders.dead" skipped`)
+	assert.Equal(t, "1 job made due now\n", s.run("-column FinalState= jobs run -yes -all -queue *").out)
 }
 
 func TestDeadList_SkipsALiveGroupWithACustomName(t *testing.T) {
@@ -202,7 +242,7 @@ func TestQueueFlag_SelectsAJobByItsID(t *testing.T) {
 	})
 }
 
-func TestDeadRedrive_DoesNotGuessTheQueueOfASharedDefaultGroup(t *testing.T) {
+func TestDeadRedrive_WarnsOfASharedDefaultGroup(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, kindSQLite)
 	a := s.newApp()
@@ -211,8 +251,41 @@ func TestDeadRedrive_DoesNotGuessTheQueueOfASharedDefaultGroup(t *testing.T) {
 		a.Consume(s.queueOf(name), 1, failOrAck, app.With(settle.Options{DeadLetter: "orders.dead"}))
 	}
 	s.runUntil(a, "jobs WHERE queue = 'orders.dead'", 2)
-	assert.Contains(t, s.run("dead redrive -all -queue *").errs, "original queue unknown")
-	assert.Equal(t, "2 dead letters redriven\n", s.run("dead redrive -all -queue orders").out)
+	redriven := s.run("dead redrive -all -queue *")
+	assert.Zero(t, redriven.code)
+	assert.Contains(t, redriven.errs, `warning: the queues ["billing" "orders"] share group "orders.dead"; all its dead letters are redriven to "orders"`)
+	assert.Equal(t, 2, s.countRows("jobs WHERE queue = 'orders' AND processed_at IS NULL"))
+}
+
+func TestDeadDelete_FindsASharedGroupByItsPrefix(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	a := s.newApp()
+	for _, name := range []string{"orders", "billing"} {
+		s.enqueue(s.queueOf(name), 1, settle.Message{Body: []byte("fail")})
+		a.Consume(s.queueOf(name), 1, failOrAck, app.With(settle.Options{DeadLetter: "all.dead"}))
+	}
+	s.runUntil(a, "jobs WHERE queue = 'all.dead'", 2)
+	for _, pattern := range []string{"all", "all.dead"} {
+		assert.Contains(t, s.run("dead delete -all -dry-run -queue "+pattern).out, "2 dead letters", pattern)
+	}
+}
+
+func TestQueueFlag_KeepsTheDeadLettersOfAConsumedGroupWhoseQueueIsUnknown(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	s.enqueue(s.queueOf("orders_dlq"), 1, settle.Message{})
+	a := s.newApp()
+	a.Consume(s.queueOf("orders_dlq"), 1, failOrAck)
+	s.runUntil(a, "jobs WHERE processed_at IS NULL", 0)
+	s.addFailed(settle.Message{To: "orders_dlq"}, "rejected")
+	assert.Contains(t, s.run("jobs cancel -all -dry-run -queue *").out, "0 jobs")
+
+	s.exec("UPDATE jobs SET final_state = 'dead' WHERE processed_at IS NULL")
+	s.addFailed(settle.Message{To: "orders_dlq", Delay: time.Hour}, "its consumer has failed too")
+	for _, flags := range []string{"", withoutControl} {
+		assert.Equal(t, []string{"orders", "orders"}, s.origins(flags+"dead list -each -queue orders"), flags)
+	}
 }
 
 func TestArgument_SelectsJobsAndDeadLetters(t *testing.T) {
@@ -253,6 +326,7 @@ func TestCause_GroupsEmailAddresses(t *testing.T) {
 	assert.Regexp(t, `\n +2 +mail to …@… bounced +`+causeID(ann), s.run("dead list orders.dead").out)
 	assert.Contains(t, s.run("dead delete -dry-run -cause-id "+causeID(ann)+" orders.dead").out, "2 dead letters")
 	assert.Contains(t, s.run("dead delete -dry-run -cause-id "+reason.ID(ann)+" orders.dead").out, "1 dead letter ", "the ID of earlier releases")
+	assert.Contains(t, s.run("dead list -json -cause ann@ orders.dead").out, `"cause_id":"`+reason.ID(ann)+`"`, "a row with one address selects no other")
 
 	ui := s.standaloneUI()
 	assert.Contains(t, visit(ui, "", s.sourceOf("orders")).text(), "2 mail to …@… bounced")

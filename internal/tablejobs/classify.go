@@ -3,6 +3,7 @@ package tablejobs
 import (
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/sqlq"
@@ -18,7 +19,8 @@ type Signs struct {
 	Unfinished bool // it has rows that are not completed
 	Live       bool // a row is new, delayed or in flight, which no dead letter is
 	Dead       bool // another row has the final state dead
-	Completed  bool // a row is completed; read only if [Groups.NeedsCompleted] says so
+	Unmarked   bool // a row is neither, so it is a due retry or a dead letter without the final state
+	Completed  bool // a row is completed; read only if [Filter.NeedsCompleted] says so
 }
 
 // Group is a group that has rows.
@@ -31,8 +33,12 @@ type Group struct {
 	// ListedAs is the name that a pattern matches for the group's dead letters: that of their queue if the
 	// group is that queue's dead-letter queue, and otherwise Name.
 	ListedAs string
-	// MayWait reports that the group's dead letters may be the backlog of a consumer.
+	// MayWait reports that the group has a custom name and signs of a consumer, so its dead letters may be
+	// a backlog.
 	MayWait bool
+	// IsDoubtful reports that no known queue dead-letters into the group, and that its name is a custom
+	// one or it has signs of a consumer.
+	IsDoubtful bool
 	// IsGuarded reports that [deadletter.Guard] rejects the group as a live queue.
 	IsGuarded bool
 	// MayBeDead reports that the group's waiting jobs may be dead letters.
@@ -73,7 +79,7 @@ func (g Groups) classify(name string, found map[string]Signs, hasDeadGroup bool)
 	hasOwner := g.hasOwner(name, found)
 	hasConsumer := g.Used[name] || one.Live || one.Completed || hasDeadGroup
 	switch {
-	case hasName && (hasOwner || !hasConsumer), g.DeadLetters[name] != "":
+	case hasName && (hasOwner || one.Dead || g.isDefault(name) || !hasConsumer), g.DeadLetters[name] != "":
 		one.Kind = KindDead
 	case hasName, g.Used[name]:
 		one.Kind = KindQueue
@@ -82,11 +88,18 @@ func (g Groups) classify(name string, found map[string]Signs, hasDeadGroup bool)
 	case (g.Custom || g.MovesRows) && !g.Named[name]:
 		one.Kind = KindUnknown
 	}
-	one.Mixed = one.Kind == KindQueue && (hasName || !g.Consumed[name])
-	one.MayWait = !hasName && (hasConsumer || !hasOwner)
+	one.Mixed = one.Kind == KindQueue && !hasName && !g.Consumed[name]
+	one.MayWait = !hasName && hasConsumer
+	one.IsDoubtful = !hasOwner && (!hasName || hasConsumer)
 	one.IsGuarded = !deadletter.IsQueueName(name) && (one.Live || found[name+DeadSuffix].Unfinished)
-	one.MayBeDead = hasName && one.Kind == KindQueue && !g.Used[name]
+	one.MayBeDead = hasName && one.Kind == KindQueue && (one.Unmarked || !g.Used[name])
 	return one
+}
+
+// isDefault reports whether a group is named like a default dead-letter group, and has no known consumer.
+// Its queue need not be known, because an empty queue leaves no sign in the table.
+func (g Groups) isDefault(name string) bool {
+	return strings.HasSuffix(name, DeadSuffix) && !g.Used[name]
 }
 
 // hasOwner reports whether a known queue dead-letters into a group. A queue that only its rows show is
@@ -94,22 +107,22 @@ func (g Groups) classify(name string, found map[string]Signs, hasDeadGroup bool)
 func (g Groups) hasOwner(name string, found map[string]Signs) bool {
 	queue, _ := QueueByName(name)
 	_, hasRows := found[queue]
-	isDefault := name == queue+DeadSuffix && (hasRows || g.Named[queue] || g.Used[queue])
-	return isDefault || g.DeadLetters[name] != "" || len(g.Owners[name]) > 0
+	hasQueue := name == queue+DeadSuffix && (hasRows || g.Named[queue] || g.Used[queue])
+	return hasQueue || g.DeadLetters[name] != "" || len(g.Owners[name]) > 0
 }
 
 // NeedsRows reports whether the unfinished rows of a group can change how it is classified.
 func (g Groups) NeedsRows(name string, found map[string]Signs) bool {
-	if _, hasName := QueueByName(name); hasName && g.hasOwner(name, found) {
-		return false
+	if _, hasName := QueueByName(name); hasName {
+		return !g.hasOwner(name, found) && !g.isDefault(name)
 	}
 	return !g.Used[name]
 }
 
-// NeedsCompleted reports whether the completed rows of a group can change how it is classified.
-func (g Groups) NeedsCompleted(name string, found map[string]Signs) bool {
+// NeedsCompleted reports whether the completed rows of a group can change how the filter treats it.
+func (f Filter) NeedsCompleted(name string, found map[string]Signs) bool {
 	_, hasName := QueueByName(name)
-	return !g.Used[name] && hasName != g.hasOwner(name, found)
+	return !f.Used[name] && (hasName != f.hasOwner(name, found) || !hasName && f.Purpose == Destroying)
 }
 
 // Origin returns the queue that the dead letters of a group are listed under. It is empty if that is
@@ -132,10 +145,9 @@ func (g Groups) pair(all []Group) {
 	paired := make(map[string]bool)
 	for _, namedAfterIt := range []bool{true, false} {
 		for i, one := range all {
-			queue, hasName := QueueByName(one.Name)
+			queue, _ := QueueByName(one.Name)
 			origin := g.Origin(one.Name)
-			holds := one.Kind == KindDead || hasName && one.HasDeadLetters()
-			if holds && origin != "" && !paired[origin] && namedAfterIt == (origin == queue) {
+			if one.Kind == KindDead && origin != "" && !paired[origin] && namedAfterIt == (origin == queue) {
 				paired[origin] = true
 				all[i].ListedAs = origin
 			}

@@ -27,7 +27,7 @@ type Reach int
 // The reaches, in increasing order.
 const (
 	Unmatched  Reach = iota
-	ByWildcard       // a pattern that does not show that the group is meant
+	ByWildcard       // a pattern that matches any name
 	ByPattern
 	ByName
 )
@@ -50,7 +50,7 @@ func Matches(pattern, name string) bool {
 }
 
 // Reach returns the closest match of a name with one of the patterns. No pattern is like [Wildcard].
-func (g Groups) Reach(name string, patterns ...string) (reach Reach) {
+func (Groups) Reach(name string, patterns ...string) (reach Reach) {
 	if len(patterns) == 0 {
 		return ByWildcard
 	}
@@ -59,24 +59,13 @@ func (g Groups) Reach(name string, patterns ...string) (reach Reach) {
 		case !Matches(pattern, name):
 		case !strings.Contains(pattern, Wildcard):
 			return ByName
-		case strings.Trim(pattern, Wildcard) == "", g.MovesRows && g.matchesConsumed(pattern):
+		case strings.Trim(pattern, Wildcard) == "":
 			reach = max(reach, ByWildcard)
 		default:
 			reach = ByPattern
 		}
 	}
 	return reach
-}
-
-// matchesConsumed reports whether a pattern matches a group that has a known consumer. The pattern
-// s* may then mean the queue sms, and not the finished rows in the group sent.
-func (g Groups) matchesConsumed(pattern string) bool {
-	for name := range g.Used {
-		if Matches(pattern, name) {
-			return true
-		}
-	}
-	return false
 }
 
 // Scope is how a selection treats a group.
@@ -93,10 +82,7 @@ const (
 // Scope returns how the filter treats the rows of a group that are in a state. Naming a group, or the
 // queue that it is listed as, covers it.
 func (f Filter) Scope(g Group, state sqlq.JobState) Scope {
-	reach := f.Reach(g.nameFor(state), f.Queues...)
-	if f.Reach(g.Name, f.Queues...) == ByName {
-		reach = ByName
-	}
+	reach := f.reachOf(g, state)
 	isUnknown := g.Kind == KindUnknown && reach == ByWildcard
 	destroys := f.Purpose == Destroying && reach != ByName
 	switch {
@@ -124,6 +110,34 @@ func (f Filter) Scope(g Group, state sqlq.JobState) Scope {
 		return Spared
 	}
 	return Covered
+}
+
+// reachOf returns how closely the patterns identify the rows of a group that are in a state.
+func (f Filter) reachOf(g Group, state sqlq.JobState) Reach {
+	if f.Reach(g.Name, f.Queues...) == ByName {
+		return ByName
+	}
+	return f.Reach(g.nameFor(state), f.Queues...)
+}
+
+// Doubts reports whether the filter destroys the rows of a group in a state, although nothing confirms
+// what they are. The caller warns of it with [DoubtReason].
+func (f Filter) Doubts(g Group, state sqlq.JobState) bool {
+	if f.Purpose != Destroying || f.Scope(g, state) != Covered || f.reachOf(g, state) == ByName {
+		return false
+	}
+	if state == sqlq.JobDead {
+		return g.IsDoubtful
+	}
+	return g.Kind == KindUnknown && f.MovesRows
+}
+
+// DoubtReason says why an action on a state may harm a group that [Filter.Doubts] reports.
+func DoubtReason(state sqlq.JobState) string {
+	if state == sqlq.JobDead {
+		return "its queue is unknown, so its rows may be waiting for a consumer"
+	}
+	return "no consumer is known, so its rows may have finished"
 }
 
 // MayMatch reports whether the filter's patterns may match a group that is not yet classified.

@@ -73,6 +73,8 @@ type Page struct {
 	Skipped []string
 	// Spared has the sorted groups whose scope is [Spared].
 	Spared []string
+	// Doubtful has the sorted groups that [Filter.Doubts] reports.
+	Doubtful []string
 	// The other fields are as in [sqlq.JobPage]. A first page that has stopped may also have jobs that
 	// later pages list again.
 	Scanned      int

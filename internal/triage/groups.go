@@ -213,7 +213,9 @@ func kindsOf(ctx context.Context, table sqlq.Browser, g tablejobs.Groups, names 
 	var unsure []string
 	for _, name := range names {
 		signs[name] = tablejobs.Signs{}
-		if g.NeedsRows(name, nil) || g.Used[name] && g.Origin(name) != "" {
+		_, hasName := tablejobs.QueueByName(name)
+		mayBeDead := hasName || table.Table().FinalState != ""
+		if mayBeDead && g.NeedsRows(name, nil) || g.Used[name] && g.Origin(name) != "" {
 			unsure = append(unsure, name)
 		}
 	}

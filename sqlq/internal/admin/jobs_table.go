@@ -84,6 +84,7 @@ func (s *survey) page(ctx context.Context, scan *jobSearch, from position, limit
 	slices.Sort(page.Skipped)
 	page.Skipped = slices.Compact(page.Skipped)
 	page.Spared = namesOf(s.inScope(state, tablejobs.Spared))
+	page.Doubtful = namesOf(slices.DeleteFunc(s.wanted(), func(g tablejobs.Group) bool { return !s.filter.Doubts(g, state) }))
 
 	isPlain := !scan.isFiltered() && s.filter.Purpose == tablejobs.Listing
 	rows := s.listed(from, page.Counts[slices.Index(sqlq.JobStates(), state)], isPlain)

@@ -195,6 +195,7 @@ func (s *survey) readClasses(ctx context.Context, groups []string, limit int) er
 		for _, c := range found[group] {
 			signs.Live = signs.Live || c.mark == markedLive
 			signs.Dead = signs.Dead || c.mark == markedDead
+			signs.Unmarked = signs.Unmarked || c.mark == unmarked
 		}
 		s.signs[group] = signs
 	}
@@ -204,9 +205,13 @@ func (s *survey) readClasses(ctx context.Context, groups []string, limit int) er
 
 func (s *survey) classQuery(groups []string, limit int) string {
 	const columns = "c.settle_group, c.settle_state, c.settle_attempt, c.settle_hold, c.settle_mark, c.settle_period"
+	hold := "0"
+	if slices.ContainsFunc(groups, IsInternalName) { // an account that only monitors may not read the payload
+		hold = s.looksLikeHold()
+	}
 	fields := fmt.Sprintf("%s AS settle_group, %s AS settle_state, %s AS settle_attempt, %s AS settle_hold, %s AS settle_mark, "+
 		"CASE WHEN %s THEN 1 ELSE 0 END AS settle_period",
-		s.grouped.Out(schema.RoleGroup, "t"), stateCondition(s.flat), s.firstOrRetry(), s.looksLikeHold(), rowMark(s.flat), s.inPeriod(s.due()))
+		s.grouped.Out(schema.RoleGroup, "t"), stateCondition(s.flat), s.firstOrRetry(), hold, rowMark(s.flat), s.inPeriod(s.due()))
 	queries := s.firstRows(fields, groups, limit, false)
 	for i, rows := range queries {
 		queries[i] = fmt.Sprintf("SELECT %s, COUNT(*) AS settle_n FROM (%s) AS c GROUP BY %[1]s", columns, rows)
