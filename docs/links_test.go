@@ -84,12 +84,3 @@ func TestLinks_InGoSourceResolve(t *testing.T) {
 		}
 	}
 }
-
-func TestLinks_ReadmeListsEveryPage(t *testing.T) {
-	pages, err := filepath.Glob("*.md")
-	require.NoError(t, err)
-	readme := read(t, "../README.md")
-	for _, page := range pages {
-		assert.True(t, strings.Contains(readme, "](docs/"+page+")"), "the README does not link to %s", page)
-	}
-}

@@ -21,7 +21,3 @@ func TestManual_HasNoHistory(t *testing.T) {
 		}
 	}
 }
-
-func TestTutorial_StartsWithTheReadmeProgram(t *testing.T) {
-	assert.Equal(t, firstBlock(t, read(t, "../README.md"), "go"), firstBlock(t, read(t, "tutorial.md"), "go"))
-}

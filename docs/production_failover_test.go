@@ -40,7 +40,7 @@ func TestProduction_FollowsAFailover(t *testing.T) {
 	services.TestAll(t)
 	nodes := services.URLs(t, services.PostgresCluster)
 	faults.Exclusive(t, string(services.PostgresCluster))
-	program := buildService(t)
+	program := buildService(t, sqltest.Postgres)
 	for name, fail := range map[string]func(testing.TB, services.Service){
 		"switchover": services.Stop, "killed": services.Kill, "frozen": services.Freeze,
 	} {

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -24,23 +25,27 @@ import (
 
 func TestProduction_MigratesRunsAJobAndStops(t *testing.T) {
 	t.Parallel()
-	url := sqltest.NewDatabase(t, sqltest.Postgres)
-	s := runService(t, buildService(t), "DATABASE_URL="+url)
-	s.signUp()
-	s.awaitReady()
-	require.Eventually(t, func() bool { // the job is counted after its handler has logged
-		return strings.Contains(s.call("GET", s.private+"/metrics"), "settle_handled_messages_total")
-	}, sqltest.Deadline, 10*time.Millisecond)
-	assert.Contains(t, s.call("GET", s.private+"/metrics"), "messaging_client_sent_messages_total")
-	assert.Contains(t, s.call("GET", s.private+"/settle/"), "shop_jobs/emails")
-	assert.Contains(t, s.call("GET", s.public+"/settle/"), "404")
-	s.stop()
+	for kind := range opens {
+		t.Run(kind, func(t *testing.T) {
+			url := sqltest.NewDatabase(t, kind)
+			s := runService(t, buildService(t, kind), "DATABASE_URL="+url)
+			s.signUp()
+			s.awaitReady()
+			require.Eventually(t, func() bool { // the job is counted after its handler has logged
+				return strings.Contains(s.call("GET", s.private+"/metrics"), "settle_handled_messages_total")
+			}, sqltest.Deadline, 10*time.Millisecond)
+			assert.Contains(t, s.call("GET", s.private+"/metrics"), "messaging_client_sent_messages_total")
+			assert.Contains(t, s.call("GET", s.private+"/settle/"), "shop_jobs/emails")
+			assert.Contains(t, s.call("GET", s.public+"/settle/"), "404")
+			s.stop()
+		})
+	}
 }
 
 func TestProduction_TwoServicesShareAnApplicationsDatabase(t *testing.T) {
 	t.Parallel()
 	url := sqltest.NewDatabase(t, sqltest.Postgres)
-	program := buildService(t)
+	program := buildService(t, sqltest.Postgres)
 	opened, err := postgres.Open(url, postgres.Options{})
 	require.NoError(t, err)
 	defer opened.Close()
@@ -131,9 +136,10 @@ func (s *runningService) stop() {
 	assert.NoError(s.t, s.process.Wait())
 }
 
-// buildService builds the service of production.md and returns the path of the program.
-func buildService(t *testing.T) string {
+// buildService builds the service of production.md for a database, and returns the path of the program.
+func buildService(t *testing.T, kind string) string {
 	dir := t.TempDir()
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "db.go"), []byte(databaseFile(t, kind)), 0o600))
 	for _, block := range fenced.FindAllStringSubmatch(read(t, "production.md"), -1) {
 		if block[1] == "go" {
 			first, _, _ := strings.Cut(block[2], "\n")
@@ -143,6 +149,21 @@ func buildService(t *testing.T) string {
 	adaptService(t, dir)
 	build(t, dir)
 	return filepath.Join(dir, "program")
+}
+
+// databaseFile returns the tutorial's db.go for a database, with the options that production.md gives.
+func databaseFile(t *testing.T, kind string) string {
+	pkg := strings.TrimSuffix(opens[kind], ".Open(")
+	options := regexp.MustCompile(pkg + `\.Options\{.+?\}`).FindString(read(t, "production.md"))
+	require.NotEmpty(t, options)
+	for _, block := range fenced.FindAllStringSubmatch(read(t, "tutorial.md"), -1) {
+		if strings.Contains(block[2], opens[kind]) {
+			require.Contains(t, block[2], pkg+".Options{}")
+			return strings.Replace(block[2], pkg+".Options{}", options, 1)
+		}
+	}
+	t.Fatalf("the tutorial does not open %s", kind)
+	return ""
 }
 
 // adaptService makes the service listen on free loopback ports. It also adds the variables WITH_BATCHES,

@@ -15,17 +15,26 @@ import (
 
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
-	"github.com/settlemq/settle/rabbit"
 )
 
+// opens has the call by which the tutorial's db.go opens each database server.
+var opens = map[string]string{sqltest.Postgres: "postgres.Open(", sqltest.MySQL: "mysql.Open("}
+
 // The test follows each page as a reader does. A Go block is saved under the name in its first
-// line. A text block is the output of the files saved so far, in any order of lines.
+// line. A text block is the output of the files saved so far, in any order of lines. If a later
+// file is followed only by the command that runs the program, the output must stay the same.
 func TestPrograms_BuildAndPrintTheirOutput(t *testing.T) {
 	for _, page := range []string{"../README.md", "tutorial.md"} {
 		t.Run(filepath.Base(page), func(t *testing.T) {
 			t.Parallel()
 			dir := t.TempDir()
 			built := false
+			var output []string
+			run := func() {
+				build(t, dir)
+				built = true
+				t.Run("output", func(t *testing.T) { expectOutput(t, dir, output) })
+			}
 			for _, block := range fenced.FindAllStringSubmatch(read(t, page), -1) {
 				language := block[1]
 				text := block[2]
@@ -36,9 +45,12 @@ func TestPrograms_BuildAndPrintTheirOutput(t *testing.T) {
 					require.NoError(t, os.WriteFile(filepath.Join(dir, first[3:]), []byte(text), 0o600))
 					built = false
 				case "text":
-					build(t, dir)
-					built = true
-					t.Run("output", func(t *testing.T) { expectOutput(t, dir, strings.Split(strings.TrimSpace(text), "\n")) })
+					output = strings.Split(strings.TrimSpace(text), "\n")
+					run()
+				case "sh":
+					if !built && output != nil && strings.Contains(text, "go run .") {
+						run()
+					}
 				}
 			}
 			assert.True(t, built, "the last Go block is followed by its output")
@@ -62,11 +74,12 @@ func expectOutput(t *testing.T, dir string, want []string) {
 	program := exec.CommandContext(ctx, filepath.Join(dir, "program"))
 	program.Dir = dir
 	program.Stderr = &log
-	switch main := read(t, filepath.Join(dir, "main.go")); {
-	case strings.Contains(main, "AMQP_URL"):
-		program.Env = append(os.Environ(), "AMQP_URL="+rabbitWithoutEmails(t))
-	case strings.Contains(main, "DATABASE_URL"):
-		program.Env = append(os.Environ(), "DATABASE_URL="+sqltest.NewDatabase(t, sqltest.Postgres))
+	if source, err := os.ReadFile(filepath.Join(dir, "db.go")); err == nil {
+		for kind, call := range opens {
+			if strings.Contains(string(source), call) {
+				program.Env = append(os.Environ(), "DATABASE_URL="+sqltest.NewDatabase(t, kind))
+			}
+		}
 	}
 	stdout, err := program.StdoutPipe()
 	require.NoError(t, err)
@@ -79,17 +92,4 @@ func expectOutput(t *testing.T, dir string, want []string) {
 	}
 	assert.NoError(t, program.Wait(), &log)
 	assert.ElementsMatch(t, want, got, &log)
-}
-
-// rabbitWithoutEmails returns the URL of a server on which the tutorial's queues are deleted, now and
-// after the test.
-func rabbitWithoutEmails(t *testing.T) string {
-	url := services.URL(t, services.Rabbit)
-	broker, err := rabbit.New(rabbit.Config{URLs: []string{url}})
-	require.NoError(t, err)
-	defer broker.Close(context.Background())
-	topology := appTopology(t, broker, "emails")
-	deleteTopology(t, url, topology)
-	t.Cleanup(func() { deleteTopology(t, url, topology) })
-	return url
 }

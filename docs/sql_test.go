@@ -46,10 +46,6 @@ func plain(sql string) string {
 	return strings.TrimSpace(regexp.MustCompile(`\n+`).ReplaceAllString(sql, "\n"))
 }
 
-func TestSQL_OpensWithTheReadmesProgram(t *testing.T) {
-	assert.Equal(t, firstBlock(t, read(t, "../README.md"), "go"), firstBlock(t, read(t, "sql.md"), "go"))
-}
-
 // firstBlock returns the text of the page's first code block in the given language.
 func firstBlock(t *testing.T, page, language string) string {
 	for _, block := range fenced.FindAllStringSubmatch(page, -1) {

@@ -90,7 +90,7 @@ var (
 	Transfer           *job.Type[TransferArgs]
 	Fulfil             *job.Type[Order]
 
-	sendWelcome   func(context.Context, Email, *settle.Delivery) settle.Outcome
+	sendWelcome   func(context.Context, Email, *settle.Delivery) error
 	sendEmail     func(context.Context, Email, *settle.Delivery) error
 	send, deliver func(context.Context, Email) error
 	ship, bill    func(context.Context, Order, *settle.Delivery) settle.Outcome
@@ -98,9 +98,7 @@ var (
 
 // app.md
 func _() {
-	var txRouter *job.TxRouter[pgx.Tx]
-	var transfer func(context.Context, pgx.Tx, TransferArgs, *settle.Delivery) error
-	var setUp func(*app.App[*sqlite.Queue]) *sqlite.Queue
+	var book func(context.Context, pgx.Tx, TransferArgs) error
 }
 
 // batches.md
@@ -123,10 +121,16 @@ func _() {
 	in := postgres.Tx(tx)
 }
 
+// by-hand.md
+func _() {
+	var sendWelcome func(context.Context, Email, *settle.Delivery) settle.Outcome
+}
+
 // consumers.md
 func _() {
 	var send func(context.Context, []byte) error
 	var saveClicks settle.BatchHandler
+	var options settle.Options
 }
 
 // from-asynq.md
@@ -170,11 +174,6 @@ func _() {
 	var args ExportArgs
 	var render func(page string)
 	var url string
-	type PayoutArgs struct{}
-	var Payout *job.Type[PayoutArgs]
-	var pay func(context.Context, PayoutArgs) error
-	var atMostOnce func(context.Context, func() error) error
-	var transfer func(context.Context, pgx.Tx, TransferArgs, *settle.Delivery) error
 }
 
 // kafka.md
@@ -198,6 +197,11 @@ func _() {
 	var provider *goose.Provider
 	var store database.Store
 	var sqlDB *sql.DB
+}
+
+// moving-to-a-broker.md
+func _() {
+	var sendWelcome func(context.Context, Email, *settle.Delivery) settle.Outcome
 }
 
 // mysql.md
@@ -266,15 +270,12 @@ func _() {
 
 // sql-publishing.md
 func _() {
-	var email string
 	var indexing *postgres.Queue
 }
 
 // sql.md
 func _() {
 	const day = 24 * time.Hour
-	var amount int
-	var from string
 	var args TransferArgs
 }
 
@@ -310,5 +311,6 @@ func _() {
 func _() {
 	type Receipt struct{}
 	var router *job.Router
-	var signUp func(ctx context.Context, to any, address string)
+	var invite func(ctx context.Context, to settle.Publisher, address string)
+	var setUp func(*app.App[*sqlite.Queue]) *sqlite.Queue
 }

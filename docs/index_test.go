@@ -1,0 +1,56 @@
+package docs
+
+import (
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+const index = "README.md"
+
+var guide = []string{"tutorial.md", "app.md", "jobs.md", "unit-testing.md", "production.md", "on-call.md"}
+
+// listedPages returns the page of each item of the index whose list marker matches, in order.
+func listedPages(t *testing.T, marker string) (pages []string) {
+	item := regexp.MustCompile(`(?m)^` + marker + ` \[.+?\]\((.+?)\)`)
+	for _, m := range item.FindAllStringSubmatch(read(t, index), -1) {
+		pages = append(pages, m[1])
+	}
+	return pages
+}
+
+func TestIndex_ListsTheGuideAndThenEveryOtherPageOnce(t *testing.T) {
+	assert.Equal(t, guide, listedPages(t, `\d+\.`))
+
+	listed := listedPages(t, `(?:\d+\.|-)`)
+	require.Greater(t, len(listed), len(guide))
+	assert.Equal(t, guide, listed[:len(guide)])
+	pages, err := filepath.Glob("*.md")
+	require.NoError(t, err)
+	assert.ElementsMatch(t, pages, append(listed, index))
+}
+
+func TestGuide_EachPageEndsWithALinkToTheNext(t *testing.T) {
+	next := regexp.MustCompile(`\nNext: \[.+\]\(([^#)]+)(?:#.+)?\)\n$`)
+	for i, page := range guide {
+		want := index
+		if i+1 < len(guide) {
+			want = guide[i+1]
+		}
+		m := next.FindStringSubmatch(read(t, page))
+		if assert.NotNil(t, m, "%s does not end with a link", page) {
+			assert.Equal(t, want, m[1], page)
+		}
+	}
+}
+
+func TestReadme_LinksTheGuideAndTheIndex(t *testing.T) {
+	readme := read(t, "../README.md")
+	for _, page := range []string{guide[0], index} {
+		assert.True(t, strings.Contains(readme, "](docs/"+page+")"), "the README does not link to %s", page)
+	}
+}
