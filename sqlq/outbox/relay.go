@@ -16,7 +16,6 @@ import (
 	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/dispatch"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -295,9 +294,10 @@ func (r *Relay) open(ctx context.Context) (*session, error) {
 	if err != nil {
 		return nil, err
 	}
+	replacer := s.c.(schema.ChangeReplacer)
 	err = errors.Join(
-		consume.ReplaceChange(s.c, schema.EventDrop, s.parkChange(true)),
-		consume.ReplaceChange(s.c, schema.EventDefer, s.parkChange(false)),
+		replacer.ReplaceChange(schema.EventDrop, s.parkChange(true)),
+		replacer.ReplaceChange(schema.EventDefer, s.parkChange(false)),
 	)
 	if err != nil {
 		return nil, errors.Join(err, s.c.Close(ctx))

@@ -20,7 +20,7 @@ const (
 // parkChange returns the change that holds back an unsent record. The record keeps its position, so later
 // records with its key cannot overtake it. It waits for the verdict's delay. If the try counts toward MaxSends,
 // it also waits for one lease, or for one lease per try if its previous try failed too.
-func (s *session) parkChange(counts bool) func(*schema.Layout, func(string) string) schema.Change {
+func (s *session) parkChange(counts bool) schema.ChangeFunc {
 	return func(l *schema.Layout, per func(string) string) schema.Change {
 		c := schema.Change{Lists: []string{"delay", "cause"}}
 		tries := l.In(schema.RoleAttempt, per("attempt")) + " - 1"
