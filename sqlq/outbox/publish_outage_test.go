@@ -17,6 +17,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/missing"
 	"github.com/settlemq/settle/sqlq/outbox"
 )
 
@@ -154,5 +155,18 @@ func TestRelay_ResumesWithinMaxBackoffAfterAnOutage(t *testing.T) {
 		})
 		start(t, &outbox.Relay{Box: box, Publisher: twoQueues(slow, slow), Batch: 4, MaxBackoff: 2 * time.Second})
 		assert.Less(t, p.await(t, 16)[15].at.Sub(back), 2*time.Second)
+	})
+}
+
+func TestRelay_ReportsAMissingDestinationWhoseRecordsShareAKey(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		db, box, log := standard(t, newStore(t, inSQLite))
+		db.record(t, box, slices.Repeat([]settle.Message{{To: "reports", Key: "ann"}}, 5)...)
+		reports := &fakePublisher{answer: func(settle.Message) error { return missing.Mark(settle.Permanent(settle.ErrUnroutable)) }}
+		start(t, &outbox.Relay{Box: box, Publisher: twoQueues(new(fakePublisher), reports)})
+		ctxtime.Sleep(t.Context(), 3*time.Second)
+		assert.NotEmpty(t, log.of(outbox.EventHeld))
+		assert.Empty(t, log.of(outbox.EventSetAside))
 	})
 }

@@ -192,9 +192,11 @@ func (d *Dispatcher) advance(c *chain, v Verdict) {
 	c.records = c.records[1:]
 }
 
-// note records a failure. It reports whether the broker confirmed a record between the previous failure and this call.
-func (d *Dispatcher) note(r *Record, t try) (f *failure, between bool) {
+// note records the failure of a chain's first record. It reports whether the broker confirmed a record between the
+// previous failure and this call.
+func (d *Dispatcher) note(c *chain, t try) (f *failure, between bool) {
 	e := &d.evidence
+	r := c.records[0]
 	f = e.failureOf(r.ID)
 	between = t.call.confirms > f.confirms
 	f.confirms = e.confirms
@@ -205,6 +207,10 @@ func (d *Dispatcher) note(r *Record, t try) (f *failure, between bool) {
 		f.confirms--
 	case f.strikes == 0:
 		e.refused.add(r.ID)
+		sharesVerdict := func(later *Record) bool { return later.To == r.To } // see Dispatcher.hold
+		if t.Kind.lacksDestination() && slices.ContainsFunc(c.records[1:], sharesVerdict) {
+			e.refused.several = true
+		}
 	}
 	return f, between
 }
@@ -213,7 +219,7 @@ func (d *Dispatcher) note(r *Record, t try) (f *failure, between bool) {
 // only one. Without any confirm, the next record of its key shows whether the broker accepts others.
 func (d *Dispatcher) applyRejection(c *chain, t try, now time.Time) {
 	r := c.records[0]
-	f, between := d.note(r, t)
+	f, between := d.note(c, t)
 	again := f.rejected
 	f.rejected = true
 	refused := d.evidence.refused
@@ -262,7 +268,7 @@ func (d *Dispatcher) resendConfirmed(b *Batch, now time.Time) bool {
 func (d *Dispatcher) applyFailure(c *chain, t try, now time.Time) {
 	r := c.records[0]
 	to := c.to
-	f, between := d.note(r, t)
+	f, between := d.note(c, t)
 	f.rejected = false
 	lacking := t.Kind.lacksDestination()
 	refused := d.evidence.refused
