@@ -10,7 +10,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 )
 
-// The capacity section of docs/production.md lets operators change the fill factor.
+// docs/capacity.md lets operators change the fill factor.
 func TestMigrate_KeepsACustomFillFactor(t *testing.T) {
 	t.Parallel()
 	url := sqltest.NewDatabase(t, sqltest.Postgres)

@@ -1,4 +1,4 @@
-// Package move runs the README's job on every backend, and checks docs/moving-to-a-broker.md.
+// Package move runs the manual's first job on every backend, and checks docs/moving-to-a-broker.md.
 package move
 
 import (

@@ -148,7 +148,7 @@ func goBlocks(t *testing.T, path string) (blocks []string) {
 }
 
 func TestPrograms_ShareTheReadmesJob(t *testing.T) {
-	readme := goBlocks(t, "../../../README.md")[0]
+	readme := goBlocks(t, "../../../docs/sql.md")[0]
 	blocks := goBlocks(t, page)
 	assert.Contains(t, strings.ReplaceAll(readme, "\n\t", "\n"), blocks[0])
 
