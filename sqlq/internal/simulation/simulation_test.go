@@ -42,7 +42,7 @@ var fixedSeeds = []uint64{
 	31,         // AdvisoryLock, HandleTx: 2 s for each statement
 
 	5000000028, // Lease, arrivals: a reset of idle consumers
-	5000000056, // Lease, Notify, arrivals: the reply to a claim is lost
+	5000000056, // Lease, Notify, arrivals: lost replies to commits
 	5000000061, // Lease, Notify, arrivals: a lost listener
 	5000000069, // RowLock, Notify, arrivals: a stall of one process
 	5000000087, // AdvisoryLock, Notify, arrivals between long jobs: lost notifications
