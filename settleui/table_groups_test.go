@@ -59,9 +59,10 @@ func TestAllJobs_DoesNotGuessTheQueueOfADeadLetter(t *testing.T) {
 		assert.Contains(t, letter.confirm(), "original queue unknown")
 		assert.Contains(t, v.post(dead, "ask", "send back", "all", "on").confirm(), "original queue unknown")
 		asked := v.post(dead, "ask", "delete", "all", "on")
-		assert.Contains(t, asked.text(), "The group failed is included, but its queue is unknown")
+		assert.Contains(t, asked.text(), "The group failed is skipped, because its rows may be waiting for a consumer")
+		assert.Contains(t, asked.text(), "Nothing matches")
 		assert.Equal(t, []string{"2", "1"}, asked.follow("failed").follow("Dead").ids())
-		assert.Contains(t, asked.confirm(), "2 dead letters deleted")
+		assert.Contains(t, v.post(inTasks("state", "dead", "queues", "failed"), "ask", "delete", "all", "on").confirm(), "2 dead letters deleted")
 	})
 }
 

@@ -45,7 +45,7 @@ func (o observer) mayDelete(r *modelRow) bool {
 	case g.isUsual:
 		return true
 	default:
-		return !o.showsConsumer(g)
+		return o.knowsOwner(g) && !o.showsConsumer(g)
 	}
 }
 

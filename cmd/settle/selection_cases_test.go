@@ -137,22 +137,16 @@ func TestDeadDelete_CoversTheDefaultGroupOfAnEmptyQueue(t *testing.T) {
 	assert.Contains(t, deleted.errs, `warning: group "orders.dead" is included, but its queue is unknown`)
 }
 
-func TestDeadDelete_SkipsACustomGroupOnlyIfItShowsAConsumer(t *testing.T) {
+func TestDeadDelete_SkipsACustomGroupWhoseQueueIsUnknown(t *testing.T) {
 	t.Parallel()
 	eachGroupSite(t, func(t *testing.T, s *site) {
-		s.enqueue(s.orders, 3, settle.Message{Body: []byte("fail")})
-		a := s.newApp()
-		a.Consume(s.orders, 2, failOrAck, app.With(settle.Options{DeadLetter: "review"}))
-		s.runUntil(a, "jobs WHERE queue = 'review'", 3)
-		const warning = `warning: group "review" is included, but its queue is unknown, so its rows may be waiting for a consumer`
-		for flags, warns := range map[string]bool{withoutControl + "-queue *": true, withoutControl + "-queue review": false, "-queue *": false} {
-			covered := s.run("dead delete -all -dry-run " + flags)
-			assert.Contains(t, covered.out, "3 dead letters", flags)
-			assert.Equal(t, warns, strings.Contains(covered.errs, warning), flags)
+		fail := func() {
+			s.enqueue(s.orders, 3, settle.Message{Body: []byte("fail")})
+			a := s.newApp()
+			a.Consume(s.orders, 2, failOrAck, app.With(settle.Options{DeadLetter: "review"}))
+			s.runUntil(a, "jobs WHERE queue = 'review'", 3)
 		}
-
-		handled := s.enqueue(s.queueOf("review"), 1, settle.Message{})[0]
-		s.exec("UPDATE jobs SET processed_at = retry_after WHERE id = %s", handled)
+		fail()
 		for _, pattern := range []string{"*", "r*"} {
 			skipped := s.run(withoutControl + "dead delete -yes -all -queue " + pattern)
 			assert.Equal(t, "0 dead letters deleted\n", skipped.out)
@@ -163,6 +157,7 @@ func TestDeadDelete_SkipsACustomGroupOnlyIfItShowsAConsumer(t *testing.T) {
 		for _, selection := range []string{withoutControl + "dead delete -all -dry-run review", withoutControl + "dead delete -all -dry-run -queue review"} {
 			assert.Contains(t, s.run(selection).out, "3 dead letters", selection)
 		}
+		assert.Equal(t, "3 dead letters deleted\n", s.run("dead delete -yes -all -queue *").out, "the control table knows its queue")
 	})
 }
 

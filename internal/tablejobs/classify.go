@@ -20,7 +20,7 @@ type Signs struct {
 	Live       bool // a row is new, delayed or in flight, which no dead letter is
 	Dead       bool // another row has the final state dead
 	Unmarked   bool // a row is neither, so it is a due retry or a dead letter without the final state
-	Completed  bool // a row is completed; read only if [Filter.NeedsCompleted] says so
+	Completed  bool // a row is completed; read only if [Groups.NeedsCompleted] says so
 }
 
 // Group is a group that has rows.
@@ -33,11 +33,10 @@ type Group struct {
 	// ListedAs is the name that a pattern matches for the group's dead letters: that of their queue if the
 	// group is that queue's dead-letter queue, and otherwise Name.
 	ListedAs string
-	// MayWait reports that the group has a custom name and signs of a consumer, so its dead letters may be
-	// a backlog.
+	// MayWait reports that the group has a custom name, and signs of a consumer or no known queue. Its dead
+	// letters may then be a backlog.
 	MayWait bool
-	// IsDoubtful reports that no known queue dead-letters into the group, and that its name is a custom
-	// one or it has signs of a consumer.
+	// IsDoubtful reports that the group has signs of a consumer, and that no known queue dead-letters into it.
 	IsDoubtful bool
 	// IsGuarded reports that [deadletter.Guard] rejects the group as a live queue.
 	IsGuarded bool
@@ -89,8 +88,8 @@ func (g Groups) classify(name string, found map[string]Signs, hasDeadGroup bool)
 		one.Kind = KindUnknown
 	}
 	one.Mixed = one.Kind == KindQueue && !hasName && !g.Consumed[name]
-	one.MayWait = !hasName && hasConsumer
-	one.IsDoubtful = !hasOwner && (!hasName || hasConsumer)
+	one.MayWait = !hasName && (hasConsumer || !hasOwner)
+	one.IsDoubtful = !hasOwner && hasConsumer
 	one.IsGuarded = !deadletter.IsQueueName(name) && (one.Live || found[name+DeadSuffix].Unfinished)
 	one.MayBeDead = hasName && one.Kind == KindQueue && (one.Unmarked || !g.Used[name])
 	return one
@@ -119,10 +118,10 @@ func (g Groups) NeedsRows(name string, found map[string]Signs) bool {
 	return !g.Used[name]
 }
 
-// NeedsCompleted reports whether the completed rows of a group can change how the filter treats it.
-func (f Filter) NeedsCompleted(name string, found map[string]Signs) bool {
+// NeedsCompleted reports whether the completed rows of a group can change how it is classified.
+func (g Groups) NeedsCompleted(name string, found map[string]Signs) bool {
 	_, hasName := QueueByName(name)
-	return !f.Used[name] && (hasName != f.hasOwner(name, found) || !hasName && f.Purpose == Destroying)
+	return !g.Used[name] && hasName != g.hasOwner(name, found)
 }
 
 // Origin returns the queue that the dead letters of a group are listed under. It is empty if that is
