@@ -16,7 +16,11 @@ remote=${SETTLE_REMOTE:-origin}
 [[ -z $(git status --porcelain) ]] || die "the working tree has uncommitted changes; commit them first"
 [[ $(git ls-remote "$remote" refs/heads/main | cut -f1) == "$(git rev-parse HEAD)" ]] || die "HEAD is not the newest commit of main on $remote; check that out first"
 [[ -z $(git ls-remote --tags "$remote" "refs/tags/$version" "refs/tags/*/$version") ]] || die "$remote already has tags for $version; choose the next version"
-grep -qF "## [${version#v}]" CHANGELOG.md || die "CHANGELOG.md has no section \"## [${version#v}]\"; rename the Unreleased section"
+if ! grep -qF "## [${version#v}]" CHANGELOG.md; then
+  missing="CHANGELOG.md has no section \"## [${version#v}]\"; rename the Unreleased section"
+  [[ -z $mode ]] || die "$missing"
+  echo "dry run: $missing before the release" >&2
+fi
 make lint || die "make lint failed"
 
 git clone -q . "$scratch/tree"
