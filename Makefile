@@ -74,7 +74,7 @@ BASE ?= main
 COUNT ?= 20
 
 # make compat runs the tests of the last release.
-RELEASE ?= f1d89a7a
+RELEASE ?= 4a676395
 COMPAT_SERVICES = rabbit postgres pgbouncer mysql pulsar kafka
 
 BENCH_SERVICES = rabbit postgres mysql mariadb pulsar kafka
