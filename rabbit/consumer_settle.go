@@ -56,6 +56,7 @@ func (s *settleCall) delivery(i int) *delivery { return s.batch[i].Delivery.Nati
 // or that a stopping session has put it aside for Close. If the connection is lost before the frame
 // arrives, the message is redelivered.
 func (c *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
+	c.warnOfDropLoop(batch)
 	if c.marker != nil {
 		c.marker.settle(ctx, batch)
 		return
