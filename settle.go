@@ -12,9 +12,9 @@
 //	db, err := sqlite.Open("jobs.db", sqlite.Options{})
 //	a := app.New(db, app.Config{})
 //	emails := a.Queue("emails", 8) // 8 workers
-//	Welcome.Handle(a.Router, func(ctx context.Context, e Email, d *settle.Delivery) settle.Outcome {
+//	Welcome.Work(a.Router, func(ctx context.Context, e Email, d *settle.Delivery) error {
 //		fmt.Println("welcome,", e.To)
-//		return settle.Ack()
+//		return nil // an error is retried
 //	})
 //	err = a.Migrate(ctx)
 //	_, err = Welcome.Enqueue(ctx, emails, Email{To: "ann"}) // or emails.In(tx)

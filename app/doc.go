@@ -2,7 +2,7 @@
 //
 //	a := app.New(db, app.Config{}) // PostgreSQL, MySQL, MariaDB or SQLite
 //	emails := a.Queue("emails", 8) // 8 workers
-//	Welcome.Handle(a.Router, sendWelcome)
+//	Welcome.Work(a.Router, sendWelcome)
 //	a.Schedule("digest", schedule.Cron("0 7 * * *", "UTC"), emails, Digest.Periodic(nil))
 //	mux.Handle("/settle/", a.UI())
 //	err := a.Migrate(ctx)

@@ -28,9 +28,9 @@ type Email struct{ To string }
 
 var Welcome = job.Define[Email]("email.welcome")
 
-func sendWelcome(ctx context.Context, e Email, d *settle.Delivery) settle.Outcome {
+func sendWelcome(ctx context.Context, e Email, d *settle.Delivery) error {
 	fmt.Println("welcome,", e.To)
-	return settle.Ack()
+	return nil
 }
 
 // program is an app with a database and the prepared queue "emails", which does not run yet.
@@ -105,15 +105,15 @@ func TestReadmeJob_IsRetriedDeadLetteredAndRedrivenOnEveryBackend(t *testing.T) 
 	onEveryBackend(t, 8, func(t *testing.T, p *program) {
 		var seen journal
 		var fixed atomic.Bool
-		Welcome.Handle(p.Router, func(ctx context.Context, e Email, d *settle.Delivery) settle.Outcome {
+		Welcome.Work(p.Router, func(ctx context.Context, e Email, d *settle.Delivery) error {
 			switch {
 			case fixed.Load():
 				defer seen.add(fmt.Sprintf("%s welcomed in attempt %d", e.To, d.Attempt))
 				return sendWelcome(ctx, e, d)
 			case d.Attempt == 1:
-				return settle.Retry(errors.New("mail server unavailable"))
+				return errors.New("mail server unavailable")
 			}
-			return settle.DeadLetter(errors.New("mail server gone"))
+			return settle.Permanent(errors.New("mail server gone"))
 		})
 		ctx := t.Context()
 		emails := p.emails

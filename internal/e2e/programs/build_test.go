@@ -14,17 +14,22 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// build links the programs of all backends and testdata/harness.go into one binary, and returns its path.
+// build returns the path of a binary with the programs of all backends.
 func build(t *testing.T) string {
-	files := map[string]string{"harness": read(t, "testdata/harness.go")}
-	for name, source := range map[string]string{
+	return link(t, map[string]string{
 		"postgres": databaseProgram(t, "postgres"),
 		"mysql":    databaseProgram(t, "mysql"),
 		"sqlite":   databaseProgram(t, "sqlite"),
 		"rabbit":   brokerProgram(t, "rabbitmq.md", edit{`"amqp://.*?"`, "*address"}),
 		"kafka":    brokerProgram(t, "kafka.md", edit{`"localhost:9092"`, "*address"}, edit{`"billing"`, "*queue"}, edit{`broker\.Jobs\(.*?\)`, "withSessionTimeout($0)"}),
 		"pulsar":   brokerProgram(t, "pulsar.md", edit{`"pulsar://.*?"`, "*address, Token: *token"}),
-	} {
+	})
+}
+
+// link links the programs and testdata/harness.go into one binary, and returns its path.
+func link(t *testing.T, programs map[string]string) string {
+	files := map[string]string{"harness": read(t, "testdata/harness.go")}
+	for name, source := range programs {
 		files[name] = register(name, source)
 	}
 	dir := t.TempDir()
@@ -49,7 +54,7 @@ func databaseProgram(t *testing.T, pkg string) string {
 		edit{`Open\(".*?"`, "Open(*address"},
 		edit{`app\.Config\{`, "$0 Table: tableWithLease()"},
 		edit{`a\.Queue\("emails", \d+`, "$0, timeout()"},
-		edit{`a\.Router, sendWelcome`, "a.Router, handle[Email]"},
+		edit{`Work\(a\.Router, sendWelcome`, "Handle(a.Router, handle[Email]"},
 	)
 }
 

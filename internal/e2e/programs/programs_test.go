@@ -78,17 +78,22 @@ func isolatesACrash(t *testing.T, b backend, p *process) {
 		p.await(name + " is done")
 	}
 
+	for _, letter := range awaitDeadLetters(t, p, b.dead) { // a broker may have a duplicate
+		assert.JSONEq(t, body("crashing"), string(letter.Message.Body))
+		assert.Contains(t, letter.Cause, settle.ErrCrashed.Error())
+	}
+}
+
+// awaitDeadLetters keeps the program running until the queue has a dead letter.
+func awaitDeadLetters(t *testing.T, p *process, dead deadletter.Queue) []*deadletter.Letter {
 	var letters []*deadletter.Letter
 	p.until("a dead letter", 2*time.Second, func() bool {
 		var err error
-		letters, _, err = deadletter.List(t.Context(), b.dead, deadletter.Query{})
+		letters, _, err = deadletter.List(t.Context(), dead, deadletter.Query{})
 		if err != nil {
 			t.Log("cannot list the dead letters yet:", err)
 		}
 		return err == nil && len(letters) > 0
 	})
-	for _, letter := range letters { // a broker may have a duplicate
-		assert.JSONEq(t, body("crashing"), string(letter.Message.Body))
-		assert.Contains(t, letter.Cause, settle.ErrCrashed.Error())
-	}
+	return letters
 }

@@ -29,6 +29,8 @@ var (
 	short   = flag.Bool("short", false, "shorten the timeout, the lease and the session timeout")
 )
 
+var instance = flag.String("instance", "", "the name of this instance in a broadcast")
+
 var programs = make(map[string]func())
 
 func main() {
@@ -107,3 +109,26 @@ const crashStatus = 42
 
 // work takes some time, so that a crash or a shutdown finds handlers running.
 func work() { time.Sleep(100 * time.Millisecond) }
+
+// obey is the handler of the recipes. It returns the outcome that the message names, or else an ack.
+func obey(_ context.Context, d *settle.Delivery) settle.Outcome {
+	var m struct{ Name string }
+	if err := json.Unmarshal(d.Body, &m); err != nil {
+		return settle.DeadLetter(err)
+	}
+	fmt.Println(m.Name, "in attempt", d.Attempt)
+	switch m.Name {
+	case "retry":
+		return settle.Retry(errors.New("service unavailable"))
+	case "dead":
+		return settle.DeadLetter(errors.New("invalid order"))
+	}
+	return settle.Ack()
+}
+
+func obeyAll(ctx context.Context, batch []*settle.Delivery) (outcomes []settle.Outcome) {
+	for _, d := range batch {
+		outcomes = append(outcomes, obey(ctx, d))
+	}
+	return outcomes
+}
