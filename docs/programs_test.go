@@ -20,7 +20,7 @@ import (
 // opens has the call by which the tutorial's db.go opens each database server.
 var opens = map[string]string{sqltest.Postgres: "postgres.Open(", sqltest.MySQL: "mysql.Open("}
 
-// The test follows each page as a reader does. A Go block is saved under the name in its first
+// The test follows each page as a reader does. A Go file is saved under the name in its first
 // line. A text block is the output of the files saved so far, in any order of lines. If a later
 // file is followed only by the command that runs the program, the output must stay the same.
 func TestPrograms_BuildAndPrintTheirOutput(t *testing.T) {
@@ -40,6 +40,9 @@ func TestPrograms_BuildAndPrintTheirOutput(t *testing.T) {
 				text := block[2]
 				switch language {
 				case "go":
+					if !wholeProgram.MatchString(text) {
+						continue // TestFragments_Compile checks it
+					}
 					first, _, _ := strings.Cut(text, "\n")
 					require.Regexp(t, `^// \w+\.go$`, first, "a Go block starts with its file name")
 					require.NoError(t, os.WriteFile(filepath.Join(dir, first[3:]), []byte(text), 0o600))
