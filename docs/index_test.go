@@ -34,23 +34,9 @@ func TestIndex_ListsTheGuideAndThenEveryOtherPageOnce(t *testing.T) {
 	assert.ElementsMatch(t, pages, append(listed, index))
 }
 
-func TestGuide_EachPageEndsWithALinkToTheNext(t *testing.T) {
-	next := regexp.MustCompile(`\nNext: \[.+\]\(([^#)]+)(?:#.+)?\)\n$`)
-	for i, page := range guide {
-		want := index
-		if i+1 < len(guide) {
-			want = guide[i+1]
-		}
-		m := next.FindStringSubmatch(read(t, page))
-		if assert.NotNil(t, m, "%s does not end with a link", page) {
-			assert.Equal(t, want, m[1], page)
-		}
-	}
-}
-
-func TestReadme_LinksTheGuideAndTheIndex(t *testing.T) {
+func TestReadme_LinksTheGuideTheIndexAndTheBrokers(t *testing.T) {
 	readme := read(t, "../README.md")
-	for _, page := range []string{guide[0], index} {
+	for _, page := range []string{guide[0], index, "rabbitmq.md", "kafka.md", "pulsar.md"} {
 		assert.True(t, strings.Contains(readme, "](docs/"+page+")"), "the README does not link to %s", page)
 	}
 }

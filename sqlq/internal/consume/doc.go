@@ -1,8 +1,8 @@
 // Package consume implements settle.Consumer on a queue table. It owns the life of a claimed row.
 // Package database has the pool and the state that consumers share with publishers.
 //
-// Start with Receive and Settle in consumer.go. The sections below follow the stages of a delivery, and
-// name every file. To add a claim form, start in form.go.
+// Start with Receive and Settle in consumer.go. The sections below follow the stages of a delivery.
+// To add a claim form, start in form.go.
 //
 // The package may import settle, sqlq and the layers below it. It must not import engine.
 //
