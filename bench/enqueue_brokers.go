@@ -121,7 +121,10 @@ func topicSink(ctx context.Context) (topic string, s sink, err error) {
 	return topic, sink{count: server.stat(topic, func(s topicStats) int { return s.MsgInCounter }), end: func() { server.drop(topic) }}, err
 }
 
-func settlePulsarSink(ctx context.Context) (sink, error) {
+func settlePulsarSink(ctx context.Context) (sink, error) { return settlePulsarBatches(ctx, 1000) }
+
+// settlePulsarBatches returns the sink of a publisher with the given Batch.
+func settlePulsarBatches(ctx context.Context, batch int) (sink, error) {
 	topic, s, err := topicSink(ctx)
 	if err != nil {
 		return sink{}, err
@@ -130,25 +133,36 @@ func settlePulsarSink(ctx context.Context) (sink, error) {
 	if err != nil {
 		return sink{}, err
 	}
-	return s.replace(sendTo(&pulsar.Publisher{Broker: b, Topic: topic, Batch: 1000}), func() { b.Close(context.Background()) }), nil
+	return s.replace(sendTo(&pulsar.Publisher{Broker: b, Topic: topic, Batch: batch}), func() { b.Close(context.Background()) }), nil
 }
 
 func rawPulsarSink(ctx context.Context) (sink, error) {
+	_, s, err := rawPulsarTopic(ctx, client.ProducerOptions{})
+	return s, err
+}
+
+// rawPulsarTopic creates a topic, and returns the raw client's sink for it.
+func rawPulsarTopic(ctx context.Context, options client.ProducerOptions) (string, sink, error) {
 	topic, s, err := topicSink(ctx)
 	if err != nil {
-		return sink{}, err
+		return "", sink{}, err
 	}
 	c, err := configuredPulsar.client()
 	if err != nil {
-		return sink{}, err
+		return "", sink{}, err
 	}
-	producer, err := c.CreateProducer(client.ProducerOptions{Topic: topic})
+	options.Topic = topic
+	producer, err := c.CreateProducer(options)
 	if err != nil {
 		c.Close()
-		return sink{}, err
+		return "", sink{}, err
 	}
 	properties := map[string]string{settle.HeaderType: messageType}
-	return s.replace(func(ctx context.Context, n int) error {
+	return topic, s.replace(func(ctx context.Context, n int) error {
+		if n == 1 {
+			_, err := producer.Send(ctx, &client.ProducerMessage{Payload: payload, Properties: properties})
+			return err
+		}
 		results := make(chan error, n)
 		for range n {
 			producer.SendAsync(ctx, &client.ProducerMessage{Payload: payload, Properties: properties},

@@ -123,6 +123,7 @@ func newPage(f *figures.File) *page {
 	p.addLines(presetsSet, "Work", "settle", "Raw client", "Peer")
 	p.addLines(enqueueSet, "Enqueue", "settle", "Raw client", "Peer")
 	p.addLines(consumeSet, "Consume", "settle", "Raw client", "Peer")
+	p.addLines(everydaySet, "Work", "settle", "Raw client")
 	p.addTable(openSet, []string{"Queue", "Before", fmt.Sprintf("After %d s", openFor-openWindow/2), "Ratio"}, open)
 	p.addTable(backupSet, backupHeader, backup)
 	p.addLines(limitsSet, "Queue", "With the limit", "Compared with")

@@ -15,13 +15,13 @@ var openParts, longOpenPart = openTransactionParts()
 // parts lists everything that can be measured, in the order of the reports.
 var parts = slices.Concat(
 	fleetParts(), []part{slowPart()}, ordinaryParts(), retriesParts(), fairParts(), startParts(), networkParts(),
-	presetParts(), enqueueParts(), []part{kafkaEnqueuePart()}, consumeParts(), kafkaConsumeParts(), openParts, backupParts(), limitsParts(),
+	presetParts(), enqueueParts(), []part{kafkaEnqueuePart()}, consumeParts(), kafkaConsumeParts(), everydayParts(), openParts, backupParts(), limitsParts(),
 	[]part{postgresDatabase.listPart(), sqliteDatabase.listPart()}, largeListsParts(),
 	[]part{runtimePart, postgresPart, oncePart, batchPart, longOpenPart, publishMemoryPart, telemetryPart, waitingPart, storagePart},
 )
 
 // The sets of parts. The headline set is the union of fleet, slow, ordinary, retries, fair, fair-cost, start,
-// network, presets, enqueue, consume, open-transaction, backup, limits and lists.
+// network, presets, enqueue, consume, everyday, open-transaction, backup, limits and lists.
 const (
 	headlineSet = "headline"
 	fleetSet    = "fleet"
@@ -35,6 +35,7 @@ const (
 	presetsSet  = "presets"
 	enqueueSet  = "enqueue"
 	consumeSet  = "consume"
+	everydaySet = "everyday"
 	openSet     = "open-transaction"
 	backupSet   = "backup"
 	limitsSet   = "limits"
@@ -74,7 +75,7 @@ func headlinePart(set, name string, about func(context.Context) (string, error),
 func (p part) headline() bool {
 	return slices.Contains([]string{
 		fleetSet, slowSet, ordinarySet, retriesSet, fairSet, fairCostSet, startSet,
-		networkSet, presetsSet, enqueueSet, consumeSet, openSet, backupSet, limitsSet, listsSet,
+		networkSet, presetsSet, enqueueSet, consumeSet, everydaySet, openSet, backupSet, limitsSet, listsSet,
 	}, p.set)
 }
 

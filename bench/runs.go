@@ -49,16 +49,27 @@ func plainRun(n int, source settle.Source, options settle.Options, end func()) r
 // The handler counts, because an Observer would cost two clock readings per message that the other
 // contestants do not pay. Run returns when the handled messages are settled.
 func drain(ctx context.Context, rt *settle.Runtime, n int, source settle.Source, options settle.Options, takes time.Duration) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	return drainWith(ctx, rt, n, source, options, func(context.Context) error {
+		time.Sleep(takes)
+		return nil
+	})
+}
+
+// drainWith is drain with a handler that calls work. An error of work ends the run.
+func drainWith(ctx context.Context, rt *settle.Runtime, n int, source settle.Source, options settle.Options, work func(context.Context) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
 	var handled atomic.Int64
 	received := startClock(ctx)
 	rt.Logger = slog.New(slog.DiscardHandler)
-	rt.Handle(source, func(context.Context, *settle.Delivery) settle.Outcome {
+	rt.Handle(source, func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
 		received()
-		time.Sleep(takes)
+		if err := work(ctx); err != nil {
+			cancel(err)
+			return settle.Retry(err)
+		}
 		if handled.Add(1) == int64(n) {
-			cancel()
+			cancel(nil)
 		}
 		return settle.Ack()
 	}, options)
@@ -66,7 +77,7 @@ func drain(ctx context.Context, rt *settle.Runtime, n int, source settle.Source,
 		return err
 	}
 	if got := handled.Load(); got != int64(n) {
-		return fmt.Errorf("the handler ran %d times for %d messages", got, n)
+		return fmt.Errorf("the handler ran %d times for %d messages: %w", got, n, context.Cause(ctx))
 	}
 	return nil
 }
