@@ -177,13 +177,18 @@ func (p *Publisher) send(ctx context.Context, msgs []Message) error {
 		g.at = append(g.at, i)
 		g.msgs = append(g.msgs, m)
 	}
+	deliver := func(s *sender, g *group) {
+		for j, err := range s.deliver(ctx, g.msgs) {
+			errs[g.at[j]] = publishError(s.topic(), err)
+		}
+	}
 	var topics sync.WaitGroup
 	for s, g := range byTopic {
-		topics.Go(func() {
-			for j, err := range s.deliver(ctx, g.msgs) {
-				errs[g.at[j]] = publishError(s.topic(), err)
-			}
-		})
+		if len(byTopic) == 1 { // the usual case needs no goroutine
+			deliver(s, g)
+		} else {
+			topics.Go(func() { deliver(s, g) })
+		}
 	}
 	topics.Wait()
 	var failed []settle.FailedMessage
