@@ -41,9 +41,14 @@ func openEngine(kind, address string) (*engine.Database, func() error, error) {
 	return db.Database(), db.Close, nil
 }
 
-// openSQLite opens an existing file. It avoids sqlite.Open, which would convert the file to WAL mode
-// even for a command that only reads.
+// openSQLite opens an existing file. Its statements need no writable temporary directory.
 func openSQLite(path string) (*engine.Database, func() error, error) {
+	return openSQLiteWith(path, "temp_store(MEMORY)")
+}
+
+// openSQLiteWith opens an existing file with a pragma. It avoids sqlite.Open, which would convert the file
+// to WAL mode even for a command that only reads.
+func openSQLiteWith(path, pragma string) (*engine.Database, func() error, error) {
 	if err := sqliteExists(path); err != nil {
 		return nil, nil, err
 	}
@@ -54,7 +59,7 @@ func openSQLite(path string) (*engine.Database, func() error, error) {
 	dsn := url.URL{
 		Scheme:   "file",
 		Path:     "/" + strings.TrimPrefix(filepath.ToSlash(path), "/"), // also before a drive letter
-		RawQuery: "mode=rw&_pragma=busy_timeout(5000)",
+		RawQuery: "mode=rw&_pragma=busy_timeout(5000)&_pragma=" + pragma,
 	}
 	pool, err := sql.Open("sqlite", dsn.String())
 	if err != nil {

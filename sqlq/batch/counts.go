@@ -63,13 +63,21 @@ func (s *store) category() string {
 	return fmt.Sprintf("%s ELSE %d END", text, isUnknown)
 }
 
+// countByCategory returns a query for each category, the constant isChild, and the number of rows.
+func (s *store) countByCategory(category string, isChild int, from string) string {
+	if d, ok := s.db.Dialect.(schema.InMemorySorter); ok {
+		return fmt.Sprintf("SELECT settle_value, %d, settle_n FROM (%s) AS c", isChild, d.CountBy(category, isAdded, from))
+	}
+	return fmt.Sprintf("SELECT %s, %d, count(*) FROM %s GROUP BY 1", category, isChild, from)
+}
+
 // count counts the members of a batch. It uses one statement, and so one snapshot: a member that
 // moves between the job table and a dead-letter table is counted once.
 func (s *store) count(ctx context.Context, ex driver.Execer, r row) (Counts, error) {
 	child := fmt.Sprintf("CASE state WHEN '%s' THEN %d WHEN '%s' THEN %d WHEN '%s' THEN %d WHEN '%s' THEN %d ELSE %d END",
 		Succeeded, isSucceeded, Failed, isFailedChild, Cancelled, isCancelled, Unknown, isUnknown, isPending)
-	text := fmt.Sprintf("SELECT %s, 0, count(*) FROM %s GROUP BY 1", s.category(), s.members("", ":id")) +
-		fmt.Sprintf(" UNION ALL SELECT %s, 1, count(*) FROM %s WHERE parent_id = :id GROUP BY 1", child, s.batches) +
+	text := s.countByCategory(s.category(), 0, s.members("", ":id")) +
+		" UNION ALL " + s.countByCategory(child, 1, s.batches+" WHERE parent_id = :id") +
 		fmt.Sprintf(" UNION ALL SELECT %d, 0, COALESCE(sum(added), 0) FROM %s WHERE batch_id = :id", isAdded, s.parts)
 	if r.deadTable != "" {
 		text += fmt.Sprintf(" UNION ALL SELECT %d, 0, count(*) FROM %s", isDead, s.unprocessed(r.deadTable, ":id"))

@@ -115,8 +115,12 @@ func (s *store) pendingAmong(ctx context.Context, from string, args schema.Args)
 
 // survey reads all unprocessed members of a batch, and returns the pending ones that are due last.
 func (s *store) survey(ctx context.Context, id string) (v survey, err error) {
-	text := fmt.Sprintf("SELECT %s, %s, CASE WHEN %s THEN %d ELSE %d END, %s, count(*) OVER () FROM (SELECT %s FROM %s) AS t ORDER BY 3, 4 DESC, 1 DESC LIMIT %d",
-		s.layout.Out(schema.RoleID, "t"), s.group(), s.live(), isPending, isDead, s.due(),
+	count := "count(*) OVER ()"
+	if _, ok := s.db.Dialect.(schema.InMemorySorter); ok { // a window would buffer every member
+		count = "(SELECT count(*) FROM " + s.unprocessed("", ":id") + ")"
+	}
+	text := fmt.Sprintf("SELECT %s, %s, CASE WHEN %s THEN %d ELSE %d END, %s, %s FROM (SELECT %s FROM %s) AS t ORDER BY 3, 4 DESC, 1 DESC LIMIT %d",
+		s.layout.Out(schema.RoleID, "t"), s.group(), s.live(), isPending, isDead, s.due(), count,
 		s.stateColumns(), s.byIndex(s.unprocessed("", ":id"), "ASC"), watchedMembers)
 	err = s.query(ctx, s.db.DB, text, schema.Args{"id": id}, func(rows driver.Rows) error {
 		var ref memberRef

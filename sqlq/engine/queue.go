@@ -120,7 +120,7 @@ func (q *Queue) CreateTable(ctx context.Context) error {
 			_, err = q.fitting(ctx, q.db.DB)
 			return err
 		}
-		if err := database.CommitLimited(ctx, q.db, func(ex Execer) error { return q.create(ctx, ex) }); err != nil {
+		if err := database.CommitDDL(ctx, q.db, func(ex Execer) error { return q.create(ctx, ex) }); err != nil {
 			return err
 		}
 		q.forget()

@@ -135,14 +135,43 @@ func (b *Box) SendAgain(ctx context.Context, ids ...string) (n int64, err error)
 	if side.Has(schema.RoleExpiresAt) {
 		unlimited = ", " + side.Q(schema.RoleExpiresAt) + " = NULL"
 	}
-	n, err = b.store.Write(ctx, fmt.Sprintf("UPDATE %s SET %s = %s, %s = 1, %s = %s, %s = NULL, %s = NULL%s WHERE %s", side.Ref(),
+	update := fmt.Sprintf("UPDATE %s SET %s = %s, %s = 1, %s = %s, %s = NULL, %s = NULL%s", side.Ref(),
 		side.Q(schema.RoleGroup), t.state(":waiting"), side.Q(schema.RoleAttempt),
 		side.Q(schema.RoleRetryAfter), b.db.Dialect.Now(side.Column(schema.RoleRetryAfter)),
-		side.Q(schema.RoleCause), side.Q(schema.RoleLockedUntil), unlimited, which), args)
+		side.Q(schema.RoleCause), side.Q(schema.RoleLockedUntil), unlimited)
+	if _, ok := b.db.Dialect.(schema.InMemorySorter); ok && len(ids) == 0 {
+		n, err = b.updateInParts(ctx, side, update, which, args)
+	} else {
+		n, err = b.store.Write(ctx, update+" WHERE "+which, args)
+	}
 	if err == nil && n > 0 {
 		b.Wake()
 	}
 	return n, b.explain("redriving records", err)
+}
+
+// updateRows is the most rows that one statement of updateInParts changes.
+const updateRows = 100
+
+// updateInParts applies update to all rows that meet the condition which, in one transaction. It uses
+// several statements, to limit the undo data of each. An updated row must no longer meet the condition.
+func (b *Box) updateInParts(ctx context.Context, l *schema.Layout, update, which string, args schema.Args) (total int64, err error) {
+	id := l.Q(schema.RoleID)
+	part := b.db.Dialect.First(fmt.Sprintf("SELECT %s FROM %s WHERE %s", id, l.Ref(), which), updateRows)
+	text := fmt.Sprintf("%s WHERE %s IN (%s)", update, id, part)
+	err = database.TransactLimited(ctx, b.db, b.db.DB, func(ex driver.Execer) error {
+		for {
+			n, err := b.store.Exec(database.StatementContext(ctx, b.db), ex, text, args)
+			total += n
+			if err != nil || n < updateRows {
+				return err
+			}
+		}
+	})
+	if err != nil {
+		return 0, err
+	}
+	return total, nil
 }
 
 // unmarkDead clears the processed mark that early releases set on dead letters. The relay would

@@ -93,7 +93,7 @@ func (b *Box) CreateTable(ctx context.Context) error {
 	if err != nil || made {
 		return b.explain("creating the tables", err)
 	}
-	return b.explain("creating the tables", database.CommitLimited(ctx, b.db, func(ex driver.Execer) error {
+	return b.explain("creating the tables", database.CommitDDL(ctx, b.db, func(ex driver.Execer) error {
 		if err := b.checkExistingRecords(ctx, ex); err != nil {
 			return err
 		}

@@ -31,11 +31,16 @@ func (d dialect) Explain(source string, err error) error {
 	if err != nil && strings.Contains(err.Error(), "unknown database") { // it has no code of its own
 		return fmt.Errorf("%s: no database of that name is attached; remove Table.Schema, and use app.Config.TablePrefix to separate tables: %w", source, err)
 	}
+	err = d.explainTempFile(err)
+	if errors.As(err, new(*hintedError)) {
+		return fmt.Errorf("%s: %w", source, err)
+	}
 	switch code(err) {
 	case codeReadOnly:
 		return configError("it is read-only", "give the process write access to the file and its directory, and mount the volume writable")
 	case codeCantOpen:
-		return configError("the file cannot be opened", "check that the path is not a directory, that its directory exists, and that both are writable")
+		return configError("the file cannot be opened", "check that the path is not a directory, that its directory exists, and that both are writable; "+
+			"if only large statements fail, "+tempDirFix)
 	case codeNotADB:
 		return configError("the file is not a SQLite database", "correct the path")
 	case codeCorrupt:

@@ -1,33 +1,10 @@
 package sqlite
 
-import (
-	"context"
-	"database/sql"
-
-	"github.com/settlemq/settle/sqlq/engine"
-)
+import "database/sql"
 
 // modernc.org/sqlite scans an empty BLOB as nil up to version 1.62, and as an empty slice after it.
 // This file keeps it nil, because programs see the difference: a nil body is a Kafka tombstone. Empty
 // TEXT is an empty slice in every version, and must not become a tombstone.
-
-// nilBlobTx is a transaction whose queries return nilBlobRows.
-type nilBlobTx struct {
-	engine.Execer
-	tx *sql.Tx
-}
-
-func (t nilBlobTx) Query(ctx context.Context, query string, args ...any) (engine.Rows, error) {
-	rows, err := t.tx.QueryContext(ctx, query, args...)
-	if err != nil {
-		return nil, err
-	}
-	return nilBlobRows{rows}, nil
-}
-
-func (t nilBlobTx) Batch(ctx context.Context, steps []engine.Step) error {
-	return engine.Sequence(ctx, t, steps)
-}
 
 // nilBlobRows scans an empty BLOB into a []byte as nil.
 type nilBlobRows struct{ *sql.Rows }

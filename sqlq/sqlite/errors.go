@@ -33,8 +33,19 @@ const (
 	codeAuth       = 23
 	codeNotADB     = 26
 
-	codeTrigger = 1811 // extended code of RAISE in a trigger
+	codeTrigger   = 1811 // extended code of RAISE in a trigger
+	codeNoTempDir = 6410 // extended code of a statement that found no directory for a temporary file
 )
+
+// hintedError is an error that already names its cause and fix.
+type hintedError struct {
+	hint string
+	err  error
+}
+
+func (e *hintedError) Error() string { return e.hint + ": " + e.err.Error() }
+
+func (e *hintedError) Unwrap() error { return e.err }
 
 // code returns the primary result code of an error, or 0 if it has none. It relies on a Code method
 // instead of a type, so that Wrap also works with other drivers that have the method.
@@ -106,5 +117,5 @@ func (dialect) MayBeOutage(err error) bool {
 	case 0: // the errors of another driver may have only SQLite's text
 		return outage.IsConnectionFailure(err) || outage.Mentions(err, "database is locked", "table is locked", "disk is full", "disk I/O error")
 	}
-	return true
+	return extendedCode(err) != codeNoTempDir
 }

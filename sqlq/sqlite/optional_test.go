@@ -6,6 +6,7 @@ import "github.com/settlemq/settle/sqlq/internal/schema"
 // assertions notice a signature that no longer matches.
 var (
 	_ schema.GroupSkipper    = dialect{}
+	_ schema.InMemorySorter  = dialect{}
 	_ schema.SetDialect      = dialect{}
 	_ schema.IDReturner      = dialect{}
 	_ schema.WaitingInserter = dialect{}

@@ -41,6 +41,12 @@
 // to Options.BusyTimeout for any other writer. An open write transaction blocks every queue in the
 // file.
 //
+// # Temporary files
+//
+// After [Open], queues keep their temporary data in memory, so they run on a read-only root file
+// system. Index builds and the pool of [DB.SQL] use temporary files for large statements. Set the
+// environment variable SQLITE_TMPDIR if the system's temporary directory is not writable.
+//
 // # Terms in the source code
 //
 // A line is the rows of one key in a FIFO queue, or the whole queue if it has no keys.
@@ -135,8 +141,8 @@ func Open(path string, o Options) (*DB, error) {
 		normal = "FULL"
 	}
 	d := &DB{path: path}
-	open := func(busy time.Duration, synchronous string) *sql.DB {
-		pool, openErr := sql.Open("sqlite", dsn(path, busy, synchronous))
+	open := func(busy time.Duration, synchronous string, pragmas ...string) *sql.DB {
+		pool, openErr := sql.Open("sqlite", dsn(path, busy, synchronous, pragmas...))
 		err = errors.Join(err, openErr)
 		if openErr == nil {
 			d.pools = append(d.pools, pool)
@@ -144,18 +150,24 @@ func Open(path string, o Options) (*DB, error) {
 		return pool
 	}
 	d.pool = open(o.BusyTimeout, normal)
-	own := open(ownBusyTimeout, normal)
-	durable := open(ownBusyTimeout, "FULL")
+	own := open(ownBusyTimeout, normal, tempInMemory)
+	durable := open(ownBusyTimeout, "FULL", tempInMemory)
+	ddl := open(ownBusyTimeout, "FULL")
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", source, err)
 	}
+	ddl.SetMaxIdleConns(0) // it is rarely used
 	d.setUp(o, own, durable)
+	d.db.Durable = withDDLPool{DB: d.db.Durable, ddl: d.adapt(ddl, o)}
 	return d, nil
 }
 
 // Wrap returns a DB that uses the caller's pool, driver and settings. [DB.Close] leaves the pool
 // open. The driver must provide SQLite 3.42 or newer. The pool needs one connection for each
 // consumer, plus two, plus those that handlers use.
+//
+// Give the DSN a busy timeout, WAL mode and _txlock=immediate. Without the last, a transaction that
+// reads before it writes fails with "database is locked" whenever a worker has written in between.
 func Wrap(pool *sql.DB, o Options) (*DB, error) {
 	if pool == nil {
 		return nil, &settle.ConfigError{Source: "sqlite", Setting: "pool", Reason: "the pool is nil", Fix: "pass an open *sql.DB"}
@@ -194,17 +206,20 @@ func (o Options) check(source string) (Options, error) {
 	return o, nil
 }
 
-func (d *DB) setUp(o Options, own, durable *sql.DB) {
-	on := func(pool *sql.DB) engine.DB {
-		db := &engine.SQL{Pool: pool, BeginWith: "BEGIN IMMEDIATE", Busy: busy, Patience: o.BusyTimeout}
-		if _, ok := pool.Driver().(*modernc.Driver); ok { // Wrap also accepts other drivers
-			db.WrapRows = func(rows *sql.Rows) engine.Rows { return nilBlobRows{rows} }
-		}
-		return db
+// adapt returns the engine's view of a pool.
+func (d *DB) adapt(pool *sql.DB, o Options) engine.DB {
+	explain := dialect{path: d.path}.explainTempFile
+	db := &engine.SQL{Pool: pool, BeginWith: "BEGIN IMMEDIATE", Busy: busy, Patience: o.BusyTimeout, WrapError: explain}
+	if _, ok := pool.Driver().(*modernc.Driver); ok { // Wrap also accepts other drivers
+		db.WrapRows = func(rows *sql.Rows) engine.Rows { return nilBlobRows{rows} }
 	}
-	users := on(d.pool)
+	return db
+}
+
+func (d *DB) setUp(o Options, own, durable *sql.DB) {
+	users := d.adapt(d.pool, o)
 	d.db = engine.Database{
-		Dialect: dialect{path: d.path}, DB: on(own), Durable: on(durable),
+		Dialect: dialect{path: d.path}, DB: d.adapt(own, o), Durable: d.adapt(durable, o),
 		OneWriter: true, Poll: o.Poll, Middleware: o.Middleware, SessionsVary: o.IsolateCallers, Logger: o.Logger,
 		Shared: func(ctx context.Context) (*engine.Shared, error) { return d.share(ctx, users) },
 	}
@@ -212,7 +227,7 @@ func (d *DB) setUp(o Options, own, durable *sql.DB) {
 
 // dsn returns the data source name of a file, with its path escaped. The settings apply to every
 // connection.
-func dsn(path string, busy time.Duration, synchronous string) string {
+func dsn(path string, busy time.Duration, synchronous string, pragmas ...string) string {
 	slashed := filepath.ToSlash(path)
 	if filepath.VolumeName(path) != "" {
 		slashed = "/" + slashed
@@ -226,6 +241,9 @@ func dsn(path string, busy time.Duration, synchronous string) string {
 			"synchronous(" + synchronous + ")",
 		},
 		"_txlock": {"immediate"},
+	}
+	for _, pragma := range pragmas {
+		settings.Add("_pragma", pragma)
 	}
 	return "file:" + escaped + "?" + settings.Encode()
 }
@@ -263,7 +281,7 @@ func Tx(tx *sql.Tx) engine.Execer {
 	if tx == nil {
 		return nil
 	}
-	return nilBlobTx{engine.SQLTx(tx), tx}
+	return callerTx{tx}
 }
 
 // HandleTx registers a handler that runs in a transaction. An Ack commits the handler's writes

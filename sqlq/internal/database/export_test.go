@@ -24,4 +24,5 @@ type (
 	PrimaryAsker = primaryAsker
 	PoolChecker  = poolChecker
 	Overflower   = overflower
+	DDLPooler    = ddlPooler
 )

@@ -28,7 +28,7 @@ func (db *Database) Migrate(ctx context.Context, sets ...sqlq.Migrations) error 
 	return migrate.Run(ctx, migrate.Database{
 		Dialect: db.Dialect, Pool: db.DB, Logger: db.Logger,
 		Transact: func(ctx context.Context, work func(driver.Execer) error) error {
-			return db.Transact(ctx, db.Durable, work)
+			return db.Transact(ctx, db.ddlPool(), work)
 		},
 		Retry: db.retryPatiently,
 	}, sets)

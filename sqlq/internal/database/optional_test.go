@@ -40,4 +40,5 @@ func TestOptionalInterfaces_SQLite(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, db.Close())
 	assert.Implements(t, (*database.PoolChecker)(nil), db.Database().Dialect)
+	assert.Implements(t, (*database.DDLPooler)(nil), db.Database().Durable)
 }

@@ -45,6 +45,8 @@ type SQL struct {
 	Patience time.Duration
 	// WrapRows wraps the result of every query, to adjust how values are scanned. It may be nil.
 	WrapRows func(*sql.Rows) Rows
+	// WrapError wraps the error of every Exec and Query, to add advice. It may be nil.
+	WrapError func(error) error
 }
 
 var _ DB = (*SQL)(nil)
@@ -55,7 +57,7 @@ func (s *SQL) Exec(ctx context.Context, query string, args ...any) (n int64, err
 		n, err = affected(s.Pool.ExecContext(ctx, query, args...))
 		return err
 	})
-	return n, err
+	return n, s.wrapError(err)
 }
 
 // Query implements [Execer].
@@ -131,7 +133,8 @@ func (c *sqlConn) Exec(ctx context.Context, query string, args ...any) (int64, e
 	if err != nil {
 		return 0, err
 	}
-	return affected(s.ExecContext(ctx, args...))
+	n, err := affected(s.ExecContext(ctx, args...))
+	return n, c.of.wrapError(err)
 }
 
 func (c *sqlConn) Query(ctx context.Context, query string, args ...any) (Rows, error) {
@@ -260,10 +263,17 @@ func affected(r sql.Result, err error) (int64, error) {
 	return r.RowsAffected()
 }
 
-// wrapped is like rowsOf, but applies WrapRows.
+func (s *SQL) wrapError(err error) error {
+	if err == nil || s.WrapError == nil {
+		return err
+	}
+	return s.WrapError(err)
+}
+
+// wrapped is like rowsOf, but applies WrapRows and WrapError.
 func (s *SQL) wrapped(rows *sql.Rows, err error) (Rows, error) {
 	if err != nil || s.WrapRows == nil {
-		return rowsOf(rows, err)
+		return rowsOf(rows, s.wrapError(err))
 	}
 	return s.WrapRows(rows), nil
 }
