@@ -140,6 +140,8 @@ func TestWrap_WarnsOnceOfAbandonedTransactions(t *testing.T) {
 		assert.Equal(t, 2, s.committed(t, "queue = 'main'"))
 		assert.Zero(t, s.committed(t, "queue = 'abandoned'"))
 		assert.Equal(t, 1, strings.Count(log.String(), "left open"), log.String())
+		assert.Contains(t, log.String(), "writes in it were lost")
+		assert.Contains(t, log.String(), "In(tx)")
 	})
 }
 

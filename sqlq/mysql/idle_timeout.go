@@ -50,7 +50,8 @@ func (c *conn) beginLimited(idle time.Duration) []string {
 	return append([]string{lower}, c.begin()...)
 }
 
-const openTxFix = "keep autocommit on, and end each transaction before its connection returns to the pool"
+const openTxFix = "begin transactions with BeginTx and enqueue with In(tx); keep autocommit on, " +
+	"and end each transaction before its connection returns to the pool"
 
 // transactLimited runs steps in a transaction that has an idle limit. A session of a wrapped pool may
 // already be in a transaction, as after any query without autocommit. The first try then fails before
@@ -62,7 +63,7 @@ func (c *conn) transactLimited(ctx context.Context, steps []engine.Step) error {
 		return err
 	}
 	if !c.pool.warnedOfOpenTx.Swap(true) {
-		logs.For(ctx, c.pool.owner.Logger).Warn("rolled back a transaction that was left open on a pooled connection", "hint", openTxFix)
+		logs.For(ctx, c.pool.owner.Logger).Warn("rolled back a transaction that was left open on a pooled connection; any writes in it were lost", "hint", openTxFix)
 	}
 	return c.finish(ctx, c.beginLimited(idle), steps, nil)
 }
