@@ -138,8 +138,13 @@ func (s *runningService) stop() {
 
 // buildService builds the service of production.md for a database, and returns the path of the program.
 func buildService(t *testing.T, kind string) string {
+	return buildServiceWith(t, databaseFile(t, kind))
+}
+
+// buildServiceWith is like buildService, but takes the text of db.go.
+func buildServiceWith(t *testing.T, dbFile string) string {
 	dir := t.TempDir()
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "db.go"), []byte(databaseFile(t, kind)), 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "db.go"), []byte(dbFile), 0o600))
 	for _, block := range fenced.FindAllStringSubmatch(read(t, "production.md"), -1) {
 		if block[1] == "go" {
 			first, _, _ := strings.Cut(block[2], "\n")
