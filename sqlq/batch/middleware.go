@@ -13,9 +13,13 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/database"
 )
 
-// This file gives completion jobs their creator's context. Middleware must see such a job at the
-// finish, because a signature can cover its status. A context cannot be stored until then, so Create
-// also runs the middleware, and stores the changes of each one that reads a value from the context.
+// This file carries values from the context of Create, such as a tenant or a trace, to the batch's
+// completion jobs.
+//
+// Publish middleware runs twice for these jobs. The real run happens when the batch finishes, because
+// a middleware may sign the job, which by then includes the batch's status. The context of Create no
+// longer exists at that time. Create therefore does a dry run first. If a middleware reads a value from
+// the context during the dry run, its changes to the job are stored with the batch.
 
 // watchedContext records whether a value was read from it.
 type watchedContext struct {

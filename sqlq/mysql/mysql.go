@@ -1,4 +1,4 @@
-// Package mysql runs job queues in MySQL 8.0 or newer and MariaDB 10.8 or newer, using
+// Package mysql runs job queues in MySQL 8.4 and 9, and in MariaDB 10.11 or newer, using
 // github.com/go-sql-driver/mysql.
 //
 //	db, err := mysql.Open("user:password@tcp(127.0.0.1:3306)/app", mysql.Options{})

@@ -1,4 +1,4 @@
-// Package postgres runs job queues in PostgreSQL 13 or newer, using github.com/jackc/pgx/v5.
+// Package postgres runs job queues in PostgreSQL 15 to 18, using github.com/jackc/pgx/v5.
 //
 //	db, err := postgres.Open("postgres://user:password@localhost:5432/app", postgres.Options{})
 //	defer db.Close()

@@ -19,8 +19,10 @@ import (
 // HidesCompleted reports whether the table can have revived rows.
 func HidesCompleted(l *Layout) bool { return l.shifts(RoleRetryAfter) }
 
-// revived returns the condition that a row t is revived, and would be due if it were not hidden. Only
-// the expiry tells it from a message that was published with such a delay.
+// revived returns the condition that a row t is revived and its original due time has passed.
+//
+// A message that was published with a very long delay has a similar due time. The condition therefore
+// also requires an expiry in the past, which hiding gives to every completed row.
 func (l *Layout) revived() string { return l.Mine("t") + " AND " + l.stillHidden() }
 
 // stillHidden is the part of revived that does not select the queue.
