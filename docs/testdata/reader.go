@@ -96,6 +96,12 @@ var (
 	ship, bill    func(context.Context, Order, *settle.Delivery) settle.Outcome
 )
 
+// ../README.md
+func _() {
+	var charge func(context.Context, []byte) error
+	var ErrRateLimited error
+}
+
 // app.md
 func _() {
 	var book func(context.Context, pgx.Tx, TransferArgs) error
@@ -121,16 +127,10 @@ func _() {
 	in := postgres.Tx(tx)
 }
 
-// by-hand.md
-func _() {
-	var sendWelcome func(context.Context, Email, *settle.Delivery) settle.Outcome
-}
-
 // consumers.md
 func _() {
 	var send func(context.Context, []byte) error
 	var saveClicks settle.BatchHandler
-	var options settle.Options
 }
 
 // from-asynq.md
@@ -179,6 +179,8 @@ func _() {
 // kafka.md
 func _() {
 	var broker *kafka.Broker
+	var evict settle.Handler
+	var instance string
 }
 
 // messages.md
@@ -197,11 +199,6 @@ func _() {
 	var provider *goose.Provider
 	var store database.Store
 	var sqlDB *sql.DB
-}
-
-// moving-to-a-broker.md
-func _() {
-	var sendWelcome func(context.Context, Email, *settle.Delivery) settle.Outcome
 }
 
 // mysql.md
