@@ -33,10 +33,10 @@ func (r *Relay) newSender(n int) *sender {
 	queues, _ := r.Publisher.(router)
 	marked, ofBroker := exacttype.Check(r.Publisher)
 	_, hasDestination := r.Publisher.(interface{ Destination() settle.Place })
-	ambiguous := hasDestination && !marked // it is custom, or from an earlier release of a broker's module
+	ofBroker = ofBroker || hasDestination && !marked // an earlier release of a broker's module has no mark
 	return &sender{changed: make(chan struct{}), finished: make(chan struct{}, 1), dispatcher: dispatch.New(dispatch.Config{
 		Lanes: n, Batch: r.Batch, Bytes: maxBodies, PublishTimeout: r.PublishTimeout, MaxBackoff: r.MaxBackoff, Lease: r.Lease,
-		Separate: len(queues) > 1 || ofBroker || ambiguous, OnlyIfSick: ambiguous, Queues: queues.names(),
+		Separate: len(queues) > 1 || ofBroker, Share: ofBroker, Queues: queues.names(),
 	})}
 }
 
@@ -152,9 +152,12 @@ func (s *session) perform(ctx context.Context, call *dispatch.Call) {
 			msgs[i].Expires = max(time.Until(r.d.Expires), time.Millisecond)
 		}
 	}
-	limited, done := detached(ctx, s.PublishTimeout)
+	// Records may wait for this call until it is late, and nothing else may change by then.
+	late := time.AfterFunc(dispatch.Patience, func() { s.change(ctx, false, func(*dispatch.Dispatcher, time.Time) {}) })
+	limited, done := detached(ctx, call.Timeout)
 	errs := s.callPublisher(limited, s.Publisher, msgs)
 	done()
+	late.Stop()
 	results := make([]dispatch.Result, len(errs))
 	confirmed := false
 	for i, entry := range call.Records {

@@ -44,6 +44,9 @@ const (
 // calls, or one on SQLite. Any other publisher gets that many in all, and the relay tries newer records when its
 // sends have failed for three times MaxBackoff.
 //
+// A broker's Publisher gets the healthy destinations of a batch in one call, in order. If one of them has become
+// silent, the other keys of that call wait for one PublishTimeout.
+//
 // If nothing else is being sent, a destination that never answers looks like a broker outage, and its
 // record is retried indefinitely. A claim counts as a send, so a record that crashes its relay is
 // eventually dead-lettered.
@@ -85,7 +88,9 @@ type Relay struct {
 	// Lease is how long a crashed relay keeps its records. The default is 30 s and the minimum 100
 	// ms.
 	Lease time.Duration
-	// PublishTimeout limits one call of the publisher. The default is 15 s.
+	// PublishTimeout limits one call of the publisher. The default is 15 s. While some records of a
+	// destination time out and later ones are confirmed, as when one partition has no leader, most of
+	// its calls get as little as a quarter of this time.
 	PublishTimeout time.Duration
 	// MaxBackoff is the longest wait between tries while the broker or the database is unavailable.
 	// The default is 10 s.

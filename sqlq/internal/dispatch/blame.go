@@ -7,6 +7,36 @@ import (
 
 // This file turns results into verdicts. An error does not say whether it concerns one record, its destination
 // or the whole broker. A failure therefore counts only if the broker has confirmed other records.
+//
+// The table gives the verdict for each result and each kind of evidence. "Park 3" means that the third such
+// failure of a record is parked, and that the earlier ones are deferred. A test runs every cell.
+//
+//	result        | none       | alone        | beside       | between      | witness
+//	Accepted      | Sent       | Sent         | Sent         | Sent         | Sent
+//	Invalid       | DeadLetter | DeadLetter   | DeadLetter   | DeadLetter   | DeadLetter
+//	Panicked      | Park       | Park         | Park         | Park         | Park
+//	UnknownQueue  | Park       | Park         | Park         | Park         | Park
+//	Rejected      | Defer      | DeadLetter 3 | DeadLetter 2 | DeadLetter 2 | DeadLetter 2
+//	Missing       | Defer      | Park 3       | Park 2       | Park 2       | Park
+//	Misconfigured | Defer      | Defer        | Park 2       | Park 2       | Park
+//	Busy          | Defer      | Defer        | Park         | Park 2       | Park
+//	Timeout       | Defer      | Defer        | Park         | Park 2       | Park
+//	Unconfirmed   | Defer      | Defer        | Park 4       | Park 4       | Park 2
+//	Unavailable   | Defer      | Defer        | Park 3       | Park 4       | Park 3
+//	Unreachable   | Defer      | Defer        | Park 3       | Park 4       | Park 3
+//
+// The evidence is:
+//
+//   - none: several records fail, and the broker confirms nothing.
+//   - alone: no other record is published.
+//   - beside: the same call confirms a later record.
+//   - between: the broker confirms another record between two failures.
+//   - witness: the destination has failed since before another one's recent confirm; see hasWitness. In the last
+//     three rows, the failed calls of its other records count too.
+//
+// An Unconfirmed record is published once more before it gets a verdict. The later records of a key are released
+// behind a parked or deferred one, with two exceptions. Those for other destinations overtake a record that lacks
+// its destination, and the next one is tried after a second rejection; see applyRejection.
 
 const (
 	// maxStrikes is how often an ambiguous failure must occur before it counts.
@@ -93,7 +123,7 @@ type try struct {
 // Finish applies the results of a call, one for each of its records. It returns the length of the outage that
 // a confirm has ended, or 0.
 func (d *Dispatcher) Finish(call *Call, results []Result, now time.Time) (outage time.Duration) {
-	d.calls--
+	d.calls = slices.DeleteFunc(d.calls, func(other *Call) bool { return other == call })
 	e := &d.evidence
 	lastConfirmed := -1
 	for i, result := range results {
@@ -124,7 +154,7 @@ func (d *Dispatcher) Finish(call *Call, results []Result, now time.Time) (outage
 		t := tries[c.to]
 		t.Result = results[i]
 		// The end of a late call may just not have had its turn, and a rejection of all may have begun in the call.
-		doubtful := t.Kind == Rejected || t.Kind.Unanswered() && now.Sub(call.began) >= patience
+		doubtful := t.Kind == Rejected || t.Kind.Unanswered() && now.Sub(call.began) >= Patience
 		t.beside = i < lastConfirmed || lastConfirmed >= 0 && !doubtful
 		c.running = false
 		d.apply(c, t, now)
@@ -139,7 +169,7 @@ func (d *Dispatcher) Finish(call *Call, results []Result, now time.Time) (outage
 func (d *Dispatcher) parkBehindSilence(call *Call, results []Result, waiting []*chain, now time.Time) {
 	hasProbe := make(map[*destination]bool) // has an entry for each such destination
 	for i, result := range results {
-		if result.Kind <= Unconfirmed {
+		if !result.Kind.concernsConnection() {
 			continue
 		}
 		if to := call.chains[i].to; !to.failingSince.IsZero() {
@@ -319,7 +349,7 @@ func (d *Dispatcher) deferral(t try, now time.Time) Verdict {
 	length := now.Sub(e.outageSince)
 	limit := MaxDeferral
 	// Lanes that back off reach newer records only if the failing ones wait longer than they do.
-	if t.Kind.Unanswered() && (!d.blocksLanes(t.Kind) || length <= holdBackoffs*d.MaxBackoff) {
+	if t.Kind.Unanswered() && (d.Separate || length <= holdBackoffs*d.MaxBackoff) {
 		limit = d.MaxBackoff
 	}
 	v.Outage = true

@@ -19,7 +19,11 @@ type destination struct {
 	confirmed    time.Time     // its last confirm
 	overtaken    time.Time     // when the latest call with a confirm began
 	took         time.Duration // the duration of that call
-	perRecord    time.Duration // the time per confirm, in that call
+	latency      time.Duration // the duration of the last call in which every record was answered
+	moved        time.Time     // see isMoving
+
+	partlySilentUntil time.Time // see isPartlySilent
+	untried           bool      // it was isolated as a possible cause of failures, and has confirmed nothing yet
 
 	strikes  int       // the calls since failingSince that had a witness
 	blamed   Result    // the last failure that counted as a try because of a witness
@@ -34,7 +38,14 @@ type load struct {
 	bytes   int64
 }
 
-func (l load) within(limit load) bool { return l.records < limit.records && l.bytes < limit.bytes }
+// hasCapacity reports whether the destination's load is below a limit. If it is slow but confirms, its records in
+// flight do not count, so that the next ones are ready when a call ends.
+func (to *destination) hasCapacity(limit load) bool {
+	if to.took >= Patience && to.failingSince.IsZero() {
+		limit.records += min(to.inFlight, limit.records)
+	}
+	return to.load.records < limit.records && to.load.bytes < limit.bytes
+}
 
 // sickFor returns how long the destination's calls have been late or failing, and whether they are.
 func (to *destination) sickFor(now time.Time) (time.Duration, bool) {
@@ -42,12 +53,37 @@ func (to *destination) sickFor(now time.Time) (time.Duration, bool) {
 		return now.Sub(to.sickSince), true
 	}
 	waited := to.waited(now)
-	return waited, waited >= patience
+	return waited, waited >= Patience
 }
 
 func (to *destination) isSick(now time.Time) bool {
 	_, sick := to.sickFor(now)
 	return sick
+}
+
+// isMoving reports whether a destination has just answered a call in time, or has just ended an idle period. An
+// earlier late call then says little about its next records.
+func (to *destination) isMoving(now time.Time) bool {
+	return to.failingSince.IsZero() && now.Sub(to.moved) < Patience
+}
+
+// wake notes that a record waits for the destination, which may end an idle period.
+func (to *destination) wake(now time.Time) {
+	if to.inFlight == 0 && to.load.records == 0 && to.overflow.wait(now) == 0 {
+		to.moved = now
+	}
+}
+
+// isPartlySilent reports whether some records have recently timed out while later ones were confirmed, as when one
+// partition of a topic has no leader.
+func (to *destination) isPartlySilent(now time.Time) bool { return now.Before(to.partlySilentUntil) }
+
+// failedFor returns how long the destination has failed without any confirm.
+func (to *destination) failedFor(now time.Time) time.Duration {
+	if to.failingSince.IsZero() {
+		return 0
+	}
+	return now.Sub(to.failingSince)
 }
 
 // waited returns the age of the oldest running call.
@@ -69,7 +105,7 @@ func (d *Dispatcher) destinationOf(name string) *destination {
 	if to := d.destinations[name]; to != nil {
 		return to
 	}
-	if len(d.destinations) < firstDestinations && !d.OnlyIfSick {
+	if len(d.destinations) < firstDestinations {
 		d.destinations[name] = &destination{window: d.Batch}
 		return d.destinations[name]
 	}
@@ -92,7 +128,7 @@ func (d *Dispatcher) isolate(name string, now time.Time) *destination {
 		return idle && (stale || !to.isSick(now)) && !slices.Contains(d.Queues, other)
 	})
 	if len(d.destinations) < limit {
-		d.destinations[name] = &destination{window: d.Batch}
+		d.destinations[name] = &destination{window: d.Batch, untried: true}
 	}
 	return d.destinations[name]
 }
@@ -143,57 +179,101 @@ func (d *Dispatcher) maySkip(to *destination, now time.Time) bool {
 	return sick && length > holdBackoffs*d.MaxBackoff
 }
 
-// observe updates a destination with the results of its share of a call.
-func (d *Dispatcher) observe(call *Call, s share, results []Result, now time.Time) {
-	to := s.to
-	confirmed := 0
-	failed := false
-	rejected := false
-	unanswered := false
-	overtaken := to.overtaken.After(call.began) // so an unanswered record does not wait in a queue
+// A tally sums up the results of one destination in a call.
+type tally struct {
+	confirmed, unanswered int
+	failed, rejected      bool
+	overtaken             bool // a later record was confirmed, so the unanswered ones do not wait in a queue
+}
+
+func (to *destination) tallyOf(call *Call, results []Result) tally {
+	t := tally{overtaken: to.overtaken.After(call.began)}
 	for i, c := range call.chains {
 		switch k := results[i].Kind; {
 		case c.to != to:
 		case k == Accepted:
-			confirmed++
-			overtaken = overtaken || unanswered
+			t.confirmed++
+			t.overtaken = t.overtaken || t.unanswered > 0
 		case k == Rejected:
-			rejected = true
-		case k > Rejected && (k != Unconfirmed || c.records[0].repeated):
-			failed = true
-			unanswered = unanswered || k.Unanswered()
+			t.rejected = true
+		case k.concernsDestination() && (k != Unconfirmed || c.records[0].repeated):
+			t.failed = true
+			if k.Unanswered() {
+				t.unanswered++
+			}
 		}
 	}
-	took := now.Sub(call.began)
-	inFlight := max(s.inFlight, to.inFlight)
-	switch {
-	case unanswered && !overtaken:
-		to.window = max(confirmed/2, 1)
-	case confirmed > 0 && unanswered:
-		to.window = min(max(to.window, 2*inFlight), d.Lanes*d.Batch)
-	case !unanswered:
-		to.window = d.grow(to.window, inFlight, took)
-	}
-	to.answered = now
-	to.inFlight -= s.records
-	to.calls = slices.DeleteFunc(to.calls, func(other *Call) bool { return other == call })
+	return t
+}
 
+// observe updates a destination with the results of its share of a call.
+func (d *Dispatcher) observe(call *Call, s share, results []Result, now time.Time) {
+	to := s.to
+	t := to.tallyOf(call, results)
+	took := now.Sub(call.began)
+	late := took >= Patience
+	inFlight := max(s.inFlight, to.inFlight)
+	to.answered = now
+	to.forget(call)
+	if late || t.unanswered > 0 {
+		d.troubled = now
+	}
+	anyUnanswered := slices.ContainsFunc(results, func(r Result) bool { return r.Kind.concernsConnection() })
+	if d.Share && late && !t.failed && (s.records == 0 || anyUnanswered) {
+		return // another destination made the call late, and the time of this one's answers is unknown
+	}
+	if d.Separate && late && t.unanswered > 0 && t.overtaken && call.Timeout == d.PublishTimeout {
+		to.partlySilentUntil = now.Add(2 * d.PublishTimeout)
+		to.window = d.Lanes * d.Batch // the healthy part has a backlog by now
+	}
 	switch {
-	case !failed && took < patience:
+	case t.unanswered == 0:
+		to.window = d.grow(to.window, inFlight, took)
+		to.latency = took
+	case t.overtaken && t.confirmed > 0:
+		to.window = min(max(to.window, 2*inFlight), d.Lanes*d.Batch)
+	case t.overtaken:
+	case to.isPartlySilent(now): // the call may have had only records for the silent part
+		to.window = max(to.window-t.unanswered, 1)
+	default:
+		to.window = max(t.confirmed/2, 1)
+	}
+	switch {
+	case !t.failed && !late:
 		to.sickSince = time.Time{}
+		to.moved = now
 	case to.sickSince.IsZero():
 		to.sickSince = call.began
 	}
 	switch {
-	case confirmed > 0:
+	case t.confirmed > 0:
 		to.confirm(call, now)
 		to.took = took
-		to.perRecord = took / time.Duration(inFlight)
-	case !failed && !rejected, !to.failingSince.IsZero(), to.confirmed.After(call.began):
-	case unanswered: // a confirm during the call may precede an outage
+		if d.Share && !t.failed && to != d.others {
+			to.clearSuspicion(call.began)
+		}
+	case !t.failed && !t.rejected, !to.failingSince.IsZero(), to.confirmed.After(call.began):
+	case t.unanswered > 0: // a confirm during the call may precede an outage
 		to.failingSince = now
 	default:
 		to.failingSince = call.began
+	}
+}
+
+// forget stops counting a call toward the destination's limits.
+func (to *destination) forget(call *Call) {
+	s := call.shareOf(to)
+	to.inFlight -= s.records
+	s.records = 0
+	to.calls = slices.DeleteFunc(to.calls, func(other *Call) bool { return other == call })
+}
+
+// clearSuspicion forgets the mixed calls that began before a confirmed one. They wait for another destination.
+func (to *destination) clearSuspicion(before time.Time) {
+	for _, call := range slices.Clone(to.calls) {
+		if call.isMixed() && call.began.Before(before) {
+			to.forget(call)
+		}
 	}
 }
 
@@ -207,22 +287,15 @@ func (d *Dispatcher) grow(window, inFlight int, took time.Duration) int {
 	return min(max(next, d.Batch), 2*window, d.Lanes*d.Batch)
 }
 
-// hasFullShare reports whether a call has enough records of a destination. If calls are slow enough to limit the
-// window, it is divided among all calls that may run. A publisher that sends a call's records one by one would
-// otherwise lose its concurrency.
-func (d *Dispatcher) hasFullShare(call *Call, to *destination) bool {
-	if to.took*time.Duration(d.Lanes) <= d.PublishTimeout/4 {
-		return false
-	}
-	s := call.shareOf(to)
-	return s != nil && s.records*d.Lanes >= to.window
-}
-
 func (to *destination) confirm(call *Call, now time.Time) {
 	to.confirmed = now
 	if call.began.After(to.overtaken) {
 		to.overtaken = call.began
 	}
+	if to.failedFor(now) >= Patience {
+		to.overflow = pacer{} // its waits were meant for the outage
+	}
+	to.untried = false
 	to.failingSince = time.Time{}
 	to.strikes = 0
 	to.blamedAt = time.Time{}
@@ -234,7 +307,8 @@ func (d *Dispatcher) unsentVerdict(to *destination, now time.Time) Verdict {
 	if now.Sub(to.blamedAt) <= d.PublishTimeout && d.hasWitness(to, now) {
 		return Verdict{Action: Park, Delay: to.retries.wait(now), Result: to.blamed}
 	}
-	return Verdict{Action: Defer, Delay: max(min(to.waited(now), d.MaxBackoff), patience) + to.overflow.wait(now)}
+	stalled := max(to.waited(now), to.failedFor(now))
+	return Verdict{Action: Defer, Delay: max(min(stalled, d.MaxBackoff), Patience) + to.overflow.wait(now)}
 }
 
 // minGap is the least time between the ends of the waits of two records of a backlog.
@@ -247,17 +321,28 @@ func (d *Dispatcher) Saved(n int, took time.Duration) {
 	}
 }
 
-// spread delays the records that are parked after n others. A backlog is older than all other records, so
-// claims would find nothing else if all of its waits ended together. A slow destination gets its records back
-// twice as fast as it confirms them.
+// spread delays the records that wait after n others. A backlog is older than all other records, so claims would
+// find nothing else if all of its waits ended together.
+//
+// A slow destination gets its records back twice as fast as its largest window would confirm them. A failing one
+// gets one such window per MaxBackoff, which spares the database, but no record waits much longer than the
+// failure has lasted.
 func (d *Dispatcher) spread(to *destination, v Verdict, n int, now time.Time) {
 	if v.Err != nil {
 		to.retries.add(n, d.gap, now)
-	} else if to.failingSince.IsZero() && to.overflow.wait(now) < MaxDeferral/2 {
-		to.overflow.add(n, max(to.perRecord/2, d.gap), now)
-	} else {
-		to.overflow.add(n, d.gap, now)
+		return
 	}
+	perWindow := to.took / 2
+	limit := MaxDeferral / 2
+	if !to.failingSince.IsZero() {
+		perWindow = d.MaxBackoff
+		limit = min(to.failedFor(now), MaxDeferral-d.MaxBackoff)
+	}
+	gap := d.gap
+	if to.overflow.wait(now) < limit {
+		gap = max(gap, perWindow/time.Duration(d.Lanes*d.Batch))
+	}
+	to.overflow.add(n, gap, now)
 }
 
 // A pacer is a leaky bucket of waiting time, of at most MaxDeferral.

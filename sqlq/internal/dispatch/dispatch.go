@@ -5,12 +5,12 @@
 //
 //   - A destination has the state (destination.go). Its window limits its records in flight. It is sick while its
 //     calls are late or fail. No lane waits for a sick destination, and those of its records that do not fit
-//     into memory are parked unsent.
+//     into memory are deferred unsent.
 //   - A failure counts against a record only if the broker has confirmed others meanwhile (blame.go).
 //
 // A lane is one of the relay's goroutines, each of which claims, publishes and saves one batch at a time.
-// A lane calls Add, and then Leave until that returns true. After every change, the relay starts the calls that
-// Start returns, and passes their results to Finish.
+// A lane calls Add, and then Leave until that returns true. After every change, and when a call becomes late,
+// the relay starts the calls that Start returns (call.go), and passes their results to Finish.
 package dispatch
 
 import (
@@ -28,15 +28,15 @@ type Config struct {
 	// Separate gives each destination its own calls, up to Lanes at a time. Otherwise all destinations share
 	// that many calls, and a lane waits for its whole batch.
 	Separate bool
-	// OnlyIfSick makes Separate wait until a shared call is late or has failed.
-	OnlyIfSick bool
+	// Share restricts Separate to the sick destinations. The other records of a batch share one call, in order.
+	Share bool
 	// Queues are the destinations that are known in advance.
 	Queues []string
 }
 
 const (
-	// patience is how long a lane waits for a batch, and the duration from which a call is late.
-	patience = time.Second
+	// Patience is how long a lane waits for a batch, and the duration from which a call is late.
+	Patience = time.Second
 	// minPause is the shortest pause of a lane during an outage.
 	minPause = 50 * time.Millisecond
 	// MaxDeferral is the longest delay of a deferred record, apart from the spread of a backlog.
@@ -52,7 +52,9 @@ type Dispatcher struct {
 	destinations map[string]*destination
 	others       *destination  // the destinations that have no entry, or nil
 	ready        []*chain      // those that wait for a call, oldest first
-	calls        int           // that are running
+	calls        []*Call       // that are running
+	batches      int           // that were added
+	troubled     time.Time     // when a call was last late or unanswered
 	finished     []*Record     // with a verdict, and without a lane
 	gap          time.Duration // see spread
 	stopped      bool
@@ -70,7 +72,8 @@ func New(c Config) *Dispatcher {
 
 // Add takes the records of a lane, in the order of their keys.
 func (d *Dispatcher) Add(records []*Record, now time.Time) *Batch {
-	b := &Batch{added: now, chains: make([]*chain, 0, len(records)), finished: make([]*Record, 0, len(records))}
+	d.batches++
+	b := &Batch{number: d.batches, added: now, chains: make([]*chain, 0, len(records)), finished: make([]*Record, 0, len(records))}
 	byKey := make(map[string]*chain)
 	for _, r := range records {
 		if c := byKey[r.Key]; c != nil {
@@ -124,77 +127,14 @@ func (d *Dispatcher) decide(c *chain, r *Record, v Verdict) {
 	}
 }
 
-// Start returns the calls that can begin now.
-func (d *Dispatcher) Start(now time.Time) (calls []*Call) {
-	open := make(map[*destination]*Call) // with the key nil if all share their calls
-	sickInFlight := 0
-	for to := range d.all {
-		if to.isSick(now) {
-			sickInFlight += to.inFlight
-		}
-	}
-	d.ready = slices.DeleteFunc(d.ready, func(c *chain) bool {
-		r := c.records[0]
-		if d.Separate && c.to == d.others && c.to.isSick(now) { // any of its destinations may be the cause
-			d.isolate(r.To, now)
-			c.to = d.destinationOf(r.To)
-		}
-		to := c.to
-		sick := to.isSick(now)
-		// Sick destinations share one limit, because the whole broker may be slow.
-		if to.inFlight >= to.window || sick && to.inFlight > 0 && sickInFlight >= d.Lanes*d.Batch {
-			return false
-		}
-		var group *destination
-		running := d.calls
-		if d.Separate {
-			group = to
-			running = len(to.calls)
-		}
-		call := open[group]
-		if call == nil || len(call.Records) == d.Batch || call.bytes+r.Size > d.Bytes || d.hasFullShare(call, to) {
-			if running >= d.Lanes {
-				return false
-			}
-			call = &Call{began: now, confirms: d.evidence.confirms}
-			open[group] = call
-			calls = append(calls, call)
-			d.calls++
-		}
-		d.join(call, c)
-		if sick {
-			sickInFlight++
-		}
-		return true
-	})
-	return calls
-}
-
-// join adds the first record of a chain to a call.
-func (d *Dispatcher) join(call *Call, c *chain) {
-	to := c.to
-	s := call.shareOf(to)
-	if s == nil {
-		call.shares = append(call.shares, share{to: to, witnessed: d.hasWitness(to, call.began)})
-		s = &call.shares[len(call.shares)-1]
-		to.calls = append(to.calls, call)
-	}
-	to.inFlight++
-	s.records++
-	s.inFlight = to.inFlight
-	c.running = true
-	call.chains = append(call.chains, c)
-	call.Records = append(call.Records, c.records[0])
-	call.bytes += c.records[0].Size
-}
-
 // Leave reports whether the lane of a batch may claim the next one. If so, it returns the records that have a
 // verdict. TakeFinished returns the others later.
 func (d *Dispatcher) Leave(b *Batch, now time.Time) (finished []*Record, ok bool) {
 	b.prune()
+	patient := now.Sub(b.added) < Patience
 	worthWaiting := func(c *chain) bool {
 		behind := len(d.finished) >= d.Batch // the database is slower than the destination
-		return !d.Separate || behind || c.records[0].Copy || now.Sub(b.added) < patience && !c.to.isSick(now)
+		return !d.Separate || behind || c.records[0].Copy || patient && !c.to.isSick(now)
 	}
 	if slices.ContainsFunc(b.chains, worthWaiting) {
 		return nil, false
@@ -202,9 +142,9 @@ func (d *Dispatcher) Leave(b *Batch, now time.Time) (finished []*Record, ok bool
 	var excess []*chain
 	capacity := d.capacity(now)
 	for _, c := range b.chains {
-		if c.running || c.to.load.within(capacity) {
+		if c.running || c.to.hasCapacity(capacity) {
 			c.detach()
-		} else if d.maySkip(c.to, now) {
+		} else if d.maySkip(c.to, now) && !(patient && c.to.isMoving(now)) {
 			excess = append(excess, c)
 		}
 	}
@@ -297,23 +237,19 @@ func (d *Dispatcher) Stop() {
 }
 
 // Ended reports whether the dispatcher was stopped and has no running call.
-func (d *Dispatcher) Ended() bool { return d.stopped && d.calls == 0 }
+func (d *Dispatcher) Ended() bool { return d.stopped && len(d.calls) == 0 }
 
 // Pause returns how long a lane waits before its next claim. It is zero unless nothing is being confirmed.
 func (d *Dispatcher) Pause(now time.Time) time.Duration {
 	e := &d.evidence
+	length := now.Sub(e.outageSince)
 	switch {
-	case e.outageSince.IsZero():
+	case e.outageSince.IsZero(), d.Separate && d.hasHealthy(now):
 		return 0
-	case d.blocksLanes(e.outageKind):
-		return max(min(now.Sub(e.outageSince), d.MaxBackoff), minPause)
-	case d.Separate && d.hasHealthy(now):
-		return 0
+	case !d.Separate && e.outageKind.Unanswered(): // other records would fail too
+		return max(min(length, d.MaxBackoff), minPause)
+	case e.outageKind == Unreachable: // likewise, but an unknown destination may wait behind the backlog
+		return max(min(length, d.MaxBackoff, holdBackoffs*d.MaxBackoff-length), minPause)
 	}
 	return minPause
-}
-
-// blocksLanes reports whether a kind of failure makes the lanes back off, because other records would fail too.
-func (d *Dispatcher) blocksLanes(k Kind) bool {
-	return k == Unreachable || k.Unanswered() && !d.Separate
 }

@@ -83,7 +83,7 @@ func TestLeave_SpreadsTheBacklogOfASickDestination(t *testing.T) {
 	s.Start(s.now)
 	_, ok := s.Leave(first, s.now)
 	require.False(t, ok, "the call is not late yet")
-	s.now = s.now.Add(patience)
+	s.now = s.now.Add(Patience)
 	_, ok = s.Leave(first, s.now)
 	require.True(t, ok)
 
@@ -200,4 +200,46 @@ func TestStop_ReleasesTheRecordsThatWereNotConfirmed(t *testing.T) {
 	for _, r := range finished {
 		assert.Equal(t, Release, r.Verdict.Action)
 	}
+}
+
+func TestPause_EndsWhenOtherDestinationsMayWork(t *testing.T) {
+	s := newScript("emails", "reports")
+	s.send("reports", 0, Unreachable)
+	assert.Zero(t, s.Pause(s.now.Add(s.MaxBackoff)))
+
+	s = newScript()
+	s.send("reports", 0, Unreachable)
+	assert.Equal(t, s.MaxBackoff, s.Pause(s.now.Add(s.MaxBackoff)))
+	assert.Equal(t, minPause, s.Pause(s.now.Add(holdBackoffs*s.MaxBackoff)))
+}
+
+func TestLeave_DefersNoBurstAfterOneLateCall(t *testing.T) {
+	s := newScript("emails", "reports")
+	s.send("reports", 3*time.Second, Accepted)
+	b := s.add("reports", 40)
+	s.Start(s.now)
+	_, ok := s.Leave(b, s.now)
+	require.False(t, ok)
+	deferred, ok := s.Leave(b, s.now.Add(Patience))
+	assert.True(t, ok, "this call is late too")
+	assert.NotEmpty(t, deferred)
+}
+
+func TestLeave_DefersABacklogLongerAsTheOutageLasts(t *testing.T) {
+	longest := func(outage time.Duration, backlog int) (delay time.Duration) {
+		s := newScript("emails", "reports")
+		s.send("reports", 0, Unreachable)
+		s.now = s.now.Add(outage)
+		for range backlog {
+			deferred, _ := s.Leave(s.add("reports", 1), s.now)
+			for _, r := range deferred {
+				delay = max(delay, r.Verdict.Delay)
+			}
+		}
+		return delay
+	}
+	assert.InDelta(t, 1, longest(0, 100).Seconds(), 0.1)
+	assert.InDelta(t, 30, longest(20*time.Second, 100).Seconds(), 0.1)
+	assert.InDelta(t, 60, longest(time.Hour, 100).Seconds(), 0.1)
+	assert.Equal(t, 10*time.Second, longest(time.Hour, 9), "a small backlog needs no more than MaxBackoff")
 }

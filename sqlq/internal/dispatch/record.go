@@ -5,7 +5,7 @@ import "time"
 // A Kind classifies the publisher's result for one record.
 type Kind uint8
 
-// The kinds of result.
+// The kinds of result. Only the methods of Kind depend on their order.
 const (
 	Accepted      Kind = iota // the broker confirmed the record
 	Invalid                   // it can never be sent, for example because it cannot be encoded
@@ -23,6 +23,12 @@ const (
 
 // Unanswered reports whether the broker gave no answer, so that it may still have the record.
 func (k Kind) Unanswered() bool { return k >= Unconfirmed }
+
+// concernsDestination reports whether the failure may affect every record of the destination.
+func (k Kind) concernsDestination() bool { return k >= Missing }
+
+// concernsConnection reports whether the broker gave no answer although no other record was the cause.
+func (k Kind) concernsConnection() bool { return k >= Timeout }
 
 // lacksDestination reports whether the records of the key for other destinations may overtake the record.
 // A misspelled destination would otherwise block them for hours.
@@ -72,6 +78,7 @@ type Record struct {
 
 // A Batch is the records that one lane has added.
 type Batch struct {
+	number   int // counts from 1
 	added    time.Time
 	chains   []*chain  // those that the lane still waits for
 	finished []*Record // with a verdict
@@ -91,7 +98,9 @@ type chain struct {
 // A Call is a call of the publisher.
 type Call struct {
 	Records []*Record
+	Timeout time.Duration // at most PublishTimeout
 
+	group    group
 	chains   []*chain // for each record
 	shares   []share
 	bytes    int64
@@ -102,10 +111,13 @@ type Call struct {
 // A share is the part of a call for one destination.
 type share struct {
 	to        *destination
-	records   int
+	records   int  // 0 once they no longer count toward its window
 	inFlight  int  // the destination's records in all calls, when this call began
 	witnessed bool // see Dispatcher.hasWitness; when the call began
 }
+
+// isMixed reports whether the call has several destinations, any of which may make it late.
+func (c *Call) isMixed() bool { return len(c.shares) > 1 }
 
 // shareOf returns the share of a destination, or nil.
 func (c *Call) shareOf(to *destination) *share {
