@@ -1,12 +1,14 @@
 package outbox_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"hash/crc32"
 	"net"
 	"strconv"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -32,32 +34,44 @@ const (
 	unreachable condition = "unreachable"
 )
 
-// A fault affects the destination reports, or the whole broker, between two times of a simulation.
+// permanently is the end of a fault that outlasts its simulation.
+const permanently = 24 * time.Hour
+
+// A fault affects the destinations named reports, or the whole broker, between two times of a simulation.
 type fault struct {
 	condition   condition
 	whole       bool          // it affects every destination
-	someKeys    bool          // it affects a third of the keys, as for one partition
+	someKeys    bool          // it affects the keys of one partition
+	partitions  uint32        // the default is 3
 	latency     time.Duration // of a confirm or an error
 	from, until time.Duration
 }
 
 // covers reports whether the fault affects a message while it lasts.
 func (f fault) covers(m settle.Message) bool {
-	inPartition := crc32.ChecksumIEEE([]byte(m.Key))%3 == 0
-	return f.condition != healthy && (f.whole || m.To == "reports") && (!f.someKeys || inPartition)
+	inPartition := crc32.ChecksumIEEE([]byte(m.Key))%cmp.Or(f.partitions, 3) == 0
+	return f.condition != healthy && (f.whole || isReport(m)) && (!f.someKeys || inPartition)
 }
+
+func (f fault) lastsAt(now time.Duration) bool {
+	return f.condition != healthy && now >= f.from && now < f.until
+}
+
+func isReport(m settle.Message) bool { return strings.HasPrefix(m.To, "reports") }
 
 // A trace is what happened to one record.
 type trace struct {
 	settle.Message
-	recorded time.Duration
-	copies   []time.Duration // when the broker stored each
-	sequence int             // orders the first copies
-	excused  int             // copies whose relay stopped or crashed before it could save the confirm
-	denied   bool            // its destination was missing or forbidden
-	parked   []time.Duration // the times of its counted tries
-	dead     bool
-	sends    int // at its dead-lettering
+	recorded  time.Duration
+	previous  *trace          // in its transaction, or nil
+	copies    []time.Duration // when the broker stored each
+	confirmed time.Duration   // when a relay last got a confirm for it
+	sequence  int             // orders the first copies
+	excused   int             // copies whose relay stopped or crashed before it could save the confirm
+	denied    bool            // its destination was missing or forbidden
+	parked    []time.Duration // the times of its counted tries
+	dead      bool
+	sends     int // at its dead-lettering
 }
 
 // The values of Message.Type for the records that are at fault themselves.
@@ -68,14 +82,17 @@ const (
 
 // A simulatedBroker stores messages whose ID is the index of their trace.
 type simulatedBroker struct {
-	fault fault
-	start time.Time
+	fault    fault
+	distance time.Duration // the latency of a healthy destination
+	start    time.Time
 
 	mu        sync.Mutex // guards the fields below
 	traces    []*trace
 	stored    int
 	busyUntil map[string]time.Duration // by destination
 	maxCalls  int                      // the most concurrent calls of one publisher
+
+	healthyCalls, maxHealthyCalls int // the calls that began outside the fault, and the most at a time
 }
 
 func (b *simulatedBroker) now() time.Duration { return time.Since(b.start) }
@@ -90,8 +107,8 @@ func (b *simulatedBroker) answer(m settle.Message) (at time.Duration, err error)
 	if m.Type == oversized {
 		return now, settle.Permanent(&settle.RefusedError{Reason: "the size limit"})
 	}
-	if !f.covers(m) || now < f.from || now >= f.until {
-		return now, nil
+	if !f.covers(m) || !f.lastsAt(now) {
+		return now + b.distance, nil
 	}
 	at = now + f.latency
 	switch f.condition {
@@ -130,6 +147,10 @@ func (c *connection) Publish(ctx context.Context, msgs ...settle.Message) error 
 	c.mu.Lock()
 	c.calls++
 	c.maxCalls = max(c.maxCalls, c.calls)
+	if !c.fault.lastsAt(c.now()) {
+		c.healthyCalls++
+		c.maxHealthyCalls = max(c.maxHealthyCalls, c.calls)
+	}
 	for i, m := range msgs {
 		n, _ := strconv.Atoi(m.ID)
 		t := c.traces[n]
@@ -158,6 +179,8 @@ func (c *connection) Publish(ctx context.Context, msgs ...settle.Message) error 
 		}
 		if err != nil {
 			result.Failed = append(result.Failed, settle.FailedMessage{Index: i, Err: err})
+		} else {
+			traces[i].confirmed = c.now()
 		}
 	}
 	if result.Failed == nil {

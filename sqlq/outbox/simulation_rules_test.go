@@ -16,6 +16,9 @@ func (w *simulation) check() {
 	w.checkLatency()
 	w.checkBounds()
 	w.checkTries()
+	w.checkRecovery()
+	w.checkUpdates()
+	w.checkCallOrder()
 }
 
 // checkEndings checks that no record is lost, and that only those at fault are dead-lettered.
@@ -37,6 +40,7 @@ func (w *simulation) checkEndings() {
 			wrong = append(wrong, t.ID)
 		}
 	}
+	assert.False(w.t, w.stuck, "the outbox did not become empty")
 	assert.Empty(w.t, wrong, "records with a wrong ending")
 }
 
@@ -80,7 +84,7 @@ func (w *simulation) checkDuplicates() {
 		window := max(simulatedBatch, 2*w.reports, 2*w.emails) // twice what was in flight before
 		allowed = w.starts() * (window + probes)
 		if f.whole {
-			allowed *= 2
+			allowed *= w.destinations()
 		}
 	}
 	for _, t := range w.broker.traces {
@@ -92,6 +96,9 @@ func (w *simulation) checkDuplicates() {
 		assert.LessOrEqual(w.t, duplicates, allowed, "duplicates")
 	}
 }
+
+// destinations returns the number of destinations.
+func (w *simulation) destinations() int { return 1 + max(w.routingKeys, 1) }
 
 // starts returns the number of relays that have run.
 func (w *simulation) starts() int {
@@ -133,8 +140,8 @@ func (w *simulation) checkLatency() {
 // for each destination.
 func (w *simulation) checkBounds() {
 	calls := simulatedLanes
-	if w.wiring == ofBroker { // both destinations share the publisher
-		calls *= 2
+	if w.wiring == ofBroker { // all destinations share the publisher
+		calls *= w.destinations()
 	}
 	assert.LessOrEqual(w.t, w.broker.maxCalls, calls, "concurrent calls")
 	assert.LessOrEqual(w.t, w.maxHeld, w.starts()*3*simulatedLanes*simulatedBatch, "records in memory")
@@ -159,6 +166,52 @@ func (w *simulation) checkTries() {
 				w.t.Errorf("record %s waited %v after try %d", t.ID, wait, n)
 				return
 			}
+		}
+	}
+}
+
+// hasIndependentRecords reports whether no record waits for another one of its key, or for a crashed relay.
+func (w *simulation) hasIndependentRecords() bool {
+	return (w.keying == noKeys || w.keying == uniqueKeys) && !w.crash
+}
+
+// checkRecovery checks the records that spent no try. After a fault, they wait for the running calls, and then for
+// about as long as the fault lasted. A burst after one slow call does not wait.
+func (w *simulation) checkRecovery() {
+	f := w.fault
+	if !w.hasIndependentRecords() || f.until == permanently {
+		return
+	}
+	for _, t := range w.broker.traces {
+		due := max(t.recorded, f.until) + simulatedTimeout + f.until - f.from + 2*simulatedBackoff
+		if w.burst > 0 && t.recorded == w.burstAt() {
+			due = t.recorded + 2*time.Second
+		}
+		if len(t.parked) == 0 && len(t.copies) > 0 && slices.Min(t.copies) > due {
+			w.t.Errorf("record %s was sent at %v, and was due by %v", t.ID, slices.Min(t.copies), due)
+			return
+		}
+	}
+}
+
+// checkUpdates checks that a large backlog is not claimed and deferred again and again during a fault.
+func (w *simulation) checkUpdates() {
+	const perRecord = 20 // a claim and a deferral are one update each
+	if w.backlog >= 100 && w.hasIndependentRecords() && w.fault.until != permanently {
+		assert.LessOrEqual(w.t, w.updates, w.starts()*perRecord*len(w.broker.traces), "row updates")
+	}
+}
+
+// checkCallOrder checks that one relay keeps the order of a small transaction while nothing fails.
+func (w *simulation) checkCallOrder() {
+	if w.starts() > 1 || w.badRecords || w.emails+w.reports > simulatedBatch {
+		return
+	}
+	for _, t := range w.broker.traces {
+		calm := t.recorded < w.fault.from || w.fault.condition == healthy && t.recorded > w.fault.from
+		if calm && w.isReordered(t) {
+			w.t.Errorf("record %s overtook record %s of its transaction", t.ID, t.previous.ID)
+			return
 		}
 	}
 }

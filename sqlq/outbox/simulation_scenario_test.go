@@ -3,6 +3,7 @@ package outbox_test
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -41,14 +42,47 @@ const (
 	sharedKeys keying = "keys that span destinations"
 )
 
+// A flow records transactions of count messages: one at from, and then one per interval until its end.
+type flow struct {
+	to                 string
+	names              int // if above 1, the messages go to that many destinations in turn, whose names begin with to
+	count              int
+	from, until, every time.Duration
+}
+
+// destinationsAt returns the destinations of the flow's transaction at a time, if it has one.
+func (f flow) destinationsAt(now time.Duration) []string {
+	earlier := 0
+	if now != f.from {
+		if now < f.from || now >= f.until || (now-f.from)%f.every != 0 {
+			return nil
+		}
+		earlier = f.count * int((now-f.from)/f.every)
+	}
+	destinations := make([]string, f.count)
+	for i := range destinations {
+		destinations[i] = f.to
+		if f.names > 1 {
+			destinations[i] += fmt.Sprint((earlier + i) % f.names)
+		}
+	}
+	return destinations
+}
+
 // A scenario has the destinations emails and reports.
 type scenario struct {
 	seed            uint64
 	wiring          wiring
 	relays          int
 	keying          keying
-	backlog         int // reports that are recorded when the fault begins
-	emails, reports int // records per second
+	backlog         int           // reports that are recorded when the fault begins
+	emails, reports int           // records per second
+	quiet           time.Duration // how long there are no emails
+	routingKeys     int           // if above 1, the emails go to that many destinations
+	burst           int           // reports that are recorded after a brief fault
+	flows           []flow        // further records
+	defaults        bool          // the relays have their default settings, and are woken by each transaction
+	distance        time.Duration
 	length          time.Duration
 	fault           fault
 	maxSends        int
@@ -95,7 +129,52 @@ func newScenario(seed uint64) scenario {
 		s.restart = time.Duration(3+random.IntN(15)) * time.Second
 		s.crash = random.IntN(2) == 0
 	}
+	s.vary(rand.New(rand.NewPCG(seed, 2)))
 	return s
+}
+
+// vary adds the rarer circumstances to a scenario.
+func (s *scenario) vary(random *rand.Rand) {
+	s.quiet = oneOf(random, 0, 0, 11*time.Second)
+	if s.wiring != byQueue {
+		s.routingKeys = oneOf(random, 1, 3, 24) // a relay has separate entries for 16
+	}
+	switch f := &s.fault; {
+	case f.condition == unreachable && random.IntN(3) > 0:
+		f.whole = false
+		s.backlog = oneOf(random, 100, 400) // it outlasts the pauses of the lanes
+	case f.condition == slow && random.IntN(2) == 0:
+		f.until = f.from + time.Second
+		s.backlog = 1
+		s.reports = 0
+		s.burst = 150
+	}
+}
+
+// burstAt returns the time of the burst, when every call of the fault has ended.
+func (s scenario) burstAt() time.Duration {
+	return s.fault.until + s.fault.latency.Round(time.Second) + time.Second
+}
+
+// destinationsAt returns the destinations of the transaction at a time, if there is one.
+func (s scenario) destinationsAt(now time.Duration) (destinations []string) {
+	add := func(to string, n int) { destinations = append(destinations, slices.Repeat([]string{to}, n)...) }
+	if now == s.fault.from {
+		add("reports", s.backlog)
+	}
+	if now == s.burstAt() {
+		add("reports", s.burst)
+	}
+	if now%time.Second == 0 {
+		add("reports", s.reports)
+		if now >= s.quiet {
+			add("emails", s.emails)
+		}
+	}
+	for _, f := range s.flows {
+		destinations = append(destinations, f.destinationsAt(now)...)
+	}
+	return destinations
 }
 
 // message returns the n-th record of the scenario.
@@ -111,6 +190,9 @@ func (s scenario) message(random *rand.Rand, n int, to string) settle.Message {
 	}
 	if s.badRecords && to == "emails" && random.IntN(15) == 0 {
 		m.Type = oneOf(random, malformed, oversized)
+	}
+	if s.routingKeys > 1 && to == "emails" {
+		m.To += fmt.Sprint(n % s.routingKeys)
 	}
 	return m
 }

@@ -1,6 +1,7 @@
 package outbox_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -73,7 +74,6 @@ func TestSimulation_KeepsPromises(t *testing.T) {
 
 func TestSimulation_ScriptedFaults(t *testing.T) {
 	services.Extended(t)
-	const permanently = 24 * time.Hour
 	for name, s := range map[string]scenario{
 		"a throttled topic": {
 			backlog: 160, emails: 1, fault: fault{condition: throttled, latency: leastRate, until: permanently},
@@ -113,7 +113,9 @@ type simulation struct {
 	broker  *simulatedBroker
 	connect func() *sqltest.ClockLine
 	log     events
-	maxHeld int // the most records that the relays had in memory, of those that never failed
+	maxHeld int  // the most records that the relays had in memory, of those that never failed
+	updates int  // of rows in the relay table, until the fault or the scenario ended
+	stuck   bool // the outbox did not become empty
 
 	mu     sync.Mutex // guards events
 	events []timedEvent
@@ -127,19 +129,25 @@ type timedEvent struct {
 // A process runs one relay.
 type process struct {
 	line    *sqltest.ClockLine
+	box     *outbox.Box
 	crashed atomic.Bool
 	cancel  func()
 	done    sync.WaitGroup
 }
 
 func simulate(t *testing.T, s scenario) {
+	simulateAnd(t, s, (*simulation).check)
+}
+
+// simulateAnd runs a scenario, and then calls check.
+func simulateAnd(t *testing.T, s scenario, check func(*simulation)) {
 	t.Logf("%+v", s)
 	sqltest.AllowFallbacks(t) // a crash may come between a group and its parts
 	sqltest.OnFakeClock(t, inPostgres, sqltest.NewDatabase(t, inPostgres), func(t *testing.T, connect func() *sqltest.ClockLine) {
 		w := &simulation{scenario: s, t: t, connect: connect}
-		w.broker = &simulatedBroker{fault: s.fault, start: time.Now(), busyUntil: make(map[string]time.Duration)}
+		w.broker = &simulatedBroker{fault: s.fault, distance: s.distance, start: time.Now(), busyUntil: make(map[string]time.Duration)}
 		w.run()
-		w.check()
+		check(w)
 		if t.Failed() {
 			t.Log(w.log.log())
 		}
@@ -153,12 +161,24 @@ func (w *simulation) open(line *sqltest.ClockLine, o outbox.Options) (*postgres.
 	return db, outbox.New(db, outbox.Standard("outbox"), o)
 }
 
-// run records messages once a second, and then waits until the outbox is empty.
+// countUpdates makes the table updates count the rows that the relays change.
+const countUpdates = `
+CREATE TABLE updates (n bigint);
+CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO updates SELECT count(*) FROM changed; RETURN NULL; END';
+CREATE TRIGGER note AFTER UPDATE ON outbox_relay REFERENCING NEW TABLE AS changed FOR EACH STATEMENT EXECUTE FUNCTION note()`
+
+// tick is the resolution of a flow's times.
+const tick = 100 * time.Millisecond
+
+// run records the messages of the scenario, and then waits for up to five minutes until the outbox is empty.
 func (w *simulation) run() {
 	ctx := w.t.Context()
 	random := rand.New(rand.NewPCG(w.seed, 1))
 	db, box := w.open(w.connect(), outbox.Options{})
 	require.NoError(w.t, box.CreateTable(ctx))
+	_, err := db.Pool().Exec(ctx, countUpdates)
+	require.NoError(w.t, err)
+	defer w.attachEvents(db)
 	var processes []*process
 	defer func() {
 		for _, p := range processes {
@@ -169,33 +189,43 @@ func (w *simulation) run() {
 	for range w.relays {
 		processes = append(processes, w.startRelay())
 	}
-	for now := time.Duration(0); now < w.length; now += time.Second {
-		destinations := slices.Concat(slices.Repeat([]string{"reports"}, w.reports), slices.Repeat([]string{"emails"}, w.emails))
-		if now == w.fault.from {
-			destinations = append(slices.Repeat([]string{"reports"}, w.backlog), destinations...)
+	for now := time.Duration(0); now < w.length; now += tick {
+		if destinations := w.destinationsAt(now); len(destinations) > 0 {
+			w.record(box, random, destinations)
+			if w.defaults {
+				processes[0].box.Wake()
+			}
 		}
-		w.record(box, random, destinations)
 		if now > 0 && now == w.restart {
 			processes[0].end(w.crash)
 			processes = append(processes, w.startRelay())
 		}
-		ctxtime.Sleep(ctx, time.Second)
-		const held = "SELECT count(*) FROM outbox_relay WHERE locked_until > now() AND reason IS NULL"
-		w.maxHeld = max(w.maxHeld, sqltest.One[int](w.t, db.Database(), held))
+		ctxtime.Sleep(ctx, tick)
+		if now+tick == w.measuredUntil() {
+			w.updates = sqltest.One[int](w.t, db.Database(), "SELECT coalesce(sum(n), 0)::bigint FROM updates")
+		}
+		if !w.defaults && (now+tick)%time.Second == 0 {
+			const held = "SELECT count(*) FROM outbox_relay WHERE locked_until > now() AND reason IS NULL"
+			w.maxHeld = max(w.maxHeld, sqltest.One[int](w.t, db.Database(), held))
+		}
 	}
 	w.badRecords = false
-	for w.broker.now() < w.length+3*time.Minute {
+	for w.broker.now() < w.length+5*time.Minute {
 		counts, err := box.Count(ctx)
 		require.NoError(w.t, err)
 		if counts.Waiting == 0 {
-			w.attachEvents(db)
 			return
 		}
 		ctxtime.Sleep(ctx, 3*time.Second)
 		w.record(box, random, []string{"emails"}) // a confirm shows that the broker does not reject every record
 		ctxtime.Sleep(ctx, time.Second)
 	}
-	w.t.Error("the outbox did not become empty")
+	w.stuck = true
+}
+
+// measuredUntil returns the end of the fault, or that of the scenario if it is earlier or has no fault.
+func (s scenario) measuredUntil() time.Duration {
+	return min(cmp.Or(s.fault.until, s.length), s.length)
 }
 
 func (w *simulation) observe(e outbox.Event) {
@@ -235,15 +265,19 @@ func (w *simulation) attachEvents(db *postgres.DB) {
 func (w *simulation) record(box *outbox.Box, random *rand.Rand, destinations []string) {
 	b := w.broker
 	var msgs []settle.Message
+	var previous *trace
 	b.mu.Lock()
 	for _, to := range destinations {
 		m := w.message(random, len(b.traces), to)
 		m.Body = []byte(m.ID)
 		msgs = append(msgs, m)
-		b.traces = append(b.traces, &trace{Message: m, recorded: b.now()})
+		previous = &trace{Message: m, recorded: b.now(), previous: previous}
+		b.traces = append(b.traces, previous)
 	}
 	b.mu.Unlock()
-	require.NoError(w.t, box.Publisher().Publish(w.t.Context(), msgs...))
+	for some := range slices.Chunk(msgs, 1500) { // the fake clock's connection limits the size of a request
+		require.NoError(w.t, box.Publisher().Publish(w.t.Context(), some...))
+	}
 }
 
 func (w *simulation) startRelay() *process {
@@ -254,15 +288,19 @@ func (w *simulation) startRelay() *process {
 		}
 	}})
 	connect := func() settle.Publisher { return &connection{simulatedBroker: w.broker, process: p} }
-	relay := &outbox.Relay{
-		Box: box, Publisher: connect(), Done: outbox.OnConfirm, MaxSends: w.maxSends,
-		Batch: simulatedBatch, PublishTimeout: simulatedTimeout, Lease: simulatedLease, MaxBackoff: simulatedBackoff,
+	p.box = box
+	relay := &outbox.Relay{Box: box, Publisher: connect(), Done: outbox.OnConfirm, MaxSends: w.maxSends}
+	if !w.defaults {
+		relay.Batch = simulatedBatch
+		relay.PublishTimeout = simulatedTimeout
+		relay.Lease = simulatedLease
+		relay.MaxBackoff = simulatedBackoff
 	}
 	switch w.wiring {
 	case byQueue:
 		relay.Publisher = twoQueues(connect(), connect())
 	case ofBroker:
-		relay.Publisher = brokerPublisher(connect())
+		relay.Publisher = asBrokerPublisher(connect())
 	}
 	ctx, cancel := context.WithCancel(w.t.Context())
 	p.cancel = cancel

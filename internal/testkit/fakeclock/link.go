@@ -41,7 +41,7 @@ func dialLink(c *Clock, f Fault) (net.Conn, error) {
 // receive passes on each write of the client, until the pipe is closed.
 func (l *link) receive(requests chan<- []byte) {
 	defer close(requests)
-	buffer := make([]byte, 1<<16) // larger than any request
+	buffer := make([]byte, 1<<20) // larger than any request
 	for {
 		n, err := l.client.Read(buffer)
 		if err != nil {
