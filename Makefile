@@ -120,7 +120,7 @@ suite = SETTLE_REQUIRE_SERVICES="$(or $(1),none)" $(SERVICES_SH) with $(1) -- $(
 NO_SERVERS = unset $$(env | sed -n 's/^\(SETTLE_[A-Z0-9_]*\)=.*/\1/p');
 
 .DEFAULT_GOAL := help
-.PHONY: help quick test test-race check test-latest test-all stress explore compat services install-services stop clean lint api \
+.PHONY: help quick test test-race check test-latest test-all stress explore compat compare-relay services install-services stop clean lint api \
 	compile-tests api-snapshot install-check vulncheck tidy pin format fuzz screenshots bench bench-compare bench-against
 
 help: ## List the targets.
@@ -163,6 +163,9 @@ explore: ## Run the SQL simulation and the history checker with new seeds, for E
 
 compat: ## Run the tests of RELEASE against the current code, and list those whose result differs. Accepts ONLY and RUN.
 	@bash scripts/services.sh with $(COMPAT_SERVICES) -- go run ./internal/cmd/compatcheck -release $(RELEASE) -run '$(value RUN)' $(ONLY)
+
+compare-relay: ## Print the outbox relay's figures in scripted scenarios, beside those of RELEASE or AGAINST. Accepts RUN.
+	@RUN='$(value RUN)' bash scripts/services.sh with postgres -- bash scripts/compare-relay.sh $(or $(AGAINST),$(RELEASE))
 
 services: ## Start servers and print their variables: eval "$(make services)". Accepts BACKEND or SERVICES="rabbit mysql".
 	@bash scripts/services.sh keep $(SERVICES)
