@@ -107,8 +107,8 @@ func (s *Scheduler) lateEntries(ctx context.Context) (late []symptom.LateEntry, 
 }
 
 // Forget deletes the overdue rows of an entry that was removed or renamed, so that it is no longer
-// reported. Its [History] goes with its last row. If the entry is added again, it starts like a new one, and
-// does not make up for missed instants.
+// reported. Its [History] and its pause go with its last row. If the entry is added again, it starts like a new
+// one, and does not make up for missed instants.
 //
 // Forget keeps rows that are on time, and those of s.Entries. It returns [ErrNoEntry] if it deletes
 // nothing. It needs the DELETE privilege, and is safe for concurrent use.
@@ -128,11 +128,13 @@ func (s *Scheduler) Forget(ctx context.Context, name string) error {
 	q := r.table.DB.Dialect.Quote
 	statement := fmt.Sprintf("DELETE FROM %s WHERE %s = :id AND %s = :last", r.table.Ref(), q("entry"), q("last_at"))
 	var deleted, named int64
+	var pauseID string
 	for _, e := range all {
 		if !strings.EqualFold(e.Name, name) {
 			continue
 		}
 		named++
+		pauseID = pauseRow(e.id)
 		if e.Defined || !e.Overdue {
 			continue
 		}
@@ -150,7 +152,7 @@ func (s *Scheduler) Forget(ctx context.Context, name string) error {
 	}
 	err = r.deleteUnder(ctx, targetRows(name)) // a scheduler that still has the entry inserts its row again
 	if err == nil && deleted == named {        // otherwise the entry continues with other times
-		err = errors.Join(r.deleteUnder(ctx, runRows(name)), r.deleteUnder(ctx, seedRow(name)))
+		err = errors.Join(r.deleteUnder(ctx, runRows(name)), r.deleteUnder(ctx, seedRow(name)), r.deleteUnder(ctx, pauseID))
 	}
 	return r.table.Explain(fmt.Sprintf("deleting the targets and runs of %q", name), err)
 }

@@ -22,9 +22,9 @@ type rowIndex struct {
 
 func indexRows(all map[string]stamp) rowIndex { return rowIndex{all, slices.Sorted(maps.Keys(all))} }
 
-// of returns the rows that concern an entry: its own, its siblings, and its start, seed, target and run rows.
+// of returns the rows that concern an entry: its own, its siblings, and its start, seed, target, run and pause rows.
 func (x rowIndex) of(p *entryState) map[string]stamp {
-	return x.under(p.id, escape(p.Name+separator), startID(&p.Entry), seedRow(p.Name), targetRows(p.Name), runRows(p.Name))
+	return x.under(p.id, escape(p.Name+separator), startID(&p.Entry), seedRow(p.Name), targetRows(p.Name), runRows(p.Name), pauseRow(p.id))
 }
 
 // under returns the rows whose ids begin with one of the prefixes.

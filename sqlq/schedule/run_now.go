@@ -17,7 +17,7 @@ import (
 var ErrNoEntry = errors.New("no such entry")
 
 // RunNow publishes one extra message of the named entry, built for the database's current time. The
-// entry's last and next run do not change, and the scheduler need not be running.
+// entry's last and next run do not change, and the scheduler need not be running. A pause does not apply.
 //
 // RunNow returns [ErrNoEntry] unless the name is in s.Entries. If the message has a unique key that
 // another job holds, RunNow publishes nothing and returns [settle.ErrDuplicate].

@@ -44,6 +44,10 @@ func (r *runner) runOnStart(ctx context.Context, p *entryState, rows map[string]
 }
 
 func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[string]stamp, now time.Time) error {
+	if isPaused(rows, p.id) {
+		r.logSkippedStart(ctx, p, "the entry is paused")
+		return nil
+	}
 	id := startID(&p.Entry)
 	known, exists := rows[id]
 	if !exists {
@@ -55,7 +59,7 @@ func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[strin
 	if p.servedBy(known, now) {
 		return nil
 	}
-	changes := []change{{id: id, from: known, to: now}}
+	changes := []change{{id: id, from: known, to: now}, pauseCheck(rows, p.id)}
 	if p.hasDueInstant(rows, now) { // that instant is the run at start
 		_, err := r.publish(ctx, p, p.To, changes, nil)
 		return err

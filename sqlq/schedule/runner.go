@@ -347,7 +347,10 @@ func (r *runner) advanceFrom(ctx context.Context, p *entryState, rows map[string
 	}
 	more := len(slots) == maxSlots
 	slots = p.unpublished(slots, siblings)
-	msgs, err := p.messages(slots)
+	var msgs []settle.Message
+	if !isPaused(rows, p.id) {
+		msgs, err = p.messages(slots)
+	}
 	if err != nil {
 		if len(msgs) == 0 {
 			return next, err
@@ -355,12 +358,13 @@ func (r *runner) advanceFrom(ctx context.Context, p *entryState, rows map[string
 		slots = slots[:len(msgs)]
 		until = slots[len(slots)-1] // the next poll starts with the instant that failed
 	}
-	ctx, reseed, err := r.nameInstants(ctx, p, rows, slots)
+	ctx, reseed, err := r.nameInstants(ctx, p, rows, slots[:len(msgs)])
 	if err != nil {
 		return next, err
 	}
 	own := change{id: p.id, from: known, to: until}
-	changes := append(p.changes(own, slots, siblings), reseed...) // every scheduler locks the seed last
+	changes := append(p.changes(own, slots, siblings), pauseCheck(rows, p.id))
+	changes = append(changes, reseed...) // every scheduler locks the seed last
 	result, err := r.publish(ctx, p, p.To, changes, msgs)
 	switch {
 	case isOvertaken(err):

@@ -18,7 +18,7 @@
 // decides what is due.
 //
 // [Cron] and [Every] define the instants. [Missed] selects what happens to instants that passed
-// while no scheduler was running.
+// while no scheduler was running. [Scheduler.Pause] stops an entry in every process.
 package schedule
 
 import (

@@ -47,7 +47,7 @@ func (d *deployment) pollAll(by time.Duration, releases ...*runner) {
 func (d *deployment) pollReleased(row string) {
 	ctx := d.t.Context()
 	r := d.release("unused", Every(time.Hour), MissedLast)
-	known, err := r.lastTimes(ctx)
+	known, err := r.allRows(ctx)
 	require.NoError(d.t, err)
 	if known[row] == "" {
 		require.NoError(d.t, r.insertRow(ctx, &entryState{id: row}, d.now))

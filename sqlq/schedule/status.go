@@ -14,8 +14,8 @@ type Status struct {
 	// Name and When describe the entry. The table stores both in lower case.
 	Name, When string
 	// Last is the most recent instant that a scheduler handled. It is zero if there was none yet.
-	// With MissedNone, that instant may have been skipped. For a custom When that is known only from
-	// the table, Last may also be the time at which the entry began.
+	// With MissedNone or a pause, that instant may have been skipped. For a custom When that is known
+	// only from the table, Last may also be the time at which the entry began or was resumed.
 	Last time.Time
 	// Next is the first instant that no scheduler has handled. It is zero if there are no more, or
 	// for a custom When that is known only from the table.
@@ -25,6 +25,8 @@ type Status struct {
 	Overdue bool
 	// Defined reports that the entry is in Scheduler.Entries, and not only known from the table.
 	Defined bool
+	// Paused reports that the entry advances without publishing; see [Scheduler.Pause].
+	Paused bool
 }
 
 // Status returns the last and next run of each of s.Entries, in that order. It only reads the table,
@@ -45,13 +47,13 @@ func (s *Scheduler) Status(ctx context.Context) ([]Status, error) {
 	if err != nil {
 		return nil, r.table.Explain("reading the time", err)
 	}
-	rows, err := r.lastTimes(ctx)
+	rows, err := r.allRows(ctx)
 	if err != nil {
 		return nil, r.table.Explain("reading the table", err)
 	}
 	var all []Status
 	for _, p := range r.entries {
-		st := Status{Name: p.Name, When: p.When.String(), Next: p.When.Next(now), Defined: true}
+		st := Status{Name: p.Name, When: p.When.String(), Next: p.When.Next(now), Defined: true, Paused: isPaused(rows, p.id)}
 		if last, begun := rows[p.id]; begun {
 			st.fill(p.When, last, now)
 		}
@@ -65,7 +67,12 @@ func (s *Scheduler) Status(ctx context.Context) ([]Status, error) {
 	}
 	var parser entryState
 	for _, id := range slices.Sorted(maps.Keys(rows)) {
-		all = append(all, storedStatus(id, rows[id], now, &parser))
+		if strings.HasPrefix(id, startPrefix) {
+			continue
+		}
+		st := storedStatus(id, rows[id], now, &parser)
+		st.Paused = isPaused(rows, id)
+		all = append(all, st)
 	}
 	return all, nil
 }

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"strings"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -46,13 +44,6 @@ func (s stamp) time() (time.Time, error) {
 		err = fmt.Errorf("schedule: invalid last_at %q: use the format %q, or delete the row to restart the entry", string(s), formatTime(time.Unix(0, 0)))
 	}
 	return at, err
-}
-
-// lastTimes is like allRows without the start, seed, target and run rows, which describe no entry.
-func (r *runner) lastTimes(ctx context.Context) (map[string]stamp, error) {
-	rows, err := r.allRows(ctx)
-	maps.DeleteFunc(rows, func(id string, _ stamp) bool { return strings.HasPrefix(id, startPrefix) })
-	return rows, err
 }
 
 // allRows returns the last time of every row, by id.
