@@ -65,6 +65,7 @@ done <<'EOF'
 e234b5ce prefixed
 3f0a98dc runs
 f1d89a7a control
+ccd46688 pauses
 EOF
 
 # A broker's fixtures are in its package, which has the tests that read them. Each line is a commit, its writer,
