@@ -58,6 +58,7 @@ var rules = []struct {
 	{"a job runs in its own queue", checkSecondQueue},
 	{"the relay keeps the order of a key", checkRelayOrder},
 	{"the copies of a scheduled run share an ID", checkRunIDs},
+	{"a paused schedule publishes nothing", checkSchedulePauses},
 	{"a handler gets its time limit", checkTimeLimits},
 	{"concurrent migrations succeed", checkMigrations},
 	{"an outage within the manual's limit repeats no finished job", checkOutages},

@@ -317,6 +317,8 @@ var doctored = []struct {
 	{"the relay keeps the order of a key", "copy", Model{}, "second-relayed count=1 note=a; second-relayed count=3 note=a; second-relayed count=%s note=a", "1", "2"},
 	{runIDRule, "two IDs", Model{}, "scheduled-ran instant=1 note=a; scheduled-ran instant=1 note=%s", "a", "b"},
 	{runIDRule, "two runs", Model{}, "scheduled-ran instant=1 note=a; scheduled-ran instant=2 note=%s", "b", "a"},
+	{"a paused schedule publishes nothing", "made up", Model{}, "schedule-paused; wait 9s; schedule-resuming; scheduled-ran instant=%s", "10", "8"},
+	{"a paused schedule publishes nothing", "still paused", Model{}, "wait 9s; schedule-paused; scheduled-ran instant=%s", "8", "10"},
 	{slowRule, "delay", coversSlowness, "put 1; slow %s; start 1; return 1; fast; run 1 p=2 a=2; settled 1 err=lost", "3s", "2s"},
 	{slowRule, "outcome", coversSlowness, "put 1; start 1; slow 2s; end 1 o=%s err=timeout; run 1 p=2 a=2", "retry", "ack"},
 	{slowRule, "earlier slowness", coversSlowness, "put 1; slow 2s; %s; end 1 err=lost; run 1 p=2 a=2", "fast; start 1", "start 1; fast"},

@@ -44,6 +44,12 @@ const (
 	ScheduledRan   Kind = "scheduled-ran"   // after its handler got the run of Instant; the id is in Note
 )
 
+// Events of an operator who pauses that schedule.
+const (
+	SchedulePaused   Kind = "schedule-paused"   // after Scheduler.Pause returned
+	ScheduleResuming Kind = "schedule-resuming" // before Scheduler.Resume is called
+)
+
 // Events of workers.
 const (
 	Start    Kind = "start"    // after the handler was called

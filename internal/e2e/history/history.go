@@ -125,7 +125,7 @@ func (h *History) Append(e Event) {
 		h.changes[len(h.changes)-1].returned = at
 	case Tick:
 		h.tick(p, at)
-	case Vanish, Freed:
+	case Vanish, Freed, SchedulePaused, ScheduleResuming:
 	case Early, Handover, Info, Remove, Close, Finished, Migrate, Migrated, RunAtStart, SecondAccepted, SecondRan, Misrouted, ScheduledRan:
 	default:
 		h.appendToMessage(e, p, at)
