@@ -44,6 +44,7 @@ type App[Q Queue] struct {
 
 	db      DB[Q]
 	table   sqlq.Table // with a placeholder as its GroupValue
+	prefix  string
 	keep    ages
 	batches *batchService
 
@@ -57,7 +58,7 @@ type App[Q Queue] struct {
 // New returns an app that keeps its jobs in db. It does no I/O: call [App.Migrate] to create the tables.
 // It panics if db is nil or Config.UI is invalid.
 func New[Q Queue](db DB[Q], c Config) *App[Q] {
-	a := &App[Q]{db: db, table: jobTable(c), queues: make(map[string]*consumed)}
+	a := &App[Q]{db: db, table: jobTable(c), prefix: c.TablePrefix, queues: make(map[string]*consumed)}
 	a.keep = ages{c.KeepCompleted, c.KeepDead}
 	if a.table.ProcessedAt != "" { // other tables delete a job when it completes
 		a.keep.completed = cmp.Or(c.KeepCompleted, defaultKeepCompleted)

@@ -13,6 +13,8 @@ const (
 	Jobs      = "jobs"
 	Schedules = "schedules"
 	Control   = "settle_control"
+
+	StoredSchedules = "stored_schedules"
 )
 
 // maxLength keeps the longest default name, jobs_batch_parts, within PostgreSQL's 63 bytes. The server

@@ -12,7 +12,9 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-func TestMain(m *testing.M) { sqltest.Main(m, nil) }
+func TestMain(m *testing.M) {
+	sqltest.Main(m, map[string]func([]string) error{storeVictimRole: serveUntilKilled})
+}
 
 // eachDatabase runs a test on a fresh database of each kind. The test may call open several times.
 func eachDatabase(t *testing.T, test func(t *testing.T, open func() DB)) {

@@ -1,0 +1,119 @@
+package schedule
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+)
+
+// This file changes stored schedules. Each change locks the row first, so it is ordered with the enqueues.
+
+// Put creates a schedule, or replaces the one with that name. Later runs use the new job. Put does not end
+// a pause, and keeps the instants that are already due. The next other instant follows both the put and
+// the last enqueued instant.
+//
+// If the schedule is invalid, the error names the cause and is marked with [settle.Permanent].
+func (s *Store) Put(ctx context.Context, schedule Stored) error {
+	doing := fmt.Sprintf("putting %.300q", schedule.Name)
+	def, err := schedule.define(s.To)
+	if err != nil {
+		return settle.Permanent(fmt.Errorf("%s: %s: %w", s.Name(), doing, err))
+	}
+	return s.write(ctx, doing, func(ctx context.Context, t *storeTable, tx driver.Execer) error {
+		if err := t.reserve(ctx, tx, schedule.Name); err != nil {
+			return err
+		}
+		row, now, err := t.lock(ctx, tx, schedule.Name)
+		if err != nil || row == nil {
+			return cmp.Or(err, errStoreSuppressed)
+		}
+		if row.isPlaceholder() {
+			row.paused = schedule.Paused
+		}
+		return t.apply(ctx, tx, row, now, func(r *storedRow, now time.Time) error { return r.put(def, schedule.When, now) })
+	})
+}
+
+// Pause stops a schedule until Resume. Once the pause has committed, no instant is enqueued, even if it is
+// due already. Enqueued jobs stay. Pause returns [ErrNoEntry] for an unknown name.
+func (s *Store) Pause(ctx context.Context, name string) error {
+	return s.change(ctx, "pausing", name, (*storedRow).pause)
+}
+
+// Resume continues a paused schedule with its next instant, and does not make up for the pause. It has no
+// effect on a schedule that is not paused, and returns [ErrNoEntry] for an unknown name.
+func (s *Store) Resume(ctx context.Context, name string) error {
+	return s.change(ctx, "resuming", name, (*storedRow).resume)
+}
+
+// RunNow requests one extra job, even if the schedule is paused. A process that serves the store enqueues it
+// within about a second, unless its unique key is taken. Further requests until then have no effect. The last
+// and the next instant do not change. RunNow returns [ErrNoEntry] for an unknown name.
+func (s *Store) RunNow(ctx context.Context, name string) error {
+	return s.change(ctx, "running", name, (*storedRow).requestRun)
+}
+
+// Delete removes a schedule. Once that has committed, it enqueues nothing more. Enqueued jobs stay.
+// Delete returns [ErrNoEntry] for an unknown name.
+func (s *Store) Delete(ctx context.Context, name string) error {
+	return s.write(ctx, fmt.Sprintf("deleting %.300q", name), func(ctx context.Context, t *storeTable, tx driver.Execer) error {
+		if _, _, err := s.lockExisting(ctx, t, tx, name); err != nil {
+			return err
+		}
+		return t.remove(ctx, tx, name)
+	})
+}
+
+// storedRule changes a row at the database's time.
+type storedRule func(r *storedRow, now time.Time) error
+
+// change applies a rule to an existing schedule.
+func (s *Store) change(ctx context.Context, doing, name string, rule storedRule) error {
+	return s.write(ctx, fmt.Sprintf("%s %.300q", doing, name), func(ctx context.Context, t *storeTable, tx driver.Execer) error {
+		row, now, err := s.lockExisting(ctx, t, tx, name)
+		if err != nil {
+			return err
+		}
+		return t.apply(ctx, tx, row, now, rule)
+	})
+}
+
+// lockExisting locks and returns a schedule, or returns [ErrNoEntry]. In the caller's transaction, whose
+// isolation level is unknown, it reserves the name first.
+func (s *Store) lockExisting(ctx context.Context, t *storeTable, tx driver.Execer, name string) (*storedRow, time.Time, error) {
+	if !isStoredName(name) {
+		return nil, time.Time{}, ErrNoEntry
+	}
+	if s.inTx {
+		if err := t.reserve(ctx, tx, name); err != nil {
+			return nil, time.Time{}, err
+		}
+	}
+	row, now, err := t.lock(ctx, tx, name)
+	switch {
+	case err != nil || row == nil:
+		return nil, now, cmp.Or(err, ErrNoEntry)
+	case row.isPlaceholder():
+		return nil, now, cmp.Or(t.remove(ctx, tx, name), ErrNoEntry)
+	}
+	return row, now, nil
+}
+
+// apply writes a locked row if the rule changes it. If the rule fails, it leaves no placeholder.
+func (t *storeTable) apply(ctx context.Context, tx driver.Execer, row *storedRow, now time.Time, rule storedRule) error {
+	changed := *row
+	err := rule(&changed, now)
+	switch {
+	case err != nil && row.isPlaceholder():
+		return cmp.Or(t.remove(ctx, tx, row.name), settle.Permanent(err))
+	case err != nil:
+		return settle.Permanent(err)
+	case changed == *row:
+		return nil
+	}
+	return t.update(ctx, tx, &changed)
+}

@@ -1,0 +1,406 @@
+package schedule
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/job"
+)
+
+// This file compares a store with a model, on the fake clock. Three processes serve the store and crash, while
+// a fourth changes schedules. The model only adds up the instants that each schedule owes. After each step,
+// every new job must pay one of them, and a live process must have left none unpaid for long.
+
+// SETTLE_STORE_SEEDS selects the seeds, as in 7 or 1-200.
+func TestStore_MatchesModel(t *testing.T) {
+	eachStoreKind(t, func(t *testing.T, kind string) {
+		first, last := modelSeeds(t, kind)
+		for seed := first; seed <= last; seed++ {
+			t.Run(fmt.Sprint(seed), func(t *testing.T) {
+				sqltest.AllowFallbacks(t) // a crash can fail a whole batch
+				sqltest.OnFakeClock(t, kind, sqltest.NewDatabase(t, kind), func(t *testing.T, connect func() *sqltest.ClockLine) {
+					runStoreModel(t, kind, connect, seed)
+				})
+			})
+		}
+	})
+}
+
+func modelSeeds(t *testing.T, kind string) (first, last uint64) {
+	if text := os.Getenv("SETTLE_STORE_SEEDS"); text != "" {
+		n, _ := fmt.Sscanf(text, "%d-%d", &first, &last)
+		require.Positive(t, n, "SETTLE_STORE_SEEDS must be a positive integer, or a range such as 1-200")
+		return first, max(first, last)
+	}
+	switch {
+	case kind == sqltest.SQLite && services.All():
+		return 1, 500
+	case kind == sqltest.SQLite:
+		return 1, 10
+	case services.All():
+		return 1, 20
+	}
+	services.Extended(t)
+	return 1, 2
+}
+
+// modelTimes are times that are all multiples of a period.
+type modelTimes struct {
+	when   When
+	period time.Duration
+}
+
+func (m modelTimes) after(at time.Time) time.Time {
+	period := m.period.Nanoseconds()
+	return time.Unix(0, (at.UnixNano()/period+1)*period).UTC()
+}
+
+// modelSchedule is what the model knows of one schedule.
+type modelSchedule struct {
+	times          modelTimes
+	missed         Missed
+	body, queue    string
+	unique, paused bool
+	counted        time.Time   // owed covers the instants up to this time
+	owed           []time.Time // the instants that are due and not enqueued
+	requested      time.Time   // of RunNow
+	excused        time.Time   // it may be in backoff until then
+}
+
+// rejectedBody marks a job that the processes reject while storeModel.rejecting is set.
+const rejectedBody = "rejected"
+
+// modelProcess is a process that serves the store.
+type modelProcess struct {
+	*storeProcess
+	line    *sqltest.ClockLine
+	serving sync.WaitGroup
+	ctx     context.Context // ends with a crash; nil before the first start
+	crash   func()
+	doomed  atomic.Int32 // 1: it crashes before its next publish, 2: after it
+}
+
+func (p *modelProcess) alive() bool { return p.ctx != nil && p.ctx.Err() == nil }
+
+type storeModel struct {
+	*storeProcess
+	t         *testing.T
+	random    *rand.Rand
+	processes []*modelProcess
+	schedules map[string]*modelSchedule
+	keys      map[string]bool // the unique keys that jobs hold
+	seen      int64           // the id of the last job
+	versions  int
+	rejecting atomic.Bool
+	steps     []string
+}
+
+func runStoreModel(t *testing.T, kind string, connect func() *sqltest.ClockLine, seed uint64) {
+	m := &storeModel{
+		storeProcess: newStoreProcess(t, kind, connect()).migrate(), t: t, random: rand.New(rand.NewPCG(seed, 0)),
+		schedules: make(map[string]*modelSchedule), keys: make(map[string]bool),
+	}
+	for range 3 {
+		line := connect()
+		m.processes = append(m.processes, &modelProcess{storeProcess: newStoreProcess(t, kind, line), line: line})
+	}
+	defer func() {
+		m.crashAll()
+		if t.Failed() {
+			t.Log("steps:\n" + strings.Join(m.steps, "\n"))
+		}
+	}()
+	for range 4 {
+		m.put(m.Store, m.name())()
+	}
+	for range 40 {
+		m.step()
+		m.pass(time.Duration(m.random.IntN(3)) * 170 * time.Millisecond)
+	}
+	m.rejecting.Store(false)
+	m.crashAll()
+	m.pass(lastRetry + time.Second)
+	m.catchUp()
+}
+
+func (m *storeModel) note(format string, args ...any) {
+	m.steps = append(m.steps, time.Now().UTC().Format("15:04:05.000 ")+fmt.Sprintf(format, args...))
+}
+
+func pickOne[T any](m *storeModel, from ...T) T { return from[m.random.IntN(len(from))] }
+
+// name returns one of a few names, some of which a collation could confuse.
+func (m *storeModel) name() string { return pickOne(m, "a", "A", "a ", "ä", "b") }
+
+func (m *storeModel) step() {
+	switch n := m.random.IntN(20); {
+	case n < 7:
+		m.change(m.Store, m.name())()
+	case n < 10:
+		m.changeInTx()
+	case n < 13:
+		m.start(pickOne(m, m.processes...))
+	case n < 15:
+		m.note("doom a process")
+		pickOne(m, m.processes...).doomed.Store(pickOne[int32](m, 1, 2))
+	case n < 16:
+		m.note("outage")
+		m.crashAll()
+		m.pass(pickOne(m, 5*time.Second, 70*time.Second, 200*time.Second))
+	case n < 17:
+		m.note("complete the jobs")
+		sqltest.Exec(m.t, m.db.Database(), "UPDATE jobs SET unique_key = NULL")
+		clear(m.keys)
+	case n < 18:
+		m.rejecting.Store(!m.rejecting.Load())
+		m.note("rejecting: %t", m.rejecting.Load())
+	default:
+		m.catchUp()
+	}
+}
+
+func (m *storeModel) start(p *modelProcess) {
+	if p.alive() {
+		return
+	}
+	m.note("start a process")
+	p.serving.Wait()
+	ctx, cancel := context.WithCancel(logs.With(context.Background(), slog.New(slog.DiscardHandler)))
+	p.ctx = ctx
+	p.crash = func() {
+		p.line.Sever()
+		cancel()
+	}
+	store := &Store{DB: p.db, To: hookedQueue{p.queue, func(msgs []settle.Message, publish func() error) error {
+		for _, msg := range msgs {
+			msg.Headers["enqueued"] = formatTime(time.Now())
+			if m.rejecting.Load() && strings.Contains(string(msg.Body), rejectedBody) {
+				return errors.New("rejected by middleware")
+			}
+		}
+		doom := p.doomed.Swap(0)
+		if doom == 0 {
+			return publish()
+		}
+		defer p.crash()
+		if doom == 1 {
+			return context.Canceled
+		}
+		return publish()
+	}}}
+	p.serving.Go(func() { assert.NoError(m.t, store.Serve(ctx, func(error) {})) })
+}
+
+func (m *storeModel) crashAll() {
+	for _, p := range m.processes {
+		if p.alive() {
+			p.crash()
+		}
+		p.serving.Wait()
+	}
+}
+
+// change makes a random call of s. The result applies it to the model, as of the time of the call.
+func (m *storeModel) change(s *Store, name string) (commit func()) {
+	ctx := m.t.Context()
+	now := time.Now().UTC()
+	known := m.schedules[name]
+	var err error
+	switch verb := pickOne(m, "put", "put", "put", "pause", "resume", "resume", "run", "delete"); verb {
+	case "put":
+		return m.put(s, name)
+	case "pause":
+		m.note("pause %q", name)
+		err = s.Pause(ctx, name)
+		commit = func() {
+			known.paused = true
+			known.owed = nil
+		}
+	case "resume":
+		m.note("resume %q", name)
+		err = s.Resume(ctx, name)
+		commit = func() { known.paused = false }
+	case "run":
+		m.note("run %q", name)
+		err = s.RunNow(ctx, name)
+		commit = func() {
+			if known.requested.IsZero() {
+				known.requested = now
+			}
+		}
+	default:
+		m.note("delete %q", name)
+		err = s.Delete(ctx, name)
+		commit = func() { delete(m.schedules, name) }
+	}
+	if known == nil {
+		require.ErrorIs(m.t, err, ErrNoEntry)
+		return func() {}
+	}
+	require.NoError(m.t, err)
+	return commit
+}
+
+func (m *storeModel) put(s *Store, name string) (commit func()) {
+	m.versions++
+	next := modelSchedule{
+		times: pickOne(m, modelTimes{Every(time.Second), time.Second}, modelTimes{Every(2500 * time.Millisecond), 2500 * time.Millisecond},
+			modelTimes{Every(7*time.Second + 1), 7*time.Second + 1}, modelTimes{Cron("* * * * *", ""), time.Minute},
+			modelTimes{Cron("*/3 * * * *", "Asia/Kolkata"), 3 * time.Minute}),
+		missed:  pickOne(m, MissedLast, MissedAll, MissedAll, MissedNone),
+		body:    fmt.Sprint(pickOne(m, "version", "version", "version", rejectedBody), " ", m.versions),
+		queue:   pickOne(m, "main", "other"),
+		unique:  m.random.IntN(5) == 0,
+		counted: time.Now(),
+	}
+	var options []job.Option
+	if next.unique {
+		options = append(options, job.Unique(name))
+	}
+	m.note("put %q: %v, missed %d, %q, %s, unique %t", name, next.times.when, next.missed, next.body, next.queue, next.unique)
+	require.NoError(m.t, s.Put(m.t.Context(), Stored{
+		Name: name, When: next.times.when, Missed: next.missed, Queue: next.queue, Job: storedReport.Template(next.body, options...),
+	}))
+	return func() {
+		if old := m.schedules[name]; old != nil {
+			next.paused = old.paused
+			next.owed = old.owed
+			next.requested = old.requested
+			if next.missed != MissedAll && old.times.period != next.times.period {
+				next.owed = old.owed[max(len(old.owed)-1, 0):]
+			}
+		}
+		m.schedules[name] = &next
+	}
+}
+
+// changeInTx makes a change in a transaction, which a server keeps open while instants pass.
+func (m *storeModel) changeInTx() {
+	m.note("begin")
+	tx, in := m.begin()
+	commit := m.change(in, m.name())
+	if !m.db.Database().OneWriter {
+		time.Sleep(time.Duration(m.random.IntN(4)) * 900 * time.Millisecond)
+		synctest.Wait()
+	}
+	if m.random.IntN(3) == 0 {
+		m.note("roll back")
+		require.NoError(m.t, tx.Rollback())
+		return
+	}
+	m.note("commit")
+	require.NoError(m.t, tx.Commit())
+	commit()
+}
+
+// pass lets time pass, and then checks the new jobs and every schedule.
+func (m *storeModel) pass(d time.Duration) {
+	time.Sleep(d)
+	synctest.Wait()
+	now := time.Now()
+	for _, s := range m.schedules {
+		for at := s.times.after(s.counted); !s.paused && !at.After(now); at = s.times.after(at) {
+			s.owed = append(s.owed, at)
+		}
+		s.counted = now
+	}
+	for _, j := range m.jobsAfter(m.seen) {
+		m.seen = j.id
+		m.pay(j)
+	}
+	page, _, err := m.List(m.t.Context(), "", "", 0)
+	require.NoError(m.t, err)
+	require.Len(m.t, page, len(m.schedules))
+	for _, stored := range page {
+		m.compare(stored, now)
+	}
+}
+
+// pay checks that a job is owed.
+func (m *storeModel) pay(j storedJob) {
+	s := m.schedules[j.schedule]
+	require.NotNil(m.t, s, "%+v has no schedule", j)
+	require.Equal(m.t, `"`+s.body+`"`, j.body)
+	require.Equal(m.t, s.queue, j.queue)
+	if s.unique {
+		require.False(m.t, m.keys[s.queue+j.schedule], "%+v has a taken key", j)
+		m.keys[s.queue+j.schedule] = true
+	}
+	enqueued := stamp(j.headers.Get("enqueued")).orZero()
+	require.False(m.t, enqueued.Before(j.instant), "%+v is early", j)
+	i := slices.IndexFunc(s.owed, j.instant.Equal)
+	superseded := i >= 0 && i+1 < len(s.owed) && !s.owed[i+1].After(enqueued)
+	allowed := map[Missed]bool{
+		MissedAll:  i == 0,
+		MissedLast: i >= 0 && !superseded,
+		MissedNone: i >= 0 && !superseded && enqueued.Sub(j.instant) <= time.Minute,
+	}
+	if allowed[s.missed] {
+		s.owed = s.owed[i+1:]
+		return
+	}
+	require.True(m.t, j.instant.Equal(s.requested), "%+v is not owed; the schedule owes %v", j, s.owed)
+	s.requested = time.Time{}
+}
+
+// compare removes the runs that a schedule has skipped for a good reason, and compares the rest.
+func (m *storeModel) compare(stored Stored, now time.Time) {
+	s := m.schedules[stored.Name]
+	require.NotNil(m.t, s, "%q was deleted", stored.Name)
+	taken := s.unique && m.keys[s.queue+stored.Name]
+	if handled := len(slices.DeleteFunc(slices.Clone(s.owed), stored.Last.Before)); handled > 0 {
+		tooOld := s.missed == MissedNone && now.Sub(stored.Last) > time.Minute
+		require.True(m.t, taken || tooOld, "%q has lost %v", stored.Name, s.owed[:handled])
+		s.owed = s.owed[handled:]
+	}
+	if taken && !stored.RunRequested {
+		s.requested = time.Time{}
+	}
+	var next time.Time
+	switch {
+	case len(s.owed) > 0:
+		next = s.owed[0]
+	case !s.paused:
+		next = s.times.after(now)
+	}
+	require.Equal(m.t, next, stored.Next, "the next instant of %q", stored.Name)
+	require.Equal(m.t, s.paused, stored.Paused, stored.Name)
+	require.Equal(m.t, !s.requested.IsZero(), stored.RunRequested, stored.Name)
+	if stored.Err != nil && strings.Contains(s.body, rejectedBody) && (m.rejecting.Load() || s.excused.IsZero()) {
+		s.excused = now.Add(lastRetry)
+	}
+}
+
+// catchUp lets a healthy process run. No run may then be late, unless its own job was rejected.
+func (m *storeModel) catchUp() {
+	m.note("catch up")
+	p := pickOne(m, m.processes...)
+	p.doomed.Store(0)
+	m.start(p)
+	began := time.Now()
+	m.pass(4 * time.Second)
+	for name, s := range m.schedules {
+		if began.After(s.excused) {
+			require.False(m.t, slices.ContainsFunc(s.owed, began.After), "%q still owes %v", name, s.owed)
+			require.Zero(m.t, s.requested, "%q still owes a requested run", name)
+		}
+	}
+}

@@ -1,0 +1,265 @@
+package schedule
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/display"
+)
+
+// This file has the rules by which a stored schedule changes. It does no I/O and reads no clock.
+
+const (
+	// maxKept is the most due instants that a put keeps when it changes a schedule's times.
+	maxKept        = 1000
+	maxStoredError = 500 // bytes
+	// A failed enqueue is retried after firstRetry, and the delay doubles up to lastRetry. It has no jitter,
+	// so that rows which fail together share one UPDATE.
+	firstRetry = time.Second
+	lastRetry  = 5 * time.Minute
+)
+
+// storedRow is one row of a store's table.
+type storedRow struct {
+	name string
+	storedDefinition
+	storedState
+}
+
+// storedState has the columns that change without a put. Rows with equal states share one UPDATE.
+type storedState struct {
+	paused bool
+	// upcoming lists the next instants, separated by spaces. The schedule's times continue from the last of
+	// them. Any others were due when a put changed those times. It is empty during a pause.
+	upcoming  string
+	last      stamp // empty before the first instant
+	requested stamp // the time of a pending RunNow, or empty
+	due       int64 // when a worker claims the row, in Unix microseconds; 0 means never
+	failures  int64 // consecutive
+	lastError string
+}
+
+// isPlaceholder reports whether the row was only inserted to lock its name.
+func (r *storedRow) isPlaceholder() bool { return r.times.expression == "" }
+
+// timeline is a When that begins with the listed instants, and continues with another When.
+type timeline struct {
+	listed []time.Time // sorted, and not empty
+	When
+}
+
+func (l timeline) Next(after time.Time) time.Time {
+	if i := slices.IndexFunc(l.listed, after.Before); i >= 0 {
+		return l.listed[i]
+	}
+	return l.When.Next(after)
+}
+
+// start returns a time just before the first instant.
+func (l timeline) start() time.Time { return l.listed[0].Add(-1) }
+
+// instants returns the upcoming instants. After an error, it returns those before the invalid one.
+func (s *storedState) instants() (all []time.Time, err error) {
+	for text := range strings.FieldsSeq(s.upcoming) {
+		at, err := stamp(text).time()
+		if err != nil {
+			return all, fmt.Errorf("invalid time %.40q in next_instants; put the schedule again", text)
+		}
+		all = append(all, at)
+	}
+	return all, nil
+}
+
+// orZero returns the time, or zero if it is empty or invalid.
+func (s stamp) orZero() time.Time {
+	at, _ := time.Parse(time.RFC3339Nano, string(s))
+	return at
+}
+
+// plan sets the upcoming instants without the zero times, and ends any backoff.
+func (s *storedState) plan(instants ...time.Time) {
+	var texts []string
+	for _, at := range instants {
+		if !at.IsZero() {
+			texts = append(texts, formatTime(at))
+		}
+	}
+	s.upcoming = strings.Join(texts, " ")
+	s.retryNow()
+}
+
+// retryNow ends any backoff, and makes the row due at its first run.
+func (s *storedState) retryNow() {
+	s.failures = 0
+	s.lastError = ""
+	s.due = 0
+	if first := s.firstRun(); !first.IsZero() {
+		s.due = first.Add(time.Microsecond - 1).UnixMicro()
+	}
+}
+
+// next returns the first upcoming instant, or zero.
+func (s *storedState) next() time.Time {
+	text, _, _ := strings.Cut(s.upcoming, " ")
+	return stamp(text).orZero()
+}
+
+// firstRun returns the earlier of the next instant and a requested run, or zero if there is neither.
+func (s *storedState) firstRun() time.Time {
+	next := s.next()
+	if requested := s.requested.orZero(); next.IsZero() || !requested.IsZero() && requested.Before(next) {
+		return requested
+	}
+	return next
+}
+
+// following returns the first instant of w after both now and the last instant. The last instant is later
+// only if the database's clock was set back.
+func (s *storedState) following(w When, now time.Time) time.Time {
+	if last := s.last.orZero(); last.After(now) {
+		return w.Next(last)
+	}
+	return w.Next(now)
+}
+
+// put replaces the definition, whose times are w. It keeps the instants that are due.
+func (r *storedRow) put(def storedDefinition, w When, now time.Time) error {
+	old := r.times
+	r.storedDefinition = def
+	listed, _ := r.instants() // a put repairs the column
+	next := r.following(w, now)
+	switch {
+	case next.IsZero():
+		return fmt.Errorf("When %q has no instant in the next eight years; correct the expression", w)
+	case r.paused:
+		r.plan()
+	case len(listed) == 0 || listed[0].After(now):
+		r.plan(next)
+	case old == def.times:
+		r.plan(listed...)
+	default:
+		kept, err := keptInstants(timeline{listed, storedWhens{}.parse(old)}, Missed(def.missed), now)
+		if err != nil {
+			return err
+		}
+		r.plan(append(kept, next)...)
+	}
+	return nil
+}
+
+// keptInstants returns the due instants of old that may still be enqueued.
+func keptInstants(old timeline, missed Missed, now time.Time) (kept []time.Time, err error) {
+	if validateWhen(old.When) != nil { // only the listed instants are known
+		return slices.DeleteFunc(old.listed, now.Before), nil
+	}
+	if missed != MissedAll {
+		kept, _ = due(old, MissedLast, old.start(), now)
+		return kept, nil
+	}
+	for at := old.listed[0]; !at.IsZero() && !at.After(now); at = old.Next(at) {
+		if kept = append(kept, at); len(kept) > maxKept {
+			return nil, fmt.Errorf("more than %d missed instants would be lost; let a worker enqueue them first, or pause the schedule to drop them", maxKept)
+		}
+	}
+	return kept, nil
+}
+
+func (r *storedRow) pause(time.Time) error {
+	r.paused = true
+	r.plan()
+	return nil
+}
+
+func (r *storedRow) resume(now time.Time) error {
+	if !r.paused {
+		return nil
+	}
+	w := storedWhens{}.parse(r.times)
+	if err := checkStoredWhen(w); err != nil {
+		return err
+	}
+	r.paused = false
+	r.plan(r.following(w, now))
+	return nil
+}
+
+func (r *storedRow) requestRun(now time.Time) error {
+	if r.requested.orZero().IsZero() {
+		r.requested = stamp(formatTime(now))
+	}
+	r.retryNow()
+	return nil
+}
+
+// advance returns the jobs that are due, and moves the row past them. An error leaves the row unchanged.
+func (r *storedRow) advance(w When, now time.Time) ([]settle.Message, error) {
+	job, jobErr := r.job()
+	listed, listErr := r.instants()
+	if err := errors.Join(checkStoredWhen(w), jobErr, listErr); err != nil {
+		return nil, err
+	}
+	if !isMissed(r.missed) {
+		return nil, fmt.Errorf("the column missed has the unknown value %d; put the schedule again", r.missed)
+	}
+	var runs []time.Time
+	if len(listed) > 0 && !listed[0].After(now) {
+		line := timeline{listed, w}
+		var until time.Time
+		runs, until = due(line, Missed(r.missed), line.start(), now)
+		r.last = stamp(formatTime(until))
+		if listed = slices.DeleteFunc(listed, func(at time.Time) bool { return !at.After(until) }); len(listed) == 0 {
+			listed = append(listed, w.Next(until))
+		}
+	}
+	if requested := r.requested.orZero(); !requested.IsZero() {
+		runs = append(runs, requested)
+	}
+	r.requested = ""
+	r.plan(listed...)
+	if r.due != 0 { // the rest of a backlog waits behind the other due rows
+		r.due = max(r.due, now.UnixMicro())
+	}
+	return r.jobsAt(job, runs), nil
+}
+
+// jobsAt returns a copy of job for each instant.
+func (r *storedRow) jobsAt(job settle.Message, instants []time.Time) (all []settle.Message) {
+	for _, at := range instants {
+		m := job
+		m.To = r.queue
+		m.Body = slices.Clone(job.Body)
+		m.Headers = settle.Headers{}
+		maps.Copy(m.Headers, job.Headers)
+		m.Headers[headerSchedule] = r.name
+		m.Headers[headerInstant] = formatTime(at)
+		all = append(all, m)
+	}
+	return all
+}
+
+// fail records a failed enqueue, and sets the time of the retry.
+func (s *storedState) fail(cause error, now time.Time) {
+	const maxDoublings = 16
+	delay := min(firstRetry<<min(max(s.failures, 0), maxDoublings), lastRetry)
+	s.failures++
+	s.lastError = strings.ToValidUTF8(display.Cut(cause.Error(), maxStoredError), "\uFFFD")
+	s.due = now.Add(delay).UnixMicro()
+}
+
+// stored returns the row as Get and List do.
+func (r *storedRow) stored(w When, now time.Time) Stored {
+	first := r.firstRun()
+	s := Stored{
+		Name: r.name, When: w, Queue: r.queue, Job: r.job, Missed: Missed(r.missed), Paused: r.paused,
+		Last: r.last.orZero(), Next: r.next(), RunRequested: r.requested != "", Overdue: !first.IsZero() && now.Sub(first) > missedAfter,
+	}
+	if r.failures > 0 {
+		s.Err = errors.New(r.lastError)
+	}
+	return s
+}

@@ -1,0 +1,198 @@
+package schedule
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/ctxtime"
+	"github.com/settlemq/settle/internal/logs"
+	"github.com/settlemq/settle/internal/outage"
+	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/throttle"
+	"github.com/settlemq/settle/sqlq/internal/admission"
+	"github.com/settlemq/settle/sqlq/internal/database"
+	"github.com/settlemq/settle/sqlq/internal/driver"
+)
+
+// This file decides when a process enqueues the jobs of a store, and reports what it cannot enqueue. Rows
+// that have failed are retried on a separate goroutine, so that they delay no others.
+
+const (
+	storePoll   = time.Second            // the longest time between polls, which find the changes of other processes
+	storeGather = 50 * time.Millisecond  // the pause after a small batch, so that later runs share a transaction
+	storeLocked = 200 * time.Millisecond // the pause if all due rows are locked
+	storeCheck  = 15 * time.Second       // between counts of overdue schedules
+)
+
+var _ settle.Service = (*Store)(nil)
+
+// storeWorker is the state of one call of Serve.
+type storeWorker struct {
+	*Store
+	db       *database.Database
+	logger   *slog.Logger
+	retries  chan time.Time // receives the database's time when a retry is due
+	warnings throttle.Keyed
+}
+
+// Serve implements [settle.Service]. It enqueues each instant once, in the transaction that advances its
+// schedule. Any number of processes may run it, and at least one must.
+//
+// Serve returns a [*settle.ConfigError] if the table is unusable at start. Other failures are logged and
+// retried. The schedules that [Store.Overdue] counts are one of the runtime's symptoms. After a successful
+// start, only an unreachable database fails [settle.Runtime.Ready].
+func (s *Store) Serve(ctx context.Context, report func(error)) error {
+	t, err := s.describe()
+	switch {
+	case err != nil:
+		return err
+	case s.To == nil:
+		return t.Reject("To", "must not be nil", "set it to a queue or an outbox")
+	case s.inTx:
+		return t.Reject("In", "a store in a transaction cannot be served", "serve the store on which In was called")
+	}
+	w := &storeWorker{Store: s, db: t.DB, logger: logs.For(ctx, nil), retries: make(chan time.Time, 1)}
+	err = w.checkTable(ctx)
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && !config.MayPass && ctx.Err() == nil {
+		return err
+	}
+	var loops sync.WaitGroup
+	loops.Go(func() { w.retryFailed(ctx) })
+	loops.Go(func() { w.reportOverdue(ctx) })
+	w.enqueueDue(ctx, report)
+	loops.Wait()
+	return nil
+}
+
+// checkTable runs a claim that matches no row, and so checks the columns and the privileges.
+func (w *storeWorker) checkTable(ctx context.Context) error {
+	ctx, end := database.Admit(ctx, w.db, admission.Chore, w.tableName(), defaultLockTimeout)
+	defer end()
+	return w.write(ctx, "checking the table", func(ctx context.Context, t *storeTable, tx driver.Execer) error {
+		_, _, err := t.claim(ctx, tx, storeClaim{due: time.Unix(0, 0)}, 1)
+		return err
+	})
+}
+
+// enqueueDue polls and enqueues until ctx ends.
+func (w *storeWorker) enqueueDue(ctx context.Context, report func(error)) {
+	var failing outage.Memory
+	var opened bool
+	var failures int
+	for {
+		var pause time.Duration
+		outlook, err := w.poll(ctx)
+		if err == nil {
+			if !opened {
+				report(nil) // a restart may meet a bad row in its first batch
+			}
+			opened = true
+			pause, err = w.act(ctx, outlook)
+		}
+		switch {
+		case ctx.Err() != nil:
+			return
+		case err == nil:
+			failures = 0
+			report(nil)
+			if after := failing.Ends(); after > 0 {
+				w.logger.InfoContext(ctx, "schedule: store recovered", "table", w.tableName(), "after", after)
+			}
+		default:
+			failures++
+			pause = backoff.Delay(failures)
+			if failing.Begins() {
+				w.logger.ErrorContext(ctx, "schedule: store failed; retrying", "error", err)
+			}
+			if opened && database.Reachable(ctx, w.db) {
+				err = symptom.Tolerate(err)
+			}
+			report(err)
+		}
+		if !ctxtime.Sleep(ctx, pause) {
+			return
+		}
+	}
+}
+
+func (w *storeWorker) poll(ctx context.Context) (outlook storeOutlook, err error) {
+	ctx, end := database.Admit(ctx, w.db, admission.Poll, w.tableName(), callTimeout)
+	defer end()
+	err = w.read(ctx, "polling", func(ctx context.Context, t *storeTable, ex driver.Execer) (err error) {
+		outlook, err = t.poll(ctx, ex)
+		return err
+	})
+	return outlook, err
+}
+
+// act enqueues one batch if rows are due, and returns the time until the next poll.
+func (w *storeWorker) act(ctx context.Context, outlook storeOutlook) (pause time.Duration, err error) {
+	if outlook.retryIsDue {
+		select {
+		case w.retries <- outlook.now:
+		default:
+		}
+	}
+	if outlook.untilDue > 0 {
+		return outlook.untilDue, nil
+	}
+	done, err := w.round(ctx, storeClaim{due: outlook.now})
+	switch {
+	case done.advanced+done.failed == 0:
+		return storeLocked, err
+	case done.more:
+		return 0, nil // an error recurs once the other rows are done
+	}
+	return storeGather, err
+}
+
+var (
+	storeRetryTask = outage.Task{Name: "retrying stored schedules", Effect: "schedules that have failed are not enqueued"}
+	storeCheckTask = outage.Task{Name: "counting overdue stored schedules", Effect: "they are not reported"}
+)
+
+// retryFailed retries one batch of failed rows for each poll, and more while they succeed.
+func (w *storeWorker) retryFailed(ctx context.Context) {
+	var check outage.Check
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case now := <-w.retries:
+			for more := true; more; {
+				done, err := w.round(ctx, storeClaim{failing: true, due: now})
+				check.Record(ctx, w.logger, storeRetryTask, err)
+				more = done.more && done.advanced > 0
+			}
+		}
+	}
+}
+
+// reportOverdue passes the failing and overdue schedules to the runtime as one finding, until ctx ends.
+func (w *storeWorker) reportOverdue(ctx context.Context) {
+	var check outage.Check
+	reporter := symptom.NewReporter(ctx)
+	defer reporter.Set()
+	for ctxtime.Sleep(ctx, storeCheck) {
+		call, end := database.Admit(ctx, w.db, admission.Chore, w.tableName(), callTimeout)
+		count, example, err := w.Overdue(call)
+		end()
+		check.Record(ctx, w.logger, storeCheckTask, err)
+		switch {
+		case err != nil: // the last finding stays
+		case count == 0:
+			reporter.Set()
+		default:
+			text := fmt.Sprintf("Stored schedules that fail or are overdue: %d, such as %q.", count, example.Name)
+			reporter.Result(w.Name(), text, cmp.Or(example.Err, errStoreOverdue))
+		}
+	}
+}
+
+var errStoreOverdue = errors.New("due for more than a minute; look for an open transaction that has changed the schedule, or for a slow database")

@@ -1,0 +1,231 @@
+package schedule
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/internal/schema"
+)
+
+// This file has a stored schedule, and converts what a put sets to and from its columns.
+
+// Stored is a schedule in a [Store].
+type Stored struct {
+	// Name identifies the schedule. It has 1 to 255 bytes of UTF-8 without control characters, and is
+	// compared bytewise.
+	Name string
+	// When defines the instants. It must be a result of [Cron] or [Every], and cannot use the zone Local.
+	When When
+	// Queue is the job's queue in the store's table, or its destination in the outbox. The default is the
+	// job's own destination, or else the queue of Store.To.
+	Queue string
+	// Job is the result of a job type's Template method. Put calls it once, and stores up to 64 KiB. Give the
+	// job a unique key to skip instants while the previous job is waiting or running.
+	//
+	// Publish middleware runs at each enqueue, and not in Put. The stored arguments are therefore not
+	// encrypted, and carry no trace.
+	Job func() (settle.Message, error)
+	// Missed selects what happens to instants that were missed. The default is MissedLast.
+	Missed Missed
+	// Paused reports that no instants are enqueued. Put uses it only for a new schedule.
+	Paused bool
+
+	// Put ignores the remaining fields.
+
+	// Last is the latest instant that was enqueued or skipped, or zero.
+	Last time.Time
+	// Next is the first instant that is still to be enqueued. It is zero while the schedule is paused.
+	Next time.Time
+	// RunRequested reports that the job of [Store.RunNow] is still to be enqueued.
+	RunRequested bool
+	// Overdue reports that a run has been due for more than a minute.
+	Overdue bool
+	// Err is why the latest enqueue has failed, or nil. A failed enqueue is retried with backoff.
+	Err error
+}
+
+// The headers of a stored schedule's jobs.
+const (
+	headerSchedule = "x-settle-schedule"
+	headerInstant  = "x-settle-schedule-at" // in RFC 3339
+)
+
+// InstantOf returns the name of the stored schedule that has enqueued d, and the instant in UTC. For
+// [Store.RunNow], the instant is the time of that call. ok is false for any other message.
+func InstantOf(d *settle.Delivery) (name string, at time.Time, ok bool) {
+	at, err := stamp(d.Headers.Get(headerInstant)).time()
+	if err != nil {
+		return "", time.Time{}, false
+	}
+	return d.Headers.Get(headerSchedule), at, true
+}
+
+// maxStoredJob is the most bytes of a job's body and options. It bounds the size of a batch.
+const maxStoredJob = 64 << 10
+
+// storedDefinition has the columns that a put sets.
+type storedDefinition struct {
+	times   storedTimes
+	queue   string
+	missed  int64
+	body    string
+	options string // the JSON of storedOptions
+}
+
+// storedOptions are the parts of a job other than its body. Durations are nanoseconds.
+type storedOptions struct {
+	Headers     json.RawMessage    `json:"headers,omitempty"` // as in a queue table, so with the type
+	Key         string             `json:"key,omitempty"`
+	Priority    int                `json:"priority,omitempty"`
+	Delay       time.Duration      `json:"delay,omitempty"`
+	Expires     time.Duration      `json:"expires,omitempty"`
+	Unique      string             `json:"unique,omitempty"`
+	UniqueFor   time.Duration      `json:"unique_for,omitempty"`
+	UniqueScope settle.UniqueScope `json:"unique_scope,omitempty"`
+}
+
+// define validates the schedule, and returns its columns. to may be nil.
+func (s *Stored) define(to Target) (def storedDefinition, err error) {
+	switch {
+	case s.Name == "" || !isStoredName(s.Name):
+		return def, fmt.Errorf("invalid Name; use 1 to %d bytes of UTF-8 without control characters", maxName)
+	case !isMissed(int64(s.Missed)):
+		return def, fmt.Errorf("Missed has the unknown value %d; use MissedLast, MissedAll or MissedNone", s.Missed)
+	case s.Job == nil:
+		return def, errors.New("Job is nil; set it to the result of a job type's Template method")
+	}
+	if def.times, err = storedTimesOf(s.When); err != nil {
+		return def, err
+	}
+	m, err := s.Job()
+	if err != nil {
+		return def, err
+	}
+	if def.options, err = encodeStoredOptions(&m); err != nil {
+		return def, err
+	}
+	if size := len(m.Body) + len(def.options); size > maxStoredJob {
+		return def, fmt.Errorf("the job has %d bytes, but the limit is %d; store the data elsewhere, and pass its id", size, maxStoredJob)
+	}
+	def.body = string(m.Body)
+	def.missed = int64(s.Missed)
+	def.queue = cmp.Or(s.Queue, m.To)
+	if queue, ok := to.(interface{ Table() sqlq.Table }); ok {
+		def.queue = cmp.Or(def.queue, queue.Table().GroupValue)
+	}
+	if !isStoredName(def.queue) {
+		return def, fmt.Errorf("invalid Queue %.40q; use at most %d bytes of UTF-8 without control characters", def.queue, maxName)
+	}
+	return def, nil
+}
+
+func isStoredName(name string) bool {
+	return len(name) <= maxName && utf8.ValidString(name) && !strings.ContainsFunc(name, unicode.IsControl)
+}
+
+func isMissed(value int64) bool { return value >= int64(MissedLast) && value <= int64(MissedNone) }
+
+// encodeStoredOptions returns the JSON of a job's options, or why the job cannot be repeated.
+func encodeStoredOptions(m *settle.Message) (string, error) {
+	switch {
+	case m.ID != "" || m.Headers.Get(sqlq.MessageIDHeader) != "":
+		return "", errors.New("the option ID cannot be repeated, because each run is a new job; remove it")
+	case m.Unique.Replace:
+		return "", errors.New("Debounce cannot be repeated, because each run could postpone the previous one; use Unique or UniqueWhileWaiting")
+	case m.Unique.Tell:
+		return "", errors.New("ReportDuplicate cannot be repeated, because a run has no caller to report to; remove it")
+	case !utf8.ValidString(m.Key), !utf8.ValidString(m.Unique.Key):
+		return "", errors.New("the job's key or unique key is not valid UTF-8; encode it, for example in base64")
+	}
+	headers, err := schema.EncodeHeaders(m)
+	if err := cmp.Or(err, lifetime.Check(m), schema.CheckUnique(m)); err != nil {
+		return "", fmt.Errorf("invalid job: %w", err)
+	}
+	object, _ := headers.(string) // nil without headers
+	text, err := json.Marshal(storedOptions{
+		Headers: json.RawMessage(object), Key: m.Key, Priority: m.Priority, Delay: m.Delay, Expires: m.Expires,
+		Unique: m.Unique.Key, UniqueFor: m.Unique.For, UniqueScope: m.Unique.Scope,
+	})
+	return string(text), err
+}
+
+// job returns the stored job, without its queue.
+func (def storedDefinition) job() (settle.Message, error) {
+	var o storedOptions
+	var headers settle.Headers
+	err := json.Unmarshal([]byte(def.options), &o)
+	if err == nil && o.Headers != nil {
+		headers, err = schema.DecodeHeaders(o.Headers)
+	}
+	if err != nil {
+		return settle.Message{}, fmt.Errorf("invalid job_options: %w; put the schedule again", err)
+	}
+	m := settle.Message{
+		Body: []byte(def.body), Headers: headers, Key: o.Key, Priority: o.Priority, Delay: o.Delay, Expires: o.Expires,
+		Unique: settle.Unique{Key: o.Unique, For: o.UniqueFor, Scope: o.UniqueScope},
+	}
+	schema.Unpack(&m)
+	return m, nil
+}
+
+// storedTimes is the stored form of a When.
+type storedTimes struct {
+	expression string // a cron expression, or the String of Every
+	zone       string
+}
+
+// storedTimesOf validates w, and returns its stored form.
+func storedTimesOf(w When) (times storedTimes, err error) {
+	switch w := w.(type) {
+	case nil:
+		return times, errors.New("When is nil; use Cron or Every")
+	case every:
+		times.expression = w.String()
+	case *cronWhen:
+		zone := w.loc.String()
+		if w.loc == time.Local || zone == "localtime" {
+			return times, fmt.Errorf("the zone %s can differ between processes; use an IANA time zone such as Europe/Berlin", zone)
+		}
+		var named bool
+		if times.expression, named = strings.CutSuffix(w.text, " "+zone); named {
+			times.zone = zone
+		}
+	default:
+		return times, fmt.Errorf("When has the custom type %T, which cannot be stored; use Cron or Every", w)
+	}
+	return times, checkStoredWhen(w)
+}
+
+// checkStoredWhen is like validateWhen, but its error names w.
+func checkStoredWhen(w When) error {
+	if err := validateWhen(w); err != nil {
+		return fmt.Errorf("invalid When %.100q: %w", w, err)
+	}
+	return nil
+}
+
+// storedWhens caches parsed times during one call, because time zones are slow to load.
+type storedWhens map[storedTimes]When
+
+// parse returns the When of stored times. It may be invalid.
+func (c storedWhens) parse(times storedTimes) When {
+	if w, ok := c[times]; ok {
+		return w
+	}
+	text, isInterval := strings.CutPrefix(times.expression, "every ")
+	if interval, err := time.ParseDuration(text); isInterval && err == nil {
+		c[times] = Every(interval)
+	} else {
+		c[times] = Cron(times.expression, times.zone)
+	}
+	return c[times]
+}
