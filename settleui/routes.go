@@ -129,6 +129,8 @@ func (h *handler) showSection(w http.ResponseWriter, r *http.Request, at address
 		h.showControl(w, r, at, nil)
 	case at.View == "limits":
 		h.showLimits(w, r)
+	case at.View == "schedules" && (r.URL.Query().Has("store") || len(h.options.Schedulers) == 0):
+		h.showStored(w, r, at)
 	case at.View == "schedules":
 		h.showSchedules(w, r, at)
 	case at.View == "batches":
@@ -149,7 +151,7 @@ func (h *handler) hasSection(view string) bool {
 	case "search":
 		return h.hasTables()
 	case "schedules":
-		return len(h.options.Schedulers) > 0
+		return len(h.options.Schedulers) > 0 || len(h.stores()) > 0
 	case "batches":
 		return len(h.options.Batches) > 0
 	case "outbox":
@@ -176,12 +178,16 @@ func (h *handler) change(w http.ResponseWriter, r *http.Request, at address) {
 		h.changeControl(w, r, at, do)
 		return
 	}
+	if at.View == "schedules" && r.URL.Query().Has("store") {
+		h.changeStored(w, r, do)
+		return
+	}
 	if at.View == "schedules" && do == "run" {
 		h.runSchedule(w, r)
 		return
 	}
-	if at.View == "schedules" && do == "forget" {
-		h.forgetSchedule(w, r)
+	if change, ok := entryChanges[do]; at.View == "schedules" && ok {
+		h.changeEntry(w, r, change)
 		return
 	}
 	if at.View == "batches" && (do == "close" || do == "cancel") {

@@ -11,12 +11,13 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/symptom"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/schedule"
 )
 
-// This file reads the entries of the schedulers, and runs and forgets them.
+// This file reads the entries of the schedulers, and runs, pauses and forgets them.
 
 // scheduleRow is one periodic job.
 type scheduleRow struct {
@@ -96,12 +97,17 @@ func scheduleRows(ctx context.Context, s *schedule.Scheduler) (rows []scheduleRo
 	return rows, nil
 }
 
-// checkSchedules finds the overdue entries.
+// checkSchedules finds the overdue entries and stored schedules.
 func (h *handler) checkSchedules(ctx context.Context, f *findings) {
 	for _, scheduler := range h.options.Schedulers {
 		late, err := symptom.LateEntries(ctx, scheduler)
 		f.fail("The schedules", err)
 		f.overdue = append(f.overdue, late...)
+	}
+	for _, store := range h.stores() {
+		found, err := triage.StoredSchedules(ctx, store.Store)
+		f.fail("The stored schedules", err)
+		f.attention = append(f.attention, found...)
 	}
 }
 
@@ -126,15 +132,28 @@ func (h *handler) runSchedule(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// forgetSchedule deletes the row of the retired entry that the form names.
-func (h *handler) forgetSchedule(w http.ResponseWriter, r *http.Request) {
+// entryChange is an action that needs only the table of an entry.
+type entryChange struct {
+	logged string
+	apply  func(*schedule.Scheduler, context.Context, string) error
+}
+
+// entryChanges has those actions by their form value.
+var entryChanges = map[string]entryChange{
+	"pause":  {"schedule paused from web UI", (*schedule.Scheduler).Pause},
+	"resume": {"schedule resumed from web UI", (*schedule.Scheduler).Resume},
+	"forget": {"schedule forgotten from web UI", (*schedule.Scheduler).Forget},
+}
+
+// changeEntry applies a change to the entry that the form names.
+func (h *handler) changeEntry(w http.ResponseWriter, r *http.Request, change entryChange) {
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
 	name := r.PostFormValue("entry")
 	err := fmt.Errorf("%w: this process does not show the table of the schedule %q", schedule.ErrNoEntry, cut(name, excerptSize))
 	for _, s := range h.options.Schedulers {
 		if errors.Is(err, schedule.ErrNoEntry) && schedulerKey(s) == r.PostFormValue("scheduler") {
-			err = h.logChange(ctx, s.Forget(ctx, name), "schedule forgotten from web UI", "scheduler", s.Name(), "entry", cut(name, excerptSize))
+			err = h.logChange(ctx, change.apply(s, ctx, name), change.logged, "scheduler", s.Name(), "entry", cut(name, excerptSize))
 		}
 	}
 	if err != nil {

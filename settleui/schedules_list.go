@@ -57,11 +57,13 @@ func (s scheduleQuery) parse() (order scheduleOrder, page int, err error) {
 	return scheduleOrders[i], page, nil
 }
 
-// scheduleOverdue is the state of an entry that is overdue or has never been started.
-const scheduleOverdue = "overdue"
+const (
+	scheduleOverdue = "overdue" // also the state of an entry that has never been started
+	schedulePaused  = "paused"
+)
 
 // scheduleStates are the tabs of the list. The first has every entry.
-var scheduleStates = []string{"", scheduleOverdue, runFailed, runSkipped, runUnfinished, runSucceeded}
+var scheduleStates = []string{"", scheduleOverdue, runFailed, schedulePaused, runSkipped, runUnfinished, runSucceeded}
 
 // listedSchedule is an entry with the outcomes of its runs.
 type listedSchedule struct {
@@ -88,6 +90,8 @@ func (s *listedSchedule) is(state string) bool {
 	switch state {
 	case scheduleOverdue:
 		return s.Overdue || s.Unstarted
+	case schedulePaused:
+		return s.Paused
 	case runFailed:
 		return s.Failure() != ""
 	}
@@ -96,7 +100,7 @@ func (s *listedSchedule) is(state string) bool {
 
 // urgency is lowest for the entries that most need attention.
 func (s *listedSchedule) urgency() int {
-	return slices.IndexFunc([]string{scheduleOverdue, runFailed, runSkipped, ""}, s.is)
+	return slices.IndexFunc([]string{scheduleOverdue, runFailed, schedulePaused, runSkipped, ""}, s.is)
 }
 
 // latest returns the time of the last run, whatever its trigger.
@@ -137,6 +141,7 @@ type scheduleTab struct {
 type schedulesPage struct {
 	frame
 	At     scheduleQuery
+	Lists  []section
 	Orders []scheduleOrder
 	Tabs   []scheduleTab
 	Errs   []error
@@ -150,7 +155,7 @@ type schedulesPage struct {
 }
 
 func (h *handler) showSchedules(w http.ResponseWriter, r *http.Request, at address) {
-	view := schedulesPage{frame: h.frame("Schedules", r), At: readScheduleQuery(r), Orders: scheduleOrders}
+	view := schedulesPage{frame: h.frame("Schedules", r), At: readScheduleQuery(r), Lists: h.scheduleLists(""), Orders: scheduleOrders}
 	order, page, err := view.At.parse()
 	if err != nil {
 		h.fail(w, r, inputError{err})

@@ -82,6 +82,9 @@ type Options struct {
 	// Schedulers are shown with the queue, recent runs and next run of each entry. They need not run in this
 	// process.
 	Schedulers []*schedule.Scheduler
+	// ScheduleStores are shown with their stored schedules. They need no target, and need not run in this
+	// process. The stores that the runtime runs are always shown.
+	ScheduleStores []*schedule.Store
 	// Batches are shown with their progress and failed members. They need not run in this process.
 	Batches []*batch.Batches
 	// Control has the shared pauses, limits, workers and history. The default is Runtime.Control.
@@ -90,7 +93,7 @@ type Options struct {
 
 // New returns the web UI of rt. Call it before Run, because the UI collects its statistics as an
 // observer. It panics if Run was already called, if a trusted origin is malformed, or if a table,
-// outbox or scheduler is nil.
+// outbox, scheduler or store is nil.
 //
 // The handler works under any path, because its URLs differ only in their query. GET requests change
 // nothing. Cross-origin POST requests are rejected.
@@ -100,8 +103,8 @@ type Options struct {
 //
 //   - Control, or Runtime.Control, adds all other processes, new dead letters and trends.
 //   - Tables and Sources add the backlog of queues in other tables and on brokers.
-//   - Batches, Schedulers and Outboxes add stalled batches, overdue schedules, and an outbox's late
-//     records and dead letters.
+//   - Batches, Schedulers, ScheduleStores and Outboxes add stalled batches, overdue schedules, and an
+//     outbox's late records and dead letters.
 //
 // The last two need no live worker, and use the same checks as "settle status".
 func New(rt *settle.Runtime, o Options) http.Handler {
@@ -138,6 +141,9 @@ type server struct {
 func newHandler(o Options) *handler {
 	if slices.Contains(o.Tables, nil) || slices.Contains(o.Outboxes, nil) || slices.Contains(o.Schedulers, nil) || slices.Contains(o.Batches, nil) {
 		panic("settleui: Options.Tables, Outboxes, Schedulers and Batches must not contain nil")
+	}
+	if slices.Contains(o.ScheduleStores, nil) {
+		panic("settleui: Options.ScheduleStores must not contain nil")
 	}
 	h := &handler{server: &server{options: o, began: time.Now()}}
 	if o.Title == "" {
