@@ -37,7 +37,7 @@ func (s *shell) commands() *cli.Command {
 		&cli.StringFlag{Name: "outbox", Usage: "print the SQL for the missing tables of the outbox `NAME` instead"},
 		&cli.BoolFlag{Name: "control", Usage: "print the SQL for the control table, which stores pauses and limits, instead"},
 		&cli.StringFlag{Name: "dir", Usage: "write numbered up and down migrations to `DIR`, such as 000007_jobs.up.sql"},
-		&cli.StringFlag{Name: "tables", Usage: "one set of migrations for `LIST`: all, or some of " + tableKinds + ", each with an optional =NAME and the @VERSION of an existing table"},
+		&cli.StringFlag{Name: "tables", Usage: "one set of migrations for `LIST`: " + tableChoices + ", each with an optional =NAME and the @VERSION of an existing table"},
 		&cli.StringFlag{Name: "tool", Usage: "with -tables and -dir: the file format of `TOOL`, golang-migrate (default) or goose"},
 		&cli.BoolFlag{Name: "baseline", Usage: "with -tables, for a new database: create each table in one step"},
 	})
@@ -147,7 +147,8 @@ func (s *shell) commands() *cli.Command {
 			s.command("resume", "resume paused queues in all processes", "QUEUE...", s.resume, []cli.Flag{queueFlag(), dryRunFlag()}),
 			s.limitsCommand(),
 			s.command("outbox", "print the backlog of outboxes", "[TABLE...]", s.outbox, nil),
-			s.command("schedules", "print the last and next run of each periodic job", "[TABLE...]", s.schedules, scheduleFlags()),
+			s.command("schedules", "print the last and next run of each periodic job that the code defines, or pause one", "[TABLE...]", s.scheduleEntries, scheduleFlags()),
+			s.storedSchedulesCommand(),
 			s.command("ui", "serve the web UI for a database or a broker on this machine, without a running service", "[BROKER-QUEUE...]", s.ui, []cli.Flag{
 				&cli.StringFlag{Name: "listen", Value: "127.0.0.1:8080", Usage: "listen on the loopback `ADDRESS`"},
 				&cli.BoolFlag{Name: "read-only", Usage: "reject every change"},
@@ -155,7 +156,7 @@ func (s *shell) commands() *cli.Command {
 				&cli.StringSliceFlag{Name: "schedules", Usage: "also show the schedule `TABLE` (repeatable)"},
 			}),
 			s.command("migrate", "create the tables, or add the columns and indexes that they lack", "", s.migrate, []cli.Flag{
-				&cli.StringFlag{Name: "tables", Value: appTableKinds, Usage: "migrate `LIST`: all, or some of " + tableKinds + ", each with an optional =NAME"},
+				&cli.StringFlag{Name: "tables", Value: appTableKinds, Usage: "migrate `LIST`: " + tableChoices + ", each with an optional =NAME"},
 			}),
 			schema,
 			s.definitionsCommand(),

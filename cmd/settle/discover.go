@@ -36,6 +36,7 @@ const deadTableSuffix = "_dead"
 // inventory lists the tables of a [tableScope] that have the standard columns, sorted by name.
 type inventory struct {
 	queues, outboxes, schedules []string
+	stores                      []string // of stored schedules
 	controls                    []string // of every prefix, without the schema
 }
 
@@ -70,6 +71,8 @@ func (t *sqlBackend) discover(ctx context.Context) (found inventory, err error) 
 			found.outboxes = append(found.outboxes, name)
 		case has(table, "entry", "last_at"):
 			found.schedules = append(found.schedules, name)
+		case has(table, "schedule_name", "next_instants", "job_options"):
+			found.stores = append(found.stores, name)
 		case isQueue(table) && (!isDead || !isQueue(owner)):
 			found.queues = append(found.queues, name)
 		}

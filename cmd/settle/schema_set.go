@@ -20,7 +20,11 @@ import (
 
 // This file is `settle init -tables`: the migrations of several tables as one set.
 
-const tableKinds = "queue,batch,outbox,inbox,schedule,control"
+const (
+	tableKinds   = "queue,batch,outbox,inbox,schedule,control" // those of -tables all
+	storeKind    = "stored-schedule"
+	tableChoices = "all (" + tableKinds + "), or some of those and " + storeKind
+)
 
 var migrationTools = map[string]sqlq.Tool{"golang-migrate": sqlq.GolangMigrate, "goose": sqlq.Goose}
 
@@ -95,6 +99,7 @@ func parseTableItem(cmd *cli.Command, db *engine.Database, item string) (*tableI
 		"inbox":    scope.prefix + "inbox",
 		"schedule": scope.prefix + tableprefix.Schedules,
 		"control":  controlTable(cmd),
+		storeKind:  scope.prefix + tableprefix.StoredSchedules,
 	}[kind]))
 	schema, table := splitName(name)
 	backend := &sqlBackend{db: db}
@@ -119,10 +124,12 @@ func parseTableItem(cmd *cli.Command, db *engine.Database, item string) (*tableI
 		steps = inbox.New[any](inboxDB{db: db}, inbox.Options{Consumer: "settle", Schema: schema, Table: table}).Migrations()
 	case "schedule":
 		steps = backend.scheduler(name).Migrations()
+	case storeKind:
+		steps = backend.store(name).Migrations()
 	case "control":
 		steps = control.New(backend, control.Options{Schema: schema, Table: table}).Migrations()
 	default:
-		return nil, usageErrorf("-tables %s: unknown kind; use all, or some of %s", item, tableKinds)
+		return nil, usageErrorf("-tables %s: unknown kind; use %s", item, tableChoices)
 	}
 	if steps == nil || table == "" {
 		return nil, usageErrorf("-tables %s: invalid table; write TABLE or SCHEMA.TABLE", item)

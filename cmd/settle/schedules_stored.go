@@ -1,0 +1,217 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	_ "time/tzdata" // resuming a stored schedule needs its zone, which the host may lack
+
+	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/urfave/cli/v3"
+
+	"github.com/settlemq/settle/sqlq/schedule"
+)
+
+// This file is `settle stored-schedules`.
+
+// storedPageSize is the most schedules that one query reads.
+const storedPageSize = 1000
+
+// storedChange is a subcommand that changes one stored schedule.
+type storedChange struct {
+	name, usage string
+	did         string // the result, with %q for the schedule
+	question    string // the request to confirm, if the change needs that
+	apply       func(*schedule.Store, context.Context, string) error
+}
+
+var storedChanges = []storedChange{
+	{"pause", "pause a schedule; its runs are skipped", "paused the schedule %q", "", (*schedule.Store).Pause},
+	{"resume", "resume a schedule; its skipped runs are not made up", "resumed the schedule %q", "", (*schedule.Store).Resume},
+	{"run", "have a worker enqueue one extra job, even if the schedule is paused", "requested a run of the schedule %q", "", (*schedule.Store).RunNow},
+	{"delete", "delete a schedule permanently, after confirmation", "deleted the schedule %q", "permanently delete the schedule %q?", (*schedule.Store).Delete},
+}
+
+func (s *shell) storedSchedulesCommand() *cli.Command {
+	storeFlag := func() cli.Flag {
+		return &cli.StringFlag{Name: "store", Usage: "`TABLE` of the store, or SCHEMA.TABLE (default: the only one in the database)"}
+	}
+	below := []*cli.Command{s.command("list", "list schedules by name, with their last and next run", "", s.storedList, []cli.Flag{
+		storeFlag(),
+		&cli.StringFlag{Name: "prefix", Usage: "select the names that begin with `TEXT`; case-sensitive, without wildcards"},
+		&cli.IntFlag{Name: "limit", Aliases: []string{"n"}, Value: 100, Usage: "list at most `N`; 0 lists all"},
+		&cli.StringFlag{Name: "after", Usage: "start after the schedule `NAME`"},
+	})}
+	for _, c := range storedChanges {
+		flags := []cli.Flag{storeFlag(), &cli.BoolFlag{Name: "dry-run", Usage: "check that the schedule exists; change nothing"}}
+		if c.question != "" {
+			flags = append(flags, yesFlag())
+		}
+		action := func(ctx context.Context, cmd *cli.Command) error { return markNotFound(s.changeStored(ctx, cmd, c)) }
+		below = append(below, s.command(c.name, c.usage, "NAME", action, flags))
+	}
+	return s.command("stored-schedules", "list, pause, resume, run and delete the schedules that are stored as data", "", s.group, nil, below...)
+}
+
+// store returns the store of schedules in a table. It has no target, so it enqueues nothing.
+func (t *sqlBackend) store(name string) *schedule.Store {
+	schema, table := splitName(t.scope.qualify(name))
+	return &schedule.Store{DB: t, TableSchema: schema, Table: table}
+}
+
+// openStore opens the store in -store, or else the only one that the database has.
+func (s *shell) openStore(ctx context.Context, cmd *cli.Command) (store *schedule.Store, end func(), err error) {
+	t, err := s.openDatabase(cmd, "set -url to the database that has the stored schedules")
+	if err != nil {
+		return nil, nil, err
+	}
+	name, err := t.storeTable(ctx, cmd)
+	if err != nil {
+		t.close()
+		return nil, nil, err
+	}
+	return t.store(name), t.close, nil
+}
+
+func (t *sqlBackend) storeTable(ctx context.Context, cmd *cli.Command) (string, error) {
+	if name := cmd.String("store"); cmd.IsSet("store") {
+		if _, table := splitName(name); table == "" { // it would select the default table
+			return "", usageErrorf("invalid -store %q; write TABLE or SCHEMA.TABLE", name)
+		}
+		return name, misplacedURL(name)
+	}
+	found, err := t.discover(ctx)
+	switch {
+	case err != nil:
+		return "", err
+	case len(found.stores) == 0:
+		return "", usageErrorf("no table of stored schedules found; check -table-prefix and -schema, name it with -store, or create it with settle migrate -tables %s", storeKind)
+	case len(found.stores) > 1:
+		return "", usageErrorf("the database has several tables of stored schedules; set -store to one of: %s", strings.Join(found.stores, ", "))
+	}
+	return found.stores[0], nil
+}
+
+// storedList is `settle stored-schedules list`.
+func (s *shell) storedList(ctx context.Context, cmd *cli.Command) error {
+	limit := cmd.Int("limit")
+	switch {
+	case cmd.NArg() > 0:
+		return cmp.Or(misplacedURL(cmd.Args().Slice()...), usageErrorf("unexpected argument %q; select names with -prefix, and the table with -store", cmd.Args().First()))
+	case limit < 0:
+		return usageErrorf("invalid -limit %d; use a positive number, or 0 to list all", limit)
+	}
+	store, end, err := s.openStore(ctx, cmd)
+	if err != nil {
+		return err
+	}
+	defer end()
+	all, next, err := readStored(ctx, store, cmd.String("prefix"), cmd.String("after"), limit)
+	if err != nil {
+		return err
+	}
+	if err := s.printStored(cmd, all); err != nil {
+		return err
+	}
+	if next != "" {
+		s.note("\nfor the next page, add -after %s", shellQuote(next))
+	}
+	return nil
+}
+
+// readStored is like [schedule.Store.List] for any limit. A limit of 0 reads all.
+func readStored(ctx context.Context, store *schedule.Store, prefix, after string, limit int) (all []schedule.Stored, next string, err error) {
+	for {
+		size := storedPageSize
+		if limit > 0 {
+			size = min(size, limit-len(all))
+		}
+		var page []schedule.Stored
+		page, after, err = store.List(ctx, prefix, after, size)
+		all = append(all, page...)
+		if err != nil || after == "" || len(all) == limit {
+			return all, after, err
+		}
+	}
+}
+
+func (s *shell) printStored(cmd *cli.Command, all []schedule.Stored) error {
+	var rows []table.Row
+	for _, e := range all {
+		job, unreadable := e.Job()
+		var failure string
+		if err := cmp.Or(e.Err, unreadable); err != nil {
+			failure = err.Error()
+		}
+		if !cmd.Bool("json") {
+			rows = append(rows, table.Row{
+				printable(e.Name), line(e.When.String(), wide), line(e.Queue, narrow), line(job.Type, narrow),
+				cmp.Or(formatTime(e.Last), "never"), cmp.Or(formatTime(e.Next), "-"), storedStatus(e), line(failure, causeWidth),
+			})
+			continue
+		}
+		err := s.printJSON(map[string]any{
+			"name": e.Name, "when": e.When.String(), "queue": e.Queue, "type": job.Type, "last": utc(e.Last), "next": utc(e.Next),
+			"paused": e.Paused, "run_requested": e.RunRequested, "overdue": e.Overdue, "error": failure,
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if len(rows) > 0 {
+		s.print(table.Row{"name", "when", "queue", "type", "last run", "next run", "status", "error"}, rows)
+	} else if !cmd.Bool("json") {
+		s.note("no matching stored schedules")
+	}
+	return nil
+}
+
+func storedStatus(e schedule.Stored) string {
+	var words []string
+	if e.Paused {
+		words = append(words, "paused")
+	}
+	if e.RunRequested {
+		words = append(words, "run requested")
+	}
+	if e.Overdue {
+		words = append(words, "overdue")
+	}
+	return strings.Join(words, ", ")
+}
+
+// changeStored runs one of storedChanges.
+func (s *shell) changeStored(ctx context.Context, cmd *cli.Command, c storedChange) error {
+	args, err := arguments(cmd, "NAME")
+	if err != nil {
+		return err
+	}
+	name := args[0]
+	store, end, err := s.openStore(ctx, cmd)
+	if err != nil {
+		return err
+	}
+	defer end()
+	if _, err := store.Get(ctx, name); err != nil {
+		return err
+	}
+	result := fmt.Sprintf("dry run: would %s the schedule %q", c.name, name)
+	if !cmd.Bool("dry-run") {
+		if c.question != "" {
+			err = s.confirm(cmd, fmt.Sprintf(c.question, name))
+		}
+		if err == nil {
+			err = c.apply(store, ctx, name)
+		}
+		if err != nil {
+			return err
+		}
+		result = fmt.Sprintf(c.did, name)
+	}
+	if cmd.Bool("json") {
+		return s.printJSON(map[string]any{"name": name, "action": c.name, "dry_run": cmd.Bool("dry-run")})
+	}
+	_, err = fmt.Fprintln(s.out, result)
+	return err
+}
