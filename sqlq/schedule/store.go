@@ -11,6 +11,7 @@ import (
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/internal/table"
 )
 
@@ -113,12 +114,29 @@ func (s *Store) read(ctx context.Context, doing string, work storeWork) error {
 	return t.explain(ctx, ex, doing, err)
 }
 
-// write calls work with the caller's transaction, or else with a new one. It may call work again.
-func (s *Store) write(ctx context.Context, doing string, work storeWork) error {
-	return s.read(ctx, doing, func(ctx context.Context, t *storeTable, ex driver.Execer) error {
-		if s.inTx {
-			return work(ctx, t, ex)
-		}
+// commit calls work in a new transaction. It may call work again.
+func (s *Store) commit(ctx context.Context, doing string, work storeWork) error {
+	return s.read(ctx, doing, func(ctx context.Context, t *storeTable, _ driver.Execer) error {
 		return database.CommitLimited(ctx, t.DB, func(tx driver.Execer) error { return work(ctx, t, tx) })
 	})
+}
+
+// write calls work with the caller's transaction, or else with a new one. That one waits for a lock until
+// ctx ends, also in a pool whose lock timeout settle has shortened.
+func (s *Store) write(ctx context.Context, doing string, work storeWork) error {
+	if s.inTx {
+		return s.read(ctx, doing, work)
+	}
+	for {
+		var locked bool
+		err := s.commit(ctx, doing, func(ctx context.Context, t *storeTable, tx driver.Execer) error {
+			err := work(ctx, t, tx)
+			server, ok := t.DB.Dialect.(schema.Server)
+			locked = ok && server.EndsWaits() && database.Classify(t.DB, err).Locked
+			return err
+		})
+		if !locked || ctx.Err() != nil {
+			return err
+		}
+	}
 }

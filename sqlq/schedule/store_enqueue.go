@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -72,7 +73,7 @@ func (w *storeWorker) round(ctx context.Context, claim storeClaim) (storeResult,
 
 // enqueue handles the rows of a claim. It returns only errors that no row has recorded.
 func (r *storeRound) enqueue(ctx context.Context, claim storeClaim) error {
-	b, err := r.commit(ctx, claim)
+	b, err := r.try(ctx, claim)
 	r.more = r.more || b.full
 	switch {
 	case err == nil:
@@ -121,8 +122,8 @@ func (r *storeRound) enqueueParts(ctx context.Context, claim storeClaim, names [
 	return err
 }
 
-// commit runs one transaction. The batch is valid after an error too.
-func (r *storeRound) commit(ctx context.Context, claim storeClaim) (*storeBatch, error) {
+// try runs one transaction. The batch is valid after an error too.
+func (r *storeRound) try(ctx context.Context, claim storeClaim) (*storeBatch, error) {
 	call := admission.Call{Class: admission.App}
 	if located, ok := r.To.(interface{ Place() settle.Place }); ok {
 		call.Table = tableOf(located.Place().Queue)
@@ -132,7 +133,7 @@ func (r *storeRound) commit(ctx context.Context, claim storeClaim) (*storeBatch,
 	defer cancel()
 	waking := &database.HandlerContext{Context: limited} // notes the queues that receive jobs
 	b := new(storeBatch)
-	err := r.write(waking, "enqueuing", func(ctx context.Context, t *storeTable, tx driver.Execer) error {
+	err := r.commit(waking, "enqueuing", func(ctx context.Context, t *storeTable, tx driver.Execer) error {
 		b = new(storeBatch)
 		rows, now, err := t.claim(ctx, tx, claim, storeBatchRows)
 		if err != nil || len(rows) == 0 {
@@ -164,7 +165,7 @@ func (r *storeRound) advance(b *storeBatch, rows []*storedRow, now time.Time) []
 		var jobs []settle.Message
 		cause := r.causes[row.name]
 		if cause == nil {
-			jobs, cause = row.advance(whens.parse(row.times), now)
+			jobs, cause = row.advance(whens.get(row.times), now)
 		}
 		if cause != nil {
 			r.causes[row.name] = cause
@@ -186,7 +187,11 @@ func (r *storeRound) publish(ctx context.Context, tx driver.Execer, b *storeBatc
 	limit := time.Duration(b.tries) * (storePublishTimeout + time.Duration(len(b.jobs))*storeJobTimeout)
 	ctx, cancel := database.Line(r.db).Limit(schema.WithReport(ctx, &b.report), limit)
 	defer cancel()
-	return panics.Call("schedule: the To or a publish middleware of a store", func() error { return r.To.PublishIn(ctx, tx, b.jobs...) })
+	err := panics.Call("schedule: the To or a publish middleware of a store", func() error { return r.To.PublishIn(ctx, tx, b.jobs...) })
+	if err != nil && ctx.Err() != nil {
+		return fmt.Errorf("publishing timed out; look for an open transaction that holds the unique key or locks the table: %w", err)
+	}
+	return err
 }
 
 // count adds a committed batch to the result, and logs its failed and skipped runs.

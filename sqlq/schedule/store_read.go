@@ -29,7 +29,7 @@ func (s *Store) Get(ctx context.Context, name string) (found Stored, err error) 
 		if err != nil || len(rows) == 0 {
 			return cmp.Or(err, ErrNoEntry)
 		}
-		found = rows[0].stored(storedWhens{}.parse(rows[0].times), now)
+		found = rows[0].stored(rows[0].times.parse(), now)
 		return nil
 	})
 	return found, err
@@ -61,7 +61,7 @@ func (s *Store) List(ctx context.Context, prefix, after string, limit int) (page
 			case len(page) == limit:
 				next = page[limit-1].Name
 			default:
-				page = append(page, r.stored(whens.parse(r.times), now))
+				page = append(page, r.stored(whens.get(r.times).When, now))
 			}
 		}
 		return nil

@@ -143,7 +143,7 @@ func (r *storedRow) put(def storedDefinition, w When, now time.Time) error {
 	case old == def.times:
 		r.plan(listed...)
 	default:
-		kept, err := keptInstants(timeline{listed, storedWhens{}.parse(old)}, Missed(def.missed), now)
+		kept, err := keptInstants(timeline{listed, old.parse()}, Missed(def.missed), now)
 		if err != nil {
 			return err
 		}
@@ -179,7 +179,7 @@ func (r *storedRow) resume(now time.Time) error {
 	if !r.paused {
 		return nil
 	}
-	w := storedWhens{}.parse(r.times)
+	w := r.times.parse()
 	if err := checkStoredWhen(w); err != nil {
 		return err
 	}
@@ -197,10 +197,10 @@ func (r *storedRow) requestRun(now time.Time) error {
 }
 
 // advance returns the jobs that are due, and moves the row past them. An error leaves the row unchanged.
-func (r *storedRow) advance(w When, now time.Time) ([]settle.Message, error) {
+func (r *storedRow) advance(w cachedWhen, now time.Time) ([]settle.Message, error) {
 	job, jobErr := r.job()
 	listed, listErr := r.instants()
-	if err := errors.Join(checkStoredWhen(w), jobErr, listErr); err != nil {
+	if err := errors.Join(checkStoredWhen(w.When), jobErr, listErr); err != nil {
 		return nil, err
 	}
 	if !isMissed(r.missed) {

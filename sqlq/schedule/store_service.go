@@ -74,7 +74,7 @@ func (s *Store) Serve(ctx context.Context, report func(error)) error {
 func (w *storeWorker) checkTable(ctx context.Context) error {
 	ctx, end := database.Admit(ctx, w.db, admission.Chore, w.tableName(), defaultLockTimeout)
 	defer end()
-	return w.write(ctx, "checking the table", func(ctx context.Context, t *storeTable, tx driver.Execer) error {
+	return w.commit(ctx, "checking the table", func(ctx context.Context, t *storeTable, tx driver.Execer) error {
 		_, _, err := t.claim(ctx, tx, storeClaim{due: time.Unix(0, 0)}, 1)
 		return err
 	})

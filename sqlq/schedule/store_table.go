@@ -121,7 +121,7 @@ func (t *storeTable) named(names []string, args schema.Args) string {
 	return "schedule_name IN (" + strings.Join(params, ", ") + ")"
 }
 
-func flag(set bool) int64 {
+func bit(set bool) int64 {
 	if set {
 		return 1
 	}
@@ -131,8 +131,8 @@ func flag(set bool) int64 {
 // stateArgs returns the parameters of setState.
 func stateArgs(s storedState) schema.Args {
 	args := schema.Args{
-		"paused": flag(s.paused), "upcoming": s.upcoming, "last": string(s.last), "requested": string(s.requested), "due": nil,
-		"failures": s.failures, "last_error": []byte(s.lastError), "failing": flag(s.failures > 0),
+		"paused": bit(s.paused), "upcoming": s.upcoming, "last": string(s.last), "requested": string(s.requested), "due": nil,
+		"failures": s.failures, "last_error": []byte(s.lastError), "failing": bit(s.failures > 0),
 	}
 	if s.due != 0 {
 		args["due"] = s.due
@@ -225,7 +225,7 @@ type storeClaim struct {
 
 // claim locks up to limit due rows, oldest first. It skips locked rows.
 func (t *storeTable) claim(ctx context.Context, tx driver.Execer, c storeClaim, limit int) ([]*storedRow, time.Time, error) {
-	args := schema.Args{"failing": flag(c.failing), "due": c.due.UnixMicro()}
+	args := schema.Args{"failing": bit(c.failing), "due": c.due.UnixMicro()}
 	from := t.through("due") + " WHERE"
 	if c.names != nil {
 		from = t.through("PRIMARY") + " WHERE " + t.named(c.names, args) + " AND"

@@ -121,6 +121,8 @@ func (s *Stored) define(to Target) (def storedDefinition, err error) {
 	def.queue = cmp.Or(s.Queue, m.To)
 	if queue, ok := to.(interface{ Table() sqlq.Table }); ok {
 		def.queue = cmp.Or(def.queue, queue.Table().GroupValue)
+	} else if to != nil && m.Unique.Scope == settle.UniqueWhileWaiting {
+		return def, errors.New("an outbox does not support UniqueWhileWaiting; use Unique")
 	}
 	if !isStoredName(def.queue) {
 		return def, fmt.Errorf("invalid Queue %.40q; use at most %d bytes of UTF-8 without control characters", def.queue, maxName)
@@ -175,57 +177,4 @@ func (def storedDefinition) job() (settle.Message, error) {
 	}
 	schema.Unpack(&m)
 	return m, nil
-}
-
-// storedTimes is the stored form of a When.
-type storedTimes struct {
-	expression string // a cron expression, or the String of Every
-	zone       string
-}
-
-// storedTimesOf validates w, and returns its stored form.
-func storedTimesOf(w When) (times storedTimes, err error) {
-	switch w := w.(type) {
-	case nil:
-		return times, errors.New("When is nil; use Cron or Every")
-	case every:
-		times.expression = w.String()
-	case *cronWhen:
-		zone := w.loc.String()
-		if w.loc == time.Local || zone == "localtime" {
-			return times, fmt.Errorf("the zone %s can differ between processes; use an IANA time zone such as Europe/Berlin", zone)
-		}
-		var named bool
-		if times.expression, named = strings.CutSuffix(w.text, " "+zone); named {
-			times.zone = zone
-		}
-	default:
-		return times, fmt.Errorf("When has the custom type %T, which cannot be stored; use Cron or Every", w)
-	}
-	return times, checkStoredWhen(w)
-}
-
-// checkStoredWhen is like validateWhen, but its error names w.
-func checkStoredWhen(w When) error {
-	if err := validateWhen(w); err != nil {
-		return fmt.Errorf("invalid When %.100q: %w", w, err)
-	}
-	return nil
-}
-
-// storedWhens caches parsed times during one call, because time zones are slow to load.
-type storedWhens map[storedTimes]When
-
-// parse returns the When of stored times. It may be invalid.
-func (c storedWhens) parse(times storedTimes) When {
-	if w, ok := c[times]; ok {
-		return w
-	}
-	text, isInterval := strings.CutPrefix(times.expression, "every ")
-	if interval, err := time.ParseDuration(text); isInterval && err == nil {
-		c[times] = Every(interval)
-	} else {
-		c[times] = Cron(times.expression, times.zone)
-	}
-	return c[times]
 }
