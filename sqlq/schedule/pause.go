@@ -31,9 +31,10 @@ func pauseRow(entryID string) string {
 }
 
 // pauseCheck returns the change that fails if the pause row of an entry's row is no longer as in rows.
+// It takes no lock, so that a run that hangs cannot prevent a pause.
 func pauseCheck(rows map[string]stamp, entryID string) change {
 	id := pauseRow(entryID)
-	return change{id: id, from: rows[id]}
+	return change{id: id, from: rows[id], unlocked: true}
 }
 
 // isPaused reports whether the entry with this row is paused.

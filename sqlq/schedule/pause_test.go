@@ -172,6 +172,8 @@ func TestPause_WaitsForARunInFlight(t *testing.T) {
 			d := deploy(t, open(t, sqltest.Postgres, sqltest.NewDatabase(t, sqltest.Postgres)))
 			r := d.release("a", hourly, MissedLast)
 			d.pollAll(0, r)
+			d.pause("a") // so that the run finds a pause row, which it must not lock
+			d.resume("a")
 			held := heldTarget{d.jobs, make(chan struct{}), make(chan struct{})}
 			r.entries[0].To = held
 			r.entries[0].RunOnStart = atStart
@@ -184,7 +186,7 @@ func TestPause_WaitsForARunInFlight(t *testing.T) {
 			<-held.entered
 
 			operator := d.operator()
-			require.NoError(t, operator.pause(t.Context(), "a"), "a run that hangs must not prevent the pause")
+			assert.NoError(t, operator.pause(t.Context(), "a"), "a run that hangs must not prevent the pause")
 			operator.lockTimeout = 50 * time.Millisecond
 			assert.Error(t, operator.awaitRuns(t.Context(), "a"))
 			close(held.release)

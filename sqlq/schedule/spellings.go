@@ -108,6 +108,8 @@ type change struct {
 	to   time.Time
 	// before, if not zero, is the database's time from which the change only locks and checks the row.
 	before time.Time
+	// unlocked checks the row without locking it. to must be zero.
+	unlocked bool
 }
 
 // changes advance p's own row, and each sibling to the last slot that it shares. They are sorted

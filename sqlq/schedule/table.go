@@ -147,7 +147,7 @@ func (r *runner) move(ctx context.Context, ex driver.Execer, c change) (err erro
 			return err
 		}
 	}
-	is, err := r.lock(ctx, ex, c.id)
+	is, err := r.reread(ctx, ex, c)
 	switch {
 	case err != nil:
 		return err
@@ -159,11 +159,14 @@ func (r *runner) move(ctx context.Context, ex driver.Execer, c change) (err erro
 	return nil
 }
 
-// lock locks a row and returns its last time.
-func (r *runner) lock(ctx context.Context, ex driver.Execer, id string) (is stamp, err error) {
+// reread returns the last time of a change's row, and locks the row unless the change is unlocked.
+func (r *runner) reread(ctx context.Context, ex driver.Execer, c change) (is stamp, err error) {
 	q := r.table.DB.Dialect.Quote
-	query := r.table.DB.Dialect.Latest(fmt.Sprintf("SELECT %s FROM %s WHERE %s = :id", q("last_at"), r.table.Ref(), q("entry")))
-	_, err = r.table.QueryRow(ctx, ex, query, schema.Args{"id": id}, (*string)(&is))
+	query := fmt.Sprintf("SELECT %s FROM %s WHERE %s = :id", q("last_at"), r.table.Ref(), q("entry"))
+	if !c.unlocked {
+		query = r.table.DB.Dialect.Latest(query)
+	}
+	_, err = r.table.QueryRow(ctx, ex, query, schema.Args{"id": c.id}, (*string)(&is))
 	return is, err
 }
 
