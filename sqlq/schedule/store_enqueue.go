@@ -23,14 +23,14 @@ import (
 // then record their error instead of publishing.
 
 const (
-	storeBatchRows = 256
+	storeBatchRows = 512
 	storeBatchJobs = 1000 // a batch takes no further row once it has this many jobs
 	// storeParts is the number of parts of a failed batch. Halves would wait for a lock more often.
 	storeParts = 16
 	// A publish may take storePublishTimeout, and storeJobTimeout more for each job. It may be waiting for
 	// a unique key that an open transaction holds, while the other rows of its batch wait too.
 	storePublishTimeout = 2 * time.Second
-	storeJobTimeout     = 10 * time.Millisecond
+	storeJobTimeout     = 5 * time.Millisecond
 	// storeWriterRest divides the duration of a full batch. The result is how long a single writer is then
 	// left to other processes, which do not queue for it.
 	storeWriterRest = 4

@@ -133,14 +133,17 @@ func (w *storeWorker) poll(ctx context.Context) (outlook storeOutlook, err error
 
 // act enqueues one batch if rows are due, and returns the time until the next poll.
 func (w *storeWorker) act(ctx context.Context, outlook storeOutlook) (pause time.Duration, err error) {
-	if outlook.retryIsDue {
+	if !outlook.retry.IsZero() && !outlook.retry.After(outlook.now) {
 		select {
 		case w.retries <- outlook.now:
 		default:
 		}
 	}
-	if outlook.untilDue > 0 {
-		return outlook.untilDue, nil
+	if outlook.due.IsZero() {
+		return storePoll, nil
+	}
+	if outlook.due.After(outlook.now) {
+		return min(outlook.due.Sub(outlook.now), storePoll), nil
 	}
 	done, err := w.round(ctx, storeClaim{due: outlook.now})
 	switch {

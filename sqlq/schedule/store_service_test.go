@@ -201,7 +201,7 @@ func TestStoreServe_PollsOnceASecondWhileIdle(t *testing.T) {
 		elapse(time.Second / 2)
 		calls, begins := counter.Calls.Load(), counter.Begins.Load()
 		elapse(time.Minute)
-		assert.EqualValues(t, 60+4*3, counter.Calls.Load()-calls, "the polls, and four counts of overdue schedules")
+		assert.EqualValues(t, 60+4, counter.Calls.Load()-calls, "the polls, and four checks for overdue schedules")
 		assert.Equal(t, begins, counter.Begins.Load())
 	}, sqltest.SQLite)
 }

@@ -260,11 +260,11 @@ func (t *storeTable) saveStates(ctx context.Context, tx driver.Execer, rows []*s
 	return errStoreSuppressed // the instants would be enqueued again
 }
 
-// storeOutlook is the result of a poll. Each wait is at most storePoll.
+// storeOutlook is the result of a poll.
 type storeOutlook struct {
-	now        time.Time
-	untilDue   time.Duration // zero or less if a row is due
-	retryIsDue bool
+	now   time.Time
+	due   time.Time // of the first row that has not failed, or zero
+	retry time.Time // of the first row that has failed, or zero
 }
 
 // poll reads the first row of each half of the index.
@@ -272,14 +272,16 @@ func (t *storeTable) poll(ctx context.Context, ex driver.Execer) (storeOutlook, 
 	first := func(failing int) string {
 		return t.DB.Dialect.First(fmt.Sprintf("SELECT due_at FROM %s WHERE failing = %d AND due_at IS NOT NULL ORDER BY due_at", t.through("due"), failing), 1)
 	}
-	var now int64
-	var due, retry sql.NullInt64
+	var now, due, retry sql.NullInt64
 	_, err := t.QueryRow(ctx, ex, fmt.Sprintf("SELECT %s, (%s), (%s)", t.Clock(), first(0), first(1)), schema.Args{}, &now, &due, &retry)
-	o := storeOutlook{now: time.UnixMicro(now), untilDue: storePoll, retryIsDue: retry.Valid && retry.Int64 <= now}
-	if due.Valid {
-		o.untilDue = min(time.UnixMicro(due.Int64).Sub(o.now), storePoll)
+	return storeOutlook{timeOrZero(now), timeOrZero(due), timeOrZero(retry)}, err
+}
+
+func timeOrZero(micros sql.NullInt64) time.Time {
+	if !micros.Valid {
+		return time.Time{}
 	}
-	return o, err
+	return time.UnixMicro(micros.Int64)
 }
 
 // late counts the rows that are failing or overdue, and returns the name of one. It prefers a failing row.
@@ -288,11 +290,19 @@ func (t *storeTable) late(ctx context.Context, ex driver.Execer) (count int, nam
 	if err != nil {
 		return 0, "", err
 	}
-	for _, which := range []string{"failing = 1", "failing = 0 AND due_at < :before"} {
+	before := o.now.Add(-missedAfter)
+	var conditions []string // with stale statistics, even an empty count could scan the table
+	if !o.retry.IsZero() {
+		conditions = append(conditions, "failing = 1")
+	}
+	if !o.due.IsZero() && o.due.Before(before) {
+		conditions = append(conditions, "failing = 0 AND due_at < :before")
+	}
+	for _, which := range conditions {
 		var n int
 		var first sql.NullString
 		query := fmt.Sprintf("SELECT count(*), min(schedule_name) FROM %s WHERE %s", t.through("due"), which)
-		if _, err := t.QueryRow(ctx, ex, query, schema.Args{"before": o.now.Add(-missedAfter).UnixMicro()}, &n, &first); err != nil {
+		if _, err := t.QueryRow(ctx, ex, query, schema.Args{"before": before.UnixMicro()}, &n, &first); err != nil {
 			return 0, "", err
 		}
 		count += n
