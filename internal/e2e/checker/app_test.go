@@ -107,10 +107,17 @@ func newAppOn[Q app.Queue](w *worker, db app.DB[Q]) (*workerApp, error) {
 		Name: "start", When: schedule.Every(century), To: a.EnqueueOnly(startQueue), RunOnStart: true,
 		Message: startJob.Periodic(func(at time.Time) time.Time { return at }),
 	})
+	store := a.ScheduleStore(db.Queue(w.storedTarget()))
+	migrate := func(ctx context.Context) error {
+		if err := a.Migrate(ctx, store.Migrations()); err != nil {
+			return err
+		}
+		return store.Put(ctx, storedSchedule)
+	}
 	return &workerApp{
 		Base:      a.Base,
 		scheduler: a.Scheduler,
-		migrate:   func(ctx context.Context) error { return a.Migrate(ctx) },
+		migrate:   migrate,
 		addQueue:  func() { a.Queue(w.Name, w.workers(), w.queueOptions()...) },
 		stopQueue: func(ctx context.Context) error { return a.StopQueue(ctx, w.Name) },
 	}, err

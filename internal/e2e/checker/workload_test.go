@@ -120,8 +120,12 @@ func (w *workload) finish() {
 	if w.Config.enqueuesToJobs() {
 		w.drainSecond()
 	}
+	hasStore := w.Config.has(inApp) && w.awaitStoredRuns()
 	for w.awaitReady(); len(w.processes) > 0; w.awaitReady() {
 		w.end(w.processes[0], history.Stop)
+	}
+	if hasStore {
+		w.checkStoredRuns()
 	}
 	w.recordEffects()
 	if w.Config.recorded() {

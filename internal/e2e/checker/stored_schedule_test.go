@@ -1,0 +1,76 @@
+package checker
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/tableprefix"
+	"github.com/settlemq/settle/job"
+	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/schedule"
+)
+
+// This file has the stored schedule of the apps. Every app puts it at its start, and serves it. No process
+// consumes its queue, so the rows show what was enqueued through all faults.
+
+var storedSchedule = schedule.Stored{
+	Name: "stored", When: schedule.Every(scheduleEvery), Missed: schedule.MissedAll, Job: job.Define[int]("stored").Template(0),
+}
+
+func (s setup) storedTarget() sqlq.Table {
+	t := s.probeTable(0)
+	t.GroupValue = "stored"
+	return t
+}
+
+// storedInstants returns the instant of each job of the stored schedule.
+func (w *workload) storedInstants(ctx context.Context) (all []time.Time, err error) {
+	rows, err := w.db.Database().DB.Query(ctx, "SELECT headers FROM probes WHERE queue = 'stored'")
+	if err != nil {
+		return nil, err
+	}
+	for err == nil && rows.Next() {
+		var headers []byte
+		var d settle.Delivery
+		if err = rows.Scan(&headers); err == nil {
+			err = json.Unmarshal(headers, &d.Headers)
+		}
+		_, at, _ := schedule.InstantOf(&d)
+		all = append(all, at)
+	}
+	return all, errors.Join(err, rows.Err(), rows.Close())
+}
+
+// awaitStoredRuns waits for a job of the stored schedule, and reports whether there is one. It does not wait
+// if the workers may be a release without stores.
+func (w *workload) awaitStoredRuns() (found bool) {
+	w.awaitRecovery(func() bool {
+		instants, err := w.storedInstants(w.t.Context())
+		require.NoError(w.t, err)
+		found = len(instants) > 0
+		return found || os.Getenv("SETTLE_RELEASED_WORKER") != ""
+	})
+	return found
+}
+
+// checkStoredRuns checks that each instant up to the schedule's last was enqueued once. The workers have stopped.
+func (w *workload) checkStoredRuns() {
+	store := &schedule.Store{DB: w.db, Table: w.tablePrefix() + tableprefix.StoredSchedules}
+	stored, err := store.Get(w.t.Context(), storedSchedule.Name)
+	require.NoError(w.t, err)
+	instants, err := w.storedInstants(w.t.Context())
+	require.NoError(w.t, err)
+	slices.SortFunc(instants, time.Time.Compare)
+	var want []time.Time
+	for at := instants[0]; !at.After(stored.Last); at = at.Add(scheduleEvery) {
+		want = append(want, at)
+	}
+	require.Equal(w.t, want, instants, "a stored schedule enqueues each instant once")
+}
