@@ -66,6 +66,7 @@ e234b5ce prefixed
 3f0a98dc runs
 f1d89a7a control
 ccd46688 pauses
+c64febf6 stored
 EOF
 
 # A broker's fixtures are in its package, which has the tests that read them. Each line is a commit, its writer,
