@@ -112,7 +112,7 @@ func newAppOn[Q app.Queue](w *worker, db app.DB[Q]) (*workerApp, error) {
 		if err := a.Migrate(ctx, store.Migrations()); err != nil {
 			return err
 		}
-		return store.Put(ctx, storedSchedule)
+		return putStored(ctx, store)
 	}
 	return &workerApp{
 		Base:      a.Base,

@@ -24,6 +24,15 @@ var storedSchedule = schedule.Stored{
 	Name: "stored", When: schedule.Every(scheduleEvery), Missed: schedule.MissedAll, Job: job.Define[int]("stored").Template(0),
 }
 
+// putStored also puts a twin with another queue. The store's UPDATE then changes two rows, and
+// TestApp_SurvivesHostLostInSchedule does not take it for that of the scheduler.
+func putStored(ctx context.Context, store *schedule.Store) error {
+	twin := storedSchedule
+	twin.Name = "twin"
+	twin.Queue = "twin"
+	return errors.Join(store.Put(ctx, storedSchedule), store.Put(ctx, twin))
+}
+
 func (s setup) storedTarget() sqlq.Table {
 	t := s.probeTable(0)
 	t.GroupValue = "stored"
