@@ -342,3 +342,23 @@ func TestStoreServe_SurvivesAnOutage(t *testing.T) {
 		})
 	}, sqltest.Postgres, sqltest.MySQL)
 }
+
+func TestStoreServe_NeedsOnlySelectAndUpdate(t *testing.T) {
+	dsn := sqltest.NewDatabase(t, sqltest.Postgres)
+	owner := newStoreProcess(t, sqltest.Postgres, &sqltest.ClockLine{DSN: dsn}).migrate()
+	db := owner.db.Database()
+	role := sqltest.One[string](t, db, "SELECT current_schema()::text")
+	const grant = "CREATE ROLE %[1]s; GRANT USAGE ON SCHEMA %[1]s TO %[1]s; GRANT SELECT ON stored_schedules TO %[1]s; GRANT INSERT ON jobs TO %[1]s"
+	sqltest.Exec(t, db, fmt.Sprintf(grant, role))
+	t.Cleanup(func() { sqltest.Exec(t, db, fmt.Sprintf("DROP OWNED BY %[1]s; DROP ROLE %[1]s", role)) })
+	worker := newStoreProcess(t, sqltest.Postgres, &sqltest.ClockLine{DSN: dsn + "&role=" + role})
+	ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
+	defer cancel()
+	assert.ErrorAs(t, worker.Serve(ctx, func(error) {}), new(*settle.ConfigError), "without UPDATE")
+
+	sqltest.Exec(t, db, "GRANT UPDATE ON stored_schedules TO "+role)
+	owner.put("a", Every(100_000*time.Hour), MissedLast)
+	require.NoError(t, worker.RunNow(t.Context(), "a"))
+	serveStore(t, worker.Store)
+	owner.awaitJobs(1)
+}
