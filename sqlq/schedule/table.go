@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
-	"strings"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -46,13 +44,6 @@ func (s stamp) time() (time.Time, error) {
 		err = fmt.Errorf("schedule: invalid last_at %q: use the format %q, or delete the row to restart the entry", string(s), formatTime(time.Unix(0, 0)))
 	}
 	return at, err
-}
-
-// lastTimes is like allRows without the start, seed, target and run rows, which describe no entry.
-func (r *runner) lastTimes(ctx context.Context) (map[string]stamp, error) {
-	rows, err := r.allRows(ctx)
-	maps.DeleteFunc(rows, func(id string, _ stamp) bool { return strings.HasPrefix(id, startPrefix) })
-	return rows, err
 }
 
 // allRows returns the last time of every row, by id.
@@ -156,7 +147,7 @@ func (r *runner) move(ctx context.Context, ex driver.Execer, c change) (err erro
 			return err
 		}
 	}
-	is, err := r.lock(ctx, ex, c.id)
+	is, err := r.reread(ctx, ex, c)
 	switch {
 	case err != nil:
 		return err
@@ -168,11 +159,14 @@ func (r *runner) move(ctx context.Context, ex driver.Execer, c change) (err erro
 	return nil
 }
 
-// lock locks a row and returns its last time.
-func (r *runner) lock(ctx context.Context, ex driver.Execer, id string) (is stamp, err error) {
+// reread returns the last time of a change's row, and locks the row unless the change is unlocked.
+func (r *runner) reread(ctx context.Context, ex driver.Execer, c change) (is stamp, err error) {
 	q := r.table.DB.Dialect.Quote
-	query := r.table.DB.Dialect.Latest(fmt.Sprintf("SELECT %s FROM %s WHERE %s = :id", q("last_at"), r.table.Ref(), q("entry")))
-	_, err = r.table.QueryRow(ctx, ex, query, schema.Args{"id": id}, (*string)(&is))
+	query := fmt.Sprintf("SELECT %s FROM %s WHERE %s = :id", q("last_at"), r.table.Ref(), q("entry"))
+	if !c.unlocked {
+		query = r.table.DB.Dialect.Latest(query)
+	}
+	_, err = r.table.QueryRow(ctx, ex, query, schema.Args{"id": c.id}, (*string)(&is))
 	return is, err
 }
 
