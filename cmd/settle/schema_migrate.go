@@ -88,7 +88,7 @@ func openForMigration(url string) (*engine.Database, func() error, error) {
 		return openEngine(kind, address)
 	}
 	if _, err := os.Stat(address); !errors.Is(err, fs.ErrNotExist) {
-		return openEngine(kind, address)
+		return openSQLiteWith(address, "temp_store(FILE)") // an index build sorts the whole table
 	}
 	db, err := sqlite.Open(address, sqlite.Options{})
 	if err != nil {
