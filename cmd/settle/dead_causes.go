@@ -17,7 +17,7 @@ import (
 // causeGroup is one row of `settle dead list`.
 type causeGroup = triage.CauseGroup
 
-// causeID returns the value of -cause-id that selects a cause, with any email addresses in it.
+// causeID returns the value of -cause-id that selects a cause and the others like it.
 func causeID(cause string) string {
 	_, id := reason.Group(cause)
 	return id

@@ -95,9 +95,13 @@ func line(t string, width int) string {
 var changedByLine = regexp.MustCompile(`( *[^\pL\pM\pN\pP\pS ])+ *| {2,}`)
 
 // causePattern formats a cause as one line that -cause accepts. Text that cannot be shown unchanged is
-// replaced by ….
+// replaced by …, and so is the middle of a long cause.
 func causePattern(cause string) string {
-	return line(changedByLine.ReplaceAllLiteralString(strings.ToValidUTF8(cause, reason.Gap), reason.Gap), causeWidth)
+	pattern := changedByLine.ReplaceAllLiteralString(strings.ToValidUTF8(cause, reason.Gap), reason.Gap)
+	if text.StringWidth(pattern) > causeWidth {
+		pattern = reason.Abridge(pattern, causeWidth-wide-len(reason.Gap), wide)
+	}
+	return line(pattern, causeWidth)
 }
 
 // formatBody returns a body as printable multi-line text. JSON is indented.

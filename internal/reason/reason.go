@@ -1,4 +1,8 @@
-// Package reason groups dead letters by cause, so that the command and the web UI group them alike.
+// Package reason groups failed jobs and dead letters by cause, so that the command and the web UI group
+// them alike.
+//
+// IDs and reasons are in users' scripts and links, so what [Of] and [ID] return never changes. [Group]
+// decides which causes share a row.
 package reason
 
 import (
@@ -13,7 +17,7 @@ import (
 // Gap replaces the parts of a cause that differ between messages.
 const Gap = "…"
 
-// maxReason is the number of bytes of a cause that are used. A reason has to fit in a URL.
+// maxReason is the number of bytes of a cause that [Of] uses. A reason has to fit in a URL.
 const maxReason = 300
 
 // Of returns the reason for a cause. It replaces each word that has four or more digits, such as an
@@ -50,14 +54,7 @@ func isWord(r rune) bool {
 	return unicode.IsLetter(r) || unicode.IsDigit(r) || r == '-' || r == '_'
 }
 
-func digits(word string) (n int) {
-	for _, r := range word {
-		if unicode.IsDigit(r) {
-			n++
-		}
-	}
-	return n
-}
+func digits(word string) int { return count(word, unicode.IsDigit) }
 
 // ID returns the ID of the causes that have a reason. A list cannot show the reason instead, because it
 // abridges it.
@@ -74,22 +71,61 @@ func IsID(text string) bool { return idForm.MatchString(text) }
 // address matches an email address in a reason.
 var address = regexp.MustCompile(`[\pL\pN…_%+.-]+@[\pL\pN…_-]+(\.[\pL\pN…_-]+)*\.\pL{2,}`)
 
-// Group returns the text and the ID of the row that a cause has in a list. Reasons that differ only in
-// email addresses share a row. Its ID is not that of any reason, so each of those still selects what it did.
-func Group(cause string) (text, id string) {
-	reason := Of(cause)
-	if strings.Contains(reason, "@") {
-		if text := address.ReplaceAllLiteralString(reason, Gap+"@"+Gap); text != reason {
-			return text, ID("\xff" + text) // a reason is valid UTF-8
-		}
+// withoutAddresses returns a reason without its email addresses, and the ID of all such reasons.
+func withoutAddresses(reason string) (text, id string) {
+	if text = hideAddresses(reason); text != reason {
+		return text, ID("\xff" + text) // a reason is valid UTF-8
 	}
 	return reason, ID(reason)
 }
 
-// Has reports whether id is that of a cause's reason or of its group.
+func hideAddresses(text string) string {
+	if !strings.Contains(text, "@") {
+		return text
+	}
+	return address.ReplaceAllLiteralString(text, Gap+"@"+Gap)
+}
+
+// Group returns the text of the row that a cause has in a list, and an ID that selects the cause and
+// nothing outside that row. Causes share a row if they have the same text, in which Gap replaces
+// whatever varies between occurrences.
+//
+// If only long numbers and email addresses vary, the ID is that of the cause's reason, which earlier
+// releases understand. Otherwise it is [RowID]. A row whose causes have different IDs needs RowID too.
+func Group(cause string) (text, id string) {
+	text, isPlain := mask(cause)
+	if known, id := withoutAddresses(Of(cause)); isPlain && known == text && len(cause) < maxReason {
+		return text, id
+	}
+	return text, RowID(text)
+}
+
+// RowID returns the ID that selects all causes for which [Group] returns text. It is not the ID of any
+// reason, so each of those still selects what it did.
+func RowID(text string) string { return ID("\xfe" + text) }
+
+// IsExact reports whether the ID of a cause's reason selects no other cause.
+func IsExact(cause string) bool { return len(cause) < maxReason && !strings.Contains(Of(cause), Gap) }
+
+// Has reports whether id selects a cause.
 func Has(cause, id string) bool {
-	_, group := Group(cause)
-	return id == group || id == ID(Of(cause))
+	reason := Of(cause)
+	if _, group := withoutAddresses(reason); id == group || id == ID(reason) {
+		return true
+	}
+	text, _ := mask(cause)
+	return id == RowID(text)
+}
+
+// Abridge shortens a cause to its first head and its last tail bytes, with Gap between them. It splits no
+// character. The end matters, because a wrapped error has its reason there.
+func Abridge(cause string, head, tail int) string {
+	if len(cause) <= head+len(Gap)+tail {
+		return cause
+	}
+	start := strings.ToValidUTF8(cause[:head], "")
+	end := strings.ToValidUTF8(cause[len(cause)-tail:], "")
+	return start + Gap + end
 }
 
 // Part returns the longest literal part of a reason, for use as a filter. Every cause with that

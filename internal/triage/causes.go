@@ -19,32 +19,35 @@ type CauseGroup struct {
 	First   *time.Time `json:"first,omitempty"`
 	Last    *time.Time `json:"last,omitempty"`
 	Example string     `json:"letter"` // the ID of the last dead letter that was seen
+
+	sharedID string // the narrowest ID from package reason that selects all members
 }
 
 // maxTypes is how many job types a group names.
 const maxTypes = 10
 
-// CauseGroups holds the groups by the ID from [reason.Group]. A group whose members have one reason gets
-// the ID of that reason, which selects no other email address.
+// CauseGroups holds the groups by the text from [reason.Group]. A group's ID selects all its members, and
+// no cause of another group. A group with a single cause shows that cause in full, and its ID selects no
+// other email address or host.
 type CauseGroups map[string]*CauseGroup
 
 // Add counts a dead letter or a job, and returns its group.
 func (byCause CauseGroups) Add(l *deadletter.Letter) *CauseGroup {
 	text, id := reason.Group(l.Cause)
-	own := reason.Of(l.Cause)
-	ownID := reason.ID(own)
-	g := byCause[id]
+	g := byCause[text]
 	if g == nil {
-		g = &CauseGroup{Cause: l.Cause, ID: ownID, From: l.To}
-		byCause[id] = g
+		g = &CauseGroup{Cause: l.Cause, ID: id, From: l.To, sharedID: id}
+		if reason.IsExact(l.Cause) {
+			g.ID = reason.ID(l.Cause)
+		}
+		byCause[text] = g
 	}
-	if g.ID == ownID {
-		text = own
-	} else {
-		g.ID = id
+	if g.sharedID != id {
+		g.sharedID = reason.RowID(text)
 	}
 	if g.Cause != l.Cause {
 		g.Cause = text
+		g.ID = g.sharedID
 	}
 	g.Letters++
 	g.Example = l.ID
