@@ -341,7 +341,7 @@ func (at *deadStore) read(ctx context.Context, ids []any, limit int) ([]*deadRow
 		if err := rows.Scan(scan.Dest...); err != nil {
 			return err
 		}
-		byID[schema.MapKey(scan.ID)] = &deadRow{id: scan.ID, due: scan.Due, letter: at.letter(scan, cause.String, size)}
+		byID[schema.MapKey(scan.ID)] = &deadRow{id: scan.ID, due: scan.Due, letter: at.letter(scan, schema.Unmarked(cause.String), size)}
 		return nil
 	})
 	if err != nil {

@@ -71,16 +71,17 @@ func (s *jobSearch) columns(st *stream, c *candidate) (fields string, dest []any
 // match applies the filter to a row.
 func (s *jobSearch) match(c *candidate) bool {
 	f := &s.filter
+	cause := schema.Unmarked(c.cause.String)
 	if s.status(sqlq.State(c.state), c.Attempt) != f.State || !s.existed(c.ID, c.Created) ||
 		lacks(c.Headers, f.Type) || lacks(c.Headers, f.ID) || f.Key != "" && f.Key != c.Key.String && f.Key != c.unique.String ||
-		f.CauseID != "" && !reason.Has(c.cause.String, f.CauseID) {
+		f.CauseID != "" && !reason.Has(cause, f.CauseID) {
 		c.size = 0 // its body does not matter
 		return false
 	}
 	if f.Text != "" && f.Type+f.ID == "" && bytes.IndexByte(c.Headers, '\\') < 0 && !s.text.In(c.Headers) {
 		c.Headers = nil // saves decoding them
 	}
-	job := sqlq.Job{Info: sqlq.Info{Cause: c.cause.String, Final: sqlq.FinalState(c.final.String), Message: c.Message(s.l)}, UniqueKey: c.unique.String}
+	job := sqlq.Job{Info: sqlq.Info{Cause: cause, Final: sqlq.FinalState(c.final.String), Message: c.Message(s.l)}, UniqueKey: c.unique.String}
 	if f.Argument != "" && len(c.Payload) < c.size { // a part of the body may be other JSON
 		return false
 	}
