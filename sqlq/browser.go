@@ -161,6 +161,9 @@ type JobPage struct {
 	// MissingIndex is the CREATE INDEX statement that would let a search by Key finish without a
 	// scan. It is set only if the scan stopped early, and the table lacks that index.
 	MissingIndex string
+	// SimilarPaths has up to five other paths at which the scanned jobs have the value of Argument, such
+	// as order for Order=10444, or tags[0] for tags=vip. It is set only if the page has no jobs.
+	SimilarPaths []string
 	// AsOf identifies the jobs that existed when the page was read; see [JobFilter].AsOf. It is empty
 	// if the table has neither an integer ID nor a CreatedAt column.
 	AsOf string

@@ -55,16 +55,22 @@ func HasArgument(body []byte, text string) bool {
 
 // In reports whether body is JSON with the value at the path.
 func (a Argument) In(body []byte) bool {
+	found := a.find(body)
+	return found != nil && a.equals(string(found))
+}
+
+// find returns the JSON value at the path, or nil.
+func (a Argument) find(body []byte) json.RawMessage {
 	if len(a.path) == 0 {
-		return false
+		return nil
 	}
 	found := json.RawMessage(body)
 	for _, step := range a.path {
 		if found = child(found, step); found == nil {
-			return false
+			return nil
 		}
 	}
-	return a.equals(string(found))
+	return found
 }
 
 // child returns a field of an object or an element of an array, or nil.

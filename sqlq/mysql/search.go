@@ -35,6 +35,19 @@ func (dialect) MayHaveHeader(c engine.Column, ref, name, param string) string {
 	return fmt.Sprintf("(LOCATE(CAST(%s AS BINARY), %s) > 0 OR LOCATE(X'5C', %[2]s) > 0)", param, text)
 }
 
+// SearchedPayload converts text, because some character sets do not store ASCII as such.
+func (dialect) SearchedPayload(c engine.Column, ref string) string {
+	if c.Kind == engine.KindBytes {
+		return ref
+	}
+	return "CAST(CONVERT(" + ref + " USING utf8mb4) AS BINARY)"
+}
+
+// Contains implements schema.Searcher.
+func (dialect) Contains(text, param string) string {
+	return fmt.Sprintf("LOCATE(CAST(%s AS BINARY), %s) > 0", param, text)
+}
+
 // WalkedCompleted forces the index. Otherwise MariaDB reads it from the end of the group, instead of seeking
 // to the range.
 func (dialect) WalkedCompleted(l *engine.Layout) string {

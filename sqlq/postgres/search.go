@@ -33,6 +33,20 @@ func (d dialect) MayHaveHeader(c engine.Column, ref, name, param string) string 
 	return fmt.Sprintf("(strpos(%s, %s) > 0 OR strpos(%[1]s, chr(92)) > 0)", text, cast(param, "text"))
 }
 
+// SearchedPayload encodes bytes, because they need not be valid text. That doubles each backslash.
+func (d dialect) SearchedPayload(c engine.Column, ref string) string {
+	text := d.Out(engine.RolePayload, c, ref)
+	if c.Kind == engine.KindBytes {
+		text = "encode(" + ref + ", 'escape')"
+	}
+	return "(" + text + `) COLLATE "C"`
+}
+
+// Contains implements schema.Searcher.
+func (dialect) Contains(text, param string) string {
+	return fmt.Sprintf("strpos(%s, %s) > 0", text, cast(param, "text"))
+}
+
 // WalkedCompleted needs no hint.
 func (dialect) WalkedCompleted(l *engine.Layout) string { return l.Ref() + " AS t" }
 

@@ -29,6 +29,16 @@ func (dialect) MayHaveHeader(_ engine.Column, ref, _, param string) string {
 	return fmt.Sprintf("(instr(%s, %s) > 0 OR instr(%[1]s, char(92)) > 0)", ref, param)
 }
 
+// SearchedPayload is NULL in a UTF-16 database, where functions would misread a blob.
+func (dialect) SearchedPayload(_ engine.Column, ref string) string {
+	return "CASE WHEN octet_length('a') = 1 THEN " + ref + " END"
+}
+
+// Contains implements schema.Searcher.
+func (dialect) Contains(text, param string) string {
+	return fmt.Sprintf("instr(%s, %s) > 0", text, param)
+}
+
 // WalkedCompleted needs no hint.
 func (dialect) WalkedCompleted(l *engine.Layout) string { return l.Ref() + " AS t" }
 

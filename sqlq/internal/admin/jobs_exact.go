@@ -20,6 +20,9 @@ import (
 // maxKeyRows is the most rows of one key that are looked up and sorted. A key with more is searched in windows.
 const maxKeyRows = 10_000
 
+// maxSearchedBody is the size up to which SQL searches a body. Larger ones would make a window's query long.
+const maxSearchedBody = 64 << 10
+
 // exactPlan is how a search applies its exact filters.
 type exactPlan struct {
 	condition string      // that every match meets; may be empty
@@ -51,7 +54,7 @@ func (s *jobSearch) planExact(ctx context.Context) error {
 		key = byUnique
 	}
 	s.exact.condition = allOf(key, s.mayEqual(d, schema.RoleFinalState, string(f.Final)),
-		s.mayHaveHeader(d, settle.HeaderType, f.Type), s.mayHaveHeader(d, sqlq.MessageIDHeader, f.ID))
+		s.mayHaveHeader(d, settle.HeaderType, f.Type), s.mayHaveHeader(d, sqlq.MessageIDHeader, f.ID), s.mayHaveArgument(d))
 	if key == "" {
 		return nil
 	}
@@ -92,6 +95,27 @@ func (s *jobSearch) mayHaveHeader(d schema.Searcher, name, value string) string 
 		return ""
 	}
 	return d.MayHaveHeader(s.l.Column(r), "t."+s.l.Q(r), name, s.exact.bind(value))
+}
+
+// mayHaveArgument is like mayEqual for the argument. It looks only for the value, so that the search also
+// sees the bodies that have it at another path.
+func (s *jobSearch) mayHaveArgument(d schema.Searcher) string {
+	const r = schema.RolePayload
+	if !s.l.Has(r) {
+		return ""
+	}
+	body := d.SearchedPayload(s.l.Column(r), "t."+s.l.Q(r))
+	condition := s.argument.Condition(func(needle string, withoutDots bool) string {
+		if withoutDots {
+			return d.Contains("replace("+body+", '.', '')", s.exact.bind(needle))
+		}
+		return d.Contains(body, s.exact.bind(needle))
+	})
+	if condition == "" {
+		return ""
+	}
+	_, size := s.l.PayloadPrefix(0)
+	return fmt.Sprintf("(%s > %d OR %s IS NOT FALSE)", size, maxSearchedBody, condition)
 }
 
 // lookUpKey lists the candidates for the key, if indexes serve both conditions. Either may be empty.

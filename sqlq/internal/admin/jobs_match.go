@@ -104,7 +104,16 @@ func (s *jobSearch) selects(job *sqlq.Job) bool {
 		(f.Key == "" || f.Key == m.Key || f.Key == job.UniqueKey) &&
 		(f.Text == "" || s.text.InMessage(m, job.Cause)) &&
 		(f.CauseID == "" || reason.Has(job.Cause, f.CauseID)) &&
-		(f.Argument == "" || s.argument.In(m.Body))
+		(f.Argument == "" || s.hasArgument(m.Body))
+}
+
+// hasArgument applies the filter's Argument to a job that meets its other conditions.
+func (s *jobSearch) hasArgument(body []byte) bool {
+	found := s.argument.In(body)
+	if !found {
+		s.hint.Add(body)
+	}
+	return found
 }
 
 // readsBody reports whether the filter needs the bodies.
@@ -125,6 +134,7 @@ func (s *jobSearch) prepare() (err error) {
 	if s.argument, err = search.ParseArgument(f.Argument); err != nil {
 		return schema.ConfigError(s.q.name, "Argument", err.Error(), "correct it, or leave it empty")
 	}
+	s.hint = s.argument.Hint()
 	s.text = search.New(f.Text)
 	return nil
 }

@@ -91,6 +91,7 @@ type jobSearch struct {
 	filter   sqlq.JobFilter
 	text     search.Text
 	argument search.Argument
+	hint     search.Hint
 	existed  func(id any, created int64) bool // applies filter.AsOf
 	streams  []*stream
 	levels   []int64
@@ -239,6 +240,9 @@ func (s *jobSearch) page(ctx context.Context, query sqlq.JobQuery) (page sqlq.Jo
 	page.Stopped = s.stopped
 	page.Scanned = s.scanned
 	page.MissingIndex = s.missingIndex()
+	if len(page.Jobs) == 0 {
+		page.SimilarPaths = s.hint.Paths()
+	}
 	return page, nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -17,6 +18,8 @@ import (
 const (
 	firstWindow = 1024 // rows in a stream's first window; each further window is four times as long
 	maxWindow   = 16384
+	// slowWindow ends the growth of windows in which SQL searches the bodies, whose size is unknown.
+	slowWindow = 200 * time.Millisecond
 )
 
 // window is the part of a narrowed stream that was read last.
@@ -42,6 +45,7 @@ func (s *jobSearch) readWindow(ctx context.Context, st *stream, after []any) err
 	if s.rowLimit > 0 {
 		size = min(size, s.rowLimit-st.scanned)
 	}
+	began := time.Now()
 	examined := 0
 	defer func() { w.rejected = max(0, examined-len(st.rows)) }()
 	for _, rest := range st.spansAfter(after) {
@@ -66,7 +70,9 @@ func (s *jobSearch) readWindow(ctx context.Context, st *stream, after []any) err
 		if end != nil && !full {
 			examined = size
 			w.end = end
-			w.size = min(4*w.size, maxWindow)
+			if s.filter.Argument == "" || time.Since(began) < slowWindow {
+				w.size = min(4*w.size, maxWindow)
+			}
 			return nil
 		}
 		spans = []span{unseen}

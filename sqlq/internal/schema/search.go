@@ -19,6 +19,12 @@ type Searcher interface {
 	// MayHaveHeader returns a condition that is true if the Headers column ref has the named header with
 	// the value of param. That value meets [keylookup.NeedsNoEscape].
 	MayHaveHeader(c Column, ref, name, param string) string
+	// SearchedPayload returns an expression for the Payload column ref that has the same runs of printable
+	// ASCII as the body, and that is compared byte by byte. NULL means that the content is unknown.
+	SearchedPayload(c Column, ref string) string
+	// Contains returns the condition that text, which is based on SearchedPayload, contains the value of param.
+	// That value is printable ASCII.
+	Contains(text, param string) string
 	// WalkedCompleted returns the table, aliased as t, for a query that reads a range of the index of
 	// completed rows.
 	WalkedCompleted(l *Layout) string
