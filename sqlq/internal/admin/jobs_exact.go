@@ -53,7 +53,7 @@ func (s *jobSearch) planExact(ctx context.Context) error {
 	case !s.l.Has(schema.RoleKey):
 		key = byUnique
 	}
-	s.exact.condition = allOf(key, s.mayEqual(d, schema.RoleFinalState, string(f.Final)),
+	s.exact.condition = allOf(key, s.mayHaveFailed(), s.mayEqual(d, schema.RoleFinalState, string(f.Final)),
 		s.mayHaveHeader(d, settle.HeaderType, f.Type), s.mayHaveHeader(d, sqlq.MessageIDHeader, f.ID), s.mayHaveArgument(d))
 	if key == "" {
 		return nil

@@ -74,14 +74,14 @@ func (s *jobSearch) match(c *candidate) bool {
 	cause := schema.Unmarked(c.cause.String)
 	if s.status(sqlq.State(c.state), c.Attempt) != f.State || !s.existed(c.ID, c.Created) ||
 		lacks(c.Headers, f.Type) || lacks(c.Headers, f.ID) || f.Key != "" && f.Key != c.Key.String && f.Key != c.unique.String ||
-		f.CauseID != "" && !reason.Has(cause, f.CauseID) {
+		f.CauseID != "" && !reason.HasJob(cause, int(c.Attempt-1), f.CauseID) {
 		c.size = 0 // its body does not matter
 		return false
 	}
 	if f.Text != "" && f.Type+f.ID == "" && bytes.IndexByte(c.Headers, '\\') < 0 && !s.text.In(c.Headers) {
 		c.Headers = nil // saves decoding them
 	}
-	job := sqlq.Job{Info: sqlq.Info{Cause: cause, Final: sqlq.FinalState(c.final.String), Message: c.Message(s.l)}, UniqueKey: c.unique.String}
+	job := sqlq.Job{Info: sqlq.Info{Attempts: int(c.Attempt - 1), Cause: cause, Final: sqlq.FinalState(c.final.String), Message: c.Message(s.l)}, UniqueKey: c.unique.String}
 	if f.Argument != "" && len(c.Payload) < c.size { // a part of the body may be other JSON
 		return false
 	}
@@ -103,7 +103,7 @@ func (s *jobSearch) selects(job *sqlq.Job) bool {
 	return (f.Type == "" || f.Type == m.Type) && (f.Final == "" || f.Final == job.Final) &&
 		(f.Key == "" || f.Key == m.Key || f.Key == job.UniqueKey) &&
 		(f.Text == "" || s.text.InMessage(m, job.Cause)) &&
-		(f.CauseID == "" || reason.Has(job.Cause, f.CauseID)) &&
+		(f.CauseID == "" || reason.HasJob(job.Cause, job.Attempts, f.CauseID)) &&
 		(f.Argument == "" || s.hasArgument(m.Body))
 }
 
@@ -114,6 +114,21 @@ func (s *jobSearch) hasArgument(body []byte) bool {
 		s.hint.Add(body)
 	}
 	return found
+}
+
+// mayHaveFailed returns a condition that the ready jobs of the filter's cause meet, or "". It skips the new
+// jobs of a backlog, which only the ID of the empty cause selects.
+func (s *jobSearch) mayHaveFailed() string {
+	l := s.l
+	f := &s.filter
+	if f.State != sqlq.JobReady || f.CauseID == "" || reason.Has("", f.CauseID) || !l.Has(schema.RoleAttempt) {
+		return ""
+	}
+	condition := fmt.Sprintf("t.%s > 1", l.Q(schema.RoleAttempt))
+	if l.Has(schema.RoleCause) {
+		condition += fmt.Sprintf(" OR t.%s IS NOT NULL", l.Q(schema.RoleCause))
+	}
+	return "(" + condition + ")"
 }
 
 // readsBody reports whether the filter needs the bodies.

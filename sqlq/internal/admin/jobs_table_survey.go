@@ -10,6 +10,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -62,8 +63,13 @@ func (t TableJobs) Survey(ctx context.Context, f tablejobs.Filter) ([]tablejobs.
 	if err != nil {
 		return nil, err
 	}
-	err = s.classify(ctx, 0)
-	return s.groups, s.failed("listing the groups of the table", err)
+	const what = "listing the groups of the table"
+	err = s.failed(what, s.classify(ctx, 0))
+	if errors.As(err, new(*settle.ConfigError)) && f.Purpose == tablejobs.Listing && s.flat.Has(schema.RoleCause) {
+		s.flat.Cause = "" // an account that only monitors may not read it
+		err = s.failed(what, s.classify(ctx, 0))
+	}
+	return s.groups, err
 }
 
 // HoldsDeadLetters implements [tablejobs.Reader].
