@@ -13,6 +13,7 @@ var (
 	_ schema.PlainSettler    = dialect{}
 	_ schema.SetDialect      = dialect{}
 	_ schema.IDReturner      = dialect{}
+	_ schema.IDWriter        = dialect{}
 	_ schema.IDReplier       = dialect{}
 	_ schema.ReplyInserter   = dialect{}
 	_ schema.Autocommitter   = dialect{}

@@ -15,14 +15,18 @@ import (
 
 // AllOrNone checks the count on the server, so that the COMMIT can follow in the same round trip. Only a
 // stored program can signal an error, so the check causes an overflow: ~0 is the largest integer.
-func (dialect) AllOrNone(l *engine.Layout, c engine.Change, condition string) string {
+func (d dialect) AllOrNone(l *engine.Layout, c engine.Change, condition string) string {
 	const check = "SET @settle_matched = ~0 + (ROW_COUNT() <> :limit)"
-	name, table := deleteTarget(l, "t")
-	change := "DELETE " + name + " FROM " + table + idHint(l)
-	if len(c.Set) > 0 {
-		change = fmt.Sprintf("UPDATE %s SET %s", byID(l), strings.Join(c.Set, ", "))
+	return d.WriteByID(l, c.Set, l.Q(engine.RoleID)+" IN :ids AND "+condition) + ";\n" + check
+}
+
+// WriteByID implements schema.IDWriter.
+func (dialect) WriteByID(l *engine.Layout, set []string, condition string) string {
+	if len(set) > 0 {
+		return fmt.Sprintf("UPDATE %s SET %s WHERE %s", byID(l), strings.Join(set, ", "), condition)
 	}
-	return fmt.Sprintf("%s WHERE %s IN :ids AND %s;\n%s", change, l.Q(engine.RoleID), condition, check)
+	name, table := deleteTarget(l, "t")
+	return fmt.Sprintf("DELETE %s FROM %s WHERE %s", name, table+idHint(l), condition)
 }
 
 // MatchedFewer reports whether err is an overflow.

@@ -151,7 +151,9 @@ func (at *deadStore) change(ctx context.Context, todo []*deadRow, query *deadlet
 	db := at.q.db
 	defer database.ClearCounts(ctx, db)
 	errs := at.q.operation(ctx, "change dead letters").Apart(len(fit), func(from, to int) error {
-		return ctxtime.Finish(ctx, func(ctx context.Context) error { return at.apply(ctx, fit[from:to]) })
+		return database.Paced(ctx, db, func() error {
+			return ctxtime.Finish(ctx, func(ctx context.Context) error { return at.apply(ctx, fit[from:to]) })
+		})
 	})
 	var away error
 	for i, b := range fit {

@@ -22,7 +22,7 @@ func (q *Queue) RunAgain(ctx context.Context, ids []string, c sqlq.JobChange, to
 	}
 	defer database.ClearCounts(ctx, q.db)
 	for _, id := range ids {
-		err := b.publishCopy(ctx, id, to)
+		err := database.Paced(ctx, q.db, func() error { return b.publishCopy(ctx, id, to) })
 		if err != nil && b.fatal(ctx, err) {
 			return b.result, err
 		}

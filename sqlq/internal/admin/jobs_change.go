@@ -18,8 +18,8 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file changes many jobs. A batch locks its rows without waiting, and then applies the
-// alterations of message_changes.go. If that fails, its jobs are changed one at a time.
+// This file changes many jobs. A batch locks its rows without waiting, and then changes them
+// together (jobs_change_set.go). If that fails, its jobs are changed one at a time (message_changes.go).
 
 const (
 	changeBatch  = 100 // jobs per transaction
@@ -57,7 +57,7 @@ func (q *Queue) ChangeJobs(ctx context.Context, ids []string, c sqlq.JobChange) 
 		rest, failed, err := b.together(ctx, batch)
 		for i := 0; err == nil && i < len(rest); i++ {
 			failed.RepeatPart(func() bool {
-				err = b.alone(ctx, rest[i])
+				err = database.Paced(ctx, q.db, func() error { return b.alone(ctx, rest[i]) })
 				return err == nil || isSkip(err)
 			})
 			if err == nil || !b.fatal(ctx, err) {
@@ -137,8 +137,8 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 	if len(keys) < 2 {
 		return ids, nil, nil
 	}
-	var changed []any
-	var changeErr error           // of the statement for one job
+	var changed []*candidate
+	var changeErr error           // of the statements that write
 	var outcomes map[string]error // by id; a job without an entry is gone
 	change := func(ctx context.Context, ex driver.Execer) error {
 		changed = nil
@@ -164,19 +164,20 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 			if outcomes[id] = b.skip(b.status(state, row.Attempt)); outcomes[id] == nil && a.busy(state) {
 				outcomes[id] = sqlq.ErrInFlight
 			}
-			if outcomes[id] != nil {
-				continue
+			if outcomes[id] == nil {
+				changed = append(changed, row)
 			}
-			if n, err := a.make(database.StatementContext(ctx, db), ex, b.messages, b.values(schema.Values{ID: row.ID})); err != nil || n == 0 {
-				changeErr = err
-				return errors.Join(errOneByOne, err)
-			}
-			changed = append(changed, row.ID)
+		}
+		if n, err := b.changeAll(database.StatementContext(ctx, db), ex, changed); err != nil || n != int64(len(changed)) {
+			changeErr = err
+			return errors.Join(errOneByOne, err)
 		}
 		return nil
 	}
-	err = ctxtime.Finish(ctx, func(ctx context.Context) error {
-		return database.CommitLimited(ctx, db, func(ex driver.Execer) error { return change(ctx, ex) })
+	err = database.Paced(ctx, db, func() error {
+		return ctxtime.Finish(ctx, func(ctx context.Context) error {
+			return database.CommitLimited(ctx, db, func(ex driver.Execer) error { return change(ctx, ex) })
+		})
 	})
 	switch {
 	case err == nil:
@@ -191,7 +192,7 @@ func (b *bulkChange) together(ctx context.Context, ids []string) (rest []string,
 	}
 	if shared, err := db.Shared(ctx); err == nil {
 		for _, row := range changed {
-			b.notify(shared, row)
+			b.notify(shared, row.ID)
 		}
 	}
 	for _, id := range ids {

@@ -103,7 +103,7 @@ func (c *changes) prepare(l *schema.Layout, form sqlq.Form) (err error) {
 		return st
 	}
 	c.hold = text("%s", schema.DialectOf(l).NoWait(fmt.Sprintf("SELECT %s, %s FROM %s AS t WHERE t.%s AND %s", l.Out(schema.RoleID, "t"), stateCondition(l), l.Ref(), this, l.Mine("t"))))
-	end := schema.CancelChange(l)
+	end := cancelAssignments(l, form)
 	switch own := l.Statements.Drop; {
 	case len(own) > 0:
 		var set []string
@@ -120,40 +120,58 @@ func (c *changes) prepare(l *schema.Layout, form sqlq.Form) (err error) {
 		for _, one := range own {
 			c.cancel = append(c.cancel, text("%s", one))
 		}
-	case len(end.Set) > 0:
-		if _, ok := form.(sqlq.AdvisoryLock); ok { // the attempt is the whole fence
-			end.Set = append(end.Set, schema.NextAttempt(l).Set...)
-		}
-		c.cancel = append(c.cancel, text("UPDATE %s SET %s WHERE %s", l.Ref(), strings.Join(end.Set, ", "), this))
+	case len(end) > 0:
+		c.cancel = append(c.cancel, text("UPDATE %s SET %s WHERE %s", l.Ref(), strings.Join(end, ", "), this))
 	default:
 		c.cancel = append(c.cancel, text("DELETE FROM %s WHERE %s", l.Ref(), this))
 	}
 	if _, locked := form.(sqlq.RowLock); !locked && schema.MarksPredecessors(l) && schema.StoresHolds(l) {
-		_, leased := form.(sqlq.Lease)
-		c.runningKey = text("%s", schema.DialectOf(l).Latest(fmt.Sprintf("SELECT %s, %s FROM %s WHERE %s AND %s", l.Out(schema.RoleID, ""), l.Out(schema.RoleUnique, ""), l.Ref(), this, schema.MayRun(l, leased))))
+		c.runningKey = text("%s", schema.DialectOf(l).Latest(fmt.Sprintf("SELECT %s, %s FROM %s WHERE %s AND %s", l.Out(schema.RoleID, ""), l.Out(schema.RoleUnique, ""), l.Ref(), this, schema.MayRun(l, isLease(form)))))
 		c.hasHold = text("SELECT 1 FROM %s AS t WHERE %s", l.Ref(), l.HasKey(":hold_group"))
 		c.addHold = text("%s", schema.HoldRow(l).Row())
 		c.extendHold = text("%s", schema.ExtendHold(l))
 	}
-	set := func(r schema.Role, expr string) *setting {
-		to := l.Q(r) + " = " + expr
+	set := func(to string) *setting {
 		return &setting{has: text("SELECT 1 FROM %s WHERE %s AND %s", l.Ref(), this, to), write: text("UPDATE %s SET %s WHERE %s", l.Ref(), to, this)}
 	}
 	if l.Has(schema.RoleRetryAfter) {
-		c.later = set(schema.RoleRetryAfter, schema.DialectOf(l).Later(l.Column(schema.RoleRetryAfter), ":delay"))
+		c.later = set(delayAssignment(l, schema.RoleRetryAfter))
 		if l.Has(schema.RoleExpiresAt) {
 			c.ends = text("SELECT 1 FROM %s AS t WHERE t.%s AND %s", l.Ref(), this, schema.ExpiresWithin(l))
 		}
 	}
 	if schema.CanMark(l) {
-		to := l.Q(schema.RoleLockedUntil) + " = " + schema.DialectOf(l).Later(l.Column(schema.RoleLockedUntil), ":delay")
+		to := delayAssignment(l, schema.RoleLockedUntil)
 		marked := this + " AND " + schema.Marked(l, "")
 		c.laterInPlace = &setting{has: text("SELECT 1 FROM %s WHERE %s AND %s", l.Ref(), marked, to), write: text("UPDATE %s SET %s WHERE %s", l.Ref(), to, marked)}
 	}
 	if l.Has(schema.RolePriority) {
-		c.priority = set(schema.RolePriority, l.In(schema.RolePriority, ":priority"))
+		c.priority = set(priorityAssignment(l))
 	}
 	return err
+}
+
+func isLease(form sqlq.Form) bool {
+	_, ok := form.(sqlq.Lease)
+	return ok
+}
+
+// cancelAssignments returns the assignments that cancel a row. Without any, the row is deleted.
+func cancelAssignments(l *schema.Layout, form sqlq.Form) []string {
+	set := schema.CancelChange(l).Set
+	if _, ok := form.(sqlq.AdvisoryLock); ok && len(set) > 0 { // the attempt is the whole fence
+		set = append(set, schema.NextAttempt(l).Set...)
+	}
+	return set
+}
+
+// delayAssignment sets a time column to :delay from now.
+func delayAssignment(l *schema.Layout, r schema.Role) string {
+	return l.Q(r) + " = " + schema.DialectOf(l).Later(l.Column(r), ":delay")
+}
+
+func priorityAssignment(l *schema.Layout) string {
+	return l.Q(schema.RolePriority) + " = " + l.In(schema.RolePriority, ":priority")
 }
 
 // alteration describes a change to one message.
@@ -169,18 +187,23 @@ func (q *Queue) cancel(id string) *alteration {
 		id: id, doing: "cancelling",
 		busy: func(s sqlq.State) bool { return s == sqlq.StateInWork && q.table.FIFO },
 		make: func(ctx context.Context, ex driver.Execer, m *messages, vs *schema.Values) (int64, error) {
-			if m.l.Has(schema.RoleCause) {
-				column := m.l.Column(schema.RoleCause)
-				vs.Cause = schema.TruncateText(settle.ErrCancelled.Error(), column.Length, column.Bytes, func(r rune) int { return schema.DialectOf(m.l).Width(column, r) })
-			}
-			ending := record.Ending{End: vs.Now, Outcome: string(sqlq.FinalCancelled)}
-			vs.Record = &schema.RecordValues{schema.RecordEnding: ending.Encode(), schema.RecordState: ending.Outcome}
+			m.setCancelled(vs)
 			if err := m.holdRunningKey(ctx, ex, *vs); err != nil {
 				return 0, err
 			}
 			return m.end(ctx, ex, vs)
 		},
 	}
+}
+
+// setCancelled adds the values that a cancellation stores.
+func (m *messages) setCancelled(vs *schema.Values) {
+	if m.l.Has(schema.RoleCause) {
+		column := m.l.Column(schema.RoleCause)
+		vs.Cause = schema.TruncateText(settle.ErrCancelled.Error(), column.Length, column.Bytes, func(r rune) int { return schema.DialectOf(m.l).Width(column, r) })
+	}
+	ending := record.Ending{End: vs.Now, Outcome: string(sqlq.FinalCancelled)}
+	vs.Record = &schema.RecordValues{schema.RecordEnding: ending.Encode(), schema.RecordState: ending.Outcome}
 }
 
 // cancelNoticeTime is how long a consumer without a lease may take to notice a cancellation and to
@@ -219,6 +242,8 @@ func (m *messages) holdRunningKey(ctx context.Context, ex driver.Execer, vs sche
 	return nil
 }
 
+var errExpiresFirst = settle.Permanent(errors.New("the message would expire before it is due"))
+
 func inFlightError(s sqlq.State) bool { return s == sqlq.StateInWork }
 
 func (q *Queue) reschedule(id string, after time.Duration) *alteration {
@@ -240,7 +265,7 @@ func (q *Queue) reschedule(id string, after time.Duration) *alteration {
 				case err != nil:
 					return 0, err
 				case over:
-					return 0, settle.Permanent(errors.New("the message would expire before it is due"))
+					return 0, errExpiresFirst
 				}
 			}
 			if m.laterInPlace != nil {

@@ -114,8 +114,9 @@ type messages struct {
 	details        string            // the state, and the columns that a claim does not read
 	byID, byUnique *schema.Statement // byUnique is nil without a unique key column
 
-	changes            // see message_changes.go
-	requests *requests // nil if the table cannot store them; see cancel.go
+	changes             // see message_changes.go
+	set      setChanges // see jobs_change_set.go
+	requests *requests  // nil if the table cannot store them; see cancel.go
 }
 
 // messages reads the table's columns, and caches them for the queue itself. It reads on ex, because
@@ -190,7 +191,10 @@ func (m *messages) prepare() (err error) {
 	if m.requests, err = newRequests(l); err != nil {
 		return err
 	}
-	return m.changes.prepare(l, m.q.table.Form)
+	if err := m.changes.prepare(l, m.q.table.Form); err != nil {
+		return err
+	}
+	return m.set.prepare(l, &m.changes, m.q.table.Form)
 }
 
 // stateCondition returns an expression for the [sqlq.State] of a row t, as a number.

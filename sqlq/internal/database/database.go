@@ -61,6 +61,7 @@ type Database struct {
 	merges   gather.Group[admission.Call, *mergedQuery]
 	lineOnce sync.Once
 	line     *admission.Line // see [Line]
+	pace     pace            // see [Paced]
 
 	readsReplica atomic.Bool // a replica has answered a read
 
