@@ -32,7 +32,8 @@ const (
 //
 // Cancel first stores the state [Cancelling] and locks the waiting members, so that only members
 // that are already claimed can still start. If it fails after storing the state, or ctx ends, the
-// service cancels the remaining members.
+// service cancels the remaining members. On SQLite, it locks 20,000 members at a time and lets other
+// writers in between, so further members of a larger batch may start.
 func (b *Batch) Cancel(ctx context.Context) error {
 	return b.bs.runOnPool(ctx, b.doing("cancelling"), func(ctx context.Context, s *store) error { return s.cancel(ctx, b.id) })
 }
@@ -74,7 +75,7 @@ func (s *store) resumeCancel(ctx context.Context, id string) error {
 }
 
 // cancelMembers cancels the members and descendants of a batch that have not ended. Cancelling takes
-// a statement per job and frees workers, so it first postpones the waiting members of all of them.
+// many transactions and frees workers, so it first postpones the waiting members of all of them.
 func (s *store) cancelMembers(ctx context.Context, id string) error {
 	tree, err := s.cancelDescendants(ctx, id)
 	if err != nil {
@@ -133,26 +134,28 @@ func (s *store) postpone(ctx context.Context, batches []string) bool {
 		return false
 	}
 	update := fmt.Sprintf("UPDATE %s SET %s = %s WHERE %s", l.Ref(), l.Q(schema.RoleRetryAfter), s.afterDelay(), l.Among(""))
-	for {
-		var postponed int64
-		err := database.CommitLimited(ctx, s.db, func(tx engine.Execer) error {
-			rows, err := s.lockWaiting(ctx, tx, batches)
+	var postponed int64
+	some := func(tx engine.Execer) error {
+		rows, err := s.lockWaiting(ctx, tx, batches)
+		if err != nil {
+			return err
+		}
+		for chunk := range slices.Chunk(rows, cancelRows) {
+			step, err := s.side.Step(update, schema.Args{"among": s.db.Dialect.List(chunk), "delay": postponeBy.Microseconds()})
 			if err != nil {
 				return err
 			}
-			for chunk := range slices.Chunk(rows, cancelRows) {
-				step, err := s.side.Step(update, schema.Args{"among": s.db.Dialect.List(chunk), "delay": postponeBy.Microseconds()})
-				if err != nil {
-					return err
-				}
-				step.ByID = true
-				step.Touched = func(n int64) { postponed += n }
-				if err := tx.Batch(database.StatementContext(ctx, s.db), []driver.Step{step}); err != nil {
-					return err
-				}
+			step.ByID = true
+			step.Touched = func(n int64) { postponed += n }
+			if err := tx.Batch(database.StatementContext(ctx, s.db), []driver.Step{step}); err != nil {
+				return err
 			}
-			return nil
-		})
+		}
+		return nil
+	}
+	for {
+		postponed = 0
+		err := database.Paced(ctx, s.db, func() error { return database.CommitLimited(ctx, s.db, some) })
 		if err != nil || !s.db.OneWriter || postponed < oneWriterRows {
 			s.postponeCheck.Record(ctx, s.logger(ctx), postponeTask, err)
 			return err == nil

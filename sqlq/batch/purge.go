@@ -64,7 +64,10 @@ func (bs *Batches) Purge(ctx context.Context, olderThan time.Duration) (deleted 
 func (s *store) purge(ctx context.Context, age time.Duration, at *purgePosition) (deleted int64, err error) {
 	for more := true; more && !at.Interrupted(); {
 		var n int64
-		n, more, err = s.purgePage(ctx, age, at)
+		err = database.Paced(ctx, s.db, func() (err error) {
+			n, more, err = s.purgePage(ctx, age, at)
+			return err
+		})
 		deleted += n
 	}
 	return deleted, err

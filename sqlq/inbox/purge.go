@@ -143,12 +143,15 @@ func (b *Box[T]) purgeFrom(ctx context.Context, olderThan time.Duration, at *pur
 	var skipped int64
 	for more := true; more && err == nil && !at.Interrupted(); {
 		var batch purged
-		if len(at.pending) > 0 {
-			batch.deleted, err = b.purgePending(ctx, t, at)
-		} else {
-			batch, err = b.purgeNext(ctx, t, olderThan, at)
-			more = batch.until != nil
-		}
+		err = database.Paced(ctx, b.db, func() (err error) {
+			if len(at.pending) > 0 {
+				batch.deleted, err = b.purgePending(ctx, t, at)
+			} else {
+				batch, err = b.purgeNext(ctx, t, olderThan, at)
+				more = batch.until != nil
+			}
+			return err
+		})
 		all += batch.deleted
 		skipped += batch.skipped
 	}

@@ -70,7 +70,9 @@ func (d deadLetters) Walk(ctx context.Context, query deadletter.Query, visit fun
 			case deadletter.ActionStop:
 				return nil
 			case deadletter.ActionRedrive, deadletter.ActionDelete:
-				err := ctxtime.Finish(ctx, func(ctx context.Context) error { return d.apply(ctx, t, action, id, l, to) })
+				err := database.Paced(ctx, d.db, func() error {
+					return ctxtime.Finish(ctx, func(ctx context.Context) error { return d.apply(ctx, t, action, id, l, to) })
+				})
 				if err != nil && !d.db.Answered(err) && !settle.IsPermanent(err) {
 					return err
 				}
