@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/settlemq/settle/internal/search"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -29,8 +30,9 @@ type searchPage struct {
 	Lists      []matches
 	Errs       []error
 
-	ByMessageID    string   // the address that continues a search which has only looked up a row id
-	MissingIndexes []string // of the lists, without repeats
+	ByMessageID    string    // the address that continues a search which has only looked up a row id
+	MissingIndexes []string  // of the lists, without repeats
+	Similar        []section // other arguments to try; empty if a job matches
 }
 
 // matches is the result for one state of one queue.
@@ -42,6 +44,7 @@ type matches struct {
 	Scanned       int
 	Next          string // the address that continues a search that stopped
 	missingIndex  string
+	similarPaths  []string
 	Err           error
 }
 
@@ -113,6 +116,13 @@ func (h *handler) search(ctx context.Context, view *searchPage, states []sqlq.Jo
 		}
 	}
 	asking.Wait()
+	if !slices.ContainsFunc(view.Lists, func(m matches) bool { return len(m.Rows) > 0 }) {
+		var paths []string
+		for _, m := range view.Lists {
+			paths = search.MergePaths(paths, m.similarPaths)
+		}
+		view.Similar = view.At.similar(paths)
+	}
 	view.Lists = slices.DeleteFunc(view.Lists, func(m matches) bool { return len(m.Rows) == 0 && !m.Stopped && m.Err == nil })
 	for _, m := range view.Lists {
 		if m.missingIndex != "" && !slices.Contains(view.MissingIndexes, m.missingIndex) {
@@ -141,12 +151,24 @@ func (h *handler) findMatches(ctx context.Context, q queue, at address, n int, l
 		m.Scanned = page.Scanned
 		m.Next = continuation(q, at, page.Next)
 		m.missingIndex = page.MissingIndex
+		m.similarPaths = page.SimilarPaths
 	}
 	for i := range page.Jobs {
 		m.Rows = append(m.Rows, h.sees.jobRow(at, &page.Jobs[i]))
 	}
 	limits.apply(q, m.Rows)
 	return m
+}
+
+// similar returns links to the search a with each of the paths in its argument. They show parts of bodies,
+// but so does the filter itself, which needs FieldArguments.
+func (a address) similar(paths []string) (links []section) {
+	a.After = ""
+	for _, argument := range search.Suggest(a.Argument, paths) {
+		a.Argument = argument
+		links = append(links, section{Text: a.Argument, Address: a.String()})
+	}
+	return links
 }
 
 // continuation returns the address that searches the list at from a cursor of [sqlq.Browser.Jobs]. The list
