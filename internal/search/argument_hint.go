@@ -93,7 +93,7 @@ func MergePaths(paths, more []string) []string {
 	return paths
 }
 
-// Suggest returns the argument text with each of the paths in place of its own.
+// Suggest returns the argument text with each of the paths in place of its own, the shortest first.
 func Suggest(text string, paths []string) (all []string) {
 	a, err := ParseArgument(text)
 	if err != nil {
@@ -102,5 +102,6 @@ func Suggest(text string, paths []string) (all []string) {
 	for _, path := range paths {
 		all = append(all, path+"="+a.value)
 	}
+	slices.SortStableFunc(all, func(a, b string) int { return len(a) - len(b) })
 	return all
 }
