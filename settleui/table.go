@@ -1,6 +1,7 @@
 package settleui
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -92,14 +93,15 @@ func (h *handler) membersOf(ctx context.Context, table queue) tableMembers {
 
 // omissions is what a page about several queues could not cover.
 type omissions struct {
-	Skipped      []section // the groups of custom tables that no consumer has used
-	Spared       []section // the groups that an action leaves unchanged, because of SparedReason
-	SparedReason string
-	Doubtful     []section // the groups that an action includes, despite DoubtReason
-	DoubtReason  string
-	Unsure       bool  // such groups are shown as queues
-	ControlErr   error // why the queues of other processes are unknown
+	Skipped    []section   // the groups of custom tables that no consumer has used
+	Spared     []groupNote // the groups that an action leaves unchanged
+	Doubtful   []groupNote // the groups that an action includes, despite a doubt
+	Unsure     bool        // such groups are shown as queues
+	ControlErr error       // why the queues of other processes are unknown
 }
+
+// groupNote links to a group, and says why it is mentioned.
+type groupNote struct{ Text, Address, Reason string }
 
 func (o *omissions) skip(table sqlq.Browser, groups []string) {
 	for _, group := range groups {
@@ -115,22 +117,26 @@ func (m tableMembers) omitting(groups []string) omissions {
 	return o
 }
 
-// explain adds the groups that an action on the list at leaves unchanged, or includes despite a doubt.
-func (o *omissions) explain(table sqlq.Browser, at address, page tablejobs.Page) {
-	state := sqlq.JobState(at.State)
-	o.SparedReason = tablejobs.SparedReason(state)
-	o.DoubtReason = tablejobs.DoubtReason(state)
-	if at.isDead() { // the group's own page may list its rows as jobs
-		state = sqlq.JobReady
+// explain adds the groups that the action of a filter leaves unchanged, or includes despite a doubt.
+func (o *omissions) explain(table sqlq.Browser, f tablejobs.Filter, page tablejobs.Page) {
+	linked := f.State
+	if linked == sqlq.JobDead { // the group's own page may list its rows as jobs
+		linked = sqlq.JobReady
 	}
-	links := func(groups []string) (all []section) {
-		for _, group := range groups {
-			all = append(all, section{Text: cut(group, excerptSize), Address: tableQueue(table.WithQueue(group), "").listOf(state)})
+	note := func(group, reason string) groupNote {
+		return groupNote{cut(group, excerptSize), tableQueue(table.WithQueue(group), "").listOf(linked), reason}
+	}
+	for _, group := range page.Spared {
+		spared := note(group, tablejobs.SparedReason(f.State))
+		if owners := f.Sharing(group); owners != nil && f.State == sqlq.JobDead {
+			spared.Reason = fmt.Sprintf("the queues %s share it", cut(strings.Join(owners, ", "), 2*excerptSize))
+			spared.Address = tableQueue(table.WithQueue(cmp.Or(f.Origin(group), group)), "").DeadList()
 		}
-		return all
+		o.Spared = append(o.Spared, spared)
 	}
-	o.Spared = links(page.Spared)
-	o.Doubtful = links(page.Doubtful)
+	for _, group := range page.Doubtful {
+		o.Doubtful = append(o.Doubtful, note(group, tablejobs.DoubtReason(f.State)))
+	}
 }
 
 // queue returns the queue with the given name. group is the same name, or that of its dead-letter group.

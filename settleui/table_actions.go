@@ -35,7 +35,7 @@ func (h *handler) selectInTable(ctx context.Context, q queue, at address, c *con
 		c.Note = fmt.Sprintf("Jobs that are no longer %s were left out.", at.State)
 	}
 	c.omissions = members.omitting(page.Skipped)
-	c.explain(q.jobs, at, page)
+	c.explain(q.jobs, filter, page)
 	c.TimeTitle = tableTimeTitle(at.State)
 	c.Rows = h.tableRows(ctx, members, at, page.Jobs[:min(len(page.Jobs), max(sampleSize, len(at.Picks)))])
 	c.shares = make(map[string]int)

@@ -62,6 +62,7 @@ func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange)
 		if err := s.checkDestination(ctx, cmd, d.server, d.dlq); err != nil {
 			return err
 		}
+		s.warnOfSharedGroup(ctx, cmd, d)
 	}
 	asked := len(d.filter.IDs)
 	total := cmp.Or(asked, s.progressTotal(ctx, d))

@@ -140,22 +140,20 @@ func (s *shell) openJobs(ctx context.Context, cmd *cli.Command, name string) (_ 
 	if err != nil {
 		return nil, err
 	}
-	all := found.groups
 	q := &jobQueue{Browser: queue, sqlBackend: t, name: name, deadLetter: cmd.String("dead")}
-	own := slices.IndexFunc(all, func(g triage.Group) bool { return g.Name == queue.Table().GroupValue })
-	owner := slices.IndexFunc(all, func(g triage.Group) bool { return g.DeadLetter == name })
-	switch {
-	case own >= 0 && all[own].Kind == tablejobs.KindDead:
+	own, isListed := found.filter.Listed.Find(queue.Table().GroupValue)
+	switch owner := found.filter.Listed.QueueWith(name); {
+	case own.Kind == tablejobs.KindDead:
 		s.warnOfDeadGroup(name)
-	case owner >= 0:
-		return nil, usageErrorf("%q is the dead-letter queue of %q; use settle dead, or settle%s jobs list -state dead %s", name, all[owner].Name, repeatedFlags(cmd), shellQuote(all[owner].Name))
-	case own >= 0:
-		q.deadLetter = cmp.Or(q.deadLetter, all[own].DeadLetter)
+	case owner != "":
+		return nil, usageErrorf("%q is the dead-letter queue of %q; use settle dead, or settle%s jobs list -state dead %s", name, owner, repeatedFlags(cmd), shellQuote(owner))
+	default:
+		q.deadLetter = cmp.Or(q.deadLetter, own.DeadLetter)
 	}
 	if t.table.Group != "" {
 		q.deadLetter = cmp.Or(q.deadLetter, name+deadSuffix)
 	}
-	if own < 0 {
+	if !isListed {
 		err = s.checkName(ctx, cmd, t, name, warnUnknown)
 	}
 	return q, err

@@ -57,11 +57,16 @@ func (s *shell) jobsCauses(ctx context.Context, cmd *cli.Command) error {
 	for _, flag := range append([]string{"dead"}, searchNames...) {
 		selection += flagIfSet(flag, cmd.String(flag))
 	}
-	queue := shellQuote(all[0].From)
-	if strings.HasPrefix(all[0].From, "-") {
-		queue = "-- " + queue
-	}
+	queue := queueArgument(all[0].From)
 	s.note("\nshow the example:  %s show %s %s", again, queue, shellQuote(all[0].Example))
 	s.note("list its jobs:     %s list%s %s", again, selection, queue)
 	return nil
+}
+
+// queueArgument returns the name of a queue or group as the first argument of a suggested command.
+func queueArgument(name string) string {
+	if strings.HasPrefix(name, "-") {
+		return "-- " + shellQuote(name)
+	}
+	return shellQuote(name)
 }

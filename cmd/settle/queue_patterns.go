@@ -63,7 +63,10 @@ func tableGroups(ctx context.Context, cmd *cli.Command, b sqlq.Browser) (found t
 		defer end()
 	}
 	d := &triage.Directory{Control: ctl}
-	found.groups, err = d.List(ctx, b)
+	groups, err := d.List(ctx, b)
+	for _, g := range groups {
+		found.filter.Listed = append(found.filter.Listed, tablejobs.Entry(g))
+	}
 	found.filter.Groups = d.Groups(ctx, b)
 	found.unread = cmp.Or(unread, d.Err)
 	found.reader = tablejobs.SurveyorOf(b)
@@ -73,14 +76,13 @@ func tableGroups(ctx context.Context, cmd *cli.Command, b sqlq.Browser) (found t
 // tableSelection is a table, and the patterns that select among its groups.
 type tableSelection struct {
 	*sqlBackend
-	groups []triage.Group
 	filter tablejobs.Filter
 	reader tablejobs.Surveyor // nil if the table has no Group column
 	unread error              // why the control table could not be read
 }
 
 // selectInTable resolves -queue, which selects all queues if it is not set. A pattern may begin with the
-// table, as a control name does. For dead letters, it may also end in ".dead".
+// table, as a control name does. For dead letters, it may also name their group.
 func (s *shell) selectInTable(ctx context.Context, cmd *cli.Command, t *sqlBackend, b sqlq.Browser, isDead bool) (*tableSelection, error) {
 	in, err := tableGroups(ctx, cmd, b)
 	if err != nil {
@@ -94,24 +96,13 @@ func (s *shell) selectInTable(ctx context.Context, cmd *cli.Command, t *sqlBacke
 	if err != nil {
 		return nil, err
 	}
-	for _, pattern := range patterns {
-		if isDead {
-			pattern = strings.TrimSuffix(pattern, deadSuffix)
+	for _, given := range patterns {
+		pattern, matches := in.resolve(given, isDead)
+		if !matches {
+			pattern, matches = in.resolve(plainPattern(cmd, given), isDead)
 		}
-		var names []string
-		for _, g := range in.groups {
-			if !isPaired(g) || !isDead && !strings.Contains(pattern, wildcard) {
-				names = append(names, t.nameOf(g.TableQueue))
-			}
-		}
-		if len(matching(names, pattern)) == 0 {
-			pattern = plainPattern(cmd, pattern)
-		}
-		if isDead && len(matching(names, pattern)) == 0 {
-			pattern = cmp.Or(groupNamedAfter(in.groups, pattern), pattern)
-		}
-		if len(matching(names, pattern)) == 0 {
-			if err := s.checkUnmatched(ctx, cmd, t, in.groups, pattern); err != nil {
+		if !matches {
+			if err := s.checkUnmatched(ctx, cmd, &in, pattern); err != nil {
 				return nil, err
 			}
 		}
@@ -120,22 +111,14 @@ func (s *shell) selectInTable(ctx context.Context, cmd *cli.Command, t *sqlBacke
 	return &in, nil
 }
 
-// groupNamedAfter returns the dead-letter group that has the usual name for a queue, but that other queues
-// share, such as all.dead for all. It returns "" if there is none.
-func groupNamedAfter(all []triage.Group, queue string) string {
-	for _, g := range all {
-		if name, _ := tablejobs.QueueByName(g.Name); name == queue && g.Kind == tablejobs.KindDead && !isPaired(g) {
-			return g.Name
-		}
+// resolve returns a pattern as the filter takes it, and reports whether it matches a queue.
+func (in *tableSelection) resolve(pattern string, isDead bool) (_ string, matches bool) {
+	if isDead {
+		pattern = in.filter.Listed.DeadLetterPattern(pattern)
 	}
-	return ""
-}
-
-// isPaired reports whether a group holds the dead letters of a queue that stands for it.
-func isPaired(g triage.Group) bool { return g.Kind == tablejobs.KindDead && g.Hidden }
-
-func (in *tableSelection) reach(name string) tablejobs.Reach {
-	return in.filter.Reach(name, in.filter.Queues...)
+	return pattern, slices.ContainsFunc(in.filter.Listed, func(e tablejobs.Entry) bool {
+		return tablejobs.Matches(pattern, in.nameOf(e.TableQueue)) && (!e.IsPaired() || pattern == e.Name)
+	})
 }
 
 // tableQueues returns the queues of a table that -queue selects, or all without that flag.
@@ -149,11 +132,11 @@ func (s *shell) tableQueues(ctx context.Context, cmd *cli.Command, t *sqlBackend
 
 // listedQueues returns the queues that the patterns match, or only those that they name.
 func (s *shell) listedQueues(in *tableSelection, least tablejobs.Reach) (queues []triage.Group) {
-	for _, g := range in.groups {
-		reach := in.reach(in.nameOf(g.TableQueue))
+	for _, g := range in.filter.Listed {
+		reach := in.filter.Match(in.nameOf(g.TableQueue))
 		isUnsure := g.Kind == tablejobs.KindUnknown && reach == tablejobs.ByWildcard
 		switch {
-		case reach < least, isPaired(g) && reach != tablejobs.ByName:
+		case reach < least, g.IsPaired() && reach != tablejobs.ByName:
 			continue
 		case isUnsure && g.Hidden:
 			s.skipGroup(g.Name, mayHaveFinished)
@@ -162,9 +145,9 @@ func (s *shell) listedQueues(in *tableSelection, least tablejobs.Reach) (queues 
 			s.note("warning: no consumer of group %q is known, so its rows may have finished", g.Name)
 		case g.Kind == tablejobs.KindDead && reach == tablejobs.ByName:
 			s.warnOfDeadGroup(g.Name)
-			g = triage.Group{TableQueue: sqlq.TableQueue{Name: g.Name}}
+			g = tablejobs.Entry{TableQueue: sqlq.TableQueue{Name: g.Name}}
 		}
-		queues = append(queues, g)
+		queues = append(queues, triage.Group(g))
 	}
 	return queues
 }
@@ -180,11 +163,6 @@ var (
 func (s *shell) skipGroup(name, why string) {
 	s.skippedGroups = append(s.skippedGroups, name)
 	s.note("group %q skipped: %s", name, why)
-}
-
-// warnOfDoubt reports a group that a pattern covers, although its rows may not be what they are listed as.
-func (s *shell) warnOfDoubt(name string, state sqlq.JobState) {
-	s.note("warning: group %q is included, but %s", name, tablejobs.DoubtReason(state))
 }
 
 // printResult prints the result of a change as JSON.
@@ -210,12 +188,12 @@ func (s *shell) warnOfDeadGroup(name string) {
 
 // checkUnmatched reports a pattern that matches no queue. That is not always an error, because a table
 // does not list an empty queue.
-func (s *shell) checkUnmatched(ctx context.Context, cmd *cli.Command, t *sqlBackend, all []triage.Group, pattern string) error {
-	if i := slices.IndexFunc(all, func(g triage.Group) bool { return g.DeadLetter == pattern && g.Name != pattern }); i >= 0 {
-		return usageErrorf("%q is the dead-letter queue of %q; pass the name of that queue to -queue", pattern, t.nameOf(all[i].TableQueue))
+func (s *shell) checkUnmatched(ctx context.Context, cmd *cli.Command, in *tableSelection, pattern string) error {
+	if queue := in.filter.Listed.QueueWith(pattern); queue != "" {
+		return usageErrorf("%q is the dead-letter queue of %q; pass the name of that queue to -queue", pattern, queue)
 	}
-	if !strings.Contains(pattern, wildcard) && t.table.Group != "" {
-		return s.checkName(ctx, cmd, t, pattern, warnUnknown)
+	if !strings.Contains(pattern, wildcard) && in.table.Group != "" {
+		return s.checkName(ctx, cmd, in.sqlBackend, pattern, warnUnknown)
 	}
 	s.note("warning: -queue %q matches no queue that has rows in table %q", pattern, queueTable(cmd))
 	return nil

@@ -9,10 +9,10 @@ import (
 
 	"github.com/urfave/cli/v3"
 
-	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/control"
 )
 
 // This file selects the jobs and dead letters that -queue covers. Package tablejobs decides, as it does
@@ -71,52 +71,33 @@ func (s *shell) selectInQueues(ctx context.Context, cmd *cli.Command, to jobChan
 	return c, nil
 }
 
-// coverJobs prepares the filter for an action, and reports the rows that the action skips. Only
-// cancelling can harm a finished row, so the other actions cover every queue that a list shows. It returns
-// the dead-letter groups that the action covers too: those that are listed as queues, in a table whose rows
-// have no final state.
+// coverJobs prepares the filter for an action, and reports the rows that the action skips. It returns the
+// dead-letter groups that the action covers as queues.
 func (s *shell) coverJobs(ctx context.Context, in *tableSelection, action sqlq.JobAction) (consumed []triage.Group, err error) {
-	in.filter.Purpose = tablejobs.Destroying
-	if action != sqlq.JobCancel {
-		in.filter.Purpose = tablejobs.Changing
-		for _, g := range in.groups {
-			if g.Kind == tablejobs.KindUnknown && !g.Hidden {
-				in.filter.Named[g.Name] = true
-			}
-		}
-	}
+	in.filter = in.filter.ForJobs(action)
 	groups, err := in.reader.Survey(ctx, in.filter)
 	if err != nil {
 		return nil, err
 	}
 	for _, g := range groups {
-		isConsumed := g.Kind == tablejobs.KindDead && g.Unfinished && in.coversAsQueue(g.Name)
 		switch scope := in.filter.Scope(g, sqlq.JobReady); {
-		case isConsumed && in.table.FinalState == "":
-			s.warnOfDeadGroup(g.Name)
-			consumed = append(consumed, triage.Group{TableQueue: sqlq.TableQueue{Name: g.Name}})
 		case scope == tablejobs.Skipped:
 			s.skipGroup(g.Name, mayHaveFinished)
-		case scope == tablejobs.Spared, isConsumed:
+		case scope == tablejobs.Spared:
 			s.skipGroup(g.Name, mayBeDead)
-		case in.filter.Doubts(g, sqlq.JobReady):
-			s.warnOfDoubt(g.Name, sqlq.JobReady)
-		case scope == tablejobs.Covered && g.HasDeadLetters() && in.reach(g.Name) != tablejobs.ByName:
-			ids, err := in.deadLettersIn(ctx, g.Name)
+		case scope == tablejobs.Outside, in.filter.Match(g.Name) == tablejobs.ByName:
+		case g.Kind == tablejobs.KindDead:
+			s.warnOfDeadGroup(g.Name)
+			consumed = append(consumed, triage.Group{TableQueue: sqlq.TableQueue{Name: g.Name}})
+		case g.HasDeadLetters():
+			n, err := in.countDeadLetters(ctx, g.Name)
 			if err != nil {
 				return nil, err
 			}
-			s.note("group %q: %s skipped; name the group to include them", g.Name, deadLetters(len(ids)))
+			s.note("group %q: %s skipped; name the group to include them", g.Name, deadLetters(n))
 		}
 	}
 	return consumed, nil
-}
-
-// coversAsQueue reports whether a group is listed as a queue, and a pattern matches it without naming it.
-func (in *tableSelection) coversAsQueue(name string) bool {
-	reach := in.reach(name)
-	isQueue := func(g triage.Group) bool { return g.Name == name && g.Kind == tablejobs.KindQueue }
-	return reach != tablejobs.Unmatched && reach != tablejobs.ByName && slices.ContainsFunc(in.groups, isQueue)
 }
 
 // byPattern selects the jobs of the groups that a pattern matches, and that none names.
@@ -124,10 +105,11 @@ func (in *tableSelection) byPattern(b sqlq.Browser) jobSelector {
 	return func(ctx context.Context, f sqlq.JobFilter) (selected []selectedJobs, err error) {
 		filter := in.filter
 		filter.JobFilter = f
+		filter.Listed = nil // the consumed dead-letter groups have their own selectors
 		filter.Queues = slices.DeleteFunc(slices.Clone(filter.Queues), func(pattern string) bool { return !strings.Contains(pattern, wildcard) })
 		parts, err := in.reader.Select(ctx, filter)
 		for _, part := range parts {
-			if in.reach(part.Group) != tablejobs.ByName {
+			if in.filter.Match(part.Group) != tablejobs.ByName {
 				q := &jobQueue{Browser: b.WithQueue(part.Group), sqlBackend: in.sqlBackend, name: part.Group}
 				selected = append(selected, selectedJobs{q, f.State, part.IDs})
 			}
@@ -136,17 +118,16 @@ func (in *tableSelection) byPattern(b sqlq.Browser) jobSelector {
 	}
 }
 
-// deadLettersIn returns the ids of the dead letters in a group that has jobs too.
-func (in *tableSelection) deadLettersIn(ctx context.Context, group string) (map[string]bool, error) {
+// countDeadLetters counts the dead letters in a group that has jobs too.
+func (in *tableSelection) countDeadLetters(ctx context.Context, group string) (n int, err error) {
 	filter := tablejobs.Filter{JobFilter: sqlq.JobFilter{State: sqlq.JobDead}, Groups: in.filter.Groups, Queues: []string{group}}
 	parts, err := in.reader.Select(ctx, filter)
-	ids := make(map[string]bool)
-	for _, part := range slices.DeleteFunc(parts, func(p tablejobs.Part) bool { return p.Group != group }) {
-		for _, id := range part.IDs {
-			ids[id] = true
+	for _, part := range parts {
+		if part.Group == group {
+			n += len(part.IDs)
 		}
 	}
-	return ids, err
+	return n, err
 }
 
 // addDeadOfQueues adds a part for each queue that -queue selects and that has dead letters.
@@ -164,12 +145,13 @@ func (s *shell) addDeadOfQueues(ctx context.Context, cmd *cli.Command, d *deadSc
 		return err
 	}
 	in.filter.Purpose = why
+	in.filter.HasDestination = cmd.IsSet("to")
 	d.name = fmt.Sprintf("table %q", queueTable(cmd))
-	if d.byQueue, err = s.deadGroups(ctx, in, d.deadSelection); err != nil {
+	if d.byQueue, err = s.deadGroups(ctx, cmd, in, d.deadSelection); err != nil {
 		return err
 	}
-	for _, q := range in.groups {
-		if name := t.nameOf(q.TableQueue); strings.HasPrefix(q.DeadLetter, tablePrefix) && in.reach(name) != tablejobs.Unmatched {
+	for _, q := range in.filter.Listed {
+		if name := t.nameOf(q.TableQueue); strings.HasPrefix(q.DeadLetter, tablePrefix) && in.filter.Match(name) != tablejobs.Unmatched {
 			d.byQueue = append(d.byQueue, d.partIn(q.DeadLetter, name, q.Name))
 		}
 	}
@@ -177,10 +159,6 @@ func (s *shell) addDeadOfQueues(ctx context.Context, cmd *cli.Command, d *deadSc
 	for _, part := range d.byQueue {
 		if part.queue, err = deadQueue(ctx, t, cmd, part.dlq, part.filter.From); err != nil {
 			return err
-		}
-		owners := in.filter.Owners[part.dlq]
-		if why == tablejobs.Changing && len(owners) > 1 && part.filter.From != "" && !cmd.IsSet("to") {
-			s.note("warning: the queues %q share group %q; all its dead letters are redriven to %q", owners, part.dlq, part.filter.From)
 		}
 	}
 	return nil
@@ -195,7 +173,7 @@ func (c deadSelection) partIn(dlq, name, from string) *deadSelection {
 }
 
 // deadGroups returns a part of a selection for each group whose dead letters the patterns cover.
-func (s *shell) deadGroups(ctx context.Context, in *tableSelection, whole deadSelection) (parts []*deadSelection, err error) {
+func (s *shell) deadGroups(ctx context.Context, cmd *cli.Command, in *tableSelection, whole deadSelection) (parts []*deadSelection, err error) {
 	if in.reader == nil {
 		return nil, nil
 	}
@@ -204,35 +182,48 @@ func (s *shell) deadGroups(ctx context.Context, in *tableSelection, whole deadSe
 		return nil, err
 	}
 	for _, g := range groups {
-		scope := in.filter.Scope(g, sqlq.JobDead)
-		reach := in.reach(g.ListedAs)
-		isListed := scope == tablejobs.Covered && reach != tablejobs.Unmatched && !in.listsAsJobs(g)
-		if scope == tablejobs.Spared || isListed && g.IsGuarded && reach != tablejobs.ByName {
-			s.skipGroup(g.Name, mayBeWaiting)
-			continue
-		}
-		if !isListed {
-			continue
-		}
 		if in.filter.Doubts(g, sqlq.JobDead) {
-			s.warnOfDoubt(g.Name, sqlq.JobDead)
+			s.note("warning: group %q is included, but %s", g.Name, tablejobs.DoubtReason(sqlq.JobDead))
 		}
-		part := whole.partIn(g.Name, g.ListedAs, in.filter.Origin(g.Name))
-		if g.Mixed {
-			ids, err := in.deadLettersIn(ctx, g.Name)
-			if err != nil {
-				return nil, err
-			}
-			only := part.filter.Only
-			part.filter.Only = func(l *deadletter.Letter) bool { return ids[l.ID] && (only == nil || only(l)) }
+		switch scope, owners := in.filter.Scope(g, sqlq.JobDead), in.filter.Sharing(g.Name); {
+		case scope == tablejobs.Covered:
+			parts = append(parts, whole.partIn(g.Name, g.ListedAs, in.filter.Origin(g.Name)))
+		case scope != tablejobs.Spared:
+		case owners == nil:
+			s.skipGroup(g.Name, mayBeWaiting)
+		case in.filter.Purpose == tablejobs.Changing:
+			s.skipGroup(g.Name, fmt.Sprintf("the queues %q share it; select the dead letters of each, and name their destination: %s", owners, whole.redriveCommand(cmd, g.Name)))
+		default:
+			s.skipGroup(g.Name, fmt.Sprintf("the queues %q share it; pass the group as the argument", owners))
 		}
-		parts = append(parts, part)
 	}
 	return parts, nil
 }
 
-// listsAsJobs reports whether a group with a custom name has a consumer, so that settle jobs covers its rows.
-func (in *tableSelection) listsAsJobs(g tablejobs.Group) bool {
-	_, hasName := tablejobs.QueueByName(g.Name)
-	return !hasName && !slices.ContainsFunc(in.groups, func(listed triage.Group) bool { return listed.Name == g.Name && listed.Kind == tablejobs.KindDead })
+// redriveCommand returns the command that redrives the selection in one group to a queue that the user fills in.
+func (c *deadSelection) redriveCommand(cmd *cli.Command, group string) string {
+	selection := flagIfSet("cause-id", cmd.String("cause-id")) + c.flags(cmd)
+	if c.all {
+		selection = " -all"
+	}
+	return fmt.Sprintf("settle%s dead redrive%s -to QUEUE %s", repeatedFlags(cmd), selection, queueArgument(group))
+}
+
+// warnOfSharedGroup warns that a redrive of the group in the argument moves the dead letters of several
+// queues into one.
+func (s *shell) warnOfSharedGroup(ctx context.Context, cmd *cli.Command, d *deadScope) {
+	t, isDatabase := d.server.(*sqlBackend)
+	queue, hasSuffix := strings.CutSuffix(d.dlq, deadSuffix)
+	if !isDatabase || !hasSuffix && d.filter.From == "" || cmd.IsSet("to") || t.recordsOrigin(d.dlq) {
+		return
+	}
+	lookUp(ctx, cmd, func(ctx context.Context, ctl *control.Control) {
+		table, err := t.queue(ctx, t.table.Name)
+		if err != nil {
+			return // the redrive reports it
+		}
+		if owners := (&triage.Directory{Control: ctl}).Groups(ctx, table).Owners[d.dlq]; len(owners) > 1 {
+			s.note("warning: the queues %q share group %q; all its selected dead letters are redriven to %q", owners, d.dlq, cmp.Or(d.filter.From, queue))
+		}
+	})
 }

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/sqlq"
 )
 
 // This file decides what each group of a table holds.
@@ -22,6 +21,9 @@ type Signs struct {
 	Unmarked   bool // a row is neither, so it is a due retry or a dead letter without the final state
 	Completed  bool // a row is completed; read only if [Groups.NeedsCompleted] says so
 }
+
+// mayHaveDeadLetters reports whether a row that was read can be a dead letter.
+func (s Signs) mayHaveDeadLetters() bool { return s.Dead || s.Unmarked }
 
 // Group is a group that has rows.
 type Group struct {
@@ -42,18 +44,12 @@ type Group struct {
 	IsGuarded bool
 	// MayBeDead reports that the group's waiting jobs may be dead letters.
 	MayBeDead bool
+	// IsBacklog reports that no row can be a dead letter, and that no known queue dead-letters into the group.
+	IsBacklog bool
 }
 
 // HasDeadLetters reports whether the group is known to hold any.
 func (g Group) HasDeadLetters() bool { return g.Kind == KindDead && g.Unfinished || g.Mixed && g.Dead }
-
-// nameFor returns the name under which the group's rows in a state are listed.
-func (g Group) nameFor(state sqlq.JobState) string {
-	if state == sqlq.JobDead {
-		return g.ListedAs
-	}
-	return g.Name
-}
 
 // Classify returns the groups of a table, sorted by name. found has the signs of each.
 func (g Groups) Classify(found map[string]Signs) []Group {
@@ -71,7 +67,7 @@ func (g Groups) Classify(found map[string]Signs) []Group {
 	return all
 }
 
-// classify is the one rule for what a group holds.
+// classify is the one rule for what a group holds. The table in docs/sql-custom-tables.md follows its cases.
 func (g Groups) classify(name string, found map[string]Signs, hasDeadGroup bool) Group {
 	one := Group{Name: name, Signs: found[name], ListedAs: name}
 	_, hasName := QueueByName(name)
@@ -92,6 +88,7 @@ func (g Groups) classify(name string, found map[string]Signs, hasDeadGroup bool)
 	one.IsDoubtful = !hasOwner && hasConsumer
 	one.IsGuarded = !deadletter.IsQueueName(name) && (one.Live || found[name+DeadSuffix].Unfinished)
 	one.MayBeDead = hasName && one.Kind == KindQueue && (one.Unmarked || !g.Used[name])
+	one.IsBacklog = !hasOwner && one.Live && !one.mayHaveDeadLetters()
 	return one
 }
 
@@ -110,12 +107,24 @@ func (g Groups) hasOwner(name string, found map[string]Signs) bool {
 	return hasQueue || g.DeadLetters[name] != "" || len(g.Owners[name]) > 0
 }
 
-// NeedsRows reports whether the unfinished rows of a group can change how it is classified.
+// NeedsRows reports whether further unfinished rows of a group can change what an action does with it.
 func (g Groups) NeedsRows(name string, found map[string]Signs) bool {
 	if _, hasName := QueueByName(name); hasName {
-		return !g.hasOwner(name, found) && !g.isDefault(name)
+		return !g.hasOwner(name, found) && !(g.isDefault(name) && found[name].mayHaveDeadLetters())
 	}
 	return !g.Used[name]
+}
+
+// NeedsSurvey reports whether a list of queues depends on the rows of a group.
+func (g Groups) NeedsSurvey(name string) bool {
+	_, hasName := QueueByName(name)
+	switch {
+	case g.Used[name] && g.Origin(name) != "":
+		return true
+	case hasName:
+		return !g.hasOwner(name, nil) && !g.isDefault(name)
+	}
+	return g.HasFinalState && !g.Used[name]
 }
 
 // NeedsCompleted reports whether the completed rows of a group can change how it is classified.
@@ -137,6 +146,12 @@ func (g Groups) Origin(name string) string {
 		return queue
 	}
 	return ""
+}
+
+// misroutes reports whether a redrive without a destination would move the dead letters of several queues
+// into one. It fails instead if the name of their group suggests no queue.
+func (g Groups) misroutes(name string) bool {
+	return len(g.Owners[name]) > 1 && (g.Origin(name) != "" || strings.HasSuffix(name, DeadSuffix))
 }
 
 // pair sets ListedAs. A queue has one dead-letter queue, and a group that is named after it comes first.

@@ -1,6 +1,9 @@
 package tablejobs
 
-import "regexp"
+import (
+	"cmp"
+	"regexp"
+)
 
 // Kind is what a group of a table holds.
 type Kind int
@@ -15,6 +18,10 @@ const (
 // Groups is what is known about the groups of one table, apart from their rows. The zero value describes a
 // standard table whose consumers are unknown.
 type Groups struct {
+	// Table is the name of the table. In Named, it stands for any queue.
+	Table string
+	// HasFinalState reports that the table has the job record, which marks dead letters.
+	HasFinalState bool
 	// Custom reports that the Group column may hold a row's state instead of its queue.
 	Custom bool
 	// MovesRows reports that the SQL of a consumer is known to use it so.
@@ -45,17 +52,12 @@ func (g Groups) Kind(group string, marked bool) Kind {
 	return g.Classify(map[string]Signs{group: {Dead: marked}})[0].Kind
 }
 
-// QueueOf returns the queue that the dead letters in a group came from, or one of several. It returns
-// the group itself if none is known.
+// QueueOf is like [Groups.Origin], but never returns "". It prefers a queue of this process, picks one of
+// the queues that share a group, and returns the group itself if none is known.
 func (g Groups) QueueOf(group string) string {
-	if queue := g.DeadLetters[group]; queue != "" {
-		return queue
-	}
+	var anyOwner string
 	if owners := g.Owners[group]; len(owners) > 0 {
-		return owners[0]
+		anyOwner = owners[0]
 	}
-	if queue, ok := QueueByName(group); ok {
-		return queue
-	}
-	return group
+	return cmp.Or(g.DeadLetters[group], g.Origin(group), anyOwner, group)
 }

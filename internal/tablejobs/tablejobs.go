@@ -61,6 +61,11 @@ type Filter struct {
 	Queues []string
 	// Purpose decides which groups are skipped; see [Filter.Scope].
 	Purpose Purpose
+	// HasDestination reports that a redrive names the queue that the dead letters go to.
+	HasDestination bool
+	// Listed is set by a caller that shows one queue after another, as the command does. Patterns then cover
+	// the groups as that list shows them. It is nil for one list of the whole table.
+	Listed List
 }
 
 // Page is one page of jobs.

@@ -15,7 +15,7 @@ import (
 	"github.com/settlemq/settle/sqlq/control"
 )
 
-// This file decides which groups of a table are queues, for everything that covers a whole table.
+// This file collects what is known about the groups of a table. Package tablejobs decides what they hold.
 
 // controlTimeout leaves a caller time to read the queue table if the control table is unavailable.
 const controlTimeout = 3 * time.Second
@@ -72,6 +72,7 @@ func (d *Directory) Groups(ctx context.Context, table sqlq.Browser) tablejobs.Gr
 // groups is like Groups, with what has been read so far.
 func (d *Directory) groups(table sqlq.Browser) tablejobs.Groups {
 	g := tablejobs.Groups{
+		Table: table.Table().Name, HasFinalState: table.Table().FinalState != "",
 		Custom: isCustom(table.Table()), MovesRows: tablejobs.MovesRows(table.Table()),
 		Consumed: make(map[string]bool), Named: make(map[string]bool),
 		DeadLetters: make(map[string]string), Owners: make(map[string][]string),
@@ -143,19 +144,8 @@ func isCustom(t sqlq.Table) bool {
 		differs(t.RetryAfter, s.RetryAfter) || differs(t.LockedUntil, s.LockedUntil))
 }
 
-// Group is a group of a table that has rows, or whose dead-letter queue has.
-type Group struct {
-	// TableQueue has the group's name twice if Kind is KindDead.
-	sqlq.TableQueue
-	Kind tablejobs.Kind
-	// Origin is the queue that the dead letters of KindDead came from. It is empty if that is unknown,
-	// or if several queues share the group.
-	Origin string
-	// Hidden reports that a list of queues omits the group. A group of KindDead is then the DeadLetter
-	// of its origin. One of KindUnknown may be a queue without workers, so it is omitted only if the table
-	// has a known queue, and SQL that moves finished rows.
-	Hidden bool
-}
+// Group is an entry of a list of queues.
+type Group tablejobs.Entry
 
 // Open returns the jobs of the group. Those of KindDead are never waiting.
 func (g Group) Open(table sqlq.Browser) sqlq.Browser {
@@ -180,22 +170,11 @@ func (d *Directory) Classify(ctx context.Context, table sqlq.Browser, found []sq
 	if slices.ContainsFunc(names, func(name string) bool { return !g.Consumed[name] && g.DeadLetters[name] == "" }) {
 		g = d.Groups(ctx, table)
 	}
-	kinds, err := kindsOf(ctx, table, g, names)
-	for _, q := range unpair(found, g, kinds) {
-		one := Group{TableQueue: q, Kind: kinds[q.Name]}
-		if one.Kind == tablejobs.KindDead && q.DeadLetter != "" { // its consumer has dead letters of its own
-			one.Kind = tablejobs.KindQueue
-		}
-		switch one.Kind {
-		case tablejobs.KindDead:
-			one.DeadLetter = q.Name
-			one.Origin = g.Origin(q.Name)
-		case tablejobs.KindUnknown:
-			one.Hidden = q.DeadLetter == "" && g.MovesRows && hasKnownQueue(g, table)
-		}
-		all = append(all, one)
+	groups, err := classify(ctx, table, g, names)
+	for _, e := range g.List(found, groups) {
+		all = append(all, Group(e))
 	}
-	return pairDeadGroups(all), err
+	return all, err
 }
 
 // groupNames returns the names of the queues, and of their dead-letter groups.
@@ -206,76 +185,20 @@ func groupNames(queues []sqlq.TableQueue) (names []string) {
 	return slices.DeleteFunc(names, func(name string) bool { return name == "" || strings.HasPrefix(name, tablePrefix) })
 }
 
-// kindsOf classifies some groups. It reads their rows if what is known about consumers is not enough, and
-// then omits the groups that have none.
-func kindsOf(ctx context.Context, table sqlq.Browser, g tablejobs.Groups, names []string) (kinds map[string]tablejobs.Kind, err error) {
+// classify returns what some groups hold. It reads their rows if what is known about consumers is not enough, and
+// then omits the groups that have none. After an error, it classifies them without their rows.
+func classify(ctx context.Context, table sqlq.Browser, g tablejobs.Groups, names []string) (groups []tablejobs.Group, err error) {
+	unsure := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !g.NeedsSurvey(name) })
+	if reader := tablejobs.SurveyorOf(table); reader != nil && len(unsure) > 0 {
+		if groups, err = reader.Survey(ctx, tablejobs.Filter{Groups: g, Queues: unsure}); err == nil {
+			return groups, nil
+		}
+	}
 	signs := make(map[string]tablejobs.Signs)
-	var unsure []string
 	for _, name := range names {
 		signs[name] = tablejobs.Signs{}
-		_, hasName := tablejobs.QueueByName(name)
-		mayBeDead := hasName || table.Table().FinalState != ""
-		if mayBeDead && g.NeedsRows(name, nil) || g.Used[name] && g.Origin(name) != "" {
-			unsure = append(unsure, name)
-		}
 	}
-	groups := g.Classify(signs)
-	if reader := tablejobs.SurveyorOf(table); reader != nil && len(unsure) > 0 {
-		var surveyed []tablejobs.Group
-		if surveyed, err = reader.Survey(ctx, tablejobs.Filter{Groups: g, Queues: unsure}); err == nil {
-			groups = surveyed
-		}
-	}
-	kinds = make(map[string]tablejobs.Kind)
-	for _, one := range groups {
-		kinds[one.Name] = one.Kind
-	}
-	return kinds, err
-}
-
-// unpair separates a queue from a group that is only named like its dead-letter group. If the queue has no
-// rows of its own, it does not exist.
-func unpair(found []sqlq.TableQueue, g tablejobs.Groups, kinds map[string]tablejobs.Kind) (all []sqlq.TableQueue) {
-	for _, q := range found {
-		kind, isGroup := kinds[q.DeadLetter]
-		if !isGroup || kind == tablejobs.KindDead && g.Origin(q.DeadLetter) == q.Name {
-			all = append(all, q)
-			continue
-		}
-		if _, hasRows := kinds[q.Name]; hasRows {
-			all = append(all, sqlq.TableQueue{Name: q.Name})
-		}
-		if !slices.ContainsFunc(found, func(other sqlq.TableQueue) bool { return other.Name == q.DeadLetter }) {
-			all = append(all, sqlq.TableQueue{Name: q.DeadLetter})
-		}
-	}
-	return all
-}
-
-// hasKnownQueue ignores a group that is named like the table, which stands for any queue.
-func hasKnownQueue(g tablejobs.Groups, table sqlq.Browser) bool {
-	return len(g.Used) > 0 || len(g.Named) > 1 || len(g.Named) == 1 && !g.Named[table.Table().Name]
-}
-
-// pairDeadGroups makes each group of KindDead the DeadLetter of its origin, unless that already has one.
-func pairDeadGroups(all []Group) []Group {
-	for i := range len(all) {
-		dead := all[i]
-		if dead.Origin == "" {
-			continue
-		}
-		at := slices.IndexFunc(all, func(g Group) bool { return g.Name == dead.Origin })
-		if at < 0 {
-			at = len(all)
-			all = append(all, Group{TableQueue: sqlq.TableQueue{Name: dead.Origin}})
-		}
-		if all[at].DeadLetter == "" {
-			all[at].DeadLetter = dead.Name
-			all[i].Hidden = true
-		}
-	}
-	slices.SortFunc(all, func(a, b Group) int { return cmp.Compare(a.Name, b.Name) })
-	return all
+	return g.Classify(signs), err
 }
 
 // Shown returns the groups that a list of queues has, and the names of those that it skips.
