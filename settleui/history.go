@@ -23,6 +23,7 @@ type historyPage struct {
 	Health                         control.QueueHealth
 	Counted                        time.Time // see summary.Counted
 	Estimate                       string    // of a backlog that Health has not counted to its end
+	EstimateErr                    error
 	Span                           control.Span
 	Spans                          []control.Span
 	Backlog, Age, Throughput, Time chart
@@ -40,10 +41,10 @@ func (h *handler) showHistory(w http.ResponseWriter, r *http.Request, at address
 	if at.Queue == "" && len(view.Queues) > 0 {
 		at.Queue = view.Queues[0].Name
 	}
-	if i := slices.IndexFunc(counted, func(s summary) bool { return s.Label == at.Queue }); i >= 0 && view.health(at.Queue).Sampled.Equal(view.Now) {
-		view.Counted = counted[i].Counted
-	}
 	if i := slices.IndexFunc(counted, func(s summary) bool { return s.Label == at.Queue }); i >= 0 {
+		if view.health(at.Queue).Sampled.Equal(view.Now) {
+			view.Counted = counted[i].Counted
+		}
 		view.estimate(r.Context(), counted[i])
 	}
 	if err == nil && at.Queue != "" {
@@ -59,7 +60,9 @@ func (h *handler) showHistory(w http.ResponseWriter, r *http.Request, at address
 // estimate sets Estimate if it is available in time.
 func (p *historyPage) estimate(ctx context.Context, s summary) {
 	ctx, cached := countcache.AllowUntil(ctx, time.Now().Add(2*countWait))
-	if n, _ := triage.EstimateFromDepth(ctx, s.jobs, s.depth); n > 0 { // the overview reports a failure
+	n, err := triage.EstimateFromDepth(ctx, s.jobs, s.depth)
+	p.EstimateErr = err
+	if n > 0 {
 		p.Estimate = approximate(n)
 		p.Counted = cached.Oldest()
 	}

@@ -124,8 +124,10 @@ func (h *handler) showOverview(w http.ResponseWriter, r *http.Request, at addres
 		countTables(ctx, rows)
 	}
 	sortQueues(rows, at.Sort)
-	view.queueList = pageOfQueues(rows, at, skip)
-	view.Total = len(all)
+	first := at.overview()
+	first.After = ""
+	view.Rows, view.listPage = pageOf(rows, first, skip, queuesShown)
+	view.Unfiltered = len(all)
 	countTables(ctx, view.Rows)
 	h.addCards(&view)
 	h.render(w, http.StatusOK, "overview", view)

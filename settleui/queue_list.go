@@ -16,11 +16,9 @@ const queuesShown = 10 // per page
 
 // queueList is one page of the queues.
 type queueList struct {
-	Rows           []summary
-	Total          int // before filtering
-	Matching       int
-	From, To       int    // the positions of the first and the last row, from 1
-	Previous, Next string // addresses, or empty
+	listPage   // among the queues that match
+	Rows       []summary
+	Unfiltered int // the number of all queues
 }
 
 // queueOrders lists the values of address.Sort, other than the empty one.
@@ -77,23 +75,4 @@ func sortQueues(rows []summary, order string) {
 	slices.SortStableFunc(rows, func(a, b summary) int {
 		return cmp.Or(cmp.Compare(figure(&b), figure(&a)), cmp.Compare(a.Label, b.Label))
 	})
-}
-
-// pageOfQueues returns the page after skip rows, or the last page if queues have disappeared.
-func pageOfQueues(rows []summary, at address, skip int) queueList {
-	if skip >= len(rows) {
-		skip = max(len(rows)-1, 0) / queuesShown * queuesShown
-	}
-	l := queueList{Matching: len(rows), From: skip + 1, To: min(skip+queuesShown, len(rows))}
-	l.Rows = rows[skip:l.To]
-	at = at.overview()
-	if skip > 0 {
-		at.After = strconv.Itoa(max(skip-queuesShown, 0))
-		l.Previous = at.String()
-	}
-	if l.To < len(rows) {
-		at.After = strconv.Itoa(l.To)
-		l.Next = at.String()
-	}
-	return l
 }

@@ -1,10 +1,7 @@
 // Package keylookup has what the SQL dialects share for a search by an exact value.
 package keylookup
 
-import (
-	"fmt"
-	"strings"
-)
+import "fmt"
 
 // Indexes describes the indexes that find rows by key.
 type Indexes struct {
@@ -21,7 +18,12 @@ const Suffix = "by_key"
 
 // NeedsNoEscape reports whether text is ASCII that JSON can hold without escapes.
 func NeedsNoEscape(text string) bool {
-	return !strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r > '~' || r == '"' || r == '\\' })
+	for i := range len(text) {
+		if c := text[i]; c < ' ' || c > '~' || c == '"' || c == '\\' {
+			return false
+		}
+	}
+	return true
 }
 
 // GroupsWithUniqueKeys returns a query for the groups that have unique keys, with one index lookup for

@@ -13,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/headers"
+	"github.com/settlemq/settle/internal/keylookup"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -102,7 +103,7 @@ func encodePlainFields(fields [len(fieldHeaders)]*string) (string, bool) {
 		if value == "" {
 			continue
 		}
-		if !isPlain(value) {
+		if !keylookup.NeedsNoEscape(value) {
 			return "", false
 		}
 		out = append(append(append(out, `,"`...), fieldHeaders[i]...), `":"`...)
@@ -180,17 +181,7 @@ func cutPlainString(text, separator string) (value, rest string, ok bool) {
 		text, ok = strings.CutPrefix(strings.TrimPrefix(text, " "), `"`)
 	}
 	value, rest, closed := strings.Cut(text, `"`)
-	return value, rest, ok && closed && isPlain(value)
-}
-
-// isPlain reports whether s is ASCII that needs no escape in JSON.
-func isPlain(s string) bool {
-	for i := range len(s) {
-		if c := s[i]; c < ' ' || c > '~' || c == '"' || c == '\\' {
-			return false
-		}
-	}
-	return true
+	return value, rest, ok && closed && keylookup.NeedsNoEscape(value)
 }
 
 func decodeJSONHeaders(text []byte) (settle.Headers, error) {
