@@ -186,17 +186,18 @@ func jobTask(r *http.Request, q queue, at address, a *action) (task, error) {
 	}
 	filter := at.jobFilter()
 	filter.AsOf = selected.asOf
+	jobs := q.jobsAt(at)
 	return func(ctx context.Context, update func(tally)) (err error) {
 		ids := selected.ids
 		if len(ids) == 0 {
-			if ids, err = q.jobs.SelectJobs(ctx, filter); err != nil {
+			if ids, err = jobs.SelectJobs(ctx, filter); err != nil {
 				return err
 			}
 			if err := selected.checkCount(len(ids)); err != nil {
 				return err
 			}
 		}
-		return changeJobs(ctx, q, ids, change, update)
+		return changeJobs(ctx, jobs, ids, change, update)
 	}, nil
 }
 
@@ -236,7 +237,7 @@ func readJobChange(r *http.Request, at address, a *action) (change sqlq.JobChang
 	return change, nil
 }
 
-func changeJobs(ctx context.Context, q queue, ids []string, change sqlq.JobChange, update func(tally)) error {
+func changeJobs(ctx context.Context, jobs sqlq.Browser, ids []string, change sqlq.JobChange, update func(tally)) error {
 	change.Progress = func(r sqlq.JobResult) {
 		t := tally{total: r.Total, done: r.Done, refused: r.Skipped + r.Failed}
 		for _, e := range r.Errors {
@@ -244,7 +245,7 @@ func changeJobs(ctx context.Context, q queue, ids []string, change sqlq.JobChang
 		}
 		update(t)
 	}
-	result, err := q.jobs.ChangeJobs(ctx, ids, change)
+	result, err := jobs.ChangeJobs(ctx, ids, change)
 	change.Progress(result)
 	return err
 }

@@ -1,6 +1,7 @@
 package settleui
 
 import (
+	"cmp"
 	"fmt"
 	"net/url"
 	"strings"
@@ -32,6 +33,7 @@ type address struct {
 	Cause               string // a filter of a list: an ID that reason.Has takes
 	Queues              string // with the Source of a whole table: a pattern of queues
 	Since, Until        string // with the Source of a whole table: times in UTC, as inputTime
+	Due                 bool   // with State retrying: also the failed jobs that are due, whose state is ready
 	Final               string // with State completed: a sqlq.FinalState
 	Reason              string // the dead letters with one cause, as reason.Of returns it
 	Known               bool   // Reason is given, though it may be empty
@@ -78,6 +80,7 @@ func (a *address) parameters() []parameter {
 		{"queues", &a.Queues, nil},
 		{"since", &a.Since, nil},
 		{"until", &a.Until, nil},
+		{"due", nil, &a.Due},
 		{"final", &a.Final, nil},
 		{"reason", &a.Reason, &a.Known},
 		{"job", &a.Job, nil},
@@ -106,6 +109,7 @@ func readAddress(q url.Values) address {
 	if a.State != string(sqlq.JobCompleted) {
 		a.Final = ""
 	}
+	a.Due = a.Due && a.State == string(sqlq.JobRetrying)
 	if !a.isDead() {
 		a.Reason = ""
 		a.Known = false
@@ -142,8 +146,20 @@ func (a address) String() string {
 func (a address) list() address {
 	return address{
 		Source: a.Source, State: a.State, Type: a.Type, Key: a.Key, ID: a.ID, Text: a.Text, Argument: a.Argument, Cause: a.Cause,
-		Queues: a.Queues, Final: a.Final, Since: a.Since, Until: a.Until,
+		Queues: a.Queues, Due: a.Due, Final: a.Final, Since: a.Since, Until: a.Until,
 	}
+}
+
+// inState returns the list of another state, or of the same one, with all filters that apply there. It names
+// a cause by its ID, which every list takes.
+func (a address) inState(state string) address {
+	to := a.list()
+	to.State = state
+	to.Due = a.Due && state == a.State
+	if a.Known {
+		to.Cause = cmp.Or(a.Cause, reason.ID(a.Reason))
+	}
+	return to
 }
 
 // overview returns the page of the queues that a has the parameters of.
@@ -165,6 +181,9 @@ func (a address) HasCause() bool { return a.Known || a.Cause != "" }
 // isDead reports whether the address refers to dead letters.
 func (a address) isDead() bool { return a.State == "" || a.State == string(sqlq.JobDead) }
 
+// causeIDName is the name of the filter by the ID of a cause.
+const causeIDName = "Cause ID"
+
 // filters returns the filters that are set, for display.
 func (a address) filters() (set []figure) {
 	for _, f := range []figure{
@@ -173,7 +192,7 @@ func (a address) filters() (set []figure) {
 		{"Key", a.Key},
 		{"ID", a.ID},
 		{"Argument", a.Argument},
-		{"Cause ID", a.Cause},
+		{causeIDName, a.Cause},
 		{"Queues", a.Queues},
 		{"Final state", a.Final},
 		{"From (UTC)", strings.Replace(a.Since, "T", " ", 1)},
@@ -184,7 +203,7 @@ func (a address) filters() (set []figure) {
 		}
 	}
 	if a.Known {
-		set = append(set, figure{"Cause", a.Reason})
+		set = append(set, figure{"Cause", cmp.Or(a.Reason, "none recorded")})
 	}
 	return set
 }

@@ -15,13 +15,13 @@ import (
 )
 
 const (
-	maxGrouped  = 10_000 // retrying jobs that a page groups
+	maxGrouped  = 10_000 // failed jobs that a page groups
 	groupedPage = 1000   // of those, the number that one query reads
 	causesShown = 100
 	groupTime   = 2 * time.Second // how long a page keeps starting queries
 )
 
-// causesPage groups the retrying jobs of a queue by their last error.
+// causesPage groups the failed jobs of a queue by their last error, whether or not they are due.
 type causesPage struct {
 	tabs
 	Filters []figure
@@ -46,10 +46,7 @@ func (h *handler) showCauses(w http.ResponseWriter, r *http.Request, q queue, at
 	}
 	var view causesPage
 	view.State = string(sqlq.JobRetrying)
-	view.At = at.list()
-	view.At.Source = q.Key
-	view.At.State = view.State
-	view.At.Final = ""
+	view.At = q.failedJobs(at)
 	view.frame = h.frame("Retrying jobs by cause", r)
 	view.Grouped = true
 	view.Filters = view.At.filters()
@@ -64,7 +61,12 @@ func (h *handler) showCauses(w http.ResponseWriter, r *http.Request, q queue, at
 // withCause returns the list of one row of a page of causes. A page that has a cause already shows only that
 // row, or a part of it.
 func (a address) withCause(id string) address {
-	a.Cause = cmp.Or(a.Cause, id)
+	if a.Cause == "" || a.Cause == reason.AnyID {
+		a.Cause = id
+	}
+	if a.Due {
+		a.Cause = reason.FailedID(a.Cause)
+	}
 	return a
 }
 
@@ -82,13 +84,14 @@ func (v *causesPage) listOf(q queue, g *triage.CauseGroup) string {
 	return to.String()
 }
 
-// load groups the jobs that are due first.
+// load groups the first jobs of the list.
 func (v *causesPage) load(ctx context.Context, q queue) error {
 	groups := triage.CauseGroups{}
 	query := sqlq.JobQuery{JobFilter: v.At.jobFilter(), Limit: groupedPage, Preview: 1, Timeout: groupTime / 2}
+	seen := make(map[string]bool) // a job is listed again if it becomes due meanwhile
 	v.Partial = true
 	for began := time.Now(); v.Partial && v.Jobs < maxGrouped && time.Since(began) < groupTime; {
-		page, err := q.jobs.Jobs(ctx, query)
+		page, err := q.jobsAt(v.At).Jobs(ctx, query)
 		if errors.Is(err, context.DeadlineExceeded) && v.Jobs > 0 {
 			break
 		}
@@ -96,9 +99,12 @@ func (v *causesPage) load(ctx context.Context, q queue) error {
 			return err
 		}
 		for _, j := range page.Jobs {
-			groups.Add(&deadletter.Letter{ID: j.ID, Message: j.Message, Cause: j.Cause})
+			if !seen[j.ID] {
+				groups.Add(&deadletter.Letter{ID: j.ID, Message: j.Message, Cause: j.Cause})
+			}
+			seen[j.ID] = true
 		}
-		v.Jobs += len(page.Jobs)
+		v.Jobs = len(seen)
 		v.Partial = page.Next != ""
 		query.After = page.Next
 	}

@@ -8,9 +8,11 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -40,12 +42,15 @@ type confirmation struct {
 	Button      string
 	Count       int
 	Note        string
-	Risk        error // why the action could lose data, or nil
+	Risk        error  // why the action could lose data, or nil
+	Shared      string // the warning that a redrive moves the dead letters of other queues too
 
 	ids    []string // the first maxPicks matches
 	more   bool     // more than ids may match
 	total  int      // the exact number of matches if more is set; 0 if it is unknown
 	before string   // excludes later arrivals; empty if the backend has no such bound
+
+	causes triage.CauseGroups // of ids; nil without a filter by the ID of a cause
 
 	// These fields are set only for all queues of a table.
 	Queues []figure       // the queues that have selected jobs, with their counts
@@ -85,6 +90,9 @@ func (h *handler) showConfirmation(w http.ResponseWriter, r *http.Request, q que
 	if at.Argument+at.Cause+at.Queues != "" {
 		view.Do += filteredSuffix
 	}
+	if at.Cause != "" {
+		view.causes = triage.CauseGroups{}
+	}
 	view.frame = h.frame("", r)
 	view.TimeTitle = timeTitle(at.State)
 	timeout := listTimeout
@@ -110,13 +118,43 @@ func (h *handler) showConfirmation(w http.ResponseWriter, r *http.Request, q que
 	if q.whole == nil {
 		h.attemptLimits(ctx).apply(q, view.Rows)
 	}
+	if a == redrive && q.whole == nil {
+		view.Shared = h.sharing(ctx, q)
+	}
 	view.finish(r.Context(), q, at)
 	view.Heading = view.Button + "?"
 	h.render(w, http.StatusOK, "confirm", view)
 }
 
+// sharing returns a warning if other queues dead-letter into the same group as q.
+func (h *handler) sharing(ctx context.Context, q queue) string {
+	if q.jobs == nil || q.jobs.Table().Group == "" {
+		return ""
+	}
+	owners := h.directory(h.subscribed()).Groups(ctx, q.jobs).Owners[q.deadLetter]
+	if len(owners) < 2 || q.deadLetter == q.jobs.Table().GroupValue {
+		return ""
+	}
+	return fmt.Sprintf("The queues %s share this dead-letter group. All selected dead letters move to %s, wherever they came from.",
+		cut(strings.Join(owners, ", "), 2*excerptSize), cut(q.jobs.Table().GroupValue, excerptSize))
+}
+
+// add selects a job or a dead letter.
+func (c *confirmation) add(id, cause string) {
+	c.ids = append(c.ids, id)
+	if c.causes != nil {
+		c.causes.Add(&deadletter.Letter{Cause: cause})
+	}
+}
+
 // finish words the request and fills in the form.
 func (c *confirmation) finish(ctx context.Context, q queue, at address) {
+	if i := slices.IndexFunc(c.Filters, func(f figure) bool { return f.Name == causeIDName }); i >= 0 && len(c.causes) > 0 {
+		c.Filters[i] = figure{"Cause", c.causes.Describe()}
+	}
+	if at.Due {
+		c.Filters = append(c.Filters, figure{"State", "retrying, or failed and ready"})
+	}
 	noun := c.Action.Noun
 	if !at.isDead() {
 		noun = at.State + " " + noun
@@ -162,7 +200,7 @@ func (c *confirmation) finish(ctx context.Context, q queue, at address) {
 
 // totalOf returns the count of the unfiltered list at, or "" if it is filtered or unknown.
 func totalOf(ctx context.Context, q queue, at address) string {
-	if len(at.filters()) > 0 {
+	if len(at.filters()) > 0 || at.Due {
 		return ""
 	}
 	for _, c := range summarize(ctx, q).Counts {
@@ -176,14 +214,14 @@ func totalOf(ctx context.Context, q queue, at address) string {
 // pickJobs selects the ticked jobs that are still in the state of their list.
 func (c *confirmation) pickJobs(ctx context.Context, q queue, at address) error {
 	for _, id := range at.Picks {
-		j, err := q.jobs.Job(ctx, id, "")
+		j, err := q.jobsAt(at).Job(ctx, id, "")
 		switch {
 		case err != nil && !errors.Is(err, sqlq.ErrNotFound):
 			return err
 		case err != nil || string(j.Status) != at.State:
 			c.Note = fmt.Sprintf("Jobs that are no longer %s were left out.", at.State)
 		default:
-			c.ids = append(c.ids, j.ID)
+			c.add(j.ID, j.Cause)
 			c.Rows = append(c.Rows, c.Sees.jobRow(at, &j))
 		}
 	}
@@ -192,9 +230,9 @@ func (c *confirmation) pickJobs(ctx context.Context, q queue, at address) error 
 
 // selectJobs selects all jobs that match.
 func (c *confirmation) selectJobs(ctx context.Context, q queue, at address) error {
-	page, err := q.jobs.Jobs(ctx, sqlq.JobQuery{JobFilter: at.jobFilter(), Limit: maxPicks, Preview: previewSize, Timeout: listTimeout / 2})
+	page, err := q.jobsAt(at).Jobs(ctx, sqlq.JobQuery{JobFilter: at.jobFilter(), Limit: maxPicks, Preview: previewSize, Timeout: listTimeout / 2})
 	for i := range page.Jobs {
-		c.ids = append(c.ids, page.Jobs[i].ID)
+		c.add(page.Jobs[i].ID, page.Jobs[i].Cause)
 		if i < sampleSize {
 			c.Rows = append(c.Rows, c.Sees.jobRow(at, &page.Jobs[i]))
 		}
@@ -205,7 +243,7 @@ func (c *confirmation) selectJobs(ctx context.Context, q queue, at address) erro
 	// AsOf does not exclude older jobs that enter the state later, so the count is confirmed too.
 	filter := at.jobFilter()
 	filter.AsOf = page.AsOf
-	all, err := q.jobs.SelectJobs(ctx, filter)
+	all, err := q.jobsAt(at).SelectJobs(ctx, filter)
 	if err != nil && ctx.Err() == nil {
 		return err
 	}
@@ -243,7 +281,7 @@ func (h *handler) selectLetters(ctx context.Context, q queue, at address, c *con
 		if c.more = len(c.ids) == maxPicks; c.more {
 			return deadletter.ActionStop
 		}
-		c.ids = append(c.ids, l.ID)
+		c.add(l.ID, l.Cause)
 		if len(c.Rows) < max(sampleSize, len(at.Picks)) {
 			c.Rows = append(c.Rows, c.Sees.letterRow(at, l))
 		}

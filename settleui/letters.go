@@ -22,11 +22,12 @@ const (
 // letters is the page that groups dead letters by cause.
 type letters struct {
 	tabs
-	Place   string // the name of the dead-letter queue
+	Place   string   // the name of the dead-letter queue
+	Filters []figure // apart from the cause
 	Err     error
 	Groups  []group
 	Looked  int    // the dead letters on this page
-	Total   int    // all dead letters; 0 if that is unknown or the page shows one cause
+	Total   int    // all dead letters; 0 if that is unknown or the page is filtered
 	Newest  bool   // the most recent come first
 	Further string // the address of the next page; empty if this is the last
 }
@@ -53,7 +54,10 @@ func (h *handler) showLetters(w http.ResponseWriter, r *http.Request, q queue, a
 		return
 	}
 	view := letters{Place: cmp.Or(q.deadLetter, "the outbox")}
-	view.At = address{Source: q.Key, Reason: at.Reason, Known: at.Known, Cause: at.Cause, After: at.After}
+	view.At = at.selection()
+	view.At.Source = q.Key
+	view.At.After = at.After
+	view.Filters = view.At.withoutCause().filters()
 	view.frame = h.frame("Dead letters", r)
 	view.State = string(sqlq.JobDead)
 	view.Grouped = true
@@ -61,10 +65,19 @@ func (h *handler) showLetters(w http.ResponseWriter, r *http.Request, q queue, a
 	wait := h.loadTabs(r.Context(), &view.tabs, q)
 	view.Err = view.load(r.Context(), dead)
 	wait()
-	if !at.HasCause() {
+	if len(at.filters()) == 0 {
 		view.Total = view.Summary.dead
 	}
 	h.render(w, statusOf(view.Err), "letters", view)
+}
+
+// AllCauses returns the address of the first page with the same filters, apart from the cause.
+func (v letters) AllCauses() string { return v.At.withoutCause().String() }
+
+func (a address) withoutCause() address {
+	to := a.list()
+	to.Cause = ""
+	return to
 }
 
 // load reads one page of dead letters and groups them. After listTimeout it shows those it has read.
@@ -72,9 +85,13 @@ func (v *letters) load(ctx context.Context, q deadletter.Queue) error {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	query := deadletter.Query{After: v.At.After, Preview: previewSize}
+	filter := v.At.letterFilter() // the visitor applies it, so that a search that times out can continue
+	if v.At.Text+v.At.Argument != "" {
+		query.Preview = 0
+	}
 	if v.At.Known {
 		query.Cause = reason.Part(v.At.Reason)
-	} else if v.At.Cause == "" {
+	} else if len(v.At.filters()) == 0 {
 		query.Limit = pageSize + 1
 	}
 	var rows []causedRow
@@ -82,7 +99,7 @@ func (v *letters) load(ctx context.Context, q deadletter.Queue) error {
 	var more bool
 	var err error
 	v.Newest, err = walkNewest(ctx, q, query, func(l *deadletter.Letter) deadletter.Action {
-		if v.At.selectsCause(l.Cause) {
+		if filter.Match(l) {
 			if more = len(rows) == pageSize; more {
 				return deadletter.ActionStop
 			}

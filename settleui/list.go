@@ -110,7 +110,7 @@ func unknownState(state string) error {
 }
 
 func searchJobs(ctx context.Context, q queue, view *list) (next string, err error) {
-	page, err := q.jobs.Jobs(ctx, sqlq.JobQuery{JobFilter: view.At.jobFilter(), After: view.At.After, Limit: listSize, Preview: previewSize})
+	page, err := q.jobsAt(view.At).Jobs(ctx, sqlq.JobQuery{JobFilter: view.At.jobFilter(), After: view.At.After, Limit: listSize, Preview: previewSize})
 	for i := range page.Jobs {
 		view.Rows = append(view.Rows, view.Sees.jobRow(view.At, &page.Jobs[i]))
 	}

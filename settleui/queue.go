@@ -52,7 +52,7 @@ func (q queue) Form() string { return address{Source: q.Key}.String() }
 // DeadList returns the address of the flat list of dead letters.
 func (q queue) DeadList() string { return q.listOf(sqlq.JobDead) }
 
-// Causes returns the address of the retrying jobs by cause.
+// Causes returns the address of the failed jobs by cause.
 func (q queue) Causes() string {
 	return address{Source: q.Key, State: string(sqlq.JobRetrying), View: "causes"}.String()
 }

@@ -88,8 +88,7 @@ func (v visibility) newRow(at address, m *settle.Message, cause string) row {
 	default:
 		r.Excerpt = "(binary)"
 	}
-	at = at.list()
-	at.State = cmp.Or(at.State, string(sqlq.JobDead))
+	at = at.inState(cmp.Or(at.State, string(sqlq.JobDead)))
 	if fitsFilter(m.Type) {
 		byType := at
 		byType.Type = m.Type

@@ -236,19 +236,22 @@ type tabs struct {
 	limits attemptLimits
 }
 
-// Causes returns the address of the retrying jobs by cause, with the same filters.
+// Causes returns the address of the failed jobs by cause, with the same filters.
 func (t tabs) Causes() string {
 	to := t.At.list()
 	to.View = "causes"
 	return to.String()
 }
 
-// Tab returns the address of another state's list, with the same filters.
-func (t tabs) Tab(state string) string {
-	to := t.At.list()
-	to.State = state
+// Letters returns the address of the dead letters by cause, with the same filters.
+func (t tabs) Letters() string {
+	to := t.At.selection()
+	to.State = ""
 	return to.String()
 }
+
+// Tab returns the address of another state's list, with the same filters.
+func (t tabs) Tab(state string) string { return t.At.inState(state).String() }
 
 // loadTabs fills in t.Summary concurrently with the caller's own query. Call the returned function
 // before reading it. That function abandons the counts if they would hold up the list.

@@ -202,7 +202,7 @@ func (h *handler) tableRows(ctx context.Context, m tableMembers, at address, job
 		r := h.sees.jobRow(at, &j.Job)
 		r.Address = address{Source: q.Key, Job: j.ID}.String()
 		r.Queue = cut(j.Queue, excerptSize)
-		r.QueueList = q.listOf(j.Status)
+		r.QueueList = at.inQueue(q).String()
 		r.Limit = limits.of(q, j.Message.Type)
 		switch j.Status {
 		case sqlq.JobRunning:
@@ -217,6 +217,16 @@ func (h *handler) tableRows(ctx context.Context, m tableMembers, at address, job
 		rows = append(rows, r)
 	}
 	return rows
+}
+
+// inQueue narrows a list of all queues to one. Its filters by time and by queue do not apply there.
+func (a address) inQueue(q queue) address {
+	to := a.list()
+	to.Source = q.Key
+	to.Queues = ""
+	to.Since = ""
+	to.Until = ""
+	return to
 }
 
 // tableTimeTitle names the time that the list of all queues shows and filters by.
@@ -251,7 +261,7 @@ func (h *handler) showTable(w http.ResponseWriter, r *http.Request, q queue, at 
 	var page tablejobs.Page
 	filter, err := members.filter(at)
 	if err == nil {
-		page, err = q.whole.Page(ctx, filter, at.After, listSize, previewSize)
+		page, err = q.wholeAt(at).Page(ctx, filter, at.After, listSize, previewSize)
 	}
 	view.Err = explainTableError(ctx, err)
 	view.Rows = h.tableRows(ctx, members, at, page.Jobs)

@@ -27,7 +27,7 @@ func (h *handler) selectInTable(ctx context.Context, q queue, at address, c *con
 	}
 	filter.IDs = at.Picks
 	filter.Purpose = c.Action.purpose()
-	page, parts, err := selectionOf(ctx, q.whole, filter)
+	page, parts, err := selectionOf(ctx, q.wholeAt(at), filter)
 	if err != nil {
 		return explainTableError(ctx, err)
 	}
@@ -41,7 +41,7 @@ func (h *handler) selectInTable(ctx context.Context, q queue, at address, c *con
 	c.shares = make(map[string]int)
 	var latest time.Time
 	for _, j := range page.Jobs {
-		c.ids = append(c.ids, j.ID)
+		c.add(j.ID, j.Cause)
 		c.shares[members.nameOf(j.Queue, j.Group)]++
 		if j.Due.After(latest) {
 			latest = j.Due
@@ -146,12 +146,16 @@ func (h *handler) tableTask(r *http.Request, q queue, at address, a *action) (ta
 			return nil, err
 		}
 		change = func(ctx context.Context, part tablejobs.Part, update func(tally)) error {
-			return changeJobs(ctx, members.queue(part.Queue, part.Group), part.IDs, c, update)
+			jobs := members.queue(part.Queue, part.Group).jobs
+			if at.Due {
+				jobs = triage.WithDue(jobs, q.jobs)
+			}
+			return changeJobs(ctx, jobs, part.IDs, c, update)
 		}
 	}
 	groups := r.PostForm["group"] // only a confirmation by count has them
 	return func(ctx context.Context, update func(tally)) error {
-		parts, err := q.whole.Select(ctx, filter)
+		parts, err := q.wholeAt(at).Select(ctx, filter)
 		if err != nil {
 			return err
 		}

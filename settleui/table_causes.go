@@ -19,7 +19,8 @@ import (
 // queuesOfCause is how many queues the row of a cause names.
 const queuesOfCause = 5
 
-// failedStates are the states whose jobs have a cause, in the order of the columns.
+// failedStates are the states whose jobs have a cause, in the order of the columns. The first includes the
+// failed jobs that are due.
 var failedStates = []sqlq.JobState{sqlq.JobRetrying, sqlq.JobDead}
 
 type tableCausesPage struct {
@@ -34,6 +35,8 @@ type tableCausesPage struct {
 	Jobs                int
 	Partial             bool // further jobs were not read
 	Err                 error
+
+	failed address // the list of the waiting jobs that have failed
 }
 
 type tableCause struct {
@@ -46,7 +49,11 @@ type tableCause struct {
 func (h *handler) showTableCauses(w http.ResponseWriter, r *http.Request, q queue, at address) {
 	view := tableCausesPage{frame: h.frame("Retries and dead letters by cause", r), At: at.list(), Label: q.Label}
 	view.At.Final = ""
+	view.failed = q.failedJobs(at)
 	view.List = view.At.String()
+	if !at.isDead() {
+		view.List = view.failed.String()
+	}
 	view.Causes = tabs{At: view.At}.Causes()
 	view.Clear = q.Causes()
 	view.Filters = view.At.filters()
@@ -60,19 +67,26 @@ func (h *handler) showTableCauses(w http.ResponseWriter, r *http.Request, q queu
 	h.render(w, statusOf(view.Err), "tablecauses", view)
 }
 
+// listOf returns the list of the jobs that the column of a state counts.
+func (v *tableCausesPage) listOf(state sqlq.JobState) address {
+	if state == sqlq.JobRetrying {
+		return v.failed
+	}
+	return v.At.inState(string(state))
+}
+
 // read returns the newest jobs in each of failedStates.
 func (v *tableCausesPage) read(ctx context.Context, m tableMembers) ([]tablejobs.Page, error) {
 	pages := make([]tablejobs.Page, len(failedStates))
 	errs := make([]error, len(failedStates))
 	var reading sync.WaitGroup
 	for i, state := range failedStates {
-		at := v.At
-		at.State = string(state)
+		at := v.listOf(state)
 		filter, err := m.filter(at)
 		if errs[i] = err; err != nil {
 			break
 		}
-		reading.Go(func() { pages[i], errs[i] = m.table.whole.Page(ctx, filter, "", maxGrouped, 1) })
+		reading.Go(func() { pages[i], errs[i] = m.table.wholeAt(at).Page(ctx, filter, "", maxGrouped, 1) })
 	}
 	reading.Wait()
 	if errs[1] == nil && errors.Is(errs[0], errors.ErrUnsupported) { // the table does not record retries
@@ -120,9 +134,7 @@ func (v *tableCausesPage) countOf(g *triage.CauseGroup, state sqlq.JobState, n i
 		c.Text += "+"
 	}
 	if n > 0 || atLeast {
-		to := v.At.withCause(g.ID)
-		to.State = c.State
-		c.Address = to.String()
+		c.Address = v.listOf(state).withCause(g.ID).String()
 	}
 	return c
 }

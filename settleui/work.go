@@ -101,6 +101,9 @@ func workAttrs(r *http.Request, at address, w *work) []any {
 	if ids := r.PostForm["pick"]; len(ids) > 0 {
 		attrs = append(attrs, "selected", len(ids), "ids", ids[:min(len(ids), listSize)])
 	}
+	if at.Due {
+		attrs = append(attrs, "due", true)
+	}
 	if allowsLoss(r) {
 		attrs = append(attrs, "allow_loss", true)
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/triage"
 )
 
 // deadChange describes the operation of `settle dead redrive` or `settle dead delete`.
@@ -68,7 +69,7 @@ func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange)
 	total := cmp.Or(asked, s.progressTotal(ctx, d))
 	confirms := to.confirms && !cmd.Bool("dry-run")
 	if confirms {
-		if total, err = s.confirmDelete(ctx, &d.deadSelection, total); err != nil {
+		if total, err = s.confirmDelete(ctx, cmd, &d.deadSelection, total); err != nil {
 			return err
 		}
 		asked = max(asked, total)
@@ -130,7 +131,7 @@ func (s *shell) checkDestination(ctx context.Context, cmd *cli.Command, srv serv
 
 // confirmDelete confirms a deletion and returns the number of dead letters it covers. It restricts d
 // to those that were counted.
-func (s *shell) confirmDelete(ctx context.Context, d *deadSelection, total int) (int, error) {
+func (s *shell) confirmDelete(ctx context.Context, cmd *cli.Command, d *deadSelection, total int) (int, error) {
 	if !s.interactive {
 		for _, c := range d.parts() { // the advice to add -yes must not be given for a live queue
 			if _, _, err := deadletter.List(ctx, c.queue, deadletter.Query{Limit: 1, Preview: 1}); err != nil {
@@ -141,9 +142,15 @@ func (s *shell) confirmDelete(ctx context.Context, d *deadSelection, total int) 
 	}
 	var byQueue shares
 	sum := 0
+	causes := triage.CauseGroups{}
 	step, end := s.progress("counting", total)
 	for _, c := range d.parts() {
-		n, err := c.restrictToPresent(ctx, step)
+		n, err := c.restrictToPresent(ctx, func(l *deadletter.Letter) {
+			step()
+			if cmd.IsSet("cause-id") {
+				causes.Add(l)
+			}
+		})
 		if err != nil {
 			end()
 			return 0, err
@@ -161,6 +168,7 @@ func (s *shell) confirmDelete(ctx context.Context, d *deadSelection, total int) 
 	} else {
 		s.noteShares(byQueue, deadLetters)
 	}
+	s.noteFilters(cmd, causes)
 	if !s.askYesNo(fmt.Sprintf("%s: permanently delete %s?", subject, deadLetters(sum))) {
 		return 0, errors.New("nothing was deleted")
 	}
@@ -168,14 +176,14 @@ func (s *shell) confirmDelete(ctx context.Context, d *deadSelection, total int) 
 }
 
 // restrictToPresent counts the selected dead letters, and excludes from c the messages that are
-// dead-lettered later, even under a counted ID. It calls step after each one.
-func (c *deadSelection) restrictToPresent(ctx context.Context, step func()) (int, error) {
+// dead-lettered later, even under a counted ID. It calls visit for each one.
+func (c *deadSelection) restrictToPresent(ctx context.Context, visit func(*deadletter.Letter)) (int, error) {
 	counted := make(map[string]time.Time) // when each was dead-lettered, by ID
 	n := 0                                // identical messages may share an ID
 	err := c.queue.Walk(ctx, deadletter.Query{Filter: c.filter, Preview: 1}, func(l *deadletter.Letter) deadletter.Action {
 		counted[l.ID] = l.At
 		n++
-		step()
+		visit(l)
 		return deadletter.ActionKeep
 	})
 	c.filter.Only = func(l *deadletter.Letter) bool {

@@ -41,7 +41,7 @@ func (s *shell) jobsCommand() *cli.Command {
 	}
 	selection := func(more ...cli.Flag) []cli.Flag {
 		return slices.Concat([]cli.Flag{
-			&cli.StringFlag{Name: "state", Usage: "select the jobs in `STATE`: " + stateNames},
+			&cli.StringFlag{Name: "state", Usage: "select the jobs in `STATE`, or in several with commas: " + stateNames},
 			&cli.StringFlag{Name: "job-key", Usage: "select the `KEY` that job.Unique was given; needs -type"},
 			byCause(), queueFlag(),
 		}, searchFlags(), more)
@@ -55,8 +55,8 @@ func (s *shell) jobsCommand() *cli.Command {
 		s.command("list", "list or search the jobs of one queue, or of all queues of the table", "[QUEUE]", s.jobsList, selection(dead(),
 			&cli.IntFlag{Name: "limit", Aliases: []string{"n"}, Value: 20, Usage: "list at most `N` jobs; 0 lists all"},
 			&cli.StringFlag{Name: "after", Usage: "continue at the `POSITION` that the previous page printed"}, timeoutFlag())),
-		s.command("causes", "count retrying jobs by their last error, in one queue or in all", "[QUEUE]", s.jobsCauses, append(searchFlags(), dead(), queueFlag(),
-			&cli.StringFlag{Name: "state", Value: string(sqlq.JobRetrying), Usage: "count the jobs in `STATE`"})),
+		s.command("causes", "count failed jobs by their last error, in one queue or in all", "[QUEUE]", s.jobsCauses, append(searchFlags(), dead(), queueFlag(),
+			&cli.StringFlag{Name: "state", Usage: "count the jobs in `STATE` (default: the retrying jobs, and the ready jobs that have failed)"})),
 		s.command("show", "print one job with its arguments, attempts, progress, steps and result", "QUEUE ID", s.jobsShow, []cli.Flag{
 			dead(), &cli.BoolFlag{Name: "raw", Usage: "print only the body, whole and unchanged"},
 		}),
@@ -159,29 +159,35 @@ func (s *shell) openJobs(ctx context.Context, cmd *cli.Command, name string) (_ 
 	return q, err
 }
 
-// jobFilter returns the selection of the flags. Its State is empty without -state.
-func jobFilter(cmd *cli.Command) (f sqlq.JobFilter, err error) {
-	f = sqlq.JobFilter{
-		State: sqlq.JobState(strings.ToLower(cmd.String("state"))),
-		Type:  cmd.String("type"), Key: cmd.String("key"), ID: cmd.String("id"), Text: cmd.String("text"), Argument: cmd.String("argument"),
-	}
+// jobFilter returns the selection of the flags, without a State. states is empty without -state.
+func jobFilter(cmd *cli.Command) (f sqlq.JobFilter, states []sqlq.JobState, err error) {
+	f = sqlq.JobFilter{Type: cmd.String("type"), Key: cmd.String("key"), ID: cmd.String("id"), Text: cmd.String("text"), Argument: cmd.String("argument")}
 	if f.CauseID, err = parseCauseID(cmd, "settle jobs causes"); err != nil {
-		return f, err
+		return f, nil, err
 	}
-	switch final := sqlq.FinalState(f.State); final {
-	case sqlq.FinalSucceeded, sqlq.FinalDropped, sqlq.FinalCancelled, sqlq.FinalExpired:
-		f.State = sqlq.JobCompleted
-		f.Final = final
-	}
-	if f.State != "" && !slices.Contains(sqlq.JobStates(), f.State) {
-		return f, usageErrorf("invalid -state %q; use %s", cmd.String("state"), stateNames)
-	}
-	if !cmd.IsSet("job-key") {
-		return f, nil
+	if states, f.Final, err = parseStates(cmd.String("state")); err != nil || !cmd.IsSet("job-key") {
+		return f, states, err
 	}
 	unique, err := jobUnique(f.Type, cmd.String("job-key"), f.Key)
 	f.Key = unique.Key
-	return f, err
+	return f, states, err
+}
+
+// parseStates parses the value of -state. The states are in the order of [sqlq.JobStates].
+func parseStates(text string) (states []sqlq.JobState, final sqlq.FinalState, err error) {
+	switch final := sqlq.FinalState(strings.ToLower(text)); final {
+	case "":
+		return nil, "", nil
+	case sqlq.FinalSucceeded, sqlq.FinalDropped, sqlq.FinalCancelled, sqlq.FinalExpired:
+		return []sqlq.JobState{sqlq.JobCompleted}, final, nil
+	}
+	names := strings.Split(strings.ToLower(text), ",")
+	for _, name := range names {
+		if !slices.Contains(sqlq.JobStates(), sqlq.JobState(name)) {
+			return nil, "", usageErrorf("invalid -state %q; use %s; only the first six can be joined with commas", text, stateNames)
+		}
+	}
+	return slices.DeleteFunc(sqlq.JobStates(), func(s sqlq.JobState) bool { return !slices.Contains(names, string(s)) }), "", nil
 }
 
 // openJobQueues returns the queue that the argument names, those that -queue selects, or else every queue
@@ -271,7 +277,7 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 		}
 		printed = len(rows)
 	}
-	next, err := listJobs(ctx, cmd, queues, func(q *jobQueue, job *sqlq.Job) error {
+	next, err := listJobs(ctx, cmd, queues, nil, func(q *jobQueue, job *sqlq.Job) error {
 		queue := ""
 		if cmd.NArg() == 0 {
 			queue = q.name
@@ -313,8 +319,8 @@ type jobSection struct {
 	prefix string // of its positions; the library's cursor follows
 }
 
-// sectionsOf returns the sections to list. An empty state selects all.
-func sectionsOf(cmd *cli.Command, queues []*jobQueue, only sqlq.JobState) (sections []jobSection) {
+// sectionsOf returns the sections to list. No state selects all.
+func sectionsOf(cmd *cli.Command, queues []*jobQueue, only []sqlq.JobState) (sections []jobSection) {
 	for _, q := range queues {
 		for _, state := range sqlq.JobStates() {
 			prefix := string(state) + "."
@@ -322,7 +328,7 @@ func sectionsOf(cmd *cli.Command, queues []*jobQueue, only sqlq.JobState) (secti
 				prefix = url.QueryEscape(q.name) + "/" + prefix
 			}
 			hasNone := cmd.NArg() == 0 && state == sqlq.JobDead && q.deadLetter == ""
-			if (only == "" || only == state) && !hasNone {
+			if (len(only) == 0 || slices.Contains(only, state)) && !hasNone {
 				sections = append(sections, jobSection{q, state, prefix})
 			}
 		}
@@ -331,15 +337,19 @@ func sectionsOf(cmd *cli.Command, queues []*jobQueue, only sqlq.JobState) (secti
 }
 
 // listJobs visits the selected jobs, one section after another, and returns the position of the next page.
-func listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQueue, visit func(*jobQueue, *sqlq.Job) error) (next string, err error) {
+// states applies without -state.
+func listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQueue, states []sqlq.JobState, visit func(*jobQueue, *sqlq.Job) error) (next string, err error) {
 	if len(queues) == 0 {
 		return "", nil
 	}
-	filter, err := jobFilter(cmd)
+	filter, asked, err := jobFilter(cmd)
 	if err != nil {
 		return "", err
 	}
-	sections := sectionsOf(cmd, queues, filter.State)
+	if len(asked) > 0 {
+		states = asked
+	}
+	sections := sectionsOf(cmd, queues, states)
 	query := sqlq.JobQuery{JobFilter: filter, Preview: previewBytes}
 	if cmd.Bool("json") {
 		query.Preview = tailPreview
@@ -384,7 +394,7 @@ func listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQueue, visit f
 		if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == settingname.After {
 			return "", errAfter
 		}
-		if err != nil && (filter.State != "" || !errors.Is(err, errors.ErrUnsupported)) {
+		if err != nil && (len(states) > 0 || !errors.Is(err, errors.ErrUnsupported)) {
 			return "", err
 		}
 		page.Jobs = row.removeFrom(q, page.Jobs)

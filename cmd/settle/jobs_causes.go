@@ -10,9 +10,13 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/reason"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 )
+
+// failedStates is the value of -state that covers a failed job whether or not it is due.
+const failedStates = "retrying,ready"
 
 // jobsCauses is `settle jobs causes`.
 func (s *shell) jobsCauses(ctx context.Context, cmd *cli.Command) error {
@@ -21,12 +25,28 @@ func (s *shell) jobsCauses(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	defer done()
+	state := cmd.String("state")
+	countsFailed := !cmd.IsSet("state")
+	var states []sqlq.JobState
+	if countsFailed {
+		state = failedStates
+		states = []sqlq.JobState{sqlq.JobRetrying}
+	}
 	byQueue := make(map[*jobQueue]triage.CauseGroups)
 	for _, q := range queues {
 		byQueue[q] = triage.CauseGroups{}
+		if countsFailed {
+			q.Browser = triage.WithDue(q.Browser, q.Browser)
+		}
 	}
-	_, err = listJobs(ctx, cmd, queues, func(q *jobQueue, job *sqlq.Job) error {
-		byQueue[q].Add(&deadletter.Letter{ID: job.ID, Message: job.Message, Cause: job.Cause, To: q.name})
+	retrying := make(map[string]bool) // such a job is read again if it becomes due meanwhile
+	_, err = listJobs(ctx, cmd, queues, states, func(q *jobQueue, job *sqlq.Job) error {
+		if !retrying[job.ID] || job.Status == sqlq.JobDead { // a table of dead letters has its own ids
+			byQueue[q].Add(&deadletter.Letter{ID: job.ID, Message: job.Message, Cause: job.Cause, To: q.name})
+		}
+		if job.Status == sqlq.JobRetrying {
+			retrying[job.ID] = true
+		}
 		return nil
 	})
 	if err != nil {
@@ -36,6 +56,11 @@ func (s *shell) jobsCauses(ctx context.Context, cmd *cli.Command) error {
 	for _, q := range queues {
 		all = append(all, byQueue[q].Sorted()...)
 	}
+	for _, g := range all {
+		if countsFailed || strings.EqualFold(state, string(sqlq.JobRetrying)) {
+			g.ID = reason.FailedID(g.ID)
+		}
+	}
 	slices.SortStableFunc(all, func(a, b *causeGroup) int { return cmp.Compare(b.Letters, a.Letters) })
 	if cmd.Bool("json") {
 		for _, g := range all {
@@ -44,7 +69,7 @@ func (s *shell) jobsCauses(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	if len(all) == 0 {
-		s.note("no matching %s jobs", cmd.String("state"))
+		s.note("no matching %s jobs", cmp.Or(cmd.String("state"), "failed"))
 		return nil
 	}
 	rows := make([]table.Row, len(all))
@@ -53,7 +78,7 @@ func (s *shell) jobsCauses(ctx context.Context, cmd *cli.Command) error {
 	}
 	s.print(table.Row{"count", "cause", "type", "queue", "example", "cause id"}, rows)
 	again := "settle" + repeatedFlags(cmd) + " jobs"
-	selection := flagIfSet("state", cmd.String("state")) + " -cause-id " + all[0].ID
+	selection := flagIfSet("state", state) + " -cause-id " + all[0].ID
 	for _, flag := range append([]string{"dead"}, searchNames...) {
 		selection += flagIfSet(flag, cmd.String(flag))
 	}

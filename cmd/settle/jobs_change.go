@@ -5,10 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/urfave/cli/v3"
 
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -57,10 +59,11 @@ type selectedJobs struct {
 
 // changeSelection is the jobs of a change.
 type changeSelection struct {
-	jobs    []selectedJobs
-	skipped sqlq.JobResult // the given IDs that the change does not apply to
-	hasIDs  bool
-	close   func() // nil if nothing is open
+	jobs     []selectedJobs
+	skipped  sqlq.JobResult // the given IDs that the change does not apply to
+	hasIDs   bool
+	keepsDue bool   // a retrying job is changed even if it has become due since
+	close    func() // nil if nothing is open
 }
 
 // selectInQueue selects jobs of the queue in the arguments.
@@ -88,7 +91,7 @@ func (s *shell) selectInQueue(ctx context.Context, cmd *cli.Command, to jobChang
 	_, end := s.progress("selecting", 0)
 	defer end()
 	if c.hasIDs {
-		c.jobs, c.skipped, err = q.selectByID(ctx, f.State, states, ids)
+		c.jobs, c.skipped, err = q.selectByID(ctx, cmd.IsSet("state"), states, ids)
 	} else {
 		c.jobs, err = selectInStates(ctx, f, states, q.selectJobs)
 	}
@@ -119,6 +122,8 @@ func (s *shell) changeJobs(ctx context.Context, cmd *cli.Command, to jobChange) 
 	if err != nil {
 		return err
 	}
+	_, asked, _ := jobFilter(cmd) // the selection has validated it
+	c.keepsDue = slices.Contains(asked, sqlq.JobReady) || len(asked) == 0 && cmd.IsSet("cause-id")
 	selected := c.jobs
 	r := c.skipped
 	var byQueue shares
@@ -136,10 +141,17 @@ func (s *shell) changeJobs(ctx context.Context, cmd *cli.Command, to jobChange) 
 		if coversSeveral(cmd) {
 			subject = byQueue.subject()
 		}
+		if s.interactive && !cmd.Bool("yes") {
+			causes, err := causesOf(ctx, cmd, selected)
+			if err != nil {
+				return err
+			}
+			s.noteFilters(cmd, causes)
+		}
 		if err := s.confirm(cmd, fmt.Sprintf("%s: %s?", subject, fmt.Sprintf(to.question, jobs(total)))); err != nil {
 			return err
 		}
-		err = s.applyChange(ctx, to.JobChange, selected, total, &r)
+		err = s.applyChange(ctx, to.JobChange, c, total, &r)
 	}
 	// A job that a filter selected, and that has moved on since, no longer needs to be made due.
 	skipFails := c.hasIDs || to.Action != sqlq.JobRunNow
@@ -177,16 +189,20 @@ func checkJobSelection(cmd *cli.Command, ids []string) error {
 
 // filter returns the selection of the flags, and the states that it covers.
 func (c jobChange) filter(cmd *cli.Command, hasIDs bool) (f sqlq.JobFilter, states []sqlq.JobState, err error) {
-	f, err = jobFilter(cmd)
+	f, states, err = jobFilter(cmd)
+	if c.Action == sqlq.JobRunNow && len(states) > 1 { // ready jobs are due already
+		states = slices.DeleteFunc(states, func(s sqlq.JobState) bool { return s == sqlq.JobReady })
+	}
+	other := slices.IndexFunc(states, func(s sqlq.JobState) bool { return !slices.Contains(c.states, s) })
 	switch {
 	case err != nil:
 		return f, nil, err
-	case f.State == sqlq.JobDead:
+	case slices.Contains(states, sqlq.JobDead):
 		return f, nil, usageErrorf("dead jobs are changed with settle dead redrive, edit and delete")
-	case f.State != "" && !slices.Contains(c.states, f.State):
-		return f, nil, usageErrorf("%s applies to jobs in the states %v, not to %s jobs", cmd.FullName(), c.states, f.State)
-	case f.State != "":
-		return f, []sqlq.JobState{f.State}, nil
+	case other >= 0:
+		return f, nil, usageErrorf("%s applies to jobs in the states %v, not to %s jobs", cmd.FullName(), c.states, states[other])
+	case len(states) > 0:
+		return f, states, nil
 	case hasIDs:
 		return f, c.states, nil
 	}
@@ -195,9 +211,9 @@ func (c jobChange) filter(cmd *cli.Command, hasIDs bool) (f sqlq.JobFilter, stat
 }
 
 // selectByID returns the jobs with the given IDs that are in one of the states. The result counts the
-// others. asked is the value of -state.
-func (q *jobQueue) selectByID(ctx context.Context, asked sqlq.JobState, states []sqlq.JobState, ids []string) (_ []selectedJobs, r sqlq.JobResult, err error) {
-	named := selectedJobs{queue: q, state: asked}
+// others. With mustStay, the change skips a job that leaves its state.
+func (q *jobQueue) selectByID(ctx context.Context, mustStay bool, states []sqlq.JobState, ids []string) (selected []selectedJobs, r sqlq.JobResult, err error) {
+	byState := make(map[sqlq.JobState][]string)
 	for _, id := range ids {
 		job, err := q.Job(ctx, id, q.deadLetter)
 		switch {
@@ -206,7 +222,10 @@ func (q *jobQueue) selectByID(ctx context.Context, asked sqlq.JobState, states [
 		case err != nil:
 			return nil, r, err
 		case slices.Contains(states, job.Status):
-			named.ids = append(named.ids, job.ID)
+			if !mustStay {
+				job.Status = ""
+			}
+			byState[job.Status] = append(byState[job.Status], job.ID)
 			continue
 		default:
 			err = fmt.Errorf("it is %s", job.Status)
@@ -214,8 +233,11 @@ func (q *jobQueue) selectByID(ctx context.Context, asked sqlq.JobState, states [
 		r.Skipped++
 		r.Errors = append(r.Errors, sqlq.JobError{ID: id, Skipped: true, Err: err})
 	}
-	named.ids = slices.Compact(slices.Sorted(slices.Values(named.ids))) // "7" and "07" are one job
-	return []selectedJobs{named}, r, nil
+	for _, state := range slices.Sorted(maps.Keys(byState)) {
+		distinct := slices.Compact(slices.Sorted(slices.Values(byState[state]))) // "7" and "07" are one job
+		selected = append(selected, selectedJobs{q, state, distinct})
+	}
+	return selected, r, nil
 }
 
 // jobSelector returns the jobs that match a filter with one state.
@@ -247,11 +269,15 @@ func selectInStates(ctx context.Context, f sqlq.JobFilter, states []sqlq.JobStat
 }
 
 // applyChange changes the selected jobs and adds the outcome to sum.
-func (s *shell) applyChange(ctx context.Context, c sqlq.JobChange, selected []selectedJobs, total int, sum *sqlq.JobResult) error {
+func (s *shell) applyChange(ctx context.Context, c sqlq.JobChange, selected changeSelection, total int, sum *sqlq.JobResult) error {
 	step, end := s.progress("changing", total)
 	defer end()
 	left := total
-	for _, part := range selected {
+	for _, part := range selected.jobs {
+		queue := part.queue.Browser
+		if selected.keepsDue && part.state == sqlq.JobRetrying {
+			queue = triage.WithDue(queue, queue)
+		}
 		shown := 0
 		c.IfState = part.state
 		c.Progress = func(r sqlq.JobResult) {
@@ -259,7 +285,7 @@ func (s *shell) applyChange(ctx context.Context, c sqlq.JobChange, selected []se
 				step()
 			}
 		}
-		r, err := part.queue.ChangeJobs(ctx, part.ids, c)
+		r, err := queue.ChangeJobs(ctx, part.ids, c)
 		addResult(sum, r)
 		left -= r.Done + r.Skipped + r.Failed
 		if err != nil {

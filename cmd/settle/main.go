@@ -70,7 +70,9 @@ func main() {
 
 // run runs a command and returns its exit code.
 func (s *shell) run(ctx context.Context, args []string) int {
-	err := s.commands().Run(ctx, args)
+	root := s.commands()
+	s.checkRepeats(root, flagValues{})
+	err := root.Run(ctx, args)
 	if err != nil {
 		s.note("settle: %s", redact(err.Error(), args[1:]))
 	}

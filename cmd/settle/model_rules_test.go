@@ -39,7 +39,7 @@ func (o observer) mayDelete(r *modelRow) bool {
 	case r.state == moved, r.state == sqlq.JobCompleted:
 		return false
 	case g.isQueue && strings.HasSuffix(g.name, deadSuffix): // it may be the default group of an empty queue
-		return !o.knows(g)
+		return !o.knows(g) && g.has(dueRetry)
 	case g.isQueue:
 		return slices.Contains(deadLikeNames, g.name) && !o.showsConsumer(g)
 	case g.isUsual:
@@ -58,6 +58,22 @@ func (o observer) mustDelete(r *modelRow) bool {
 	return r.state == sqlq.JobDead && o.knowsOwner(g) && !o.showsConsumer(g)
 }
 
+// mayRedrive reports whether r may be a dead letter, and nothing shows that it could go to another queue than
+// its own.
+func (o observer) mayRedrive(r *modelRow) bool {
+	g := r.group
+	known := slices.DeleteFunc(slices.Clone(g.owners), func(owner *modelGroup) bool { return !o.knows(owner) })
+	if g.isQueue {
+		return o.mayDelete(r)
+	}
+	return r.state != moved && len(known) <= 1
+}
+
+// mayChange reports whether r has not finished, or no consumer is known to move finished rows.
+func (o observer) mayChange(r *modelRow) bool {
+	return r.state != moved || !slices.ContainsFunc(o.groups, o.knows)
+}
+
 // mayCancel reports whether r waits for a consumer, or nothing shows that it has finished.
 func (o observer) mayCancel(r *modelRow) bool {
 	g := r.group
@@ -66,10 +82,8 @@ func (o observer) mayCancel(r *modelRow) bool {
 		return false
 	case r.state != moved && (g.isQueue || g.consumed):
 		return true
-	case r.state == moved && o.pattern == wildcard:
-		return !o.table.renamed && !slices.ContainsFunc(o.groups, o.knows)
-	case r.state == moved: // a narrower pattern names the group
-		return o.matches(g)
+	case r.state == moved:
+		return o.mayChange(r) && o.matches(g) && (!o.table.renamed || o.pattern != wildcard)
 	case g.isUsual, o.knowsOwner(g), slices.ContainsFunc(g.rows, func(r *modelRow) bool { return r.marked }):
 		return false
 	}
@@ -80,10 +94,17 @@ func (o observer) mayCancel(r *modelRow) bool {
 func (o observer) mustCancel(r *modelRow) bool {
 	g := r.group
 	isPlain := !o.table.renamed && !o.table.moves && !slices.Contains(deadLikeNames, g.name)
-	isLikeDeadLetter := func(r *modelRow) bool { return r.state == dueRetry }
-	mayBeDead := slices.Contains(deadLikeNames, g.name) && slices.ContainsFunc(g.rows, isLikeDeadLetter)
-	return g.isQueue && !mayBeDead && (o.knows(g) || isPlain)
+	mayBeDead := slices.Contains(deadLikeNames, g.name) && g.has(dueRetry)
+	awaitsHandler := o.table.FIFO && r.state == sqlq.JobRunning // the cancellation is a new row
+	return g.isQueue && !mayBeDead && !awaitsHandler && (o.knows(g) || isPlain)
 }
+
+func (g *modelGroup) has(state sqlq.JobState) bool {
+	return slices.ContainsFunc(g.rows, func(r *modelRow) bool { return r.state == state })
+}
+
+// hasFailed reports whether r waits for another attempt, if its group is a queue.
+func (r *modelRow) hasFailed() bool { return r.state == sqlq.JobRetrying || r.state == dueRetry }
 
 // isIn reports whether r has a state, if its group is a queue.
 func (r *modelRow) isIn(state sqlq.JobState) bool {

@@ -55,8 +55,9 @@ type modelAction struct {
 var (
 	deleting   = modelAction{"delete", []string{"dead", "delete", "-yes"}, []sqlq.JobState{sqlq.JobDead}}
 	cancelling = modelAction{"cancel", []string{"jobs", "cancel", "-yes"}, append([]sqlq.JobState{sqlq.JobReady, sqlq.JobRunning}, waitingStates...)}
+	redriving  = modelAction{"send back", []string{"dead", "redrive"}, []sqlq.JobState{sqlq.JobDead}}
 	harmless   = []modelAction{
-		{"send back", []string{"dead", "redrive"}, []sqlq.JobState{sqlq.JobDead}},
+		redriving,
 		{"run", []string{"jobs", "run", "-yes"}, waitingStates[1:]},
 		{"priority", []string{"jobs", "priority", "-yes", "-to", "7"}, waitingStates},
 		{"again", nil, []sqlq.JobState{sqlq.JobCompleted}},
@@ -106,7 +107,7 @@ func (w *world) chooseFor(a modelAction) choice {
 	case 4:
 		cause := w.IntN(len(causeFormats))
 		c.filter = "cause"
-		_, c.value = reason.Group(fmt.Sprintf(causeFormats[cause], 99999))
+		_, c.value = reason.Group(causeText(cause, 99999))
 		c.selects = func(r *modelRow) bool { return r.cause == cause }
 	}
 	switch w.IntN(4) {
@@ -128,6 +129,7 @@ func (w *world) check() {
 		o := observer{world: w, inService: inService}
 		o.checkCounts()
 		o.checkAction(deleting, everything(sqlq.JobDead))
+		o.checkAction(redriving, everything(sqlq.JobDead))
 		o.checkAction(cancelling, everything(choose(w.Rand, cancelling.states...)))
 		for _, a := range []modelAction{choose(w.Rand, deleting, cancelling), choose(w.Rand, harmless...)} {
 			if c := w.chooseFor(a); c.state != sqlq.JobCompleted || w.table.ProcessedAt != "" {
@@ -137,6 +139,9 @@ func (w *world) check() {
 	}
 	w.checkCauseLinks()
 	w.checkCauseHint()
+	w.checkCauseTotals()
+	w.checkViews()
+	w.checkRepeatedFlags()
 }
 
 // checkAction applies an action in the UI, and in the command if it knows as much.
@@ -170,8 +175,10 @@ func (o observer) checkChanged(what string, a modelAction, c choice, changed []s
 		case a.ask == cancelling.ask:
 			may = o.mayCancel(r)
 			must = coversAll && o.mustCancel(r) && r.isIn(c.state)
+		case a.ask == redriving.ask:
+			may = o.mayRedrive(r)
 		default:
-			may = true
+			may = o.mayChange(r)
 		}
 		if _, isChanged := slices.BinarySearch(changed, id); isChanged {
 			require.True(o.t, may && c.selects(r), "%s of %v changed row %s of %q", what, c, id, r.group.name)
@@ -357,10 +364,15 @@ func (w *world) checkCauseRow(ui http.Handler, query string, row *regexp.Regexp)
 	}
 	ask := deleting.ask
 	if strings.Contains(link, "state=retrying") {
-		ask = "run"
+		ask = choose(w.Rand, "run", cancelling.ask)
 	}
 	confirmed, changed := w.confirmAll(ui, link, ask)
-	require.Equal(w.t, count, confirmed, "the selection of a cause: %s", link)
+	if ask != cancelling.ask || !strings.Contains(link, "source=table+") { // cancelling across queues may skip groups
+		require.Equal(w.t, count, confirmed, "the selection of a cause: %s", link)
+	}
+	if ask == cancelling.ask {
+		require.Len(w.t, changed, confirmed, "the cancelled jobs of a cause: %s", link)
+	}
 	w.requireOneCause(changed)
 }
 

@@ -35,7 +35,10 @@ func modelTables() []modelTable {
 	body.Payload = "body"
 	state := sqlq.Standard("with_state", "any")
 	state.Group = "state"
+	fifo := sqlq.Standard("with_order", "any")
+	fifo.FIFO = true
 	return []modelTable{
+		{Table: fifo},
 		{Table: sqlq.Jobs("with_record", "any")},
 		{Table: sqlq.Standard("without_record", "any")},
 		{Table: sqlq.Standard("with_archive", "any"), moves: true},
@@ -59,6 +62,18 @@ var causeFormats = []string{
 	"%d",
 	"mail to ann%d@example.com bounced",
 	"two\r\nlines & 100%% of <%d>",
+	crashNote,
+}
+
+// crashNote is what a claim leaves in the Cause column of a job that a crash has interrupted.
+const crashNote = "interrupted by crashes: 1"
+
+// causeText returns one of the causes that have an index in causeFormats.
+func causeText(index, number int) string {
+	if causeFormats[index] == crashNote {
+		return crashNote
+	}
+	return fmt.Sprintf(causeFormats[index], number)
 }
 
 // modelGroup is a value of the Group column.
@@ -142,7 +157,7 @@ func (w *world) chooseGroups() {
 		q := w.group(queueNames[i])
 		q.isQueue = true
 		q.consumed = true
-		q.dead = w.group(choose(w.Rand, q.name+".dead", q.name+".dead", q.name+"-dlq", q.name+".failed", "review", "review"))
+		q.dead = w.group(choose(w.Rand, q.name+".dead", q.name+".dead", q.name+"-dlq", q.name+".failed", "review", "review", w.groups[0].name+".dead"))
 		q.dead.owners = append(q.dead.owners, q)
 		q.dead.isUsual = !strings.HasSuffix(q.dead.name, "failed") && q.dead.name != "review"
 		q.dead.consumed = w.oneIn(3)
@@ -192,7 +207,7 @@ func (w *world) addRows(g *modelGroup, n int, states ...sqlq.JobState) {
 			r.marked = w.table.FinalState != "" && !w.oneIn(4) // older releases set no final state
 			r.cause = w.IntN(len(causeFormats))
 		case sqlq.JobRetrying, dueRetry:
-			r.cause = w.IntN(len(causeFormats))
+			r.cause = w.IntN(len(causeFormats)+1) - 1 // a crash may leave none
 		}
 		if r.state == sqlq.JobScheduled || r.state == sqlq.JobRetrying || r.state == sqlq.JobRunning {
 			r.Delay = 24 * time.Hour
@@ -294,8 +309,19 @@ func (w *world) assignments(r *modelRow) string {
 	case sqlq.JobCompleted:
 		set += ", processed_at = created_at"
 	}
+	var cause string
 	if r.cause >= 0 {
-		set += ", cause = '" + fmt.Sprintf(causeFormats[r.cause], 48100+r.order) + "'"
+		cause = causeText(r.cause, 48100+r.order)
+	}
+	switch {
+	case r.state == dueRetry && cause == crashNote: // its lease has expired
+		set += ", locked_until = created_at"
+	case r.hasFailed() && w.table.FIFO: // it waits in place
+		set += ", locked_until = retry_after, retry_after = created_at"
+		cause = "[waiting for attempt 2] " + cause
+	}
+	if cause != "" {
+		set += ", cause = '" + cause + "'"
 	}
 	if r.marked {
 		set += ", final_state = 'dead'"
