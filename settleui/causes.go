@@ -39,6 +39,9 @@ type causeRow struct {
 	Job, List     string // the addresses of the example and of all its jobs; List may be empty
 }
 
+// causeText returns both ends of a long cause, because a wrapped error has its reason last.
+func causeText(g *triage.CauseGroup) string { return reason.Abridge(g.Cause, 600, 400) }
+
 func (h *handler) showCauses(w http.ResponseWriter, r *http.Request, q queue, at address) {
 	if err := q.checkState(string(sqlq.JobRetrying)); err != nil {
 		h.fail(w, r, err)
@@ -111,7 +114,7 @@ func (v *causesPage) load(ctx context.Context, q queue) error {
 	sorted := groups.Sorted()
 	v.Hidden = max(len(sorted)-causesShown, 0)
 	for _, g := range sorted[:len(sorted)-v.Hidden] {
-		row := causeRow{Text: cut(g.Cause, evidenceSize), Count: g.Letters, Example: cut(g.Example, excerptSize)}
+		row := causeRow{Text: causeText(g), Count: g.Letters, Example: cut(g.Example, excerptSize)}
 		row.Job = address{Source: q.Key, Job: g.Example}.String()
 		for _, name := range g.Types {
 			row.Types = append(row.Types, cut(name, excerptSize))

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/display"
 	"github.com/settlemq/settle/internal/reason"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -35,16 +34,18 @@ type letters struct {
 // group is the dead letters with one cause.
 type group struct {
 	table
-	Text    string // the cause, without the numbers that differ between its dead letters
+	Text    string // the cause, without the parts that differ between its dead letters
 	Count   int
 	Whole   bool   // no other page has more
 	Address string // of the group alone
+	id      string // the cause ID of its first row
 }
 
-// causedRow is a row with its whole cause.
+// causedRow is a row with its cause.
 type causedRow struct {
 	row
-	cause string
+	cause   string // abridged to causeSize
+	why, id string // from reason.Group
 }
 
 func (h *handler) showLetters(w http.ResponseWriter, r *http.Request, q queue, at address) {
@@ -103,7 +104,9 @@ func (v *letters) load(ctx context.Context, q deadletter.Queue) error {
 			if more = len(rows) == pageSize; more {
 				return deadletter.ActionStop
 			}
-			rows = append(rows, causedRow{v.Sees.letterRow(v.At, l), strings.Clone(display.Cut(l.Cause, causeSize))})
+			why, id := reason.Group(l.Cause)
+			cause := strings.Clone(reason.Abridge(l.Cause, causeSize/2, causeSize/2))
+			rows = append(rows, causedRow{v.Sees.letterRow(v.At, l), cause, why, id})
 		}
 		last = l.ID
 		return deadletter.ActionKeep
@@ -155,19 +158,21 @@ func (v *letters) addressOf(text, id string) string {
 func (v *letters) group(rows []causedRow) {
 	index := make(map[string]int)
 	for _, r := range rows {
-		why, id := reason.Group(r.cause)
-		i, ok := index[id]
+		i, ok := index[r.why]
 		if !ok {
 			i = len(v.Groups)
-			index[id] = i
+			index[r.why] = i
 			v.Groups = append(v.Groups, group{
 				table: table{TimeTitle: timeTitle(v.State)}, Text: r.cause, Whole: v.Further == "" && v.At.After == "",
-				Address: v.addressOf(why, id),
+				Address: v.addressOf(r.why, r.id), id: r.id,
 			})
 		}
 		g := &v.Groups[i]
 		if g.Text != r.cause {
-			g.Text = why
+			g.Text = r.why
+		}
+		if g.id != r.id {
+			g.Address = v.addressOf(r.why, reason.RowID(r.why))
 		}
 		g.Count++
 		if v.At.HasCause() || len(g.Rows) < shownOfReason {

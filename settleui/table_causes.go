@@ -115,7 +115,7 @@ func (v *tableCausesPage) group(m tableMembers, pages []tablejobs.Page) {
 	sorted := groups.Sorted()
 	v.Hidden = max(len(sorted)-causesShown, 0)
 	for _, g := range sorted[:len(sorted)-v.Hidden] {
-		row := tableCause{Text: cut(g.Cause, evidenceSize), MoreQueues: max(len(queues[g])-queuesOfCause, 0)}
+		row := tableCause{Text: causeText(g), MoreQueues: max(len(queues[g])-queuesOfCause, 0)}
 		row.Queues = slices.Sorted(maps.Keys(queues[g]))[:len(queues[g])-row.MoreQueues]
 		for _, name := range g.Types {
 			row.Types = append(row.Types, cut(name, excerptSize))
