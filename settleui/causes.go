@@ -18,6 +18,7 @@ const (
 	maxGrouped  = 10_000 // failed jobs that a page groups
 	groupedPage = 1000   // of those, the number that one query reads
 	causesShown = 100
+	causeEnd    = 500             // bytes of each end of a long cause that a row shows
 	groupTime   = 2 * time.Second // how long a page keeps starting queries
 )
 
@@ -40,7 +41,9 @@ type causeRow struct {
 }
 
 // causeText returns both ends of a long cause, because a wrapped error has its reason last.
-func causeText(g *triage.CauseGroup) string { return reason.Abridge(g.Cause, 600, 400) }
+func causeText(g *triage.CauseGroup) string {
+	return cut(reason.Abridge(g.Cause, causeEnd, causeEnd), 2*causeEnd+len(reason.Gap))
+}
 
 func (h *handler) showCauses(w http.ResponseWriter, r *http.Request, q queue, at address) {
 	if err := q.checkState(string(sqlq.JobRetrying)); err != nil {

@@ -150,7 +150,7 @@ func (c *confirmation) add(id, cause string) {
 // finish words the request and fills in the form.
 func (c *confirmation) finish(ctx context.Context, q queue, at address) {
 	if i := slices.IndexFunc(c.Filters, func(f figure) bool { return f.Name == causeIDName }); i >= 0 && len(c.causes) > 0 {
-		c.Filters[i] = figure{"Cause", c.causes.Describe()}
+		c.Filters[i] = figure{"Cause", cut(c.causes.Describe(), causeSize)}
 	}
 	if at.Due {
 		c.Filters = append(c.Filters, figure{"State", "retrying, or failed and ready"})

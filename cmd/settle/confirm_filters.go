@@ -20,10 +20,21 @@ var filterFlags = slices.Concat([]string{"state", "job-key", "cause", "cause-id"
 // causesSampled is how many jobs of a queue and state are read to name the cause of -cause-id.
 const causesSampled = 1000
 
-// noteFilters prints the filters in effect. causes has those of the selected jobs or dead letters.
-func (s *shell) noteFilters(cmd *cli.Command, causes triage.CauseGroups) {
+// givenFilters has the value of each of filterFlags.
+type givenFilters map[string]string
+
+func filtersOf(cmd *cli.Command) givenFilters {
+	given := make(givenFilters)
 	for _, flag := range filterFlags {
-		switch value := cmd.String(flag); {
+		given[flag] = cmd.String(flag)
+	}
+	return given
+}
+
+// noteFilters prints the filters in effect. causes has those of the selected jobs or dead letters.
+func (s *shell) noteFilters(given givenFilters, causes triage.CauseGroups) {
+	for _, flag := range filterFlags {
+		switch value := given[flag]; {
 		case value == "":
 		case flag == "cause-id":
 			s.note("filter: -cause-id %s (%s)", value, line(causes.Describe(), display.Limit))

@@ -69,7 +69,7 @@ func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange)
 	total := cmp.Or(asked, s.progressTotal(ctx, d))
 	confirms := to.confirms && !cmd.Bool("dry-run")
 	if confirms {
-		if total, err = s.confirmDelete(ctx, cmd, &d.deadSelection, total); err != nil {
+		if total, err = s.confirmDelete(ctx, &d.deadSelection, total); err != nil {
 			return err
 		}
 		asked = max(asked, total)
@@ -131,7 +131,7 @@ func (s *shell) checkDestination(ctx context.Context, cmd *cli.Command, srv serv
 
 // confirmDelete confirms a deletion and returns the number of dead letters it covers. It restricts d
 // to those that were counted.
-func (s *shell) confirmDelete(ctx context.Context, cmd *cli.Command, d *deadSelection, total int) (int, error) {
+func (s *shell) confirmDelete(ctx context.Context, d *deadSelection, total int) (int, error) {
 	if !s.interactive {
 		for _, c := range d.parts() { // the advice to add -yes must not be given for a live queue
 			if _, _, err := deadletter.List(ctx, c.queue, deadletter.Query{Limit: 1, Preview: 1}); err != nil {
@@ -147,7 +147,7 @@ func (s *shell) confirmDelete(ctx context.Context, cmd *cli.Command, d *deadSele
 	for _, c := range d.parts() {
 		n, err := c.restrictToPresent(ctx, func(l *deadletter.Letter) {
 			step()
-			if cmd.IsSet("cause-id") {
+			if d.given["cause-id"] != "" {
 				causes.Add(l)
 			}
 		})
@@ -168,7 +168,7 @@ func (s *shell) confirmDelete(ctx context.Context, cmd *cli.Command, d *deadSele
 	} else {
 		s.noteShares(byQueue, deadLetters)
 	}
-	s.noteFilters(cmd, causes)
+	s.noteFilters(d.given, causes)
 	if !s.askYesNo(fmt.Sprintf("%s: permanently delete %s?", subject, deadLetters(sum))) {
 		return 0, errors.New("nothing was deleted")
 	}

@@ -22,7 +22,8 @@ type deadSelection struct {
 	origin string // the queue that -queue has selected; empty without that flag
 	queue  deadletter.Queue
 	filter deadletter.Filter
-	all    bool // the flags and arguments exclude nothing
+	given  givenFilters // for a confirmation
+	all    bool         // the flags and arguments exclude nothing
 
 	// byQueue has a selection for each queue of -queue. With that flag, this one has no dlq and no queue.
 	byQueue []*deadSelection
@@ -92,7 +93,7 @@ func (d *deadScope) addArgument(ctx context.Context, cmd *cli.Command, dlq strin
 
 // selectDead returns the filter from ids and the command's flags, without a queue.
 func selectDead(cmd *cli.Command, ids []string) (*deadSelection, error) {
-	c := &deadSelection{filter: deadletter.Filter{
+	c := &deadSelection{given: filtersOf(cmd), filter: deadletter.Filter{
 		IDs: ids, From: cmd.String("from"), Type: cmd.String("type"), Key: cmd.String("key"), ID: cmd.String("id"), Text: cmd.String("text"),
 		Argument: cmd.String("argument"),
 	}}

@@ -228,7 +228,7 @@ func TestQueueFlag_SparesTheFinishedRowsOfACustomTable(t *testing.T) {
 		assert.NotContains(t, status, `"tasks/failed"`)
 
 		for selection, want := range map[string]string{
-			"-queue tasks/*": "2 jobs", "-queue s*": "5 jobs", "-queue * -queue sent": "7 jobs", "sent": "5 jobs", "-queue f*": "0 jobs",
+			"-queue tasks/*": "2 jobs", "-queue s*": "0 jobs", "-queue * -queue sent": "7 jobs", "sent": "5 jobs", "-queue f*": "0 jobs",
 		} {
 			assert.Contains(t, s.run(tasksFlags+"jobs cancel -dry-run -all "+selection).out, want, selection)
 		}

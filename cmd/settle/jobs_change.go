@@ -146,7 +146,7 @@ func (s *shell) changeJobs(ctx context.Context, cmd *cli.Command, to jobChange) 
 			if err != nil {
 				return err
 			}
-			s.noteFilters(cmd, causes)
+			s.noteFilters(filtersOf(cmd), causes)
 		}
 		if err := s.confirm(cmd, fmt.Sprintf("%s: %s?", subject, fmt.Sprintf(to.question, jobs(total)))); err != nil {
 			return err

@@ -235,12 +235,14 @@ func TestQueues_NeedsNoPrivilegeOnTheContentOfJobs(t *testing.T) {
 	s := newSite(t, services.Postgres)
 	s.enqueue(s.orders, 1, settle.Message{})
 	s.addFailed(settle.Message{To: "orders.dead"}, "rejected")
+	s.enqueue(s.queueOf("purge_dead"), 2, settle.Message{Delay: time.Hour})
 	const columns = "id, queue, attempt, priority, retry_after, locked_until, processed_at, expires_at"
-	for flags, more := range map[string]string{"": ", final_state, cause", "-column FinalState= ": ""} {
+	for flags, more := range map[string]string{"": ", final_state", "-column FinalState= ": ""} {
 		s.grant(map[string]string{"jobs": "SELECT (" + columns + more + ")"})
 		listed := s.operate(withoutControl + flags + "queues")
 		assert.Zero(t, listed.code, listed.errs)
 		assert.Regexp(t, `orders +1 `, listed.out)
+		assert.Regexp(t, `purge_dead +0 +2 `, listed.out, "its rows still show that it is a queue")
 	}
 }
 

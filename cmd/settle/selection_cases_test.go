@@ -132,8 +132,9 @@ func TestDeadDelete_CoversTheDefaultGroupOfAnEmptyQueue(t *testing.T) {
 	assert.Equal(t, []string{"orders", "orders"}, s.origins("dead list -each -queue orders"))
 	status := s.run("status -check -max-backlog 1")
 	assert.Zero(t, status.code, status.out)
+	s.addFailed(settle.Message{To: "orders.dead"}, "rejected")
 	deleted := s.run("dead delete -yes -all -queue *")
-	assert.Equal(t, "2 dead letters deleted\n", deleted.out)
+	assert.Equal(t, "3 dead letters deleted\n", deleted.out)
 	assert.Contains(t, deleted.errs, `warning: group "orders.dead" is included, but its queue is unknown`)
 }
 
@@ -161,16 +162,16 @@ func TestDeadDelete_SkipsACustomGroupWhoseQueueIsUnknown(t *testing.T) {
 	})
 }
 
-func TestQueueFlag_CoversUnknownGroupsWithANarrowPattern(t *testing.T) {
+func TestQueueFlag_ListsUnknownGroupsWithANarrowPattern(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, kindSQLite)
 	tasks := s.seedTasks() // the consumer of the group new moves its rows
 	s.enqueue(tasks, 1, settle.Message{To: "new-eu"})
 	assert.Equal(t, []string{"new", "new", "new-eu"}, s.origins(tasksFlags+"jobs list -state ready -queue new*"))
-	assert.Contains(t, visit(s.newApp(tasks).UI(), "tasks", "state=ready&queues=new*&ask=cancel").text(), "The group new-eu is included")
+	assert.Contains(t, visit(s.newApp(tasks).UI(), "tasks", "state=ready&queues=new*&ask=cancel").text(), "their rows may have finished: tasks/new-eu")
 	cancelled := s.run(tasksFlags + "jobs cancel -yes -all -queue new*")
-	assert.Equal(t, "3 jobs cancelled\n", cancelled.out)
-	assert.Contains(t, cancelled.errs, `warning: group "new-eu" is included, but no consumer is known`)
+	assert.Equal(t, "2 jobs cancelled\n", cancelled.out)
+	assert.Contains(t, cancelled.errs, `group "new-eu" skipped: no consumer is known`)
 }
 
 func TestQueueFlag_ChangesAConsumedDeadLetterGroupWithoutTheRecord(t *testing.T) {
@@ -246,9 +247,9 @@ func TestDeadRedrive_WarnsOfASharedDefaultGroup(t *testing.T) {
 		a.Consume(s.queueOf(name), 1, failOrAck, app.With(settle.Options{DeadLetter: "orders.dead"}))
 	}
 	s.runUntil(a, "jobs WHERE queue = 'orders.dead'", 2)
-	redriven := s.run("dead redrive -all -queue *")
+	redriven := s.run("dead redrive -all orders.dead")
 	assert.Zero(t, redriven.code)
-	assert.Contains(t, redriven.errs, `warning: the queues ["billing" "orders"] share group "orders.dead"; all its dead letters are redriven to "orders"`)
+	assert.Contains(t, redriven.errs, `warning: the queues ["billing" "orders"] share group "orders.dead"; all its selected dead letters are redriven to "orders"`)
 	assert.Equal(t, 2, s.countRows("jobs WHERE queue = 'orders' AND processed_at IS NULL"))
 }
 
