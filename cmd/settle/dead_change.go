@@ -121,6 +121,8 @@ func (s *shell) checkDestination(ctx context.Context, cmd *cli.Command, srv serv
 		return usageErrorf("-to is empty; give it a value or remove it")
 	case strings.HasPrefix(dlq, outboxPrefix): // its records go to a broker
 		return nil
+	case to != "" && knownGroups(ctx, cmd, srv).Used[to]: // it may have no rows
+		return nil
 	case to != "":
 		return s.checkName(ctx, cmd, srv, to, rejectUnknown)
 	case from != "" && !srv.recordsOrigin(dlq):

@@ -33,14 +33,14 @@ func TestRepeatedFlag_IsRejectedOrReported(t *testing.T) {
 	for command, flag := range map[string]string{
 		"jobs list -argument tenant=t1 -argument template=promo orders": "argument",
 		"jobs cancel -dry-run -type sms -type mail orders":              "type",
-		"jobs list -n 1 -limit 2 orders":                                "limit",
+		"jobs list -n 1 -limit 9 orders":                                "limit",
 		"-table other jobs list -table jobs orders":                     "table",
 	} {
 		warned := s.run(command)
 		assert.Zero(t, warned.code, command)
 		assert.Equal(t, "warning: -"+flag+" is repeated; only its last value applies\n", warned.errs)
 	}
-	assert.Equal(t, callResult{out: "1 job cancelled\n"}, s.run("jobs cancel -yes -yes -text t1 -text t1 -queue orders -queue o*"))
+	assert.Equal(t, callResult{out: "1 job cancelled\n"}, s.run("jobs cancel -yes -yes -text t1 -text t1 orders"))
 }
 
 func TestConfirmation_ListsTheFilters(t *testing.T) {
@@ -52,7 +52,7 @@ func TestConfirmation_ListsTheFilters(t *testing.T) {
 		}
 	}
 	id := causeID("order 99999: no stock")
-	filters := "filter: -cause-id " + id + " (order …: no stock)\nfilter: -type ship\nfilter: -argument tenant=t1\n"
+	filters := "filter: -cause-id " + id + " (order …: no stock)\nfilter: -type ship\nfilter: -argument 'tenant=t1'\n"
 	flags := " -type ship -argument tenant=t1 -cause-id " + id
 	for command, question := range map[string]string{
 		"jobs cancel" + flags + " orders":      "cancel 2 jobs?",

@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/engine"
 )
 
 // This file selects the jobs and dead letters that -queue covers. Package tablejobs decides, as it does
@@ -212,18 +213,24 @@ func (c *deadSelection) redriveCommand(cmd *cli.Command, group string) string {
 // warnOfSharedGroup warns that a redrive of the group in the argument moves the dead letters of several
 // queues into one.
 func (s *shell) warnOfSharedGroup(ctx context.Context, cmd *cli.Command, d *deadScope) {
-	t, isDatabase := d.server.(*sqlBackend)
 	queue, hasSuffix := strings.CutSuffix(d.dlq, deadSuffix)
-	if !isDatabase || !hasSuffix && d.filter.From == "" || cmd.IsSet("to") || t.recordsOrigin(d.dlq) {
+	if !hasSuffix && d.filter.From == "" || cmd.IsSet("to") {
 		return
 	}
+	if owners := knownGroups(ctx, cmd, d.server).Owners[d.dlq]; len(owners) > 1 {
+		s.note("warning: the queues %q share group %q; all its selected dead letters are redriven to %q", owners, d.dlq, cmp.Or(d.filter.From, queue))
+	}
+}
+
+// knownGroups returns what the control table knows about the groups of a queue table. It knows nothing about
+// a broker, or after an error.
+func knownGroups(ctx context.Context, cmd *cli.Command, srv server) (known tablejobs.Groups) {
+	t, isDatabase := srv.(*sqlBackend)
+	if !isDatabase || !t.loaded {
+		return known
+	}
 	lookUp(ctx, cmd, func(ctx context.Context, ctl *control.Control) {
-		table, err := t.queue(ctx, t.table.Name)
-		if err != nil {
-			return // the redrive reports it
-		}
-		if owners := (&triage.Directory{Control: ctl}).Groups(ctx, table).Owners[d.dlq]; len(owners) > 1 {
-			s.note("warning: the queues %q share group %q; all its selected dead letters are redriven to %q", owners, d.dlq, cmp.Or(d.filter.From, queue))
-		}
+		known = (&triage.Directory{Control: ctl}).Groups(ctx, engine.NewQueue(t.db, t.table))
 	})
+	return known
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/reason"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
@@ -153,7 +154,9 @@ func (o *jobService) views() map[string]string {
 		"workers": o.url + "?view=workers", "history": o.url + "?view=history",
 		"search": o.url + "?view=search&text=a", "causes": source + "&state=retrying&view=causes", "table": o.url + "?source=table+jobs&state=scheduled",
 		"all-causes": o.url + "?source=table+jobs&state=retrying&view=causes", "all-dead": o.url + "?source=table+jobs&state=dead&queues=e*",
-		"schedules": o.url + "?view=schedules", "outbox": o.url + "?view=outbox", "services": o.url + "?view=services",
+		"failed": source + "&state=retrying&due=", "dead-causes": source + "&key=acme",
+		"confirm-cause": source + "&state=retrying&due=&type=email.receipt&ask=cancel&cause=" + reason.AnyID,
+		"schedules":     o.url + "?view=schedules", "outbox": o.url + "?view=outbox", "services": o.url + "?view=services",
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"os"
 	"path/filepath"
 	"sync"
@@ -47,6 +48,7 @@ func TestPictures(t *testing.T) {
 	views["queues"] = server.URL
 	views["workers"] = server.URL + "?view=workers"
 	views["history"] = server.URL + "?view=history"
+	views["job"] = server.URL + "?view=job"
 	require.NoError(t, os.MkdirAll(folder, 0o755))
 	tab := newTab(t)
 	tab.emulate("light", 1100)
@@ -57,6 +59,8 @@ func TestPictures(t *testing.T) {
 		switch name {
 		case "jobs":
 			tab.run(`[1, 2].forEach(i => document.querySelectorAll("[name=pick]")[i].click())`)
+		case "job":
+			tab.run(`document.querySelectorAll("[data-label=Worker]").forEach(e => e.textContent = "shop-1")`)
 		case "workers": // all of them ran in this process
 			tab.run(`document.querySelectorAll("tbody .name").forEach((e, i) => e.firstChild.textContent = "shop-" + (i + 1) + " ")`)
 		}
@@ -107,6 +111,7 @@ func badHour(t *testing.T) map[string]*httptest.ResponseRecorder {
 				require.NoError(t, orders.Publish(ctx, settle.Message{To: group, Type: types[chance.IntN(len(types))], Body: []byte("{}")}))
 			}
 		}
+		var failing string // the id of a job with several attempts
 		for i := range 720 {
 			time.Sleep(5 * time.Second)
 			publish("orders", 1+chance.IntN(5))
@@ -120,12 +125,18 @@ func badHour(t *testing.T) map[string]*httptest.ResponseRecorder {
 			case 630:
 				templateMissing.Store(true)
 			case 700:
+				receipts, err := orders.Enqueue(ctx, settle.Message{
+					To: "emails", Type: "email.welcome", Key: "acme", Body: []byte(`{"to":"ann@example.com","locale":"en-GB"}`), ContentType: "application/json",
+				})
+				require.NoError(t, err)
+				failing = receipts[0].ID
 				require.NoError(t, ctl.Pause(ctx, "jobs/reports"))
 				publish("reports", 8)
 			}
 		}
 		for name, query := range map[string]string{
 			"": "", "workers": "view=workers", "history": "view=history&queue=jobs/orders",
+			"job":       url.Values{"source": {orders.WithQueue("emails").Name()}, "job": {failing}}.Encode(),
 			"style.css": "asset=style.css", "script.js": "asset=script.js", "icon.svg": "asset=icon.svg",
 		} {
 			views[name] = httptest.NewRecorder()
