@@ -124,6 +124,9 @@ func searchJobs(ctx context.Context, q queue, view *list) (next string, err erro
 	default:
 		view.Order = "by due time"
 	}
+	if view.At.Due {
+		view.Order = "those that are due last"
+	}
 	return page.Next, err
 }
 

@@ -61,6 +61,7 @@ func TestPictures(t *testing.T) {
 			tab.run(`[1, 2].forEach(i => document.querySelectorAll("[name=pick]")[i].click())`)
 		case "job":
 			tab.run(`document.querySelectorAll("[data-label=Worker]").forEach(e => e.textContent = "shop-1")`)
+			tab.run(`document.querySelectorAll("dd").forEach(e => e.innerHTML = e.innerHTML.replace(/ on \S+:\d+/, " on shop-1"))`)
 		case "workers": // all of them ran in this process
 			tab.run(`document.querySelectorAll("tbody .name").forEach((e, i) => e.firstChild.textContent = "shop-" + (i + 1) + " ")`)
 		}
@@ -125,13 +126,14 @@ func badHour(t *testing.T) map[string]*httptest.ResponseRecorder {
 			case 630:
 				templateMissing.Store(true)
 			case 700:
+				require.NoError(t, ctl.Pause(ctx, "jobs/reports"))
+				publish("reports", 8)
+			case 715:
 				receipts, err := orders.Enqueue(ctx, settle.Message{
 					To: "emails", Type: "email.welcome", Key: "acme", Body: []byte(`{"to":"ann@example.com","locale":"en-GB"}`), ContentType: "application/json",
 				})
 				require.NoError(t, err)
 				failing = receipts[0].ID
-				require.NoError(t, ctl.Pause(ctx, "jobs/reports"))
-				publish("reports", 8)
 			}
 		}
 		for name, query := range map[string]string{
