@@ -353,7 +353,7 @@ func (w *world) checkCauseRow(ui http.Handler, query string, row *regexp.Regexp)
 	}
 	chosen := choose(w.Rand, rows...)
 	count := w.number(chosen[row.SubexpIndex("count")])
-	link := chosen[row.SubexpIndex("query")]
+	link := html.UnescapeString(chosen[row.SubexpIndex("query")])
 	if strings.Contains(link, "state=") { // it leads to a list
 		ids := listed(ui, link)
 		require.Len(w.t, ids, count, "the list of a cause: %s", link)
