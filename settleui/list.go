@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/sqlq"
 )
 
@@ -28,8 +29,9 @@ type list struct {
 	Order, Empty string
 	ByID         string // the address of the job that the ID filter names, in whichever state
 	StoppedEarly bool
-	Scanned      int    // the rows that the search examined; 0 if unknown
-	MissingIndex string // as in sqlq.JobPage
+	Scanned      int       // the rows that the search examined; 0 if unknown
+	MissingIndex string    // as in sqlq.JobPage
+	Similar      []section // other arguments to try
 	Err          error
 }
 
@@ -116,6 +118,7 @@ func searchJobs(ctx context.Context, q queue, view *list) (next string, err erro
 	}
 	view.Scanned = page.Scanned
 	view.MissingIndex = page.MissingIndex
+	view.Similar = view.At.similar(page.SimilarPaths)
 	switch view.StoppedEarly = page.Stopped; sqlq.JobState(view.State) {
 	case sqlq.JobReady:
 		view.Order = "next to run first"
@@ -148,6 +151,11 @@ func (h *handler) searchLetters(ctx context.Context, q queue, view *list) (next 
 	view.Order = "oldest first"
 	if page.Newest {
 		view.Order = "newest first"
+	}
+	if err == nil && len(page.Letters) == 0 {
+		var paths []string
+		paths, err = triage.SimilarPaths(ctx, dead, query.Filter, triage.HintTime)
+		view.Similar = view.At.similar(paths)
 	}
 	return page.Next, err
 }

@@ -268,6 +268,7 @@ func (h *handler) showTable(w http.ResponseWriter, r *http.Request, q queue, at 
 	view.StoppedEarly = page.Stopped
 	view.Scanned = page.Scanned
 	view.MissingIndex = page.MissingIndex
+	view.Similar = at.similar(page.SimilarPaths)
 	view.omissions = members.omitting(page.Skipped)
 	view.Counts = view.Summary.tabulate(page.Counts)
 	view.linkPages(page.Next)

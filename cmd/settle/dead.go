@@ -55,7 +55,7 @@ func (s *shell) deadList(ctx context.Context, cmd *cli.Command) error {
 	default:
 		s.note("%s: no dead letters match", d.name)
 	}
-	return nil
+	return s.suggestForDead(ctx, cmd, d.parts())
 }
 
 // checkDeadName reports a misspelled dead-letter queue in the argument, after nothing was found in it.

@@ -112,6 +112,7 @@ type jobQueue struct {
 	sqlq.Browser
 	*sqlBackend
 	name, deadLetter string
+	hint             argumentHint // set by listJobs
 
 	// Set by loadAttemptLimits.
 	fleet       control.Fleet
@@ -296,6 +297,7 @@ func (s *shell) jobsList(ctx context.Context, cmd *cli.Command) error {
 		return nil
 	})
 	flush()
+	s.suggestForJobs(cmd, queues)
 	switch {
 	case err != nil:
 		return err
@@ -408,6 +410,7 @@ func listJobs(ctx context.Context, cmd *cli.Command, queues []*jobQueue, states 
 		}
 		listed += len(page.Jobs)
 		scanned += page.Scanned
+		q.hint.add(page)
 		query.After = page.Next
 		switch next := q.prefix + page.Next; {
 		case page.Next == "":

@@ -49,6 +49,7 @@ func (s *shell) jobsCauses(ctx context.Context, cmd *cli.Command) error {
 		}
 		return nil
 	})
+	s.suggestForJobs(cmd, queues)
 	if err != nil {
 		return err
 	}

@@ -84,6 +84,7 @@ type Page struct {
 	// later pages list again.
 	Scanned      int
 	MissingIndex string
+	SimilarPaths []string
 	Next         string
 	Stopped      bool
 	AsOf         string

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/reason"
+	"github.com/settlemq/settle/internal/search"
 	"github.com/settlemq/settle/internal/tablejobs"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -106,12 +107,16 @@ func (q queueWithDue) Jobs(ctx context.Context, query sqlq.JobQuery) (page sqlq.
 		page.Stopped = part.Stopped
 		page.Scanned += part.Scanned
 		page.MissingIndex = part.MissingIndex
+		page.SimilarPaths = search.MergePaths(page.SimilarPaths, part.SimilarPaths)
 		page.AsOf = cmp.Or(page.AsOf, part.AsOf)
 		return part.Jobs, part.Next, err
 	}
 	jobs, next, err := readWithDue(query, func(j sqlq.Job) string { return j.ID }, read)
 	page.Jobs = jobs
 	page.Next = next
+	if len(jobs) > 0 {
+		page.SimilarPaths = nil
+	}
 	return page, err
 }
 
@@ -191,6 +196,7 @@ func (t tableWithDue) Page(ctx context.Context, f tablejobs.Filter, after string
 		f.JobFilter = query.JobFilter
 		part, err := t.Reader.Page(ctx, f, query.After, query.Limit, preview)
 		part.Scanned += page.Scanned
+		part.SimilarPaths = search.MergePaths(page.SimilarPaths, part.SimilarPaths)
 		part.AsOf = cmp.Or(page.AsOf, part.AsOf)
 		page = part
 		return part.Jobs, part.Next, err
@@ -199,6 +205,9 @@ func (t tableWithDue) Page(ctx context.Context, f tablejobs.Filter, after string
 	jobs, next, err := readWithDue(query, func(j tablejobs.Job) string { return j.ID }, read)
 	page.Jobs = jobs
 	page.Next = next
+	if len(jobs) > 0 {
+		page.SimilarPaths = nil
+	}
 	return page, err
 }
 

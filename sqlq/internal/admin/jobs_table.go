@@ -107,6 +107,9 @@ func (s *survey) page(ctx context.Context, scan *jobSearch, from position, limit
 			return page, err
 		}
 	}
+	if len(matches) == 0 {
+		page.SimilarPaths = scan.hint.Paths()
+	}
 	page.Jobs, err = s.describe(ctx, matches, preview)
 	return page, err
 }
