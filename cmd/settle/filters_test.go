@@ -95,6 +95,7 @@ func TestJobsCauses_CoverFailedJobsThatAreDue(t *testing.T) {
 		rows := decodeAll[struct {
 			ID string `json:"cause_id"`
 		}](t, s.run("jobs causes -json").out)
+		require.Len(t, rows, 2)
 		assert.Equal(t, "1 job cancelled\n", s.run("jobs cancel -yes -queue * -cause-id "+rows[1].ID).out, "new jobs have no cause either")
 		screen, code := s.answer("jobs cancel -cause-id "+rows[0].ID+" orders", "y\n", func() {
 			s.exec("UPDATE jobs SET retry_after = created_at") // the last retry becomes due
