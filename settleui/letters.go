@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/settlemq/settle/deadletter"
-	"github.com/settlemq/settle/internal/display"
 	"github.com/settlemq/settle/internal/reason"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -22,11 +21,12 @@ const (
 // letters is the page that groups dead letters by cause.
 type letters struct {
 	tabs
-	Place   string // the name of the dead-letter queue
+	Place   string   // the name of the dead-letter queue
+	Filters []figure // apart from the cause
 	Err     error
 	Groups  []group
 	Looked  int    // the dead letters on this page
-	Total   int    // all dead letters; 0 if that is unknown or the page shows one cause
+	Total   int    // all dead letters; 0 if that is unknown or the page is filtered
 	Newest  bool   // the most recent come first
 	Further string // the address of the next page; empty if this is the last
 }
@@ -34,16 +34,18 @@ type letters struct {
 // group is the dead letters with one cause.
 type group struct {
 	table
-	Text    string // the cause, without the numbers that differ between its dead letters
+	Text    string // the cause, without the parts that differ between its dead letters
 	Count   int
 	Whole   bool   // no other page has more
 	Address string // of the group alone
+	id      string // the cause ID of its first row
 }
 
-// causedRow is a row with its whole cause.
+// causedRow is a row with its cause.
 type causedRow struct {
 	row
-	cause string
+	cause   string // abridged to causeSize
+	why, id string // from reason.Group
 }
 
 func (h *handler) showLetters(w http.ResponseWriter, r *http.Request, q queue, at address) {
@@ -53,7 +55,10 @@ func (h *handler) showLetters(w http.ResponseWriter, r *http.Request, q queue, a
 		return
 	}
 	view := letters{Place: cmp.Or(q.deadLetter, "the outbox")}
-	view.At = address{Source: q.Key, Reason: at.Reason, Known: at.Known, Cause: at.Cause, After: at.After}
+	view.At = at.selection()
+	view.At.Source = q.Key
+	view.At.After = at.After
+	view.Filters = view.At.withoutCause().filters()
 	view.frame = h.frame("Dead letters", r)
 	view.State = string(sqlq.JobDead)
 	view.Grouped = true
@@ -61,10 +66,19 @@ func (h *handler) showLetters(w http.ResponseWriter, r *http.Request, q queue, a
 	wait := h.loadTabs(r.Context(), &view.tabs, q)
 	view.Err = view.load(r.Context(), dead)
 	wait()
-	if !at.HasCause() {
+	if len(at.filters()) == 0 {
 		view.Total = view.Summary.dead
 	}
 	h.render(w, statusOf(view.Err), "letters", view)
+}
+
+// AllCauses returns the address of the first page with the same filters, apart from the cause.
+func (v letters) AllCauses() string { return v.At.withoutCause().String() }
+
+func (a address) withoutCause() address {
+	to := a.list()
+	to.Cause = ""
+	return to
 }
 
 // load reads one page of dead letters and groups them. After listTimeout it shows those it has read.
@@ -72,9 +86,13 @@ func (v *letters) load(ctx context.Context, q deadletter.Queue) error {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	query := deadletter.Query{After: v.At.After, Preview: previewSize}
+	filter := v.At.letterFilter() // the visitor applies it, so that a search that times out can continue
+	if v.At.Text+v.At.Argument != "" {
+		query.Preview = 0
+	}
 	if v.At.Known {
 		query.Cause = reason.Part(v.At.Reason)
-	} else if v.At.Cause == "" {
+	} else if len(v.At.filters()) == 0 {
 		query.Limit = pageSize + 1
 	}
 	var rows []causedRow
@@ -82,11 +100,13 @@ func (v *letters) load(ctx context.Context, q deadletter.Queue) error {
 	var more bool
 	var err error
 	v.Newest, err = walkNewest(ctx, q, query, func(l *deadletter.Letter) deadletter.Action {
-		if v.At.selectsCause(l.Cause) {
+		if filter.Match(l) {
 			if more = len(rows) == pageSize; more {
 				return deadletter.ActionStop
 			}
-			rows = append(rows, causedRow{v.Sees.letterRow(v.At, l), strings.Clone(display.Cut(l.Cause, causeSize))})
+			why, id := reason.Group(l.Cause)
+			cause := strings.Clone(reason.Abridge(l.Cause, causeSize/2, causeSize/2))
+			rows = append(rows, causedRow{v.Sees.letterRow(v.At, l), cause, why, id})
 		}
 		last = l.ID
 		return deadletter.ActionKeep
@@ -138,19 +158,21 @@ func (v *letters) addressOf(text, id string) string {
 func (v *letters) group(rows []causedRow) {
 	index := make(map[string]int)
 	for _, r := range rows {
-		why, id := reason.Group(r.cause)
-		i, ok := index[id]
+		i, ok := index[r.why]
 		if !ok {
 			i = len(v.Groups)
-			index[id] = i
+			index[r.why] = i
 			v.Groups = append(v.Groups, group{
 				table: table{TimeTitle: timeTitle(v.State)}, Text: r.cause, Whole: v.Further == "" && v.At.After == "",
-				Address: v.addressOf(why, id),
+				Address: v.addressOf(r.why, r.id), id: r.id,
 			})
 		}
 		g := &v.Groups[i]
 		if g.Text != r.cause {
-			g.Text = why
+			g.Text = r.why
+		}
+		if g.id != r.id {
+			g.Address = v.addressOf(r.why, reason.RowID(r.why))
 		}
 		g.Count++
 		if v.At.HasCause() || len(g.Rows) < shownOfReason {

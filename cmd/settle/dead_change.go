@@ -13,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/tablejobs"
+	"github.com/settlemq/settle/internal/triage"
 )
 
 // deadChange describes the operation of `settle dead redrive` or `settle dead delete`.
@@ -62,6 +63,7 @@ func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange)
 		if err := s.checkDestination(ctx, cmd, d.server, d.dlq); err != nil {
 			return err
 		}
+		s.warnOfSharedGroup(ctx, cmd, d)
 	}
 	asked := len(d.filter.IDs)
 	total := cmp.Or(asked, s.progressTotal(ctx, d))
@@ -119,6 +121,8 @@ func (s *shell) checkDestination(ctx context.Context, cmd *cli.Command, srv serv
 		return usageErrorf("-to is empty; give it a value or remove it")
 	case strings.HasPrefix(dlq, outboxPrefix): // its records go to a broker
 		return nil
+	case to != "" && knownGroups(ctx, cmd, srv).Used[to]: // it may have no rows
+		return nil
 	case to != "":
 		return s.checkName(ctx, cmd, srv, to, rejectUnknown)
 	case from != "" && !srv.recordsOrigin(dlq):
@@ -140,9 +144,15 @@ func (s *shell) confirmDelete(ctx context.Context, d *deadSelection, total int) 
 	}
 	var byQueue shares
 	sum := 0
+	causes := triage.CauseGroups{}
 	step, end := s.progress("counting", total)
 	for _, c := range d.parts() {
-		n, err := c.restrictToPresent(ctx, step)
+		n, err := c.restrictToPresent(ctx, func(l *deadletter.Letter) {
+			step()
+			if d.given["cause-id"] != "" {
+				causes.Add(l)
+			}
+		})
 		if err != nil {
 			end()
 			return 0, err
@@ -160,6 +170,7 @@ func (s *shell) confirmDelete(ctx context.Context, d *deadSelection, total int) 
 	} else {
 		s.noteShares(byQueue, deadLetters)
 	}
+	s.noteFilters(d.given, causes)
 	if !s.askYesNo(fmt.Sprintf("%s: permanently delete %s?", subject, deadLetters(sum))) {
 		return 0, errors.New("nothing was deleted")
 	}
@@ -167,14 +178,14 @@ func (s *shell) confirmDelete(ctx context.Context, d *deadSelection, total int) 
 }
 
 // restrictToPresent counts the selected dead letters, and excludes from c the messages that are
-// dead-lettered later, even under a counted ID. It calls step after each one.
-func (c *deadSelection) restrictToPresent(ctx context.Context, step func()) (int, error) {
+// dead-lettered later, even under a counted ID. It calls visit for each one.
+func (c *deadSelection) restrictToPresent(ctx context.Context, visit func(*deadletter.Letter)) (int, error) {
 	counted := make(map[string]time.Time) // when each was dead-lettered, by ID
 	n := 0                                // identical messages may share an ID
 	err := c.queue.Walk(ctx, deadletter.Query{Filter: c.filter, Preview: 1}, func(l *deadletter.Letter) deadletter.Action {
 		counted[l.ID] = l.At
 		n++
-		step()
+		visit(l)
 		return deadletter.ActionKeep
 	})
 	c.filter.Only = func(l *deadletter.Letter) bool {
