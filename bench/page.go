@@ -46,7 +46,7 @@ type reference struct {
 func newPage(f *figures.File) *page {
 	p := &page{Tables: make(map[string]string), lines: make(map[string][]line)}
 	headline := slices.DeleteFunc(slices.Clone(parts), func(one part) bool { return !one.headline() })
-	var fleet, slow, ordinary, retries, fair, fairReplicas, fairCost, start, lists, largeLists, open, backup [][]string
+	var fleet, slow, ordinary, retries, fair, fairReplicas, fairCost, start, lists, largeLists, bulkLists, open, backup [][]string
 	for _, one := range headline {
 		measured, ok := f.Parts[one.name]
 		if !ok {
@@ -90,6 +90,10 @@ func newPage(f *figures.File) *page {
 			largeLists = append(largeLists, largeListsRows(measured.Series)...)
 			continue
 		}
+		if strings.HasPrefix(one.name, bulkListsPrefix) {
+			bulkLists = append(bulkLists, bulkListsRows(measured.Series)...)
+			continue
+		}
 		if one.set == listsSet {
 			lists = append(lists, listRow(one.extras[0].name, measured.Series))
 			continue
@@ -129,6 +133,7 @@ func newPage(f *figures.File) *page {
 	p.addLines(limitsSet, "Queue", "With the limit", "Compared with")
 	p.addTable(listsSet, append([]string{"Database"}, listColumns()...), lists)
 	p.addTable("lists-large", largeListsHeader, largeLists)
+	p.addTable("lists-bulk", bulkListsHeader, bulkLists)
 	return p
 }
 
@@ -239,6 +244,7 @@ func (p *page) markdown() (string, error) {
 		"openMethod":   func() string { return openMethod },
 		"backupMethod": func() string { return backupMethod },
 		"listMethod":   func() string { return listMethod },
+		"bulkMethod":   func() string { return bulkListsMethod },
 		"largeMethod":  func() string { return largeListsMethod },
 	}).Parse(pageTemplate)
 	if err != nil {

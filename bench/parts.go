@@ -16,7 +16,7 @@ var openParts, longOpenPart = openTransactionParts()
 var parts = slices.Concat(
 	fleetParts(), []part{slowPart()}, ordinaryParts(), retriesParts(), fairParts(), startParts(), networkParts(),
 	presetParts(), enqueueParts(), []part{kafkaEnqueuePart()}, consumeParts(), kafkaConsumeParts(), everydayParts(), openParts, backupParts(), limitsParts(),
-	[]part{postgresDatabase.listPart(), sqliteDatabase.listPart()}, largeListsParts(),
+	[]part{postgresDatabase.listPart(), sqliteDatabase.listPart()}, largeListsParts(), bulkListsParts(),
 	[]part{runtimePart, postgresPart, oncePart, batchPart, longOpenPart, publishMemoryPart, telemetryPart, waitingPart, storagePart},
 	storedParts(),
 )
