@@ -106,6 +106,12 @@ var bulkOperations = map[string]func(b bulkTable) func() error{
 		b.exec("UPDATE outbox_relay SET state = 'set aside'")
 		return b.walking(box.DeadLetters(), deadletter.ActionRedrive)
 	},
+	"purge an outbox": func(b bulkTable) func() error {
+		box := b.outbox(2 * bulkJobs)
+		b.exec("DELETE FROM outbox_relay")
+		b.exec("UPDATE outbox SET processed_at = 1")
+		return b.purging(box.Purge)
+	},
 	"purge an inbox": func(b bulkTable) func() error {
 		box := inbox.New[any](plainDB{db: b.db}, inbox.Options{Consumer: "billing", Logger: sqltest.Quiet})
 		require.NoError(b, box.CreateTable(b.Context()))

@@ -239,7 +239,10 @@ func (b *Box) purgeFrom(ctx context.Context, olderThan time.Duration, at *purgeP
 		p := purge{Box: b, t: t, finishedSet: end, pass: &at.Pass, after: at.after[i]}
 		for more := true; more && !at.Interrupted(); {
 			var n int64
-			n, more, err = p.deletePage(ctx)
+			err := database.Paced(ctx, b.db, func() (err error) {
+				n, more, err = p.deletePage(ctx)
+				return err
+			})
 			all += n
 			at.after[i] = p.after
 			if err != nil {
