@@ -222,7 +222,7 @@ func (at *deadStore) steps(todo []*deadRow) []driver.Step {
 		return b.action == deadletter.ActionRedrive && b.letter.To == todo[0].letter.To
 	}
 	if at.together != nil && len(todo) > 1 && !slices.ContainsFunc(todo, func(b *deadRow) bool { return !alike(b) }) {
-		return at.stepsTogether(todo)
+		return at.stepsInParts(todo)
 	}
 	var all []driver.Step
 	for _, b := range todo {
@@ -243,6 +243,22 @@ func (at *deadStore) steps(todo []*deadRow) []driver.Step {
 			}
 			all = append(all, step)
 		}
+	}
+	return all
+}
+
+// redriveRowsInMemory is the most dead letters that one statement redrives if its undo data is kept in
+// memory. That data is about twice the size of the messages.
+const redriveRowsInMemory = 25
+
+// stepsInParts is like stepsTogether, but limits the undo data of each statement where that is necessary.
+func (at *deadStore) stepsInParts(todo []*deadRow) []driver.Step {
+	if _, ok := at.q.db.Dialect.(schema.InMemorySorter); !ok {
+		return at.stepsTogether(todo)
+	}
+	var all []driver.Step
+	for part := range slices.Chunk(todo, redriveRowsInMemory) {
+		all = append(all, at.stepsTogether(part)...)
 	}
 	return all
 }
