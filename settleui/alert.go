@@ -80,6 +80,11 @@ func (h *handler) serviceLink(name string) pageLink {
 			return h.sectionLink("Schedules", address{View: "schedules"})
 		}
 	}
+	for _, store := range h.stores() {
+		if name == store.Name() {
+			return pageLink{"Stored schedules", storedQuery{Store: store.key}.String()}
+		}
+	}
 	for _, service := range h.services() {
 		if name == service.Source {
 			return h.sectionLink("Services", address{View: "services"})

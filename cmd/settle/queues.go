@@ -20,7 +20,7 @@ import (
 	"github.com/settlemq/settle/sqlq/schedule"
 )
 
-// This file has the commands that summarize a database: its queues, outboxes and schedules.
+// This file has the commands that summarize a database: its queues and outboxes.
 
 // brokerLimit is the hint for using a job command on a broker.
 const brokerLimit = "brokers cannot list or change single jobs; use settle depth, settle tail and settle dead"
@@ -186,58 +186,6 @@ func (s *shell) outbox(ctx context.Context, cmd *cli.Command) error {
 func (t *sqlBackend) scheduler(name string) *schedule.Scheduler {
 	schema, table := splitName(t.scope.qualify(name))
 	return &schedule.Scheduler{DB: t, TableSchema: schema, Table: table}
-}
-
-// schedules is `settle schedules`.
-func (s *shell) schedules(ctx context.Context, cmd *cli.Command) error {
-	t, err := s.openDatabase(cmd, "set -url to the database that has the schedule table")
-	if err != nil {
-		return err
-	}
-	defer t.close()
-	names, err := t.namedOrFound(ctx, cmd, "schedule", func(i inventory) []string { return i.schedules })
-	if err != nil {
-		return err
-	}
-	if cmd.IsSet("forget") {
-		return s.forgetSchedule(ctx, cmd, t, names)
-	}
-	var rows []table.Row
-	overdue := false
-	for _, name := range names {
-		entries, err := t.scheduler(name).Status(ctx)
-		if err != nil {
-			return err
-		}
-		for _, e := range entries {
-			row := table.Row{"", line(e.Name, wide), line(e.When, wide), cmp.Or(formatTime(e.Last), "never"), cmp.Or(formatTime(e.Next), "-"), ""}
-			if len(names) > 1 {
-				row[0] = line(name, narrow)
-			}
-			if e.Overdue {
-				row[len(row)-1] = "overdue"
-				overdue = true
-			}
-			rows = append(rows, row)
-			if cmd.Bool("json") {
-				if err := s.printJSON(map[string]any{"table": name, "name": e.Name, "when": e.When, "last": utc(e.Last), "next": utc(e.Next), "overdue": e.Overdue}); err != nil {
-					return err
-				}
-			}
-		}
-	}
-	switch {
-	case cmd.Bool("json"):
-	case len(rows) == 0:
-		s.note("no schedules; an entry is listed once a scheduler has run it")
-	default:
-		s.print(table.Row{"table", "name", "when", "last run", "next run", "status"}, rows)
-		if overdue {
-			s.note("\noverdue: no scheduler is running, publishing fails, or the entry was removed or given other times")
-			s.note("forget a removed entry: settle%s schedules -forget NAME", repeatedFlags(cmd))
-		}
-	}
-	return nil
 }
 
 // utc returns a time for JSON output, or nil if it is zero.

@@ -143,6 +143,12 @@ func (s *shell) readDatabase(ctx context.Context, cmd *cli.Command, t *sqlBacken
 		r.fail(err)
 		r.facts.Late = append(r.facts.Late, late...)
 	}
+	for _, store := range found.ScheduleStores {
+		late, err := triage.StoredSchedules(ctx, store)
+		r.fail(err)
+		r.facts.Attention = append(r.facts.Attention, late...)
+		r.steps[store.Name()] = "stored-schedules list -store " + shellQuote(store.Table)
+	}
 	return nil
 }
 

@@ -217,6 +217,10 @@ func (s *shell) findTables(ctx context.Context, cmd *cli.Command, t *sqlBackend,
 		o.Schedulers = append(o.Schedulers, t.scheduler(name))
 		o.shown = append(o.shown, fmt.Sprintf("schedule table %q", name))
 	}
+	for _, name := range found.stores {
+		o.ScheduleStores = append(o.ScheduleStores, t.store(name))
+		o.shown = append(o.shown, fmt.Sprintf("stored schedules %q", name))
+	}
 	return o, nil
 }
 
