@@ -91,7 +91,7 @@ type Symptom struct {
 	Severity     Severity
 }
 
-// Severity says how soon a problem needs a person. docs/on-call.md has the severity of each kind.
+// Severity says how soon a problem needs a person. docs/problems.md has the severity of each kind.
 type Severity string
 
 // The severities.
@@ -101,7 +101,7 @@ const (
 	SeverityInfo    Severity = "info"    // it may be intended, and fails no check
 )
 
-// SymptomKind is the type of a [Symptom]. Later releases may add kinds. docs/on-call.md has the
+// SymptomKind is the type of a [Symptom]. Later releases may add kinds. docs/problems.md has the
 // condition and the remedy of each.
 type SymptomKind string
 

@@ -19,7 +19,7 @@ const Policy = "policy"
 type kindInfo struct{ name, severity string }
 
 // kinds has the default severity of each kind, in the order in which problems are listed. A new kind
-// needs only a line here, and a row in docs/on-call.md.
+// needs only a line here, and a row in docs/problems.md.
 var kinds = []kindInfo{
 	{"no-workers", Urgent},
 	{"failing", Urgent},
