@@ -29,7 +29,8 @@ func (o observer) matches(g *modelGroup) bool {
 // showsConsumer reports whether the table or a known consumer shows that a group is consumed.
 func (o observer) showsConsumer(g *modelGroup) bool {
 	isHandled := func(r *modelRow) bool { return r.state != sqlq.JobDead && r.state != dueRetry }
-	hasDeadLetters := g.isQueue && g.dead.isUsual && len(g.dead.rows) > 0
+	isNamedAfterIt := g.isQueue && (g.dead.name == g.name+".dead" || g.dead.name == g.name+"-dlq")
+	hasDeadLetters := isNamedAfterIt && len(g.dead.rows) > 0
 	return o.knows(g) || slices.ContainsFunc(g.rows, isHandled) || hasDeadLetters
 }
 
