@@ -11,7 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/symptom"
-	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/triage/stored"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/schedule"
@@ -105,7 +105,7 @@ func (h *handler) checkSchedules(ctx context.Context, f *findings) {
 		f.overdue = append(f.overdue, late...)
 	}
 	for _, store := range h.stores() {
-		found, err := triage.StoredSchedules(ctx, store.Store)
+		found, err := stored.Problems(ctx, store.Store)
 		f.fail("The stored schedules", err)
 		f.attention = append(f.attention, found...)
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/internal/triage"
+	"github.com/settlemq/settle/internal/triage/stored"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/outbox"
@@ -144,7 +145,7 @@ func (s *shell) readDatabase(ctx context.Context, cmd *cli.Command, t *sqlBacken
 		r.facts.Late = append(r.facts.Late, late...)
 	}
 	for _, store := range found.ScheduleStores {
-		late, err := triage.StoredSchedules(ctx, store)
+		late, err := stored.Problems(ctx, store)
 		r.fail(err)
 		r.facts.Attention = append(r.facts.Attention, late...)
 		r.steps[store.Name()] = "stored-schedules list -store " + shellQuote(store.Table)

@@ -1,7 +1,6 @@
 package triage
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -9,10 +8,9 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/control"
-	"github.com/settlemq/settle/sqlq/schedule"
 )
 
-// This file distinguishes a schedule that has stopped from one that was retired, and checks stored schedules.
+// This file distinguishes a schedule that has stopped from one that was retired.
 
 // addOverdue lists an entry, unless f has an item for its name that is as urgent.
 func addOverdue(f *control.Fleet, e symptom.LateEntry) {
@@ -57,21 +55,4 @@ func isRetired(e symptom.LateEntry, workers []control.Worker) bool {
 		return e.Skipped
 	}
 	return newest.State == control.WorkerLive // a lost process without a successor may have had the entry
-}
-
-// StoredSchedules returns one item for the overdue and failing schedules of a store, or none. It needs no
-// worker, and has the subject of a worker's own report, so that the two merge.
-func StoredSchedules(ctx context.Context, store *schedule.Store) ([]control.Attention, error) {
-	n, example, err := store.Overdue(ctx)
-	if err != nil || n == 0 {
-		return nil, err
-	}
-	a := control.Attention{Kind: control.AttentionService, Name: store.Name()}
-	a.Text = fmt.Sprintf("Stored schedules that fail or are overdue: %d, such as %q.", n, example.Name)
-	if example.Err != nil {
-		a.Err = example.Err.Error()
-	} else {
-		a.Text += " Check that a worker runs the store."
-	}
-	return []control.Attention{a}, nil
 }

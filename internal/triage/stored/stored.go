@@ -1,0 +1,28 @@
+// Package stored finds the problems of stored schedules, for the web UI and the command. It is separate from
+// package triage, so that a program with metrics does not have to link package schedule.
+package stored
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/settlemq/settle/sqlq/control"
+	"github.com/settlemq/settle/sqlq/schedule"
+)
+
+// Problems returns one item for the overdue and failing schedules of a store, or none. It needs no
+// worker, and has the subject of a worker's own report, so that the two merge.
+func Problems(ctx context.Context, store *schedule.Store) ([]control.Attention, error) {
+	n, example, err := store.Overdue(ctx)
+	if err != nil || n == 0 {
+		return nil, err
+	}
+	a := control.Attention{Kind: control.AttentionService, Name: store.Name()}
+	a.Text = fmt.Sprintf("Stored schedules that fail or are overdue: %d, such as %q.", n, example.Name)
+	if example.Err != nil {
+		a.Err = example.Err.Error()
+	} else {
+		a.Text += " Check that a worker runs the store."
+	}
+	return []control.Attention{a}, nil
+}
