@@ -140,7 +140,7 @@ func (s *store) postpone(ctx context.Context, batches []string) bool {
 		if err != nil {
 			return err
 		}
-		for chunk := range slices.Chunk(rows, cancelRows) {
+		for chunk := range slices.Chunk(rows, schema.RowsPerStatement(s.db.Dialect, cancelRows)) {
 			step, err := s.side.Step(update, schema.Args{"among": s.db.Dialect.List(chunk), "delay": postponeBy.Microseconds()})
 			if err != nil {
 				return err

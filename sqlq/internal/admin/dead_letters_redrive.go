@@ -221,10 +221,13 @@ func (at *deadStore) steps(todo []*deadRow) []driver.Step {
 	alike := func(b *deadRow) bool {
 		return b.action == deadletter.ActionRedrive && b.letter.To == todo[0].letter.To
 	}
-	if at.together != nil && len(todo) > 1 && !slices.ContainsFunc(todo, func(b *deadRow) bool { return !alike(b) }) {
-		return at.stepsInParts(todo)
-	}
 	var all []driver.Step
+	if at.together != nil && len(todo) > 1 && !slices.ContainsFunc(todo, func(b *deadRow) bool { return !alike(b) }) {
+		for part := range slices.Chunk(todo, schema.RowsPerStatement(at.q.db.Dialect, len(todo))) {
+			all = append(all, at.stepsTogether(part)...)
+		}
+		return all
+	}
 	for _, b := range todo {
 		vs := schema.Values{ID: b.id, Until: b.due, Group: at.l.GroupValue, Dead: b.letter.To, Payload: at.body, Now: time.Now().UnixMicro()}
 		b.copied = false
@@ -243,22 +246,6 @@ func (at *deadStore) steps(todo []*deadRow) []driver.Step {
 			}
 			all = append(all, step)
 		}
-	}
-	return all
-}
-
-// redriveRowsInMemory is the most dead letters that one statement redrives if its undo data is kept in
-// memory. That data is about twice the size of the messages.
-const redriveRowsInMemory = 25
-
-// stepsInParts is like stepsTogether, but limits the undo data of each statement where that is necessary.
-func (at *deadStore) stepsInParts(todo []*deadRow) []driver.Step {
-	if _, ok := at.q.db.Dialect.(schema.InMemorySorter); !ok {
-		return at.stepsTogether(todo)
-	}
-	var all []driver.Step
-	for part := range slices.Chunk(todo, redriveRowsInMemory) {
-		all = append(all, at.stepsTogether(part)...)
 	}
 	return all
 }

@@ -83,10 +83,18 @@ type setWrite struct {
 }
 
 // changeAll changes locked rows, and returns how many it has changed. A trigger may have kept the others.
-func (b *bulkChange) changeAll(ctx context.Context, ex driver.Execer, rows []*candidate) (int64, error) {
-	if len(rows) == 0 {
-		return 0, nil
+func (b *bulkChange) changeAll(ctx context.Context, ex driver.Execer, rows []*candidate) (changed int64, err error) {
+	for part := range slices.Chunk(rows, schema.RowsPerStatement(b.q.db.Dialect, changeBatch)) {
+		n, err := b.changePart(ctx, ex, part)
+		changed += n
+		if err != nil {
+			return changed, err
+		}
 	}
+	return changed, nil
+}
+
+func (b *bulkChange) changePart(ctx context.Context, ex driver.Execer, rows []*candidate) (int64, error) {
 	ids := make([]any, len(rows))
 	for i, row := range rows {
 		ids[i] = row.ID

@@ -9,3 +9,16 @@ type InMemorySorter interface {
 	// clause. The result has the columns settle_value and settle_n.
 	CountBy(expr string, values int, from string) string
 }
+
+// rowsInMemory is the most messages that one statement changes if its undo data is kept in memory. That data
+// is about twice the size of the messages.
+const rowsInMemory = 20
+
+// RowsPerStatement returns how many messages one statement should change. That is most, unless d is an
+// [InMemorySorter].
+func RowsPerStatement(d Dialect, most int) int {
+	if _, ok := d.(InMemorySorter); ok {
+		return min(most, rowsInMemory)
+	}
+	return most
+}
