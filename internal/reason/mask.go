@@ -24,7 +24,7 @@ var phrases = []struct {
 	{"?", regexp.MustCompile(`(/[^\s"?]*\?)[^\s"]*[^\s":,)]()`)},                // the query of a URL
 	{"Duplicate entry", regexp.MustCompile(`(entry ').*(' for key)`)},           // MySQL
 	{" value: '", regexp.MustCompile(`( value: ').*(' for )`)},                  // MySQL
-	{"SQLSTATE 22", regexp.MustCompile(`(: ").*(" \(SQLSTATE 22)`)},             // PostgreSQL's invalid values
+	{"SQLSTATE 22", regexp.MustCompile(`(ERROR: [^"]*: ").*(" \(SQLSTATE 22)`)}, // PostgreSQL's invalid values
 	{")=(", regexp.MustCompile(`(\)=\().*(\) (?:already|is) )`)},                // PostgreSQL's keys
 	{"parsing ", regexp.MustCompile(`(parsing (?:time )?")(?:[^"\\]|\\.)*(")`)}, // strconv and time
 }
@@ -94,6 +94,9 @@ func (w word) next(cause string, start int) word {
 			end = from + n
 			break
 		}
+	}
+	if comma := strings.IndexByte(cause[start:end], ','); comma > 0 && codeLabels[next.labelName()] { // as in status=404,12ms
+		end = start + comma
 	}
 	next.text = cause[len(next.space):end]
 	next.rest = cause[end:]

@@ -164,6 +164,22 @@ func TestGroup_KeepsCodesAndNames(t *testing.T) {
 	}
 }
 
+func TestGroup_KeepsDifferentCodesApart(t *testing.T) {
+	for form, values := range map[string][2]string{
+		"create order: %s": {"409", "503"}, "refresh token: %s": {"401", "503"}, "[%s] upstream": {"404", "503"},
+		"webhook failed:%s": {"404", "503"}, "push HTTP/%s": {"404", "503"}, "status=%s,12ms": {"404", "503"},
+		"exitcode=%s": {"1", "137"}, "errcode %s": {"3", "29"}, "ACH payment %s": {"R01", "R10"}, "(#%s) request failed": {"4", "190"},
+		"request: err_%s": {"RateLimited", "InvalidKey"}, "%s": {"NSURLErrorDNSLookupFailed", "HTTP2GoAwayError"},
+		"panic at billing.go:%s": {"42", "310"}, "unsupported schema version %s": {"2", "3"},
+		`save: "users": ERROR: invalid input syntax for type %s: "x" (SQLSTATE 22P02)`: {"uuid", "integer"},
+	} {
+		first, _ := Group(fmt.Sprintf(form, values[0]))
+		second, _ := Group(fmt.Sprintf(form, values[1]))
+		assert.Contains(t, first, values[0])
+		assert.Contains(t, second, values[1])
+	}
+}
+
 // An ID of a reason ignores codes of four digits and the end of a long cause.
 func TestGroup_IDSelectsNothingOutsideItsRow(t *testing.T) {
 	v := values{rand.New(rand.NewPCG(3, 4))}

@@ -12,7 +12,7 @@ import (
 var (
 	// codeLabels precede a code of up to three digits.
 	codeLabels = setOf("status code error err errno exception http smtp exit signal reason result rc state sqlstate " +
-		"response returned responded replied answered got want expected unexpected with")
+		"response returned responded replied answered got want expected unexpected with version exitcode errcode errorcode statuscode retcode")
 	// codeQualifiers may precede "code" if a longer code follows. A zip code is no code of an error.
 	codeQualifiers = setOf("error err status response result reason return exit decline failure with failed sql api")
 	// idLabels precede a value that identifies or measures something.
@@ -56,7 +56,8 @@ func (w *word) varies() bool {
 	case isDigit(number[0]) && (strings.ContainsAny(number, ".:,@-") || units[strings.ToLower(afterLast(number, unicode.IsDigit))]):
 		return true // a decimal, a time or a quantity
 	}
-	return w.isIdentified() || w.isNumbered() || w.isRandom()
+	isLetteredCode := len(w.text) <= 3 && unicode.IsUpper(rune(w.text[0])) // such as R01
+	return w.isIdentified() && !isLetteredCode || w.isNumbered() || w.isRandom()
 }
 
 // labelName returns the last part of the word's label in lower case, such as "id" for userID. It is
@@ -74,8 +75,12 @@ func (w *word) labelName() string {
 	return strings.ToLower(name)
 }
 
-// isIdentified reports whether the word follows the name of an id or a quantity.
-func (w *word) isIdentified() bool { return idLabels[w.labelName()] }
+// isIdentified reports whether the word follows the name of an id or a quantity. In "create order: 409", the
+// colon only ends the context of a wrapped error.
+func (w *word) isIdentified() bool {
+	name := w.labelName()
+	return idLabels[name] && (w.space != ": " || name == "id")
+}
 
 // mayBeLongCode reports whether the word is where errors have a code of any length.
 func (w *word) mayBeLongCode() bool {
@@ -102,12 +107,16 @@ func (w *word) isShortCode(number string) bool {
 	switch {
 	case units[unit], strings.HasPrefix(w.rest, "%"):
 		return false
-	case codeLabels[w.labelName()]:
+	case codeLabels[w.labelName()], w.label == "HTTP" && isStatus, w.label == "go" && w.space == ":": // the last is a line of code
 		return true
+	case strings.HasSuffix(space, "(#"):
+		return !w.isIdentified()
 	case w.isIdentified(), strings.HasSuffix(w.space, "/"), strings.HasPrefix(w.rest, "/"), strings.HasSuffix(space, "#"), strings.HasSuffix(space, "$"):
 		return false
-	case w.space == ":", w.space == "]:", w.space == "[": // a port, a line or an index
-		return servicePorts[number] && w.space != "["
+	case w.space == "[" && w.label != "": // an index
+		return false
+	case w.space == ":", w.space == "]:": // a port or a line
+		return servicePorts[number] || isStatus
 	}
 	isAlone := strings.HasSuffix(space, ":") || strings.HasSuffix(space, "(") || strings.HasSuffix(space, "[") || w.label+w.space == ""
 	return isStatus || isAlone
@@ -129,7 +138,7 @@ const (
 
 // isRandom reports whether the word is a generated id, and not a name such as NoSuchKey or sha256.
 func (w *word) isRandom() bool {
-	if len(w.text) < 6 {
+	if len(w.text) < 6 || namesFailure.MatchString(w.text) {
 		return false
 	}
 	prefix, id, _ := strings.Cut(w.text, "_")
@@ -155,6 +164,9 @@ func (w *word) isRandom() bool {
 	}
 	return false
 }
+
+// namesFailure matches a name such as NSURLErrorDNSLookupFailed, whose acronyms look random.
+var namesFailure = regexp.MustCompile(`Error|Exception|Fail`)
 
 // startsWithProduct matches a name such as EC2ThrottledException.
 var startsWithProduct = regexp.MustCompile(`^[A-Z][A-Za-z]*\d{1,3}([A-Z][a-z]{2,}){2,}$`)
