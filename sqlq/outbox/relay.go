@@ -44,8 +44,8 @@ const (
 // calls, or one on SQLite. Any other publisher gets that many in all, and the relay tries newer records when its
 // sends have failed for three times MaxBackoff.
 //
-// A broker's Publisher gets the healthy destinations of a batch in one call, in order. If one of them has become
-// silent, the other keys of that call wait for one PublishTimeout.
+// A broker's Publisher gets a batch's records without a key in one call, in order, while their destinations are
+// healthy. If one of those has become silent, the other records of that call wait for one PublishTimeout.
 //
 // If nothing else is being sent, a destination that never answers looks like a broker outage, and its
 // record is retried indefinitely. A claim counts as a send, so a record that crashes its relay is

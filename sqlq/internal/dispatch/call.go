@@ -11,21 +11,22 @@ import (
 type group struct {
 	to *destination // the only one, or nil
 
-	// An ordered group has one call at a time, which takes its records without a key in their order.
+	// An ordered group has one call at a time, which takes its records in their order. They have no keys.
 	ordered bool
 	batch   int  // see Batch.number; 0 for the records that their lanes have left
-	suspect bool // the last call of their destinations was late, so it must not hold the keys of others
+	suspect bool // the last call of their destinations was late, so it must not hold the records of others
 }
 
-// groupOf returns the group of a chain's first record.
+// groupOf returns the group of a chain's first record. A record with a key shares no call with other destinations,
+// because the key would then advance at the pace of the slowest.
 func (d *Dispatcher) groupOf(c *chain, mayShare bool, now time.Time) group {
 	to := c.to
 	if !d.Separate {
 		return group{}
 	}
 	sick := to.isSick(now)
-	mayHaveRecovered := c.records[0].Key == "" && to.waited(now) < Patience && to.isMoving(now)
-	if !mayShare || to.untried || to.isPartlySilent(now) || sick && !mayHaveRecovered {
+	mayHaveRecovered := to.waited(now) < Patience && to.isMoving(now)
+	if !mayShare || c.records[0].Key != "" || to.untried || to.isPartlySilent(now) || sick && !mayHaveRecovered {
 		return group{to: to}
 	}
 	g := group{ordered: true, suspect: sick}
@@ -74,7 +75,7 @@ func (d *Dispatcher) Start(now time.Time) (calls []*Call) {
 			call = nil
 		}
 		if full && g.ordered || !d.admits(c.to, call, sickInFlight, now) {
-			closed[g] = g.ordered && r.Key == ""
+			closed[g] = g.ordered
 			return false
 		}
 		if call == nil {

@@ -60,9 +60,15 @@ func (s *script) timeOutFirst(call *Call) {
 
 func TestShare_GivesEachBatchOneCall(t *testing.T) {
 	s := newSharingScript()
-	s.addEach("abA")
+	s.addEach("aba")
 	s.addEach("cba")
 	assert.Equal(t, "aba cba", s.round(0))
+}
+
+func TestShare_KeepsKeysOutOfTheCallsOfOtherDestinations(t *testing.T) {
+	s := newSharingScript()
+	s.addEach("aAbBA")
+	assert.Equal(t, "ab aa b", s.round(0))
 }
 
 func TestShare_KeepsTheOrderWhileAWindowIsSmall(t *testing.T) {
@@ -77,13 +83,13 @@ func TestShare_KeepsTheOrderWhileAWindowIsSmall(t *testing.T) {
 	assert.Equal(t, "ab", s.round(0))
 }
 
-func TestShare_SeparatesOnlyKeysAfterALateCall(t *testing.T) {
+func TestShare_KeepsSuspectsTogetherAfterALateCall(t *testing.T) {
 	s := newSharingScript()
 	s.addEach("abc")
 	s.round(3 * Patience)
-	s.addEach("abCd")
-	assert.Equal(t, "ab c d", s.round(0))
-	s.addEach("abCd")
+	s.addEach("abcd")
+	assert.Equal(t, "abc d", s.round(0))
+	s.addEach("abcd")
 	assert.Equal(t, "abcd", s.round(0))
 }
 

@@ -28,7 +28,7 @@ type Config struct {
 	// Separate gives each destination its own calls, up to Lanes at a time. Otherwise all destinations share
 	// that many calls, and a lane waits for its whole batch.
 	Separate bool
-	// Share restricts Separate to the sick destinations. The other records of a batch share one call, in order.
+	// Share restricts Separate to keys and sick destinations. The other records of a batch share one call, in order.
 	Share bool
 	// Queues are the destinations that are known in advance.
 	Queues []string
