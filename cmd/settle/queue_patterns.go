@@ -107,6 +107,9 @@ func (s *shell) selectInTable(ctx context.Context, cmd *cli.Command, t *sqlBacke
 			}
 		}
 		in.filter.Queues = append(in.filter.Queues, pattern)
+		if pattern != given && pattern != plainPattern(cmd, given) {
+			in.filter.GivenGroups = append(in.filter.GivenGroups, given, plainPattern(cmd, given))
+		}
 	}
 	return &in, nil
 }

@@ -253,6 +253,24 @@ func TestDeadRedrive_WarnsOfASharedDefaultGroup(t *testing.T) {
 	assert.Equal(t, 2, s.countRows("jobs WHERE queue = 'orders' AND processed_at IS NULL"))
 }
 
+func TestDeadDelete_SkipsAGroupThatAnUnselectedQueueShares(t *testing.T) {
+	t.Parallel()
+	s := newSite(t, kindSQLite)
+	a := s.newApp()
+	for _, name := range []string{"orders", "refunds"} {
+		s.enqueue(s.queueOf(name), 1, settle.Message{Body: []byte("fail")})
+		a.Consume(s.queueOf(name), 1, failOrAck, app.With(settle.Options{DeadLetter: "orders.dead"}))
+	}
+	s.runUntil(a, "jobs WHERE queue = 'orders.dead'", 2)
+	for _, pattern := range []string{"orders", "ord*", "jobs/orders"} {
+		assert.Contains(t, s.run("dead delete -all -yes -queue "+pattern).errs, "share it", pattern)
+		assert.Equal(t, 2, s.countRows("jobs WHERE queue = 'orders.dead'"), pattern)
+	}
+	for _, selection := range []string{"-queue *", "-queue orders -queue refunds", "-queue orders.dead", "orders.dead"} {
+		assert.Contains(t, s.run("dead delete -all -dry-run "+selection).out, "2 dead letters", selection)
+	}
+}
+
 func TestDeadDelete_FindsASharedGroupByItsPrefix(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, kindSQLite)

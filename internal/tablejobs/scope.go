@@ -85,7 +85,7 @@ const (
 )
 
 // Scope returns how the filter treats the rows of a group that are in a state. Naming a group, or the
-// queue that it is listed as, covers it, unless a redrive would misroute it.
+// queue that it is listed as, covers it, unless the action would also change the dead letters of other queues.
 func (f Filter) Scope(g Group, state sqlq.JobState) Scope {
 	reach := f.reachOf(g, state)
 	acts := f.Purpose != Listing
@@ -141,7 +141,7 @@ func (f Filter) scopeOfDeadLetters(g Group, isNamed bool) Scope {
 		return Outside
 	case f.Listed != nil && !isNamed && g.IsGuarded: // listing it as a dead-letter queue would fail
 		return Spared
-	case f.Purpose == Changing && !f.HasDestination && f.misroutes(g.Name):
+	case f.Purpose == Changing && !f.HasDestination && f.misroutes(g.Name), f.deletesForOthers(g.Name):
 		return Spared
 	}
 	return Covered
@@ -182,6 +182,16 @@ func (f Filter) matchesOwner(group string) bool {
 	return matches(f.Origin(group)) || slices.ContainsFunc(f.Owners[group], matches)
 }
 
+// deletesForOthers reports whether the filter would delete from a shared group, although it selects only some
+// of the queues that share it.
+func (f Filter) deletesForOthers(group string) bool {
+	matched := func(queue string) bool { return f.Match(queue) != Unmatched }
+	unmatched := func(queue string) bool { return !matched(queue) }
+	isNamed := f.Match(group) == ByName || slices.ContainsFunc(f.GivenGroups, func(pattern string) bool { return Matches(pattern, group) })
+	owners := f.Owners[group]
+	return f.Purpose == Destroying && !isNamed && slices.ContainsFunc(owners, matched) && slices.ContainsFunc(owners, unmatched)
+}
+
 // MayMatch reports whether the filter's patterns may match a group that is not yet classified.
 func (f Filter) MayMatch(group string) bool {
 	return f.Match(group) != Unmatched || f.matchesOwner(group)
@@ -201,7 +211,8 @@ func DoubtReason(sqlq.JobState) string {
 
 // Sharing returns the queues that share a group, if that is why its dead letters are [Spared].
 func (f Filter) Sharing(group string) []string {
-	if owners := f.Owners[group]; len(owners) > 1 && (f.Purpose == Changing && !f.HasDestination || f.Match(group) == Unmatched) {
+	owners := f.Owners[group]
+	if len(owners) > 1 && (f.Purpose == Changing && !f.HasDestination || f.deletesForOthers(group) || f.Match(group) == Unmatched) {
 		return owners
 	}
 	return nil

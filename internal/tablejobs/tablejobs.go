@@ -59,6 +59,8 @@ type Filter struct {
 	Groups
 	// Queues has patterns of queues, in which [Wildcard] is any text. Without any, all queues match.
 	Queues []string
+	// GivenGroups has the patterns by which the user named dead-letter groups. Queues has their queues.
+	GivenGroups []string
 	// Purpose decides which groups are skipped; see [Filter.Scope].
 	Purpose Purpose
 	// HasDestination reports that a redrive names the queue that the dead letters go to.
