@@ -101,7 +101,7 @@ func (s *Stored) define(to Target) (def storedDefinition, err error) {
 	case !isMissed(int64(s.Missed)):
 		return def, fmt.Errorf("Missed has the unknown value %d; use MissedLast, MissedAll or MissedNone", s.Missed)
 	case s.Job == nil:
-		return def, errors.New("Job is nil; set it to the result of a job type's Template method")
+		return def, errors.New("the field Job is nil; set it to the result of a job type's Template method")
 	}
 	if def.times, err = storedTimesOf(s.When); err != nil {
 		return def, err
@@ -142,7 +142,7 @@ func encodeStoredOptions(m *settle.Message) (string, error) {
 	case m.ID != "" || m.Headers.Get(sqlq.MessageIDHeader) != "":
 		return "", errors.New("the option ID cannot be repeated, because each run is a new job; remove it")
 	case m.Unique.Replace:
-		return "", errors.New("Debounce cannot be repeated, because each run could postpone the previous one; use Unique or UniqueWhileWaiting")
+		return "", errors.New("job.Debounce cannot be repeated, because each run could postpone the previous one; use Unique or UniqueWhileWaiting")
 	case m.Unique.Tell:
 		return "", errors.New("ReportDuplicate cannot be repeated, because a run has no caller to report to; remove it")
 	case !utf8.ValidString(m.Key), !utf8.ValidString(m.Unique.Key):
