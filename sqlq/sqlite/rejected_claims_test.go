@@ -52,8 +52,11 @@ func TestRejectedClaim_BlocksNoOtherRows(t *testing.T) {
 	} {
 		for _, f := range sqltest.WritingForms {
 			t.Run(o.Name+", "+sqltest.FormName(f), func(t *testing.T) {
-				db := openFile(t, Options{})
-				o.Check(t, &db.db, newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), f)).Queue, 4)
+				// Deferring a row corrects a fractional time, so that fault ends by itself.
+				synctest.Test(t, func(t *testing.T) {
+					db := openFile(t, Options{})
+					o.Check(t, &db.db, newQueue(t, db, sqltest.In(sqlq.Standard("jobs", "main"), f)).Queue, 4)
+				})
 			})
 		}
 	}
