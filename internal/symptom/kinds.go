@@ -1,6 +1,7 @@
 package symptom
 
 import (
+	"fmt"
 	"slices"
 )
 
@@ -73,4 +74,9 @@ func BatchSeverity(leftOpen bool, pendingMember string) string {
 		return Warning
 	}
 	return Urgent
+}
+
+// StoreText returns the text of the problem of a store whose schedules fail or are overdue.
+func StoreText(count int, example string) string {
+	return fmt.Sprintf("Stored schedules that fail or are overdue: %d, such as %q.", count, example)
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"sync"
 	"time"
@@ -192,8 +191,7 @@ func (w *storeWorker) reportOverdue(ctx context.Context) {
 		case count == 0:
 			reporter.Set()
 		default:
-			text := fmt.Sprintf("Stored schedules that fail or are overdue: %d, such as %q.", count, example.Name)
-			reporter.Result(w.Name(), text, cmp.Or(example.Err, errStoreOverdue))
+			reporter.Result(w.Name(), symptom.StoreText(count, example.Name), cmp.Or(example.Err, errStoreOverdue))
 		}
 	}
 }

@@ -4,8 +4,8 @@ package stored
 
 import (
 	"context"
-	"fmt"
 
+	"github.com/settlemq/settle/internal/symptom"
 	"github.com/settlemq/settle/sqlq/control"
 	"github.com/settlemq/settle/sqlq/schedule"
 )
@@ -17,8 +17,7 @@ func Problems(ctx context.Context, store *schedule.Store) ([]control.Attention, 
 	if err != nil || n == 0 {
 		return nil, err
 	}
-	a := control.Attention{Kind: control.AttentionService, Name: store.Name()}
-	a.Text = fmt.Sprintf("Stored schedules that fail or are overdue: %d, such as %q.", n, example.Name)
+	a := control.Attention{Kind: control.AttentionService, Name: store.Name(), Text: symptom.StoreText(n, example.Name)}
 	if example.Err != nil {
 		a.Err = example.Err.Error()
 	} else {
