@@ -204,7 +204,8 @@ func (f Filter) Doubts(g Group, state sqlq.JobState) bool {
 	return deletes && g.IsDoubtful && f.reachOf(g, state) != ByName
 }
 
-// DoubtReason says why an action may harm a group that [Filter.Doubts] reports.
+// DoubtReason says why an action may harm a group that [Filter.Doubts] reports. The unused state lets the
+// command of the last release build with this module.
 func DoubtReason(sqlq.JobState) string {
 	return "its queue is unknown, so its rows may be waiting for a consumer"
 }
