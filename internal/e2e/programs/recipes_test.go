@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/pulsar"
 	"github.com/settlemq/settle/rabbit"
@@ -38,15 +39,23 @@ func recipes(t *testing.T) map[string]string {
 		return recipe(onRabbit, "rabbitmq.md", "Plain classic and quorum queues",
 			edit{`ClassicQueue`, source}, edit{`"orders"`, "*queue"}, edit{`"orders\.dead"`, `*queue + ".dead"`}, edit{`settle\.JSON\(ship\)`, "obey"})
 	}
+	existing := recipe(apply(t, onPulsar, edit{`"os"\n`, "$0\"time\"\n"}), "pulsar.md", "Use an existing subscription",
+		edit{`"orders"`, "*queue"}, edit{`"orders-billing-DLQ"`, `*queue + "-billing-DLQ"`}, edit{`settle\.JSON\(bill\)`, "obey"})
+	const oldRetries = `$0
+		old := broker.Jobs(*queue + "-billing-RETRY", "billing")
+		old.Type = orders.Type
+		old.AckTimeout = orders.AckTimeout
+		a.Consume(old$1`
 	return map[string]string{
-		"classic": plain("ClassicQueue"),
-		"quorum":  plain("QuorumQueue"),
+		"classic":     plain("ClassicQueue"),
+		"quorum":      plain("QuorumQueue"),
+		"useExisting": apply(t, plain("QuorumQueue"), edit{`DeclareTopology`, "UseExisting"}),
 		"batch": recipe(apply(t, onRabbit, edit{`"os"\n`, "$0\"time\"\n"}), "consumers.md", "Batch handlers",
 			edit{`"clicks"`, "*queue"}, edit{`"clicks\.dead"`, `*queue + ".dead"`}, edit{`saveClicks`, "obeyAll"}),
 		"broadcast": recipe(onKafka, "kafka.md", "Broadcast to every instance",
 			edit{`"prices"`, "*queue"}, edit{`instance`, "*queue + *instance"}, edit{`evict`, "obey"}),
-		"existing": recipe(apply(t, onPulsar, edit{`"os"\n`, "$0\"time\"\n"}), "pulsar.md", "Use an existing subscription",
-			edit{`"orders"`, "*queue"}, edit{`"orders-billing-DLQ"`, `*queue + "-billing-DLQ"`}, edit{`settle\.JSON\(bill\)`, "obey"}),
+		"existing":   existing,
+		"oldRetries": apply(t, existing, edit{`a\.Consume\(orders(.*)`, oldRetries}),
 	}
 }
 
@@ -55,9 +64,11 @@ func TestRecipes_WorkOnTheirServers(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, string){
 		"plain classic queue":   func(t *testing.T, binary string) { plainQueueBoundsRetries(t, binary, "classic") },
 		"plain quorum queue":    func(t *testing.T, binary string) { plainQueueBoundsRetries(t, binary, "quorum") },
+		"plain existing queue":  plainSourceConsumesAnExistingQueue,
 		"batch handler":         batchHandlerRetriesAndDeadLetters,
 		"broadcast on Kafka":    everyInstanceReadsEveryRecord,
 		"existing subscription": takesOverAPulsarSubscription,
+		"old retry topic":       drainsTheOldRetryTopic,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -73,26 +84,41 @@ func startRecipe(t *testing.T, binary string, b backend, recipe string, args ...
 	return p
 }
 
-func plainQueueBoundsRetries(t *testing.T, binary, kind string) {
+// openRabbitWithoutQueue is like openRabbit, but deletes the queue. It also returns the queue's name and a channel.
+func openRabbitWithoutQueue(t *testing.T) (backend, string, *amqp.Channel) {
 	b := openRabbit(t)
 	conn, err := amqp.Dial(services.URL(t, services.Rabbit))
 	require.NoError(t, err)
-	defer conn.Close()
+	t.Cleanup(func() { assert.NoError(t, conn.Close()) })
 	channel, err := conn.Channel()
 	require.NoError(t, err)
-	publisher := b.publisher.(*rabbit.Publisher)
-	queue := publisher.RoutingKey
-	_, err = channel.QueueDelete(queue, false, false, false) // the recipe declares it
+	queue := b.publisher.(*rabbit.Publisher).RoutingKey
+	_, err = channel.QueueDelete(queue, false, false, false)
 	require.NoError(t, err)
+	return b, queue, channel
+}
 
+func plainQueueBoundsRetries(t *testing.T, binary, kind string) {
+	b, queue, channel := openRabbitWithoutQueue(t)
 	p := startRecipe(t, binary, b, kind)
 	p.until("the queue", 100*time.Millisecond, func() bool {
-		return publisher.Publish(t.Context(), settle.Message{Body: []byte(body("retry"))}) == nil
+		return b.publisher.Publish(t.Context(), settle.Message{Body: []byte(body("retry"))}) == nil
 	})
 	assert.Equal(t, 5, awaitDeadLetters(t, p, b.dead)[0].Attempts)
 	p.terminate()
-	_, err = channel.QueueDeclarePassive(queue+".suspects", true, false, false, false, nil)
+	_, err := channel.QueueDeclarePassive(queue+".suspects", true, false, false, false, nil)
 	assert.ErrorContains(t, err, "NOT_FOUND")
+}
+
+func plainSourceConsumesAnExistingQueue(t *testing.T, binary string) {
+	b, queue, channel := openRabbitWithoutQueue(t)
+	_, err := channel.QueueDeclare(queue, true, false, false, false, amqp.Table{"x-queue-type": "classic", "x-max-priority": 5})
+	require.NoError(t, err)
+	b.publish(t, "retry")
+
+	p := startRecipe(t, binary, b, "useExisting")
+	assert.Equal(t, 5, awaitDeadLetters(t, p, b.dead)[0].Attempts)
+	p.terminate()
 }
 
 func batchHandlerRetriesAndDeadLetters(t *testing.T, binary string) {
@@ -134,13 +160,22 @@ func everyInstanceReadsEveryRecord(t *testing.T, binary string) {
 	}
 }
 
-func takesOverAPulsarSubscription(t *testing.T, binary string) {
-	b := openPulsar(t)
+// oldSubscription is the subscription "billing", as a program with the plain Pulsar client consumes it.
+type oldSubscription struct {
+	client.Consumer
+	dead deadletter.Queue // the topic that the recipe keeps
+}
+
+func subscribeWithPlainClient(t *testing.T, b backend, retries bool) oldSubscription {
 	publisher := b.publisher.(*pulsar.Publisher)
-	deadTopic := publisher.Topic + "-billing-DLQ"
 	t.Cleanup(func() {
-		for _, topic := range []string{deadTopic, deadTopic + "-crashes"} {
-			if _, err := services.CallPulsar(t, services.Pulsar, http.MethodDelete, "persistent/"+topic+"?force=true", nil); err != nil {
+		suffixes := []string{"-billing-DLQ", "-billing-DLQ-crashes"}
+		if retries {
+			suffixes = append(suffixes, "-billing-RETRY", "-billing-RETRY-billing-retry")
+		}
+		for _, suffix := range suffixes {
+			path := "persistent/" + publisher.Topic + suffix + "?force=true"
+			if _, err := services.CallPulsar(t, services.Pulsar, http.MethodDelete, path, nil); err != nil {
 				t.Log("a topic remains:", err)
 			}
 		}
@@ -152,18 +187,33 @@ func takesOverAPulsarSubscription(t *testing.T, binary string) {
 		Logger:           log.DefaultNopLogger(),
 	})
 	require.NoError(t, err)
-	defer c.Close()
-	old, err := c.Subscribe(client.ConsumerOptions{Topic: publisher.Topic, SubscriptionName: "billing", Type: client.KeyShared, AckWithResponse: true})
+	t.Cleanup(c.Close)
+	consumer, err := c.Subscribe(client.ConsumerOptions{
+		Topic:            "persistent://" + publisher.Topic, // ReconsumeLater needs the full name
+		SubscriptionName: "billing",
+		Type:             client.KeyShared,
+		RetryEnable:      retries,
+		AckWithResponse:  !retries, // it would block ReconsumeLater until OperationTimeout
+	})
 	require.NoError(t, err)
+	return oldSubscription{consumer, publisher.Broker.DeadLetters(publisher.Topic+"-billing-DLQ", "billing")}
+}
+
+func (s oldSubscription) next(t *testing.T) client.Message {
 	ctx, cancel := context.WithTimeout(t.Context(), services.Patience(time.Minute))
 	defer cancel()
+	m, err := s.Receive(ctx)
+	require.NoError(t, err)
+	return m
+}
+
+func takesOverAPulsarSubscription(t *testing.T, binary string) {
+	b := openPulsar(t)
+	old := subscribeWithPlainClient(t, b, false)
 	b.publish(t, "finished")
-	finished, err := old.Receive(ctx)
-	require.NoError(t, err)
-	require.NoError(t, old.Ack(finished))
+	require.NoError(t, old.Ack(old.next(t)))
 	b.publish(t, "unfinished")
-	_, err = old.Receive(ctx)
-	require.NoError(t, err)
+	old.next(t)
 
 	p := startRecipe(t, binary, b, "existing")
 	p.await("drain_timeout=") // it has joined the old consumer
@@ -171,8 +221,23 @@ func takesOverAPulsarSubscription(t *testing.T, binary string) {
 	b.publish(t, "retry", "dead")
 	p.await("unfinished in attempt")
 	p.await("retry in attempt 2\n")
-	letters := awaitDeadLetters(t, p, publisher.Broker.DeadLetters(deadTopic, "billing"))
-	assert.JSONEq(t, body("dead"), string(letters[0].Message.Body))
+	assert.JSONEq(t, body("dead"), string(awaitDeadLetters(t, p, old.dead)[0].Message.Body))
 	p.terminate()
 	assert.NotContains(t, p.output(), "\nfinished in attempt")
+}
+
+func drainsTheOldRetryTopic(t *testing.T, binary string) {
+	b := openPulsar(t)
+	old := subscribeWithPlainClient(t, b, true)
+	for _, name := range []string{"retry", "dead"} {
+		b.publish(t, name)
+		old.ReconsumeLater(old.next(t), 0)
+		require.Contains(t, old.next(t).Topic(), "-billing-RETRY") // the copy stays unacknowledged
+	}
+	old.Close()
+
+	p := startRecipe(t, binary, b, "oldRetries")
+	p.await("retry in attempt 2\n")
+	assert.JSONEq(t, body("dead"), string(awaitDeadLetters(t, p, old.dead)[0].Message.Body))
+	p.terminate()
 }
