@@ -118,6 +118,10 @@ func (w *simulation) checkLatency() {
 	if w.wiring == ofBroker { // a relay that knows no other destination waits for the sick one at first
 		parked += 3 * simulatedBackoff
 	}
+	var held time.Duration // the latest end of a wait that the first emails meet
+	if w.wiring == ofBroker && w.fault.someKeys && w.fault.condition == silent {
+		held = w.quiet + 3*simulatedBackoff // a confirm of a healthy partition lets that wait begin again
+	}
 	blocked := make(map[string]bool)
 	var latencies []time.Duration
 	for _, t := range w.broker.traces {
@@ -127,7 +131,7 @@ func (w *simulation) checkLatency() {
 		}
 		restarting := w.restart > 0 && t.recorded >= w.restart-time.Second && t.recorded <= w.restart+simulatedLease+toPark
 		if !blocked[t.Key] && t.recorded >= parked && !restarting && len(t.copies) > 0 {
-			latencies = append(latencies, t.copies[0]-t.recorded)
+			latencies = append(latencies, t.copies[0]-max(t.recorded, held))
 		}
 	}
 	if len(latencies) > 0 {

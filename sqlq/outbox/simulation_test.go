@@ -29,14 +29,15 @@ import (
 
 // fixedSeeds are the seeds that the suites run. A change to newScenario gives them other scenarios.
 var fixedSeeds = []uint64{
-	1,  // two relays with a broker's Publisher: a silent partition
-	4,  // a missing queue, keys that span destinations and a crash
-	6,  // every record is forbidden, and some are at fault themselves
-	10, // a throttled topic with a backlog
-	20, // three relays: a slow queue and a restart
-	26, // a custom publisher with a silent destination
-	40, // an unreachable broker
-	45, // a full queue with a backlog
+	1,     // two relays with a broker's Publisher: a silent partition
+	4,     // a missing queue, keys that span destinations and a crash
+	6,     // every record is forbidden, and some are at fault themselves
+	10,    // a throttled topic with a backlog
+	20,    // three relays: a slow queue and a restart
+	26,    // a custom publisher with a silent destination
+	40,    // an unreachable broker
+	45,    // a full queue with a backlog
+	58386, // the first emails arrive behind a silent partition's backlog
 }
 
 // TestSimulation_KeepsPromises runs the fixed seeds. With SETTLE_SEED it runs that seed, or a range such as
