@@ -149,18 +149,23 @@ func openKafka(t *testing.T) backend {
 	}
 }
 
-func openPulsar(t *testing.T) backend {
-	url := services.URL(t, services.Pulsar)
-	token := services.PulsarToken(t)
-	topic := services.PulsarTopic("orders-" + rand.Text())
+// cleanUpTopics deletes the Pulsar topics with these suffixes when the test ends.
+func cleanUpTopics(t *testing.T, topic string, suffixes ...string) {
 	t.Cleanup(func() {
-		for _, suffix := range []string{"", "-billing-retry", "-billing-dead", "-billing-dead-crashes"} {
+		for _, suffix := range suffixes {
 			path := "persistent/" + topic + suffix + "?force=true"
 			if _, err := services.CallPulsar(t, services.Pulsar, http.MethodDelete, path, nil); err != nil {
 				t.Log("a topic remains:", err)
 			}
 		}
 	})
+}
+
+func openPulsar(t *testing.T) backend {
+	url := services.URL(t, services.Pulsar)
+	token := services.PulsarToken(t)
+	topic := services.PulsarTopic("orders-" + rand.Text())
+	cleanUpTopics(t, topic, "", "-billing-retry", "-billing-dead", "-billing-dead-crashes")
 	broker, err := pulsar.New(pulsar.Config{URL: url, Token: token, OperationTimeout: time.Minute})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, broker.Close(context.Background())) })

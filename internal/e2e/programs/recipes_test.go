@@ -5,7 +5,6 @@ package programs
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"regexp"
 	"strings"
 	"testing"
@@ -168,18 +167,7 @@ type oldSubscription struct {
 
 func subscribeWithPlainClient(t *testing.T, b backend, retries bool) oldSubscription {
 	publisher := b.publisher.(*pulsar.Publisher)
-	t.Cleanup(func() {
-		suffixes := []string{"-billing-DLQ", "-billing-DLQ-crashes"}
-		if retries {
-			suffixes = append(suffixes, "-billing-RETRY", "-billing-RETRY-billing-retry")
-		}
-		for _, suffix := range suffixes {
-			path := "persistent/" + publisher.Topic + suffix + "?force=true"
-			if _, err := services.CallPulsar(t, services.Pulsar, http.MethodDelete, path, nil); err != nil {
-				t.Log("a topic remains:", err)
-			}
-		}
-	})
+	cleanUpTopics(t, publisher.Topic, "-billing-DLQ", "-billing-DLQ-crashes", "-billing-RETRY", "-billing-RETRY-billing-retry")
 	c, err := client.NewClient(client.ClientOptions{
 		URL:              services.URL(t, services.Pulsar),
 		Authentication:   client.NewAuthenticationToken(services.PulsarToken(t)),
