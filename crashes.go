@@ -100,8 +100,8 @@ func (o *Options) checkMaxCrashes(invalid func(setting, reason, fix string)) {
 	case o.MaxCrashes <= 0:
 	case o.MaxCrashes > maxCrashLimit:
 		invalid(settingname.MaxCrashes, fmt.Sprintf("%d is too large", o.MaxCrashes), fmt.Sprintf("use at most %d", maxCrashLimit))
-	case o.DeadLetter == "":
-		invalid(settingname.MaxCrashes, "it is set without a dead-letter queue", "set DeadLetter, or remove MaxCrashes")
+	case o.DeadLetter == "" && !o.noDeadLetter:
+		invalid(settingname.MaxCrashes, "it is set without a dead-letter queue", "set DeadLetter to a queue or to settle.NoDeadLetter, or remove MaxCrashes")
 	case o.Lane != nil:
 		invalid(settingname.MaxCrashes, "a suspect that waits for its turn would lose its position in its Lane",
 			"replace Lane with a FIFO queue table or Kafka's OrderByKey, or remove MaxCrashes")

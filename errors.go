@@ -23,6 +23,14 @@ var (
 	// The message may not have caused them. See [Options].MaxCrashes.
 	ErrCrashed = errors.New("settle: the message was running when its process crashed")
 
+	// ErrNoDeadLetter reports that a message was not dead-lettered, because there is no destination. The
+	// message stays in its queue. It is a [*RefusedError], so the runtime parks the delivery.
+	ErrNoDeadLetter error = &RefusedError{
+		Reason: "a subscription without a dead-letter queue",
+		Err: errors.New("the message stays in its queue; set Options.DeadLetter to a queue, " +
+			"or to settle.NoDeadLetter to drop such messages or to use the dead-letter exchange of a RabbitMQ policy"),
+	}
+
 	// ErrExpired is the cause of a drop when the message expired before a handler started. See
 	// [Message].Expires.
 	ErrExpired = errors.New("settle: the message has expired")

@@ -37,15 +37,13 @@ func JSON[T any](handle func(ctx context.Context, v T, d *Delivery) Outcome) Han
 	if handle == nil {
 		return nil
 	}
-	h := func(ctx context.Context, d *Delivery) Outcome {
+	return func(ctx context.Context, d *Delivery) Outcome {
 		var v T
 		if err := body.Unmarshal(d.Body, d.ContentEncoding, &v); err != nil {
 			return DeadLetter(fmt.Errorf("settle: cannot decode the body as JSON into %T: %w", v, err))
 		}
 		return handle(ctx, v, d)
 	}
-	body.MarkDecoder(h)
-	return h
 }
 
 // FromError returns a Handler that calls handle and converts its error with [Backoff.Outcome]. If

@@ -28,9 +28,12 @@ type Options struct {
 	// message that arrives with a higher attempt number is dead-lettered without reaching the
 	// handler. The default of 0 means no limit.
 	MaxAttempts int
-	// DeadLetter names the dead-letter queue (DLQ): a RabbitMQ queue, a topic, or a group in
-	// a queue table. If it is empty, dead-lettering a message drops it. Kafka and queue tables
-	// require it with MaxAttempts.
+	// DeadLetter names the dead-letter queue (DLQ): a RabbitMQ queue, a topic, or a group in a queue
+	// table. The default is the source's own: that of a broker's Jobs, or NAME.dead in a table with a
+	// Group column. A RabbitMQ queue with a known dead-letter exchange uses that exchange.
+	//
+	// Without any destination, MaxAttempts fails the start, and a message that the handler dead-letters
+	// stays in its queue, parked and reported. Set [NoDeadLetter] to discard such messages instead.
 	DeadLetter string
 	// MaxParked is how many deliveries may be parked in addition to Prefetch. A delivery is parked
 	// when the server rejects its settlement, which is then retried with exponential backoff.
@@ -92,14 +95,34 @@ type Options struct {
 	// MaxCrashes+27 in a row in one process is dead-lettered with another cause. Among many processes,
 	// lost sessions can weaken both bounds; see docs/troubleshooting.md.
 	//
-	// Set it on every subscription of the process. It requires DeadLetter, and is not valid with
-	// Lane. A source that cannot count crashes fails to open.
+	// Set it on every subscription of the process. It requires a dead-letter queue or NoDeadLetter,
+	// and is not valid with Lane. A source that cannot count crashes fails to open.
 	MaxCrashes int
 	// Attention sets when this queue is reported as stalled or failing, or exempts it. See
 	// [Runtime.Symptoms].
 	Attention Attention
 
 	crashesLeftOut func(reason error) // non-nil if MaxCrashes is only a default; see internal/preset
+	noDeadLetter   bool               // NoDeadLetter applies; a subscription's DeadLetter is then empty
+}
+
+// NoDeadLetter is the value of Options.DeadLetter with which settle keeps no dead letters. A message
+// that would be dead-lettered is dropped instead. On RabbitMQ that is a plain basic.reject, so use it
+// also for a queue that gets its dead-letter exchange from a policy. It is the default of a broadcast
+// source.
+const NoDeadLetter = "(none)"
+
+// DeadLetterFor returns the dead-letter queue that a subscription of source has with these options.
+// name is empty if there is none. discard reports that [NoDeadLetter] applies.
+func (o Options) DeadLetterFor(source Source) (name string, discard bool) {
+	name = o.DeadLetter
+	if own, ok := source.(DefaultDeadLetterSource); ok && name == "" {
+		name = own.DefaultDeadLetter()
+	}
+	if name == NoDeadLetter {
+		return "", true
+	}
+	return name, false
 }
 
 // JobOptions returns the options for background jobs that must outlast an outage of a dependency. A
@@ -209,17 +232,18 @@ func (o *Options) batch(batch bool) int {
 // registration returns the options for the source, with defaults applied.
 func (o *Options) registration(batch bool, logger *slog.Logger) Registration {
 	r := Registration{
-		Workers:     max(o.Workers, 1),
-		Prefetch:    o.Prefetch,
-		MaxAttempts: o.MaxAttempts,
-		MaxCrashes:  o.MaxCrashes,
-		DeadLetter:  o.DeadLetter,
-		Batch:       o.batch(batch),
-		BatchWait:   o.BatchWait,
-		Timeout:     o.Timeout,
-		MaxParked:   cmp.Or(o.MaxParked, defaultMaxParked),
-		Backoff:     o.Backoff,
-		Logger:      logger,
+		Workers:      max(o.Workers, 1),
+		Prefetch:     o.Prefetch,
+		MaxAttempts:  o.MaxAttempts,
+		MaxCrashes:   o.MaxCrashes,
+		DeadLetter:   o.DeadLetter,
+		NoDeadLetter: o.noDeadLetter,
+		Batch:        o.batch(batch),
+		BatchWait:    o.BatchWait,
+		Timeout:      o.Timeout,
+		MaxParked:    cmp.Or(o.MaxParked, defaultMaxParked),
+		Backoff:      o.Backoff,
+		Logger:       logger,
 	}
 	if r.DefaultPrefetch = r.Prefetch == 0; r.DefaultPrefetch {
 		r.Prefetch = max(defaultPrefetch, 2*r.Workers*r.Batch)

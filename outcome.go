@@ -52,9 +52,9 @@ func RetryAfter(d time.Duration, cause error) Outcome {
 	return Outcome{kind: outcomeRetryAfter, delay: max(d, 0), payload: cause}
 }
 
-// DeadLetter moves the message to the dead-letter queue immediately, whatever its attempt. Without
-// Options.DeadLetter, the message is dropped. The cause is logged, observed, and stored with the
-// dead letter if the backend supports that.
+// DeadLetter moves the message to the dead-letter queue immediately, whatever its attempt; see
+// [Options].DeadLetter. The cause is logged, observed, and stored with the dead letter if the backend
+// supports that.
 func DeadLetter(cause error) Outcome { return Outcome{kind: outcomeDeadLetter, payload: cause} }
 
 // Action returns the action that the outcome requests before MaxAttempts is applied. It is

@@ -125,6 +125,7 @@ type Registration struct {
 	DefaultPrefetch bool          // Prefetch is the default, so the source may lower it
 	MaxAttempts     int           // the attempt limit; 0 means none
 	DeadLetter      string        // the dead-letter queue; empty means none
+	NoDeadLetter    bool          // the program chose [NoDeadLetter]; DeadLetter is then empty
 	Batch           int           // maximum batch size; 1 for a Handler
 	BatchWait       time.Duration // how long a batch waits to fill
 	Timeout         time.Duration // the handler timeout; 0 means none
@@ -308,7 +309,8 @@ const (
 	// ActionRetry redelivers the message as its next attempt, after Verdict.Delay if that is set.
 	ActionRetry
 	// ActionDeadLetter moves the message to the dead-letter queue. The original is removed only
-	// after the copy is stored. Without a dead-letter queue it is a drop.
+	// after the copy is stored. With Registration.NoDeadLetter it is a drop. If there is no destination
+	// at all, the source keeps the message and fails the settlement with [ErrNoDeadLetter].
 	ActionDeadLetter
 	// ActionRelease requeues the message without spending an attempt. A source documents the cases
 	// in which its broker counts the return anyway.
@@ -404,6 +406,14 @@ func ServerFrom(ctx context.Context) Server {
 	return s
 }
 
+// DefaultDeadLetterSource is a [Source] that has a default for Options.DeadLetter.
+type DefaultDeadLetterSource interface {
+	Source
+	// DefaultDeadLetter returns the name of the source's own dead-letter queue, [NoDeadLetter], or ""
+	// if it has neither. It does no I/O.
+	DefaultDeadLetter() string
+}
+
 // Depth is the backlog of a source. A field is nil if the server does not report it.
 type Depth struct {
 	Ready   *int           // messages that could be delivered now
@@ -444,8 +454,8 @@ func (sub *Subscription) Depth(ctx context.Context) (Depth, error) {
 // Source returns the source that was passed to Handle.
 func (sub *Subscription) Source() Source { return sub.source }
 
-// DeadLetter returns the name of the dead-letter queue from Options. Package deadletter lists its
-// messages.
+// DeadLetter returns the name of the dead-letter queue, or "" if there is none. Package deadletter lists
+// its messages.
 func (sub *Subscription) DeadLetter() string { return sub.options.DeadLetter }
 
 // ControlName returns the name under which package sqlq/control stores the pause and the limits of

@@ -12,7 +12,6 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/settlemq/settle/internal/body"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/outage"
@@ -94,6 +93,7 @@ func newSubscription(source Source, handler Handler, batch BatchHandler, o Optio
 		// Cached, because a source may compute them.
 		sub.name = source.Name()
 		sub.place = source.Place()
+		sub.options.DeadLetter, sub.options.noDeadLetter = o.DeadLetterFor(source)
 	}
 	if known, ok := source.(ServerSource); ok && !isNil(source) {
 		sub.server = known.Server()
@@ -109,9 +109,6 @@ func (sub *Subscription) prepare(observing []Observer, logger *slog.Logger, fail
 	sub.failFast = failFast
 	sub.observer = combineObservers(observing, sub.logger)
 	sub.retries = retryObserverAmong(observing)
-	if sub.options.DeadLetter == "" && body.IsDecoder(sub.handler) {
-		sub.logger.Warn("no dead-letter queue: messages with invalid JSON will be dropped", "hint", deadLetterHint)
-	}
 	var err error
 	setting := "Middleware"
 	if sub.handler != nil {

@@ -55,8 +55,6 @@ var noticeMessages = map[NoticeKind]string{
 	NoticeSuspect:      "handling a message suspected of crashing the process",
 }
 
-const deadLetterHint = "set Options.DeadLetter, unless the queue has its own dead-letter routing"
-
 // notify passes n to the observer, and logs it if log is set.
 func (sub *Subscription) notify(n Notice, log bool) {
 	n.Source = sub.name
@@ -184,10 +182,9 @@ func (sub *Subscription) observeSettled(d *Delivery, err error) {
 	case err != nil:
 		level = slog.LevelWarn
 		text = "message not settled: it will be redelivered"
-	case v.Action == ActionDeadLetter && sub.reg.DeadLetter == "":
+	case v.Action == ActionDeadLetter && sub.reg.NoDeadLetter:
 		level = slog.LevelWarn
 		text = "message dropped: no dead-letter queue"
-		hint = deadLetterHint
 	case v.Action == ActionDeadLetter:
 		level = slog.LevelWarn
 		text = "message dead-lettered"

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/body"
 	"github.com/settlemq/settle/internal/typed"
 )
 
@@ -48,7 +47,6 @@ func (r *Router) router() *Router { return r }
 // registered later. A body that cannot be decoded is dead-lettered.
 func (r *Router) Handler() settle.Handler {
 	h := func(ctx context.Context, d *settle.Delivery) settle.Outcome { return r.dispatch(ctx, nil, d) }
-	body.MarkDecoder(h)
 	typed.MarkRouter(h)
 	return h
 }
