@@ -25,11 +25,7 @@ var (
 
 	// ErrNoDeadLetter reports that a message was not dead-lettered, because there is no destination. The
 	// message stays in its queue. It is a [*RefusedError], so the runtime parks the delivery.
-	ErrNoDeadLetter error = &RefusedError{
-		Reason: "a subscription without a dead-letter queue",
-		Err: errors.New("the message stays in its queue; set Options.DeadLetter to a queue, " +
-			"or to settle.NoDeadLetter to drop such messages or to use the dead-letter exchange of a RabbitMQ policy"),
-	}
+	ErrNoDeadLetter error = &RefusedError{Reason: "a subscription without a dead-letter queue", Err: noDeadLetterError{}}
 
 	// ErrExpired is the cause of a drop when the message expired before a handler started. See
 	// [Message].Expires.
@@ -215,6 +211,17 @@ func IsRefused(err error) bool {
 	var r *RefusedError
 	return errors.As(err, &r)
 }
+
+// noDeadLetterError is the Err of ErrNoDeadLetter. It makes a copy of that error match too, such as one
+// with PutOff.
+type noDeadLetterError struct{}
+
+func (noDeadLetterError) Error() string {
+	return "the message stays in its queue; set Options.DeadLetter to a queue, " +
+		"or to settle.NoDeadLetter to drop such messages or to use the dead-letter exchange of a RabbitMQ policy"
+}
+
+func (noDeadLetterError) Is(target error) bool { return target == ErrNoDeadLetter }
 
 type permanentError struct{ error }
 

@@ -7,7 +7,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"log/slog"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,34 +14,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
-
-// JSON dead-letters bodies that it cannot decode, so Run warns once at startup if the handler has
-// no dead-letter queue.
-func TestJSON_WarnsWithoutDeadLetterQueue(t *testing.T) {
-	json := JSON(func(context.Context, int, *Delivery) Outcome { return Ack() })
-	wrapped := Options{Middleware: []Middleware{func(next Handler) Handler { return next }}}
-	for name, c := range map[string]struct {
-		handler  Handler
-		options  Options
-		warnings int
-	}{
-		"JSON":                    {json, wrapped, 1},
-		"JSON with a dead letter": {json, Options{DeadLetter: "dead"}, 0},
-		"another handler":         {ackAll, Options{}, 0},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				var log bytes.Buffer
-				rt := &Runtime{Logger: slog.New(slog.NewTextHandler(&log, nil))}
-				rt.Handle(newFake("queue", Traits{}), c.handler, c.options)
-				r := start(t, rt)
-				synctest.Wait()
-				assert.NoError(t, r.stop())
-				assert.Equal(t, c.warnings, bytes.Count(log.Bytes(), []byte("no dead-letter queue")))
-			})
-		})
-	}
-}
 
 func TestFromError_KeepsPositionWithOptionsBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -102,8 +102,9 @@ type Options struct {
 	// [Runtime.Symptoms].
 	Attention Attention
 
-	crashesLeftOut func(reason error) // non-nil if MaxCrashes is only a default; see internal/preset
-	noDeadLetter   bool               // NoDeadLetter applies; a subscription's DeadLetter is then empty
+	crashesLeftOut    func(reason error) // non-nil if MaxCrashes is only a default; see internal/preset
+	noDeadLetter      bool               // NoDeadLetter applies; a subscription's DeadLetter is then empty
+	defaultDeadLetter bool               // a subscription's DeadLetter comes from its source
 }
 
 // NoDeadLetter is the value of Options.DeadLetter with which settle keeps no dead letters. A message

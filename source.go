@@ -448,7 +448,7 @@ func (sub *Subscription) Depth(ctx context.Context) (Depth, error) {
 	if depth, ok := sub.sharedDepth(ctx); ok {
 		return depth, nil
 	}
-	return source.Depth(ctx, sub.options.DeadLetter)
+	return source.Depth(ctx, sub.DeadLetter())
 }
 
 // Source returns the source that was passed to Handle.
@@ -456,7 +456,11 @@ func (sub *Subscription) Source() Source { return sub.source }
 
 // DeadLetter returns the name of the dead-letter queue, or "" if there is none. Package deadletter lists
 // its messages.
-func (sub *Subscription) DeadLetter() string { return sub.options.DeadLetter }
+func (sub *Subscription) DeadLetter() string {
+	sub.mu.Lock()
+	defer sub.mu.Unlock()
+	return sub.options.DeadLetter
+}
 
 // ControlName returns the name under which package sqlq/control stores the pause and the limits of
 // this queue. It is Control if that is set. Otherwise it is Queue, preceded by Schema and a colon,

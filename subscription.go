@@ -72,7 +72,9 @@ type Subscription struct {
 	depthDue   time.Time // when watchSymptoms may read the backlog again
 	depthCheck outage.Check
 
-	mu        sync.Mutex // guards the fields below
+	deadLetterErr error // why the default dead-letter queue was left out at the start, or nil
+
+	mu        sync.Mutex // guards options.DeadLetter and the fields below
 	logged    map[string]bool
 	gate      gate.Gate[*Delivery] // nil without Runtime.Control; set before the first session
 	status    Status               // without the counts
@@ -94,6 +96,7 @@ func newSubscription(source Source, handler Handler, batch BatchHandler, o Optio
 		sub.name = source.Name()
 		sub.place = source.Place()
 		sub.options.DeadLetter, sub.options.noDeadLetter = o.DeadLetterFor(source)
+		sub.options.defaultDeadLetter = o.DeadLetter == ""
 	}
 	if known, ok := source.(ServerSource); ok && !isNil(source) {
 		sub.server = known.Server()
@@ -123,7 +126,7 @@ func (sub *Subscription) prepare(observing []Observer, logger *slog.Logger, fail
 	sub.reg = sub.options.registration(sub.batch != nil, sub.logger)
 	sub.reg.Done = sub.done
 	err = sub.source.Check(sub.reg)
-	if sub.leaveOutMaxCrashes(err) {
+	for sub.leaveOutDefault(err) {
 		err = sub.source.Check(sub.reg)
 	}
 	if err != nil {
@@ -239,7 +242,9 @@ func (sub *Subscription) open(ctx context.Context, starting bool) (*session, err
 			sink.attach(s)
 			if err = sub.checkSession(s); err == nil {
 				opened := Notice{Kind: NoticeOpened}
-				if !starting {
+				if starting {
+					sub.logLeftOutDeadLetter()
+				} else {
 					opened.Delay = time.Since(began)
 				}
 				sub.setState(StateOpen, s, nil)
@@ -248,7 +253,7 @@ func (sub *Subscription) open(ctx context.Context, starting bool) (*session, err
 			}
 			err = errors.Join(err, s.close())
 		}
-		if starting && sub.leaveOutMaxCrashes(err) {
+		if starting && sub.leaveOutDefault(err) {
 			continue
 		}
 		if isFatalConfigError(err) && (starting || sub.failFast) {

@@ -101,7 +101,11 @@ func (sub *Subscription) notify(n Notice, log bool) {
 	if n.Kind == NoticeSuspect {
 		attrs = append(attrs, slog.String("hint", "the message may be healthy; it is dead-lettered only if the crashes continue while it runs"))
 	}
-	sub.logger.LogAttrs(ctx, level, cmp.Or(noticeMessages[n.Kind], n.Kind.String()), attrs...)
+	text := cmp.Or(noticeMessages[n.Kind], n.Kind.String())
+	if errors.Is(n.Err, ErrNoDeadLetter) {
+		text = "message kept: no dead-letter queue"
+	}
+	sub.logger.LogAttrs(ctx, level, text, attrs...)
 }
 
 // appendLogAttrs appends the attributes that identify the message in a log. A message without an ID

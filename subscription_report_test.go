@@ -250,13 +250,13 @@ func TestSourceName_IsNotCalledPerMessage(t *testing.T) {
 	})
 }
 
-// Without a dead-letter queue, a dead letter is lost. Each one is logged as dropped.
+// With NoDeadLetter, a dead letter is lost. Each one is logged as dropped.
 func TestLog_EachDroppedDeadLetterIsLogged(t *testing.T) {
 	deadLetter := func(context.Context, *Delivery) Outcome { return DeadLetter(errTest) }
 	for _, c := range []struct {
 		o    Options
 		want int
-	}{{Options{}, 5}, {Options{DeadLetter: "dead"}, 0}} {
+	}{{Options{DeadLetter: NoDeadLetter}, 5}, {Options{DeadLetter: "dead"}, 0}} {
 		withLog(t, c.o, deadLetter, nil, func(t *testing.T, f *fakeSource, _ *running, lines *logLines) {
 			for range 5 {
 				f.session(1).incoming <- deliveries("a")

@@ -11,7 +11,6 @@ import (
 )
 
 // Off turns a default off. In [With], it is valid for Timeout, MaxAttempts, MaxCrashes and Backoff.Base.
-// Queue tables and Pulsar need an attempt limit, so set a high MaxAttempts there instead.
 const Off = -1
 
 // Forever keeps jobs indefinitely. It is valid for KeepCompleted and KeepDead.

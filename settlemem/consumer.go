@@ -246,6 +246,10 @@ func (c *consumer) Settle(_ context.Context, batch []settle.Settlement) {
 			s.Err = settle.Permanent(fmt.Errorf("%s: unsupported action: %v", q.Name(), s.Verdict.Action))
 			continue
 		}
+		if s.Verdict.Action == settle.ActionDeadLetter && c.registration.DeadLetter == "" && !c.registration.NoDeadLetter {
+			s.Err = settle.ErrNoDeadLetter
+			continue
+		}
 		d.session = nil
 		d.remove()
 		if letter := c.settle(d, s.Verdict); letter != nil {

@@ -76,9 +76,24 @@ func (q *Queue) Imitate(source settle.Source) *Queue {
 	return q
 }
 
-// Check implements [settle.Source]. It rejects a DeadLetter that names the queue itself, and any
-// options that the imitated source rejects.
+// DefaultDeadLetter returns the default dead-letter queue of the imitated source, or "" if there is none.
+func (q *Queue) DefaultDeadLetter() string {
+	if own, ok := q.imitated.(settle.DefaultDeadLetterSource); ok {
+		return own.DefaultDeadLetter()
+	}
+	return ""
+}
+
+// Check implements [settle.Source]. It rejects MaxAttempts without a dead-letter queue, a DeadLetter that
+// names the queue itself, and any options that the imitated source rejects.
 func (q *Queue) Check(r settle.Registration) error {
+	if r.MaxAttempts > 0 && r.DeadLetter == "" && !r.NoDeadLetter {
+		return &settle.ConfigError{
+			Source: q.Name(), Setting: "DeadLetter",
+			Reason: "MaxAttempts is set without a dead-letter queue",
+			Fix:    "set DeadLetter to a queue, or to settle.NoDeadLetter to drop such messages",
+		}
+	}
 	if r.DeadLetter == q.name {
 		return &settle.ConfigError{
 			Source: q.Name(), Setting: "DeadLetter",
@@ -104,9 +119,6 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration) (settle.Consume
 	}
 	if err := q.Check(r); err != nil {
 		return nil, err
-	}
-	if r.MaxAttempts > 0 && r.DeadLetter == "" {
-		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("MaxAttempts is %d and DeadLetter is empty: a message at the attempt limit is dropped", r.MaxAttempts)})
 	}
 	c := &consumer{queue: q, registration: r}
 	c.unsettled.next = &c.unsettled

@@ -156,26 +156,31 @@ func (c *testCase) checkPastLimit(batch int) {
 func caseCapNowhere(c *testCase) {
 	c.open(Spec{MaxAttempts: 2})
 	c.publish("m00")
-	s := c.serve(serviceConfig{handler: c.scripted(func(string, int) settle.Outcome { return settle.Retry(errFault) })})
-	ended := func() bool {
+	failing := c.scripted(func(string, int) settle.Outcome { return settle.Retry(errFault) })
+	s := c.serve(serviceConfig{handler: failing})
+	rejected := func() bool {
 		select {
 		case <-s.done:
 			return true
 		default:
-			return c.journal.ended("m00") > 0
+			return false
 		}
 	}
-	c.await(ended, "the source has neither rejected the registration nor ended the message at the attempt limit")
-	select {
-	case <-s.done:
-		c.expectConfigError(s.err)
-		c.expectCalls(0, "m00")
-		c.expectRemaining(1)
-	default:
-		s.stop()
-		c.expectCalls(2, "m00")
-		c.expectRemaining(0)
+	c.await(func() bool { return rejected() || c.journal.handled("m00") > 0 }, "the source has not rejected the registration")
+	if !rejected() {
+		c.fatal("the source accepts MaxAttempts without a dead-letter queue, and should return a ConfigError")
 	}
+	c.expectConfigError(s.err)
+	c.expectRemaining(1)
+	if c.fixture.hasGap(RuleCap) {
+		return
+	}
+
+	s = c.serve(serviceConfig{options: settle.Options{MaxAttempts: 2, DeadLetter: settle.NoDeadLetter}, handler: failing})
+	c.await(func() bool { return c.journal.ended("m00") > 0 }, "with NoDeadLetter, the message has not ended at the attempt limit")
+	s.stop()
+	c.expectCalls(2, "m00")
+	c.expectRemaining(0)
 }
 
 func caseRefuse(c *testCase) {

@@ -52,8 +52,10 @@ func caseBatch(c *testCase) {
 			return settle.RetryAfter(spec.Delay, errFault)
 		case last == '4' && nth == 1:
 			return settle.Outcome{}
-		case last == '5':
+		case last == '5' && spec.DeadLetter:
 			return settle.DeadLetter(errFault)
+		case last == '5':
+			return settle.Drop(errFault)
 		default:
 			return settle.Ack()
 		}

@@ -18,16 +18,42 @@ func caseAck(c *testCase, workers int) { c.checkFinalOutcome(workers, settle.Ack
 func caseDrop(c *testCase, workers int) { c.checkFinalOutcome(workers, settle.Drop(errFault)) }
 
 func caseDeadLetterNowhere(c *testCase, workers int) {
+	c.checkKeptWithoutDestination(workers)
 	c.checkFinalOutcome(workers, settle.DeadLetter(errFault))
 }
 
+// checkKeptWithoutDestination dead-letters one message on a queue that has no dead-letter queue. The spy
+// hides the source's default.
+func (c *testCase) checkKeptWithoutDestination(workers int) {
+	c.open(Spec{})
+	all := names(20)
+	others := slices.DeleteFunc(slices.Clone(all), func(name string) bool { return name == rejectedName })
+	c.publish(all...)
+	s := c.serve(serviceConfig{options: c.options(workers), handler: c.scripted(func(name string, _ int) settle.Outcome {
+		if name == rejectedName {
+			return settle.DeadLetter(errFault)
+		}
+		return settle.Ack()
+	})})
+	reported := func() bool {
+		return slices.ContainsFunc(c.journal.noticesOf(settle.NoticeRefused), func(n settle.Notice) bool { return errors.Is(n.Err, settle.ErrNoDeadLetter) })
+	}
+	c.await(func() bool { return c.journal.allEnded(others) }, "%q has no dead-letter queue, and not every other message was acknowledged", rejectedName)
+	c.await(func() bool { return reported() || c.journal.ended(rejectedName) > 0 }, "no NoticeRefused reports ErrNoDeadLetter for %q", rejectedName)
+	s.stop()
+	c.expectCalls(1, others...)
+	c.expectRemaining(1)
+}
+
 // checkFinalOutcome checks that o removes messages at their first delivery, on a queue without an
-// attempt limit or a dead-letter queue.
+// attempt limit and with NoDeadLetter.
 func (c *testCase) checkFinalOutcome(workers int, o settle.Outcome) {
 	c.open(Spec{})
 	all := names(20)
 	c.publish(all...)
-	s := c.serve(serviceConfig{options: c.options(workers), handler: c.scripted(func(string, int) settle.Outcome { return o })})
+	options := c.options(workers)
+	options.DeadLetter = settle.NoDeadLetter
+	s := c.serve(serviceConfig{options: options, handler: c.scripted(func(string, int) settle.Outcome { return o })})
 	c.await(func() bool { return c.journal.allEnded(all) }, "not every message was handled and settled")
 	s.stop()
 	c.expectCalls(1, all...)

@@ -170,7 +170,9 @@ func caseRefusedSettle(c *testCase) {
 
 // checkRejectedSettle makes the server reject an action for two of six messages in one batch.
 func (c *testCase) checkRejectedSettle(action settle.Action) {
-	c.open(c.countingSpec())
+	spec := c.countingSpec()
+	spec.DeadLetter = spec.DeadLetter || action == settle.ActionDeadLetter
+	c.open(spec)
 	all := names(6)
 	c.publish(all...)
 	rejected := []string{all[1], all[4]}

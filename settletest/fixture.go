@@ -86,7 +86,7 @@ type Spec struct {
 	// MaxAttempts is the attempt limit that the test uses. Zero means none.
 	MaxAttempts int
 	// DeadLetter requests a dead-letter queue. It normally accompanies MaxAttempts.
-	// [RuleCapNowhere] sets only MaxAttempts, which Open may reject. If [RuleCap] is a gap,
+	// [RuleCapNowhere] sets only MaxAttempts, which Check or Open must reject. If [RuleCap] is a gap,
 	// dead-letter tests set only DeadLetter.
 	DeadLetter bool
 	// Delay is the longest delay that the test uses. Zero means none.

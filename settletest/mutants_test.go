@@ -71,6 +71,7 @@ var mutants = []struct {
 		return settle.Message{Body: d.Body}
 	})},
 	{RuleDeadLetterNowhere, "without a dead letter it is released", "times, and should be 1 time", releasesDeadLetters},
+	{RuleDeadLetterNowhere, "without a dead letter it is dropped", "0 messages are in the queue, and 1 should be", losesDeadLetters},
 	{RuleAttempt, "retries are not counted", "with the attempts [1 1 1 1 1]", neverCounts},
 	{RuleAttempt, "the first attempt is 0", "and the first is 1", countsFromZero},
 	{RuleFinal, "the attempt is one too high", "delivery 2 has Final true", countsFromTwo},

@@ -77,6 +77,15 @@ func (q *Queue) Place() settle.Place {
 // Table returns the table description that the queue was created with.
 func (q *Queue) Table() sqlq.Table { return q.table.Table }
 
+// DefaultDeadLetter returns the dead-letter group that applies if Options.DeadLetter is empty: the queue's
+// group followed by ".dead". It is empty for a table without groups.
+func (q *Queue) DefaultDeadLetter() string {
+	if q.table.Group == "" || q.table.GroupValue == "" {
+		return ""
+	}
+	return q.table.GroupValue + ".dead"
+}
+
 // Check implements [settle.Source].
 func (q *Queue) Check(r settle.Registration) error {
 	if q.invalid != nil {
@@ -238,7 +247,8 @@ func (q *Queue) SQL(ctx context.Context, o settle.Options) (string, error) {
 	if q.invalid != nil {
 		return "", q.invalid
 	}
-	r := settle.Registration{MaxAttempts: o.MaxAttempts, MaxCrashes: o.MaxCrashes, DeadLetter: o.DeadLetter, Batch: max(1, o.BatchSize)}
+	r := settle.Registration{MaxAttempts: o.MaxAttempts, MaxCrashes: o.MaxCrashes, Batch: max(1, o.BatchSize)}
+	r.DeadLetter, r.NoDeadLetter = o.DeadLetterFor(q)
 	if err := q.consumable().CheckAttemptLimit(r); err != nil {
 		return "", err
 	}

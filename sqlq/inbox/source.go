@@ -78,6 +78,14 @@ func (s *checkedDeadLetterSource) DeadLetters(name string) deadletter.Queue {
 	return s.dead.DeadLetters(name)
 }
 
+// DefaultDeadLetter implements [settle.DefaultDeadLetterSource].
+func (s *checkedSource) DefaultDeadLetter() string {
+	if own, ok := s.Source.(settle.DefaultDeadLetterSource); ok {
+		return own.DefaultDeadLetter()
+	}
+	return ""
+}
+
 // Check implements [settle.Source].
 func (s *checkedSource) Check(r settle.Registration) error {
 	r.Timeout = s.timeout

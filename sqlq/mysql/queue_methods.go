@@ -42,6 +42,10 @@ func (q Queue) CreateTable(ctx context.Context) error { return q.Queue.CreateTab
 // or another table ("table:NAME"). See [engine.Queue.DeadLetters].
 func (q Queue) DeadLetters(name string) deadletter.Queue { return q.Queue.DeadLetters(name) }
 
+// DefaultDeadLetter returns the dead-letter group that applies if Options.DeadLetter is empty: the queue's group
+// followed by ".dead". See [engine.Queue.DefaultDeadLetter].
+func (q Queue) DefaultDeadLetter() string { return q.Queue.DefaultDeadLetter() }
+
 // Depth counts the messages in the queue and its dead-letter queue. See [engine.Queue.Depth].
 //
 // Use Depth for monitoring, [Queue.CountJobs] for a count by job state, and [Queue.Len] for an exact total.

@@ -276,11 +276,9 @@ func (q *Queue) CheckAttemptLimit(r settle.Registration) error {
 	}
 	switch {
 	case r.MaxAttempts > 0 && t.Attempt == "":
-		return schema.ConfigError(q.Name, "MaxAttempts", "the table has no Attempt column to count attempts in", "set Table.Attempt, or remove MaxAttempts and DeadLetter")
-	case r.MaxAttempts > 0 && r.DeadLetter == "":
-		return schema.ConfigError(q.Name, "DeadLetter", "MaxAttempts is set without a dead-letter queue", "set both MaxAttempts and DeadLetter, or neither")
-	case r.MaxAttempts == 0 && r.DeadLetter != "":
-		return schema.ConfigError(q.Name, "MaxAttempts", "DeadLetter is set without an attempt limit, so a failing message never reaches it", "set both MaxAttempts and DeadLetter, or neither; an app always has DeadLetter, so use a high MaxAttempts there")
+		return schema.ConfigError(q.Name, "MaxAttempts", "the table has no Attempt column to count attempts in", "set Table.Attempt, or remove MaxAttempts")
+	case r.MaxAttempts > 0 && r.DeadLetter == "" && !r.NoDeadLetter:
+		return schema.ConfigError(q.Name, "DeadLetter", "MaxAttempts is set without a dead-letter queue", "set DeadLetter to a table, or to settle.NoDeadLetter to drop such messages")
 	case r.DeadLetter == "":
 		return nil
 	}

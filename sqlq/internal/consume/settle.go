@@ -171,7 +171,7 @@ func (s *core) wrapError(j *job, err error) error {
 
 // event returns the event that applies the verdict of j.
 func (s *core) event(j *job) schema.Event {
-	e := schema.EventFor(j.s.Verdict, s.reg.DeadLetter != "")
+	e := schema.EventFor(j.s.Verdict, s.reg.NoDeadLetter)
 	if e == schema.EventRelease && j.fit != fitAll {
 		return schema.EventFree
 	}
@@ -199,7 +199,13 @@ func (s *settler) inLists(todo []*job) bool {
 // listed reports whether a batch statement covers j, or j needs no statement.
 func (s *core) listed(j *job) bool {
 	e := s.event(j)
-	return j.s.Verdict.Event == nil && !j.row.recorder.hasLongResult() && (s.statementsFor(e).Many[e] != nil || len(s.statementsFor(e).Events[e]) == 0)
+	return !s.lacksDestination(e) && j.s.Verdict.Event == nil && !j.row.recorder.hasLongResult() && (s.statementsFor(e).Many[e] != nil || len(s.statementsFor(e).Events[e]) == 0)
+}
+
+// lacksDestination reports whether e is a dead letter that has no dead-letter queue. It fails like a
+// statement that the database rejects, so the row stays in its queue.
+func (s *core) lacksDestination(e schema.Event) bool {
+	return e == schema.EventDeadLetter && s.reg.DeadLetter == ""
 }
 
 // applyAll applies the verdicts, in batches where possible and individually otherwise.
@@ -225,6 +231,9 @@ func (s *settler) apply(ctx context.Context, ex driver.Execer, j *job) (err erro
 	}
 	r := j.row
 	e := s.event(j)
+	if s.lacksDestination(e) {
+		return settle.ErrNoDeadLetter
+	}
 	vs := s.settlementValues(j, e, s.markedCause(j))
 	j.touched, err = s.exec(ctx, ex, e, r, &vs)
 	if errors.Is(err, ErrSuppressed) {

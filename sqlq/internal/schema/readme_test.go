@@ -14,5 +14,5 @@ func TestReadme_DescribesEachOutcome(t *testing.T) {
 		EventRetry:      "end the row's lease",
 		EventRetryAfter: "set the row's due time",
 	}
-	outcometable.Check(t, "../../..", "sqlq/internal/schema/verdict.go", func(v settle.Verdict) string { return texts[EventFor(v, true)] })
+	outcometable.Check(t, "../../..", "sqlq/internal/schema/verdict.go", func(v settle.Verdict) string { return texts[EventFor(v, false)] })
 }

@@ -30,8 +30,8 @@ func (e Event) Refunds() bool {
 	return e == EventRelease || e == EventSnooze || e == EventDefer || e == EventSnoozeInPlace
 }
 
-// EventFor maps a verdict to the event that applies it.
-func EventFor(v settle.Verdict, deadLetter bool) Event {
+// EventFor maps a verdict to the event that applies it. discard is Registration.NoDeadLetter.
+func EventFor(v settle.Verdict, discard bool) Event {
 	switch v.Action {
 	case settle.ActionAck, settle.ActionEvent:
 		return EventAck
@@ -43,10 +43,10 @@ func EventFor(v settle.Verdict, deadLetter bool) Event {
 		}
 		return EventRetry
 	case settle.ActionDeadLetter:
-		if deadLetter {
-			return EventDeadLetter
+		if discard {
+			return EventDrop
 		}
-		return EventDrop
+		return EventDeadLetter
 	case settle.ActionSnooze:
 		switch {
 		case !v.Deferred:
