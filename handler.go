@@ -32,7 +32,7 @@ const MaxDecompressedSize = body.MaxDecompressedSize
 // JSON returns a Handler that decodes the body into a T and calls handle. Unknown fields are
 // ignored. A byte order mark is accepted, and gzip and deflate bodies are decompressed up to
 // [MaxDecompressedSize]. A body that cannot be decoded is dead-lettered, because a retry cannot
-// succeed.
+// succeed. The cause names the field, its type and the offset, and quotes no value.
 func JSON[T any](handle func(ctx context.Context, v T, d *Delivery) Outcome) Handler {
 	if handle == nil {
 		return nil

@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/body"
 	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -138,7 +139,7 @@ func storedResult(ctx context.Context, queue sqlq.Queue, id string, get getFunc)
 // decode returns the zero V if the JSON does not fit.
 func decode[V any](encoded []byte) (V, error) {
 	var v, zero V
-	if err := json.Unmarshal(encoded, &v); err != nil {
+	if err := body.Unmarshal(encoded, "", &v); err != nil {
 		return zero, fmt.Errorf("cannot decode the stored value into %T: %w", zero, err)
 	}
 	return v, nil

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"reflect"
 	"strings"
 	"unicode/utf16"
 )
@@ -19,7 +20,8 @@ const MaxDecompressedSize = 64 << 20
 
 // Unmarshal decodes a body as JSON into v. No valid JSON text starts with a byte order mark or with
 // the signature of gzip or zlib, so the first bytes identify the encoding. That also covers
-// producers that omit the content encoding or use it for a character set.
+// producers that omit the content encoding or use it for a character set. The text of an error quotes
+// nothing of the body.
 func Unmarshal(body []byte, contentEncoding string, v any) error {
 	body, err := decompress(body, MaxDecompressedSize)
 	if err == nil {
@@ -28,8 +30,11 @@ func Unmarshal(body []byte, contentEncoding string, v any) error {
 	if err != nil {
 		return err
 	}
-	err = json.Unmarshal(body, v)
-	if err != nil && !json.Valid(body) && isUnsupportedCompression(contentEncoding) {
+	if err = json.Unmarshal(body, v); err == nil {
+		return nil
+	}
+	err = describe(body, reflect.TypeOf(v), err)
+	if !json.Valid(body) && isUnsupportedCompression(contentEncoding) {
 		return fmt.Errorf("content encoding %q is not supported; use gzip or deflate, or decode the body in your own Handler: %w",
 			contentEncoding, err)
 	}
