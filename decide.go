@@ -20,6 +20,7 @@ const faultDelay = time.Second
 type decision struct {
 	verdict  Verdict
 	hold     time.Duration // how long the runtime holds the delivery first
+	whole    time.Duration // the whole delay, if the hold or the verdict's Delay is only its first step
 	tooLong  time.Duration // the requested delay, if the source cannot apply it
 	delayErr error         // ErrDelayTooLong or ErrNoDelay, if tooLong is set
 }
@@ -100,7 +101,7 @@ func decide(o Outcome, attempt int, age time.Duration, limit int, t Traits) deci
 		return retry
 	}
 	if o.faulty() {
-		if retry = retry.afterFault(delay, age, t); max(retry.hold, retry.verdict.Delay) < o.delay {
+		if retry = retry.afterFault(delay, age, t); retry.delay() < o.delay {
 			retry.tooLong = o.delay
 			retry.delayErr = ErrDelayTooLong
 		}
@@ -115,8 +116,7 @@ func decide(o Outcome, attempt int, age time.Duration, limit int, t Traits) deci
 		retry.tooLong = delay
 		retry.delayErr = ErrNoDelay
 	case t.LongestDelay > 0 && waited >= t.LongestDelay:
-		retry.tooLong = delay
-		retry.delayErr = ErrDelayTooLong
+		retry = retry.withDelay(delay, age, t)
 	case t.Delay == DelayBySource:
 		retry.verdict.Delay = delay
 	default:
@@ -125,13 +125,17 @@ func decide(o Outcome, attempt int, age time.Duration, limit int, t Traits) deci
 	return retry
 }
 
-// withDelay delays the verdict by wait, or by as much as the source allows. If the source has no
-// delays, it paces the message or the runtime holds it. A Whole group is a transaction, and is held
-// for at most faultDelay.
+// delay returns how long the message waits in all.
+func (d decision) delay() time.Duration { return max(d.whole, d.hold, d.verdict.Delay) }
+
+// withDelay delays the verdict by wait, in steps of half the source's LongestDelay if it needs them. If
+// the source has no delays, it paces the message or the runtime holds it. A Whole group is a transaction,
+// and is held for at most faultDelay.
 func (d decision) withDelay(wait, age time.Duration, t Traits) decision {
 	switch {
 	case t.Delay == DelayBySource, t.Paces:
 		if t.Delay == DelayBySource && t.LongestDelay > 0 && wait >= t.LongestDelay {
+			d.whole = wait
 			wait = t.LongestDelay / 2
 		}
 		d.verdict.Delay = wait
@@ -139,8 +143,9 @@ func (d decision) withDelay(wait, age time.Duration, t Traits) decision {
 	case t.Whole:
 		wait = min(wait, faultDelay)
 	}
-	if t.LongestDelay > 0 {
-		wait = min(wait, max(0, t.LongestDelay-age)/2)
+	if step := max(0, t.LongestDelay-age) / 2; t.LongestDelay > 0 && wait > step {
+		d.whole = wait
+		wait = step
 	}
 	d.hold = wait
 	return d
@@ -229,7 +234,7 @@ func (sub *Subscription) paced(d *Delivery, made decision, age time.Duration, t 
 	if sub.options.NoPacing || made.verdict.Action != ActionRetry || hasLimit && d.ID == "" {
 		return made
 	}
-	if made.hold > 0 || made.verdict.Delay > 0 {
+	if made.delay() > 0 {
 		sub.history.forget(d)
 		return made
 	}
@@ -260,7 +265,7 @@ func (sub *Subscription) overLimitVerdict(d *Delivery) Verdict {
 // Another message is then the trial, because this one may be a poison message. An Ordered source
 // redelivers it first anyway, so there it gets no delay.
 func (d decision) afterBreakerPause(openFor, age time.Duration, t Traits) decision {
-	if d.verdict.Action != ActionRetry || d.hold > 0 || d.verdict.Delay > 0 || t.Ordered {
+	if d.verdict.Action != ActionRetry || d.delay() > 0 || t.Ordered {
 		return d
 	}
 	return d.withDelay(openFor+firstPace, age, t)
@@ -274,11 +279,24 @@ func postpone(v Verdict, delay, age time.Duration, t Traits) decision {
 		t.Paces = false
 	}
 	made := decision{verdict: v}.withDelay(delay, age, t)
-	if max(made.hold, made.verdict.Delay) < delay && v.Action == ActionSnooze {
+	if made.delay() < delay && v.Action == ActionSnooze {
 		made.tooLong = delay
 		made.delayErr = ErrDelayTooLong
 	}
 	return made
+}
+
+// errNotDue is the cause of a release when a message has returned between two steps of its delay.
+var errNotDue = errors.New("settle: the message's delay is not over")
+
+// untilDue returns the decision for a delivery whose Due has not come: the next step of its delay.
+func untilDue(d *Delivery) decision {
+	return postpone(Verdict{Action: ActionRelease, Cause: errNotDue, Due: d.Due}, time.Until(d.Due), d.age(), d.state.sess.traits)
+}
+
+// isDeferral reports whether the runtime has postponed the message before its handler started.
+func (v *Verdict) isDeferral() bool {
+	return v.Cause == ErrLimited || v.Cause == errCrashDeferral || v.Cause == errNotDue
 }
 
 // forSource returns the verdict that a session with the given traits is asked to apply.
@@ -286,7 +304,7 @@ func (v Verdict) forSource(t *Traits) Verdict {
 	switch {
 	case v.Action == ActionSnooze && !t.Snoozes:
 		v.Action = ActionRelease
-	case v.Action == ActionRelease && t.Snoozes && (v.Cause == ErrLimited || v.Cause == errCrashDeferral):
+	case v.Action == ActionRelease && t.Snoozes && v.isDeferral():
 		v.Action = ActionSnooze
 		v.Deferred = true
 	}

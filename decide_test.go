@@ -32,6 +32,10 @@ func TestDecide(t *testing.T) {
 	tooLong := func(d time.Duration, problem error) decision {
 		return decision{verdict: Verdict{Action: ActionRetry, Cause: cause}, tooLong: d, delayErr: problem}
 	}
+	inSteps := func(whole time.Duration, first decision) decision {
+		first.whole = whole
+		return first
+	}
 	panicked := Outcome{kind: outcomePanic, payload: cause}
 
 	for _, c := range []struct {
@@ -59,11 +63,11 @@ func TestDecide(t *testing.T) {
 		{"retry_after of nothing", RetryAfter(0, cause), 1, 3, 0, inProcess, verdict(ActionRetry, cause)},
 		{"retry_after of less than nothing", RetryAfter(-time.Second, cause), 1, 3, 0, inProcess, verdict(ActionRetry, cause)},
 		{"retry_after where nobody can wait", RetryAfter(time.Second, cause), 1, 3, 0, never, tooLong(time.Second, ErrNoDelay)},
-		{"a delay at the longest", RetryAfter(time.Minute, cause), 1, 3, 0, shortBySource, tooLong(time.Minute, ErrDelayTooLong)},
+		{"a delay at the longest", RetryAfter(time.Minute, cause), 1, 3, 0, shortBySource, inSteps(time.Minute, after(30*time.Second, cause))},
 		{"a delay just under the longest", RetryAfter(time.Minute-1, cause), 1, 3, time.Hour, shortBySource, after(time.Minute-1, cause)},
-		{"an age that makes the delay too long", RetryAfter(40*time.Second, cause), 1, 3, 20 * time.Second, short, tooLong(40*time.Second, ErrDelayTooLong)},
+		{"an age that makes the delay too long", RetryAfter(40*time.Second, cause), 1, 3, 20 * time.Second, short, inSteps(40*time.Second, held(20*time.Second, cause))},
 		{"an age that does not", RetryAfter(40*time.Second, cause), 1, 3, 19 * time.Second, short, held(40*time.Second, cause)},
-		{"a delay that overflows with its age", RetryAfter(math.MaxInt64, cause), 1, 3, time.Hour, short, tooLong(math.MaxInt64, ErrDelayTooLong)},
+		{"a delay that overflows with its age", RetryAfter(math.MaxInt64, cause), 1, 3, time.Hour, short, inSteps(math.MaxInt64, held(0, cause))},
 		{"no outcome below the cap", Outcome{}, 1, 3, 0, inProcess, verdict(ActionRetry, ErrNoOutcome)},
 		{"no outcome at the cap", Outcome{}, 3, 3, 0, inProcess, verdict(ActionDeadLetter, ErrNoOutcome)},
 		{"no outcome without a cap", Outcome{}, 1, 0, 0, inProcess, held(time.Second, ErrNoOutcome)},
@@ -73,7 +77,7 @@ func TestDecide(t *testing.T) {
 		{"a panic below the cap", panicked, 1, 3, 0, inProcess, verdict(ActionRetry, cause)},
 		{"a panic at the cap", panicked, 3, 3, 0, inProcess, verdict(ActionDeadLetter, cause)},
 		{"a panic without a cap", panicked, 1, 0, 0, inProcess, held(time.Second, cause)},
-		{"a panic where a second is too long", panicked, 1, 0, 0, Traits{LongestDelay: time.Second}, held(500*time.Millisecond, cause)},
+		{"a panic where a second is too long", panicked, 1, 0, 0, Traits{LongestDelay: time.Second}, inSteps(time.Second, held(500*time.Millisecond, cause))},
 		{"an unknown attempt without a cap", Retry(cause), 0, 0, 0, Traits{AttemptUnknown: true}, verdict(ActionRetry, cause)},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -101,7 +105,7 @@ func TestDecide_RespectsAttemptLimitAndDelay(t *testing.T) {
 			t.Fatalf("attempt %d of %d is retried: %+v", attempt, limit, got)
 		}
 		if got.verdict.Action == ActionRetry && o.kind == outcomeRetryAfter && o.delay > 0 {
-			if got.verdict.Delay != o.delay && got.hold != o.delay && got.delayErr == nil {
+			if got.delay() != o.delay && got.delayErr != ErrNoDelay {
 				t.Fatalf("the delay %v is neither kept nor reported: %+v", o.delay, got)
 			}
 		}
@@ -132,7 +136,7 @@ func TestPanic_WaitsWithoutLosingItsPosition(t *testing.T) {
 		"one message at a time":       {Traits{Delay: DelayBySource, Sequential: true, Prefetch: 1}, time.Minute, time.Minute, 0, nil},
 		"prefetched ones overtake it": {Traits{Delay: DelayBySource, Sequential: true, Prefetch: 2}, time.Minute, 0, time.Minute, nil},
 		"too long to hold":            {Traits{Delay: DelayBySource, Ordered: true}, time.Hour, maxOrderedHold, 0, ErrDelayTooLong},
-		"too long for the source":     {Traits{Delay: DelayBySource, LongestDelay: time.Minute}, time.Hour, 0, 30 * time.Second, ErrDelayTooLong},
+		"too long for the source":     {Traits{Delay: DelayBySource, LongestDelay: time.Minute}, time.Hour, 0, 30 * time.Second, nil},
 	} {
 		got := decide(Outcome{kind: outcomePanic, delay: c.wait}, 1, 0, 3, c.traits)
 		assert.Equal(t, []any{c.hold, c.delay, c.problem}, []any{got.hold, got.verdict.Delay, got.delayErr}, name)

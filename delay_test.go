@@ -84,7 +84,7 @@ func TestRetryAfter_ReportsUnsupportedDelay(t *testing.T) {
 	for _, c := range []struct {
 		traits Traits
 		want   error
-	}{{Traits{Delay: NoDelay}, ErrNoDelay}, {Traits{LongestDelay: time.Minute}, ErrDelayTooLong}} {
+	}{{Traits{Delay: NoDelay}, ErrNoDelay}} {
 		withRuntime(t, c.traits, Options{}, handler, func(t *testing.T, f *fakeSource, _ *running, seen *recorder) {
 			f.session(1).incoming <- deliveries("a", "b")
 			synctest.Wait()

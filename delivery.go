@@ -41,6 +41,8 @@ type Delivery struct {
 	// connections and leases can count too, but the runtime discounts them for Options.MaxCrashes. It is
 	// always 0 without that option.
 	Crashes int
+	// Due is the Verdict.Due that the source has stored with the message, or zero. No handler starts before it.
+	Due time.Time
 
 	state deliveryState
 }

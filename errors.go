@@ -31,8 +31,8 @@ var (
 	// [Message].Expires.
 	ErrExpired = errors.New("settle: the message has expired")
 
-	// ErrDelayTooLong reports that a retry delay was not below the queue's maximum, so the message
-	// was retried without it.
+	// ErrDelayTooLong reports that a delay was shortened, because the message had to keep its position or
+	// its transaction meanwhile.
 	ErrDelayTooLong = errors.New("settle: the retry delay exceeds the maximum for this queue")
 
 	// ErrNoDelay reports that the queue does not support delays, so the message was retried

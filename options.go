@@ -78,8 +78,8 @@ type Options struct {
 	BatchMiddleware []BatchMiddleware
 	// Backoff is the delay after a failed attempt that has no delay of its own: a [Retry], a panic,
 	// an error of a typed job without job.Backoff, or an error of [FromError] with the zero Backoff.
-	// If it is unset, Retry is immediate and the others use the zero [Backoff]. A queue that cannot
-	// apply its longest delay fails to open.
+	// If it is unset, Retry is immediate and the others use the zero [Backoff]. A queue that has no
+	// delays fails to open.
 	Backoff Backoff
 	// MaxCrashes dead-letters a message whose handler keeps ending the process, for example by
 	// running out of memory. The default of 0 disables that, and the maximum is 10. With MaxCrashes, a
@@ -130,15 +130,10 @@ func (o Options) DeadLetterFor(source Source) (name string, discard bool) {
 // failing message is tried 25 times in about a day, and then moves to the dead-letter queue. The
 // delay starts at 1 to 2 s and grows to at most 4 h, with jitter. You may change the result.
 //
-// The queue should store delays on its server, as a queue table does. On RabbitMQ, set the queue's
-// Delay to rabbit.DelayLevels, and on Pulsar set DurableDelays. Run fails if the queue cannot wait for
-// 4 h, and logs a warning if it does so in memory or in a rabbit.WaitQueue. Lower Backoff.Max for such
-// a queue.
+// The queue must store delays on its server, as a queue table and a broker's Jobs do. Run fails if the
+// source would hold them in memory, unless you change Backoff.Max.
 func JobOptions(workers int, deadLetter string) Options {
-	return Options{
-		Workers: workers, MaxAttempts: 25, DeadLetter: deadLetter,
-		Backoff: Backoff{Base: 2 * time.Second, Max: 4 * time.Hour, Min: time.Second},
-	}
+	return Options{Workers: workers, MaxAttempts: 25, DeadLetter: deadLetter, Backoff: jobBackoff}
 }
 
 const (

@@ -138,7 +138,7 @@ func TestSnooze_WaitsWhereTheSourceCan(t *testing.T) {
 		"an older transaction": {traits: Traits{Delay: DelayBySource, Whole: true}, held: time.Second, want: Verdict{Action: ActionRelease}, shortened: true},
 		"above the source's maximum": {
 			traits: Traits{Snoozes: true, Delay: DelayBySource, LongestDelay: 10 * time.Minute},
-			want:   Verdict{Action: ActionSnooze, Delay: 5 * time.Minute}, shortened: true,
+			want:   Verdict{Action: ActionSnooze, Delay: 5 * time.Minute, Due: time.Date(2000, 1, 1, 1, 0, 0, 0, time.UTC)},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -151,6 +151,7 @@ func TestSnooze_WaitsWhereTheSourceCan(t *testing.T) {
 				synctest.Wait()
 				done := f.session(1).settlements()
 				require.Len(t, done, 1)
+				done[0].Verdict.Due = done[0].Verdict.Due.UTC()
 				assert.Equal(t, c.want, done[0].Verdict)
 				assert.Equal(t, c.held, settledAt.Sub(began))
 				assert.Equal(t, ActionSnooze, seen.results()[0].Verdict.Action, "observers see a snooze on every source")

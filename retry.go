@@ -27,7 +27,12 @@ type Backoff struct {
 	Factor float64
 	// Min is the shortest delay. The default is 0.
 	Min time.Duration
+
+	preset bool // it comes from JobOptions, so an unchanged Max is not the caller's choice
 }
+
+// jobBackoff is the Backoff of JobOptions.
+var jobBackoff = Backoff{Base: 2 * time.Second, Max: 4 * time.Hour, Min: time.Second, preset: true}
 
 // Delay returns the delay after the given attempt has failed. It is uniformly distributed between
 // Min and min(Max, Base·Factor^(attempt-1)). An attempt below 1 counts as 1, a negative duration as
@@ -90,28 +95,25 @@ func (d *Delivery) backoff() *Backoff {
 	return &zeroBackoff
 }
 
-// checkBackoff returns a ConfigError if a session cannot apply the delays of Options.Backoff, so that
-// a message would spend its attempts early. It warns of long delays that are held in memory.
+// checkBackoff returns a ConfigError if a session cannot apply the delays of Options.Backoff. It also
+// rejects the hours of JobOptions if they would be spent in memory, where they can stop the queue.
 func (sub *Subscription) checkBackoff(t Traits) error {
 	o := &sub.options
 	if o.Backoff == zeroBackoff || o.MaxAttempts == 1 {
 		return nil
 	}
 	longest := o.Backoff.bound(cmp.Or(o.MaxAttempts, math.MaxInt32) - 1)
+	isDefault := o.Backoff.preset && o.Backoff.Max == jobBackoff.Max
 	invalid := &ConfigError{Source: sub.name, Setting: "Backoff"}
 	switch {
 	case t.Delay == NoDelay:
 		invalid.Reason = "the queue does not support retry delays"
 		invalid.Fix = "give a RabbitMQ queue a Delay or a queue table a due time, or remove Options.Backoff"
-	case t.LongestDelay > 0 && longest >= t.LongestDelay:
-		invalid.Reason = fmt.Sprintf("a retry waits up to %v, but the queue's delays must be below %v", longest, t.LongestDelay)
-		invalid.Fix = "lower Options.Backoff.Max or, on RabbitMQ, set the queue's Delay to rabbit.DelayLevels{}"
+	case t.Delay == DelayInProcess && !t.LongHolds && isDefault && longest > maxOrderedHold:
+		invalid.Reason = fmt.Sprintf("by default a retry waits up to %v, but this source holds delays in memory, "+
+			"where they fill its prefetch and end at a restart", longest)
+		invalid.Fix = "use the broker's Jobs, rabbit.DelayLevels or Pulsar's DurableDelays, or set Options.Backoff.Max, for example to 5 minutes"
 	default:
-		if t.Delay == DelayInProcess && longest > maxOrderedHold && sub.firstTime("backoff") {
-			sub.logger.Warn("long retry delays are held in memory", "longest", longest,
-				"hint", "a restart ends them early, and more than MaxHeld of them stop the queue; "+
-					"use rabbit.DelayLevels or Pulsar's DurableDelays, or else raise MaxHeld or lower Options.Backoff.Max")
-		}
 		return nil
 	}
 	return invalid

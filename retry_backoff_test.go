@@ -1,8 +1,10 @@
 package settle
 
 import (
+	"context"
 	"math"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -51,4 +53,45 @@ func TestBackoffJitterIsFull(t *testing.T) {
 		}
 	}
 	assert.InDelta(t, 1000, low, 250) // 11 standard deviations
+}
+
+func TestJobOptions_NeedsAQueueThatCanWait(t *testing.T) {
+	with := func(change func(*Options)) Options {
+		o := JobOptions(1, "dead")
+		change(&o)
+		return o
+	}
+	jobs := JobOptions(1, "dead")
+	const inMemory = "holds delays in memory"
+	for name, c := range map[string]struct {
+		traits  Traits
+		options Options
+		want    string
+	}{
+		"on the server":           {Traits{Delay: DelayBySource}, jobs, ""},
+		"in steps on the server":  {Traits{Delay: DelayBySource, LongestDelay: time.Hour}, jobs, ""},
+		"no delays":               {Traits{Delay: NoDelay}, jobs, "does not support retry delays"},
+		"in memory":               {Traits{}, jobs, inMemory},
+		"in memory, another Base": {Traits{}, with(func(o *Options) { o.Backoff.Base = time.Minute }), inMemory},
+		"long holds":              {Traits{LongHolds: true}, jobs, ""},
+		"few attempts":            {Traits{}, with(func(o *Options) { o.MaxAttempts = 5 }), ""},
+		"a chosen Max":            {Traits{LongestDelay: time.Minute}, with(func(o *Options) { o.Backoff.Max = time.Hour }), ""},
+		"the same Max, chosen":    {Traits{}, with(func(o *Options) { o.Backoff = Backoff{Max: 4 * time.Hour} }), ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				rt := &Runtime{Logger: discard}
+				rt.Handle(newFake("queue", c.traits), ackAll, c.options)
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+				err := rt.Run(ctx)
+				if c.want == "" {
+					assert.NoError(t, err)
+					return
+				}
+				assert.ErrorAs(t, err, new(*ConfigError))
+				assert.ErrorContains(t, err, c.want)
+			})
+		})
+	}
 }

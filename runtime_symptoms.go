@@ -357,7 +357,7 @@ func (v *Verdict) completes() bool {
 // delay in the process may postpone for hours.
 func (sub *Subscription) watchDecision(d *Delivery, made *decision) {
 	v := &made.verdict
-	s := symptom.Setback{Type: d.Type, ID: d.ID, Err: v.Cause, Delay: max(v.Delay, made.hold)}
+	s := symptom.Setback{Type: d.Type, ID: d.ID, Err: v.Cause, Delay: made.delay()}
 	switch policy := d.state.policy.Load(); {
 	case v.Action == ActionRetry, v.Action == ActionDeadLetter:
 		s.Kind = symptom.FailingJobs
@@ -367,7 +367,7 @@ func (sub *Subscription) watchDecision(d *Delivery, made *decision) {
 			s.Key = messageKey(d)
 			s.Blocks = v.KeepPosition || d.state.sess.traits.Sequential
 		}
-	case v.Cause == ErrLimited, v.Cause == errCrashDeferral, errors.Is(v.Cause, ErrCancelled):
+	case v.isDeferral(), errors.Is(v.Cause, ErrCancelled):
 		return
 	case v.Action == ActionDrop:
 		s.Kind = symptom.Dropping

@@ -215,9 +215,14 @@ type Traits struct {
 
 	// Delay selects where a RetryAfter or a Snooze waits.
 	Delay DelayPlace
-	// LongestDelay is the shortest delay that is too long: the message is then retried immediately.
-	// For DelayInProcess it includes the time since the delivery was received. Zero means no limit.
+	// LongestDelay is the shortest delay that is too long for one step. The runtime splits such a delay,
+	// so the source must store Verdict.Due. For DelayInProcess it includes the time since the delivery was
+	// received. Zero means no limit.
 	LongestDelay time.Duration
+	// LongHolds means that retries may wait in the process for hours: their attempt counts survive a
+	// restart, and thousands of them do not stop the queue. Without it, a source with DelayInProcess
+	// rejects the default Backoff of [JobOptions].
+	LongHolds bool
 	// Paces means that a source with NoDelay still accepts a Verdict.Delay and hides the message
 	// from its own consumers for that time. The runtime uses it to slow down a hot retry loop
 	// without holding a connection or a lock.
@@ -341,7 +346,7 @@ type Verdict struct {
 	Action Action
 	// Deferred marks an ActionSnooze that the runtime requests for a message that waits for a shared
 	// limit. It does not count in Delivery.Snoozes. Observers see it as an ActionRelease with the
-	// cause ErrLimited. Options.MaxCrashes defers messages in the same way, with another cause.
+	// cause ErrLimited. Options.MaxCrashes and Due defer messages in the same way, with other causes.
 	Deferred bool
 	// KeepPosition asks that the messages ordered behind this one wait until Delay has passed. It is
 	// set only for a session with Traits.KeepsPosition.
@@ -349,6 +354,9 @@ type Verdict struct {
 	Delay        time.Duration // for ActionRetry and ActionSnooze if Traits.Delay is DelayBySource
 	Cause        error         // why; may be nil
 	Event        *NamedEvent   // for ActionEvent; else nil
+	// Due is the end of a delay that exceeds Traits.LongestDelay, and otherwise zero. The source stores it
+	// with the message, and returns it in Delivery.Due until the next retry or snooze.
+	Due time.Time
 }
 
 // String returns the name of the verdict's event or action, for logs and metrics.

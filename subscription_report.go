@@ -154,10 +154,11 @@ func retryObserverAmong(observers []Observer) preset.RetryObserver[*Delivery] {
 	return nil
 }
 
-// observeRetry reports the verdict of d to the app if it is a retry. hold is how long d waits in memory.
-func (sub *Subscription) observeRetry(d *Delivery, hold time.Duration) {
+// observeRetry reports the verdict of d to the app if it is a retry. delay is how long d waits, if that
+// is longer than the verdict's Delay.
+func (sub *Subscription) observeRetry(d *Delivery, delay time.Duration) {
 	if v := &d.state.verdict; sub.retries != nil && v.Action == ActionRetry {
-		sub.retries.Retrying(d.observerContext(), d, v.Cause, max(v.Delay, hold))
+		sub.retries.Retrying(d.observerContext(), d, v.Cause, max(v.Delay, delay))
 	}
 }
 

@@ -313,7 +313,7 @@ func TestLog_UsesObserverContext(t *testing.T) {
 			}
 			return Ack()
 		}
-		f := newFake("queue", Traits{LongestDelay: time.Minute})
+		f := newFake("queue", Traits{Delay: NoDelay})
 		lines := &traced{logLines: newLogLines()}
 		rt := &Runtime{Logger: slog.New(lines), Observer: tracing{}}
 		rt.Handle(f, handler, Options{Workers: 5, MaxAttempts: 5, DeadLetter: "dead"})

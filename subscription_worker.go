@@ -263,6 +263,8 @@ func (w *worker) skip(d *Delivery, r *result) bool {
 		r.verdict = d.state.verdict
 	case !d.Expires.IsZero() && !time.Now().Before(d.Expires):
 		r.verdict = Verdict{Action: ActionDrop, Cause: ErrExpired}
+	case !d.Due.IsZero() && time.Now().Before(d.Due):
+		r.decision = untilDue(d)
 	case d.state.lanePanicked:
 		r.decision = w.decide(d, Outcome{kind: outcomePanic, payload: d.state.verdict.Cause})
 	case d.state.sess.isLost.Load(), w.sub.drainExpired.Load(), d.state.handlerCtx.hasEnded():
@@ -345,12 +347,15 @@ func (w *worker) submit() {
 	for i, d := range active {
 		r := &w.results[i]
 		d.state.verdict = r.verdict
+		if r.whole > 0 && r.verdict.Due.IsZero() {
+			d.state.verdict.Due = time.Now().Add(r.whole)
+		}
 		d.state.duration = r.duration
 		d.state.crashSlot = r.crashSlot
 		groupHold = max(groupHold, r.hold)
 		if !r.verdict.completes() {
 			w.sub.watchDecision(d, &r.decision)
-			w.sub.observeRetry(d, r.hold)
+			w.sub.observeRetry(d, r.delay())
 		}
 		if r.delayErr != nil {
 			w.sub.notify(Notice{Kind: NoticeDelayTooLong, Delivery: d, Delay: r.tooLong, Err: r.delayErr}, true)

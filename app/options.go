@@ -160,10 +160,14 @@ func backoff(chosen, byDefault settle.Backoff) settle.Backoff {
 	if chosen.Base == Off {
 		return settle.Backoff{}
 	}
-	chosen.Base = cmp.Or(chosen.Base, byDefault.Base)
-	chosen.Max = cmp.Or(chosen.Max, byDefault.Max)
-	chosen.Min = cmp.Or(chosen.Min, min(byDefault.Min, chosen.Base/2, chosen.Max/2))
-	return chosen
+	b := chosen
+	if chosen.Max == 0 {
+		b = byDefault // the runtime recognizes this value, and so knows that Max was not chosen
+		b.Factor = chosen.Factor
+	}
+	b.Base = cmp.Or(chosen.Base, byDefault.Base)
+	b.Min = cmp.Or(chosen.Min, min(byDefault.Min, b.Base/2, b.Max/2))
+	return b
 }
 
 // deadLetterName returns the default dead-letter queue of a source.

@@ -63,5 +63,5 @@ func TestDefaults_ArePermanent(t *testing.T) {
 		assert.Subset(t, settings, common, deadLetter)
 		assert.Subset(t, settings, want, deadLetter)
 	}
-	assert.Equal(t, settle.Backoff{Base: 2 * time.Second, Min: time.Second, Max: 4 * time.Hour}, settle.JobOptions(1, "").Backoff)
+	assert.EqualExportedValues(t, settle.Backoff{Base: 2 * time.Second, Min: time.Second, Max: 4 * time.Hour}, settle.JobOptions(1, "").Backoff)
 }

@@ -1,11 +1,9 @@
 package job_test
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"log/slog"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -59,30 +57,6 @@ func TestJobOptions_RetriesForAboutADay(t *testing.T) {
 					t.Errorf("dead-lettered after %v on average, want %v to %v; Shutdown: %v", mean, c.least, c.most, err)
 				}
 			})
-		})
-	}
-}
-
-func TestJobOptions_ReportsAQueueThatCannotWait(t *testing.T) {
-	for want, broker := range map[string]*settlemem.Broker{
-		"a retry waits up to 4h0m0s":           {LongestDelay: 30 * time.Minute},
-		"does not support retry delays":        {Delay: settle.NoDelay},
-		"long retry delays are held in memory": {},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			var log bytes.Buffer
-			rt := &settle.Runtime{Logger: slog.New(slog.NewTextHandler(&log, nil))}
-			rt.Handle(broker.Queue("q"), job.NewRouter().Handler(), settle.JobOptions(1, "dead"))
-			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-			defer cancel()
-			err := rt.Run(ctx)
-			got := log.String()
-			if config := new(settle.ConfigError); errors.As(err, &config) {
-				got = config.Error()
-			}
-			if !strings.Contains(got, want) {
-				t.Errorf("got %q, want %q", got, want)
-			}
 		})
 	}
 }

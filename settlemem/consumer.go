@@ -61,6 +61,7 @@ func (c *consumer) Traits() settle.Traits {
 		Settlers:     1,
 		Delay:        c.queue.broker.Delay,
 		LongestDelay: c.queue.broker.LongestDelay,
+		LongHolds:    true, // so that tests can use the options of production
 		Snoozes:      true,
 		StoreCrashes: c.storeCrashes,
 	}
@@ -210,6 +211,7 @@ func (c *consumer) take(buf []*settle.Delivery) (int, error) {
 		d.Attempt = m.attempts
 		d.Published = m.published
 		d.Expires = m.expires
+		d.Due = m.delayEnd
 		d.Native = d
 		d.Snoozes = m.snoozes
 		if c.registration.MaxCrashes > 0 {
@@ -288,6 +290,9 @@ func (c *consumer) settleError(d *settle.Delivery, err error) error {
 func (c *consumer) settle(d *delivery, v settle.Verdict) *message {
 	q := c.queue
 	d.message.crashes = crash.After(&d.Delivery, v)
+	if v.Action != settle.ActionRelease {
+		d.message.delayEnd = v.Due
+	}
 	switch v.Action {
 	case settle.ActionRetry:
 		d.message.rejections = 0

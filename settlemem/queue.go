@@ -43,6 +43,7 @@ type message struct {
 	position   int // its rank among the ready messages, which a release keeps
 	published  time.Time
 	due        time.Time // the end of its last delay; zero if it had none
+	delayEnd   time.Time // Verdict.Due
 	expires    time.Time // zero means never
 
 	inFlight    bool

@@ -41,7 +41,7 @@ type Broker struct {
 	// Delay selects where a RetryAfter waits. The default is in the process, as on RabbitMQ.
 	// settle.DelayBySource behaves like a queue table.
 	Delay settle.DelayPlace
-	// LongestDelay is the shortest delay that is too long to keep. Zero means no limit.
+	// LongestDelay is the shortest delay that is too long for one step. Zero means no limit.
 	LongestDelay time.Duration
 
 	// FailOpen, FailReceive and FailSettle inject failures. They are called before a queue is

@@ -73,36 +73,52 @@ func caseDelayTooLong(c *testCase) {
 	spec := c.countingSpec()
 	spec.Delay = c.fixture.Delay
 	c.open(spec)
-	var asked atomic.Int64 // nanoseconds; set before the message is published
 	s := c.serve(serviceConfig{handler: c.scripted(func(_ string, nth int) settle.Outcome {
 		if nth == 1 {
-			return settle.RetryAfter(time.Duration(asked.Load()), errFault)
+			return settle.RetryAfter(longDelay, errFault)
 		}
 		return settle.Ack()
 	})})
 	traits := s.traits()
-	var delay time.Duration
-	var want error
 	switch {
 	case traits.Delay == settle.NoDelay, traits.Whole && traits.Delay == settle.DelayInProcess:
-		delay = longDelay
-		want = settle.ErrNoDelay
 	case traits.LongestDelay > 0:
-		delay = traits.LongestDelay
-		want = settle.ErrDelayTooLong
+		s.stop()
+		c.checkDueIsStored()
+		return
 	default:
 		c.Logf("every delay can be waited here, so that none is too long")
 		s.stop()
 		return
 	}
-	asked.Store(int64(delay))
 	c.publish("m00")
-	c.await(func() bool { return c.journal.ended("m00") > 0 }, "the message was not redelivered immediately after a delay of %v", delay)
+	c.await(func() bool { return c.journal.ended("m00") > 0 }, "the message was not redelivered immediately after a delay of %v", longDelay)
 	s.stop()
 	c.expectCalls(2, "m00")
 	notices := c.journal.noticesOf(settle.NoticeDelayTooLong)
-	if len(notices) != 1 || notices[0].Delay != delay || !errors.Is(notices[0].Err, want) {
-		c.fail("the notices of too long delays are %+v, and should be one of %v with %q", notices, delay, want)
+	if len(notices) != 1 || notices[0].Delay != longDelay || !errors.Is(notices[0].Err, settle.ErrNoDelay) {
+		c.fail("the notices of too long delays are %+v, and should be one of %v with %q", notices, longDelay, settle.ErrNoDelay)
+	}
+}
+
+// checkDueIsStored settles a message as the runtime does after each step of a long delay.
+func (c *testCase) checkDueIsStored() {
+	c.publish("m00")
+	s := c.session()
+	due := time.Now().Add(longDelay)
+	next := settle.Verdict{Action: settle.ActionRelease, Due: due}
+	if s.traits.Snoozes {
+		next = settle.Verdict{Action: settle.ActionSnooze, Deferred: true, Due: due}
+	}
+	d := s.receive(1)[0]
+	for _, v := range []settle.Verdict{{Action: settle.ActionRetry, Due: due}, next} {
+		s.settleWithRetry(settle.Settlement{Delivery: d, Verdict: v})
+		if d = s.receive(1)[0]; d.Due.Before(due) || d.Due.Sub(due) > time.Second {
+			c.fatal("after a %v with the Due %v, the delivery has the Due %v", v, due, d.Due)
+		}
+	}
+	if !c.fixture.hasGap(RuleAttempt) && d.Attempt != 2 {
+		c.fail("after one retry whose delay took two steps, the attempt is %d, and should be 2", d.Attempt)
 	}
 }
 

@@ -97,7 +97,9 @@ var mutants = []struct {
 	{RuleDelay, "what the broker delays is lost", "after two delays", mutant{delay: settle.DelayBySource, verdict: losesRetries.verdict}},
 	{RuleDelayCap, "dead letters are lost", "the dead letters are []", losesDeadLetters},
 	{RuleDelayTooLong, "what cannot be delayed is lost", "was not redelivered immediately", mutant{delay: settle.NoDelay, verdict: losesRetries.verdict}},
-	{RuleDelayTooLong, "what is delayed too long is lost", "was not redelivered immediately", mutant{longest: time.Hour, verdict: losesRetries.verdict}},
+	{RuleDelayTooLong, "the end of a long delay is forgotten", "the delivery has the Due", mutant{longest: time.Hour, verdict: func(_ *mutated, s *settle.Settlement) {
+		s.Verdict.Due = time.Time{}
+	}}},
 	{RuleSnooze, "a snooze is a retry", "and should be 4 times", snoozesAreRetries},
 	{RuleSnooze, "the broker comes early", "and 50ms was asked", mutant{delay: settle.DelayBySource, verdict: func(_ *mutated, s *settle.Settlement) {
 		s.Verdict.Delay /= 4

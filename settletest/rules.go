@@ -129,7 +129,7 @@ var rules = []struct {
 	{RuleRefuse, "Open rejects a MaxAttempts that the source cannot enforce, with a ConfigError that names the setting"},
 	{RuleDelay, "a message retried after d is redelivered as its next attempt, and not before d"},
 	{RuleDelayCap, "a delayed retry at the attempt limit dead-letters the message without waiting"},
-	{RuleDelayTooLong, "an unsupported delay is reported as NoticeDelayTooLong, and the message is redelivered immediately"},
+	{RuleDelayTooLong, "a source without delays redelivers immediately, with a NoticeDelayTooLong, and one with a LongestDelay stores Verdict.Due"},
 	{RuleSnooze, "a message snoozed for d is redelivered unchanged with the same attempt, not before d, and is never dead-lettered for it"},
 	{RuleSnoozeCount, "a source with Traits.Snoozes counts each snooze in Delivery.Snoozes, keeps the count across retries, and does not count a deferral"},
 	{RuleSnoozeRestart, "a snooze spends no attempt across a restart, and its delay survives wherever that of a RetryAfter does"},
