@@ -73,9 +73,8 @@ CHECKER_SERVICES = rabbit postgres mysql mariadb pulsar kafka
 BASE ?= main
 COUNT ?= 20
 
-# make compat runs the tests of the last release.
-RELEASE ?= 4a676395
-COMPAT_SERVICES = rabbit postgres pgbouncer mysql pulsar kafka
+# The last release, for make compat, compare-relay, bench-against and explore ROLLING=1.
+RELEASE ?= 23184211
 
 BENCH_SERVICES = rabbit postgres mysql mariadb pulsar kafka
 ROUNDS ?= 5
@@ -84,10 +83,9 @@ PEAK_PARTS = consume-postgres,consume-postgres-jobs,presets-postgres
 GOFUMPT = mvdan.cc/gofumpt@v0.12.0
 STATICCHECK = honnef.co/go/tools/cmd/staticcheck@v0.8.2
 GOVULNCHECK = golang.org/x/vuln/cmd/govulncheck@v1.11.0
-APICHECK = GOWORK=off go -C internal/cmd/apicheck
 
 # Unpublished modules that are not in go.work.
-TOOL_MODULES = bench internal/cmd/apicheck
+TOOL_MODULES = bench
 
 # The linters and the tests share the builds of scripts/race.sh. RUN_TOOL builds the tool itself without the race detector.
 WITH_RACE = bash '$(CURDIR)/scripts/race.sh'
@@ -120,8 +118,8 @@ suite = SETTLE_REQUIRE_SERVICES="$(or $(1),none)" $(SERVICES_SH) with $(1) -- $(
 NO_SERVERS = unset $$(env | sed -n 's/^\(SETTLE_[A-Z0-9_]*\)=.*/\1/p');
 
 .DEFAULT_GOAL := help
-.PHONY: help quick test test-race check test-latest test-all stress explore compat compare-relay services install-services stop clean lint api \
-	compile-tests api-snapshot install-check vulncheck tidy pin format fuzz screenshots bench bench-compare bench-against
+.PHONY: help quick test test-race check test-latest test-all stress explore compat compare-relay services install-services stop clean lint \
+	compile-tests install-check vulncheck tidy pin format fuzz screenshots bench bench-against
 
 help: ## List the targets.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -161,8 +159,8 @@ explore: ## Run the SQL simulation and the history checker with new seeds, for E
 		go test -vet=off -count=1 -p 1 -timeout 0 -v -run '^(TestSimulation_KeepsPromises|TestHistory)$$' \
 		./sqlq/internal/simulation ./sqlq/outbox ./internal/e2e/checker
 
-compat: ## Run the tests of RELEASE against the current code, and list those whose result differs. Accepts ONLY and RUN.
-	@bash scripts/services.sh with $(COMPAT_SERVICES) -- go run ./internal/cmd/compatcheck -release $(RELEASE) -run '$(value RUN)' $(ONLY)
+compat: ## Compile the examples, README and manual of RELEASE against the current code, and list what fails.
+	@bash scripts/compat.sh $(RELEASE)
 
 compare-relay: ## Print the outbox relay's figures in scripted scenarios, beside those of RELEASE or AGAINST. Accepts RUN.
 	@RUN='$(value RUN)' bash scripts/services.sh with postgres -- bash scripts/compare-relay.sh $(or $(AGAINST),$(RELEASE))
@@ -179,7 +177,7 @@ stop: ## Stop all test servers.
 clean: ## Stop all test servers and delete their programs and data.
 	@bash scripts/services.sh clean
 
-lint: ## Check formatting, go.mod files and API compatibility, and run go vet and staticcheck.
+lint: ## Check formatting and go.mod files, and run go vet and staticcheck.
 	@export $(TOOL_GC); \
 	failed=; \
 	check() { echo "$$*"; "$$@" || failed=1; }; \
@@ -196,15 +194,7 @@ lint: ## Check formatting, go.mod files and API compatibility, and run go vet an
 		check env GOWORK=off $(WITH_RACE) go -C $$dir vet ./...; \
 		check env GOWORK=off go -C $$dir $(RUN_TOOL) $(STATICCHECK) ./...; \
 	done; \
-	check $(MAKE) -s api; \
 	[ -z "$$failed" ]
-
-api: ## Compare the exported API with the snapshot of the last release in api/.
-	@$(APICHECK) test -vet=off ./...
-	@$(APICHECK) $(RUN_TOOL) . -source "$(CURDIR)" "$(CURDIR)/api"
-
-api-snapshot: api ## Replace the snapshot in api/ with the current API. Run it for a release.
-	@$(APICHECK) $(RUN_TOOL) . -write -source "$(CURDIR)" "$(CURDIR)/api"
 
 install-check: ## Install every published module of HEAD outside the checkout, and run a consumer and the command.
 	@$(TOOL_GC) bash scripts/check-install.sh
@@ -238,6 +228,3 @@ bench: ## Run the benchmarks and write bench/RESULTS.md. Needs an idle machine a
 bench-against: ## Compare the peak throughput on PostgreSQL with that of RELEASE, in alternating rounds. Accepts ONLY.
 	@SETTLE_DURABLE=1 bash scripts/services.sh with $(if $(ONLY),$(BENCH_SERVICES),postgres) -- \
 		bash scripts/bench-against.sh $(RELEASE) -only $(or $(ONLY),$(PEAK_PARTS)) -rounds $(ROUNDS) $(if $(DURATION),-duration $(DURATION))
-
-bench-compare: ## Print the significant differences between two bench/results.json files, OLD and NEW.
-	@go run ./internal/cmd/benchcompare "$(OLD)" "$(NEW)"

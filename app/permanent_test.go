@@ -18,8 +18,7 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// The values in this file are released, and must never change. See docs/versions.md.
-
+// Stored data is found by these names. See docs/versions.md.
 func TestNames_ArePermanent(t *testing.T) {
 	for name, c := range map[string]struct {
 		config app.Config
@@ -47,7 +46,7 @@ func TestNames_ArePermanent(t *testing.T) {
 	}
 }
 
-func TestDefaults_ArePermanent(t *testing.T) {
+func TestDefaults_ApplyToEachKindOfQueue(t *testing.T) {
 	a, log := migrated(t, openSQLite(t), app.Config{})
 	a.Queue("emails", 8)
 	app.QueueTx(a, "transfers", 1, sqlite.HandleTx, job.NewTxRouter[*sql.Tx]().Handler())

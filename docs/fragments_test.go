@@ -13,6 +13,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -35,7 +36,7 @@ var (
 	localNames = regexp.MustCompile(`(?ms)^// (\S+\.md\S*)\nfunc _\(\) \{\n(.*?)^\}$`)
 )
 
-// fragment is a Go block of the manual that is not a whole program.
+// fragment is a Go block of the manual.
 type fragment struct {
 	page    string
 	section string // the page and the anchor of the last heading
@@ -43,19 +44,20 @@ type fragment struct {
 	code    string
 }
 
+// Each Go block that is not a whole file is type-checked with the names in readerFile.
+// scripts/compat.sh also runs this test on the pages of the last release.
 func TestFragments_Compile(t *testing.T) {
 	services.Extended(t)
 	t.Parallel()
-	pages, err := filepath.Glob("*.md")
-	require.NoError(t, err)
-	var fragments []fragment
-	for _, page := range append(pages, "../README.md") {
-		fragments = append(fragments, fragmentsOf(page, read(t, page))...)
-	}
-	require.NotEmpty(t, fragments)
+	_, fragments := goBlocks(t)
 	c := newCompiler(t, fragments)
+	var errs []error
 	for _, f := range fragments {
-		assert.NoError(t, c.check(f), "declare the reader's own names in %s", readerFile)
+		errs = append(errs, c.check(f))
+	}
+	reportOnce(t, errs)
+	if t.Failed() {
+		t.Log("a fragment can also use the names in", readerFile)
 	}
 
 	for code, want := range map[string]string{
@@ -68,11 +70,39 @@ func TestFragments_Compile(t *testing.T) {
 	}
 }
 
+// reportOnce fails the test with the distinct lines of errs, which may be nil. Blocks that share a
+// file share its errors.
+func reportOnce(t *testing.T, errs []error) {
+	t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		lines := slices.Sorted(strings.SplitSeq(err.Error(), "\n"))
+		t.Error("these lines do not compile:\n" + strings.Join(slices.Compact(lines), "\n"))
+	}
+}
+
+// goBlocks returns the Go blocks of the README and the manual: the whole files, and the others.
+func goBlocks(t *testing.T) (files, fragments []fragment) {
+	pages, err := filepath.Glob("*.md")
+	require.NoError(t, err)
+	for _, page := range append(pages, "../README.md") {
+		for _, f := range fragmentsOf(page, read(t, page)) {
+			if wholeProgram.MatchString(f.code) {
+				files = append(files, f)
+			} else {
+				fragments = append(fragments, f)
+			}
+		}
+	}
+	require.NotEmpty(t, files)
+	require.NotEmpty(t, fragments)
+	return files, fragments
+}
+
 func fragmentsOf(page, text string) (fragments []fragment) {
 	for _, at := range fenced.FindAllStringSubmatchIndex(text, -1) {
 		before := text[:at[4]]
 		f := fragment{page: page, line: strings.Count(before, "\n") + 1, code: text[at[4]:at[5]]}
-		if text[at[2]:at[3]] != "go" || wholeProgram.MatchString(f.code) {
+		if text[at[2]:at[3]] != "go" {
 			continue
 		}
 		for _, h := range heading.FindAllStringSubmatch(fenced.ReplaceAllString(text[:at[0]], ""), -1) {
@@ -108,7 +138,9 @@ func newCompiler(t *testing.T, fragments []fragment) *compiler {
 	args := []string{"list", "-export", "-f", "{{.ImportPath}} {{.Export}}"}
 	for _, block := range importBlock.FindAllString(text, -1) {
 		for _, m := range importLine.FindAllStringSubmatch(block, -1) {
-			args = append(args, m[1])
+			if !strings.HasPrefix(m[1], readerModule) {
+				args = append(args, m[1])
+			}
 		}
 	}
 	list := exec.CommandContext(t.Context(), "go", args...)

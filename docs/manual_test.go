@@ -10,7 +10,7 @@ import (
 )
 
 func TestManual_HasNoHistory(t *testing.T) {
-	history := regexp.MustCompile(`(?i)bccd5a3|239393a|6133a07|bac4fa6|9cb5f17|51f87df|e234b5c|3f0a98d|f1d89a7|4a67639|(older|earlier|previous)\s+release`)
+	history := regexp.MustCompile(`(?i)bccd5a3|239393a|6133a07|bac4fa6|9cb5f17|51f87df|e234b5c|3f0a98d|f1d89a7|4a67639|2318421|(older|earlier|previous)\s+release`)
 	for _, pattern := range []string{"*.md", "../README.md", "../settleui/page/*"} {
 		files, err := filepath.Glob(pattern)
 		require.NoError(t, err)

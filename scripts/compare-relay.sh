@@ -23,11 +23,6 @@ for commit in "$@"; do
 	git archive "$commit" | tar -x -C "$other"
 	rm -f "$other"/sqlq/outbox/simulation_*test.go
 	cp sqlq/outbox/simulation_*test.go "$other/sqlq/outbox"
-	sed -i.bak 's/1<<16/1<<20/' "$other/internal/testkit/fakeclock/link.go" # for the requests of default batches
-	adapter=scripts/testdata/relay-adapters/$(git rev-parse "$commit^{commit}" | cut -c 1-8).go.txt
-	if [ -f "$adapter" ]; then
-		cp "$adapter" "$other/sqlq/outbox/simulation_adapter_test.go"
-	fi
 	measure "$commit" "$other"
 done
 

@@ -1,8 +1,8 @@
 // Package reason groups failed jobs and dead letters by cause, so that the command and the web UI group
 // them alike.
 //
-// IDs and reasons are in users' scripts and links, so what [Of] and [ID] return never changes. [Group]
-// decides which causes share a row.
+// [Of] and [ID] return the reasons and IDs that users pass in scripts and links. [Group] decides which
+// causes share a row.
 package reason
 
 import (

@@ -9,7 +9,7 @@ import (
 	"github.com/settlemq/settle/internal/testkit/services"
 )
 
-// This file has the scenarios that scripts/compare-relay.sh runs against earlier releases.
+// This file has the scenarios that scripts/compare-relay.sh runs against the last release.
 
 // A comparison is a scenario for a relay with the default settings, and the limits of its figures.
 type comparison struct {

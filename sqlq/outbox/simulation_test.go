@@ -301,7 +301,7 @@ func (w *simulation) startRelay() *process {
 	case byQueue:
 		relay.Publisher = twoQueues(connect(), connect())
 	case ofBroker:
-		relay.Publisher = asBrokerPublisher(connect())
+		relay.Publisher = brokerPublisher(connect())
 	}
 	ctx, cancel := context.WithCancel(w.t.Context())
 	p.cancel = cancel

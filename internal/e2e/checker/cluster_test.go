@@ -59,7 +59,6 @@ type process struct {
 	*sqltest.Process
 	id              int
 	outdated, ready bool
-	released        bool         // its program is an earlier release
 	line            *faults.Line // replaces databaseLine in a run with lostHosts
 	exited          atomic.Bool
 }
@@ -241,8 +240,8 @@ func (cl *cluster) check() {
 	}
 }
 
-// program returns the program of the newest process. With SETTLE_RELEASED_WORKER, every second process is an
-// earlier release, so each restart is an upgrade or a rollback.
+// program returns the program of the newest process. With SETTLE_RELEASED_WORKER, every second process is the
+// last release, so each restart is an upgrade or a rollback.
 func (cl *cluster) program() string {
 	if released := os.Getenv("SETTLE_RELEASED_WORKER"); released != "" && cl.spawned%2 == 1 {
 		return released
@@ -270,7 +269,6 @@ func (cl *cluster) spawnBehind(line *faults.Line, outdated bool) *process {
 	require.NoError(cl.t, err)
 	cl.journal.Record(history.Event{Kind: history.Up, Process: cl.spawned})
 	p := &process{Process: sqltest.SpawnFrom(cl.t, cl.program(), "worker", string(args)), id: cl.spawned, outdated: outdated}
-	p.released = cl.program() != os.Args[0]
 	p.line = line
 	cl.processes = append(cl.processes, p)
 	go func() {

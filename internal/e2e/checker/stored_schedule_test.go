@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"os"
 	"slices"
 	"time"
 
@@ -57,16 +56,13 @@ func (w *workload) storedInstants(ctx context.Context) (all []time.Time, err err
 	return all, errors.Join(err, rows.Err(), rows.Close())
 }
 
-// awaitStoredRuns waits for a job of the stored schedule, and reports whether there is one. It does not wait
-// if the workers may be a release without stores.
-func (w *workload) awaitStoredRuns() (found bool) {
+// awaitStoredRuns waits for a job of the stored schedule.
+func (w *workload) awaitStoredRuns() {
 	w.awaitRecovery(func() bool {
 		instants, err := w.storedInstants(w.t.Context())
 		require.NoError(w.t, err)
-		found = len(instants) > 0
-		return found || os.Getenv("SETTLE_RELEASED_WORKER") != ""
+		return len(instants) > 0
 	})
-	return found
 }
 
 // checkStoredRuns checks that each instant up to the schedule's last was enqueued once. The workers have stopped.

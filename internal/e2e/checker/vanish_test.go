@@ -103,11 +103,7 @@ func (w *workload) vanish() {
 	moment := time.Duration(w.random.Int64N(int64(4 * poll)))
 	trigger := w.random.IntN(4)
 	command := pick(w.random, "UPDATE", "(INSERT|UPDATE|DELETE)", "(SELECT|INSERT|UPDATE|DELETE)")
-	candidates := slices.DeleteFunc(slices.Clone(w.processes), func(p *process) bool { return p.released })
-	if len(candidates) == 0 {
-		return
-	}
-	p := candidates[choice%len(candidates)]
+	p := w.processes[choice%len(w.processes)]
 	p.line.Delay(latency)
 	w.publish(backlog, direct)
 	w.awaitTime(time.Now().Add(moment))

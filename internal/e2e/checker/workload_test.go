@@ -120,11 +120,13 @@ func (w *workload) finish() {
 	if w.Config.enqueuesToJobs() {
 		w.drainSecond()
 	}
-	hasStore := w.Config.has(inApp) && w.awaitStoredRuns()
+	if w.Config.has(inApp) {
+		w.awaitStoredRuns()
+	}
 	for w.awaitReady(); len(w.processes) > 0; w.awaitReady() {
 		w.end(w.processes[0], history.Stop)
 	}
-	if hasStore {
+	if w.Config.has(inApp) {
 		w.checkStoredRuns()
 	}
 	w.recordEffects()

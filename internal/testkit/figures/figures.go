@@ -1,4 +1,4 @@
-// Package figures reads, writes and compares the JSON files that hold benchmark results.
+// Package figures reads and writes the JSON files that hold benchmark results.
 package figures
 
 import (
