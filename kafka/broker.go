@@ -54,9 +54,9 @@ type Config struct {
 	OperationTimeout time.Duration
 	// ClientOptions are passed to every franz-go client that the broker creates. Use them for
 	// compression, fetch sizes, a rack, hooks, a partitioner or another SASL mechanism. They override
-	// the settings above. Options that would weaken a guarantee, such as kgo.DisableIdempotentWrite,
-	// fail validation. A subscription overrides those that control offsets, commits and rebalances; New
-	// logs a warning for each, with its replacement.
+	// the settings above, except that TLS and SASL must each be set in only one place. Options that would
+	// weaken a guarantee, such as kgo.DisableIdempotentWrite, fail validation. So do those that control
+	// offsets, commits and rebalances; the error names the replacement.
 	ClientOptions []kgo.Opt
 	// Middleware wraps every Publish call on this broker. The first element is the outermost.
 	// Retries, dead letters and redrives bypass it.
@@ -156,6 +156,7 @@ func (config *Config) check() error {
 		return invalidConfig("ClientOptions", "an option is nil", "remove it")
 	}
 	config.Brokers = slices.Clone(config.Brokers)
+	config.TLS = config.TLS.Clone()
 	config.ConnectTimeout = cmp.Or(config.ConnectTimeout, defaultTimeout)
 	config.OperationTimeout = cmp.Or(config.OperationTimeout, defaultTimeout)
 	config.Name = cmp.Or(config.Name, filepath.Base(os.Args[0]))

@@ -38,8 +38,7 @@ func (b *Broker) rejectedOptions(err error) error {
 	return invalidConfig("ClientOptions", reason, "correct the option that franz-go names")
 }
 
-// checkOptions rejects an option that would break a guarantee. An option that this package overrides
-// gets only a warning, because programs run with it.
+// checkOptions rejects an option that would break a guarantee, or that this package would override.
 func (b *Broker) checkOptions() error {
 	if name := unsafeOption(b.client); name != "" {
 		return invalidConfig("ClientOptions", "kgo."+name+" conflicts with how this package consumes and publishes", cmp.Or(replacements[name], "remove it"))
@@ -66,15 +65,15 @@ func (b *Broker) checkOptions() error {
 		{"HeartbeatInterval", value(kgo.HeartbeatInterval) != 3*time.Second, "it is a tenth of Subscription.SessionTimeout, and at most 1s"},
 		{"RebalanceTimeout", value(kgo.RebalanceTimeout) != time.Minute, "set Subscription.RebalanceTimeout"},
 		{"AutoCommitInterval", value(kgo.AutoCommitInterval) != 5*time.Second, useCommits},
-		{"KeepControlRecords", value(kgo.KeepControlRecords) == true, "remove it; handlers never receive transaction markers"},
+		{"KeepControlRecords", value(kgo.KeepControlRecords) == true, "handlers never receive transaction markers"},
 		{"DefaultProduceTopic", value(kgo.DefaultProduceTopic) != "", "set Publisher.Topic"},
 		{"WithContext", value(kgo.WithContext) != nil, "cancel the context of Run, and then call Broker.Close"},
 	} {
 		if option.set {
-			b.logger.Warn("kafka: client option ignored", "option", "kgo."+option.name, "hint", option.hint)
+			return invalidConfig("ClientOptions", "kgo."+option.name+" would have no effect", "remove it; "+option.hint)
 		}
 	}
-	return nil
+	return b.checkSecurityOptions()
 }
 
 // unsafeOption returns the name of an option of client that would break a guarantee, or "".

@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/sasl"
 	"github.com/twmb/franz-go/pkg/sasl/oauth"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
@@ -54,7 +55,7 @@ func (config *Config) checkCredentials() error {
 // securityOptions returns the client options for TLS and SASL.
 func (b *Broker) securityOptions() (options []kgo.Opt) {
 	if b.config.TLS != nil {
-		options = append(options, kgo.DialTLSConfig(b.config.TLS.Clone()))
+		options = append(options, kgo.DialTLSConfig(b.config.TLS))
 	}
 	user := b.config.Username
 	password := b.config.Password
@@ -69,6 +70,18 @@ func (b *Broker) securityOptions() (options []kgo.Opt) {
 		options = append(options, kgo.SASL(oauth.Oauth(b.token)))
 	}
 	return options
+}
+
+// checkSecurityOptions rejects Config.ClientOptions that compete with Config.TLS or Config.SASL. The client
+// library would use the last TLS configuration and the first mechanism.
+func (b *Broker) checkSecurityOptions() error {
+	if b.config.TLS != nil && b.client.OptValue(kgo.DialTLSConfig) != b.config.TLS {
+		return invalidConfig("TLS", "kgo.DialTLSConfig or kgo.DialTLS in ClientOptions would replace it", "remove one of them")
+	}
+	if mechanisms, _ := b.client.OptValue(kgo.SASL).([]sasl.Mechanism); b.config.SASL != "" && len(mechanisms) > 1 {
+		return invalidConfig("SASL", "ClientOptions has kgo.SASL too", "remove one of them; kgo.SASL takes several mechanisms")
+	}
+	return nil
 }
 
 // errNoToken marks a failure of Config.TokenSource.

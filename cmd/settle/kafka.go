@@ -51,6 +51,8 @@ func openKafka(address string, with settings, logger *slog.Logger) (server, erro
 	switch config.SASL = kafka.Mechanism(strings.ToUpper(query.Get("sasl"))); {
 	case config.SASL == "" && (login != "" || with.token != os.Getenv("SETTLE_TOKEN")):
 		return nil, usageErrorf("kafka: credentials need a mechanism; add ?sasl=PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER to the URL")
+	case config.SASL != kafka.OAuthBearer && with.token != os.Getenv("SETTLE_TOKEN"):
+		return nil, usageErrorf("kafka: -token needs ?sasl=OAUTHBEARER; other mechanisms take the URL's user and password")
 	case config.SASL == kafka.OAuthBearer && with.token == "":
 		return nil, usageErrorf("kafka: OAUTHBEARER needs a token; set SETTLE_TOKEN or -token")
 	case config.SASL == kafka.OAuthBearer:

@@ -104,6 +104,7 @@ func TestKafka_ConnectsWithTLSAndSASL(t *testing.T) {
 		{url: "kafka://settle:settle%2Dsecret@" + at(services.KafkaSASL) + "?sasl=plain"},
 		{url: "kafka+ssl://settle:settle-secret@" + at(services.KafkaSASLTLS) + "/?sasl=SCRAM-SHA-512&ca=" + file("ca.pem")},
 		{url: "kafka://" + at(services.KafkaSASL) + "?sasl=OAUTHBEARER", token: token},
+		{url: "kafka://settle:settle-secret@" + at(services.KafkaSASL) + "?sasl=PLAIN", token: token, want: "-token needs ?sasl=OAUTHBEARER"},
 		{url: "kafka+ssl://" + at(services.KafkaTLS) + "?ca=" + file("ca.pem") + "&cert=" + file("guest.pem"), want: "a permission on topic"},
 		{url: "kafka+ssl://" + at(services.KafkaTLS), want: "certificate is not trusted"},
 		{url: "kafka+ssl://" + at(services.KafkaTLS) + "?ca=missing.pem", want: "cannot read a certificate"},
