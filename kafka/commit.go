@@ -25,6 +25,10 @@ const (
 	commitSoon    = 5 * time.Millisecond // how long an early commit gathers further retries
 	commitBackoff = 50 * time.Millisecond
 
+	// refreshInterval is how often an idle partition is committed and checkpointed again. Checkpoints and,
+	// with ConsumerProtocol, the offsets of an empty group expire by their own age.
+	refreshInterval = time.Hour
+
 	// Each commit rewrites whole ledgers. Commits are spaced so that these average ledgerRate bytes a
 	// second, after a burst of ledgerBurst at that rate.
 	ledgerRate  = 128 << 10
@@ -43,6 +47,7 @@ type snapshot struct {
 	uncommitted, unsaved int
 	metadata             string // the encoded ledger
 	whole                bool   // see ledger.encode
+	refresh              bool   // it is the first commit of the assignment, or of a refreshInterval
 }
 
 // commitBy brings the next commit forward, so that it is done at about the given time. Large ledgers
@@ -136,9 +141,17 @@ func (c *consumer) commit(ctx context.Context) error {
 	now := time.Now().UnixMilli()
 	for _, s := range snapshots {
 		s.metadata, s.whole = s.ledger.encode(now, ledgerLimit)
+		if s.metadata == "" && len(consumedMark) <= ledgerLimit {
+			s.metadata = consumedMark
+		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.source.sessionTimeout()/3)
 	defer cancel()
+	if c.startsPending {
+		if err := c.commitStarts(ctx, *request, commitLimit); err != nil {
+			return err
+		}
+	}
 	var err error
 	for _, part := range splitCommit(snapshots, commitLimit) {
 		err = cmp.Or(c.sendCommit(ctx, *request, part), err)
@@ -257,8 +270,11 @@ func (c *consumer) sendCommit(ctx context.Context, request kmsg.OffsetCommitRequ
 func (c *consumer) takeSnapshots() (snapshots []*snapshot) {
 	probe := time.Since(c.contact) > c.source.probeInterval()
 	for _, p := range c.partitions {
-		if p.mark >= 0 && (p.changes != p.saved || probe) {
-			snapshots = append(snapshots, &snapshot{partition: p, ledger: p.ledger(), changes: p.changes, uncommitted: p.uncommitted, unsaved: len(p.unsaved)})
+		refresh := time.Since(p.refreshed) > refreshInterval
+		if p.mark >= 0 && (p.changes != p.saved || probe || refresh) {
+			snapshots = append(snapshots, &snapshot{
+				partition: p, ledger: p.ledger(), changes: p.changes, uncommitted: p.uncommitted, unsaved: len(p.unsaved), refresh: refresh,
+			})
 			probe = probe && p.holdsCopies // its commit can be denied without ending the session
 		}
 	}
@@ -280,6 +296,10 @@ func (c *consumer) applyCommit(s *snapshot, err error, sent time.Time) error {
 		p.saved = s.changes
 		p.uncommitted -= s.uncommitted
 		p.markSaved(s.unsaved)
+		if s.refresh {
+			p.refreshed = sent
+		}
+		c.noteCheckpoint(s)
 		if !s.whole {
 			c.notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("kafka: a ledger of topic %q does not fit into a commit, "+
 				"so a restart or a rebalance can repeat handled records and attempts; set Subscription.RetryTopic, or raise the broker's offset.metadata.max.bytes to %d", p.topic, maxLedger)})

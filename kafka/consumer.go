@@ -17,27 +17,34 @@ import (
 // consumer is one session of a Subscription: one membership of the group, with its own client. It
 // implements settle.Consumer. Three kinds of goroutine share its partitions: the runtime's, which call
 // Receive and Settle; the client library's, which assign and revoke (group.go); and its own, which
-// fetch (fetch.go), commit (commit.go) and watch the log (watch.go).
+// fetch (fetch.go), commit (commit.go), watch the log (watch.go), renew waiting records (renew.go) and
+// write checkpoints (checkpoints.go).
 type consumer struct {
-	source         *Subscription
-	reg            settle.Registration
-	topics         map[string]*topicInfo
-	maxUncommitted int
-	client         *kgo.Client
+	source          *Subscription
+	reg             settle.Registration
+	topics          map[string]*topicInfo
+	maxUncommitted  int
+	client          *kgo.Client
+	noDeadLetter    error  // the result of a dead letter while reg.DeadLetter is empty
+	checkpointTopic string // empty if the session writes no checkpoints
 
 	ctx        context.Context // of the client and the goroutines; ends in Close
 	cancel     context.CancelFunc
 	goroutines sync.WaitGroup
 
-	commitTurn   chan struct{} // holds a value while a commit runs
-	callbackTurn chan struct{} // holds a value while OnAssigned or OnRevoked runs
-	commitTimer  *time.Timer
-	commitNow    chan struct{} // signalled when deliveries wait for a commit
-	joined       chan struct{} // signalled after a join or a loss
-	deliverable  chan struct{} // signalled when Receive should try again
-	hungry       chan struct{} // signalled when a partition needs more records
-	quiet        chan struct{} // signalled when a partition that is being revoked may have no running handler
-	assigned     chan struct{} // signalled when the watcher has new partitions to check
+	commitTurn     chan struct{} // holds a value while a commit runs
+	startsPending  bool          // commitStarts has not succeeded yet; commitTurn guards it
+	moveTurn       chan struct{} // holds a value while moveWaiting runs
+	checkpointTurn chan struct{} // holds a value while checkpoints are written
+	checkpointDue  chan struct{} // signalled when a partition has a pending checkpoint
+	callbackTurn   chan struct{} // holds a value while OnAssigned or OnRevoked runs
+	commitTimer    *time.Timer
+	commitNow      chan struct{} // signalled when deliveries wait for a commit
+	joined         chan struct{} // signalled after a join or a loss
+	deliverable    chan struct{} // signalled when Receive should try again
+	hungry         chan struct{} // signalled when a partition needs more records
+	quiet          chan struct{} // signalled when a partition that is being revoked may have no running handler
+	assigned       chan struct{} // signalled when the watcher has new partitions to check
 
 	mu         sync.Mutex // guards the fields below and the partitions; release it with unlock
 	reports    []func()   // logs and notices, which unlock sends
@@ -70,6 +77,7 @@ func newConsumer(s *Subscription, r settle.Registration, topics map[string]*topi
 		source: s, reg: r, topics: topics, maxUncommitted: cmp.Or(s.MaxUncommitted, defaultMaxUncommitted),
 		commitTurn: signal(), joined: signal(), deliverable: signal(), hungry: signal(), quiet: signal(), assigned: signal(),
 		commitTimer: time.NewTimer(0), commitNow: signal(), callbackTurn: signal(),
+		moveTurn: signal(), checkpointTurn: signal(), checkpointDue: signal(),
 		byID: make(map[partitionID]*partition), ledgerLimit: maxLedger, commitLimit: maxCommitSize,
 		announced: make(map[partitionID]*partition), adopted: make(map[copyOrigin]bool),
 		memory: waitingMemory{limit: cmp.Or(s.MaxWaitingBytes, defaultMaxWaitingBytes)},
@@ -285,8 +293,13 @@ func (c *consumer) Close(ctx context.Context) error {
 		defer cancel()
 	}
 	c.unlock()
-	c.endGuard(func(*partition) bool { return true })
+	all := func(*partition) bool { return true }
+	c.rescueDeleted(brokerCtx, all)
+	c.endGuard(all)
 	err := c.commitUntilDone(brokerCtx)
+	if err == nil && c.checkpointTopic != "" {
+		c.writeLastCheckpoints(brokerCtx)
+	}
 	c.mu.Lock()
 	c.dropAll()
 	c.unlock()

@@ -101,7 +101,7 @@ func TestCrashes_AreCountedAndCleanStopsAreNot(t *testing.T) {
 	v.awaitSettled(3)
 	v.stop()
 	assert.Zero(t, v.deliveries()[0].Crashes, "without MaxCrashes")
-	assert.Empty(t, c.committed(s, 0).Metadata)
+	assert.Equal(t, "settle-consumed", c.committed(s, 0).Metadata)
 }
 
 func TestCrashes_DeferredRecordMovesToTheRetryTopicWithItsCount(t *testing.T) {
@@ -147,7 +147,7 @@ func TestCrashes_OneCrashCostsFewCommits(t *testing.T) {
 		assert.Equal(t, 1, v.deliveries()[999].Crashes)
 		assert.Zero(t, v.deliveries()[1000].Crashes, "it was published after the crash")
 		assert.Less(t, meter.requests.Load(), int64(25))
-		assert.Empty(t, c.committed(s, 0).Metadata)
+		assert.Equal(t, "settle-consumed", c.committed(s, 0).Metadata)
 	}
 }
 

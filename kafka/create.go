@@ -23,6 +23,8 @@ import (
 const (
 	copyRetention = 30 * 24 * time.Hour // of a new retry or redrive topic
 	copyHeadroom  = 16 << 10            // bytes for the headers that a copy adds
+
+	checkpointSegment = 24 * time.Hour // compaction leaves the newest segment alone
 )
 
 // topicShape is the part of a new topic's settings that comes from the source topics. A zero
@@ -30,6 +32,30 @@ const (
 type topicShape struct {
 	partitions, replicas int
 	minInSync, maxBytes  int64
+}
+
+// provideOptionalTopic applies CreateTopics to a topic without which the subscription can run. It returns
+// an obstacle if the topic stays missing or a permission is missing, and err for any other failure.
+func (s *Subscription) provideOptionalTopic(ctx context.Context, logger *slog.Logger, use topicUse) (obstacle *settle.ConfigError, err error) {
+	describe := func() error {
+		_, err := s.Broker.describeTopic(ctx, s.Name(), use.setting, use.name, use.permissions()...)
+		return err
+	}
+	if err = describe(); errors.Is(err, kerr.UnknownTopicOrPartition) && s.CreateTopics {
+		var shape topicShape
+		if shape, err = s.sourceShape(ctx, logger); err != nil {
+			return nil, err
+		}
+		if err = s.createTopic(ctx, logger, use, shape); err == nil {
+			if err = retryWhileMissing(ctx, describe); errors.Is(err, kerr.UnknownTopicOrPartition) {
+				return nil, err
+			}
+		}
+	}
+	if config, ok := errors.AsType[*settle.ConfigError](err); ok && config.Setting == use.setting {
+		return config, nil
+	}
+	return nil, err
 }
 
 // createTopics creates the missing topics that take copies.
@@ -111,11 +137,15 @@ func (s *Subscription) sourceShape(ctx context.Context, logger *slog.Logger) (sh
 // createTopic creates one topic, unless another process has just done so.
 func (s *Subscription) createTopic(ctx context.Context, logger *slog.Logger, use topicUse, shape topicShape) error {
 	retention := strconv.FormatInt(copyRetention.Milliseconds(), 10)
-	if !use.consumed { // the dead-letter topic
+	if !use.consumed || use.compacted { // dead letters or checkpoints
 		retention = "-1"
 		shape.partitions = 1
 	}
 	configs := map[string]*string{"cleanup.policy": new("delete"), "retention.ms": &retention, "retention.bytes": new("-1")}
+	if use.compacted {
+		configs["cleanup.policy"] = new("compact")
+		configs["segment.ms"] = new(strconv.FormatInt(checkpointSegment.Milliseconds(), 10))
+	}
 	if shape.minInSync > 0 {
 		configs["min.insync.replicas"] = new(strconv.FormatInt(shape.minInSync, 10))
 	}
@@ -133,6 +163,9 @@ func (s *Subscription) createTopic(ctx context.Context, logger *slog.Logger, use
 		return s.Broker.connectionError(s.Name(), fmt.Errorf("create topic %q: %w", use.name, err))
 	}
 	fix := fmt.Sprintf("create it with kafka-topics.sh --create --topic %s --partitions %d --config retention.ms=%s", use.name, shape.partitions, retention)
+	if use.compacted {
+		fix += " --config cleanup.policy=compact"
+	}
 	for _, name := range []string{"min.insync.replicas", "max.message.bytes"} {
 		if value := configs[name]; value != nil {
 			fix += fmt.Sprintf(" --config %s=%s", name, *value)

@@ -128,7 +128,7 @@ func (s *Subscription) readPartitions(ctx context.Context) ([]*storedPartition, 
 			switch {
 			case p.commit.At >= 0:
 				p.ledger, _ = decodeLedger(p.commit.At, p.commit.Metadata)
-			case s.FromNow && s.hasSource(topic):
+			case s.FromNow && s.hasSource(topic) && !hasStarted(commits, topic):
 				p.ledger = ledger{mark: p.end, epoch: -1}
 			default:
 				p.ledger = ledger{mark: p.start, epoch: -1}

@@ -71,6 +71,12 @@ func (c *consumer) join(ctx context.Context) (err error) {
 	for _, run := range []func(){c.runFetches, c.runCommits, c.runFence, c.runWatcher} {
 		c.goroutines.Go(run)
 	}
+	if c.checkpointTopic != "" {
+		c.goroutines.Go(c.runCheckpoints)
+	}
+	if s.RetryTopic != "" {
+		c.goroutines.Go(c.runRenewals)
+	}
 	for name, t := range c.topics {
 		if t.holdsCopies {
 			c.goroutines.Go(func() { c.runStrays(name) })
@@ -147,6 +153,7 @@ func (c *consumer) readCommits(response *kmsg.OffsetFetchResponse) (map[partitio
 // assign creates the state of new partitions from their commits, before the client fetches them. For
 // FromNow, it sets the offsets at which the client starts.
 func (c *consumer) assign(offsets map[string]map[int32]kgo.Offset, commits map[partitionID]kmsg.OffsetFetchResponseGroupTopicPartition) {
+	c.resumeFromCheckpoints(offsets, commits)
 	starts := c.startOffsets(commits)
 	ends := c.endsAfterCrash(commits)
 	c.finishPoll()
@@ -199,10 +206,7 @@ func (c *consumer) addPartition(id partitionID, l ledger) *partition {
 
 // restore returns the ledger of a commit. The caller holds mu.
 func (c *consumer) restore(id partitionID, commit kmsg.OffsetFetchResponseGroupTopicPartition) ledger {
-	var metadata string
-	if commit.Metadata != nil {
-		metadata = *commit.Metadata
-	}
+	metadata := metadataOf(commit)
 	l, ok := decodeLedger(commit.Offset, metadata)
 	if !ok {
 		l.epoch = commit.LeaderEpoch
@@ -240,7 +244,9 @@ func (c *consumer) revoke(_ context.Context, _ *kgo.Client, revoked map[string][
 		c.cancelHandlers(parts)
 		c.awaitHandlers(parts, min(cancelGrace, timeout/12))
 	}
-	c.endGuard(func(p *partition) bool { return p.phase != phaseOwned })
+	givesUp := func(p *partition) bool { return p.phase != phaseOwned }
+	c.rescueDeleted(ctx, givesUp)
+	c.endGuard(givesUp)
 	err := c.commitUntilDone(ctx)
 	if err != nil && c.ctx.Err() == nil {
 		c.reg.Logger.Warn("commit failed in a rebalance", "error", err, "hint", "the next owner repeats the records that were handled since the last commit")

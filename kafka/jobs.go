@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"hash/crc32"
 	"regexp"
+
+	"github.com/settlemq/settle"
 )
 
 // Jobs returns a subscription for [settle.JobOptions], with a RetryTopic, a RedriveTopic and
@@ -12,13 +14,18 @@ import (
 // OrderByKey or OrderByPartition, also clear RetryTopic.
 //
 // For the topic "orders" and the group "billing", the subscription creates "orders.billing.retry",
-// "orders.billing.redrive" and its dead-letter topic if they are missing. Jobs does not connect; invalid
-// arguments are reported when the runtime starts.
+// "orders.billing.redrive", "orders.billing.checkpoints" and its dead-letter topic if they are missing.
+// Options.DeadLetter defaults to "orders.billing.dead". Jobs does not connect; invalid arguments are
+// reported when the runtime starts.
+//
+// Checkpoints are copies of the group's commits. The group resumes from them if Kafka deletes its offsets,
+// by default after seven days without a consumer. If their topic cannot be created, read or written, they
+// go to RedriveTopic.
 //
 // The topic must exist, or be created by [Subscription.Prepare]. The subscription is also the target of
 // an enqueue or a schedule; see [Subscription.Publish].
 func (b *Broker) Jobs(topic, group string) *Subscription {
-	s := &Subscription{Broker: b, Topic: topic, Group: group, CreateTopics: true}
+	s := &Subscription{Broker: b, Topic: topic, Group: group, CreateTopics: true, fromJobs: true}
 	s.RetryTopic = s.derivedTopic("retry")
 	s.RedriveTopic = s.derivedTopic("redrive")
 	return s
@@ -28,6 +35,21 @@ func (b *Broker) Jobs(topic, group string) *Subscription {
 // For the topic "orders" and the group "billing", it is "orders.billing.dead". With Topics it uses the
 // first topic. A name that would be invalid or too long is adjusted, and gets a checksum.
 func (s *Subscription) DeadLetterName() string { return s.derivedTopic("dead") }
+
+// DefaultDeadLetter returns [Subscription.DeadLetterName] for a result of [Broker.Jobs], and otherwise "".
+// It implements [settle.DefaultDeadLetterSource].
+func (s *Subscription) DefaultDeadLetter() string {
+	if !s.fromJobs {
+		return ""
+	}
+	return s.DeadLetterName()
+}
+
+// hasOptionalDeadLetter reports whether r has the default dead-letter topic, and no limit that needs it.
+// The subscription then starts even if it cannot use that topic.
+func (s *Subscription) hasOptionalDeadLetter(r settle.Registration) bool {
+	return r.DeadLetter != "" && r.DeadLetter == s.DefaultDeadLetter() && r.MaxAttempts == 0 && r.MaxCrashes == 0
+}
 
 // maxDerivedPrefix leaves space in a topic name for a checksum, a purpose and removedSuffix.
 const maxDerivedPrefix = 220

@@ -22,7 +22,8 @@ import (
 func (c *cluster) jobs(b *Broker, topic string) *Subscription {
 	s := b.Jobs(topic, c.group())
 	dead := s.DeadLetterName()
-	c.t.Cleanup(func() { _, _ = c.admin.DeleteTopics(c.ctx(), s.RetryTopic, s.RedriveTopic, dead, dead+removedSuffix) })
+	own := []string{s.RetryTopic, s.RedriveTopic, s.derivedTopic("checkpoints"), dead, dead + removedSuffix}
+	c.t.Cleanup(func() { _, _ = c.admin.DeleteTopics(c.ctx(), own...) })
 	return s
 }
 

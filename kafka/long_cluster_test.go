@@ -182,7 +182,7 @@ func TestLong_NodeFailuresCostNoMoreThanWithThePlainClient(t *testing.T) {
 	plainGroup := topic + "-e"
 	t.Cleanup(func() {
 		_, _ = c.admin.DeleteGroups(c.ctx(), s.Group, plainGroup)
-		_, _ = c.admin.DeleteTopics(c.ctx(), s.RetryTopic, s.RedriveTopic, s.DeadLetterName())
+		_, _ = c.admin.DeleteTopics(c.ctx(), s.RetryTopic, s.RedriveTopic, s.derivedTopic("checkpoints"), s.DeadLetterName())
 	})
 	ours := newCostMeter()
 	plain := newCostMeter()

@@ -33,7 +33,8 @@ type topicInfo struct {
 	group       string
 	partitions  int
 	holdsCopies bool                        // it is the subscription's RetryTopic or RedriveTopic
-	ends        map[int32]kadm.ListedOffset // where a new group starts with FromNow
+	ends        map[int32]kadm.ListedOffset // where the partitions start, if FromNow applies to the topic
+	checkpoints map[int32]checkpoint        // read only if a partition had no commit
 
 	retention   int64 // milliseconds; negative means no limit
 	sizeLimited bool  // retention.bytes is set

@@ -58,6 +58,9 @@ type partition struct {
 	uncommitted    int    // settled deliveries that no commit covers
 	committed      int64  // the offset of the latest commit, or where the partition started
 
+	refreshed         time.Time // when the latest commit with snapshot.refresh was sent
+	pendingCheckpoint *ledger   // committed, and not yet confirmed as a checkpoint; or nil
+
 	crashState
 
 	phase        partitionPhase
@@ -104,6 +107,7 @@ const (
 	entryRunning // the runtime has its delivery
 	entryStalled // the runtime has its delivery, and the last settlement failed
 	entryStray   // it is a copy for another subscription of the group
+	entryMoving  // moveWaiting is publishing its copy
 	entryStates
 )
 

@@ -22,16 +22,17 @@ import (
 // gets the broker's default partition count and replication, and keeps records for 30 days. A user who
 // only publishes needs only the Write permission on an existing Topic.
 //
-// With FromNow, Prepare commits the current end of each partition for which the group has no offset. That
-// needs the Read permission on the group and the topic. The broker deletes the offsets of a group that
-// stays empty for its offsets.retention.minutes, seven days by default.
+// With FromNow, Prepare commits the current end of each partition to which FromNow applies. That needs the
+// Read permission on the group and the topic. The broker deletes these offsets unless a consumer starts
+// within its offsets.retention.minutes, seven days by default.
 //
 // A [*settle.ConfigError] names the setting or permission to fix. After any other error, call it again.
 func (s *Subscription) Prepare(ctx context.Context, o settle.Options) error {
 	if err := s.checkEnqueue(); err != nil {
 		return err
 	}
-	r := settle.Registration{MaxAttempts: o.MaxAttempts, DeadLetter: o.DeadLetter, Logger: s.Broker.logger}
+	r := settle.Registration{MaxAttempts: o.MaxAttempts, Logger: s.Broker.logger}
+	r.DeadLetter, r.NoDeadLetter = o.DeadLetterFor(s)
 	if err := s.Check(r); err != nil {
 		return err
 	}
@@ -98,7 +99,8 @@ func (s *Subscription) createJobTopic(ctx context.Context) error {
 	}
 }
 
-// commitStart commits the end of each partition of Topic for which the group has no offset.
+// commitStart commits the end of each partition of Topic for which the group has no offset, unless settle
+// has already started the topic.
 //
 // It reads the ends before the commits. Another process enqueues only after it has committed, so an end
 // that was read before that commit cannot skip its jobs.
@@ -115,10 +117,13 @@ func (s *Subscription) commitStart(ctx context.Context) error {
 	if err = cmp.Or(err, commits.Error()); err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
 		return s.startError(err)
 	}
+	if hasStarted(commits, s.Topic) {
+		return nil
+	}
 	var starts kadm.Offsets
 	for number, end := range ends[s.Topic] {
 		if commit, ok := commits.Lookup(s.Topic, number); !ok || commit.At < 0 {
-			starts.Add(kadm.Offset{Topic: s.Topic, Partition: number, At: end.Offset, LeaderEpoch: -1})
+			starts.Add(kadm.Offset{Topic: s.Topic, Partition: number, At: end.Offset, LeaderEpoch: -1, Metadata: preparedMark})
 		}
 	}
 	if starts == nil {

@@ -20,6 +20,7 @@ func (c *cluster) restoreReleasedJobs(release string) (topic, group string) {
 	topic = uniqueName()
 	group = topic + "-billing"
 	c.t.Cleanup(func() { _, _ = c.admin.DeleteGroup(c.ctx(), group) })
+	c.t.Cleanup(func() { _, _ = c.admin.DeleteTopic(c.ctx(), topic+"."+group+".checkpoints") })
 	text, err := os.ReadFile("testdata/released-" + release + ".json")
 	require.NoError(c.t, err)
 	var fixture map[string]struct {

@@ -74,6 +74,7 @@ func (c *cluster) restoreReleasedRanges(released releasedRanges) *Subscription {
 	c.t.Cleanup(func() { _, _ = c.admin.DeleteGroup(c.ctx(), s.Group) })
 	c.createTopic(s.Topic, 1)
 	c.createTopic(s.RedriveTopic, 1)
+	c.t.Cleanup(func() { _, _ = c.admin.DeleteTopic(c.ctx(), s.derivedTopic("checkpoints")) })
 	c.createTopic(released.RetryTopic, released.Partitions, released.Settings...)
 	var records []*kgo.Record
 	for _, placed := range released.Delays {

@@ -84,13 +84,16 @@ func (c *consumer) apply(d *delivery, s *settle.Settlement) (state progress, nee
 		s.Err = errRevoked
 		return state, false
 	}
-	switch operationFor(*v, c.reg.DeadLetter != "") {
+	switch operationFor(*v, !c.reg.NoDeadLetter) {
 	case opFinish:
 		c.finish(d)
 	case opRelease:
 		d.release()
 	case opDeadLetter:
-		needsCopy = true
+		if needsCopy = c.reg.DeadLetter != ""; !needsCopy {
+			p.setState(d.entry, entryStalled) // so that a rebalance does not wait for it
+			s.Err = c.noDeadLetter
+		}
 	case opPostpone:
 		state = state.after(v)
 		// A suspect stays in the ledger, because the next crash could duplicate it during the move.

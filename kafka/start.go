@@ -3,6 +3,7 @@ package kafka
 import (
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -11,9 +12,92 @@ import (
 
 // This file starts the partitions that have no committed offset. Their start is committed, because the
 // next owner might otherwise start at the end and skip records.
+//
+// FromNow applies until settle has started a topic, which its commit metadata shows. The first consumer
+// commits the start of every partition before it writes such metadata. So a partition without an offset
+// in a started topic was added later.
+
+// The metadata of commits that have no ledger.
+const (
+	consumedMark = "settle-consumed" // by a consumer
+	preparedMark = "settle-prepared" // by Prepare
+)
 
 // copyLookupTimeout limits how long an unavailable RetryTopic or RedriveTopic delays an assignment.
 const copyLookupTimeout = time.Second
+
+func isOwnMetadata(metadata string) bool {
+	return metadata == consumedMark || metadata == preparedMark || strings.HasPrefix(metadata, ledgerPrefix)
+}
+
+func metadataOf(commit kmsg.OffsetFetchResponseGroupTopicPartition) string {
+	if commit.Metadata == nil {
+		return ""
+	}
+	return *commit.Metadata
+}
+
+// hasStarted reports whether settle has consumed or prepared a topic in the group.
+func hasStarted(commits kadm.OffsetResponses, topic string) bool {
+	for _, commit := range commits[topic] {
+		if commit.At >= 0 && isOwnMetadata(commit.Metadata) {
+			return true
+		}
+	}
+	return false
+}
+
+// findStarts reads the checkpoints, and decides to which topics FromNow applies. Call it before joining,
+// because the members of a new group commit as soon as they have partitions.
+func (c *consumer) findStarts(ctx context.Context) error {
+	s := c.source
+	commits, err := s.fetchCommits(ctx)
+	if err != nil {
+		return err
+	}
+	_, c.established = s.Broker.established.Load(s.Group)
+	c.established = c.established || len(commits) > 0
+	if c.checkpointTopic, err = s.chooseCheckpointTopic(ctx, c.reg.Logger); err != nil {
+		return err
+	}
+	if err := c.readCheckpoints(ctx, commits); err != nil {
+		return err
+	}
+	for name, t := range c.topics {
+		if hasStarted(commits, name) || len(t.checkpoints) > 0 {
+			t.ends = nil
+		}
+		c.startsPending = c.startsPending || t.ends != nil
+	}
+	return nil
+}
+
+// commitStarts commits the start of each partition to which FromNow applies, also if another member owns
+// it. The caller holds commitTurn.
+func (c *consumer) commitStarts(ctx context.Context, request kmsg.OffsetCommitRequest, limit int) error {
+	commits, err := c.source.fetchCommits(ctx)
+	if err != nil {
+		c.mu.Lock()
+		defer c.unlock()
+		return c.commitFailure("", err)
+	}
+	var starts []*snapshot
+	for name, t := range c.topics {
+		for number, end := range t.ends {
+			if id := (partitionID{name, number}); commitOf(commits, id).At < 0 {
+				l := ledger{mark: end.Offset, epoch: -1}
+				starts = append(starts, &snapshot{partition: newPartition(id, t, l, false), ledger: l, whole: true})
+			}
+		}
+	}
+	for _, part := range splitCommit(starts, limit) {
+		if err := c.sendCommit(ctx, request, part); err != nil {
+			return err
+		}
+	}
+	c.startsPending = false
+	return nil
+}
 
 // startOffsets returns where the partitions without a commit start. It leaves out those whose leader
 // is unavailable; their first record or the watcher then sets the position.
@@ -72,26 +156,16 @@ func (p *partition) startAt(offset int64) {
 	p.changes++
 }
 
-// isEstablished reports whether the group has committed offsets, or had some earlier in this process.
-// Call it before joining, because the members of a new group commit as soon as they have partitions.
-func (s *Subscription) isEstablished(ctx context.Context) bool {
-	if _, ok := s.Broker.established.Load(s.Group); ok {
-		return true
-	}
-	commits, _ := kadm.NewClient(s.Broker.client).FetchOffsets(ctx, s.Group) // only a warning depends on it
-	return len(commits) > 0
-}
-
 // warnOfMissingOffsets warns of assigned partitions without an offset, unless the group is new. The
 // caller holds mu.
 func (c *consumer) warnOfMissingOffsets(commits map[partitionID]kmsg.OffsetFetchResponseGroupTopicPartition) {
-	start := "oldest record"
-	if c.source.FromNow {
-		start = "FromNow"
-	}
 	for name, numbers := range withoutOffset(commits) {
 		if !c.established || c.topics[name].holdsCopies {
 			continue
+		}
+		start := "oldest record"
+		if c.topics[name].ends != nil {
+			start = "FromNow"
 		}
 		slices.Sort(numbers)
 		c.reports = append(c.reports, func() {

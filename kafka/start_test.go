@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 func TestStart_IsCommittedBeforeAnyRecordFinishes(t *testing.T) {
@@ -79,6 +80,99 @@ func TestFromNow_DeliversAllOfAnOpenTransaction(t *testing.T) {
 	require.NoError(t, producer.EndTransaction(c.ctx(), kgo.TryCommit))
 	c.awaitCommitted(s, 0, 5)
 	assert.Equal(t, []string{"debit", "credit"}, v.handled())
+}
+
+// addPartition adds a partition with the given number, and publishes ten records to it.
+func (c *cluster) addPartition(topic string, number int32) []string {
+	added, err := c.admin.CreatePartitions(c.ctx(), 1, topic)
+	require.NoError(c.t, err)
+	require.NoError(c.t, added.Error())
+	c.eventually("the partition has a leader", func() bool {
+		ends, err := c.admin.ListEndOffsets(c.ctx(), topic)
+		return err == nil && ends.Error() == nil && len(ends[topic]) > int(number)
+	})
+	return newCluster(c.t).fill(topic, number, 0, 10) // its client has no outdated metadata
+}
+
+func TestFromNow_SkipsNothingOnAPartitionThatWasAddedDuringAStop(t *testing.T) {
+	t.Parallel()
+	consume := func(c *cluster, s Subscription) {
+		v := c.serve(s, settle.Options{}, acknowledge)
+		c.awaitCommitted(s, 0, 3)
+		v.stop()
+	}
+	for name, start := range map[string]func(*cluster, Subscription){
+		"consumed": consume,
+		"consumed without FromNow": func(c *cluster, s Subscription) {
+			s.FromNow = false
+			consume(c, s)
+		},
+		"taken over from another client": func(c *cluster, s Subscription) {
+			c.commitAs(s, 0, 3, "")
+			v := c.serve(s, settle.Options{}, acknowledge)
+			v.awaitPartitions(1)
+			v.stop()
+		},
+		"with a ledger": func(c *cluster, s Subscription) {
+			metadata, _ := ledger{mark: 3, epoch: -1, unclean: true}.encode(0, maxLedger)
+			c.commitAs(s, 0, 3, metadata)
+		},
+		"prepared": func(c *cluster, s Subscription) { require.NoError(c.t, s.Prepare(c.ctx(), settle.Options{})) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := newCluster(t)
+			s := c.subscription(1)
+			s.FromNow = true
+			c.fill(s.Topic, 0, 0, 3)
+			start(c, s)
+			added := c.addPartition(s.Topic, 1)
+			s.Broker = c.broker()
+			require.NoError(t, s.Prepare(c.ctx(), settle.Options{}))
+			assert.Equal(t, len(added), c.unfinished(s))
+			v := c.serve(s, settle.Options{}, acknowledge)
+			c.awaitCommitted(s, 1, 10)
+			assert.ElementsMatch(t, added, v.handled())
+		})
+	}
+}
+
+func TestFromNow_ReplaysNothingInAnExistingGroupOrAnAddedTopic(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t)
+	s := c.subscription(2)
+	s.FromNow = true
+	other := c.topic(1)
+	c.fill(s.Topic, 0, 0, 3)
+	c.fill(s.Topic, 1, 0, 3)
+	c.fill(other, 0, 0, 3)
+	c.commitAs(s, 0, 2, "") // the other client has never committed partition 1
+	assert.Equal(t, []string{"0/2"}, c.drain(&s, settle.Options{}, 0))
+
+	s.Topics = []string{s.Topic, other}
+	s.Topic = ""
+	assert.Empty(t, c.drain(&s, settle.Options{}, 0))
+}
+
+func TestFromNow_ReplaysNothingOnAPartitionThatAnotherClientOwned(t *testing.T) {
+	services.Extended(t)
+	bothProtocols(t, func(t *testing.T, c *cluster, protocol Protocol) {
+		s := c.subscription(2)
+		s.FromNow = true
+		s.Protocol = protocol
+		c.fill(s.Topic, 0, 0, 3)
+		c.fill(s.Topic, 1, 0, 3)
+		other := c.client(kgo.ConsumerGroup(s.Group), kgo.ConsumeTopics(s.Topic), kgo.DisableAutoCommit(),
+			kgo.ConsumeStartOffset(kgo.NewOffset().AtEnd()), kgo.HeartbeatInterval(200*time.Millisecond))
+		c.eventually("the other client has joined", func() bool { _, generation := other.GroupMetadata(); return generation > 0 })
+		first := c.serve(s, settle.Options{}, acknowledge)
+		first.awaitPartitions(1)
+		first.stop()
+		other.Close()
+
+		assert.Empty(t, first.handled())
+		assert.Empty(t, c.drain(&s, settle.Options{}, 0), "a later member")
+	})
 }
 
 // metadataHook is called after each metadata response.

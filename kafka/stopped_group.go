@@ -39,6 +39,9 @@ func (s *Subscription) encodeStored(p *storedPartition) (kadm.Offset, error) {
 	if !whole {
 		return kadm.Offset{}, s.ledgerFull(p)
 	}
+	if metadata == "" && isOwnMetadata(p.commit.Metadata) {
+		metadata = consumedMark
+	}
 	return kadm.Offset{Topic: p.topic, Partition: p.number, At: p.ledger.offset(), LeaderEpoch: -1, Metadata: metadata}, nil
 }
 

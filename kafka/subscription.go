@@ -45,8 +45,9 @@ const (
 // attempts and delays survive restarts, but a waiting record holds the committed offset back, and lag
 // monitors overstate the backlog. Use [Subscription.Depth] instead, or set RetryTopic.
 //
-// Options.DeadLetter names the dead-letter topic, which must exist unless CreateTopics is set.
-// Options.MaxAttempts needs it.
+// Options.DeadLetter names the dead-letter topic, which must exist unless CreateTopics is set. Without
+// it, a record that the handler dead-letters stays in the ledger, and Options.MaxAttempts fails the start.
+// Set [settle.NoDeadLetter] to drop such records.
 type Subscription struct {
 	// Broker is required.
 	Broker *Broker
@@ -60,10 +61,9 @@ type Subscription struct {
 	// Group, so it changes when a topic is added; see [settle.Place.ControlName].
 	ControlName string
 	// FromNow starts a new group at the end of each partition. By default it starts with the oldest
-	// record. It has no effect on a partition for which the group has committed an offset. If a
-	// transaction is open on a partition, the group starts with that transaction's first record.
-	// Running consumers find an added partition within 30 s; one that starts before then can skip its
-	// first records.
+	// record. It applies to the partitions that exist when settle first consumes or prepares a topic in
+	// this group, and that have no committed offset. A partition that is added later starts with its oldest
+	// record. If a transaction is open on a partition, the group starts with that transaction's first record.
 	FromNow bool
 	// OrderByKey handles the records with the same key one at a time and in the order of their
 	// partition, also across retries, delays, restarts and rebalances. A record that waits blocks the
@@ -77,8 +77,9 @@ type Subscription struct {
 
 	// RetryTopic names a topic for records that would hold the committed offset back: those with a long
 	// delay, and those that wait while their partition's ledger is half full. They are copied there, and
-	// the subscription consumes the copies. Without RedriveTopic, redriven dead letters go there too. The
-	// topic must exist, must not be compacted, and belongs to this subscription alone.
+	// the subscription consumes the copies. A record that still waits after half of its topic's retention is
+	// copied again. Without RedriveTopic, redriven dead letters go there too. The topic must exist, must not
+	// be compacted, and belongs to this subscription alone.
 	RetryTopic string
 	// RedriveTopic names a topic that takes redriven dead letters in place of their original topic, and
 	// that the subscription consumes too. Set it if the original topic is compacted, or has consumers that
@@ -140,9 +141,14 @@ type Subscription struct {
 	// their outcomes are committed, and the next owner starts after OnRevoked returns. Its context ends
 	// shortly before RebalanceTimeout, or after at most 10 s when the session ends.
 	OnRevoked func(ctx context.Context, partitions []Assignment)
+
+	fromJobs bool // it has a default dead-letter topic, and checkpoints
 }
 
-var _ settle.ServerSource = (*Subscription)(nil)
+var (
+	_ settle.ServerSource            = (*Subscription)(nil)
+	_ settle.DefaultDeadLetterSource = (*Subscription)(nil)
+)
 
 // Name returns the name of the source in logs and errors.
 func (s *Subscription) Name() string {
@@ -192,8 +198,9 @@ func (s *Subscription) Check(r settle.Registration) error {
 	case s.commitInterval() < time.Millisecond || s.CommitInterval > s.probeInterval():
 		return s.invalid("CommitInterval", fmt.Sprintf("%v is out of range", s.CommitInterval),
 			fmt.Sprintf("use 1ms to %v, which is a sixth of SessionTimeout, or zero for 100ms", s.probeInterval()))
-	case r.MaxAttempts > 0 && r.DeadLetter == "":
-		return s.invalid("DeadLetter", fmt.Sprintf("MaxAttempts is %d but no dead-letter topic is set", r.MaxAttempts), "set DeadLetter, or remove MaxAttempts")
+	case r.MaxAttempts > 0 && r.DeadLetter == "" && !r.NoDeadLetter:
+		return s.invalid("DeadLetter", fmt.Sprintf("MaxAttempts is %d but no dead-letter topic is set", r.MaxAttempts),
+			"set DeadLetter to a topic or to settle.NoDeadLetter, or remove MaxAttempts")
 	}
 	var seen []string
 	for _, t := range s.topicUses(r.DeadLetter) {
@@ -215,7 +222,11 @@ func (s *Subscription) Open(ctx context.Context, r settle.Registration) (settle.
 		return nil, err
 	}
 	if s.CreateTopics {
-		if err := retryWhileMissing(ctx, func() error { return s.createTopics(ctx, r) }); err != nil {
+		required := r
+		if s.hasOptionalDeadLetter(r) {
+			required.DeadLetter = ""
+		}
+		if err := retryWhileMissing(ctx, func() error { return s.createTopics(ctx, required) }); err != nil {
 			return nil, err
 		}
 	}
@@ -228,13 +239,29 @@ func (s *Subscription) Open(ctx context.Context, r settle.Registration) (settle.
 }
 
 func (s *Subscription) open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
+	noDeadLetter := settle.ErrNoDeadLetter
+	if s.hasOptionalDeadLetter(r) {
+		obstacle, err := s.provideOptionalTopic(ctx, r.Logger, topicUse{setting: "DeadLetter", name: r.DeadLetter, copies: true})
+		if err != nil {
+			return nil, err
+		}
+		if obstacle != nil {
+			r.Logger.Warn("kafka: no dead-letter topic: dead letters stay in their partitions", "reason", obstacle.Reason, "hint", obstacle.Fix)
+			r.DeadLetter = ""
+			noDeadLetter = fmt.Errorf("%w; the default is unavailable, because %s; %s, and restart", noDeadLetter, obstacle.Reason, obstacle.Fix)
+		}
+	}
 	topics, err := s.inspect(ctx, r)
 	if err != nil {
 		return nil, err
 	}
 	s.warnOfUnevenSpread(r)
 	c := newConsumer(s, r, topics)
-	c.established = s.isEstablished(ctx)
+	c.noDeadLetter = noDeadLetter
+	if err := c.findStarts(ctx); err != nil {
+		c.cancel()
+		return nil, err
+	}
 	if err := c.join(ctx); err != nil {
 		return nil, err
 	}
@@ -257,6 +284,7 @@ func (s *Subscription) sourceTopics() []string {
 type topicUse struct {
 	setting, name    string
 	consumed, copies bool
+	compacted        bool // it holds checkpoints
 }
 
 // topicUses returns every topic that the subscription needs.

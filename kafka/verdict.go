@@ -16,15 +16,15 @@ const (
 	opRelease               // keep the entry unchanged, and redeliver the record
 )
 
-// operationFor maps a verdict to its operation.
-func operationFor(v settle.Verdict, hasDeadLetter bool) operation {
+// operationFor maps a verdict to its operation. keepsDead is false with [settle.NoDeadLetter].
+func operationFor(v settle.Verdict, keepsDead bool) operation {
 	switch v.Action {
 	case settle.ActionAck, settle.ActionDrop:
 		return opFinish
 	case settle.ActionRetry, settle.ActionSnooze:
 		return opPostpone
 	case settle.ActionDeadLetter:
-		if hasDeadLetter {
+		if keepsDead {
 			return opDeadLetter
 		}
 		return opFinish

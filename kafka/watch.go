@@ -22,8 +22,8 @@ func (t *topicInfo) expiresBy(written time.Time, due int64) bool {
 	return t.retention >= 0 && written.UnixMilli() >= 0 && due-written.UnixMilli() >= t.retention
 }
 
-// warnOfDeletion warns, once per topic and session, if the broker may delete a record during its delay.
-// The caller holds mu.
+// warnOfDeletion warns, once per topic and session, if the broker may delete a record during its delay, and
+// no renewal prevents that. The caller holds mu.
 func (c *consumer) warnOfDeletion(name string, written time.Time, due int64, delay time.Duration) {
 	t := c.topics[name]
 	long := delay >= cmp.Or(c.source.LongDelay, defaultLongDelay)
@@ -31,7 +31,7 @@ func (c *consumer) warnOfDeletion(name string, written time.Time, due int64, del
 	switch {
 	case t.warned || delay <= 0:
 		return
-	case t.expiresBy(written, due):
+	case t.expiresBy(written, due) && c.source.RetryTopic == "":
 		cause = fmt.Sprintf("retention.ms (%d)", t.retention)
 		fix = "raise it"
 	case long && t.sizeLimited:
@@ -147,8 +147,12 @@ func (c *consumer) reportDeleted(p *partition, offset int64, count int, lost boo
 	const fix = "raise the topic's retention, consume its backlog sooner, or use shorter delays"
 	attrs := []any{"topic", p.topic, "partition", p.number, "offset", offset, "count", count, "hint", fix}
 	result := "they are lost"
-	if !lost {
+	switch {
+	case lost:
+	case c.source.RetryTopic == "" && c.reg.DeadLetter == "":
 		result = "they are lost if this consumer stops before it has handled them"
+	default:
+		result = "they are lost if this consumer crashes before it has handled or copied them"
 	}
 	c.reports = append(c.reports, func() {
 		if lost {
