@@ -94,7 +94,7 @@ func kafkaRetryQueue(ctx context.Context) (retryQueue, func() error, error) {
 	remove := func() error {
 		admin, err := kadm.NewOptClient(kgo.SeedBrokers(kafkaBrokers...))
 		if err == nil {
-			_, err = admin.DeleteTopics(ctx, jobs.Topic, jobs.RetryTopic, jobs.RedriveTopic, jobs.DeadLetterName())
+			_, err = admin.DeleteTopics(ctx, jobs.Topic, jobs.RetryTopic, jobs.RedriveTopic, jobs.DeadLetterName(), jobs.Topic+"."+jobs.Group+".checkpoints")
 			admin.Close()
 		}
 		return errors.Join(err, b.Close(ctx))

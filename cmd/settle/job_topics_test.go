@@ -106,7 +106,7 @@ func TestJobTopics_AreFoundOnKafka(t *testing.T) {
 	q := jobsQueue{s, publisher, []string{"-url", "kafka://" + address}, s.DeadLetterName(), 0}
 	_, err = admin.CreateTopic(t.Context(), 1, 1, nil, s.Topic)
 	require.NoError(t, err)
-	defer admin.DeleteTopics(t.Context(), s.Topic, s.Topic+deadSuffix, s.RetryTopic, s.RedriveTopic, q.dead, q.dead+".removed")
+	defer admin.DeleteTopics(t.Context(), s.Topic, s.Topic+deadSuffix, s.RetryTopic, s.RedriveTopic, s.Topic+"."+s.Group+".checkpoints", q.dead, q.dead+".removed")
 	require.Eventually(t, func() bool { return publisher.Check(t.Context()) == nil }, deadline, deadline/1000)
 
 	q.checkCommands(t)

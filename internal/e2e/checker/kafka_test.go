@@ -27,7 +27,7 @@ func (cl *cluster) createTopics() {
 	removed := append(topics, cl.deadLetter()+".removed")
 	if cl.Config.has(inApp) { // it creates the other topics
 		topics = []string{cl.Name, cl.secondName()}
-		removed = append(removed, cl.secondName(), cl.Name+"."+cl.Name+".retry", cl.Name+"."+cl.Name+".redrive")
+		removed = append(removed, cl.secondName(), cl.Name+"."+cl.Name+".retry", cl.Name+"."+cl.Name+".redrive", cl.Name+"."+cl.Name+".checkpoints")
 	}
 	cl.t.Cleanup(func() {
 		_, _ = admin.DeleteTopics(context.Background(), removed...) // a topic that remains breaks no rule

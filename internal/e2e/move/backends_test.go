@@ -145,7 +145,7 @@ func newName(t *testing.T, broker string) string {
 		admin := kafkaAdmin(t)
 		own := name + "." + name
 		t.Cleanup(func() {
-			if _, err := admin.DeleteTopics(context.Background(), name, own+".retry", own+".redrive", own+".dead"); err != nil {
+			if _, err := admin.DeleteTopics(context.Background(), name, own+".retry", own+".redrive", own+".checkpoints", own+".dead"); err != nil {
 				t.Log("the topics remain:", err)
 			}
 		})

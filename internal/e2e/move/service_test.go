@@ -148,7 +148,9 @@ func buildShop(t *testing.T, broker, emails, reports string) string {
 		group += rand.Text()
 		admin := kafkaAdmin(t)
 		for _, own := range []string{emails + "." + group, reports + "." + group} {
-			t.Cleanup(func() { _, _ = admin.DeleteTopics(context.Background(), own+".retry", own+".redrive", own+".dead") })
+			t.Cleanup(func() {
+				_, _ = admin.DeleteTopics(context.Background(), own+".retry", own+".redrive", own+".checkpoints", own+".dead")
+			})
 		}
 	}
 	move := onBrokerOfPage(t, broker, group)

@@ -130,7 +130,7 @@ func openKafka(t *testing.T) backend {
 	_, err = admin.CreateTopic(t.Context(), 2, -1, nil, topic)
 	require.NoError(t, err)
 	t.Cleanup(func() {
-		if _, err := admin.DeleteTopics(context.Background(), topic, prefix+".retry", prefix+".redrive", prefix+".dead"); err != nil {
+		if _, err := admin.DeleteTopics(context.Background(), topic, prefix+".retry", prefix+".redrive", prefix+".checkpoints", prefix+".dead"); err != nil {
 			t.Log("the topics remain:", err)
 		}
 	})

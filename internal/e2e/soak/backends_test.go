@@ -193,7 +193,7 @@ func openKafka(t *testing.T) *backend {
 	admin, err := kadm.NewOptClient(kgo.SeedBrokers(address))
 	require.NoError(t, err)
 	t.Cleanup(func() {
-		_, _ = admin.DeleteTopics(context.Background(), name, source.RetryTopic, source.RedriveTopic, source.DeadLetterName())
+		_, _ = admin.DeleteTopics(context.Background(), name, source.RetryTopic, source.RedriveTopic, source.DeadLetterName(), name+"."+source.Group+".checkpoints")
 		admin.Close()
 	})
 	created, err := admin.CreateTopics(t.Context(), 3, -1, nil, name, source.DeadLetterName())
