@@ -73,6 +73,9 @@ type Letter struct {
 	To string
 	// At is when the message was dead-lettered, or zero if unknown.
 	At time.Time
+	// Expired reports that the message is here because it expired in its original queue, as happens on
+	// RabbitMQ. See [Redrive].
+	Expired bool
 	// Live reports that the message appears to be waiting for a consumer: nothing shows that it was
 	// dead-lettered into this queue. See [Guard].
 	Live bool
@@ -161,6 +164,9 @@ type Filter struct {
 	AllowLive bool
 	// AllowLoss confirms an operation that would otherwise fail with [ErrMayLoseData].
 	AllowLoss bool
+	// AllowExpired makes [Redrive] include expired messages, as a Cause does. Use it if Only selects the
+	// cause.
+	AllowExpired bool
 
 	// stopAtLive makes a live message match, so that Guard sees it whatever the filter selects.
 	stopAtLive bool

@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+
+	"github.com/settlemq/settle"
 )
 
 // Editor is implemented by a [Queue] whose Walk honours Query.Body.
@@ -38,8 +40,8 @@ type Edit struct {
 // A queue table edits and redrives in one transaction. A broker removes the dead letter after the
 // edited copy is confirmed. If the copy is rejected, the dead letter keeps its original body.
 //
-// The error matches [ErrNotFound] if there is no such dead letter, and [errors.ErrUnsupported] if
-// [CanEdit] is false.
+// The error matches [ErrNotFound] if there is no such dead letter, [errors.ErrUnsupported] if
+// [CanEdit] is false, and [settle.ErrExpired] if the message would return to the queue where it expired.
 func RedriveEdited(ctx context.Context, q Queue, id string, e Edit) error {
 	if !CanEdit(q) {
 		return fmt.Errorf("%s: editing dead letters is not supported here; publish a corrected message and delete the dead letter: %w", q.Name(), errors.ErrUnsupported)
@@ -51,6 +53,10 @@ func RedriveEdited(ctx context.Context, q Queue, id string, e Edit) error {
 		Done: func(_ *Letter, err error) { result = err },
 	}
 	err := q.Walk(ctx, query, func(l *Letter) Action {
+		if wouldRunExpired(l, e.To) {
+			result = fmt.Errorf("%s: letter %q: %w; publish the corrected body as a new message", q.Name(), id, settle.ErrExpired)
+			return ActionKeep
+		}
 		l.To = cmp.Or(e.To, l.To)
 		return ActionRedrive
 	})

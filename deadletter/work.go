@@ -102,13 +102,14 @@ type Options struct {
 	// Preview, if positive, lets tables read only this many bytes of each body for Filter.Only. Without
 	// Filter.Only, tables do not read the bodies.
 	Preview int
-	// Progress, if set, is called after each dead letter succeeds or fails. It must return quickly.
+	// Progress, if set, is called after each dead letter is counted. It must return quickly.
 	Progress func(Result)
 }
 
 // Result counts the outcome of [Redrive] or [Delete].
 type Result struct {
 	Done     int       // dead letters redriven or deleted
+	Expired  int       // expired messages that a redrive has left in the queue
 	Refused  int       // dead letters that failed and remain in the queue
 	Refusals []Refusal // the first 100 failures
 }
@@ -121,6 +122,9 @@ type Refusal struct {
 
 // Redrive requeues the dead letters that match f and are present when the call begins. A dead
 // letter that cannot be sent remains in the queue and is counted in the result; the others continue.
+//
+// An expired message ([Letter].Expired) does not return to its original queue, where it would run. It
+// remains, and is counted in Result.Expired. To run it all the same, set Filter.Cause to "expired".
 //
 // An error means that the call ended early. The result is still accurate, and another call continues
 // with the rest. After a crash or an error, a few messages may arrive twice. If ctx is cancelled, a
@@ -135,11 +139,17 @@ func Redrive(ctx context.Context, q Queue, f Filter, o Options) (Result, error) 
 		query.Destination = destination
 	}
 	r, err := change(ctx, q, query, o, func(l *Letter) Action {
+		if f.Cause == "" && !f.AllowExpired && wouldRunExpired(l, o.To) {
+			return ActionKeep
+		}
 		l.To = destination(l)
 		return ActionRedrive
 	})
 	return r, cmp.Or(err, risk)
 }
+
+// wouldRunExpired reports whether a redrive to the given destination returns l to the queue where it expired.
+func wouldRunExpired(l *Letter, to string) bool { return l.Expired && (to == "" || to == l.To) }
 
 // Delete permanently deletes the dead letters that match f and are present when the call begins. It
 // reports failures as [Redrive] does.
@@ -147,6 +157,7 @@ func Delete(ctx context.Context, q Queue, f Filter, o Options) (Result, error) {
 	return change(ctx, q, Query{Filter: f}, o, func(*Letter) Action { return ActionDelete })
 }
 
+// change applies the actions of visit, which keeps only expired messages.
 func change(ctx context.Context, q Queue, query Query, o Options, visit func(*Letter) Action) (r Result, err error) {
 	if query.IDs != nil && len(query.IDs) == 0 {
 		return r, nil
@@ -173,23 +184,29 @@ func change(ctx context.Context, q Queue, query Query, o Options, visit func(*Le
 			o.Progress(r)
 		}
 	}
-	if o.DryRun {
-		visit = dryRun(q, &query, visit)
-	}
-	err = q.Walk(ctx, query, visit)
+	err = q.Walk(ctx, query, func(l *Letter) Action {
+		action := visit(l)
+		switch {
+		case action == ActionKeep:
+			r.Expired++
+			if o.Progress != nil {
+				o.Progress(r)
+			}
+		case o.DryRun:
+			query.Tell(l, predict(q, l, action))
+			return ActionKeep
+		}
+		return action
+	})
 	return r, err
 }
 
-// dryRun returns a visitor that reports what visit would do, and keeps every dead letter.
-func dryRun(q Queue, query *Query, visit func(*Letter) Action) func(*Letter) Action {
-	return func(l *Letter) Action {
-		var err error
-		// An outbox is the source of its own dead letters, and its records may omit the destination.
-		ownSource := l.Source != "" && strings.HasPrefix(q.Name(), l.Source+":")
-		if visit(l) == ActionRedrive && l.To == "" && !ownSource {
-			err = errors.New("deadletter: original queue unknown; name a destination")
-		}
-		query.Tell(l, err)
-		return ActionKeep
+// predict returns the result of an action, as far as a dry run can know it.
+func predict(q Queue, l *Letter, action Action) error {
+	// An outbox is the source of its own dead letters, and its records may omit the destination.
+	ownSource := l.Source != "" && strings.HasPrefix(q.Name(), l.Source+":")
+	if action == ActionRedrive && l.To == "" && !ownSource {
+		return errors.New("deadletter: original queue unknown; name a destination")
 	}
+	return nil
 }

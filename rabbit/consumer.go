@@ -221,6 +221,7 @@ func (c *consumer) decode(d *delivery) {
 				"header", c.policy.countHeader, "type", fmt.Sprintf("%T", invalid), "id", native.MessageId)
 		})
 	}
+	c.countReturns(d)
 	d.counts.interruptions = c.policy.countsCrashes
 	d.Crashes = c.policy.takeCrashes(d)
 	d.ID = native.MessageId
@@ -230,7 +231,7 @@ func (c *consumer) decode(d *delivery) {
 	d.Attempt = d.counts.attempt()
 	d.Snoozes = takeSnoozes(native.Headers, c.policy.queue)
 	d.Published = native.Timestamp
-	d.Expires = c.policy.expires(native.Headers)
+	d.Expires = c.deadline(d)
 	d.CorrelationID = native.CorrelationId
 	d.Type = native.Type
 	d.ContentType = native.ContentType

@@ -7,7 +7,7 @@ import (
 )
 
 // This file reads the attempt count of a message. It is the sum of the count header that copies
-// carry and the server's count on a quorum queue.
+// carry, the server's count on a quorum queue, and the returns of consumer_returns.go.
 
 // CountHeader is the default header in which a republished message carries its attempt count.
 const CountHeader = "x-ruststream-retry-count"
@@ -23,8 +23,9 @@ const maxCount = math.MaxInt32
 
 // counts are the earlier attempts that the headers of one delivery record.
 type counts struct {
-	header int // attempts that copies carried
-	server int // attempts that the server counted
+	header  int // attempts that copies carried
+	server  int // attempts that the server counted
+	returns int // returns through the queue's dead-letter exchange
 
 	interruptions bool // the server's count is of crashes, which spend no attempt
 }
@@ -32,9 +33,9 @@ type counts struct {
 // attempt is the number of the delivery: 1 for the first.
 func (c counts) attempt() int {
 	if c.interruptions {
-		return c.header + 1
+		return c.header + c.returns + 1
 	}
-	return c.header + c.server + 1
+	return c.header + c.returns + c.server + 1
 }
 
 // countsOf reads the counts of a delivery. serverCounts is true for a quorum queue, and limit is its

@@ -1,7 +1,6 @@
 package rabbit
 
 import (
-	"slices"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -58,29 +57,6 @@ func Deaths(d *settle.Delivery) []Death {
 		deaths = append(deaths, death)
 	}
 	return deaths
-}
-
-// warnOfDropLoop logs the source's first drop of a message that the queue's dead-letter exchange has
-// already returned once. It is only a warning, because programs may use that loop as their retry.
-func (c *consumer) warnOfDropLoop(batch []settle.Settlement) {
-	reported := &c.settings.state.dropReturned
-	for i := range batch {
-		if batch[i].Verdict.Action != settle.ActionDrop || reported.Load() {
-			continue
-		}
-		d := batch[i].Delivery
-		deaths := Deaths(d)
-		if returnedAfterReject(deaths, c.policy.queue) && !reported.Swap(true) {
-			c.logger.Warn("rabbit: dropped messages return through the dead-letter exchange", "via", deaths[0].Queue, "id", d.ID,
-				"hint", "MaxAttempts does not bound this loop; return Ack to discard a message, or DeadLetter to keep it")
-		}
-	}
-}
-
-// returnedAfterReject reports whether a message was rejected in queue, and last expired in some queue.
-func returnedAfterReject(deaths []Death, queue string) bool {
-	rejected := func(d Death) bool { return d.Queue == queue && d.Reason == "rejected" }
-	return slices.ContainsFunc(deaths, rejected) && deaths[0].Reason == "expired"
 }
 
 // list, fields and text convert a header value from any Go type that can represent it. They return

@@ -1,8 +1,6 @@
 package rabbit
 
 import (
-	"context"
-	"strings"
 	"testing"
 	"time"
 
@@ -11,7 +9,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/testkit/services"
 )
 
 // Deaths parses the x-death header of a real server. The message is rejected, expires in a wait
@@ -107,67 +104,5 @@ func TestDeathsShapes(t *testing.T) {
 			d.Headers = settle.Headers{"x-death": c.header}
 		}
 		assert.Equal(t, c.want, Deaths(d), c.name)
-	}
-}
-
-// The queue's dead-letter exchange returns each dropped message after a TTL.
-func TestDrop_WarnsOnceOfAMessageThatReturns(t *testing.T) {
-	services.Extended(t)
-	const warning = "dropped messages return through the dead-letter exchange"
-	eachServer(t, func(t *testing.T, server string) {
-		for _, kind := range []QueueKind{Classic, Quorum} {
-			t.Run(kind.String(), func(t *testing.T) {
-				b, _ := testBroker(t, server, nil)
-				queue := unique(t, server, "q")
-				wait := unique(t, server, "wait")
-				removeByName(t, server, queue+crashSuffix)
-				require.NoError(t, b.Declare(within(t), Topology{Queues: []Queue{
-					{Name: queue, Kind: kind, DeadLetter: &DeadLetterRoute{Key: wait}},
-					{Name: wait, Kind: Classic, TTL: time.Millisecond, DeadLetter: &DeadLetterRoute{Key: queue}},
-				}}))
-				source := b.Jobs(queue)
-				source.Delay = nil // the wait queues are not needed
-				options := settle.Options{MaxAttempts: 2, MaxCrashes: 3, DeadLetter: unique(t, server, "dead")}
-				outcomes := make(chan settle.Outcome)
-				s := serve(t, source, options, func(ctx context.Context, _ *settle.Delivery) settle.Outcome {
-					select {
-					case outcome := <-outcomes:
-						return outcome
-					case <-ctx.Done():
-						return settle.Ack()
-					}
-				})
-				s.opened(1)
-				publishTo(t, rawChannel(t, server), queue, amqp.Publishing{})
-
-				for i, warnings := range []int{0, 1, 1} {
-					select {
-					case outcomes <- settle.Drop(nil):
-					case <-within(t).Done():
-						require.Fail(t, "the dropped message did not return")
-					}
-					s.awaitSettled(i + 1)
-					assert.Equal(t, warnings, strings.Count(s.log.String(), warning))
-				}
-				close(outcomes)
-				assert.Contains(t, s.log.String(), "via="+wait)
-				assert.Empty(t, s.runtime.Symptoms())
-			})
-		}
-	})
-}
-
-func TestReturnedAfterReject_NeedsThisQueueAndALatestExpiry(t *testing.T) {
-	rejected := Death{Queue: "orders", Reason: "rejected"}
-	expired := Death{Queue: "orders.wait", Reason: "expired"}
-	assert.True(t, returnedAfterReject([]Death{expired, rejected}, "orders"))
-	for name, deaths := range map[string][]Death{
-		"no history":                nil,
-		"delayed, but not rejected": {expired},
-		"shovelled back":            {rejected, expired},
-		"rejected elsewhere":        {expired, {Queue: "refunds", Reason: "rejected"}},
-		"past the delivery limit":   {expired, {Queue: "orders", Reason: "delivery_limit"}},
-	} {
-		assert.False(t, returnedAfterReject(deaths, "orders"), name)
 	}
 }

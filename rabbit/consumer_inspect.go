@@ -30,8 +30,6 @@ type sourceState struct {
 	snoozeRejected atomic.Bool
 	// topicsDenied is set once missing topic permissions were reported.
 	topicsDenied atomic.Bool
-	// dropReturned is set once a dropped message that had returned to the queue was reported.
-	dropReturned atomic.Bool
 	// noCrashQueue is when Depth last found no crash queue, or nil.
 	noCrashQueue atomic.Pointer[time.Time]
 

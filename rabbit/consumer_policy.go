@@ -124,6 +124,7 @@ func (p *policy) copy(v settle.Verdict, d *delivery) outgoing {
 	default:
 		out.msg = p.retry(&d.native, d.Attempt)
 	}
+	d.keepDeadline(out.msg.Headers)
 	if n := d.snoozesAfter(v); n > 0 {
 		out.msg.Headers[settle.HeaderSnoozes] = int64(n)
 	}

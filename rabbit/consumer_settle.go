@@ -56,7 +56,6 @@ func (s *settleCall) delivery(i int) *delivery { return s.batch[i].Delivery.Nati
 // or that a stopping session has put it aside for Close. If the connection is lost before the frame
 // arrives, the message is redelivered.
 func (c *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
-	c.warnOfDropLoop(batch)
 	if c.marker != nil {
 		c.marker.settle(ctx, batch)
 		return
@@ -157,7 +156,7 @@ func (c *consumer) writeFrames(s *settleCall) {
 			c.retainSnoozed(d, b.Verdict) // a copy would come back to this consumer, see handOver
 			continue
 		case f != frameRelease:
-			if c.policy.wouldDrop(f, &d.native) {
+			if c.policy.wouldDrop(f, &d.native) || c.policy.isTrapped(d, d.effective(b.Verdict)) {
 				f = frameCopy
 			}
 		case c.ordered && c.stopped() && !c.life.reached(phaseReturning):

@@ -1,6 +1,7 @@
 package rabbit
 
 import (
+	"errors"
 	"strings"
 	"time"
 
@@ -90,7 +91,10 @@ func (m *copyMaker) released(d *amqp.Delivery, attempts int) amqp.Publishing {
 	p := m.retry(d, attempts)
 	p.Expiration = d.Expiration
 	for name, v := range d.Headers {
-		if name == dueHeader || recordsDeath(name) {
+		switch {
+		case name == deathHeader:
+			p.Headers[name] = withoutReturns(v, m.queue)
+		case name == dueHeader || recordsDeath(name):
 			p.Headers[name] = v
 		}
 	}
@@ -105,12 +109,16 @@ func (m *copyMaker) dead(d *amqp.Delivery, attempt int, cause error) amqp.Publis
 	delete(p.Headers, countQueueHeader)
 	delete(p.Headers, settle.HeaderDeadCause)
 	delete(p.Headers, settle.HeaderExpires)
+	delete(p.Headers, expiredHeader)
 	m.keepOrigin(d, p.Headers)
 	p.Headers[settle.HeaderDeadSource] = queueName(m.queue)
 	p.Headers[settle.HeaderDeadAttempt] = int64(attempt)
 	p.Headers[settle.HeaderDeadAt] = time.Now().UnixMilli()
 	if cause != nil {
 		p.Headers[settle.HeaderDeadCause] = reason.Text(cause)
+	}
+	if errors.Is(cause, errExpired) {
+		p.Headers[expiredHeader] = true
 	}
 	return p
 }

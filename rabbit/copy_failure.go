@@ -34,7 +34,7 @@ func (d *delivery) effective(v settle.Verdict) settle.Verdict {
 	if d.failure != nil && !d.failure.early && v.Delay > 0 && !time.Now().Before(d.failure.due) {
 		v.Delay = 0
 	}
-	return v
+	return d.ending(v)
 }
 
 // maxNacks is how often the copy of a retry is tried while the consumed queue nacks it. That takes

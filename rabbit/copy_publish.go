@@ -59,6 +59,10 @@ func (c *consumer) publishCopies(ctx context.Context, s *settleCall) {
 		}
 		v := d.effective(s.batch[i].Verdict)
 		o := c.policy.copy(v, d)
+		if c.policy.isTrapped(d, v) {
+			c.handleFailedCopy(ctx, s, i, &o, trappedError())
+			continue
+		}
 		if t := d.failure; t != nil {
 			o.isolatedBy = t.isolatedBy
 			if t.waitQueue != "" && v.Delay > 0 {

@@ -46,7 +46,8 @@ import (
 //
 // A call also fails with ErrMayLoseData during a memory or disk alarm, and from 4.3 on if the queue
 // drops its head and may be near its x-max-length-bytes. Without Config.ManagementURL, each message is
-// assumed to have the server's default maximum of 16 MiB.
+// assumed to have the server's default maximum of 16 MiB, and a name so long that it hides the queue's
+// arguments also fails the call.
 //
 // With Filter.AllowLoss, messages that cannot be copied are requeued. That is safe if neither the queue
 // nor a policy has a delivery limit. From 4.3 on it is also safe for dead letters that settle published.
@@ -83,6 +84,7 @@ func (q *deadLetters) Name() string { return queueName(q.queue) }
 func (q *deadLetters) read(d *amqp.Delivery) (*deadletter.Letter, amqp.Publishing) {
 	back := baseCopy(d, 3)
 	delete(back.Headers, settle.HeaderExpires)
+	delete(back.Headers, expiredHeader)
 	delete(back.Headers, q.countHeader)
 	delete(back.Headers, countQueueHeader)
 	l := deadletter.Read(settle.Message{
@@ -95,6 +97,8 @@ func (q *deadLetters) read(d *amqp.Delivery) (*deadletter.Letter, amqp.Publishin
 	if name, ok := strings.CutPrefix(l.Source, sourcePrefix); ok {
 		l.To, _ = strconv.Unquote(name)
 	}
+	// An older release keeps the header through a redrive, so the cause must agree.
+	l.Expired = d.Headers[expiredHeader] == true && l.Cause == errExpired.Error()
 	if deaths := Deaths(&settle.Delivery{Headers: settle.Headers(d.Headers)}); len(deaths) > 0 {
 		last := deaths[0]
 		if last.Reason == "expired" && waitsFor(last.Queue) == q.queue {
@@ -102,6 +106,10 @@ func (q *deadLetters) read(d *amqp.Delivery) (*deadletter.Letter, amqp.Publishin
 		} else {
 			l.Live = slices.ContainsFunc(deaths, func(d Death) bool { return d.Queue == q.queue })
 			applyDeath(l, last)
+			if l.To == last.Queue && hasExpired(d.Headers, deaths) {
+				l.Expired = true
+				l.Cause = errExpired.Error()
+			}
 		}
 		if _, known := back.Headers[originKeyHeader]; !known && len(last.Keys) > 0 && (last.Exchange != "" || last.Keys[0] != last.Queue) {
 			back.Headers[originExchangeHeader] = last.Exchange
@@ -126,6 +134,7 @@ func applyDeath(l *deadletter.Letter, last Death) {
 	case last.Queue: // moved back, and dead-lettered again
 		l.Cause = last.Reason
 		l.Attempts = 0
+		l.Expired = false
 	case "":
 		l.Source = queueName(last.Queue)
 		l.To = last.Queue
@@ -173,7 +182,9 @@ func (q *deadLetters) replacement(d *amqp.Delivery, mark int) amqp.Publishing {
 	// The consumer of a live message needs its routing key and its attempts.
 	maker := copyMaker{queue: q.queue, countHeader: q.countHeader}
 	maker.keepOrigin(d, p.Headers)
-	if c, _ := countsOf(d, q.queue, q.countHeader, true, -1); c.server > 0 {
+	c, _ := countsOf(d, q.queue, q.countHeader, true, -1)
+	c.server -= failuresIn(list(d.Headers[deathHeader]), q.queue) // the copy's x-death counts those
+	if c.server > 0 {
 		p.Headers[q.countHeader] = int64(c.attempt() - 1)
 		p.Headers[countQueueHeader] = q.queue
 	}

@@ -57,7 +57,7 @@ func (w *walk) inspect(ctx context.Context) error {
 	if safe, err := w.requeueIsSafe(ctx, managed); safe || err != nil {
 		return err
 	}
-	if err := w.checkByteLimit(ctx, &info, managed); err != nil {
+	if err := w.checkByteLimit(ctx, at, &info, managed); err != nil {
 		return err
 	}
 	return w.checkCanMove(ctx)
@@ -103,7 +103,7 @@ const (
 // checkByteLimit refuses the walk of a drop-head queue that may be near its byte limit. From 4.3 on
 // headers count toward the size, and a copy has more of them than its original. publishMoves ends the
 // walk if the estimate was too low.
-func (w *walk) checkByteLimit(ctx context.Context, info *queueInfo, managed *managedQueue) error {
+func (w *walk) checkByteLimit(ctx context.Context, at *declarer, info *queueInfo, managed *managedQueue) error {
 	limit := info.maxBytes
 	drops := info.dropHeadLimit() == "x-max-length-bytes"
 	if managed != nil {
@@ -113,11 +113,14 @@ func (w *walk) checkByteLimit(ctx context.Context, info *queueInfo, managed *man
 	if !w.ch.server.atLeast(4, 3) || w.query.AllowLoss {
 		return nil
 	}
-	if !drops {
-		if managed == nil && info.truncated {
-			w.broker.logger.Warn("rabbit: cannot check the queue's byte limit", "queue", w.queue, "hint",
-				"long queue and vhost names hide its arguments; reading a queue near its x-max-length-bytes can drop messages; set Config.ManagementURL")
+	if managed == nil && info.truncated && !drops && info.overflow != "reject-publish" {
+		if plain, err := at.hasOnlyType(ctx, w.queue); plain || err != nil {
+			return err
 		}
+		return w.refusal(errors.New("the copies are larger, and long queue and vhost names hide whether the queue has an x-max-length-bytes"),
+			"use a queue with a shorter name")
+	}
+	if !drops {
 		return nil
 	}
 	letters := int64(w.left)
@@ -136,6 +139,19 @@ func (w *walk) checkByteLimit(ctx context.Context, info *queueInfo, managed *man
 	}
 	return w.refusal(errors.New("the copies are larger, and the queue may be near its x-max-length-bytes, at which it drops its oldest messages"),
 		"give it the overflow behaviour reject-publish")
+}
+
+// hasOnlyType reports whether a queue has none of the arguments that the server compares before its type,
+// which include the length limits. A reply names the argument first, so a long queue name cannot hide it.
+func (d *declarer) hasOnlyType(ctx context.Context, queue string) (bool, error) {
+	err := d.do(ctx, func(ch *amqp.Channel) error {
+		_, err := ch.QueueDeclare(queue, true, false, false, false, amqp.Table{"x-queue-type": invalidValue})
+		return err
+	})
+	if reply, ok := errors.AsType[*amqp.Error](err); ok && reply.Code == amqp.PreconditionFailed {
+		return strings.Contains(reply.Reason, "inequivalent arg 'x-queue-type'"), nil
+	}
+	return false, err
 }
 
 // refusal returns the error for a walk whose copies cannot protect the messages.

@@ -232,7 +232,7 @@ func TestJobs_AcceptsAnyExistingQueue(t *testing.T) {
 	consumeOneJob(t, url, single, 0)
 }
 
-func TestRetry_DropsTheExpirationOfAnotherClient(t *testing.T) {
+func TestRetry_KeepsTheExpirationOfAnotherClientAsADeadline(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	queue, ch := rawQueue(t, url, nil)
@@ -240,9 +240,11 @@ func TestRetry_DropsTheExpirationOfAnotherClient(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { assert.NoError(t, c.Close(within(t))) }()
 	publishTo(t, ch, queue, amqp.Publishing{Expiration: "3600000"})
-	require.NoError(t, settleOne(t, c, receive(t, c, 1)[0], settle.Verdict{Action: settle.ActionRetry}))
+	first := receive(t, c, 1)[0]
+	require.NotZero(t, first.Expires)
+	require.NoError(t, settleOne(t, c, first, settle.Verdict{Action: settle.ActionRetry}))
 	retry := receive(t, c, 1)[0]
-	assert.Zero(t, retry.Expires)
+	assert.WithinDuration(t, first.Expires, retry.Expires, time.Millisecond)
 	assert.Empty(t, retry.Native.(*delivery).native.Expiration)
 }
 

@@ -141,7 +141,7 @@ func changeLetters(ctx context.Context, dead deadletter.Queue, filter deadletter
 	result, err := change(ctx, dead, filter, deadletter.Options{Preview: 1, Progress: progress})
 	missing := 0
 	if err == nil {
-		missing = max(len(filter.IDs)-result.Done-result.Refused, 0)
+		missing = max(len(filter.IDs)-result.Done-result.Refused-result.Expired, 0)
 	}
 	update(letterTally(result, missing))
 	return err
@@ -166,7 +166,7 @@ var errLetterGone = errors.New("the dead letter had already been redriven or del
 
 // letterTally counts a result, and the selected dead letters that were missing from the queue.
 func letterTally(r deadletter.Result, missing int) tally {
-	t := tally{done: r.Done, refused: r.Refused + missing, reasons: slices.Repeat([]error{errLetterGone}, missing)}
+	t := tally{done: r.Done, expired: r.Expired, refused: r.Refused + missing, reasons: slices.Repeat([]error{errLetterGone}, missing)}
 	for _, refusal := range r.Refusals {
 		t.reasons = append(t.reasons, refusal.Err)
 	}

@@ -221,6 +221,7 @@ func (a address) letterFilter() deadletter.Filter {
 		f.Cause = reason.Part(a.Reason)
 	}
 	if a.HasCause() {
+		f.AllowExpired = true
 		f.Only = func(l *deadletter.Letter) bool { return a.selectsCause(l.Cause) }
 	}
 	return f

@@ -17,6 +17,7 @@ const endedEarlyText = "The operation ended early. The log of the process that r
 type report struct {
 	Action               *action
 	Total, Done, Refused int
+	Expired              int // dead letters that a redrive has left
 	Refusals             []refusal
 	Err                  string
 	Running              bool
@@ -38,7 +39,7 @@ func (w *work) report() report {
 	err := w.err
 	ended := w.ended
 	w.mu.Unlock()
-	r := report{id: w.id, Action: w.action, Total: cmp.Or(t.total, w.total), Done: t.done, Refused: t.refused, Running: ended.IsZero(), Ended: ended}
+	r := report{id: w.id, Action: w.action, Total: cmp.Or(t.total, w.total), Done: t.done, Refused: t.refused, Expired: t.expired, Running: ended.IsZero(), Ended: ended}
 	switch {
 	case errors.Is(err, context.Canceled):
 		r.Err = "Stopped before completion."
@@ -60,20 +61,28 @@ func (w *work) report() report {
 // summary encodes the counts of a finished operation for an address, so that any replica can show
 // them. It holds no free text, because anyone can write a link.
 func (r report) summary() string {
-	return fmt.Sprintf("%s.%s.%d.%d.%t", r.id, r.Action.Do, r.Done, r.Refused, r.Err != "")
+	text := fmt.Sprintf("%s.%s.%d.%d.%t", r.id, r.Action.Do, r.Done, r.Refused, r.Err != "")
+	if r.Expired > 0 {
+		text += "." + strconv.Itoa(r.Expired)
+	}
+	return text
 }
 
 // parseSummary reverses summary. It returns nil for anything else.
 func parseSummary(text string) *report {
 	fields := strings.Split(text, ".")
-	if len(fields) != 5 {
+	if len(fields) == 5 {
+		fields = append(fields, "0")
+	}
+	if len(fields) != 6 {
 		return nil
 	}
+	expired, expiredErr := strconv.Atoi(fields[5])
 	done, doneErr := strconv.Atoi(fields[2])
 	refused, refusedErr := strconv.Atoi(fields[3])
 	for _, a := range []*action{runNow, runAgain, setPriority, cancelJobs, redrive, deleteLetters} {
-		if a.Do == fields[1] && doneErr == nil && refusedErr == nil {
-			r := &report{id: fields[0], Action: a, Done: done, Refused: refused}
+		if a.Do == fields[1] && doneErr == nil && refusedErr == nil && expiredErr == nil {
+			r := &report{id: fields[0], Action: a, Done: done, Refused: refused, Expired: expired}
 			if fields[4] == "true" {
 				r.Err = endedEarlyText
 			}

@@ -24,6 +24,7 @@ type task func(ctx context.Context, update func(tally)) error
 // tally counts the outcome of a task.
 type tally struct {
 	total, done, refused int     // total is 0 if it is unknown
+	expired              int     // dead letters that a redrive has left
 	reasons              []error // for the first of the refused
 }
 
@@ -75,7 +76,7 @@ func (h *handler) startWork(w http.ResponseWriter, r *http.Request, q queue, at 
 		defer cancel()
 		t := made.end(run(ctx, made.update))
 		if at.isDead() {
-			logger.InfoContext(ctx, "dead letters changed from web UI", "done", t.Done, "refused", t.Refused, "error", made.err)
+			logger.InfoContext(ctx, "dead letters changed from web UI", "done", t.Done, "refused", t.Refused, "expired", t.Expired, "error", made.err)
 		} else {
 			logger.InfoContext(ctx, "jobs changed from web UI", "done", t.Done, "refused", t.Refused, "error", made.err)
 		}

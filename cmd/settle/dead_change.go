@@ -78,7 +78,7 @@ func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange)
 	if coversSeveral(cmd) && !confirms { // the question has listed them
 		s.noteShares(byQueue, deadLetters)
 	}
-	if r.Done+r.Refused == 0 {
+	if r.Done+r.Refused+r.Expired == 0 {
 		if err == nil {
 			err = s.checkDeadName(ctx, cmd, d.server, d.dlq)
 		}
@@ -102,6 +102,7 @@ func (s *shell) applyToDead(ctx context.Context, cmd *cli.Command, d *deadScope,
 	for _, c := range d.parts() {
 		r, err := to.do(ctx, c.queue, c.filter, o)
 		sum.Done += r.Done
+		sum.Expired += r.Expired
 		sum.Refused += r.Refused
 		sum.Refusals = append(sum.Refusals, r.Refusals...)
 		byQueue.add(c.origin, r.Done)
@@ -228,6 +229,9 @@ func (s *shell) report(cmd *cli.Command, dlq, done string, r deadletter.Result, 
 			refusals[i] = refusal{refused.ID, truncate(refused.Err.Error())}
 		}
 		result := map[string]any{"done": r.Done, "refused": r.Refused, "refusals": refusals}
+		if r.Expired > 0 {
+			result["expired"] = r.Expired
+		}
 		if cmd.Bool("dry-run") {
 			result["done"] = 0
 			result["dry_run"] = true
@@ -242,15 +246,20 @@ func (s *shell) report(cmd *cli.Command, dlq, done string, r deadletter.Result, 
 		} else {
 			fmt.Fprintf(s.out, "%s %s\n", deadLetters(r.Done), done)
 		}
+		if r.Expired > 0 {
+			fmt.Fprintf(s.out, "%s left in the queue; to run expired messages, add -cause expired\n", count(r.Expired, "expired message", "expired messages"))
+		}
 		for _, refused := range r.Refusals {
 			s.note("dead letter %s not %s: %v", refused.ID, done, refused.Err)
 		}
 	}
-	switch gone := asked - r.Done - r.Refused; {
+	switch gone := asked - r.Done - r.Refused - r.Expired; {
 	case r.Refused > 0:
 		return partialError(fmt.Sprintf("%s: %s could not be %s", dlq, deadLetters(r.Refused), done))
 	case gone > 0:
 		return fmt.Errorf("%s: %d of %d IDs: %w; %s", dlq, gone, asked, deadletter.ErrNotFound, messageIDHint)
+	case asked > 0 && r.Expired > 0:
+		return partialError(fmt.Sprintf("%s: %d of %d IDs have expired", dlq, r.Expired, asked))
 	}
 	return nil
 }

@@ -110,6 +110,7 @@ func selectDead(cmd *cli.Command, ids []string) (*deadSelection, error) {
 		return nil, err
 	}
 	c.filter.Cause = reason.Part(cause)
+	c.filter.AllowExpired = id != ""
 	if id != "" || strings.Contains(cause, reason.Gap) {
 		c.filter.Only = func(l *deadletter.Letter) bool {
 			return matchesPattern(l.Cause, cause) && (id == "" || reason.Has(l.Cause, id))
