@@ -43,6 +43,9 @@ type Delivery struct {
 	Crashes int
 	// Due is the Verdict.Due that the source has stored with the message, or zero. No handler starts before it.
 	Due time.Time
+	// Malformed says why the source could not decode the whole message. The runtime dead-letters such a
+	// delivery with this cause, and no handler gets it.
+	Malformed error
 
 	state deliveryState
 }

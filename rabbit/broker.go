@@ -30,10 +30,11 @@ type Config struct {
 	// URLs lists the nodes of one server or cluster, one URL each, such as
 	// "amqp://user:password@host:5672/vhost". Each connection attempt starts at a random node and
 	// uses the first that answers. A node that was lost is tried last. Percent-encode special characters
-	// in the user, password and vhost. Passwords never appear in logs or errors.
+	// in the user, password and vhost. Passwords never appear in logs or errors. Either all URLs use
+	// amqps://, or none does.
 	URLs []string
 	// TLS configures amqps:// connections. If it is nil, the URL's TLS parameters and the system's
-	// root certificates apply. It has no effect on amqp:// URLs, for which New logs a warning.
+	// root certificates apply. With TLS, New rejects an amqp:// URL and an http:// ManagementURL.
 	TLS *tls.Config
 	// Credentials, if set, supplies the login in place of the user and password in the URLs. It is
 	// called before each connection attempt, and again before a token expires (see
@@ -65,9 +66,9 @@ type Config struct {
 	// "https://user:password@host:15671". With it, consumers warn of policies that can lose or strand
 	// messages, at start and every 5 minutes, and [Broker.DeadLetters] avoids needless copies.
 	//
-	// The API is only read, using Dial and TLS. Its user needs the management tag and access to the
-	// vhost, with empty permissions. An unavailable API is logged once and fails nothing. The password
-	// never appears in logs or errors.
+	// The API is only read, using Dial, and TLS or else the PEM files that the URLs name. Its user
+	// needs the management tag and access to the vhost, with empty permissions. An unavailable API is
+	// logged once and fails nothing. The password never appears in logs or errors.
 	ManagementURL string
 }
 
@@ -123,7 +124,7 @@ const system = "rabbitmq"
 var errClosed = errors.New("broker is closed")
 
 // New returns a Broker without connecting. It returns a [*settle.ConfigError] for an invalid
-// setting or URL, and logs a warning for each setting that has no effect. Call [Broker.Close] after
+// setting or URL, and for a TLS setting that would have no effect. Call [Broker.Close] after
 // the runtime and all publishers have stopped.
 func New(config Config) (*Broker, error) {
 	refuse := func(setting, reason, fix string) (*Broker, error) {
@@ -156,13 +157,17 @@ func New(config Config) (*Broker, error) {
 		}
 		nodes[i] = n
 	}
-	api, problem := newManagement(&config, nodes[0].uri.Vhost)
+	if i := plainAmongSecure(nodes); i >= 0 {
+		return refuse(fmt.Sprintf("URLs[%d]", i), "it begins with amqp:// and another URL with amqps://, so some connections would send the password unencrypted",
+			"use amqps:// for every node")
+	}
+	api, problem := newManagement(&config, nodes)
 	if problem != nil {
 		return refuse("ManagementURL", problem.reason, problem.fix)
 	}
 	for _, n := range nodes {
-		for _, s := range n.ignored {
-			config.Logger.Warn("rabbit: connection setting ignored", "node", n.addr, "setting", s.name, "reason", s.reason, "hint", s.hint)
+		for _, s := range n.overridden {
+			config.Logger.Warn("rabbit: connection setting overridden", "node", n.addr, "setting", s.name, "by", s.by, "hint", "remove one of the two")
 		}
 	}
 	b := &Broker{config: config, nodes: nodes, logger: config.Logger, management: api, alternates: make(map[string]struct{})}

@@ -268,7 +268,7 @@ func (c *conn) watch(closes <-chan *amqp.Error, blocks <-chan amqp.Blocking) {
 			c.block(false, "")
 			if err != nil {
 				c.noteLoss()
-				c.cause = explainClose(err)
+				c.cause = err
 				logger.Warn("rabbit: connection lost", "error", c.cause)
 			}
 			close(c.done)

@@ -226,7 +226,7 @@ func (ch *channel) err() error {
 	select {
 	case err := <-ch.closeErr:
 		if err != nil {
-			ch.cause = explainClose(err)
+			ch.cause = err
 		}
 	default:
 	}

@@ -69,13 +69,13 @@ func (b *Broker) dialNode(ctx context.Context, n *node, name string) (d dialed, 
 // handshake runs the TLS handshake, unless secure is nil, and then the AMQP handshake.
 func handshake(ctx context.Context, socket net.Conn, secure *tls.Config, config amqp.Config) (*amqp.Connection, error) {
 	if secure == nil {
-		return amqp.Open(socket, config)
+		return openFiltered(socket, config)
 	}
 	encrypted, err := startTLS(ctx, socket, secure)
 	if err != nil {
 		return nil, err
 	}
-	client, err := amqp.Open(encrypted, config)
+	client, err := openFiltered(encrypted, config)
 	if err != nil {
 		return nil, encrypted.cause(err)
 	}

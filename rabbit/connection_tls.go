@@ -24,6 +24,20 @@ func (n *node) tlsConfig(given *tls.Config) (*tls.Config, error) {
 		config.ServerName = cmp.Or(config.ServerName, n.uri.Host)
 		return config, nil
 	}
+	config, err := n.loadFiles(x509.NewCertPool())
+	if err != nil {
+		return nil, err
+	}
+	config.ServerName = cmp.Or(n.uri.ServerName, n.uri.Host)
+	return config, nil
+}
+
+// hasFiles reports whether the URL names a PEM file.
+func (n *node) hasFiles() bool { return n.uri.CACertFile != "" || n.uri.CertFile != "" }
+
+// loadFiles returns TLS settings with the files that the URL names. With a cacertfile, they trust its
+// certificates and those in roots.
+func (n *node) loadFiles(roots *x509.CertPool) (*tls.Config, error) {
 	unreadable := func(parameters string, err error) (*tls.Config, error) {
 		return nil, &settle.ConfigError{
 			Source: "rabbit: " + n.addr, Setting: "URLs", Reason: "cannot load " + parameters,
@@ -31,13 +45,13 @@ func (n *node) tlsConfig(given *tls.Config) (*tls.Config, error) {
 			MayPass: errors.Is(err, os.ErrNotExist), // a sidecar may not have written it yet
 		}
 	}
-	config := &tls.Config{ServerName: cmp.Or(n.uri.ServerName, n.uri.Host)}
+	config := new(tls.Config)
 	if n.uri.CACertFile != "" {
 		pem, err := os.ReadFile(n.uri.CACertFile)
 		if err != nil {
 			return unreadable("cacertfile", err)
 		}
-		config.RootCAs = x509.NewCertPool()
+		config.RootCAs = roots
 		if !config.RootCAs.AppendCertsFromPEM(pem) {
 			return unreadable("cacertfile", fmt.Errorf("no certificate in %s", n.uri.CACertFile))
 		}

@@ -10,9 +10,12 @@ import (
 	"io"
 	"math/big"
 	"net"
+	"net/http"
+	"net/http/httptest"
 	"net/url"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -159,4 +162,34 @@ func TestTLS_WrongSchemeIsNamed(t *testing.T) {
 	b, _ = testBroker(t, editURL(t, services.URL(t, services.Rabbit), func(u *url.URL) { u.Scheme = "amqps" }), nil)
 	_, err = b.consuming.get(within(t))
 	assert.ErrorContains(t, err, "the port does not serve TLS")
+}
+
+func TestTLS_PlainURLSendsNoPassword(t *testing.T) {
+	t.Parallel()
+	b, err := New(Config{URLs: []string{services.URL(t, services.Rabbit)}, TLS: new(tls.Config)})
+	if err == nil {
+		defer b.Close(within(t))
+		_, err = b.consuming.get(within(t))
+	}
+	var config *settle.ConfigError
+	require.ErrorAs(t, err, &config)
+	assert.Contains(t, config.Fix, "amqps://")
+}
+
+func TestTLS_URLFilesApplyToManagementAPI(t *testing.T) {
+	t.Parallel()
+	roots := x509.NewCertPool()
+	certificate := selfSigned(t, roots, time.Hour)
+	file := filepath.Join(t.TempDir(), "both.pem")
+	writePEM(t, file, certificate)
+	api := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "[]") }))
+	api.TLS = &tls.Config{Certificates: []tls.Certificate{certificate}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: roots}
+	api.StartTLS()
+	defer api.Close()
+	query := url.Values{"cacertfile": {file}, "certfile": {file}, "keyfile": {file}, "server_name_indication": {"amqp-only"}}
+	b, _ := testBroker(t, "amqps://"+unusedAddr(t)+"?"+query.Encode(), func(c *Config) {
+		c.ManagementURL = strings.Replace(api.URL, "//", "//user:s3cret@", 1)
+	})
+	_, err := b.management.policies(within(t))
+	assert.NoError(t, err)
 }

@@ -25,14 +25,14 @@ type node struct {
 	heartbeat   time.Duration
 	dialTimeout time.Duration
 	frameMax    int
-	ignored     []ignoredSetting
+	overridden  []overriddenSetting
 }
 
 // urlProblem says why a URL is rejected.
 type urlProblem struct{ reason, fix string }
 
-// ignoredSetting is a setting that has no effect. New logs a warning for each.
-type ignoredSetting struct{ name, reason, hint string }
+// overriddenSetting is a setting that another one replaces, as documented. New logs a warning for each.
+type overriddenSetting struct{ name, by string }
 
 const (
 	urlForm    = `use the form "amqp://user:password@host:5672/vhost"`
@@ -50,7 +50,6 @@ func parseNode(raw string, config *Config) (node, *urlProblem) {
 	if problem := checkURLSyntax(raw); problem != nil {
 		return node{}, problem
 	}
-	raw, _, hasFragment := strings.Cut(raw, "#")
 	address, query, _ := strings.Cut(raw, "?")
 	u, err := url.Parse(address)
 	if err != nil {
@@ -79,10 +78,9 @@ func parseNode(raw string, config *Config) (node, *urlProblem) {
 	if problem := n.readQuery(query, config); problem != nil {
 		return node{}, problem
 	}
-	if hasFragment {
-		n.ignore("URL fragment", "the URL ends at an unescaped #", "remove the rest, or write # as %23")
+	if problem := n.checkLogin(config, hasPassword); problem != nil {
+		return node{}, problem
 	}
-	n.noteConflicts(config, hasPassword)
 	return n, nil
 }
 
@@ -93,16 +91,15 @@ func checkURLSyntax(raw string) *urlProblem {
 		return &urlProblem{`the URL does not begin with "amqp://" or "amqps://"`, urlForm}
 	}
 	lower := strings.ToLower(rest)
-	beforeFragment, fragment, _ := strings.Cut(rest, "#")
 	switch {
 	case strings.Contains(lower, "amqp://"), strings.Contains(lower, "amqps://"):
 		return &urlProblem{"the string contains several URLs", "split it and put one URL per node in Config.URLs"}
 	case strings.ContainsFunc(rest, func(r rune) bool { return r == ' ' || unicode.IsControl(r) }):
 		return &urlProblem{"not a valid URL: it contains a space, a line break or a control character", "remove the character or percent-encode it"}
-	case strings.Contains(fragment, "@"):
+	case strings.Contains(rest, "#"):
 		return &urlProblem{"the URL contains an unescaped #", urlEscapes}
 	}
-	address, query, _ := strings.Cut(beforeFragment, "?")
+	address, query, _ := strings.Cut(rest, "?")
 	authority, path, _ := strings.Cut(address, "/")
 	misplaced := strings.Contains(path, "@")
 	for parameter := range strings.SplitSeq(query, "&") {
@@ -125,23 +122,24 @@ var (
 
 // readQuery applies the query parameters in the order in which they are written.
 func (n *node) readQuery(query string, config *Config) *urlProblem {
-	seen := make(map[string]bool)
+	seen := make(map[string]string)
 	for parameter := range strings.SplitSeq(query, "&") {
 		if parameter == "" {
 			continue
 		}
 		name, escaped, _ := strings.Cut(parameter, "=")
 		value, err := url.QueryUnescape(escaped)
-		switch {
+		switch first, repeated := seen[name]; {
 		case credentialParameter.MatchString(name):
 			return &urlProblem{"credentials in query parameters are not supported", "put them before the host or use Config.Credentials; load an encrypted key into Config.TLS"}
 		case err != nil || !parameterName.MatchString(name) || strings.Contains(escaped, ";"):
 			return &urlProblem{"not a valid URL: malformed query", "write it as ?name=value&name=value and percent-encode the values"}
-		case seen[name] && name != "auth_mechanism":
-			n.ignore(name, "the parameter is repeated and its first value is used", "remove the duplicate")
+		case repeated && value == first:
 			continue
+		case repeated && name != "auth_mechanism":
+			return &urlProblem{"the parameter " + name + " is repeated with another value", "remove one of the two"}
 		}
-		seen[name] = true
+		seen[name] = value
 		if problem := n.setParameter(name, value, config); problem != nil {
 			return problem
 		}
@@ -157,22 +155,18 @@ func (n *node) setParameter(name, value string, config *Config) (problem *urlPro
 		}
 		return v
 	}
-	const overridden = "set it in the URL or in Config, not in both"
 	switch name {
 	case "heartbeat":
 		n.heartbeat = time.Duration(number(0, math.MaxUint16, "seconds")) * time.Second
 		if config.Heartbeat != 0 && config.Heartbeat != n.heartbeat {
-			n.ignore("Config.Heartbeat", "the URL parameter heartbeat overrides it", overridden)
+			n.override("Config.Heartbeat", "the URL parameter heartbeat")
 		}
 	case "connection_timeout":
-		ms, err := strconv.ParseUint(value, 10, 31)
-		if err != nil {
-			n.ignore(name, "the value is invalid", "use a whole number of milliseconds")
-		} else if ms > 0 {
+		if ms := number(0, math.MaxInt32, "milliseconds"); ms > 0 {
 			n.dialTimeout = time.Duration(ms) * time.Millisecond
 		}
 		if config.DialTimeout != 0 && config.DialTimeout != n.dialTimeout {
-			n.ignore("Config.DialTimeout", "the URL parameter connection_timeout overrides it", overridden)
+			n.override("Config.DialTimeout", "the URL parameter connection_timeout")
 		}
 	case "channel_max":
 		n.uri.ChannelMax = uint16(number(0, math.MaxUint16, "channels"))
@@ -183,7 +177,7 @@ func (n *node) setParameter(name, value string, config *Config) (problem *urlPro
 		case err == nil && size >= minFrameMax+headroom:
 			n.frameMax = int(size)
 		default:
-			n.ignore(name, "the value is invalid or too small", fmt.Sprintf("use 0, or a whole number of bytes from %d", minFrameMax+headroom))
+			return &urlProblem{"not a valid URL: invalid frame_max", fmt.Sprintf("use 0, or a whole number of bytes from %d", minFrameMax+headroom)}
 		}
 	case "auth_mechanism":
 		if newMechanism(value, Credentials{}, nil) == nil {
@@ -191,25 +185,33 @@ func (n *node) setParameter(name, value string, config *Config) (problem *urlPro
 		}
 		n.uri.AuthMechanism = append(n.uri.AuthMechanism, value)
 	case "cacertfile", "certfile", "keyfile", "server_name_indication", "verify":
-		n.setTLSParameter(name, value, config)
+		return n.setTLSParameter(name, value, config)
 	default:
-		n.ignore(name, "unknown URL parameter",
-			"remove it; supported are heartbeat, connection_timeout, channel_max, frame_max, auth_mechanism, cacertfile, certfile, keyfile and server_name_indication")
+		return &urlProblem{
+			"unknown parameter " + name,
+			"remove it; supported are heartbeat, connection_timeout, channel_max, frame_max, auth_mechanism, cacertfile, certfile, keyfile and server_name_indication",
+		}
 	}
 	return problem
 }
 
-const (
-	plaintextReason = "the URL begins with amqp://, so the connection and the login are not encrypted"
-	plaintextHint   = "use amqps:// (default port 5671)"
-)
+// plaintextProblem rejects a TLS setting for an amqp:// URL.
+func plaintextProblem(setting string) *urlProblem {
+	return &urlProblem{
+		setting + " has no effect on an amqp:// URL, so the password would be sent unencrypted",
+		"use amqps:// (default port 5671), or remove " + setting,
+	}
+}
 
-func (n *node) setTLSParameter(name, value string, config *Config) {
+func (n *node) setTLSParameter(name, value string, config *Config) *urlProblem {
 	switch {
 	case !n.secure():
-		n.ignore(name, plaintextReason, plaintextHint)
+		return plaintextProblem(name)
+	case name == "verify" && value != "verify_peer":
+		return &urlProblem{"verify has no effect, because the server certificate is always verified", "remove it, and set cacertfile for a private authority"}
+	case name == "verify" && (config.TLS == nil || !config.TLS.InsecureSkipVerify):
 	case config.TLS != nil:
-		n.ignore(name, "Config.TLS overrides the TLS parameters of the URL", "configure TLS in one place")
+		return &urlProblem{name + " has no effect, because Config.TLS is set", "configure TLS either in the URL or in Config.TLS"}
 	case name == "cacertfile":
 		n.uri.CACertFile = value
 	case name == "certfile":
@@ -218,36 +220,39 @@ func (n *node) setTLSParameter(name, value string, config *Config) {
 		n.uri.KeyFile = value
 	case name == "server_name_indication":
 		n.uri.ServerName = value
-	case value != "verify_peer":
-		n.ignore(name, "the server certificate is always verified", "set cacertfile, or use Config.TLS")
 	}
+	return nil
 }
 
-// noteConflicts records the settings that another setting makes ineffective.
-func (n *node) noteConflicts(config *Config, hasPassword bool) {
-	if config.TLS != nil && !n.secure() {
-		n.ignore("Config.TLS", plaintextReason, plaintextHint)
-	}
-	if (n.uri.CertFile == "") != (n.uri.KeyFile == "") {
-		name := "certfile"
-		if n.uri.CertFile == "" {
-			name = "keyfile"
-		}
-		n.ignore(name, "a client certificate needs both certfile and keyfile", "set both; they may name the same file")
-	}
-	const external = "auth_mechanism=external logs in with the client certificate"
-	switch onlyExternal := len(n.uri.AuthMechanism) == 1 && strings.EqualFold(n.uri.AuthMechanism[0], "external"); {
+// checkLogin rejects the TLS settings and credentials that the connection would not use.
+func (n *node) checkLogin(config *Config, hasPassword bool) *urlProblem {
+	onlyExternal := len(n.uri.AuthMechanism) > 0 &&
+		!slices.ContainsFunc(n.uri.AuthMechanism, func(name string) bool { return !strings.EqualFold(name, "external") })
+	switch {
+	case config.TLS != nil && !n.secure():
+		return plaintextProblem("Config.TLS")
+	case (n.uri.CertFile == "") != (n.uri.KeyFile == ""):
+		return &urlProblem{"a client certificate needs both certfile and keyfile", "set both; they may name the same file"}
 	case onlyExternal && config.Credentials != nil:
-		n.ignore("Config.Credentials", external, "remove one of the two")
+		return &urlProblem{"Config.Credentials has no effect, because auth_mechanism=external logs in with the client certificate", "remove one of the two"}
 	case onlyExternal && hasPassword:
-		n.ignore("URL password", external, "remove one of the two")
+		n.override("URL password", "auth_mechanism=external")
 	case config.Credentials != nil && hasPassword:
-		n.ignore("URL password", "Config.Credentials overrides it", "remove the password from the URL")
+		n.override("URL password", "Config.Credentials")
 	}
+	return nil
 }
 
-func (n *node) ignore(name, reason, hint string) {
-	n.ignored = append(n.ignored, ignoredSetting{name, reason, hint})
+// plainAmongSecure returns the index of the first amqp:// node if another has amqps://, or else -1.
+func plainAmongSecure(nodes []node) int {
+	if !slices.ContainsFunc(nodes, func(n node) bool { return n.secure() }) {
+		return -1
+	}
+	return slices.IndexFunc(nodes, func(n node) bool { return !n.secure() })
+}
+
+func (n *node) override(name, by string) {
+	n.overridden = append(n.overridden, overriddenSetting{name, by})
 }
 
 func (n *node) secure() bool { return n.uri.Scheme == "amqps" }

@@ -65,37 +65,85 @@ func TestURL_Accepted(t *testing.T) {
 	}
 }
 
-func TestURL_IgnoredSettingIsLogged(t *testing.T) {
+func TestURL_IneffectiveSettingIsRejected(t *testing.T) {
 	t.Parallel()
-	withTLS := func(c *Config) { c.TLS = new(tls.Config) }
+	secure := new(tls.Config)
+	callback := func(context.Context) (Credentials, error) { return Credentials{}, nil }
+	for _, c := range []struct {
+		urls          string
+		config        Config
+		setting, want string
+	}{
+		{"amqp://u:Kx7@h", Config{TLS: secure}, "URLs[0]", "Config.TLS"},
+		{"amqps://u:Kx7@h1 amqp://u:Kx7@h2", Config{TLS: secure}, "URLs[1]", "Config.TLS"},
+		{"amqps://u:Kx7@h1 amqp://u:Kx7@h2", Config{}, "URLs[1]", "amqps://"},
+		{"amqp://u:Kx7@h1 amqps://u:Kx7@h2", Config{}, "URLs[0]", "amqps://"},
+		{"amqp://h", Config{TLS: secure, ManagementURL: "https://u:Kx7@h"}, "URLs[0]", "Config.TLS"},
+		{"amqps://h", Config{TLS: secure, ManagementURL: "http://u:Kx7@h"}, "ManagementURL", "https://"},
+		{"amqps://h?cacertfile=ca.pem", Config{ManagementURL: "HTTP://u:Kx7@h"}, "ManagementURL", "https://"},
+		{"amqp://h?cacertfile=ca.pem", Config{}, "URLs[0]", "amqps://"},
+		{"amqp://h?certfile=c.pem&keyfile=c.pem", Config{}, "URLs[0]", "amqps://"},
+		{"amqp://h?server_name_indication=h", Config{}, "URLs[0]", "amqps://"},
+		{"amqp://h?verify=verify_peer", Config{}, "URLs[0]", "amqps://"},
+		{"amqp://h?ssl=true", Config{}, "URLs[0]", "unknown parameter ssl"},
+		{"amqps://h?cacert=ca.pem", Config{}, "URLs[0]", "cacertfile"},
+		{"amqps://h?cacertfile=a.pem&cacertfile=b.pem", Config{}, "URLs[0]", "repeated"},
+		{"amqps://h?cacertfile=ca.pem", Config{TLS: secure}, "URLs[0]", "Config.TLS"},
+		{"amqps://h?certfile=c.pem", Config{}, "URLs[0]", "keyfile"},
+		{"amqps://h?keyfile=c.pem", Config{}, "URLs[0]", "certfile"},
+		{"amqps://h?verify=verify_none", Config{}, "URLs[0]", "always verified"},
+		{"amqps://h?verify=verify_peer", Config{TLS: &tls.Config{InsecureSkipVerify: true}}, "URLs[0]", "Config.TLS"},
+		{"amqps://u:p@h/vhost#Kx7?cacertfile=ca.pem", Config{}, "URLs[0]", "%23"},
+		{"amqps://h?auth_mechanism=external", Config{Credentials: callback}, "URLs[0]", "Config.Credentials"},
+		{"amqp://h?frame_max=4096", Config{}, "URLs[0]", "8192"},
+		{"amqp://h?frame_max=0x1000", Config{}, "URLs[0]", "whole number"},
+		{"amqp://h?connection_timeout=-1", Config{}, "URLs[0]", "milliseconds"},
+	} {
+		c.config.URLs = strings.Fields(c.urls)
+		_, err := New(c.config)
+		var config *settle.ConfigError
+		if assert.ErrorAs(t, err, &config, c.urls) {
+			assert.Equal(t, c.setting, config.Setting, c.urls)
+			assert.ErrorContains(t, err, c.want, c.urls)
+			assert.NotContains(t, err.Error(), "Kx7", c.urls)
+		}
+	}
+}
+
+func TestURL_AgreeingSettingsAreAccepted(t *testing.T) {
+	t.Parallel()
+	for raw, change := range map[string]func(*Config){
+		"amqps://h?verify=verify_peer":     func(c *Config) { c.TLS = new(tls.Config) },
+		"amqps://h":                        func(c *Config) { c.ManagementURL = "http://u:p@h" },
+		"amqp://h":                         func(c *Config) { c.ManagementURL = "https://u:p@h" },
+		"amqp://h?heartbeat=5&heartbeat=5": nil,
+		"amqp://h?auth_mechanism=external": nil, // a sidecar may add TLS
+		"amqps://u:p@h?auth_mechanism=external&auth_mechanism=plain": nil,
+	} {
+		_, log := testBroker(t, raw, change)
+		assert.Empty(t, log.String(), raw)
+	}
+}
+
+func TestURL_OverriddenSettingIsLogged(t *testing.T) {
+	t.Parallel()
 	withCallback := func(c *Config) {
 		c.Credentials = func(context.Context) (Credentials, error) { return Credentials{}, nil }
 	}
 	for _, c := range []struct {
-		url           string
-		change        func(*Config)
-		setting, hint string
+		url         string
+		change      func(*Config)
+		setting, by string
 	}{
-		{"amqp://h", withTLS, "Config.TLS", "amqps://"},
-		{"amqp://h?cacertfile=ca.pem", nil, "cacertfile", "amqps://"},
-		{"amqps://h?cacertfile=ca.pem", withTLS, "cacertfile", "Config.TLS"},
-		{"amqps://h?certfile=c.pem", nil, "certfile", "keyfile"},
-		{"amqps://h?verify=verify_none", nil, "verify", "always verified"},
-		{"amqp://h?frame_max=4096", nil, "frame_max", "8192"},
-		{"amqp://h?frame_max=0x1000", nil, "frame_max", "whole number"},
-		{"amqp://h?connection_timeout=-1", nil, "connection_timeout", "milliseconds"},
-		{"amqp://u:p@h/vhost?heartbeat=5#Kx7", nil, `"URL fragment"`, "%23"},
-		{"amqp://h?heartbeet=5", nil, "heartbeet", "heartbeat"},
-		{"amqp://h?heartbeat=5&heartbeat=6", nil, "heartbeat", "repeated"},
-		{"amqp://h?heartbeat=5", func(c *Config) { c.Heartbeat = time.Second }, "Config.Heartbeat", "overrides"},
-		{"amqp://h?connection_timeout=5", func(c *Config) { c.DialTimeout = time.Second }, "Config.DialTimeout", "overrides"},
+		{"amqp://h?heartbeat=5", func(c *Config) { c.Heartbeat = time.Second }, "Config.Heartbeat", "heartbeat"},
+		{"amqp://h?connection_timeout=5", func(c *Config) { c.DialTimeout = time.Second }, "Config.DialTimeout", "connection_timeout"},
 		{"amqp://u:Kx7@h", withCallback, `"URL password"`, "Config.Credentials"},
-		{"amqps://h?auth_mechanism=external", withCallback, "Config.Credentials", "client certificate"},
+		{"amqps://u:Kx7@h?auth_mechanism=external", nil, `"URL password"`, "external"},
 	} {
 		_, log := testBroker(t, c.url, c.change)
-		assert.Contains(t, log.String(), `level=WARN msg="rabbit: connection setting ignored"`, c.url)
+		assert.Contains(t, log.String(), `level=WARN msg="rabbit: connection setting overridden"`, c.url)
 		assert.Contains(t, log.String(), "setting="+c.setting, c.url)
-		assert.Contains(t, log.String(), c.hint, c.url)
+		assert.Contains(t, log.String(), c.by, c.url)
 		assert.NotContains(t, log.String(), "Kx7", c.url)
 	}
 }
@@ -126,7 +174,7 @@ func TestURL_PasswordNeverLeaks(t *testing.T) {
 	special := strings.Split(`@ : / ? # % & = , ; [ ] \ " + %41 %zz :// ü amqp:// ?heartbeat=`, " ")
 	passwords := rapid.SliceOfN(rapid.OneOf(rapid.SampledFrom(pieces), rapid.SampledFrom(append(special, " ", "\n"))), 1, 8)
 	forms := []string{
-		"amqp://user:%s@host", "amqps://user:%s@host:5671/vhost?heartbeat=5", "amqp://:%s@host/?unknown=1",
+		"amqp://user:%s@host", "amqps://user:%s@host:5671/vhost?heartbeat=5", "amqp://:%s@host/?channel_max=1",
 		"amqp://user:%[1]s@host/,amqp://user:%[1]s@host/", "user:%s@host", "amqp://host/?password=%s",
 	}
 	rapid.Check(t, func(t *rapid.T) {

@@ -213,6 +213,8 @@ func (c *consumer) requeueSkipped(tag uint64) {
 func (c *consumer) decode(d *delivery) {
 	native := &d.native
 	d.owner = c
+	unfoldHeaders(native.Headers)
+	d.Malformed = malformed(native.Headers, c.policy.queue)
 	var invalid any
 	d.counts, invalid = countsOf(native, c.policy.queue, c.policy.countHeader, c.policy.quorum.Load(), c.policy.limit)
 	if invalid != nil {

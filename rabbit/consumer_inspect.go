@@ -137,7 +137,7 @@ func (o *opening) inspectQueue(ctx context.Context) error {
 	if f.kind == streamKind {
 		return o.streamError()
 	}
-	return nil
+	return o.checkOverflow(&f)
 }
 
 func (s *settings) streamError() error {

@@ -148,7 +148,7 @@ func TestOpen_InspectsDeclaredQueues(t *testing.T) {
 				remove(t, url, bounded, bounded+waitSuffix)
 				warnings, err := openWarnings(t, source(bounded, Queue{MaxLength: 9}), 0, "")
 				require.NoError(t, err)
-				assert.Contains(t, warnings, "Overflow: rabbit.RejectPublish")
+				assert.Empty(t, warnings)
 
 				turning := newName()
 				dead := newName()

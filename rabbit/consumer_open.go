@@ -51,7 +51,7 @@ func open(ctx context.Context, s settings) (settle.Consumer, error) {
 	}
 	reporter := symptom.NewReporter(ctx)
 	c.background.start(func(ctx context.Context) { c.watchPolicies(ctx, reporter) })
-	o.reportWarnings(queue)
+	o.reportWarnings()
 	s.state.everOpened.Store(true)
 	return c, nil
 }
@@ -182,7 +182,7 @@ func (o *opening) nameSetting(setting string, err error) error {
 		named.Reason = fmt.Sprintf("MaxAttempts %d needs x-delivery-limit %d, but the queue exists with another limit (%s)", o.reg.MaxAttempts, o.reg.MaxAttempts-1, how)
 		named.Fix = "set MaxAttempts to the queue's limit plus one; or drain and delete the queue; or use another queue name"
 	}
-	if differs && setting == "Queue" && o.quorum {
+	if differs && setting == "Queue" && o.quorum && !lacksOverflow(err) {
 		named.Fix = "set UseExisting to consume the queue as it is; or " + named.Fix
 	}
 	if absent && !o.createsQueue() {
@@ -207,9 +207,8 @@ func (o *opening) consume(ctx context.Context, c *consumer) error {
 	return o.nameSetting("Queue", declareError(o.name(), "consuming queue "+strconv.Quote(o.queue), err))
 }
 
-// reportWarnings reports unsafe and unchecked settings, each only once. queue is the consumed queue
-// as it was declared, or nil without DeclareTopology.
-func (o *opening) reportWarnings(queue *Queue) {
+// reportWarnings reports unsafe and unchecked settings, each only once.
+func (o *opening) reportWarnings() {
 	report := func(text string) {
 		o.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: errors.New(text)})
 	}
@@ -221,8 +220,6 @@ func (o *opening) reportWarnings(queue *Queue) {
 	}
 	if !o.declare {
 		o.reg.Logger.Info("rabbit: queues exist; some arguments are unchecked without DeclareTopology")
-	} else if o.ownsQueue() && queue.Overflow == DropHead && (queue.MaxLength > 0 || queue.MaxBytes > 0) {
-		report("rabbit: " + dropHeadWarning + "; set Overflow: rabbit.RejectPublish in Settings")
 	}
 	for _, text := range o.warnings {
 		report(text)
@@ -249,7 +246,7 @@ func (o *opening) reportUnsafeQueue(f *queueInfo, report func(string)) {
 	if ends := f.lifetimeWarning(); ends != "" {
 		report("rabbit: the queue " + ends)
 	}
-	if by := f.dropHeadLimit(); by != "" {
+	if by := f.dropHeadLimit(); by != "" && o.queueSettings.Overflow != DropHead {
 		report("rabbit: " + dropHeadWarning + "; declare it with x-overflow reject-publish in addition to " + by)
 	}
 	if o.useExisting {

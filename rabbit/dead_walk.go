@@ -260,12 +260,13 @@ func (w *walk) abort(err error) {
 
 // examine applies the visitor's action to d, or keeps d if it is not to be visited.
 func (w *walk) examine(ctx context.Context, d *amqp.Delivery) {
+	unfoldHeaders(d.Headers)
 	_, mark := moved(d)
 	if mark == w.mark { // moving it again would never end
 		w.held = append(w.held, d.DeliveryTag)
 		return
 	}
-	initial := w.left > 0 && (w.refreshMark == 0 || mark == w.refreshMark)
+	initial := w.left > 0 && (w.refreshMark == 0 || mark == w.refreshMark || w.isOversize(d))
 	w.left = max(w.left-1, 0)
 	_, acquired := d.Headers[acquiredCountHeader]
 	w.moreRequeued = w.quorum && d.Redelivered && (acquired || isCounted(*d))
@@ -316,7 +317,7 @@ func (w *walk) choose(l *deadletter.Letter, id string) deadletter.Action {
 // keep ensures that d is still in the queue after the walk.
 func (w *walk) keep(d *amqp.Delivery) {
 	if w.moving || w.mayMove && isCounted(*d) {
-		w.moves = append(w.moves, &deadCopy{original: d, to: w.queue, msg: w.replacement(d, w.mark)})
+		w.move(d)
 		return
 	}
 	w.held = append(w.held, d.DeliveryTag)

@@ -13,7 +13,7 @@
 //	defer broker.Close(context.Background())
 //
 // Use an amqps:// URL for TLS, and [Config].Credentials for rotating passwords or OAuth 2 tokens.
-// A URL can have these query parameters:
+// A URL can have these query parameters, and [New] rejects any other:
 //
 //   - heartbeat, in seconds, overrides Config.Heartbeat. 0 accepts the server's value.
 //   - connection_timeout, in milliseconds, overrides Config.DialTimeout.
@@ -70,9 +70,9 @@
 // not apply with MaxHeld or a single active consumer. After a consumer timeout, later sessions
 // prefetch one message per worker.
 //
-// The client cannot decode headers that are nested deeper than 32, have a list or table of more than
-// 8,192 items, exceed one frame, or use the field type L on RabbitMQ 3.10. Each delivery of such a
-// message closes the Broker's consuming connection.
+// The client cannot decode headers that are nested deeper than 32, or a list or table of more than
+// 8,192 items. Such a message is dead-lettered without reaching the handler. The dead letter has the
+// bytes of those headers in x-settle-undecodable.
 //
 // # Changing MaxAttempts
 //

@@ -34,7 +34,7 @@ type management struct {
 }
 
 // newManagement returns the client for Config.ManagementURL, or nil if that is empty.
-func newManagement(config *Config, vhost string) (*management, *urlProblem) {
+func newManagement(config *Config, nodes []node) (*management, *urlProblem) {
 	if config.ManagementURL == "" {
 		return nil, nil
 	}
@@ -48,17 +48,16 @@ func newManagement(config *Config, vhost string) (*management, *urlProblem) {
 	case u.User == nil:
 		return nil, &urlProblem{"the URL has no user and password", fix}
 	}
-	transport := &http.Transport{DialContext: config.Dial, DisableKeepAlives: true, TLSHandshakeTimeout: managementTimeout}
-	if config.TLS != nil {
-		transport.TLSClientConfig = config.TLS.Clone()
-		transport.TLSClientConfig.ServerName = "" // it names the AMQP host
+	transport, problem := managementTransport(config, nodes, u)
+	if problem != nil {
+		return nil, problem
 	}
 	login := u.User
 	u.User = nil
 	return &management{
 		base:  strings.TrimSuffix(strings.TrimRight(u.String(), "/"), "/api"),
 		login: login,
-		vhost: vhost,
+		vhost: nodes[0].uri.Vhost,
 		client: &http.Client{
 			Transport:     transport,
 			CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },

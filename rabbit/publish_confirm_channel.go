@@ -167,6 +167,7 @@ func (p *confirmChannel) prepare(o *outgoing, from origin) {
 		o.serial = strconv.FormatInt(p.serials.Add(1), 10)
 		o.msg.Headers[returnHeader] = o.serial
 	}
+	foldHeaders(o.msg.Headers)
 	frameMax := p.conn.frameMax
 	if from == fromUser && frameMax > 0 {
 		frameMax -= headroom

@@ -5,7 +5,6 @@ import (
 	"compress/gzip"
 	"context"
 	"fmt"
-	"strings"
 	"testing"
 
 	amqp "github.com/rabbitmq/amqp091-go"
@@ -105,38 +104,6 @@ func TestHeaders_AcceptedAreDelivered(t *testing.T) {
 		delete(got, returnHeader)
 		require.Equal(rt, amqp.Table(sent), got)
 	})
-}
-
-func TestHeaders_UndecodableFromAnotherPublisherAreExplained(t *testing.T) {
-	t.Parallel()
-	url := services.URL(t, services.Rabbit)
-	for name, c := range map[string]struct {
-		value        any
-		query, cause string
-	}{
-		"deep":  {nestedLists(33), "", "nested more than 32 deep"},
-		"long":  {make([]any, 8193), "", "more than 8192 items"},
-		"large": {strings.Repeat("x", 20_000), "?frame_max=16384", "larger than frame_max"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			b, log := testBroker(t, url+c.query, nil)
-			queue, ch := rawQueue(t, url, nil)
-			s := serve(t, &ClassicQueue{Broker: b, Queue: queue}, settle.Options{}, acks)
-			s.opened(1)
-			publishTo(t, ch, queue, amqp.Publishing{Headers: amqp.Table{"h": c.value}})
-			explains := func(text string) bool {
-				return strings.Contains(text, c.cause) && strings.Contains(text, "remove or move the message")
-			}
-			eventually(t, func() bool { return explains(fmt.Sprint(s.runtime.Status()[0].Err)) }, "the status names the cause and the fix")
-			eventually(t, func() bool { return explains(log.String()) }, "the log names the cause and the fix")
-
-			eventually(t, func() bool {
-				_, err := ch.QueuePurge(queue, false)
-				return err == nil && (&Publisher{Broker: b, RoutingKey: queue}).Publish(within(t), settle.Message{}) == nil && ackCount(s) > 0
-			}, "the consumer recovers once the message is removed")
-		})
-	}
 }
 
 func TestProperties_SurviveRetryDeadLetterAndRedrive(t *testing.T) {

@@ -43,7 +43,7 @@ type Requester struct {
 	last      atomic.Uint64
 
 	mu      sync.Mutex // guards waiting
-	waiting map[string]chan<- Response
+	waiting map[string]chan<- amqp.Delivery
 }
 
 // Response is the reply to a request.
@@ -98,7 +98,7 @@ func (r *Requester) request(ctx context.Context, m settle.Message) (Response, er
 	if deadline, ok := ctx.Deadline(); ok && (m.Expires == 0 || time.Until(deadline) < m.Expires) {
 		o.msg.Expiration = strconv.FormatInt(min(max(time.Until(deadline).Milliseconds(), 1), maxMillis), 10)
 	}
-	reply := make(chan Response, 1)
+	reply := make(chan amqp.Delivery, 1)
 	r.mu.Lock()
 	r.waiting[o.msg.CorrelationId] = reply
 	r.mu.Unlock()
@@ -114,18 +114,25 @@ func (r *Requester) request(ctx context.Context, m settle.Message) (Response, er
 	}
 	defer out[0].channel.release()
 	select {
-	case response := <-reply:
-		return response, nil
+	case d := <-reply:
+		return responseOf(&d)
 	case <-out[0].channel.done:
 		select {
-		case response := <-reply:
-			return response, nil
+		case d := <-reply:
+			return responseOf(&d)
 		default:
 		}
 		return Response{}, out[0].channel.closedBefore("reply, so the request may or may not have been handled")
 	case <-ctx.Done():
 		return Response{}, fmt.Errorf("rabbit: timed out waiting for the reply: %w", context.Cause(ctx))
 	}
+}
+
+func responseOf(d *amqp.Delivery) (Response, error) {
+	if err := undecodableError(d.Headers); err != nil {
+		return Response{}, settle.Permanent(fmt.Errorf("rabbit: the request was handled, but its reply is invalid: %w", err))
+	}
+	return Response{Body: d.Body, Headers: settle.Headers(d.Headers), ContentType: d.ContentType, ContentEncoding: d.ContentEncoding}, nil
 }
 
 func (r *Requester) init() error {
@@ -137,7 +144,7 @@ func (r *Requester) init() error {
 		p.Transient = !r.Persistent
 		p.ContentType = r.ContentType
 		r.prefix = rand.Text() + "."
-		r.waiting = make(map[string]chan<- Response)
+		r.waiting = make(map[string]chan<- amqp.Delivery)
 		if p.init() == nil {
 			p.sender.setUp = r.listen
 		}
@@ -159,7 +166,7 @@ func (r *Requester) listen(ch *amqp.Channel) error {
 			delete(r.waiting, d.CorrelationId)
 			r.mu.Unlock()
 			if reply != nil {
-				reply <- Response{Body: d.Body, Headers: settle.Headers(d.Headers), ContentType: d.ContentType, ContentEncoding: d.ContentEncoding}
+				reply <- d
 			}
 		}
 	})

@@ -64,10 +64,10 @@ func (k QueueKind) String() string {
 // Overflow is the behaviour of a queue that has reached its maximum length.
 type Overflow uint8
 
-// The overflow behaviours.
+// The overflow behaviours. The zero value selects a default; see [Queue].Overflow.
 const (
 	// DropHead drops or dead-letters the oldest message.
-	DropHead Overflow = iota
+	DropHead Overflow = iota + 1
 	// RejectPublish rejects the new message with a nack to its publisher.
 	RejectPublish
 	// RejectPublishDLX rejects the new message and dead-letters it. Only classic queues support it.
@@ -89,7 +89,8 @@ type Queue struct {
 	// MaxLength and MaxBytes limit the number and total size of ready messages. Zero means no
 	// limit.
 	MaxLength, MaxBytes int64
-	// Overflow applies at MaxLength or MaxBytes. It defaults to DropHead.
+	// Overflow applies at MaxLength or MaxBytes. It defaults to RejectPublish, so that no confirmed
+	// message is lost. With DeadLetter, and in a [BroadcastQueue], it defaults to DropHead.
 	Overflow Overflow
 	// DeadLetter is where the server sends messages that are rejected, expire or overflow. If it is
 	// nil, the server drops them.
@@ -174,11 +175,11 @@ func (q *Queue) arguments(server version) amqp.Table {
 			table[name] = n
 		}
 	}
-	switch q.Overflow {
+	switch q.overflow() {
 	case RejectPublish:
-		table["x-overflow"] = "reject-publish"
+		table[overflowArgument] = "reject-publish"
 	case RejectPublishDLX:
-		table["x-overflow"] = "reject-publish-dlx"
+		table[overflowArgument] = "reject-publish-dlx"
 	}
 	if dl := q.DeadLetter; dl != nil {
 		table["x-dead-letter-exchange"] = dl.Exchange

@@ -300,6 +300,9 @@ func (d *declarer) limitedQueue(ctx context.Context, q *Queue) (deliveries int, 
 		deliveries = max(has, -1) + 1
 		err = d.doOnServer(ctx, declare)
 	}
+	if q.Overflow == 0 && q.overflow() == RejectPublish && lacksOverflow(err) {
+		return deliveries, dropHeadError("rabbit: "+name, q.Name, err)
+	}
 	return deliveries, declareError("rabbit: "+name, name, err)
 }
 

@@ -81,7 +81,7 @@ func TestDeclare_Mismatch(t *testing.T) {
 			"x-expires":                func(q *Queue) { q.Expires = 2 * time.Hour },
 			"x-max-length":             func(q *Queue) { q.MaxLength = 0 },
 			"x-max-length-bytes":       func(q *Queue) { q.MaxBytes = 1 },
-			"x-overflow":               func(q *Queue) { q.Overflow = RejectPublish },
+			"x-overflow":               func(q *Queue) { q.Overflow = DropHead },
 			"x-dead-letter-exchange":   func(q *Queue) { q.DeadLetter = &DeadLetterRoute{Exchange: "amq.fanout"} },
 			"x-single-active-consumer": func(q *Queue) { q.SingleActiveConsumer = true },
 			"x-delivery-limit":         func(q *Queue) { q.MaxDeliveries = 3 },

@@ -63,14 +63,21 @@ func TestURL_IsRejectedWithItsCause(t *testing.T) {
 	}
 }
 
-func TestURL_IgnoredParameterIsReported(t *testing.T) {
+func TestRabbit_IneffectiveSettingIsRejected(t *testing.T) {
 	t.Parallel()
-	var logs strings.Builder
-	at, err := connect(kindRabbit, "amqp://u:s3cret@127.0.0.1/?hartbeat=5", settings{}, &logs)
-	require.NoError(t, err)
-	at.close()
-	assert.Contains(t, logs.String(), "hartbeat")
-	assert.NotContains(t, logs.String(), "s3cret")
+	address := services.URL(t, services.Rabbit)
+	for want, flags := range map[string][]string{
+		"hartbeat": {"-url", address + "?hartbeat=5"},
+		"amqps://": {"-url", address + "?cacertfile=ca.pem"},
+		"https://": {"-url", "amqps://u:s3cret@127.0.0.1:1/?cacertfile=ca.pem", "-management-url", "http://u:s3cret@127.0.0.1:1"},
+		"-token":   {"-url", address, "-token", "s3cret"},
+	} {
+		a := call(t, "", append(flags, "dead", "list", "orders.dead")...)
+		assert.NotZero(t, a.code, want)
+		assert.Contains(t, a.errs, want)
+		assert.NotContains(t, a.errs, "orders.dead", "the command does not connect")
+		assert.NotContains(t, a.errs, "s3cret", want)
+	}
 }
 
 func TestURL_PostgresKeywordFormWorks(t *testing.T) {

@@ -47,6 +47,9 @@ func (s *shell) open(cmd *cli.Command) (server, error) {
 	if err := misplacedURL(cmd.String("table"), cmd.String("subscription"), cmd.String("from"), cmd.String("to"), cmd.String("dead")); err != nil {
 		return nil, err
 	}
+	if kind == kindRabbit && cmd.String("token") != os.Getenv("SETTLE_TOKEN") {
+		return nil, usageErrorf("-token applies only to Pulsar and Kafka; for RabbitMQ, put the token in -url as the password")
+	}
 	s.warnIgnored(cmd, kind)
 	srv, err := connect(kind, address, settings{cmd.String("token"), cmd.String("subscription"), queueTable(cmd), cmd.StringMap("column"), cmd.String("management-url")}, s.errs)
 	if t, ok := srv.(*sqlBackend); ok {
@@ -65,7 +68,7 @@ type settings struct {
 
 // connect returns the server that parseURL named. It dials only when the server is used.
 func connect(kind, address string, with settings, logs io.Writer) (server, error) {
-	// Warnings about the URL, such as an ignored parameter, are shown. RabbitMQ's later ones would only
+	// Warnings about the URL are shown. RabbitMQ's later ones would only
 	// repeat the command's own error.
 	level := new(slog.LevelVar)
 	level.Set(slog.LevelWarn)
