@@ -180,7 +180,6 @@ func TestSubscription_RejectsInvalidSettings(t *testing.T) {
 		"queue under zero":      {func(s *Subscription) { s.ReceiverQueue = -1 }, settle.Options{}, "ReceiverQueue"},
 		"chunks under zero":     {func(s *Subscription) { s.ChunkWait = -1 }, settle.Options{}, "ChunkWait"},
 		"a cap alone":           {func(*Subscription) {}, settle.Options{MaxAttempts: 3}, "DeadLetter"},
-		"a dead letter alone":   {func(*Subscription) {}, settle.Options{DeadLetter: "dead"}, "MaxAttempts"},
 		"dead letters to self":  {func(*Subscription) {}, settle.Options{MaxAttempts: 3, DeadLetter: "persistent://public/default/orders"}, "DeadLetter"},
 		"to a partition of it":  {func(*Subscription) {}, settle.Options{MaxAttempts: 3, DeadLetter: "orders-partition-1"}, "DeadLetter"},
 		"a bad dead letter":     {func(*Subscription) {}, settle.Options{MaxAttempts: 3, DeadLetter: "a/b"}, "DeadLetter"},

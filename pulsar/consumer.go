@@ -53,10 +53,9 @@ type consumer struct {
 	arrived []*delivery        // deliveries of the current call
 	foreign ackList            // copies for other subscriptions, to be acknowledged
 
-	badCountOnce     sync.Once // logs an invalid attempt count
-	noDeadLetterOnce sync.Once // reports a missing dead-letter topic
-	notDelayedOnce   sync.Once // reports that the broker does not delay copies
-	holdsFullOnce    sync.Once // reports that held messages stop Receive
+	badCountOnce   sync.Once // logs an invalid attempt count
+	notDelayedOnce sync.Once // reports that the broker does not delay copies
+	holdsFullOnce  sync.Once // reports that held messages stop Receive
 
 	endOnce  sync.Once
 	lost     chan struct{} // closed when the session ends

@@ -2,7 +2,6 @@ package pulsar
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"sync"
 
@@ -11,9 +10,6 @@ import (
 
 // This file applies verdicts. Finished messages are acknowledged in one round trip, and failed
 // messages are redelivered. A message that needs a copy is acknowledged once the copy is confirmed.
-
-// errNoDeadLetter is reported once per session.
-var errNoDeadLetter = errors.New("pulsar: message dropped: no dead-letter topic; set Options.DeadLetter and Options.MaxAttempts")
 
 // settleCall is the state of one Settle call. Values are reused through a pool.
 type settleCall struct {
@@ -74,8 +70,8 @@ func (c *consumer) Settle(ctx context.Context, batch []settle.Settlement) {
 
 // claim claims every delivery of the batch and sorts them by the operation that they need.
 func (c *consumer) claim(s *settleCall) {
-	nowhere := -1 // the index of a dead letter that has no dead-letter topic
 	c.tracker.mu.Lock()
+	defer c.tracker.mu.Unlock()
 	for i := range s.batch {
 		b := &s.batch[i]
 		d, ok := b.Delivery.Native.(*delivery)
@@ -93,9 +89,9 @@ func (c *consumer) claim(s *settleCall) {
 		switch op {
 		case opAck:
 			s.ack(i)
-		case opDiscard:
-			nowhere = i
-			s.ack(i)
+		case opKeep:
+			c.tracker.unclaim(d)
+			b.Err = settle.ErrNoDeadLetter
 		case opCopy:
 			s.copies = append(s.copies, i)
 		case opNack:
@@ -110,12 +106,6 @@ func (c *consumer) claim(s *settleCall) {
 			c.tracker.unclaim(d)
 			b.Err = settle.Permanent(fmt.Errorf("pulsar: unsupported action: %v", b.Verdict.Action))
 		}
-	}
-	c.tracker.mu.Unlock()
-	if nowhere >= 0 {
-		c.noDeadLetterOnce.Do(func() {
-			c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: s.batch[nowhere].Delivery, Err: errNoDeadLetter})
-		})
 	}
 }
 

@@ -52,11 +52,21 @@ type crashLog struct {
 
 var errCrashLogUnavailable = errors.New("the crash log is unavailable")
 
+// crashLogTopic returns the full name of the crash log. It is derived from the dead-letter topic, or from
+// DeadLetterName if there is none.
+func (s *settings) crashLogTopic() string {
+	dead := s.deadLetter
+	if dead == "" {
+		dead, _ = fullName(s.DeadLetterName())
+	}
+	return wholeTopic(dead) + crashLogSuffix
+}
+
 // openCrashLog reads the log, announces the session, and records the sessions that have died.
 func (c *consumer) openCrashLog(ctx context.Context) error {
 	place := c.set.Place()
 	place.Control = ""
-	topic := wholeTopic(c.set.deadLetter) + crashLogSuffix
+	topic := c.set.crashLogTopic()
 	l := &crashLog{
 		c: c, topic: topic, source: place.ControlName(), session: c.set.SubscriptionName + "-" + c.name,
 		state: newCrashState(), progress: make(chan struct{}, 1),

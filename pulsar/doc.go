@@ -34,6 +34,10 @@
 // acknowledged. The broker keeps attempt counts in memory and resets them when the last consumer
 // disconnects. Set CountedCopies on the subscription to store the count in the message instead.
 //
+// The result of [Broker.Jobs] has its own dead-letter topic by default. On a subscription without one,
+// a message that the handler dead-letters stays unacknowledged and is reported. [settle.NoDeadLetter]
+// drops it instead, and is the default with Broadcast.
+//
 // By default a retry waits for its delay in the process. Set DurableDelays to store both the delay and
 // the count in the broker, as the day of retries of [settle.JobOptions] needs. Set RetryTopic to keep
 // retries away from the topic's other subscriptions. [Broker.Jobs] sets both.
@@ -110,7 +114,8 @@
 // At start, a wrong token, permission, namespace or type is a [*settle.ConfigError], and so is a
 // terminated dead-letter topic. An unavailable broker, a reached limit or a failing TokenSource is
 // retried until StartTimeout. A retry topic, dead-letter topic or crash log that is full or unavailable
-// causes only a warning. Later, every error is logged and retried.
+// causes only a warning. So does any fault of the default dead-letter topic, unless MaxAttempts or
+// MaxCrashes is set. Later, every error is logged and retried.
 //
 // When a terminated topic is fully consumed, the client library closes the connection, and every
 // subscription of the Broker reconnects once. Give such topics their own Broker.

@@ -4,21 +4,25 @@ import (
 	"fmt"
 	"hash/crc32"
 	"regexp"
+	"slices"
 	"strings"
+
+	"github.com/settlemq/settle"
 )
 
 // Jobs returns a Shared subscription for [settle.JobOptions], with DurableDelays and a RetryTopic. Its
 // retries survive restarts, and bypass the topic, so other subscriptions are not
 // disturbed. You may change the result before its first use.
 //
-// For the topic "orders" and the subscription "billing", the retry topic is "orders-billing-retry", in
-// the same namespace. The broker creates it, unless automatic topic creation is disabled. Jobs does not
-// connect; invalid arguments are reported when the runtime starts.
+// For the topic "orders" and the subscription "billing", the retry topic is "orders-billing-retry", and
+// the default of Options.DeadLetter is "orders-billing-dead", in the same namespace. The broker creates
+// them, unless automatic topic creation is disabled. Jobs does not connect; invalid arguments are
+// reported when the runtime starts.
 //
 // The subscription is also the target of an enqueue or a schedule; see [Subscription.Prepare] and
 // [Subscription.Publish].
 func (b *Broker) Jobs(topic, subscription string) *Subscription {
-	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscription, DurableDelays: true}
+	s := &Subscription{Broker: b, Topic: topic, SubscriptionName: subscription, DurableDelays: true, fromJobs: true}
 	s.RetryTopic = s.derivedTopic("retry")
 	return s
 }
@@ -29,6 +33,30 @@ func (b *Broker) Jobs(topic, subscription string) *Subscription {
 // TopicPattern it is "billing-dead". If part of the name is not valid in a topic, that part is replaced
 // and a checksum is added.
 func (s *Subscription) DeadLetterName() string { return s.derivedTopic("dead") }
+
+var _ settle.DefaultDeadLetterSource = (*Subscription)(nil)
+
+// DefaultDeadLetter returns the default of Options.DeadLetter. That is [settle.NoDeadLetter] with
+// Broadcast, and [Subscription.DeadLetterName] for the result of [Broker.Jobs], unless it consumes that
+// topic. Any other subscription has no default.
+func (s *Subscription) DefaultDeadLetter() string {
+	switch {
+	case s.Broadcast:
+		return settle.NoDeadLetter
+	case !s.fromJobs || s.consumes(s.DeadLetterName()):
+		return ""
+	}
+	return s.DeadLetterName()
+}
+
+// consumes reports whether Topic, Topics or RetryTopic names a topic or one of its partitions.
+func (s *Subscription) consumes(topic string) bool {
+	want, _ := fullName(topic)
+	return slices.ContainsFunc(append([]string{s.Topic, s.RetryTopic}, s.Topics...), func(consumed string) bool {
+		name, _ := fullName(consumed)
+		return name != "" && wholeTopic(name) == wholeTopic(want)
+	})
+}
 
 // unsafeInTopic matches the characters of a subscription name that a derived topic does not keep.
 var unsafeInTopic = regexp.MustCompile(`[^-=:.\w]`)

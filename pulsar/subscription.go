@@ -75,8 +75,9 @@ const (
 // on the broker if it does not exist. Set the fields before the first use, and do not copy it
 // afterwards.
 //
-// Options.DeadLetter names the dead-letter topic, and must be set together with
-// Options.MaxAttempts. Exclusive and Failover subscriptions also need CountedCopies for that.
+// Options.DeadLetter names the dead-letter topic; see [Subscription.DefaultDeadLetter] for its default.
+// Options.MaxAttempts needs such a topic or [settle.NoDeadLetter]. On Exclusive and Failover
+// subscriptions it also needs CountedCopies.
 type Subscription struct {
 	// Broker is required.
 	Broker *Broker
@@ -89,8 +90,9 @@ type Subscription struct {
 	// TopicPattern consumes every topic whose name matches a regular expression, including topics
 	// created later. Write "orders-.*" for public/default, or "tenant/namespace/orders-.*" with an
 	// optional "persistent://" prefix. The expression uses the syntax of package regexp and must match
-	// the whole name, without a partition suffix. The subscription's dead-letter and retry topics, and
-	// Pulsar's system topics, never match. The role needs the consume permission on the namespace.
+	// the whole name, without a partition suffix. The subscription's dead-letter topic, retry topic and
+	// crash log never match, and neither do Pulsar's system topics. The role needs the consume permission
+	// on the namespace.
 	TopicPattern string
 	// DiscoveryInterval is how often TopicPattern is checked for new topics. A new topic is consumed
 	// from its oldest message. The default is 10 s and the minimum is 100 ms.
@@ -188,6 +190,8 @@ type Subscription struct {
 	// in name order. It does not choose the active consumer on non-partitioned topics or with
 	// SingleActive.
 	ConsumerName string
+
+	fromJobs bool // Broker.Jobs created it
 
 	// opened holds the dead-letter topic ("" for none) of each registration that has had a session.
 	// For those registrations, a missing resource may come back.
@@ -380,24 +384,14 @@ func (s *settings) checkRetryTopic() error {
 	return nil
 }
 
-// consumedTopics returns a new slice of the topics and the retry topic.
-func (s *settings) consumedTopics() []string {
-	topics := slices.Clone(s.topics)
-	if s.retryTopic != "" {
-		topics = append(topics, s.retryTopic)
-	}
-	return topics
-}
-
 // checkDeadLetter validates MaxAttempts and DeadLetter.
 func (s *settings) checkDeadLetter() error {
 	attempts := s.reg.MaxAttempts
 	dead := s.reg.DeadLetter
 	switch {
-	case attempts > 0 && dead == "":
-		return s.invalid("DeadLetter", fmt.Sprintf("MaxAttempts is %d but no dead-letter topic is set", attempts), "set DeadLetter, or remove MaxAttempts")
-	case attempts == 0 && dead != "":
-		return s.invalid("MaxAttempts", "DeadLetter is set without an attempt limit", "set MaxAttempts, or remove DeadLetter")
+	case attempts > 0 && dead == "" && !s.reg.NoDeadLetter:
+		return s.invalid("DeadLetter", fmt.Sprintf("MaxAttempts is %d but no dead-letter topic is set", attempts),
+			"set DeadLetter to a topic or to settle.NoDeadLetter, or remove MaxAttempts")
 	case attempts > 0 && !s.countsAttempts():
 		return s.invalid("MaxAttempts", "the broker does not count redeliveries on "+s.Type.String()+" subscriptions",
 			"set CountedCopies, use Shared or KeyShared, or remove MaxAttempts")
@@ -408,13 +402,17 @@ func (s *settings) checkDeadLetter() error {
 	if reason != "" {
 		return s.invalid("DeadLetter", "invalid topic "+strconv.Quote(dead)+": "+reason, `use the form "persistent://tenant/namespace/name"`)
 	}
-	for _, topic := range s.consumedTopics() {
-		if wholeTopic(topic) == wholeTopic(name) {
-			return s.invalid("DeadLetter", "the subscription consumes this topic, so dead letters would loop indefinitely", "use another topic")
-		}
+	if s.consumes(name) {
+		return s.invalid("DeadLetter", "the subscription consumes this topic, so dead letters would loop indefinitely", "use another topic")
 	}
 	s.deadLetter = name
 	return nil
+}
+
+// deadLetterIsOptional reports whether the options neither name a dead-letter topic nor set a limit that
+// needs one. The role may then lack access to the default topic, which must not fail the start.
+func (s *settings) deadLetterIsOptional() bool {
+	return s.reg.DeadLetter == s.DefaultDeadLetter() && s.reg.MaxAttempts == 0 && s.reg.MaxCrashes == 0
 }
 
 // countsAttempts reports whether the number of an attempt is known.

@@ -220,10 +220,14 @@ func (s *settings) prepareCopies(ctx context.Context, at *hostClients) error {
 		return nil
 	}
 	err := s.prepareDeadLetters(ctx, at)
-	if isPassing(err) && !s.NoDeadLetterSubscription {
+	if err == nil || ctx.Err() != nil || !s.deadLetterIsOptional() && !s.mayStartDespite(err) {
+		return err
+	}
+	if !s.NoDeadLetterSubscription {
 		s.Broker.copySender(s.deadLetter).requireRetainer(s.deadLetterSubscription())
 	}
-	return s.tolerate(ctx, "dead letters wait in the process until their topic accepts them", err)
+	s.warnOutage("dead letters wait in the process until their topic accepts them", err)
+	return nil
 }
 
 // tolerate reports a passing fault and returns nil. It returns any other error.

@@ -93,11 +93,12 @@ func parsePattern(pattern string) (p *topicPattern, reason string) {
 	return p, ""
 }
 
-// matchingTopics lists the topics that match the pattern, except the dead-letter and retry topics.
+// matchingTopics lists the topics that match the pattern, except those that the subscription adds.
 func (s *settings) matchingTopics(ctx context.Context) ([]string, error) {
 	topics, err := s.Broker.Topics(ctx, s.pattern.namespace)
+	added := []string{wholeTopic(s.deadLetter), s.retryTopic, s.crashLogTopic()}
 	return slices.DeleteFunc(topics, func(topic string) bool {
-		return !s.pattern.matches(topic) || topic == wholeTopic(s.deadLetter) || topic == s.retryTopic
+		return !s.pattern.matches(topic) || slices.Contains(added, topic)
 	}), err
 }
 

@@ -168,3 +168,20 @@ func TestBroadcast_ReachesEveryInstance(t *testing.T) {
 		return err == nil && len(s.Subscriptions) == 0
 	})
 }
+
+func TestTopicPattern_SkipsOwnCrashLog(t *testing.T) {
+	t.Parallel()
+	v := serverOf(t, services.Pulsar)
+	space := v.namespace(false, true)
+	for _, name := range []string{"orders-eu", "orders-dead", "orders-dead" + crashLogSuffix} {
+		v.do(http.MethodPut, path(space+"/"+name), nil)
+	}
+	set := &settings{
+		Subscription: &Subscription{Broker: v.broker(), TopicPattern: space + "/orders-.*", SubscriptionName: subscriptionName},
+		reg:          settle.Registration{DeadLetter: space + "/orders-dead", MaxAttempts: 3, MaxCrashes: 3},
+	}
+	require.NoError(t, set.check())
+	topics, err := set.matchingTopics(testContext(t))
+	require.NoError(t, err)
+	assert.Equal(t, []string{persistent + space + "/orders-eu"}, topics)
+}

@@ -15,10 +15,20 @@ import (
 	"github.com/settlemq/settle/internal/testkit/services"
 )
 
-// jobs returns the result of Broker.Jobs, whose retry topic is deleted when the test ends.
-func (v *server) jobs(topic string) *Subscription {
-	s := v.broker().Jobs(topic, subscriptionName)
-	v.t.Cleanup(func() { v.remove(s.RetryTopic, 0) })
+// jobs returns the result of Broker.Jobs, whose added topics are deleted when the test ends.
+func (v *server) jobs(topic string) *Subscription { return v.jobsOn(v.broker(), topic) }
+
+// newJobs is like jobs, for a new topic and the given broker.
+func (v *server) newJobs(b *Broker) *Subscription { return v.jobsOn(b, v.topic(0, subscriptionName)) }
+
+func (v *server) jobsOn(b *Broker, topic string) *Subscription {
+	s := b.Jobs(topic, subscriptionName)
+	added := []string{s.RetryTopic, s.DeadLetterName(), s.DeadLetterName() + crashLogSuffix}
+	v.t.Cleanup(func() {
+		for _, topic := range added {
+			v.remove(topic, 0)
+		}
+	})
 	return s
 }
 

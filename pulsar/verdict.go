@@ -10,7 +10,7 @@ type operation uint8
 const (
 	opUnsupported operation = iota
 	opAck                   // acknowledge
-	opDiscard               // acknowledge a dead letter that has no dead-letter topic, and warn
+	opKeep                  // leave a dead letter that has no destination unsettled
 	opCopy                  // publish a copy, and acknowledge after its confirmation
 	opNack                  // redeliver as the next attempt; see consumer_redeliver.go
 	opRelease               // redeliver as the same attempt
@@ -27,8 +27,11 @@ func (s *settings) operationFor(v settle.Verdict) operation {
 		}
 		return opNack
 	case settle.ActionDeadLetter:
-		if s.deadLetter == "" {
-			return opDiscard
+		switch {
+		case s.reg.NoDeadLetter:
+			return opAck
+		case s.deadLetter == "":
+			return opKeep
 		}
 		return opCopy
 	case settle.ActionSnooze:
