@@ -115,8 +115,13 @@ var errEncrypted = &settle.RefusedError{
 	Err:    errors.New("end-to-end encryption is not supported; publish without it, or consume the topic with the client library"),
 }
 
-// errCorrupt is reported to a walk for a message that the client library cannot decode.
-var errCorrupt = errors.New("the message is corrupt, or unbatched with no body and no properties")
+// errUnreadable is reported for a message that the client library cannot decode, which stays
+// unacknowledged.
+var errUnreadable = &settle.RefusedError{
+	Reason: "unreadable message",
+	Err: errors.New("it is corrupt, or unbatched with no body and no properties; have its producer set a body or a property, " +
+		"and consume this message with another client or skip it with pulsar-admin"),
+}
 
 // lose ends the session and notifies the runtime, once. No delivery can be settled afterwards. It does
 // not block and is safe to call from any goroutine.

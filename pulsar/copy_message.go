@@ -73,7 +73,7 @@ func baseCopy(d *delivery, extra int) *client.ProducerMessage {
 }
 
 // nullIfEmpty replaces an empty payload with a null value. The library treats a received message with
-// an empty payload as corrupt, and acknowledges it without delivering it.
+// an empty payload as corrupt, and does not deliver it.
 func nullIfEmpty(payload []byte) []byte {
 	if len(payload) == 0 {
 		return nil

@@ -31,7 +31,7 @@ import (
 //     such as [PropertyID] and [settle.HeaderType].
 //   - Delay applies only to Shared and KeyShared subscriptions. The broker ignores a delay shorter
 //     than its tick, 1 s by default.
-//   - An empty Body is published as a null value, because the client library can discard an empty
+//   - An empty Body is published as a null value, because the client library cannot read an empty
 //     payload. On a compacted topic, a null value deletes the key.
 //   - Priority and Unique are rejected.
 //

@@ -95,11 +95,9 @@ func (s *settings) warnOldKeyShared() {
 func (s *settings) session(ctx context.Context, at *hostClients) (*consumer, error) {
 	c := newConsumer(s, at, s.consumerName())
 	s.Broker.clientLog.WatchConsumer(c.name, c.closedByBroker)
-	if s.browsing != nil {
-		s.Broker.clientLog.KeepUnreadable(c.name, func(id string) {
-			c.notify(settle.Notice{Kind: settle.NoticeRefused, ID: id, Err: errCorrupt})
-		})
-	}
+	s.Broker.clientLog.WatchUnreadable(c.name, func(id string) {
+		c.notify(settle.Notice{Kind: settle.NoticeRefused, ID: id, Err: errUnreadable})
+	})
 	err := c.subscribe(ctx)
 	if err == nil {
 		err = c.consumeRetries(ctx)

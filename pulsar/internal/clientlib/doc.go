@@ -27,6 +27,8 @@
 //     TestPublish_OversizedMessageDoesNotFailBatch).
 //   - An empty payload is discarded as corrupt, but a null value is delivered (copy_message.go;
 //     TestPublisher_EmptyMessageIsDelivered).
+//   - The broker ignores the ack of an unreadable message whose ID the logger has replaced
+//     (subscription_open.go; TestUnreadableMessage_StaysAndIsReported).
 //   - By default an encrypted message is redelivered indefinitely (subscription_open.go;
 //     TestEncryptedMessage_DoesNotBlockOthers).
 //   - A client rotates through all hosts of a URL, including dead ones (broker_hosts.go;

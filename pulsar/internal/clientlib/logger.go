@@ -85,12 +85,9 @@ func (l *Logger) WatchConsumer(name string, closed func(topic string)) {
 	l.shared.onClosed[name] = closed
 }
 
-// KeepUnreadable leaves the messages that the named consumer cannot read unacknowledged, and calls
-// report with the ID of each. Call it before subscribing, and [Logger.UnwatchConsumer] afterwards.
-//
-// Client gap: the library always acks such a message. It first logs the ID that it then sends, so the
-// logger can replace it with one that the broker ignores. Delete this when the ack is optional.
-func (l *Logger) KeepUnreadable(name string, report func(id string)) {
+// WatchUnreadable calls report with the ID of each message that the named consumer cannot read. Call it
+// before subscribing, and [Logger.UnwatchConsumer] afterwards.
+func (l *Logger) WatchUnreadable(name string, report func(id string)) {
 	l.shared.mu.Lock()
 	defer l.shared.mu.Unlock()
 	l.shared.onUnreadable[name] = report
@@ -113,7 +110,7 @@ func invalidate(id proto.Message) (position string, ok bool) {
 	return position, true
 }
 
-// UnwatchConsumer undoes [Logger.WatchConsumer] and [Logger.KeepUnreadable].
+// UnwatchConsumer undoes [Logger.WatchConsumer] and [Logger.WatchUnreadable].
 func (l *Logger) UnwatchConsumer(name string) {
 	l.shared.mu.Lock()
 	defer l.shared.mu.Unlock()
@@ -245,21 +242,19 @@ func (l *Logger) Warnf(format string, args ...any) {
 	}
 }
 
-// Error reports a discarded message at error level, unless [Logger.KeepUnreadable] saves it.
+// Error keeps a message that a consumer cannot read unacknowledged.
 //
-// Client gap: the library acks a message that it cannot read, and has no hook for that. Delete the
-// special case when it has one.
+// Client gap: the library always acks such a message. It first logs the ID that it then sends, so the
+// logger can replace it with one that the broker ignores. Delete the special case when the ack is optional.
 func (l *Logger) Error(args ...any) {
-	if len(args) == 1 && args[0] == discardedLine {
-		if l.onUnreadable != nil {
-			if position, ok := invalidate(l.messageID); ok {
-				l.onUnreadable(position)
-				return
-			}
-		}
-		l.to.Error("pulsar: client library discarded an unreadable message",
-			"hint", "it is corrupt, or unbatched with no body and no properties; have its producer set a body or a property")
+	if len(args) != 1 || args[0] != discardedLine {
+		l.forward("error", args)
 		return
 	}
-	l.forward("error", args)
+	switch position, kept := invalidate(l.messageID); {
+	case !kept:
+		l.to.Error("pulsar: client library discarded an unreadable message", "hint", pinHint)
+	case l.onUnreadable != nil:
+		l.onUnreadable(position)
+	}
 }
