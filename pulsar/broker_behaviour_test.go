@@ -236,22 +236,6 @@ func TestStop_WhileBrokerIsUnavailable(t *testing.T) {
 	}
 }
 
-// The broker honours a publish delay only for Shared and KeyShared. The other types receive the
-// message immediately.
-func TestDelay_IgnoredByExclusiveAndFailover(t *testing.T) {
-	services.Extended(t)
-	t.Parallel()
-	v := serverOf(t, services.Pulsar)
-	for _, kind := range []Type{Exclusive, Failover} {
-		topic := v.topic(0, subscriptionName)
-		require.NoError(t, (&Publisher{Broker: v.broker(), Topic: topic}).Publish(testContext(t), settle.Message{Body: []byte("m"), Delay: time.Hour}))
-		j := newJournal()
-		r := run(t, j, &Subscription{Broker: v.broker(), Topic: topic, SubscriptionName: subscriptionName, Type: kind}, ack, settle.Options{})
-		await(t, "the message was not delivered", func() bool { return j.ackedOf([]string{"m"}) == 1 })
-		r.stop()
-	}
-}
-
 // A dead-letter topic without a subscription loses its messages once it is unloaded. That is why
 // the source creates one, and it is the risk of NoDeadLetterSubscription.
 func TestDeadLetterTopic_LosesMessagesWithoutSubscription(t *testing.T) {

@@ -54,7 +54,7 @@ type consumer struct {
 	foreign ackList            // copies for other subscriptions, to be acknowledged
 
 	badCountOnce   sync.Once // logs an invalid attempt count
-	notDelayedOnce sync.Once // reports that the broker does not delay copies
+	notDelayedOnce sync.Once // reports that the broker does not delay messages
 	holdsFullOnce  sync.Once // reports that held messages stop Receive
 
 	endOnce  sync.Once
@@ -259,7 +259,7 @@ func (c *consumer) fill(buf []*settle.Delivery) int {
 }
 
 // arrive appends a delivery for m to c.arrived. It skips encrypted messages and copies for other
-// subscriptions, and holds copies that are not due.
+// subscriptions, and holds messages that are not due.
 func (c *consumer) arrive(m client.ConsumerMessage) {
 	properties := m.Properties()
 	from := c.origin(m)

@@ -80,6 +80,7 @@ type deliveryExtra struct {
 	sent     *sendResult // the copy that is in flight or confirmed
 	due      time.Time   // when the delay of the verdict ends; zero without a delay
 	minimal  bool        // the copy omits optional properties, to be smaller
+	tooLate  bool        // the topic rejects the delivery time, so the copy has only its due time
 	isolate  bool        // the copy may have been rejected, so it is sent in isolation
 	buildErr error       // why no copy was sent
 	// Broker lookups for the copy; nil if not started.

@@ -185,6 +185,7 @@ func (r *redelivery) drop(matches func(*origin) bool) {
 	}
 	clear(r.waiting[len(kept):])
 	r.waiting = kept
+	r.signal() // Receive may be waiting for held messages
 }
 
 func (r *redelivery) end() {

@@ -106,7 +106,6 @@ func (c *consumer) revokeRetries() {
 	revoked := c.tracker.revoke((*origin).isUnlinked)
 	c.tracker.mu.Unlock()
 	c.redelivery.drop((*origin).isUnlinked)
-	c.redelivery.signal() // Receive may be waiting for held messages
 	c.reportRevoked(revoked, "the retry topic was unloaded or is unavailable")
 	releases := make([]settle.Settlement, len(revoked))
 	for i, d := range revoked {

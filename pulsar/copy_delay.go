@@ -11,12 +11,15 @@ import (
 	"github.com/settlemq/settle"
 )
 
-// This file implements DurableDelays. A counted copy has a delivery time for the broker, and its due
-// time in a property. The broker delivers up to one tick early, or immediately if delayed delivery is
-// disabled, so the consumer waits for the rest of the delay.
+// This file implements delays. A delayed message or counted copy has a delivery time for the broker, and
+// its due time in a property. The broker delivers up to one tick early. It delivers immediately on
+// Exclusive and Failover, or if delayed delivery is disabled. The consumer waits for the rest of the delay.
 
-// dueProperty is the time before which a counted copy is not handled, in Unix milliseconds.
+// dueProperty is the time before which a message is not handled, in Unix milliseconds.
 const dueProperty = "x-settle-due"
+
+// formatDue returns the value of dueProperty, rounded up.
+func formatDue(due time.Time) string { return strconv.FormatInt(due.UnixMilli()+1, 10) }
 
 // maxDelay keeps a delivery time within the library's range, which is that of Time.UnixNano.
 const maxDelay = 100 * 365 * 24 * time.Hour
@@ -31,11 +34,11 @@ const (
 	staggerBy    = 10 * time.Second
 )
 
-// tooEarly is how early a copy must arrive to show that the broker does not delay it.
+// tooEarly is how early a message must arrive to show that the broker does not delay it.
 const tooEarly = 3 * staggerBy
 
-var errNotDelayed = errors.New("pulsar: the broker delivers delayed copies early, so they wait in memory and count toward MaxHeld; " +
-	"enable delayed delivery on the topic with a tick of 1 s, and synchronize the clocks")
+var errNotDelayed = errors.New("pulsar: the broker delivers delayed messages early, so they wait in memory and count toward MaxHeld; " +
+	"enable delayed delivery on the topic with a tick of 1 s and no limit below the longest delay, and synchronize the clocks")
 
 // dueAfter returns the end of a delay that starts now, or the zero time if there is no delay.
 func dueAfter(delay time.Duration) time.Time {
@@ -51,32 +54,30 @@ func delayCopy(m *client.ProducerMessage, due time.Time) {
 	if left <= 0 {
 		return
 	}
-	m.Properties[dueProperty] = strconv.FormatInt(due.UnixMilli()+1, 10) // rounded up
+	m.Properties[dueProperty] = formatDue(due)
 	m.DeliverAt = due
 	if left > staggerAbove && rand.N(staggerOneIn) == 0 {
 		m.DeliverAt = due.Add(-staggerBy)
 	}
 }
 
-// holdIfEarly holds d until its due time if it is a counted copy that arrived early, and reports
-// whether it did. An invalid due time is ignored.
+// holdIfEarly holds d until its due time if it arrived early, and reports whether it did. An invalid due
+// time is ignored.
 func (c *consumer) holdIfEarly(d *delivery) bool {
-	properties := d.native.Properties()
-	if !c.set.DurableDelays || !d.from.target.matches(properties) {
+	text, delayed := d.native.Properties()[dueProperty]
+	if !delayed || c.set.browsing != nil {
 		return false
 	}
-	millis, err := strconv.ParseInt(properties[dueProperty], 10, 64)
-	if err != nil {
+	millis, err := strconv.ParseInt(text, 10, 64)
+	due := time.UnixMilli(millis)
+	left := time.Until(due)
+	if err != nil || left <= 0 {
 		return false
 	}
-	left := time.Until(time.UnixMilli(millis))
-	if left <= 0 {
-		return false
-	}
-	if left > tooEarly {
+	if left > tooEarly && c.set.Type.delaysDelivery() {
 		c.notDelayedOnce.Do(func() { c.set.warn(errNotDelayed) })
 	}
-	c.redelivery.hold(d, dueAfter(left))
+	c.redelivery.hold(d, due)
 	return true
 }
 

@@ -147,7 +147,7 @@ func TestDurableDelays_DelayedDeliveryDisabled(t *testing.T) {
 	}
 }
 
-func TestDurableDelays_RejectedCopyWaitsInProcess(t *testing.T) {
+func TestDurableDelays_AboveTopicLimitWaitInProcess(t *testing.T) {
 	t.Parallel()
 	v := serverOf(t, services.Pulsar)
 	topic := v.topic(0, subscriptionName)
@@ -161,8 +161,8 @@ func TestDurableDelays_RejectedCopyWaitsInProcess(t *testing.T) {
 	publish(t, p, "fresh")
 	j.awaitSettled(t, "fresh")
 	assert.Equal(t, []int{1}, j.attemptsOf("m"))
-	assert.Contains(t, j.warnings(), "waits in memory")
-	assert.Contains(t, j.warnings(), "delay limit exceeded")
+	assert.Contains(t, j.warnings(), "wait in memory")
+	assert.Contains(t, j.warnings(), "no limit below the longest delay")
 	assert.Equal(t, 1, v.backlogOf(topic))
 }
 

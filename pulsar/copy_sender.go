@@ -241,6 +241,9 @@ func (k *copier) attempt(ctx context.Context, s *settleCall, h *copyGroup, all [
 		}
 		r.sent = nil
 		switch {
+		case isMessageError(err) && !r.tooLate && hasServerError(err, wire.NotAllowed, msgDeliveryDelay):
+			err = fmt.Errorf("pulsar: copy rejected; retrying without a delivery time: %w", err)
+			r.tooLate = true
 		case isMessageError(err):
 			err = k.rejectedCopyError(h.to, d, err)
 			r.minimal = true
@@ -273,9 +276,9 @@ func (k *copier) sendIsolated(turnCtx context.Context, to *sender, d *delivery, 
 
 // rejectedCopyError returns the error for a copy that the topic rejected, usually because settle's
 // properties made it too large. The next copy has only the required properties. If that copy is
-// rejected too, or the delay was too long, the error is a RefusedError.
+// rejected too, the error is a RefusedError.
 func (k *copier) rejectedCopyError(to *sender, d *delivery, err error) error {
-	if !d.extra.minimal && !hasServerError(err, wire.NotAllowed, msgDeliveryDelay) {
+	if !d.extra.minimal {
 		return fmt.Errorf("pulsar: copy rejected; retrying without settle's properties: %w", err)
 	}
 	return classify(err, permProduce).asRefused(to.topic(), err)
@@ -329,6 +332,9 @@ func (k *copier) buildCopy(ctx context.Context, to *sender, d *delivery, v settl
 		return nil, err
 	}
 	delayCopy(m, d.extra.due)
+	if d.extra.tooLate {
+		m.DeliverAt = time.Time{}
+	}
 	if len(version) > 0 {
 		m.Properties[clientlib.SchemaVersionProperty] = hex.EncodeToString(version)
 	}

@@ -44,8 +44,8 @@
 //
 // While delays wait in the process, keep MaxHeld, MaxParked and the prefetch together below the broker's
 // maxUnackedMessagesPerConsumer (50,000), or the broker stops delivering. You can enable DurableDelays
-// in a rolling deploy; an instance without it may handle a copy a few seconds early. Without RetryTopic,
-// a waiting copy counts in the depth of every Shared and KeyShared subscription of the topic.
+// in a rolling deploy. Without RetryTopic, a waiting copy counts in the depth of every Shared and
+// KeyShared subscription of the topic.
 //
 // [Broker.DeadLetters] returns a dead-letter queue to list or redrive with package deadletter:
 //

@@ -29,8 +29,9 @@ import (
 //   - Headers become string properties. Values must be strings, byte slices, numbers or booleans.
 //   - ID, CorrelationID, Type, ContentType, ContentEncoding, ReplyTo and Expires become properties
 //     such as [PropertyID] and [settle.HeaderType].
-//   - Delay applies only to Shared and KeyShared subscriptions. The broker ignores a delay shorter
-//     than its tick, 1 s by default.
+//   - Delay becomes the delivery time, and a property by which a [Subscription] never handles the
+//     message early. Another client can receive it one tick of the broker early, 1 s by default, and
+//     receives it immediately on an Exclusive or Failover subscription.
 //   - An empty Body is published as a null value, because the client library cannot read an empty
 //     payload. On a compacted topic, a null value deletes the key.
 //   - Priority and Unique are rejected.

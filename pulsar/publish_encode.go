@@ -52,6 +52,8 @@ func (e *encoder) encode(out *client.ProducerMessage, m *Message) (string, error
 		return "", fmt.Errorf("pulsar: Message.Delay %v is negative", m.Delay)
 	case m.Delay > 0 && !m.DeliverAt.IsZero():
 		return "", errors.New("pulsar: both Delay and DeliverAt are set; remove one")
+	case m.delay(e.now) > maxDelay:
+		return "", fmt.Errorf("pulsar: the Delay or DeliverAt (%v from now) exceeds 100 years; use a shorter one", m.delay(e.now))
 	}
 	if err := m.checkLifetime(e.now); err != nil {
 		return "", err
@@ -69,6 +71,12 @@ func (e *encoder) encode(out *client.ProducerMessage, m *Message) (string, error
 		}
 		properties[f.Name] = f.Value
 	}
+	if delay := m.delay(e.now); delay > 0 {
+		if properties == nil {
+			properties = make(map[string]string, 1)
+		}
+		properties[dueProperty] = formatDue(e.now.Add(delay))
+	}
 	*out = client.ProducerMessage{
 		Payload: nullIfEmpty(bytes.Clone(m.Body)), Key: m.Key, OrderingKey: m.OrderingKey, Properties: properties,
 		EventTime: m.EventTime, DeliverAfter: m.Delay, DeliverAt: m.DeliverAt,
@@ -76,12 +84,18 @@ func (e *encoder) encode(out *client.ProducerMessage, m *Message) (string, error
 	return topic, nil
 }
 
-// checkLifetime validates Expires against the delay, which DeliverAt may set.
+// delay returns the time from now until the message is due, which Delay or DeliverAt sets.
+func (m *Message) delay(now time.Time) time.Duration {
+	if m.DeliverAt.IsZero() {
+		return m.Delay
+	}
+	return m.DeliverAt.Sub(now)
+}
+
+// checkLifetime validates Expires against the delay.
 func (m *Message) checkLifetime(now time.Time) error {
 	plain := m.Message
-	if !m.DeliverAt.IsZero() {
-		plain.Delay = m.DeliverAt.Sub(now)
-	}
+	plain.Delay = m.delay(now)
 	if err := lifetime.Check(&plain); err != nil {
 		return fmt.Errorf("pulsar: %w", err)
 	}

@@ -60,6 +60,9 @@ func (t Type) native() client.SubscriptionType {
 // countsRedeliveries reports whether the broker counts redeliveries on this type.
 func (t Type) countsRedeliveries() bool { return t == Shared || t == KeyShared }
 
+// delaysDelivery reports whether the broker obeys delivery times on this type.
+func (t Type) delaysDelivery() bool { return t == Shared || t == KeyShared }
+
 const (
 	defaultRetryDelay = 30 * time.Millisecond
 	minRetryDelay     = 10 * time.Millisecond
@@ -175,7 +178,8 @@ type Subscription struct {
 	// MaxHeld is how many messages can wait for a RetryAfter or a Snooze in this process before
 	// they start to use up the prefetch. The default is 10,000. Keep it below the broker's
 	// maxUnackedMessagesPerConsumer, 50,000 by default. With DurableDelays, a message normally waits
-	// here only for the last second of its delay.
+	// here only for the last second of its delay. So does a message that was published with a delay,
+	// except on Exclusive and Failover, where it waits here for the whole delay.
 	MaxHeld int
 	// ReceiverQueue is how many messages the client library prefetches from each partition, in
 	// addition to Options.Prefetch. Other consumers cannot receive those messages. The default is
@@ -293,7 +297,7 @@ func (s *settings) check() error {
 		return s.invalid("SingleActive", "it has no effect on a "+s.Type.String()+" subscription", "set Type to Failover, or remove SingleActive")
 	case s.Broadcast && s.copySetting() != "":
 		return s.invalid(s.copySetting(), "with Broadcast, every instance would receive each retry", "remove "+s.copySetting())
-	case s.DurableDelays && s.Type != Shared && s.Type != KeyShared:
+	case s.DurableDelays && !s.Type.delaysDelivery():
 		return s.invalid("DurableDelays", "the broker ignores delivery times on "+s.Type.String()+" subscriptions", "use Shared or KeyShared, or remove DurableDelays")
 	case s.reg.MaxCrashes > 0 && s.Broadcast:
 		return s.invalid(settingname.MaxCrashes, "with Broadcast, a message is not redelivered after a crash", "remove MaxCrashes")

@@ -22,7 +22,7 @@ var _ brokerjobs.Source = (*Subscription)(nil)
 // is the only clean-up. A message without an ID gets one, which all its copies share.
 //
 // A message fails permanently if it has a Priority, a Unique key, or a To that names another topic. A
-// Delay needs a Shared or KeyShared subscription, and can end about a second early.
+// Delay needs a Shared or KeyShared subscription.
 func (s *Subscription) Publish(ctx context.Context, msgs ...settle.Message) error {
 	target, err := s.target()
 	if err != nil {
@@ -76,11 +76,8 @@ func (s *Subscription) target() (*enqueueTarget, error) {
 }
 
 func (s *Subscription) checkDelay(d time.Duration) error {
-	switch {
-	case s.Type != Shared && s.Type != KeyShared:
-		return fmt.Errorf("the option Delay (%v) has no effect on %v subscriptions; use Shared or KeyShared, or enqueue through an outbox", d, s.Type)
-	case d > maxDelay:
-		return fmt.Errorf("the option Delay (%v) exceeds 100 years; use a shorter one", d)
+	if !s.Type.delaysDelivery() {
+		return fmt.Errorf("the broker ignores the option Delay (%v) on %v subscriptions; use Shared or KeyShared, or enqueue through an outbox", d, s.Type)
 	}
 	return nil
 }
