@@ -35,6 +35,9 @@ var _ message.Publisher = (*Publisher)(nil)
 // Publish publishes the messages in one call of the settle publisher, and returns its error. The
 // UUID becomes Message.ID and Watermill's UUID header, and the metadata becomes string headers.
 //
+// What is left of a delay from Watermill's package delay becomes Message.Delay. The publish fails if the
+// settle publisher cannot delay the message.
+//
 // Publish uses the values of the first message's context, such as its trace. It ignores that
 // context's cancellation, because Watermill's Timeout middleware cancels it before a handler's
 // output or a poison message is published.
@@ -51,7 +54,9 @@ func (p *Publisher) Publish(topic string, messages ...*message.Message) error {
 		if msg == nil {
 			return settle.Permanent(fmt.Errorf("settlewatermill: message %d for topic %q is nil; create it with message.NewMessage", i, topic))
 		}
-		out[i] = toSettle(msg, to)
+		if out[i], err = toSettle(msg, to); err != nil {
+			return settle.Permanent(fmt.Errorf("settlewatermill: message %d for topic %q: %w; set the delay with delay.Message", i, topic, err))
+		}
 	}
 	ctx := context.WithoutCancel(messages[0].Context())
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(p.Timeout, defaultTimeout))

@@ -43,11 +43,12 @@ func isBookkeeping(name string) bool {
 	return strings.HasPrefix(name, "x-settle-") || strings.HasPrefix(name, "x-first-death-") || strings.HasPrefix(name, "x-last-death-")
 }
 
-func toSettle(msg *message.Message, to string) settle.Message {
+func toSettle(msg *message.Message, to string) (settle.Message, error) {
 	headers := make(settle.Headers, len(msg.Metadata)+1)
 	for name, value := range msg.Metadata {
 		headers[name] = value
 	}
 	headers[uuidHeader] = msg.UUID
-	return settle.Message{ID: msg.UUID, To: to, Body: msg.Payload, Headers: headers}
+	delay, err := remainingDelay(msg.Metadata)
+	return settle.Message{ID: msg.UUID, To: to, Body: msg.Payload, Headers: headers, Delay: delay}, err
 }
