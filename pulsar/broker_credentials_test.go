@@ -118,7 +118,7 @@ func TestListener_SelectsAdvertisedListener(t *testing.T) {
 	publish(t, &Publisher{Broker: v.broker(func(c *Config) {
 		c.URL = line.URL()
 		c.Listener = "proxied"
-	}), Topic: topic}, "m")
+	}), Topic: topic, CreateTopics: true}, "m")
 	other := persistent + v.namespace(false, true) + "/orders"
 	_, err := v.broker(func(c *Config) { c.Listener = "missing" }).connectToOwner(testContext(t), other)
 	assert.ErrorContains(t, err, "missing")

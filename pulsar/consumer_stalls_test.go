@@ -38,7 +38,7 @@ func TestStalledSubscription_IsListedWithTheRemedy(t *testing.T) {
 			}}.listen(t)
 			b := v.broker(func(c *Config) { c.URL = url })
 			source := &lockedSubscription{Subscription: &Subscription{Broker: b, Topic: topic, SubscriptionName: subscriptionName}}
-			publisher := &Publisher{Broker: v.broker(), Topic: topic}
+			publisher := &Publisher{Broker: v.broker(), Topic: topic, CreateTopics: true}
 			if finder == "Depth" {
 				_, err := source.Depth(testContext(t), "")
 				require.NoError(t, err)

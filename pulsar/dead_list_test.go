@@ -27,7 +27,7 @@ func TestDeadLetters_WorkWithRestrictedSubscriptionTypes(t *testing.T) {
 			g.letters = g.source.DeadLetters(g.dead)
 			names := numbered(3)
 			for _, name := range names { // a key that looks like base64 is inspected by a subscription, too
-				require.NoError(t, (&Publisher{Broker: g.source.Broker, Topic: g.topic}).Publish(testContext(t), settle.Message{Key: "abcd", Body: []byte(name)}))
+				require.NoError(t, (&Publisher{Broker: g.source.Broker, Topic: g.topic, CreateTopics: true}).Publish(testContext(t), settle.Message{Key: "abcd", Body: []byte(name)}))
 			}
 			g.serve(g.source, settle.DeadLetter(errFault), names)
 			depth, err := g.source.Depth(testContext(t), g.dead)

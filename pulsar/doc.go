@@ -59,6 +59,9 @@
 //	publisher := &pulsar.Publisher{Broker: broker, Topic: "orders"}
 //	err := publisher.Publish(ctx, settle.Message{Key: "customer-7", Body: body})
 //
+// A publish to a topic that does not exist fails, unless Publisher.CreateTopics is set. A consumer or
+// [Subscription.Prepare] creates the topic, with a subscription that retains its messages.
+//
 // The first publish to a topic fails immediately if no broker is reachable. It waits up to
 // OperationTimeout for a topic that is moving to another broker.
 //

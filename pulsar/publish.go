@@ -45,6 +45,13 @@ type Publisher struct {
 	Broker *Broker
 	// Topic is the destination of messages whose To is empty.
 	Topic string
+	// CreateTopics lets the broker create a topic that does not exist. A new topic has no subscription,
+	// so the broker deletes its messages unless the namespace has a retention policy. By default a publish
+	// to such a topic fails; [Subscription.Prepare] creates the topic together with a subscription.
+	//
+	// An older broker, such as 3.0.2, reveals a missing topic only to a role with the consume permission.
+	// Without that, the publisher logs a warning and the broker may create the topic.
+	CreateTopics bool
 	// Batch is the maximum number of messages stored as one entry. Batching raises throughput, but
 	// the broker delivers and redelivers a batch as a unit. The default, 0, disables batching.
 	Batch int
@@ -295,6 +302,7 @@ func (p *Publisher) sender(topic string) (*sender, error) {
 		}
 		s = newSender(p.Broker, options)
 		s.jobs = p.jobs
+		s.needsTopic = !p.CreateTopics
 		p.senders[topic] = s
 	}
 	return s, nil

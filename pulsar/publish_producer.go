@@ -41,6 +41,7 @@ type sender struct {
 	nextPartition atomic.Uint32 // round-robin counter for messages without a key
 	copying       bool          // it publishes copies
 	seeding       bool          // it only registers a schema, and sends nothing
+	needsTopic    bool          // it must not make the broker create the topic
 	// jobs is the subscription that must exist before a producer sends. It may be nil.
 	jobs *Subscription
 	// enforced is true if the topic accepts only messages with a schema.
@@ -188,7 +189,7 @@ func (s *sender) connect(done chan struct{}) {
 			from = made.ownClient
 		}
 		if err == nil {
-			made.producer, err = s.create(from, options)
+			made.producer, err = s.createIfTopicExists(from, options)
 		}
 		if err != nil && classify(err, permProduce).kind == kindUnavailable {
 			err = s.broker.clientLog.Explain(err, began)
@@ -244,6 +245,31 @@ func (s *sender) learnLimit() error {
 	conn.Close()
 	s.limit.Store(cmp.Or(conn.Server.MaxMessageSize, defaultMaxMessageSize))
 	return nil
+}
+
+// errNoTopic is the error for a topic that a Publisher may not create. It has the broker's code, so that it
+// is treated as on a broker that creates no topics.
+var errNoTopic = &wire.ServerError{Code: wire.TopicNotFound, Message: "the topic does not exist, and Publisher.CreateTopics is not set"}
+
+// createIfTopicExists is like create, but fails for a missing topic if s needs one. The library has no
+// option that keeps the broker from creating it.
+func (s *sender) createIfTopicExists(from client.Client, options client.ProducerOptions) (client.Producer, error) {
+	if !s.needsTopic {
+		return s.create(from, options)
+	}
+	exists, unchecked := s.broker.exists(s.broker.ctx, s.topic())
+	switch {
+	case unchecked == nil && !exists:
+		return nil, errNoTopic
+	case isPassing(unchecked):
+		return nil, unchecked
+	}
+	producer, err := s.create(from, options)
+	if err == nil && unchecked != nil {
+		s.broker.logger.Warn("pulsar: cannot check whether the topic exists", "topic", s.topic(), "error", unchecked,
+			"hint", `messages to a misspelled topic are lost; upgrade the broker, or grant the role "consume"`)
+	}
+	return producer, err
 }
 
 // create creates the library's producer. Each copy carries the schema of its original. If the topic

@@ -153,6 +153,7 @@ func (s *sender) isolatedSender() *sender {
 		s.isolated.closed = s.closed
 		s.isolated.copying = s.copying
 		s.isolated.jobs = s.jobs
+		s.isolated.needsTopic = s.needsTopic
 	}
 	return s.isolated
 }

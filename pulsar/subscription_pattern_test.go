@@ -50,7 +50,9 @@ func TestTopicPattern_FollowsTopics(t *testing.T) {
 	space := v.namespace(false, true)
 	b := v.broker()
 	topic := func(name string) string { return persistent + space + "/" + name }
-	send := func(to string, names ...string) { publish(t, &Publisher{Broker: b, Topic: topic(to)}, names...) }
+	send := func(to string, names ...string) {
+		publish(t, &Publisher{Broker: b, Topic: topic(to), CreateTopics: true}, names...)
+	}
 	send("orders-eu", "before the start")
 	send("old-orders-eu", "no match")
 	j := newJournal()
@@ -109,7 +111,7 @@ func TestTopicPattern_StartsWithoutTopics(t *testing.T) {
 	j := newJournal()
 	c := open(t, &Subscription{Broker: b, TopicPattern: space + "/.*", DiscoveryInterval: minDiscoveryInterval, SubscriptionName: subscriptionName, Broadcast: true}, j)
 	assert.Contains(t, j.warnings(), "matches no topic yet")
-	publish(t, &Publisher{Broker: b, Topic: space + "/first"}, "m")
+	publish(t, &Publisher{Broker: b, Topic: space + "/first", CreateTopics: true}, "m")
 	assert.Equal(t, "m", string(take(t, c, 1)[0].Body))
 
 	guest := v.broker(func(c *Config) { c.Token = services.PulsarGuestToken(t) })

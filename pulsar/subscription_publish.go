@@ -70,7 +70,7 @@ func (s *Subscription) target() (*enqueueTarget, error) {
 	key := enqueueKey{s.Topic, s.SubscriptionName}
 	target, ok := s.Broker.enqueueTargets.Load(key)
 	if !ok {
-		target, _ = s.Broker.enqueueTargets.LoadOrStore(key, &enqueueTarget{publisher: Publisher{Broker: s.Broker, Topic: s.Topic, jobs: s}})
+		target, _ = s.Broker.enqueueTargets.LoadOrStore(key, &enqueueTarget{publisher: Publisher{Broker: s.Broker, Topic: s.Topic, CreateTopics: true, jobs: s}})
 	}
 	return target.(*enqueueTarget), nil
 }

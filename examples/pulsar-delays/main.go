@@ -28,8 +28,8 @@ func run(ctx context.Context, broker *pulsar.Broker, out io.Writer) error {
 	publisher := &pulsar.Publisher{Broker: broker, Topic: reminders}
 	began := time.Now()
 	a := app.NewWithoutDB(app.Config{})
-	// Delays apply only to Shared and KeyShared subscriptions, in steps of one second.
-	a.Consume(broker.Jobs(reminders, "calling"), 1, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+	calling := broker.Jobs(reminders, "calling")
+	a.Consume(calling, 1, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
 		fmt.Fprintf(out, "after %v: remind %s\n", time.Since(began).Round(100*time.Millisecond), d.ID)
 		if d.ID != first {
 			return settle.Ack()
@@ -44,6 +44,9 @@ func run(ctx context.Context, broker *pulsar.Broker, out io.Writer) error {
 		}
 		return settle.Ack()
 	})
+	if err := a.Prepare(ctx, calling); err != nil { // creates the topic and the subscription
+		return err
+	}
 	if err := publisher.Publish(ctx, settle.Message{ID: first}); err != nil {
 		return err
 	}

@@ -32,9 +32,12 @@ func main() { pulsarserver.Main("pulsar-keys", run) }
 func run(ctx context.Context, broker *pulsar.Broker, out io.Writer) error {
 	log := &journeys{steps: make(map[string][]string), out: out}
 	a := app.NewWithoutDB(app.Config{})
+	tracking := broker.Jobs(events, "tracking")
+	tracking.Type = pulsar.KeyShared
+	if err := a.Prepare(ctx, tracking); err != nil { // creates the topic and the subscription
+		return err
+	}
 	for _, clerk := range []string{"Ada", "Ben"} {
-		tracking := broker.Jobs(events, "tracking")
-		tracking.Type = pulsar.KeyShared
 		a.Consume(tracking, 4, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 			log.note(clerk, d.Key, string(d.Body))
 			return settle.Ack()

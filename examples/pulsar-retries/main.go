@@ -31,6 +31,12 @@ type payment struct {
 func main() { pulsarserver.Main("pulsar-retries", run) }
 
 func run(ctx context.Context, broker *pulsar.Broker, out io.Writer) error {
+	a := app.NewWithoutDB(app.Config{})
+	source := broker.Jobs(payments, "charging")
+	if err := a.Prepare(ctx, source); err != nil { // creates the topic and the subscription
+		return err
+	}
+
 	publisher := &pulsar.Publisher{Broker: broker, Topic: payments}
 	var msgs []settle.Message
 	for _, body := range []string{
@@ -43,8 +49,7 @@ func run(ctx context.Context, broker *pulsar.Broker, out io.Writer) error {
 		return err
 	}
 
-	a := app.NewWithoutDB(app.Config{})
-	charging := a.Consume(broker.Jobs(payments, "charging"), 4, settle.JSON(func(_ context.Context, p payment, d *settle.Delivery) settle.Outcome {
+	charging := a.Consume(source, 4, settle.JSON(func(_ context.Context, p payment, d *settle.Delivery) settle.Outcome {
 		outcome := charge(p, d.Attempt)
 		fmt.Fprintf(out, "payment %d (%s), attempt %d: %s\n", p.ID, p.Card, d.Attempt, said(outcome))
 		return outcome
