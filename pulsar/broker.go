@@ -139,7 +139,9 @@ func New(config Config) (*Broker, error) {
 	if b.clients[b.first], err = b.newHostClients(hosts[b.first]); err != nil { // reports invalid settings early
 		return nil, err
 	}
-	b.warnUnusedCertificate()
+	if err := b.checkCertificate(); err != nil {
+		return nil, errors.Join(err, b.Close(context.Background()))
+	}
 	clientlib.CheckBuild(b.logger)
 	return b, nil
 }

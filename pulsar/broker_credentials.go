@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar/auth"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/panics"
 )
 
@@ -109,23 +111,28 @@ func (b *Broker) tlsConfig() *tls.Config {
 	return config
 }
 
-// warnUnusedCertificate logs a warning if the certificate of Config.Authentication is never sent.
-func (b *Broker) warnUnusedCertificate() {
+// checkCertificate returns a ConfigError if the certificate of Config.Authentication is never sent. It
+// only warns if Config.TLS has a callback, which may return the same certificate.
+func (b *Broker) checkCertificate() error {
 	cert, err := b.provider.GetTLSCertificate()
 	if err != nil || cert == nil || len(cert.Certificate) == 0 {
-		return
+		return nil // each handshake reports a certificate that cannot be loaded
 	}
-	const message = "pulsar: client certificate of Config.Authentication is not sent"
-	if b.tls == nil {
-		b.logger.Warn(message, "hint", "use a pulsar+ssl:// URL")
-		return
+	invalid := func(reason, fix string) error {
+		return &settle.ConfigError{Source: "pulsar: broker", Setting: "Authentication", Reason: reason, Fix: fix}
 	}
-	for _, own := range b.tls.Certificates {
-		if len(own.Certificate) > 0 && bytes.Equal(own.Certificate[0], cert.Certificate[0]) {
-			return
-		}
+	same := func(own tls.Certificate) bool {
+		return len(own.Certificate) > 0 && bytes.Equal(own.Certificate[0], cert.Certificate[0])
 	}
-	if own := b.config.TLS; own != nil && (len(own.Certificates) > 0 || own.GetClientCertificate != nil) {
-		b.logger.Warn(message, "hint", "Config.TLS has its own client certificate; set only one of the two")
+	switch own := b.config.TLS; {
+	case b.tls == nil:
+		return invalid("its client certificate is not sent over an unencrypted pulsar:// URL", "use a pulsar+ssl:// URL, or remove Authentication")
+	case own == nil || slices.ContainsFunc(own.Certificates, same):
+	case own.GetClientCertificate != nil:
+		b.logger.Warn("pulsar: client certificate of Config.Authentication is not sent",
+			"hint", "Config.TLS.GetClientCertificate supplies the certificate; set only one of the two")
+	case len(own.Certificates) > 0:
+		return invalid("its client certificate is not sent, because Config.TLS has another one", "set only one of the two certificates")
 	}
+	return nil
 }

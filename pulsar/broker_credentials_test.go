@@ -86,7 +86,7 @@ func TestTLS_SendsCertificateOfAuthentication(t *testing.T) {
 	assert.ErrorContains(t, without.reachError(testContext(t)), "certificate required")
 }
 
-func TestTLS_WarnsAboutUnusedCertificate(t *testing.T) {
+func TestTLS_RejectsUnusedCertificate(t *testing.T) {
 	cert, _ := certificate(t)
 	other, _ := certificate(t)
 	for _, c := range []struct {
@@ -99,12 +99,15 @@ func TestTLS_WarnsAboutUnusedCertificate(t *testing.T) {
 		{"pulsar+ssl", &tls.Config{Certificates: []tls.Certificate{cert}}, ""},
 		{"pulsar+ssl", nil, ""},
 	} {
-		var log logText
-		brokerAt(t, func(config *Config) {
-			*config = Config{URL: c.scheme + "://" + unusedAddress(t), TLS: c.tls, Authentication: authenticationTLS(t, cert), Logger: log.logger()}
-		}, "")
-		assert.Contains(t, log.String(), c.hint)
-		assert.Equal(t, c.hint != "", strings.Contains(log.String(), "level=WARN"), log.String())
+		b, err := New(Config{URL: c.scheme + "://" + unusedAddress(t), TLS: c.tls, Authentication: authenticationTLS(t, cert)})
+		if c.hint == "" {
+			require.NoError(t, err)
+			require.NoError(t, b.Close(testContext(t)))
+			continue
+		}
+		var config *settle.ConfigError
+		require.ErrorAs(t, err, &config)
+		assert.Contains(t, config.Fix, c.hint)
 	}
 }
 

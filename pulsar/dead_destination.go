@@ -51,7 +51,7 @@ func (w *deadWalk) retryTopic(ctx context.Context, d *delivery, l *deadletter.Le
 	if topic == "" {
 		return "", nil
 	}
-	q := question{topic: topic, subscription: name, warning: "pulsar: redrive goes to the original topic: cannot check the retry topic"}
+	q := question{topic: topic, subscription: name}
 	exists, err := w.ask(q, func() (bool, error) { return w.broker.subscribed(ctx, topic, name) })
 	if !exists {
 		return "", err
@@ -70,7 +70,7 @@ func (w *deadWalk) destination(ctx context.Context, d *delivery, l *deadletter.L
 	case w.query.AllowLoss:
 		return to, nil
 	}
-	exists, err := w.ask(question{topic: to, assumed: true, warning: "pulsar: cannot check whether the topic exists"}, func() (bool, error) {
+	exists, err := w.ask(question{topic: to, risk: "it may not exist"}, func() (bool, error) {
 		return w.broker.exists(ctx, to)
 	})
 	switch {
@@ -82,7 +82,7 @@ func (w *deadWalk) destination(ctx context.Context, d *delivery, l *deadletter.L
 	case d.native.Key() == "": // compaction replaces only messages with a key
 		return to, nil
 	}
-	compacted, err := w.ask(question{topic: to, warning: "pulsar: cannot check whether the topic is compacted"}, func() (bool, error) {
+	compacted, err := w.ask(question{topic: to, risk: "it may be compacted"}, func() (bool, error) {
 		parts, err := w.broker.subscribedParts(ctx, to, compactionSubscription)
 		return len(parts) > 0, err
 	})
@@ -98,23 +98,19 @@ func (w *deadWalk) reportRisk(ctx context.Context, d *delivery, l *deadletter.Le
 	if w.query.OnRisk == nil {
 		return
 	}
-	if retryTopic, err := w.retryTopic(ctx, d, l, origin); err != nil || retryTopic != "" {
-		return
-	}
-	if _, err := w.destination(ctx, d, l); errors.Is(err, deadletter.ErrMayLoseData) {
+	if _, _, err := w.route(ctx, d, l, origin); errors.Is(err, deadletter.ErrMayLoseData) {
 		w.query.OnRisk(l, fmt.Errorf("%s: %w", w.Name(), err))
 	}
 }
 
 // target returns the address of the subscription that dead-lettered l on its original topic. It is
-// empty if that subscription is unknown, gone or cannot be checked, because no other
-// would accept the copy.
+// empty if that subscription is unknown or gone, because no other would accept the copy.
 func (w *deadWalk) target(ctx context.Context, l *deadletter.Letter, origin string) (copyTarget, error) {
 	name := subscriptionOf(l.Source)
 	if name == "" {
 		return "", nil
 	}
-	q := question{topic: origin, subscription: name, warning: "pulsar: redrive reaches every subscription: cannot check whether the original one exists"}
+	q := question{topic: origin, subscription: name, risk: "the redrive would reach every subscription"}
 	exists, err := w.ask(q, func() (bool, error) { return w.broker.subscribed(ctx, origin, name) })
 	if !exists {
 		return "", err
@@ -125,13 +121,13 @@ func (w *deadWalk) target(ctx context.Context, l *deadletter.Letter, origin stri
 // question is something that a walk needs to know about a destination.
 type question struct {
 	topic, subscription string
-	// If the broker rejects the probe, the warning is logged and the answer is assumed.
-	warning string
-	assumed bool
+	// risk is what can go wrong without the answer. It is empty for a retry topic, which a redrive can bypass.
+	risk string
 }
 
 // ask returns the answer of probe, which it calls once per walk. A missing topic makes the answer
-// false. It returns an error if the broker is unavailable.
+// false. It returns an error if the broker is unavailable, or rejects the probe of a risk that
+// Filter.AllowLoss does not confirm.
 func (w *deadWalk) ask(q question, probe func() (bool, error)) (bool, error) {
 	if answer, known := w.answers[q]; known {
 		return answer, nil
@@ -141,9 +137,12 @@ func (w *deadWalk) ask(q question, probe func() (bool, error)) (bool, error) {
 	case err == nil, hasServerError(err, wire.TopicNotFound, ""):
 	case classify(err, permConsume).kind == kindUnavailable:
 		return false, err
-	default:
-		answer = q.assumed
-		w.broker.logger.Warn(q.warning, "topic", q.topic, "assumed", answer, "error", err, "hint", `grant the role "consume" on the topic`)
+	case q.risk == "":
+		w.broker.logger.Warn("pulsar: redrive goes to the original topic: cannot check the retry topic", "topic", q.topic, "error", err,
+			"hint", `grant the role "consume" on the topic`)
+	case !w.query.AllowLoss:
+		return false, fmt.Errorf(`%w: cannot check topic %q, so %s: %w; grant the role "consume" on the topic, or set Filter.AllowLoss`,
+			deadletter.ErrMayLoseData, q.topic, q.risk, err)
 	}
 	w.answers[q] = answer
 	return answer, nil

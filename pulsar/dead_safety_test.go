@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	client "github.com/apache/pulsar-client-go/pulsar"
 	"github.com/stretchr/testify/assert"
@@ -87,10 +88,35 @@ func TestRedrive_IntoCompactedTopicNeedsConfirmation(t *testing.T) {
 	assert.ErrorIs(t, deadletter.RedriveEdited(testContext(t), g.letters, left[0].ID, deadletter.Edit{Body: []byte("fixed")}), deadletter.ErrMayLoseData)
 	assert.Equal(t, 1, g.backlogOf(g.topic))
 	assert.Equal(t, 2, g.redrive(deadletter.Filter{AllowLoss: true}))
+}
 
+func TestCountedCopies_RejectCompactedTopic(t *testing.T) {
+	t.Parallel()
+	v := serverOf(t, services.Pulsar)
+	s := v.newJobs(v.broker())
+	v.sendRaw(s.Topic, &client.ProducerMessage{Key: "key", Payload: []byte("m")})
+	v.compact(s.Topic)
+	config := requireConfigError(t, durable(s.Broker, s.Topic), settle.Options{})
+	assert.Equal(t, "DurableDelays", config.Setting)
+	assert.Contains(t, config.Fix, "set RetryTopic")
+	assert.NoError(t, runOnce(t, s, settle.Options{}, time.Minute))
+}
+
+func TestRetryTopic_CompactionLosesNoRetry(t *testing.T) {
+	t.Parallel()
+	v := serverOf(t, services.Pulsar)
+	s := v.newJobs(v.broker())
+	require.NoError(t, s.Publish(testContext(t), settle.Message{Key: "key", Body: []byte("old")}, settle.Message{Key: "key", Body: []byte("new")}))
+	first := open(t, s, newJournal())
+	for _, d := range take(t, first, 2) {
+		storeRetry(t, first, d, 0)
+	}
+	closeSession(t, first)
+	v.compact(s.RetryTopic)
+	v.unload(s.RetryTopic)
 	j := newJournal()
-	open(t, &Subscription{Broker: g.source.Broker, Topic: g.topic, SubscriptionName: subscriptionName, CountedCopies: true}, j)
-	assert.Contains(t, j.warnings(), "remove CountedCopies")
+	run(t, j, s, ack, settle.Options{})
+	j.awaitSettled(t, "old", "new")
 }
 
 func TestRedrive_CreatesNoTopicWithoutConfirmation(t *testing.T) {
@@ -120,7 +146,7 @@ func TestDeadLetters_WorkWithDocumentedPermissions(t *testing.T) {
 	t.Parallel()
 	g := newDeadFixture(t, 0)
 	g.addLetters("a", "b", "c")
-	guest, log := g.asGuest()
+	guest, _ := g.asGuest()
 	g.letters = guest.DeadLetters(g.dead, subscriptionName)
 
 	g.grantGuest(g.dead, "consume")
@@ -136,9 +162,10 @@ func TestDeadLetters_WorkWithDocumentedPermissions(t *testing.T) {
 	assert.Equal(t, 1, r.Done)
 
 	g.grantGuest(g.topic, "produce")
-	require.NoError(t, deadletter.RedriveEdited(testContext(t), g.letters, all[1].ID, deadletter.Edit{Body: []byte("fixed")}))
-	assert.Contains(t, log.String(), "cannot check whether the topic is compacted")
-	assert.Contains(t, log.String(), "redrive reaches every subscription")
+	err = deadletter.RedriveEdited(testContext(t), g.letters, all[1].ID, deadletter.Edit{Body: []byte("fixed")})
+	require.ErrorIs(t, err, deadletter.ErrMayLoseData)
+	assert.ErrorContains(t, err, `grant the role "consume"`)
+	require.NoError(t, deadletter.RedriveEdited(testContext(t), g.letters, all[1].ID, deadletter.Edit{Body: []byte("fixed"), AllowLoss: true}))
 
 	g.grantGuest(g.topic, "produce", "consume")
 	assert.Equal(t, 1, g.redrive(deadletter.Filter{}))
@@ -148,6 +175,21 @@ func TestDeadLetters_WorkWithDocumentedPermissions(t *testing.T) {
 	origin, _ := fullName(g.topic)
 	assert.Empty(t, copies[0].Properties()[PropertyFor], "a copy for a subscription that may be gone would be lost")
 	assert.True(t, targetOf(subscriptionName, origin).matches(copies[1].Properties()), "only the original subscription receives it")
+}
+
+func TestRedrive_ToAllSubscriptionsNeedsConfirmation(t *testing.T) {
+	t.Parallel()
+	g := newDeadFixture(t, 0, "without a key")
+	guest, _ := g.asGuest()
+	g.letters = guest.DeadLetters(g.dead, subscriptionName)
+	g.grantGuest(g.dead, "consume")
+	g.grantGuest(g.topic, "produce")
+	for _, o := range []deadletter.Options{{}, {DryRun: true}} {
+		_, err := deadletter.Redrive(testContext(t), g.letters, deadletter.Filter{}, o)
+		require.ErrorIs(t, err, deadletter.ErrMayLoseData)
+		assert.ErrorContains(t, err, "every subscription")
+	}
+	assert.Equal(t, 1, g.redrive(deadletter.Filter{AllowLoss: true}))
 }
 
 func TestDeadLetters_ReadingCreatesNoSubscriptionOnOtherPartitions(t *testing.T) {

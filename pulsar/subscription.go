@@ -147,8 +147,8 @@ type Subscription struct {
 	// which carries Delivery.Snoozes.
 	//
 	// Other subscriptions of the topic receive the copies too. This package skips them, but other
-	// clients see duplicates. On a compacted topic or with a TableView, the copy would become the
-	// latest value of its key. Set RetryTopic to avoid both.
+	// clients see duplicates. With a TableView, the copy would become the latest value of its key, and
+	// a compacted topic fails the start for that reason. Set RetryTopic to avoid all this.
 	CountedCopies bool
 	// DurableDelays stores retry delays and snoozes in the broker, as counted copies with a delivery
 	// time. Delays and attempt counts then survive restarts, and waiting messages use no memory in
@@ -163,9 +163,9 @@ type Subscription struct {
 	// consumes it too, and Depth includes it. It implies CountedCopies; set DurableDelays to store
 	// delays there as well.
 	//
-	// The topic belongs to this subscription alone, and must not be compacted. The role needs the
-	// produce and consume permissions on it. The broker assigns the keys and partitions of each topic
-	// separately, so a retry can run in another process than newer messages with its key.
+	// The topic belongs to this subscription alone. The role needs the produce and consume permissions on
+	// it. The broker assigns the keys and partitions of each topic separately, so a retry can run in
+	// another process than newer messages with its key.
 	RetryTopic string
 
 	// DeadLetterSubscription names the subscription that is created on the dead-letter topic, so

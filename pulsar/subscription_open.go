@@ -263,23 +263,18 @@ func (s *settings) prepareDeadLetters(ctx context.Context, at *hostClients) erro
 	return nil
 }
 
-// prepareRetries creates the producers for counted copies, and warns if their topics are compacted.
+// prepareRetries creates the producers for counted copies, and rejects a consumed topic that is compacted.
 func (s *settings) prepareRetries(ctx context.Context) error {
 	setting := s.copySetting()
 	if setting == "" {
 		return nil
 	}
-	topics := s.topics
-	fix := "remove " + setting + ", or set RetryTopic"
 	if s.retryTopic != "" {
-		if _, err := s.prepareDestination(ctx, setting, s.retryTopic); err != nil {
-			return err
-		}
-		topics = []string{s.retryTopic}
-		fix = "use a RetryTopic without compaction"
+		_, err := s.prepareDestination(ctx, setting, s.retryTopic)
+		return err
 	}
 	var check outage.Check
-	for _, topic := range topics {
+	for _, topic := range s.topics {
 		if _, err := s.Broker.copySender(topic).ready(ctx); err != nil {
 			return s.openError(setting, &permissionError{permProduce, err})
 		}
@@ -288,7 +283,8 @@ func (s *settings) prepareRetries(ctx context.Context) error {
 			check.Record(ctx, s.reg.Logger, compactionTask, fmt.Errorf("topic %q: %w", topic, err))
 		}
 		if compacted {
-			s.warn(fmt.Errorf("pulsar: topic %q is compacted, so a counted copy replaces any newer message with its key; %s", topic, fix))
+			return s.invalid(setting, fmt.Sprintf("topic %q is compacted, so a counted copy would replace any newer message with its key", topic),
+				"set RetryTopic, or remove "+setting)
 		}
 	}
 	return nil
