@@ -13,6 +13,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/records"
+	"github.com/settlemq/settle/pulsar"
 )
 
 const (
@@ -54,7 +55,12 @@ func (s *shell) publish(ctx context.Context, cmd *cli.Command) error {
 		if p.to, err = srv.publisher(ctx, args[0]); err != nil {
 			return err
 		}
-		if err := s.checkName(ctx, cmd, srv, args[0], acceptUnknown); err != nil {
+		strict := acceptUnknown
+		if to, isPulsar := p.to.(*pulsar.Publisher); isPulsar { // a new topic has no subscription that retains the messages
+			to.CreateTopics = cmd.Bool("allow-unknown")
+			strict = rejectUnknown
+		}
+		if err := s.checkName(ctx, cmd, srv, args[0], strict); err != nil {
 			return err
 		}
 	}

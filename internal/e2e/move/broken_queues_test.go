@@ -45,6 +45,7 @@ var brokenQueues = map[string]func(*testing.T) brokenQueue{
 	"RabbitMQ full":     fullOnRabbit,
 	"Kafka topic":       func(t *testing.T) brokenQueue { return unprepared(t, "Kafka") },
 	"Kafka permission":  forbiddenOnKafka,
+	"Pulsar topic":      withoutPulsarTopic,
 	"Pulsar namespace":  withoutNamespace,
 	"Pulsar permission": forbiddenOnPulsar,
 	"Pulsar full":       fullOnPulsar,
@@ -115,10 +116,16 @@ func callPulsar(t *testing.T, method, path string, body any) {
 	require.NoError(t, err)
 }
 
+func withoutPulsarTopic(t *testing.T) brokenQueue {
+	q := unprepared(t, "Pulsar")
+	q.Publisher = &pulsar.Publisher{Broker: openPulsar(t, pulsar.Config{Token: services.PulsarToken(t), Logger: logger(t)}), Topic: q.name}
+	return q
+}
+
 func withoutNamespace(t *testing.T) brokenQueue {
 	namespace := "public/reports-" + rand.Text()
 	name := namespace + "/reports"
-	p := &pulsar.Publisher{Broker: openPulsar(t, pulsar.Config{Token: services.PulsarToken(t), Logger: logger(t)}), Topic: name}
+	p := &pulsar.Publisher{Broker: openPulsar(t, pulsar.Config{Token: services.PulsarToken(t), Logger: logger(t)}), Topic: name, CreateTopics: true}
 	return brokenQueue{Publisher: p, broker: "Pulsar", name: name, key: "key", repair: func() {
 		callPulsar(t, http.MethodPut, "namespaces/"+namespace, map[string]any{})
 		t.Cleanup(func() { // best effort: the name is never reused

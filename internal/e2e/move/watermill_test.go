@@ -49,7 +49,7 @@ func forward(t *testing.T, to brokenQueue, limited bool, payloads ...[]byte) *jo
 func TestWatermill_RetriesUntilTheOutputCanBePublished(t *testing.T) {
 	services.Extended(t)
 	t.Parallel()
-	for _, name := range []string{"RabbitMQ exchange", "Kafka topic", "Kafka permission", "Pulsar namespace", "Pulsar permission"} {
+	for _, name := range []string{"RabbitMQ exchange", "Kafka topic", "Kafka permission", "Pulsar topic", "Pulsar namespace", "Pulsar permission"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			output := brokenQueues[name](t)
