@@ -25,7 +25,6 @@ type consumer struct {
 	topics          map[string]*topicInfo
 	maxUncommitted  int
 	client          *kgo.Client
-	noDeadLetter    error  // the result of a dead letter while reg.DeadLetter is empty
 	checkpointTopic string // empty if the session writes no checkpoints
 
 	ctx        context.Context // of the client and the goroutines; ends in Close

@@ -36,15 +36,11 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 	switch {
 	case err == nil:
 		d.Dead = new(int(n))
-	case errors.Is(err, errMarkersDenied):
-		if s.Broker.removalsOf(deadLetter).warnings.Allow(time.Hour) {
-			s.Broker.logger.Warn("kafka: cannot count dead letters", "topic", deadLetter, "error", err,
-				"hint", "grant the Read permission on "+deadLetter+removedSuffix+", even if that topic does not exist yet")
-		}
-	case deadLetter == s.DefaultDeadLetter() && (errors.Is(err, kerr.UnknownTopicOrPartition) || errors.Is(err, kerr.TopicAuthorizationFailed)):
-		// A consumer can run without that topic, and has reported it.
-	default:
+	case !errors.Is(err, errMarkersDenied):
 		return d, err
+	case s.Broker.removalsOf(deadLetter).warnings.Allow(time.Hour):
+		s.Broker.logger.Warn("kafka: cannot count dead letters", "topic", deadLetter, "error", err,
+			"hint", "grant the Read permission on "+deadLetter+removedSuffix+", even if that topic does not exist yet")
 	}
 	return d, nil
 }

@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"regexp"
-
-	"github.com/settlemq/settle"
 )
 
 // Jobs returns a subscription for [settle.JobOptions], with a RetryTopic, a RedriveTopic and
@@ -43,12 +41,6 @@ func (s *Subscription) DefaultDeadLetter() string {
 		return ""
 	}
 	return s.DeadLetterName()
-}
-
-// hasOptionalDeadLetter reports whether r has the default dead-letter topic, and no limit that needs it.
-// The subscription then starts even if it cannot use that topic.
-func (s *Subscription) hasOptionalDeadLetter(r settle.Registration) bool {
-	return r.DeadLetter != "" && r.DeadLetter == s.DefaultDeadLetter() && r.MaxAttempts == 0 && r.MaxCrashes == 0
 }
 
 // maxDerivedPrefix leaves space in a topic name for a checksum, a purpose and removedSuffix.

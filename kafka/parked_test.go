@@ -121,14 +121,11 @@ func TestJobs_StartsWithoutItsDeadLetterTopicUnlessALimitNeedsIt(t *testing.T) {
 	c.fill(s.Topic, 0, 0, 2)
 	v := c.serve(*s, settle.Options{}, rejectFirst)
 	v.awaitSettled(1)
-	assert.ErrorIs(t, v.awaitNotice(settle.NoticeRefused, s.DeadLetterName()).Err, settle.ErrNoDeadLetter)
+	assert.ErrorIs(t, v.awaitNotice(settle.NoticeRefused, "dead-letter queue").Err, settle.ErrNoDeadLetter)
 	v.stop()
 	assert.Zero(t, c.committed(*s, 0).At)
-	depth, err := s.Depth(c.ctx(), s.DeadLetterName())
-	require.NoError(t, err)
-	assert.Nil(t, depth.Dead)
 
-	_, err = s.Open(c.ctx(), settle.Registration{DeadLetter: s.DeadLetterName(), MaxAttempts: 3, Logger: discard})
+	_, err := s.Open(c.ctx(), settle.Registration{DeadLetter: s.DeadLetterName(), Logger: discard})
 	var invalid *settle.ConfigError
 	require.ErrorAs(t, err, &invalid)
 	assert.Equal(t, "DeadLetter", invalid.Setting)

@@ -92,7 +92,7 @@ func (c *consumer) apply(d *delivery, s *settle.Settlement) (state progress, nee
 	case opDeadLetter:
 		if needsCopy = c.reg.DeadLetter != ""; !needsCopy {
 			p.setState(d.entry, entryStalled) // so that a rebalance does not wait for it
-			s.Err = c.noDeadLetter
+			s.Err = settle.ErrNoDeadLetter
 		}
 	case opPostpone:
 		state = state.after(v)

@@ -222,11 +222,7 @@ func (s *Subscription) Open(ctx context.Context, r settle.Registration) (settle.
 		return nil, err
 	}
 	if s.CreateTopics {
-		required := r
-		if s.hasOptionalDeadLetter(r) {
-			required.DeadLetter = ""
-		}
-		if err := retryWhileMissing(ctx, func() error { return s.createTopics(ctx, required) }); err != nil {
+		if err := retryWhileMissing(ctx, func() error { return s.createTopics(ctx, r) }); err != nil {
 			return nil, err
 		}
 	}
@@ -239,25 +235,12 @@ func (s *Subscription) Open(ctx context.Context, r settle.Registration) (settle.
 }
 
 func (s *Subscription) open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
-	noDeadLetter := settle.ErrNoDeadLetter
-	if s.hasOptionalDeadLetter(r) {
-		obstacle, err := s.provideOptionalTopic(ctx, r.Logger, topicUse{setting: "DeadLetter", name: r.DeadLetter, copies: true})
-		if err != nil {
-			return nil, err
-		}
-		if obstacle != nil {
-			r.Logger.Warn("kafka: no dead-letter topic: dead letters stay in their partitions", "reason", obstacle.Reason, "hint", obstacle.Fix)
-			r.DeadLetter = ""
-			noDeadLetter = fmt.Errorf("%w; the default is unavailable, because %s; %s, and restart", noDeadLetter, obstacle.Reason, obstacle.Fix)
-		}
-	}
 	topics, err := s.inspect(ctx, r)
 	if err != nil {
 		return nil, err
 	}
 	s.warnOfUnevenSpread(r)
 	c := newConsumer(s, r, topics)
-	c.noDeadLetter = noDeadLetter
 	if err := c.findStarts(ctx); err != nil {
 		c.cancel()
 		return nil, err

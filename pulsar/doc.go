@@ -117,8 +117,7 @@
 // At start, a wrong token, permission, namespace or type is a [*settle.ConfigError], and so is a
 // terminated dead-letter topic. An unavailable broker, a reached limit or a failing TokenSource is
 // retried until StartTimeout. A retry topic, dead-letter topic or crash log that is full or unavailable
-// causes only a warning. So does any fault of the default dead-letter topic, unless MaxAttempts or
-// MaxCrashes is set. Later, every error is logged and retried.
+// causes only a warning. Later, every error is logged and retried.
 //
 // When a terminated topic is fully consumed, the client library closes the connection, and every
 // subscription of the Broker reconnects once. Give such topics their own Broker.

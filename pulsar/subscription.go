@@ -413,12 +413,6 @@ func (s *settings) checkDeadLetter() error {
 	return nil
 }
 
-// deadLetterIsOptional reports whether the options neither name a dead-letter topic nor set a limit that
-// needs one. The role may then lack access to the default topic, which must not fail the start.
-func (s *settings) deadLetterIsOptional() bool {
-	return s.reg.DeadLetter == s.DefaultDeadLetter() && s.reg.MaxAttempts == 0 && s.reg.MaxCrashes == 0
-}
-
 // countsAttempts reports whether the number of an attempt is known.
 func (s *settings) countsAttempts() bool { return s.Type.countsRedeliveries() || s.copiesRetries() }
 
@@ -467,6 +461,7 @@ func (s *settings) traits() settle.Traits {
 		Delay:          settle.DelayInProcess,
 		MaxHeld:        cmp.Or(s.MaxHeld, defaultMaxHeld),
 		AttemptUnknown: !s.countsAttempts(),
+		LongHolds:      s.copiesRetries(),
 		Snoozes:        true,
 		Sequential:     s.Type != Shared,
 		UntilClose:     true, // the library cannot pause

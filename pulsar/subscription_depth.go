@@ -20,7 +20,7 @@ var _ settle.DepthSource = (*Subscription)(nil)
 //
 // The backlog is unknown for Broadcast, and for KeyShared and Exclusive subscriptions, where asking
 // would disturb the consumers. Dead is unknown while a consumer of another type than Shared is
-// connected to the dead-letter subscription, and if the role may not consume the default dead-letter topic.
+// connected to the dead-letter subscription.
 func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Depth, error) {
 	var d settle.Depth
 	set := &settings{Subscription: s}
@@ -64,7 +64,7 @@ func (s *Subscription) Depth(ctx context.Context, deadLetter string) (settle.Dep
 		found, err = s.Broker.countUnacked(ctx, dead.subscription, deadLetterTypes, topic)
 		d.Dead = found.count
 	}
-	if err != nil && !(isDenied(err) && deadLetter == s.DefaultDeadLetter()) {
+	if err != nil {
 		return d, dead.walkError(err)
 	}
 	return d, nil

@@ -218,14 +218,10 @@ func (s *settings) prepareCopies(ctx context.Context, at *hostClients) error {
 		return nil
 	}
 	err := s.prepareDeadLetters(ctx, at)
-	if err == nil || ctx.Err() != nil || !s.deadLetterIsOptional() && !s.mayStartDespite(err) {
-		return err
-	}
-	if !s.NoDeadLetterSubscription {
+	if isPassing(err) && !s.NoDeadLetterSubscription {
 		s.Broker.copySender(s.deadLetter).requireRetainer(s.deadLetterSubscription())
 	}
-	s.warnOutage("dead letters wait in the process until their topic accepts them", err)
-	return nil
+	return s.tolerate(ctx, "dead letters wait in the process until their topic accepts them", err)
 }
 
 // tolerate reports a passing fault and returns nil. It returns any other error.

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -70,6 +71,7 @@ func TestJobs_StartsWithoutAccessToDefaultDeadLetterTopic(t *testing.T) {
 	v.grantGuest(s.Topic, permConsume, permProduce)
 	v.grantGuest(s.RetryTopic, permConsume, permProduce)
 	assert.Equal(t, "DeadLetter", requireConfigError(t, s, settle.Options{MaxAttempts: 3}).Setting)
+	assert.Equal(t, "DeadLetter", requireConfigError(t, s, settle.Options{DeadLetter: s.DeadLetterName()}).Setting)
 
 	j := newJournal()
 	run(t, j, s, ackOrder, settle.Options{})
@@ -77,12 +79,29 @@ func TestJobs_StartsWithoutAccessToDefaultDeadLetterTopic(t *testing.T) {
 	j.awaitSettled(t, validOrder)
 	await(t, "the dead letter was not reported", func() bool { return j.noticeCount(settle.NoticeRefused) > 0 })
 	assert.Zero(t, j.settlements(invalidOrder))
-	_, err := s.Depth(testContext(t), s.DeadLetterName())
-	assert.NoError(t, err)
+}
 
-	v.grantGuest(s.DeadLetterName(), permConsume, permProduce)
-	j.awaitSettled(t, invalidOrder)
-	assert.Equal(t, []string{invalidOrder}, deadBodies(t, s))
+func TestDefaultBackoff_NeedsAttemptCountsThatSurviveARestart(t *testing.T) {
+	t.Parallel()
+	v := serverOf(t, services.Pulsar)
+	plain := &Subscription{Broker: v.broker(), Topic: v.topic(0, subscriptionName), SubscriptionName: subscriptionName}
+	options := settle.JobOptions(1, plain.DeadLetterName())
+	assert.Equal(t, "Backoff", requireConfigError(t, plain, options).Setting)
+
+	handles := func(s *Subscription, o settle.Options) {
+		j := newJournal()
+		r := run(t, j, s, ackOrder, o)
+		publish(t, s, validOrder)
+		j.awaitSettled(t, validOrder)
+		r.stop()
+	}
+	options.Backoff.Max = time.Hour
+	handles(plain, options)
+
+	failover := v.newJobs(v.broker())
+	failover.Type = Failover
+	failover.DurableDelays = false
+	handles(failover, settle.JobOptions(1, failover.DeadLetterName()))
 }
 
 func TestSubscription_KeepsDeadLetterWithoutDestination(t *testing.T) {
