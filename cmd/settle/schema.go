@@ -129,7 +129,9 @@ func (s *shell) outboxSchema(ctx context.Context, cmd *cli.Command, name string)
 		return "", "", err
 	}
 	schema, _ := splitName(name)
-	creations := t.outbox(name).Migrations()[:2] // each is named after its table
+	creations := slices.DeleteFunc(t.outbox(name).Migrations(), func(m sqlq.Migration) bool {
+		return !strings.HasPrefix(m.Up[0], "CREATE TABLE") // each of those is named after its table
+	})
 	for _, creation := range slices.Backward(creations) {
 		columns, err := t.db.Dialect.Found(ctx, t.db.DB, schema, creation.Name)
 		if err != nil {

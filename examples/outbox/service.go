@@ -73,6 +73,7 @@ func (s *service) serve(ctx context.Context, items ...string) (err error) {
 	s.app.Runtime.Add(&outbox.Relay{
 		Box:       s.box,
 		Publisher: deadly{&rabbit.Publisher{Broker: s.broker}, s.at},
+		Done:      outbox.OnMark,
 		Lease:     time.Second, // how long a crashed relay's records stay claimed
 	})
 	// A service would use broker.Jobs and keep MaxCrashes. Both declare queues that would outlive this example.

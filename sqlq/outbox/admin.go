@@ -208,7 +208,7 @@ const purgeRows = 500
 //
 // If a foreign key or trigger protects some records, Purge deletes the others and returns the error.
 func (b *Box) Purge(ctx context.Context, olderThan time.Duration) (int64, error) {
-	return b.purgeFrom(ctx, olderThan, &purgePosition{Pass: purgepass.Pass{OneRound: true}})
+	return b.purgeFrom(ctx, olderThan, true, &purgePosition{Pass: purgepass.Pass{OneRound: true}})
 }
 
 // purgePosition is where a purge continues. The zero value is the beginning.
@@ -217,8 +217,9 @@ type purgePosition struct {
 	after [5]any // for each finishedSet, the id of the last record that could not be deleted
 }
 
-// purgeFrom deletes the finished records after a position, and advances it.
-func (b *Box) purgeFrom(ctx context.Context, olderThan time.Duration, at *purgePosition) (int64, error) {
+// purgeFrom deletes the finished records after a position, and advances it. withReceipts also deletes
+// their receipts.
+func (b *Box) purgeFrom(ctx context.Context, olderThan time.Duration, withReceipts bool, at *purgePosition) (int64, error) {
 	t, err := b.open(ctx, b.db.DB)
 	if err != nil {
 		return 0, err
@@ -226,12 +227,18 @@ func (b *Box) purgeFrom(ctx context.Context, olderThan time.Duration, at *purgeP
 	if olderThan < 0 {
 		return 0, b.store.Reject("Purge", fmt.Sprintf("%v is negative", olderThan), "pass the minimum age of the records to delete")
 	}
-	var ends []finishedSet
-	for _, end := range []string{":done", ":dropped", ":dead", ":expired"} {
-		ends = append(ends, finishedSet{t.side, schema.RoleRetryAfter, t.in(end), &olderThan})
+	var marked *receipts
+	if withReceipts {
+		if marked, err = b.receiptsIfAny(ctx, b.db.DB, t); err != nil {
+			return 0, err
+		}
+	}
+	ends := []finishedSet{{t.side, schema.RoleRetryAfter, t.in(":done"), &olderThan, marked}}
+	for _, end := range []string{":dropped", ":dead", ":expired"} {
+		ends = append(ends, finishedSet{t.side, schema.RoleRetryAfter, t.in(end), &olderThan, nil})
 	}
 	if !t.marksInSide {
-		ends = append(ends, finishedSet{t.records, schema.RoleProcessedAt, t.records.Q(schema.RoleProcessedAt) + " IS NOT NULL", &olderThan})
+		ends = append(ends, finishedSet{t.records, schema.RoleProcessedAt, t.records.Q(schema.RoleProcessedAt) + " IS NOT NULL", &olderThan, marked})
 	}
 	var all int64
 	var failure error // the first failed deletion that is not a rejection
@@ -265,6 +272,7 @@ type finishedSet struct {
 	at        schema.Role
 	which     string
 	olderThan *time.Duration // nil for any age
+	receipts  *receipts      // nil if the records have none
 }
 
 // condition returns the condition that a row is in the set, and adds its parameters to args.
@@ -379,6 +387,9 @@ func (b *Box) removeAll(ctx context.Context, t *tables, end finishedSet, ids []a
 				return errSuppressed
 			}
 		}
-		return nil
+		if end.receipts == nil {
+			return nil
+		}
+		return b.deleteReceipts(ctx, ex, end.receipts, ids)
 	})
 }

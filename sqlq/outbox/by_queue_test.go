@@ -48,7 +48,7 @@ func TestByQueue_NeedsNoToForOneQueue(t *testing.T) {
 
 func TestByQueue_RejectsAmbiguousQueues(t *testing.T) {
 	for reason, p := range map[string]settle.Publisher{"no queue": ByQueue[strictQueue](), `two queues named "a"`: ByQueue[strictQueue]("a", "b", "a")} {
-		assert.ErrorContains(t, (&Relay{Box: newQuietBox(t), Publisher: p}).Run(t.Context()), reason)
+		assert.ErrorContains(t, (&Relay{Box: newQuietBox(t), Done: OnMark, Publisher: p}).Run(t.Context()), reason)
 		assert.ErrorContains(t, p.Publish(t.Context(), settle.Message{To: "a"}), reason)
 	}
 }

@@ -2,6 +2,7 @@ package outbox
 
 import (
 	"context"
+	"slices"
 	"strings"
 
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -54,7 +55,11 @@ func (b *Box) createStatements(ctx context.Context, ex driver.Execer) ([]string,
 		side.Unique = l.Unique // no index on a missing column
 	}
 	more, err := b.db.CreateStatements(ctx, ex, side)
-	return append(all, more...), err
+	if err != nil {
+		return nil, err
+	}
+	receipts, err := b.missingReceipts(ctx, ex)
+	return slices.Concat(all, more, receipts), err
 }
 
 // Schema returns the SQL that creates the missing tables and indexes. It reads the existing tables
@@ -70,16 +75,19 @@ func (b *Box) Schema(ctx context.Context) (string, error) {
 	return strings.Join(all, ";\n\n") + ";\n", nil
 }
 
-// isCreated reports whether both tables and the side table's indexes exist.
+// isCreated reports whether all tables and the side table's indexes exist.
 func (b *Box) isCreated(ctx context.Context) (bool, error) {
 	if made, err := b.db.Made(ctx, &schema.Table{Table: b.sideTable("", 0)}); err != nil || !made {
+		return false, err
+	}
+	if receipts, err := b.findReceipts(ctx, b.db.DB); receipts == nil {
 		return false, err
 	}
 	records, err := b.db.Dialect.Found(ctx, b.db.DB, b.table.Schema, b.table.Name)
 	return len(records) > 0, err
 }
 
-// CreateTable creates the outbox table, the side table and their indexes if they are missing. It
+// CreateTable creates the outbox's three tables and their indexes if they are missing. It
 // never alters the columns of an existing table, and returns a [*settle.ConfigError] if one is
 // unsuitable. If nothing is missing it only reads.
 func (b *Box) CreateTable(ctx context.Context) error {

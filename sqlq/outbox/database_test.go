@@ -113,7 +113,7 @@ func TestRelay_WaitsForUnavailableDatabase(t *testing.T) {
 	proxiedBox := outbox.New(proxied, outbox.Standard("outbox"), new(events).options())
 	p := &fakePublisher{}
 	began := time.Now()
-	require.Error(t, (&outbox.Relay{Box: proxiedBox, Publisher: p, StartTimeout: 300 * time.Millisecond}).Run(context.Background()))
+	require.Error(t, (&outbox.Relay{Box: proxiedBox, Done: outbox.OnMark, Publisher: p, StartTimeout: 300 * time.Millisecond}).Run(context.Background()))
 	assert.GreaterOrEqual(t, time.Since(began), 300*time.Millisecond)
 
 	start(t, &outbox.Relay{Box: proxiedBox, Publisher: p, StartTimeout: time.Minute, MaxBackoff: 100 * time.Millisecond})

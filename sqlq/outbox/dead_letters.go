@@ -201,22 +201,16 @@ func (d deadLetters) letters(ctx context.Context, t *tables, ids []any, limit in
 			return nil
 		})
 	}
-	unpack := func(m *settle.Message) {
-		if len(headers) == 0 {
-			return
+	decode := func(m *settle.Message) {
+		if len(headers) > 0 {
+			m.Headers, _ = schema.DecodeHeaders(headers) // invalid headers may be why it was dead-lettered
 		}
-		m.Headers, _ = schema.DecodeHeaders(headers) // invalid headers may be why it was dead-lettered
-		if p, ok := m.Headers[priorityHeader].(int64); ok {
-			m.Priority = int(p)
-		}
-		delete(m.Headers, priorityHeader)
-		schema.Unpack(m)
 	}
 	ended := make(map[string]*deadletter.Letter, len(ids))
 	err := read(t.side, []schema.Role{schema.RoleAttempt, schema.RoleRetryAfter, schema.RoleCause, schema.RoleKey}, []any{&next, &due, &reason, &key}, func(id string) {
 		l := &deadletter.Letter{ID: id, Cause: reason.String, Attempts: int(max(next-2, 0)), Source: d.Box.name, At: time.UnixMicro(due)}
 		l.Message = settle.Message{ID: id, Key: key.String}
-		unpack(&l.Message)
+		decode(&l.Message)
 		ended[id] = l
 	})
 	if err != nil {
@@ -228,6 +222,7 @@ func (d deadLetters) letters(ctx context.Context, t *tables, ids []any, limit in
 			l.To = to.String
 			l.Message.Body = payload
 			l.Size = size
+			decode(&l.Message)
 			unpack(&l.Message)
 			all[id] = l
 		}

@@ -56,7 +56,7 @@ func Example() {
 	var broker settlemem.Broker // in place of RabbitMQ or Pulsar
 	orders := broker.Queue("orders")
 	a := app.NewWithoutDB(app.Config{Logger: slog.New(slog.DiscardHandler)}) // or app.New, to also run jobs
-	a.Runtime.Add(&outbox.Relay{Box: box, Publisher: orders})
+	a.Runtime.Add(&outbox.Relay{Box: box, Done: outbox.OnMark, Publisher: orders})
 	a.Consume(orders, 1, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		fmt.Println(string(d.Body))
 		stop()

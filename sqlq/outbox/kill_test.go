@@ -64,7 +64,7 @@ func childRelay(args []string, after bool) error {
 		return err
 	}
 	box := outbox.New(db, outbox.Standard("outbox"), outbox.Options{Logger: sqltest.Quiet})
-	relay := outbox.Relay{Box: box, Publisher: hangingPublisher{&rabbit.Publisher{Broker: b}, after}, Lease: time.Second, PublishTimeout: time.Minute}
+	relay := outbox.Relay{Box: box, Done: outbox.OnMark, Publisher: hangingPublisher{&rabbit.Publisher{Broker: b}, after}, Lease: time.Second, PublishTimeout: time.Minute}
 	return relay.Run(context.Background())
 }
 

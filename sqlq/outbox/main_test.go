@@ -261,9 +261,13 @@ func (e *events) of(kind outbox.EventKind) []outbox.Event {
 }
 
 // start runs a relay until the returned function is called or the test ends. A relay without a
-// Pause does not resend unmarked records, so that a slow test sees no extra copies.
+// Pause does not resend unmarked records, so that a slow test sees no extra copies. Done
+// defaults to OnMark.
 func start(t testing.TB, r *outbox.Relay) (stop func()) {
 	t.Helper()
+	if r.Done == 0 {
+		r.Done = outbox.OnMark
+	}
 	if r.Pause == 0 && r.MaxPause == 0 {
 		r.Pause = time.Hour
 	}

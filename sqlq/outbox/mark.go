@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/engine"
+	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -27,18 +29,19 @@ const markTimeout = 10 * time.Second
 //   - A retry changes nothing. Neither does a failure caused by a shutdown or a lost lease or
 //     session.
 //
-// A copy of a marked record is acked without calling the handler. A delivery without a record id
-// passes through. If the database is unavailable, the handler is called. A failed mark is logged
-// and does not change the outcome; the record is sent again later.
-// So is the record of a message that arrives past MaxAttempts, because no middleware runs for it.
+// A copy of a message that its queue has processed is acked without calling the handler. Other
+// queues of a fan-out still handle theirs, and so does the consumer of a new message with copied
+// headers. A delivery without a record id passes through.
 //
-// Follow these rules, or a message may be acked without being handled:
+// If the database is unavailable, the handler is called. A failed mark is logged and does not change
+// the outcome; the record is sent again later. So is the record of a message that arrives past
+// MaxAttempts, because no middleware runs for it.
 //
-//   - Install the middleware outermost: first in [settle.Runtime.Middleware], if you use that.
-//   - Use it in one consumer per record, and only for messages from this outbox.
-//   - Delete [DefaultHeader] before you publish with a delivery's headers.
-//   - With HandleTx, or a transaction that commits outside the middleware, use [Box.MarkIn]
-//     instead.
+// An attempt fails with a [*settle.ConfigError], without calling the handler, if the receipts table is
+// missing or forbidden. So does one under HandleTx, which needs [Box.MarkIn].
+//
+// Install the middleware outside any other that can fail after the handler, such as one that commits
+// a transaction. The redelivery would be skipped.
 func (b *Box) Middleware() settle.Middleware {
 	return func(next settle.Handler) settle.Handler {
 		return func(ctx context.Context, d *settle.Delivery) (o settle.Outcome) {
@@ -46,7 +49,13 @@ func (b *Box) Middleware() settle.Middleware {
 			if id == "" {
 				return next(ctx, d)
 			}
-			if b.isDone(ctx, id) {
+			switch action, err := b.screen(ctx, id, d); action {
+			case screenFail:
+				b.log.report(slog.LevelError, "marking blocked by a configuration error", 1, id, err)
+				return settle.Retry(err)
+			case screenPass:
+				return next(ctx, d)
+			case screenSkip:
 				b.emit(Event{Kind: EventSkipped, Record: id})
 				return settle.Ack()
 			}
@@ -58,11 +67,11 @@ func (b *Box) Middleware() settle.Middleware {
 				switch a := o.Action(); {
 				case a == settle.ActionAck, errors.Is(context.Cause(ctx), settle.ErrCancelled):
 					// No copy of a cancelled message may run either.
-					b.markAfter(ctx, id, endedDone, nil)
+					b.markAfter(ctx, id, d, endedDone, nil)
 				case a == settle.ActionDrop:
-					b.markAfter(ctx, id, endedDropped, o.Cause())
+					b.markAfter(ctx, id, d, endedDropped, o.Cause())
 				case a == settle.ActionDeadLetter, d.Final && !interrupted(ctx):
-					b.markAfter(ctx, id, endedDead, o.Cause())
+					b.markAfter(ctx, id, d, endedDead, o.Cause())
 				}
 			}()
 			o = next(ctx, d).At(d)
@@ -82,57 +91,127 @@ func interrupted(ctx context.Context) bool {
 	return cause != nil && !errors.Is(cause, settle.ErrTimeout) && !errors.Is(cause, context.DeadlineExceeded)
 }
 
-// isDone reports whether a record is marked, or false if the lookup fails. It uses at most a
-// quarter of the handler's remaining time.
-func (b *Box) isDone(ctx context.Context, id string) bool {
+// A mark is what a delivery needs to read and write the mark of its record.
+type mark struct {
+	t        *tables
+	id       string
+	value    any       // id, converted to the type of the id column
+	receipt  string    // see [Box.receiptOf]; may be empty
+	receipts *receipts // nil without a receipt
+}
+
+// markOf returns the mark of d, whose record has the given id. It reads the tables on ex if necessary.
+func (b *Box) markOf(ctx context.Context, ex driver.Execer, t *tables, id string, d *settle.Delivery) (m *mark, err error) {
+	m = &mark{t: t, id: id, receipt: b.receiptOf(d)}
+	if m.value, err = t.records.Column(schema.RoleID).ParseID(id); err != nil {
+		return nil, fmt.Errorf("%s: header %q has the invalid record id %q: %w", b.name, b.o.Header, id, err)
+	}
+	if m.receipt != "" {
+		m.receipts, err = b.receipts(ctx, ex, t)
+	}
+	return m, err
+}
+
+func (m *mark) args(cause error) schema.Args {
+	return schema.Args{"id": m.value, "record": m.id, "receipt": m.receipt, "reason": schema.CauseText(cause)}
+}
+
+// withReceipt appends the insert of the receipt to the statements that mark the record.
+func (m *mark) withReceipt(texts []string) []string {
+	if m.receipts == nil {
+		return texts
+	}
+	return append(slices.Clip(texts), m.receipts.insert)
+}
+
+// A screening is what the middleware does with a delivery that has a record id.
+type screening int
+
+const (
+	screenMark screening = iota // call the handler, and store its result
+	screenPass                  // only call the handler, because the record is another outbox's
+	screenSkip                  // ack a duplicate
+	screenFail                  // fail the attempt with the error
+)
+
+// screen looks up a delivery before its handler. It uses at most a quarter of the handler's remaining time.
+func (b *Box) screen(ctx context.Context, id string, d *settle.Delivery) (screening, error) {
+	if consume.IsTransactional(d) {
+		return screenFail, b.store.Reject("Middleware", "it would mark a record before the handler's transaction has committed", "remove it, and call Box.MarkIn in the handler")
+	}
 	limit := markTimeout
 	if end, ok := ctx.Deadline(); ok {
 		limit = min(limit, time.Until(end)/4)
 	}
 	lookup, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	done, _, err := b.lookUp(lookup, database.Reader(b.db), id)
-	if done { // the mark may have been cleared since, to send the record again
-		done, _, err = b.lookUp(lookup, database.Primary(b.db), id)
-	}
-	if err != nil && ctx.Err() == nil {
+	action, err := b.lookUpDelivery(lookup, id, d)
+	if action != screenFail && err != nil && ctx.Err() == nil {
 		b.log.report(slog.LevelWarn, "mark lookup failed; calling the handler anyway", 1, id, err)
 	}
-	return done
+	return action, err
+}
+
+// lookUpDelivery makes the queries of screen.
+func (b *Box) lookUpDelivery(ctx context.Context, id string, d *settle.Delivery) (screening, error) {
+	t, err := b.open(ctx, b.db.DB)
+	if err != nil {
+		return screenMark, err
+	}
+	m, err := b.markOf(ctx, b.db.DB, t, id, d)
+	if err == nil {
+		err = b.checkReceiptPrivileges(ctx, m)
+	}
+	var config *settle.ConfigError
+	if errors.As(err, &config) && !config.MayPass {
+		return screenFail, err
+	}
+	if err != nil {
+		return screenMark, err
+	}
+	if foreign, err := b.isForeign(ctx, database.Primary(b.db), m, d); foreign && err == nil {
+		return screenPass, nil
+	} else if err != nil {
+		return screenMark, err
+	}
+	done, _, err := b.lookUp(ctx, database.Reader(b.db), m)
+	if done { // the mark may have been cleared since, to send the record again
+		done, _, err = b.lookUp(ctx, database.Primary(b.db), m)
+	}
+	if !done {
+		return screenMark, err
+	}
+	if m.receipts != nil {
+		if all, own, err := b.countReceipts(ctx, database.Primary(b.db), m); err != nil || all > 0 && !own {
+			return screenMark, b.explain("reading a record's receipts", err)
+		}
+	}
+	return screenSkip, nil
+}
+
+// checkReceiptPrivileges runs the insert of a receipt on no rows, until that has succeeded once. Without the
+// privilege every mark would fail, and the handler would run for each send.
+func (b *Box) checkReceiptPrivileges(ctx context.Context, m *mark) error {
+	if m.receipts == nil || m.t.mayMark.Load() || b.db.OneWriter {
+		return nil
+	}
+	_, err := b.store.Write(ctx, m.receipts.insert, schema.Args{"id": nil, "record": "", "receipt": ""})
+	m.t.mayMark.Store(err == nil)
+	return b.explain("checking the privileges on the receipts table", err)
 }
 
 // lookUp reads whether a record is marked, and whether it exists.
-func (b *Box) lookUp(ctx context.Context, ex driver.Execer, id string) (done, found bool, err error) {
-	t, value, err := b.recordOf(ctx, b.db.DB, id)
-	if err != nil {
-		return false, false, err
-	}
+func (b *Box) lookUp(ctx context.Context, ex driver.Execer, m *mark) (done, found bool, err error) {
 	marked := 0
-	err = b.store.Query(ctx, ex, t.marked, schema.Args{"id": value}, func(rows driver.Rows) error {
-		found = true
-		return rows.Scan(&marked)
-	})
+	found, err = b.store.QueryRow(ctx, ex, m.t.marked, m.args(nil), &marked)
 	return err == nil && marked == 1, found, b.explain("reading a record's mark", err)
 }
 
-// recordOf returns the tables, and a record's id converted to the type of the id column.
-func (b *Box) recordOf(ctx context.Context, ex driver.Execer, id string) (*tables, any, error) {
-	t, err := b.open(ctx, ex)
-	if err != nil {
-		return nil, nil, err
-	}
-	value, err := t.records.Column(schema.RoleID).ParseID(id)
-	if err != nil {
-		return nil, nil, fmt.Errorf("%s: header %q has the invalid record id %q: %w", b.name, b.o.Header, id, err)
-	}
-	return t, value, nil
-}
-
 // markAfter stores a record's final state after its handler has returned, even if ctx has ended.
-func (b *Box) markAfter(ctx context.Context, id string, end ending, cause error) {
+func (b *Box) markAfter(ctx context.Context, id string, d *settle.Delivery, end ending, cause error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), markTimeout)
 	defer cancel()
-	rejection, err := b.markNow(ctx, id, end, cause)
+	rejection, err := b.markNow(ctx, id, d, end, cause)
 	switch {
 	case err != nil:
 		b.log.report(levelOf(err), "marking failed; the record will be resent", 1, id, err)
@@ -146,17 +225,25 @@ func (b *Box) markAfter(ctx context.Context, id string, end ending, cause error)
 
 // markNow stores a record's final state. If the records table rejects a mark, markNow stores it in
 // the side table and returns the reason as rejection.
-func (b *Box) markNow(ctx context.Context, id string, end ending, cause error) (rejection, err error) {
-	t, value, err := b.recordOf(ctx, b.db.DB, id)
+func (b *Box) markNow(ctx context.Context, id string, d *settle.Delivery, end ending, cause error) (rejection, err error) {
+	t, err := b.open(ctx, b.db.DB)
 	if err != nil {
 		return nil, err
 	}
-	touched, err := b.runMark(ctx, t.mark[end], value, cause)
+	m, err := b.markOf(ctx, b.db.DB, t, id, d)
+	if err != nil {
+		return nil, err
+	}
+	texts := t.mark[end]
+	if end == endedDone {
+		texts = m.withReceipt(texts)
+	}
+	touched, err := b.runMark(ctx, texts, m, cause)
 	if err != nil && b.db.Answered(err) && !b.db.Refuses(err) { // retry: an error from a trigger recurs
-		touched, err = b.runMark(ctx, t.mark[end], value, cause)
+		touched, err = b.runMark(ctx, texts, m, cause)
 	}
 	if err == nil && touched == 0 {
-		done, found, err := b.lookUp(ctx, database.Primary(b.db), id)
+		done, found, err := b.lookUp(ctx, database.Primary(b.db), m)
 		switch {
 		case err != nil:
 			return nil, err
@@ -168,20 +255,20 @@ func (b *Box) markNow(ctx context.Context, id string, end ending, cause error) (
 		rejection = errSuppressed
 	} else if err != nil && b.db.Answered(err) {
 		// If the statement also fails on no rows, the error is transient and not about this record.
-		if _, noRows := b.runMark(ctx, []string{t.mark[end][0] + " AND 1 = 0"}, value, cause); noRows == nil || database.Classify(b.db, err).Recurs() {
+		if _, noRows := b.runMark(ctx, []string{texts[0] + " AND 1 = 0"}, m, cause); noRows == nil || database.Classify(b.db, err).Recurs() {
 			rejection = b.asRefused(err)
 		}
 	}
 	if rejection == nil || end != endedDone || t.sideMark == nil {
 		return nil, b.explain("marking a record", cmp.Or(err, rejection))
 	}
-	touched, again := b.runMark(ctx, t.sideMark, value, cause)
+	touched, again := b.runMark(ctx, m.withReceipt(t.sideMark), m, cause)
 	if again != nil || touched == 0 {
 		return nil, b.explain("marking a record", rejection)
 	}
 	// The first try may have waited for the relay's lock on the side table row, which is free now.
 	if err != nil && !database.Classify(b.db, err).Recurs() {
-		if touched, err := b.runMark(ctx, t.mark[end], value, cause); err == nil && touched > 0 {
+		if touched, err := b.runMark(ctx, texts, m, cause); err == nil && touched > 0 {
 			return nil, nil
 		}
 	}
@@ -190,8 +277,8 @@ func (b *Box) markNow(ctx context.Context, id string, end ending, cause error) (
 
 // runMark runs the statements that finish a record in one transaction. It returns the number of rows
 // that the first one changed.
-func (b *Box) runMark(ctx context.Context, texts []string, id any, cause error) (touched int64, err error) {
-	steps, err := b.markSteps(texts, id, cause)
+func (b *Box) runMark(ctx context.Context, texts []string, m *mark, cause error) (touched int64, err error) {
+	steps, err := b.markSteps(texts, m, cause)
 	if err != nil {
 		return 0, err
 	}
@@ -203,19 +290,28 @@ func (b *Box) runMark(ctx context.Context, texts []string, id any, cause error) 
 // MarkIn marks the record of d in the handler's transaction, so that the mark and the handler's
 // writes commit together. Call it first in the transaction.
 //
-// It returns false if the record is already marked; the handler should then just ack. It returns
-// true for a delivery without a record id, or whose record was deleted. At every isolation level,
-// it waits for another transaction that has just marked the record.
+// It returns false if the delivery's queue has processed this message already; the handler should then
+// just ack. It returns true for a delivery without a record id, or whose record was deleted. At every
+// isolation level, it waits for another transaction that has just marked the record.
+//
+// A Delivery that the caller has built belongs to no queue, so its mark counts for all queues.
 func (b *Box) MarkIn(ctx context.Context, tx engine.Execer, d *settle.Delivery) (first bool, err error) {
 	id := b.idOf(d)
 	if id == "" {
 		return true, nil
 	}
-	t, value, err := b.recordOf(ctx, tx, id)
+	t, err := b.open(ctx, tx)
 	if err != nil {
 		return false, err
 	}
-	steps, err := b.markSteps(t.mark[endedDone], value, nil)
+	m, err := b.markOf(ctx, tx, t, id, d)
+	if err != nil {
+		return false, err
+	}
+	if foreign, err := b.isForeign(ctx, tx, m, d); foreign || err != nil {
+		return err == nil, err
+	}
+	steps, err := b.markSteps(m.withReceipt(t.mark[endedDone]), m, nil)
 	if err != nil {
 		return false, err
 	}
@@ -225,16 +321,27 @@ func (b *Box) MarkIn(ctx context.Context, tx engine.Execer, d *settle.Delivery) 
 		case err != nil:
 			return false, b.explain("marking a record", err)
 		case i == 0 && n == 0:
-			exists := false
-			ended := 0
-			err := b.store.Query(ctx, tx, t.latest, schema.Args{"id": value}, func(rows driver.Rows) error { exists = true; return rows.Scan(&ended) })
-			if err == nil && exists && ended == 0 {
-				err = errSuppressed
-			}
-			return !exists && err == nil, b.explain("marking a record", err)
+			first, err = b.markAgain(ctx, tx, m)
+			return first, b.explain("marking a record", err)
 		}
 	}
 	return true, nil
+}
+
+// markAgain is MarkIn for a record that its first statement has not changed.
+func (b *Box) markAgain(ctx context.Context, tx driver.Execer, m *mark) (first bool, err error) {
+	marked := 0
+	switch exists, err := b.store.QueryRow(ctx, tx, m.t.latest, m.args(nil), &marked); {
+	case err != nil:
+		return false, err
+	case !exists:
+		return true, nil
+	case marked == 0:
+		return false, errSuppressed
+	case m.receipts == nil:
+		return false, nil
+	}
+	return b.addReceipt(ctx, tx, m)
 }
 
 // idOf returns the record id in a delivery's headers, or "".
@@ -246,11 +353,11 @@ func (b *Box) idOf(d *settle.Delivery) string {
 }
 
 // markSteps binds the statements that finish a record.
-func (b *Box) markSteps(texts []string, id any, cause error) ([]driver.Step, error) {
+func (b *Box) markSteps(texts []string, m *mark, cause error) ([]driver.Step, error) {
 	steps := make([]driver.Step, len(texts))
 	var err error
 	for i, text := range texts {
-		if steps[i], err = b.store.Step(text, schema.Args{"id": id, "reason": schema.CauseText(cause)}); err != nil {
+		if steps[i], err = b.store.Step(text, m.args(cause)); err != nil {
 			return nil, err
 		}
 	}

@@ -2,13 +2,14 @@ package outbox
 
 import (
 	"context"
+	"slices"
 
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// Migrations returns the numbered schema migrations that create both tables, for Migrate or a
+// Migrations returns the numbered schema migrations that create the tables, for Migrate or a
 // migration tool. For an existing custom outbox table, create the side table with Migrate,
 // [Box.CreateTable] or [Box.Diff] instead of a tool.
 func (b *Box) Migrations() sqlq.Migrations {
@@ -19,7 +20,9 @@ func (b *Box) Migrations() sqlq.Migrations {
 	side := schema.Table{Table: b.sideTable(defaultIDType, 0)}
 	records.IDType = defaultIDType
 	d := b.db.Dialect
-	return append(sqlq.Migrations{records.First(d, 1)}, schema.SideMigrations(&side, records.Table, d)...)
+	receipts := b.receiptsTable(b.table.Schema).Migrations(b.createReceipts())
+	receipts[0].Version = receiptsVersion
+	return slices.Concat(sqlq.Migrations{records.First(d, 1)}, schema.SideMigrations(&side, records.Table, d), receipts)
 }
 
 // Diff returns the SQL that brings the tables up to date: missing tables, and missing columns and
@@ -42,5 +45,9 @@ func (b *Box) Diff(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", b.explain("comparing the side table", asSideError(err, b.table.Side))
 	}
-	return sqlq.SQL(append(all, lacks...)), nil
+	receipts, err := b.missingReceipts(ctx, b.db.DB)
+	if err != nil {
+		return "", b.explain("reading the tables", err)
+	}
+	return sqlq.SQL(slices.Concat(all, lacks, receipts)), nil
 }

@@ -16,7 +16,7 @@ func TestMigrations(t *testing.T) {
 		db := s.open(t)
 		box := outbox.New(db, outbox.Standard("outbox"), new(events).options())
 		made := sqltest.MigrationSuite{
-			Tables: []string{"outbox", "outbox_relay"}, Migrations: box.Migrations(),
+			Tables: []string{"outbox", "outbox_relay", "outbox_receipts"}, Migrations: box.Migrations(),
 			Create: func() error { return box.CreateTable(t.Context()) }, Diff: func() (string, error) { return box.Diff(t.Context()) },
 		}
 		made.Run(t, db.Database())

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -18,6 +19,14 @@ import (
 
 // priorityHeader keeps Message.Priority until the record is sent.
 const priorityHeader = "x-settle-priority"
+
+// emptyBodyHeader keeps whether a body without bytes is nil, which is a tombstone on Kafka. A payload column
+// stores both alike. A record without the header has the body that the database returns.
+const (
+	emptyBodyHeader = "x-settle-empty-body"
+	bodyNil         = "nil"
+	bodyEmpty       = "empty"
+)
 
 // Record writes messages to the outbox in the caller's transaction, such as postgres.Tx(tx) or
 // sqlite.Tx(tx). A relay sends them after the commit. Delay and Expires count from now, and an
@@ -254,12 +263,17 @@ func (b *Box) expiring(t *tables, m *settle.Message) ([]string, error) {
 // args returns a message's parameters for the statements of [tables.insertion].
 func (b *Box) args(t *tables, m *settle.Message) (schema.Args, error) {
 	all := *m
+	if m.Priority != 0 || len(m.Body) == 0 {
+		all.Headers = make(settle.Headers, len(m.Headers)+2)
+		maps.Copy(all.Headers, m.Headers)
+	}
 	if m.Priority != 0 {
-		all.Headers = m.Headers.Clone()
-		if all.Headers == nil {
-			all.Headers = settle.Headers{}
-		}
 		all.Headers[priorityHeader] = m.Priority
+	}
+	if m.Body == nil {
+		all.Headers[emptyBodyHeader] = bodyNil
+	} else if len(m.Body) == 0 {
+		all.Headers[emptyBodyHeader] = bodyEmpty
 	}
 	kept, err := schema.EncodeHeaders(&all)
 	if err != nil {

@@ -20,21 +20,23 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// Done selects when a record is finished.
+// Done selects when a record is finished. It has no default, because the right value depends on the
+// consumer.
 type Done uint8
 
 const (
-	// OnMark finishes a record when a consumer marks it; see [Box.Middleware]. Until then it is
-	// resent after each pause.
-	OnMark Done = iota
-	// OnConfirm finishes a record when the broker confirms it. Use it if consumers cannot reach
-	// this database. Messages then have no record id header.
+	// OnMark finishes a record when a consumer marks it with [Box.Middleware] or [Box.MarkIn]. Until
+	// then it is resent after each pause.
+	OnMark Done = iota + 1
+	// OnConfirm finishes a record when the broker confirms it. Use it unless the consumer marks
+	// records. Messages then have no record id header.
 	OnConfirm
 )
 
 // Relay sends the records of an outbox. Several relays may share an outbox, in one process or many;
-// each record is leased to any one of them, so all must have the same destination. For several queues,
-// use [ByQueue]. Set the fields before calling Run. Box and Publisher are required.
+// each record is leased to any one of them, so all must have the same destination. A relay fails to
+// start if another one in its process has a different destination. For several queues, use [ByQueue].
+// Set the fields before calling Run. Box, Publisher and Done are required.
 //
 // A relay holds no database connection while it publishes. A graceful shutdown releases unsent
 // records without counting a send, and gives running publishes 5 s.
@@ -42,7 +44,8 @@ const (
 // With [ByQueue] or a broker's Publisher, a destination that is slow or failing holds up the others for about
 // a second. Its records then wait in the background or in the table. Each destination gets up to four concurrent
 // calls, or one on SQLite. Any other publisher gets that many in all, and the relay tries newer records when its
-// sends have failed for three times MaxBackoff.
+// sends have failed for three times MaxBackoff. If it cannot reach a destination that has over about 6,000 waiting
+// records, the others wait until that destination is back.
 //
 // A broker's Publisher gets a batch's records without a key in one call, in order, while their destinations are
 // healthy. If one of those has become silent, the other records of that call wait for one PublishTimeout.
@@ -69,7 +72,7 @@ type Relay struct {
 	// Publisher sends the records. It must return only after the broker has confirmed them, as this
 	// library's publishers do.
 	Publisher settle.Publisher
-	// Done selects when a record is finished. The default is OnMark.
+	// Done selects when a record is finished: [OnConfirm], or [OnMark] if the consumer marks records.
 	Done Done
 
 	// Pause is how long a sent record waits for its mark before it is resent. It doubles with each
@@ -102,9 +105,8 @@ type Relay struct {
 	// StartTimeout is how long Run waits for the database at start. The default is 30 s.
 	StartTimeout time.Duration
 
-	// Serve sets the fields below on its copy of the Relay.
-	health      *health
-	destination string // see noteDestination
+	// Serve sets the field below on its copy of the Relay.
+	health *health
 }
 
 const (
@@ -137,6 +139,8 @@ func (r Relay) settings() (Relay, error) {
 		return refuse("Box", "must not be nil", "set it to the result of outbox.New")
 	case r.Publisher == nil:
 		return refuse("Publisher", "must not be nil", "set it to the broker's publisher")
+	case r.Done == 0:
+		return refuse("Done", "is not set", "set Done: outbox.OnMark if a consumer uses Box.Middleware or Box.MarkIn, and otherwise Done: outbox.OnConfirm")
 	case r.Done > OnConfirm:
 		return refuse("Done", fmt.Sprintf("unknown value %d", r.Done), "use OnMark or OnConfirm")
 	case r.Batch > maxBatch:
@@ -210,7 +214,12 @@ func (r *Relay) Serve(ctx context.Context, report func(error)) error {
 		return err
 	}
 	logs.Inherit(ctx, own.Box.o.Logger)
-	defer own.noteDestination()()
+	defer own.unregister()
+	if !own.Box.db.SessionsVary { // before any I/O, so that a relay which starts with this one has sent nothing yet
+		if err := own.register(outboxKey{db: own.Box.db, schema: own.Box.table.Schema, side: own.Box.table.Side}); err != nil {
+			return err
+		}
+	}
 	own.health = &health{report: report}
 	began := time.Now()
 	started := false
@@ -280,11 +289,19 @@ func (r *Relay) open(ctx context.Context) (*session, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := r.registerResolved(ctx, t); err != nil {
+		return nil, err
+	}
 	switch why, err := b.checkVisibility(ctx); {
 	case err != nil:
 		return nil, err
 	case why != nil:
 		b.log.report(slog.LevelWarn, "guarantee weakened", 1, "", why)
+	}
+	if r.Done == OnMark { // the middleware has no start at which it could fail
+		if _, err := b.receipts(ctx, b.db.DB, t); err != nil {
+			return nil, err
+		}
 	}
 	s := &session{Relay: *r, t: t, lost: make(chan struct{}), unsaved: unsavedQueue{added: make(chan struct{}, 1)}}
 	if err := s.checkPrivileges(ctx); err != nil {
@@ -331,6 +348,12 @@ func (s *session) checkPrivileges(ctx context.Context) error {
 	}
 	if s.Done == OnConfirm && !t.marksInSide {
 		if err := try(func(which string) string { return t.markRecords(b.db.Dialect, which) }); err != nil {
+			return err
+		}
+	}
+	if s.Keep > 0 && s.Done == OnMark {
+		err := b.deleteReceipts(ctx, b.db.DB, t.receipts.Load(), []any{""})
+		if err = b.explain("checking the relay's privileges", err); isConfigError(err) {
 			return err
 		}
 	}
@@ -456,7 +479,7 @@ func (s *session) purge(ctx context.Context) {
 	defer failures.Set()
 	var at purgePosition
 	for {
-		_, err := s.Box.purgeFrom(ctx, s.Keep, &at)
+		_, err := s.Box.purgeFrom(ctx, s.Keep, s.Done == OnMark, &at)
 		failures.Result(s.Name(), "Deleting finished records keeps failing.", err)
 		if err != nil && ctx.Err() == nil {
 			s.Box.log.report(slog.LevelWarn, "purge failed; retrying", 1, "", err)

@@ -1,46 +1,91 @@
 package outbox
 
 import (
+	"context"
 	"fmt"
-	"slices"
+	"maps"
 	"strings"
 	"sync"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file warns of relays that share an outbox but not their destination. Each claims any record, so
+// This file rejects relays that share an outbox but not their destination. Each claims any record, so
 // a part of the messages would reach the wrong queue.
 
-// running has the relays of this process whose destination is known.
-var running struct {
-	mu     sync.Mutex // guards relays
-	relays []*Relay
+// An outboxKey identifies an outbox within the process. Relays with equal keys share their records.
+type outboxKey struct {
+	db           any // a comparable value that identifies the database
+	schema, side string
 }
 
-// noteDestination compares r with the running relays of its outbox. It counts as running until end is called.
-func (r *Relay) noteDestination() (end func()) {
+type registration struct {
+	outbox outboxKey
+	relay  *Relay
+}
+
+// running has the destinations of this process's relays, as far as they are known.
+var running = struct {
+	mu           sync.Mutex // guards destinations
+	destinations map[registration]string
+}{destinations: make(map[registration]string)}
+
+// register counts r as a relay of an outbox until unregister is called. It fails if another relay of that
+// outbox has a different destination.
+func (r *Relay) register(outbox outboxKey) error {
 	own := destinationOf(r.Publisher)
 	if own == "" {
-		return func() {}
+		return nil
 	}
-	r.destination = own
 	running.mu.Lock()
-	others := slices.Clone(running.relays)
-	running.relays = append(running.relays, r)
-	running.mu.Unlock()
-	for _, other := range others {
-		if other.Box.db == r.Box.db && other.Box.Place() == r.Box.Place() && other.destination != own {
-			r.Box.o.Logger.Warn("outbox: relays have different destinations", "outbox", r.Box.name, "destination", own, "other_destination", other.destination,
-				"hint", "any relay may send any record; run one relay with outbox.ByQueue and enqueue with job.To, or use an outbox for each destination")
-			break
+	defer running.mu.Unlock()
+	for other, destination := range running.destinations {
+		if other.outbox == outbox && other.relay != r && destination != own {
+			return &settle.ConfigError{
+				Source: r.Name(), Setting: "Publisher",
+				Reason: fmt.Sprintf("it sends to %s, but another relay of this outbox sends to %s, and either may claim any record", own, destination),
+				Fix:    "run one relay with outbox.ByQueue and enqueue with job.To, or use an outbox for each destination",
+			}
 		}
 	}
-	return func() {
-		running.mu.Lock()
-		defer running.mu.Unlock()
-		running.relays = slices.DeleteFunc(running.relays, func(other *Relay) bool { return other == r })
+	running.destinations[registration{outbox, r}] = own
+	return nil
+}
+
+// registerResolved is like register, with a key that is the same for every DB value of the database and
+// every spelling of the schema.
+func (r *Relay) registerResolved(ctx context.Context, t *tables) error {
+	if destinationOf(r.Publisher) == "" {
+		return nil
 	}
+	db, err := r.Box.identifyDatabase(ctx)
+	if err != nil {
+		return r.Box.explain("identifying the database", err)
+	}
+	return r.register(outboxKey{db: db, schema: t.side.Place(), side: t.side.Name})
+}
+
+// identifyDatabase returns a value for [outboxKey].
+func (b *Box) identifyDatabase(ctx context.Context) (any, error) {
+	if b.db.Server == (settle.Server{}) {
+		return b.db.Shared(ctx)
+	}
+	id := struct {
+		server   settle.Server
+		database string // MySQL's databases are schemas
+	}{server: b.db.Server}
+	if b.db.Dialect.Name() != "postgres" {
+		return id, nil
+	}
+	_, err := b.store.QueryRow(ctx, b.db.DB, "SELECT current_database()", schema.Args{}, &id.database)
+	return id, err
+}
+
+func (r *Relay) unregister() {
+	running.mu.Lock()
+	defer running.mu.Unlock()
+	maps.DeleteFunc(running.destinations, func(of registration, _ string) bool { return of.relay == r })
 }
 
 // destinationOf describes where p sends messages. It returns "" for a custom publisher.
@@ -63,5 +108,6 @@ func destinationOf(p settle.Publisher) string {
 	if to.Exchange != "" {
 		return fmt.Sprintf("%s exchange %q with key %q", to.Broker, to.Exchange, to.Queue)
 	}
-	return fmt.Sprintf("%s %q", to.Broker, strings.TrimPrefix(to.Schema+"."+to.Queue, "."))
+	queue := settle.Place{Broker: to.Broker, Schema: to.Schema, Queue: to.Queue}.ControlName() // one spelling of a topic
+	return fmt.Sprintf("%s %q", to.Broker, queue)
 }

@@ -311,8 +311,12 @@ func (s *session) prepareMessage(r *record) {
 	m.ID = cmp.Or(m.ID, r.idText)
 	delete(headers, s.Box.o.Header) // it may have been copied from another message
 	delete(headers, legacyHeader)
+	delete(headers, digestHeader)
 	if s.Done == OnMark { // with OnConfirm, a consumer would see the relay's mark and skip it
 		headers[s.Box.o.Header] = r.idText
+		if s.Box.needsDigest(s.t) {
+			headers[digestHeader] = s.Box.digestOf(r.idText, m.To, m.Body)
+		}
 	}
 	m.Headers = headers
 }
@@ -320,11 +324,18 @@ func (s *session) prepareMessage(r *record) {
 // unpack moves the fields that a record stores in its headers back into m.
 func unpack(m *settle.Message) {
 	headers := m.Headers
-	schema.Unpack(m)
 	if p, ok := headers[priorityHeader].(int64); ok {
 		m.Priority = int(p)
 	}
 	delete(headers, priorityHeader)
+	switch kind := schema.TakeHeader(headers, emptyBodyHeader); {
+	case len(m.Body) > 0: // the header was copied from another message, or an operator has changed the body
+	case kind == bodyNil:
+		m.Body = nil
+	case kind == bodyEmpty:
+		m.Body = []byte{}
+	}
+	schema.Unpack(m)
 }
 
 // decide reports whether a record must be published. Otherwise it sets the record's verdict.

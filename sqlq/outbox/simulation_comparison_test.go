@@ -96,6 +96,10 @@ func comparisons() []comparison {
 			wiring: custom, distance: 1500 * ms, length: 10 * s, flows: []flow{{to: "order.", names: 8, count: 4096}},
 			fault: fault{condition: healthy},
 		}, figures{p99: 8, calls: 24, reordered: 24}},
+		{"custom publisher, unreachable destination", scenario{ // the backlog holds up the other destination
+			wiring: custom, backlog: 8000, length: 80 * s, emails: 1,
+			fault: fault{condition: unreachable, until: 80 * s},
+		}, figures{p99: 100, backlog: 70, updates: 500}},
 		{"20 of 5,000 destinations silent", scenario{
 			wiring: ofBroker, distance: 5 * ms, length: 50 * s, flows: []flow{
 				{to: "emails", names: 4980, count: 20, until: 50 * s, every: 2 * tick},

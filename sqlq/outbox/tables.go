@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -15,7 +16,7 @@ import (
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
 
-// This file describes the outbox's two tables, and reads and validates existing ones.
+// This file describes the records table and the side table, and reads and validates existing ones.
 
 // The values of the side table's state column.
 const (
@@ -85,6 +86,9 @@ type tables struct {
 	sideMark  []string    // the fallback if the records table rejects a mark, or nil
 	exists    string      // selects a row if the record exists
 	orphan    string      // deletes the side table row of a missing record
+
+	receipts atomic.Pointer[receipts] // nil until the table was found; see [Box.receiptsIfAny]
+	mayMark  atomic.Bool              // see [Box.checkReceiptPrivileges]
 }
 
 // open returns the cached tables, or reads them on ex.

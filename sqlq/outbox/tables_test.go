@@ -1,6 +1,7 @@
 package outbox_test
 
 import (
+	"cmp"
 	"context"
 	"strings"
 	"testing"
@@ -24,6 +25,7 @@ func roundTrip(t *testing.T, db *database, box *outbox.Box, log *events) {
 	got := p.await(t, 2)
 	stop()
 	sent.Headers = settle.Headers{"a": "b", outbox.DefaultHeader: got[0].id}
+	delete(got[0].Headers, "x-settle-outbox-digest") // of an integer id
 	assert.Equal(t, sent, got[0].Message)
 	awaitCounts(t, box, outbox.Counts{Waiting: 2})
 	for _, c := range got {
@@ -140,7 +142,7 @@ func TestTable_InvalidLayoutFailsValidation(t *testing.T) {
 					db.exec(t, "CREATE TABLE outbox ("+c.create+")")
 				}
 				box := outbox.New(db, c.table, new(events).options())
-				err := (&outbox.Relay{Box: box, Publisher: &fakePublisher{}}).Run(context.Background())
+				err := (&outbox.Relay{Box: box, Done: outbox.OnMark, Publisher: &fakePublisher{}}).Run(context.Background())
 				var config *settle.ConfigError
 				require.ErrorAs(t, err, &config)
 				assert.Equal(t, c.setting, config.Setting, err)
@@ -203,13 +205,26 @@ func TestRelay_ValidatesSettings(t *testing.T) {
 		"Keep":           {Box: box, Publisher: &fakePublisher{}, Keep: -1},
 		"PublishTimeout": {Box: box, Publisher: &fakePublisher{}, PublishTimeout: -1},
 	} {
+		r.Done = cmp.Or(r.Done, outbox.OnConfirm)
 		var config *settle.ConfigError
 		require.ErrorAs(t, r.Run(context.Background()), &config, setting)
 		assert.Equal(t, setting, config.Setting)
 	}
 	var config *settle.ConfigError
-	require.ErrorAs(t, (&outbox.Relay{Box: box, Publisher: box.Publisher()}).Run(context.Background()), &config, "a relay must not publish to its own outbox")
+	require.ErrorAs(t, (&outbox.Relay{Box: box, Done: outbox.OnMark, Publisher: box.Publisher()}).Run(context.Background()), &config, "a relay must not publish to its own outbox")
 	require.ErrorAs(t, outbox.New(nil, outbox.Standard("outbox"), outbox.Options{}).CreateTable(context.Background()), &config)
+}
+
+func TestRelay_RequiresDone(t *testing.T) {
+	t.Parallel()
+	_, box, _ := standard(t, newStore(t, inSQLite))
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	var config *settle.ConfigError
+	require.ErrorAs(t, (&outbox.Relay{Box: box, Publisher: &fakePublisher{}}).Run(ctx), &config)
+	assert.Equal(t, "Done", config.Setting)
+	assert.Contains(t, config.Fix, "OnConfirm")
+	assert.Contains(t, config.Fix, "OnMark")
 }
 
 // Nothing is written, and the caller's transaction stays usable.

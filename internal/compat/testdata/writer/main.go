@@ -174,7 +174,7 @@ func writeOutbox() {
 	}
 
 	sent := make(chan settle.Message, 10)
-	relay := &outbox.Relay{Box: box, Pause: time.Minute, Publisher: publisher(func(m settle.Message) error {
+	relay := &outbox.Relay{Box: box, Done: outbox.OnMark, Pause: time.Minute, Publisher: publisher(func(m settle.Message) error {
 		if string(m.Body) == "set-aside" {
 			return settle.Permanent(errors.New("message too large"))
 		}

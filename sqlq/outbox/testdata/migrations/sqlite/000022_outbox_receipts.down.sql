@@ -1,0 +1,3 @@
+PRAGMA incremental_vacuum(1); SELECT 1 WHERE json_extract('{}', CASE WHEN (SELECT sum(name COLLATE NOCASE IN ('record_id', 'receipt')) FROM pragma_table_xinfo('outbox_receipts')) < 2 THEN 'a different table already has this name: outbox_receipts lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations' ELSE '$' END) IS NULL;
+
+DROP TABLE IF EXISTS "outbox_receipts";
