@@ -3,6 +3,7 @@ package main
 import (
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -30,7 +31,7 @@ func migrationText(t *testing.T, pattern string) string {
 func TestInitBaseline_WritesOneStepPerTable(t *testing.T) {
 	t.Chdir(t.TempDir())
 	files := initFiles(t, "-tables", "all", "-baseline")
-	assert.Len(t, files, 2*8)
+	assert.Len(t, files, 2*9)
 	db, err := sqlite.Open("app.db", sqlite.Options{})
 	require.NoError(t, err)
 	defer db.Close()
@@ -61,7 +62,7 @@ func TestInitBaseline_LeavesExistingTablesToTheirSteps(t *testing.T) {
 	t.Chdir(t.TempDir())
 	require.NoError(t, os.WriteFile("000001_jobs_v1.up.sql", nil, 0o600))
 	files := initFiles(t, "-tables", "queue,outbox@2", "-baseline")
-	assert.Len(t, files, 2*(15+5))
+	assert.Len(t, files, 2*(15+6))
 	assert.NotContains(t, strings.Join(files, " "), "baseline")
 	assert.Empty(t, migrationText(t, "000001_*"))
 }
@@ -95,6 +96,6 @@ func TestInitOutbox_DownFileKeepsAnExistingTable(t *testing.T) {
 	_, err = db.SQL().Exec("CREATE TABLE events (id varchar(32) PRIMARY KEY, destination text, payload text)")
 	require.NoError(t, err)
 	mustCall(t, "init", "-outbox", "events", "-dir", ".")
-	_, drops, _ := strings.Cut(migrationText(t, "*_events.down.sql"), "DROP TABLE")
-	assert.Equal(t, " IF EXISTS \"events_relay\";\n", drops)
+	drops := regexp.MustCompile(`DROP TABLE .*`).FindAllString(migrationText(t, "*_events.down.sql"), -1)
+	assert.Equal(t, []string{`DROP TABLE IF EXISTS "events_receipts";`, `DROP TABLE IF EXISTS "events_relay";`}, drops)
 }

@@ -24,7 +24,7 @@ func TestMigrate_CreatesTheTablesOnce(t *testing.T) {
 	assert.Equal(t, "the tables are up to date\n", call(t, "", "migrate").errs)
 
 	mustCall(t, "-url", "sqlite:other.db", "-control-url", "sqlite:control.db", "migrate", "-tables", "outbox=events,inbox,control")
-	assert.Equal(t, "events events_relay inbox", sqliteTableNames(t, "other.db"))
+	assert.Equal(t, "events events_receipts events_relay inbox", sqliteTableNames(t, "other.db"))
 	assert.Equal(t, "settle_control", sqliteTableNames(t, "control.db"))
 }
 

@@ -59,7 +59,7 @@ func TestPurge_DeletesInBatches(t *testing.T) {
 			n, err := box.Purge(context.Background(), 0)
 			require.NoError(t, err)
 			assert.EqualValues(t, 503, n)
-			assert.LessOrEqual(t, c.Calls.Load()+c.Queries.Load()+c.Begins.Load(), int64(20))
+			assert.LessOrEqual(t, c.Calls.Load()+c.Queries.Load()+c.Begins.Load(), int64(30))
 		})
 	})
 }

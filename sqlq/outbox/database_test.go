@@ -151,7 +151,7 @@ func TestMiddleware_RunsHandlerDuringDatabaseOutage(t *testing.T) {
 // store that logs in with it.
 func (db *database) as(t testing.TB, s store, privileges string) store {
 	role := sqltest.One[string](t, db.Database(), "SELECT current_schema()::text")
-	db.exec(t, fmt.Sprintf("CREATE ROLE %[1]s LOGIN PASSWORD 'settle'; GRANT USAGE ON SCHEMA %[1]s TO %[1]s; GRANT %s ON outbox, outbox_relay TO %[1]s", role, privileges))
+	db.exec(t, fmt.Sprintf("CREATE ROLE %[1]s LOGIN PASSWORD 'settle'; GRANT USAGE ON SCHEMA %[1]s TO %[1]s; GRANT %s ON outbox, outbox_relay, outbox_receipts TO %[1]s", role, privileges))
 	t.Cleanup(func() { db.exec(t, "DROP OWNED BY "+role+"; DROP ROLE "+role) })
 	return store{kind: s.kind, url: strings.Replace(s.url, "://settle:settle@", "://"+role+":settle@", 1)}
 }
@@ -176,7 +176,9 @@ func TestCreateTable_SkipsExistingTables(t *testing.T) {
 
 func TestRelay_FailsToStartWithoutPrivilege(t *testing.T) {
 	t.Parallel()
-	for privilege, r := range map[string]outbox.Relay{"SELECT": {}, "UPDATE": {Done: outbox.OnConfirm}, "DELETE": {Keep: time.Hour}} {
+	for privilege, r := range map[string]outbox.Relay{
+		"SELECT": {Done: outbox.OnMark}, "UPDATE": {Done: outbox.OnConfirm}, "DELETE": {Done: outbox.OnMark, Keep: time.Hour},
+	} {
 		t.Run(privilege, func(t *testing.T) {
 			s := newStore(t, inPostgres)
 			db, box, _ := standard(t, s)

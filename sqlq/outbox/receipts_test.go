@@ -238,6 +238,27 @@ func TestMarks_MissingReceiptsTableFailsEarly(t *testing.T) {
 	})
 }
 
+// The role has the privileges that marking needs on the other two tables.
+func TestMarks_ForbiddenReceiptsTableFailsEarly(t *testing.T) {
+	t.Parallel()
+	s := newStore(t, inPostgres)
+	db, box, log := standard(t, s)
+	q := new(settlemem.Broker).Queue("orders")
+	require.NoError(t, q.Publish(t.Context(), relayed(t, db, box, text("m"))...))
+	theirs := outbox.New(db.as(t, s, "SELECT, UPDATE, DELETE").open(t), outbox.Standard("outbox"), log.options())
+	db.exec(t, "REVOKE ALL ON outbox_receipts FROM "+sqltest.One[string](t, db.Database(), "SELECT current_schema()::text"))
+
+	c := consumeMarking(t, q, theirs.Middleware())
+	var config *settle.ConfigError
+	require.ErrorAs(t, c.await(t, 1)[0].Cause(), &config)
+	assert.ErrorContains(t, config, "outbox_receipts")
+	assert.Empty(t, c.handled)
+	ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
+	defer cancel()
+	relay := &outbox.Relay{Box: theirs, Publisher: &fakePublisher{}, Done: outbox.OnMark, Keep: time.Hour}
+	assert.ErrorContains(t, relay.Run(ctx), "outbox_receipts")
+}
+
 func TestPurge_DeletesReceipts(t *testing.T) {
 	t.Parallel()
 	eachTable(t, func(t *testing.T, db *database, box *outbox.Box, _ *events) {

@@ -50,6 +50,7 @@ done <<'EOF'
 6 6133a07 unique v5 v6
 16 bac4fa6 unique v5 v6 v16
 20 9cb5f17 unique v5 v6 v16 v20 crash
+22 38b05291 v22
 EOF
 
 # Each line is a commit whose app writes its tables, and the writer's files for features that commit has.
