@@ -19,6 +19,7 @@ import (
 	"github.com/settlemq/settle/rabbit"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq"
+	"github.com/settlemq/settle/sqlq/mysql"
 	"github.com/settlemq/settle/sqlq/outbox"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
@@ -200,6 +201,37 @@ func TestMarks_MarkWithoutAQueueCountsForAll(t *testing.T) {
 			require.NoError(t, q.Publish(t.Context(), slices.Concat(sent, sent)...))
 			assert.Equal(t, []string{"new"}, consumeMarking(t, q, mark(db, box)).awaitAcks(t, 4))
 		}
+	})
+}
+
+// The transactions have taken their snapshots before the first one commits its receipt.
+func TestMarkIn_SeesReceiptsOutsideItsSnapshot(t *testing.T) {
+	t.Parallel()
+	onStores(t, []string{inMySQL, inMariaDB}, func(t *testing.T, s store) {
+		db, box, _ := standard(t, s)
+		sent := relayed(t, db, box, text("m"))[0]
+		var marks []func() bool
+		for _, queue := range []string{"billing", "shipping", "billing", "shipping"} {
+			q := new(settlemem.Broker).Queue(queue)
+			require.NoError(t, q.Publish(t.Context(), sent))
+			var d *settle.Delivery
+			consumeMarking(t, q, func(settle.Handler) settle.Handler {
+				return func(_ context.Context, received *settle.Delivery) settle.Outcome {
+					d = received
+					return settle.Ack()
+				}
+			}).await(t, 1)
+			tx, err := s.open(t).DB.(*mysql.DB).SQL().BeginTx(t.Context(), &sql.TxOptions{Isolation: sql.LevelRepeatableRead})
+			require.NoError(t, err)
+			require.NoError(t, tx.QueryRowContext(t.Context(), "SELECT count(*) FROM outbox").Scan(new(int)))
+			marks = append(marks, func() bool {
+				first, err := box.MarkIn(t.Context(), mysql.Tx(tx), d)
+				require.NoError(t, err)
+				require.NoError(t, tx.Commit())
+				return first
+			})
+		}
+		assert.Equal(t, []bool{true, true, false, false}, []bool{marks[0](), marks[1](), marks[2](), marks[3]()})
 	})
 }
 
