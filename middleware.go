@@ -79,6 +79,8 @@ type Place struct {
 	Schema string
 	// Control replaces the default [Place.ControlName]. Sources fill it from their ControlName field.
 	Control string
+	// Broadcast is true if each instance of a service has its own queue or subscription under this name.
+	Broadcast bool `json:"-"`
 }
 
 // chain applies the middleware so that the first of them is the outermost. H is a func type.

@@ -132,7 +132,7 @@ func TestOutbox_RelaysInOrderAndDeadLettersARejectedMessage(t *testing.T) {
 	require.NoError(t, box.Record(t.Context(), sqlite.Tx(tx), msgs...))
 	require.NoError(t, tx.Commit())
 
-	c.runUntilCleanup((&outbox.Relay{Box: box, Publisher: &Publisher{Broker: c.broker()}}).Run)
+	c.runUntilCleanup((&outbox.Relay{Box: box, Done: outbox.OnMark, Publisher: &Publisher{Broker: c.broker()}}).Run)
 	byKey := map[string][]*kgo.Record{}
 	c.eventually("all but one are relayed", func() bool {
 		counts, err := box.Count(t.Context())
@@ -144,7 +144,7 @@ func TestOutbox_RelaysInOrderAndDeadLettersARejectedMessage(t *testing.T) {
 	assert.Equal(t, want, valuesOf(byKey["customer"]))
 	assert.Equal(t, HeaderValues{"a", "b"}, deliveryOf(byKey["delayed"][0]).Headers["hop"])
 	assert.NotEmpty(t, deliveryOf(byKey["delayed"][0]).ID)
-	assert.Equal(t, [][]byte{{}, {}}, [][]byte{byKey["nil"][0].Value, byKey["empty"][0].Value}, "neither becomes a tombstone")
+	assert.Equal(t, [][]byte{nil, {}}, [][]byte{byKey["nil"][0].Value, byKey["empty"][0].Value}, "only a nil body is a tombstone")
 	aside, err := box.SetAside(t.Context(), 10)
 	require.NoError(t, err)
 	assert.Contains(t, aside[0].Reason, "max.message.bytes")

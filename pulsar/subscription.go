@@ -209,7 +209,9 @@ func (s *Subscription) Name() string {
 
 // Place returns the topics and the subscription name, for metric labels.
 func (s *Subscription) Place() settle.Place {
-	return settle.Place{Broker: system, Queue: strings.Join(s.configuredTopics(), ","), Subscription: s.SubscriptionName, Control: s.ControlName}
+	return settle.Place{
+		Broker: system, Queue: strings.Join(s.configuredTopics(), ","), Subscription: s.SubscriptionName, Control: s.ControlName, Broadcast: s.Broadcast,
+	}
 }
 
 // Server returns the first host of the broker's URL, for telemetry. It implements

@@ -62,7 +62,9 @@ var (
 func (q *BroadcastQueue) Name() string { return "rabbit: broadcast queue " + strconv.Quote(q.prefix()) }
 
 // Place implements [settle.Source]. Its Queue is the prefix.
-func (q *BroadcastQueue) Place() settle.Place { return settle.Place{Broker: system, Queue: q.prefix()} }
+func (q *BroadcastQueue) Place() settle.Place {
+	return settle.Place{Broker: system, Queue: q.prefix(), Broadcast: true}
+}
 
 // Check implements [settle.Source].
 func (q *BroadcastQueue) Check(r settle.Registration) error {

@@ -178,7 +178,7 @@ func TestRelay_DeletesAroundReferencedRecords(t *testing.T) {
 		s.exec("UPDATE outbox SET processed_at = %s", s.monthAgo())
 		s.reference("outbox", "id", kept)
 		a := s.newApp(app.Config{})
-		a.Runtime.Add(&outbox.Relay{Box: box, Publisher: new(switchedPublisher), Keep: time.Hour})
+		a.Runtime.Add(&outbox.Relay{Box: box, Done: outbox.OnMark, Publisher: new(switchedPublisher), Keep: time.Hour})
 		s.run(a)
 		staysReady(t, a.Runtime, pastGrace, s.constraintOf("outbox"))
 		assert.Equal(t, kept, s.count("outbox"))

@@ -246,7 +246,7 @@ func TestReady_IgnoresRevokedPrivileges(t *testing.T) {
 		a.Queue("emails", 1)
 		s.addSchedule(a, emailJob.Periodic(nil))
 		s.addLimitedQueue(a)
-		a.Runtime.Add(&outbox.Relay{Box: box, Publisher: new(switchedPublisher)})
+		a.Runtime.Add(&outbox.Relay{Box: box, Done: outbox.OnMark, Publisher: new(switchedPublisher)})
 		s.run(a)
 		s.exec("REVOKE ALL ON schedules, jobs_batches, settle_control, outbox, outbox_relay FROM %s", role)
 		staysReady(t, a.Runtime, 2*pastGrace, "permission denied")

@@ -119,7 +119,7 @@ func TestRelay_AdvancesWhenDeletionIsSlow(t *testing.T) {
 		s.exec("DELETE FROM outbox_relay")
 		s.exec("UPDATE outbox SET processed_at = %s", s.monthAgo())
 		a := s.newApp(app.Config{})
-		a.Runtime.Add(&outbox.Relay{Box: box, Publisher: new(switchedPublisher), Keep: time.Hour})
+		a.Runtime.Add(&outbox.Relay{Box: box, Done: outbox.OnMark, Publisher: new(switchedPublisher), Keep: time.Hour})
 		s.assertSlowPurgeAdvances(a, "outbox", 80*time.Millisecond)
 	})
 }

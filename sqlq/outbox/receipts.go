@@ -127,6 +127,9 @@ func (b *Box) receiptOf(d *settle.Delivery) string {
 	control := at.Control
 	at.Control = "" // the name must include the queue
 	instance := ""
+	if at.Broadcast {
+		instance = b.instance
+	}
 	h := sha256.New()
 	fmt.Fprintf(h, "%q %q %q %q %q", at.Broker, at.ControlName(), control, instance, d.ID)
 	if d.ID == "" {

@@ -167,6 +167,22 @@ func TestMarks_EachQueueOfAFanOutHandlesARecordOnce(t *testing.T) {
 	})
 }
 
+// The instances of a broadcast have the same queue name. The second gets its copy after the first has marked it.
+func TestMarks_EachInstanceOfABroadcastHandlesARecord(t *testing.T) {
+	t.Parallel()
+	s := newStore(t, inSQLite)
+	db, box, log := standard(t, s)
+	b := newBroker(t, services.URL(t, services.Rabbit))
+	key := fmt.Sprintf("settle-outbox-%d-%d", os.Getpid(), queues.Add(1))
+	sent := relayed(t, db, box, text("m"))[0]
+	for range 2 {
+		source := &rabbit.BroadcastQueue{Broker: b, Bindings: []rabbit.Binding{{Exchange: "amq.topic", Key: key}}}
+		c := consumeMarking(t, source, outbox.New(db, outbox.Standard("outbox"), log.options()).Middleware())
+		require.NoError(t, (&rabbit.Publisher{Broker: b, Exchange: "amq.topic", RoutingKey: key}).Publish(t.Context(), sent, sent))
+		assert.Equal(t, []string{"m"}, c.awaitAcks(t, 2))
+	}
+}
+
 func TestMarks_ForwardedHeaderSkipsNothing(t *testing.T) {
 	t.Parallel()
 	for name, mark := range markers {

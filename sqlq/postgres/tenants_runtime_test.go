@@ -189,7 +189,7 @@ func TestTenantRuntime_StepsAndServicesKeepTheirTenant(t *testing.T) {
 			rt := &settle.Runtime{Control: limits}
 			rt.Handle(jobs, router.Handler(), settle.Options{})
 			marks.Handle(rt, events, s.handle, settle.Options{Middleware: []settle.Middleware{box.Middleware()}})
-			rt.Add(&outbox.Relay{Box: box, Publisher: events}, batches, scheduler, jobs.Retention(sqlq.Retention{KeepProcessed: time.Hour}))
+			rt.Add(&outbox.Relay{Box: box, Done: outbox.OnMark, Publisher: events}, batches, scheduler, jobs.Retention(sqlq.Retention{KeepProcessed: time.Hour}))
 			s.run(t, rt)
 		}
 		for _, s := range sites {

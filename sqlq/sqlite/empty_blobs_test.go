@@ -69,10 +69,10 @@ func TestEmptyBody_IsRelayedAsNilOnlyFromABlob(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, box.Record(t.Context(), Tx(tx), settle.Message{To: "orders"}))
 		require.NoError(t, tx.Commit())
-		sqltest.Exec(t, &db.db, "UPDATE outbox SET payload = "+stored)
+		sqltest.Exec(t, &db.db, "UPDATE outbox SET headers = NULL, payload = "+stored) // as an earlier release stored it
 
 		sent := make(firstBody, 1)
-		sqltest.Serve(t, func(rt *settle.Runtime) { rt.Add(&outbox.Relay{Box: box, Publisher: sent}) })
+		sqltest.Serve(t, func(rt *settle.Runtime) { rt.Add(&outbox.Relay{Box: box, Done: outbox.OnMark, Publisher: sent}) })
 		select {
 		case body := <-sent:
 			assert.Equal(t, want, body)

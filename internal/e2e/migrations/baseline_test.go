@@ -21,7 +21,7 @@ func TestBaseline_EqualsTheStepsWithoutTheSupersededIndex(t *testing.T) {
 		jobs := fresh.queue(jobsTable).Migrations()
 		box := fresh.outbox().Migrations()
 		baseline := combine(t, jobs.Baseline(16), box.Baseline(5))
-		require.Len(t, baseline, 3, "one step for each table")
+		require.Len(t, baseline, 4, "one step for each table")
 		require.NoError(t, stepwise.up(sqlq.Goose, stepwise.db, combine(t, jobs, box)))
 		for _, step := range baseline {
 			up, _ := step.Resumable()

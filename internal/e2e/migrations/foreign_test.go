@@ -23,6 +23,7 @@ var applicationColumns = map[string]string{
 	"jobs_batches":     "name state parent_id finished_at",
 	"jobs_batch_parts": "batch_id queue",
 	"outbox":           "payload processed_at",
+	"outbox_receipts":  "record_id",
 	"outbox_relay":     "state due_at unique_key expires_at",
 	"inbox":            "consumer",
 	"schedules":        "name last_at",

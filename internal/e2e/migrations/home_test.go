@@ -98,7 +98,7 @@ var schemaPrefix = regexp.MustCompile(` ON \w+\.`)
 // schema returns the columns, indexes and options of each table of allTables that exists.
 func (h *home) schema() map[string][]string {
 	all := map[string][]string{}
-	for _, table := range []string{"jobs", "jobs_batches", "jobs_batch_parts", "outbox", "outbox_relay", "inbox", "schedules", "settle_control"} {
+	for _, table := range []string{"jobs", "jobs_batches", "jobs_batch_parts", "outbox", "outbox_relay", "outbox_receipts", "inbox", "schedules", "settle_control"} {
 		for _, line := range sqltest.DescribeTable(h.t, h.standard.Database(), table) {
 			all[table] = append(all[table], schemaPrefix.ReplaceAllString(line, " ON "))
 		}

@@ -135,7 +135,7 @@ func TestMigrate_NeedsNoLockOrPrivilegeOnCurrentTables(t *testing.T) {
 	tx, err := h.db.BeginTx(t.Context(), nil)
 	require.NoError(t, err)
 	defer tx.Rollback()
-	_, err = tx.Exec("LOCK TABLE jobs, jobs_batches, schedules, settle_control, outbox, outbox_relay, inbox")
+	_, err = tx.Exec("LOCK TABLE jobs, jobs_batches, schedules, settle_control, outbox, outbox_relay, outbox_receipts, inbox")
 	require.NoError(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), sqltest.Deadline)
 	defer cancel()
