@@ -239,6 +239,7 @@ func (o *Options) registration(batch bool, logger *slog.Logger) Registration {
 		Timeout:      o.Timeout,
 		MaxParked:    cmp.Or(o.MaxParked, defaultMaxParked),
 		Backoff:      o.Backoff,
+		Lanes:        o.Lane != nil,
 		Logger:       logger,
 	}
 	if r.DefaultPrefetch = r.Prefetch == 0; r.DefaultPrefetch {

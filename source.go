@@ -129,9 +129,11 @@ type Registration struct {
 	Batch           int           // maximum batch size; 1 for a Handler
 	BatchWait       time.Duration // how long a batch waits to fill
 	Timeout         time.Duration // the handler timeout; 0 means none
+	JobTimeout      time.Duration // the longest job.Timeout of the handler's router at the start; 0 means none
 	MaxParked       int           // maximum parked deliveries, in addition to Prefetch
 	Backoff         Backoff       // Options.Backoff, which the runtime applies; zero if it is unset
 	MaxCrashes      int           // the crash limit; 0 means none; see Traits.StoreCrashes
+	Lanes           bool          // Options.Lane is set, so the handlers rely on the order of delivery
 
 	// Done is closed when the subscription has ended permanently. A pause or a reconnect does not close
 	// it. It is nil outside a [Runtime].

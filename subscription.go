@@ -125,6 +125,11 @@ func (sub *Subscription) prepare(observing []Observer, logger *slog.Logger, fail
 	}
 	sub.reg = sub.options.registration(sub.batch != nil, sub.logger)
 	sub.reg.Done = sub.done
+	if sub.routes.Timeouts != nil {
+		for _, timeout := range sub.routes.Timeouts() {
+			sub.reg.JobTimeout = max(sub.reg.JobTimeout, timeout)
+		}
+	}
 	err = sub.source.Check(sub.reg)
 	for sub.leaveOutDefault(err) {
 		err = sub.source.Check(sub.reg)

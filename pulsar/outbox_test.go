@@ -72,7 +72,9 @@ func TestOutbox_RejectedRecordDoesNotBlockOthers(t *testing.T) {
 
 			ctx, cancel := context.WithCancel(context.Background())
 			relayed := make(chan error, 1)
-			go func() { relayed <- (&outbox.Relay{Box: box, Done: outbox.OnMark, Publisher: &Publisher{Broker: b}}).Run(ctx) }()
+			go func() {
+				relayed <- (&outbox.Relay{Box: box, Done: outbox.OnMark, Publisher: &Publisher{Broker: b}}).Run(ctx)
+			}()
 			defer func() { cancel(); assert.NoError(t, receive(t, relayed)) }()
 			want := outbox.Counts{Waiting: 19, SetAside: 1}
 			await(t, "the relay did not dead-letter exactly one record", func() bool {

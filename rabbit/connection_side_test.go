@@ -344,7 +344,7 @@ func TestSideQueues_WaitQueueWithoutALeader(t *testing.T) {
 	require.NoError(t, err)
 	leaderless.apply(t, queue+waitSuffix)
 	b, log := testBroker(t, url, nil)
-	s := serve(t, &ClassicQueue{Broker: b, Queue: queue, Delay: WaitQueue{}}, settle.Options{MaxAttempts: 3}, byID)
+	s := serve(t, &ClassicQueue{Broker: b, Queue: queue, Delay: WaitQueue{}}, settle.Options{MaxAttempts: 3, DeadLetter: settle.NoDeadLetter}, byID)
 	eventually(t, func() bool { return strings.Contains(log.String(), "connection lost") }, "the server rejects a keepalive")
 	publishTo(t, ch, queue, amqp.Publishing{MessageId: "late"}, amqp.Publishing{MessageId: "healthy"})
 	eventually(t, func() bool { return len(s.byID(settle.ActionAck)) == 2 }, "the retry waits in the process")

@@ -42,8 +42,8 @@ type consumer struct {
 	background  background
 	marker      *marker // nil without MaxCrashes
 
-	warnBadCount     sync.Once // for a count header that is not a number
-	warnNoDeadLetter sync.Once // for a dead letter without a dead-letter queue
+	policiesRead chan struct{} // closed once the management API has answered or failed, or if there is none
+	warnBadCount sync.Once     // for a count header that is not a number
 }
 
 // receiveState is the state for reading deliveries. Receive uses it first, and Stop, stranded and
@@ -78,6 +78,8 @@ func newConsumer(s *settings, ch *channel) *consumer {
 		copies:     copyState{publisher: s.publisher(), targets: newCopyTargets(s), usesWaitQueue: usesWaitQueue},
 		snoozes:    snoozeState{retained: make(chan struct{}, 1)},
 		background: newBackground(s.broker),
+
+		policiesRead: make(chan struct{}),
 	}
 	c.window.init(s, ch.server)
 	c.traits.UntilClose = c.ordered

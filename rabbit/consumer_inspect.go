@@ -1,6 +1,7 @@
 package rabbit
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,11 +31,14 @@ type sourceState struct {
 	snoozeRejected atomic.Bool
 	// topicsDenied is set once missing topic permissions were reported.
 	topicsDenied atomic.Bool
+	// replacedNearLimit is set once a copy that avoids the delivery limit was logged.
+	replacedNearLimit atomic.Bool
 	// noCrashQueue is when Depth last found no crash queue, or nil.
 	noCrashQueue atomic.Pointer[time.Time]
 
-	info     atomic.Pointer[queueInfo] // of a queue declared elsewhere; nil until it is probed
-	reported atomic.Pointer[queueInfo] // the info that warnings were last reported for
+	info     atomic.Pointer[queueInfo]  // of a queue declared elsewhere; nil until it is probed
+	reported atomic.Pointer[queueInfo]  // the info that warnings were last reported for
+	shown    atomic.Pointer[shownQueue] // the queue as the management API last showed it, or nil
 
 	silent          silentTargets
 	keepaliveFailed lastTime
@@ -98,6 +102,12 @@ func (o *opening) inspect(ctx context.Context) error {
 	if err := o.inspectQueue(ctx); err != nil {
 		return err
 	}
+	if err := cmp.Or(o.checkSingleActive(), o.checkTimeout(o.decl.ch.server)); err != nil {
+		return err
+	}
+	if err := o.inspectRoute(ctx); err != nil {
+		return err
+	}
 	if o.state.everOpened.Load() || !o.needsCopies() {
 		return nil
 	}
@@ -105,6 +115,34 @@ func (o *opening) inspect(ctx context.Context) error {
 		return err
 	}
 	return o.checkCanPublish(ctx)
+}
+
+// checkSingleActive rejects Settings.SingleActiveConsumer for a queue that is known to lack it.
+func (s *settings) checkSingleActive() error {
+	if f := s.state.info.Load(); !s.queueSettings.SingleActiveConsumer || f == nil || !f.lacksSingleActive() {
+		return nil
+	}
+	return s.configError("Settings.SingleActiveConsumer", "the queue exists without x-single-active-consumer, so several consumers would be active",
+		"remove the setting; or drain and delete the queue, and give its Settings to every process that calls Prepare")
+}
+
+// checkTimeout rejects a handler timeout that the consumer timeout would cut short. If the queue's type
+// is hidden, the source's type decides.
+func (s *settings) checkTimeout(server version) error {
+	most := s.timeout()
+	setting, timeout := "Timeout", s.reg.Timeout
+	if s.reg.JobTimeout > timeout {
+		setting, timeout = "job.Timeout", s.reg.JobTimeout
+	}
+	if timeout <= most || server.atLeast(4, 3) && !s.isQuorum() && s.consumerTimeout == 0 {
+		return nil
+	}
+	fix := "lower it; or raise consumer_timeout on the server, and set the source's ConsumerTimeout to its value"
+	if most == s.queueTimeout() {
+		fix = "lower it, or replace the queue with one that has a higher " + timeoutArgument
+	}
+	return s.configError(setting, fmt.Sprintf("%v exceeds the consumer timeout of %v, after which the server redelivers a running message, "+
+		"so a slow job would never complete", timeout, most), fix)
 }
 
 // inspectQueue probes a queue that was declared elsewhere, and rejects a stream.
@@ -253,41 +291,17 @@ func (c *consumer) inferQueueType(native *amqp.Delivery) {
 	if c.settings.useExisting { // it accepts both types
 		return
 	}
-	c.notify(settle.Notice{Kind: settle.NoticeWeakened, ID: native.MessageId, Err: c.settings.typeMismatch(c.ch.server)})
+	c.notify(settle.Notice{Kind: settle.NoticeWeakened, ID: native.MessageId, Err: c.settings.typeMismatch()})
 }
 
 // typeMismatch returns a warning if the queue's type differs from the source's, and otherwise nil.
-func (s *settings) typeMismatch(server version) error {
+func (s *settings) typeMismatch() error {
 	switch quorum := s.isQuorum(); {
 	case quorum == s.quorum:
 		return nil
 	case quorum:
-		warning := "rabbit: this is a quorum queue: the server counts failures, and Delivery.Attempt includes them"
-		if server.atLeast(4, 0) {
-			warning += "; " + s.describeLimit()
-		}
-		return errors.New(warning + "; use rabbit.QuorumQueue")
+		return errors.New("rabbit: this is a quorum queue: the server counts failures, and Delivery.Attempt includes them; use rabbit.QuorumQueue")
 	default:
 		return errors.New("rabbit: this is a classic queue: the server counts no retries or crashes, so Delivery.Attempt stays 1; use rabbit.ClassicQueue")
-	}
-}
-
-// describeLimit describes the delivery limit of a quorum queue that was declared elsewhere, for a
-// server from 4.0 on.
-func (s *settings) describeLimit() string {
-	f := s.state.info.Load()
-	where := "is dropped (or dead-lettered, if a policy sets a dead-letter exchange)"
-	if f != nil && f.deadLetter != nil {
-		where = "goes to the queue's dead-letter exchange"
-	}
-	switch {
-	case f == nil || !f.limitKnown:
-		return "unless it was declared with another x-delivery-limit, a message " + where + " after 20 failures"
-	case f.limit == noLimit:
-		return "it has no x-delivery-limit, so unless a policy sets one, a message " + where + " after the server's default of 20 failures"
-	case f.limit < 0:
-		return "it has no delivery limit"
-	default:
-		return fmt.Sprintf("a message %s after %d failures (x-delivery-limit)", where, f.limit)
 	}
 }

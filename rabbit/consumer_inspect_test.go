@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/job"
 )
 
 // A source that must republish messages fails at startup if the user lacks the write permission,
@@ -33,7 +35,7 @@ func TestOpen_NeedsWritePermission(t *testing.T) {
 			setting string
 		}{
 			"dead letters": {&ClassicQueue{Broker: b, Queue: "q"}, settle.Options{DeadLetter: "dead"}, "DeadLetter"},
-			"counts":       {&ClassicQueue{Broker: b, Queue: "q"}, settle.Options{MaxAttempts: 3}, "MaxAttempts"},
+			"counts":       {&ClassicQueue{Broker: b, Queue: "q"}, settle.Options{MaxAttempts: 3, DeadLetter: settle.NoDeadLetter}, "MaxAttempts"},
 			"waits":        {&ClassicQueue{Broker: b, Queue: "q", Delay: WaitQueue{}}, settle.Options{}, "Delay"},
 			"a quorum queue": {
 				&QuorumQueue{Broker: b, Queue: "quorum", DeclareTopology: true}, settle.Options{MaxAttempts: 3, DeadLetter: "dead"}, "DeadLetter",
@@ -258,4 +260,75 @@ func TestInferQueueType_ByServerVersion(t *testing.T) {
 		s.inferQueueType(&amqp.Delivery{Headers: c.headers})
 		assert.Equal(t, c.quorum, s.policy.quorum.Load(), "%v: %v", c.server, c.headers)
 	}
+}
+
+func TestOpen_RejectsTimeoutAboveConsumerTimeout(t *testing.T) {
+	t.Parallel()
+	url := services.URL(t, services.Rabbit)
+	b := newBroker(t, url)
+	plain, _ := rawQueue(t, url, quorumArgs())
+	classic, _ := rawQueue(t, url, nil)
+	withTimeout := func(d time.Duration) string {
+		queue, _ := rawQueue(t, url, amqp.Table{"x-queue-type": "quorum", limitArgument: int64(5), timeoutArgument: d.Milliseconds()})
+		return queue
+	}
+	short := Queue{Arguments: map[string]any{timeoutArgument: time.Minute.Milliseconds()}}
+	for name, c := range map[string]struct {
+		source  settle.Source
+		timeout time.Duration
+		fix     string // empty if it starts
+	}{
+		"default":         {&QuorumQueue{Broker: b, Queue: plain}, time.Hour, "ConsumerTimeout"},
+		"lowered":         {&QuorumQueue{Broker: b, Queue: plain, ConsumerTimeout: time.Minute}, 2 * time.Minute, "ConsumerTimeout"},
+		"in Settings":     {&QuorumQueue{Broker: b, Queue: unique(t, url, "own"), DeclareTopology: true, Settings: short}, 2 * time.Minute, timeoutArgument},
+		"of the queue":    {&QuorumQueue{Broker: b, Queue: withTimeout(time.Minute)}, 2 * time.Minute, timeoutArgument},
+		"equal":           {&QuorumQueue{Broker: b, Queue: plain}, defaultConsumerTimeout, ""},
+		"raised":          {&QuorumQueue{Broker: b, Queue: plain, ConsumerTimeout: 2 * time.Hour}, time.Hour, ""},
+		"raised by queue": {&QuorumQueue{Broker: b, Queue: withTimeout(2 * time.Hour)}, time.Hour, ""},
+		"none on classic": {&ClassicQueue{Broker: b, Queue: classic}, time.Hour, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := registration(0, "")
+			r.Timeout = c.timeout
+			session, err := c.source.Open(within(t), r)
+			if c.fix == "" {
+				require.NoError(t, err)
+				require.NoError(t, session.Close(within(t)))
+				return
+			}
+			var config *settle.ConfigError
+			require.ErrorAs(t, err, &config)
+			assert.Equal(t, "Timeout", config.Setting)
+			assert.Contains(t, config.Fix, c.fix)
+		})
+	}
+}
+
+func TestOpen_RejectsJobTimeoutAboveConsumerTimeout(t *testing.T) {
+	t.Parallel()
+	url := services.URL(t, services.Rabbit)
+	queue, _ := rawQueue(t, url, quorumArgs())
+	var router job.Router
+	job.Define[int]("report", job.Timeout(time.Hour)).Handle(&router, func(context.Context, int, *settle.Delivery) settle.Outcome { return settle.Ack() })
+	s := serve(t, &QuorumQueue{Broker: newBroker(t, url), Queue: queue}, settle.Options{Timeout: time.Minute}, router.Handler())
+	var config *settle.ConfigError
+	require.ErrorAs(t, s.result(), &config)
+	assert.Equal(t, "job.Timeout", config.Setting)
+}
+
+func TestOpen_RejectsSingleActiveConsumerThatTheQueueLacks(t *testing.T) {
+	onEachServer(t, func(t *testing.T, url string) {
+		b := newBroker(t, url)
+		single := Queue{SingleActiveConsumer: true}
+		for _, kind := range []string{"classic", "quorum"} {
+			queue, _ := rawQueue(t, url, amqp.Table{"x-queue-type": kind})
+			for _, source := range []settle.Source{
+				&QuorumQueue{Broker: b, Queue: queue, DeclareTopology: true, UseExisting: true, Settings: single},
+				&QuorumQueue{Broker: b, Queue: queue, Settings: single},
+				&ClassicQueue{Broker: b, Queue: queue, Settings: single},
+			} {
+				assert.Equal(t, "Settings.SingleActiveConsumer", startError(t, source, settle.Options{}).Setting)
+			}
+		}
+	}, services.Rabbit, services.Rabbit310)
 }

@@ -72,6 +72,7 @@ func (c *consumer) watch() {
 			if byServer {
 				c.life.lostErr = errCancelled
 				c.settings.state.info.Store(nil) // the queue may be recreated with other arguments
+				c.settings.state.shown.Store(nil)
 			}
 			cancelled = nil // it closes with the channel
 		case <-c.life.closed:

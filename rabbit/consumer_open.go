@@ -224,17 +224,11 @@ func (o *opening) reportWarnings() {
 	for _, text := range o.warnings {
 		report(text)
 	}
-	if o.reg.MaxAttempts > 0 && o.reg.DeadLetter == "" {
-		report("rabbit: MaxAttempts is set without DeadLetter: a message at the attempt limit is dropped, unless the queue has a dead-letter exchange")
-	}
 	if o.singleActive() && o.isQuorum() && !o.decl.ch.server.atLeast(4, 3) {
 		report(errHandoverCounts.Error())
 	}
 	if o.delayPlace() == settle.NoDelay {
 		report("rabbit: NoDelay is set: RetryAfter retries immediately")
-	}
-	if most := o.timeout(); o.reg.Timeout > most && o.timesOut(o.decl.ch.server) {
-		report(fmt.Sprintf("rabbit: Timeout (%v) exceeds ConsumerTimeout (%v): the server ends the session of a handler that runs that long, and may redeliver its message indefinitely; lower Timeout, or raise both consumer_timeout on the server and ConsumerTimeout", o.reg.Timeout, most))
 	}
 }
 
@@ -249,21 +243,7 @@ func (o *opening) reportUnsafeQueue(f *queueInfo, report func(string)) {
 	if by := f.dropHeadLimit(); by != "" && o.queueSettings.Overflow != DropHead {
 		report("rabbit: " + dropHeadWarning + "; declare it with x-overflow reject-publish in addition to " + by)
 	}
-	if o.useExisting {
-		if o.queueSettings.SingleActiveConsumer && f.lacksSingleActive() {
-			report("rabbit: the queue exists without SingleActiveConsumer, so messages can overtake each other; " +
-				"drain and delete it, and give its Settings to every process that calls Prepare")
-		}
-		limit := o.deliveryLimit(o.decl.ch.server)
-		if f.limitKnown && limit >= 0 && f.deadLetter == nil && !o.countsCrashes() {
-			report(fmt.Sprintf("rabbit: the queue has no dead-letter exchange: unless a policy sets one, the server drops a message "+
-				"that more than %d crashes or lost connections interrupt in a row; set MaxCrashes", limit))
-		}
-		return
-	}
-	if other := o.typeMismatch(o.decl.ch.server); other != nil {
+	if other := o.typeMismatch(); other != nil && !o.useExisting {
 		report(other.Error())
-	} else if o.isQuorum() && o.decl.ch.server.atLeast(4, 0) && !(f.limitKnown && (f.deadLetter != nil || f.limit != noLimit)) {
-		report("rabbit: the quorum queue was declared elsewhere: " + o.describeLimit() + "; set UseExisting, or declare it with x-delivery-limit -1 or a dead-letter exchange")
 	}
 }

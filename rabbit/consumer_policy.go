@@ -22,10 +22,11 @@ const (
 	frameRequeue              // basic.reject with requeue: a failure, which a quorum queue counts
 	frameRelease              // basic.nack with requeue: no failure; from 4.3 on not counted
 	frameCopy                 // publish a copy, and basic.ack after its confirm
+	frameKeep                 // no frame: a dead letter without a destination stays unsettled
 )
 
 // policy holds the facts about a queue that decide how verdicts are applied. Each session has its
-// own. Only quorum changes after the session has opened.
+// own. Only quorum and shown change after the session has opened.
 type policy struct {
 	copyMaker
 	quorum         *atomic.Bool // it is a quorum queue; a delivery may correct this, see inferQueueType
@@ -41,6 +42,11 @@ type policy struct {
 	deadLetter     string       // the dead-letter queue; empty if none
 	delay          Delay        // nil if delays are spent in the process
 	route          route        // where the server sends rejected messages
+	declaresRoute  bool         // see settings.declaresRoute
+	noDeadLetter   bool         // settle.NoDeadLetter is set
+	inOrder        bool         // a single active consumer or Options.Lane relies on the queue's order
+
+	shown *atomic.Pointer[shownQueue] // see sourceState
 }
 
 // route describes the queue's own dead-letter route, as far as it is known.
@@ -69,21 +75,29 @@ func (p *policy) frameFor(v settle.Verdict) frame {
 		}
 		return frameRequeue
 	case settle.ActionDeadLetter:
-		if p.deadLetter == "" {
+		switch {
+		case p.deadLetter != "":
+			// At the delivery limit a requeue would also dead-letter the message, but without a confirm
+			// that it arrived.
+			return frameCopy
+		case p.mayReject():
 			return frameReject
 		}
-		// At the delivery limit a requeue would also dead-letter the message, but without a confirm
-		// that it arrived.
-		return frameCopy
+		return frameKeep
 	}
 	return frameNone
 }
 
-// wouldDrop reports whether the server would drop or dead-letter d if f requeued it. From 4.0 on, a
+// wouldDrop reports whether d must not be requeued with f, because of the queue's delivery limit.
+func (p *policy) wouldDrop(f frame, d *amqp.Delivery) bool {
+	return (f == frameRelease || f == frameRequeue) && (p.pastLimit(d) || p.wouldDestroy(f, d))
+}
+
+// pastLimit reports whether the server would drop or dead-letter d at any requeue. From 4.0 on, a
 // message that another quorum queue dead-lettered keeps its count, which may exceed this queue's
 // limit. The server checks the limit at every return, even of an unhandled message.
-func (p *policy) wouldDrop(f frame, d *amqp.Delivery) bool {
-	if p.requeueLimit < 0 || !d.Redelivered || f != frameRelease && f != frameRequeue {
+func (p *policy) pastLimit(d *amqp.Delivery) bool {
+	if p.requeueLimit < 0 || !d.Redelivered {
 		return false
 	}
 	spent, _ := count(d.Headers[deliveryCountHeader])
@@ -95,13 +109,14 @@ func (p *policy) countsReturns() bool { return p.before43 && p.quorum.Load() }
 
 // cannotReturn reports whether one more counted return would take d past a known limit.
 func (p *policy) cannotReturn(d *delivery) bool {
-	return p.returnLimit >= 0 && d.counts.server >= p.returnLimit || p.maxAttempts > 0 && d.counts.attempt() >= p.maxAttempts
+	limit := p.knownLimit()
+	return limit >= 0 && d.counts.server >= limit || p.maxAttempts > 0 && d.counts.attempt() >= p.maxAttempts
 }
 
 // releasesByCopy reports whether d is released by a copy, because a nack would harm it. A delivery
 // whose copy was rejected before is nacked all the same, unless the server would drop it.
 func (p *policy) releasesByCopy(d *delivery) bool {
-	rejected := d.failure != nil && !d.failure.early && !d.failure.snooze
+	rejected := d.failure != nil && !d.failure.early && !d.failure.snooze && !d.failure.kept
 	return p.inCrashQueue || (p.countsReturns() || p.nearLimit(d)) && !rejected || p.wouldDrop(frameRelease, &d.native)
 }
 

@@ -11,7 +11,7 @@ import (
 
 func TestPolicy_FrameForEachVerdict(t *testing.T) {
 	registration := func(limit int, dead string) settle.Registration {
-		return settle.Registration{MaxAttempts: limit, DeadLetter: dead, Prefetch: 1}
+		return settle.Registration{MaxAttempts: limit, DeadLetter: dead, NoDeadLetter: limit > 0 && dead == "", Prefetch: 1}
 	}
 	classic := func(limit int, dead string, d Delay) policy {
 		s := settings{state: new(sourceState), queue: "q", delay: d, reg: registration(limit, dead)}
@@ -43,7 +43,8 @@ func TestPolicy_FrameForEachVerdict(t *testing.T) {
 		{"classic: later, wait queue", classic(0, "", WaitQueue{}), later, frameCopy},
 		{"classic: later, exchange", classic(5, "", DelayedExchange{}), later, frameCopy},
 		{"classic: dead letter", classic(5, "dead", nil), dead, frameCopy},
-		{"classic: dead letter nowhere", classic(5, "", nil), dead, frameReject},
+		{"classic: dead letter nowhere", classic(0, "", nil), dead, frameKeep},
+		{"classic: NoDeadLetter", classic(5, "", nil), dead, frameReject},
 		{"classic: release", classic(5, "dead", nil), release, frameRelease},
 
 		{"quorum: ack", quorum(0, "", nil), ack, frameAck},
@@ -54,7 +55,8 @@ func TestPolicy_FrameForEachVerdict(t *testing.T) {
 		{"quorum: dead letter", quorum(5, "dead", nil), dead, frameCopy},
 		{"quorum: dead letter at a limit of 0", quorum(1, "dead", nil), dead, frameCopy},
 		{"quorum: dead letter, no cap", quorum(0, "dead", nil), dead, frameCopy},
-		{"quorum: dead letter nowhere", quorum(5, "", nil), dead, frameReject},
+		{"quorum: dead letter nowhere", quorum(0, "", nil), dead, frameKeep},
+		{"quorum: NoDeadLetter", quorum(5, "", nil), dead, frameReject},
 		{"quorum: release", quorum(5, "dead", nil), release, frameRelease},
 		{"no such verdict", quorum(5, "dead", nil), settle.Verdict{}, frameNone},
 	} {

@@ -3,7 +3,6 @@ package rabbit
 import (
 	"context"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -213,45 +212,6 @@ func TestConsumerTimeout(t *testing.T) {
 	s.stop()
 	assert.Equal(t, 2, s.noticed(settle.NoticeOpened))
 	assert.Zero(t, ready(t, ch, queue))
-}
-
-// Open warns only if Options.Timeout exceeds the server's consumer timeout.
-func TestOpen_WarnsOfLongTimeout(t *testing.T) {
-	t.Parallel()
-	url := services.URL(t, services.Rabbit)
-	b, _ := testBroker(t, url, nil)
-	classic, _ := rawQueue(t, url, nil)
-	there, _ := rawQueue(t, url, amqp.Table{"x-queue-type": "quorum"})
-	said := func(consumerTimeout time.Duration) settle.Source {
-		return &QuorumQueue{Broker: b, Queue: there, ConsumerTimeout: consumerTimeout}
-	}
-	declared := &QuorumQueue{Broker: b, Queue: unique(t, url, "q"), DeclareTopology: true, Settings: Queue{Arguments: map[string]any{"x-consumer-timeout": 60_000}}}
-	for name, c := range map[string]struct {
-		source  settle.Source
-		timeout time.Duration
-		warns   bool
-	}{
-		"no Timeout":             {said(0), 0, false},
-		"as long as the default": {said(0), 30 * time.Minute, false},
-		"longer":                 {said(0), time.Hour, true},
-		"a classic queue on 4.3": {&ClassicQueue{Broker: b, Queue: classic}, time.Hour, false},
-		"a server that waits":    {said(2 * time.Hour), time.Hour, false},
-		"one that does not":      {said(time.Minute), 2 * time.Minute, true},
-		"a queue that does not":  {declared, 2 * time.Minute, true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			r := registration(0, "")
-			warns := false
-			r.Timeout = c.timeout
-			r.Notify = func(n settle.Notice) {
-				warns = warns || n.Kind == settle.NoticeWeakened && strings.Contains(n.Err.Error(), "ConsumerTimeout")
-			}
-			session, err := c.source.Open(within(t), r)
-			require.NoError(t, err)
-			assert.Equal(t, c.warns, warns)
-			require.NoError(t, session.Close(within(t)))
-		})
-	}
 }
 
 // Prefetched messages behind a slow handler reach the consumer timeout. After that, the prefetch

@@ -40,7 +40,8 @@ type settings struct {
 	state           *sourceState
 
 	reg           settle.Registration
-	maxDeliveries int // of the declared queue, as the server has it; 0 means no limit
+	maxDeliveries int    // of the declared queue, as the server has it; 0 means no limit
+	missingTarget string // the exchange or queue of the queue's dead-letter route, if it does not exist
 }
 
 func queueName(queue string) string { return sourcePrefix + strconv.Quote(queue) }
@@ -108,9 +109,21 @@ func (s *settings) traits(server version) settle.Traits {
 
 // timeout returns the server's consumer timeout, as far as it is known.
 func (s *settings) timeout() time.Duration {
+	own := s.queueTimeout()
+	if own > 0 && s.consumerTimeout > 0 {
+		return min(own, s.consumerTimeout)
+	}
+	return cmp.Or(own, s.consumerTimeout, defaultConsumerTimeout)
+}
+
+// queueTimeout returns the queue's x-consumer-timeout, or 0 if none is known.
+func (s *settings) queueTimeout() time.Duration {
+	if f := s.state.info.Load(); f != nil && f.timeout > 0 {
+		return f.timeout
+	}
 	declared, _ := toField(s.queueSettings.Arguments[timeoutArgument])
 	ms, _ := count(declared)
-	return cmp.Or(s.consumerTimeout, time.Duration(ms)*time.Millisecond, defaultConsumerTimeout)
+	return time.Duration(ms) * time.Millisecond
 }
 
 // timesOut reports whether the consumer timeout applies. From 4.3 on classic queues have none, but a
@@ -183,6 +196,10 @@ func (s *settings) policy(server version) policy {
 		deadLetter:     s.reg.DeadLetter,
 		delay:          s.delay,
 		route:          s.route(),
+		declaresRoute:  s.declaresRoute(),
+		noDeadLetter:   s.reg.NoDeadLetter,
+		inOrder:        s.singleActive() || s.reg.Lanes,
+		shown:          &s.state.shown,
 	}
 }
 
@@ -268,8 +285,19 @@ func (s *settings) declaredTopology() (t Topology, err error) {
 }
 
 // forOptions returns a registration with the options that affect the topology.
-func forOptions(o settle.Options) settle.Registration {
-	return settle.Registration{Workers: 1, Prefetch: 1, MaxAttempts: o.MaxAttempts, MaxCrashes: o.MaxCrashes, DeadLetter: o.DeadLetter}
+func forOptions(source settle.Source, o settle.Options) settle.Registration {
+	r := settle.Registration{Workers: 1, Prefetch: 1, MaxAttempts: o.MaxAttempts, MaxCrashes: o.MaxCrashes}
+	r.DeadLetter, r.NoDeadLetter = o.DeadLetterFor(source)
+	return r
+}
+
+// checkConsumer is check for a source that will consume. It rejects a missing destination before the
+// queue is declared without one, because the arguments of a queue cannot change.
+func (s *settings) checkConsumer() error {
+	if _, err := s.check(); err != nil || !s.ownsQueue() {
+		return err
+	}
+	return s.checkDestination()
 }
 
 // check validates the settings without the server. It returns the queue to declare, or nil without

@@ -2,7 +2,6 @@ package rabbit
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -27,12 +26,12 @@ type ackState struct {
 
 // settleCall is the state of one Settle call. It is pooled, so that settling allocates nothing.
 type settleCall struct {
-	batch   []settle.Settlement
-	acks    []int            // batch indexes to ack
-	toCopy  []int            // batch indexes that need a copy before their ack
-	group   []*delivery      // scratch space for the deliveries of acks
-	done    []*delivery      // written, and still to be removed from the open deliveries
-	dropped *settle.Delivery // the session's first dead letter without a dead-letter queue, or nil
+	batch  []settle.Settlement
+	acks   []int       // batch indexes to ack
+	toCopy []int       // batch indexes that need a copy before their ack
+	toKeep []int       // batch indexes of dead letters without a destination
+	group  []*delivery // scratch space for the deliveries of acks
+	done   []*delivery // written, and still to be removed from the open deliveries
 
 	snoozes bool // toCopy includes a snoozed message that returns to the queue immediately
 }
@@ -78,9 +77,8 @@ func (c *consumer) settleOwn(ctx context.Context, batch []settle.Settlement) {
 	c.chain.settling.RLock()
 	c.writeFrames(s)
 	c.chain.settling.RUnlock()
-	// Notify outside the lock, because an observer may be slow.
-	if s.dropped != nil {
-		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: s.dropped, Err: errNoDeadLetter})
+	if len(s.toKeep) > 0 {
+		c.keepDeadLetters(ctx, s)
 	}
 	if len(s.toCopy) > 0 {
 		if s.snoozes {
@@ -114,7 +112,7 @@ func (s *settleCall) failUnwritten(at []int, err error) {
 }
 
 // writeFrames claims each delivery and chooses its frame. It writes the frames that need no copy,
-// and lists the other deliveries in s.toCopy.
+// and lists the other deliveries in s.toCopy and s.toKeep.
 func (c *consumer) writeFrames(s *settleCall) {
 	if len(s.batch) > 1 {
 		c.ch.conn.raw.beginBatch() // send all frames in one write
@@ -127,6 +125,7 @@ func (c *consumer) writeFrames(s *settleCall) {
 				}
 			}
 			s.toCopy = s.toCopy[:0] // they are lost with the session
+			s.toKeep = nil
 		}
 	}()
 	for i := range s.batch {
@@ -171,8 +170,10 @@ func (c *consumer) writeFrames(s *settleCall) {
 		case frameCopy:
 			s.toCopy = append(s.toCopy, i)
 			s.snoozes = s.snoozes || isSnoozedNow(b.Verdict)
+		case frameKeep:
+			s.toKeep = append(s.toKeep, i)
 		default:
-			if b.Err = c.writeFrame(s, f, b.Verdict, d); b.Err != nil {
+			if b.Err = c.writeFrame(f, b.Verdict, d); b.Err != nil {
 				c.outstanding.unclaim(d)
 				continue
 			}
@@ -206,14 +207,11 @@ func (c *consumer) removeDone(s *settleCall) {
 }
 
 // writeFrame nacks or rejects one delivery. The caller holds chain.settling.
-func (c *consumer) writeFrame(s *settleCall, f frame, v settle.Verdict, d *delivery) error {
+func (c *consumer) writeFrame(f frame, v settle.Verdict, d *delivery) error {
 	tag := d.native.DeliveryTag
 	var err error
 	switch f {
 	case frameReject:
-		if v.Action == settle.ActionDeadLetter && c.policy.deadLetter == "" {
-			c.warnNoDeadLetter.Do(func() { s.dropped = &d.Delivery })
-		}
 		err = c.ch.Reject(tag, false)
 	case frameRequeue:
 		err = c.ch.Reject(tag, true)
@@ -229,8 +227,6 @@ func (c *consumer) writeFrame(s *settleCall, f frame, v settle.Verdict, d *deliv
 	c.freeSlot(d)
 	return nil
 }
-
-var errNoDeadLetter = errors.New("rabbit: a message was dead-lettered without Options.DeadLetter: it is dropped, unless the queue has a dead-letter exchange")
 
 // writeError wraps the error of a frame that could not be written. The channel or its connection is
 // gone, so the server requeues the delivery.

@@ -69,10 +69,11 @@ func TestSlowObserverHoldsUpNoOther(t *testing.T) {
 	t.Parallel()
 	url := services.URL(t, services.Rabbit)
 	b, _ := testBroker(t, url, nil)
-	queue, ch := rawQueue(t, url, nil)
+	queue, ch := rawQueue(t, url, amqp.Table{"x-max-length": int64(1), "x-overflow": "reject-publish"})
 	hold := make(chan struct{})
 	held := make(chan struct{})
 	r := registration(0, "")
+	r.Prefetch = 1 // and one held message
 	r.Notify = func(n settle.Notice) {
 		if n.Kind == settle.NoticeWeakened {
 			close(held)
@@ -81,13 +82,18 @@ func TestSlowObserverHoldsUpNoOther(t *testing.T) {
 	}
 	c, err := (&ClassicQueue{Broker: b, Queue: queue}).Open(within(t), r)
 	require.NoError(t, err)
-	publishTo(t, ch, queue, make([]amqp.Publishing, 2)...)
-	got := receive(t, c, 2)
+	var got []*settle.Delivery
+	for range 2 {
+		publishTo(t, ch, queue, amqp.Publishing{})
+		got = append(got, receive(t, c, 1)...)
+	}
+	publishTo(t, ch, queue, amqp.Publishing{})
+	require.NoError(t, c.(*consumer).ch.Cancel(consumerTag, false)) // the queue stays full
 	settled := make(chan struct{})
 	go func() {
 		defer close(settled)
 		c.Settle(context.Background(), []settle.Settlement{
-			{Delivery: got[0], Verdict: settle.Verdict{Action: settle.ActionDeadLetter}}, // no dead-letter queue is set, which causes a notice
+			{Delivery: got[0], Verdict: settle.Verdict{Action: settle.ActionSnooze}}, // its copy is rejected, which causes a notice
 			{Delivery: got[1], Verdict: settle.Verdict{Action: settle.ActionAck}},
 		})
 	}()
@@ -149,7 +155,7 @@ func TestAttempt_IgnoresPublishedCount(t *testing.T) {
 	})
 }
 
-// A full queue rejects retry copies. After a few tries the originals are requeued unchanged, and
+// A full queue rejects retry copies. After a few tries the session retries the originals itself, and
 // consuming continues.
 func TestRetry_FullQueue(t *testing.T) {
 	t.Parallel()
@@ -179,13 +185,37 @@ func TestRetry_FullQueue(t *testing.T) {
 				accepted++
 			}
 			return s.noticed(settle.NoticeWeakened) > 0
-		}, "a retry was requeued without a copy")
+		}, "a retry ran without a copy")
 		assert.ErrorContains(t, s.notice(settle.NoticeWeakened).Err, "which is full")
 		down.Store(false)
 		eventually(t, func() bool { return ackCount(s) >= accepted }, "everything is handled")
 		s.stop()
 		assert.Zero(t, ready(t, ch, queue)+ready(t, ch, dead))
 	})
+}
+
+// The other message keeps the queue full, because the prefetch holds only the failing one.
+func TestRetry_FullQueueKeepsTheAttemptLimit(t *testing.T) {
+	t.Parallel()
+	url := services.URL(t, services.Rabbit)
+	queue, ch := rawQueue(t, url, amqp.Table{"x-max-length": int64(1), "x-overflow": "reject-publish"})
+	dead, _ := rawQueue(t, url, nil)
+	r := registration(3, dead)
+	r.Prefetch = 1
+	c, err := (&ClassicQueue{Broker: newBroker(t, url), Queue: queue, Delay: NoDelay{}}).Open(within(t), r)
+	require.NoError(t, err)
+	defer func() { assert.NoError(t, c.Close(within(t))) }()
+	publishTo(t, ch, queue, amqp.Publishing{MessageId: "failing"})
+	d := receive(t, c, 1)[0]
+	publishTo(t, ch, queue, amqp.Publishing{MessageId: "fills it"})
+	for attempt := 2; attempt <= r.MaxAttempts; attempt++ {
+		eventually(t, func() bool { return settleOne(t, c, d, settle.Verdict{Action: settle.ActionRetry}) == nil }, "the retry is settled")
+		d = receive(t, c, 1)[0]
+		require.Equal(t, "failing", d.ID)
+		require.Equal(t, attempt, d.Attempt)
+	}
+	require.NoError(t, settleOne(t, c, d, settle.Verdict{Action: settle.ActionDeadLetter}))
+	assert.EqualValues(t, r.MaxAttempts, drain(t, ch, dead, 1)[0].Headers[settle.HeaderDeadAttempt])
 }
 
 // ackCount returns the number of successful acks.

@@ -78,7 +78,7 @@ func (c *consumer) snoozeUncopied(s *settleCall, i int, reason string) {
 	}
 	c.chain.settling.RLock()
 	defer c.chain.settling.RUnlock()
-	if s.batch[i].Err = c.writeFrame(s, frameRelease, s.batch[i].Verdict, d); s.batch[i].Err != nil {
+	if s.batch[i].Err = c.writeFrame(frameRelease, s.batch[i].Verdict, d); s.batch[i].Err != nil {
 		c.outstanding.unclaim(d)
 		return
 	}

@@ -125,7 +125,7 @@ func TestSnooze_BroadcastQueue(t *testing.T) {
 	var seen [2]callLog
 	for i := range instances {
 		source := &BroadcastQueue{Broker: b, Bindings: []Binding{{Exchange: "amq.direct", Key: key}}}
-		instances[i] = serve(t, source, settle.Options{MaxAttempts: 1}, snoozing(&seen[i], 3*i))
+		instances[i] = serve(t, source, settle.Options{MaxAttempts: 1, DeadLetter: settle.NoDeadLetter}, snoozing(&seen[i], 3*i))
 		instances[i].opened(1)
 	}
 	require.NoError(t, (&Publisher{Broker: b, Exchange: "amq.direct", RoutingKey: key}).Publish(within(t), settle.Message{ID: "m"}))

@@ -146,7 +146,13 @@ func (c *consumer) hasBacklog(ctx context.Context) bool {
 
 // retain keeps a released delivery unsettled on the server. The runtime regards d as settled, so a
 // new delivery takes its place.
-func (c *consumer) retain(d *delivery) { c.outstanding.replace(d, c.successor(d)) }
+func (c *consumer) retain(d *delivery) {
+	next := c.successor(d)
+	if d.failure != nil && d.failure.kept {
+		next.snoozed = true // it has lost its position, and a handler would only dead-letter it again
+	}
+	c.outstanding.replace(d, next)
+}
 
 // successor returns a retained delivery of the same message as d.
 func (c *consumer) successor(d *delivery) *delivery {

@@ -126,13 +126,13 @@ func TestStop_KeepsPrefetchedMessages(t *testing.T) {
 			pause     bool
 			stops     int
 		}{
-			"attempt limit":      {options: settle.Options{MaxAttempts: 3}, stops: 3},
+			"attempt limit":      {options: settle.Options{MaxAttempts: 3, DeadLetter: settle.NoDeadLetter}, stops: 3},
 			"dead-letter queue":  {options: settle.Options{MaxAttempts: 3, DeadLetter: ".dead"}, stops: 3},
-			"pause":              {options: settle.Options{MaxAttempts: 1}, pause: true, stops: 2},
+			"pause":              {options: settle.Options{MaxAttempts: 1, DeadLetter: settle.NoDeadLetter}, pause: true, stops: 2},
 			"default limit":      {elsewhere: amqp.Table{}, stops: 22},
 			"limit by argument":  {elsewhere: amqp.Table{"x-delivery-limit": 0}, stops: 2},
 			"taken for classic":  {elsewhere: amqp.Table{"x-delivery-limit": 0}, classic: true, stops: 2},
-			"more than prefetch": {options: settle.Options{MaxAttempts: 1, Prefetch: 4}, stops: 5},
+			"more than prefetch": {options: settle.Options{MaxAttempts: 1, Prefetch: 4, DeadLetter: settle.NoDeadLetter}, stops: 5},
 		} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
@@ -232,7 +232,7 @@ func TestStop_WhileDeliveriesAreInTransit(t *testing.T) {
 		url := services.URL(t, server)
 		b, _ := testBroker(t, url, nil)
 		source := &QuorumQueue{Broker: b, Queue: unique(t, url, "q"), DeclareTopology: true, AckEach: true}
-		p := &deployment{t: t, source: source, options: settle.Options{Workers: 4, MaxAttempts: 1}}
+		p := &deployment{t: t, source: source, options: settle.Options{Workers: 4, MaxAttempts: 1, DeadLetter: settle.NoDeadLetter}}
 		total := 600
 		if services.All() {
 			total = 2000
@@ -401,7 +401,7 @@ func TestHandover_QueueDeclaredElsewhere(t *testing.T) {
 func orderedDeploys(t *testing.T, url string, limit int) *deployment {
 	b, _ := testBroker(t, url, nil)
 	source := &QuorumQueue{Broker: b, Queue: unique(t, url, "q"), DeclareTopology: true, Settings: Queue{SingleActiveConsumer: true}}
-	p := &deployment{t: t, source: source, options: settle.Options{MaxAttempts: limit, Prefetch: 4}}
+	p := &deployment{t: t, source: source, options: settle.Options{MaxAttempts: limit, Prefetch: 4, DeadLetter: settle.NoDeadLetter}}
 	publishN(t, b, source, p.options, 100)
 	p.restart(false, nil)
 	first := p.log

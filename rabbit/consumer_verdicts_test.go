@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -69,54 +70,23 @@ func TestQuorum_MaxAttempts(t *testing.T) {
 	})
 }
 
-// Without MaxAttempts, DeclareTopology declares the queue with no delivery limit. From 4.0 on, a
-// queue declared elsewhere has the server's default limit, which causes a warning.
+// Without MaxAttempts, retries have no limit, whoever has declared the queue.
 func TestQuorum_NoLimit(t *testing.T) {
 	services.Extended(t)
 	t.Parallel()
-	const most = 60
 	eachVersion(t, func(t *testing.T, url string) {
-		version := dialServer(t, url).version
-		run := func(declare bool, queue string) (int, *service) {
-			b, _ := testBroker(t, url, nil)
+		existing, ch := rawQueue(t, url, quorumArgs())
+		for queue, declare := range map[string]bool{unique(t, url, "declared"): true, existing: false} {
 			var seen callLog
-			ended := make(chan struct{})
-			s := serve(t, &QuorumQueue{Broker: b, Queue: queue, DeclareTopology: declare}, settle.Options{NoPacing: true}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
-				if string(d.Body) == "last" {
-					close(ended)
-					return settle.Ack()
-				}
-				if n := seen.next(d); n == most {
-					return settle.Ack()
-				}
-				return settle.Retry(errFault)
-			})
+			s := serve(t, &QuorumQueue{Broker: newBroker(t, url), Queue: queue, DeclareTopology: declare}, settle.Options{NoPacing: true}, duringOutage(&seen))
 			s.opened(1)
-			ch := rawChannel(t, url)
 			publishTo(t, ch, queue, amqp.Publishing{Body: []byte("m")})
-			eventually(t, func() bool {
-				n := len(seen.attempts())
-				return n == most || version.atLeast(4, 0) && !declare && n == 21 && ready(t, ch, queue) == 0
-			}, "the message is acked or dropped")
-			publishTo(t, ch, queue, amqp.Publishing{Body: []byte("last")})
-			<-ended
+			s.awaitAcks(1)
 			s.stop()
-			return len(seen.attempts()), s
-		}
-		n, s := run(true, unique(t, url, "declared"))
-		assert.Equal(t, most, n)
-		assert.Zero(t, s.noticed(settle.NoticeWeakened))
-
-		queue, _ := rawQueue(t, url, amqp.Table{"x-queue-type": "quorum"})
-		n, s = run(false, queue)
-		if version.atLeast(4, 0) {
-			assert.Equal(t, 21, n, "the server's default of 20 failures")
-			assert.Contains(t, s.notice(settle.NoticeWeakened).Err.Error(), "20 failures")
-		} else {
-			assert.Equal(t, most, n, "no default limit before 4.0")
+			assert.Len(t, seen.deliveries(), outageLength+1)
 			assert.Zero(t, s.noticed(settle.NoticeWeakened))
+			assert.Equal(t, !declare, strings.Contains(s.log.String(), "unchecked"))
 		}
-		assert.Contains(t, s.log.String(), "unchecked")
 	})
 }
 
@@ -245,7 +215,7 @@ func TestDeadLetterIsACopy(t *testing.T) {
 }
 
 // A dropped message goes to the queue's own dead-letter exchange. So does a dead letter when
-// Options.DeadLetter is unset, with one warning.
+// Options.DeadLetter is unset.
 func TestDropFollowsTheQueuesOwnExchange(t *testing.T) {
 	t.Parallel()
 	eachServer(t, func(t *testing.T, url string) {
@@ -270,8 +240,7 @@ func TestDropFollowsTheQueuesOwnExchange(t *testing.T) {
 			assert.Equal(t, "rejected", deaths[0].Reason)
 		}
 		s.stop()
-		assert.Equal(t, 1, s.noticed(settle.NoticeWeakened))
-		assert.Contains(t, s.notice(settle.NoticeWeakened).Err.Error(), "DeadLetter")
+		assert.Zero(t, s.noticed(settle.NoticeWeakened))
 	})
 }
 

@@ -4,19 +4,21 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/crash"
 )
 
 // This file handles a delivery whose copy the server rejects. The delivery is settled in another way
 // if that loses nothing. Otherwise it is parked: it stays unsettled, and the runtime retries the
 // settlement.
 
-// copyFailure is the history of a delivery whose copy was rejected, or that returned early. Only the
-// Settle call that has claimed the delivery may use it.
+// copyFailure is the history of a delivery whose copy was rejected, that returned early, or that has no
+// destination. Only the Settle call that has claimed the delivery may use it.
 type copyFailure struct {
 	since      time.Time  // the first rejection
 	due        time.Time  // the end of the requested delay; equal to since without one
@@ -26,6 +28,7 @@ type copyFailure struct {
 	early      bool       // it returned early, see delay_early_return.go
 	waitQueue  string     // the wait queue that it returned from; empty if unknown
 	snooze     bool       // the rejected copy was for a wait queue, and the message is snoozed
+	kept       bool       // it is a dead letter without a destination, see consumer_route.go
 }
 
 // effective returns v without its delay if that has passed while the copy was being rejected. The
@@ -96,6 +99,14 @@ func (c *consumer) handleFailedCopy(ctx context.Context, s *settleCall, i int, o
 	}
 	refused := &settle.RefusedError{Reason: reason, Err: unclassified(err)}
 	f, warning := c.policy.fallback(v, t, never, time.Since(t.since) >= c.settings.maxUnsettled())
+	if f == frameRequeue && c.policy.wouldDestroy(f, &d.native) && !c.policy.pastLimit(&d.native) {
+		c.retryAtLimit(s, i, refused)
+		return
+	}
+	if f == frameRequeue && c.countsInSession(d) {
+		c.retryInSession(d, v, reason)
+		return
+	}
 	if f == frameReject && !c.deadLetterRouteExists(ctx, o.rejectedBy) || c.policy.wouldDrop(f, &d.native) {
 		f = frameNone
 	}
@@ -104,8 +115,48 @@ func (c *consumer) handleFailedCopy(ctx context.Context, s *settleCall, i int, o
 		c.park(d)
 		return
 	}
+	c.settleUncopied(s, i, f, refused)
+	if s.batch[i].Err == nil {
+		c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("rabbit: %s: its copy was %w", warning, &settle.RefusedError{Reason: reason})})
+	}
+}
+
+// countsInSession reports whether the session must count the retry of d, because a requeue would not
+// count toward MaxAttempts. It cannot if it stops, or if d approaches the consumer timeout.
+func (c *consumer) countsInSession(d *delivery) bool {
+	p := &c.policy
+	uncounted := p.maxAttempts > 0 && (!p.quorum.Load() || p.countsCrashes)
+	return uncounted && !p.inCrashQueue && !c.stopped() && !c.nearTimeout(d)
+}
+
+// nearTimeout reports whether d should return to the server, before a backoff of the runtime takes it
+// past the consumer timeout.
+func (c *consumer) nearTimeout(d *delivery) bool {
+	return c.settings.timesOut(c.ch.server) && time.Since(c.opened)-d.received >= c.settings.timeout()/3
+}
+
+// retryInSession keeps d unacknowledged, and makes Receive return it as its next attempt.
+func (c *consumer) retryInSession(d *delivery, v settle.Verdict, reason string) {
+	c.unpark(d)
+	next := c.successor(d)
+	next.native.Headers = maps.Clone(d.native.Headers) // an observer may still read those of d
+	next.Headers = settle.Headers(next.native.Headers)
+	next.snoozed = true
+	next.Crashes = crash.After(&d.Delivery, v)
+	next.counts.header += d.Attempt + 1 - next.Attempt
+	next.Attempt = d.Attempt + 1
+	c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf(
+		"rabbit: a retry runs in this process, which alone knows its attempt count: its copy was %w", &settle.RefusedError{Reason: reason})})
+	c.outstanding.replace(d, next)
+	c.signalSnoozed()
+}
+
+// settleUncopied writes f for the delivery at i, in place of its rejected copy. A release does not apply
+// the verdict, so its result is the rejection.
+func (c *consumer) settleUncopied(s *settleCall, i int, f frame, refused *settle.RefusedError) {
+	d := s.delivery(i)
 	c.chain.settling.RLock()
-	s.batch[i].Err = c.writeFrame(s, f, v, d)
+	s.batch[i].Err = c.writeFrame(f, s.batch[i].Verdict, d)
 	c.chain.settling.RUnlock()
 	if s.batch[i].Err != nil {
 		c.outstanding.unclaim(d)
@@ -115,9 +166,7 @@ func (c *consumer) handleFailedCopy(ctx context.Context, s *settleCall, i int, o
 	if f == frameRelease {
 		refused.PutOff = true
 		s.batch[i].Err = refused
-		return
 	}
-	c.notify(settle.Notice{Kind: settle.NoticeWeakened, Delivery: &d.Delivery, Err: fmt.Errorf("rabbit: %s: its copy was %w", warning, &settle.RefusedError{Reason: reason})})
 }
 
 // deadLetterRouteExists reports whether the queue's own dead-letter route ends at an existing

@@ -2,26 +2,18 @@ package rabbit
 
 import (
 	"fmt"
-	"slices"
 
-	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/crash"
 	"github.com/settlemq/settle/internal/settingname"
 )
 
-// This file reads Delivery.Crashes for Options.MaxCrashes, and keeps a quorum queue's delivery limit
-// from dead-lettering the messages that a crash interrupts. Every retry is then a copy, so the
-// server counts only interruptions. crash_queue.go stores the count.
+// This file reads Delivery.Crashes for Options.MaxCrashes. Every retry is then a copy, so the server
+// counts only interruptions. crash_queue.go stores the count, and consumer_limit.go keeps a quorum
+// queue's delivery limit from dead-lettering the messages that a crash interrupts.
 
-const (
-	// spareDeliveries raises the delivery limit of a new quorum queue. The limit then catches only
-	// messages that never reach the runtime, such as those that the client cannot decode.
-	spareDeliveries = 100
-	// limitMargin is how far below the delivery limit a message is replaced by a copy.
-	limitMargin = 2
-	// lowestPolicyLimit is the lowest delivery limit that a session expects a policy to set.
-	lowestPolicyLimit = 2
-)
+// spareDeliveries raises the delivery limit of a new quorum queue. The limit then catches only
+// messages that never reach the runtime.
+const spareDeliveries = 100
 
 func (s *settings) countsCrashes() bool { return s.reg.MaxCrashes > 0 }
 
@@ -77,51 +69,4 @@ func (p *policy) takeCrashes(d *delivery) int {
 		return max(stored, min(stored+d.counts.server, crash.Suspect))
 	}
 	return max(stored, 1)
-}
-
-// distrustsLimit reports whether the session must allow for a delivery-limit policy, which it cannot
-// see. The copies that this takes can become duplicates, so it trusts a queue like those that Jobs
-// declares. A policy can only move the messages of such a queue to DeadLetter, and cannot lose them.
-func (s *settings) distrustsLimit() bool {
-	if !s.useExisting || s.route() != routeSafe {
-		return true
-	}
-	f := s.state.info.Load()
-	return f == nil || !f.limitKnown || f.limit == noLimit
-}
-
-// nearLimit reports whether a few more crashes would take d past the queue's delivery limit.
-func (p *policy) nearLimit(d *delivery) bool {
-	if !p.countsCrashes {
-		return false
-	}
-	if p.distrustsLimit && d.counts.server >= lowestPolicyLimit {
-		return true
-	}
-	return p.returnLimit >= 0 && d.counts.server >= max(p.returnLimit-limitMargin, 1)
-}
-
-// replaceNearLimit replaces the received messages that are near the delivery limit by copies, before a
-// handler can crash again. It returns the other deliveries, and those whose copies failed.
-func (c *consumer) replaceNearLimit(batch []*delivery) []*delivery {
-	var near []*delivery
-	for _, d := range batch {
-		if c.policy.nearLimit(d) {
-			near = append(near, d)
-		}
-	}
-	if len(near) == 0 {
-		return batch
-	}
-	c.settleAll(c.background.ctx, settle.ActionRelease, near)
-	batch = slices.DeleteFunc(batch, c.policy.nearLimit)
-	for _, d := range near {
-		if c.outstanding.claim(d) {
-			c.unpark(d)
-			d.failure = nil
-			c.outstanding.unclaim(d)
-			batch = append(batch, d)
-		}
-	}
-	return batch
 }

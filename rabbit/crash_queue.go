@@ -41,8 +41,9 @@ const (
 )
 
 var (
-	errMarkTaken = errors.New("rabbit: other consumers keep taking the copy of an interrupted message")
-	errDropped   = errors.New("rejected") // the reason that the server records for a drop
+	errMarkTaken   = errors.New("rabbit: other consumers keep taking the copy of an interrupted message")
+	errDropped     = errors.New("rejected") // the reason that the server records for a drop
+	errRejectLater = errors.New("the interrupted message is retried, because only the consumed queue can pass it to its dead-letter exchange")
 )
 
 // crashQueue returns the queue for marks. Its consumer timeout would count as a crash, so it must not
@@ -110,11 +111,23 @@ func (o *opening) ensureCrashQueue(ctx context.Context) error {
 	if err := o.toleratingDown(q.Name, o.requireQueue(ctx, settingname.MaxCrashes, q.Name)); err != nil || o.state.everOpened.Load() {
 		return err
 	}
-	if arg, how, differs := inequivalent(o.decl.compare(ctx, q)); differs && arg != timeoutArgument {
-		o.warn("the queue %q has an unexpected %s (%s), so interrupted messages may be lost; "+
-			"declare it as a quorum queue without a TTL or length limit, and from RabbitMQ 4.0 on with x-delivery-limit -1", q.Name, arg, how)
+	difference := o.decl.compare(ctx, q)
+	if _, _, differs := inequivalent(difference); !differs {
+		return nil
 	}
-	return nil
+	f, err := o.decl.probeQueue(ctx, q.Name)
+	if err != nil {
+		return fmt.Errorf("%s: %w", o.name(), err)
+	}
+	limited := f.limitKnown && (f.limit >= 0 || f.limit == noLimit && o.decl.ch.server.atLeast(4, 0))
+	if !limited && !f.ttl && f.lifetimeWarning() == "" && f.dropHeadLimit() == "" {
+		return nil
+	}
+	return &settle.ConfigError{
+		Source: o.name(), Setting: settingname.MaxCrashes, Err: difference,
+		Reason: fmt.Sprintf("the arguments of queue %q let the server drop interrupted messages", q.Name),
+		Fix:    "declare it as a quorum queue without a TTL, expiry or length limit, and from RabbitMQ 4.0 on with x-delivery-limit -1",
+	}
 }
 
 // exclusively runs f while it holds the turn. The end of ctx does not
@@ -277,10 +290,24 @@ func (m *marker) settle(ctx context.Context, batch []settle.Settlement) {
 	m.session.settleOwn(ctx, batch[start:])
 }
 
+// settleMark applies a verdict to a mark. A basic.reject in the crash queue would miss the dead-letter
+// route of the consumed queue. So the mark goes to the dead-letter queue instead. Without one, it returns
+// to the consumed queue as the next attempt, which has no mark and can be rejected there.
 func (m *marker) settleMark(ctx context.Context, mark *delivery, v settle.Verdict) error {
-	if v.Action == settle.ActionDrop && m.session.policy.route != routeUnknown {
-		v = settle.Verdict{Action: settle.ActionDeadLetter, Cause: errDropped} // the consumed queue would have kept it
+	p := &m.session.policy
+	switch {
+	case p.deadLetter == "" && (v.Action == settle.ActionDrop || v.Action == settle.ActionDeadLetter):
+		if err := m.applyToMark(ctx, mark, settle.Verdict{Action: settle.ActionRetry}); err != nil {
+			return err
+		}
+		return &settle.RefusedError{Reason: fmt.Sprintf("queue %q", m.queue), PutOff: true, Err: errRejectLater}
+	case v.Action == settle.ActionDrop && (p.route != routeUnknown || p.hasRoute()):
+		v = settle.Verdict{Action: settle.ActionDeadLetter, Cause: errDropped}
 	}
+	return m.applyToMark(ctx, mark, v)
+}
+
+func (m *marker) applyToMark(ctx context.Context, mark *delivery, v settle.Verdict) error {
 	one := []settle.Settlement{{Delivery: &mark.Delivery, Verdict: v}}
 	mark.owner.settleOwn(ctx, one)
 	err := one[0].Err

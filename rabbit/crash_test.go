@@ -224,7 +224,7 @@ func TestMaxCrashes_UnsupportedQueues(t *testing.T) {
 	}
 }
 
-func TestMaxCrashes_WarnsOfADeliveryLimitOnItsQueue(t *testing.T) {
+func TestMaxCrashes_RejectsADeliveryLimitOnItsQueue(t *testing.T) {
 	t.Parallel()
 	for _, limited := range []bool{false, true} {
 		f := newCrashFixture(t, services.Rabbit, false)
@@ -235,9 +235,14 @@ func TestMaxCrashes_WarnsOfADeliveryLimitOnItsQueue(t *testing.T) {
 		}
 		_, err := f.ch.QueueDeclare(f.queue+crashSuffix, true, false, false, false, args)
 		require.NoError(t, err)
-		s := serve(t, &ClassicQueue{Broker: f.broker, Queue: f.queue}, crashOptions(f.queue), acks)
-		s.opened(1)
-		assert.Equal(t, limited, strings.Contains(s.log.String(), "interrupted messages may be lost"))
+		source := &ClassicQueue{Broker: f.broker, Queue: f.queue}
+		if !limited {
+			serve(t, source, crashOptions(f.queue), acks).opened(1)
+			continue
+		}
+		config := startError(t, source, crashOptions(f.queue))
+		assert.Contains(t, config.Reason, "drop interrupted messages")
+		assert.Error(t, config.Err, "the app must not start without MaxCrashes instead")
 	}
 }
 

@@ -115,12 +115,29 @@
 // # Queues that are declared elsewhere
 //
 // The start fails if the dead-letter queue routes expired messages back to the consumed queue, or if
-// the wait queue routes them elsewhere.
+// the wait queue routes them elsewhere. It also fails if the consumed queue lacks a single active consumer
+// that Settings name.
 //
 // settle reads an existing queue's arguments from deliberately failing declarations, so the server
 // logs a few "inequivalent arg" lines at each start. This needs the configure permission, and very
 // long queue names can hide arguments. A queue that changes type while the process is disconnected is
 // noticed only after a restart.
+//
+// # Without a dead-letter queue
+//
+// Without Options.DeadLetter, a dead letter is rejected to the queue's dead-letter exchange. That
+// exchange must be known, from the queue's arguments or from the management API, and must exist.
+// Otherwise the message stays unacknowledged and is reported. After a third of the consumer timeout, and
+// at a stop, it is requeued and handled again. Options.MaxParked limits how many such messages a
+// subscription holds while others continue. On an auto-delete queue, the prefetch does.
+//
+// On a quorum queue without a known dead-letter exchange, a message that has returned twice is replaced
+// by a copy, so that no delivery limit drops it. With a single active consumer, Options.Lane or
+// DelayedRetry, that happens only close to the known limit. Copies need the write permission on
+// amq.default. Without it retries still continue, but crashes count toward the limit, and so do stops
+// and consumer timeouts before 4.3.
+//
+// [settle.NoDeadLetter] turns both protections off. Use it if a policy sets the dead-letter exchange.
 //
 // # MaxCrashes
 //
@@ -128,12 +145,14 @@
 //
 //   - DeclareTopology creates "<queue>.suspects". Otherwise declare it as a quorum queue with no TTL
 //     or length limit, a long x-consumer-timeout and, from 4.0 on, x-delivery-limit: -1. Grant the
-//     read permission, and exclude it from policies that set limits.
+//     read permission, and exclude it from policies that set limits. An argument that can drop its messages
+//     fails the start.
 //   - A new quorum queue gets an x-delivery-limit that is 100 higher. An existing queue keeps its
 //     limit, and settle republishes messages that come close to it. A limit below 2 fails the start,
 //     and one below MaxCrashes + 3 gives a warning.
-//   - If the queue was declared with a dead-letter exchange, a Drop of such a copy goes to
-//     Options.DeadLetter.
+//   - If the queue has a known dead-letter exchange, a Drop of such a copy goes to Options.DeadLetter.
+//     With settle.NoDeadLetter, a copy that is dropped or dead-lettered returns to the consumed queue as
+//     its next attempt, so that it can be rejected there.
 //   - A full quorum queue rejects retry copies, and interrupted messages wait in "<queue>.suspects"
 //     until the consumed queue accepts them. A suspect that is released meanwhile can keep one crash
 //     too many.

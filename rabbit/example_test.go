@@ -168,7 +168,7 @@ func ExampleBroker_Reply() {
 			return settle.Retry(err)
 		}
 		return settle.Ack()
-	}, settle.Options{MaxAttempts: 3})
+	}, settle.Options{MaxAttempts: 3, DeadLetter: settle.NoDeadLetter}) // the caller times out
 	if err := rt.Run(context.Background()); err != nil {
 		log.Print(err)
 	}

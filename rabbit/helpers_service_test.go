@@ -216,10 +216,11 @@ func (c *callLog) attempts() (all []int) {
 
 var acks settle.Handler = func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }
 
-// registration returns a Registration like the one that a runtime passes to Open.
+// registration returns a Registration like the one that a runtime passes to Open. An attempt limit
+// without a dead-letter queue implies settle.NoDeadLetter.
 func registration(limit int, dead string) settle.Registration {
 	return settle.Registration{
-		Workers: 1, Prefetch: 8, Batch: 1, MaxAttempts: limit, DeadLetter: dead,
+		Workers: 1, Prefetch: 8, Batch: 1, MaxAttempts: limit, DeadLetter: dead, NoDeadLetter: limit > 0 && dead == "",
 		Logger: slog.New(slog.DiscardHandler), Notify: func(settle.Notice) {},
 	}
 }

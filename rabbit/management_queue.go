@@ -61,6 +61,31 @@ func (q *managedQueue) hasDeliveryLimit(server version) bool {
 	return limited || server.atLeast(4, 0) && !q.has("delivery-limit")
 }
 
+// deliveryLimit returns how many counted returns a message survives, or noLimit.
+func (q *managedQueue) deliveryLimit(server version) int {
+	if q.Type != Quorum.String() || !q.hasDeliveryLimit(server) {
+		return noLimit
+	}
+	if limit, set := q.limit("delivery-limit"); set {
+		return int(min(limit, maxCount))
+	}
+	return defaultDeliveryLimit
+}
+
+// deadLetterRoute returns the queue's dead-letter route, or nil. An argument has precedence over a policy.
+func (q *managedQueue) deadLetterRoute() *DeadLetterRoute {
+	if !q.has("dead-letter-exchange") {
+		return nil
+	}
+	value := func(key string) string {
+		if argument := q.Arguments["x-"+key]; argument != nil {
+			return text(argument)
+		}
+		return text(q.Effective[key])
+	}
+	return &DeadLetterRoute{Exchange: value("dead-letter-exchange"), Key: value("dead-letter-routing-key")}
+}
+
 // overflowByPolicy reports whether a policy selects the overflow behaviour. On a classic queue the
 // argument has precedence.
 func (q *managedQueue) overflowByPolicy() bool {

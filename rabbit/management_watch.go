@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -22,9 +23,37 @@ const (
 
 var policyTask = outage.Task{Name: "reading RabbitMQ policies", Effect: "policies that lose messages are not detected", Once: true}
 
+// shownQueue has the facts about the consumed queue that its policies can change.
+type shownQueue struct {
+	hasRoute bool // it has a dead-letter route whose target exists
+	limit    int  // its delivery limit; negative if none
+}
+
+// noteShown records what the management API shows about the consumed queue.
+func (c *consumer) noteShown(ctx context.Context, queues []managedQueue) error {
+	i := slices.IndexFunc(queues, func(q managedQueue) bool { return q.Name == c.policy.queue })
+	if i < 0 {
+		return nil
+	}
+	shown := &shownQueue{hasRoute: c.policy.declaresRoute, limit: queues[i].deliveryLimit(c.ch.server)}
+	if route := queues[i].deadLetterRoute(); route != nil && !shown.hasRoute {
+		at := c.settings.declarer()
+		defer at.close()
+		missing, err := at.missingTarget(ctx, route)
+		if err != nil {
+			return err
+		}
+		shown.hasRoute = missing == ""
+	}
+	c.policy.shown.Store(shown)
+	return nil
+}
+
 // watchPolicies reports unsafe policies, and keeps delay levels from expiring, until the session ends.
 func (c *consumer) watchPolicies(ctx context.Context, reporter *symptom.Reporter) {
 	s := c.settings
+	markRead := sync.OnceFunc(func() { close(c.policiesRead) })
+	defer markRead()
 	api := s.broker.management
 	if api == nil || s.queueSettings.exclusive { // a broadcast queue is temporary by design
 		return
@@ -36,6 +65,10 @@ func (c *consumer) watchPolicies(ctx context.Context, reporter *symptom.Reporter
 	var levels expiringLevels
 	for ctx.Err() == nil {
 		queues, risks, err := api.review(ctx, used)
+		if err == nil {
+			err = c.noteShown(ctx, queues)
+		}
+		markRead()
 		api.health.Record(ctx, s.broker.logger, policyTask, err)
 		pause := policyRetryInterval
 		if err == nil {

@@ -54,8 +54,9 @@ type BroadcastQueue struct {
 }
 
 var (
-	_ settle.DepthSource = (*BroadcastQueue)(nil)
-	_ deadletter.Source  = (*BroadcastQueue)(nil)
+	_ settle.DepthSource             = (*BroadcastQueue)(nil)
+	_ settle.DefaultDeadLetterSource = (*BroadcastQueue)(nil)
+	_ deadletter.Source              = (*BroadcastQueue)(nil)
 )
 
 // Name implements [settle.Source]. It does not include the random suffix.
@@ -66,6 +67,10 @@ func (q *BroadcastQueue) Place() settle.Place {
 	return settle.Place{Broker: system, Queue: q.prefix(), Broadcast: true}
 }
 
+// DefaultDeadLetter implements [settle.DefaultDeadLetterSource]. It returns [settle.NoDeadLetter],
+// because the queue cannot keep a message beyond its process.
+func (q *BroadcastQueue) DefaultDeadLetter() string { return settle.NoDeadLetter }
+
 // Check implements [settle.Source].
 func (q *BroadcastQueue) Check(r settle.Registration) error {
 	if len(q.Bindings) == 0 {
@@ -75,8 +80,7 @@ func (q *BroadcastQueue) Check(r settle.Registration) error {
 		}
 	}
 	s := q.settings(r, q.newName())
-	_, err := s.check()
-	return err
+	return s.checkConsumer()
 }
 
 // Open implements [settle.Source].

@@ -14,7 +14,8 @@ import (
 // The server counts no attempts on a classic queue. With Options.MaxAttempts, a retry republishes
 // the message to the end of the queue with the count in a header, and acknowledges the original
 // after the confirm. Without it, a retry is an uncounted requeue. Options.DeadLetter names the
-// queue that dead letters are republished to.
+// queue that dead letters are republished to. Without it, a dead letter goes to the queue's dead-letter
+// exchange, or stays in the queue if none is known; see [settle.NoDeadLetter].
 //
 // The server counts no crashes, so a message that kills the process is redelivered indefinitely. Set
 // Options.MaxCrashes to bound that.
@@ -46,8 +47,8 @@ type ClassicQueue struct {
 	// one basic.ack with the multiple flag if no older delivery is unsettled, which is faster.
 	AckEach bool
 	// ConsumerTimeout must match the server's consumer_timeout. An in-process delay that would
-	// reach it becomes an immediate retry. Keep Options.Timeout below it. The default is 30
-	// minutes. From RabbitMQ 4.3 on, classic queues have no timeout and the default is no limit.
+	// reach it becomes an immediate retry. A longer Options.Timeout fails the start. The default
+	// is 30 minutes. From RabbitMQ 4.3 on, classic queues have no timeout and the default is no limit.
 	ConsumerTimeout time.Duration
 	// CountHeader is the header that carries the attempt count. The default is [CountHeader].
 	CountHeader string
@@ -74,8 +75,7 @@ func (q *ClassicQueue) Place() settle.Place {
 // Check implements [settle.Source].
 func (q *ClassicQueue) Check(r settle.Registration) error {
 	s := q.settings(r)
-	_, err := s.check()
-	return err
+	return s.checkConsumer()
 }
 
 // Open implements [settle.Source].
@@ -86,7 +86,7 @@ func (q *ClassicQueue) Open(ctx context.Context, r settle.Registration) (settle.
 // Topology returns the queues, exchanges and bindings that the source declares with these options.
 // A producer that may start before the consumer passes it to [Broker.Declare].
 func (q *ClassicQueue) Topology(o settle.Options) (Topology, error) {
-	s := q.settings(forOptions(o))
+	s := q.settings(forOptions(q, o))
 	return s.declaredTopology()
 }
 

@@ -101,15 +101,16 @@ func TestUseExisting_OnEveryKindOfQueue(t *testing.T) {
 					expectBoundedRetries(t, url, existingSource(t, url, name), o)
 				})
 			}
-			for _, name := range []string{"limited", "policy"} {
-				t.Run(name+" reaches the server's limit only without MaxCrashes", func(t *testing.T) {
+			// The exchange of the policy is not known, so its queue keeps the message.
+			for name, endsIn := range map[string]string{"limited": "theirs", "policy": "policy"} {
+				t.Run(name+" reaches the server's limit only with a known exchange and without MaxCrashes", func(t *testing.T) {
 					q := existingSource(t, url, name)
 					ch := rawChannel(t, url)
 					publishTo(t, ch, name, amqp.Publishing{MessageId: name})
 					for crashes := range operatorsLimit + 1 {
 						assert.Equal(t, crashes+1, interruptSession(t, q, 0).Attempt)
 					}
-					assert.Equal(t, name, drain(t, ch, "theirs", 1)[0].MessageId)
+					assert.Equal(t, name, drain(t, ch, endsIn, 1)[0].MessageId)
 
 					publishTo(t, ch, name, amqp.Publishing{})
 					for range operatorsLimit + 2 {

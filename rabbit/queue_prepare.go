@@ -18,7 +18,7 @@ import (
 //
 // A [*settle.ConfigError] names the setting or permission to fix. After any other error, call it again.
 func (q *QuorumQueue) Prepare(ctx context.Context, o settle.Options) error {
-	s := q.settings(forOptions(o))
+	s := q.settings(forOptions(q, o))
 	queue, err := s.check()
 	if err != nil {
 		return err

@@ -58,16 +58,11 @@ func warnsOfMissingSingleActive(t *testing.T, url string) {
 		}
 		require.NoError(t, web.Prepare(within(t), settle.Options{}))
 
-		var warnings string
-		r := registration(0, "")
-		r.Notify = func(n settle.Notice) {
-			if n.Kind == settle.NoticeWeakened {
-				warnings += n.Err.Error()
-			}
+		_, err := openWarnings(t, &QuorumQueue{Broker: b, Queue: name, DeclareTopology: true, UseExisting: true, Settings: settings}, 0, "")
+		if same {
+			assert.NoError(t, err)
+		} else {
+			assert.ErrorContains(t, err, "exists without x-single-active-consumer")
 		}
-		c, err := (&QuorumQueue{Broker: b, Queue: name, DeclareTopology: true, UseExisting: true, Settings: settings}).Open(within(t), r)
-		require.NoError(t, err)
-		require.NoError(t, c.Close(within(t)))
-		assert.Equal(t, !same, strings.Contains(warnings, "exists without SingleActiveConsumer"), warnings)
 	}
 }

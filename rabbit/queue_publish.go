@@ -23,7 +23,7 @@ var _ brokerjobs.Source = (*QuorumQueue)(nil)
 // longer Delay than the source's Delay allows. That is about 4.5 hours for [Broker.Jobs].
 func (q *QuorumQueue) Publish(ctx context.Context, msgs ...settle.Message) error {
 	if q.Broker == nil || q.Queue == "" {
-		return q.Check(forOptions(settle.Options{}))
+		return q.Check(forOptions(q, settle.Options{}))
 	}
 	defer q.Broker.enqueueWaits.Watch(q.Broker.logger, q)()
 	err := brokerjobs.Publish(ctx, q, q.publisher(), q.checkDelay, msgs)

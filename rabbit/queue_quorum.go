@@ -20,7 +20,12 @@ import (
 // Options.DeadLetter names a queue; a dead letter is published there and confirmed before the
 // original is acknowledged. If crashes exceed the limit that DeclareTopology set, the server moves
 // the message there itself, at least once. With Options.MaxCrashes, crashes spend no attempts, and a
-// retry is republished as on a [ClassicQueue].
+// retry is republished as on a [ClassicQueue]. Without Options.DeadLetter, a dead letter goes to the
+// queue's dead-letter exchange, or stays in the queue if none is known.
+//
+// If the queue has no known dead-letter exchange, a message that keeps returning is republished, so
+// that the server's delivery limit cannot drop it. [settle.NoDeadLetter] leaves both dead letters and
+// the limit to the server.
 //
 // Before RabbitMQ 4.3 the server also counts the return of a message that no handler has started. A
 // stop or pause therefore republishes prefetched messages to the end of the queue. With a single
@@ -38,8 +43,7 @@ type QuorumQueue struct {
 	// needs at each start. An existing dead-letter queue is used as it is. By default nothing is
 	// declared, and a missing queue fails the start.
 	//
-	// The declared queue has a delivery limit only if MaxAttempts is set. From RabbitMQ 4.0 on, a
-	// queue declared elsewhere without a limit drops a message after 20 failures.
+	// The declared queue has a delivery limit only if MaxAttempts is set.
 	DeclareTopology bool
 	// UseExisting consumes an existing queue with whatever arguments it has, even a classic queue.
 	// The consumer then enforces Options.MaxAttempts itself, so the limit can change in any deploy.
@@ -50,8 +54,8 @@ type QuorumQueue struct {
 	// to a queue that the source creates.
 	//
 	// The queue's own delivery limit still counts consecutive crashes and lost connections. Past that
-	// limit, the server sends the message to the queue's dead-letter exchange, or drops it if there
-	// is none. Set Options.MaxCrashes to republish such a message in time.
+	// limit, the server sends the message to the queue's dead-letter exchange. If none is known, or
+	// with Options.MaxCrashes, the message is republished in time.
 	UseExisting bool
 	// Settings are further queue arguments for DeclareTopology, such as a TTL, a maximum length or
 	// a single active consumer. Leave Name and Kind unset. With MaxAttempts, MaxDeliveries and
@@ -59,7 +63,7 @@ type QuorumQueue struct {
 	//
 	// Without DeclareTopology only SingleActiveConsumer may be set, to describe the existing queue.
 	// Before RabbitMQ 4.3 an ordered handover needs that if the user lacks the configure
-	// permission.
+	// permission. The start fails if SingleActiveConsumer is set and an existing queue lacks it.
 	Settings Queue
 	// Bindings are declared with DeclareTopology. Their exchanges must exist. Leave their Queue
 	// empty.
@@ -77,18 +81,21 @@ type QuorumQueue struct {
 	// one basic.ack with the multiple flag if no older delivery is unsettled, which is faster.
 	AckEach bool
 	// ConsumerTimeout must match the server's consumer_timeout. An in-process delay that would
-	// reach it becomes an immediate retry. Keep Options.Timeout below it. The default is 30
-	// minutes, or x-consumer-timeout from Settings.
+	// reach it becomes an immediate retry. A longer Options.Timeout fails the start. The default
+	// is 30 minutes, or the queue's x-consumer-timeout. Before RabbitMQ 4.3 only Settings can show that
+	// argument.
 	ConsumerTimeout time.Duration
 	// CountHeader is the header that carries the attempt count. The default is [CountHeader].
 	CountHeader string
 
+	jobs  bool // it comes from Broker.Jobs
 	state sourceState
 }
 
 var (
-	_ settle.DepthSource = (*QuorumQueue)(nil)
-	_ deadletter.Source  = (*QuorumQueue)(nil)
+	_ settle.DepthSource             = (*QuorumQueue)(nil)
+	_ settle.DefaultDeadLetterSource = (*QuorumQueue)(nil)
+	_ deadletter.Source              = (*QuorumQueue)(nil)
 )
 
 // Name implements [settle.Source].
@@ -102,8 +109,7 @@ func (q *QuorumQueue) Place() settle.Place {
 // Check implements [settle.Source].
 func (q *QuorumQueue) Check(r settle.Registration) error {
 	s := q.settings(r)
-	_, err := s.check()
-	return err
+	return s.checkConsumer()
 }
 
 // Open implements [settle.Source].
@@ -116,7 +122,7 @@ func (q *QuorumQueue) Open(ctx context.Context, r settle.Registration) (settle.C
 // Topology returns the queues, exchanges and bindings that the source declares with these options.
 // A producer that may start before the consumer passes it to [Broker.Declare].
 func (q *QuorumQueue) Topology(o settle.Options) (Topology, error) {
-	s := q.settings(forOptions(o))
+	s := q.settings(forOptions(q, o))
 	return s.declaredTopology()
 }
 

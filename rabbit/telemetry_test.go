@@ -31,7 +31,7 @@ func TestTelemetry_ServerAndRouting(t *testing.T) {
 	source := &ClassicQueue{Broker: b, Queue: queue, DeclareTopology: true, Bindings: []Binding{{Exchange: "amq.direct", Key: key}}}
 	server := source.Server()
 	require.Contains(t, url, "@"+net.JoinHostPort(server.Address, strconv.Itoa(server.Port)))
-	s := serve(t, source, settle.Options{MaxAttempts: 2}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+	s := serve(t, source, settle.Options{MaxAttempts: 2, DeadLetter: settle.NoDeadLetter}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
 		routingKey, tag := d.Native.(*delivery).RabbitMQRouting()
 		assert.Equal(t, key, routingKey)
 		assert.EqualValues(t, d.Attempt, tag)

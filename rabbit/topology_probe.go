@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 )
@@ -48,6 +49,7 @@ type queueInfo struct {
 	ttl          bool             // x-message-ttl
 	lengthLimit  string           // the name of the argument that limits its length, if any
 	maxBytes     int64            // x-max-length-bytes
+	timeout      time.Duration    // x-consumer-timeout of a quorum queue, from 4.3 on; 0 if unknown
 	overflow     string           // x-overflow; empty means drop-head
 }
 
@@ -122,7 +124,12 @@ func (d *declarer) probeQueue(ctx context.Context, queue string) (f queueInfo, e
 				n, _ := strconv.Atoi(fmt.Sprint(value))
 				f.limit = n
 			}
-			return f, nil
+			delete(args, arg)
+			if has {
+				args[arg] = int64(f.limit)
+			}
+			f.timeout, err = d.probeTimeout(ctx, queue, args)
+			return f, err
 		case arg == "durable" && !f.transient:
 			f.transient = true
 		case arg == "auto_delete" && !f.autoDelete:
@@ -158,6 +165,29 @@ func (d *declarer) probeQueue(ctx context.Context, queue string) (f queueInfo, e
 		}
 	}
 	return f, nil
+}
+
+// probeTimeout returns the x-consumer-timeout of a quorum queue whose other arguments are args, or 0 if
+// it is unknown. Servers before 4.3 do not compare it.
+func (d *declarer) probeTimeout(ctx context.Context, queue string, args amqp.Table) (time.Duration, error) {
+	if !d.ch.server.atLeast(4, 3) {
+		return 0, nil
+	}
+	args[timeoutArgument] = invalidValue
+	err := d.do(ctx, func(ch *amqp.Channel) error {
+		_, err := ch.QueueDeclare(queue, true, false, false, false, args)
+		return err
+	})
+	if reply, ok := errors.AsType[*amqp.Error](err); !ok || !reply.Server {
+		return 0, err
+	}
+	arg, how, _ := inequivalent(err)
+	value, has := currentValue(how)
+	if arg != timeoutArgument || !has {
+		return 0, nil
+	}
+	ms, _ := strconv.ParseInt(fmt.Sprint(value), 10, 64) // the server accepts only integers
+	return time.Duration(ms) * time.Millisecond, nil
 }
 
 // currentValue parses the server's current value from the text of an "inequivalent arg" reply.

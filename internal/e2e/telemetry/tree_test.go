@@ -81,7 +81,7 @@ func TestTrace_OneRequestAcrossBackends(t *testing.T) {
 			return settle.Retry(err)
 		}
 		return settle.Ack()
-	}, settle.Options{MaxAttempts: 3})
+	}, settle.Options{MaxAttempts: 3, DeadLetter: settle.NoDeadLetter})
 	var deadLettered atomic.Bool
 	mails := rt.Handle(jobs, func(context.Context, *settle.Delivery) settle.Outcome {
 		if deadLettered.CompareAndSwap(false, true) {
