@@ -80,7 +80,7 @@ func (o *opening) inspectWaitQueue(ctx context.Context) error {
 	const fix = `declare it with x-dead-letter-exchange "" and x-dead-letter-routing-key %q`
 	switch back := f.deadLetter; {
 	case back == nil:
-		o.warn("the wait queue %q has no x-dead-letter-exchange: unless a policy routes it to this queue, every delayed message is lost; "+fix, name, o.queue)
+		return o.configError("Delay", "wait queue "+strconv.Quote(name)+" has no x-dead-letter-exchange, so it would drop every delayed message", fmt.Sprintf(fix, o.queue))
 	case back.Exchange != "":
 		if err := o.decl.hasExchange(ctx, o.name(), back.Exchange); isCode(err, amqp.NotFound) {
 			return routeError(o.name(), "Delay", err)

@@ -67,7 +67,7 @@ func TestArgumentsThatLoseMessages(t *testing.T) {
 		"letters that are dropped":               {dead, bound, "x-max-length", ""},
 		"letters that are refused":               {dead, with(bound, refusing), "", ""},
 		"letters that go with their queue":       {dead, expires, "x-expires", ""},
-		"a wait without a way back":              {wait, nil, "is lost", ""},
+		"a wait without a way back":              {wait, nil, "would drop every delayed message", "Delay"},
 		"a wait that leads elsewhere":            {wait, amqp.Table{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "other"}, "does not come back", "Delay"},
 		"a wait that leads nowhere":              {wait, amqp.Table{"x-dead-letter-exchange": "settle-test-no-exchange"}, "no exchange", "Delay"},
 		"a wait that leads back by an exchange":  {wait, amqp.Table{"x-dead-letter-exchange": "amq.topic"}, "", ""},
