@@ -181,7 +181,7 @@ func (c *consumer) fill(buf []*settle.Delivery) int {
 	}
 	n := 0
 	for _, d := range c.replaceNearLimit(c.recv.batch) {
-		if c.policy.delay != nil && remainingDelay(&d.native) > 0 {
+		if !d.Due.IsZero() && c.traits.Delay == settle.DelayBySource { // otherwise the runtime holds it
 			c.deferEarly(d)
 			continue
 		}
@@ -236,6 +236,7 @@ func (c *consumer) decode(d *delivery) {
 	d.Snoozes = takeSnoozes(native.Headers, c.policy.queue)
 	d.Published = native.Timestamp
 	d.Expires = c.deadline(d)
+	d.Due = dueOf(native)
 	d.CorrelationID = native.CorrelationId
 	d.Type = native.Type
 	d.ContentType = native.ContentType

@@ -70,7 +70,7 @@ func (p *policy) frameFor(v settle.Verdict) frame {
 	case settle.ActionSnooze:
 		return frameCopy
 	case settle.ActionRetry:
-		if p.retriesByCopy || v.Delay > 0 && p.delay != nil {
+		if p.retriesByCopy || v.Delay > 0 && p.delay != nil || !v.Due.IsZero() {
 			return frameCopy
 		}
 		return frameRequeue
@@ -148,6 +148,9 @@ func (p *policy) copy(v settle.Verdict, d *delivery) outgoing {
 	}
 	if v.Delay > 0 && p.delay != nil {
 		p.delay.send(p.queue, &out, v.Delay)
+	}
+	if !v.Due.IsZero() {
+		out.setDue(v.Due)
 	}
 	return out
 }

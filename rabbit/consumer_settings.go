@@ -92,13 +92,11 @@ func (s *settings) traits(server version) settle.Traits {
 		t.Gather = max(t.Gather, s.workerCapacity())
 	}
 	t.Delay = s.delayPlace()
+	if t.Delay != settle.DelayBySource && s.timesOut(server) {
+		t.LongestDelay = s.timeout()
+	}
 	if s.inProcess() {
-		if s.timesOut(server) {
-			t.LongestDelay = s.timeout()
-		}
 		t.MaxHeld = s.prefetch() - cmp.Or(t.Prefetch, s.reg.Prefetch)
-	} else if _, levels := asLevels(s.delay); !levels { // a longer delay passes through the levels again
-		_, t.LongestDelay = s.delay.place()
 	}
 	if s.needsCopies() || s.isQuorum() && !server.atLeast(4, 3) {
 		// One settler may wait for confirms while the other goes on with the acks.

@@ -206,7 +206,7 @@ func (c *consumer) stranded(ctx context.Context) []*settle.Delivery {
 	}
 	var got []*settle.Delivery
 	for _, d := range all[:min(len(all), c.settings.workerCapacity())] {
-		if c.policy.delay != nil && remainingDelay(&d.native) > 0 {
+		if !dueOf(&d.native).IsZero() {
 			break // its delay is not over
 		}
 		c.acks.withholding.Store(true) // its ack would let the server send another message

@@ -156,6 +156,8 @@ func (m *copyMaker) key(d *amqp.Delivery) string {
 // the server's clock.
 func milliseconds(d time.Duration) int64 { return ceilMilliseconds(d) + 1 }
 
+// ceilMilliseconds rounds d up, to at most longestServerDelay. A message with a longer delay returns early,
+// and waits again.
 func ceilMilliseconds(d time.Duration) int64 {
-	return int64((d + time.Millisecond - 1) / time.Millisecond)
+	return int64((min(d, longestServerDelay) + time.Millisecond - 1) / time.Millisecond)
 }

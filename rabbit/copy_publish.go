@@ -68,7 +68,7 @@ func (c *consumer) publishCopies(ctx context.Context, s *settleCall) {
 			if t.waitQueue != "" && v.Delay > 0 {
 				o.key = t.waitQueue
 				o.msg.Expiration = expiration(v.Delay)
-				o.setDue(v.Delay)
+				o.setDue(time.Now().Add(v.Delay))
 			}
 		}
 		if !c.settings.state.silent.admit(o.target()) {

@@ -19,7 +19,7 @@ const maxSessionWait = time.Minute
 // waitsInSession reports whether v defers d for MaxCrashes, and d can stay unacknowledged.
 func (c *consumer) waitsInSession(d *delivery, v settle.Verdict) bool {
 	switch {
-	case !v.Deferred, d.Crashes == 0, errors.Is(v.Cause, settle.ErrLimited):
+	case !v.Deferred, d.Crashes == 0, !v.Due.IsZero(), errors.Is(v.Cause, settle.ErrLimited):
 		return false
 	case c.policy.inCrashQueue, c.stopped(): // no Receive would return it
 		return false

@@ -15,11 +15,10 @@ import (
 // With a nil Delay, the delivery waits unacknowledged in this process. That needs no other queue,
 // but the delay ends early with the session, and waiting messages occupy the prefetch.
 //
-// A delay in the process must be below the consumer timeout. WaitQueue and DelayedExchange hold up to
-// 49 days. A longer delay becomes an immediate retry, and is reported as [settle.ErrDelayTooLong].
-// DelayLevels has no limit for retries and snoozes.
+// A retry or a snooze may have any length. If it exceeds the consumer timeout in the process, or what the
+// server holds in one pass, the message is republished and waits again, which spends no attempt.
 type Delay interface {
-	// place returns where the delay is spent, and the exclusive limit of its length, or 0 for none.
+	// place returns where the delay is spent, and the exclusive limit of one pass, or 0 for none.
 	place() (settle.DelayPlace, time.Duration)
 	// check validates the settings without the server.
 	check(s *settings) error

@@ -14,8 +14,8 @@ import (
 )
 
 // This file handles messages that return before their delay is over. A server policy with
-// message-ttl also shortens the delays of a wait queue, and a delay can exceed the sum of the delay
-// levels. The session delays such a message again, and no handler sees it.
+// message-ttl also shortens the delays of a wait queue, and a delay can exceed what the server holds
+// in one pass. The session delays such a message again, and no handler sees it.
 
 // dueHeader holds the end of a copy's delay, in Unix milliseconds.
 const dueHeader = "x-settle-due"
@@ -28,24 +28,20 @@ const earlyPause = 50 * time.Millisecond
 
 var errEarly = errors.New("rabbit: a message came back before its delay was over and waits again; exclude wait queues from policies that set message-ttl or dead-letter-routing-key")
 
-// setDue records on a copy that its delay ends after d.
-func (o *outgoing) setDue(d time.Duration) {
+// setDue records on a copy when its delay ends.
+func (o *outgoing) setDue(at time.Time) {
 	if o.msg.Headers == nil {
 		o.msg.Headers = make(amqp.Table)
 	}
-	o.msg.Headers[dueHeader] = time.Now().Add(d).Add(time.Millisecond - 1).UnixMilli() // rounded up
+	o.msg.Headers[dueHeader] = at.Add(time.Millisecond - 1).UnixMilli() // rounded up
 }
 
-// remainingDelay returns how much longer a received message should wait.
-func remainingDelay(d *amqp.Delivery) time.Duration {
-	due, ok := d.Headers[dueHeader].(int64)
-	if !ok {
-		return 0
+// dueOf returns the end of a received message's delay, or the zero time if that is over.
+func dueOf(d *amqp.Delivery) time.Time {
+	if due, ok := d.Headers[dueHeader].(int64); ok && time.Until(time.UnixMilli(due)) > clockSkew {
+		return time.UnixMilli(due)
 	}
-	if rest := time.Until(time.UnixMilli(due)); rest > clockSkew {
-		return rest
-	}
-	return 0
+	return time.Time{}
 }
 
 // earlyReturns queues a session's early deliveries for redelayLoop.
@@ -58,7 +54,7 @@ type earlyReturns struct {
 // deferEarly queues a delivery that returned early. The runtime never sees it.
 func (c *consumer) deferEarly(d *delivery) {
 	d.Attempt-- // the retry that delays it again must not count
-	d.failure = &copyFailure{early: true, since: time.Now(), due: time.Now().Add(remainingDelay(&d.native)), waitQueue: c.waitQueueOf(&d.native)}
+	d.failure = &copyFailure{early: true, since: time.Now(), due: d.Due, waitQueue: c.waitQueueOf(&d.native)}
 	if l, ok := asLevels(c.policy.delay); !ok || !l.passedAll(&d.native) {
 		c.notify(settle.Notice{Kind: settle.NoticeWeakened, ID: d.ID, Err: errEarly})
 	}

@@ -61,6 +61,6 @@ func (DelayedExchange) send(queue string, out *outgoing, d time.Duration) {
 	out.exchange = delayExchange(queue)
 	out.key = queue
 	out.mandatory = false
-	out.setDue(d)
+	out.setDue(time.Now().Add(d))
 	out.msg.Headers[delayHeader] = milliseconds(d)
 }

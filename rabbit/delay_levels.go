@@ -114,7 +114,7 @@ func (l DelayLevels) actualDelay(d time.Duration) time.Duration {
 // send addresses the message to its highest level. The routing key has the binary digits of the
 // seconds, lowest first, so that neither keys nor bindings depend on Max.
 func (l DelayLevels) send(queue string, out *outgoing, d time.Duration) {
-	out.setDue(d)
+	out.setDue(time.Now().Add(d))
 	// A forwarded x-death that names a level would look like a dead-letter cycle.
 	maps.DeleteFunc(out.msg.Headers, func(name string, _ any) bool { return recordsDeath(name) })
 	seconds := l.seconds(d)

@@ -78,7 +78,7 @@ func (w WaitQueue) open(ctx context.Context, o *opening) error {
 
 func (w WaitQueue) send(queue string, out *outgoing, d time.Duration) {
 	out.key = w.name(queue, d)
-	out.setDue(w.actualDelay(d))
+	out.setDue(time.Now().Add(max(d, w.actualDelay(d))))
 	if !w.PerDelay {
 		out.msg.Expiration = expiration(d)
 	}

@@ -47,7 +47,7 @@ type ClassicQueue struct {
 	// one basic.ack with the multiple flag if no older delivery is unsettled, which is faster.
 	AckEach bool
 	// ConsumerTimeout must match the server's consumer_timeout. An in-process delay that would
-	// reach it becomes an immediate retry. A longer Options.Timeout fails the start. The default
+	// reach it is split into steps. A longer Options.Timeout fails the start. The default
 	// is 30 minutes. From RabbitMQ 4.3 on, classic queues have no timeout and the default is no limit.
 	ConsumerTimeout time.Duration
 	// CountHeader is the header that carries the attempt count. The default is [CountHeader].

@@ -81,7 +81,7 @@ type QuorumQueue struct {
 	// one basic.ack with the multiple flag if no older delivery is unsettled, which is faster.
 	AckEach bool
 	// ConsumerTimeout must match the server's consumer_timeout. An in-process delay that would
-	// reach it becomes an immediate retry. A longer Options.Timeout fails the start. The default
+	// reach it is split into steps. A longer Options.Timeout fails the start. The default
 	// is 30 minutes, or the queue's x-consumer-timeout. Before RabbitMQ 4.3 only Settings can show that
 	// argument.
 	ConsumerTimeout time.Duration
