@@ -236,7 +236,7 @@ func (c *consumer) decode(d *delivery) {
 	d.Snoozes = takeSnoozes(native.Headers, c.policy.queue)
 	d.Published = native.Timestamp
 	d.Expires = c.deadline(d)
-	d.Due = dueOf(native)
+	d.Due = dueOf(native, c.traits.Delay)
 	d.CorrelationID = native.CorrelationId
 	d.Type = native.Type
 	d.ContentType = native.ContentType

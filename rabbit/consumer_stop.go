@@ -206,7 +206,7 @@ func (c *consumer) stranded(ctx context.Context) []*settle.Delivery {
 	}
 	var got []*settle.Delivery
 	for _, d := range all[:min(len(all), c.settings.workerCapacity())] {
-		if !dueOf(&d.native).IsZero() {
+		if !dueOf(&d.native, c.traits.Delay).IsZero() {
 			break // its delay is not over
 		}
 		c.acks.withholding.Store(true) // its ack would let the server send another message

@@ -20,7 +20,7 @@ import (
 // dueHeader holds the end of a copy's delay, in Unix milliseconds.
 const dueHeader = "x-settle-due"
 
-// clockSkew is how early a message may arrive and still be delivered.
+// clockSkew is how early a message may return from a delay on the server and still be delivered.
 const clockSkew = 50 * time.Millisecond
 
 // earlyPause is the minimum time between two rounds of redelayLoop. It prevents a hot loop.
@@ -36,12 +36,18 @@ func (o *outgoing) setDue(at time.Time) {
 	o.msg.Headers[dueHeader] = at.Add(time.Millisecond - 1).UnixMilli() // rounded up
 }
 
-// dueOf returns the end of a received message's delay, or the zero time if that is over.
-func dueOf(d *amqp.Delivery) time.Time {
-	if due, ok := d.Headers[dueHeader].(int64); ok && time.Until(time.UnixMilli(due)) > clockSkew {
-		return time.UnixMilli(due)
+// dueOf returns the end of a received message's delay, or the zero time if that is over. place is where the
+// message would wait for the rest.
+func dueOf(d *amqp.Delivery, place settle.DelayPlace) time.Time {
+	millis, ok := d.Headers[dueHeader].(int64)
+	if !ok {
+		return time.Time{}
 	}
-	return time.Time{}
+	due := time.UnixMilli(millis)
+	if rest := time.Until(due); rest <= 0 || rest <= clockSkew && place == settle.DelayBySource {
+		return time.Time{}
+	}
+	return due
 }
 
 // earlyReturns queues a session's early deliveries for redelayLoop.

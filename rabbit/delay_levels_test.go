@@ -318,7 +318,7 @@ func TestDelayLevels_RetryAboveMaxWaits(t *testing.T) {
 
 	var out outgoing
 	DelayLevels{}.send("q", &out, math.MaxInt64)
-	assert.NotZero(t, dueOf(&amqp.Delivery{Headers: out.msg.Headers}), "the due time does not overflow")
+	assert.NotZero(t, dueOf(&amqp.Delivery{Headers: out.msg.Headers}, settle.DelayBySource), "the due time does not overflow")
 }
 
 // trapConn discards the writes that contain a text, and calls sprung.

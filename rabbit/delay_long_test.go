@@ -51,7 +51,7 @@ func TestLongDelay_WaitsInStepsBeyondTheConsumerTimeout(t *testing.T) {
 				s.stop()
 				calls := seen.deliveries()
 				require.Len(t, calls, 2)
-				assert.GreaterOrEqual(t, times[1].Sub(times[0]), delay-clockSkew)
+				assert.GreaterOrEqual(t, times[1].Sub(times[0]), delay)
 				assert.Equal(t, c.attempt, calls[1].Attempt)
 				assert.Equal(t, c.snoozes, calls[1].Snoozes)
 				assert.Zero(t, s.noticed(settle.NoticeDelayTooLong))
@@ -99,7 +99,7 @@ func TestLongDelay_BeyondTheServersRangeWaitsInAWaitQueue(t *testing.T) {
 		s.stop()
 		waiting := drain(t, ch, queue+waitSuffix, 1)[0]
 		assert.Equal(t, expiration(longestServerDelay), waiting.Expiration)
-		assert.Greater(t, time.Until(dueOf(&waiting)), 59*24*time.Hour)
+		assert.Greater(t, time.Until(dueOf(&waiting, settle.DelayBySource)), 59*24*time.Hour)
 	}
 }
 
