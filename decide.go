@@ -115,6 +115,9 @@ func decide(o Outcome, attempt int, age time.Duration, limit int, t Traits) deci
 	case t.Delay == NoDelay:
 		retry.tooLong = delay
 		retry.delayErr = ErrNoDelay
+		if t.Paces {
+			retry.verdict.Delay = delay
+		}
 	case t.LongestDelay > 0 && waited >= t.LongestDelay:
 		retry = retry.withDelay(delay, age, t)
 	case t.Delay == DelayBySource:

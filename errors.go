@@ -35,8 +35,7 @@ var (
 	// its transaction meanwhile.
 	ErrDelayTooLong = errors.New("settle: the retry delay exceeds the maximum for this queue")
 
-	// ErrNoDelay reports that the queue does not support delays, so the message was retried
-	// immediately.
+	// ErrNoDelay reports that the queue cannot store a delay, so the message can be retried immediately.
 	ErrNoDelay = errors.New("settle: this queue does not support retry delays")
 
 	// ErrLeaseLost reports that the delivery's lease (visibility timeout) or lock expired or was

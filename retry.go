@@ -112,7 +112,8 @@ func (sub *Subscription) checkBackoff(t Traits) error {
 	case t.Delay == DelayInProcess && !t.LongHolds && isDefault && longest > maxOrderedHold:
 		invalid.Reason = fmt.Sprintf("by default a retry waits up to %v, but this source holds delays in memory, "+
 			"where they fill its prefetch and end at a restart", longest)
-		invalid.Fix = "use the broker's Jobs, rabbit.DelayLevels or Pulsar's DurableDelays, or set Options.Backoff.Max, for example to 5 minutes"
+		invalid.Fix = "store delays on the server, with a broker's Jobs, rabbit.DelayLevels, Pulsar's DurableDelays or a table's RetryAfter column; " +
+			"or set Options.Backoff.Max, for example to 5 minutes"
 	default:
 		return nil
 	}

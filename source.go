@@ -226,8 +226,8 @@ type Traits struct {
 	// rejects the default Backoff of [JobOptions].
 	LongHolds bool
 	// Paces means that a source with NoDelay still accepts a Verdict.Delay and hides the message
-	// from its own consumers for that time. The runtime uses it to slow down a hot retry loop
-	// without holding a connection or a lock.
+	// from its own consumers for that time. The runtime uses it to delay a message without holding
+	// a connection or a lock.
 	Paces bool
 	// Snoozes means that Settle accepts [ActionSnooze]. Otherwise the runtime holds a snoozed
 	// delivery in memory and then requests ActionRelease.

@@ -81,7 +81,7 @@ func caseDelayTooLong(c *testCase) {
 	})})
 	traits := s.traits()
 	switch {
-	case traits.Delay == settle.NoDelay, traits.Whole && traits.Delay == settle.DelayInProcess:
+	case traits.Delay == settle.NoDelay && !traits.Paces, traits.Whole && traits.Delay == settle.DelayInProcess:
 	case traits.LongestDelay > 0:
 		s.stop()
 		c.checkDueIsStored()

@@ -38,8 +38,8 @@ type Table struct {
 	// Counting stops at the column's maximum or at 2,147,483,647.
 	Attempt string
 	// RetryAfter holds when the row is due; NULL means immediately. In a dead letter it holds the
-	// time of dead-lettering. Without it, messages cannot be delayed, and a delayed retry runs
-	// immediately with a warning.
+	// time of dead-lettering. Without it, a publish cannot be delayed, and a delayed retry waits in the
+	// process. With a lock form or HandleTx, another process can run that retry immediately.
 	RetryAfter string
 	// LockedUntil holds the end of the lease. [Lease] requires it. The other forms skip rows that
 	// are still leased, so the form can change in a rolling deploy.

@@ -328,9 +328,14 @@ func (q *Queue) traits(r settle.Registration, own rules, transactional bool) set
 		Snoozes:        schema.CanSnooze(&q.Table),
 		Events:         schema.EventChecks(&q.Table),
 	}
-	if q.Table.RetryAfter == "" && len(q.Table.Statements.RetryAfter) == 0 {
+	switch {
+	case q.Table.RetryAfter != "" || len(q.Table.Statements.RetryAfter) > 0:
+	case transactional || own.connections > 0: // a held row would keep its transaction or connection
 		t.Delay = settle.NoDelay
-		t.Paces = (transactional || own.connections > 0) && q.Table.Statements.Claim == "" // other connections would still find the row
+		t.Paces = q.Table.Statements.Claim == "" // a custom claim would still find the row
+	default:
+		t.Delay = settle.DelayInProcess
+		t.MaxHeld = r.MaxParked
 	}
 	if !own.unblocks && own.connections == 0 && !transactional { // no row or connection waits for these acks
 		t.Gather = min(t.Prefetch/2, maxGather)
