@@ -104,3 +104,23 @@ func TestDeadLetter_StaysIfTheGroupColumnCannotHoldTheDefault(t *testing.T) {
 	require.ErrorAs(t, rt.Run(t.Context()), &config, "an attempt limit needs the destination")
 	assert.Equal(t, "DeadLetter", config.Setting)
 }
+
+func TestDeadLetter_StaysIfTheGroupColumnHasAnotherType(t *testing.T) {
+	for name, c := range map[string]struct{ kind, change string }{
+		"postgres bigint": {sqltest.Postgres, "ALTER TABLE jobs ALTER queue DROP DEFAULT, ALTER queue TYPE bigint USING 0"},
+		"mysql bigint":    {sqltest.MySQL, "ALTER TABLE jobs MODIFY queue bigint NOT NULL"},
+		"mysql enum":      {sqltest.MySQL, "ALTER TABLE jobs MODIFY queue enum('7', '8') NOT NULL"},
+		"mariadb char":    {sqltest.MariaDB, "ALTER TABLE jobs MODIFY queue char(2) NOT NULL"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, c.kind)
+			t.Parallel()
+			db := open(t, c.kind)
+			table := sqlq.Standard("jobs", "7")
+			table.Unique = ""
+			sqltest.Create(t, db, table)
+			sqltest.Exec(t, db, c.change)
+			requireKept(t, db, engine.NewQueue(db, table))
+		})
+	}
+}

@@ -91,7 +91,7 @@ func TestIdle_PollSkipsGroupsThatColumnRejects(t *testing.T) {
 	table.GroupValue = "7"
 	db, calls := traced(t, parseConfig(t, home.Pool().Config().ConnString()), Options{Poll: 2 * time.Millisecond})
 	sqltest.Serve(t, func(rt *settle.Runtime) {
-		rt.Handle(db.Queue(table), func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{})
+		rt.Handle(db.Queue(table), func(context.Context, *settle.Delivery) settle.Outcome { return settle.Ack() }, settle.Options{DeadLetter: "8"})
 	})
 	sent := calls.sent.Load()
 	require.Eventually(t, func() bool { return calls.sent.Load() > sent+300 }, sqltest.Deadline, time.Millisecond)
