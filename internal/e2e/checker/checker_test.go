@@ -60,7 +60,7 @@ func TestHistory(t *testing.T) {
 	slots := make(chan struct{}, concurrentRuns)
 	for ; ; seed++ {
 		numbers := make(map[feature]int)
-		for i, c := range withLostHosts(seed, slices.Concat(appRuns, slowRuns(seed), lostHostRuns(seed), runsOf(seed), rabbitRuns)) {
+		for i, c := range withLostHosts(seed, slices.Concat(appRuns, slowRuns(seed), lostHostRuns(seed), runsOf(seed), rabbitRuns, defaultRuns)) {
 			slots <- struct{}{}
 			if !deadline.IsZero() && time.Now().After(deadline) {
 				return

@@ -243,7 +243,7 @@ func (cl *cluster) check() {
 // program returns the program of the newest process. With SETTLE_RELEASED_WORKER, every second process is the
 // last release, so each restart is an upgrade or a rollback.
 func (cl *cluster) program() string {
-	if released := os.Getenv("SETTLE_RELEASED_WORKER"); released != "" && cl.spawned%2 == 1 {
+	if released := os.Getenv("SETTLE_RELEASED_WORKER"); released != "" && cl.spawned%2 == 1 && cl.Config.inRelease() {
 		return released
 	}
 	return os.Args[0]

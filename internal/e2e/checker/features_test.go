@@ -90,6 +90,10 @@ const (
 	useExisting feature = "`UseExisting`"
 	badDeploy   feature = "a bad deploy"
 
+	// These occur only in defaultRuns.
+	ownDeadLetter feature = "the source's own dead-letter queue"
+	longDelays    feature = "delays above the consumer timeout"
+
 	// These occur only with appOn.
 	inApp        feature = "the app"
 	fair         feature = "`FairBy`"

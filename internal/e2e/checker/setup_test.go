@@ -81,7 +81,7 @@ func (s setup) workers() int {
 // deadLetter returns the dead-letter queue. An app must choose the name that the manual gives.
 func (s setup) deadLetter() string {
 	switch c := s.Config; {
-	case !c.has(inApp):
+	case !c.has(inApp, ownDeadLetter):
 		return s.Name + "-dead"
 	case c.has(onKafka):
 		return s.Name + "." + s.Name + ".dead"
@@ -140,6 +140,9 @@ func (s setup) options() settle.Options {
 		o.MaxAttempts = maxAttempts
 		o.Backoff = settle.Backoff{Min: retryDelay, Max: retryDelay}
 	}
+	if s.Config.has(ownDeadLetter) {
+		o.DeadLetter = ""
+	}
 	if s.Config.has(batches) {
 		o.BatchSize = batchSize
 	}
@@ -181,7 +184,7 @@ func (s setup) model() history.Model {
 	m := history.Model{
 		MaxAttempts: s.options().MaxAttempts, Capacity: s.workers() * cmp.Or(s.options().BatchSize, 1), OutageCost: 1, UnknownGrace: unknownGrace,
 		Broker: c.has(brokers...), DuplicatesRetries: c.has(onPulsar), ResetsAttempts: c.has(onPulsar) && !c.has(countedCopies, durableDelays, pulsarJobs),
-		MaxCrashes: s.options().MaxCrashes, StoresDelays: c.has(delayLevels, durableDelays, pulsarJobs), BadDeploy: c.has(badDeploy),
+		MaxCrashes: s.options().MaxCrashes, StoresDelays: c.has(delayLevels, durableDelays, pulsarJobs, longDelays), BadDeploy: c.has(badDeploy),
 		KeepsDrops: c.has(onQuorum) && !c.has(useExisting), HandoverCosts: c.has(onQuorum), Lane: c.has(lanes),
 		Fair: c.has(lease, waitQueue, queuePerDelay, delayLevels) && !c.has(fifo, strictOrder, singleActive, lanes),
 	}
@@ -387,9 +390,13 @@ func (s setup) openBackend(db *database) (backend, error) {
 			publisher.Delay = delay
 		}
 		settings := rabbit.Queue{SingleActiveConsumer: c.has(singleActive)}
-		var source settle.Source = &rabbit.QuorumQueue{Broker: broker, Queue: s.Name, DeclareTopology: true, Delay: delay, Settings: settings}
+		var timeout time.Duration
+		if c.has(longDelays) {
+			timeout = retryDelay
+		}
+		var source settle.Source = &rabbit.QuorumQueue{Broker: broker, Queue: s.Name, DeclareTopology: true, Delay: delay, Settings: settings, ConsumerTimeout: timeout}
 		if c.has(onClassic) {
-			source = &rabbit.ClassicQueue{Broker: broker, Queue: s.Name, DeclareTopology: true, Delay: delay, Settings: settings}
+			source = &rabbit.ClassicQueue{Broker: broker, Queue: s.Name, DeclareTopology: true, Delay: delay, Settings: settings, ConsumerTimeout: timeout}
 		}
 		if c.has(useExisting, badDeploy) { // a bad deploy declares its queue, as Broker.Jobs does
 			source = &rabbit.QuorumQueue{Broker: broker, Queue: s.Name, UseExisting: true, DeclareTopology: c.has(badDeploy), Delay: delay}
