@@ -70,6 +70,9 @@
 // then leaves a duplicate instead of losing the message. If the broker rejects the copy, leave the
 // original unsettled and return a [*settle.RefusedError].
 //
+// Do the same, with [settle.ErrNoDeadLetter], for a dead letter that has no destination. Drop it only with
+// Registration.NoDeadLetter. [RuleDeadLetterNowhere] and [RuleCapNowhere] test this.
+//
 // [RuleRefusedDeadLetter] and [RuleRefusedRetry] end the session after a rejected copy, and then look
 // for the message. They need Queue.Refuse, and use Queue.Sever to imitate a crash. No other rule checks
 // the order of the two steps.
