@@ -43,9 +43,6 @@ type Delivery struct {
 	Crashes int
 	// Due is the Verdict.Due that the source has stored with the message, or zero. No handler starts before it.
 	Due time.Time
-	// Malformed says why the source could not decode the whole message. The runtime dead-letters such a
-	// delivery with this cause, and no handler gets it.
-	Malformed error
 
 	state deliveryState
 }
@@ -67,6 +64,13 @@ func (d *Delivery) As(target any) bool {
 		return true
 	}
 	return false
+}
+
+// MarkMalformed makes the runtime dead-letter the delivery with the given cause, without calling the handler.
+// Only a source calls it, before Receive returns a message that it could not decode.
+func (d *Delivery) MarkMalformed(cause error) {
+	d.state.predecided = true
+	d.state.verdict = Verdict{Action: ActionDeadLetter, Cause: cause}
 }
 
 // Context returns the context that an observer created for this delivery, or else the handler's

@@ -118,9 +118,7 @@ func (s *session) accept(got []*Delivery, capacity int) {
 			w.crashCount = s.sub.survivals.count(d, s.sub.reg.MaxCrashes)
 		}
 		switch {
-		case d.Malformed != nil:
-			w.predecided = true
-			w.verdict = Verdict{Action: ActionDeadLetter, Cause: d.Malformed}
+		case w.predecided: // it is malformed
 		case w.crashCount.overLimit:
 			w.predecided = true
 			w.verdict = crashVerdict(d)

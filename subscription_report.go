@@ -190,6 +190,7 @@ func (sub *Subscription) observeSettled(d *Delivery, err error) {
 	case v.Action == ActionDeadLetter && sub.reg.NoDeadLetter:
 		level = slog.LevelWarn
 		text = "message dropped: no dead-letter queue"
+		hint = "NoDeadLetter is set; on RabbitMQ, the queue's dead-letter exchange still gets the message"
 	case v.Action == ActionDeadLetter:
 		level = slog.LevelWarn
 		text = "message dead-lettered"

@@ -214,7 +214,7 @@ func TestSideQueues_FullOnesHoldUpNoOtherMessage(t *testing.T) {
 	queue, ch := rawQueue(t, url, nil)
 	for _, name := range []string{queue + ".dead", queue + crashSuffix, queue + waitSuffix} {
 		removeByName(t, url, name)
-		_, err := ch.QueueDeclare(name, true, false, false, false, amqp.Table{"x-max-length": 0, "x-overflow": "reject-publish"})
+		_, err := ch.QueueDeclare(name, true, false, false, false, sideArguments(queue, name, amqp.Table{"x-max-length": 0, "x-overflow": "reject-publish"}))
 		require.NoError(t, err)
 	}
 	s := serve(t, &ClassicQueue{Broker: newBroker(t, url), Queue: queue, Delay: WaitQueue{}}, crashOptions(queue), byID)
@@ -230,7 +230,7 @@ func TestSideQueues_StartWhileTheirNodeIsDown(t *testing.T) {
 	sides := []string{queue + ".dead", queue + crashSuffix, queue + waitSuffix}
 	for _, name := range sides {
 		removeByName(t, url, name)
-		_, err := ch.QueueDeclare(name, true, false, false, false, nil)
+		_, err := ch.QueueDeclare(name, true, false, false, false, sideArguments(queue, name, nil))
 		require.NoError(t, err)
 	}
 	nodeDown.apply(t, sides...)

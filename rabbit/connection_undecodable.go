@@ -38,7 +38,7 @@ func undecodableError(headers amqp.Table) error {
 	return fmt.Errorf("rabbit: cannot decode %s; fix its publisher", what)
 }
 
-// malformed returns Delivery.Malformed for a message of the given queue. The dead letters of other
+// malformed returns why no handler of the given queue may get a message, or nil. The dead letters of other
 // queues are delivered, because their cause already says what they lack.
 func malformed(headers amqp.Table, queue string) error {
 	err := undecodableError(headers)

@@ -185,6 +185,9 @@ func (c *consumer) fill(buf []*settle.Delivery) int {
 			c.deferEarly(d)
 			continue
 		}
+		if c.pacesReturn(d) {
+			continue
+		}
 		buf[n] = &d.Delivery
 		n++
 	}
@@ -216,7 +219,9 @@ func (c *consumer) decode(d *delivery) {
 	native := &d.native
 	d.owner = c
 	unfoldHeaders(native.Headers)
-	d.Malformed = malformed(native.Headers, c.policy.queue)
+	if err := malformed(native.Headers, c.policy.queue); err != nil {
+		d.MarkMalformed(err)
+	}
 	var invalid any
 	d.counts, invalid = countsOf(native, c.policy.queue, c.policy.countHeader, c.policy.quorum.Load(), c.policy.limit)
 	if invalid != nil {

@@ -24,7 +24,7 @@ func TestOpen_NeedsWritePermission(t *testing.T) {
 		a := newAccount(t, serverOf(t))
 		ch := rawChannel(t, a.guest())
 		for _, q := range []string{"q", "dead", "q.retry"} {
-			_, err := ch.QueueDeclare(q, true, false, false, false, nil)
+			_, err := ch.QueueDeclare(q, true, false, false, false, sideArguments("q", q, nil))
 			require.NoError(t, err)
 		}
 		a.setPermissions(".*", "^q$", ".*")

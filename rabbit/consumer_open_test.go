@@ -44,6 +44,7 @@ func TestOpen_RejectsInvalidSettings(t *testing.T) {
 		"a binding to nothing":         {&ClassicQueue{Broker: b, Queue: "q", DeclareTopology: true, Bindings: []Binding{{}}}, settle.Options{}, "Exchange"},
 		"another name":                 {&ClassicQueue{Broker: b, Queue: "q", DeclareTopology: true, Settings: Queue{Name: "other"}}, settle.Options{}, "Settings.Name"},
 		"another kind":                 {&QuorumQueue{Broker: b, Queue: "q", DeclareTopology: true, Settings: Queue{Kind: Classic}}, settle.Options{}, "Settings.Kind"},
+		"a limit that drops":           {&QuorumQueue{Broker: b, Queue: "q", DeclareTopology: true, Settings: Queue{MaxDeliveries: 3}}, settle.Options{DeadLetter: "dead"}, "Settings.MaxDeliveries"},
 		"a limit and a cap":            {&QuorumQueue{Broker: b, Queue: "q", DeclareTopology: true, Settings: Queue{MaxDeliveries: 3}}, capped, "Settings.MaxDeliveries"},
 		"two dead letters":             {&QuorumQueue{Broker: b, Queue: "q", DeclareTopology: true, Settings: Queue{DeadLetter: &DeadLetterRoute{Key: "d"}}}, capped, "Settings.DeadLetter"},
 		"priority on quorum":           {&QuorumQueue{Broker: b, Queue: "q", DeclareTopology: true, Settings: Queue{MaxPriority: 3}}, settle.Options{}, "MaxPriority"},

@@ -9,6 +9,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/backoff"
 )
 
 // This file handles a queue whose dead-letter exchange leads back to it, directly or through a queue
@@ -27,6 +28,26 @@ func (c *consumer) countReturns(d *delivery) {
 		raw, _ := count(d.native.Headers[deliveryCountHeader])
 		d.counts.server = min(d.counts.server, max(raw-n, 0))
 	}
+}
+
+// A message that returns without a pause or an attempt limit is slowed down, as the runtime does for retries.
+const (
+	unpacedReturns = 5
+	firstPace      = 50 * time.Millisecond
+	maxPace        = 10 * time.Second
+)
+
+// pacesReturn reports whether d is in such a loop. If so, Receive returns it after a backoff.
+func (c *consumer) pacesReturn(d *delivery) bool {
+	if d.counts.returns <= unpacedReturns || c.policy.maxAttempts > 0 {
+		return false
+	}
+	latest := fields(list(d.native.Headers[deathHeader])[0])
+	if text(latest["queue"]) != c.policy.queue || !c.outstanding.claim(d) { // another queue has delayed it
+		return false
+	}
+	c.retainWaiting(d, backoff.Double(firstPace, maxPace, d.counts.returns-unpacedReturns-1))
+	return true
 }
 
 // failuresIn returns how often queue has dead-lettered a message after a failed delivery.
@@ -97,7 +118,7 @@ func (d *delivery) ending(v settle.Verdict) settle.Verdict {
 
 // isTrapped reports whether d has returned past its attempt limit, and has no dead-letter queue to go to.
 func (p *policy) isTrapped(d *delivery, v settle.Verdict) bool {
-	return d.counts.returns > 0 && p.deadLetter == "" && v.Action == settle.ActionDeadLetter && errors.Is(v.Cause, settle.ErrTooManyAttempts)
+	return d.counts.returns > 0 && p.deadLetter == "" && v.Action == settle.ActionDeadLetter && p.maxAttempts > 0 && d.Attempt > p.maxAttempts
 }
 
 // errReturned is why a trapped message is parked.

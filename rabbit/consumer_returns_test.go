@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/crash"
 	"github.com/settlemq/settle/internal/testkit/services"
 )
 
@@ -172,4 +173,42 @@ func TestIsMovedBack_DistinguishesAShovelFromAReturn(t *testing.T) {
 		consumer := &consumer{settings: s, policy: policy{copyMaker: copyMaker{queue: "orders"}}}
 		assert.Equal(t, c.want, consumer.isMovedBack(&amqp.Delivery{Exchange: c.exchange, RoutingKey: "orders"}, latest, c.failures), name)
 	}
+}
+
+func TestLoop_ParksAMessageThatReachesNoHandler(t *testing.T) {
+	t.Parallel()
+	url := services.URL(t, services.Rabbit)
+	for name, headers := range map[string]amqp.Table{"malformed": {"h": nestedLists(maxFieldDepth + 1)}, "crashing": {crash.Header: int64(60)}} {
+		t.Run(name, func(t *testing.T) {
+			const limit = 3
+			l := newLoop(t, url, Quorum, 0)
+			s := serve(t, l.source, settle.Options{MaxAttempts: limit, MaxCrashes: 2, DeadLetter: settle.NoDeadLetter}, acks)
+			s.opened(1)
+			headers[countQueueHeader] = l.queue
+			publishTo(t, l.raw, l.queue, amqp.Publishing{MessageId: name, Headers: headers})
+			eventually(t, func() bool {
+				require.LessOrEqual(t, len(s.awaitSettled(0)), limit)
+				return s.noticed(settle.NoticeRefused) > 0
+			}, "the message is parked")
+			s.stop()
+		})
+	}
+}
+
+func TestDrop_IsPacedInALoopWithoutMaxAttempts(t *testing.T) {
+	t.Parallel()
+	l := newLoop(t, services.URL(t, services.Rabbit), Classic, 0)
+	var calls callLog
+	s := serve(t, l.source, settle.Options{DeadLetter: settle.NoDeadLetter}, func(_ context.Context, d *settle.Delivery) settle.Outcome {
+		if calls.next(d) > unpacedReturns+4 {
+			return settle.Ack()
+		}
+		return settle.Drop(nil)
+	})
+	s.opened(1)
+	began := time.Now()
+	publishTo(t, l.raw, l.queue, poison)
+	s.awaitAcks(1)
+	assert.GreaterOrEqual(t, time.Since(began), (1+2+4+8)*firstPace)
+	assert.Equal(t, []int{1, 2, 3, 4, 5, 6, 7, 8, 9, 10}, calls.attempts())
 }

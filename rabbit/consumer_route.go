@@ -29,10 +29,16 @@ func (p *policy) hasRoute() bool {
 // mayReject reports whether a message may be left to the server's dead-lettering.
 func (p *policy) mayReject() bool { return p.noDeadLetter || p.hasRoute() }
 
-// checkDestination rejects an attempt limit that would leave its messages with no destination. It
+// checkDestination rejects an attempt or delivery limit that would leave its messages with no destination. It
 // ignores the management API, whose availability must not decide a start.
 func (s *settings) checkDestination() error {
-	if s.reg.MaxAttempts == 0 || s.reg.DeadLetter != "" || s.reg.NoDeadLetter || s.declaresRoute() {
+	switch {
+	case s.reg.NoDeadLetter || s.declaresRoute():
+		return nil
+	case s.ownsQueue() && s.queueSettings.MaxDeliveries > 0:
+		return s.configError("Settings.MaxDeliveries", "a message at that limit has no destination, because the queue has no known dead-letter exchange",
+			"set Settings.DeadLetter; or, "+noDeadLetterHint)
+	case s.reg.MaxAttempts == 0 || s.reg.DeadLetter != "":
 		return nil
 	}
 	const reason = "a message at the attempt limit has no destination: DeadLetter is empty, and "

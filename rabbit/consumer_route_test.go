@@ -74,7 +74,7 @@ func TestDeadLetter_StaysWithoutDestination(t *testing.T) {
 			"quorum":           quorumArgs(),
 			"single active":    {"x-queue-type": "quorum", "x-single-active-consumer": true},
 			"missing exchange": {"x-dead-letter-exchange": newName()},
-			"missing queue":    {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": newName()},
+			"missing queue":    {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "nowhere"}, // short, so that the server's reply has it
 		} {
 			t.Run(name, func(t *testing.T) {
 				const n = 10

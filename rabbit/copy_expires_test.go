@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"testing"
 	"time"
@@ -186,7 +187,8 @@ func TestExpiration_OfAnotherClientSurvivesCopies(t *testing.T) {
 				if s.awaitSettled(1)[0].Verdict.Action == settle.ActionDrop && ttl > 0 {
 					return // it expired before its first run
 				}
-				assert.ErrorIs(t, s.awaitSettled(2)[1].Verdict.Cause, settle.ErrExpired)
+				expired := func(e settle.Settled) bool { return errors.Is(e.Verdict.Cause, settle.ErrExpired) }
+				assert.True(t, slices.ContainsFunc(s.awaitSettled(2), expired), "two settlers can report in either order")
 				assert.Len(t, calls.deliveries(), 1)
 			})
 		}

@@ -24,7 +24,7 @@ func TestKeepalive_PreventsQueueExpiry(t *testing.T) {
 		b, _ := testBroker(t, url, nil)
 		queue, ch := rawQueue(t, url, nil)
 		remove(t, url, queue+waitSuffix)
-		_, err := ch.QueueDeclare(queue+waitSuffix, true, false, false, false, amqp.Table{"x-queue-type": "quorum", "x-expires": expires.Milliseconds()})
+		_, err := ch.QueueDeclare(queue+waitSuffix, true, false, false, false, sideArguments(queue, queue+waitSuffix, amqp.Table{"x-queue-type": "quorum", "x-expires": expires.Milliseconds()}))
 		require.NoError(t, err)
 		made, err := (&ClassicQueue{Broker: b, Queue: queue, Delay: WaitQueue{}}).Open(within(t), registration(0, ""))
 		require.NoError(t, err)

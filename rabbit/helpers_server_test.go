@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"strings"
 	"sync"
@@ -182,4 +183,14 @@ func unusedAddr(t testing.TB) string {
 	require.NoError(t, err)
 	defer l.Close()
 	return l.Addr().String()
+}
+
+// sideArguments returns args, and for the wait queue of queue also the route that leads back to it.
+func sideArguments(queue, side string, args amqp.Table) amqp.Table {
+	if side != queue+waitSuffix {
+		return args
+	}
+	all := amqp.Table{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue}
+	maps.Copy(all, args)
+	return all
 }

@@ -102,7 +102,8 @@ type Queue struct {
 	MaxPriority int
 	// MaxDeliveries is how many times a quorum queue delivers a message before it dead-letters or
 	// drops it (x-delivery-limit + 1). Zero means no limit, and overrides the default of 21
-	// deliveries that RabbitMQ has from 4.0.
+	// deliveries that RabbitMQ has from 4.0. In a source's Settings, it needs DeadLetter or
+	// settle.NoDeadLetter.
 	MaxDeliveries int
 	// Arguments are further queue arguments, such as x-queue-leader-locator. The server ignores
 	// unknown names.
