@@ -135,6 +135,9 @@ func resolve(source settle.Source, workers int, d defaults, options []Option) (*
 		s.keep.completed = limit(c.keep.completed, d.keep.completed)
 		s.keep.dead = limit(c.keep.dead, d.keep.dead)
 	}
+	if s.DeadLetter == settle.NoDeadLetter {
+		s.keep.dead = 0 // there are none to delete
+	}
 	return s, nil
 }
 
