@@ -24,8 +24,12 @@ func (e *decodeError) Error() string { return e.text }
 
 func (e *decodeError) Unwrap() error { return e.err }
 
-// maxDepth limits the search for the invalid value, because each level decodes its part again.
-const maxDepth = 16
+// The search for the invalid value is limited, because it decodes each part again at each level. Beyond the
+// limits, the error names the enclosing value.
+const (
+	maxDepth = 16
+	maxParts = 10_000 // of one object or array
+)
 
 // describe returns the error to report if decoding data into a value of type t has failed with err.
 func describe(data []byte, t reflect.Type, err error) error {
@@ -67,7 +71,7 @@ func (v value) invalidPart() (part value, found bool) {
 	}
 	dec := json.NewDecoder(bytes.NewReader(v.text))
 	_, err := dec.Token() // the opening bracket
-	for err == nil && dec.More() {
+	for n := 0; n < maxParts && err == nil && dec.More(); n++ {
 		var key json.Token
 		if isObject {
 			key, _ = dec.Token() // Decode fails too

@@ -63,3 +63,8 @@ func TestUnmarshal_ErrorOfADeepBodyIsShort(t *testing.T) {
 	require.Error(t, err)
 	assert.Equal(t, maxDepth, strings.Count(err.Error(), "Next"))
 }
+
+func TestUnmarshal_ErrorOfALongArrayNamesTheArray(t *testing.T) {
+	body := `{"Items":[` + strings.Repeat(`{},`, maxParts) + `"4111"]}`
+	assert.EqualError(t, Unmarshal([]byte(body), "", new(customer)), `field "Items": the JSON array at offset 9 is not a valid []struct { Price int }`)
+}
