@@ -36,7 +36,7 @@ func TestPublishKeepsTheWholeMessage(t *testing.T) {
 	assert.Equal(t, "customer-1", d.Key)
 	assert.Equal(t, `{"n":1}`, string(d.Body))
 	assert.Equal(t, settle.Headers{
-		"text": "héé<&>", "bytes": "b", "n": int64(7), "f": 1.5, "yes": true, "list": []any{int64(1), "x"}, "message-id": "order-7",
+		"text": "héé<&>", "bytes": "b", "n": int64(7), "f": 1.5, "yes": true, "list": []any{int64(1), "x"},
 	}, d.Headers)
 }
 

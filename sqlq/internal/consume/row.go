@@ -114,9 +114,7 @@ func (s *core) newRow(scan *schema.Scanner) *row {
 			s.reg.Logger.Error("message has unreadable headers", "id", r.ID, "error", err,
 				"hint", "the Headers column must hold a JSON object; the handler gets its text in the header "+sqlq.HeaderUnreadable)
 		}
-		if id, ok := h[sqlq.MessageIDHeader].(string); ok && id != "" {
-			r.ID = id
-		}
+		r.ID = cmp.Or(schema.TakeHeader(h, sqlq.MessageIDHeader), r.ID)
 		r.CorrelationID = schema.TakeHeader(h, settle.HeaderCorrelationID)
 		r.Type = schema.TakeHeader(h, settle.HeaderType)
 		r.ContentType = schema.TakeHeader(h, settle.HeaderContentType)
