@@ -12,11 +12,11 @@ package settlewatermill
 import (
 	"bytes"
 	"cmp"
-	"strings"
 
 	"github.com/ThreeDotsLabs/watermill/message"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/headers"
 )
 
 // uuidHeader is where Watermill's default marshalers store Message.UUID.
@@ -26,29 +26,20 @@ const uuidHeader = "_watermill_message_uuid"
 func toWatermill(d *settle.Delivery) *message.Message {
 	msg := message.NewMessage(cmp.Or(d.Headers.Get(uuidHeader), d.ID), bytes.Clone(d.Body))
 	for name := range d.Headers {
-		if !isBookkeeping(name) {
+		// Handlers often copy their metadata to new messages, where these would have the wrong type and meaning.
+		if name != uuidHeader && !headers.IsBookkeeping(name) {
 			msg.Metadata.Set(name, d.Headers.Get(name))
 		}
 	}
 	return msg
 }
 
-// isBookkeeping reports whether a header belongs to settle or the broker. Handlers often copy their
-// metadata to new messages, where these headers would have the wrong type and meaning.
-func isBookkeeping(name string) bool {
-	switch name {
-	case uuidHeader, "x-ruststream-retry-count", "x-delivery-count", "x-acquired-count", "x-death", "x-delay", "CC":
-		return true
-	}
-	return strings.HasPrefix(name, "x-settle-") || strings.HasPrefix(name, "x-first-death-") || strings.HasPrefix(name, "x-last-death-")
-}
-
 func toSettle(msg *message.Message, to string) (settle.Message, error) {
-	headers := make(settle.Headers, len(msg.Metadata)+1)
+	h := make(settle.Headers, len(msg.Metadata)+1)
 	for name, value := range msg.Metadata {
-		headers[name] = value
+		h[name] = value
 	}
-	headers[uuidHeader] = msg.UUID
+	h[uuidHeader] = msg.UUID
 	delay, err := remainingDelay(msg.Metadata)
-	return settle.Message{ID: msg.UUID, To: to, Body: msg.Payload, Headers: headers, Delay: delay}, err
+	return settle.Message{ID: msg.UUID, To: to, Body: msg.Payload, Headers: h, Delay: delay}, err
 }

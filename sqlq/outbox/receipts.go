@@ -5,9 +5,12 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/headers"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 	"github.com/settlemq/settle/sqlq/internal/table"
@@ -133,7 +136,12 @@ func (b *Box) receiptOf(d *settle.Delivery) string {
 	h := sha256.New()
 	fmt.Fprintf(h, "%q %q %q %q %q", at.Broker, at.ControlName(), control, instance, d.ID)
 	if d.ID == "" {
-		fmt.Fprintf(h, " %q %q %s", d.Key, d.Type, d.Body)
+		for _, name := range slices.Sorted(maps.Keys(d.Headers)) {
+			if !headers.IsBookkeeping(name) {
+				fmt.Fprintf(h, " %q=%q", name, d.Headers.Get(name))
+			}
+		}
+		fmt.Fprintf(h, " %q %q %q %s", d.Key, d.Type, d.CorrelationID, d.Body)
 	}
 	return hex.EncodeToString(h.Sum(nil)[:16])
 }

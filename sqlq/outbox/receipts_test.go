@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"sync"
@@ -199,6 +200,16 @@ func TestMarks_ForwardedHeaderSkipsNothing(t *testing.T) {
 				assert.Equal(t, []string{"order", "order", "next"}, consumeMarking(t, orders, mark(db, box)).awaitAcks(t, 4))
 				require.NoError(t, invoices.Publish(t.Context(), sent, forwarded("", "a"), forwarded("", "b"), sent))
 				assert.Equal(t, []string{"order", "a", "b"}, consumeMarking(t, invoices, mark(db, box)).awaitAcks(t, 4))
+
+				withHeader := func(name, value string) settle.Message {
+					m := settle.Message{Body: []byte("mail"), Headers: maps.Clone(sent.Headers)}
+					m.Headers[name] = value
+					return m
+				}
+				mail := broker.Queue("mail")
+				require.NoError(t, mail.Publish(t.Context(), withHeader("to", "buyer"), withHeader("to", "seller"),
+					withHeader("x-delivery-count", "1"), withHeader("x-delivery-count", "2")))
+				assert.Len(t, consumeMarking(t, mail, mark(db, box)).awaitAcks(t, 4), 3, "a broker's header does not tell two messages apart")
 			})
 		})
 	}
