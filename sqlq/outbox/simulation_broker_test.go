@@ -133,7 +133,8 @@ func (b *simulatedBroker) answer(m settle.Message) (at time.Duration, err error)
 type connection struct {
 	*simulatedBroker
 	process *process
-	calls   int // guarded by mu
+
+	calls, healthy int // the running calls, and those of them that began outside the fault; guarded by mu
 }
 
 func (c *connection) Publish(ctx context.Context, msgs ...settle.Message) error {
@@ -147,9 +148,12 @@ func (c *connection) Publish(ctx context.Context, msgs ...settle.Message) error 
 	c.mu.Lock()
 	c.calls++
 	c.maxCalls = max(c.maxCalls, c.calls)
-	if !c.fault.lastsAt(c.now()) {
+	// The calls of a fault end in the instant in which the first healthy ones begin, in any order.
+	isHealthy := !c.fault.lastsAt(c.now())
+	if isHealthy {
 		c.healthyCalls++
-		c.maxHealthyCalls = max(c.maxHealthyCalls, c.calls)
+		c.healthy++
+		c.maxHealthyCalls = max(c.maxHealthyCalls, c.healthy)
 	}
 	for i, m := range msgs {
 		n, _ := strconv.Atoi(m.ID)
@@ -169,6 +173,9 @@ func (c *connection) Publish(ctx context.Context, msgs ...settle.Message) error 
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.calls--
+	if isHealthy {
+		c.healthy--
+	}
 	result := &settle.PublishError{Total: len(msgs)}
 	for i, err := range errs {
 		if answers[i] > c.now() {
