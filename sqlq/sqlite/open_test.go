@@ -119,8 +119,7 @@ func TestOpen_RejectsInvalidDeadLetterSettings(t *testing.T) {
 		setting  string
 		wantText string
 	}{
-		{"a cap without a dead letter", nil, settle.Registration{MaxAttempts: 3}, "DeadLetter", "MaxAttempts and DeadLetter"},
-		{"a dead letter without a cap", nil, settle.Registration{DeadLetter: "table:dead"}, "MaxAttempts", "MaxAttempts and DeadLetter"},
+		{"a cap without a dead letter", nil, settle.Registration{MaxAttempts: 3}, "DeadLetter", "NoDeadLetter"},
 		{"a cap without a column to count in", func(t *sqlq.Table) { t.Attempt = "" }, settle.Registration{MaxAttempts: 3, DeadLetter: "dead"}, "MaxAttempts", "Attempt column"},
 		{"the queue itself, as a table", nil, settle.Registration{MaxAttempts: 3, DeadLetter: "own"}, "DeadLetter", "itself"},
 		{"the queue itself, as a table by its prefix", nil, settle.Registration{MaxAttempts: 3, DeadLetter: "table:own"}, "DeadLetter", "itself"},
