@@ -249,7 +249,7 @@ func (s *sender) learnLimit() error {
 
 // errNoTopic is the error for a topic that a Publisher may not create. It has the broker's code, so that it
 // is treated as on a broker that creates no topics.
-var errNoTopic = &wire.ServerError{Code: wire.TopicNotFound, Message: "the topic does not exist, and Publisher.CreateTopics is not set"}
+var errNoTopic = &wire.ServerError{Code: wire.TopicNotFound, Message: "the topic does not exist; call Prepare first, or set Publisher.CreateTopics"}
 
 // createIfTopicExists is like create, but fails for a missing topic if s needs one. The library has no
 // option that keeps the broker from creating it.
