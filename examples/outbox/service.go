@@ -81,6 +81,7 @@ func (s *service) serve(ctx context.Context, items ...string) (err error) {
 	s.app.Consume(orders, 1, settle.JSON(s.ship), app.With(settle.Options{
 		Middleware: []settle.Middleware{s.box.Middleware()},
 		MaxCrashes: app.Off,
+		Backoff:    settle.Backoff{Max: time.Minute}, // this source holds its delays in memory
 	}))
 	ctx, stop := context.WithCancel(ctx)
 	ended := make(chan error, 1)
