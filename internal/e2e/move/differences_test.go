@@ -171,14 +171,14 @@ func handleByRecipient(p *program) *journal {
 	return seen
 }
 
-// redrivesExpiredJobs checks that a redrive by cause leaves an expired job out, and that a full one runs
-// expired and dropped jobs.
+// redrivesExpiredJobs checks that a full redrive runs a dropped job, and that an expired one runs only if
+// it is selected by its cause.
 func redrivesExpiredJobs(t *testing.T, dead deadletter.Queue, seen *journal) {
 	seen.add("fixed")
 	redriveUntil(t, dead, deadletter.Filter{Cause: "mail server gone"}, seen, "redriven")
-	assert.False(t, seen.has("expired"))
-	redriveUntil(t, dead, deadletter.Filter{}, seen, "expired")
 	redriveUntil(t, dead, deadletter.Filter{}, seen, "run after its drop")
+	assert.False(t, seen.has("expired"))
+	redriveUntil(t, dead, deadletter.Filter{Cause: "expired"}, seen, "expired")
 }
 
 // One app drains its table, and uses the remedies of the manual's table.

@@ -85,7 +85,8 @@ func TestRelay_LeavesAnUnknownQueueToAnotherRelay(t *testing.T) {
 			box.record(t, reports.Place().Queue, "key", ids[:2]...)
 			stop := box.relay(t, outbox.Relay{Publisher: old})
 			box.awaitParked(t)
-			box.relay(t, outbox.Relay{Publisher: outbox.ByQueue(emails, reports)})
+			// As if it ran in another process, the new relay's destinations cannot be compared with the old one's.
+			box.relay(t, outbox.Relay{Publisher: struct{ settle.Publisher }{outbox.ByQueue(emails, reports)}})
 			box.record(t, reports.Place().Queue, "key", ids[2])
 			stop()
 			awaitInOrder(t, seen, ids...)
