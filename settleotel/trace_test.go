@@ -112,7 +112,7 @@ func TestTraceOfAMessage(t *testing.T) {
 		}
 		assert.NoError(t, mails.Publish(ctx, settle.Message{Body: []byte("mail")}))
 		return settle.Ack()
-	}, settle.Options{MaxAttempts: 3})
+	}, settle.Options{MaxAttempts: 3, DeadLetter: "dead"})
 	all.rt.Handle(mails, func(context.Context, *settle.Delivery) settle.Outcome { return settle.DeadLetter(errFlaky) }, settle.Options{DeadLetter: "dead"})
 
 	member, err := baggage.NewMember("customer", "gold")
