@@ -11,7 +11,6 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -136,7 +135,7 @@ const (
 
 // screen looks up a delivery before its handler. It uses at most a quarter of the handler's remaining time.
 func (b *Box) screen(ctx context.Context, id string, d *settle.Delivery) (screening, error) {
-	if consume.IsTransactional(d) {
+	if row, ok := d.Native.(database.Transactional); ok && row.CommitsWithAck() {
 		return screenFail, b.store.Reject("Middleware", "it would mark a record before the handler's transaction has committed", "remove it, and call Box.MarkIn in the handler")
 	}
 	limit := markTimeout

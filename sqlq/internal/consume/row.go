@@ -127,6 +127,9 @@ func (s *core) newRow(scan *schema.Scanner) *row {
 	return r
 }
 
+// CommitsWithAck implements database.Transactional.
+func (r *row) CommitsWithAck() bool { return r.sess.transactional }
+
 // sortRows sorts rows into claim order, which an UPDATE need not preserve in its result.
 func sortRows(rows []*row) {
 	if len(rows) < 2 {

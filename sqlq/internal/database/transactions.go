@@ -166,3 +166,10 @@ func (db *Database) withSavepoint(ctx context.Context, tx driver.Execer, steps [
 
 // TxAborted returns the error for a caller whose transaction has become unusable.
 func TxAborted(why error) error { return fmt.Errorf("%w: roll back and retry: %w", ErrTxAborted, why) }
+
+// A Transactional is the Native value of a table's delivery.
+type Transactional interface {
+	// CommitsWithAck reports whether the handler runs in a transaction that commits with the ack, after all
+	// middleware has returned.
+	CommitsWithAck() bool
+}
