@@ -57,7 +57,7 @@ func (w *worker) decide(d *Delivery, o Outcome) decision {
 	if o.kind != outcomeAck {
 		age = d.age()
 	}
-	limit := w.sub.reg.MaxAttempts
+	limit := w.sub.attemptLimit(d)
 	if d.Final && d.Attempt > 0 { // package job sets it for a type with a lower limit
 		limit = d.Attempt
 	}

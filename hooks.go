@@ -16,15 +16,12 @@ func init() {
 	typed.Backoff = func(d any) any { return d.(*Delivery).backoff() }
 	typed.AttemptLimit = func(d any) int {
 		if s := d.(*Delivery).state.sess; s != nil {
-			return s.sub.reg.MaxAttempts
+			return s.sub.attemptLimit(d.(*Delivery))
 		}
 		return 0
 	}
 	typed.AttemptLimits = func(s any) (int, typed.Types) {
 		sub := s.(*Subscription)
-		if source, ok := sub.source.(interface{ JobRoutes() typed.Routes }); ok {
-			return sub.options.MaxAttempts, source.JobRoutes().Types
-		}
 		return sub.options.MaxAttempts, sub.routes.Types
 	}
 

@@ -26,7 +26,7 @@ type Options struct {
 	Prefetch int
 	// MaxAttempts is the attempt limit. If this attempt fails, the message is dead-lettered. A
 	// message that arrives with a higher attempt number is dead-lettered without reaching the
-	// handler. The default of 0 means no limit.
+	// handler. The default of 0 means no limit. A job type's job.MaxAttempts replaces it.
 	MaxAttempts int
 	// DeadLetter names the dead-letter queue (DLQ): a RabbitMQ queue, a topic, or a group in a queue
 	// table. The default is the source's own: that of a broker's Jobs, or NAME.dead in a table with a

@@ -99,10 +99,10 @@ func (d *Delivery) backoff() *Backoff {
 // rejects the hours of JobOptions if they would be spent in memory, where they can stop the queue.
 func (sub *Subscription) checkBackoff(t Traits) error {
 	o := &sub.options
-	if o.Backoff == zeroBackoff || o.MaxAttempts == 1 {
+	if o.Backoff == zeroBackoff || sub.reg.MaxAttempts == 1 {
 		return nil
 	}
-	longest := o.Backoff.bound(cmp.Or(o.MaxAttempts, math.MaxInt32) - 1)
+	longest := o.Backoff.bound(cmp.Or(sub.reg.MaxAttempts, math.MaxInt32) - 1)
 	isDefault := o.Backoff.preset && o.Backoff.Max == jobBackoff.Max
 	invalid := &ConfigError{Source: sub.name, Setting: "Backoff"}
 	switch {

@@ -108,12 +108,11 @@ func (s *session) accept(got []*Delivery, capacity int) {
 	}
 	s.pending.Add(int64(len(got)))
 	now := time.Since(s.epoch)
-	limit := s.sub.reg.MaxAttempts
 	for _, d := range got {
 		w := &d.state
 		w.sess = s
 		w.received = now
-		d.Final = isLastAttempt(d.Attempt, limit)
+		d.Final = isLastAttempt(d.Attempt, s.sub.attemptLimit(d))
 		if d.Crashes > 0 && s.sub.reg.MaxCrashes > 0 {
 			w.crashCount = s.sub.survivals.count(d, s.sub.reg.MaxCrashes)
 		}
@@ -123,7 +122,7 @@ func (s *session) accept(got []*Delivery, capacity int) {
 			w.predecided = true
 			w.verdict = crashVerdict(d)
 			s.sub.rt.execution.board.NoteCrashed(d.Type)
-		case overLimit(d.Attempt, limit):
+		case s.sub.arrivedOverLimit(d):
 			w.predecided = true
 			w.verdict = s.sub.overLimitVerdict(d)
 			s.sub.rt.execution.board.NoteCrashed(d.Type)

@@ -123,7 +123,8 @@ type Registration struct {
 	Workers         int           // concurrent handlers; at least 1
 	Prefetch        int           // maximum deliveries in flight; at least 1
 	DefaultPrefetch bool          // Prefetch is the default, so the source may lower it
-	MaxAttempts     int           // the attempt limit; 0 means none
+	MaxAttempts     int           // the highest attempt limit of any message; 0 if some have none
+	JobAttempts     int           // the highest job.MaxAttempts of the handler's router at the start; 0 means none
 	DeadLetter      string        // the dead-letter queue; empty means none
 	NoDeadLetter    bool          // the program chose [NoDeadLetter]; DeadLetter is then empty
 	Batch           int           // maximum batch size; 1 for a Handler

@@ -1,6 +1,7 @@
 package settle
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -92,6 +93,9 @@ func newSubscription(source Source, handler Handler, batch BatchHandler, o Optio
 	sub.unlisted = make(chan struct{})
 	sub.routes = typed.RoutesOf(handler)
 	if !isNil(source) {
+		if replacing, ok := source.(interface{ JobRoutes() typed.Routes }); ok {
+			sub.routes = replacing.JobRoutes()
+		}
 		// Cached, because a source may compute them.
 		sub.name = source.Name()
 		sub.place = source.Place()
@@ -125,11 +129,7 @@ func (sub *Subscription) prepare(observing []Observer, logger *slog.Logger, fail
 	}
 	sub.reg = sub.options.registration(sub.batch != nil, sub.logger)
 	sub.reg.Done = sub.done
-	if sub.routes.Timeouts != nil {
-		for _, timeout := range sub.routes.Timeouts() {
-			sub.reg.JobTimeout = max(sub.reg.JobTimeout, timeout)
-		}
-	}
+	sub.registerJobLimits()
 	err = sub.source.Check(sub.reg)
 	for sub.leaveOutDefault(err) {
 		err = sub.source.Check(sub.reg)
@@ -262,7 +262,7 @@ func (sub *Subscription) open(ctx context.Context, starting bool) (*session, err
 			continue
 		}
 		if isFatalConfigError(err) && (starting || sub.failFast) {
-			return nil, err
+			return nil, sub.explainJobLimit(err)
 		}
 		if previous != nil && deadlinePassed(ctx) && err.Error() != previous.Error() { // err may only be the timeout
 			err = fmt.Errorf("%w; last attempt: %w", previous, err)
@@ -328,7 +328,7 @@ func (sub *Subscription) reportConfigError(n Notice, reason string) {
 
 // checkSession returns a ConfigError if the traits of s conflict with the subscription's options.
 func (sub *Subscription) checkSession(s *session) error {
-	if err := s.checkMaxCrashes(); err != nil {
+	if err := cmp.Or(s.checkMaxCrashes(), sub.checkJobAttempts(s.traits)); err != nil {
 		return err
 	}
 	if !s.traits.Whole || sub.lanes.key == nil || s.traits.MaxReceive == 1 {

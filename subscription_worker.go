@@ -137,7 +137,7 @@ func (w *worker) handleEach() {
 			continue
 		}
 		s := d.state.sess
-		d.state.handlerCtx.init(s.ctx, w.sub.reg.Timeout)
+		d.state.handlerCtx.init(s.ctx, w.sub.timeout(d))
 		w.calling.Store(d)
 		var start time.Time
 		var o Outcome
@@ -406,7 +406,7 @@ func (w *worker) takeOver() []*Delivery {
 		case d.state.predecided:
 		case d.handlerOverdue(): // it would hang in the next process too
 			s := d.state.sess
-			made := decide(Outcome{kind: outcomePanic, payload: ErrTimeout}, d.Attempt, d.age(), w.sub.reg.MaxAttempts, s.traits)
+			made := decide(Outcome{kind: outcomePanic, payload: ErrTimeout}, d.Attempt, d.age(), w.sub.attemptLimit(d), s.traits)
 			d.state.verdict = made.withPosition(Outcome{}, d).verdict
 		default:
 			d.state.verdict = Verdict{Action: ActionRelease, Cause: ErrDraining}

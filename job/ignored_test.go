@@ -17,21 +17,6 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-func TestMaxAttempts_WarnsBeforeAnyJobFails(t *testing.T) {
-	for limit, want := range map[int]int{5: 1, 20: 0, 0: 0} {
-		synctest.Test(t, func(t *testing.T) {
-			patient := job.Define[int]("patient", job.MaxAttempts(20))
-			r := job.NewRouter()
-			patient.Work(r, func(context.Context, int, *settle.Delivery) error { return nil })
-			w := newWorker().run(t, r, settle.Options{MaxAttempts: limit})
-			enqueue(t, w.queue, patient, 1)
-			enqueue(t, w.queue, patient, 2)
-			synctest.Wait()
-			assert.Equal(t, want, w.logged("MaxAttempts has no effect"), limit)
-		})
-	}
-}
-
 func TestPriority_WarnsOnceIfTheTableHasNone(t *testing.T) {
 	var log strings.Builder
 	db, err := sqlite.Open(filepath.Join(t.TempDir(), "app.db"), sqlite.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})

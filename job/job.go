@@ -175,17 +175,16 @@ type policy struct {
 type destination = typed.Destination
 
 // Timeout cancels the handler's context after d, with the cause [settle.ErrTimeout]. It replaces
-// Options.Timeout for this type. In a [TxRouter], Options.Timeout bounds the transaction, so the
-// shorter of the two applies, and a longer d logs a warning. For one job, use [TimeLimit].
+// Options.Timeout for this type, also in a [TxRouter]. Run fails if the source cannot allow that long. For
+// one job, use [TimeLimit].
 func Timeout(d time.Duration) Setting { return func(p *policy) { p.timeout = d } }
 
 // Backoff sets the delay after an error, a panic, and a [settle.Retry] without a delay of its own. By
 // default, Options.Backoff applies.
 func Backoff(b settle.Backoff) Setting { return func(p *policy) { p.backoff = &b } }
 
-// MaxAttempts dead-letters a job when its attempt n fails. It can only lower Options.MaxAttempts,
-// which the broker enforces. Set that too: some queues count attempts only with it. For one job, use
-// [AttemptLimit].
+// MaxAttempts dead-letters a job when its attempt n fails. It replaces Options.MaxAttempts for this type.
+// Run fails if the source cannot apply it. For one job, use [AttemptLimit].
 func MaxAttempts(n int) Setting { return func(p *policy) { p.maxAttempts = n } }
 
 // FormerNames also routes jobs with these names to the type's handler. Keep a former name until no

@@ -187,19 +187,6 @@ func TestMaxAttempts_FailuresOpenTheBreaker(t *testing.T) {
 	})
 }
 
-func TestMaxAttempts_WarnsIfItCannotApply(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		often := job.Define[int]("often", job.MaxAttempts(9))
-		r := job.NewRouter()
-		often.Work(r, func(context.Context, int, *settle.Delivery) error { return errBusy })
-		w := newWorker().run(t, r, settle.Options{MaxAttempts: 2})
-		enqueue(t, w.queue, often, 1)
-		enqueue(t, w.queue, often, 2)
-		assert.Len(t, w.causes(t), 2)
-		assert.Equal(t, 1, w.logged("MaxAttempts has no effect"))
-	})
-}
-
 func TestTimeout_ReplacesThatOfTheQueue(t *testing.T) {
 	watching := func(next settle.Handler) settle.Handler {
 		return func(ctx context.Context, d *settle.Delivery) settle.Outcome {

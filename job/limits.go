@@ -15,8 +15,8 @@ import (
 // This file has the attempt limit and the timeout of a job: its own, or else those of its type.
 
 // AttemptLimit dead-letters this job when its attempt n fails. It replaces the type's [MaxAttempts], but
-// cannot exceed Options.MaxAttempts. n must be positive. The limit is stored in a header, and a [Router]
-// applies it.
+// cannot exceed both that and the worker's Options.MaxAttempts. n must be positive. The limit is stored in
+// a header, and a [Router] applies it.
 func AttemptLimit(n int) Option {
 	if n <= 0 {
 		return invalid(fmt.Errorf("AttemptLimit: %d is not positive; pass 1 for a job without retries", n))
@@ -24,13 +24,18 @@ func AttemptLimit(n int) Option {
 	return Header(typed.HeaderAttemptLimit, strconv.Itoa(n))
 }
 
-// TimeLimit sets the timeout of each attempt of this job. It replaces the type's [Timeout] and follows
-// the same rules. d must be positive. The limit is stored in a header, and a [Router] applies it.
+// TimeLimit sets the timeout of each attempt of this job. It replaces the type's [Timeout]. In a
+// [TxRouter], it cannot exceed both that and Options.Timeout. d must be positive. The limit is stored in a
+// header, and a [Router] applies it.
 func TimeLimit(d time.Duration) Option {
 	if d <= 0 {
 		return invalid(fmt.Errorf("TimeLimit: %v is not positive; pass a timeout, or remove the option", d))
 	}
 	return Header(typed.HeaderTimeLimit, d.String())
+}
+
+func (r *route) limits() typed.Limits {
+	return typed.Limits{MaxAttempts: r.maxAttempts, Timeout: r.timeout}
 }
 
 // ownLimit returns the limit in a header of d, or zero if it is absent or invalid.
@@ -52,33 +57,28 @@ func ownLimit[N int | time.Duration](r *route, d *settle.Delivery, header string
 // limitAttempts marks the last attempt of d as final. It reports whether d is beyond its limit, which
 // happens if the last attempt crashed.
 func (r *route) limitAttempts(d *settle.Delivery) (exceeded bool) {
-	own := ownLimit(r, d, typed.HeaderAttemptLimit, strconv.Atoi)
-	limit := cmp.Or(own, r.maxAttempts)
+	most := typed.AttemptLimit(d) // the highest that the worker's code allows
+	limit := cmp.Or(ownLimit(r, d, typed.HeaderAttemptLimit, strconv.Atoi), r.maxAttempts, most)
 	switch {
 	case limit == 0:
-	case d.Attempt > limit:
-		return true
-	case d.Attempt == limit:
-		d.Final = true // the runtime dead-letters a failure, and counts it for the breaker
-	case d.Attempt == 0, d.Final, cmp.Or(typed.AttemptLimit(d), limit) < limit:
-		if own > 0 {
-			r.warnedOfAttemptLimit.Do(func() { warnOfIgnoredLimit(d, "job's AttemptLimit", limit) })
-		} else {
-			r.warnedOfMaxAttempts.Do(func() { warnOfIgnoredLimit(d, "job type's MaxAttempts", limit) })
-		}
+		return false
+	case d.Attempt == 0:
+		r.warnedOfAttemptLimit.Do(func() {
+			d.Logger().Warn("job's attempt limit has no effect: the queue does not count attempts", "max_attempts", limit,
+				"hint", "set Table.Attempt or Pulsar's CountedCopies")
+		})
+		return false
+	case most > 0 && limit > most:
+		r.warnedOfAttemptLimit.Do(func() {
+			d.Logger().Warn("job's AttemptLimit has no effect: the worker's lower limit applies", "max_attempts", limit, "effective", most,
+				"hint", fmt.Sprintf("set job.MaxAttempts or Options.MaxAttempts to at least %d", limit))
+		})
+		limit = most
 	}
-	return false
-}
-
-// warnOfIgnoredLimit logs that a setting's attempt limit cannot apply to d, and which limit applies instead.
-func warnOfIgnoredLimit(d *settle.Delivery, setting string, limit int) {
-	hint := fmt.Sprintf("set Options.MaxAttempts to at least %d", limit)
-	if d.Attempt == 0 {
-		d.Logger().Warn(setting+" has no effect: the queue does not count attempts", "max_attempts", limit, "hint", hint)
-		return
-	}
-	effective := cmp.Or(typed.AttemptLimit(d), d.Attempt) // outside a runtime, d is the final attempt
-	d.Logger().Warn(setting+" has no effect: the queue's lower limit applies", "max_attempts", limit, "effective", effective, "hint", hint)
+	// The runtime dead-letters the failure of a final attempt, and counts it for the breaker. Without most,
+	// a test may have set Final.
+	d.Final = d.Attempt >= limit || most == 0 && d.Final
+	return d.Attempt > limit
 }
 
 // limitTime applies the timeout of d, if it has one, and warns if an earlier deadline cuts it short.
@@ -105,7 +105,7 @@ func (r *route) limitTime(ctx context.Context, d *settle.Delivery, inTx bool) (c
 func (r *route) warnOfCutTimeout(d *settle.Delivery, timeout, left time.Duration, inTx bool) {
 	hint := "a middleware or wrapper sets an earlier deadline; raise or remove it"
 	if inTx {
-		hint = "Options.Timeout bounds the transaction; raise it, or use a job.Router and write with job.StepTx"
+		hint = "a job's TimeLimit cannot extend a transaction, nor can the Timeout of a type that SQLite's queue did not see at its start; raise Options.Timeout"
 	}
 	r.warnedOfTimeout.Do(func() {
 		d.Logger().Warn("job's timeout is cut short", "timeout", timeout, "effective", left.Round(time.Millisecond), "hint", hint)

@@ -17,7 +17,6 @@ type route struct {
 	handle func(ctx context.Context, tx any, d *settle.Delivery) settle.Outcome
 	marker typed.Policy
 
-	warnedOfMaxAttempts  sync.Once
 	warnedOfAttemptLimit sync.Once
 	warnedOfTimeout      sync.Once
 	warnedOfHeader       sync.Once
@@ -25,7 +24,7 @@ type route struct {
 }
 
 func newRoute(p *policy, handle func(context.Context, any, *settle.Delivery) settle.Outcome) *route {
-	r := &route{policy: p, handle: handle}
+	r := &route{policy: p, handle: handle, marker: typed.Policy{MaxAttempts: p.maxAttempts}}
 	if p.backoff != nil {
 		r.marker.Backoff = p.backoff.Delay
 	}

@@ -83,11 +83,20 @@ func (r *Router) timeouts() map[string]time.Duration {
 	return all
 }
 
+// limits implements [typed.Routes].Lookup.
+func (r *Router) limits(name string) typed.Limits {
+	if route := r.route(name); route != nil {
+		return route.limits()
+	}
+	return typed.Limits{}
+}
+
 // dispatch handles d. tx is nil outside a TxRouter.
 func (r *Router) dispatch(ctx context.Context, tx any, d *settle.Delivery) settle.Outcome {
 	if probe, ok := ctx.(*typed.Probe); ok {
 		probe.Types = r.types
 		probe.Timeouts = r.timeouts
+		probe.Lookup = r.limits
 		return settle.Outcome{}
 	}
 	if route := r.route(d.Type); route != nil {
@@ -117,6 +126,7 @@ func (r *Router) add(p *policy, missing bool, handle func(context.Context, any, 
 			reject(p.name, "route", fmt.Sprintf("the router already passes %q to job %q", name, other.name), "register each name and former name once")
 		}
 		routes[name] = added
+		typed.NoteRoute(name, added.limits())
 	}
 	r.routes.Store(&routes)
 }

@@ -432,3 +432,13 @@ func TestConfigError_NamesSourceAndSetting(t *testing.T) {
 	assert.Equal(t, "Exclusive", Exclusive.String())
 	assert.Equal(t, "Type(9)", Type(9).String())
 }
+
+func TestSubscription_JobTimeoutMustFitAckTimeout(t *testing.T) {
+	s := &Subscription{Broker: brokerAt(t, nil, unusedAddress(t)), Topic: "orders", SubscriptionName: "billing", AckTimeout: time.Minute}
+	r := settle.Registration{Workers: 1, Prefetch: 1, Batch: 1, Timeout: time.Second, JobTimeout: 59 * time.Second}
+	require.NoError(t, s.Check(r))
+	r.JobTimeout = time.Minute
+	var config *settle.ConfigError
+	require.ErrorAs(t, s.Check(r), &config)
+	assert.Equal(t, "job.Timeout", config.Setting)
+}

@@ -344,6 +344,9 @@ func (s *settings) check() error {
 	case s.AckTimeout > 0 && s.reg.Timeout >= s.AckTimeout:
 		return s.invalid("Timeout", fmt.Sprintf("%v is not below AckTimeout %v: a message would be redelivered while its handler still runs", s.reg.Timeout, s.AckTimeout),
 			"make Timeout shorter than AckTimeout")
+	case s.AckTimeout > 0 && s.reg.JobTimeout >= s.AckTimeout:
+		return s.invalid("job.Timeout", fmt.Sprintf("%v is not below AckTimeout %v: a message would be redelivered while its handler still runs", s.reg.JobTimeout, s.AckTimeout),
+			"make it shorter than AckTimeout")
 	case s.AckTimeout > 0 && s.reg.BatchWait >= s.AckTimeout-s.reg.Timeout:
 		return s.invalid("BatchWait", fmt.Sprintf("%v plus Timeout %v is not below AckTimeout %v: a batch would be redelivered while its handler still runs", s.reg.BatchWait, s.reg.Timeout, s.AckTimeout),
 			"make BatchWait and Timeout together shorter than AckTimeout")

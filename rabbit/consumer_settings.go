@@ -146,7 +146,7 @@ func (s *settings) delayPlace() settle.DelayPlace {
 
 // counted reports whether a plain retry is a counted copy.
 func (s *settings) counted() bool {
-	return !s.quorum && s.reg.MaxAttempts > 0 || s.useExisting || s.countsCrashes()
+	return !s.quorum && max(s.reg.MaxAttempts, s.reg.JobAttempts) > 0 || s.useExisting || s.countsCrashes()
 }
 
 // deliveryLimit is the queue's x-delivery-limit, or the server's default; negative: none. A policy

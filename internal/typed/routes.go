@@ -24,6 +24,38 @@ type Routes struct {
 	Types Types // nil unless the handler is a router's
 	// Timeouts returns the job.Timeout of each type, or 0 for a type without one. It is set with Types.
 	Timeouts func() map[string]time.Duration
+	// Lookup returns the limits of the type with this name or former name. It is set with Types.
+	Lookup func(name string) Limits
+}
+
+// Limits are the job.MaxAttempts and job.Timeout of a type. Zero means none.
+type Limits struct {
+	MaxAttempts int
+	Timeout     time.Duration
+}
+
+var (
+	routedMu sync.Mutex // serializes changes of routed
+	routed   sync.Map   // the highest Limits of each type in any router, by name
+)
+
+// NoteRoute records that a router handles the named type.
+func NoteRoute(name string, l Limits) {
+	routedMu.Lock()
+	defer routedMu.Unlock()
+	old := Routes{}.Limits(name)
+	routed.Store(name, Limits{max(l.MaxAttempts, old.MaxAttempts), max(l.Timeout, old.Timeout)})
+}
+
+// Limits returns the limits of a type. A handler that is not a router's may call one, so its limits are
+// the highest that the type has in any router.
+func (r Routes) Limits(name string) Limits {
+	if r.Lookup != nil {
+		return r.Lookup(name)
+	}
+	found, _ := routed.Load(name)
+	l, _ := found.(Limits)
+	return l
 }
 
 // JobRoutes returns r.

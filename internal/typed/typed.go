@@ -8,6 +8,8 @@ import "time"
 type Policy struct {
 	// Backoff returns the delay after a failed attempt. It is nil if the type has no backoff.
 	Backoff func(attempt int) time.Duration
+	// MaxAttempts is the type's job.MaxAttempts, or 0.
+	MaxAttempts int
 	// Unknown reports that the router has no handler for the type, and snoozes the job itself.
 	Unknown bool
 	// Types lists all job types of the router. It is nil if Unknown is set.
@@ -24,8 +26,8 @@ var AttemptLimits func(subscription any) (int, Types)
 // Mark attaches p to a *settle.Delivery. Package settle sets it during initialization.
 var Mark func(delivery any, p *Policy)
 
-// AttemptLimit returns Options.MaxAttempts for a *settle.Delivery, or 0 outside a runtime. Package
-// settle sets it during initialization.
+// AttemptLimit returns Options.MaxAttempts for a *settle.Delivery, or the higher limit of its type. It
+// returns 0 without Options.MaxAttempts, and outside a runtime. Package settle sets it during initialization.
 var AttemptLimit func(delivery any) int
 
 // Backoff returns Options.Backoff for a *settle.Delivery, as a *settle.Backoff that is never nil.

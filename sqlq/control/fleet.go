@@ -37,8 +37,7 @@ func (f Fleet) MaxAttempts(queue, jobType string) int {
 	for _, w := range f.Workers {
 		for _, q := range w.Queues {
 			if q.Name == queue {
-				own := q.TypeAttempts[jobType]
-				return cmp.Or(min(own, q.MaxAttempts), own, q.MaxAttempts)
+				return cmp.Or(q.TypeAttempts[jobType], q.MaxAttempts)
 			}
 		}
 	}

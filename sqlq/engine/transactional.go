@@ -56,6 +56,9 @@ func (t *txSource) Open(ctx context.Context, r settle.Registration) (settle.Cons
 	if err := t.Check(r); err != nil {
 		return nil, err
 	}
+	if r.Timeout > 0 {
+		r.Timeout = max(r.Timeout, r.JobTimeout) // the server's time limits must allow the longest transaction
+	}
 	return t.consumable().Open(ctx, r, t.options)
 }
 
@@ -75,6 +78,8 @@ func (rules TxRules) check(q *Queue, r settle.Registration) error {
 		return schema.ConfigError(q.Name(), "Timeout", "a handler's transaction blocks all other writers, including lease renewal", "set Timeout to under half the lease")
 	case half > 0 && r.Timeout >= half:
 		return schema.ConfigError(q.Name(), "Timeout", fmt.Sprintf("%v is not under half the lease of %v, which cannot be renewed during the handler's transaction", r.Timeout, 2*half), "lower Timeout or raise Lease.For")
+	case half > 0 && r.JobTimeout >= half:
+		return schema.ConfigError(q.Name(), "job.Timeout", fmt.Sprintf("%v is not under half the lease of %v, which cannot be renewed during the handler's transaction", r.JobTimeout, 2*half), "lower it, raise Lease.For, or use a job.Router and write with job.StepTx")
 	}
 	return nil
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/outage"
 	"github.com/settlemq/settle/internal/overtime"
+	"github.com/settlemq/settle/internal/typed"
 	"github.com/settlemq/settle/sqlq/internal/consume"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -45,6 +46,7 @@ var outageBackoff = settle.Backoff{Base: 50 * time.Millisecond, Max: 5 * time.Se
 type registration[T any] struct {
 	*Box[T]
 	handler Handler[T]
+	routes  typed.Routes
 	timeout time.Duration // for the handler only; waiting for the database does not count
 	status  *waitStatus
 }
@@ -256,10 +258,11 @@ func (w *registration[T]) run(ctx context.Context, tx consume.HandlerTx[T], m ma
 // call calls the handler with its timeout.
 func (w *registration[T]) call(ctx context.Context, tx T, d *settle.Delivery) settle.Outcome {
 	if w.timeout > 0 {
+		timeout := max(w.timeout, w.routes.Limits(d.Type).Timeout) // a router can only shorten it
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeoutCause(ctx, w.timeout, settle.ErrTimeout)
+		ctx, cancel = context.WithTimeoutCause(ctx, timeout, settle.ErrTimeout)
 		defer cancel()
-		defer overtime.Begins(ctx, w.timeout)()
+		defer overtime.Begins(ctx, timeout)()
 	}
 	return w.handler(ctx, tx, d)
 }

@@ -44,8 +44,8 @@ func (b *Box[T]) Handle(rt *settle.Runtime, source settle.Source, handler Handle
 	if v := reflect.ValueOf(source); handler == nil || !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil() {
 		return rt.Handle(source, nil, o) // Run reports the nil argument
 	}
-	w := &registration[T]{Box: b, handler: handler, timeout: max(o.Timeout, 0), status: new(waitStatus)}
-	s := &checkedSource{Source: source, Routes: typed.RoutesOf(handler), box: b, timeout: w.timeout, status: w.status}
+	w := &registration[T]{Box: b, handler: handler, routes: typed.RoutesOf(handler), timeout: max(o.Timeout, 0), status: new(waitStatus)}
+	s := &checkedSource{Source: source, Routes: w.routes, box: b, timeout: w.timeout, status: w.status}
 	o.Timeout = min(o.Timeout, 0) // a negative value remains, for the runtime to reject
 	if dead, ok := source.(deadletter.Source); ok {
 		return rt.Handle(&checkedDeadLetterSource{s, dead}, w.handle, o)
@@ -170,7 +170,11 @@ func (b *Box[T]) ready(ctx context.Context, r settle.Registration) error {
 	if err != nil {
 		return err
 	}
-	for _, weak := range slices.Concat(pool, t.weak, schema.Cuts(t.cuts, b.store.Source, r.Timeout)) {
+	longest := r.Timeout
+	if longest > 0 {
+		longest = max(longest, r.JobTimeout)
+	}
+	for _, weak := range slices.Concat(pool, t.weak, schema.Cuts(t.cuts, b.store.Source, longest)) {
 		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: weak})
 	}
 	return nil
