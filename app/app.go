@@ -48,8 +48,9 @@ type App[Q Queue] struct {
 	keep    ages
 	batches *batchService
 
+	explicitKeep  ages     // keep without its default
 	invalidPrefix error    // returned by Migrate and Run
-	unretained    sync.Map // the queues whose missing retention was logged
+	unretained    sync.Map // the queues whose missing retention was logged or is intended
 
 	queuesMu sync.Mutex // guards queues
 	queues   map[string]*consumed
@@ -59,7 +60,8 @@ type App[Q Queue] struct {
 // It panics if db is nil or Config.UI is invalid.
 func New[Q Queue](db DB[Q], c Config) *App[Q] {
 	a := &App[Q]{db: db, table: jobTable(c), prefix: c.TablePrefix, queues: make(map[string]*consumed)}
-	a.keep = ages{c.KeepCompleted, c.KeepDead}
+	a.explicitKeep = ages{c.KeepCompleted, c.KeepDead}
+	a.keep = a.explicitKeep
 	if a.table.ProcessedAt != "" { // other tables delete a job when it completes
 		a.keep.completed = cmp.Or(c.KeepCompleted, defaultKeepCompleted)
 	}
@@ -79,7 +81,7 @@ func New[Q Queue](db DB[Q], c Config) *App[Q] {
 		c.UI.Batches = append(slices.Clip(c.UI.Batches), a.batches.Batches)
 	}
 	a.Base = newBase(c)
-	a.checkRetention = a.warnOfMissingRetention
+	a.ownTable = a
 	if err := tableprefix.Check(c.TablePrefix); err != nil {
 		a.invalidPrefix = &settle.ConfigError{
 			Source: "app", Setting: "Config.TablePrefix", Reason: err.Error(),

@@ -27,7 +27,7 @@ type Base struct {
 	logging  sync.WaitGroup // the goroutines that log the settings
 	warned   sync.Map       // the queues and job types whose long timeout was logged
 
-	checkRetention func(*settle.Subscription) // does nothing without a database
+	ownTable appTable
 
 	consumers sync.Map // the *settings of each broker's queue by settle.Place, for Prepare
 
@@ -61,7 +61,7 @@ func newBase(c Config) *Base {
 		c.Telemetry.Observe(rt)
 	}
 	b := &Base{Router: job.NewRouter(), Runtime: rt, ui: settleui.New(rt, c.UI)}
-	b.checkRetention = func(*settle.Subscription) {}
+	b.ownTable = noTable{}
 	if c.OnFailure != nil {
 		b.reporter = &reporter{onFailure: c.OnFailure, logger: b.logger}
 	}
@@ -91,7 +91,7 @@ func (b *Base) Run(ctx context.Context) error {
 		b.Runtime.StartEmpty = true
 	}
 	for _, sub := range b.Runtime.Subscriptions() { // includes those that were added to the runtime directly
-		b.checkRetention(sub)
+		b.ownTable.warnOfMissingRetention(sub)
 	}
 	err := b.Runtime.Run(ctx)
 	b.mu.Lock()

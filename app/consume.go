@@ -3,6 +3,7 @@ package app
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/preset"
@@ -12,18 +13,16 @@ import (
 
 // Consume handles the messages of a source with the app's defaults. Get the source from the Jobs method
 // of a RabbitMQ, Kafka or Pulsar broker. For typed jobs, pass Router.Handler() as the handler.
-// For a queue of the app's table, use [App.Queue] instead, because Consume deletes no finished jobs.
+//
+// For a queue of the app's table, prefer [App.Queue]. Consume deletes finished jobs only if KeepCompleted or
+// KeepDead is set, in [Config] or as an option, and the queue has no Retention of its own in the runtime.
 //
 // The dead-letter queue is the queue's name followed by ".dead", unless the source names another with
 // a method DeadLetterName. Consume may be called while the app runs. Errors are returned by Run, or
 // logged if it has begun; see [settle.Runtime.Handle]. The result offers pausing and removal, and may be
 // ignored.
 func (b *Base) Consume(source settle.Source, workers int, handler settle.Handler, options ...Option) *settle.Subscription {
-	s, err := resolve(source, workers, defaults{timeout: defaultTimeout}, options)
-	if err != nil {
-		return b.fail(source, err)
-	}
-	return b.subscribe(s, handler, func(o settle.Options) *settle.Subscription {
+	return b.consume(source, workers, defaultTimeout, options, handler, func(o settle.Options) *settle.Subscription {
 		return b.Runtime.Handle(source, handler, o)
 	})
 }
@@ -33,12 +32,24 @@ func (b *Base) Consume(source settle.Source, workers int, handler settle.Handler
 func ConsumeTx[Q Queue, Tx any](a *App[Q], source settle.Source, workers int, box *inbox.Box[Tx],
 	handler func(context.Context, Tx, *settle.Delivery) settle.Outcome, options ...Option,
 ) *settle.Subscription {
-	s, err := resolve(source, workers, defaults{timeout: a.txTimeout()}, options)
-	if err != nil {
-		return a.fail(source, err)
-	}
-	return a.subscribe(s, handler, func(o settle.Options) *settle.Subscription {
+	return a.consume(source, workers, a.txTimeout(), options, handler, func(o settle.Options) *settle.Subscription {
 		return box.Handle(a.Runtime, source, handler, o)
+	})
+}
+
+// consume registers the handler of a source, and its retention if it is a queue of the app's table.
+func (b *Base) consume(source settle.Source, workers int, timeout time.Duration, options []Option, handler any, register registerFunc) *settle.Subscription {
+	keep := b.ownTable.explicitAges(source)
+	s, err := resolve(source, workers, defaults{timeout: timeout, keep: keep}, options)
+	if err != nil {
+		return b.fail(source, err)
+	}
+	return b.subscribe(s, handler, func(o settle.Options) *settle.Subscription {
+		sub := register(o)
+		if keep != nil {
+			b.ownTable.retain(source.(Queue), sub, s)
+		}
+		return sub
 	})
 }
 
@@ -81,7 +92,7 @@ func (b *Base) subscribe(s *settings, handler any, register registerFunc) *settl
 		if sub.WaitOpen(context.Background()) != nil {
 			return // the runtime reports the error
 		}
-		b.checkRetention(sub)
+		b.ownTable.warnOfMissingRetention(sub)
 		b.logSettings(s, notIsolated)
 		b.warnOfLongTimeouts(s, typed.RoutesOf(handler))
 	})

@@ -86,6 +86,7 @@ type settings struct {
 	settle.Options
 	source          string
 	keep            ages // zero keeps jobs indefinitely
+	explicitKeep    bool // an Option sets an age
 	explicitCrashes bool
 }
 
@@ -93,6 +94,7 @@ type settings struct {
 type defaults struct {
 	timeout time.Duration
 	keep    *ages // nil if the app does not delete the queue's messages
+	fair    bool  // the app builds the queue, so FairBy can apply
 }
 
 // resolve combines the options with the defaults. The runtime validates the result.
@@ -116,14 +118,15 @@ func resolve(source settle.Source, workers int, d defaults, options []Option) (*
 	case s.Workers != 0 && s.Workers != workers:
 		return invalid("Workers", fmt.Sprintf("it is %d in With, but the argument is %d", s.Workers, workers), "remove it from With")
 	case c.keep != (ages{}) && d.keep == nil:
-		return invalid("KeepCompleted or KeepDead", "it applies only to the queues of the app's table", "for such a queue, call Queue instead of Consume; otherwise use the broker's retention, or add a custom table's Retention to the runtime")
+		return invalid("KeepCompleted or KeepDead", "it applies only to the queues of the app's table", "use the broker's retention, or add a custom table's Retention to the runtime")
 	case c.fair != nil && *c.fair == control.ByQueue:
 		return invalid("FairBy", "it names no field", `pass control.ByKey or control.ByHeader("tenant")`)
-	case c.fair != nil && d.keep == nil:
+	case c.fair != nil && !d.fair:
 		return invalid("FairBy", "it applies only to the queues of the app's table", fairnessElsewhere(source))
 	}
 
 	jobs := settle.JobOptions(workers, deadLetterName(source))
+	s.explicitKeep = c.keep != ages{}
 	s.explicitCrashes = s.MaxCrashes != 0
 	s.Workers = workers
 	s.DeadLetter = cmp.Or(s.DeadLetter, jobs.DeadLetter)

@@ -1,7 +1,6 @@
 package app
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -90,7 +89,7 @@ func (a *App[Q]) StopQueue(ctx context.Context, name string) error {
 
 // addQueue registers the handler and the retention of a queue.
 func (a *App[Q]) addQueue(q Q, workers int, timeout time.Duration, options []Option, handler any, register registerFunc) {
-	s, err := resolve(q, workers, defaults{timeout, &a.keep}, options)
+	s, err := resolve(q, workers, defaults{timeout: timeout, keep: &a.keep, fair: true}, options)
 	if err != nil {
 		a.reject(err)
 		return
@@ -99,27 +98,16 @@ func (a *App[Q]) addQueue(q Q, workers int, timeout time.Duration, options []Opt
 	a.queuesMu.Lock()
 	_, exists := a.queues[name]
 	if !exists {
-		a.queues[name] = &consumed{sub: a.subscribe(s, handler, register), retention: a.addRetention(q, s)}
+		c := &consumed{sub: a.subscribe(s, handler, register), retention: retention(q, s)}
+		if c.retention != nil {
+			a.Runtime.Add(c.retention)
+		}
+		a.queues[name] = c
 	}
 	a.queuesMu.Unlock()
 	if exists {
 		a.reject(&settle.ConfigError{Source: s.source, Setting: "Queue", Reason: "it was added already", Fix: "use EnqueueOnly to get the queue again, or StopQueue before changing its settings"})
 	}
-}
-
-// addRetention adds and returns the service that deletes the old jobs of q, or nil if it keeps all.
-func (a *App[Q]) addRetention(q Q, s *settings) settle.Service {
-	if s.keep == (ages{}) {
-		return nil
-	}
-	r := sqlq.Retention{KeepProcessed: s.keep.completed, KeepDead: s.keep.dead, DeadLetter: s.DeadLetter}
-	const day = 24 * time.Hour
-	if cmp.Or(r.KeepProcessed, day) >= day && cmp.Or(r.KeepDead, day) >= day {
-		r.Every = 10 * time.Minute // every replica purges every queue
-	}
-	service := q.Retention(r)
-	a.Runtime.Add(service)
-	return service
 }
 
 // txTimeout returns the default timeout of a handler that runs in a transaction.

@@ -40,7 +40,12 @@ type retention struct {
 	q         *Queue
 	confirmed atomic.Bool // DeadLetter is known to name a dead-letter queue
 	idleCheck outage.Check
+	yields    func() bool // nil unless Until was called
 }
+
+// Until makes Serve return nil instead of starting a round once yields reports true. Package app calls it
+// before Serve.
+func (r *retention) Until(yields func() bool) { r.yields = yields }
 
 // retentionRetry is the longest pause after a failure.
 const retentionRetry = 5 * time.Second
@@ -74,6 +79,9 @@ func (r *retention) Serve(ctx context.Context, report func(error)) error {
 	var at progress
 	var last []*purge // of the last full round; nil if it failed
 	for started := false; ; at.nextRound(r.Every) {
+		if r.yields != nil && r.yields() {
+			return nil
+		}
 		var purges []*purge
 		var err error
 		first := !started
