@@ -84,6 +84,7 @@ func (p *pool) acquire(ctx context.Context) (pooledConn, error) {
 	}
 	use.Connected()
 	p.failover.inspect(c.Conn())
+	delete(c.Conn().PgConn().CustomData(), unreplicatedKey)
 	return pooledConn{c, use}, nil
 }
 
@@ -108,11 +109,10 @@ func (p *pool) Batch(ctx context.Context, steps []engine.Step) (err error) {
 	defer func() { c.release(err == nil) }()
 	native := c.Conn.Conn()
 	defer engine.Connected(ctx, func(ctx context.Context) { cancelQuery(ctx, native) })()
-	delete(native.PgConn().CustomData(), unreplicatedKey)
 	if err := p.batch(ctx, native, steps); err != nil || !p.durable {
 		return err
 	}
-	return checkReplicated(native)
+	return checkReplicated(ctx, native)
 }
 
 func (p *pool) batch(ctx context.Context, native *pgx.Conn, steps []engine.Step) error {
@@ -144,15 +144,16 @@ func (p *pool) Conn(ctx context.Context) (engine.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &conn{c: c.Conn, use: c.use, native: c.Conn.Conn()}, nil
+	return &conn{c: c.Conn, use: c.use, native: c.Conn.Conn(), durable: p.durable}, nil
 }
 
 // conn implements engine.Conn. It holds a pooled connection until Close or Kill.
 type conn struct {
-	c      *pgxpool.Conn
-	use    *admission.Statement
-	native *pgx.Conn
-	lent   *lentConn // replaces c if handlers receive a *sql.Tx
+	c       *pgxpool.Conn
+	use     *admission.Statement
+	native  *pgx.Conn
+	lent    *lentConn // replaces c if handlers receive a *sql.Tx
+	durable bool      // its commits must be confirmed by a synchronous standby
 
 	mu     sync.Mutex // guards the fields below
 	killed bool
@@ -175,6 +176,7 @@ func (c *conn) Batch(ctx context.Context, steps []engine.Step) error {
 }
 
 func (c *conn) Begin(ctx context.Context, first ...engine.Step) (engine.Tx, error) {
+	setInHandler(c.native, true)
 	first = slices.Concat(lockSteps(ctx), plannerSteps(c.native, first), first)
 	var b pgx.Batch
 	b.BeginTx(pgx.TxOptions{BeginQuery: begin})
@@ -242,6 +244,9 @@ func (c *conn) closeSocket() { _ = c.native.PgConn().Conn().Close() }
 func (c *conn) Close() error {
 	defer c.use.End(false)
 	c.mu.Lock()
+	if !c.closed && !c.killed { // otherwise the connection is no longer its own
+		setInHandler(c.native, false)
+	}
 	c.closed = true
 	killed := c.killed
 	c.mu.Unlock()

@@ -75,8 +75,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgconn/ctxwatch"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/settlemq/settle"
@@ -193,10 +191,7 @@ func Open(dsn string, o Options) (*DB, error) {
 	}
 	// pgx supports only UTF8, whatever the database's encoding.
 	config.ConnConfig.RuntimeParams["client_encoding"] = "UTF8"
-	// A handler whose context ends must not lose the transaction of its delivery.
-	config.ConnConfig.BuildContextWatcherHandler = func(c *pgconn.PgConn) ctxwatch.Handler {
-		return &pgconn.CancelRequestContextWatcherHandler{Conn: c, DeadlineDelay: cancelTimeout}
-	}
+	config.ConnConfig.BuildContextWatcherHandler = watchContexts(false)
 	config.ConnConfig.OnNotice = noteUnreplicated
 	config.AfterConnect = setConformingStrings
 	appPool, err := pgxpool.NewWithConfig(context.Background(), config.Copy())
@@ -204,6 +199,7 @@ func Open(dsn string, o Options) (*DB, error) {
 		d.watchdog.close()
 		return nil, fmt.Errorf("postgres: %w", err)
 	}
+	config.ConnConfig.BuildContextWatcherHandler = watchContexts(true)
 	config.AfterConnect = func(ctx context.Context, c *pgx.Conn) error {
 		return errors.Join(setConformingStrings(ctx, c), tuneSession(ctx, c))
 	}

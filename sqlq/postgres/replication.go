@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"context"
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
@@ -24,10 +25,13 @@ func noteUnreplicated(c *pgconn.PgConn, n *pgconn.Notice) {
 	}
 }
 
-// checkReplicated returns an error if the last commit may exist only on the primary.
-func checkReplicated(c *pgx.Conn) error {
-	if c.PgConn().CustomData()[unreplicatedKey] == nil {
+// checkReplicated returns an error if the last commit, which ran under ctx, may exist only on the primary.
+// A wrapped pool does not pass its notices on, and may have sent a cancel request if ctx has ended.
+func checkReplicated(ctx context.Context, c *pgx.Conn) error {
+	data := c.PgConn().CustomData()
+	mayBeCancelled := data[watcherKey] == nil && ctx.Err() != nil
+	if data[unreplicatedKey] == nil && !mayBeCancelled {
 		return nil
 	}
-	return engine.Unsure(fmt.Errorf("%w: committed on the primary, but the synchronous standby did not confirm in time", settle.ErrUnconfirmed))
+	return engine.Unsure(fmt.Errorf("%w: committed on the primary, but a synchronous standby may not have confirmed it", settle.ErrUnconfirmed))
 }

@@ -85,12 +85,16 @@ func (t *tx) Batch(ctx context.Context, steps []engine.Step) error {
 
 func (t *tx) Commit(ctx context.Context, last, after []engine.Step) error {
 	if !t.shared {
-		return commitSteps(ctx, t.c.native, nil, last, after)
+		if err := commitSteps(ctx, t.c.native, nil, last, after); err != nil || !t.c.durable {
+			return err
+		}
+		return checkReplicated(ctx, t.c.native)
 	}
 	// Commit through pgx, so that a handler that still holds the pgx.Tx cannot use it.
 	if err := t.Batch(ctx, append(last, t.resumeHandlerRole()...)); err != nil {
 		return errors.Join(err, t.Rollback(ctx))
 	}
+	setInHandler(t.c.native, false)
 	if err := t.native.Commit(ctx); err != nil {
 		return errors.Join(commitError(err), rollbackAfter(t.c.native, err))
 	}
