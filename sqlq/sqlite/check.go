@@ -122,7 +122,7 @@ func (d dialect) check(ctx context.Context, conn engine.Conn, l *engine.Layout, 
 	if k.missing, err = d.missingIndexes(ctx, conn, l); err != nil {
 		return nil, d.Explain(source, err)
 	}
-	for _, step := range []func(context.Context) error{k.checkDurability, k.checkTimes, k.checkTriggers, k.checkForeignKeys, k.checkUniqueIndexes, k.checkGroup, k.checkConstraints} {
+	for _, step := range []func(context.Context) error{k.checkDurability, k.checkLeaseTimes, k.checkTriggers, k.checkForeignKeys, k.checkUniqueIndexes, k.checkGroup, k.checkConstraints} {
 		if err := step(ctx); err != nil {
 			return nil, d.Explain(source, err)
 		}
@@ -156,11 +156,20 @@ func (k *checker) checkGroup(ctx context.Context) error {
 	return err
 }
 
-// checkTimes warns of time columns that contain text.
-func (k *checker) checkTimes(ctx context.Context) error {
-	texts, err := k.textTimes(ctx)
-	for _, column := range texts {
-		k.warn("column %q contains text in waiting rows, so they never become due; store microseconds since 1970", column)
+// checkLeaseTimes warns if the LockedUntil column of the first due rows contains text.
+func (k *checker) checkLeaseTimes(ctx context.Context) error {
+	l := k.l
+	if !l.Has(engine.RoleLockedUntil) {
+		return nil
+	}
+	first := strings.ReplaceAll(selectDue(l, "", "t."+l.Q(engine.RoleLockedUntil)), ":limit", fmt.Sprint(maxDueScan))
+	query, args, err := engine.CompileFor(k.d, l, fmt.Sprintf("SELECT 1 FROM (%s) WHERE a > %s LIMIT 1", first, maxInteger))
+	if err != nil {
+		return err
+	}
+	found, err := returnsRow(ctx, k.c, query, args...)
+	if found {
+		k.warn("column %q contains text in waiting rows, so their leases never end; store NULL, or microseconds since 1970", l.LockedUntil)
 	}
 	return err
 }
@@ -175,40 +184,6 @@ func queryString(ctx context.Context, db engine.Execer, query string) (string, e
 		err = rows.Scan(&s)
 	}
 	return s, errors.Join(err, rows.Err(), rows.Close())
-}
-
-// textTimes returns the time columns in which it finds text. It checks RetryAfter at the end of the
-// index, and LockedUntil in the first due rows.
-func (k *checker) textTimes(ctx context.Context) (found []string, err error) {
-	l := k.l
-	const latest = "9223372036854775807" // text sorts after every number
-	var probes []string
-	probe := func(r engine.Role, query string) {
-		probes = append(probes, fmt.Sprintf("SELECT %d WHERE EXISTS (%s)", r, query))
-	}
-	if l.Has(engine.RoleRetryAfter) {
-		c := "t." + l.Q(engine.RoleRetryAfter)
-		query := fmt.Sprintf("SELECT 1 FROM %s AS t WHERE %s AND %s > %s LIMIT 1", l.Ref(), l.Mine("t"), c, latest)
-		if l.Has(engine.RolePriority) {
-			query = levels(l) + fmt.Sprintf("SELECT 1 FROM settle_levels AS v WHERE EXISTS (SELECT 1 FROM %s AS t WHERE %s AND t.%s IS v.p AND %s > %s) LIMIT 1",
-				l.Ref(), l.Mine("t"), l.Q(engine.RolePriority), c, latest)
-		}
-		probe(engine.RoleRetryAfter, query)
-	}
-	if l.Has(engine.RoleLockedUntil) {
-		first := strings.ReplaceAll(selectDue(l, "", "t."+l.Q(engine.RoleLockedUntil)), ":limit", fmt.Sprint(maxDueScan))
-		probe(engine.RoleLockedUntil, fmt.Sprintf("SELECT 1 FROM (%s) WHERE a > %s LIMIT 1", first, latest))
-	}
-	if len(probes) == 0 {
-		return nil, nil
-	}
-	query, args, err := engine.CompileFor(k.d, l, strings.Join(probes, " UNION ALL "))
-	if err != nil {
-		return nil, err
-	}
-	var role int
-	err = k.eachRow(ctx, []any{&role}, func() { found = append(found, l.Column(engine.Role(role)).Name) }, query, args...)
-	return found, err
 }
 
 // missingIndexes returns the indexes that the table needs and lacks, judging by the query plans.

@@ -127,8 +127,8 @@ func (k *checker) checkTriggers(ctx context.Context) error {
 	return k.eachRow(ctx, []any{&name, &table, &ddl}, report, "SELECT name, tbl_name, sql FROM "+k.master()+" WHERE type = 'trigger' AND tbl_name COLLATE NOCASE IN (?1, ?2) ORDER BY name", k.l.Name, k.l.DeadName())
 }
 
-// checkForeignKeys warns of foreign keys to rows that an ack deletes, directly or by cascade. If
-// foreign keys are not enforced, no ON DELETE action runs.
+// checkForeignKeys warns of foreign keys to rows that an ack deletes, directly or by cascade. It fails
+// if the ack's connection does not enforce them, because no ON DELETE action would run.
 func (k *checker) checkForeignKeys(ctx context.Context) error {
 	if !k.l.Deletes() {
 		return nil
@@ -136,6 +136,9 @@ func (k *checker) checkForeignKeys(ctx context.Context) error {
 	enforced, err := queryString(ctx, k.c, "PRAGMA foreign_keys")
 	if err != nil {
 		return err
+	}
+	if k.l.Use.Transactional && k.d.path != "" { // the ack runs on the application's pool
+		enforced = "0"
 	}
 	var table, column string
 	var blockers []string
@@ -148,7 +151,11 @@ func (k *checker) checkForeignKeys(ctx context.Context) error {
 	switch {
 	case len(blockers) == 0:
 	case enforced == "0":
-		k.warn("foreign keys are not enforced on this connection, so deleting an acknowledged row leaves dangling references (%s) and ON DELETE does nothing; set a ProcessedAt column to keep the rows, or open the database yourself with PRAGMA foreign_keys = ON and use Wrap", strings.Join(blockers, "; "))
+		return &settle.ConfigError{
+			Source: k.source, Setting: "foreign_keys",
+			Reason: "an ack deletes its row on a connection that does not enforce foreign keys, which would leave dangling references in " + strings.Join(blockers, "; "),
+			Fix:    "set a ProcessedAt column to keep the rows, or Wrap a pool whose DSN has _pragma=foreign_keys(1)",
+		}
 	default:
 		k.warnings = append(k.warnings, k.l.Referred(k.source, blockers))
 	}

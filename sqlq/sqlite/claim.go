@@ -250,10 +250,11 @@ func (dialect) Due(l *engine.Layout) string {
 	}
 	if l.Has(engine.RoleRetryAfter) {
 		c := "t." + l.Q(engine.RoleRetryAfter)
-		later := fmt.Sprintf("SELECT %s AS a FROM %s AS t WHERE %s AND %s > :now ORDER BY %s LIMIT 1", c, l.Ref(), l.Mine("t"), c, claimOrder(l, "t"))
+		delayed := fmt.Sprintf("%s > :now AND %[1]s <= %s", c, maxInteger)
+		later := fmt.Sprintf("SELECT %s AS a FROM %s AS t WHERE %s AND %s ORDER BY %s LIMIT 1", c, l.Ref(), l.Mine("t"), delayed, claimOrder(l, "t"))
 		if l.Has(engine.RolePriority) {
-			level := fmt.Sprintf("(SELECT %s FROM %s AS t WHERE %s AND t.%s IS v.p AND %s > :now ORDER BY %s LIMIT 1)",
-				c, l.Ref(), l.Mine("t"), l.Q(engine.RolePriority), c, claimOrder(l, "t"))
+			level := fmt.Sprintf("(SELECT %s FROM %s AS t WHERE %s AND t.%s IS v.p AND %s ORDER BY %s LIMIT 1)",
+				c, l.Ref(), l.Mine("t"), l.Q(engine.RolePriority), delayed, claimOrder(l, "t"))
 			later = levels(l) + fmt.Sprintf("SELECT %s AS a FROM settle_levels AS v LIMIT %d", level, maxDueScan)
 		}
 		parts = append(parts, later)
@@ -264,10 +265,14 @@ func (dialect) Due(l *engine.Layout) string {
 	return fmt.Sprintf("SELECT min(a) - :now, min(a) FILTER (WHERE a > :now) - :now FROM (%s)", strings.Join(parts, " UNION ALL "))
 }
 
-// Stirring implements engine.Dialect. It searches each group for one due row.
+// Stirring implements engine.Dialect. It searches each group for one row that is due, or whose time is text.
 func (dialect) Stirring(l *engine.Layout) string {
-	first := strings.ReplaceAll(selectDue(l.InRound("s.value"), "", "1"), ":limit", "1")
-	return fmt.Sprintf("SELECT s.key FROM json_each(:groups) AS s WHERE (%s) IS NOT NULL", first)
+	l = l.InRound("s.value")
+	found := "(" + strings.ReplaceAll(selectDue(l, "", "1"), ":limit", "1") + ") IS NOT NULL"
+	if l.Has(engine.RoleRetryAfter) {
+		found += " OR EXISTS (" + selectTextDue(l, "1") + ")"
+	}
+	return "SELECT s.key FROM json_each(:groups) AS s WHERE " + found
 }
 
 // Peek implements engine.Dialect.

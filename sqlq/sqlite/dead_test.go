@@ -191,26 +191,21 @@ func TestOneTableUnderSeveralNamesHasOneLock(t *testing.T) {
 	}
 }
 
-// SQLite sorts text after all numbers, so a row with text in a time column is never due. Open warns
-// about it.
-func TestOpen_WarnsAboutTextInTimeColumns(t *testing.T) {
+// SQLite sorts text after all numbers, so such a lease never ends.
+func TestOpen_WarnsAboutTextInLockedUntil(t *testing.T) {
 	t.Parallel()
 	for _, priority := range []string{"", "priority"} {
-		for _, column := range []string{"retry_after", "locked_until"} {
-			t.Run(column+" "+priority, func(t *testing.T) {
-				db := openFile(t, Options{})
-				table := leased(time.Minute)
-				table.Priority = priority
-				q := newQueue(t, db, table)
-				sqltest.Publish(t, q, "x")
-				require.Empty(t, sqltest.OpenWarnings(t, q, settle.Options{}))
-				sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, "+column+") VALUES ('main', 'y', datetime('now', '-1 day'))")
-				warnings := sqltest.OpenWarnings(t, q, settle.Options{})
-				require.Len(t, warnings, 1)
-				assert.Contains(t, warnings[0], `"`+column+`" contains text`)
-				c := sqltest.Open(t, q, settle.Registration{})
-				assert.Equal(t, "x", string(sqltest.Receive(t, c, 1)[0].Body), "other rows must still be delivered")
-			})
-		}
+		db := openFile(t, Options{})
+		table := leased(time.Minute)
+		table.Priority = priority
+		q := newQueue(t, db, table)
+		sqltest.Publish(t, q, "x")
+		require.Empty(t, sqltest.OpenWarnings(t, q, settle.Options{}))
+		sqltest.Exec(t, &db.db, "INSERT INTO jobs (queue, payload, locked_until) VALUES ('main', 'y', datetime('now', '-1 day'))")
+		warnings := sqltest.OpenWarnings(t, q, settle.Options{})
+		require.Len(t, warnings, 1)
+		assert.Contains(t, warnings[0], `"locked_until" contains text`)
+		c := sqltest.Open(t, q, settle.Registration{})
+		assert.Equal(t, "x", string(sqltest.Receive(t, c, 1)[0].Body), "other rows must still be delivered")
 	}
 }

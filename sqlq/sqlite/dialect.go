@@ -70,7 +70,7 @@ func (dialect) AddHours(micros string, hours int) string {
 
 func (dialect) Out(r engine.Role, _ engine.Column, ref string) string {
 	if r == engine.RoleRetryAfter || r == engine.RoleCreatedAt || r == engine.RoleExpiresAt {
-		return "coalesce(" + ref + ", -9223372036854775808)"
+		return fmt.Sprintf("coalesce(iif(typeof(%s) = 'text', %s, %[1]s), -9223372036854775808)", ref, textMicros(ref))
 	}
 	return ref
 }

@@ -20,6 +20,7 @@ var (
 	_ schema.ConditionalDDL  = dialect{}
 	_ schema.ColumnInspector = dialect{}
 	_ schema.TimeShifter     = dialect{}
+	_ schema.TimeConverter   = dialect{}
 	_ schema.TableLister     = dialect{}
 	_ schema.Migrator        = dialect{}
 	_ schema.TableGuard      = dialect{}

@@ -187,7 +187,7 @@ func TestPublishIsDurable(t *testing.T) {
 	normal := "1"
 	for _, durable := range []bool{false, true} {
 		db := openFile(t, Options{Durable: durable})
-		for i, want := range []string{map[bool]string{false: normal, true: full}[durable], map[bool]string{false: normal, true: full}[durable], full} {
+		for i, want := range []string{full, map[bool]string{false: normal, true: full}[durable], full} {
 			assert.Equal(t, want, pragma(t, db.pools[i], "synchronous"), "pool %d", i)
 			assert.Equal(t, "wal", pragma(t, db.pools[i], "journal_mode"))
 		}

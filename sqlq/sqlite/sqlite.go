@@ -21,10 +21,10 @@
 //
 // # Durability
 //
-// The database runs in WAL mode. Publish waits for the disk (synchronous=FULL). Claims and
-// settlements do not (synchronous=NORMAL), unless Options.Durable is set. They survive a crash of
-// the process. A power failure can undo the latest of them, which redelivers messages but loses
-// none. Your own transactions keep the settings of their connection.
+// The database runs in WAL mode. Publish, transactional handlers and your own writes on [DB.SQL] wait
+// for the disk (synchronous=FULL). Claims and other settlements do not (synchronous=NORMAL), unless
+// Options.Durable is set. They survive a crash of the process. A power failure can undo the latest of
+// them, which redelivers messages but loses none.
 //
 // Times are stored in INTEGER columns, as microseconds since 1970 by the process's clock.
 //
@@ -149,10 +149,13 @@ func Open(path string, o Options) (*DB, error) {
 		}
 		return pool
 	}
-	d.pool = open(o.BusyTimeout, normal)
-	own := open(ownBusyTimeout, normal, tempInMemory)
-	durable := open(ownBusyTimeout, "FULL", tempInMemory)
-	ddl := open(ownBusyTimeout, "FULL")
+	// The application's pool keeps SQLite's defaults. With foreign keys, a migration that rebuilds a table
+	// would cascade.
+	const foreignKeys = "foreign_keys(1)"
+	d.pool = open(o.BusyTimeout, "FULL")
+	own := open(ownBusyTimeout, normal, tempInMemory, foreignKeys)
+	durable := open(ownBusyTimeout, "FULL", tempInMemory, foreignKeys)
+	ddl := open(ownBusyTimeout, "FULL", foreignKeys)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", source, err)
 	}
@@ -249,7 +252,8 @@ func dsn(path string, busy time.Duration, synchronous string, pragmas ...string)
 }
 
 // SQL returns a pool for the application's queries and transactions. After [Open], it uses WAL mode
-// and the busy timeout, and its transactions start with BEGIN IMMEDIATE.
+// and the busy timeout, its transactions start with BEGIN IMMEDIATE, and its commits wait for the disk.
+// As is SQLite's default, it does not enforce foreign keys.
 func (d *DB) SQL() *sql.DB { return d.pool }
 
 // Database returns the engine's view of the DB, for packages built on sqlq such as outbox.

@@ -27,6 +27,7 @@ type consumer struct {
 	lull         lull
 	checkRevived chan struct{} // signalled by the poller; nil if the table hides no rows
 	statistics   statistics
+	textTimes    textTimes
 	settled      chan struct{} // signalled when a row leaves flight
 	sawAt        time.Time     // last check that rows are visible; owned by the idle receiver
 	manyDueSoon  bool          // a short poll would probably be incomplete; owned by the idle receiver
@@ -81,6 +82,7 @@ func (s *consumer) Receive(ctx context.Context, buf []*settle.Delivery) (int, er
 			return 0, err
 		}
 		s.expire(ctx)
+		s.convertTimes(ctx)
 		if !s.levels.sufficed.Load() {
 			s.claims.readLevels(ctx)
 		}

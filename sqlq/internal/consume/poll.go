@@ -64,6 +64,7 @@ func (s *consumer) idle(ctx context.Context, tried bool) (pollResult, error) {
 	}
 	for slept := covered; ; slept = true {
 		s.expire(ctx)
+		s.convertTimes(ctx)
 		if s.visibilityCheckDue() {
 			endBlindSessions([]*consumer{s})
 		}

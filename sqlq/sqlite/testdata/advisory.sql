@@ -18,16 +18,16 @@ INSERT INTO "jobs" ("queue", "attempt", "retry_after", "headers", "msg_key", "pa
 INSERT INTO "jobs" ("id", "queue", "attempt", "retry_after", "headers", "msg_key", "payload") VALUES (?1, ?2, 1, ?3 + ?4, ?5, ?6, ?7);
 
 -- due :now :group
-SELECT min(a) - ?1, min(a) FILTER (WHERE a > ?1) - ?1 FROM (SELECT a FROM (SELECT 0 AS a FROM "jobs" AS t WHERE t."queue" = ?2 AND t."retry_after" <= ?1 ORDER BY t."retry_after", t."id" LIMIT +1000) UNION ALL SELECT a FROM (SELECT t."retry_after" AS a FROM "jobs" AS t WHERE t."queue" = ?2 AND t."retry_after" > ?1 ORDER BY t."retry_after", t."id" LIMIT 1));
+SELECT min(a) - ?1, min(a) FILTER (WHERE a > ?1) - ?1 FROM (SELECT a FROM (SELECT 0 AS a FROM "jobs" AS t WHERE t."queue" = ?2 AND t."retry_after" <= ?1 ORDER BY t."retry_after", t."id" LIMIT +1000) UNION ALL SELECT a FROM (SELECT t."retry_after" AS a FROM "jobs" AS t WHERE t."queue" = ?2 AND t."retry_after" > ?1 AND t."retry_after" <= 9223372036854775807 ORDER BY t."retry_after", t."id" LIMIT 1));
 
 -- due in which groups :groups :now :delay
-SELECT s.key FROM json_each(?1) AS s WHERE (SELECT 1 AS a FROM "jobs" AS t WHERE t."queue" = s.value AND t."retry_after" <= ?2 + ?3 ORDER BY t."retry_after", t."id" LIMIT +1) IS NOT NULL;
+SELECT s.key FROM json_each(?1) AS s WHERE (SELECT 1 AS a FROM "jobs" AS t WHERE t."queue" = s.value AND t."retry_after" <= ?2 + ?3 ORDER BY t."retry_after", t."id" LIMIT +1) IS NOT NULL OR EXISTS (SELECT 1 FROM "jobs" AS t WHERE t."queue" = s.value AND t."retry_after" > 9223372036854775807);
 
 -- candidates :group :now :held :limit
 SELECT t."id" AS a, 'it''s ' || coalesce(CAST(t."msg_key" AS TEXT), '') || '/' || coalesce(CAST(t."id" AS TEXT), '') AS b FROM "jobs" AS t WHERE t."queue" = ?1 AND t."retry_after" <= ?2 AND 'it''s ' || coalesce(CAST(t."msg_key" AS TEXT), '') || '/' || coalesce(CAST(t."id" AS TEXT), '') NOT IN (SELECT value FROM json_each(?3)) ORDER BY t."retry_after", t."id" LIMIT +?4;
 
 -- take :id :group :now
-UPDATE "jobs" SET "attempt" = min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1 WHERE "id" = ?1 AND "queue" = ?2 AND "retry_after" <= ?3 RETURNING "id", "payload", "attempt", coalesce("retry_after", -9223372036854775808), "headers", "msg_key";
+UPDATE "jobs" SET "attempt" = min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1 WHERE "id" = ?1 AND "queue" = ?2 AND "retry_after" <= ?3 RETURNING "id", "payload", "attempt", coalesce(iif(typeof("retry_after") = 'text', CAST(round(unixepoch("retry_after", 'subsec') * 1000) AS INTEGER) * 1000, "retry_after"), -9223372036854775808), "headers", "msg_key";
 
 -- ack :id :attempt
 DELETE FROM "jobs" WHERE "id" = ?1 AND ("attempt" = ?2) IS TRUE;

@@ -46,16 +46,16 @@ INSERT INTO "jobs" ("queue", "retry_after", "payload", "attempt", "unique_key", 
 SELECT CASE WHEN changes() > 0 THEN 1 WHEN EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?1 AND "queue" = ?2) THEN 0 ELSE 3 END;
 
 -- due :now :group
-SELECT min(a) - ?1, min(a) FILTER (WHERE a > ?1) - ?1 FROM (SELECT a FROM (SELECT 0 AS a FROM "jobs" AS t WHERE (t."locked_until" IS NULL OR t."locked_until" <= ?1) AND t."queue" = ?2 AND t."retry_after" <= ?1 ORDER BY t."retry_after", t."id" LIMIT +1000) UNION ALL SELECT a FROM (SELECT t."retry_after" AS a FROM "jobs" AS t WHERE (t."locked_until" IS NULL OR t."locked_until" <= ?1) AND t."queue" = ?2 AND t."retry_after" > ?1 ORDER BY t."retry_after", t."id" LIMIT 1));
+SELECT min(a) - ?1, min(a) FILTER (WHERE a > ?1) - ?1 FROM (SELECT a FROM (SELECT 0 AS a FROM "jobs" AS t WHERE (t."locked_until" IS NULL OR t."locked_until" <= ?1) AND t."queue" = ?2 AND t."retry_after" <= ?1 ORDER BY t."retry_after", t."id" LIMIT +1000) UNION ALL SELECT a FROM (SELECT t."retry_after" AS a FROM "jobs" AS t WHERE (t."locked_until" IS NULL OR t."locked_until" <= ?1) AND t."queue" = ?2 AND t."retry_after" > ?1 AND t."retry_after" <= 9223372036854775807 ORDER BY t."retry_after", t."id" LIMIT 1));
 
 -- due in which groups :groups :now :delay
-SELECT s.key FROM json_each(?1) AS s WHERE (SELECT 1 AS a FROM "jobs" AS t WHERE (t."locked_until" IS NULL OR t."locked_until" <= ?2) AND t."queue" = s.value AND t."retry_after" <= ?2 + ?3 ORDER BY t."retry_after", t."id" LIMIT +1) IS NOT NULL;
+SELECT s.key FROM json_each(?1) AS s WHERE (SELECT 1 AS a FROM "jobs" AS t WHERE (t."locked_until" IS NULL OR t."locked_until" <= ?2) AND t."queue" = s.value AND t."retry_after" <= ?2 + ?3 ORDER BY t."retry_after", t."id" LIMIT +1) IS NOT NULL OR EXISTS (SELECT 1 FROM "jobs" AS t WHERE (t."locked_until" IS NULL OR t."locked_until" <= ?2) AND t."queue" = s.value AND t."retry_after" > 9223372036854775807);
 
 -- candidates :now :group :held :limit
 SELECT t."id" AS a, 'jobs-' || coalesce(CAST(t."id" AS TEXT), '') AS b FROM "jobs" AS t WHERE (t."locked_until" IS NULL OR t."locked_until" <= ?1) AND t."queue" = ?2 AND t."retry_after" <= ?1 AND 'jobs-' || coalesce(CAST(t."id" AS TEXT), '') NOT IN (SELECT value FROM json_each(?3)) ORDER BY t."retry_after", t."id" LIMIT +?4;
 
 -- take :id :group :now
-UPDATE "jobs" SET "attempt" = min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1 WHERE "id" = ?1 AND "queue" = ?2 AND "retry_after" <= ?3 RETURNING "id", "payload", "attempt", coalesce("retry_after", -9223372036854775808), "headers", "msg_key", coalesce("created_at", -9223372036854775808), coalesce("expires_at", -9223372036854775808), "snoozes", "unique_key";
+UPDATE "jobs" SET "attempt" = min(max(CAST(coalesce("attempt", 1) AS INTEGER), 1), 2147483646) + 1 WHERE "id" = ?1 AND "queue" = ?2 AND "retry_after" <= ?3 RETURNING "id", "payload", "attempt", coalesce(iif(typeof("retry_after") = 'text', CAST(round(unixepoch("retry_after", 'subsec') * 1000) AS INTEGER) * 1000, "retry_after"), -9223372036854775808), "headers", "msg_key", coalesce(iif(typeof("created_at") = 'text', CAST(round(unixepoch("created_at", 'subsec') * 1000) AS INTEGER) * 1000, "created_at"), -9223372036854775808), coalesce(iif(typeof("expires_at") = 'text', CAST(round(unixepoch("expires_at", 'subsec') * 1000) AS INTEGER) * 1000, "expires_at"), -9223372036854775808), "snoozes", "unique_key";
 
 -- ack :id :attempt
 DELETE FROM "jobs" WHERE "id" = ?1 AND ("attempt" = ?2) IS TRUE;
