@@ -35,7 +35,7 @@ func (sub *Subscription) joinControl(ctx context.Context, control Control) error
 		Throttle: sub.intake.setThrottle,
 		Revoke:   func(d *Delivery) { d.endContext(ErrPermitLost) },
 
-		Subscription: sub, Load: sub.load, Watch: &sub.watch,
+		Subscription: sub, Runtime: sub.rt, Load: sub.load, Watch: &sub.watch,
 	}
 	if sub.place.Control == "" {
 		member.Former = sub.place.spelledName()

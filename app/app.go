@@ -68,7 +68,6 @@ func New[Q Queue](db DB[Q], c Config) *App[Q] {
 	jobs := db.Queue(a.table)
 	c.Control.Schema = cmp.Or(c.Control.Schema, a.table.Schema)
 	c.Control.Table = tableprefix.Apply(c.TablePrefix, cmp.Or(c.Control.Table, control.DefaultTable), control.DefaultTable)
-	a.Control = control.New(db, c.Control)
 	a.Scheduler = &schedule.Scheduler{DB: db, TableSchema: a.table.Schema}
 	if c.TablePrefix != "" {
 		a.Scheduler.Table = c.TablePrefix + tableprefix.Schedules
@@ -89,6 +88,8 @@ func New[Q Queue](db DB[Q], c Config) *App[Q] {
 		}
 		a.reject(a.invalidPrefix)
 	}
+	c.Control.Runtime = a.Runtime
+	a.Control = control.New(db, c.Control)
 	a.Runtime.Control = a.Control
 	a.Runtime.Add(a.Scheduler)
 	if a.table.Batch != "" || c.Batches != (batch.Options{}) {

@@ -70,7 +70,7 @@ func testParts[Q app.Queue](t *testing.T, db app.DB[Q]) {
 	}
 	assert.NotContains(t, page, "jobs/default")
 
-	require.NoError(t, a.Control.Pause(t.Context(), control.NameOf(emails)))
+	require.NoError(t, a.Control.Pause(t.Context(), "emails"))
 	require.Eventually(t, func() bool { return a.Runtime.Status()[0].State == settle.StatePaused }, sqltest.Deadline, 5*time.Millisecond)
 }
 

@@ -72,7 +72,7 @@ func (p *historyPage) estimate(ctx context.Context, s summary) {
 func (p *historyPage) load(ctx context.Context, ctl *control.Control, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
-	all, err := ctl.History(ctx, p.Span, name)
+	all, err := ctl.History(ctx, p.Span, control.Exactly(name))
 	if err != nil {
 		return err
 	}

@@ -197,7 +197,7 @@ func (h *handler) showControl(w http.ResponseWriter, r *http.Request, at address
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
-	shared, err := h.control().Queue(ctx, at.Queue)
+	shared, err := h.control().Queue(ctx, control.Exactly(at.Queue))
 	if err != nil {
 		h.fail(w, r, cmp.Or(rejected, err))
 		return
@@ -240,7 +240,7 @@ func (h *handler) changeControl(w http.ResponseWriter, r *http.Request, at addre
 			next.After = ""
 		}
 	case do == "remove limit" && at.Limit:
-		err = h.control().RemoveLimit(ctx, at.Queue, control.By(at.By), at.Key)
+		err = h.control().RemoveLimit(ctx, control.Exactly(at.Queue), control.By(at.By), at.Key)
 		err = h.logChange(ctx, err, "limit removed from web UI", "queue", at.Queue, "by", at.By, "key", at.Key)
 	default:
 		err = unknownAction(do)
@@ -260,7 +260,7 @@ func (h *handler) setLimit(ctx context.Context, queue string, in limitInput) err
 	if l.Key != "" && !h.sees.limitKeys(l.By) { // its use would show whether the key exists
 		return h.sees.deny("a limit for one value")
 	}
-	err = h.control().SetLimit(ctx, queue, l)
+	err = h.control().SetLimit(ctx, control.Exactly(queue), l)
 	if _, invalid := errors.AsType[*settle.ConfigError](err); invalid {
 		return inputError{fmt.Errorf("the limit was not set: %w", err)}
 	}

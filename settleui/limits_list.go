@@ -79,7 +79,7 @@ func (v visibility) findLimits(all []control.Limit, search string) []control.Lim
 // hasPagesOfLimits reports whether a queue's limits need more than one page. After an error it reports
 // false, and leaves the error to that page.
 func (h *handler) hasPagesOfLimits(ctx context.Context, queue string) bool {
-	shared, err := h.control().Queue(ctx, queue)
+	shared, err := h.control().Queue(ctx, control.Exactly(queue))
 	return err == nil && len(h.sees.findLimits(shared.Limits, "")) > limitsShown
 }
 

@@ -44,8 +44,8 @@ func (h *handler) pauseQueue(r *http.Request, q queue, do string) error {
 	}
 	if q.sub == nil && q.jobs != nil && q.suffix != "" {
 		// The consumers may name no schema, or run a release that ignores it.
-		own, _ := h.control().Queue(r.Context(), q.Label)
-		if plain, _ := h.control().Queue(r.Context(), q.jobs.Place().Queue); !own.Known && plain.Known {
+		own, _ := h.control().Queue(r.Context(), control.Exactly(q.Label))
+		if plain, _ := h.control().Queue(r.Context(), control.Exactly(q.jobs.Place().Queue)); !own.Known && plain.Known {
 			return inputError{fmt.Errorf("no consumer has used the name %q; if its consumers use %q, change that on the Limits page", q.Label, plain.Name)}
 		}
 	}
@@ -57,16 +57,16 @@ func (h *handler) pauseShared(r *http.Request, name, do string) error {
 	ctx, cancel := context.WithTimeout(r.Context(), listTimeout)
 	defer cancel()
 	if do == "resume" {
-		return h.logChange(ctx, h.control().Resume(ctx, name), "queue resumed in all processes from web UI", "queue", name)
+		return h.logChange(ctx, h.control().Resume(ctx, control.Exactly(name)), "queue resumed in all processes from web UI", "queue", name)
 	}
 	until, err := pauseEnd(r)
 	switch {
 	case err != nil:
 		return inputError{err}
 	case until.IsZero():
-		return h.logChange(ctx, h.control().Pause(ctx, name), "queue paused in all processes from web UI", "queue", name)
+		return h.logChange(ctx, h.control().Pause(ctx, control.Exactly(name)), "queue paused in all processes from web UI", "queue", name)
 	}
-	return h.logChange(ctx, h.control().PauseUntil(ctx, name, until), "queue paused in all processes from web UI", "queue", name, "until", until)
+	return h.logChange(ctx, h.control().PauseUntil(ctx, control.Exactly(name), until), "queue paused in all processes from web UI", "queue", name, "until", until)
 }
 
 // pauseEnd returns the end of the pause that the form asks for, or zero if it has none.

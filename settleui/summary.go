@@ -288,7 +288,7 @@ func (h *handler) loadStatus(ctx context.Context, t *tabs, deadline time.Time) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, depthTimeout)
 	defer cancel()
-	shared, err := ctl.Queue(ctx, counted.Label)
+	shared, err := ctl.Queue(ctx, control.Exactly(counted.Label))
 	if err != nil {
 		return
 	}

@@ -267,7 +267,7 @@ func (s *shell) pause(ctx context.Context, cmd *cli.Command) error {
 		}
 		q.Paused = true
 		q.PausedUntil = until
-		return s.applyControl(cmd, q, "paused "+pauseText(q), func() error { return ctl.PauseUntil(ctx, q.Name, until) })
+		return s.applyControl(cmd, q, "paused "+pauseText(q), func() error { return ctl.PauseUntil(ctx, control.Exactly(q.Name), until) })
 	})
 }
 
@@ -280,7 +280,7 @@ func (s *shell) resume(ctx context.Context, cmd *cli.Command) error {
 		}
 		q.Paused = false
 		q.PausedUntil = time.Time{}
-		return s.applyControl(cmd, q, done, func() error { return ctl.Resume(ctx, q.Name) })
+		return s.applyControl(cmd, q, done, func() error { return ctl.Resume(ctx, control.Exactly(q.Name)) })
 	})
 }
 

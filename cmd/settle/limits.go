@@ -80,7 +80,7 @@ func (s *shell) limitsSet(ctx context.Context, cmd *cli.Command) error {
 		} else {
 			q.Limits = append(q.Limits, l)
 		}
-		return s.applyControl(cmd, q, done, func() error { return ctl.SetLimit(ctx, q.Name, l) })
+		return s.applyControl(cmd, q, done, func() error { return ctl.SetLimit(ctx, control.Exactly(q.Name), l) })
 	})
 }
 
@@ -137,7 +137,7 @@ func (s *shell) limitsRemove(ctx context.Context, cmd *cli.Command) error {
 		}
 		done := "limit removed: " + q.Limits[i].String()
 		q.Limits = slices.Delete(q.Limits, i, i+1)
-		return s.applyControl(cmd, q, done, func() error { return ctl.RemoveLimit(ctx, q.Name, l.By, l.Key) })
+		return s.applyControl(cmd, q, done, func() error { return ctl.RemoveLimit(ctx, control.Exactly(q.Name), l.By, l.Key) })
 	})
 }
 

@@ -32,6 +32,8 @@ type Member[D any] struct {
 
 	// Subscription is the *settle.Subscription, for reports.
 	Subscription any
+	// Runtime is its *settle.Runtime, whose other queues may have similar names.
+	Runtime any
 	// Watch finds the symptoms of the subscription.
 	Watch *symptom.Queue
 	// Load returns the number of workers that have a delivery, and whether the breaker is not closed.

@@ -6,18 +6,25 @@
 // as can the settle command and the web UI:
 //
 //	a := app.New(db, app.Config{})
-//	orders := control.NameOf(a.Queue("orders", 8))
+//	a.Queue("orders", 8)
 //	err := a.Migrate(ctx)
 //
-//	err = a.Control.SetLimit(ctx, orders, control.Limit{Concurrency: 20})
-//	err = a.Control.SetLimit(ctx, orders, control.Limit{By: control.ByHeader("tenant"), Concurrency: 2, Rate: 5})
-//	err = a.Control.PauseUntil(ctx, orders, time.Now().Add(time.Hour))
+//	err = a.Control.SetLimit(ctx, "orders", control.Limit{Concurrency: 20})
+//	err = a.Control.SetLimit(ctx, "orders", control.Limit{By: control.ByHeader("tenant"), Concurrency: 2, Rate: 5})
+//	err = a.Control.PauseUntil(ctx, "orders", time.Now().Add(time.Hour))
 //
 // Without the app, create the table of [New], and set Runtime.Control to its result in every process.
 //
-// [NameOf] returns a queue's name: the name of a RabbitMQ queue, "topic/subscription" on Pulsar,
-// "topic/group" on Kafka, and "table", "table/group" or "schema:table/group" for a queue table. See
-// docs/shared-limits.md.
+// # Names
+//
+// A queue's state is stored under its control name, which [NameOf] returns: the name of a RabbitMQ queue,
+// "topic/subscription" on Pulsar, "topic/group" on Kafka, and "table", "table/group" or "schema:table/group"
+// for a queue table.
+//
+// Every method also takes a plain name, which is the group of a table, or the topic. A name that a consumer
+// uses as its control name always means that queue. A plain name that fits several queues is a
+// [*settle.ConfigError]. A change to a name that fits none is stored, and applies to the first queue that
+// starts with that name. A name may have up to 16 KiB. See docs/shared-limits.md.
 //
 // # Guarantees
 //
@@ -109,6 +116,8 @@ type Options struct {
 	Version string
 	// DisableReports keeps this process from recording its workers and the history of its queues.
 	DisableReports bool
+	// Runtime lets names resolve to the runtime's queues before they have started. The app sets it.
+	Runtime *settle.Runtime
 }
 
 // Control reads and changes the shared state of queues, and implements [settle.Control]. It is safe
@@ -117,7 +126,8 @@ type Control struct {
 	store   store
 	lease   time.Duration
 	logger  *slog.Logger
-	invalid error // the validation error, returned by every call
+	runtime *settle.Runtime // nil without Options.Runtime
+	invalid error           // the validation error, returned by every call
 	poller  poller
 	reports reports
 	samples latestSamples
@@ -128,7 +138,7 @@ type Control struct {
 
 	useRegistry
 
-	sourceCheck, useCheck, pauseCheck, shareCheck, listCheck, insertCheck outage.Check
+	sourceCheck, useCheck, pauseCheck, shareCheck, listCheck, insertCheck, pendingCheck outage.Check
 }
 
 var _ settle.Control = (*Control)(nil)
@@ -144,6 +154,7 @@ func New(db DB, o Options) *Control {
 		}},
 		samples: latestSamples{turn: make(chan struct{}, 1)},
 		lease:   cmp.Or(o.Lease, defaultLease),
+		runtime: o.Runtime,
 		logger:  logs.OrInherited(o.Logger),
 	}
 	c.useRegistry = tablejobs.NewRegistry(c.readUses)

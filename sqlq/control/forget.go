@@ -12,7 +12,23 @@ import (
 //
 // Stop the queue's consumers first, because they would run without the pause and the limits. Forget
 // changes no message, and does nothing for an unknown name. After an error, call it again.
-func (c *Control) Forget(ctx context.Context, queue string) error {
+//
+// If a plain name has a pause or limits that apply to no queue, Forget deletes only those.
+func (c *Control) Forget(ctx context.Context, name string) error {
+	r, err := c.resolve(ctx, name)
+	if r.stray != "" {
+		return c.forget(ctx, r.stray)
+	}
+	if err == nil {
+		err = c.movePending(ctx, r)
+	}
+	if err != nil {
+		return err
+	}
+	return c.forget(ctx, r.name)
+}
+
+func (c *Control) forget(ctx context.Context, queue string) error {
 	known, err := c.describe(ctx, digest(queue))
 	if err != nil {
 		return err

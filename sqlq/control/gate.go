@@ -41,6 +41,9 @@ type queueGate struct {
 	invalidRow *symptom.Reporter
 	closed     bool // guarded by reports.mu
 
+	plainID       string // the id of the row of the queue's plain name, unless that is its control name
+	plainRevision int64  // of that row, when takePending last read it
+
 	// mu guards the fields below, and all scopes and passes. The member's functions are called with
 	// it held.
 	mu        sync.Mutex
@@ -83,6 +86,19 @@ func (c *Control) Join(ctx context.Context, m gate.Member[*settle.Delivery]) (ga
 		control: c, member: m, id: schema.NewID(), state: state, throttle: gate.NoThrottle,
 		kick: make(chan struct{}, 1), stopped: make(chan struct{}), scopes: make(map[scopeKey]*scope),
 		invalidRow: symptom.NewReporter(ctx),
+	}
+	if sub, ok := m.Subscription.(*settle.Subscription); ok {
+		if plain := plainName(sub.Status().Place); plain != m.Queue {
+			g.plainID = digest(plain)
+		}
+	}
+	if err := g.takePending(ctx, snap); err != nil {
+		return nil, err
+	}
+	if g.plainRevision != 0 { // this process or another may have moved changes to the queue's row
+		if snap, _, err = c.store.readLatest(ctx, queuesParent); err != nil {
+			return nil, err
+		}
 	}
 	if err := c.apply(ctx, snap, g); err != nil {
 		return nil, err

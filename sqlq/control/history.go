@@ -90,10 +90,18 @@ func (c Counts) plus(o Counts) Counts {
 func (c *Control) History(ctx context.Context, span Span, queues ...string) ([]History, error) {
 	r, ok := rings[span]
 	if !ok {
-		return nil, c.store.Reject("span", fmt.Sprintf("%q is unknown", span), "use control.Hour, control.Day or control.Week")
+		return nil, c.store.Reject("span", fmt.Sprintf("%.100q is unknown", span), "use control.Hour, control.Day or control.Week")
 	}
 	if c.invalid != nil {
 		return nil, c.invalid
+	}
+	queues = slices.Clone(queues)
+	for i, name := range queues {
+		r, err := c.resolve(ctx, name)
+		if err != nil {
+			return nil, err
+		}
+		queues[i] = r.name
 	}
 	clock, err := c.store.read(ctx, historyParent, "none")
 	if err != nil {

@@ -19,7 +19,7 @@ import (
 // each spelling of its topics. A queue obeys the rows of these names in addition to its own. If no
 // other queue has them, changes are written there, so that processes of both releases see them.
 
-// NameOf returns the name that the methods of [Control] take for a source.
+// NameOf returns the control name of a source.
 //
 // A Pulsar name omits "persistent://" and "public/default/". On SQLite, the schema "main" counts as
 // none. A change to an unknown name is stored, and logs a warning with the closest known name.
@@ -140,7 +140,7 @@ func (c *Control) change(ctx context.Context, queue string, edit func(*queueStat
 		}
 		return edit(q)
 	})
-	if err == nil && !own.Known {
+	if err == nil && !own.Known && plainNames(c.runtime)[queue] == "" {
 		all, _, _ := c.states(ctx) // the change is stored even if this fails
 		if _, closest := lookUp(all, own.Name); closest != "" {
 			c.warnUnknown(own.Name, closest)
@@ -216,6 +216,6 @@ func isPart(part, name text) bool {
 func (c *Control) warnUnknown(name text, closest string) {
 	if _, logged := c.unknown.LoadOrStore(name, nil); !logged {
 		c.logger.Warn("control: no consumer has used this queue name", "queue", string(name), "closest", closest,
-			"hint", "unless the queue is new, its pause and limits have no effect; pass control.NameOf(source)")
+			"hint", "unless the queue is new, its pause and limits have no effect; correct the name, and remove the old one with Forget")
 	}
 }

@@ -221,19 +221,19 @@ func TestUnknownName_IsReportedWithTheClosest(t *testing.T) {
 		set := func(name string) { require.NoError(t, ctl.SetLimit(t.Context(), name, Limit{Concurrency: 1})) }
 		set("a:jobs/emails")
 		if early {
-			set("emails")
+			set(Exactly("emails"))
 		}
 		f.startAt(inSchema("a"), ctl, ack)
 		f.startAt(settle.Place{Queue: "mails"}, ctl, ack)
 		set("jobs/emails")
 		if !early {
 			assert.Empty(t, log.String())
-			set("emails")
-			set("emails")
+			set(Exactly("emails"))
+			set(Exactly("emails"))
 		}
 		assert.Equal(t, 1, strings.Count(log.String(), "\n"), log.String())
 		assert.Contains(t, log.String(), "queue=emails closest=a:jobs/emails")
-		assert.Equal(t, "a:jobs/emails", f.state("emails").Closest)
+		assert.Equal(t, "a:jobs/emails", f.state(Exactly("emails")).Closest)
 		assert.True(t, f.state("jobs/emails").Known)
 	}
 }

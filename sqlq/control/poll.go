@@ -142,6 +142,9 @@ func (c *Control) poll(ctx context.Context, gates []*queueGate) error {
 	}
 	for _, g := range gates {
 		g.removeEndedPause(ctx, snap.now)
+		if err := g.takePending(ctx, snap); err != nil { // the change raced with the queue's start
+			c.pendingCheck.Record(ctx, c.logger, pendingTask, err)
+		}
 	}
 	return nil
 }

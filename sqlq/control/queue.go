@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/settlemq/settle"
@@ -69,6 +70,7 @@ type queueState struct {
 	Resumed int64  `json:"resumed,omitempty"` // the formerRevision whose pause this queue ignores
 	// Defaults are the latest arguments of SetDefaultLimit. A limit that differs is an operator's.
 	Defaults []storedLimit `json:"defaults,omitempty"`
+	Pending  bool          `json:"pending,omitempty"` // see resolve.go
 
 	formerRevision int64 // the sum of the revisions of the Former rows; set for an edit
 }
@@ -145,7 +147,7 @@ func (c *Control) update(ctx context.Context, queue string, edit func(*queueStat
 	case c.invalid != nil:
 		return c.invalid
 	case queue == "":
-		return c.store.Reject("queue", "the name is empty", "pass control.NameOf(source)")
+		return c.store.Reject("queue", "the name is empty", "pass the queue's name")
 	}
 	id := digest(queue)
 	for try := 1; try <= maxConflicts; try++ {
@@ -196,7 +198,7 @@ func (c *Control) Pause(ctx context.Context, queue string) error {
 // PauseUntil is like [Control.Pause], but the pause ends at the given time by the database's clock.
 // It replaces any earlier pause. The zero time means until Resume; a past time is an error.
 func (c *Control) PauseUntil(ctx context.Context, queue string, until time.Time) error {
-	return c.change(ctx, queue, func(q *queueState) error {
+	return c.changeNamed(ctx, queue, func(q *queueState) error {
 		q.Paused = true
 		q.Until = 0
 		if until.IsZero() {
@@ -213,7 +215,7 @@ func (c *Control) PauseUntil(ctx context.Context, queue string, until time.Time)
 // Resume ends the queue's shared pause. It does nothing if there is none, and does not end a pause
 // of [settle.Subscription.Pause].
 func (c *Control) Resume(ctx context.Context, queue string) error {
-	return c.change(ctx, queue, func(q *queueState) error {
+	return c.changeNamed(ctx, queue, func(q *queueState) error {
 		q.Paused = false
 		q.Until = 0
 		q.Resumed = q.formerRevision
@@ -258,11 +260,11 @@ func (q *queueState) adopt(l storedLimit) bool {
 }
 
 func (c *Control) setLimit(ctx context.Context, queue string, l Limit, isDefault bool) error {
-	source := fmt.Sprintf("control: limit of queue %q", queue)
+	source := fmt.Sprintf("control: limit of queue %.200q", strings.TrimPrefix(queue, exactPrefix))
 	if setting, reason, fix := l.invalid(); reason != "" {
 		return &settle.ConfigError{Source: source, Setting: setting, Reason: reason, Fix: fix}
 	}
-	err := c.change(ctx, queue, func(q *queueState) error {
+	err := c.changeNamed(ctx, queue, func(q *queueState) error {
 		stored := storedLimit{By: text(l.By), Key: text(l.Key), Concurrency: l.Concurrency, Rate: l.Rate, Burst: l.Burst}
 		switch i, found := q.find(l.By, l.Key); {
 		case isDefault && !q.adopt(stored):
@@ -276,7 +278,7 @@ func (c *Control) setLimit(ctx context.Context, queue string, l Limit, isDefault
 		return nil
 	})
 	if errors.Is(err, errSeemsUnchanged) { // a process with only a replica may set its limits at each start
-		c.logger.Warn("control: limit confirmed only by a replica", "queue", queue, "hint", "to change a limit, connect to the primary")
+		c.logger.Warn("control: limit confirmed only by a replica", "queue", strings.TrimPrefix(queue, exactPrefix), "hint", "to change a limit, connect to the primary")
 		return nil
 	}
 	return err
@@ -285,10 +287,10 @@ func (c *Control) setLimit(ctx context.Context, queue string, l Limit, isDefault
 // RemoveLimit removes the queue's limit with the given By and Key. It returns [ErrNoLimit] if there
 // is none.
 func (c *Control) RemoveLimit(ctx context.Context, queue string, by By, key string) error {
-	return c.change(ctx, queue, func(q *queueState) error {
+	return c.changeNamed(ctx, queue, func(q *queueState) error {
 		i, found := q.find(by, key)
 		if !found {
-			return fmt.Errorf("%w: queue %q, by %q, key %q", ErrNoLimit, queue, string(by), key)
+			return fmt.Errorf("%w: queue %.200q, by %.300q, key %.300q", ErrNoLimit, strings.TrimPrefix(queue, exactPrefix), string(by), key)
 		}
 		q.Limits = slices.Delete(q.Limits, i, i+1)
 		return nil
@@ -303,6 +305,11 @@ func (c *Control) Queues(ctx context.Context) ([]Queue, error) {
 
 // Queue returns the state of one queue. For an unknown name, only Name and Closest are set.
 func (c *Control) Queue(ctx context.Context, name string) (Queue, error) {
+	r, err := c.resolve(ctx, name)
+	if err != nil {
+		return Queue{Name: r.name}, err
+	}
+	name = cmp.Or(r.from, r.name)
 	found, err := c.describe(ctx, digest(name))
 	found = append(found, Queue{Name: name})
 	if err == nil {

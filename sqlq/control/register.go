@@ -124,6 +124,7 @@ func (r *registration) mark(q *queueState) {
 	q.addFormer(r.former...)
 	q.Known = true
 	q.Current = true
+	q.Pending = false
 }
 
 // registered returns the state that the queue's row in the snapshot should have.
@@ -168,7 +169,7 @@ func (c *Control) warnOfNames(all []queueState, own queueState) {
 			"hint", "move its pause and limits to each queue's own name; if it is the name of a table without Schema, set ControlName on the other table")
 	}
 	for _, q := range all {
-		if !q.Known && isPart(q.Name, own.Name) && !slices.ContainsFunc(all, func(other queueState) bool { return other.obeys(q.Name) }) {
+		if !q.Known && !q.Pending && isPart(q.Name, own.Name) && !slices.ContainsFunc(all, func(other queueState) bool { return other.obeys(q.Name) }) {
 			c.warnUnknown(q.Name, string(own.Name))
 		}
 	}
