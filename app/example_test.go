@@ -347,7 +347,7 @@ func Example_rateLimitPerCustomer() {
 		log.Fatal(err)
 	}
 	hourly := control.Limit{By: control.ByKey, Rate: 1.0 / 3600}
-	if err := a.Control.SetDefaultLimit(ctx, control.NameOf(exports), hourly); err != nil {
+	if err := a.Control.SetDefaultLimit(ctx, "exports", hourly); err != nil {
 		log.Fatal(err)
 	}
 	for _, customer := range []string{"ann", "ann", "bob"} {

@@ -23,7 +23,7 @@ func TestLimit_RatePerCustomer(t *testing.T) {
 	backlog := append(slices.Repeat([]settle.Message{{Key: "ann"}}, 1000), settle.Message{Key: "bob"})
 	hourly := control.Limit{By: control.ByKey, Rate: 1.0 / 3600}
 	require.NoError(t, a.Migrate(ctx))
-	require.NoError(t, a.Control.SetDefaultLimit(ctx, control.NameOf(calls), hourly))
+	require.NoError(t, a.Control.SetDefaultLimit(ctx, "calls", hourly))
 	require.NoError(t, calls.Publish(ctx, backlog...))
 	called := []string{}
 	a.Router.Untyped = func(_ context.Context, d *settle.Delivery) settle.Outcome {

@@ -80,7 +80,7 @@ func TestTenant_RemovesItsQueue(t *testing.T) {
 		for _, tenant := range []string{"acme", "globex"} {
 			q := a.Queue(tenant, 1)
 			a.Schedule(tenant+".digest", schedule.Every(10*time.Second), q, digest.Periodic(nil))
-			require.NoError(t, a.Control.SetDefaultLimit(ctx, control.NameOf(q), control.Limit{Concurrency: 1}))
+			require.NoError(t, a.Control.SetDefaultLimit(ctx, tenant, control.Limit{Concurrency: 1}))
 			_, err = digest.EnqueueMany(ctx, q, []string{"succeed", "fail"})
 			require.NoError(t, err)
 			_, err = digest.Enqueue(ctx, q, "wait", job.Delay(time.Hour))
