@@ -10,8 +10,7 @@ import (
 )
 
 // This file converts a handler's outcome to a verdict. It applies the attempt limit, chooses the
-// delay and whether the message keeps its position in an ordered queue, and slows down hot retry
-// loops.
+// delay, and slows down hot retry loops.
 
 // faultDelay is the shortest delay after a panic or a zero outcome if there is no attempt limit.
 const faultDelay = time.Second
@@ -35,7 +34,7 @@ func (w *worker) decide(d *Delivery, o Outcome) decision {
 			return decision{verdict: Verdict{Action: ActionDrop, Cause: why}}
 		}
 		if o.kind == outcomeSnooze { // neither a failure nor a success for the breaker
-			return decide(o, d.Attempt, d.age(), 0, s.traits).withPosition(o, d)
+			return decide(o, d.Attempt, d.age(), 0, s.traits)
 		}
 		if errors.Is(why, ErrPermitLost) {
 			return decision{verdict: Verdict{Action: ActionRelease, Cause: why}}
@@ -61,7 +60,7 @@ func (w *worker) decide(d *Delivery, o Outcome) decision {
 	if d.Final && d.Attempt > 0 { // package job sets it for a type with a lower limit
 		limit = d.Attempt
 	}
-	made := w.sub.paced(d, decide(o.withBackoff(d), d.Attempt, age, limit, s.traits), age, s.traits).withPosition(o, d)
+	made := w.sub.paced(d, decide(o.withBackoff(d), d.Attempt, age, limit, s.traits), age, s.traits)
 	if openFor > 0 {
 		made = made.afterBreakerPause(openFor, age, s.traits)
 	}
@@ -196,21 +195,6 @@ func (d decision) afterFault(wait, age time.Duration, t Traits) decision {
 		wait = min(wait, maxOrderedHold)
 	}
 	return d.withDelay(wait, age, t)
-}
-
-// withPosition sets Verdict.KeepPosition for a delay that must not reorder the queue. That is every
-// delay except a handler's own Snooze, and the RetryAfter of a message that is not a typed job.
-func (d decision) withPosition(o Outcome, of *Delivery) decision {
-	if d.verdict.Delay <= 0 || !of.state.sess.traits.KeepsPosition {
-		return d
-	}
-	p := of.state.policy.Load()
-	if o.kind == outcomeSnooze {
-		d.verdict.KeepPosition = p != nil && p.Unknown
-	} else {
-		d.verdict.KeepPosition = p != nil || o.kind != outcomeRetryAfter || o.delay == 0
-	}
-	return d
 }
 
 const (

@@ -15,9 +15,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestFromError_KeepsPositionWithOptionsBackoff(t *testing.T) {
+func TestFromError_UsesOptionsBackoff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFake("fifo", Traits{Delay: DelayBySource, KeepsPosition: true})
+		f := newFake("jobs", Traits{Delay: DelayBySource})
 		verdicts := make(chan Verdict, 1)
 		f.settle = func(_ context.Context, _ *fakeConsumer, batch []Settlement) { verdicts <- batch[0].Verdict }
 		rt := &Runtime{}
@@ -26,7 +26,7 @@ func TestFromError_KeepsPositionWithOptionsBackoff(t *testing.T) {
 		r := start(t, rt)
 		require.NoError(t, sub.WaitOpen(t.Context()))
 		f.session(1).incoming <- deliveries("a")
-		assert.Equal(t, Verdict{Action: ActionRetry, Cause: errTest, Delay: time.Minute, KeepPosition: true}, <-verdicts)
+		assert.Equal(t, Verdict{Action: ActionRetry, Cause: errTest, Delay: time.Minute}, <-verdicts)
 		assert.NoError(t, r.stop())
 	})
 }

@@ -363,9 +363,9 @@ func (sub *Subscription) watchDecision(d *Delivery, made *decision) {
 		s.Kind = symptom.FailingJobs
 		s.Attempt = d.Attempt
 		s.Published = d.Published
-		if v.Action == ActionRetry && d.state.sess.traits.Ordered { // it may block its key
+		if t := &d.state.sess.traits; v.Action == ActionRetry && t.Ordered { // it may block its key
 			s.Key = messageKey(d)
-			s.Blocks = v.KeepPosition || d.state.sess.traits.Sequential
+			s.Blocks = t.KeepsPosition && v.Delay > 0 || t.Sequential
 		}
 	case v.isDeferral(), errors.Is(v.Cause, ErrCancelled):
 		return

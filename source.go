@@ -249,8 +249,8 @@ type Traits struct {
 	Sequential bool
 	// UntilClose is defined in the table above. See also [Consumer].Stop.
 	UntilClose bool
-	// KeepsPosition means that Settle honors [Verdict].KeepPosition. An Ordered source without it has
-	// the runtime hold a message in memory during the delay after a panic.
+	// KeepsPosition means that the messages ordered behind a delayed one wait for it. An Ordered source
+	// without it has the runtime hold a message in memory during the delay after a panic.
 	KeepsPosition bool
 	// Stranded, if set, returns prefetched messages that must be handled before Close, because the
 	// broker would otherwise drop or reorder messages. The runtime calls it after Stop,
@@ -351,12 +351,9 @@ type Verdict struct {
 	// limit. It does not count in Delivery.Snoozes. Observers see it as an ActionRelease with the
 	// cause ErrLimited. Options.MaxCrashes and Due defer messages in the same way, with other causes.
 	Deferred bool
-	// KeepPosition asks that the messages ordered behind this one wait until Delay has passed. It is
-	// set only for a session with Traits.KeepsPosition.
-	KeepPosition bool
-	Delay        time.Duration // for ActionRetry and ActionSnooze if Traits.Delay is DelayBySource
-	Cause        error         // why; may be nil
-	Event        *NamedEvent   // for ActionEvent; else nil
+	Delay    time.Duration // for ActionRetry and ActionSnooze if Traits.Delay is DelayBySource
+	Cause    error         // why; may be nil
+	Event    *NamedEvent   // for ActionEvent; else nil
 	// Due is the end of a delay that exceeds Traits.LongestDelay, and otherwise zero. The source stores it
 	// with the message, and returns it in Delivery.Due until the next retry or snooze.
 	Due time.Time

@@ -407,7 +407,7 @@ func (w *worker) takeOver() []*Delivery {
 		case d.handlerOverdue(): // it would hang in the next process too
 			s := d.state.sess
 			made := decide(Outcome{kind: outcomePanic, payload: ErrTimeout}, d.Attempt, d.age(), w.sub.attemptLimit(d), s.traits)
-			d.state.verdict = made.withPosition(Outcome{}, d).verdict
+			d.state.verdict = made.verdict
 		default:
 			d.state.verdict = Verdict{Action: ActionRelease, Cause: ErrDraining}
 		}

@@ -91,7 +91,6 @@ func TestDebounce_SupersedesAFailingJobThatWaitsInPlace(t *testing.T) {
 			table := sqlq.Jobs("jobs", "default")
 			table.Priority = ""
 			table.FIFO = true
-			table.StrictOrder = true
 			s := &shop{database: openTable(t, kind, table), backoff: hourly}
 			s.start(t, false)
 			debounceSupersedesAFailingJob(t, s)

@@ -28,7 +28,7 @@ func TestMaxCrashes_CountAfterEachEnding(t *testing.T) {
 	var crash settle.Verdict
 	release := settle.Verdict{Action: settle.ActionRelease}
 	deferral := settle.Verdict{Action: settle.ActionSnooze, Deferred: true, Delay: time.Millisecond}
-	retry := settle.Verdict{Action: settle.ActionRetry, Cause: errDeclined, Delay: time.Millisecond, KeepPosition: true}
+	retry := settle.Verdict{Action: settle.ActionRetry, Cause: errDeclined, Delay: time.Millisecond}
 	steps := []struct {
 		attempt, crashes int // of the delivery
 		started          bool
@@ -51,7 +51,7 @@ func TestMaxCrashes_CountAfterEachEnding(t *testing.T) {
 		{3, 1, true, settle.Verdict{Action: settle.ActionSnooze, Delay: time.Millisecond}},
 		{3, 0, false, deferral},
 		{3, 0, false, crash},
-		{3, 1, true, settle.Verdict{Action: settle.ActionSnooze, Delay: time.Millisecond, KeepPosition: true}},
+		{3, 1, true, settle.Verdict{Action: settle.ActionSnooze}},
 		{3, 0, false, sqltest.Ack},
 	}
 	for name, table := range map[string]sqlq.Table{"record": sqlq.Jobs("jobs", "main"), "FIFO": fifoTable("main")} {

@@ -64,7 +64,7 @@ func failingOnce(ran chan<- string, fail func() settle.Outcome) settle.Handler {
 	}
 }
 
-func TestFIFO_OrderAfterADelay(t *testing.T) {
+func TestFIFO_DelayedRowStaysFirst(t *testing.T) {
 	services.Extended(t)
 	const delay = 50 * time.Millisecond
 	step := job.Define[int]("step", job.Backoff(settle.Backoff{Base: delay, Min: delay}))
@@ -72,29 +72,26 @@ func TestFIFO_OrderAfterADelay(t *testing.T) {
 	retryAfter := func() settle.Outcome { return settle.RetryAfter(delay, errDeclined) }
 	snooze := func() settle.Outcome { return settle.Snooze(delay) }
 	panics := func() settle.Outcome { panic("bug") }
-	first := []string{"1", "1", "2", "3"}
-	behind := []string{"1", "2", "3", "1"}
+	snoozeNoTime := func() settle.Outcome { return settle.Snooze(0) }
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
 		for _, c := range []struct {
-			name                 string
-			typed, strict, noKey bool
-			fail                 func() settle.Outcome
-			want                 []string
+			name         string
+			typed, noKey bool
+			fail         func() settle.Outcome
 		}{
-			{name: "typed retry", typed: true, fail: retry, want: first},
-			{name: "typed delay", typed: true, fail: retryAfter, want: first},
-			{name: "typed panic", typed: true, fail: panics, want: first},
-			{name: "typed snooze", typed: true, fail: snooze, want: behind},
-			{name: "no key column", typed: true, noKey: true, fail: retry, want: first},
-			{name: "raw panic", fail: panics, want: first},
-			{name: "raw delay", fail: retryAfter, want: behind},
-			{name: "strict delay", strict: true, fail: retryAfter, want: first},
-			{name: "strict snooze", strict: true, fail: snooze, want: first},
+			{name: "typed retry", typed: true, fail: retry},
+			{name: "typed delay", typed: true, fail: retryAfter},
+			{name: "typed panic", typed: true, fail: panics},
+			{name: "typed snooze", typed: true, fail: snooze},
+			{name: "no key column", typed: true, noKey: true, fail: retry},
+			{name: "raw panic", fail: panics},
+			{name: "raw delay", fail: retryAfter},
+			{name: "raw snooze", fail: snooze},
+			{name: "snooze without a delay", fail: snoozeNoTime},
 		} {
 			t.Run(c.name, func(t *testing.T) {
 				table := fifoTable(c.name)
 				key := "account"
-				table.StrictOrder = c.strict
 				if c.noKey {
 					table.Key = ""
 					key = ""
@@ -110,7 +107,7 @@ func TestFIFO_OrderAfterADelay(t *testing.T) {
 					handler = router.Handler()
 				}
 				sqltest.Serve(t, func(rt *settle.Runtime) { rt.Handle(q, handler, limited) })
-				assert.Equal(t, c.want, take(t, ran, 4))
+				assert.Equal(t, []string{"1", "1", "2", "3"}, take(t, ran, 4))
 			})
 		}
 	})
@@ -190,11 +187,6 @@ func TestFIFO_UnknownTypeStaysFirst(t *testing.T) {
 	})
 }
 
-func inPlace(v settle.Verdict) settle.Verdict {
-	v.KeepPosition = true
-	return v
-}
-
 func TestFIFO_WaitingRowIsDelayedAndCanBeChanged(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
 		q := sqltest.Create(t, db, fifoTable("main"))
@@ -234,17 +226,17 @@ func TestFIFO_WaitingRowIsDelayedAndCanBeChanged(t *testing.T) {
 			return ds[0]
 		}
 
-		settleAll(t, c, inPlace(snooze(time.Hour)), sqltest.Receive(t, c, 1)...)
+		settleAll(t, c, snooze(time.Hour), sqltest.Receive(t, c, 1)...)
 		info := requireState(sqlq.StateDelayed, sqlq.JobScheduled)
 		assert.Equal(t, []any{0, 1, ""}, []any{info.Attempts, info.Snoozes, info.Cause})
 
-		settleAll(t, c, inPlace(settle.Verdict{Action: settle.ActionRetry, Delay: time.Hour, Cause: errDeclined}), runNow())
+		settleAll(t, c, settle.Verdict{Action: settle.ActionRetry, Delay: time.Hour, Cause: errDeclined}, runNow())
 		info = requireState(sqlq.StateDelayed, sqlq.JobRetrying)
 		assert.Equal(t, []any{1, "declined"}, []any{info.Attempts, info.Cause})
 		assert.WithinDuration(t, time.Now().Add(time.Hour), info.Due, 10*time.Minute)
 		assert.Zero(t, info.Held)
 
-		settleAll(t, c, inPlace(snooze(time.Hour)), runNow())
+		settleAll(t, c, snooze(time.Hour), runNow())
 		assert.Equal(t, "declined", requireState(sqlq.StateDelayed, sqlq.JobRetrying).Cause, "a snooze keeps the last error")
 
 		require.NoError(t, q.Cancel(ctx, "1"))
@@ -260,7 +252,7 @@ func TestFIFO_CancellingAWaitingRowFreesItsUniqueKey(t *testing.T) {
 		m := settle.Message{Key: "account", Unique: settle.Unique{Key: "report"}}
 		require.NoError(t, q.Publish(t.Context(), m))
 		c := sqltest.Open(t, q, settle.Registration{})
-		settleAll(t, c, inPlace(sqltest.RetryAfter(time.Hour)), sqltest.Receive(t, c, 1)...)
+		settleAll(t, c, sqltest.RetryAfter(time.Hour), sqltest.Receive(t, c, 1)...)
 		require.NoError(t, q.Cancel(t.Context(), "1"))
 		m.Body = []byte("next")
 		require.NoError(t, q.Publish(t.Context(), m))
@@ -273,7 +265,7 @@ func TestFIFO_RowWithoutKeyIsDelayedByItsDueTime(t *testing.T) {
 		q := sqltest.Create(t, db, fifoTable("main"))
 		sqltest.Publish(t, q, "a")
 		c := sqltest.Open(t, q, settle.Registration{})
-		settleAll(t, c, inPlace(sqltest.RetryAfter(time.Hour)), sqltest.Receive(t, c, 1)...)
+		settleAll(t, c, sqltest.RetryAfter(time.Hour), sqltest.Receive(t, c, 1)...)
 		assert.Equal(t, 1, sqltest.One[int](t, db, "SELECT count(*) FROM jobs WHERE locked_until IS NULL AND retry_after > created_at"))
 	})
 }
@@ -288,19 +280,11 @@ func TestFIFO_WaitingInPlaceRunsCustomStatements(t *testing.T) {
 		publishKeyed(t, q, "account", "", "1", "2")
 		c := sqltest.Open(t, q, settle.Registration{})
 		for i, v := range []settle.Verdict{sqltest.RetryAfter(time.Hour), snooze(time.Hour)} {
-			settleAll(t, c, inPlace(v), sqltest.Receive(t, c, 1)...)
+			settleAll(t, c, v, sqltest.Receive(t, c, 1)...)
 			info, err := q.GetUnique(t.Context(), []string{"retried", "released"}[i])
 			require.NoError(t, err)
 			assert.Equal(t, []any{"1", sqlq.StateDelayed, 1}, []any{info.ID, info.State, info.Attempts})
 			require.NoError(t, q.Reschedule(t.Context(), "1", 0))
 		}
 	})
-}
-
-func TestStrictOrder_RequiresFIFO(t *testing.T) {
-	t.Parallel()
-	table := sqlq.Standard("jobs", "main")
-	table.StrictOrder = true
-	err := sqltest.OpenError(t, engine.NewQueue(open(t, sqltest.SQLite), table), settle.Registration{})
-	assert.Equal(t, "StrictOrder", err.Setting)
 }

@@ -130,19 +130,16 @@ type Table struct {
 	// FIFO delivers the rows of each key in order and one at a time, across all processes. Rows
 	// with a NULL key are unordered. Without a Key column, the whole queue is one sequence.
 	//
-	// A row stays first after an immediate retry, a panic, or any failure of a typed job, and its key
-	// waits during the backoff. After a handler's Snooze, or a RetryAfter outside package job, the row
-	// goes behind rows that are due earlier, unless StrictOrder is set.
+	// A row stays first until it is finished, so its key waits during a backoff, a snooze or a sleep.
 	//
-	// A row that stays first is reported as delayed, and the rows behind it as ready. Its Cause column then
+	// A row that waits in this way is reported as delayed, and the rows behind it as ready. Its Cause column then
 	// starts with a mark such as "[waiting for attempt 2]", which a snooze writes in place of the last error.
 	// With custom SQL, Statements.Retry or Release runs for such a row, and Statements.RetryAfter does not.
 	// With Runs, the rows that were claimed together with it still reach the handler.
 	//
 	// FIFO requires [Lease] and excludes Priority. RetryAfter, if set, must be NOT NULL.
 	FIFO bool
-	// StrictOrder keeps a row first among the rows of its key after every RetryAfter and Snooze. The
-	// key's other rows wait until it is finished. It requires FIFO.
+	// StrictOrder has no effect.
 	StrictOrder bool
 	// Runs lets one claim of a FIFO queue take several consecutive rows of a key. The key's other
 	// rows wait until all of these are settled. The consumer must keep the order of the rows it

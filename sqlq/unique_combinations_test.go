@@ -101,9 +101,7 @@ func TestDebounce_SurvivesALostConnectionAfterDroppingARow(t *testing.T) {
 
 // waitingInPlace publishes m to a FIFO queue, and returns once it has failed and waits for an hour.
 func waitingInPlace(t *testing.T, db *engine.Database, m settle.Message) (*engine.Queue, chan string) {
-	table := fifoTable("main")
-	table.StrictOrder = true
-	q := sqltest.Create(t, db, table)
+	q := sqltest.Create(t, db, fifoTable("main"))
 	require.NoError(t, q.Publish(t.Context(), m))
 	ran, proceed := holdFirst(t, q, limited, settle.RetryAfter(time.Hour, errDeclined))
 	proceed()

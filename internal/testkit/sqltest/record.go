@@ -231,7 +231,6 @@ func recordsFIFO(t *testing.T, db *engine.Database) {
 	table := sqlq.Jobs("jobs", "main")
 	table.Priority = ""
 	table.FIFO = true
-	table.StrictOrder = true
 	q := Create(t, db, table)
 	id := enqueueRow(t, q, settle.Message{Key: "k"})
 	running := make(chan struct{})

@@ -175,7 +175,7 @@ func (s *core) event(j *job) schema.Event {
 	if e == schema.EventRelease && j.fit != fitAll {
 		return schema.EventFree
 	}
-	if v := &j.s.Verdict; j.row.ordered && v.Delay > 0 && (v.KeepPosition || s.layout.StrictOrder) {
+	if j.row.ordered {
 		switch e {
 		case schema.EventRetryAfter:
 			return schema.EventRetryInPlace

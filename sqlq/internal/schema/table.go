@@ -171,9 +171,6 @@ func Validate(t *Table, source string) error {
 	if t.Runs && (!t.FIFO || t.Key == "") {
 		return ConfigError(source, "Runs", "it requires a FIFO queue with a Key column", "set FIFO and Key, or remove Runs")
 	}
-	if t.StrictOrder && !t.FIFO {
-		return ConfigError(source, "StrictOrder", "it requires a FIFO queue", "set FIFO, or remove StrictOrder")
-	}
 	if t.FIFO {
 		switch {
 		case LeaseOf(t) == 0:
