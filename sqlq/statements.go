@@ -32,8 +32,7 @@ type Statements struct {
 	// LockedUntil, RetryAfter, Priority, Headers, Key, CreatedAt and ExpiresAt. RetryAfter,
 	// CreatedAt and ExpiresAt are microseconds since 1970, or NULL.
 	//
-	// Claim may omit both CreatedAt and ExpiresAt, in which case expiry is not enforced. After
-	// the full list it may return the Snoozes column, under that column's name; otherwise
+	// After that list it may return the Snoozes column, under that column's name; otherwise
 	// Delivery.Snoozes is 0. Any other result fails at start, when Claim runs once with a :limit of 0
 	// and is rolled back.
 	//

@@ -5,10 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strconv"
 	"strings"
 
-	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
@@ -17,7 +15,7 @@ import (
 var errDryRun = errors.New("dry run")
 
 // checkClaimShape runs a custom claim with a limit of zero, in a transaction that it rolls back. It
-// rejects an unknown shape and warns of the short one.
+// rejects a result with other columns.
 func (s *core) checkClaimShape(ctx context.Context) error {
 	q := s.queue
 	l := s.layout
@@ -39,7 +37,7 @@ func (s *core) checkClaimShape(ctx context.Context) error {
 		}
 		return errDryRun
 	})
-	full, short := schema.ClaimShapes(l)
+	full := schema.ClaimColumns(l)
 	n := len(names)
 	switch {
 	case !l.Has(schema.RoleSnoozes) || !known:
@@ -56,16 +54,12 @@ func (s *core) checkClaimShape(ctx context.Context) error {
 		return q.DB.Dialect.Explain(q.Name, fmt.Errorf("checking Statements.Claim: %w", err))
 	case !known, n == len(full):
 		return nil
-	case n != len(short):
-		want := strconv.Itoa(len(full))
-		if len(short) < len(full) {
-			want += fmt.Sprintf(" (or the first %d)", len(short))
-		}
-		return schema.ConfigError(q.Name, "Statements.Claim", fmt.Sprintf("returns %d columns, expected %s", n, want), "return "+strings.Join(full, ", ")+", in this order")
 	}
-	s.reg.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("%s: Statements.Claim does not return %s, so deliveries have no Published time and Message.Expires is not enforced; "+
-		"append these columns, in microseconds since 1970", q.Name, strings.Join(full[len(short):], ", "))})
-	return nil
+	fix := "return " + strings.Join(full, ", ") + ", in this order"
+	if l.Has(schema.RoleCreatedAt) || l.Has(schema.RoleExpiresAt) {
+		fix += ", with times in microseconds since 1970; a Table without CreatedAt and ExpiresAt needs neither column"
+	}
+	return schema.ConfigError(q.Name, "Statements.Claim", fmt.Sprintf("returns %d columns, expected %d", n, len(full)), fix)
 }
 
 // A custom claim accepts a limit but no list of ids. A bad row is therefore identified by testing

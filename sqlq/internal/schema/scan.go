@@ -63,10 +63,6 @@ func (s *Scanner) CustomClaimDest(rows driver.Rows) []any {
 			dest = dest[:last]
 		}
 	}
-	short := slices.IndexFunc(s.Roles, func(r Role) bool { return r == RoleCreatedAt || r == RoleExpiresAt })
-	if n, ok := ColumnCount(rows); ok && n == short {
-		return dest[:n]
-	}
 	return dest
 }
 
