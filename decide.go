@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle/internal/backoff"
+	"github.com/settlemq/settle/internal/record"
 )
 
 // This file converts a handler's outcome to a verdict. It applies the attempt limit, chooses the
@@ -25,7 +26,7 @@ type decision struct {
 }
 
 // decide converts an outcome to a decision, and counts it in the breaker. A failure after the drain
-// deadline is not the message's fault, so the message is released.
+// deadline is not the message's fault, so the message is released unless it starts only once.
 func (w *worker) decide(d *Delivery, o Outcome) decision {
 	s := d.state.sess
 	if !o.isTerminal() {
@@ -34,13 +35,17 @@ func (w *worker) decide(d *Delivery, o Outcome) decision {
 			return decision{verdict: Verdict{Action: ActionDrop, Cause: why}}
 		}
 		if o.kind == outcomeSnooze { // neither a failure nor a success for the breaker
+			if p := d.state.policy.Load(); p != nil && p.Unknown && d.Crashes > 0 && record.HasLease(d.Native) {
+				// A snooze would reset the count, which tells a worker with the handler of the interruption.
+				return postpone(Verdict{Action: ActionRelease, Cause: errCrashDeferral}, o.delay, d.age(), s.traits)
+			}
 			return decide(o, d.Attempt, d.age(), 0, s.traits)
 		}
 		if errors.Is(why, ErrPermitLost) {
-			return decision{verdict: Verdict{Action: ActionRelease, Cause: why}}
+			return decision{verdict: d.interrupted(why)}
 		}
 		if w.sub.drainExpired.Load() {
-			return decision{verdict: Verdict{Action: ActionRelease, Cause: o.Cause()}}
+			return decision{verdict: d.interrupted(o.Cause())}
 		}
 	}
 	var openFor time.Duration
@@ -244,6 +249,8 @@ func (sub *Subscription) overLimitVerdict(d *Delivery) Verdict {
 	cause := ErrTooManyAttempts
 	if why := sub.history.get(d).settleErr; why != nil {
 		cause = fmt.Errorf("%w; %w", cause, why)
+	} else if d.Attempt == 2 && d.startsOnce() {
+		cause = fmt.Errorf("%w; %w", cause, ErrInterrupted)
 	}
 	return Verdict{Action: ActionDeadLetter, Cause: cause}
 }

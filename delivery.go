@@ -128,7 +128,7 @@ type deliveryState struct {
 	verdict        Verdict
 	duration       time.Duration // the handler's run time; zero without an observer or Runtime.Control
 	settleFailures int
-	stage          atomic.Int32 // stageQueued, stageStarted or stageWithdrawn
+	stage          atomic.Int32 // stageQueued or a later stage
 	groupSize      int32        // the size of its group when it was held or parked
 	crashCount     crashCount
 	wait           waitKind // guarded by session.waitMu
@@ -142,6 +142,7 @@ type deliveryState struct {
 const (
 	stageQueued int32 = iota
 	stageStarted
+	stageSkipped // a worker has taken it, but does not pass it to the handler
 	stageWithdrawn
 )
 

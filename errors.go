@@ -23,6 +23,11 @@ var (
 	// The message may not have caused them. See [Options].MaxCrashes.
 	ErrCrashed = errors.New("settle: the message was running when its process crashed")
 
+	// ErrInterrupted is the cause of a dead letter whose attempt limit is 1, and whose only run was cut
+	// short by a shutdown, a crash or a lost lease. The handler may or may not have had its effect. See
+	// [Options].MaxAttempts.
+	ErrInterrupted = errors.New("settle: the message was interrupted, and an attempt limit of 1 allows no second start")
+
 	// ErrNoDeadLetter reports that a message was not dead-lettered, because there is no destination. The
 	// message stays in its queue. It is a [*RefusedError], so the runtime parks the delivery.
 	ErrNoDeadLetter error = &RefusedError{Reason: "a subscription without a dead-letter queue", Err: noDeadLetterError{}}

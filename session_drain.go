@@ -117,7 +117,7 @@ func (sub *Subscription) reportInterrupted(s *session) {
 	}
 	sub.watch.Interrupt(calls)
 	sub.logger.Warn("drain deadline passed: cancelling handlers", "handlers", len(calls), "jobs", describeCalls(calls),
-		"drain_timeout", sub.rt.clock.timeout, "hint", "these jobs will start again; raise Runtime.DrainTimeout, or divide long jobs into steps")
+		"drain_timeout", sub.rt.clock.timeout, "hint", "these jobs start again, unless their attempt limit is 1; raise Runtime.DrainTimeout, or divide long jobs into steps")
 }
 
 // finishDrain waits for the old sessions, sends NoticeDrained and returns the number of unfinished

@@ -122,6 +122,9 @@ func (s *session) accept(got []*Delivery, capacity int) {
 			w.predecided = true
 			w.verdict = crashVerdict(d)
 			s.sub.rt.execution.board.NoteCrashed(d.Type)
+		case d.Crashes > 0 && d.startsOnce():
+			w.predecided = true
+			w.verdict = Verdict{Action: ActionDeadLetter, Cause: ErrInterrupted}
 		case s.sub.arrivedOverLimit(d):
 			w.predecided = true
 			w.verdict = s.sub.overLimitVerdict(d)

@@ -124,6 +124,9 @@ func (w *worker) prepare(from, to int) {
 	if interrupted {
 		w.raiseCrashCounts(from, to)
 	}
+	if w.sub.options.MaxAttempts == 1 {
+		w.syncClaims(from, to)
+	}
 }
 
 // handleEach calls the Handler for each active delivery in turn.
@@ -250,7 +253,11 @@ func reordered(given, batch []*Delivery) bool {
 // source cannot withdraw d.
 func (w *worker) begin(d *Delivery, r *result) bool {
 	d.state.stage.CompareAndSwap(stageQueued, stageStarted)
-	return !w.skip(d, r)
+	if w.skip(d, r) {
+		d.state.stage.CompareAndSwap(stageStarted, stageSkipped)
+		return false
+	}
+	return true
 }
 
 // skip reports whether d must not reach the handler. If so, r has its decision.
@@ -393,7 +400,7 @@ func (w *worker) revoke() {
 }
 
 // takeOver makes the drain the owner of the active deliveries and returns them. Their verdict
-// becomes a release, or a failed attempt if the handler is past its timeout.
+// is that of an interruption, or a failed attempt if the handler is past its timeout.
 func (w *worker) takeOver() []*Delivery {
 	w.revokeMu.Lock()
 	defer w.revokeMu.Unlock()
@@ -404,12 +411,12 @@ func (w *worker) takeOver() []*Delivery {
 		d.state.unfinished = true
 		switch {
 		case d.state.predecided:
-		case d.handlerOverdue(): // it would hang in the next process too
+		case d.handlerOverdue() && !d.startsOnce(): // it would hang in the next process too
 			s := d.state.sess
 			made := decide(Outcome{kind: outcomePanic, payload: ErrTimeout}, d.Attempt, d.age(), w.sub.attemptLimit(d), s.traits)
 			d.state.verdict = made.verdict
 		default:
-			d.state.verdict = Verdict{Action: ActionRelease, Cause: ErrDraining}
+			d.state.verdict = d.interrupted(ErrDraining)
 		}
 	}
 	return slices.Clone(w.active)

@@ -36,6 +36,7 @@ var knownErrors = []struct {
 }{
 	{settle.ErrNoOutcome, "no_outcome"},
 	{settle.ErrNoEvent, "no_event"},
+	{settle.ErrInterrupted, "interrupted"},
 	{settle.ErrTooManyAttempts, "too_many_attempts"},
 	{settle.ErrCrashed, "crashed"},
 	{settle.ErrExpired, "expired"},

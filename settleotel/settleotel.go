@@ -30,8 +30,8 @@
 //   - settle.outcome: the handler's outcome or, on a settlement span, the verdict
 //   - settle.cause, settle.delay: the cause, and the retry delay in seconds
 //   - error.type: panic, refused, config, no_outcome, no_event, too_many_attempts, crashed,
-//     expired, timeout, unroutable, blocked, unconfirmed, lease_lost, cancelled, session_lost,
-//     draining, canceled or _OTHER
+//     interrupted, expired, timeout, unroutable, blocked, unconfirmed, lease_lost, cancelled,
+//     session_lost, draining, canceled or _OTHER
 package settleotel
 
 import (

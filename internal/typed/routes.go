@@ -26,6 +26,8 @@ type Routes struct {
 	Timeouts func() map[string]time.Duration
 	// Lookup returns the limits of the type with this name or former name. It is set with Types.
 	Lookup func(name string) Limits
+	// InTx reports that the handler takes a transaction. It is also set for a handler without a router.
+	InTx bool
 }
 
 // Limits are the job.MaxAttempts and job.Timeout of a type. Zero means none.
@@ -75,5 +77,6 @@ func RoutesOf(h any) Routes {
 		}
 		f.Call(args)
 	}
+	probe.InTx = f.Type().NumIn() > 2 // between the context and the delivery
 	return probe.Routes
 }

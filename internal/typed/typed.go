@@ -10,6 +10,8 @@ type Policy struct {
 	Backoff func(attempt int) time.Duration
 	// MaxAttempts is the type's job.MaxAttempts, or 0.
 	MaxAttempts int
+	// OneStart reports that an interruption dead-letters the job, because its attempt limit is 1.
+	OneStart bool
 	// Unknown reports that the router has no handler for the type, and snoozes the job itself.
 	Unknown bool
 	// Types lists all job types of the router. It is nil if Unknown is set.

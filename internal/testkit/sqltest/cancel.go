@@ -250,8 +250,9 @@ func cancelEndsHandlerContext(t *testing.T, db *engine.Database, table sqlq.Tabl
 }
 
 // cancelTimesOut ends the context of Cancel once the handler is interrupted, and before the handler
-// returns. The cancellation is then withdrawn: the message must be redelivered and acked.
-func cancelTimesOut(t *testing.T, db *engine.Database, table sqlq.Table) {
+// returns. The cancellation is then withdrawn: the message must be redelivered and acked, unless it may
+// start only once.
+func cancelTimesOut(t *testing.T, db *engine.Database, table sqlq.Table, maxAttempts int) {
 	q := Create(t, db, table)
 	l := newOutcomeCounter()
 	ids := make(chan string)
@@ -264,18 +265,23 @@ func cancelTimesOut(t *testing.T, db *engine.Database, table sqlq.Table) {
 			select {
 			case ids <- d.ID:
 			case <-goOn:
+				assert.Equal(t, 1, d.Attempt)
 				return settle.Ack()
 			}
 			<-ctx.Done()
 			giveUp(context.DeadlineExceeded)
 			<-goOn
 			return settle.Retry(ctx.Err())
-		}, settle.Options{Workers: 1, MaxAttempts: 1, DeadLetter: "main.dead"})
+		}, settle.Options{Workers: 1, MaxAttempts: maxAttempts, DeadLetter: "main.dead"})
 	})
 	Publish(t, q, "a")
 	id := <-ids
 	require.ErrorIs(t, q.Cancel(waiting, id), sqlq.ErrInFlight)
 	close(goOn)
+	if Leased(table) && maxAttempts == 1 {
+		Eventually(t, db, 1, "SELECT count(*) FROM jobs WHERE queue = 'main.dead' AND cause LIKE '%was interrupted%'")
+		return
+	}
 	Eventually(t, db, 0, "SELECT count(*) FROM jobs")
 	require.NoError(t, stop())
 	assert.Equal(t, map[string]int{id: 1}, l.acked)

@@ -59,7 +59,7 @@ func Messages(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sq
 			t.Run("in a transaction", func(t *testing.T) { changesInTransaction(t, fresh(t), In(standard, f)) })
 			if _, locked := f.(sqlq.RowLock); locked {
 				t.Run("cancelled in work", func(t *testing.T) { cancelLocked(t, fresh(t), In(standard, f)) })
-				t.Run("cancelled in vain", func(t *testing.T) { cancelTimesOut(t, fresh(t), In(standard, f)) })
+				t.Run("cancelled in vain", func(t *testing.T) { cancelTimesOut(t, fresh(t), In(standard, f), 1) })
 			} else {
 				t.Run("cancelled in work", func(t *testing.T) { cancelInFlight(t, fresh(t), In(standard, f), false) })
 				t.Run("cancelled in work, and kept", func(t *testing.T) { cancelInFlight(t, fresh(t), In(kept, f), true) })
@@ -73,7 +73,8 @@ func Messages(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sq
 	line.FIFO = true
 	line.Form = sqlq.Lease{}
 	t.Run("a handler hears of it in a line", func(t *testing.T) { cancelEndsHandlerContext(t, fresh(t), line) })
-	t.Run("cancelled in vain in a line", func(t *testing.T) { cancelTimesOut(t, fresh(t), line) })
+	t.Run("cancelled in vain in a line", func(t *testing.T) { cancelTimesOut(t, fresh(t), line, 2) })
+	t.Run("cancelled in vain with one attempt", func(t *testing.T) { cancelTimesOut(t, fresh(t), line, 1) })
 	t.Run("cancelled after its claim was lost", func(t *testing.T) { cancelLostClaim(t, fresh(t), line) })
 	t.Run("lines", func(t *testing.T) { cancelInFIFO(t, fresh(t)) })
 	t.Run("statements of the user's", func(t *testing.T) { cancelRunsCustomDrop(t, fresh(t)) })

@@ -53,7 +53,7 @@ type requestedDrop struct {
 }
 
 // acceptCancelRequests accepts the requests of messages that are about to be dropped. A message
-// whose request was withdrawn is released instead.
+// whose request was withdrawn is released instead, or dead-lettered if it may start only once.
 func (s *core) acceptCancelRequests(ctx context.Context, jobs []job) (drops []requestedDrop) {
 	for _, j := range jobs {
 		if j.s.Verdict.Action != settle.ActionDrop || !errors.Is(j.s.Verdict.Cause, settle.ErrCancelled) {
@@ -68,6 +68,9 @@ func (s *core) acceptCancelRequests(ctx context.Context, jobs []job) (drops []re
 		}
 		if j.accepted == "" {
 			j.s.Verdict = settle.Verdict{Action: settle.ActionRelease}
+			if r := j.row; r.HasLease() && r.Attempt == 1 && r.Final && !s.transactional {
+				j.s.Verdict = settle.Verdict{Action: settle.ActionDeadLetter, Cause: settle.ErrInterrupted}
+			}
 		}
 		drops = append(drops, requestedDrop{s: j.s, id: j.row.id, accepted: j.accepted})
 	}

@@ -212,7 +212,7 @@ func (c *recorder) values(e schema.Event, v settle.Verdict) *schema.RecordValues
 func withholds(e schema.Event, cause error) bool {
 	if e == schema.EventDrop || e == schema.EventDeadLetter {
 		return errors.Is(cause, settle.ErrExpired) || errors.Is(cause, settle.ErrCancelled) || errors.Is(cause, settle.ErrTooManyAttempts) ||
-			errors.Is(cause, settle.ErrCrashed) || errors.Is(cause, errSuperseded)
+			errors.Is(cause, settle.ErrCrashed) || errors.Is(cause, settle.ErrInterrupted) || errors.Is(cause, errSuperseded)
 	}
 	return e == schema.EventRelease || e == schema.EventDefer
 }

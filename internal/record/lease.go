@@ -1,0 +1,20 @@
+package record
+
+// Leased is implemented by the Native value of a delivery that may be held with a lease.
+type Leased interface {
+	// HasLease reports whether the claim is stored, so that the next delivery shows an interruption: it has
+	// a positive Crashes, or else the next Attempt.
+	HasLease() bool
+	// SyncClaim returns when the claim would survive a power failure, or logs why it might not. The caller
+	// must not hold a transaction.
+	SyncClaim()
+}
+
+// HasLease calls the method of a Native value that is [Leased], and returns false for any other.
+func HasLease(native any) bool {
+	l, ok := native.(Leased)
+	return ok && l.HasLease()
+}
+
+// SyncClaim calls the method of a Native value for which [HasLease] is true.
+func SyncClaim(native any) { native.(Leased).SyncClaim() }
