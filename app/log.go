@@ -70,5 +70,5 @@ func (b *Base) warnOfLongTimeouts(s *settings, routes typed.Routes) {
 	}
 	slices.Sort(long)
 	b.logger().Warn("timeout is far longer than a shutdown allows", "jobs", long, "drain_timeout", b.drainTimeout().String(),
-		"hint", "a deploy cancels these jobs, and they start again; raise Runtime.DrainTimeout and the grace period, or resume with job.Step")
+		"hint", "a deploy cancels these jobs, and they start again or are dead-lettered; raise Runtime.DrainTimeout and the grace period, or resume with job.Step")
 }

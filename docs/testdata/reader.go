@@ -169,6 +169,7 @@ func _() {
 func _() {
 	type ExportArgs struct{ Pages []string }
 	type ReportArgs = ExportArgs
+	type PayoutArgs = ExportArgs
 	type Download struct{ URL string }
 	var Export, Reindex, Report *job.Type[ExportArgs]
 	var args ExportArgs
