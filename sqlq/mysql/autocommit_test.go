@@ -1,14 +1,10 @@
 package mysql
 
 import (
-	"bytes"
 	"context"
 	"database/sql"
 	"database/sql/driver"
-	"fmt"
-	"log/slog"
 	"strconv"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -100,49 +96,6 @@ func TestWrap_CommitsEveryEnqueueIfInitConnectTurnsAutocommitOff(t *testing.T) {
 			assert.Equal(t, 2, sqltest.One[int](t, &owner.db, "SELECT count(*) FROM jobs"))
 		})
 	}
-}
-
-// The application returns a connection to the pool in a state that would keep a write uncommitted.
-func TestWrap_ConfirmsNoEnqueueInAnAbandonedTransaction(t *testing.T) {
-	services.Extended(t)
-	t.Parallel()
-	eachWrapping(t, func(t *testing.T, s wrappedSite) {
-		// A reply with an error has no status, so the driver does not learn what a failed procedure has done.
-		for name, body := range map[string]string{"begins": "START TRANSACTION", "turns_off": "SET autocommit = 0"} {
-			_, err := s.owner.SQL().ExecContext(t.Context(), fmt.Sprintf("CREATE PROCEDURE %s() BEGIN %s; SIGNAL SQLSTATE '45000'; END", name, body))
-			require.NoError(t, err)
-		}
-		for i, statement := range []string{"START TRANSACTION", "CALL begins()", "CALL turns_off()"} {
-			q := s.oneSession(t, s.dsn)
-			sqltest.Publish(t, q, "a")
-			_, _ = q.db.SQL().ExecContext(t.Context(), statement)
-			m := settle.Message{Key: strconv.Itoa(i)}
-			if err := q.Publish(t.Context(), m); err != nil {
-				assert.False(t, settle.IsPermanent(err), statement)
-				require.NoError(t, q.Publish(t.Context(), m), statement)
-			}
-			assert.Equal(t, 1, s.committed(t, "msg_key = '"+m.Key+"'"), statement)
-		}
-	})
-}
-
-func TestWrap_WarnsOnceOfAbandonedTransactions(t *testing.T) {
-	services.Extended(t)
-	t.Parallel()
-	eachWrapping(t, func(t *testing.T, s wrappedSite) {
-		var log bytes.Buffer
-		db := s.wrap(t, s.dsn, Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
-		db.SQL().SetMaxOpenConns(1)
-		for range 2 {
-			sqltest.Exec(t, &db.db, "START TRANSACTION; INSERT INTO jobs (queue, payload) VALUES ('abandoned', '')")
-			sqltest.Publish(t, db.Queue(leasedJobs()), "a")
-		}
-		assert.Equal(t, 2, s.committed(t, "queue = 'main'"))
-		assert.Zero(t, s.committed(t, "queue = 'abandoned'"))
-		assert.Equal(t, 1, strings.Count(log.String(), "left open"), log.String())
-		assert.Contains(t, log.String(), "writes in it were lost")
-		assert.Contains(t, log.String(), "In(tx)")
-	})
 }
 
 func TestWrap_CommitsAnAckAfterAutocommitIsTurnedOff(t *testing.T) {
@@ -254,7 +207,7 @@ func TestWrap_RecognizesAnAckWhoseReplyIsLost(t *testing.T) {
 	t.Parallel()
 	eachWrapping(t, func(t *testing.T, s wrappedSite) {
 		line := faults.Proxy(t, s.dsn)
-		q := s.wrap(t, line.URL(), Options{}).Queue(leasedJobs())
+		q := s.wrap(t, with(line.URL(), "interpolateParams", "true"), Options{}).Queue(leasedJobs()) // the UPDATE is one request
 		sqltest.Publish(t, q, "a")
 		c := sqltest.Open(t, q, settle.Registration{})
 		d := sqltest.Receive(t, c, 1)[0]

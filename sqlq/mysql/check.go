@@ -115,9 +115,6 @@ func (d dialect) CheckPool(ctx context.Context, db engine.DB, source string) ([]
 	if k.vars, err = readVariables(ctx, c); err == nil {
 		err = k.checkSettings(ctx)
 	}
-	if p, ok := db.(*pool); ok && isOff(k.vars["autocommit"]) {
-		p.noAutocommit.Store(true)
-	}
 	return k.warnings, errors.Join(err, c.Close())
 }
 

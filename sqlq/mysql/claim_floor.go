@@ -113,16 +113,16 @@ type floors struct {
 // Floors implements schema.FloorsEncoder.
 func (dialect) Floors(l *engine.Layout, positions []engine.Args) any { return floors{l, positions} }
 
-func (f floors) appendTo(out []byte) (_ []byte, err error) {
+func (f floors) writeTo(b *builder) error {
 	priority := "t." + f.l.Q(engine.RolePriority)
 	var listed list
 	for _, position := range f.positions {
-		if out, err = appendBound(out, priority+" = :priority AND "+f.condition(position)+" OR ", position); err != nil {
-			return nil, err
+		if err := writeNamed(b, priority+" = :priority AND "+f.condition(position)+" OR ", position); err != nil {
+			return err
 		}
 		listed = append(listed, position["priority"])
 	}
-	return appendBound(out, priority+" NOT IN :listed"+orNullPriority(f.l), engine.Args{"listed": listed})
+	return writeNamed(b, priority+" NOT IN :listed"+orNullPriority(f.l), engine.Args{"listed": listed})
 }
 
 // condition returns the floorCondition of a position. The server plans every term for each claim, so a usual
@@ -134,15 +134,11 @@ func (f floors) condition(position engine.Args) string {
 	return "(" + fromTimedFloor(f.l, "t") + ")"
 }
 
-// appendBound appends an expression, with literals in place of its named parameters.
-func appendBound(out []byte, expression string, args engine.Args) ([]byte, error) {
+// writeNamed writes an expression that has named parameters.
+func writeNamed(b *builder, expression string, args engine.Args) error {
 	text, values, err := engine.Bind(dialect{}, expression, args)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	inlined, err := inline(text, values)
-	if err != nil {
-		return nil, err
-	}
-	return append(append(out, inlined[0]...), ' '), nil
+	return b.interleave(templateOf(text).pieces, values)
 }

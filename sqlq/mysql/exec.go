@@ -22,8 +22,8 @@ const maxText = 1 << 20
 // errNotSent marks an error that occurred while a statement's text was built.
 var errNotSent = errors.New("the statement was not sent")
 
-func exec(ctx context.Context, q querier, multi bool, text string, args []any) (int64, error) {
-	result, err := execResult(ctx, q, multi, text, args)
+func (s sender) exec(ctx context.Context, text string, args []any) (int64, error) {
+	result, err := s.execResult(ctx, text, args)
 	if err != nil {
 		return 0, err
 	}
@@ -31,17 +31,18 @@ func exec(ctx context.Context, q querier, multi bool, text string, args []any) (
 }
 
 // execResult returns the result of the last of a text's statements.
-func execResult(ctx context.Context, q querier, multi bool, text string, args []any) (result sql.Result, err error) {
-	all, err := inline(text, args)
+func (s sender) execResult(ctx context.Context, text string, args []any) (sql.Result, error) {
+	all, err := s.statements(ctx, text, args)
 	if err != nil {
-		return nil, errors.Join(errNotSent, err)
+		return nil, err
 	}
-	if multi {
-		all = []string{strings.Join(all, ";\n")}
-	}
+	return s.execEach(ctx, all)
+}
+
+func (s sender) execEach(ctx context.Context, all []statement) (result sql.Result, err error) {
 	result = driver.RowsAffected(0)
 	for _, one := range all {
-		if result, err = q.ExecContext(ctx, one); err != nil {
+		if result, err = s.ExecContext(ctx, one.text, one.params...); err != nil {
 			return nil, err
 		}
 	}
@@ -50,16 +51,13 @@ func execResult(ctx context.Context, q querier, multi bool, text string, args []
 
 // query returns the first result set of a text's statements. The later statements have run once the
 // rows are closed.
-func query(ctx context.Context, q querier, multi bool, text string, args []any) (engine.Rows, error) {
-	all, err := inline(text, args)
+func (s sender) query(ctx context.Context, text string, args []any) (engine.Rows, error) {
+	all, err := s.statements(ctx, text, args)
 	if err != nil {
-		return nil, errors.Join(errNotSent, err)
-	}
-	if multi {
-		all = []string{strings.Join(all, ";\n")}
+		return nil, err
 	}
 	for i, one := range all {
-		found, err := q.QueryContext(ctx, one)
+		found, err := s.QueryContext(ctx, one.text, one.params...)
 		if err != nil {
 			return nil, err
 		}
@@ -71,12 +69,8 @@ func query(ctx context.Context, q querier, multi bool, text string, args []any) 
 			continue
 		}
 		return &rows{Rows: found, rest: func() error {
-			for _, text := range all[i+1:] {
-				if _, err := q.ExecContext(ctx, text); err != nil {
-					return err
-				}
-			}
-			return nil
+			_, err := s.execEach(ctx, all[i+1:])
+			return err
 		}}, nil
 	}
 	return nil, errors.Join(errNotSent, errors.New("mysql: the statement is empty"))
@@ -162,7 +156,7 @@ func (r *rows) Close() error {
 }
 
 // runEach runs the statements of head and then steps, with a round trip for each.
-func runEach(ctx context.Context, q querier, head []string, steps []engine.Step) error {
+func runEach(ctx context.Context, q sender, head []string, steps []engine.Step) error {
 	for _, text := range head {
 		if _, err := q.ExecContext(ctx, text); err != nil {
 			return err
@@ -176,9 +170,9 @@ func runEach(ctx context.Context, q querier, head []string, steps []engine.Step)
 	return nil
 }
 
-func runStep(ctx context.Context, q querier, s *engine.Step) error {
+func runStep(ctx context.Context, q sender, s *engine.Step) error {
 	if s.Rows == nil {
-		result, err := execResult(ctx, q, false, s.SQL, s.Args)
+		result, err := q.execResult(ctx, s.SQL, s.Args)
 		if err == nil {
 			n, _ := result.RowsAffected() // neither call can fail
 			id, _ := result.LastInsertId()
@@ -186,7 +180,7 @@ func runStep(ctx context.Context, q querier, s *engine.Step) error {
 		}
 		return err
 	}
-	found, err := query(ctx, q, false, s.SQL, s.Args)
+	found, err := q.query(ctx, s.SQL, s.Args)
 	if err != nil {
 		return err
 	}

@@ -34,23 +34,25 @@ var (
 func (c *conn) beginHandlerTx(ctx context.Context, first []engine.Step) (engine.Tx, error) {
 	t := &handlerTx{c: c}
 	err := c.call(ctx, func() (err error) {
-		// If a deadlock ends the transaction, the handler's later statements must not be committed
-		// one by one. Without autocommit they form a new transaction, which is rolled back.
-		if _, err := c.c.ExecContext(ctx, "SET SESSION autocommit = 0"); err != nil {
-			return err
+		if c.noAutocommit { // an earlier query on c has begun a transaction
+			if _, err := c.c.ExecContext(ctx, commit); err != nil {
+				return err
+			}
 		}
 		// Each statement has its own context, whose end must not end the transaction.
 		t.native, err = c.c.BeginTx(context.WithoutCancel(ctx), &sql.TxOptions{Isolation: sql.LevelReadCommitted})
-		if err == nil {
-			c.handlerTx.Store(t)
-		}
-		return err
+		return c.explainBegin(err)
 	})
 	if err != nil {
-		c.bad.Store(true)
+		if !c.inAppTx {
+			c.bad.Store(true)
+		}
 		return nil, err
 	}
-	if err = runEach(ctx, t.native, nil, first); isReadOnly(err) {
+	c.handlerTx.Store(t)
+	// If a deadlock ends the transaction, the handler's later statements must not be committed one by one.
+	// Without autocommit they form a new transaction, which is rolled back.
+	if err = runEach(ctx, t.sender(), []string{"SET SESSION autocommit = 0"}, first); isReadOnly(err) {
 		c.retire()
 	}
 	if err == nil && c.id == 0 {
@@ -63,6 +65,10 @@ func (c *conn) beginHandlerTx(ctx context.Context, first []engine.Step) (engine.
 		return nil, errors.Join(err, t.Rollback(ctx))
 	}
 	return t, nil
+}
+
+func (t *handlerTx) sender() sender {
+	return sender{querier: t.native, binds: t.c.pool.binds, maxPacket: t.c.maxPacket}
 }
 
 func (t *handlerTx) Native() any {
@@ -104,7 +110,7 @@ func (t *handlerTx) run(ctx context.Context, do func() error) error {
 
 func (t *handlerTx) Exec(ctx context.Context, text string, args ...any) (n int64, err error) {
 	err = t.run(ctx, func() error {
-		n, err = exec(ctx, t.native, false, text, args)
+		n, err = t.sender().exec(ctx, text, args)
 		return err
 	})
 	return n, err
@@ -112,7 +118,7 @@ func (t *handlerTx) Exec(ctx context.Context, text string, args ...any) (n int64
 
 func (t *handlerTx) Query(ctx context.Context, text string, args ...any) (found engine.Rows, err error) {
 	err = t.run(ctx, func() error {
-		found, err = query(ctx, t.native, false, text, args)
+		found, err = t.sender().query(ctx, text, args)
 		return err
 	})
 	return found, err
@@ -120,7 +126,7 @@ func (t *handlerTx) Query(ctx context.Context, text string, args ...any) (found 
 
 func (t *handlerTx) Batch(ctx context.Context, steps []engine.Step) error {
 	return t.run(ctx, func() error {
-		if err := runEach(ctx, t.native, nil, steps); err != nil || t.handedOut {
+		if err := runEach(ctx, t.sender(), nil, steps); err != nil || t.handedOut {
 			return err
 		}
 		// Set the guard again, because releasing it also releases every later savepoint.
@@ -138,7 +144,7 @@ func (t *handlerTx) Commit(ctx context.Context, last, after []engine.Step) error
 		return commitError(err)
 	}
 	t.restoreAutocommit(ctx)
-	if err := runEach(ctx, t.c.c, nil, after); err != nil {
+	if err := runEach(ctx, t.c.sender(), nil, after); err != nil {
 		return &engine.AfterError{Err: err}
 	}
 	return nil
@@ -176,28 +182,31 @@ func (t *handlerTx) Rollback(ctx context.Context) error {
 	return nil
 }
 
-// restoreAutocommit turns autocommit back on. If that fails, the connection is discarded.
+// restoreAutocommit turns autocommit back on, if it was on. If that fails, the connection is discarded.
 func (t *handlerTx) restoreAutocommit(ctx context.Context) {
+	if t.c.noAutocommit {
+		return
+	}
 	if _, err := t.c.c.ExecContext(ctx, "SET SESSION autocommit = 1"); err != nil {
 		t.c.bad.Store(true)
 	}
 }
 
 // userTx adapts the caller's transaction to engine.Execer.
-type userTx struct{ tx *sql.Tx }
+type userTx struct{ to sender }
 
 func (t userTx) Exec(ctx context.Context, text string, args ...any) (int64, error) {
-	n, err := exec(ctx, t.tx, false, text, args)
+	n, err := t.to.exec(ctx, text, args)
 	return n, explainSnapshotConflict(err)
 }
 
 func (t userTx) Query(ctx context.Context, text string, args ...any) (engine.Rows, error) {
-	found, err := query(ctx, t.tx, false, text, args)
+	found, err := t.to.query(ctx, text, args)
 	return found, explainSnapshotConflict(err)
 }
 
 func (t userTx) Batch(ctx context.Context, steps []engine.Step) error {
-	err := runEach(ctx, t.tx, nil, steps)
+	err := runEach(ctx, t.to, nil, steps)
 	if at, ok := errors.AsType[*engine.StepError](err); ok {
 		at.Err = explainSnapshotConflict(at.Err)
 	}

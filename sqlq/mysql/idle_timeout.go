@@ -2,13 +2,11 @@ package mysql
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math"
 	"strings"
 	"time"
 
-	"github.com/settlemq/settle/internal/logs"
 	"github.com/settlemq/settle/sqlq/engine"
 	"github.com/settlemq/settle/sqlq/internal/admission"
 )
@@ -50,22 +48,9 @@ func (c *conn) beginLimited(idle time.Duration) []string {
 	return append([]string{lower}, c.begin()...)
 }
 
-const openTxFix = "begin transactions with BeginTx and enqueue with In(tx); keep autocommit on, " +
-	"and end each transaction before its connection returns to the pool"
-
-// transactLimited runs steps in a transaction that has an idle limit. A session of a wrapped pool may
-// already be in a transaction, as after any query without autocommit. The first try then fails before
-// its first step, and rolls that transaction back.
+// transactLimited runs steps in a transaction that has an idle limit.
 func (c *conn) transactLimited(ctx context.Context, steps []engine.Step) error {
-	idle := c.pool.line.IdleTimeout(ctx)
-	err := c.finish(ctx, c.beginLimited(idle), steps, nil)
-	if errorNumber(err) != erInTransaction || errors.As(err, new(*engine.StepError)) || c.bad.Load() {
-		return err
-	}
-	if !c.pool.warnedOfOpenTx.Swap(true) {
-		logs.For(ctx, c.pool.owner.Logger).Warn("rolled back a transaction that was left open on a pooled connection; any writes in it were lost", "hint", openTxFix)
-	}
-	return c.finish(ctx, c.beginLimited(idle), steps, nil)
+	return c.finish(ctx, c.beginLimited(c.pool.line.IdleTimeout(ctx)), steps, nil)
 }
 
 // BeginLimited is like Begin, but the server ends the session if the transaction is idle for too long.

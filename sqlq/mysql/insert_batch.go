@@ -120,22 +120,22 @@ type tuples struct {
 	rows   engine.SetRows
 }
 
-func (t tuples) appendTo(out []byte) (_ []byte, err error) {
-	start := len(out)
+func (t tuples) writeTo(b *builder) error {
+	start := len(b.out)
 	for row := range t.rows.Len {
 		if row == 1 { // assume that the other rows are about as long as the first
-			out = slices.Grow(out, min((len(out)-start+8)*t.rows.Len, maxText))
+			b.out = slices.Grow(b.out, min((len(b.out)-start+8)*t.rows.Len, maxText))
 		}
 		if row > 0 {
-			out = append(out, ',')
+			b.write(",")
 		}
-		out = append(out, t.pieces[0]...)
+		b.write(t.pieces[0])
 		for param, piece := range t.pieces[1:] {
-			if out, err = appendLiteral(out, t.rows.Value(row, param)); err != nil {
-				return out, err
+			if err := b.value(t.rows.Value(row, param)); err != nil {
+				return err
 			}
-			out = append(out, piece...)
+			b.write(piece)
 		}
 	}
-	return out, nil
+	return nil
 }

@@ -16,7 +16,7 @@ import (
 
 // This file inlines arguments into SQL text. Unlike prepared statements, several such statements can
 // share one round trip, and a list can have any length. The literals mean the same in every sql_mode
-// and character set.
+// and character set. Text and bytes can also stay parameters; see sender.go.
 
 // template is SQL text split at its placeholders and at the semicolons between statements.
 type template struct {
@@ -89,32 +89,79 @@ func lenThrough(text, end string) int {
 	return i + len(end)
 }
 
+// valueForm is how a statement carries text and bytes. Numbers and times are always inlined.
+type valueForm uint8
+
+const (
+	inlined    valueForm = iota
+	bound                // as parameters
+	boundASCII           // as parameters that any character set preserves
+)
+
+// statement is one statement that is ready to be sent.
+type statement struct {
+	text      string
+	params    []any // all are strings
+	needsUTF8 bool  // a parameter is not ASCII
+}
+
+func textsOf(all []statement) []string {
+	texts := make([]string, len(all))
+	for i, one := range all {
+		texts[i] = one.text
+	}
+	return texts
+}
+
 // inline returns the statements of a text, with its placeholders replaced by args.
 func inline(text string, args []any) ([]string, error) {
+	all, err := expand(text, args, inlined)
+	return textsOf(all), err
+}
+
+// expand returns the statements of a text, with args in the given form.
+func expand(text string, args []any, form valueForm) ([]statement, error) {
 	t := templateOf(text)
 	if want := len(t.pieces) - len(t.ends); want != len(args) {
 		return nil, fmt.Errorf("mysql: the statement takes %d arguments, got %d", want, len(args))
 	}
-	all := make([]string, 0, len(t.ends))
+	all := make([]statement, 0, len(t.ends))
+	b := &builder{form: form, out: make([]byte, 0, len(text)+32*len(args))}
 	at := 0
-	n := 0
-	var err error
 	for _, end := range t.ends {
-		out := make([]byte, 0, len(text)+32*len(args))
-		for ; at < end; at++ {
-			out = append(out, t.pieces[at]...)
-			if at < end-1 {
-				if out, err = appendLiteral(out, args[n]); err != nil {
-					return nil, err
-				}
-				n++
-			}
+		pieces := t.pieces[at:end]
+		if err := b.interleave(pieces, args); err != nil {
+			return nil, err
 		}
-		if len(bytes.TrimSpace(out)) > 0 {
-			all = append(all, string(bytes.TrimSpace(out)))
+		if b.text = string(bytes.TrimSpace(b.out)); b.text != "" {
+			all = append(all, b.statement)
 		}
+		*b = builder{form: form, out: b.out[:0]}
+		args = args[len(pieces)-1:]
+		at = end
 	}
 	return all, nil
+}
+
+// builder builds one statement.
+type builder struct {
+	statement
+	form valueForm
+	out  []byte
+}
+
+func (b *builder) write(sql string) { b.out = append(b.out, sql...) }
+
+// interleave writes pieces, with one of args between each two.
+func (b *builder) interleave(pieces []string, args []any) error {
+	b.write(pieces[0])
+	for i, piece := range pieces[1:] {
+		if err := b.value(args[i]); err != nil {
+			return err
+		}
+		b.write(piece)
+	}
+	return nil
 }
 
 // list is an argument that expands to a parenthesized list, as after IN.
@@ -122,61 +169,85 @@ type list []any
 
 // fragment is an argument that expands to SQL whose length depends on its values.
 type fragment interface {
-	appendTo(out []byte) ([]byte, error)
+	writeTo(b *builder) error
 }
 
 // maxHexBytes is the length of the longest value that is written in hexadecimal. Longer values use
 // base64, which is a third shorter.
 const maxHexBytes = 1 << 10
 
-// appendLiteral appends a value as an SQL literal.
-func appendLiteral(out []byte, v any) ([]byte, error) {
+// value writes a literal or a placeholder.
+func (b *builder) value(v any) error {
 	switch v := v.(type) {
 	case nil:
-		return append(out, "NULL"...), nil
+		b.write("NULL")
 	case int64:
-		return strconv.AppendInt(out, v, 10), nil
+		b.out = strconv.AppendInt(b.out, v, 10)
 	case int:
-		return strconv.AppendInt(out, int64(v), 10), nil
+		b.out = strconv.AppendInt(b.out, int64(v), 10)
 	case string:
-		return appendText(out, v), nil
+		b.textValue(v)
 	case []byte:
-		return appendBytes(out, v), nil
-	case list:
-		return appendList(out, v)
+		if b.form == inlined {
+			b.out = appendBytes(b.out, v)
+		} else { // the driver sends bytes as text, which the server may convert
+			b.param("FROM_BASE64(?)", base64.StdEncoding.EncodeToString(v))
+		}
 	case fragment:
-		return v.appendTo(out)
+		return v.writeTo(b)
 	case bool:
 		if v {
-			return append(out, '1'), nil
+			return b.value(1)
 		}
-		return append(out, '0'), nil
+		return b.value(0)
 	case float64:
-		return strconv.AppendFloat(out, v, 'g', -1, 64), nil
+		b.out = strconv.AppendFloat(b.out, v, 'g', -1, 64)
 	case uint64:
-		return strconv.AppendUint(out, v, 10), nil
+		b.out = strconv.AppendUint(b.out, v, 10)
 	case time.Time:
-		return v.UTC().AppendFormat(out, "'2006-01-02 15:04:05.999999'"), nil
+		b.out = v.UTC().AppendFormat(b.out, "'2006-01-02 15:04:05.999999'")
+	default:
+		plain, err := driver.DefaultParameterConverter.ConvertValue(v)
+		if err != nil {
+			return fmt.Errorf("mysql: argument of type %T: %w", v, err)
+		}
+		return b.value(plain)
 	}
-	plain, err := driver.DefaultParameterConverter.ConvertValue(v)
-	if err != nil {
-		return out, fmt.Errorf("mysql: argument of type %T: %w", v, err)
-	}
-	return appendLiteral(out, plain)
+	return nil
 }
 
-func appendList(out []byte, values list) ([]byte, error) {
-	if len(values) == 0 {
-		return append(out, "(NULL)"...), nil
+// textValue prefers a bare parameter, because only that yields to the collation of a column, as a literal does.
+func (b *builder) textValue(s string) {
+	switch {
+	case b.form == inlined:
+		b.out = appendText(b.out, s)
+	case !strings.ContainsFunc(s, func(r rune) bool { return r >= utf8.RuneSelf }):
+		b.param("?", s)
+	case b.form == boundASCII:
+		b.param("CONVERT(FROM_BASE64(?) USING utf8mb4)", base64.StdEncoding.EncodeToString([]byte(s)))
+	default:
+		b.needsUTF8 = true
+		b.param("?", s)
 	}
-	var err error
-	for i, v := range values {
-		out = append(out, "(,"[min(i, 1)])
-		if out, err = appendLiteral(out, v); err != nil {
-			return out, err
+}
+
+func (b *builder) param(sql, value string) {
+	b.write(sql)
+	b.params = append(b.params, value)
+}
+
+func (l list) writeTo(b *builder) error {
+	if len(l) == 0 {
+		l = list{nil}
+	}
+	for i, v := range l {
+		b.out = append(b.out, "(,"[min(i, 1)])
+		if err := b.value(v); err != nil {
+			return err
 		}
 	}
-	return append(out, ')'), nil
+	b.write(")")
+	return nil
 }
 
 // needsNoEscape reports whether a text can be quoted as it is, in any sql_mode.

@@ -71,6 +71,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"reflect"
 	"time"
 
 	mysqldriver "github.com/go-sql-driver/mysql"
@@ -213,6 +214,9 @@ func (d *DB) open(config *mysqldriver.Config, o Options, k *killer, setUp ...str
 // reconnects constantly. To follow a failover, add rejectReadOnly=true to its DSN and set
 // SetConnMaxLifetime to a few minutes. A table with custom Statements or Events needs
 // clientFoundRows=true.
+//
+// If another package wraps the driver, as for tracing, text and bytes are sent as parameters. Add
+// interpolateParams=true to the DSN, or each such statement is prepared in a round trip of its own.
 func Wrap(pool *sql.DB, o Options) (*DB, error) {
 	if pool == nil {
 		return nil, &settle.ConfigError{Source: "mysql", Setting: "pool", Reason: "the pool is nil", Fix: "pass an open *sql.DB"}
@@ -272,6 +276,7 @@ func (d *DB) setUp(o Options, claims *sql.DB, multi bool, database string) {
 		p.owner = at
 		p.failover = &d.failover
 		p.wrapped = !multi
+		p.binds = isWrapped(reflect.ValueOf(p.db))
 		p.overridden = d.overridden
 		at.Room = &engine.Room{Most: func() int { return p.db.Stats().MaxOpenConnections }}
 		at.Shared = func(context.Context) (*engine.Shared, error) { return d.shared, nil }
@@ -325,7 +330,7 @@ func Tx(tx *sql.Tx) engine.Execer {
 	if tx == nil {
 		return nil
 	}
-	return userTx{tx}
+	return userTx{txSender(tx)}
 }
 
 // HandleTx registers a handler that runs in a READ COMMITTED transaction. An Ack commits the

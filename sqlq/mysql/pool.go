@@ -27,6 +27,7 @@ import (
 type pool struct {
 	db          *sql.DB
 	multi       bool // its connections accept several statements in one text
+	binds       bool // another package wraps the driver; see [sender]
 	forHandlers bool // its transactions are passed to handlers
 	line        *admission.Line
 	killer      *killer
@@ -36,11 +37,6 @@ type pool struct {
 	failover   *failover
 	wrapped    bool     // db is the caller's
 	overridden []string // warnings about DSN settings that Open replaced
-
-	// noAutocommit is set once CheckPool has found that the sessions of a wrapped pool have autocommit
-	// off. Each query then starts a transaction, whose snapshot hides later changes until it ends.
-	noAutocommit   atomic.Bool
-	warnedOfOpenTx atomic.Bool // see [conn.transactLimited]
 }
 
 const (
@@ -50,56 +46,64 @@ const (
 	start        = "START TRANSACTION"
 )
 
-// querier is the common part of sql.DB, sql.Conn and sql.Tx.
-type querier interface {
-	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
-	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
-}
-
 // Line returns the line in which the pool's statements wait.
 func (p *pool) Line() *admission.Line { return p.line }
+
+// isShared reports whether the application also uses the pool.
+func (p *pool) isShared() bool { return p.wrapped || p.forHandlers }
 
 // begin waits for the slot of a statement for which database/sql takes the connection.
 func (p *pool) begin(ctx context.Context) (*admission.Statement, error) {
 	use, err := p.line.Begin(ctx)
-	if !p.wrapped || !isExhausted(p.db.Stats()) { // the wait for the application would count as the server's time
-		use.Connected()
-	}
+	use.Connected()
 	return use, err
 }
 
-func isExhausted(s sql.DBStats) bool {
-	return s.MaxOpenConnections > 0 && s.InUse >= s.MaxOpenConnections
-}
-
-func (p *pool) Exec(ctx context.Context, text string, args ...any) (int64, error) {
+func (p *pool) Exec(ctx context.Context, text string, args ...any) (n int64, err error) {
+	if p.isShared() {
+		c, err := p.take(ctx)
+		if err != nil {
+			return 0, err
+		}
+		if n, err = c.Exec(ctx, text, args...); err == nil && c.noAutocommit {
+			_, err = c.Exec(ctx, commit)
+		}
+		return n, errors.Join(err, c.close(err == nil))
+	}
 	use, err := p.begin(ctx)
 	if err != nil {
 		return 0, err
 	}
 	defer p.failover.checkIfTimedOut(ctx)
-	n, err := exec(ctx, p.db, p.multi, text, args)
+	n, err = sender{querier: p.db, multi: p.multi}.exec(ctx, text, args)
 	use.End(err == nil)
 	p.failover.observe(err)
 	return n, err
 }
 
-func (p *pool) Query(ctx context.Context, text string, args ...any) (found engine.Rows, err error) {
+func (p *pool) Query(ctx context.Context, text string, args ...any) (engine.Rows, error) {
+	if p.isShared() {
+		c, err := p.take(ctx)
+		if err != nil {
+			return nil, err
+		}
+		found, err := c.Query(ctx, text, args...)
+		if err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
+		return &pooledRows{namedRows: found.(namedRows), conn: c}, nil
+	}
 	use, err := p.begin(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer p.failover.checkIfTimedOut(ctx)
-	if p.noAutocommit.Load() {
-		found, err = p.queryInTx(ctx, text, args)
-	} else {
-		found, err = query(ctx, p.db, p.multi, text, args)
-	}
+	found, err := sender{querier: p.db, multi: p.multi}.query(ctx, text, args)
 	if err != nil {
 		use.End(false)
 		return nil, err
 	}
-	return pooledRows{found.(namedRows), use}, nil
+	return &pooledRows{namedRows: found.(namedRows), use: use}, nil
 }
 
 // namedRows is a result that has the names of its columns.
@@ -108,15 +112,21 @@ type namedRows interface {
 	Columns() ([]string, error)
 }
 
-// pooledRows holds a slot in the line until Close.
+// pooledRows holds a connection, or only its slot in the line, until the first Close.
 type pooledRows struct {
 	namedRows
-	use *admission.Statement
+	conn *conn
+	use  *admission.Statement
 }
 
-func (r pooledRows) Close() error {
+func (r *pooledRows) Close() error {
 	err := r.namedRows.Close()
-	r.use.End(err == nil && r.Err() == nil)
+	succeeded := err == nil && r.Err() == nil
+	r.use.End(succeeded)
+	if c := r.conn; c != nil {
+		r.conn = nil
+		return errors.Join(err, c.close(succeeded))
+	}
 	return err
 }
 
@@ -170,13 +180,16 @@ type conn struct {
 	c          *sql.Conn
 	driverConn *driverConn // nil in a wrapped pool
 	sessionInfo
-	multi     bool
-	used      bool         // the server has answered on it
-	limited   bool         // its idle timeouts may be lowered; it must not return to the pool
-	bad       atomic.Bool  // broken; it must not return to the pool
-	retired   atomic.Bool  // read-only; still usable, but it must not return to the pool
-	busy      atomic.Int32 // calls in progress
-	inHandler atomic.Bool  // a handler is using its transaction
+	multi        bool
+	used         bool         // the server has answered on it
+	limited      bool         // its idle timeouts may be lowered; it must not return to the pool
+	checked      bool         // see [conn.checkSession]
+	inAppTx      bool         // the application has a transaction open on it
+	noAutocommit bool         // each query begins a transaction, whose snapshot hides later changes until it ends
+	bad          atomic.Bool  // broken; it must not return to the pool
+	retired      atomic.Bool  // read-only; still usable, but it must not return to the pool
+	busy         atomic.Int32 // calls in progress
+	inHandler    atomic.Bool  // a handler is using its transaction
 
 	handlerTx atomic.Pointer[handlerTx] // nil if none is open
 }
@@ -190,6 +203,8 @@ func (c *conn) connect(ctx context.Context) error {
 	c.c = native
 	c.driverConn = nil
 	c.sessionInfo = sessionInfo{}
+	c.checked = false
+	c.noAutocommit = false
 	return native.Raw(func(dc any) error {
 		switch dc := dc.(type) {
 		case *driverConn:
@@ -205,41 +220,8 @@ func (c *conn) connect(ctx context.Context) error {
 	})
 }
 
-// sender returns the querier for statements. In the pools of Open, the driver knows the server's
-// packet limit. In a wrapped pool it may send a statement that is too long, and the server would
-// close the connection, which looks like an outage.
-func (c *conn) sender() querier {
-	if c.driverConn != nil || c.maxPacket == 0 {
-		return c.c
-	}
-	return sizeLimited{c.c, c.maxPacket}
-}
-
-// sizeLimited is a querier that rejects statements longer than the server's packet limit.
-type sizeLimited struct {
-	to        querier
-	maxPacket int64
-}
-
-func (m sizeLimited) fits(text string) error {
-	if int64(len(text)) > m.maxPacket-2 { // as in the driver: a command byte precedes the text
-		return mysqldriver.ErrPktTooLarge
-	}
-	return nil
-}
-
-func (m sizeLimited) ExecContext(ctx context.Context, text string, args ...any) (sql.Result, error) {
-	if err := m.fits(text); err != nil {
-		return nil, err
-	}
-	return m.to.ExecContext(ctx, text, args...)
-}
-
-func (m sizeLimited) QueryContext(ctx context.Context, text string, args ...any) (*sql.Rows, error) {
-	if err := m.fits(text); err != nil {
-		return nil, err
-	}
-	return m.to.QueryContext(ctx, text, args...)
+func (c *conn) sender() sender {
+	return sender{querier: c.c, multi: c.multi, binds: c.pool.binds, maxPacket: c.maxPacket}
 }
 
 // retire keeps a read-only connection out of the pool, because the primary may have changed.
@@ -255,7 +237,10 @@ func (c *conn) call(ctx context.Context, do func() error) error {
 	defer c.busy.Add(-1)
 	maxStale := 0 // how many closed connections the pool may hold
 	for stale := 0; ; stale++ {
-		err := do()
+		err := c.checkSession(ctx)
+		if err == nil {
+			err = do()
+		}
 		if err == nil {
 			c.used = true
 			return nil
@@ -268,7 +253,7 @@ func (c *conn) call(ctx context.Context, do func() error) error {
 			}
 			return err
 		}
-		if errors.Is(err, mysqldriver.ErrPktTooLarge) { // nothing was sent, and the connection is intact
+		if errors.Is(err, mysqldriver.ErrPktTooLarge) || c.inAppTx { // nothing was sent, and the connection is intact
 			return err
 		}
 		var at *engine.StepError
@@ -297,7 +282,7 @@ func (c *conn) call(ctx context.Context, do func() error) error {
 
 func (c *conn) Exec(ctx context.Context, text string, args ...any) (n int64, err error) {
 	err = c.call(ctx, func() error {
-		n, err = exec(ctx, c.sender(), c.multi, text, args)
+		n, err = c.sender().exec(ctx, text, args)
 		return err
 	})
 	return n, err
@@ -305,7 +290,7 @@ func (c *conn) Exec(ctx context.Context, text string, args ...any) (n int64, err
 
 func (c *conn) Query(ctx context.Context, text string, args ...any) (found engine.Rows, err error) {
 	err = c.call(ctx, func() error {
-		found, err = query(ctx, c.sender(), c.multi, text, args)
+		found, err = c.sender().query(ctx, text, args)
 		return err
 	})
 	return found, err
@@ -316,10 +301,17 @@ func (c *conn) Batch(ctx context.Context, steps []engine.Step) error { return c.
 // send runs the statements of head, and then steps.
 func (c *conn) send(ctx context.Context, head []string, steps []engine.Step) error {
 	return c.call(ctx, func() error {
+		head := head
+		if len(head) > 0 && c.noAutocommit { // an earlier query on c has begun a transaction
+			head = append([]string{commit}, head...)
+		}
 		if c.multi {
 			return c.closeOnCancel(ctx, func(ctx context.Context) error { return c.sendChunks(ctx, c.withLockTimeout(ctx, head), steps) })
 		}
-		return runEach(ctx, c.sender(), head, steps)
+		if err := runEach(ctx, c.sender(), head, nil); err != nil {
+			return c.explainBegin(err)
+		}
+		return runEach(ctx, c.sender(), nil, steps)
 	})
 }
 
@@ -348,9 +340,6 @@ func (c *conn) closeOnCancel(ctx context.Context, do func(context.Context) error
 func (c *conn) begin() []string {
 	if c.driverConn != nil && !c.pool.forHandlers {
 		return []string{start}
-	}
-	if c.pool.noAutocommit.Load() { // the application's last query may have left a transaction open
-		return []string{commit, setIsolation, start}
 	}
 	return []string{setIsolation, start}
 }
@@ -427,7 +416,7 @@ func (c *conn) stillInTx(ctx context.Context, err error) bool {
 func commitError(err error) error {
 	switch n := errorNumber(err); {
 	case n == 0:
-		if errors.Is(err, driver.ErrBadConn) || errors.Is(err, errNotSent) || errors.Is(err, mysqldriver.ErrPktTooLarge) {
+		if errors.Is(err, driver.ErrBadConn) || errors.Is(err, errNotSent) || errors.Is(err, errOpenTx) || errors.Is(err, mysqldriver.ErrPktTooLarge) {
 			return err // nothing was sent
 		}
 		return engine.Unsure(err)
@@ -437,19 +426,22 @@ func commitError(err error) error {
 	return err // the server reported the failure
 }
 
-// rollback ends a transaction that may be open. If that fails, the connection is discarded.
+// rollback ends a transaction that may be open, unless it is the application's. If that fails, the
+// connection is discarded.
 func (c *conn) rollback(ctx context.Context) error {
 	if c.bad.Load() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), rollbackTimeout)
 	defer cancel()
-	if _, err := c.Exec(ctx, "ROLLBACK"); err != nil {
-		c.bad.Store(true)
-		return fmt.Errorf("rolling back: %w", err)
+	if !c.inAppTx {
+		if _, err := c.Exec(ctx, "ROLLBACK"); err != nil && !c.inAppTx {
+			c.bad.Store(true)
+			return fmt.Errorf("rolling back: %w", err)
+		}
 	}
 	if c.limited {
-		_, err := c.Exec(ctx, restoreIdleTimeouts)
+		_, err := c.c.ExecContext(ctx, restoreIdleTimeouts)
 		c.limited = err != nil
 	}
 	return nil
@@ -493,6 +485,9 @@ func (c *conn) close(succeeded bool) error {
 	defer c.use.End(succeeded)
 	if t := c.handlerTx.Load(); t != nil { // database/sql would wait for it, even on a killed connection
 		_ = t.Rollback(context.Background())
+	}
+	if c.noAutocommit {
+		_ = c.rollback(context.Background())
 	}
 	if c.limited {
 		c.bad.Store(true)

@@ -108,9 +108,14 @@ func TestRoundTrips_OfUsualCalls(t *testing.T) {
 		open func(*testing.T, string, Options) *DB
 		want trips
 	}{
-		"Open":   {func(t *testing.T, dsn string, o Options) *DB { return openDSN(t, dsn, o) }, trips{1, 1, 1, 1, 2, 3, 3}},
-		"Wrap":   {wrapWith, trips{1, 1, 2, 1, 2, 8, 8}},
-		"traced": {wrapTraced, trips{2, 2, 3, 1, 2, 9, 9}},
+		"Open": {func(t *testing.T, dsn string, o Options) *DB { return openDSN(t, dsn, o) }, trips{1, 1, 1, 1, 2, 3, 3}},
+		"Wrap": {wrapWith, trips{1, 1, 2, 1, 2, 8, 8}},
+		"traced with interpolateParams": {
+			func(t *testing.T, dsn string, o Options) *DB {
+				return wrapTraced(t, with(dsn, "interpolateParams", "true"), o)
+			},
+			trips{2, 2, 3, 1, 2, 10, 10},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

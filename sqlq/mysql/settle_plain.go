@@ -46,17 +46,15 @@ type caseByID struct {
 	ids, values []any
 }
 
-func (c caseByID) appendTo(out []byte) (_ []byte, err error) {
-	out = append(out, "CASE "+c.column...)
+func (c caseByID) writeTo(b *builder) error {
+	b.write("CASE " + c.column)
 	for i, id := range c.ids {
-		if out, err = appendLiteral(append(out, " WHEN "...), id); err != nil {
-			return nil, err
-		}
-		if out, err = appendLiteral(append(out, " THEN "...), c.values[i]); err != nil {
-			return nil, err
+		if err := b.interleave([]string{" WHEN ", " THEN ", ""}, []any{id, c.values[i]}); err != nil {
+			return err
 		}
 	}
-	return append(out, " END"...), nil
+	b.write(" END")
+	return nil
 }
 
 // MayHaveTriggers is also true if the account cannot see the table's triggers.
