@@ -30,8 +30,8 @@ type Table struct {
 	// Group is the column that separates the queues of one table, and GroupValue is this queue's
 	// value in it. Set both or neither.
 	//
-	// Do not end GroupValue in "/unique" or "/cancel", which name the internal groups of another
-	// queue.
+	// A consumer fails to start if GroupValue ends in "/unique" or "/cancel", which name internal groups.
+	// So does one without a Group on a [Standard] table that has groups.
 	Group, GroupValue string
 	// Attempt holds the number of the row's next delivery, starting at 1. NULL and values below 1
 	// count as 1. Without it, MaxAttempts is unavailable and deliveries have Attempt 0.

@@ -50,7 +50,7 @@ func modelTables() []modelTable {
 // The names of generated queues. The first ones look like dead-letter groups.
 var (
 	deadLikeNames = []string{"purge_dead", "prune-dead", "sweep.DLQ", "reap.dead", "orders_dead"}
-	queueNames    = append([]string{"orders", "Orders", "sms", "orders/cancel", "50%_off", "a b", "undead"}, deadLikeNames...)
+	queueNames    = append([]string{"orders", "Orders", "sms", "orders/refund", "50%_off", "a b", "undead"}, deadLikeNames...)
 )
 
 // causeFormats are the causes of generated jobs. Each is one row of a list by cause, whatever its number.

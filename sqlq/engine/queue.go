@@ -29,8 +29,6 @@ type Queue struct {
 	related []*Layout       // see [Queue.ReadsBeside]
 	admin   *admin.Queue
 
-	warnedOfName sync.Once
-
 	mu      sync.Mutex // guards inserts
 	inserts *inserts   // nil until first use
 }
@@ -91,6 +89,12 @@ func (q *Queue) Check(r settle.Registration) error {
 	if q.invalid != nil {
 		return q.invalid
 	}
+	for _, s := range [][2]string{{"GroupValue", q.table.GroupValue}, {"DeadLetter", r.DeadLetter}} {
+		if q.table.Unique != "" && admin.IsInternalName(s[1]) {
+			return schema.ConfigError(q.name, s[0], fmt.Sprintf(`%q ends in "/unique" or "/cancel", so its rows would mix with the internal rows of another queue`, s[1]),
+				"use another name, and move the waiting rows to it with an UPDATE")
+		}
+	}
 	return q.consumable().CheckAttemptLimit(r)
 }
 
@@ -99,12 +103,6 @@ func (q *Queue) Check(r settle.Registration) error {
 func (q *Queue) Open(ctx context.Context, r settle.Registration) (settle.Consumer, error) {
 	if err := q.Check(r); err != nil {
 		return nil, err
-	}
-	if q.table.Unique != "" && r.Logger != nil && (admin.IsInternalName(q.table.GroupValue) || admin.IsInternalName(r.DeadLetter)) {
-		q.warnedOfName.Do(func() {
-			r.Logger.Warn("queue name ends like an internal group",
-				"hint", `rename it if the table also has a queue with this name before "/unique" or "/cancel", because their rows would mix`)
-		})
 	}
 	return q.consumable().Open(ctx, r, nil)
 }

@@ -1,9 +1,7 @@
 package sqlite_test
 
 import (
-	"log/slog"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
@@ -11,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
@@ -29,20 +28,16 @@ func TestQueueNames_KeepSuffixesOfInternalGroups(t *testing.T) {
 	assert.Equal(t, []string{"emails", "orders/cancel", "users/unique"}, names)
 }
 
-func TestConsumer_WarnsOfTheNameOfAnInternalGroup(t *testing.T) {
+// Its rows would mix with the held keys or the cancel requests of the queue "orders".
+func TestConsumer_RejectsTheNameOfAnInternalGroup(t *testing.T) {
 	t.Parallel()
 	db, err := sqlite.Open(filepath.Join(t.TempDir(), "app.db"), sqlite.Options{})
 	require.NoError(t, err)
 	defer db.Close()
-	for group, want := range map[string]int{"orders": 0, "orders/cancel": 1, "orders/unique": 1} {
-		var log strings.Builder
-		q := db.Queue(sqlq.Standard("jobs", group))
-		require.NoError(t, q.CreateTable(t.Context()))
-		for range 2 {
-			c, err := q.Open(t.Context(), settle.Registration{Workers: 1, Prefetch: 1, Batch: 1, Logger: slog.New(slog.NewTextHandler(&log, nil))})
-			require.NoError(t, err)
-			require.NoError(t, c.Close(t.Context()))
-		}
-		assert.Equal(t, want, strings.Count(log.String(), "queue name ends like an internal group"), group)
+	orders := db.Queue(sqlq.Standard("jobs", "orders"))
+	require.NoError(t, orders.CreateTable(t.Context()))
+	for _, group := range []string{"orders/cancel", "orders/unique"} {
+		sqltest.CheckOpen(t, db.Queue(sqlq.Standard("jobs", group)), "", group, "GroupValue")
+		sqltest.CheckOpen(t, orders, group, group, "DeadLetter")
 	}
 }

@@ -371,8 +371,8 @@ func TestHandleTxWithoutItsQueueOrHandler(t *testing.T) {
 }
 
 // A queue without a group on a table with several queues would claim the rows of all of them.
-// CreateTable fails and Open warns.
-func TestOpen_WarnsAboutMissingGroup(t *testing.T) {
+// CreateTable and Open fail. Open only warns of another required column, which may have any purpose.
+func TestOpen_ReportsMissingGroup(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	newQueue(t, db, sqlq.Standard("jobs", "emails"))
@@ -381,8 +381,11 @@ func TestOpen_WarnsAboutMissingGroup(t *testing.T) {
 	require.ErrorAs(t, q.CreateTable(t.Context()), &config)
 	assert.Equal(t, "Group", config.Setting)
 	assert.Contains(t, config.Reason, `required column "queue"`)
-	const warning = `required column "queue" has no role`
-	assert.Contains(t, strings.Join(sqltest.OpenWarnings(t, q, settle.Options{}), "\n"), warning)
+	assert.Equal(t, "GroupValue", sqltest.OpenError(t, q, settle.Registration{}).Setting)
+	topics := sqlq.Standard("topics", "emails")
+	topics.Group = "topic"
+	newQueue(t, db, topics)
+	sqltest.CheckOpen(t, db.Queue(sqlq.Standard("topics", "")), "", `required column "topic" has no role`, "")
 	assert.Empty(t, sqltest.OpenWarnings(t, db.Queue(sqlq.Standard("jobs", "emails")), settle.Options{}))
 }
 

@@ -216,6 +216,10 @@ func (q *Queue) loadClaimLayout(ctx context.Context, r settle.Registration) (*sc
 // check compiles a session's statements and validates them and the table against the database. weak
 // lists the problems that are only warnings.
 func (q *Queue) check(ctx context.Context, l *schema.Layout, r settle.Registration) (t *schema.Statements, weak []error, err error) {
+	if schema.OmitsGroup(l) {
+		return nil, nil, schema.ConfigError(q.Name, "GroupValue", `it is empty, but the table has the column "queue", so this consumer would claim the rows and dead letters of every queue`,
+			fmt.Sprintf(`name the queue, as in sqlq.Jobs(%q, "emails"), and add a consumer for each queue`, l.Name))
+	}
 	if t, err = schema.Build(l, r.Batch, q.Name); err != nil {
 		return nil, nil, err
 	}

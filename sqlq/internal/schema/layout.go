@@ -433,6 +433,16 @@ func UnmappedColumn(l *Layout) string {
 	return strings.Join(all[:min(1, len(all))], "")
 }
 
+// OmitsGroup reports whether the database has a [sqlq.Standard] table with groups, whose Group column the
+// layout does not use. A custom claim may select the queue itself.
+func OmitsGroup(l *Layout) bool {
+	s := sqlq.Standard(l.Name, "any")
+	roles := l.columns()
+	missing := func(name string) bool { return l.found[name].Name == "" }
+	return !l.Has(RoleGroup) && l.Statements.Claim == "" && !slices.Contains(roles[:], s.Group) &&
+		!slices.ContainsFunc([]string{s.Group, s.ID, s.Payload, s.Attempt, s.RetryAfter, s.LockedUntil}, missing)
+}
+
 // unusable returns the reason why c cannot have the role. It applies the common rules, then the
 // dialect's.
 func (l *Layout) unusable(r Role, c Column) (reason, fix string) {
