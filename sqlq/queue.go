@@ -77,6 +77,9 @@ type Queue interface {
 	// If that consumer crashes first, the error can be ErrNotFound with the words "did not confirm the
 	// cancellation". The job has then left the queue, either cancelled or finished. If the consumer stalls
 	// instead, ErrInFlight has those words, and the job may still be cancelled.
+	//
+	// If an outbox resends the message until it is marked, Cancel marks its record too. That needs an
+	// outbox.Box on the same database handle. Without one, Cancel returns a permanent error.
 	Cancel(ctx context.Context, id string) error
 	// Reschedule makes the message with the given row id due after the given duration, by the
 	// database's clock. It returns [ErrInFlight] if the message is in flight, [ErrNotFound] if it is

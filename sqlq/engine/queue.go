@@ -42,10 +42,7 @@ func NewQueue(db *Database, table sqlq.Table) *Queue {
 	if t.Form == nil {
 		t.Form = sqlq.Lease{}
 	}
-	name := fmt.Sprintf("%s: table %q", db.Dialect.Name(), t.Name)
-	if t.GroupValue != "" {
-		name += fmt.Sprintf(", group %q", t.GroupValue)
-	}
+	name := schema.QueueName(db.Dialect, t.Name, t.GroupValue)
 	q := &Queue{db: db, table: t, name: name, key: schema.KeyOf(&t, db.Dialect), invalid: schema.Validate(&t, name)}
 	q.admin = admin.NewQueue(db, t, name, q.key, q.invalid, q.forget)
 	return q
@@ -58,19 +55,7 @@ func (q *Queue) Database() *Database { return q.db }
 func (q *Queue) Name() string { return q.name }
 
 // Place implements [settle.Source].
-func (q *Queue) Place() settle.Place {
-	p := settle.Place{Broker: q.db.Dialect.Name(), Queue: q.table.Name, Control: q.table.ControlName}
-	if q.table.Schema != "" && (p.Broker != "sqlite" || q.key.Schema != "main") { // "main" is SQLite's fixed default
-		p.Schema = q.key.Schema
-	}
-	if q.table.GroupValue != "" {
-		p.Queue += "/" + q.table.GroupValue
-		if p.Control != "" {
-			p.Control += "/" + q.table.GroupValue
-		}
-	}
-	return p
-}
+func (q *Queue) Place() settle.Place { return schema.PlaceOf(&q.table, q.db.Dialect) }
 
 // Table returns the table description that the queue was created with.
 func (q *Queue) Table() sqlq.Table { return q.table.Table }

@@ -99,9 +99,9 @@ type mark struct {
 	receipts *receipts // nil without a receipt
 }
 
-// markOf returns the mark of d, whose record has the given id. It reads the tables on ex if necessary.
-func (b *Box) markOf(ctx context.Context, ex driver.Execer, t *tables, id string, d *settle.Delivery) (m *mark, err error) {
-	m = &mark{t: t, id: id, receipt: b.receiptOf(d)}
+// markOf returns the mark of a delivery with the given record id and receipt. It reads the tables on ex if necessary.
+func (b *Box) markOf(ctx context.Context, ex driver.Execer, t *tables, id, receipt string) (m *mark, err error) {
+	m = &mark{t: t, id: id, receipt: receipt}
 	if m.value, err = t.records.Column(schema.RoleID).ParseID(id); err != nil {
 		return nil, fmt.Errorf("%s: header %q has the invalid record id %q: %w", b.name, b.o.Header, id, err)
 	}
@@ -157,7 +157,7 @@ func (b *Box) lookUpDelivery(ctx context.Context, id string, d *settle.Delivery)
 	if err != nil {
 		return screenMark, err
 	}
-	m, err := b.markOf(ctx, b.db.DB, t, id, d)
+	m, err := b.markOf(ctx, b.db.DB, t, id, b.receiptOf(d.Place(), d))
 	if err == nil {
 		err = b.checkReceiptPrivileges(ctx, m)
 	}
@@ -229,7 +229,7 @@ func (b *Box) markNow(ctx context.Context, id string, d *settle.Delivery, end en
 	if err != nil {
 		return nil, err
 	}
-	m, err := b.markOf(ctx, b.db.DB, t, id, d)
+	m, err := b.markOf(ctx, b.db.DB, t, id, b.receiptOf(d.Place(), d))
 	if err != nil {
 		return nil, err
 	}
@@ -303,14 +303,19 @@ func (b *Box) MarkIn(ctx context.Context, tx engine.Execer, d *settle.Delivery) 
 	if err != nil {
 		return false, err
 	}
-	m, err := b.markOf(ctx, tx, t, id, d)
+	m, err := b.markOf(ctx, tx, t, id, b.receiptOf(d.Place(), d))
 	if err != nil {
 		return false, err
 	}
 	if foreign, err := b.isForeign(ctx, tx, m, d); foreign || err != nil {
 		return err == nil, err
 	}
-	steps, err := b.markSteps(m.withReceipt(t.mark[endedDone]), m, nil)
+	return b.markIn(ctx, tx, m)
+}
+
+// markIn stores a mark and its receipt in tx.
+func (b *Box) markIn(ctx context.Context, tx driver.Execer, m *mark) (first bool, err error) {
+	steps, err := b.markSteps(m.withReceipt(m.t.mark[endedDone]), m, nil)
 	if err != nil {
 		return false, err
 	}

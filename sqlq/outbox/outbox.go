@@ -76,11 +76,11 @@ import (
 )
 
 // DefaultHeader is the default message header for a record's id.
-const DefaultHeader = "x-settle-outbox-id"
+const DefaultHeader = database.OutboxIDHeader // "x-settle-outbox-id"
 
 // legacyHeader is the earlier value of DefaultHeader. Consumers fall back to it, so that they can
 // mark messages from an older relay.
-const legacyHeader = "x-ruststream-outbox-id"
+const legacyHeader = database.LegacyOutboxIDHeader
 
 // DB is an open database, such as a *postgres.DB or a *sqlite.DB.
 type DB interface{ Database() *engine.Database }
@@ -160,7 +160,7 @@ type Box struct {
 }
 
 // New returns the outbox in table t. It does no I/O; the first call that uses the table reports an
-// invalid configuration.
+// invalid configuration. Queues of db then mark the record of a message that they cancel.
 func New(db DB, t Table, o Options) *Box {
 	if t.Side == "" && t.Name != "" {
 		t.Side = t.Name + "_relay"
@@ -187,7 +187,9 @@ func New(db DB, t Table, o Options) *Box {
 	b.store.Source = b.name
 	b.log.name = b.name
 	b.sideQueue = engine.NewQueue(b.db, b.sideTable("", 0))
-	b.invalid = b.check()
+	if b.invalid = b.check(); b.invalid == nil {
+		database.AddOutbox(b.db, [...]string{t.Schema, t.Name, o.Header}, b.markForCancel)
+	}
 	return b
 }
 

@@ -118,12 +118,11 @@ func (b *Box) receipts(ctx context.Context, ex driver.Execer, t *tables) (*recei
 	return r, err
 }
 
-// receiptOf identifies a message in a queue, or returns "" if no runtime has received d. The result is
+// receiptOf identifies a message in a queue, or returns "" for the zero Place. The result is
 // stored, so it must not change between releases.
 //
 // All copies of a record have the same Message.ID. A message without one is identified by its content.
-func (b *Box) receiptOf(d *settle.Delivery) string {
-	at := d.Place()
+func (b *Box) receiptOf(at settle.Place, d *settle.Delivery) string {
 	if at == (settle.Place{}) {
 		return ""
 	}

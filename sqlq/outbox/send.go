@@ -312,8 +312,12 @@ func (s *session) prepareMessage(r *record) {
 	delete(headers, s.Box.o.Header) // it may have been copied from another message
 	delete(headers, legacyHeader)
 	delete(headers, digestHeader)
+	delete(headers, database.OutboxNameHeader)
 	if s.Done == OnMark { // with OnConfirm, a consumer would see the relay's mark and skip it
 		headers[s.Box.o.Header] = r.idText
+		if s.Box.o.Header != DefaultHeader {
+			headers[database.OutboxNameHeader] = s.Box.o.Header
+		}
 		if s.Box.needsDigest(s.t) {
 			headers[digestHeader] = s.Box.digestOf(r.idText, m.To, m.Body)
 		}

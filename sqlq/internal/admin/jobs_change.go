@@ -254,7 +254,7 @@ func (b *bulkChange) alone(ctx context.Context, id string) error {
 	case err != nil && skipped != nil:
 		return skipped
 	case errors.Is(err, sqlq.ErrInFlight) && b.Action == sqlq.JobCancel && (b.IfState == "" || b.IfState == sqlq.JobRunning):
-		return b.q.cancelByRequest(ctx, id, err)
+		return b.q.cancelRunning(ctx, id, err)
 	default:
 		return err
 	}

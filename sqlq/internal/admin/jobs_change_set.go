@@ -105,7 +105,11 @@ func (b *bulkChange) changePart(ctx context.Context, ex driver.Execer, rows []*c
 		return w.runNow(ctx)
 	case b.Action == sqlq.JobSetPriority:
 		return w.setPriority(ctx)
-	case b.set.cancel == nil:
+	}
+	if err := b.endResends(ctx, ex, ids...); err != nil {
+		return 0, err
+	}
+	if b.set.cancel == nil {
 		return w.dropEach(ctx)
 	}
 	return w.cancelAll(ctx)
@@ -155,7 +159,7 @@ func (w setWrite) cancelAll(ctx context.Context) (int64, error) {
 // dropEach runs the table's custom statements, which take one row.
 func (w setWrite) dropEach(ctx context.Context) (changed int64, err error) {
 	for _, row := range w.rows {
-		n, err := w.q.cancel(schema.IDText(row.ID)).make(ctx, w.ex, w.messages, w.values(schema.Values{ID: row.ID}))
+		n, err := w.q.cancelRow(schema.IDText(row.ID)).make(ctx, w.ex, w.messages, w.values(schema.Values{ID: row.ID}))
 		if err != nil || n == 0 {
 			return changed, err
 		}

@@ -24,17 +24,19 @@ import (
 
 // Cancel cancels a message, through its consumer if only that can end it.
 func (q *Queue) Cancel(ctx context.Context, id string) error {
-	err := q.cancelNow(ctx, id)
+	err := q.alter(ctx, q.cancel(id), q.notifyCancelled)
 	if errors.Is(err, sqlq.ErrInFlight) {
-		return q.cancelByRequest(ctx, id, err)
+		return q.cancelRunning(ctx, id, err)
 	}
 	return err
 }
 
-// cancelNow cancels a message without involving its consumer.
+// cancelNow cancels a message without involving its consumer or its outbox.
 func (q *Queue) cancelNow(ctx context.Context, id string) error {
-	return q.alter(ctx, q.cancel(id), func(s *database.Shared, row any) { consume.NotifyCancelled(s, q.key, row) })
+	return q.alter(ctx, q.cancelRow(id), q.notifyCancelled)
 }
+
+func (q *Queue) notifyCancelled(s *database.Shared, row any) { consume.NotifyCancelled(s, q.key, row) }
 
 // CancelIn cancels a message in the caller's transaction. It never waits for a handler.
 func (q *Queue) CancelIn(ctx context.Context, tx driver.Execer, id string) error {
@@ -182,7 +184,20 @@ type alteration struct {
 	make      func(ctx context.Context, ex driver.Execer, m *messages, vs *schema.Values) (int64, error) // changes the locked row
 }
 
+// cancel is like cancelRow, but first marks the message's outbox record.
 func (q *Queue) cancel(id string) *alteration {
+	a := q.cancelRow(id)
+	end := a.make
+	a.make = func(ctx context.Context, ex driver.Execer, m *messages, vs *schema.Values) (int64, error) {
+		if err := m.endResends(ctx, ex, vs.ID); err != nil {
+			return 0, err
+		}
+		return end(ctx, ex, m, vs)
+	}
+	return a
+}
+
+func (q *Queue) cancelRow(id string) *alteration {
 	return &alteration{
 		id: id, doing: "cancelling",
 		busy: func(s sqlq.State) bool { return s == sqlq.StateInWork && q.table.FIFO },

@@ -57,6 +57,7 @@ type Database struct {
 	homes    sync.Map // from the name of a table without a schema to the schema it is bound to
 	tenants  sync.Map // like homes, if sessions vary; the schema in which each table was last found
 	reported sync.Map // what Logger reports only once
+	states   sync.Map // see [StateOf]
 	opening  replay.Group
 	merges   gather.Group[admission.Call, *mergedQuery]
 	lineOnce sync.Once
