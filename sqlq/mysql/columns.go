@@ -61,5 +61,5 @@ func (dialect) RestrictsUpdate(ctx context.Context, ex engine.Execer, l *engine.
 	if denied(err) {
 		return false, nil
 	}
-	return slices.ContainsFunc(parseChecks(text), func(c engine.Check) bool { return slices.Contains(c.Columns, column) }), err
+	return slices.ContainsFunc(parseChecks(text), func(c engine.Check) bool { return slices.Contains(c.Columns, column) && !c.OnlyValidatesJSON() }), err
 }

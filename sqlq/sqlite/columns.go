@@ -49,7 +49,7 @@ func (dialect) RestrictsUpdate(ctx context.Context, ex engine.Execer, l *engine.
 	if err != nil {
 		return false, err
 	}
-	if slices.ContainsFunc(parseChecks(strings.Join(table, "")), func(c engine.Check) bool { return mentions(c.Condition, column) }) {
+	if slices.ContainsFunc(parseChecks(strings.Join(table, "")), func(c engine.Check) bool { return mentions(c.Condition, column) && !c.OnlyValidatesJSON() }) {
 		return true, nil
 	}
 	triggers, err := definitionsOf(ctx, ex, l, "trigger")

@@ -102,13 +102,16 @@ func TestDeadLetter_MoveIsAtomic(t *testing.T) {
 	}
 }
 
-// Queues that share a dead-letter group would redrive each other's messages, so Open warns. A
-// shared dead-letter table keeps them apart.
+// Queues that share a dead-letter group would redrive each other's messages, so Open warns if rows
+// cannot record their queue. A shared dead-letter table keeps them apart.
 func TestOpen_WarnsAboutSharedDeadLetterGroup(t *testing.T) {
 	t.Parallel()
 	db := openFile(t, Options{})
 	emails := newQueue(t, db, sqlq.Standard("jobs", "emails"))
-	payments := db.Queue(sqlq.Standard("jobs", "payments"))
+	table := sqlq.Standard("jobs", "payments")
+	withHeaders := db.Queue(table)
+	table.Headers = ""
+	payments := db.Queue(table)
 	newQueue(t, db, sqlq.Standard("graves", "any"))
 	for _, c := range []struct{ emails, payments, wantText string }{
 		{"dead", "dead", `group "emails"`}, {"emails.dead", "payments.dead", ""}, {"table:graves", "table:graves", ""},
@@ -116,6 +119,7 @@ func TestOpen_WarnsAboutSharedDeadLetterGroup(t *testing.T) {
 		t.Run(c.payments, func(t *testing.T) {
 			sqltest.Open(t, emails, settle.Registration{MaxAttempts: 1, DeadLetter: c.emails})
 			sqltest.CheckOpen(t, emails, c.emails, "", "") // one queue with two consumers
+			sqltest.CheckOpen(t, withHeaders, c.payments, "", "")
 			sqltest.CheckOpen(t, payments, c.payments, c.wantText, "")
 		})
 	}

@@ -132,6 +132,8 @@ type deadRow struct {
 	action deadletter.Action
 	copied bool // inserted into the queue's table
 	gone   bool // removed from the dead letters
+
+	hasOrigin bool // it has [schema.OriginHeader]
 }
 
 // open reads the tables. If body is not nil, a redrive writes it.
@@ -341,7 +343,7 @@ func (at *deadStore) read(ctx context.Context, ids []any, limit int) ([]*deadRow
 		if err := rows.Scan(scan.Dest...); err != nil {
 			return err
 		}
-		byID[schema.MapKey(scan.ID)] = &deadRow{id: scan.ID, due: scan.Due, letter: at.letter(scan, schema.Unmarked(cause.String), size)}
+		byID[schema.MapKey(scan.ID)] = &deadRow{id: scan.ID, due: scan.Due, hasOrigin: at.origin(scan) != "", letter: at.letter(scan, schema.Unmarked(cause.String), size)}
 		return nil
 	})
 	if err != nil {
@@ -367,8 +369,20 @@ func (at *deadStore) letter(scan *schema.Scanner, cause string, size int) *deadl
 	if scan.Due > 0 && (len(custom) == 0 || strings.Contains(strings.ToLower(strings.Join(custom, " ")), strings.ToLower(t.RetryAfter))) {
 		l.At = time.UnixMicro(scan.Due)
 	}
+	if origin := at.origin(scan); origin != "" {
+		l.To = origin
+		l.Source = schema.QueueName(at.q.db.Dialect, t.Name, origin)
+	}
 	l.Message = scan.Message(at.l)
 	return l
+}
+
+// origin returns the queue that a dead letter has recorded, or "". In a dead-letter table, a row keeps its group.
+func (at *deadStore) origin(scan *schema.Scanner) string {
+	if at.moves {
+		return ""
+	}
+	return string(schema.HeaderValue(scan.Headers, schema.OriginHeader))
 }
 
 func (at *deadStore) failed(doing string, err error) error {

@@ -86,6 +86,10 @@ func (at *deadStore) renewed(r schema.Role) (expr string, ok bool) {
 		if at.body != nil {
 			return l.In(r, ":payload"), true
 		}
+	case schema.RoleHeaders:
+		if schema.WritesOrigin(l) {
+			return schema.WithoutOrigin(l), true
+		}
 	case schema.RoleCause:
 		return l.Value(r, schema.State{}), true
 	case schema.RoleLockedUntil, schema.RoleProcessedAt, schema.RoleUnique, schema.RoleExpiresAt, schema.RoleFinalState, schema.RoleResult:
@@ -145,6 +149,9 @@ func (at *deadStore) change(ctx context.Context, todo []*deadRow, query *deadlet
 	if len(fit) == 0 {
 		return nil
 	}
+	if err := at.prepareForOrigins(ctx, fit); err != nil {
+		return err
+	}
 	if err := at.extendBatches(ctx, fit); err != nil {
 		return err
 	}
@@ -172,6 +179,19 @@ func (at *deadStore) change(ctx context.Context, todo []*deadRow, query *deadlet
 		}
 	}
 	return away
+}
+
+// prepareForOrigins makes a redrive remove [schema.OriginHeader], once a dead letter has it. A consumer that
+// records no origin could otherwise leave an outdated one.
+func (at *deadStore) prepareForOrigins(ctx context.Context, todo []*deadRow) error {
+	needed := func(b *deadRow) bool { return b.hasOrigin && b.action == deadletter.ActionRedrive }
+	if schema.WritesOrigin(at.home) || !slices.ContainsFunc(todo, needed) {
+		return nil
+	}
+	if err := schema.ReadOriginSupport(ctx, at.q.db.DB, at.home); err != nil {
+		return err
+	}
+	return at.build(at.moves)
 }
 
 // apply applies the actions in one transaction.

@@ -158,11 +158,11 @@ func (q *Queue) Open(ctx context.Context, r settle.Registration, tx *TxOptions) 
 	out.sleeper.alone = out.poller == nil
 	out.leave = shared.join(q.Key, out.sleeper)
 	out.begin(ctx)
-	if r.DeadLetter == "" {
+	if r.DeadLetter == "" || schema.WritesOrigin(l) {
 		return out, nil
 	}
 	if other := shared.hub.sharesDeadLetters(q.Key, c.deadKey); other != "" {
-		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("%s: dead-letter queue %q is shared with %s, and rows do not record their source queue: "+
+		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: fmt.Errorf("%s: dead-letter queue %q is shared with %s, and its rows cannot record their source queue: "+
 			"a redrive moves all of them to one queue; give each queue its own DeadLetter", q.Name, r.DeadLetter, other)})
 	}
 	return out, nil
@@ -315,10 +315,16 @@ func (q *Queue) LoadLayout(ctx context.Context, r settle.Registration) (*schema.
 		}
 	}
 	name, isTable := schema.DeadTarget(&q.Table, r.DeadLetter)
-	if name == "" || !isTable || len(q.Table.Statements.DeadLetter) > 0 {
-		return l, nil
+	switch {
+	case name == "" || len(q.Table.Statements.DeadLetter) > 0:
+	case isTable:
+		return schema.WithDeadTable(ctx, l, database.SharedQueries(q.DB), name, q.Name)
+	case len(q.Related) == 0: // an outbox has one queue
+		if err := schema.ReadOriginSupport(ctx, database.SharedQueries(q.DB), l); err != nil {
+			return nil, q.DB.Dialect.Explain(q.Name, err)
+		}
 	}
-	return schema.WithDeadTable(ctx, l, database.SharedQueries(q.DB), name, q.Name)
+	return l, nil
 }
 
 func (q *Queue) traits(r settle.Registration, own rules, transactional bool) settle.Traits {

@@ -121,6 +121,7 @@ func Unpack(m *settle.Message) {
 			*value = text
 		}
 	}
+	delete(m.Headers, OriginHeader)
 	if len(m.Headers) == 0 {
 		m.Headers = nil
 	}

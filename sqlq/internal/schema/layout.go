@@ -126,6 +126,7 @@ type Layout struct {
 	restricted []Role        // see [ReadRestrictions]
 
 	countsCrashes bool // see [CountCrashes]
+	writesOrigin  bool // see [ReadOriginSupport]
 }
 
 // readAgain is the longest time until a publisher notices that a column was widened.
