@@ -70,8 +70,8 @@ func (t *Type[T]) publish(ctx context.Context, to settle.Publisher, msgs []settl
 		receipts, err = to.Enqueue(ctx, msgs...)
 		for i := range min(len(receipts), len(ids)) {
 			ids[i] = receipts[i].ID
-			if receipts[i].Duplicate {
-				t.warnOfSkippedSuccessor(ctx, &msgs[i], ids[i])
+			if err == nil && receipts[i].Duplicate {
+				err = t.checkSuccessor(ctx, to.(settle.Publisher), &msgs[i], receipts[i])
 			}
 		}
 	default:
@@ -81,7 +81,9 @@ func (t *Type[T]) publish(ctx context.Context, to settle.Publisher, msgs []settl
 			}
 			ids[i] = msgs[i].ID
 		}
-		err = to.Publish(ctx, msgs...)
+		if err = to.Publish(ctx, msgs...); err == nil {
+			err = t.checkSuccessor(ctx, to, &msgs[0], sqlq.Receipt{})
+		}
 	}
 	if err != nil {
 		err = fmt.Errorf("job %q: %w", t.name, err)
@@ -194,6 +196,9 @@ func Header(name string, value any) Option {
 
 // Unique skips the job if one of the same type and key is waiting, running or between retries.
 // Queue tables and the outbox support unique jobs.
+//
+// If the running job holds the key itself, Enqueue returns an error marked with [settle.Permanent]. Use
+// [UniqueWhileWaiting] for a job that enqueues its successor.
 func Unique(key string) Option { return unique(settle.Unique{Key: key}) }
 
 // UniqueWhileWaiting skips the job if one of the same type and key is waiting. A job that is running

@@ -7,6 +7,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/crash"
+	"github.com/settlemq/settle/internal/record"
 )
 
 // consumer implements settle.Consumer for one session, from Open until Close or Sever. The queue's mu
@@ -31,6 +32,24 @@ type delivery struct {
 
 // As has no type to offer. It hides the method of the embedded Delivery, which would call itself.
 func (*delivery) As(any) bool { return false }
+
+// Record implements [record.Source]. The broker keeps no job record.
+func (*delivery) Record() record.Writer { return nil }
+
+// HoldsKey reports whether d holds the unique key of m in the queue that the publisher sends m to. Package
+// job uses it to reject a successor, as on a queue table.
+func (d *delivery) HoldsKey(to settle.Publisher, m *settle.Message) bool {
+	q, ok := to.(*Queue)
+	if !ok {
+		return false
+	}
+	if m.To != "" {
+		q = q.broker.Queue(m.To)
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.keys.owners[m.Unique.Key] == d.message
+}
 
 // deliveryBlock is the number of deliveries that are allocated at a time.
 const deliveryBlock = 16

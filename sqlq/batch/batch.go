@@ -24,6 +24,9 @@ type Batch struct {
 // ID returns the batch's id, which [Batches.Batch] takes.
 func (b *Batch) ID() string { return b.id }
 
+// Table returns the description of the table that holds the batch's members.
+func (b *Batch) Table() sqlq.Table { return b.bs.jobs.Table() }
+
 // Publish adds messages to the batch in one transaction, as a queue's Publish does. A message that
 // is skipped as a duplicate, or that replaces a waiting job, does not become a member.
 // If a message supersedes a running member of another batch and that member fails, the other batch
@@ -53,6 +56,8 @@ type txPublisher struct {
 	b  *Batch
 	tx engine.Execer
 }
+
+func (p txPublisher) Table() sqlq.Table { return p.b.Table() }
 
 func (p txPublisher) Publish(ctx context.Context, msgs ...settle.Message) error {
 	return p.add(ctx, func(tx engine.Execer) error { return p.b.bs.jobs.PublishIn(ctx, tx, msgs...) })

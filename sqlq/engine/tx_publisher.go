@@ -37,3 +37,6 @@ func (p TxPublisher) List(ctx context.Context, s sqlq.Selection) (page []sqlq.In
 
 // WithQueue returns a publisher for another queue of the same table, in the same transaction.
 func (p TxPublisher) WithQueue(name string) TxPublisher { return TxPublisher{p.q.sibling(name), p.tx} }
+
+// Table returns the description of the queue's table.
+func (p TxPublisher) Table() sqlq.Table { return p.q.Table() }
