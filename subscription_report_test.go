@@ -378,6 +378,27 @@ func TestLog_TruncatesLongValues(t *testing.T) {
 	})
 }
 
+func TestDeliveryLogger_TruncatesTheType(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		f := newFake("queue", Traits{})
+		rt := &Runtime{Logger: slog.New(slog.NewTextHandler(&log, nil))}
+		rt.Handle(f, func(_ context.Context, d *Delivery) Outcome {
+			d.Logger().Info("handled")
+			return Ack()
+		}, Options{})
+		r := start(t, rt)
+		synctest.Wait()
+		typed := deliveries("a")
+		typed[0].Type = strings.Repeat("x", 1<<20)
+		f.session(1).incoming <- typed
+		synctest.Wait()
+		require.NoError(t, r.stop())
+		assert.Equal(t, 1, strings.Count(log.String(), "x... (1046576 more bytes)"))
+		assert.Less(t, log.Len(), 5000)
+	})
+}
+
 // panickingLog is a slog.Handler that panics.
 type panickingLog struct{ slog.Handler }
 

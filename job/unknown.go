@@ -75,7 +75,7 @@ func (u *unknownTypes) outcome(d *settle.Delivery, grace time.Duration) settle.O
 	if d.Type == "" {
 		return settle.DeadLetter(fmt.Errorf("%w: the message has no type; set Message.Type or Router.Untyped, then redrive it", ErrUnknownType))
 	}
-	return settle.DeadLetter(fmt.Errorf("%w: %q was unknown for %v; register a handler or add it to FormerNames, then redrive the job", ErrUnknownType, d.Type, grace))
+	return settle.DeadLetter(fmt.Errorf("%w: %.255q was unknown for %v; register a handler or add it to FormerNames, then redrive the job", ErrUnknownType, d.Type, grace))
 }
 
 // see records a delivery. It reports whether the job's grace is over, and whether this is the first

@@ -106,7 +106,11 @@ func (h logHandler) Handle(ctx context.Context, r slog.Record) (err error) {
 }
 
 func (h logHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return logHandler{Handler: h.Handler.WithAttrs(attrs), reported: h.reported}
+	short := make([]slog.Attr, len(attrs))
+	for i, a := range attrs {
+		short[i] = truncatedAttr(a)
+	}
+	return logHandler{Handler: h.Handler.WithAttrs(short), reported: h.reported}
 }
 
 func (h logHandler) WithGroup(name string) slog.Handler {

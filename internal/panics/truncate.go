@@ -26,13 +26,17 @@ func Truncate(text string) string {
 func truncated(r slog.Record) slog.Record {
 	short := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
 	r.Attrs(func(a slog.Attr) bool {
-		if text := textOf(a.Value); len(text) > MaxLogValue && a.Key != "stack" {
-			a.Value = slog.StringValue(Truncate(text))
-		}
-		short.AddAttrs(a)
+		short.AddAttrs(truncatedAttr(a))
 		return true
 	})
 	return short
+}
+
+func truncatedAttr(a slog.Attr) slog.Attr {
+	if text := textOf(a.Value); len(text) > MaxLogValue && a.Key != "stack" {
+		a.Value = slog.StringValue(Truncate(text))
+	}
+	return a
 }
 
 func textOf(v slog.Value) string {
