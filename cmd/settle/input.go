@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"net"
 	"os"
 	"regexp"
 	"strings"
@@ -166,7 +167,7 @@ func expand(flag, pattern string, body []byte, first bool) (value string, err er
 // validate reads r ahead, and returns a reader of the same input. It reports whether it saw all of it.
 func (in *input) validate(ctx context.Context, r io.Reader) (again io.Reader, whole bool, err error) {
 	ahead := r
-	seen := new(bytes.Buffer)
+	seen := new(replay)
 	var start int64
 	file, seekable := r.(io.Seeker)
 	if seekable {
@@ -182,7 +183,7 @@ func (in *input) validate(ctx context.Context, r io.Reader) (again io.Reader, wh
 		if err = errors.Join(err, ctx.Err()); err != nil {
 			return nil, false, err
 		}
-		if n++; !seekable && (seen.Len() > pipeBytes || n >= batchMessages && time.Since(began) > pipeWait) {
+		if n++; !seekable && (seen.size > pipeBytes || n >= batchMessages && time.Since(began) > pipeWait) {
 			return io.MultiReader(seen, r), false, nil
 		}
 	}
@@ -191,6 +192,18 @@ func (in *input) validate(ctx context.Context, r io.Reader) (again io.Reader, wh
 	}
 	_, err = file.Seek(start, io.SeekStart)
 	return r, true, err
+}
+
+// replay is a buffer that never copies what it holds, so its memory stays close to its size.
+type replay struct {
+	net.Buffers
+	size int
+}
+
+func (r *replay) Write(p []byte) (int, error) {
+	r.Buffers = append(r.Buffers, bytes.Clone(p))
+	r.size += len(p)
+	return len(p), nil
 }
 
 // isDevice reports whether r is a terminal or another file that cannot be read twice.

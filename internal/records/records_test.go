@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -174,4 +176,27 @@ func FuzzRead(f *testing.F) {
 			require.Equal(t, []any{bodies, lines, err}, []any{slowBodies, slowLines, slowErr})
 		}
 	})
+}
+
+func TestRead_JoinsLongLines(t *testing.T) {
+	for _, size := range []int{pieceSize - 1, pieceSize, pieceSize + 1, 2 * pieceSize, 5*pieceSize + 7} {
+		for _, ending := range []string{"\n", "\r\n", "\r", "\r\r\n"} {
+			long := strings.Repeat("x", size)
+			bodies, lines, err := collect(strings.NewReader(long+ending+"a"+ending+long), Options{maxSize: size})
+			require.NoError(t, err)
+			assert.True(t, slices.Equal([]string{long, "a", long}, bodies), "%d %q", size, ending)
+			assert.Equal(t, []int{1, 2, 3}, lines, "%d %q", size, ending)
+		}
+	}
+}
+
+func TestRead_RejectsALongLineWithinItsLimitOfMemory(t *testing.T) {
+	const limit = 16 << 20
+	input := strings.NewReader(strings.Repeat("x", 2*limit))
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	_, _, err := collect(input, Options{maxSize: limit})
+	runtime.ReadMemStats(&after)
+	assert.ErrorContains(t, err, "limit of 16 MiB")
+	assert.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(limit+limit/4))
 }

@@ -18,10 +18,14 @@ type text struct {
 	scanner  *bufio.Scanner
 	encoding string // the name of the encoding that is converted, or empty
 	maxSize  int
-	line     int // the number of the current line
-	searched int // bytes of the current line that are known to hold no line ending
+	line     int  // the number of the current line
+	partial  bool // the scanner's token is a piece of a line that continues
 	err      error
 }
+
+// pieceSize is the length from which a line is read in pieces. A buffer that grows to the limit would take
+// three times the memory to reject a longer line.
+const pieceSize = 64 << 10
 
 func newText(r io.Reader, o Options) *text {
 	buffered := bufio.NewReader(r)
@@ -39,7 +43,7 @@ func newText(r io.Reader, o Options) *text {
 		t.err = &Error{1, "input is a " + kind + " file, not text", "unpack or export it first"}
 	}
 	t.scanner = bufio.NewScanner(r)
-	t.scanner.Buffer(nil, o.maxSize+len("\r\r\n"))
+	t.scanner.Buffer(nil, 2*pieceSize)
 	t.scanner.Split(t.split)
 	return t
 }
@@ -78,18 +82,18 @@ func archive(head []byte) string {
 // split is a [bufio.SplitFunc] for LF, CRLF and CR. CRCRLF, the result of converting twice, is one
 // line ending too.
 func (t *text) split(data []byte, atEOF bool) (advance int, line []byte, err error) {
-	i := bytes.IndexAny(data[t.searched:], "\r\n")
+	i := bytes.IndexAny(data, "\r\n")
 	if i < 0 {
-		t.searched = len(data)
-		if !atEOF || len(data) == 0 {
-			return 0, nil, nil
-		}
-		t.searched = 0
-		return len(data), data, nil
+		i = len(data)
 	}
-	t.searched += i
-	line = data[:t.searched]
-	rest := data[t.searched:]
+	line, rest := data[:i], data[i:]
+	t.partial = len(line) >= pieceSize
+	if t.partial || atEOF && len(rest) == 0 && len(line) > 0 {
+		return len(line), line, nil
+	}
+	if len(rest) == 0 {
+		return 0, nil, nil
+	}
 	ending := 1
 	switch {
 	case bytes.HasPrefix(rest, []byte("\r\n")):
@@ -99,7 +103,6 @@ func (t *text) split(data []byte, atEOF bool) (advance int, line []byte, err err
 	case !atEOF && bytes.HasPrefix([]byte("\r\r"), rest):
 		return 0, nil, nil
 	}
-	t.searched = 0
 	return len(line) + ending, line, nil
 }
 
@@ -111,10 +114,9 @@ func (t *text) next() ([]byte, bool) {
 	}
 	t.line++
 	// After a read error the scanner still returns the partial line.
-	more := t.scanner.Scan()
-	line := t.scanner.Bytes()
+	line, size, more := t.scanLine()
 	switch err := t.scanner.Err(); {
-	case errors.Is(err, bufio.ErrTooLong), len(line) > t.maxSize:
+	case size > t.maxSize:
 		t.err = &Error{t.line, fmt.Sprintf("line exceeds the limit of %d MiB", t.maxSize>>20), ""}
 	case err != nil:
 		t.err = err
@@ -127,4 +129,23 @@ func (t *text) next() ([]byte, bool) {
 		line = nil
 	}
 	return line, more && t.err == nil
+}
+
+// scanLine joins the pieces of the next line. It returns no line once size exceeds the limit.
+func (t *text) scanLine() (line []byte, size int, more bool) {
+	var pieces [][]byte
+	for t.scanner.Scan() {
+		piece := t.scanner.Bytes()
+		size += len(piece)
+		switch {
+		case size > t.maxSize:
+			return nil, size, false
+		case !t.partial && pieces == nil:
+			return piece, size, true
+		}
+		if pieces = append(pieces, bytes.Clone(piece)); !t.partial {
+			break
+		}
+	}
+	return bytes.Join(pieces, nil), size, pieces != nil
 }
