@@ -194,8 +194,11 @@ func (f *Filter) Match(l *Letter) bool {
 // readsBody reports whether the filter needs whole bodies.
 func (f *Filter) readsBody() bool { return f.Text != "" || f.Argument != "" }
 
-// checkArgument returns an error if Argument is invalid.
-func (f *Filter) checkArgument(q Queue) error {
+// check returns an error if a field is too long, or Argument is invalid.
+func (f *Filter) check(q Queue) error {
+	if err := search.CheckLength(f.Cause, f.From, f.Type, f.Key, f.ID, f.Text, f.Argument); err != nil {
+		return fmt.Errorf("%s: %w", q.Name(), err)
+	}
 	if _, err := search.ParseArgument(f.Argument); err != nil {
 		return fmt.Errorf("%s: invalid Filter.Argument: %w", q.Name(), err)
 	}

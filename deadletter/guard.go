@@ -54,7 +54,7 @@ func (g *guard) CanEdit() bool { return CanEdit(g.Queue) }
 
 // Walk implements [Queue].
 func (g *guard) Walk(ctx context.Context, query Query, visit func(*Letter) Action) error {
-	if err := query.checkArgument(g); err != nil {
+	if err := query.check(g); err != nil {
 		return err
 	}
 	query.stopAtLive = !g.trusted && !query.AllowLive

@@ -35,7 +35,7 @@ func Search(ctx context.Context, q Queue, query Query, timeout time.Duration) (P
 	if query.Limit < 0 || timeout < 0 {
 		return Page{}, fmt.Errorf("%s: limit %d or timeout %v is negative; use zero for the default", q.Name(), query.Limit, timeout)
 	}
-	if err := query.checkArgument(q); err != nil {
+	if err := query.check(q); err != nil {
 		return Page{}, err
 	}
 	size := cmp.Or(query.Limit, defaultPage)

@@ -119,6 +119,9 @@ func readAddress(q url.Values) address {
 
 // checkFilters rejects a filter that is not well-formed.
 func (a address) checkFilters() error {
+	if err := search.CheckLength(a.Type, a.Key, a.ID, a.Text, a.Argument, a.Queues); err != nil {
+		return inputError{err}
+	}
 	if a.Cause != "" && !reason.IsID(a.Cause) {
 		return inputError{fmt.Errorf("invalid cause ID %q: open a row of By cause instead", cut(a.Cause, excerptSize))}
 	}

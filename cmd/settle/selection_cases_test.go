@@ -302,6 +302,25 @@ func TestQueueFlag_KeepsTheDeadLettersOfAConsumedGroupWhoseQueueIsUnknown(t *tes
 	}
 }
 
+func TestFilter_IsRejectedPastItsLimit(t *testing.T) {
+	t.Parallel()
+	eachGroupSite(t, func(t *testing.T, s *site) {
+		s.enqueue(s.orders, 1, settle.Message{})
+		s.enqueue(s.orders, 1, settle.Message{To: "orders.dead"})
+		long := "a=" + strings.Repeat("x", 4095)
+		ui := s.standaloneUI()
+		for _, field := range []string{"text", "type", "key", "id", "argument"} {
+			for _, command := range []string{"jobs list", "jobs list -queue *", "dead list -each -queue *"} {
+				errs := s.run(command + " -" + field + " " + long).errs
+				assert.Contains(t, errs, "the limit is 4096", command, field)
+				assert.Less(t, len(errs), 1000)
+			}
+			assert.Contains(t, visit(ui, "", s.sourceOf("orders")+"&state=ready&"+field+"="+long).html, "the limit is 4096", field)
+		}
+		assert.NotContains(t, s.run("jobs list -text "+long[1:]).errs, "limit")
+	})
+}
+
 func TestArgument_SelectsJobsAndDeadLetters(t *testing.T) {
 	t.Parallel()
 	eachGroupSite(t, func(t *testing.T, s *site) {

@@ -5,6 +5,7 @@ package search
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"slices"
 	"time"
 	"unicode/utf8"
@@ -14,6 +15,19 @@ import (
 
 // DefaultTimeout is how long a search scans unless the caller sets a limit.
 const DefaultTimeout = 2 * time.Second
+
+// MaxFilter is the most bytes of one field of a filter.
+const MaxFilter = 4096
+
+// CheckLength returns a permanent error if one of a filter's fields is longer than [MaxFilter].
+func CheckLength(fields ...string) error {
+	for _, text := range fields {
+		if len(text) > MaxFilter {
+			return settle.Permanent(fmt.Errorf("the filter %.20q has %d bytes, but the limit is %d; search for a part of it", text, len(text), MaxFilter))
+		}
+	}
+	return nil
+}
 
 // Text is a prepared search text.
 type Text struct {

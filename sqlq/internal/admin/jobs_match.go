@@ -143,6 +143,9 @@ func (s *jobSearch) isFiltered() bool {
 // prepare validates and parses the parts of the filter that are decided in Go.
 func (s *jobSearch) prepare() (err error) {
 	f := &s.filter
+	if err := search.CheckLength(f.Type, f.Key, f.ID, f.Text, f.Argument, f.CauseID, f.AsOf); err != nil {
+		return fmt.Errorf("%s: %w", s.q.name, err)
+	}
 	if f.CauseID != "" && !reason.IsID(f.CauseID) {
 		return schema.ConfigError(s.q.name, "CauseID", fmt.Sprintf("%q is not the ID of a cause", f.CauseID), "copy it from the output of settle jobs causes")
 	}
