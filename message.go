@@ -33,7 +33,8 @@ type Message struct {
 	Delay time.Duration
 	// Expires is the time to live (TTL), counted from publishing. It must be longer than Delay. An
 	// expired message, or a retry of it, is dropped with [ErrExpired] instead of reaching a
-	// handler. Dead letters and redriven messages do not expire. Zero means no expiry.
+	// handler, and frees its unique key. Dead letters, redriven messages and jobs that have stored a
+	// durable step do not expire. Zero means no expiry.
 	Expires time.Duration
 	// Priority orders messages, highest first. A destination without priorities rejects or ignores
 	// it, as its package documents.
@@ -60,13 +61,12 @@ type Unique struct {
 	// Key is the deduplication key, compared within one queue. Empty means no deduplication.
 	Key string
 	// For is how long the key is held after publishing, whatever happens to the message. If it is
-	// zero, Scope applies. Keys with and without For do not conflict. A unique message with Expires
-	// must set For.
+	// zero, Scope applies. Keys with and without For do not conflict.
 	For time.Duration
 	// Tell makes Publish return [ErrDuplicate] for a duplicate.
 	Tell bool
 	// Scope selects how long the key is held. The scope of the message being published decides
-	// whether it is a duplicate. UniqueWhileWaiting excludes For and Expires.
+	// whether it is a duplicate. UniqueWhileWaiting excludes For.
 	Scope UniqueScope
 	// Replace debounces: a duplicate replaces the message that is waiting with its key, including
 	// the body, headers, type and priority. The new Delay applies unless that message is already due.

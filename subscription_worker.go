@@ -10,6 +10,7 @@ import (
 
 	"github.com/settlemq/settle/internal/gate"
 	"github.com/settlemq/settle/internal/record"
+	"github.com/settlemq/settle/internal/steplog"
 )
 
 // worker calls the handler. A subscription has Options.Workers of them for its whole life, across
@@ -268,7 +269,7 @@ func (w *worker) skip(d *Delivery, r *result) bool {
 	case r.denied:
 	case d.state.predecided:
 		r.verdict = d.state.verdict
-	case !d.Expires.IsZero() && !time.Now().Before(d.Expires):
+	case !d.Expires.IsZero() && !time.Now().Before(d.Expires) && !steplog.Resumed(d.Native):
 		r.verdict = Verdict{Action: ActionDrop, Cause: ErrExpired}
 	case !d.Due.IsZero() && time.Now().Before(d.Due):
 		r.decision = untilDue(d)

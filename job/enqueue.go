@@ -165,7 +165,9 @@ func Delay(d time.Duration) Option {
 // At runs the job no earlier than the given time, by this process's clock.
 func At(t time.Time) Option { return set(func(m *settle.Message) { setDelay(m, time.Until(t), t) }) }
 
-// Expires drops the job if it has not started within d.
+// Expires drops the job instead of starting an attempt later than d after the enqueue, and frees its
+// [Unique] key then. A job that has stored a [Step] continues, also through a [Sleep]. It is
+// dead-lettered if it snoozes past that time.
 func Expires(d time.Duration) Option { return set(func(m *settle.Message) { m.Expires = d }) }
 
 // Priority sets the priority. Higher values run first.

@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/record"
+	"github.com/settlemq/settle/internal/steplog"
 )
 
 var (
@@ -71,7 +73,7 @@ func recorded(ctx context.Context, router *Router, p *policy, d *settle.Delivery
 func (x *execution) outcome(o settle.Outcome) settle.Outcome {
 	s := x.steps.Load()
 	if s == nil {
-		return o
+		return x.boundSnooze(o, false)
 	}
 	s.mu.Lock()
 	stopped := s.stopped
@@ -87,5 +89,15 @@ func (x *execution) outcome(o settle.Outcome) settle.Outcome {
 	case sleeps.interrupted && o.Action() != settle.ActionRetry && o.Action() != settle.ActionSnooze:
 		return settle.Snooze(0) // o would end the job without its sleep
 	}
-	return o
+	return x.boundSnooze(o, len(s.current().Entries) > 0)
+}
+
+// boundSnooze returns o, or a dead letter if o snoozes a job with a stored step past its expiry. The
+// runtime does not drop such a job, so nothing else would end its snoozes.
+func (x *execution) boundSnooze(o settle.Outcome, hasSteps bool) settle.Outcome {
+	expires := x.delivery.Expires
+	if o.Action() != settle.ActionSnooze || expires.IsZero() || o.Delay() < time.Until(expires) || !hasSteps && !steplog.Resumed(x.native) {
+		return o
+	}
+	return settle.DeadLetter(fmt.Errorf("job %q has stored a step and snoozed past its expiry: %w", x.policy.name, settle.ErrExpired))
 }

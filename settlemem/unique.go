@@ -49,7 +49,7 @@ func (q *Queue) claimKey(m *message) bool {
 		return true
 	}
 	switch owner := q.keys.owners[u.Key]; {
-	case owner == nil:
+	case owner == nil, !owner.inFlight && !owner.expires.IsZero() && !time.Now().Before(owner.expires):
 	case lifetime.WhileWaiting(u) && !q.waits(owner):
 		if u.Replace {
 			owner.superseded = true

@@ -81,13 +81,24 @@ func TestUniqueScope_RejectsInvalidCombinations(t *testing.T) {
 		"MaxWait 1s is less than the delay":        {Unique: settle.Unique{Key: "k", Replace: true, MaxWait: time.Second}, Delay: time.Hour},
 		"MaxWait -1s is less than the delay":       {Unique: settle.Unique{Key: "k", Replace: true, MaxWait: -time.Second}},
 		"Unique.Replace and Unique.Tell":           {Unique: settle.Unique{Key: "k", Replace: true, Tell: true}},
-		"Unique.Replace and Message.Expires":       {Unique: settle.Unique{Key: "k", Replace: true}, Expires: time.Hour},
 	} {
 		err := q.Publish(t.Context(), m)
 		assert.ErrorContains(t, err, want)
 		assert.True(t, settle.IsPermanent(err), want)
 	}
 	assert.Zero(t, q.Len())
+}
+
+func TestUnique_IsFreedByAnExpiredMessage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q := new(settlemem.Broker).Queue("jobs")
+		m := settle.Message{Expires: time.Hour, Unique: settle.Unique{Key: "k", Tell: true}}
+		require.NoError(t, q.Publish(t.Context(), m))
+		require.ErrorIs(t, q.Publish(t.Context(), m), settle.ErrDuplicate)
+		time.Sleep(time.Hour)
+		require.NoError(t, q.Publish(t.Context(), m))
+		require.ErrorIs(t, q.Publish(t.Context(), m), settle.ErrDuplicate)
+	})
 }
 
 func TestReleaseUnique_FreesAHeldKey(t *testing.T) {

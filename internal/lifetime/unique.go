@@ -32,8 +32,6 @@ func CheckScope(m *settle.Message) error {
 		return fmt.Errorf("%s and Unique.For are both set, but For holds the key whatever happens to the message; remove one", setting)
 	case u.Replace && u.Tell:
 		return errors.New("Unique.Replace and Unique.Tell are both set, but a replacement is not an error; remove Tell, and read Receipt.Duplicate instead")
-	case m.Expires > 0:
-		return fmt.Errorf("%s and Message.Expires are both set, but an expired message would block its successors; remove one", setting)
 	}
 	return nil
 }

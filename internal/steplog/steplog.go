@@ -48,6 +48,18 @@ type Source interface {
 	StepStore() Store
 }
 
+// Resumer is implemented by the Native value of a delivery whose job may expire and have steps.
+type Resumer interface {
+	// Resumed reports whether the job has an expiry, and had stored a step before this delivery.
+	Resumed() bool
+}
+
+// Resumed reports whether native is a [Resumer] whose job was resumed. Such a job is not dropped as expired.
+func Resumed(native any) bool {
+	r, ok := native.(Resumer)
+	return ok && r.Resumed()
+}
+
 // The kinds of entry.
 const (
 	Step  = "step"

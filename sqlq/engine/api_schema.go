@@ -191,6 +191,7 @@ const (
 	OnceDone    = schema.OnceDone    // the row was inserted
 	OnceTaken   = schema.OnceTaken   // another unique value of the row conflicts
 	OnceKeptOut = schema.OnceKeptOut // the database silently discarded the row
+	OnceExpired = schema.OnceExpired // an expired row had the key; the same as no row
 )
 
 // MaxOnce is how often the statements of [Dialect.Once] run without a result before the row counts

@@ -82,6 +82,9 @@ func (q *Queue) publishIn(ctx context.Context, tx Execer, msgs []settle.Message,
 				}
 			}
 			todo = q.reportResults(ctx, tx, in, there)
+			if err := q.freeExpiredKeys(ctx, tx, in.layout, todo); err != nil {
+				return database.TxAborted(err)
+			}
 		}
 		return nil
 	})
@@ -112,7 +115,7 @@ func (q *Queue) insert(ctx context.Context, db Execer, msgs []settle.Message, wa
 	if want.optional && hidesIDs(in.layout) {
 		receipts = nil // the rows keep the column's default
 	}
-	msgs, err = in.layout.AdoptPlainKeys(database.StatementContext(ctx, q.db), db, msgs, func(m *settle.Message, key string) (string, string) {
+	msgs, err = in.layout.PrepareKeys(database.StatementContext(ctx, q.db), db, msgs, func(m *settle.Message, key string) (string, string) {
 		return cmp.Or(m.To, q.table.GroupValue), key
 	})
 	if err != nil {

@@ -50,6 +50,12 @@ func (q *Queue) commitRows(ctx context.Context, in *inserts, todo []outgoing) er
 				q.eachQueue(todo, func(key schema.QueueKey, after time.Duration) { database.WakeQueue(shared, key, after) })
 			}
 			todo = again
+			if err := q.freeExpiredKeys(ctx, q.db.DB, in.layout, todo); err != nil {
+				for i := range todo {
+					todo[i].fail(err)
+				}
+				return nil
+			}
 			continue
 		case sets && ctx.Err() == nil && database.Classify(q.db, err).Undone():
 			separate(todo)
@@ -297,6 +303,10 @@ func (q *Queue) reportResults(ctx context.Context, ex Execer, in *inserts, rows 
 		case o.found == schema.SetPartial:
 			q.forget()
 			o.fail(fmt.Errorf("%s: publishing: %w", q.name, schema.ErrSetPartial))
+		case o.found == OnceExpired && o.runs < MaxOnce:
+			again = append(again, *o)
+		case o.found == OnceExpired: // a trigger or a policy may have discarded the update
+			o.fail(fmt.Errorf("%s: key %q cannot be taken from its expired message; allow updates of the Unique column", q.name, o.Unique.Key))
 		case o.found == OnceTaken:
 			o.fail(settle.Permanent(fmt.Errorf("%s: Message.ID or another unique value conflicts with an existing row", q.name)))
 		case o.found == OnceKeptOut && o.Unique != nil && o.Unique.Waiting: // a trigger may have discarded the update

@@ -9,6 +9,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/lifetime"
+	"github.com/settlemq/settle/sqlq/internal/database"
 	"github.com/settlemq/settle/sqlq/internal/driver"
 	"github.com/settlemq/settle/sqlq/internal/schema"
 )
@@ -58,6 +59,8 @@ func (in *inserts) key(v *schema.Values, m *settle.Message) error {
 		return fmt.Errorf("Unique.Key is set, but %w", in.keyless)
 	case u.For > 0 && in.once.timed[0] == nil:
 		return errors.New("Unique.For is set, but the table lacks the Group or RetryAfter column needed to hold the key")
+	case u.For == 0 && m.Expires > 0 && l.LosesKey() == "":
+		return errors.New("Unique.Key and Message.Expires are both set, but the table does not show whether an expired message is still running; set Table.Form to Lease")
 	}
 	v.Unique = &schema.UniqueKey{Key: u.Key}
 	if err := l.Misfit(RoleUnique, u.Key); err != nil {
@@ -146,6 +149,20 @@ func (o *outgoing) keyed(in *inserts, all []Step) []Step {
 		return err
 	}
 	return all
+}
+
+// freeExpiredKeys frees the keys of rows that must be inserted again, if expired messages have them.
+func (q *Queue) freeExpiredKeys(ctx context.Context, ex Execer, l *Layout, again []outgoing) error {
+	var keys []schema.StoredKey
+	for i := range again {
+		if o := &again[i]; o.Unique != nil && o.Unique.HoldFor == 0 {
+			keys = append(keys, schema.StoredKey{Group: o.Group, Key: o.Unique.Key})
+		}
+	}
+	if err := l.FreeExpiredKeys(database.StatementContext(ctx, q.db), ex, keys...); err != nil {
+		return q.db.Dialect.Explain(q.name, fmt.Errorf("freeing the unique key of an expired message: %w", err))
+	}
+	return nil
 }
 
 // guards are compiled [KeyGuards]; nil where there is none.

@@ -99,6 +99,9 @@ func waitingCondition(l *Layout, prefix string, clearsSteps bool) string {
 	if lease := schema.LeaseColumn(l); lease != "" {
 		all = append(all, "("+prefix+lease+" IS NULL"+inPlace+")")
 	}
+	if l.Has(RoleExpiresAt) {
+		all = append(all, "NOT "+schema.Expired(l, prefix))
+	}
 	if l.Has(RoleProcessedAt) {
 		all = append(all, prefix+l.Q(RoleProcessedAt)+" IS NULL")
 	}

@@ -49,9 +49,8 @@
 // An id is an integer, char, varchar, binary, varbinary or MariaDB's uuid. A payload is a blob,
 // text or JSON. A text or JSON column accepts only valid text or JSON, and MySQL's JSON preserves
 // the value but not the bytes. A DATETIME holds UTC, so fill it with UTC_TIMESTAMP(6), not NOW().
-// Times come from the server's clock, except that a consumer checks Message.Expires against its own
-// clock. Text is compared by the column's collation, which is case-sensitive in tables that
-// CreateTable creates.
+// Times come from the server's clock. Text is compared by the column's collation, which is
+// case-sensitive in tables that CreateTable creates.
 //
 // # Failover
 //

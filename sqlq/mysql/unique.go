@@ -1,6 +1,7 @@
 package mysql
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -19,10 +20,11 @@ const (
 	markerDuplicate = "9223372036854775806"
 	markerConflict  = "9223372036854775805"
 	markerFreed     = "9223372036854775804" // the key was taken from a running row
+	markerExpired   = "9223372036854775803" // the key was taken from an expired row, and the INSERT must run again
 )
 
 // inserted is the condition that no statement has found the key taken.
-const inserted = "LAST_INSERT_ID() NOT IN (" + markerDuplicate + ", " + markerConflict + ")"
+const inserted = "LAST_INSERT_ID() NOT IN (" + markerDuplicate + ", " + markerConflict + ", " + markerExpired + ")"
 
 // Once implements engine.Dialect.
 func (dialect) Once(l *engine.Layout, row, hold *engine.Insertion) []string {
@@ -54,7 +56,7 @@ func (d dialect) newID(l *engine.Layout) string {
 	if !d.ReturnsID(l.Column(engine.RoleID)) {
 		return "NULL"
 	}
-	return fmt.Sprintf("IF(LAST_INSERT_ID() IN (0, %s, %s, %s), NULL, LAST_INSERT_ID())", markerDuplicate, markerConflict, markerFreed)
+	return fmt.Sprintf("IF(LAST_INSERT_ID() IN (0, %s, %s, %s, %s), NULL, LAST_INSERT_ID())", markerDuplicate, markerConflict, markerFreed, markerExpired)
 }
 
 // share takes shared locks. Only these spellings accept NOWAIT and SKIP LOCKED, and each server
@@ -84,7 +86,7 @@ func (dialect) KeyGuards(l *engine.Layout, waiting string) engine.KeyGuards {
 	return engine.KeyGuards{
 		Peek: findHolder(l, ":group", waiting) + ";\n" +
 			readHolder(l, "IF("+same+", 2, NULL)", share+" SKIP LOCKED") + ";\n" +
-			"SELECT COALESCE(@settle_word, COUNT(*) = 0), @settle_word IS NULL AND COUNT(*) > 0" + from + l.HasKey(":group"),
+			"SELECT COALESCE(@settle_word, COUNT(*) = 0), @settle_word IS NULL AND COUNT(*) > 0" + from + l.HoldsKey(),
 		Pin:       "SELECT t." + l.Q(column) + from + waiting + share + " SKIP LOCKED",
 		Probe:     "SELECT 1" + from + unseen + share + " NOWAIT",
 		ProbeHold: "SELECT 1" + from + l.HasKey(":hold_group") + share + " NOWAIT",
@@ -93,7 +95,8 @@ func (dialect) KeyGuards(l *engine.Layout, waiting string) engine.KeyGuards {
 }
 
 // onceResult selects the result of the last INSERT from its marker.
-var onceResult = fmt.Sprintf("SELECT CASE LAST_INSERT_ID() WHEN %s THEN %d WHEN %s THEN %d ELSE %d END", markerDuplicate, engine.OnceThere, markerConflict, engine.OnceTaken, engine.OnceDone)
+var onceResult = fmt.Sprintf("SELECT CASE LAST_INSERT_ID() WHEN %s THEN %d WHEN %s THEN %d WHEN %s THEN %d ELSE %d END",
+	markerDuplicate, engine.OnceThere, markerConflict, engine.OnceTaken, markerExpired, engine.OnceExpired, engine.OnceDone)
 
 // sameKey returns the conditions that a row has exactly the key :unique, in any group and in the
 // group :group. They compare bytes, because a collation may ignore differences such as trailing
@@ -139,10 +142,12 @@ func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, more string) []s
 		// READ COMMITTED.
 		search := *row
 		search.Values = slices.Repeat([]string{"NULL"}, len(row.Values))
+		loses := cmp.Or(l.LosesKey(), "FALSE")
+		marker := fmt.Sprintf("IF(%s, IF(%s, %s, %s), %s)", same, loses, markerExpired, markerDuplicate, markerConflict)
 		all = []string{
 			"DO LAST_INSERT_ID(IF(:absent = 2, " + markerDuplicate + ", 0))",
-			search.Select(fmt.Sprintf("FROM DUAL WHERE (SELECT LAST_INSERT_ID(%s) FROM %s WHERE :absent = 0 AND %s) = 0", markerDuplicate, l.Ref(), same)),
-			insertIf(inserted, row, fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(IF(%s, %s, %s)) = 0, NULL, %[1]s)", unique, same, markerDuplicate, markerConflict)),
+			search.Select(fmt.Sprintf("FROM DUAL WHERE (SELECT LAST_INSERT_ID(%s) FROM %s WHERE :absent = 0 AND %s AND NOT %s) = 0", markerDuplicate, l.Ref(), same, loses)),
+			insertIf(inserted, row, fmt.Sprintf(" ON DUPLICATE KEY UPDATE %s = IF(LAST_INSERT_ID(%s) = %s, NULL, %[1]s)", unique, marker, markerExpired)),
 		}
 	} else {
 		until := l.Column(engine.RoleRetryAfter)

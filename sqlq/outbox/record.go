@@ -88,7 +88,7 @@ func (b *Box) record(ctx context.Context, tx driver.Execer, msgs []settle.Messag
 			schema.NoteSkip(ctx)
 		}
 	}
-	return b.resultError(all, len(msgs), func(i int) error { return b.record(ctx, tx, msgs[i:i+1], run+1) })
+	return b.resultError(ctx, tx, t, all, func(i int) error { return b.record(ctx, tx, msgs[i:i+1], run+1) })
 }
 
 // PublishIn is [Box.Record] under the name that queues use.
@@ -158,7 +158,7 @@ func (b *Box) commitEach(ctx context.Context, t *tables, all []*pendingInsert, m
 			a.discarded = errors.Join(a.discarded, b.explain("taking back its key", b.freeKey(ctx, t, a)))
 		}
 	}
-	return b.resultError(all, len(msgs), func(i int) error { return b.commit(ctx, msgs[i:i+1], run+1) })
+	return b.resultError(ctx, b.db.DB, t, all, func(i int) error { return b.commit(ctx, msgs[i:i+1], run+1) })
 }
 
 // insertions validates messages against the tables and prepares their inserts.
@@ -166,7 +166,7 @@ func (b *Box) insertions(ctx context.Context, ex driver.Execer, msgs []settle.Me
 	if t, err = b.open(ctx, ex); err != nil {
 		return nil, nil, err
 	}
-	msgs, err = t.side.AdoptPlainKeys(ctx, ex, msgs, func(m *settle.Message, key string) (string, string) { return stateWaiting, destinationKey(m.To, key) })
+	msgs, err = t.side.PrepareKeys(ctx, ex, msgs, func(m *settle.Message, key string) (string, string) { return stateWaiting, destinationKey(m.To, key) })
 	if err != nil {
 		b.invalidate()
 		return nil, nil, b.explain("looking up unique keys", err)

@@ -188,14 +188,18 @@ func (b *Box) pin(ctx context.Context, tx driver.Execer, t *tables, all []*pendi
 
 // resultError returns the errors of messages that were not recorded although every statement succeeded,
 // usually because their key is in use. It calls again for a message that has no result yet.
-func (b *Box) resultError(all []*pendingInsert, total int, again func(int) error) error {
-	failed := &settle.PublishError{Total: total}
+func (b *Box) resultError(ctx context.Context, ex driver.Execer, t *tables, all []*pendingInsert, again func(int) error) error {
+	failed := &settle.PublishError{Total: len(all)}
 	for _, a := range all {
 		var err error
 		switch {
 		case a.discarded != nil:
 			err = fmt.Errorf("%s: recording message %d: %w", b.name, a.index, a.discarded)
 		case a.found < 0:
+			key, _ := a.args["unique"].(string)
+			if err = b.explain("freeing the unique key of an expired record", t.side.FreeExpiredKeys(ctx, ex, schema.StoredKey{Group: stateWaiting, Key: key})); err != nil {
+				break
+			}
 			if err = settle.PublishErrors(again(a.index), 1)[0]; err == nil {
 				continue
 			}

@@ -114,7 +114,7 @@ func compileKeyedSet(l *engine.Layout, row *engine.Insertion, form engine.SetFor
 		group = cast(l.Q(engine.RoleGroup), "text")
 	}
 	// The key comes first among the parameters, and then the group.
-	holder := p.bind(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", id, l.Ref(), l.HasKey(":group")))
+	holder := p.bind(fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", id, l.Ref(), l.HoldsKey()))
 	keyParams := len(p.names)
 	keys := p.rows()
 	row.Add(l.Q(engine.RoleUnique), l.In(engine.RoleUnique, ":unique"))

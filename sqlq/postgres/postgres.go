@@ -47,7 +47,7 @@
 // An id is an integer, a uuid, text, or any other ordered type with an exact text form. A payload
 // is bytea, text, json or jsonb. A text or JSON column accepts only valid text or JSON, and jsonb
 // preserves the value but not the bytes. A timestamp without time zone holds UTC. Times come from
-// the server's clock, except that a consumer checks Message.Expires against its own clock.
+// the server's clock.
 //
 // # Durability and failover
 //

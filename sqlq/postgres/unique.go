@@ -53,9 +53,9 @@ func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, withID bool) []s
 		noID = ", NULL"
 	}
 	if hold == nil {
-		return []string{fmt.Sprintf("WITH settle_there AS MATERIALIZED (SELECT %s FROM %s AS t WHERE %s), settle_new AS (%s %s DO NOTHING RETURNING %[1]s) "+
-			"SELECT %[6]d%[8]s FROM settle_new UNION ALL SELECT %[7]d%[8]s FROM settle_there",
-			field, l.Ref(), l.HasKey(":group"), row.Select("WHERE NOT EXISTS (SELECT 1 FROM settle_there)"), onKey(l), engine.OnceDone, engine.OnceThere, id)}
+		return []string{fmt.Sprintf("WITH settle_there AS MATERIALIZED (SELECT %s, %[7]s AS settle_result FROM %[2]s AS t WHERE %s), settle_new AS (%s %s DO NOTHING RETURNING %[1]s) "+
+			"SELECT %[6]d%[8]s FROM settle_new UNION ALL SELECT settle_result%[8]s FROM settle_there",
+			field, l.Ref(), l.HasKey(":group"), row.Select("WHERE NOT EXISTS (SELECT 1 FROM settle_there)"), onKey(l), engine.OnceDone, l.KeyResult(), id)}
 	}
 	into := *hold
 	into.Into += " AS t"

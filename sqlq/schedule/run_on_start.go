@@ -88,7 +88,7 @@ func (r *runner) publishStart(ctx context.Context, p *entryState, rows map[strin
 // process would otherwise add another at each restart.
 func (r *runner) publishStartJob(ctx context.Context, p *entryState, changes []change, m settle.Message) (publication, error) {
 	to := startTarget{p.To}
-	if m.Unique != (settle.Unique{}) || m.Expires != 0 { // a key that is held until the job ends excludes Expires
+	if m.Unique != (settle.Unique{}) {
 		// A duplicate needs no warning: a unique key is how an entry limits its runs at start.
 		return r.publish(ctx, p, to, changes, []settle.Message{m})
 	}

@@ -129,12 +129,21 @@ func TestRunOnStart_PublishesWhereNoKeyIsPossible(t *testing.T) {
 	keyless := sqlq.Standard("keyless", "main")
 	keyless.Unique = ""
 	entry := Entry{Name: "keyless", To: sqltest.Create(t, d.db.Database(), keyless), Message: stamped}
-	expiring := Entry{Name: "expiring", To: d.jobs, Message: job.Define[int]("warm").Periodic(nil, job.Expires(time.Hour))}
 	for range 2 {
 		assert.Contains(t, d.restart(2*time.Minute, entry), "published without a unique key")
-		assert.Empty(t, d.restart(0, expiring))
 	}
 	assert.Equal(t, 2, d.count("keyless"))
+}
+
+func TestRunOnStart_WaitsForAnEarlierJobUntilItExpires(t *testing.T) {
+	t.Parallel()
+	d := deploy(t, openFile(t))
+	expiring := Entry{Name: "expiring", To: d.jobs, Message: job.Define[int]("warm").Periodic(nil, job.Expires(time.Hour))}
+	d.restart(0, expiring)
+	d.restart(2*time.Minute, expiring)
+	assert.Equal(t, 1, d.count("jobs"))
+	sqltest.Exec(t, d.db.Database(), "UPDATE jobs SET expires_at = created_at")
+	d.restart(2*time.Minute, expiring)
 	assert.Equal(t, 2, d.count("jobs"))
 }
 

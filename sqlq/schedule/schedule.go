@@ -80,7 +80,7 @@ type Entry struct {
 	// after that run publish no other. If an instant is due at the start, it counts as that run.
 	//
 	// The run is skipped while the job of an earlier start is unfinished, provided that To supports
-	// unique keys and the message has no Expires. If that job waits for a retry in a queue table, it
+	// unique keys. If that job waits for a retry in a queue table, it
 	// becomes due and repeats its last attempt, with the same Delivery.Attempt. Starts therefore use up
 	// none of its attempts. A sleep or a delay is left alone. A message's own Unique key replaces both
 	// rules. In an outbox, a job is finished once its record is done.

@@ -49,7 +49,6 @@ func TestStorePut_RejectsWhatCannotBeStored(t *testing.T) {
 		{with(job.Header("h", []byte{0xff})), "not valid UTF-8"},
 		{with(job.Key("\xff")), "not valid UTF-8"},
 		{with(job.Delay(time.Hour), job.Expires(time.Minute)), "before its Delay"},
-		{with(job.Unique("k"), job.Expires(time.Minute)), "without Unique.For"},
 	}
 	for want, option := range map[string]job.Option{
 		"ID cannot be repeated":              job.ID("7"),

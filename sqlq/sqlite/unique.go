@@ -34,7 +34,8 @@ func (dialect) ReturnsID(engine.Column) bool { return true }
 
 func keyedInsert(l *engine.Layout, row, hold *engine.Insertion, withID bool) []string {
 	result := func(group string) string {
-		return fmt.Sprintf("SELECT CASE WHEN changes() > 0 THEN %d WHEN EXISTS (%s) THEN %d ELSE %d END", engine.OnceDone, selectHolder(l, group), engine.OnceThere, engine.OnceKeptOut)
+		return fmt.Sprintf("SELECT CASE WHEN changes() > 0 THEN %d ELSE coalesce((SELECT %s FROM %s AS t WHERE %s), %d) END",
+			engine.OnceDone, l.KeyResult(), l.Ref(), l.HasKey(group), engine.OnceKeptOut)
 	}
 	var id, newID, noID string
 	if withID {

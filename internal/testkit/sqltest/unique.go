@@ -211,9 +211,6 @@ func Unique(t *testing.T, fresh func(testing.TB) *engine.Database, forms ...sqlq
 				assert.Equal(t, before+1, One[int](t, db, count))
 			}
 		}
-		err := q.Publish(t.Context(), settle.Message{Expires: time.Minute, Unique: settle.Unique{Key: "expires"}})
-		assert.True(t, settle.IsPermanent(err))
-		assert.ErrorContains(t, err, "set Unique.For")
 		assert.NoError(t, q.Publish(t.Context(), settle.Message{Expires: time.Minute, Unique: settle.Unique{Key: "expires", For: time.Minute}}))
 	})
 

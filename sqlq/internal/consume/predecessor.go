@@ -26,17 +26,22 @@ const (
 var errSuperseded = errors.New("superseded by a later message with the same unique key")
 
 // startable returns the claimed rows that may start. It drops superseded rows without steps, and
-// defers rows whose predecessor has not ended. A claim without unique keys needs no query.
+// defers rows whose predecessor has not ended. A claim without unique keys and expiries needs no query.
 func (s *consumer) startable(ctx context.Context, rows []*row) []*row {
-	if s.stmts.Predecessors.Running == nil || !slices.ContainsFunc(rows, func(r *row) bool { return r.unique != "" }) {
+	err := s.readExpiries(ctx, rows)
+	keyed := s.stmts.Predecessors.Running != nil && slices.ContainsFunc(rows, func(r *row) bool { return r.unique != "" })
+	if err == nil && !keyed {
 		return rows
 	}
-	unended, err := s.unendedPredecessors(ctx, rows)
+	var unended map[string]predecessor
+	if err == nil {
+		unended, err = s.unendedPredecessors(ctx, rows)
+	}
 	s.reportOrdering(err)
 	var withheld []settle.Settlement
 	var blocked []string                                             // FIFO keys with a deferred row; with Table.Runs, later rows of theirs follow
 	rows = slices.DeleteFunc(slices.Clone(rows), func(r *row) bool { // a pinned connection shares the slice
-		superseded := schema.IsPredecessorKey(r.unique)
+		superseded := keyed && schema.IsPredecessorKey(r.unique)
 		before, found := predecessorOf(unended, r.unique)
 		v := settle.Verdict{Action: settle.ActionSnooze, Deferred: true, Delay: min(max(time.Until(before.due), predecessorPause), maxPredecessorPause)}
 		switch {
@@ -44,7 +49,7 @@ func (s *consumer) startable(ctx context.Context, rows []*row) []*row {
 			v = settle.Verdict{Action: settle.ActionDrop, Cause: errSuperseded}
 		case r.ordered && slices.Contains(blocked, r.Key):
 			v = settle.Verdict{Action: settle.ActionRelease}
-		case r.unique == "", err == nil && (superseded || !found):
+		case r.unique == "" && r.Expires.IsZero(), err == nil && (r.unique == "" || superseded || !found):
 			return false
 		case r.ordered:
 			blocked = append(blocked, r.Key)

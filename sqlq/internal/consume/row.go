@@ -31,6 +31,7 @@ type row struct {
 	unique      string    // its unique key at the claim
 	batch       string    // the id of its job batch, or empty
 	noPriority  bool      // its Priority column is NULL
+	resumed     bool      // it has an expiry, and had stored a step before this claim
 	ordered     bool      // it belongs to a sequence of a FIFO queue
 	gated       bool      // its claim kept the [driver.Gate] for the handler's transaction
 	processLock string    // the name of its process lock, if any

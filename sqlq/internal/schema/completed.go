@@ -110,7 +110,11 @@ func ExpiresWithin(l *Layout) string {
 	if l.shifts(RoleExpiresAt) {
 		expires = l.restoredExpiry(expires, "CASE WHEN "+expires+" > "+l.d.(TimeShifter).Epoch(column)+" THEN "+expires+" END")
 	}
-	return expires + " <= " + l.d.Later(column, ":delay")
+	within := expires + " <= " + l.d.Later(column, ":delay")
+	if l.Has(RoleSteps) {
+		within += " AND NOT " + HasFinishedStep(l, "t.")
+	}
+	return within
 }
 
 // restoredExpiry returns the original value of an expiry that was moved back, or otherwise if it was not.

@@ -59,6 +59,7 @@ type Statements struct {
 	Peek, PeekLocked []*Statement // select the ids that a claim would consider
 	DeferUnclaimed   *Statement   // defers an unclaimed row
 	Expire           *Statement   // deletes expired key holds
+	Expiries         *Statement   // reads what the expiry of claimed rows depends on; nil without that column
 	Predecessors     PredecessorStatements
 }
 
@@ -169,6 +170,7 @@ func Build(l *Layout, batch int, source string) (*Statements, error) {
 	if StoresHolds(l) {
 		t.Expire = b.make("", l.d.Expire(l))
 	}
+	t.Expiries = b.make("", l.expiryQuery())
 	b.predecessors()
 	b.record()
 	b.steps()
@@ -541,6 +543,7 @@ func (l *Listing) AddAll(t *Statements, deadLetters bool) {
 	l.Add("put off", t.DeferClaimed...)
 	l.Add("set aside", t.DeferUnclaimed)
 	l.Add("expired keys", t.Expire)
+	l.Add("expiries", t.Expiries)
 	l.Add("predecessors", t.Predecessors.Running, t.Predecessors.Begun)
 	l.Add("hold of a cancelled message", t.Predecessors.Extend, t.Predecessors.Release)
 	l.Add("confirm", t.Confirm)

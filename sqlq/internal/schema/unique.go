@@ -44,14 +44,15 @@ func (i *Insertion) Select(from string) string {
 }
 
 // The results of the last statement of [Dialect.Once]. If it returns no row, it has seen neither
-// its own row nor another with the key, and must run again.
+// its own row nor another that holds the key, and must run again after [Layout.FreeExpiredKeys].
 const (
 	OnceThere   = 0 // a message with the key exists
 	OnceDone    = 1 // the row was inserted
 	OnceTaken   = 2 // another unique value of the row conflicts
 	OnceKeptOut = 3 // the database silently discarded the row
 
-	OnceUnseen = -1
+	OnceUnseen  = -1
+	OnceExpired = -4 // a row that meets [Layout.LosesKey] had the key; the same as no row
 )
 
 // MaxOnce is how often the statements of [Dialect.Once] run without a result before the row counts
@@ -127,8 +128,6 @@ func CheckUnique(m *settle.Message) error {
 		return fmt.Errorf("Unique.Key %q is reserved for a superseded message, which is never delivered; use another key", u.Key)
 	case u.For < 0:
 		return fmt.Errorf("Unique.For %v is negative", u.For)
-	case u.Key != "" && u.For == 0 && m.Expires > 0:
-		return errors.New("Message.Expires and Unique.Key are set without Unique.For, so an expired message would block its successors; set Unique.For, for example to Expires")
 	}
 	return nil
 }
@@ -179,7 +178,7 @@ func (l *Layout) KeyGuards(conditions ...string) KeyGuards {
 	if !ok {
 		return KeyGuards{}
 	}
-	waiting := l.HasKey(":group")
+	waiting := l.HoldsKey()
 	if c, ok := l.found[FirstOf(l.LockedUntil, l.leased)]; ok { // a lock would hold up the renewal
 		free := fmt.Sprintf("t.%s IS NULL OR t.%[1]s <= %s", l.d.Quote(c.Name), l.d.Now(c))
 		if CanMark(l) {

@@ -42,8 +42,8 @@ INSERT INTO "jobs" ("queue", "attempt", "retry_after", "expires_at", "priority",
 -- publish with a key :group :now :delay :expires :priority :headers :key :payload :batch :unique
 INSERT INTO "jobs" ("queue", "attempt", "retry_after", "expires_at", "priority", "headers", "msg_key", "payload", "batch_id", "created_at", "unique_key") SELECT ?1, 1, ?2 + ?3, ?2 + ?4, ?5, ?6, ?7, ?8, ?9, ?2, ?10 WHERE NOT EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?10 AND "queue" = ?1);
 
--- publish with a key :unique :group
-SELECT CASE WHEN changes() > 0 THEN 1 WHEN EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?1 AND "queue" = ?2) THEN 0 ELSE 3 END;
+-- publish with a key :now :unique :group
+SELECT CASE WHEN changes() > 0 THEN 1 ELSE coalesce((SELECT CASE WHEN ((("expires_at" <= ?1) IS TRUE) AND ("locked_until" > ?1 AND NOT (("cause" LIKE '[waiting for attempt ' || coalesce(CAST("attempt" AS TEXT), '') || '] %') IS TRUE)) IS NOT TRUE AND NOT ((replace("steps", ' ', '') LIKE '%"kind":"step"%' OR replace("steps", ' ', '') LIKE '%"kind":"loop"%' OR replace("steps", ' ', '') LIKE '%"kind":"sleep"%') IS TRUE)) THEN -4 ELSE 0 END FROM "jobs" AS t WHERE t."unique_key" = ?2 AND t."queue" = ?3), 3) END;
 
 -- publish with a key for a time :unique :hold_group :now
 DELETE FROM "jobs" WHERE "id" = (SELECT "id" FROM "jobs" WHERE "unique_key" = ?1 AND "queue" = ?2 AND "retry_after" <= ?3);
@@ -54,8 +54,8 @@ INSERT INTO "jobs" ("queue", "attempt", "retry_after", "expires_at", "priority",
 -- publish with a key for a time :hold_group :now :hold_for :unique
 INSERT INTO "jobs" ("queue", "retry_after", "payload", "attempt", "unique_key", "created_at") SELECT ?1, ?2 + ?3, 'null', 2, ?4, ?2 WHERE changes() > 0;
 
--- publish with a key for a time :unique :hold_group
-SELECT CASE WHEN changes() > 0 THEN 1 WHEN EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?1 AND "queue" = ?2) THEN 0 ELSE 3 END;
+-- publish with a key for a time :now :unique :hold_group
+SELECT CASE WHEN changes() > 0 THEN 1 ELSE coalesce((SELECT CASE WHEN ((("expires_at" <= ?1) IS TRUE) AND ("locked_until" > ?1 AND NOT (("cause" LIKE '[waiting for attempt ' || coalesce(CAST("attempt" AS TEXT), '') || '] %') IS TRUE)) IS NOT TRUE AND NOT ((replace("steps", ' ', '') LIKE '%"kind":"step"%' OR replace("steps", ' ', '') LIKE '%"kind":"loop"%' OR replace("steps", ' ', '') LIKE '%"kind":"sleep"%') IS TRUE)) THEN -4 ELSE 0 END FROM "jobs" AS t WHERE t."unique_key" = ?2 AND t."queue" = ?3), 3) END;
 
 -- due :now :group
 SELECT min(a) - ?1, min(a) FILTER (WHERE a > ?1) - ?1 FROM (SELECT a FROM (WITH RECURSIVE settle_levels(p) AS NOT MATERIALIZED (SELECT (SELECT t."priority" FROM "jobs" AS t WHERE t."queue" = ?2 AND t."processed_at" IS NULL ORDER BY t."priority" DESC LIMIT 1) UNION ALL SELECT (SELECT t."priority" FROM "jobs" AS t WHERE t."queue" = ?2 AND t."processed_at" IS NULL AND t."priority" < w.p ORDER BY t."priority" DESC LIMIT 1) FROM settle_levels AS w WHERE w.p IS NOT NULL) SELECT coalesce(t."locked_until", 0) AS a FROM settle_levels AS v CROSS JOIN "jobs" AS t WHERE t."queue" = ?2 AND t."processed_at" IS NULL AND likelihood(t."priority" IS v.p, 0.001) AND t."retry_after" <= ?1 LIMIT +1000) UNION ALL SELECT a FROM (WITH RECURSIVE settle_levels(p) AS NOT MATERIALIZED (SELECT (SELECT t."priority" FROM "jobs" AS t WHERE t."queue" = ?2 AND t."processed_at" IS NULL ORDER BY t."priority" DESC LIMIT 1) UNION ALL SELECT (SELECT t."priority" FROM "jobs" AS t WHERE t."queue" = ?2 AND t."processed_at" IS NULL AND t."priority" < w.p ORDER BY t."priority" DESC LIMIT 1) FROM settle_levels AS w WHERE w.p IS NOT NULL) SELECT 0 AS a FROM settle_levels AS v CROSS JOIN "jobs" AS t WHERE t."queue" = ?2 AND t."processed_at" IS NULL AND likelihood(t."priority" IS v.p, 0.001) AND t."retry_after" <= ?1 AND (t."locked_until" IS NULL OR t."locked_until" <= ?1) LIMIT +1) UNION ALL SELECT a FROM (WITH RECURSIVE settle_levels(p) AS NOT MATERIALIZED (SELECT (SELECT t."priority" FROM "jobs" AS t WHERE t."queue" = ?2 AND t."processed_at" IS NULL ORDER BY t."priority" DESC LIMIT 1) UNION ALL SELECT (SELECT t."priority" FROM "jobs" AS t WHERE t."queue" = ?2 AND t."processed_at" IS NULL AND t."priority" < w.p ORDER BY t."priority" DESC LIMIT 1) FROM settle_levels AS w WHERE w.p IS NOT NULL) SELECT (SELECT t."retry_after" FROM "jobs" AS t WHERE t."queue" = ?2 AND t."processed_at" IS NULL AND t."priority" IS v.p AND t."retry_after" > ?1 AND t."retry_after" <= 9223372036854775807 ORDER BY t."retry_after", t."id" LIMIT 1) AS a FROM settle_levels AS v LIMIT 1000));
@@ -119,6 +119,9 @@ UPDATE "jobs" SET "retry_after" = ?1 + ?2, "locked_until" = NULL WHERE "id" = ?3
 
 -- expired keys :hold_group :now :limit
 DELETE FROM "jobs" WHERE "id" IN (SELECT "id" FROM "jobs" WHERE "queue" = ?1 AND "unique_key" IS NOT NULL AND "retry_after" <= ?2 LIMIT ?3);
+
+-- expiries :now :among
+SELECT t."id", coalesce(iif(typeof(?1) = 'text', CAST(round(unixepoch(?1, 'subsec') * 1000) AS INTEGER) * 1000, ?1), -9223372036854775808), CASE WHEN ((replace(t."steps", ' ', '') LIKE '%"kind":"step"%' OR replace(t."steps", ' ', '') LIKE '%"kind":"loop"%' OR replace(t."steps", ' ', '') LIKE '%"kind":"sleep"%') IS TRUE) THEN 1 ELSE 0 END FROM "jobs" AS t WHERE t."id" IN (SELECT CASE e.type WHEN 'object' THEN coalesce(unhex(e.value ->> 'blob'), CAST(unhex(e.value ->> 'text') AS TEXT)) ELSE e.value END FROM json_each(?2) AS e WHERE e.type <> 'null');
 
 -- predecessors :group :now :hold_group
 SELECT "unique_key" FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?1 AND "processed_at" IS NULL AND ("locked_until" > ?2 AND NOT (("cause" LIKE '[waiting for attempt ' || coalesce(CAST("attempt" AS TEXT), '') || '] %') IS TRUE) OR "steps" IS NOT NULL) UNION ALL SELECT "unique_key" FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?3 AND "retry_after" > ?2;

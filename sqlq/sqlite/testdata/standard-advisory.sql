@@ -30,8 +30,8 @@ INSERT INTO "jobs" ("queue", "attempt", "retry_after", "expires_at", "headers", 
 -- publish with a key :group :now :delay :expires :headers :key :payload :unique
 INSERT INTO "jobs" ("queue", "attempt", "retry_after", "expires_at", "headers", "msg_key", "payload", "created_at", "unique_key") SELECT ?1, 1, ?2 + ?3, ?2 + ?4, ?5, ?6, ?7, ?2, ?8 WHERE NOT EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?8 AND "queue" = ?1);
 
--- publish with a key :unique :group
-SELECT CASE WHEN changes() > 0 THEN 1 WHEN EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?1 AND "queue" = ?2) THEN 0 ELSE 3 END;
+-- publish with a key :now :unique :group
+SELECT CASE WHEN changes() > 0 THEN 1 ELSE coalesce((SELECT CASE WHEN ((("expires_at" <= ?1) IS TRUE) AND ("retry_after" <= ?1 AND "attempt" > 1) IS NOT TRUE) THEN -4 ELSE 0 END FROM "jobs" AS t WHERE t."unique_key" = ?2 AND t."queue" = ?3), 3) END;
 
 -- publish with a key for a time :unique :hold_group :now
 DELETE FROM "jobs" WHERE "id" = (SELECT "id" FROM "jobs" WHERE "unique_key" = ?1 AND "queue" = ?2 AND "retry_after" <= ?3);
@@ -42,8 +42,8 @@ INSERT INTO "jobs" ("queue", "attempt", "retry_after", "expires_at", "headers", 
 -- publish with a key for a time :hold_group :now :hold_for :unique
 INSERT INTO "jobs" ("queue", "retry_after", "payload", "attempt", "unique_key", "created_at") SELECT ?1, ?2 + ?3, 'null', 2, ?4, ?2 WHERE changes() > 0;
 
--- publish with a key for a time :unique :hold_group
-SELECT CASE WHEN changes() > 0 THEN 1 WHEN EXISTS (SELECT "id" FROM "jobs" WHERE "unique_key" = ?1 AND "queue" = ?2) THEN 0 ELSE 3 END;
+-- publish with a key for a time :now :unique :hold_group
+SELECT CASE WHEN changes() > 0 THEN 1 ELSE coalesce((SELECT CASE WHEN ((("expires_at" <= ?1) IS TRUE) AND ("retry_after" <= ?1 AND "attempt" > 1) IS NOT TRUE) THEN -4 ELSE 0 END FROM "jobs" AS t WHERE t."unique_key" = ?2 AND t."queue" = ?3), 3) END;
 
 -- due :now :group
 SELECT min(a) - ?1, min(a) FILTER (WHERE a > ?1) - ?1 FROM (SELECT a FROM (SELECT 0 AS a FROM "jobs" AS t WHERE (t."locked_until" IS NULL OR t."locked_until" <= ?1) AND t."queue" = ?2 AND t."retry_after" <= ?1 ORDER BY t."retry_after", t."id" LIMIT +1000) UNION ALL SELECT a FROM (SELECT t."retry_after" AS a FROM "jobs" AS t WHERE (t."locked_until" IS NULL OR t."locked_until" <= ?1) AND t."queue" = ?2 AND t."retry_after" > ?1 AND t."retry_after" <= 9223372036854775807 ORDER BY t."retry_after", t."id" LIMIT 1));
@@ -92,6 +92,9 @@ UPDATE "jobs" SET "retry_after" = ?1 + ?2 WHERE "id" = ?3;
 
 -- expired keys :hold_group :now :limit
 DELETE FROM "jobs" WHERE "id" IN (SELECT "id" FROM "jobs" WHERE "queue" = ?1 AND "unique_key" IS NOT NULL AND "retry_after" <= ?2 LIMIT ?3);
+
+-- expiries :now :among
+SELECT t."id", coalesce(iif(typeof(?1) = 'text', CAST(round(unixepoch(?1, 'subsec') * 1000) AS INTEGER) * 1000, ?1), -9223372036854775808), 0 FROM "jobs" AS t WHERE t."id" IN (SELECT CASE e.type WHEN 'object' THEN coalesce(unhex(e.value ->> 'blob'), CAST(unhex(e.value ->> 'text') AS TEXT)) ELSE e.value END FROM json_each(?2) AS e WHERE e.type <> 'null');
 
 -- predecessors :group :now :hold_group
 SELECT "unique_key" FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?1 AND "retry_after" <= ?2 AND "attempt" > 1 UNION ALL SELECT "unique_key" FROM "jobs" WHERE "unique_key" IS NOT NULL AND "unique_key" BETWEEN 'superseded0' AND 'superseded9' AND "queue" = ?3 AND "retry_after" > ?2;
