@@ -108,9 +108,8 @@
 // A job that Unique.Replace overwrites keeps its row id and Delivery.Published. Unique.MaxWait needs
 // the CreatedAt column.
 //
-// A job that supersedes a running one is deferred by 200 ms at a time, which spends no attempt. In a
-// FIFO queue, waiting for a job with durable steps counts as snoozes. The old job meanwhile shows a
-// unique key that starts with "superseded".
+// A job that supersedes a running one is deferred by 200 ms at a time, which spends no attempt. The old
+// job meanwhile shows a unique key that starts with "superseded".
 //
 // # Cancelling a running job
 //

@@ -2,6 +2,7 @@ package consume
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"slices"
 	"strings"
@@ -24,6 +25,10 @@ const (
 )
 
 var errSuperseded = errors.New("superseded by a later message with the same unique key")
+
+// errYields is the cause of the only snooze that moves a FIFO row behind others. The row's predecessor is
+// behind it, as after a snooze by an earlier release, so each would otherwise wait for the other.
+var errYields = errors.New("waiting for an earlier message with the same unique key")
 
 // startable returns the claimed rows that may start. It drops superseded rows without steps, and
 // defers rows whose predecessor has not ended. A claim without unique keys and expiries needs no query.
@@ -53,7 +58,10 @@ func (s *consumer) startable(ctx context.Context, rows []*row) []*row {
 			return false
 		case r.ordered:
 			blocked = append(blocked, r.Key)
-			v.Deferred = !before.begun // a deferred row stays first, where it would block a sleeping predecessor
+			if before.begun && before.key.String == r.Key {
+				v.Deferred = false
+				v.Cause = errYields
+			}
 		}
 		withheld = append(withheld, settle.Settlement{Delivery: &r.Delivery, Verdict: v})
 		return true
@@ -73,8 +81,9 @@ func (s *consumer) reportOrdering(err error) {
 
 // predecessor is a message that has lost its unique key and has not ended.
 type predecessor struct {
-	begun bool      // it has steps
-	due   time.Time // zero unless begun
+	begun bool           // it has steps
+	due   time.Time      // zero unless begun
+	key   sql.NullString // its key in a FIFO queue; empty unless begun
 }
 
 // predecessorOf returns a predecessor of a unique key, preferably one that has steps.
@@ -115,10 +124,16 @@ func (s *core) unendedPredecessors(ctx context.Context, claimed []*row) (map[str
 		for rows.Next() {
 			var key string
 			var due int64
-			if err := rows.Scan(&key, &due); err != nil {
+			p := predecessor{begun: true}
+			dest := []any{&key, &due}
+			if s.layout.FIFO && s.layout.Has(schema.RoleKey) {
+				dest = append(dest, &p.key)
+			}
+			if err := rows.Scan(dest...); err != nil {
 				return err
 			}
-			unended[key] = predecessor{begun: true, due: time.UnixMicro(due)}
+			p.due = time.UnixMicro(due)
+			unended[key] = p
 		}
 		return nil
 	}

@@ -85,7 +85,7 @@ func MayRun(l *Layout, leased bool) string {
 // table cannot defer a successor.
 type PredecessorStatements struct {
 	Running         *Statement // selects the keys of the queue's predecessors that have not ended
-	Begun           *Statement // selects the keys and due times of those with steps, except claimed ones that have finished none; nil without that column
+	Begun           *Statement // selects the keys, due times and FIFO keys of those with steps, except claimed ones that have finished none; nil without that column
 	Extend, Release *Statement // change a [CancelHold]; nil if the table cannot store holds
 }
 
@@ -121,7 +121,11 @@ func (b *builder) predecessors() {
 		begun := l.Q(RoleSteps) + " IS NOT NULL"
 		unended = "(" + unended + " OR " + begun + ")"
 		begun += fmt.Sprintf(" AND ((%s) IS NOT TRUE OR %s)", MayRun(l, true), HasFinishedStep(l, ""))
-		p.Begun = b.make("", fmt.Sprintf("SELECT %s, %s %s%s AND %s", l.Out(RoleUnique, ""), l.Out(RoleRetryAfter, ""), from, l.Mine(""), begun))
+		columns := l.Out(RoleUnique, "") + ", " + l.Out(RoleRetryAfter, "")
+		if l.FIFO && l.Has(RoleKey) {
+			columns += ", " + l.Out(RoleKey, "")
+		}
+		p.Begun = b.make("", fmt.Sprintf("SELECT %s %s%s AND %s", columns, from, l.Mine(""), begun))
 	}
 	running := marked + l.Mine("") + " AND " + unended
 	if StoresHolds(l) {
