@@ -9,6 +9,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
 )
@@ -82,13 +83,28 @@ func TestClaimAhead_MixedAttemptsAllRunOnce(t *testing.T) {
 	})
 }
 
-func TestClaimAhead_WarnsOfASingleAttempt(t *testing.T) {
-	t.Parallel()
-	q := sqltest.Create(t, open(t, sqltest.SQLite), aheadTable())
-	var warned []string
-	sqltest.Open(t, q, settle.Registration{Prefetch: 5, MaxAttempts: 1, DeadLetter: "main.dead", Notify: func(n settle.Notice) {
-		warned = append(warned, n.Err.Error())
-	}})
-	require.Len(t, warned, 1)
-	assert.Contains(t, warned[0], "MaxAttempts 1")
+func TestClaimAhead_RowWithOneAttemptDoesNotWait(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, db *engine.Database) {
+		for name, c := range map[string]struct {
+			queueLimit int
+			jobType    *job.Type[int]
+			options    []job.Option
+		}{
+			"queue": {1, job.Define[int]("payout"), nil},
+			"type":  {5, singlePayout, nil},
+			"job":   {5, job.Define[int]("payout"), []job.Option{job.AttemptLimit(1)}},
+		} {
+			c.jobType.Work(job.NewRouter(), func(context.Context, int, *settle.Delivery) error { return nil })
+			table := aheadTable()
+			table.GroupValue = name
+			q := sqltest.Create(t, db, table)
+			for n := range 3 {
+				_, err := c.jobType.Enqueue(t.Context(), q, n, c.options...)
+				require.NoError(t, err)
+			}
+			consumer := sqltest.Open(t, q, settle.Registration{Prefetch: 5, MaxAttempts: c.queueLimit, DeadLetter: name + ".dead"})
+			assert.Equal(t, []string{"0"}, sqltest.Bodies(sqltest.Receive(t, consumer, 5)), name)
+			sqltest.Eventually(t, db, 2, "SELECT count(*) FROM jobs WHERE locked_until IS NULL AND attempt = 1 AND queue = '"+name+"'")
+		}
+	})
 }

@@ -160,8 +160,8 @@ type Table struct {
 	// it; the default leaves room for one batch per worker.
 	//
 	// Start with a value of Options.Workers. Only first attempts wait, so crashes cost a waiting row
-	// at most one attempt. A later attempt is claimed only for an idle worker, and the process claims
-	// nothing ahead while it runs. A waiting row counts as running.
+	// at most one attempt. A later attempt, or a row whose attempt limit is 1, is claimed only for an
+	// idle worker, and the process claims nothing ahead while it runs. A waiting row counts as running.
 	ClaimAhead int
 	// FairBy makes tenants take turns while the queue has a backlog, so that one tenant's jobs do not delay
 	// the others. It names the field that identifies a tenant: "key", "type", or "header:" and a header's

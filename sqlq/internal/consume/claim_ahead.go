@@ -9,17 +9,18 @@ import (
 
 // aheadGuard limits the attempts that crashes cost under Table.ClaimAhead. Only first attempts wait for
 // a worker, so a row loses at most one attempt without running. A later attempt may be the message
-// that crashed the process, so nothing is claimed ahead while one is running.
+// that crashed the process, so nothing is claimed ahead while one is running. A row with an attempt limit of
+// 1 is treated like a later attempt, because a crash would dead-letter it.
 //
 // It is nil in a session without ClaimAhead.
 type aheadGuard struct {
 	slots int // the rows that the workers can run concurrently
 
-	mu       sync.Mutex // guards the fields below and row.occupies
+	mu       sync.Mutex // guards the fields below, row.occupies and row.cannotWait
 	claiming int        // rows that running claims may return
 	busy     int        // delivered rows whose handlers have not returned
-	retries  int        // those of them on a later attempt
-	cautious bool       // the last claim found a later attempt
+	retries  int        // those of them that could not wait
+	cautious bool       // the last claim found a row that cannot wait
 	changed  chan struct{}
 }
 
@@ -80,15 +81,15 @@ func (g *aheadGuard) handled(d *settle.Delivery) {
 	if r, ok := d.Native.(*row); ok && r.sess.ahead == g && r.occupies {
 		r.occupies = false
 		g.busy--
-		if r.Attempt > 1 {
+		if r.cannotWait {
 			g.retries--
 		}
 		g.signal()
 	}
 }
 
-// admit returns the claimed rows that may be delivered. It releases the first later attempt that would
-// have to wait, and the rows behind it.
+// admit returns the claimed rows that may be delivered. It releases the first row that cannot wait but
+// would have to, and the rows behind it.
 func (s *consumer) admit(ctx context.Context, reserved int, rows []*row) []*row {
 	g := s.ahead
 	if g == nil {
@@ -98,7 +99,7 @@ func (s *consumer) admit(ctx context.Context, reserved int, rows []*row) []*row 
 	defer g.mu.Unlock()
 	n := 0
 	for g.cautious = false; n < len(rows); n++ {
-		if rows[n].Attempt > 1 {
+		if rows[n].cannotWait = rows[n].Attempt > 1 || rows[n].hasOneAttempt(); rows[n].cannotWait {
 			g.cautious = true
 			if g.busy >= g.slots {
 				break

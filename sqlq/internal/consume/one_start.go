@@ -22,9 +22,10 @@ func (r *row) hasOneAttempt() bool {
 // durable commit there syncs all earlier ones too, provided that it writes a page.
 func (r *row) SyncClaim() {
 	s := r.sess
-	if !s.queue.DB.OneWriter {
+	if !s.queue.DB.OneWriter || r.synced {
 		return
 	}
+	r.synced = true
 	l := s.layout
 	attempt := l.Q(schema.RoleAttempt)
 	var steps []driver.Step

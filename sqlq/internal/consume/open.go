@@ -237,9 +237,6 @@ func (q *Queue) check(ctx context.Context, l *schema.Layout, r settle.Registrati
 	if name := schema.UnmappedColumn(l); name != "" && !l.Has(schema.RoleGroup) {
 		weak = append(weak, fmt.Errorf("%s: required column %q has no role: if it holds a queue name, this consumer claims the rows of every queue; set Group and GroupValue", q.Name, name))
 	}
-	if l.ClaimAhead > 0 && r.MaxAttempts == 1 && r.MaxCrashes == 0 {
-		weak = append(weak, fmt.Errorf("%s: with ClaimAhead and MaxAttempts 1, a crash dead-letters waiting rows that no handler has seen; raise MaxAttempts, or remove ClaimAhead", q.Name))
-	}
 	weak = append(weak, schema.RestrictionWarnings(l, q.Name)...)
 	old, err := schema.MigrationWarnings(ctx, &q.Table, database.SharedQueries(q.DB), l, q.Name)
 	return t, append(weak, old...), err

@@ -39,9 +39,11 @@ type row struct {
 	tx          *openTx   // the handler's transaction on a single-writer database, or nil
 	recorder    *recorder // nil unless the table has the job record
 
-	handler  *database.HandlerContext // set by the handler that has its transaction, and read by an ack
-	dbLock   any                      // its advisory lock in the database; guarded by advisoryLock.mu
-	occupies bool                     // it is counted in aheadGuard.busy; guarded by aheadGuard.mu
+	handler    *database.HandlerContext // set by the handler that has its transaction, and read by an ack
+	dbLock     any                      // its advisory lock in the database; guarded by advisoryLock.mu
+	occupies   bool                     // it is counted in aheadGuard.busy; guarded by aheadGuard.mu
+	cannotWait bool                     // it is counted in aheadGuard.retries too; guarded by aheadGuard.mu
+	synced     bool                     // SyncClaim was called; only its worker uses this
 }
 
 func (r *row) standing() inflight.Standing { return r.flight.State().Standing }
