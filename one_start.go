@@ -31,6 +31,16 @@ func (d *Delivery) interrupted(cause error) Verdict {
 	return Verdict{Action: ActionDeadLetter, Cause: fmt.Errorf("%w: %w", ErrInterrupted, cause)}
 }
 
+// expired returns the verdict of a delivery whose expiry has passed. A drop would hide that the only run of a
+// job was interrupted, because no router sees the job.
+func (d *Delivery) expired() Verdict {
+	leased, ok := d.Native.(record.Leased)
+	if ok && (d.Crashes > 0 || d.Attempt == 2) && leased.HasLease() && leased.HasOneAttempt() && !d.state.sess.sub.routes.InTx {
+		return Verdict{Action: ActionDeadLetter, Cause: ErrInterrupted}
+	}
+	return Verdict{Action: ActionDrop, Cause: ErrExpired}
+}
+
 // syncClaims makes the claims in active[from:to] durable whose deliveries start only once.
 func (w *worker) syncClaims(from, to int) {
 	for i := from; i < to; i++ {

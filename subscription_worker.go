@@ -270,7 +270,7 @@ func (w *worker) skip(d *Delivery, r *result) bool {
 	case d.state.predecided:
 		r.verdict = d.state.verdict
 	case !d.Expires.IsZero() && !time.Now().Before(d.Expires) && !steplog.Resumed(d.Native):
-		r.verdict = Verdict{Action: ActionDrop, Cause: ErrExpired}
+		r.verdict = d.expired()
 	case !d.Due.IsZero() && time.Now().Before(d.Due):
 		r.decision = untilDue(d)
 	case d.state.lanePanicked:

@@ -103,6 +103,22 @@ func TestOneStart_SurvivesAWorkerThatLacksTheType(t *testing.T) {
 	})
 }
 
+func TestOneStart_ExpiryDoesNotHideAnInterruption(t *testing.T) {
+	eachDatabase(t, func(t *testing.T, db *engine.Database) {
+		q := sqltest.Create(t, db, sqlq.Standard("jobs", "main"))
+		_, err := singlePayout.Enqueue(t.Context(), q, 1, job.Expires(time.Hour))
+		require.NoError(t, err)
+		crashAfterClaim(t, q, 1)
+		sqltest.Exec(t, db, "UPDATE jobs SET expires_at = created_at")
+		router := job.NewRouter()
+		singlePayout.Work(router, func(context.Context, int, *settle.Delivery) error { return nil })
+		sqltest.Serve(t, func(rt *settle.Runtime) {
+			rt.Handle(q, router.Handler(), settle.Options{MaxAttempts: 5, MaxCrashes: 3, DeadLetter: "main.dead"})
+		})
+		sqltest.Eventually(t, db, 1, countInterrupted)
+	})
+}
+
 func TestOneStart_ShutdownReleasesAnUnstartedRow(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
 		q := sqltest.Create(t, db, sqlq.Standard("jobs", "main"))

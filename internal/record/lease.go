@@ -5,6 +5,8 @@ type Leased interface {
 	// HasLease reports whether the claim is stored, so that the next delivery shows an interruption: it has
 	// a positive Crashes, or else the next Attempt.
 	HasLease() bool
+	// HasOneAttempt reports whether the queue, the job or its type in any router sets an attempt limit of 1.
+	HasOneAttempt() bool
 	// SyncClaim returns when the claim would survive a power failure, or logs why it might not. The caller
 	// must not hold a transaction.
 	SyncClaim()

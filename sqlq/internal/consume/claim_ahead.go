@@ -99,7 +99,7 @@ func (s *consumer) admit(ctx context.Context, reserved int, rows []*row) []*row 
 	defer g.mu.Unlock()
 	n := 0
 	for g.cautious = false; n < len(rows); n++ {
-		if rows[n].cannotWait = rows[n].Attempt > 1 || rows[n].hasOneAttempt(); rows[n].cannotWait {
+		if rows[n].cannotWait = rows[n].Attempt > 1 || rows[n].HasOneAttempt(); rows[n].cannotWait {
 			g.cautious = true
 			if g.busy >= g.slots {
 				break

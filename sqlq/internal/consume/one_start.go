@@ -13,9 +13,10 @@ import (
 // HasLease implements record.Leased.
 func (r *row) HasLease() bool { return r.sess.span > 0 && r.Attempt > 0 }
 
-// hasOneAttempt reports whether the queue, the job's type or the job itself sets an attempt limit of 1.
-func (r *row) hasOneAttempt() bool {
-	return r.sess.reg.MaxAttempts == 1 || typed.Routes{}.Limits(r.Type).MaxAttempts == 1 || r.Headers.Get(typed.HeaderAttemptLimit) == "1"
+// HasOneAttempt implements record.Leased.
+func (r *row) HasOneAttempt() bool {
+	own := r.Headers.Get(typed.HeaderAttemptLimit)
+	return r.sess.reg.MaxAttempts == 1 || own == "1" || own == "" && typed.Routes{}.Limits(r.Type).MaxAttempts == 1
 }
 
 // SyncClaim implements record.Leased. Only SQLite commits its claims without waiting for the disk. A
