@@ -3,10 +3,11 @@ package settle
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/settlemq/settle/internal/exactjson"
 )
 
 // Message is the input of a [Publisher]. All fields are optional. A publisher returns a permanent
@@ -136,10 +137,10 @@ type Publisher interface {
 }
 
 // PublishJSON publishes m with the JSON encoding of v as its body. ContentType defaults to
-// application/json. It returns a permanent error if v cannot be encoded. [JSON] creates the
-// matching handler.
+// application/json. It returns a permanent error if v cannot be encoded, or if JSON would omit a part
+// of it, such as an unexported field that is set and not tagged `json:"-"`. [JSON] creates the matching handler.
 func PublishJSON(ctx context.Context, to Publisher, v any, m Message) error {
-	body, err := json.Marshal(v)
+	body, err := exactjson.MarshalOneWay(v)
 	if err != nil {
 		return Permanent(fmt.Errorf("settle: cannot encode %T as JSON: %w", v, err))
 	}

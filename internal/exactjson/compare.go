@@ -1,0 +1,234 @@
+package exactjson
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"math/big"
+	"reflect"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+)
+
+// This file finds the part of a value that JSON loses.
+
+// The reasons for a loss, each with its remedy.
+const (
+	unexported  = "is unexported; export it, implement json.Marshaler and json.Unmarshaler, or tag it `json:\"-\"` if it is not needed"
+	conflicting = "has the JSON name of another field; give it its own name with a tag"
+	rounded     = "is a number in an interface value, where it is decoded as a float64 and rounded; use a concrete type, such as int64 or json.Number"
+	notUTF8     = "is not valid UTF-8; use []byte, or strings.ToValidUTF8"
+	changed     = "is different after decoding; implement both json.Marshaler and json.Unmarshaler, also for a struct that embeds a type with these methods"
+)
+
+// loss is the lost part of a value. A nil *loss means that nothing is lost.
+type loss struct{ path, reason string }
+
+func (l *loss) in(step string) *loss {
+	l.path = step + l.path
+	return l
+}
+
+func (l *loss) errorIn(root reflect.Type) error {
+	if l == nil {
+		return nil
+	}
+	return fmt.Errorf("%w: %v%.300s %s", ErrLoss, root, l.path, l.reason)
+}
+
+// checker has what is known about the position of a value.
+type checker struct {
+	restored    bool // the JSON will be decoded into the same type
+	asFloats    bool // it is inside an interface value, so its numbers will be decoded as float64
+	decoded     bool // it is inside a type with its own decoder, which may normalize values
+	numbersOnly bool // it was decoded, so only its json.Number values matter
+}
+
+// compare returns the first loss in v. after is the decoded copy of v, or invalid if there is none.
+func (c checker) compare(v, after reflect.Value) *loss {
+	if !v.IsValid() {
+		return nil
+	}
+	if v.Kind() == reflect.Pointer || v.Kind() == reflect.Interface {
+		return c.compareTarget(v, after)
+	}
+	s := shapeOf(site{v.Type(), v.CanAddr()})
+	if s.borrows && !after.IsValid() && !c.numbersOnly {
+		if decoded := reflect.New(v.Type()); json.Unmarshal(encode(v), decoded.Interface()) == nil {
+			after = decoded.Elem()
+		}
+	}
+	if s.encodes && c.asFloats && rounds(encode(v)) {
+		return &loss{reason: rounded}
+	}
+	if s.trusted() || s.encodes && !after.IsValid() {
+		if after.IsValid() && after.IsZero() && !v.IsZero() && !bytes.Equal(encode(v), encode(after)) {
+			return &loss{reason: changed}
+		}
+		return nil
+	}
+	c.decoded = c.decoded || s.decodes
+	c.asFloats = c.asFloats && !s.encodes
+	switch v.Kind() {
+	case reflect.Struct:
+		return c.compareFields(s, v, after)
+	case reflect.Slice, reflect.Array, reflect.Map:
+		return c.compareElements(v, after)
+	}
+	switch {
+	case v.IsZero():
+	case v.Kind() == reflect.String && !s.encodes && !utf8.ValidString(v.String()):
+		return &loss{reason: notUTF8}
+	case c.asFloats && roundsScalar(v):
+		return &loss{reason: rounded}
+	case after.IsValid() && (after.IsZero() || !c.decoded && !v.Equal(after)):
+		return &loss{reason: changed}
+	}
+	return nil
+}
+
+// compareTarget is compare for a pointer or an interface value.
+func (c checker) compareTarget(v, after reflect.Value) *loss {
+	v = v.Elem()
+	isInterface := !v.CanAddr()
+	if !v.IsValid() || after.IsValid() && isEmpty(v) {
+		return nil
+	}
+	if after.IsValid() {
+		if after = after.Elem(); !after.IsValid() {
+			if string(encode(v)) == "null" {
+				return nil
+			}
+			return &loss{reason: changed}
+		}
+	}
+	if isInterface && (!after.IsValid() || after.Type() != v.Type()) {
+		// A custom decoder may keep numbers exact.
+		c.asFloats = c.restored && (!c.decoded || after.Kind() == reflect.Float64)
+		after = reflect.Value{}
+	}
+	return c.compare(v, after)
+}
+
+func (c checker) compareFields(s *shape, v, after reflect.Value) *loss {
+	for i := range s.fields {
+		f := &s.fields[i]
+		value, err := v.FieldByIndexErr(f.index)
+		if err != nil { // it is behind a nil pointer
+			continue
+		}
+		var restored reflect.Value
+		if after.IsValid() {
+			if restored, err = after.FieldByIndexErr(f.index); err != nil {
+				restored = reflect.Zero(f.Type)
+			}
+		}
+		inner := c
+		inner.asFloats = c.asFloats && !f.quoted
+		if f.omitted == "" {
+			if l := inner.compare(value, restored); l != nil {
+				return l.in("." + f.goName)
+			}
+		} else if !c.numbersOnly && !isEmpty(value) && isEmpty(restored) {
+			return &loss{"." + f.goName, f.omitted}
+		}
+	}
+	return nil
+}
+
+func (c checker) compareElements(v, after reflect.Value) *loss {
+	if after.IsValid() && after.Len() != v.Len() {
+		if c.decoded && after.Len() > 0 {
+			return nil
+		}
+		return &loss{reason: changed}
+	}
+	if v.Kind() == reflect.Map {
+		return c.compareEntries(v, after)
+	}
+	if v.Type().Elem() == reflect.TypeFor[byte]() && !after.IsValid() {
+		return nil
+	}
+	for i := range v.Len() {
+		var restored reflect.Value
+		if after.IsValid() {
+			restored = after.Index(i)
+		}
+		if l := c.compare(v.Index(i), restored); l != nil {
+			return l.in(fmt.Sprintf("[%d]", i))
+		}
+	}
+	return nil
+}
+
+func (c checker) compareEntries(v, after reflect.Value) *loss {
+	for entry := v.MapRange(); entry.Next(); {
+		key := entry.Key()
+		if key.Kind() == reflect.String && !utf8.ValidString(key.String()) {
+			return &loss{"[key]", notUTF8}
+		}
+		var restored reflect.Value
+		if after.IsValid() {
+			restored = after.MapIndex(key) // it may be invalid: a key such as a time need not equal its decoded copy
+		}
+		if l := c.compare(entry.Value(), restored); l != nil {
+			return l.in("[]") // the key is data
+		}
+	}
+	return nil
+}
+
+func isEmpty(v reflect.Value) bool {
+	return !v.IsValid() || v.IsZero() || (v.Kind() == reflect.Slice || v.Kind() == reflect.Map) && v.Len() == 0
+}
+
+// encode returns the JSON of a part of a value, or nil.
+func encode(v reflect.Value) []byte {
+	if v.CanAddr() {
+		v = v.Addr()
+	}
+	if !v.CanInterface() {
+		return nil
+	}
+	encoded, _ := json.Marshal(v.Interface())
+	return encoded
+}
+
+func roundsScalar(v reflect.Value) bool {
+	const exact = 1 << 53
+	switch {
+	case v.CanInt() && (v.Int() > exact || v.Int() < -exact):
+		return roundsNumber(strconv.FormatInt(v.Int(), 10))
+	case v.CanUint() && v.Uint() > exact:
+		return roundsNumber(strconv.FormatUint(v.Uint(), 10))
+	}
+	return v.Type() == reflect.TypeFor[json.Number]() && roundsNumber(v.String())
+}
+
+// rounds reports whether a float64 changes a number in the JSON.
+func rounds(encoded []byte) bool {
+	if len(encoded) == 0 || encoded[0] == '"' {
+		return false
+	}
+	decoder := json.NewDecoder(bytes.NewReader(encoded))
+	decoder.UseNumber()
+	for token, err := decoder.Token(); err == nil; token, err = decoder.Token() {
+		if n, ok := token.(json.Number); ok && roundsNumber(string(n)) {
+			return true
+		}
+	}
+	return false
+}
+
+// roundsNumber reports whether the nearest float64 neither equals the number nor is printed as it.
+func roundsNumber(number string) bool {
+	f, err := strconv.ParseFloat(number, 64)
+	if err != nil || f == 0 {
+		mantissa, _, _ := strings.Cut(strings.ToLower(number), "e")
+		return strings.ContainsAny(mantissa, "123456789")
+	}
+	exact, ok := new(big.Rat).SetString(number)
+	printed, _ := new(big.Rat).SetString(strconv.FormatFloat(f, 'g', -1, 64))
+	return !ok || exact.Cmp(new(big.Rat).SetFloat64(f)) != 0 && exact.Cmp(printed) != 0
+}

@@ -1,0 +1,208 @@
+package exactjson
+
+import (
+	"cmp"
+	"encoding"
+	"encoding/json"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+)
+
+// This file works out, once for each type, what encoding/json does with it.
+
+// risk says how much checking the values of a type need.
+type risk int
+
+const (
+	none      risk = iota // JSON restores every value
+	visible               // a loss can be seen in the value itself
+	uncertain             // only decoding the JSON shows a loss
+)
+
+// site is a type in a position. Methods with a pointer receiver encode only addressable values.
+type site struct {
+	reflect.Type
+	addressable bool
+}
+
+// shape describes a site, without the types that it contains.
+type shape struct {
+	encodes, decodes bool // with its own methods
+	// borrows reports that those methods may belong to an embedded field, and omit the other fields.
+	borrows bool
+	fields  []field
+}
+
+// trusted reports whether the type is responsible for both directions.
+func (s *shape) trusted() bool { return s.encodes && s.decodes && !s.borrows }
+
+// field is a field of a struct, or of a struct that it embeds.
+type field struct {
+	site
+	index   []int
+	goName  string
+	name    string // in JSON
+	tagged  bool   // the name is from a tag
+	quoted  bool   // a number is encoded as a string
+	behind  bool   // it is behind a pointer that decoding cannot set
+	omitted string // why JSON omits it, or empty
+}
+
+var (
+	shapes sync.Map // from site to *shape
+	risks  sync.Map // from reflect.Type to risk
+)
+
+func riskOf(t reflect.Type) risk {
+	r, ok := risks.Load(t)
+	if !ok {
+		r = survey(site{Type: t}, map[site]bool{})
+		risks.Store(t, r)
+	}
+	return r.(risk)
+}
+
+// survey returns the highest risk among the sites that are reachable from at, and not yet seen.
+func survey(at site, seen map[site]bool) (r risk) {
+	s := shapeOf(at)
+	if seen[at] || s.trusted() {
+		return none
+	}
+	seen[at] = true
+	if s.encodes || s.decodes {
+		return uncertain
+	}
+	switch at.Kind() {
+	case reflect.Interface:
+		if at.NumMethod() > 0 {
+			return uncertain
+		}
+		return visible
+	case reflect.Map:
+		return max(survey(site{Type: at.Key()}, seen), survey(site{Type: at.Elem()}, seen))
+	case reflect.Pointer, reflect.Slice:
+		return survey(site{at.Elem(), true}, seen)
+	case reflect.Array:
+		return survey(site{at.Elem(), at.addressable}, seen)
+	}
+	for _, f := range s.fields {
+		switch {
+		case f.omitted != "":
+			r = max(r, visible)
+		case f.behind:
+			return uncertain
+		default:
+			r = max(r, survey(f.site, seen))
+		}
+	}
+	return r
+}
+
+func shapeOf(at site) *shape {
+	if s, ok := shapes.Load(at); ok {
+		return s.(*shape)
+	}
+	s := new(shape)
+	if at.Kind() != reflect.Pointer && at.Kind() != reflect.Interface { // the value inside has the methods
+		s.encodes = encodes(at.Type) || at.addressable && encodes(reflect.PointerTo(at.Type))
+		s.decodes = decodes(reflect.PointerTo(at.Type))
+	}
+	if at.Kind() == reflect.Struct {
+		s.borrows = s.encodes && borrows(at.Type)
+		s.fields = fieldsOf(at, !s.encodes, nil)
+		markConflicts(s.fields)
+	}
+	shapes.Store(at, s)
+	return s
+}
+
+func encodes(t reflect.Type) bool {
+	return t.Implements(reflect.TypeFor[json.Marshaler]()) || t.Implements(reflect.TypeFor[encoding.TextMarshaler]())
+}
+
+func decodes(t reflect.Type) bool {
+	return t.Implements(reflect.TypeFor[json.Unmarshaler]()) || t.Implements(reflect.TypeFor[encoding.TextUnmarshaler]())
+}
+
+func borrows(t reflect.Type) bool {
+	for f := range t.Fields() {
+		if f.Anonymous && (encodes(f.Type) || encodes(reflect.PointerTo(f.Type))) {
+			return t.NumField() > 1 || f.Type.Kind() != reflect.Struct || borrows(f.Type)
+		}
+	}
+	return false
+}
+
+// fieldsOf returns the fields of a struct that can hold data. If flatten is set, it replaces an embedded
+// struct with its fields. outer lists the structs that embed this one.
+func fieldsOf(at site, flatten bool, outer []reflect.Type) (fields []field) {
+	outer = append(outer, at.Type)
+	for f := range at.Fields() {
+		tag := f.Tag.Get("json")
+		if tag == "-" || !f.IsExported() && isBookkeeping(at.Type, f) {
+			continue
+		}
+		name, options, _ := strings.Cut(tag, ",")
+		own := field{
+			site: site{f.Type, at.addressable}, index: f.Index, goName: f.Name, name: cmp.Or(name, f.Name), tagged: name != "",
+			quoted: slices.Contains(strings.Split(options, ","), "string"),
+		}
+		inner := own.site
+		if inner.Kind() == reflect.Pointer {
+			inner = site{inner.Elem(), true}
+		}
+		embedsStruct := f.Anonymous && inner.Kind() == reflect.Struct
+		switch {
+		case !f.IsExported() && !embedsStruct:
+			own.omitted = unexported
+		case !embedsStruct || own.tagged || !flatten:
+		case slices.Contains(outer, inner.Type):
+			own.omitted = conflicting
+		default:
+			for _, promoted := range fieldsOf(inner, true, outer) {
+				promoted.index = slices.Concat(f.Index, promoted.index)
+				promoted.goName = f.Name + "." + promoted.goName
+				promoted.behind = promoted.behind || !f.IsExported() && f.Type.Kind() == reflect.Pointer
+				fields = append(fields, promoted)
+			}
+			continue
+		}
+		fields = append(fields, own)
+	}
+	return fields
+}
+
+// markConflicts applies the rule of encoding/json for fields with one name: the least nested field wins,
+// then a tagged one, and a tie omits all of them.
+func markConflicts(fields []field) {
+	for i, f := range fields {
+		for j, rival := range fields {
+			if i == j || f.name != rival.name || f.omitted != "" || rival.omitted == unexported {
+				continue
+			}
+			if len(rival.index) < len(f.index) || len(rival.index) == len(f.index) && (rival.tagged || !f.tagged) {
+				fields[i].omitted = conflicting
+			}
+		}
+	}
+}
+
+// isBookkeeping reports whether an unexported field of t is no data: a lock, or the internal state of
+// generated code, whose users cannot add a tag.
+func isBookkeeping(t reflect.Type, f reflect.StructField) bool {
+	switch f.Type {
+	case reflect.TypeFor[sync.Mutex](), reflect.TypeFor[*sync.Mutex](), reflect.TypeFor[sync.RWMutex](), reflect.TypeFor[*sync.RWMutex](), reflect.TypeFor[sync.Once]():
+		return true
+	}
+	if reflect.PointerTo(t).Implements(reflect.TypeFor[interface{ ProtoMessage() }]()) {
+		return f.Name == "state" || f.Name == "sizeCache" || f.Name == "unknownFields"
+	}
+	for sibling := range t.Fields() {
+		if sibling.Name == "selectValues" || sibling.Name == "loadedTypes" { // a model of ent, or its edges
+			return true
+		}
+	}
+	return f.Name == "_" || f.Type.Size() == 0
+}
