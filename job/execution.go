@@ -28,6 +28,7 @@ type execution struct {
 	context.Context
 	router   *Router
 	policy   *policy
+	inTx     bool // the router has received a transaction
 	delivery *settle.Delivery
 	native   any                     // of the delivery
 	steps    atomic.Pointer[stepper] // nil until the first step
@@ -57,14 +58,14 @@ func executionOf(ctx context.Context) (*execution, error) {
 
 // recorded calls handle with an execution if d has a record. On any queue table, the context has a
 // value for deliveryKey.
-func recorded(ctx context.Context, router *Router, p *policy, d *settle.Delivery, handle settle.Handler) settle.Outcome {
+func recorded(ctx context.Context, router *Router, p *policy, inTx bool, d *settle.Delivery, handle settle.Handler) settle.Outcome {
 	if record.Of(d.Native) == nil {
 		if _, isRow := d.Native.(record.Source); isRow {
 			ctx = context.WithValue(ctx, deliveryKey{}, d)
 		}
 		return handle(ctx, d)
 	}
-	x := &execution{Context: ctx, router: router, policy: p, delivery: d, native: d.Native}
+	x := &execution{Context: ctx, router: router, policy: p, inTx: inTx, delivery: d, native: d.Native}
 	return x.outcome(handle(x, d))
 }
 

@@ -60,12 +60,7 @@
 package job
 
 import (
-	"encoding"
-	"encoding/json"
 	"fmt"
-	"log/slog"
-	"reflect"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -101,33 +96,20 @@ type Codec[T any] struct {
 
 // Define declares a job type whose arguments are encoded as JSON and decoded as by [settle.JSON].
 // The name is stored in every job, so keep it stable. Define panics if the name or a setting is
-// invalid; call it in a package-level variable. It warns on slog.Default() if T has only unexported
-// fields, which JSON omits.
+// invalid; call it in a package-level variable.
+//
+// Arguments that JSON would not restore, such as an unexported field that is set, fail the enqueue with a
+// permanent [ErrDataLoss]. To omit a field, tag it `json:"-"`.
 func Define[T any](name string, settings ...Setting) *Type[T] {
-	if t := reflect.TypeFor[T](); losesFields(t, 0) {
-		slog.Warn("job arguments have no exported fields: jobs will arrive empty", "type", name, "arguments", t.String(),
-			"hint", "export the fields, or use DefineWith")
-	}
 	return &Type[T]{
 		policy:      newPolicy(name, settings),
 		contentType: "application/json",
-		encode:      func(v T) ([]byte, error) { return json.Marshal(v) },
+		encode:      encodeArguments[T],
 		decode: func(d *settle.Delivery) (v T, err error) {
 			err = body.Unmarshal(d.Body, d.ContentEncoding, &v)
 			return v, err
 		},
 	}
-}
-
-// losesFields reports whether t is or holds a struct with fields, none of which JSON can encode.
-func losesFields(t reflect.Type, depth int) bool {
-	switch p := reflect.PointerTo(t); {
-	case depth > 8, p.Implements(reflect.TypeFor[json.Marshaler]()), p.Implements(reflect.TypeFor[encoding.TextMarshaler]()):
-		return false
-	case t.Kind() == reflect.Struct:
-		return t.NumField() > 0 && !slices.ContainsFunc(reflect.VisibleFields(t), reflect.StructField.IsExported)
-	}
-	return slices.Contains([]reflect.Kind{reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map}, t.Kind()) && losesFields(t.Elem(), depth+1)
 }
 
 // DefineWith is like [Define] with another codec than JSON.

@@ -205,7 +205,6 @@ func TestSteps_OnEveryDatabase(t *testing.T) {
 			{"cancelled context", stepIsStoredAfterCancellation},
 			{"concurrency", concurrentStepsAreAllStored},
 			{"restart", sleepSurvivesRestart},
-			{"HandleTx", stepsUnderHandleTx},
 			{"unique while waiting", startedStepsDoNotAbsorbAChange},
 			{"dead-letter table", stepsSurviveADeadLetterTable},
 		} {
@@ -335,24 +334,6 @@ func sleepSurvivesRestart(t *testing.T, s *shop) {
 	s.await(t, id, func(i sqlq.Info) bool {
 		return i.Snoozes == first.Snoozes+1 && i.Attempts == 0 && i.Due.Sub(first.Due).Abs() < 10*time.Minute
 	})
-}
-
-func stepsUnderHandleTx(t *testing.T, s *shop) {
-	s.start(t, true)
-	id := s.submit(t, func(ctx context.Context, d *settle.Delivery) error {
-		n, err := job.StepTx(ctx, s.DB, "book", book(50, nil))
-		if s.kind == sqltest.SQLite {
-			assert.ErrorIs(t, err, errors.ErrUnsupported)
-			assert.ErrorContains(t, err, "use Handle")
-		} else if assert.NoError(t, err) && d.Attempt == 1 {
-			return errors.New("roll the handler's transaction back")
-		}
-		return job.SetResult(ctx, n)
-	})
-	n, err := wait[int](t, s, id)
-	require.NoError(t, err)
-	assert.Equal(t, s.kind != sqltest.SQLite, n == 50)
-	assert.Equal(t, n/50, s.booked(t, 50))
 }
 
 func TestStep_IsStoredAfterALeaseRenewal(t *testing.T) {

@@ -2,12 +2,12 @@ package job
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/body"
+	"github.com/settlemq/settle/internal/exactjson"
 	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/sqlq"
 )
@@ -37,22 +37,52 @@ func (e *EndedError) Error() string {
 
 // SetResult sets the result of the running job, which [Result] and [Wait] return. ctx must descend
 // from the context of a [Router]'s handler. The result is encoded as JSON immediately and stored
-// with the ack; after any other outcome it is discarded. A later call replaces it.
+// with the ack; after any other outcome it is discarded. A later call replaces it. Inside a [Step] or
+// [Loop], the result is also stored with the step, and set again by each run that skips the step.
 //
-// SetResult returns [ErrNoRecord] if the queue keeps no record. If the result cannot be encoded or
-// is too large ([ErrTooLarge]), the error is marked with [settle.Permanent], because a retry would
-// repeat the job's work in vain. An error changes nothing.
+// SetResult returns [ErrNoRecord] if the queue keeps no record. If the result cannot be encoded, loses
+// data ([ErrDataLoss]) or is too large ([ErrTooLarge]), the error is marked with [settle.Permanent],
+// because a retry would repeat the job's work in vain. An error changes nothing.
 func SetResult(ctx context.Context, result any) error {
 	x, err := executionOf(ctx)
 	if err != nil {
 		return fmt.Errorf("job: setting the result: %w", err)
 	}
-	encoded, err := json.Marshal(result)
+	encoded, err := exactjson.MarshalOneWay(result)
 	if err == nil {
-		err = record.Of(x.native).SetResult(encoded)
+		err = x.setResult(ctx, encoded)
 	}
 	if err != nil {
 		return settle.Permanent(fmt.Errorf("job: cannot store %T as the result: %w", result, err))
+	}
+	return nil
+}
+
+func (x *execution) setResult(ctx context.Context, encoded []byte) error {
+	s := x.steps.Load()
+	if s == nil {
+		return record.Of(x.native).SetResult(encoded)
+	}
+	goroutine, err := currentGoroutine()
+	if err != nil {
+		return err
+	}
+	s.mu.Lock()
+	within := s.enclosing(ctx, goroutine)
+	s.mu.Unlock()
+	return s.setResult(within, encoded)
+}
+
+// setResult sets the job's result from within a step's function, or from the handler if within is nil. All
+// enclosing steps store it, because a later run may skip any of them.
+func (s *stepper) setResult(within *runningStep, encoded []byte) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err := record.Of(s.execution.native).SetResult(encoded); err != nil {
+		return err
+	}
+	for r := within; r != nil; r = r.call.outer {
+		r.result = encoded
 	}
 	return nil
 }
@@ -84,6 +114,7 @@ func SetProgress(ctx context.Context, done, total int64, message string) error {
 //   - [ErrNoResult] if the job succeeded without a result, unless R is struct{};
 //   - [sqlq.ErrNotFound] if id is empty or the queue does not have the job: it was purged or deleted,
 //     is in another queue or a dead-letter table, or its enqueue has not committed;
+//   - [ErrDataLoss] if an interface value in R would round a number of the result;
 //   - [ErrNoRecord] if the table, or the worker that finished the job, keeps no record.
 func Result[R any](ctx context.Context, queue sqlq.Queue, id string) (result R, err error) {
 	return readResult[R](ctx, queue, id, sqlq.Queue.Get)
@@ -105,7 +136,9 @@ func readResult[R any](ctx context.Context, queue sqlq.Queue, id string, get get
 	case len(stored) == 0:
 		err = ErrNoResult
 	default:
-		result, err = decode[R](stored)
+		if err = settle.Permanent(exactjson.CheckNumbers[R](stored)); err == nil {
+			result, err = decode[R](stored)
+		}
 	}
 	if err != nil {
 		err = fmt.Errorf("job %s: %w", id, err)

@@ -38,7 +38,7 @@ func (r *route) run(ctx context.Context, router *Router, tx any, d *settle.Deliv
 	}
 	ctx, cancel := r.limitTime(ctx, d, tx != nil)
 	defer cancel()
-	o := recorded(ctx, router, r.policy, d, func(ctx context.Context, d *settle.Delivery) settle.Outcome { return r.handle(ctx, tx, d) })
+	o := recorded(ctx, router, r.policy, tx != nil, d, func(ctx context.Context, d *settle.Delivery) settle.Outcome { return r.handle(ctx, tx, d) })
 	if errors.Is(o.Cause(), ErrNoRecord) { // otherwise it would be retried silently
 		r.warnedOfRecord.Do(func() {
 			d.Logger().Warn("job failed: its queue keeps no job record", "error", o.Cause(),

@@ -28,7 +28,6 @@ type Router struct {
 	routes  atomic.Pointer[map[string]*route]
 	unknown unknownTypes
 
-	warnedOfLoss   sync.Map // the parts of step results whose loss in JSON was logged
 	warnedOfNewKey sync.Map // the names of the types whose retry in a loop was logged
 }
 
@@ -103,7 +102,7 @@ func (r *Router) dispatch(ctx context.Context, tx any, d *settle.Delivery) settl
 		return route.run(ctx, r, tx, d)
 	}
 	if d.Type == "" && r.Untyped != nil {
-		return recorded(ctx, r, &untypedPolicy, d, r.Untyped)
+		return recorded(ctx, r, &untypedPolicy, tx != nil, d, r.Untyped)
 	}
 	return r.unknown.outcome(d, r.UnknownGrace)
 }

@@ -14,7 +14,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/job/jobtest"
 	"github.com/settlemq/settle/sqlq"
@@ -191,7 +190,7 @@ func TestSleep_LetsAFailureReachTheRecord(t *testing.T) {
 		id := s.submit(t, func(ctx context.Context, _ *settle.Delivery) error {
 			return joined(charges(0, errDeclined), sleepsADay)(ctx)
 		})
-		s.start(t, s.kind != sqltest.SQLite)
+		s.start(t, false)
 		var end *job.EndedError
 		require.ErrorAs(t, errOf(wait[struct{}](t, s, id)), &end)
 		assert.Equal(t, sqlq.FinalDead, end.State)

@@ -1,7 +1,6 @@
 package job
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -11,6 +10,7 @@ import (
 	"time"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/exactjson"
 	"github.com/settlemq/settle/internal/steplog"
 )
 
@@ -26,12 +26,17 @@ var (
 
 // Step calls fn and stores its result in the job's record before it returns. When the handler runs
 // again, after a retry, a [Sleep], a crash or a redrive, Step returns the stored result and does not
-// call fn. ctx must descend from the context of a [Router]'s handler.
+// call fn. ctx must descend from the context of a [Router]'s handler. In a transactional or inbox
+// handler, whose rollback could not undo a step, Step returns a permanent [errors.ErrUnsupported].
 //
 // If fn fails, nothing is stored and Step returns its error, wrapped. If the process stops between
 // fn and the store, fn runs again; pass [IdempotencyKey] to other services so that they can detect
 // that. A result is stored even if ctx has ended meanwhile. Results are stored as JSON, and Step
 // returns the decoded value on the first run too.
+//
+// If JSON loses a part of the result, such as an unexported field, the step counts as finished. In this
+// and every later run, Step returns the rest of the result with a permanent [ErrDataLoss]. Only a step
+// whose R has been changed to struct{} then succeeds.
 //
 // Steps are matched by name, so their order may change. They may be nested and may run
 // concurrently. A name can be used again in the same run only after its step has failed. If
@@ -61,9 +66,11 @@ func Step[R any](ctx context.Context, name string, fn func(ctx context.Context) 
 //
 // Each iteration costs one write, and has its own [IdempotencyKey] and its own names for nested steps.
 // Do not retry a failed step in the next iteration, where it has another key; Loop logs a warning.
-// A cursor without exported fields is a permanent error. If JSON loses only a part of a cursor, Loop
-// logs a warning, and that part is zero after an interruption. Loop stops when ctx ends. In other
-// respects it is like [Step].
+// When an iteration finishes, the results of its steps are dropped. Each distinct name stays in the job's
+// record, and counts towards [ErrTooLarge].
+//
+// A cursor without exported fields is a permanent error, and one of which JSON loses a part ends the loop
+// with [ErrDataLoss]. Loop stops when ctx ends. In other respects it is like [Step].
 func Loop[C any](ctx context.Context, name string, start C, fn func(ctx context.Context, cursor C) (next C, more bool, err error)) (C, error) {
 	return iterate(ctx, name, steplog.Loop, start, runThenStore, func(ctx context.Context, _ any, cursor C) (C, bool, error) {
 		return fn(ctx, cursor)
@@ -118,37 +125,41 @@ func iterate[V any](ctx context.Context, name, kind string, value V, run stepRun
 			return value, stepError(name, err)
 		}
 	}
-	var whole *V // the last cursor, if its stored form lacks a part
+	if c.entry.Result != nil {
+		if err := c.stepper.setResult(c.outer, c.entry.Result); err != nil {
+			return value, stepError(name, settle.Permanent(err))
+		}
+	}
 	for {
-		if whole != nil {
-			value = *whole
-		} else if !c.entry.At.IsZero() {
-			if value, err = decode[V](c.entry.Value); err != nil {
-				return value, stepError(name, settle.Permanent(fmt.Errorf("%w: %w; restore the type, or rename the step to run it again", ErrStepChanged, err)))
+		if !c.entry.At.IsZero() {
+			value, err = valueOf[V](c.entry)
+			finished = !c.entry.More && !errors.Is(err, ErrStepChanged)
+			if err != nil {
+				return value, stepError(name, err)
 			}
-			if !c.entry.More {
-				finished = true
+			if finished {
 				return value, nil
 			}
 		}
-		if whole, err = iterateOnce(ctx, c, value, run, fn); err != nil {
+		if err := iterateOnce(ctx, c, value, run, fn); err != nil {
 			return value, stepError(name, err)
 		}
 	}
 }
 
-// iterateOnce runs and stores one iteration. It returns the next cursor if JSON loses a part of it,
-// because a loop that continued without that part could repeat one iteration indefinitely.
-func iterateOnce[V any](ctx context.Context, c *stepCall, cursor V, run stepRunner, fn stepFunc[V]) (whole *V, err error) {
+// iterateOnce runs and stores one iteration.
+func iterateOnce[V any](ctx context.Context, c *stepCall, cursor V, run stepRunner, fn stepFunc[V]) error {
 	encoded := c.entry.Value
 	if c.entry.Kind == steplog.Loop && encoded == nil {
-		encoded, _, _ = encodeValue(cursor) // the start is never stored, so it may be a value like +Inf
+		if start, err := exactjson.Marshal(cursor); err == nil { // it is never stored, so it may be a value like +Inf
+			encoded = start
+		}
 	}
 	if err := c.storeOwner(ctx); err != nil {
-		return nil, err
+		return err
 	}
 	if err := c.proceed(ctx); err != nil {
-		return nil, err
+		return err
 	}
 	repeated := false
 	stored, err := run(ctx, c.stepper, func(ctx context.Context, tx any) (entry steplog.Entry, err error) {
@@ -159,9 +170,8 @@ func iterateOnce[V any](ctx context.Context, c *stepCall, cursor V, run stepRunn
 			}
 		}
 		repeated = true
-		whole = nil
 		var next V
-		err = c.run(ctx, tx != nil, func(ctx context.Context) (err error) {
+		entry.Result, err = c.run(ctx, tx != nil, func(ctx context.Context) (err error) {
 			next, entry.More, err = fn(ctx, tx, cursor)
 			return err
 		})
@@ -172,24 +182,13 @@ func iterateOnce[V any](ctx context.Context, c *stepCall, cursor V, run stepRunn
 		if entry.Kind == steplog.Loop {
 			entry.Iterations++
 		}
-		var lost string
-		entry.Value, lost, err = encodeValue(next)
-		if lost == "" {
-			return entry, err
-		}
-		if entry.More {
-			if entry.Iterations == 1 && bytes.Equal(entry.Value, encoded) && !reflect.DeepEqual(next, cursor) {
-				return entry, settle.Permanent(fmt.Errorf("the stored cursor would not advance, because JSON does not restore %s; %s", lost, lostDataHint))
-			}
-			whole = &next
-		}
-		c.warnOfLoss(lost)
-		return entry, nil
+		err = setValue(&entry, next, tx != nil)
+		return entry, err
 	})
 	if err == nil {
 		c.advance(stored)
 	}
-	return whole, err
+	return err
 }
 
 func stepError(name string, err error) error { return fmt.Errorf("job: step %.255q: %w", name, err) }

@@ -1,9 +1,11 @@
 package job
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/settlemq/settle"
@@ -19,6 +21,9 @@ import (
 //
 // The owner must be the same if the job starts again after a restore, or two steps would swap their
 // keys. Goroutines therefore must not race for a name.
+//
+// When an iteration finishes, its entries are dropped. Its prefixed names are forgotten. The names that it
+// owns are retired: they stay in the log, so that no later scope takes them and their keys.
 
 var errNameRace = settle.Permanent(fmt.Errorf("%w, by another goroutine; give the steps of each goroutine their own names, for example with the loop's name", ErrDuplicateStep))
 
@@ -34,9 +39,10 @@ func iterationScope(loop string, iteration int) string {
 
 // stepNames tracks the stored names of one execution.
 type stepNames struct {
-	owners map[string]string // the scope of each name
-	used   map[string]nameUse
-	taken  map[string]*stepCall // the calls that became the owner of their name in this execution
+	owners  map[string]string // the scope of each name that is not retired
+	retired map[string]string // likewise; the scope is steplog.Retired if an earlier execution has retired the name
+	used    map[string]nameUse
+	taken   map[string]*stepCall // the calls that became the owner of their name in this execution
 }
 
 // nameUse is the use of a name in this execution.
@@ -47,7 +53,7 @@ type nameUse struct {
 }
 
 func newStepNames(log steplog.Log) stepNames {
-	n := stepNames{owners: map[string]string{}, used: map[string]nameUse{}, taken: map[string]*stepCall{}}
+	n := stepNames{owners: map[string]string{}, retired: map[string]string{}, used: map[string]nameUse{}, taken: map[string]*stepCall{}}
 	maps.Copy(n.owners, log.Begun)
 	for _, e := range log.Entries {
 		if e.Scope != "" {
@@ -56,6 +62,9 @@ func newStepNames(log steplog.Log) stepNames {
 	}
 	return n
 }
+
+// owner returns the scope that owns a name, or "".
+func (n stepNames) owner(name string) string { return cmp.Or(n.owners[name], n.retired[name]) }
 
 // reserve sets the call's entry, and marks its name as used.
 func (n stepNames) reserve(log steplog.Log, c *stepCall, kind string) error {
@@ -68,10 +77,10 @@ func (n stepNames) reserve(log steplog.Log, c *stepCall, kind string) error {
 		entry.Scope = c.outer.entry.Scope
 		entry.Parent = c.outer.entry.Name
 	}
-	if n.owners[entry.Name] == "" && predatesIteration(log, entry.Name, c.outer) {
+	if n.owner(entry.Name) == "" && predatesIteration(log, entry.Name, c.outer) {
 		entry.Name = entry.Scope + entry.Name
 	}
-	for n.owners[entry.Name] != "" && n.owners[entry.Name] != entry.Scope {
+	for n.owner(entry.Name) != "" && n.owner(entry.Name) != entry.Scope {
 		entry.Name = entry.Scope + entry.Name
 	}
 	owner := n.taken[c.name]
@@ -88,7 +97,7 @@ func (n stepNames) reserve(log steplog.Log, c *stepCall, kind string) error {
 	if kind != steplog.Sleep && (!found || stored.More) {
 		n.used[entry.Name] = nameUse{parent: entry.Parent, runner: c.goroutine}
 	}
-	if entry.Name == c.name && n.owners[c.name] == "" {
+	if entry.Name == c.name && n.owner(c.name) == "" {
 		n.taken[c.name] = c
 	}
 	n.owners[entry.Name] = entry.Scope
@@ -171,40 +180,75 @@ func predatesIteration(log steplog.Log, name string, r *runningStep) bool {
 	return false
 }
 
-// obsoletedBy returns a test for the prefixed names of the iteration that e completes. Nothing looks
-// them up again, and keeping them would limit the length of a loop.
-func obsoletedBy(e steplog.Entry) func(name, scope string) bool {
-	prefix := iterationScope(e.Name, e.Iterations-1)
-	return func(name, scope string) bool {
-		return strings.HasPrefix(name, prefix) && strings.HasPrefix(scope, prefix)
+// isOver reports whether scope is a finished iteration, or lies in one. iterations has the number of
+// finished iterations of each loop.
+func (n stepNames) isOver(scope string, iterations map[string]int) bool {
+	for range len(n.owners) + len(n.retired) { // an edited log could have a cycle
+		at := strings.LastIndexByte(scope, '[')
+		if at < 0 {
+			break
+		}
+		loop := scope[:at]
+		if i, err := strconv.Atoi(strings.TrimSuffix(scope[at+1:], "]/")); err == nil && i < iterations[loop] {
+			return true
+		}
+		scope = n.owner(loop)
 	}
+	return scope == steplog.Retired
 }
 
-// update returns a copy of log with the owner of every name, and with e unless that is nil.
-func (n stepNames) update(log steplog.Log, e *steplog.Entry) steplog.Log {
-	log.Begun = maps.Clone(n.owners)
+// update returns a copy of log with the owner of every name, with e unless that is nil, and without the
+// entries of finished iterations. closed lists the names that it has retired or forgotten.
+func (n stepNames) update(log steplog.Log, e *steplog.Entry) (_ steplog.Log, closed []string) {
 	if e == nil {
 		log.Entries = slices.Clone(log.Entries)
 	} else {
-		obsolete := obsoletedBy(*e)
 		log = log.With(*e)
-		log.Entries = slices.DeleteFunc(log.Entries, func(old steplog.Entry) bool { return obsolete(old.Name, n.owners[old.Name]) })
-		maps.DeleteFunc(log.Begun, obsolete)
 	}
+	iterations := map[string]int{}
+	log.Begun = maps.Clone(n.owners)
 	for i, stored := range log.Entries {
-		log.Entries[i].Scope = n.owners[stored.Name]
+		if stored.Kind == steplog.Loop {
+			iterations[stored.Name] = stored.Iterations
+		}
+		log.Entries[i].Scope = n.owner(stored.Name)
 		delete(log.Begun, stored.Name)
 	}
-	return log
+	log.Entries = slices.DeleteFunc(log.Entries, func(stored steplog.Entry) bool {
+		over := n.isOver(stored.Scope, iterations)
+		if over {
+			log.Begun[stored.Name] = steplog.Retired
+		}
+		return over
+	})
+	var retired []string
+	for name, scope := range log.Begun {
+		switch owner := n.owner(name); {
+		case hasPrefix(name, owner) && n.isOver(owner, iterations):
+		case scope == steplog.Retired:
+			retired = append(retired, name)
+		default: // also the failed step of a finished iteration, whose scope beginTry reads
+			continue
+		}
+		delete(log.Begun, name)
+		closed = append(closed, name)
+	}
+	return log.Retire(retired), closed
 }
 
-// forget removes the names that are obsolete now that e is stored.
-func (n stepNames) forget(e steplog.Entry) {
-	obsolete := obsoletedBy(e)
-	for name, scope := range n.owners {
-		if obsolete(name, scope) {
-			delete(n.owners, name)
+// hasPrefix reports whether reserve has added the prefix of scope to name.
+func hasPrefix(name, scope string) bool {
+	return scope != steplog.Retired && strings.HasPrefix(name, scope)
+}
+
+// close records that a log without the given names is stored.
+func (n stepNames) close(names []string) {
+	for _, name := range names {
+		if owner := n.owner(name); hasPrefix(name, owner) {
 			delete(n.used, name)
+		} else {
+			n.retired[name] = owner
 		}
+		delete(n.owners, name)
 	}
 }

@@ -48,7 +48,7 @@ func TestLoop_GivesEachIterationItsOwnNames(t *testing.T) {
 			}
 			require.Equal(t, settle.Ack(), r.Run())
 			assert.Len(t, keys, 3)
-			assert.Equal(t, []string{"wait 0", "send", "mails", "wait 1", "wait 2"}, r.Steps(), "a repeated name does not grow the log")
+			assert.Equal(t, []string{"mails"}, r.Steps(), "a finished iteration leaves no entry")
 		})
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -60,15 +61,6 @@ func TestSteps_SendOnlyTheirChanges(t *testing.T) {
 			ended.Wait()
 			return nil
 		},
-		"in a loop": func(ctx context.Context, _ *settle.Delivery) error {
-			return errOf(job.Loop(ctx, "pages", 0, func(ctx context.Context, n int) (int, bool, error) {
-				err := errOf(job.Step(ctx, "repeated", constant(n)))
-				for i := range 4 {
-					err = errors.Join(err, step(ctx, n+i))
-				}
-				return n + 4, n+4 < steps, err
-			}))
-		},
 	}
 	for name, handler := range handlers {
 		t.Run(name, func(t *testing.T) {
@@ -96,6 +88,25 @@ func TestSteps_SendOnlyTheirChanges(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestLoop_DoesNotResendDroppedNames(t *testing.T) {
+	names := invoiceNames(40)
+	for i := range names {
+		names[i] += strings.Repeat("x", 200)
+	}
+	eachShop(t, 5*time.Minute, func(t *testing.T, s *shop) {
+		id := s.submit(t, func(ctx context.Context, _ *settle.Delivery) error {
+			return chargeAll(ctx, names, "", map[int]string{})
+		})
+		var last atomic.Int64
+		s.spyOnSteps(func(statements []engine.Step) { last.Store(int64(len(fmt.Sprint(statements[0].Args)))) })
+		s.start(t, false)
+		require.NoError(t, errOf(wait[struct{}](t, s, id)))
+		assert.Len(t, s.storedSteps(t, id).Begun, len(names))
+		assert.Positive(t, last.Load())
+		assert.Less(t, last.Load(), sqltest.One[int64](t, s.Database(), "SELECT length(steps) FROM jobs")/4)
+	})
 }
 
 func TestSteps_ContinueFromAColumnThatOthersWrote(t *testing.T) {

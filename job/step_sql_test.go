@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -22,7 +20,6 @@ import (
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
-	"github.com/settlemq/settle/sqlq/postgres"
 )
 
 // A job that has stored what it read cannot see a later change, so that change needs its own job.
@@ -118,40 +115,6 @@ func TestSleep_KeepsItsPositionOnlyWithStrictOrder(t *testing.T) {
 			})
 		}
 	}
-}
-
-// Every worker holds a connection, and the steps share the two that remain.
-func TestStepTx_RunsUnderHandleTxOnTheSmallestPool(t *testing.T) {
-	const workers = 4
-	config, err := pgxpool.ParseConfig(sqltest.NewDatabase(t, sqltest.Postgres))
-	require.NoError(t, err)
-	config.MaxConns = workers + 2
-	pool, err := pgxpool.NewWithConfig(t.Context(), config)
-	require.NoError(t, err)
-	defer pool.Close()
-	db, err := postgres.Wrap(pool, postgres.Options{})
-	require.NoError(t, err)
-	defer db.Close()
-	queue := db.Queue(sqlq.Jobs("jobs", "default"))
-	require.NoError(t, queue.CreateTable(t.Context()))
-	require.NoError(t, errOf(order.EnqueueMany(t.Context(), queue, make([]string, workers))))
-	var started atomic.Int32
-	all := make(chan struct{})
-	router := job.NewTxRouter[pgx.Tx]()
-	rt := &settle.Runtime{Logger: slog.New(slog.DiscardHandler)}
-	order.Work(router, func(ctx context.Context, _ string, _ *settle.Delivery) error {
-		if started.Add(1) == workers {
-			close(all)
-		}
-		select {
-		case <-all:
-		case <-ctx.Done():
-		}
-		return errors.Join(errOf(job.Step(ctx, "plain", constant(1))), errOf(job.StepTx(ctx, db, "tx", func(context.Context, pgx.Tx) (int, error) { return 1, nil })))
-	})
-	postgres.HandleTx(rt, queue, router.Handler(), settle.Options{Workers: workers})
-	defer runUntilStopped(t, rt)()
-	sqltest.Eventually(t, db.Database(), workers, "SELECT count(*) FROM jobs WHERE final_state = 'succeeded' AND attempt = 2")
 }
 
 func TestWait_DoesNotTakeAConsumedDeadLetterForASuccess(t *testing.T) {

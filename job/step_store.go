@@ -3,7 +3,6 @@ package job
 import (
 	"context"
 	"crypto/rand"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"time"
@@ -95,11 +94,14 @@ func (s *stepper) writeContext(ctx context.Context) (context.Context, context.Ca
 // storeOwner stores which scope owns the call's name, before the function can use the name's key.
 // After a crash, a concurrent loop could otherwise take both.
 func (c *stepCall) storeOwner(ctx context.Context) error {
-	log := c.stepper.current()
-	if c.entry.Scope == handlerScope && c.entry.Name == c.name || log.Begun[c.name] != "" || log.Index(c.name) >= 0 {
+	s := c.stepper
+	s.mu.Lock()
+	stored := s.log.Begun[c.name] != "" || s.names.retired[c.name] != "" || s.log.Index(c.name) >= 0
+	s.mu.Unlock()
+	if stored || c.entry.Scope == handlerScope && c.entry.Name == c.name {
 		return nil
 	}
-	return c.stepper.store(ctx, nil)
+	return s.store(ctx, nil)
 }
 
 // store stores the log and entry, which may be nil, in a transaction of its own, even if ctx has ended.
@@ -117,19 +119,19 @@ func (s *stepper) store(ctx context.Context, entry *steplog.Entry) error {
 type revision struct {
 	log    steplog.Log
 	column []byte
-	added  *steplog.Entry // nil if there is none
+	closed []string // see stepNames.update
 }
 
 func (s *stepper) newRevision(entry *steplog.Entry) (revision, error) {
 	s.mu.Lock()
-	log := s.names.update(s.log, entry)
+	log, closed := s.names.update(s.log, entry)
 	s.mu.Unlock()
 	log.Revision = steplog.NewRevision()
 	if log.Seed == "" {
 		log.Seed = rand.Text()
 	}
-	column, err := json.Marshal(log)
-	return revision{log: log, column: column, added: entry}, err
+	column, err := log.Encode()
+	return revision{log: log, column: column, closed: closed}, err
 }
 
 // write is like store for a caller that has the turn. If one of the unconfirmed revisions has
@@ -162,9 +164,7 @@ func (s *stepper) adopt(r revision) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.log = r.log
-	if r.added != nil {
-		s.names.forget(*r.added)
-	}
+	s.names.close(r.closed)
 }
 
 // writeFailed ends all steps of this execution, because only the next one can read whether the write

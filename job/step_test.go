@@ -21,7 +21,7 @@ import (
 var order = job.Define[string]("order.fulfil")
 
 // runnerOf returns a runner for one job whose handler calls work.
-func runnerOf(t *testing.T, work func(ctx context.Context) error) *jobtest.Runner {
+func runnerOf(t testing.TB, work func(ctx context.Context) error) *jobtest.Runner {
 	router := job.NewRouter()
 	order.Work(router, func(ctx context.Context, _ string, _ *settle.Delivery) error { return work(ctx) })
 	return jobtest.NewRunner(t, router.Handler(), order, "")
@@ -126,10 +126,9 @@ func TestStep_CanBeRetriedNestedAndConcurrent(t *testing.T) {
 }
 
 func TestStep_ReturnsTheStoredFormOnTheFirstRun(t *testing.T) {
-	type charge struct{ ID, secret string }
 	runnerOf(t, func(ctx context.Context) error {
-		got, err := job.Step(ctx, "charge", constant(charge{"ch_1", "lost"}))
-		assert.Equal(t, charge{ID: "ch_1"}, got)
+		got, err := job.Step(ctx, "count", constant[any](1))
+		assert.Equal(t, 1.0, got)
 		return err
 	}).Run()
 }

@@ -19,12 +19,12 @@ type DB[Tx any] interface {
 }
 
 // StepTx is like [Step], but calls fn in a transaction that also stores the result. The writes of fn
-// are therefore committed exactly once. They are rolled back if fn fails or the worker has lost the
-// job's lease. fn must not commit or roll back. If the connection is lost and the transaction has not
-// committed, StepTx waits for the database and calls fn again, up to five times in all.
+// are therefore committed exactly once. They are rolled back if fn fails, if JSON loses a part of the
+// result ([ErrDataLoss]), or if the worker has lost the job's lease. fn must not commit or roll back. If the
+// connection is lost and the transaction has not committed, StepTx waits for the database and calls fn
+// again, up to five times in all.
 //
-// The transaction is independent of a HandleTx transaction, and needs another connection. fn cannot
-// call other steps, and the transactional steps of one job run one at a time.
+// fn cannot call other steps, and the transactional steps of one job run one at a time.
 //
 // The connection is acquired with ctx, from which a pool's hook may select a tenant. On PostgreSQL, the
 // hook may set a role, and fn may run SET LOCAL ROLE. The result is stored as the queue's own role.

@@ -3,15 +3,30 @@ package job
 import (
 	"encoding"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"reflect"
 	"slices"
 	"strings"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/exactjson"
+	"github.com/settlemq/settle/internal/steplog"
 )
 
-// This file finds the results and cursors that would not survive being stored as JSON.
+// This file keeps arguments, results and cursors from losing data in JSON.
+
+// ErrDataLoss reports that JSON would not restore a part of a job's arguments, a result or a cursor. The
+// error's text names that part, and the error is marked with [settle.Permanent].
+var ErrDataLoss = exactjson.ErrLoss
+
+func encodeArguments[T any](args T) ([]byte, error) {
+	encoded, err := exactjson.Marshal(args)
+	if errors.Is(err, ErrDataLoss) {
+		err = fmt.Errorf("%w; for another encoding, use DefineWith", err)
+	}
+	return encoded, err
+}
 
 const lostDataHint = "use exported fields of concrete types, implement json.Marshaler and json.Unmarshaler, or tag an unneeded field `json:\"-\"`"
 
@@ -79,104 +94,37 @@ func isProtobuf(t reflect.Type) bool {
 	return reflect.PointerTo(t).Implements(reflect.TypeFor[interface{ ProtoMessage() }]())
 }
 
-// encodeValue returns the JSON of a result or cursor, and names a part that JSON loses, if any.
-func encodeValue[V any](value V) (encoded []byte, lost string, err error) {
-	encoded, err = json.Marshal(value)
-	if err != nil {
-		return nil, "", settle.Permanent(fmt.Errorf("cannot encode %T as JSON: %w", value, err))
-	}
-	restored, err := decode[V](encoded)
-	if err != nil {
-		// Methods with a pointer receiver, such as those of big.Int, apply only through a pointer. If
-		// that does not decode either, it is still stored, so that a corrected type finds the step.
-		encoded, err = json.Marshal(&value)
-		return encoded, "", err
-	}
-	if path, found := lostPart(reflect.ValueOf(value), reflect.ValueOf(restored)); found {
-		lost = fmt.Sprintf("%T%s", value, path)
-	}
-	return encoded, lost, nil
-}
-
-// warnOfLoss logs a lost part once per router. It is no error, because the handler may not need it.
-func (c *stepCall) warnOfLoss(part string) {
-	x := c.stepper.execution
-	if _, warned := x.router.warnedOfLoss.LoadOrStore(part, nil); !warned {
-		x.delivery.Logger().Warn("step result or cursor loses data in JSON", "step", c.name, "lost", part, "hint", lostDataHint)
-	}
-}
-
-// lostPart returns the path of a part of before that its decoded copy, after, lacks.
-func lostPart(before, after reflect.Value) (path string, lost bool) {
+// setValue makes value the result or cursor of e. If JSON loses a part of it, e records that, so that the
+// step is not repeated. A transaction is rolled back instead.
+func setValue[V any](e *steplog.Entry, value V, inTx bool) error {
+	encoded, err := exactjson.Marshal(value)
 	switch {
-	case !before.IsValid() || before.IsZero():
-		return "", false
-	case !after.IsValid():
-		return "", true
-	case before.Type() != after.Type(): // in an interface, a struct becomes a map and a number a float64
-		if checkType(before.Type(), true) != nil {
-			return "", true
-		}
-		integer := before.CanInt() || before.CanUint()
-		return "", integer && after.CanFloat() && !after.Convert(before.Type()).Equal(before)
-	case isProtobuf(before.Type()):
-		return "", false
+	case err == nil:
+		e.Value = encoded
+	case !errors.Is(err, ErrDataLoss):
+		return settle.Permanent(fmt.Errorf("cannot encode %T as JSON: %w", value, err))
+	case inTx:
+		return settle.Permanent(fmt.Errorf("%w. The transaction was rolled back; %s", err, ownStructHint))
+	default:
+		e.Value = nil
+		e.Damaged = encoded
+		e.Loss = strings.TrimPrefix(err.Error(), ErrDataLoss.Error()+": ")
 	}
-	custom := decodesItself(before.Type())
-	if before.Kind() == reflect.Struct {
-		return lostField(before, after, custom)
-	}
-	if custom {
-		return "", false
-	}
-	switch before.Kind() {
-	case reflect.Pointer, reflect.Interface:
-		return lostPart(before.Elem(), after.Elem())
-	case reflect.Slice, reflect.Array, reflect.Map:
-		return lostElement(before, after)
-	}
-	return "", !before.Equal(after)
+	return nil
 }
 
-// lostField is [lostPart] for a struct. A custom encoding is trusted, unless it may be that of an
-// embedded field, which omits the other fields.
-func lostField(before, after reflect.Value, custom bool) (path string, lost bool) {
-	fields := slices.Collect(before.Type().Fields())
-	if custom && !slices.ContainsFunc(fields, func(f reflect.StructField) bool { return f.Anonymous && decodesItself(f.Type) }) {
-		return "", false
-	}
-	for i, f := range fields {
-		if f.Tag.Get("json") == "-" || before.Field(i).IsZero() {
-			continue
-		}
-		if !f.IsExported() && after.Field(i).IsZero() {
-			return "." + f.Name, true
-		}
-		if path, lost := lostPart(before.Field(i), after.Field(i)); lost {
-			return "." + f.Name + path, true
-		}
-	}
-	return "", false
-}
+const ownStructHint = "return a struct of your own with the fields that you need, or struct{} if you need none"
 
-// lostElement is [lostPart] for a slice, an array or a map.
-func lostElement(before, after reflect.Value) (path string, lost bool) {
-	if before.Len() != after.Len() {
-		return "", true
+// valueOf returns the stored result or cursor of e. With ErrDataLoss, it returns the part that JSON has kept.
+func valueOf[V any](e steplog.Entry) (value V, err error) {
+	switch {
+	case e.Loss == "":
+		if value, err = decode[V](e.Value); err != nil {
+			err = fmt.Errorf("%w: %w; restore the type, or rename the step to run it again", ErrStepChanged, err)
+		}
+	case e.More || reflect.TypeFor[V]() != reflect.TypeFor[struct{}]():
+		value, _ = decode[V](e.Damaged)
+		err = fmt.Errorf("%w: %s. The step has run and is not repeated; %s", ErrDataLoss, e.Loss, ownStructHint)
 	}
-	for key, element := range before.Seq2() {
-		var restored reflect.Value
-		if before.Kind() == reflect.Map {
-			restored = after.MapIndex(key)
-		} else {
-			restored = after.Index(int(key.Int()))
-		}
-		if !restored.IsValid() { // a key such as a time need not equal its decoded copy
-			continue
-		}
-		if path, lost := lostPart(element, restored); lost {
-			return "[]" + path, true
-		}
-	}
-	return "", false
+	return value, settle.Permanent(err)
 }

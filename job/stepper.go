@@ -52,10 +52,11 @@ type stepCall struct {
 
 // runningStep is one run of a step's function, or one iteration of a loop.
 type runningStep struct {
-	call  *stepCall
-	entry steplog.Entry // as it was when the function began
-	seed  string
-	inTx  bool
+	call   *stepCall
+	entry  steplog.Entry // as it was when the function began, without its values
+	seed   string
+	inTx   bool
+	result []byte // the job's result, if this step or loop has set it; guarded by the stepper's mutex
 }
 
 type runningStepKey struct{}
@@ -67,6 +68,9 @@ func stepperOf(ctx context.Context) (*stepper, error) {
 	x, err := executionOf(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if x.inTx {
+		return nil, settle.Permanent(steplog.ErrInTransaction)
 	}
 	if x.steps.Load() == nil {
 		column := x.native.(steplog.Source).StepStore()
@@ -110,11 +114,7 @@ func newCall(ctx context.Context, name, kind string) (*stepCall, error) {
 	c := &stepCall{stepper: s, name: name, goroutine: goroutine}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	// The goroutine comes first, because a function may pass on the handler's context instead of its own.
-	c.outer = s.running[c.goroutine]
-	if c.outer == nil {
-		c.outer, _ = ctx.Value(runningStepKey{}).(*runningStep)
-	}
+	c.outer = s.enclosing(ctx, goroutine)
 	if c.outer != nil && c.outer.inTx {
 		return nil, errNested
 	}
@@ -137,6 +137,13 @@ func newCall(ctx context.Context, name, kind string) (*stepCall, error) {
 	return c, nil
 }
 
+// enclosing returns the function that goroutine g is in, or nil. The caller holds the stepper's mutex.
+func (s *stepper) enclosing(ctx context.Context, g goroutineID) *runningStep {
+	// The goroutine comes first, because a function may pass on the handler's context instead of its own.
+	passed, _ := ctx.Value(runningStepKey{}).(*runningStep)
+	return cmp.Or(s.running[g], passed)
+}
+
 // end ends the call, which returns err. If the step has not finished, the handler may try it again.
 func (c *stepCall) end(ctx context.Context, finished bool, err error) {
 	if !finished {
@@ -146,6 +153,7 @@ func (c *stepCall) end(ctx context.Context, finished bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.calls, c)
+	c.entry.Value, c.entry.Result = nil, nil // the stepper may keep c until the handler returns
 	s.sleeps.noteActivity(c.goroutine)
 	names := append(c.nested, c.entry.Name)
 	if !finished {
@@ -186,11 +194,12 @@ func (c *stepCall) interrupt() {
 	}
 }
 
-// run calls fn as the step's function.
-func (c *stepCall) run(ctx context.Context, inTx bool, fn func(context.Context) error) (err error) {
+// run calls fn as the step's function. It returns the job's result, if the step or loop has set it.
+func (c *stepCall) run(ctx context.Context, inTx bool, fn func(context.Context) error) (result []byte, err error) {
 	s := c.stepper
 	s.mu.Lock()
-	running := &runningStep{call: c, entry: c.entry, seed: s.log.Seed, inTx: inTx}
+	running := &runningStep{call: c, entry: c.entry, seed: s.log.Seed, inTx: inTx, result: c.entry.Result}
+	running.entry.Value, running.entry.Result = nil, nil
 	before := s.running[c.goroutine]
 	s.running[c.goroutine] = running
 	s.mu.Unlock()
@@ -205,8 +214,9 @@ func (c *stepCall) run(ctx context.Context, inTx bool, fn func(context.Context) 
 		if err == nil && c.interrupted {
 			err = s.stopped
 		}
+		result = running.result
 	}()
-	return fn(context.WithValue(ctx, runningStepKey{}, running))
+	return nil, fn(context.WithValue(ctx, runningStepKey{}, running))
 }
 
 // advance records that the result of the step's function is stored as entry.

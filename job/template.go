@@ -11,8 +11,8 @@ import (
 // Template returns the Job of a schedule.Stored, which enqueues this type with the same arguments and
 // options at every run. [Delay] and [Expires] count from each enqueue.
 //
-// The store's Put fails if args cannot be encoded, or if an option or a default of the type cannot be
-// repeated: [ID], [At], [UniquePer], [Debounce], [DebounceUpTo] or [ReportDuplicate].
+// The store's Put fails if args cannot be encoded without loss, or if an option or a default of the type
+// cannot be repeated: [ID], [At], [UniquePer], [Debounce], [DebounceUpTo] or [ReportDuplicate].
 func (t *Type[T]) Template(args T, options ...Option) func() (settle.Message, error) {
 	options = append(slices.Clone(options), rejectFixedTime)
 	return func() (settle.Message, error) { return t.Message(args, options...) }

@@ -55,8 +55,17 @@ func Encode(value []byte, limit int) (string, error) {
 	if !json.Valid(value) {
 		return "", errors.New("the value is not valid JSON")
 	}
-	out := make([]byte, 0, len(value))
-	for _, c := range string(value) {
+	return EncodeValid(value, limit)
+}
+
+// EncodeValid is like [Encode] for a value that is known to be valid JSON.
+func EncodeValid(value []byte, limit int) (string, error) {
+	ascii := 0
+	for ascii < len(value) && value[ascii] < utf8.RuneSelf {
+		ascii++
+	}
+	out := value[:ascii:ascii]
+	for _, c := range string(value[ascii:]) {
 		if c < utf8.RuneSelf {
 			out = append(out, byte(c))
 		} else { // valid JSON has such characters only in strings

@@ -6,6 +6,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -13,6 +14,10 @@ import (
 
 // MaxSize is the most bytes of the column.
 const MaxSize = 1 << 20
+
+// ErrInTransaction rejects a step in a handler that has a transaction.
+var ErrInTransaction = fmt.Errorf("steps cannot run in a transactional or inbox handler, because its rollback would not undo them (%w); "+
+	"use a queue and a handler without a transaction, and write to the database in job.StepTx", errors.ErrUnsupported)
 
 // Store reads and writes the column of one delivery. Its errors match settle.ErrLeaseLost if the
 // delivery no longer holds its job. Calls of Load and Swap must not overlap.
@@ -77,6 +82,41 @@ type Log struct {
 	Entries []Entry `json:"steps,omitempty"`
 	// Begun has the scope of each step that has begun but has no entry, by name.
 	Begun map[string]string `json:"begun,omitempty"`
+
+	retired string // further members of Begun, as JSON with a comma after each
+}
+
+// Retired is the scope in [Log].Begun of a step whose entry was dropped with its iteration.
+const Retired = "-"
+
+// Retire returns a copy of l in whose JSON the names have the scope [Retired]. It encodes each name once,
+// because a long loop has thousands.
+func (l Log) Retire(names []string) Log {
+	var members []byte
+	for _, name := range names {
+		quoted, _ := json.Marshal(name) // a string cannot fail
+		members = append(append(members, quoted...), `:"`+Retired+`",`...)
+	}
+	l.retired += string(members)
+	return l
+}
+
+// Encode returns the column.
+func (l Log) Encode() ([]byte, error) {
+	if l.retired == "" {
+		return json.Marshal(l)
+	}
+	members, end := l.retired[:len(l.retired)-1], []byte("}")
+	if len(l.Begun) > 0 {
+		begun, _ := json.Marshal(l.Begun) // strings cannot fail
+		members, end = l.retired, begun[1:]
+	}
+	l.Begun = nil
+	start, err := json.Marshal(l)
+	if err != nil {
+		return nil, err
+	}
+	return fmt.Appendf(start[:len(start)-1], `,"begun":{%s%s}`, members, end), nil
 }
 
 // Entry is one finished step, a loop that has finished at least one iteration, or a sleep.
@@ -92,6 +132,12 @@ type Entry struct {
 	// Earlier releases do not write these fields, and remove them when they store a step.
 	Scope  string `json:"scope,omitempty"`  // the loop iteration that it belongs to, or "/"
 	Parent string `json:"parent,omitempty"` // the Name of the enclosing step in that scope, if any
+
+	Result json.RawMessage `json:"result,omitempty"` // the job's result, if the step has set it
+	// Loss says which part of the result or cursor JSON has lost. Damaged then has the rest, and Value is
+	// empty, so that a release without these fields cannot replay it.
+	Loss    string          `json:"loss,omitempty"`
+	Damaged json.RawMessage `json:"damaged,omitempty"`
 }
 
 // Parse decodes the column. An empty column is an empty log.
@@ -136,6 +182,8 @@ func (e Entry) Status() string {
 		return "sleeps until " + e.Until.UTC().Format(time.RFC3339)
 	case e.Kind == Sleep:
 		return "slept until " + e.Until.UTC().Format(time.RFC3339)
+	case e.Loss != "":
+		return "ran, but its result lost data in JSON"
 	case e.More:
 		return fmt.Sprintf("unfinished after iteration %d", e.Iterations)
 	case e.Kind == Loop:

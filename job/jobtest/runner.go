@@ -29,7 +29,8 @@ type Runner struct {
 }
 
 // NewRunner returns a runner for a job that has not run yet. handler is a router's Handler. For a
-// TxRouter, pass a function that calls its Handler with a transaction.
+// TxRouter, which has results and progress but no steps, pass a function that calls its Handler with a
+// transaction.
 func NewRunner[T any](t testing.TB, handler settle.Handler, typ *job.Type[T], args T, options ...job.Option) *Runner {
 	deliver := func() *settle.Delivery { return Delivery(t, typ, args, options...) }
 	return &Runner{t: t, handler: handler, deliver: deliver, attempt: 1, last: new(memoryRecord)}
@@ -78,7 +79,7 @@ func (r *Runner) interrupt(m *memoryRecord) {
 func (r *Runner) run(m *memoryRecord) settle.Outcome {
 	ctx, cancel := context.WithCancelCause(r.t.Context())
 	defer cancel(nil)
-	m.log = r.last.storedLog()
+	m.column = r.last.stored()
 	m.cancel = cancel
 	r.last = m
 	d := r.deliver()
@@ -92,18 +93,20 @@ func (r *Runner) run(m *memoryRecord) settle.Outcome {
 func (r *Runner) Advance(d time.Duration) {
 	r.last.mu.Lock()
 	defer r.last.mu.Unlock()
-	for i := range r.last.log.Entries {
-		if e := &r.last.log.Entries[i]; e.Kind == steplog.Sleep {
+	log := parse(r.last.column)
+	for i := range log.Entries {
+		if e := &log.Entries[i]; e.Kind == steplog.Sleep {
 			e.At = e.At.Add(-d)
 			e.Until = e.Until.Add(-d)
 		}
 	}
+	r.last.column, _ = log.Encode() // it was decoded from JSON
 }
 
 // Steps returns the names of the stored steps, loops and sleeps, in the order in which they were
-// first stored.
+// first stored. The steps inside a finished iteration of a loop are no longer stored.
 func (r *Runner) Steps() (names []string) {
-	for _, e := range r.last.storedLog().Entries {
+	for _, e := range parse(r.last.stored()).Entries {
 		names = append(names, e.Name)
 	}
 	return names
@@ -132,7 +135,7 @@ type memoryRecord struct {
 	cancel  context.CancelCauseFunc
 
 	mu       sync.Mutex // guards the fields below while the handler runs
-	log      steplog.Log
+	column   []byte
 	result   []byte
 	progress []sqlq.Progress
 	crashed  bool
@@ -140,12 +143,15 @@ type memoryRecord struct {
 
 var errInterrupted = fmt.Errorf("jobtest: interrupted: %w", settle.ErrLeaseLost)
 
-// storedLog returns a copy of the log, which an abandoned step may write after its handler has returned.
-func (m *memoryRecord) storedLog() steplog.Log {
+// stored returns the column, which an abandoned step may write after its handler has returned.
+func (m *memoryRecord) stored() []byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	log := m.log
-	log.Entries = slices.Clone(log.Entries)
+	return m.column
+}
+
+func parse(column []byte) steplog.Log {
+	log, _ := steplog.Parse(column) // package job has written it
 	return log
 }
 
@@ -169,20 +175,12 @@ func (m *memoryRecord) SetProgress(p record.Progress) {
 	m.progress = append(m.progress, sqlq.Progress(p))
 }
 
-func (m *memoryRecord) Load(context.Context) ([]byte, error) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return json.Marshal(m.log)
-}
+func (m *memoryRecord) Load(context.Context) ([]byte, error) { return m.stored(), nil }
 
 func (m *memoryRecord) Retryable(error) bool { return false }
 
 func (m *memoryRecord) Swap(_ context.Context, _ any, _ string, column []byte) (string, error) {
-	if _, err := record.Encode(column, steplog.MaxSize); err != nil {
-		return "", err
-	}
-	log, err := steplog.Parse(column)
-	if err != nil {
+	if _, err := record.EncodeValid(column, steplog.MaxSize); err != nil {
 		return "", err
 	}
 	m.mu.Lock()
@@ -190,22 +188,22 @@ func (m *memoryRecord) Swap(_ context.Context, _ any, _ string, column []byte) (
 	if m.crashed {
 		return "", errInterrupted
 	}
-	if slices.ContainsFunc(log.Entries, m.crashesAt) {
+	if m.crashAt != "" && slices.ContainsFunc(parse(column).Entries, m.crashesAt) {
 		m.crashed = true
 		m.cancel(errInterrupted)
 		if !m.keeps {
 			return "", errInterrupted
 		}
 	}
-	m.log = log
+	m.column = column
 	return steplog.Head(column), nil
 }
 
 // crashesAt reports whether e is a new result of the step crashAt, in any iteration of a loop.
 func (m *memoryRecord) crashesAt(e steplog.Entry) bool {
-	if m.crashAt == "" || e.Name != m.crashAt && e.Name != e.Scope+m.crashAt {
+	if e.Name != m.crashAt && e.Name != e.Scope+m.crashAt {
 		return false
 	}
-	before, found := m.log.Find(e.Name)
+	before, found := parse(m.column).Find(e.Name)
 	return !found || e.Iterations != before.Iterations
 }

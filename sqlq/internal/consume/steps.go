@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/internal/steplog"
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -40,8 +41,8 @@ func (r *row) StepStore() steplog.Store {
 // Load implements [steplog.Store].
 func (st *stepStore) Load(ctx context.Context) ([]byte, error) {
 	s := st.r.sess
-	if s.transactional && s.queue.DB.OneWriter {
-		return nil, fmt.Errorf("%s: steps cannot commit while HandleTx holds the database's only write lock (%w); use Handle, and job.StepTx for transactions", s.source, errors.ErrUnsupported)
+	if s.transactional || database.HandlerHasTx(ctx) { // the latter is an inbox's
+		return nil, settle.Permanent(fmt.Errorf("%s: %w", s.source, steplog.ErrInTransaction))
 	}
 	initial, err := json.Marshal(steplog.Log{Revision: steplog.NewRevision(), Seed: st.seed()})
 	if err != nil {
@@ -83,7 +84,7 @@ func (st *stepStore) seed() string {
 // The server still rewrites the whole column: 400 small steps that store 48 kB write 4.4 MB of WAL, or
 // 19.8 MB of binary log.
 func (st *stepStore) Swap(ctx context.Context, tx any, old string, column []byte) (head string, err error) {
-	text, err := record.Encode(column, steplog.MaxSize)
+	text, err := record.EncodeValid(column, steplog.MaxSize)
 	if err != nil {
 		return "", err
 	}

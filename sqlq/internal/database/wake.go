@@ -97,6 +97,9 @@ func handlerOf(ctx context.Context) *HandlerContext {
 	return c
 }
 
+// HandlerHasTx reports whether ctx derives from the context of a handler with a transaction.
+func HandlerHasTx(ctx context.Context) bool { return handlerOf(ctx) != nil }
+
 // note records that the queue got a row that is due after the given time.
 func (c *HandlerContext) note(l schema.QueueKey, after time.Duration) {
 	c.mu.Lock()

@@ -59,7 +59,7 @@ func newScenario(seed uint64) scenario {
 	var s scenario
 	s.form = oneOf(r, lease, lease, customRenew, rowLock, advisoryLock)
 	s.handleTx = oneOf(r, false, true)
-	s.steps = s.form == lease && oneOf(r, false, true, true)
+	s.steps = s.form == lease && oneOf(r, false, true, true) && !s.handleTx
 	s.jobs = []jobPlan{
 		{length: between(r, 5*time.Second, 40*time.Second)},
 		{length: between(r, 16*time.Second, 40*time.Second)},

@@ -20,8 +20,8 @@ var fixedSeeds = []uint64{
 	35,         // Lease, steps: the replies to claims are lost
 	62,         // Lease, steps: silence, a cancellation and a shutdown
 	392,        // Lease, steps: a stall that outlasts the lease
-	54,         // Lease, HandleTx, steps: a stall during a renewal
-	120,        // Lease, HandleTx, steps: a cancellation and a shutdown
+	54,         // Lease, HandleTx: a stall during a renewal
+	120,        // Lease, HandleTx: a cancellation and a shutdown
 	123,        // Lease, HandleTx: a rollback while the handler closes its connection
 	25162,      // Lease, HandleTx: a stall that outlasts the lease, so two processes try to commit
 	230,        // Statements.Renew: a renewal times out before its transaction begins
