@@ -135,7 +135,7 @@ func (h *handler) sharing(ctx context.Context, q queue) string {
 	if len(owners) < 2 || q.deadLetter == q.jobs.Table().GroupValue {
 		return ""
 	}
-	return fmt.Sprintf("The queues %s share this dead-letter group. All selected dead letters move to %s, wherever they came from.",
+	return fmt.Sprintf("The queues %s share this dead-letter group. Each dead letter returns to its own queue, or to %s if it records none.",
 		cut(strings.Join(owners, ", "), 2*excerptSize), cut(q.jobs.Table().GroupValue, excerptSize))
 }
 

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/settlemq/settle/deadletter"
@@ -199,13 +198,8 @@ func changeParts(ctx context.Context, parts []tablejobs.Part, missing int, chang
 // changeLettersOf returns the task that redrives or deletes the dead letters of one group.
 func (h *handler) changeLettersOf(m tableMembers, a *action, until time.Time) partTask {
 	return func(ctx context.Context, part tablejobs.Part, update func(tally)) error {
-		if owners := m.groups.Owners[part.Group]; a == redrive && len(owners) > 1 {
-			why := fmt.Errorf("the queues %s share the dead-letter group %q; redrive from the page of the right queue", strings.Join(owners, ", "), part.Group)
-			update(tally{refused: len(part.IDs), reasons: []error{why}})
-			return nil
-		}
 		q := m.queue(part.Queue, part.Group)
-		if part.Queue == part.Group { // their queue is unknown
+		if part.Queue == part.Group || len(m.groups.Owners[part.Group]) > 1 { // only a row can name its queue
 			q = groupQueue(m.table.jobs, triage.Group{TableQueue: sqlq.TableQueue{Name: part.Group, DeadLetter: part.Group}, Kind: tablejobs.KindDead})
 		}
 		dead, err := h.deadLetters(q)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/sqlite"
@@ -47,6 +48,7 @@ func TestAllJobs_DoesNotGuessTheQueueOfADeadLetter(t *testing.T) {
 		d.deadLetterOne(nil, "failed", d.Queue(sqlq.Standard("tasks", "emails"))) // it sets no final state
 		time.Sleep(2 * time.Hour)
 		d.deadLetterOne(nil, "failed", q)
+		sqltest.Exec(t, d.Database(), "UPDATE tasks SET headers = NULL") // as an earlier release leaves them
 		v := d.standalone(settleui.Options{Tables: []sqlq.Browser{q}})
 		dead := inTasks("state", "dead")
 
@@ -79,8 +81,8 @@ func TestAllJobs_KnowsTheDeadLetterGroupsOfOtherProcesses(t *testing.T) {
 		assert.Contains(t, v.open(dead).follow("2").text(), "Redrives to emails")
 		asked := v.post(dead, "ask", "send back", "all", "on")
 		assert.Contains(t, asked.text(), "Queues: emails: 2 shared: 2")
-		assert.Contains(t, asked.confirm(), `the queues a, b share the dead-letter group "shared"`)
-		assert.Equal(t, 2, d.count(sqlq.JobReady))
+		assert.Contains(t, asked.confirm(), "4 dead letters redriven")
+		assert.Equal(t, "emails emails a b", sqltest.One[string](t, d.Database(), "SELECT group_concat(queue, ' ') FROM (SELECT queue FROM jobs ORDER BY id)"))
 	})
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -166,14 +167,15 @@ func TestAllJobs_RedrivesEachDeadLetterToItsOwnQueue(t *testing.T) {
 		stale := v.post(dead, "ask", "delete", "all", "on")
 		time.Sleep(time.Second)
 		text := v.post(dead, "ask", "send back", "all", "on").confirm()
-		assert.Contains(t, text, "2 dead letters redriven")
-		assert.Contains(t, text, `share the dead-letter group "shared"`)
+		assert.Contains(t, text, "4 dead letters redriven")
 		time.Sleep(5 * time.Second)
 		require.Contains(t, v.open(dead).text(), "Dead 4", d.log.String())
-		assert.Regexp(t, `\d b – failed in b`, v.open(dead).text())
+		for _, name := range []string{"b", "c", "d"} {
+			assert.Equal(t, 1, strings.Count(v.open(dead).text(), "failed in "+name))
+		}
 
 		text = stale.confirm()
-		assert.Contains(t, text, "2 dead letters deleted", "the others have failed again since the confirmation")
+		assert.Contains(t, text, "0 dead letters deleted", "they have failed again since the confirmation")
 		assert.Contains(t, text, "failed in a")
 	})
 }

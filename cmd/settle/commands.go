@@ -214,7 +214,7 @@ func changeFlags() []cli.Flag {
 }
 
 func fromFlag() cli.Flag {
-	return &cli.StringFlag{Name: "from", Usage: "select those that came from `QUEUE`; in a group of a queue table, name their original queue"}
+	return &cli.StringFlag{Name: "from", Usage: "select those that came from `QUEUE`; also the queue of the rows that record none"}
 }
 
 func allowLiveFlag() cli.Flag {

@@ -53,17 +53,19 @@ func (s *shell) changeDead(ctx context.Context, cmd *cli.Command, to deadChange)
 	defer d.close()
 	switch {
 	case d.all && !cmd.Bool("all") && cmd.String("from") != "":
-		return usageErrorf("%s: -from does not filter here, it only names the original queue; select dead letters by ID, -cause, -cause-id, -type, -key, -id, -text, -argument, -since or -until, or add -all", d.name)
+		return usageErrorf("%s: -from also selects every row that does not record its original queue; select dead letters by ID, -cause, -cause-id, -type, -key, -id, -text, -argument, -since or -until, or add -all", d.name)
 	case d.all != cmd.Bool("all"):
 		return usageErrorf("select dead letters either by ID, -cause, -cause-id, -type, -key, -id, -text, -argument, -from, -since or -until, or with -all alone; for several queues, use -queue")
 	case !to.redrives && !d.all && d.filter.From != "" && !d.recordsOrigin(d.dlq):
-		s.note("warning: -from does not filter here, because a row does not record its original queue")
+		s.note("warning: -from also selects the rows that do not record their original queue")
 	}
 	if to.redrives {
 		if err := s.checkDestination(ctx, cmd, d.server, d.dlq); err != nil {
 			return err
 		}
-		s.warnOfSharedGroup(ctx, cmd, d)
+		if err := d.forgetSharedOrigin(ctx, cmd); err != nil {
+			return err
+		}
 	}
 	asked := len(d.filter.IDs)
 	total := cmp.Or(asked, s.progressTotal(ctx, d))

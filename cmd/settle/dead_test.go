@@ -13,6 +13,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
+	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
@@ -94,10 +95,10 @@ func TestDeadChange_RequiresExplicitSelection(t *testing.T) {
 	assert.Len(t, decodeAll[letter](t, mustCall(t, "dead", "list", "-json", "-each", "orders.dead")), 1)
 }
 
-// A row does not record its original queue, and the name "failed" does not imply one. The command
+// A row without headers does not record its original queue, and the name "failed" does not imply one. The command
 // must ask for the destination instead of guessing it.
 func TestRedrive_UnknownOriginNeedsFromOrTo(t *testing.T) {
-	newQueueFile(t, sqlq.Standard("jobs", "orders"), "failed", "timeout", "timeout")
+	forgetOrigins(t, newQueueFile(t, sqlq.Standard("jobs", "orders"), "failed", "timeout", "timeout"))
 	assert.Empty(t, decodeAll[causeGroup](t, mustCall(t, "dead", "list", "-json", "failed"))[0].From)
 	a := call(t, "", "dead", "send-back", "-all", "failed")
 	assert.Equal(t, exitPartial, a.code)
@@ -109,8 +110,13 @@ func TestRedrive_UnknownOriginNeedsFromOrTo(t *testing.T) {
 	}
 }
 
-// Dead letters in the queue's own table do not record their origin, so -from filters nothing there
-// and must not count as a selection. In a separate dead-letter table, -from does select.
+// forgetOrigins makes the dead letters look like those of an earlier release.
+func forgetOrigins(t *testing.T, q *sqlite.Queue) {
+	sqltest.Exec(t, q.Database(), "UPDATE jobs SET headers = NULL")
+}
+
+// Dead letters in the queue's own table may not record their origin, so -from must not count as a
+// selection there. In a separate dead-letter table, it does.
 func TestDeadDelete_FromIsNoSelectionWithoutRecordedOrigin(t *testing.T) {
 	q := newQueueFile(t, sqlq.Standard("jobs", "orders"), "failed", "timeout")
 	db, err := sqlite.Open("app.db", sqlite.Options{})

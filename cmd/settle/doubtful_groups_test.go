@@ -34,20 +34,19 @@ func (s *site) deadLetterInto(group string, n int, queues ...string) {
 	s.runUntil(a, "jobs WHERE queue = '"+group+"'", n*len(queues))
 }
 
-func TestDeadRedrive_SkipsASharedGroupWithoutADestination(t *testing.T) {
+func TestDeadRedrive_SkipsAGroupThatAnUnselectedQueueShares(t *testing.T) {
 	t.Parallel()
 	for _, group := range []string{"orders.dead", "all.dead"} {
 		s := newSite(t, kindSQLite)
 		s.deadLetterInto(group, 1, "orders", "refunds")
 		before := s.snapshot()
-		for _, pattern := range []string{"*", "orders", "refunds", group} {
+		for _, pattern := range []string{"orders", "refunds"} {
 			skipped := s.run("dead redrive -all -queue " + pattern)
 			assert.Equal(t, "0 dead letters redriven\n", skipped.out, pattern)
-			assert.Contains(t, skipped.errs, `skipped: the queues ["orders" "refunds"] share it`, pattern)
-			assert.Contains(t, skipped.errs, "dead redrive -all -to QUEUE "+group, pattern)
+			assert.Contains(t, skipped.errs, `skipped: the queues ["orders" "refunds"] share it; pass the group as the argument`, pattern)
 		}
 		ui := s.standaloneUIWithControl()
-		assert.Contains(t, visit(ui, "jobs", "state=dead&ask=send+back").text(), "The group "+group+" is skipped, because the queues orders, refunds share it")
+		assert.Contains(t, visit(ui, "jobs", "state=dead&queues=refunds&ask=send+back").text(), "The group "+group+" is skipped, because the queues orders, refunds share it")
 		assert.Contains(t, s.run("dead list -queue refunds").errs, "share it; pass the group as the argument")
 		assert.Empty(t, s.changedSince(before))
 
@@ -57,12 +56,29 @@ func TestDeadRedrive_SkipsASharedGroupWithoutADestination(t *testing.T) {
 	}
 }
 
+func TestDeadRedrive_ReturnsASharedGroupToItsQueues(t *testing.T) {
+	t.Parallel()
+	eachGroupSite(t, func(t *testing.T, s *site) {
+		n := 0
+		for _, group := range []string{"orders.dead", "failed"} {
+			for _, selection := range []string{group, "-queue *"} {
+				s.deadLetterInto(group, 1, "orders", "refunds")
+				assert.Equal(t, "2 dead letters redriven\n", s.run("dead redrive -all "+selection).out, selection)
+				n++
+				assert.Equal(t, n, s.countRows("jobs WHERE queue = 'orders'"), selection)
+				assert.Equal(t, n, s.countRows("jobs WHERE queue = 'refunds'"), selection)
+				assert.Equal(t, "2 jobs cancelled\n", s.run("jobs cancel -yes -all -queue *").out)
+			}
+		}
+	})
+}
+
 func TestConfirmation_WarnsOfASharedGroup(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, kindSQLite)
 	s.deadLetterInto("orders.dead", 1, "orders", "refunds")
 	asked := visit(s.standaloneUIWithControl(), "", s.sourceOf("orders")+"&ask=send+back")
-	assert.Contains(t, asked.text(), "The queues orders, refunds share this dead-letter group. All selected dead letters move to orders")
+	assert.Contains(t, asked.text(), "The queues orders, refunds share this dead-letter group. Each dead letter returns to its own queue, or to orders if")
 }
 
 func TestDead_SkipsADefaultGroupThatHasOnlyNewJobs(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 )
 
 func TestExitCodes_MatchTheManual(t *testing.T) {
-	newQueueFile(t, sqlq.Standard("jobs", "orders"), "failed", "timeout")
+	forgetOrigins(t, newQueueFile(t, sqlq.Standard("jobs", "orders"), "failed", "timeout"))
 	assert.Equal(t, 0, call(t, "", "depth", "failed").code)
 	declined := &shell{in: strings.NewReader("n\n"), out: io.Discard, errs: io.Discard, interactive: true}
 	assert.Equal(t, 1, declined.run(t.Context(), []string{"settle", "dead", "delete", "-all", "failed"}))

@@ -288,6 +288,7 @@ func TestQueueFlag_TakesAGroupWithACustomNameForDeadLetters(t *testing.T) {
 		assert.Regexp(t, `\nemails.failed +0 +0 +0 +0 +0 +2`, s.run(withoutControl+"queues").out)
 		assert.NotContains(t, s.run("status -json").out, "emails.failed")
 		assert.Contains(t, s.run("jobs list emails.failed").errs, "holds dead letters")
+		s.exec("UPDATE jobs SET headers = NULL") // as an earlier release leaves them
 		assert.Contains(t, s.run(withoutControl+"dead redrive -all -queue *").errs, "original queue unknown")
 
 		s.grant(map[string]string{"jobs": "SELECT, UPDATE"})

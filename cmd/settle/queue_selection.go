@@ -161,6 +161,7 @@ func (s *shell) addDeadOfQueues(ctx context.Context, cmd *cli.Command, d *deadSc
 		if part.queue, err = deadQueue(ctx, t, cmd, part.dlq, part.filter.From); err != nil {
 			return err
 		}
+		part.filter.From = "" // it stands only for the origin of the rows that record none
 	}
 	return nil
 }
@@ -187,13 +188,13 @@ func (s *shell) deadGroups(ctx context.Context, cmd *cli.Command, in *tableSelec
 			s.note("warning: group %q is included, but %s", g.Name, tablejobs.DoubtReason(sqlq.JobDead))
 		}
 		switch scope, owners := in.filter.Scope(g, sqlq.JobDead), in.filter.Sharing(g.Name); {
+		case scope == tablejobs.Covered && len(in.filter.Owners[g.Name]) > 1:
+			parts = append(parts, whole.partIn(g.Name, g.ListedAs, triage.UnknownOrigin))
 		case scope == tablejobs.Covered:
 			parts = append(parts, whole.partIn(g.Name, g.ListedAs, in.filter.Origin(g.Name)))
 		case scope != tablejobs.Spared:
 		case owners == nil:
 			s.skipGroup(g.Name, mayBeWaiting)
-		case in.filter.Purpose == tablejobs.Changing:
-			s.skipGroup(g.Name, fmt.Sprintf("the queues %q share it; select the dead letters of each, and name their destination: %s", owners, whole.redriveCommand(cmd, g.Name)))
 		default:
 			s.skipGroup(g.Name, fmt.Sprintf("the queues %q share it; pass the group as the argument", owners))
 		}
@@ -201,25 +202,13 @@ func (s *shell) deadGroups(ctx context.Context, cmd *cli.Command, in *tableSelec
 	return parts, nil
 }
 
-// redriveCommand returns the command that redrives the selection in one group to a queue that the user fills in.
-func (c *deadSelection) redriveCommand(cmd *cli.Command, group string) string {
-	selection := flagIfSet("cause-id", cmd.String("cause-id")) + c.flags(cmd)
-	if c.all {
-		selection = " -all"
+// forgetSharedOrigin keeps a redrive of the group in the argument from inferring a queue from the group's name,
+// if several queues share it.
+func (d *deadScope) forgetSharedOrigin(ctx context.Context, cmd *cli.Command) (err error) {
+	if strings.HasSuffix(d.dlq, deadSuffix) && d.filter.From == "" && len(knownGroups(ctx, cmd, d.server).Owners[d.dlq]) > 1 {
+		d.queue, err = deadQueue(ctx, d.server, cmd, d.dlq, triage.UnknownOrigin)
 	}
-	return fmt.Sprintf("settle%s dead redrive%s -to QUEUE %s", repeatedFlags(cmd), selection, queueArgument(group))
-}
-
-// warnOfSharedGroup warns that a redrive of the group in the argument moves the dead letters of several
-// queues into one.
-func (s *shell) warnOfSharedGroup(ctx context.Context, cmd *cli.Command, d *deadScope) {
-	queue, hasSuffix := strings.CutSuffix(d.dlq, deadSuffix)
-	if !hasSuffix && d.filter.From == "" || cmd.IsSet("to") {
-		return
-	}
-	if owners := knownGroups(ctx, cmd, d.server).Owners[d.dlq]; len(owners) > 1 {
-		s.note("warning: the queues %q share group %q; all its selected dead letters are redriven to %q", owners, d.dlq, cmp.Or(d.filter.From, queue))
-	}
+	return err
 }
 
 // knownGroups returns what the control table knows about the groups of a queue table. It knows nothing about

@@ -238,7 +238,7 @@ func TestQueueFlag_SelectsAJobByItsID(t *testing.T) {
 	})
 }
 
-func TestDeadRedrive_WarnsOfASharedDefaultGroup(t *testing.T) {
+func TestDeadRedrive_DoesNotGuessTheQueueInASharedDefaultGroup(t *testing.T) {
 	t.Parallel()
 	s := newSite(t, kindSQLite)
 	a := s.newApp()
@@ -247,10 +247,13 @@ func TestDeadRedrive_WarnsOfASharedDefaultGroup(t *testing.T) {
 		a.Consume(s.queueOf(name), 1, failOrAck, app.With(settle.Options{DeadLetter: "orders.dead"}))
 	}
 	s.runUntil(a, "jobs WHERE queue = 'orders.dead'", 2)
+	s.exec("UPDATE jobs SET headers = NULL WHERE instr(headers, 'billing')") // as an earlier release leaves them
 	redriven := s.run("dead redrive -all orders.dead")
-	assert.Zero(t, redriven.code)
-	assert.Contains(t, redriven.errs, `warning: the queues ["billing" "orders"] share group "orders.dead"; all its selected dead letters are redriven to "orders"`)
-	assert.Equal(t, 2, s.countRows("jobs WHERE queue = 'orders' AND processed_at IS NULL"))
+	assert.Equal(t, exitPartial, redriven.code)
+	assert.Contains(t, redriven.errs, "original queue unknown")
+	assert.Equal(t, 1, s.countRows("jobs WHERE queue = 'orders' AND processed_at IS NULL"))
+	assert.Zero(t, s.run("dead redrive -all -from billing orders.dead").code)
+	assert.Equal(t, 1, s.countRows("jobs WHERE queue = 'billing' AND processed_at IS NULL"))
 }
 
 func TestDeadDelete_SkipsAGroupThatAnUnselectedQueueShares(t *testing.T) {

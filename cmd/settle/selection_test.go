@@ -114,7 +114,7 @@ func TestDeadChange_RejectsValuesThatWouldBeIgnored(t *testing.T) {
 		assert.Equal(t, exitUsage, call(t, "", slices.Concat([]string{"-url", s.url, "dead"}, args)...).code, args)
 	}
 	a := call(t, "", "-url", s.url, "dead", "delete", "-dry-run", "-type", "email", "-from", "emails", "orders.dead")
-	assert.Contains(t, a.errs, "warning: -from does not filter here")
+	assert.Contains(t, a.errs, "warning: -from also selects the rows that do not record")
 	assert.Empty(t, s.changedSince(before))
 }
 

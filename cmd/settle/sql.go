@@ -185,13 +185,13 @@ func (t *sqlBackend) dead(ctx context.Context, dlq, from string) (deadletter.Que
 	if err != nil {
 		return nil, err
 	}
-	if origin == "" {
+	if origin == "" || origin == triage.UnknownOrigin {
 		return triage.WithoutOrigin(q.DeadLetters(dlq), fmt.Sprintf("%s: table %q: dead letters %q", t.db.Dialect.Name(), t.table.Name, dlq)), nil
 	}
 	return q.DeadLetters(dlq), nil
 }
 
-// recordsOrigin implements [server]. A row that was moved to another group does not record its old
+// recordsOrigin implements [server]. A row that was moved to another group may not record its old
 // one.
 func (t *sqlBackend) recordsOrigin(dlq string) bool {
 	return strings.HasPrefix(dlq, outboxPrefix) || t.table.Group != "" && strings.HasPrefix(dlq, tablePrefix)

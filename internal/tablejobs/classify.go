@@ -148,12 +148,6 @@ func (g Groups) Origin(name string) string {
 	return ""
 }
 
-// misroutes reports whether a redrive without a destination would move the dead letters of several queues
-// into one. It fails instead if the name of their group suggests no queue.
-func (g Groups) misroutes(name string) bool {
-	return len(g.Owners[name]) > 1 && (g.Origin(name) != "" || strings.HasSuffix(name, DeadSuffix))
-}
-
 // pair sets ListedAs. A queue has one dead-letter queue, and a group that is named after it comes first.
 func (g Groups) pair(all []Group) {
 	paired := make(map[string]bool)

@@ -100,7 +100,7 @@ func TestScope_SkipsDoubtfulGroups(t *testing.T) {
 		{Groups{}, "orders_dlq", "*", newAndDue, scopes{spare, spare, spare, yes, spare}},
 		{Groups{}, "orders_dlq", "orders", newAndDue, scopes{spare, spare, spare, no, no}},
 		// A shared group.
-		{shared, "orders.dead", "*", deadLetters, scopes{yes, spare, yes, no, no}},
+		{shared, "orders.dead", "*", deadLetters, scopes{yes, yes, yes, no, no}},
 		{shared, "orders.dead", "orders", deadLetters, scopes{yes, spare, spare, no, no}},
 		{shared, "orders.dead", "refunds", deadLetters, scopes{spare, spare, spare, no, no}},
 		// A custom table.

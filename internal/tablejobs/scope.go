@@ -141,7 +141,7 @@ func (f Filter) scopeOfDeadLetters(g Group, isNamed bool) Scope {
 		return Outside
 	case f.Listed != nil && !isNamed && g.IsGuarded: // listing it as a dead-letter queue would fail
 		return Spared
-	case f.Purpose == Changing && !f.HasDestination && f.misroutes(g.Name), f.deletesForOthers(g.Name):
+	case f.actsForOthers(g.Name):
 		return Spared
 	}
 	return Covered
@@ -182,14 +182,15 @@ func (f Filter) matchesOwner(group string) bool {
 	return matches(f.Origin(group)) || slices.ContainsFunc(f.Owners[group], matches)
 }
 
-// deletesForOthers reports whether the filter would delete from a shared group, although it selects only some
-// of the queues that share it.
-func (f Filter) deletesForOthers(group string) bool {
+// actsForOthers reports whether the filter would delete from a shared group, or redrive it without a
+// destination, although it selects only some of the queues that share it.
+func (f Filter) actsForOthers(group string) bool {
 	matched := func(queue string) bool { return f.Match(queue) != Unmatched }
 	unmatched := func(queue string) bool { return !matched(queue) }
 	isNamed := f.Match(group) == ByName || slices.ContainsFunc(f.GivenGroups, func(pattern string) bool { return Matches(pattern, group) })
 	owners := f.Owners[group]
-	return f.Purpose == Destroying && !isNamed && slices.ContainsFunc(owners, matched) && slices.ContainsFunc(owners, unmatched)
+	acts := f.Purpose == Destroying || f.Purpose == Changing && !f.HasDestination
+	return acts && !isNamed && slices.ContainsFunc(owners, matched) && slices.ContainsFunc(owners, unmatched)
 }
 
 // MayMatch reports whether the filter's patterns may match a group that is not yet classified.
@@ -213,7 +214,7 @@ func DoubtReason(sqlq.JobState) string {
 // Sharing returns the queues that share a group, if that is why its dead letters are [Spared].
 func (f Filter) Sharing(group string) []string {
 	owners := f.Owners[group]
-	if len(owners) > 1 && (f.Purpose == Changing && !f.HasDestination || f.deletesForOthers(group) || f.Match(group) == Unmatched) {
+	if len(owners) > 1 && (f.actsForOthers(group) || f.Match(group) == Unmatched) {
 		return owners
 	}
 	return nil

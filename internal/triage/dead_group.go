@@ -70,8 +70,8 @@ const UnknownOrigin = "(unknown)"
 // ErrNoOrigin is why a dead letter without a destination is not redriven.
 var ErrNoOrigin = errors.New("original queue unknown; add -from QUEUE to settle dead redrive")
 
-// WithoutOrigin returns the dead letters of a group whose original queue is unknown, because a row that was
-// moved to another group does not record its old one. A redrive needs a destination.
+// WithoutOrigin returns the dead letters of a group that q reads as the queue [UnknownOrigin]. A redrive
+// needs a destination for those that do not record their queue.
 func WithoutOrigin(q deadletter.Queue, name string) deadletter.Queue {
 	return &originlessQueue{q, name}
 }
@@ -90,8 +90,10 @@ func (h *originlessQueue) CanEdit() bool { return deadletter.CanEdit(h.Queue) }
 // Walk implements [deadletter.Queue].
 func (h *originlessQueue) Walk(ctx context.Context, query deadletter.Query, visit func(*deadletter.Letter) deadletter.Action) error {
 	return h.Queue.Walk(ctx, query, func(l *deadletter.Letter) deadletter.Action {
-		l.Source = ""
-		l.To = ""
+		if l.To == UnknownOrigin {
+			l.Source = ""
+			l.To = ""
+		}
 		action := visit(l)
 		if action == deadletter.ActionRedrive && l.To == "" {
 			query.Tell(l, ErrNoOrigin)

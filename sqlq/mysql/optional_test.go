@@ -25,6 +25,7 @@ var (
 	_ schema.Excluder        = dialect{}
 	_ schema.StepsWriter     = dialect{}
 	_ schema.HeaderReader    = dialect{}
+	_ schema.HeaderWriter    = dialect{}
 	_ schema.FullIndexer     = dialect{}
 	_ schema.Searcher        = dialect{}
 	_ schema.LockSkipper     = dialect{}

@@ -21,6 +21,7 @@ var (
 	_ schema.StepsWriter        = dialect{}
 	_ schema.RoleSwitcher       = dialect{}
 	_ schema.HeaderReader       = dialect{}
+	_ schema.HeaderWriter       = dialect{}
 	_ schema.Searcher           = dialect{}
 	_ schema.HeapDialect        = dialect{}
 	_ schema.LockSkipper        = dialect{}

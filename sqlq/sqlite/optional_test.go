@@ -15,6 +15,7 @@ var (
 	_ schema.TimeLimitErrors = dialect{}
 	_ schema.Excluder        = dialect{}
 	_ schema.HeaderReader    = dialect{}
+	_ schema.HeaderWriter    = dialect{}
 	_ schema.Searcher        = dialect{}
 	_ schema.IndexNamer      = dialect{}
 	_ schema.ConditionalDDL  = dialect{}

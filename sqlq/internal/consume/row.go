@@ -123,6 +123,7 @@ func (s *core) newRow(scan *schema.Scanner) *row {
 		r.ContentType = schema.TakeHeader(h, settle.HeaderContentType)
 		r.ContentEncoding = schema.TakeHeader(h, settle.HeaderContentEncoding)
 		r.ReplyTo = schema.TakeHeader(h, settle.HeaderReplyTo)
+		delete(h, schema.OriginHeader)
 		if len(h) > 0 {
 			r.Headers = h
 		}

@@ -303,6 +303,9 @@ func ChangeFor(l *Layout, e Event, per func(string) string) (Change, bool) {
 		}
 		next()
 		set(RoleGroup, l.In(RoleGroup, ":dead"), "")
+		if l.writesOrigin {
+			set(RoleHeaders, l.withOrigin(), "")
+		}
 		unlock()
 		unkey()
 		set(RoleExpiresAt, "NULL", "")

@@ -89,15 +89,15 @@ UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT P
 UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `retry_after` = (UTC_TIMESTAMP(6) + INTERVAL (?) MICROSECOND), `locked_until` = NULL, `cause` = ? WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
--- deadletter :dead :cause :id :attempt :token
-UPDATE `jobs` SET `queue` = ?, `locked_until` = NULL, `retry_after` = UTC_TIMESTAMP(6), `cause` = ? WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
+-- deadletter :dead :group :group :cause :id :attempt :token
+UPDATE `jobs` SET `queue` = ?, `headers` = CASE WHEN COALESCE(CAST(`headers` AS BINARY), '') IN ('', 'null', '[]') THEN JSON_OBJECT('x-settle-dead-from', CONVERT(? USING utf8mb4)) WHEN JSON_TYPE(IF(JSON_VALID(`headers`), `headers`, NULL)) = 'OBJECT' THEN JSON_SET(`headers`, '$."x-settle-dead-from"', CONVERT(? USING utf8mb4)) ELSE `headers` END, `locked_until` = NULL, `retry_after` = UTC_TIMESTAMP(6), `cause` = ? WHERE `id` = ? AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 
--- deadletter many :rows :rows :dead
+-- deadletter many :rows :rows :dead :group :group
 SELECT s.settle_n - 1 FROM JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE FOR UPDATE /*!80000 OF t */;
-UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `queue` = ?, `locked_until` = NULL, `retry_after` = UTC_TIMESTAMP(6), `cause` = s.settle_cause;
+UPDATE JSON_TABLE(?, '$[*]' COLUMNS (settle_n FOR ORDINALITY, settle_id BIGINT PATH '$[0]', settle_attempt BIGINT PATH '$[1]', settle_token VARCHAR(32) PATH '$[2]', settle_delay BIGINT PATH '$[3]', settle_cause TEXT CHARACTER SET utf8mb4 PATH '$[4]', settle_next_token VARCHAR(32) PATH '$[5]')) AS s STRAIGHT_JOIN `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) ON t.`id` = s.settle_id AND (t.`attempt` = s.settle_attempt AND t.`locked_until` = CAST(s.settle_token AS DATETIME(6))) IS TRUE SET `queue` = ?, `headers` = CASE WHEN COALESCE(CAST(`headers` AS BINARY), '') IN ('', 'null', '[]') THEN JSON_OBJECT('x-settle-dead-from', CONVERT(? USING utf8mb4)) WHEN JSON_TYPE(IF(JSON_VALID(`headers`), `headers`, NULL)) = 'OBJECT' THEN JSON_SET(`headers`, '$."x-settle-dead-from"', CONVERT(? USING utf8mb4)) ELSE `headers` END, `locked_until` = NULL, `retry_after` = UTC_TIMESTAMP(6), `cause` = s.settle_cause;
 
--- deadletter plainly :dead :cause :ids :attempt :token :limit
-UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `queue` = ?, `locked_until` = NULL, `retry_after` = UTC_TIMESTAMP(6), `cause` = ? WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
+-- deadletter plainly :dead :group :group :cause :ids :attempt :token :limit
+UPDATE `jobs` AS t FORCE INDEX FOR JOIN (`PRIMARY`) SET `queue` = ?, `headers` = CASE WHEN COALESCE(CAST(`headers` AS BINARY), '') IN ('', 'null', '[]') THEN JSON_OBJECT('x-settle-dead-from', CONVERT(? USING utf8mb4)) WHEN JSON_TYPE(IF(JSON_VALID(`headers`), `headers`, NULL)) = 'OBJECT' THEN JSON_SET(`headers`, '$."x-settle-dead-from"', CONVERT(? USING utf8mb4)) ELSE `headers` END, `locked_until` = NULL, `retry_after` = UTC_TIMESTAMP(6), `cause` = ? WHERE `id` IN ? AND `id` = `id` AND (`attempt` = ? AND `locked_until` = ?) IS TRUE;
 SET @settle_matched = ~0 + (ROW_COUNT() <> ?);
 
 -- release :attempt :id :attempt :token

@@ -59,11 +59,11 @@ UPDATE "jobs" SET "retry_after" = statement_timestamp() + (CAST($1 AS bigint) + 
 -- retryafter many :ids :attempts :delays :causes
 UPDATE "jobs" AS t SET "retry_after" = statement_timestamp() + (CAST(s.settle_delay AS bigint) + 0) * interval '1 microsecond', "cause" = CAST(s.settle_cause AS text) FROM ROWS FROM (unnest((SELECT CAST($1 AS bigint[]))), unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS bigint[]))), unnest((SELECT CAST($4 AS text[]))), generate_series(1, cardinality((SELECT CAST($1 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_delay, settle_cause, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($1 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
--- deadletter :dead :cause :id :attempt
-UPDATE "jobs" SET "queue" = CAST($1 AS text), "retry_after" = statement_timestamp(), "cause" = CAST($2 AS text) WHERE "id" = CAST($3 AS bigint) AND ("attempt" = CAST($4 AS bigint)) IS TRUE;
+-- deadletter :dead :group :cause :id :attempt
+UPDATE "jobs" SET "queue" = CAST($1 AS text), "headers" = CASE WHEN coalesce("headers", 'null') IN ('null', '[]') THEN jsonb_build_object('x-settle-dead-from', CAST($2 AS text)) WHEN jsonb_typeof("headers") = 'object' THEN "headers" || jsonb_build_object('x-settle-dead-from', CAST($2 AS text)) ELSE "headers" END, "retry_after" = statement_timestamp(), "cause" = CAST($3 AS text) WHERE "id" = CAST($4 AS bigint) AND ("attempt" = CAST($5 AS bigint)) IS TRUE;
 
--- deadletter many :dead :ids :attempts :causes
-UPDATE "jobs" AS t SET "queue" = CAST($1 AS text), "retry_after" = statement_timestamp(), "cause" = CAST(s.settle_cause AS text) FROM ROWS FROM (unnest((SELECT CAST($2 AS bigint[]))), unnest((SELECT CAST($3 AS bigint[]))), unnest((SELECT CAST($4 AS text[]))), generate_series(1, cardinality((SELECT CAST($2 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_cause, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($2 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
+-- deadletter many :dead :group :ids :attempts :causes
+UPDATE "jobs" AS t SET "queue" = CAST($1 AS text), "headers" = CASE WHEN coalesce("headers", 'null') IN ('null', '[]') THEN jsonb_build_object('x-settle-dead-from', CAST($2 AS text)) WHEN jsonb_typeof("headers") = 'object' THEN "headers" || jsonb_build_object('x-settle-dead-from', CAST($2 AS text)) ELSE "headers" END, "retry_after" = statement_timestamp(), "cause" = CAST(s.settle_cause AS text) FROM ROWS FROM (unnest((SELECT CAST($3 AS bigint[]))), unnest((SELECT CAST($4 AS bigint[]))), unnest((SELECT CAST($5 AS text[]))), generate_series(1, cardinality((SELECT CAST($3 AS bigint[]))))) AS s(settle_id, settle_attempt, settle_cause, settle_n) WHERE t."id" = ANY(CAST((SELECT CAST($3 AS bigint[])) AS bigint[])) AND t."id" = CAST(s.settle_id AS bigint) AND (t."attempt" = s.settle_attempt) IS TRUE RETURNING s.settle_n - 1;
 
 -- release :attempt :id
 UPDATE "jobs" SET "attempt" = $1 - 1 WHERE "id" = CAST($2 AS bigint) AND ("attempt" = CAST($1 AS bigint)) IS TRUE;

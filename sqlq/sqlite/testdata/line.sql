@@ -43,8 +43,8 @@ UPDATE "jobs" SET "locked_until" = NULL, "cause" = ?1 WHERE "id" = ?2 AND ("atte
 -- retryafter :now :delay :cause :id :attempt :token
 UPDATE "jobs" SET "retry_after" = ?1 + ?2, "locked_until" = NULL, "cause" = ?3 WHERE "id" = ?4 AND ("attempt" = ?5 AND "locked_until" = ?6) IS TRUE;
 
--- deadletter :dead :now :cause :id :attempt :token
-UPDATE "jobs" SET "queue" = ?1, "locked_until" = NULL, "retry_after" = ?2, "cause" = ?3 WHERE "id" = ?4 AND ("attempt" = ?5 AND "locked_until" = ?6) IS TRUE;
+-- deadletter :dead :group :now :cause :id :attempt :token
+UPDATE "jobs" SET "queue" = ?1, "headers" = CASE WHEN coalesce(CAST("headers" AS TEXT), '') IN ('', 'null', '[]') THEN json_object('x-settle-dead-from', ?2) WHEN json_valid(CAST("headers" AS TEXT)) THEN json_set(CAST("headers" AS TEXT), '$."x-settle-dead-from"', ?2) ELSE "headers" END, "locked_until" = NULL, "retry_after" = ?3, "cause" = ?4 WHERE "id" = ?5 AND ("attempt" = ?6 AND "locked_until" = ?7) IS TRUE;
 
 -- release :attempt :id :token
 UPDATE "jobs" SET "attempt" = ?1 - 1, "locked_until" = NULL WHERE "id" = ?2 AND ("attempt" = ?1 AND "locked_until" = ?3) IS TRUE;

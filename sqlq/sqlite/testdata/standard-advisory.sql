@@ -69,8 +69,8 @@ UPDATE "jobs" SET "cause" = ?1 WHERE "id" = ?2 AND ("attempt" = ?3) IS TRUE;
 -- retryafter :now :delay :cause :id :attempt
 UPDATE "jobs" SET "retry_after" = ?1 + ?2, "cause" = ?3 WHERE "id" = ?4 AND ("attempt" = ?5) IS TRUE;
 
--- deadletter :dead :now :cause :id :attempt
-UPDATE "jobs" SET "queue" = ?1, "unique_key" = NULL, "expires_at" = NULL, "retry_after" = ?2, "cause" = ?3 WHERE "id" = ?4 AND ("attempt" = ?5) IS TRUE;
+-- deadletter :dead :group :now :cause :id :attempt
+UPDATE "jobs" SET "queue" = ?1, "headers" = CASE WHEN coalesce(CAST("headers" AS TEXT), '') IN ('', 'null', '[]') THEN json_object('x-settle-dead-from', ?2) WHEN json_valid(CAST("headers" AS TEXT)) THEN json_set(CAST("headers" AS TEXT), '$."x-settle-dead-from"', ?2) ELSE "headers" END, "unique_key" = NULL, "expires_at" = NULL, "retry_after" = ?3, "cause" = ?4 WHERE "id" = ?5 AND ("attempt" = ?6) IS TRUE;
 
 -- release :attempt :id
 UPDATE "jobs" SET "attempt" = ?1 - 1 WHERE "id" = ?2 AND ("attempt" = ?1) IS TRUE;
