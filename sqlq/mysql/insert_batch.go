@@ -15,13 +15,14 @@ import (
 var _ engine.SetDialect = dialect{}
 
 // SetRules implements engine.SetDialect. Only InnoDB is known to undo a whole statement that fails,
-// and to give its rows consecutive ids. A BEFORE INSERT trigger could change those ids.
+// and to give its rows consecutive ids. A BEFORE INSERT trigger could change those ids, and they are
+// irregular if auto_increment_offset exceeds auto_increment_increment.
 //
 // A foreign key, a trigger or a unique index can make one row wait for another transaction. The
 // shortest lock timeout is a second, which is too long for a shared transaction.
 func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout) (engine.SetRules, error) {
 	home := databaseOf(l)
-	rows, err := db.Query(ctx, `SELECT CAST(@@max_allowed_packet AS SIGNED),
+	rows, err := db.Query(ctx, `SELECT CAST(@@max_allowed_packet AS SIGNED), @@auto_increment_offset <= @@auto_increment_increment,
 		(SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ? AND ENGINE = 'InnoDB'),
 		(SELECT COUNT(*) FROM information_schema.KEY_COLUMN_USAGE WHERE TABLE_SCHEMA = COALESCE(?, DATABASE()) AND TABLE_NAME = ? AND REFERENCED_TABLE_NAME IS NOT NULL),
 		COUNT(*), COUNT(NULLIF(ACTION_TIMING, 'AFTER')) FROM information_schema.TRIGGERS
@@ -29,9 +30,9 @@ func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout)
 	if err != nil {
 		return engine.SetRules{}, err
 	}
-	var packet, innoDB, foreignKeys, triggers, beforeTriggers int
+	var packet, regularIDs, innoDB, foreignKeys, triggers, beforeTriggers int
 	if rows.Next() {
-		err = rows.Scan(&packet, &innoDB, &foreignKeys, &triggers, &beforeTriggers)
+		err = rows.Scan(&packet, &regularIDs, &innoDB, &foreignKeys, &triggers, &beforeTriggers)
 	}
 	if err = errors.Join(err, rows.Err(), rows.Close()); err != nil || innoDB == 0 {
 		return engine.SetRules{Limit: "each message needs its own INSERT and each call its own commit, because the table is not InnoDB"}, err
@@ -43,7 +44,7 @@ func (dialect) SetRules(ctx context.Context, db engine.Execer, l *engine.Layout)
 		rules.Limit = "calls share no commits and Enqueue inserts one row at a time, because the account cannot see the table's triggers; grant it TRIGGER on the table"
 		return rules, nil
 	}
-	rules.IDs = beforeTriggers == 0
+	rules.IDs = beforeTriggers == 0 && regularIDs == 1
 	rules.Shares = foreignKeys+triggers == 0 && !slices.ContainsFunc(indexes, func(x foundIndex) bool { return mayConflict(l, x) })
 	if !rules.Shares {
 		rules.Limit = "calls share no commits, because the table has an INSERT trigger, a foreign key or a custom unique index"
@@ -81,7 +82,6 @@ const selectSetIDs = "SELECT LAST_INSERT_ID(), @@auto_increment_increment"
 
 // readSetIDs derives the id of each row from that of the first. InnoDB reserves the ids of a
 // statement together if it knows the number of rows, in every innodb_autoinc_lock_mode.
-// The result can be wrong if auto_increment_offset exceeds auto_increment_increment.
 func readSetIDs(found engine.Rows, rows engine.SetRows) error {
 	var first, increment uint64
 	if !found.Next() {

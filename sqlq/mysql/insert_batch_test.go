@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/sqlq"
@@ -35,6 +36,25 @@ func TestSetRules_FollowTheTable(t *testing.T) {
 			require.NoError(t, err)
 			assert.Equal(t, []bool{true, c.ids, c.shares}, []bool{rules.Rows > 1, rules.IDs, rules.Shares}, c.change)
 			sqltest.Exec(t, db, c.undo)
+		}
+	})
+}
+
+// With these settings, the ids of one statement do not follow from the first.
+func TestEnqueue_ReturnsTheRightIDsIfTheOffsetExceedsTheIncrement(t *testing.T) {
+	t.Parallel()
+	eachServer(t, func(t *testing.T, s services.Service) {
+		dsn := with(with(newTestDB(t, s).dsn, "auto_increment_increment", "3"), "auto_increment_offset", "8")
+		for _, db := range []*DB{openDSN(t, dsn, Options{Logger: sqltest.Quiet}), wrapWith(t, dsn, Options{Logger: sqltest.Quiet})} {
+			q := newQueue(t, db, leasedJobs())
+			for range 2 {
+				msgs := []settle.Message{{Key: "a"}, {Key: "b"}, {Key: "c"}, {Key: "d"}}
+				receipts, err := q.Enqueue(t.Context(), msgs...)
+				require.NoError(t, err)
+				for i, r := range receipts {
+					assert.Equal(t, msgs[i].Key, sqltest.One[string](t, &db.db, "SELECT MAX(IF(id = ?, msg_key, '')) FROM jobs", r.ID))
+				}
+			}
 		}
 	})
 }
