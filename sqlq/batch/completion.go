@@ -43,7 +43,7 @@ type completion struct {
 func (s *store) newCompletion(trigger string, m settle.Message) (completion, error) {
 	m.To = cmp.Or(m.To, s.layout.GroupValue) // the service may belong to another queue
 	headers, err := schema.EncodeHeaders(&m)
-	if err = cmp.Or(err, s.checkCompletion(&m)); err != nil {
+	if err = cmp.Or(err, schema.CheckSize(m.Body, headers), s.checkCompletion(&m)); err != nil {
 		return completion{}, fmt.Errorf("completion job %q: %w", m.Type, err)
 	}
 	text, _ := headers.(string)

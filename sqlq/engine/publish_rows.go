@@ -133,6 +133,9 @@ func (in *inserts) row(q *Queue, m *settle.Message, checked *checkedValues) (sch
 	if len(m.Body) > 0 && in.columns[RolePayload].ReadOnly {
 		return v, errors.New("Message.Body is set, but the Payload column is generated")
 	}
+	if err := schema.CheckSize(m.Body, v.Headers); err != nil {
+		return v, err
+	}
 	v.Payload = schema.DialectOf(l).Body(in.columns[RolePayload], m.Body)
 	for _, part := range [...]struct {
 		what  string

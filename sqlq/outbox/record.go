@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -276,7 +277,7 @@ func (b *Box) args(t *tables, m *settle.Message) (schema.Args, error) {
 		all.Headers[emptyBodyHeader] = bodyEmpty
 	}
 	kept, err := schema.EncodeHeaders(&all)
-	if err != nil {
+	if err = cmp.Or(err, schema.CheckSize(m.Body, kept)); err != nil {
 		return nil, err
 	}
 	args := schema.Args{

@@ -21,6 +21,20 @@ import (
 // database error would abort the caller's transaction, and the caller's session may silently
 // truncate long values.
 
+// maxMessageSize is a little less than SQLite and PostgreSQL accept in one row. PostgreSQL closes the
+// connection on a larger statement, which looks like an outage.
+const maxMessageSize = 950 << 20
+
+// CheckSize returns an error if a message is too large for a table. headers is the result of [EncodeHeaders].
+func CheckSize(body []byte, headers any) error {
+	text, _ := headers.(string)
+	if size := len(body) + len(text); size > maxMessageSize {
+		return fmt.Errorf("the body and headers have %d bytes, but the limit is %d MiB; store the data elsewhere, and publish a reference",
+			size, maxMessageSize>>20)
+	}
+	return nil
+}
+
 // Misfit returns an error if the role's column would reject or alter value, which is a string, an
 // int64 or a []byte. A nil result does not guarantee that the database accepts the value.
 func (l *Layout) Misfit(r Role, value any) error {
