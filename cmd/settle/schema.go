@@ -86,7 +86,7 @@ func queueSchema(cmd *cli.Command, name string) (up, down string, err error) {
 	queue := engine.NewQueue(db, t)
 	if err = cmp.Or(err, checkSettings(queue)); err == nil {
 		first := queue.Migrations()[0]
-		up, err = withGuard(queue.Schema(), first)
+		up, err = withGuard(db.Dialect, queue.Schema(), t.Schema, first)
 		down = dropTableSQL(first)
 	}
 	return up, down, errors.Join(err, end())
@@ -137,7 +137,7 @@ func (s *shell) outboxSchema(ctx context.Context, cmd *cli.Command, name string)
 		if err != nil {
 			return "", "", err
 		}
-		switch guarded, err := withGuard(up, creation); {
+		switch guarded, err := withGuard(t.db.Dialect, up, schema, creation); {
 		case err == nil:
 			up = guarded
 		case len(columns) == 0: // the script leaves out only a table that exists
@@ -150,15 +150,24 @@ func (s *shell) outboxSchema(ctx context.Context, cmd *cli.Command, name string)
 	return up, cmp.Or(down, noStatement), nil
 }
 
+// creationMarker is a dialect that can mark the table of a CREATE TABLE statement, which it returns first.
+type creationMarker interface {
+	CreateGuarded(t *engine.Table, create string, columns []string, message string) []string
+}
+
 // withGuard makes a script fail if a different table has the name of the table that a step creates.
 // The step's second statement checks that, and goes after the script's CREATE TABLE. It is an error if the
-// script has none.
-func withGuard(script string, creation sqlq.Migration) (string, error) {
+// script has none. That CREATE TABLE also gets the mark without which the step's Down keeps the table.
+func withGuard(d engine.Dialect, script, schema string, creation sqlq.Migration) (string, error) {
 	head, _, _ := strings.Cut(creation.Up[0], "\n")
 	statements := strings.Split(strings.TrimSuffix(script, ";\n"), ";\n\n")
 	at := slices.IndexFunc(statements, func(statement string) bool { return strings.HasPrefix(statement, head) })
 	if at < 0 {
 		return "", fmt.Errorf("cannot add the check for a name collision: no statement starts with %q; create the table with settle migrate instead", head)
+	}
+	if d, ok := d.(creationMarker); ok {
+		table := engine.Table{Table: sqlq.Table{Schema: schema, Name: creation.Name}}
+		statements[at] = d.CreateGuarded(&table, statements[at], nil, "")[0]
 	}
 	return sqlq.SQL(slices.Insert(statements, at+1, creation.Up[1])), nil
 }

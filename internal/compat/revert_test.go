@@ -45,12 +45,12 @@ func TestReleasedTables_PassTheGuardOfTheirFirstStep(t *testing.T) {
 					control.New(f.db, control.Options{}).Migrations(),
 				)
 				for _, step := range creations {
-					for _, text := range slices.Concat(step.Up, step.Down) {
+					for _, text := range step.Up {
 						sqltest.Exec(t, db, text)
 					}
 					columns, err := db.Dialect.Found(t.Context(), db.DB, "", step.Name)
 					require.NoError(t, err)
-					assert.Empty(t, columns, step.Name)
+					assert.NotEmpty(t, columns, step.Name)
 				}
 			})
 		}

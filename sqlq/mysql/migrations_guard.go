@@ -17,9 +17,16 @@ func (dialect) Guard(t *engine.Table, columns []string, message string) string {
 	return fmt.Sprintf("SET SESSION optimizer_switch = IF((%s) < %d, %s, '')", found, len(columns), literal(message))
 }
 
-// DropGuarded runs Guard, and drops the table if it exists.
+// CreateGuarded makes the mark the table's comment.
+func (d dialect) CreateGuarded(t *engine.Table, create string, columns []string, message string) []string {
+	return []string{create + " COMMENT=" + literal(t.CreationMark()), d.Guard(t, columns, message)}
+}
+
+// DropGuarded runs Guard, and drops the table if it has its mark.
 func (d dialect) DropGuarded(t *engine.Table, columns []string, message string) []string {
-	return []string{d.Guard(t, columns, message), "DROP TABLE IF EXISTS " + engine.QuotedName(d, t.Schema, t.Name)}
+	marked := listed(t, "TABLES", "TABLE_COMMENT = "+literal(t.CreationMark()))
+	drop := "DROP TABLE " + engine.QuotedName(d, t.Schema, t.Name)
+	return append([]string{d.Guard(t, columns, message)}, either(marked, drop, doNothing)...)
 }
 
 // literals returns a comma-separated list of string literals.

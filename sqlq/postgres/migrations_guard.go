@@ -14,9 +14,23 @@ func (dialect) Guard(t *engine.Table, columns []string, message string) string {
 	return do(raiseIfLacking(t, columns, message))
 }
 
+// CreateGuarded makes the mark the table's comment. CREATE TABLE cannot set one, so it adds a constraint
+// that shows the table to be new, and the second statement replaces that.
+func (d dialect) CreateGuarded(t *engine.Table, create string, columns []string, message string) []string {
+	const isNew = "settle_new_table"
+	table := engine.QuotedName(d, t.Schema, t.Name)
+	mark := fmt.Sprintf("IF EXISTS (SELECT FROM pg_constraint WHERE conrelid = to_regclass(%s) AND conname = '%s') "+
+		"THEN ALTER TABLE %s DROP CONSTRAINT %[2]s; COMMENT ON TABLE %[3]s IS %s; END IF", literal(table), isNew, table, literal(t.CreationMark()))
+	return []string{
+		strings.Replace(create, table+" (\n", table+" (\n    CONSTRAINT "+isNew+" CHECK (true),\n", 1),
+		do(raiseIfLacking(t, columns, message) + "; " + mark),
+	}
+}
+
 // DropGuarded checks and drops the table in one statement, because psql continues after an error.
 func (d dialect) DropGuarded(t *engine.Table, columns []string, message string) []string {
-	drop := "DROP TABLE IF EXISTS " + engine.QuotedName(d, t.Schema, t.Name)
+	table := engine.QuotedName(d, t.Schema, t.Name)
+	drop := fmt.Sprintf("IF obj_description(to_regclass(%s), 'pg_class') = %s THEN DROP TABLE %s; END IF", literal(table), literal(t.CreationMark()), table)
 	return []string{do(raiseIfLacking(t, columns, message) + "; " + drop)}
 }
 

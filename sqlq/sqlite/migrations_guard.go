@@ -1,6 +1,7 @@
 package sqlite
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -22,9 +23,19 @@ func (dialect) Guard(t *engine.Table, columns []string, message string) string {
 	return lock + "; " + failIf(fmt.Sprintf("(%s) < %d", found, len(columns)), message)
 }
 
-// DropGuarded runs Guard, and drops the table if it exists.
+// CreateGuarded puts the mark into an SQL comment, which the catalog keeps.
+func (d dialect) CreateGuarded(t *engine.Table, create string, columns []string, message string) []string {
+	head := quote(t.Name) + " (\n"
+	return []string{strings.Replace(create, head, head+"    /* "+t.CreationMark()+" */\n", 1), d.Guard(t, columns, message)}
+}
+
+// DropGuarded runs Guard, and drops the table if it exists. It fails if the table lacks its mark, because
+// SQLite cannot skip a statement.
 func (d dialect) DropGuarded(t *engine.Table, columns []string, message string) []string {
-	return []string{d.Guard(t, columns, message), "DROP TABLE IF EXISTS " + engine.QuotedName(d, t.Schema, t.Name)}
+	unmarked := fmt.Sprintf("EXISTS (SELECT 1 FROM %s) AND NOT EXISTS (SELECT 1 FROM %s.sqlite_master WHERE name = %s COLLATE NOCASE AND instr(sql, %s))",
+		pragmaTable("table_xinfo", t.Schema, t.Name), quote(cmp.Or(t.Schema, "main")), literal(t.Name), literal(t.CreationMark()))
+	kept := fmt.Sprintf("this migration did not create table %s and keeps it: record the migration as reverted, or drop the table yourself and repeat it", t.Name)
+	return []string{d.Guard(t, columns, message), failIf(unmarked, kept), "DROP TABLE IF EXISTS " + engine.QuotedName(d, t.Schema, t.Name)}
 }
 
 // RemoveOwnIndex drops the index if it exists. It fails if the index belongs to another table, because

@@ -96,9 +96,7 @@ func optionalColumns(t *testing.T, fresh func(testing.TB) *engine.Database) {
 			if adopted { // the steps before 13 belong to the previous Table
 				steps = append(engine.NewQueue(db, c.tables[len(c.tables)-2]).Migrations(), steps.After(12)...)
 			}
-			for _, s := range slices.Backward(steps) {
-				run(t, db, s.Down)
-			}
+			revert(t, db, steps)
 			Create(t, db, table)
 			assert.Equal(t, columns(), migrated)
 		})

@@ -2,13 +2,15 @@ package schema
 
 import (
 	"fmt"
+	"hash/crc32"
 	"slices"
 
 	"github.com/settlemq/settle/sqlq/internal/migration"
 )
 
 // This file keeps migrations away from an application's table that has the name of one of settle's.
-// A table counts as settle's if it has every column that its first migration creates.
+// A table counts as settle's if it has every column that its first migration creates. A custom table
+// does too, so that migration also marks a table that it creates, and drops no other.
 
 // OtherNameFix is the fix for a table name that the application already uses.
 const OtherNameFix = "give settle's table another name or schema: set app.Config.TablePrefix (command: -table-prefix), " +
@@ -23,7 +25,11 @@ type TableGuard interface {
 	// Guard returns a statement that fails with the message if the table exists and lacks one of the
 	// columns. It reads no rows of the table.
 	Guard(t *Table, columns []string, message string) string
-	// DropGuarded returns statements that run Guard, and then drop the table if it exists.
+	// CreateGuarded returns a CREATE TABLE IF NOT EXISTS statement that also gives a new table its
+	// [Table.CreationMark], followed by one statement that runs Guard.
+	CreateGuarded(t *Table, create string, columns []string, message string) []string
+	// DropGuarded returns statements that run Guard, and then drop the table if it has its mark. If
+	// they cannot skip a table without the mark, they fail.
 	DropGuarded(t *Table, columns []string, message string) []string
 }
 
@@ -48,6 +54,12 @@ func guard(d Dialect, t *Table, columns []string) string {
 	return g.Guard(t, columns, guardMessage(t))
 }
 
+// CreationMark returns the comment on a table that a migration has created. It is stored in databases,
+// so it never changes. It depends on the name, because a copy of the table can inherit the comment.
+func (t *Table) CreationMark() string {
+	return fmt.Sprintf("created by a settle migration (%08x)", crc32.ChecksumIEEE([]byte(t.Name)))
+}
+
 // Creation returns the script that creates a table with the statements, and drops it. Both directions
 // reject an existing table that lacks one of the columns, and both can be repeated.
 func Creation(d Dialect, t *Table, columns, statements []string) migration.Script {
@@ -57,7 +69,7 @@ func Creation(d Dialect, t *Table, columns, statements []string) migration.Scrip
 	}
 	// The guard follows CREATE TABLE, whose table may hide another one on the search path.
 	return migration.Script{
-		Up:   slices.Insert(statements, 1, guard(d, t, columns)),
+		Up:   slices.Concat(g.CreateGuarded(t, statements[0], columns, guardMessage(t)), statements[1:]),
 		Down: g.DropGuarded(t, columns, guardMessage(t)),
 	}
 }

@@ -9,6 +9,6 @@ CREATE TABLE IF NOT EXISTS `jobs` (
     `cause` TEXT CHARACTER SET utf8mb4,
     `payload` LONGBLOB NOT NULL,
     KEY `jobs_claim` (`queue`, `retry_after`, `id`)
-) ENGINE=InnoDB;
+) ENGINE=InnoDB COMMENT='created by a settle migration (a8936dc5)';
 
 SET SESSION optimizer_switch = IF((SELECT SUM(COLUMN_NAME IN ('id', 'payload', 'queue', 'attempt', 'retry_after', 'locked_until', 'headers', 'msg_key', 'cause')) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'jobs') < 9, 'a different table already has this name: jobs lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations', '');

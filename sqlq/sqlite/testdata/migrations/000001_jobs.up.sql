@@ -1,4 +1,5 @@
 CREATE TABLE IF NOT EXISTS "jobs" (
+    /* created by a settle migration (a8936dc5) */
     "id" INTEGER PRIMARY KEY AUTOINCREMENT,
     "queue" TEXT NOT NULL,
     "attempt" INTEGER NOT NULL DEFAULT 1,

@@ -1,3 +1,5 @@
 PRAGMA incremental_vacuum(1); SELECT 1 WHERE json_extract('{}', CASE WHEN (SELECT sum(name COLLATE NOCASE IN ('consumer', 'id', 'handled_at')) FROM pragma_table_xinfo('inbox')) < 3 THEN 'a different table already has this name: inbox lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations' ELSE '$' END) IS NULL;
 
+SELECT 1 WHERE json_extract('{}', CASE WHEN EXISTS (SELECT 1 FROM pragma_table_xinfo('inbox')) AND NOT EXISTS (SELECT 1 FROM "main".sqlite_master WHERE name = 'inbox' COLLATE NOCASE AND instr(sql, 'created by a settle migration (7e11f339)')) THEN 'this migration did not create table inbox and keeps it: record the migration as reverted, or drop the table yourself and repeat it' ELSE '$' END) IS NULL;
+
 DROP TABLE IF EXISTS "inbox";

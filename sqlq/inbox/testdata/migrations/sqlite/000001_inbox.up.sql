@@ -1,4 +1,5 @@
 CREATE TABLE IF NOT EXISTS "inbox" (
+    /* created by a settle migration (7e11f339) */
     "consumer" TEXT NOT NULL,
     "handled_at" INTEGER,
     "id" TEXT,

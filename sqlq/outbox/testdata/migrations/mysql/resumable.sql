@@ -9,14 +9,20 @@ CREATE TABLE IF NOT EXISTS `outbox` (
     `payload` LONGBLOB NOT NULL,
     KEY `outbox_claim` (`processed_at`, `id`),
     KEY `outbox_processed` (`processed_at`)
-) ENGINE=InnoDB;
+) ENGINE=InnoDB COMMENT='created by a settle migration (6ae7d570)';
 
 SET SESSION optimizer_switch = IF((SELECT SUM(COLUMN_NAME IN ('id', 'payload', 'processed_at', 'headers', 'msg_key', 'name')) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox') < 6, 'a different table already has this name: outbox lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations', '');
 
 -- +goose Down
 SET SESSION optimizer_switch = IF((SELECT SUM(COLUMN_NAME IN ('id', 'payload', 'processed_at', 'headers', 'msg_key', 'name')) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox') < 6, 'a different table already has this name: outbox lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations', '');
 
-DROP TABLE IF EXISTS `outbox`;
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox' AND TABLE_COMMENT = 'created by a settle migration (6ae7d570)'), 'DROP TABLE `outbox`', 'DO 0');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
 
 -- 00002_outbox_relay.sql
 -- +goose Up
@@ -31,14 +37,20 @@ CREATE TABLE IF NOT EXISTS `outbox_relay` (
     KEY `outbox_relay_claim` (`state`, `due_at`, `id`),
     KEY `outbox_relay_line` (`state`, `msg_key`, `due_at`, `id`),
     KEY `outbox_relay_held` (`state`, `msg_key`, `locked_until`)
-) ENGINE=InnoDB;
+) ENGINE=InnoDB COMMENT='created by a settle migration (93ddc4ba)';
 
 SET SESSION optimizer_switch = IF((SELECT SUM(COLUMN_NAME IN ('id', 'state', 'next_send', 'due_at', 'locked_until', 'msg_key', 'reason')) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay') < 7, 'a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations', '');
 
 -- +goose Down
 SET SESSION optimizer_switch = IF((SELECT SUM(COLUMN_NAME IN ('id', 'state', 'next_send', 'due_at', 'locked_until', 'msg_key', 'reason')) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay') < 7, 'a different table already has this name: outbox_relay lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations', '');
 
-DROP TABLE IF EXISTS `outbox_relay`;
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_relay' AND TABLE_COMMENT = 'created by a settle migration (93ddc4ba)'), 'DROP TABLE `outbox_relay`', 'DO 0');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
 
 -- 00003_outbox_relay_unique_key.sql
 -- +goose Up
@@ -131,12 +143,18 @@ CREATE TABLE IF NOT EXISTS `outbox_receipts` (
     record_id VARBINARY(767) NOT NULL,
     receipt VARBINARY(32) NOT NULL,
     PRIMARY KEY (record_id, receipt)
-) ENGINE = InnoDB;
+) ENGINE = InnoDB COMMENT='created by a settle migration (e21da9ca)';
 
 SET SESSION optimizer_switch = IF((SELECT SUM(COLUMN_NAME IN ('record_id', 'receipt')) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_receipts') < 2, 'a different table already has this name: outbox_receipts lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations', '');
 
 -- +goose Down
 SET SESSION optimizer_switch = IF((SELECT SUM(COLUMN_NAME IN ('record_id', 'receipt')) FROM information_schema.COLUMNS WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_receipts') < 2, 'a different table already has this name: outbox_receipts lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations', '');
 
-DROP TABLE IF EXISTS `outbox_receipts`;
+SET @settle_ddl = IF(EXISTS (SELECT 1 FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = 'outbox_receipts' AND TABLE_COMMENT = 'created by a settle migration (e21da9ca)'), 'DROP TABLE `outbox_receipts`', 'DO 0');
+
+PREPARE settle_ddl FROM @settle_ddl;
+
+EXECUTE settle_ddl;
+
+DEALLOCATE PREPARE settle_ddl;
 

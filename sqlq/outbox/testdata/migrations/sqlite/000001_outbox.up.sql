@@ -1,4 +1,5 @@
 CREATE TABLE IF NOT EXISTS "outbox" (
+    /* created by a settle migration (6ae7d570) */
     "id" varchar(32) NOT NULL PRIMARY KEY,
     "processed_at" INTEGER,
     "msg_key" TEXT,

@@ -1,4 +1,5 @@
 CREATE TABLE IF NOT EXISTS "outbox_relay" (
+    /* created by a settle migration (93ddc4ba) */
     "id" varchar(32) NOT NULL PRIMARY KEY,
     "state" TEXT NOT NULL,
     "next_send" INTEGER NOT NULL DEFAULT 1,

@@ -1,4 +1,5 @@
 CREATE TABLE IF NOT EXISTS "outbox_receipts" (
+    /* created by a settle migration (e21da9ca) */
     record_id TEXT NOT NULL,
     receipt TEXT NOT NULL,
     PRIMARY KEY (record_id, receipt)

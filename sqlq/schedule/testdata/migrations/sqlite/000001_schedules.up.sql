@@ -1,4 +1,5 @@
 CREATE TABLE IF NOT EXISTS "schedules" (
+    /* created by a settle migration (313bdc8e) */
     "entry" varchar(255) NOT NULL PRIMARY KEY,
     "last_at" varchar(40) NOT NULL
 );

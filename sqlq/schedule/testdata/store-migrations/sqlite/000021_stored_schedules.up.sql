@@ -1,4 +1,5 @@
 CREATE TABLE IF NOT EXISTS "stored_schedules" (
+    /* created by a settle migration (5905ea26) */
     schedule_name text NOT NULL PRIMARY KEY,
     times text NOT NULL,
     zone text NOT NULL,

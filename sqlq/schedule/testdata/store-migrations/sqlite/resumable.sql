@@ -1,6 +1,7 @@
 -- 00021_stored_schedules.sql
 -- +goose Up
 CREATE TABLE IF NOT EXISTS "stored_schedules" (
+    /* created by a settle migration (5905ea26) */
     schedule_name text NOT NULL PRIMARY KEY,
     times text NOT NULL,
     zone text NOT NULL,
@@ -23,6 +24,8 @@ PRAGMA incremental_vacuum(1); SELECT 1 WHERE json_extract('{}', CASE WHEN (SELEC
 
 -- +goose Down
 PRAGMA incremental_vacuum(1); SELECT 1 WHERE json_extract('{}', CASE WHEN (SELECT sum(name COLLATE NOCASE IN ('schedule_name', 'times', 'zone', 'queue', 'missed', 'job_body', 'job_options', 'paused', 'next_instants', 'last_instant', 'run_requested', 'due_at', 'failures', 'last_error', 'failing')) FROM pragma_table_xinfo('stored_schedules')) < 15 THEN 'a different table already has this name: stored_schedules lacks required columns. Set app.Config.TablePrefix or -table-prefix or another table name and regenerate the migrations' ELSE '$' END) IS NULL;
+
+SELECT 1 WHERE json_extract('{}', CASE WHEN EXISTS (SELECT 1 FROM pragma_table_xinfo('stored_schedules')) AND NOT EXISTS (SELECT 1 FROM "main".sqlite_master WHERE name = 'stored_schedules' COLLATE NOCASE AND instr(sql, 'created by a settle migration (5905ea26)')) THEN 'this migration did not create table stored_schedules and keeps it: record the migration as reverted, or drop the table yourself and repeat it' ELSE '$' END) IS NULL;
 
 DROP TABLE IF EXISTS "stored_schedules";
 
