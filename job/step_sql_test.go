@@ -3,8 +3,9 @@ package job_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
+	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -82,38 +83,32 @@ func runUntilStopped(t *testing.T, rt *settle.Runtime) (stop func()) {
 	}
 }
 
-func TestSleep_KeepsItsPositionOnlyWithStrictOrder(t *testing.T) {
+func TestSleep_KeepsItsPositionInAFIFOQueue(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL} {
-		for _, strict := range []bool{false, true} {
-			t.Run(fmt.Sprint(kind, " ", strict), func(t *testing.T) {
-				sqltest.ExtendedOnMySQL.Declare(t, kind)
-				table := sqlq.Jobs("jobs", "default")
-				table.FIFO = true
-				table.StrictOrder = strict
-				table.Priority = ""
-				s := &shop{database: openTable(t, kind, table)}
-				pause := time.Hour
-				if strict {
-					pause = 200 * time.Millisecond
+		t.Run(kind, func(t *testing.T) {
+			sqltest.ExtendedOnMySQL.Declare(t, kind)
+			table := sqlq.Jobs("jobs", "default")
+			table.FIFO = true
+			table.Priority = ""
+			s := &shop{database: openTable(t, kind, table)}
+			const pause = 200 * time.Millisecond
+			var woke atomic.Bool
+			s.submit(t, func(ctx context.Context, d *settle.Delivery) error {
+				began, err := job.Step(ctx, "began", constant(time.Now()))
+				if err = errors.Join(err, job.Sleep(ctx, "pause", pause)); err == nil {
+					assert.GreaterOrEqual(t, time.Since(began), pause)
+					assert.Equal(t, 1, d.Attempt)
+					woke.Store(true)
 				}
-				var woke atomic.Bool
-				s.submit(t, func(ctx context.Context, d *settle.Delivery) error {
-					began, err := job.Step(ctx, "began", constant(time.Now()))
-					if err = errors.Join(err, job.Sleep(ctx, "pause", pause)); err == nil {
-						assert.GreaterOrEqual(t, time.Since(began), pause)
-						assert.Equal(t, 1, d.Attempt)
-						woke.Store(true)
-					}
-					return err
-				}, job.Key("k"))
-				second := s.submit(t, func(ctx context.Context, _ *settle.Delivery) error { return job.SetResult(ctx, woke.Load()) }, job.Key("k"))
-				s.start(t, false)
-				waited, err := wait[bool](t, s, second)
-				require.NoError(t, err)
-				assert.Equal(t, strict, waited)
-			})
-		}
+				return err
+			}, job.Key("k"))
+			second := s.submit(t, func(ctx context.Context, _ *settle.Delivery) error { return job.SetResult(ctx, woke.Load()) }, job.Key("k"))
+			s.start(t, false)
+			waited, err := wait[bool](t, s, second)
+			require.NoError(t, err)
+			assert.True(t, waited)
+		})
 	}
 }
 
@@ -134,13 +129,12 @@ func TestDebounce_LetsAJobWithStepsFinishFirst(t *testing.T) {
 	services.Extended(t)
 	t.Parallel()
 	for _, kind := range []string{sqltest.SQLite, sqltest.Postgres, sqltest.MySQL, sqltest.MariaDB} {
-		for _, ordering := range []string{"unordered", "FIFO", "strict"} {
+		for _, ordering := range []string{"unordered", "FIFO", "FIFO after an earlier release"} {
 			t.Run(kind+" "+ordering, func(t *testing.T) {
 				t.Parallel()
 				table := sqlq.Jobs("jobs", "default")
 				table.Priority = ""
 				table.FIFO = ordering != "unordered"
-				table.StrictOrder = ordering == "strict"
 				s := &shop{database: openTable(t, kind, table)}
 				options := []job.Option{job.Debounce("k", 0), job.Key("k")}
 				var duplicated, released atomic.Bool
@@ -159,6 +153,11 @@ func TestDebounce_LetsAJobWithStepsFinishFirst(t *testing.T) {
 				second := s.submit(t, work, options...)
 				require.NotEqual(t, first, second)
 				require.Equal(t, second, s.submit(t, work, options...), "a job without steps is replaced")
+				if ordering == "FIFO after an earlier release" { // its snooze moved the row behind later ones
+					later := s.Database().Dialect.Later(engine.Column{Digits: 6}, "1000000")
+					later = strings.Replace(later, ":now", strconv.FormatInt(time.Now().UnixMicro(), 10), 1) // SQLite has no clock of its own
+					sqltest.Exec(t, s.Database(), "UPDATE jobs SET locked_until = NULL, retry_after = "+later+" WHERE id = "+first)
+				}
 				duplicated.Store(true)
 				s.start(t, false)
 				require.NoError(t, errOf(wait[struct{}](t, s, first)))

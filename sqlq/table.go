@@ -139,8 +139,6 @@ type Table struct {
 	//
 	// FIFO requires [Lease] and excludes Priority. RetryAfter, if set, must be NOT NULL.
 	FIFO bool
-	// StrictOrder has no effect.
-	StrictOrder bool
 	// Runs lets one claim of a FIFO queue take several consecutive rows of a key. The key's other
 	// rows wait until all of these are settled. The consumer must keep the order of the rows it
 	// receives.
