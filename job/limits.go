@@ -54,20 +54,19 @@ func ownLimit[N int | time.Duration](r *route, d *settle.Delivery, header string
 	return 0
 }
 
-// limitAttempts marks the last attempt of d as final. It reports whether d is beyond its limit, which
-// happens if the last attempt crashed.
-func (r *route) limitAttempts(d *settle.Delivery) (exceeded bool) {
+// limitAttempts marks the last attempt of d as final. It returns the limit that applies to d, or 0.
+func (r *route) limitAttempts(d *settle.Delivery) int {
 	most := typed.AttemptLimit(d) // the highest that the worker's code allows
 	limit := cmp.Or(ownLimit(r, d, typed.HeaderAttemptLimit, strconv.Atoi), r.maxAttempts, most)
 	switch {
 	case limit == 0:
-		return false
+		return 0
 	case d.Attempt == 0:
 		r.warnedOfAttemptLimit.Do(func() {
 			d.Logger().Warn("job's attempt limit has no effect: the queue does not count attempts", "max_attempts", limit,
 				"hint", "set Table.Attempt or Pulsar's CountedCopies")
 		})
-		return false
+		return 0
 	case most > 0 && limit > most:
 		r.warnedOfAttemptLimit.Do(func() {
 			d.Logger().Warn("job's AttemptLimit has no effect: the worker's lower limit applies", "max_attempts", limit, "effective", most,
@@ -78,7 +77,7 @@ func (r *route) limitAttempts(d *settle.Delivery) (exceeded bool) {
 	// The runtime dead-letters the failure of a final attempt, and counts it for the breaker. Without most,
 	// a test may have set Final.
 	d.Final = d.Attempt >= limit || most == 0 && d.Final
-	return d.Attempt > limit
+	return limit
 }
 
 // limitTime applies the timeout of d, if it has one, and warns if an earlier deadline cuts it short.

@@ -8,14 +8,16 @@ import (
 	"sync"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/internal/typed"
 )
 
 // route applies the settings of a type around its handler.
 type route struct {
 	*policy
-	handle func(ctx context.Context, tx any, d *settle.Delivery) settle.Outcome
-	marker typed.Policy
+	handle  func(ctx context.Context, tx any, d *settle.Delivery) settle.Outcome
+	marker  typed.Policy
+	takesTx bool // its handler's writes are rolled back after an interruption
 
 	warnedOfAttemptLimit sync.Once
 	warnedOfTimeout      sync.Once
@@ -33,12 +35,27 @@ func newRoute(p *policy, handle func(context.Context, any, *settle.Delivery) set
 
 func (r *route) run(ctx context.Context, router *Router, tx any, d *settle.Delivery) settle.Outcome {
 	typed.Mark(d, &r.marker)
-	if r.limitAttempts(d) {
-		return settle.DeadLetter(fmt.Errorf("job %q: %w", r.name, settle.ErrTooManyAttempts))
+	limit := r.limitAttempts(d)
+	once := limit == 1 && d.Attempt <= 2 && !r.takesTx && record.HasLease(d.Native)
+	var spent error
+	if once {
+		spent = r.startOnce(d, tx)
+	} else if limit > 0 && d.Attempt > limit { // the last attempt crashed
+		spent = settle.ErrTooManyAttempts
+	}
+	if spent != nil {
+		return settle.DeadLetter(fmt.Errorf("job %q: %w", r.name, spent))
 	}
 	ctx, cancel := r.limitTime(ctx, d, tx != nil)
 	defer cancel()
-	o := recorded(ctx, router, r.policy, tx != nil, d, func(ctx context.Context, d *settle.Delivery) settle.Outcome { return r.handle(ctx, tx, d) })
+	var x *execution
+	o := recorded(ctx, router, r.policy, tx != nil, d, func(ctx context.Context, d *settle.Delivery) settle.Outcome {
+		x, _ = ctx.(*execution)
+		return r.handle(ctx, tx, d)
+	})
+	if once && x != nil {
+		o = x.stopOutcome(o)
+	}
 	if errors.Is(o.Cause(), ErrNoRecord) { // otherwise it would be retried silently
 		r.warnedOfRecord.Do(func() {
 			d.Logger().Warn("job failed: its queue keeps no job record", "error", o.Cause(),

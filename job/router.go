@@ -108,7 +108,7 @@ func (r *Router) dispatch(ctx context.Context, tx any, d *settle.Delivery) settl
 }
 
 // add registers a handler under all names of its type.
-func (r *Router) add(p *policy, missing bool, handle func(context.Context, any, *settle.Delivery) settle.Outcome) {
+func (r *Router) add(p *policy, missing, takesTx bool, handle func(context.Context, any, *settle.Delivery) settle.Outcome) {
 	if missing {
 		reject(p.name, "handler", "it is nil", "pass a function")
 	}
@@ -119,6 +119,7 @@ func (r *Router) add(p *policy, missing bool, handle func(context.Context, any, 
 		routes = maps.Clone(*old)
 	}
 	added := newRoute(p, handle)
+	added.takesTx = takesTx
 	added.marker.Types = r.types
 	for _, name := range p.names() {
 		if other := routes[name]; other != nil && other != added {
@@ -133,7 +134,7 @@ func (r *Router) add(p *policy, missing bool, handle func(context.Context, any, 
 // Handle registers a handler that returns an outcome. It panics with a [*settle.ConfigError] if the
 // router already has a handler for one of the type's names.
 func (t *Type[T]) Handle(r Routes, handler func(ctx context.Context, args T, d *settle.Delivery) settle.Outcome) {
-	r.router().add(&t.policy, handler == nil, func(ctx context.Context, _ any, d *settle.Delivery) settle.Outcome {
+	r.router().add(&t.policy, handler == nil, false, func(ctx context.Context, _ any, d *settle.Delivery) settle.Outcome {
 		args, err := t.Decode(d)
 		if err != nil {
 			return settle.DeadLetter(err)
@@ -179,7 +180,7 @@ func (r *TxRouter[Tx]) Handler() func(context.Context, Tx, *settle.Delivery) set
 
 // HandleTx is like [Type.Handle] for a handler that runs in the transaction. Only an Ack commits.
 func HandleTx[Tx, T any](r *TxRouter[Tx], t *Type[T], handler func(ctx context.Context, tx Tx, args T, d *settle.Delivery) settle.Outcome) {
-	r.add(&t.policy, handler == nil, func(ctx context.Context, given any, d *settle.Delivery) settle.Outcome {
+	r.add(&t.policy, handler == nil, true, func(ctx context.Context, given any, d *settle.Delivery) settle.Outcome {
 		tx, ok := given.(Tx)
 		if !ok {
 			return settle.Retry(fmt.Errorf("job %q: the handler has no transaction; pass TxRouter.Handler to HandleTx or to an inbox", t.name))

@@ -71,6 +71,7 @@ type sleepState struct {
 
 	failures []stepFailure
 	cutShort bool // the handler's context was cancelled during a step, as in a shutdown
+	lostWork bool // a call has ended without storing the result of its function
 
 	lastActive    time.Time   // when a call last began or ended
 	lastGoroutine goroutineID // of that call

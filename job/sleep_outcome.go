@@ -36,6 +36,7 @@ func noteFailure(ctx context.Context, c *stepCall, err error) {
 	s := x.steps.Load()
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.sleeps.lostWork = s.sleeps.lostWork || c != nil && c.unstored
 	late := !s.sleeps.wake.IsZero()
 	switch {
 	case c != nil && c.interrupted, slices.Contains(s.sleeps.errs, err): // a sleep, or a step around one

@@ -45,6 +45,7 @@ type stepCall struct {
 	children    int            // nested calls that have not returned
 	nested      []string       // the stored names of the finished steps in its current function
 	interrupted bool           // a nested call has returned the error of a sleep
+	unstored    bool           // its function has begun outside a transaction, and the result is not stored
 	cancellable bool           // of a sleep: cancelling its context ends it
 	cancelled   bool           // of a sleep: the handler has cancelled it
 	unfinished  map[string]int // of a loop: the last iteration in which each name began but did not finish
@@ -200,6 +201,7 @@ func (c *stepCall) run(ctx context.Context, inTx bool, fn func(context.Context) 
 	s.mu.Lock()
 	running := &runningStep{call: c, entry: c.entry, seed: s.log.Seed, inTx: inTx, result: c.entry.Result}
 	running.entry.Value, running.entry.Result = nil, nil
+	c.unstored = !inTx
 	before := s.running[c.goroutine]
 	s.running[c.goroutine] = running
 	s.mu.Unlock()
@@ -225,6 +227,7 @@ func (c *stepCall) advance(entry steplog.Entry) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c.entry = entry
+	c.unstored = false
 	s.sleeps.forgetFailures(c)
 	if entry.Kind == steplog.Loop {
 		c.nested = nil
