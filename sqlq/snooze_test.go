@@ -187,7 +187,7 @@ func TestSnooze_CustomStatements(t *testing.T) {
 
 func TestSnooze_CustomClaimMayReturnTheCount(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
-		for n, count := range map[int]int{9: 0, 10: 1} {
+		for n, count := range map[int]int{7: 0, 9: 0, 10: 1} {
 			q := sqltest.Create(t, db, customClaimEnding(t, db, n, "snoozes"))
 			sqltest.Publish(t, q, "a")
 			c, warned := warnings(t, q)

@@ -32,9 +32,10 @@ type Statements struct {
 	// LockedUntil, RetryAfter, Priority, Headers, Key, CreatedAt and ExpiresAt. RetryAfter,
 	// CreatedAt and ExpiresAt are microseconds since 1970, or NULL.
 	//
-	// After that list it may return the Snoozes column, under that column's name; otherwise
-	// Delivery.Snoozes is 0. Any other result fails at start, when Claim runs once with a :limit of 0
-	// and is rolled back.
+	// Claim may omit both CreatedAt and ExpiresAt, in which case Delivery.Published is zero, and
+	// each claim is followed by a query for the expiry. After the full list it may return the Snoozes
+	// column, under that column's name; otherwise Delivery.Snoozes is 0. Any other result fails at
+	// start, when Claim runs once with a :limit of 0 and is rolled back.
 	//
 	// The consumer can skip a row that the database rejects only if Claim respects RetryAfter and
 	// LockedUntil, and the row is among the first 64.

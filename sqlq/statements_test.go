@@ -48,25 +48,31 @@ func customClaimEnding(t *testing.T, db *engine.Database, n int, tenth string) s
 	return table
 }
 
-func TestCustomClaim_ReturnsTheTimesOfARow(t *testing.T) {
+func TestCustomClaim_AcceptsBothShapes(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
-		q := sqltest.Create(t, db, customClaim(t, db, 9))
-		require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("a"), Key: "k"}, settle.Message{Body: []byte("b"), Expires: time.Hour}))
-		c := sqltest.Open(t, q, settle.Registration{})
-		a := sqltest.Receive(t, c, 1)[0]
-		b := sqltest.Receive(t, c, 1)[0]
-		assert.Equal(t, []any{"a", "k", 1}, []any{string(a.Body), a.Key, a.Attempt})
-		assert.Zero(t, a.Expires)
-		assert.WithinDuration(t, time.Now(), a.Published, 10*time.Minute)
-		assert.WithinDuration(t, time.Now().Add(time.Hour), b.Expires, 10*time.Minute)
-		assert.Equal(t, []error{nil, nil}, sqltest.SettleAll(c, sqltest.Ack, a, b))
-		assert.Zero(t, sqltest.One[int](t, db, "SELECT count(*) FROM jobs"))
+		for _, n := range []int{7, 9} {
+			q := sqltest.Create(t, db, customClaim(t, db, n))
+			require.NoError(t, q.Publish(t.Context(), settle.Message{Body: []byte("a"), Key: "k"}, settle.Message{Body: []byte("b"), Expires: time.Hour}))
+			assert.NotContains(t, strings.Join(sqltest.OpenWarnings(t, q, settle.Options{}), ""), "Statements.Claim")
+
+			c := sqltest.Open(t, q, settle.Registration{})
+			a := sqltest.Receive(t, c, 1)[0]
+			b := sqltest.Receive(t, c, 1)[0]
+			assert.Equal(t, []any{"a", "k", 1}, []any{string(a.Body), a.Key, a.Attempt})
+			assert.Zero(t, a.Expires)
+			assert.WithinDuration(t, time.Now().Add(time.Hour), b.Expires, 10*time.Minute)
+			if n == 9 {
+				assert.WithinDuration(t, time.Now(), a.Published, 10*time.Minute)
+			}
+			assert.Equal(t, []error{nil, nil}, sqltest.SettleAll(c, sqltest.Ack, a, b))
+			assert.Zero(t, sqltest.One[int](t, db, "SELECT count(*) FROM jobs"))
+		}
 	})
 }
 
 func TestCustomClaim_RejectsOtherShapesAtStart(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
-		for _, n := range []int{2, 6, 7, 8, 10} {
+		for _, n := range []int{2, 6, 8, 10} {
 			q := sqltest.Create(t, db, customClaim(t, db, n))
 			sqltest.Publish(t, q, "a")
 			err := sqltest.OpenError(t, q, settle.Registration{})
@@ -77,6 +83,6 @@ func TestCustomClaim_RejectsOtherShapesAtStart(t *testing.T) {
 		table := sqlq.Standard("jobs", "main")
 		table.Statements.Claim = "UPDATE jobs SET attempt = attempt + 1"
 		assert.ErrorContains(t, sqltest.OpenError(t, engine.NewQueue(db, table), settle.Registration{}), "returns 0 columns")
-		assert.Equal(t, 5, sqltest.One[int](t, db, "SELECT count(*) FROM jobs WHERE attempt = 1"), "the check claims nothing")
+		assert.Equal(t, 4, sqltest.One[int](t, db, "SELECT count(*) FROM jobs WHERE attempt = 1"), "the check claims nothing")
 	})
 }

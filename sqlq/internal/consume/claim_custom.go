@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 	"strings"
 
 	"github.com/settlemq/settle/sqlq/internal/database"
@@ -15,7 +16,7 @@ import (
 var errDryRun = errors.New("dry run")
 
 // checkClaimShape runs a custom claim with a limit of zero, in a transaction that it rolls back. It
-// rejects a result with other columns.
+// rejects an unknown shape, and notes what the claim omits.
 func (s *core) checkClaimShape(ctx context.Context) error {
 	q := s.queue
 	l := s.layout
@@ -37,8 +38,9 @@ func (s *core) checkClaimShape(ctx context.Context) error {
 		}
 		return errDryRun
 	})
-	full := schema.ClaimColumns(l)
+	full, short := schema.ClaimShapes(l)
 	n := len(names)
+	s.omitsExpiry = l.Has(schema.RoleExpiresAt) && n < len(full)
 	switch {
 	case !l.Has(schema.RoleSnoozes) || !known:
 	case n == len(full)+1 && strings.EqualFold(names[n-1], l.Snoozes):
@@ -54,12 +56,14 @@ func (s *core) checkClaimShape(ctx context.Context) error {
 		return q.DB.Dialect.Explain(q.Name, fmt.Errorf("checking Statements.Claim: %w", err))
 	case !known, n == len(full):
 		return nil
+	case n != len(short):
+		want := strconv.Itoa(len(full))
+		if len(short) < len(full) {
+			want += fmt.Sprintf(" (or the first %d)", len(short))
+		}
+		return schema.ConfigError(q.Name, "Statements.Claim", fmt.Sprintf("returns %d columns, expected %s", n, want), "return "+strings.Join(full, ", ")+", in this order")
 	}
-	fix := "return " + strings.Join(full, ", ") + ", in this order"
-	if l.Has(schema.RoleCreatedAt) || l.Has(schema.RoleExpiresAt) {
-		fix += ", with times in microseconds since 1970; a Table without CreatedAt and ExpiresAt needs neither column"
-	}
-	return schema.ConfigError(q.Name, "Statements.Claim", fmt.Sprintf("returns %d columns, expected %d", n, len(full)), fix)
+	return nil
 }
 
 // A custom claim accepts a limit but no list of ids. A bad row is therefore identified by testing

@@ -54,7 +54,7 @@ func (s *consumer) startable(ctx context.Context, rows []*row) []*row {
 			v = settle.Verdict{Action: settle.ActionDrop, Cause: errSuperseded}
 		case r.ordered && slices.Contains(blocked, r.Key):
 			v = settle.Verdict{Action: settle.ActionRelease}
-		case r.unique == "" && r.Expires.IsZero(), err == nil && (r.unique == "" || superseded || !found):
+		case r.unique == "" && !r.mayExpire(), err == nil && (r.unique == "" || superseded || !found):
 			return false
 		case r.ordered:
 			blocked = append(blocked, r.Key)

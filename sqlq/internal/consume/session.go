@@ -58,6 +58,7 @@ type core struct {
 	expirySize     purgepass.Sizer
 
 	uncountedSnoozes error // why Delivery.Snoozes stays 0 although Table.Snoozes is set, or nil
+	omitsExpiry      bool  // a custom claim may not return the ExpiresAt column
 
 	epoch   time.Time      // the session's start, the origin of relative times
 	expired atomic.Int64   // when expired key holds were last deleted, relative to epoch

@@ -18,7 +18,8 @@ func Expired(l *Layout, prefix string) string {
 }
 
 // expiryQuery returns a query for the rows in :among: the id, the database's time in the terms of the
-// expiry, and whether the row has stored a step.
+// expiry, and whether the row has stored a step. The expiry itself follows if the claim is custom, and
+// may therefore omit it.
 func (l *Layout) expiryQuery() string {
 	if !l.Has(RoleExpiresAt) {
 		return ""
@@ -28,8 +29,11 @@ func (l *Layout) expiryQuery() string {
 	if l.Has(RoleSteps) {
 		resumed = "CASE WHEN " + HasFinishedStep(l, "t.") + " THEN 1 ELSE 0 END"
 	}
-	return fmt.Sprintf("SELECT %s, %s, %s FROM %s AS t WHERE %s",
-		l.Out(RoleID, "t"), l.d.Out(RoleExpiresAt, expires, l.d.Now(expires)), resumed, l.Ref(), l.Among("t"))
+	fields := fmt.Sprintf("%s, %s, %s", l.Out(RoleID, "t"), l.d.Out(RoleExpiresAt, expires, l.d.Now(expires)), resumed)
+	if l.Statements.Claim != "" {
+		fields += ", " + l.Out(RoleExpiresAt, "t")
+	}
+	return fmt.Sprintf("SELECT %s FROM %s AS t WHERE %s", fields, l.Ref(), l.Among("t"))
 }
 
 // LosesKey returns the condition that a row no longer holds its unique key: it has expired, is not running

@@ -157,13 +157,20 @@ func parseKey(pattern string) ([]keyPart, error) {
 	return parts, nil
 }
 
-// ClaimColumns returns the columns that a custom Statements.Claim must return. The Snoozes column may
-// follow them.
-func ClaimColumns(l *Layout) (names []string) {
+// The result of a custom Statements.Claim has one of two shapes: the columns of claimRoles up to
+// ExpiresAt, or those without CreatedAt and ExpiresAt, which the first release did not have. The
+// Snoozes column may follow the full shape.
+
+// ClaimShapes returns the column names of both shapes.
+func ClaimShapes(l *Layout) (full, short []string) {
 	for _, r := range claimRoles {
-		if l.Has(r) && r != RoleSnoozes && r != RoleUnique {
-			names = append(names, l.ColumnName(r))
+		if !l.Has(r) || r == RoleSnoozes || r == RoleUnique {
+			continue
+		}
+		full = append(full, l.ColumnName(r))
+		if r != RoleCreatedAt && r != RoleExpiresAt {
+			short = append(short, l.ColumnName(r))
 		}
 	}
-	return names
+	return full, short
 }

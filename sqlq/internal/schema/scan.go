@@ -63,6 +63,10 @@ func (s *Scanner) CustomClaimDest(rows driver.Rows) []any {
 			dest = dest[:last]
 		}
 	}
+	short := slices.IndexFunc(s.Roles, func(r Role) bool { return r == RoleCreatedAt || r == RoleExpiresAt })
+	if n, ok := ColumnCount(rows); ok && n == short {
+		return dest[:n]
+	}
 	return dest
 }
 
