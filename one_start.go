@@ -41,11 +41,13 @@ func (d *Delivery) expired() Verdict {
 	return Verdict{Action: ActionDrop, Cause: ErrExpired}
 }
 
-// syncClaims makes the claims in active[from:to] durable whose deliveries start only once.
+// syncClaims makes the claims in active[from:to] durable whose deliveries start only once. A delivery
+// must not start without that.
 func (w *worker) syncClaims(from, to int) {
 	for i := from; i < to; i++ {
-		if d := w.active[i]; d.startsOnce() && !w.skip(d, &w.results[i]) {
-			record.SyncClaim(d.Native)
+		if d, r := w.active[i], &w.results[i]; d.startsOnce() && !w.skip(d, r) && !record.SyncClaim(d.Native) {
+			r.decision = w.decide(d, Snooze(record.SyncPause))
+			r.denied = true
 		}
 	}
 }

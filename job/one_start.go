@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"github.com/settlemq/settle"
-	"github.com/settlemq/settle/internal/record"
 	"github.com/settlemq/settle/internal/typed"
 )
 
@@ -13,7 +12,7 @@ import (
 // an earlier run, and the runtime dead-letters a run that it has to cancel.
 
 // startOnce prepares the only start of d, or returns the cause of its dead letter.
-func (r *route) startOnce(d *settle.Delivery, tx any) error {
+func (r *route) startOnce(d *settle.Delivery) error {
 	switch {
 	case d.Attempt == 2: // without MaxCrashes, an interruption spends the attempt
 		return fmt.Errorf("%w; %w", settle.ErrTooManyAttempts, settle.ErrInterrupted)
@@ -23,9 +22,6 @@ func (r *route) startOnce(d *settle.Delivery, tx any) error {
 	marker := r.marker
 	marker.OneStart = true
 	typed.Mark(d, &marker)
-	if tx == nil {
-		record.SyncClaim(d.Native)
-	}
 	return nil
 }
 

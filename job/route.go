@@ -39,12 +39,15 @@ func (r *route) run(ctx context.Context, router *Router, tx any, d *settle.Deliv
 	once := limit == 1 && d.Attempt <= 2 && !r.takesTx && record.HasLease(d.Native)
 	var spent error
 	if once {
-		spent = r.startOnce(d, tx)
+		spent = r.startOnce(d)
 	} else if limit > 0 && d.Attempt > limit { // the last attempt crashed
 		spent = settle.ErrTooManyAttempts
 	}
 	if spent != nil {
 		return settle.DeadLetter(fmt.Errorf("job %q: %w", r.name, spent))
+	}
+	if once && tx == nil && !record.SyncClaim(d.Native) {
+		return settle.Snooze(record.SyncPause)
 	}
 	ctx, cancel := r.limitTime(ctx, d, tx != nil)
 	defer cancel()
@@ -56,7 +59,7 @@ func (r *route) run(ctx context.Context, router *Router, tx any, d *settle.Deliv
 	if once && x != nil {
 		o = x.stopOutcome(o)
 	}
-	if errors.Is(o.Cause(), ErrNoRecord) { // otherwise it would be retried silently
+	if errors.Is(o.Cause(), ErrNoRecord) { // a step would otherwise be retried silently
 		r.warnedOfRecord.Do(func() {
 			d.Logger().Warn("job failed: its queue keeps no job record", "error", o.Cause(),
 				"hint", "create the queue from sqlq.Jobs, and apply its migrations with Migrate")

@@ -173,3 +173,28 @@ func TestOneStart_SyncsItsClaimOnSQLite(t *testing.T) {
 		})
 	}
 }
+
+func TestOneStart_WaitsUntilItsClaimIsSynced(t *testing.T) {
+	t.Parallel()
+	for name, jobType := range map[string]string{"limit of the queue": "", "limit of the type": singlePayout.Name()} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			db := open(t, sqltest.SQLite)
+			q := sqltest.Create(t, db, sqlq.Standard("jobs", "main"))
+			publishKeyed(t, q, "", jobType, "1")
+			sqltest.Exec(t, db, "CREATE TRIGGER unsynced BEFORE UPDATE ON jobs WHEN NEW.attempt > 2 BEGIN SELECT RAISE(ABORT, 'disk error'); END")
+			snoozes := make(chan int, 1)
+			work := func(_ context.Context, d *settle.Delivery) error {
+				snoozes <- d.Snoozes
+				return nil
+			}
+			router := &job.Router{Untyped: settle.FromError(work, settle.Backoff{})}
+			singlePayout.Work(router, func(ctx context.Context, _ int, d *settle.Delivery) error { return work(ctx, d) })
+			sqltest.Serve(t, func(rt *settle.Runtime) { rt.Handle(q, router.Handler(), singleAttempt) })
+			sqltest.Eventually(t, db, 0, "SELECT count(*) FROM jobs WHERE snoozes = 0")
+			sqltest.Exec(t, db, "DROP TRIGGER unsynced")
+			sqltest.Eventually(t, db, 0, "SELECT count(*) FROM jobs")
+			assert.Positive(t, <-snoozes)
+		})
+	}
+}

@@ -1,5 +1,10 @@
 package record
 
+import "time"
+
+// SyncPause is how long a delivery waits after its claim could not be synced.
+const SyncPause = time.Second
+
 // Leased is implemented by the Native value of a delivery that may be held with a lease.
 type Leased interface {
 	// HasLease reports whether the claim is stored, so that the next delivery shows an interruption: it has
@@ -7,9 +12,9 @@ type Leased interface {
 	HasLease() bool
 	// HasOneAttempt reports whether the queue, the job or its type in any router sets an attempt limit of 1.
 	HasOneAttempt() bool
-	// SyncClaim returns when the claim would survive a power failure, or logs why it might not. The caller
-	// must not hold a transaction.
-	SyncClaim()
+	// SyncClaim reports whether the claim would now survive a power failure. If not, it logs the reason, and
+	// the caller snoozes the delivery for [SyncPause]. The caller must not hold a transaction.
+	SyncClaim() bool
 }
 
 // HasLease calls the method of a Native value that is [Leased], and returns false for any other.
@@ -19,4 +24,4 @@ func HasLease(native any) bool {
 }
 
 // SyncClaim calls the method of a Native value for which [HasLease] is true.
-func SyncClaim(native any) { native.(Leased).SyncClaim() }
+func SyncClaim(native any) bool { return native.(Leased).SyncClaim() }

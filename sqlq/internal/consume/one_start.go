@@ -21,12 +21,11 @@ func (r *row) HasOneAttempt() bool {
 
 // SyncClaim implements record.Leased. Only SQLite commits its claims without waiting for the disk. A
 // durable commit there syncs all earlier ones too, provided that it writes a page.
-func (r *row) SyncClaim() {
+func (r *row) SyncClaim() bool {
 	s := r.sess
 	if !s.queue.DB.OneWriter || r.synced {
-		return
+		return true
 	}
-	r.synced = true
 	l := s.layout
 	attempt := l.Q(schema.RoleAttempt)
 	var steps []driver.Step
@@ -37,6 +36,9 @@ func (r *row) SyncClaim() {
 	ctx, cancel := s.callContext(s.background)
 	defer cancel()
 	if err := s.queue.DB.Batch(ctx, s.queue.DB.Durable, func() []driver.Step { return steps }); err != nil {
-		s.reg.Logger.Warn("claim not synced: a power failure could start the job again", "id", r.ID, "error", err)
+		s.reg.Logger.Warn("job delayed: its claim could not be synced", "id", r.ID, "error", err)
+		return false
 	}
+	r.synced = true
+	return true
 }
