@@ -40,13 +40,13 @@ func (e *EndedError) Error() string {
 // with the ack; after any other outcome it is discarded. A later call replaces it. Inside a [Step] or
 // [Loop], the result is also stored with the step, and set again by each run that skips the step.
 //
-// SetResult returns [ErrNoRecord] if the queue keeps no record. If the result cannot be encoded, loses
-// data ([ErrDataLoss]) or is too large ([ErrTooLarge]), the error is marked with [settle.Permanent],
+// SetResult fails if the queue keeps no record ([ErrNoRecord]), or if the result cannot be encoded, loses
+// data ([ErrDataLoss]) or is too large ([ErrTooLarge]). The error is marked with [settle.Permanent],
 // because a retry would repeat the job's work in vain. An error changes nothing.
 func SetResult(ctx context.Context, result any) error {
 	x, err := executionOf(ctx)
 	if err != nil {
-		return fmt.Errorf("job: setting the result: %w", err)
+		return settle.Permanent(fmt.Errorf("job: setting the result: %w", err))
 	}
 	encoded, err := exactjson.MarshalOneWay(result)
 	if err == nil {
@@ -93,12 +93,12 @@ func (s *stepper) setResult(within *runningStep, encoded []byte) error {
 //
 // SetProgress does no I/O, so call it as often as you like, from any goroutine. settle writes the
 // latest report at most once a second, and when the attempt ends. It returns an error if a number
-// is negative, and [ErrNoRecord] if the queue keeps no record.
+// is negative, and a permanent [ErrNoRecord] if the queue keeps no record.
 func SetProgress(ctx context.Context, done, total int64, message string) error {
 	x, err := executionOf(ctx)
 	switch {
 	case err != nil:
-		return fmt.Errorf("job: setting the progress: %w", err)
+		return settle.Permanent(fmt.Errorf("job: setting the progress: %w", err))
 	case done < 0 || total < 0:
 		return fmt.Errorf("job: the progress %d of %d is negative; pass 0 for an unknown total", done, total)
 	}

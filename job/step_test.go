@@ -205,11 +205,12 @@ func TestRecord_IsAnErrorOnQueuesWithoutOne(t *testing.T) {
 			job.SetResult(ctx, 1), job.SetProgress(ctx, 1, 2, ""), job.Sleep(ctx, "a", time.Hour),
 			errOf(job.Step(ctx, "b", func(context.Context) (int, error) { panic("the step ran") })),
 		}
-		for _, err := range all {
+		for i, err := range all {
+			assert.Equal(t, i < 2, settle.IsPermanent(err), "only a result and progress follow work that a retry would repeat")
 			assert.ErrorIs(t, err, job.ErrNoRecord)
 			assert.ErrorIs(t, err, errors.ErrUnsupported)
 		}
-		return errors.Join(all...)
+		return errors.Join(all[2:]...)
 	})
 	o := router.Handler()(t.Context(), &settle.Delivery{Type: order.Name(), Body: []byte(`""`), Attempt: 1})
 	assert.Equal(t, settle.ActionRetry, o.Action(), "the job is kept")
