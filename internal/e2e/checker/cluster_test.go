@@ -59,6 +59,7 @@ type process struct {
 	*sqltest.Process
 	id              int
 	outdated, ready bool
+	released        bool         // it runs the last release
 	line            *faults.Line // replaces databaseLine in a run with lostHosts
 	exited          atomic.Bool
 }
@@ -267,8 +268,9 @@ func (cl *cluster) spawnBehind(line *faults.Line, outdated bool) *process {
 	require.NoError(cl.t, cl.db.queue(cl.probeTable(cl.spawned)).Publish(cl.t.Context(), settle.Message{}))
 	args, err := json.Marshal(worker{setup: proxied, Process: cl.spawned, Outdated: outdated, Broken: cl.broken})
 	require.NoError(cl.t, err)
-	cl.journal.Record(history.Event{Kind: history.Up, Process: cl.spawned})
-	p := &process{Process: sqltest.SpawnFrom(cl.t, cl.program(), "worker", string(args)), id: cl.spawned, outdated: outdated}
+	released := cl.program() != os.Args[0]
+	cl.journal.Record(history.Event{Kind: history.Up, Process: cl.spawned, Released: released})
+	p := &process{Process: sqltest.SpawnFrom(cl.t, cl.program(), "worker", string(args)), id: cl.spawned, outdated: outdated, released: released}
 	p.line = line
 	cl.processes = append(cl.processes, p)
 	go func() {
@@ -375,8 +377,9 @@ func (cl *cluster) restart(pick func() *process) {
 	cl.spawn(false)
 }
 
-func (cl *cluster) kill() {
-	p := cl.anyProcess()
+func (cl *cluster) kill() { cl.killProcess(cl.anyProcess()) }
+
+func (cl *cluster) killProcess(p *process) {
 	cl.end(p, history.Kill)
 	cl.spawn(p.outdated)
 }

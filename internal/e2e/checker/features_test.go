@@ -43,7 +43,6 @@ const (
 	brokerIDs  feature = "broker ids"
 
 	fifo         feature = "`FIFO`"
-	strictOrder  feature = "`StrictOrder`"
 	singleActive feature = "single active consumer"
 	keyShared    feature = "`KeyShared`"
 	orderByKey   feature = "`OrderByKey`"
@@ -93,6 +92,7 @@ const (
 	// These occur only in defaultRuns.
 	ownDeadLetter feature = "the source's own dead-letter queue"
 	longDelays    feature = "delays above the consumer timeout"
+	singleAttempt feature = "an attempt limit of 1"
 
 	// These occur only with appOn.
 	inApp        feature = "the app"
@@ -116,7 +116,7 @@ var dimensions = [][]feature{
 	{onPostgres, onMySQL, onMariaDB, onSQLite, onQuorum, onClassic, onPulsar, onKafka},
 	{lease, rowLock, advisoryLock, delayInProcess, waitQueue, queuePerDelay, noDelay, countedCopies, ledger, retryTopic},
 	{integerIDs, textIDs, brokerIDs},
-	{"", fifo, strictOrder, singleActive, keyShared, orderByKey},
+	{"", fifo, singleActive, keyShared, orderByKey},
 	{"", handleTx, inboxTx, batches},
 	{"", uniqueUntilDone, uniqueWhileWaiting, uniqueFor, debounce},
 	{noLimit, concurrencyLimit, rateLimit},
@@ -148,7 +148,7 @@ var availability = []struct {
 		crashLimit,
 	}},
 	{"queue tables", tables, []feature{
-		lease, rowLock, advisoryLock, fifo, strictOrder, priorities, claimAhead, handleTx, uniqueWhileWaiting, debounce, uniqueUntilDone, uniqueFor,
+		lease, rowLock, advisoryLock, fifo, priorities, claimAhead, handleTx, uniqueWhileWaiting, debounce, uniqueUntilDone, uniqueFor,
 		integerIDs, textIDs, jobRecord, jobBatches, durableSteps,
 	}},
 	{"brokers", brokers, []feature{brokerIDs}},
@@ -162,17 +162,14 @@ var availability = []struct {
 var conflicts = [][]feature{
 	{rowLock, onSQLite},
 	{rowLock, fifo},
-	{rowLock, strictOrder},
 	{rowLock, claimAhead},
 	{rowLock, uniqueWhileWaiting},
 	{rowLock, debounce},
 	{rowLock, batches, lanes},
 	{advisoryLock, fifo},
-	{advisoryLock, strictOrder},
 	{advisoryLock, claimAhead},
 	{advisoryLock, severalProcesses, onSQLite},
 	{fifo, priorities},
-	{strictOrder, priorities},
 	{handleTx, claimAhead},
 	{handleTx, batches},
 	{handleTx, inboxTx},
@@ -186,8 +183,8 @@ var conflicts = [][]feature{
 	{advisoryLock, jobRecord},
 	{advisoryLock, jobBatches},
 	{advisoryLock, durableSteps},
-	{durableSteps, handleTx, onSQLite},
-	{durableSteps, inboxTx, onSQLite},
+	{durableSteps, handleTx},
+	{durableSteps, inboxTx},
 	{retryTopic, orderByKey},
 	{retryTopic, orderByPartition},
 	{crashLimit, rowLock},

@@ -107,8 +107,7 @@ func (s setup) table() sqlq.Table {
 		t.Priority = ""
 	}
 	t.Form = s.lease()
-	t.FIFO = c.has(fifo, strictOrder)
-	t.StrictOrder = c.has(strictOrder)
+	t.FIFO = c.has(fifo)
 	switch {
 	case t.FIFO && c.has(onMySQL, onMariaDB):
 		t.Form = sqlq.Lease{For: max(s.lease().For, longRowLease)}
@@ -139,6 +138,9 @@ func (s setup) options() settle.Options {
 		o = settle.JobOptions(s.workers(), s.deadLetter())
 		o.MaxAttempts = maxAttempts
 		o.Backoff = settle.Backoff{Min: retryDelay, Max: retryDelay}
+	}
+	if s.Config.has(singleAttempt) {
+		o.MaxAttempts = 1
 	}
 	if s.Config.has(ownDeadLetter) {
 		o.DeadLetter = ""
@@ -186,13 +188,14 @@ func (s setup) model() history.Model {
 		Broker: c.has(brokers...), DuplicatesRetries: c.has(onPulsar), ResetsAttempts: c.has(onPulsar) && !c.has(countedCopies, durableDelays, pulsarJobs),
 		MaxCrashes: s.options().MaxCrashes, StoresDelays: c.has(delayLevels, durableDelays, pulsarJobs, longDelays), BadDeploy: c.has(badDeploy),
 		KeepsDrops: c.has(onQuorum) && !c.has(useExisting), HandoverCosts: c.has(onQuorum), Lane: c.has(lanes),
-		Fair: c.has(lease, waitQueue, queuePerDelay, delayLevels) && !c.has(fifo, strictOrder, singleActive, lanes),
+		Fair: c.has(lease, waitQueue, queuePerDelay, delayLevels) && !c.has(fifo, singleActive, lanes),
 	}
 	if c.has(inApp) {
 		m.Timeout = appTimeout
 		m.Period = uniquePeriod
 		m.RunOnStart = true
 	}
+	m.OneStart = c.has(lease) && !c.has(handleTx, inboxTx)
 	m.SlowRecovery = c.has(defaultTimes)
 	if c.has(defaultTimes) && c.has(lease) {
 		m.CoveredOutage = appLease / 2
@@ -214,9 +217,7 @@ func (s setup) model() history.Model {
 		m.CrashCost = history.CrashCostsClaimed
 	}
 	switch sequential := c.has(lanes) || !c.has(severalWorkers, batches); {
-	case c.has(strictOrder, orderByKey, orderByPartition):
-		m.Order = history.StrictFIFO
-	case c.has(fifo):
+	case c.has(fifo, orderByKey, orderByPartition):
 		m.Order = history.FIFO
 	case c.has(pulsarJobs) && c.has(severalProcesses): // the retry topic can give a key to another process
 	case c.has(singleActive, keyShared, ledger) && sequential:

@@ -64,6 +64,7 @@ type worker struct {
 	batches *batch.Batches // nil without job batches
 	app     *workerApp     // nil without inApp
 	sub     atomic.Pointer[settle.Subscription]
+	hasty   atomic.Bool // its drain was cut short
 }
 
 // workerProcess runs the worker in args until SIGTERM.
@@ -137,9 +138,13 @@ func (w *worker) run(ctx context.Context) error {
 			}
 		}
 	}()
+	w.stopHastilyOnSignal(rt)
 	probed := make(chan error, 1)
 	go func() { probed <- w.probe(ctx, db) }()
-	if err := run(ctx); err != nil {
+	switch err := run(ctx); {
+	case w.hasty.Load():
+		return nil
+	case err != nil:
 		return err
 	}
 	return errors.Join(<-probed, queue.close(context.Background()), db.Close())

@@ -38,6 +38,7 @@ type workload struct {
 	limit      history.Limit
 	simple     bool   // new messages succeed in their first run, and have no expiry or time limit
 	held       bool   // they also wait for handlerGate
+	single     bool   // they also have an attempt limit of 1, and run until they are interrupted
 	key        string // replaces the random key of new messages
 
 	jobBatch    *batch.Batch // receives the new messages; nil without job batches
@@ -65,7 +66,7 @@ func (w *workload) run() {
 	if w.chance(2) && !c.has(slowDatabase) {
 		w.poison[1+w.random.IntN(backlog)] = true
 	}
-	for c.has(crashLimit) && len(w.poison) < poisonCount {
+	for c.searchesCrashes() && len(w.poison) < poisonCount {
 		w.poison[1+w.random.IntN(backlog)] = true
 	}
 	loose, tight := w.limits()
@@ -77,7 +78,7 @@ func (w *workload) run() {
 		w.nextBatch()
 	}
 	w.publish(backlog, direct)
-	if c.has(crashLimit) && !w.outlastCrashes() {
+	if c.searchesCrashes() && !w.outlastCrashes() {
 		return
 	}
 
@@ -153,6 +154,9 @@ func (w *workload) operations(tight history.Limit) []func() {
 		if w.chance(2) {
 			all = append(all, fault)
 		}
+	}
+	if w.interrupts() {
+		all = append(all, func() { w.interruptSingleRun(w.killProcess) }, func() { w.interruptSingleRun(w.stopHastily) })
 	}
 	if w.Config.has(lostHosts) {
 		all = append(all, w.vanish, w.vanish, w.vanish)
@@ -490,7 +494,7 @@ func (w *workload) newMessage(relayed bool) settle.Message {
 	}
 	uniqueKey := pick(r, "x", "y")
 	plain := !w.poison[s.ID]
-	if w.chance(3) && plain {
+	if w.chance(3) && plain && !w.single {
 		scopes := map[feature]job.Option{
 			uniqueUntilDone: job.Unique(uniqueKey), uniqueWhileWaiting: job.UniqueWhileWaiting(uniqueKey),
 			uniqueFor: job.UniqueFor(uniqueKey, time.Hour), debounce: job.DebounceUpTo(uniqueKey, 20*time.Millisecond, pick(r, 0, retryDelay)),
@@ -505,9 +509,9 @@ func (w *workload) newMessage(relayed bool) settle.Message {
 	if relayed {
 		options = append(options, job.To(w.Name))
 	}
-	kills := c.has(crashLimit) && w.poison[s.ID]
-	if kills {
-		jobType = oldType // an outdated worker would survive it, which resets its count
+	kills := c.searchesCrashes() && w.poison[s.ID]
+	if kills || w.single {
+		jobType = oldType // an outdated worker would not start it
 	}
 	if plain && !w.simple {
 		options = append(options, w.extend(&s, relayed)...)
@@ -521,8 +525,14 @@ func (w *workload) newMessage(relayed bool) settle.Message {
 		options = append(options, job.TimeLimit(own.TimeLimit))
 	}
 	attemptLimit := 0
-	if c.routed() && !c.has(batches) && plain && s.ID%7 == 3 {
+	switch {
+	case !c.routed() || !plain || c.has(singleAttempt):
+	case w.single, s.ID%7 == 5 && w.history.OneStart && !w.simple:
+		attemptLimit = 1
+	case s.ID%7 == 3:
 		attemptLimit = maxAttempts - 1
+	}
+	if attemptLimit > 0 {
 		options = append(options, job.AttemptLimit(attemptLimit))
 	}
 	m, err := jobType.Message(s, options...)
@@ -571,9 +581,12 @@ func (w *workload) newScript(id int) script {
 		unusual = append(unusual, []history.Outcome{history.RetryAfter, ack}, []history.Outcome{history.Drop})
 	}
 	switch {
+	case w.single:
+		s.Work = interruptedWork
+		s.Sleep = false
 	case w.simple:
 		s.Held = w.held
-	case w.poison[id] && w.Config.has(crashLimit):
+	case w.poison[id] && w.Config.searchesCrashes():
 		s.Sleep = false
 		s.Steps = append(slices.Repeat([]history.Outcome{crash}, 4*w.history.CrashBound()), ack) // the ack ends a failed search
 	case w.poison[id] && w.history.CrashCost == history.CrashIsFree:

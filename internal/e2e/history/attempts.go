@@ -17,7 +17,7 @@ func checkAttempts(h *History, report report) {
 		for _, at := range m.events {
 			e := &h.Events[at]
 			spent := e.Attempt - 1
-			if e.Kind == Dead && !e.causedBy(settle.ErrCrashed) && !h.deadOnPurpose(m, at) {
+			if e.Kind == Dead && !e.causedBy(settle.ErrCrashed) && !e.causedBy(settle.ErrInterrupted) && !h.deadOnPurpose(m, at) {
 				spent = h.attemptLimit(m)
 			}
 			// These can be recorded after a redrive that has reset the count.
@@ -222,7 +222,7 @@ func checkDelays(h *History, report report) {
 				}
 			}
 			from = never
-			if verdict := h.verdict(r); verdict == Retry || verdict == Snooze {
+			if verdict := h.verdict(r); verdict == Retry || verdict == Snooze && !h.stoppedBetweenSteps(r) {
 				from = r.returned
 			}
 		}

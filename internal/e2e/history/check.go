@@ -37,6 +37,7 @@ var rules = []struct {
 	{"an effect happens once", checkEffects},
 	{"only failures spend attempts", checkAttempts},
 	{"retries are bounded", checkBounded},
+	{"an attempt limit of 1 allows one start", checkOneStart},
 	{"a crashing message is dead-lettered alone", checkCrashes},
 	{"a lost session is not a crash", checkLostSessions},
 	{"no delivery is early", checkDelays},

@@ -148,6 +148,12 @@ func parseFields(t *testing.T, words []string) Event {
 			e.Place = &Place{Partition: int32(n), Offset: int64(e.ID)}
 		case "interrupted":
 			e.Interrupted = true
+		case "single":
+			e.Message.AttemptLimit = 1
+		case "released":
+			e.Released = true
+		case "cut-short":
+			e.Note = settle.ErrInterrupted.Error()
 		case "paused":
 			e.Limit.Paused = true
 		default:
@@ -212,14 +218,20 @@ var doctored = []struct {
 		Model{CrashCost: CrashCostsClaimed},
 		"limit %s; put 1; put 2; start 1; crash; down; run 1 p=2 a=2; run 2 p=2 a=2", "rate=100", "",
 	},
+	{oneStartRule, "crash", Model{OneStart: true}, "put 1 %s; start 1; kill; down; run 1 p=2", "", "single"},
+	{oneStartRule, "deploy", Model{OneStart: true}, "put 1 single; start 1; return 1 o=retry interrupted; settled 1 o=%s; run 1 p=2", "snooze", "release"},
+	{oneStartRule, "redrive", Model{OneStart: true}, "put 1 single; start 1; kill; down; %s run 1 p=2", "dead 1 cut-short; redrive 1;", ""},
+	{oneStartRule, "last release", Model{OneStart: true}, "up p=2 %s; put 1 single; start 1; kill; down; run 1 p=2", "released", ""},
+	{oneStartRule, "no interruption", Model{OneStart: true}, "put 1 single; %s; down; dead 1 cut-short", "kill", "stop"},
+	{oneStartRule, "higher limit", Model{OneStart: true}, "put 1 %s; start 1; kill; down; dead 1 cut-short", "single", ""},
 	{"retries are bounded", "not counted", Model{}, "put 1; run 1 o=retry; run 1 a=%s", "2", "1"},
 	{"retries are bounded", "above the limit", Model{}, "put 1; run 1 o=retry; run 1 a=2 o=retry; run 1 a=3 o=retry; %s", "dead 1", "run 1 a=4"},
 	{"no delivery is early", "delayed message", Model{}, "put 1 1s; wait %s; run 1", "1s", "900ms"},
 	{"no delivery is early", "panic", Model{}, "put 1; run 1 o=panic 1s; wait %s; run 1 a=2", "1s", "1ms"},
 	{"no delivery is early", "delay in the process", Model{Broker: true}, "put 1; run 1 o=snooze 1s; %s; run 1", "early", "info"},
-	{"order holds", "failure", Model{Order: FIFO}, "put 1 key=k; put 2 key=k; run 1 o=%s; run 2; run 1 a=2", "retry-after", "retry"},
+	{"order holds", "delay in the last release", Model{Order: FIFO}, "up p=2 %s; put 1 key=k; put 2 key=k; run 1 p=2 o=retry-after; run 2; run 1 a=2", "released", ""},
 	{"order holds", "unknown type", Model{Order: FIFO}, "put 1 key=k; put 2 key=%s; refuse 1; run 2; run 1", "other", "k"},
-	{"order holds", "strict", Model{Order: StrictFIFO}, "put 1 key=k; put 2 key=k; run 1 o=snooze; %s", "run 1; run 2", "run 2; run 1"},
+	{"order holds", "snooze", Model{Order: FIFO}, "put 1 key=k; put 2 key=k; run 1 o=snooze; %s", "run 1; run 2", "run 2; run 1"},
 	{"order holds", "handover", Model{Order: HandoverOrder}, "put 1 key=k; put 2 key=k; %s; down; run 2 p=2; run 1 p=2", "kill", "stop"},
 	{"one job per key runs", "FIFO", Model{Order: FIFO}, "put 1 key=k; put 2 key=k; start 1; run 2 p=2; end 1 %s", "err=lost", ""},
 	{"one job per key runs", "lane", Model{Lane: true}, "put 1 key=k; put 2 key=k; start 1; run 2 p=%s; end 1", "2", "1"},
@@ -246,7 +258,7 @@ var doctored = []struct {
 	{"ready work is not starved", "effect seen late", Model{Effects: TxEffects}, "put 1; %s; effect 1", "run 1; rounds 200", "rounds 200; run 1"},
 	{"ready work is not starved", "pause", Model{}, "put 1; limit %s; rounds 200; limit; run 1", "paused", ""},
 	{"ready work is not starved", "other scope", Model{Fair: true}, "put 1 scope=%s; put 2; rounds 60; run 1; rounds 60; run 2", "queue", "other"},
-	{"order holds", "strict on a broker", Model{Order: StrictFIFO, Broker: true}, "put 1 key=k; put 2 key=k; %s; run 2; run 1", "lost", "info"},
+	{"order holds", "on a broker", Model{Order: FIFO, Broker: true}, "put 1 key=k; put 2 key=k; %s; run 2; run 1", "lost", "info"},
 	{"the record matches the runs", "cancelled", Model{}, "put 1; cancel 1; cancelled 1; recorded 1 result= state=%s", "cancelled", "succeeded"},
 	{"the record matches the runs", "missing attempt", Model{}, "put 1; run 1 p=2 o=retry; run 1 a=2; recorded 1 attempts=%s", "2", "1"},
 	{"the record matches the runs", "crash", Model{}, "put 1; start 1 p=2; kill p=2; down p=2; run 1; recorded 1 attempts=2 unended=%s", "1", "0"},
@@ -335,6 +347,8 @@ var doctored = []struct {
 		"up p=2; put 1; kill; down; vanish; rounds 200 p=2; freed; rounds %s p=2; run 1 p=2", "90", "110",
 	},
 }
+
+const oneStartRule = "an attempt limit of 1 allows one start"
 
 const lostHostRule = "the transactions of a lost host end"
 

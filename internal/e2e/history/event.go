@@ -132,6 +132,7 @@ type Event struct {
 	Instant  time.Time     `json:",omitzero"`  // in a RunAtStart or ScheduledRan event, the time that the entry's Message got
 
 	Interrupted bool `json:",omitempty"` // in a Return event, the handler's context had ended
+	Released    bool `json:",omitempty"` // in an Up event, the process runs the last release
 }
 
 // Place is the location of a Kafka record.
@@ -211,6 +212,7 @@ func (e Event) String() string {
 	add(!e.Deadline.IsZero(), "timeout", e.Deadline.Sub(e.At).Round(time.Millisecond))
 	add(!e.Instant.IsZero(), "instant", e.Instant)
 	add(e.Interrupted, "interrupted", true)
+	add(e.Released, "released", true)
 	add(e.Err != "", "err", e.Err)
 	add(e.Note != "", "note", e.Note)
 	return b.String()

@@ -6,6 +6,8 @@ import "time"
 type Model struct {
 	MaxAttempts int
 	MaxCrashes  int
+	// OneStart means that a message with an attempt limit of 1 is dead-lettered after an interruption.
+	OneStart bool
 	// UnawareProcesses is how many more processes a message can kill before its first crash is noticed.
 	UnawareProcesses int
 	// BadDeploy means that the only faults are repeated kills of every process. MaxCrashes may then
@@ -75,8 +77,7 @@ const (
 	Unordered     Order = iota
 	ArrivalOrder        // first deliveries start in order while nothing disturbs the one process
 	HandoverOrder       // also across graceful restarts and pauses
-	FIFO                // also across faults and failures; only RetryAfter and Snooze lose the position
-	StrictFIFO          // always; on a broker, while there is no fault
+	FIFO                // always; on a broker, while there is no fault
 )
 
 // Effects selects how handlers write to a database.
