@@ -150,8 +150,12 @@ func runsOf(seed uint64) []config {
 		backends = brokers
 	}
 	for _, backend := range backends {
-		if i := choose(func(c config) bool { return c.has(backend) && limited(c).valid() }); i >= 0 {
+		switch i := choose(func(c config) bool { return c.has(backend) && limited(c).valid() }); {
+		case i < 0:
+		case configs[i].has(severalWorkers) || !append(limited(configs[i]), severalWorkers).valid():
 			configs[i] = limited(configs[i])
+		default: // a copy, because the plan needs its pairs with one worker
+			configs = append(configs, append(limited(configs[i]), severalWorkers))
 		}
 	}
 	return configs

@@ -558,6 +558,9 @@ func (w *workload) extend(s *script, relayed bool) []job.Option {
 		s.Work = longWork
 		s.Steps = []history.Outcome{history.Retry, history.Ack}
 		return []job.Option{job.Delay(0), job.Expires(longWork)}
+	case c.has(durableSteps) && s.ID%10 == 7: // it may snooze past its expiry
+		s.Steps = []history.Outcome{history.Retry, history.Snooze, history.Snooze, history.Ack}
+		return []job.Option{job.Expires(time.Second)}
 	case c.has(tables...) && s.ID%10 == 7:
 		return []job.Option{job.Expires(time.Second)}
 	case c.has(jobBatches) && s.ID%5 == 0:

@@ -61,13 +61,15 @@ func (h *History) lifeStart(m *message, at int) int {
 	return start
 }
 
-// deadOnPurpose reports whether a handler dead-lettered m, or a router did after the grace period.
+// deadOnPurpose reports whether a handler dead-lettered m, or a router did: after the grace period, or
+// because a job with a step snoozed past its expiry.
 func (h *History) deadOnPurpose(m *message, at int) bool {
 	refused := h.first(m, Refuse)
 	from := h.lifeStart(m, at)
 	return slices.ContainsFunc(m.events, func(i int) bool {
 		e := &h.Events[i]
 		return i > from && i < at && (e.Kind == Return && (e.Outcome == DeadLetter || e.Outcome == Drop && h.KeepsDrops) ||
+			e.Kind == Return && e.Outcome == Snooze && h.first(m, Step) < i && h.Events[at].causedBy(settle.ErrExpired) ||
 			e.Kind == Refuse && h.decidedBy(m, i, at).Sub(h.Events[refused].At) >= h.UnknownGrace*9/10)
 	})
 }

@@ -283,6 +283,8 @@ var doctored = []struct {
 	{"a job batch finishes once, after its members", "expired member", Model{}, "put 1 member expires; close; wait 1s; settled 1 expired; finished succeeded=0 %s", "expired", ""},
 	{"a message expires on time", "early", Model{}, "put 1 expires; wait %s; settled 1 expired; wait 1s; info", "1s", "900ms"},
 	{"a message expires on time", "retry", Model{}, "put 1 expires; start 1; wait %s; end 1 o=retry; run 1 a=2", "900ms", "1s"},
+	{"a message expires on time", "stored step", Model{}, "put 1 expires; start 1; %s; wait 1s; end 1 o=retry; run 1 a=2", "step 1", "info"},
+	{"only failures spend attempts", "snooze past the expiry", Model{}, "put 1 expires; start 1; %s; wait 1s; end 1 o=snooze; dead 1 expired", "step 1", "info"},
 	{"a message expires on time", "new process", Model{}, "put 1 expires; wait %s; up p=2; run 1 p=2", "900ms", "1s"},
 	{"every message ends", "redriven after its deadline", Model{}, "put 1 expires; run 1 o=dead-letter; dead 1; wait 1s; redrive 1; %s", "run 1", "info"},
 	{"the record matches the runs", "expired", Model{}, "put 1 expires; wait 1s; cancel 1; settled 1 expired; recorded 1 result= state=%s", "expired", "cancelled"},

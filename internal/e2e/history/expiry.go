@@ -28,7 +28,7 @@ func (h *History) mayExpire(m *message) int {
 // expired returns the position at which m was dropped because it had expired, or never.
 func (h *History) expired(m *message) int {
 	for _, at := range m.events {
-		if e := &h.Events[at]; e.Kind == Settled && e.Err == "" && e.causedBy(settle.ErrExpired) {
+		if e := &h.Events[at]; e.Kind == Settled && e.Err == "" && e.Outcome != DeadLetter && e.causedBy(settle.ErrExpired) {
 			return at
 		}
 	}
@@ -36,7 +36,8 @@ func (h *History) expired(m *message) int {
 }
 
 // checkExpiry finds a message that is dropped before its deadline, or that starts although it was
-// received after its deadline. A redriven message has no deadline.
+// received after its deadline. A redriven message has no deadline, and a job that may have stored a step
+// continues past it.
 func checkExpiry(h *History, report report) {
 	for _, m := range h.messages {
 		if at := h.expired(m); at < h.mayExpire(m) {
@@ -51,7 +52,7 @@ func checkExpiry(h *History, report report) {
 			if i > 0 && h.verdict(m.runs[i-1]) != "" && !h.fenced(r) {
 				receivedAfter = max(receivedAfter, m.runs[i-1].returned)
 			}
-			if h.event(receivedAfter).At.After(latest) && r.start < h.first(m, Redrive) {
+			if h.event(receivedAfter).At.After(latest) && r.start < min(h.first(m, Redrive), h.first(m, Step)) {
 				report(append(h.story(m, r.start), receivedAfter), "message %d started after it had expired", m.id)
 			}
 		}
