@@ -115,7 +115,6 @@ const (
 // transaction is open. Until ctx ends, begin waits for a transaction that has just inserted the
 // same mark, and for an unavailable database. Neither wait spends an attempt.
 func (w *registration[T]) begin(ctx context.Context, m *mark, wait *deliveryWait) (tx consume.HandlerTx[T], first bool, err error) {
-	var marked int64
 	var unbound error // a statement that cannot be built is not retried
 	rejections := 0
 	retry := outage.Retry{Timeout: markTimeout, MayBeSlow: true, Pause: outageBackoff.Delay}
@@ -136,21 +135,32 @@ func (w *registration[T]) begin(ctx context.Context, m *mark, wait *deliveryWait
 		return true
 	}
 	err = retry.Do(ctx, func(try context.Context) (err error) {
-		marked = 0
-		var insert driver.Step
-		if insert, unbound = w.insertStep(*m, &marked); unbound != nil {
+		var n inserted
+		var insert []driver.Step
+		if insert, unbound = w.insertSteps(*m, &n); unbound != nil {
 			return unbound
 		}
-		tx, err = w.beginWithin(ctx, try, insert)
-		if err != nil || marked > 0 {
+		if tx, err = w.beginWithin(ctx, try, insert); err != nil {
 			return err
 		}
-		return w.confirmDuplicate(try, tx, *m)
+		if first = n.isComplete(*m); first {
+			return nil
+		}
+		first, err = w.isFirst(try, tx.Exec, *m, n, false)
+		_ = tx.Rollback() // a handler cannot use a transaction that was read through Exec
+		if !first {
+			return err
+		}
+		if tx, err = w.beginWithin(ctx, try, insert); err == nil && n[0] == 0 { // another worker was faster
+			first, err = w.isFirst(try, tx.Exec, *m, n, false)
+			_ = tx.Rollback()
+		}
+		return err
 	})
 	switch {
 	case err == nil:
 		w.outages.Succeeded()
-		return tx, marked > 0, nil
+		return tx, first, nil
 	case ctx.Err() != nil:
 		return tx, false, fmt.Errorf("%s: waiting for the database: %w", w.store.Source, err)
 	}
@@ -159,26 +169,15 @@ func (w *registration[T]) begin(ctx context.Context, m *mark, wait *deliveryWait
 
 // beginWithin begins a transaction before try ends. The transaction's context then lasts as long as
 // ctx, because a custom [DB] may roll back when it ends, as database/sql does.
-func (w *registration[T]) beginWithin(ctx, try context.Context, insert driver.Step) (consume.HandlerTx[T], error) {
+func (w *registration[T]) beginWithin(ctx, try context.Context, insert []driver.Step) (consume.HandlerTx[T], error) {
 	ctx, cancel := context.WithCancel(ctx)
 	detach := context.AfterFunc(try, cancel)
-	tx, err := w.native.HandlerTx(ctx, insert)
+	tx, err := w.native.HandlerTx(ctx, insert...)
 	if err == nil && !detach() {
 		_ = tx.Rollback()
 		return tx, try.Err()
 	}
 	return tx, err
-}
-
-// confirmDuplicate checks that a mark which tx did not insert exists, and rolls back. It reads in the
-// transaction, because a proxy may send other reads to a replica that lacks the mark.
-func (w *registration[T]) confirmDuplicate(ctx context.Context, tx consume.HandlerTx[T], m mark) error {
-	exists, err := w.exists(ctx, tx.Exec, m, false)
-	_ = tx.Rollback()
-	if err == nil && !exists {
-		return errMarkDiscarded // or the mark was just purged; the next try shows which
-	}
-	return err
 }
 
 // responds reports whether the database answers a read. A mark that has timed out was then waiting for

@@ -116,7 +116,9 @@ func TestHandle_SerializesConcurrentDuplicates(t *testing.T) {
 	t.Parallel()
 	everyKind(t, func(t *testing.T, db *database) {
 		for _, commits := range []bool{true, false} {
-			b := db.newInbox(t, billing())
+			options := billing()
+			options.SameMessages = true
+			b := db.newInbox(t, options)
 			var broker settlemem.Broker
 			// Two consumers receive the same message.
 			one := broker.Queue("one")

@@ -30,7 +30,8 @@
 // # Message ids
 //
 // The id is Delivery.ID unless [Options] selects a header or a function. A message without an id
-// counts as a failed attempt, and is dead-lettered at the attempt limit.
+// counts as a failed attempt, and is dead-lettered at the attempt limit. The number of a table's row
+// is extended, so that it differs from that of any other row.
 //
 // Ids are kept indefinitely unless Options.Keep is set. To deduplicate in a transaction that you
 // manage yourself, use [Box.MarkIn].
@@ -69,6 +70,10 @@ type Options struct {
 	// handler must use the same name, and different handlers different names. Do not change it:
 	// under a new name, every message counts as new.
 	Consumer string
+	// SameMessages allows one Consumer on several queues of a process, as during a move between queues.
+	// It declares that equal ids in those queues are the same message, which is then handled once. Without
+	// it, a second queue fails to start, because the queues of a fan-out would skip each other's messages.
+	SameMessages bool
 	// Table is the name of the table. Several consumers may share it. The default is "inbox".
 	Table string
 	// Schema is the schema, database or attached database of the table. By default the inbox uses

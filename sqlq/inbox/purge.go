@@ -23,7 +23,7 @@ import (
 const (
 	// purgeRows is the most marks that one transaction deletes.
 	purgeRows = 500
-	// purgeEach is the number of messages between two purges. It is below purgeRows, so that
+	// purgeEach is the number of messages between two purges. A message has up to two marks, so
 	// purging keeps up.
 	purgeEach = 250
 	// purgeTimeout limits a purge that blocks a worker or the start of a session.

@@ -60,7 +60,7 @@ type checkedSource struct {
 	typed.Routes
 	box interface {
 		reserve(settle.Registration) (leave func() error, err error) // without I/O
-		ready(context.Context, settle.Registration) error
+		ready(context.Context, settle.Registration, settle.Place) (leave func(), err error)
 		purgeByTime(context.Context) (stop func())
 	}
 	timeout time.Duration // the handler's timeout, which Handle hides from the runtime
@@ -103,17 +103,20 @@ func (s *checkedSource) Open(ctx context.Context, r settle.Registration) (settle
 	if err != nil {
 		return nil, err
 	}
-	var c settle.Consumer
-	if err = s.box.ready(ctx, r); err == nil {
-		c, err = s.Source.Open(ctx, r)
-	}
+	leave, err := s.box.ready(ctx, r, s.Place())
 	if err != nil {
+		return nil, errors.Join(err, release())
+	}
+	c, err := s.Source.Open(ctx, r)
+	if err != nil {
+		leave()
 		return nil, errors.Join(err, release())
 	}
 	s.status.notify.Store(&r.Notify)
 	stopPurging := s.box.purgeByTime(ctx)
 	return &reservedConsumer{c, func() error {
 		stopPurging()
+		leave()
 		s.status.notify.CompareAndSwap(&r.Notify, nil)
 		return release()
 	}}, nil
@@ -162,13 +165,14 @@ func (b *Box[T]) reserve(r settle.Registration) (release func() error, err error
 	return b.native.HandlerRoom().Reserve(b.store.Source, "Workers", fmt.Sprintf("each of %d handlers holds a connection", r.Workers), ", or lower Workers", r.Workers)
 }
 
-// ready checks the pool and the table, and reports weakened guarantees to the runtime.
-func (b *Box[T]) ready(ctx context.Context, r settle.Registration) error {
+// ready checks the pool and the table, and reports weakened guarantees to the runtime. The inbox serves the
+// queue until leave is called.
+func (b *Box[T]) ready(ctx context.Context, r settle.Registration, queue settle.Place) (leave func(), err error) {
 	logs.Inherit(ctx, b.o.Logger)
 	pool := b.store.PoolWarnings(ctx)
 	t, err := b.open(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	longest := r.Timeout
 	if longest > 0 {
@@ -177,5 +181,5 @@ func (b *Box[T]) ready(ctx context.Context, r settle.Registration) error {
 	for _, weak := range slices.Concat(pool, t.weak, schema.Cuts(t.cuts, b.store.Source, longest)) {
 		r.Notify(settle.Notice{Kind: settle.NoticeWeakened, Err: weak})
 	}
-	return nil
+	return b.use(t, queue, true)
 }

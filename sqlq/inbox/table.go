@@ -34,8 +34,12 @@ func (b *Box[T]) definition() sqlq.Table {
 // caches it until the table may have changed.
 type layout struct {
 	*schema.Layout
-	insert string  // inserts the mark of :consumer and :id, unless it exists
-	find   string  // selects that mark as it is stored
+	insert string // inserts the mark of :consumer and :id, unless it exists
+	find   string // selects that mark as it is stored
+	// insertBare inserts the mark :number with the time of the mark :id. between selects the ids from :first to
+	// :last, and their times. See row_mark.go.
+	insertBare, between string
+
 	weak   []error // warnings about weakened guarantees
 	cuts   []schema.Cut
 	probed bool // the table has passed [Box.probe]
@@ -126,8 +130,14 @@ func (b *Box[T]) read(ctx context.Context, ex driver.Execer) (*layout, error) {
 	t := &layout{Layout: l}
 	t.insert = d.InsertNew(fmt.Sprintf("INSERT INTO %s (%s, %s, %s) VALUES (%s, %s, %s)", l.Ref(), l.Q(schema.RoleGroup), l.Q(schema.RoleKey), l.Q(schema.RoleCreatedAt),
 		l.In(schema.RoleGroup, ":consumer"), l.In(schema.RoleKey, ":id"), d.Now(l.Column(schema.RoleCreatedAt))), l.Q(schema.RoleGroup), l.Q(schema.RoleKey))
-	t.find = fmt.Sprintf("SELECT t.%s, t.%s FROM %s AS t WHERE t.%s = %s AND t.%s = %s", l.Q(schema.RoleGroup), l.Q(schema.RoleKey), l.Ref(),
-		l.Q(schema.RoleGroup), l.In(schema.RoleGroup, ":consumer"), l.Q(schema.RoleKey), l.In(schema.RoleKey, ":id"))
+	consumer := l.Q(schema.RoleGroup)
+	id := l.Q(schema.RoleKey)
+	whereID := fmt.Sprintf("FROM %s AS t WHERE t.%s = %s AND t.%s", l.Ref(), consumer, l.In(schema.RoleGroup, ":consumer"), id)
+	marked := whereID + " = " + l.In(schema.RoleKey, ":id")
+	t.find = fmt.Sprintf("SELECT t.%s, t.%s %s", consumer, id, marked)
+	t.insertBare = d.InsertNew(fmt.Sprintf("INSERT INTO %s (%s, %s, %s) SELECT t.%[2]s, %[5]s, t.%[4]s %[6]s",
+		l.Ref(), consumer, id, l.Q(schema.RoleCreatedAt), l.In(schema.RoleKey, ":number"), marked), consumer, id)
+	t.between = fmt.Sprintf("SELECT t.%s, %s %s BETWEEN %s AND %s", id, l.Out(schema.RoleCreatedAt, "t"), whereID, l.In(schema.RoleKey, ":first"), l.In(schema.RoleKey, ":last"))
 	reason, fix, refused, err := d.Unsafe(ctx, ex, l.Place(), b.o.Table)
 	switch {
 	case err != nil:

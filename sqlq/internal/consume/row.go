@@ -30,6 +30,7 @@ type row struct {
 	priority    int64
 	unique      string    // its unique key at the claim
 	batch       string    // the id of its job batch, or empty
+	named       bool      // its publisher set Message.ID
 	noPriority  bool      // its Priority column is NULL
 	resumed     bool      // it has an expiry, and had stored a step before this claim
 	ordered     bool      // it belongs to a sequence of a FIFO queue
@@ -117,7 +118,10 @@ func (s *core) newRow(scan *schema.Scanner) *row {
 			s.reg.Logger.Error("message has unreadable headers", "id", r.ID, "error", err,
 				"hint", "the Headers column must hold a JSON object; the handler gets its text in the header "+sqlq.HeaderUnreadable)
 		}
-		r.ID = cmp.Or(schema.TakeHeader(h, sqlq.MessageIDHeader), r.ID)
+		if id := schema.TakeHeader(h, sqlq.MessageIDHeader); id != "" {
+			r.ID = id
+			r.named = true
+		}
 		r.CorrelationID = schema.TakeHeader(h, settle.HeaderCorrelationID)
 		r.Type = schema.TakeHeader(h, settle.HeaderType)
 		r.ContentType = schema.TakeHeader(h, settle.HeaderContentType)
