@@ -19,8 +19,8 @@ var _ deadletter.Source = (*Queue)(nil)
 // The time of dead-lettering is kept in the RetryAfter column. It is unknown if the table has no
 // such column, or if a custom Statements.DeadLetter does not name it.
 //
-// A row that changed its group does not record its origin, and is redriven to this queue. Give
-// each queue its own dead-letter group. A dead-letter table keeps the original groups.
+// A dead letter in a group returns to the queue that its headers record, or to this queue if they
+// record none. A dead-letter table keeps the original groups.
 func (q *Queue) DeadLetters(name string) deadletter.Queue {
 	return q.admin.DeadLetters(name)
 }
