@@ -120,9 +120,8 @@
 //
 // To hold back the next job with the same unique key, Cancel inserts a row into the group
 // "QUEUE/unique". That needs the Group column, and the same columns and claim as a superseding job.
-// If the database rejects the row, for example for lack of the INSERT privilege, the job is still
-// cancelled. A warning then says that the two jobs may overlap. With an advisory lock, the row
-// expires after 5 s if no consumer is running the job.
+// If the database rejects the row, for example for lack of the INSERT privilege, Cancel fails. With
+// an advisory lock, the row expires after 5 s if no consumer is running the job.
 //
 // With a row lock or FIFO, Cancel leaves a request in the group "QUEUE/cancel". CancelIn never waits,
 // and returns [ErrInFlight] instead.

@@ -94,25 +94,29 @@ func startUniqueJob(t *testing.T, q *engine.Queue, key string) string {
 	return sqltest.Receive(t, sqltest.Open(t, q, settle.Registration{}), 1)[0].ID
 }
 
-func TestCancel_RunningUniqueJobNeedsNoInsertPrivilege(t *testing.T) {
+func TestCancel_FailsForARunningUniqueJobWithoutTheInsertPrivilege(t *testing.T) {
 	eachAccountIn(t, sqltest.ExtendedOnMySQL, func(t *testing.T, owner *engine.Database, account func(string) *engine.Database) {
 		table := sqlq.Standard("jobs", "main")
 		q := sqltest.Create(t, owner, table)
 		db := account("SELECT, UPDATE, DELETE")
-		log := captureLog(db)
 		restricted := engine.NewQueue(db, table)
 
-		require.NoError(t, restricted.Cancel(t.Context(), startUniqueJob(t, q, "a")))
-		id := startUniqueJob(t, q, "b")
-		require.NoError(t, db.Commit(t.Context(), func(tx engine.Execer) error { return restricted.CancelIn(t.Context(), tx, id) }))
-		assert.Zero(t, sqltest.One[int](t, owner, "SELECT count(*) FROM jobs"))
-		assert.Equal(t, 1, strings.Count(log.String(), "may overlap"), log.String())
+		id := startUniqueJob(t, q, "a")
+		assert.ErrorContains(t, restricted.Cancel(t.Context(), id), "grant the INSERT privilege")
+		assert.ErrorContains(t, db.Commit(t.Context(), func(tx engine.Execer) error { return restricted.CancelIn(t.Context(), tx, id) }), "grant the INSERT privilege")
+
+		waiting, err := q.Enqueue(t.Context(), settle.Message{Unique: settle.Unique{Key: "b"}})
+		require.NoError(t, err)
+		result, err := restricted.ChangeJobs(t.Context(), []string{id, waiting[0].ID}, sqlq.JobChange{Action: sqlq.JobCancel})
+		require.NoError(t, err)
+		assert.Equal(t, 1, result.Done, "a waiting job needs no hold")
+		assert.Equal(t, 1, result.Failed)
+		assert.Equal(t, "a", sqltest.One[string](t, owner, "SELECT max(unique_key) FROM jobs"))
 	})
 }
 
-func TestCancel_RunningUniqueJobInATableThatRejectsHolds(t *testing.T) {
+func TestCancel_FailsForARunningUniqueJobInATableThatRejectsHolds(t *testing.T) {
 	eachDatabase(t, func(t *testing.T, db *engine.Database) {
-		log := captureLog(db)
 		table := sqlq.Standard("jobs", "main")
 		sqltest.Create(t, db, table)
 		if db.Dialect.Name() == "sqlite" {
@@ -121,9 +125,8 @@ func TestCancel_RunningUniqueJobInATableThatRejectsHolds(t *testing.T) {
 			sqltest.Exec(t, db, "ALTER TABLE jobs ADD CHECK (queue = 'main')")
 		}
 		q := engine.NewQueue(db, table)
-		require.NoError(t, q.Cancel(t.Context(), startUniqueJob(t, q, "a")))
-		assert.Zero(t, sqltest.One[int](t, db, "SELECT count(*) FROM jobs"))
-		assert.Contains(t, log.String(), "may overlap")
+		assert.ErrorContains(t, q.Cancel(t.Context(), startUniqueJob(t, q, "a")), `allow rows in the group "main/unique"`)
+		assert.Equal(t, 1, sqltest.One[int](t, db, "SELECT count(*) FROM jobs"))
 	})
 }
 

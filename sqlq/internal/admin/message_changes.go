@@ -226,8 +226,7 @@ func (m *messages) setCancelled(vs *schema.Values) {
 const cancelNoticeTime = 5 * time.Second
 
 // holdRunningKey keeps the next message with a row's unique key from starting while the row's
-// handler runs. The key itself becomes free, so that such a message is not lost as a duplicate. If
-// the database rejects the hold, the cancellation continues without it.
+// handler runs. The key itself becomes free, so that such a message is not lost as a duplicate.
 func (m *messages) holdRunningKey(ctx context.Context, ex driver.Execer, vs schema.Values) error {
 	if m.runningKey == nil {
 		return nil
@@ -252,9 +251,9 @@ func (m *messages) holdRunningKey(ctx context.Context, ex driver.Execer, vs sche
 	if class := database.Classify(db, err); class.Kind == schema.Away || !class.Answered {
 		return err
 	}
-	database.WarnOnce(db, m.l.Ref(), "a cancelled job may overlap with the next job of its unique key", "error", err,
-		"hint", fmt.Sprintf("grant the INSERT privilege, and allow rows in the group %q", vs.Unique.Group))
-	return nil
+	// err is not wrapped, so that a bulk change continues with the other jobs.
+	return settle.Permanent(fmt.Errorf("the job is running, and the row that holds back the next job of its unique key was rejected (%v); "+
+		"grant the INSERT privilege, and allow rows in the group %q", err, vs.Unique.Group))
 }
 
 var errExpiresFirst = settle.Permanent(errors.New("the message would expire before it is due"))
