@@ -103,9 +103,7 @@ func (s *core) newRow(scan *schema.Scanner) *row {
 	if scan.Created > 0 && scan.Created < math.MaxInt64 {
 		r.Published = time.UnixMicro(scan.Created)
 	}
-	if expires := schema.ExpiryBeforeCompletion(scan.Expires); expires > 0 && expires < math.MaxInt64 {
-		r.Expires = time.UnixMicro(expires)
-	}
+	r.setExpiry(scan.Expires)
 	if s.layout.Has(schema.RoleAttempt) {
 		r.Attempt = int(scan.Attempt)
 		if !s.layout.Locked() {
