@@ -385,7 +385,8 @@ func TestOpen_ReportsMissingGroup(t *testing.T) {
 	topics := sqlq.Standard("topics", "emails")
 	topics.Group = "topic"
 	newQueue(t, db, topics)
-	sqltest.CheckOpen(t, db.Queue(sqlq.Standard("topics", "")), "", `required column "topic" has no role`, "")
+	warnings := sqltest.OpenWarnings(t, db.Queue(sqlq.Standard("topics", "")), settle.Options{})
+	assert.Contains(t, strings.Join(warnings, "\n"), `required column "topic" has no role`)
 	assert.Empty(t, sqltest.OpenWarnings(t, db.Queue(sqlq.Standard("jobs", "emails")), settle.Options{}))
 }
 

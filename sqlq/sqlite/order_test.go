@@ -125,7 +125,7 @@ func TestFIFO_OneRowInFlightPerKey(t *testing.T) {
 	again := sqltest.Receive(t, other, 9)
 	assert.Equal(t, []string{"a-1"}, sqltest.Bodies(again), "a retried row stays first in its key")
 	require.NoError(t, sqltest.Settle(other, again[0], settle.Verdict{Action: settle.ActionRetry, Delay: time.Hour}))
-	assert.Equal(t, []string{"a-2"}, sqltest.Bodies(sqltest.Receive(t, c, 9)), "a delayed row goes behind rows that are due earlier")
+	sqltest.RequireNoDelivery(t, c, "a delayed row stays first in its key")
 }
 
 func TestFIFO_WithoutKeysOrdersWholeQueue(t *testing.T) {
