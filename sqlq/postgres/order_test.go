@@ -93,10 +93,7 @@ func TestFIFO_KeepsOneRowPerKeyInFlight(t *testing.T) {
 	a := sqltest.Receive(t, c, 8)
 	require.Equal(t, []string{"a1"}, sqltest.Bodies(a), "a head that is retried stays the head")
 	require.NoError(t, sqltest.Settle(c, a[0], settle.Verdict{Action: settle.ActionRetry, Delay: time.Hour}))
-	a = sqltest.Receive(t, c, 8)
-	require.Equal(t, []string{"a2"}, sqltest.Bodies(a), "a head that is delayed goes behind what is due before it")
-	require.NoError(t, sqltest.Settle(c, a[0], ack))
-	require.Equal(t, []string{"a3"}, sqltest.Bodies(sqltest.Receive(t, c, 8)))
+	sqltest.RequireNoDelivery(t, c, "a head that is delayed stays the head")
 }
 
 func TestFIFO_WithoutKeysRunsOneRowAtATime(t *testing.T) {
