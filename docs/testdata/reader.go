@@ -133,6 +133,12 @@ func _() {
 	var saveClicks settle.BatchHandler
 }
 
+// dead-letters.md
+func _() {
+	var rt *settle.Runtime
+	var source settle.Source
+}
+
 // from-asynq.md
 func _() {
 	var email Email
