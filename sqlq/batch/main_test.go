@@ -271,7 +271,7 @@ func (f *fixture) sql(text string) {
 
 func (f *fixture) redrive(from, to string) {
 	f.t.Helper()
-	result, err := deadletter.Redrive(f.t.Context(), f.queue(to).DeadLetters(from), deadletter.Filter{AllowLive: true}, deadletter.Options{})
+	result, err := deadletter.Redrive(f.t.Context(), f.queue(to).DeadLetters(from), deadletter.Filter{AllowLive: true}, deadletter.Options{To: to})
 	require.NoError(f.t, err)
 	require.Positive(f.t, result.Done)
 }
