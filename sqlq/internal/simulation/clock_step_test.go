@@ -269,16 +269,14 @@ func TestClockStep_MovesTheEndOfAUniqueWindow(t *testing.T) {
 }
 
 // The database's clock sets the deadline, and the consumer's checks it. On SQLite, they are the same.
-func TestClockStep_ShiftsTheExpiryOfNewJobs(t *testing.T) {
+func TestClockStep_DoesNotExpireNewJobs(t *testing.T) {
 	clockTrial{
 		before: func(*clockSite) {},
 		after: func(s *clockSite) {
 			s.enqueue(1, task{Name: "short"}, job.Expires(time.Minute))
 			s.enqueue(1, task{Name: "long"}, job.Expires(2*time.Hour))
 			s.expect(time.Second, "long", 1)
-			if s.kind != sqltest.SQLite {
-				s.expect(0, "short", s.either(0, 1))
-			}
+			s.expect(time.Second, "short", 1)
 		},
 	}.run(t)
 }
