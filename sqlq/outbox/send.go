@@ -1,7 +1,6 @@
 package outbox
 
 import (
-	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -280,8 +279,8 @@ func (s *session) read(ctx context.Context, ex driver.Execer, records []*record,
 		r.marked = marked > 0
 		r.size = length
 		r.message = settle.Message{
-			To: to.String, Key: r.d.Key, Body: body, Headers: r.d.Headers, CorrelationID: r.d.CorrelationID, Type: r.d.Type, ContentType: r.d.ContentType,
-			ContentEncoding: r.d.ContentEncoding, ReplyTo: r.d.ReplyTo,
+			ID: r.d.ID, To: to.String, Key: r.d.Key, Body: body, Headers: r.d.Headers, CorrelationID: r.d.CorrelationID, Type: r.d.Type,
+			ContentType: r.d.ContentType, ContentEncoding: r.d.ContentEncoding, ReplyTo: r.d.ReplyTo,
 		}
 		if text, unreadable := r.d.Headers[sqlq.HeaderUnreadable].(string); unreadable { // in the side table
 			if _, err := schema.DecodeHeaders([]byte(text)); err != nil {
@@ -299,7 +298,7 @@ func (s *session) read(ctx context.Context, ex driver.Execer, records []*record,
 	return b.explain("reading records", err)
 }
 
-// prepareMessage restores a message's fields from its headers, and sets its ID and the record id header.
+// prepareMessage restores a message's fields from its headers, and sets the record id header.
 func (s *session) prepareMessage(r *record) {
 	m := &r.message
 	headers := m.Headers.Clone()
@@ -308,7 +307,6 @@ func (s *session) prepareMessage(r *record) {
 	}
 	m.Headers = headers
 	unpack(m)
-	m.ID = cmp.Or(m.ID, r.idText)
 	delete(headers, s.Box.o.Header) // it may have been copied from another message
 	delete(headers, legacyHeader)
 	delete(headers, digestHeader)
