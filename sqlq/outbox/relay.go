@@ -317,6 +317,7 @@ func (r *Relay) open(ctx context.Context) (*session, error) {
 		return nil, err
 	}
 	replacer := s.c.(schema.ChangeReplacer)
+	replacer.YieldOnDelay() // a record that was sent must not block its key while it waits for its mark
 	err = errors.Join(
 		replacer.ReplaceChange(schema.EventDrop, s.parkChange(true)),
 		replacer.ReplaceChange(schema.EventDefer, s.parkChange(false)),

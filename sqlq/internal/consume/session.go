@@ -32,6 +32,7 @@ type core struct {
 	fixed         schema.Values   // the parameters common to all statements, except the time
 	transactional bool            // handlers have transactions
 	filtered      bool            // rows may be hidden, and a warning was logged
+	yieldsOnDelay bool            // see [schema.ChangeReplacer]
 	rules         rules           // of the form
 	deadKey       schema.QueueKey // the dead-letter queue, or zero
 	holder        holder

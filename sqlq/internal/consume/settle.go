@@ -175,7 +175,7 @@ func (s *core) event(j *job) schema.Event {
 	if e == schema.EventRelease && j.fit != fitAll {
 		return schema.EventFree
 	}
-	if j.row.ordered && j.s.Verdict.Cause != errYields {
+	if j.row.ordered && !s.yieldsOnDelay && j.s.Verdict.Cause != errYields {
 		switch e {
 		case schema.EventRetryAfter:
 			return schema.EventRetryInPlace

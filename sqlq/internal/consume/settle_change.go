@@ -8,3 +8,6 @@ var _ schema.ChangeReplacer = (*consumer)(nil)
 func (s *consumer) ReplaceChange(e schema.Event, change schema.ChangeFunc) error {
 	return s.stmts.Replace(s.layout, e, change, s.source)
 }
+
+// YieldOnDelay implements [schema.ChangeReplacer].
+func (s *consumer) YieldOnDelay() { s.yieldsOnDelay = true }

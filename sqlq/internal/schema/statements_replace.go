@@ -8,6 +8,9 @@ type ChangeReplacer interface {
 	// ReplaceChange makes the consumer apply an event with another change. Unlike a custom statement, the
 	// change settles many rows with one statement. Call it before the consumer has received a row.
 	ReplaceChange(e Event, change ChangeFunc) error
+	// YieldOnDelay makes a delayed FIFO row go behind the rows that are due earlier, instead of blocking
+	// its key. Call it before the consumer has received a row.
+	YieldOnDelay()
 }
 
 // Replace compiles the statements of an event from a change other than that of [ChangeFor]. source names the
