@@ -27,8 +27,8 @@ type Browser interface {
 	// exact total.
 	CountJobs(ctx context.Context, deadLetter string) ([]JobCount, error)
 	// Jobs returns a page of the jobs in one state. Ready jobs are in the order in which they will
-	// run. Scheduled, retrying and running jobs are sorted by due time, and completed and dead jobs
-	// newest first. A call does a bounded amount of work; see [JobPage].Stopped.
+	// run. Completed and dead jobs are sorted newest first, and all others by due time. A call does a
+	// bounded amount of work; see [JobPage].Stopped.
 	//
 	// Use Jobs to browse or search one state, [Queue].List to visit every message, and
 	// [Browser].SelectJobs for the ids of a bulk change.
@@ -71,6 +71,24 @@ const (
 	JobDead      JobState = "dead"      // dead-lettered
 )
 
+// These values stand for several states in [JobFilter].State and [JobChange].IfState. A job that moves
+// between those states stays selected. No job has one of them as its Status.
+const (
+	JobWaiting    JobState = "waiting"    // ready, scheduled or retrying
+	JobUnfinished JobState = "unfinished" // waiting or running
+)
+
+// Includes reports whether s is the state other, or stands for it.
+func (s JobState) Includes(other JobState) bool {
+	switch other {
+	case JobReady, JobScheduled, JobRetrying, JobWaiting:
+		return s == other || s == JobWaiting || s == JobUnfinished
+	case JobRunning:
+		return s == other || s == JobUnfinished
+	}
+	return s == other
+}
+
 // JobStates returns all states in display order.
 func JobStates() []JobState {
 	return []JobState{JobReady, JobScheduled, JobRetrying, JobRunning, JobCompleted, JobDead}
@@ -105,8 +123,11 @@ type Job struct {
 // JobFilter selects jobs. Every field that is set must match. Values are compared literally; there
 // are no wildcards.
 type JobFilter struct {
-	// State is required.
+	// State is required. It may be [JobWaiting] or [JobUnfinished].
 	State JobState
+	// Failed selects the waiting jobs that have spent an attempt or have a last error, whether or not
+	// they are due. Those that are not yet due are listed first.
+	Failed bool
 	// DeadLetter is the queue's [settle.Options].DeadLetter. JobDead requires it, and the other
 	// states ignore it.
 	DeadLetter string
@@ -189,7 +210,8 @@ type JobChange struct {
 	Action JobAction
 	// Priority is the new priority for JobSetPriority.
 	Priority int
-	// IfState, if set, skips the jobs that are no longer in this state.
+	// IfState, if set, skips the jobs that are no longer in this state. With [JobWaiting], JobRunNow
+	// counts a job that is already due as done.
 	IfState JobState
 	// Progress, if set, is called after each transaction, on the caller's goroutine.
 	Progress func(JobResult)

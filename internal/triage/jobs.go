@@ -7,8 +7,8 @@ import (
 	"github.com/settlemq/settle/sqlq/control"
 )
 
-// orDue stands for the retrying jobs with the failed jobs that are due. Finding those may scan a backlog.
-const orDue sqlq.JobState = "retrying or due"
+// orDue stands for the failed jobs, including those that are due. Finding those may scan a backlog.
+const orDue = sqlq.JobWaiting
 
 // likelyStates has the states in which the jobs of a problem may be, the most informative first.
 var likelyStates = map[control.AttentionKind][]sqlq.JobState{
@@ -21,16 +21,16 @@ var likelyStates = map[control.AttentionKind][]sqlq.JobState{
 }
 
 // StateOfJobs returns a state in which a table has jobs that a is about, so that advice does not lead to an
-// empty list. It returns "" if there is none. For failures, the retrying jobs are those of [WithDue].
+// empty list. It returns "" if there is none. For failures, JobRetrying also stands for the failed jobs
+// that are due.
 func StateOfJobs(ctx context.Context, a control.Attention, table sqlq.Browser, deadLetter string) sqlq.JobState {
 	for _, state := range likelyStates[a.Kind] {
-		jobs := table
-		if state == orDue {
-			state = sqlq.JobRetrying
-			jobs = WithDue(table, table)
-		}
 		filter := sqlq.JobFilter{State: state, Type: a.Name, DeadLetter: deadLetter}
-		page, err := jobs.Jobs(ctx, sqlq.JobQuery{JobFilter: filter, Limit: 1, Preview: 1})
+		if state == orDue {
+			filter.Failed = true
+			state = sqlq.JobRetrying
+		}
+		page, err := table.Jobs(ctx, sqlq.JobQuery{JobFilter: filter, Limit: 1, Preview: 1})
 		if err == nil && (len(page.Jobs) > 0 || page.Stopped) { // a list that fails is no advice either
 			return state
 		}

@@ -28,6 +28,8 @@ func Browser(t *testing.T, db *engine.Database, textID string, other sqlq.Form) 
 		"pages":     browsePages,
 		"stops":     browseStops,
 		"changes":   browseChanges,
+		"waiting":   browseWaiting,
+		"moving":    browseMoving,
 		"again":     browseRunAgain,
 		"edit":      browseEdit,
 		"old":       browseOldTable,

@@ -31,6 +31,9 @@ type skipError string
 
 func (e skipError) Error() string { return string(e) }
 
+// errDue is why a ready job is not made due.
+const errDue = skipError("it is already due")
+
 // errOneByOne ends a batch whose jobs must be changed one at a time.
 var errOneByOne = errors.New("the batch needs separate transactions")
 
@@ -77,13 +80,14 @@ func (q *Queue) ChangeJobs(ctx context.Context, ids []string, c sqlq.JobChange) 
 
 func (b *bulkChange) validate() error {
 	name := b.q.name
+	if err := b.q.checkStateName("IfState", b.IfState); err != nil && b.IfState != "" {
+		return err
+	}
 	switch {
 	case b.alteration("") == nil:
 		return schema.ConfigError(name, "Action", fmt.Sprintf("%q is not an action", b.Action), "use JobRunNow, JobRunAgain, JobCancel or JobSetPriority")
 	case b.IfState == sqlq.JobCompleted || b.IfState == sqlq.JobDead:
 		return fmt.Errorf("%s: %s jobs have finished and cannot be changed; JobRunAgain repeats completed jobs, and package deadletter redrives dead jobs: %w", name, b.IfState, errors.ErrUnsupported)
-	case b.IfState != "" && !slices.Contains(sqlq.JobStates(), b.IfState):
-		return schema.ConfigError(name, "IfState", fmt.Sprintf("%q is not a job state", b.IfState), fmt.Sprintf("use one of %v", sqlq.JobStates()))
 	case b.Action == sqlq.JobRunNow && b.later == nil:
 		return fmt.Errorf("%s: the table has no RetryAfter column, so every job is already due: %w", name, errors.ErrUnsupported)
 	case b.Action == sqlq.JobSetPriority && b.priority == nil:
@@ -111,10 +115,10 @@ func (b *bulkChange) alteration(id string) *alteration {
 // skip returns why a job in the given state is left unchanged, or nil.
 func (b *bulkChange) skip(state sqlq.JobState) error {
 	switch {
-	case b.IfState != "" && state != b.IfState:
+	case b.IfState != "" && !b.IfState.Includes(state):
 		return skipError(fmt.Sprintf("it is %s, no longer %s", state, b.IfState))
 	case b.Action == sqlq.JobRunNow && state == sqlq.JobReady: // a new due time would move it behind the backlog
-		return skipError("it is already due")
+		return errDue
 	}
 	return nil
 }
@@ -253,7 +257,7 @@ func (b *bulkChange) alone(ctx context.Context, id string) error {
 	switch err := b.q.alter(ctx, a, b.notify); {
 	case err != nil && skipped != nil:
 		return skipped
-	case errors.Is(err, sqlq.ErrInFlight) && b.Action == sqlq.JobCancel && (b.IfState == "" || b.IfState == sqlq.JobRunning):
+	case errors.Is(err, sqlq.ErrInFlight) && b.Action == sqlq.JobCancel && (b.IfState == "" || b.IfState.Includes(sqlq.JobRunning)):
 		return b.q.cancelRunning(ctx, id, err)
 	default:
 		return err
@@ -277,7 +281,7 @@ func (b *bulkChange) fatal(ctx context.Context, err error) bool {
 // record counts the outcome for one job.
 func (b *bulkChange) record(id string, err error) {
 	r := &b.result
-	if err == nil {
+	if err == nil || errors.Is(err, errDue) && b.IfState == sqlq.JobWaiting {
 		r.Done++
 		return
 	}

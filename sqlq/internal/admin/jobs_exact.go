@@ -157,7 +157,7 @@ func (s *jobSearch) listRows(ctx context.Context, table, condition string) (all 
 	err = s.query(ctx, s.q.db.Dialect.First(text, maxKeyRows+1), s.exact.args, func(rows driver.Rows) error {
 		var c candidate
 		err := rows.Scan(&c.ID, &c.state, &c.Attempt)
-		if c.ID != nil && s.status(sqlq.State(c.state), c.Attempt) == s.filter.State {
+		if c.ID != nil && s.filter.State.Includes(s.status(sqlq.State(c.state), c.Attempt)) {
 			s.exact.ids = append(s.exact.ids, c.ID)
 		}
 		n++

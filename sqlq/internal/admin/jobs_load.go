@@ -51,8 +51,9 @@ func (s *jobSearch) collectJobs(ctx context.Context, ids []any, n, preview int) 
 	}
 	var jobs []sqlq.Job
 	for _, id := range ids {
-		if job := loaded[schema.IDText(id)]; job.Status == s.filter.State {
+		if job := loaded[schema.IDText(id)]; s.filter.State.Includes(job.Status) {
 			jobs = append(jobs, job)
+			delete(loaded, job.ID) // the scan finds a job again if its due time changes
 		}
 	}
 	return jobs, nil

@@ -58,7 +58,7 @@ func (s *jobSearch) columns(st *stream, c *candidate) (fields string, dest []any
 	add(f.Type+f.ID+f.Text != "", schema.RoleHeaders, &c.Headers)
 	add(f.Key+f.Text != "", schema.RoleKey, &c.Key)
 	add(f.Key != "", schema.RoleUnique, &c.unique)
-	add(f.Text+f.CauseID != "", schema.RoleCause, &c.cause)
+	add(f.Text+f.CauseID != "" || f.Failed, schema.RoleCause, &c.cause)
 	add(f.Final != "", schema.RoleFinalState, &c.final)
 	if s.readsBody() {
 		prefix, size := l.PayloadPrefix(inlineText)
@@ -72,9 +72,9 @@ func (s *jobSearch) columns(st *stream, c *candidate) (fields string, dest []any
 func (s *jobSearch) match(c *candidate) bool {
 	f := &s.filter
 	cause := schema.Unmarked(c.cause.String)
-	if s.status(sqlq.State(c.state), c.Attempt) != f.State || !s.existed(c.ID, c.Created) ||
+	if !f.State.Includes(s.status(sqlq.State(c.state), c.Attempt)) || !s.existed(c.ID, c.Created) ||
 		lacks(c.Headers, f.Type) || lacks(c.Headers, f.ID) || f.Key != "" && f.Key != c.Key.String && f.Key != c.unique.String ||
-		f.CauseID != "" && !reason.HasJob(cause, int(c.Attempt-1), f.CauseID) {
+		!s.selectsFailure(cause, int(c.Attempt-1)) {
 		c.size = 0 // its body does not matter
 		return false
 	}
@@ -103,8 +103,14 @@ func (s *jobSearch) selects(job *sqlq.Job) bool {
 	return (f.Type == "" || f.Type == m.Type) && (f.Final == "" || f.Final == job.Final) &&
 		(f.Key == "" || f.Key == m.Key || f.Key == job.UniqueKey) &&
 		(f.Text == "" || s.text.InMessage(m, job.Cause)) &&
-		(f.CauseID == "" || reason.HasJob(job.Cause, job.Attempts, f.CauseID)) &&
+		s.selectsFailure(job.Cause, job.Attempts) &&
 		(f.Argument == "" || s.hasArgument(m.Body))
+}
+
+// selectsFailure applies the filter's Failed and CauseID.
+func (s *jobSearch) selectsFailure(cause string, attempts int) bool {
+	f := &s.filter
+	return (!f.Failed || cause != "" || attempts > 0) && (f.CauseID == "" || reason.HasJob(cause, attempts, f.CauseID))
 }
 
 // hasArgument applies the filter's Argument to a job that meets its other conditions.
@@ -121,7 +127,7 @@ func (s *jobSearch) hasArgument(body []byte) bool {
 func (s *jobSearch) mayHaveFailed() string {
 	l := s.l
 	f := &s.filter
-	if f.State != sqlq.JobReady || f.CauseID == "" || reason.Has("", f.CauseID) || !l.Has(schema.RoleAttempt) {
+	if !f.Failed && (!f.State.Includes(sqlq.JobReady) || f.CauseID == "" || reason.Has("", f.CauseID)) || !l.Has(schema.RoleAttempt) {
 		return ""
 	}
 	condition := fmt.Sprintf("t.%s > 1", l.Q(schema.RoleAttempt))

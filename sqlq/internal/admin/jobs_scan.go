@@ -7,10 +7,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/internal/driver"
@@ -32,6 +34,9 @@ type stream struct {
 	// narrow is an optional condition that a row t must also meet. No index needs to serve it, because
 	// it is applied to one window of the range at a time. Its parameters are in args.
 	narrow string
+	// later reports that the stream is read only after those before it have ended, instead of being
+	// merged with them.
+	later bool
 
 	// These fields are set only for a stream over several groups, which is not one range.
 	args         schema.Args // of where and narrow
@@ -78,20 +83,20 @@ func (c *cursor) String() string {
 	return base64.RawURLEncoding.EncodeToString(text)
 }
 
-// resume returns the streams of a state and their priorities, positioned at the cursor after.
-func (j *jobs) resume(ctx context.Context, state sqlq.JobState, after string) (streams []*stream, levels []int64, err error) {
+// resume returns the streams of a filter and their priorities, positioned at the cursor after.
+func (j *jobs) resume(ctx context.Context, f sqlq.JobFilter, after string) (streams []*stream, levels []int64, err error) {
 	if after == "" {
-		if state != sqlq.JobCompleted {
+		if f.State != sqlq.JobCompleted {
 			levels, err = j.levels(ctx)
 		}
-		return j.listed(state, levels), levels, err
+		return j.listed(f, levels), levels, err
 	}
 	var c cursor
 	text, err := base64.RawURLEncoding.DecodeString(after)
-	if err != nil || json.Unmarshal(text, &c) != nil || c.State != state || len(c.Levels) > schema.MaxLevels {
+	if err != nil || json.Unmarshal(text, &c) != nil || c.State != f.State || len(c.Levels) > schema.MaxLevels {
 		return nil, nil, errCursor
 	}
-	if streams = j.listed(state, c.Levels); len(streams) != len(c.Positions) {
+	if streams = j.listed(f, c.Levels); len(streams) != len(c.Positions) {
 		return nil, nil, errCursor
 	}
 	for i, s := range streams {
@@ -103,13 +108,46 @@ func (j *jobs) resume(ctx context.Context, state sqlq.JobState, after string) (s
 	return streams, c.Levels, nil
 }
 
-// listed returns the ranges that a search for a state reads.
-func (j *jobs) listed(state sqlq.JobState, levels []int64) []*stream {
-	all := j.streams(state, levels)
-	if (state == sqlq.JobScheduled || state == sqlq.JobRetrying) && j.keepsPositions() {
+// listed returns the ranges that a list reads.
+func (j *jobs) listed(f sqlq.JobFilter, levels []int64) []*stream {
+	if f.State == sqlq.JobWaiting && f.Failed && j.l.Has(schema.RoleRetryAfter) { // a backlog must not hide the retries
+		due := j.streams(sqlq.JobReady, levels)
+		for _, st := range due {
+			st.later = true
+		}
+		return append(j.streams(sqlq.JobRetrying, levels), due...)
+	}
+	all := j.streams(f.State, levels)
+	if (f.State == sqlq.JobScheduled || f.State == sqlq.JobRetrying) && j.keepsPositions() {
 		all = append(all, j.streams(sqlq.JobReady, levels)...)
 	}
+	for _, st := range all {
+		st.narrow = j.mayHaveState(f.State)
+	}
 	return all
+}
+
+// passes yields the ranges that a selection reads, one pass at a time.
+//
+// The due time of a waiting job may change during a pass. A retry moves the job ahead of the scan. A job
+// that is made due may move behind it, so a second pass reads the jobs that became due during the first.
+func (j *jobs) passes(state sqlq.JobState, levels []int64) iter.Seq[[]*stream] {
+	return func(yield func([]*stream) bool) {
+		began := time.Now()
+		if !yield(j.listed(sqlq.JobFilter{State: state}, levels)) || !state.Includes(sqlq.JobWaiting) {
+			return
+		}
+		const margin = 3 * time.Second // for the precision of the column
+		ago := strconv.FormatInt(-(time.Since(began) + margin).Round(time.Second).Microseconds(), 10)
+		var recent []*stream
+		for _, st := range j.streams(sqlq.JobReady, levels) {
+			if i := slices.IndexFunc(st.keys, func(k sortKey) bool { return k.role == schema.RoleRetryAfter }); i >= 0 {
+				st.keys[i].from = "t." + j.l.Q(schema.RoleRetryAfter) + " >= " + j.q.db.Dialect.Later(j.l.Column(schema.RoleRetryAfter), "("+ago+")")
+				recent = append(recent, st)
+			}
+		}
+		yield(recent)
+	}
 }
 
 // levels returns the highest priorities that the queue's rows have, highest first.
@@ -173,6 +211,8 @@ func (j *jobs) streams(state sqlq.JobState, levels []int64) (all []*stream) {
 			with("", sortKey{role: schema.RoleRetryAfter, descending: true, to: due + " IS NOT NULL"})
 		case delayed:
 			with("", sortKey{role: schema.RoleRetryAfter, from: due + " > " + now})
+		case state.Includes(sqlq.JobWaiting):
+			with("", sortKey{role: schema.RoleRetryAfter, from: due + " IS NOT NULL"})
 		default:
 			with("", sortKey{role: schema.RoleRetryAfter, to: due + " <= " + now})
 		}

@@ -62,8 +62,10 @@ func (q *Queue) SelectJobs(ctx context.Context, f sqlq.JobFilter) ([]string, err
 	if err == nil {
 		ids, err = s.byRowID(ctx)
 	}
-	if err == nil {
-		ids, err = s.collect(ctx, ids, math.MaxInt)
+	for s.streams = range s.passes(f.State, s.levels) {
+		if err == nil && !s.onlyRowID() {
+			ids, err = s.collect(ctx, ids, math.MaxInt)
+		}
 	}
 	if err != nil {
 		return nil, s.failed(fmt.Sprintf("selecting %s jobs", f.State), err)
@@ -108,11 +110,22 @@ type jobSearch struct {
 
 // checkState returns an error unless the table can list the state of f.
 func (q *Queue) checkState(f sqlq.JobFilter) error {
-	if !slices.Contains(sqlq.JobStates(), f.State) {
-		return schema.ConfigError(q.name, "State", fmt.Sprintf("%q is not a job state", f.State), fmt.Sprintf("use one of %v", sqlq.JobStates()))
+	if err := q.checkStateName("State", f.State); err != nil {
+		return err
+	}
+	if f.Failed && !sqlq.JobWaiting.Includes(f.State) {
+		return schema.ConfigError(q.name, "Failed", fmt.Sprintf("it selects among waiting jobs, but the State is %q", f.State), "use the State JobWaiting")
 	}
 	if why := q.unknown(f.State, f.DeadLetter); why != "" {
 		return fmt.Errorf("%s: cannot list %s jobs: %s: %w", q.name, f.State, why, errors.ErrUnsupported)
+	}
+	return nil
+}
+
+// checkStateName returns an error unless the value of a field is a state, or stands for several.
+func (q *Queue) checkStateName(field string, s sqlq.JobState) error {
+	if all := append(sqlq.JobStates(), sqlq.JobWaiting, sqlq.JobUnfinished); !slices.Contains(all, s) {
+		return schema.ConfigError(q.name, field, fmt.Sprintf("%q is not a job state", s), fmt.Sprintf("use one of %v", all))
 	}
 	return nil
 }
@@ -145,12 +158,9 @@ func (q *Queue) newSearch(ctx context.Context, f sqlq.JobFilter, after string) (
 	if err != nil {
 		return nil, err
 	}
-	s.streams, s.levels, err = j.resume(ctx, f.State, after)
+	s.streams, s.levels, err = j.resume(ctx, f, after)
 	if errors.Is(err, errCursor) {
 		return nil, schema.ConfigError(q.name, settingname.After, "it is not a position in this list", "pass the Next value of the previous page, with the same State")
-	}
-	for _, st := range s.streams {
-		st.narrow = j.mayHaveState(f.State)
 	}
 	return s, j.failed("reading the priorities", err)
 }
@@ -251,7 +261,7 @@ func (s *jobSearch) byRowID(ctx context.Context) ([]any, error) {
 	if s.filter.ID == "" {
 		return nil, nil
 	}
-	if c := s.l.Column(schema.RoleID); !s.l.Has(schema.RoleHeaders) || s.q.db.Dialect.TakesID(c) && !c.ReadOnly { // there is no other Message.ID
+	if s.onlyRowID() {
 		for _, st := range s.streams {
 			st.Done = true
 		}
@@ -263,10 +273,16 @@ func (s *jobSearch) byRowID(ctx context.Context) ([]any, error) {
 	}
 	job := &found[0]
 	f := &s.filter
-	if job.Status != f.State || job.ID != f.ID && !strings.EqualFold(job.ID, f.ID) || !s.existed(ids[0], job.Published.UnixMicro()) || !s.selects(job) {
+	if !f.State.Includes(job.Status) || job.ID != f.ID && !strings.EqualFold(job.ID, f.ID) || !s.existed(ids[0], job.Published.UnixMicro()) || !s.selects(job) {
 		return nil, nil
 	}
 	return ids, nil
+}
+
+// onlyRowID reports whether the filter has an ID, and the table has no Message.ID other than the row id.
+func (s *jobSearch) onlyRowID() bool {
+	c := s.l.Column(schema.RoleID)
+	return s.filter.ID != "" && (!s.l.Has(schema.RoleHeaders) || s.q.db.Dialect.TakesID(c) && !c.ReadOnly)
 }
 
 // collect merges the streams and appends matching ids until there are n.
@@ -274,6 +290,9 @@ func (s *jobSearch) collect(ctx context.Context, ids []any, n int) ([]any, error
 	for len(ids) < n {
 		var best *stream
 		for _, st := range s.streams {
+			if st.later && best != nil {
+				break
+			}
 			found, err := s.advance(ctx, st, true)
 			if err != nil {
 				return nil, err

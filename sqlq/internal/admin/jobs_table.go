@@ -87,7 +87,7 @@ func (s *survey) page(ctx context.Context, scan *jobSearch, from position, limit
 	page.Doubtful = namesOf(slices.DeleteFunc(s.wanted(), func(g tablejobs.Group) bool { return !s.filter.Doubts(g, state) }))
 
 	isPlain := !scan.isFiltered() && s.filter.Purpose == tablejobs.Listing
-	rows := s.listed(from, page.Counts[slices.Index(sqlq.JobStates(), state)], isPlain)
+	rows := s.listed(from, totalOf(page.Counts, state), isPlain)
 	scan.deadline = time.Now().Add(search.DefaultTimeout)
 	if from.After == nil && isPlain {
 		scan.rowLimit = s.maxRows
@@ -235,7 +235,7 @@ func (s *survey) describe(ctx context.Context, matches []tableMatch, preview int
 	}
 	found, err := s.byIDs(ctx, ids, preview)
 	for _, job := range found {
-		if job.Status == s.filter.State { // it may have changed since
+		if s.filter.State.Includes(job.Status) { // it may have changed since
 			job.Group = groups[job.ID]
 			all = append(all, tablejobs.Job{Job: job, Queue: s.queueOf(job.Group)})
 		}

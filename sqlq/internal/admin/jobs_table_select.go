@@ -68,24 +68,28 @@ func (s *survey) selectIn(ctx context.Context, g tablejobs.Group) (all []tableMa
 	if err != nil {
 		return nil, err
 	}
-	streams, levels, err := scan.resume(ctx, state, "")
-	if err != nil {
-		return nil, err
-	}
-	mayBeFIFO := schema.CanMark(&l) && l.Has(schema.RoleRetryAfter) && !l.Has(schema.RolePriority) && !scan.keepsPositions()
-	if mayBeFIFO && (state == sqlq.JobScheduled || state == sqlq.JobRetrying) { // another queue's jobs may wait in place
-		streams = append(streams, scan.jobs.streams(sqlq.JobReady, levels)...)
-	}
-	own := newTableSQL(&l, s.filter)
-	for _, rows := range streams {
-		rows.narrow = allOf(own.inState(state), own.hasMark(state, g))
-		rows.args = own.args
-		rows.group = l.Out(schema.RoleGroup, "t")
-		found, err := scan.take(ctx, rows, math.MaxInt)
-		if err != nil {
+	var levels []int64
+	if state != sqlq.JobCompleted {
+		if levels, err = scan.jobs.levels(ctx); err != nil {
 			return nil, err
 		}
-		all = append(all, found...)
+	}
+	mayBeFIFO := schema.CanMark(&l) && l.Has(schema.RoleRetryAfter) && !l.Has(schema.RolePriority) && !scan.keepsPositions()
+	own := newTableSQL(&l, s.filter)
+	for streams := range scan.passes(state, levels) {
+		if mayBeFIFO && (state == sqlq.JobScheduled || state == sqlq.JobRetrying) { // another queue's jobs may wait in place
+			streams = append(streams, scan.jobs.streams(sqlq.JobReady, levels)...)
+		}
+		for _, rows := range streams {
+			rows.narrow = allOf(own.inState(state), own.hasMark(state, g))
+			rows.args = own.args
+			rows.group = l.Out(schema.RoleGroup, "t")
+			found, err := scan.take(ctx, rows, math.MaxInt)
+			if err != nil {
+				return nil, err
+			}
+			all = append(all, found...)
+		}
 	}
 	return all, nil
 }

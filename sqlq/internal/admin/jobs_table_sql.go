@@ -172,6 +172,8 @@ func (s *tableSQL) inState(state sqlq.JobState) string {
 	switch state {
 	case sqlq.JobReady:
 		return has(sqlq.StateReady)
+	case sqlq.JobWaiting:
+		return fmt.Sprintf("%s AND %s <> %d", where, stateCondition(s.flat), sqlq.StateInWork)
 	case sqlq.JobRunning:
 		return has(sqlq.StateInWork)
 	case sqlq.JobScheduled:

@@ -258,7 +258,7 @@ func (s *survey) wanted() []tablejobs.Group {
 // rowsIn counts the rows of a group that were read, have a state, and are within the period.
 func (s *survey) rowsIn(g tablejobs.Group, state sqlq.JobState) (n int) {
 	for _, c := range s.classes[g.Name] {
-		if c.inPeriod != 0 && c.status(g) == state {
+		if c.inPeriod != 0 && state.Includes(c.status(g)) {
 			n += c.n
 		}
 	}

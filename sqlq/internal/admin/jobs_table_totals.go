@@ -88,3 +88,14 @@ func (s *survey) countCompleted(ctx context.Context, limit int) (count sqlq.JobC
 	count.AtLeast = count.N == limit
 	return count, err
 }
+
+// totalOf returns the sum of the counts of the states that state includes.
+func totalOf(counts []sqlq.JobCount, state sqlq.JobState) (total sqlq.JobCount) {
+	for _, c := range counts {
+		if state.Includes(c.State) {
+			total.N += c.N
+			total.AtLeast = total.AtLeast || c.AtLeast
+		}
+	}
+	return total
+}
