@@ -16,6 +16,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/internal/testkit/uitest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/sqlq"
@@ -64,7 +65,7 @@ func testParts[Q app.Queue](t *testing.T, db app.DB[Q]) {
 
 	awaitReady(t, a.Runtime)
 	assert.HTTPSuccess(t, a.Health().ServeHTTP, http.MethodGet, "/readyz", nil)
-	page := assert.HTTPBody(a.UI().ServeHTTP, http.MethodGet, "/settle/", nil)
+	page := assert.HTTPBody(uitest.Local(a.UI()).ServeHTTP, http.MethodGet, "/settle/", nil)
 	for _, text := range []string{"jobs/emails", "jobs/digests", "Schedules", "Batches", "Workers"} {
 		assert.Contains(t, page, text)
 	}
@@ -101,7 +102,7 @@ func TestApp_JoinsAServiceThatWasAssembledByHand(t *testing.T) {
 	awaitReady(t, a.Runtime)
 	stopOld()
 	runJob(t, emails)
-	assert.HTTPBodyNotContains(t, a.UI().ServeHTTP, http.MethodGet, "/", nil, "jobs_batches")
+	assert.HTTPBodyNotContains(t, uitest.Local(a.UI()).ServeHTTP, http.MethodGet, "/", nil, "jobs_batches")
 
 	withBatches := app.New(db, app.Config{Logger: sqltest.Quiet})
 	withBatches.Batches(emails)

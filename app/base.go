@@ -69,8 +69,8 @@ func newBase(c Config) *Base {
 	return b
 }
 
-// UI returns the web UI, which works under any path. It has no authentication, shows message bodies
-// and can change jobs, so serve it on a private port or behind your own authentication.
+// UI returns the web UI, which works under any path. It shows message bodies and can change jobs, so
+// it serves only requests from this machine, unless [settleui.Options].Allow is set in Config.UI.
 func (b *Base) UI() http.Handler { return b.ui }
 
 // Health returns the handler of the health checks /readyz and /livez. See [health.Handler]. Serve it

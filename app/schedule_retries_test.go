@@ -17,6 +17,7 @@ import (
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/testkit/services"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/internal/testkit/uitest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/mysql"
@@ -147,7 +148,7 @@ var (
 
 // failedSchedules returns the names on the Failed tab of the schedules, and the text of that page.
 func (r replica) failedSchedules() (names []string, text string) {
-	page := assert.HTTPBody(r.ui.ServeHTTP, http.MethodGet, "/", map[string][]string{"view": {"schedules"}, "state": {"failed"}})
+	page := assert.HTTPBody(uitest.Local(r.ui).ServeHTTP, http.MethodGet, "/", map[string][]string{"view": {"schedules"}, "state": {"failed"}})
 	for _, found := range scheduleName.FindAllStringSubmatch(page, -1) {
 		names = append(names, found[1])
 	}

@@ -37,6 +37,8 @@ func TestProduction_MigratesRunsAJobAndStops(t *testing.T) {
 			assert.Contains(t, s.call("GET", s.private+"/metrics"), "messaging_client_sent_messages_total")
 			assert.Contains(t, s.call("GET", s.private+"/settle/"), "shop_jobs/emails")
 			assert.Contains(t, s.call("GET", s.public+"/settle/"), "404")
+			assert.Regexp(t, "^403.*Options.Allow", s.call("GET", s.private+"/settle/", "X-Forwarded-For"))
+			assert.Regexp(t, "^200", s.call("GET", s.private+"/readyz", "X-Forwarded-For"))
 			s.stop()
 		})
 	}
@@ -110,9 +112,13 @@ func (s *runningService) await(message string) (record struct{ Level, Msg, Publi
 	return record
 }
 
-func (s *runningService) call(method, target string) string {
+// call returns the status and body of a response. The request names a remote client in each of the headers.
+func (s *runningService) call(method, target string, headers ...string) string {
 	request, err := http.NewRequestWithContext(s.ctx, method, "http://"+target, nil)
 	require.NoError(s.t, err)
+	for _, name := range headers {
+		request.Header.Set(name, "192.0.2.1")
+	}
 	response, err := http.DefaultClient.Do(request)
 	require.NoError(s.t, err)
 	defer response.Body.Close()
@@ -146,7 +152,7 @@ func buildServiceWith(t *testing.T, dbFile string) string {
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "db.go"), []byte(dbFile), 0o600))
 	for _, block := range fenced.FindAllStringSubmatch(read(t, "production.md"), -1) {
-		if block[1] == "go" {
+		if block[1] == "go" && wholeProgram.MatchString(block[2]) {
 			first, _, _ := strings.Cut(block[2], "\n")
 			require.NoError(t, os.WriteFile(filepath.Join(dir, first[3:]), []byte(block[2]), 0o600))
 		}

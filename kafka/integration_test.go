@@ -22,6 +22,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/deadletter"
 	"github.com/settlemq/settle/health"
+	"github.com/settlemq/settle/internal/testkit/uitest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq/control"
@@ -293,7 +294,7 @@ func TestWebUIAndHealth_ShowTheSubscription(t *testing.T) {
 	probes := health.Handler(rt)
 	get := func(h http.Handler, target string) *httptest.ResponseRecorder {
 		w := httptest.NewRecorder()
-		h.ServeHTTP(w, httptest.NewRequestWithContext(c.ctx(), http.MethodGet, "http://localhost"+target, nil))
+		uitest.Local(h).ServeHTTP(w, httptest.NewRequestWithContext(c.ctx(), http.MethodGet, "http://localhost"+target, nil))
 		return w
 	}
 	assert.Equal(t, http.StatusServiceUnavailable, get(probes, "/readyz").Code)

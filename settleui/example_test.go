@@ -15,26 +15,21 @@ import (
 	"github.com/settlemq/settle/sqlq/sqlite"
 )
 
-// Mount the UI behind your own authentication. Here every user who is logged in can
+// Open the UI to the users of your own login. Here every user who is logged in can
 // view the pages, and only "admin" may pause, redrive and delete.
 func Example() {
 	// A real service takes the user from its session.
 	user := func(r *http.Request) string { return r.Header.Get("X-User") }
 	a := app.NewWithoutDB(app.Config{UI: settleui.Options{
 		Title:     "Shop",
+		Allow:     func(r *http.Request) bool { return user(r) != "" },
 		MayChange: func(r *http.Request) bool { return user(r) == "admin" },
 	}})
 	a.Consume(new(settlemem.Broker).Queue("orders"), 8, func(context.Context, *settle.Delivery) settle.Outcome {
 		return settle.Ack()
 	})
 	mux := http.NewServeMux()
-	mux.HandleFunc("/settle", func(w http.ResponseWriter, r *http.Request) {
-		if user(r) == "" {
-			http.Error(w, "log in first", http.StatusUnauthorized)
-			return
-		}
-		a.UI().ServeHTTP(w, r)
-	})
+	mux.Handle("/settle", a.UI())
 
 	for _, method := range []string{http.MethodGet, http.MethodPost} {
 		w := httptest.NewRecorder()

@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/uitest"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/sqlite"
@@ -173,7 +174,7 @@ func (v *visitor) send(address string, values url.Values) view {
 			r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 		}
 		w := httptest.NewRecorder()
-		v.page.ServeHTTP(w, r)
+		uitest.Local(v.page).ServeHTTP(w, r)
 		switch w.Code {
 		case http.StatusSeeOther:
 			values = nil

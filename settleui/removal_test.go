@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/uitest"
 	"github.com/settlemq/settle/settlemem"
 )
 
@@ -20,7 +21,7 @@ func TestOverview_FollowsAddedAndRemovedQueues(t *testing.T) {
 		ui := New(rt, Options{})
 		overview := func() string {
 			w := httptest.NewRecorder()
-			ui.ServeHTTP(w, httptest.NewRequest("GET", "/", nil))
+			uitest.Local(ui).ServeHTTP(w, httptest.NewRequest("GET", "/", nil))
 			return w.Body.String()
 		}
 		go func() { assert.NoError(t, rt.Run(t.Context())) }()

@@ -5,6 +5,7 @@ import (
 	"html"
 	"log/slog"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 
@@ -91,19 +92,22 @@ func TestDeadLetter_PageIsBounded(t *testing.T) {
 func TestPost_BehindProxyThatDropsThePort(t *testing.T) {
 	onFakeClock(t, func(t *testing.T) {
 		const origin = "http://admin.example:8080"
-		request := func() *http.Request {
+		pause := func(trusted ...string) *httptest.ResponseRecorder {
+			s := serve(t, settleui.Options{TrustedOrigins: trusted, Allow: func(*http.Request) bool { return true }})
 			r := post(dead(), "pause")
 			r.Header.Del("Sec-Fetch-Site") // as over plain HTTP
 			r.Header.Set("Origin", origin)
 			r.Host = "admin.example"
-			return r
+			w := httptest.NewRecorder()
+			s.page.ServeHTTP(w, r)
+			return w
 		}
-		w := serve(t, settleui.Options{}).do(request())
+		w := pause()
 		assert.Equal(t, http.StatusForbidden, w.Code)
 		for _, want := range []string{`Origin "` + origin + `" does not match Host "admin.example"`, "including the port", "TrustedOrigins"} {
 			assert.Contains(t, html.UnescapeString(w.Body.String()), want)
 		}
-		assert.Equal(t, http.StatusSeeOther, serve(t, settleui.Options{TrustedOrigins: []string{origin}}).do(request()).Code)
+		assert.Equal(t, http.StatusSeeOther, pause(origin).Code)
 		assert.Panics(t, func() { settleui.New(new(settle.Runtime), settleui.Options{TrustedOrigins: []string{"admin.example"}}) })
 	})
 }

@@ -6,7 +6,7 @@
 // Mount an app's UI under any path, and pass [Options] in Config.UI:
 //
 //	a := app.New(db, app.Config{UI: settleui.Options{Title: "Shop"}})
-//	mux.Handle("/settle/", requireAdmin(a.UI()))
+//	mux.Handle("/settle/", a.UI())
 //
 // In an app with a database, the UI covers all processes: it lists their problems, workers and history,
 // and Pause applies to all of them. Otherwise it covers only the process that serves the request, unless
@@ -15,9 +15,10 @@
 // Without the app, call [New]. [NewStandalone] serves the same pages for a database, without a runtime.
 // The package imports no database driver and no broker client.
 //
-// The handler does not authenticate, and it shows message bodies. Put it behind the authentication
-// of your service. Use [Options].ReadOnly or [Options].MayChange for read-only users, and
-// [Options].MaySee to hide personal data.
+// The UI shows message bodies and changes jobs, so by default it serves only requests from its own
+// machine, such as those through "kubectl port-forward". Set [Options].Allow to accept the users of
+// your login. Use [Options].ReadOnly or [Options].MayChange for read-only users, and [Options].MaySee
+// to hide personal data.
 //
 // Only queue tables can list waiting jobs; for a broker the UI shows counts and dead letters, and
 // for Kafka also partitions with the offsets of their waiting records. See docs/ui.md for limits,
@@ -48,8 +49,12 @@ import (
 type Options struct {
 	// Title is shown at the top of every page. The default is the program's name.
 	Title string
-	// MayChange reports whether a request may make changes. If it returns false, the page has no
-	// buttons and a POST is rejected. Nil allows every request.
+	// Allow reports whether a request may use the UI. If it returns false, the response is 403 Forbidden.
+	// It is called once for each request, concurrently. The default is [IsLocal]. If Allow is set, it
+	// alone decides, also for local requests.
+	Allow func(*http.Request) bool
+	// MayChange reports whether an allowed request may make changes. If it returns false, the page has
+	// no buttons and a POST is rejected. Nil lets every allowed request make changes.
 	MayChange func(*http.Request) bool
 	// MaySee reports whether a request may see a field of jobs and messages, on any page. It is called
 	// once for each field and request, concurrently. Nil shows everything.

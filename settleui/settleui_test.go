@@ -20,6 +20,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/uitest"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settleui"
 )
@@ -80,7 +81,7 @@ func (s *service) get(query string) (int, string) {
 
 func (s *service) do(r *http.Request) *httptest.ResponseRecorder {
 	w := httptest.NewRecorder()
-	s.page.ServeHTTP(w, r)
+	uitest.Local(s.page).ServeHTTP(w, r)
 	return w
 }
 
@@ -166,7 +167,7 @@ func TestOverview_OmitsUnreportedDepths(t *testing.T) {
 		rt.Handle(backlogOnly{broker.Queue("a")}, nil, settle.Options{})
 		rt.Handle(struct{ settle.Source }{broker.Queue("b")}, nil, settle.Options{})
 		w := httptest.NewRecorder()
-		settleui.New(&rt, settleui.Options{}).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/", nil))
+		uitest.Local(settleui.New(&rt, settleui.Options{})).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/", nil))
 		assert.Contains(t, w.Body.String(), "<dt>Backlog</dt><dd>1,234<")
 		assert.Contains(t, w.Body.String(), "<dt>Oldest</dt><dd>–<")
 		assert.Equal(t, 1, strings.Count(w.Body.String(), "<dt>Oldest"))
@@ -254,7 +255,7 @@ func TestCrossSiteRequests_ChangeNothing(t *testing.T) {
 
 		r := post(dead(), "pause")
 		r.Header.Del("Sec-Fetch-Site") // as over plain HTTP
-		r.Header.Set("Origin", "http://"+r.Host)
+		r.Header.Set("Origin", "http://localhost")
 		assert.Equal(t, http.StatusSeeOther, s.do(r).Code)
 	})
 }

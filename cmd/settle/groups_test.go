@@ -19,6 +19,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/uitest"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -129,7 +130,7 @@ func visit(ui http.Handler, table, query string) webPage {
 		query += "&source=table+" + table
 	}
 	w := httptest.NewRecorder()
-	ui.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/?"+query, nil))
+	uitest.Local(ui).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/?"+query, nil))
 	return webPage{ui, "/?" + query, w.Body.String()}
 }
 
@@ -155,7 +156,7 @@ func (p webPage) confirm(t *testing.T) (location string) {
 	r := httptest.NewRequest(http.MethodPost, "/"+html.UnescapeString(target[1]), strings.NewReader(form.Encode()))
 	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	w := httptest.NewRecorder()
-	p.ui.ServeHTTP(w, r)
+	uitest.Local(p.ui).ServeHTTP(w, r)
 	require.Equal(t, http.StatusSeeOther, w.Code, w.Body.String())
 	return w.Header().Get("Location")
 }

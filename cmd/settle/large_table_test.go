@@ -12,6 +12,7 @@ import (
 
 	"github.com/settlemq/settle/internal/testkit/sqltest"
 	"github.com/settlemq/settle/internal/testkit/sqltest/reads"
+	"github.com/settlemq/settle/internal/testkit/uitest"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/control"
@@ -94,7 +95,7 @@ func (l *largeTable) clearCounts() {
 func (l *largeTable) get(address string) string {
 	l.t.Helper()
 	w := httptest.NewRecorder()
-	l.ui.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/"+address, nil))
+	uitest.Local(l.ui).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/"+address, nil))
 	synctest.Wait()
 	require.Equal(l.t, http.StatusOK, w.Code, w.Body.String())
 	require.NotContains(l.t, w.Body.String(), "unavailable")

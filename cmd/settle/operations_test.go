@@ -20,6 +20,7 @@ import (
 
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/uitest"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/batch"
@@ -136,7 +137,7 @@ func TestReading_NeedsOnlySelectAndChangesNothing(t *testing.T) {
 		} {
 			require.EventuallyWithT(t, func(t *assert.CollectT) { // a page can time out on a busy machine
 				w := httptest.NewRecorder()
-				ui.ServeHTTP(w, httptest.NewRequest(http.MethodGet, page, nil))
+				uitest.Local(ui).ServeHTTP(w, httptest.NewRequest(http.MethodGet, page, nil))
 				assert.Equal(t, http.StatusOK, w.Code)
 				assert.NotContains(t, w.Body.String(), "denied")
 			}, services.Patience(30*time.Second), 10*time.Millisecond, page)

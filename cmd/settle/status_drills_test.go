@@ -20,6 +20,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/testkit/services"
+	"github.com/settlemq/settle/internal/testkit/uitest"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
@@ -254,7 +255,7 @@ func (d *deployment) request(method, query, form string) string {
 	request := httptest.NewRequest(method, "/"+query, strings.NewReader(form))
 	request.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	response := httptest.NewRecorder()
-	d.ui.ServeHTTP(response, request)
+	uitest.Local(d.ui).ServeHTTP(response, request)
 	return response.Body.String()
 }
 

@@ -304,6 +304,11 @@ func _() {
 	var importRows func(ctx context.Context, tx pgx.Tx, file *os.File, offset, limit int) (int, error)
 }
 
+// production.md
+func _() {
+	var private *http.ServeMux
+}
+
 // ui.md
 func _() {
 	var requireAdmin func(http.Handler) http.Handler

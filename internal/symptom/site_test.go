@@ -23,6 +23,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/internal/ctxtime"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/internal/testkit/uitest"
 	"github.com/settlemq/settle/internal/triage"
 	"github.com/settlemq/settle/settlemem"
 	"github.com/settlemq/settle/settleui"
@@ -294,7 +295,7 @@ func (s *site) page() string { return overview(settleui.Options{Control: s.ctl})
 
 func overview(o settleui.Options) string {
 	response := httptest.NewRecorder()
-	settleui.NewStandalone(o).ServeHTTP(response, httptest.NewRequest(http.MethodGet, "http://localhost/", nil))
+	uitest.Local(settleui.NewStandalone(o)).ServeHTTP(response, httptest.NewRequest(http.MethodGet, "http://localhost/", nil))
 	return html.UnescapeString(response.Body.String())
 }
 

@@ -23,6 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/settlemq/settle"
+	"github.com/settlemq/settle/internal/testkit/uitest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
@@ -142,7 +143,7 @@ func badHour(t *testing.T) map[string]*httptest.ResponseRecorder {
 			"style.css": "asset=style.css", "script.js": "asset=script.js", "icon.svg": "asset=icon.svg",
 		} {
 			views[name] = httptest.NewRecorder()
-			page.ServeHTTP(views[name], httptest.NewRequest(http.MethodGet, "/?"+query, nil))
+			uitest.Local(page).ServeHTTP(views[name], httptest.NewRequest(http.MethodGet, "/?"+query, nil))
 			require.Equal(t, http.StatusOK, views[name].Code)
 		}
 		cancel()

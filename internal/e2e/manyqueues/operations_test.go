@@ -20,6 +20,7 @@ import (
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/countcache"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/internal/testkit/uitest"
 	"github.com/settlemq/settle/job"
 	"github.com/settlemq/settle/settleotel"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -86,7 +87,7 @@ func searchCost(t *testing.T, kind string, queues int) (statements int) {
 		take()
 		for id, want := range map[string]string{"marked": "body-marked", "2": "body-1-", "order-2": "body-2-", "failed": "body-dead", "unknown": ""} {
 			page := httptest.NewRecorder()
-			a.UI().ServeHTTP(page, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "http://localhost/?view=search&id="+id, nil))
+			uitest.Local(a.UI()).ServeHTTP(page, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "http://localhost/?view=search&id="+id, nil))
 			require.Equal(t, http.StatusOK, page.Code)
 			assert.Contains(t, page.Body.String(), want)
 			assert.NotContains(t, page.Body.String(), "body-0-")

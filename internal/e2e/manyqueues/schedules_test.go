@@ -14,6 +14,7 @@ import (
 	"github.com/settlemq/settle"
 	"github.com/settlemq/settle/app"
 	"github.com/settlemq/settle/internal/testkit/sqltest"
+	"github.com/settlemq/settle/internal/testkit/uitest"
 	"github.com/settlemq/settle/settleui"
 	"github.com/settlemq/settle/sqlq"
 	"github.com/settlemq/settle/sqlq/engine"
@@ -33,7 +34,7 @@ func schedulesPageCost(t *testing.T, kind string, queues int) (statements int) {
 		}
 		open := func(ui http.Handler) string {
 			page := httptest.NewRecorder()
-			ui.ServeHTTP(page, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "http://localhost/?view=schedules", nil))
+			uitest.Local(ui).ServeHTTP(page, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "http://localhost/?view=schedules", nil))
 			return page.Body.String()
 		}
 		allReady := fmt.Sprintf(`Unfinished <span class="chip">%d</span>`, queues)
